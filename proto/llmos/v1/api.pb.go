@@ -1307,9 +1307,12 @@ type PlanJobResponse struct {
 	// IDs of the jobs that would be preempted.
 	Evicts []string `protobuf:"bytes,4,rep,name=evicts,proto3" json:"evicts,omitempty"`
 	// When the first run of a cron job would start, in Unix milliseconds.
-	NextCopyMs    int64 `protobuf:"varint,180,opt,name=next_copy_ms,json=nextCopyMs,proto3" json:"next_copy_ms,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	NextCopyMs int64 `protobuf:"varint,180,opt,name=next_copy_ms,json=nextCopyMs,proto3" json:"next_copy_ms,omitempty"`
+	// Why a new replica would not start even if the current replicas of the service stopped first.
+	// Set only if the spec updates a running service and stopping the replicas would not help.
+	BlockedAfterStop *Explanation `protobuf:"bytes,40,opt,name=blocked_after_stop,json=blockedAfterStop,proto3" json:"blocked_after_stop,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *PlanJobResponse) Reset() {
@@ -1375,6 +1378,13 @@ func (x *PlanJobResponse) GetNextCopyMs() int64 {
 		return x.NextCopyMs
 	}
 	return 0
+}
+
+func (x *PlanJobResponse) GetBlockedAfterStop() *Explanation {
+	if x != nil {
+		return x.BlockedAfterStop
+	}
+	return nil
 }
 
 // PlannedTask is the placement that the scheduler would choose for a task.
@@ -5427,7 +5437,7 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"wouldStart\x12&\n" +
 	"\x0efailed_indices\x18\xaa\x01 \x01(\tR\rfailedIndices\"7\n" +
 	"\x0ePlanJobRequest\x12%\n" +
-	"\x04spec\x18\x01 \x01(\v2\x11.llmos.v1.JobSpecR\x04spec\"\xd1\x01\n" +
+	"\x04spec\x18\x01 \x01(\v2\x11.llmos.v1.JobSpecR\x04spec\"\x96\x02\n" +
 	"\x0fPlanJobResponse\x12\x1d\n" +
 	"\n" +
 	"starts_now\x18\x01 \x01(\bR\tstartsNow\x12+\n" +
@@ -5435,7 +5445,8 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\vexplanation\x18\x03 \x01(\v2\x15.llmos.v1.ExplanationR\vexplanation\x12\x16\n" +
 	"\x06evicts\x18\x04 \x03(\tR\x06evicts\x12!\n" +
 	"\fnext_copy_ms\x18\xb4\x01 \x01(\x03R\n" +
-	"nextCopyMs\"\x97\x01\n" +
+	"nextCopyMs\x12C\n" +
+	"\x12blocked_after_stop\x18( \x01(\v2\x15.llmos.v1.ExplanationR\x10blockedAfterStop\"\x97\x01\n" +
 	"\vPlannedTask\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12\x1b\n" +
 	"\tnode_name\x18\x02 \x01(\tR\bnodeName\x12\x12\n" +
@@ -6002,158 +6013,159 @@ var file_llmos_v1_api_proto_depIdxs = []int32{
 	73,  // 20: llmos.v1.PlanJobRequest.spec:type_name -> llmos.v1.JobSpec
 	18,  // 21: llmos.v1.PlanJobResponse.tasks:type_name -> llmos.v1.PlannedTask
 	15,  // 22: llmos.v1.PlanJobResponse.explanation:type_name -> llmos.v1.Explanation
-	21,  // 23: llmos.v1.ListQueuesResponse.queues:type_name -> llmos.v1.QueueView
-	84,  // 24: llmos.v1.QueueView.queue:type_name -> llmos.v1.Queue
-	85,  // 25: llmos.v1.QueueView.used:type_name -> llmos.v1.QuotaLimit
-	84,  // 26: llmos.v1.SetQueuesRequest.queues:type_name -> llmos.v1.Queue
-	86,  // 27: llmos.v1.ListUsageResponse.days:type_name -> llmos.v1.UsageDay
-	87,  // 28: llmos.v1.CreateReservationRequest.reservation:type_name -> llmos.v1.Reservation
-	87,  // 29: llmos.v1.ListReservationsResponse.reservations:type_name -> llmos.v1.Reservation
-	88,  // 30: llmos.v1.SetSchedulerConfigRequest.config:type_name -> llmos.v1.SchedulerConfig
-	61,  // 31: llmos.v1.DrainNodeResponse.to_copy:type_name -> llmos.v1.ContentSummary
-	39,  // 32: llmos.v1.ListCheckpointsResponse.checkpoints:type_name -> llmos.v1.CheckpointView
-	80,  // 33: llmos.v1.ListCheckpointsResponse.refused:type_name -> llmos.v1.Event
-	0,   // 34: llmos.v1.CheckpointView.state:type_name -> llmos.v1.CheckpointState
-	89,  // 35: llmos.v1.CheckpointView.ranks:type_name -> llmos.v1.Checkpoint
-	42,  // 36: llmos.v1.Forecast.series:type_name -> llmos.v1.ForecastSeries
-	43,  // 37: llmos.v1.ForecastSeries.samples:type_name -> llmos.v1.ForecastPoint
-	43,  // 38: llmos.v1.ForecastSeries.band:type_name -> llmos.v1.ForecastPoint
-	90,  // 39: llmos.v1.UpdateJobsRequest.change:type_name -> llmos.v1.JobChange
-	7,   // 40: llmos.v1.UpdateJobsResponse.jobs:type_name -> llmos.v1.JobView
-	50,  // 41: llmos.v1.GetSeriesResponse.series:type_name -> llmos.v1.Series
-	53,  // 42: llmos.v1.JobReport.parts:type_name -> llmos.v1.TimePart
-	54,  // 43: llmos.v1.JobReport.losses:type_name -> llmos.v1.TimeLoss
-	53,  // 44: llmos.v1.TimeLoss.parts:type_name -> llmos.v1.TimePart
-	91,  // 45: llmos.v1.NodeView.node:type_name -> llmos.v1.Node
-	92,  // 46: llmos.v1.NodeView.account:type_name -> llmos.v1.NodeAccount
-	93,  // 47: llmos.v1.NodeView.sample:type_name -> llmos.v1.NodeSample
-	78,  // 48: llmos.v1.NodeView.allocations:type_name -> llmos.v1.Allocation
-	80,  // 49: llmos.v1.NodeView.events:type_name -> llmos.v1.Event
-	61,  // 50: llmos.v1.NodeView.to_copy:type_name -> llmos.v1.ContentSummary
-	57,  // 51: llmos.v1.ListNodesResponse.nodes:type_name -> llmos.v1.NodeView
-	61,  // 52: llmos.v1.RemoveNodeResponse.last_copies:type_name -> llmos.v1.ContentSummary
-	61,  // 53: llmos.v1.ContentHealth.lost:type_name -> llmos.v1.ContentSummary
-	61,  // 54: llmos.v1.ContentHealth.unavailable:type_name -> llmos.v1.ContentSummary
-	61,  // 55: llmos.v1.ContentHealth.under_replicated:type_name -> llmos.v1.ContentSummary
-	64,  // 56: llmos.v1.ClusterStatus.servers:type_name -> llmos.v1.ServerStatus
-	66,  // 57: llmos.v1.ClusterStatus.upgrade:type_name -> llmos.v1.Upgrade
-	80,  // 58: llmos.v1.ClusterStatus.events:type_name -> llmos.v1.Event
-	62,  // 59: llmos.v1.ClusterStatus.content:type_name -> llmos.v1.ContentHealth
-	94,  // 60: llmos.v1.CreateJoinTokenRequest.role:type_name -> llmos.v1.MemberRole
-	95,  // 61: llmos.v1.CreateJoinTokenRequest.access_role:type_name -> llmos.v1.AccessRole
-	1,   // 62: llmos.v1.ClusterService.SubmitJob:input_type -> llmos.v1.SubmitJobRequest
-	3,   // 63: llmos.v1.ClusterService.SubmitJobs:input_type -> llmos.v1.SubmitJobsRequest
-	6,   // 64: llmos.v1.ClusterService.GetJob:input_type -> llmos.v1.GetJobRequest
-	10,  // 65: llmos.v1.ClusterService.ListJobs:input_type -> llmos.v1.ListJobsRequest
-	12,  // 66: llmos.v1.ClusterService.StopJob:input_type -> llmos.v1.StopJobRequest
-	96,  // 67: llmos.v1.ClusterService.SignalJob:input_type -> llmos.v1.SignalJobRequest
-	46,  // 68: llmos.v1.ClusterService.UpdateJobs:input_type -> llmos.v1.UpdateJobsRequest
-	14,  // 69: llmos.v1.ClusterService.ExplainJob:input_type -> llmos.v1.ExplainJobRequest
-	55,  // 70: llmos.v1.ClusterService.WatchJob:input_type -> llmos.v1.WatchJobRequest
-	44,  // 71: llmos.v1.ClusterService.WatchChanges:input_type -> llmos.v1.WatchChangesRequest
-	97,  // 72: llmos.v1.ClusterService.ReadLogs:input_type -> llmos.v1.ReadLogsRequest
-	48,  // 73: llmos.v1.ClusterService.GetSeries:input_type -> llmos.v1.GetSeriesRequest
-	51,  // 74: llmos.v1.ClusterService.GetReport:input_type -> llmos.v1.GetReportRequest
-	98,  // 75: llmos.v1.ClusterService.Exec:input_type -> llmos.v1.ExecInput
-	99,  // 76: llmos.v1.ClusterService.Forward:input_type -> llmos.v1.ForwardInput
-	56,  // 77: llmos.v1.ClusterService.ListNodes:input_type -> llmos.v1.ListNodesRequest
-	59,  // 78: llmos.v1.ClusterService.RemoveNode:input_type -> llmos.v1.RemoveNodeRequest
-	63,  // 79: llmos.v1.ClusterService.GetStatus:input_type -> llmos.v1.GetStatusRequest
-	71,  // 80: llmos.v1.ClusterService.CreateJoinToken:input_type -> llmos.v1.CreateJoinTokenRequest
-	16,  // 81: llmos.v1.ClusterService.PlanJob:input_type -> llmos.v1.PlanJobRequest
-	19,  // 82: llmos.v1.ClusterService.ListQueues:input_type -> llmos.v1.ListQueuesRequest
-	22,  // 83: llmos.v1.ClusterService.SetQueues:input_type -> llmos.v1.SetQueuesRequest
-	24,  // 84: llmos.v1.ClusterService.ListUsage:input_type -> llmos.v1.ListUsageRequest
-	26,  // 85: llmos.v1.ClusterService.CreateReservation:input_type -> llmos.v1.CreateReservationRequest
-	28,  // 86: llmos.v1.ClusterService.RemoveReservation:input_type -> llmos.v1.RemoveReservationRequest
-	30,  // 87: llmos.v1.ClusterService.ListReservations:input_type -> llmos.v1.ListReservationsRequest
-	32,  // 88: llmos.v1.ClusterService.GetSchedulerConfig:input_type -> llmos.v1.GetSchedulerConfigRequest
-	33,  // 89: llmos.v1.ClusterService.SetSchedulerConfig:input_type -> llmos.v1.SetSchedulerConfigRequest
-	35,  // 90: llmos.v1.ClusterService.DrainNode:input_type -> llmos.v1.DrainNodeRequest
-	100, // 91: llmos.v1.ClusterService.ListTransfers:input_type -> llmos.v1.ListTransfersRequest
-	37,  // 92: llmos.v1.ClusterService.ListCheckpoints:input_type -> llmos.v1.ListCheckpointsRequest
-	101, // 93: llmos.v1.ClusterService.ListArtifacts:input_type -> llmos.v1.ListArtifactsRequest
-	102, // 94: llmos.v1.ClusterService.PreparePush:input_type -> llmos.v1.PreparePushRequest
-	103, // 95: llmos.v1.ClusterService.PublishArtifact:input_type -> llmos.v1.PublishArtifactRequest
-	104, // 96: llmos.v1.ClusterService.InspectWorkdir:input_type -> llmos.v1.InspectWorkdirRequest
-	105, // 97: llmos.v1.ClusterService.CollectFiles:input_type -> llmos.v1.CollectFilesRequest
-	106, // 98: llmos.v1.ClusterService.SendContent:input_type -> llmos.v1.SendContentInput
-	107, // 99: llmos.v1.ClusterService.ReadContent:input_type -> llmos.v1.ReadContentRequest
-	108, // 100: llmos.v1.ClusterService.FetchContent:input_type -> llmos.v1.FetchContentRequest
-	109, // 101: llmos.v1.ClusterService.ChangeArtifact:input_type -> llmos.v1.ChangeArtifactRequest
-	110, // 102: llmos.v1.ClusterService.RemoveArtifact:input_type -> llmos.v1.RemoveArtifactRequest
-	40,  // 103: llmos.v1.ClusterService.GetForecast:input_type -> llmos.v1.GetForecastRequest
-	111, // 104: llmos.v1.ClusterService.DivideGPU:input_type -> llmos.v1.DivideGPURequest
-	112, // 105: llmos.v1.ClusterService.RepairNode:input_type -> llmos.v1.RepairNodeRequest
-	113, // 106: llmos.v1.ClusterService.TestNode:input_type -> llmos.v1.TestNodeRequest
-	114, // 107: llmos.v1.ClusterService.ScaleService:input_type -> llmos.v1.ScaleServiceRequest
-	115, // 108: llmos.v1.ClusterService.CreateAccessKey:input_type -> llmos.v1.CreateAccessKeyRequest
-	116, // 109: llmos.v1.ClusterService.ListAccessKeys:input_type -> llmos.v1.ListAccessKeysRequest
-	117, // 110: llmos.v1.ClusterService.RemoveAccessKey:input_type -> llmos.v1.RemoveAccessKeyRequest
-	67,  // 111: llmos.v1.ClusterService.FinishUpgrade:input_type -> llmos.v1.FinishUpgradeRequest
-	70,  // 112: llmos.v1.ClusterService.HoldUpgrade:input_type -> llmos.v1.HoldUpgradeRequest
-	68,  // 113: llmos.v1.ClusterService.RemoveServer:input_type -> llmos.v1.RemoveServerRequest
-	118, // 114: llmos.v1.ClusterService.WatchRoutes:input_type -> llmos.v1.WatchRoutesRequest
-	119, // 115: llmos.v1.ClusterService.ReportTraffic:input_type -> llmos.v1.ReportTrafficRequest
-	2,   // 116: llmos.v1.ClusterService.SubmitJob:output_type -> llmos.v1.SubmitJobResponse
-	4,   // 117: llmos.v1.ClusterService.SubmitJobs:output_type -> llmos.v1.SubmitJobsResponse
-	7,   // 118: llmos.v1.ClusterService.GetJob:output_type -> llmos.v1.JobView
-	11,  // 119: llmos.v1.ClusterService.ListJobs:output_type -> llmos.v1.ListJobsResponse
-	13,  // 120: llmos.v1.ClusterService.StopJob:output_type -> llmos.v1.StopJobResponse
-	120, // 121: llmos.v1.ClusterService.SignalJob:output_type -> llmos.v1.SignalJobResponse
-	47,  // 122: llmos.v1.ClusterService.UpdateJobs:output_type -> llmos.v1.UpdateJobsResponse
-	15,  // 123: llmos.v1.ClusterService.ExplainJob:output_type -> llmos.v1.Explanation
-	7,   // 124: llmos.v1.ClusterService.WatchJob:output_type -> llmos.v1.JobView
-	45,  // 125: llmos.v1.ClusterService.WatchChanges:output_type -> llmos.v1.Changes
-	121, // 126: llmos.v1.ClusterService.ReadLogs:output_type -> llmos.v1.LogChunk
-	49,  // 127: llmos.v1.ClusterService.GetSeries:output_type -> llmos.v1.GetSeriesResponse
-	52,  // 128: llmos.v1.ClusterService.GetReport:output_type -> llmos.v1.JobReport
-	122, // 129: llmos.v1.ClusterService.Exec:output_type -> llmos.v1.ExecOutput
-	123, // 130: llmos.v1.ClusterService.Forward:output_type -> llmos.v1.ForwardOutput
-	58,  // 131: llmos.v1.ClusterService.ListNodes:output_type -> llmos.v1.ListNodesResponse
-	60,  // 132: llmos.v1.ClusterService.RemoveNode:output_type -> llmos.v1.RemoveNodeResponse
-	65,  // 133: llmos.v1.ClusterService.GetStatus:output_type -> llmos.v1.ClusterStatus
-	72,  // 134: llmos.v1.ClusterService.CreateJoinToken:output_type -> llmos.v1.CreateJoinTokenResponse
-	17,  // 135: llmos.v1.ClusterService.PlanJob:output_type -> llmos.v1.PlanJobResponse
-	20,  // 136: llmos.v1.ClusterService.ListQueues:output_type -> llmos.v1.ListQueuesResponse
-	23,  // 137: llmos.v1.ClusterService.SetQueues:output_type -> llmos.v1.SetQueuesResponse
-	25,  // 138: llmos.v1.ClusterService.ListUsage:output_type -> llmos.v1.ListUsageResponse
-	27,  // 139: llmos.v1.ClusterService.CreateReservation:output_type -> llmos.v1.CreateReservationResponse
-	29,  // 140: llmos.v1.ClusterService.RemoveReservation:output_type -> llmos.v1.RemoveReservationResponse
-	31,  // 141: llmos.v1.ClusterService.ListReservations:output_type -> llmos.v1.ListReservationsResponse
-	88,  // 142: llmos.v1.ClusterService.GetSchedulerConfig:output_type -> llmos.v1.SchedulerConfig
-	34,  // 143: llmos.v1.ClusterService.SetSchedulerConfig:output_type -> llmos.v1.SetSchedulerConfigResponse
-	36,  // 144: llmos.v1.ClusterService.DrainNode:output_type -> llmos.v1.DrainNodeResponse
-	124, // 145: llmos.v1.ClusterService.ListTransfers:output_type -> llmos.v1.ListTransfersResponse
-	38,  // 146: llmos.v1.ClusterService.ListCheckpoints:output_type -> llmos.v1.ListCheckpointsResponse
-	125, // 147: llmos.v1.ClusterService.ListArtifacts:output_type -> llmos.v1.ListArtifactsResponse
-	126, // 148: llmos.v1.ClusterService.PreparePush:output_type -> llmos.v1.PreparePushResponse
-	127, // 149: llmos.v1.ClusterService.PublishArtifact:output_type -> llmos.v1.PublishArtifactResponse
-	128, // 150: llmos.v1.ClusterService.InspectWorkdir:output_type -> llmos.v1.InspectWorkdirResponse
-	129, // 151: llmos.v1.ClusterService.CollectFiles:output_type -> llmos.v1.CollectFilesResponse
-	130, // 152: llmos.v1.ClusterService.SendContent:output_type -> llmos.v1.SendContentOutput
-	131, // 153: llmos.v1.ClusterService.ReadContent:output_type -> llmos.v1.ContentPart
-	132, // 154: llmos.v1.ClusterService.FetchContent:output_type -> llmos.v1.FetchProgress
-	133, // 155: llmos.v1.ClusterService.ChangeArtifact:output_type -> llmos.v1.ChangeArtifactResponse
-	134, // 156: llmos.v1.ClusterService.RemoveArtifact:output_type -> llmos.v1.RemoveArtifactResponse
-	41,  // 157: llmos.v1.ClusterService.GetForecast:output_type -> llmos.v1.Forecast
-	135, // 158: llmos.v1.ClusterService.DivideGPU:output_type -> llmos.v1.DivideGPUResponse
-	136, // 159: llmos.v1.ClusterService.RepairNode:output_type -> llmos.v1.RepairNodeResponse
-	137, // 160: llmos.v1.ClusterService.TestNode:output_type -> llmos.v1.TestNodeResponse
-	138, // 161: llmos.v1.ClusterService.ScaleService:output_type -> llmos.v1.ScaleServiceResponse
-	139, // 162: llmos.v1.ClusterService.CreateAccessKey:output_type -> llmos.v1.CreateAccessKeyResponse
-	140, // 163: llmos.v1.ClusterService.ListAccessKeys:output_type -> llmos.v1.ListAccessKeysResponse
-	141, // 164: llmos.v1.ClusterService.RemoveAccessKey:output_type -> llmos.v1.RemoveAccessKeyResponse
-	66,  // 165: llmos.v1.ClusterService.FinishUpgrade:output_type -> llmos.v1.Upgrade
-	66,  // 166: llmos.v1.ClusterService.HoldUpgrade:output_type -> llmos.v1.Upgrade
-	69,  // 167: llmos.v1.ClusterService.RemoveServer:output_type -> llmos.v1.RemoveServerResponse
-	142, // 168: llmos.v1.ClusterService.WatchRoutes:output_type -> llmos.v1.ServiceRoutes
-	143, // 169: llmos.v1.ClusterService.ReportTraffic:output_type -> llmos.v1.ReportTrafficResponse
-	116, // [116:170] is the sub-list for method output_type
-	62,  // [62:116] is the sub-list for method input_type
-	62,  // [62:62] is the sub-list for extension type_name
-	62,  // [62:62] is the sub-list for extension extendee
-	0,   // [0:62] is the sub-list for field type_name
+	15,  // 23: llmos.v1.PlanJobResponse.blocked_after_stop:type_name -> llmos.v1.Explanation
+	21,  // 24: llmos.v1.ListQueuesResponse.queues:type_name -> llmos.v1.QueueView
+	84,  // 25: llmos.v1.QueueView.queue:type_name -> llmos.v1.Queue
+	85,  // 26: llmos.v1.QueueView.used:type_name -> llmos.v1.QuotaLimit
+	84,  // 27: llmos.v1.SetQueuesRequest.queues:type_name -> llmos.v1.Queue
+	86,  // 28: llmos.v1.ListUsageResponse.days:type_name -> llmos.v1.UsageDay
+	87,  // 29: llmos.v1.CreateReservationRequest.reservation:type_name -> llmos.v1.Reservation
+	87,  // 30: llmos.v1.ListReservationsResponse.reservations:type_name -> llmos.v1.Reservation
+	88,  // 31: llmos.v1.SetSchedulerConfigRequest.config:type_name -> llmos.v1.SchedulerConfig
+	61,  // 32: llmos.v1.DrainNodeResponse.to_copy:type_name -> llmos.v1.ContentSummary
+	39,  // 33: llmos.v1.ListCheckpointsResponse.checkpoints:type_name -> llmos.v1.CheckpointView
+	80,  // 34: llmos.v1.ListCheckpointsResponse.refused:type_name -> llmos.v1.Event
+	0,   // 35: llmos.v1.CheckpointView.state:type_name -> llmos.v1.CheckpointState
+	89,  // 36: llmos.v1.CheckpointView.ranks:type_name -> llmos.v1.Checkpoint
+	42,  // 37: llmos.v1.Forecast.series:type_name -> llmos.v1.ForecastSeries
+	43,  // 38: llmos.v1.ForecastSeries.samples:type_name -> llmos.v1.ForecastPoint
+	43,  // 39: llmos.v1.ForecastSeries.band:type_name -> llmos.v1.ForecastPoint
+	90,  // 40: llmos.v1.UpdateJobsRequest.change:type_name -> llmos.v1.JobChange
+	7,   // 41: llmos.v1.UpdateJobsResponse.jobs:type_name -> llmos.v1.JobView
+	50,  // 42: llmos.v1.GetSeriesResponse.series:type_name -> llmos.v1.Series
+	53,  // 43: llmos.v1.JobReport.parts:type_name -> llmos.v1.TimePart
+	54,  // 44: llmos.v1.JobReport.losses:type_name -> llmos.v1.TimeLoss
+	53,  // 45: llmos.v1.TimeLoss.parts:type_name -> llmos.v1.TimePart
+	91,  // 46: llmos.v1.NodeView.node:type_name -> llmos.v1.Node
+	92,  // 47: llmos.v1.NodeView.account:type_name -> llmos.v1.NodeAccount
+	93,  // 48: llmos.v1.NodeView.sample:type_name -> llmos.v1.NodeSample
+	78,  // 49: llmos.v1.NodeView.allocations:type_name -> llmos.v1.Allocation
+	80,  // 50: llmos.v1.NodeView.events:type_name -> llmos.v1.Event
+	61,  // 51: llmos.v1.NodeView.to_copy:type_name -> llmos.v1.ContentSummary
+	57,  // 52: llmos.v1.ListNodesResponse.nodes:type_name -> llmos.v1.NodeView
+	61,  // 53: llmos.v1.RemoveNodeResponse.last_copies:type_name -> llmos.v1.ContentSummary
+	61,  // 54: llmos.v1.ContentHealth.lost:type_name -> llmos.v1.ContentSummary
+	61,  // 55: llmos.v1.ContentHealth.unavailable:type_name -> llmos.v1.ContentSummary
+	61,  // 56: llmos.v1.ContentHealth.under_replicated:type_name -> llmos.v1.ContentSummary
+	64,  // 57: llmos.v1.ClusterStatus.servers:type_name -> llmos.v1.ServerStatus
+	66,  // 58: llmos.v1.ClusterStatus.upgrade:type_name -> llmos.v1.Upgrade
+	80,  // 59: llmos.v1.ClusterStatus.events:type_name -> llmos.v1.Event
+	62,  // 60: llmos.v1.ClusterStatus.content:type_name -> llmos.v1.ContentHealth
+	94,  // 61: llmos.v1.CreateJoinTokenRequest.role:type_name -> llmos.v1.MemberRole
+	95,  // 62: llmos.v1.CreateJoinTokenRequest.access_role:type_name -> llmos.v1.AccessRole
+	1,   // 63: llmos.v1.ClusterService.SubmitJob:input_type -> llmos.v1.SubmitJobRequest
+	3,   // 64: llmos.v1.ClusterService.SubmitJobs:input_type -> llmos.v1.SubmitJobsRequest
+	6,   // 65: llmos.v1.ClusterService.GetJob:input_type -> llmos.v1.GetJobRequest
+	10,  // 66: llmos.v1.ClusterService.ListJobs:input_type -> llmos.v1.ListJobsRequest
+	12,  // 67: llmos.v1.ClusterService.StopJob:input_type -> llmos.v1.StopJobRequest
+	96,  // 68: llmos.v1.ClusterService.SignalJob:input_type -> llmos.v1.SignalJobRequest
+	46,  // 69: llmos.v1.ClusterService.UpdateJobs:input_type -> llmos.v1.UpdateJobsRequest
+	14,  // 70: llmos.v1.ClusterService.ExplainJob:input_type -> llmos.v1.ExplainJobRequest
+	55,  // 71: llmos.v1.ClusterService.WatchJob:input_type -> llmos.v1.WatchJobRequest
+	44,  // 72: llmos.v1.ClusterService.WatchChanges:input_type -> llmos.v1.WatchChangesRequest
+	97,  // 73: llmos.v1.ClusterService.ReadLogs:input_type -> llmos.v1.ReadLogsRequest
+	48,  // 74: llmos.v1.ClusterService.GetSeries:input_type -> llmos.v1.GetSeriesRequest
+	51,  // 75: llmos.v1.ClusterService.GetReport:input_type -> llmos.v1.GetReportRequest
+	98,  // 76: llmos.v1.ClusterService.Exec:input_type -> llmos.v1.ExecInput
+	99,  // 77: llmos.v1.ClusterService.Forward:input_type -> llmos.v1.ForwardInput
+	56,  // 78: llmos.v1.ClusterService.ListNodes:input_type -> llmos.v1.ListNodesRequest
+	59,  // 79: llmos.v1.ClusterService.RemoveNode:input_type -> llmos.v1.RemoveNodeRequest
+	63,  // 80: llmos.v1.ClusterService.GetStatus:input_type -> llmos.v1.GetStatusRequest
+	71,  // 81: llmos.v1.ClusterService.CreateJoinToken:input_type -> llmos.v1.CreateJoinTokenRequest
+	16,  // 82: llmos.v1.ClusterService.PlanJob:input_type -> llmos.v1.PlanJobRequest
+	19,  // 83: llmos.v1.ClusterService.ListQueues:input_type -> llmos.v1.ListQueuesRequest
+	22,  // 84: llmos.v1.ClusterService.SetQueues:input_type -> llmos.v1.SetQueuesRequest
+	24,  // 85: llmos.v1.ClusterService.ListUsage:input_type -> llmos.v1.ListUsageRequest
+	26,  // 86: llmos.v1.ClusterService.CreateReservation:input_type -> llmos.v1.CreateReservationRequest
+	28,  // 87: llmos.v1.ClusterService.RemoveReservation:input_type -> llmos.v1.RemoveReservationRequest
+	30,  // 88: llmos.v1.ClusterService.ListReservations:input_type -> llmos.v1.ListReservationsRequest
+	32,  // 89: llmos.v1.ClusterService.GetSchedulerConfig:input_type -> llmos.v1.GetSchedulerConfigRequest
+	33,  // 90: llmos.v1.ClusterService.SetSchedulerConfig:input_type -> llmos.v1.SetSchedulerConfigRequest
+	35,  // 91: llmos.v1.ClusterService.DrainNode:input_type -> llmos.v1.DrainNodeRequest
+	100, // 92: llmos.v1.ClusterService.ListTransfers:input_type -> llmos.v1.ListTransfersRequest
+	37,  // 93: llmos.v1.ClusterService.ListCheckpoints:input_type -> llmos.v1.ListCheckpointsRequest
+	101, // 94: llmos.v1.ClusterService.ListArtifacts:input_type -> llmos.v1.ListArtifactsRequest
+	102, // 95: llmos.v1.ClusterService.PreparePush:input_type -> llmos.v1.PreparePushRequest
+	103, // 96: llmos.v1.ClusterService.PublishArtifact:input_type -> llmos.v1.PublishArtifactRequest
+	104, // 97: llmos.v1.ClusterService.InspectWorkdir:input_type -> llmos.v1.InspectWorkdirRequest
+	105, // 98: llmos.v1.ClusterService.CollectFiles:input_type -> llmos.v1.CollectFilesRequest
+	106, // 99: llmos.v1.ClusterService.SendContent:input_type -> llmos.v1.SendContentInput
+	107, // 100: llmos.v1.ClusterService.ReadContent:input_type -> llmos.v1.ReadContentRequest
+	108, // 101: llmos.v1.ClusterService.FetchContent:input_type -> llmos.v1.FetchContentRequest
+	109, // 102: llmos.v1.ClusterService.ChangeArtifact:input_type -> llmos.v1.ChangeArtifactRequest
+	110, // 103: llmos.v1.ClusterService.RemoveArtifact:input_type -> llmos.v1.RemoveArtifactRequest
+	40,  // 104: llmos.v1.ClusterService.GetForecast:input_type -> llmos.v1.GetForecastRequest
+	111, // 105: llmos.v1.ClusterService.DivideGPU:input_type -> llmos.v1.DivideGPURequest
+	112, // 106: llmos.v1.ClusterService.RepairNode:input_type -> llmos.v1.RepairNodeRequest
+	113, // 107: llmos.v1.ClusterService.TestNode:input_type -> llmos.v1.TestNodeRequest
+	114, // 108: llmos.v1.ClusterService.ScaleService:input_type -> llmos.v1.ScaleServiceRequest
+	115, // 109: llmos.v1.ClusterService.CreateAccessKey:input_type -> llmos.v1.CreateAccessKeyRequest
+	116, // 110: llmos.v1.ClusterService.ListAccessKeys:input_type -> llmos.v1.ListAccessKeysRequest
+	117, // 111: llmos.v1.ClusterService.RemoveAccessKey:input_type -> llmos.v1.RemoveAccessKeyRequest
+	67,  // 112: llmos.v1.ClusterService.FinishUpgrade:input_type -> llmos.v1.FinishUpgradeRequest
+	70,  // 113: llmos.v1.ClusterService.HoldUpgrade:input_type -> llmos.v1.HoldUpgradeRequest
+	68,  // 114: llmos.v1.ClusterService.RemoveServer:input_type -> llmos.v1.RemoveServerRequest
+	118, // 115: llmos.v1.ClusterService.WatchRoutes:input_type -> llmos.v1.WatchRoutesRequest
+	119, // 116: llmos.v1.ClusterService.ReportTraffic:input_type -> llmos.v1.ReportTrafficRequest
+	2,   // 117: llmos.v1.ClusterService.SubmitJob:output_type -> llmos.v1.SubmitJobResponse
+	4,   // 118: llmos.v1.ClusterService.SubmitJobs:output_type -> llmos.v1.SubmitJobsResponse
+	7,   // 119: llmos.v1.ClusterService.GetJob:output_type -> llmos.v1.JobView
+	11,  // 120: llmos.v1.ClusterService.ListJobs:output_type -> llmos.v1.ListJobsResponse
+	13,  // 121: llmos.v1.ClusterService.StopJob:output_type -> llmos.v1.StopJobResponse
+	120, // 122: llmos.v1.ClusterService.SignalJob:output_type -> llmos.v1.SignalJobResponse
+	47,  // 123: llmos.v1.ClusterService.UpdateJobs:output_type -> llmos.v1.UpdateJobsResponse
+	15,  // 124: llmos.v1.ClusterService.ExplainJob:output_type -> llmos.v1.Explanation
+	7,   // 125: llmos.v1.ClusterService.WatchJob:output_type -> llmos.v1.JobView
+	45,  // 126: llmos.v1.ClusterService.WatchChanges:output_type -> llmos.v1.Changes
+	121, // 127: llmos.v1.ClusterService.ReadLogs:output_type -> llmos.v1.LogChunk
+	49,  // 128: llmos.v1.ClusterService.GetSeries:output_type -> llmos.v1.GetSeriesResponse
+	52,  // 129: llmos.v1.ClusterService.GetReport:output_type -> llmos.v1.JobReport
+	122, // 130: llmos.v1.ClusterService.Exec:output_type -> llmos.v1.ExecOutput
+	123, // 131: llmos.v1.ClusterService.Forward:output_type -> llmos.v1.ForwardOutput
+	58,  // 132: llmos.v1.ClusterService.ListNodes:output_type -> llmos.v1.ListNodesResponse
+	60,  // 133: llmos.v1.ClusterService.RemoveNode:output_type -> llmos.v1.RemoveNodeResponse
+	65,  // 134: llmos.v1.ClusterService.GetStatus:output_type -> llmos.v1.ClusterStatus
+	72,  // 135: llmos.v1.ClusterService.CreateJoinToken:output_type -> llmos.v1.CreateJoinTokenResponse
+	17,  // 136: llmos.v1.ClusterService.PlanJob:output_type -> llmos.v1.PlanJobResponse
+	20,  // 137: llmos.v1.ClusterService.ListQueues:output_type -> llmos.v1.ListQueuesResponse
+	23,  // 138: llmos.v1.ClusterService.SetQueues:output_type -> llmos.v1.SetQueuesResponse
+	25,  // 139: llmos.v1.ClusterService.ListUsage:output_type -> llmos.v1.ListUsageResponse
+	27,  // 140: llmos.v1.ClusterService.CreateReservation:output_type -> llmos.v1.CreateReservationResponse
+	29,  // 141: llmos.v1.ClusterService.RemoveReservation:output_type -> llmos.v1.RemoveReservationResponse
+	31,  // 142: llmos.v1.ClusterService.ListReservations:output_type -> llmos.v1.ListReservationsResponse
+	88,  // 143: llmos.v1.ClusterService.GetSchedulerConfig:output_type -> llmos.v1.SchedulerConfig
+	34,  // 144: llmos.v1.ClusterService.SetSchedulerConfig:output_type -> llmos.v1.SetSchedulerConfigResponse
+	36,  // 145: llmos.v1.ClusterService.DrainNode:output_type -> llmos.v1.DrainNodeResponse
+	124, // 146: llmos.v1.ClusterService.ListTransfers:output_type -> llmos.v1.ListTransfersResponse
+	38,  // 147: llmos.v1.ClusterService.ListCheckpoints:output_type -> llmos.v1.ListCheckpointsResponse
+	125, // 148: llmos.v1.ClusterService.ListArtifacts:output_type -> llmos.v1.ListArtifactsResponse
+	126, // 149: llmos.v1.ClusterService.PreparePush:output_type -> llmos.v1.PreparePushResponse
+	127, // 150: llmos.v1.ClusterService.PublishArtifact:output_type -> llmos.v1.PublishArtifactResponse
+	128, // 151: llmos.v1.ClusterService.InspectWorkdir:output_type -> llmos.v1.InspectWorkdirResponse
+	129, // 152: llmos.v1.ClusterService.CollectFiles:output_type -> llmos.v1.CollectFilesResponse
+	130, // 153: llmos.v1.ClusterService.SendContent:output_type -> llmos.v1.SendContentOutput
+	131, // 154: llmos.v1.ClusterService.ReadContent:output_type -> llmos.v1.ContentPart
+	132, // 155: llmos.v1.ClusterService.FetchContent:output_type -> llmos.v1.FetchProgress
+	133, // 156: llmos.v1.ClusterService.ChangeArtifact:output_type -> llmos.v1.ChangeArtifactResponse
+	134, // 157: llmos.v1.ClusterService.RemoveArtifact:output_type -> llmos.v1.RemoveArtifactResponse
+	41,  // 158: llmos.v1.ClusterService.GetForecast:output_type -> llmos.v1.Forecast
+	135, // 159: llmos.v1.ClusterService.DivideGPU:output_type -> llmos.v1.DivideGPUResponse
+	136, // 160: llmos.v1.ClusterService.RepairNode:output_type -> llmos.v1.RepairNodeResponse
+	137, // 161: llmos.v1.ClusterService.TestNode:output_type -> llmos.v1.TestNodeResponse
+	138, // 162: llmos.v1.ClusterService.ScaleService:output_type -> llmos.v1.ScaleServiceResponse
+	139, // 163: llmos.v1.ClusterService.CreateAccessKey:output_type -> llmos.v1.CreateAccessKeyResponse
+	140, // 164: llmos.v1.ClusterService.ListAccessKeys:output_type -> llmos.v1.ListAccessKeysResponse
+	141, // 165: llmos.v1.ClusterService.RemoveAccessKey:output_type -> llmos.v1.RemoveAccessKeyResponse
+	66,  // 166: llmos.v1.ClusterService.FinishUpgrade:output_type -> llmos.v1.Upgrade
+	66,  // 167: llmos.v1.ClusterService.HoldUpgrade:output_type -> llmos.v1.Upgrade
+	69,  // 168: llmos.v1.ClusterService.RemoveServer:output_type -> llmos.v1.RemoveServerResponse
+	142, // 169: llmos.v1.ClusterService.WatchRoutes:output_type -> llmos.v1.ServiceRoutes
+	143, // 170: llmos.v1.ClusterService.ReportTraffic:output_type -> llmos.v1.ReportTrafficResponse
+	117, // [117:171] is the sub-list for method output_type
+	63,  // [63:117] is the sub-list for method input_type
+	63,  // [63:63] is the sub-list for extension type_name
+	63,  // [63:63] is the sub-list for extension extendee
+	0,   // [0:63] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_api_proto_init() }

@@ -440,9 +440,12 @@ type ScaleSpec struct {
 	SleepAfterMs int64 `protobuf:"varint,8,opt,name=sleep_after_ms,json=sleepAfterMs,proto3" json:"sleep_after_ms,omitempty"`
 	// Horizon of the load forecast, which should equal a replica's startup time. 0 means the measured
 	// startup time.
-	AheadMs       int64 `protobuf:"varint,9,opt,name=ahead_ms,json=aheadMs,proto3" json:"ahead_ms,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	AheadMs int64 `protobuf:"varint,9,opt,name=ahead_ms,json=aheadMs,proto3" json:"ahead_ms,omitempty"`
+	// How long a replica must have been ready before it can be stopped, while idle, to free capacity
+	// for another service. 0 means 60,000.
+	MinResidenceMs int64 `protobuf:"varint,40,opt,name=min_residence_ms,json=minResidenceMs,proto3" json:"min_residence_ms,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *ScaleSpec) Reset() {
@@ -534,6 +537,13 @@ func (x *ScaleSpec) GetSleepAfterMs() int64 {
 func (x *ScaleSpec) GetAheadMs() int64 {
 	if x != nil {
 		return x.AheadMs
+	}
+	return 0
+}
+
+func (x *ScaleSpec) GetMinResidenceMs() int64 {
+	if x != nil {
+		return x.MinResidenceMs
 	}
 	return 0
 }
@@ -2381,7 +2391,9 @@ type ReplicaTraffic struct {
 	EngineWaiting int32 `protobuf:"varint,9,opt,name=engine_waiting,json=engineWaiting,proto3" json:"engine_waiting,omitempty"`
 	// If true, the replica accepts requests but responds to none, so the gateway sends the requests
 	// to other replicas.
-	Mute          bool `protobuf:"varint,10,opt,name=mute,proto3" json:"mute,omitempty"`
+	Mute bool `protobuf:"varint,10,opt,name=mute,proto3" json:"mute,omitempty"`
+	// If true, the replica did not export the metric that ScaleSpec.metric names, so metric is 0.
+	MetricMissing bool `protobuf:"varint,40,opt,name=metric_missing,json=metricMissing,proto3" json:"metric_missing,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2482,6 +2494,13 @@ func (x *ReplicaTraffic) GetEngineWaiting() int32 {
 func (x *ReplicaTraffic) GetMute() bool {
 	if x != nil {
 		return x.Mute
+	}
+	return false
+}
+
+func (x *ReplicaTraffic) GetMetricMissing() bool {
+	if x != nil {
+		return x.MetricMissing
 	}
 	return false
 }
@@ -2744,7 +2763,7 @@ const file_llmos_v1_service_proto_rawDesc = "" +
 	"errors_max\x18\x04 \x01(\x01R\terrorsMax\x12\x1f\n" +
 	"\vprogress_ms\x18\x05 \x01(\x03R\n" +
 	"progressMs\x12\x12\n" +
-	"\x04keep\x18\x06 \x01(\bR\x04keep\"\xac\x02\n" +
+	"\x04keep\x18\x06 \x01(\bR\x04keep\"\xdc\x02\n" +
 	"\tScaleSpec\x12 \n" +
 	"\voutstanding\x18\x01 \x01(\x01R\voutstanding\x12\x19\n" +
 	"\bqueue_ms\x18\x02 \x01(\x03R\aqueueMs\x12 \n" +
@@ -2755,7 +2774,8 @@ const file_llmos_v1_service_proto_rawDesc = "" +
 	"\vup_every_ms\x18\x06 \x01(\x03R\tupEveryMs\x12\"\n" +
 	"\rdown_after_ms\x18\a \x01(\x03R\vdownAfterMs\x12$\n" +
 	"\x0esleep_after_ms\x18\b \x01(\x03R\fsleepAfterMs\x12\x19\n" +
-	"\bahead_ms\x18\t \x01(\x03R\aaheadMs\"\xdc\x01\n" +
+	"\bahead_ms\x18\t \x01(\x03R\aaheadMs\x12.\n" +
+	"\x10min_residence_ms\x18( \x01(\x03B\x04\xc0\xf3\x18\aR\x0eminResidenceMs\"\xdc\x01\n" +
 	"\vTrafficSpec\x12 \n" +
 	"\vconcurrency\x18\x01 \x01(\x05R\vconcurrency\x12\x1b\n" +
 	"\tqueue_max\x18\x02 \x01(\x05R\bqueueMax\x12\x19\n" +
@@ -2902,7 +2922,7 @@ const file_llmos_v1_service_proto_rawDesc = "" +
 	"\x0flongest_wait_ms\x18\x03 \x01(\x03R\rlongestWaitMs\x124\n" +
 	"\breplicas\x18\x04 \x03(\v2\x18.llmos.v1.ReplicaTrafficR\breplicas\x12\x18\n" +
 	"\aarrived\x18\x05 \x01(\x03R\aarrived\x12\x18\n" +
-	"\arefused\x18\x06 \x01(\x03R\arefused\"\xc0\x02\n" +
+	"\arefused\x18\x06 \x01(\x03R\arefused\"\xe7\x02\n" +
 	"\x0eReplicaTraffic\x12\x15\n" +
 	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12 \n" +
 	"\voutstanding\x18\x02 \x01(\x05R\voutstanding\x12\x14\n" +
@@ -2914,7 +2934,8 @@ const file_llmos_v1_service_proto_rawDesc = "" +
 	"\rfirst_byte_ms\x18\b \x01(\x03R\vfirstByteMs\x12%\n" +
 	"\x0eengine_waiting\x18\t \x01(\x05R\rengineWaiting\x12\x12\n" +
 	"\x04mute\x18\n" +
-	" \x01(\bR\x04mute\"\xee\x01\n" +
+	" \x01(\bR\x04mute\x12%\n" +
+	"\x0emetric_missing\x18( \x01(\bR\rmetricMissing\"\xee\x01\n" +
 	"\x15ReportTrafficResponse\x12\x1a\n" +
 	"\bgateways\x18\x01 \x01(\x05R\bgateways\x12@\n" +
 	"\x05spent\x18\x02 \x03(\v2*.llmos.v1.ReportTrafficResponse.SpentEntryR\x05spent\x12(\n" +
