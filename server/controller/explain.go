@@ -61,6 +61,9 @@ func (c *Controller) Explain(jobID string) *pb.Explanation {
 			if id != jobID || x.ExpectedStartMs <= c.wallClockMS() {
 				x.ExpectedStartMs = 0 // the estimate is for another job or has already passed
 			}
+			if state.IsReplica(j) {
+				c.explainReplacingReplica(j, x)
+			}
 			return x
 		}
 	}

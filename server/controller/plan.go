@@ -85,6 +85,7 @@ func (c *Controller) runSchedulingPass() {
 	}
 	s := c.schedulerSnapshot(pending)
 	s.Sizes = c.desiredElasticSizes(s.Nodes, pending)
+	s.Turnover = c.replicaTurnover()
 	plan := p.cache.Schedule(s, c.schedulerPolicy())
 	p.passRan = true
 	p.lastPlan = plan
@@ -92,7 +93,7 @@ func (c *Controller) runSchedulingPass() {
 	p.gangsPlaced += len(plan.Placements)
 	p.passNeeded = plan.Truncated || (plan.PreemptionLimited && plan.HasChanges())
 	if apply := c.buildApplyPlan(plan); apply != nil {
-		c.propose(&p.proposal, []*pb.Command{{Op: &pb.Command_ApplyPlan{ApplyPlan: apply}}})
+		c.propose(&p.proposal, c.appendYieldCommands([]*pb.Command{{Op: &pb.Command_ApplyPlan{ApplyPlan: apply}}}, plan))
 	}
 }
 

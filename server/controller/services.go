@@ -264,6 +264,7 @@ func (c *Controller) explainService(job *pb.Job) *pb.Explanation {
 		return nil
 	}
 	x := k.Explain(c.serviceSnapshot(job), c.Explain)
+	c.explainYieldingService(job, x)
 	if k.rejectReason != "" {
 		x.Details = append(x.Details, "the last change to the replicas was rejected and will be retried: "+k.rejectReason)
 	}

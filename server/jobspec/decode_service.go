@@ -175,6 +175,7 @@ func (d *decoder) decodeAutoscaling(n *yamlNode, field string, v *pb.ServiceSpec
 		{"up_every", d.quantityReader(&s.UpEveryMs, ParseDuration)},
 		{"down_after", d.quantityReader(&s.DownAfterMs, ParseDuration)},
 		{"sleep_after", d.quantityReader(&s.SleepAfterMs, ParseDuration)},
+		{"min_residence", d.quantityReader(&s.MinResidenceMs, ParseDuration)},
 		{"ahead", d.quantityReader(&s.AheadMs, ParseDuration)},
 	})
 }

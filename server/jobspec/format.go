@@ -331,6 +331,7 @@ func serviceMapping(v *pb.ServiceSpec) (m yamlMapping) {
 	scale.duration("up_every", v.Scale.GetUpEveryMs())
 	scale.duration("down_after", v.Scale.GetDownAfterMs())
 	scale.duration("sleep_after", v.Scale.GetSleepAfterMs())
+	scale.duration("min_residence", v.Scale.GetMinResidenceMs())
 	scale.duration("ahead", v.Scale.GetAheadMs())
 	m.mapping("scale", scale)
 

@@ -200,6 +200,7 @@ func (vl *validator) checkAutoscaling(v *pb.ServiceSpec) {
 	vl.checkOptionalDuration("service.scale.up_every", s.UpEveryMs)
 	vl.checkOptionalDuration("service.scale.down_after", s.DownAfterMs)
 	vl.checkOptionalDuration("service.scale.sleep_after", s.SleepAfterMs)
+	vl.checkOptionalDuration("service.scale.min_residence", s.MinResidenceMs)
 	vl.checkOptionalDuration("service.scale.ahead", s.AheadMs)
 	switch {
 	case s.Metric != "" && !metricPattern().MatchString(s.Metric):

@@ -429,25 +429,38 @@ func (s *preemptionSearch) releasedBy(v *preemptionVictim) fairshare.Demand {
 // It returns the number of victims (at least 1), or 0 if the job cannot be placed.
 func (s *preemptionSearch) commitPreemption(chosen []int) int {
 	s.minimizeShrinking(chosen)
-	used := s.unchargeVictims(chosen)
-	for _, v := range used {
-		s.trial.adjustFreeAll(s.victims[v].frees, 1)
-	}
-	need, ok := s.placeInTrial()
-	s.rechargeVictims(used)
+	need, used, ok := s.placeAfterStopping(chosen)
 	if !ok {
 		return 0
 	}
+	for _, at := range used {
+		s.addEviction(&s.victims[at], &s.jobs[s.jobIndex])
+	}
+	s.claimForJob(need, fmt.Sprintf("%s being preempted for this job", humanize.JobCountWithVerb(max(1, len(used)))))
+	return max(1, len(used))
+}
+
+// placeAfterStopping releases the chosen victims in the trial and places the job there. It returns
+// the resources of each rank and the victims that take effect.
+func (s *preemptionSearch) placeAfterStopping(chosen []int) (need []nodeResources, used []int, ok bool) {
+	used = s.unchargeVictims(chosen)
+	for _, v := range used {
+		s.trial.adjustFreeAll(s.victims[v].frees, 1)
+	}
+	need, ok = s.placeInTrial()
+	s.rechargeVictims(used)
+	return need, used, ok
+}
+
+// claimForJob adds the job's claim on need to the plan, withholds the resources and charges the
+// job's queue.
+func (s *preemptionSearch) claimForJob(need []nodeResources, reason string) {
 	job := &s.jobs[s.jobIndex]
 	claim := &Claim{Kind: ClaimPreempt, UntilMS: s.snapshot.NowMS + s.policy.ClaimMS, Slots: s.toSlots(need)}
 	if job.isElastic() {
 		claim.Counts = maxRoleCounts(s.job)
 	}
-	for _, at := range used {
-		s.addEviction(&s.victims[at], job)
-	}
-	s.plan.Claims = append(s.plan.Claims, ClaimUpdate{JobID: job.ID, Claim: claim,
-		Reason: fmt.Sprintf("%s being preempted for this job", humanize.JobCountWithVerb(max(1, len(used))))})
+	s.plan.Claims = append(s.plan.Claims, ClaimUpdate{JobID: job.ID, Claim: claim, Reason: reason})
 	c := s.activateClaim(job.ID, claim, expectedDurationMS(job))
 	if s.order.tree != nil {
 		s.order.recordPlacement(s.jobIndex, s.demand)
@@ -455,7 +468,6 @@ func (s *preemptionSearch) commitPreemption(chosen []int) int {
 		s.invalidateFailedPreemptions()
 		c.charged, c.leaf, c.user, c.demand = true, s.leaf, job.User, s.demand
 	}
-	return max(1, len(used))
 }
 
 // addEviction adds the eviction of v to the plan. A victim that shrinks also gets a claim on its

@@ -115,6 +115,7 @@ type Plan struct {
 	PreemptionLimited bool          // the victim search reached a limit; a pass after this plan may find victims
 	Evictions         []Eviction    // attempts to stop; applied before Placements
 	Claims            []ClaimUpdate // claims to set or clear; applied after Evictions
+	Replacements      []Replacement // idle replicas to stop, now or later
 
 	policy       Policy
 	nowMS        int64

@@ -187,6 +187,9 @@ func (sp *schedulingPass) handleBlockedJob(i int, claim *activeClaim, reason blo
 	if claim != nil && claim.Kind != ClaimRepair {
 		return blockReason{kind: blockedByVictims, count: sp.countStoppingOnClaim(claim), atMS: claim.UntilMS}
 	}
+	if n := sp.tryReplaceIdle(i); n > 0 {
+		return blockReason{kind: blockedByVictims, count: n}
+	}
 	sp.applyAllReservations()
 	if n := sp.tryPreempt(i, reason); n > 0 {
 		return blockReason{kind: blockedByVictims, count: n}

@@ -20,6 +20,7 @@ type Snapshot struct {
 	Reservations []Reservation    // advance reservations and maintenance windows, in any order
 	Packing      *packing.Prices  // prices from a PriceLearner; if nil, ScoreWeights are used
 	Sizes        []DesiredSize    // target sizes of pending and running elastic jobs, in any order
+	Turnover     *ReplicaTurnover // nil unless requests are waiting for a pending replica
 }
 
 // DesiredSize is the target task count for each role of an elastic job, as computed by package

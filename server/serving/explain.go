@@ -72,6 +72,9 @@ func (p *reconcilePass) explain(x *pb.Explanation, waits func(string) *pb.Explan
 		x.Reason = fmt.Sprintf("rolling out revision %d: %d of %s updated", p.status.GetRevision(), countAvailable(p.current), formatReplicaCount(p.desired))
 	case p.desired == 0:
 		x.Reason, x.Remedy = "scaled to zero, because the service received no requests", "the next request starts a replica"
+		if other, ok := p.yieldedTo(); ok {
+			x.Reason = "scaled to zero, because the service was idle and service " + other + " needed the capacity"
+		}
 	default:
 		x.Reason = summary
 	}

@@ -56,6 +56,7 @@ type ReplicaStats struct {
 	queued         int           // requests waiting inside the engine; -1 if unknown
 	metric         float64
 	reportedAt     time.Duration // when a gateway last reported the replica
+	usedAt         time.Duration // when a gateway last reported a request on the replica; 0 if never
 	unresponsiveAt time.Duration // when a gateway last reported the replica as unresponsive; 0 if never
 }
 
@@ -150,6 +151,16 @@ func (t *TrafficTable) ServiceLoad(serviceID string, now time.Duration) LoadSamp
 	}
 	l.Metric /= float64(max(reported, 1))
 	return l
+}
+
+// HasWaitingRequests reports whether a request for the service is queued at any gateway.
+func (t *TrafficTable) HasWaitingRequests(serviceID string, now time.Duration) bool {
+	return t.queuedAtGateways(serviceID, now) > 0
+}
+
+// timeSinceLastRequest returns how long a replica is known to have had no requests.
+func (t *TrafficTable) timeSinceLastRequest(replicaID string, now time.Duration) time.Duration {
+	return now - max(t.startedAt, t.StatsForReplica(replicaID).usedAt)
 }
 
 // StatsForReplica returns the traffic statistics of a replica.

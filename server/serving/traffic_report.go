@@ -61,6 +61,9 @@ func (t *TrafficTable) applyReport(g *gatewayState, r *pb.ReportTrafficRequest, 
 			g.replicas[reported.JobId] += int(reported.Outstanding)
 			u.Outstanding += int(reported.Outstanding)
 			u.queued, u.metric, u.reportedAt = int(reported.EngineWaiting), reported.Metric, now
+			if reported.Outstanding > 0 || reported.Ended > 0 {
+				u.usedAt = now
+			}
 			if reported.Mute {
 				u.unresponsiveAt = now
 			}

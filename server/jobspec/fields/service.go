@@ -49,6 +49,7 @@ var scale = mapping(
 	Field{"up_every", duration, "`5s`", "30s", "The minimum interval between two scale-ups."},
 	Field{"down_after", duration, "`5m`", "10m", "How long the load must stay low before the service scales down."},
 	Field{"sleep_after", duration, "`15m`", "1h", "How long the service must receive no requests before scaling to zero. Applies only if the range in `replicas` starts at 0."},
+	Field{"min_residence", duration, "`1m`", "10m", "How long a replica must have been ready before llmos can stop the idle replica to free capacity for another service."},
 	Field{"ahead", duration, "the measured startup time of a replica", "2m", "How far ahead the autoscaler forecasts the load, so that new replicas are ready in time."},
 )
 

@@ -1,0 +1,282 @@
+package controller_test
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"llmos/fsm/state"
+	pb "llmos/proto/llmos/v1"
+	"llmos/server/controller"
+)
+
+// modelCluster simulates agents whose tasks start and stop at once, and one gateway.
+type modelCluster struct {
+	*rig
+	nodes   []string
+	seq     uint64
+	waiting map[string]bool // services with a request that waits for a replica
+	busy    map[string]bool // replicas with a request in flight
+}
+
+// newModelCluster returns a cluster with one node for each GPU count. The nodes are named n-0, n-1
+// and so on.
+func newModelCluster(t *testing.T, gpus ...int) *modelCluster {
+	m := &modelCluster{rig: newRig(t), waiting: map[string]bool{}, busy: map[string]bool{}}
+	for i, n := range gpus {
+		m.nodes = append(m.nodes, fmt.Sprintf("n-%d", i))
+		m.do(fmt.Sprintf("hello n-%d/1 gpus=%d", i, n))
+	}
+	m.do("settle")
+	return m
+}
+
+// serve deploys or updates a service and returns its ID. service and job hold fields of the
+// ServiceSpec and the JobSpec in prototext.
+func (m *modelCluster) serve(name string, gpus int, service, job string) string {
+	if !strings.Contains(job, "priority") {
+		job += " priority:50"
+	}
+	m.do(fmt.Sprintf(`log submit_job{user:"ann" update:true spec{name:%q kind:JOB_KIND_SERVICE %s
+		roles{name:"replica" count:1 command:"x" ports:"http" resources{cpu_milli:1000 gpus:%d}} service{%s}}}`, name, job, gpus, service))
+	m.run(2 * time.Second)
+	for j := range m.log.State().Services() {
+		if j.Spec.Name == name {
+			return j.Id
+		}
+	}
+	m.t.Fatalf("service %s does not exist", name)
+	return ""
+}
+
+// start deploys a service with n running replicas and then lowers its minimum to minReplicas.
+func (m *modelCluster) start(name string, gpus, n, minReplicas int, job string) string {
+	id := m.serve(name, gpus, fmt.Sprintf("replicas_min:%d replicas_max:%[1]d scale{down_after_ms:3600000}", n), job)
+	m.do(fmt.Sprintf("log scale_service{job_id:%q replicas_min:%d replicas_max:%d}", id, minReplicas, n))
+	return id
+}
+
+// run advances time in steps of one second.
+func (m *modelCluster) run(d time.Duration) {
+	for end := m.now + d; m.now < end; {
+		m.seq++
+		m.reportTraffic()
+		m.ticks(time.Second, m.nodes...)
+		for _, node := range m.nodes {
+			m.reportTasks(node)
+		}
+		m.do("settle")
+		if err := state.CheckInvariants(m.log.State()); err != nil {
+			m.t.Fatal(err)
+		}
+	}
+}
+
+func (m *modelCluster) reportTasks(node string) {
+	ev := controller.ReportsReceived{NodeID: node, Session: 1, Seq: m.seq}
+	for t := range m.log.State().NodeTasks(node) {
+		if t.Desired == pb.TaskDesired_TASK_DESIRED_STOP {
+			ev.Reports = append(ev.Reports, taskReport(m.t, t.Id+"=SUCCEEDED"))
+		} else if t.State != pb.TaskState_TASK_STATE_RUNNING {
+			ev.Reports = append(ev.Reports, taskReport(m.t, t.Id+"=ANSWERS"))
+		}
+	}
+	if len(ev.Reports) > 0 {
+		m.loop.Step(ev, m.now)
+	}
+}
+
+// reportTraffic answers the waiting requests of the services that have a ready replica, and sends
+// the gateway's report.
+func (m *modelCluster) reportTraffic() {
+	st := m.log.State()
+	report := &pb.ReportTrafficRequest{GatewayId: "g", Seq: m.seq, Index: st.Index()}
+	for j := range st.Services() {
+		s := &pb.ServiceTraffic{JobId: j.Id}
+		for r := range st.Replicas(j.Id) {
+			if m.busy[r.Id] {
+				s.Replicas = append(s.Replicas, &pb.ReplicaTraffic{JobId: r.Id, Outstanding: 1})
+			} else if m.waiting[j.Id] && r.Replica.Ready && r.Replica.RetireMs == 0 {
+				s.Replicas = append(s.Replicas, &pb.ReplicaTraffic{JobId: r.Id, Ended: 1})
+				delete(m.waiting, j.Id)
+			}
+		}
+		if m.waiting[j.Id] {
+			s.Waiting = 1
+		}
+		report.Services = append(report.Services, s)
+	}
+	m.loop.ReportTraffic(report)
+}
+
+// request sends a request to a service and reports whether it was answered within limit.
+func (m *modelCluster) request(service string, limit time.Duration) bool {
+	m.waiting[service] = true
+	for end := m.now + limit; m.waiting[service] && m.now < end; {
+		m.run(time.Second)
+	}
+	return !m.waiting[service]
+}
+
+// ready returns the sorted IDs of the ready replicas, separated by spaces.
+func (m *modelCluster) ready() string {
+	var ids []string
+	for j := range m.log.State().Jobs() {
+		if j.GetReplica().GetReady() && j.Replica.RetireMs == 0 {
+			ids = append(ids, j.Id)
+		}
+	}
+	slices.Sort(ids)
+	return strings.Join(ids, " ")
+}
+
+func (m *modelCluster) wantWhy(service, reason, remedy string) {
+	m.t.Helper()
+	if x := m.loop.Explain(service); x.Reason != reason || x.Remedy != remedy {
+		m.t.Errorf("%s:\ngot  %q, %q\nwant %q, %q", service, x.Reason, x.Remedy, reason, remedy)
+	}
+}
+
+const scalesToZero = "replicas_max:1"
+
+func TestWaitingServiceReplacesIdleReplicas(t *testing.T) {
+	queues := func(m *modelCluster, nominalA, nominalB, borrow int) {
+		m.do(fmt.Sprintf(`log set_queues{queues{name:"a" weight:1 limits{resource:"gpu" nominal:%d000 borrow:-1 lend:-1}}
+			queues{name:"b" weight:1 limits{resource:"gpu" nominal:%d000 borrow:%d lend:-1}}}`, nominalA, nominalB, borrow))
+	}
+	for _, c := range []struct {
+		name  string
+		nodes []int
+		setup func(m *modelCluster)
+		gpus  int    // of the waiting service
+		job   string // JobSpec fields of the waiting service
+		want  string // ready replicas at the end
+	}{
+		{"longest idle replica", []int{2}, func(m *modelCluster) {
+			first := m.start("a", 1, 1, 0, "")
+			m.start("b", 1, 1, 0, "")
+			m.run(10 * time.Second)
+			m.request(first, time.Second)
+		}, 1, "", "a-1_0 new-1_0"},
+		{"several replicas", []int{4}, func(m *modelCluster) {
+			m.start("a", 1, 2, 0, "")
+			m.start("b", 1, 2, 1, "")
+		}, 3, "", "b-1_1 new-1_0"},
+		{"only replicas on a node that fits", []int{1, 2}, func(m *modelCluster) {
+			m.start("a", 1, 1, 0, `placement{where{match{key:"node" values:"n-0"}}}`)
+			m.start("b", 2, 1, 0, "")
+		}, 2, "", "a-1_0 new-1_0"},
+		{"surplus replica on the required node", []int{1, 1}, func(m *modelCluster) { m.start("a", 1, 2, 1, "") },
+			1, `placement{where{match{key:"node" values:"n-1"}}}`, "a-1_0 new-1_0"},
+		{"minimum of the idle service", []int{2}, func(m *modelCluster) { m.start("a", 1, 2, 1, "") }, 2, "", "a-1_0 a-1_1"},
+		{"too few idle GPUs", []int{2}, func(m *modelCluster) {
+			m.start("a", 1, 1, 0, "")
+			m.do("submit train gpus=1")
+		}, 2, "", "a-1_0"},
+		{"request in flight", []int{1}, func(m *modelCluster) { m.busy[m.start("a", 1, 1, 0, "")+"_0"] = true }, 1, "", "a-1_0"},
+		{"higher priority", []int{1}, func(m *modelCluster) { m.start("a", 1, 1, 0, "priority:60") }, 1, "", "a-1_0"},
+		{"not preemptible", []int{1}, func(m *modelCluster) { m.start("a", 1, 1, 0, "no_preempt:true") }, 1, "", "a-1_0"},
+		{"pending job does not take the freed GPU", []int{1}, func(m *modelCluster) {
+			m.start("a", 1, 1, 0, "")
+			m.do("submit train gpus=1")
+		}, 1, "", "new-1_0"},
+		{"full quota of the same queue", []int{4}, func(m *modelCluster) {
+			queues(m, 3, 1, 0)
+			m.start("a", 1, 1, 0, `queue:"b"`)
+		}, 1, `queue:"b"`, "new-1_0"},
+		{"quota does not admit the replica", []int{2}, func(m *modelCluster) {
+			queues(m, 0, 2, 0)
+			m.start("b", 1, 1, 1, `queue:"b"`)
+			m.start("a", 1, 1, 0, `queue:"a"`)
+			queues(m, 0, 1, 0)
+		}, 1, `queue:"b"`, "a-1_0 b-1_0"},
+		{"guarantee of another queue", []int{1}, func(m *modelCluster) {
+			queues(m, 1, 0, -1)
+			m.start("a", 1, 1, 0, `queue:"a"`)
+		}, 1, `queue:"b"`, "a-1_0"},
+		{"another queue without a guarantee", []int{1}, func(m *modelCluster) {
+			m.do(`log set_queues{queues{name:"b" weight:1}}`)
+			m.start("a", 1, 1, 0, "")
+		}, 1, `queue:"b"`, "new-1_0"},
+		{"job of another queue is ahead", []int{1}, func(m *modelCluster) {
+			m.do(`log set_queues{queues{name:"b" weight:1}}`)
+			m.start("a", 1, 1, 0, "priority:40")
+			m.do(`log set_scheduler_config{config{min_run_ms:3600000}}`)
+			m.do("submit train gpus=1")
+		}, 1, `queue:"b" priority:40`, "a-1_0"},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			m := newModelCluster(t, c.nodes...)
+			c.setup(m)
+			m.run(2 * time.Minute)
+			m.request(m.serve("new", c.gpus, scalesToZero, c.job), time.Minute)
+			if got := m.ready(); got != c.want {
+				t.Errorf("ready replicas: %q, want %q\n%s", got, c.want, show(m.log.State()))
+			}
+		})
+	}
+}
+
+func TestTwoWaitingServicesShareTheGPUsOfOneIdleReplica(t *testing.T) {
+	m := newModelCluster(t, 2, 2)
+	m.start("a", 2, 2, 0, "")
+	first, second := m.serve("b", 1, scalesToZero, ""), m.serve("c", 1, scalesToZero, "")
+	m.run(2 * time.Minute)
+	m.waiting[first], m.waiting[second] = true, true
+	m.run(time.Minute)
+	if got, want := m.ready(), "a-1_1 b-1_0 c-1_0"; got != want {
+		t.Errorf("ready replicas: %q, want %q", got, want)
+	}
+}
+
+func TestReplicaIsNotIdleWhileItsTrafficIsUnknown(t *testing.T) {
+	m := newModelCluster(t, 1)
+	m.start("a", 1, 1, 0, "")
+	waiting := m.serve("b", 1, scalesToZero, "")
+	m.run(2 * time.Minute)
+	m.loop.ReportTraffic(&pb.ReportTrafficRequest{GatewayId: "unreachable", Seq: 1})
+	m.run(15 * time.Second)
+	if m.request(waiting, 30*time.Second) {
+		t.Error("a replica was replaced while a gateway was not reporting")
+	}
+	if !m.request(waiting, time.Minute) {
+		t.Error("the replica was not replaced after the gateway expired")
+	}
+}
+
+func TestServicesWithConstantDemandSwapOncePerResidenceTime(t *testing.T) {
+	m := newModelCluster(t, 1)
+	const spec = scalesToZero + " scale{min_residence_ms:120000}"
+	services := []string{m.serve("a", 1, spec, ""), m.serve("b", 1, spec, "")}
+	m.request(services[0], time.Minute)
+	for turn := 1; turn <= 6; turn++ {
+		if m.request(services[turn%2], 115*time.Second) {
+			t.Fatalf("turn %d: a replica was replaced before its minimum residence time", turn)
+		}
+		if !m.request(services[turn%2], 20*time.Second) {
+			t.Fatalf("turn %d: the request was not answered\n%s", turn, show(m.log.State()))
+		}
+	}
+	if got, want := m.ready(), "a-1_3"; got != want {
+		t.Errorf("ready replicas: %q, want %q", got, want)
+	}
+}
+
+func TestReplacementOfIdleReplicaIsExplainedForBothServices(t *testing.T) {
+	m := newModelCluster(t, 1)
+	idle, waiting := m.start("a", 1, 1, 0, ""), m.serve("b", 1, scalesToZero, "")
+	m.request(waiting, 20*time.Second)
+	const pending = "0 of 1 replica ready: replica b-1_0 is pending: "
+	m.wantWhy(waiting, pending+"waiting to replace the idle replica a-1_0 in about 37s",
+		"no action is needed; to shorten the wait, lower service.scale.min_residence of a-1")
+	m.wantWhy(idle, "1 of 1 replica ready; service b-1 will replace the idle replica a-1_0 in about 37s, unless a request arrives first", "")
+	for i := 0; m.ready() != "" && i < 60; i++ {
+		m.run(time.Second)
+	}
+	m.wantWhy(waiting, pending+"replacing the idle replica a-1_0", "no action is needed; the freed capacity is reserved for this replica")
+	m.run(10 * time.Second)
+	m.wantWhy(waiting, "1 of 1 replica ready", "")
+	m.wantWhy(idle, "scaled to zero, because the service was idle and service b-1 needed the capacity", "the next request starts a replica")
+}
