@@ -41,15 +41,16 @@ const (
 // LoadSample is the load of a service at one instant. The cumulative counters may start from any
 // value.
 type LoadSample struct {
-	Ready       int           // replicas that accept requests
-	Outstanding int           // requests in flight on replicas
-	Queued      int           // part of Outstanding that waits inside engines, if the engines report it
-	Waiting     int           // requests queued at gateways
-	Wait        time.Duration // longest gateway queue time in the last few seconds
-	Arrived     int64         // cumulative requests received
-	Ended       int64         // cumulative requests completed or failed
-	Tokens      int64         // cumulative completion tokens
-	Metric      float64       // mean of ScaleSpec.metric over the replicas
+	Ready         int           // replicas that accept requests
+	Outstanding   int           // requests in flight on replicas
+	Queued        int           // part of Outstanding that waits inside engines, if the engines report it
+	Waiting       int           // requests queued at gateways
+	Wait          time.Duration // longest gateway queue time in the last few seconds
+	Arrived       int64         // cumulative requests received
+	Ended         int64         // cumulative requests completed or failed
+	Tokens        int64         // cumulative completion tokens
+	Metric        float64       // mean of ScaleSpec.metric over the replicas that export it
+	MetricMissing bool          // gateways report on replicas, but no replica exports ScaleSpec.metric
 }
 
 // ScaleDecision is the result of Autoscaler.Decide.
@@ -72,6 +73,7 @@ type Autoscaler struct {
 	scaledDownAt          time.Duration // time of the last scale-down, or 0 if a scale-up has followed
 	scaleDownBackoff      time.Duration // multiplier for down_after_ms
 	lastRequestAt         time.Duration // when a request was last observed
+	metricMissingAt       time.Duration // when the metric of a target was last missing; 0 if never
 	arrived               int64
 	demand                demandEstimator
 	shortTermNeed         movingAverage // replicas needed, averaged over a few seconds
@@ -114,6 +116,9 @@ func (a *Autoscaler) Decide(spec *pb.ServiceSpec, replicas int, l LoadSample, no
 		a.lastRequestAt = now
 	}
 	a.arrived = l.Arrived
+	if l.MetricMissing && scale.GetMetric() != "" {
+		a.metricMissingAt = now // the load is unknown, so the scale-down delay restarts
+	}
 
 	need, reason := a.demand.replicasNeeded(spec, l, dt)
 	held := min(dt, maxSampleDuration)
@@ -156,7 +161,7 @@ func (a *Autoscaler) applyBoundsAndDelays(spec *pb.ServiceSpec, replicas int, l 
 		return decide(min(need, limit), "%s", reason)
 	case replicas > 0 && minReplicas == 0 && a.lastEvalAt-a.lastRequestAt >= scaleToZeroAfter:
 		return decide(0, "no requests for %s", scaleToZeroAfter)
-	case a.lastEvalAt-max(a.startedAt, a.scaledUpAt) >= downAfter && enough < replicas:
+	case a.lastEvalAt-max(a.startedAt, a.scaledUpAt, a.metricMissingAt) >= downAfter && enough < replicas:
 		return decide(enough, "%s would have handled the load for the last %s", formatReplicaCount(enough), downAfter)
 	}
 	if replicas == 0 || (replicas == minReplicas && l.Outstanding+l.Waiting == 0 && a.longTermNeed.value() < scaleUpTolerance) {

@@ -100,6 +100,8 @@ func (a *Autoscaler) describeNextScaling(spec *pb.ServiceSpec, replicas int) str
 		return fmt.Sprintf("the service is fixed at %s", formatReplicaCount(minReplicas))
 	case replicas == 0:
 		return "the next request starts a replica"
+	case a.metricMissingAt > 0 && a.metricMissingAt == a.lastEvalAt:
+		return fmt.Sprintf("no replica exports the metric %s, so the service does not scale down while it receives requests", spec.GetScale().GetMetric())
 	}
 	text := fmt.Sprintf("the current load needs %.1f replicas", a.longTermNeed.value())
 	if replicas < limit {

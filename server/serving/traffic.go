@@ -47,17 +47,18 @@ type gatewayState struct {
 
 // ReplicaStats holds the traffic of one replica since the current leader took over.
 type ReplicaStats struct {
-	Service        string
-	Outstanding    int           // requests in flight, over all gateways
-	Ended          int64         // finished requests
-	Failed         int64         // finished requests that the replica failed
-	FirstByte      time.Duration // sum of the times to first byte of finished requests
-	Tokens         int64         // completion tokens
-	queued         int           // requests waiting inside the engine; -1 if unknown
-	metric         float64
-	reportedAt     time.Duration // when a gateway last reported the replica
-	usedAt         time.Duration // when a gateway last reported a request on the replica; 0 if never
-	unresponsiveAt time.Duration // when a gateway last reported the replica as unresponsive; 0 if never
+	Service         string
+	Outstanding     int           // requests in flight, over all gateways
+	Ended           int64         // finished requests
+	Failed          int64         // finished requests that the replica failed
+	FirstByte       time.Duration // sum of the times to first byte of finished requests
+	Tokens          int64         // completion tokens
+	queued          int           // requests waiting inside the engine; -1 if unknown
+	metric          float64       // latest value of ScaleSpec.metric
+	metricExpiresAt time.Duration // when metric becomes too old to use; 0 if there is no value
+	reportedAt      time.Duration // when a gateway last reported the replica
+	usedAt          time.Duration // when a gateway last reported a request on the replica; 0 if never
+	unresponsiveAt  time.Duration // when a gateway last reported the replica as unresponsive; 0 if never
 }
 
 // chargeKey identifies the account and day that tokens are charged to.
@@ -139,17 +140,21 @@ func (t *TrafficTable) ServiceLoad(serviceID string, now time.Duration) LoadSamp
 	}
 	recent := f.lastMinute.sumOver(now, 2*windowBucketWidth)
 	l := LoadSample{Waiting: t.queuedAtGateways(serviceID, now), Wait: recent.wait, Arrived: f.total.arrived, Ended: f.total.ended, Tokens: f.total.completion}
-	reported := 0
+	reported, withMetric := 0, 0
 	for _, id := range f.replicas {
 		u := t.replicas[id]
 		l.Outstanding += u.Outstanding
 		if now-u.reportedAt < GatewayReportTTL {
 			l.Queued += min(max(u.queued, 0), u.Outstanding)
-			l.Metric += u.metric
 			reported++
 		}
+		if now < u.metricExpiresAt {
+			l.Metric += u.metric
+			withMetric++
+		}
 	}
-	l.Metric /= float64(max(reported, 1))
+	l.Metric /= float64(max(withMetric, 1))
+	l.MetricMissing = reported > 0 && withMetric == 0
 	return l
 }
 

@@ -60,7 +60,10 @@ func (t *TrafficTable) applyReport(g *gatewayState, r *pb.ReportTrafficRequest, 
 			}
 			g.replicas[reported.JobId] += int(reported.Outstanding)
 			u.Outstanding += int(reported.Outstanding)
-			u.queued, u.metric, u.reportedAt = int(reported.EngineWaiting), reported.Metric, now
+			u.queued, u.reportedAt = int(reported.EngineWaiting), now
+			if hasMetric(reported) {
+				u.metric, u.metricExpiresAt = reported.Metric, now+GatewayReportTTL
+			}
 			if reported.Outstanding > 0 || reported.Ended > 0 {
 				u.usedAt = now
 			}
@@ -98,6 +101,12 @@ func (t *TrafficTable) applyReport(g *gatewayState, r *pb.ReportTrafficRequest, 
 			}
 		}
 	}
+}
+
+// hasMetric reports whether a report contains a value of ScaleSpec.metric. A gateway that could read
+// no metrics from the replica reports the value 0 and an unknown queue length.
+func hasMetric(r *pb.ReplicaTraffic) bool {
+	return !r.MetricMissing && (r.Metric != 0 || r.EngineWaiting >= 0)
 }
 
 func (s *ReplicaStats) addReport(reported *pb.ReplicaTraffic) {
