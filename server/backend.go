@@ -111,7 +111,7 @@ func (s *Server) ExpectedEndMS(jobID string) (ms int64) {
 }
 
 // DryRunJob predicts how a job with the given spec would be scheduled, without submitting the job.
-func (s *Server) DryRunJob(ctx context.Context, spec *pb.JobSpec, user string) (*pb.PlanJobResponse, error) {
+func (s *Server) DryRunJob(ctx context.Context, spec *pb.JobSpec, user, serviceID string) (*pb.PlanJobResponse, error) {
 	t := s.leaderTerm.Load()
 	if t == nil {
 		return nil, s.notLeaderError()
@@ -127,7 +127,7 @@ func (s *Server) DryRunJob(ctx context.Context, spec *pb.JobSpec, user string) (
 	// Only the preparation runs on the controller's goroutine, so the scheduling pass does not
 	// block the controller.
 	var run func() *pb.PlanJobResponse
-	if !t.queryController(func(c *controller.Controller) { run = c.PrepareDryRun(spec, user) }) {
+	if !t.queryController(func(c *controller.Controller) { run = c.PrepareDryRun(spec, user, serviceID) }) {
 		return nil, s.notLeaderError()
 	}
 	return run(), nil

@@ -28,7 +28,9 @@ type controllerQueries interface {
 	// current snapshot with the job added, and proposes nothing. The spec must already be
 	// validated, and its dependencies are ignored. If the job would not start immediately, the
 	// explanation may omit job_id and state.
-	DryRunJob(ctx context.Context, spec *pb.JobSpec, user string) (*pb.PlanJobResponse, error)
+	//
+	// serviceID is the ID of the running service that spec is a new replica of, or empty.
+	DryRunJob(ctx context.Context, spec *pb.JobSpec, user, serviceID string) (*pb.PlanJobResponse, error)
 	// QueueViews returns every queue with its allocated resources. Parents precede children, and
 	// siblings are sorted by name. Totals include the queue's descendants.
 	QueueViews(ctx context.Context) ([]*pb.QueueView, error)

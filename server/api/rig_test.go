@@ -279,7 +279,7 @@ func (b *backend) ExplainPending(string) *pb.Explanation {
 
 func (b *backend) ExpectedEndMS(string) int64 { return 5678 }
 
-func (b *backend) DryRunJob(_ context.Context, spec *pb.JobSpec, user string) (*pb.PlanJobResponse, error) {
+func (b *backend) DryRunJob(_ context.Context, spec *pb.JobSpec, user, _ string) (*pb.PlanJobResponse, error) {
 	b.r.mu.Lock()
 	defer b.r.mu.Unlock()
 	if b.r.plan != nil {

@@ -8,6 +8,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"llmos/fsm/access"
+	"llmos/fsm/state"
 	"llmos/proto/fault"
 	"llmos/proto/limits"
 	pb "llmos/proto/llmos/v1"
@@ -111,7 +112,7 @@ func (s *clusterService) PlanJob(ctx context.Context, req *pb.PlanJobRequest) (*
 		return nil, err
 	}
 	spec := replicaAsBatchSpec(req.GetSpec())
-	plan, err := s.b.DryRunJob(ctx, spec, callerUserID(ctx))
+	plan, err := s.b.DryRunJob(ctx, spec, callerUserID(ctx), updatedServiceID(st, req.Spec))
 	if err == nil && !plan.GetStartsNow() && plan.GetExplanation() != nil {
 		s.suggestChangesToStartNow(ctx, spec, callerUserID(ctx), addDeadlineWarning(s.nowMS(st), spec, plan.Explanation))
 	}
@@ -119,6 +120,14 @@ func (s *clusterService) PlanJob(ctx context.Context, req *pb.PlanJobRequest) (*
 		plan.NextCopyMs = s.nextCronRunMS(&pb.Job{Spec: spec, SubmittedMs: s.b.Now().UnixMilli()})
 	}
 	return plan, err
+}
+
+// updatedServiceID returns the ID of the service that deploying spec would update, or "".
+func updatedServiceID(st *state.State, spec *pb.JobSpec) string {
+	if job := st.UnfinishedJobByName(state.JobQueue(spec), spec.GetName()); spec.GetService() != nil && state.IsService(job) {
+		return job.Id
+	}
+	return ""
 }
 
 // GetForecast returns the forecast of a job's demand.

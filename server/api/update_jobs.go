@@ -202,7 +202,7 @@ func (r *updateReporter) describePendingJob(job *pb.Job) string {
 	}
 	spec := proto.CloneOf(job.Spec)
 	spec.After = nil
-	plan, err := r.b.DryRunJob(r.ctx, spec, job.User)
+	plan, err := r.b.DryRunJob(r.ctx, spec, job.User, "")
 	switch {
 	case err != nil:
 		return as

@@ -57,7 +57,7 @@ func (w *whatIfSearch) planIfStartsNow(change func(*pb.JobSpec)) *pb.PlanJobResp
 	w.tries++
 	changed := proto.CloneOf(w.spec)
 	change(changed)
-	plan, err := w.b.DryRunJob(w.ctx, changed, w.user)
+	plan, err := w.b.DryRunJob(w.ctx, changed, w.user, "")
 	if err != nil || !plan.GetStartsNow() {
 		return nil
 	}

@@ -51,5 +51,5 @@ func jobsOf(entries []*jobEntry) (jobs []any) {
 // PlanJob runs a dry-run scheduling pass in which user submits a job with the given spec after all
 // existing jobs. It proposes nothing.
 func (c *Controller) PlanJob(spec *pb.JobSpec, user string) *pb.PlanJobResponse {
-	return c.PrepareDryRun(spec, user)()
+	return c.PrepareDryRun(spec, user, "")()
 }

@@ -17,8 +17,9 @@ const dryRunJobID = "(this job)"
 
 // PrepareDryRun prepares a scheduling pass that shows what would happen if user submitted spec now.
 // Nothing is proposed. The returned function runs the pass. It does not access the controller,
-// so any goroutine may call it.
-func (c *Controller) PrepareDryRun(spec *pb.JobSpec, user string) func() *pb.PlanJobResponse {
+// so any goroutine may call it. If spec is a replica of a new revision, serviceID is the ID of the
+// running service. Otherwise, serviceID is empty.
+func (c *Controller) PrepareDryRun(spec *pb.JobSpec, user, serviceID string) func() *pb.PlanJobResponse {
 	c.syncView()
 	job := schedulerinput.JobFromSpec(spec)
 	job.Inputs = toSchedulerInputs(c.st, spec)
@@ -29,7 +30,30 @@ func (c *Controller) PrepareDryRun(spec *pb.JobSpec, user string) func() *pb.Pla
 	policy.MaxGangs, policy.MaxTasks = 1<<20, 1<<20
 	pending, _, _ := c.schedulableJobs()
 	snapshot, st := c.schedulerSnapshot(append(pending, c.guard.ConstrainJob(c.st, job, spec, nil))), c.st
-	return func() *pb.PlanJobResponse { return dryRunResponse(&job, scheduler.Schedule(snapshot, policy), st) }
+	return func() *pb.PlanJobResponse {
+		plan := scheduler.Schedule(snapshot, policy)
+		resp := dryRunResponse(&job, plan, st)
+		if serviceID != "" && !resp.StartsNow {
+			resp.BlockedAfterStop = explainBlockedAfterStop(plan, st, serviceID, dryRunJobID)
+		}
+		return resp
+	}
+}
+
+// explainBlockedAfterStop returns why the pending job jobID would not start even if all other
+// replicas of a service had stopped. It returns nil if the job would start.
+func explainBlockedAfterStop(plan *scheduler.Plan, st *state.State, serviceID, jobID string) *pb.Explanation {
+	var others []string
+	for r := range st.Replicas(serviceID) {
+		if r.Id != jobID {
+			others = append(others, r.Id)
+		}
+	}
+	reason, blocked := plan.ExplainWithout(jobID, others)
+	if !blocked {
+		return nil
+	}
+	return &pb.Explanation{Reason: reason.Text, Remedy: reason.Remedy}
 }
 
 // dryRunResponse returns the placement or the pending reason that a plan gives the dry-run job, and

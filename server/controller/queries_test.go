@@ -31,7 +31,7 @@ func TestDryRunIsSafeConcurrentlyWithControlLoop(t *testing.T) {
 	spec := submit(t, []string{"x", "gpus=2"}).GetSubmitJob().Spec
 	const rounds = 20
 	for i := range rounds {
-		run := r.loop.PrepareDryRun(spec, "someone")
+		run := r.loop.PrepareDryRun(spec, "someone", "")
 		go func() { done <- run() }()
 		r.do(fmt.Sprintf("submit job%d gpus=2", i))
 		r.do("settle")

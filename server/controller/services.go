@@ -263,7 +263,10 @@ func (c *Controller) explainService(job *pb.Job) *pb.Explanation {
 	if k == nil || job.State != pb.JobState_JOB_STATE_RUNNING {
 		return nil
 	}
-	x := k.Explain(c.serviceSnapshot(job), c.Explain)
+	x := k.Explain(c.serviceSnapshot(job), c.Explain, func(replicaID string) bool {
+		plan := c.planning.lastPlan
+		return plan != nil && explainBlockedAfterStop(plan, c.st, job.Id, replicaID) == nil
+	})
 	c.explainYieldingService(job, x)
 	if k.rejectReason != "" {
 		x.Details = append(x.Details, "the last change to the replicas was rejected and will be retried: "+k.rejectReason)

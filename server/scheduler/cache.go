@@ -111,7 +111,8 @@ type explainCache struct {
 	remaining *freeCapacity
 	byView    [modeRegistered + 1]*freeCapacity // by capacityMode; nil until first use
 
-	holders map[shortageKey]string // cached results of topHolders
+	holders map[shortageKey]string   // cached results of topHolders
+	without map[string]PendingReason // cached results of ExplainWithout, by job ID
 }
 
 // capacityView returns a capacity model of the plan's nodes in mode v. The caller must hold

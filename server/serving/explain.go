@@ -9,11 +9,12 @@ import (
 )
 
 // Explain describes the state of a service: the main reason, a remedy and details. waits returns
-// the explanation for a pending replica job.
-func (rc *Reconciler) Explain(snapshot *ServiceSnapshot, waits func(jobID string) *pb.Explanation) *pb.Explanation {
+// the explanation for a pending replica job. startsAlone reports whether a pending replica would
+// start if the service's other replicas stopped.
+func (rc *Reconciler) Explain(snapshot *ServiceSnapshot, waits func(jobID string) *pb.Explanation, startsAlone func(jobID string) bool) *pb.Explanation {
 	d := newReconcilePass(rc, snapshot)
 	x := &pb.Explanation{}
-	d.explain(x, waits)
+	d.explain(x, waits, startsAlone)
 	if d.status.GetReason() != "" {
 		x.Details = append(x.Details, "last scaling or rollout decision: "+d.status.GetReason())
 	}
@@ -21,7 +22,7 @@ func (rc *Reconciler) Explain(snapshot *ServiceSnapshot, waits func(jobID string
 	return x
 }
 
-func (p *reconcilePass) explain(x *pb.Explanation, waits func(string) *pb.Explanation) {
+func (p *reconcilePass) explain(x *pb.Explanation, waits func(string) *pb.Explanation, startsAlone func(string) bool) {
 	ready := countAvailable(p.current) + countAvailable(p.old)
 	summary := fmt.Sprintf("%d of %s ready", ready, formatReplicaCount(p.desired))
 	rollingOut := p.status.GetRollout() == pb.RolloutState_ROLLOUT_STATE_CANARY || p.status.GetRollout() == pb.RolloutState_ROLLOUT_STATE_ROLLING
@@ -37,7 +38,7 @@ func (p *reconcilePass) explain(x *pb.Explanation, waits func(string) *pb.Explan
 	for _, r := range all {
 		if r.Job.GetState() == pb.JobState_JOB_STATE_PENDING && short {
 			reason := waits(r.Job.GetId())
-			x.Reason, x.Remedy = fmt.Sprintf("%s: replica %s is pending: %s", summary, r.Job.GetId(), reason.GetReason()), cmp.Or(p.singleReplicaRemedy(), reason.GetRemedy())
+			x.Reason, x.Remedy = fmt.Sprintf("%s: replica %s is pending: %s", summary, r.Job.GetId(), reason.GetReason()), cmp.Or(p.singleReplicaRemedy(r, startsAlone), reason.GetRemedy())
 			x.Details, x.ExpectedStartMs = reason.GetDetails(), reason.GetExpectedStartMs()
 			return
 		}

@@ -100,10 +100,10 @@ func (p *reconcilePass) unschedulableReason() string {
 	return ""
 }
 
-// singleReplicaRemedy returns advice for a rollout whose new replica may need the resources of the
+// singleReplicaRemedy returns advice for a rollout whose pending replica needs the resources of the
 // service's only replica. In any other case, it returns "".
-func (p *reconcilePass) singleReplicaRemedy() string {
-	if p.desired != 1 || countAvailable(p.old) != 1 || len(p.current) == 0 {
+func (p *reconcilePass) singleReplicaRemedy(pending *Replica, startsAlone func(jobID string) bool) string {
+	if p.desired != 1 || countAvailable(p.old) != 1 || len(p.current) == 0 || !startsAlone(pending.Job.GetId()) {
 		return ""
 	}
 	return "free the resources that the new replica needs; to stop the old replica first, which causes downtime, run: llmos serve --stop-first FILE"

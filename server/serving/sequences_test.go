@@ -102,7 +102,7 @@ func (w *world) endsWell(t *rapid.T) {
 	if !left && w.ready() == int(v.Replicas) && len(w.replicas) == int(v.Replicas) && (v.Rollout == pb.RolloutState_ROLLOUT_STATE_DONE || v.Replicas == 0) {
 		return
 	}
-	x := w.service.Explain(w.scene(), func(string) *pb.Explanation { return &pb.Explanation{Reason: "no device is free", Remedy: "free one"} })
+	x := w.service.Explain(w.scene(), func(string) *pb.Explanation { return &pb.Explanation{Reason: "no device is free", Remedy: "free one"} }, func(string) bool { return true })
 	if !strings.Contains(x.Reason, "is pending: no device is free") && !strings.Contains(x.Reason, "exited: ") || x.Remedy == "" {
 		t.Fatalf("%d of %d replicas answer, %d are there, and why says %q (%s)\n%s", w.ready(), v.Replicas, len(w.replicas), x.Reason, x.Remedy, w.story())
 	}

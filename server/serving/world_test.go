@@ -150,7 +150,7 @@ func (w *world) decide() {
 
 // why logs the Reconciler's explanation of the service's state.
 func (w *world) why() {
-	x := w.service.Explain(w.scene(), func(string) *pb.Explanation { return &pb.Explanation{Reason: "no device is free"} })
+	x := w.service.Explain(w.scene(), func(string) *pb.Explanation { return &pb.Explanation{Reason: "no device is free"} }, func(string) bool { return true })
 	w.say("%s (%s)", x.Reason, x.Remedy)
 	for _, d := range x.Details {
 		w.say("  %s", d)

@@ -147,7 +147,11 @@ func (a *app) deployServiceRevision(ctx context.Context, s *session, o *serveFla
 	if err != nil {
 		return b.addErrorLocation(err, 0)
 	}
-	if gap != nil && resp.Revision > gap.Revision {
+	switch {
+	case gap == nil || resp.Revision <= gap.Revision:
+	case gap.Blocked != nil:
+		a.printWarnings([]string{gap.blockedText() + "; the current replica keeps running"})
+	default:
 		_, err = s.StopJob(ctx, &pb.StopJobRequest{JobId: gap.Replica, Reason: "stopped to free capacity for the new revision"})
 	}
 	if err == nil && !o.noWait {

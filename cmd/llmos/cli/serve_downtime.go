@@ -37,6 +37,9 @@ type updateDowntime struct {
 	Replica  string
 	Revision uint64        // revision of the replica
 	Duration time.Duration // the replica's time from placement to ready; 0 if unknown
+	// Blocked is the reason why the new replica would not start even after Replica has stopped. It
+	// is nil if stopping Replica helps.
+	Blocked *pb.Explanation
 }
 
 // A downtime estimate is shown only within these bounds. A shorter time is not worth mentioning. A
@@ -81,7 +84,7 @@ func predictUpdateDowntime(ctx context.Context, c serviceQuerier, spec *pb.JobSp
 	if err != nil || plan.GetStartsNow() {
 		return nil, nil
 	}
-	gap := &updateDowntime{Service: job.Id, Replica: only.JobId, Revision: only.Status.Revision}
+	gap := &updateDowntime{Service: job.Id, Replica: only.JobId, Revision: only.Status.Revision, Blocked: plan.GetBlockedAfterStop()}
 	if replica, err := c.GetJob(ctx, &pb.GetJobRequest{JobId: only.JobId}); err == nil && replica.GetAttempt().GetPlacedMs() > 0 {
 		gap.Duration = time.Duration(only.Status.ReadyMs-replica.Attempt.PlacedMs) * time.Millisecond
 	}
@@ -117,9 +120,16 @@ func (d *updateDowntime) warningText() string {
 	return text
 }
 
+func (d *updateDowntime) blockedText() string {
+	return fmt.Sprintf("the new replica of %s cannot start, even if the current replica stops first: %s", d.Service, d.Blocked.GetReason())
+}
+
 // confirmWithUser prompts the user to accept the downtime. Without a terminal it returns an error
-// that suggests --stop-first.
+// that suggests --stop-first. If the downtime would not help, it returns the cause as an error.
 func (d *updateDowntime) confirmWithUser(in io.Reader, out io.Writer, terminal bool) error {
+	if d.Blocked != nil {
+		return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s", d.blockedText()).Hint("no changes were made; %s", cmp.Or(d.Blocked.Remedy, "request fewer resources"))
+	}
 	if f, is := in.(*os.File); !terminal || is && !term.IsTerminal(int(f.Fd())) {
 		return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s", d.warningText()).Hint("no changes were made; to accept the downtime, add --stop-first")
 	}

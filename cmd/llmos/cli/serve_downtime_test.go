@@ -16,8 +16,9 @@ import (
 // fakeServiceQuerier looks up jobs by name or ID. Its room field sets whether the cluster has
 // capacity for another replica.
 type fakeServiceQuerier struct {
-	jobs map[string]*pb.JobView
-	room bool
+	jobs    map[string]*pb.JobView
+	room    bool
+	blocked *pb.Explanation // why stopping the only replica would not help
 }
 
 func (q fakeServiceQuerier) GetJob(_ context.Context, req *pb.GetJobRequest, _ ...grpc.CallOption) (*pb.JobView, error) {
@@ -28,7 +29,7 @@ func (q fakeServiceQuerier) GetJob(_ context.Context, req *pb.GetJobRequest, _ .
 }
 
 func (q fakeServiceQuerier) PlanJob(context.Context, *pb.PlanJobRequest, ...grpc.CallOption) (*pb.PlanJobResponse, error) {
-	return &pb.PlanJobResponse{StartsNow: q.room}, nil
+	return &pb.PlanJobResponse{StartsNow: q.room, BlockedAfterStop: q.blocked}, nil
 }
 
 func spec(version string) *pb.JobSpec {
@@ -105,6 +106,21 @@ func TestUpdateWithDowntimeRequiresConfirmation(t *testing.T) {
 	err := fault.From(g.confirmWithUser(strings.NewReader("y\n"), &out, false))
 	if !strings.HasPrefix(err.Error(), cost) || err.Fault.Hint != "no changes were made; to accept the downtime, add --stop-first" {
 		t.Errorf("without a terminal: %v", err.Fault)
+	}
+}
+
+func TestUpdateThatFitsNowhereDoesNotSuggestStopFirst(t *testing.T) {
+	cluster := running()
+	cluster.blocked = &pb.Explanation{Reason: "no node has 9 GPUs", Remedy: "request at most 8 GPUs"}
+	gap, err := predictUpdateDowntime(t.Context(), cluster, spec("2"), time.Minute)
+	if err != nil {
+		t.Fatal(err)
+	}
+	var prompt strings.Builder
+	f := fault.From(gap.confirmWithUser(strings.NewReader("y\n"), &prompt, true)).Fault
+	if f.Message != "the new replica of chat-1 cannot start, even if the current replica stops first: no node has 9 GPUs" ||
+		f.Hint != "no changes were made; request at most 8 GPUs" || prompt.Len() > 0 {
+		t.Errorf("error %v, prompt %q", f, prompt.String())
 	}
 }
 
