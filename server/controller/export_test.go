@@ -53,3 +53,6 @@ func jobsOf(entries []*jobEntry) (jobs []any) {
 func (c *Controller) PlanJob(spec *pb.JobSpec, user string) *pb.PlanJobResponse {
 	return c.PrepareDryRun(spec, user, "")()
 }
+
+// HasReplicaTurnover reports whether the next scheduling pass would search for idle replicas.
+func (c *Controller) HasReplicaTurnover() bool { return c.replicaTurnover() != nil }

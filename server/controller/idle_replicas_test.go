@@ -280,3 +280,14 @@ func TestReplacementOfIdleReplicaIsExplainedForBothServices(t *testing.T) {
 	m.wantWhy(waiting, "1 of 1 replica ready", "")
 	m.wantWhy(idle, "scaled to zero, because the service was idle and service b-1 needed the capacity", "the next request starts a replica")
 }
+
+func TestIdleReplicasAreNotCollectedWithoutWaitingRequests(t *testing.T) {
+	m := newModelCluster(t, 1)
+	m.start("a", 1, 1, 0, "")
+	m.serve("b", 1, "replicas_min:1 replicas_max:1", "")
+	m.run(2 * time.Minute)
+	found := false
+	if allocs := testing.AllocsPerRun(10, func() { found = m.loop.HasReplicaTurnover() }); found || allocs > 0 {
+		t.Errorf("searched for idle replicas: %t, with %g allocations", found, allocs)
+	}
+}
