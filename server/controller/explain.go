@@ -62,7 +62,7 @@ func (c *Controller) Explain(jobID string) *pb.Explanation {
 				x.ExpectedStartMs = 0 // the estimate is for another job or has already passed
 			}
 			if state.IsReplica(j) {
-				c.explainReplacingReplica(j, x)
+				return c.explainReplacingReplica(j, x)
 			}
 			return x
 		}

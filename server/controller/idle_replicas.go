@@ -100,24 +100,26 @@ func (c *Controller) appendYieldCommands(commands []*pb.Command, plan *scheduler
 	return commands
 }
 
-// explainReplacingReplica adjusts the explanation x of a pending replica that replaces other jobs,
-// will replace idle replicas, or has found no idle replica to replace.
-func (c *Controller) explainReplacingReplica(j *pb.Job, x *pb.Explanation) {
+// explainReplacingReplica explains a pending replica that replaces other jobs, will replace idle
+// replicas, or has found no idle replica to replace. x is the scheduler's explanation, which is
+// returned unchanged for any other replica.
+func (c *Controller) explainReplacingReplica(j *pb.Job, x *pb.Explanation) *pb.Explanation {
 	if claim := j.GetClaim(); claim.GetKind() == pb.ClaimKind_CLAIM_KIND_PREEMPT && claim.UntilMs > c.wallClockMS() {
 		x.Reason, x.Remedy = claim.Reason, "no action is needed; the freed capacity is reserved for this replica"
-		return
+		return x
 	}
 	if !c.isAwaitedReplica(j) {
-		return
+		return x
 	}
 	for _, r := range c.planning.lastPlan.Replacements {
 		if r.For == j.Id {
-			x.Reason = fmt.Sprintf("waiting to replace %s %s", scheduler.DescribeIdleReplicas(r.Stop), c.formatReplacementTime(r))
-			x.Remedy = "no action is needed; to shorten the wait, lower service.scale.min_residence of " + c.st.Job(r.Stop[0]).GetParent()
-			return
+			return &pb.Explanation{Reason: fmt.Sprintf("waiting to replace %s %s", scheduler.DescribeIdleReplicas(r.Stop), c.formatReplacementTime(r)),
+				Remedy:   "no action is needed; to shorten the wait, lower service.scale.min_residence of " + c.st.Job(r.Stop[0]).GetParent(),
+				Position: x.Position, ExpectedStartMs: r.NotBeforeMS}
 		}
 	}
-	x.Details = append(x.Details, "requests are waiting, but no idle replica of another service can be stopped to free enough capacity")
+	x.Details = append(slices.Clip(x.Details), "requests are waiting, but no idle replica of another service can be stopped to free enough capacity")
+	return x
 }
 
 // explainYieldingService adds to the explanation x of a service that its idle replicas are about to

@@ -53,7 +53,13 @@ func explainBlockedAfterStop(plan *scheduler.Plan, st *state.State, serviceID, j
 	if !blocked {
 		return nil
 	}
-	return &pb.Explanation{Reason: reason.Text, Remedy: reason.Remedy}
+	return pendingReasonToProto(reason)
+}
+
+func pendingReasonToProto(reason scheduler.PendingReason) *pb.Explanation {
+	x := &pb.Explanation{}
+	x.Reason, x.Remedy, x.Details = reason.Text, reason.Remedy, reason.Details
+	return x
 }
 
 // dryRunResponse returns the placement or the pending reason that a plan gives the dry-run job, and
@@ -104,10 +110,8 @@ func placedRoleCount(job *scheduler.Job, p *scheduler.Placement, role int) int32
 // explainPendingJob returns a plan's explanation for a job that the plan did not place. more is the
 // number of additional jobs ahead that the pass did not see.
 func explainPendingJob(plan *scheduler.Plan, jobID string, more int) *pb.Explanation {
-	x := &pb.Explanation{}
-	if reason, ok := plan.ExplainWithJobsAhead(jobID, more); ok {
-		x.Reason, x.Remedy, x.Details = reason.Text, reason.Remedy, reason.Details
-	}
+	reason, _ := plan.ExplainWithJobsAhead(jobID, more)
+	x := pendingReasonToProto(reason)
 	at, start := plan.QueuePosition(jobID)
 	x.ExpectedStartMs, x.Position = start, int32(at+more)
 	return x

@@ -110,6 +110,7 @@ var otherReasons = []pendingReason{
 	{"server/controller", "Retry backoff", "Several consecutive attempts of the job failed without making progress. llmos delays the next attempt by up to 5 minutes.", "Run `llmos logs JOB` to find the cause of the failures."},
 	{"server/controller", "Checkpoint unreachable", "The only copy of the job's latest checkpoint is on an unreachable node. llmos waits up to 30 minutes before the job restarts without that checkpoint.", "Bring the node back. If the node is permanently lost, run `llmos nodes rm NODE --force` to give up the checkpoint and end the wait."},
 	{"server/controller", "Placement rejected", "The scheduler selected nodes for the job, but the servers rejected that placement. llmos tries again within 1 minute.", "If the reason persists, fix the cause that `llmos why` reports."},
+	{"server/controller", "Waiting for an idle replica", "The replica will replace idle replicas of another service after their minimum residence time.", "Wait, or lower `service.scale.min_residence` of the other service."},
 	{"server/controller", "Not yet scheduled", "The scheduler has not processed the job yet.", "No action is needed."},
 }
 
