@@ -24,9 +24,10 @@ var errEngineStatus = errors.New("the inference engine returned an error status"
 
 // engineMetrics is the result of the last metrics scrape of a replica's engine.
 type engineMetrics struct {
-	known      bool
-	load       openai.EngineLoad
-	scaleValue float64 // value of the metric that ScaleSpec.metric names
+	known        bool
+	load         openai.EngineLoad
+	scaleValue   float64 // value of the metric that ScaleSpec.metric names
+	scaleMissing bool    // the engine exports metrics, but not that metric
 }
 
 func (m engineMetrics) queueDepth() int32 {
@@ -104,7 +105,7 @@ func (s *service) scrapeReplica(ctx context.Context, client *http.Client, t scra
 		var found bool
 		m.load, found = openai.ParseEngineLoad(inference.ByName(t.engine).Metrics, text)
 		value, has := openai.FindPrometheusMetric(text, t.metric)
-		m.scaleValue, m.known = value.Sum, found || has
+		m.scaleValue, m.scaleMissing, m.known = value.Sum, t.metric != "" && !has, found || has
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()

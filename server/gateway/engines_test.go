@@ -248,3 +248,27 @@ func TestEndpointsWithoutModelInBody(t *testing.T) {
 	check("/tokenizer_info", nil, 400, "the URL must select one model: add ?model=NAME, or use /services/NAME/tokenizer_info")
 	check("/tokenizer_info?model=other", nil, 200, "/tokenizer_info")
 }
+
+func TestReportDistinguishesMissingScaleMetricFromZero(t *testing.T) {
+	for metric, wantMissing := range map[string]bool{"vllm:num_requests_waiting": false, "vllm:renamed": true} {
+		r := newRig(t)
+		r.service("m", &pb.ServiceSpec{Engine: "vllm", Scale: &pb.ScaleSpec{Metric: metric}}, engineOf(t, func(w http.ResponseWriter, _ *http.Request) {
+			_, _ = io.WriteString(w, "vllm:num_requests_waiting 0\n")
+		}))
+		var scraped *pb.ReplicaTraffic
+		for scraped == nil {
+			r.post("m", "")
+			<-r.told
+			r.mu.Lock()
+			for _, s := range r.reports[len(r.reports)-1].Services {
+				if len(s.Replicas) > 0 && s.Replicas[0].EngineWaiting == 0 {
+					scraped = s.Replicas[0]
+				}
+			}
+			r.mu.Unlock()
+		}
+		if scraped.MetricMissing != wantMissing {
+			t.Errorf("%s: the report is %v", metric, scraped)
+		}
+	}
+}

@@ -248,7 +248,7 @@ func (r *replica) takeTrafficReport() *pb.ReplicaTraffic {
 	c := r.counts
 	r.counts = replicaCounters{}
 	return &pb.ReplicaTraffic{JobId: r.id, Outstanding: int32(r.outstanding), Ended: c.completed, Failed: c.failed, PromptTokens: c.promptTokens,
-		CompletionTokens: c.completionTokens, FirstByteMs: c.firstByte.Milliseconds(), Metric: r.metrics.scaleValue, EngineWaiting: r.metrics.queueDepth()}
+		CompletionTokens: c.completionTokens, FirstByteMs: c.firstByte.Milliseconds(), Metric: r.metrics.scaleValue, MetricMissing: r.metrics.scaleMissing, EngineWaiting: r.metrics.queueDepth()}
 }
 
 func (s *service) refreshTrafficReport(t *pb.ServiceTraffic) {
