@@ -4397,8 +4397,12 @@ type Device struct {
 	Parent     string `protobuf:"bytes,14,opt,name=parent,proto3" json:"parent,omitempty"`                           // For a MIG slice, the UUID of the physical GPU.
 	// PCIe bridges from the root complex to the device. Devices under the same bridge share the
 	// longest prefix. Empty if unknown.
-	PciePath      string `protobuf:"bytes,15,opt,name=pcie_path,json=pciePath,proto3" json:"pcie_path,omitempty"`
-	Nvlinks       int32  `protobuf:"varint,16,opt,name=nvlinks,proto3" json:"nvlinks,omitempty"` // Number of active NVLinks.
+	PciePath string `protobuf:"bytes,15,opt,name=pcie_path,json=pciePath,proto3" json:"pcie_path,omitempty"`
+	Nvlinks  int32  `protobuf:"varint,16,opt,name=nvlinks,proto3" json:"nvlinks,omitempty"` // Number of active NVLinks.
+	// If true, the device has no memory of its own and uses the host's memory, as the GB10 does.
+	UnifiedMemory bool `protobuf:"varint,17,opt,name=unified_memory,json=unifiedMemory,proto3" json:"unified_memory,omitempty"`
+	// Multi-node NVLink domain, as CLUSTER_UUID.CLIQUE_ID. Empty if the device is in no such domain.
+	NvlinkDomain  string `protobuf:"bytes,18,opt,name=nvlink_domain,json=nvlinkDomain,proto3" json:"nvlink_domain,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4543,6 +4547,20 @@ func (x *Device) GetNvlinks() int32 {
 		return x.Nvlinks
 	}
 	return 0
+}
+
+func (x *Device) GetUnifiedMemory() bool {
+	if x != nil {
+		return x.UnifiedMemory
+	}
+	return false
+}
+
+func (x *Device) GetNvlinkDomain() string {
+	if x != nil {
+		return x.NvlinkDomain
+	}
+	return ""
 }
 
 // Node is a host that runs an agent.
@@ -8182,7 +8200,7 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"logKeepers\x12\x14\n" +
 	"\x05ready\x18< \x01(\bR\x05ready\x12\x1d\n" +
 	"\x06unkept\x18\x82\x01 \x01(\tB\x04\xc0\xf3\x18\x06R\x06unkept\x12,\n" +
-	"\x0eprogram_failed\x18\xb6\a \x01(\bB\x04\xc0\xf3\x18\aR\rprogramFailed\"\xab\x03\n" +
+	"\x0eprogram_failed\x18\xb6\a \x01(\bB\x04\xc0\xf3\x18\aR\rprogramFailed\"\x83\x04\n" +
 	"\x06Device\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04kind\x18\x02 \x01(\tR\x04kind\x12\x16\n" +
@@ -8201,7 +8219,9 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"migProfile\x12\x16\n" +
 	"\x06parent\x18\x0e \x01(\tR\x06parent\x12\x1b\n" +
 	"\tpcie_path\x18\x0f \x01(\tR\bpciePath\x12\x18\n" +
-	"\anvlinks\x18\x10 \x01(\x05R\anvlinks\"\xf3\f\n" +
+	"\anvlinks\x18\x10 \x01(\x05R\anvlinks\x12+\n" +
+	"\x0eunified_memory\x18\x11 \x01(\bB\x04\xc0\xf3\x18\aR\runifiedMemory\x12)\n" +
+	"\rnvlink_domain\x18\x12 \x01(\tB\x04\xc0\xf3\x18\aR\fnvlinkDomain\"\xf3\f\n" +
 	"\x04Node\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
