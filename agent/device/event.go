@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"time"
+
+	"llmos/agent/device/xid"
 )
 
 // MaxEvents is the maximum number of events that one Events call returns. Newer events beyond the
@@ -14,7 +16,8 @@ const MaxEvents = 256
 type XIDEvent struct {
 	DeviceID string // ID of the device, or of the parent GPU of MIG slices; empty if unknown
 	XID      uint32
-	At       time.Time // time when the event was received
+	Recovery xid.Recovery // the GPU's recovery action, for codes that follow it
+	At       time.Time    // time when the event was received
 }
 
 // eventSource is a Prober that also receives error events for its devices.

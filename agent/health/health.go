@@ -99,7 +99,7 @@ func (t *FaultTracker) RestoreFaults(faults []DeviceFault) {
 // error and affected GPU. devices is the node's current inventory.
 func (t *FaultTracker) RecordEvents(events []device.XIDEvent, devices []*pb.Device) (orders []StopOrder, log []string) {
 	for _, e := range events {
-		x := t.Table.Lookup(e.XID)
+		x := t.Table.Resolve(e.XID, e.Recovery)
 		for _, gpu := range affectedGPUs(e.DeviceID, devices) {
 			order, message := t.recordEvent(e, x, gpu, devices)
 			log = append(log, message)
@@ -142,6 +142,8 @@ func (t *FaultTracker) addFault(gpu string, x xid.Entry, at time.Time) {
 	for i, f := range t.faults {
 		if f.GPU == gpu && f.XID == x.Code {
 			t.faults[i].Count++
+			// The same code can recur with a more severe recovery action.
+			t.faults[i].Action = max(f.parsedAction(), x.Action).String()
 			return
 		}
 	}

@@ -196,3 +196,46 @@ func TestDeviceProblemsHaveReadableDescriptions(t *testing.T) {
 		t.Errorf("%s\nwant\n%s", got, want)
 	}
 }
+
+func TestNVLinkErrorsFollowGPURecoveryAction(t *testing.T) {
+	const healthy, drained = "ok ok ok ok", "failed ok ok ok"
+	for _, c := range []struct {
+		overrides string
+		code      uint32
+		recovery  xid.Recovery
+		stops     bool
+		want      string
+	}{
+		{"", 145, xid.RecoveryNone, false, healthy},
+		{"", 154, xid.RecoveryNone, false, healthy},
+		{"", 149, xid.RecoveryReset, true, drained},
+		{"", 144, xid.RecoveryDrainP2P, true, drained},
+		{"", 150, xid.RecoveryDrainAndReset, false, drained},
+		{"", 154, xid.RecoveryReboot, true, drained + " unfit"},
+		{"", 145, xid.RecoveryUnknown, false, drained},
+		{"", 145, xid.RecoverySystemReboot + 1, false, drained},
+		{"", 48, xid.RecoveryNone, true, drained},
+		{"145=needs reset", 145, xid.RecoveryNone, true, drained},
+		{"154=ignore", 154, xid.RecoveryReboot, false, healthy},
+	} {
+		table, err := xid.ParseOverrides(t.Context(), c.overrides)
+		if err != nil {
+			t.Fatal(err)
+		}
+		tracker := &FaultTracker{Table: table}
+		orders, _ := tracker.RecordEvents([]device.XIDEvent{{DeviceID: "g0", XID: c.code, Recovery: c.recovery, At: noon}}, node())
+		if got := shown(tracker, nil); got != c.want || (len(orders) > 0) != c.stops {
+			t.Errorf("%+v: got %q and %d stop orders", c, got, len(orders))
+		}
+	}
+}
+
+func TestRepeatedXIDKeepsMostSevereRecoveryAction(t *testing.T) {
+	tracker := &FaultTracker{}
+	for _, recovery := range []xid.Recovery{xid.RecoveryDrainAndReset, xid.RecoveryReboot, xid.RecoveryReset} {
+		tracker.RecordEvents([]device.XIDEvent{{DeviceID: "g0", XID: 154, Recovery: recovery, At: noon}}, node())
+	}
+	if got, want := shown(tracker, nil), "failed ok ok ok unfit"; got != want {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}

@@ -12,7 +12,6 @@ import (
 	"testing"
 
 	"github.com/NVIDIA/go-nvml/pkg/nvml"
-	"github.com/NVIDIA/go-nvml/pkg/nvml/mock"
 	"github.com/NVIDIA/go-nvml/pkg/nvml/mock/dgxa100"
 
 	"llmos/agent/device"
@@ -202,25 +201,6 @@ func TestDeletedDeviceFileIsRecreatedOnNextProbe(t *testing.T) {
 	state.MissingFiles = []DeviceFile{{Path: "/dev/nvidia-uvm"}}
 	if d := r.firstDevice(t); d.Health != pb.DeviceHealth_DEVICE_HEALTH_FAILED || !strings.HasPrefix(d.Reason, "the device file /dev/nvidia-uvm is missing; ") {
 		t.Error(d)
-	}
-}
-
-// TestXID154IsIgnoredWhenNoRecoveryIsNeeded checks that XID 154 is reported only if the driver
-// requests a recovery action, such as a GPU reset.
-func TestXID154IsIgnoredWhenNoRecoveryIsNeeded(t *testing.T) {
-	for action, heard := range map[nvml.DeviceGpuRecoveryAction]int{nvml.GPU_RECOVERY_ACTION_NONE: 0, nvml.GPU_RECOVERY_ACTION_GPU_RESET: 1} {
-		gpu := &mock.Device{
-			GetUUIDFunc: func() (string, nvml.Return) { return "GPU-1", nvml.SUCCESS },
-			GetFieldValuesFunc: func(values []nvml.FieldValue) nvml.Return {
-				values[0].Value[0] = byte(action)
-				return nvml.SUCCESS
-			}}
-		l := newXIDListener(&mock.Interface{})
-		l.recordEvent(nvml.EventData{Device: gpu, EventType: nvml.EventTypeXidCriticalError, EventData: xidRecovery, GpuInstanceId: noGPUInstance})
-		l.recordEvent(nvml.EventData{Device: gpu, EventType: nvml.EventTypeXidCriticalError, EventData: 79, GpuInstanceId: noGPUInstance})
-		if got := len(l.drainEvents()); got != heard+1 {
-			t.Errorf("action %d: %d errors are heard, want %d", action, got, heard+1)
-		}
 	}
 }
 

@@ -9,6 +9,7 @@ import (
 	"math"
 
 	"llmos/agent/device"
+	"llmos/agent/device/xid"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -57,9 +58,10 @@ type childResponse struct {
 
 // childEvent is an XID error that the driver reported.
 type childEvent struct {
-	UUID string `json:"uuid"` // affected GPU or MIG slice; empty if unknown
-	XID  uint32 `json:"xid"`
-	AtMS int64  `json:"at_ms"`
+	UUID     string       `json:"uuid"` // affected GPU or MIG slice; empty if unknown
+	XID      uint32       `json:"xid"`
+	AtMS     int64        `json:"at_ms"`
+	Recovery xid.Recovery `json:"recovery,omitempty"`
 }
 
 // childProcessUsage is the memory that one process uses on one device.

@@ -3,6 +3,7 @@
 package nvidia
 
 import (
+	"encoding/binary"
 	"fmt"
 	"math"
 	"sync"
@@ -11,6 +12,7 @@ import (
 	"github.com/NVIDIA/go-nvml/pkg/nvml"
 
 	"llmos/agent/device"
+	"llmos/agent/device/xid"
 )
 
 const (
@@ -176,11 +178,11 @@ func (l *xidListener) recordEvent(e nvml.EventData) {
 	if e.EventType != nvml.EventTypeXidCriticalError || e.EventData > math.MaxUint32 {
 		return
 	}
-	uuid := ""
-	if e.Device != nil && e.EventData == xidRecovery && needsNoRecovery(e.Device) {
-		return
-	}
+	uuid, recovery := "", xid.RecoveryUnknown
 	if e.Device != nil {
+		if xid.FollowsRecovery(uint32(e.EventData)) {
+			recovery = recoveryAction(e.Device)
+		}
 		uuid, _ = safeCallValue(e.Device.GetUUID)
 		if e.GpuInstanceId != noGPUInstance {
 			if slice := migDeviceUUID(e.Device, e.GpuInstanceId); slice != "" {
@@ -191,19 +193,19 @@ func (l *xidListener) recordEvent(e nvml.EventData) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if len(l.events) < device.MaxEvents {
-		l.events = append(l.events, childEvent{UUID: uuid, XID: uint32(e.EventData), AtMS: l.now().UnixMilli()})
+		l.events = append(l.events, childEvent{UUID: uuid, XID: uint32(e.EventData), Recovery: recovery, AtMS: l.now().UnixMilli()})
 	}
 }
 
-// xidRecovery is the XID that reports a change of the GPU's recovery action. The new action may be
-// "none".
-const xidRecovery = 154
-
-// needsNoRecovery reports whether the driver's recovery action for the GPU is "none".
-func needsNoRecovery(gpu nvml.Device) bool {
+// recoveryAction returns the driver's current recovery action for the GPU. The driver can set the
+// action shortly after it reports an error, and then reports the change as XID 154.
+func recoveryAction(gpu nvml.Device) xid.Recovery {
 	values := []nvml.FieldValue{{FieldId: nvml.FI_DEV_GET_GPU_RECOVERY_ACTION}}
 	ret := safeCall(func() nvml.Return { return gpu.GetFieldValues(values) })
-	return ret == nvml.SUCCESS && nvml.Return(values[0].NvmlReturn) == nvml.SUCCESS && values[0].Value == [8]byte{} // GPU_RECOVERY_ACTION_NONE is 0
+	if ret != nvml.SUCCESS || nvml.Return(values[0].NvmlReturn) != nvml.SUCCESS {
+		return xid.RecoveryUnknown
+	}
+	return xid.RecoveryNone + xid.Recovery(binary.NativeEndian.Uint32(values[0].Value[:]))
 }
 
 // migDeviceUUID returns the UUID of the only MIG device in a GPU instance, or "" if the instance

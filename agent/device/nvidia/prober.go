@@ -237,7 +237,7 @@ func (n *nvmlProber) Events(ctx context.Context) ([]device.XIDEvent, error) {
 	}
 	var out []device.XIDEvent
 	for _, e := range a.Events {
-		out = append(out, device.XIDEvent{DeviceID: e.UUID, XID: e.XID, At: time.UnixMilli(e.AtMS)})
+		out = append(out, device.XIDEvent{DeviceID: e.UUID, XID: e.XID, Recovery: e.Recovery, At: time.UnixMilli(e.AtMS)})
 	}
 	return out, nil
 }

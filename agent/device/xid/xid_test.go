@@ -16,7 +16,7 @@ var usualActions = map[string]Action{"restart app": ActionStopTask, "ignore": Ac
 // TestXIDTableCoversEveryXIDThatNVIDIALists checks that the table has a row for every XID that
 // NVIDIA lists, and that each row that deviates from NVIDIA's advice has a rationale.
 func TestXIDTableCoversEveryXIDThatNVIDIALists(t *testing.T) {
-	const listed = 172 // NVIDIA's catalog of October 2025 lists this many XID codes.
+	const listed = 176 // Driver 595 defines this many XID codes.
 	if len(builtinEntries()) != listed {
 		t.Errorf("%d codes, want %d", len(builtinEntries()), listed)
 	}
@@ -33,7 +33,7 @@ func TestXIDTableCoversEveryXIDThatNVIDIALists(t *testing.T) {
 	}
 	var none Table
 	for code, want := range map[uint32]Action{13: ActionIgnore, 31: ActionIgnore, 48: ActionNeedsReset, 74: ActionDrainDevice, 79: ActionDrainNode,
-		94: ActionRestartTask, 999: ActionDrainDevice} {
+		94: ActionRestartTask, 173: ActionDrainNode, 174: ActionIgnore, 175: ActionNeedsReset, 176: ActionIgnore, 999: ActionDrainDevice} {
 		if got := none.Lookup(code); got.Action != want || got.Overridden {
 			t.Errorf("XID %d: %v, want %v", code, got.Action, want)
 		}

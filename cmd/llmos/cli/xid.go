@@ -21,6 +21,9 @@ Actions:
   needs reset   Stop the tasks on the GPU, and schedule no new tasks on the GPU until it is reset.
   drain node    Stop the tasks on the GPU, and schedule no new tasks on the node. Tasks on other GPUs continue.
 
+For Xid 144 to 150 and 154, agents follow the recovery action that the driver reports for the GPU.
+The listed action applies if you override the action, or if the driver reports no recovery action.
+
 A drained GPU or node returns to service after "llmos repair" or a reboot of the host.
 
 To override the actions, start the agent with --xid-actions FILE. Each line of the file sets the
