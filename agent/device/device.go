@@ -73,3 +73,15 @@ func markStale(devices []*pb.Device, reason string) []*pb.Device {
 	}
 	return out
 }
+
+// NVLinkDomain returns the multi-node NVLink domain of a node's devices. It returns "" if no device
+// is in a domain, or if the devices are in different domains.
+func NVLinkDomain(devices []*pb.Device) (domain string) {
+	for _, d := range devices {
+		if domain != "" && d.NvlinkDomain != "" && d.NvlinkDomain != domain {
+			return ""
+		}
+		domain = cmp.Or(domain, d.NvlinkDomain)
+	}
+	return domain
+}

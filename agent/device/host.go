@@ -14,7 +14,7 @@ import (
 // HostInfo describes a node's resources other than devices.
 type HostInfo struct {
 	CPUMilli    int64          // millicores available to this process, given its CPU affinity and cgroup quota
-	MemoryBytes int64          // total memory, or the cgroup limit if that is lower
+	MemoryBytes int64          // total memory without device memory, or the cgroup limit if that is lower
 	NUMANodes   int            // number of NUMA nodes, at least 1
 	CPUModel    string         // model name from /proc/cpuinfo; empty if unknown
 	OS          string         // distribution name and CPU architecture
@@ -39,7 +39,7 @@ func ProbeHost() (HostInfo, error) { return probeHost("/", runtime.NumCPU()) }
 // CPUs in the affinity mask.
 func probeHost(root string, cpus int) (HostInfo, error) {
 	h := HostInfo{CPUMilli: int64(cpus) * 1000, NUMANodes: 1, OS: osName(root)}
-	total, err := readMemTotal(filepath.Join(root, "proc/meminfo"))
+	total, err := TotalMemory(root)
 	if err != nil {
 		return HostInfo{}, err
 	}
@@ -64,7 +64,10 @@ func probeHost(root string, cpus int) (HostInfo, error) {
 	return h, nil
 }
 
-func readMemTotal(path string) (int64, error) {
+// TotalMemory returns the size in bytes of the memory that the kernel manages, regardless of cgroup
+// limits. The root argument is "/" except in tests.
+func TotalMemory(root string) (int64, error) {
+	path := filepath.Join(root, "proc/meminfo")
 	value := readKeyedField(path, "MemTotal", ":")
 	kib, err := strconv.ParseInt(strings.TrimSuffix(value, " kB"), 10, 64)
 	if err != nil || kib > math.MaxInt64>>10 || kib<<10 < minHostMemoryBytes {

@@ -69,13 +69,14 @@ type Poller struct {
 	probers      []*proberState
 	log          *slog.Logger
 	host         HostInfo
+	root         string        // root of the host's file tree; replaceable in tests
 	droppedCount int           // number of devices dropped from the last inventory
 	timeout      time.Duration // how long Poll waits for probers; 0 means probeTimeout
 }
 
 // NewPoller returns a Poller that has not called its probers yet.
 func NewPoller(nodeID string, probers []Prober, log *slog.Logger) *Poller {
-	w := &Poller{nodeID: nodeID, log: log}
+	w := &Poller{nodeID: nodeID, root: "/", log: log}
 	for _, p := range probers {
 		w.probers = append(w.probers, &proberState{prober: p})
 	}
@@ -153,6 +154,7 @@ func (pl *Poller) Poll(ctx context.Context) Inventory {
 		p.startProbe(ctx)
 	}
 	lists := make([][]*pb.Device, len(pl.probers))
+	var memoryNodes []int
 	for i, p := range pl.probers {
 		select {
 		case a := <-p.pending:
@@ -166,6 +168,9 @@ func (pl *Poller) Poll(ctx context.Context) Inventory {
 			}
 		}
 		lists[i] = p.currentDevices()
+		if l, ok := p.prober.(memoryNodeLister); ok {
+			memoryNodes = append(memoryNodes, l.MemoryNodes()...)
+		}
 	}
 	devices, dropped := mergeDevices(lists...)
 	if len(dropped) != pl.droppedCount {
@@ -174,7 +179,7 @@ func (pl *Poller) Poll(ctx context.Context) Inventory {
 			pl.log.Warn("ignoring devices that have a duplicate ID or exceed the device limit", "node", pl.nodeID, "devices", dropped, "limit", MaxDevices)
 		}
 	}
-	return Inventory{Host: pl.host, Devices: devices}
+	return Inventory{Host: pl.host.withoutDeviceMemory(pl.root, memoryNodes), Devices: devices}
 }
 
 // startProbe starts a probe in the background unless the previous probe is still pending.

@@ -51,6 +51,7 @@ type childResponse struct {
 	Error           string              `json:"error,omitempty"`
 	Driver          string              `json:"driver,omitempty"` // driver version
 	Devices         []childDevice       `json:"devices,omitempty"`
+	MemoryNodes     []int               `json:"memory_nodes,omitempty"` // NUMA nodes that consist of GPU memory
 	Processes       []childProcessUsage `json:"uses,omitempty"`
 	Metrics         []childMetrics      `json:"figures,omitempty"`
 	Events          []childEvent        `json:"events,omitempty"`
@@ -103,8 +104,10 @@ type childDevice struct {
 	Parent  string `json:"parent,omitempty"`  // UUID of a MIG slice's parent GPU
 	// Memory of a MIG slice's parent GPU; 0 if unknown.
 	ParentMemoryBytes int64  `json:"whole_bytes,omitempty"`
-	Failed            string `json:"failed,omitempty"` // why the device is unusable; empty if usable
-	Warning           string `json:"remark,omitempty"` // operator warning about a usable device
+	Failed            string `json:"failed,omitempty"`         // why the device is unusable; empty if usable
+	Warning           string `json:"remark,omitempty"`         // operator warning about a usable device
+	UnifiedMemory     bool   `json:"unified_memory,omitempty"` // the GPU uses the host's memory
+	NVLinkDomain      string `json:"nvlink_domain,omitempty"`  // multi-node NVLink domain; empty if none
 }
 
 func writeFrame(w io.Writer, v any) error {
@@ -167,7 +170,7 @@ func (r childResponse) validate(id uint64) error {
 
 // longestFieldLen returns the length in bytes of the device's longest name or ID field.
 func (d childDevice) longestFieldLen() int {
-	return max(len(d.UUID), len(d.Name), len(d.BusID), len(d.Island), len(d.Profile), len(d.Parent))
+	return max(len(d.UUID), len(d.Name), len(d.BusID), len(d.Island), len(d.Profile), len(d.Parent), len(d.NVLinkDomain))
 }
 
 func (r childResponse) validateUsage() error {
@@ -234,7 +237,8 @@ func (r childResponse) toDevices() []*pb.Device {
 		}
 		out = append(out, &pb.Device{Id: d.UUID, Kind: "gpu", Vendor: "nvidia", Model: normalizeModelName(d.Name, whole),
 			MemoryBytes: d.MemoryBytes, Health: health, Reason: cmp.Or(d.Failed, d.Warning), Index: d.Index, NumaNode: d.NUMANode, BusId: d.BusID,
-			Path: path, Island: d.Island, MigProfile: d.Profile, Parent: d.Parent, PciePath: d.PCIePath, Nvlinks: d.NVLinks})
+			Path: path, Island: d.Island, MigProfile: d.Profile, Parent: d.Parent, PciePath: d.PCIePath, Nvlinks: d.NVLinks,
+			UnifiedMemory: d.UnifiedMemory, NvlinkDomain: d.NVLinkDomain})
 	}
 	return out
 }

@@ -35,6 +35,8 @@ func playChild(mode string) int {
 		return playSimulation()
 	case "nvml": // The child uses the NVML library that the dynamic loader finds.
 		return NVMLMain(os.Stdin, os.Stdout)
+	case "profile": // Like "nvml", but the child reads /proc and /sys under the flag directory.
+		return serveProfile(os.Getenv(flagVar))
 	case "used":
 		return serveChild(os.Stdin, os.Stdout, func(q childRequest) childResponse {
 			switch {

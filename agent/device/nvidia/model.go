@@ -9,7 +9,7 @@ import (
 
 // marketedSizesGB lists the advertised GPU memory sizes. NVML reports slightly less, because ECC
 // and firmware reserve some memory.
-var marketedSizesGB = []int64{2, 3, 4, 6, 8, 10, 11, 12, 16, 20, 24, 32, 40, 48, 64, 80, 94, 96, 141, 144, 180, 192, 288}
+var marketedSizesGB = []int64{2, 3, 4, 6, 8, 10, 11, 12, 16, 20, 24, 32, 40, 48, 64, 80, 94, 96, 128, 141, 144, 180, 192, 288}
 
 // modelNoisePattern matches the parts of a vendor's product name that are dropped from the model
 // name: brand, form factor, memory type and memory size.

@@ -46,6 +46,7 @@ type nvmlServer struct {
 	sysfs       string
 	initialized bool
 	known       map[int][]childDevice // last successfully described devices, by GPU index
+	memoryNodes []int                 // NUMA nodes that consist of GPU memory; includes those of lost GPUs
 	xids        *xidListener
 	watchedGPUs string // space-separated UUIDs of the GPUs watched for XID errors
 
@@ -124,6 +125,7 @@ func (s *nvmlServer) fillDevices(a *childResponse, count int) {
 			continue
 		}
 		s.known[i] = found
+		s.recordMemoryNodes(handle)
 		if len(found) == 1 && found[0].Parent == "" && found[0].Failed == "" {
 			whole = append(whole, unpartitionedGPU{found[0].UUID, handle})
 		}
@@ -132,6 +134,7 @@ func (s *nvmlServer) fillDevices(a *childResponse, count int) {
 		}
 		a.Devices = append(a.Devices, found...)
 	}
+	a.MemoryNodes = s.memoryNodes
 	s.updateWatchedGPUs(a.Devices)
 	for i := range count {
 		if err := failed[i]; err != nil {
@@ -199,11 +202,11 @@ func (s *nvmlServer) describeGPU(index int) ([]childDevice, nvml.Device, error) 
 		return nil, nil, fmt.Errorf("cannot read the name of device %d: %s", index, nvmlErrorText(ret))
 	}
 	migMode := inMIGMode(handle)
-	memory, ret := safeCallValue(handle.GetMemoryInfo)
+	memory, unified, ret := s.memorySize(handle)
 	if ret != nvml.SUCCESS && !migMode { // in MIG mode only root can read the GPU's total memory
 		return nil, nil, fmt.Errorf("cannot read the memory size of device %d: %s", index, nvmlErrorText(ret))
 	}
-	d := childDevice{UUID: uuid, Name: name, MemoryBytes: int64(memory.Total), Index: int32(index), Minor: -1, NUMANode: -1}
+	d := childDevice{UUID: uuid, Name: name, MemoryBytes: memory, UnifiedMemory: unified, Index: int32(index), Minor: -1, NUMANode: -1}
 	// The remaining properties are optional and stay unknown if a call fails.
 	if minor, ret := safeCallValue(handle.GetMinorNumber); ret == nvml.SUCCESS {
 		d.Minor = int32(minor)
@@ -213,7 +216,9 @@ func (s *nvmlServer) describeGPU(index int) ([]childDevice, nvml.Device, error) 
 		d.NUMANode = readNUMANode(s.sysfs, d.BusID)
 		d.PCIePath = pciePath(s.sysfs, d.BusID)
 	}
-	d.Failed, d.Warning = s.fabricProblem(handle), gpuWarnings(handle)
+	fabric := s.fabricInfo(handle)
+	d.NVLinkDomain = nvlinkDomain(fabric)
+	d.Failed, d.Warning = cmp.Or(s.rowRemappingProblem(handle), s.fabricProblem(handle, fabric)), gpuWarnings(handle)
 	if !migMode {
 		d.NVLinks = countActiveNVLinks(handle)
 		return []childDevice{d}, handle, nil
@@ -267,17 +272,35 @@ func mapsHaveDeletedLibrary(maps string) bool {
 	return false
 }
 
+// fabricInfo returns the state of the GPU's NVLink fabric. The state is
+// GPU_FABRIC_STATE_NOT_SUPPORTED if the driver reports none.
+func (s *nvmlServer) fabricInfo(gpu nvml.Device) nvml.GpuFabricInfo {
+	if hasSymbol(s.lib, "nvmlDeviceGetGpuFabricInfo") {
+		if info, ret := safeCallValue(gpu.GetGpuFabricInfo); ret == nvml.SUCCESS {
+			return info
+		}
+	}
+	return nvml.GpuFabricInfo{State: nvml.GPU_FABRIC_STATE_NOT_SUPPORTED}
+}
+
+// nvlinkDomain returns the name of the GPU's multi-node NVLink domain, or "" if there is none. NCCL
+// uses NVLink between GPUs that have the same cluster UUID and clique ID. A zero UUID means that
+// the fabric does not extend beyond the host.
+func nvlinkDomain(info nvml.GpuFabricInfo) string {
+	id := info.ClusterUuid
+	if info.State != nvml.GPU_FABRIC_STATE_COMPLETED || nvml.Return(info.Status) != nvml.SUCCESS || id == [16]uint8{} {
+		return ""
+	}
+	return fmt.Sprintf("%x-%x-%x-%x-%x.%d", id[:4], id[4:6], id[6:8], id[8:10], id[10:], info.CliqueId)
+}
+
 // fabricProblem returns why a GPU connected through NVSwitches is not usable yet, or "" if the
 // fabric is ready or absent. CUDA returns error 802 ("system not yet initialized") until the fabric
 // is configured. The A100 uses NVSwitches but reports no fabric state; its NVLinks stay down until
 // the fabric is configured.
-func (s *nvmlServer) fabricProblem(gpu nvml.Device) string {
-	info, ret := nvml.GpuFabricInfo{}, nvml.ERROR_FUNCTION_NOT_FOUND
-	if hasSymbol(s.lib, "nvmlDeviceGetGpuFabricInfo") {
-		info, ret = safeCallValue(gpu.GetGpuFabricInfo)
-	}
+func (s *nvmlServer) fabricProblem(gpu nvml.Device, info nvml.GpuFabricInfo) string {
 	switch {
-	case ret != nvml.SUCCESS || info.State == nvml.GPU_FABRIC_STATE_NOT_SUPPORTED:
+	case info.State == nvml.GPU_FABRIC_STATE_NOT_SUPPORTED:
 		if first, ret := safeCallValue(func() (nvml.EnableState, nvml.Return) { return gpu.GetNvLinkState(0) }); ret != nvml.SUCCESS || first == nvml.FEATURE_ENABLED ||
 			inMIGMode(gpu) || countActiveNVLinks(gpu) > 0 || !HasNVSwitches(filepath.Dir(s.sysfs)) {
 			return ""

@@ -33,19 +33,6 @@ func (s *nvmlServer) readMetrics(d, gpu nvml.Device, uuid string, slice bool) ch
 	return f
 }
 
-// usedBytes returns the device memory in use, excluding memory reserved by the driver. It returns
-// device.Unknown for older drivers, which do not report the two separately.
-func (s *nvmlServer) usedBytes(d nvml.Device) int64 {
-	if !hasSymbol(s.lib, "nvmlDeviceGetMemoryInfo_v2") {
-		return device.Unknown
-	}
-	m, ret := safeCallValue(d.GetMemoryInfo_v2)
-	if ret != nvml.SUCCESS || m.Used > math.MaxInt64 {
-		return device.Unknown
-	}
-	return int64(m.Used)
-}
-
 func eccErrorCount(d nvml.Device, kind nvml.MemoryErrorType) int64 {
 	n, ret := safeCallValue(func() (uint64, nvml.Return) { return d.GetTotalEccErrors(kind, nvml.VOLATILE_ECC) })
 	if ret != nvml.SUCCESS || n > math.MaxInt64 {

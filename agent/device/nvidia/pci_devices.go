@@ -23,11 +23,11 @@ type kernelDriver struct {
 	prepare   func(context.Context) error // loads the kernel modules and creates device files
 }
 
-// probeOnce probes the GPUs once without setting up the driver, then stops the NVML child. It
+// ProbeOnce probes the GPUs once without setting up the driver, then stops the NVML child. It
 // returns an error if the driver does not respond. A device's Reason holds the cause of a failure
 // or a warning, such as disabled persistence mode. The self argument is the path of the llmos
 // binary.
-func probeOnce(ctx context.Context, self string) ([]*pb.Device, error) {
+func ProbeOnce(ctx context.Context, self string) ([]*pb.Device, error) {
 	n := newNVMLProber([]string{self, childCommand}, childEnv(), slog.New(slog.DiscardHandler))
 	n.driver.readState = func() DriverState { return ReadDriverState("/") }
 	defer n.stopChild()
@@ -37,7 +37,7 @@ func probeOnce(ctx context.Context, self string) ([]*pb.Device, error) {
 // HasUsableGPU reports whether this host has a healthy NVIDIA GPU. If NVML fails or ctx expires
 // first, it checks the PCI bus instead. The self argument is the path of the llmos binary.
 func HasUsableGPU(ctx context.Context, self string) bool {
-	found, err := probeOnce(ctx, self)
+	found, err := ProbeOnce(ctx, self)
 	if err != nil {
 		return len(ReadDriverState("/").UsableGPUs()) > 0
 	}

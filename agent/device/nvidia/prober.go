@@ -39,9 +39,10 @@ type nvmlProber struct {
 	env            []string
 	log            *slog.Logger
 	now            func() time.Time
-	inPIDNamespace func() bool  // replaceable in tests
-	driver         kernelDriver // source of GPU information that does not need NVML
-	initializing   atomic.Bool  // true while waiting for a child's first response
+	inPIDNamespace func() bool           // replaceable in tests
+	driver         kernelDriver          // source of GPU information that does not need NVML
+	initializing   atomic.Bool           // true while waiting for a child's first response
+	memoryNodes    atomic.Pointer[[]int] // from the last successful probe; nil until then
 
 	responseTimeout, firstResponseTimeout, driverRetryInterval, minRestartDelay time.Duration
 
@@ -122,6 +123,7 @@ func (n *nvmlProber) Probe(ctx context.Context) ([]*pb.Device, error) {
 		n.log.Info("NVML initialized", "driver", a.Driver, "devices", len(a.Devices))
 	}
 	n.noDriver, n.backoff = false, 0
+	n.memoryNodes.Store(&a.MemoryNodes)
 	n.foundDevices = n.foundDevices || len(a.Devices) > 0
 	return n.driver.reconcileDevices(n.appendVanishedGPUs(a.toDevices()), a.Driver), nil
 }
@@ -157,6 +159,14 @@ func (n *nvmlProber) listDevices(ctx context.Context) (childResponse, error) {
 
 // ExpectedDevices returns the NVIDIA GPUs on the PCI bus, without using NVML.
 func (n *nvmlProber) ExpectedDevices() []*pb.Device { return n.driver.expectedDevices() }
+
+// MemoryNodes returns the NUMA nodes that consist of GPU memory.
+func (n *nvmlProber) MemoryNodes() []int {
+	if nodes := n.memoryNodes.Load(); nodes != nil {
+		return *nodes
+	}
+	return nil
+}
 
 // appendVanishedGPUs appends previously listed GPUs that have disappeared, marked failed, so that
 // the loss is visible to operators. MIG slices of a GPU that is still present may come and go

@@ -3,3 +3,5 @@
 package nvidia
 
 func playSimulation() int { return 1 }
+
+func serveProfile(string) int { return playSimulation() }
