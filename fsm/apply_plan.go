@@ -201,7 +201,7 @@ func (a *applier) buildAllocation(task *pb.Task, role *pb.RoleSpec, p *pb.TaskPl
 		}
 	}
 	for _, d := range p.Devices {
-		grant, f := buildDeviceGrant(task, account, want, d, truncateText(d.GetDeviceId()), a.stateVersion() >= versionGPUCharging)
+		grant, f := buildDeviceGrant(task, account, want, d, truncateText(d.GetDeviceId()), a.stateVersion())
 		if f != nil {
 			return nil, f
 		}

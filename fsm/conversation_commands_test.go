@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"cmp"
 	"crypto/sha256"
 	"fmt"
 	"strconv"
@@ -188,7 +189,7 @@ func submitCommand(w words) *pb.Command {
 }
 
 // nodeCommand parses the script line `node ID name= cpu= mem= gpus=ID[:HEALTH],... gmem= ports=A-B
-// boot= unfit= rack= logstore=`.
+// boot= unfit= rack= logstore= model=`.
 func nodeCommand(w words) *pb.Command {
 	n := &pb.Node{Id: w.arg(0), Name: w.arg(0) + "-host", Addr: w.arg(0) + ".example:7301", BootId: w.set["boot"], Unfit: w.set["unfit"],
 		CpuMilli: w.n("cpu", 4000), MemoryBytes: w.n("mem", 64e9), PortMin: 20000, PortMax: 20009,
@@ -211,7 +212,7 @@ func nodeCommand(w words) *pb.Command {
 			if health == "" {
 				health = "OK"
 			}
-			n.Devices = append(n.Devices, &pb.Device{Id: id, Kind: "gpu", Model: "H100", MemoryBytes: w.n("gmem", 80e9), Index: int32(i),
+			n.Devices = append(n.Devices, &pb.Device{Id: id, Kind: "gpu", Model: cmp.Or(w.set["model"], "H100"), MemoryBytes: w.n("gmem", 80e9), Index: int32(i),
 				MigProfile: w.set["mig"],
 				Health:     pb.DeviceHealth(pb.DeviceHealth_value["DEVICE_HEALTH_"+health])})
 		}

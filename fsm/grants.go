@@ -52,9 +52,9 @@ func nodeCapacity(account *pb.NodeAccount) taskconventions.NodeCapacity {
 
 // buildDeviceGrant validates an assigned device against the role's request and returns the grant. A
 // whole device is granted all its memory. A fractional share is granted the requested memory, or a
-// proportional amount by default. If parts is true, the share grows to cover the fraction of the
-// device that other tasks can no longer use. displayID names the device in errors.
-func buildDeviceGrant(task *pb.Task, account *pb.NodeAccount, want *pb.Resources, d *pb.DeviceGrant, displayID string, parts bool) (*pb.DeviceGrant, *pb.Fault) {
+// proportional amount by default. Since versionGPUCharging, the share grows to cover the fraction
+// of the device that other tasks can no longer use. displayID names the device in errors.
+func buildDeviceGrant(task *pb.Task, account *pb.NodeAccount, want *pb.Resources, d *pb.DeviceGrant, displayID string, version uint32) (*pb.DeviceGrant, *pb.Fault) {
 	refuse := func(format string, args ...any) (*pb.DeviceGrant, *pb.Fault) {
 		return nil, state.NewFault(pb.ErrorKind_ERROR_KIND_INVALID, "", format, args...)
 	}
@@ -63,10 +63,13 @@ func buildDeviceGrant(task *pb.Task, account *pb.NodeAccount, want *pb.Resources
 		return nil, state.NewFault(pb.ErrorKind_ERROR_KIND_NO_CAPACITY, "retry scheduling with the latest cluster state", "node %s has no device %q",
 			account.NodeId, displayID)
 	}
-	if len(want.GpuModels) > 0 && !slices.Contains(want.GpuModels, page.Model) {
+	matches := func(name string) bool {
+		return name == page.Model || version >= versionModelSizes && taskconventions.GPUModelMatches(name, page.Model)
+	}
+	if len(want.GpuModels) > 0 && !slices.ContainsFunc(want.GpuModels, matches) {
 		return refuse("task %s requests the GPU model %s, but device %s is model %s", task.Id, strings.Join(want.GpuModels, " or "), page.DeviceId, page.Model)
 	}
-	if want.GpuModel != "" && len(want.GpuModels) == 0 && page.Model != want.GpuModel {
+	if want.GpuModel != "" && len(want.GpuModels) == 0 && !matches(want.GpuModel) {
 		return refuse("task %s requests the GPU model %s, but device %s is model %s", task.Id, want.GpuModel, page.DeviceId, page.Model)
 	}
 	share, memory := int32(wholeDeviceMilli), page.MemoryCapacity
@@ -79,7 +82,7 @@ func buildDeviceGrant(task *pb.Task, account *pb.NodeAccount, want *pb.Resources
 		return refuse("task %s requests %d bytes of GPU memory, but device %s has %d", task.Id, want.GpuMemoryBytes, page.DeviceId, page.MemoryCapacity)
 	}
 	part := share
-	if want.GpuShareMilli > 0 && parts {
+	if want.GpuShareMilli > 0 && version >= versionGPUCharging {
 		part = taskconventions.EffectiveGPUShare(share, max(memory, d.MemoryBytes), page.MemoryCapacity)
 	}
 	if d.ShareMilli != share && d.ShareMilli != part && d.ShareMilli != 0 {

@@ -62,6 +62,9 @@ const (
 	versionProgramFailed = 7 // Task.program_failed
 )
 
+// versionModelSizes lets a GPU model name without a memory size match every size.
+const versionModelSizes = 7
+
 // VersionLastCopies added RemoveNode.keep_last_copies and the count of lost checkpoints.
 const VersionLastCopies = 7
 

@@ -28,7 +28,7 @@ type jobKind struct {
 	skew, count                         int32
 
 	cpu, memory, disk, gpuMemory int64
-	image, numa                  bool
+	image, numa, exactModel      bool
 	gpus, share, ports           int32
 	model, profile               string
 }
@@ -44,7 +44,7 @@ func simpleJobKind(j *scheduler.Job) (k jobKind, simple bool) {
 	return jobKind{queue: j.Queue, user: j.User, group: j.Group, priority: j.Priority, groupMax: j.GroupMax, limitMS: j.LimitMS, q50: j.Q50, q90: j.Q90,
 		deadlineMS: j.DeadlineMS, noPreempt: j.NoPreempt, antiAffinity: j.AntiAffinity, rendezvous: j.Rendezvous, within: j.Within, prefer: j.Prefer,
 		spread: j.Spread, skew: j.Skew, count: j.Roles[0].Count, cpu: r.CPU, memory: r.Memory, disk: r.Disk, gpuMemory: r.GPUMemory,
-		image: r.Image, numa: r.NUMA, gpus: r.GPUs, share: r.Share, ports: r.Ports, model: r.Model, profile: r.Profile}, true
+		image: r.Image, numa: r.NUMA, gpus: r.GPUs, share: r.Share, ports: r.Ports, model: r.Model, exactModel: r.ExactModel, profile: r.Profile}, true
 }
 
 // blockedKindsAfterPass returns the kinds of the jobs that a pass left pending. The result is empty

@@ -184,6 +184,9 @@ func (c *Controller) schedulerSnapshot(pending []scheduler.Job) scheduler.Snapsh
 	s.Packing = c.learner.Prices(s.Nodes)
 	c.setPriorityIndexes(&s)
 	schedulerinput.ApplyMoveToFront(s.Pending)
+	if c.st.Cluster().GetStateVersion() < stateVersionModelSizes {
+		schedulerinput.RequireExactModels(&s)
+	}
 	return s
 }
 

@@ -11,6 +11,10 @@ import (
 // fsm/version.go.
 const stateVersionDevices = 3
 
+// stateVersionModelSizes is the state version since which a GPU model name without a memory size
+// matches every size.
+const stateVersionModelSizes = 7
+
 // agentTooOldReason is the unfit reason for a node whose agent release is no longer supported. The
 // node gets no new tasks, but running tasks continue.
 const agentTooOldReason = "the agent is more than two releases older than the servers; upgrade llmos on this node"

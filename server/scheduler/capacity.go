@@ -208,31 +208,33 @@ func (fc *freeCapacity) shapeForRequest(t *TaskRequest) taskShape {
 	if t.Share > 0 && t.Share < wholeDeviceShare {
 		s.share = t.Share
 	}
-	var models []int16
-	switch {
-	case t.Models != nil:
-		for _, name := range t.Models {
-			if m := fc.modelIndex(name); m != noModel {
-				models = append(models, m)
-			}
-		}
-		if s.model = noModel; len(models) > 0 {
-			s.model = slices.Min(models)
-		}
-	case t.Model != "":
-		s.model = fc.modelIndex(t.Model)
-		models = append(models, s.model)
+	if t.Models != nil || t.Model != "" {
+		s.model = fc.acceptedModelIndex(t)
 	}
 	for i := range fc.kinds {
 		k := &fc.kinds[i]
-		if k.profile == t.Profile && k.memory >= t.GPUMemory && (s.model == anyModel || slices.Contains(models, k.model)) {
+		if k.profile == t.Profile && k.memory >= t.GPUMemory &&
+			(s.model == anyModel || s.model == k.model || s.model == severalModels && t.AcceptsModel(fc.models[k.model])) {
 			s.kinds.set(int16(i))
 		}
 	}
-	if len(models) > 1 {
-		s.model = severalModels
-	}
 	return s
+}
+
+// acceptedModelIndex returns the index of the only model that t accepts, or else noModel or
+// severalModels.
+func (fc *freeCapacity) acceptedModelIndex(t *TaskRequest) int16 {
+	index := noModel
+	for i, name := range fc.models {
+		if !t.AcceptsModel(name) {
+			continue
+		}
+		if index != noModel {
+			return severalModels
+		}
+		index = int16(i)
+	}
+	return index
 }
 
 // restrictShapeToModel returns a copy of s that accepts only devices of the given model.

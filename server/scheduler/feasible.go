@@ -3,7 +3,6 @@ package scheduler
 import (
 	"fmt"
 	"math"
-	"slices"
 	"strings"
 
 	"llmos/proto/humanize"
@@ -222,7 +221,7 @@ func (fc *freeCapacity) explainInfeasibleDevices(job *Job, role *Role, s *taskSh
 		return neverFitsReason(fmt.Sprintf("%s %s, but all matching devices are TPUs", prefix, describeDeviceRequest(role)),
 			"to use the TPUs, list only TPU models in gpu_model; otherwise, add a node with GPUs")
 	case total == 0:
-		return neverFitsReason(fmt.Sprintf("%s %s of memory per GPU, but the largest GPU has %s", prefix, humanize.Bytes(s.gpuMemory), humanize.Bytes(fc.maxDeviceMemory(s.model))),
+		return neverFitsReason(fmt.Sprintf("%s %s of memory per GPU, but the largest GPU has %s", prefix, humanize.Bytes(s.gpuMemory), humanize.Bytes(fc.maxDeviceMemory(&role.Task))),
 			"request less gpu_memory, or a different gpu_model")
 	}
 	return neverFitsReason(fmt.Sprintf("%s %s, but the largest node has %d (%d in the whole cluster)", prefix, describeDeviceRequest(role), largest, total),
@@ -234,10 +233,7 @@ func (fc *freeCapacity) explainInfeasibleDevices(job *Job, role *Role, s *taskSh
 func (fc *freeCapacity) matchingDeviceForms(t *TaskRequest) (whole, sliced bool) {
 	for i := range fc.kinds {
 		k := &fc.kinds[i]
-		named := t.Model == "" || t.Model == fc.models[k.model]
-		if t.Models != nil {
-			named = slices.Contains(t.Models, fc.models[k.model])
-		}
+		named := t.AcceptsModel(fc.models[k.model])
 		whole = whole || named && k.profile == ""
 		sliced = sliced || named && k.profile != "" && k.profile != ProfileTPU
 	}
@@ -259,10 +255,10 @@ func (fc *freeCapacity) countMatchingDevices(s *taskShape) (largest, total int64
 	return largest, total
 }
 
-func (fc *freeCapacity) maxDeviceMemory(model int16) int64 {
+func (fc *freeCapacity) maxDeviceMemory(t *TaskRequest) int64 {
 	var highest int64
 	for _, k := range fc.kinds {
-		if model == anyModel || k.model == model {
+		if t.AcceptsModel(fc.models[k.model]) {
 			highest = max(highest, k.memory)
 		}
 	}

@@ -266,7 +266,7 @@ func parseNode(t *testing.T, words []string) scheduler.Node {
 				count, model, _ := strings.Cut(part, "x")
 				_, size, _ := strings.Cut(model, "-")
 				for range number(t, count) {
-					memory := number(t, size) << 30
+					memory := number(t, strings.TrimSuffix(size, "GB")) << 30
 					n.Devices = append(n.Devices, scheduler.Device{ID: fmt.Sprintf("%s.%d", n.ID, len(n.Devices)), Model: model,
 						Memory: memory, MemFree: memory, ShareFree: 1000, Available: true})
 				}

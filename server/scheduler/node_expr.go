@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+
+	"llmos/proto/taskconventions"
 )
 
 // NodeExpr is a Boolean condition on a node. Exactly one of All, Any, Not and Match is set. If
@@ -122,7 +124,9 @@ func (n *Node) matchesLabel(m *LabelMatch) bool {
 	case "node":
 		return len(m.Values) == 0 || slices.Contains(m.Values, n.ID) || slices.Contains(m.Values, n.Name)
 	case "gpu_model":
-		return slices.ContainsFunc(n.Devices, func(d Device) bool { return len(m.Values) == 0 || slices.Contains(m.Values, d.Model) })
+		return slices.ContainsFunc(n.Devices, func(d Device) bool {
+			return len(m.Values) == 0 || slices.ContainsFunc(m.Values, func(name string) bool { return taskconventions.GPUModelMatches(name, d.Model) })
+		})
 	}
 	value, has := n.Labels[m.Key]
 	return has && (len(m.Values) == 0 || slices.Contains(m.Values, value))

@@ -87,12 +87,13 @@ func (l *PriceLearner) packingShape(t *TaskRequest) packing.TaskShape {
 		s.Models = 0
 	}
 	for _, name := range names {
-		if m := l.internModel(packingModelName(name, t.Profile)); m >= 0 {
-			s.Models |= 1 << uint(m)
-		}
+		l.internModel(packingModelName(name, t.Profile))
 	}
 	for m, name := range l.models {
-		if _, profile, _ := strings.Cut(name, "/"); profile != t.Profile || (l.sizes[m] > 0 && l.sizes[m] < t.GPUMemory) {
+		model, profile, _ := strings.Cut(name, "/")
+		if t.AcceptsModel(model) && profile == t.Profile && (l.sizes[m] == 0 || l.sizes[m] >= t.GPUMemory) {
+			s.Models |= 1 << uint(m)
+		} else {
 			s.Models &^= 1 << uint(m)
 		}
 	}

@@ -139,9 +139,8 @@ func (j *Job) restrictedToModel(model string) Job {
 	narrow.Roles = slices.Clone(j.Roles)
 	for i := range narrow.Roles {
 		task := &narrow.Roles[i].Task
-		open := task.Model == "" && task.Models == nil || slices.Contains(task.Models, model)
-		if task.GPUs > 0 && open {
-			task.Model, task.Models = model, nil
+		if task.GPUs > 0 && task.AcceptsModel(model) {
+			task.Model, task.Models, task.ExactModel = model, nil, true
 		}
 	}
 	return narrow

@@ -188,3 +188,34 @@ func TestPreemptionRespectsQuotaPerGPUModel(t *testing.T) {
 		}
 	}
 }
+
+func TestQuotasAndConditionsMatchModelNamesWithoutSize(t *testing.T) {
+	nodes := twoModels(4)
+	for i, model := range []string{"A100-40GB", "A100-80GB"} {
+		for j := range nodes[i].Devices {
+			nodes[i].Devices[j].Model = model
+		}
+	}
+	a100 := &scheduler.NodeExpr{Match: &scheduler.LabelMatch{Key: "gpu_model", Values: []string{"A100"}}}
+	for _, c := range []struct {
+		limit scheduler.QuotaLimit
+		model string
+		where *scheduler.NodeExpr
+		want  int // number of one-GPU jobs that start
+	}{
+		{scheduler.QuotaLimit{Resource: "gpu:A100", Nominal: 5000}, "", nil, 5},
+		{scheduler.QuotaLimit{Resource: "gpu:A100", Nominal: 3000}, "A100-80GB", nil, 3},
+		{scheduler.QuotaLimit{Resource: "gpu:A100-40GB", Nominal: 1000}, "A100", nil, 5},
+		{scheduler.QuotaLimit{Resource: "gpu:A100-80GB", Nominal: 1000}, "A100", nil, 5},
+		{scheduler.QuotaLimit{Resource: "gpu:A10", Nominal: 0}, "", a100, 8},
+	} {
+		s := scheduler.Snapshot{Nodes: nodes, Queues: []scheduler.Queue{{Name: "a", Weight: 1, Limits: []scheduler.QuotaLimit{c.limit}}}}
+		for i := range 8 {
+			s.Pending = append(s.Pending, scheduler.Job{ID: fmt.Sprint("j", i), Queue: "a", Where: c.where,
+				Roles: []scheduler.Role{{Name: "w", Count: 1, Task: scheduler.TaskRequest{GPUs: 1, Model: c.model}}}})
+		}
+		if got := len(scheduler.Schedule(s, scheduler.Policy{}).Placements); got != c.want {
+			t.Errorf("%+v: %d jobs start", c, got)
+		}
+	}
+}

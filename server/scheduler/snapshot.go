@@ -4,6 +4,7 @@ import (
 	"slices"
 	"strings"
 
+	"llmos/proto/taskconventions"
 	"llmos/server/scheduler/fairshare"
 	"llmos/server/scheduler/packing"
 )
@@ -238,18 +239,30 @@ type Role struct {
 
 // TaskRequest is the resource request of one task.
 type TaskRequest struct {
-	CPU       int64    // millicores
-	Memory    int64    // bytes
-	Disk      int64    // bytes
-	Image     bool     // the task runs in a container
-	GPUs      int32    // number of devices
-	Share     int32    // thousandths of each device; 0 for whole devices
-	GPUMemory int64    // bytes per device; a minimum size for whole devices; for shares, 0 means proportional to Share
-	Model     string   // required device model; empty accepts any model
-	Models    []string // acceptable models; overrides Model if not nil
-	Profile   string   // MIG profile or ProfileTPU; empty for whole GPUs and fractional shares
-	NUMA      bool     // all devices must be on one NUMA node
-	Ports     int32
+	CPU        int64    // millicores
+	Memory     int64    // bytes
+	Disk       int64    // bytes
+	Image      bool     // the task runs in a container
+	ExactModel bool     // a model name without a size does not match the names with a size
+	GPUs       int32    // number of devices
+	Share      int32    // thousandths of each device; 0 for whole devices
+	GPUMemory  int64    // bytes per device; a minimum size for whole devices; for shares, 0 means proportional to Share
+	Model      string   // required device model; empty accepts any model
+	Models     []string // acceptable models; overrides Model if not nil
+	Profile    string   // MIG profile or ProfileTPU; empty for whole GPUs and fractional shares
+	NUMA       bool     // all devices must be on one NUMA node
+	Ports      int32
+}
+
+// AcceptsModel reports whether the task accepts devices of the given model.
+func (t *TaskRequest) AcceptsModel(model string) bool {
+	matches := func(name string) bool {
+		return name == model || !t.ExactModel && taskconventions.GPUModelMatches(name, model)
+	}
+	if t.Models != nil {
+		return slices.ContainsFunc(t.Models, matches)
+	}
+	return t.Model == "" || matches(t.Model)
 }
 
 // wholeDeviceShare is the share value of a whole device. Shares are in thousandths.

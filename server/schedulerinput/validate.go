@@ -2,7 +2,6 @@ package schedulerinput
 
 import (
 	"fmt"
-	"slices"
 
 	"llmos/fsm/state"
 	"llmos/proto/fault"
@@ -85,11 +84,7 @@ func anyNodeFitsTask(st *state.State, t *scheduler.TaskRequest) bool {
 // deviceMatchesRequest reports whether d is healthy and has the model, profile and memory that t
 // requests.
 func deviceMatchesRequest(t *scheduler.TaskRequest, d *pb.Device) bool {
-	ofModel := t.Model == "" || t.Model == d.Model
-	if len(t.Models) > 0 {
-		ofModel = slices.Contains(t.Models, d.Model)
-	}
-	return ofModel && t.Profile == deviceProfile(d) && t.GPUMemory <= d.MemoryBytes && d.Health == pb.DeviceHealth_DEVICE_HEALTH_OK
+	return t.AcceptsModel(d.Model) && t.Profile == deviceProfile(d) && t.GPUMemory <= d.MemoryBytes && d.Health == pb.DeviceHealth_DEVICE_HEALTH_OK
 }
 
 // checkPlacementConstraints rejects a job if no registered node both satisfies the placement

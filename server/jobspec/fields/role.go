@@ -41,7 +41,7 @@ var resources = mapping(
 	Field{"cpu", cores, "no reservation", "4", "The CPU cores to reserve. A task can use more CPU while the node has idle cores."},
 	Field{"memory", size, "the memory that other tasks have not reserved", "32Gi", "The memory to reserve. A task that exceeds this amount is killed."},
 	Field{"gpus", span, "`0`", "8", "The number of GPUs for each task. As a shorthand, `gpus: 2..8` means `count: 2..8` with `gpus: 1`, which is an elastic job of 2 to 8 tasks."},
-	Field{"gpu_model", oneOrList(text), "any model", "[A100-80GB, H100-80GB]", "The acceptable GPU models, named as in `llmos devices`."},
+	Field{"gpu_model", oneOrList(text), "any model", "[A100-80GB, H100-80GB]", "The acceptable GPU models, named as in `llmos devices`. A name without a memory size, such as `A100`, matches every size."},
 	Field{"gpu_share", decimal, "whole GPUs", "0.25", "Requests a fraction of one GPU, from 0.001 to 0.999. Other tasks can use the rest of the GPU."},
 	Field{"gpu_memory", size, "none", "20Gi", "With `gpu_share`, the task's limit for GPU memory. With whole GPUs, the minimum memory that each GPU must have."},
 	Field{"mig", text, "whole GPUs", "1g.10gb", "Requests NVIDIA MIG instances with this profile instead of whole GPUs. With `mig`, `gpus` is the number of MIG instances."},

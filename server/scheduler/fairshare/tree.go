@@ -13,6 +13,8 @@ import (
 	"cmp"
 	"slices"
 	"strings"
+
+	"llmos/proto/taskconventions"
 )
 
 // Queue is a node of the queue tree.
@@ -266,7 +268,7 @@ func (t *QueueTree) resourceVector(d Demand) []int64 {
 	v[resourceGPU], v[resourceCPU], v[resourceMemory] = d.Share, d.CPU, d.Memory
 	for r := resourceMemory + 1; r < len(v); r++ {
 		for _, m := range d.Models {
-			if strings.TrimPrefix(t.resources[r], "gpu:") == m.Model {
+			if taskconventions.GPUModelMatches(strings.TrimPrefix(t.resources[r], "gpu:"), m.Model) {
 				v[r] += m.Share
 			}
 		}
