@@ -9,6 +9,7 @@ import (
 	"llmos/agent/device"
 	"llmos/agent/resourcepolicy"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/taskconventions"
 )
 
 // diskReserveDivisor reserves 1/10 of the disk for checkpoints, logs and the system. See
@@ -84,4 +85,24 @@ func (o MonitorOptions) fillNodeCapacity(n *pb.Node, found device.Inventory) {
 	}
 	fillHostInfo(n, found.Host)
 	n.Devices = found.Devices
+	o.fillNVLinkLabel(n)
+}
+
+// maxNodeLabels is the most labels that the servers accept for a node.
+const maxNodeLabels = 64
+
+// fillNVLinkLabel sets the label for the NVLink domain of n's devices, unless the operator has
+// configured that label.
+func (o MonitorOptions) fillNVLinkLabel(n *pb.Node) {
+	const label = taskconventions.NVLinkDomainLabel
+	if _, configured := o.Node.GetLabels()[label]; configured {
+		return
+	}
+	delete(n.Labels, label)
+	if domain := device.NVLinkDomain(n.Devices); domain != "" && len(n.Labels) < maxNodeLabels {
+		if n.Labels == nil {
+			n.Labels = map[string]string{}
+		}
+		n.Labels[label] = domain
+	}
 }

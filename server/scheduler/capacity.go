@@ -26,6 +26,8 @@ type freeCapacity struct {
 	scoreFunc func(node int, s *taskShape) float64 // lower is better; depends only on the node's own state
 	pricing   priceScorer
 
+	hasNVLinkDomains bool // some node has nvlinkLabel
+
 	undoLog         []undoEntry
 	grants          []deviceGrant
 	changed         []int32 // nodes whose class is stale; see reclassifyChangedNodes

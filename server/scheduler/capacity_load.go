@@ -45,11 +45,12 @@ func newFreeCapacity(nodes []Node, weights ScoreWeights, ratio float64, v capaci
 			at++
 		}
 		n.endDevice = int32(at)
+		r.hasNVLinkDomains = r.hasNVLinkDomains || spec.Labels[nvlinkLabel] != ""
 		r.initStaticNodeInfo(i)
 		r.loadNode(i)
 	}
 	r.classes = nodeClassTable{byKey: map[nodeStateHash]int32{}, classOfNode: make([]int32, len(nodes))}
-	r.classes.sortByTopology(nodes)
+	r.classes.sortByTopology(nodes, r.topologyLevels())
 	for i := range nodes {
 		r.classes.classOfNode[i] = -1
 		r.nodes[i].changed = true
@@ -228,9 +229,9 @@ func memorySizeRank(sizes []int64, memory int64) int16 {
 	return int16(i)
 }
 
-// sortByTopology orders the nodes by zone, rack and ID. Equivalent nodes are selected in this
-// order, so one rack fills up while other racks stay free.
-func (c *nodeClassTable) sortByTopology(nodes []Node) {
+// sortByTopology orders the nodes by the labels of the given levels, and then by ID. Equivalent
+// nodes are selected in this order, so one rack fills up while other racks stay free.
+func (c *nodeClassTable) sortByTopology(nodes []Node, levels []string) {
 	c.nodeAt, c.position = make([]int32, len(nodes)), make([]int32, len(nodes))
 	labelled := false
 	for i := range nodes {
@@ -239,8 +240,12 @@ func (c *nodeClassTable) sortByTopology(nodes []Node) {
 	}
 	if labelled {
 		slices.SortStableFunc(c.nodeAt, func(a, b int32) int {
-			x, y := &nodes[a], &nodes[b]
-			return cmp.Or(cmp.Compare(x.Labels["zone"], y.Labels["zone"]), cmp.Compare(x.Labels["rack"], y.Labels["rack"]))
+			for _, label := range levels {
+				if order := cmp.Compare(nodes[a].Labels[label], nodes[b].Labels[label]); order != 0 {
+					return order
+				}
+			}
+			return 0
 		})
 	}
 	for position, node := range c.nodeAt {

@@ -80,7 +80,7 @@ func (d dice) node(id string, furnished bool) scheduler.Node {
 		return n
 	}
 	n.Labels, n.Drained = map[string]string{}, d.one(10)
-	for _, label := range []string{"rack", "zone", "disk"} {
+	for _, label := range []string{"rack", "zone", "disk", "nvlink_domain"} {
 		if v := d.Intn(4); v > 0 {
 			n.Labels[label] = fmt.Sprint(label, v)
 		}

@@ -2,11 +2,25 @@ package scheduler
 
 import (
 	"slices"
+
+	"llmos/proto/taskconventions"
 )
 
 // topologyLabels are the labels of the topology levels, widest first. A node without a label
 // belongs to no domain at that level.
-var topologyLabels = []string{"zone", "rack"}
+var topologyLabels = []string{"zone", "rack", nvlinkLabel}
+
+// nvlinkLabel is the label of a node's multi-node NVLink domain.
+const nvlinkLabel = taskconventions.NVLinkDomainLabel
+
+// topologyLevels returns topologyLabels. It omits the NVLink level if no node has that label, so
+// that such a cluster never computes the level's domains.
+func (fc *freeCapacity) topologyLevels() []string {
+	if fc.hasNVLinkDomains {
+		return topologyLabels
+	}
+	return topologyLabels[:len(topologyLabels)-1]
+}
 
 // nodeDomainLabel is the built-in label under which each node is a separate domain.
 const nodeDomainLabel = "node"
@@ -78,23 +92,35 @@ func (g *gangPlacement) place() bool {
 		return g.placeAllGroups(nil, d.nodes)
 	}
 	if d.within != "" {
-		return g.placeInOneDomain(d.within)
+		return g.placePreferringNVLink(d.within)
 	}
 	if len(g.entries) < 2 || g.fitsOneNode() {
 		return g.placeAllGroups(nil, d.nodes)
 	}
-	if d.prefer != "" && g.placeInOneDomain(d.prefer) {
+	if d.prefer != "" && g.placePreferringNVLink(d.prefer) {
 		return true
 	}
 	if !g.usesGPUs() {
 		return g.placeAllGroups(nil, d.nodes)
 	}
-	for i := len(topologyLabels) - 1; i >= 0; i-- { // narrowest level first
-		if topologyLabels[i] != d.prefer && len(g.free.labelDomains(topologyLabels[i]).names) > 0 && g.placeInOneDomain(topologyLabels[i]) {
+	levels := g.free.topologyLevels()
+	for _, label := range slices.Backward(levels) { // narrowest level first
+		if label != d.prefer && len(g.free.labelDomains(label).names) > 0 && g.placeInOneDomain(label, "", d.nodes) {
 			return true
 		}
 	}
-	return g.placeAllGroups(topologyLabels, d.nodes)
+	return g.placeAllGroups(levels, d.nodes)
+}
+
+// placePreferringNVLink places the whole gang in one domain of the label, or allocates nothing. It
+// first tries to keep the gang in one NVLink domain as well.
+func (g *gangPlacement) placePreferringNVLink(label string) bool {
+	d := g.constraints
+	if g.free.hasNVLinkDomains && label != nvlinkLabel && label != nodeDomainLabel && d.spread == "" &&
+		len(g.entries) > 1 && g.usesGPUs() && !g.fitsOneNode() && g.placeInOneDomain(nvlinkLabel, label, d.nodes) {
+		return true
+	}
+	return g.placeInOneDomain(label, "", d.nodes)
 }
 
 // usesGPUs reports whether any task of the gang has devices. Network proximity matters only for
@@ -142,16 +168,17 @@ func (g *gangPlacement) placeAllGroups(levels []string, nodes nodeSet) bool {
 // separately and still not fit the whole gang.
 const maxDomainTries = 8
 
-// placeInOneDomain places the whole gang in one domain of the label, or allocates nothing. It
-// prefers the domain with the least capacity left over, which preserves large free domains.
-func (g *gangPlacement) placeInOneDomain(label string) bool {
+// placeInOneDomain places the whole gang on the given nodes in one domain of the label, or
+// allocates nothing. It prefers the domain with the least capacity left over, which preserves large
+// free domains. If inner is not empty, the gang must also be in one domain of that label.
+func (g *gangPlacement) placeInOneDomain(label, inner string, nodes nodeSet) bool {
 	r := g.free
 	domains := r.labelDomains(label)
 	spare := make([]int64, len(domains.names)) // device shares or tasks left over; -1 if the gang does not fit
 	for i := range g.groups {
 		group := &g.groups[i]
 		x := r.indexForShape(&group.shape)
-		fits := g.countFitsByDomain(domains, x, g.constraints.nodes)
+		fits := g.countFitsByDomain(domains, x, nodes)
 		for at, fit := range fits {
 			switch {
 			case fit < int64(group.count):
@@ -161,7 +188,7 @@ func (g *gangPlacement) placeInOneDomain(label string) bool {
 			}
 		}
 	}
-	below := topologyLevelsBelow(label)
+	below := r.topologyLevelsBelow(label)
 	undoMark, used := len(r.undoLog), len(g.usedNodes)
 	for range maxDomainTries {
 		best := -1
@@ -173,7 +200,8 @@ func (g *gangPlacement) placeInOneDomain(label string) bool {
 		if best < 0 {
 			return false
 		}
-		if g.placeAllGroups(below, intersectNodeSets(g.constraints.nodes, domains.nodesIn(r, best))) {
+		inside := intersectNodeSets(nodes, domains.nodesIn(r, best))
+		if inner == "" && g.placeAllGroups(below, inside) || inner != "" && g.placeInOneDomain(inner, "", inside) {
 			return true
 		}
 		r.rollback(undoMark)
@@ -184,11 +212,12 @@ func (g *gangPlacement) placeInOneDomain(label string) bool {
 }
 
 // topologyLevelsBelow returns the topology levels inside a domain of the label.
-func topologyLevelsBelow(label string) []string {
+func (fc *freeCapacity) topologyLevelsBelow(label string) []string {
 	if label == nodeDomainLabel {
 		return nil
 	}
-	return topologyLabels[slices.Index(topologyLabels, label)+1:]
+	levels := fc.topologyLevels()
+	return levels[slices.Index(levels, label)+1:]
 }
 
 // countFitsByDomain returns, by domain, how many tasks of x's shape fit on the given nodes.
