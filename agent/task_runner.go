@@ -67,6 +67,7 @@ func (r taskRunner) startTask(ctx, stagingCtx context.Context, a *pb.Assignment,
 			spec.NodeMemory = r.devices.AllocatableMemory()
 			spec.FallbackMemoryLimit = resourcepolicy.DefaultMemoryLimit(spec.NodeMemory, limits)
 		}
+		spec.MemoryBytes = resourcepolicy.MemoryLimit(spec.MemoryBytes, a.GetRole().GetResources().GetMemoryBytes(), a.GetRole().GetResources().GetGpuMemoryBytes())
 		r.renames = r.content.WatchCheckpointDir(a)
 		defer r.renames.Close()
 		h, err = r.driver.StartTask(r.site.TaskDir(id), spec)

@@ -58,6 +58,9 @@ func (a *applier) registerNode(c *pb.RegisterNode) *pb.Fault {
 	if next.TaskPlatform = truncateText(next.TaskPlatform); a.stateVersion() < versionUploadedCode {
 		next.TaskPlatform = ""
 	}
+	if a.stateVersion() < versionUnifiedMemory {
+		next.Devices = withoutVersion7DeviceFields(next.Devices)
+	}
 	if a.stateVersion() < versionNodeKeys || len(next.KeySha256) != sha256.Size {
 		next.KeySha256 = nil
 	}
@@ -76,6 +79,19 @@ func (a *applier) registerNode(c *pb.RegisterNode) *pb.Fault {
 	}
 	a.addNodeEvents(old, a.txn.Node(n.Id))
 	return nil
+}
+
+// withoutVersion7DeviceFields returns the devices without the fields that versionUnifiedMemory
+// added. It does not modify its argument.
+func withoutVersion7DeviceFields(devices []*pb.Device) []*pb.Device {
+	devices = slices.Clone(devices)
+	for i, d := range devices {
+		if d.UnifiedMemory || d.NvlinkDomain != "" {
+			devices[i] = proto.CloneOf(d)
+			devices[i].UnifiedMemory, devices[i].NvlinkDomain = false, ""
+		}
+	}
+	return devices
 }
 
 // isSameNodeReport reports whether a node report equals the stored record, ignoring stored devices

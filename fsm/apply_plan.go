@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"slices"
 	"strings"
 
 	"llmos/fsm/state"
@@ -209,6 +210,9 @@ func (a *applier) buildAllocation(task *pb.Task, role *pb.RoleSpec, p *pb.TaskPl
 			return nil, f
 		}
 		out.Devices = append(out.Devices, grant)
+	}
+	if want.GetGpuMemoryBytes() > 0 && slices.ContainsFunc(a.txn.Node(task.NodeId).GetDevices(), (*pb.Device).GetUnifiedMemory) {
+		out.MemoryBytes = taskconventions.UnifiedMemory(out.MemoryBytes, want.GpuMemoryBytes, want.Gpus)
 	}
 	if a.stateVersion() >= versionGPUCharging {
 		out.GpusBlockedMilli = taskconventions.BlockedGPUMilli(nodeCapacity(account), out.CpuMilli, out.MemoryBytes, len(out.Devices))

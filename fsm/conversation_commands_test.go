@@ -189,7 +189,7 @@ func submitCommand(w words) *pb.Command {
 }
 
 // nodeCommand parses the script line `node ID name= cpu= mem= gpus=ID[:HEALTH],... gmem= ports=A-B
-// boot= unfit= rack= logstore= model=`.
+// boot= unfit= rack= logstore= model= unified=`.
 func nodeCommand(w words) *pb.Command {
 	n := &pb.Node{Id: w.arg(0), Name: w.arg(0) + "-host", Addr: w.arg(0) + ".example:7301", BootId: w.set["boot"], Unfit: w.set["unfit"],
 		CpuMilli: w.n("cpu", 4000), MemoryBytes: w.n("mem", 64e9), PortMin: 20000, PortMax: 20009,
@@ -213,8 +213,8 @@ func nodeCommand(w words) *pb.Command {
 				health = "OK"
 			}
 			n.Devices = append(n.Devices, &pb.Device{Id: id, Kind: "gpu", Model: cmp.Or(w.set["model"], "H100"), MemoryBytes: w.n("gmem", 80e9), Index: int32(i),
-				MigProfile: w.set["mig"],
-				Health:     pb.DeviceHealth(pb.DeviceHealth_value["DEVICE_HEALTH_"+health])})
+				MigProfile: w.set["mig"], UnifiedMemory: w.set["unified"] != "",
+				Health: pb.DeviceHealth(pb.DeviceHealth_value["DEVICE_HEALTH_"+health])})
 		}
 	}
 	return &pb.Command{Op: &pb.Command_RegisterNode{RegisterNode: &pb.RegisterNode{Node: n}}}

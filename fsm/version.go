@@ -62,6 +62,10 @@ const (
 	versionProgramFailed = 7 // Task.program_failed
 )
 
+// versionUnifiedMemory added Device.unified_memory and Device.nvlink_domain, and allocates a task's
+// GPU memory from the host's memory on a node with unified memory.
+const versionUnifiedMemory = 7
+
 // versionModelSizes lets a GPU model name without a memory size match every size.
 const versionModelSizes = 7
 

@@ -17,6 +17,15 @@ func ReservedMemory(bytes int64) int64 {
 	return min(bytes/smallNodeReserveDivisor, baseReservedMemory+bytes/reservedMemoryDivisor, maxReservedMemory)
 }
 
+// MemoryLimit returns a task's own memory limit, or 0 if the default limit applies. On a node with
+// unified memory, the allocation includes the requested GPU memory. GPU memory alone sets no limit.
+func MemoryLimit(allocated, requested, requestedGPUMemory int64) int64 {
+	if requested == 0 && requestedGPUMemory > 0 {
+		return 0
+	}
+	return allocated
+}
+
 // minDefaultLimitDivisor guarantees a task without a limit 1/8 of the allocatable memory, because
 // other tasks may use less than they requested.
 const minDefaultLimitDivisor = 8

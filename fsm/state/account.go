@@ -80,7 +80,7 @@ func markDeviceGone(d *pb.Device, reason string) *pb.Device {
 	return &pb.Device{Id: d.Id, Kind: d.Kind, Vendor: d.Vendor, Model: d.Model, MemoryBytes: d.MemoryBytes,
 		Health: pb.DeviceHealth_DEVICE_HEALTH_GONE, Reason: reason, Index: d.Index,
 		NumaNode: d.NumaNode, BusId: d.BusId, Path: d.Path, Island: d.Island, MigProfile: d.MigProfile, Parent: d.Parent,
-		PciePath: d.PciePath, Nvlinks: d.Nvlinks}
+		PciePath: d.PciePath, Nvlinks: d.Nvlinks, UnifiedMemory: d.UnifiedMemory, NvlinkDomain: d.NvlinkDomain}
 }
 
 func isDeviceHealthy(d *pb.Device) bool { return d.Health == pb.DeviceHealth_DEVICE_HEALTH_OK }

@@ -33,6 +33,10 @@ func EffectiveGPUShare(share int32, memory, capacity int64) int32 {
 	return max(share, int32(part))
 }
 
+// UnifiedMemory returns the host memory that a task occupies on a node whose GPUs use the host's
+// memory. gpuMemory is the task's request for each GPU.
+func UnifiedMemory(memory, gpuMemory int64, gpus int32) int64 { return memory + gpuMemory*int64(gpus) }
+
 // NodeCapacity is the total capacity of a node.
 type NodeCapacity struct {
 	CPU    int64 // millicores

@@ -158,7 +158,7 @@ func (fc *freeCapacity) applyPlacement(job *Job, placement *Placement) {
 			}
 			n := &fc.nodes[node]
 			n.cpu -= g.shape.cpu
-			n.memory -= g.shape.memory
+			n.memory -= n.hostMemoryFor(&g.shape)
 			n.disk -= g.shape.disk
 			n.ports -= int32(len(task.Ports))
 			for _, grant := range task.Devices {

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"slices"
 
+	"llmos/proto/taskconventions"
 	"llmos/server/scheduler/fairshare"
 )
 
@@ -51,6 +52,7 @@ type nodeCapacity struct {
 	usable                 bool
 	uniform                bool // all devices are of the same kind
 	partitioned            bool // devices span several NUMA nodes or islands
+	unifiedMemory          bool // devices use the host's memory
 	changed                bool // the node is in freeCapacity.changed
 	touched                bool // the node is in freeCapacity.touched
 	firstDevice, endDevice int32
@@ -61,6 +63,14 @@ type nodeCapacity struct {
 	ports                  int32
 	closedCount            int16         // number of reservations that close the node
 	static                 nodeStateHash // hash of the node's static attributes
+}
+
+// hostMemoryFor returns the host memory that a task of shape s occupies on the node.
+func (n *nodeCapacity) hostMemoryFor(s *taskShape) int64 {
+	if n.unifiedMemory {
+		return taskconventions.UnifiedMemory(s.memory, s.gpuMemory, s.gpus)
+	}
+	return s.memory
 }
 
 type deviceCapacity struct {
@@ -141,7 +151,7 @@ func (fc *freeCapacity) nodeDevices(node int) []deviceCapacity {
 // fits. It returns the index of the allocation in the undo log.
 func (fc *freeCapacity) allocateTask(node int, s *taskShape, morePorts int32) int {
 	n := &fc.nodes[node]
-	entry := undoEntry{node: int32(node), ports: s.ports + morePorts, cpu: s.cpu, memory: s.memory, disk: s.disk, firstGrant: int32(len(fc.grants))}
+	entry := undoEntry{node: int32(node), ports: s.ports + morePorts, cpu: s.cpu, memory: n.hostMemoryFor(s), disk: s.disk, firstGrant: int32(len(fc.grants))}
 	fc.chooseDevices(node, s)
 	entry.endGrant = int32(len(fc.grants))
 	n.cpu -= entry.cpu

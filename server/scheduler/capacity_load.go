@@ -67,7 +67,7 @@ const unlimitedDisk = 1 << 59
 func (fc *freeCapacity) initStaticNodeInfo(node int) {
 	spec, n := &fc.specs[node], &fc.nodes[node]
 	devices := fc.nodeDevices(node)
-	n.uniform, n.partitioned = len(devices) > 0, false
+	n.uniform, n.partitioned, n.unifiedMemory = len(devices) > 0, false, false
 	n.static = nodeStateHash{}
 	n.static.add(uint64(spec.CPU), 11)
 	n.static.add(uint64(spec.Memory), 12)
@@ -80,6 +80,7 @@ func (fc *freeCapacity) initStaticNodeInfo(node int) {
 		d.numa, d.island = int16(max(-1, from.NUMA)), islandIndex(spec.Devices, j)
 		n.uniform = n.uniform && d.sameKind(&devices[0])
 		n.partitioned = n.partitioned || d.numa != devices[0].numa || d.island != devices[0].island
+		n.unifiedMemory = n.unifiedMemory || from.Unified
 		var place nodeStateHash
 		place.addString(from.Model)
 		place.addString(from.Profile)
@@ -88,6 +89,9 @@ func (fc *freeCapacity) initStaticNodeInfo(node int) {
 		place.add(uint64(int64(d.island)), 15)
 		d.localityHash = place[0]
 		sum += place[1]
+	}
+	if n.unifiedMemory {
+		n.static.add(1, 19)
 	}
 	n.static.add(sum, 16)
 	n.static.add(uint64(len(devices)), 17)
@@ -137,7 +141,7 @@ func sameStaticAttributes(a, b *Node) bool {
 	}
 	for i := range a.Devices {
 		d, e := &a.Devices[i], &b.Devices[i]
-		if d.Memory != e.Memory || d.NUMA != e.NUMA || d.Model != e.Model || d.Profile != e.Profile || d.Island != e.Island {
+		if d.Memory != e.Memory || d.NUMA != e.NUMA || d.Model != e.Model || d.Profile != e.Profile || d.Island != e.Island || d.Unified != e.Unified {
 			return false
 		}
 	}

@@ -3,6 +3,7 @@ package scheduler
 import (
 	"slices"
 
+	"llmos/proto/taskconventions"
 	"llmos/server/scheduler/fairshare"
 )
 
@@ -262,7 +263,8 @@ func (c *activeClaim) assignSlotsToRanks(job *Job) (slotOf []int, missing int) {
 // its devices.
 func (r *nodeResources) matchesRequest(s *Slot, t *TaskRequest) bool {
 	disk := s.Disk == t.Disk || s.Disk == 0 // slots granted without disk accounting have no disk
-	return disk && s.CPU == t.CPU && s.Memory == t.Memory && len(s.Devices) == int(t.GPUs) && len(r.devices) == len(s.Devices)
+	memory := s.Memory == t.Memory || s.Memory == taskconventions.UnifiedMemory(t.Memory, t.GPUMemory, t.GPUs)
+	return disk && memory && s.CPU == t.CPU && len(s.Devices) == int(t.GPUs) && len(r.devices) == len(s.Devices)
 }
 
 // allocateExact allocates exactly the resources in k, with the given number of ports, if all are

@@ -171,8 +171,12 @@ func (p *Plan) explainRoleShortage(job *Job, role *Role, g *taskGroup) PendingRe
 		q := scalarResources[i]
 		if s.gpus > 0 {
 			if highest, short := r.maxFreeOnGPUNodes(s, g.count, i); short {
+				requested := q.format(q.requested(s))
+				if i == filterMemory {
+					requested += r.describeUnifiedMemory(s)
+				}
 				return PendingReason{Cause: q.cause,
-					Text:   fmt.Sprintf("%s free, but not enough %s on the same nodes: %s %s, and the most free on one such node is %s", humanize.GPUCountWithVerb(r.countFreeDevices(s), role.Task.describeDeviceType()), resourceFilters[i].name, requestSentencePrefix(job, role), q.format(q.requested(s)), q.format(highest)),
+					Text:   fmt.Sprintf("%s free, but not enough %s on the same nodes: %s %s, and the most free on one such node is %s", humanize.GPUCountWithVerb(r.countFreeDevices(s), role.Task.describeDeviceType()), resourceFilters[i].name, requestSentencePrefix(job, role), requested, q.format(highest)),
 					Remedy: r.prependDiskCleanupHint(i, "request less of that resource, or wait for tasks on those nodes to finish")}
 			}
 			continue

@@ -14,7 +14,7 @@ import (
 // stored data:
 //
 //	label=KEY:VALUE numa=0,0,1,1 island=x,x,y,y mig=3:1g.10gb (the last 3 devices are slices)
-//	drained=yes|no holds=ARTIFACT:GIB link=GIB_PER_SECOND
+//	drained=yes|no unified=yes|no holds=ARTIFACT:GIB link=GIB_PER_SECOND
 func nodeWord(t *testing.T, n *scheduler.Node, key, value string) bool {
 	t.Helper()
 	name, rest, _ := strings.Cut(value, ":")
@@ -24,6 +24,10 @@ func nodeWord(t *testing.T, n *scheduler.Node, key, value string) bool {
 			n.Labels = map[string]string{}
 		}
 		n.Labels[name] = rest
+	case "unified":
+		for i := range n.Devices {
+			n.Devices[i].Unified = value == "yes"
+		}
 	case "numa":
 		for i, word := range strings.Split(value, ",") {
 			n.Devices[i].NUMA = int32(number(t, word))

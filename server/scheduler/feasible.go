@@ -124,11 +124,27 @@ func (fc *freeCapacity) checkTaskFeasible(job *Job, role *Role, s *taskShape) Pe
 		}
 		q := scalarResources[i]
 		largest, total := fc.maxAndTotalFree(q)
+		if unified := fc.describeUnifiedMemory(s); i == filterMemory && unified != "" {
+			return neverFitsReason(fmt.Sprintf("%s %s%s, but the largest node has %s", requestSentencePrefix(job, role), q.format(s.memory), unified, q.format(largest)),
+				"request less memory or less gpu_memory")
+		}
 		return neverFitsReason(fmt.Sprintf("%s %s, but the largest node has %s (%s in the whole cluster)", requestSentencePrefix(job, role), q.format(q.requested(s)), q.format(largest), q.format(total)),
 			fc.reservedMemoryHint(i, s)+"request less per task and split the work across more tasks")
 	}
 	return neverFitsReason(fmt.Sprintf("%s %s, but no single node has all of these resources", requestSentencePrefix(job, role), fc.describeTaskRequest(role, s)),
 		"request fewer resources per task; to see each node's resources, run: llmos nodes")
+}
+
+// describeUnifiedMemory returns a suffix for the memory request of s that names its GPU memory. The
+// result is empty unless s accepts a device that uses the host's memory.
+func (fc *freeCapacity) describeUnifiedMemory(s *taskShape) string {
+	for node := range fc.nodes {
+		extra := fc.nodes[node].hostMemoryFor(s) - s.memory
+		if extra > 0 && fitByDevices(fc, node, s) > 0 {
+			return " plus " + humanize.Bytes(extra) + " for GPUs that use the host's memory"
+		}
+	}
+	return ""
 }
 
 // reservedMemoryHint returns a prefix for a remedy. The prefix names a node on which the task would

@@ -110,7 +110,7 @@ func fitByCPU(r *freeCapacity, node int, s *taskShape) int32 {
 }
 
 func fitByMemory(r *freeCapacity, node int, s *taskShape) int32 {
-	return countFits(r.nodes[node].memory, s.memory)
+	return countFits(r.nodes[node].memory, r.nodes[node].hostMemoryFor(s))
 }
 
 func fitByPorts(r *freeCapacity, node int, s *taskShape) int32 {

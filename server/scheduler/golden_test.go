@@ -218,6 +218,9 @@ func (w *world) move(job scheduler.Job, p scheduler.Placement, sign int64) {
 		n := &w.nodes[slices.IndexFunc(w.nodes, func(n scheduler.Node) bool { return n.ID == task.NodeID })]
 		n.CPUFree -= sign * requests[rank].CPU
 		n.MemFree -= sign * requests[rank].Memory
+		if len(n.Devices) > 0 && n.Devices[0].Unified {
+			n.MemFree -= sign * requests[rank].GPUMemory * int64(requests[rank].GPUs)
+		}
 		n.DiskFree -= sign * requests[rank].Disk
 		holding := scheduler.JobHolding{JobID: job.ID, CPU: requests[rank].CPU, Disk: requests[rank].Disk}
 		n.Devices = slices.Clone(n.Devices)

@@ -126,7 +126,7 @@ func (fc *freeCapacity) busyFraction(node int, s *taskShape) float64 {
 // freePortionForTask returns the part of one task's request that is currently free on the node.
 func (fc *freeCapacity) freePortionForTask(node int, s *taskShape, ports int32) nodeResources {
 	n := &fc.nodes[node]
-	k := nodeResources{node: int32(node), cpu: clampToAvailable(s.cpu, n.cpu), memory: clampToAvailable(s.memory, n.memory), disk: clampToAvailable(s.disk, n.disk),
+	k := nodeResources{node: int32(node), cpu: clampToAvailable(s.cpu, n.cpu), memory: clampToAvailable(n.hostMemoryFor(s), n.memory), disk: clampToAvailable(s.disk, n.disk),
 		ports: int32(clampToAvailable(int64(ports), int64(n.ports)))}
 	for _, at := range fc.leastUsedDevices(node, s) {
 		d := &fc.devices[at]

@@ -93,6 +93,7 @@ type Device struct {
 	MemFree   int64
 	ShareFree int32  // thousandths of the device
 	Available bool   // healthy and able to take new tasks
+	Unified   bool   // the device uses the host's memory
 	NUMA      int32  // NUMA node; negative if unknown
 	Island    string // shared by devices linked by NVLink or similar; empty if unknown
 	Profile   string // MIG profile of a slice, or ProfileTPU; empty for a whole GPU

@@ -31,7 +31,7 @@ func NodesAtFullCapacity(st *state.State) []scheduler.Node {
 // DeviceFromProto converts a device as if it were unallocated and healthy.
 func DeviceFromProto(d *pb.Device) scheduler.Device {
 	return scheduler.Device{ID: d.Id, Model: d.Model, Memory: d.MemoryBytes, MemFree: d.MemoryBytes, ShareFree: wholeDeviceShare, Available: true,
-		NUMA: d.NumaNode, Island: d.Island, Profile: deviceProfile(d)}
+		NUMA: d.NumaNode, Island: d.Island, Unified: d.UnifiedMemory, Profile: deviceProfile(d)}
 }
 
 // deviceProfile returns the MIG profile of a slice, scheduler.ProfileTPU for a TPU, or "" for a

@@ -81,9 +81,12 @@ func anyNodeFitsTask(st *state.State, t *scheduler.TaskRequest) bool {
 	return false
 }
 
-// deviceMatchesRequest reports whether d is healthy and has the model, profile and memory that t
-// requests.
+// deviceMatchesRequest reports whether d is healthy and clearly has the model, profile and memory
+// that t requests.
 func deviceMatchesRequest(t *scheduler.TaskRequest, d *pb.Device) bool {
+	if d.UnifiedMemory && t.GPUMemory > 0 {
+		return false // only the scheduler's check adds GPU memory to host memory
+	}
 	return t.AcceptsModel(d.Model) && t.Profile == deviceProfile(d) && t.GPUMemory <= d.MemoryBytes && d.Health == pb.DeviceHealth_DEVICE_HEALTH_OK
 }
 

@@ -43,7 +43,7 @@ var resources = mapping(
 	Field{"gpus", span, "`0`", "8", "The number of GPUs for each task. As a shorthand, `gpus: 2..8` means `count: 2..8` with `gpus: 1`, which is an elastic job of 2 to 8 tasks."},
 	Field{"gpu_model", oneOrList(text), "any model", "[A100-80GB, H100-80GB]", "The acceptable GPU models, named as in `llmos devices`. A name without a memory size, such as `A100`, matches every size."},
 	Field{"gpu_share", decimal, "whole GPUs", "0.25", "Requests a fraction of one GPU, from 0.001 to 0.999. Other tasks can use the rest of the GPU."},
-	Field{"gpu_memory", size, "none", "20Gi", "With `gpu_share`, the task's limit for GPU memory. With whole GPUs, the minimum memory that each GPU must have."},
+	Field{"gpu_memory", size, "none", "20Gi", "With `gpu_share`, the task's limit for GPU memory. With whole GPUs, the minimum memory that each GPU must have. If the GPU uses the host's memory, as the GB10 does, this amount is reserved in addition to `memory`."},
 	Field{"mig", text, "whole GPUs", "1g.10gb", "Requests NVIDIA MIG instances with this profile instead of whole GPUs. With `mig`, `gpus` is the number of MIG instances."},
 	Field{"numa", boolean, "`false`", "true", "If `true`, all GPUs of a task must be attached to the same NUMA node."},
 	Field{"disk", size, "no limit", "100Gi", "The disk space for the task's private directories. A task that exceeds this amount is stopped."},
