@@ -48,11 +48,9 @@ func prepareApptainerLaunch(dir string, spec Spec) (launchConfig, *startError) {
 	for _, m := range containerMounts(dir, spec) {
 		c.Binds = append(c.Binds, container.BindMount{Source: m.Source, Target: m.Target, ReadOnly: m.ReadOnly})
 	}
-	of := func(kind string) bool {
-		return slices.ContainsFunc(spec.Devices, func(file string) bool { return strings.HasPrefix(file, kind) })
-	}
+	hasDRI := slices.ContainsFunc(spec.Devices, func(file string) bool { return strings.HasPrefix(file, "/dev/dri/") })
 	_, err := os.Stat("/dev/kfd")
-	c.NVIDIA, c.AMD = of("/dev/nvidia"), err == nil && of("/dev/dri/")
+	c.NVIDIA, c.AMD = slices.ContainsFunc(spec.Devices, container.IsNVIDIADeviceFile), err == nil && hasDRI
 	l.apptainer = c
 	return l, nil
 }

@@ -42,7 +42,8 @@ func (t *containerTask) buildConfig(ctx context.Context, finder *container.Image
 	if len(spec.Command) == 0 && len(image.Config.Cmd) == 0 && len(image.Config.Entrypoint) == 0 {
 		return docker.ContainerConfig{}, newStartError(ExitCannotStart, "the task has no command, and image %s has no default command", spec.Image)
 	}
-	processsetup.ResolveGPUIndices(spec.GPUVariables, func(file string) bool { return slices.Contains(spec.Devices, file) }, spec.Env, spec.Command)
+	deviceFiles := cgroup.DeviceFiles(spec.Devices, spec.AllowedDevices)
+	processsetup.ResolveGPUIndices(spec.GPUVariables, func(file string) bool { return slices.Contains(spec.Devices, file) || slices.Contains(deviceFiles, file) }, spec.Env, spec.Command)
 	c = docker.ContainerConfig{Image: image.ID, WorkingDir: cmp.Or(spec.Workdir, image.Config.WorkingDir), Cmd: spec.Command,
 		Labels:       map[string]string{taskDirLabel: s.dir, taskLabel: spec.TaskID, nodeLabel: spec.NodeID},
 		AttachStdout: true, AttachStderr: true}
@@ -75,15 +76,15 @@ func (t *containerTask) buildConfig(ctx context.Context, finder *container.Image
 	if t.client.Version().Kind == "podman" {
 		h.Ulimits = container.CurrentUlimits()
 	}
-	return c, t.addDevices(ctx, &c)
+	return c, t.addDevices(ctx, &c, deviceFiles)
 }
 
-// addDevices adds the task's devices and the node's RDMA devices to c. For a container with
-// devices, addDevices also sets the CPU affinity and raises the locked memory limit, which RDMA
-// needs (NVIDIA/nccl-tests#206). A rootless runtime gets neither setting.
-func (t *containerTask) addDevices(ctx context.Context, c *docker.ContainerConfig) *startError {
+// addDevices adds the task's GPUs and the given device files to c. For a container with devices,
+// addDevices also sets the CPU affinity and raises the locked memory limit, which RDMA needs
+// (NVIDIA/nccl-tests#206). A rootless runtime gets neither setting.
+func (t *containerTask) addDevices(ctx context.Context, c *docker.ContainerConfig, files []string) *startError {
 	spec, h := t.shim.spec, &c.HostConfig
-	if h.Devices = container.GlobDevices(cgroup.RDMADevicePatterns); len(spec.Devices)+len(h.Devices) == 0 {
+	if len(spec.Devices)+len(files) == 0 {
 		c.Env = append(c.Env, container.NoGPUEnv)
 		return nil
 	}
@@ -96,7 +97,8 @@ func (t *containerTask) addDevices(ctx context.Context, c *docker.ContainerConfi
 		h.Ulimits = append(h.Ulimits, docker.Ulimit{Name: "memlock", Soft: int64(limit.Max), Hard: int64(limit.Max)}) // -1 means unlimited
 		h.CpusetCpus = cgroup.FormatCPUList(spec.CPUs)
 	}
-	if missing := container.AddDevices(c, container.RuntimeInfo{Version: t.client.Version(), Info: info}, spec.Devices, spec.DeviceIDs); missing != "" {
+	devices := container.Devices{IDs: spec.DeviceIDs, Granted: spec.Devices, Files: files}
+	if missing := container.AddDevices(c, container.RuntimeInfo{Version: t.client.Version(), Info: info}, devices); missing != "" {
 		return t.gpuUnavailableError(missing)
 	}
 	return nil

@@ -9,6 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"llmos/agent/exec"
+	"llmos/agent/exec/cgroup"
 	"llmos/agent/exec/processsetup"
 	pb "llmos/proto/llmos/v1"
 )
@@ -171,14 +172,19 @@ func deviceMemoryOnNode(node *pb.Node, id string) (bytes int64) {
 	return bytes
 }
 
+// wslDevice is the file of an NVIDIA GPU that has no file of its own. Tests replace the path.
+var wslDevice = cgroup.WSLDevice
+
 // deviceFiles returns the device file paths for the given device IDs.
 func (s Site) deviceFiles(ids []string) (files []string) {
 	if s.Device == nil {
 		return nil
 	}
 	for _, id := range ids {
-		if f := s.Device(id).GetPath(); f != "" {
-			files = append(files, f)
+		if d := s.Device(id); d.GetPath() != "" {
+			files = append(files, d.GetPath())
+		} else if d.GetVendor() == vendorNVIDIA && unix.Access(wslDevice, unix.F_OK) == nil {
+			files = append(files, wslDevice)
 		}
 	}
 	return files

@@ -90,6 +90,20 @@ func TestLocalPeerGPUsAreExposedOnlyIfServerListsThem(t *testing.T) {
 	}
 }
 
+func TestGPUWithoutDeviceFileUsesWSLDevice(t *testing.T) {
+	defer func(path string) { wslDevice = path }(wslDevice)
+	wslDevice = filepath.Join(t.TempDir(), "dxg")
+	s, node := nodeOf(t)
+	node.Devices = []*pb.Device{{Id: "GPU-0", Vendor: vendorNVIDIA}, {Id: "simulated", Vendor: "scripted"}}
+	if got := s.deviceFiles([]string{"GPU-0"}); got != nil {
+		t.Errorf("without WSL: got %v, want no files", got)
+	}
+	write(t, wslDevice, "")
+	if got := s.deviceFiles([]string{"GPU-0", "simulated"}); !slices.Equal(got, []string{wslDevice}) {
+		t.Errorf("with WSL: got %v, want %s", got, wslDevice)
+	}
+}
+
 func TestTaskIsPinnedToCPUsNearGPUs(t *testing.T) {
 	var all unix.CPUSet
 	if err := unix.SchedGetaffinity(0, &all); err != nil || !all.IsSet(0) {

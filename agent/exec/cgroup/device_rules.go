@@ -3,7 +3,6 @@ package cgroup
 import (
 	"bufio"
 	"os"
-	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
@@ -11,8 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// This file determines which device files a task may use: a default set, the task's allocated
-// devices, and the vendor's control devices.
+// This file converts the device files that a task may use to cgroup rules.
 
 // anyDeviceNumber matches every major or minor number in a DeviceRule.
 const anyDeviceNumber = -1
@@ -49,39 +47,19 @@ var defaultDeviceRules = []DeviceRule{
 	{'c', 136, anyDeviceNumber, "rwm"},
 }
 
-// RDMADevicePatterns match the devices for kernel-bypass communication. Every task may use these
-// devices, just as every task may use the network.
-var RDMADevicePatterns = []string{"/dev/infiniband/*", "/dev/knem"}
-
-// controlDevicePatterns match the vendors' control devices, which a task needs in addition to the
-// allocated devices.
-var controlDevicePatterns = []string{
-	"/dev/nvidiactl", "/dev/nvidia-modeset", "/dev/nvidia-uvm", "/dev/nvidia-uvm-tools",
-	"/dev/nvidia-caps/*", "/dev/nvidia-caps-imex-channels/*", "/dev/gdrdrv", "/dev/kfd", "/dev/vfio/vfio",
-}
-
 // controlDriverNames are the drivers of control devices, as named in /proc/devices. That file lists
 // the major numbers even before the device files exist.
-var controlDriverNames = []string{"nvidia-uvm", "nvidia-caps", "nvidia-caps-imex-channels", "gdrdrv"}
+var controlDriverNames = []string{"nvidia-uvm", "nvidia-caps-imex-channels", "gdrdrv"}
 
-// BuildDeviceRules returns the device rules for a task. The granted patterns match the task's own
-// devices. The allowed patterns match devices that the node operator permits for all tasks.
+// BuildDeviceRules returns the device rules for a task. See DeviceFiles for the arguments.
 func BuildDeviceRules(granted, allowed []string) []DeviceRule {
-	patterns := append(append([]string{}, RDMADevicePatterns...), allowed...)
-	rules := append([]DeviceRule{}, defaultDeviceRules...)
+	rules := slices.Clone(defaultDeviceRules)
 	if len(granted) > 0 {
-		patterns = append(append(patterns, controlDevicePatterns...), granted...)
 		rules = append(rules, deviceRulesForDrivers("/proc/devices", controlDriverNames)...)
 	}
-	for _, pattern := range patterns {
-		files, err := filepath.Glob(pattern)
-		if err != nil {
-			continue
-		}
-		for _, file := range files {
-			if r, ok := DeviceRuleForFile(file); ok {
-				rules = append(rules, r)
-			}
+	for _, file := range DeviceFiles(granted, allowed) {
+		if r, ok := DeviceRuleForFile(file); ok {
+			rules = append(rules, r)
 		}
 	}
 	return rules

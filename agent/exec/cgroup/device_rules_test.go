@@ -11,7 +11,7 @@ import (
 func TestCgroupDeviceRulesCoverDriverFilesAndGrantedDevices(t *testing.T) {
 	dir := t.TempDir()
 	table := filepath.Join(dir, "devices")
-	if err := os.WriteFile(table, []byte("Character devices:\n  1 mem\n511 nvidia-uvm\n\nBlock devices:\n  7 nvidia-uvm\n"), 0o600); err != nil {
+	if err := os.WriteFile(table, []byte("Character devices:\n  1 mem\n511 nvidia-uvm\n510 nvidia-caps\n\nBlock devices:\n  7 nvidia-uvm\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	if got := fmt.Sprint(deviceRulesForDrivers(table, controlDriverNames)); got != "[c 511:* rw]" {

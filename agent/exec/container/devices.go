@@ -1,11 +1,9 @@
 package container
 
 import (
-	"path/filepath"
 	"slices"
 	"strings"
 
-	"llmos/agent/exec/cgroup"
 	"llmos/agent/exec/docker"
 )
 
@@ -24,52 +22,34 @@ func (i RuntimeInfo) HasNVIDIARuntime() bool {
 	return ok
 }
 
-// HasCDI reports whether any CDI file describes an NVIDIA GPU.
+// HasCDI reports whether the runtime can use a CDI file that describes an NVIDIA GPU.
 func (i RuntimeInfo) HasCDI() bool { return len(loadCDIDevices(i.Info.CDISpecDirs)) > 0 }
 
-// AddDevices adds the devices with the given files and IDs to c. It returns the ID of the first
-// device that the runtime cannot attach, or "" on success.
-func AddDevices(c *docker.ContainerConfig, runtime RuntimeInfo, files, ids []string) (missing string) {
+// Devices describes the devices of a container.
+type Devices struct {
+	IDs     []string // IDs of the allocated devices
+	Granted []string // device file of each ID
+	Files   []string // all device files that the task may use; see cgroup.DeviceFiles
+}
+
+// AddDevices adds devices to c. It returns the ID of the first device that the runtime cannot
+// attach, or "" on success.
+//
+// All device files are listed explicitly, even if the runtime's GPU support also adds the files,
+// because the runtime records cgroup rules only for listed files. If systemd manages the
+// container's cgroup, each daemon-reload restores the recorded rules and would revoke the other
+// devices from the running task (NVIDIA/nvidia-container-toolkit#48). The files also need /dev/char
+// entries; see createDevCharSymlink.
+func AddDevices(c *docker.ContainerConfig, runtime RuntimeInfo, devices Devices) (missing string) {
 	h := &c.HostConfig
-	h.Devices = append(h.Devices, GlobDevices(nonNVIDIADeviceFiles(files))...)
-	missing = addNVIDIADevices(c, runtime, files, ids)
-	slices.SortFunc(h.Devices, func(a, b docker.Device) int { return strings.Compare(a.PathInContainer, b.PathInContainer) })
+	for _, f := range devices.Files {
+		h.Devices = append(h.Devices, docker.Device{PathOnHost: f, PathInContainer: f, CgroupPermissions: "rwm"})
+	}
+	missing = addNVIDIADevices(c, runtime, devices.Granted, devices.IDs)
+	slices.SortStableFunc(h.Devices, func(a, b docker.Device) int { return strings.Compare(a.PathInContainer, b.PathInContainer) })
 	h.Devices = slices.CompactFunc(h.Devices, func(a, b docker.Device) bool { return a.PathInContainer == b.PathInContainer })
 	for _, d := range h.Devices {
-		if isNVIDIADeviceFile(d.PathOnHost) {
-			createDevCharSymlink("/dev/char", d.PathOnHost)
-		}
+		createDevCharSymlink("/dev/char", d.PathOnHost)
 	}
 	return missing
-}
-
-// nonNVIDIADeviceFiles returns the granted device files that can be attached directly, plus the
-// related control devices. NVIDIA devices are excluded, because those devices also need the
-// driver's libraries.
-func nonNVIDIADeviceFiles(granted []string) (files []string) {
-	for _, f := range granted {
-		if !isNVIDIADeviceFile(f) {
-			files = append(files, f)
-		}
-	}
-	if len(files) > 0 {
-		files = append(files, "/dev/kfd", "/dev/vfio/vfio")
-	}
-	return files
-}
-
-// GlobDevices returns the existing device files that match patterns.
-func GlobDevices(patterns []string) (out []docker.Device) {
-	for _, pattern := range patterns {
-		files, err := filepath.Glob(pattern)
-		if err != nil {
-			continue
-		}
-		for _, f := range files {
-			if _, ok := cgroup.DeviceRuleForFile(f); ok {
-				out = append(out, docker.Device{PathOnHost: f, PathInContainer: f, CgroupPermissions: "rwm"})
-			}
-		}
-	}
-	return out
 }

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"testing"
 
@@ -49,18 +48,6 @@ func TestGPUsResolveToCDIDeviceNames(t *testing.T) {
 	}
 }
 
-func TestContainerGetsDeviceFilesOfNonNVIDIAAccelerators(t *testing.T) {
-	if got := strings.Join(nonNVIDIADeviceFiles([]string{"/dev/nvidia0", "/dev/dri/renderD128"}), " "); got != "/dev/dri/renderD128 /dev/kfd /dev/vfio/vfio" {
-		t.Errorf("an AMD device beside one of NVIDIA: %s", got)
-	}
-	if got := nonNVIDIADeviceFiles([]string{"/dev/nvidia0"}); got != nil {
-		t.Errorf("a device of NVIDIA alone: %v", got)
-	}
-	if got := GlobDevices([]string{"/dev/nul*", "/no/such"}); len(got) != 1 || got[0].PathOnHost != "/dev/null" {
-		t.Errorf("files: %v", got)
-	}
-}
-
 // TestEveryGPUPassthroughModeListsDeviceFiles checks that the container configuration lists the
 // GPUs' device files explicitly, whichever mechanism passes the GPUs in.
 func TestEveryGPUPassthroughModeListsDeviceFiles(t *testing.T) {
@@ -80,24 +67,22 @@ func TestEveryGPUPassthroughModeListsDeviceFiles(t *testing.T) {
 		files     string
 		isMissing bool
 	}{
-		{"CDI", RuntimeInfo{dockerRuntime, docker.Info{CDISpecDirs: []string{cdi(t, file)}}}, file("nvidia3"), "MIG-c", "[{cdi [nvidia.com/gpu=MIG-c] []}]", "nvidia-cap12 nvidia3 nvidiactl", false},
-		{"NVIDIA's runtime", RuntimeInfo{dockerRuntime, docker.Info{Runtimes: map[string]json.RawMessage{"nvidia": nil}}}, "/dev/nvidia9", "GPU-9", "[{nvidia [GPU-9] [[gpu]]}]", "", false},
-		{"docker run --gpus", RuntimeInfo{dockerRuntime, docker.Info{}}, "/dev/nvidia9", "GPU-9", "[{ [GPU-9] [[gpu]]}]", "", false},
-		{"nothing", RuntimeInfo{podman, docker.Info{}}, "/dev/nvidia9", "GPU-9", "[]", "", true},
+		{"CDI", RuntimeInfo{dockerRuntime, docker.Info{CDISpecDirs: []string{cdi(t, file)}}}, file("nvidia3"), "MIG-c", "[{cdi [nvidia.com/gpu=MIG-c] []}]", "channel0 nvidia-cap12 nvidia3 nvidiactl", false},
+		{"NVIDIA's runtime", RuntimeInfo{dockerRuntime, docker.Info{Runtimes: map[string]json.RawMessage{"nvidia": nil}}}, file("nvidia1"), "GPU-9", "[{nvidia [GPU-9] [[gpu]]}]", "channel0 nvidia1", false},
+		{"docker run --gpus", RuntimeInfo{dockerRuntime, docker.Info{}}, file("nvidia1"), "GPU-9", "[{ [GPU-9] [[gpu]]}]", "channel0 nvidia1", false},
+		{"WSL 2", RuntimeInfo{dockerRuntime, docker.Info{}}, "/dev/dxg", "GPU-9", "[{ [GPU-9] [[gpu]]}]", "channel0", false},
+		{"AMD", RuntimeInfo{podman, docker.Info{}}, file("renderD128"), "amd-0", "[]", "channel0 renderD128", false},
+		{"nothing", RuntimeInfo{podman, docker.Info{}}, file("nvidia1"), "GPU-9", "[]", "channel0 nvidia1", true},
 	} {
 		var config docker.ContainerConfig
-		files := []string{c.file}
-		if c.name == "CDI" { // In this test, the CDI device files are in another directory.
-			files = append(files, "/dev/nvidia9")
-		}
-		missing := AddDevices(&config, c.by, files, []string{c.id})
+		missing := AddDevices(&config, c.by, Devices{IDs: []string{c.id}, Granted: []string{c.file}, Files: []string{c.file, file("channel0")}})
 		var named []string
 		for _, d := range config.HostConfig.Devices {
 			if strings.HasPrefix(d.PathOnHost, dir) {
 				named = append(named, filepath.Base(d.PathInContainer))
 			}
 		}
-		if got := fmt.Sprint(config.HostConfig.DeviceRequests); got != c.requests || strings.Join(slices.Compact(named), " ") != c.files || (missing != "") != c.isMissing {
+		if got := fmt.Sprint(config.HostConfig.DeviceRequests); got != c.requests || strings.Join(named, " ") != c.files || (missing != "") != c.isMissing {
 			t.Errorf("%s: requests %s, files %v, missing %q", c.name, got, named, missing)
 		}
 	}

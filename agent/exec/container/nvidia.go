@@ -27,8 +27,10 @@ const (
 	nvidiaDevicePrefix = "nvidia" // prefix of device file names
 )
 
-func isNVIDIADeviceFile(file string) bool {
-	return strings.HasPrefix(filepath.Base(file), nvidiaDevicePrefix)
+// IsNVIDIADeviceFile reports whether file is the device file of an NVIDIA GPU. llmos detects no
+// other GPUs under WSL 2.
+func IsNVIDIADeviceFile(file string) bool {
+	return strings.HasPrefix(filepath.Base(file), nvidiaDevicePrefix) || file == cgroup.WSLDevice
 }
 
 // NoGPUEnv stops the NVIDIA runtime, when configured as the default runtime, from attaching all
@@ -53,21 +55,12 @@ type cdiSpec struct {
 	} `yaml:"devices"`
 }
 
-// nvidiaControlDevices are the device files that every container with an NVIDIA GPU needs.
-var nvidiaControlDevices = []string{"/dev/nvidiactl", "/dev/nvidia-uvm", "/dev/nvidia-uvm-tools", "/dev/nvidia-modeset"}
-
 // addNVIDIADevices attaches NVIDIA GPUs to a container by the first method that applies: CDI, the
 // NVIDIA runtime, or the equivalent of docker run --gpus. It returns the ID of the first GPU that
 // cannot be attached, or "" on success.
-//
-// The device files are also listed explicitly, because the runtime records cgroup rules only for
-// listed files. If systemd manages the container's cgroup, each daemon-reload restores the recorded
-// rules and would revoke the other devices from the running task
-// (NVIDIA/nvidia-container-toolkit#48). The files also need /dev/char entries; see
-// createDevCharSymlink.
 func addNVIDIADevices(c *docker.ContainerConfig, runtime RuntimeInfo, files, ids []string) (missing string) {
 	h := &c.HostConfig
-	if !slices.ContainsFunc(files, isNVIDIADeviceFile) {
+	if !slices.ContainsFunc(files, IsNVIDIADeviceFile) {
 		c.Env = append(c.Env, NoGPUEnv)
 		return ""
 	}
@@ -92,7 +85,6 @@ func addNVIDIADevices(c *docker.ContainerConfig, runtime RuntimeInfo, files, ids
 		return missing
 	}
 	h.DeviceRequests = []docker.DeviceRequest{request}
-	h.Devices = append(h.Devices, GlobDevices(slices.Concat(files, nvidiaControlDevices))...)
 	return ""
 }
 
