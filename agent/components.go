@@ -16,6 +16,7 @@ import (
 	"llmos/agent/checkpoint"
 	"llmos/agent/content"
 	"llmos/agent/device"
+	"llmos/agent/device/nvidia"
 	"llmos/agent/exec"
 	"llmos/agent/exec/procfs"
 	"llmos/agent/health"
@@ -80,6 +81,7 @@ func (a *Agent) buildComponents(ctx context.Context, port *transport.Port, addr 
 	engine := nodestatus.NewRuntimeMonitor(ctx, cfg.RuntimeSocket, devices.Record, cfg.Log)
 	site := newTaskSite(cfg, data, devices.Record)
 	site.Caches, site.ShortLinkDir, site.ProcessDirs = caches, taskenv.MakeShortLinkDir(), &taskenv.ProcessDirIndex{}
+	site.MIGCapabilityFiles = func(id string) ([]string, error) { return nvidia.MIGCapabilityFiles(probers, id) }
 	contentManager, err := content.NewManager(content.ManagerOptions{Dir: data.Path(checkpointsDirName), Site: site, Creds: data.creds, LinkBytes: cfg.LinkBytes, MemoryDir: cfg.MemoryDir,
 		Report: outbox.PutCheckpointReport, Log: cfg.Log})
 	if err != nil {

@@ -42,8 +42,10 @@ func (t *containerTask) buildConfig(ctx context.Context, finder *container.Image
 	if len(spec.Command) == 0 && len(image.Config.Cmd) == 0 && len(image.Config.Entrypoint) == 0 {
 		return docker.ContainerConfig{}, newStartError(ExitCannotStart, "the task has no command, and image %s has no default command", spec.Image)
 	}
-	deviceFiles := cgroup.DeviceFiles(spec.Devices, spec.AllowedDevices)
-	processsetup.ResolveGPUIndices(spec.GPUVariables, func(file string) bool { return slices.Contains(spec.Devices, file) || slices.Contains(deviceFiles, file) }, spec.Env, spec.Command)
+	deviceFiles := cgroup.DeviceFiles(spec.grantedDevices(), spec.AllowedDevices)
+	processsetup.ResolveGPUIndices(spec.GPUVariables, func(file string) bool {
+		return slices.Contains(spec.Devices, file) || slices.Contains(deviceFiles, file)
+	}, spec.Env, spec.Command)
 	c = docker.ContainerConfig{Image: image.ID, WorkingDir: cmp.Or(spec.Workdir, image.Config.WorkingDir), Cmd: spec.Command,
 		Labels:       map[string]string{taskDirLabel: s.dir, taskLabel: spec.TaskID, nodeLabel: spec.NodeID},
 		AttachStdout: true, AttachStderr: true}

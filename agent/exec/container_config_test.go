@@ -39,19 +39,23 @@ func checkContainerHasItsSurroundings(t *testing.T, e *testEngine) {
 func TestContainerOpensOnlyGrantedAndAllowedDevices(t *testing.T) {
 	eachEngine(t, func(t *testing.T, e *testEngine) {
 		devices := t.TempDir()
-		for _, name := range []string{"granted", "allowed", "other"} {
+		for _, name := range []string{"granted", "capability", "allowed", "other"} {
 			if err := unix.Mknod(filepath.Join(devices, name), unix.S_IFCHR|0o666, int(unix.Mkdev(1, 3))); err != nil {
 				t.Skip("cannot create device files: ", err)
 			}
 		}
 		d := containerDriver(t, e)
 		for _, c := range []struct {
-			granted []string
-			want    string
-		}{{nil, "allowed\n"}, {[]string{devices + "/granted"}, "allowed\ngranted\n"}} {
+			granted, capabilities []string
+			want                  string
+		}{
+			{nil, nil, "allowed\n"},
+			{[]string{devices + "/granted"}, []string{devices + "/capability"}, "allowed\ncapability\ngranted\n"},
+		} {
 			dir := taskDir(t, d)
 			h := contain(t, d, e, dir, "cd "+devices+` && for f in *; do [ -c $f ] && cat $f && echo $f; done`, func(s *Spec) {
 				s.Devices, s.DeviceIDs, s.AllowedDevices = c.granted, c.granted, []string{devices + "/allow*"}
+				s.CapabilityFiles = c.capabilities
 			})
 			if end, out := awaitExit(t, h), output(t, dir); end.State != Succeeded || out != c.want {
 				t.Errorf("granted %v: got %+v with output %q, want %q", c.granted, end, out, c.want)

@@ -74,3 +74,16 @@ func TestClosingDriverRemovesIdleShimCgroups(t *testing.T) {
 		}
 	}
 }
+
+func TestProcessDeviceRulesIncludeCapabilityFiles(t *testing.T) {
+	const capability = "/dev/kmsg" // Any device that is not allowed by default will do.
+	if _, ok := cgroup.DeviceRuleForFile(capability); !ok {
+		t.Skip("the test needs " + capability)
+	}
+	for _, files := range [][]string{nil, {capability}} {
+		rules := cgroupLimits(Spec{Devices: []string{"/dev/full"}, CapabilityFiles: files}).Devices
+		if got := cgroup.AllowsDevice(rules, capability); got != (files != nil) {
+			t.Errorf("capability files %v: allowed = %t", files, got)
+		}
+	}
+}

@@ -6,6 +6,7 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"time"
 
@@ -131,6 +132,9 @@ type Spec struct {
 	Cgroup              string                `json:"cgroup"`                // name of the task's cgroup; set by the Driver
 	ImageStoreDir       string                `json:"images,omitempty"`      // directory that tracks pulled images; set by the Driver
 
+	// Device files that grant access to the task's own MIG slices.
+	CapabilityFiles []string `json:"capability_files,omitempty"`
+
 	// Directories that a confined container cannot mount, in the format of taskfs.NewAccess.
 	PrivatePaths []string `json:"private_paths,omitempty"`
 
@@ -153,6 +157,11 @@ type Spec struct {
 	InheritsView    bool     `json:"inherits_view,omitempty"` // the shim inherited the task's mount namespace; set by the Driver
 
 	Isolation QueueIsolation `json:"isolation,omitzero"`
+}
+
+// grantedDevices returns the device files that the task may open because of its allocation.
+func (spec Spec) grantedDevices() []string {
+	return append(slices.Clip(spec.Devices), spec.CapabilityFiles...)
 }
 
 // Mount is a host directory that is bind-mounted into a container.

@@ -11,6 +11,7 @@ import (
 	"llmos/agent/exec"
 	"llmos/agent/exec/cgroup"
 	"llmos/agent/exec/processsetup"
+	"llmos/agent/exec/starterror"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -23,11 +24,11 @@ import (
 // Since CUDA 10.1 the peer GPU need not be visible to CUDA (see NCCL's p2p.cc).
 // CUDA_VISIBLE_DEVICES therefore lists only the task's own GPUs, and device 0 is always one of
 // those.
-func (s Site) configureDevices(a *pb.Assignment, spec *exec.Spec) {
+func (s Site) configureDevices(a *pb.Assignment, spec *exec.Spec) error {
 	spec.DeviceIDs = DeviceIDs(a)
 	spec.Devices = s.deviceFiles(spec.DeviceIDs)
 	if s.Node == nil {
-		return
+		return nil
 	}
 	node := s.Node()
 	own := findDevices(node, spec.DeviceIDs)
@@ -46,6 +47,23 @@ func (s Site) configureDevices(a *pb.Assignment, spec *exec.Spec) {
 	if RunsInContainer(a) && len(a.GetNeighbourDevices()) > 0 {
 		spec.Gang = fmt.Sprintf("%s.e%d", a.GetTask().GetJobId(), a.GetTask().GetEpoch())
 	}
+	return s.grantMIGCapabilities(own, spec)
+}
+
+// grantMIGCapabilities adds the capability files of the task's own MIG slices to spec. The slices
+// of a GPU share the GPU's device file, so only the capability files separate the slices.
+func (s Site) grantMIGCapabilities(own []*pb.Device, spec *exec.Spec) error {
+	for _, d := range own {
+		if s.MIGCapabilityFiles == nil || d.GetVendor() != vendorNVIDIA || !isMIGSlice(d) {
+			continue
+		}
+		files, err := s.MIGCapabilityFiles(d.GetId())
+		if err != nil {
+			return starterror.Wrap(starterror.Node, false, fmt.Errorf("%w (to check the node's slices, run: nvidia-smi mig -lci)", err))
+		}
+		spec.CapabilityFiles = append(spec.CapabilityFiles, files...)
+	}
+	return nil
 }
 
 // supportsPeerAccess reports whether another GPU can access d's memory. MIG slices do not support

@@ -1,6 +1,7 @@
 package taskenv
 
 import (
+	"errors"
 	"fmt"
 	"path/filepath"
 	"slices"
@@ -10,6 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"llmos/agent/exec/processsetup"
+	"llmos/agent/exec/starterror"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -86,6 +88,35 @@ func TestLocalPeerGPUsAreExposedOnlyIfServerListsThem(t *testing.T) {
 		}
 		if strings.Join(spec.Devices, " ") != c.files || spec.Gang != c.gang || len(spec.DeviceIDs) != len(spec.Devices) {
 			t.Errorf("beside %q: %v (%v) of gang %q", c.neighbours, spec.Devices, spec.DeviceIDs, spec.Gang)
+		}
+	}
+}
+
+func TestTaskGetsCapabilityFilesOfOwnMIGSlicesOnly(t *testing.T) {
+	s, node := nodeOf(t)
+	for _, id := range []string{"MIG-a", "MIG-b", "MIG-unknown"} {
+		node.Devices = append(node.Devices, &pb.Device{Id: id, Vendor: vendorNVIDIA, Parent: "GPU-2", Path: "/dev/nvidia2"})
+	}
+	s.MIGCapabilityFiles = func(id string) ([]string, error) {
+		if id == "MIG-unknown" {
+			return nil, errors.New("no instance IDs")
+		}
+		return []string{id + "/gi", id + "/ci"}, nil
+	}
+	a := shellTask(t, first, "")
+	a.NeighbourDevices = []string{"MIG-b"}
+	for id, want := range map[string]string{
+		"GPU-0":       "[] <nil>",
+		"MIG-a":       "[MIG-a/gi MIG-a/ci] <nil>",
+		"MIG-unknown": "[] no instance IDs (to check the node's slices, run: nvidia-smi mig -lci)",
+	} {
+		a.Allocation.Devices = []*pb.DeviceGrant{whole(id)}
+		spec, err := s.Prepare(a, 1)
+		if got := fmt.Sprint(spec.CapabilityFiles, err); got != want {
+			t.Errorf("%s: got %s, want %s", id, got, want)
+		}
+		if err != nil && starterror.Classify(err).Source != starterror.Node {
+			t.Errorf("%s: the error is not attributed to the node", id)
 		}
 	}
 }

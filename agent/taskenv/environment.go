@@ -30,6 +30,8 @@ type Site struct {
 	MPSPipeDir func() string      // returns the MPS pipe directory, or "" without MPS; may be nil
 	// Returns a device of this node, or nil for an unknown ID; may be nil.
 	Device func(id string) *pb.Device
+	// Returns the device files that grant access to one NVIDIA MIG slice; may be nil.
+	MIGCapabilityFiles func(id string) ([]string, error)
 	// Reports whether the node has a device from vendor; may be nil.
 	HasVendor func(vendor string) bool
 	Node      func() *pb.Node // returns the current node record; may be nil

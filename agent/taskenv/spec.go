@@ -123,7 +123,9 @@ func (s Site) Prepare(a *pb.Assignment, localWorld int) (exec.Spec, error) {
 		}
 	}
 	if len(a.GetAllocation().GetDevices()) > 0 {
-		s.configureDevices(a, &spec)
+		if err := s.configureDevices(a, &spec); err != nil {
+			return spec, err
+		}
 	}
 	if err := s.configureSandbox(a, localWorld, &spec); err != nil {
 		return spec, err

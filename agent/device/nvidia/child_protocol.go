@@ -102,6 +102,8 @@ type childDevice struct {
 	Island  string `json:"island,omitempty"`
 	Profile string `json:"profile,omitempty"` // MIG profile; empty for a whole GPU
 	Parent  string `json:"parent,omitempty"`  // UUID of a MIG slice's parent GPU
+	// GPU instance and compute instance of a MIG slice, as in "gi1/ci0"; empty if unknown.
+	Instance string `json:"instance,omitempty"`
 	// Memory of a MIG slice's parent GPU; 0 if unknown.
 	ParentMemoryBytes int64  `json:"whole_bytes,omitempty"`
 	Failed            string `json:"failed,omitempty"`         // why the device is unusable; empty if usable

@@ -72,6 +72,10 @@ func describeMIGDevices(handle nvml.Device, gpu childDevice) ([]childDevice, err
 		}
 		slice := gpu
 		slice.UUID, slice.Parent, slice.ParentMemoryBytes, slice.MemoryBytes = uuid, gpu.UUID, gpu.MemoryBytes, int64(memory.Total)
+		gi, giRet := safeCallValue(h.GetGpuInstanceId)
+		if ci, ciRet := safeCallValue(h.GetComputeInstanceId); giRet == nvml.SUCCESS && ciRet == nvml.SUCCESS {
+			slice.Instance = fmt.Sprintf("gi%d/ci%d", gi, ci)
+		}
 		if slice.Profile = parseMIGProfile(name); slice.Profile == "" && slice.Failed == "" {
 			slice.Failed = fmt.Sprintf("cannot determine the MIG profile from the NVML device name %.60q", name)
 		}

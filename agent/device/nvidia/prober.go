@@ -43,6 +43,7 @@ type nvmlProber struct {
 	driver         kernelDriver          // source of GPU information that does not need NVML
 	initializing   atomic.Bool           // true while waiting for a child's first response
 	memoryNodes    atomic.Pointer[[]int] // from the last successful probe; nil until then
+	migSlices      migSlices
 
 	responseTimeout, firstResponseTimeout, driverRetryInterval, minRestartDelay time.Duration
 
@@ -124,6 +125,7 @@ func (n *nvmlProber) Probe(ctx context.Context) ([]*pb.Device, error) {
 	}
 	n.noDriver, n.backoff = false, 0
 	n.memoryNodes.Store(&a.MemoryNodes)
+	n.migSlices.update(a.Devices)
 	n.foundDevices = n.foundDevices || len(a.Devices) > 0
 	return n.driver.reconcileDevices(n.appendVanishedGPUs(a.toDevices()), a.Driver), nil
 }
