@@ -110,9 +110,9 @@ func (t *containerTask) addDevices(ctx context.Context, c *docker.ContainerConfi
 // container.
 func (t *containerTask) gpuUnavailableError(id string) *startError {
 	spec := t.shim.spec
-	if t.client.Version().Kind == "podman" { // containers/podman#19338
-		return newStartError(ExitCannotStart, "node %s cannot attach device %s to a container: Podman does not support NVIDIA GPUs through its Docker-compatible API "+
-			"(install Docker on the node, or select the Docker socket with llmos agent --engine)", spec.NodeName, id)
+	if v := t.client.Version(); v.Kind == "podman" {
+		return newStartError(ExitCannotStart, "node %s cannot attach device %s to a container: NVIDIA GPUs need Podman 5.4 or later and a CDI specification for the device "+
+			"(the node has Podman %s; to create the specification, run: nvidia-ctk cdi generate --output=/etc/cdi/nvidia.yaml)", spec.NodeName, id, v.Version)
 	}
 	return newStartError(ExitCannotStart, "node %s cannot attach device %s to a container: the container runtime has neither a CDI specification for the device nor the NVIDIA runtime "+
 		"(on the node, run: nvidia-ctk cdi generate --output=/etc/cdi/nvidia.yaml)", spec.NodeName, id)

@@ -71,6 +71,8 @@ func TestEveryGPUPassthroughModeListsDeviceFiles(t *testing.T) {
 		{"NVIDIA's runtime", RuntimeInfo{dockerRuntime, docker.Info{Runtimes: map[string]json.RawMessage{"nvidia": nil}}}, file("nvidia1"), "GPU-9", "[{nvidia [GPU-9] [[gpu]]}]", "channel0 nvidia1", false},
 		{"docker run --gpus", RuntimeInfo{dockerRuntime, docker.Info{}}, file("nvidia1"), "GPU-9", "[{ [GPU-9] [[gpu]]}]", "channel0 nvidia1", false},
 		{"WSL 2", RuntimeInfo{dockerRuntime, docker.Info{}}, "/dev/dxg", "GPU-9", "[{ [GPU-9] [[gpu]]}]", "channel0", false},
+		{"Podman with CDI", RuntimeInfo{podman, docker.Info{CDISpecDirs: []string{cdi(t, file)}}}, file("nvidia1"), "GPU-a", "[{cdi [nvidia.com/gpu=0] []}]", "channel0 nvidia1 nvidiactl", false},
+		{"Podman with NVIDIA's runtime", RuntimeInfo{podman, docker.Info{Runtimes: map[string]json.RawMessage{"nvidia": nil}}}, file("nvidia1"), "GPU-9", "[]", "channel0 nvidia1", true},
 		{"AMD", RuntimeInfo{podman, docker.Info{}}, file("renderD128"), "amd-0", "[]", "channel0 renderD128", false},
 		{"nothing", RuntimeInfo{podman, docker.Info{}}, file("nvidia1"), "GPU-9", "[]", "channel0 nvidia1", true},
 	} {

@@ -78,11 +78,12 @@ func addNVIDIADevices(c *docker.ContainerConfig, runtime RuntimeInfo, files, ids
 		}
 		return ""
 	}
+	if runtime.Version.Kind != "docker" { // Podman ignores other device requests without an error
+		return missing
+	}
 	request := docker.DeviceRequest{DeviceIDs: ids, Capabilities: [][]string{{"gpu"}}}
 	if runtime.HasNVIDIARuntime() {
 		request.Driver = nvidiaDriver
-	} else if runtime.Version.Kind != "docker" {
-		return missing
 	}
 	h.DeviceRequests = []docker.DeviceRequest{request}
 	return ""

@@ -61,6 +61,13 @@ type RuntimeVersion struct {
 	API     string // newest Docker Engine API version that the runtime supports
 }
 
+// isPodmanAtLeast reports whether the runtime is Podman of the given version or newer.
+func (v RuntimeVersion) isPodmanAtLeast(wantMajor, wantMinor int) bool {
+	var major, minor int
+	_, err := fmt.Sscanf(v.Version, "%d.%d", &major, &minor)
+	return v.Kind == "podman" && err == nil && (major > wantMajor || major == wantMajor && minor >= wantMinor)
+}
+
 // Version returns the kind and version of the runtime.
 func (c *Client) Version() RuntimeVersion { return c.version }
 

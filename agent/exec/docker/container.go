@@ -32,7 +32,12 @@ func (i Info) Rootless() bool {
 
 // Info returns the runtime's system information.
 func (c *Client) Info(ctx context.Context) (i Info, err error) {
-	return i, c.get(ctx, "/info", nil, &i)
+	err = c.get(ctx, "/info", nil, &i)
+	// Podman accepts CDI device requests since version 5.4, but does not report its CDI directories.
+	if len(i.CDISpecDirs) == 0 && c.version.isPodmanAtLeast(5, 4) {
+		i.CDISpecDirs = []string{"/etc/cdi", "/var/run/cdi"}
+	}
+	return i, err
 }
 
 // ContainerConfig describes a container to create. The fields match the Docker Engine API.

@@ -5,6 +5,7 @@ import (
 	"net"
 	"net/http"
 	"path/filepath"
+	"strings"
 	"testing"
 )
 
@@ -42,5 +43,20 @@ func TestPodmanIsDetectedFromPing(t *testing.T) {
 	}
 	if code, err := c.Wait(context.Background(), "c"); code != 3 || err != nil {
 		t.Errorf("it ended with %d, %v", code, err)
+	}
+}
+
+func TestPodmanUsesDefaultCDIDirectoriesSinceVersion54(t *testing.T) {
+	c := fake(t, map[string]http.HandlerFunc{"/info": text(http.StatusOK, `{}`)})
+	const dirs = "/etc/cdi /var/run/cdi"
+	for _, v := range []struct{ kind, version, want string }{
+		{"podman", "4.9.3", ""}, {"podman", "5.3.2", ""}, {"podman", "", ""}, {"docker", "20.10.24", ""},
+		{"podman", "5.4.0", dirs}, {"podman", "5.10.1", dirs}, {"podman", "6.0.0-dev", dirs},
+	} {
+		c.version = RuntimeVersion{Kind: v.kind, Version: v.version}
+		info, err := c.Info(t.Context())
+		if got := strings.Join(info.CDISpecDirs, " "); got != v.want || err != nil {
+			t.Errorf("%s %s: got %q (%v), want %q", v.kind, v.version, got, err, v.want)
+		}
 	}
 }

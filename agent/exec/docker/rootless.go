@@ -1,7 +1,6 @@
 package docker
 
 import (
-	"fmt"
 	"os"
 	"syscall"
 )
@@ -21,8 +20,4 @@ func (c *Client) IsOwnedByCurrentUser() bool {
 
 // SupportsKeepID reports whether the runtime can map a non-root container user to the host user who
 // runs the runtime. Podman supports this mapping since version 4.3.
-func (c *Client) SupportsKeepID() bool {
-	var major, minor int
-	_, err := fmt.Sscanf(c.version.Version, "%d.%d", &major, &minor)
-	return c.version.Kind == "podman" && err == nil && (major > 4 || major == 4 && minor >= 3)
-}
+func (c *Client) SupportsKeepID() bool { return c.version.isPodmanAtLeast(4, 3) }
