@@ -118,7 +118,7 @@ func TestPullRetriesWhileRegistryIsDown(t *testing.T) {
 		_, _ = io.WriteString(w, `{"message": "manifest for r.example/a:1 not found: manifest unknown"}`)
 	})
 	h := fetching(t, socket, 0)
-	if s := await(t, h, "waiting", func(s Status) bool { return s.WaitReason != "" }); s.WaitReason != "waiting for registry r.example, which is not responding" {
+	if s := await(t, h, "waiting", func(s Status) bool { return strings.HasPrefix(s.WaitReason, "waiting") }); s.WaitReason != "waiting for registry r.example, which is not responding" {
 		t.Errorf("it says %q", s.WaitReason)
 	}
 	close(received)
@@ -137,5 +137,27 @@ func TestPullRetriesStopAtTimeout(t *testing.T) {
 	end := awaitExit(t, fetching(t, socket, 1))
 	if !end.Blameless || !strings.HasPrefix(end.Reason, "registry r.example is unreachable, and image r.example/a:1 is not on node n1: ") {
 		t.Errorf("got %+v", end)
+	}
+}
+
+func TestHangingPullIsReportedAndEndsOnStop(t *testing.T) {
+	for name, end := range map[string]func(*Handle){"stop": (*Handle).Stop, "kill": (*Handle).Kill} {
+		t.Run(name, func(t *testing.T) {
+			started, canceled := make(chan struct{}), make(chan struct{})
+			h := fetching(t, playedEngine(t, func(_ http.ResponseWriter, r *http.Request) {
+				close(started)
+				<-r.Context().Done()
+				close(canceled)
+			}), 0)
+			if s := await(t, h, "wait reason", func(s Status) bool { return s.WaitReason != "" }); s.WaitReason != "pulling image r.example/a:1" {
+				t.Errorf("got wait reason %q", s.WaitReason)
+			}
+			<-started
+			end(h)
+			<-canceled
+			if s := await(t, h, "exit", func(s Status) bool { return s.Exit != nil }); s.Exit.State != Stopped || s.WaitReason != "" {
+				t.Errorf("got %+v with wait reason %q", s.Exit, s.WaitReason)
+			}
+		})
 	}
 }

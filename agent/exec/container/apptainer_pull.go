@@ -2,6 +2,7 @@ package container
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/base64"
 	"encoding/json"
@@ -16,14 +17,18 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"llmos/agent/exec/docker"
+	"llmos/agent/exec/procfs"
 	"llmos/proto/ctxtime"
 )
 
 const (
-	mutableImageTTL    = 24 * time.Hour // how long a cached image with a mutable tag is reused
-	lockRetryInterval  = 500 * time.Millisecond
-	maxOutputTailBytes = 64 << 10 // output kept for error messages
-	maxReasonBytes     = 1 << 10  // length limit of the reported error line
+	mutableImageTTL      = 24 * time.Hour // how long a cached image with a mutable tag is reused
+	lockRetryInterval    = 500 * time.Millisecond
+	maxOutputTailBytes   = 64 << 10 // output kept for error messages
+	maxReasonBytes       = 1 << 10  // length limit of the reported error line
+	minPullProgressBytes = 4 << 10  // less than this may be a log line or a keepalive
+	pollsPerStallTimeout = 18
 )
 
 // ApptainerPull describes how to pull a registry image into a SIF file.
@@ -35,6 +40,8 @@ type ApptainerPull struct {
 	RegistryAuth string // optional credentials, in the format of the X-Registry-Auth header
 	MutableTag   bool   // the tag may later refer to a different image
 	User         *syscall.Credential
+
+	stallTimeout time.Duration // 0 means docker.PullStallTimeout
 }
 
 // ImagePath returns the path of the image file in the cache.
@@ -76,8 +83,9 @@ func (p ApptainerPull) Run(ctx context.Context) error {
 }
 
 // pull runs Apptainer to download and convert the image. Canceling ctx kills Apptainer's process
-// group.
+// group, and so does a stall.
 func (p ApptainerPull) pull(ctx context.Context, into string) error {
+	ctx, watchdog := docker.NewPullWatchdog(ctx, docker.PullSilenceTimeout)
 	cmd := exec.CommandContext(ctx, p.Binary, "--quiet", "pull", "--disable-cache", "--force", into, "docker://"+p.Image)
 	cmd.Env = append([]string{"PATH=" + os.Getenv("PATH"), "HOME=" + p.TempDir, "TMPDIR=" + p.TempDir}, p.authEnv()...)
 	cmd.Dir = p.TempDir
@@ -85,14 +93,32 @@ func (p ApptainerPull) pull(ctx context.Context, into string) error {
 	cmd.Stdout, cmd.Stderr = output, output
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Credential: p.User, Pdeathsig: syscall.SIGKILL}
 	cmd.Cancel = func() error { return unix.Kill(-cmd.Process.Pid, unix.SIGKILL) }
-	err := cmd.Run()
+	err := cmd.Start()
+	if err == nil {
+		go p.watchProgress(ctx, cmd.Process.Pid, watchdog)
+		err = cmd.Wait()
+	}
 	if ctx.Err() != nil {
-		return ctx.Err()
+		err = ctx.Err()
+	} else if words := output.lastLine(); err != nil && words != "" {
+		err = errors.New(words)
 	}
-	if words := output.lastLine(); err != nil && words != "" {
-		return errors.New(words)
+	return watchdog.Finish(err)
+}
+
+// watchProgress extends the watchdog while the process group pgid writes data, until ctx is done.
+// Apptainer reports no progress, but each phase of a pull writes files. If the kernel provides no
+// I/O counters, the watchdog keeps its initial timeout.
+func (p ApptainerPull) watchProgress(ctx context.Context, pgid int, watchdog *docker.PullWatchdog) {
+	timeout := cmp.Or(p.stallTimeout, docker.PullStallTimeout)
+	last := int64(-minPullProgressBytes)
+	for ctxtime.Sleep(ctx, timeout/pollsPerStallTimeout) == nil {
+		// The total can shrink when a member exits.
+		if written, ok := procfs.GroupBytesWritten(pgid); ok && max(written-last, last-written) >= minPullProgressBytes {
+			last = written
+			watchdog.Extend(timeout)
+		}
 	}
-	return err
 }
 
 // authEnv returns the environment variables with the registry user name and password, if any.

@@ -48,6 +48,7 @@ func (r *ImageResolver) Close() { r.pin.release() }
 // Resolve returns the image for r.Name. It pulls the image if the image is missing or a mutable tag
 // has changed.
 func (r *ImageResolver) Resolve(ctx context.Context) (docker.Image, ResolvedImage, error) {
+	defer r.SetWaitReason("")
 	lookups := 0
 	if docker.IsMutableTag(r.Name) {
 		if old, err := r.Client.InspectImage(ctx, r.Name); err == nil && r.refreshMutableTag(ctx, old) {
@@ -76,6 +77,7 @@ func (r *ImageResolver) finishResolve(image docker.Image, found ResolvedImage, f
 // image, ResolvePeerImage pulls r.Name again and increments Lookups, so that the other ranks switch
 // to the new image. If no registry ever had the image, each node uses its local image.
 func (r *ImageResolver) ResolvePeerImage(ctx context.Context, other ResolvedImage) (docker.Image, ResolvedImage, error) {
+	defer r.SetWaitReason("")
 	retry := r.Retry
 	if other.Lookups == 0 { // the registry may not exist, so do not wait for it
 		retry = func(_ context.Context, attempt func() error) error { return attempt() }
@@ -89,6 +91,7 @@ func (r *ImageResolver) ResolvePeerImage(ctx context.Context, other ResolvedImag
 	if kind != PullErrorNotFound && (other.Lookups > 0 || !unreachable) {
 		return r.finishResolve(image, ResolvedImage{}, true, err)
 	}
+	r.reportPullProgress(docker.PullProgress{})
 	if err = r.pull(ctx, r.Name); err == nil || other.Lookups > 0 {
 		if err == nil {
 			image, _, err = r.ensureImage(ctx, r.Name, retry)
@@ -120,6 +123,7 @@ func (r *ImageResolver) ensureImage(ctx context.Context, reference string, retry
 			if !fetched {
 				fetched = true
 				r.LogNotice("pulling image " + reference)
+				r.reportPullProgress(docker.PullProgress{}) // a retry keeps the reason that r.Retry has set
 			}
 			if err = r.pull(ctx, reference); err == nil {
 				image, err = r.Client.InspectImage(ctx, reference)
@@ -150,6 +154,7 @@ func (r *ImageResolver) refreshMutableTag(ctx context.Context, old docker.Image)
 		return err == nil
 	}
 	r.LogNotice("pulling image " + r.Name + ", because the registry has a newer version")
+	r.reportPullProgress(docker.PullProgress{})
 	if err := r.pull(ctx, r.Name); err != nil {
 		r.LogNotice("using the node's older copy of the image: " + r.explainError(err, true).Error())
 		return false
@@ -172,7 +177,6 @@ func (r *ImageResolver) pull(ctx context.Context, reference string) error {
 	if r.registryAuth == "" {
 		r.registryAuth = LookupRegistryAuth(ctx, r.Name, r.LogNotice)
 	}
-	defer r.reportPullProgress(docker.PullProgress{})
 	done := r.Store.trackPull(ctx, r.Client, reference)
 	pruner := r.Store.NewPruner(ctx, r.Client)
 	_ = pruner.PruneIfLow(ctx) // the pull itself reports a lack of space
@@ -202,7 +206,7 @@ func (r *ImageResolver) reportPullProgress(p docker.PullProgress) {
 	case p.Total > 0:
 		r.SetWaitReason("extracting image " + r.Name)
 	default:
-		r.SetWaitReason("")
+		r.SetWaitReason("pulling image " + r.Name)
 	}
 }
 

@@ -10,14 +10,7 @@ import (
 	"net/url"
 	"slices"
 	"strings"
-	"time"
-
-	"llmos/agent/exec/starterror"
 )
-
-// pullStallTimeout is how long a pull may go without progress after the first progress report. The
-// runtime does not always detect a stalled registry connection.
-const pullStallTimeout = 3 * time.Minute
 
 // RegistryHost returns the registry host of an image reference. The default is docker.io.
 func RegistryHost(reference string) string {
@@ -64,27 +57,24 @@ func (p PullProgress) String() string {
 }
 
 // Pull pulls an image from a registry and reports progress to onProgress. The auth argument is the
-// value of the X-Registry-Auth header, or "" for an anonymous pull.
+// value of the X-Registry-Auth header, or "" for an anonymous pull. Pull fails if the pull
+// stalls; see PullWatchdog.
 func (c *Client) Pull(ctx context.Context, reference, auth string, onProgress func(PullProgress)) error {
 	query := url.Values{"fromImage": {reference}}
 	if !strings.Contains(reference, "@") && !strings.Contains(reference[strings.LastIndexByte(reference, '/')+1:], ":") {
 		query.Set("tag", "latest") // without a tag, the runtime pulls all tags
 	}
-	ctx, cancel := context.WithCancelCause(ctx)
-	defer cancel(nil)
+	timeout := PullStallTimeout
+	if c.version.Kind == "podman" { // some versions send nothing until the pull is complete
+		timeout = PullSilenceTimeout
+	}
+	ctx, watchdog := NewPullWatchdog(ctx, timeout)
 	resp, err := c.sendWithAuth(ctx, auth, http.MethodPost, "/images/create", query)
 	if err != nil {
-		return err
+		return watchdog.Finish(err)
 	}
 	defer resp.Close()
-	idle := time.AfterFunc(pullStallTimeout, func() { cancel(errPullStalled) })
-	idle.Stop() // the first progress report starts the timer
-	defer idle.Stop()
-	err = readPullProgress(resp, func(p PullProgress) { idle.Reset(pullStallTimeout); onProgress(p) })
-	if context.Cause(ctx) == errPullStalled {
-		return errPullStalled
-	}
-	return err
+	return watchdog.Finish(readPullProgress(resp, watchdog, onProgress))
 }
 
 // sendWithAuth sends a request for which the runtime contacts a registry. The auth argument holds
@@ -100,12 +90,16 @@ func (c *Client) sendWithAuth(ctx context.Context, auth, method, path string, qu
 	return c.do(r)
 }
 
-var errPullStalled = starterror.Wrap(starterror.Registry, true, fmt.Errorf("the image pull has made no progress for %s", pullStallTimeout))
+// layerProgress is the state of one layer of a pull.
+type layerProgress struct {
+	PullProgress
+	downloading bool // the runtime is waiting for the registry, rather than for other layers or the disk
+}
 
 // readPullProgress reads the JSON message stream of a pull, and passes the combined progress of all
 // layers to onProgress. An error message in the stream is returned as an *APIError.
-func readPullProgress(resp io.Reader, onProgress func(PullProgress)) error {
-	lines, parts, last := json.NewDecoder(resp), map[string]PullProgress{}, PullProgress{}
+func readPullProgress(resp io.Reader, watchdog *PullWatchdog, onProgress func(PullProgress)) error {
+	lines, layers, last := json.NewDecoder(resp), map[string]layerProgress{}, PullProgress{}
 	for {
 		var line struct {
 			ID, Status, Error string
@@ -120,18 +114,29 @@ func readPullProgress(resp io.Reader, onProgress func(PullProgress)) error {
 		case line.Error != "":
 			return &APIError{Status: http.StatusOK, Message: line.Error}
 		}
-		switch part := parts[line.ID]; line.Status {
-		case "Downloading":
-			parts[line.ID] = PullProgress{line.ProgressDetail.Current, line.ProgressDetail.Total}
+		before, known := layers[line.ID]
+		var layer layerProgress
+		switch line.Status {
+		case "Waiting", "Already exists":
+		case "Pulling fs layer", "Downloading":
+			layer = layerProgress{PullProgress{line.ProgressDetail.Current, line.ProgressDetail.Total}, true}
 		case "Download complete", "Extracting", "Pull complete":
-			parts[line.ID] = PullProgress{part.Total, part.Total}
+			layer.PullProgress = PullProgress{before.Total, before.Total}
 		default:
 			continue
 		}
-		var sum PullProgress
-		for _, p := range parts {
-			sum.Done, sum.Total = sum.Done+p.Done, sum.Total+p.Total
+		if known && layer == before && layer.downloading {
+			continue // a repeated byte count is not progress
 		}
+		layers[line.ID] = layer
+		sum, timeout := PullProgress{}, PullSilenceTimeout
+		for _, l := range layers {
+			sum.Done, sum.Total = sum.Done+l.Done, sum.Total+l.Total
+			if l.downloading {
+				timeout = PullStallTimeout
+			}
+		}
+		watchdog.Extend(timeout)
 		if sum != last || line.Status == "Extracting" {
 			last = sum
 			onProgress(sum)
