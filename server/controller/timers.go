@@ -100,11 +100,15 @@ func (t *timerScan) checkTimedJobs() {
 		switch {
 		case j.State == pb.JobState_JOB_STATE_SCHEDULED:
 			t.fireCronIfDue(e)
-		case j.Spec.TimeLimitMs > 0 && e.attempt.GetState() == pb.AttemptState_ATTEMPT_STATE_LIVE && e.attempt.RunningMs > 0 && !j.StopRequested:
-			if t.isDue(e.attempt.RunningMs + j.Spec.TimeLimitMs + t.c.cfg.ClockJumpSince(e.attempt.RunningMs)) {
+		case j.Spec.TimeLimitMs > 0 && e.attempt.GetState() == pb.AttemptState_ATTEMPT_STATE_LIVE && !j.StopRequested:
+			since, phase := e.attempt.RunningMs, ""
+			if since == 0 { // the limit also bounds the startup, such as an image pull
+				since, phase = e.attempt.PlacedMs, " before all of its tasks had started"
+			}
+			if t.isDue(since + j.Spec.TimeLimitMs + t.c.cfg.ClockJumpSince(since)) {
 				limit := time.Duration(j.Spec.TimeLimitMs) * time.Millisecond
 				t.commands = append(t.commands, &pb.Command{Op: &pb.Command_StopJob{StopJob: &pb.StopJob{JobId: j.Id, Failed: true,
-					Reason: fmt.Sprintf("the job reached its time limit of %s", limit)}}})
+					Reason: fmt.Sprintf("the job reached its time limit of %s%s", limit, phase)}}})
 			}
 		}
 	}
