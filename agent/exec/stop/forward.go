@@ -39,6 +39,7 @@ func ForwardSignal(roots []*Process, sig unix.Signal, force bool, send func(p *P
 	}
 	if !slices.Contains(nonFatalSignals, sig) {
 		dropInheritedHandlers(roots, sig)
+		dropExitHandlers(roots, sig)
 		for _, p := range roots {
 			first(p)
 		}
@@ -70,6 +71,18 @@ func dropInheritedHandlers(roots []*Process, sig unix.Signal) {
 				if c.handlesSignal() {
 					c.reloadAfterExec(sig, deadline)
 				}
+			}
+		})
+	}
+}
+
+// dropExitHandlers corrects the snapshot of shells that would catch sig and then exit. A stop does
+// not need the correction, because a stop is meant to run the EXIT trap.
+func dropExitHandlers(roots []*Process, sig unix.Signal) {
+	for _, root := range roots {
+		root.walk(func(p *Process) {
+			if p.catchesOnlyToExit(sig) {
+				p.catches, p.blocks = false, false
 			}
 		})
 	}

@@ -22,6 +22,7 @@ type Process struct {
 
 	program           string // base name of the executable
 	threads           int
+	caughtSignals     uint64 // mask of all signals that have a handler
 	catches           bool   // has a handler for the stop signal
 	blocks            bool   // blocks the stop signal, as sigwait users do; shells also block briefly
 	ignores           bool   // ignores the stop signal
@@ -127,7 +128,8 @@ func (p *Process) parseStatus(status []byte, sig unix.Signal) {
 		case "NSpid":
 			p.NamespacePID, _ = strconv.Atoi(value[strings.LastIndexAny(value, "\t ")+1:])
 		case "SigCgt":
-			p.catches = maskHasSignal(value, sig)
+			p.caughtSignals, _ = strconv.ParseUint(value, 16, 64)
+			p.catches = p.caughtSignals&signalMask(sig) != 0
 		case "SigBlk":
 			p.blocks = maskHasSignal(value, sig)
 		case "SigIgn":
@@ -138,10 +140,18 @@ func (p *Process) parseStatus(status []byte, sig unix.Signal) {
 	}
 }
 
+// signalMask returns the bits of the given signals in the masks of /proc/PID/status.
+func signalMask(signals ...unix.Signal) (mask uint64) {
+	for _, sig := range signals {
+		mask |= 1 << (uint(sig) - 1)
+	}
+	return mask
+}
+
 // maskHasSignal reports whether sig is set in a hexadecimal signal mask from /proc/PID/status.
 func maskHasSignal(mask string, sig unix.Signal) bool {
 	set, err := strconv.ParseUint(mask, 16, 64)
-	return err == nil && set&(1<<(uint(sig)-1)) != 0
+	return err == nil && set&signalMask(sig) != 0
 }
 
 func (p *Process) isAlive() bool { return p.state != 'Z' && p.state != 'X' }
