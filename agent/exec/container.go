@@ -34,6 +34,7 @@ const (
 type containerTask struct {
 	shim          *shim
 	client        *docker.Client          // nil until connected
+	info          *docker.Info            // nil until runtimeInfo succeeds
 	monitor       *docker.DaemonMonitor   // nil if containers do not depend on a daemon (Podman)
 	id            string                  // container ID; empty until created
 	resolvedImage container.ResolvedImage // image of the container

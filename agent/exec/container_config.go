@@ -70,6 +70,7 @@ func (t *containerTask) buildConfig(ctx context.Context, finder *container.Image
 	h.NetworkMode, h.Init = "host", t.client.HasInit()
 	h.LogConfig.Type, h.RestartPolicy.Name = "none", "no"
 	h.SecurityOpt = []string{"no-new-privileges"}
+	t.allowRankSyscalls(ctx, h)
 	h.Mounts = containerMounts(s.dir, spec.withPinnedMounts(s.dir))
 	if spec.CheckpointDir != "" && c.WorkingDir != HomeDir(s.dir) {
 		h.Mounts = append(h.Mounts, docker.BindMount(filepath.Join(HomeDir(s.dir), spec.CheckpointDir), filepath.Join(c.WorkingDir, spec.CheckpointDir), false))
@@ -81,6 +82,19 @@ func (t *containerTask) buildConfig(ctx context.Context, finder *container.Image
 	return c, t.addDevices(ctx, &c, deviceFiles)
 }
 
+// runtimeInfo returns the runtime's system information. The query is slow, so a task reuses the
+// first result.
+func (t *containerTask) runtimeInfo(ctx context.Context) (docker.Info, error) {
+	if t.info == nil {
+		info, err := t.client.Info(ctx)
+		if err != nil {
+			return info, err
+		}
+		t.info = &info
+	}
+	return *t.info, nil
+}
+
 // addDevices adds the task's GPUs and the given device files to c. For a container with devices,
 // addDevices also sets the CPU affinity and raises the locked memory limit, which RDMA needs
 // (NVIDIA/nccl-tests#206). A rootless runtime gets neither setting.
@@ -90,7 +104,7 @@ func (t *containerTask) addDevices(ctx context.Context, c *docker.ContainerConfi
 		c.Env = append(c.Env, container.NoGPUEnv)
 		return nil
 	}
-	info, err := t.client.Info(ctx)
+	info, err := t.runtimeInfo(ctx)
 	if err != nil {
 		return newStartError(ExitCannotStart, "cannot query the capabilities of the container runtime on node %s: %v", spec.NodeName, err)
 	}

@@ -30,6 +30,13 @@ func (i Info) Rootless() bool {
 	return slices.ContainsFunc(i.SecurityOptions, func(o string) bool { return strings.Contains(o, "rootless") })
 }
 
+// UsesBuiltinSeccompProfile reports whether the runtime applies its built-in seccomp profile. The
+// result is false if the operator has configured another profile, or if seccomp is unavailable.
+func (i Info) UsesBuiltinSeccompProfile() bool {
+	return slices.Contains(i.SecurityOptions, "name=seccomp,profile=builtin") ||
+		slices.Contains(i.SecurityOptions, "name=seccomp,profile=default") // before Docker 23
+}
+
 // Info returns the runtime's system information.
 func (c *Client) Info(ctx context.Context) (i Info, err error) {
 	err = c.get(ctx, "/info", nil, &i)

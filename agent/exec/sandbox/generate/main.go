@@ -2,6 +2,8 @@
 // Docker's default seccomp profile allows, with the number for each architecture. The profile comes
 // from Docker's Go module, and the numbers come from golang.org/x/sys.
 //
+// The command also writes docker_profile.json, which is Docker's profile with one more rule.
+//
 // To use a newer profile, change the version in profileModule and run `go generate` in package
 // sandbox.
 package main
@@ -32,10 +34,13 @@ var grantedCapabilities = []string{"CAP_SYS_CHROOT"}
 // architectures.
 var syscallAliases = map[string]string{"newfstatat": "fstatat"}
 
+// rankSyscalls are the system calls for NUMA placement and for sharing memory between ranks.
+const rankSyscalls = "get_mempolicy mbind move_pages pidfd_getfd set_mempolicy set_mempolicy_home_node"
+
 // extraSyscallGroups lists the system calls that package sandbox allows in addition to Docker's
 // profile.
 var extraSyscallGroups = []struct{ title, names string }{
-	{"ranks", "get_mempolicy mbind move_pages pidfd_getfd set_mempolicy set_mempolicy_home_node"},
+	{"ranks", rankSyscalls},
 	{"spaces", "clone clone3 fsconfig fsmount fsopen fspick keyctl mount mount_setattr move_mount open_tree pivot_root setdomainname sethostname setns umount umount2 unshare"},
 }
 
@@ -58,7 +63,14 @@ func main() {
 }
 
 func run() error {
-	rules, err := readProfile()
+	profile, err := downloadProfile()
+	if err != nil {
+		return err
+	}
+	if err := writeDockerProfile(profile); err != nil {
+		return err
+	}
+	rules, err := defaultAllowRules(profile)
 	if err != nil {
 		return err
 	}
@@ -91,23 +103,40 @@ func run() error {
 	return os.WriteFile("list.txt", out.Bytes(), 0o644)
 }
 
-// readProfile downloads the profile and returns the allow rules that apply to a container with
-// default capabilities on the supported architectures.
-func readProfile() (rules []profileRule, err error) {
+// downloadProfile returns Docker's default profile.
+func downloadProfile() ([]byte, error) {
 	output, err := exec.Command("go", "mod", "download", "-json", profileModule).Output()
 	if err != nil {
 		return nil, fmt.Errorf("fetch %s: %w", profileModule, err)
 	}
 	var module struct{ Dir string }
-	var list struct{ Syscalls []profileRule }
 	if err := json.Unmarshal(output, &module); err != nil {
 		return nil, err
 	}
-	text, err := os.ReadFile(filepath.Join(module.Dir, "default.json"))
-	if err != nil {
-		return nil, err
+	return os.ReadFile(filepath.Join(module.Dir, "default.json"))
+}
+
+// writeDockerProfile writes profile with an additional rule that allows rankSyscalls.
+func writeDockerProfile(profile []byte) error {
+	var fields map[string]any
+	if err := json.Unmarshal(profile, &fields); err != nil {
+		return err
 	}
-	if err := json.Unmarshal(text, &list); err != nil {
+	rules, _ := fields["syscalls"].([]any)
+	fields["syscalls"] = append(rules, map[string]any{"names": strings.Fields(rankSyscalls), "action": "SCMP_ACT_ALLOW",
+		"comment": "llmos added this rule to the default profile of " + profileModule + " (Apache License 2.0)"})
+	text, err := json.Marshal(fields)
+	if err != nil {
+		return err
+	}
+	return os.WriteFile("docker_profile.json", append(text, '\n'), 0o644)
+}
+
+// defaultAllowRules returns the allow rules of profile that apply to a container with default
+// capabilities on the supported architectures.
+func defaultAllowRules(profile []byte) (rules []profileRule, err error) {
+	var list struct{ Syscalls []profileRule }
+	if err := json.Unmarshal(profile, &list); err != nil {
 		return nil, err
 	}
 	for _, r := range list.Syscalls {
