@@ -322,8 +322,9 @@ func (e *Engine) loadImage(ctx context.Context, image string, folders []string, 
 	at := strings.LastIndexByte(image, ':')
 	name, tag := image[:at], image[at+1:]
 	query := url.Values{"fromSrc": {"-"}, "repo": {name}, "tag": {tag}, "changes": changes}
-	if e.Kind == "podman" { // Podman ignores the tag parameter
+	if e.Kind == "podman" { // Podman 4.3 ignores the tag parameter, and later versions append it
 		query.Set("repo", image)
+		query.Del("tag")
 	}
 	answer, err := e.request(ctx, http.MethodPost, "/images/create?"+query.Encode(), archive)
 	if err != nil {
