@@ -80,7 +80,7 @@ func (s *shim) pullApptainerImage(l launchConfig) (o stopCause, startErr *startE
 		if l.credential == nil {
 			f.RegistryAuth = container.LookupRegistryAuth(ctx, s.spec.Image, s.logNotice)
 		}
-		s.status.update(true, func(st *Status) { st.WaitReason = "pulling image " + s.spec.Image })
+		s.status.update(true, func(st *Status) { st.WaitReason = taskconventions.PullingImage + s.spec.Image })
 		defer s.status.update(true, func(st *Status) { st.WaitReason = "" })
 		sandbox.WithUserFileAccess(l.credential, func() { err = k.retryTransient(ctx, func() error { return f.Run(ctx) }) })
 		if err != nil {

@@ -166,3 +166,7 @@ func isWellFormed(line []byte) bool {
 	}
 	return pairs > 0
 }
+
+// PullingImage starts the warning of a task that is pulling its image. The leader applies the job's time
+// limit to such a task.
+const PullingImage = "pulling image "

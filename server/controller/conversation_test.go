@@ -169,6 +169,8 @@ func (r *rig) do(line string) string {
 		r.apply(command(r.t, strings.TrimPrefix(line, "log ")))
 	case "progress":
 		r.loop.Step(controller.ProgressReceived{NodeID: words[1], Progress: []*pb.Progress{r.progress(words[2:])}}, r.now)
+	case "pulling":
+		r.loop.Step(controller.ProgressReceived{NodeID: words[1], Progress: []*pb.Progress{{TaskId: words[2], Warning: "pulling image x"}}}, r.now)
 	case "still": // The node samples the task again, but the task has reported no new progress.
 		p := r.progress(append(words[2:4:4], "10"))
 		p.TimeMs -= duration(r.t, words[4]).Milliseconds()

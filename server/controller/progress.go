@@ -28,6 +28,9 @@ func (c *Controller) handleProgress(ev ProgressReceived) {
 			continue
 		}
 		e.progress.record(task, p)
+		if e.job.Spec.TimeLimitMs > 0 && e.pulls.record(task, p, c.wallClockMS()) {
+			c.timers.nextDueAt = c.now
+		}
 		if e.hang.Observe(c.st, task, p, hang.Timestamp{Monotonic: c.now, WallMS: c.wallClockMS()}) {
 			c.timers.nextDueAt = c.now
 		}

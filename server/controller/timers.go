@@ -102,10 +102,10 @@ func (t *timerScan) checkTimedJobs() {
 			t.fireCronIfDue(e)
 		case j.Spec.TimeLimitMs > 0 && e.attempt.GetState() == pb.AttemptState_ATTEMPT_STATE_LIVE && !j.StopRequested:
 			since, phase := e.attempt.RunningMs, ""
-			if since == 0 { // the limit also bounds the startup, such as an image pull
-				since, phase = e.attempt.PlacedMs, " before all of its tasks had started"
+			if since == 0 {
+				since, phase = e.pulls.oldestMS(t.c.st, j.Epoch), " while pulling its image"
 			}
-			if t.isDue(since + j.Spec.TimeLimitMs + t.c.cfg.ClockJumpSince(since)) {
+			if since > 0 && t.isDue(since+j.Spec.TimeLimitMs+t.c.cfg.ClockJumpSince(since)) {
 				limit := time.Duration(j.Spec.TimeLimitMs) * time.Millisecond
 				t.commands = append(t.commands, &pb.Command{Op: &pb.Command_StopJob{StopJob: &pb.StopJob{JobId: j.Id, Failed: true,
 					Reason: fmt.Sprintf("the job reached its time limit of %s%s", limit, phase)}}})

@@ -45,8 +45,9 @@ type jobEntry struct {
 	value    scheduler.Job
 	running  *scheduler.RunningAttempt // cached conversion of the attempt; nil if it must be rebuilt
 	estimate runtimeEstimate
-	hang     hang.Detector             // detects hangs and stragglers
-	progress stepProgress              // training steps reported by the tasks
+	hang     hang.Detector // detects hangs and stragglers
+	progress stepProgress  // training steps reported by the tasks
+	pulls    imagePulls
 	usage    *usageTracker             // measured resource usage; nil until the first sample
 	profile  elastic.ThroughputProfile // throughput by size, for an elastic job
 	nextRun  nextCronRun               // next due time, for a cron job

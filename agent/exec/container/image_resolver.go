@@ -13,6 +13,7 @@ import (
 
 	"llmos/agent/exec/docker"
 	"llmos/agent/exec/starterror"
+	"llmos/proto/taskconventions"
 )
 
 // tagCheckTimeout limits the registry request that checks whether a mutable tag has changed.
@@ -202,11 +203,11 @@ func (r *ImageResolver) pull(ctx context.Context, reference string) error {
 func (r *ImageResolver) reportPullProgress(p docker.PullProgress) {
 	switch {
 	case p.Done < p.Total:
-		r.SetWaitReason("pulling image " + r.Name + ": " + p.String())
+		r.SetWaitReason(taskconventions.PullingImage + r.Name + ": " + p.String())
 	case p.Total > 0:
 		r.SetWaitReason("extracting image " + r.Name)
 	default:
-		r.SetWaitReason("pulling image " + r.Name)
+		r.SetWaitReason(taskconventions.PullingImage + r.Name)
 	}
 }
 

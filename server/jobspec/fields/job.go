@@ -37,7 +37,7 @@ var Scheduling = []Field{
 	{"preemptible", boolean, "`true`", "false",
 		"If `false`, the scheduler never stops this job to start another job. A job that is not preemptible cannot borrow quota from other queues."},
 	{"min_run", duration, "the setting `scheduler.min_run`", "10m", "How long the job runs before the scheduler may preempt the job."},
-	{"time_limit", duration, "no limit", "6h", "The maximum run time of one attempt. If an attempt runs longer, llmos stops the tasks and the job fails. The same limit applies separately to the startup of the attempt, such as an image pull."},
+	{"time_limit", duration, "no limit", "6h", "The maximum run time of one attempt. If an attempt runs longer, llmos stops the tasks and the job fails. The same limit applies separately to an image pull."},
 	{"expected", duration, "none", "4h", "Your estimate of the run time. The scheduler uses the estimate for backfill. A job that runs longer is not stopped."},
 	{"deadline", named("timestamp", text), "none", "2030-12-01T08:00Z",
 		"The time by which the job should finish. A job that is about to miss its deadline starts before your other jobs of the same priority. A missed deadline does not stop the job."},
