@@ -5,10 +5,10 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
 
+	"llmos/proto/lazyregexp"
 	"llmos/transport/chunk"
 )
 
@@ -20,13 +20,13 @@ const extractedDirName = "out"
 
 // stagingNamePattern matches the results of stagingName. These names are reserved: a push skips
 // them.
-var stagingNamePattern = regexp.MustCompile(`^\.llmos-[0-9a-f]{16}$`)
+var stagingNamePattern = lazyregexp.New(`^\.llmos-[0-9a-f]{16}$`)
 
 // stagingName returns the name of the temporary files and directories of a pull of content d.
 func stagingName(d chunk.Digest) string { return ".llmos-" + d.String()[:16] }
 
 // isStagingPath reports whether the last element of path is a temporary name of any pull.
-func isStagingPath(path string) bool { return stagingNamePattern.MatchString(filepath.Base(path)) }
+func isStagingPath(path string) bool { return stagingNamePattern().MatchString(filepath.Base(path)) }
 
 // stagingDir is an open staging directory.
 type stagingDir struct {

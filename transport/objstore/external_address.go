@@ -2,14 +2,15 @@ package objstore
 
 import (
 	"net/url"
-	"regexp"
 	"strconv"
 	"strings"
+
+	"llmos/proto/lazyregexp"
 )
 
 // optionsPattern matches the options at the end of an address. It also matches unknown names, so
 // that a misspelled endpoint is rejected instead of being sent to Amazon S3 as part of the key.
-var optionsPattern = regexp.MustCompile(`\?[A-Za-z_-]+=[^?]*$`)
+var optionsPattern = lazyregexp.New(`\?[A-Za-z_-]+=[^?]*$`)
 
 // ExternalAddress is a parsed address of the form s3://BUCKET/KEY?OPTION=VALUE&OPTION=VALUE.
 type ExternalAddress struct {
@@ -33,7 +34,7 @@ func ParseExternalAddress(address string) (ExternalAddress, error) {
 	if !IsExternalAddress(address) {
 		return ExternalAddress{}, invalidArgumentError("the address does not start with s3://").Hint(hint)
 	}
-	query := optionsPattern.FindString(address)
+	query := optionsPattern().FindString(address)
 	bucket, key, _ := strings.Cut(address[len("s3://"):len(address)-len(query)], "/")
 	a := ExternalAddress{Bucket: bucket[strings.LastIndexByte(bucket, '@')+1:], Key: key}
 	if a.Bucket == "" || strings.ContainsAny(a.Bucket, "?#") {
