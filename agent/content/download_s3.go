@@ -301,6 +301,9 @@ func (s s3Import) describeError(err error) error {
 	case s.externalOnly && errors.Is(err, objstore.ErrForbidden):
 		return fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "%s is not public, and only node operators can use the node's S3 credentials", s.address).
 			Hint("use a presigned https:// URL for each file, or ask a node operator to import the files")
+	case errors.Is(err, objstore.ErrNoCredentials):
+		return fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "cannot download %s: %w", s.address, err).
+			Hint("add credentials to ~/.aws/credentials of the agent's Unix user on every node, or use a presigned https:// URL")
 	}
 	return fmt.Errorf("cannot download %s: %w", s.address, err)
 }

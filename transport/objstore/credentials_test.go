@@ -1,9 +1,12 @@
 package objstore
 
 import (
+	"errors"
 	"fmt"
 	"net/http"
 	"net/http/httptest"
+	"os"
+	"os/user"
 	"path/filepath"
 	"sync/atomic"
 	"testing"
@@ -82,7 +85,46 @@ func TestUnresponsiveCloudMetadataServiceTimesOut(t *testing.T) {
 func TestCloudMetadataServiceCanBeDisabled(t *testing.T) {
 	requests := mockMetadataService(t, http.NotFound)
 	t.Setenv("AWS_EC2_METADATA_DISABLED", "True")
-	if key := accessKey(t, defaultCredentials()); key != "" || requests.Load() != 0 {
+	if key := accessKey(t, credentials.New(defaultCredentialChain())); key != "" || requests.Load() != 0 {
 		t.Errorf("got key %q after %d requests, want no request", key, requests.Load())
+	}
+}
+
+func TestCredentialFilesAreFoundWithoutHOME(t *testing.T) {
+	for _, c := range []struct {
+		name  string
+		files []string // each file contains its own name as the access key
+		env   string   // variable that selects the file "other"
+		want  string
+	}{
+		{"credentials file", []string{"credentials", "config"}, "", "credentials"},
+		{"config file", []string{"config"}, "", "config"},
+		{"other credentials file", []string{"credentials", "config", "other"}, "AWS_SHARED_CREDENTIALS_FILE", "other"},
+		{"other config file", []string{"config", "other"}, "AWS_CONFIG_FILE", "other"},
+		{"credentials file and other config file", []string{"credentials", "other"}, "AWS_CONFIG_FILE", "credentials"},
+		{"HOME overrides the user database", []string{"credentials"}, "HOME", ""},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			mockMetadataService(t, http.NotFound)
+			home := t.TempDir()
+			currentUser = func() (*user.User, error) { return &user.User{HomeDir: home}, nil }
+			t.Cleanup(func() { currentUser = user.Current })
+			for _, name := range []string{"HOME", "AWS_SHARED_CREDENTIALS_FILE", "AWS_CONFIG_FILE", "AWS_PROFILE"} {
+				t.Setenv(name, "")
+			}
+			dir := filepath.Join(home, ".aws")
+			if c.env != "" {
+				t.Setenv(c.env, filepath.Join(dir, "other"))
+			}
+			for _, name := range c.files {
+				text := "[default]\naws_access_key_id = " + name + "\naws_secret_access_key = dummy\n"
+				if err := errors.Join(os.MkdirAll(dir, 0o700), os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600)); err != nil {
+					t.Fatal(err)
+				}
+			}
+			if key := accessKey(t, credentials.New(defaultCredentialChain())); key != c.want {
+				t.Errorf("got key %q, want %q", key, c.want)
+			}
+		})
 	}
 }

@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"github.com/minio/minio-go/v7"
-	"github.com/minio/minio-go/v7/pkg/credentials"
 )
 
 // maxExternalTries is the number of tries per request. The S3 client needs the second try to correct
@@ -22,10 +21,7 @@ var ErrReplaced = errors.New("the object was replaced during the download")
 
 // ExternalBucket is a read-only view of an S3 bucket that llmos does not manage. Keys may be
 // arbitrary strings; the naming rules of Store do not apply.
-type ExternalBucket struct {
-	core minio.Core
-	name string
-}
+type ExternalBucket struct{ s3Client }
 
 // BucketObject describes an object in an ExternalBucket.
 type BucketObject struct {
@@ -49,15 +45,11 @@ func NewS3Transport() (*http.Transport, error) { return minio.DefaultTransport(t
 // OpenExternalBucket opens the bucket of an address. All requests go through roundTripper. They use
 // this host's credentials unless the address is anonymous.
 func OpenExternalBucket(a ExternalAddress, roundTripper http.RoundTripper) (*ExternalBucket, error) {
-	creds := credentials.NewStaticV4("", "", "")
-	if !a.Anonymous {
-		creds = defaultCredentials()
-	}
-	core, err := newS3Client(a.endpoint, minio.Options{Creds: creds, Transport: roundTripper, Region: a.region, MaxRetries: maxExternalTries})
+	client, err := newS3Client(a, minio.Options{Transport: roundTripper, MaxRetries: maxExternalTries})
 	if err != nil {
 		return nil, err
 	}
-	return &ExternalBucket{core, a.Bucket}, nil
+	return &ExternalBucket{client}, nil
 }
 
 // List yields the objects whose keys start with prefix and sort after the key startAfter, in byte
@@ -66,7 +58,7 @@ func (b *ExternalBucket) List(ctx context.Context, prefix, startAfter string) it
 	return func(yield func(BucketObject, error) bool) {
 		for o := range b.core.ListObjectsIter(ctx, b.name, minio.ListObjectsOptions{Prefix: prefix, StartAfter: startAfter, Recursive: true}) {
 			if o.Err != nil {
-				yield(BucketObject{}, wrapS3Error(b.name, "list objects", o.Err))
+				yield(BucketObject{}, b.wrapError("list objects", o.Err))
 				return
 			}
 			if o.Key > startAfter && !yield(BucketObject{o.Key, o.Size, bareETag(o.ETag), o.LastModified}, nil) {
@@ -77,6 +69,12 @@ func (b *ExternalBucket) List(ctx context.Context, prefix, startAfter string) it
 			yield(BucketObject{}, err)
 		}
 	}
+}
+
+// Stat describes one object. Unlike List, Stat needs only the permission to read that object.
+func (b *ExternalBucket) Stat(ctx context.Context, key string) (BucketObject, error) {
+	info, err := b.core.StatObject(ctx, b.name, key, minio.StatObjectOptions{})
+	return BucketObject{key, max(info.Size, 0), bareETag(info.ETag), info.LastModified}, b.wrapError("read object "+key, err)
 }
 
 // Get requests an object starting at byte offset from. The service may send a different range. If
@@ -98,7 +96,7 @@ func (b *ExternalBucket) Get(ctx context.Context, key string, from int64, etag s
 		return nil, ErrReplaced
 	}
 	if err != nil {
-		return nil, wrapS3Error(b.name, "read object "+key, err)
+		return nil, b.wrapError("read object "+key, err)
 	}
 	got := bareETag(info.ETag)
 	if etag != "" && got != "" && got != etag { // The service ignored If-Match.

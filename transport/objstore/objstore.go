@@ -28,7 +28,11 @@ const (
 var ErrNotFound = errors.New("the object does not exist")
 
 // ErrForbidden is wrapped by errors for operations that the credentials do not permit.
-var ErrForbidden = errors.New("access denied with the current credentials")
+var ErrForbidden = errors.New("access denied")
+
+// ErrNoCredentials is wrapped in addition to ErrForbidden if the request was anonymous because this
+// host has no credentials.
+var ErrNoCredentials = errors.New("the node has no S3 credentials in the agent's environment, in ~/.aws or from an IAM role")
 
 // Store is a set of named objects. All methods are safe for concurrent use, including by processes
 // on different hosts.
@@ -65,9 +69,9 @@ const locationHint = "use an absolute directory path, or s3://BUCKET/PREFIX?endp
 //
 //	s3://bucket/prefix?endpoint=https://host:port&region=eu-west-1
 //
-// The default endpoint is Amazon S3. Credentials come from the standard environment variables
-// (AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_SESSION_TOKEN), ~/.aws/credentials or the host's
-// IAM role. Open does not contact the service. Errors are faults.
+// The default endpoint comes from AWS_ENDPOINT_URL, or is Amazon S3. Credentials come from the
+// standard environment variables (AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_SESSION_TOKEN),
+// ~/.aws or the host's IAM role. Open does not contact the service. Errors are faults.
 func Open(location string) (Store, error) {
 	if filepath.IsAbs(location) {
 		return openDirStore(location)

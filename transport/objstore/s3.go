@@ -3,7 +3,6 @@ package objstore
 import (
 	"bytes"
 	"context"
-	"errors"
 	"fmt"
 	"io"
 	"iter"
@@ -14,16 +13,12 @@ import (
 	"github.com/minio/minio-go/v7"
 )
 
-const (
-	defaultS3Endpoint = "https://s3.amazonaws.com"
-	maxS3Retries      = 5 // per request, with the S3 client's backoff
-)
+const maxS3Retries = 5 // per request, with the S3 client's backoff
 
 // s3Store stores objects under a prefix in an S3 bucket. The S3 client uses multipart uploads for
 // large objects.
 type s3Store struct {
-	core   minio.Core
-	name   string
+	s3Client
 	prefix string // empty or ending with a slash
 }
 
@@ -44,31 +39,11 @@ func openS3Store(u *url.URL) (Store, error) {
 			return nil, invalidArgumentError("%s has the unknown option %s", u, key).Hint("the options are endpoint and region")
 		}
 	}
-	core, err := newS3Client(query.Get("endpoint"), minio.Options{Creds: defaultCredentials(), Region: query.Get("region"), MaxRetries: maxS3Retries})
+	client, err := newS3Client(ExternalAddress{Bucket: u.Host, endpoint: query.Get("endpoint"), region: query.Get("region")}, minio.Options{MaxRetries: maxS3Retries})
 	if err != nil {
 		return nil, err
 	}
-	return &s3Store{core: core, name: u.Host, prefix: prefix}, nil
-}
-
-// newS3Client returns a client for an endpoint. An empty endpoint means Amazon S3.
-func newS3Client(endpoint string, opts minio.Options) (none minio.Core, err error) {
-	if endpoint == "" {
-		endpoint = defaultS3Endpoint
-	}
-	if !strings.Contains(endpoint, "://") {
-		endpoint = "https://" + endpoint
-	}
-	endpointURL, err := url.Parse(endpoint)
-	if err != nil || endpointURL.Host == "" || endpointURL.Scheme != "https" && endpointURL.Scheme != "http" || strings.Trim(endpointURL.Path, "/") != "" {
-		return none, invalidArgumentError("invalid S3 endpoint %q", endpoint).Hint("use https://HOST:PORT")
-	}
-	opts.Secure = endpointURL.Scheme == "https"
-	client, err := minio.New(endpointURL.Host, &opts)
-	if err != nil {
-		return none, invalidArgumentError("the S3 endpoint %q is invalid: %w", endpoint, err).Hint("use https://HOST:PORT")
-	}
-	return minio.Core{Client: client}, nil
+	return &s3Store{client, prefix}, nil
 }
 
 // Put uploads an object. S3 makes the object visible only when the upload is complete.
@@ -141,21 +116,4 @@ func (s *s3Store) Delete(ctx context.Context, name string) error {
 		return err
 	}
 	return s.wrapError("delete object "+name, s.core.RemoveObject(ctx, s.name, s.prefix+name, minio.RemoveObjectOptions{}))
-}
-
-func (s *s3Store) wrapError(action string, err error) error { return wrapS3Error(s.name, action, err) }
-
-// wrapS3Error adds the action and bucket to err. It maps a missing key to ErrNotFound and wraps
-// ErrForbidden for HTTP status 403.
-func wrapS3Error(bucket, action string, err error) error {
-	if err == nil {
-		return nil
-	}
-	if minio.ToErrorResponse(err).Code == minio.NoSuchKey {
-		return ErrNotFound
-	}
-	if minio.ToErrorResponse(err).StatusCode == http.StatusForbidden {
-		err = errors.Join(ErrForbidden, err)
-	}
-	return fmt.Errorf("%s in bucket %s: %w", action, bucket, err)
 }
