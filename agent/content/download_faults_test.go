@@ -319,6 +319,7 @@ func TestImportGivesUpAfterRetryLimit(t *testing.T) {
 	}{
 		"throttled":    {misbehavior{Status: 503}, maxDownloadAttempts},
 		"rate limited": {misbehavior{Status: 429}, maxDownloadAttempts},
+		"timed out":    {misbehavior{Status: 408}, maxDownloadAttempts},
 		"no progress":  {misbehavior{Body: "broken", Range: "ignored"}, maxDownloadAttempts},
 		"unreachable":  {misbehavior{Body: "no response"}, maxConnectAttempts},
 		"forbidden":    {misbehavior{Status: 403}, 1},

@@ -86,6 +86,28 @@ func (r *retrier) run(ctx context.Context, attempt func() (progressed bool, err 
 	}
 }
 
+// pacedTransport delays a transient error response for as long as its Retry-After header requests.
+// The S3 client ignores that header in its own retries, and omits the header from its errors.
+type pacedTransport struct {
+	retrier *retrier
+	next    http.RoundTripper
+}
+
+// RoundTrip implements http.RoundTripper.
+func (t pacedTransport) RoundTrip(req *http.Request) (*http.Response, error) {
+	resp, err := t.next.RoundTrip(req)
+	if err != nil || !objstore.IsTransientStatus(resp.StatusCode) {
+		return resp, err
+	}
+	if delay := min(retryAfter(resp.Header), maxRetryAfter); delay > 0 {
+		if err := t.retrier.sleep(req.Context(), delay); err != nil {
+			resp.Body.Close()
+			return nil, err
+		}
+	}
+	return resp, nil
+}
+
 // watch returns a transport that cancels a request when no data arrives for r.stallTimeout. The
 // cancellation closes the connection, so that the next attempt uses a new one.
 func (r *retrier) watch(next http.RoundTripper) http.RoundTripper { return watchedTransport{r, next} }

@@ -59,7 +59,7 @@ func (r downloadRequest) withS3Key(use func(s s3Import, key string) (string, err
 		defer direct.CloseIdleConnections()
 		transport = direct
 	}
-	bucket, err := objstore.OpenExternalBucket(address, r.retrier.watch(transport))
+	bucket, err := objstore.OpenExternalBucket(address, pacedTransport{r.retrier, r.retrier.watch(transport)})
 	if err != nil {
 		return "", err
 	}
@@ -85,19 +85,19 @@ func (r downloadRequest) resolveS3(ctx context.Context) (*remoteContent, error) 
 			prefix += "/"
 		}
 		t, err := s.listTree(ctx, prefix)
-		if err == nil && len(t.files) == 0 && key != prefix {
-			err = s.list(ctx, key, func(k objstore.BucketObject) bool { // an exact match sorts first
-				if k.Name == key {
-					t.files, t.totalBytes = append(t.files, k), k.Bytes
-				}
-				return false
+		if len(t.files) == 0 && key != prefix && (err == nil || errors.Is(err, objstore.ErrForbidden)) {
+			var object objstore.BucketObject
+			statErr := s.retrier.run(ctx, func() (_ bool, err error) {
+				object, err = s.bucket.Stat(ctx, key)
+				return false, err
 			})
+			t.files, t.totalBytes, err = append(t.files, object), object.Bytes, singleObjectError(err, statErr)
 		}
 		if err != nil || len(t.files) == 0 {
 			return "", cmp.Or(err, objstore.ErrNotFound)
 		}
 		sum := sha256.New()
-		fmt.Fprintf(sum, "%q\n", r.URL) // includes the endpoint
+		fmt.Fprintf(sum, "%q\n", r.URL) // includes the option endpoint
 		for _, k := range t.files {
 			fmt.Fprintf(sum, "%q %q %d %d\n", k.Name, k.ETag, k.Bytes, k.Modified.Unix())
 		}
@@ -119,8 +119,8 @@ func (r downloadRequest) resolveS3(ctx context.Context) (*remoteContent, error) 
 }
 
 // downloadKey downloads all objects under a prefix into a directory named after the prefix's last
-// component. If there are none, it downloads the single object with that key. The name is empty if
-// downloadKey has created nothing in destDir.
+// component. If there are none, or the listing is denied, it downloads the single object with that
+// key. The name is empty if downloadKey has created nothing in destDir.
 func (s s3Import) downloadKey(ctx context.Context, key, destDir string) (name string, err error) {
 	name = path.Base(key)
 	if name == "." || name == "/" || name == ".." {
@@ -130,20 +130,18 @@ func (s s3Import) downloadKey(ctx context.Context, key, destDir string) (name st
 	if prefix != "" && !strings.HasSuffix(prefix, "/") {
 		prefix += "/"
 	}
-	t, err := s.listTree(ctx, prefix)
-	if err != nil {
-		return "", err
-	}
+	t, listErr := s.listTree(ctx, prefix)
+	isEmpty := len(t.files) == 0 && len(t.dirs) == 0
 	to := filepath.Join(destDir, name)
-	if len(t.files) == 0 && len(t.dirs) == 0 {
-		if key == prefix {
-			return "", objstore.ErrNotFound
-		}
+	switch {
+	case isEmpty && key != prefix && (listErr == nil || errors.Is(listErr, objstore.ErrForbidden)):
 		if err := s.downloadObject(ctx, key, nil, to, s.onProgress); err != nil {
 			_ = os.Remove(to)
-			return "", err
+			return "", singleObjectError(listErr, err)
 		}
 		return name, nil
+	case isEmpty || listErr != nil:
+		return "", cmp.Or(listErr, objstore.ErrNotFound)
 	}
 	if err := t.checkNameConflicts(); err != nil {
 		return "", err
@@ -168,6 +166,16 @@ func (s s3Import) downloadKey(ctx context.Context, key, destDir string) (name st
 		return name, err
 	}
 	return name, t.checkUnchanged(after)
+}
+
+// singleObjectError returns the result of reading a key as one object, after the listing of the key
+// as a prefix was empty or denied. If the object is also missing or denied, the key may be a prefix,
+// so the denied listing is the cause.
+func singleObjectError(listErr, objectErr error) error {
+	if errors.Is(objectErr, objstore.ErrNotFound) || errors.Is(objectErr, objstore.ErrForbidden) {
+		return cmp.Or(listErr, objectErr)
+	}
+	return objectErr
 }
 
 // list calls visit for each object under prefix until visit returns false. After a transient error,

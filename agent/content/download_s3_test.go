@@ -1,0 +1,112 @@
+package content
+
+import (
+	"context"
+	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+)
+
+// bucketWithFilter serves a faultySource, except for the requests that filter responds to. It returns
+// a function that builds the address of a key.
+func bucketWithFilter(t *testing.T, source *faultySource, filter func(http.ResponseWriter, *http.Request) (responded bool)) func(key string) string {
+	useMockS3(t)
+	t.Cleanup(source.Close)
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if !filter(w, r) {
+			source.ServeHTTP(w, r)
+		}
+	}))
+	t.Cleanup(server.Close)
+	return func(key string) string { return "s3://bucket/" + key + "?endpoint=" + server.URL }
+}
+
+// denyBucketRequests denies listings and requests for the bucket's region.
+func denyBucketRequests(w http.ResponseWriter, r *http.Request) bool {
+	if r.URL.Path == "/bucket/" {
+		w.WriteHeader(http.StatusForbidden)
+	}
+	return r.URL.Path == "/bucket/"
+}
+
+func TestSingleS3ObjectNeedsNoListPermission(t *testing.T) {
+	source := newFaultySource(modelObjects(), misbehavior{})
+	address := bucketWithFilter(t, source, denyBucketRequests)
+	resolve := func(key string) (*remoteContent, error) {
+		return downloadRequest{URL: address(key), maxBytes: 1 << 20, retrier: instantRetrier()}.resolveS3(t.Context())
+	}
+	if got, err := importFiles(t.TempDir(), address("model/a"), instantRetrier()); err != nil || got["a"] != alphabet {
+		t.Errorf("import: got %v, %v", got, err)
+	}
+	input, err := resolve("model/a")
+	if err != nil || input.bytes != int64(len(alphabet)) {
+		t.Fatalf("job input: got %+v, %v", input, err)
+	}
+	dir := t.TempDir()
+	name, err := input.download(t.Context(), dir)
+	if got, _ := os.ReadFile(filepath.Join(dir, name)); err != nil || string(got) != alphabet {
+		t.Errorf("job input: got %q, %v", got, err)
+	}
+	for _, key := range []string{"model", "model/"} {
+		want := "cannot download s3://bucket/" + key + ": list objects in bucket bucket: access denied: Access Denied."
+		_, importErr := importFiles(t.TempDir(), address(key), instantRetrier())
+		if _, err := resolve(key); fmt.Sprint(importErr) != want || fmt.Sprint(err) != want {
+			t.Errorf("got %v and %v, want %s", importErr, err, want)
+		}
+	}
+	source.mu.Lock()
+	source.then.Change = "replace"
+	source.mu.Unlock()
+	if changed, err := resolve("model/a"); err != nil || changed.source == input.source {
+		t.Errorf("replaced object: got %+v, %v, want a new source", changed, err)
+	}
+}
+
+func TestS3ImportReportsMissingCredentials(t *testing.T) {
+	address := bucketWithFilter(t, newFaultySource(nil, misbehavior{}), denyBucketRequests)
+	for _, name := range strings.Fields(`AWS_ACCESS_KEY_ID AWS_ACCESS_KEY AWS_SECRET_ACCESS_KEY AWS_SECRET_KEY MINIO_ROOT_USER MINIO_ROOT_PASSWORD
+		MINIO_ACCESS_KEY MINIO_SECRET_KEY AWS_SHARED_CREDENTIALS_FILE AWS_CONFIG_FILE AWS_WEB_IDENTITY_TOKEN_FILE
+		AWS_CONTAINER_CREDENTIALS_RELATIVE_URI AWS_CONTAINER_CREDENTIALS_FULL_URI`) {
+		t.Setenv(name, "")
+	}
+	t.Setenv("HOME", t.TempDir())
+	const want = "cannot download s3://bucket/model: list objects in bucket bucket: access denied: the node has no S3 credentials in the agent's environment, " +
+		"in ~/.aws or from an IAM role (hint: add credentials to ~/.aws/credentials of the agent's Unix user on every node, or use a presigned https:// URL)"
+	if _, err := importFiles(t.TempDir(), address("model"), instantRetrier()); fmt.Sprint(err) != want {
+		t.Errorf("got %v, want %s", err, want)
+	}
+}
+
+func TestS3ImportHonorsRetryAfter(t *testing.T) {
+	statuses := make(chan int, 3)
+	for _, status := range []int{http.StatusTooManyRequests, http.StatusRequestTimeout, http.StatusServiceUnavailable} {
+		statuses <- status
+	}
+	close(statuses)
+	address := bucketWithFilter(t, newFaultySource(modelObjects(), misbehavior{}), func(w http.ResponseWriter, _ *http.Request) bool {
+		status, ok := <-statuses
+		if ok {
+			w.Header().Set("Retry-After", map[int]string{429: "45", 408: "60", 503: "9999"}[status])
+			w.WriteHeader(status)
+		}
+		return ok
+	})
+	var delays []time.Duration
+	r := instantRetrier()
+	r.sleep = func(_ context.Context, d time.Duration) error {
+		if d > maxRetryDelay { // not the backoff
+			delays = append(delays, d)
+		}
+		return nil
+	}
+	got, err := importFiles(t.TempDir(), address("model/a")+"&region=us-east-1", r)
+	if err != nil || got["a"] != alphabet || !slices.Equal(delays, []time.Duration{45 * time.Second, time.Minute, maxRetryAfter}) {
+		t.Errorf("got %v, %v after the delays %v", got, err, delays)
+	}
+}
