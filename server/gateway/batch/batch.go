@@ -235,8 +235,9 @@ func (r *runner) stopSending(reason error) {
 // nil, nothing is written and the next run sends the request again.
 func (r *runner) saveResult(a *resultLine) {
 	var err error
+	var usage tokenUsage
 	if a != nil {
-		err = r.out.appendResult(a)
+		usage, err = a.tokenUsage(), r.out.appendResult(a)
 	}
 	r.mu.Lock()
 	r.progress.InFlight--
@@ -244,7 +245,7 @@ func (r *runner) saveResult(a *resultLine) {
 	case a == nil || err != nil:
 	case a.succeeded():
 		r.progress.Succeeded++
-		r.progress.addTokenUsage(a)
+		r.progress.addTokenUsage(usage)
 	default:
 		r.progress.Failed++
 	}

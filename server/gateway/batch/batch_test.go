@@ -276,6 +276,9 @@ func TestInvalidInputLinesAreReportedWithLineNumber(t *testing.T) {
 		strings.Replace(good, `"model": "m", `, "", 1):                 "line 1: the request body does not specify a model",
 		strings.Replace(good, `"input"`, `"stream": true, "input"`, 1): "line 1: batch requests do not support streaming",
 		`{"custom_id": "a", "url": "/v1/completions"}`:                 "line 1: the request has no body",
+		`{"custom_id": "a", "url": "/v1/completions", "body": null}`:   "line 1: the request has no body",
+		`{"custom_id": "a", "url": "/v1/completions", "body": []}`:     "line 1: the line is not a valid JSON request",
+		"{" + strings.Repeat(`"": 0,`, maxMembers) + good[1:]:          "line 1: the line is not a valid JSON request: an object has more than 10000 members",
 		"": "the input file contains no requests",
 	} {
 		if _, err := scanInput(strings.NewReader(text), &Config{}); err == nil || !strings.Contains(err.Error(), want) {

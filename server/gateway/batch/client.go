@@ -159,9 +159,10 @@ func (r *runner) backlogHeaderValue() string {
 // sendWithRetries sends req until there is a response to record. Rejections for lack of capacity
 // are retried without limit. The result is nil if the batch stopped first.
 func (r *runner) sendWithRetries(ctx context.Context, req inputRequest) *resultLine {
+	body := req.encodeBody()
 	for failures, rejections := 0, 0; ; {
 		sent := time.Since(r.start)
-		got, err := r.sendAuthenticated(ctx, http.MethodPost, req.path, req.body)
+		got, err := r.sendAuthenticated(ctx, http.MethodPost, req.path, body)
 		var typedErr *fault.Error
 		switch {
 		case errors.As(err, &typedErr):
@@ -185,7 +186,7 @@ func (r *runner) sendWithRetries(ctx context.Context, req inputRequest) *resultL
 			}
 			got.retryAfter = max(got.retryAfter, minRetryDelay<<min(rejections, 4))
 			rejections++
-		case errorCode(got.body) == codeModelNotFound:
+		case got.status/100 != 2 && errorCode(got.body) == codeModelNotFound:
 			r.stopSending(fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "%s", errorMessage(got.body)).Hint("when the model is available again, run the same command to resume the batch"))
 			return nil
 		case got.status >= 500 && failures+1 < maxTries:
@@ -203,8 +204,8 @@ func (r *runner) sendWithRetries(ctx context.Context, req inputRequest) *resultL
 // recordResponse reports the response to the concurrency limiter and returns the output line.
 func (r *runner) recordResponse(sent time.Duration, req inputRequest, got *gatewayResponse) *resultLine {
 	r.mu.Lock()
-	defer r.mu.Unlock()
 	r.limiter.recordResponse(sent, time.Since(r.start))
+	r.mu.Unlock()
 	return &resultLine{ID: resultIDFor(req.id), CustomID: req.id, Response: &resultResponse{Status: got.status, RequestID: got.requestID, Body: toJSONValue(got.body)}}
 }
 
@@ -286,9 +287,7 @@ type openaiError struct {
 }
 
 func parseErrorBody(body []byte) openaiError {
-	var shape struct {
-		Error openaiError `json:"error"`
-	}
-	_ = json.Unmarshal(body, &shape) // any other format yields an empty result
-	return shape.Error
+	var e openaiError
+	unmarshalMember(body, "error", &e)
+	return e
 }

@@ -23,9 +23,20 @@ const (
 
 // inputRequest is one parsed line of the input file.
 type inputRequest struct {
-	id   string
-	path string // such as /v1/chat/completions
-	body []byte
+	id    string
+	path  string // such as /v1/chat/completions
+	model string
+	body  []byte // points into the line
+	// editedBody, if not nil, holds the members of a body that replaces body.
+	editedBody []member
+}
+
+// encodeBody returns the body to send.
+func (r inputRequest) encodeBody() []byte {
+	if r.editedBody != nil {
+		return encodeObject(r.editedBody)
+	}
+	return r.body
 }
 
 // InputErrors reports the invalid lines of an input file.
@@ -55,22 +66,23 @@ func newLineReader(r io.Reader) *lineReader {
 
 func (l *lineReader) next() ([]byte, error) {
 	for {
-		var line []byte
-		for {
+		var parts [][]byte // joined at the end, because append would copy a long line many times
+		for size := 0; ; {
 			part, err := l.r.ReadSlice('\n')
-			if line = append(line, part...); len(line) > maxLineBytes {
+			if size += len(part); size > maxLineBytes {
 				return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "line %d is longer than %d bytes", l.lineNumber+1, maxLineBytes)
 			}
-			if err == nil || errors.Is(err, io.EOF) && len(line) > 0 {
-				l.endsWithNewline = err == nil
+			if err == nil || errors.Is(err, io.EOF) && size > 0 {
+				parts, l.endsWithNewline = append(parts, part), err == nil
 				break
 			}
 			if !errors.Is(err, bufio.ErrBufferFull) {
 				return nil, err
 			}
+			parts = append(parts, bytes.Clone(part))
 		}
 		l.lineNumber++
-		if line = bytes.TrimSpace(line); len(line) > 0 {
+		if line := bytes.TrimSpace(bytes.Join(parts, nil)); len(line) > 0 {
 			return line, nil
 		}
 	}
@@ -117,8 +129,8 @@ func scanInput(in io.Reader, cfg *Config) (*inputSummary, error) {
 			continue
 		}
 		c.ids[req.id], c.longestLine = l.lineNumber, max(c.longestLine, len(line))
-		if m := modelFromBody(req.body); len(c.models) < maxModels && !slices.Contains(c.models, m) {
-			c.models = append(c.models, m)
+		if len(c.models) < maxModels && !slices.Contains(c.models, req.model) {
+			c.models = append(c.models, req.model)
 		}
 	}
 	if len(bad.Lines) > 0 {
@@ -138,12 +150,16 @@ func invalidf(format string, args ...any) *fault.Error {
 // model.
 func parseInputLine(line []byte, model string) (inputRequest, *fault.Error) {
 	var shape struct {
-		ID     *string                    `json:"custom_id"`
-		Method string                     `json:"method"`
-		URL    string                     `json:"url"`
-		Body   map[string]json.RawMessage `json:"body"`
+		ID     *string `json:"custom_id"`
+		Method string  `json:"method"`
+		URL    string  `json:"url"`
 	}
-	if err := json.Unmarshal(line, &shape); err != nil {
+	var members []member
+	body, err := unmarshalExcept(line, &shape, "body")
+	if err == nil && body != nil {
+		members, err = parseObject(body)
+	}
+	if err != nil {
 		return inputRequest{}, invalidf("the line is not a valid JSON request: %s", strings.TrimPrefix(err.Error(), "json: "))
 	}
 	switch {
@@ -155,28 +171,33 @@ func parseInputLine(line []byte, model string) (inputRequest, *fault.Error) {
 		return inputRequest{}, invalidf("invalid method %.20q: must be POST", shape.Method)
 	case !strings.HasPrefix(shape.URL, "/v1/") || strings.ContainsAny(shape.URL, "?#% \n"):
 		return inputRequest{}, invalidf("invalid url %.60q: must be an OpenAI API path, such as /v1/chat/completions", shape.URL)
-	case shape.Body == nil:
+	case body == nil || string(body) == "null":
 		return inputRequest{}, invalidf("the request has no body")
-	case string(shape.Body["stream"]) == "true":
+	case string(lastValue(members, "stream")) == "true":
 		return inputRequest{}, invalidf("batch requests do not support streaming; remove \"stream\": true")
 	}
-	if model != "" {
-		shape.Body["model"], _ = json.Marshal(model) // cannot fail for a string
+	req := inputRequest{id: *shape.ID, path: shape.URL, model: model, body: body}
+	if model == "" {
+		_ = json.Unmarshal(lastValue(members, "model"), &req.model) // a non-string model counts as missing
 	}
-	body, err := json.Marshal(shape.Body)
-	if err != nil {
-		return inputRequest{}, invalidf("cannot encode the request body: %v", err)
-	}
-	if modelFromBody(body) == "" {
+	if req.model == "" {
 		return inputRequest{}, invalidf("the request body does not specify a model")
 	}
-	return inputRequest{id: *shape.ID, path: shape.URL, body: body}, nil
+	if model != "" {
+		members = append(members, member{"model", encodeString(model)})
+	}
+	// The gateway rejects a duplicate model or stream member.
+	if unique := keepLast(keepLast(members, "model"), "stream"); model != "" || len(unique) < len(members) {
+		req.editedBody = unique
+	}
+	return req, nil
 }
 
-func modelFromBody(body []byte) string {
-	var b struct {
-		Model string `json:"model"`
+// keepLast removes all members with the given key except the last one. It modifies members.
+func keepLast(members []member, key string) []member {
+	value := lastValue(members, key)
+	if value == nil {
+		return members
 	}
-	_ = json.Unmarshal(body, &b) // body is valid JSON; a non-string model counts as missing
-	return b.Model
+	return append(slices.DeleteFunc(members, func(m member) bool { return m.key == key }), member{key, value})
 }

@@ -45,30 +45,52 @@ func (l *resultLine) isFinal() bool {
 	return l.Response != nil && (l.Response.Status < 500 || errorCode(l.Response.Body) == openai.CodeRequestCrashesReplicas)
 }
 
-// addTokenUsage adds the token counts of the result a to p.
-func (p *Progress) addTokenUsage(a *resultLine) {
-	type details struct {
-		Cached    int64 `json:"cached_tokens"`
-		Reasoning int64 `json:"reasoning_tokens"`
+// parseResultLine decodes a line of the output file. The response body points into line.
+func parseResultLine(line []byte) (a resultLine, err error) {
+	response, err := unmarshalExcept(line, &a, "response")
+	if err == nil && response != nil && string(response) != "null" {
+		a.Response = &resultResponse{}
+		a.Response.Body, err = unmarshalExcept(response, a.Response, "body")
 	}
-	var body struct {
-		Usage struct {
-			Prompt            int64   `json:"prompt_tokens"`
-			PromptDetails     details `json:"prompt_tokens_details"`
-			Completion        int64   `json:"completion_tokens"`
-			CompletionDetails details `json:"completion_tokens_details"`
+	return a, err
+}
 
-			// Field names of the Responses API.
-			Input         int64   `json:"input_tokens"`
-			InputDetails  details `json:"input_tokens_details"`
-			Output        int64   `json:"output_tokens"`
-			OutputDetails details `json:"output_tokens_details"`
-		} `json:"usage"`
+// encodeResponse returns the line of a result that has a response. encoding/json would validate and
+// compact the response body again.
+func (l *resultLine) encodeResponse() []byte {
+	head := fmt.Appendf(nil, `{"id":%s,"custom_id":%s,"response":{"status_code":%d,"request_id":%s,"body":`,
+		encodeString(l.ID), encodeString(l.CustomID), l.Response.Status, encodeString(l.Response.RequestID))
+	return bytes.Join([][]byte{head, l.Response.Body, []byte(`},"error":null}` + "\n")}, nil)
+}
+
+// tokenUsage is the usage object of a response.
+type tokenUsage struct {
+	Prompt            int64        `json:"prompt_tokens"`
+	PromptDetails     tokenDetails `json:"prompt_tokens_details"`
+	Completion        int64        `json:"completion_tokens"`
+	CompletionDetails tokenDetails `json:"completion_tokens_details"`
+
+	// Field names of the Responses API.
+	Input         int64        `json:"input_tokens"`
+	InputDetails  tokenDetails `json:"input_tokens_details"`
+	Output        int64        `json:"output_tokens"`
+	OutputDetails tokenDetails `json:"output_tokens_details"`
+}
+
+type tokenDetails struct {
+	Cached    int64 `json:"cached_tokens"`
+	Reasoning int64 `json:"reasoning_tokens"`
+}
+
+// tokenUsage returns the token counts of the response. A response without usage counts as zero.
+func (l *resultLine) tokenUsage() (u tokenUsage) {
+	if l.Response != nil {
+		unmarshalMember(l.Response.Body, "usage", &u)
 	}
-	if a.Response != nil {
-		_ = json.Unmarshal(a.Response.Body, &body) // a body without usage counts as zero
-	}
-	u := &body.Usage
+	return u
+}
+
+func (p *Progress) addTokenUsage(u tokenUsage) {
 	p.PromptTokens += u.Prompt + u.Input
 	p.CachedTokens += u.PromptDetails.Cached + u.InputDetails.Cached
 	p.CompletionTokens += u.Completion + u.Output
@@ -76,11 +98,10 @@ func (p *Progress) addTokenUsage(a *resultLine) {
 }
 
 // toJSONValue returns body in compact form if body is valid JSON, and otherwise encodes body as a
-// JSON string.
+// JSON string. It may modify body.
 func toJSONValue(body []byte) json.RawMessage {
-	var compact bytes.Buffer
-	if json.Compact(&compact, body) == nil {
-		return compact.Bytes()
+	if openai.ScanObject(body, func(_, _ []byte) {}) == nil || json.Valid(body) {
+		return openai.CompactJSON(body)
 	}
 	if !utf8.Valid(body) {
 		body = bytes.ToValidUTF8(body, []byte("�"))
@@ -144,11 +165,11 @@ func (o *outputFile) loadResults(path string, ids map[string]int) (intact bool, 
 		if err != nil {
 			return false, err
 		}
-		var a resultLine
+		a, err := parseResultLine(line)
 		switch {
 		case torn > 0:
 			return false, invalidf("line %d of %s is not a batch response", torn, path).Hint("choose another output file with --answers")
-		case json.Unmarshal(line, &a) != nil || a.CustomID == "":
+		case err != nil || a.CustomID == "":
 			torn = l.lineNumber // allowed only for the last line
 		case ids[a.CustomID] == 0:
 			return false, invalidf("%s contains a response for custom_id %.60q, which is not in the input file", path, a.CustomID).Hint("choose another output file with --answers")
@@ -199,8 +220,8 @@ func (o *outputFile) copyFinalResults(from io.ReadSeeker, to *os.File) error {
 		if err != nil {
 			return err
 		}
-		var a resultLine
-		if json.Unmarshal(line, &a) != nil || !a.isFinal() || copied[a.CustomID] {
+		a, err := parseResultLine(line)
+		if err != nil || !a.isFinal() || copied[a.CustomID] {
 			continue
 		}
 		copied[a.CustomID] = true
@@ -214,15 +235,10 @@ func (o *outputFile) hasResult(id string) bool { return o.done[id] }
 
 // appendResult appends a result line with a single write.
 func (o *outputFile) appendResult(a *resultLine) error {
-	var line bytes.Buffer
-	e := json.NewEncoder(&line)
-	e.SetEscapeHTML(false) // keep the output readable
-	if err := e.Encode(a); err != nil {
-		return fmt.Errorf("cannot encode the response for custom_id %q: %w", a.CustomID, err)
-	}
+	line := a.encodeResponse()
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if _, err := o.f.Write(line.Bytes()); err != nil {
+	if _, err := o.f.Write(line); err != nil {
 		return fault.New(pb.ErrorKind_ERROR_KIND_LIMIT, "cannot write a response to the output file: %w", err).Hint("free disk space, then run the same command again to resume the batch")
 	}
 	return nil

@@ -70,8 +70,8 @@ func splitRecordedResults(path string, left map[string]int, p *Progress, good, b
 		if err != nil {
 			return err
 		}
-		var a resultLine
-		if json.Unmarshal(line, &a) != nil || left[a.CustomID] == 0 {
+		a, err := parseResultLine(line)
+		if err != nil || left[a.CustomID] == 0 {
 			continue // truncated line or duplicate result
 		}
 		delete(left, a.CustomID)
@@ -79,7 +79,7 @@ func splitRecordedResults(path string, left map[string]int, p *Progress, good, b
 		if a.succeeded() {
 			to = good
 			p.Succeeded++
-			p.addTokenUsage(&a)
+			p.addTokenUsage(a.tokenUsage())
 		} else {
 			p.Failed++
 		}
