@@ -30,13 +30,14 @@ const (
 // site is the harness of the serving tests: a cluster with a gateway on each server, and an API
 // key.
 type site struct {
-	ctx   context.Context
-	t     *testing.T
-	c     *rig.Cluster
-	cl    pb.ClusterServiceClient
-	root  string
-	doors []string // gateway URLs
-	key   string
+	ctx     context.Context
+	t       *testing.T
+	c       *rig.Cluster
+	cl      pb.ClusterServiceClient
+	root    string
+	doors   []string // gateway URLs
+	key     string
+	program string // the executable that kill looks for
 }
 
 func newSite(t *testing.T) *site {
@@ -51,6 +52,9 @@ func newSite(t *testing.T) *site {
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	t.Cleanup(cancel)
 	s := &site{ctx: ctx, t: t}
+	if s.program, err = os.Executable(); err != nil {
+		t.Fatal(err)
+	}
 	if s.root, err = rig.Root(); err != nil {
 		t.Fatal(err)
 	}
@@ -237,7 +241,7 @@ func (s *site) replica(service string) *pb.JobView {
 		s.t.Fatal(err)
 	}
 	for _, v := range list.GetJobs() {
-		if v.GetJob().GetReplica().GetReady() && strings.HasPrefix(v.GetJob().GetId(), service+"-") {
+		if v.GetJob().GetReplica().GetReady() && v.GetJob().GetReplica().GetRetireMs() == 0 && strings.HasPrefix(v.GetJob().GetId(), service+"-") {
 			full, err := s.cl.GetJob(s.ctx, &pb.GetJobRequest{JobId: v.GetJob().GetId()})
 			if err != nil {
 				s.t.Fatal(err)
@@ -285,15 +289,11 @@ func (s *site) kill(job string) {
 // killed is like kill, but reports whether the program was running instead of failing the test.
 func (s *site) killed(job string) bool {
 	s.t.Helper()
-	exe, err := os.Executable()
-	if err != nil {
-		s.t.Fatal(err)
-	}
 	for _, a := range s.c.Agents {
 		for _, pid := range a.Children() {
 			env, _ := os.ReadFile(fmt.Sprintf("/proc/%d/environ", pid))
 			program, _ := os.Readlink(fmt.Sprintf("/proc/%d/exe", pid))
-			if program == exe && strings.Contains("\x00"+string(env), "\x00LLMOS_JOB_ID="+job+"\x00") {
+			if program == s.program && strings.Contains("\x00"+string(env), "\x00LLMOS_JOB_ID="+job+"\x00") {
 				if err := syscall.Kill(pid, syscall.SIGKILL); err != nil {
 					s.t.Fatal(err)
 				}

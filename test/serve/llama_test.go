@@ -1,0 +1,116 @@
+package serve
+
+import (
+	"bufio"
+	"encoding/json"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	pb "llmos/proto/llmos/v1"
+)
+
+// llamaEnv names the directory that install_llama.sh has filled.
+const llamaEnv = "LLMOS_TEST_LLAMA"
+
+// TestLlamaServerWorksWithOfficialClients serves SmolLM2-135M with conda-forge's llama-server, which
+// requires an API key of its own.
+func TestLlamaServerWorksWithOfficialClients(t *testing.T) {
+	dir := os.Getenv(llamaEnv)
+	if dir == "" {
+		t.Skip("make e2e-llama installs llama.cpp and runs this test")
+	}
+	s := newSite(t)
+	var err error
+	if s.program, err = filepath.EvalSymlinks(filepath.Join(dir, "engine/bin/llama-server")); err != nil {
+		t.Fatal(err)
+	}
+	deploy := func(flags ...string) {
+		s.run(append([]string{"serve", "--name", "smollm2", "--memory", "2Gi", "--workdir", t.TempDir(), "--", s.program, "--api-key", "engine-key", "--threads", "1", "--ctx-size", "8192",
+			"--model", filepath.Join(s.root, "bin/engines/smollm2/model.gguf")}, flags...)...)
+		s.until("smollm2", "a replica", ready(1))
+	}
+	deploy()
+	t.Run("lm-eval", func(t *testing.T) { evaluateCapitals(t, s, filepath.Join(dir, "clients/bin/lm-eval")) })
+
+	deploy("--ignore-eos") // a stream then lasts until the test kills the engine
+	for _, client := range []string{"openai", "anthropic"} {
+		replica := s.replica("smollm2").GetJob()
+		cmd := exec.CommandContext(s.ctx, filepath.Join(dir, "clients/bin/python"), "test/serve/clients/streams.py", client)
+		cmd.Dir, cmd.Stderr, cmd.Env = s.root, os.Stderr, append(os.Environ(), "GATEWAY="+s.doors[0], "API_KEY="+s.key)
+		out, err := cmd.StdoutPipe()
+		if err == nil {
+			err = cmd.Start()
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+		var lines []string
+		for in := bufio.NewScanner(out); in.Scan(); {
+			if lines = append(lines, in.Text()); in.Text() == "streaming" {
+				s.kill(replica.GetId())
+			}
+		}
+		if err := cmd.Wait(); err != nil || len(lines) != 4 {
+			t.Fatalf("%s: %v: %q", client, err, lines)
+		}
+		t.Logf("%s: %s", client, strings.Join(lines, "\n"))
+		if !strings.Contains(lines[0], "Tokyo") || !strings.Contains(lines[1], "Tokyo") {
+			t.Errorf("%s: the answers do not name Tokyo", client)
+		}
+		if !strings.HasPrefix(lines[3], "raised") || !strings.Contains(lines[3], "the replica closed the connection in the middle of the response") {
+			t.Errorf("%s: the client did not raise the gateway's error", client)
+		}
+		s.until(replica.GetId(), "an end", func(v *pb.JobView) bool { return v.GetJob().GetFinishedMs() > 0 })
+		s.until("smollm2", "a new replica", ready(1))
+	}
+}
+
+// evaluateCapitals runs lm-eval with a local task file through both forms of the gateway's URL.
+func evaluateCapitals(t *testing.T, s *site, lmEval string) {
+	dir := t.TempDir()
+	for name, text := range map[string]string{
+		"capitals.jsonl": `{"country":"Japan","capital":"Tokyo"}` + "\n" + `{"country":"France","capital":"Paris"}` + "\n",
+		"capitals.yaml": `task: capitals
+dataset_path: json
+dataset_kwargs: {data_files: {test: capitals.jsonl}}
+test_split: test
+output_type: generate_until
+doc_to_text: "What is the capital of {{country}}?"
+doc_to_target: capital
+generation_kwargs: {max_gen_toks: 30, temperature: 0, until: ["\n"]}
+filter_list:
+  - name: city
+    filter: [{function: regex, regex_pattern: "is ([A-Z][a-z]+)"}, {function: take_first}]
+metric_list: [{metric: exact_match}]
+`,
+	} {
+		if err := os.WriteFile(filepath.Join(dir, name), []byte(text), 0o644); err != nil {
+			t.Fatal(err)
+		}
+	}
+	for _, prefix := range []string{"", "/services/smollm2"} {
+		output := t.TempDir()
+		cmd := exec.CommandContext(s.ctx, lmEval, "--model", "local-chat-completions", "--apply_chat_template", "--include_path", ".", "--tasks", "capitals", "--output_path", output,
+			"--model_args", fmt.Sprintf("model=smollm2,num_concurrent=2,base_url=%s%s/v1/chat/completions", s.doors[0], prefix))
+		cmd.Dir, cmd.Env = dir, append(os.Environ(), "OPENAI_API_KEY="+s.key, "HF_HOME="+t.TempDir(), "HF_HUB_OFFLINE=1")
+		if out, err := cmd.CombinedOutput(); err != nil {
+			t.Fatalf("%v: %s", err, out)
+		}
+		files, _ := filepath.Glob(filepath.Join(output, "*", "results*.json"))
+		if len(files) != 1 {
+			t.Fatalf("the result files are %q", files)
+		}
+		var report struct{ Results map[string]map[string]any }
+		text, err := os.ReadFile(files[0])
+		if err == nil {
+			err = json.Unmarshal(text, &report)
+		}
+		if score := report.Results["capitals"]["exact_match,city"]; err != nil || score != 1.0 {
+			t.Errorf("at %s/v1: the score is %v (%v), want 1", prefix, score, err)
+		}
+	}
+}
