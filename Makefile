@@ -282,6 +282,13 @@ frameworks: ## install PyTorch, TensorFlow, JAX and MPI for the example jobs (2.
 e2e-frameworks: programs frameworks ## run the frameworks' unmodified examples, and train the four example jobs while injecting faults
 	LLMOS_TEST_BIN=$(CURDIR)/$(BIN) LLMOS_TEST_FRAMEWORKS=1 go test -count=1 -v -timeout 25m ./test/frameworks ./agent/sdk
 
+DRILL_PROGRAMS ?= $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/llmos/drills
+
+e2e-drills: programs frameworks ## run recovery drills with SeaweedFS, PyTorch and Prometheus; needs micromamba
+	[ -x $(DRILL_PROGRAMS)/bin/weed ] || micromamba create -y -q -p $(DRILL_PROGRAMS) -c conda-forge seaweedfs prometheus
+	LLMOS_TEST_BIN=$(CURDIR)/$(BIN) LLMOS_TEST_DRILL_PROGRAMS=$(DRILL_PROGRAMS)/bin LLMOS_TEST_TORCH_PYTHON=$(or $(XDG_CACHE_HOME),$(HOME)/.cache)/llmos/frameworks/torch/bin/python \
+		go test -count=1 -v -timeout 30m -exec $(CURDIR)/test/isolate -run '$(DRILL)' ./test/drills
+
 LAPTOP_CACHE := $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/llmos/laptop
 
 e2e-laptop: programs $(LLMOS_TEST_UV)/bin/uv ## run the laptop quickstart with a real model, and share one download and one build among 16 agents; needs root
@@ -306,6 +313,11 @@ examples: build ## run the frameworks' unmodified example scripts in three clust
 
 engines: ## install llama.cpp and SmolLM2-135M for the example services (640 MB in ~/.cache)
 	@deploy/jobs/engines.sh
+
+LLAMA_CACHE ?= $(HOME)/.cache/llmos/llama
+e2e-llama: programs engines ## test conda-forge's llama.cpp with the OpenAI and Anthropic clients and lm-eval; needs micromamba
+	test/serve/install_llama.sh $(LLAMA_CACHE)
+	LLMOS_TEST_BIN=$(CURDIR)/$(BIN) LLMOS_TEST_ENGINES=1 LLMOS_TEST_LLAMA=$(LLAMA_CACHE) go test -count=1 -v -timeout 15m -run TestLlamaServer ./test/serve
 
 e2e-serve: programs ## test services and SmolLM2-135M with clients, a browser and nginx, then inject faults during streams (SEQUENCES=n)
 	@deploy/jobs/engines.sh --clients

@@ -159,6 +159,8 @@ func (a *applier) dispatchServing(c *pb.Command, r *pb.Result) *pb.Fault {
 		return access.RemoveKey(a.txn, op.RemoveAccessKey)
 	case *pb.Command_ChangeJob:
 		return a.changeJob(op.ChangeJob, r)
+	case *pb.Command_RecordUpload:
+		return a.recordUpload(op.RecordUpload)
 	case *pb.Command_Remark:
 		return recordRemark(a.txn, op.Remark)
 	case *pb.Command_ChargeTokens:

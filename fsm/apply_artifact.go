@@ -40,7 +40,7 @@ func (a *applier) publishArtifact(c *pb.PublishArtifact, r *pb.Result) *pb.Fault
 		return f
 	}
 	next := state.CopyArtifactVersion(input)
-	next.User, next.NodeIds, next.Pin, next.Array = c.User, []string{c.NodeId}, nil, ""
+	next.User, next.NodeIds, next.Pin, next.Array, next.Store = c.User, []string{c.NodeId}, nil, "", nil
 	by := artifactWriter{actor: actor{user: c.User, queue: queueOrDefault(c.AsQueue)}, scope: c.Queue, keepMS: input.KeepMs}
 	if input.JobId != "" {
 		task, f := a.findReportingTask(a.txn.Job(input.JobId), c.NodeId, &pb.Checkpoint{JobId: input.JobId, Epoch: input.Epoch, Rank: input.Rank})
@@ -77,6 +77,7 @@ func (a *applier) publishArtifact(c *pb.PublishArtifact, r *pb.Result) *pb.Fault
 	artifact = state.CopyArtifact(a.reloadArtifact(artifact))
 	artifact.Made = a.nextArtifactVersion(artifact)
 	artifact.Newest, next.Version, next.CreatedMs = artifact.Made, artifact.Made, a.txn.TimeMS()
+	next.Store = a.newArtifactStoreStatus(next, by.queue)
 	a.txn.PutArtifactVersion(next)
 	r.Version = next.Version
 	a.txn.ReplaceEvent(&pb.Event{Kind: "artifact.published", JobId: next.JobId,

@@ -81,6 +81,9 @@ func (a *applier) submitJob(c *pb.SubmitJob, r *pb.Result) *pb.Fault {
 	if f := a.createJob(request, spec, blocked, r); f != nil {
 		return f
 	}
+	if f := a.startFromStore(r.JobId, c.Stored); f != nil {
+		return f
+	}
 	return a.inheritCheckpoint(a.txn.Job(r.JobId), parts)
 }
 

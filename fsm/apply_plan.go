@@ -86,7 +86,8 @@ func (a *applier) placeGang(g *pb.GangPlacement) *pb.Fault {
 	if a.supportsScheduling() {
 		attempt.Counts = counts
 	}
-	if attempt.Resume, f = a.chooseResumePoint(job); f != nil {
+	var stored *pb.StoredVersion
+	if attempt.Resume, stored, f = a.chooseResumePoint(job); f != nil {
 		return f
 	}
 	if f := a.checkInputsReachable(job); f != nil {
@@ -103,6 +104,9 @@ func (a *applier) placeGang(g *pb.GangPlacement) *pb.Fault {
 	}
 	next := state.CopyJob(job)
 	next.State, next.Epoch, next.Reason, next.Claim = pb.JobState_JOB_STATE_RUNNING, g.Epoch, "placed", nil
+	if job.Store != nil {
+		next.Store = &pb.JobStoreStatus{Newest: job.Store.Newest, Resume: stored, Error: job.Store.Error}
+	}
 	if f := a.txn.PutJob(next); f != nil {
 		return f
 	}

@@ -117,7 +117,7 @@ func (a *applier) writeQueues(c *pb.SetQueues, tree *queueTree) {
 			next.RunAs, next.Network, next.Held = nil, 0, false
 		}
 		if a.stateVersion() < versionTenants {
-			next.Isolated, next.Account = false, ""
+			next.Isolated, next.Account, next.Store = false, "", ""
 		}
 		old := a.txn.Queue(name)
 		next.ModifyIndex = old.GetModifyIndex()
@@ -212,7 +212,7 @@ func (t *queueTree) setQueue(i int, q *pb.Queue) *pb.Fault {
 	parent := cmp.Or(q.Parent, state.QueueParent(q.Name))
 	t.queues[q.Name] = &pb.Queue{Name: q.Name, Parent: parent, Weight: q.Weight, Limits: q.Limits, RunningMax: q.RunningMax, PendingMax: q.PendingMax,
 		UserRunningMax: q.UserRunningMax, UserGpuMilliMax: q.UserGpuMilliMax, PriorityMax: q.PriorityMax, Logs: q.Logs, Requests: q.Requests, RunAs: q.RunAs, Network: q.Network, Held: q.Held,
-		Isolated: q.Isolated, Account: q.Account}
+		Isolated: q.Isolated, Account: q.Account, Store: q.Store}
 	return nil
 }
 

@@ -22,6 +22,11 @@ func init() {
 	commands["prune"] = func(_ *talk, w words) *pb.Command {
 		return &pb.Command{Op: &pb.Command_PruneCheckpoints{PruneCheckpoints: &pb.PruneCheckpoints{JobId: w.arg(0)}}}
 	}
+	commands["upload"] = func(_ *talk, w words) *pb.Command { // upload STORE TASK STEP error=
+		c := checkpointOf(w)
+		return &pb.Command{Op: &pb.Command_RecordUpload{RecordUpload: &pb.RecordUpload{Error: w.set["error"], Version: &pb.StoredVersion{Location: w.arg(0), JobId: c.JobId,
+			Epoch: c.Epoch, Number: c.Step, TimeMs: 1000, Parts: []*pb.StoredPart{{Name: c.Name, ManifestSha256: c.ManifestSha256}}}}}}
+	}
 	shows["saved"] = showSaved
 }
 
@@ -69,6 +74,9 @@ func showSaved(s *state.State, w words) string {
 	out := fmt.Sprintf("%s saved step %d at %d, ranks %v", j.Id, j.SavedStep, j.SavedMs, j.SavingRanks)
 	if r := s.Attempt(j.Id, j.Epoch).GetResume(); r != nil {
 		out += fmt.Sprintf("; attempt %d goes on from %d.%d", j.Epoch, r.Epoch, r.Step) + revisionText(r.Revision)
+	}
+	if v := j.Store.GetResume(); v != nil {
+		out += fmt.Sprintf("; attempt %d loads %d.%d from %s", j.Epoch, v.Epoch, v.Number, v.Location)
 	}
 	out += "\n"
 	for _, step := range s.SavedSteps(j.Id) {

@@ -11,27 +11,36 @@ import (
 )
 
 // chooseResumePoint returns the checkpoint step that a job's next attempt resumes from: the newest
-// usable step whose required parts are all on ready nodes. A nil result means that the attempt
-// starts from scratch. A job that resumes another job's checkpoint never starts from scratch; the
-// placement is rejected if no step is reachable.
-func (a *applier) chooseResumePoint(job *pb.Job) (*pb.ResumePoint, *pb.Fault) {
+// usable step whose required parts are all on ready nodes, or else a newer step in the job's store. If
+// both results are nil, the attempt starts from scratch. A job that resumes another job's checkpoint
+// never starts from scratch; the placement is rejected if no step is reachable.
+func (a *applier) chooseResumePoint(job *pb.Job) (*pb.ResumePoint, *pb.StoredVersion, *pb.Fault) {
 	steps := a.txn.SavedSteps(job.Id)
 	newestGood := state.NewestUsableStep(steps)
 	if why := a.txn.DescribeIncompleteStep(job, steps); why != "" && a.stateVersion() >= versionRetryBackoff {
 		a.addEvent("checkpoint.partial", job.Id, "", "", "%s", why)
 	}
+	var reachable *state.SavedStep
 	for i := range steps {
 		if steps[i].Usable && steps[i].IsReachable(a.txn.Node) {
-			return steps[i].ResumePoint(), nil
+			reachable = &steps[i]
+			break
 		}
 	}
+	if stored := storedResume(job, reachable); stored != nil {
+		a.addEvent("checkpoint.from_store", job.Id, "", "", "the attempt loads step %d of job %s from the store %s", stored.Number, truncateText(stored.JobId), stored.Location)
+		return nil, stored, nil
+	}
+	if reachable != nil {
+		return reachable.ResumePoint(), nil, nil
+	}
 	if job.Spec.Resume != nil {
-		return nil, state.NewFault(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "wait until a node with a copy of the checkpoint is reachable", "no reachable node has the checkpoint that job %s resumes from", job.Id)
+		return nil, nil, state.NewFault(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "wait until a node with a copy of the checkpoint is reachable", "no reachable node has the checkpoint that job %s resumes from", job.Id)
 	}
 	if newestGood != nil {
 		a.addEvent("checkpoint.unreachable", job.Id, "", "", "no reachable node has the checkpoint at step %d or an older one, so the attempt starts from the beginning", newestGood.Step)
 	}
-	return nil, nil
+	return nil, nil, nil
 }
 
 // markResumeStepBroken marks the step that an attempt failed to resume from, so that the next
@@ -101,7 +110,7 @@ func (a *applier) rejectStepWithUnknownShards(attempt *pb.Attempt) *pb.Fault {
 // hasLostResumeCheckpoint reports whether a job was submitted to resume another job's checkpoint
 // and has no usable step left.
 func (a *applier) hasLostResumeCheckpoint(job *pb.Job) bool {
-	return job.Spec.Resume != nil && state.NewestUsableStep(a.txn.SavedSteps(job.Id)) == nil
+	return job.Spec.Resume != nil && job.Store.GetNewest() == nil && state.NewestUsableStep(a.txn.SavedSteps(job.Id)) == nil
 }
 
 // resolveResume returns a copy of spec with the resume source resolved to a job ID and a step,

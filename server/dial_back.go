@@ -58,3 +58,11 @@ func (s *Server) requestDialBack(ctx context.Context, servers []string) {
 		}
 	}
 }
+
+func (s *Server) agentClient(n *pb.Node) (pb.AgentServiceClient, error) {
+	conn, err := s.AgentConn(n)
+	if err != nil {
+		return nil, err
+	}
+	return pb.NewAgentServiceClient(conn), nil
+}

@@ -15,6 +15,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/agentsessions"
 	"llmos/server/controller"
+	"llmos/server/uploader"
 )
 
 // Limits for the leader loop.
@@ -169,6 +170,9 @@ func (s *Server) runLeaderTerm(ctx context.Context) {
 	s.goBackground(func() { s.clock.MonitorSkew(ctx, s.peerServers(), s.log) })
 	s.log.Info("this server is now the leader", "term", term, "index", t.lastState.Index())
 	calls := s.announceLeader(t)
+	calls.Go(func() {
+		uploader.Run(ctx, uploader.Cluster{State: s.fsm.State, Agent: s.agentClient, Propose: s.Propose, Log: s.log})
+	})
 	t.runController()
 	calls.Wait()
 	s.leaderTerm.CompareAndSwap(t, nil)

@@ -66,6 +66,13 @@ func (mgr *Manager) stageResumeCheckpoint(ctx context.Context, a *pb.Assignment)
 		return nil, err
 	}
 	defer mgr.pinDigest(d)()
+	if len(holding.GetStored().GetParts()) > 0 {
+		release, err := mgr.fetchFromExternalStore(ctx, holding, d)
+		if err != nil {
+			return nil, err
+		}
+		defer release()
+	}
 	memoryDir := mgr.taskMemoryDir(a)
 	if memoryDir != "" {
 		holding = &pb.Holding{Checkpoint: c, Sources: holding.Sources, Tier: pb.Tier_TIER_MEMORY}

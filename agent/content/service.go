@@ -24,14 +24,17 @@ const (
 // Service implements the RPCs with which users push, pull and import content. It accepts calls only
 // from servers, which have already authorized the user.
 type Service struct {
-	manager   *Manager
-	transfers atomic.Int32 // number of active transfers
-	probes    atomic.Int32 // number of active directory probes
-	imports   sharedImports
+	manager     *Manager
+	transfers   atomic.Int32 // number of active transfers
+	probes      atomic.Int32 // number of active directory probes
+	imports     sharedImports
+	uploadSlots chan struct{} // semaphore for uploads to stores
 }
 
 // NewService returns a Service backed by v.
-func NewService(v *Manager) *Service { return &Service{manager: v} }
+func NewService(v *Manager) *Service {
+	return &Service{manager: v, uploadSlots: make(chan struct{}, maxConcurrentUploads)}
+}
 
 // admitTransfer checks that the caller is a server and reserves a transfer slot, which done
 // releases.

@@ -69,10 +69,7 @@ func WithoutLastReplicatedStep(job *pb.Job, steps, prunable []SavedStep) []Saved
 // RetainedPartialSteps. The step that the newest attempt resumed from is kept until that attempt
 // ends. steps must be sorted newest first.
 func PrunableSteps(job *pb.Job, newest *pb.Attempt, steps []SavedStep) (out []SavedStep) {
-	keep := int(job.GetSpec().GetCheckpoint().GetKeep())
-	if keep == 0 {
-		keep = DefaultRetainedCheckpoints
-	}
+	keep := CheckpointsToKeep(job)
 	resume := newest.GetResume()
 	if newest.GetState() == pb.AttemptState_ATTEMPT_STATE_ENDED {
 		resume = nil
@@ -142,4 +139,13 @@ func (t *Txn) DescribeIncompleteStep(job *pb.Job, steps []SavedStep) string {
 		summary = t.Textf("the newest complete step is %d", good.Step)
 	}
 	return t.Textf("skipped the incomplete checkpoint at step %d: rank %d has saved it, but %s not; %s", s.Step, saved[0].Rank, who, summary)
+}
+
+// CheckpointsToKeep returns the number of usable steps that a job keeps.
+func CheckpointsToKeep(job *pb.Job) int {
+	keep := int(job.GetSpec().GetCheckpoint().GetKeep())
+	if keep == 0 {
+		keep = DefaultRetainedCheckpoints
+	}
+	return keep
 }

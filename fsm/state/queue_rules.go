@@ -27,6 +27,7 @@ type QueueRules struct {
 	Network     pb.NetworkReach
 	NetworkFrom string
 	Isolated    string // nearest isolated queue; empty if there is none
+	Store       string // location of the nearest store; empty if there is none
 }
 
 // RulesForQueue returns the restrictions for the named queue. The root queue, "", has none.
@@ -58,6 +59,9 @@ func (r QueueRules) ForChild(q *pb.Queue) QueueRules {
 	}
 	if q.Network > r.Network { // stricter policies have higher values
 		r.Network, r.NetworkFrom = q.Network, q.Name
+	}
+	if q.Store != "" {
+		r.Store = q.Store
 	}
 	if q.Isolated {
 		r.Isolated = q.Name

@@ -66,22 +66,17 @@ func (s *clusterService) ReadContent(req *pb.ReadContentRequest, caller grpc.Ser
 	if err != nil {
 		return err
 	}
-	artifact, err := findUsableArtifact(ctx, st, req.GetArtifact().GetName(), req.GetAsQueue())
-	if err == nil {
-		err = auth.AuthorizeArtifactRead(ctx, artifact)
+	find := findReadableVersion
+	if req.GetCheckpointJob() != "" {
+		find = findReadableCheckpoint
 	}
+	content, err := find(ctx, st, req)
 	if err != nil {
 		return err
 	}
-	v := st.FindArtifactVersion(req.Artifact)
-	if v == nil {
-		return fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "artifact %s has no such version", req.Artifact.Name).
-			Hint("to list the versions, run: llmos data ls %s", req.Artifact.Name)
-	}
-	requested := &pb.ReadContentRequest{ManifestSha256: v.ManifestSha256, Manifest: req.Manifest, Chunks: req.Chunks, Files: req.Files}
-	last := error(fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "no reachable node stores version %d of artifact %s", v.Version, v.Artifact).
-		Hint("wait for a node that stores this version to come back online, or push the same files again"))
-	for _, id := range v.NodeIds {
+	requested := &pb.ReadContentRequest{ManifestSha256: content.digest, Manifest: req.Manifest, Chunks: req.Chunks, Files: req.Files}
+	last := content.unreachable
+	for _, id := range content.nodeIDs {
 		if st.Node(id).GetState() != pb.NodeState_NODE_STATE_READY {
 			continue
 		}
@@ -95,6 +90,30 @@ func (s *clusterService) ReadContent(req *pb.ReadContentRequest, caller grpc.Ser
 		}
 	}
 	return last
+}
+
+// readableContent is content that the caller may read.
+type readableContent struct {
+	digest      []byte
+	nodeIDs     []string
+	unreachable error // the result if none of the nodes is ready
+}
+
+func findReadableVersion(ctx context.Context, st *state.State, req *pb.ReadContentRequest) (*readableContent, error) {
+	artifact, err := findUsableArtifact(ctx, st, req.GetArtifact().GetName(), req.GetAsQueue())
+	if err == nil {
+		err = auth.AuthorizeArtifactRead(ctx, artifact)
+	}
+	if err != nil {
+		return nil, err
+	}
+	v := st.FindArtifactVersion(req.Artifact)
+	if v == nil {
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "artifact %s has no such version", req.Artifact.Name).
+			Hint("to list the versions, run: llmos data ls %s", req.Artifact.Name)
+	}
+	return &readableContent{v.ManifestSha256, v.NodeIds, fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "no reachable node stores version %d of artifact %s", v.Version, v.Artifact).
+		Hint("wait for a node that stores this version to come back online, or push the same files again")}, nil
 }
 
 func (s *clusterService) streamContentFromNode(ctx context.Context, nodeID string, requested *pb.ReadContentRequest, caller grpc.ServerStreamingServer[pb.ContentPart]) error {

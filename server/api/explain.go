@@ -50,6 +50,9 @@ func (s *clusterService) ExplainJob(ctx context.Context, req *pb.ExplainJobReque
 	if job.Unkept != "" {
 		x.Reason += "; " + job.Unkept
 	}
+	if failure := job.Store.GetError(); failure != "" && state.JobStore(st, job.Spec) != "" {
+		x.Reason += "; " + failure + "; llmos keeps the copies on the nodes and retries"
+	}
 	if last := lastEndedAttempt(st, job); last != nil && last.Cause != "" {
 		x.Details = append(x.Details, fmt.Sprintf("attempt %d ended: %s", last.Epoch, last.Cause))
 	}

@@ -41,6 +41,9 @@ func (s *clusterService) SubmitJob(ctx context.Context, req *pb.SubmitJobRequest
 	}
 	st := s.b.LocalState()
 	cmd, err := buildSubmitCommand(ctx, st, s.nowMS(st), req, s.b.NewRequestID)
+	if err == nil {
+		err = s.resolveStoreResume(ctx, st, cmd.GetSubmitJob())
+	}
 	if err != nil {
 		return nil, err
 	}
@@ -69,6 +72,11 @@ func (s *clusterService) SubmitJobs(ctx context.Context, req *pb.SubmitJobsReque
 	commands, err := buildSubmitCommands(ctx, st, s.nowMS(st), req, s.b.NewRequestID)
 	if err != nil {
 		return nil, err
+	}
+	for _, cmd := range commands {
+		if err := s.resolveStoreResume(ctx, st, cmd.GetSubmitJob()); err != nil {
+			return nil, err
+		}
 	}
 	results, err := proposeCommands(ctx, s.b, commands)
 	if err != nil {

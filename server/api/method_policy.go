@@ -159,6 +159,9 @@ var methodPolicies = map[string]methodPolicy{
 	pb.AgentService_StatContent_FullMethodName:       {},
 	pb.AgentService_ListQuarantine_FullMethodName:    {},
 	pb.AgentService_FetchContent_FullMethodName:      {},
+	pb.AgentService_UploadPart_FullMethodName:        {},
+	pb.AgentService_CommitUpload_FullMethodName:      {},
+	pb.AgentService_FindStored_FullMethodName:        {},
 }
 
 func alwaysNeedsLeader(any) bool { return true }

@@ -27,6 +27,7 @@ func TestTeamOperatorCannotWidenChildQueueLimits(t *testing.T) {
 		"belongs to a user":                   {Account: "rita"},
 		"queue red has network cluster":       {Network: pb.NetworkReach_NETWORK_REACH_ALL},
 		"queue red has priority_max 50":       {PriorityMax: 90},
+		"with their own credentials":          {Store: "/etc"},
 		"queue red has a lower log retention": {Logs: &pb.LogBounds{SizeBytes: 2 << 30}},
 	} {
 		q.Name = "red/lab"

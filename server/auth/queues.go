@@ -93,6 +93,9 @@ func findWidenings(tree state.QueueReader, table *access.Table, q, old *pb.Queue
 	if q.Network != pb.NetworkReach_NETWORK_REACH_UNSPECIFIED && q.Network < above.Network {
 		all = append(all, widening{"network " + networkName(q.Network), "queue " + above.NetworkFrom + " has network " + networkName(above.Network), true, q.Network == old.GetNetwork()})
 	}
+	if q.Store != "" && q.Store != above.Store {
+		all = append(all, widening{"store " + q.Store, "the nodes write to a store with their own credentials", false, q.Store == old.GetStore()})
+	}
 	if above.PriorityMax > 0 && q.PriorityMax > above.PriorityMax {
 		all = append(all, widening{fmt.Sprintf("priority_max %d", q.PriorityMax), fmt.Sprintf("queue %s has priority_max %d", above.PriorityMaxFrom, above.PriorityMax), true,
 			q.PriorityMax <= old.GetPriorityMax()})

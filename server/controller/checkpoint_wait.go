@@ -36,6 +36,9 @@ func (c *Controller) checkpointWaitFor(j *pb.Job) *checkpointWait {
 	if newest == nil || newest.IsReachable(c.st.Node) {
 		return nil
 	}
+	if !state.IsNewerThanStored(newest, j.Store.GetNewest()) && j.Store.Error == "" {
+		return nil // the job loads the checkpoint from its store
+	}
 	if last.Epoch > newest.Epoch && !newest.Is(last.GetResume()) {
 		return nil
 	}

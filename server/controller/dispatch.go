@@ -291,6 +291,9 @@ func (c *Controller) buildAssignment(s *session, t *pb.Task) *pb.Assignment {
 		rules := state.RulesForQueue(c.st, state.JobQueue(j.GetSpec()))
 		a.Network, a.Reachable, a.IsolatedQueue = rules.Network, c.guard.ReachableHosts(c.st, t, rules.Network), rules.Isolated
 		a.Checkpoint, a.Resume = effectiveCheckpointSpec(j.GetSpec()), c.resumeCheckpoint(t, a.Attempt)
+		if stored := j.Store.GetResume(); stored != nil && t.Epoch == j.Epoch {
+			a.Resume = storedCheckpoint(t, stored)
+		}
 		a.CheckpointRevisions = a.Checkpoint != nil && c.st.Cluster().GetStateVersion() >= stateVersionRevisions
 		a.Keep, a.Park = state.ParksProcesses(j), k.sentDesired == pb.TaskDesired_TASK_DESIRED_STOP && state.IsTaskLive(t.State) && state.ShouldParkTask(c.st.Job, t)
 		a.Inputs, a.Outputs = c.taskInputs(t, j, a.Attempt), c.taskOutputs(t, j, a.Role)

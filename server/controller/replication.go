@@ -106,6 +106,17 @@ func (c *Controller) resumeCheckpoint(t *pb.Task, a *pb.Attempt) *pb.Holding {
 	return &pb.Holding{Checkpoint: part, Held: slices.Contains(part.NodeIds, t.NodeId), Sources: c.checkpointSources(part, t.NodeId)}
 }
 
+// storedCheckpoint returns the part of v that a task resumes from: its own rank's part, or else the
+// first part.
+func storedCheckpoint(t *pb.Task, v *pb.StoredVersion) *pb.Holding {
+	p := v.Parts[max(0, slices.IndexFunc(v.Parts, func(p *pb.StoredPart) bool { return p.Rank == t.Rank }))]
+	return &pb.Holding{
+		Checkpoint: &pb.Checkpoint{JobId: t.JobId, Epoch: v.Epoch, Step: v.Number, Rank: p.Rank, Name: p.Name, ManifestSha256: p.ManifestSha256, SizeBytes: p.SizeBytes, Files: p.Files,
+			SavedMs: v.TimeMs, WorldSize: v.WorldSize, FallbackLevel: v.FallbackLevel},
+		Stored: &pb.StoredVersion{Location: v.Location, Queue: v.Queue, JobName: v.JobName, JobId: v.JobId, OriginMs: v.OriginMs, Number: v.Number, Parts: []*pb.StoredPart{p}},
+	}
+}
+
 // checkpointSources returns the ready nodes that hold a checkpoint, other than the node except.
 func (c *Controller) checkpointSources(k *pb.Checkpoint, except string) (out []*pb.CheckpointSource) {
 	return c.readySources(k.NodeIds, except)

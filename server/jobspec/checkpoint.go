@@ -66,12 +66,9 @@ func (d *decoder) decodeResume(n *yamlNode, field string, s *pb.JobSpec) {
 		d.addTypeError(n, field, "a string of the form JOB or JOB@STEP").Hint("use a value such as train-1@1200, or train-1 for the latest checkpoint")
 		return
 	}
-	r, err := ParseResume(n.text)
-	if err != nil {
+	if err := SetResume(s, n.text); err != nil {
 		d.addParseError(n, field, err)
-		return
 	}
-	s.Resume = r
 }
 
 // checkCheckpointAndResume validates the checkpoint and resume fields.
@@ -89,8 +86,11 @@ func (vl *validator) checkCheckpointAndResume(s *pb.JobSpec) {
 		vl.checkOptionalDuration("checkpoint.memory", k.MemoryEveryMs)
 		vl.checkCheckpointPath(s, k.Path)
 	}
-	if r := s.Resume; r != nil {
+	vl.checkStore("store", s.Store)
+	if r := resumeReference(s); r != nil {
 		switch {
+		case s.Resume != nil && s.StoreResume != nil:
+			vl.addErrorf("resume", "a job cannot resume both from another job and from a store").Hint("set only one of resume and store_resume")
 		case !isValidJobRef(r.Job):
 			vl.addErrorf("resume", "invalid job name or ID %s", quoteInput(r.Job)).Hint("use a value such as train or train-1@1200")
 		case r.Step < 0:

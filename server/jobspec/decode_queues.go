@@ -96,6 +96,7 @@ func (q *queueDecoder) decodeQueue(n *yamlNode, at, parent string, depth int) {
 		{"priority_max", func(n *yamlNode, field string) { q.decodePriority(n, field, &record.PriorityMax) }},
 		{"run_as", q.decoder.stringListReader(&record.RunAs)},
 		{"account", q.stringReader(&record.Account)},
+		{"store", q.stringReader(&record.Store)},
 		{"isolated", q.boolReader(&record.Isolated)},
 		{"network", q.enumReader(&network, "all", "cluster", "none")},
 		{"logs", func(n *yamlNode, field string) {

@@ -70,6 +70,7 @@ func (d *decoder) schedulingRules(s *pb.JobSpec) []fieldRule {
 		{"min_run", d.quantityReader(&s.MinRunMs, ParseDuration)},
 		{"checkpoint", func(n *yamlNode, field string) { d.decodeCheckpoint(n, field, s) }},
 		{"resume", func(n *yamlNode, field string) { d.decodeResume(n, field, s) }},
+		{"store", d.stringReader(&s.Store)},
 		{"repair", func(n *yamlNode, field string) {
 			if n.text == "none" {
 				s.RepairMs = -1

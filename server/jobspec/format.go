@@ -159,11 +159,8 @@ func failureFields(s *pb.JobSpec) (m yamlMapping) {
 	c.text("ranks", enumWord(s.Checkpoint.GetRanks(), "first", "each"))
 	c.duration("restart", s.RestartMs)
 	m.mapping("checkpoint", c)
-	if r := s.Resume; r.GetStep() > 0 {
-		m.text("resume", fmt.Sprintf("%s@%d", r.Job, r.Step))
-	} else {
-		m.text("resume", r.GetJob())
-	}
+	m.text("resume", formatResume(s))
+	m.text("store", s.Store)
 	return m
 }
 

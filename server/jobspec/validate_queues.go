@@ -59,6 +59,9 @@ func collectQueueErrors(queues []*pb.Queue) []queueError {
 		c.checkName(i, q)
 		c.checkSettings(i, q)
 		c.checkQuotas(i, q)
+		if e := checkStoreLocation(q.Store); e != nil {
+			c.errs = append(c.errs, queueError{i, "store", e})
+		}
 	}
 	for i, q := range queues {
 		if q != nil {

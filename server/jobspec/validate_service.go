@@ -86,7 +86,8 @@ func (vl *validator) rejectBatchOnlyFields(s *pb.JobSpec) {
 		{"deadline", s.DeadlineMs != 0, "omit deadline"},
 		{"checkpoint", s.Checkpoint != nil || s.CheckpointEveryMs != 0 || s.RestartMs != 0, "omit checkpoint; to set the startup time of a replica, use service: {scale: {ahead: 2m}}"},
 		{"on_failure", s.OnFailure != 0, "omit on_failure; llmos restarts a failed replica automatically"},
-		{"resume", s.Resume != nil, "load the model with the inputs field instead"},
+		{"resume", s.Resume != nil || s.StoreResume != nil, "load the model with the inputs field instead"},
+		{"store", s.Store != "", "omit store; a service has no checkpoints or outputs"},
 	} {
 		if f.given {
 			vl.addErrorf(f.field, "%s applies only to batch jobs, not to services", f.field).Hint("%s", f.hint)

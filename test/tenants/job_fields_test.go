@@ -62,6 +62,11 @@ var pathFields = map[string][]fieldUse{
 			script(r, `mkdir -p saves; ln -s "$1" saves/step-1; echo "@llmos checkpoint step=1 path=saves/step-1"`, dir)
 		},
 	},
+	"JobSpec.store": {func(s *pb.JobSpec, r *pb.RoleSpec, dir string) {
+		s.Store = dir
+		addOutput(s, "file")
+		script(r, "touch file")
+	}},
 	"InputSpec.path": {func(_ *pb.JobSpec, r *pb.RoleSpec, dir string) {
 		r.Inputs = []*pb.InputSpec{{Artifact: &pb.ArtifactRef{Name: "own"}, Path: escape(dir) + "/new"}}
 	}},
@@ -94,6 +99,7 @@ var referenceFields = map[string][]fieldUse{
 	"JobSpec.reservation": {func(s *pb.JobSpec, _ *pb.RoleSpec, id string) { s.Reservation = id }},
 	"Dependency.job":      {func(s *pb.JobSpec, _ *pb.RoleSpec, id string) { s.After = []*pb.Dependency{{Job: id}} }},
 	"ResumeSpec.job":      {func(s *pb.JobSpec, _ *pb.RoleSpec, id string) { s.Resume = &pb.ResumeSpec{Job: id} }},
+	"StoreResumeSpec.job": {func(s *pb.JobSpec, _ *pb.RoleSpec, id string) { s.StoreResume = &pb.StoreResumeSpec{Job: id} }},
 	"SecretUse.secret": {func(_ *pb.JobSpec, r *pb.RoleSpec, id string) {
 		r.Secrets = []*pb.SecretUse{{Name: "file", Secret: id}}
 	}},

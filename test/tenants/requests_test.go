@@ -74,6 +74,7 @@ var deniedRPCs = strings.Fields(`
 	WatchRoutes ReportTraffic GetAccess SetAccess RevokeAccess CloseAccess ListAudit ListKeys RotateKey TakeProfile Backup GetRecoveryKey Resume
 	GetSecrets Connect CallBack SubmitForTask GetForTask
 	AgentService.ReadLogs AgentService.Exec AgentService.Forward AgentService.SignalTask AgentService.SendContent AgentService.ReadContent
+	AgentService.UploadPart AgentService.CommitUpload AgentService.FindStored
 	AgentService.StatContent AgentService.ListQuarantine AgentService.FetchContent AgentService.Probe AgentService.DivideGPU AgentService.RepairNode
 	AgentService.TestNode AgentService.KeepLogs AgentService.Summon AgentService.ProbeDirectory AgentService.StoreWrittenFiles
 `)

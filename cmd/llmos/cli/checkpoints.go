@@ -15,6 +15,7 @@ import (
 func (a *app) checkpointsCommand() *cobra.Command {
 	var c connectionFlags
 	var f outputFormat
+	var store storeFlags
 	cmd := &cobra.Command{
 		Use: "checkpoints JOB", Short: "List a job's checkpoints", Args: requireArgCount(1, 1, "the name or ID of one job"),
 		Long: `List a job's checkpoints, newest first. Each row shows the training step, the number of ranks that
@@ -32,20 +33,41 @@ checkpoint path. Other programs can mark a checkpoint as complete in one of thes
   - Write the checkpoint under a temporary name, and then rename it to its final name.
   - Create a file named .done in the checkpoint's directory.
   - Print the line "@llmos checkpoint step=N path=PATH".`,
-		Example: "  llmos checkpoints train\n  llmos run --resume train-1@1200 train.yaml",
+		Example: "  llmos checkpoints train\n  llmos checkpoints --store s3://runs/llmos train\n  llmos run --resume train-1@1200 train.yaml",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.withSession(cmd, &c, func(ctx context.Context, s *session) error {
-				list, err := s.ListCheckpoints(ctx, &pb.ListCheckpointsRequest{JobId: args[0]})
-				if err != nil {
-					return err
-				}
-				return a.printResult(&f, list, func() { a.showCheckpoints(list) })
-			})
+			if store.location != "" {
+				return a.listStoredCheckpoints(cmd.Context(), &store, &f, args[0])
+			}
+			return a.listCheckpoints(cmd, &c, &f, args[0])
 		},
 	}
 	c.addFlags(cmd)
 	f.addFlag(cmd)
+	store.addFlags(cmd)
+	cmd.AddCommand(a.checkpointsPullCommand())
 	return cmd
+}
+
+func (a *app) listCheckpoints(cmd *cobra.Command, c *connectionFlags, f *outputFormat, job string) error {
+	return a.withSession(cmd, c, func(ctx context.Context, s *session) error {
+		list, err := s.ListCheckpoints(ctx, &pb.ListCheckpointsRequest{JobId: job})
+		if err != nil {
+			return err
+		}
+		return a.printResult(f, list, func() { a.showCheckpoints(list); a.showStoreStatus(list) })
+	})
+}
+
+func (a *app) showStoreStatus(list *pb.ListCheckpointsResponse) {
+	switch newest := list.StoreStatus.GetNewest(); {
+	case newest != nil:
+		a.printf("store %s has step %d of job %s, saved %s ago\n", sanitizeLine(newest.Location), newest.Number, sanitizeLine(newest.JobId), formatDuration(a.sinceUnixMilli(newest.TimeMs)))
+	case list.Store != "":
+		a.printf("store %s has no checkpoint of this job yet\n", sanitizeLine(list.Store))
+	}
+	if failure := list.StoreStatus.GetError(); failure != "" && list.Store != "" {
+		a.eprintf("%s; llmos keeps the copies on the nodes and retries\n", sanitizeLine(failure))
+	}
 }
 
 func (a *app) showCheckpoints(list *pb.ListCheckpointsResponse) {
@@ -54,7 +76,7 @@ func (a *app) showCheckpoints(list *pb.ListCheckpointsResponse) {
 			a.eprintf("%s ago: %s\n", formatDuration(a.sinceUnixMilli(e.TimeMs)), sanitizeLine(e.Message))
 		}
 	}()
-	if len(list.Checkpoints) == 0 && len(list.Refused) > 0 {
+	if len(list.Checkpoints) == 0 && (len(list.Refused) > 0 || list.StoreStatus.GetNewest() != nil) {
 		return
 	}
 	if len(list.Checkpoints) == 0 {

@@ -56,6 +56,12 @@ func (a *app) artifactVersionTable(v *pb.ArtifactView, nodes map[string]string) 
 			slices.Sort(names)
 			held = plainCell(strings.Join(names, ","))
 		}
+		switch s := one.Store; {
+		case s.GetStoredMs() > 0:
+			held.text += " (stored)"
+		case s.GetError() != "":
+			held = tableCell{text: held.text + " (" + sanitizeLine(s.Error) + ")", color: colorYellow}
+		}
 		t.addRow(plainCell(fmt.Sprintf("@%d", one.Version)), plainCell(cmp.Or(strings.Join(tags, " "), "-")), plainCell(humanize.CompactBytes(one.SizeBytes)), plainCell(fmt.Sprint(one.Files)),
 			plainCell(formatDuration(a.sinceUnixMilli(one.CreatedMs))+" ago"), plainCell(cmp.Or(one.User, "-")), plainCell(fmt.Sprintf("%.12x", one.ManifestSha256[:min(len(one.ManifestSha256), 6)])),
 			held, plainCell(one.Source))

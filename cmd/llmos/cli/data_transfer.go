@@ -21,6 +21,7 @@ import (
 	"llmos/server/jobspec"
 	"llmos/transport/chunk"
 	"llmos/transport/clienttransfer"
+	"llmos/transport/extstore"
 )
 
 const transferRedrawInterval = 100 * time.Millisecond
@@ -201,9 +202,16 @@ files that differ. Local files that are not part of the artifact are kept, unles
 			if p.delete && !p.force {
 				return invalidInputf("--delete cannot be used without --force").Hint("add --force to update an existing local copy")
 			}
-			return a.pullArtifact(cmd.Context(), &c, &p, ref, dest)
+			if p.store == "" {
+				return a.pullArtifact(cmd.Context(), &c, &p, ref, dest)
+			}
+			if ref.Tag != "" || len(ref.ManifestSha256) > 0 {
+				return invalidInputf("a store identifies versions only by number").Hint("use %s for the newest version, or %s@VERSION", ref.Name, ref.Name)
+			}
+			return a.pullFromStore(cmd.Context(), p.store, extstore.Query{Queue: p.queue, Artifact: ref.Name, Number: int64(ref.Version)}, &p, dest)
 		},
 	}
+	cmd.Flags().StringVar(&p.store, "store", "", storeFlagUsage)
 	c.addFlags(cmd)
 	p.addFlag(cmd)
 	cmd.Flags().BoolVar(&p.force, "force", false, "update an existing local copy by overwriting the files that differ")
@@ -215,6 +223,7 @@ files that differ. Local files that are not part of the artifact are kept, unles
 type dataPullFlags struct {
 	asQueueFlag
 	force, delete bool
+	store         string
 	name          string // name of an existing destination; empty means the content's name
 }
 
@@ -239,27 +248,32 @@ func (a *app) downloadArtifact(ctx context.Context, s *session, timeout time.Dur
 	if v == nil {
 		return fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "there is no artifact version %s", jobspec.FormatArtifact(ref)).Hint("to list the versions, run: llmos data ls %s", ref.Name)
 	}
-	d, err := chunk.DigestFromBytes(v.ManifestSha256)
-	if err != nil {
-		return err
-	}
-	to := filepath.Join(dest, cmp.Or(p.name, v.ContentName))
-	_, err = os.Lstat(to)
-	if err == nil && !p.force {
-		return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s already exists", to).
-			Hint("add --force to update the local copy, or download to another directory: llmos data pull %s DIR", jobspec.FormatArtifact(ref))
-	}
-	bar := a.newTransferProgressBar()
-	defer bar.clear()
 	exact := &pb.ArtifactRef{Name: v.Artifact, Version: v.Version, ManifestSha256: v.ManifestSha256}
 	read := func(ctx context.Context, manifest bool, chunks *pb.ContentRanges) (grpc.ServerStreamingClient[pb.ContentPart], error) {
 		return s.ReadContent(ctx, &pb.ReadContentRequest{Artifact: exact, AsQueue: p.queue, Index: list.Index, Manifest: manifest, Chunks: chunks})
 	}
+	return s.diagnoseError(a.pullContent(ctx, v.ManifestSha256, read, p, dest, cmp.Or(p.name, v.ContentName), "download to another directory: llmos data pull "+jobspec.FormatArtifact(ref)+" DIR"))
+}
+
+// pullContent downloads content to dest/name, and prints that path. alternative completes the hint for an
+// existing destination.
+func (a *app) pullContent(ctx context.Context, digest []byte, read clienttransfer.OpenStreamFunc, p *dataPullFlags, dest, name, alternative string) error {
+	d, err := chunk.DigestFromBytes(digest)
+	if err != nil {
+		return err
+	}
+	to := filepath.Join(dest, name)
+	_, err = os.Lstat(to)
+	if err == nil && !p.force {
+		return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s already exists", to).Hint("add --force to update the local copy, or %s", alternative)
+	}
+	bar := a.newTransferProgressBar()
+	defer bar.clear()
 	compared := int64(0)
 	err = clienttransfer.Pull(ctx, clienttransfer.PullRequest{Digest: d, DestDir: dest, Name: filepath.Base(to), Update: err == nil, Delete: p.delete, OpenStream: read, OnProgress: bar.update,
 		OnCompared: func(n int64) { bar.setText("comparing: " + humanize.CompactBytes(atomic.AddInt64(&compared, n))) }})
 	if err != nil {
-		return s.diagnoseError(err)
+		return err
 	}
 	bar.clear()
 	a.printf("%s\n", to)

@@ -27,6 +27,7 @@ type scheduleFlags struct {
 	checkpointPath   string
 	checkpointMemory string
 	resume           string
+	store            string
 	reservation      string
 	where            string
 	within           string
@@ -47,7 +48,8 @@ func (s *scheduleFlags) addFlags(f *pflag.FlagSet) {
 	f.StringVar(&s.checkpoint, "checkpoint", "", "declare that the job saves a checkpoint every `DURATION`, such as 10m, so that the scheduler can estimate the work lost by preemption")
 	f.StringVar(&s.checkpointMemory, "checkpoint-memory", "", "keep checkpoints in memory, and replicate a checkpoint to another node's memory every `DURATION`, such as 30s")
 	f.StringVar(&s.checkpointPath, "checkpoint-path", "", "collect the checkpoints that the job writes to `DIR`, relative to the working directory (see \"llmos checkpoints --help\")")
-	f.StringVar(&s.resume, "resume", "", "start from another job's checkpoint, given as `JOB[@STEP]`; without @STEP, use the latest checkpoint")
+	f.StringVar(&s.resume, "resume", "", "start from another job's checkpoint, given as `JOB[@STEP]`; without @STEP, use the latest checkpoint; store:JOB[@STEP] reads the checkpoint from the job's store")
+	f.StringVar(&s.store, "store", "", "copy the job's checkpoints and outputs to `LOCATION`, an s3:// URL or a directory that all nodes share (default: the store of the queue)")
 	f.StringVar(&s.reservation, "reservation", "", "run the job on the capacity of the reservation `NAME` (see \"llmos reserve\")")
 	f.StringVar(&s.where, "where", "", "run only on nodes that match `EXPRESSION`, such as 'gpu_model = H100-80GB and not rack = r7'")
 	f.StringSliceVar(&s.may, "may", nil, "grant the tasks a `PERMISSION`; the only permission is \"submit\", which lets tasks submit jobs to the same queue")
@@ -115,9 +117,10 @@ func (s *scheduleFlags) applyToSpec(a *app, set changedFlags, spec *pb.JobSpec) 
 		saving.Path = s.checkpointPath
 	}
 	if set.Changed("resume") {
-		r, err := jobspec.ParseResume(s.resume)
-		fault(err, "resume")
-		spec.Resume = r
+		fault(jobspec.SetResume(spec, s.resume), "resume")
+	}
+	if set.Changed("store") {
+		spec.Store = s.store
 	}
 	s.applyPlacementFlags(set, spec, fault)
 	return errs

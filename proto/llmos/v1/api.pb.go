@@ -2438,7 +2438,11 @@ type ListCheckpointsResponse struct {
 	Index uint64 `protobuf:"varint,3,opt,name=index,proto3" json:"index,omitempty"`
 	// Recent checkpoints that were rejected or could not be stored, oldest first. Each event states
 	// the reason and where the files remain.
-	Refused       []*Event `protobuf:"bytes,140,rep,name=refused,proto3" json:"refused,omitempty"`
+	Refused []*Event `protobuf:"bytes,140,rep,name=refused,proto3" json:"refused,omitempty"`
+	// The job's store outside the cluster. Empty if the job has none.
+	Store string `protobuf:"bytes,980,opt,name=store,proto3" json:"store,omitempty"`
+	// State of the job's copies in the store.
+	StoreStatus   *JobStoreStatus `protobuf:"bytes,981,opt,name=store_status,json=storeStatus,proto3" json:"store_status,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2497,6 +2501,20 @@ func (x *ListCheckpointsResponse) GetIndex() uint64 {
 func (x *ListCheckpointsResponse) GetRefused() []*Event {
 	if x != nil {
 		return x.Refused
+	}
+	return nil
+}
+
+func (x *ListCheckpointsResponse) GetStore() string {
+	if x != nil {
+		return x.Store
+	}
+	return ""
+}
+
+func (x *ListCheckpointsResponse) GetStoreStatus() *JobStoreStatus {
+	if x != nil {
+		return x.StoreStatus
 	}
 	return nil
 }
@@ -5344,7 +5362,7 @@ var File_llmos_v1_api_proto protoreflect.FileDescriptor
 
 const file_llmos_v1_api_proto_rawDesc = "" +
 	"\n" +
-	"\x12llmos/v1/api.proto\x12\bllmos.v1\x1a\x1cgoogle/api/annotations.proto\x1a\x14llmos/v1/types.proto\x1a\x15llmos/v1/access.proto\x1a\x17llmos/v1/artifact.proto\x1a\x17llmos/v1/selftest.proto\x1a\x16llmos/v1/service.proto\x1a\x1allmos/v1/interactive.proto\x1a\x16llmos/v1/session.proto\x1a\x17llmos/v1/transfer.proto\x1a\x16llmos/v1/workdir.proto\"p\n" +
+	"\x12llmos/v1/api.proto\x12\bllmos.v1\x1a\x1cgoogle/api/annotations.proto\x1a\x14llmos/v1/types.proto\x1a\x15llmos/v1/access.proto\x1a\x17llmos/v1/artifact.proto\x1a\x17llmos/v1/selftest.proto\x1a\x16llmos/v1/service.proto\x1a\x1allmos/v1/interactive.proto\x1a\x16llmos/v1/session.proto\x1a\x14llmos/v1/store.proto\x1a\x17llmos/v1/transfer.proto\x1a\x16llmos/v1/workdir.proto\"p\n" +
 	"\x10SubmitJobRequest\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\tR\trequestId\x12%\n" +
@@ -5508,12 +5526,14 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\ato_copy\x18\x98\a \x01(\v2\x18.llmos.v1.ContentSummaryR\x06toCopy\"E\n" +
 	"\x16ListCheckpointsRequest\x12\x15\n" +
 	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12\x14\n" +
-	"\x05stale\x18\x02 \x01(\bR\x05stale\"\xae\x01\n" +
+	"\x05stale\x18\x02 \x01(\bR\x05stale\"\x83\x02\n" +
 	"\x17ListCheckpointsResponse\x12\x15\n" +
 	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12:\n" +
 	"\vcheckpoints\x18\x02 \x03(\v2\x18.llmos.v1.CheckpointViewR\vcheckpoints\x12\x14\n" +
 	"\x05index\x18\x03 \x01(\x04R\x05index\x12*\n" +
-	"\arefused\x18\x8c\x01 \x03(\v2\x0f.llmos.v1.EventR\arefused\"\x88\x03\n" +
+	"\arefused\x18\x8c\x01 \x03(\v2\x0f.llmos.v1.EventR\arefused\x12\x15\n" +
+	"\x05store\x18\xd4\a \x01(\tR\x05store\x12<\n" +
+	"\fstore_status\x18\xd5\a \x01(\v2\x18.llmos.v1.JobStoreStatusR\vstoreStatus\"\x88\x03\n" +
 	"\x0eCheckpointView\x12\x14\n" +
 	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\x12\x12\n" +
 	"\x04step\x18\x02 \x01(\x03R\x04step\x12/\n" +
@@ -5933,61 +5953,62 @@ var file_llmos_v1_api_proto_goTypes = []any{
 	(*UsageDay)(nil),                   // 86: llmos.v1.UsageDay
 	(*Reservation)(nil),                // 87: llmos.v1.Reservation
 	(*SchedulerConfig)(nil),            // 88: llmos.v1.SchedulerConfig
-	(*Checkpoint)(nil),                 // 89: llmos.v1.Checkpoint
-	(*JobChange)(nil),                  // 90: llmos.v1.JobChange
-	(*Node)(nil),                       // 91: llmos.v1.Node
-	(*NodeAccount)(nil),                // 92: llmos.v1.NodeAccount
-	(*NodeSample)(nil),                 // 93: llmos.v1.NodeSample
-	(MemberRole)(0),                    // 94: llmos.v1.MemberRole
-	(AccessRole)(0),                    // 95: llmos.v1.AccessRole
-	(*SignalJobRequest)(nil),           // 96: llmos.v1.SignalJobRequest
-	(*ReadLogsRequest)(nil),            // 97: llmos.v1.ReadLogsRequest
-	(*ExecInput)(nil),                  // 98: llmos.v1.ExecInput
-	(*ForwardInput)(nil),               // 99: llmos.v1.ForwardInput
-	(*ListTransfersRequest)(nil),       // 100: llmos.v1.ListTransfersRequest
-	(*ListArtifactsRequest)(nil),       // 101: llmos.v1.ListArtifactsRequest
-	(*PreparePushRequest)(nil),         // 102: llmos.v1.PreparePushRequest
-	(*PublishArtifactRequest)(nil),     // 103: llmos.v1.PublishArtifactRequest
-	(*InspectWorkdirRequest)(nil),      // 104: llmos.v1.InspectWorkdirRequest
-	(*CollectFilesRequest)(nil),        // 105: llmos.v1.CollectFilesRequest
-	(*SendContentInput)(nil),           // 106: llmos.v1.SendContentInput
-	(*ReadContentRequest)(nil),         // 107: llmos.v1.ReadContentRequest
-	(*FetchContentRequest)(nil),        // 108: llmos.v1.FetchContentRequest
-	(*ChangeArtifactRequest)(nil),      // 109: llmos.v1.ChangeArtifactRequest
-	(*RemoveArtifactRequest)(nil),      // 110: llmos.v1.RemoveArtifactRequest
-	(*DivideGPURequest)(nil),           // 111: llmos.v1.DivideGPURequest
-	(*RepairNodeRequest)(nil),          // 112: llmos.v1.RepairNodeRequest
-	(*TestNodeRequest)(nil),            // 113: llmos.v1.TestNodeRequest
-	(*ScaleServiceRequest)(nil),        // 114: llmos.v1.ScaleServiceRequest
-	(*CreateAccessKeyRequest)(nil),     // 115: llmos.v1.CreateAccessKeyRequest
-	(*ListAccessKeysRequest)(nil),      // 116: llmos.v1.ListAccessKeysRequest
-	(*RemoveAccessKeyRequest)(nil),     // 117: llmos.v1.RemoveAccessKeyRequest
-	(*WatchRoutesRequest)(nil),         // 118: llmos.v1.WatchRoutesRequest
-	(*ReportTrafficRequest)(nil),       // 119: llmos.v1.ReportTrafficRequest
-	(*SignalJobResponse)(nil),          // 120: llmos.v1.SignalJobResponse
-	(*LogChunk)(nil),                   // 121: llmos.v1.LogChunk
-	(*ExecOutput)(nil),                 // 122: llmos.v1.ExecOutput
-	(*ForwardOutput)(nil),              // 123: llmos.v1.ForwardOutput
-	(*ListTransfersResponse)(nil),      // 124: llmos.v1.ListTransfersResponse
-	(*ListArtifactsResponse)(nil),      // 125: llmos.v1.ListArtifactsResponse
-	(*PreparePushResponse)(nil),        // 126: llmos.v1.PreparePushResponse
-	(*PublishArtifactResponse)(nil),    // 127: llmos.v1.PublishArtifactResponse
-	(*InspectWorkdirResponse)(nil),     // 128: llmos.v1.InspectWorkdirResponse
-	(*CollectFilesResponse)(nil),       // 129: llmos.v1.CollectFilesResponse
-	(*SendContentOutput)(nil),          // 130: llmos.v1.SendContentOutput
-	(*ContentPart)(nil),                // 131: llmos.v1.ContentPart
-	(*FetchProgress)(nil),              // 132: llmos.v1.FetchProgress
-	(*ChangeArtifactResponse)(nil),     // 133: llmos.v1.ChangeArtifactResponse
-	(*RemoveArtifactResponse)(nil),     // 134: llmos.v1.RemoveArtifactResponse
-	(*DivideGPUResponse)(nil),          // 135: llmos.v1.DivideGPUResponse
-	(*RepairNodeResponse)(nil),         // 136: llmos.v1.RepairNodeResponse
-	(*TestNodeResponse)(nil),           // 137: llmos.v1.TestNodeResponse
-	(*ScaleServiceResponse)(nil),       // 138: llmos.v1.ScaleServiceResponse
-	(*CreateAccessKeyResponse)(nil),    // 139: llmos.v1.CreateAccessKeyResponse
-	(*ListAccessKeysResponse)(nil),     // 140: llmos.v1.ListAccessKeysResponse
-	(*RemoveAccessKeyResponse)(nil),    // 141: llmos.v1.RemoveAccessKeyResponse
-	(*ServiceRoutes)(nil),              // 142: llmos.v1.ServiceRoutes
-	(*ReportTrafficResponse)(nil),      // 143: llmos.v1.ReportTrafficResponse
+	(*JobStoreStatus)(nil),             // 89: llmos.v1.JobStoreStatus
+	(*Checkpoint)(nil),                 // 90: llmos.v1.Checkpoint
+	(*JobChange)(nil),                  // 91: llmos.v1.JobChange
+	(*Node)(nil),                       // 92: llmos.v1.Node
+	(*NodeAccount)(nil),                // 93: llmos.v1.NodeAccount
+	(*NodeSample)(nil),                 // 94: llmos.v1.NodeSample
+	(MemberRole)(0),                    // 95: llmos.v1.MemberRole
+	(AccessRole)(0),                    // 96: llmos.v1.AccessRole
+	(*SignalJobRequest)(nil),           // 97: llmos.v1.SignalJobRequest
+	(*ReadLogsRequest)(nil),            // 98: llmos.v1.ReadLogsRequest
+	(*ExecInput)(nil),                  // 99: llmos.v1.ExecInput
+	(*ForwardInput)(nil),               // 100: llmos.v1.ForwardInput
+	(*ListTransfersRequest)(nil),       // 101: llmos.v1.ListTransfersRequest
+	(*ListArtifactsRequest)(nil),       // 102: llmos.v1.ListArtifactsRequest
+	(*PreparePushRequest)(nil),         // 103: llmos.v1.PreparePushRequest
+	(*PublishArtifactRequest)(nil),     // 104: llmos.v1.PublishArtifactRequest
+	(*InspectWorkdirRequest)(nil),      // 105: llmos.v1.InspectWorkdirRequest
+	(*CollectFilesRequest)(nil),        // 106: llmos.v1.CollectFilesRequest
+	(*SendContentInput)(nil),           // 107: llmos.v1.SendContentInput
+	(*ReadContentRequest)(nil),         // 108: llmos.v1.ReadContentRequest
+	(*FetchContentRequest)(nil),        // 109: llmos.v1.FetchContentRequest
+	(*ChangeArtifactRequest)(nil),      // 110: llmos.v1.ChangeArtifactRequest
+	(*RemoveArtifactRequest)(nil),      // 111: llmos.v1.RemoveArtifactRequest
+	(*DivideGPURequest)(nil),           // 112: llmos.v1.DivideGPURequest
+	(*RepairNodeRequest)(nil),          // 113: llmos.v1.RepairNodeRequest
+	(*TestNodeRequest)(nil),            // 114: llmos.v1.TestNodeRequest
+	(*ScaleServiceRequest)(nil),        // 115: llmos.v1.ScaleServiceRequest
+	(*CreateAccessKeyRequest)(nil),     // 116: llmos.v1.CreateAccessKeyRequest
+	(*ListAccessKeysRequest)(nil),      // 117: llmos.v1.ListAccessKeysRequest
+	(*RemoveAccessKeyRequest)(nil),     // 118: llmos.v1.RemoveAccessKeyRequest
+	(*WatchRoutesRequest)(nil),         // 119: llmos.v1.WatchRoutesRequest
+	(*ReportTrafficRequest)(nil),       // 120: llmos.v1.ReportTrafficRequest
+	(*SignalJobResponse)(nil),          // 121: llmos.v1.SignalJobResponse
+	(*LogChunk)(nil),                   // 122: llmos.v1.LogChunk
+	(*ExecOutput)(nil),                 // 123: llmos.v1.ExecOutput
+	(*ForwardOutput)(nil),              // 124: llmos.v1.ForwardOutput
+	(*ListTransfersResponse)(nil),      // 125: llmos.v1.ListTransfersResponse
+	(*ListArtifactsResponse)(nil),      // 126: llmos.v1.ListArtifactsResponse
+	(*PreparePushResponse)(nil),        // 127: llmos.v1.PreparePushResponse
+	(*PublishArtifactResponse)(nil),    // 128: llmos.v1.PublishArtifactResponse
+	(*InspectWorkdirResponse)(nil),     // 129: llmos.v1.InspectWorkdirResponse
+	(*CollectFilesResponse)(nil),       // 130: llmos.v1.CollectFilesResponse
+	(*SendContentOutput)(nil),          // 131: llmos.v1.SendContentOutput
+	(*ContentPart)(nil),                // 132: llmos.v1.ContentPart
+	(*FetchProgress)(nil),              // 133: llmos.v1.FetchProgress
+	(*ChangeArtifactResponse)(nil),     // 134: llmos.v1.ChangeArtifactResponse
+	(*RemoveArtifactResponse)(nil),     // 135: llmos.v1.RemoveArtifactResponse
+	(*DivideGPUResponse)(nil),          // 136: llmos.v1.DivideGPUResponse
+	(*RepairNodeResponse)(nil),         // 137: llmos.v1.RepairNodeResponse
+	(*TestNodeResponse)(nil),           // 138: llmos.v1.TestNodeResponse
+	(*ScaleServiceResponse)(nil),       // 139: llmos.v1.ScaleServiceResponse
+	(*CreateAccessKeyResponse)(nil),    // 140: llmos.v1.CreateAccessKeyResponse
+	(*ListAccessKeysResponse)(nil),     // 141: llmos.v1.ListAccessKeysResponse
+	(*RemoveAccessKeyResponse)(nil),    // 142: llmos.v1.RemoveAccessKeyResponse
+	(*ServiceRoutes)(nil),              // 143: llmos.v1.ServiceRoutes
+	(*ReportTrafficResponse)(nil),      // 144: llmos.v1.ReportTrafficResponse
 }
 var file_llmos_v1_api_proto_depIdxs = []int32{
 	73,  // 0: llmos.v1.SubmitJobRequest.spec:type_name -> llmos.v1.JobSpec
@@ -6025,147 +6046,148 @@ var file_llmos_v1_api_proto_depIdxs = []int32{
 	61,  // 32: llmos.v1.DrainNodeResponse.to_copy:type_name -> llmos.v1.ContentSummary
 	39,  // 33: llmos.v1.ListCheckpointsResponse.checkpoints:type_name -> llmos.v1.CheckpointView
 	80,  // 34: llmos.v1.ListCheckpointsResponse.refused:type_name -> llmos.v1.Event
-	0,   // 35: llmos.v1.CheckpointView.state:type_name -> llmos.v1.CheckpointState
-	89,  // 36: llmos.v1.CheckpointView.ranks:type_name -> llmos.v1.Checkpoint
-	42,  // 37: llmos.v1.Forecast.series:type_name -> llmos.v1.ForecastSeries
-	43,  // 38: llmos.v1.ForecastSeries.samples:type_name -> llmos.v1.ForecastPoint
-	43,  // 39: llmos.v1.ForecastSeries.band:type_name -> llmos.v1.ForecastPoint
-	90,  // 40: llmos.v1.UpdateJobsRequest.change:type_name -> llmos.v1.JobChange
-	7,   // 41: llmos.v1.UpdateJobsResponse.jobs:type_name -> llmos.v1.JobView
-	50,  // 42: llmos.v1.GetSeriesResponse.series:type_name -> llmos.v1.Series
-	53,  // 43: llmos.v1.JobReport.parts:type_name -> llmos.v1.TimePart
-	54,  // 44: llmos.v1.JobReport.losses:type_name -> llmos.v1.TimeLoss
-	53,  // 45: llmos.v1.TimeLoss.parts:type_name -> llmos.v1.TimePart
-	91,  // 46: llmos.v1.NodeView.node:type_name -> llmos.v1.Node
-	92,  // 47: llmos.v1.NodeView.account:type_name -> llmos.v1.NodeAccount
-	93,  // 48: llmos.v1.NodeView.sample:type_name -> llmos.v1.NodeSample
-	78,  // 49: llmos.v1.NodeView.allocations:type_name -> llmos.v1.Allocation
-	80,  // 50: llmos.v1.NodeView.events:type_name -> llmos.v1.Event
-	61,  // 51: llmos.v1.NodeView.to_copy:type_name -> llmos.v1.ContentSummary
-	57,  // 52: llmos.v1.ListNodesResponse.nodes:type_name -> llmos.v1.NodeView
-	61,  // 53: llmos.v1.RemoveNodeResponse.last_copies:type_name -> llmos.v1.ContentSummary
-	61,  // 54: llmos.v1.ContentHealth.lost:type_name -> llmos.v1.ContentSummary
-	61,  // 55: llmos.v1.ContentHealth.unavailable:type_name -> llmos.v1.ContentSummary
-	61,  // 56: llmos.v1.ContentHealth.under_replicated:type_name -> llmos.v1.ContentSummary
-	64,  // 57: llmos.v1.ClusterStatus.servers:type_name -> llmos.v1.ServerStatus
-	66,  // 58: llmos.v1.ClusterStatus.upgrade:type_name -> llmos.v1.Upgrade
-	80,  // 59: llmos.v1.ClusterStatus.events:type_name -> llmos.v1.Event
-	62,  // 60: llmos.v1.ClusterStatus.content:type_name -> llmos.v1.ContentHealth
-	94,  // 61: llmos.v1.CreateJoinTokenRequest.role:type_name -> llmos.v1.MemberRole
-	95,  // 62: llmos.v1.CreateJoinTokenRequest.access_role:type_name -> llmos.v1.AccessRole
-	1,   // 63: llmos.v1.ClusterService.SubmitJob:input_type -> llmos.v1.SubmitJobRequest
-	3,   // 64: llmos.v1.ClusterService.SubmitJobs:input_type -> llmos.v1.SubmitJobsRequest
-	6,   // 65: llmos.v1.ClusterService.GetJob:input_type -> llmos.v1.GetJobRequest
-	10,  // 66: llmos.v1.ClusterService.ListJobs:input_type -> llmos.v1.ListJobsRequest
-	12,  // 67: llmos.v1.ClusterService.StopJob:input_type -> llmos.v1.StopJobRequest
-	96,  // 68: llmos.v1.ClusterService.SignalJob:input_type -> llmos.v1.SignalJobRequest
-	46,  // 69: llmos.v1.ClusterService.UpdateJobs:input_type -> llmos.v1.UpdateJobsRequest
-	14,  // 70: llmos.v1.ClusterService.ExplainJob:input_type -> llmos.v1.ExplainJobRequest
-	55,  // 71: llmos.v1.ClusterService.WatchJob:input_type -> llmos.v1.WatchJobRequest
-	44,  // 72: llmos.v1.ClusterService.WatchChanges:input_type -> llmos.v1.WatchChangesRequest
-	97,  // 73: llmos.v1.ClusterService.ReadLogs:input_type -> llmos.v1.ReadLogsRequest
-	48,  // 74: llmos.v1.ClusterService.GetSeries:input_type -> llmos.v1.GetSeriesRequest
-	51,  // 75: llmos.v1.ClusterService.GetReport:input_type -> llmos.v1.GetReportRequest
-	98,  // 76: llmos.v1.ClusterService.Exec:input_type -> llmos.v1.ExecInput
-	99,  // 77: llmos.v1.ClusterService.Forward:input_type -> llmos.v1.ForwardInput
-	56,  // 78: llmos.v1.ClusterService.ListNodes:input_type -> llmos.v1.ListNodesRequest
-	59,  // 79: llmos.v1.ClusterService.RemoveNode:input_type -> llmos.v1.RemoveNodeRequest
-	63,  // 80: llmos.v1.ClusterService.GetStatus:input_type -> llmos.v1.GetStatusRequest
-	71,  // 81: llmos.v1.ClusterService.CreateJoinToken:input_type -> llmos.v1.CreateJoinTokenRequest
-	16,  // 82: llmos.v1.ClusterService.PlanJob:input_type -> llmos.v1.PlanJobRequest
-	19,  // 83: llmos.v1.ClusterService.ListQueues:input_type -> llmos.v1.ListQueuesRequest
-	22,  // 84: llmos.v1.ClusterService.SetQueues:input_type -> llmos.v1.SetQueuesRequest
-	24,  // 85: llmos.v1.ClusterService.ListUsage:input_type -> llmos.v1.ListUsageRequest
-	26,  // 86: llmos.v1.ClusterService.CreateReservation:input_type -> llmos.v1.CreateReservationRequest
-	28,  // 87: llmos.v1.ClusterService.RemoveReservation:input_type -> llmos.v1.RemoveReservationRequest
-	30,  // 88: llmos.v1.ClusterService.ListReservations:input_type -> llmos.v1.ListReservationsRequest
-	32,  // 89: llmos.v1.ClusterService.GetSchedulerConfig:input_type -> llmos.v1.GetSchedulerConfigRequest
-	33,  // 90: llmos.v1.ClusterService.SetSchedulerConfig:input_type -> llmos.v1.SetSchedulerConfigRequest
-	35,  // 91: llmos.v1.ClusterService.DrainNode:input_type -> llmos.v1.DrainNodeRequest
-	100, // 92: llmos.v1.ClusterService.ListTransfers:input_type -> llmos.v1.ListTransfersRequest
-	37,  // 93: llmos.v1.ClusterService.ListCheckpoints:input_type -> llmos.v1.ListCheckpointsRequest
-	101, // 94: llmos.v1.ClusterService.ListArtifacts:input_type -> llmos.v1.ListArtifactsRequest
-	102, // 95: llmos.v1.ClusterService.PreparePush:input_type -> llmos.v1.PreparePushRequest
-	103, // 96: llmos.v1.ClusterService.PublishArtifact:input_type -> llmos.v1.PublishArtifactRequest
-	104, // 97: llmos.v1.ClusterService.InspectWorkdir:input_type -> llmos.v1.InspectWorkdirRequest
-	105, // 98: llmos.v1.ClusterService.CollectFiles:input_type -> llmos.v1.CollectFilesRequest
-	106, // 99: llmos.v1.ClusterService.SendContent:input_type -> llmos.v1.SendContentInput
-	107, // 100: llmos.v1.ClusterService.ReadContent:input_type -> llmos.v1.ReadContentRequest
-	108, // 101: llmos.v1.ClusterService.FetchContent:input_type -> llmos.v1.FetchContentRequest
-	109, // 102: llmos.v1.ClusterService.ChangeArtifact:input_type -> llmos.v1.ChangeArtifactRequest
-	110, // 103: llmos.v1.ClusterService.RemoveArtifact:input_type -> llmos.v1.RemoveArtifactRequest
-	40,  // 104: llmos.v1.ClusterService.GetForecast:input_type -> llmos.v1.GetForecastRequest
-	111, // 105: llmos.v1.ClusterService.DivideGPU:input_type -> llmos.v1.DivideGPURequest
-	112, // 106: llmos.v1.ClusterService.RepairNode:input_type -> llmos.v1.RepairNodeRequest
-	113, // 107: llmos.v1.ClusterService.TestNode:input_type -> llmos.v1.TestNodeRequest
-	114, // 108: llmos.v1.ClusterService.ScaleService:input_type -> llmos.v1.ScaleServiceRequest
-	115, // 109: llmos.v1.ClusterService.CreateAccessKey:input_type -> llmos.v1.CreateAccessKeyRequest
-	116, // 110: llmos.v1.ClusterService.ListAccessKeys:input_type -> llmos.v1.ListAccessKeysRequest
-	117, // 111: llmos.v1.ClusterService.RemoveAccessKey:input_type -> llmos.v1.RemoveAccessKeyRequest
-	67,  // 112: llmos.v1.ClusterService.FinishUpgrade:input_type -> llmos.v1.FinishUpgradeRequest
-	70,  // 113: llmos.v1.ClusterService.HoldUpgrade:input_type -> llmos.v1.HoldUpgradeRequest
-	68,  // 114: llmos.v1.ClusterService.RemoveServer:input_type -> llmos.v1.RemoveServerRequest
-	118, // 115: llmos.v1.ClusterService.WatchRoutes:input_type -> llmos.v1.WatchRoutesRequest
-	119, // 116: llmos.v1.ClusterService.ReportTraffic:input_type -> llmos.v1.ReportTrafficRequest
-	2,   // 117: llmos.v1.ClusterService.SubmitJob:output_type -> llmos.v1.SubmitJobResponse
-	4,   // 118: llmos.v1.ClusterService.SubmitJobs:output_type -> llmos.v1.SubmitJobsResponse
-	7,   // 119: llmos.v1.ClusterService.GetJob:output_type -> llmos.v1.JobView
-	11,  // 120: llmos.v1.ClusterService.ListJobs:output_type -> llmos.v1.ListJobsResponse
-	13,  // 121: llmos.v1.ClusterService.StopJob:output_type -> llmos.v1.StopJobResponse
-	120, // 122: llmos.v1.ClusterService.SignalJob:output_type -> llmos.v1.SignalJobResponse
-	47,  // 123: llmos.v1.ClusterService.UpdateJobs:output_type -> llmos.v1.UpdateJobsResponse
-	15,  // 124: llmos.v1.ClusterService.ExplainJob:output_type -> llmos.v1.Explanation
-	7,   // 125: llmos.v1.ClusterService.WatchJob:output_type -> llmos.v1.JobView
-	45,  // 126: llmos.v1.ClusterService.WatchChanges:output_type -> llmos.v1.Changes
-	121, // 127: llmos.v1.ClusterService.ReadLogs:output_type -> llmos.v1.LogChunk
-	49,  // 128: llmos.v1.ClusterService.GetSeries:output_type -> llmos.v1.GetSeriesResponse
-	52,  // 129: llmos.v1.ClusterService.GetReport:output_type -> llmos.v1.JobReport
-	122, // 130: llmos.v1.ClusterService.Exec:output_type -> llmos.v1.ExecOutput
-	123, // 131: llmos.v1.ClusterService.Forward:output_type -> llmos.v1.ForwardOutput
-	58,  // 132: llmos.v1.ClusterService.ListNodes:output_type -> llmos.v1.ListNodesResponse
-	60,  // 133: llmos.v1.ClusterService.RemoveNode:output_type -> llmos.v1.RemoveNodeResponse
-	65,  // 134: llmos.v1.ClusterService.GetStatus:output_type -> llmos.v1.ClusterStatus
-	72,  // 135: llmos.v1.ClusterService.CreateJoinToken:output_type -> llmos.v1.CreateJoinTokenResponse
-	17,  // 136: llmos.v1.ClusterService.PlanJob:output_type -> llmos.v1.PlanJobResponse
-	20,  // 137: llmos.v1.ClusterService.ListQueues:output_type -> llmos.v1.ListQueuesResponse
-	23,  // 138: llmos.v1.ClusterService.SetQueues:output_type -> llmos.v1.SetQueuesResponse
-	25,  // 139: llmos.v1.ClusterService.ListUsage:output_type -> llmos.v1.ListUsageResponse
-	27,  // 140: llmos.v1.ClusterService.CreateReservation:output_type -> llmos.v1.CreateReservationResponse
-	29,  // 141: llmos.v1.ClusterService.RemoveReservation:output_type -> llmos.v1.RemoveReservationResponse
-	31,  // 142: llmos.v1.ClusterService.ListReservations:output_type -> llmos.v1.ListReservationsResponse
-	88,  // 143: llmos.v1.ClusterService.GetSchedulerConfig:output_type -> llmos.v1.SchedulerConfig
-	34,  // 144: llmos.v1.ClusterService.SetSchedulerConfig:output_type -> llmos.v1.SetSchedulerConfigResponse
-	36,  // 145: llmos.v1.ClusterService.DrainNode:output_type -> llmos.v1.DrainNodeResponse
-	124, // 146: llmos.v1.ClusterService.ListTransfers:output_type -> llmos.v1.ListTransfersResponse
-	38,  // 147: llmos.v1.ClusterService.ListCheckpoints:output_type -> llmos.v1.ListCheckpointsResponse
-	125, // 148: llmos.v1.ClusterService.ListArtifacts:output_type -> llmos.v1.ListArtifactsResponse
-	126, // 149: llmos.v1.ClusterService.PreparePush:output_type -> llmos.v1.PreparePushResponse
-	127, // 150: llmos.v1.ClusterService.PublishArtifact:output_type -> llmos.v1.PublishArtifactResponse
-	128, // 151: llmos.v1.ClusterService.InspectWorkdir:output_type -> llmos.v1.InspectWorkdirResponse
-	129, // 152: llmos.v1.ClusterService.CollectFiles:output_type -> llmos.v1.CollectFilesResponse
-	130, // 153: llmos.v1.ClusterService.SendContent:output_type -> llmos.v1.SendContentOutput
-	131, // 154: llmos.v1.ClusterService.ReadContent:output_type -> llmos.v1.ContentPart
-	132, // 155: llmos.v1.ClusterService.FetchContent:output_type -> llmos.v1.FetchProgress
-	133, // 156: llmos.v1.ClusterService.ChangeArtifact:output_type -> llmos.v1.ChangeArtifactResponse
-	134, // 157: llmos.v1.ClusterService.RemoveArtifact:output_type -> llmos.v1.RemoveArtifactResponse
-	41,  // 158: llmos.v1.ClusterService.GetForecast:output_type -> llmos.v1.Forecast
-	135, // 159: llmos.v1.ClusterService.DivideGPU:output_type -> llmos.v1.DivideGPUResponse
-	136, // 160: llmos.v1.ClusterService.RepairNode:output_type -> llmos.v1.RepairNodeResponse
-	137, // 161: llmos.v1.ClusterService.TestNode:output_type -> llmos.v1.TestNodeResponse
-	138, // 162: llmos.v1.ClusterService.ScaleService:output_type -> llmos.v1.ScaleServiceResponse
-	139, // 163: llmos.v1.ClusterService.CreateAccessKey:output_type -> llmos.v1.CreateAccessKeyResponse
-	140, // 164: llmos.v1.ClusterService.ListAccessKeys:output_type -> llmos.v1.ListAccessKeysResponse
-	141, // 165: llmos.v1.ClusterService.RemoveAccessKey:output_type -> llmos.v1.RemoveAccessKeyResponse
-	66,  // 166: llmos.v1.ClusterService.FinishUpgrade:output_type -> llmos.v1.Upgrade
-	66,  // 167: llmos.v1.ClusterService.HoldUpgrade:output_type -> llmos.v1.Upgrade
-	69,  // 168: llmos.v1.ClusterService.RemoveServer:output_type -> llmos.v1.RemoveServerResponse
-	142, // 169: llmos.v1.ClusterService.WatchRoutes:output_type -> llmos.v1.ServiceRoutes
-	143, // 170: llmos.v1.ClusterService.ReportTraffic:output_type -> llmos.v1.ReportTrafficResponse
-	117, // [117:171] is the sub-list for method output_type
-	63,  // [63:117] is the sub-list for method input_type
-	63,  // [63:63] is the sub-list for extension type_name
-	63,  // [63:63] is the sub-list for extension extendee
-	0,   // [0:63] is the sub-list for field type_name
+	89,  // 35: llmos.v1.ListCheckpointsResponse.store_status:type_name -> llmos.v1.JobStoreStatus
+	0,   // 36: llmos.v1.CheckpointView.state:type_name -> llmos.v1.CheckpointState
+	90,  // 37: llmos.v1.CheckpointView.ranks:type_name -> llmos.v1.Checkpoint
+	42,  // 38: llmos.v1.Forecast.series:type_name -> llmos.v1.ForecastSeries
+	43,  // 39: llmos.v1.ForecastSeries.samples:type_name -> llmos.v1.ForecastPoint
+	43,  // 40: llmos.v1.ForecastSeries.band:type_name -> llmos.v1.ForecastPoint
+	91,  // 41: llmos.v1.UpdateJobsRequest.change:type_name -> llmos.v1.JobChange
+	7,   // 42: llmos.v1.UpdateJobsResponse.jobs:type_name -> llmos.v1.JobView
+	50,  // 43: llmos.v1.GetSeriesResponse.series:type_name -> llmos.v1.Series
+	53,  // 44: llmos.v1.JobReport.parts:type_name -> llmos.v1.TimePart
+	54,  // 45: llmos.v1.JobReport.losses:type_name -> llmos.v1.TimeLoss
+	53,  // 46: llmos.v1.TimeLoss.parts:type_name -> llmos.v1.TimePart
+	92,  // 47: llmos.v1.NodeView.node:type_name -> llmos.v1.Node
+	93,  // 48: llmos.v1.NodeView.account:type_name -> llmos.v1.NodeAccount
+	94,  // 49: llmos.v1.NodeView.sample:type_name -> llmos.v1.NodeSample
+	78,  // 50: llmos.v1.NodeView.allocations:type_name -> llmos.v1.Allocation
+	80,  // 51: llmos.v1.NodeView.events:type_name -> llmos.v1.Event
+	61,  // 52: llmos.v1.NodeView.to_copy:type_name -> llmos.v1.ContentSummary
+	57,  // 53: llmos.v1.ListNodesResponse.nodes:type_name -> llmos.v1.NodeView
+	61,  // 54: llmos.v1.RemoveNodeResponse.last_copies:type_name -> llmos.v1.ContentSummary
+	61,  // 55: llmos.v1.ContentHealth.lost:type_name -> llmos.v1.ContentSummary
+	61,  // 56: llmos.v1.ContentHealth.unavailable:type_name -> llmos.v1.ContentSummary
+	61,  // 57: llmos.v1.ContentHealth.under_replicated:type_name -> llmos.v1.ContentSummary
+	64,  // 58: llmos.v1.ClusterStatus.servers:type_name -> llmos.v1.ServerStatus
+	66,  // 59: llmos.v1.ClusterStatus.upgrade:type_name -> llmos.v1.Upgrade
+	80,  // 60: llmos.v1.ClusterStatus.events:type_name -> llmos.v1.Event
+	62,  // 61: llmos.v1.ClusterStatus.content:type_name -> llmos.v1.ContentHealth
+	95,  // 62: llmos.v1.CreateJoinTokenRequest.role:type_name -> llmos.v1.MemberRole
+	96,  // 63: llmos.v1.CreateJoinTokenRequest.access_role:type_name -> llmos.v1.AccessRole
+	1,   // 64: llmos.v1.ClusterService.SubmitJob:input_type -> llmos.v1.SubmitJobRequest
+	3,   // 65: llmos.v1.ClusterService.SubmitJobs:input_type -> llmos.v1.SubmitJobsRequest
+	6,   // 66: llmos.v1.ClusterService.GetJob:input_type -> llmos.v1.GetJobRequest
+	10,  // 67: llmos.v1.ClusterService.ListJobs:input_type -> llmos.v1.ListJobsRequest
+	12,  // 68: llmos.v1.ClusterService.StopJob:input_type -> llmos.v1.StopJobRequest
+	97,  // 69: llmos.v1.ClusterService.SignalJob:input_type -> llmos.v1.SignalJobRequest
+	46,  // 70: llmos.v1.ClusterService.UpdateJobs:input_type -> llmos.v1.UpdateJobsRequest
+	14,  // 71: llmos.v1.ClusterService.ExplainJob:input_type -> llmos.v1.ExplainJobRequest
+	55,  // 72: llmos.v1.ClusterService.WatchJob:input_type -> llmos.v1.WatchJobRequest
+	44,  // 73: llmos.v1.ClusterService.WatchChanges:input_type -> llmos.v1.WatchChangesRequest
+	98,  // 74: llmos.v1.ClusterService.ReadLogs:input_type -> llmos.v1.ReadLogsRequest
+	48,  // 75: llmos.v1.ClusterService.GetSeries:input_type -> llmos.v1.GetSeriesRequest
+	51,  // 76: llmos.v1.ClusterService.GetReport:input_type -> llmos.v1.GetReportRequest
+	99,  // 77: llmos.v1.ClusterService.Exec:input_type -> llmos.v1.ExecInput
+	100, // 78: llmos.v1.ClusterService.Forward:input_type -> llmos.v1.ForwardInput
+	56,  // 79: llmos.v1.ClusterService.ListNodes:input_type -> llmos.v1.ListNodesRequest
+	59,  // 80: llmos.v1.ClusterService.RemoveNode:input_type -> llmos.v1.RemoveNodeRequest
+	63,  // 81: llmos.v1.ClusterService.GetStatus:input_type -> llmos.v1.GetStatusRequest
+	71,  // 82: llmos.v1.ClusterService.CreateJoinToken:input_type -> llmos.v1.CreateJoinTokenRequest
+	16,  // 83: llmos.v1.ClusterService.PlanJob:input_type -> llmos.v1.PlanJobRequest
+	19,  // 84: llmos.v1.ClusterService.ListQueues:input_type -> llmos.v1.ListQueuesRequest
+	22,  // 85: llmos.v1.ClusterService.SetQueues:input_type -> llmos.v1.SetQueuesRequest
+	24,  // 86: llmos.v1.ClusterService.ListUsage:input_type -> llmos.v1.ListUsageRequest
+	26,  // 87: llmos.v1.ClusterService.CreateReservation:input_type -> llmos.v1.CreateReservationRequest
+	28,  // 88: llmos.v1.ClusterService.RemoveReservation:input_type -> llmos.v1.RemoveReservationRequest
+	30,  // 89: llmos.v1.ClusterService.ListReservations:input_type -> llmos.v1.ListReservationsRequest
+	32,  // 90: llmos.v1.ClusterService.GetSchedulerConfig:input_type -> llmos.v1.GetSchedulerConfigRequest
+	33,  // 91: llmos.v1.ClusterService.SetSchedulerConfig:input_type -> llmos.v1.SetSchedulerConfigRequest
+	35,  // 92: llmos.v1.ClusterService.DrainNode:input_type -> llmos.v1.DrainNodeRequest
+	101, // 93: llmos.v1.ClusterService.ListTransfers:input_type -> llmos.v1.ListTransfersRequest
+	37,  // 94: llmos.v1.ClusterService.ListCheckpoints:input_type -> llmos.v1.ListCheckpointsRequest
+	102, // 95: llmos.v1.ClusterService.ListArtifacts:input_type -> llmos.v1.ListArtifactsRequest
+	103, // 96: llmos.v1.ClusterService.PreparePush:input_type -> llmos.v1.PreparePushRequest
+	104, // 97: llmos.v1.ClusterService.PublishArtifact:input_type -> llmos.v1.PublishArtifactRequest
+	105, // 98: llmos.v1.ClusterService.InspectWorkdir:input_type -> llmos.v1.InspectWorkdirRequest
+	106, // 99: llmos.v1.ClusterService.CollectFiles:input_type -> llmos.v1.CollectFilesRequest
+	107, // 100: llmos.v1.ClusterService.SendContent:input_type -> llmos.v1.SendContentInput
+	108, // 101: llmos.v1.ClusterService.ReadContent:input_type -> llmos.v1.ReadContentRequest
+	109, // 102: llmos.v1.ClusterService.FetchContent:input_type -> llmos.v1.FetchContentRequest
+	110, // 103: llmos.v1.ClusterService.ChangeArtifact:input_type -> llmos.v1.ChangeArtifactRequest
+	111, // 104: llmos.v1.ClusterService.RemoveArtifact:input_type -> llmos.v1.RemoveArtifactRequest
+	40,  // 105: llmos.v1.ClusterService.GetForecast:input_type -> llmos.v1.GetForecastRequest
+	112, // 106: llmos.v1.ClusterService.DivideGPU:input_type -> llmos.v1.DivideGPURequest
+	113, // 107: llmos.v1.ClusterService.RepairNode:input_type -> llmos.v1.RepairNodeRequest
+	114, // 108: llmos.v1.ClusterService.TestNode:input_type -> llmos.v1.TestNodeRequest
+	115, // 109: llmos.v1.ClusterService.ScaleService:input_type -> llmos.v1.ScaleServiceRequest
+	116, // 110: llmos.v1.ClusterService.CreateAccessKey:input_type -> llmos.v1.CreateAccessKeyRequest
+	117, // 111: llmos.v1.ClusterService.ListAccessKeys:input_type -> llmos.v1.ListAccessKeysRequest
+	118, // 112: llmos.v1.ClusterService.RemoveAccessKey:input_type -> llmos.v1.RemoveAccessKeyRequest
+	67,  // 113: llmos.v1.ClusterService.FinishUpgrade:input_type -> llmos.v1.FinishUpgradeRequest
+	70,  // 114: llmos.v1.ClusterService.HoldUpgrade:input_type -> llmos.v1.HoldUpgradeRequest
+	68,  // 115: llmos.v1.ClusterService.RemoveServer:input_type -> llmos.v1.RemoveServerRequest
+	119, // 116: llmos.v1.ClusterService.WatchRoutes:input_type -> llmos.v1.WatchRoutesRequest
+	120, // 117: llmos.v1.ClusterService.ReportTraffic:input_type -> llmos.v1.ReportTrafficRequest
+	2,   // 118: llmos.v1.ClusterService.SubmitJob:output_type -> llmos.v1.SubmitJobResponse
+	4,   // 119: llmos.v1.ClusterService.SubmitJobs:output_type -> llmos.v1.SubmitJobsResponse
+	7,   // 120: llmos.v1.ClusterService.GetJob:output_type -> llmos.v1.JobView
+	11,  // 121: llmos.v1.ClusterService.ListJobs:output_type -> llmos.v1.ListJobsResponse
+	13,  // 122: llmos.v1.ClusterService.StopJob:output_type -> llmos.v1.StopJobResponse
+	121, // 123: llmos.v1.ClusterService.SignalJob:output_type -> llmos.v1.SignalJobResponse
+	47,  // 124: llmos.v1.ClusterService.UpdateJobs:output_type -> llmos.v1.UpdateJobsResponse
+	15,  // 125: llmos.v1.ClusterService.ExplainJob:output_type -> llmos.v1.Explanation
+	7,   // 126: llmos.v1.ClusterService.WatchJob:output_type -> llmos.v1.JobView
+	45,  // 127: llmos.v1.ClusterService.WatchChanges:output_type -> llmos.v1.Changes
+	122, // 128: llmos.v1.ClusterService.ReadLogs:output_type -> llmos.v1.LogChunk
+	49,  // 129: llmos.v1.ClusterService.GetSeries:output_type -> llmos.v1.GetSeriesResponse
+	52,  // 130: llmos.v1.ClusterService.GetReport:output_type -> llmos.v1.JobReport
+	123, // 131: llmos.v1.ClusterService.Exec:output_type -> llmos.v1.ExecOutput
+	124, // 132: llmos.v1.ClusterService.Forward:output_type -> llmos.v1.ForwardOutput
+	58,  // 133: llmos.v1.ClusterService.ListNodes:output_type -> llmos.v1.ListNodesResponse
+	60,  // 134: llmos.v1.ClusterService.RemoveNode:output_type -> llmos.v1.RemoveNodeResponse
+	65,  // 135: llmos.v1.ClusterService.GetStatus:output_type -> llmos.v1.ClusterStatus
+	72,  // 136: llmos.v1.ClusterService.CreateJoinToken:output_type -> llmos.v1.CreateJoinTokenResponse
+	17,  // 137: llmos.v1.ClusterService.PlanJob:output_type -> llmos.v1.PlanJobResponse
+	20,  // 138: llmos.v1.ClusterService.ListQueues:output_type -> llmos.v1.ListQueuesResponse
+	23,  // 139: llmos.v1.ClusterService.SetQueues:output_type -> llmos.v1.SetQueuesResponse
+	25,  // 140: llmos.v1.ClusterService.ListUsage:output_type -> llmos.v1.ListUsageResponse
+	27,  // 141: llmos.v1.ClusterService.CreateReservation:output_type -> llmos.v1.CreateReservationResponse
+	29,  // 142: llmos.v1.ClusterService.RemoveReservation:output_type -> llmos.v1.RemoveReservationResponse
+	31,  // 143: llmos.v1.ClusterService.ListReservations:output_type -> llmos.v1.ListReservationsResponse
+	88,  // 144: llmos.v1.ClusterService.GetSchedulerConfig:output_type -> llmos.v1.SchedulerConfig
+	34,  // 145: llmos.v1.ClusterService.SetSchedulerConfig:output_type -> llmos.v1.SetSchedulerConfigResponse
+	36,  // 146: llmos.v1.ClusterService.DrainNode:output_type -> llmos.v1.DrainNodeResponse
+	125, // 147: llmos.v1.ClusterService.ListTransfers:output_type -> llmos.v1.ListTransfersResponse
+	38,  // 148: llmos.v1.ClusterService.ListCheckpoints:output_type -> llmos.v1.ListCheckpointsResponse
+	126, // 149: llmos.v1.ClusterService.ListArtifacts:output_type -> llmos.v1.ListArtifactsResponse
+	127, // 150: llmos.v1.ClusterService.PreparePush:output_type -> llmos.v1.PreparePushResponse
+	128, // 151: llmos.v1.ClusterService.PublishArtifact:output_type -> llmos.v1.PublishArtifactResponse
+	129, // 152: llmos.v1.ClusterService.InspectWorkdir:output_type -> llmos.v1.InspectWorkdirResponse
+	130, // 153: llmos.v1.ClusterService.CollectFiles:output_type -> llmos.v1.CollectFilesResponse
+	131, // 154: llmos.v1.ClusterService.SendContent:output_type -> llmos.v1.SendContentOutput
+	132, // 155: llmos.v1.ClusterService.ReadContent:output_type -> llmos.v1.ContentPart
+	133, // 156: llmos.v1.ClusterService.FetchContent:output_type -> llmos.v1.FetchProgress
+	134, // 157: llmos.v1.ClusterService.ChangeArtifact:output_type -> llmos.v1.ChangeArtifactResponse
+	135, // 158: llmos.v1.ClusterService.RemoveArtifact:output_type -> llmos.v1.RemoveArtifactResponse
+	41,  // 159: llmos.v1.ClusterService.GetForecast:output_type -> llmos.v1.Forecast
+	136, // 160: llmos.v1.ClusterService.DivideGPU:output_type -> llmos.v1.DivideGPUResponse
+	137, // 161: llmos.v1.ClusterService.RepairNode:output_type -> llmos.v1.RepairNodeResponse
+	138, // 162: llmos.v1.ClusterService.TestNode:output_type -> llmos.v1.TestNodeResponse
+	139, // 163: llmos.v1.ClusterService.ScaleService:output_type -> llmos.v1.ScaleServiceResponse
+	140, // 164: llmos.v1.ClusterService.CreateAccessKey:output_type -> llmos.v1.CreateAccessKeyResponse
+	141, // 165: llmos.v1.ClusterService.ListAccessKeys:output_type -> llmos.v1.ListAccessKeysResponse
+	142, // 166: llmos.v1.ClusterService.RemoveAccessKey:output_type -> llmos.v1.RemoveAccessKeyResponse
+	66,  // 167: llmos.v1.ClusterService.FinishUpgrade:output_type -> llmos.v1.Upgrade
+	66,  // 168: llmos.v1.ClusterService.HoldUpgrade:output_type -> llmos.v1.Upgrade
+	69,  // 169: llmos.v1.ClusterService.RemoveServer:output_type -> llmos.v1.RemoveServerResponse
+	143, // 170: llmos.v1.ClusterService.WatchRoutes:output_type -> llmos.v1.ServiceRoutes
+	144, // 171: llmos.v1.ClusterService.ReportTraffic:output_type -> llmos.v1.ReportTrafficResponse
+	118, // [118:172] is the sub-list for method output_type
+	64,  // [64:118] is the sub-list for method input_type
+	64,  // [64:64] is the sub-list for extension type_name
+	64,  // [64:64] is the sub-list for extension extendee
+	0,   // [0:64] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_api_proto_init() }
@@ -6180,6 +6202,7 @@ func file_llmos_v1_api_proto_init() {
 	file_llmos_v1_service_proto_init()
 	file_llmos_v1_interactive_proto_init()
 	file_llmos_v1_session_proto_init()
+	file_llmos_v1_store_proto_init()
 	file_llmos_v1_transfer_proto_init()
 	file_llmos_v1_workdir_proto_init()
 	file_llmos_v1_api_proto_msgTypes[47].OneofWrappers = []any{}

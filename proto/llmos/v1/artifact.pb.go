@@ -369,7 +369,9 @@ type ArtifactVersion struct {
 	// is tagged, pinned or an input of an unfinished job.
 	KeepMs int64 `protobuf:"varint,960,opt,name=keep_ms,json=keepMs,proto3" json:"keep_ms,omitempty"`
 	// For a temporary version, when it was last published or an input of a job, to within an hour.
-	UsedMs        int64 `protobuf:"varint,961,opt,name=used_ms,json=usedMs,proto3" json:"used_ms,omitempty"`
+	UsedMs int64 `protobuf:"varint,961,opt,name=used_ms,json=usedMs,proto3" json:"used_ms,omitempty"`
+	// State of the version's copy in a store. Unset if the version is not copied to a store.
+	Store         *ArtifactStoreStatus `protobuf:"bytes,980,opt,name=store,proto3" json:"store,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -535,6 +537,13 @@ func (x *ArtifactVersion) GetUsedMs() int64 {
 		return x.UsedMs
 	}
 	return 0
+}
+
+func (x *ArtifactVersion) GetStore() *ArtifactStoreStatus {
+	if x != nil {
+		return x.Store
+	}
+	return nil
 }
 
 // ArtifactPin protects an artifact version from removal.
@@ -2642,7 +2651,10 @@ type ReadContentRequest struct {
 	Manifest bool           `protobuf:"varint,5,opt,name=manifest,proto3" json:"manifest,omitempty"`
 	Chunks   *ContentRanges `protobuf:"bytes,6,opt,name=chunks,proto3" json:"chunks,omitempty"`
 	// Send a checksum and a size for each file. Older versions of llmos ignore this field.
-	Files         bool `protobuf:"varint,7,opt,name=files,proto3" json:"files,omitempty"`
+	Files bool `protobuf:"varint,7,opt,name=files,proto3" json:"files,omitempty"`
+	// In a request to a server: read the checkpoint of this job that has the digest manifest_sha256,
+	// instead of an artifact.
+	CheckpointJob string `protobuf:"bytes,980,opt,name=checkpoint_job,json=checkpointJob,proto3" json:"checkpoint_job,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2724,6 +2736,13 @@ func (x *ReadContentRequest) GetFiles() bool {
 		return x.Files
 	}
 	return false
+}
+
+func (x *ReadContentRequest) GetCheckpointJob() string {
+	if x != nil {
+		return x.CheckpointJob
+	}
+	return ""
 }
 
 // ContentPart is a message in a ReadContent stream.
@@ -3196,7 +3215,7 @@ var File_llmos_v1_artifact_proto protoreflect.FileDescriptor
 
 const file_llmos_v1_artifact_proto_rawDesc = "" +
 	"\n" +
-	"\x17llmos/v1/artifact.proto\x12\bllmos.v1\x1a\x18llmos/v1/sensitive.proto\x1a\x14llmos/v1/since.proto\"\xe3\x01\n" +
+	"\x17llmos/v1/artifact.proto\x12\bllmos.v1\x1a\x18llmos/v1/sensitive.proto\x1a\x14llmos/v1/since.proto\x1a\x14llmos/v1/store.proto\"\xe3\x01\n" +
 	"\bArtifact\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05owner\x18\x02 \x01(\tR\x05owner\x12\x14\n" +
@@ -3209,7 +3228,7 @@ const file_llmos_v1_artifact_proto_rawDesc = "" +
 	"\x04made\x18\b \x01(\x04R\x04made\";\n" +
 	"\vArtifactTag\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
-	"\aversion\x18\x02 \x01(\x04R\aversion\"\xae\x04\n" +
+	"\aversion\x18\x02 \x01(\x04R\aversion\"\xea\x04\n" +
 	"\x0fArtifactVersion\x12\x1a\n" +
 	"\bartifact\x18\x01 \x01(\tR\bartifact\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\x04R\aversion\x12'\n" +
@@ -3232,7 +3251,8 @@ const file_llmos_v1_artifact_proto_rawDesc = "" +
 	"\x05array\x18\x82\x01 \x01(\tB\x04\xc0\xf3\x18\x06R\x05array\x12\x1f\n" +
 	"\aadopted\x18\x8e\a \x01(\bB\x04\xc0\xf3\x18\aR\aadopted\x12\x1e\n" +
 	"\akeep_ms\x18\xc0\a \x01(\x03B\x04\xc0\xf3\x18\aR\x06keepMs\x12\x1e\n" +
-	"\aused_ms\x18\xc1\a \x01(\x03B\x04\xc0\xf3\x18\aR\x06usedMs\"R\n" +
+	"\aused_ms\x18\xc1\a \x01(\x03B\x04\xc0\xf3\x18\aR\x06usedMs\x12:\n" +
+	"\x05store\x18\xd4\a \x01(\v2\x1d.llmos.v1.ArtifactStoreStatusB\x04\xc0\xf3\x18\aR\x05store\"R\n" +
 	"\vArtifactPin\x12\x12\n" +
 	"\x04user\x18\x01 \x01(\tR\x04user\x12\x17\n" +
 	"\atime_ms\x18\x02 \x01(\x03R\x06timeMs\x12\x16\n" +
@@ -3382,7 +3402,7 @@ const file_llmos_v1_artifact_proto_rawDesc = "" +
 	"\x0fmanifest_sha256\x18\x01 \x01(\fR\x0emanifestSha256\x12\x17\n" +
 	"\x06verify\x18\x98\a \x01(\bR\x06verify\x12 \n" +
 	"\vuploader_id\x18\xac\a \x01(\tR\n" +
-	"uploaderId\"\x84\x02\n" +
+	"uploaderId\"\xac\x02\n" +
 	"\x12ReadContentRequest\x121\n" +
 	"\bartifact\x18\x01 \x01(\v2\x15.llmos.v1.ArtifactRefR\bartifact\x12\x19\n" +
 	"\bas_queue\x18\x02 \x01(\tR\aasQueue\x12\x14\n" +
@@ -3390,7 +3410,8 @@ const file_llmos_v1_artifact_proto_rawDesc = "" +
 	"\x0fmanifest_sha256\x18\x04 \x01(\fR\x0emanifestSha256\x12\x1a\n" +
 	"\bmanifest\x18\x05 \x01(\bR\bmanifest\x12/\n" +
 	"\x06chunks\x18\x06 \x01(\v2\x17.llmos.v1.ContentRangesR\x06chunks\x12\x14\n" +
-	"\x05files\x18\a \x01(\bR\x05files\"\x93\x01\n" +
+	"\x05files\x18\a \x01(\bR\x05files\x12&\n" +
+	"\x0echeckpoint_job\x18\xd4\a \x01(\tR\rcheckpointJob\"\x93\x01\n" +
 	"\vContentPart\x12\x1c\n" +
 	"\bmanifest\x18\x01 \x01(\fH\x00R\bmanifest\x12.\n" +
 	"\x05chunk\x18\x02 \x01(\v2\x16.llmos.v1.ContentChunkH\x00R\x05chunk\x12.\n" +
@@ -3498,42 +3519,44 @@ var file_llmos_v1_artifact_proto_goTypes = []any{
 	(*FetchContentRequest)(nil),     // 38: llmos.v1.FetchContentRequest
 	(*FetchProgress)(nil),           // 39: llmos.v1.FetchProgress
 	(*ArtifactProvenance)(nil),      // 40: llmos.v1.ArtifactProvenance
+	(*ArtifactStoreStatus)(nil),     // 41: llmos.v1.ArtifactStoreStatus
 }
 var file_llmos_v1_artifact_proto_depIdxs = []int32{
 	4,  // 0: llmos.v1.Artifact.tags:type_name -> llmos.v1.ArtifactTag
 	6,  // 1: llmos.v1.ArtifactVersion.pin:type_name -> llmos.v1.ArtifactPin
-	7,  // 2: llmos.v1.InputSpec.artifact:type_name -> llmos.v1.ArtifactRef
-	0,  // 3: llmos.v1.InputSpec.shard:type_name -> llmos.v1.InputShard
-	1,  // 4: llmos.v1.InputSpec.use:type_name -> llmos.v1.InputUse
-	2,  // 5: llmos.v1.OutputSpec.ranks:type_name -> llmos.v1.OutputRanks
-	5,  // 6: llmos.v1.PublishArtifact.version:type_name -> llmos.v1.ArtifactVersion
-	5,  // 7: llmos.v1.HoldArtifact.content:type_name -> llmos.v1.ArtifactVersion
-	40, // 8: llmos.v1.HoldArtifact.provenance:type_name -> llmos.v1.ArtifactProvenance
-	7,  // 9: llmos.v1.ChangeArtifact.artifact:type_name -> llmos.v1.ArtifactRef
-	6,  // 10: llmos.v1.ChangeArtifact.pin:type_name -> llmos.v1.ArtifactPin
-	13, // 11: llmos.v1.ChangeArtifact.scope:type_name -> llmos.v1.ArtifactScope
-	7,  // 12: llmos.v1.RemoveArtifact.artifact:type_name -> llmos.v1.ArtifactRef
-	17, // 13: llmos.v1.ListArtifactsResponse.artifacts:type_name -> llmos.v1.ArtifactView
-	3,  // 14: llmos.v1.ArtifactView.artifact:type_name -> llmos.v1.Artifact
-	5,  // 15: llmos.v1.ArtifactView.versions:type_name -> llmos.v1.ArtifactVersion
-	12, // 16: llmos.v1.ChangeArtifactRequest.change:type_name -> llmos.v1.ChangeArtifact
-	7,  // 17: llmos.v1.RemoveArtifactRequest.artifact:type_name -> llmos.v1.ArtifactRef
-	27, // 18: llmos.v1.SendContentInput.start:type_name -> llmos.v1.SendContentStart
-	32, // 19: llmos.v1.SendContentInput.chunk:type_name -> llmos.v1.ContentChunk
-	28, // 20: llmos.v1.SendContentStart.uploader:type_name -> llmos.v1.ContentUploader
-	30, // 21: llmos.v1.SendContentOutput.chunks_wanted:type_name -> llmos.v1.ContentRanges
-	33, // 22: llmos.v1.SendContentOutput.whole:type_name -> llmos.v1.ContentStat
-	31, // 23: llmos.v1.ContentRanges.ranges:type_name -> llmos.v1.ContentRange
-	7,  // 24: llmos.v1.ReadContentRequest.artifact:type_name -> llmos.v1.ArtifactRef
-	30, // 25: llmos.v1.ReadContentRequest.chunks:type_name -> llmos.v1.ContentRanges
-	32, // 26: llmos.v1.ContentPart.chunk:type_name -> llmos.v1.ContentChunk
-	37, // 27: llmos.v1.ContentPart.files:type_name -> llmos.v1.ContentFiles
-	33, // 28: llmos.v1.FetchProgress.whole:type_name -> llmos.v1.ContentStat
-	29, // [29:29] is the sub-list for method output_type
-	29, // [29:29] is the sub-list for method input_type
-	29, // [29:29] is the sub-list for extension type_name
-	29, // [29:29] is the sub-list for extension extendee
-	0,  // [0:29] is the sub-list for field type_name
+	41, // 2: llmos.v1.ArtifactVersion.store:type_name -> llmos.v1.ArtifactStoreStatus
+	7,  // 3: llmos.v1.InputSpec.artifact:type_name -> llmos.v1.ArtifactRef
+	0,  // 4: llmos.v1.InputSpec.shard:type_name -> llmos.v1.InputShard
+	1,  // 5: llmos.v1.InputSpec.use:type_name -> llmos.v1.InputUse
+	2,  // 6: llmos.v1.OutputSpec.ranks:type_name -> llmos.v1.OutputRanks
+	5,  // 7: llmos.v1.PublishArtifact.version:type_name -> llmos.v1.ArtifactVersion
+	5,  // 8: llmos.v1.HoldArtifact.content:type_name -> llmos.v1.ArtifactVersion
+	40, // 9: llmos.v1.HoldArtifact.provenance:type_name -> llmos.v1.ArtifactProvenance
+	7,  // 10: llmos.v1.ChangeArtifact.artifact:type_name -> llmos.v1.ArtifactRef
+	6,  // 11: llmos.v1.ChangeArtifact.pin:type_name -> llmos.v1.ArtifactPin
+	13, // 12: llmos.v1.ChangeArtifact.scope:type_name -> llmos.v1.ArtifactScope
+	7,  // 13: llmos.v1.RemoveArtifact.artifact:type_name -> llmos.v1.ArtifactRef
+	17, // 14: llmos.v1.ListArtifactsResponse.artifacts:type_name -> llmos.v1.ArtifactView
+	3,  // 15: llmos.v1.ArtifactView.artifact:type_name -> llmos.v1.Artifact
+	5,  // 16: llmos.v1.ArtifactView.versions:type_name -> llmos.v1.ArtifactVersion
+	12, // 17: llmos.v1.ChangeArtifactRequest.change:type_name -> llmos.v1.ChangeArtifact
+	7,  // 18: llmos.v1.RemoveArtifactRequest.artifact:type_name -> llmos.v1.ArtifactRef
+	27, // 19: llmos.v1.SendContentInput.start:type_name -> llmos.v1.SendContentStart
+	32, // 20: llmos.v1.SendContentInput.chunk:type_name -> llmos.v1.ContentChunk
+	28, // 21: llmos.v1.SendContentStart.uploader:type_name -> llmos.v1.ContentUploader
+	30, // 22: llmos.v1.SendContentOutput.chunks_wanted:type_name -> llmos.v1.ContentRanges
+	33, // 23: llmos.v1.SendContentOutput.whole:type_name -> llmos.v1.ContentStat
+	31, // 24: llmos.v1.ContentRanges.ranges:type_name -> llmos.v1.ContentRange
+	7,  // 25: llmos.v1.ReadContentRequest.artifact:type_name -> llmos.v1.ArtifactRef
+	30, // 26: llmos.v1.ReadContentRequest.chunks:type_name -> llmos.v1.ContentRanges
+	32, // 27: llmos.v1.ContentPart.chunk:type_name -> llmos.v1.ContentChunk
+	37, // 28: llmos.v1.ContentPart.files:type_name -> llmos.v1.ContentFiles
+	33, // 29: llmos.v1.FetchProgress.whole:type_name -> llmos.v1.ContentStat
+	30, // [30:30] is the sub-list for method output_type
+	30, // [30:30] is the sub-list for method input_type
+	30, // [30:30] is the sub-list for extension type_name
+	30, // [30:30] is the sub-list for extension extendee
+	0,  // [0:30] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_artifact_proto_init() }
@@ -3543,6 +3566,7 @@ func file_llmos_v1_artifact_proto_init() {
 	}
 	file_llmos_v1_sensitive_proto_init()
 	file_llmos_v1_since_proto_init()
+	file_llmos_v1_store_proto_init()
 	file_llmos_v1_artifact_proto_msgTypes[23].OneofWrappers = []any{
 		(*SendContentInput_Start)(nil),
 		(*SendContentInput_Manifest)(nil),

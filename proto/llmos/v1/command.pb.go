@@ -132,6 +132,7 @@ type Command struct {
 	//	*Command_GiveJob
 	//	*Command_ChangeJob
 	//	*Command_Remark
+	//	*Command_RecordUpload
 	Op isCommand_Op `protobuf_oneof:"op"`
 	// The client that requested the command. Unset if the leader issued the command automatically or
 	// in response to a member's report. The state machine ignores this field.
@@ -537,6 +538,15 @@ func (x *Command) GetRemark() *Remark {
 	return nil
 }
 
+func (x *Command) GetRecordUpload() *RecordUpload {
+	if x != nil {
+		if x, ok := x.Op.(*Command_RecordUpload); ok {
+			return x.RecordUpload
+		}
+	}
+	return nil
+}
+
 func (x *Command) GetCaller() *Caller {
 	if x != nil {
 		return x.Caller
@@ -708,6 +718,10 @@ type Command_Remark struct {
 	Remark *Remark `protobuf:"bytes,820,opt,name=remark,proto3,oneof"`
 }
 
+type Command_RecordUpload struct {
+	RecordUpload *RecordUpload `protobuf:"bytes,980,opt,name=record_upload,json=recordUpload,proto3,oneof"`
+}
+
 func (*Command_InitCluster) isCommand_Op() {}
 
 func (*Command_SubmitJob) isCommand_Op() {}
@@ -787,6 +801,8 @@ func (*Command_GiveJob) isCommand_Op() {}
 func (*Command_ChangeJob) isCommand_Op() {}
 
 func (*Command_Remark) isCommand_Op() {}
+
+func (*Command_RecordUpload) isCommand_Op() {}
 
 // ChangeJob updates a submitted job. For an array job, the update also applies to the unfinished
 // elements.
@@ -1048,7 +1064,9 @@ type SubmitJob struct {
 	// that service.
 	Update bool `protobuf:"varint,4,opt,name=update,proto3" json:"update,omitempty"`
 	// The limit of the credential or task that submits the job. See Job.limit.
-	Limit         *RightsLimit `protobuf:"bytes,930,opt,name=limit,proto3" json:"limit,omitempty"`
+	Limit *RightsLimit `protobuf:"bytes,930,opt,name=limit,proto3" json:"limit,omitempty"`
+	// The checkpoint that spec.store_resume selects.
+	Stored        *StoredVersion `protobuf:"bytes,980,opt,name=stored,proto3" json:"stored,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1114,6 +1132,13 @@ func (x *SubmitJob) GetUpdate() bool {
 func (x *SubmitJob) GetLimit() *RightsLimit {
 	if x != nil {
 		return x.Limit
+	}
+	return nil
+}
+
+func (x *SubmitJob) GetStored() *StoredVersion {
+	if x != nil {
+		return x.Stored
 	}
 	return nil
 }
@@ -3663,11 +3688,11 @@ var File_llmos_v1_command_proto protoreflect.FileDescriptor
 
 const file_llmos_v1_command_proto_rawDesc = "" +
 	"\n" +
-	"\x16llmos/v1/command.proto\x12\bllmos.v1\x1a\x14llmos/v1/types.proto\x1a\x15llmos/v1/access.proto\x1a\x17llmos/v1/artifact.proto\x1a\x14llmos/v1/audit.proto\x1a\x18llmos/v1/sensitive.proto\x1a\x13llmos/v1/keys.proto\x1a\x15llmos/v1/secret.proto\x1a\x16llmos/v1/service.proto\x1a\x14llmos/v1/since.proto\x1a\x14llmos/v1/watch.proto\"k\n" +
+	"\x16llmos/v1/command.proto\x12\bllmos.v1\x1a\x14llmos/v1/types.proto\x1a\x15llmos/v1/access.proto\x1a\x17llmos/v1/artifact.proto\x1a\x14llmos/v1/audit.proto\x1a\x18llmos/v1/sensitive.proto\x1a\x13llmos/v1/keys.proto\x1a\x15llmos/v1/secret.proto\x1a\x16llmos/v1/service.proto\x1a\x14llmos/v1/since.proto\x1a\x14llmos/v1/store.proto\x1a\x14llmos/v1/watch.proto\"k\n" +
 	"\x05Entry\x12\x17\n" +
 	"\atime_ms\x18\x01 \x01(\x03R\x06timeMs\x12\x1a\n" +
 	"\bproposer\x18\x02 \x01(\tR\bproposer\x12-\n" +
-	"\bcommands\x18\x03 \x03(\v2\x11.llmos.v1.CommandR\bcommands\"\xac\x14\n" +
+	"\bcommands\x18\x03 \x03(\v2\x11.llmos.v1.CommandR\bcommands\"\xf2\x14\n" +
 	"\aCommand\x12:\n" +
 	"\finit_cluster\x18\x01 \x01(\v2\x15.llmos.v1.InitClusterH\x00R\vinitCluster\x124\n" +
 	"\n" +
@@ -3717,7 +3742,8 @@ const file_llmos_v1_command_proto_rawDesc = "" +
 	"\bgive_job\x18\x9c\x04 \x01(\v2\x11.llmos.v1.GiveJobB\x04\xc0\xf3\x18\x06H\x00R\agiveJob\x12;\n" +
 	"\n" +
 	"change_job\x18\xd8\x04 \x01(\v2\x13.llmos.v1.ChangeJobB\x04\xc0\xf3\x18\x06H\x00R\tchangeJob\x121\n" +
-	"\x06remark\x18\xb4\x06 \x01(\v2\x10.llmos.v1.RemarkB\x04\xc0\xf3\x18\x06H\x00R\x06remark\x12/\n" +
+	"\x06remark\x18\xb4\x06 \x01(\v2\x10.llmos.v1.RemarkB\x04\xc0\xf3\x18\x06H\x00R\x06remark\x12D\n" +
+	"\rrecord_upload\x18\xd4\a \x01(\v2\x16.llmos.v1.RecordUploadB\x04\xc0\xf3\x18\aH\x00R\frecordUpload\x12/\n" +
 	"\x06caller\x18\x90\x03 \x01(\v2\x10.llmos.v1.CallerB\x04\xc0\xf3\x18\x06R\x06callerB\x04\n" +
 	"\x02op\"f\n" +
 	"\tChangeJob\x12\x16\n" +
@@ -3736,14 +3762,15 @@ const file_llmos_v1_command_proto_rawDesc = "" +
 	"\x04keys\x18\xb8\x03 \x01(\v2\x11.llmos.v1.KeyRingR\x04keys\"<\n" +
 	"\fRaiseVersion\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x12\x12\n" +
-	"\x04user\x18\x02 \x01(\tR\x04user\"\xb1\x01\n" +
+	"\x04user\x18\x02 \x01(\tR\x04user\"\xe9\x01\n" +
 	"\tSubmitJob\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\tR\trequestId\x12%\n" +
 	"\x04spec\x18\x02 \x01(\v2\x11.llmos.v1.JobSpecR\x04spec\x12\x12\n" +
 	"\x04user\x18\x03 \x01(\tR\x04user\x12\x16\n" +
 	"\x06update\x18\x04 \x01(\bR\x06update\x122\n" +
-	"\x05limit\x18\xa2\a \x01(\v2\x15.llmos.v1.RightsLimitB\x04\xc0\xf3\x18\aR\x05limit\"d\n" +
+	"\x05limit\x18\xa2\a \x01(\v2\x15.llmos.v1.RightsLimitB\x04\xc0\xf3\x18\aR\x05limit\x126\n" +
+	"\x06stored\x18\xd4\a \x01(\v2\x17.llmos.v1.StoredVersionB\x04\xc0\xf3\x18\aR\x06stored\"d\n" +
 	"\aStopJob\x12\x15\n" +
 	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12\x12\n" +
 	"\x04user\x18\x02 \x01(\tR\x04user\x12\x16\n" +
@@ -3999,43 +4026,45 @@ var file_llmos_v1_command_proto_goTypes = []any{
 	(*ChangeSecrets)(nil),      // 50: llmos.v1.ChangeSecrets
 	(*GiveJob)(nil),            // 51: llmos.v1.GiveJob
 	(*Remark)(nil),             // 52: llmos.v1.Remark
-	(*Caller)(nil),             // 53: llmos.v1.Caller
-	(*JobChange)(nil),          // 54: llmos.v1.JobChange
-	(*ClusterMeta)(nil),        // 55: llmos.v1.ClusterMeta
-	(*KeyRing)(nil),            // 56: llmos.v1.KeyRing
-	(*JobSpec)(nil),            // 57: llmos.v1.JobSpec
-	(*RightsLimit)(nil),        // 58: llmos.v1.RightsLimit
-	(*Node)(nil),               // 59: llmos.v1.Node
-	(NodeState)(0),             // 60: llmos.v1.NodeState
-	(EvictionKind)(0),          // 61: llmos.v1.EvictionKind
-	(*Claim)(nil),              // 62: llmos.v1.Claim
-	(*DeviceGrant)(nil),        // 63: llmos.v1.DeviceGrant
-	(TaskState)(0),             // 64: llmos.v1.TaskState
-	(*FoundImage)(nil),         // 65: llmos.v1.FoundImage
-	(*JoinToken)(nil),          // 66: llmos.v1.JoinToken
-	(MemberRole)(0),            // 67: llmos.v1.MemberRole
-	(*ArtifactRef)(nil),        // 68: llmos.v1.ArtifactRef
-	(*Queue)(nil),              // 69: llmos.v1.Queue
-	(*SchedulerConfig)(nil),    // 70: llmos.v1.SchedulerConfig
-	(*Reservation)(nil),        // 71: llmos.v1.Reservation
-	(*Drain)(nil),              // 72: llmos.v1.Drain
-	(*Checkpoint)(nil),         // 73: llmos.v1.Checkpoint
-	(*ResumePoint)(nil),        // 74: llmos.v1.ResumePoint
-	(*Fault)(nil),              // 75: llmos.v1.Fault
-	(*Job)(nil),                // 76: llmos.v1.Job
-	(*Attempt)(nil),            // 77: llmos.v1.Attempt
-	(*Task)(nil),               // 78: llmos.v1.Task
-	(*NodeAccount)(nil),        // 79: llmos.v1.NodeAccount
-	(*Allocation)(nil),         // 80: llmos.v1.Allocation
-	(*RequestRecord)(nil),      // 81: llmos.v1.RequestRecord
-	(*Event)(nil),              // 82: llmos.v1.Event
-	(*UsageDay)(nil),           // 83: llmos.v1.UsageDay
-	(*Artifact)(nil),           // 84: llmos.v1.Artifact
-	(*ArtifactVersion)(nil),    // 85: llmos.v1.ArtifactVersion
-	(*AccessKey)(nil),          // 86: llmos.v1.AccessKey
-	(*Person)(nil),             // 87: llmos.v1.Person
-	(*AccessPolicy)(nil),       // 88: llmos.v1.AccessPolicy
-	(*Secret)(nil),             // 89: llmos.v1.Secret
+	(*RecordUpload)(nil),       // 53: llmos.v1.RecordUpload
+	(*Caller)(nil),             // 54: llmos.v1.Caller
+	(*JobChange)(nil),          // 55: llmos.v1.JobChange
+	(*ClusterMeta)(nil),        // 56: llmos.v1.ClusterMeta
+	(*KeyRing)(nil),            // 57: llmos.v1.KeyRing
+	(*JobSpec)(nil),            // 58: llmos.v1.JobSpec
+	(*RightsLimit)(nil),        // 59: llmos.v1.RightsLimit
+	(*StoredVersion)(nil),      // 60: llmos.v1.StoredVersion
+	(*Node)(nil),               // 61: llmos.v1.Node
+	(NodeState)(0),             // 62: llmos.v1.NodeState
+	(EvictionKind)(0),          // 63: llmos.v1.EvictionKind
+	(*Claim)(nil),              // 64: llmos.v1.Claim
+	(*DeviceGrant)(nil),        // 65: llmos.v1.DeviceGrant
+	(TaskState)(0),             // 66: llmos.v1.TaskState
+	(*FoundImage)(nil),         // 67: llmos.v1.FoundImage
+	(*JoinToken)(nil),          // 68: llmos.v1.JoinToken
+	(MemberRole)(0),            // 69: llmos.v1.MemberRole
+	(*ArtifactRef)(nil),        // 70: llmos.v1.ArtifactRef
+	(*Queue)(nil),              // 71: llmos.v1.Queue
+	(*SchedulerConfig)(nil),    // 72: llmos.v1.SchedulerConfig
+	(*Reservation)(nil),        // 73: llmos.v1.Reservation
+	(*Drain)(nil),              // 74: llmos.v1.Drain
+	(*Checkpoint)(nil),         // 75: llmos.v1.Checkpoint
+	(*ResumePoint)(nil),        // 76: llmos.v1.ResumePoint
+	(*Fault)(nil),              // 77: llmos.v1.Fault
+	(*Job)(nil),                // 78: llmos.v1.Job
+	(*Attempt)(nil),            // 79: llmos.v1.Attempt
+	(*Task)(nil),               // 80: llmos.v1.Task
+	(*NodeAccount)(nil),        // 81: llmos.v1.NodeAccount
+	(*Allocation)(nil),         // 82: llmos.v1.Allocation
+	(*RequestRecord)(nil),      // 83: llmos.v1.RequestRecord
+	(*Event)(nil),              // 84: llmos.v1.Event
+	(*UsageDay)(nil),           // 85: llmos.v1.UsageDay
+	(*Artifact)(nil),           // 86: llmos.v1.Artifact
+	(*ArtifactVersion)(nil),    // 87: llmos.v1.ArtifactVersion
+	(*AccessKey)(nil),          // 88: llmos.v1.AccessKey
+	(*Person)(nil),             // 89: llmos.v1.Person
+	(*AccessPolicy)(nil),       // 90: llmos.v1.AccessPolicy
+	(*Secret)(nil),             // 91: llmos.v1.Secret
 }
 var file_llmos_v1_command_proto_depIdxs = []int32{
 	1,  // 0: llmos.v1.Entry.commands:type_name -> llmos.v1.Command
@@ -4079,65 +4108,67 @@ var file_llmos_v1_command_proto_depIdxs = []int32{
 	51, // 38: llmos.v1.Command.give_job:type_name -> llmos.v1.GiveJob
 	2,  // 39: llmos.v1.Command.change_job:type_name -> llmos.v1.ChangeJob
 	52, // 40: llmos.v1.Command.remark:type_name -> llmos.v1.Remark
-	53, // 41: llmos.v1.Command.caller:type_name -> llmos.v1.Caller
-	54, // 42: llmos.v1.ChangeJob.change:type_name -> llmos.v1.JobChange
-	55, // 43: llmos.v1.InitCluster.meta:type_name -> llmos.v1.ClusterMeta
-	56, // 44: llmos.v1.ChangeCluster.keys:type_name -> llmos.v1.KeyRing
-	57, // 45: llmos.v1.SubmitJob.spec:type_name -> llmos.v1.JobSpec
-	58, // 46: llmos.v1.SubmitJob.limit:type_name -> llmos.v1.RightsLimit
-	59, // 47: llmos.v1.RegisterNode.node:type_name -> llmos.v1.Node
-	60, // 48: llmos.v1.SetNodeState.state:type_name -> llmos.v1.NodeState
-	14, // 49: llmos.v1.ApplyPlan.gangs:type_name -> llmos.v1.GangPlacement
-	12, // 50: llmos.v1.ApplyPlan.evictions:type_name -> llmos.v1.Eviction
-	13, // 51: llmos.v1.ApplyPlan.claims:type_name -> llmos.v1.SetClaim
-	61, // 52: llmos.v1.Eviction.kind:type_name -> llmos.v1.EvictionKind
-	62, // 53: llmos.v1.SetClaim.claim:type_name -> llmos.v1.Claim
-	15, // 54: llmos.v1.GangPlacement.tasks:type_name -> llmos.v1.TaskPlacement
-	63, // 55: llmos.v1.TaskPlacement.devices:type_name -> llmos.v1.DeviceGrant
-	17, // 56: llmos.v1.ReportTasks.reports:type_name -> llmos.v1.TaskReport
-	64, // 57: llmos.v1.TaskReport.state:type_name -> llmos.v1.TaskState
-	65, // 58: llmos.v1.TaskReport.image:type_name -> llmos.v1.FoundImage
-	66, // 59: llmos.v1.CreateToken.token:type_name -> llmos.v1.JoinToken
-	67, // 60: llmos.v1.ConsumeToken.role:type_name -> llmos.v1.MemberRole
-	68, // 61: llmos.v1.Collect.expired_versions:type_name -> llmos.v1.ArtifactRef
-	69, // 62: llmos.v1.SetQueues.queues:type_name -> llmos.v1.Queue
-	70, // 63: llmos.v1.SetSchedulerConfig.config:type_name -> llmos.v1.SchedulerConfig
-	71, // 64: llmos.v1.CreateReservation.reservation:type_name -> llmos.v1.Reservation
-	72, // 65: llmos.v1.DrainNode.drain:type_name -> llmos.v1.Drain
-	73, // 66: llmos.v1.RegisterCheckpoint.checkpoint:type_name -> llmos.v1.Checkpoint
-	73, // 67: llmos.v1.LoseCheckpoint.checkpoint:type_name -> llmos.v1.Checkpoint
-	74, // 68: llmos.v1.PruneCheckpoints.steps:type_name -> llmos.v1.ResumePoint
-	75, // 69: llmos.v1.Result.fault:type_name -> llmos.v1.Fault
-	35, // 70: llmos.v1.Result.gangs:type_name -> llmos.v1.GangResult
-	75, // 71: llmos.v1.Result.evictions:type_name -> llmos.v1.Fault
-	75, // 72: llmos.v1.GangResult.fault:type_name -> llmos.v1.Fault
-	55, // 73: llmos.v1.SnapshotRecord.cluster:type_name -> llmos.v1.ClusterMeta
-	76, // 74: llmos.v1.SnapshotRecord.job:type_name -> llmos.v1.Job
-	77, // 75: llmos.v1.SnapshotRecord.attempt:type_name -> llmos.v1.Attempt
-	78, // 76: llmos.v1.SnapshotRecord.task:type_name -> llmos.v1.Task
-	59, // 77: llmos.v1.SnapshotRecord.node:type_name -> llmos.v1.Node
-	79, // 78: llmos.v1.SnapshotRecord.account:type_name -> llmos.v1.NodeAccount
-	80, // 79: llmos.v1.SnapshotRecord.allocation:type_name -> llmos.v1.Allocation
-	69, // 80: llmos.v1.SnapshotRecord.queue:type_name -> llmos.v1.Queue
-	66, // 81: llmos.v1.SnapshotRecord.token:type_name -> llmos.v1.JoinToken
-	81, // 82: llmos.v1.SnapshotRecord.request:type_name -> llmos.v1.RequestRecord
-	82, // 83: llmos.v1.SnapshotRecord.event:type_name -> llmos.v1.Event
-	38, // 84: llmos.v1.SnapshotRecord.name_sequence:type_name -> llmos.v1.NameSequence
-	83, // 85: llmos.v1.SnapshotRecord.usage_day:type_name -> llmos.v1.UsageDay
-	71, // 86: llmos.v1.SnapshotRecord.reservation:type_name -> llmos.v1.Reservation
-	70, // 87: llmos.v1.SnapshotRecord.scheduler_config:type_name -> llmos.v1.SchedulerConfig
-	73, // 88: llmos.v1.SnapshotRecord.checkpoint:type_name -> llmos.v1.Checkpoint
-	84, // 89: llmos.v1.SnapshotRecord.artifact:type_name -> llmos.v1.Artifact
-	85, // 90: llmos.v1.SnapshotRecord.artifact_version:type_name -> llmos.v1.ArtifactVersion
-	86, // 91: llmos.v1.SnapshotRecord.access_key:type_name -> llmos.v1.AccessKey
-	87, // 92: llmos.v1.SnapshotRecord.person:type_name -> llmos.v1.Person
-	88, // 93: llmos.v1.SnapshotRecord.access_policy:type_name -> llmos.v1.AccessPolicy
-	89, // 94: llmos.v1.SnapshotRecord.secret:type_name -> llmos.v1.Secret
-	95, // [95:95] is the sub-list for method output_type
-	95, // [95:95] is the sub-list for method input_type
-	95, // [95:95] is the sub-list for extension type_name
-	95, // [95:95] is the sub-list for extension extendee
-	0,  // [0:95] is the sub-list for field type_name
+	53, // 41: llmos.v1.Command.record_upload:type_name -> llmos.v1.RecordUpload
+	54, // 42: llmos.v1.Command.caller:type_name -> llmos.v1.Caller
+	55, // 43: llmos.v1.ChangeJob.change:type_name -> llmos.v1.JobChange
+	56, // 44: llmos.v1.InitCluster.meta:type_name -> llmos.v1.ClusterMeta
+	57, // 45: llmos.v1.ChangeCluster.keys:type_name -> llmos.v1.KeyRing
+	58, // 46: llmos.v1.SubmitJob.spec:type_name -> llmos.v1.JobSpec
+	59, // 47: llmos.v1.SubmitJob.limit:type_name -> llmos.v1.RightsLimit
+	60, // 48: llmos.v1.SubmitJob.stored:type_name -> llmos.v1.StoredVersion
+	61, // 49: llmos.v1.RegisterNode.node:type_name -> llmos.v1.Node
+	62, // 50: llmos.v1.SetNodeState.state:type_name -> llmos.v1.NodeState
+	14, // 51: llmos.v1.ApplyPlan.gangs:type_name -> llmos.v1.GangPlacement
+	12, // 52: llmos.v1.ApplyPlan.evictions:type_name -> llmos.v1.Eviction
+	13, // 53: llmos.v1.ApplyPlan.claims:type_name -> llmos.v1.SetClaim
+	63, // 54: llmos.v1.Eviction.kind:type_name -> llmos.v1.EvictionKind
+	64, // 55: llmos.v1.SetClaim.claim:type_name -> llmos.v1.Claim
+	15, // 56: llmos.v1.GangPlacement.tasks:type_name -> llmos.v1.TaskPlacement
+	65, // 57: llmos.v1.TaskPlacement.devices:type_name -> llmos.v1.DeviceGrant
+	17, // 58: llmos.v1.ReportTasks.reports:type_name -> llmos.v1.TaskReport
+	66, // 59: llmos.v1.TaskReport.state:type_name -> llmos.v1.TaskState
+	67, // 60: llmos.v1.TaskReport.image:type_name -> llmos.v1.FoundImage
+	68, // 61: llmos.v1.CreateToken.token:type_name -> llmos.v1.JoinToken
+	69, // 62: llmos.v1.ConsumeToken.role:type_name -> llmos.v1.MemberRole
+	70, // 63: llmos.v1.Collect.expired_versions:type_name -> llmos.v1.ArtifactRef
+	71, // 64: llmos.v1.SetQueues.queues:type_name -> llmos.v1.Queue
+	72, // 65: llmos.v1.SetSchedulerConfig.config:type_name -> llmos.v1.SchedulerConfig
+	73, // 66: llmos.v1.CreateReservation.reservation:type_name -> llmos.v1.Reservation
+	74, // 67: llmos.v1.DrainNode.drain:type_name -> llmos.v1.Drain
+	75, // 68: llmos.v1.RegisterCheckpoint.checkpoint:type_name -> llmos.v1.Checkpoint
+	75, // 69: llmos.v1.LoseCheckpoint.checkpoint:type_name -> llmos.v1.Checkpoint
+	76, // 70: llmos.v1.PruneCheckpoints.steps:type_name -> llmos.v1.ResumePoint
+	77, // 71: llmos.v1.Result.fault:type_name -> llmos.v1.Fault
+	35, // 72: llmos.v1.Result.gangs:type_name -> llmos.v1.GangResult
+	77, // 73: llmos.v1.Result.evictions:type_name -> llmos.v1.Fault
+	77, // 74: llmos.v1.GangResult.fault:type_name -> llmos.v1.Fault
+	56, // 75: llmos.v1.SnapshotRecord.cluster:type_name -> llmos.v1.ClusterMeta
+	78, // 76: llmos.v1.SnapshotRecord.job:type_name -> llmos.v1.Job
+	79, // 77: llmos.v1.SnapshotRecord.attempt:type_name -> llmos.v1.Attempt
+	80, // 78: llmos.v1.SnapshotRecord.task:type_name -> llmos.v1.Task
+	61, // 79: llmos.v1.SnapshotRecord.node:type_name -> llmos.v1.Node
+	81, // 80: llmos.v1.SnapshotRecord.account:type_name -> llmos.v1.NodeAccount
+	82, // 81: llmos.v1.SnapshotRecord.allocation:type_name -> llmos.v1.Allocation
+	71, // 82: llmos.v1.SnapshotRecord.queue:type_name -> llmos.v1.Queue
+	68, // 83: llmos.v1.SnapshotRecord.token:type_name -> llmos.v1.JoinToken
+	83, // 84: llmos.v1.SnapshotRecord.request:type_name -> llmos.v1.RequestRecord
+	84, // 85: llmos.v1.SnapshotRecord.event:type_name -> llmos.v1.Event
+	38, // 86: llmos.v1.SnapshotRecord.name_sequence:type_name -> llmos.v1.NameSequence
+	85, // 87: llmos.v1.SnapshotRecord.usage_day:type_name -> llmos.v1.UsageDay
+	73, // 88: llmos.v1.SnapshotRecord.reservation:type_name -> llmos.v1.Reservation
+	72, // 89: llmos.v1.SnapshotRecord.scheduler_config:type_name -> llmos.v1.SchedulerConfig
+	75, // 90: llmos.v1.SnapshotRecord.checkpoint:type_name -> llmos.v1.Checkpoint
+	86, // 91: llmos.v1.SnapshotRecord.artifact:type_name -> llmos.v1.Artifact
+	87, // 92: llmos.v1.SnapshotRecord.artifact_version:type_name -> llmos.v1.ArtifactVersion
+	88, // 93: llmos.v1.SnapshotRecord.access_key:type_name -> llmos.v1.AccessKey
+	89, // 94: llmos.v1.SnapshotRecord.person:type_name -> llmos.v1.Person
+	90, // 95: llmos.v1.SnapshotRecord.access_policy:type_name -> llmos.v1.AccessPolicy
+	91, // 96: llmos.v1.SnapshotRecord.secret:type_name -> llmos.v1.Secret
+	97, // [97:97] is the sub-list for method output_type
+	97, // [97:97] is the sub-list for method input_type
+	97, // [97:97] is the sub-list for extension type_name
+	97, // [97:97] is the sub-list for extension extendee
+	0,  // [0:97] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_command_proto_init() }
@@ -4154,6 +4185,7 @@ func file_llmos_v1_command_proto_init() {
 	file_llmos_v1_secret_proto_init()
 	file_llmos_v1_service_proto_init()
 	file_llmos_v1_since_proto_init()
+	file_llmos_v1_store_proto_init()
 	file_llmos_v1_watch_proto_init()
 	file_llmos_v1_command_proto_msgTypes[1].OneofWrappers = []any{
 		(*Command_InitCluster)(nil),
@@ -4196,6 +4228,7 @@ func file_llmos_v1_command_proto_init() {
 		(*Command_GiveJob)(nil),
 		(*Command_ChangeJob)(nil),
 		(*Command_Remark)(nil),
+		(*Command_RecordUpload)(nil),
 	}
 	file_llmos_v1_command_proto_msgTypes[37].OneofWrappers = []any{
 		(*SnapshotRecord_Cluster)(nil),

@@ -1220,8 +1220,10 @@ type Holding struct {
 	// Other nodes that store a copy.
 	Sources []*CheckpointSource `protobuf:"bytes,3,rep,name=sources,proto3" json:"sources,omitempty"`
 	// True if enough other copies exist. The agent may delete this copy to free disk space.
-	Spare         bool `protobuf:"varint,5,opt,name=spare,proto3" json:"spare,omitempty"`
-	Tier          Tier `protobuf:"varint,810,opt,name=tier,proto3,enum=llmos.v1.Tier" json:"tier,omitempty"`
+	Spare bool `protobuf:"varint,5,opt,name=spare,proto3" json:"spare,omitempty"`
+	Tier  Tier `protobuf:"varint,810,opt,name=tier,proto3,enum=llmos.v1.Tier" json:"tier,omitempty"`
+	// For a checkpoint to resume from: the version in a store that has the checkpoint as its only part.
+	Stored        *StoredVersion `protobuf:"bytes,980,opt,name=stored,proto3" json:"stored,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1289,6 +1291,13 @@ func (x *Holding) GetTier() Tier {
 		return x.Tier
 	}
 	return Tier_TIER_UNSPECIFIED
+}
+
+func (x *Holding) GetStored() *StoredVersion {
+	if x != nil {
+		return x.Stored
+	}
+	return nil
 }
 
 // CheckpointSource is a node from which a checkpoint can be fetched.
@@ -3182,7 +3191,7 @@ var File_llmos_v1_session_proto protoreflect.FileDescriptor
 
 const file_llmos_v1_session_proto_rawDesc = "" +
 	"\n" +
-	"\x16llmos/v1/session.proto\x12\bllmos.v1\x1a\x14llmos/v1/types.proto\x1a\x15llmos/v1/access.proto\x1a\x17llmos/v1/artifact.proto\x1a\x16llmos/v1/command.proto\x1a\x1allmos/v1/interactive.proto\x1a\x13llmos/v1/keys.proto\x1a\x17llmos/v1/recovery.proto\x1a\x17llmos/v1/selftest.proto\x1a\x16llmos/v1/service.proto\x1a\x17llmos/v1/transfer.proto\x1a\x16llmos/v1/workdir.proto\x1a\x14llmos/v1/watch.proto\"&\n" +
+	"\x16llmos/v1/session.proto\x12\bllmos.v1\x1a\x14llmos/v1/types.proto\x1a\x15llmos/v1/access.proto\x1a\x17llmos/v1/artifact.proto\x1a\x16llmos/v1/command.proto\x1a\x1allmos/v1/interactive.proto\x1a\x13llmos/v1/keys.proto\x1a\x17llmos/v1/recovery.proto\x1a\x17llmos/v1/selftest.proto\x1a\x16llmos/v1/service.proto\x1a\x14llmos/v1/store.proto\x1a\x17llmos/v1/transfer.proto\x1a\x16llmos/v1/workdir.proto\x1a\x14llmos/v1/watch.proto\"&\n" +
 	"\x0fCallBackRequest\x12\x13\n" +
 	"\x04addr\x18\x8e\x02 \x01(\tR\x04addr\"1\n" +
 	"\x10CallBackResponse\x12\x1d\n" +
@@ -3266,7 +3275,7 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12)\n" +
 	"\x05value\x18\x02 \x01(\v2\x13.llmos.v1.LogBoundsR\x05value:\x028\x01\"9\n" +
 	"\bHoldings\x12-\n" +
-	"\bholdings\x18\x01 \x03(\v2\x11.llmos.v1.HoldingR\bholdings\"\xca\x01\n" +
+	"\bholdings\x18\x01 \x03(\v2\x11.llmos.v1.HoldingR\bholdings\"\xfc\x01\n" +
 	"\aHolding\x124\n" +
 	"\n" +
 	"checkpoint\x18\x01 \x01(\v2\x14.llmos.v1.CheckpointR\n" +
@@ -3274,7 +3283,8 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"\x04held\x18\x02 \x01(\bR\x04held\x124\n" +
 	"\asources\x18\x03 \x03(\v2\x1a.llmos.v1.CheckpointSourceR\asources\x12\x14\n" +
 	"\x05spare\x18\x05 \x01(\bR\x05spare\x12#\n" +
-	"\x04tier\x18\xaa\x06 \x01(\x0e2\x0e.llmos.v1.TierR\x04tierJ\x04\b\x04\x10\x05\"?\n" +
+	"\x04tier\x18\xaa\x06 \x01(\x0e2\x0e.llmos.v1.TierR\x04tier\x120\n" +
+	"\x06stored\x18\xd4\a \x01(\v2\x17.llmos.v1.StoredVersionR\x06storedJ\x04\b\x04\x10\x05\"?\n" +
 	"\x10CheckpointSource\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12\x12\n" +
 	"\x04addr\x18\x02 \x01(\tR\x04addr\"\xef\t\n" +
@@ -3441,7 +3451,7 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"\tTIER_BOTH\x10\x022\x93\x01\n" +
 	"\x0eSessionService\x12>\n" +
 	"\aConnect\x12\x16.llmos.v1.AgentMessage\x1a\x17.llmos.v1.ServerMessage(\x010\x01\x12A\n" +
-	"\bCallBack\x12\x19.llmos.v1.CallBackRequest\x1a\x1a.llmos.v1.CallBackResponse2\xb6\t\n" +
+	"\bCallBack\x12\x19.llmos.v1.CallBackRequest\x1a\x1a.llmos.v1.CallBackResponse2\x92\v\n" +
 	"\fAgentService\x12;\n" +
 	"\bReadLogs\x12\x19.llmos.v1.ReadLogsRequest\x1a\x12.llmos.v1.LogChunk0\x01\x125\n" +
 	"\x04Exec\x12\x13.llmos.v1.ExecInput\x1a\x14.llmos.v1.ExecOutput(\x010\x01\x12>\n" +
@@ -3454,7 +3464,12 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"\x11StoreWrittenFiles\x12\".llmos.v1.StoreWrittenFilesRequest\x1a#.llmos.v1.StoreWrittenFilesResponse\x12B\n" +
 	"\vStatContent\x12\x1c.llmos.v1.StatContentRequest\x1a\x15.llmos.v1.ContentStat\x12S\n" +
 	"\x0eListQuarantine\x12\x1f.llmos.v1.ListQuarantineRequest\x1a .llmos.v1.ListQuarantineResponse\x12H\n" +
-	"\fFetchContent\x12\x1d.llmos.v1.FetchContentRequest\x1a\x17.llmos.v1.FetchProgress0\x01\x126\n" +
+	"\fFetchContent\x12\x1d.llmos.v1.FetchContentRequest\x1a\x17.llmos.v1.FetchProgress0\x01\x12G\n" +
+	"\n" +
+	"UploadPart\x12\x1b.llmos.v1.UploadPartRequest\x1a\x1c.llmos.v1.UploadPartResponse\x12M\n" +
+	"\fCommitUpload\x12\x1d.llmos.v1.CommitUploadRequest\x1a\x1e.llmos.v1.CommitUploadResponse\x12B\n" +
+	"\n" +
+	"FindStored\x12\x1b.llmos.v1.FindStoredRequest\x1a\x17.llmos.v1.StoredVersion\x126\n" +
 	"\x05Probe\x12\x16.llmos.v1.ProbeRequest\x1a\x13.llmos.v1.ProbeData0\x01\x12D\n" +
 	"\tDivideGPU\x12\x1a.llmos.v1.DivideGPURequest\x1a\x1b.llmos.v1.DivideGPUResponse\x12G\n" +
 	"\n" +
@@ -3534,43 +3549,49 @@ var file_llmos_v1_session_proto_goTypes = []any{
 	(*MemberKeys)(nil),                // 49: llmos.v1.MemberKeys
 	(*LeaseOrder)(nil),                // 50: llmos.v1.LeaseOrder
 	(*ShutNode)(nil),                  // 51: llmos.v1.ShutNode
-	(*Task)(nil),                      // 52: llmos.v1.Task
-	(*RoleSpec)(nil),                  // 53: llmos.v1.RoleSpec
-	(*Allocation)(nil),                // 54: llmos.v1.Allocation
-	(*Attempt)(nil),                   // 55: llmos.v1.Attempt
-	(*CheckpointSpec)(nil),            // 56: llmos.v1.CheckpointSpec
-	(Framework)(0),                    // 57: llmos.v1.Framework
-	(*OutputSpec)(nil),                // 58: llmos.v1.OutputSpec
-	(*ServiceSpec)(nil),               // 59: llmos.v1.ServiceSpec
-	(*FoundImage)(nil),                // 60: llmos.v1.FoundImage
-	(NetworkReach)(0),                 // 61: llmos.v1.NetworkReach
-	(LeaseMode)(0),                    // 62: llmos.v1.LeaseMode
-	(InputUse)(0),                     // 63: llmos.v1.InputUse
-	(*Device)(nil),                    // 64: llmos.v1.Device
-	(MemberRole)(0),                   // 65: llmos.v1.MemberRole
-	(*LogBounds)(nil),                 // 66: llmos.v1.LogBounds
-	(*ExecInput)(nil),                 // 67: llmos.v1.ExecInput
-	(*ForwardInput)(nil),              // 68: llmos.v1.ForwardInput
-	(*SignalTaskRequest)(nil),         // 69: llmos.v1.SignalTaskRequest
-	(*SendContentInput)(nil),          // 70: llmos.v1.SendContentInput
-	(*ReadContentRequest)(nil),        // 71: llmos.v1.ReadContentRequest
-	(*DirectoryProbe)(nil),            // 72: llmos.v1.DirectoryProbe
-	(*StoreWrittenFilesRequest)(nil),  // 73: llmos.v1.StoreWrittenFilesRequest
-	(*StatContentRequest)(nil),        // 74: llmos.v1.StatContentRequest
-	(*ListQuarantineRequest)(nil),     // 75: llmos.v1.ListQuarantineRequest
-	(*FetchContentRequest)(nil),       // 76: llmos.v1.FetchContentRequest
-	(*TestNodeRequest)(nil),           // 77: llmos.v1.TestNodeRequest
-	(*ExecOutput)(nil),                // 78: llmos.v1.ExecOutput
-	(*ForwardOutput)(nil),             // 79: llmos.v1.ForwardOutput
-	(*SignalTaskResponse)(nil),        // 80: llmos.v1.SignalTaskResponse
-	(*SendContentOutput)(nil),         // 81: llmos.v1.SendContentOutput
-	(*ContentPart)(nil),               // 82: llmos.v1.ContentPart
-	(*ProbeDirectoryResponse)(nil),    // 83: llmos.v1.ProbeDirectoryResponse
-	(*StoreWrittenFilesResponse)(nil), // 84: llmos.v1.StoreWrittenFilesResponse
-	(*ContentStat)(nil),               // 85: llmos.v1.ContentStat
-	(*ListQuarantineResponse)(nil),    // 86: llmos.v1.ListQuarantineResponse
-	(*FetchProgress)(nil),             // 87: llmos.v1.FetchProgress
-	(*TestNodeResponse)(nil),          // 88: llmos.v1.TestNodeResponse
+	(*StoredVersion)(nil),             // 52: llmos.v1.StoredVersion
+	(*Task)(nil),                      // 53: llmos.v1.Task
+	(*RoleSpec)(nil),                  // 54: llmos.v1.RoleSpec
+	(*Allocation)(nil),                // 55: llmos.v1.Allocation
+	(*Attempt)(nil),                   // 56: llmos.v1.Attempt
+	(*CheckpointSpec)(nil),            // 57: llmos.v1.CheckpointSpec
+	(Framework)(0),                    // 58: llmos.v1.Framework
+	(*OutputSpec)(nil),                // 59: llmos.v1.OutputSpec
+	(*ServiceSpec)(nil),               // 60: llmos.v1.ServiceSpec
+	(*FoundImage)(nil),                // 61: llmos.v1.FoundImage
+	(NetworkReach)(0),                 // 62: llmos.v1.NetworkReach
+	(LeaseMode)(0),                    // 63: llmos.v1.LeaseMode
+	(InputUse)(0),                     // 64: llmos.v1.InputUse
+	(*Device)(nil),                    // 65: llmos.v1.Device
+	(MemberRole)(0),                   // 66: llmos.v1.MemberRole
+	(*LogBounds)(nil),                 // 67: llmos.v1.LogBounds
+	(*ExecInput)(nil),                 // 68: llmos.v1.ExecInput
+	(*ForwardInput)(nil),              // 69: llmos.v1.ForwardInput
+	(*SignalTaskRequest)(nil),         // 70: llmos.v1.SignalTaskRequest
+	(*SendContentInput)(nil),          // 71: llmos.v1.SendContentInput
+	(*ReadContentRequest)(nil),        // 72: llmos.v1.ReadContentRequest
+	(*DirectoryProbe)(nil),            // 73: llmos.v1.DirectoryProbe
+	(*StoreWrittenFilesRequest)(nil),  // 74: llmos.v1.StoreWrittenFilesRequest
+	(*StatContentRequest)(nil),        // 75: llmos.v1.StatContentRequest
+	(*ListQuarantineRequest)(nil),     // 76: llmos.v1.ListQuarantineRequest
+	(*FetchContentRequest)(nil),       // 77: llmos.v1.FetchContentRequest
+	(*UploadPartRequest)(nil),         // 78: llmos.v1.UploadPartRequest
+	(*CommitUploadRequest)(nil),       // 79: llmos.v1.CommitUploadRequest
+	(*FindStoredRequest)(nil),         // 80: llmos.v1.FindStoredRequest
+	(*TestNodeRequest)(nil),           // 81: llmos.v1.TestNodeRequest
+	(*ExecOutput)(nil),                // 82: llmos.v1.ExecOutput
+	(*ForwardOutput)(nil),             // 83: llmos.v1.ForwardOutput
+	(*SignalTaskResponse)(nil),        // 84: llmos.v1.SignalTaskResponse
+	(*SendContentOutput)(nil),         // 85: llmos.v1.SendContentOutput
+	(*ContentPart)(nil),               // 86: llmos.v1.ContentPart
+	(*ProbeDirectoryResponse)(nil),    // 87: llmos.v1.ProbeDirectoryResponse
+	(*StoreWrittenFilesResponse)(nil), // 88: llmos.v1.StoreWrittenFilesResponse
+	(*ContentStat)(nil),               // 89: llmos.v1.ContentStat
+	(*ListQuarantineResponse)(nil),    // 90: llmos.v1.ListQuarantineResponse
+	(*FetchProgress)(nil),             // 91: llmos.v1.FetchProgress
+	(*UploadPartResponse)(nil),        // 92: llmos.v1.UploadPartResponse
+	(*CommitUploadResponse)(nil),      // 93: llmos.v1.CommitUploadResponse
+	(*TestNodeResponse)(nil),          // 94: llmos.v1.TestNodeResponse
 }
 var file_llmos_v1_session_proto_depIdxs = []int32{
 	4,  // 0: llmos.v1.AgentMessage.hello:type_name -> llmos.v1.Hello
@@ -3603,78 +3624,85 @@ var file_llmos_v1_session_proto_depIdxs = []int32{
 	44, // 27: llmos.v1.Holding.checkpoint:type_name -> llmos.v1.Checkpoint
 	16, // 28: llmos.v1.Holding.sources:type_name -> llmos.v1.CheckpointSource
 	0,  // 29: llmos.v1.Holding.tier:type_name -> llmos.v1.Tier
-	52, // 30: llmos.v1.Assignment.task:type_name -> llmos.v1.Task
-	53, // 31: llmos.v1.Assignment.role:type_name -> llmos.v1.RoleSpec
-	54, // 32: llmos.v1.Assignment.allocation:type_name -> llmos.v1.Allocation
-	55, // 33: llmos.v1.Assignment.attempt:type_name -> llmos.v1.Attempt
-	56, // 34: llmos.v1.Assignment.checkpoint:type_name -> llmos.v1.CheckpointSpec
-	15, // 35: llmos.v1.Assignment.resume:type_name -> llmos.v1.Holding
-	57, // 36: llmos.v1.Assignment.framework:type_name -> llmos.v1.Framework
-	20, // 37: llmos.v1.Assignment.peers:type_name -> llmos.v1.Peer
-	16, // 38: llmos.v1.Assignment.log_keepers:type_name -> llmos.v1.CheckpointSource
-	19, // 39: llmos.v1.Assignment.inputs:type_name -> llmos.v1.AssignedInput
-	58, // 40: llmos.v1.Assignment.outputs:type_name -> llmos.v1.OutputSpec
-	59, // 41: llmos.v1.Assignment.service:type_name -> llmos.v1.ServiceSpec
-	60, // 42: llmos.v1.Assignment.image:type_name -> llmos.v1.FoundImage
-	61, // 43: llmos.v1.Assignment.network:type_name -> llmos.v1.NetworkReach
-	62, // 44: llmos.v1.Assignment.lease:type_name -> llmos.v1.LeaseMode
-	18, // 45: llmos.v1.Assignment.standing:type_name -> llmos.v1.Standing
-	15, // 46: llmos.v1.AssignedInput.content:type_name -> llmos.v1.Holding
-	63, // 47: llmos.v1.AssignedInput.use:type_name -> llmos.v1.InputUse
-	44, // 48: llmos.v1.Acknowledge.unknown:type_name -> llmos.v1.Checkpoint
-	25, // 49: llmos.v1.KeepLogsRequest.pieces:type_name -> llmos.v1.LogPiece
-	64, // 50: llmos.v1.DivideGPUResponse.devices:type_name -> llmos.v1.Device
-	65, // 51: llmos.v1.JoinRequest.role:type_name -> llmos.v1.MemberRole
-	66, // 52: llmos.v1.LogRules.QueuesEntry.value:type_name -> llmos.v1.LogBounds
-	3,  // 53: llmos.v1.SessionService.Connect:input_type -> llmos.v1.AgentMessage
-	1,  // 54: llmos.v1.SessionService.CallBack:input_type -> llmos.v1.CallBackRequest
-	33, // 55: llmos.v1.AgentService.ReadLogs:input_type -> llmos.v1.ReadLogsRequest
-	67, // 56: llmos.v1.AgentService.Exec:input_type -> llmos.v1.ExecInput
-	68, // 57: llmos.v1.AgentService.Forward:input_type -> llmos.v1.ForwardInput
-	69, // 58: llmos.v1.AgentService.SignalTask:input_type -> llmos.v1.SignalTaskRequest
-	70, // 59: llmos.v1.AgentService.SendContent:input_type -> llmos.v1.SendContentInput
-	71, // 60: llmos.v1.AgentService.ReadContent:input_type -> llmos.v1.ReadContentRequest
-	72, // 61: llmos.v1.AgentService.ProbeDirectory:input_type -> llmos.v1.DirectoryProbe
-	73, // 62: llmos.v1.AgentService.StoreWrittenFiles:input_type -> llmos.v1.StoreWrittenFilesRequest
-	74, // 63: llmos.v1.AgentService.StatContent:input_type -> llmos.v1.StatContentRequest
-	75, // 64: llmos.v1.AgentService.ListQuarantine:input_type -> llmos.v1.ListQuarantineRequest
-	76, // 65: llmos.v1.AgentService.FetchContent:input_type -> llmos.v1.FetchContentRequest
-	27, // 66: llmos.v1.AgentService.Probe:input_type -> llmos.v1.ProbeRequest
-	29, // 67: llmos.v1.AgentService.DivideGPU:input_type -> llmos.v1.DivideGPURequest
-	31, // 68: llmos.v1.AgentService.RepairNode:input_type -> llmos.v1.RepairNodeRequest
-	77, // 69: llmos.v1.AgentService.TestNode:input_type -> llmos.v1.TestNodeRequest
-	24, // 70: llmos.v1.AgentService.KeepLogs:input_type -> llmos.v1.KeepLogsRequest
-	22, // 71: llmos.v1.AgentService.Summon:input_type -> llmos.v1.SummonRequest
-	35, // 72: llmos.v1.JoinService.Join:input_type -> llmos.v1.JoinRequest
-	37, // 73: llmos.v1.JoinService.Renew:input_type -> llmos.v1.RenewRequest
-	38, // 74: llmos.v1.JoinService.RenewLapsed:input_type -> llmos.v1.RenewLapsedRequest
-	9,  // 75: llmos.v1.SessionService.Connect:output_type -> llmos.v1.ServerMessage
-	2,  // 76: llmos.v1.SessionService.CallBack:output_type -> llmos.v1.CallBackResponse
-	34, // 77: llmos.v1.AgentService.ReadLogs:output_type -> llmos.v1.LogChunk
-	78, // 78: llmos.v1.AgentService.Exec:output_type -> llmos.v1.ExecOutput
-	79, // 79: llmos.v1.AgentService.Forward:output_type -> llmos.v1.ForwardOutput
-	80, // 80: llmos.v1.AgentService.SignalTask:output_type -> llmos.v1.SignalTaskResponse
-	81, // 81: llmos.v1.AgentService.SendContent:output_type -> llmos.v1.SendContentOutput
-	82, // 82: llmos.v1.AgentService.ReadContent:output_type -> llmos.v1.ContentPart
-	83, // 83: llmos.v1.AgentService.ProbeDirectory:output_type -> llmos.v1.ProbeDirectoryResponse
-	84, // 84: llmos.v1.AgentService.StoreWrittenFiles:output_type -> llmos.v1.StoreWrittenFilesResponse
-	85, // 85: llmos.v1.AgentService.StatContent:output_type -> llmos.v1.ContentStat
-	86, // 86: llmos.v1.AgentService.ListQuarantine:output_type -> llmos.v1.ListQuarantineResponse
-	87, // 87: llmos.v1.AgentService.FetchContent:output_type -> llmos.v1.FetchProgress
-	28, // 88: llmos.v1.AgentService.Probe:output_type -> llmos.v1.ProbeData
-	30, // 89: llmos.v1.AgentService.DivideGPU:output_type -> llmos.v1.DivideGPUResponse
-	32, // 90: llmos.v1.AgentService.RepairNode:output_type -> llmos.v1.RepairNodeResponse
-	88, // 91: llmos.v1.AgentService.TestNode:output_type -> llmos.v1.TestNodeResponse
-	26, // 92: llmos.v1.AgentService.KeepLogs:output_type -> llmos.v1.KeepLogsResponse
-	23, // 93: llmos.v1.AgentService.Summon:output_type -> llmos.v1.SummonResponse
-	36, // 94: llmos.v1.JoinService.Join:output_type -> llmos.v1.JoinResponse
-	39, // 95: llmos.v1.JoinService.Renew:output_type -> llmos.v1.RenewResponse
-	39, // 96: llmos.v1.JoinService.RenewLapsed:output_type -> llmos.v1.RenewResponse
-	75, // [75:97] is the sub-list for method output_type
-	53, // [53:75] is the sub-list for method input_type
-	53, // [53:53] is the sub-list for extension type_name
-	53, // [53:53] is the sub-list for extension extendee
-	0,  // [0:53] is the sub-list for field type_name
+	52, // 30: llmos.v1.Holding.stored:type_name -> llmos.v1.StoredVersion
+	53, // 31: llmos.v1.Assignment.task:type_name -> llmos.v1.Task
+	54, // 32: llmos.v1.Assignment.role:type_name -> llmos.v1.RoleSpec
+	55, // 33: llmos.v1.Assignment.allocation:type_name -> llmos.v1.Allocation
+	56, // 34: llmos.v1.Assignment.attempt:type_name -> llmos.v1.Attempt
+	57, // 35: llmos.v1.Assignment.checkpoint:type_name -> llmos.v1.CheckpointSpec
+	15, // 36: llmos.v1.Assignment.resume:type_name -> llmos.v1.Holding
+	58, // 37: llmos.v1.Assignment.framework:type_name -> llmos.v1.Framework
+	20, // 38: llmos.v1.Assignment.peers:type_name -> llmos.v1.Peer
+	16, // 39: llmos.v1.Assignment.log_keepers:type_name -> llmos.v1.CheckpointSource
+	19, // 40: llmos.v1.Assignment.inputs:type_name -> llmos.v1.AssignedInput
+	59, // 41: llmos.v1.Assignment.outputs:type_name -> llmos.v1.OutputSpec
+	60, // 42: llmos.v1.Assignment.service:type_name -> llmos.v1.ServiceSpec
+	61, // 43: llmos.v1.Assignment.image:type_name -> llmos.v1.FoundImage
+	62, // 44: llmos.v1.Assignment.network:type_name -> llmos.v1.NetworkReach
+	63, // 45: llmos.v1.Assignment.lease:type_name -> llmos.v1.LeaseMode
+	18, // 46: llmos.v1.Assignment.standing:type_name -> llmos.v1.Standing
+	15, // 47: llmos.v1.AssignedInput.content:type_name -> llmos.v1.Holding
+	64, // 48: llmos.v1.AssignedInput.use:type_name -> llmos.v1.InputUse
+	44, // 49: llmos.v1.Acknowledge.unknown:type_name -> llmos.v1.Checkpoint
+	25, // 50: llmos.v1.KeepLogsRequest.pieces:type_name -> llmos.v1.LogPiece
+	65, // 51: llmos.v1.DivideGPUResponse.devices:type_name -> llmos.v1.Device
+	66, // 52: llmos.v1.JoinRequest.role:type_name -> llmos.v1.MemberRole
+	67, // 53: llmos.v1.LogRules.QueuesEntry.value:type_name -> llmos.v1.LogBounds
+	3,  // 54: llmos.v1.SessionService.Connect:input_type -> llmos.v1.AgentMessage
+	1,  // 55: llmos.v1.SessionService.CallBack:input_type -> llmos.v1.CallBackRequest
+	33, // 56: llmos.v1.AgentService.ReadLogs:input_type -> llmos.v1.ReadLogsRequest
+	68, // 57: llmos.v1.AgentService.Exec:input_type -> llmos.v1.ExecInput
+	69, // 58: llmos.v1.AgentService.Forward:input_type -> llmos.v1.ForwardInput
+	70, // 59: llmos.v1.AgentService.SignalTask:input_type -> llmos.v1.SignalTaskRequest
+	71, // 60: llmos.v1.AgentService.SendContent:input_type -> llmos.v1.SendContentInput
+	72, // 61: llmos.v1.AgentService.ReadContent:input_type -> llmos.v1.ReadContentRequest
+	73, // 62: llmos.v1.AgentService.ProbeDirectory:input_type -> llmos.v1.DirectoryProbe
+	74, // 63: llmos.v1.AgentService.StoreWrittenFiles:input_type -> llmos.v1.StoreWrittenFilesRequest
+	75, // 64: llmos.v1.AgentService.StatContent:input_type -> llmos.v1.StatContentRequest
+	76, // 65: llmos.v1.AgentService.ListQuarantine:input_type -> llmos.v1.ListQuarantineRequest
+	77, // 66: llmos.v1.AgentService.FetchContent:input_type -> llmos.v1.FetchContentRequest
+	78, // 67: llmos.v1.AgentService.UploadPart:input_type -> llmos.v1.UploadPartRequest
+	79, // 68: llmos.v1.AgentService.CommitUpload:input_type -> llmos.v1.CommitUploadRequest
+	80, // 69: llmos.v1.AgentService.FindStored:input_type -> llmos.v1.FindStoredRequest
+	27, // 70: llmos.v1.AgentService.Probe:input_type -> llmos.v1.ProbeRequest
+	29, // 71: llmos.v1.AgentService.DivideGPU:input_type -> llmos.v1.DivideGPURequest
+	31, // 72: llmos.v1.AgentService.RepairNode:input_type -> llmos.v1.RepairNodeRequest
+	81, // 73: llmos.v1.AgentService.TestNode:input_type -> llmos.v1.TestNodeRequest
+	24, // 74: llmos.v1.AgentService.KeepLogs:input_type -> llmos.v1.KeepLogsRequest
+	22, // 75: llmos.v1.AgentService.Summon:input_type -> llmos.v1.SummonRequest
+	35, // 76: llmos.v1.JoinService.Join:input_type -> llmos.v1.JoinRequest
+	37, // 77: llmos.v1.JoinService.Renew:input_type -> llmos.v1.RenewRequest
+	38, // 78: llmos.v1.JoinService.RenewLapsed:input_type -> llmos.v1.RenewLapsedRequest
+	9,  // 79: llmos.v1.SessionService.Connect:output_type -> llmos.v1.ServerMessage
+	2,  // 80: llmos.v1.SessionService.CallBack:output_type -> llmos.v1.CallBackResponse
+	34, // 81: llmos.v1.AgentService.ReadLogs:output_type -> llmos.v1.LogChunk
+	82, // 82: llmos.v1.AgentService.Exec:output_type -> llmos.v1.ExecOutput
+	83, // 83: llmos.v1.AgentService.Forward:output_type -> llmos.v1.ForwardOutput
+	84, // 84: llmos.v1.AgentService.SignalTask:output_type -> llmos.v1.SignalTaskResponse
+	85, // 85: llmos.v1.AgentService.SendContent:output_type -> llmos.v1.SendContentOutput
+	86, // 86: llmos.v1.AgentService.ReadContent:output_type -> llmos.v1.ContentPart
+	87, // 87: llmos.v1.AgentService.ProbeDirectory:output_type -> llmos.v1.ProbeDirectoryResponse
+	88, // 88: llmos.v1.AgentService.StoreWrittenFiles:output_type -> llmos.v1.StoreWrittenFilesResponse
+	89, // 89: llmos.v1.AgentService.StatContent:output_type -> llmos.v1.ContentStat
+	90, // 90: llmos.v1.AgentService.ListQuarantine:output_type -> llmos.v1.ListQuarantineResponse
+	91, // 91: llmos.v1.AgentService.FetchContent:output_type -> llmos.v1.FetchProgress
+	92, // 92: llmos.v1.AgentService.UploadPart:output_type -> llmos.v1.UploadPartResponse
+	93, // 93: llmos.v1.AgentService.CommitUpload:output_type -> llmos.v1.CommitUploadResponse
+	52, // 94: llmos.v1.AgentService.FindStored:output_type -> llmos.v1.StoredVersion
+	28, // 95: llmos.v1.AgentService.Probe:output_type -> llmos.v1.ProbeData
+	30, // 96: llmos.v1.AgentService.DivideGPU:output_type -> llmos.v1.DivideGPUResponse
+	32, // 97: llmos.v1.AgentService.RepairNode:output_type -> llmos.v1.RepairNodeResponse
+	94, // 98: llmos.v1.AgentService.TestNode:output_type -> llmos.v1.TestNodeResponse
+	26, // 99: llmos.v1.AgentService.KeepLogs:output_type -> llmos.v1.KeepLogsResponse
+	23, // 100: llmos.v1.AgentService.Summon:output_type -> llmos.v1.SummonResponse
+	36, // 101: llmos.v1.JoinService.Join:output_type -> llmos.v1.JoinResponse
+	39, // 102: llmos.v1.JoinService.Renew:output_type -> llmos.v1.RenewResponse
+	39, // 103: llmos.v1.JoinService.RenewLapsed:output_type -> llmos.v1.RenewResponse
+	79, // [79:104] is the sub-list for method output_type
+	54, // [54:79] is the sub-list for method input_type
+	54, // [54:54] is the sub-list for extension type_name
+	54, // [54:54] is the sub-list for extension extendee
+	0,  // [0:54] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_session_proto_init() }
@@ -3691,6 +3719,7 @@ func file_llmos_v1_session_proto_init() {
 	file_llmos_v1_recovery_proto_init()
 	file_llmos_v1_selftest_proto_init()
 	file_llmos_v1_service_proto_init()
+	file_llmos_v1_store_proto_init()
 	file_llmos_v1_transfer_proto_init()
 	file_llmos_v1_workdir_proto_init()
 	file_llmos_v1_watch_proto_init()

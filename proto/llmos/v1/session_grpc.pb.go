@@ -180,6 +180,9 @@ const (
 	AgentService_StatContent_FullMethodName       = "/llmos.v1.AgentService/StatContent"
 	AgentService_ListQuarantine_FullMethodName    = "/llmos.v1.AgentService/ListQuarantine"
 	AgentService_FetchContent_FullMethodName      = "/llmos.v1.AgentService/FetchContent"
+	AgentService_UploadPart_FullMethodName        = "/llmos.v1.AgentService/UploadPart"
+	AgentService_CommitUpload_FullMethodName      = "/llmos.v1.AgentService/CommitUpload"
+	AgentService_FindStored_FullMethodName        = "/llmos.v1.AgentService/FindStored"
 	AgentService_Probe_FullMethodName             = "/llmos.v1.AgentService/Probe"
 	AgentService_DivideGPU_FullMethodName         = "/llmos.v1.AgentService/DivideGPU"
 	AgentService_RepairNode_FullMethodName        = "/llmos.v1.AgentService/RepairNode"
@@ -218,6 +221,12 @@ type AgentServiceClient interface {
 	ListQuarantine(ctx context.Context, in *ListQuarantineRequest, opts ...grpc.CallOption) (*ListQuarantineResponse, error)
 	// FetchContent downloads content from a URL and streams the progress.
 	FetchContent(ctx context.Context, in *FetchContentRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[FetchProgress], error)
+	// UploadPart copies content to a store outside the cluster.
+	UploadPart(ctx context.Context, in *UploadPartRequest, opts ...grpc.CallOption) (*UploadPartResponse, error)
+	// CommitUpload adds a checkpoint or an artifact version, whose parts are uploaded, to a store.
+	CommitUpload(ctx context.Context, in *CommitUploadRequest, opts ...grpc.CallOption) (*CommitUploadResponse, error)
+	// FindStored returns the newest checkpoint in a store that matches the request.
+	FindStored(ctx context.Context, in *FindStoredRequest, opts ...grpc.CallOption) (*StoredVersion, error)
 	// Probe streams data to another agent, which measures the network path.
 	Probe(ctx context.Context, in *ProbeRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ProbeData], error)
 	// DivideGPU partitions a GPU into MIG slices, or disables MIG on the GPU.
@@ -386,6 +395,36 @@ func (c *agentServiceClient) FetchContent(ctx context.Context, in *FetchContentR
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type AgentService_FetchContentClient = grpc.ServerStreamingClient[FetchProgress]
 
+func (c *agentServiceClient) UploadPart(ctx context.Context, in *UploadPartRequest, opts ...grpc.CallOption) (*UploadPartResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(UploadPartResponse)
+	err := c.cc.Invoke(ctx, AgentService_UploadPart_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *agentServiceClient) CommitUpload(ctx context.Context, in *CommitUploadRequest, opts ...grpc.CallOption) (*CommitUploadResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(CommitUploadResponse)
+	err := c.cc.Invoke(ctx, AgentService_CommitUpload_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *agentServiceClient) FindStored(ctx context.Context, in *FindStoredRequest, opts ...grpc.CallOption) (*StoredVersion, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(StoredVersion)
+	err := c.cc.Invoke(ctx, AgentService_FindStored_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *agentServiceClient) Probe(ctx context.Context, in *ProbeRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ProbeData], error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	stream, err := c.cc.NewStream(ctx, &AgentService_ServiceDesc.Streams[6], AgentService_Probe_FullMethodName, cOpts...)
@@ -485,6 +524,12 @@ type AgentServiceServer interface {
 	ListQuarantine(context.Context, *ListQuarantineRequest) (*ListQuarantineResponse, error)
 	// FetchContent downloads content from a URL and streams the progress.
 	FetchContent(*FetchContentRequest, grpc.ServerStreamingServer[FetchProgress]) error
+	// UploadPart copies content to a store outside the cluster.
+	UploadPart(context.Context, *UploadPartRequest) (*UploadPartResponse, error)
+	// CommitUpload adds a checkpoint or an artifact version, whose parts are uploaded, to a store.
+	CommitUpload(context.Context, *CommitUploadRequest) (*CommitUploadResponse, error)
+	// FindStored returns the newest checkpoint in a store that matches the request.
+	FindStored(context.Context, *FindStoredRequest) (*StoredVersion, error)
 	// Probe streams data to another agent, which measures the network path.
 	Probe(*ProbeRequest, grpc.ServerStreamingServer[ProbeData]) error
 	// DivideGPU partitions a GPU into MIG slices, or disables MIG on the GPU.
@@ -539,6 +584,15 @@ func (UnimplementedAgentServiceServer) ListQuarantine(context.Context, *ListQuar
 }
 func (UnimplementedAgentServiceServer) FetchContent(*FetchContentRequest, grpc.ServerStreamingServer[FetchProgress]) error {
 	return status.Error(codes.Unimplemented, "method FetchContent not implemented")
+}
+func (UnimplementedAgentServiceServer) UploadPart(context.Context, *UploadPartRequest) (*UploadPartResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method UploadPart not implemented")
+}
+func (UnimplementedAgentServiceServer) CommitUpload(context.Context, *CommitUploadRequest) (*CommitUploadResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method CommitUpload not implemented")
+}
+func (UnimplementedAgentServiceServer) FindStored(context.Context, *FindStoredRequest) (*StoredVersion, error) {
+	return nil, status.Error(codes.Unimplemented, "method FindStored not implemented")
 }
 func (UnimplementedAgentServiceServer) Probe(*ProbeRequest, grpc.ServerStreamingServer[ProbeData]) error {
 	return status.Error(codes.Unimplemented, "method Probe not implemented")
@@ -723,6 +777,60 @@ func _AgentService_FetchContent_Handler(srv interface{}, stream grpc.ServerStrea
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type AgentService_FetchContentServer = grpc.ServerStreamingServer[FetchProgress]
 
+func _AgentService_UploadPart_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(UploadPartRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AgentServiceServer).UploadPart(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: AgentService_UploadPart_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AgentServiceServer).UploadPart(ctx, req.(*UploadPartRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _AgentService_CommitUpload_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(CommitUploadRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AgentServiceServer).CommitUpload(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: AgentService_CommitUpload_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AgentServiceServer).CommitUpload(ctx, req.(*CommitUploadRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _AgentService_FindStored_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(FindStoredRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AgentServiceServer).FindStored(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: AgentService_FindStored_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AgentServiceServer).FindStored(ctx, req.(*FindStoredRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _AgentService_Probe_Handler(srv interface{}, stream grpc.ServerStream) error {
 	m := new(ProbeRequest)
 	if err := stream.RecvMsg(m); err != nil {
@@ -850,6 +958,18 @@ var AgentService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "ListQuarantine",
 			Handler:    _AgentService_ListQuarantine_Handler,
+		},
+		{
+			MethodName: "UploadPart",
+			Handler:    _AgentService_UploadPart_Handler,
+		},
+		{
+			MethodName: "CommitUpload",
+			Handler:    _AgentService_CommitUpload_Handler,
+		},
+		{
+			MethodName: "FindStored",
+			Handler:    _AgentService_FindStored_Handler,
 		},
 		{
 			MethodName: "DivideGPU",

@@ -1267,8 +1267,13 @@ type JobSpec struct {
 	OnFailure OnFailure `protobuf:"varint,830,opt,name=on_failure,json=onFailure,proto3,enum=llmos.v1.OnFailure" json:"on_failure,omitempty"`
 	// Number of warm spares. A spare is a single-task job whose process has already started and waits
 	// to replace a lost rank.
-	Spares        int32     `protobuf:"varint,831,opt,name=spares,proto3" json:"spares,omitempty"`
-	Lease         LeaseMode `protobuf:"varint,820,opt,name=lease,proto3,enum=llmos.v1.LeaseMode" json:"lease,omitempty"`
+	Spares int32     `protobuf:"varint,831,opt,name=spares,proto3" json:"spares,omitempty"`
+	Lease  LeaseMode `protobuf:"varint,820,opt,name=lease,proto3,enum=llmos.v1.LeaseMode" json:"lease,omitempty"`
+	// Store outside the cluster for copies of the job's checkpoints and outputs: an s3:// URL or an
+	// absolute path. Empty means the store of the queue.
+	Store string `protobuf:"bytes,980,opt,name=store,proto3" json:"store,omitempty"`
+	// If set, the job starts from a checkpoint in its store. Excludes resume.
+	StoreResume   *StoreResumeSpec `protobuf:"bytes,981,opt,name=store_resume,json=storeResume,proto3" json:"store_resume,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1532,6 +1537,20 @@ func (x *JobSpec) GetLease() LeaseMode {
 		return x.Lease
 	}
 	return LeaseMode_LEASE_MODE_UNSPECIFIED
+}
+
+func (x *JobSpec) GetStore() string {
+	if x != nil {
+		return x.Store
+	}
+	return ""
+}
+
+func (x *JobSpec) GetStoreResume() *StoreResumeSpec {
+	if x != nil {
+		return x.StoreResume
+	}
+	return nil
 }
 
 // Standby links a job and its warm spares, which are single-task jobs that wait to replace a lost
@@ -2788,6 +2807,8 @@ type Job struct {
 	Skipped bool `protobuf:"varint,940,opt,name=skipped,proto3" json:"skipped,omitempty"`
 	// Number of an array's elements that were skipped. They also count in copies_failed.
 	CopiesSkipped int32 `protobuf:"varint,941,opt,name=copies_skipped,json=copiesSkipped,proto3" json:"copies_skipped,omitempty"`
+	// State of the job's copies in a store. Unset if the job has used no store.
+	Store         *JobStoreStatus `protobuf:"bytes,980,opt,name=store,proto3" json:"store,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3128,6 +3149,13 @@ func (x *Job) GetCopiesSkipped() int32 {
 		return x.CopiesSkipped
 	}
 	return 0
+}
+
+func (x *Job) GetStore() *JobStoreStatus {
+	if x != nil {
+		return x.Store
+	}
+	return nil
 }
 
 // JobChange is an update to a submitted job. Unset fields keep the current values.
@@ -5845,7 +5873,10 @@ type Queue struct {
 	Isolated bool `protobuf:"varint,930,opt,name=isolated,proto3" json:"isolated,omitempty"`
 	// The Unix account that runs all tasks of this queue and of descendant queues. Empty means that
 	// the queue forces no account.
-	Account       string `protobuf:"bytes,931,opt,name=account,proto3" json:"account,omitempty"`
+	Account string `protobuf:"bytes,931,opt,name=account,proto3" json:"account,omitempty"`
+	// Store outside the cluster for copies of the checkpoints and artifacts of this queue and of
+	// descendant queues. Empty means the store of the parent queue.
+	Store         string `protobuf:"bytes,980,opt,name=store,proto3" json:"store,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5995,6 +6026,13 @@ func (x *Queue) GetIsolated() bool {
 func (x *Queue) GetAccount() string {
 	if x != nil {
 		return x.Account
+	}
+	return ""
+}
+
+func (x *Queue) GetStore() string {
+	if x != nil {
+		return x.Store
 	}
 	return ""
 }
@@ -7858,7 +7896,7 @@ var File_llmos_v1_types_proto protoreflect.FileDescriptor
 
 const file_llmos_v1_types_proto_rawDesc = "" +
 	"\n" +
-	"\x14llmos/v1/types.proto\x12\bllmos.v1\x1a\x17llmos/v1/artifact.proto\x1a\x18llmos/v1/sensitive.proto\x1a\x13llmos/v1/keys.proto\x1a\x16llmos/v1/service.proto\x1a\x14llmos/v1/since.proto\x1a\x14llmos/v1/watch.proto\"\xa9\x01\n" +
+	"\x14llmos/v1/types.proto\x12\bllmos.v1\x1a\x17llmos/v1/artifact.proto\x1a\x18llmos/v1/sensitive.proto\x1a\x13llmos/v1/keys.proto\x1a\x16llmos/v1/service.proto\x1a\x14llmos/v1/since.proto\x1a\x14llmos/v1/store.proto\x1a\x14llmos/v1/watch.proto\"\xa9\x01\n" +
 	"\x05Fault\x12'\n" +
 	"\x04kind\x18\x01 \x01(\x0e2\x13.llmos.v1.ErrorKindR\x04kind\x12\x18\n" +
 	"\amessage\x18\x02 \x01(\tR\amessage\x12\x12\n" +
@@ -7866,8 +7904,7 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x05field\x18\x04 \x01(\tR\x05field\x12\x12\n" +
 	"\x04line\x18\x05 \x01(\x05R\x04line\x12\x1f\n" +
 	"\vleader_addr\x18\x06 \x01(\tR\n" +
-	"leaderAddr\"\xc2\n" +
-	"\n" +
+	"leaderAddr\"\xa4\v\n" +
 	"\aJobSpec\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12#\n" +
 	"\rgenerate_name\x18\x02 \x01(\tR\fgenerateName\x12%\n" +
@@ -7910,7 +7947,9 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\n" +
 	"on_failure\x18\xbe\x06 \x01(\x0e2\x13.llmos.v1.OnFailureB\x04\xc0\xf3\x18\x06R\tonFailure\x12\x1d\n" +
 	"\x06spares\x18\xbf\x06 \x01(\x05B\x04\xc0\xf3\x18\x06R\x06spares\x120\n" +
-	"\x05lease\x18\xb4\x06 \x01(\x0e2\x13.llmos.v1.LeaseModeB\x04\xc0\xf3\x18\x06R\x05lease\x1a9\n" +
+	"\x05lease\x18\xb4\x06 \x01(\x0e2\x13.llmos.v1.LeaseModeB\x04\xc0\xf3\x18\x06R\x05lease\x12\x1b\n" +
+	"\x05store\x18\xd4\a \x01(\tB\x04\xc0\xf3\x18\aR\x05store\x12C\n" +
+	"\fstore_resume\x18\xd5\a \x01(\v2\x19.llmos.v1.StoreResumeSpecB\x04\xc0\xf3\x18\aR\vstoreResume\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"1\n" +
@@ -8010,7 +8049,7 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x04numa\x18\t \x01(\bR\x04numa\x12\x1d\n" +
 	"\n" +
 	"disk_bytes\x18\x1e \x01(\x03R\tdiskBytes\x12\x12\n" +
-	"\x04pids\x18\x1f \x01(\x05R\x04pids\"\xe0\v\n" +
+	"\x04pids\x18\x1f \x01(\x05R\x04pids\"\x97\f\n" +
 	"\x03Job\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12%\n" +
 	"\x04spec\x18\x02 \x01(\v2\x11.llmos.v1.JobSpecR\x04spec\x12(\n" +
@@ -8064,7 +8103,8 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\astandby\x18\xbf\x06 \x01(\v2\x11.llmos.v1.StandbyB\x04\xc0\xf3\x18\x06R\astandby\x122\n" +
 	"\x05limit\x18\xa2\a \x01(\v2\x15.llmos.v1.RightsLimitB\x04\xc0\xf3\x18\aR\x05limit\x12\x1f\n" +
 	"\askipped\x18\xac\a \x01(\bB\x04\xc0\xf3\x18\aR\askipped\x12,\n" +
-	"\x0ecopies_skipped\x18\xad\a \x01(\x05B\x04\xc0\xf3\x18\aR\rcopiesSkipped\"\xbc\x02\n" +
+	"\x0ecopies_skipped\x18\xad\a \x01(\x05B\x04\xc0\xf3\x18\aR\rcopiesSkipped\x125\n" +
+	"\x05store\x18\xd4\a \x01(\v2\x18.llmos.v1.JobStoreStatusB\x04\xc0\xf3\x18\aR\x05store\"\xbc\x02\n" +
 	"\tJobChange\x12 \n" +
 	"\bpriority\x18\xd8\x04 \x01(\x05H\x00R\bpriority\x88\x01\x01\x12\x1a\n" +
 	"\x05queue\x18\xd9\x04 \x01(\tH\x01R\x05queue\x88\x01\x01\x12(\n" +
@@ -8355,7 +8395,7 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	" \x01(\x03R\tgrantedMs\x12\x1d\n" +
 	"\n" +
 	"disk_bytes\x18\v \x01(\x03R\tdiskBytes\x12,\n" +
-	"\x12gpus_blocked_milli\x18\f \x01(\x03R\x10gpusBlockedMilli\"\xe8\x04\n" +
+	"\x12gpus_blocked_milli\x18\f \x01(\x03R\x10gpusBlockedMilli\"\x85\x05\n" +
 	"\x05Queue\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06parent\x18\x02 \x01(\tR\x06parent\x12\x16\n" +
@@ -8376,7 +8416,8 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\anetwork\x18\x89\x04 \x01(\x0e2\x16.llmos.v1.NetworkReachB\x04\xc0\xf3\x18\x06R\anetwork\x12\x19\n" +
 	"\x04held\x18\xd8\x04 \x01(\bB\x04\xc0\xf3\x18\x06R\x04held\x12!\n" +
 	"\bisolated\x18\xa2\a \x01(\bB\x04\xc0\xf3\x18\aR\bisolated\x12\x1f\n" +
-	"\aaccount\x18\xa3\a \x01(\tB\x04\xc0\xf3\x18\aR\aaccount\"C\n" +
+	"\aaccount\x18\xa3\a \x01(\tB\x04\xc0\xf3\x18\aR\aaccount\x12\x1b\n" +
+	"\x05store\x18\xd4\a \x01(\tB\x04\xc0\xf3\x18\aR\x05store\"C\n" +
 	"\tLogBounds\x12\x17\n" +
 	"\akeep_ms\x18\x01 \x01(\x03R\x06keepMs\x12\x1d\n" +
 	"\n" +
@@ -8782,15 +8823,17 @@ var file_llmos_v1_types_proto_goTypes = []any{
 	nil,                        // 81: llmos.v1.Node.LabelsEntry
 	nil,                        // 82: llmos.v1.Progress.ValuesEntry
 	(*ServiceSpec)(nil),        // 83: llmos.v1.ServiceSpec
-	(*InputSpec)(nil),          // 84: llmos.v1.InputSpec
-	(*OutputSpec)(nil),         // 85: llmos.v1.OutputSpec
-	(*ReplicaStatus)(nil),      // 86: llmos.v1.ReplicaStatus
-	(RolloutState)(0),          // 87: llmos.v1.RolloutState
-	(*NameConflict)(nil),       // 88: llmos.v1.NameConflict
-	(*ArtifactProvenance)(nil), // 89: llmos.v1.ArtifactProvenance
-	(*RateLimit)(nil),          // 90: llmos.v1.RateLimit
-	(*KeyRing)(nil),            // 91: llmos.v1.KeyRing
-	(Doing)(0),                 // 92: llmos.v1.Doing
+	(*StoreResumeSpec)(nil),    // 84: llmos.v1.StoreResumeSpec
+	(*InputSpec)(nil),          // 85: llmos.v1.InputSpec
+	(*OutputSpec)(nil),         // 86: llmos.v1.OutputSpec
+	(*ReplicaStatus)(nil),      // 87: llmos.v1.ReplicaStatus
+	(*JobStoreStatus)(nil),     // 88: llmos.v1.JobStoreStatus
+	(RolloutState)(0),          // 89: llmos.v1.RolloutState
+	(*NameConflict)(nil),       // 90: llmos.v1.NameConflict
+	(*ArtifactProvenance)(nil), // 91: llmos.v1.ArtifactProvenance
+	(*RateLimit)(nil),          // 92: llmos.v1.RateLimit
+	(*KeyRing)(nil),            // 93: llmos.v1.KeyRing
+	(Doing)(0),                 // 94: llmos.v1.Doing
 }
 var file_llmos_v1_types_proto_depIdxs = []int32{
 	0,  // 0: llmos.v1.Fault.kind:type_name -> llmos.v1.ErrorKind
@@ -8807,78 +8850,80 @@ var file_llmos_v1_types_proto_depIdxs = []int32{
 	83, // 11: llmos.v1.JobSpec.service:type_name -> llmos.v1.ServiceSpec
 	2,  // 12: llmos.v1.JobSpec.on_failure:type_name -> llmos.v1.OnFailure
 	3,  // 13: llmos.v1.JobSpec.lease:type_name -> llmos.v1.LeaseMode
-	4,  // 14: llmos.v1.CheckpointSpec.ranks:type_name -> llmos.v1.CheckpointRanks
-	6,  // 15: llmos.v1.Dependency.kind:type_name -> llmos.v1.DependencyKind
-	7,  // 16: llmos.v1.CronSpec.overlap:type_name -> llmos.v1.CronOverlap
-	28, // 17: llmos.v1.PlacementSpec.where:type_name -> llmos.v1.Expr
-	29, // 18: llmos.v1.Expr.all:type_name -> llmos.v1.ExprList
-	29, // 19: llmos.v1.Expr.any:type_name -> llmos.v1.ExprList
-	28, // 20: llmos.v1.Expr.not:type_name -> llmos.v1.Expr
-	30, // 21: llmos.v1.Expr.match:type_name -> llmos.v1.ExprMatch
-	28, // 22: llmos.v1.ExprList.of:type_name -> llmos.v1.Expr
-	80, // 23: llmos.v1.RoleSpec.env:type_name -> llmos.v1.RoleSpec.EnvEntry
-	34, // 24: llmos.v1.RoleSpec.resources:type_name -> llmos.v1.Resources
-	84, // 25: llmos.v1.RoleSpec.inputs:type_name -> llmos.v1.InputSpec
-	85, // 26: llmos.v1.RoleSpec.outputs:type_name -> llmos.v1.OutputSpec
-	33, // 27: llmos.v1.RoleSpec.mounts:type_name -> llmos.v1.MountSpec
-	32, // 28: llmos.v1.RoleSpec.secrets:type_name -> llmos.v1.SecretUse
-	20, // 29: llmos.v1.Job.spec:type_name -> llmos.v1.JobSpec
-	8,  // 30: llmos.v1.Job.state:type_name -> llmos.v1.JobState
-	42, // 31: llmos.v1.Job.claim:type_name -> llmos.v1.Claim
-	41, // 32: llmos.v1.Job.avoid:type_name -> llmos.v1.AvoidedNode
-	38, // 33: llmos.v1.Job.serving:type_name -> llmos.v1.ServiceStatus
-	86, // 34: llmos.v1.Job.replica:type_name -> llmos.v1.ReplicaStatus
-	21, // 35: llmos.v1.Job.standby:type_name -> llmos.v1.Standby
-	65, // 36: llmos.v1.Job.limit:type_name -> llmos.v1.RightsLimit
-	37, // 37: llmos.v1.JobChange.after:type_name -> llmos.v1.Dependencies
-	24, // 38: llmos.v1.Dependencies.after:type_name -> llmos.v1.Dependency
-	20, // 39: llmos.v1.ServiceStatus.previous:type_name -> llmos.v1.JobSpec
-	87, // 40: llmos.v1.ServiceStatus.rollout:type_name -> llmos.v1.RolloutState
-	88, // 41: llmos.v1.ServiceStatus.conflicts:type_name -> llmos.v1.NameConflict
-	89, // 42: llmos.v1.Checkpoint.provenance:type_name -> llmos.v1.ArtifactProvenance
-	9,  // 43: llmos.v1.Claim.kind:type_name -> llmos.v1.ClaimKind
-	43, // 44: llmos.v1.Claim.slots:type_name -> llmos.v1.ClaimSlot
-	57, // 45: llmos.v1.ClaimSlot.devices:type_name -> llmos.v1.DeviceGrant
-	10, // 46: llmos.v1.Attempt.state:type_name -> llmos.v1.AttemptState
-	11, // 47: llmos.v1.Attempt.eviction:type_name -> llmos.v1.EvictionKind
-	40, // 48: llmos.v1.Attempt.resume:type_name -> llmos.v1.ResumePoint
-	13, // 49: llmos.v1.Task.desired:type_name -> llmos.v1.TaskDesired
-	12, // 50: llmos.v1.Task.state:type_name -> llmos.v1.TaskState
-	14, // 51: llmos.v1.Device.health:type_name -> llmos.v1.DeviceHealth
-	15, // 52: llmos.v1.Node.state:type_name -> llmos.v1.NodeState
-	47, // 53: llmos.v1.Node.devices:type_name -> llmos.v1.Device
-	81, // 54: llmos.v1.Node.labels:type_name -> llmos.v1.Node.LabelsEntry
-	54, // 55: llmos.v1.Node.drain:type_name -> llmos.v1.Drain
-	52, // 56: llmos.v1.Node.interfaces:type_name -> llmos.v1.NetworkInterface
-	53, // 57: llmos.v1.Node.huge_pages:type_name -> llmos.v1.HugePages
-	51, // 58: llmos.v1.Node.engine:type_name -> llmos.v1.ContainerEngine
-	50, // 59: llmos.v1.Node.folders:type_name -> llmos.v1.HostFolder
-	49, // 60: llmos.v1.Node.strays:type_name -> llmos.v1.Stray
-	55, // 61: llmos.v1.NodeAccount.devices:type_name -> llmos.v1.DeviceAccount
-	57, // 62: llmos.v1.Allocation.devices:type_name -> llmos.v1.DeviceGrant
-	61, // 63: llmos.v1.Queue.limits:type_name -> llmos.v1.QuotaLimit
-	60, // 64: llmos.v1.Queue.logs:type_name -> llmos.v1.LogBounds
-	90, // 65: llmos.v1.Queue.requests:type_name -> llmos.v1.RateLimit
-	16, // 66: llmos.v1.Queue.network:type_name -> llmos.v1.NetworkReach
-	17, // 67: llmos.v1.Reservation.kind:type_name -> llmos.v1.ReservationKind
-	28, // 68: llmos.v1.Reservation.where:type_name -> llmos.v1.Expr
-	18, // 69: llmos.v1.JoinToken.role:type_name -> llmos.v1.MemberRole
-	91, // 70: llmos.v1.ClusterMeta.keys:type_name -> llmos.v1.KeyRing
-	82, // 71: llmos.v1.Progress.values:type_name -> llmos.v1.Progress.ValuesEntry
-	71, // 72: llmos.v1.Progress.sample:type_name -> llmos.v1.Sample
-	72, // 73: llmos.v1.Sample.disk:type_name -> llmos.v1.Rate
-	72, // 74: llmos.v1.Sample.network:type_name -> llmos.v1.Rate
-	92, // 75: llmos.v1.Sample.doing:type_name -> llmos.v1.Doing
-	53, // 76: llmos.v1.NodeSample.huge_pages_free:type_name -> llmos.v1.HugePages
-	75, // 77: llmos.v1.NodeSample.interfaces:type_name -> llmos.v1.InterfaceSample
-	76, // 78: llmos.v1.NodeSample.devices:type_name -> llmos.v1.DeviceSample
-	74, // 79: llmos.v1.NodeSample.links:type_name -> llmos.v1.LinkSample
-	78, // 80: llmos.v1.XIDActions.xids:type_name -> llmos.v1.XIDAction
-	81, // [81:81] is the sub-list for method output_type
-	81, // [81:81] is the sub-list for method input_type
-	81, // [81:81] is the sub-list for extension type_name
-	81, // [81:81] is the sub-list for extension extendee
-	0,  // [0:81] is the sub-list for field type_name
+	84, // 14: llmos.v1.JobSpec.store_resume:type_name -> llmos.v1.StoreResumeSpec
+	4,  // 15: llmos.v1.CheckpointSpec.ranks:type_name -> llmos.v1.CheckpointRanks
+	6,  // 16: llmos.v1.Dependency.kind:type_name -> llmos.v1.DependencyKind
+	7,  // 17: llmos.v1.CronSpec.overlap:type_name -> llmos.v1.CronOverlap
+	28, // 18: llmos.v1.PlacementSpec.where:type_name -> llmos.v1.Expr
+	29, // 19: llmos.v1.Expr.all:type_name -> llmos.v1.ExprList
+	29, // 20: llmos.v1.Expr.any:type_name -> llmos.v1.ExprList
+	28, // 21: llmos.v1.Expr.not:type_name -> llmos.v1.Expr
+	30, // 22: llmos.v1.Expr.match:type_name -> llmos.v1.ExprMatch
+	28, // 23: llmos.v1.ExprList.of:type_name -> llmos.v1.Expr
+	80, // 24: llmos.v1.RoleSpec.env:type_name -> llmos.v1.RoleSpec.EnvEntry
+	34, // 25: llmos.v1.RoleSpec.resources:type_name -> llmos.v1.Resources
+	85, // 26: llmos.v1.RoleSpec.inputs:type_name -> llmos.v1.InputSpec
+	86, // 27: llmos.v1.RoleSpec.outputs:type_name -> llmos.v1.OutputSpec
+	33, // 28: llmos.v1.RoleSpec.mounts:type_name -> llmos.v1.MountSpec
+	32, // 29: llmos.v1.RoleSpec.secrets:type_name -> llmos.v1.SecretUse
+	20, // 30: llmos.v1.Job.spec:type_name -> llmos.v1.JobSpec
+	8,  // 31: llmos.v1.Job.state:type_name -> llmos.v1.JobState
+	42, // 32: llmos.v1.Job.claim:type_name -> llmos.v1.Claim
+	41, // 33: llmos.v1.Job.avoid:type_name -> llmos.v1.AvoidedNode
+	38, // 34: llmos.v1.Job.serving:type_name -> llmos.v1.ServiceStatus
+	87, // 35: llmos.v1.Job.replica:type_name -> llmos.v1.ReplicaStatus
+	21, // 36: llmos.v1.Job.standby:type_name -> llmos.v1.Standby
+	65, // 37: llmos.v1.Job.limit:type_name -> llmos.v1.RightsLimit
+	88, // 38: llmos.v1.Job.store:type_name -> llmos.v1.JobStoreStatus
+	37, // 39: llmos.v1.JobChange.after:type_name -> llmos.v1.Dependencies
+	24, // 40: llmos.v1.Dependencies.after:type_name -> llmos.v1.Dependency
+	20, // 41: llmos.v1.ServiceStatus.previous:type_name -> llmos.v1.JobSpec
+	89, // 42: llmos.v1.ServiceStatus.rollout:type_name -> llmos.v1.RolloutState
+	90, // 43: llmos.v1.ServiceStatus.conflicts:type_name -> llmos.v1.NameConflict
+	91, // 44: llmos.v1.Checkpoint.provenance:type_name -> llmos.v1.ArtifactProvenance
+	9,  // 45: llmos.v1.Claim.kind:type_name -> llmos.v1.ClaimKind
+	43, // 46: llmos.v1.Claim.slots:type_name -> llmos.v1.ClaimSlot
+	57, // 47: llmos.v1.ClaimSlot.devices:type_name -> llmos.v1.DeviceGrant
+	10, // 48: llmos.v1.Attempt.state:type_name -> llmos.v1.AttemptState
+	11, // 49: llmos.v1.Attempt.eviction:type_name -> llmos.v1.EvictionKind
+	40, // 50: llmos.v1.Attempt.resume:type_name -> llmos.v1.ResumePoint
+	13, // 51: llmos.v1.Task.desired:type_name -> llmos.v1.TaskDesired
+	12, // 52: llmos.v1.Task.state:type_name -> llmos.v1.TaskState
+	14, // 53: llmos.v1.Device.health:type_name -> llmos.v1.DeviceHealth
+	15, // 54: llmos.v1.Node.state:type_name -> llmos.v1.NodeState
+	47, // 55: llmos.v1.Node.devices:type_name -> llmos.v1.Device
+	81, // 56: llmos.v1.Node.labels:type_name -> llmos.v1.Node.LabelsEntry
+	54, // 57: llmos.v1.Node.drain:type_name -> llmos.v1.Drain
+	52, // 58: llmos.v1.Node.interfaces:type_name -> llmos.v1.NetworkInterface
+	53, // 59: llmos.v1.Node.huge_pages:type_name -> llmos.v1.HugePages
+	51, // 60: llmos.v1.Node.engine:type_name -> llmos.v1.ContainerEngine
+	50, // 61: llmos.v1.Node.folders:type_name -> llmos.v1.HostFolder
+	49, // 62: llmos.v1.Node.strays:type_name -> llmos.v1.Stray
+	55, // 63: llmos.v1.NodeAccount.devices:type_name -> llmos.v1.DeviceAccount
+	57, // 64: llmos.v1.Allocation.devices:type_name -> llmos.v1.DeviceGrant
+	61, // 65: llmos.v1.Queue.limits:type_name -> llmos.v1.QuotaLimit
+	60, // 66: llmos.v1.Queue.logs:type_name -> llmos.v1.LogBounds
+	92, // 67: llmos.v1.Queue.requests:type_name -> llmos.v1.RateLimit
+	16, // 68: llmos.v1.Queue.network:type_name -> llmos.v1.NetworkReach
+	17, // 69: llmos.v1.Reservation.kind:type_name -> llmos.v1.ReservationKind
+	28, // 70: llmos.v1.Reservation.where:type_name -> llmos.v1.Expr
+	18, // 71: llmos.v1.JoinToken.role:type_name -> llmos.v1.MemberRole
+	93, // 72: llmos.v1.ClusterMeta.keys:type_name -> llmos.v1.KeyRing
+	82, // 73: llmos.v1.Progress.values:type_name -> llmos.v1.Progress.ValuesEntry
+	71, // 74: llmos.v1.Progress.sample:type_name -> llmos.v1.Sample
+	72, // 75: llmos.v1.Sample.disk:type_name -> llmos.v1.Rate
+	72, // 76: llmos.v1.Sample.network:type_name -> llmos.v1.Rate
+	94, // 77: llmos.v1.Sample.doing:type_name -> llmos.v1.Doing
+	53, // 78: llmos.v1.NodeSample.huge_pages_free:type_name -> llmos.v1.HugePages
+	75, // 79: llmos.v1.NodeSample.interfaces:type_name -> llmos.v1.InterfaceSample
+	76, // 80: llmos.v1.NodeSample.devices:type_name -> llmos.v1.DeviceSample
+	74, // 81: llmos.v1.NodeSample.links:type_name -> llmos.v1.LinkSample
+	78, // 82: llmos.v1.XIDActions.xids:type_name -> llmos.v1.XIDAction
+	83, // [83:83] is the sub-list for method output_type
+	83, // [83:83] is the sub-list for method input_type
+	83, // [83:83] is the sub-list for extension type_name
+	83, // [83:83] is the sub-list for extension extendee
+	0,  // [0:83] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_types_proto_init() }
@@ -8891,6 +8936,7 @@ func file_llmos_v1_types_proto_init() {
 	file_llmos_v1_keys_proto_init()
 	file_llmos_v1_service_proto_init()
 	file_llmos_v1_since_proto_init()
+	file_llmos_v1_store_proto_init()
 	file_llmos_v1_watch_proto_init()
 	file_llmos_v1_types_proto_msgTypes[9].OneofWrappers = []any{
 		(*Expr_All)(nil),

@@ -23,6 +23,8 @@ var Queue = []Field{
 		"Gives each job a private `/tmp` and `/dev/shm`, and blocks connections between this queue's tasks and other queues' tasks on the same host. The setting includes child queues."},
 	{"network", enum("all", "cluster", "none"), "inherited from the parent queue, otherwise `all`", "cluster",
 		"The hosts that tasks can connect to: any host (`all`), the nodes of the cluster (`cluster`), or only the other tasks of the same job (`none`). A child queue can only be stricter than its parent."},
+	{"store", scalar, "inherited from the parent queue, otherwise none", "s3://runs/llmos",
+		"An S3 bucket or a shared directory that receives copies of the checkpoints and new artifact versions of this queue and its child queues. Only a cluster operator can set this field."},
 	{"logs", logRetention, "the default of each field", "{keep: 30d}", "The retention of task logs."},
 	{"requests", rateLimit, "no limit", "{per_min: 600}", "The rate limit for requests to all services in this queue and its child queues together."},
 }

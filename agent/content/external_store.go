@@ -1,0 +1,116 @@
+package content
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"llmos/agent/checkpoint"
+	"llmos/agent/exec/starterror"
+	"llmos/proto/fault"
+	pb "llmos/proto/llmos/v1"
+	"llmos/transport/chunk"
+	"llmos/transport/clienttransfer"
+	"llmos/transport/extstore"
+)
+
+// This file copies content between the node and a store outside the cluster. The leader decides what
+// to upload. The servers have checked that the job may use the store with this node's credentials.
+
+// maxConcurrentUploads limits the parts that a node uploads at a time.
+const maxConcurrentUploads = 2
+
+// UploadPart copies content to a store. The node keeps the content until the upload has ended, even if
+// the job's newer checkpoints replace it. A job that saves often therefore still completes uploads.
+func (s *Service) UploadPart(ctx context.Context, req *pb.UploadPartRequest) (*pb.UploadPartResponse, error) {
+	v := req.GetVersion()
+	store, err := openExternalStore(ctx, v.GetLocation())
+	if err != nil {
+		return nil, err
+	}
+	if len(v.Parts) != 1 {
+		return nil, invalidArgumentError("the request has %d parts, expected 1", len(v.Parts))
+	}
+	d, err := checkpoint.ParseDigest(v.Parts[0].GetManifestSha256())
+	if err != nil {
+		return nil, invalidArgumentError("%w", err)
+	}
+	defer s.manager.pinDigest(d)()
+	c, err := s.manager.Store.Open(d)
+	if err != nil {
+		return nil, s.toAPIError(err)
+	}
+	defer c.Close()
+	select {
+	case s.uploadSlots <- struct{}{}:
+		defer func() { <-s.uploadSlots }()
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
+	err = store.UploadPart(ctx, v, v.Parts[0], c)
+	if errors.Is(err, chunk.ErrCorrupt) {
+		s.manager.ReportCorrupt(d, err.Error())
+	}
+	return &pb.UploadPartResponse{}, storeFault(err)
+}
+
+// CommitUpload adds a version, whose parts are uploaded, to a store.
+func (s *Service) CommitUpload(ctx context.Context, req *pb.CommitUploadRequest) (*pb.CommitUploadResponse, error) {
+	store, err := openExternalStore(ctx, req.GetVersion().GetLocation())
+	if err != nil {
+		return nil, err
+	}
+	return &pb.CommitUploadResponse{}, storeFault(store.Commit(ctx, req.Version, int(req.Keep)))
+}
+
+// FindStored returns the newest checkpoint in a store that matches the request.
+func (s *Service) FindStored(ctx context.Context, req *pb.FindStoredRequest) (*pb.StoredVersion, error) {
+	store, err := openExternalStore(ctx, req.GetLocation())
+	if err != nil {
+		return nil, err
+	}
+	found, err := store.Find(ctx, extstore.Query{Queue: req.Queue, Job: req.Checkpoint.GetJob(), Number: req.Checkpoint.GetStep()}, 1)
+	if err != nil {
+		return nil, err
+	}
+	return found[0], nil
+}
+
+func openExternalStore(ctx context.Context, location string) (*extstore.Store, error) {
+	if err := requireServer(ctx); err != nil {
+		return nil, err
+	}
+	return extstore.Open(location)
+}
+
+func storeFault(err error) error {
+	if err == nil {
+		return nil
+	}
+	return fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "%w", err)
+}
+
+// fetchFromExternalStore downloads the resume checkpoint of a holding from its store, unless the node has
+// an intact copy. The content stays pinned until release is called. A missing or corrupt object is the
+// job's fault, because another attempt would fail in the same way.
+func (mgr *Manager) fetchFromExternalStore(ctx context.Context, holding *pb.Holding, d checkpoint.Digest) (release func(), err error) {
+	v := holding.Stored
+	store, err := extstore.Open(v.Location)
+	if err == nil {
+		if mgr.Store.Has(d) {
+			_ = mgr.Store.Verify(ctx, d) // marks corrupt chunks as missing
+		}
+		err = clienttransfer.RetryTransient(ctx, func() error {
+			_, err := clienttransfer.FetchToStore(ctx, d, mgr.Store.Store, store.PartReader(v, v.Parts[0]), nil)
+			return err
+		})
+	}
+	if err == nil {
+		return func() { mgr.Store.Unpin(d) }, nil
+	}
+	source := starterror.ContentPeers
+	if fault.Kind(err) == pb.ErrorKind_ERROR_KIND_NOT_FOUND || errors.Is(err, chunk.ErrCorrupt) {
+		source = starterror.Job
+	}
+	return nil, starterror.Wrap(source, false, fmt.Errorf("cannot load the checkpoint at step %d from the store %s: %w", v.Number, v.Location, err))
+}

@@ -1,0 +1,73 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"llmos/proto/humanize"
+	pb "llmos/proto/llmos/v1"
+	"llmos/transport/clienttransfer"
+	"llmos/transport/extstore"
+)
+
+// This file reads a store outside the cluster directly, with this machine's credentials.
+
+// maxListedStoredVersions limits how many versions a listing reads from a store.
+const maxListedStoredVersions = 100
+
+const storeFlagUsage = "read from the store at `LOCATION`, an s3:// URL or a directory, with this machine's credentials instead of through the cluster"
+
+// storeFlags selects a store and a queue in the store.
+type storeFlags struct{ location, queue string }
+
+func (s *storeFlags) addFlags(cmd *cobra.Command) {
+	cmd.Flags().StringVar(&s.location, "store", "", storeFlagUsage)
+	cmd.Flags().StringVar(&s.queue, "store-queue", "", "with --store, the `QUEUE` in which the job ran (default: the queue named \"default\")")
+}
+
+func (a *app) findInStore(ctx context.Context, location string, q extstore.Query, limit int) (*extstore.Store, []*pb.StoredVersion, error) {
+	if !strings.Contains(location, "://") {
+		var err error
+		if location, err = a.absPath(location); err != nil {
+			return nil, nil, err
+		}
+	}
+	store, err := extstore.Open(location)
+	if err != nil {
+		return nil, nil, err
+	}
+	q.Queue = cmp.Or(q.Queue, defaultQueueName)
+	found, err := store.Find(ctx, q, limit)
+	return store, found, err
+}
+
+// pullFromStore downloads the newest version that matches q into dest.
+func (a *app) pullFromStore(ctx context.Context, location string, q extstore.Query, flags *dataPullFlags, dest string) error {
+	store, found, err := a.findInStore(ctx, location, q, 1)
+	if err != nil {
+		return err
+	}
+	return a.pullParts(ctx, found[0].Parts, flags, dest, func(p *pb.StoredPart) clienttransfer.OpenStreamFunc { return store.PartReader(found[0], p) })
+}
+
+func (a *app) listStoredCheckpoints(ctx context.Context, s *storeFlags, f *outputFormat, job string) error {
+	_, found, err := a.findInStore(ctx, s.location, extstore.Query{Queue: s.queue, Job: job}, maxListedStoredVersions)
+	if err != nil {
+		return err
+	}
+	return a.printResult(f, &pb.StoredVersions{Versions: found}, func() {
+		t := &table{header: []string{"STEP", "JOB", "SAVED", "SIZE", "RANKS"}, rightAligned: map[int]bool{0: true, 3: true, 4: true}}
+		for _, v := range found {
+			size := int64(0)
+			for _, p := range v.Parts {
+				size += p.SizeBytes
+			}
+			t.addRow(plainCell(fmt.Sprint(v.Number)), plainCell(sanitizeLine(v.JobId)), plainCell(formatDuration(a.sinceUnixMilli(v.TimeMs))+" ago"), plainCell(humanize.CompactBytes(size)), plainCell(fmt.Sprint(len(v.Parts))))
+		}
+		a.printTable(t)
+	})
+}

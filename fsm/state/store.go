@@ -1,0 +1,33 @@
+package state
+
+import (
+	"cmp"
+
+	pb "llmos/proto/llmos/v1"
+)
+
+// VersionStores added the stores outside the cluster.
+const VersionStores = 7
+
+// JobStore returns the location of the store for a job's checkpoints and outputs, or "".
+func JobStore(r QueueReader, spec *pb.JobSpec) string {
+	return cmp.Or(spec.GetStore(), RulesForQueue(r, JobQueue(spec)).Store)
+}
+
+// IsStoredNewer reports whether the stored checkpoint v is newer than step. Either argument may be nil.
+func IsStoredNewer(v *pb.StoredVersion, step *SavedStep) bool {
+	return v != nil && (step == nil || compareWithStored(step, v) < 0)
+}
+
+// IsNewerThanStored reports whether step is newer than the stored checkpoint v, which may be nil.
+func IsNewerThanStored(step *SavedStep, v *pb.StoredVersion) bool {
+	return v == nil || compareWithStored(step, v) > 0
+}
+
+func compareWithStored(step *SavedStep, v *pb.StoredVersion) int {
+	return cmp.Or(cmp.Compare(v.FallbackLevel, step.Ranks[0].FallbackLevel), cmp.Compare(step.Epoch, v.Epoch), cmp.Compare(step.Step, v.Number),
+		cmp.Compare(step.RegisteredMS(), v.TimeMs)) // a later revision of the step is registered later
+}
+
+// SameQueues reports whether s and o have identical queues. It may return false for equal queues.
+func (s *State) SameQueues(o *State) bool { return s.queues == o.queues }

@@ -1,0 +1,131 @@
+package uploader
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+
+	"llmos/fsm/access"
+	"llmos/fsm/state"
+	pb "llmos/proto/llmos/v1"
+)
+
+// upload is a checkpoint or an artifact version that its store lacks.
+type upload struct {
+	key       string // a job, or an artifact version; at most one upload per key runs at a time
+	version   *pb.StoredVersion
+	holders   [][]*pb.Node // for each part, the ready nodes that have the part on disk
+	keep      int32
+	lastError string // the error that the state records
+	denied    bool   // the owner may not use the store
+}
+
+// dueUploads returns the uploads that can start. waiting is true if another upload lacks a reachable node.
+func dueUploads(st *state.State) (due []upload, waiting bool) {
+	if st.Cluster().GetStateVersion() < state.VersionStores {
+		return nil, false
+	}
+	p := planner{st: st, queueStores: map[string]string{}}
+	previous := ""
+	for c := range st.Checkpoints() {
+		if c.JobId != previous {
+			previous = c.JobId
+			p.addJob(st.Job(c.JobId))
+		}
+	}
+	for a := range st.Artifacts() {
+		for v := range st.ArtifactVersions(a.Name) {
+			if v.Store != nil && v.Store.StoredMs == 0 {
+				p.addArtifactVersion(v)
+			}
+		}
+	}
+	return p.due, p.waiting
+}
+
+type planner struct {
+	st          *state.State
+	queueStores map[string]string // cache of queueStore
+	table       *access.Table     // nil until needed
+	due         []upload
+	waiting     bool
+}
+
+func (p *planner) queueStore(queue string) string {
+	location, known := p.queueStores[queue]
+	if !known {
+		location = state.RulesForQueue(p.st, queue).Store
+		p.queueStores[queue] = location
+	}
+	return location
+}
+
+// isDenied reports whether a user may not write to location. Nodes use their own credentials, so only a
+// cluster operator may use another store than that of the queue.
+func (p *planner) isDenied(location, queue, user string, limit *pb.RightsLimit) bool {
+	if location == p.queueStore(queue) {
+		return false
+	}
+	if p.table == nil {
+		p.table = access.NewTable(p.st)
+	}
+	return !p.table.Actor(user, limit).CanManageNodes()
+}
+
+// addJob adds the job's newest checkpoint that is on reachable disks, if the store has none as new.
+func (p *planner) addJob(j *pb.Job) {
+	queue := state.JobQueue(j.GetSpec())
+	location, stored := cmp.Or(j.GetSpec().GetStore(), p.queueStore(queue)), j.GetStore().GetNewest()
+	if stored.GetLocation() != location {
+		stored = nil
+	}
+	if location == "" || stored != nil && stored.TimeMs == j.SavedMs && stored.Number == j.SavedStep {
+		return
+	}
+	steps := p.st.SavedSteps(j.Id)
+	for i := range steps {
+		step := &steps[i]
+		if !step.Usable || !state.IsNewerThanStored(step, stored) {
+			continue
+		}
+		u := upload{key: j.Id, keep: int32(state.CheckpointsToKeep(j)), lastError: j.Store.GetError(), denied: p.isDenied(location, queue, j.User, j.Limit),
+			version: &pb.StoredVersion{Location: location, Queue: queue, JobName: state.JobName(j.Spec), JobId: j.Id, OriginMs: j.SubmittedMs, Number: step.Step,
+				TimeMs: step.RegisteredMS(), Epoch: step.Epoch, FallbackLevel: step.Ranks[0].FallbackLevel, WorldSize: step.Ranks[0].WorldSize}}
+		for _, c := range step.RequiredCheckpoints() {
+			u.version.Parts = append(u.version.Parts, &pb.StoredPart{Rank: c.Rank, Name: c.Name, ManifestSha256: c.ManifestSha256, SizeBytes: c.SizeBytes, Files: c.Files})
+			u.holders = append(u.holders, p.readyNodes(c.NodeIds, c.MemoryNodeIds))
+		}
+		if p.add(u) {
+			return
+		}
+	}
+}
+
+func (p *planner) addArtifactVersion(v *pb.ArtifactVersion) {
+	location := cmp.Or(v.Store.Location, p.queueStore(v.Store.Queue))
+	if location == "" || len(v.NodeIds) == 0 {
+		return
+	}
+	p.add(upload{key: fmt.Sprintf("%s@%d", v.Artifact, v.Version), holders: [][]*pb.Node{p.readyNodes(v.NodeIds, nil)}, lastError: v.Store.Error, denied: p.isDenied(location, v.Store.Queue, v.User, nil),
+		version: &pb.StoredVersion{Location: location, Queue: v.Store.Queue, Artifact: v.Artifact, OriginMs: v.CreatedMs, Number: int64(v.Version), TimeMs: v.CreatedMs,
+			Parts: []*pb.StoredPart{{Name: v.ContentName, ManifestSha256: v.ManifestSha256, SizeBytes: v.SizeBytes, Files: v.Files}}}})
+}
+
+// add adds u and returns true if every part has a holder.
+func (p *planner) add(u upload) bool {
+	if slices.ContainsFunc(u.holders, func(nodes []*pb.Node) bool { return len(nodes) == 0 }) {
+		p.waiting = true
+		return false
+	}
+	p.due = append(p.due, u)
+	return true
+}
+
+func (p *planner) readyNodes(ids, except []string) (nodes []*pb.Node) {
+	for _, id := range ids {
+		if n := p.st.Node(id); n.GetState() == pb.NodeState_NODE_STATE_READY && !slices.Contains(except, id) {
+			nodes = append(nodes, n)
+		}
+	}
+	return nodes
+}

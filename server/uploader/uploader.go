@@ -1,0 +1,173 @@
+// Package uploader runs on the leader, and makes the nodes copy checkpoints and artifact versions to
+// their stores outside the cluster. The replicated state records what is stored. Every step is
+// idempotent, so a new leader continues the uploads of the previous leader.
+//
+// A job has one upload at a time, of its newest checkpoint. A job that saves faster than its store accepts
+// data therefore skips checkpoints, and never waits.
+package uploader
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"sync"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+	"google.golang.org/protobuf/proto"
+
+	"llmos/fsm/state"
+	"llmos/proto/fault"
+	pb "llmos/proto/llmos/v1"
+)
+
+const (
+	scanInterval = 500 * time.Millisecond
+	// maxUploadsPerStore applies to each store separately, so that an unreachable store delays no other.
+	maxUploadsPerStore = 16
+	minRetryDelay      = time.Second
+	maxRetryDelay      = 2 * time.Minute
+)
+
+// Cluster is the leader's access to the cluster.
+type Cluster struct {
+	State   func() *state.State
+	Agent   func(*pb.Node) (pb.AgentServiceClient, error)
+	Propose func(context.Context, ...*pb.Command) ([]*pb.Result, error)
+	Log     *slog.Logger
+}
+
+// progress is the state of the uploads for one key.
+type progress struct {
+	runningIn string // location of the running upload; empty if none is running
+	failures  int    // consecutive failures
+	retryAt   time.Time
+}
+
+type result struct {
+	key string
+	err error
+}
+
+// Run uploads until ctx is canceled.
+func Run(ctx context.Context, c Cluster) {
+	var uploads sync.WaitGroup
+	defer uploads.Wait()
+	tick := time.NewTicker(scanInterval)
+	defer tick.Stop()
+	byKey, running, results := map[string]*progress{}, map[string]int{}, make(chan result)
+	var settled *state.State // the last state that needed no upload
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case r := <-results:
+			p := byKey[r.key]
+			running[p.runningIn]--
+			if p.runningIn = ""; r.err == nil {
+				delete(byKey, r.key)
+			} else {
+				p.failures, p.retryAt = p.failures+1, time.Now().Add(min(minRetryDelay<<min(p.failures, 10), maxRetryDelay))
+			}
+			continue
+		case <-tick.C:
+		}
+		st := c.State()
+		if settled != nil && st.SameCheckpoints(settled) && st.SameArtifacts(settled) && st.SameQueues(settled) {
+			continue
+		}
+		due, waiting := dueUploads(st)
+		if settled = nil; len(due) == 0 && !waiting {
+			settled = st
+		}
+		forgetFinished(byKey, due)
+		for _, u := range due {
+			if byKey[u.key] == nil {
+				byKey[u.key] = &progress{}
+			}
+			p, location := byKey[u.key], u.version.Location
+			if p.runningIn != "" || time.Now().Before(p.retryAt) || running[location] >= maxUploadsPerStore {
+				continue
+			}
+			p.runningIn = location
+			running[location]++
+			try := p.failures
+			uploads.Go(func() {
+				err := c.uploadAndRecord(ctx, u, try)
+				select {
+				case results <- result{u.key, err}:
+				case <-ctx.Done():
+				}
+			})
+		}
+	}
+}
+
+// forgetFinished removes the keys that need no upload any more.
+func forgetFinished(byKey map[string]*progress, due []upload) {
+	isDue := make(map[string]bool, len(due))
+	for _, u := range due {
+		isDue[u.key] = true
+	}
+	for key, p := range byKey {
+		if p.runningIn == "" && !isDue[key] {
+			delete(byKey, key)
+		}
+	}
+}
+
+// uploadAndRecord runs an upload, and records the result unless the state has the same error already.
+func (c Cluster) uploadAndRecord(ctx context.Context, u upload, try int) error {
+	err := c.upload(ctx, u, try)
+	record := &pb.RecordUpload{Version: u.version}
+	if err != nil {
+		if ctx.Err() != nil || fault.Kind(err) == pb.ErrorKind_ERROR_KIND_NOT_FOUND { // a newer checkpoint has replaced the content
+			return err
+		}
+		c.Log.Warn("failed to upload to a store", "of", u.key, "store", u.version.Location, "error", err)
+		if record.Error = fmt.Sprintf("cannot upload to the store %s: %v", u.version.Location, err); record.Error == u.lastError {
+			return err
+		}
+	}
+	results, proposeErr := c.Propose(ctx, &pb.Command{Op: &pb.Command_RecordUpload{RecordUpload: record}})
+	if proposeErr == nil {
+		proposeErr = fault.Of(results[0].Fault)
+	}
+	return errors.Join(err, proposeErr)
+}
+
+// upload uploads all parts at once and then commits the version. try selects other nodes for a retry.
+func (c Cluster) upload(ctx context.Context, u upload, try int) error {
+	if u.denied {
+		return errors.New("the job's own store requires an owner who is a cluster operator")
+	}
+	callHolder := func(part int, call func(pb.AgentServiceClient) error) error {
+		node := u.holders[part][(part+try)%len(u.holders[part])]
+		agent, err := c.Agent(node)
+		if err == nil {
+			err = fault.Crossed(call(agent), false)
+		}
+		if err != nil {
+			return fmt.Errorf("node %s: %w", node.Name, err)
+		}
+		return nil
+	}
+	header := proto.CloneOf(u.version)
+	header.Parts = nil
+	parts, partsCtx := errgroup.WithContext(ctx)
+	for i, p := range u.version.Parts {
+		req := &pb.UploadPartRequest{Version: proto.CloneOf(header)}
+		req.Version.Parts = []*pb.StoredPart{p}
+		parts.Go(func() error {
+			return callHolder(i, func(agent pb.AgentServiceClient) error { _, err := agent.UploadPart(partsCtx, req); return err })
+		})
+	}
+	if err := parts.Wait(); err != nil {
+		return err
+	}
+	return callHolder(0, func(agent pb.AgentServiceClient) error {
+		_, err := agent.CommitUpload(ctx, &pb.CommitUploadRequest{Version: u.version, Keep: u.keep})
+		return err
+	})
+}

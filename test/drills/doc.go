@@ -1,0 +1,3 @@
+// Package drills tests recovery procedures against real outside programs: an S3 server, PyTorch and
+// Prometheus. `make e2e-drills` installs the programs and runs the tests.
+package drills

@@ -1,0 +1,140 @@
+// Package extstore keeps checkpoints and artifact versions in an S3 bucket or a directory outside the
+// cluster. A store needs no cluster to be read.
+//
+// Below the store's location, each queue has these objects:
+//
+//	QUEUE/@checkpoints/JOB_NAME/TIME+RUN+STEP.json   a pb.StoredVersion
+//	QUEUE/@artifacts/NAME/TIME+RUN+VERSION.json      a pb.StoredVersion
+//	QUEUE/@content/RUN/DIGEST/manifest               a chunk.Manifest
+//	QUEUE/@content/RUN/DIGEST/N                      the consecutive chunks of block N
+//
+// RUN identifies one job or one artifact version among those of all clusters. Runs share no content, so
+// a job deletes only its own objects. The blocks are written first, then the manifest, and then the
+// JSON object. A version whose JSON object exists is therefore complete.
+package extstore
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"strings"
+	"time"
+
+	"llmos/proto/fault"
+	pb "llmos/proto/llmos/v1"
+	"llmos/transport/objstore"
+)
+
+// requestTimeout limits the transfer of one object, and one listing.
+const requestTimeout = 5 * time.Minute
+
+// Store is an open store. It is safe for concurrent use.
+type Store struct {
+	location string
+	objects  objstore.Store
+}
+
+// Open returns the store at location, in the form that objstore.Open accepts. A directory must exist,
+// because a missing directory often means that a network file system is not mounted.
+func Open(location string) (*Store, error) {
+	if filepath.IsAbs(location) {
+		if _, err := os.Stat(location); err != nil {
+			return nil, fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "cannot use the store's directory: %w", err).Hint("create the directory, or mount its file system")
+		}
+	}
+	objects, err := objstore.Open(location)
+	if err != nil {
+		return nil, err
+	}
+	return &Store{location, objects}, nil
+}
+
+// escapeSegment turns any name into one segment of an object name.
+func escapeSegment(name string) string {
+	var b strings.Builder
+	for i := range len(name) {
+		c := name[i]
+		if 'a' <= c && c <= 'z' || 'A' <= c && c <= 'Z' || '0' <= c && c <= '9' || c == '-' || c == '_' || c == '.' && i > 0 {
+			b.WriteByte(c)
+		} else {
+			fmt.Fprintf(&b, "=%02x", c)
+		}
+	}
+	return b.String()
+}
+
+func queueDir(queue string) string {
+	segments := strings.Split(queue, "/")
+	for i := range segments {
+		segments[i] = escapeSegment(segments[i])
+	}
+	return strings.Join(segments, "/") + "/"
+}
+
+// timestamp formats a time so that later times sort later.
+func timestamp(ms int64) string { return time.UnixMilli(ms).UTC().Format("20060102T150405.000Z") }
+
+func runName(v *pb.StoredVersion) string {
+	return timestamp(v.OriginMs) + "-" + escapeSegment(v.JobId+v.Artifact)
+}
+
+// versionsDir returns the prefix of the JSON objects with the same queue and name as v.
+func versionsDir(v *pb.StoredVersion) string {
+	if v.Artifact != "" {
+		return queueDir(v.Queue) + "@artifacts/" + escapeSegment(v.Artifact) + "/"
+	}
+	return queueDir(v.Queue) + "@checkpoints/" + escapeSegment(v.JobName) + "/"
+}
+
+func versionObject(v *pb.StoredVersion) string {
+	return fmt.Sprintf("%s%s+%s+%d.json", versionsDir(v), timestamp(v.TimeMs), runName(v), v.Number)
+}
+
+func runDir(v *pb.StoredVersion) string { return queueDir(v.Queue) + "@content/" + runName(v) + "/" }
+
+func partDir(v *pb.StoredVersion, p *pb.StoredPart) string {
+	return fmt.Sprintf("%s%x/", runDir(v), p.ManifestSha256)
+}
+
+const manifestObject = "manifest"
+
+func (s *Store) put(ctx context.Context, name string, data []byte) error {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	return s.objects.Put(ctx, name, bytes.NewReader(data), int64(len(data)))
+}
+
+// get returns up to limit bytes of an object.
+func (s *Store) get(ctx context.Context, name string, limit int64) ([]byte, error) {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	r, err := s.objects.Get(ctx, name, 0, -1)
+	if err != nil {
+		return nil, err
+	}
+	defer r.Close()
+	return io.ReadAll(io.LimitReader(r, limit))
+}
+
+func (s *Store) delete(ctx context.Context, name string) error {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	return s.objects.Delete(ctx, name)
+}
+
+// list returns the objects below dir, with names relative to dir.
+func (s *Store) list(ctx context.Context, dir string) (objects []objstore.ObjectInfo, err error) {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	for o, err := range s.objects.List(ctx, dir) {
+		if err != nil {
+			return nil, err
+		}
+		o.Name = strings.TrimPrefix(o.Name, dir)
+		objects = append(objects, o)
+	}
+	return objects, nil
+}
