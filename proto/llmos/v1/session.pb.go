@@ -1425,6 +1425,10 @@ type Assignment struct {
 	// The nearest queue with Queue.isolated, among the job's queue and its ancestors. Tasks on a host
 	// can connect to each other only if they have the same value. Empty if no such queue exists.
 	IsolatedQueue string `protobuf:"bytes,930,opt,name=isolated_queue,json=isolatedQueue,proto3" json:"isolated_queue,omitempty"`
+	// Set only in a job with auxiliary roles. If unset, the group is the whole attempt.
+	Group *RankGroup `protobuf:"bytes,52,opt,name=group,proto3" json:"group,omitempty"`
+	// The addresses of each role's tasks. Set only in a job with several roles.
+	RoleAddresses []*RoleAddresses `protobuf:"bytes,53,rep,name=role_addresses,json=roleAddresses,proto3" json:"role_addresses,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1683,6 +1687,193 @@ func (x *Assignment) GetIsolatedQueue() string {
 	return ""
 }
 
+func (x *Assignment) GetGroup() *RankGroup {
+	if x != nil {
+		return x.Group
+	}
+	return nil
+}
+
+func (x *Assignment) GetRoleAddresses() []*RoleAddresses {
+	if x != nil {
+		return x.RoleAddresses
+	}
+	return nil
+}
+
+// RankGroup describes the tasks that RANK, WORLD_SIZE and the framework variables count. The
+// training tasks of an attempt form one group. Each auxiliary task is a group of its own.
+type RankGroup struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Rank          int32                  `protobuf:"varint,1,opt,name=rank,proto3" json:"rank,omitempty"` // The task's index in the group.
+	Size          int32                  `protobuf:"varint,2,opt,name=size,proto3" json:"size,omitempty"`
+	Host          string                 `protobuf:"bytes,3,opt,name=host,proto3" json:"host,omitempty"`                             // Value of MASTER_ADDR.
+	Port          int32                  `protobuf:"varint,4,opt,name=port,proto3" json:"port,omitempty"`                            // Value of MASTER_PORT. 0 means that the agent chooses the port.
+	LocalRank     int32                  `protobuf:"varint,5,opt,name=local_rank,json=localRank,proto3" json:"local_rank,omitempty"` // The task's index among the group's tasks on the same node.
+	LocalSize     int32                  `protobuf:"varint,6,opt,name=local_size,json=localSize,proto3" json:"local_size,omitempty"`
+	RoleSize      int32                  `protobuf:"varint,7,opt,name=role_size,json=roleSize,proto3" json:"role_size,omitempty"` // Number of the group's tasks that have the task's role.
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RankGroup) Reset() {
+	*x = RankGroup{}
+	mi := &file_llmos_v1_session_proto_msgTypes[17]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RankGroup) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RankGroup) ProtoMessage() {}
+
+func (x *RankGroup) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_session_proto_msgTypes[17]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RankGroup.ProtoReflect.Descriptor instead.
+func (*RankGroup) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{17}
+}
+
+func (x *RankGroup) GetRank() int32 {
+	if x != nil {
+		return x.Rank
+	}
+	return 0
+}
+
+func (x *RankGroup) GetSize() int32 {
+	if x != nil {
+		return x.Size
+	}
+	return 0
+}
+
+func (x *RankGroup) GetHost() string {
+	if x != nil {
+		return x.Host
+	}
+	return ""
+}
+
+func (x *RankGroup) GetPort() int32 {
+	if x != nil {
+		return x.Port
+	}
+	return 0
+}
+
+func (x *RankGroup) GetLocalRank() int32 {
+	if x != nil {
+		return x.LocalRank
+	}
+	return 0
+}
+
+func (x *RankGroup) GetLocalSize() int32 {
+	if x != nil {
+		return x.LocalSize
+	}
+	return 0
+}
+
+func (x *RankGroup) GetRoleSize() int32 {
+	if x != nil {
+		return x.RoleSize
+	}
+	return 0
+}
+
+// RoleAddresses lists the hosts and named ports of a role's tasks, in index order.
+type RoleAddresses struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Role      string                 `protobuf:"bytes,1,opt,name=role,proto3" json:"role,omitempty"`
+	Hosts     []string               `protobuf:"bytes,2,rep,name=hosts,proto3" json:"hosts,omitempty"`
+	PortNames []string               `protobuf:"bytes,3,rep,name=port_names,json=portNames,proto3" json:"port_names,omitempty"`
+	// For each host, one port for each name in port_names.
+	Ports []int32 `protobuf:"varint,4,rep,packed,name=ports,proto3" json:"ports,omitempty"`
+	// True if the role is too large to list. The lists then describe only the first task.
+	Truncated     bool `protobuf:"varint,5,opt,name=truncated,proto3" json:"truncated,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RoleAddresses) Reset() {
+	*x = RoleAddresses{}
+	mi := &file_llmos_v1_session_proto_msgTypes[18]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RoleAddresses) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RoleAddresses) ProtoMessage() {}
+
+func (x *RoleAddresses) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_session_proto_msgTypes[18]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RoleAddresses.ProtoReflect.Descriptor instead.
+func (*RoleAddresses) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{18}
+}
+
+func (x *RoleAddresses) GetRole() string {
+	if x != nil {
+		return x.Role
+	}
+	return ""
+}
+
+func (x *RoleAddresses) GetHosts() []string {
+	if x != nil {
+		return x.Hosts
+	}
+	return nil
+}
+
+func (x *RoleAddresses) GetPortNames() []string {
+	if x != nil {
+		return x.PortNames
+	}
+	return nil
+}
+
+func (x *RoleAddresses) GetPorts() []int32 {
+	if x != nil {
+		return x.Ports
+	}
+	return nil
+}
+
+func (x *RoleAddresses) GetTruncated() bool {
+	if x != nil {
+		return x.Truncated
+	}
+	return false
+}
+
 // Standing describes the privileges of a job's owner on the node that runs a task.
 type Standing struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1697,7 +1888,7 @@ type Standing struct {
 
 func (x *Standing) Reset() {
 	*x = Standing{}
-	mi := &file_llmos_v1_session_proto_msgTypes[17]
+	mi := &file_llmos_v1_session_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1709,7 +1900,7 @@ func (x *Standing) String() string {
 func (*Standing) ProtoMessage() {}
 
 func (x *Standing) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[17]
+	mi := &file_llmos_v1_session_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1722,7 +1913,7 @@ func (x *Standing) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Standing.ProtoReflect.Descriptor instead.
 func (*Standing) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{17}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Standing) GetConfined() bool {
@@ -1754,7 +1945,7 @@ type AssignedInput struct {
 
 func (x *AssignedInput) Reset() {
 	*x = AssignedInput{}
-	mi := &file_llmos_v1_session_proto_msgTypes[18]
+	mi := &file_llmos_v1_session_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1766,7 +1957,7 @@ func (x *AssignedInput) String() string {
 func (*AssignedInput) ProtoMessage() {}
 
 func (x *AssignedInput) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[18]
+	mi := &file_llmos_v1_session_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1779,7 +1970,7 @@ func (x *AssignedInput) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AssignedInput.ProtoReflect.Descriptor instead.
 func (*AssignedInput) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{18}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *AssignedInput) GetPath() string {
@@ -1840,7 +2031,7 @@ type Peer struct {
 
 func (x *Peer) Reset() {
 	*x = Peer{}
-	mi := &file_llmos_v1_session_proto_msgTypes[19]
+	mi := &file_llmos_v1_session_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1852,7 +2043,7 @@ func (x *Peer) String() string {
 func (*Peer) ProtoMessage() {}
 
 func (x *Peer) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[19]
+	mi := &file_llmos_v1_session_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1865,7 +2056,7 @@ func (x *Peer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Peer.ProtoReflect.Descriptor instead.
 func (*Peer) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{19}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Peer) GetRole() string {
@@ -1909,7 +2100,7 @@ type Acknowledge struct {
 
 func (x *Acknowledge) Reset() {
 	*x = Acknowledge{}
-	mi := &file_llmos_v1_session_proto_msgTypes[20]
+	mi := &file_llmos_v1_session_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1921,7 +2112,7 @@ func (x *Acknowledge) String() string {
 func (*Acknowledge) ProtoMessage() {}
 
 func (x *Acknowledge) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[20]
+	mi := &file_llmos_v1_session_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1934,7 +2125,7 @@ func (x *Acknowledge) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Acknowledge.ProtoReflect.Descriptor instead.
 func (*Acknowledge) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{20}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Acknowledge) GetSeq() uint64 {
@@ -1963,7 +2154,7 @@ type SummonRequest struct {
 
 func (x *SummonRequest) Reset() {
 	*x = SummonRequest{}
-	mi := &file_llmos_v1_session_proto_msgTypes[21]
+	mi := &file_llmos_v1_session_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1975,7 +2166,7 @@ func (x *SummonRequest) String() string {
 func (*SummonRequest) ProtoMessage() {}
 
 func (x *SummonRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[21]
+	mi := &file_llmos_v1_session_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1988,7 +2179,7 @@ func (x *SummonRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SummonRequest.ProtoReflect.Descriptor instead.
 func (*SummonRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{21}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *SummonRequest) GetAddr() string {
@@ -2024,7 +2215,7 @@ type SummonResponse struct {
 
 func (x *SummonResponse) Reset() {
 	*x = SummonResponse{}
-	mi := &file_llmos_v1_session_proto_msgTypes[22]
+	mi := &file_llmos_v1_session_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2036,7 +2227,7 @@ func (x *SummonResponse) String() string {
 func (*SummonResponse) ProtoMessage() {}
 
 func (x *SummonResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[22]
+	mi := &file_llmos_v1_session_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2049,7 +2240,7 @@ func (x *SummonResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SummonResponse.ProtoReflect.Descriptor instead.
 func (*SummonResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{22}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *SummonResponse) GetGeneration() uint64 {
@@ -2077,7 +2268,7 @@ type KeepLogsRequest struct {
 
 func (x *KeepLogsRequest) Reset() {
 	*x = KeepLogsRequest{}
-	mi := &file_llmos_v1_session_proto_msgTypes[23]
+	mi := &file_llmos_v1_session_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2089,7 +2280,7 @@ func (x *KeepLogsRequest) String() string {
 func (*KeepLogsRequest) ProtoMessage() {}
 
 func (x *KeepLogsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[23]
+	mi := &file_llmos_v1_session_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2102,7 +2293,7 @@ func (x *KeepLogsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeepLogsRequest.ProtoReflect.Descriptor instead.
 func (*KeepLogsRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{23}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *KeepLogsRequest) GetPieces() []*LogPiece {
@@ -2135,7 +2326,7 @@ type LogPiece struct {
 
 func (x *LogPiece) Reset() {
 	*x = LogPiece{}
-	mi := &file_llmos_v1_session_proto_msgTypes[24]
+	mi := &file_llmos_v1_session_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2147,7 +2338,7 @@ func (x *LogPiece) String() string {
 func (*LogPiece) ProtoMessage() {}
 
 func (x *LogPiece) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[24]
+	mi := &file_llmos_v1_session_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2160,7 +2351,7 @@ func (x *LogPiece) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogPiece.ProtoReflect.Descriptor instead.
 func (*LogPiece) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{24}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *LogPiece) GetTaskId() string {
@@ -2231,7 +2422,7 @@ type KeepLogsResponse struct {
 
 func (x *KeepLogsResponse) Reset() {
 	*x = KeepLogsResponse{}
-	mi := &file_llmos_v1_session_proto_msgTypes[25]
+	mi := &file_llmos_v1_session_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2243,7 +2434,7 @@ func (x *KeepLogsResponse) String() string {
 func (*KeepLogsResponse) ProtoMessage() {}
 
 func (x *KeepLogsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[25]
+	mi := &file_llmos_v1_session_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2256,7 +2447,7 @@ func (x *KeepLogsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeepLogsResponse.ProtoReflect.Descriptor instead.
 func (*KeepLogsResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{25}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *KeepLogsResponse) GetKept() []int64 {
@@ -2275,7 +2466,7 @@ type ProbeRequest struct {
 
 func (x *ProbeRequest) Reset() {
 	*x = ProbeRequest{}
-	mi := &file_llmos_v1_session_proto_msgTypes[26]
+	mi := &file_llmos_v1_session_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2287,7 +2478,7 @@ func (x *ProbeRequest) String() string {
 func (*ProbeRequest) ProtoMessage() {}
 
 func (x *ProbeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[26]
+	mi := &file_llmos_v1_session_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2300,7 +2491,7 @@ func (x *ProbeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbeRequest.ProtoReflect.Descriptor instead.
 func (*ProbeRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{26}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{28}
 }
 
 // ProbeData is filler data for measuring a network path.
@@ -2313,7 +2504,7 @@ type ProbeData struct {
 
 func (x *ProbeData) Reset() {
 	*x = ProbeData{}
-	mi := &file_llmos_v1_session_proto_msgTypes[27]
+	mi := &file_llmos_v1_session_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2325,7 +2516,7 @@ func (x *ProbeData) String() string {
 func (*ProbeData) ProtoMessage() {}
 
 func (x *ProbeData) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[27]
+	mi := &file_llmos_v1_session_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2338,7 +2529,7 @@ func (x *ProbeData) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbeData.ProtoReflect.Descriptor instead.
 func (*ProbeData) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{27}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *ProbeData) GetData() []byte {
@@ -2365,7 +2556,7 @@ type DivideGPURequest struct {
 
 func (x *DivideGPURequest) Reset() {
 	*x = DivideGPURequest{}
-	mi := &file_llmos_v1_session_proto_msgTypes[28]
+	mi := &file_llmos_v1_session_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2377,7 +2568,7 @@ func (x *DivideGPURequest) String() string {
 func (*DivideGPURequest) ProtoMessage() {}
 
 func (x *DivideGPURequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[28]
+	mi := &file_llmos_v1_session_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2390,7 +2581,7 @@ func (x *DivideGPURequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DivideGPURequest.ProtoReflect.Descriptor instead.
 func (*DivideGPURequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{28}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *DivideGPURequest) GetNodeId() string {
@@ -2423,7 +2614,7 @@ type DivideGPUResponse struct {
 
 func (x *DivideGPUResponse) Reset() {
 	*x = DivideGPUResponse{}
-	mi := &file_llmos_v1_session_proto_msgTypes[29]
+	mi := &file_llmos_v1_session_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2435,7 +2626,7 @@ func (x *DivideGPUResponse) String() string {
 func (*DivideGPUResponse) ProtoMessage() {}
 
 func (x *DivideGPUResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[29]
+	mi := &file_llmos_v1_session_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2448,7 +2639,7 @@ func (x *DivideGPUResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DivideGPUResponse.ProtoReflect.Descriptor instead.
 func (*DivideGPUResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{29}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *DivideGPUResponse) GetDevices() []*Device {
@@ -2470,7 +2661,7 @@ type RepairNodeRequest struct {
 
 func (x *RepairNodeRequest) Reset() {
 	*x = RepairNodeRequest{}
-	mi := &file_llmos_v1_session_proto_msgTypes[30]
+	mi := &file_llmos_v1_session_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2482,7 +2673,7 @@ func (x *RepairNodeRequest) String() string {
 func (*RepairNodeRequest) ProtoMessage() {}
 
 func (x *RepairNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[30]
+	mi := &file_llmos_v1_session_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2495,7 +2686,7 @@ func (x *RepairNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RepairNodeRequest.ProtoReflect.Descriptor instead.
 func (*RepairNodeRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{30}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *RepairNodeRequest) GetNodeId() string {
@@ -2521,7 +2712,7 @@ type RepairNodeResponse struct {
 
 func (x *RepairNodeResponse) Reset() {
 	*x = RepairNodeResponse{}
-	mi := &file_llmos_v1_session_proto_msgTypes[31]
+	mi := &file_llmos_v1_session_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2533,7 +2724,7 @@ func (x *RepairNodeResponse) String() string {
 func (*RepairNodeResponse) ProtoMessage() {}
 
 func (x *RepairNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[31]
+	mi := &file_llmos_v1_session_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2546,7 +2737,7 @@ func (x *RepairNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RepairNodeResponse.ProtoReflect.Descriptor instead.
 func (*RepairNodeResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{31}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *RepairNodeResponse) GetCleared() []string {
@@ -2597,7 +2788,7 @@ type ReadLogsRequest struct {
 
 func (x *ReadLogsRequest) Reset() {
 	*x = ReadLogsRequest{}
-	mi := &file_llmos_v1_session_proto_msgTypes[32]
+	mi := &file_llmos_v1_session_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2609,7 +2800,7 @@ func (x *ReadLogsRequest) String() string {
 func (*ReadLogsRequest) ProtoMessage() {}
 
 func (x *ReadLogsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[32]
+	mi := &file_llmos_v1_session_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2622,7 +2813,7 @@ func (x *ReadLogsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadLogsRequest.ProtoReflect.Descriptor instead.
 func (*ReadLogsRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{32}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *ReadLogsRequest) GetJobId() string {
@@ -2737,7 +2928,7 @@ type LogChunk struct {
 
 func (x *LogChunk) Reset() {
 	*x = LogChunk{}
-	mi := &file_llmos_v1_session_proto_msgTypes[33]
+	mi := &file_llmos_v1_session_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2749,7 +2940,7 @@ func (x *LogChunk) String() string {
 func (*LogChunk) ProtoMessage() {}
 
 func (x *LogChunk) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[33]
+	mi := &file_llmos_v1_session_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2762,7 +2953,7 @@ func (x *LogChunk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogChunk.ProtoReflect.Descriptor instead.
 func (*LogChunk) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{33}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *LogChunk) GetTaskId() string {
@@ -2837,7 +3028,7 @@ type JoinRequest struct {
 
 func (x *JoinRequest) Reset() {
 	*x = JoinRequest{}
-	mi := &file_llmos_v1_session_proto_msgTypes[34]
+	mi := &file_llmos_v1_session_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2849,7 +3040,7 @@ func (x *JoinRequest) String() string {
 func (*JoinRequest) ProtoMessage() {}
 
 func (x *JoinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[34]
+	mi := &file_llmos_v1_session_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2862,7 +3053,7 @@ func (x *JoinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinRequest.ProtoReflect.Descriptor instead.
 func (*JoinRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{34}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *JoinRequest) GetTokenId() string {
@@ -2934,7 +3125,7 @@ type JoinResponse struct {
 
 func (x *JoinResponse) Reset() {
 	*x = JoinResponse{}
-	mi := &file_llmos_v1_session_proto_msgTypes[35]
+	mi := &file_llmos_v1_session_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2946,7 +3137,7 @@ func (x *JoinResponse) String() string {
 func (*JoinResponse) ProtoMessage() {}
 
 func (x *JoinResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[35]
+	mi := &file_llmos_v1_session_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2959,7 +3150,7 @@ func (x *JoinResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinResponse.ProtoReflect.Descriptor instead.
 func (*JoinResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{35}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *JoinResponse) GetClusterId() string {
@@ -3041,7 +3232,7 @@ type RenewRequest struct {
 
 func (x *RenewRequest) Reset() {
 	*x = RenewRequest{}
-	mi := &file_llmos_v1_session_proto_msgTypes[36]
+	mi := &file_llmos_v1_session_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3053,7 +3244,7 @@ func (x *RenewRequest) String() string {
 func (*RenewRequest) ProtoMessage() {}
 
 func (x *RenewRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[36]
+	mi := &file_llmos_v1_session_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3066,7 +3257,7 @@ func (x *RenewRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewRequest.ProtoReflect.Descriptor instead.
 func (*RenewRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{36}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *RenewRequest) GetCsrDer() []byte {
@@ -3090,7 +3281,7 @@ type RenewLapsedRequest struct {
 
 func (x *RenewLapsedRequest) Reset() {
 	*x = RenewLapsedRequest{}
-	mi := &file_llmos_v1_session_proto_msgTypes[37]
+	mi := &file_llmos_v1_session_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3102,7 +3293,7 @@ func (x *RenewLapsedRequest) String() string {
 func (*RenewLapsedRequest) ProtoMessage() {}
 
 func (x *RenewLapsedRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[37]
+	mi := &file_llmos_v1_session_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3115,7 +3306,7 @@ func (x *RenewLapsedRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewLapsedRequest.ProtoReflect.Descriptor instead.
 func (*RenewLapsedRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{37}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *RenewLapsedRequest) GetCsrDer() []byte {
@@ -3145,7 +3336,7 @@ type RenewResponse struct {
 
 func (x *RenewResponse) Reset() {
 	*x = RenewResponse{}
-	mi := &file_llmos_v1_session_proto_msgTypes[38]
+	mi := &file_llmos_v1_session_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3157,7 +3348,7 @@ func (x *RenewResponse) String() string {
 func (*RenewResponse) ProtoMessage() {}
 
 func (x *RenewResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[38]
+	mi := &file_llmos_v1_session_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3170,7 +3361,7 @@ func (x *RenewResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewResponse.ProtoReflect.Descriptor instead.
 func (*RenewResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{38}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *RenewResponse) GetCertificateDer() []byte {
@@ -3287,7 +3478,8 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"\x06stored\x18\xd4\a \x01(\v2\x17.llmos.v1.StoredVersionR\x06storedJ\x04\b\x04\x10\x05\"?\n" +
 	"\x10CheckpointSource\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12\x12\n" +
-	"\x04addr\x18\x02 \x01(\tR\x04addr\"\xef\t\n" +
+	"\x04addr\x18\x02 \x01(\tR\x04addr\"\xda\n" +
+	"\n" +
 	"\n" +
 	"Assignment\x12\"\n" +
 	"\x04task\x18\x01 \x01(\v2\x0e.llmos.v1.TaskR\x04task\x12&\n" +
@@ -3330,7 +3522,26 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"\bspare_of\x18\xc0\x06 \x01(\tR\aspareOf\x12/\n" +
 	"\bstanding\x18\x8b\x04 \x01(\v2\x12.llmos.v1.StandingR\bstanding\x122\n" +
 	"\x14checkpoint_revisions\x18\x84\a \x01(\bR\x13checkpointRevisions\x12&\n" +
-	"\x0eisolated_queue\x18\xa2\a \x01(\tR\risolatedQueue\"?\n" +
+	"\x0eisolated_queue\x18\xa2\a \x01(\tR\risolatedQueue\x12)\n" +
+	"\x05group\x184 \x01(\v2\x13.llmos.v1.RankGroupR\x05group\x12>\n" +
+	"\x0erole_addresses\x185 \x03(\v2\x17.llmos.v1.RoleAddressesR\rroleAddresses\"\xb6\x01\n" +
+	"\tRankGroup\x12\x12\n" +
+	"\x04rank\x18\x01 \x01(\x05R\x04rank\x12\x12\n" +
+	"\x04size\x18\x02 \x01(\x05R\x04size\x12\x12\n" +
+	"\x04host\x18\x03 \x01(\tR\x04host\x12\x12\n" +
+	"\x04port\x18\x04 \x01(\x05R\x04port\x12\x1d\n" +
+	"\n" +
+	"local_rank\x18\x05 \x01(\x05R\tlocalRank\x12\x1d\n" +
+	"\n" +
+	"local_size\x18\x06 \x01(\x05R\tlocalSize\x12\x1b\n" +
+	"\trole_size\x18\a \x01(\x05R\broleSize\"\x8c\x01\n" +
+	"\rRoleAddresses\x12\x12\n" +
+	"\x04role\x18\x01 \x01(\tR\x04role\x12\x14\n" +
+	"\x05hosts\x18\x02 \x03(\tR\x05hosts\x12\x1d\n" +
+	"\n" +
+	"port_names\x18\x03 \x03(\tR\tportNames\x12\x14\n" +
+	"\x05ports\x18\x04 \x03(\x05R\x05ports\x12\x1c\n" +
+	"\ttruncated\x18\x05 \x01(\bR\ttruncated\"?\n" +
 	"\bStanding\x12\x1a\n" +
 	"\bconfined\x18\x01 \x01(\bR\bconfined\x12\x17\n" +
 	"\aat_home\x18\x02 \x01(\bR\x06atHome\"\xb5\x01\n" +
@@ -3495,7 +3706,7 @@ func file_llmos_v1_session_proto_rawDescGZIP() []byte {
 }
 
 var file_llmos_v1_session_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_llmos_v1_session_proto_msgTypes = make([]protoimpl.MessageInfo, 40)
+var file_llmos_v1_session_proto_msgTypes = make([]protoimpl.MessageInfo, 42)
 var file_llmos_v1_session_proto_goTypes = []any{
 	(Tier)(0),                         // 0: llmos.v1.Tier
 	(*CallBackRequest)(nil),           // 1: llmos.v1.CallBackRequest
@@ -3515,194 +3726,198 @@ var file_llmos_v1_session_proto_goTypes = []any{
 	(*Holding)(nil),                   // 15: llmos.v1.Holding
 	(*CheckpointSource)(nil),          // 16: llmos.v1.CheckpointSource
 	(*Assignment)(nil),                // 17: llmos.v1.Assignment
-	(*Standing)(nil),                  // 18: llmos.v1.Standing
-	(*AssignedInput)(nil),             // 19: llmos.v1.AssignedInput
-	(*Peer)(nil),                      // 20: llmos.v1.Peer
-	(*Acknowledge)(nil),               // 21: llmos.v1.Acknowledge
-	(*SummonRequest)(nil),             // 22: llmos.v1.SummonRequest
-	(*SummonResponse)(nil),            // 23: llmos.v1.SummonResponse
-	(*KeepLogsRequest)(nil),           // 24: llmos.v1.KeepLogsRequest
-	(*LogPiece)(nil),                  // 25: llmos.v1.LogPiece
-	(*KeepLogsResponse)(nil),          // 26: llmos.v1.KeepLogsResponse
-	(*ProbeRequest)(nil),              // 27: llmos.v1.ProbeRequest
-	(*ProbeData)(nil),                 // 28: llmos.v1.ProbeData
-	(*DivideGPURequest)(nil),          // 29: llmos.v1.DivideGPURequest
-	(*DivideGPUResponse)(nil),         // 30: llmos.v1.DivideGPUResponse
-	(*RepairNodeRequest)(nil),         // 31: llmos.v1.RepairNodeRequest
-	(*RepairNodeResponse)(nil),        // 32: llmos.v1.RepairNodeResponse
-	(*ReadLogsRequest)(nil),           // 33: llmos.v1.ReadLogsRequest
-	(*LogChunk)(nil),                  // 34: llmos.v1.LogChunk
-	(*JoinRequest)(nil),               // 35: llmos.v1.JoinRequest
-	(*JoinResponse)(nil),              // 36: llmos.v1.JoinResponse
-	(*RenewRequest)(nil),              // 37: llmos.v1.RenewRequest
-	(*RenewLapsedRequest)(nil),        // 38: llmos.v1.RenewLapsedRequest
-	(*RenewResponse)(nil),             // 39: llmos.v1.RenewResponse
-	nil,                               // 40: llmos.v1.LogRules.QueuesEntry
-	(*Node)(nil),                      // 41: llmos.v1.Node
-	(*Transfers)(nil),                 // 42: llmos.v1.Transfers
-	(*TaskReport)(nil),                // 43: llmos.v1.TaskReport
-	(*Checkpoint)(nil),                // 44: llmos.v1.Checkpoint
-	(*Progress)(nil),                  // 45: llmos.v1.Progress
-	(*NodeSample)(nil),                // 46: llmos.v1.NodeSample
-	(*LeaseReport)(nil),               // 47: llmos.v1.LeaseReport
-	(*Route)(nil),                     // 48: llmos.v1.Route
-	(*MemberKeys)(nil),                // 49: llmos.v1.MemberKeys
-	(*LeaseOrder)(nil),                // 50: llmos.v1.LeaseOrder
-	(*ShutNode)(nil),                  // 51: llmos.v1.ShutNode
-	(*StoredVersion)(nil),             // 52: llmos.v1.StoredVersion
-	(*Task)(nil),                      // 53: llmos.v1.Task
-	(*RoleSpec)(nil),                  // 54: llmos.v1.RoleSpec
-	(*Allocation)(nil),                // 55: llmos.v1.Allocation
-	(*Attempt)(nil),                   // 56: llmos.v1.Attempt
-	(*CheckpointSpec)(nil),            // 57: llmos.v1.CheckpointSpec
-	(Framework)(0),                    // 58: llmos.v1.Framework
-	(*OutputSpec)(nil),                // 59: llmos.v1.OutputSpec
-	(*ServiceSpec)(nil),               // 60: llmos.v1.ServiceSpec
-	(*FoundImage)(nil),                // 61: llmos.v1.FoundImage
-	(NetworkReach)(0),                 // 62: llmos.v1.NetworkReach
-	(LeaseMode)(0),                    // 63: llmos.v1.LeaseMode
-	(InputUse)(0),                     // 64: llmos.v1.InputUse
-	(*Device)(nil),                    // 65: llmos.v1.Device
-	(MemberRole)(0),                   // 66: llmos.v1.MemberRole
-	(*LogBounds)(nil),                 // 67: llmos.v1.LogBounds
-	(*ExecInput)(nil),                 // 68: llmos.v1.ExecInput
-	(*ForwardInput)(nil),              // 69: llmos.v1.ForwardInput
-	(*SignalTaskRequest)(nil),         // 70: llmos.v1.SignalTaskRequest
-	(*SendContentInput)(nil),          // 71: llmos.v1.SendContentInput
-	(*ReadContentRequest)(nil),        // 72: llmos.v1.ReadContentRequest
-	(*DirectoryProbe)(nil),            // 73: llmos.v1.DirectoryProbe
-	(*StoreWrittenFilesRequest)(nil),  // 74: llmos.v1.StoreWrittenFilesRequest
-	(*StatContentRequest)(nil),        // 75: llmos.v1.StatContentRequest
-	(*ListQuarantineRequest)(nil),     // 76: llmos.v1.ListQuarantineRequest
-	(*FetchContentRequest)(nil),       // 77: llmos.v1.FetchContentRequest
-	(*UploadPartRequest)(nil),         // 78: llmos.v1.UploadPartRequest
-	(*CommitUploadRequest)(nil),       // 79: llmos.v1.CommitUploadRequest
-	(*FindStoredRequest)(nil),         // 80: llmos.v1.FindStoredRequest
-	(*TestNodeRequest)(nil),           // 81: llmos.v1.TestNodeRequest
-	(*ExecOutput)(nil),                // 82: llmos.v1.ExecOutput
-	(*ForwardOutput)(nil),             // 83: llmos.v1.ForwardOutput
-	(*SignalTaskResponse)(nil),        // 84: llmos.v1.SignalTaskResponse
-	(*SendContentOutput)(nil),         // 85: llmos.v1.SendContentOutput
-	(*ContentPart)(nil),               // 86: llmos.v1.ContentPart
-	(*ProbeDirectoryResponse)(nil),    // 87: llmos.v1.ProbeDirectoryResponse
-	(*StoreWrittenFilesResponse)(nil), // 88: llmos.v1.StoreWrittenFilesResponse
-	(*ContentStat)(nil),               // 89: llmos.v1.ContentStat
-	(*ListQuarantineResponse)(nil),    // 90: llmos.v1.ListQuarantineResponse
-	(*FetchProgress)(nil),             // 91: llmos.v1.FetchProgress
-	(*UploadPartResponse)(nil),        // 92: llmos.v1.UploadPartResponse
-	(*CommitUploadResponse)(nil),      // 93: llmos.v1.CommitUploadResponse
-	(*TestNodeResponse)(nil),          // 94: llmos.v1.TestNodeResponse
+	(*RankGroup)(nil),                 // 18: llmos.v1.RankGroup
+	(*RoleAddresses)(nil),             // 19: llmos.v1.RoleAddresses
+	(*Standing)(nil),                  // 20: llmos.v1.Standing
+	(*AssignedInput)(nil),             // 21: llmos.v1.AssignedInput
+	(*Peer)(nil),                      // 22: llmos.v1.Peer
+	(*Acknowledge)(nil),               // 23: llmos.v1.Acknowledge
+	(*SummonRequest)(nil),             // 24: llmos.v1.SummonRequest
+	(*SummonResponse)(nil),            // 25: llmos.v1.SummonResponse
+	(*KeepLogsRequest)(nil),           // 26: llmos.v1.KeepLogsRequest
+	(*LogPiece)(nil),                  // 27: llmos.v1.LogPiece
+	(*KeepLogsResponse)(nil),          // 28: llmos.v1.KeepLogsResponse
+	(*ProbeRequest)(nil),              // 29: llmos.v1.ProbeRequest
+	(*ProbeData)(nil),                 // 30: llmos.v1.ProbeData
+	(*DivideGPURequest)(nil),          // 31: llmos.v1.DivideGPURequest
+	(*DivideGPUResponse)(nil),         // 32: llmos.v1.DivideGPUResponse
+	(*RepairNodeRequest)(nil),         // 33: llmos.v1.RepairNodeRequest
+	(*RepairNodeResponse)(nil),        // 34: llmos.v1.RepairNodeResponse
+	(*ReadLogsRequest)(nil),           // 35: llmos.v1.ReadLogsRequest
+	(*LogChunk)(nil),                  // 36: llmos.v1.LogChunk
+	(*JoinRequest)(nil),               // 37: llmos.v1.JoinRequest
+	(*JoinResponse)(nil),              // 38: llmos.v1.JoinResponse
+	(*RenewRequest)(nil),              // 39: llmos.v1.RenewRequest
+	(*RenewLapsedRequest)(nil),        // 40: llmos.v1.RenewLapsedRequest
+	(*RenewResponse)(nil),             // 41: llmos.v1.RenewResponse
+	nil,                               // 42: llmos.v1.LogRules.QueuesEntry
+	(*Node)(nil),                      // 43: llmos.v1.Node
+	(*Transfers)(nil),                 // 44: llmos.v1.Transfers
+	(*TaskReport)(nil),                // 45: llmos.v1.TaskReport
+	(*Checkpoint)(nil),                // 46: llmos.v1.Checkpoint
+	(*Progress)(nil),                  // 47: llmos.v1.Progress
+	(*NodeSample)(nil),                // 48: llmos.v1.NodeSample
+	(*LeaseReport)(nil),               // 49: llmos.v1.LeaseReport
+	(*Route)(nil),                     // 50: llmos.v1.Route
+	(*MemberKeys)(nil),                // 51: llmos.v1.MemberKeys
+	(*LeaseOrder)(nil),                // 52: llmos.v1.LeaseOrder
+	(*ShutNode)(nil),                  // 53: llmos.v1.ShutNode
+	(*StoredVersion)(nil),             // 54: llmos.v1.StoredVersion
+	(*Task)(nil),                      // 55: llmos.v1.Task
+	(*RoleSpec)(nil),                  // 56: llmos.v1.RoleSpec
+	(*Allocation)(nil),                // 57: llmos.v1.Allocation
+	(*Attempt)(nil),                   // 58: llmos.v1.Attempt
+	(*CheckpointSpec)(nil),            // 59: llmos.v1.CheckpointSpec
+	(Framework)(0),                    // 60: llmos.v1.Framework
+	(*OutputSpec)(nil),                // 61: llmos.v1.OutputSpec
+	(*ServiceSpec)(nil),               // 62: llmos.v1.ServiceSpec
+	(*FoundImage)(nil),                // 63: llmos.v1.FoundImage
+	(NetworkReach)(0),                 // 64: llmos.v1.NetworkReach
+	(LeaseMode)(0),                    // 65: llmos.v1.LeaseMode
+	(InputUse)(0),                     // 66: llmos.v1.InputUse
+	(*Device)(nil),                    // 67: llmos.v1.Device
+	(MemberRole)(0),                   // 68: llmos.v1.MemberRole
+	(*LogBounds)(nil),                 // 69: llmos.v1.LogBounds
+	(*ExecInput)(nil),                 // 70: llmos.v1.ExecInput
+	(*ForwardInput)(nil),              // 71: llmos.v1.ForwardInput
+	(*SignalTaskRequest)(nil),         // 72: llmos.v1.SignalTaskRequest
+	(*SendContentInput)(nil),          // 73: llmos.v1.SendContentInput
+	(*ReadContentRequest)(nil),        // 74: llmos.v1.ReadContentRequest
+	(*DirectoryProbe)(nil),            // 75: llmos.v1.DirectoryProbe
+	(*StoreWrittenFilesRequest)(nil),  // 76: llmos.v1.StoreWrittenFilesRequest
+	(*StatContentRequest)(nil),        // 77: llmos.v1.StatContentRequest
+	(*ListQuarantineRequest)(nil),     // 78: llmos.v1.ListQuarantineRequest
+	(*FetchContentRequest)(nil),       // 79: llmos.v1.FetchContentRequest
+	(*UploadPartRequest)(nil),         // 80: llmos.v1.UploadPartRequest
+	(*CommitUploadRequest)(nil),       // 81: llmos.v1.CommitUploadRequest
+	(*FindStoredRequest)(nil),         // 82: llmos.v1.FindStoredRequest
+	(*TestNodeRequest)(nil),           // 83: llmos.v1.TestNodeRequest
+	(*ExecOutput)(nil),                // 84: llmos.v1.ExecOutput
+	(*ForwardOutput)(nil),             // 85: llmos.v1.ForwardOutput
+	(*SignalTaskResponse)(nil),        // 86: llmos.v1.SignalTaskResponse
+	(*SendContentOutput)(nil),         // 87: llmos.v1.SendContentOutput
+	(*ContentPart)(nil),               // 88: llmos.v1.ContentPart
+	(*ProbeDirectoryResponse)(nil),    // 89: llmos.v1.ProbeDirectoryResponse
+	(*StoreWrittenFilesResponse)(nil), // 90: llmos.v1.StoreWrittenFilesResponse
+	(*ContentStat)(nil),               // 91: llmos.v1.ContentStat
+	(*ListQuarantineResponse)(nil),    // 92: llmos.v1.ListQuarantineResponse
+	(*FetchProgress)(nil),             // 93: llmos.v1.FetchProgress
+	(*UploadPartResponse)(nil),        // 94: llmos.v1.UploadPartResponse
+	(*CommitUploadResponse)(nil),      // 95: llmos.v1.CommitUploadResponse
+	(*TestNodeResponse)(nil),          // 96: llmos.v1.TestNodeResponse
 }
 var file_llmos_v1_session_proto_depIdxs = []int32{
 	4,  // 0: llmos.v1.AgentMessage.hello:type_name -> llmos.v1.Hello
 	5,  // 1: llmos.v1.AgentMessage.reports:type_name -> llmos.v1.Reports
 	7,  // 2: llmos.v1.AgentMessage.heartbeat:type_name -> llmos.v1.Heartbeat
 	8,  // 3: llmos.v1.AgentMessage.telemetry:type_name -> llmos.v1.Telemetry
-	41, // 4: llmos.v1.AgentMessage.inventory:type_name -> llmos.v1.Node
-	42, // 5: llmos.v1.AgentMessage.transfers:type_name -> llmos.v1.Transfers
-	41, // 6: llmos.v1.Hello.node:type_name -> llmos.v1.Node
-	43, // 7: llmos.v1.Hello.tasks:type_name -> llmos.v1.TaskReport
-	43, // 8: llmos.v1.Reports.reports:type_name -> llmos.v1.TaskReport
+	43, // 4: llmos.v1.AgentMessage.inventory:type_name -> llmos.v1.Node
+	44, // 5: llmos.v1.AgentMessage.transfers:type_name -> llmos.v1.Transfers
+	43, // 6: llmos.v1.Hello.node:type_name -> llmos.v1.Node
+	45, // 7: llmos.v1.Hello.tasks:type_name -> llmos.v1.TaskReport
+	45, // 8: llmos.v1.Reports.reports:type_name -> llmos.v1.TaskReport
 	6,  // 9: llmos.v1.Reports.checkpoints:type_name -> llmos.v1.CheckpointReport
-	44, // 10: llmos.v1.CheckpointReport.checkpoint:type_name -> llmos.v1.Checkpoint
-	45, // 11: llmos.v1.Telemetry.progress:type_name -> llmos.v1.Progress
-	46, // 12: llmos.v1.Telemetry.node:type_name -> llmos.v1.NodeSample
-	47, // 13: llmos.v1.Telemetry.leases:type_name -> llmos.v1.LeaseReport
+	46, // 10: llmos.v1.CheckpointReport.checkpoint:type_name -> llmos.v1.Checkpoint
+	47, // 11: llmos.v1.Telemetry.progress:type_name -> llmos.v1.Progress
+	48, // 12: llmos.v1.Telemetry.node:type_name -> llmos.v1.NodeSample
+	49, // 13: llmos.v1.Telemetry.leases:type_name -> llmos.v1.LeaseReport
 	11, // 14: llmos.v1.ServerMessage.welcome:type_name -> llmos.v1.Welcome
 	12, // 15: llmos.v1.ServerMessage.desired:type_name -> llmos.v1.Desired
-	21, // 16: llmos.v1.ServerMessage.acknowledge:type_name -> llmos.v1.Acknowledge
-	48, // 17: llmos.v1.ServerMessage.route:type_name -> llmos.v1.Route
-	49, // 18: llmos.v1.ServerMessage.keys:type_name -> llmos.v1.MemberKeys
+	23, // 16: llmos.v1.ServerMessage.acknowledge:type_name -> llmos.v1.Acknowledge
+	50, // 17: llmos.v1.ServerMessage.route:type_name -> llmos.v1.Route
+	51, // 18: llmos.v1.ServerMessage.keys:type_name -> llmos.v1.MemberKeys
 	10, // 19: llmos.v1.ServerMessage.shut:type_name -> llmos.v1.ShutNodes
-	50, // 20: llmos.v1.ServerMessage.lease:type_name -> llmos.v1.LeaseOrder
-	51, // 21: llmos.v1.ShutNodes.nodes:type_name -> llmos.v1.ShutNode
+	52, // 20: llmos.v1.ServerMessage.lease:type_name -> llmos.v1.LeaseOrder
+	53, // 21: llmos.v1.ShutNodes.nodes:type_name -> llmos.v1.ShutNode
 	17, // 22: llmos.v1.Desired.assignments:type_name -> llmos.v1.Assignment
 	14, // 23: llmos.v1.Desired.holdings:type_name -> llmos.v1.Holdings
 	13, // 24: llmos.v1.Desired.log_rules:type_name -> llmos.v1.LogRules
-	40, // 25: llmos.v1.LogRules.queues:type_name -> llmos.v1.LogRules.QueuesEntry
+	42, // 25: llmos.v1.LogRules.queues:type_name -> llmos.v1.LogRules.QueuesEntry
 	15, // 26: llmos.v1.Holdings.holdings:type_name -> llmos.v1.Holding
-	44, // 27: llmos.v1.Holding.checkpoint:type_name -> llmos.v1.Checkpoint
+	46, // 27: llmos.v1.Holding.checkpoint:type_name -> llmos.v1.Checkpoint
 	16, // 28: llmos.v1.Holding.sources:type_name -> llmos.v1.CheckpointSource
 	0,  // 29: llmos.v1.Holding.tier:type_name -> llmos.v1.Tier
-	52, // 30: llmos.v1.Holding.stored:type_name -> llmos.v1.StoredVersion
-	53, // 31: llmos.v1.Assignment.task:type_name -> llmos.v1.Task
-	54, // 32: llmos.v1.Assignment.role:type_name -> llmos.v1.RoleSpec
-	55, // 33: llmos.v1.Assignment.allocation:type_name -> llmos.v1.Allocation
-	56, // 34: llmos.v1.Assignment.attempt:type_name -> llmos.v1.Attempt
-	57, // 35: llmos.v1.Assignment.checkpoint:type_name -> llmos.v1.CheckpointSpec
+	54, // 30: llmos.v1.Holding.stored:type_name -> llmos.v1.StoredVersion
+	55, // 31: llmos.v1.Assignment.task:type_name -> llmos.v1.Task
+	56, // 32: llmos.v1.Assignment.role:type_name -> llmos.v1.RoleSpec
+	57, // 33: llmos.v1.Assignment.allocation:type_name -> llmos.v1.Allocation
+	58, // 34: llmos.v1.Assignment.attempt:type_name -> llmos.v1.Attempt
+	59, // 35: llmos.v1.Assignment.checkpoint:type_name -> llmos.v1.CheckpointSpec
 	15, // 36: llmos.v1.Assignment.resume:type_name -> llmos.v1.Holding
-	58, // 37: llmos.v1.Assignment.framework:type_name -> llmos.v1.Framework
-	20, // 38: llmos.v1.Assignment.peers:type_name -> llmos.v1.Peer
+	60, // 37: llmos.v1.Assignment.framework:type_name -> llmos.v1.Framework
+	22, // 38: llmos.v1.Assignment.peers:type_name -> llmos.v1.Peer
 	16, // 39: llmos.v1.Assignment.log_keepers:type_name -> llmos.v1.CheckpointSource
-	19, // 40: llmos.v1.Assignment.inputs:type_name -> llmos.v1.AssignedInput
-	59, // 41: llmos.v1.Assignment.outputs:type_name -> llmos.v1.OutputSpec
-	60, // 42: llmos.v1.Assignment.service:type_name -> llmos.v1.ServiceSpec
-	61, // 43: llmos.v1.Assignment.image:type_name -> llmos.v1.FoundImage
-	62, // 44: llmos.v1.Assignment.network:type_name -> llmos.v1.NetworkReach
-	63, // 45: llmos.v1.Assignment.lease:type_name -> llmos.v1.LeaseMode
-	18, // 46: llmos.v1.Assignment.standing:type_name -> llmos.v1.Standing
-	15, // 47: llmos.v1.AssignedInput.content:type_name -> llmos.v1.Holding
-	64, // 48: llmos.v1.AssignedInput.use:type_name -> llmos.v1.InputUse
-	44, // 49: llmos.v1.Acknowledge.unknown:type_name -> llmos.v1.Checkpoint
-	25, // 50: llmos.v1.KeepLogsRequest.pieces:type_name -> llmos.v1.LogPiece
-	65, // 51: llmos.v1.DivideGPUResponse.devices:type_name -> llmos.v1.Device
-	66, // 52: llmos.v1.JoinRequest.role:type_name -> llmos.v1.MemberRole
-	67, // 53: llmos.v1.LogRules.QueuesEntry.value:type_name -> llmos.v1.LogBounds
-	3,  // 54: llmos.v1.SessionService.Connect:input_type -> llmos.v1.AgentMessage
-	1,  // 55: llmos.v1.SessionService.CallBack:input_type -> llmos.v1.CallBackRequest
-	33, // 56: llmos.v1.AgentService.ReadLogs:input_type -> llmos.v1.ReadLogsRequest
-	68, // 57: llmos.v1.AgentService.Exec:input_type -> llmos.v1.ExecInput
-	69, // 58: llmos.v1.AgentService.Forward:input_type -> llmos.v1.ForwardInput
-	70, // 59: llmos.v1.AgentService.SignalTask:input_type -> llmos.v1.SignalTaskRequest
-	71, // 60: llmos.v1.AgentService.SendContent:input_type -> llmos.v1.SendContentInput
-	72, // 61: llmos.v1.AgentService.ReadContent:input_type -> llmos.v1.ReadContentRequest
-	73, // 62: llmos.v1.AgentService.ProbeDirectory:input_type -> llmos.v1.DirectoryProbe
-	74, // 63: llmos.v1.AgentService.StoreWrittenFiles:input_type -> llmos.v1.StoreWrittenFilesRequest
-	75, // 64: llmos.v1.AgentService.StatContent:input_type -> llmos.v1.StatContentRequest
-	76, // 65: llmos.v1.AgentService.ListQuarantine:input_type -> llmos.v1.ListQuarantineRequest
-	77, // 66: llmos.v1.AgentService.FetchContent:input_type -> llmos.v1.FetchContentRequest
-	78, // 67: llmos.v1.AgentService.UploadPart:input_type -> llmos.v1.UploadPartRequest
-	79, // 68: llmos.v1.AgentService.CommitUpload:input_type -> llmos.v1.CommitUploadRequest
-	80, // 69: llmos.v1.AgentService.FindStored:input_type -> llmos.v1.FindStoredRequest
-	27, // 70: llmos.v1.AgentService.Probe:input_type -> llmos.v1.ProbeRequest
-	29, // 71: llmos.v1.AgentService.DivideGPU:input_type -> llmos.v1.DivideGPURequest
-	31, // 72: llmos.v1.AgentService.RepairNode:input_type -> llmos.v1.RepairNodeRequest
-	81, // 73: llmos.v1.AgentService.TestNode:input_type -> llmos.v1.TestNodeRequest
-	24, // 74: llmos.v1.AgentService.KeepLogs:input_type -> llmos.v1.KeepLogsRequest
-	22, // 75: llmos.v1.AgentService.Summon:input_type -> llmos.v1.SummonRequest
-	35, // 76: llmos.v1.JoinService.Join:input_type -> llmos.v1.JoinRequest
-	37, // 77: llmos.v1.JoinService.Renew:input_type -> llmos.v1.RenewRequest
-	38, // 78: llmos.v1.JoinService.RenewLapsed:input_type -> llmos.v1.RenewLapsedRequest
-	9,  // 79: llmos.v1.SessionService.Connect:output_type -> llmos.v1.ServerMessage
-	2,  // 80: llmos.v1.SessionService.CallBack:output_type -> llmos.v1.CallBackResponse
-	34, // 81: llmos.v1.AgentService.ReadLogs:output_type -> llmos.v1.LogChunk
-	82, // 82: llmos.v1.AgentService.Exec:output_type -> llmos.v1.ExecOutput
-	83, // 83: llmos.v1.AgentService.Forward:output_type -> llmos.v1.ForwardOutput
-	84, // 84: llmos.v1.AgentService.SignalTask:output_type -> llmos.v1.SignalTaskResponse
-	85, // 85: llmos.v1.AgentService.SendContent:output_type -> llmos.v1.SendContentOutput
-	86, // 86: llmos.v1.AgentService.ReadContent:output_type -> llmos.v1.ContentPart
-	87, // 87: llmos.v1.AgentService.ProbeDirectory:output_type -> llmos.v1.ProbeDirectoryResponse
-	88, // 88: llmos.v1.AgentService.StoreWrittenFiles:output_type -> llmos.v1.StoreWrittenFilesResponse
-	89, // 89: llmos.v1.AgentService.StatContent:output_type -> llmos.v1.ContentStat
-	90, // 90: llmos.v1.AgentService.ListQuarantine:output_type -> llmos.v1.ListQuarantineResponse
-	91, // 91: llmos.v1.AgentService.FetchContent:output_type -> llmos.v1.FetchProgress
-	92, // 92: llmos.v1.AgentService.UploadPart:output_type -> llmos.v1.UploadPartResponse
-	93, // 93: llmos.v1.AgentService.CommitUpload:output_type -> llmos.v1.CommitUploadResponse
-	52, // 94: llmos.v1.AgentService.FindStored:output_type -> llmos.v1.StoredVersion
-	28, // 95: llmos.v1.AgentService.Probe:output_type -> llmos.v1.ProbeData
-	30, // 96: llmos.v1.AgentService.DivideGPU:output_type -> llmos.v1.DivideGPUResponse
-	32, // 97: llmos.v1.AgentService.RepairNode:output_type -> llmos.v1.RepairNodeResponse
-	94, // 98: llmos.v1.AgentService.TestNode:output_type -> llmos.v1.TestNodeResponse
-	26, // 99: llmos.v1.AgentService.KeepLogs:output_type -> llmos.v1.KeepLogsResponse
-	23, // 100: llmos.v1.AgentService.Summon:output_type -> llmos.v1.SummonResponse
-	36, // 101: llmos.v1.JoinService.Join:output_type -> llmos.v1.JoinResponse
-	39, // 102: llmos.v1.JoinService.Renew:output_type -> llmos.v1.RenewResponse
-	39, // 103: llmos.v1.JoinService.RenewLapsed:output_type -> llmos.v1.RenewResponse
-	79, // [79:104] is the sub-list for method output_type
-	54, // [54:79] is the sub-list for method input_type
-	54, // [54:54] is the sub-list for extension type_name
-	54, // [54:54] is the sub-list for extension extendee
-	0,  // [0:54] is the sub-list for field type_name
+	21, // 40: llmos.v1.Assignment.inputs:type_name -> llmos.v1.AssignedInput
+	61, // 41: llmos.v1.Assignment.outputs:type_name -> llmos.v1.OutputSpec
+	62, // 42: llmos.v1.Assignment.service:type_name -> llmos.v1.ServiceSpec
+	63, // 43: llmos.v1.Assignment.image:type_name -> llmos.v1.FoundImage
+	64, // 44: llmos.v1.Assignment.network:type_name -> llmos.v1.NetworkReach
+	65, // 45: llmos.v1.Assignment.lease:type_name -> llmos.v1.LeaseMode
+	20, // 46: llmos.v1.Assignment.standing:type_name -> llmos.v1.Standing
+	18, // 47: llmos.v1.Assignment.group:type_name -> llmos.v1.RankGroup
+	19, // 48: llmos.v1.Assignment.role_addresses:type_name -> llmos.v1.RoleAddresses
+	15, // 49: llmos.v1.AssignedInput.content:type_name -> llmos.v1.Holding
+	66, // 50: llmos.v1.AssignedInput.use:type_name -> llmos.v1.InputUse
+	46, // 51: llmos.v1.Acknowledge.unknown:type_name -> llmos.v1.Checkpoint
+	27, // 52: llmos.v1.KeepLogsRequest.pieces:type_name -> llmos.v1.LogPiece
+	67, // 53: llmos.v1.DivideGPUResponse.devices:type_name -> llmos.v1.Device
+	68, // 54: llmos.v1.JoinRequest.role:type_name -> llmos.v1.MemberRole
+	69, // 55: llmos.v1.LogRules.QueuesEntry.value:type_name -> llmos.v1.LogBounds
+	3,  // 56: llmos.v1.SessionService.Connect:input_type -> llmos.v1.AgentMessage
+	1,  // 57: llmos.v1.SessionService.CallBack:input_type -> llmos.v1.CallBackRequest
+	35, // 58: llmos.v1.AgentService.ReadLogs:input_type -> llmos.v1.ReadLogsRequest
+	70, // 59: llmos.v1.AgentService.Exec:input_type -> llmos.v1.ExecInput
+	71, // 60: llmos.v1.AgentService.Forward:input_type -> llmos.v1.ForwardInput
+	72, // 61: llmos.v1.AgentService.SignalTask:input_type -> llmos.v1.SignalTaskRequest
+	73, // 62: llmos.v1.AgentService.SendContent:input_type -> llmos.v1.SendContentInput
+	74, // 63: llmos.v1.AgentService.ReadContent:input_type -> llmos.v1.ReadContentRequest
+	75, // 64: llmos.v1.AgentService.ProbeDirectory:input_type -> llmos.v1.DirectoryProbe
+	76, // 65: llmos.v1.AgentService.StoreWrittenFiles:input_type -> llmos.v1.StoreWrittenFilesRequest
+	77, // 66: llmos.v1.AgentService.StatContent:input_type -> llmos.v1.StatContentRequest
+	78, // 67: llmos.v1.AgentService.ListQuarantine:input_type -> llmos.v1.ListQuarantineRequest
+	79, // 68: llmos.v1.AgentService.FetchContent:input_type -> llmos.v1.FetchContentRequest
+	80, // 69: llmos.v1.AgentService.UploadPart:input_type -> llmos.v1.UploadPartRequest
+	81, // 70: llmos.v1.AgentService.CommitUpload:input_type -> llmos.v1.CommitUploadRequest
+	82, // 71: llmos.v1.AgentService.FindStored:input_type -> llmos.v1.FindStoredRequest
+	29, // 72: llmos.v1.AgentService.Probe:input_type -> llmos.v1.ProbeRequest
+	31, // 73: llmos.v1.AgentService.DivideGPU:input_type -> llmos.v1.DivideGPURequest
+	33, // 74: llmos.v1.AgentService.RepairNode:input_type -> llmos.v1.RepairNodeRequest
+	83, // 75: llmos.v1.AgentService.TestNode:input_type -> llmos.v1.TestNodeRequest
+	26, // 76: llmos.v1.AgentService.KeepLogs:input_type -> llmos.v1.KeepLogsRequest
+	24, // 77: llmos.v1.AgentService.Summon:input_type -> llmos.v1.SummonRequest
+	37, // 78: llmos.v1.JoinService.Join:input_type -> llmos.v1.JoinRequest
+	39, // 79: llmos.v1.JoinService.Renew:input_type -> llmos.v1.RenewRequest
+	40, // 80: llmos.v1.JoinService.RenewLapsed:input_type -> llmos.v1.RenewLapsedRequest
+	9,  // 81: llmos.v1.SessionService.Connect:output_type -> llmos.v1.ServerMessage
+	2,  // 82: llmos.v1.SessionService.CallBack:output_type -> llmos.v1.CallBackResponse
+	36, // 83: llmos.v1.AgentService.ReadLogs:output_type -> llmos.v1.LogChunk
+	84, // 84: llmos.v1.AgentService.Exec:output_type -> llmos.v1.ExecOutput
+	85, // 85: llmos.v1.AgentService.Forward:output_type -> llmos.v1.ForwardOutput
+	86, // 86: llmos.v1.AgentService.SignalTask:output_type -> llmos.v1.SignalTaskResponse
+	87, // 87: llmos.v1.AgentService.SendContent:output_type -> llmos.v1.SendContentOutput
+	88, // 88: llmos.v1.AgentService.ReadContent:output_type -> llmos.v1.ContentPart
+	89, // 89: llmos.v1.AgentService.ProbeDirectory:output_type -> llmos.v1.ProbeDirectoryResponse
+	90, // 90: llmos.v1.AgentService.StoreWrittenFiles:output_type -> llmos.v1.StoreWrittenFilesResponse
+	91, // 91: llmos.v1.AgentService.StatContent:output_type -> llmos.v1.ContentStat
+	92, // 92: llmos.v1.AgentService.ListQuarantine:output_type -> llmos.v1.ListQuarantineResponse
+	93, // 93: llmos.v1.AgentService.FetchContent:output_type -> llmos.v1.FetchProgress
+	94, // 94: llmos.v1.AgentService.UploadPart:output_type -> llmos.v1.UploadPartResponse
+	95, // 95: llmos.v1.AgentService.CommitUpload:output_type -> llmos.v1.CommitUploadResponse
+	54, // 96: llmos.v1.AgentService.FindStored:output_type -> llmos.v1.StoredVersion
+	30, // 97: llmos.v1.AgentService.Probe:output_type -> llmos.v1.ProbeData
+	32, // 98: llmos.v1.AgentService.DivideGPU:output_type -> llmos.v1.DivideGPUResponse
+	34, // 99: llmos.v1.AgentService.RepairNode:output_type -> llmos.v1.RepairNodeResponse
+	96, // 100: llmos.v1.AgentService.TestNode:output_type -> llmos.v1.TestNodeResponse
+	28, // 101: llmos.v1.AgentService.KeepLogs:output_type -> llmos.v1.KeepLogsResponse
+	25, // 102: llmos.v1.AgentService.Summon:output_type -> llmos.v1.SummonResponse
+	38, // 103: llmos.v1.JoinService.Join:output_type -> llmos.v1.JoinResponse
+	41, // 104: llmos.v1.JoinService.Renew:output_type -> llmos.v1.RenewResponse
+	41, // 105: llmos.v1.JoinService.RenewLapsed:output_type -> llmos.v1.RenewResponse
+	81, // [81:106] is the sub-list for method output_type
+	56, // [56:81] is the sub-list for method input_type
+	56, // [56:56] is the sub-list for extension type_name
+	56, // [56:56] is the sub-list for extension extendee
+	0,  // [0:56] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_session_proto_init() }
@@ -3746,7 +3961,7 @@ func file_llmos_v1_session_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_llmos_v1_session_proto_rawDesc), len(file_llmos_v1_session_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   40,
+			NumMessages:   42,
 			NumExtensions: 0,
 			NumServices:   3,
 		},

@@ -2298,7 +2298,12 @@ type RoleSpec struct {
 	Args   []string     `protobuf:"bytes,240,rep,name=args,proto3" json:"args,omitempty"`
 	Mounts []*MountSpec `protobuf:"bytes,241,rep,name=mounts,proto3" json:"mounts,omitempty"` // Host directories that the tasks mount.
 	// Secrets that the tasks receive, each identified by name.
-	Secrets       []*SecretUse `protobuf:"bytes,480,rep,name=secrets,proto3" json:"secrets,omitempty"`
+	Secrets []*SecretUse `protobuf:"bytes,480,rep,name=secrets,proto3" json:"secrets,omitempty"`
+	// The framework that the role trains with. FRAMEWORK_NONE excludes the role from training.
+	Framework Framework `protobuf:"varint,52,opt,name=framework,proto3,enum=llmos.v1.Framework" json:"framework,omitempty"`
+	// True if other roles of the job train and this role does not. The server sets this field at
+	// submission and ignores the submitted value.
+	Auxiliary     bool `protobuf:"varint,53,opt,name=auxiliary,proto3" json:"auxiliary,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2471,6 +2476,20 @@ func (x *RoleSpec) GetSecrets() []*SecretUse {
 		return x.Secrets
 	}
 	return nil
+}
+
+func (x *RoleSpec) GetFramework() Framework {
+	if x != nil {
+		return x.Framework
+	}
+	return Framework_FRAMEWORK_UNSPECIFIED
+}
+
+func (x *RoleSpec) GetAuxiliary() bool {
+	if x != nil {
+		return x.Auxiliary
+	}
+	return false
 }
 
 // SecretUse passes a secret to a task. The secret belongs to the job's queue or to an ancestor
@@ -3461,7 +3480,10 @@ type Checkpoint struct {
 	// lost. Set by the state machine.
 	PeakCopies int32 `protobuf:"varint,903,opt,name=peak_copies,json=peakCopies,proto3" json:"peak_copies,omitempty"`
 	// Set together with artifact. Used only between agents and servers.
-	Provenance    *ArtifactProvenance `protobuf:"bytes,910,opt,name=provenance,proto3" json:"provenance,omitempty"`
+	Provenance *ArtifactProvenance `protobuf:"bytes,910,opt,name=provenance,proto3" json:"provenance,omitempty"`
+	// In a job with auxiliary roles: the number of training tasks of the attempt that saved the
+	// checkpoint. Those tasks have the lowest ranks. 0 in other jobs.
+	TrainingTasks int32 `protobuf:"varint,55,opt,name=training_tasks,json=trainingTasks,proto3" json:"training_tasks,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3641,6 +3663,13 @@ func (x *Checkpoint) GetProvenance() *ArtifactProvenance {
 		return x.Provenance
 	}
 	return nil
+}
+
+func (x *Checkpoint) GetTrainingTasks() int32 {
+	if x != nil {
+		return x.TrainingTasks
+	}
+	return 0
 }
 
 // ResumePoint identifies the checkpoint step from which all ranks of an attempt resume.
@@ -7999,7 +8028,7 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x02of\x18\x01 \x03(\v2\x0e.llmos.v1.ExprR\x02of\"5\n" +
 	"\tExprMatch\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x16\n" +
-	"\x06values\x18\x02 \x03(\tR\x06values\"\xe3\x05\n" +
+	"\x06values\x18\x02 \x03(\tR\x06values\"\xc0\x06\n" +
 	"\bRoleSpec\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05count\x18\x02 \x01(\x05R\x05count\x12\x18\n" +
@@ -8022,7 +8051,9 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\aoutputs\x183 \x03(\v2\x14.llmos.v1.OutputSpecR\aoutputs\x12\x19\n" +
 	"\x04args\x18\xf0\x01 \x03(\tB\x04\xc0\xf3\x18\x06R\x04args\x122\n" +
 	"\x06mounts\x18\xf1\x01 \x03(\v2\x13.llmos.v1.MountSpecB\x04\xc0\xf3\x18\x06R\x06mounts\x124\n" +
-	"\asecrets\x18\xe0\x03 \x03(\v2\x13.llmos.v1.SecretUseB\x04\xc0\xf3\x18\x06R\asecrets\x1a6\n" +
+	"\asecrets\x18\xe0\x03 \x03(\v2\x13.llmos.v1.SecretUseB\x04\xc0\xf3\x18\x06R\asecrets\x127\n" +
+	"\tframework\x184 \x01(\x0e2\x13.llmos.v1.FrameworkB\x04\xc0\xf3\x18\aR\tframework\x12\"\n" +
+	"\tauxiliary\x185 \x01(\bB\x04\xc0\xf3\x18\aR\tauxiliary\x1a6\n" +
 	"\bEnvEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"a\n" +
@@ -8131,7 +8162,7 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x06reason\x18\a \x01(\tR\x06reason\x12\x1b\n" +
 	"\tscaled_ms\x18\b \x01(\x03R\bscaledMs\x12'\n" +
 	"\x0ffailed_revision\x18\t \x01(\x04R\x0efailedRevision\x12;\n" +
-	"\tconflicts\x18\xa2\a \x03(\v2\x16.llmos.v1.NameConflictB\x04\xc0\xf3\x18\aR\tconflicts\"\xad\x05\n" +
+	"\tconflicts\x18\xa2\a \x03(\v2\x16.llmos.v1.NameConflictB\x04\xc0\xf3\x18\aR\tconflicts\"\xda\x05\n" +
 	"\n" +
 	"Checkpoint\x12\x15\n" +
 	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12\x14\n" +
@@ -8161,7 +8192,8 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"peakCopies\x12C\n" +
 	"\n" +
 	"provenance\x18\x8e\a \x01(\v2\x1c.llmos.v1.ArtifactProvenanceB\x04\xc0\xf3\x18\aR\n" +
-	"provenance\"Z\n" +
+	"provenance\x12+\n" +
+	"\x0etraining_tasks\x187 \x01(\x05B\x04\xc0\xf3\x18\aR\rtrainingTasks\"Z\n" +
 	"\vResumePoint\x12\x14\n" +
 	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\x12\x12\n" +
 	"\x04step\x18\x02 \x01(\x03R\x04step\x12!\n" +
@@ -8866,64 +8898,65 @@ var file_llmos_v1_types_proto_depIdxs = []int32{
 	86, // 27: llmos.v1.RoleSpec.outputs:type_name -> llmos.v1.OutputSpec
 	33, // 28: llmos.v1.RoleSpec.mounts:type_name -> llmos.v1.MountSpec
 	32, // 29: llmos.v1.RoleSpec.secrets:type_name -> llmos.v1.SecretUse
-	20, // 30: llmos.v1.Job.spec:type_name -> llmos.v1.JobSpec
-	8,  // 31: llmos.v1.Job.state:type_name -> llmos.v1.JobState
-	42, // 32: llmos.v1.Job.claim:type_name -> llmos.v1.Claim
-	41, // 33: llmos.v1.Job.avoid:type_name -> llmos.v1.AvoidedNode
-	38, // 34: llmos.v1.Job.serving:type_name -> llmos.v1.ServiceStatus
-	87, // 35: llmos.v1.Job.replica:type_name -> llmos.v1.ReplicaStatus
-	21, // 36: llmos.v1.Job.standby:type_name -> llmos.v1.Standby
-	65, // 37: llmos.v1.Job.limit:type_name -> llmos.v1.RightsLimit
-	88, // 38: llmos.v1.Job.store:type_name -> llmos.v1.JobStoreStatus
-	37, // 39: llmos.v1.JobChange.after:type_name -> llmos.v1.Dependencies
-	24, // 40: llmos.v1.Dependencies.after:type_name -> llmos.v1.Dependency
-	20, // 41: llmos.v1.ServiceStatus.previous:type_name -> llmos.v1.JobSpec
-	89, // 42: llmos.v1.ServiceStatus.rollout:type_name -> llmos.v1.RolloutState
-	90, // 43: llmos.v1.ServiceStatus.conflicts:type_name -> llmos.v1.NameConflict
-	91, // 44: llmos.v1.Checkpoint.provenance:type_name -> llmos.v1.ArtifactProvenance
-	9,  // 45: llmos.v1.Claim.kind:type_name -> llmos.v1.ClaimKind
-	43, // 46: llmos.v1.Claim.slots:type_name -> llmos.v1.ClaimSlot
-	57, // 47: llmos.v1.ClaimSlot.devices:type_name -> llmos.v1.DeviceGrant
-	10, // 48: llmos.v1.Attempt.state:type_name -> llmos.v1.AttemptState
-	11, // 49: llmos.v1.Attempt.eviction:type_name -> llmos.v1.EvictionKind
-	40, // 50: llmos.v1.Attempt.resume:type_name -> llmos.v1.ResumePoint
-	13, // 51: llmos.v1.Task.desired:type_name -> llmos.v1.TaskDesired
-	12, // 52: llmos.v1.Task.state:type_name -> llmos.v1.TaskState
-	14, // 53: llmos.v1.Device.health:type_name -> llmos.v1.DeviceHealth
-	15, // 54: llmos.v1.Node.state:type_name -> llmos.v1.NodeState
-	47, // 55: llmos.v1.Node.devices:type_name -> llmos.v1.Device
-	81, // 56: llmos.v1.Node.labels:type_name -> llmos.v1.Node.LabelsEntry
-	54, // 57: llmos.v1.Node.drain:type_name -> llmos.v1.Drain
-	52, // 58: llmos.v1.Node.interfaces:type_name -> llmos.v1.NetworkInterface
-	53, // 59: llmos.v1.Node.huge_pages:type_name -> llmos.v1.HugePages
-	51, // 60: llmos.v1.Node.engine:type_name -> llmos.v1.ContainerEngine
-	50, // 61: llmos.v1.Node.folders:type_name -> llmos.v1.HostFolder
-	49, // 62: llmos.v1.Node.strays:type_name -> llmos.v1.Stray
-	55, // 63: llmos.v1.NodeAccount.devices:type_name -> llmos.v1.DeviceAccount
-	57, // 64: llmos.v1.Allocation.devices:type_name -> llmos.v1.DeviceGrant
-	61, // 65: llmos.v1.Queue.limits:type_name -> llmos.v1.QuotaLimit
-	60, // 66: llmos.v1.Queue.logs:type_name -> llmos.v1.LogBounds
-	92, // 67: llmos.v1.Queue.requests:type_name -> llmos.v1.RateLimit
-	16, // 68: llmos.v1.Queue.network:type_name -> llmos.v1.NetworkReach
-	17, // 69: llmos.v1.Reservation.kind:type_name -> llmos.v1.ReservationKind
-	28, // 70: llmos.v1.Reservation.where:type_name -> llmos.v1.Expr
-	18, // 71: llmos.v1.JoinToken.role:type_name -> llmos.v1.MemberRole
-	93, // 72: llmos.v1.ClusterMeta.keys:type_name -> llmos.v1.KeyRing
-	82, // 73: llmos.v1.Progress.values:type_name -> llmos.v1.Progress.ValuesEntry
-	71, // 74: llmos.v1.Progress.sample:type_name -> llmos.v1.Sample
-	72, // 75: llmos.v1.Sample.disk:type_name -> llmos.v1.Rate
-	72, // 76: llmos.v1.Sample.network:type_name -> llmos.v1.Rate
-	94, // 77: llmos.v1.Sample.doing:type_name -> llmos.v1.Doing
-	53, // 78: llmos.v1.NodeSample.huge_pages_free:type_name -> llmos.v1.HugePages
-	75, // 79: llmos.v1.NodeSample.interfaces:type_name -> llmos.v1.InterfaceSample
-	76, // 80: llmos.v1.NodeSample.devices:type_name -> llmos.v1.DeviceSample
-	74, // 81: llmos.v1.NodeSample.links:type_name -> llmos.v1.LinkSample
-	78, // 82: llmos.v1.XIDActions.xids:type_name -> llmos.v1.XIDAction
-	83, // [83:83] is the sub-list for method output_type
-	83, // [83:83] is the sub-list for method input_type
-	83, // [83:83] is the sub-list for extension type_name
-	83, // [83:83] is the sub-list for extension extendee
-	0,  // [0:83] is the sub-list for field type_name
+	5,  // 30: llmos.v1.RoleSpec.framework:type_name -> llmos.v1.Framework
+	20, // 31: llmos.v1.Job.spec:type_name -> llmos.v1.JobSpec
+	8,  // 32: llmos.v1.Job.state:type_name -> llmos.v1.JobState
+	42, // 33: llmos.v1.Job.claim:type_name -> llmos.v1.Claim
+	41, // 34: llmos.v1.Job.avoid:type_name -> llmos.v1.AvoidedNode
+	38, // 35: llmos.v1.Job.serving:type_name -> llmos.v1.ServiceStatus
+	87, // 36: llmos.v1.Job.replica:type_name -> llmos.v1.ReplicaStatus
+	21, // 37: llmos.v1.Job.standby:type_name -> llmos.v1.Standby
+	65, // 38: llmos.v1.Job.limit:type_name -> llmos.v1.RightsLimit
+	88, // 39: llmos.v1.Job.store:type_name -> llmos.v1.JobStoreStatus
+	37, // 40: llmos.v1.JobChange.after:type_name -> llmos.v1.Dependencies
+	24, // 41: llmos.v1.Dependencies.after:type_name -> llmos.v1.Dependency
+	20, // 42: llmos.v1.ServiceStatus.previous:type_name -> llmos.v1.JobSpec
+	89, // 43: llmos.v1.ServiceStatus.rollout:type_name -> llmos.v1.RolloutState
+	90, // 44: llmos.v1.ServiceStatus.conflicts:type_name -> llmos.v1.NameConflict
+	91, // 45: llmos.v1.Checkpoint.provenance:type_name -> llmos.v1.ArtifactProvenance
+	9,  // 46: llmos.v1.Claim.kind:type_name -> llmos.v1.ClaimKind
+	43, // 47: llmos.v1.Claim.slots:type_name -> llmos.v1.ClaimSlot
+	57, // 48: llmos.v1.ClaimSlot.devices:type_name -> llmos.v1.DeviceGrant
+	10, // 49: llmos.v1.Attempt.state:type_name -> llmos.v1.AttemptState
+	11, // 50: llmos.v1.Attempt.eviction:type_name -> llmos.v1.EvictionKind
+	40, // 51: llmos.v1.Attempt.resume:type_name -> llmos.v1.ResumePoint
+	13, // 52: llmos.v1.Task.desired:type_name -> llmos.v1.TaskDesired
+	12, // 53: llmos.v1.Task.state:type_name -> llmos.v1.TaskState
+	14, // 54: llmos.v1.Device.health:type_name -> llmos.v1.DeviceHealth
+	15, // 55: llmos.v1.Node.state:type_name -> llmos.v1.NodeState
+	47, // 56: llmos.v1.Node.devices:type_name -> llmos.v1.Device
+	81, // 57: llmos.v1.Node.labels:type_name -> llmos.v1.Node.LabelsEntry
+	54, // 58: llmos.v1.Node.drain:type_name -> llmos.v1.Drain
+	52, // 59: llmos.v1.Node.interfaces:type_name -> llmos.v1.NetworkInterface
+	53, // 60: llmos.v1.Node.huge_pages:type_name -> llmos.v1.HugePages
+	51, // 61: llmos.v1.Node.engine:type_name -> llmos.v1.ContainerEngine
+	50, // 62: llmos.v1.Node.folders:type_name -> llmos.v1.HostFolder
+	49, // 63: llmos.v1.Node.strays:type_name -> llmos.v1.Stray
+	55, // 64: llmos.v1.NodeAccount.devices:type_name -> llmos.v1.DeviceAccount
+	57, // 65: llmos.v1.Allocation.devices:type_name -> llmos.v1.DeviceGrant
+	61, // 66: llmos.v1.Queue.limits:type_name -> llmos.v1.QuotaLimit
+	60, // 67: llmos.v1.Queue.logs:type_name -> llmos.v1.LogBounds
+	92, // 68: llmos.v1.Queue.requests:type_name -> llmos.v1.RateLimit
+	16, // 69: llmos.v1.Queue.network:type_name -> llmos.v1.NetworkReach
+	17, // 70: llmos.v1.Reservation.kind:type_name -> llmos.v1.ReservationKind
+	28, // 71: llmos.v1.Reservation.where:type_name -> llmos.v1.Expr
+	18, // 72: llmos.v1.JoinToken.role:type_name -> llmos.v1.MemberRole
+	93, // 73: llmos.v1.ClusterMeta.keys:type_name -> llmos.v1.KeyRing
+	82, // 74: llmos.v1.Progress.values:type_name -> llmos.v1.Progress.ValuesEntry
+	71, // 75: llmos.v1.Progress.sample:type_name -> llmos.v1.Sample
+	72, // 76: llmos.v1.Sample.disk:type_name -> llmos.v1.Rate
+	72, // 77: llmos.v1.Sample.network:type_name -> llmos.v1.Rate
+	94, // 78: llmos.v1.Sample.doing:type_name -> llmos.v1.Doing
+	53, // 79: llmos.v1.NodeSample.huge_pages_free:type_name -> llmos.v1.HugePages
+	75, // 80: llmos.v1.NodeSample.interfaces:type_name -> llmos.v1.InterfaceSample
+	76, // 81: llmos.v1.NodeSample.devices:type_name -> llmos.v1.DeviceSample
+	74, // 82: llmos.v1.NodeSample.links:type_name -> llmos.v1.LinkSample
+	78, // 83: llmos.v1.XIDActions.xids:type_name -> llmos.v1.XIDAction
+	84, // [84:84] is the sub-list for method output_type
+	84, // [84:84] is the sub-list for method input_type
+	84, // [84:84] is the sub-list for extension type_name
+	84, // [84:84] is the sub-list for extension extendee
+	0,  // [0:84] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_types_proto_init() }
