@@ -1,6 +1,7 @@
 package taskenv
 
 import (
+	"cmp"
 	"context"
 	"net"
 	"os"
@@ -13,46 +14,44 @@ import (
 // interfaceLookupTimeout limits the DNS lookup of this node's address.
 const interfaceLookupTimeout = time.Second
 
-// setNetworkInterfaceEnv selects the interface for Gloo and NCCL: the interface with the address at
-// which other ranks reach this node. By default, Gloo uses the hostname's address, which is
-// 127.0.1.1 on Debian (pytorch/gloo#223), and NCCL uses the first interface that it finds. Values
-// in the agent's own environment take precedence.
+// vllmHostEnvVar names the address that a vLLM process advertises to its other processes.
+const vllmHostEnvVar = "VLLM_HOST_IP"
+
+// setNetworkInterfaceEnv selects the interface for Gloo and NCCL, and the address for vLLM: the
+// ones at which other ranks reach this node. By default, Gloo uses the hostname's address, which is
+// 127.0.1.1 on Debian (pytorch/gloo#223), NCCL uses the first interface that it finds, and vLLM
+// uses the address of the default route. Values in the agent's own environment take precedence.
 func (s Site) setNetworkInterfaceEnv(a *pb.Assignment, set func(name, value string)) {
 	if s.Node == nil || a.GetAttempt().GetWorldSize() < 2 {
 		return
 	}
-	found := ""
-	// NCCL matches name prefixes unless the value starts with "=".
-	for _, v := range []struct{ name, before string }{{"GLOO_SOCKET_IFNAME", ""}, {"NCCL_SOCKET_IFNAME", "="}} {
-		value := os.Getenv(v.name)
-		if value == "" {
-			if found == "" {
-				found = interfaceForHost(rankaddr.Host(s.Node()))
-			}
-			if found == "" {
-				continue
-			}
-			value = v.before + found
+	var gloo, nccl, vllm string
+	if name, ip := interfaceForHost(rankaddr.Host(s.Node())); name != "" {
+		// NCCL matches name prefixes unless the value starts with "=".
+		gloo, nccl, vllm = name, "="+name, ip.String()
+	}
+	for _, v := range []envVar{{"GLOO_SOCKET_IFNAME", gloo}, {"NCCL_SOCKET_IFNAME", nccl}, {vllmHostEnvVar, vllm}} {
+		if value := cmp.Or(os.Getenv(v.name), v.value); value != "" {
+			set(v.name, value)
 		}
-		set(v.name, value)
 	}
 }
 
-// interfaceForHost returns the name of the local interface that has host's address. It returns ""
-// if there is none, for example behind NAT.
-func interfaceForHost(host string) string {
+// interfaceForHost returns the name of the local interface that has host's address, and that
+// address. The name is "" if there is no such interface, for example behind NAT.
+func interfaceForHost(host string) (string, net.IP) {
 	if host == "" {
-		return ""
+		return "", nil
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), interfaceLookupTimeout)
 	defer cancel()
 	wanted, err := net.DefaultResolver.LookupIPAddr(ctx, host)
 	if err != nil {
-		return ""
+		return "", nil
 	}
 	interfaces, err := net.Interfaces()
 	if err != nil {
-		return ""
+		return "", nil
 	}
 	for _, i := range interfaces {
 		addrs, err := i.Addrs()
@@ -63,10 +62,10 @@ func interfaceForHost(host string) string {
 			own, isNet := a.(*net.IPNet)
 			for _, w := range wanted {
 				if isNet && own.IP.Equal(w.IP) {
-					return i.Name
+					return i.Name, own.IP
 				}
 			}
 		}
 	}
-	return ""
+	return "", nil
 }

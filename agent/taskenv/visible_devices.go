@@ -25,6 +25,8 @@ const (
 	hipVisibleEnvVar    = "HIP_VISIBLE_DEVICES" // indexes into ROCR_VISIBLE_DEVICES
 	levelZeroMaskEnvVar = "ZE_AFFINITY_MASK"
 	tpuVisibleEnvVar    = "TPU_VISIBLE_CHIPS"
+	tpuChipBoundsEnvVar = "TPU_CHIPS_PER_HOST_BOUNDS"
+	tpuHostBoundsEnvVar = "TPU_HOST_BOUNDS"
 	cudaOrderPCIBusID   = "PCI_BUS_ID" // CUDA's default order is fastest first
 )
 
@@ -97,7 +99,27 @@ func (s Site) visibleDeviceEnv(grants []*pb.DeviceGrant) (v visibleDevices) {
 	if len(tpu) > 0 {
 		set(tpuVisibleEnvVar, tpu)
 	}
+	if bounds := tpuChipBounds[len(tpu)]; bounds != "" && len(tpu) < s.countDevices(vendorGoogle) {
+		v.variables = append(v.variables, envVar{tpuChipBoundsEnvVar, bounds}, envVar{tpuHostBoundsEnvVar, "1,1,1"})
+	}
 	return v
+}
+
+// tpuChipBounds holds the topology of a part of a TPU host, by the number of chips. Without the
+// bounds, libtpu expects all chips of the host. Ray sets the same values (accelerators/tpu.py).
+var tpuChipBounds = map[int]string{1: "1,1,1", 2: "1,2,1"}
+
+// countDevices returns the number of the node's devices from vendor.
+func (s Site) countDevices(vendor string) (n int) {
+	if s.Node == nil {
+		return 0
+	}
+	for _, d := range s.Node().GetDevices() {
+		if d.GetVendor() == vendor {
+			n++
+		}
+	}
+	return n
 }
 
 // formatIndexList returns the comma-separated indexes from 0 to n-1.

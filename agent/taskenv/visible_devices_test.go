@@ -39,3 +39,26 @@ func TestVisibleDevicesEnvDependsOnVendor(t *testing.T) {
 		t.Errorf("a task without devices on a host of AMD's sees %s", got)
 	}
 }
+
+func TestPartOfTPUHostGetsTopologyBounds(t *testing.T) {
+	for _, c := range []struct {
+		chips, onHost int
+		want          string
+	}{
+		{1, 4, "[{TPU_VISIBLE_CHIPS 0} {TPU_CHIPS_PER_HOST_BOUNDS 1,1,1} {TPU_HOST_BOUNDS 1,1,1}]"},
+		{2, 4, "[{TPU_VISIBLE_CHIPS 0,1} {TPU_CHIPS_PER_HOST_BOUNDS 1,2,1} {TPU_HOST_BOUNDS 1,1,1}]"},
+		{4, 4, "[{TPU_VISIBLE_CHIPS 0,1,2,3}]"},
+		{1, 1, "[{TPU_VISIBLE_CHIPS 0}]"},
+	} {
+		node, byID := &pb.Node{}, map[string]*pb.Device{}
+		var grants []*pb.DeviceGrant
+		for i := range c.onHost {
+			d := &pb.Device{Id: fmt.Sprint("tpu-", i), Vendor: vendorGoogle, Index: int32(i)}
+			node.Devices, byID[d.Id], grants = append(node.Devices, d), d, append(grants, whole(d.Id))
+		}
+		s := Site{Node: func() *pb.Node { return node }, Device: func(id string) *pb.Device { return byID[id] }}
+		if got := fmt.Sprint(s.visibleDeviceEnv(grants[:c.chips]).variables[1:]); got != c.want {
+			t.Errorf("%d of %d chips: got %s, want %s", c.chips, c.onHost, got, c.want)
+		}
+	}
+}

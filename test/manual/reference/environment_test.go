@@ -69,6 +69,8 @@ var taskVariables = map[string][]envRow{
 			"The port number that llmos allocated. `NAME` is the port's name in uppercase, with `_` for each character that is not a letter or digit. A service's default port is in `LLMOS_PORT_HTTP`."},
 		{"GLOO_SOCKET_IFNAME NCCL_SOCKET_IFNAME", "The job has several tasks, and a network interface has the node's advertised address.",
 			"The network interface through which other ranks reach the node. If the agent's own environment sets the variable, every job with several tasks gets the agent's value instead of the detected interface."},
+		{"VLLM_HOST_IP", "The job has several tasks, and a network interface has the node's advertised address.",
+			"The IP address at which the vLLM processes of other tasks reach the node. A value in the agent's own environment overrides the detected address."},
 		{"LLMOS_API", "Always, unless the socket's path would be longer than 107 bytes.", "The path of the Unix socket that serves the [task API](../jobs/task-api.md)."},
 	},
 	"files": {
@@ -101,6 +103,7 @@ var taskVariables = map[string][]envRow{
 		{"HIP_VISIBLE_DEVICES", "The task has AMD GPUs.", "The indices of the task's AMD GPUs, starting at 0."},
 		{"ZE_AFFINITY_MASK", "The task has Intel GPUs.", "The indices of the task's Intel GPUs."},
 		{"TPU_VISIBLE_CHIPS", "The task has Google TPUs.", "The indices of the task's TPU chips."},
+		{"TPU_CHIPS_PER_HOST_BOUNDS TPU_HOST_BOUNDS", "The task has one or two TPU chips of a host that has more chips.", "The topology of the task's chips: `1,1,1` for one chip or `1,2,1` for two chips, and `1,1,1` for the hosts."},
 	},
 	"system": {
 		{"PATH", "The task does not run in a container. A container uses the image's `PATH`.", code(taskconventions.DefaultPath) + ". If the job sets `PATH`, `${PATH}` in the job's value expands to the default."},
@@ -195,6 +198,7 @@ var programVariables = []envRow{
 	{"AWS_EC2_METADATA_DISABLED", "agent", "The value `true` stops the agent from requesting S3 credentials from the EC2 metadata service. An agent that finds no credentials sends anonymous S3 requests, and searches again after 1 minute."},
 	{"AWS_EC2_METADATA_SERVICE_ENDPOINT", "agent", "The URL of the EC2 metadata service. A request to the service times out after 2 seconds."},
 	{"AWS_WEB_IDENTITY_TOKEN_FILE AWS_CONTAINER_CREDENTIALS_RELATIVE_URI AWS_CONTAINER_CREDENTIALS_FULL_URI", "agent", "If one of these variables is set, the agent uses that IAM role for S3 instead of the EC2 instance role, as the AWS SDKs do."},
+	{"VLLM_HOST_IP", "agent", "The address that vLLM advertises in all jobs with several tasks on this node. By default, the agent uses the node's address."},
 	{"GLOO_SOCKET_IFNAME NCCL_SOCKET_IFNAME", "agent", "The network interface for all jobs with several tasks on this node. By default, the agent detects the interface."},
 	{"CUDA_MPS_PIPE_DIRECTORY", "agent", "The pipe directory of the node's CUDA MPS daemon. The default is `/tmp/nvidia-mps`."},
 	{"LD_LIBRARY_PATH", "agent", "Additional directories in which GPU detection and node tests search for the NVIDIA libraries."},
