@@ -72,5 +72,7 @@ func (s Site) masterPort(a *pb.Assignment) int {
 	if s.SoloPorts == nil || a.GetAttempt().GetWorldSize() > 1 {
 		return 0
 	}
-	return s.SoloPorts.Allocate(a.GetTask().GetId())
+	// Probing a block takes about 100 system calls, so tasks that cannot be engines skip it.
+	mayBeEngine := a.GetService() != nil || len(a.GetAllocation().GetDevices()) > 0
+	return s.SoloPorts.Allocate(a.GetTask().GetId(), mayBeEngine)
 }

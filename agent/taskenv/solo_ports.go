@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"llmos/agent/exec"
+	"llmos/proto/taskconventions"
 )
 
 // Ports for single-task attempts are above Linux's default ephemeral range (32768 to 60999, see
@@ -20,6 +21,9 @@ const (
 	minSoloPort = 61000
 	maxSoloPort = 65535
 )
+
+// soloBlockSize counts a rendezvous port and the ports that stay unassigned after it.
+const soloBlockSize = 1 + taskconventions.PortsAfterRendezvous
 
 // SoloPortAllocator allocates a rendezvous port to each task that is the only task of its attempt.
 // The ledger does not track these ports, because no other task connects to them.
@@ -51,29 +55,57 @@ func NewSoloPortAllocator(linkDir, tasks string, ledgerMin, ledgerMax int) *Solo
 }
 
 // Allocate reserves a port for a task, whose directory must exist. It returns 0 if no port is free.
-func (a *SoloPortAllocator) Allocate(task string) int {
+//
+// The range is divided into blocks, and a task gets the first port of a block. The other ports of
+// the block are allocated only after all blocks are in use, starting at the ends of the blocks. If
+// probeBlock is true, Allocate also prefers a block in which no other program uses a port.
+func (a *SoloPortAllocator) Allocate(task string, probeBlock bool) int {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.loadAndSweepClaims()
 	h := fnv.New32a()
 	_, _ = h.Write([]byte(task))
-	size := a.maxPort - a.minPort + 1
-	for i := range size { // start at a per-task offset to reduce collisions
-		port := a.minPort + (int(h.Sum32()%uint32(size))+i)%size
-		if a.ledgerMin <= port && port <= a.ledgerMax {
-			continue
+	blocks := (a.maxPort-a.minPort)/soloBlockSize + 1
+	start := int(h.Sum32() % uint32(blocks)) // a per-task offset reduces collisions
+	// Round 0 requires a whole block. Round 1 accepts the first port of any block.
+	for round := range soloBlockSize + 1 {
+		offset := (soloBlockSize + 1 - max(round, 1)) % soloBlockSize
+		for i := range blocks {
+			port := a.minPort + (start+i)%blocks*soloBlockSize + offset
+			if !a.isUnclaimed(port) || round == 0 && !a.isBlockUnused(port, probeBlock) {
+				continue
+			}
+			if a.tryClaim(port, task) && isPortFree(port) {
+				a.writeOwnerLink(port, task)
+				return port
+			}
+			a.releasePort(port)
 		}
-		if old, there := a.claims[port]; there && !a.hasTaskEnded(old.task) {
-			continue
-		}
-		a.releasePort(port)
-		if a.tryClaim(port, task) && isPortFree(port) {
-			a.writeOwnerLink(port, task)
-			return port
-		}
-		a.releasePort(port)
 	}
 	return 0
+}
+
+// isUnclaimed reports whether port may be allocated and belongs to no live task of this agent. It
+// releases the claim of an ended task.
+func (a *SoloPortAllocator) isUnclaimed(port int) bool {
+	if port > a.maxPort || a.ledgerMin <= port && port <= a.ledgerMax {
+		return false
+	}
+	if old, there := a.claims[port]; there && !a.hasTaskEnded(old.task) {
+		return false
+	}
+	a.releasePort(port)
+	return true
+}
+
+// isBlockUnused reports whether the ports after first are unclaimed and, if probe is true, free.
+func (a *SoloPortAllocator) isBlockUnused(first int, probe bool) bool {
+	for port := first + 1; port < first+soloBlockSize; port++ {
+		if !a.isUnclaimed(port) || probe && !isPortFree(port) {
+			return false
+		}
+	}
+	return true
 }
 
 // writeOwnerLink persists a port reservation for the next agent process. It creates the symlink in

@@ -5,6 +5,7 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"slices"
 	"testing"
 
 	"golang.org/x/sys/unix"
@@ -43,12 +44,12 @@ func (a *SoloPortAllocator) close() {
 	}
 }
 
-// tenPorts finds ten consecutive free ports below the ranges that Linux and other tests use.
-func tenPorts(t *testing.T) (first int) {
+// freePorts finds n consecutive free ports below the ranges that Linux and other tests use.
+func freePorts(t *testing.T, n int) (first int) {
 	t.Helper()
-	for first = 4000; first < 11000; first += 10 {
+	for first = 4000; first < 11000; first += n {
 		taken := 0
-		for port := range 10 {
+		for port := range n {
 			if !isPortFree(first + port) {
 				taken++
 			}
@@ -57,14 +58,14 @@ func tenPorts(t *testing.T) (first int) {
 			return first
 		}
 	}
-	t.Fatal("no ten ports in a row are free")
+	t.Fatalf("no %d ports in a row are free", n)
 	return 0
 }
 
 // TestPortAllocatorForSingleTaskJobsSkipsPortsInUse allocates from ten ports. Two are in the range that the
 // servers allocate, an unrelated program uses one, and another agent's task has one.
 func TestPortAllocatorForSingleTaskJobsSkipsPortsInUse(t *testing.T) {
-	first := tenPorts(t)
+	first := freePorts(t, 10)
 	l, err := net.Listen("tcp", fmt.Sprintf("127.0.0.1:%d", first+3))
 	if err != nil {
 		t.Fatal(err)
@@ -76,7 +77,7 @@ func TestPortAllocatorForSingleTaskJobsSkipsPortsInUse(t *testing.T) {
 	taken := map[int]string{first + 3: "the program that listens", first + 8: "the ledger", first + 9: "the ledger"}
 	take := func(a *SoloPortAllocator, id string) {
 		t.Helper()
-		port := a.Allocate(id)
+		port := a.Allocate(id, true)
 		if port < first || port > first+9 || taken[port] != "" {
 			t.Fatalf("%s gets port %d of %d to %d, which is of %s", id, port, first, first+9, taken[port])
 		}
@@ -92,14 +93,39 @@ func TestPortAllocatorForSingleTaskJobsSkipsPortsInUse(t *testing.T) {
 	for n := range 3 {
 		take(a, begin(10+n))
 	}
-	if port := a.Allocate(begin(20)); port != 0 {
+	if port := a.Allocate(begin(20), true); port != 0 {
 		t.Fatalf("all ports are taken, and a task gets %d, of %s", port, taken[port])
 	}
 	if err := exec.WriteExit(filepath.Join(a.tasksDir, tasks[1]), exec.Exit{State: exec.Failed}); err != nil {
 		t.Fatal(err)
 	}
-	if port := a.Allocate(begin(21)); taken[port] != tasks[1] {
+	if port := a.Allocate(begin(21), true); taken[port] != tasks[1] {
 		t.Errorf("%s has ended, and the next task gets port %d, of %s", tasks[1], port, taken[port])
 	}
 	a.close()
+}
+
+// TestSingleTaskJobsGetWholePortBlocks allocates from four blocks. An unrelated program listens in
+// the second block.
+func TestSingleTaskJobsGetWholePortBlocks(t *testing.T) {
+	first := freePorts(t, 4*soloBlockSize)
+	l, err := net.Listen("tcp", fmt.Sprintf("127.0.0.1:%d", first+soloBlockSize+2))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer l.Close()
+	a, _, begin := lonely(t, first)
+	defer a.close()
+	a.maxPort, a.ledgerMin, a.ledgerMax = first+4*soloBlockSize-1, 0, 0
+	var offsets []int
+	for n := range 5 {
+		offsets = append(offsets, a.Allocate(begin(n), true)-first)
+	}
+	slices.Sort(offsets[:3])
+	if want := []int{0, 2 * soloBlockSize, 3 * soloBlockSize, soloBlockSize}; !slices.Equal(offsets[:4], want) {
+		t.Errorf("got the offsets %v, want %v", offsets[:4], want)
+	}
+	if offsets[4]%soloBlockSize != soloBlockSize-1 {
+		t.Errorf("all blocks are in use: got the offset %d, want the last port of a block", offsets[4])
+	}
 }

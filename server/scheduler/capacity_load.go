@@ -166,16 +166,6 @@ func (c *deviceCapacity) loadFree(d *Device, v capacityMode) {
 	}
 }
 
-func countFreePorts(n *Node, v capacityMode) int32 {
-	switch {
-	case n.PortMin <= 0 || n.PortMax < n.PortMin:
-		return 0
-	case v != modeFree:
-		return n.PortMax - n.PortMin + 1
-	}
-	return max(0, n.PortMax-n.PortMin+1-int32(len(n.Ports)))
-}
-
 // deviceKindKey is a deviceKind with a model name instead of a model index.
 type deviceKindKey struct {
 	model, profile string

@@ -58,7 +58,7 @@ type Node struct {
 	Ports    []int32           // ports in use, sorted
 	Devices  []Device          // in allocation order, with neighboring devices adjacent
 	Labels   map[string]string // for topology domains and constraints
-	Holdings []JobHolding      // allocations by job, for pending reasons
+	Holdings []JobHolding      // allocations by job, for pending reasons and port blocks
 
 	Version            uint64          // increases with every change to the node; 0 disables caching
 	Drained            bool            // gets no new tasks; set by an operator or because of Unfit
@@ -105,6 +105,8 @@ type JobHolding struct {
 	CPU   int64 // millicores
 	Share int64 // thousandths of a device, summed
 	Disk  int64 // bytes
+
+	RendezvousPort int32 // 0 if the allocation has none
 }
 
 // Job is a pending job.
