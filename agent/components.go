@@ -62,6 +62,7 @@ type components struct {
 // is the device watcher.
 func (a *Agent) buildComponents(ctx context.Context, port *transport.Port, addr string, j *journal.Journal) (*components, error) {
 	cfg, data, id := a.cfg, a.dataDir, a.dataDir.id.MemberID
+	reserveTaskPorts(cfg)
 	probers, err := cfg.deviceProbers(id)
 	if err != nil {
 		return nil, err

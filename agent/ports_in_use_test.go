@@ -5,7 +5,6 @@ import (
 	"slices"
 	"testing"
 
-	"llmos/agent/exec/procfs"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -18,7 +17,7 @@ func TestPortsOfUnmanagedProcessesAreFound(t *testing.T) {
 	}
 	defer l.Close()
 	port := int32(l.Addr().(*net.TCPAddr).Port)
-	now, err := procfs.ListeningPorts()
+	now, err := scanPortsInUse()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -38,5 +37,22 @@ func TestPortsOfUnmanagedProcessesAreFound(t *testing.T) {
 		if got := findForeignPorts(now, tc.before, tc.node, tc.running); !slices.Equal(got, tc.want) {
 			t.Errorf("%s: %v, want %v", tc.name, got, tc.want)
 		}
+	}
+}
+
+func TestPortOfOutgoingConnectionIsInUse(t *testing.T) {
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer l.Close()
+	conn, err := net.Dial("tcp", l.Addr().String())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer conn.Close()
+	port := int32(conn.LocalAddr().(*net.TCPAddr).Port)
+	if ports, err := scanPortsInUse(); err != nil || !slices.Contains(ports, port) {
+		t.Errorf("got %v, %v; want a list with port %d", ports, err, port)
 	}
 }

@@ -57,6 +57,9 @@ func (r taskRunner) startTask(ctx, stagingCtx context.Context, a *pb.Assignment,
 	if err == nil {
 		err = r.secrets.injectSecrets(stagingCtx, a, &spec, func(reason string) { r.post(taskWarningEvent{id, reason}) })
 	}
+	if err == nil {
+		err = taskenv.CheckAllocatedPorts(a)
+	}
 	var h *exec.Handle
 	var socket *taskapi.TaskSocket
 	if err == nil {
