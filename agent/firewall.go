@@ -30,6 +30,9 @@ func diagnoseFirewall(ctx context.Context, dial dialFunc, a *pb.Assignment, node
 	if at.GetWorldSize() < 2 || at.RendezvousPort == 0 || at.RendezvousHost == "" || at.RendezvousHost == rankaddr.Host(node) || a.GetTask().GetRank() == 0 {
 		return ""
 	}
+	if g := a.GetGroup(); g != nil && g.Port != at.RendezvousPort { // the task does not connect to rank 0
+		return ""
+	}
 	addr := net.JoinHostPort(at.RendezvousHost, strconv.Itoa(int(at.RendezvousPort)))
 	ctx, cancel := context.WithTimeout(ctx, firewallProbeTimeout)
 	defer cancel()

@@ -123,7 +123,10 @@ func (a *applier) storeCheckpoint(job *pb.Job, nodeID string, input *pb.Checkpoi
 	next := state.CopyCheckpoint(input)
 	next.NodeIds, next.MemoryNodeIds, next.RegisteredMs, next.Fault, next.Origin = nil, nil, a.txn.TimeMS(), "", ""
 	next.Provenance, next.PeakCopies = nil, 0
-	next.WorldSize = a.savingWorldSize(job, input)
+	next.WorldSize, next.TrainingTasks = a.savingWorldSize(job, input), 0
+	if a.stateVersion() >= VersionAuxiliaryRoles {
+		next.TrainingTasks = state.TrainingTasks(job.Spec, a.txn.Attempt(job.Id, input.Epoch))
+	}
 	next.FirstOfJob = len(job.SavingRanks) == 0 && a.stateVersion() >= versionRevisions
 	next.SavedMs = min(max(next.SavedMs, 0), maxTimeMS)
 	a.txn.PutCheckpoint(state.WithCheckpointHolder(next, nodeID, inMemory))

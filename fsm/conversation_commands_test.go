@@ -173,7 +173,7 @@ func submitCommand(w words) *pb.Command {
 	}
 	if name, count, ok := strings.Cut(w.set["role"], ":"); ok {
 		n, _ := strconv.Atoi(count)
-		spec.Roles = append(spec.Roles, &pb.RoleSpec{Name: name, Count: int32(n), Command: []string{"true"}, Resources: resourcesOf(w)})
+		spec.Roles = append(spec.Roles, &pb.RoleSpec{Name: name, Count: int32(n), Command: []string{"true"}, Resources: resourcesOf(w), Auxiliary: w.set["auxiliary"] != ""})
 	}
 	if w.set["secret"] != "" {
 		spec.Roles[0].Secrets = []*pb.SecretUse{{Name: "TOKEN", Secret: w.set["secret"]}}

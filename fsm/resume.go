@@ -95,7 +95,7 @@ func (a *applier) rejectStepWithUnknownShards(attempt *pb.Attempt) *pb.Fault {
 	}
 	for _, task := range a.txn.JobTasks(job.Id, attempt.Epoch) {
 		exitedCleanly := task.State != pb.TaskState_TASK_STATE_LOST && task.ExitCode == 0 && task.Signal == 0
-		if exitedCleanly || slices.Contains(job.SavingRanks, task.Rank) {
+		if exitedCleanly || slices.Contains(job.SavingRanks, task.Rank) || state.IsAuxiliaryTask(job.Spec, task) {
 			continue
 		}
 		fault := fmt.Sprintf("rank %d was interrupted before it could save a shard of this first checkpoint; "+

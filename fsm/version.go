@@ -57,9 +57,11 @@ const (
 	versionTenants = access.VersionLimits
 	// versionPipelines binds inputs to the outputs of dependencies, added skipped jobs, and makes a
 	// cron run wait for the run that it replaces.
-	versionPipelines     = 7
-	versionUploadedCode  = 7 // temporary artifact versions and Node.task_platform
-	versionProgramFailed = 7 // Task.program_failed
+	versionPipelines    = 7
+	versionUploadedCode = 7 // temporary artifact versions and Node.task_platform
+	// VersionAuxiliaryRoles added roles that do not train, which need not save checkpoints.
+	VersionAuxiliaryRoles = 7
+	versionProgramFailed  = 7 // Task.program_failed
 )
 
 // versionUnifiedMemory added Device.unified_memory and Device.nvlink_domain, and allocates a task's

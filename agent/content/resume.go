@@ -1,6 +1,7 @@
 package content
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -162,5 +163,5 @@ func isPermanentFetchError(err error) bool {
 // resumeEnv returns the environment variables that describe the resume checkpoint to a task.
 func resumeEnv(c *pb.Checkpoint, path string) []string {
 	return []string{"LLMOS_RESUME=" + path, "LLMOS_RESUME_STEP=" + strconv.FormatInt(c.GetStep(), 10),
-		"LLMOS_RESUME_RANK=" + strconv.Itoa(int(c.GetRank())), "LLMOS_RESUME_WORLD_SIZE=" + strconv.Itoa(int(c.GetWorldSize()))}
+		"LLMOS_RESUME_RANK=" + strconv.Itoa(int(c.GetRank())), "LLMOS_RESUME_WORLD_SIZE=" + strconv.Itoa(int(cmp.Or(c.GetTrainingTasks(), c.GetWorldSize())))}
 }

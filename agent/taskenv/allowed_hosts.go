@@ -26,7 +26,7 @@ func (s Site) allowedNetworkHosts(a *pb.Assignment) []netip.AddrPort {
 	ctx, cancel := context.WithTimeout(context.Background(), allowedHostsLookupTimeout)
 	defer cancel()
 	found, named := []netip.AddrPort{netip.AddrPortFrom(netip.IPv6Loopback(), 0)}, false
-	for _, host := range append([]string{s.Host, rendezvousHost(a.GetAttempt())}, a.GetReachable()...) {
+	for _, host := range append([]string{s.Host, rendezvousHost(a.GetAttempt().GetRendezvousHost())}, a.GetReachable()...) {
 		if ip, err := netip.ParseAddr(host); err == nil {
 			found = append(found, netip.AddrPortFrom(ip, 0))
 			continue

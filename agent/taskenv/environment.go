@@ -64,7 +64,8 @@ func (s Site) buildEnv(a *pb.Assignment, localWorld int) []string {
 		env[name] = value
 	}
 	s.setBaseEnv(a, set)
-	port := s.setRankEnv(a, localWorld, set)
+	group := rankGroupOf(a, localWorld)
+	port := s.setRankEnv(a, group, set)
 	s.setNetworkInterfaceEnv(a, set)
 	setThreadCountEnv(a, localWorld, set)
 	for _, v := range seen.variables {
@@ -80,7 +81,7 @@ func (s Site) buildEnv(a *pb.Assignment, localWorld int) []string {
 		set("LLMOS_SPARE_OF", of)
 	}
 	setArrayEnv(a, set)
-	s.setFrameworkEnv(a, port, set)
+	s.setFrameworkEnv(a, group, port, set)
 	set("LLMOS_NODE_ID", s.NodeID)
 	set("LLMOS_NODE_NAME", s.NodeName)
 	if s.Host != "" {
@@ -95,6 +96,7 @@ func (s Site) buildEnv(a *pb.Assignment, localWorld int) []string {
 	}
 	s.setCheckpointEnv(a, set)
 	setPortEnv(a, set)
+	setRoleEnv(a, set)
 	own := make([]string, 0, len(a.GetRole().GetEnv()))
 	for name := range a.GetRole().GetEnv() {
 		own = append(own, name)
@@ -168,9 +170,9 @@ func setArrayEnv(a *pb.Assignment, set func(name, value string)) {
 	}
 }
 
-// rendezvousHost returns the host of rank 0, or the loopback address for a single task.
-func rendezvousHost(attempt *pb.Attempt) string {
-	if host := attempt.GetRendezvousHost(); host != "" {
+// rendezvousHost returns host without a port, or the loopback address if host is empty.
+func rendezvousHost(host string) string {
+	if host != "" {
 		if h, _, err := net.SplitHostPort(host); err == nil {
 			return h
 		}

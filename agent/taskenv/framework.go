@@ -23,7 +23,7 @@ func frameworkName(f pb.Framework) string {
 
 // setFrameworkEnv sets the framework-specific environment variables. All addresses come from the
 // ledger, are the same for every rank, and change with each attempt. port is MASTER_PORT.
-func (s Site) setFrameworkEnv(a *pb.Assignment, port int, set func(name, value string)) {
+func (s Site) setFrameworkEnv(a *pb.Assignment, g rankGroup, port int, set func(name, value string)) {
 	word := frameworkName(a.GetFramework())
 	if word == "" {
 		s.setLocalMPIEnv(a, set)
@@ -32,17 +32,17 @@ func (s Site) setFrameworkEnv(a *pb.Assignment, port int, set func(name, value s
 	set("LLMOS_FRAMEWORK", word)
 	switch a.GetFramework() {
 	case pb.Framework_FRAMEWORK_PYTORCH:
-		setPyTorchEnv(a, set)
+		setPyTorchEnv(a, g, set)
 	case pb.Framework_FRAMEWORK_TENSORFLOW:
 		if config := tensorflowConfig(a); config != "" {
 			set("TF_CONFIG", config)
 		}
 	case pb.Framework_FRAMEWORK_JAX:
 		if port > 0 { // JAX reads this variable itself; sitecustomize.py passes the next two to JAX
-			set("JAX_COORDINATOR_ADDRESS", net.JoinHostPort(rendezvousHost(a.GetAttempt()), strconv.Itoa(port)))
+			set("JAX_COORDINATOR_ADDRESS", net.JoinHostPort(g.host, strconv.Itoa(port)))
 		}
-		set("JAX_NUM_PROCESSES", strconv.Itoa(int(a.GetAttempt().GetWorldSize())))
-		set("JAX_PROCESS_ID", strconv.Itoa(int(a.GetTask().GetRank())))
+		set("JAX_NUM_PROCESSES", strconv.Itoa(g.size))
+		set("JAX_PROCESS_ID", strconv.Itoa(g.rank))
 	case pb.Framework_FRAMEWORK_MPI:
 		addrs := make([]string, len(a.GetPeers()))
 		for i, p := range a.GetPeers() {
@@ -55,14 +55,16 @@ func (s Site) setFrameworkEnv(a *pb.Assignment, port int, set func(name, value s
 // setPyTorchEnv sets the additional variables that torchrun would set, treating each task as a node
 // with one process. It also sets torchrun's flags as PET_ variables, so that a command that runs
 // torchrun finds the other tasks without any flags.
-func setPyTorchEnv(a *pb.Assignment, set func(name, value string)) {
+func setPyTorchEnv(a *pb.Assignment, g rankGroup, set func(name, value string)) {
 	task, attempt := a.GetTask(), a.GetAttempt()
-	rank, world := strconv.Itoa(int(task.GetRank())), strconv.Itoa(int(attempt.GetWorldSize()))
+	rank, world := strconv.Itoa(g.rank), strconv.Itoa(g.size)
 	set("GROUP_RANK", rank)
 	set("GROUP_WORLD_SIZE", world)
 	set("ROLE_NAME", task.GetRole())
 	set("ROLE_RANK", strconv.Itoa(int(task.GetIndex())))
-	if roles := attempt.GetCounts(); len(roles) == 1 || a.GetRole().GetCountMin() == 0 {
+	if size := a.GetGroup().GetRoleSize(); size > 0 {
+		set("ROLE_WORLD_SIZE", strconv.Itoa(int(size)))
+	} else if roles := attempt.GetCounts(); len(roles) == 1 || a.GetRole().GetCountMin() == 0 {
 		size := a.GetRole().GetCount()
 		if len(roles) == 1 {
 			size = roles[0]
@@ -74,8 +76,7 @@ func setPyTorchEnv(a *pb.Assignment, set func(name, value string)) {
 	set("TORCHELASTIC_USE_AGENT_STORE", "False") // rank 0 hosts the store itself
 	set("PET_NPROC_PER_NODE", strconv.Itoa(max(1, len(a.GetAllocation().GetDevices()))))
 	set("PET_MAX_RESTARTS", "0") // llmos restarts the whole gang instead
-	addr := rendezvousAddr(attempt)
-	if addr == "" {
+	if g.port == 0 {
 		set("PET_STANDALONE", "1") // a single task uses a free port instead of the shared default
 		return
 	}
@@ -83,16 +84,8 @@ func setPyTorchEnv(a *pb.Assignment, set func(name, value string)) {
 	set("PET_NODE_RANK", rank)
 	set("PET_RDZV_ID", fmt.Sprintf("%s.e%d", task.GetJobId(), task.GetEpoch()))
 	set("PET_RDZV_BACKEND", "static")
-	set("PET_RDZV_ENDPOINT", addr)
-	set("PET_MASTER_ADDR", rendezvousHost(attempt))
-}
-
-// rendezvousAddr returns the attempt's rendezvous address, or "" for a single task.
-func rendezvousAddr(attempt *pb.Attempt) string {
-	if attempt.GetRendezvousPort() == 0 {
-		return ""
-	}
-	return net.JoinHostPort(rendezvousHost(attempt), strconv.Itoa(int(attempt.GetRendezvousPort())))
+	set("PET_RDZV_ENDPOINT", net.JoinHostPort(g.host, strconv.Itoa(g.port)))
+	set("PET_MASTER_ADDR", g.host)
 }
 
 // setLocalMPIEnv configures Open MPI for a task that runs mpirun itself, with all ranks inside the

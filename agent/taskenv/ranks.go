@@ -20,7 +20,7 @@ import (
 //   - Accelerate's PartialState, and therefore the Transformers Trainer, would use only the first
 //     device.
 //
-// RANK and WORLD_SIZE always count tasks. They are read by torch.distributed's env:// and by
+// RANK and WORLD_SIZE count the tasks of g. They are read by torch.distributed's env:// and by
 // scripts that call torchrun --nnodes $WORLD_SIZE --node_rank $RANK. Lightning reads NODE_RANK
 // instead on multiple nodes. PET_MASTER_PORT is the default for torchrun's --master_port. Without
 // it, all torchrun scripts on a host would use port 29500.
@@ -31,23 +31,22 @@ import (
 // mpirun.
 //
 // testdata/shapes.txt lists the variables for each job shape.
-func (s Site) setRankEnv(a *pb.Assignment, localWorld int, set func(name, value string)) (port int) {
-	task, attempt := a.GetTask(), a.GetAttempt()
-	rank := strconv.Itoa(int(task.GetRank()))
+func (s Site) setRankEnv(a *pb.Assignment, g rankGroup, set func(name, value string)) (port int) {
+	rank := strconv.Itoa(g.rank)
 	set("RANK", rank)
-	set("WORLD_SIZE", strconv.Itoa(int(attempt.GetWorldSize())))
+	set("WORLD_SIZE", strconv.Itoa(g.size))
 	if !spawnsOwnWorkers(a) {
 		set(localRankEnvVar, "0")
 		set(localWorldSizeEnvVar, "1")
 	}
 	set("NODE_RANK", rank)
-	set("MASTER_ADDR", rendezvousHost(attempt))
-	if port = s.masterPort(a); port > 0 {
+	set("MASTER_ADDR", g.host)
+	if port = s.masterPort(a, g); port > 0 {
 		set("MASTER_PORT", strconv.Itoa(port))
 		set("PET_MASTER_PORT", strconv.Itoa(port))
 	}
-	set(taskconventions.EnvLocalRank, strconv.Itoa(int(task.GetLocalRank())))
-	set(taskconventions.EnvLocalWorldSize, strconv.Itoa(localWorld))
+	set(taskconventions.EnvLocalRank, strconv.Itoa(g.localRank))
+	set(taskconventions.EnvLocalWorldSize, strconv.Itoa(g.localSize))
 	return port
 }
 
@@ -64,12 +63,12 @@ func spawnsOwnWorkers(a *pb.Assignment) bool {
 }
 
 // masterPort returns the port on which rank 0 listens: the ledger's rendezvous port, or a locally
-// allocated port for a single task.
-func (s Site) masterPort(a *pb.Assignment) int {
-	if port := a.GetAttempt().GetRendezvousPort(); port > 0 {
-		return int(port)
+// allocated port for a group with one task.
+func (s Site) masterPort(a *pb.Assignment, g rankGroup) int {
+	if g.port > 0 {
+		return g.port
 	}
-	if s.SoloPorts == nil || a.GetAttempt().GetWorldSize() > 1 {
+	if s.SoloPorts == nil || g.size > 1 {
 		return 0
 	}
 	// Probing a block takes about 100 system calls, so tasks that cannot be engines skip it.

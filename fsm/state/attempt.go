@@ -3,6 +3,7 @@ package state
 import (
 	"fmt"
 	"iter"
+	"slices"
 
 	pb "llmos/proto/llmos/v1"
 )
@@ -28,6 +29,27 @@ func AttemptRoleCounts(spec *pb.JobSpec, a *pb.Attempt) []int32 {
 		counts[i] = role.GetCount()
 	}
 	return counts
+}
+
+// HasAuxiliaryRoles reports whether only some roles of a job train.
+func HasAuxiliaryRoles(spec *pb.JobSpec) bool {
+	return slices.ContainsFunc(spec.GetRoles(), (*pb.RoleSpec).GetAuxiliary)
+}
+
+// IsAuxiliaryTask reports whether a task belongs to an auxiliary role of spec.
+func IsAuxiliaryTask(spec *pb.JobSpec, t *pb.Task) bool {
+	return slices.ContainsFunc(spec.GetRoles(), func(r *pb.RoleSpec) bool { return r.Auxiliary && r.Name == t.Role })
+}
+
+// TrainingTasks returns the number of an attempt's tasks that precede the first auxiliary task. It
+// returns 0 if the job has no auxiliary role.
+func TrainingTasks(spec *pb.JobSpec, a *pb.Attempt) (n int32) {
+	if first := slices.IndexFunc(spec.GetRoles(), (*pb.RoleSpec).GetAuxiliary); first > 0 {
+		for _, count := range AttemptRoleCounts(spec, a)[:first] {
+			n += count
+		}
+	}
+	return n
 }
 
 // taskCounts caches the task counts of an unfinished attempt, to avoid scanning its tasks.

@@ -149,7 +149,7 @@ func groupBySavedStep(j *pb.Job, all iter.Seq[*pb.Checkpoint]) (steps []SavedSte
 	}
 	for i := range steps {
 		s := &steps[i]
-		s.RequiredRanks = requiredRanks(j, s.Ranks[0].WorldSize)
+		s.RequiredRanks = requiredRanks(j, s.Ranks[0].WorldSize, s.Ranks[0].TrainingTasks)
 		s.Usable = s.FailureReason() == "" && s.hasRequiredRanks()
 	}
 	slices.Reverse(steps)
@@ -197,20 +197,22 @@ func (s *SavedStep) hasRequiredRanks() bool {
 }
 
 // requiredRanks returns the ranks that must save a step for the step to be usable, in an attempt
-// with world tasks.
-func requiredRanks(j *pb.Job, world int32) []int32 {
+// with world tasks. If training is positive, only that many tasks train, and an auxiliary task is
+// required only after it has saved a checkpoint.
+func requiredRanks(j *pb.Job, world, training int32) []int32 {
+	saving := j.GetSavingRanks()
+	n, _ := slices.BinarySearch(saving, world) // exclude ranks beyond this attempt's world size
 	switch j.GetSpec().GetCheckpoint().GetRanks() {
 	case pb.CheckpointRanks_CHECKPOINT_RANKS_FIRST:
 		return []int32{0}
 	case pb.CheckpointRanks_CHECKPOINT_RANKS_EACH:
-		all := make([]int32, world)
+		all := make([]int32, cmp.Or(min(training, world), world))
 		for i := range all {
 			all[i] = int32(i)
 		}
-		return all
+		firstAuxiliary, _ := slices.BinarySearch(saving[:n], int32(len(all)))
+		return append(all, saving[firstAuxiliary:n]...)
 	}
-	saving := j.GetSavingRanks()
-	n, _ := slices.BinarySearch(saving, world) // exclude ranks beyond this attempt's world size
 	if n == 0 {
 		return []int32{0}
 	}
@@ -256,7 +258,7 @@ func (t *Txn) NodeCheckpoints(nodeID string) []*pb.Checkpoint {
 // replaced rather than modified.
 func CopyCheckpoint(c *pb.Checkpoint) *pb.Checkpoint {
 	return &pb.Checkpoint{JobId: c.JobId, Epoch: c.Epoch, Step: c.Step, Rank: c.Rank, Name: c.Name, ManifestSha256: c.ManifestSha256,
-		SizeBytes: c.SizeBytes, Files: c.Files, SavedMs: c.SavedMs, RegisteredMs: c.RegisteredMs, WorldSize: c.WorldSize,
+		SizeBytes: c.SizeBytes, Files: c.Files, SavedMs: c.SavedMs, RegisteredMs: c.RegisteredMs, WorldSize: c.WorldSize, TrainingTasks: c.TrainingTasks,
 		NodeIds: c.NodeIds, MemoryNodeIds: c.MemoryNodeIds, Fault: c.Fault, Origin: c.Origin, Artifact: c.Artifact,
 		Revision: c.Revision, FallbackLevel: c.FallbackLevel, FirstOfJob: c.FirstOfJob, PeakCopies: c.PeakCopies, Provenance: c.Provenance}
 }

@@ -48,8 +48,11 @@ func IsReservedEnv(name string) bool {
 
 // PortEnvName returns the name of the variable with a port's number, such as LLMOS_PORT_MY_DEBUG
 // for the port "my-debug".
-func PortEnvName(name string) string {
-	return portEnvPrefix + strings.Map(func(r rune) rune {
+func PortEnvName(name string) string { return portEnvPrefix + envNamePart(name) }
+
+// envNamePart converts the name of a port or role to a part of a variable's name.
+func envNamePart(name string) string {
+	return strings.Map(func(r rune) rune {
 		switch {
 		case r >= 'a' && r <= 'z':
 			return r - 'a' + 'A'

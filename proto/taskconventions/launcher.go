@@ -53,8 +53,9 @@ var torchrunModules = []string{"torch.distributed.run", "torch.distributed.launc
 
 // IsTorchrunCommand reports whether command starts PyTorch's torchrun, either directly, as a Python
 // module, or through `accelerate launch`. Accelerate falls back to torchrun's settings.
-func IsTorchrunCommand(command []string) bool {
-	words := ProgramArgs(command)
+func IsTorchrunCommand(command []string) bool { return startsTorchrun(ProgramArgs(command)) }
+
+func startsTorchrun(words []string) bool {
 	if len(words) == 0 {
 		return false
 	}
@@ -66,4 +67,15 @@ func IsTorchrunCommand(command []string) bool {
 	}
 	module := slices.Index(words, "-m")
 	return strings.HasPrefix(path.Base(words[0]), "python") && module > 0 && module+1 < len(words) && slices.Contains(torchrunModules, words[module+1])
+}
+
+// IsPyTorchLauncher reports whether command starts torchrun, Lightning's `fabric run` or
+// DeepSpeed's launcher.
+func IsPyTorchLauncher(command []string) bool {
+	words := ProgramArgs(command)
+	if len(words) == 0 {
+		return false
+	}
+	program := path.Base(words[0])
+	return program == "deepspeed" || program == "fabric" && len(words) > 1 && words[1] == "run" || startsTorchrun(words)
 }

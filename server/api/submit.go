@@ -8,6 +8,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"llmos/fsm"
 	"llmos/fsm/access"
 	"llmos/fsm/state"
 	"llmos/proto/fault"
@@ -33,7 +34,20 @@ func normalizeAndValidateSpec(spec *pb.JobSpec) error {
 	}
 	jobspec.ApplyDefaults(spec)
 	jobspec.NormalizeArray(spec.Array)
+	for _, r := range spec.Roles {
+		if r.GetAuxiliary() { // only separateAuxiliaryRoles sets the field
+			r.Auxiliary = false
+		}
+	}
 	return jobspec.Validate(spec)
+}
+
+// separateAuxiliaryRoles marks the roles that do not train, if the cluster can store the marks. It
+// can reorder the roles, so it must follow the checks whose errors name a role by its index.
+func separateAuxiliaryRoles(st *state.State, spec *pb.JobSpec) {
+	if st.Cluster().GetStateVersion() >= fsm.VersionAuxiliaryRoles {
+		jobspec.SeparateAuxiliaryRoles(spec)
+	}
 }
 
 // buildSubmitCommand validates and authorizes a submission at time now, and returns the command
@@ -78,6 +92,7 @@ func buildSubmitCommand(ctx context.Context, st *state.State, now int64, req *pb
 	if key == "" {
 		key = newID()
 	}
+	separateAuxiliaryRoles(st, req.Spec)
 	return &pb.Command{Op: &pb.Command_SubmitJob{SubmitJob: &pb.SubmitJob{
 		RequestId: key, Spec: req.Spec, User: p.UserID(), Update: req.GetUpdate(), Limit: p.UserRecord().Limit(),
 	}}}, nil

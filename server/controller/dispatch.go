@@ -279,7 +279,7 @@ func (c *Controller) buildAssignment(s *session, t *pb.Task) *pb.Assignment {
 	}
 	if j := c.st.Job(t.JobId); j != nil {
 		a.JobName = state.JobName(j.GetSpec())
-		a.Framework, a.Queue, a.Service = j.GetSpec().GetFramework(), j.GetSpec().GetQueue(), j.GetSpec().GetService()
+		a.Queue, a.Service = j.GetSpec().GetQueue(), j.GetSpec().GetService()
 		if parent := c.st.Job(j.Parent); parent.GetSpec().GetArray() != nil {
 			allIndices := indices.Whole(parent.Spec.Array)
 			a.ArrayIndex, a.ArrayCount, a.ArrayMin, a.ArrayMax = j.ArrayIndex, int32(allIndices.Count()), allIndices.Min(), allIndices.Max()
@@ -287,6 +287,7 @@ func (c *Controller) buildAssignment(s *session, t *pb.Task) *pb.Assignment {
 		if i := slices.IndexFunc(j.GetSpec().GetRoles(), func(r *pb.RoleSpec) bool { return r.Name == t.Role }); i >= 0 {
 			a.Role = j.Spec.Roles[i]
 		}
+		a.Framework, a.Group, a.RoleAddresses = roleFramework(j.GetSpec(), a.Role), rankGroup(c.st, j.GetSpec(), a), roleAddresses(c.st, j.GetSpec(), a)
 		a.Standing = c.guard.TaskPrivileges(c.st, j, a.Role, c.st.Node(t.NodeId))
 		rules := state.RulesForQueue(c.st, state.JobQueue(j.GetSpec()))
 		a.Network, a.Reachable, a.IsolatedQueue = rules.Network, c.guard.ReachableHosts(c.st, t, rules.Network), rules.Isolated

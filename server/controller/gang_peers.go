@@ -9,9 +9,9 @@ import (
 	"llmos/proto/rankaddr"
 )
 
-// gangPeers returns the addresses of all tasks in an attempt, in rank order, for frameworks that
-// need the full peer list (TensorFlow and MPI). Each address uses the role's port that is named
-// after the framework.
+// gangPeers returns the addresses of an attempt's training tasks, in rank order, for frameworks
+// that need the full peer list (TensorFlow and MPI). Each address uses the role's port that is
+// named after the framework.
 func gangPeers(st *state.State, t *pb.Task, framework pb.Framework) []*pb.Peer {
 	if framework != pb.Framework_FRAMEWORK_TENSORFLOW && framework != pb.Framework_FRAMEWORK_MPI {
 		return nil
@@ -23,18 +23,26 @@ func gangPeers(st *state.State, t *pb.Task, framework pb.Framework) []*pb.Peer {
 	}
 	var peers []*pb.Peer
 	for other := range st.JobTasks(t.JobId, t.Epoch) {
-		p := &pb.Peer{Role: other.Role, Index: other.Index, Host: rankaddr.Host(st.Node(other.NodeId))}
-		allocation := st.Allocation(other.Id)
-		ports := allocation.GetPorts()
-		if allocation.GetHoldsRendezvous() && len(ports) > 0 {
-			ports = ports[1:]
+		if role := roles[other.Role]; !role.GetAuxiliary() {
+			peers = append(peers, &pb.Peer{Role: other.Role, Index: other.Index, Host: taskHost(st, other), Port: namedPort(st, other, role, name)})
 		}
-		if i := slices.Index(roles[other.Role].GetPorts(), name); i >= 0 && i < len(ports) {
-			p.Port = ports[i]
-		}
-		peers = append(peers, p)
 	}
 	return peers
+}
+
+func taskHost(st *state.State, t *pb.Task) string { return rankaddr.Host(st.Node(t.GetNodeId())) }
+
+// namedPort returns the number of a task's named port, or 0 if the task has no such port.
+func namedPort(st *state.State, t *pb.Task, role *pb.RoleSpec, name string) int32 {
+	allocation := st.Allocation(t.GetId())
+	ports := allocation.GetPorts()
+	if allocation.GetHoldsRendezvous() && len(ports) > 0 {
+		ports = ports[1:]
+	}
+	if i := slices.Index(role.GetPorts(), name); i >= 0 && i < len(ports) {
+		return ports[i]
+	}
+	return 0
 }
 
 // siblingDeviceIDs returns the IDs of the devices that other tasks of the same attempt hold on the

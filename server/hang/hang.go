@@ -9,6 +9,7 @@ package hang
 
 import (
 	"fmt"
+	"slices"
 	"time"
 
 	"llmos/fsm/state"
@@ -138,7 +139,7 @@ func (d *Detector) evaluateStall(st *state.State, lead *pb.Task, seenMS int64, n
 	if !d.allRanksSampled(all, now.Monotonic) && stalledFor < maxUnobservedDuration {
 		return
 	}
-	cause, culprit := DiagnoseStall(st, all)
+	cause, culprit := DiagnoseStall(st, withoutAuxiliaryTasks(st, lead, all))
 	if d.stallReason = summary; cause != "" {
 		d.stallReason += ": " + cause
 	}
@@ -163,6 +164,16 @@ func (d *Detector) runningTasks(st *state.State, lead *pb.Task) (all []TaskObser
 		}
 	}
 	return all
+}
+
+// withoutAuxiliaryTasks removes the tasks that do not train from all, unless lead is such a task.
+// Those tasks do not run in step with the trainer, so their activity identifies no blocking rank.
+func withoutAuxiliaryTasks(st *state.State, lead *pb.Task, all []TaskObservation) []TaskObservation {
+	spec := st.Job(lead.JobId).GetSpec()
+	if state.IsAuxiliaryTask(spec, lead) {
+		return all
+	}
+	return slices.DeleteFunc(all, func(o TaskObservation) bool { return state.IsAuxiliaryTask(spec, o.Task) })
 }
 
 // allRanksSampled reports whether every rank has a recent activity sample from after the stall

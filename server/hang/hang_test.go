@@ -3,6 +3,7 @@ package hang
 import (
 	"fmt"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -48,7 +49,9 @@ func newGangOf(t *testing.T, spec *pb.JobSpec) *gang {
 			CpuMilli: 4000, MemoryBytes: 1 << 30, PortMin: 20000, PortMax: 20009}}}})
 	}
 	spec.Name, spec.Kind = "train", pb.JobKind_JOB_KIND_BATCH
-	spec.Roles = []*pb.RoleSpec{{Name: "w", Count: 4, Command: []string{"x"}, Resources: &pb.Resources{}}}
+	if spec.Roles == nil {
+		spec.Roles = []*pb.RoleSpec{{Name: "w", Count: 4, Command: []string{"x"}, Resources: &pb.Resources{}}}
+	}
 	g.apply(&pb.Command{Op: &pb.Command_SubmitJob{SubmitJob: &pb.SubmitJob{RequestId: "r", User: "u", Spec: spec}}})
 	g.begin("n-0", "n-1", "n-2", "n-3")
 	return g
@@ -243,5 +246,22 @@ func TestDetectorIdentifiesStragglerRank(t *testing.T) {
 		if g.run(3*time.Minute, 10); g.why() != "" {
 			t.Errorf("%s: it is over, and %s", c.name, g.why())
 		}
+	}
+}
+
+func TestAuxiliaryRanksAreNotBlamed(t *testing.T) {
+	g := newGangOf(t, &pb.JobSpec{HungAfterMs: 20_000, Roles: []*pb.RoleSpec{
+		{Name: "trainer", Count: 2, Command: []string{"x"}, Resources: &pb.Resources{}},
+		{Name: "engine", Count: 2, Command: []string{"x"}, Resources: &pb.Resources{}, Auxiliary: true}}})
+	g.work = [4]int64{400, 400, 400, 400}
+	g.run(3*time.Minute, 10)
+	g.work[3] = 900
+	if g.run(5*time.Minute, 5); g.why() != "" {
+		t.Errorf("a busy auxiliary rank is reported: %s", g.why())
+	}
+	g.doing = [4]pb.Doing{waiting, busy, busy, busy}
+	g.run(time.Hour, 0)
+	if got, want := g.watch.HangReason(1), "rank 1 on n-1 is busy"; !strings.Contains(got, want) {
+		t.Errorf("got %q, want a reason with %q", got, want)
 	}
 }

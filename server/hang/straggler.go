@@ -65,7 +65,7 @@ func (d *Detector) evaluateStragglerWindow(st *state.State, lead *pb.Task, now t
 	if s.step > 0 && (now-s.windowStart < stragglerWindow || d.step == s.step) {
 		return
 	}
-	all := d.runningTasks(st, lead)
+	all := withoutAuxiliaryTasks(st, lead, d.runningTasks(st, lead))
 	if s.step > 0 && d.step > s.step {
 		stepMS := float64(d.lastStepMS-s.ms) / float64(d.step-s.step)
 		if s.bestStepMS == 0 || stepMS < s.bestStepMS {

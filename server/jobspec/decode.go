@@ -275,7 +275,7 @@ func (d *decoder) decodeRoles(n *yamlNode, field string, s *pb.JobSpec) {
 			d.addTypeError(item, at, "a mapping of role fields")
 			continue
 		}
-		d.decodeMapping(item, at+".", append([]fieldRule{{"name", d.stringReader(&role.Name)}}, d.roleRules(role)...))
+		d.decodeMapping(item, at+".", append([]fieldRule{{"name", d.stringReader(&role.Name)}, {"framework", d.frameworkReader(&role.Framework)}}, d.roleRules(role)...))
 	}
 }
 

@@ -65,7 +65,7 @@ func canonicalSpec(spec *pb.JobSpec) *pb.JobSpec {
 }
 
 func canonicalizeRole(r *pb.RoleSpec) {
-	r.Resources = nilIfEmpty(r.Resources)
+	r.Resources, r.Auxiliary = nilIfEmpty(r.Resources), false
 	if models := r.Resources.GetGpuModels(); len(models) > 0 {
 		r.Resources.GpuModel, r.Resources.GpuModels = "", nil
 		SetGPUModels(r.Resources, models)
@@ -102,11 +102,12 @@ func jobFields(s *pb.JobSpec) (m yamlMapping) {
 		m.literal("priority", strconv.Itoa(int(s.Priority)))
 	}
 	m.textMap("labels", s.Labels)
-	if len(s.Roles) == 1 && s.Roles[0].Name == DefaultRoleName {
+	if len(s.Roles) == 1 && s.Roles[0].Name == DefaultRoleName && s.Roles[0].Framework == pb.Framework_FRAMEWORK_UNSPECIFIED {
 		m = append(m, roleFields(s.Roles[0])...)
 	} else {
 		m.mappings("roles", mapEach(s.Roles, func(r *pb.RoleSpec) (role yamlMapping) {
 			role.text("name", r.Name)
+			role.text("framework", FrameworkName(r.Framework))
 			return append(role, roleFields(r)...)
 		}))
 	}

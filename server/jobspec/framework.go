@@ -1,11 +1,11 @@
 package jobspec
 
 import (
+	"fmt"
 	"slices"
 	"strings"
 
 	pb "llmos/proto/llmos/v1"
-	"llmos/proto/taskconventions"
 )
 
 // frameworkNames lists the values of the framework field, in documentation order.
@@ -89,55 +89,67 @@ func ApplyDefaults(spec *pb.JobSpec) {
 			in.Path = inputRelativePath(in)
 		}
 	}
-	switch spec.GetFramework() {
+	switch t := trainingRolesOf(spec); t.framework {
 	case pb.Framework_FRAMEWORK_TENSORFLOW, pb.Framework_FRAMEWORK_MPI:
-		port := FrameworkName(spec.Framework)
 		for _, r := range spec.GetRoles() {
-			if r != nil && !slices.Contains(r.Ports, port) {
-				r.Ports = append(r.Ports, port)
+			if t.includes(r) {
+				addPort(r, FrameworkName(t.framework))
 			}
 		}
 	}
 }
 
-// DetectFramework infers the framework from the commands of a job. torchrun and `accelerate launch`
-// imply PyTorch, and mpirun implies MPI if the job has several tasks. Otherwise, the result is
-// FRAMEWORK_UNSPECIFIED.
-func DetectFramework(spec *pb.JobSpec) pb.Framework {
-	roles := spec.GetRoles()
-	all := func(is func(command []string) bool) bool {
-		return len(roles) > 0 && !slices.ContainsFunc(roles, func(r *pb.RoleSpec) bool { return !is(r.GetCommand()) })
+func addPort(r *pb.RoleSpec, name string) {
+	if !slices.Contains(r.Ports, name) {
+		r.Ports = append(r.Ports, name)
 	}
-	switch {
-	case all(taskconventions.IsTorchrunCommand):
-		return pb.Framework_FRAMEWORK_PYTORCH
-	case len(roles) == 1 && roles[0].GetCount() > 1 && taskconventions.IsMPICommand(roles[0].GetCommand()):
-		return pb.Framework_FRAMEWORK_MPI
+}
+
+// DetectFramework returns the framework that all roles of a job train with, according to their
+// commands and framework fields. torchrun and `accelerate launch` imply PyTorch, and mpirun implies
+// MPI if the role has several tasks. Otherwise, the result is FRAMEWORK_UNSPECIFIED.
+func DetectFramework(spec *pb.JobSpec) pb.Framework {
+	if t := findTrainingRoles(spec.GetRoles(), pb.Framework_FRAMEWORK_UNSPECIFIED); t.count == len(spec.GetRoles()) {
+		return t.framework
 	}
 	return pb.Framework_FRAMEWORK_UNSPECIFIED
 }
 
 func (vl *validator) checkFramework(s *pb.JobSpec) {
-	switch s.Framework {
-	case pb.Framework_FRAMEWORK_UNSPECIFIED:
+	t := trainingRolesOf(s)
+	vl.checkFrameworkSupported("framework", s.Framework)
+	for i, r := range s.Roles {
+		if !isFramework(r.GetFramework()) {
+			continue
+		}
+		field := fmt.Sprintf("roles[%d].framework", i)
+		if vl.checkFrameworkSupported(field, r.Framework); r.Framework != t.framework {
+			vl.addErrorf(field, "the role uses %s, but the job already uses %s", FrameworkName(r.Framework), FrameworkName(t.framework)).
+				Hint("use one framework for all roles that train, and framework: none for the other roles")
+		}
+	}
+	switch t.framework {
 	case pb.Framework_FRAMEWORK_TENSORFLOW:
 		for _, r := range s.Roles {
-			if r != nil && isValidName(r.Name) && !slices.Contains(tensorflowRoles, r.Name) {
+			if t.includes(r) && isValidName(r.Name) && !slices.Contains(tensorflowRoles, r.Name) {
 				vl.addErrorf("framework", "%s is not a valid TensorFlow role name", r.Name).Hint("use the TF_CONFIG role names: chief, worker, ps and evaluator")
 				return
 			}
 		}
 	case pb.Framework_FRAMEWORK_MPI:
-		if len(s.Roles) > 1 {
-			vl.addErrorf("framework", "the job has %d roles, but an MPI job supports only one", len(s.Roles)).Hint("use one role, and have the program branch on its rank")
+		if t.count > 1 {
+			vl.addErrorf("framework", "the job has %d MPI roles, but supports only one", t.count).
+				Hint("use one role and have the program branch on its rank, or set framework: none on the other roles")
 		}
-		if len(s.Roles) > 0 && s.Roles[0].GetImage() != "" && len(s.Roles[0].Command) == 0 {
-			vl.addErrorf("framework", "an MPI job requires a command, because mpirun cannot use the default command of image %s", quoteInput(s.Roles[0].Image)).
+		if i := slices.IndexFunc(s.Roles, t.includes); i >= 0 && s.Roles[i].Image != "" && len(s.Roles[i].Command) == 0 {
+			vl.addErrorf("framework", "an MPI job requires a command, because mpirun cannot use the default command of image %s", quoteInput(s.Roles[i].Image)).
 				Hint("set command, such as [python, train.py]")
 		}
-	default:
-		if FrameworkName(s.Framework) == "" {
-			vl.addErrorf("framework", "framework %d is not supported by this version", s.Framework).Hint("use pytorch, tensorflow, jax, mpi or none")
-		}
+	}
+}
+
+func (vl *validator) checkFrameworkSupported(field string, f pb.Framework) {
+	if isFramework(f) && FrameworkName(f) == "" {
+		vl.addErrorf(field, "framework %d is not supported by this version", f).Hint("use pytorch, tensorflow, jax, mpi or none")
 	}
 }

@@ -136,7 +136,7 @@ func (vl *validator) checkRoles(roles []*pb.RoleSpec) {
 			tasks += int64(r.Count)
 			vl.checkElasticCount(path, r)
 		}
-		vl.checkRole(path, r)
+		vl.checkRole(path, r, roles)
 	}
 	if tasks > limits.Tasks {
 		field := "roles"
@@ -147,7 +147,7 @@ func (vl *validator) checkRoles(roles []*pb.RoleSpec) {
 	}
 }
 
-func (vl *validator) checkRole(path string, r *pb.RoleSpec) {
+func (vl *validator) checkRole(path string, r *pb.RoleSpec, roles []*pb.RoleSpec) {
 	vl.checkCommand(path, r)
 	vl.checkEnv(path+".env", r.Env)
 	switch {
@@ -175,7 +175,7 @@ func (vl *validator) checkRole(path string, r *pb.RoleSpec) {
 	}
 	vl.checkContainerAndSecrets(path, r)
 	vl.checkInputsAndOutputs(path, r)
-	vl.checkVariableReferences(path, r)
+	vl.checkVariableReferences(path, r, roles)
 	if r.Resources != nil {
 		vl.checkResources(path+".resources", r.Resources)
 	}

@@ -241,7 +241,7 @@ var affinityPattern = lazyregexp.New(`^(prefix|cookie|client|header [A-Za-z0-9-]
 
 // checkVariableReferences validates the ${NAME} references in a role's command and environment.
 // Shell commands are skipped, because the shell expands their references.
-func (vl *validator) checkVariableReferences(path string, r *pb.RoleSpec) {
+func (vl *validator) checkVariableReferences(path string, r *pb.RoleSpec, roles []*pb.RoleSpec) {
 	known := make([]string, len(r.Ports))
 	for i, name := range r.Ports {
 		known[i] = taskconventions.PortEnvName(name)
@@ -256,6 +256,8 @@ func (vl *validator) checkVariableReferences(path string, r *pb.RoleSpec) {
 				} else {
 					e.Hint("the role's port variables are ${%s}", strings.Join(known, "}, ${"))
 				}
+				return
+			case taskconventions.IsPeerEnv(name) && !vl.checkPeerReference(field, name, roles):
 				return
 			case name == taskconventions.EnvInputs && len(r.Inputs) == 0:
 				vl.addErrorf(field, "${%s} refers to the inputs directory, but the role has no inputs", name).Hint("add inputs, such as inputs: [llama:v3]; to list the artifacts, run: llmos data ls")

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/spf13/cobra"
+	"google.golang.org/protobuf/proto"
 
 	"llmos/proto/humanize"
 	"llmos/proto/indices"
@@ -84,12 +85,19 @@ func (a *app) showPlan(spec *pb.JobSpec, p *pb.PlanJobResponse, notes ...string)
 		a.printf("%s would %s: %s\n", name, t.colorize(colorGreen, "start now"), formatPlanSummary(p.Tasks))
 		a.printTable(planTable(p.Tasks))
 	}
-	if word := jobspec.FrameworkName(spec.GetFramework()); word != "" {
+	stored := proto.CloneOf(spec)
+	jobspec.SeparateAuxiliaryRoles(stored)
+	if word := jobspec.FrameworkName(stored.GetFramework()); word != "" {
 		text := "distributed training framework: " + word
 		if spec.Framework == jobspec.DetectFramework(spec) {
 			text += " (detected from the command)"
 		}
 		a.printf("%s\n", text)
+	}
+	for _, r := range stored.GetRoles() {
+		if r.Auxiliary {
+			a.printf("role %s does not train, so WORLD_SIZE does not count its tasks\n", r.Name)
+		}
 	}
 	for _, note := range notes {
 		a.printf("%s\n", note)

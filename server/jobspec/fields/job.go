@@ -22,13 +22,16 @@ var General = []Field{
 		"If `true`, all members of the job's queue can open shells in the job's tasks, forward ports and read the job's environment variables."},
 	{"may", oneOrList(enum("submit")), "none", "[submit]",
 		"Extra permissions for the job's tasks. `submit` lets a task submit more jobs to the same queue without logging in."},
-	{"roles", listOf(mapping(append([]Field{roleName}, Role...)...)), "one role, defined by the top-level fields", "[{name: trainer, command: ./train.sh}, {name: ps, command: ./ps.sh}]",
+	{"roles", listOf(mapping(append([]Field{roleName, roleFramework}, Role...)...)), "one role, defined by the top-level fields", "[{name: trainer, command: ./train.sh}, {name: ps, command: ./ps.sh}]",
 		"The roles of a job that runs several different commands. Each entry has a `name` and the role fields. All roles start together."},
 	{"service", anyOf(span, service), "none", "{replicas: 2}",
 		"Makes the job a service. A number or a range is short for `service.replicas`."},
 }
 
 var roleName = Field{"name", text, "`worker` if the job has only one role", "trainer", "The name of the role, which must be unique within the job."}
+
+var roleFramework = Field{"framework", enum("pytorch", "tensorflow", "jax", "mpi", "none"), "detected from the command", "pytorch",
+	"The framework that the role trains with. If only some roles train, `RANK` and `WORLD_SIZE` count only the tasks of those roles. `none` excludes the role from training."}
 
 // Scheduling lists the top-level fields that control when and for how long a job runs.
 var Scheduling = []Field{

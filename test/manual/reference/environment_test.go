@@ -23,15 +23,17 @@ import (
 type envRow struct{ names, when, description string }
 
 const (
-	inEveryTask   = "Always."
-	inArray       = "The job belongs to a job array."
-	whenResuming  = "The task resumes from a checkpoint that llmos stores."
-	inPyTorch     = "The framework is `pytorch`."
-	inPyTorchGang = "The framework is `pytorch`, and the job has several tasks."
-	inJAX         = "The framework is `jax`."
-	inBuiltEnv    = "llmos has installed the job's dependencies."
-	withCache     = "The task has a cache."
-	withCacheXDG  = "The task has a cache, and the job does not set `XDG_CACHE_HOME`."
+	inEveryTask    = "Always."
+	inArray        = "The job belongs to a job array."
+	whenResuming   = "The task resumes from a checkpoint that llmos stores."
+	inPyTorch      = "The framework is `pytorch`."
+	inPyTorchGang  = "The framework is `pytorch`, and the job has several tasks."
+	inJAX          = "The framework is `jax`."
+	withRoles      = "The job has several roles."
+	withListedRole = "The job has several roles, and the role has at most 1,024 tasks and ports in total."
+	inBuiltEnv     = "llmos has installed the job's dependencies."
+	withCache      = "The task has a cache."
+	withCacheXDG   = "The task has a cache, and the job does not set `XDG_CACHE_HOME`."
 )
 
 // taskVariables describes the environment variables of a task, by the page's region.
@@ -53,13 +55,14 @@ var taskVariables = map[string][]envRow{
 		{"LLMOS_ARRAY_MIN LLMOS_ARRAY_MAX", inArray, "The lowest and the highest index of the job array."},
 	},
 	"ranks": {
-		{"RANK", inEveryTask, "The rank of the task among all tasks of the job, starting at 0."},
+		{"RANK", inEveryTask, "The rank of the task among all tasks of the job, starting at 0. If [only some roles train](../jobs/multi-node.md#run-a-trainer-beside-other-roles), the variables in this table count only the training tasks, and an auxiliary task gets the values of a job with one task."},
 		{"WORLD_SIZE", inEveryTask, "The number of tasks in the current attempt. In an elastic job, the number can change between attempts."},
 		{"NODE_RANK", inEveryTask, "The same value as `RANK`. Frameworks treat each task as one node."},
 		{"LOCAL_RANK LOCAL_WORLD_SIZE", "The task has at most one GPU, or the framework is `pytorch`, `tensorflow`, `jax` or `mpi`.",
 			"Always `0` and `1`, because each task sees only its own GPUs. See [When LOCAL_RANK is not set](#when-local_rank-is-not-set)."},
 		{"LLMOS_LOCAL_RANK", inEveryTask, "The index of the task among the job's tasks on the same node, starting at 0. Do not use this index to select a GPU."},
 		{"LLMOS_LOCAL_WORLD_SIZE", inEveryTask, "The number of the job's tasks on the same node."},
+		{"LLMOS_AUXILIARY_RANK", "Other roles of the job train, and the task's role does not.", "The rank of the task among all tasks of the job, as `llmos logs` shows it."},
 		{"MASTER_ADDR", inEveryTask, "The address of the node that runs rank 0."},
 		{"MASTER_PORT PET_MASTER_PORT", "Always, unless a job with one task finds no free port on its node.", "A free port on which rank 0 can listen for the other ranks. `torchrun` reads `PET_MASTER_PORT`."},
 	},
@@ -67,6 +70,10 @@ var taskVariables = map[string][]envRow{
 		{"LLMOS_HOST", inEveryTask, "The address on which the task must listen to be reachable from other nodes. The value is the host in the agent's `--listen` setting, or `0.0.0.0`."},
 		{"LLMOS_PORT_NAME", "The role has a named port. Services, TensorFlow jobs and MPI jobs get a named port automatically.",
 			"The port number that llmos allocated. `NAME` is the port's name in uppercase, with `_` for each character that is not a letter or digit. A service's default port is in `LLMOS_PORT_HTTP`."},
+		{"LLMOS_PEER_HOST_NAME", withRoles, "The host of a role's first task. `NAME` is the role's name in uppercase, as in `LLMOS_PEER_HOST_ENGINE`."},
+		{"LLMOS_PEER_PORT_NAME", withRoles, "A named port of a role's first task. `NAME` is the role's name and the port's name, as in `LLMOS_PEER_PORT_ENGINE_HTTP`."},
+		{"LLMOS_PEER_HOSTS_NAME", withListedRole, "The comma-separated hosts of all tasks of a role, in index order."},
+		{"LLMOS_PEER_ADDRS_NAME", withListedRole, "The comma-separated `HOST:PORT` addresses of a named port on all tasks of a role, in index order."},
 		{"GLOO_SOCKET_IFNAME NCCL_SOCKET_IFNAME", "The job has several tasks, and a network interface has the node's advertised address.",
 			"The network interface through which other ranks reach the node. If the agent's own environment sets the variable, every job with several tasks gets the agent's value instead of the detected interface."},
 		{"VLLM_HOST_IP", "The job has several tasks, and a network interface has the node's advertised address.",
@@ -87,7 +94,7 @@ var taskVariables = map[string][]envRow{
 		{"LLMOS_RESUME", whenResuming, "The local path of the checkpoint to load."},
 		{"LLMOS_RESUME_STEP", whenResuming, "The training step of the checkpoint in `LLMOS_RESUME`."},
 		{"LLMOS_RESUME_RANK", whenResuming, "The rank that saved the checkpoint in `LLMOS_RESUME`."},
-		{"LLMOS_RESUME_WORLD_SIZE", whenResuming, "The number of tasks that the job had when the checkpoint was saved."},
+		{"LLMOS_RESUME_WORLD_SIZE", whenResuming, "The number of tasks that the job had when the checkpoint was saved, without auxiliary tasks."},
 	},
 	"gpus": {
 		{"LLMOS_DEVICES", inEveryTask, "The comma-separated IDs of the task's GPUs. The ID of an NVIDIA GPU is its UUID. The value is empty in a task without GPUs."},

@@ -33,7 +33,7 @@ func TestJobFileReferenceIsUpToDate(t *testing.T) {
 	const page = "job-file.md"
 	checkRegion(t, page, "general", fieldTables(fields.General, "", "roles", "service"))
 	checkRegion(t, page, "role", fieldTables(fields.Role, ""))
-	checkRegion(t, page, "roles", fieldTables(nestedFields("roles")[:1], "roles[]."))
+	checkRegion(t, page, "roles", fieldTables(nestedFields("roles")[:2], "roles[]."))
 	checkRegion(t, page, "scheduling", fieldTables(fields.Scheduling, ""))
 	checkRegion(t, page, "placement", fieldTables(fields.Placement, ""))
 	checkRegion(t, page, "failures", fieldTables(fields.Failures, ""))

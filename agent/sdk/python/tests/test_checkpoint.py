@@ -37,6 +37,17 @@ class Checkpoints(unittest.TestCase):
         path = llmos.resume_path()
         return None if path is None else path.read_text()
 
+    def test_auxiliary_task_does_not_replace_the_trainers_checkpoint(self) -> None:
+        with self.at(world=1):
+            self.save(5)
+        with self.at(world=1, LLMOS_AUXILIARY_RANK="1"):
+            self.assertEqual(self.found(), "0:5")
+            with llmos.saving(5, suffix=".txt") as path:
+                path.write_text("auxiliary")
+            self.assertEqual(self.found(), "auxiliary")
+        with self.at(world=1):
+            self.assertEqual(self.found(), "0:5")
+
     def test_nothing_yet(self) -> None:
         with self.at():
             self.assertEqual((llmos.resume_path(), llmos.resume_step()), (None, 0))

@@ -9,12 +9,12 @@ import shutil
 import threading
 import time
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Dict, Iterator, List, Optional, Union
 
 from ._report import say
-from ._task import task
+from ._task import Task, task
 
 _RECORDS = ".llmos"
 _TRAILING = re.compile(r"([0-9]{1,18})(\.[A-Za-z][A-Za-z0-9]*)*\Z")
@@ -109,7 +109,7 @@ def saving(step: int, *, suffix: str = "", keep: int = 3) -> Iterator[Path]:
     - `keep`: The number of this rank's latest checkpoints to keep on disk. The SDK deletes older checkpoints only if the
       job sets `checkpoint` or has a shared directory.
     """
-    me, folder = task(), checkpoint_dir()
+    me, folder = _saver(), checkpoint_dir()
     folder.mkdir(parents=True, exist_ok=True)
     name = f"{_beginning(me.rank)}{step}{suffix}"
     partial = folder / f".tmp-{name}-{me.epoch}-{os.getpid()}"
@@ -128,6 +128,17 @@ def saving(step: int, *, suffix: str = "", keep: int = 3) -> Iterator[Path]:
     checkpoint_saved(final, step)
     _prune(max(1, keep))
     _pace.took = time.monotonic() - began if threading.current_thread() is threading.main_thread() else 0.0
+
+
+def _saver() -> Task:
+    """Return the identity under which this process saves checkpoints.
+
+    An auxiliary task has RANK 0. It saves under its rank in the job, so that it does not replace the trainer's checkpoints.
+    """
+    me, text = task(), os.environ.get("LLMOS_AUXILIARY_RANK", "")
+    if not text.isdigit():
+        return me
+    return replace(me, rank=int(text) + me.rank, world_size=int(text) + me.world_size)
 
 
 def _beginning(rank: int) -> str:
@@ -162,7 +173,7 @@ def checkpoint_saved(path: Union[str, "os.PathLike[str]"], step: int) -> None:
     if "\n" in str(where):
         raise ValueError("the checkpoint path must not contain a line break")
     _refuse_stale()
-    me = task()
+    me = _saver()
     shared = _shared()
     if shared is not None:
         _write_record(shared, _Record(me.rank, step, me.epoch, me.world_size, where.absolute()))
@@ -215,7 +226,7 @@ def _records(root: Path) -> List[_Record]:
 
 
 def _prune(keep: int) -> None:
-    me, kept, shared = task(), _kept(), _shared()
+    me, kept, shared = _saver(), _kept(), _shared()
     if kept is not None:  # llmos has copied the older ones
         own = re.compile(re.escape(_beginning(me.rank)) + r"([0-9]{1,18})(\.[A-Za-z][A-Za-z0-9]*)*\Z")
         steps = sorted((int(name.group(1)), name.string) for name in map(own.match, os.listdir(kept)) if name is not None)
@@ -233,7 +244,7 @@ def _prune(keep: int) -> None:
 def _newest() -> Optional[_Record]:
     """The checkpoint to go on from: the newest step that every rank which saves has saved. A
     rank that saves none takes that of the lowest rank that does."""
-    me, shared = task(), _shared()
+    me, shared = _saver(), _shared()
     if _kept() is not None:
         return None  # llmos would have named it in LLMOS_RESUME
     if shared is None:
