@@ -20,7 +20,7 @@ func (d *desk) environments(name, file string) map[string]map[string]string {
 	}
 	id := d.submit(spec)
 	if spec.Service != nil {
-		id = d.see(id, "running a replica", func(v *pb.JobView) bool { return len(v.GetService().GetReplicas()) > 0 }).Service.Replicas[0].JobId
+		id = d.see(id, "running a replica", func(v *pb.JobView) bool { return len(v.Replicas) > 0 }).Replicas[0].JobId
 	}
 	all := map[string]map[string]string{}
 	for _, task := range d.seeRunning(id).Tasks {
