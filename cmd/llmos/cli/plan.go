@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -89,7 +90,8 @@ func (a *app) showPlan(spec *pb.JobSpec, p *pb.PlanJobResponse, notes ...string)
 	jobspec.SeparateAuxiliaryRoles(stored)
 	if word := jobspec.FrameworkName(stored.GetFramework()); word != "" {
 		text := "distributed training framework: " + word
-		if spec.Framework == jobspec.DetectFramework(spec) {
+		setByRole := slices.ContainsFunc(spec.Roles, func(r *pb.RoleSpec) bool { return r.Framework == stored.Framework })
+		if !setByRole && spec.Framework == jobspec.DetectFramework(spec) {
 			text += " (detected from the command)"
 		}
 		a.printf("%s\n", text)
