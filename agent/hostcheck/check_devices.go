@@ -29,38 +29,6 @@ func (f *findings) checkAMD(s AgentSettings, r Facts) {
 	}
 }
 
-// checkInfiniBand checks InfiniBand and RoCE adapters, the locked-memory limit that RDMA needs, and
-// GPUDirect support.
-func (f *findings) checkInfiniBand(r Facts) {
-	ib := r.InfiniBand
-	if ib.Adapters == 0 {
-		return
-	}
-	if ib.Active == 0 {
-		f.addWarning("InfiniBand", "check the ports with ibstat; InfiniBand requires a subnet manager (opensm) on a host or a switch", "found %s but no active port, so ranks communicate over TCP", humanize.Plural(ib.Adapters, "adapter"))
-	} else {
-		f.addOK("InfiniBand", "%s, %s active", humanize.Plural(ib.Adapters, "adapter"), humanize.Plural(ib.Active, "port"))
-	}
-	if r.Limits.LockedBytes >= 0 {
-		f.addWarning("locked memory", "set LimitMEMLOCK=infinity in the agent's systemd unit (sudo systemctl edit llmos-agent), or run ulimit -l unlimited before you start the agent",
-			"the locked memory limit is %s, so NCCL over InfiniBand fails with \"cannot allocate memory\"", humanize.WholeBytes(r.Limits.LockedBytes))
-	} else {
-		f.addOK("locked memory", "no limit")
-	}
-	if len(r.NVIDIA.GPUs) == 0 || r.NVIDIA.ModuleVersion == "" {
-		return
-	}
-	switch {
-	case ib.PeerMem:
-		f.addOK("GPUDirect", "nvidia-peermem is loaded, so network adapters can access GPU memory directly")
-	case r.NVIDIA.OpenModule:
-		f.addOK("GPUDirect", "the open NVIDIA kernel module lets network adapters access GPU memory directly (DMA-BUF)")
-	default:
-		f.addWarning("GPUDirect", "run: sudo modprobe nvidia-peermem; echo nvidia-peermem | sudo tee /etc/modules-load.d/nvidia-peermem.conf",
-			"nvidia-peermem is not loaded, so GPU traffic to other hosts is copied through host memory")
-	}
-}
-
 // checkContainers checks that a container runtime is available and can give containers access to
 // GPUs.
 func (f *findings) checkContainers(s AgentSettings, r Facts) {

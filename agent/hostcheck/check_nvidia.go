@@ -31,8 +31,10 @@ func (f *findings) checkNVIDIA(r Facts) {
 	f.addOK("driver", "NVIDIA %s for %s%s", n.ModuleVersion, humanize.Plural(len(n.GPUs), "GPU"), n.SMI.modelListSuffix())
 	f.checkNVIDIADeviceFiles(r)
 	f.checkFabricManager(n)
+	f.checkNVLinkDomain(n)
 	if n.SMI == nil {
-		f.addWarning("GPU state", "to see the error, run: sudo nvidia-smi", "nvidia-smi failed or did not respond, so GPU memory errors and modes were not checked")
+		f.addWarning("GPU state", "to see the error, run: sudo nvidia-smi; if the command is missing, install it, for example: sudo apt install nvidia-utils-"+textBefore(n.ModuleVersion, ".")+"-server",
+			"nvidia-smi failed or did not respond, so GPU memory errors and modes were not checked")
 		return
 	}
 	f.checkLostGPUs(n)
@@ -86,31 +88,6 @@ func (f *findings) checkNVIDIADeviceFiles(r Facts) {
 		f.addWarning("device files", remedy, "/dev has only %s for %d GPUs", humanize.Plural(single, "device file"), len(n.GPUs))
 	default:
 		f.addOK("device files", "/dev/nvidiactl, /dev/nvidia-uvm and a device file for each GPU exist")
-	}
-}
-
-// checkFabricManager checks that GPUs connected by NVSwitch have joined the fabric. Until then,
-// CUDA fails with error 802 (see NVIDIA's Fabric Manager User Guide). In rack-scale systems such as
-// GB200, the switches and the fabric manager are not on this host.
-func (f *findings) checkFabricManager(n NVIDIAFacts) {
-	pending := 0
-	if n.SMI != nil {
-		for _, g := range n.SMI.GPUs {
-			if g.Fabric != "" && g.Fabric != "Completed" && g.Fabric != "N/A" {
-				pending++
-			}
-		}
-	}
-	const refuses = "CUDA fails with error 802 (system not yet initialized)"
-	switch {
-	case n.Switches > 0 && !n.FabricManagerRunning:
-		f.addFailure("fabric manager", "run: sudo apt install nvidia-fabricmanager-"+textBefore(n.ModuleVersion, ".")+" && sudo systemctl enable --now nvidia-fabricmanager",
-			"the host has %s, but the fabric manager is not running, so %s", humanize.Plural(n.Switches, "NVSwitch"), refuses)
-	case pending > 0:
-		f.addFailure("fabric manager", "wait a minute, then run sudo journalctl -u nvidia-fabricmanager on the host that manages the switches (the fabric manager version must match the driver version, "+n.ModuleVersion+")",
-			"%s %s not joined the NVLink fabric, so %s", humanize.Plural(pending, "GPU"), humanize.PluralForm(pending, "has", "have"), refuses)
-	case n.Switches > 0:
-		f.addOK("fabric manager", "running for %s", humanize.Plural(n.Switches, "NVSwitch"))
 	}
 }
 

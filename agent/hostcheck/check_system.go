@@ -49,6 +49,10 @@ func (f *findings) checkDirectories(s AgentSettings, r Facts) {
 	default:
 		f.addOK("shared memory", "/dev/shm is large enough")
 	}
+	if r.LogoutRemovesIPC {
+		f.addWarning("RemoveIPC", "set RemoveIPC=no in /etc/systemd/logind.conf and run sudo systemctl restart systemd-logind, or run: sudo loginctl enable-linger "+r.TaskUser.Name,
+			"when user %s logs out, systemd-logind deletes that user's files in /dev/shm, which breaks NCCL and data loaders in running tasks", r.TaskUser.Name)
+	}
 }
 
 // checkSystemSettings checks the task user, clock synchronization, hostname and open-file limit.

@@ -8,6 +8,8 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+
+	pb "llmos/proto/llmos/v1"
 )
 
 // Host is the source of Facts: a file tree under Root, plus hooks for information that is not in
@@ -22,6 +24,8 @@ type Host struct {
 	CurrentUser User
 	LookupUser  func(name string) (User, bool)
 	SMI         func(ctx context.Context) []byte // output of "nvidia-smi -q -x"; empty on failure
+	// ProbeNVIDIA returns the GPUs as the agent would detect them.
+	ProbeNVIDIA func(ctx context.Context) ([]*pb.Device, error)
 	Dial        func(ctx context.Context, addr string) error
 }
 
@@ -31,18 +35,28 @@ const maxFileBytes = 16 << 20
 
 func (h Host) rootedPath(path string) string { return filepath.Join(h.Root, path) }
 
-// readText returns the trimmed contents of a file, or "" if the file cannot be read.
-func (h Host) readText(path string) string {
+// readBytes returns the contents of a file, or nil if the file cannot be read.
+func (h Host) readBytes(path string) []byte {
 	file, err := os.Open(h.rootedPath(path))
 	if err != nil {
-		return ""
+		return nil
 	}
 	defer file.Close()
 	b, err := io.ReadAll(io.LimitReader(file, maxFileBytes))
 	if err != nil {
-		return ""
+		return nil
 	}
-	return strings.TrimSpace(string(b))
+	return b
+}
+
+// readText returns the trimmed contents of a file, or "" if the file cannot be read.
+func (h Host) readText(path string) string { return strings.TrimSpace(string(h.readBytes(path))) }
+
+// isRunning reports whether a process has the given name.
+func (h Host) isRunning(name string) bool {
+	const maxNameBytes = 15 // the kernel truncates process names
+	name = name[:min(len(name), maxNameBytes)]
+	return slices.ContainsFunc(h.glob("/proc/[0-9]*/comm"), func(file string) bool { return h.readText(file) == name })
 }
 
 func (h Host) exists(path string) bool { _, err := os.Stat(h.rootedPath(path)); return err == nil }
@@ -78,12 +92,9 @@ func (h Host) CollectFacts(ctx context.Context, s AgentSettings) Facts {
 	mounts := h.readMounts()
 	r.Tmp, r.SharedMem = mounts.containing("/tmp"), mounts.mountedAt("/dev/shm")
 	r.DataDir = h.inspectDir(s.DataDir, r, mounts)
-	r.InfiniBand = InfiniBandFacts{Adapters: len(h.glob("/sys/class/infiniband/*")), PeerMem: h.exists("/sys/module/nvidia_peermem")}
-	for _, state := range h.glob("/sys/class/infiniband/*/ports/*/state") {
-		if strings.Contains(h.readText(state), "ACTIVE") {
-			r.InfiniBand.Active++
-		}
-	}
+	r.LogoutRemovesIPC = h.logoutRemovesIPC(r.TaskUser)
+	r.InfiniBand = h.readInfiniBand(r.TaskUser, r.NVIDIA.SwitchManagers)
+	r.ACS = h.readACS(r)
 	r.Containers = h.readContainerSupport(s.RuntimeSocket)
 	r.HostAddrs = lookupInHostsFile(h.readText("/etc/hosts"), r.HostName)
 	r.ListeningPorts, r.EphemeralPorts = h.readPorts()

@@ -4,19 +4,27 @@ import (
 	"context"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 
+	"llmos/agent/device"
+	"llmos/agent/device/nvidia"
 	"llmos/proto/lazyregexp"
 )
 
 // Prefixes of PCI_ID and PCI_CLASS in a sysfs uevent file. The kernel omits a class's leading zero.
 const (
-	vendorNVIDIA = "10DE:"
-	vendorAMD    = "1002:"
-	classDisplay = "3"   // 0300 is a VGA controller; 0302 is a GPU without display output
-	classCompute = "12"  // processing accelerator, used by AMD GPUs without display output
-	classBridge  = "680" // with NVIDIA as the vendor, an NVSwitch
+	vendorNVIDIA   = "10DE:"
+	vendorMellanox = "15B3:"
+	vendorAMD      = "1002:"
+	classDisplay   = "3"   // 0300 is a VGA controller; 0302 is a GPU without display output
+	classCompute   = "12"  // processing accelerator, used by AMD GPUs without display output
+	classBridge    = "680" // with NVIDIA as the vendor, an NVSwitch
 )
+
+// switchManagerMark is in the vital product data (VPD) of an adapter that manages NVLink 5 switches.
+// Only root can read the VPD.
+const switchManagerMark = "SW_MNG"
 
 var (
 	moduleVersionPattern  = lazyregexp.New(`Kernel Module\s+(?:for \S+\s+)?([0-9]+(?:\.[0-9]+)+)`)
@@ -31,11 +39,7 @@ var libraryDirs = []string{"/usr/lib/*-linux-gnu", "/usr/lib/*-linux-gnu/nvidia/
 func (h Host) readGPUs(ctx context.Context, r *Facts) {
 	n := &r.NVIDIA
 	for _, file := range h.glob("/sys/bus/pci/devices/*/uevent") {
-		info := map[string]string{}
-		for line := range strings.Lines(h.readText(file)) {
-			name, value, _ := strings.Cut(strings.TrimSpace(line), "=")
-			info[name] = value
-		}
+		info := h.readUevent(file)
 		d := PCIDevice{Address: filepath.Base(filepath.Dir(file)), Driver: info["DRIVER"]}
 		class, id := info["PCI_CLASS"], info["PCI_ID"]
 		gpu := strings.HasPrefix(class, classDisplay) && len(class) == 5 || strings.HasPrefix(class, classCompute) && len(class) == 6
@@ -44,6 +48,8 @@ func (h Host) readGPUs(ctx context.Context, r *Facts) {
 			n.GPUs = append(n.GPUs, d)
 		case strings.HasPrefix(id, vendorNVIDIA) && strings.HasPrefix(class, classBridge):
 			n.Switches++
+		case strings.HasPrefix(id, vendorMellanox) && strings.Contains(h.readText(filepath.Dir(file)+"/vpd"), switchManagerMark):
+			n.SwitchManagers = append(n.SwitchManagers, d.Address)
 		case strings.HasPrefix(id, vendorAMD) && gpu:
 			r.AMD.GPUs = append(r.AMD.GPUs, d)
 		}
@@ -52,6 +58,16 @@ func (h Host) readGPUs(ctx context.Context, r *Facts) {
 	if len(n.GPUs) > 0 {
 		h.readNVIDIADriver(ctx, n)
 	}
+}
+
+// readUevent returns the variables in a sysfs uevent file.
+func (h Host) readUevent(file string) map[string]string {
+	info := map[string]string{}
+	for line := range strings.Lines(h.readText(file)) {
+		name, value, _ := strings.Cut(strings.TrimSpace(line), "=")
+		info[name] = value
+	}
+	return info
 }
 
 func (h Host) readNVIDIADriver(ctx context.Context, n *NVIDIAFacts) {
@@ -76,14 +92,30 @@ func (h Host) readNVIDIADriver(ctx context.Context, n *NVIDIAFacts) {
 	for _, f := range h.glob("/dev/nvidia*") {
 		n.Files = append(n.Files, filepath.Base(f))
 	}
-	for _, f := range h.glob("/proc/[0-9]*/comm") {
-		if strings.HasPrefix(h.readText(f), "nv-fabricmanage") { // the kernel truncates process names to 15 characters
-			n.FabricManagerRunning = true
-		}
+	n.FabricManagerRunning = h.isRunning("nv-fabricmanager")
+	if len(n.SwitchManagers) > 0 {
+		n.SubnetManagerRunning, n.UMADLoaded = h.isRunning("nvlsm"), h.exists("/sys/class/infiniband_mad")
 	}
-	// If the driver or device files were missing, nvidia-smi would modify the host by loading or
-	// creating them.
+	// If the driver or device files were missing, nvidia-smi and NVML would modify the host by
+	// loading or creating them.
 	if n.ModuleVersion != "" && containsAll(n.Files, "nvidiactl", "nvidia0") {
 		n.SMI = parseSMI(h.SMI(ctx))
+		h.readNVLinkDomain(ctx, n)
+	}
+}
+
+// readNVLinkDomain reads the domain in the same way as the agent, so that the domain equals the
+// node label nvlink_domain.
+func (h Host) readNVLinkDomain(ctx context.Context, n *NVIDIAFacts) {
+	if n.SMI != nil && !slices.ContainsFunc(n.SMI.GPUs, func(g SMIGPU) bool { return g.Fabric == fabricCompleted }) {
+		return
+	}
+	devices, err := h.ProbeNVIDIA(ctx)
+	if err != nil {
+		n.DomainError = err.Error()
+		return
+	}
+	if n.Domain = device.NVLinkDomain(devices); n.Domain != "" {
+		n.IMEXRunning, n.IMEXChannel = h.isRunning("nvidia-imex"), nvidia.ReadDriverState(h.Root).IMEX
 	}
 }

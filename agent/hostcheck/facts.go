@@ -10,6 +10,7 @@ type Facts struct {
 	NVIDIA     NVIDIAFacts
 	AMD        AMDFacts
 	InfiniBand InfiniBandFacts
+	ACS        ACSFacts
 	Containers ContainerFacts
 	Kernel     KernelFacts
 
@@ -18,6 +19,7 @@ type Facts struct {
 	DataDir            DirFacts
 	Tmp                MountFacts
 	SharedMem          MountFacts // /dev/shm
+	LogoutRemovesIPC   bool       // systemd-logind deletes the files of TaskUser in /dev/shm at logout
 	Clock              ClockState
 	HostName           string
 	HostAddrs          []string // addresses of HostName in /etc/hosts
@@ -44,6 +46,17 @@ type NVIDIAFacts struct {
 	Files                []string // base names of /dev/nvidia*
 	FabricManagerRunning bool
 	SMI                  *SMIReport // nil if nvidia-smi was not run or failed
+
+	// NVLink 5 switches, as on HGX B200, are not on the PCI bus. The host manages the switches
+	// through InfiniBand adapters.
+	SwitchManagers       []string // PCI addresses of those adapters
+	SubnetManagerRunning bool     // nvlsm is running
+	UMADLoaded           bool     // the ib_umad module is loaded
+
+	Domain      string // multi-node NVLink domain; empty if there is none
+	DomainError string // why the domain could not be read
+	IMEXRunning bool
+	IMEXChannel bool
 }
 
 // AMDFacts describes the host's AMD GPUs and driver.
@@ -59,6 +72,20 @@ type InfiniBandFacts struct {
 	Adapters int
 	Active   int  // number of active ports
 	PeerMem  bool // nvidia-peermem is loaded
+	Library  bool // libibverbs is installed
+
+	// These fields cover only the adapters that have an active port.
+	Addresses         []string // PCI addresses
+	WithoutProvider   []string // adapters for which libibverbs has no provider
+	WithoutDeviceFile []string // adapters that have no file in /dev/infiniband
+	DeniedFiles       []string // device files that the task user cannot open
+}
+
+// ACSFacts describes Access Control Services on the PCI switch ports above the GPUs and adapters.
+type ACSFacts struct {
+	Ports       int
+	Unreadable  int      // number of ports whose configuration could not be read
+	Redirecting []string // addresses of the ports that redirect peer-to-peer traffic
 }
 
 // ContainerFacts describes the host's support for container images.

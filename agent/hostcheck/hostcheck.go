@@ -69,6 +69,7 @@ func Evaluate(s AgentSettings, r Facts) []Finding {
 		}
 	}
 	f.checkInfiniBand(r)
+	f.checkACS(r.ACS)
 	f.checkContainers(s, r)
 	f.checkDirectories(s, r)
 	f.checkKernel(r)

@@ -13,6 +13,8 @@ import (
 	"testing"
 
 	"golang.org/x/tools/txtar"
+
+	pb "llmos/proto/llmos/v1"
 )
 
 var rewrite = flag.Bool("rewrite", false, "write what is said of the recorded hosts into testdata")
@@ -55,6 +57,9 @@ func record(t *testing.T, name string, change ...string) Host {
 		}
 	}
 	h.SMI = func(context.Context) []byte { return []byte(h.readText("nvidia-smi.xml")) }
+	h.ProbeNVIDIA = func(context.Context) ([]*pb.Device, error) {
+		return []*pb.Device{{NvlinkDomain: h.readText("nvlink-domain")}}, nil
+	}
 	answer(t, &h, calls)
 	return h
 }

@@ -12,7 +12,9 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"llmos/agent/device/nvidia"
 	"llmos/agent/exec/processsetup"
+	pb "llmos/proto/llmos/v1"
 )
 
 // Timeouts for external probes.
@@ -23,7 +25,7 @@ const (
 
 // LocalHost returns the Host for this machine.
 func LocalHost() Host {
-	return Host{Root: "/", Stat: statFile, Disk: diskSpace, Clock: clockSyncState, Landlock: landlockABI(), CurrentUser: currentUser(), LookupUser: lookupUser, SMI: runNvidiaSMI, Dial: probeTCP}
+	return Host{Root: "/", Stat: statFile, Disk: diskSpace, Clock: clockSyncState, Landlock: landlockABI(), CurrentUser: currentUser(), LookupUser: lookupUser, SMI: runNvidiaSMI, ProbeNVIDIA: probeNVIDIA, Dial: probeTCP}
 }
 
 func statFile(path string) FilePermissions {
@@ -116,6 +118,17 @@ func runNvidiaSMI(ctx context.Context) []byte {
 	case <-ctx.Done():
 		return nil
 	}
+}
+
+// probeNVIDIA queries NVML in a child process of this binary.
+func probeNVIDIA(ctx context.Context) ([]*pb.Device, error) {
+	self, err := os.Executable()
+	if err != nil {
+		return nil, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, smiTimeout)
+	defer cancel()
+	return nvidia.ProbeOnce(ctx, self)
 }
 
 func probeTCP(ctx context.Context, addr string) error {

@@ -23,11 +23,12 @@ type SMIGPU struct {
 	Slices      []struct {
 		Index string `xml:"index"`
 	} `xml:"mig_devices>mig_device"`
-	Fabric     string                  `xml:"fabric>state"`
-	Volatile   uncorrectableErrorCount `xml:"ecc_errors>volatile"` // since the driver was loaded
-	Pending    string                  `xml:"remapped_rows>remapped_row_pending"`
-	Failed     string                  `xml:"remapped_rows>remapped_row_failure"`
-	Retirement string                  `xml:"retired_pages>pending_retirement"` // GPUs before Ampere retire pages instead of remapping rows
+	Fabric       string                  `xml:"fabric>state"`
+	FabricStatus string                  `xml:"fabric>status"`
+	Volatile     uncorrectableErrorCount `xml:"ecc_errors>volatile"` // since the driver was loaded
+	Pending      string                  `xml:"remapped_rows>remapped_row_pending"`
+	Failed       string                  `xml:"remapped_rows>remapped_row_failure"`
+	Retirement   string                  `xml:"retired_pages>pending_retirement"` // GPUs before Ampere retire pages instead of remapping rows
 }
 
 // uncorrectableErrorCount is the total number of uncorrectable ECC errors. The XML element names
@@ -68,6 +69,30 @@ func (s *SMIReport) modelListSuffix() string {
 		return ""
 	}
 	return " (" + joinWithAnd(names) + ")"
+}
+
+// fabricCompleted is the fabric state of a GPU whose initialization has ended, with any status.
+const fabricCompleted = "Completed"
+
+// fabricProblems counts the GPUs that have not joined their NVLink fabric yet and the GPUs that
+// failed to join. It also returns the distinct statuses of the failed GPUs.
+func (s *SMIReport) fabricProblems() (pending, failed int, statuses []string) {
+	if s == nil {
+		return 0, 0, nil
+	}
+	for _, g := range s.GPUs {
+		switch {
+		case g.Fabric == "" || g.Fabric == "N/A":
+		case g.Fabric != fabricCompleted:
+			pending++
+		case !slices.Contains([]string{"", "N/A", "Success", "NVML_SUCCESS"}, g.FabricStatus):
+			failed++
+			if !slices.Contains(statuses, g.FabricStatus) {
+				statuses = append(statuses, g.FabricStatus)
+			}
+		}
+	}
+	return pending, failed, statuses
 }
 
 // parseSMI parses the output of nvidia-smi. The result is nil if text is empty or malformed.

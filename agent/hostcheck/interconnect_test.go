@@ -1,0 +1,149 @@
+package hostcheck
+
+import (
+	"context"
+	"encoding/binary"
+	"errors"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	pb "llmos/proto/llmos/v1"
+)
+
+// expectFindings checks the findings with the given name for a host whose tasks run as train.
+func expectFindings(t *testing.T, h Host, name, want string) {
+	t.Helper()
+	s := settings("train")
+	if got := strings.Join(said(Evaluate(s, h.CollectFacts(t.Context(), s)), name), "\n"); got != want {
+		t.Errorf("%s:\n got %s\nwant %s", name, got, want)
+	}
+}
+
+func TestInfiniBandRequiresLibraryProviderAndDeviceFile(t *testing.T) {
+	const lib, adapter = "usr/lib/x86_64-linux-gnu/", "sys/class/infiniband/mlx5_3/"
+	for _, c := range []struct {
+		change []string
+		want   string
+	}{
+		{[]string{lib + "libibverbs.so.1", "-"}, "warning found 8 adapters, but libibverbs.so.1 is not installed, so ranks outside containers communicate over TCP"},
+		{[]string{adapter + "device/uevent", "DRIVER=efa"}, "warning libibverbs has no provider for mlx5_3, so ranks outside containers cannot use that adapter"},
+		{[]string{"sys/class/infiniband_verbs/uverbs3", "-"}, "warning /dev/infiniband has no uverbs file for mlx5_3, so ranks cannot use that adapter"},
+	} {
+		h := record(t, "h100", c.change...)
+		expectFindings(t, h, "InfiniBand", c.want)
+		expectFindings(t, h, "GPUDirect", "")
+	}
+
+	h := record(t, "h100")
+	stat := h.Stat
+	h.Stat = func(path string) FilePermissions {
+		if path == "/dev/infiniband/uverbs3" {
+			return FilePermissions{Exists: true, Mode: 0o600}
+		}
+		return stat(path)
+	}
+	expectFindings(t, h, "InfiniBand", "warning tasks run as user train, which has no permission to open /dev/infiniband/uverbs3")
+
+	// An adapter without an active port needs no provider.
+	expectFindings(t, record(t, "h100", adapter+"device/uevent", "DRIVER=ice", adapter+"ports/1/state", "1: DOWN"),
+		"InfiniBand", "ok 8 adapters, 7 ports active, usable by user train")
+}
+
+func TestFabricStatusIsChecked(t *testing.T) {
+	for status, want := range map[string]string{
+		"Success":                "ok running for 4 NVSwitches",
+		"Insufficient Resources": "fault the NVLink fabric of 1 GPU failed to initialize (Insufficient Resources), so the agent does not offer that GPU",
+	} {
+		expectFindings(t, record(t, "h100", "nvidia-smi.xml", "<l><gpu><fabric><state>Completed</state><status>"+status+"</status></fabric></gpu></l>"), "fabric manager", want)
+	}
+}
+
+func TestNVLink5BoardNeedsSubnetManager(t *testing.T) {
+	b200 := func(change ...string) Host {
+		return record(t, "h100", slices.Concat([]string{"sys/bus/pci/devices/0000:0*", "-", "proc/900/comm", "nvlsm", "sys/class/infiniband_mad/abi_version", "5",
+			"sys/bus/pci/devices/0000:e0:00.0/uevent", "PCI_CLASS=20700\nPCI_ID=15B3:1021", "sys/bus/pci/devices/0000:e0:00.0/vpd", "\x82\x00VA\x0bSMDL=SW_MNG\x78"}, change)...)
+	}
+	const effect = ", so CUDA fails with error 802 (system not yet initialized)"
+	expectFindings(t, b200(), "fabric manager", "ok running for NVLink 5 switches")
+	expectFindings(t, b200(), "InfiniBand", "ok 7 adapters, 7 ports active, usable by user train")
+	expectFindings(t, b200("proc/2214", "-", "sys/class/infiniband_mad", "-"), "fabric manager",
+		"fault the host has NVLink 5 switches, but the fabric manager is not running and the kernel module ib_umad is not loaded"+effect)
+	expectFindings(t, b200("proc/900", "-", "nvidia-smi.xml", "<l><gpu><fabric><state>In Progress</state></fabric></gpu></l>"), "fabric manager",
+		"fault the host has NVLink 5 switches, but the NVLink subnet manager (nvlsm) is not running"+effect)
+	expectFindings(t, b200("proc/900", "-"), "fabric manager",
+		"warning the host has NVLink 5 switches, but the NVLink subnet manager (nvlsm) is not running, so the GPUs cannot rejoin the fabric after a reset")
+}
+
+func TestNVLinkDomainNeedsIMEX(t *testing.T) {
+	gb200 := func(change ...string) Host {
+		return record(t, "h100", slices.Concat([]string{"nvlink-domain", "0011.7", "proc/900/comm", "nvidia-imex", "dev/nvidia-caps-imex-channels/channel0", ""}, change)...)
+	}
+	const effect = ", so NCCL fails in jobs that span hosts of the NVLink domain"
+	expectFindings(t, gb200(), "NVLink domain", "ok the GPUs are in the multi-node NVLink domain 0011.7")
+	expectFindings(t, gb200(), "IMEX", "ok the nvidia-imex service is running, and a channel exists")
+	expectFindings(t, gb200("proc/900/comm", "nvidia-imex-ctl"), "IMEX", "warning the nvidia-imex service is not running"+effect)
+	expectFindings(t, gb200("dev/nvidia-caps-imex-channels/*", "-"), "IMEX", "warning /dev/nvidia-caps-imex-channels has no channel"+effect)
+	expectFindings(t, record(t, "h100"), "IMEX", "")
+
+	h := gb200()
+	h.ProbeNVIDIA = func(context.Context) ([]*pb.Device, error) { return nil, errors.New("NVML did not respond") }
+	expectFindings(t, h, "NVLink domain", "warning the NVLink domain and IMEX were not checked: NVML did not respond")
+}
+
+// pciConfig returns a configuration space whose second extended capability is ACS.
+func pciConfig(control uint16) string {
+	config := make([]byte, 4096)
+	binary.LittleEndian.PutUint32(config[0x100:], 0x148<<20|0x0001)
+	binary.LittleEndian.PutUint32(config[0x148:], 0x000d)
+	binary.LittleEndian.PutUint16(config[0x14e:], control)
+	return string(config)
+}
+
+func TestACSIsCheckedOnSwitchPortsAboveGPUs(t *testing.T) {
+	const bus, enabled = "sys/bus/pci/devices/", 0x001d
+	const good = "ok no PCI switch redirects direct GPU transfers through the CPU"
+	cycle := make([]byte, 4096)
+	binary.LittleEndian.PutUint32(cycle[0x100:], 0x100<<20|0x0001)
+	for config, want := range map[string]string{
+		pciConfig(0):            good,
+		string(cycle):           good,
+		pciConfig(enabled):      "warning Access Control Services (ACS) on 1 PCI switch port redirect direct GPU transfers through the CPU, so NCCL can be slow or hang",
+		pciConfig(enabled)[:64]: "warning Access Control Services (ACS) were not checked, because the configuration of 1 PCI switch port is not readable",
+	} {
+		// ACS is also enabled on the root port 15:01.0 and on the unrelated port 70:00.0.
+		h := record(t, "h100", bus+"0000:15:01.0/config", pciConfig(enabled), bus+"0000:70:00.0/config", pciConfig(enabled),
+			bus+"0000:16:00.0/config", pciConfig(0), bus+"0000:17:00.0/config", config)
+		link, target := h.rootedPath(bus+"0000:19:00.0"), h.rootedPath("sys/devices/pci0000:15/0000:15:01.0/0000:16:00.0/0000:17:00.0/0000:19:00.0")
+		if err := errors.Join(os.MkdirAll(filepath.Dir(target), 0o755), os.Rename(link, target), os.Symlink(target, link)); err != nil {
+			t.Fatal(err)
+		}
+		expectFindings(t, h, "PCI ACS", want)
+	}
+}
+
+func TestRemoveIPCFollowsLogindConfiguration(t *testing.T) {
+	const main, dropIn = "etc/systemd/logind.conf", "etc/systemd/logind.conf.d/50-ipc.conf"
+	const warning = "warning when user train logs out, systemd-logind deletes that user's files in /dev/shm, which breaks NCCL and data loaders in running tasks"
+	for _, c := range []struct {
+		name   string
+		change []string
+		want   string
+	}{
+		{"default", []string{dropIn, "-"}, warning},
+		{"no files", []string{"etc/systemd", "-"}, warning},
+		{"distribution's default", []string{dropIn, "-", main, "#RemoveIPC=no"}, ""},
+		{"main file", []string{dropIn, "-", main, "RemoveIPC = off\n#RemoveIPC=yes"}, ""},
+		{"later drop-in", []string{"usr/lib/systemd/logind.conf.d/60-ipc.conf", "RemoveIPC=yes"}, warning},
+		{"overridden drop-in", []string{"usr/lib/systemd/logind.conf.d/50-ipc.conf", "RemoveIPC=yes"}, ""},
+		{"lingering user", []string{dropIn, "-", "var/lib/systemd/linger/train", ""}, ""},
+		{"no logind", []string{dropIn, "-", "proc/801", "-"}, ""},
+	} {
+		t.Run(c.name, func(t *testing.T) { expectFindings(t, record(t, "h100", c.change...), "RemoveIPC", c.want) })
+	}
+	h := record(t, "h100", dropIn, "-")
+	answer(t, &h, "me root 0 0\nuser train 998 998")
+	expectFindings(t, h, "RemoveIPC", "")
+}
