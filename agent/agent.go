@@ -61,6 +61,7 @@ func New(cfg Config) (*Agent, error) {
 	if err != nil {
 		return nil, err
 	}
+	logUnreachableDataDir(cfg, h.Path())
 	return &Agent{cfg: cfg, hasExplicitName: cfg.Name != "", dataDir: h, ready: make(chan struct{})}, nil
 }
 

@@ -21,3 +21,15 @@ func CheckHost(ctx context.Context, cfg Config) []hostcheck.Finding {
 	}
 	return hostcheck.Evaluate(s, hostcheck.LocalHost().CollectFacts(ctx, s))
 }
+
+// logUnreachableDataDir logs an error if the task user cannot reach the data directory at path.
+// The agent still starts, because it must adopt running tasks, and because an ACL may grant access.
+func logUnreachableDataDir(cfg Config, path string) {
+	if cfg.TaskUser == "" {
+		return
+	}
+	if dir := hostcheck.LocalHost().UntraversableDir(path, cfg.TaskUser); dir != "" {
+		cfg.Log.Error("tasks cannot use HOME or TMPDIR, because their user cannot traverse a directory above the data directory",
+			"user", cfg.TaskUser, "directory", dir, "fix", "sudo chmod o+x "+dir)
+	}
+}

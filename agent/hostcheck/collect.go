@@ -106,6 +106,16 @@ func (h Host) CollectFacts(ctx context.Context, s AgentSettings) Facts {
 	return r
 }
 
+// UntraversableDir returns the first directory above path that the named user cannot traverse. The
+// result is empty if there is no such directory or no such user.
+func (h Host) UntraversableDir(path, user string) string {
+	u, ok := h.LookupUser(user)
+	if !ok {
+		return ""
+	}
+	return h.inspectDir(path, Facts{TaskUser: u}, nil).UntraversableDir
+}
+
 // inspectDir checks the permissions, free space and mount options for a directory that may not
 // exist yet.
 func (h Host) inspectDir(path string, r Facts, mounts mountTable) (d DirFacts) {

@@ -38,6 +38,10 @@ const SecretBytes = 32
 
 const maxFileBytes = 64 << 10 // size limit for files that are read into memory
 
+// parentMode is the mode of the directories above a data directory. A server and an agent on one
+// host share /var/lib/llmos, which the agent's task users must be able to traverse.
+const parentMode = 0o755
+
 // Dir is a data directory that this process has locked.
 type Dir struct {
 	path          string
@@ -47,7 +51,11 @@ type Dir struct {
 }
 
 // Open locks the data directory at path, creating the directory with the given mode if necessary.
+// Missing parents get parentMode.
 func Open(path string, mode fs.FileMode) (*Dir, error) {
+	if err := transport.MkdirAllSynced(filepath.Dir(filepath.Clean(path)), parentMode); err != nil {
+		return nil, UnusableError(path, err)
+	}
 	if err := transport.MkdirAllSynced(path, mode); err != nil {
 		return nil, UnusableError(path, err)
 	}

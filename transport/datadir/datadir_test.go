@@ -24,6 +24,26 @@ func agent(cluster, id string) transport.Identity {
 	return transport.Identity{ClusterID: cluster, Role: pb.MemberRole_MEMBER_ROLE_AGENT, MemberID: id}
 }
 
+func TestPrivateDataDirHasTraversableParents(t *testing.T) {
+	root := t.TempDir()
+	open(t, root+"/lib/llmos/server/")
+	if err := os.Mkdir(root+"/reference", 0o755); err != nil { // shows the effect of the umask
+		t.Fatal(err)
+	}
+	mode := func(path string) os.FileMode {
+		info, err := os.Stat(root + path)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return info.Mode().Perm()
+	}
+	for path, want := range map[string]os.FileMode{"/lib": mode("/reference"), "/lib/llmos": mode("/reference"), "/lib/llmos/server": 0o700} {
+		if got := mode(path); got != want {
+			t.Errorf("%s has mode %o, want %o", path, got, want)
+		}
+	}
+}
+
 // An interrupted join is retried with the same member identity, unless the new join is for another
 // cluster.
 func TestInterruptedJoinKeepsMemberIdentity(t *testing.T) {
