@@ -58,7 +58,7 @@ func pretend(t *testing.T, seen string) []string {
 		t.Fatal(err)
 	}
 	return append(os.Environ(), "PATH="+here+":"+os.Getenv("PATH"), "GPUS="+seen, "LLMOS_DEVICES_SPEC="+script,
-		"LLMOS_CHECK_LIBCUDA="+library, "LLMOS_CHECK_INSTALL=no")
+		"LLMOS_CHECK_LIBCUDA="+library, "LLMOS_CHECK_INSTALL=no", "LLMOS_CHECK_SECOND=second", "LLMOS_CHECK_SSH="+here+"/ssh")
 }
 
 // free simulates the driver by releasing the GPU memory of each process that exits.
@@ -87,8 +87,8 @@ func free(t *testing.T, files []string) {
 	t.Cleanup(func() { tick.Stop(); close(done); <-ended })
 }
 
-// check runs check.sh, and returns its result table and whether it succeeded.
-func check(t *testing.T, env []string, parts ...string) (table string, good bool) {
+// check runs check.sh, and returns its report and whether it succeeded.
+func check(t *testing.T, env []string, parts ...string) (report string, good bool) {
 	t.Helper()
 	root, err := rig.Root()
 	if err != nil {
@@ -100,51 +100,52 @@ func check(t *testing.T, env []string, parts ...string) (table string, good bool
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()
-	cmd := exec.CommandContext(ctx, filepath.Join(root, "test/gpu/check.sh"), append([]string{t.TempDir()}, parts...)...)
+	dir := t.TempDir()
+	cmd := exec.CommandContext(ctx, filepath.Join(root, "test/gpu/check.sh"), append([]string{dir}, parts...)...)
 	cmd.Env = append(env, "LLMOS_CHECK_PROGRAM="+filepath.Join(bin, "llmos"))
 	cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGTERM) } // on SIGTERM, the script stops the processes that it started
 	cmd.WaitDelay = time.Minute
 	out, err := cmd.CombinedOutput()
 	t.Logf("%v\n%s", err, out)
-	_, table, _ = strings.Cut(string(out), "\nafter ")
-	return table, err == nil
+	return readReport(t, dir), err == nil
 }
 
-// TestGPUCheckScriptPassesOnSimulatedGPUs runs every part of check.sh that needs neither PyTorch nor a
-// model.
+// TestGPUCheckScriptPassesOnSimulatedGPUs runs the parts of check.sh that need no PyTorch, model or
+// container runtime.
 func TestGPUCheckScriptPassesOnSimulatedGPUs(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow test; run make test-all")
 	}
-	for _, parts := range []string{"host inventory tested numbers shares watchdog", "stranger restart ranks"} {
+	for _, parts := range []string{"host inventory models domain rows tested numbers shares watchdog", "stranger restart roles hosts"} {
 		t.Run(parts, func(t *testing.T) {
 			t.Parallel()
-			table, good := check(t, pretend(t, first+" "+second), strings.Fields(parts)...)
-			if !good || strings.Contains(table, "WRONG") {
-				t.Error("something is wrong")
+			report, good := check(t, pretend(t, first+" "+second), strings.Fields(parts)...)
+			if !good || strings.Contains(report, "\nFAIL") {
+				t.Errorf("a check failed:\n%s", report)
 			}
 			for _, part := range strings.Fields(parts) {
-				want := "right   "
-				if part == "ranks" { // The script skips this part, because its dependencies are not installed.
-					want = "untried "
-				}
-				if !strings.Contains(table, "\n"+want+" "+part+" ") {
-					t.Errorf("%s: not %s", part, want)
+				if !strings.Contains(report, "\npass  "+part+" ") {
+					t.Errorf("no check of the part %s passed", part)
 				}
 			}
 		})
 	}
 }
 
-// TestGPUCheckScriptDetectsUndiscoveredGPU makes nvidia-smi list a GPU that the agent does not
-// detect.
-func TestGPUCheckScriptDetectsUndiscoveredGPU(t *testing.T) {
+// TestGPUCheckScriptDetectsDifferencesFromNvidiaSMI makes nvidia-smi contradict the agent.
+func TestGPUCheckScriptDetectsDifferencesFromNvidiaSMI(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow test; run make test-all")
 	}
 	t.Parallel()
-	table, good := check(t, pretend(t, first), "inventory")
-	if good || !strings.Contains(table, "\nWRONG    inventory  the devices are those of nvidia-smi") {
-		t.Error("a device too many was not noticed")
+	env := append(pretend(t, first), "GPU_MIB=40960", "REMAPPED="+first, "CLUSTER_UUID=00112233-4455-6677-8899-aabbccddeeff")
+	report, good := check(t, env, "inventory", "models", "rows", "domain")
+	if good {
+		t.Error("the script succeeded")
+	}
+	for _, want := range []string{"inventory  the devices are those", "models     the memory size", "rows       " + first, "domain     the label nvlink_domain"} {
+		if !strings.Contains(report, "\nFAIL  "+want) {
+			t.Errorf("the report has no failure %q:\n%s", want, report)
+		}
 	}
 }

@@ -11,7 +11,8 @@ if sys.argv[1:] == ["one"]:
 import torch
 import torch.distributed as dist
 
-torch.cuda.set_device(0)
+print("on node", os.environ.get("LLMOS_NODE_NAME"), flush=True)
+torch.cuda.set_device(int(os.environ.get("LOCAL_RANK", "0")))
 dist.init_process_group("nccl")
 world, rank = dist.get_world_size(), dist.get_rank()
 numbers = torch.full((1 << 24,), float(rank + 1), device="cuda")
@@ -24,5 +25,5 @@ for _ in range(10):
     dist.all_reduce(numbers)
 torch.cuda.synchronize()
 rate = 10 * numbers.nbytes / (time.monotonic() - begun) / 1e9
-print(f"rank {rank} of {world} on {torch.cuda.get_device_name(0)}: {rate:.1f} GB/s", flush=True)
+print(f"rank {rank} of {world} on {torch.cuda.get_device_name()}: {rate:.1f} GB/s", flush=True)
 dist.destroy_process_group()

@@ -1,0 +1,57 @@
+# shellcheck shell=bash disable=SC2154 # the files of the script share variables
+# Parts that run several ranks on this host.
+
+# record_transports ID: adds the speed and the transports of an NCCL job to the report.
+record_transports() {
+  record "NCCL in the job $1" echo "$(job_log "$1" | grep -o -e 'rank [0-9] of.*' -e 'via [A-Z].*' | sort -u | head -n 8)"
+}
+
+part_ranks() {
+  local id claim="two ranks on two GPUs run an all-reduce with NCCL"
+  needs_gpus 1 "$claim" && needs_torch "$claim" || return
+  if needs_gpus 2 "$claim"; then
+    id=$(start --name ranks --tasks 2 --gpus 1 --memory 8Gi -e NCCL_DEBUG=INFO -- "$torch" "$jobs/ranks.py")
+  else
+    claim="two ranks with half a GPU each run an all-reduce with NCCL"
+    id=$(start --name ranks --tasks 2 --gpus 1 --gpu-share 0.5 --gpu-memory 4Gi --memory 8Gi -e NCCL_DEBUG=INFO -- "$torch" "$jobs/ranks.py" one)
+    if [ -n "$id" ] && within 180 ended "$id" && logged "$id" 'Duplicate GPU detected'; then
+      skip "$claim: this version of NCCL allows one rank on each GPU"
+      return
+    fi
+  fi
+  check "$claim" succeeds "$id" 180
+  record_transports "$id"
+}
+
+part_roles() {
+  local gpus user='' program=$python claim="a torchrun trainer runs beside a role that does not train"
+  needs_gpus 1 "a job with two roles" || return
+  gpus=$(($(gpu_count) > 1))
+  # The sandbox does not restrict root, so the roles run as nobody if possible.
+  if [ "$(id -u)" = 0 ]; then
+    for program in "$python" /usr/bin/python3 "$python"; do
+      if runuser -u nobody -- "$program" -c '' 2>/dev/null; then user=nobody && break; fi
+    done
+  fi
+  cat >"$work/peers.yaml" <<EOF
+name: peers
+within: node
+roles:
+  - {name: trainer, ${user:+user: $user,} command: ["$program", "$jobs/probe.py", offer], resources: {gpus: 1}}
+  - {name: rollout, ${user:+user: $user,} command: ["$program", "$jobs/probe.py", take], resources: {gpus: $gpus}}
+EOF
+  relay_job "as user ${user:-$(id -un)}, " "$(start "$work/peers.yaml")" 90
+  needs_torch "$claim" || return
+  cat >"$work/roles.yaml" <<EOF
+name: roles
+within: node
+roles:
+  - name: trainer
+    command: ["$torch", -m, torch.distributed.run, "$jobs/ranks.py"]
+    resources: {gpus: $(($(gpu_count) > 2 ? 2 : 1)), memory: 8Gi}
+  - name: rollout
+    command: [sleep, "20"]
+    resources: {gpus: $gpus}
+EOF
+  check "$claim" succeeds "$(start "$work/roles.yaml")" 120
+}

@@ -1,0 +1,206 @@
+package gpu
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+)
+
+// runLibrary runs shell commands with the functions of check.sh, but without a cluster. It returns
+// the output and the directory for the report.
+func runLibrary(t *testing.T, commands string) (output, dir string) {
+	t.Helper()
+	needPython(t)
+	dir = t.TempDir()
+	cmd := exec.Command("bash", "-uc", `here=$PWD logs=$1 python=python3 part=demo minutes=45 deadline=9999 parts=hosts
+for file in lib/*.sh parts/*.sh; do . "$file"; done
+`+commands, "bash", dir)
+	cmd.Env = []string{"PATH=" + os.Getenv("PATH"), "SITE_TOKEN=from-the-environment"}
+	out, err := cmd.CombinedOutput()
+	if err != nil {
+		t.Fatalf("%v\n%s", err, out)
+	}
+	return string(out), dir
+}
+
+func needPython(t *testing.T) {
+	t.Helper()
+	if _, err := exec.LookPath("python3"); err != nil {
+		t.Skip("python3 is not installed")
+	}
+}
+
+func readReport(t *testing.T, dir string) string {
+	t.Helper()
+	files, err := filepath.Glob(filepath.Join(dir, "llmos-gpu-check-*"))
+	if err != nil || len(files) != 1 {
+		t.Fatalf("the reports are %v (%v), want one", files, err)
+	}
+	text, err := os.ReadFile(files[0])
+	if err != nil {
+		t.Fatal(err)
+	}
+	return string(text)
+}
+
+func TestVerdictsAndExitCode(t *testing.T) {
+	for _, c := range []struct{ name, commands, want string }{
+		{"success", `check works true`, "pass  demo       works\n0\n"},
+		{"failure has a reason", `check works equal 1 2`, "FAIL  demo       works: got '1', want '2'\n1\n"},
+		{"empty values differ", `check works equal "" ""`, "FAIL  demo       works: got '', want ''\n1\n"},
+		{"time limit", `deadline=0; check works false`, "skip  demo       works: the time limit of 45 minutes was reached\n2\n"},
+		{"only the setup passed", `part=setup pass starts`, "pass  setup      starts\n2\n"},
+		{"helper results", `relay "" <<<$'[0] result: pass a\nnoise\nresult: skip b: why\nresult: FAIL c: d: e\nresult: end'`,
+			"pass  demo       a\nskip  demo       b: why\nFAIL  demo       c: d: e\n1\n"},
+		{"helper crash", `relay "" <<<"result: pass a"`, "pass  demo       a\nFAIL  demo       all checks ran: the test program ended early; see the log of this part\n1\n"},
+		{"no second host", `find_addresses; part_hosts`, "skip  demo       two hosts, and NCCL over InfiniBand: there is no second host; set LLMOS_CHECK_SECOND=root@HOST\n2\n"},
+		{"no login", `second=host ssh=(sh -c 'echo denied >&2'); find_addresses; part_hosts`, "skip  demo       two hosts, and NCCL over InfiniBand: cannot log in to the second host: denied\n2\n"},
+		{"no engine", `LLMOS_CHECK_VLLM=/missing part_vllm`, "skip  demo       vLLM is not installed; add /missing to PATH, or set LLMOS_CHECK_VLLM\n2\n"},
+		{"no runtime", `LLMOS_CHECK_PODMAN=/missing part_podman`, "skip  demo       containers: Podman is not listening at /missing\n2\n"},
+	} {
+		if got, _ := runLibrary(t, c.commands+"\nexit_code"); got != c.want {
+			t.Errorf("%s:\n got %q\nwant %q", c.name, got, c.want)
+		}
+	}
+}
+
+// TestNCCLTransportVerdicts replaces the cluster with a job log from two hosts.
+func TestNCCLTransportVerdicts(t *testing.T) {
+	for _, c := range []struct{ port, log, want string }{
+		{"ACTIVE", "via NET/IB/0/GDRDMA", "pass  demo       NCCL uses InfiniBand or RoCE\n"},
+		{"ACTIVE", "via NET/Socket/0", "FAIL  demo       NCCL uses InfiniBand or RoCE: NCCL uses TCP although both hosts have an active RDMA port\n"},
+		{"ACTIVE", "NET/IB : No device found", "skip  demo       NCCL uses InfiniBand or RoCE: NCCL's log names neither NET/IB nor NET/Socket\n"},
+		{"DOWN", "via NET/Socket/0", "skip  demo       NCCL uses InfiniBand or RoCE: a host has no active RDMA port\n"},
+	} {
+		got, _ := runLibrary(t, fmt.Sprintf(`mkdir -p "$logs/ib/a/ports/1"; echo %s >"$logs/ib/a/ports/1/state"
+torch=true
+remote() { sh -c "$1"; }; start_on_both() { echo job; }; succeeds() { :; }; node() { :; }
+job_log() { printf '%%s\n' 'on node first' 'on node second' '%s'; }
+LLMOS_CHECK_IB_DIR=$logs/ib check_nccl_between_hosts`, c.port, c.log))
+		if !strings.Contains(got, c.want) {
+			t.Errorf("port %s, log %q:\n%swant %s", c.port, c.log, got, c.want)
+		}
+	}
+}
+
+// TestPageCacheVerdicts uses a simulated NUMA tree, in which node 2 is the memory of a GPU.
+func TestPageCacheVerdicts(t *testing.T) {
+	const claim = "  demo       page cache in GPU memory does not block a GPU"
+	for _, c := range []struct{ cachedKiB, blocked, want string }{
+		{"3000000", "false", "pass" + claim + "\n"},
+		{"3000000", "true", "FAIL" + claim + ": DEVICE_HEALTH_OK\n"},
+		{"0", "false", "skip" + claim + ": could not put 2 GiB of page cache into node2\n"},
+	} {
+		got, _ := runLibrary(t, fmt.Sprintf(`cd "$logs"; mkdir node0 node2; echo GB200 >gpus; echo 0-71 >node0/cpulist; echo >node2/cpulist
+echo 'Node 0 MemTotal: 100 kB' >node0/meminfo; printf 'Node 2 MemTotal: 9000000 kB\nNode 2 FilePages: %s kB\n' >node2/meminfo
+node() { echo 102400; }; devices() { echo DEVICE_HEALTH_OK; }; numactl() { :; }; within() { %s; }
+LLMOS_CHECK_NUMA_DIR=$logs part_pagecache`, c.cachedKiB, c.blocked))
+		if want := "pass  demo       the node's memory capacity excludes GPU memory\n" + c.want; got != want {
+			t.Errorf("got\n%swant\n%s", got, want)
+		}
+	}
+}
+
+func TestReportHasLogsButNoSecrets(t *testing.T) {
+	_, dir := runLibrary(t, `secret known-hidden
+detail <<'EOF'
+engine args: known-hidden from-the-environment {'api_key': ['hidden1'], 'max_tokens': 16}
+llmos agent --token hidden2 HF_TOKEN=hidden3 Authorization: Bearer hidden456
+sk-llmos-hidden0123456789abcdef llmos1.c-0123.hidden0123456789.a.b https://user:hidden@example.com/a?X-Amz-Signature=hidden
+-----BEGIN EC PRIVATE KEY-----
+hidden
+-----END EC PRIVATE KEY-----
+CUDA error 802
+EOF
+echo 'driver 570' >"$logs/versions"
+fail works "the key known-hidden is wrong"
+write_report "$logs"`)
+	report := readReport(t, dir)
+	if strings.Contains(report, "hidden") || strings.Contains(report, "from-the-environment") {
+		t.Errorf("the report has a secret:\n%s", report)
+	}
+	for _, want := range []string{"0 passed, 1 failed, 0 skipped", "works: the key REDACTED is wrong", "driver 570", "CUDA error 802", "'max_tokens': 16"} {
+		if !strings.Contains(report, want) {
+			t.Errorf("the report lacks %q:\n%s", want, report)
+		}
+	}
+}
+
+func TestHostWithoutGPUSkipsEveryPart(t *testing.T) {
+	needPython(t)
+	testdata, err := filepath.Abs("testdata")
+	if err != nil {
+		t.Fatal(err)
+	}
+	dir := t.TempDir()
+	cmd := exec.Command("./check.sh", dir)
+	cmd.Env = []string{"PATH=" + testdata + ":" + os.Getenv("PATH"), "LLMOS_CHECK_PROGRAM=/bin/true"}
+	out, err := cmd.CombinedOutput()
+	if exit := new(exec.ExitError); !errors.As(err, &exit) || exit.ExitCode() != 2 {
+		t.Fatalf("%v, want exit code 2\n%s", err, out)
+	}
+	report := readReport(t, dir)
+	if !strings.Contains(report, ": 0 passed, 0 failed, ") || !strings.Contains(report, "\nskip  sglang     nvidia-smi is missing or lists no GPU\n") {
+		t.Errorf("unexpected report:\n%s", report)
+	}
+}
+
+// TestEngineClientDetectsFaults runs engine_client.py against a server that ignores keys, adapters
+// and model names, truncates Messages streams, and rejects the burst.
+func TestEngineClientDetectsFaults(t *testing.T) {
+	needPython(t)
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		var request struct {
+			MaxTokens int `json:"max_tokens"`
+		}
+		_ = json.NewDecoder(r.Body).Decode(&request)
+		switch {
+		case r.URL.Path == "/health_generate":
+			w.WriteHeader(http.StatusNotFound)
+		case r.URL.Path == "/v1/messages":
+			fmt.Fprint(w, "data: {\"type\": \"message_start\"}\n\n")
+		case request.MaxTokens == 4:
+			http.Error(w, "busy", http.StatusTooManyRequests)
+		default:
+			fmt.Fprint(w, `{"usage": {"completion_tokens": 1}, "choices": [{"message": {"content": "Tokyo"}}], "data": []}`)
+		}
+	}))
+	defer server.Close()
+	cmd := exec.Command("python3", "-B", "jobs/engine_client.py", "--engine=vllm", "--gateway="+server.URL, "--replica="+server.URL, "--model=m", "--adapter=a", "--ranks=1", "--slots=4")
+	cmd.Env = append(os.Environ(), "GATEWAY_KEY=a", "ENGINE_KEY=b")
+	out, err := cmd.CombinedOutput()
+	var verdicts []string
+	for line := range strings.Lines(string(out)) {
+		if f := strings.Fields(line); len(f) > 1 {
+			verdicts = append(verdicts, f[1])
+		}
+	}
+	if want := "pass FAIL FAIL skip FAIL skip FAIL FAIL FAIL FAIL end"; err != nil || strings.Join(verdicts, " ") != want {
+		t.Errorf("%v\n%swant the verdicts %s", err, out, want)
+	}
+}
+
+// TestDeviceFileVerdicts uses /dev/null as a device file that the task can open.
+func TestDeviceFileVerdicts(t *testing.T) {
+	got, _ := runLibrary(t, `export LLMOS_DEVICES=own
+relay "" < <(python3 -B jobs/probe.py files own=/dev/null other=/dev/null /missing)
+devices() { echo own=/dev/null other=/missing; }
+relay "" < <(python3 -B jobs/probe.py files $(device_arguments | grep =))`)
+	const want = `pass  demo       a task can open the device file of its GPU
+FAIL  demo       a task cannot open the device files of other GPUs: the task can open /dev/null
+FAIL  demo       a task can open the shared device files (missing): the task cannot open /missing
+pass  demo       a task can open the device file of its GPU
+skip  demo       a task cannot open the device files of other GPUs: no other GPU has a device file
+skip  demo       a task can open the shared device files (none): the host has no such files
+`
+	if got != want {
+		t.Errorf("got\n%swant\n%s", got, want)
+	}
+}
