@@ -33,6 +33,7 @@ def flags() -> argparse.ArgumentParser:
     p.add_argument("--embedding", "--embeddings", action="store_true", help="also serve /v1/embeddings")
     p.add_argument("--pooling", choices=sorted(POOLING), default="unspecified", help="pooling method for embeddings")
     p.add_argument("--metrics", action="store_true", help="serve Prometheus metrics at /metrics")
+    p.add_argument("--api-key", default="", help="comma-separated API keys, one of which a request must have")
     return p
 
 
@@ -45,6 +46,7 @@ def params(a: argparse.Namespace) -> xllamacpp.CommonParams:
     p.n_ctx, p.n_parallel, p.n_batch, p.n_ubatch, p.n_gpu_layers = a.ctx_size, a.parallel, a.batch_size, a.ubatch_size, a.gpu_layers
     p.embedding, p.pooling_type = a.embedding, POOLING[a.pooling]
     p.endpoint_metrics = a.metrics
+    p.api_keys = [key for key in a.api_key.split(",") if key]
     return p
 
 
