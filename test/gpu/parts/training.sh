@@ -24,7 +24,7 @@ part_ranks() {
 }
 
 part_roles() {
-  local gpus user='' program=$python claim="a torchrun trainer runs beside a role that does not train"
+  local gpus trainers id user='' program=$python claim="a torchrun trainer runs beside a role that does not train"
   needs_gpus 1 "a job with two roles" || return
   gpus=$(($(gpu_count) > 1))
   # The sandbox does not restrict root, so the roles run as nobody if possible.
@@ -42,16 +42,20 @@ roles:
 EOF
   relay_job "as user ${user:-$(id -un)}, " "$(start "$work/peers.yaml")" 90
   needs_torch "$claim" || return
+  trainers=$((gpus + 1))
   cat >"$work/roles.yaml" <<EOF
 name: roles
 within: node
 roles:
   - name: trainer
+    count: $trainers
     command: ["$torch", -m, torch.distributed.run, "$jobs/ranks.py"]
-    resources: {gpus: $(($(gpu_count) > 2 ? 2 : 1)), memory: 8Gi}
+    resources: {gpus: 1, memory: 8Gi}
   - name: rollout
     command: [sleep, "20"]
-    resources: {gpus: $gpus}
+    resources: {gpus: $(($(gpu_count) > trainers))}
 EOF
-  check "$claim" succeeds "$(start "$work/roles.yaml")" 120
+  id=$(start "$work/roles.yaml")
+  trains_together() { succeeds "$id" 120 && equal "$(job_log "$id" | grep -o 'rank 0 of [0-9]*')" "rank 0 of $trainers"; }
+  check "$claim" trains_together
 }
