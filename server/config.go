@@ -57,6 +57,8 @@ type Config struct {
 	// plain HTTP and exposes the names of jobs, queues and nodes. If empty, the endpoint is
 	// disabled.
 	MetricsAddr string
+	// BackupStore is the bucket or directory that receives a copy of each automatic backup, or "".
+	BackupStore string
 	// MetricsToken is the bearer token that requests to MetricsAddr must carry. If empty, the
 	// endpoint needs no authentication.
 	MetricsToken string

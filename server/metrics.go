@@ -3,9 +3,11 @@ package server
 import (
 	"context"
 	"net"
+	"slices"
 
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
+	"llmos/server/autopilot"
 	"llmos/server/gateway"
 	"llmos/server/metrics"
 )
@@ -33,7 +35,9 @@ func (s *Server) serveMetrics(ctx context.Context) {
 func (s *Server) ServerStatus() metrics.ServerStatus {
 	_, _, leads := s.Leader()
 	free, size := metrics.DiskSpace(s.dir.Path())
-	return metrics.ServerStatus{ServerID: s.ServerID(), Version: s.cfg.Version, IsLeader: leads, Term: s.raft.Term(),
+	members, _, _ := s.raft.Members() // fails only during shutdown
+	voters := len(slices.DeleteFunc(members, func(m autopilot.Member) bool { return !m.Voter }))
+	return metrics.ServerStatus{Voters: voters, BackupStoreFailing: s.backups.IsStoreFailing(), ServerID: s.ServerID(), Version: s.cfg.Version, IsLeader: leads, Term: s.raft.Term(),
 		Commit: s.raft.CommitIndex(), Applied: s.fsm.State().Index(), NowMS: s.Now().UnixMilli(),
 		CertExpiry: s.dir.creds.NotAfter(), CAExpiry: s.dir.creds.CA().NotAfter, DiskFree: free, DiskSize: size, LastBackup: s.backups.LastBackupTime(), AuditLost: s.audit.LostLines()}
 }

@@ -16,6 +16,27 @@ groups:
         annotations:
           summary: "The cluster has no leader: running tasks continue, but no new jobs start"
           description: "A majority of the servers must be running and able to reach each other. To see which servers are unreachable, run: llmos status"
+      - alert: LlmosTooFewVoters
+        expr: max(llmos_server_voters and on (instance) llmos_server_leads == 1) < clamp_max(count(up{job="llmos"}), 3)
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "Only {{ $value }} servers vote, so the cluster stops if one server fails"
+          description: "Prometheus scrapes more servers than that. To see the servers, run: llmos status. Then add servers until three vote."
+      - alert: LlmosClusterPaused
+        expr: max(llmos_cluster_paused) == 1
+        for: 15m
+        labels: {severity: critical}
+        annotations:
+          summary: "The cluster was restored from a backup and starts no jobs"
+          description: "Review the output of llmos resume --look, and then run: llmos resume"
+      - alert: LlmosKeyRotationStuck
+        expr: max by (kind) (llmos_key_rotation_waiting) == 1
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "The rotation of the {{ $labels.kind }} key has waited for an hour, and the old key is still accepted"
+          description: "To see the servers and nodes that the rotation waits for, run: llmos keys"
       - alert: LlmosServerBehind
         expr: scalar(max(llmos_server_commit_index)) - llmos_server_applied_index > 10000
         for: 5m
@@ -44,6 +65,13 @@ groups:
         annotations:
           summary: "No backup has been taken with llmos backup in the last week"
           description: "Automatic backups are lost if the server hosts are lost. To store a backup elsewhere, run: llmos backup FILE"
+      - alert: LlmosBackupStoreFails
+        expr: llmos_server_backup_store_failing == 1
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "Server {{ $labels.instance }} cannot copy its automatic backups to the store"
+          description: "See the server's log for the cause. The server retries every 10 minutes."
       - alert: LlmosCertificateEnds
         expr: llmos_server_certificate_end_timestamp_seconds - time() < 5 * 86400
         for: 1h
@@ -116,6 +144,13 @@ groups:
         annotations:
           summary: "{{ $value }} artifact versions and checkpoints have fewer copies than requested"
           description: "llmos status lists the data, and llmos transfers shows the replication. Check for unreachable nodes and full disks."
+      - alert: LlmosJobStoreFails
+        expr: llmos_job_store_failing == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "Job {{ $labels.job_id }} cannot upload to its store, so its newest checkpoints are only in the cluster"
+          description: "To see the cause, run: llmos why {{ $labels.job_id }}"
   - name: llmos-work
     rules:
       - alert: LlmosJobsFail
@@ -132,8 +167,8 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value }} ranks of job {{ $labels.job }} are making no progress"
-          description: "The stalled ranks still have their GPUs allocated. To list the ranks, run: llmos why {{ $labels.job }}"
+          summary: "{{ $value }} ranks of job {{ $labels.job_id }} are making no progress"
+          description: "The stalled ranks still have their GPUs allocated. To list the ranks, run: llmos why {{ $labels.job_id }}"
       - alert: LlmosServiceShort
         expr: llmos_service_replicas_ready < llmos_service_replicas_wanted
         for: 10m

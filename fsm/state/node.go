@@ -17,17 +17,26 @@ func (s *State) Nodes() iter.Seq[*pb.Node] { return recordsWithPrefix(s.nodes, n
 func (s *State) SameNodes(o *State) bool { return s.nodes == o.nodes }
 
 // NodeByName returns the node with the given name, or nil. If a name was reused, NodeByName prefers
-// the ready node and then the most recently registered node.
-func (s *State) NodeByName(name string) *pb.Node {
-	var best *pb.Node
-	for id := range valuesWithPrefix(s.nodeNames.Root(), nulTerminatedKey(name)) {
-		n := s.Node(id)
-		ready := n.State == pb.NodeState_NODE_STATE_READY
-		if best == nil || ready || best.State != pb.NodeState_NODE_STATE_READY && n.RegisteredMs > best.RegisteredMs {
+// ready nodes, and then the most recently registered node.
+func (s *State) NodeByName(name string) (best *pb.Node) {
+	for n := range s.NodesNamed(name) {
+		ready, bestIsReady := n.State == pb.NodeState_NODE_STATE_READY, best.GetState() == pb.NodeState_NODE_STATE_READY
+		if best == nil || ready && !bestIsReady || ready == bestIsReady && n.RegisteredMs > best.RegisteredMs {
 			best = n
 		}
 	}
 	return best
+}
+
+// NodesNamed iterates over the nodes with the given name, in the order of their IDs.
+func (s *State) NodesNamed(name string) iter.Seq[*pb.Node] {
+	return func(yield func(*pb.Node) bool) {
+		for id := range valuesWithPrefix(s.nodeNames.Root(), nulTerminatedKey(name)) {
+			if !yield(s.Node(id)) {
+				return
+			}
+		}
+	}
 }
 
 // Node returns the node with the given ID, or nil.

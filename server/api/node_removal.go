@@ -17,7 +17,7 @@ func (s *clusterService) RemoveNode(ctx context.Context, req *pb.RemoveNodeReque
 	if err != nil {
 		return nil, err
 	}
-	node, err := findNode(st, req.GetNodeId())
+	node, err := findUniqueNode(st, req.GetNodeId())
 	if err != nil {
 		return nil, err
 	}

@@ -127,3 +127,21 @@ func TestNodeRemovalFailsIfOtherDataCopyIsLostMeanwhile(t *testing.T) {
 		t.Error("the node with the last copy was removed")
 	}
 }
+
+func TestReusedNodeNameNeverSelectsWrongNode(t *testing.T) {
+	r, api := newLastCopyRig(t)
+	ctx := testContext(t)
+	const reinstalled = "n-000000000000"
+	r.disconnect(nodeA)
+	r.node(reinstalled, "a", "127.0.0.1:9", 1)
+	if _, err := api.DrainNode(ctx, &pb.DrainNodeRequest{NodeId: "a"}); err != nil || r.f.State().Node(reinstalled).Drain == nil {
+		t.Errorf("the ready node was not drained: %v", err)
+	}
+	_, err := api.RemoveNode(ctx, &pb.RemoveNodeRequest{NodeId: "a", Force: true})
+	if want := "2 nodes have the name a: n-000000000000 (ready, at 127.0.0.1:9), " + nodeA + " (silent, at 127.0.0.1:1)"; fault.From(err).Fault.Message != want {
+		t.Errorf("got %v, want %s", err, want)
+	}
+	if _, err := api.RemoveNode(ctx, &pb.RemoveNodeRequest{NodeId: nodeA}); err != nil {
+		t.Error(err)
+	}
+}

@@ -87,20 +87,6 @@ func resolveReservationNodes(st *state.State, r *pb.Reservation) error {
 	return nil
 }
 
-// findNode returns the node with the given ID or name.
-func findNode(st *state.State, name string) (*pb.Node, error) {
-	if err := checkFieldLength("node_id", name, maxNameLen); err != nil {
-		return nil, err
-	}
-	if node := st.Node(name); node != nil {
-		return node, nil
-	}
-	if node := st.NodeByName(name); node != nil {
-		return node, nil
-	}
-	return nil, fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "there is no node %q", name).Hint("to list the nodes, run: llmos nodes")
-}
-
 // RemoveReservation removes a reservation and releases the reserved capacity.
 func (s *clusterService) RemoveReservation(ctx context.Context, req *pb.RemoveReservationRequest) (*pb.RemoveReservationResponse, error) {
 	if err := checkFieldLength("name", req.GetName(), maxNameLen); err != nil {

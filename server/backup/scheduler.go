@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"llmos/fsm/state"
@@ -35,10 +36,14 @@ const (
 
 // Scheduler writes a server's automatic backups to a dedicated directory.
 type Scheduler struct {
-	dir        string
-	contents   func(*state.State) (Contents, error)
-	log        *slog.Logger
-	preUpgrade chan preUpgradeRequest
+	// Store receives a copy of every backup, if its Location is set. It must be set before Run.
+	Store Store
+
+	storeFailing atomic.Bool
+	dir          string
+	contents     func(*state.State) (Contents, error)
+	log          *slog.Logger
+	preUpgrade   chan preUpgradeRequest
 }
 
 // preUpgradeRequest holds the last state before the state version is raised to version.
@@ -59,7 +64,12 @@ func (sc *Scheduler) Run(ctx context.Context, now func() *state.State) {
 	started := time.Now()
 	notBefore := started
 	for {
+		var retryUpload <-chan time.Time
+		if !sc.copyToStore(ctx) {
+			retryUpload = time.After(retryDelay)
+		}
 		select {
+		case <-retryUpload:
 		case <-time.After(max(time.Until(sc.nextBackupTime(started)), time.Until(notBefore))):
 			sc.writeAndPrune(ctx, periodicPrefix+time.Now().UTC().Format(timeLayout), now(), periodicPrefix, maxPeriodicBackups)
 			started = time.Now()
@@ -71,6 +81,21 @@ func (sc *Scheduler) Run(ctx context.Context, now func() *state.State) {
 		}
 	}
 }
+
+// copyToStore uploads the backups that the store lacks, and reports whether it succeeded.
+func (sc *Scheduler) copyToStore(ctx context.Context) bool {
+	if sc.Store.Location == "" {
+		return true
+	}
+	err := sc.Store.upload(ctx, append(sc.listBackups(preUpgradePrefix), sc.listBackups(periodicPrefix)...))
+	if sc.storeFailing.Store(err != nil); err != nil && ctx.Err() == nil {
+		sc.log.Warn("failed to copy the automatic backups to the store", "store", sc.Store.Location, "error", err)
+	}
+	return err == nil
+}
+
+// IsStoreFailing reports whether the latest attempt to copy the backups to the store failed.
+func (sc *Scheduler) IsStoreFailing() bool { return sc.storeFailing.Load() }
 
 // LastBackupTime returns the time in the file name of the newest periodic backup, or the zero time
 // if there is none.

@@ -46,8 +46,8 @@ func formatResume(s *pb.JobSpec) string {
 	return text
 }
 
-// checkStoreLocation returns an error unless location is empty, an absolute path or an s3:// URL.
-func checkStoreLocation(location string) *fault.Error {
+// CheckStoreLocation returns an error unless location is empty, an absolute path or an s3:// URL.
+func CheckStoreLocation(location string) *fault.Error {
 	const hint = "use s3://BUCKET/PREFIX, s3://BUCKET/PREFIX?endpoint=URL or the absolute path of a directory that all nodes share"
 	if len(location) > limits.TextBytes || strings.ContainsFunc(location, func(r rune) bool { return r < ' ' || r == 0x7f }) {
 		return invalidf("invalid store: must be a single line of at most %d bytes", limits.TextBytes).Hint(hint)
@@ -71,7 +71,7 @@ func checkStoreLocation(location string) *fault.Error {
 }
 
 func (vl *validator) checkStore(field, location string) {
-	if e := checkStoreLocation(location); e != nil {
+	if e := CheckStoreLocation(location); e != nil {
 		vl.errs = append(vl.errs, e.At(field, 0))
 	}
 }

@@ -59,7 +59,7 @@ func collectQueueErrors(queues []*pb.Queue) []queueError {
 		c.checkName(i, q)
 		c.checkSettings(i, q)
 		c.checkQuotas(i, q)
-		if e := checkStoreLocation(q.Store); e != nil {
+		if e := CheckStoreLocation(q.Store); e != nil {
 			c.errs = append(c.errs, queueError{i, "store", e})
 		}
 	}

@@ -55,6 +55,8 @@ type ServerStatus struct {
 	DiskFree, DiskSize    int64     // bytes in the data directory's file system; DiskSize is 0 if unknown
 	LastBackup            time.Time // time of this server's latest automatic backup; zero if none
 	AuditLost             uint64    // audit lines that could not be written
+	Voters                int       // voting servers in the Raft configuration
+	BackupStoreFailing    bool
 }
 
 // Limits on one scrape. Tasks beyond the limit are omitted and counted in llmos_tasks_left_out.
@@ -84,7 +86,7 @@ func Serve(ctx context.Context, l net.Listener, src Source, token string) error 
 func Handler(src Source) http.Handler {
 	r := prometheus.NewRegistry()
 	r.MustRegister(&collector{src}, collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
-	return promhttp.HandlerFor(r, promhttp.HandlerOpts{MaxRequestsInFlight: 4})
+	return promhttp.HandlerFor(r, promhttp.HandlerOpts{MaxRequestsInFlight: 4, ErrorHandling: promhttp.ContinueOnError}) // one bad series must not hide all others
 }
 
 // newDesc declares a metric. The name gets the prefix "llmos_".
@@ -110,6 +112,12 @@ var (
 	autoBackupTimeDesc   = newDesc("server_backup_timestamp_seconds", "Unix time of this server's latest automatic backup, or 0 if there is none. Each server takes a backup every 6 hours.")
 	manualBackupTimeDesc = newDesc("backup_timestamp_seconds", "Unix time of the latest manual backup (llmos backup), or 0 if there is none.")
 
+	backupStoreFailingDesc = newDesc("server_backup_store_failing", "1 if this server's latest attempt to copy its automatic backups to --backup-store failed, otherwise 0.")
+
+	votersDesc          = newDesc("server_voters", "Number of voting servers in this server's Raft configuration, including unreachable servers.")
+	pausedDesc          = newDesc("cluster_paused", "1 if the cluster was restored from a backup and starts no jobs until llmos resume is run, otherwise 0.")
+	rotationWaitingDesc = newDesc("key_rotation_waiting", "1 while a key rotation waits for servers or nodes, by kind of key: ca or gossip. The planned retention of an old CA does not count. Otherwise, there is no series.", "kind")
+
 	nodesDesc       = newDesc("nodes", "Number of nodes by state: ready, silent (the agent is not connected to the leader) or lost (unreachable for longer than a job's lost_after).", "state")
 	devicesDesc     = newDesc("devices", "Number of GPUs by model and state: free, held (allocated) or unavailable. A partly allocated GPU counts as a fraction.", "model", "state")
 	cpuCoresDesc    = newDesc("cpu_cores", "Number of CPU cores on all nodes by state: free, held (allocated) or unavailable.", "state")
@@ -129,10 +137,11 @@ var (
 	oldestPendingDesc = newDesc("oldest_pending_seconds", "Longest current wait of any pending job in a queue. A queue without pending jobs has no series.", "queue")
 	queueDevicesDesc  = newDesc("queue_devices_held", "Number of GPUs that are allocated to the jobs of a queue.", "queue")
 
-	jobStepDesc       = newDesc("job_step", "Latest training step that a running job has reported.", "job", "queue")
-	jobTotalStepsDesc = newDesc("job_steps", "Total number of training steps that a running job expects to run, as reported by the job.", "job", "queue")
-	jobValueDesc      = newDesc("job_value", "Latest value of a custom metric that a running job has reported, such as loss or tokens_per_s.", "job", "queue", "name")
-	stalledRanksDesc  = newDesc("job_stalled_ranks", "Number of ranks of a running job that have stopped making progress. The value is 1 if all ranks have stalled at the same step.", "job", "queue")
+	jobStepDesc         = newDesc("job_step", "Latest training step that a running job has reported.", "job", "job_id", "queue")
+	jobTotalStepsDesc   = newDesc("job_steps", "Total number of training steps that a running job expects to run, as reported by the job.", "job", "job_id", "queue")
+	jobValueDesc        = newDesc("job_value", "Latest value of a custom metric that a running job has reported, such as loss or tokens_per_s.", "job", "job_id", "queue", "name")
+	jobStoreFailingDesc = newDesc("job_store_failing", "1 for each running job whose latest upload to its store failed. Other jobs have no series.", "job", "job_id", "queue")
+	stalledRanksDesc    = newDesc("job_stalled_ranks", "Number of ranks of a running job that have stopped making progress. The value is 1 if all ranks have stalled at the same step.", "job", "job_id", "queue")
 
 	desiredReplicasDesc     = newDesc("service_replicas_wanted", "Desired number of replicas of a service.", "service", "queue")
 	readyReplicasDesc       = newDesc("service_replicas_ready", "Number of replicas of a service that are ready to receive requests.", "service", "queue")
@@ -157,7 +166,8 @@ var (
 	tasksOmittedDesc       = newDesc("tasks_left_out", "Number of running tasks that this scrape omitted from the task metrics because the scrape reached its task limit.")
 )
 
-var taskLabels = []string{"job", "rank", "node", "queue"}
+// Prometheus renames the label job to exported_job, so job_id has the same value.
+var taskLabels = []string{"job", "job_id", "rank", "node", "queue"}
 
 // collector is a prometheus.Collector that reads all values at scrape time.
 type collector struct{ src Source }
@@ -174,6 +184,7 @@ func (c *collector) Collect(out chan<- prometheus.Metric) {
 	sc.collectGatewayStats()
 	if at.IsLeader {
 		sc.collectClusterTotals()
+		sc.collectMaintenance(at.NowMS)
 		sc.collectNodes()
 		sc.collectContentHealth()
 		sc.collectJobs(at.NowMS)

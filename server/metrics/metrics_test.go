@@ -95,7 +95,7 @@ func submit(name string, count int32) *pb.Command {
 }
 
 // cluster builds the test cluster's state by applying a few commands.
-func cluster(t *testing.T) *state.State {
+func cluster(t *testing.T, more ...*pb.Command) *state.State {
 	t.Helper()
 	f := fsm.New()
 	place := func(node, device string) *pb.TaskPlacement {
@@ -104,14 +104,14 @@ func cluster(t *testing.T) *state.State {
 	gang := &pb.GangPlacement{JobId: "train-1", Epoch: 1, Tasks: []*pb.TaskPlacement{place("n-1", "n-1.0"), place("n-2", "n-2.0")}}
 	gang.Tasks[0].Ports = []int32{20001}
 	index := uint64(0)
-	for _, c := range []*pb.Command{
+	for _, c := range append([]*pb.Command{
 		{Op: &pb.Command_InitCluster{InitCluster: &pb.InitCluster{Meta: &pb.ClusterMeta{ClusterId: "c-000000000001", Name: "test", StateVersion: fsm.StateVersion}}}},
 		node("n-1", "gpu-1"), node("n-2", "gpu-2"), node("n-3", "gpu-3"), submit("train", 2), submit("waits", 1), serve("chat"),
 		{Op: &pb.Command_ApplyPlan{ApplyPlan: &pb.ApplyPlan{Gangs: []*pb.GangPlacement{gang}}}},
 		submit("regretted", 1), {Op: &pb.Command_StopJob{StopJob: &pb.StopJob{JobId: "regretted-1"}}},
 		{Op: &pb.Command_Collect{Collect: &pb.Collect{JobsFinishedBeforeMs: 1 << 40, Limit: 10}}},
 		{Op: &pb.Command_ChangeCluster{ChangeCluster: &pb.ChangeCluster{Saved: true}}},
-	} {
+	}, more...) {
 		index++
 		for _, r := range f.Apply(index, &pb.Entry{TimeMs: int64(index) * 1000, Commands: []*pb.Command{c}}) {
 			if r.Fault != nil {
@@ -161,5 +161,15 @@ func TestFollowerExportsOnlyServerMetrics(t *testing.T) {
 	got := scrape(&scripted{st: cluster(t)})
 	if strings.Contains(got, "llmos_jobs") || strings.Contains(got, "llmos_task") || !strings.Contains(got, "llmos_server_applied_index 11") {
 		t.Errorf("a follower shows:\n%s", got)
+	}
+}
+
+func TestReinstalledHostHasSeparateSeries(t *testing.T) {
+	silent := &pb.Command{Op: &pb.Command_SetNodeState{SetNodeState: &pb.SetNodeState{NodeId: "n-3", State: pb.NodeState_NODE_STATE_SILENT}}}
+	again := node("n-0", "gpu-3")
+	again.GetRegisterNode().Node.Unfit = "its disk is full"
+	got := scrape(&scripted{st: cluster(t, silent, again), leads: true})
+	if !strings.Contains(got, `llmos_node_unfit{node="gpu-3"} 1`) || !strings.Contains(got, `llmos_node_unfit{node="n-3"} 1`) {
+		t.Errorf("want the new node by name and the old node by ID, got:\n%s", got)
 	}
 }

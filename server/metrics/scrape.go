@@ -26,13 +26,18 @@ func (sc *scrape) emitGauge(d *prometheus.Desc, value float64, labels ...string)
 	sc.out <- prometheus.MustNewConstMetric(d, prometheus.GaugeValue, value, labels...)
 }
 
-func (sc *scrape) collectServerStatus(s ServerStatus) {
-	isLeader := 0.0
-	if s.IsLeader {
-		isLeader = 1
+func boolValue(b bool) float64 {
+	if b {
+		return 1
 	}
+	return 0
+}
+
+func (sc *scrape) collectServerStatus(s ServerStatus) {
 	sc.emitGauge(serverInfoDesc, 1, s.ServerID, s.Version)
-	sc.emitGauge(isLeaderDesc, isLeader)
+	sc.emitGauge(isLeaderDesc, boolValue(s.IsLeader))
+	sc.emitGauge(votersDesc, float64(s.Voters))
+	sc.emitGauge(backupStoreFailingDesc, boolValue(s.BackupStoreFailing))
 	sc.emitGauge(raftTermDesc, float64(s.Term))
 	sc.emitGauge(commitIndexDesc, float64(s.Commit))
 	sc.emitGauge(appliedIndexDesc, float64(s.Applied))
@@ -63,6 +68,28 @@ func (sc *scrape) collectClusterTotals() {
 	}{{"succeeded", c.JobsSucceeded}, {"failed", c.JobsFailed}, {"cancelled", c.JobsCancelled}} {
 		sc.out <- prometheus.MustNewConstMetric(jobsEndedDesc, prometheus.CounterValue, float64(e.jobs), e.outcome)
 	}
+}
+
+// collectMaintenance emits the states that an administrator may have to end.
+func (sc *scrape) collectMaintenance(nowMS int64) {
+	c := sc.st.Cluster()
+	sc.emitGauge(pausedDesc, boolValue(c.GetPaused()))
+	if r := c.GetKeys().GetRotation(); r != nil && (r.Step != pb.RotationStep_ROTATION_STEP_USE || nowMS >= r.KeepUntilMs) {
+		kind := "gossip"
+		if r.Kind == pb.KeyKind_KEY_KIND_AUTHORITY {
+			kind = "ca"
+		}
+		sc.emitGauge(rotationWaitingDesc, 1, kind)
+	}
+}
+
+// nodeLabel returns the value of the label node. If several nodes have the same name, the name identifies
+// the node that commands select by it, and the other nodes have their IDs.
+func (sc *scrape) nodeLabel(id string) string {
+	if name := sc.st.Node(id).GetName(); name != "" && sc.st.NodeByName(name).GetId() == id {
+		return name
+	}
+	return id
 }
 
 // enumLabel converts an enum value's name to a lowercase label without prefix.
@@ -227,27 +254,26 @@ func (sc *scrape) collectJobProgress(j *pb.Job, queue string, limit int) (shown,
 		shown++
 		sc.collectTaskUsage(j, queue, p)
 	}
-	sc.emitGauge(stalledRanksDesc, float64(len(sc.src.StalledRanks(j.Id))), j.Id, queue)
+	sc.emitGauge(stalledRanksDesc, float64(len(sc.src.StalledRanks(j.Id))), j.Id, j.Id, queue)
+	if j.Store.GetError() != "" && state.JobStore(sc.st, j.Spec) != "" {
+		sc.emitGauge(jobStoreFailingDesc, 1, j.Id, j.Id, queue)
+	}
 	if first.GetStep() == 0 {
 		return shown, skipped
 	}
-	sc.emitGauge(jobStepDesc, float64(first.Step), j.Id, queue)
+	sc.emitGauge(jobStepDesc, float64(first.Step), j.Id, j.Id, queue)
 	if first.Steps > 0 {
-		sc.emitGauge(jobTotalStepsDesc, float64(first.Steps), j.Id, queue)
+		sc.emitGauge(jobTotalStepsDesc, float64(first.Steps), j.Id, j.Id, queue)
 	}
 	names := slices.Sorted(maps.Keys(first.Values))
 	for _, name := range names[:min(len(names), maxValuesPerJob)] {
-		sc.emitGauge(jobValueDesc, first.Values[name], j.Id, queue, strings.ToValidUTF8(name, "?"))
+		sc.emitGauge(jobValueDesc, first.Values[name], j.Id, j.Id, queue, strings.ToValidUTF8(name, "?"))
 	}
 	return shown, skipped
 }
 
 func (sc *scrape) collectTaskUsage(j *pb.Job, queue string, p *pb.Progress) {
-	node := sc.st.Task(p.TaskId).GetNodeId()
-	if n := sc.st.Node(node); n.GetName() != "" {
-		node = n.Name
-	}
-	labels := []string{j.Id, strconv.Itoa(int(p.Rank)), node, queue}
+	labels := []string{j.Id, j.Id, strconv.Itoa(int(p.Rank)), sc.nodeLabel(sc.st.Task(p.TaskId).GetNodeId()), queue}
 	s := p.Sample
 	sc.emitGauge(taskCPUDesc, float64(s.CpuMilli)/1000, labels...)
 	sc.emitGauge(taskMemoryDesc, float64(s.MemoryBytes), labels...)
@@ -278,16 +304,17 @@ func DiskSpace(dir string) (free, size int64) {
 
 // collectNodeHealth emits the disk, fitness and device health metrics of a node.
 func (sc *scrape) collectNodeHealth(n *pb.Node) {
+	node := sc.nodeLabel(n.Id)
 	if s := sc.src.NodeSample(n.Id); s != nil && n.DiskBytes > 0 {
-		sc.emitGauge(nodeDiskFreeDesc, float64(s.DiskFreeBytes), n.Name)
-		sc.emitGauge(nodeDiskSizeDesc, float64(n.DiskBytes), n.Name)
+		sc.emitGauge(nodeDiskFreeDesc, float64(s.DiskFreeBytes), node)
+		sc.emitGauge(nodeDiskSizeDesc, float64(n.DiskBytes), node)
 	}
 	if n.Unfit != "" {
-		sc.emitGauge(nodeUnfitDesc, 1, n.Name)
+		sc.emitGauge(nodeUnfitDesc, 1, node)
 	}
 	for _, d := range n.Devices {
 		if d.Health != pb.DeviceHealth_DEVICE_HEALTH_OK {
-			sc.emitGauge(deviceFaultDesc, 1, n.Name, d.Id, d.Model, enumLabel(d.Health.String(), "DEVICE_HEALTH_"))
+			sc.emitGauge(deviceFaultDesc, 1, node, d.Id, d.Model, enumLabel(d.Health.String(), "DEVICE_HEALTH_"))
 		}
 	}
 }

@@ -12,9 +12,10 @@ import (
 )
 
 var (
-	declared = regexp.MustCompile(`newDesc\("([a-z_]+)", "[^"]*"(?:, ([^)]*))?\)`)
-	used     = regexp.MustCompile(`\b(llmos_[a-z_]+)(?:\{([^}]*)\})?`)
-	matcher  = regexp.MustCompile(`([a-z_]+)\s*(?:=~|!~|!=|=)`)
+	declared       = regexp.MustCompile(`newDesc\("([a-z_]+)", "[^"]*"(?:, ([^)]*))?\)`)
+	used           = regexp.MustCompile(`\b(llmos_[a-z_]+)(?:\{([^}]*)\})?`)
+	scrapeJobLabel = regexp.MustCompile(`by \([^)]*\bjob\b|labels\.job\b|\{\{job\}\}`)
+	matcher        = regexp.MustCompile(`([a-z_]+)\s*(?:=~|!~|!=|=)`)
 )
 
 // figures returns the labels of every metric that metrics.go declares, keyed by metric name.
@@ -26,7 +27,7 @@ func figures(t *testing.T) map[string][]string {
 	}
 	out := map[string][]string{}
 	for _, m := range declared.FindAllStringSubmatch(string(source), -1) {
-		labels := strings.Split(strings.NewReplacer(`"`, "", " ", "", "taskLabels...", "job,rank,node,queue").Replace(m[2]), ",")
+		labels := strings.Split(strings.NewReplacer(`"`, "", " ", "", "taskLabels...", "job,job_id,rank,node,queue").Replace(m[2]), ",")
 		out["llmos_"+m[1]] = labels
 		if strings.HasSuffix(m[1], "_seconds") {
 			out["llmos_"+m[1]+"_bucket"] = append([]string{"le"}, labels...)
@@ -43,6 +44,9 @@ func figures(t *testing.T) map[string][]string {
 func TestAlertsAndDashboardUseExistingMetrics(t *testing.T) {
 	known := figures(t)
 	sc := func(where, expr string) {
+		if scrapeJobLabel.MatchString(expr) {
+			t.Errorf("%s uses the label job, which Prometheus sets to the name of the scrape; use job_id", where)
+		}
 		names := used.FindAllStringSubmatch(expr, -1)
 		for _, m := range names {
 			labels, ok := known[m[1]]
@@ -75,7 +79,7 @@ func TestAlertsAndDashboardUseExistingMetrics(t *testing.T) {
 	for _, g := range rules.Groups {
 		for _, r := range g.Rules {
 			alerts++
-			sc(r.Alert, r.Expr)
+			sc(r.Alert, r.Expr+r.Annotations["summary"]+r.Annotations["description"])
 			if r.Annotations["summary"] == "" || r.Annotations["description"] == "" {
 				t.Errorf("%s does not say what happened and what to do", r.Alert)
 			}
@@ -84,7 +88,7 @@ func TestAlertsAndDashboardUseExistingMetrics(t *testing.T) {
 	var board struct {
 		Panels []struct {
 			Title   string
-			Targets []struct{ Expr string }
+			Targets []struct{ Expr, LegendFormat string }
 		}
 	}
 	if data, err = os.ReadFile("../../deploy/watch/board.json"); err == nil {
@@ -97,7 +101,7 @@ func TestAlertsAndDashboardUseExistingMetrics(t *testing.T) {
 	for _, p := range board.Panels {
 		for _, target := range p.Targets {
 			panels++
-			sc(p.Title, target.Expr)
+			sc(p.Title, target.Expr+" "+target.LegendFormat)
 		}
 	}
 	if alerts == 0 || panels == 0 {

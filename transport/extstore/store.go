@@ -18,12 +18,9 @@ import (
 	"context"
 	"fmt"
 	"io"
-	"os"
-	"path/filepath"
 	"strings"
 	"time"
 
-	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/transport/objstore"
 )
@@ -37,15 +34,9 @@ type Store struct {
 	objects  objstore.Store
 }
 
-// Open returns the store at location, in the form that objstore.Open accepts. A directory must exist,
-// because a missing directory often means that a network file system is not mounted.
+// Open returns the store at location, in the form that objstore.OpenExisting accepts.
 func Open(location string) (*Store, error) {
-	if filepath.IsAbs(location) {
-		if _, err := os.Stat(location); err != nil {
-			return nil, fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "cannot use the store's directory: %w", err).Hint("create the directory, or mount its file system")
-		}
-	}
-	objects, err := objstore.Open(location)
+	objects, err := objstore.OpenExisting(location)
 	if err != nil {
 		return nil, err
 	}

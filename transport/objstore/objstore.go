@@ -9,6 +9,7 @@ import (
 	"io"
 	"iter"
 	"net/url"
+	"os"
 	"path/filepath"
 	"strings"
 	"time"
@@ -81,6 +82,17 @@ func Open(location string) (Store, error) {
 		return nil, invalidArgumentError("invalid storage location %q", location).Hint(locationHint)
 	}
 	return openS3Store(u)
+}
+
+// OpenExisting is like Open, but a directory must exist. A missing directory often means that a network
+// file system is not mounted.
+func OpenExisting(location string) (Store, error) {
+	if filepath.IsAbs(location) {
+		if _, err := os.Stat(location); err != nil {
+			return nil, fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "cannot use the store's directory: %w", err).Hint("create the directory, or mount its file system")
+		}
+	}
+	return Open(location)
 }
 
 func invalidArgumentError(format string, args ...any) *fault.Error {

@@ -48,7 +48,7 @@ var flagValues = map[string]string{
 	"workdir": "/work", "user": "daemon", "retries": "4", "framework": "jax", "grace": "7s", "stop-signal": "INT",
 	"queue": "vision", "priority": "high", "after": "first", "array": "5", "cron": "@daily", "time-zone": "Europe/Berlin",
 	"overlap": "allow", "time-limit": "1h", "expected": "2h", "deadline": "2030-01-01T00:00", "checkpoint": "5m",
-	"checkpoint-memory": "30s", "checkpoint-path": "saves", "resume": "first@7", "store": "/nonexistent/store", "store-queue": "vision", "reservation": "r", "where": "rack=r7",
+	"checkpoint-memory": "30s", "checkpoint-path": "saves", "resume": "first@7", "store": "/nonexistent/store", "store-queue": "vision", "backup-store": "/nonexistent/store", "reservation": "r", "where": "rack=r7",
 	"may": "submit", "shell --may": "", "notebook --may": "", "within": "rack", "idle": "1h", "port": "1",
 	"replicas": "2", "model": "chat", "health": "/ready", "engine": "none", "reason": "text", "signal": "USR2",
 	"expires": "1d", "requests-per-min": "6", "tokens-per-min": "7", "as-queue": "vision", "copies": "3", "exclude": "*.log",

@@ -93,7 +93,7 @@ func nodeTable(nodes *pb.ListNodesResponse) *table {
 	byName := slices.SortedStableFunc(slices.Values(nodes.Nodes), func(x, y *pb.NodeView) int {
 		return strings.Compare(x.GetNode().GetName(), y.GetNode().GetName())
 	})
-	for _, n := range byName {
+	for i, n := range byName {
 		node, acct := n.GetNode(), n.GetAccount()
 		state := enumDisplayName(node.GetState().String(), "NODE_STATE_")
 		shown := tableCell{state, stateColor(state)}
@@ -106,7 +106,11 @@ func nodeTable(nodes *pb.ListNodesResponse) *table {
 		} else if node.GetUnreached() != "" {
 			shown = tableCell{state + ", outbound only", colorYellow}
 		}
-		row := []tableCell{plainCell(cmp.Or(node.GetName(), node.GetId())), shown,
+		name := cmp.Or(node.GetName(), node.GetId())
+		if i > 0 && byName[i-1].GetNode().GetName() == name || i+1 < len(byName) && byName[i+1].GetNode().GetName() == name {
+			name += " (" + node.GetId() + ")"
+		}
+		row := []tableCell{plainCell(name), shown,
 			plainCell(formatMilli(acct.GetCpuAllocated()) + "/" + formatMilli(node.GetCpuMilli())),
 			plainCell(humanize.CompactBytes(acct.GetMemoryAllocated()) + "/" + humanize.CompactBytes(node.GetMemoryBytes())),
 			plainCell(formatNodeDisk(acct)), plainCell(formatNodeGPUs(n)), containerRuntimeCell(node.GetEngine()), plainCell(fmt.Sprint(n.Tasks)), plainCell(node.GetAddr())}

@@ -14,6 +14,7 @@ import (
 	"llmos/cmd/llmos/daemonutil"
 	"llmos/server"
 	"llmos/server/gateway"
+	"llmos/server/jobspec"
 	"llmos/server/metrics"
 )
 
@@ -27,6 +28,7 @@ type serverFlags struct {
 	snapshotThreshold uint64
 	metricsAddr       string
 	metricsTokenFile  string
+	backupStore       string
 	bulkEncryption    string
 	auditTo           string
 	webCert           string
@@ -86,6 +88,7 @@ func (s *serverFlags) addFlags(cmd *cobra.Command) {
 	f.StringVar(&s.timing, "timing", "lan", "time agent heartbeats, health checks and gossip with this `PROFILE`: lan for production, or fast for single-host tests")
 	f.Uint64Var(&s.snapshotThreshold, "snapshot-threshold", 0, "take a Raft snapshot after `N` new log entries (default: 8192, or 512 with --timing fast)")
 	f.StringVar(&s.metricsAddr, "metrics", "", "serve Prometheus metrics at http://`HOST:PORT`/metrics (default: disabled)")
+	f.StringVar(&s.backupStore, "backup-store", "", "copy the automatic backups to `LOCATION`: s3://BUCKET/PREFIX?endpoint=URL, or the absolute path of a directory (default: no copy)")
 	f.StringVar(&s.metricsTokenFile, "metrics-token-file", "", "require the bearer token in `FILE` for requests to the --metrics address (default: no authentication)")
 	f.StringVar(&s.auditTo, "audit-to", "", "also write audit log entries to `DESTINATION`: a file path, or the word \"journald\" for the systemd journal")
 	f.StringVar(&s.bulkEncryption, "bulk-seal", "aes", "encrypt artifact and checkpoint transfers between nodes with `MODE`, which is aes; to disable encryption on a trusted network, use --bulk-seal none")
@@ -132,6 +135,10 @@ func (a *app) serverConfig(o *serverFlags) (server.Config, error) {
 	cfg.Listen, cfg.Advertise, cfg.Name, cfg.ClusterName = o.listen, o.advertise, o.name, o.clusterName
 	cfg.Bootstrap, cfg.Join, cfg.Token, cfg.Version = o.bootstrap, o.join, o.token, readBuildInfo(version).Version
 	cfg.MetricsAddr, cfg.AuditForwardTo, cfg.Rejoin, cfg.Moved = o.metricsAddr, o.auditTo, o.rejoin, o.moved
+	if err := jobspec.CheckStoreLocation(o.backupStore); err != nil {
+		return cfg, err.At("backup-store", 0)
+	}
+	cfg.BackupStore = o.backupStore
 	if o.metricsTokenFile != "" {
 		if cfg.MetricsToken, err = metrics.ReadTokenFile(o.metricsTokenFile); err != nil {
 			return cfg, invalidInputf("cannot read the metrics token: %w", err).At("metrics-token-file", 0).

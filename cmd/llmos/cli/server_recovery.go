@@ -3,6 +3,9 @@
 package cli
 
 import (
+	"context"
+	"errors"
+	"os"
 	"path/filepath"
 	"strings"
 
@@ -12,7 +15,9 @@ import (
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server"
+	"llmos/server/backup"
 	"llmos/server/raftrecovery"
+	"llmos/transport/objstore"
 )
 
 const restoreLong = `Restore a cluster from a backup file into an empty data directory. The restored cluster has a single
@@ -29,8 +34,8 @@ After the restore:
 func (a *app) serverRestoreCommand() *cobra.Command {
 	var cfg server.RestoreConfig
 	var dataDir, clientDir string
-	cmd := &cobra.Command{Use: "restore FILE", Short: "Restore a cluster from a backup file", Long: restoreLong, Args: requireArgCount(1, 1, "one backup file"),
-		Example: "  llmos server restore /mnt/safe/llmos.backup --listen 10.0.0.9:7300"}
+	cmd := &cobra.Command{Use: "restore FILE", Short: "Restore a cluster from a backup file", Long: restoreLong, Args: requireArgCount(1, 1, "one backup file or store"),
+		Example: "  llmos server restore /mnt/safe/llmos.backup --listen 10.0.0.9:7300\n  llmos server restore s3://runs/llmos --listen 10.0.0.9:7300"}
 	f := cmd.Flags()
 	f.StringVar(&dataDir, "data-dir", "", "store the restored server's state in `DIR`, which must be empty or new (default: the same directory as for \"llmos server\")")
 	f.StringVar(&clientDir, "client-dir", "", "update the credentials in `DIR` with the restored server's address (default: ~/.config/llmos)")
@@ -53,6 +58,12 @@ func (a *app) serverRestoreCommand() *cobra.Command {
 		}
 		if cfg.AsNew && !cmd.Flags().Changed("client-dir") {
 			cfg.ClientDir = filepath.Join(cfg.DataDir, "client") // the default directory holds the real cluster's credentials
+		}
+		if info, err := os.Stat(cfg.File); objstore.IsExternalAddress(cfg.File) || err == nil && info.IsDir() {
+			if cfg.File, err = a.downloadNewestBackup(cmd.Context(), cfg.File); err != nil {
+				return err
+			}
+			defer os.Remove(cfg.File)
 		}
 		cfg.ReportDamage = func(err error) { a.eprintf("llmos: warning: some finished jobs were not restored: %v\n", err) }
 		about, err := server.RestoreBackup(cmd.Context(), cfg)
@@ -163,4 +174,24 @@ func (a *app) readLine() string {
 		text = append(text, b[0])
 	}
 	return strings.TrimSpace(string(text))
+}
+
+// downloadNewestBackup copies the newest automatic backup in a store to a temporary file, and returns the
+// file's path.
+func (a *app) downloadNewestBackup(ctx context.Context, location string) (path string, err error) {
+	if !objstore.IsExternalAddress(location) {
+		if location, err = a.absPath(location); err != nil {
+			return "", err
+		}
+	}
+	file, err := os.CreateTemp("", "llmos-backup-")
+	if err != nil {
+		return "", err
+	}
+	name, err := backup.DownloadNewest(ctx, location, file)
+	if err = errors.Join(err, file.Close()); err != nil {
+		return "", errors.Join(err, os.Remove(file.Name()))
+	}
+	a.eprintf("restoring %s\n", name)
+	return file.Name(), nil
 }

@@ -31,7 +31,7 @@ var metricLabels = map[string]string{
 
 // metricSections assigns each metric to the first section that has a prefix of the metric's name.
 var metricSections = []struct{ title, prefixes string }{
-	{"Servers", "server_ authority_ backup_"},
+	{"Servers", "server_ authority_ backup_ cluster_ key_"},
 	{"Nodes and GPUs", "node device cpu_ memory_"},
 	{"Checkpoints and artifacts", "artifact_ checkpoints_"},
 	{"Jobs and queues", "job oldest_pending_ queue_"},

@@ -1,0 +1,55 @@
+package backup
+
+import (
+	"fmt"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"llmos/fsm/state"
+)
+
+// TestBackupsReachStoreAfterItBecomesAvailable runs on a fake clock, so the waits take no time.
+func TestBackupsReachStoreAfterItBecomesAvailable(t *testing.T) {
+	contents := source(t)
+	synctest.Test(t, func(t *testing.T) {
+		store := filepath.Join(t.TempDir(), "store")
+		k := NewScheduler(t.TempDir(), func(*state.State) (Contents, error) { return contents, nil }, slog.New(slog.DiscardHandler))
+		k.Store = Store{Location: store, ClusterID: "c-1", ServerID: "s-1"}
+		go k.Run(t.Context(), func() *state.State { return contents.State })
+		advance := func(d time.Duration) { <-time.After(d); synctest.Wait() }
+
+		advance(firstBackupDelay + time.Minute)
+		if !k.IsStoreFailing() || k.LastBackupTime().IsZero() {
+			t.Fatalf("without the store: failing is %v, and the last local backup is from %v", k.IsStoreFailing(), k.LastBackupTime())
+		}
+		if err := os.Mkdir(store, 0o700); err != nil {
+			t.Fatal(err)
+		}
+		advance(retryDelay)
+		if k.IsStoreFailing() {
+			t.Error("the upload was not retried")
+		}
+		advance((maxPeriodicBackups + 1) * periodicInterval)
+		if stored, _ := filepath.Glob(store + "/@backups/c-1/s-1/*"); len(stored) != maxPeriodicBackups {
+			t.Errorf("the store has %q", stored)
+		}
+		var got strings.Builder
+		name, err := DownloadNewest(t.Context(), store, &got)
+		want, _ := os.ReadFile(k.listBackups(periodicPrefix)[maxPeriodicBackups-1])
+		if err != nil || got.String() != string(want) || !strings.Contains(name, k.LastBackupTime().Format(timeLayout)) {
+			t.Errorf("downloaded %s (%v), which is not the newest backup", name, err)
+		}
+
+		if err := (Store{store, "c-2", "s-2"}).upload(t.Context(), k.listBackups(periodicPrefix)[:1]); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := DownloadNewest(t.Context(), store, &got); !strings.Contains(fmt.Sprint(err), "several clusters: c-1, c-2") {
+			t.Errorf("with two clusters: %v", err)
+		}
+	})
+}
