@@ -17,6 +17,8 @@ var metricLabels = map[string]string{
 	"device":  "The ID of the GPU.",
 	"health":  "The GPU's problem: `failed`, `gone` (no longer detected), `stale` (the driver is not responding) or `blocked` (in use outside llmos, or being partitioned).",
 	"job":     "The ID of the llmos job. See [The job label](#the-job-label).",
+	"job_id":  "The ID of the llmos job. Use this label in Prometheus queries.",
+	"kind":    "The kind of key: `ca` or `gossip`.",
 	"model":   "The GPU model, such as `H100-80GB`.",
 	"name":    "The name of a custom metric that the job reports, such as `loss`.",
 	"node":    "The name of the node.",
