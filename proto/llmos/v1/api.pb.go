@@ -4577,7 +4577,9 @@ type ClusterStatus struct {
 	// Revision of the cluster's key ring that the responding server has loaded.
 	KeysRevision uint64 `protobuf:"varint,440,opt,name=keys_revision,json=keysRevision,proto3" json:"keys_revision,omitempty"`
 	// Lost and under-replicated checkpoints and artifacts. Not set if the request sets local.
-	Content       *ContentHealth `protobuf:"bytes,920,opt,name=content,proto3" json:"content,omitempty"`
+	Content *ContentHealth `protobuf:"bytes,920,opt,name=content,proto3" json:"content,omitempty"`
+	// Free space on the file system of the responding server's data directory. 0 if unknown.
+	DiskFreeBytes int64 `protobuf:"varint,990,opt,name=disk_free_bytes,json=diskFreeBytes,proto3" json:"disk_free_bytes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4883,6 +4885,13 @@ func (x *ClusterStatus) GetContent() *ContentHealth {
 		return x.Content
 	}
 	return nil
+}
+
+func (x *ClusterStatus) GetDiskFreeBytes() int64 {
+	if x != nil {
+		return x.DiskFreeBytes
+	}
+	return 0
 }
 
 // Upgrade is the progress of raising the state version, which is the version of the replicated
@@ -5688,8 +5697,7 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\tunreached\x18\x8e\x02 \x01(\tR\tunreached\x12\x13\n" +
 	"\x04name\x18\xb6\x02 \x01(\tR\x04name\x12\x1e\n" +
 	"\n" +
-	"audit_lost\x18\x90\x03 \x01(\x04R\tauditLost\"\xfb\n" +
-	"\n" +
+	"audit_lost\x18\x90\x03 \x01(\x04R\tauditLost\"\xa4\v\n" +
 	"\rClusterStatus\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x12\n" +
@@ -5740,7 +5748,8 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\n" +
 	"audit_lost\x18\x90\x03 \x01(\x04R\tauditLost\x12$\n" +
 	"\rkeys_revision\x18\xb8\x03 \x01(\x04R\fkeysRevision\x122\n" +
-	"\acontent\x18\x98\a \x01(\v2\x17.llmos.v1.ContentHealthR\acontent\"\xad\x01\n" +
+	"\acontent\x18\x98\a \x01(\v2\x17.llmos.v1.ContentHealthR\acontent\x12'\n" +
+	"\x0fdisk_free_bytes\x18\xde\a \x01(\x03R\rdiskFreeBytes\"\xad\x01\n" +
 	"\aUpgrade\x12#\n" +
 	"\rstate_version\x18\x01 \x01(\rR\fstateVersion\x12,\n" +
 	"\x12state_version_next\x18\x02 \x01(\rR\x10stateVersionNext\x12\x1e\n" +

@@ -462,8 +462,8 @@ type RotateKeyRequest struct {
 	Kind  KeyKind                `protobuf:"varint,440,opt,name=kind,proto3,enum=llmos.v1.KeyKind" json:"kind,omitempty"`
 	// Report the result without starting a rotation.
 	DryRun bool `protobuf:"varint,441,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
-	// Do not wait for unreachable members. Also applies to a rotation of the same kind that is
-	// already in progress.
+	// Do not wait for unreachable members. If a CA rotation is already in progress, the rotation
+	// restarts with a new key.
 	Now bool `protobuf:"varint,442,opt,name=now,proto3" json:"now,omitempty"`
 	// Minimum time to keep the old CA, in milliseconds.
 	KeepMs        int64 `protobuf:"varint,443,opt,name=keep_ms,json=keepMs,proto3" json:"keep_ms,omitempty"`

@@ -2827,7 +2827,10 @@ type Job struct {
 	// Number of an array's elements that were skipped. They also count in copies_failed.
 	CopiesSkipped int32 `protobuf:"varint,941,opt,name=copies_skipped,json=copiesSkipped,proto3" json:"copies_skipped,omitempty"`
 	// State of the job's copies in a store. Unset if the job has used no store.
-	Store         *JobStoreStatus `protobuf:"bytes,980,opt,name=store,proto3" json:"store,omitempty"`
+	Store *JobStoreStatus `protobuf:"bytes,980,opt,name=store,proto3" json:"store,omitempty"`
+	// Epoch of the job's last attempt in each earlier cluster generation, oldest first. Epochs skip
+	// ahead after a recovery or a restore, so counting the attempts requires this list.
+	EarlierEpochs []uint64 `protobuf:"varint,990,rep,packed,name=earlier_epochs,json=earlierEpochs,proto3" json:"earlier_epochs,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3173,6 +3176,13 @@ func (x *Job) GetCopiesSkipped() int32 {
 func (x *Job) GetStore() *JobStoreStatus {
 	if x != nil {
 		return x.Store
+	}
+	return nil
+}
+
+func (x *Job) GetEarlierEpochs() []uint64 {
+	if x != nil {
+		return x.EarlierEpochs
 	}
 	return nil
 }
@@ -8080,7 +8090,7 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x04numa\x18\t \x01(\bR\x04numa\x12\x1d\n" +
 	"\n" +
 	"disk_bytes\x18\x1e \x01(\x03R\tdiskBytes\x12\x12\n" +
-	"\x04pids\x18\x1f \x01(\x05R\x04pids\"\x97\f\n" +
+	"\x04pids\x18\x1f \x01(\x05R\x04pids\"\xc5\f\n" +
 	"\x03Job\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12%\n" +
 	"\x04spec\x18\x02 \x01(\v2\x11.llmos.v1.JobSpecR\x04spec\x12(\n" +
@@ -8135,7 +8145,8 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x05limit\x18\xa2\a \x01(\v2\x15.llmos.v1.RightsLimitB\x04\xc0\xf3\x18\aR\x05limit\x12\x1f\n" +
 	"\askipped\x18\xac\a \x01(\bB\x04\xc0\xf3\x18\aR\askipped\x12,\n" +
 	"\x0ecopies_skipped\x18\xad\a \x01(\x05B\x04\xc0\xf3\x18\aR\rcopiesSkipped\x125\n" +
-	"\x05store\x18\xd4\a \x01(\v2\x18.llmos.v1.JobStoreStatusB\x04\xc0\xf3\x18\aR\x05store\"\xbc\x02\n" +
+	"\x05store\x18\xd4\a \x01(\v2\x18.llmos.v1.JobStoreStatusB\x04\xc0\xf3\x18\aR\x05store\x12,\n" +
+	"\x0eearlier_epochs\x18\xde\a \x03(\x04B\x04\xc0\xf3\x18\aR\rearlierEpochs\"\xbc\x02\n" +
 	"\tJobChange\x12 \n" +
 	"\bpriority\x18\xd8\x04 \x01(\x05H\x00R\bpriority\x88\x01\x01\x12\x1a\n" +
 	"\x05queue\x18\xd9\x04 \x01(\tH\x01R\x05queue\x88\x01\x01\x12(\n" +
