@@ -104,7 +104,8 @@ func TestFollowerErrorsIdentifyLeader(t *testing.T) {
 }
 
 // TestWipedServerReplacesOldMemberAtSameAddress simulates the loss of a server's disk. The server
-// rejoins at the same address with a new ID, and replaces its old Raft membership.
+// rejoins at the same address with a new ID, and replaces its old Raft membership. A removal by
+// address must not remove the new server.
 func TestWipedServerReplacesOldMemberAtSameAddress(t *testing.T) {
 	c := cluster.Start(t, 3)
 	leader := c.Leader()
@@ -120,6 +121,10 @@ func TestWipedServerReplacesOldMemberAtSameAddress(t *testing.T) {
 	lost.Config.Token = c.Token(pb.MemberRole_MEMBER_ROLE_SERVER)
 	lost.Config.Bootstrap = false
 	lost.Config.Join = c.Addrs()
+	early, err := c.Client().RemoveServer(c.Context(), &pb.RemoveServerRequest{Server: lost.Config.Listen, Replace: true})
+	if err != nil || early.ServerId != oldID || early.WaitsFor == "" {
+		t.Fatalf("replace before the new server starts = %v, %v, want a wait for the replacement of %s", early, err, oldID)
+	}
 	lost.Start()
 	cluster.Wait(t, "the newcomer to vote in the lost server's place", func() bool {
 		voters := map[string]bool{}
@@ -129,6 +134,18 @@ func TestWipedServerReplacesOldMemberAtSameAddress(t *testing.T) {
 		_, old := voters[oldID]
 		return len(voters) == 3 && voters[lost.ServerID()] && !old
 	})
+	_, err = c.Client().RemoveServer(c.Context(), &pb.RemoveServerRequest{Server: lost.Addr()})
+	want := fmt.Sprintf("%q is ambiguous: server %s has already left the cluster, and the running server %s has replaced it; nothing was changed", lost.Addr(), oldID, lost.ServerID())
+	if err == nil || fault.From(err).Fault.Message != want || fault.From(err).Fault.Hint != "the old server needs no removal; to remove the running server, run: llmos server rm "+lost.ServerID() {
+		t.Fatalf("remove by address = %v, want %s", err, want)
+	}
+	for _, req := range []*pb.RemoveServerRequest{{Server: oldID, Voters: early.Voters}, {Server: lost.Addr()}, {Server: lost.Config.Name}} {
+		req.Replace = true
+		if resp, err := c.Client().RemoveServer(c.Context(), req); err != nil || resp.ServerId != oldID || resp.WaitsFor != "" {
+			t.Fatalf("replace %s = %v, %v, want server %s replaced", req.Server, resp, err, oldID)
+		}
+	}
+	c.WaitVoters(3)
 }
 
 func TestServerJoinRejectsAgentAndMalformedTokens(t *testing.T) {

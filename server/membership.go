@@ -155,8 +155,8 @@ func (m *membership) handleGossipEvent(ev gossip.Event) {
 	}
 }
 
-// refreshRaftAddrs reloads raftAddrs from the Raft configuration and closes the connections to
-// removed servers.
+// refreshRaftAddrs reloads raftAddrs from the Raft configuration. It records the servers that have
+// left the configuration and closes the connections to them.
 func (m *membership) refreshRaftAddrs() {
 	members, _, err := m.server.raft.Members()
 	if err != nil {
@@ -169,9 +169,10 @@ func (m *membership) refreshRaftAddrs() {
 	for _, o := range members {
 		m.raftAddrs[o.ID] = o.Addr
 	}
-	for id := range before {
+	for id, addr := range before {
 		if _, present := m.raftAddrs[id]; !present {
 			m.server.conns.closeServerConns(id) // another server may reuse the address
+			m.logRosterError(m.server.dir.roster.RecordDeparture(id, addr, time.Now()))
 		}
 	}
 }

@@ -48,13 +48,21 @@ func (s *Server) RemoveServer(ctx context.Context, req *pb.RemoveServerRequest) 
 func (m *membership) removeServer(ctx context.Context, req *pb.RemoveServerRequest) (*pb.RemoveServerResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, removalTimeout)
 	defer cancel()
-	seen, id, err := m.resolveServerName(ctx, req.Server)
+	seen, err := m.observeAfterProbes(ctx)
 	if err != nil {
 		return nil, err
 	}
+	id, successor, err := m.resolveServerName(seen, req.Server)
+	if err != nil {
+		return nil, err
+	}
+	if successor != "" && !req.Replace {
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s is ambiguous: server %s has already left the cluster, and the running server %s has replaced it; nothing was changed", fault.Quoted(req.Server), id, successor).
+			Hint("the old server needs no removal; to remove the running server, run: llmos server rm %s", successor)
+	}
 	resp := &pb.RemoveServerResponse{ServerId: id}
 	if req.Replace {
-		if resp.WaitsFor, resp.Voters = seen.CheckReplacement(id, req.Voters); resp.WaitsFor != "" {
+		if resp.WaitsFor, resp.Voters = seen.CheckReplacement(id, successor, req.Voters); resp.WaitsFor != "" {
 			return resp, nil
 		}
 	}
@@ -95,34 +103,45 @@ func (m *membership) allProbedSince(t time.Time, members []autopilot.Member) boo
 	})
 }
 
-// resolveServerName resolves a user-supplied ID, address or name to one server ID. It first waits
-// for fresh probes of all members, so the returned observation does not count a server that has
-// just failed as healthy.
-func (m *membership) resolveServerName(ctx context.Context, name string) (s autopilot.Observation, id string, err error) {
+// observeAfterProbes waits for fresh probes of all members, so the returned observation does not
+// count a server that has just failed as healthy.
+func (m *membership) observeAfterProbes(ctx context.Context) (s autopilot.Observation, err error) {
 	for start, asked := time.Now(), false; !asked; {
 		if s, _, err = m.observeCluster(); err != nil {
-			return s, "", err
+			return s, err
 		}
 		if asked = m.allProbedSince(start, s.Members); !asked && ctxtime.Sleep(ctx, readyPollInterval) != nil {
-			return s, "", fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "timed out checking the health of the other servers; nothing was changed").Hint("try again in a moment")
+			return s, fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "timed out checking the health of the other servers; nothing was changed").Hint("try again in a moment")
 		}
 	}
-	if s, _, err = m.observeCluster(); err != nil {
-		return s, "", err
-	}
+	s, _, err = m.observeCluster()
+	m.refreshRaftAddrs() // records the departure of every server that s lacks
+	return s, err
+}
+
+// resolveServerName resolves a user-supplied ID, address or name to one server ID. A reinstalled
+// host keeps its address and name, and the leader removes the host's old ID automatically. If the
+// new server is healthy, resolveServerName returns the old ID, and the new ID as successor.
+func (m *membership) resolveServerName(s autopilot.Observation, name string) (id, successor string, err error) {
 	addrs := map[string]string{}
 	for _, o := range s.Members {
 		addrs[o.ID] = o.Addr
 	}
-	switch found := m.server.dir.roster.FindServerIDs(name, addrs); {
-	case len(found) == 1:
-		return s, found[0], nil
+	roster := m.server.dir.roster
+	found, departed := roster.FindServerIDs(name, addrs), roster.FindDepartedID(name, addrs, time.Now())
+	switch {
 	case len(found) > 1:
-		return s, "", fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "%d servers are named %s", len(found), fault.Quoted(name)).Hint("specify the server by its ID; to list the IDs, run: llmos status")
+		return "", "", fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "%d servers are named %s", len(found), fault.Quoted(name)).Hint("specify the server by its ID; to list the IDs, run: llmos status")
+	case len(found) == 1 && departed != "" && (found[0] == s.Self || s.Health[found[0]].OK):
+		return departed, found[0], nil
+	case len(found) == 1:
+		return found[0], "", nil
+	case departed != "":
+		return departed, "", nil
 	case s.Removed[name]:
-		return s, name, nil
+		return name, "", nil
 	}
-	return s, "", fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "the cluster has no server %s", fault.Quoted(name)).Hint("to list the servers, run: llmos status")
+	return "", "", fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "the cluster has no server %s", fault.Quoted(name)).Hint("to list the servers, run: llmos status")
 }
 
 func (m *membership) isMember(id string) bool {

@@ -5,13 +5,14 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"time"
 
 	"llmos/transport/datadir"
 )
 
 // The roster is a file in the data directory with data that neither Raft nor gossip keeps: the
-// names of unreachable servers and the IDs of permanently removed servers. The IDs prevent gossip
-// from bringing a removed server back.
+// names of unreachable servers, the IDs of permanently removed servers, and the servers that
+// recently left the Raft configuration. The IDs prevent gossip from bringing a removed server back.
 //
 // The roster is outside the replicated state and works at every state version, because a dead
 // server may have to be removed to unblock an upgrade. Each server has its own roster. The leader
@@ -21,12 +22,26 @@ const (
 	rosterFile        = "roster.json"
 	maxRosterNames    = 256 // maximum number of stored server names
 	maxRemovedServers = 1024
+	maxDepartures     = 64
+	// departureMemory is how long a name or an address can still refer to a server that has left the
+	// Raft configuration.
+	departureMemory = 24 * time.Hour
 )
 
 type rosterData struct {
 	Names   map[string]string `json:"names,omitempty"`   // by server ID
 	Removed []string          `json:"removed,omitempty"` // server IDs, oldest first
 	Former  string            `json:"former,omitempty"`  // this server's ID before it rejoined under a new ID
+
+	Departures []departure `json:"departures,omitempty"` // oldest first
+}
+
+// departure describes a server that has left the Raft configuration.
+type departure struct {
+	ID   string    `json:"id"`
+	Addr string    `json:"addr"`
+	Name string    `json:"name,omitempty"`
+	Time time.Time `json:"time"`
 }
 
 // serverRoster is one server's roster. It is safe for concurrent use.
@@ -51,7 +66,7 @@ func loadRoster(dir *datadir.Dir) (*serverRoster, error) {
 func (r *serverRoster) update(f func(*rosterData) bool) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	next := rosterData{Names: maps.Clone(r.data.Names), Removed: slices.Clone(r.data.Removed), Former: r.data.Former}
+	next := rosterData{Names: maps.Clone(r.data.Names), Removed: slices.Clone(r.data.Removed), Former: r.data.Former, Departures: slices.Clone(r.data.Departures)}
 	if !f(&next) {
 		return nil
 	}
@@ -146,4 +161,28 @@ func (r *serverRoster) FindServerIDs(name string, addrs map[string]string) []str
 		}
 	}
 	return named
+}
+
+// RecordDeparture records that a server has left the Raft configuration.
+func (r *serverRoster) RecordDeparture(id, addr string, now time.Time) error {
+	return r.update(func(s *rosterData) bool {
+		s.Departures = append(s.Departures, departure{ID: id, Addr: addr, Name: s.Names[id], Time: now})
+		s.Departures = s.Departures[max(len(s.Departures)-maxDepartures, 0):]
+		return true
+	})
+}
+
+// FindDepartedID returns the server with the given ID, address or name that left the Raft
+// configuration most recently within departureMemory, or "" if there is no such server. addrs maps
+// member IDs to addresses.
+func (r *serverRoster) FindDepartedID(name string, addrs map[string]string, now time.Time) string {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for _, d := range slices.Backward(r.data.Departures) {
+		_, returned := addrs[d.ID]
+		if !returned && now.Sub(d.Time) < departureMemory && (d.ID == name || d.Addr == name || d.Name != "" && strings.EqualFold(d.Name, name)) {
+			return d.ID
+		}
+	}
+	return ""
 }

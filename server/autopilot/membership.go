@@ -198,27 +198,29 @@ func (ob Observation) RemovalBlocker(id string) string {
 	return ""
 }
 
-// CheckReplacement checks whether a new voter has joined to replace member id. missing describes
-// the unmet condition, or is empty if the replacement is complete.
+// CheckReplacement checks whether a new voter has joined to replace server id. missing describes
+// the unmet condition, or is empty if the replacement is complete. successor is the member that has
+// taken the address or name of id, if any.
 //
-// before lists the voters at the time of the first call. Pass nil on the first call and the
-// returned voters on later calls. If the first call finds an even number of at least four voters,
-// the replacement is assumed to be a voter already.
-func (ob Observation) CheckReplacement(id string, before []string) (missing string, voters []string) {
+// before lists the voters that do not count as the replacement. Pass nil on the first call and the
+// returned voters on later calls. If the first call finds an odd number of at least three other
+// voters, the replacement is assumed to be a voter already.
+func (ob Observation) CheckReplacement(id, successor string, before []string) (missing string, voters []string) {
 	if len(before) == 0 {
 		for _, m := range ob.Members {
-			if m.Voter {
+			if m.Voter && m.ID != successor {
 				before = append(before, m.ID)
 			}
 		}
-		if len(before) > minVoters && len(before)%2 == 0 {
+		old, others := ob.memberByID(id), len(OtherVoters(ob.Members, id))
+		if successor == "" && (old == nil || old.Voter) && others >= minVoters && others%2 == 1 {
 			return "", before
 		}
 	}
 	missing = "no new server has joined yet (if the new server is already a voter, remove the old server with llmos server rm)"
 	for _, m := range ob.Members {
 		switch {
-		case slices.Contains(before, m.ID) || !ob.isHealthy(m.ID):
+		case m.ID == id || slices.Contains(before, m.ID) || !ob.isHealthy(m.ID):
 		case m.Voter:
 			return "", before
 		default:

@@ -97,3 +97,26 @@ func TestPeerVoterListExcludesSelfAndNonVoters(t *testing.T) {
 		t.Errorf("got %v, want the other voter alone", got)
 	}
 }
+
+func TestCheckReplacementRequiresAnotherNewVoter(t *testing.T) {
+	for _, c := range []struct {
+		name, id, successor string
+		voters, before      []string
+		done                bool
+	}{
+		{"promoted server does not replace itself", "c", "", []string{"a", "b", "c"}, []string{"a", "b"}, false},
+		{"successor is a voter", "old", "b", []string{"a", "b"}, nil, true},
+		{"successor is not a voter yet", "old", "d", []string{"a", "b", "c"}, nil, false},
+		{"old server has left and four voters remain", "old", "", []string{"a", "b", "c", "d"}, nil, false},
+		{"old server has left and three voters remain", "old", "", []string{"a", "b", "c"}, nil, true},
+		{"fourth voter has joined", "c", "", []string{"a", "b", "c", "d"}, nil, true},
+	} {
+		ob := Observation{Self: "a", Health: map[string]ServerHealth{}}
+		for _, id := range c.voters {
+			ob.Members, ob.Health[id] = append(ob.Members, Member{ID: id, Voter: true}), ServerHealth{OK: true}
+		}
+		if missing, _ := ob.CheckReplacement(c.id, c.successor, c.before); (missing == "") != c.done {
+			t.Errorf("%s: missing = %q, want done = %v", c.name, missing, c.done)
+		}
+	}
+}
