@@ -2,6 +2,7 @@ package keyring
 
 import (
 	"context"
+	"crypto/x509"
 	"iter"
 	"time"
 
@@ -57,11 +58,12 @@ func proposeKeyRing(ctx context.Context, c RotationBackend, ring *pb.KeyRing, us
 }
 
 // StartRotation starts rotating a key. For a dry run, it only returns the members that would block
-// the rotation.
+// the rotation. With req.Now, it restarts a CA rotation in progress with another new key, because
+// the key of that rotation may have leaked too.
 func (m *Manager) StartRotation(ctx context.Context, c RotationBackend, st *state.State, req *pb.RotateKeyRequest, user string) (*pb.Keys, error) {
 	kind, ring, now := req.GetKind(), st.Cluster().GetKeys(), c.Now()
 	r := ring.GetRotation()
-	force := r != nil && req.Now && !r.Now && r.Kind == kind
+	restart := r != nil && req.Now && r.Kind == kind
 	switch {
 	case kind != pb.KeyKind_KEY_KIND_GOSSIP && kind != pb.KeyKind_KEY_KIND_AUTHORITY:
 		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "unknown key type: only the CA and the gossip key can be rotated").At("kind", 0)
@@ -71,8 +73,9 @@ func (m *Manager) StartRotation(ctx context.Context, c RotationBackend, st *stat
 		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "--keep must be from 0 to %d days, and cannot be used together with --now", maxCARetention/(24*time.Hour)).At("keep", 0)
 	case st.Cluster().GetStateVersion() < minRotationStateVersion:
 		return nil, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "cannot rotate keys until the server upgrade is finished").Hint("to see the upgrade status, run: llmos upgrade")
-	case r != nil && !force:
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s is already being rotated", state.KeyKindText[r.Kind]).Hint("to see what the rotation is waiting for, run: llmos keys")
+	case r != nil && !restart:
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s is already being rotated; no new key was created", state.KeyKindText[r.Kind]).
+			Hint("repeat this command after that rotation has finished; to see what the rotation is waiting for, run: llmos keys")
 	}
 	servers, err := c.ServerKeyStatuses()
 	if err != nil {
@@ -81,20 +84,15 @@ func (m *Manager) StartRotation(ctx context.Context, c RotationBackend, st *stat
 	if req.GetDryRun() {
 		return &pb.Keys{Keys: m.keyViews(st.Cluster()), Missing: rotationBlockers(kind, servers, rotationNodes(st))}, nil
 	}
-	next := (*pb.KeyRing)(nil)
-	if force {
-		next = ringWithRotationForced(ring, now.UnixMilli(), c.MinCARetention())
-	} else {
-		current, added, err := m.generateNextKey(kind, st.Cluster(), now)
-		if err != nil {
-			return nil, err
-		}
-		r := &pb.Rotation{Kind: kind, BegunMs: now.UnixMilli(), Now: req.Now}
-		if kind == pb.KeyKind_KEY_KIND_AUTHORITY { // even with --now; otherwise gateways and the caller would be locked out
-			r.KeepUntilMs = now.Add(max(time.Duration(req.KeepMs)*time.Millisecond, c.MinCARetention())).UnixMilli()
-		}
-		next = ringWithRotationStarted(ring, r, current, added)
+	current, added, err := m.generateNextKey(kind, st.Cluster(), now)
+	if err != nil {
+		return nil, err
 	}
+	r = &pb.Rotation{Kind: kind, BegunMs: now.UnixMilli(), Now: req.Now}
+	if kind == pb.KeyKind_KEY_KIND_AUTHORITY { // even with --now; otherwise gateways and the caller would be locked out
+		r.KeepUntilMs = now.Add(max(time.Duration(req.KeepMs)*time.Millisecond, c.MinCARetention())).UnixMilli()
+	}
+	next := ringWithRotationStarted(ring, r, current, added)
 	if err := proposeKeyRing(ctx, c, next, user); err != nil {
 		return nil, err
 	}
@@ -105,7 +103,7 @@ func (m *Manager) StartRotation(ctx context.Context, c RotationBackend, st *stat
 // key, both encrypted.
 func (m *Manager) generateNextKey(kind pb.KeyKind, cluster *pb.ClusterMeta, now time.Time) (current, added *pb.SealedKey, err error) {
 	if kind == pb.KeyKind_KEY_KIND_AUTHORITY {
-		return m.generateNextCA(now)
+		return m.generateNextCA(cluster.GetKeys().GetAuthorities(), now)
 	}
 	old, fresh := m.currentKeys().gossip[0], newGossipKey()
 	current, err = encryptKey(m.taskSecret, old, kind, &pb.SealedKey{CreatedMs: cluster.GetCreatedMs(), Fingerprint: gossipFingerprint(old)})
@@ -116,9 +114,17 @@ func (m *Manager) generateNextKey(kind pb.KeyKind, cluster *pb.ClusterMeta, now 
 	return current, added, err
 }
 
-func (m *Manager) generateNextCA(now time.Time) (current, added *pb.SealedKey, err error) {
+// generateNextCA generates a CA that is newer than every CA in ring. This server may not have
+// installed the last CA of ring yet.
+func (m *Manager) generateNextCA(ring []*pb.SealedKey, now time.Time) (current, added *pb.SealedKey, err error) {
 	old := m.currentKeys().authorities[0]
-	fresh, err := NewSuccessorCA(old, now)
+	newest := old.Certificate()
+	if len(ring) > 0 {
+		if newest, err = x509.ParseCertificate(ring[len(ring)-1].CertificateDer); err != nil {
+			return nil, nil, err
+		}
+	}
+	fresh, err := NewSuccessorCA(&CA{cert: newest}, now)
 	if err != nil {
 		return nil, nil, err
 	}

@@ -22,14 +22,16 @@ type ServerKeyStatus struct {
 }
 
 // ringWithRotationStarted returns a copy of ring in the first step of rotation r. current is the
-// key in use, which is added if ring has no key of that kind yet.
+// key in use, which is added if ring has no key of that kind yet. If a CA rotation is in progress,
+// added replaces the new CA of that rotation. Every member still has a certificate from the first
+// CA in the ring, so no member loses access.
 func ringWithRotationStarted(ring *pb.KeyRing, r *pb.Rotation, current, added *pb.SealedKey) *pb.KeyRing {
 	next := cloneWithNextRevision(ring)
 	keys := keysOfKind(next, r.Kind)
 	if len(*keys) == 0 {
 		*keys = []*pb.SealedKey{current}
 	}
-	*keys = append(*keys, added)
+	*keys = []*pb.SealedKey{(*keys)[0], added}
 	r.Step, r.StepMs = pb.RotationStep_ROTATION_STEP_ADD, r.BegunMs
 	next.Rotation = r
 	return next
@@ -62,14 +64,6 @@ func ringAtNextStep(ring *pb.KeyRing, ms int64) *pb.KeyRing {
 	default:
 		next.Rotation = nil
 	}
-	return next
-}
-
-// ringWithRotationForced returns a copy of ring whose rotation does not wait for unreachable
-// members. Active clients get minRetention to fetch the new CA.
-func ringWithRotationForced(ring *pb.KeyRing, ms int64, minRetention time.Duration) *pb.KeyRing {
-	next := cloneWithNextRevision(ring)
-	next.Rotation.Now, next.Rotation.StepMs, next.Rotation.KeepUntilMs = true, ms, ms+minRetention.Milliseconds()
 	return next
 }
 

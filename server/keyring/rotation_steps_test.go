@@ -6,7 +6,6 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	pb "llmos/proto/llmos/v1"
 )
@@ -110,14 +109,31 @@ func TestEncryptedKeyDecryptsOnlyWithSameSecretKindAndName(t *testing.T) {
 	}
 }
 
-// TestForcedRotationKeepsOldCAForMinimumTime forces a rotation that would have kept the old CA for
-// a week. The old CA must remain valid for the minimum time after the new CA comes into use.
+// TestForcedRotationKeepsOldCAForMinimumTime checks that the old CA remains valid for the minimum
+// time after the new CA comes into use.
 func TestForcedRotationKeepsOldCAForMinimumTime(t *testing.T) {
-	ring := ringWithRotationStarted(nil, &pb.Rotation{Kind: authority, BegunMs: 1000, KeepUntilMs: 1000 + (168 * time.Hour).Milliseconds()}, sealedAs("old"), sealedAs("new"))
-	ring = ringAtNextStep(ringWithRotationForced(ring, 50_000, 7*time.Second), 60_000)
+	ring := ringWithRotationStarted(nil, &pb.Rotation{Kind: authority, Now: true, BegunMs: 50_000, KeepUntilMs: 57_000}, sealedAs("old"), sealedAs("new"))
+	ring = ringAtNextStep(ring, 60_000)
 	for ms, waits := range map[int64]bool{60_000: true, 66_999: true, 67_000: false} {
 		if who := pendingMembers(ring, nil, slices.Values([]*pb.Node(nil)), ms); len(who) > 0 != waits {
 			t.Errorf("at %d it waits for %v", ms, who)
 		}
+	}
+}
+
+func TestRestartedRotationEndsWithTheNewestCA(t *testing.T) {
+	ring := ringWithRotationStarted(nil, &pb.Rotation{Kind: authority}, sealedAs("old"), sealedAs("leaked"))
+	for _, want := range []string{"2 [old fresh] [] ROTATION_STEP_ADD", "3 [old fresh] [] ROTATION_STEP_ADD", "4 [leaked fresh] [] ROTATION_STEP_ADD"} {
+		restarted := ringWithRotationStarted(ring, &pb.Rotation{Kind: authority, Now: true}, sealedAs("old"), sealedAs("fresh"))
+		if got := show(restarted); got != want {
+			t.Errorf("restart in %v: ring = %s, want %s", ring.Rotation.Step, got, want)
+		}
+		for restarted.Rotation != nil {
+			restarted = ringAtNextStep(restarted, 0)
+		}
+		if got := show(restarted); !strings.Contains(got, " [fresh] ") {
+			t.Errorf("restart in %v: final ring = %s, want only the fresh CA", ring.Rotation.Step, got)
+		}
+		ring = ringAtNextStep(ring, 0)
 	}
 }

@@ -6,6 +6,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
@@ -186,13 +187,21 @@ func TestCARotationKeepsClusterAvailable(t *testing.T) {
 
 // TestAgentRejoinsAfterForcedCARotation replaces a leaked certificate authority immediately while
 // an agent is down. The agent must rejoin with a new token under its old node ID, and its task must
-// still be running.
+// still be running. The forced rotation interrupts an ordinary rotation, whose CA must be replaced
+// too.
 func TestAgentRejoinsAfterForcedCARotation(t *testing.T) {
 	slow(t)
-	ctx, c := start(t, 1, 1, "1xH100-80GB")
+	ctx, c := start(t, 1, 2, "1xH100-80GB")
 	did(t, c, "run", "--name", "lasting", "--gpus", "1", "--", "sleep", "1000")
 	waitFor(t, "the job to run", func() bool { return len(c.TaskProcesses()) == 1 })
 	tasks, away := c.TaskProcesses(), c.Agents[0]
+	did(t, c, "keys", "rotate", "ca")
+	var leaked []string
+	waitFor(t, "the agents to have certificates from both CAs", func() bool {
+		out := did(t, c, "keys")
+		leaked = caFingerprints(out)
+		return strings.Contains(out, "step 2 of 3") && !strings.Contains(out, "waiting for node")
+	})
 	away.Kill()
 	asker := filepath.Join(t.TempDir(), "asker") // This client directory is not used again until the old CA is removed.
 	if err := os.CopyFS(asker, os.DirFS(c.ClientDir())); err != nil {
@@ -200,7 +209,9 @@ func TestAgentRejoinsAfterForcedCARotation(t *testing.T) {
 	}
 	did(t, c, "keys", "rotate", "ca", "--now", "--keep", "0s", "--client-dir", asker)
 	rotated(t, c)
-	did(t, c, "ps", "--client-dir", asker)
+	if now := caFingerprints(did(t, c, "keys", "--client-dir", asker)); len(leaked) != 2 || len(now) != 1 || slices.Contains(leaked, now[0]) {
+		t.Fatalf("the CAs are %v, want one CA that is not among %v", now, leaked)
+	}
 	if err := away.Start(); err != nil {
 		t.Fatal(err)
 	}
@@ -221,4 +232,14 @@ func TestAgentRejoinsAfterForcedCARotation(t *testing.T) {
 	}
 	waitFor(t, "the job to be known to run", func() bool { return shown(t, c, "lasting", "running") })
 	same(t, c, tasks)
+}
+
+// caFingerprints returns the fingerprints of the CAs in the output of llmos keys.
+func caFingerprints(out string) (fingerprints []string) {
+	for line := range strings.Lines(out) {
+		if f := strings.Fields(line); len(f) > 2 && f[0] == "ca" {
+			fingerprints = append(fingerprints, f[2])
+		}
+	}
+	return fingerprints
 }
