@@ -54,8 +54,22 @@ func (d *serverDir) checkNotSuperseded() error {
 }
 
 func (d *serverDir) supersededError(by compat.Generation) error {
-	return fault.New(pb.ErrorKind_ERROR_KIND_OUTDATED, "cluster %s was recovered or restored without this server: this server has cluster generation %s, but the agents have moved to generation %s", d.id.ClusterID, d.generation, by).
-		Hint("keep %s, which may contain data that no other server has; to rejoin, use an empty --data-dir and a join token from the running cluster", d.Path())
+	return fault.New(pb.ErrorKind_ERROR_KIND_OUTDATED, "cluster %s was recovered or restored without this server: this server has cluster generation %s, but the cluster has moved to generation %s", d.id.ClusterID, d.generation, by).
+		Hint("keep %s, which may contain data that no other server has; to add this host to the running cluster, start the server once with: llmos server --rejoin --join HOST:PORT", d.Path())
+}
+
+// stopIfSuperseded shuts the server down permanently if g is a newer generation that a server of
+// this cluster created. It returns the reason for the shutdown, or nil if the server keeps running.
+func (s *Server) stopIfSuperseded(g compat.Generation) error {
+	if s.dir.generation.Compare(g) != compat.NewerGeneration || !raftrecovery.VerifyGenerationTag(s.dir.taskSecret, g) {
+		return nil
+	}
+	if err := s.dir.WriteJSON(newerGenerationFile, g); err != nil {
+		s.log.Warn("failed to record that a newer cluster generation has replaced this server; the outdated server might start again", "err", err)
+	}
+	err := s.dir.supersededError(g)
+	s.failFatally(err)
+	return err
 }
 
 // checkGeneration compares an agent's generation with this server's generation. A newer generation
@@ -64,15 +78,10 @@ func (s *Server) checkGeneration(node string, g compat.Generation) error {
 	own := s.dir.generation
 	switch own.Compare(g) {
 	case compat.NewerGeneration:
-		if !raftrecovery.VerifyGenerationTag(s.dir.taskSecret, g) {
-			return fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "node %s reports cluster generation %s, which no server of this cluster created", node, g)
+		if err := s.stopIfSuperseded(g); err != nil {
+			return err
 		}
-		if err := s.dir.WriteJSON(newerGenerationFile, g); err != nil {
-			s.log.Warn("failed to record that a newer cluster generation has replaced this server; the outdated server might start again", "err", err)
-		}
-		done := s.dir.supersededError(g)
-		s.failFatally(done)
-		return done
+		return fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "node %s reports cluster generation %s, which no server of this cluster created", node, g)
 	case compat.DivergedGeneration:
 		s.log.Warn("a node belongs to another cluster that was restored from the same backup; keep one of the two clusters and stop the other",
 			"node", node, "its generation", g.String(), "this generation", own.String())

@@ -265,6 +265,9 @@ func (m *membership) probePeer(ctx context.Context, id, addr string, w *peerProb
 		status, err = pb.NewClusterServiceClient(conn).GetStatus(ctx, &pb.GetStatusRequest{Local: true})
 	}
 	if err == nil {
+		err = m.server.stopIfSuperseded(statusGeneration(status))
+	}
+	if err == nil {
 		m.mergeRoster(ctx, id, conn, status)
 	}
 	m.mu.Lock()

@@ -8,6 +8,7 @@ import (
 
 	"google.golang.org/grpc"
 
+	"llmos/proto/compat"
 	"llmos/proto/ctxtime"
 	pb "llmos/proto/llmos/v1"
 	"llmos/transport"
@@ -78,19 +79,27 @@ func (a LeaderAnnouncer) announceToAll(ctx context.Context, concurrency int) {
 	}
 }
 
-// QueryHighestGeneration calls each node once and returns the highest generation number that any
-// agent has seen, or 0 if no agent responds.
-func QueryHighestGeneration(ctx context.Context, nodes []*pb.Node, creds *transport.Credentials) uint64 {
+// QueryGenerations calls each node once and passes the generation that the node follows to report.
+// Calls of report can be concurrent.
+func QueryGenerations(ctx context.Context, nodes []*pb.Node, creds *transport.Credentials, report func(compat.Generation)) {
 	ctx, cancel := context.WithTimeout(ctx, generationQueryTimeout)
 	defer cancel()
-	var highest atomic.Uint64
 	announcer := LeaderAnnouncer{Disconnected: func() []*pb.Node { return nodes }, Creds: creds,
 		Request: &pb.SummonRequest{GenerationTag: "which"}, // matches no cluster, so no agent follows the request
 		OnResponse: func(_ *pb.Node, r *pb.SummonResponse) {
-			for now := highest.Load(); r.GetGeneration() > now && !highest.CompareAndSwap(now, r.GetGeneration()); now = highest.Load() {
-			}
+			report(compat.NewGeneration(r.GetGeneration(), r.GetGenerationTag()))
 		}}
 	announcer.announceToAll(ctx, maxConcurrentGenerationQueries)
+}
+
+// QueryHighestGeneration returns the highest generation number that any of the nodes has seen, or 0
+// if no agent responds.
+func QueryHighestGeneration(ctx context.Context, nodes []*pb.Node, creds *transport.Credentials) uint64 {
+	var highest atomic.Uint64
+	QueryGenerations(ctx, nodes, creds, func(g compat.Generation) {
+		for now := highest.Load(); g.Number > now && !highest.CompareAndSwap(now, g.Number); now = highest.Load() {
+		}
+	})
 	return highest.Load()
 }
 
