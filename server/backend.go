@@ -16,7 +16,6 @@ import (
 	"llmos/server/clock"
 	"llmos/server/consensus"
 	"llmos/server/controller"
-	"llmos/server/metrics"
 	"llmos/transport"
 )
 
@@ -27,7 +26,7 @@ func (s *Server) Propose(ctx context.Context, cmds ...*pb.Command) ([]*pb.Result
 	if err := s.waitLeaderReady(ctx); err != nil {
 		return nil, err
 	}
-	free, size := metrics.DiskSpace(s.dir.Path())
+	free, size := s.diskSpace()
 	if err := checkDiskSpaceForSubmit(cmds, s.ServerID(), s.dir.Path(), free, size); err != nil {
 		return nil, err
 	}

@@ -86,6 +86,8 @@ type Config struct {
 	Network transport.Network
 	// Log receives the server's log output. DefaultConfig discards the output.
 	Log *slog.Logger
+
+	diskSpace func() (free, size int64) // replaces the file system's values in tests
 }
 
 // Timing holds the durations and counts that trade reaction time against load and false positives.

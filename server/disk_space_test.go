@@ -1,7 +1,10 @@
 package server
 
 import (
+	"path/filepath"
+	"sync/atomic"
 	"testing"
+	"time"
 
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
@@ -25,5 +28,42 @@ func TestServerRejectsNewJobsWhenDiskSpaceIsLow(t *testing.T) {
 		if (err == nil) != (c.want == "") || err != nil && fault.From(err).Fault.Message != c.want {
 			t.Errorf("%s: %v", name, err)
 		}
+	}
+}
+
+func TestLeaderWithFullDiskTransfersLeadership(t *testing.T) {
+	var free [2]atomic.Int64
+	config := func(i int) Config {
+		cfg := homeConfig(filepath.Join(t.TempDir(), "data"))
+		free[i].Store(1 << 30)
+		cfg.Timing, cfg.Bootstrap, cfg.diskSpace = FastTiming(), i == 0, func() (int64, int64) { return free[i].Load(), 1 << 40 }
+		return cfg
+	}
+	first := begin(t, config(0))
+	token, record, err := first.NewJoinToken(pb.MemberRole_MEMBER_ROLE_SERVER, time.Hour)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if _, err := first.Propose(t.Context(), &pb.Command{Op: &pb.Command_CreateToken{CreateToken: &pb.CreateToken{Token: record}}}); err != nil {
+		t.Fatal(err)
+	}
+	cfg := config(1)
+	cfg.Token, cfg.Join = token, []string{first.Addr()}
+	second, err := New(t.Context(), cfg)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = second.Close() })
+
+	for full, next := range []*Server{second, first} {
+		free[full].Store(minFreeDiskBytes - 1)
+		free[1-full].Store(minSuccessorDiskBytes)
+		waitFor(t, func() bool {
+			_, err := next.Propose(t.Context(), job("train"))
+			return err == nil
+		})
+	}
+	if first.usageFlushed.Load() {
+		t.Error("the first server rejects traffic reports after it became the leader again")
 	}
 }

@@ -138,6 +138,7 @@ func (s *Server) startLeading(parent context.Context) (stop func()) {
 // runLeaderTerm runs one leader term. It waits for the Raft barrier, initializes the cluster if
 // necessary and then runs the control loop.
 func (s *Server) runLeaderTerm(ctx context.Context) {
+	s.usageFlushed.Store(false) // set if this server transferred leadership in an earlier term
 	term := s.raft.Term()
 	// Until the barrier completes, commands from earlier terms may be unapplied, so the state must
 	// not be used for reads or decisions.

@@ -33,6 +33,8 @@ type membership struct {
 	health      map[string]*peerProbe
 
 	changeMu sync.Mutex // serializes changes to the Raft configuration and the state version, which depend on each other
+
+	lastDiskTransfer time.Time // see transferLeadershipIfDiskFull; used only by run
 }
 
 // peerProbe holds the results of the leader's status requests to one server.
@@ -46,11 +48,12 @@ type peerProbe struct {
 
 func (p *peerProbe) health() autopilot.ServerHealth {
 	return autopilot.ServerHealth{OK: p.ok, Duration: time.Since(p.since), AppliedIndex: p.status.GetAppliedIndex(), BinaryVersion: p.status.GetVersion(),
-		MaxStateVersion: max(p.status.GetStateVersionKnown(), autopilot.BaselineStateVersion), Replaces: p.status.GetReplaces(), AuditLost: p.status.GetAuditLost()}
+		MaxStateVersion: max(p.status.GetStateVersionKnown(), autopilot.BaselineStateVersion), Replaces: p.status.GetReplaces(), AuditLost: p.status.GetAuditLost(),
+		DiskFreeBytes: p.status.GetDiskFreeBytes()}
 }
 
 // run processes gossip events until ctx is done. On the leader, run also probes the other servers,
-// maintains the Raft configuration and raises the state version.
+// maintains the Raft configuration, raises the state version and checks the disk space.
 func (m *membership) run(ctx context.Context) {
 	tick := time.NewTicker(m.server.cfg.Timing.HealthInterval)
 	defer tick.Stop()
@@ -62,6 +65,7 @@ func (m *membership) run(ctx context.Context) {
 			m.probePeers(ctx)
 			m.applyAutopilotChange()
 			m.raiseVersionIfDue(ctx)
+			m.transferLeadershipIfDiskFull()
 		} else {
 			m.clearHealth()
 		}

@@ -155,6 +155,7 @@ func (m *membership) removeSelfViaNewLeader(ctx context.Context, req *pb.RemoveS
 	s := m.server
 	s.flushServiceUsage()
 	if err := s.transferLeadership(); err != nil {
+		s.usageFlushed.Store(false)
 		return nil, fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "server %s is the leader and failed to transfer leadership: %w; nothing was changed", s.ServerID(), err).Hint("try again in a moment")
 	}
 	for {

@@ -33,6 +33,7 @@ func (s *Server) ClusterStatus(ctx context.Context, local bool) *pb.ClusterStatu
 		out.Name = meta.Name
 	}
 	out.ClockMs, out.AuditLost = time.Now().UnixMilli(), s.audit.LostLines()
+	out.DiskFreeBytes, _ = s.diskSpace()
 	s.fillVersionStatus(out)
 	out.LeaderId, out.LeaderAddr, _ = s.Leader()
 	if !local {

@@ -42,6 +42,8 @@ type ServerHealth struct {
 	Replaces string // the server's ID before it rejoined under a new ID
 
 	AuditLost uint64 // audit log lines that the server failed to write
+
+	DiskFreeBytes int64 // free space for the data directory; 0 if unknown
 }
 
 // Observation is the input for membership decisions: the Raft configuration, gossip and the results
@@ -228,6 +230,17 @@ func (ob Observation) CheckReplacement(id, successor string, before []string) (m
 		}
 	}
 	return missing, before
+}
+
+// VoterWithDiskSpace returns the healthy, caught-up voter other than the leader that has the most
+// free disk space. It returns "" if no such voter has at least minBytes free.
+func (ob Observation) VoterWithDiskSpace(minBytes int64) (best string) {
+	for _, id := range OtherVoters(ob.Members, ob.Self) {
+		if h := ob.Health[id]; h.OK && !ob.Removed[id] && h.AppliedIndex+maxPromotionLag >= ob.LastIndex && h.DiskFreeBytes >= minBytes {
+			best, minBytes = id, h.DiskFreeBytes
+		}
+	}
+	return best
 }
 
 func (ob Observation) voterCount() int {

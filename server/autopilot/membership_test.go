@@ -120,3 +120,23 @@ func TestCheckReplacementRequiresAnotherNewVoter(t *testing.T) {
 		}
 	}
 }
+
+func TestVoterWithDiskSpaceSkipsUnsuitableServers(t *testing.T) {
+	ob := Observation{Self: "leader", LastIndex: 1000, Health: map[string]ServerHealth{
+		"leader":      {OK: true, AppliedIndex: 1000, DiskFreeBytes: 900},
+		"learner":     {OK: true, AppliedIndex: 1000, DiskFreeBytes: 900},
+		"unreachable": {AppliedIndex: 1000, DiskFreeBytes: 900},
+		"lagging":     {OK: true, DiskFreeBytes: 900},
+		"unknown":     {OK: true, AppliedIndex: 1000},
+		"large":       {OK: true, AppliedIndex: 1000, DiskFreeBytes: 300},
+		"small":       {OK: true, AppliedIndex: 1000, DiskFreeBytes: 200},
+	}}
+	for id := range ob.Health {
+		ob.Members = append(ob.Members, Member{ID: id, Voter: id != "learner"})
+	}
+	for minBytes, want := range map[int64]string{100: "large", 300: "large", 301: ""} {
+		if got := ob.VoterWithDiskSpace(minBytes); got != want {
+			t.Errorf("VoterWithDiskSpace(%d) = %q, want %q", minBytes, got, want)
+		}
+	}
+}
