@@ -124,6 +124,7 @@ func (a *Agent) runUntilRestart(ctx context.Context) error {
 	defer j.Close()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
+	advertise.WarnAboutLoopbackNames(a.cfg.Log, a.cfg.Advertise, a.cfg.Listen)
 	place := advertise.NewAddrTracker(a.dataDir.Dir, a.cfg.Advertise, a.cfg.Listen, a.dataDir.knownServerAddrs(a.cfg))
 	addr := place.Addr(port.Addr().Port)
 	p, err := a.buildComponents(ctx, port, addr, j)

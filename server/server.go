@@ -142,6 +142,7 @@ func (s *Server) openPort(context.Context) (err error) {
 		return err
 	}
 	s.port.SetPublicWebCertificate(s.cfg.WebTLS)
+	advertise.WarnAboutLoopbackNames(s.log, s.cfg.Advertise, s.cfg.Listen)
 	s.advertiser = advertise.NewAddrTracker(s.dir.Dir, s.cfg.Advertise, s.cfg.Listen, s.knownPeerAddrs())
 	s.addr = s.advertiser.Addr(s.port.Addr().Port)
 	if s.cfg.Bootstrap && s.cfg.ClientDir != "" {
