@@ -29,8 +29,9 @@ import (
 // OfflineServer is a stopped server, loaded from its data directory. Close unlocks the directory.
 type OfflineServer struct {
 	*raftrecovery.RaftHistory
-	ID  string
-	dir *serverDir
+	ID   string
+	addr string // in the Raft configuration
+	dir  *serverDir
 }
 
 // OpenOffline locks and reads the data directory of a stopped server.
@@ -66,7 +67,7 @@ func OpenOffline(dataDir string) (s *OfflineServer, err error) {
 	if err != nil {
 		return nil, err
 	}
-	return &OfflineServer{RaftHistory: history, ID: h.id.MemberID, dir: h}, nil
+	return &OfflineServer{RaftHistory: history, ID: h.id.MemberID, addr: history.Servers[h.id.MemberID], dir: h}, nil
 }
 
 // Close unlocks the data directory.
@@ -103,6 +104,12 @@ func (s *OfflineServer) Recover(ctx context.Context, others []raftrecovery.LastL
 	g := compat.ClusterGeneration(next.Cluster())
 	return g, raftrecovery.ReplaceRaftDir(s.dir.Path(), next, s.Last.Term+1, raftrecovery.SoleServer{ID: s.ID, Addr: addr},
 		func() error { return s.dir.WriteJSON(compat.GenerationFile, g) })
+}
+
+// WriteAdminCredentials writes administrator credentials for this server's cluster to a client
+// directory. It keeps existing credentials for the cluster.
+func (s *OfflineServer) WriteAdminCredentials(clientDir string) error {
+	return s.dir.writeAdminClientConfig(clientDir, s.addr)
 }
 
 // listReachableServers returns the reachable servers as a comma-separated list of "ID at address",

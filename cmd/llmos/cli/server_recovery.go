@@ -99,7 +99,8 @@ To recover the cluster:
   5. Add more servers with new join tokens and empty data directories.
 
 Agents reconnect automatically, and their tasks keep running. The recovered server keeps its old
-Raft log as a backup.`
+Raft log as a backup. If you have no credentials on this host, the command writes administrator
+credentials to ~/.config/llmos, or to $LLMOS_CLIENT_DIR.`
 
 // serverRecoverCommand returns the `llmos server recover` command.
 func (a *app) serverRecoverCommand() *cobra.Command {
@@ -142,6 +143,15 @@ func (a *app) serverRecoverCommand() *cobra.Command {
 			return err
 		}
 		a.printf("server %s is now the cluster's only server (generation %s); start the server with its usual command\n", s.ID, strings.Fields(g.String())[0])
+		clientDir, err := credentials.ResolveClientDir(a.getenv, "")
+		if err == nil {
+			err = s.WriteAdminCredentials(clientDir)
+		}
+		if err != nil { // the recovery itself has succeeded
+			a.eprintf("llmos: warning: no administrator credentials were written: %s; to create an administrator, see: llmos user add --help\n", fault.From(err).Fault.Message)
+			return nil
+		}
+		a.printf("your credentials for the cluster are in %s\n", clientDir)
 		return nil
 	}
 	return cmd

@@ -42,8 +42,8 @@ var steps = []step{
 	{page: setupPage, section: "Replace a failed server", before: func(r *room) { r.allVote(); r.lose("10.0.0.3") }},
 	{page: auditPage, section: "Search the audit log", output: `SubmitJob`},
 	{page: auditPage, section: "Rotate the cluster's keys", output: `(?s)the ca key would be rotated.*rotating the gossip key.*FINGERPRINT`},
-	{page: recoveryPage, section: "Recover from quorum loss", before: func(r *room) { r.lose("10.0.0.2"); r.lose("10.0.0.4") }, output: `is now the cluster's only server`},
-	{page: recoveryPage, section: "Restore from a backup", before: func(r *room) { r.lose("10.0.0.1") }, output: `(?s)restored cluster .*scheduling has resumed`},
+	{page: recoveryPage, section: "Recover from quorum loss", before: func(r *room) { r.lose("10.0.0.1"); r.lose("10.0.0.4") }, output: `is now the cluster's only server`},
+	{page: recoveryPage, section: "Restore from a backup", before: func(r *room) { r.lose("10.0.0.2") }, output: `(?s)restored cluster .*scheduling has resumed`},
 }
 
 func (s step) contains(b manual.Block) bool { return b.Page == s.page && b.Section == s.section }
