@@ -172,3 +172,13 @@ func (d *Dir) SaveCredentials(c *transport.Credentials) error {
 	}
 	return nil
 }
+
+// ReadClusterID returns the ID of the cluster that the data directory at path belongs to, or "" if
+// the directory belongs to no cluster. It does not lock the directory.
+func ReadClusterID(path string) (string, error) {
+	var r identityRecord
+	if _, err := ReadJSON(filepath.Join(path, IdentityFile), &r); err != nil {
+		return "", CorruptError(path, IdentityFile, err)
+	}
+	return r.ClusterID, nil
+}

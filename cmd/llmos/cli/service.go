@@ -5,9 +5,11 @@ package cli
 import (
 	"os"
 	"slices"
+	"strings"
 
 	"github.com/spf13/cobra"
 
+	"llmos/agent/taskenv"
 	"llmos/cmd/llmos/daemonconfig"
 	"llmos/cmd/llmos/daemonutil"
 	"llmos/proto/fault"
@@ -32,19 +34,23 @@ as root.
 
 Pass the same flags as for the first start of "llmos server" or "llmos agent". llmos starts the
 daemon once and saves the flags in the daemon's data directory. If the daemon starts successfully,
-llmos enables and starts the unit.`,
+llmos enables and starts the unit.
+
+You can repeat the command. If the unit is running, llmos restarts the unit only if the flags differ
+from the saved settings.`,
 		Args: requireArgCount(0, 0, "the subcommand server or agent"), Example: example, RunE: showHelp,
 	}
 	top.AddCommand(install, a.serviceUninstallCommand())
 	server, agent := &serverFlags{}, &agentFlags{}
-	install.AddCommand(a.serviceInstallCommand("server", "server --bootstrap --listen 10.0.0.1:7300", &server.processFlags, server.addFlags),
-		a.serviceInstallCommand("agent", agentExample, &agent.processFlags, agent.addFlags))
+	install.AddCommand(a.serviceInstallCommand("server", "server --bootstrap --listen 10.0.0.1:7300", &server.processFlags, server.addFlags, nil),
+		a.serviceInstallCommand("agent", agentExample, &agent.processFlags, agent.addFlags, agent.hostDirs))
 	return top
 }
 
 // serviceInstallCommand returns the `llmos service install server` or `llmos service install agent`
-// command. addFlags registers the flags of that process.
-func (a *app) serviceInstallCommand(kind, example string, p *processFlags, addFlags func(*cobra.Command)) *cobra.Command {
+// command. addFlags registers the flags of that process. hostDirs, which may be nil, returns the
+// directories that the process uses in addition to its data directory.
+func (a *app) serviceInstallCommand(kind, example string, p *processFlags, addFlags func(*cobra.Command), hostDirs func(*app) ([]string, error)) *cobra.Command {
 	cmd := &cobra.Command{Use: kind, Short: "Install and start the llmos-" + kind + " systemd unit", Args: requireArgCount(0, 0, "no arguments"), Example: "  llmos service install " + example}
 	addFlags(cmd)
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
@@ -59,10 +65,45 @@ func (a *app) serviceInstallCommand(kind, example string, p *processFlags, addFl
 		if err != nil {
 			return err
 		}
-		s := &daemonutil.SystemdService{Kind: kind, Executable: self, Args: daemonconfig.ExplicitFlagArgs(cmd.Flags(), "data-dir"), DataDir: dir, Out: a.errOut}
+		// The unit passes --data-dir, so a data directory in the settings file has no effect.
+		settings, err := daemonutil.LoadSettings(cmd.Context(), cmd.Flags(), daemonutil.SettingsOptions{Kind: kind, ConfigPath: p.config, DataDir: func() (string, error) { return dir, nil }})
+		if err != nil {
+			return err
+		}
+		s := &daemonutil.SystemdService{Kind: kind, Executable: self, Args: daemonconfig.ExplicitFlagArgs(cmd.Flags(), "data-dir"), DataDir: dir, Out: a.errOut,
+			Token: p.token, Changes: settings.Changes()}
+		if settings.IsManaged() {
+			s.ManagedSettings = settings.Path
+		}
+		if hostDirs != nil {
+			if s.Mounts, err = hostDirs(a); err != nil {
+				return err
+			}
+		}
 		return s.Install(cmd.Context())
 	}
 	return cmd
+}
+
+// hostDirs returns the absolute paths of the directories that the agent's flags name.
+func (o *agentFlags) hostDirs(a *app) (dirs []string, err error) {
+	mounts, err := taskenv.ParseMountDirs(o.allowedMounts)
+	if err != nil {
+		return nil, errorAtField(err, "--allow-mount")
+	}
+	for _, m := range mounts {
+		dirs = append(dirs, m.Path)
+	}
+	for _, dir := range []string{o.sharedDir, o.logStore, o.cacheDir, o.memoryDir} {
+		if dir == "" || dir == "none" || strings.Contains(dir, "://") {
+			continue
+		}
+		if dir, err = a.absPath(dir); err != nil {
+			return nil, err
+		}
+		dirs = append(dirs, dir)
+	}
+	return dirs, nil
 }
 
 func (a *app) serviceUninstallCommand() *cobra.Command {

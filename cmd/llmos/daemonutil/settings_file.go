@@ -106,6 +106,15 @@ func (f *SettingsFile) readAndApply(ctx context.Context, named bool) (found bool
 	return true, daemonconfig.ApplyFileEntries(f.flags, f.Path, f.entries)
 }
 
+// Changes describes the command-line flags that differ from the settings file. It returns "" if
+// there are none.
+func (f *SettingsFile) Changes() string {
+	return daemonconfig.DescribeChanges(f.entries, daemonconfig.PersistableEntries(f.flags, absPathIfExists))
+}
+
+// IsManaged reports whether the file belongs to the administrator, so that --save cannot change it.
+func (f *SettingsFile) IsManaged() bool { return f.Path != "" && f.Path != f.savedPath }
+
 // PersistFlags saves the command-line flags in the data directory if no settings file exists or
 // save is true. Otherwise it logs the flags that differ from the file. Call it only after a
 // successful start, so that invalid flags are not saved.

@@ -10,12 +10,15 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 
 	units "llmos/deploy/systemd"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
+	"llmos/transport"
+	"llmos/transport/datadir"
 )
 
 // SystemdService describes a server or an agent to install as a systemd unit.
@@ -26,6 +29,11 @@ type SystemdService struct {
 	DataDir    string
 	Out        io.Writer
 
+	Token           string   // join token in Args, if any
+	Changes         string   // the flags in Args that differ from the settings file; see SettingsFile.Changes
+	ManagedSettings string   // path of the settings file if --save cannot change it
+	Mounts          []string // absolute paths other than DataDir that must be mounted before the start
+
 	Root      string                                          // prefix for host paths in tests
 	Systemctl func(ctx context.Context, args ...string) error // nil means the host's systemctl
 }
@@ -35,12 +43,19 @@ const (
 	packagedUnitDir       = "/usr/lib/systemd/system"
 	localUnitDir          = "/etc/systemd/system"
 	defaultExecutablePath = "/usr/local/bin/llmos" // as written in the embedded units
+	mountsDropIn          = "llmos-mounts.conf"
 )
 
 func (s *SystemdService) unitName() string { return "llmos-" + s.Kind + ".service" }
 
+func (s *SystemdService) dropInPath() string {
+	return filepath.Join(s.Root+localUnitDir, s.unitName()+".d", mountsDropIn)
+}
+
 // Install runs the process once until it is ready, and then enables and starts the systemd unit. If
 // the first run fails, for example because of invalid flags, nothing is installed.
+//
+// Install is idempotent. It restarts a running unit only if the flags change the settings.
 func (s *SystemdService) Install(ctx context.Context) error {
 	if s.Systemctl == nil {
 		s.Systemctl = runSystemctl
@@ -49,20 +64,20 @@ func (s *SystemdService) Install(ctx context.Context) error {
 		return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "cannot install the %s as a systemd unit: this host does not run systemd", s.Kind).
 			Hint("configure this host's process supervisor to run: llmos %s", s.Kind)
 	}
-	if err := s.Systemctl(ctx, "is-active", "--quiet", s.unitName()); err == nil {
-		return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s is already running", s.unitName()).Hint("to change its settings, review them with llmos %s config, edit the settings file, and run: systemctl restart llmos-%s", s.Kind, s.Kind)
+	var err error
+	if s.Systemctl(ctx, "is-active", "--quiet", s.unitName()) == nil {
+		err = s.updateRunning(ctx)
+	} else {
+		err = s.runUntilReady(ctx)
 	}
-	if err := s.runUntilReady(ctx); err != nil {
+	if err != nil {
 		return err
 	}
-	written, err := s.writeUnitFile()
-	if err != nil {
+	if err := errors.Join(s.writeUnitFile(), s.writeMountsDropIn()); err != nil {
 		return fmt.Errorf("cannot write the systemd unit file: %w", err)
 	}
-	if written {
-		if err := s.Systemctl(ctx, "daemon-reload"); err != nil {
-			return err
-		}
+	if err := s.Systemctl(ctx, "daemon-reload"); err != nil {
+		return err
 	}
 	if err := s.Systemctl(ctx, "enable", "--now", s.unitName()); err != nil {
 		return err
@@ -71,8 +86,48 @@ func (s *SystemdService) Install(ctx context.Context) error {
 	return nil
 }
 
-// Uninstall stops and disables the unit, and deletes the local unit file. It keeps a packaged unit
-// file, drop-in files and the data directory. Uninstalling a unit that is not installed succeeds.
+// updateRunning checks that the flags describe the member that the unit runs. If the flags change
+// the settings, it stops the unit and saves the flags. If the new flags do not work, it starts the
+// unit again with the old settings.
+func (s *SystemdService) updateRunning(ctx context.Context) error {
+	conflict := func(format string, args ...any) *fault.Error {
+		return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s is already running, and %s; nothing was changed", s.unitName(), fmt.Sprintf(format, args...))
+	}
+	cluster, err := datadir.ReadClusterID(s.DataDir)
+	if err != nil {
+		return err
+	}
+	token, tokenErr := transport.ParseToken(s.Token)
+	switch {
+	case s.Token != "" && tokenErr != nil:
+		return tokenErr
+	case cluster == "":
+		return conflict("does not use the data directory %s", s.DataDir).Hint("set --data-dir to the unit's data directory, or first run: llmos service uninstall %s", s.Kind)
+	case s.Token != "" && token.ClusterID != cluster:
+		return conflict("belongs to cluster %s, but the join token is for cluster %s", cluster, token.ClusterID).
+			Hint("to join the other cluster, run llmos service uninstall %s, and install again with an empty --data-dir", s.Kind)
+	case s.Changes == "":
+		return nil
+	case s.ManagedSettings != "":
+		return conflict("these flags differ from %s: %s", s.ManagedSettings, s.Changes).Hint("edit that file, and run: systemctl restart llmos-%s", s.Kind)
+	}
+	_, _ = fmt.Fprintf(s.Out, "restarting %s to change its settings: %s\n", s.unitName(), s.Changes)
+	if err := s.Systemctl(ctx, "stop", s.unitName()); err != nil {
+		return err
+	}
+	if err := s.runUntilReady(ctx); err != nil {
+		if startErr := s.Systemctl(context.WithoutCancel(ctx), "start", s.unitName()); startErr != nil {
+			return errors.Join(err, startErr)
+		}
+		return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the %s did not start with the new flags, so %s was restarted with its previous settings", s.Kind, s.unitName()).
+			Hint("see the output above for the cause")
+	}
+	return nil
+}
+
+// Uninstall stops and disables the unit, and deletes the files that Install wrote. It keeps a
+// packaged unit file, other drop-in files and the data directory. Uninstalling a unit that is not
+// installed succeeds.
 func (s *SystemdService) Uninstall(ctx context.Context) error {
 	if s.Systemctl == nil {
 		s.Systemctl = runSystemctl
@@ -87,10 +142,16 @@ func (s *SystemdService) Uninstall(ctx context.Context) error {
 	if err := s.Systemctl(ctx, "disable", "--now", s.unitName()); err != nil {
 		return err
 	}
-	if localErr == nil {
-		if err := os.Remove(local); err != nil {
+	deleted := false
+	for _, path := range []string{local, s.dropInPath()} {
+		if err := os.Remove(path); err == nil {
+			deleted = true
+		} else if !errors.Is(err, fs.ErrNotExist) {
 			return fmt.Errorf("cannot delete the systemd unit file: %w", err)
 		}
+	}
+	_ = os.Remove(filepath.Dir(s.dropInPath())) // fails if the directory has other drop-in files
+	if deleted {
 		if err := s.Systemctl(ctx, "daemon-reload"); err != nil {
 			return err
 		}
@@ -113,7 +174,11 @@ func (s *SystemdService) runUntilReady(ctx context.Context) error {
 		return err
 	}
 	defer l.Close()
-	cmd := exec.CommandContext(ctx, s.Executable, append([]string{s.Kind, "--data-dir", s.DataDir}, s.Args...)...)
+	args := append([]string{s.Kind, "--data-dir", s.DataDir}, s.Args...)
+	if s.Changes != "" && s.ManagedSettings == "" { // the unit starts the process without flags
+		args = append(args, "--save")
+	}
+	cmd := exec.CommandContext(ctx, s.Executable, args...)
 	cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGINT) }
 	cmd.Env = append(os.Environ(), NotifySocketEnvVar+"="+socket)
 	cmd.Stdout, cmd.Stderr = s.Out, s.Out
@@ -144,27 +209,43 @@ func (s *SystemdService) runUntilReady(ctx context.Context) error {
 }
 
 // writeUnitFile writes a local unit file if no packaged unit exists or the data directory is not
-// the default. It reports whether it wrote a file.
-func (s *SystemdService) writeUnitFile() (bool, error) {
+// the default.
+func (s *SystemdService) writeUnitFile() error {
 	text, err := units.Units.ReadFile(s.unitName())
 	if err != nil {
-		return false, err
+		return err
 	}
 	defaultDataDir := "/var/lib/llmos/" + s.Kind
 	if _, err := os.Stat(filepath.Join(s.Root+packagedUnitDir, s.unitName())); err == nil && s.DataDir == defaultDataDir {
-		return false, nil
+		return nil
 	} else if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return false, err
+		return err
 	}
 	unit := strings.NewReplacer(defaultExecutablePath+" ", quoteUnitArg(s.Executable)+" ", "--data-dir "+defaultDataDir, "--data-dir "+quoteUnitArg(s.DataDir)).Replace(string(text))
-	path := filepath.Join(s.Root+localUnitDir, s.unitName())
-	return true, errors.Join(os.MkdirAll(filepath.Dir(path), 0o755), os.WriteFile(path, []byte(unit), 0o644))
+	return writeSystemdFile(filepath.Join(s.Root+localUnitDir, s.unitName()), unit)
 }
 
-// quoteUnitArg quotes an argument for a unit file. It also escapes % and $, which systemd would
-// expand.
-func quoteUnitArg(word string) string {
-	word = strings.NewReplacer(`\`, `\\`, `"`, `\"`, "%", "%%", "$", "$$").Replace(word)
+// writeMountsDropIn makes the unit wait for the file systems that the process uses. Ordering after
+// remote-fs.target is not enough, because that target does not wait for nofail mounts.
+func (s *SystemdService) writeMountsDropIn() error {
+	text := "# llmos service install overwrites this file.\n[Unit]\n"
+	for _, path := range slices.Concat([]string{s.DataDir}, s.Mounts) {
+		text += "RequiresMountsFor=" + quoteUnitValue(path) + "\n"
+	}
+	return writeSystemdFile(s.dropInPath(), text)
+}
+
+func writeSystemdFile(path, text string) error {
+	return errors.Join(os.MkdirAll(filepath.Dir(path), 0o755), os.WriteFile(path, []byte(text), 0o644))
+}
+
+// quoteUnitArg quotes an argument of a command line in a unit file, where systemd also expands $.
+func quoteUnitArg(word string) string { return quoteUnitValue(strings.ReplaceAll(word, "$", "$$")) }
+
+// quoteUnitValue quotes one word of a setting in a unit file. It also escapes %, which systemd
+// would expand.
+func quoteUnitValue(word string) string {
+	word = strings.NewReplacer(`\`, `\\`, `"`, `\"`, "%", "%%").Replace(word)
 	if strings.ContainsAny(word, " \t'\"\\;") {
 		return `"` + word + `"`
 	}

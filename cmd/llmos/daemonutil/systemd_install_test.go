@@ -11,6 +11,9 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+
+	"llmos/proto/fault"
+	"llmos/transport/datadir"
 )
 
 // pretendVariable is the environment variable that makes the test binary act as a server or an
@@ -36,17 +39,16 @@ func TestMain(m *testing.M) {
 func TestInstallWritesAndEnablesSystemdUnit(t *testing.T) {
 	for _, c := range []struct {
 		name, what, folder, start string
-		packaged, booted, active  bool
+		packaged, booted          bool
 		asked, unit, said         string // expected systemctl calls, unit file line and user output
 	}{
 		{name: "with a package", what: "agent", folder: "/var/lib/llmos/agent", start: "joins", packaged: true, booted: true,
-			asked: "is-active --quiet llmos-agent.service; enable --now llmos-agent.service", said: "agent --data-dir /var/lib/llmos/agent --join=h:7300"},
+			asked: "is-active --quiet llmos-agent.service; daemon-reload; enable --now llmos-agent.service", said: "agent --data-dir /var/lib/llmos/agent --join=h:7300"},
 		{name: "without one", what: "server", folder: "/srv/our llmos/100%", start: "joins", booted: true,
 			asked: "is-active --quiet llmos-server.service; daemon-reload; enable --now llmos-server.service",
 			unit:  ` server --data-dir "/srv/our llmos/100%%"` + "\n", said: "journalctl -u llmos-server"},
 		{name: "a start that fails", what: "agent", folder: "/var/lib/llmos/agent", start: "fails", booted: true,
 			asked: "is-active --quiet llmos-agent.service", said: "the token is unknown\n! the first start of the agent failed with exit code 2, so the systemd unit was not installed"},
-		{name: "runs already", what: "agent", start: "joins", booted: true, active: true, asked: "is-active --quiet llmos-agent.service", said: "! llmos-agent.service is already running"},
 		{name: "no systemd", what: "agent", start: "joins", said: "this host does not run systemd"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
@@ -62,7 +64,7 @@ func TestInstallWritesAndEnablesSystemdUnit(t *testing.T) {
 			s := &SystemdService{Kind: c.what, Executable: os.Args[0], Args: []string{"--join=h:7300"}, DataDir: c.folder, Out: said, Root: root,
 				Systemctl: func(_ context.Context, args ...string) error {
 					asked = append(asked, strings.Join(args, " "))
-					if args[0] == "is-active" && !c.active {
+					if args[0] == "is-active" {
 						return errors.New("inactive")
 					}
 					return nil
@@ -120,4 +122,72 @@ func TestUninstallDeletesOnlyLocalUnitFile(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestInstallRestartsRunningUnitOnlyForNewSettings(t *testing.T) {
+	for _, c := range []struct {
+		name, start, changes, managed string
+		emptyDir                      bool
+		wantCalls, wantOutput         string
+	}{
+		{name: "same flags", start: "fails", wantCalls: "is-active daemon-reload enable", wantOutput: "llmos-agent.service is running"},
+		{name: "new flags", start: "joins", changes: "user=train", wantCalls: "is-active stop daemon-reload enable", wantOutput: " --user=train --save\n"},
+		{name: "invalid flags", start: "fails", changes: "user=train", wantCalls: "is-active stop start",
+			wantOutput: "the agent did not start with the new flags, so llmos-agent.service was restarted with its previous settings"},
+		{name: "managed settings", start: "fails", changes: "user=train", managed: "/etc/llmos/agent.yaml", wantCalls: "is-active",
+			wantOutput: "llmos-agent.service is already running, and these flags differ from /etc/llmos/agent.yaml: user=train; nothing was changed"},
+		{name: "another data directory", start: "fails", emptyDir: true, wantCalls: "is-active", wantOutput: "is already running, and does not use the data directory"},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			t.Setenv(pretendVariable, c.start)
+			s, calls := newRunningService(t)
+			s.Changes, s.ManagedSettings = c.changes, c.managed
+			if c.emptyDir {
+				s.DataDir = t.TempDir()
+			}
+			if err := s.Install(t.Context()); err != nil {
+				fmt.Fprintln(s.Out, fault.From(err).Fault.Message)
+			}
+			if got := strings.Join(*calls, " "); got != c.wantCalls {
+				t.Errorf("systemctl calls = %q, want %q", got, c.wantCalls)
+			}
+			if got := fmt.Sprint(s.Out); !strings.Contains(got, c.wantOutput) {
+				t.Errorf("output = %q, want it to contain %q", got, c.wantOutput)
+			}
+		})
+	}
+}
+
+func TestInstalledAgentWaitsForItsMounts(t *testing.T) {
+	s, _ := newRunningService(t)
+	s.Mounts = []string{"/srv/shared", "/mnt/100% of $data"}
+	if err := s.Install(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	for path, want := range map[string]string{
+		filepath.Join(s.Root+localUnitDir, s.unitName()): "\nAfter=network-online.target remote-fs.target nss-user-lookup.target\n",
+		s.dropInPath(): "[Unit]\nRequiresMountsFor=" + s.DataDir + "\nRequiresMountsFor=/srv/shared\nRequiresMountsFor=\"/mnt/100%% of $data\"\n",
+	} {
+		if got, err := os.ReadFile(path); err != nil || !strings.Contains(string(got), want) {
+			t.Errorf("%s = %q, %v, want it to contain %q", path, got, err, want)
+		}
+	}
+	if err := s.Uninstall(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	if left, err := os.ReadDir(s.Root + localUnitDir); err != nil || len(left) > 0 {
+		t.Errorf("files after Uninstall = %v, %v, want none", left, err)
+	}
+}
+
+// newRunningService returns an agent whose unit is active, and the systemctl commands that ran.
+func newRunningService(t *testing.T) (*SystemdService, *[]string) {
+	var calls []string
+	s := &SystemdService{Kind: "agent", Executable: os.Args[0], Args: []string{"--user=train"}, DataDir: t.TempDir(), Out: &bytes.Buffer{}, Root: t.TempDir(),
+		Systemctl: func(_ context.Context, args ...string) error { calls = append(calls, args[0]); return nil }}
+	err := errors.Join(os.MkdirAll(s.Root+"/run/systemd/system", 0o755), os.WriteFile(filepath.Join(s.DataDir, datadir.IdentityFile), []byte(`{"cluster_id": "c-1"}`), 0o600))
+	if err != nil {
+		t.Fatal(err)
+	}
+	return s, &calls
 }
