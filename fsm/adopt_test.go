@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"strings"
 	"testing"
 
 	"google.golang.org/protobuf/proto"
@@ -76,5 +77,22 @@ func TestRestoredClusterDoesNotReuseCronRunIDs(t *testing.T) {
 	k.apply([]*pb.Command{{Op: &pb.Command_FireCron{FireCron: &pb.FireCron{JobId: "nightly-1", DueMs: 5000}}}})
 	if k.fsm.State().Job("nightly-1_2000001") == nil {
 		t.Error("the first run after the restore does not have a new number")
+	}
+}
+
+func TestEventsCountAttemptsAcrossGenerations(t *testing.T) {
+	k := restoredTalk(t, "submit train cpu=1000", "plan train-1 1 n-a")
+	k.line("report n-a LOST train-1.e1.r0")
+	k.line("submit fresh cpu=1000")
+	k.line("plan train-1 2000001 n-a")
+	k.line("plan fresh-2000001 2000001 n-b")
+	for id, want := range map[string]string{"train-1": "attempt 2 was placed", "fresh-2000001": "attempt 1 was placed"} {
+		last := ""
+		for _, e := range k.fsm.State().JobEvents(id) {
+			last = e.Message
+		}
+		if !strings.HasPrefix(last, want) {
+			t.Errorf("last event of %s = %q, want %q", id, last, want)
+		}
 	}
 }

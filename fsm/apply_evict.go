@@ -49,7 +49,7 @@ func (a *applier) evictAttempt(e *pb.Eviction) *pb.Fault {
 	if e.Kind == pb.EvictionKind_EVICTION_KIND_RESIZE {
 		kind = "job.resized"
 	}
-	a.addEvent(kind, job.Id, "", "", "attempt %d was %s", e.Epoch, truncateText(words))
+	a.addEvent(kind, job.Id, "", "", "attempt %d was %s", a.attemptNumber(job, e.Epoch), truncateText(words))
 	return nil
 }
 

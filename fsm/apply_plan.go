@@ -107,6 +107,9 @@ func (a *applier) placeGang(g *pb.GangPlacement) *pb.Fault {
 	if job.Store != nil {
 		next.Store = &pb.JobStoreStatus{Newest: job.Store.Newest, Resume: stored, Error: job.Store.Error}
 	}
+	if job.Epoch > 0 && g.Epoch > job.Epoch+1 && a.stateVersion() >= versionAttemptNumbers {
+		next.EarlierEpochs = append(slices.Clip(job.EarlierEpochs), job.Epoch)
+	}
 	if f := a.txn.PutJob(next); f != nil {
 		return f
 	}
@@ -114,8 +117,8 @@ func (a *applier) placeGang(g *pb.GangPlacement) *pb.Fault {
 	if g.Reason != "" {
 		why = ": " + g.Reason
 	}
-	a.addEvent("job.placed", job.Id, "", "", "attempt %d was placed %s%s", g.Epoch, a.formatGangNodes(g), truncateText(why))
-	a.addRepairedEvent(job, g)
+	a.addEvent("job.placed", job.Id, "", "", "attempt %d was placed %s%s", a.attemptNumber(next, g.Epoch), a.formatGangNodes(g), truncateText(why))
+	a.addRepairedEvent(job, g, a.attemptNumber(next, g.Epoch))
 	return nil
 }
 

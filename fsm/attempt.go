@@ -4,6 +4,7 @@ import (
 	"cmp"
 
 	"llmos/fsm/state"
+	"llmos/proto/compat"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -120,11 +121,24 @@ func (a *applier) finishAttemptIfDone(jobID string, epoch uint64) *pb.Fault {
 // requeueJob makes a job pending again after an attempt has ended. job must be a mutable copy.
 func (a *applier) requeueJob(job *pb.Job, attempt *pb.Attempt) *pb.Fault {
 	job.State, job.ReadyMs = pb.JobState_JOB_STATE_PENDING, a.readyMS()
-	job.Reason = truncateText(a.txn.Textf("attempt %d ended (%s); waiting to be rescheduled", attempt.Epoch, attempt.Cause))
+	job.Reason = truncateText(a.txn.Textf("attempt %d ended (%s); waiting to be rescheduled", a.attemptNumber(job, attempt.Epoch), attempt.Cause))
 	a.setRetryBackoff(job, attempt)
 	if f := a.txn.PutJob(job); f != nil {
 		return f
 	}
 	a.addEvent("job.requeued", job.Id, attempt.CauseTask, "", "%s; retries left: %d", job.Reason, job.RetriesLeft)
 	return a.promoteSpares(job, attempt)
+}
+
+// versionAttemptNumbers is the state version from which jobs record their earlier epochs and stored
+// text shows attempt numbers instead of epochs.
+const versionAttemptNumbers = 7
+
+// attemptNumber returns the number that stored text shows for the job's attempt with the given
+// epoch.
+func (a *applier) attemptNumber(job *pb.Job, epoch uint64) uint64 {
+	if a.stateVersion() < versionAttemptNumbers {
+		return epoch
+	}
+	return compat.AttemptNumber(job, epoch)
 }

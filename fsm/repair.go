@@ -80,12 +80,12 @@ func (a *applier) shouldClaimForRepair(jobID string, epoch uint64) bool {
 
 // addRepairedEvent records that a gang with a repair claim was placed again, and how many claimed
 // slots the gang reused. job is the record from before the placement.
-func (a *applier) addRepairedEvent(job *pb.Job, g *pb.GangPlacement) {
+func (a *applier) addRepairedEvent(job *pb.Job, g *pb.GangPlacement, attemptNumber uint64) {
 	if job.Claim.GetKind() != pb.ClaimKind_CLAIM_KIND_REPAIR {
 		return
 	}
 	kept := state.CountReusedSlots(job.Claim, g.Tasks)
-	a.addEvent("job.repaired", job.Id, "", "", "attempt %d reuses the reserved capacity for %d of %s and places %d elsewhere", g.Epoch, kept,
+	a.addEvent("job.repaired", job.Id, "", "", "attempt %d reuses the reserved capacity for %d of %s and places %d elsewhere", attemptNumber, kept,
 		formatTaskCount(len(job.Claim.Slots)), len(g.Tasks)-kept)
 }
 

@@ -63,7 +63,7 @@ func (a *applier) refreshReplicaReadiness(jobID string) *pb.Fault {
 func (a *applier) notReadyReason(job *pb.Job) string {
 	attempt := a.txn.Attempt(job.Id, job.Epoch)
 	if attempt.GetState() != pb.AttemptState_ATTEMPT_STATE_LIVE {
-		return truncateText(a.txn.Textf("attempt %d is ending (%s)", job.Epoch, attempt.GetCause()))
+		return truncateText(a.txn.Textf("attempt %d is ending (%s)", a.attemptNumber(job, job.Epoch), attempt.GetCause()))
 	}
 	if _, running, _ := a.txn.AttemptTaskCounts(job.Id, job.Epoch); running < attempt.WorldSize {
 		return a.txn.Text("not all tasks are running")

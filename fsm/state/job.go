@@ -201,7 +201,8 @@ func CopyJob(j *pb.Job) *pb.Job {
 		FiredMs: j.FiredMs, Preemptions: j.Preemptions, Resizes: j.Resizes, GpuMilliMs: j.GpuMilliMs, ReadyMs: j.ReadyMs,
 		RunMs: j.RunMs, Claim: j.Claim, Avoid: j.Avoid, SavedMs: j.SavedMs, SavedStep: j.SavedStep, SavingRanks: j.SavingRanks,
 		Serving: j.Serving, Replica: j.Replica, Fruitless: j.Fruitless, RetryMs: j.RetryMs, Unkept: j.Unkept,
-		Held: j.Held, FirstIndex: j.FirstIndex, Standby: j.Standby, Limit: j.Limit, Skipped: j.Skipped, CopiesSkipped: j.CopiesSkipped, Store: j.Store}
+		Held: j.Held, FirstIndex: j.FirstIndex, Standby: j.Standby, Limit: j.Limit, Skipped: j.Skipped, CopiesSkipped: j.CopiesSkipped,
+		Store: j.Store, EarlierEpochs: j.EarlierEpochs}
 }
 
 // PutJob creates or updates a job and its index entries. It rejects an illegal state transition.

@@ -7,6 +7,7 @@ import (
 
 	"llmos/fsm/access"
 	"llmos/fsm/state"
+	"llmos/proto/compat"
 	"llmos/proto/humanize"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/jobreport"
@@ -54,7 +55,7 @@ func (s *clusterService) ExplainJob(ctx context.Context, req *pb.ExplainJobReque
 		x.Reason += "; " + failure + "; llmos keeps the copies on the nodes and retries"
 	}
 	if last := lastEndedAttempt(st, job); last != nil && last.Cause != "" {
-		x.Details = append(x.Details, fmt.Sprintf("attempt %d ended: %s", last.Epoch, last.Cause))
+		x.Details = append(x.Details, fmt.Sprintf("attempt %d ended: %s", compat.AttemptNumber(job, last.Epoch), last.Cause))
 	}
 	return x, nil
 }

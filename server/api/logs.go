@@ -11,6 +11,7 @@ import (
 
 	"llmos/fsm/access"
 	"llmos/fsm/state"
+	"llmos/proto/compat"
 	"llmos/proto/ctxtime"
 	"llmos/proto/fault"
 	"llmos/proto/humanize"
@@ -47,7 +48,7 @@ func (s *clusterService) ReadLogs(req *pb.ReadLogsRequest, stream grpc.ServerStr
 		b: b, job: job.Id, rank: req.GetRank(), follow: req.GetFollow(), cancel: cancel, stream: stream,
 		offset: req.GetOffset(), offsets: req.GetOffsets(), tail: req.GetTailLines(), since: req.GetSinceMs(), queue: job.GetSpec().GetQueue(),
 	}
-	epoch := req.GetEpoch()
+	epoch := requestedEpoch(b.LocalState(), job, req.GetEpoch())
 	if epoch == 0 {
 		epoch = job.Epoch
 	}
@@ -113,10 +114,27 @@ func (s *clusterService) resolveLogRequest(ctx context.Context, now *state.State
 		return nil, nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "%s is a job array, cron job or service, and has no log of its own", job.Id).
 			Hint("%s", childLogHint(st, job))
 	}
-	return b, job, validateLogsRequest(req, job)
+	return b, job, validateLogsRequest(st, req, job)
 }
 
-func validateLogsRequest(req *pb.ReadLogsRequest, job *pb.Job) error {
+// requestedEpoch returns the epoch of the attempt that a request names by its epoch or its number.
+func requestedEpoch(st *state.State, job *pb.Job, n uint64) uint64 {
+	if st.Attempt(job.Id, n) != nil {
+		return n
+	}
+	return compat.AttemptEpoch(job, n)
+}
+
+// jobEpochs returns the epochs of the job's attempts, oldest first. Epochs skip ahead after a
+// recovery.
+func jobEpochs(st *state.State, jobID string) (epochs []uint64) {
+	for a := range st.Attempts(jobID) {
+		epochs = append(epochs, a.Epoch)
+	}
+	return epochs
+}
+
+func validateLogsRequest(st *state.State, req *pb.ReadLogsRequest, job *pb.Job) error {
 	worldSize := int32(0)
 	for _, role := range job.GetSpec().GetRoles() {
 		worldSize += role.GetCount()
@@ -129,7 +147,7 @@ func validateLogsRequest(req *pb.ReadLogsRequest, job *pb.Job) error {
 	case req.GetRank() >= worldSize:
 		return fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "job %s has no rank %d", job.Id, req.GetRank()).
 			Hint("use a rank from 0 to %d", worldSize-1).At("rank", 0)
-	case req.GetEpoch() > job.Epoch:
+	case requestedEpoch(st, job, req.GetEpoch()) > job.Epoch:
 		return fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "job %s has no attempt %d yet", job.Id, req.GetEpoch()).At("epoch", 0)
 	case req.GetFollow() && req.GetRank() == allRanks && worldSize > maxFollowedTasks:
 		return fault.New(pb.ErrorKind_ERROR_KIND_LIMIT, "cannot follow the logs of %d ranks at once; the limit is %d", worldSize, maxFollowedTasks).
@@ -248,7 +266,7 @@ func (r *jobLogReader) waitForNextAttempt(ctx context.Context, epoch uint64) (ui
 		job := st.Job(r.job)
 		if a := st.Attempt(r.job, epoch); !reported && a.GetState() == pb.AttemptState_ATTEMPT_STATE_ENDED && job != nil && !state.IsJobFinished(job.State) {
 			reported = true
-			if err := r.sendChunk(&pb.LogChunk{Rank: allRanks, Note: attemptEndedNotice(a)}); err != nil {
+			if err := r.sendChunk(&pb.LogChunk{Rank: allRanks, Note: attemptEndedNotice(job, a)}); err != nil {
 				return 0, err
 			}
 		}
@@ -256,7 +274,12 @@ func (r *jobLogReader) waitForNextAttempt(ctx context.Context, epoch uint64) (ui
 		case job == nil:
 			return 0, fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "the record of job %s no longer exists", r.job)
 		case job.Epoch > epoch:
-			return epoch + 1, nil
+			for a := range st.Attempts(r.job) {
+				if a.Epoch > epoch {
+					return a.Epoch, nil
+				}
+			}
+			return job.Epoch, nil
 		case state.IsJobFinished(job.State):
 			return 0, nil
 		}
@@ -270,8 +293,8 @@ func (r *jobLogReader) waitForNextAttempt(ctx context.Context, epoch uint64) (ui
 
 // attemptEndedNotice returns the note that explains why an attempt ended, for a job that will be
 // retried.
-func attemptEndedNotice(a *pb.Attempt) string {
-	return fmt.Sprintf("attempt %d %s (%s); the log continues with the next attempt", a.Epoch, jobreport.DescribeAttemptEnd(a), a.Cause)
+func attemptEndedNotice(job *pb.Job, a *pb.Attempt) string {
+	return fmt.Sprintf("attempt %d %s (%s); the log continues with the next attempt", compat.AttemptNumber(job, a.Epoch), jobreport.DescribeAttemptEnd(a), a.Cause)
 }
 
 // cancelWhenLeaderless cancels the call when this server stops, or when no leader has been known
@@ -319,7 +342,7 @@ func (r *jobLogReader) incompleteLogError() error {
 		more = fmt.Sprintf(" (%s also incomplete)", humanize.AppendIsOrAre(humanize.Plural(n, "other rank")))
 	}
 	return fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "the output of rank %d of attempt %d is incomplete: %s%s",
-		first.task.Rank, first.task.Epoch, first.reason, more).
+		first.task.Rank, compat.AttemptNumber(r.b.LocalState().Job(r.job), first.task.Epoch), first.reason, more).
 		Hint("all other output was shown; try again when the node is back online")
 }
 

@@ -43,12 +43,15 @@ func (s *clusterService) GetSeries(ctx context.Context, req *pb.GetSeriesRequest
 		return nil, err
 	}
 	r := &jobLogReader{b: b, job: job.Id, rank: rank, queue: job.GetSpec().GetQueue()}
-	last, first := job.Epoch, uint64(1)
+	epochs := jobEpochs(b.LocalState(), job.Id)
 	if req.GetEpoch() > 0 {
-		last, first = uint64(req.GetEpoch()), uint64(req.GetEpoch())
+		epochs = []uint64{requestedEpoch(b.LocalState(), job, uint64(req.GetEpoch()))}
 	}
 	var tasks []*taskLogReader
-	for epoch := last; epoch >= first && len(tasks) < maxSeriesTasks; epoch-- {
+	for _, epoch := range slices.Backward(epochs) {
+		if len(tasks) >= maxSeriesTasks {
+			break
+		}
 		tasks = append(tasks, r.taskReaders(epoch)...)
 	}
 	r.readProgressLogs(ctx, tasks[:min(len(tasks), maxSeriesTasks)], curves)
@@ -79,7 +82,10 @@ func (s *clusterService) GetReport(ctx context.Context, req *pb.GetReportRequest
 	}
 	r := &jobLogReader{b: b, job: job.Id, rank: allRanks, queue: job.GetSpec().GetQueue()}
 	var tasks []*taskLogReader
-	for epoch := job.Epoch; epoch > 0 && len(tasks) < maxReportTasks; epoch-- {
+	for _, epoch := range slices.Backward(jobEpochs(b.LocalState(), job.Id)) {
+		if len(tasks) >= maxReportTasks {
+			break
+		}
 		if all := r.taskReaders(epoch); len(all) > 1 {
 			tasks = append(tasks, all[0], all[len(all)-1])
 		} else {

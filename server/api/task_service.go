@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"llmos/fsm/state"
+	"llmos/proto/compat"
 	"llmos/proto/fault"
 	"llmos/proto/limits"
 	pb "llmos/proto/llmos/v1"
@@ -70,7 +71,7 @@ func findCallingTask(st *state.State, node string, of *pb.Attempted) (callingTas
 	a := callingTask{st: st, task: t, job: st.Job(t.JobId)}
 	switch {
 	case of.Epoch != t.Epoch || a.job.GetEpoch() != t.Epoch:
-		return a, fault.New(pb.ErrorKind_ERROR_KIND_STALE_EPOCH, "attempt %d of job %s has ended; the latest attempt is %d", of.Epoch, t.JobId, a.job.GetEpoch())
+		return a, fault.New(pb.ErrorKind_ERROR_KIND_STALE_EPOCH, "attempt %d of job %s has ended; the latest attempt is %d", compat.AttemptNumber(a.job, of.Epoch), t.JobId, compat.AttemptCount(a.job))
 	case state.IsTaskTerminal(t.State) || state.IsJobFinished(a.job.State):
 		return a, fault.New(pb.ErrorKind_ERROR_KIND_STALE_EPOCH, "task %s has finished", t.Id)
 	}

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"llmos/fsm/state"
+	"llmos/proto/compat"
 	"llmos/proto/humanize"
 	pb "llmos/proto/llmos/v1"
 )
@@ -118,8 +119,8 @@ func runningReason(st *state.State, job *pb.Job, started, total int) string {
 	if total < limit {
 		text += fmt.Sprintf("; the job is elastic and can grow to %d tasks", limit)
 	}
-	if job.Epoch > 1 {
-		text += fmt.Sprintf(" (attempt %d)", job.Epoch)
+	if n := compat.AttemptCount(job); n > 1 {
+		text += fmt.Sprintf(" (attempt %d)", n)
 	}
 	return text
 }

@@ -96,6 +96,12 @@ func majorityLost(t *testing.T, c *rig.Cluster) {
 	if took := time.Since(began); took > placedWithin {
 		t.Errorf("%s passed before the next job ran", took)
 	}
+	if s := llmos(t, c, "run", "--follow", "--name", "epoch", "--", "sh", "-c", "echo $LLMOS_EPOCH"); !strings.Contains(s.out, "2000001") || strings.Contains(s.err, "attempt") {
+		t.Errorf("the first attempt after the recovery printed %q and %q, want epoch 2000001 and no attempt count", s.out, s.err)
+	}
+	if out := did(t, c, "logs", "--attempt", "1", "epoch"); !strings.Contains(out, "2000001") {
+		t.Errorf("the log of attempt 1 is %q, want epoch 2000001", out)
+	}
 	if err := behind.StartWith("--rejoin"); err != nil {
 		t.Fatal(err)
 	}

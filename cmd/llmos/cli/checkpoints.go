@@ -8,6 +8,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"llmos/proto/compat"
 	"llmos/proto/humanize"
 	pb "llmos/proto/llmos/v1"
 )
@@ -54,7 +55,11 @@ func (a *app) listCheckpoints(cmd *cobra.Command, c *connectionFlags, f *outputF
 		if err != nil {
 			return err
 		}
-		return a.printResult(f, list, func() { a.showCheckpoints(list); a.showStoreStatus(list) })
+		return a.printResult(f, list, func() {
+			view, _ := s.GetJob(ctx, &pb.GetJobRequest{JobId: list.JobId}) // only for attempt numbers
+			a.showCheckpoints(view.GetJob(), list)
+			a.showStoreStatus(list)
+		})
 	})
 }
 
@@ -70,7 +75,7 @@ func (a *app) showStoreStatus(list *pb.ListCheckpointsResponse) {
 	}
 }
 
-func (a *app) showCheckpoints(list *pb.ListCheckpointsResponse) {
+func (a *app) showCheckpoints(job *pb.Job, list *pb.ListCheckpointsResponse) {
 	defer func() {
 		for _, e := range list.Refused {
 			a.eprintf("%s ago: %s\n", formatDuration(a.sinceUnixMilli(e.TimeMs)), sanitizeLine(e.Message))
@@ -83,13 +88,13 @@ func (a *app) showCheckpoints(list *pb.ListCheckpointsResponse) {
 		a.eprintf("job %s has no checkpoints yet; to enable checkpoints, the job file needs a line such as: checkpoint: {path: out}\n", list.JobId)
 		return
 	}
-	a.printTable(a.checkpointTable(list))
+	a.printTable(a.checkpointTable(job, list))
 }
 
-func (a *app) checkpointTable(list *pb.ListCheckpointsResponse) *table {
+func (a *app) checkpointTable(job *pb.Job, list *pb.ListCheckpointsResponse) *table {
 	t := &table{header: []string{"STEP", "ATTEMPT", "SAVED", "SIZE", "RANKS", "STATE", "NODES"}, rightAligned: map[int]bool{0: true, 1: true, 3: true, 4: true}}
 	for _, v := range list.Checkpoints {
-		attempt := strconv.FormatUint(v.Epoch, 10)
+		attempt := strconv.FormatUint(compat.AttemptNumber(job, v.Epoch), 10)
 		if v.Epoch == 0 {
 			attempt = "-"
 		}

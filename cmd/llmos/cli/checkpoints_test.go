@@ -12,7 +12,7 @@ import (
 func TestCheckpointsCommandPrintsTable(t *testing.T) {
 	a, out, _ := testApp()
 	at := func(seconds int64) int64 { return noon.UnixMilli() - 1000*seconds }
-	a.showCheckpoints(&pb.ListCheckpointsResponse{JobId: "train-1", Checkpoints: []*pb.CheckpointView{
+	a.showCheckpoints(nil, &pb.ListCheckpointsResponse{JobId: "train-1", Checkpoints: []*pb.CheckpointView{
 		{Epoch: 2, Step: 1300, SavedMs: at(5), SizeBytes: 3 << 30, State: pb.CheckpointState_CHECKPOINT_STATE_PARTIAL, RanksNeeded: 4, RanksSaved: 3,
 			NodeNames: []string{"gpu-1"}, Reason: "only 3 of the 4 required ranks have saved this checkpoint"},
 		{Epoch: 2, Step: 1200, SavedMs: at(605), SizeBytes: 4 << 30, State: pb.CheckpointState_CHECKPOINT_STATE_GOOD, RanksNeeded: 4, RanksSaved: 4, NodeNames: []string{"gpu-1", "gpu-2"}},
@@ -30,7 +30,7 @@ func TestRejectedCheckpointIsReported(t *testing.T) {
 	a, out, note := testApp()
 	const why = "checkpoint checkpoint-30 of rank 0 was rejected: it is not whole: the file trainer_state.json, which Trainer writes last, is missing"
 	refused := &pb.Event{TimeMs: noon.UnixMilli() - 5000, Kind: "checkpoint.refused", Message: why}
-	a.showCheckpoints(&pb.ListCheckpointsResponse{JobId: "train-1", Refused: []*pb.Event{refused}})
+	a.showCheckpoints(nil, &pb.ListCheckpointsResponse{JobId: "train-1", Refused: []*pb.Event{refused}})
 	if want := "5s ago: " + why + "\n"; !strings.HasSuffix(note.String(), want) {
 		t.Errorf("llmos checkpoints says %q, not %q", note, want)
 	}

@@ -11,6 +11,7 @@ import (
 	"unicode/utf8"
 
 	"llmos/proto/client"
+	"llmos/proto/compat"
 	"llmos/proto/humanize"
 	pb "llmos/proto/llmos/v1"
 )
@@ -67,7 +68,7 @@ func (f *jobStatusFormatter) observe(v *pb.JobView, now time.Time) []string {
 	if att := v.Attempt; att.GetCause() != "" && att.Cause != f.cause && !job.StopRequested {
 		f.cause = att.Cause
 		if !client.Finished(job.State) {
-			addMessage("attempt %d ended: %s", att.Epoch, sanitizeLine(appendGangStoppedNote(att.Cause, v)))
+			addMessage("attempt %d ended: %s", compat.AttemptNumber(job, att.Epoch), sanitizeLine(appendGangStoppedNote(att.Cause, v)))
 		}
 	}
 	f.trackPendingReason(v, now)
@@ -77,8 +78,8 @@ func (f *jobStatusFormatter) observe(v *pb.JobView, now time.Time) []string {
 		if running, all := countJobTasks(v); running > 0 {
 			f.epoch, f.reportedReason = job.Epoch, ""
 			again := ""
-			if job.Epoch > 1 {
-				again = fmt.Sprintf(" again (attempt %d)", job.Epoch)
+			if n := compat.AttemptCount(job); n > 1 {
+				again = fmt.Sprintf(" again (attempt %d)", n)
 			}
 			addMessage("is running%s: %s", again, humanize.Plural(all, "task"))
 		}
@@ -240,8 +241,8 @@ func (f *jobStatusFormatter) summaryLine() string {
 			text += ": " + reason
 		}
 	}
-	if job.GetEpoch() > 1 {
-		text += fmt.Sprintf(" (%d attempts)", job.Epoch)
+	if n := compat.AttemptCount(job); n > 1 {
+		text += fmt.Sprintf(" (%d attempts)", n)
 	}
 	return text
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"llmos/cmd/llmos/display"
+	"llmos/proto/compat"
 	"llmos/proto/humanize"
 	pb "llmos/proto/llmos/v1"
 )
@@ -52,10 +53,9 @@ func (a *app) reportCommand() *cobra.Command {
 				return err
 			}
 			return a.printResult(&output, r, func() {
-				writeJobReport(a.out, r)
-				if view, err := s.GetJob(ctx, &pb.GetJobRequest{JobId: r.JobId}); err == nil { // the events are optional
-					writeStallEvents(a.out, view.Events, a.location)
-				}
+				view, _ := s.GetJob(ctx, &pb.GetJobRequest{JobId: r.JobId}) // the report is useful without the job and its events
+				writeJobReport(a.out, view.GetJob(), r)
+				writeStallEvents(a.out, view.GetEvents(), a.location)
 			})
 		})
 	}
@@ -63,7 +63,7 @@ func (a *app) reportCommand() *cobra.Command {
 }
 
 // writeJobReport writes a report as text.
-func writeJobReport(w io.Writer, r *pb.JobReport) {
+func writeJobReport(w io.Writer, job *pb.Job, r *pb.JobReport) {
 	if r.HeldMs == 0 {
 		fmt.Fprintf(w, "%s has not been allocated any resources yet\n", r.JobId)
 		return
@@ -96,7 +96,7 @@ func writeJobReport(w io.Writer, r *pb.JobReport) {
 		fmt.Fprint(w, "\nTo report training steps, print lines such as \"@llmos step=120\" from the task.\n")
 	}
 	if len(r.Losses) > 0 {
-		fmt.Fprintf(w, "\nTime lost each time an attempt ended, until the next new step:\n\n%s", renderReportTable(attemptLossRows(r), 0, 1))
+		fmt.Fprintf(w, "\nTime lost each time an attempt ended, until the next new step:\n\n%s", renderReportTable(attemptLossRows(job, r), 0, 1))
 	}
 	if r.LossesLeftOut > 0 {
 		fmt.Fprintf(w, "and %d more with less time lost\n", r.LossesLeftOut)
@@ -115,7 +115,7 @@ func writeStallEvents(w io.Writer, events []*pb.Event, zone *time.Location) {
 	}
 }
 
-func attemptLossRows(r *pb.JobReport) [][]string {
+func attemptLossRows(job *pb.Job, r *pb.JobReport) [][]string {
 	rows := [][]string{{"ATTEMPT", "COST", "NODE", "WHY", "OF THAT"}}
 	for _, loss := range r.Losses {
 		var parts []string
@@ -126,7 +126,7 @@ func attemptLossRows(r *pb.JobReport) [][]string {
 		if node == "" {
 			node = "-"
 		}
-		rows = append(rows, []string{fmt.Sprint(loss.Epoch), formatReportDuration(loss.Ms), node, loss.Cause, strings.Join(parts, ", ")})
+		rows = append(rows, []string{fmt.Sprint(compat.AttemptNumber(job, loss.Epoch)), formatReportDuration(loss.Ms), node, loss.Cause, strings.Join(parts, ", ")})
 	}
 	return rows
 }

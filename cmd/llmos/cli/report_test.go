@@ -44,7 +44,7 @@ To report training steps, print lines such as "@llmos step=120" from the task.
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			var out strings.Builder
-			writeJobReport(&out, c.report)
+			writeJobReport(&out, nil, c.report)
 			if got := "\n" + out.String(); got != c.want {
 				t.Errorf("got%s\nwant%s", got, c.want)
 			}

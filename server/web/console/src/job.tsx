@@ -8,7 +8,7 @@ import { ChildJobs } from './child_jobs';
 import { ago, bytes, count, now, span, whole, word } from './format';
 import { anything, hurry, oneJob, slowly, useLive } from './live';
 import { Curves } from './curves';
-import { arrayText, ended, front, gpusOf, isParent, isReplica, isService, modelOf, part, rankOf, sentence, stallText, stateOf, stepText, tasksOf } from './model';
+import { arrayText, attemptsOf, ended, front, gpusOf, isParent, isReplica, isService, modelOf, part, rankOf, sentence, stallText, stateOf, stepText, tasksOf } from './model';
 import { Ago, Bar, Command, Missing, Moment, State, Text, mayChange, propose, quoted } from './parts';
 import { Ranks } from './ranks';
 import { LastWords } from './logs';
@@ -59,7 +59,7 @@ function Standing({ view }: { view: JobView }): JSX.Element | null {
     const rank = rankOf(view.attempt?.cause_task ?? '');
     return <div class="note bad">
       <p class="lead"><Message of={job.reason} /></p>
-      <p>Failed <Ago ms={job.finished_ms} />{Number(job.epoch) > 1 && <>, after {count(Number(job.epoch), 'attempt')}</>}. {rank >= 0 && <a href={`/jobs/${path(job.id)}/logs?rank=${rank}`}>View the log of rank {rank}</a>}</p>
+      <p>Failed <Ago ms={job.finished_ms} />{attemptsOf(job) > 1 && <>, after {count(attemptsOf(job), 'attempt')}</>}. {rank >= 0 && <a href={`/jobs/${path(job.id)}/logs?rank=${rank}`}>View the log of rank {rank}</a>}</p>
       {!isParent(job.spec) && <LastWords id={job.id} rank={Math.max(0, rank)} />}
     </div>;
   }
@@ -99,7 +99,7 @@ function Facts({ view }: { view: JobView }): JSX.Element {
   const facts: [string, JSX.Element | string][] = [
     [spec.array ? 'Resources per array job' : spec.cron ? 'Resources per run' : isService(spec) ? 'Resources per replica' : 'Resources', `${count(tasksOf(spec), 'task')}${gpus ? `, ${count(gpus, 'GPU')}${modelOf(spec) ? ` (${modelOf(spec)})` : ''}` : ''}`],
     ['Queue', <Text of={spec.queue || 'default'} />], ['User', <User id={job.user} />], ['Priority', String(spec.priority)],
-    ['Submitted', <Moment ms={job.submitted_ms} />], ...(Number(job.epoch) ? [['Attempt', `${job.epoch}${job.retries_left ? ` (${count(job.retries_left, 'retry', 'retries')} left)` : ''}`] as [string, string]] : []),
+    ['Submitted', <Moment ms={job.submitted_ms} />], ...(Number(job.epoch) ? [['Attempt', `${attemptsOf(job)}${job.retries_left ? ` (${count(job.retries_left, 'retry', 'retries')} left)` : ''}`] as [string, string]] : []),
     ...(job.parent ? [['Parent job', <a href={`/jobs/${path(job.parent)}`}><Text of={job.parent} /></a>] as [string, JSX.Element]] : []),
     ...Object.entries(spec.labels).slice(0, 20).map(([k, v]): [string, JSX.Element] => [k, <Text of={v} />]),
   ];

@@ -5,7 +5,7 @@ import { useEffect, useLayoutEffect, useRef, useState } from 'preact/hooks';
 import { Refused, lines, path } from './api';
 import { count, printed } from './format';
 import { oneJob, useLive } from './live';
-import { ended, rankOf, tasksOf } from './model';
+import { attemptsOf, ended, rankOf, tasksOf } from './model';
 import { Choice, Command, Failure, Filter, Missing, Text, quoted } from './parts';
 import { choose, chosen, go } from './route';
 import type { Fault, JobView, LogLine } from './types';
@@ -159,7 +159,7 @@ function Shown({ view }: { view: JobView }): JSX.Element {
   const find = chosen('find');
   const epoch = chosen('attempt');
   const log = useLog(id, rank, find, epoch, ranks, !ended(view.job));
-  const attempts = Number(view.job.epoch);
+  const attempts = attemptsOf(view.job);
   const address = `/api/v1/jobs/${path(id)}/logs?${query(rank, find, epoch)}`;
   return <main class="full">
     <p class="crumbs"><a href="/">Jobs</a> / <a href={`/jobs/${path(id)}`}><Text of={id} /></a></p>

@@ -157,3 +157,7 @@ export function devicesOf(view: NodeView): DeviceLook[] {
     return { device, state, share, percent, celsius: sample?.celsius ?? -1, usedBytes: Number(sample?.memory_used_bytes ?? -1), jobs: holders.get(device.id) ?? [] };
   });
 }
+
+/** The number of attempts that a job has started. Epochs skip ahead in each cluster generation; see proto/compat/attempt_number.go. */
+export const attemptsOf = (job: Job): number =>
+  [...job.earlier_epochs ?? [], job.epoch].map(Number).reduce((sum, epoch) => sum + (epoch > 2_000_000 ? (epoch - 1) % 1_000_000 + 1 : epoch), 0);

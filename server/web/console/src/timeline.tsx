@@ -2,7 +2,7 @@
 import type { JSX } from 'preact';
 
 import { moment, now, plain, span, whole } from './format';
-import { ended, isParent } from './model';
+import { attemptsOf, ended, isParent } from './model';
 import { Moment } from './parts';
 import type { Checkpoint, Event, JobView } from './types';
 import { Message, withUserNames } from './users';
@@ -19,7 +19,7 @@ function pieces(view: JobView): Piece[] {
   let from = Number(view.job.submitted_ms);
   let runs = false;
   // Events have no attempt number, and the oldest events may have been deleted, so count back from the latest attempt.
-  let attempt = Number(view.job.epoch) - view.events.filter((e) => e.kind === 'job.placed').length;
+  let attempt = attemptsOf(view.job) - view.events.filter((e) => e.kind === 'job.placed').length;
   const close = (to: number, kind: Piece['kind']): void => {
     if (to > from) out.push({ from, to, kind, title: `${kind === 'wait' ? 'Pending' : `Attempt ${attempt}`}: ${span(to - from)}` });
     from = to;

@@ -20,7 +20,7 @@ export interface ServiceStatus { replicas: number; revision: string; rollout: st
 
 export interface Job {
   id: string; spec: JobSpec; state: string; user: string; submitted_ms: string; started_ms: string; finished_ms: string;
-  exit_code: number; reason: string; epoch: string; retries_left: number; parent: string; copies: number;
+  exit_code: number; reason: string; epoch: string; earlier_epochs?: string[]; retries_left: number; parent: string; copies: number;
   copies_unfinished: number; copies_failed: number; saved_ms: string; saved_step: string; preemptions: number;
   serving: ServiceStatus | null; unkept: string; gpu_milli_ms: string;
 }
