@@ -21,10 +21,8 @@ func fill(m protoreflect.Message, depth int) {
 			if depth > 0 {
 				fill(m.Mutable(f).List().AppendMutable().Message(), depth-1)
 			}
-		case f.IsList() && f.Kind() == protoreflect.Int32Kind:
-			m.Mutable(f).List().Append(protoreflect.ValueOfInt32(7))
 		case f.IsList():
-			m.Mutable(f).List().Append(protoreflect.ValueOfString("s"))
+			m.Mutable(f).List().Append(something(f))
 		case f.Message() != nil:
 			if depth > 0 {
 				fill(m.Mutable(f).Message(), depth-1)
