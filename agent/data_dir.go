@@ -113,7 +113,7 @@ func (d *dataDir) joinCluster(ctx context.Context, cfg Config) error {
 		return err
 	}
 	// Check first, because joining consumes the token.
-	if err := cmp.Or(advertise.CheckListenHost(cfg.Listen), transport.CheckCanListen(cfg.Listen)); err != nil {
+	if err := transport.CheckCanListen(cfg.Listen); err != nil {
 		return err
 	}
 	random := make([]byte, 6)

@@ -1,7 +1,6 @@
 package server
 
 import (
-	"cmp"
 	"context"
 	"crypto/rand"
 	"encoding/hex"
@@ -18,7 +17,6 @@ import (
 	"llmos/server/consensus"
 	"llmos/server/keyring"
 	"llmos/transport"
-	"llmos/transport/advertise"
 	"llmos/transport/datadir"
 )
 
@@ -75,7 +73,7 @@ func openDataDir(ctx context.Context, cfg Config) (h *serverDir, err error) {
 	case cfg.Bootstrap || cfg.Token != "":
 		// Check the port first, so that a port conflict does not leave a new cluster or a consumed
 		// token behind.
-		if err := cmp.Or(advertise.CheckListenHost(cfg.Listen), transport.CheckCanListen(cfg.Listen)); err != nil {
+		if err := transport.CheckCanListen(cfg.Listen); err != nil {
 			return nil, err
 		}
 		if cfg.Bootstrap {

@@ -147,9 +147,6 @@ type RestoreConfig struct {
 // RestoreBackup creates a server's data directory from a backup. The server is the only member of
 // the next generation of the backup's cluster. An error can leave partial data in the directory.
 func RestoreBackup(ctx context.Context, cfg RestoreConfig) (meta backup.Metadata, err error) {
-	if err := advertise.CheckListenHost(cfg.Listen); err != nil {
-		return meta, err
-	}
 	file, err := backup.Open(cfg.File)
 	if err != nil {
 		return meta, err

@@ -18,18 +18,8 @@ import (
 // lookupFunc has the signature of net.Resolver.LookupNetIP.
 type lookupFunc func(ctx context.Context, network, host string) ([]netip.Addr, error)
 
-// CheckListenHost returns an error if the host of listen is a name that resolves to a loopback
-// address. It accepts IP addresses and localhost. Call it before a member's first start.
-func CheckListenHost(listen string) error {
-	if f := checkHostName("listen", listen, net.DefaultResolver.LookupNetIP); f != nil {
-		return f
-	}
-	return nil
-}
-
 // WarnAboutLoopbackNames logs a warning for each of the two settings that names a host with a
-// loopback address. Existing members keep running, because a single-host cluster works with such a
-// name.
+// loopback address. Such a name is not an error, because a single-host cluster works with it.
 func WarnAboutLoopbackNames(log *slog.Logger, advertise, listen string) {
 	for _, setting := range [][2]string{{"listen", listen}, {"advertise", advertise}} {
 		if f := checkHostName(setting[0], setting[1], net.DefaultResolver.LookupNetIP); f != nil {

@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-func TestOnlyHostNamesWithLoopbackAddressesAreRejected(t *testing.T) {
+func TestOnlyHostNamesWithLoopbackAddressesAreReported(t *testing.T) {
 	lookup := func(_ context.Context, _, host string) ([]netip.Addr, error) {
 		switch host {
 		case "unknown":
