@@ -78,7 +78,7 @@ var unobservedFlags = map[string]string{
 // commandsWithoutFlagModes lists the commands that TestEveryFlagHasEffectOrIsRejected does not run.
 var commandsWithoutFlagModes = []string{
 	// These commands change nothing in the cluster.
-	"access show", "attach", "audit", "checkpoints", "config get", "console", "data du", "data ls", "data pull", "data quarantine",
+	"access show", "attach", "audit", "checkpoints", "checkpoints pull", "config get", "console", "data du", "data ls", "data pull", "data quarantine",
 	"debug profile", "devices", "exec", "forecast", "forward", "history export", "key ls", "keys", "links", "logs", "nodes", "ps", "pull", "prepare-project",
 	"queue ls", "queue usage", "report", "reserve ls", "secret ls", "simulate", "ssh-proxy", "status", "token ls", "top", "transfers",
 	"upgrade", "user ls", "version", "wait", "whoami", "why", "xid", "completion bash", "completion fish", "completion powershell", "completion zsh",

@@ -161,6 +161,7 @@ completion zsh
 var notInFullDiskScript = map[string]string{
 	"dev":                    "TestCLIHandlesFullDiskClosedPipeAndInterrupt runs its cluster with /dev/full as the output",
 	"attach":                 "requires a terminal as its output",
+	"checkpoints pull":       "requires an external store; it prints its one line like data pull",
 	"build-env":              "prints only the output of installers, into a task's log",
 	"sftp-server":            "writes only responses to a connected client",
 	"forward":                "prints only to standard error",
