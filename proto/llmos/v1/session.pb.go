@@ -703,6 +703,7 @@ type ServerMessage struct {
 	//	*ServerMessage_Keys
 	//	*ServerMessage_Shut
 	//	*ServerMessage_Lease
+	//	*ServerMessage_Departure
 	Message       isServerMessage_Message `protobuf_oneof:"message"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -808,6 +809,15 @@ func (x *ServerMessage) GetLease() *LeaseOrder {
 	return nil
 }
 
+func (x *ServerMessage) GetDeparture() *DepartureProgress {
+	if x != nil {
+		if x, ok := x.Message.(*ServerMessage_Departure); ok {
+			return x.Departure
+		}
+	}
+	return nil
+}
+
 type isServerMessage_Message interface {
 	isServerMessage_Message()
 }
@@ -840,6 +850,10 @@ type ServerMessage_Lease struct {
 	Lease *LeaseOrder `protobuf:"bytes,820,opt,name=lease,proto3,oneof"`
 }
 
+type ServerMessage_Departure struct {
+	Departure *DepartureProgress `protobuf:"bytes,1000,opt,name=departure,proto3,oneof"`
+}
+
 func (*ServerMessage_Welcome) isServerMessage_Message() {}
 
 func (*ServerMessage_Desired) isServerMessage_Message() {}
@@ -854,6 +868,80 @@ func (*ServerMessage_Shut) isServerMessage_Message() {}
 
 func (*ServerMessage_Lease) isServerMessage_Message() {}
 
+func (*ServerMessage_Departure) isServerMessage_Message() {}
+
+// DepartureProgress tells a departing node what has not left the node yet. The leader sends the
+// message whenever the progress changes.
+type DepartureProgress struct {
+	state      protoimpl.MessageState `protogen:"open.v1"`
+	DeadlineMs int64                  `protobuf:"varint,1000,opt,name=deadline_ms,json=deadlineMs,proto3" json:"deadline_ms,omitempty"` // Departure.deadline_ms of the departure that the message describes.
+	Tasks      int32                  `protobuf:"varint,1001,opt,name=tasks,proto3" json:"tasks,omitempty"`                             // Number of tasks that have not ended.
+	// Describes the content that has no copy on another node that is ready and not drained. Empty if
+	// there is no such content.
+	ToCopy        string `protobuf:"bytes,1002,opt,name=to_copy,json=toCopy,proto3" json:"to_copy,omitempty"`
+	NoTarget      bool   `protobuf:"varint,1003,opt,name=no_target,json=noTarget,proto3" json:"no_target,omitempty"` // True if no other node is ready and not drained.
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DepartureProgress) Reset() {
+	*x = DepartureProgress{}
+	mi := &file_llmos_v1_session_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DepartureProgress) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DepartureProgress) ProtoMessage() {}
+
+func (x *DepartureProgress) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_session_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DepartureProgress.ProtoReflect.Descriptor instead.
+func (*DepartureProgress) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *DepartureProgress) GetDeadlineMs() int64 {
+	if x != nil {
+		return x.DeadlineMs
+	}
+	return 0
+}
+
+func (x *DepartureProgress) GetTasks() int32 {
+	if x != nil {
+		return x.Tasks
+	}
+	return 0
+}
+
+func (x *DepartureProgress) GetToCopy() string {
+	if x != nil {
+		return x.ToCopy
+	}
+	return ""
+}
+
+func (x *DepartureProgress) GetNoTarget() bool {
+	if x != nil {
+		return x.NoTarget
+	}
+	return false
+}
+
 // ShutNodes lists all nodes whose agent certificates are revoked, so that other agents reject those
 // nodes. The leader sends the list after Welcome and whenever the list changes.
 type ShutNodes struct {
@@ -865,7 +953,7 @@ type ShutNodes struct {
 
 func (x *ShutNodes) Reset() {
 	*x = ShutNodes{}
-	mi := &file_llmos_v1_session_proto_msgTypes[9]
+	mi := &file_llmos_v1_session_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -877,7 +965,7 @@ func (x *ShutNodes) String() string {
 func (*ShutNodes) ProtoMessage() {}
 
 func (x *ShutNodes) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[9]
+	mi := &file_llmos_v1_session_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -890,7 +978,7 @@ func (x *ShutNodes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShutNodes.ProtoReflect.Descriptor instead.
 func (*ShutNodes) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{9}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *ShutNodes) GetNodes() []*ShutNode {
@@ -925,7 +1013,7 @@ type Welcome struct {
 
 func (x *Welcome) Reset() {
 	*x = Welcome{}
-	mi := &file_llmos_v1_session_proto_msgTypes[10]
+	mi := &file_llmos_v1_session_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -937,7 +1025,7 @@ func (x *Welcome) String() string {
 func (*Welcome) ProtoMessage() {}
 
 func (x *Welcome) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[10]
+	mi := &file_llmos_v1_session_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -950,7 +1038,7 @@ func (x *Welcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Welcome.ProtoReflect.Descriptor instead.
 func (*Welcome) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{10}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Welcome) GetClusterId() string {
@@ -1036,7 +1124,7 @@ type Desired struct {
 
 func (x *Desired) Reset() {
 	*x = Desired{}
-	mi := &file_llmos_v1_session_proto_msgTypes[11]
+	mi := &file_llmos_v1_session_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1048,7 +1136,7 @@ func (x *Desired) String() string {
 func (*Desired) ProtoMessage() {}
 
 func (x *Desired) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[11]
+	mi := &file_llmos_v1_session_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1061,7 +1149,7 @@ func (x *Desired) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Desired.ProtoReflect.Descriptor instead.
 func (*Desired) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{11}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Desired) GetIndex() uint64 {
@@ -1130,7 +1218,7 @@ type LogRules struct {
 
 func (x *LogRules) Reset() {
 	*x = LogRules{}
-	mi := &file_llmos_v1_session_proto_msgTypes[12]
+	mi := &file_llmos_v1_session_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1142,7 +1230,7 @@ func (x *LogRules) String() string {
 func (*LogRules) ProtoMessage() {}
 
 func (x *LogRules) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[12]
+	mi := &file_llmos_v1_session_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1155,7 +1243,7 @@ func (x *LogRules) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogRules.ProtoReflect.Descriptor instead.
 func (*LogRules) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{12}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *LogRules) GetQueues() map[string]*LogBounds {
@@ -1176,7 +1264,7 @@ type Holdings struct {
 
 func (x *Holdings) Reset() {
 	*x = Holdings{}
-	mi := &file_llmos_v1_session_proto_msgTypes[13]
+	mi := &file_llmos_v1_session_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1188,7 +1276,7 @@ func (x *Holdings) String() string {
 func (*Holdings) ProtoMessage() {}
 
 func (x *Holdings) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[13]
+	mi := &file_llmos_v1_session_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1201,7 +1289,7 @@ func (x *Holdings) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Holdings.ProtoReflect.Descriptor instead.
 func (*Holdings) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{13}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Holdings) GetHoldings() []*Holding {
@@ -1230,7 +1318,7 @@ type Holding struct {
 
 func (x *Holding) Reset() {
 	*x = Holding{}
-	mi := &file_llmos_v1_session_proto_msgTypes[14]
+	mi := &file_llmos_v1_session_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1242,7 +1330,7 @@ func (x *Holding) String() string {
 func (*Holding) ProtoMessage() {}
 
 func (x *Holding) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[14]
+	mi := &file_llmos_v1_session_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1255,7 +1343,7 @@ func (x *Holding) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Holding.ProtoReflect.Descriptor instead.
 func (*Holding) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{14}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Holding) GetCheckpoint() *Checkpoint {
@@ -1311,7 +1399,7 @@ type CheckpointSource struct {
 
 func (x *CheckpointSource) Reset() {
 	*x = CheckpointSource{}
-	mi := &file_llmos_v1_session_proto_msgTypes[15]
+	mi := &file_llmos_v1_session_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1323,7 +1411,7 @@ func (x *CheckpointSource) String() string {
 func (*CheckpointSource) ProtoMessage() {}
 
 func (x *CheckpointSource) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[15]
+	mi := &file_llmos_v1_session_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1336,7 +1424,7 @@ func (x *CheckpointSource) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckpointSource.ProtoReflect.Descriptor instead.
 func (*CheckpointSource) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{15}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *CheckpointSource) GetNodeId() string {
@@ -1435,7 +1523,7 @@ type Assignment struct {
 
 func (x *Assignment) Reset() {
 	*x = Assignment{}
-	mi := &file_llmos_v1_session_proto_msgTypes[16]
+	mi := &file_llmos_v1_session_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1447,7 +1535,7 @@ func (x *Assignment) String() string {
 func (*Assignment) ProtoMessage() {}
 
 func (x *Assignment) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[16]
+	mi := &file_llmos_v1_session_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1460,7 +1548,7 @@ func (x *Assignment) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Assignment.ProtoReflect.Descriptor instead.
 func (*Assignment) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{16}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Assignment) GetTask() *Task {
@@ -1718,7 +1806,7 @@ type RankGroup struct {
 
 func (x *RankGroup) Reset() {
 	*x = RankGroup{}
-	mi := &file_llmos_v1_session_proto_msgTypes[17]
+	mi := &file_llmos_v1_session_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1730,7 +1818,7 @@ func (x *RankGroup) String() string {
 func (*RankGroup) ProtoMessage() {}
 
 func (x *RankGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[17]
+	mi := &file_llmos_v1_session_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1743,7 +1831,7 @@ func (x *RankGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RankGroup.ProtoReflect.Descriptor instead.
 func (*RankGroup) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{17}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *RankGroup) GetRank() int32 {
@@ -1811,7 +1899,7 @@ type RoleAddresses struct {
 
 func (x *RoleAddresses) Reset() {
 	*x = RoleAddresses{}
-	mi := &file_llmos_v1_session_proto_msgTypes[18]
+	mi := &file_llmos_v1_session_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1823,7 +1911,7 @@ func (x *RoleAddresses) String() string {
 func (*RoleAddresses) ProtoMessage() {}
 
 func (x *RoleAddresses) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[18]
+	mi := &file_llmos_v1_session_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1836,7 +1924,7 @@ func (x *RoleAddresses) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RoleAddresses.ProtoReflect.Descriptor instead.
 func (*RoleAddresses) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{18}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *RoleAddresses) GetRole() string {
@@ -1888,7 +1976,7 @@ type Standing struct {
 
 func (x *Standing) Reset() {
 	*x = Standing{}
-	mi := &file_llmos_v1_session_proto_msgTypes[19]
+	mi := &file_llmos_v1_session_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1900,7 +1988,7 @@ func (x *Standing) String() string {
 func (*Standing) ProtoMessage() {}
 
 func (x *Standing) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[19]
+	mi := &file_llmos_v1_session_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1913,7 +2001,7 @@ func (x *Standing) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Standing.ProtoReflect.Descriptor instead.
 func (*Standing) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{19}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Standing) GetConfined() bool {
@@ -1945,7 +2033,7 @@ type AssignedInput struct {
 
 func (x *AssignedInput) Reset() {
 	*x = AssignedInput{}
-	mi := &file_llmos_v1_session_proto_msgTypes[20]
+	mi := &file_llmos_v1_session_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1957,7 +2045,7 @@ func (x *AssignedInput) String() string {
 func (*AssignedInput) ProtoMessage() {}
 
 func (x *AssignedInput) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[20]
+	mi := &file_llmos_v1_session_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1970,7 +2058,7 @@ func (x *AssignedInput) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AssignedInput.ProtoReflect.Descriptor instead.
 func (*AssignedInput) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{20}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *AssignedInput) GetPath() string {
@@ -2031,7 +2119,7 @@ type Peer struct {
 
 func (x *Peer) Reset() {
 	*x = Peer{}
-	mi := &file_llmos_v1_session_proto_msgTypes[21]
+	mi := &file_llmos_v1_session_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2043,7 +2131,7 @@ func (x *Peer) String() string {
 func (*Peer) ProtoMessage() {}
 
 func (x *Peer) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[21]
+	mi := &file_llmos_v1_session_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2056,7 +2144,7 @@ func (x *Peer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Peer.ProtoReflect.Descriptor instead.
 func (*Peer) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{21}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Peer) GetRole() string {
@@ -2100,7 +2188,7 @@ type Acknowledge struct {
 
 func (x *Acknowledge) Reset() {
 	*x = Acknowledge{}
-	mi := &file_llmos_v1_session_proto_msgTypes[22]
+	mi := &file_llmos_v1_session_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2112,7 +2200,7 @@ func (x *Acknowledge) String() string {
 func (*Acknowledge) ProtoMessage() {}
 
 func (x *Acknowledge) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[22]
+	mi := &file_llmos_v1_session_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2125,7 +2213,7 @@ func (x *Acknowledge) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Acknowledge.ProtoReflect.Descriptor instead.
 func (*Acknowledge) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{22}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Acknowledge) GetSeq() uint64 {
@@ -2154,7 +2242,7 @@ type SummonRequest struct {
 
 func (x *SummonRequest) Reset() {
 	*x = SummonRequest{}
-	mi := &file_llmos_v1_session_proto_msgTypes[23]
+	mi := &file_llmos_v1_session_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2166,7 +2254,7 @@ func (x *SummonRequest) String() string {
 func (*SummonRequest) ProtoMessage() {}
 
 func (x *SummonRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[23]
+	mi := &file_llmos_v1_session_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2179,7 +2267,7 @@ func (x *SummonRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SummonRequest.ProtoReflect.Descriptor instead.
 func (*SummonRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{23}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *SummonRequest) GetAddr() string {
@@ -2215,7 +2303,7 @@ type SummonResponse struct {
 
 func (x *SummonResponse) Reset() {
 	*x = SummonResponse{}
-	mi := &file_llmos_v1_session_proto_msgTypes[24]
+	mi := &file_llmos_v1_session_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2227,7 +2315,7 @@ func (x *SummonResponse) String() string {
 func (*SummonResponse) ProtoMessage() {}
 
 func (x *SummonResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[24]
+	mi := &file_llmos_v1_session_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2240,7 +2328,7 @@ func (x *SummonResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SummonResponse.ProtoReflect.Descriptor instead.
 func (*SummonResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{24}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *SummonResponse) GetGeneration() uint64 {
@@ -2268,7 +2356,7 @@ type KeepLogsRequest struct {
 
 func (x *KeepLogsRequest) Reset() {
 	*x = KeepLogsRequest{}
-	mi := &file_llmos_v1_session_proto_msgTypes[25]
+	mi := &file_llmos_v1_session_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2280,7 +2368,7 @@ func (x *KeepLogsRequest) String() string {
 func (*KeepLogsRequest) ProtoMessage() {}
 
 func (x *KeepLogsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[25]
+	mi := &file_llmos_v1_session_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2293,7 +2381,7 @@ func (x *KeepLogsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeepLogsRequest.ProtoReflect.Descriptor instead.
 func (*KeepLogsRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{25}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *KeepLogsRequest) GetPieces() []*LogPiece {
@@ -2326,7 +2414,7 @@ type LogPiece struct {
 
 func (x *LogPiece) Reset() {
 	*x = LogPiece{}
-	mi := &file_llmos_v1_session_proto_msgTypes[26]
+	mi := &file_llmos_v1_session_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2338,7 +2426,7 @@ func (x *LogPiece) String() string {
 func (*LogPiece) ProtoMessage() {}
 
 func (x *LogPiece) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[26]
+	mi := &file_llmos_v1_session_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2351,7 +2439,7 @@ func (x *LogPiece) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogPiece.ProtoReflect.Descriptor instead.
 func (*LogPiece) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{26}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *LogPiece) GetTaskId() string {
@@ -2422,7 +2510,7 @@ type KeepLogsResponse struct {
 
 func (x *KeepLogsResponse) Reset() {
 	*x = KeepLogsResponse{}
-	mi := &file_llmos_v1_session_proto_msgTypes[27]
+	mi := &file_llmos_v1_session_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2434,7 +2522,7 @@ func (x *KeepLogsResponse) String() string {
 func (*KeepLogsResponse) ProtoMessage() {}
 
 func (x *KeepLogsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[27]
+	mi := &file_llmos_v1_session_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2447,7 +2535,7 @@ func (x *KeepLogsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeepLogsResponse.ProtoReflect.Descriptor instead.
 func (*KeepLogsResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{27}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *KeepLogsResponse) GetKept() []int64 {
@@ -2466,7 +2554,7 @@ type ProbeRequest struct {
 
 func (x *ProbeRequest) Reset() {
 	*x = ProbeRequest{}
-	mi := &file_llmos_v1_session_proto_msgTypes[28]
+	mi := &file_llmos_v1_session_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2478,7 +2566,7 @@ func (x *ProbeRequest) String() string {
 func (*ProbeRequest) ProtoMessage() {}
 
 func (x *ProbeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[28]
+	mi := &file_llmos_v1_session_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2491,7 +2579,7 @@ func (x *ProbeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbeRequest.ProtoReflect.Descriptor instead.
 func (*ProbeRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{28}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{29}
 }
 
 // ProbeData is filler data for measuring a network path.
@@ -2504,7 +2592,7 @@ type ProbeData struct {
 
 func (x *ProbeData) Reset() {
 	*x = ProbeData{}
-	mi := &file_llmos_v1_session_proto_msgTypes[29]
+	mi := &file_llmos_v1_session_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2516,7 +2604,7 @@ func (x *ProbeData) String() string {
 func (*ProbeData) ProtoMessage() {}
 
 func (x *ProbeData) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[29]
+	mi := &file_llmos_v1_session_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2529,7 +2617,7 @@ func (x *ProbeData) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbeData.ProtoReflect.Descriptor instead.
 func (*ProbeData) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{29}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *ProbeData) GetData() []byte {
@@ -2556,7 +2644,7 @@ type DivideGPURequest struct {
 
 func (x *DivideGPURequest) Reset() {
 	*x = DivideGPURequest{}
-	mi := &file_llmos_v1_session_proto_msgTypes[30]
+	mi := &file_llmos_v1_session_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2568,7 +2656,7 @@ func (x *DivideGPURequest) String() string {
 func (*DivideGPURequest) ProtoMessage() {}
 
 func (x *DivideGPURequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[30]
+	mi := &file_llmos_v1_session_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2581,7 +2669,7 @@ func (x *DivideGPURequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DivideGPURequest.ProtoReflect.Descriptor instead.
 func (*DivideGPURequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{30}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *DivideGPURequest) GetNodeId() string {
@@ -2614,7 +2702,7 @@ type DivideGPUResponse struct {
 
 func (x *DivideGPUResponse) Reset() {
 	*x = DivideGPUResponse{}
-	mi := &file_llmos_v1_session_proto_msgTypes[31]
+	mi := &file_llmos_v1_session_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2626,7 +2714,7 @@ func (x *DivideGPUResponse) String() string {
 func (*DivideGPUResponse) ProtoMessage() {}
 
 func (x *DivideGPUResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[31]
+	mi := &file_llmos_v1_session_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2639,7 +2727,7 @@ func (x *DivideGPUResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DivideGPUResponse.ProtoReflect.Descriptor instead.
 func (*DivideGPUResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{31}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *DivideGPUResponse) GetDevices() []*Device {
@@ -2661,7 +2749,7 @@ type RepairNodeRequest struct {
 
 func (x *RepairNodeRequest) Reset() {
 	*x = RepairNodeRequest{}
-	mi := &file_llmos_v1_session_proto_msgTypes[32]
+	mi := &file_llmos_v1_session_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2673,7 +2761,7 @@ func (x *RepairNodeRequest) String() string {
 func (*RepairNodeRequest) ProtoMessage() {}
 
 func (x *RepairNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[32]
+	mi := &file_llmos_v1_session_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2686,7 +2774,7 @@ func (x *RepairNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RepairNodeRequest.ProtoReflect.Descriptor instead.
 func (*RepairNodeRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{32}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *RepairNodeRequest) GetNodeId() string {
@@ -2712,7 +2800,7 @@ type RepairNodeResponse struct {
 
 func (x *RepairNodeResponse) Reset() {
 	*x = RepairNodeResponse{}
-	mi := &file_llmos_v1_session_proto_msgTypes[33]
+	mi := &file_llmos_v1_session_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2724,7 +2812,7 @@ func (x *RepairNodeResponse) String() string {
 func (*RepairNodeResponse) ProtoMessage() {}
 
 func (x *RepairNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[33]
+	mi := &file_llmos_v1_session_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2737,7 +2825,7 @@ func (x *RepairNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RepairNodeResponse.ProtoReflect.Descriptor instead.
 func (*RepairNodeResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{33}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *RepairNodeResponse) GetCleared() []string {
@@ -2788,7 +2876,7 @@ type ReadLogsRequest struct {
 
 func (x *ReadLogsRequest) Reset() {
 	*x = ReadLogsRequest{}
-	mi := &file_llmos_v1_session_proto_msgTypes[34]
+	mi := &file_llmos_v1_session_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2800,7 +2888,7 @@ func (x *ReadLogsRequest) String() string {
 func (*ReadLogsRequest) ProtoMessage() {}
 
 func (x *ReadLogsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[34]
+	mi := &file_llmos_v1_session_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2813,7 +2901,7 @@ func (x *ReadLogsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadLogsRequest.ProtoReflect.Descriptor instead.
 func (*ReadLogsRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{34}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *ReadLogsRequest) GetJobId() string {
@@ -2928,7 +3016,7 @@ type LogChunk struct {
 
 func (x *LogChunk) Reset() {
 	*x = LogChunk{}
-	mi := &file_llmos_v1_session_proto_msgTypes[35]
+	mi := &file_llmos_v1_session_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2940,7 +3028,7 @@ func (x *LogChunk) String() string {
 func (*LogChunk) ProtoMessage() {}
 
 func (x *LogChunk) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[35]
+	mi := &file_llmos_v1_session_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2953,7 +3041,7 @@ func (x *LogChunk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogChunk.ProtoReflect.Descriptor instead.
 func (*LogChunk) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{35}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *LogChunk) GetTaskId() string {
@@ -3028,7 +3116,7 @@ type JoinRequest struct {
 
 func (x *JoinRequest) Reset() {
 	*x = JoinRequest{}
-	mi := &file_llmos_v1_session_proto_msgTypes[36]
+	mi := &file_llmos_v1_session_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3040,7 +3128,7 @@ func (x *JoinRequest) String() string {
 func (*JoinRequest) ProtoMessage() {}
 
 func (x *JoinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[36]
+	mi := &file_llmos_v1_session_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3053,7 +3141,7 @@ func (x *JoinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinRequest.ProtoReflect.Descriptor instead.
 func (*JoinRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{36}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *JoinRequest) GetTokenId() string {
@@ -3125,7 +3213,7 @@ type JoinResponse struct {
 
 func (x *JoinResponse) Reset() {
 	*x = JoinResponse{}
-	mi := &file_llmos_v1_session_proto_msgTypes[37]
+	mi := &file_llmos_v1_session_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3137,7 +3225,7 @@ func (x *JoinResponse) String() string {
 func (*JoinResponse) ProtoMessage() {}
 
 func (x *JoinResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[37]
+	mi := &file_llmos_v1_session_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3150,7 +3238,7 @@ func (x *JoinResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinResponse.ProtoReflect.Descriptor instead.
 func (*JoinResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{37}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *JoinResponse) GetClusterId() string {
@@ -3232,7 +3320,7 @@ type RenewRequest struct {
 
 func (x *RenewRequest) Reset() {
 	*x = RenewRequest{}
-	mi := &file_llmos_v1_session_proto_msgTypes[38]
+	mi := &file_llmos_v1_session_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3244,7 +3332,7 @@ func (x *RenewRequest) String() string {
 func (*RenewRequest) ProtoMessage() {}
 
 func (x *RenewRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[38]
+	mi := &file_llmos_v1_session_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3257,7 +3345,7 @@ func (x *RenewRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewRequest.ProtoReflect.Descriptor instead.
 func (*RenewRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{38}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *RenewRequest) GetCsrDer() []byte {
@@ -3281,7 +3369,7 @@ type RenewLapsedRequest struct {
 
 func (x *RenewLapsedRequest) Reset() {
 	*x = RenewLapsedRequest{}
-	mi := &file_llmos_v1_session_proto_msgTypes[39]
+	mi := &file_llmos_v1_session_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3293,7 +3381,7 @@ func (x *RenewLapsedRequest) String() string {
 func (*RenewLapsedRequest) ProtoMessage() {}
 
 func (x *RenewLapsedRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[39]
+	mi := &file_llmos_v1_session_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3306,7 +3394,7 @@ func (x *RenewLapsedRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewLapsedRequest.ProtoReflect.Descriptor instead.
 func (*RenewLapsedRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{39}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *RenewLapsedRequest) GetCsrDer() []byte {
@@ -3336,7 +3424,7 @@ type RenewResponse struct {
 
 func (x *RenewResponse) Reset() {
 	*x = RenewResponse{}
-	mi := &file_llmos_v1_session_proto_msgTypes[40]
+	mi := &file_llmos_v1_session_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3348,7 +3436,7 @@ func (x *RenewResponse) String() string {
 func (*RenewResponse) ProtoMessage() {}
 
 func (x *RenewResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[40]
+	mi := &file_llmos_v1_session_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3361,7 +3449,7 @@ func (x *RenewResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewResponse.ProtoReflect.Descriptor instead.
 func (*RenewResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{40}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *RenewResponse) GetCertificateDer() []byte {
@@ -3427,7 +3515,7 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"\tTelemetry\x12.\n" +
 	"\bprogress\x18\x01 \x03(\v2\x12.llmos.v1.ProgressR\bprogress\x12(\n" +
 	"\x04node\x18\x02 \x01(\v2\x14.llmos.v1.NodeSampleR\x04node\x12.\n" +
-	"\x06leases\x18\xb4\x06 \x03(\v2\x15.llmos.v1.LeaseReportR\x06leases\"\xe4\x02\n" +
+	"\x06leases\x18\xb4\x06 \x03(\v2\x15.llmos.v1.LeaseReportR\x06leases\"\xa2\x03\n" +
 	"\rServerMessage\x12-\n" +
 	"\awelcome\x18\x01 \x01(\v2\x11.llmos.v1.WelcomeH\x00R\awelcome\x12-\n" +
 	"\adesired\x18\x02 \x01(\v2\x11.llmos.v1.DesiredH\x00R\adesired\x129\n" +
@@ -3435,8 +3523,15 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"\x05route\x18\x14 \x01(\v2\x0f.llmos.v1.RouteH\x00R\x05route\x12+\n" +
 	"\x04keys\x18\xb8\x03 \x01(\v2\x14.llmos.v1.MemberKeysH\x00R\x04keys\x12*\n" +
 	"\x04shut\x18\xd8\x04 \x01(\v2\x13.llmos.v1.ShutNodesH\x00R\x04shut\x12-\n" +
-	"\x05lease\x18\xb4\x06 \x01(\v2\x14.llmos.v1.LeaseOrderH\x00R\x05leaseB\t\n" +
-	"\amessage\"6\n" +
+	"\x05lease\x18\xb4\x06 \x01(\v2\x14.llmos.v1.LeaseOrderH\x00R\x05lease\x12<\n" +
+	"\tdeparture\x18\xe8\a \x01(\v2\x1b.llmos.v1.DepartureProgressH\x00R\tdepartureB\t\n" +
+	"\amessage\"\x84\x01\n" +
+	"\x11DepartureProgress\x12 \n" +
+	"\vdeadline_ms\x18\xe8\a \x01(\x03R\n" +
+	"deadlineMs\x12\x15\n" +
+	"\x05tasks\x18\xe9\a \x01(\x05R\x05tasks\x12\x18\n" +
+	"\ato_copy\x18\xea\a \x01(\tR\x06toCopy\x12\x1c\n" +
+	"\tno_target\x18\xeb\a \x01(\bR\bnoTarget\"6\n" +
 	"\tShutNodes\x12)\n" +
 	"\x05nodes\x18\xd8\x04 \x03(\v2\x12.llmos.v1.ShutNodeR\x05nodes\"\x87\x02\n" +
 	"\aWelcome\x12\x1d\n" +
@@ -3706,7 +3801,7 @@ func file_llmos_v1_session_proto_rawDescGZIP() []byte {
 }
 
 var file_llmos_v1_session_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_llmos_v1_session_proto_msgTypes = make([]protoimpl.MessageInfo, 42)
+var file_llmos_v1_session_proto_msgTypes = make([]protoimpl.MessageInfo, 43)
 var file_llmos_v1_session_proto_goTypes = []any{
 	(Tier)(0),                         // 0: llmos.v1.Tier
 	(*CallBackRequest)(nil),           // 1: llmos.v1.CallBackRequest
@@ -3718,206 +3813,208 @@ var file_llmos_v1_session_proto_goTypes = []any{
 	(*Heartbeat)(nil),                 // 7: llmos.v1.Heartbeat
 	(*Telemetry)(nil),                 // 8: llmos.v1.Telemetry
 	(*ServerMessage)(nil),             // 9: llmos.v1.ServerMessage
-	(*ShutNodes)(nil),                 // 10: llmos.v1.ShutNodes
-	(*Welcome)(nil),                   // 11: llmos.v1.Welcome
-	(*Desired)(nil),                   // 12: llmos.v1.Desired
-	(*LogRules)(nil),                  // 13: llmos.v1.LogRules
-	(*Holdings)(nil),                  // 14: llmos.v1.Holdings
-	(*Holding)(nil),                   // 15: llmos.v1.Holding
-	(*CheckpointSource)(nil),          // 16: llmos.v1.CheckpointSource
-	(*Assignment)(nil),                // 17: llmos.v1.Assignment
-	(*RankGroup)(nil),                 // 18: llmos.v1.RankGroup
-	(*RoleAddresses)(nil),             // 19: llmos.v1.RoleAddresses
-	(*Standing)(nil),                  // 20: llmos.v1.Standing
-	(*AssignedInput)(nil),             // 21: llmos.v1.AssignedInput
-	(*Peer)(nil),                      // 22: llmos.v1.Peer
-	(*Acknowledge)(nil),               // 23: llmos.v1.Acknowledge
-	(*SummonRequest)(nil),             // 24: llmos.v1.SummonRequest
-	(*SummonResponse)(nil),            // 25: llmos.v1.SummonResponse
-	(*KeepLogsRequest)(nil),           // 26: llmos.v1.KeepLogsRequest
-	(*LogPiece)(nil),                  // 27: llmos.v1.LogPiece
-	(*KeepLogsResponse)(nil),          // 28: llmos.v1.KeepLogsResponse
-	(*ProbeRequest)(nil),              // 29: llmos.v1.ProbeRequest
-	(*ProbeData)(nil),                 // 30: llmos.v1.ProbeData
-	(*DivideGPURequest)(nil),          // 31: llmos.v1.DivideGPURequest
-	(*DivideGPUResponse)(nil),         // 32: llmos.v1.DivideGPUResponse
-	(*RepairNodeRequest)(nil),         // 33: llmos.v1.RepairNodeRequest
-	(*RepairNodeResponse)(nil),        // 34: llmos.v1.RepairNodeResponse
-	(*ReadLogsRequest)(nil),           // 35: llmos.v1.ReadLogsRequest
-	(*LogChunk)(nil),                  // 36: llmos.v1.LogChunk
-	(*JoinRequest)(nil),               // 37: llmos.v1.JoinRequest
-	(*JoinResponse)(nil),              // 38: llmos.v1.JoinResponse
-	(*RenewRequest)(nil),              // 39: llmos.v1.RenewRequest
-	(*RenewLapsedRequest)(nil),        // 40: llmos.v1.RenewLapsedRequest
-	(*RenewResponse)(nil),             // 41: llmos.v1.RenewResponse
-	nil,                               // 42: llmos.v1.LogRules.QueuesEntry
-	(*Node)(nil),                      // 43: llmos.v1.Node
-	(*Transfers)(nil),                 // 44: llmos.v1.Transfers
-	(*TaskReport)(nil),                // 45: llmos.v1.TaskReport
-	(*Checkpoint)(nil),                // 46: llmos.v1.Checkpoint
-	(*Progress)(nil),                  // 47: llmos.v1.Progress
-	(*NodeSample)(nil),                // 48: llmos.v1.NodeSample
-	(*LeaseReport)(nil),               // 49: llmos.v1.LeaseReport
-	(*Route)(nil),                     // 50: llmos.v1.Route
-	(*MemberKeys)(nil),                // 51: llmos.v1.MemberKeys
-	(*LeaseOrder)(nil),                // 52: llmos.v1.LeaseOrder
-	(*ShutNode)(nil),                  // 53: llmos.v1.ShutNode
-	(*StoredVersion)(nil),             // 54: llmos.v1.StoredVersion
-	(*Task)(nil),                      // 55: llmos.v1.Task
-	(*RoleSpec)(nil),                  // 56: llmos.v1.RoleSpec
-	(*Allocation)(nil),                // 57: llmos.v1.Allocation
-	(*Attempt)(nil),                   // 58: llmos.v1.Attempt
-	(*CheckpointSpec)(nil),            // 59: llmos.v1.CheckpointSpec
-	(Framework)(0),                    // 60: llmos.v1.Framework
-	(*OutputSpec)(nil),                // 61: llmos.v1.OutputSpec
-	(*ServiceSpec)(nil),               // 62: llmos.v1.ServiceSpec
-	(*FoundImage)(nil),                // 63: llmos.v1.FoundImage
-	(NetworkReach)(0),                 // 64: llmos.v1.NetworkReach
-	(LeaseMode)(0),                    // 65: llmos.v1.LeaseMode
-	(InputUse)(0),                     // 66: llmos.v1.InputUse
-	(*Device)(nil),                    // 67: llmos.v1.Device
-	(MemberRole)(0),                   // 68: llmos.v1.MemberRole
-	(*LogBounds)(nil),                 // 69: llmos.v1.LogBounds
-	(*ExecInput)(nil),                 // 70: llmos.v1.ExecInput
-	(*ForwardInput)(nil),              // 71: llmos.v1.ForwardInput
-	(*SignalTaskRequest)(nil),         // 72: llmos.v1.SignalTaskRequest
-	(*SendContentInput)(nil),          // 73: llmos.v1.SendContentInput
-	(*ReadContentRequest)(nil),        // 74: llmos.v1.ReadContentRequest
-	(*DirectoryProbe)(nil),            // 75: llmos.v1.DirectoryProbe
-	(*StoreWrittenFilesRequest)(nil),  // 76: llmos.v1.StoreWrittenFilesRequest
-	(*StatContentRequest)(nil),        // 77: llmos.v1.StatContentRequest
-	(*ListQuarantineRequest)(nil),     // 78: llmos.v1.ListQuarantineRequest
-	(*FetchContentRequest)(nil),       // 79: llmos.v1.FetchContentRequest
-	(*UploadPartRequest)(nil),         // 80: llmos.v1.UploadPartRequest
-	(*CommitUploadRequest)(nil),       // 81: llmos.v1.CommitUploadRequest
-	(*FindStoredRequest)(nil),         // 82: llmos.v1.FindStoredRequest
-	(*TestNodeRequest)(nil),           // 83: llmos.v1.TestNodeRequest
-	(*ExecOutput)(nil),                // 84: llmos.v1.ExecOutput
-	(*ForwardOutput)(nil),             // 85: llmos.v1.ForwardOutput
-	(*SignalTaskResponse)(nil),        // 86: llmos.v1.SignalTaskResponse
-	(*SendContentOutput)(nil),         // 87: llmos.v1.SendContentOutput
-	(*ContentPart)(nil),               // 88: llmos.v1.ContentPart
-	(*ProbeDirectoryResponse)(nil),    // 89: llmos.v1.ProbeDirectoryResponse
-	(*StoreWrittenFilesResponse)(nil), // 90: llmos.v1.StoreWrittenFilesResponse
-	(*ContentStat)(nil),               // 91: llmos.v1.ContentStat
-	(*ListQuarantineResponse)(nil),    // 92: llmos.v1.ListQuarantineResponse
-	(*FetchProgress)(nil),             // 93: llmos.v1.FetchProgress
-	(*UploadPartResponse)(nil),        // 94: llmos.v1.UploadPartResponse
-	(*CommitUploadResponse)(nil),      // 95: llmos.v1.CommitUploadResponse
-	(*TestNodeResponse)(nil),          // 96: llmos.v1.TestNodeResponse
+	(*DepartureProgress)(nil),         // 10: llmos.v1.DepartureProgress
+	(*ShutNodes)(nil),                 // 11: llmos.v1.ShutNodes
+	(*Welcome)(nil),                   // 12: llmos.v1.Welcome
+	(*Desired)(nil),                   // 13: llmos.v1.Desired
+	(*LogRules)(nil),                  // 14: llmos.v1.LogRules
+	(*Holdings)(nil),                  // 15: llmos.v1.Holdings
+	(*Holding)(nil),                   // 16: llmos.v1.Holding
+	(*CheckpointSource)(nil),          // 17: llmos.v1.CheckpointSource
+	(*Assignment)(nil),                // 18: llmos.v1.Assignment
+	(*RankGroup)(nil),                 // 19: llmos.v1.RankGroup
+	(*RoleAddresses)(nil),             // 20: llmos.v1.RoleAddresses
+	(*Standing)(nil),                  // 21: llmos.v1.Standing
+	(*AssignedInput)(nil),             // 22: llmos.v1.AssignedInput
+	(*Peer)(nil),                      // 23: llmos.v1.Peer
+	(*Acknowledge)(nil),               // 24: llmos.v1.Acknowledge
+	(*SummonRequest)(nil),             // 25: llmos.v1.SummonRequest
+	(*SummonResponse)(nil),            // 26: llmos.v1.SummonResponse
+	(*KeepLogsRequest)(nil),           // 27: llmos.v1.KeepLogsRequest
+	(*LogPiece)(nil),                  // 28: llmos.v1.LogPiece
+	(*KeepLogsResponse)(nil),          // 29: llmos.v1.KeepLogsResponse
+	(*ProbeRequest)(nil),              // 30: llmos.v1.ProbeRequest
+	(*ProbeData)(nil),                 // 31: llmos.v1.ProbeData
+	(*DivideGPURequest)(nil),          // 32: llmos.v1.DivideGPURequest
+	(*DivideGPUResponse)(nil),         // 33: llmos.v1.DivideGPUResponse
+	(*RepairNodeRequest)(nil),         // 34: llmos.v1.RepairNodeRequest
+	(*RepairNodeResponse)(nil),        // 35: llmos.v1.RepairNodeResponse
+	(*ReadLogsRequest)(nil),           // 36: llmos.v1.ReadLogsRequest
+	(*LogChunk)(nil),                  // 37: llmos.v1.LogChunk
+	(*JoinRequest)(nil),               // 38: llmos.v1.JoinRequest
+	(*JoinResponse)(nil),              // 39: llmos.v1.JoinResponse
+	(*RenewRequest)(nil),              // 40: llmos.v1.RenewRequest
+	(*RenewLapsedRequest)(nil),        // 41: llmos.v1.RenewLapsedRequest
+	(*RenewResponse)(nil),             // 42: llmos.v1.RenewResponse
+	nil,                               // 43: llmos.v1.LogRules.QueuesEntry
+	(*Node)(nil),                      // 44: llmos.v1.Node
+	(*Transfers)(nil),                 // 45: llmos.v1.Transfers
+	(*TaskReport)(nil),                // 46: llmos.v1.TaskReport
+	(*Checkpoint)(nil),                // 47: llmos.v1.Checkpoint
+	(*Progress)(nil),                  // 48: llmos.v1.Progress
+	(*NodeSample)(nil),                // 49: llmos.v1.NodeSample
+	(*LeaseReport)(nil),               // 50: llmos.v1.LeaseReport
+	(*Route)(nil),                     // 51: llmos.v1.Route
+	(*MemberKeys)(nil),                // 52: llmos.v1.MemberKeys
+	(*LeaseOrder)(nil),                // 53: llmos.v1.LeaseOrder
+	(*ShutNode)(nil),                  // 54: llmos.v1.ShutNode
+	(*StoredVersion)(nil),             // 55: llmos.v1.StoredVersion
+	(*Task)(nil),                      // 56: llmos.v1.Task
+	(*RoleSpec)(nil),                  // 57: llmos.v1.RoleSpec
+	(*Allocation)(nil),                // 58: llmos.v1.Allocation
+	(*Attempt)(nil),                   // 59: llmos.v1.Attempt
+	(*CheckpointSpec)(nil),            // 60: llmos.v1.CheckpointSpec
+	(Framework)(0),                    // 61: llmos.v1.Framework
+	(*OutputSpec)(nil),                // 62: llmos.v1.OutputSpec
+	(*ServiceSpec)(nil),               // 63: llmos.v1.ServiceSpec
+	(*FoundImage)(nil),                // 64: llmos.v1.FoundImage
+	(NetworkReach)(0),                 // 65: llmos.v1.NetworkReach
+	(LeaseMode)(0),                    // 66: llmos.v1.LeaseMode
+	(InputUse)(0),                     // 67: llmos.v1.InputUse
+	(*Device)(nil),                    // 68: llmos.v1.Device
+	(MemberRole)(0),                   // 69: llmos.v1.MemberRole
+	(*LogBounds)(nil),                 // 70: llmos.v1.LogBounds
+	(*ExecInput)(nil),                 // 71: llmos.v1.ExecInput
+	(*ForwardInput)(nil),              // 72: llmos.v1.ForwardInput
+	(*SignalTaskRequest)(nil),         // 73: llmos.v1.SignalTaskRequest
+	(*SendContentInput)(nil),          // 74: llmos.v1.SendContentInput
+	(*ReadContentRequest)(nil),        // 75: llmos.v1.ReadContentRequest
+	(*DirectoryProbe)(nil),            // 76: llmos.v1.DirectoryProbe
+	(*StoreWrittenFilesRequest)(nil),  // 77: llmos.v1.StoreWrittenFilesRequest
+	(*StatContentRequest)(nil),        // 78: llmos.v1.StatContentRequest
+	(*ListQuarantineRequest)(nil),     // 79: llmos.v1.ListQuarantineRequest
+	(*FetchContentRequest)(nil),       // 80: llmos.v1.FetchContentRequest
+	(*UploadPartRequest)(nil),         // 81: llmos.v1.UploadPartRequest
+	(*CommitUploadRequest)(nil),       // 82: llmos.v1.CommitUploadRequest
+	(*FindStoredRequest)(nil),         // 83: llmos.v1.FindStoredRequest
+	(*TestNodeRequest)(nil),           // 84: llmos.v1.TestNodeRequest
+	(*ExecOutput)(nil),                // 85: llmos.v1.ExecOutput
+	(*ForwardOutput)(nil),             // 86: llmos.v1.ForwardOutput
+	(*SignalTaskResponse)(nil),        // 87: llmos.v1.SignalTaskResponse
+	(*SendContentOutput)(nil),         // 88: llmos.v1.SendContentOutput
+	(*ContentPart)(nil),               // 89: llmos.v1.ContentPart
+	(*ProbeDirectoryResponse)(nil),    // 90: llmos.v1.ProbeDirectoryResponse
+	(*StoreWrittenFilesResponse)(nil), // 91: llmos.v1.StoreWrittenFilesResponse
+	(*ContentStat)(nil),               // 92: llmos.v1.ContentStat
+	(*ListQuarantineResponse)(nil),    // 93: llmos.v1.ListQuarantineResponse
+	(*FetchProgress)(nil),             // 94: llmos.v1.FetchProgress
+	(*UploadPartResponse)(nil),        // 95: llmos.v1.UploadPartResponse
+	(*CommitUploadResponse)(nil),      // 96: llmos.v1.CommitUploadResponse
+	(*TestNodeResponse)(nil),          // 97: llmos.v1.TestNodeResponse
 }
 var file_llmos_v1_session_proto_depIdxs = []int32{
 	4,  // 0: llmos.v1.AgentMessage.hello:type_name -> llmos.v1.Hello
 	5,  // 1: llmos.v1.AgentMessage.reports:type_name -> llmos.v1.Reports
 	7,  // 2: llmos.v1.AgentMessage.heartbeat:type_name -> llmos.v1.Heartbeat
 	8,  // 3: llmos.v1.AgentMessage.telemetry:type_name -> llmos.v1.Telemetry
-	43, // 4: llmos.v1.AgentMessage.inventory:type_name -> llmos.v1.Node
-	44, // 5: llmos.v1.AgentMessage.transfers:type_name -> llmos.v1.Transfers
-	43, // 6: llmos.v1.Hello.node:type_name -> llmos.v1.Node
-	45, // 7: llmos.v1.Hello.tasks:type_name -> llmos.v1.TaskReport
-	45, // 8: llmos.v1.Reports.reports:type_name -> llmos.v1.TaskReport
+	44, // 4: llmos.v1.AgentMessage.inventory:type_name -> llmos.v1.Node
+	45, // 5: llmos.v1.AgentMessage.transfers:type_name -> llmos.v1.Transfers
+	44, // 6: llmos.v1.Hello.node:type_name -> llmos.v1.Node
+	46, // 7: llmos.v1.Hello.tasks:type_name -> llmos.v1.TaskReport
+	46, // 8: llmos.v1.Reports.reports:type_name -> llmos.v1.TaskReport
 	6,  // 9: llmos.v1.Reports.checkpoints:type_name -> llmos.v1.CheckpointReport
-	46, // 10: llmos.v1.CheckpointReport.checkpoint:type_name -> llmos.v1.Checkpoint
-	47, // 11: llmos.v1.Telemetry.progress:type_name -> llmos.v1.Progress
-	48, // 12: llmos.v1.Telemetry.node:type_name -> llmos.v1.NodeSample
-	49, // 13: llmos.v1.Telemetry.leases:type_name -> llmos.v1.LeaseReport
-	11, // 14: llmos.v1.ServerMessage.welcome:type_name -> llmos.v1.Welcome
-	12, // 15: llmos.v1.ServerMessage.desired:type_name -> llmos.v1.Desired
-	23, // 16: llmos.v1.ServerMessage.acknowledge:type_name -> llmos.v1.Acknowledge
-	50, // 17: llmos.v1.ServerMessage.route:type_name -> llmos.v1.Route
-	51, // 18: llmos.v1.ServerMessage.keys:type_name -> llmos.v1.MemberKeys
-	10, // 19: llmos.v1.ServerMessage.shut:type_name -> llmos.v1.ShutNodes
-	52, // 20: llmos.v1.ServerMessage.lease:type_name -> llmos.v1.LeaseOrder
-	53, // 21: llmos.v1.ShutNodes.nodes:type_name -> llmos.v1.ShutNode
-	17, // 22: llmos.v1.Desired.assignments:type_name -> llmos.v1.Assignment
-	14, // 23: llmos.v1.Desired.holdings:type_name -> llmos.v1.Holdings
-	13, // 24: llmos.v1.Desired.log_rules:type_name -> llmos.v1.LogRules
-	42, // 25: llmos.v1.LogRules.queues:type_name -> llmos.v1.LogRules.QueuesEntry
-	15, // 26: llmos.v1.Holdings.holdings:type_name -> llmos.v1.Holding
-	46, // 27: llmos.v1.Holding.checkpoint:type_name -> llmos.v1.Checkpoint
-	16, // 28: llmos.v1.Holding.sources:type_name -> llmos.v1.CheckpointSource
-	0,  // 29: llmos.v1.Holding.tier:type_name -> llmos.v1.Tier
-	54, // 30: llmos.v1.Holding.stored:type_name -> llmos.v1.StoredVersion
-	55, // 31: llmos.v1.Assignment.task:type_name -> llmos.v1.Task
-	56, // 32: llmos.v1.Assignment.role:type_name -> llmos.v1.RoleSpec
-	57, // 33: llmos.v1.Assignment.allocation:type_name -> llmos.v1.Allocation
-	58, // 34: llmos.v1.Assignment.attempt:type_name -> llmos.v1.Attempt
-	59, // 35: llmos.v1.Assignment.checkpoint:type_name -> llmos.v1.CheckpointSpec
-	15, // 36: llmos.v1.Assignment.resume:type_name -> llmos.v1.Holding
-	60, // 37: llmos.v1.Assignment.framework:type_name -> llmos.v1.Framework
-	22, // 38: llmos.v1.Assignment.peers:type_name -> llmos.v1.Peer
-	16, // 39: llmos.v1.Assignment.log_keepers:type_name -> llmos.v1.CheckpointSource
-	21, // 40: llmos.v1.Assignment.inputs:type_name -> llmos.v1.AssignedInput
-	61, // 41: llmos.v1.Assignment.outputs:type_name -> llmos.v1.OutputSpec
-	62, // 42: llmos.v1.Assignment.service:type_name -> llmos.v1.ServiceSpec
-	63, // 43: llmos.v1.Assignment.image:type_name -> llmos.v1.FoundImage
-	64, // 44: llmos.v1.Assignment.network:type_name -> llmos.v1.NetworkReach
-	65, // 45: llmos.v1.Assignment.lease:type_name -> llmos.v1.LeaseMode
-	20, // 46: llmos.v1.Assignment.standing:type_name -> llmos.v1.Standing
-	18, // 47: llmos.v1.Assignment.group:type_name -> llmos.v1.RankGroup
-	19, // 48: llmos.v1.Assignment.role_addresses:type_name -> llmos.v1.RoleAddresses
-	15, // 49: llmos.v1.AssignedInput.content:type_name -> llmos.v1.Holding
-	66, // 50: llmos.v1.AssignedInput.use:type_name -> llmos.v1.InputUse
-	46, // 51: llmos.v1.Acknowledge.unknown:type_name -> llmos.v1.Checkpoint
-	27, // 52: llmos.v1.KeepLogsRequest.pieces:type_name -> llmos.v1.LogPiece
-	67, // 53: llmos.v1.DivideGPUResponse.devices:type_name -> llmos.v1.Device
-	68, // 54: llmos.v1.JoinRequest.role:type_name -> llmos.v1.MemberRole
-	69, // 55: llmos.v1.LogRules.QueuesEntry.value:type_name -> llmos.v1.LogBounds
-	3,  // 56: llmos.v1.SessionService.Connect:input_type -> llmos.v1.AgentMessage
-	1,  // 57: llmos.v1.SessionService.CallBack:input_type -> llmos.v1.CallBackRequest
-	35, // 58: llmos.v1.AgentService.ReadLogs:input_type -> llmos.v1.ReadLogsRequest
-	70, // 59: llmos.v1.AgentService.Exec:input_type -> llmos.v1.ExecInput
-	71, // 60: llmos.v1.AgentService.Forward:input_type -> llmos.v1.ForwardInput
-	72, // 61: llmos.v1.AgentService.SignalTask:input_type -> llmos.v1.SignalTaskRequest
-	73, // 62: llmos.v1.AgentService.SendContent:input_type -> llmos.v1.SendContentInput
-	74, // 63: llmos.v1.AgentService.ReadContent:input_type -> llmos.v1.ReadContentRequest
-	75, // 64: llmos.v1.AgentService.ProbeDirectory:input_type -> llmos.v1.DirectoryProbe
-	76, // 65: llmos.v1.AgentService.StoreWrittenFiles:input_type -> llmos.v1.StoreWrittenFilesRequest
-	77, // 66: llmos.v1.AgentService.StatContent:input_type -> llmos.v1.StatContentRequest
-	78, // 67: llmos.v1.AgentService.ListQuarantine:input_type -> llmos.v1.ListQuarantineRequest
-	79, // 68: llmos.v1.AgentService.FetchContent:input_type -> llmos.v1.FetchContentRequest
-	80, // 69: llmos.v1.AgentService.UploadPart:input_type -> llmos.v1.UploadPartRequest
-	81, // 70: llmos.v1.AgentService.CommitUpload:input_type -> llmos.v1.CommitUploadRequest
-	82, // 71: llmos.v1.AgentService.FindStored:input_type -> llmos.v1.FindStoredRequest
-	29, // 72: llmos.v1.AgentService.Probe:input_type -> llmos.v1.ProbeRequest
-	31, // 73: llmos.v1.AgentService.DivideGPU:input_type -> llmos.v1.DivideGPURequest
-	33, // 74: llmos.v1.AgentService.RepairNode:input_type -> llmos.v1.RepairNodeRequest
-	83, // 75: llmos.v1.AgentService.TestNode:input_type -> llmos.v1.TestNodeRequest
-	26, // 76: llmos.v1.AgentService.KeepLogs:input_type -> llmos.v1.KeepLogsRequest
-	24, // 77: llmos.v1.AgentService.Summon:input_type -> llmos.v1.SummonRequest
-	37, // 78: llmos.v1.JoinService.Join:input_type -> llmos.v1.JoinRequest
-	39, // 79: llmos.v1.JoinService.Renew:input_type -> llmos.v1.RenewRequest
-	40, // 80: llmos.v1.JoinService.RenewLapsed:input_type -> llmos.v1.RenewLapsedRequest
-	9,  // 81: llmos.v1.SessionService.Connect:output_type -> llmos.v1.ServerMessage
-	2,  // 82: llmos.v1.SessionService.CallBack:output_type -> llmos.v1.CallBackResponse
-	36, // 83: llmos.v1.AgentService.ReadLogs:output_type -> llmos.v1.LogChunk
-	84, // 84: llmos.v1.AgentService.Exec:output_type -> llmos.v1.ExecOutput
-	85, // 85: llmos.v1.AgentService.Forward:output_type -> llmos.v1.ForwardOutput
-	86, // 86: llmos.v1.AgentService.SignalTask:output_type -> llmos.v1.SignalTaskResponse
-	87, // 87: llmos.v1.AgentService.SendContent:output_type -> llmos.v1.SendContentOutput
-	88, // 88: llmos.v1.AgentService.ReadContent:output_type -> llmos.v1.ContentPart
-	89, // 89: llmos.v1.AgentService.ProbeDirectory:output_type -> llmos.v1.ProbeDirectoryResponse
-	90, // 90: llmos.v1.AgentService.StoreWrittenFiles:output_type -> llmos.v1.StoreWrittenFilesResponse
-	91, // 91: llmos.v1.AgentService.StatContent:output_type -> llmos.v1.ContentStat
-	92, // 92: llmos.v1.AgentService.ListQuarantine:output_type -> llmos.v1.ListQuarantineResponse
-	93, // 93: llmos.v1.AgentService.FetchContent:output_type -> llmos.v1.FetchProgress
-	94, // 94: llmos.v1.AgentService.UploadPart:output_type -> llmos.v1.UploadPartResponse
-	95, // 95: llmos.v1.AgentService.CommitUpload:output_type -> llmos.v1.CommitUploadResponse
-	54, // 96: llmos.v1.AgentService.FindStored:output_type -> llmos.v1.StoredVersion
-	30, // 97: llmos.v1.AgentService.Probe:output_type -> llmos.v1.ProbeData
-	32, // 98: llmos.v1.AgentService.DivideGPU:output_type -> llmos.v1.DivideGPUResponse
-	34, // 99: llmos.v1.AgentService.RepairNode:output_type -> llmos.v1.RepairNodeResponse
-	96, // 100: llmos.v1.AgentService.TestNode:output_type -> llmos.v1.TestNodeResponse
-	28, // 101: llmos.v1.AgentService.KeepLogs:output_type -> llmos.v1.KeepLogsResponse
-	25, // 102: llmos.v1.AgentService.Summon:output_type -> llmos.v1.SummonResponse
-	38, // 103: llmos.v1.JoinService.Join:output_type -> llmos.v1.JoinResponse
-	41, // 104: llmos.v1.JoinService.Renew:output_type -> llmos.v1.RenewResponse
-	41, // 105: llmos.v1.JoinService.RenewLapsed:output_type -> llmos.v1.RenewResponse
-	81, // [81:106] is the sub-list for method output_type
-	56, // [56:81] is the sub-list for method input_type
-	56, // [56:56] is the sub-list for extension type_name
-	56, // [56:56] is the sub-list for extension extendee
-	0,  // [0:56] is the sub-list for field type_name
+	47, // 10: llmos.v1.CheckpointReport.checkpoint:type_name -> llmos.v1.Checkpoint
+	48, // 11: llmos.v1.Telemetry.progress:type_name -> llmos.v1.Progress
+	49, // 12: llmos.v1.Telemetry.node:type_name -> llmos.v1.NodeSample
+	50, // 13: llmos.v1.Telemetry.leases:type_name -> llmos.v1.LeaseReport
+	12, // 14: llmos.v1.ServerMessage.welcome:type_name -> llmos.v1.Welcome
+	13, // 15: llmos.v1.ServerMessage.desired:type_name -> llmos.v1.Desired
+	24, // 16: llmos.v1.ServerMessage.acknowledge:type_name -> llmos.v1.Acknowledge
+	51, // 17: llmos.v1.ServerMessage.route:type_name -> llmos.v1.Route
+	52, // 18: llmos.v1.ServerMessage.keys:type_name -> llmos.v1.MemberKeys
+	11, // 19: llmos.v1.ServerMessage.shut:type_name -> llmos.v1.ShutNodes
+	53, // 20: llmos.v1.ServerMessage.lease:type_name -> llmos.v1.LeaseOrder
+	10, // 21: llmos.v1.ServerMessage.departure:type_name -> llmos.v1.DepartureProgress
+	54, // 22: llmos.v1.ShutNodes.nodes:type_name -> llmos.v1.ShutNode
+	18, // 23: llmos.v1.Desired.assignments:type_name -> llmos.v1.Assignment
+	15, // 24: llmos.v1.Desired.holdings:type_name -> llmos.v1.Holdings
+	14, // 25: llmos.v1.Desired.log_rules:type_name -> llmos.v1.LogRules
+	43, // 26: llmos.v1.LogRules.queues:type_name -> llmos.v1.LogRules.QueuesEntry
+	16, // 27: llmos.v1.Holdings.holdings:type_name -> llmos.v1.Holding
+	47, // 28: llmos.v1.Holding.checkpoint:type_name -> llmos.v1.Checkpoint
+	17, // 29: llmos.v1.Holding.sources:type_name -> llmos.v1.CheckpointSource
+	0,  // 30: llmos.v1.Holding.tier:type_name -> llmos.v1.Tier
+	55, // 31: llmos.v1.Holding.stored:type_name -> llmos.v1.StoredVersion
+	56, // 32: llmos.v1.Assignment.task:type_name -> llmos.v1.Task
+	57, // 33: llmos.v1.Assignment.role:type_name -> llmos.v1.RoleSpec
+	58, // 34: llmos.v1.Assignment.allocation:type_name -> llmos.v1.Allocation
+	59, // 35: llmos.v1.Assignment.attempt:type_name -> llmos.v1.Attempt
+	60, // 36: llmos.v1.Assignment.checkpoint:type_name -> llmos.v1.CheckpointSpec
+	16, // 37: llmos.v1.Assignment.resume:type_name -> llmos.v1.Holding
+	61, // 38: llmos.v1.Assignment.framework:type_name -> llmos.v1.Framework
+	23, // 39: llmos.v1.Assignment.peers:type_name -> llmos.v1.Peer
+	17, // 40: llmos.v1.Assignment.log_keepers:type_name -> llmos.v1.CheckpointSource
+	22, // 41: llmos.v1.Assignment.inputs:type_name -> llmos.v1.AssignedInput
+	62, // 42: llmos.v1.Assignment.outputs:type_name -> llmos.v1.OutputSpec
+	63, // 43: llmos.v1.Assignment.service:type_name -> llmos.v1.ServiceSpec
+	64, // 44: llmos.v1.Assignment.image:type_name -> llmos.v1.FoundImage
+	65, // 45: llmos.v1.Assignment.network:type_name -> llmos.v1.NetworkReach
+	66, // 46: llmos.v1.Assignment.lease:type_name -> llmos.v1.LeaseMode
+	21, // 47: llmos.v1.Assignment.standing:type_name -> llmos.v1.Standing
+	19, // 48: llmos.v1.Assignment.group:type_name -> llmos.v1.RankGroup
+	20, // 49: llmos.v1.Assignment.role_addresses:type_name -> llmos.v1.RoleAddresses
+	16, // 50: llmos.v1.AssignedInput.content:type_name -> llmos.v1.Holding
+	67, // 51: llmos.v1.AssignedInput.use:type_name -> llmos.v1.InputUse
+	47, // 52: llmos.v1.Acknowledge.unknown:type_name -> llmos.v1.Checkpoint
+	28, // 53: llmos.v1.KeepLogsRequest.pieces:type_name -> llmos.v1.LogPiece
+	68, // 54: llmos.v1.DivideGPUResponse.devices:type_name -> llmos.v1.Device
+	69, // 55: llmos.v1.JoinRequest.role:type_name -> llmos.v1.MemberRole
+	70, // 56: llmos.v1.LogRules.QueuesEntry.value:type_name -> llmos.v1.LogBounds
+	3,  // 57: llmos.v1.SessionService.Connect:input_type -> llmos.v1.AgentMessage
+	1,  // 58: llmos.v1.SessionService.CallBack:input_type -> llmos.v1.CallBackRequest
+	36, // 59: llmos.v1.AgentService.ReadLogs:input_type -> llmos.v1.ReadLogsRequest
+	71, // 60: llmos.v1.AgentService.Exec:input_type -> llmos.v1.ExecInput
+	72, // 61: llmos.v1.AgentService.Forward:input_type -> llmos.v1.ForwardInput
+	73, // 62: llmos.v1.AgentService.SignalTask:input_type -> llmos.v1.SignalTaskRequest
+	74, // 63: llmos.v1.AgentService.SendContent:input_type -> llmos.v1.SendContentInput
+	75, // 64: llmos.v1.AgentService.ReadContent:input_type -> llmos.v1.ReadContentRequest
+	76, // 65: llmos.v1.AgentService.ProbeDirectory:input_type -> llmos.v1.DirectoryProbe
+	77, // 66: llmos.v1.AgentService.StoreWrittenFiles:input_type -> llmos.v1.StoreWrittenFilesRequest
+	78, // 67: llmos.v1.AgentService.StatContent:input_type -> llmos.v1.StatContentRequest
+	79, // 68: llmos.v1.AgentService.ListQuarantine:input_type -> llmos.v1.ListQuarantineRequest
+	80, // 69: llmos.v1.AgentService.FetchContent:input_type -> llmos.v1.FetchContentRequest
+	81, // 70: llmos.v1.AgentService.UploadPart:input_type -> llmos.v1.UploadPartRequest
+	82, // 71: llmos.v1.AgentService.CommitUpload:input_type -> llmos.v1.CommitUploadRequest
+	83, // 72: llmos.v1.AgentService.FindStored:input_type -> llmos.v1.FindStoredRequest
+	30, // 73: llmos.v1.AgentService.Probe:input_type -> llmos.v1.ProbeRequest
+	32, // 74: llmos.v1.AgentService.DivideGPU:input_type -> llmos.v1.DivideGPURequest
+	34, // 75: llmos.v1.AgentService.RepairNode:input_type -> llmos.v1.RepairNodeRequest
+	84, // 76: llmos.v1.AgentService.TestNode:input_type -> llmos.v1.TestNodeRequest
+	27, // 77: llmos.v1.AgentService.KeepLogs:input_type -> llmos.v1.KeepLogsRequest
+	25, // 78: llmos.v1.AgentService.Summon:input_type -> llmos.v1.SummonRequest
+	38, // 79: llmos.v1.JoinService.Join:input_type -> llmos.v1.JoinRequest
+	40, // 80: llmos.v1.JoinService.Renew:input_type -> llmos.v1.RenewRequest
+	41, // 81: llmos.v1.JoinService.RenewLapsed:input_type -> llmos.v1.RenewLapsedRequest
+	9,  // 82: llmos.v1.SessionService.Connect:output_type -> llmos.v1.ServerMessage
+	2,  // 83: llmos.v1.SessionService.CallBack:output_type -> llmos.v1.CallBackResponse
+	37, // 84: llmos.v1.AgentService.ReadLogs:output_type -> llmos.v1.LogChunk
+	85, // 85: llmos.v1.AgentService.Exec:output_type -> llmos.v1.ExecOutput
+	86, // 86: llmos.v1.AgentService.Forward:output_type -> llmos.v1.ForwardOutput
+	87, // 87: llmos.v1.AgentService.SignalTask:output_type -> llmos.v1.SignalTaskResponse
+	88, // 88: llmos.v1.AgentService.SendContent:output_type -> llmos.v1.SendContentOutput
+	89, // 89: llmos.v1.AgentService.ReadContent:output_type -> llmos.v1.ContentPart
+	90, // 90: llmos.v1.AgentService.ProbeDirectory:output_type -> llmos.v1.ProbeDirectoryResponse
+	91, // 91: llmos.v1.AgentService.StoreWrittenFiles:output_type -> llmos.v1.StoreWrittenFilesResponse
+	92, // 92: llmos.v1.AgentService.StatContent:output_type -> llmos.v1.ContentStat
+	93, // 93: llmos.v1.AgentService.ListQuarantine:output_type -> llmos.v1.ListQuarantineResponse
+	94, // 94: llmos.v1.AgentService.FetchContent:output_type -> llmos.v1.FetchProgress
+	95, // 95: llmos.v1.AgentService.UploadPart:output_type -> llmos.v1.UploadPartResponse
+	96, // 96: llmos.v1.AgentService.CommitUpload:output_type -> llmos.v1.CommitUploadResponse
+	55, // 97: llmos.v1.AgentService.FindStored:output_type -> llmos.v1.StoredVersion
+	31, // 98: llmos.v1.AgentService.Probe:output_type -> llmos.v1.ProbeData
+	33, // 99: llmos.v1.AgentService.DivideGPU:output_type -> llmos.v1.DivideGPUResponse
+	35, // 100: llmos.v1.AgentService.RepairNode:output_type -> llmos.v1.RepairNodeResponse
+	97, // 101: llmos.v1.AgentService.TestNode:output_type -> llmos.v1.TestNodeResponse
+	29, // 102: llmos.v1.AgentService.KeepLogs:output_type -> llmos.v1.KeepLogsResponse
+	26, // 103: llmos.v1.AgentService.Summon:output_type -> llmos.v1.SummonResponse
+	39, // 104: llmos.v1.JoinService.Join:output_type -> llmos.v1.JoinResponse
+	42, // 105: llmos.v1.JoinService.Renew:output_type -> llmos.v1.RenewResponse
+	42, // 106: llmos.v1.JoinService.RenewLapsed:output_type -> llmos.v1.RenewResponse
+	82, // [82:107] is the sub-list for method output_type
+	57, // [57:82] is the sub-list for method input_type
+	57, // [57:57] is the sub-list for extension type_name
+	57, // [57:57] is the sub-list for extension extendee
+	0,  // [0:57] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_session_proto_init() }
@@ -3954,6 +4051,7 @@ func file_llmos_v1_session_proto_init() {
 		(*ServerMessage_Keys)(nil),
 		(*ServerMessage_Shut)(nil),
 		(*ServerMessage_Lease)(nil),
+		(*ServerMessage_Departure)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
@@ -3961,7 +4059,7 @@ func file_llmos_v1_session_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_llmos_v1_session_proto_rawDesc), len(file_llmos_v1_session_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   42,
+			NumMessages:   43,
 			NumExtensions: 0,
 			NumServices:   3,
 		},

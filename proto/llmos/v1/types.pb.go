@@ -4651,7 +4651,7 @@ type Node struct {
 	NumaNodes    int32                  `protobuf:"varint,16,opt,name=numa_nodes,json=numaNodes,proto3" json:"numa_nodes,omitempty"`
 	Os           string                 `protobuf:"bytes,17,opt,name=os,proto3" json:"os,omitempty"`
 	CpuModel     string                 `protobuf:"bytes,18,opt,name=cpu_model,json=cpuModel,proto3" json:"cpu_model,omitempty"`
-	// Set by an operator to keep new tasks off the node. Unset if the node is not drained.
+	// Keeps new tasks off the node. Set by an operator or a departure. Unset if the node is not drained.
 	Drain *Drain `protobuf:"bytes,19,opt,name=drain,proto3" json:"drain,omitempty"`
 	// Why the node should get no new tasks, as reported by the agent. Empty if the node is healthy.
 	Unfit      string              `protobuf:"bytes,20,opt,name=unfit,proto3" json:"unfit,omitempty"`
@@ -4706,7 +4706,9 @@ type Node struct {
 	// CPU architecture, Linux distribution and Python version, such as amd64-debian-12-python3.11.
 	// Nodes with the same value can share a built environment. Empty if the agent is too old to run
 	// uploaded code.
-	TaskPlatform  string `protobuf:"bytes,960,opt,name=task_platform,json=taskPlatform,proto3" json:"task_platform,omitempty"`
+	TaskPlatform string `protobuf:"bytes,960,opt,name=task_platform,json=taskPlatform,proto3" json:"task_platform,omitempty"`
+	// Set by the agent while the host is about to shut down. The node is drained meanwhile.
+	Departure     *Departure `protobuf:"bytes,1000,opt,name=departure,proto3" json:"departure,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5042,6 +5044,66 @@ func (x *Node) GetTaskPlatform() string {
 	return ""
 }
 
+func (x *Node) GetDeparture() *Departure {
+	if x != nil {
+		return x.Departure
+	}
+	return nil
+}
+
+// Departure announces that a host is about to shut down or to be preempted.
+type Departure struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	DeadlineMs    int64                  `protobuf:"varint,1000,opt,name=deadline_ms,json=deadlineMs,proto3" json:"deadline_ms,omitempty"` // When the host goes away, according to the host's clock.
+	Reason        string                 `protobuf:"bytes,1001,opt,name=reason,proto3" json:"reason,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Departure) Reset() {
+	*x = Departure{}
+	mi := &file_llmos_v1_types_proto_msgTypes[30]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Departure) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Departure) ProtoMessage() {}
+
+func (x *Departure) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_types_proto_msgTypes[30]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Departure.ProtoReflect.Descriptor instead.
+func (*Departure) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{30}
+}
+
+func (x *Departure) GetDeadlineMs() int64 {
+	if x != nil {
+		return x.DeadlineMs
+	}
+	return 0
+}
+
+func (x *Departure) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
 // Stray is an orphaned task: a task that started before the cluster was restored and is missing
 // from the restored state. By default the task keeps running, and the task's devices are BLOCKED
 // until the task ends.
@@ -5055,7 +5117,7 @@ type Stray struct {
 
 func (x *Stray) Reset() {
 	*x = Stray{}
-	mi := &file_llmos_v1_types_proto_msgTypes[30]
+	mi := &file_llmos_v1_types_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5067,7 +5129,7 @@ func (x *Stray) String() string {
 func (*Stray) ProtoMessage() {}
 
 func (x *Stray) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[30]
+	mi := &file_llmos_v1_types_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5080,7 +5142,7 @@ func (x *Stray) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Stray.ProtoReflect.Descriptor instead.
 func (*Stray) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{30}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *Stray) GetTaskId() string {
@@ -5111,7 +5173,7 @@ type HostFolder struct {
 
 func (x *HostFolder) Reset() {
 	*x = HostFolder{}
-	mi := &file_llmos_v1_types_proto_msgTypes[31]
+	mi := &file_llmos_v1_types_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5123,7 +5185,7 @@ func (x *HostFolder) String() string {
 func (*HostFolder) ProtoMessage() {}
 
 func (x *HostFolder) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[31]
+	mi := &file_llmos_v1_types_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5136,7 +5198,7 @@ func (x *HostFolder) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostFolder.ProtoReflect.Descriptor instead.
 func (*HostFolder) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{31}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *HostFolder) GetPath() string {
@@ -5180,7 +5242,7 @@ type ContainerEngine struct {
 
 func (x *ContainerEngine) Reset() {
 	*x = ContainerEngine{}
-	mi := &file_llmos_v1_types_proto_msgTypes[32]
+	mi := &file_llmos_v1_types_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5192,7 +5254,7 @@ func (x *ContainerEngine) String() string {
 func (*ContainerEngine) ProtoMessage() {}
 
 func (x *ContainerEngine) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[32]
+	mi := &file_llmos_v1_types_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5205,7 +5267,7 @@ func (x *ContainerEngine) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContainerEngine.ProtoReflect.Descriptor instead.
 func (*ContainerEngine) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{32}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *ContainerEngine) GetKind() string {
@@ -5270,7 +5332,7 @@ type NetworkInterface struct {
 
 func (x *NetworkInterface) Reset() {
 	*x = NetworkInterface{}
-	mi := &file_llmos_v1_types_proto_msgTypes[33]
+	mi := &file_llmos_v1_types_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5282,7 +5344,7 @@ func (x *NetworkInterface) String() string {
 func (*NetworkInterface) ProtoMessage() {}
 
 func (x *NetworkInterface) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[33]
+	mi := &file_llmos_v1_types_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5295,7 +5357,7 @@ func (x *NetworkInterface) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NetworkInterface.ProtoReflect.Descriptor instead.
 func (*NetworkInterface) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{33}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *NetworkInterface) GetName() string {
@@ -5339,7 +5401,7 @@ type HugePages struct {
 
 func (x *HugePages) Reset() {
 	*x = HugePages{}
-	mi := &file_llmos_v1_types_proto_msgTypes[34]
+	mi := &file_llmos_v1_types_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5351,7 +5413,7 @@ func (x *HugePages) String() string {
 func (*HugePages) ProtoMessage() {}
 
 func (x *HugePages) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[34]
+	mi := &file_llmos_v1_types_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5364,7 +5426,7 @@ func (x *HugePages) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HugePages.ProtoReflect.Descriptor instead.
 func (*HugePages) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{34}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *HugePages) GetPageBytes() int64 {
@@ -5386,16 +5448,18 @@ type Drain struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	SinceMs int64                  `protobuf:"varint,1,opt,name=since_ms,json=sinceMs,proto3" json:"since_ms,omitempty"`
 	// When the remaining tasks are stopped and the affected jobs are requeued. 0 means never.
-	StopAtMs      int64  `protobuf:"varint,2,opt,name=stop_at_ms,json=stopAtMs,proto3" json:"stop_at_ms,omitempty"`
-	Reason        string `protobuf:"bytes,3,opt,name=reason,proto3" json:"reason,omitempty"`
-	User          string `protobuf:"bytes,4,opt,name=user,proto3" json:"user,omitempty"`
+	StopAtMs int64  `protobuf:"varint,2,opt,name=stop_at_ms,json=stopAtMs,proto3" json:"stop_at_ms,omitempty"`
+	Reason   string `protobuf:"bytes,3,opt,name=reason,proto3" json:"reason,omitempty"`
+	User     string `protobuf:"bytes,4,opt,name=user,proto3" json:"user,omitempty"`
+	// If true, the drain was started by Node.departure and ends with the departure.
+	ForDeparture  bool `protobuf:"varint,1000,opt,name=for_departure,json=forDeparture,proto3" json:"for_departure,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Drain) Reset() {
 	*x = Drain{}
-	mi := &file_llmos_v1_types_proto_msgTypes[35]
+	mi := &file_llmos_v1_types_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5407,7 +5471,7 @@ func (x *Drain) String() string {
 func (*Drain) ProtoMessage() {}
 
 func (x *Drain) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[35]
+	mi := &file_llmos_v1_types_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5420,7 +5484,7 @@ func (x *Drain) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Drain.ProtoReflect.Descriptor instead.
 func (*Drain) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{35}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *Drain) GetSinceMs() int64 {
@@ -5451,6 +5515,13 @@ func (x *Drain) GetUser() string {
 	return ""
 }
 
+func (x *Drain) GetForDeparture() bool {
+	if x != nil {
+		return x.ForDeparture
+	}
+	return false
+}
+
 // DeviceAccount is the resource ledger's record of the capacity and allocations of a device.
 type DeviceAccount struct {
 	state           protoimpl.MessageState `protogen:"open.v1"`
@@ -5466,7 +5537,7 @@ type DeviceAccount struct {
 
 func (x *DeviceAccount) Reset() {
 	*x = DeviceAccount{}
-	mi := &file_llmos_v1_types_proto_msgTypes[36]
+	mi := &file_llmos_v1_types_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5478,7 +5549,7 @@ func (x *DeviceAccount) String() string {
 func (*DeviceAccount) ProtoMessage() {}
 
 func (x *DeviceAccount) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[36]
+	mi := &file_llmos_v1_types_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5491,7 +5562,7 @@ func (x *DeviceAccount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeviceAccount.ProtoReflect.Descriptor instead.
 func (*DeviceAccount) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{36}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *DeviceAccount) GetDeviceId() string {
@@ -5561,7 +5632,7 @@ type NodeAccount struct {
 
 func (x *NodeAccount) Reset() {
 	*x = NodeAccount{}
-	mi := &file_llmos_v1_types_proto_msgTypes[37]
+	mi := &file_llmos_v1_types_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5573,7 +5644,7 @@ func (x *NodeAccount) String() string {
 func (*NodeAccount) ProtoMessage() {}
 
 func (x *NodeAccount) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[37]
+	mi := &file_llmos_v1_types_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5586,7 +5657,7 @@ func (x *NodeAccount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeAccount.ProtoReflect.Descriptor instead.
 func (*NodeAccount) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{37}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *NodeAccount) GetNodeId() string {
@@ -5692,7 +5763,7 @@ type DeviceGrant struct {
 
 func (x *DeviceGrant) Reset() {
 	*x = DeviceGrant{}
-	mi := &file_llmos_v1_types_proto_msgTypes[38]
+	mi := &file_llmos_v1_types_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5704,7 +5775,7 @@ func (x *DeviceGrant) String() string {
 func (*DeviceGrant) ProtoMessage() {}
 
 func (x *DeviceGrant) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[38]
+	mi := &file_llmos_v1_types_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5717,7 +5788,7 @@ func (x *DeviceGrant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeviceGrant.ProtoReflect.Descriptor instead.
 func (*DeviceGrant) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{38}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *DeviceGrant) GetDeviceId() string {
@@ -5766,7 +5837,7 @@ type Allocation struct {
 
 func (x *Allocation) Reset() {
 	*x = Allocation{}
-	mi := &file_llmos_v1_types_proto_msgTypes[39]
+	mi := &file_llmos_v1_types_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5778,7 +5849,7 @@ func (x *Allocation) String() string {
 func (*Allocation) ProtoMessage() {}
 
 func (x *Allocation) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[39]
+	mi := &file_llmos_v1_types_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5791,7 +5862,7 @@ func (x *Allocation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Allocation.ProtoReflect.Descriptor instead.
 func (*Allocation) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{39}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *Allocation) GetTaskId() string {
@@ -5922,7 +5993,7 @@ type Queue struct {
 
 func (x *Queue) Reset() {
 	*x = Queue{}
-	mi := &file_llmos_v1_types_proto_msgTypes[40]
+	mi := &file_llmos_v1_types_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5934,7 +6005,7 @@ func (x *Queue) String() string {
 func (*Queue) ProtoMessage() {}
 
 func (x *Queue) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[40]
+	mi := &file_llmos_v1_types_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5947,7 +6018,7 @@ func (x *Queue) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Queue.ProtoReflect.Descriptor instead.
 func (*Queue) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{40}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *Queue) GetName() string {
@@ -6089,7 +6160,7 @@ type LogBounds struct {
 
 func (x *LogBounds) Reset() {
 	*x = LogBounds{}
-	mi := &file_llmos_v1_types_proto_msgTypes[41]
+	mi := &file_llmos_v1_types_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6101,7 +6172,7 @@ func (x *LogBounds) String() string {
 func (*LogBounds) ProtoMessage() {}
 
 func (x *LogBounds) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[41]
+	mi := &file_llmos_v1_types_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6114,7 +6185,7 @@ func (x *LogBounds) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogBounds.ProtoReflect.Descriptor instead.
 func (*LogBounds) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{41}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *LogBounds) GetKeepMs() int64 {
@@ -6149,7 +6220,7 @@ type QuotaLimit struct {
 
 func (x *QuotaLimit) Reset() {
 	*x = QuotaLimit{}
-	mi := &file_llmos_v1_types_proto_msgTypes[42]
+	mi := &file_llmos_v1_types_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6161,7 +6232,7 @@ func (x *QuotaLimit) String() string {
 func (*QuotaLimit) ProtoMessage() {}
 
 func (x *QuotaLimit) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[42]
+	mi := &file_llmos_v1_types_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6174,7 +6245,7 @@ func (x *QuotaLimit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuotaLimit.ProtoReflect.Descriptor instead.
 func (*QuotaLimit) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{42}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *QuotaLimit) GetResource() string {
@@ -6224,7 +6295,7 @@ type UsageDay struct {
 
 func (x *UsageDay) Reset() {
 	*x = UsageDay{}
-	mi := &file_llmos_v1_types_proto_msgTypes[43]
+	mi := &file_llmos_v1_types_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6236,7 +6307,7 @@ func (x *UsageDay) String() string {
 func (*UsageDay) ProtoMessage() {}
 
 func (x *UsageDay) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[43]
+	mi := &file_llmos_v1_types_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6249,7 +6320,7 @@ func (x *UsageDay) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UsageDay.ProtoReflect.Descriptor instead.
 func (*UsageDay) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{43}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *UsageDay) GetQueue() string {
@@ -6341,7 +6412,7 @@ type Reservation struct {
 
 func (x *Reservation) Reset() {
 	*x = Reservation{}
-	mi := &file_llmos_v1_types_proto_msgTypes[44]
+	mi := &file_llmos_v1_types_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6353,7 +6424,7 @@ func (x *Reservation) String() string {
 func (*Reservation) ProtoMessage() {}
 
 func (x *Reservation) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[44]
+	mi := &file_llmos_v1_types_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6366,7 +6437,7 @@ func (x *Reservation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reservation.ProtoReflect.Descriptor instead.
 func (*Reservation) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{44}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *Reservation) GetName() string {
@@ -6494,7 +6565,7 @@ type SchedulerConfig struct {
 
 func (x *SchedulerConfig) Reset() {
 	*x = SchedulerConfig{}
-	mi := &file_llmos_v1_types_proto_msgTypes[45]
+	mi := &file_llmos_v1_types_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6506,7 +6577,7 @@ func (x *SchedulerConfig) String() string {
 func (*SchedulerConfig) ProtoMessage() {}
 
 func (x *SchedulerConfig) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[45]
+	mi := &file_llmos_v1_types_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6519,7 +6590,7 @@ func (x *SchedulerConfig) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SchedulerConfig.ProtoReflect.Descriptor instead.
 func (*SchedulerConfig) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{45}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *SchedulerConfig) GetOrder() string {
@@ -6630,7 +6701,7 @@ type RightsLimit struct {
 
 func (x *RightsLimit) Reset() {
 	*x = RightsLimit{}
-	mi := &file_llmos_v1_types_proto_msgTypes[46]
+	mi := &file_llmos_v1_types_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6642,7 +6713,7 @@ func (x *RightsLimit) String() string {
 func (*RightsLimit) ProtoMessage() {}
 
 func (x *RightsLimit) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[46]
+	mi := &file_llmos_v1_types_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6655,7 +6726,7 @@ func (x *RightsLimit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RightsLimit.ProtoReflect.Descriptor instead.
 func (*RightsLimit) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{46}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *RightsLimit) GetQueues() []string {
@@ -6705,7 +6776,7 @@ type JoinToken struct {
 
 func (x *JoinToken) Reset() {
 	*x = JoinToken{}
-	mi := &file_llmos_v1_types_proto_msgTypes[47]
+	mi := &file_llmos_v1_types_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6717,7 +6788,7 @@ func (x *JoinToken) String() string {
 func (*JoinToken) ProtoMessage() {}
 
 func (x *JoinToken) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[47]
+	mi := &file_llmos_v1_types_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6730,7 +6801,7 @@ func (x *JoinToken) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinToken.ProtoReflect.Descriptor instead.
 func (*JoinToken) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{47}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *JoinToken) GetId() string {
@@ -6827,7 +6898,7 @@ type Event struct {
 
 func (x *Event) Reset() {
 	*x = Event{}
-	mi := &file_llmos_v1_types_proto_msgTypes[48]
+	mi := &file_llmos_v1_types_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6839,7 +6910,7 @@ func (x *Event) String() string {
 func (*Event) ProtoMessage() {}
 
 func (x *Event) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[48]
+	mi := &file_llmos_v1_types_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6852,7 +6923,7 @@ func (x *Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Event.ProtoReflect.Descriptor instead.
 func (*Event) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{48}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *Event) GetIndex() uint64 {
@@ -6947,7 +7018,7 @@ type ClusterMeta struct {
 
 func (x *ClusterMeta) Reset() {
 	*x = ClusterMeta{}
-	mi := &file_llmos_v1_types_proto_msgTypes[49]
+	mi := &file_llmos_v1_types_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6959,7 +7030,7 @@ func (x *ClusterMeta) String() string {
 func (*ClusterMeta) ProtoMessage() {}
 
 func (x *ClusterMeta) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[49]
+	mi := &file_llmos_v1_types_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6972,7 +7043,7 @@ func (x *ClusterMeta) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterMeta.ProtoReflect.Descriptor instead.
 func (*ClusterMeta) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{49}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *ClusterMeta) GetClusterId() string {
@@ -7097,7 +7168,7 @@ type RequestRecord struct {
 
 func (x *RequestRecord) Reset() {
 	*x = RequestRecord{}
-	mi := &file_llmos_v1_types_proto_msgTypes[50]
+	mi := &file_llmos_v1_types_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7109,7 +7180,7 @@ func (x *RequestRecord) String() string {
 func (*RequestRecord) ProtoMessage() {}
 
 func (x *RequestRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[50]
+	mi := &file_llmos_v1_types_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7122,7 +7193,7 @@ func (x *RequestRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RequestRecord.ProtoReflect.Descriptor instead.
 func (*RequestRecord) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{50}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *RequestRecord) GetRequestId() string {
@@ -7199,7 +7270,7 @@ type Progress struct {
 
 func (x *Progress) Reset() {
 	*x = Progress{}
-	mi := &file_llmos_v1_types_proto_msgTypes[51]
+	mi := &file_llmos_v1_types_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7211,7 +7282,7 @@ func (x *Progress) String() string {
 func (*Progress) ProtoMessage() {}
 
 func (x *Progress) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[51]
+	mi := &file_llmos_v1_types_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7224,7 +7295,7 @@ func (x *Progress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Progress.ProtoReflect.Descriptor instead.
 func (*Progress) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{51}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *Progress) GetTaskId() string {
@@ -7321,7 +7392,7 @@ type Sample struct {
 
 func (x *Sample) Reset() {
 	*x = Sample{}
-	mi := &file_llmos_v1_types_proto_msgTypes[52]
+	mi := &file_llmos_v1_types_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7333,7 +7404,7 @@ func (x *Sample) String() string {
 func (*Sample) ProtoMessage() {}
 
 func (x *Sample) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[52]
+	mi := &file_llmos_v1_types_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7346,7 +7417,7 @@ func (x *Sample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Sample.ProtoReflect.Descriptor instead.
 func (*Sample) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{52}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *Sample) GetTimeMs() int64 {
@@ -7437,7 +7508,7 @@ type Rate struct {
 
 func (x *Rate) Reset() {
 	*x = Rate{}
-	mi := &file_llmos_v1_types_proto_msgTypes[53]
+	mi := &file_llmos_v1_types_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7449,7 +7520,7 @@ func (x *Rate) String() string {
 func (*Rate) ProtoMessage() {}
 
 func (x *Rate) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[53]
+	mi := &file_llmos_v1_types_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7462,7 +7533,7 @@ func (x *Rate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Rate.ProtoReflect.Descriptor instead.
 func (*Rate) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{53}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *Rate) GetInBytesPerS() int64 {
@@ -7498,7 +7569,7 @@ type NodeSample struct {
 
 func (x *NodeSample) Reset() {
 	*x = NodeSample{}
-	mi := &file_llmos_v1_types_proto_msgTypes[54]
+	mi := &file_llmos_v1_types_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7510,7 +7581,7 @@ func (x *NodeSample) String() string {
 func (*NodeSample) ProtoMessage() {}
 
 func (x *NodeSample) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[54]
+	mi := &file_llmos_v1_types_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7523,7 +7594,7 @@ func (x *NodeSample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeSample.ProtoReflect.Descriptor instead.
 func (*NodeSample) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{54}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *NodeSample) GetTimeMs() int64 {
@@ -7589,7 +7660,7 @@ type LinkSample struct {
 
 func (x *LinkSample) Reset() {
 	*x = LinkSample{}
-	mi := &file_llmos_v1_types_proto_msgTypes[55]
+	mi := &file_llmos_v1_types_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7601,7 +7672,7 @@ func (x *LinkSample) String() string {
 func (*LinkSample) ProtoMessage() {}
 
 func (x *LinkSample) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[55]
+	mi := &file_llmos_v1_types_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7614,7 +7685,7 @@ func (x *LinkSample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LinkSample.ProtoReflect.Descriptor instead.
 func (*LinkSample) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{55}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *LinkSample) GetNodeId() string {
@@ -7657,7 +7728,7 @@ type InterfaceSample struct {
 
 func (x *InterfaceSample) Reset() {
 	*x = InterfaceSample{}
-	mi := &file_llmos_v1_types_proto_msgTypes[56]
+	mi := &file_llmos_v1_types_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7669,7 +7740,7 @@ func (x *InterfaceSample) String() string {
 func (*InterfaceSample) ProtoMessage() {}
 
 func (x *InterfaceSample) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[56]
+	mi := &file_llmos_v1_types_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7682,7 +7753,7 @@ func (x *InterfaceSample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InterfaceSample.ProtoReflect.Descriptor instead.
 func (*InterfaceSample) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{56}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *InterfaceSample) GetName() string {
@@ -7724,7 +7795,7 @@ type DeviceSample struct {
 
 func (x *DeviceSample) Reset() {
 	*x = DeviceSample{}
-	mi := &file_llmos_v1_types_proto_msgTypes[57]
+	mi := &file_llmos_v1_types_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7736,7 +7807,7 @@ func (x *DeviceSample) String() string {
 func (*DeviceSample) ProtoMessage() {}
 
 func (x *DeviceSample) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[57]
+	mi := &file_llmos_v1_types_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7749,7 +7820,7 @@ func (x *DeviceSample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeviceSample.ProtoReflect.Descriptor instead.
 func (*DeviceSample) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{57}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *DeviceSample) GetDeviceId() string {
@@ -7819,7 +7890,7 @@ type XIDActions struct {
 
 func (x *XIDActions) Reset() {
 	*x = XIDActions{}
-	mi := &file_llmos_v1_types_proto_msgTypes[58]
+	mi := &file_llmos_v1_types_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7831,7 +7902,7 @@ func (x *XIDActions) String() string {
 func (*XIDActions) ProtoMessage() {}
 
 func (x *XIDActions) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[58]
+	mi := &file_llmos_v1_types_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7844,7 +7915,7 @@ func (x *XIDActions) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use XIDActions.ProtoReflect.Descriptor instead.
 func (*XIDActions) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{58}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *XIDActions) GetXids() []*XIDAction {
@@ -7875,7 +7946,7 @@ type XIDAction struct {
 
 func (x *XIDAction) Reset() {
 	*x = XIDAction{}
-	mi := &file_llmos_v1_types_proto_msgTypes[59]
+	mi := &file_llmos_v1_types_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7887,7 +7958,7 @@ func (x *XIDAction) String() string {
 func (*XIDAction) ProtoMessage() {}
 
 func (x *XIDAction) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[59]
+	mi := &file_llmos_v1_types_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7900,7 +7971,7 @@ func (x *XIDAction) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use XIDAction.ProtoReflect.Descriptor instead.
 func (*XIDAction) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{59}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *XIDAction) GetCode() uint32 {
@@ -8304,7 +8375,7 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\tpcie_path\x18\x0f \x01(\tR\bpciePath\x12\x18\n" +
 	"\anvlinks\x18\x10 \x01(\x05R\anvlinks\x12+\n" +
 	"\x0eunified_memory\x18\x11 \x01(\bB\x04\xc0\xf3\x18\aR\runifiedMemory\x12)\n" +
-	"\rnvlink_domain\x18\x12 \x01(\tB\x04\xc0\xf3\x18\aR\fnvlinkDomain\"\xf3\f\n" +
+	"\rnvlink_domain\x18\x12 \x01(\tB\x04\xc0\xf3\x18\aR\fnvlinkDomain\"\xad\r\n" +
 	"\x04Node\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
@@ -8357,10 +8428,15 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\rkeys_revision\x18\xb9\x03 \x01(\x04B\x04\xc0\xf3\x18\x06R\fkeysRevision\x12,\n" +
 	"\x0ebounds_network\x18\x8a\x04 \x01(\bB\x04\xc0\xf3\x18\x06R\rboundsNetwork\x12.\n" +
 	"\x0fisolates_queues\x18\xa2\a \x01(\bB\x04\xc0\xf3\x18\aR\x0eisolatesQueues\x12*\n" +
-	"\rtask_platform\x18\xc0\a \x01(\tB\x04\xc0\xf3\x18\aR\ftaskPlatform\x1a9\n" +
+	"\rtask_platform\x18\xc0\a \x01(\tB\x04\xc0\xf3\x18\aR\ftaskPlatform\x128\n" +
+	"\tdeparture\x18\xe8\a \x01(\v2\x13.llmos.v1.DepartureB\x04\xc0\xf3\x18\aR\tdeparture\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"A\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"F\n" +
+	"\tDeparture\x12 \n" +
+	"\vdeadline_ms\x18\xe8\a \x01(\x03R\n" +
+	"deadlineMs\x12\x17\n" +
+	"\x06reason\x18\xe9\a \x01(\tR\x06reason\"A\n" +
 	"\x05Stray\x12\x18\n" +
 	"\atask_id\x18\xa2\x02 \x01(\tR\x06taskId\x12\x1e\n" +
 	"\n" +
@@ -8388,13 +8464,14 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\tHugePages\x12\x1d\n" +
 	"\n" +
 	"page_bytes\x18\x01 \x01(\x03R\tpageBytes\x12\x14\n" +
-	"\x05pages\x18\x02 \x01(\x03R\x05pages\"l\n" +
+	"\x05pages\x18\x02 \x01(\x03R\x05pages\"\x98\x01\n" +
 	"\x05Drain\x12\x19\n" +
 	"\bsince_ms\x18\x01 \x01(\x03R\asinceMs\x12\x1c\n" +
 	"\n" +
 	"stop_at_ms\x18\x02 \x01(\x03R\bstopAtMs\x12\x16\n" +
 	"\x06reason\x18\x03 \x01(\tR\x06reason\x12\x12\n" +
-	"\x04user\x18\x04 \x01(\tR\x04user\"\xdd\x01\n" +
+	"\x04user\x18\x04 \x01(\tR\x04user\x12*\n" +
+	"\rfor_departure\x18\xe8\a \x01(\bB\x04\xc0\xf3\x18\aR\fforDeparture\"\xdd\x01\n" +
 	"\rDeviceAccount\x12\x1b\n" +
 	"\tdevice_id\x18\x01 \x01(\tR\bdeviceId\x12\x14\n" +
 	"\x05model\x18\x02 \x01(\tR\x05model\x12'\n" +
@@ -8780,7 +8857,7 @@ func file_llmos_v1_types_proto_rawDescGZIP() []byte {
 }
 
 var file_llmos_v1_types_proto_enumTypes = make([]protoimpl.EnumInfo, 19)
-var file_llmos_v1_types_proto_msgTypes = make([]protoimpl.MessageInfo, 64)
+var file_llmos_v1_types_proto_msgTypes = make([]protoimpl.MessageInfo, 65)
 var file_llmos_v1_types_proto_goTypes = []any{
 	(ErrorKind)(0),             // 0: llmos.v1.ErrorKind
 	(JobKind)(0),               // 1: llmos.v1.JobKind
@@ -8831,58 +8908,59 @@ var file_llmos_v1_types_proto_goTypes = []any{
 	(*Task)(nil),               // 46: llmos.v1.Task
 	(*Device)(nil),             // 47: llmos.v1.Device
 	(*Node)(nil),               // 48: llmos.v1.Node
-	(*Stray)(nil),              // 49: llmos.v1.Stray
-	(*HostFolder)(nil),         // 50: llmos.v1.HostFolder
-	(*ContainerEngine)(nil),    // 51: llmos.v1.ContainerEngine
-	(*NetworkInterface)(nil),   // 52: llmos.v1.NetworkInterface
-	(*HugePages)(nil),          // 53: llmos.v1.HugePages
-	(*Drain)(nil),              // 54: llmos.v1.Drain
-	(*DeviceAccount)(nil),      // 55: llmos.v1.DeviceAccount
-	(*NodeAccount)(nil),        // 56: llmos.v1.NodeAccount
-	(*DeviceGrant)(nil),        // 57: llmos.v1.DeviceGrant
-	(*Allocation)(nil),         // 58: llmos.v1.Allocation
-	(*Queue)(nil),              // 59: llmos.v1.Queue
-	(*LogBounds)(nil),          // 60: llmos.v1.LogBounds
-	(*QuotaLimit)(nil),         // 61: llmos.v1.QuotaLimit
-	(*UsageDay)(nil),           // 62: llmos.v1.UsageDay
-	(*Reservation)(nil),        // 63: llmos.v1.Reservation
-	(*SchedulerConfig)(nil),    // 64: llmos.v1.SchedulerConfig
-	(*RightsLimit)(nil),        // 65: llmos.v1.RightsLimit
-	(*JoinToken)(nil),          // 66: llmos.v1.JoinToken
-	(*Event)(nil),              // 67: llmos.v1.Event
-	(*ClusterMeta)(nil),        // 68: llmos.v1.ClusterMeta
-	(*RequestRecord)(nil),      // 69: llmos.v1.RequestRecord
-	(*Progress)(nil),           // 70: llmos.v1.Progress
-	(*Sample)(nil),             // 71: llmos.v1.Sample
-	(*Rate)(nil),               // 72: llmos.v1.Rate
-	(*NodeSample)(nil),         // 73: llmos.v1.NodeSample
-	(*LinkSample)(nil),         // 74: llmos.v1.LinkSample
-	(*InterfaceSample)(nil),    // 75: llmos.v1.InterfaceSample
-	(*DeviceSample)(nil),       // 76: llmos.v1.DeviceSample
-	(*XIDActions)(nil),         // 77: llmos.v1.XIDActions
-	(*XIDAction)(nil),          // 78: llmos.v1.XIDAction
-	nil,                        // 79: llmos.v1.JobSpec.LabelsEntry
-	nil,                        // 80: llmos.v1.RoleSpec.EnvEntry
-	nil,                        // 81: llmos.v1.Node.LabelsEntry
-	nil,                        // 82: llmos.v1.Progress.ValuesEntry
-	(*ServiceSpec)(nil),        // 83: llmos.v1.ServiceSpec
-	(*StoreResumeSpec)(nil),    // 84: llmos.v1.StoreResumeSpec
-	(*InputSpec)(nil),          // 85: llmos.v1.InputSpec
-	(*OutputSpec)(nil),         // 86: llmos.v1.OutputSpec
-	(*ReplicaStatus)(nil),      // 87: llmos.v1.ReplicaStatus
-	(*JobStoreStatus)(nil),     // 88: llmos.v1.JobStoreStatus
-	(RolloutState)(0),          // 89: llmos.v1.RolloutState
-	(*NameConflict)(nil),       // 90: llmos.v1.NameConflict
-	(*ArtifactProvenance)(nil), // 91: llmos.v1.ArtifactProvenance
-	(*RateLimit)(nil),          // 92: llmos.v1.RateLimit
-	(*KeyRing)(nil),            // 93: llmos.v1.KeyRing
-	(Doing)(0),                 // 94: llmos.v1.Doing
+	(*Departure)(nil),          // 49: llmos.v1.Departure
+	(*Stray)(nil),              // 50: llmos.v1.Stray
+	(*HostFolder)(nil),         // 51: llmos.v1.HostFolder
+	(*ContainerEngine)(nil),    // 52: llmos.v1.ContainerEngine
+	(*NetworkInterface)(nil),   // 53: llmos.v1.NetworkInterface
+	(*HugePages)(nil),          // 54: llmos.v1.HugePages
+	(*Drain)(nil),              // 55: llmos.v1.Drain
+	(*DeviceAccount)(nil),      // 56: llmos.v1.DeviceAccount
+	(*NodeAccount)(nil),        // 57: llmos.v1.NodeAccount
+	(*DeviceGrant)(nil),        // 58: llmos.v1.DeviceGrant
+	(*Allocation)(nil),         // 59: llmos.v1.Allocation
+	(*Queue)(nil),              // 60: llmos.v1.Queue
+	(*LogBounds)(nil),          // 61: llmos.v1.LogBounds
+	(*QuotaLimit)(nil),         // 62: llmos.v1.QuotaLimit
+	(*UsageDay)(nil),           // 63: llmos.v1.UsageDay
+	(*Reservation)(nil),        // 64: llmos.v1.Reservation
+	(*SchedulerConfig)(nil),    // 65: llmos.v1.SchedulerConfig
+	(*RightsLimit)(nil),        // 66: llmos.v1.RightsLimit
+	(*JoinToken)(nil),          // 67: llmos.v1.JoinToken
+	(*Event)(nil),              // 68: llmos.v1.Event
+	(*ClusterMeta)(nil),        // 69: llmos.v1.ClusterMeta
+	(*RequestRecord)(nil),      // 70: llmos.v1.RequestRecord
+	(*Progress)(nil),           // 71: llmos.v1.Progress
+	(*Sample)(nil),             // 72: llmos.v1.Sample
+	(*Rate)(nil),               // 73: llmos.v1.Rate
+	(*NodeSample)(nil),         // 74: llmos.v1.NodeSample
+	(*LinkSample)(nil),         // 75: llmos.v1.LinkSample
+	(*InterfaceSample)(nil),    // 76: llmos.v1.InterfaceSample
+	(*DeviceSample)(nil),       // 77: llmos.v1.DeviceSample
+	(*XIDActions)(nil),         // 78: llmos.v1.XIDActions
+	(*XIDAction)(nil),          // 79: llmos.v1.XIDAction
+	nil,                        // 80: llmos.v1.JobSpec.LabelsEntry
+	nil,                        // 81: llmos.v1.RoleSpec.EnvEntry
+	nil,                        // 82: llmos.v1.Node.LabelsEntry
+	nil,                        // 83: llmos.v1.Progress.ValuesEntry
+	(*ServiceSpec)(nil),        // 84: llmos.v1.ServiceSpec
+	(*StoreResumeSpec)(nil),    // 85: llmos.v1.StoreResumeSpec
+	(*InputSpec)(nil),          // 86: llmos.v1.InputSpec
+	(*OutputSpec)(nil),         // 87: llmos.v1.OutputSpec
+	(*ReplicaStatus)(nil),      // 88: llmos.v1.ReplicaStatus
+	(*JobStoreStatus)(nil),     // 89: llmos.v1.JobStoreStatus
+	(RolloutState)(0),          // 90: llmos.v1.RolloutState
+	(*NameConflict)(nil),       // 91: llmos.v1.NameConflict
+	(*ArtifactProvenance)(nil), // 92: llmos.v1.ArtifactProvenance
+	(*RateLimit)(nil),          // 93: llmos.v1.RateLimit
+	(*KeyRing)(nil),            // 94: llmos.v1.KeyRing
+	(Doing)(0),                 // 95: llmos.v1.Doing
 }
 var file_llmos_v1_types_proto_depIdxs = []int32{
 	0,  // 0: llmos.v1.Fault.kind:type_name -> llmos.v1.ErrorKind
 	1,  // 1: llmos.v1.JobSpec.kind:type_name -> llmos.v1.JobKind
 	31, // 2: llmos.v1.JobSpec.roles:type_name -> llmos.v1.RoleSpec
-	79, // 3: llmos.v1.JobSpec.labels:type_name -> llmos.v1.JobSpec.LabelsEntry
+	80, // 3: llmos.v1.JobSpec.labels:type_name -> llmos.v1.JobSpec.LabelsEntry
 	24, // 4: llmos.v1.JobSpec.after:type_name -> llmos.v1.Dependency
 	25, // 5: llmos.v1.JobSpec.array:type_name -> llmos.v1.ArraySpec
 	26, // 6: llmos.v1.JobSpec.cron:type_name -> llmos.v1.CronSpec
@@ -8890,10 +8968,10 @@ var file_llmos_v1_types_proto_depIdxs = []int32{
 	22, // 8: llmos.v1.JobSpec.checkpoint:type_name -> llmos.v1.CheckpointSpec
 	23, // 9: llmos.v1.JobSpec.resume:type_name -> llmos.v1.ResumeSpec
 	5,  // 10: llmos.v1.JobSpec.framework:type_name -> llmos.v1.Framework
-	83, // 11: llmos.v1.JobSpec.service:type_name -> llmos.v1.ServiceSpec
+	84, // 11: llmos.v1.JobSpec.service:type_name -> llmos.v1.ServiceSpec
 	2,  // 12: llmos.v1.JobSpec.on_failure:type_name -> llmos.v1.OnFailure
 	3,  // 13: llmos.v1.JobSpec.lease:type_name -> llmos.v1.LeaseMode
-	84, // 14: llmos.v1.JobSpec.store_resume:type_name -> llmos.v1.StoreResumeSpec
+	85, // 14: llmos.v1.JobSpec.store_resume:type_name -> llmos.v1.StoreResumeSpec
 	4,  // 15: llmos.v1.CheckpointSpec.ranks:type_name -> llmos.v1.CheckpointRanks
 	6,  // 16: llmos.v1.Dependency.kind:type_name -> llmos.v1.DependencyKind
 	7,  // 17: llmos.v1.CronSpec.overlap:type_name -> llmos.v1.CronOverlap
@@ -8903,10 +8981,10 @@ var file_llmos_v1_types_proto_depIdxs = []int32{
 	28, // 21: llmos.v1.Expr.not:type_name -> llmos.v1.Expr
 	30, // 22: llmos.v1.Expr.match:type_name -> llmos.v1.ExprMatch
 	28, // 23: llmos.v1.ExprList.of:type_name -> llmos.v1.Expr
-	80, // 24: llmos.v1.RoleSpec.env:type_name -> llmos.v1.RoleSpec.EnvEntry
+	81, // 24: llmos.v1.RoleSpec.env:type_name -> llmos.v1.RoleSpec.EnvEntry
 	34, // 25: llmos.v1.RoleSpec.resources:type_name -> llmos.v1.Resources
-	85, // 26: llmos.v1.RoleSpec.inputs:type_name -> llmos.v1.InputSpec
-	86, // 27: llmos.v1.RoleSpec.outputs:type_name -> llmos.v1.OutputSpec
+	86, // 26: llmos.v1.RoleSpec.inputs:type_name -> llmos.v1.InputSpec
+	87, // 27: llmos.v1.RoleSpec.outputs:type_name -> llmos.v1.OutputSpec
 	33, // 28: llmos.v1.RoleSpec.mounts:type_name -> llmos.v1.MountSpec
 	32, // 29: llmos.v1.RoleSpec.secrets:type_name -> llmos.v1.SecretUse
 	5,  // 30: llmos.v1.RoleSpec.framework:type_name -> llmos.v1.Framework
@@ -8915,19 +8993,19 @@ var file_llmos_v1_types_proto_depIdxs = []int32{
 	42, // 33: llmos.v1.Job.claim:type_name -> llmos.v1.Claim
 	41, // 34: llmos.v1.Job.avoid:type_name -> llmos.v1.AvoidedNode
 	38, // 35: llmos.v1.Job.serving:type_name -> llmos.v1.ServiceStatus
-	87, // 36: llmos.v1.Job.replica:type_name -> llmos.v1.ReplicaStatus
+	88, // 36: llmos.v1.Job.replica:type_name -> llmos.v1.ReplicaStatus
 	21, // 37: llmos.v1.Job.standby:type_name -> llmos.v1.Standby
-	65, // 38: llmos.v1.Job.limit:type_name -> llmos.v1.RightsLimit
-	88, // 39: llmos.v1.Job.store:type_name -> llmos.v1.JobStoreStatus
+	66, // 38: llmos.v1.Job.limit:type_name -> llmos.v1.RightsLimit
+	89, // 39: llmos.v1.Job.store:type_name -> llmos.v1.JobStoreStatus
 	37, // 40: llmos.v1.JobChange.after:type_name -> llmos.v1.Dependencies
 	24, // 41: llmos.v1.Dependencies.after:type_name -> llmos.v1.Dependency
 	20, // 42: llmos.v1.ServiceStatus.previous:type_name -> llmos.v1.JobSpec
-	89, // 43: llmos.v1.ServiceStatus.rollout:type_name -> llmos.v1.RolloutState
-	90, // 44: llmos.v1.ServiceStatus.conflicts:type_name -> llmos.v1.NameConflict
-	91, // 45: llmos.v1.Checkpoint.provenance:type_name -> llmos.v1.ArtifactProvenance
+	90, // 43: llmos.v1.ServiceStatus.rollout:type_name -> llmos.v1.RolloutState
+	91, // 44: llmos.v1.ServiceStatus.conflicts:type_name -> llmos.v1.NameConflict
+	92, // 45: llmos.v1.Checkpoint.provenance:type_name -> llmos.v1.ArtifactProvenance
 	9,  // 46: llmos.v1.Claim.kind:type_name -> llmos.v1.ClaimKind
 	43, // 47: llmos.v1.Claim.slots:type_name -> llmos.v1.ClaimSlot
-	57, // 48: llmos.v1.ClaimSlot.devices:type_name -> llmos.v1.DeviceGrant
+	58, // 48: llmos.v1.ClaimSlot.devices:type_name -> llmos.v1.DeviceGrant
 	10, // 49: llmos.v1.Attempt.state:type_name -> llmos.v1.AttemptState
 	11, // 50: llmos.v1.Attempt.eviction:type_name -> llmos.v1.EvictionKind
 	40, // 51: llmos.v1.Attempt.resume:type_name -> llmos.v1.ResumePoint
@@ -8936,38 +9014,39 @@ var file_llmos_v1_types_proto_depIdxs = []int32{
 	14, // 54: llmos.v1.Device.health:type_name -> llmos.v1.DeviceHealth
 	15, // 55: llmos.v1.Node.state:type_name -> llmos.v1.NodeState
 	47, // 56: llmos.v1.Node.devices:type_name -> llmos.v1.Device
-	81, // 57: llmos.v1.Node.labels:type_name -> llmos.v1.Node.LabelsEntry
-	54, // 58: llmos.v1.Node.drain:type_name -> llmos.v1.Drain
-	52, // 59: llmos.v1.Node.interfaces:type_name -> llmos.v1.NetworkInterface
-	53, // 60: llmos.v1.Node.huge_pages:type_name -> llmos.v1.HugePages
-	51, // 61: llmos.v1.Node.engine:type_name -> llmos.v1.ContainerEngine
-	50, // 62: llmos.v1.Node.folders:type_name -> llmos.v1.HostFolder
-	49, // 63: llmos.v1.Node.strays:type_name -> llmos.v1.Stray
-	55, // 64: llmos.v1.NodeAccount.devices:type_name -> llmos.v1.DeviceAccount
-	57, // 65: llmos.v1.Allocation.devices:type_name -> llmos.v1.DeviceGrant
-	61, // 66: llmos.v1.Queue.limits:type_name -> llmos.v1.QuotaLimit
-	60, // 67: llmos.v1.Queue.logs:type_name -> llmos.v1.LogBounds
-	92, // 68: llmos.v1.Queue.requests:type_name -> llmos.v1.RateLimit
-	16, // 69: llmos.v1.Queue.network:type_name -> llmos.v1.NetworkReach
-	17, // 70: llmos.v1.Reservation.kind:type_name -> llmos.v1.ReservationKind
-	28, // 71: llmos.v1.Reservation.where:type_name -> llmos.v1.Expr
-	18, // 72: llmos.v1.JoinToken.role:type_name -> llmos.v1.MemberRole
-	93, // 73: llmos.v1.ClusterMeta.keys:type_name -> llmos.v1.KeyRing
-	82, // 74: llmos.v1.Progress.values:type_name -> llmos.v1.Progress.ValuesEntry
-	71, // 75: llmos.v1.Progress.sample:type_name -> llmos.v1.Sample
-	72, // 76: llmos.v1.Sample.disk:type_name -> llmos.v1.Rate
-	72, // 77: llmos.v1.Sample.network:type_name -> llmos.v1.Rate
-	94, // 78: llmos.v1.Sample.doing:type_name -> llmos.v1.Doing
-	53, // 79: llmos.v1.NodeSample.huge_pages_free:type_name -> llmos.v1.HugePages
-	75, // 80: llmos.v1.NodeSample.interfaces:type_name -> llmos.v1.InterfaceSample
-	76, // 81: llmos.v1.NodeSample.devices:type_name -> llmos.v1.DeviceSample
-	74, // 82: llmos.v1.NodeSample.links:type_name -> llmos.v1.LinkSample
-	78, // 83: llmos.v1.XIDActions.xids:type_name -> llmos.v1.XIDAction
-	84, // [84:84] is the sub-list for method output_type
-	84, // [84:84] is the sub-list for method input_type
-	84, // [84:84] is the sub-list for extension type_name
-	84, // [84:84] is the sub-list for extension extendee
-	0,  // [0:84] is the sub-list for field type_name
+	82, // 57: llmos.v1.Node.labels:type_name -> llmos.v1.Node.LabelsEntry
+	55, // 58: llmos.v1.Node.drain:type_name -> llmos.v1.Drain
+	53, // 59: llmos.v1.Node.interfaces:type_name -> llmos.v1.NetworkInterface
+	54, // 60: llmos.v1.Node.huge_pages:type_name -> llmos.v1.HugePages
+	52, // 61: llmos.v1.Node.engine:type_name -> llmos.v1.ContainerEngine
+	51, // 62: llmos.v1.Node.folders:type_name -> llmos.v1.HostFolder
+	50, // 63: llmos.v1.Node.strays:type_name -> llmos.v1.Stray
+	49, // 64: llmos.v1.Node.departure:type_name -> llmos.v1.Departure
+	56, // 65: llmos.v1.NodeAccount.devices:type_name -> llmos.v1.DeviceAccount
+	58, // 66: llmos.v1.Allocation.devices:type_name -> llmos.v1.DeviceGrant
+	62, // 67: llmos.v1.Queue.limits:type_name -> llmos.v1.QuotaLimit
+	61, // 68: llmos.v1.Queue.logs:type_name -> llmos.v1.LogBounds
+	93, // 69: llmos.v1.Queue.requests:type_name -> llmos.v1.RateLimit
+	16, // 70: llmos.v1.Queue.network:type_name -> llmos.v1.NetworkReach
+	17, // 71: llmos.v1.Reservation.kind:type_name -> llmos.v1.ReservationKind
+	28, // 72: llmos.v1.Reservation.where:type_name -> llmos.v1.Expr
+	18, // 73: llmos.v1.JoinToken.role:type_name -> llmos.v1.MemberRole
+	94, // 74: llmos.v1.ClusterMeta.keys:type_name -> llmos.v1.KeyRing
+	83, // 75: llmos.v1.Progress.values:type_name -> llmos.v1.Progress.ValuesEntry
+	72, // 76: llmos.v1.Progress.sample:type_name -> llmos.v1.Sample
+	73, // 77: llmos.v1.Sample.disk:type_name -> llmos.v1.Rate
+	73, // 78: llmos.v1.Sample.network:type_name -> llmos.v1.Rate
+	95, // 79: llmos.v1.Sample.doing:type_name -> llmos.v1.Doing
+	54, // 80: llmos.v1.NodeSample.huge_pages_free:type_name -> llmos.v1.HugePages
+	76, // 81: llmos.v1.NodeSample.interfaces:type_name -> llmos.v1.InterfaceSample
+	77, // 82: llmos.v1.NodeSample.devices:type_name -> llmos.v1.DeviceSample
+	75, // 83: llmos.v1.NodeSample.links:type_name -> llmos.v1.LinkSample
+	79, // 84: llmos.v1.XIDActions.xids:type_name -> llmos.v1.XIDAction
+	85, // [85:85] is the sub-list for method output_type
+	85, // [85:85] is the sub-list for method input_type
+	85, // [85:85] is the sub-list for extension type_name
+	85, // [85:85] is the sub-list for extension extendee
+	0,  // [0:85] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_types_proto_init() }
@@ -8995,7 +9074,7 @@ func file_llmos_v1_types_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_llmos_v1_types_proto_rawDesc), len(file_llmos_v1_types_proto_rawDesc)),
 			NumEnums:      19,
-			NumMessages:   64,
+			NumMessages:   65,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
