@@ -25,6 +25,11 @@ import (
 // adoptRetryDelay is the delay between attempts to adopt a task.
 const adoptRetryDelay = 500 * time.Millisecond
 
+// shutdownSignalDelay is how long the agent withholds the exit of a task whose shim received
+// SIGTERM. If the host is shutting down, the agent stops in that time, and the agent of the next
+// boot attributes the exit to the shutdown.
+const shutdownSignalDelay = 2 * time.Second
+
 // taskRunner holds the dependencies of a task's goroutine.
 type taskRunner struct {
 	site    taskenv.Site
@@ -244,6 +249,9 @@ func (r taskRunner) monitorTask(ctx context.Context, a *pb.Assignment, h *exec.H
 			saver.Announce(status.Checkpoints)
 			if status.Exit != nil && status.Exit.StartedMS > 0 {
 				r.saveFinalCheckpoint(id, saver)
+			}
+			if e := status.Exit; e != nil && e.ShimTerminated && !e.Blameless && ctxtime.Sleep(ctx, shutdownSignalDelay) != nil {
+				return
 			}
 			if status.Exit != nil {
 				end := r.saveOutputs(ctx, a, r.addFirewallDiagnosis(ctx, a, r.excuseDiskFull(id, saver.ExcuseMemoryExhaustion(*status.Exit))))

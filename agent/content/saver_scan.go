@@ -160,7 +160,7 @@ func (sv *CheckpointSaver) taskState(ended bool) (checkpoint.TaskState, time.Tim
 		return checkpoint.TaskRunning, sv.manager.now()
 	case end.Code != 0 || end.Signal != 0 || end.LeftoverTree || end.State == exec.Lost:
 		return checkpoint.TaskInterrupted, time.UnixMilli(end.EndedMS)
-	case end.State == exec.Succeeded:
+	case end.State == exec.Succeeded && !end.ShimTerminated: // a host shutdown acts as a stop signal
 		return checkpoint.TaskSucceeded, time.UnixMilli(end.EndedMS)
 	}
 	return checkpoint.TaskStopped, time.UnixMilli(end.EndedMS)

@@ -308,6 +308,8 @@ func (t *containerTask) supervise(o stopCause) stopCause {
 		select {
 		case <-t.exited:
 			return o
+		case <-s.sigterm:
+			s.terminatedAt = s.now()
 		case <-again:
 		case <-graceExpired:
 			graceExpired, killing = make(chan struct{}), !t.hasInitExited()

@@ -207,7 +207,7 @@ func (d *Driver) AdoptTask(ctx context.Context, dir string) (*Handle, error) {
 			if err != nil {
 				return nil, err
 			}
-			return newExitedHandle(dir, *exit), nil
+			return newExitedHandle(dir, excuseHostShutdown(dir, *exit)), nil
 		}
 		if err == nil {
 			return d.newHandle(dir, &shimConn{conn: conn}, func() {}), nil

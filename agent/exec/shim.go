@@ -40,7 +40,9 @@ func ShimMain(args []string) int {
 	// The shim must survive signals that terminate the agent. Catch the signals instead of ignoring
 	// them, because tasks would inherit an ignored disposition.
 	caught := make(chan os.Signal, 1)
-	signal.Notify(caught, unix.SIGHUP, unix.SIGINT, unix.SIGTERM, unix.SIGQUIT, unix.SIGPIPE)
+	signal.Notify(caught, unix.SIGHUP, unix.SIGINT, unix.SIGQUIT, unix.SIGPIPE)
+	terminated := make(chan os.Signal, 1)
+	signal.Notify(terminated, unix.SIGTERM)
 	children := make(chan os.Signal, 1)
 	signal.Notify(children, unix.SIGCHLD)
 	unix.Umask(0o022)
@@ -60,7 +62,7 @@ func ShimMain(args []string) int {
 	}
 	os.Stdin.Close()
 	d := newAgentConn(agent, func(dir string) *shim {
-		return &shim{dir: dir, status: newStatusBroadcaster(), sigchld: children, releaseCh: make(chan struct{}, 1), peerImageCh: make(chan container.ResolvedImage, 1),
+		return &shim{dir: dir, status: newStatusBroadcaster(), sigchld: children, sigterm: terminated, releaseCh: make(chan struct{}, 1), peerImageCh: make(chan container.ResolvedImage, 1),
 			stopCh: make(chan struct{}, 1), killCh: make(chan struct{}, 1), failCh: make(chan controlRequest, 1), now: time.Now}
 	})
 	group := strings.Clone(*slot) // SetGroupInCmdline overwrites the memory behind *slot
@@ -97,6 +99,8 @@ type shim struct {
 	log             *tasklog.Writer
 	pipes           []*os.File
 	sigchld         <-chan os.Signal
+	sigterm         <-chan os.Signal
+	terminatedAt    time.Time // when the shim last received SIGTERM; see host_shutdown.go
 	releaseCh       chan struct{}
 	peerImageCh     chan container.ResolvedImage // another rank's image, for a task held at the start barrier
 	stopCh          chan struct{}                // holds a stop request until the supervisor reads it

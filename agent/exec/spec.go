@@ -228,6 +228,8 @@ type Exit struct {
 
 	ProgramFailed bool `json:"program_failed,omitempty"` // the task's program ended with a nonzero status
 	OOMKilled     bool `json:"oom_killed,omitempty"`     // the task failed because it ran out of memory
+
+	ShimTerminated bool `json:"shim_terminated,omitempty"` // the shim received SIGTERM shortly before the task ended
 }
 
 // releasedOOMPrefix starts the reason of an OOM-killed task in the records of released shims.

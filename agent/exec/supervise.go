@@ -140,6 +140,8 @@ func (s *shim) supervise() (o stopCause) {
 		}
 		select {
 		case <-s.sigchld:
+		case <-s.sigterm:
+			s.terminatedAt = s.now()
 		case <-again:
 		case <-graceExpired:
 			graceExpired, killing = make(chan struct{}), true // a channel that never fires
@@ -217,12 +219,13 @@ func (s *shim) describeExit(status unix.WaitStatus) exitInfo {
 // finalizeExit ends the lease, drains the log and returns the exit record.
 func (s *shim) finalizeExit(id TaskIdentity, o stopCause, end exitInfo) Exit {
 	e := Exit{StartedMS: id.StartedMS, EndedMS: s.now().UnixMilli(), LeftoverTree: o.hadLeftovers, Code: end.code, Signal: end.signal, Reason: end.description, ProgramFailed: end.code != 0}
-	s.lease.Load().Close(end.code == 0 && !o.stopRequested && !o.graceful)
+	s.lease.Load().Close(end.code == 0 && !o.stopRequested && !o.graceful && !s.wasTerminated())
 	if o.failReason != "" {
 		s.log.WriteNotice(e.EndedMS, "task terminated: "+o.failReason)
 	}
 	s.closeLog()
 	e.LogDropped, e.LogEnd = s.log.DroppedBytes(), s.log.End()
+	e.ShimTerminated = o.failReason == "" && s.wasTerminated()
 	switch {
 	case o.stopRequested:
 		e.State = Stopped
