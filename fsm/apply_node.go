@@ -40,7 +40,8 @@ func (a *applier) registerNode(c *pb.RegisterNode) *pb.Fault {
 	}
 	next := state.CopyNode(n)
 	next.State, next.RegisteredMs, next.StateSinceMs = pb.NodeState_NODE_STATE_READY, a.txn.TimeMS(), a.txn.TimeMS()
-	next.Drain = old.GetDrain() // set by operators, never by the agent
+	next.Departure = a.departureAtStateVersion(n.Departure)
+	next.Drain = a.drainAfterReport(old.GetDrain(), next.Departure) // an agent never sets the drain itself
 	if !a.supportsDeviceDetails() {
 		next.Unfit, next.Interfaces, next.HugePages, next.DiskBytes = "", nil, nil, 0
 	}
@@ -113,9 +114,10 @@ func (a *applier) addNodeEvents(old, n *pb.Node) {
 		a.addEvent("node.rebooted", "", "", n.Id, "node %s rebooted", n.Name)
 	case old.State != n.State:
 		a.addEvent("node.ready", "", "", n.Id, "node %s is reachable again", n.Name)
-	default:
+	case proto.Equal(old.Departure, n.Departure):
 		a.addEvent("node.changed", "", "", n.Id, "node %s reported a change in its capacity, devices or configuration", n.Name)
 	}
+	a.addDepartureEvent(old, n)
 	switch {
 	case old.Unfit != n.Unfit && n.Unfit != "":
 		a.addEvent("node.unfit", "", "", n.Id, "node %s is unschedulable: %s", n.Name, n.Unfit)

@@ -190,6 +190,8 @@ func (a *applier) endCauseFromTask(task *pb.Task) attemptEndCause {
 	switch {
 	case task.State == pb.TaskState_TASK_STATE_LOST:
 		why.lost, why.cause = true, a.txn.Textf("rank %d was lost: its node no longer has the task", task.Rank)
+		// A host can reboot before the leader declares it lost, but after other ranks have failed.
+		why.nodeLost = a.stateVersion() >= versionDeparture
 	case task.State == pb.TaskState_TASK_STATE_STOPPED:
 		why.lost, why.cause = true, a.txn.Textf("rank %d was stopped by its node", task.Rank)
 	case task.Signal != 0:

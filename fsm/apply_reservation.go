@@ -186,6 +186,10 @@ func (a *applier) drainNode(c *pb.DrainNode) *pb.Fault {
 	if c.Drain == nil && old.Drain == nil {
 		return nil
 	}
+	if c.Drain == nil && old.Departure != nil {
+		return conflictError("wait until the host has rebooted, or run on the host: llmos agent leave --cancel",
+			"node %s stays drained, because its host is about to shut down", old.Name)
+	}
 	next := state.CopyNode(old)
 	next.Drain = nil
 	if d := c.Drain; d != nil {

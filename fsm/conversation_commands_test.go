@@ -200,6 +200,9 @@ func nodeCommand(w words) *pb.Command {
 	if kind, told := w.set["engine"]; told {
 		n.Engine = &pb.ContainerEngine{Kind: strings.TrimPrefix(kind, "none")}
 	}
+	if w.set["leaves"] != "" {
+		n.Departure = &pb.Departure{DeadlineMs: w.n("leaves", 0), Reason: "spot preemption"}
+	}
 	if w.set["name"] != "" {
 		n.Name = w.set["name"]
 	}

@@ -68,6 +68,10 @@ const (
 // GPU memory from the host's memory on a node with unified memory.
 const versionUnifiedMemory = 7
 
+// versionDeparture drains a node that announces its departure. It also lets a task that its node has
+// lost override the earlier failure of another rank.
+const versionDeparture = 7
+
 // versionModelSizes lets a GPU model name without a memory size match every size.
 const versionModelSizes = 7
 

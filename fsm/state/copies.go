@@ -110,7 +110,32 @@ func isNodeReady(n *pb.Node) bool { return n.GetState() == pb.NodeState_NODE_STA
 // not drained. A drain is not complete until the result is nil.
 func (s *State) ContentToCopy(nodeID string) *pb.ContentSummary {
 	all := neededContent(s, s.NodeArtifacts(nodeID), s.NodeCheckpoints(nodeID))
-	return withoutOtherCopy(s, all, nodeID, func(n *pb.Node) bool { return isNodeReady(n) && n.Drain == nil })
+	return withoutOtherCopy(s, all, nodeID, IsNodeInService)
+}
+
+// IsNodeInService reports whether a node is ready and not drained.
+func IsNodeInService(n *pb.Node) bool { return isNodeReady(n) && n.Drain == nil }
+
+// ContentToEvacuate is like ContentToCopy, but includes the node's parts of steps that ranks on other
+// nodes may still complete. A departing node cannot wait for those ranks.
+func (s *State) ContentToEvacuate(nodeID string) *pb.ContentSummary {
+	all := neededContent(s, s.NodeArtifacts(nodeID), s.NodeCheckpoints(nodeID))
+	job := ""
+	for part := range s.NodeCheckpoints(nodeID) {
+		if part.JobId == job {
+			continue
+		}
+		job = part.JobId
+		steps := s.SavedSteps(job)
+		for i := 0; i < min(len(steps), RetainedPartialSteps) && !steps[i].Usable; i++ {
+			for _, c := range steps[i].Ranks {
+				if c.Fault == "" {
+					all = append(all, storedContent{part: c})
+				}
+			}
+		}
+	}
+	return withoutOtherCopy(s, all, nodeID, IsNodeInService)
 }
 
 // LastCopies summarizes the content of a node that no other ready node stores, or returns nil. A
