@@ -1,6 +1,7 @@
 package e2e
 
 import (
+	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
@@ -29,7 +30,7 @@ func TestHostShutdownUsesNoRetry(t *testing.T) {
 	traps := map[string]string{"dies": ":", "exits-143": "trap 'exit 143' TERM", "exits-0": "trap '" + save + "; exit 0' TERM"}
 	for name, trap := range traps {
 		script := `[ $LLMOS_EPOCH = 1 ] || { echo "resumed $(cat $LLMOS_RESUME/state)"; exit 0; }; ` + trap + "; sleep 600 & echo ready; wait"
-		must(t, c, "run", "--name", name, "--cpu", "100m", "--checkpoint", "1h", "--checkpoint-path", "saves", "--", "sh", "-c", script)
+		must(t, c, "run", jobFile(t, fmt.Sprintf("name: %s\ncheckpoint: {keep: 1}\nresources: {cpu: 100m}\ncommand: [sh, -c, %q]\n", name, script)))
 	}
 	// This job signals itself and its shim on a host that stays up.
 	must(t, c, "run", "--name", "kills-itself", "--cpu", "100m", "--", "sh", "-c", "kill -TERM $PPID $$")
