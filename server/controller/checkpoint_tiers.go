@@ -34,6 +34,7 @@ type tierPlanInput struct {
 	SpareNodes   []string // IDs of the nodes that run the job's warm spares
 	Sources      []string // IDs of the reachable nodes, sorted
 	Targets      []string // subset of Sources that is not drained; only replicas on these nodes count
+	Departing    []string // subset of Sources whose hosts are about to shut down
 	Node         func(id string) *pb.Node
 }
 
@@ -85,6 +86,7 @@ func planCheckpointTiers(input tierPlanInput) tierPlan {
 	p.retainDiskSteps(idle)
 	p.retainReplicatedStep(idle)
 	p.retainUnconfirmedSteps(idle)
+	p.evacuateRetainedSteps()
 	return p.buildPlan()
 }
 
@@ -192,6 +194,22 @@ func (p *tierPlanner) retainUnconfirmedSteps(idle bool) {
 			p.retainStep(s, stepRetention{memory: !toDisk, disk: toDisk})
 		} else if s.Usable && allNeededParts(s, func(part *pb.Checkpoint) bool { return slices.ContainsFunc(part.NodeIds, isConnecting) }) {
 			p.retainStep(s, stepRetention{memory: true})
+		}
+	}
+}
+
+// evacuateRetainedSteps replicates the retained steps that have a part on a departing node, whether
+// or not they are due or complete. A part on that node's disk needs a replica on disk.
+func (p *tierPlanner) evacuateRetainedSteps() {
+	for i := range p.Steps {
+		s := &p.Steps[i]
+		if _, kept := p.retention[s]; !kept {
+			continue
+		}
+		for _, part := range s.Ranks {
+			if n := countInSorted(part.NodeIds, p.Departing); n > 0 {
+				p.retainStep(s, stepRetention{replicate: true, disk: n > countInSorted(part.MemoryNodeIds, p.Departing)})
+			}
 		}
 	}
 }

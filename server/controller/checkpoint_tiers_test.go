@@ -239,3 +239,20 @@ func TestNewLeaderKeepsCheckpointsUntilAgentsConnect(t *testing.T) {
 		t.Errorf("the leader prunes %v", plan.Prune)
 	}
 }
+
+// TestDepartingNodeReplicatesStepsThatAreNotDue covers a complete step, and a step that other ranks
+// are still saving.
+func TestDepartingNodeReplicatesStepsThatAreNotDue(t *testing.T) {
+	w := newWorld()
+	w.train(30, 30)
+	for range 2 {
+		w.NowMS += 1000
+		w.save()
+	}
+	w.Steps[0].Usable = false
+	w.obey(true)
+	w.is(t, "32 memory [a], 31 memory [a], 30 memory [a b]")
+	w.ReplicaCount, w.Targets, w.Departing = 1, []string{"b", "c"}, []string{"a"}
+	w.obey(true)
+	w.is(t, "32 memory [a b], 31 memory [a b], 30 memory [a b]")
+}

@@ -251,6 +251,7 @@ func (c *Controller) applyStateChanges(found stateChanges) {
 			c.liveness.RemoveNode(id)
 		}
 		c.liveness.scanAt = c.now
+		c.trackDeparture(id)
 	}
 	for _, a := range found.newJobs {
 		if !state.IsParentJob(a.job) { // count child jobs, not their parents

@@ -72,7 +72,7 @@ func converse(t *testing.T, file string) {
 //	submit NAME [count=1] [cpu=1] [gpus=0] [lost=ms] [retries=n] [framework=n]
 //	                submit a job, as the API would
 //	stop JOB        stop a job
-//	hello NODE/SESSION [cpu=8] [gpus=0] [name=NAME] [shared=no] [TASK=STATE ...]
+//	hello NODE/SESSION [cpu=8] [gpus=0] [name=NAME] [shared=no] [leaves=ms] [TASK=STATE ...]
 //	                open an agent session
 //	report NODE/SESSION SEQ TASK=STATE ...
 //	                report task states: FAILED exits with code 1, READY is prepared but not

@@ -32,6 +32,9 @@ type session struct {
 	resendHoldings bool             // send holdings even if unchanged; see replicationLoop
 	unknownContent []*pb.Checkpoint // content to name in the next acknowledgment; see findUnknownContent
 
+	departure      *pb.DepartureProgress // progress last sent to the agent
+	departureIndex uint64                // log index of the state from which departure was computed
+
 	mayRunStaleTasks bool     // the agent may run tasks without allocations; see hasStaleTasks
 	orphans          []string // IDs of orphan tasks that the agent was instructed to keep running
 }

@@ -27,6 +27,7 @@ type replicationLoop struct {
 	sendPending    bool // some agents may need updated holdings
 
 	artifacts artifactHoldingsCache
+	departing map[string]bool // IDs of the nodes with a departure; see departure.go
 }
 
 const (
@@ -135,6 +136,7 @@ func (c *Controller) readySources(nodes []string, except string) (out []*pb.Chec
 // agents, and proposes pruning old checkpoints.
 func (c *Controller) reconcileReplication() {
 	k := &c.replication
+	c.sendDepartureProgress()
 	if k.stale && !c.st.HasCheckpoints() && !c.st.HasArtifacts() && len(k.holdingsByNode) == 0 {
 		k.stale, k.computedFrom = false, c.st
 	}
@@ -189,7 +191,7 @@ func (c *Controller) planReplication() {
 	k.holdingsByNode, k.replanAt = map[string][]*pb.Holding{}, 0
 	eligible := c.listReplicationNodes()
 	// unordered: each node has a separate list.
-	for id, held := range c.planArtifactHoldings(eligible) {
+	for id, held := range c.planArtifactHoldings(c.artifactReplicationNodes(eligible)) {
 		k.holdingsByNode[id] = slices.Clip(held)
 	}
 	var prunes []*pb.Command
@@ -203,7 +205,7 @@ func (c *Controller) planReplication() {
 		prune, due := &pb.PruneCheckpoints{JobId: last}, false
 		if j := c.st.Job(last); j.GetSpec().GetCheckpoint().GetMemoryEveryMs() > 0 {
 			prune.Steps = c.applyTierPlan(tierPlanInput{Job: j, Attempt: c.st.Attempt(last, j.Epoch), Steps: steps, NowMS: c.wallClockMS(),
-				ReplicaCount: wanted, GangNodes: gang, SpareNodes: c.spareNodeIDs(j), Sources: eligible.sources, Targets: eligible.targets, Node: c.st.Node})
+				ReplicaCount: wanted, GangNodes: gang, SpareNodes: c.spareNodeIDs(j), Sources: eligible.sources, Targets: eligible.targets, Departing: eligible.departing, Node: c.st.Node})
 			due = len(prune.Steps) > 0
 		} else {
 			for i := range steps {
@@ -235,8 +237,9 @@ func (c *Controller) isAwaitingAdoption(steps []state.SavedStep, wanted int) boo
 
 // replicationNodes lists the nodes that can currently take part in replication, sorted by ID.
 type replicationNodes struct {
-	sources []string // ready nodes with a live session
-	targets []string // subset of sources that is not drained; only replicas on these nodes count
+	sources   []string // ready nodes with a live session
+	targets   []string // subset of sources that is not drained; only replicas on these nodes count
+	departing []string // subset of sources whose hosts are about to shut down
 }
 
 func (c *Controller) listReplicationNodes() (eligible replicationNodes) {
@@ -245,6 +248,8 @@ func (c *Controller) listReplicationNodes() (eligible replicationNodes) {
 			eligible.sources = append(eligible.sources, n.Id)
 			if n.Drain == nil {
 				eligible.targets = append(eligible.targets, n.Id)
+			} else if n.Departure != nil {
+				eligible.departing = append(eligible.departing, n.Id)
 			}
 		}
 	}

@@ -188,6 +188,8 @@ func (r *rig) hello(words []string) {
 			n.Name = value
 		case "shared":
 			n.NoSharedFolder = value == "no"
+		case "leaves":
+			n.Departure = &pb.Departure{DeadlineMs: number(r.t, value)}
 		case "protocol":
 			hello.Protocol = uint32(number(r.t, value))
 		default:

@@ -114,8 +114,8 @@ func (t *timerScan) checkTimedJobs() {
 	}
 }
 
-// collectEvictions evicts attempts that run on a node past its drain deadline, are hung, have a
-// straggler or are about to run out of memory.
+// collectEvictions evicts attempts that run on a departing node or on a node past its drain deadline,
+// are hung, have a straggler or are about to run out of memory.
 func (t *timerScan) collectEvictions() {
 	plan := &pb.ApplyPlan{}
 	evict := func(e *jobEntry, reason *pb.Eviction) {
@@ -127,12 +127,15 @@ func (t *timerScan) collectEvictions() {
 		plan.Evictions = append(plan.Evictions, reason)
 	}
 	for _, e := range t.c.view.sortedNodes {
-		drain := e.node.Drain
-		if drain == nil || drain.StopAtMs == 0 || len(e.value.Holdings) == 0 || !t.isDue(drain.StopAtMs) {
+		stopAtMS, reason := e.node.Drain.GetStopAtMs(), "node %s is being drained"
+		if e.node.Departure != nil { // overrides the schedule of an operator's drain
+			stopAtMS, reason = t.nowMS, "the host of node %s is about to shut down"
+		}
+		if stopAtMS == 0 || len(e.value.Holdings) == 0 || !t.isDue(stopAtMS) {
 			continue
 		}
 		for _, h := range e.value.Holdings {
-			evict(t.c.view.jobs[h.JobID], &pb.Eviction{Kind: pb.EvictionKind_EVICTION_KIND_DRAIN, Reason: fmt.Sprintf("node %s is being drained", e.node.Name)})
+			evict(t.c.view.jobs[h.JobID], &pb.Eviction{Kind: pb.EvictionKind_EVICTION_KIND_DRAIN, Reason: fmt.Sprintf(reason, e.node.Name)})
 		}
 	}
 	for _, e := range t.c.view.running {

@@ -15,19 +15,27 @@ const stateVersionDevices = 3
 // matches every size.
 const stateVersionModelSizes = 7
 
+// stateVersionDeparture is the state version that added Node.departure.
+const stateVersionDeparture = 7
+
 // agentTooOldReason is the unfit reason for a node whose agent release is no longer supported. The
 // node gets no new tasks, but running tasks continue.
 const agentTooOldReason = "the agent is more than two releases older than the servers; upgrade llmos on this node"
 
 // filterNodeByVersion adapts a node report to the cluster's versions. A node with an unsupported
 // agent is marked as unfit. Before stateVersionDevices, a BLOCKED device is reported as FAILED,
-// which also keeps new tasks off the device.
+// which also keeps new tasks off the device. Before stateVersionDeparture, a departing node is marked
+// as unfit.
 func (c *Controller) filterNodeByVersion(agent uint32, n *pb.Node) *pb.Node {
 	served, blocked := compat.SupportsAgent(c.cfg.Protocol, agent), c.st.Cluster().GetStateVersion() >= stateVersionDevices
-	if n == nil || served && blocked {
+	undrained := n.GetDeparture() != nil && c.st.Cluster().GetStateVersion() < stateVersionDeparture
+	if n == nil || served && blocked && !undrained {
 		return n
 	}
 	n = proto.CloneOf(n)
+	if undrained && n.Unfit == "" {
+		n.Unfit = "the host is about to shut down"
+	}
 	if !served && n.Unfit == "" {
 		n.Unfit = agentTooOldReason
 	}

@@ -150,6 +150,8 @@ func messageText(m *pb.ServerMessage) string {
 	switch m := m.Message.(type) {
 	case *pb.ServerMessage_Welcome:
 		return fmt.Sprintf("welcome of %s, heartbeat %d ms", m.Welcome.LeaderId, m.Welcome.HeartbeatMs)
+	case *pb.ServerMessage_Departure:
+		return fmt.Sprintf("departure: %d tasks, to copy %q, no target %t", m.Departure.Tasks, m.Departure.ToCopy, m.Departure.NoTarget)
 	case *pb.ServerMessage_Acknowledge:
 		return fmt.Sprintf("acknowledge %d", m.Acknowledge.Seq)
 	case *pb.ServerMessage_Desired:
