@@ -184,6 +184,7 @@ func (c *components) run(ctx context.Context, cancel context.CancelFunc) error {
 			cancel()
 		}
 	})
+	work.Go(func() { c.departure.run(ctx) })
 	work.Go(func() { c.content.Run(ctx) })
 	work.Go(func() { c.logs.Run(ctx) })
 	work.Go(func() { c.linkMonitor.Run(ctx) })

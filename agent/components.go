@@ -15,6 +15,7 @@ import (
 
 	"llmos/agent/checkpoint"
 	"llmos/agent/content"
+	"llmos/agent/departure"
 	"llmos/agent/device"
 	"llmos/agent/device/nvidia"
 	"llmos/agent/exec"
@@ -53,6 +54,7 @@ type components struct {
 	linkMonitor      nodestatus.LinkMonitor
 	supervisor       *supervisor
 	sessions         *sessionManager
+	departure        *departureMonitor
 	reachability     *serverconn.ReachabilityMonitor
 	server           *grpc.Server
 	tokenRejected    bool // the servers rejected Config.Token; accessed only by the session loop
@@ -136,6 +138,8 @@ func (a *Agent) buildComponents(ctx context.Context, port *transport.Port, addr 
 	p := &components{cfg: cfg, dataDir: data, site: site, port: port, gossip: gossipNode, driver: driver, devices: devices, inventoryChanges: changes, runtimeMonitor: engine, content: contentManager,
 		logs: logs, linkMonitor: linkMonitor, supervisor: sup, sessions: sessionManager, reachability: reachability, server: server}
 	sessionManager.rejoin = p.rejoinAfterRevocation
+	p.departure = newDepartureMonitor(departure.OpenDir(data.Path(), procfs.BootID(), cfg.Log), devices.Record, sup, cfg.Log)
+	sessionManager.onDeparture = p.departure.progress.Store
 	return p, nil
 }
 

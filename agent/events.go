@@ -117,6 +117,8 @@ type (
 		exit        exec.Exit
 		deviceFault string
 	}
+	// departureEvent announces or withdraws the departure of the host.
+	departureEvent struct{ departure reconcile.Departure }
 	// deviceOwnerQuery requests the ID of a task that uses any of the devices. The reply is "" if
 	// there is none.
 	deviceOwnerQuery struct {
@@ -136,6 +138,7 @@ func (e taskWarningEvent) apply(v *supervisor)        { v.setTaskWarning(e) }
 func (e taskViolationEvent) apply(v *supervisor)      { v.killForViolation(e) }
 func (e devicesFailedEvent) apply(v *supervisor)      { v.stopTasksOnFailedDevices(e) }
 func (e deviceFaultCheckedEvent) apply(v *supervisor) { v.handleDeviceFaultCheck(e) }
+func (e departureEvent) apply(v *supervisor)          { v.departure = e.departure }
 func (q deviceOwnerQuery) apply(v *supervisor)        { q.reply <- v.findTaskOnDevices(q.devices) }
 
 func (e taskSavingEvent) apply(v *supervisor) {

@@ -67,8 +67,9 @@ type sessionManager struct {
 	// Window over which reconnects are spread; see serverconn.ReconnectJitter.
 	reconnectJitter time.Duration
 	cancelSession   sessionCancelPointer
-	keyUpdates      chan *pb.MemberKeys        // latest key update from the servers
-	revokeNodes     func(nodes []*pb.ShutNode) // blocks connections to and from revoked nodes
+	keyUpdates      chan *pb.MemberKeys         // latest key update from the servers
+	revokeNodes     func(nodes []*pb.ShutNode)  // blocks connections to and from revoked nodes
+	onDeparture     func(*pb.DepartureProgress) // receives the progress of the host's departure
 	log             *slog.Logger
 }
 
@@ -417,6 +418,8 @@ func (l *leaderSession) handleServerMessage(m *pb.ServerMessage) error {
 		l.revokeNodes(m.Shut.GetNodes())
 	case *pb.ServerMessage_Lease:
 		l.supervisor.runner.leases.forwardOrder(m.Lease)
+	case *pb.ServerMessage_Departure:
+		l.onDeparture(m.Departure)
 	case *pb.ServerMessage_Route:
 		l.content.Fetcher.SetRoute(m.Route)
 	case *pb.ServerMessage_Acknowledge:

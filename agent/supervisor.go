@@ -62,6 +62,7 @@ type supervisor struct {
 	// IDs of tasks that keep running although they are not in the desired state.
 	orphans             map[string]bool
 	unjournaled         []string // IDs of tasks without a journal entry that are being killed
+	departure           reconcile.Departure
 	hasFullDesiredState bool
 	index               uint64
 	pendingReasons      map[string]string
@@ -328,7 +329,7 @@ func (sup *supervisor) setPhase(t *task, phase reconcile.Phase) {
 // zero time if there is no deadline.
 func (sup *supervisor) reconcileOnce(ctx context.Context) time.Time {
 	sup.needsReconcile = false
-	desired := reconcile.DesiredState{Complete: sup.hasFullDesiredState, Forget: sup.toForget, Orphans: sup.orphans, Unjournaled: sup.unjournaled, LastServerContact: *sup.lastServerContact.Load(), Assignments: sortedAssignments(sup.desired)}
+	desired := reconcile.DesiredState{Complete: sup.hasFullDesiredState, Forget: sup.toForget, Orphans: sup.orphans, Unjournaled: sup.unjournaled, Departure: sup.departure, LastServerContact: *sup.lastServerContact.Load(), Assignments: sortedAssignments(sup.desired)}
 	seen := make([]reconcile.ObservedTask, 0, len(sup.tasks))
 	for _, id := range sortedTaskIDs(sup.tasks) {
 		seen = append(seen, sup.tasks[id].observedState())

@@ -83,7 +83,20 @@ type DesiredState struct {
 	LastServerContact time.Time // time of the last server message, or else the agent's start time
 	// IDs of tasks without a journal entry that are being killed. Their allocations are unknown.
 	Unjournaled []string
+	Departure   Departure
 }
+
+// Departure limits how long tasks may run on a host that is about to shut down. The zero value sets
+// no limit.
+type Departure struct {
+	StopAt time.Time // when to stop the tasks that the servers have not stopped yet
+	KillAt time.Time // when every grace period ends
+}
+
+func (d Departure) isAnnounced() bool { return !d.KillAt.IsZero() }
+
+// departureReason explains why a task of a departing host is stopped or not started.
+const departureReason = "the host is about to shut down"
 
 // ActionKind is the type of an Action.
 type ActionKind int
@@ -175,9 +188,14 @@ func (p *planner) addAction(a Action) { p.result.Actions = append(p.result.Actio
 // planStops stops tasks that should not run, kills tasks whose grace period has expired, and
 // releases held tasks.
 func (p *planner) planStops() {
+	departure := p.desired.Departure
 	for _, o := range p.observed {
 		switch o.Phase {
 		case Starting, Ready, Running:
+			if departure.isAnnounced() {
+				p.planDepartingTask(o)
+				continue
+			}
 			if p.tryParkInsteadOfStop(o) {
 				continue
 			}
@@ -190,6 +208,9 @@ func (p *planner) planStops() {
 			p.planKillParked(o)
 		case Stopping:
 			due := o.StopAt.Add(gracePeriod(o.Assignment) + KillMargin)
+			if departure.isAnnounced() && departure.KillAt.Before(due) {
+				due = departure.KillAt
+			}
 			if o.Killed {
 				continue
 			}
@@ -200,6 +221,18 @@ func (p *planner) planStops() {
 			}
 		}
 	}
+}
+
+// planDepartingTask stops a task of a departing host. The stop normally comes from the servers, which
+// stop all ranks of the job together.
+func (p *planner) planDepartingTask(o ObservedTask) {
+	departure := p.desired.Departure
+	if p.stopReason(o) == "" && p.now.Before(departure.StopAt) {
+		p.replanAt(departure.StopAt)
+		return
+	}
+	p.addAction(Action{Kind: Stop, TaskID: taskID(o.Assignment), Reason: departureReason})
+	p.replanAt(departure.KillAt)
 }
 
 // replanAt lowers NextDeadline to at.
@@ -268,6 +301,10 @@ func (p *planner) planStarts() {
 		}
 		if a.GetTask().GetDesired() == pb.TaskDesired_TASK_DESIRED_STOP {
 			p.addAction(Action{Kind: SkipStart, TaskID: id, Assignment: a, Reason: "stopped before it was started"})
+			continue
+		}
+		if p.desired.Departure.isAnnounced() {
+			p.addAction(Action{Kind: SkipStart, TaskID: id, Assignment: a, Reason: departureReason})
 			continue
 		}
 		if newer := p.supersedingEpoch(a); newer > 0 {

@@ -3,7 +3,7 @@
 case $1 in
 remove | 0)
   if [ -d /run/systemd/system ]; then
-    systemctl stop llmos-agent llmos-server || true
+    systemctl stop llmos-agent-leave llmos-agent llmos-server || true
     systemctl disable llmos-agent llmos-server || true
   fi
   ;;

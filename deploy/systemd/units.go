@@ -4,7 +4,7 @@ package systemd
 
 import "embed"
 
-// Units contains llmos-server.service and llmos-agent.service.
+// Units contains llmos-server.service, llmos-agent.service and llmos-agent-leave.service.
 //
 //go:embed *.service
 var Units embed.FS

@@ -106,7 +106,7 @@ func (a *app) agentCommand() *cobra.Command {
 	f.BoolVar(&o.check, "check", false, "check whether this host is ready to run jobs, print any problems, and exit")
 	daemonconfig.MarkActionFlags(f, "output", "check")
 	shown := &agentFlags{}
-	cmd.AddCommand(a.processConfigCommand("agent", &shown.processFlags, shown.addFlags))
+	cmd.AddCommand(a.processConfigCommand("agent", &shown.processFlags, shown.addFlags), a.agentLeaveCommand())
 	return cmd
 }
 

@@ -163,6 +163,8 @@ func (a *app) formatNodeDrain(n *pb.NodeView) string {
 		text += ": " + sanitizeLine(d.Reason)
 	}
 	switch {
+	case n.Tasks > 0 && n.Node.Departure != nil:
+		text += fmt.Sprintf("; stopping %s", humanize.Plural(int(n.Tasks), "task"))
 	case n.Tasks > 0 && d.StopAtMs > 0:
 		text += fmt.Sprintf("; %s will be stopped at %s", humanize.Plural(int(n.Tasks), "task"), a.formatLocalTime(d.StopAtMs))
 	case n.Tasks > 0:

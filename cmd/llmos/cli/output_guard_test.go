@@ -137,6 +137,7 @@ stub: server replace s-2
 server restore cluster.backup --as-new --data-dir restored --listen 127.0.0.1:0
 server recover --look --data-dir restored
 agent config
+agent leave --help
 agent --check --data-dir agent --listen 127.0.0.1:0 --devices none
 service
 service install

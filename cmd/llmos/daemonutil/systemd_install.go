@@ -46,6 +46,9 @@ const (
 	mountsDropIn          = "llmos-mounts.conf"
 )
 
+// leaveUnitName is the unit that drains the node at shutdown. The agent's unit starts it.
+const leaveUnitName = "llmos-agent-leave.service"
+
 func (s *SystemdService) unitName() string { return "llmos-" + s.Kind + ".service" }
 
 func (s *SystemdService) dropInPath() string {
@@ -73,7 +76,11 @@ func (s *SystemdService) Install(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if err := errors.Join(s.writeUnitFile(), s.writeMountsDropIn()); err != nil {
+	err = errors.Join(s.writeUnitFile(s.unitName()), s.writeMountsDropIn())
+	if err == nil && s.Kind == "agent" {
+		err = s.writeUnitFile(leaveUnitName)
+	}
+	if err != nil {
 		return fmt.Errorf("cannot write the systemd unit file: %w", err)
 	}
 	if err := s.Systemctl(ctx, "daemon-reload"); err != nil {
@@ -141,6 +148,9 @@ func (s *SystemdService) Uninstall(ctx context.Context) error {
 	}
 	if err := s.Systemctl(ctx, "disable", "--now", s.unitName()); err != nil {
 		return err
+	}
+	if leave := filepath.Join(s.Root+localUnitDir, leaveUnitName); s.Kind == "agent" && os.Remove(leave) == nil {
+		_ = s.Systemctl(ctx, "stop", leaveUnitName) // fails only if the unit is not loaded
 	}
 	deleted := false
 	for _, path := range []string{local, s.dropInPath()} {
@@ -210,19 +220,19 @@ func (s *SystemdService) runUntilReady(ctx context.Context) error {
 
 // writeUnitFile writes a local unit file if no packaged unit exists or the data directory is not
 // the default.
-func (s *SystemdService) writeUnitFile() error {
-	text, err := units.Units.ReadFile(s.unitName())
+func (s *SystemdService) writeUnitFile(name string) error {
+	text, err := units.Units.ReadFile(name)
 	if err != nil {
 		return err
 	}
 	defaultDataDir := "/var/lib/llmos/" + s.Kind
-	if _, err := os.Stat(filepath.Join(s.Root+packagedUnitDir, s.unitName())); err == nil && s.DataDir == defaultDataDir {
+	if _, err := os.Stat(filepath.Join(s.Root+packagedUnitDir, name)); err == nil && s.DataDir == defaultDataDir {
 		return nil
 	} else if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
 	unit := strings.NewReplacer(defaultExecutablePath+" ", quoteUnitArg(s.Executable)+" ", "--data-dir "+defaultDataDir, "--data-dir "+quoteUnitArg(s.DataDir)).Replace(string(text))
-	return writeSystemdFile(filepath.Join(s.Root+localUnitDir, s.unitName()), unit)
+	return writeSystemdFile(filepath.Join(s.Root+localUnitDir, name), unit)
 }
 
 // writeMountsDropIn makes the unit wait for the file systems that the process uses. Ordering after

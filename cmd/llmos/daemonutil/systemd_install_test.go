@@ -191,3 +191,31 @@ func newRunningService(t *testing.T) (*SystemdService, *[]string) {
 	}
 	return s, &calls
 }
+
+func TestAgentInstallAndUninstallIncludeLeaveUnit(t *testing.T) {
+	t.Setenv(pretendVariable, "joins")
+	root := t.TempDir()
+	if err := os.MkdirAll(root+"/run/systemd/system", 0o755); err != nil {
+		t.Fatal(err)
+	}
+	s := &SystemdService{Kind: "agent", Executable: os.Args[0], DataDir: "/srv/agent", Out: &bytes.Buffer{}, Root: root,
+		Systemctl: func(_ context.Context, args ...string) error {
+			if args[0] == "is-active" {
+				return errors.New("inactive")
+			}
+			return nil
+		}}
+	if err := s.Install(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	path, want := filepath.Join(root+localUnitDir, leaveUnitName), os.Args[0]+" agent leave --data-dir /srv/agent "
+	if unit, _ := os.ReadFile(path); !strings.Contains(string(unit), want) {
+		t.Errorf("the unit is %q, want %q in it", unit, want)
+	}
+	if err := s.Uninstall(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := os.Stat(path); err == nil {
+		t.Errorf("%s was not deleted", leaveUnitName)
+	}
+}

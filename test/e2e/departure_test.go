@@ -1,0 +1,83 @@
+package e2e
+
+import (
+	"strings"
+	"testing"
+)
+
+// TestDepartingNodeHandsOverCheckpointsAndArtifacts announces the departure of a node that has the
+// only copies of an artifact, a checkpoint on disk and a checkpoint in memory. The jobs cannot restart
+// before the host is gone, so they can resume only from copies.
+func TestDepartingNodeHandsOverCheckpointsAndArtifacts(t *testing.T) {
+	slow(t)
+	ctx, c := start(t, 1, 1, "1xH100-80GB")
+	host := c.Agents[0]
+	leave := func(args ...string) said {
+		return call(t, nil, c.LLMOS(), append([]string{"agent", "leave", "--data-dir", host.DataDir}, args...)...)
+	}
+	dir, _ := dataSet(t, "weights", 100)
+	must(t, c, "data", "push", dir, "weights", "--copies", "1")
+
+	for args, want := range map[string]string{
+		"":                       "--deadline is required",
+		"--deadline 25h":         "invalid deadline 25h: must be from 1s to 24h",
+		"--cancel --deadline 1m": "--deadline cannot be used with --cancel",
+	} {
+		if s := leave(strings.Fields(args)...); s.code != 2 || !strings.Contains(s.err, want) {
+			t.Errorf("llmos agent leave %s: exit code %d and %q, want 2 and %q", args, s.code, s.err, want)
+		}
+	}
+	const alone = "the drain is incomplete: no other node has a copy of 1 artifact version (100 bytes): artifact weights@1"
+	if s := leave("--deadline", "1h"); s.code != 5 || !strings.Contains(s.err, alone) {
+		t.Errorf("the only node left with exit code %d and %q, want 5 and %q", s.code, s.err, alone)
+	}
+	if s := leave("--cancel"); s.code != 0 {
+		t.Fatalf("cannot cancel the departure: %s", s.err)
+	}
+	waitFor(t, "the drain to end", func() bool { return !strings.Contains(must(t, c, "nodes"), "drain") })
+
+	jobs := map[string]string{"disk": "copies: 1", "memory": "copies: 1, memory: 1h"}
+	for name, checkpoint := range jobs {
+		must(t, c, "run", jobFile(t, "name: "+name+"\ncheckpoint: {"+checkpoint+`}
+resources: {gpu_share: 0.5, cpu: 100m}
+grace: 1h
+command:
+  - sh
+  - -c
+  - |
+    [ -z "$LLMOS_RESUME" ] || { echo "resumed $(cat $LLMOS_RESUME/state)"; exit 0; }
+    d=$LLMOS_CHECKPOINT_DIR
+    trap 'mkdir $d/.new; echo saved > $d/.new/state; mv $d/.new $d/step-1; exit 0' TERM
+    sleep 600 & echo ready; wait
+`))
+	}
+	for name := range jobs {
+		waitForLog(t, c, name, "ready")
+	}
+	c.Devices = "none" // the second node can store data, but cannot run the jobs
+	addAgent := func() {
+		p, err := c.AddAgent(ctx, len(c.Agents))
+		if err != nil {
+			t.Fatal(err)
+		}
+		c.Agents = append(c.Agents, p)
+	}
+	addAgent()
+	if err := c.WaitReady(ctx); err != nil {
+		t.Fatal(err)
+	}
+
+	if s := leave("--deadline", "1m"); s.code != 0 {
+		t.Fatalf("llmos agent leave: exit code %d: %s%s", s.code, s.out, s.err)
+	}
+	host.KillHost()
+	c.Devices = "1xH100-80GB"
+	addAgent()
+	for name := range jobs {
+		must(t, c, "wait", name)
+		if log := must(t, c, "logs", name); !strings.Contains(log, "resumed saved") {
+			t.Errorf("job %s did not resume from its checkpoint: %q", name, log)
+		}
+	}
+	must(t, c, "data", "pull", "weights", t.TempDir()+"/weights")
+}
