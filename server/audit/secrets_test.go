@@ -20,6 +20,7 @@ var harmless = map[string]string{
 	"llmos.v1.ArtifactVersion.manifest_sha256":  "likewise",
 	"llmos.v1.Checkpoint.manifest_sha256":       "likewise",
 	"llmos.v1.HoldArtifact.manifest_sha256":     "likewise",
+	"llmos.v1.StoredPart.manifest_sha256":       "likewise",
 	"llmos.v1.VerifyHash.hash":                  "of the state",
 	"llmos.v1.Node.key_sha256":                  "of a public key",
 	"llmos.v1.ShutNode.key_sha256":              "likewise",
