@@ -1742,6 +1742,7 @@ type CredentialView struct {
 	IssuedMs      int64                  `protobuf:"varint,935,opt,name=issued_ms,json=issuedMs,proto3" json:"issued_ms,omitempty"`
 	ExpiresMs     int64                  `protobuf:"varint,936,opt,name=expires_ms,json=expiresMs,proto3" json:"expires_ms,omitempty"` // 0 for a login that can be renewed indefinitely.
 	Limit         *RightsLimit           `protobuf:"bytes,937,opt,name=limit,proto3" json:"limit,omitempty"`                           // See Credential.limit.
+	Reusable      *NodePresets           `protobuf:"bytes,1010,opt,name=reusable,proto3" json:"reusable,omitempty"`                    // Set for a reusable agent token.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1828,6 +1829,13 @@ func (x *CredentialView) GetExpiresMs() int64 {
 func (x *CredentialView) GetLimit() *RightsLimit {
 	if x != nil {
 		return x.Limit
+	}
+	return nil
+}
+
+func (x *CredentialView) GetReusable() *NodePresets {
+	if x != nil {
+		return x.Reusable
 	}
 	return nil
 }
@@ -2331,7 +2339,7 @@ const file_llmos_v1_access_proto_rawDesc = "" +
 	"\astopped\x18\xea\x02 \x03(\tR\astopped\x12\x19\n" +
 	"\arunning\x18\xeb\x02 \x01(\x05R\arunning\x12J\n" +
 	"\x13created_credentials\x18\xa2\a \x03(\v2\x18.llmos.v1.CredentialViewR\x12createdCredentials\x12\"\n" +
-	"\fcreated_keys\x18\xa3\a \x03(\tR\vcreatedKeys\"\x83\x02\n" +
+	"\fcreated_keys\x18\xa3\a \x03(\tR\vcreatedKeys\"\xb7\x02\n" +
 	"\x0eCredentialView\x12\x0f\n" +
 	"\x02id\x18\xa2\a \x01(\tR\x02id\x12\x15\n" +
 	"\x05login\x18\xa3\a \x01(\bR\x05login\x12)\n" +
@@ -2341,7 +2349,8 @@ const file_llmos_v1_access_proto_rawDesc = "" +
 	"\tissued_ms\x18\xa7\a \x01(\x03R\bissuedMs\x12\x1e\n" +
 	"\n" +
 	"expires_ms\x18\xa8\a \x01(\x03R\texpiresMs\x12,\n" +
-	"\x05limit\x18\xa9\a \x01(\v2\x15.llmos.v1.RightsLimitR\x05limit\"1\n" +
+	"\x05limit\x18\xa9\a \x01(\v2\x15.llmos.v1.RightsLimitR\x05limit\x122\n" +
+	"\breusable\x18\xf2\a \x01(\v2\x15.llmos.v1.NodePresetsR\breusable\"1\n" +
 	"\x16ListCredentialsRequest\x12\x17\n" +
 	"\x06person\x18\xa2\a \x01(\tR\x06person\"q\n" +
 	"\x17ListCredentialsResponse\x12;\n" +
@@ -2434,6 +2443,7 @@ var file_llmos_v1_access_proto_goTypes = []any{
 	(*RightsLimit)(nil),              // 31: llmos.v1.RightsLimit
 	(*JoinToken)(nil),                // 32: llmos.v1.JoinToken
 	(MemberRole)(0),                  // 33: llmos.v1.MemberRole
+	(*NodePresets)(nil),              // 34: llmos.v1.NodePresets
 }
 var file_llmos_v1_access_proto_depIdxs = []int32{
 	2,  // 0: llmos.v1.Person.credentials:type_name -> llmos.v1.Credential
@@ -2459,31 +2469,32 @@ var file_llmos_v1_access_proto_depIdxs = []int32{
 	22, // 20: llmos.v1.RevokeAccessResponse.created_credentials:type_name -> llmos.v1.CredentialView
 	33, // 21: llmos.v1.CredentialView.role:type_name -> llmos.v1.MemberRole
 	31, // 22: llmos.v1.CredentialView.limit:type_name -> llmos.v1.RightsLimit
-	22, // 23: llmos.v1.ListCredentialsResponse.credentials:type_name -> llmos.v1.CredentialView
-	22, // 24: llmos.v1.RevokeCredentialResponse.credential:type_name -> llmos.v1.CredentialView
-	12, // 25: llmos.v1.AccessService.ListPeople:input_type -> llmos.v1.ListPeopleRequest
-	15, // 26: llmos.v1.AccessService.GetAccess:input_type -> llmos.v1.GetAccessRequest
-	16, // 27: llmos.v1.AccessService.SetAccess:input_type -> llmos.v1.SetAccessRequest
-	17, // 28: llmos.v1.AccessService.SetRole:input_type -> llmos.v1.SetRoleRequest
-	20, // 29: llmos.v1.AccessService.RevokeAccess:input_type -> llmos.v1.RevokeAccessRequest
-	23, // 30: llmos.v1.AccessService.ListCredentials:input_type -> llmos.v1.ListCredentialsRequest
-	25, // 31: llmos.v1.AccessService.RevokeCredential:input_type -> llmos.v1.RevokeCredentialRequest
-	18, // 32: llmos.v1.AccessService.CloseAccess:input_type -> llmos.v1.CloseAccessRequest
-	27, // 33: llmos.v1.AccessService.GiveJob:input_type -> llmos.v1.GiveJobRequest
-	13, // 34: llmos.v1.AccessService.ListPeople:output_type -> llmos.v1.ListPeopleResponse
-	3,  // 35: llmos.v1.AccessService.GetAccess:output_type -> llmos.v1.AccessPolicy
-	19, // 36: llmos.v1.AccessService.SetAccess:output_type -> llmos.v1.AccessChanges
-	19, // 37: llmos.v1.AccessService.SetRole:output_type -> llmos.v1.AccessChanges
-	21, // 38: llmos.v1.AccessService.RevokeAccess:output_type -> llmos.v1.RevokeAccessResponse
-	24, // 39: llmos.v1.AccessService.ListCredentials:output_type -> llmos.v1.ListCredentialsResponse
-	26, // 40: llmos.v1.AccessService.RevokeCredential:output_type -> llmos.v1.RevokeCredentialResponse
-	19, // 41: llmos.v1.AccessService.CloseAccess:output_type -> llmos.v1.AccessChanges
-	28, // 42: llmos.v1.AccessService.GiveJob:output_type -> llmos.v1.GiveJobResponse
-	34, // [34:43] is the sub-list for method output_type
-	25, // [25:34] is the sub-list for method input_type
-	25, // [25:25] is the sub-list for extension type_name
-	25, // [25:25] is the sub-list for extension extendee
-	0,  // [0:25] is the sub-list for field type_name
+	34, // 23: llmos.v1.CredentialView.reusable:type_name -> llmos.v1.NodePresets
+	22, // 24: llmos.v1.ListCredentialsResponse.credentials:type_name -> llmos.v1.CredentialView
+	22, // 25: llmos.v1.RevokeCredentialResponse.credential:type_name -> llmos.v1.CredentialView
+	12, // 26: llmos.v1.AccessService.ListPeople:input_type -> llmos.v1.ListPeopleRequest
+	15, // 27: llmos.v1.AccessService.GetAccess:input_type -> llmos.v1.GetAccessRequest
+	16, // 28: llmos.v1.AccessService.SetAccess:input_type -> llmos.v1.SetAccessRequest
+	17, // 29: llmos.v1.AccessService.SetRole:input_type -> llmos.v1.SetRoleRequest
+	20, // 30: llmos.v1.AccessService.RevokeAccess:input_type -> llmos.v1.RevokeAccessRequest
+	23, // 31: llmos.v1.AccessService.ListCredentials:input_type -> llmos.v1.ListCredentialsRequest
+	25, // 32: llmos.v1.AccessService.RevokeCredential:input_type -> llmos.v1.RevokeCredentialRequest
+	18, // 33: llmos.v1.AccessService.CloseAccess:input_type -> llmos.v1.CloseAccessRequest
+	27, // 34: llmos.v1.AccessService.GiveJob:input_type -> llmos.v1.GiveJobRequest
+	13, // 35: llmos.v1.AccessService.ListPeople:output_type -> llmos.v1.ListPeopleResponse
+	3,  // 36: llmos.v1.AccessService.GetAccess:output_type -> llmos.v1.AccessPolicy
+	19, // 37: llmos.v1.AccessService.SetAccess:output_type -> llmos.v1.AccessChanges
+	19, // 38: llmos.v1.AccessService.SetRole:output_type -> llmos.v1.AccessChanges
+	21, // 39: llmos.v1.AccessService.RevokeAccess:output_type -> llmos.v1.RevokeAccessResponse
+	24, // 40: llmos.v1.AccessService.ListCredentials:output_type -> llmos.v1.ListCredentialsResponse
+	26, // 41: llmos.v1.AccessService.RevokeCredential:output_type -> llmos.v1.RevokeCredentialResponse
+	19, // 42: llmos.v1.AccessService.CloseAccess:output_type -> llmos.v1.AccessChanges
+	28, // 43: llmos.v1.AccessService.GiveJob:output_type -> llmos.v1.GiveJobResponse
+	35, // [35:44] is the sub-list for method output_type
+	26, // [26:35] is the sub-list for method input_type
+	26, // [26:26] is the sub-list for extension type_name
+	26, // [26:26] is the sub-list for extension extendee
+	0,  // [0:26] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_access_proto_init() }

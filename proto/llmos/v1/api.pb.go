@@ -3924,7 +3924,15 @@ type NodeView struct {
 	Events []*Event `protobuf:"bytes,110,rep,name=events,proto3" json:"events,omitempty"`
 	// Content of this node that has no copy on another node that is ready and not drained. Set only
 	// for a drained node. A drain is complete when tasks is 0 and this field is absent.
-	ToCopy        *ContentSummary `protobuf:"bytes,920,opt,name=to_copy,json=toCopy,proto3" json:"to_copy,omitempty"`
+	ToCopy *ContentSummary `protobuf:"bytes,920,opt,name=to_copy,json=toCopy,proto3" json:"to_copy,omitempty"`
+	// ID of the reusable token with which the node joined. Empty for a single-use token.
+	JoinTokenId string `protobuf:"bytes,1010,opt,name=join_token_id,json=joinTokenId,proto3" json:"join_token_id,omitempty"`
+	Ephemeral   bool   `protobuf:"varint,1011,opt,name=ephemeral,proto3" json:"ephemeral,omitempty"` // See NodePresets.ephemeral.
+	// For an unreachable ephemeral node: the earliest time of its automatic removal, in Unix
+	// milliseconds. 0 if automatic removal is off.
+	RemoveAfterMs int64 `protobuf:"varint,1012,opt,name=remove_after_ms,json=removeAfterMs,proto3" json:"remove_after_ms,omitempty"`
+	// For an unreachable ephemeral node: why the node cannot be removed automatically.
+	KeptReason    string `protobuf:"bytes,1013,opt,name=kept_reason,json=keptReason,proto3" json:"kept_reason,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4006,6 +4014,34 @@ func (x *NodeView) GetToCopy() *ContentSummary {
 		return x.ToCopy
 	}
 	return nil
+}
+
+func (x *NodeView) GetJoinTokenId() string {
+	if x != nil {
+		return x.JoinTokenId
+	}
+	return ""
+}
+
+func (x *NodeView) GetEphemeral() bool {
+	if x != nil {
+		return x.Ephemeral
+	}
+	return false
+}
+
+func (x *NodeView) GetRemoveAfterMs() int64 {
+	if x != nil {
+		return x.RemoveAfterMs
+	}
+	return 0
+}
+
+func (x *NodeView) GetKeptReason() string {
+	if x != nil {
+		return x.KeptReason
+	}
+	return ""
 }
 
 type ListNodesResponse struct {
@@ -5222,7 +5258,10 @@ type CreateJoinTokenRequest struct {
 	// With person: the token is valid only for one login, which ends after this many milliseconds.
 	LoginTtlMs int64 `protobuf:"varint,931,opt,name=login_ttl_ms,json=loginTtlMs,proto3" json:"login_ttl_ms,omitempty"`
 	// With person: a login with the token ends when the token expires.
-	ExpireLogin   bool `protobuf:"varint,932,opt,name=expire_login,json=expireLogin,proto3" json:"expire_login,omitempty"`
+	ExpireLogin bool `protobuf:"varint,932,opt,name=expire_login,json=expireLogin,proto3" json:"expire_login,omitempty"`
+	// If set, any number of agents can join with the token, and ttl_ms defaults to 90 days. Valid
+	// only for the agent role.
+	Reusable      *NodePresets `protobuf:"bytes,1010,opt,name=reusable,proto3" json:"reusable,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5306,12 +5345,20 @@ func (x *CreateJoinTokenRequest) GetExpireLogin() bool {
 	return false
 }
 
+func (x *CreateJoinTokenRequest) GetReusable() *NodePresets {
+	if x != nil {
+		return x.Reusable
+	}
+	return nil
+}
+
 type CreateJoinTokenResponse struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	Token     string                 `protobuf:"bytes,1,opt,name=token,proto3" json:"token,omitempty"` // The token. The server returns the token only once.
 	ExpiresMs int64                  `protobuf:"varint,2,opt,name=expires_ms,json=expiresMs,proto3" json:"expires_ms,omitempty"`
 	// Notes on the rights that the token grants, one sentence each.
 	Warnings      []string `protobuf:"bytes,930,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	Reusable      bool     `protobuf:"varint,1010,opt,name=reusable,proto3" json:"reusable,omitempty"` // True if any number of agents can join with the token.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5365,6 +5412,13 @@ func (x *CreateJoinTokenResponse) GetWarnings() []string {
 		return x.Warnings
 	}
 	return nil
+}
+
+func (x *CreateJoinTokenResponse) GetReusable() bool {
+	if x != nil {
+		return x.Reusable
+	}
+	return false
 }
 
 var File_llmos_v1_api_proto protoreflect.FileDescriptor
@@ -5651,7 +5705,7 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\x06detail\x18\x02 \x01(\bR\x06detail\x12\x12\n" +
 	"\x04node\x18n \x01(\tR\x04node\x12\x15\n" +
 	"\x05limit\x18\xb5\x04 \x01(\x05R\x05limit\x12\x15\n" +
-	"\x05after\x18\xb6\x04 \x01(\tR\x05after\"\xb8\x02\n" +
+	"\x05after\x18\xb6\x04 \x01(\tR\x05after\"\xc7\x03\n" +
 	"\bNodeView\x12\"\n" +
 	"\x04node\x18\x01 \x01(\v2\x0e.llmos.v1.NodeR\x04node\x12/\n" +
 	"\aaccount\x18\x02 \x01(\v2\x15.llmos.v1.NodeAccountR\aaccount\x12\x14\n" +
@@ -5659,7 +5713,12 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\x06sample\x18\x04 \x01(\v2\x14.llmos.v1.NodeSampleR\x06sample\x126\n" +
 	"\vallocations\x18\x05 \x03(\v2\x14.llmos.v1.AllocationR\vallocations\x12'\n" +
 	"\x06events\x18n \x03(\v2\x0f.llmos.v1.EventR\x06events\x122\n" +
-	"\ato_copy\x18\x98\a \x01(\v2\x18.llmos.v1.ContentSummaryR\x06toCopy\"h\n" +
+	"\ato_copy\x18\x98\a \x01(\v2\x18.llmos.v1.ContentSummaryR\x06toCopy\x12#\n" +
+	"\rjoin_token_id\x18\xf2\a \x01(\tR\vjoinTokenId\x12\x1d\n" +
+	"\tephemeral\x18\xf3\a \x01(\bR\tephemeral\x12'\n" +
+	"\x0fremove_after_ms\x18\xf4\a \x01(\x03R\rremoveAfterMs\x12 \n" +
+	"\vkept_reason\x18\xf5\a \x01(\tR\n" +
+	"keptReason\"h\n" +
 	"\x11ListNodesResponse\x12(\n" +
 	"\x05nodes\x18\x01 \x03(\v2\x12.llmos.v1.NodeViewR\x05nodes\x12\x14\n" +
 	"\x05index\x18\x02 \x01(\x04R\x05index\x12\x13\n" +
@@ -5768,7 +5827,7 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\x06voters\x18\x03 \x03(\tR\x06voters\"D\n" +
 	"\x12HoldUpgradeRequest\x12\x18\n" +
 	"\arelease\x18\x01 \x01(\bR\arelease\x12\x14\n" +
-	"\x05local\x18\x02 \x01(\bR\x05local\"\x88\x02\n" +
+	"\x05local\x18\x02 \x01(\bR\x05local\"\xbc\x02\n" +
 	"\x16CreateJoinTokenRequest\x12(\n" +
 	"\x04role\x18\x01 \x01(\x0e2\x14.llmos.v1.MemberRoleR\x04role\x12\x15\n" +
 	"\x06ttl_ms\x18\x02 \x01(\x03R\x05ttlMs\x12\x17\n" +
@@ -5778,12 +5837,14 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\x05queue\x18\xea\x02 \x01(\tR\x05queue\x12!\n" +
 	"\flogin_ttl_ms\x18\xa3\a \x01(\x03R\n" +
 	"loginTtlMs\x12\"\n" +
-	"\fexpire_login\x18\xa4\a \x01(\bR\vexpireLogin\"k\n" +
+	"\fexpire_login\x18\xa4\a \x01(\bR\vexpireLogin\x122\n" +
+	"\breusable\x18\xf2\a \x01(\v2\x15.llmos.v1.NodePresetsR\breusable\"\x88\x01\n" +
 	"\x17CreateJoinTokenResponse\x12\x14\n" +
 	"\x05token\x18\x01 \x01(\tR\x05token\x12\x1d\n" +
 	"\n" +
 	"expires_ms\x18\x02 \x01(\x03R\texpiresMs\x12\x1b\n" +
-	"\bwarnings\x18\xa2\a \x03(\tR\bwarnings*\xab\x01\n" +
+	"\bwarnings\x18\xa2\a \x03(\tR\bwarnings\x12\x1b\n" +
+	"\breusable\x18\xf2\a \x01(\bR\breusable*\xab\x01\n" +
 	"\x0fCheckpointState\x12 \n" +
 	"\x1cCHECKPOINT_STATE_UNSPECIFIED\x10\x00\x12\x19\n" +
 	"\x15CHECKPOINT_STATE_GOOD\x10\x01\x12\x1c\n" +
@@ -5970,54 +6031,55 @@ var file_llmos_v1_api_proto_goTypes = []any{
 	(*NodeSample)(nil),                 // 94: llmos.v1.NodeSample
 	(MemberRole)(0),                    // 95: llmos.v1.MemberRole
 	(AccessRole)(0),                    // 96: llmos.v1.AccessRole
-	(*SignalJobRequest)(nil),           // 97: llmos.v1.SignalJobRequest
-	(*ReadLogsRequest)(nil),            // 98: llmos.v1.ReadLogsRequest
-	(*ExecInput)(nil),                  // 99: llmos.v1.ExecInput
-	(*ForwardInput)(nil),               // 100: llmos.v1.ForwardInput
-	(*ListTransfersRequest)(nil),       // 101: llmos.v1.ListTransfersRequest
-	(*ListArtifactsRequest)(nil),       // 102: llmos.v1.ListArtifactsRequest
-	(*PreparePushRequest)(nil),         // 103: llmos.v1.PreparePushRequest
-	(*PublishArtifactRequest)(nil),     // 104: llmos.v1.PublishArtifactRequest
-	(*InspectWorkdirRequest)(nil),      // 105: llmos.v1.InspectWorkdirRequest
-	(*CollectFilesRequest)(nil),        // 106: llmos.v1.CollectFilesRequest
-	(*SendContentInput)(nil),           // 107: llmos.v1.SendContentInput
-	(*ReadContentRequest)(nil),         // 108: llmos.v1.ReadContentRequest
-	(*FetchContentRequest)(nil),        // 109: llmos.v1.FetchContentRequest
-	(*ChangeArtifactRequest)(nil),      // 110: llmos.v1.ChangeArtifactRequest
-	(*RemoveArtifactRequest)(nil),      // 111: llmos.v1.RemoveArtifactRequest
-	(*DivideGPURequest)(nil),           // 112: llmos.v1.DivideGPURequest
-	(*RepairNodeRequest)(nil),          // 113: llmos.v1.RepairNodeRequest
-	(*TestNodeRequest)(nil),            // 114: llmos.v1.TestNodeRequest
-	(*ScaleServiceRequest)(nil),        // 115: llmos.v1.ScaleServiceRequest
-	(*CreateAccessKeyRequest)(nil),     // 116: llmos.v1.CreateAccessKeyRequest
-	(*ListAccessKeysRequest)(nil),      // 117: llmos.v1.ListAccessKeysRequest
-	(*RemoveAccessKeyRequest)(nil),     // 118: llmos.v1.RemoveAccessKeyRequest
-	(*WatchRoutesRequest)(nil),         // 119: llmos.v1.WatchRoutesRequest
-	(*ReportTrafficRequest)(nil),       // 120: llmos.v1.ReportTrafficRequest
-	(*SignalJobResponse)(nil),          // 121: llmos.v1.SignalJobResponse
-	(*LogChunk)(nil),                   // 122: llmos.v1.LogChunk
-	(*ExecOutput)(nil),                 // 123: llmos.v1.ExecOutput
-	(*ForwardOutput)(nil),              // 124: llmos.v1.ForwardOutput
-	(*ListTransfersResponse)(nil),      // 125: llmos.v1.ListTransfersResponse
-	(*ListArtifactsResponse)(nil),      // 126: llmos.v1.ListArtifactsResponse
-	(*PreparePushResponse)(nil),        // 127: llmos.v1.PreparePushResponse
-	(*PublishArtifactResponse)(nil),    // 128: llmos.v1.PublishArtifactResponse
-	(*InspectWorkdirResponse)(nil),     // 129: llmos.v1.InspectWorkdirResponse
-	(*CollectFilesResponse)(nil),       // 130: llmos.v1.CollectFilesResponse
-	(*SendContentOutput)(nil),          // 131: llmos.v1.SendContentOutput
-	(*ContentPart)(nil),                // 132: llmos.v1.ContentPart
-	(*FetchProgress)(nil),              // 133: llmos.v1.FetchProgress
-	(*ChangeArtifactResponse)(nil),     // 134: llmos.v1.ChangeArtifactResponse
-	(*RemoveArtifactResponse)(nil),     // 135: llmos.v1.RemoveArtifactResponse
-	(*DivideGPUResponse)(nil),          // 136: llmos.v1.DivideGPUResponse
-	(*RepairNodeResponse)(nil),         // 137: llmos.v1.RepairNodeResponse
-	(*TestNodeResponse)(nil),           // 138: llmos.v1.TestNodeResponse
-	(*ScaleServiceResponse)(nil),       // 139: llmos.v1.ScaleServiceResponse
-	(*CreateAccessKeyResponse)(nil),    // 140: llmos.v1.CreateAccessKeyResponse
-	(*ListAccessKeysResponse)(nil),     // 141: llmos.v1.ListAccessKeysResponse
-	(*RemoveAccessKeyResponse)(nil),    // 142: llmos.v1.RemoveAccessKeyResponse
-	(*ServiceRoutes)(nil),              // 143: llmos.v1.ServiceRoutes
-	(*ReportTrafficResponse)(nil),      // 144: llmos.v1.ReportTrafficResponse
+	(*NodePresets)(nil),                // 97: llmos.v1.NodePresets
+	(*SignalJobRequest)(nil),           // 98: llmos.v1.SignalJobRequest
+	(*ReadLogsRequest)(nil),            // 99: llmos.v1.ReadLogsRequest
+	(*ExecInput)(nil),                  // 100: llmos.v1.ExecInput
+	(*ForwardInput)(nil),               // 101: llmos.v1.ForwardInput
+	(*ListTransfersRequest)(nil),       // 102: llmos.v1.ListTransfersRequest
+	(*ListArtifactsRequest)(nil),       // 103: llmos.v1.ListArtifactsRequest
+	(*PreparePushRequest)(nil),         // 104: llmos.v1.PreparePushRequest
+	(*PublishArtifactRequest)(nil),     // 105: llmos.v1.PublishArtifactRequest
+	(*InspectWorkdirRequest)(nil),      // 106: llmos.v1.InspectWorkdirRequest
+	(*CollectFilesRequest)(nil),        // 107: llmos.v1.CollectFilesRequest
+	(*SendContentInput)(nil),           // 108: llmos.v1.SendContentInput
+	(*ReadContentRequest)(nil),         // 109: llmos.v1.ReadContentRequest
+	(*FetchContentRequest)(nil),        // 110: llmos.v1.FetchContentRequest
+	(*ChangeArtifactRequest)(nil),      // 111: llmos.v1.ChangeArtifactRequest
+	(*RemoveArtifactRequest)(nil),      // 112: llmos.v1.RemoveArtifactRequest
+	(*DivideGPURequest)(nil),           // 113: llmos.v1.DivideGPURequest
+	(*RepairNodeRequest)(nil),          // 114: llmos.v1.RepairNodeRequest
+	(*TestNodeRequest)(nil),            // 115: llmos.v1.TestNodeRequest
+	(*ScaleServiceRequest)(nil),        // 116: llmos.v1.ScaleServiceRequest
+	(*CreateAccessKeyRequest)(nil),     // 117: llmos.v1.CreateAccessKeyRequest
+	(*ListAccessKeysRequest)(nil),      // 118: llmos.v1.ListAccessKeysRequest
+	(*RemoveAccessKeyRequest)(nil),     // 119: llmos.v1.RemoveAccessKeyRequest
+	(*WatchRoutesRequest)(nil),         // 120: llmos.v1.WatchRoutesRequest
+	(*ReportTrafficRequest)(nil),       // 121: llmos.v1.ReportTrafficRequest
+	(*SignalJobResponse)(nil),          // 122: llmos.v1.SignalJobResponse
+	(*LogChunk)(nil),                   // 123: llmos.v1.LogChunk
+	(*ExecOutput)(nil),                 // 124: llmos.v1.ExecOutput
+	(*ForwardOutput)(nil),              // 125: llmos.v1.ForwardOutput
+	(*ListTransfersResponse)(nil),      // 126: llmos.v1.ListTransfersResponse
+	(*ListArtifactsResponse)(nil),      // 127: llmos.v1.ListArtifactsResponse
+	(*PreparePushResponse)(nil),        // 128: llmos.v1.PreparePushResponse
+	(*PublishArtifactResponse)(nil),    // 129: llmos.v1.PublishArtifactResponse
+	(*InspectWorkdirResponse)(nil),     // 130: llmos.v1.InspectWorkdirResponse
+	(*CollectFilesResponse)(nil),       // 131: llmos.v1.CollectFilesResponse
+	(*SendContentOutput)(nil),          // 132: llmos.v1.SendContentOutput
+	(*ContentPart)(nil),                // 133: llmos.v1.ContentPart
+	(*FetchProgress)(nil),              // 134: llmos.v1.FetchProgress
+	(*ChangeArtifactResponse)(nil),     // 135: llmos.v1.ChangeArtifactResponse
+	(*RemoveArtifactResponse)(nil),     // 136: llmos.v1.RemoveArtifactResponse
+	(*DivideGPUResponse)(nil),          // 137: llmos.v1.DivideGPUResponse
+	(*RepairNodeResponse)(nil),         // 138: llmos.v1.RepairNodeResponse
+	(*TestNodeResponse)(nil),           // 139: llmos.v1.TestNodeResponse
+	(*ScaleServiceResponse)(nil),       // 140: llmos.v1.ScaleServiceResponse
+	(*CreateAccessKeyResponse)(nil),    // 141: llmos.v1.CreateAccessKeyResponse
+	(*ListAccessKeysResponse)(nil),     // 142: llmos.v1.ListAccessKeysResponse
+	(*RemoveAccessKeyResponse)(nil),    // 143: llmos.v1.RemoveAccessKeyResponse
+	(*ServiceRoutes)(nil),              // 144: llmos.v1.ServiceRoutes
+	(*ReportTrafficResponse)(nil),      // 145: llmos.v1.ReportTrafficResponse
 }
 var file_llmos_v1_api_proto_depIdxs = []int32{
 	73,  // 0: llmos.v1.SubmitJobRequest.spec:type_name -> llmos.v1.JobSpec
@@ -6084,119 +6146,120 @@ var file_llmos_v1_api_proto_depIdxs = []int32{
 	62,  // 61: llmos.v1.ClusterStatus.content:type_name -> llmos.v1.ContentHealth
 	95,  // 62: llmos.v1.CreateJoinTokenRequest.role:type_name -> llmos.v1.MemberRole
 	96,  // 63: llmos.v1.CreateJoinTokenRequest.access_role:type_name -> llmos.v1.AccessRole
-	1,   // 64: llmos.v1.ClusterService.SubmitJob:input_type -> llmos.v1.SubmitJobRequest
-	3,   // 65: llmos.v1.ClusterService.SubmitJobs:input_type -> llmos.v1.SubmitJobsRequest
-	6,   // 66: llmos.v1.ClusterService.GetJob:input_type -> llmos.v1.GetJobRequest
-	10,  // 67: llmos.v1.ClusterService.ListJobs:input_type -> llmos.v1.ListJobsRequest
-	12,  // 68: llmos.v1.ClusterService.StopJob:input_type -> llmos.v1.StopJobRequest
-	97,  // 69: llmos.v1.ClusterService.SignalJob:input_type -> llmos.v1.SignalJobRequest
-	46,  // 70: llmos.v1.ClusterService.UpdateJobs:input_type -> llmos.v1.UpdateJobsRequest
-	14,  // 71: llmos.v1.ClusterService.ExplainJob:input_type -> llmos.v1.ExplainJobRequest
-	55,  // 72: llmos.v1.ClusterService.WatchJob:input_type -> llmos.v1.WatchJobRequest
-	44,  // 73: llmos.v1.ClusterService.WatchChanges:input_type -> llmos.v1.WatchChangesRequest
-	98,  // 74: llmos.v1.ClusterService.ReadLogs:input_type -> llmos.v1.ReadLogsRequest
-	48,  // 75: llmos.v1.ClusterService.GetSeries:input_type -> llmos.v1.GetSeriesRequest
-	51,  // 76: llmos.v1.ClusterService.GetReport:input_type -> llmos.v1.GetReportRequest
-	99,  // 77: llmos.v1.ClusterService.Exec:input_type -> llmos.v1.ExecInput
-	100, // 78: llmos.v1.ClusterService.Forward:input_type -> llmos.v1.ForwardInput
-	56,  // 79: llmos.v1.ClusterService.ListNodes:input_type -> llmos.v1.ListNodesRequest
-	59,  // 80: llmos.v1.ClusterService.RemoveNode:input_type -> llmos.v1.RemoveNodeRequest
-	63,  // 81: llmos.v1.ClusterService.GetStatus:input_type -> llmos.v1.GetStatusRequest
-	71,  // 82: llmos.v1.ClusterService.CreateJoinToken:input_type -> llmos.v1.CreateJoinTokenRequest
-	16,  // 83: llmos.v1.ClusterService.PlanJob:input_type -> llmos.v1.PlanJobRequest
-	19,  // 84: llmos.v1.ClusterService.ListQueues:input_type -> llmos.v1.ListQueuesRequest
-	22,  // 85: llmos.v1.ClusterService.SetQueues:input_type -> llmos.v1.SetQueuesRequest
-	24,  // 86: llmos.v1.ClusterService.ListUsage:input_type -> llmos.v1.ListUsageRequest
-	26,  // 87: llmos.v1.ClusterService.CreateReservation:input_type -> llmos.v1.CreateReservationRequest
-	28,  // 88: llmos.v1.ClusterService.RemoveReservation:input_type -> llmos.v1.RemoveReservationRequest
-	30,  // 89: llmos.v1.ClusterService.ListReservations:input_type -> llmos.v1.ListReservationsRequest
-	32,  // 90: llmos.v1.ClusterService.GetSchedulerConfig:input_type -> llmos.v1.GetSchedulerConfigRequest
-	33,  // 91: llmos.v1.ClusterService.SetSchedulerConfig:input_type -> llmos.v1.SetSchedulerConfigRequest
-	35,  // 92: llmos.v1.ClusterService.DrainNode:input_type -> llmos.v1.DrainNodeRequest
-	101, // 93: llmos.v1.ClusterService.ListTransfers:input_type -> llmos.v1.ListTransfersRequest
-	37,  // 94: llmos.v1.ClusterService.ListCheckpoints:input_type -> llmos.v1.ListCheckpointsRequest
-	102, // 95: llmos.v1.ClusterService.ListArtifacts:input_type -> llmos.v1.ListArtifactsRequest
-	103, // 96: llmos.v1.ClusterService.PreparePush:input_type -> llmos.v1.PreparePushRequest
-	104, // 97: llmos.v1.ClusterService.PublishArtifact:input_type -> llmos.v1.PublishArtifactRequest
-	105, // 98: llmos.v1.ClusterService.InspectWorkdir:input_type -> llmos.v1.InspectWorkdirRequest
-	106, // 99: llmos.v1.ClusterService.CollectFiles:input_type -> llmos.v1.CollectFilesRequest
-	107, // 100: llmos.v1.ClusterService.SendContent:input_type -> llmos.v1.SendContentInput
-	108, // 101: llmos.v1.ClusterService.ReadContent:input_type -> llmos.v1.ReadContentRequest
-	109, // 102: llmos.v1.ClusterService.FetchContent:input_type -> llmos.v1.FetchContentRequest
-	110, // 103: llmos.v1.ClusterService.ChangeArtifact:input_type -> llmos.v1.ChangeArtifactRequest
-	111, // 104: llmos.v1.ClusterService.RemoveArtifact:input_type -> llmos.v1.RemoveArtifactRequest
-	40,  // 105: llmos.v1.ClusterService.GetForecast:input_type -> llmos.v1.GetForecastRequest
-	112, // 106: llmos.v1.ClusterService.DivideGPU:input_type -> llmos.v1.DivideGPURequest
-	113, // 107: llmos.v1.ClusterService.RepairNode:input_type -> llmos.v1.RepairNodeRequest
-	114, // 108: llmos.v1.ClusterService.TestNode:input_type -> llmos.v1.TestNodeRequest
-	115, // 109: llmos.v1.ClusterService.ScaleService:input_type -> llmos.v1.ScaleServiceRequest
-	116, // 110: llmos.v1.ClusterService.CreateAccessKey:input_type -> llmos.v1.CreateAccessKeyRequest
-	117, // 111: llmos.v1.ClusterService.ListAccessKeys:input_type -> llmos.v1.ListAccessKeysRequest
-	118, // 112: llmos.v1.ClusterService.RemoveAccessKey:input_type -> llmos.v1.RemoveAccessKeyRequest
-	67,  // 113: llmos.v1.ClusterService.FinishUpgrade:input_type -> llmos.v1.FinishUpgradeRequest
-	70,  // 114: llmos.v1.ClusterService.HoldUpgrade:input_type -> llmos.v1.HoldUpgradeRequest
-	68,  // 115: llmos.v1.ClusterService.RemoveServer:input_type -> llmos.v1.RemoveServerRequest
-	119, // 116: llmos.v1.ClusterService.WatchRoutes:input_type -> llmos.v1.WatchRoutesRequest
-	120, // 117: llmos.v1.ClusterService.ReportTraffic:input_type -> llmos.v1.ReportTrafficRequest
-	2,   // 118: llmos.v1.ClusterService.SubmitJob:output_type -> llmos.v1.SubmitJobResponse
-	4,   // 119: llmos.v1.ClusterService.SubmitJobs:output_type -> llmos.v1.SubmitJobsResponse
-	7,   // 120: llmos.v1.ClusterService.GetJob:output_type -> llmos.v1.JobView
-	11,  // 121: llmos.v1.ClusterService.ListJobs:output_type -> llmos.v1.ListJobsResponse
-	13,  // 122: llmos.v1.ClusterService.StopJob:output_type -> llmos.v1.StopJobResponse
-	121, // 123: llmos.v1.ClusterService.SignalJob:output_type -> llmos.v1.SignalJobResponse
-	47,  // 124: llmos.v1.ClusterService.UpdateJobs:output_type -> llmos.v1.UpdateJobsResponse
-	15,  // 125: llmos.v1.ClusterService.ExplainJob:output_type -> llmos.v1.Explanation
-	7,   // 126: llmos.v1.ClusterService.WatchJob:output_type -> llmos.v1.JobView
-	45,  // 127: llmos.v1.ClusterService.WatchChanges:output_type -> llmos.v1.Changes
-	122, // 128: llmos.v1.ClusterService.ReadLogs:output_type -> llmos.v1.LogChunk
-	49,  // 129: llmos.v1.ClusterService.GetSeries:output_type -> llmos.v1.GetSeriesResponse
-	52,  // 130: llmos.v1.ClusterService.GetReport:output_type -> llmos.v1.JobReport
-	123, // 131: llmos.v1.ClusterService.Exec:output_type -> llmos.v1.ExecOutput
-	124, // 132: llmos.v1.ClusterService.Forward:output_type -> llmos.v1.ForwardOutput
-	58,  // 133: llmos.v1.ClusterService.ListNodes:output_type -> llmos.v1.ListNodesResponse
-	60,  // 134: llmos.v1.ClusterService.RemoveNode:output_type -> llmos.v1.RemoveNodeResponse
-	65,  // 135: llmos.v1.ClusterService.GetStatus:output_type -> llmos.v1.ClusterStatus
-	72,  // 136: llmos.v1.ClusterService.CreateJoinToken:output_type -> llmos.v1.CreateJoinTokenResponse
-	17,  // 137: llmos.v1.ClusterService.PlanJob:output_type -> llmos.v1.PlanJobResponse
-	20,  // 138: llmos.v1.ClusterService.ListQueues:output_type -> llmos.v1.ListQueuesResponse
-	23,  // 139: llmos.v1.ClusterService.SetQueues:output_type -> llmos.v1.SetQueuesResponse
-	25,  // 140: llmos.v1.ClusterService.ListUsage:output_type -> llmos.v1.ListUsageResponse
-	27,  // 141: llmos.v1.ClusterService.CreateReservation:output_type -> llmos.v1.CreateReservationResponse
-	29,  // 142: llmos.v1.ClusterService.RemoveReservation:output_type -> llmos.v1.RemoveReservationResponse
-	31,  // 143: llmos.v1.ClusterService.ListReservations:output_type -> llmos.v1.ListReservationsResponse
-	88,  // 144: llmos.v1.ClusterService.GetSchedulerConfig:output_type -> llmos.v1.SchedulerConfig
-	34,  // 145: llmos.v1.ClusterService.SetSchedulerConfig:output_type -> llmos.v1.SetSchedulerConfigResponse
-	36,  // 146: llmos.v1.ClusterService.DrainNode:output_type -> llmos.v1.DrainNodeResponse
-	125, // 147: llmos.v1.ClusterService.ListTransfers:output_type -> llmos.v1.ListTransfersResponse
-	38,  // 148: llmos.v1.ClusterService.ListCheckpoints:output_type -> llmos.v1.ListCheckpointsResponse
-	126, // 149: llmos.v1.ClusterService.ListArtifacts:output_type -> llmos.v1.ListArtifactsResponse
-	127, // 150: llmos.v1.ClusterService.PreparePush:output_type -> llmos.v1.PreparePushResponse
-	128, // 151: llmos.v1.ClusterService.PublishArtifact:output_type -> llmos.v1.PublishArtifactResponse
-	129, // 152: llmos.v1.ClusterService.InspectWorkdir:output_type -> llmos.v1.InspectWorkdirResponse
-	130, // 153: llmos.v1.ClusterService.CollectFiles:output_type -> llmos.v1.CollectFilesResponse
-	131, // 154: llmos.v1.ClusterService.SendContent:output_type -> llmos.v1.SendContentOutput
-	132, // 155: llmos.v1.ClusterService.ReadContent:output_type -> llmos.v1.ContentPart
-	133, // 156: llmos.v1.ClusterService.FetchContent:output_type -> llmos.v1.FetchProgress
-	134, // 157: llmos.v1.ClusterService.ChangeArtifact:output_type -> llmos.v1.ChangeArtifactResponse
-	135, // 158: llmos.v1.ClusterService.RemoveArtifact:output_type -> llmos.v1.RemoveArtifactResponse
-	41,  // 159: llmos.v1.ClusterService.GetForecast:output_type -> llmos.v1.Forecast
-	136, // 160: llmos.v1.ClusterService.DivideGPU:output_type -> llmos.v1.DivideGPUResponse
-	137, // 161: llmos.v1.ClusterService.RepairNode:output_type -> llmos.v1.RepairNodeResponse
-	138, // 162: llmos.v1.ClusterService.TestNode:output_type -> llmos.v1.TestNodeResponse
-	139, // 163: llmos.v1.ClusterService.ScaleService:output_type -> llmos.v1.ScaleServiceResponse
-	140, // 164: llmos.v1.ClusterService.CreateAccessKey:output_type -> llmos.v1.CreateAccessKeyResponse
-	141, // 165: llmos.v1.ClusterService.ListAccessKeys:output_type -> llmos.v1.ListAccessKeysResponse
-	142, // 166: llmos.v1.ClusterService.RemoveAccessKey:output_type -> llmos.v1.RemoveAccessKeyResponse
-	66,  // 167: llmos.v1.ClusterService.FinishUpgrade:output_type -> llmos.v1.Upgrade
-	66,  // 168: llmos.v1.ClusterService.HoldUpgrade:output_type -> llmos.v1.Upgrade
-	69,  // 169: llmos.v1.ClusterService.RemoveServer:output_type -> llmos.v1.RemoveServerResponse
-	143, // 170: llmos.v1.ClusterService.WatchRoutes:output_type -> llmos.v1.ServiceRoutes
-	144, // 171: llmos.v1.ClusterService.ReportTraffic:output_type -> llmos.v1.ReportTrafficResponse
-	118, // [118:172] is the sub-list for method output_type
-	64,  // [64:118] is the sub-list for method input_type
-	64,  // [64:64] is the sub-list for extension type_name
-	64,  // [64:64] is the sub-list for extension extendee
-	0,   // [0:64] is the sub-list for field type_name
+	97,  // 64: llmos.v1.CreateJoinTokenRequest.reusable:type_name -> llmos.v1.NodePresets
+	1,   // 65: llmos.v1.ClusterService.SubmitJob:input_type -> llmos.v1.SubmitJobRequest
+	3,   // 66: llmos.v1.ClusterService.SubmitJobs:input_type -> llmos.v1.SubmitJobsRequest
+	6,   // 67: llmos.v1.ClusterService.GetJob:input_type -> llmos.v1.GetJobRequest
+	10,  // 68: llmos.v1.ClusterService.ListJobs:input_type -> llmos.v1.ListJobsRequest
+	12,  // 69: llmos.v1.ClusterService.StopJob:input_type -> llmos.v1.StopJobRequest
+	98,  // 70: llmos.v1.ClusterService.SignalJob:input_type -> llmos.v1.SignalJobRequest
+	46,  // 71: llmos.v1.ClusterService.UpdateJobs:input_type -> llmos.v1.UpdateJobsRequest
+	14,  // 72: llmos.v1.ClusterService.ExplainJob:input_type -> llmos.v1.ExplainJobRequest
+	55,  // 73: llmos.v1.ClusterService.WatchJob:input_type -> llmos.v1.WatchJobRequest
+	44,  // 74: llmos.v1.ClusterService.WatchChanges:input_type -> llmos.v1.WatchChangesRequest
+	99,  // 75: llmos.v1.ClusterService.ReadLogs:input_type -> llmos.v1.ReadLogsRequest
+	48,  // 76: llmos.v1.ClusterService.GetSeries:input_type -> llmos.v1.GetSeriesRequest
+	51,  // 77: llmos.v1.ClusterService.GetReport:input_type -> llmos.v1.GetReportRequest
+	100, // 78: llmos.v1.ClusterService.Exec:input_type -> llmos.v1.ExecInput
+	101, // 79: llmos.v1.ClusterService.Forward:input_type -> llmos.v1.ForwardInput
+	56,  // 80: llmos.v1.ClusterService.ListNodes:input_type -> llmos.v1.ListNodesRequest
+	59,  // 81: llmos.v1.ClusterService.RemoveNode:input_type -> llmos.v1.RemoveNodeRequest
+	63,  // 82: llmos.v1.ClusterService.GetStatus:input_type -> llmos.v1.GetStatusRequest
+	71,  // 83: llmos.v1.ClusterService.CreateJoinToken:input_type -> llmos.v1.CreateJoinTokenRequest
+	16,  // 84: llmos.v1.ClusterService.PlanJob:input_type -> llmos.v1.PlanJobRequest
+	19,  // 85: llmos.v1.ClusterService.ListQueues:input_type -> llmos.v1.ListQueuesRequest
+	22,  // 86: llmos.v1.ClusterService.SetQueues:input_type -> llmos.v1.SetQueuesRequest
+	24,  // 87: llmos.v1.ClusterService.ListUsage:input_type -> llmos.v1.ListUsageRequest
+	26,  // 88: llmos.v1.ClusterService.CreateReservation:input_type -> llmos.v1.CreateReservationRequest
+	28,  // 89: llmos.v1.ClusterService.RemoveReservation:input_type -> llmos.v1.RemoveReservationRequest
+	30,  // 90: llmos.v1.ClusterService.ListReservations:input_type -> llmos.v1.ListReservationsRequest
+	32,  // 91: llmos.v1.ClusterService.GetSchedulerConfig:input_type -> llmos.v1.GetSchedulerConfigRequest
+	33,  // 92: llmos.v1.ClusterService.SetSchedulerConfig:input_type -> llmos.v1.SetSchedulerConfigRequest
+	35,  // 93: llmos.v1.ClusterService.DrainNode:input_type -> llmos.v1.DrainNodeRequest
+	102, // 94: llmos.v1.ClusterService.ListTransfers:input_type -> llmos.v1.ListTransfersRequest
+	37,  // 95: llmos.v1.ClusterService.ListCheckpoints:input_type -> llmos.v1.ListCheckpointsRequest
+	103, // 96: llmos.v1.ClusterService.ListArtifacts:input_type -> llmos.v1.ListArtifactsRequest
+	104, // 97: llmos.v1.ClusterService.PreparePush:input_type -> llmos.v1.PreparePushRequest
+	105, // 98: llmos.v1.ClusterService.PublishArtifact:input_type -> llmos.v1.PublishArtifactRequest
+	106, // 99: llmos.v1.ClusterService.InspectWorkdir:input_type -> llmos.v1.InspectWorkdirRequest
+	107, // 100: llmos.v1.ClusterService.CollectFiles:input_type -> llmos.v1.CollectFilesRequest
+	108, // 101: llmos.v1.ClusterService.SendContent:input_type -> llmos.v1.SendContentInput
+	109, // 102: llmos.v1.ClusterService.ReadContent:input_type -> llmos.v1.ReadContentRequest
+	110, // 103: llmos.v1.ClusterService.FetchContent:input_type -> llmos.v1.FetchContentRequest
+	111, // 104: llmos.v1.ClusterService.ChangeArtifact:input_type -> llmos.v1.ChangeArtifactRequest
+	112, // 105: llmos.v1.ClusterService.RemoveArtifact:input_type -> llmos.v1.RemoveArtifactRequest
+	40,  // 106: llmos.v1.ClusterService.GetForecast:input_type -> llmos.v1.GetForecastRequest
+	113, // 107: llmos.v1.ClusterService.DivideGPU:input_type -> llmos.v1.DivideGPURequest
+	114, // 108: llmos.v1.ClusterService.RepairNode:input_type -> llmos.v1.RepairNodeRequest
+	115, // 109: llmos.v1.ClusterService.TestNode:input_type -> llmos.v1.TestNodeRequest
+	116, // 110: llmos.v1.ClusterService.ScaleService:input_type -> llmos.v1.ScaleServiceRequest
+	117, // 111: llmos.v1.ClusterService.CreateAccessKey:input_type -> llmos.v1.CreateAccessKeyRequest
+	118, // 112: llmos.v1.ClusterService.ListAccessKeys:input_type -> llmos.v1.ListAccessKeysRequest
+	119, // 113: llmos.v1.ClusterService.RemoveAccessKey:input_type -> llmos.v1.RemoveAccessKeyRequest
+	67,  // 114: llmos.v1.ClusterService.FinishUpgrade:input_type -> llmos.v1.FinishUpgradeRequest
+	70,  // 115: llmos.v1.ClusterService.HoldUpgrade:input_type -> llmos.v1.HoldUpgradeRequest
+	68,  // 116: llmos.v1.ClusterService.RemoveServer:input_type -> llmos.v1.RemoveServerRequest
+	120, // 117: llmos.v1.ClusterService.WatchRoutes:input_type -> llmos.v1.WatchRoutesRequest
+	121, // 118: llmos.v1.ClusterService.ReportTraffic:input_type -> llmos.v1.ReportTrafficRequest
+	2,   // 119: llmos.v1.ClusterService.SubmitJob:output_type -> llmos.v1.SubmitJobResponse
+	4,   // 120: llmos.v1.ClusterService.SubmitJobs:output_type -> llmos.v1.SubmitJobsResponse
+	7,   // 121: llmos.v1.ClusterService.GetJob:output_type -> llmos.v1.JobView
+	11,  // 122: llmos.v1.ClusterService.ListJobs:output_type -> llmos.v1.ListJobsResponse
+	13,  // 123: llmos.v1.ClusterService.StopJob:output_type -> llmos.v1.StopJobResponse
+	122, // 124: llmos.v1.ClusterService.SignalJob:output_type -> llmos.v1.SignalJobResponse
+	47,  // 125: llmos.v1.ClusterService.UpdateJobs:output_type -> llmos.v1.UpdateJobsResponse
+	15,  // 126: llmos.v1.ClusterService.ExplainJob:output_type -> llmos.v1.Explanation
+	7,   // 127: llmos.v1.ClusterService.WatchJob:output_type -> llmos.v1.JobView
+	45,  // 128: llmos.v1.ClusterService.WatchChanges:output_type -> llmos.v1.Changes
+	123, // 129: llmos.v1.ClusterService.ReadLogs:output_type -> llmos.v1.LogChunk
+	49,  // 130: llmos.v1.ClusterService.GetSeries:output_type -> llmos.v1.GetSeriesResponse
+	52,  // 131: llmos.v1.ClusterService.GetReport:output_type -> llmos.v1.JobReport
+	124, // 132: llmos.v1.ClusterService.Exec:output_type -> llmos.v1.ExecOutput
+	125, // 133: llmos.v1.ClusterService.Forward:output_type -> llmos.v1.ForwardOutput
+	58,  // 134: llmos.v1.ClusterService.ListNodes:output_type -> llmos.v1.ListNodesResponse
+	60,  // 135: llmos.v1.ClusterService.RemoveNode:output_type -> llmos.v1.RemoveNodeResponse
+	65,  // 136: llmos.v1.ClusterService.GetStatus:output_type -> llmos.v1.ClusterStatus
+	72,  // 137: llmos.v1.ClusterService.CreateJoinToken:output_type -> llmos.v1.CreateJoinTokenResponse
+	17,  // 138: llmos.v1.ClusterService.PlanJob:output_type -> llmos.v1.PlanJobResponse
+	20,  // 139: llmos.v1.ClusterService.ListQueues:output_type -> llmos.v1.ListQueuesResponse
+	23,  // 140: llmos.v1.ClusterService.SetQueues:output_type -> llmos.v1.SetQueuesResponse
+	25,  // 141: llmos.v1.ClusterService.ListUsage:output_type -> llmos.v1.ListUsageResponse
+	27,  // 142: llmos.v1.ClusterService.CreateReservation:output_type -> llmos.v1.CreateReservationResponse
+	29,  // 143: llmos.v1.ClusterService.RemoveReservation:output_type -> llmos.v1.RemoveReservationResponse
+	31,  // 144: llmos.v1.ClusterService.ListReservations:output_type -> llmos.v1.ListReservationsResponse
+	88,  // 145: llmos.v1.ClusterService.GetSchedulerConfig:output_type -> llmos.v1.SchedulerConfig
+	34,  // 146: llmos.v1.ClusterService.SetSchedulerConfig:output_type -> llmos.v1.SetSchedulerConfigResponse
+	36,  // 147: llmos.v1.ClusterService.DrainNode:output_type -> llmos.v1.DrainNodeResponse
+	126, // 148: llmos.v1.ClusterService.ListTransfers:output_type -> llmos.v1.ListTransfersResponse
+	38,  // 149: llmos.v1.ClusterService.ListCheckpoints:output_type -> llmos.v1.ListCheckpointsResponse
+	127, // 150: llmos.v1.ClusterService.ListArtifacts:output_type -> llmos.v1.ListArtifactsResponse
+	128, // 151: llmos.v1.ClusterService.PreparePush:output_type -> llmos.v1.PreparePushResponse
+	129, // 152: llmos.v1.ClusterService.PublishArtifact:output_type -> llmos.v1.PublishArtifactResponse
+	130, // 153: llmos.v1.ClusterService.InspectWorkdir:output_type -> llmos.v1.InspectWorkdirResponse
+	131, // 154: llmos.v1.ClusterService.CollectFiles:output_type -> llmos.v1.CollectFilesResponse
+	132, // 155: llmos.v1.ClusterService.SendContent:output_type -> llmos.v1.SendContentOutput
+	133, // 156: llmos.v1.ClusterService.ReadContent:output_type -> llmos.v1.ContentPart
+	134, // 157: llmos.v1.ClusterService.FetchContent:output_type -> llmos.v1.FetchProgress
+	135, // 158: llmos.v1.ClusterService.ChangeArtifact:output_type -> llmos.v1.ChangeArtifactResponse
+	136, // 159: llmos.v1.ClusterService.RemoveArtifact:output_type -> llmos.v1.RemoveArtifactResponse
+	41,  // 160: llmos.v1.ClusterService.GetForecast:output_type -> llmos.v1.Forecast
+	137, // 161: llmos.v1.ClusterService.DivideGPU:output_type -> llmos.v1.DivideGPUResponse
+	138, // 162: llmos.v1.ClusterService.RepairNode:output_type -> llmos.v1.RepairNodeResponse
+	139, // 163: llmos.v1.ClusterService.TestNode:output_type -> llmos.v1.TestNodeResponse
+	140, // 164: llmos.v1.ClusterService.ScaleService:output_type -> llmos.v1.ScaleServiceResponse
+	141, // 165: llmos.v1.ClusterService.CreateAccessKey:output_type -> llmos.v1.CreateAccessKeyResponse
+	142, // 166: llmos.v1.ClusterService.ListAccessKeys:output_type -> llmos.v1.ListAccessKeysResponse
+	143, // 167: llmos.v1.ClusterService.RemoveAccessKey:output_type -> llmos.v1.RemoveAccessKeyResponse
+	66,  // 168: llmos.v1.ClusterService.FinishUpgrade:output_type -> llmos.v1.Upgrade
+	66,  // 169: llmos.v1.ClusterService.HoldUpgrade:output_type -> llmos.v1.Upgrade
+	69,  // 170: llmos.v1.ClusterService.RemoveServer:output_type -> llmos.v1.RemoveServerResponse
+	144, // 171: llmos.v1.ClusterService.WatchRoutes:output_type -> llmos.v1.ServiceRoutes
+	145, // 172: llmos.v1.ClusterService.ReportTraffic:output_type -> llmos.v1.ReportTrafficResponse
+	119, // [119:173] is the sub-list for method output_type
+	65,  // [65:119] is the sub-list for method input_type
+	65,  // [65:65] is the sub-list for extension type_name
+	65,  // [65:65] is the sub-list for extension extendee
+	0,   // [0:65] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_api_proto_init() }

@@ -1327,8 +1327,11 @@ type RemoveNode struct {
 	NodeId string                 `protobuf:"bytes,1,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
 	// Reject the removal if the node stores content that no other ready node stores.
 	KeepLastCopies bool `protobuf:"varint,920,opt,name=keep_last_copies,json=keepLastCopies,proto3" json:"keep_last_copies,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// Marks the automatic removal of an ephemeral node. The removal is rejected unless it is due and
+	// loses no data.
+	Expired       bool `protobuf:"varint,1010,opt,name=expired,proto3" json:"expired,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *RemoveNode) Reset() {
@@ -1371,6 +1374,13 @@ func (x *RemoveNode) GetNodeId() string {
 func (x *RemoveNode) GetKeepLastCopies() bool {
 	if x != nil {
 		return x.KeepLastCopies
+	}
+	return false
+}
+
+func (x *RemoveNode) GetExpired() bool {
+	if x != nil {
+		return x.Expired
 	}
 	return false
 }
@@ -2080,7 +2090,7 @@ type ConsumeToken struct {
 	Role         MemberRole             `protobuf:"varint,3,opt,name=role,proto3,enum=llmos.v1.MemberRole" json:"role,omitempty"`
 	MemberId     string                 `protobuf:"bytes,4,opt,name=member_id,json=memberId,proto3" json:"member_id,omitempty"`
 	// Hash of the public key that will identify the member. Used when a previously revoked node joins
-	// again.
+	// again, and when a node joins with a reusable token.
 	KeySha256     []byte `protobuf:"bytes,565,opt,name=key_sha256,json=keySha256,proto3" json:"key_sha256,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3200,6 +3210,7 @@ type SnapshotRecord struct {
 	//	*SnapshotRecord_Person
 	//	*SnapshotRecord_AccessPolicy
 	//	*SnapshotRecord_Secret
+	//	*SnapshotRecord_Enrollment
 	Record        isSnapshotRecord_Record `protobuf_oneof:"record"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3440,6 +3451,15 @@ func (x *SnapshotRecord) GetSecret() *Secret {
 	return nil
 }
 
+func (x *SnapshotRecord) GetEnrollment() *Enrollment {
+	if x != nil {
+		if x, ok := x.Record.(*SnapshotRecord_Enrollment); ok {
+			return x.Enrollment
+		}
+	}
+	return nil
+}
+
 type isSnapshotRecord_Record interface {
 	isSnapshotRecord_Record()
 }
@@ -3532,6 +3552,10 @@ type SnapshotRecord_Secret struct {
 	Secret *Secret `protobuf:"bytes,480,opt,name=secret,proto3,oneof"`
 }
 
+type SnapshotRecord_Enrollment struct {
+	Enrollment *Enrollment `protobuf:"bytes,1010,opt,name=enrollment,proto3,oneof"`
+}
+
 func (*SnapshotRecord_Cluster) isSnapshotRecord_Record() {}
 
 func (*SnapshotRecord_Job) isSnapshotRecord_Record() {}
@@ -3575,6 +3599,8 @@ func (*SnapshotRecord_Person) isSnapshotRecord_Record() {}
 func (*SnapshotRecord_AccessPolicy) isSnapshotRecord_Record() {}
 
 func (*SnapshotRecord_Secret) isSnapshotRecord_Record() {}
+
+func (*SnapshotRecord_Enrollment) isSnapshotRecord_Record() {}
 
 // NameSequence stores the next sequence number for the IDs of jobs with a given name.
 type NameSequence struct {
@@ -3781,11 +3807,12 @@ const file_llmos_v1_command_proto_rawDesc = "" +
 	"\fSetNodeState\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12)\n" +
 	"\x05state\x18\x02 \x01(\x0e2\x13.llmos.v1.NodeStateR\x05state\x12\x16\n" +
-	"\x06reason\x18\x03 \x01(\tR\x06reason\"V\n" +
+	"\x06reason\x18\x03 \x01(\tR\x06reason\"w\n" +
 	"\n" +
 	"RemoveNode\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12/\n" +
-	"\x10keep_last_copies\x18\x98\a \x01(\bB\x04\xc0\xf3\x18\aR\x0ekeepLastCopies\"\x98\x01\n" +
+	"\x10keep_last_copies\x18\x98\a \x01(\bB\x04\xc0\xf3\x18\aR\x0ekeepLastCopies\x12\x1f\n" +
+	"\aexpired\x18\xf2\a \x01(\bB\x04\xc0\xf3\x18\aR\aexpired\"\x98\x01\n" +
 	"\tApplyPlan\x12-\n" +
 	"\x05gangs\x18\x01 \x03(\v2\x17.llmos.v1.GangPlacementR\x05gangs\x120\n" +
 	"\tevictions\x18\x02 \x03(\v2\x12.llmos.v1.EvictionR\tevictions\x12*\n" +
@@ -3921,7 +3948,7 @@ const file_llmos_v1_command_proto_rawDesc = "" +
 	"\x05index\x18\x03 \x01(\x04R\x05index\x12\x17\n" +
 	"\atime_ms\x18\x04 \x01(\x03R\x06timeMs\x12\x1d\n" +
 	"\n" +
-	"state_hash\x18\x05 \x01(\fR\tstateHash\"\x93\t\n" +
+	"state_hash\x18\x05 \x01(\fR\tstateHash\"\xd2\t\n" +
 	"\x0eSnapshotRecord\x121\n" +
 	"\acluster\x18\x01 \x01(\v2\x15.llmos.v1.ClusterMetaH\x00R\acluster\x12!\n" +
 	"\x03job\x18\x02 \x01(\v2\r.llmos.v1.JobH\x00R\x03job\x12-\n" +
@@ -3950,7 +3977,10 @@ const file_llmos_v1_command_proto_rawDesc = "" +
 	"access_key\x18A \x01(\v2\x13.llmos.v1.AccessKeyH\x00R\taccessKey\x121\n" +
 	"\x06person\x18\xe8\x02 \x01(\v2\x10.llmos.v1.PersonB\x04\xc0\xf3\x18\x06H\x00R\x06person\x12D\n" +
 	"\raccess_policy\x18\xe9\x02 \x01(\v2\x16.llmos.v1.AccessPolicyB\x04\xc0\xf3\x18\x06H\x00R\faccessPolicy\x121\n" +
-	"\x06secret\x18\xe0\x03 \x01(\v2\x10.llmos.v1.SecretB\x04\xc0\xf3\x18\x06H\x00R\x06secretB\b\n" +
+	"\x06secret\x18\xe0\x03 \x01(\v2\x10.llmos.v1.SecretB\x04\xc0\xf3\x18\x06H\x00R\x06secret\x12=\n" +
+	"\n" +
+	"enrollment\x18\xf2\a \x01(\v2\x14.llmos.v1.EnrollmentB\x04\xc0\xf3\x18\aH\x00R\n" +
+	"enrollmentB\b\n" +
 	"\x06record\"6\n" +
 	"\fNameSequence\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
@@ -4065,6 +4095,7 @@ var file_llmos_v1_command_proto_goTypes = []any{
 	(*Person)(nil),             // 89: llmos.v1.Person
 	(*AccessPolicy)(nil),       // 90: llmos.v1.AccessPolicy
 	(*Secret)(nil),             // 91: llmos.v1.Secret
+	(*Enrollment)(nil),         // 92: llmos.v1.Enrollment
 }
 var file_llmos_v1_command_proto_depIdxs = []int32{
 	1,  // 0: llmos.v1.Entry.commands:type_name -> llmos.v1.Command
@@ -4164,11 +4195,12 @@ var file_llmos_v1_command_proto_depIdxs = []int32{
 	89, // 94: llmos.v1.SnapshotRecord.person:type_name -> llmos.v1.Person
 	90, // 95: llmos.v1.SnapshotRecord.access_policy:type_name -> llmos.v1.AccessPolicy
 	91, // 96: llmos.v1.SnapshotRecord.secret:type_name -> llmos.v1.Secret
-	97, // [97:97] is the sub-list for method output_type
-	97, // [97:97] is the sub-list for method input_type
-	97, // [97:97] is the sub-list for extension type_name
-	97, // [97:97] is the sub-list for extension extendee
-	0,  // [0:97] is the sub-list for field type_name
+	92, // 97: llmos.v1.SnapshotRecord.enrollment:type_name -> llmos.v1.Enrollment
+	98, // [98:98] is the sub-list for method output_type
+	98, // [98:98] is the sub-list for method input_type
+	98, // [98:98] is the sub-list for extension type_name
+	98, // [98:98] is the sub-list for extension extendee
+	0,  // [0:98] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_command_proto_init() }
@@ -4253,6 +4285,7 @@ func file_llmos_v1_command_proto_init() {
 		(*SnapshotRecord_Person)(nil),
 		(*SnapshotRecord_AccessPolicy)(nil),
 		(*SnapshotRecord_Secret)(nil),
+		(*SnapshotRecord_Enrollment)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{

@@ -3100,6 +3100,105 @@ func (x *LogChunk) GetNote() string {
 	return ""
 }
 
+// FindServersRequest is empty if the caller has an agent certificate and calls for itself.
+type FindServersRequest struct {
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	TokenId string                 `protobuf:"bytes,1010,opt,name=token_id,json=tokenId,proto3" json:"token_id,omitempty"`
+	// Shows that a joining host has the token, without revealing the secret. The proof is valid only
+	// through the agent that the host contacted.
+	Proof         []byte `protobuf:"bytes,1011,opt,name=proof,proto3" json:"proof,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FindServersRequest) Reset() {
+	*x = FindServersRequest{}
+	mi := &file_llmos_v1_session_proto_msgTypes[37]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FindServersRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FindServersRequest) ProtoMessage() {}
+
+func (x *FindServersRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_session_proto_msgTypes[37]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FindServersRequest.ProtoReflect.Descriptor instead.
+func (*FindServersRequest) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{37}
+}
+
+func (x *FindServersRequest) GetTokenId() string {
+	if x != nil {
+		return x.TokenId
+	}
+	return ""
+}
+
+func (x *FindServersRequest) GetProof() []byte {
+	if x != nil {
+		return x.Proof
+	}
+	return nil
+}
+
+type FindServersResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	ServerAddrs   []string               `protobuf:"bytes,1010,rep,name=server_addrs,json=serverAddrs,proto3" json:"server_addrs,omitempty"` // Empty if the proof is not valid.
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FindServersResponse) Reset() {
+	*x = FindServersResponse{}
+	mi := &file_llmos_v1_session_proto_msgTypes[38]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FindServersResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FindServersResponse) ProtoMessage() {}
+
+func (x *FindServersResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_session_proto_msgTypes[38]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FindServersResponse.ProtoReflect.Descriptor instead.
+func (*FindServersResponse) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{38}
+}
+
+func (x *FindServersResponse) GetServerAddrs() []string {
+	if x != nil {
+		return x.ServerAddrs
+	}
+	return nil
+}
+
 type JoinRequest struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	TokenId string                 `protobuf:"bytes,1,opt,name=token_id,json=tokenId,proto3" json:"token_id,omitempty"`
@@ -3116,7 +3215,7 @@ type JoinRequest struct {
 
 func (x *JoinRequest) Reset() {
 	*x = JoinRequest{}
-	mi := &file_llmos_v1_session_proto_msgTypes[37]
+	mi := &file_llmos_v1_session_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3128,7 +3227,7 @@ func (x *JoinRequest) String() string {
 func (*JoinRequest) ProtoMessage() {}
 
 func (x *JoinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[37]
+	mi := &file_llmos_v1_session_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3141,7 +3240,7 @@ func (x *JoinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinRequest.ProtoReflect.Descriptor instead.
 func (*JoinRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{37}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *JoinRequest) GetTokenId() string {
@@ -3213,7 +3312,7 @@ type JoinResponse struct {
 
 func (x *JoinResponse) Reset() {
 	*x = JoinResponse{}
-	mi := &file_llmos_v1_session_proto_msgTypes[38]
+	mi := &file_llmos_v1_session_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3225,7 +3324,7 @@ func (x *JoinResponse) String() string {
 func (*JoinResponse) ProtoMessage() {}
 
 func (x *JoinResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[38]
+	mi := &file_llmos_v1_session_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3238,7 +3337,7 @@ func (x *JoinResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinResponse.ProtoReflect.Descriptor instead.
 func (*JoinResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{38}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *JoinResponse) GetClusterId() string {
@@ -3320,7 +3419,7 @@ type RenewRequest struct {
 
 func (x *RenewRequest) Reset() {
 	*x = RenewRequest{}
-	mi := &file_llmos_v1_session_proto_msgTypes[39]
+	mi := &file_llmos_v1_session_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3332,7 +3431,7 @@ func (x *RenewRequest) String() string {
 func (*RenewRequest) ProtoMessage() {}
 
 func (x *RenewRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[39]
+	mi := &file_llmos_v1_session_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3345,7 +3444,7 @@ func (x *RenewRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewRequest.ProtoReflect.Descriptor instead.
 func (*RenewRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{39}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *RenewRequest) GetCsrDer() []byte {
@@ -3369,7 +3468,7 @@ type RenewLapsedRequest struct {
 
 func (x *RenewLapsedRequest) Reset() {
 	*x = RenewLapsedRequest{}
-	mi := &file_llmos_v1_session_proto_msgTypes[40]
+	mi := &file_llmos_v1_session_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3381,7 +3480,7 @@ func (x *RenewLapsedRequest) String() string {
 func (*RenewLapsedRequest) ProtoMessage() {}
 
 func (x *RenewLapsedRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[40]
+	mi := &file_llmos_v1_session_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3394,7 +3493,7 @@ func (x *RenewLapsedRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewLapsedRequest.ProtoReflect.Descriptor instead.
 func (*RenewLapsedRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{40}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *RenewLapsedRequest) GetCsrDer() []byte {
@@ -3424,7 +3523,7 @@ type RenewResponse struct {
 
 func (x *RenewResponse) Reset() {
 	*x = RenewResponse{}
-	mi := &file_llmos_v1_session_proto_msgTypes[41]
+	mi := &file_llmos_v1_session_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3436,7 +3535,7 @@ func (x *RenewResponse) String() string {
 func (*RenewResponse) ProtoMessage() {}
 
 func (x *RenewResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[41]
+	mi := &file_llmos_v1_session_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3449,7 +3548,7 @@ func (x *RenewResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewResponse.ProtoReflect.Descriptor instead.
 func (*RenewResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{41}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *RenewResponse) GetCertificateDer() []byte {
@@ -3718,7 +3817,12 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"\x06offset\x18\x05 \x01(\x03R\x06offset\x12\x17\n" +
 	"\atime_ms\x18\x06 \x01(\x03R\x06timeMs\x12\x10\n" +
 	"\x03end\x18\a \x01(\bR\x03end\x12\x12\n" +
-	"\x04note\x18\b \x01(\tR\x04note\"\xb6\x01\n" +
+	"\x04note\x18\b \x01(\tR\x04note\"G\n" +
+	"\x12FindServersRequest\x12\x1a\n" +
+	"\btoken_id\x18\xf2\a \x01(\tR\atokenId\x12\x15\n" +
+	"\x05proof\x18\xf3\a \x01(\fR\x05proof\"9\n" +
+	"\x13FindServersResponse\x12\"\n" +
+	"\fserver_addrs\x18\xf2\a \x03(\tR\vserverAddrs\"\xb6\x01\n" +
 	"\vJoinRequest\x12\x19\n" +
 	"\btoken_id\x18\x01 \x01(\tR\atokenId\x12\x16\n" +
 	"\x06secret\x18\x02 \x01(\fR\x06secret\x12(\n" +
@@ -3782,11 +3886,12 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"RepairNode\x12\x1b.llmos.v1.RepairNodeRequest\x1a\x1c.llmos.v1.RepairNodeResponse\x12A\n" +
 	"\bTestNode\x12\x19.llmos.v1.TestNodeRequest\x1a\x1a.llmos.v1.TestNodeResponse\x12A\n" +
 	"\bKeepLogs\x12\x19.llmos.v1.KeepLogsRequest\x1a\x1a.llmos.v1.KeepLogsResponse\x12;\n" +
-	"\x06Summon\x12\x17.llmos.v1.SummonRequest\x1a\x18.llmos.v1.SummonResponse2\xc4\x01\n" +
+	"\x06Summon\x12\x17.llmos.v1.SummonRequest\x1a\x18.llmos.v1.SummonResponse2\x90\x02\n" +
 	"\vJoinService\x125\n" +
 	"\x04Join\x12\x15.llmos.v1.JoinRequest\x1a\x16.llmos.v1.JoinResponse\x128\n" +
 	"\x05Renew\x12\x16.llmos.v1.RenewRequest\x1a\x17.llmos.v1.RenewResponse\x12D\n" +
-	"\vRenewLapsed\x12\x1c.llmos.v1.RenewLapsedRequest\x1a\x17.llmos.v1.RenewResponseB\x1eZ\x1cllmos/proto/llmos/v1;llmosv1b\x06proto3"
+	"\vRenewLapsed\x12\x1c.llmos.v1.RenewLapsedRequest\x1a\x17.llmos.v1.RenewResponse\x12J\n" +
+	"\vFindServers\x12\x1c.llmos.v1.FindServersRequest\x1a\x1d.llmos.v1.FindServersResponseB\x1eZ\x1cllmos/proto/llmos/v1;llmosv1b\x06proto3"
 
 var (
 	file_llmos_v1_session_proto_rawDescOnce sync.Once
@@ -3801,7 +3906,7 @@ func file_llmos_v1_session_proto_rawDescGZIP() []byte {
 }
 
 var file_llmos_v1_session_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_llmos_v1_session_proto_msgTypes = make([]protoimpl.MessageInfo, 43)
+var file_llmos_v1_session_proto_msgTypes = make([]protoimpl.MessageInfo, 45)
 var file_llmos_v1_session_proto_goTypes = []any{
 	(Tier)(0),                         // 0: llmos.v1.Tier
 	(*CallBackRequest)(nil),           // 1: llmos.v1.CallBackRequest
@@ -3841,177 +3946,181 @@ var file_llmos_v1_session_proto_goTypes = []any{
 	(*RepairNodeResponse)(nil),        // 35: llmos.v1.RepairNodeResponse
 	(*ReadLogsRequest)(nil),           // 36: llmos.v1.ReadLogsRequest
 	(*LogChunk)(nil),                  // 37: llmos.v1.LogChunk
-	(*JoinRequest)(nil),               // 38: llmos.v1.JoinRequest
-	(*JoinResponse)(nil),              // 39: llmos.v1.JoinResponse
-	(*RenewRequest)(nil),              // 40: llmos.v1.RenewRequest
-	(*RenewLapsedRequest)(nil),        // 41: llmos.v1.RenewLapsedRequest
-	(*RenewResponse)(nil),             // 42: llmos.v1.RenewResponse
-	nil,                               // 43: llmos.v1.LogRules.QueuesEntry
-	(*Node)(nil),                      // 44: llmos.v1.Node
-	(*Transfers)(nil),                 // 45: llmos.v1.Transfers
-	(*TaskReport)(nil),                // 46: llmos.v1.TaskReport
-	(*Checkpoint)(nil),                // 47: llmos.v1.Checkpoint
-	(*Progress)(nil),                  // 48: llmos.v1.Progress
-	(*NodeSample)(nil),                // 49: llmos.v1.NodeSample
-	(*LeaseReport)(nil),               // 50: llmos.v1.LeaseReport
-	(*Route)(nil),                     // 51: llmos.v1.Route
-	(*MemberKeys)(nil),                // 52: llmos.v1.MemberKeys
-	(*LeaseOrder)(nil),                // 53: llmos.v1.LeaseOrder
-	(*ShutNode)(nil),                  // 54: llmos.v1.ShutNode
-	(*StoredVersion)(nil),             // 55: llmos.v1.StoredVersion
-	(*Task)(nil),                      // 56: llmos.v1.Task
-	(*RoleSpec)(nil),                  // 57: llmos.v1.RoleSpec
-	(*Allocation)(nil),                // 58: llmos.v1.Allocation
-	(*Attempt)(nil),                   // 59: llmos.v1.Attempt
-	(*CheckpointSpec)(nil),            // 60: llmos.v1.CheckpointSpec
-	(Framework)(0),                    // 61: llmos.v1.Framework
-	(*OutputSpec)(nil),                // 62: llmos.v1.OutputSpec
-	(*ServiceSpec)(nil),               // 63: llmos.v1.ServiceSpec
-	(*FoundImage)(nil),                // 64: llmos.v1.FoundImage
-	(NetworkReach)(0),                 // 65: llmos.v1.NetworkReach
-	(LeaseMode)(0),                    // 66: llmos.v1.LeaseMode
-	(InputUse)(0),                     // 67: llmos.v1.InputUse
-	(*Device)(nil),                    // 68: llmos.v1.Device
-	(MemberRole)(0),                   // 69: llmos.v1.MemberRole
-	(*LogBounds)(nil),                 // 70: llmos.v1.LogBounds
-	(*ExecInput)(nil),                 // 71: llmos.v1.ExecInput
-	(*ForwardInput)(nil),              // 72: llmos.v1.ForwardInput
-	(*SignalTaskRequest)(nil),         // 73: llmos.v1.SignalTaskRequest
-	(*SendContentInput)(nil),          // 74: llmos.v1.SendContentInput
-	(*ReadContentRequest)(nil),        // 75: llmos.v1.ReadContentRequest
-	(*DirectoryProbe)(nil),            // 76: llmos.v1.DirectoryProbe
-	(*StoreWrittenFilesRequest)(nil),  // 77: llmos.v1.StoreWrittenFilesRequest
-	(*StatContentRequest)(nil),        // 78: llmos.v1.StatContentRequest
-	(*ListQuarantineRequest)(nil),     // 79: llmos.v1.ListQuarantineRequest
-	(*FetchContentRequest)(nil),       // 80: llmos.v1.FetchContentRequest
-	(*UploadPartRequest)(nil),         // 81: llmos.v1.UploadPartRequest
-	(*CommitUploadRequest)(nil),       // 82: llmos.v1.CommitUploadRequest
-	(*FindStoredRequest)(nil),         // 83: llmos.v1.FindStoredRequest
-	(*TestNodeRequest)(nil),           // 84: llmos.v1.TestNodeRequest
-	(*ExecOutput)(nil),                // 85: llmos.v1.ExecOutput
-	(*ForwardOutput)(nil),             // 86: llmos.v1.ForwardOutput
-	(*SignalTaskResponse)(nil),        // 87: llmos.v1.SignalTaskResponse
-	(*SendContentOutput)(nil),         // 88: llmos.v1.SendContentOutput
-	(*ContentPart)(nil),               // 89: llmos.v1.ContentPart
-	(*ProbeDirectoryResponse)(nil),    // 90: llmos.v1.ProbeDirectoryResponse
-	(*StoreWrittenFilesResponse)(nil), // 91: llmos.v1.StoreWrittenFilesResponse
-	(*ContentStat)(nil),               // 92: llmos.v1.ContentStat
-	(*ListQuarantineResponse)(nil),    // 93: llmos.v1.ListQuarantineResponse
-	(*FetchProgress)(nil),             // 94: llmos.v1.FetchProgress
-	(*UploadPartResponse)(nil),        // 95: llmos.v1.UploadPartResponse
-	(*CommitUploadResponse)(nil),      // 96: llmos.v1.CommitUploadResponse
-	(*TestNodeResponse)(nil),          // 97: llmos.v1.TestNodeResponse
+	(*FindServersRequest)(nil),        // 38: llmos.v1.FindServersRequest
+	(*FindServersResponse)(nil),       // 39: llmos.v1.FindServersResponse
+	(*JoinRequest)(nil),               // 40: llmos.v1.JoinRequest
+	(*JoinResponse)(nil),              // 41: llmos.v1.JoinResponse
+	(*RenewRequest)(nil),              // 42: llmos.v1.RenewRequest
+	(*RenewLapsedRequest)(nil),        // 43: llmos.v1.RenewLapsedRequest
+	(*RenewResponse)(nil),             // 44: llmos.v1.RenewResponse
+	nil,                               // 45: llmos.v1.LogRules.QueuesEntry
+	(*Node)(nil),                      // 46: llmos.v1.Node
+	(*Transfers)(nil),                 // 47: llmos.v1.Transfers
+	(*TaskReport)(nil),                // 48: llmos.v1.TaskReport
+	(*Checkpoint)(nil),                // 49: llmos.v1.Checkpoint
+	(*Progress)(nil),                  // 50: llmos.v1.Progress
+	(*NodeSample)(nil),                // 51: llmos.v1.NodeSample
+	(*LeaseReport)(nil),               // 52: llmos.v1.LeaseReport
+	(*Route)(nil),                     // 53: llmos.v1.Route
+	(*MemberKeys)(nil),                // 54: llmos.v1.MemberKeys
+	(*LeaseOrder)(nil),                // 55: llmos.v1.LeaseOrder
+	(*ShutNode)(nil),                  // 56: llmos.v1.ShutNode
+	(*StoredVersion)(nil),             // 57: llmos.v1.StoredVersion
+	(*Task)(nil),                      // 58: llmos.v1.Task
+	(*RoleSpec)(nil),                  // 59: llmos.v1.RoleSpec
+	(*Allocation)(nil),                // 60: llmos.v1.Allocation
+	(*Attempt)(nil),                   // 61: llmos.v1.Attempt
+	(*CheckpointSpec)(nil),            // 62: llmos.v1.CheckpointSpec
+	(Framework)(0),                    // 63: llmos.v1.Framework
+	(*OutputSpec)(nil),                // 64: llmos.v1.OutputSpec
+	(*ServiceSpec)(nil),               // 65: llmos.v1.ServiceSpec
+	(*FoundImage)(nil),                // 66: llmos.v1.FoundImage
+	(NetworkReach)(0),                 // 67: llmos.v1.NetworkReach
+	(LeaseMode)(0),                    // 68: llmos.v1.LeaseMode
+	(InputUse)(0),                     // 69: llmos.v1.InputUse
+	(*Device)(nil),                    // 70: llmos.v1.Device
+	(MemberRole)(0),                   // 71: llmos.v1.MemberRole
+	(*LogBounds)(nil),                 // 72: llmos.v1.LogBounds
+	(*ExecInput)(nil),                 // 73: llmos.v1.ExecInput
+	(*ForwardInput)(nil),              // 74: llmos.v1.ForwardInput
+	(*SignalTaskRequest)(nil),         // 75: llmos.v1.SignalTaskRequest
+	(*SendContentInput)(nil),          // 76: llmos.v1.SendContentInput
+	(*ReadContentRequest)(nil),        // 77: llmos.v1.ReadContentRequest
+	(*DirectoryProbe)(nil),            // 78: llmos.v1.DirectoryProbe
+	(*StoreWrittenFilesRequest)(nil),  // 79: llmos.v1.StoreWrittenFilesRequest
+	(*StatContentRequest)(nil),        // 80: llmos.v1.StatContentRequest
+	(*ListQuarantineRequest)(nil),     // 81: llmos.v1.ListQuarantineRequest
+	(*FetchContentRequest)(nil),       // 82: llmos.v1.FetchContentRequest
+	(*UploadPartRequest)(nil),         // 83: llmos.v1.UploadPartRequest
+	(*CommitUploadRequest)(nil),       // 84: llmos.v1.CommitUploadRequest
+	(*FindStoredRequest)(nil),         // 85: llmos.v1.FindStoredRequest
+	(*TestNodeRequest)(nil),           // 86: llmos.v1.TestNodeRequest
+	(*ExecOutput)(nil),                // 87: llmos.v1.ExecOutput
+	(*ForwardOutput)(nil),             // 88: llmos.v1.ForwardOutput
+	(*SignalTaskResponse)(nil),        // 89: llmos.v1.SignalTaskResponse
+	(*SendContentOutput)(nil),         // 90: llmos.v1.SendContentOutput
+	(*ContentPart)(nil),               // 91: llmos.v1.ContentPart
+	(*ProbeDirectoryResponse)(nil),    // 92: llmos.v1.ProbeDirectoryResponse
+	(*StoreWrittenFilesResponse)(nil), // 93: llmos.v1.StoreWrittenFilesResponse
+	(*ContentStat)(nil),               // 94: llmos.v1.ContentStat
+	(*ListQuarantineResponse)(nil),    // 95: llmos.v1.ListQuarantineResponse
+	(*FetchProgress)(nil),             // 96: llmos.v1.FetchProgress
+	(*UploadPartResponse)(nil),        // 97: llmos.v1.UploadPartResponse
+	(*CommitUploadResponse)(nil),      // 98: llmos.v1.CommitUploadResponse
+	(*TestNodeResponse)(nil),          // 99: llmos.v1.TestNodeResponse
 }
 var file_llmos_v1_session_proto_depIdxs = []int32{
 	4,  // 0: llmos.v1.AgentMessage.hello:type_name -> llmos.v1.Hello
 	5,  // 1: llmos.v1.AgentMessage.reports:type_name -> llmos.v1.Reports
 	7,  // 2: llmos.v1.AgentMessage.heartbeat:type_name -> llmos.v1.Heartbeat
 	8,  // 3: llmos.v1.AgentMessage.telemetry:type_name -> llmos.v1.Telemetry
-	44, // 4: llmos.v1.AgentMessage.inventory:type_name -> llmos.v1.Node
-	45, // 5: llmos.v1.AgentMessage.transfers:type_name -> llmos.v1.Transfers
-	44, // 6: llmos.v1.Hello.node:type_name -> llmos.v1.Node
-	46, // 7: llmos.v1.Hello.tasks:type_name -> llmos.v1.TaskReport
-	46, // 8: llmos.v1.Reports.reports:type_name -> llmos.v1.TaskReport
+	46, // 4: llmos.v1.AgentMessage.inventory:type_name -> llmos.v1.Node
+	47, // 5: llmos.v1.AgentMessage.transfers:type_name -> llmos.v1.Transfers
+	46, // 6: llmos.v1.Hello.node:type_name -> llmos.v1.Node
+	48, // 7: llmos.v1.Hello.tasks:type_name -> llmos.v1.TaskReport
+	48, // 8: llmos.v1.Reports.reports:type_name -> llmos.v1.TaskReport
 	6,  // 9: llmos.v1.Reports.checkpoints:type_name -> llmos.v1.CheckpointReport
-	47, // 10: llmos.v1.CheckpointReport.checkpoint:type_name -> llmos.v1.Checkpoint
-	48, // 11: llmos.v1.Telemetry.progress:type_name -> llmos.v1.Progress
-	49, // 12: llmos.v1.Telemetry.node:type_name -> llmos.v1.NodeSample
-	50, // 13: llmos.v1.Telemetry.leases:type_name -> llmos.v1.LeaseReport
+	49, // 10: llmos.v1.CheckpointReport.checkpoint:type_name -> llmos.v1.Checkpoint
+	50, // 11: llmos.v1.Telemetry.progress:type_name -> llmos.v1.Progress
+	51, // 12: llmos.v1.Telemetry.node:type_name -> llmos.v1.NodeSample
+	52, // 13: llmos.v1.Telemetry.leases:type_name -> llmos.v1.LeaseReport
 	12, // 14: llmos.v1.ServerMessage.welcome:type_name -> llmos.v1.Welcome
 	13, // 15: llmos.v1.ServerMessage.desired:type_name -> llmos.v1.Desired
 	24, // 16: llmos.v1.ServerMessage.acknowledge:type_name -> llmos.v1.Acknowledge
-	51, // 17: llmos.v1.ServerMessage.route:type_name -> llmos.v1.Route
-	52, // 18: llmos.v1.ServerMessage.keys:type_name -> llmos.v1.MemberKeys
+	53, // 17: llmos.v1.ServerMessage.route:type_name -> llmos.v1.Route
+	54, // 18: llmos.v1.ServerMessage.keys:type_name -> llmos.v1.MemberKeys
 	11, // 19: llmos.v1.ServerMessage.shut:type_name -> llmos.v1.ShutNodes
-	53, // 20: llmos.v1.ServerMessage.lease:type_name -> llmos.v1.LeaseOrder
+	55, // 20: llmos.v1.ServerMessage.lease:type_name -> llmos.v1.LeaseOrder
 	10, // 21: llmos.v1.ServerMessage.departure:type_name -> llmos.v1.DepartureProgress
-	54, // 22: llmos.v1.ShutNodes.nodes:type_name -> llmos.v1.ShutNode
+	56, // 22: llmos.v1.ShutNodes.nodes:type_name -> llmos.v1.ShutNode
 	18, // 23: llmos.v1.Desired.assignments:type_name -> llmos.v1.Assignment
 	15, // 24: llmos.v1.Desired.holdings:type_name -> llmos.v1.Holdings
 	14, // 25: llmos.v1.Desired.log_rules:type_name -> llmos.v1.LogRules
-	43, // 26: llmos.v1.LogRules.queues:type_name -> llmos.v1.LogRules.QueuesEntry
+	45, // 26: llmos.v1.LogRules.queues:type_name -> llmos.v1.LogRules.QueuesEntry
 	16, // 27: llmos.v1.Holdings.holdings:type_name -> llmos.v1.Holding
-	47, // 28: llmos.v1.Holding.checkpoint:type_name -> llmos.v1.Checkpoint
+	49, // 28: llmos.v1.Holding.checkpoint:type_name -> llmos.v1.Checkpoint
 	17, // 29: llmos.v1.Holding.sources:type_name -> llmos.v1.CheckpointSource
 	0,  // 30: llmos.v1.Holding.tier:type_name -> llmos.v1.Tier
-	55, // 31: llmos.v1.Holding.stored:type_name -> llmos.v1.StoredVersion
-	56, // 32: llmos.v1.Assignment.task:type_name -> llmos.v1.Task
-	57, // 33: llmos.v1.Assignment.role:type_name -> llmos.v1.RoleSpec
-	58, // 34: llmos.v1.Assignment.allocation:type_name -> llmos.v1.Allocation
-	59, // 35: llmos.v1.Assignment.attempt:type_name -> llmos.v1.Attempt
-	60, // 36: llmos.v1.Assignment.checkpoint:type_name -> llmos.v1.CheckpointSpec
+	57, // 31: llmos.v1.Holding.stored:type_name -> llmos.v1.StoredVersion
+	58, // 32: llmos.v1.Assignment.task:type_name -> llmos.v1.Task
+	59, // 33: llmos.v1.Assignment.role:type_name -> llmos.v1.RoleSpec
+	60, // 34: llmos.v1.Assignment.allocation:type_name -> llmos.v1.Allocation
+	61, // 35: llmos.v1.Assignment.attempt:type_name -> llmos.v1.Attempt
+	62, // 36: llmos.v1.Assignment.checkpoint:type_name -> llmos.v1.CheckpointSpec
 	16, // 37: llmos.v1.Assignment.resume:type_name -> llmos.v1.Holding
-	61, // 38: llmos.v1.Assignment.framework:type_name -> llmos.v1.Framework
+	63, // 38: llmos.v1.Assignment.framework:type_name -> llmos.v1.Framework
 	23, // 39: llmos.v1.Assignment.peers:type_name -> llmos.v1.Peer
 	17, // 40: llmos.v1.Assignment.log_keepers:type_name -> llmos.v1.CheckpointSource
 	22, // 41: llmos.v1.Assignment.inputs:type_name -> llmos.v1.AssignedInput
-	62, // 42: llmos.v1.Assignment.outputs:type_name -> llmos.v1.OutputSpec
-	63, // 43: llmos.v1.Assignment.service:type_name -> llmos.v1.ServiceSpec
-	64, // 44: llmos.v1.Assignment.image:type_name -> llmos.v1.FoundImage
-	65, // 45: llmos.v1.Assignment.network:type_name -> llmos.v1.NetworkReach
-	66, // 46: llmos.v1.Assignment.lease:type_name -> llmos.v1.LeaseMode
+	64, // 42: llmos.v1.Assignment.outputs:type_name -> llmos.v1.OutputSpec
+	65, // 43: llmos.v1.Assignment.service:type_name -> llmos.v1.ServiceSpec
+	66, // 44: llmos.v1.Assignment.image:type_name -> llmos.v1.FoundImage
+	67, // 45: llmos.v1.Assignment.network:type_name -> llmos.v1.NetworkReach
+	68, // 46: llmos.v1.Assignment.lease:type_name -> llmos.v1.LeaseMode
 	21, // 47: llmos.v1.Assignment.standing:type_name -> llmos.v1.Standing
 	19, // 48: llmos.v1.Assignment.group:type_name -> llmos.v1.RankGroup
 	20, // 49: llmos.v1.Assignment.role_addresses:type_name -> llmos.v1.RoleAddresses
 	16, // 50: llmos.v1.AssignedInput.content:type_name -> llmos.v1.Holding
-	67, // 51: llmos.v1.AssignedInput.use:type_name -> llmos.v1.InputUse
-	47, // 52: llmos.v1.Acknowledge.unknown:type_name -> llmos.v1.Checkpoint
+	69, // 51: llmos.v1.AssignedInput.use:type_name -> llmos.v1.InputUse
+	49, // 52: llmos.v1.Acknowledge.unknown:type_name -> llmos.v1.Checkpoint
 	28, // 53: llmos.v1.KeepLogsRequest.pieces:type_name -> llmos.v1.LogPiece
-	68, // 54: llmos.v1.DivideGPUResponse.devices:type_name -> llmos.v1.Device
-	69, // 55: llmos.v1.JoinRequest.role:type_name -> llmos.v1.MemberRole
-	70, // 56: llmos.v1.LogRules.QueuesEntry.value:type_name -> llmos.v1.LogBounds
+	70, // 54: llmos.v1.DivideGPUResponse.devices:type_name -> llmos.v1.Device
+	71, // 55: llmos.v1.JoinRequest.role:type_name -> llmos.v1.MemberRole
+	72, // 56: llmos.v1.LogRules.QueuesEntry.value:type_name -> llmos.v1.LogBounds
 	3,  // 57: llmos.v1.SessionService.Connect:input_type -> llmos.v1.AgentMessage
 	1,  // 58: llmos.v1.SessionService.CallBack:input_type -> llmos.v1.CallBackRequest
 	36, // 59: llmos.v1.AgentService.ReadLogs:input_type -> llmos.v1.ReadLogsRequest
-	71, // 60: llmos.v1.AgentService.Exec:input_type -> llmos.v1.ExecInput
-	72, // 61: llmos.v1.AgentService.Forward:input_type -> llmos.v1.ForwardInput
-	73, // 62: llmos.v1.AgentService.SignalTask:input_type -> llmos.v1.SignalTaskRequest
-	74, // 63: llmos.v1.AgentService.SendContent:input_type -> llmos.v1.SendContentInput
-	75, // 64: llmos.v1.AgentService.ReadContent:input_type -> llmos.v1.ReadContentRequest
-	76, // 65: llmos.v1.AgentService.ProbeDirectory:input_type -> llmos.v1.DirectoryProbe
-	77, // 66: llmos.v1.AgentService.StoreWrittenFiles:input_type -> llmos.v1.StoreWrittenFilesRequest
-	78, // 67: llmos.v1.AgentService.StatContent:input_type -> llmos.v1.StatContentRequest
-	79, // 68: llmos.v1.AgentService.ListQuarantine:input_type -> llmos.v1.ListQuarantineRequest
-	80, // 69: llmos.v1.AgentService.FetchContent:input_type -> llmos.v1.FetchContentRequest
-	81, // 70: llmos.v1.AgentService.UploadPart:input_type -> llmos.v1.UploadPartRequest
-	82, // 71: llmos.v1.AgentService.CommitUpload:input_type -> llmos.v1.CommitUploadRequest
-	83, // 72: llmos.v1.AgentService.FindStored:input_type -> llmos.v1.FindStoredRequest
+	73, // 60: llmos.v1.AgentService.Exec:input_type -> llmos.v1.ExecInput
+	74, // 61: llmos.v1.AgentService.Forward:input_type -> llmos.v1.ForwardInput
+	75, // 62: llmos.v1.AgentService.SignalTask:input_type -> llmos.v1.SignalTaskRequest
+	76, // 63: llmos.v1.AgentService.SendContent:input_type -> llmos.v1.SendContentInput
+	77, // 64: llmos.v1.AgentService.ReadContent:input_type -> llmos.v1.ReadContentRequest
+	78, // 65: llmos.v1.AgentService.ProbeDirectory:input_type -> llmos.v1.DirectoryProbe
+	79, // 66: llmos.v1.AgentService.StoreWrittenFiles:input_type -> llmos.v1.StoreWrittenFilesRequest
+	80, // 67: llmos.v1.AgentService.StatContent:input_type -> llmos.v1.StatContentRequest
+	81, // 68: llmos.v1.AgentService.ListQuarantine:input_type -> llmos.v1.ListQuarantineRequest
+	82, // 69: llmos.v1.AgentService.FetchContent:input_type -> llmos.v1.FetchContentRequest
+	83, // 70: llmos.v1.AgentService.UploadPart:input_type -> llmos.v1.UploadPartRequest
+	84, // 71: llmos.v1.AgentService.CommitUpload:input_type -> llmos.v1.CommitUploadRequest
+	85, // 72: llmos.v1.AgentService.FindStored:input_type -> llmos.v1.FindStoredRequest
 	30, // 73: llmos.v1.AgentService.Probe:input_type -> llmos.v1.ProbeRequest
 	32, // 74: llmos.v1.AgentService.DivideGPU:input_type -> llmos.v1.DivideGPURequest
 	34, // 75: llmos.v1.AgentService.RepairNode:input_type -> llmos.v1.RepairNodeRequest
-	84, // 76: llmos.v1.AgentService.TestNode:input_type -> llmos.v1.TestNodeRequest
+	86, // 76: llmos.v1.AgentService.TestNode:input_type -> llmos.v1.TestNodeRequest
 	27, // 77: llmos.v1.AgentService.KeepLogs:input_type -> llmos.v1.KeepLogsRequest
 	25, // 78: llmos.v1.AgentService.Summon:input_type -> llmos.v1.SummonRequest
-	38, // 79: llmos.v1.JoinService.Join:input_type -> llmos.v1.JoinRequest
-	40, // 80: llmos.v1.JoinService.Renew:input_type -> llmos.v1.RenewRequest
-	41, // 81: llmos.v1.JoinService.RenewLapsed:input_type -> llmos.v1.RenewLapsedRequest
-	9,  // 82: llmos.v1.SessionService.Connect:output_type -> llmos.v1.ServerMessage
-	2,  // 83: llmos.v1.SessionService.CallBack:output_type -> llmos.v1.CallBackResponse
-	37, // 84: llmos.v1.AgentService.ReadLogs:output_type -> llmos.v1.LogChunk
-	85, // 85: llmos.v1.AgentService.Exec:output_type -> llmos.v1.ExecOutput
-	86, // 86: llmos.v1.AgentService.Forward:output_type -> llmos.v1.ForwardOutput
-	87, // 87: llmos.v1.AgentService.SignalTask:output_type -> llmos.v1.SignalTaskResponse
-	88, // 88: llmos.v1.AgentService.SendContent:output_type -> llmos.v1.SendContentOutput
-	89, // 89: llmos.v1.AgentService.ReadContent:output_type -> llmos.v1.ContentPart
-	90, // 90: llmos.v1.AgentService.ProbeDirectory:output_type -> llmos.v1.ProbeDirectoryResponse
-	91, // 91: llmos.v1.AgentService.StoreWrittenFiles:output_type -> llmos.v1.StoreWrittenFilesResponse
-	92, // 92: llmos.v1.AgentService.StatContent:output_type -> llmos.v1.ContentStat
-	93, // 93: llmos.v1.AgentService.ListQuarantine:output_type -> llmos.v1.ListQuarantineResponse
-	94, // 94: llmos.v1.AgentService.FetchContent:output_type -> llmos.v1.FetchProgress
-	95, // 95: llmos.v1.AgentService.UploadPart:output_type -> llmos.v1.UploadPartResponse
-	96, // 96: llmos.v1.AgentService.CommitUpload:output_type -> llmos.v1.CommitUploadResponse
-	55, // 97: llmos.v1.AgentService.FindStored:output_type -> llmos.v1.StoredVersion
-	31, // 98: llmos.v1.AgentService.Probe:output_type -> llmos.v1.ProbeData
-	33, // 99: llmos.v1.AgentService.DivideGPU:output_type -> llmos.v1.DivideGPUResponse
-	35, // 100: llmos.v1.AgentService.RepairNode:output_type -> llmos.v1.RepairNodeResponse
-	97, // 101: llmos.v1.AgentService.TestNode:output_type -> llmos.v1.TestNodeResponse
-	29, // 102: llmos.v1.AgentService.KeepLogs:output_type -> llmos.v1.KeepLogsResponse
-	26, // 103: llmos.v1.AgentService.Summon:output_type -> llmos.v1.SummonResponse
-	39, // 104: llmos.v1.JoinService.Join:output_type -> llmos.v1.JoinResponse
-	42, // 105: llmos.v1.JoinService.Renew:output_type -> llmos.v1.RenewResponse
-	42, // 106: llmos.v1.JoinService.RenewLapsed:output_type -> llmos.v1.RenewResponse
-	82, // [82:107] is the sub-list for method output_type
-	57, // [57:82] is the sub-list for method input_type
+	40, // 79: llmos.v1.JoinService.Join:input_type -> llmos.v1.JoinRequest
+	42, // 80: llmos.v1.JoinService.Renew:input_type -> llmos.v1.RenewRequest
+	43, // 81: llmos.v1.JoinService.RenewLapsed:input_type -> llmos.v1.RenewLapsedRequest
+	38, // 82: llmos.v1.JoinService.FindServers:input_type -> llmos.v1.FindServersRequest
+	9,  // 83: llmos.v1.SessionService.Connect:output_type -> llmos.v1.ServerMessage
+	2,  // 84: llmos.v1.SessionService.CallBack:output_type -> llmos.v1.CallBackResponse
+	37, // 85: llmos.v1.AgentService.ReadLogs:output_type -> llmos.v1.LogChunk
+	87, // 86: llmos.v1.AgentService.Exec:output_type -> llmos.v1.ExecOutput
+	88, // 87: llmos.v1.AgentService.Forward:output_type -> llmos.v1.ForwardOutput
+	89, // 88: llmos.v1.AgentService.SignalTask:output_type -> llmos.v1.SignalTaskResponse
+	90, // 89: llmos.v1.AgentService.SendContent:output_type -> llmos.v1.SendContentOutput
+	91, // 90: llmos.v1.AgentService.ReadContent:output_type -> llmos.v1.ContentPart
+	92, // 91: llmos.v1.AgentService.ProbeDirectory:output_type -> llmos.v1.ProbeDirectoryResponse
+	93, // 92: llmos.v1.AgentService.StoreWrittenFiles:output_type -> llmos.v1.StoreWrittenFilesResponse
+	94, // 93: llmos.v1.AgentService.StatContent:output_type -> llmos.v1.ContentStat
+	95, // 94: llmos.v1.AgentService.ListQuarantine:output_type -> llmos.v1.ListQuarantineResponse
+	96, // 95: llmos.v1.AgentService.FetchContent:output_type -> llmos.v1.FetchProgress
+	97, // 96: llmos.v1.AgentService.UploadPart:output_type -> llmos.v1.UploadPartResponse
+	98, // 97: llmos.v1.AgentService.CommitUpload:output_type -> llmos.v1.CommitUploadResponse
+	57, // 98: llmos.v1.AgentService.FindStored:output_type -> llmos.v1.StoredVersion
+	31, // 99: llmos.v1.AgentService.Probe:output_type -> llmos.v1.ProbeData
+	33, // 100: llmos.v1.AgentService.DivideGPU:output_type -> llmos.v1.DivideGPUResponse
+	35, // 101: llmos.v1.AgentService.RepairNode:output_type -> llmos.v1.RepairNodeResponse
+	99, // 102: llmos.v1.AgentService.TestNode:output_type -> llmos.v1.TestNodeResponse
+	29, // 103: llmos.v1.AgentService.KeepLogs:output_type -> llmos.v1.KeepLogsResponse
+	26, // 104: llmos.v1.AgentService.Summon:output_type -> llmos.v1.SummonResponse
+	41, // 105: llmos.v1.JoinService.Join:output_type -> llmos.v1.JoinResponse
+	44, // 106: llmos.v1.JoinService.Renew:output_type -> llmos.v1.RenewResponse
+	44, // 107: llmos.v1.JoinService.RenewLapsed:output_type -> llmos.v1.RenewResponse
+	39, // 108: llmos.v1.JoinService.FindServers:output_type -> llmos.v1.FindServersResponse
+	83, // [83:109] is the sub-list for method output_type
+	57, // [57:83] is the sub-list for method input_type
 	57, // [57:57] is the sub-list for extension type_name
 	57, // [57:57] is the sub-list for extension extendee
 	0,  // [0:57] is the sub-list for field type_name
@@ -4059,7 +4168,7 @@ func file_llmos_v1_session_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_llmos_v1_session_proto_rawDesc), len(file_llmos_v1_session_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   43,
+			NumMessages:   45,
 			NumExtensions: 0,
 			NumServices:   3,
 		},

@@ -1039,6 +1039,7 @@ const (
 	JoinService_Join_FullMethodName        = "/llmos.v1.JoinService/Join"
 	JoinService_Renew_FullMethodName       = "/llmos.v1.JoinService/Renew"
 	JoinService_RenewLapsed_FullMethodName = "/llmos.v1.JoinService/RenewLapsed"
+	JoinService_FindServers_FullMethodName = "/llmos.v1.JoinService/FindServers"
 )
 
 // JoinServiceClient is the client API for JoinService service.
@@ -1055,6 +1056,9 @@ type JoinServiceClient interface {
 	// RenewLapsed renews an agent's expired certificate, over a connection without a client
 	// certificate.
 	RenewLapsed(ctx context.Context, in *RenewLapsedRequest, opts ...grpc.CallOption) (*RenewResponse, error)
+	// FindServers returns the addresses of the servers. Agents also serve this method. An agent
+	// accepts a caller without a certificate, and has a server verify that caller's proof.
+	FindServers(ctx context.Context, in *FindServersRequest, opts ...grpc.CallOption) (*FindServersResponse, error)
 }
 
 type joinServiceClient struct {
@@ -1095,6 +1099,16 @@ func (c *joinServiceClient) RenewLapsed(ctx context.Context, in *RenewLapsedRequ
 	return out, nil
 }
 
+func (c *joinServiceClient) FindServers(ctx context.Context, in *FindServersRequest, opts ...grpc.CallOption) (*FindServersResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(FindServersResponse)
+	err := c.cc.Invoke(ctx, JoinService_FindServers_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // JoinServiceServer is the server API for JoinService service.
 // All implementations must embed UnimplementedJoinServiceServer
 // for forward compatibility.
@@ -1109,6 +1123,9 @@ type JoinServiceServer interface {
 	// RenewLapsed renews an agent's expired certificate, over a connection without a client
 	// certificate.
 	RenewLapsed(context.Context, *RenewLapsedRequest) (*RenewResponse, error)
+	// FindServers returns the addresses of the servers. Agents also serve this method. An agent
+	// accepts a caller without a certificate, and has a server verify that caller's proof.
+	FindServers(context.Context, *FindServersRequest) (*FindServersResponse, error)
 	mustEmbedUnimplementedJoinServiceServer()
 }
 
@@ -1127,6 +1144,9 @@ func (UnimplementedJoinServiceServer) Renew(context.Context, *RenewRequest) (*Re
 }
 func (UnimplementedJoinServiceServer) RenewLapsed(context.Context, *RenewLapsedRequest) (*RenewResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method RenewLapsed not implemented")
+}
+func (UnimplementedJoinServiceServer) FindServers(context.Context, *FindServersRequest) (*FindServersResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method FindServers not implemented")
 }
 func (UnimplementedJoinServiceServer) mustEmbedUnimplementedJoinServiceServer() {}
 func (UnimplementedJoinServiceServer) testEmbeddedByValue()                     {}
@@ -1203,6 +1223,24 @@ func _JoinService_RenewLapsed_Handler(srv interface{}, ctx context.Context, dec 
 	return interceptor(ctx, in, info, handler)
 }
 
+func _JoinService_FindServers_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(FindServersRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(JoinServiceServer).FindServers(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: JoinService_FindServers_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(JoinServiceServer).FindServers(ctx, req.(*FindServersRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // JoinService_ServiceDesc is the grpc.ServiceDesc for JoinService service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -1221,6 +1259,10 @@ var JoinService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "RenewLapsed",
 			Handler:    _JoinService_RenewLapsed_Handler,
+		},
+		{
+			MethodName: "FindServers",
+			Handler:    _JoinService_FindServers_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},

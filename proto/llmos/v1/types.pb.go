@@ -6559,8 +6559,10 @@ type SchedulerConfig struct {
 	ModifyIndex uint64 `protobuf:"varint,12,opt,name=modify_index,json=modifyIndex,proto3" json:"modify_index,omitempty"`
 	// How long a finished job that has checkpoints is kept. Default 604,800,000 (7 days).
 	CheckpointRetentionMs int64 `protobuf:"varint,910,opt,name=checkpoint_retention_ms,json=checkpointRetentionMs,proto3" json:"checkpoint_retention_ms,omitempty"`
-	unknownFields         protoimpl.UnknownFields
-	sizeCache             protoimpl.SizeCache
+	// How long an unreachable ephemeral node is kept. Default 3,600,000. Negative means forever.
+	EphemeralRetentionMs int64 `protobuf:"varint,1010,opt,name=ephemeral_retention_ms,json=ephemeralRetentionMs,proto3" json:"ephemeral_retention_ms,omitempty"`
+	unknownFields        protoimpl.UnknownFields
+	sizeCache            protoimpl.SizeCache
 }
 
 func (x *SchedulerConfig) Reset() {
@@ -6684,6 +6686,13 @@ func (x *SchedulerConfig) GetCheckpointRetentionMs() int64 {
 	return 0
 }
 
+func (x *SchedulerConfig) GetEphemeralRetentionMs() int64 {
+	if x != nil {
+		return x.EphemeralRetentionMs
+	}
+	return 0
+}
+
 // RightsLimit is an upper bound on the rights that a credential or a job takes from its user. The
 // user's roles apply only up to the member role, and only in the listed queues.
 type RightsLimit struct {
@@ -6750,8 +6759,7 @@ func (x *RightsLimit) GetOtherAuthor() bool {
 	return false
 }
 
-// JoinToken allows a single member to join the cluster. Only the hash of the token's secret is
-// stored.
+// JoinToken allows new members to join the cluster. Only the hash of the token's secret is stored.
 type JoinToken struct {
 	state        protoimpl.MessageState `protogen:"open.v1"`
 	Id           string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
@@ -6769,7 +6777,9 @@ type JoinToken struct {
 	// If set, the token is valid only for one login, which ends after this many milliseconds.
 	LoginTtlMs int64 `protobuf:"varint,931,opt,name=login_ttl_ms,json=loginTtlMs,proto3" json:"login_ttl_ms,omitempty"`
 	// If true, a login with this token ends at expires_ms.
-	ExpireLogin   bool `protobuf:"varint,932,opt,name=expire_login,json=expireLogin,proto3" json:"expire_login,omitempty"`
+	ExpireLogin bool `protobuf:"varint,932,opt,name=expire_login,json=expireLogin,proto3" json:"expire_login,omitempty"`
+	// Set if any number of agents can join with the token. Such a token is never marked as used.
+	Reusable      *NodePresets `protobuf:"bytes,1010,opt,name=reusable,proto3" json:"reusable,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6881,6 +6891,158 @@ func (x *JoinToken) GetExpireLogin() bool {
 	return false
 }
 
+func (x *JoinToken) GetReusable() *NodePresets {
+	if x != nil {
+		return x.Reusable
+	}
+	return nil
+}
+
+// NodePresets are the settings that a reusable join token applies to each node that joins with it.
+type NodePresets struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Node labels. They override the agent's labels that have the same names.
+	Labels map[string]string `protobuf:"bytes,1010,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// If true, the leader removes the node after the node has been unreachable for
+	// SchedulerConfig.ephemeral_retention_ms.
+	Ephemeral     bool `protobuf:"varint,1011,opt,name=ephemeral,proto3" json:"ephemeral,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *NodePresets) Reset() {
+	*x = NodePresets{}
+	mi := &file_llmos_v1_types_proto_msgTypes[49]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *NodePresets) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*NodePresets) ProtoMessage() {}
+
+func (x *NodePresets) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_types_proto_msgTypes[49]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use NodePresets.ProtoReflect.Descriptor instead.
+func (*NodePresets) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{49}
+}
+
+func (x *NodePresets) GetLabels() map[string]string {
+	if x != nil {
+		return x.Labels
+	}
+	return nil
+}
+
+func (x *NodePresets) GetEphemeral() bool {
+	if x != nil {
+		return x.Ephemeral
+	}
+	return false
+}
+
+// Enrollment records that a node joined with a reusable token. The record outlives the token. It
+// also outlives the node, until the node's certificate has expired.
+type Enrollment struct {
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	NodeId  string                 `protobuf:"bytes,1010,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
+	TokenId string                 `protobuf:"bytes,1011,opt,name=token_id,json=tokenId,proto3" json:"token_id,omitempty"`
+	Presets *NodePresets           `protobuf:"bytes,1012,opt,name=presets,proto3" json:"presets,omitempty"`
+	// Hash of the public key with which the node joined. No other key can register the node.
+	KeySha256 []byte `protobuf:"bytes,1013,opt,name=key_sha256,json=keySha256,proto3" json:"key_sha256,omitempty"`
+	// When the node joined or was removed, in Unix milliseconds. 0 while the node is registered.
+	AbsentSinceMs int64 `protobuf:"varint,1014,opt,name=absent_since_ms,json=absentSinceMs,proto3" json:"absent_since_ms,omitempty"`
+	// If true, the node was removed automatically, and its agent must join again with a token.
+	Expired       bool `protobuf:"varint,1015,opt,name=expired,proto3" json:"expired,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Enrollment) Reset() {
+	*x = Enrollment{}
+	mi := &file_llmos_v1_types_proto_msgTypes[50]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Enrollment) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Enrollment) ProtoMessage() {}
+
+func (x *Enrollment) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_types_proto_msgTypes[50]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Enrollment.ProtoReflect.Descriptor instead.
+func (*Enrollment) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{50}
+}
+
+func (x *Enrollment) GetNodeId() string {
+	if x != nil {
+		return x.NodeId
+	}
+	return ""
+}
+
+func (x *Enrollment) GetTokenId() string {
+	if x != nil {
+		return x.TokenId
+	}
+	return ""
+}
+
+func (x *Enrollment) GetPresets() *NodePresets {
+	if x != nil {
+		return x.Presets
+	}
+	return nil
+}
+
+func (x *Enrollment) GetKeySha256() []byte {
+	if x != nil {
+		return x.KeySha256
+	}
+	return nil
+}
+
+func (x *Enrollment) GetAbsentSinceMs() int64 {
+	if x != nil {
+		return x.AbsentSinceMs
+	}
+	return 0
+}
+
+func (x *Enrollment) GetExpired() bool {
+	if x != nil {
+		return x.Expired
+	}
+	return false
+}
+
 // Event is an entry in the cluster's event log.
 type Event struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -6898,7 +7060,7 @@ type Event struct {
 
 func (x *Event) Reset() {
 	*x = Event{}
-	mi := &file_llmos_v1_types_proto_msgTypes[49]
+	mi := &file_llmos_v1_types_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6910,7 +7072,7 @@ func (x *Event) String() string {
 func (*Event) ProtoMessage() {}
 
 func (x *Event) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[49]
+	mi := &file_llmos_v1_types_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6923,7 +7085,7 @@ func (x *Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Event.ProtoReflect.Descriptor instead.
 func (*Event) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{49}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *Event) GetIndex() uint64 {
@@ -7018,7 +7180,7 @@ type ClusterMeta struct {
 
 func (x *ClusterMeta) Reset() {
 	*x = ClusterMeta{}
-	mi := &file_llmos_v1_types_proto_msgTypes[50]
+	mi := &file_llmos_v1_types_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7030,7 +7192,7 @@ func (x *ClusterMeta) String() string {
 func (*ClusterMeta) ProtoMessage() {}
 
 func (x *ClusterMeta) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[50]
+	mi := &file_llmos_v1_types_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7043,7 +7205,7 @@ func (x *ClusterMeta) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterMeta.ProtoReflect.Descriptor instead.
 func (*ClusterMeta) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{50}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *ClusterMeta) GetClusterId() string {
@@ -7168,7 +7330,7 @@ type RequestRecord struct {
 
 func (x *RequestRecord) Reset() {
 	*x = RequestRecord{}
-	mi := &file_llmos_v1_types_proto_msgTypes[51]
+	mi := &file_llmos_v1_types_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7180,7 +7342,7 @@ func (x *RequestRecord) String() string {
 func (*RequestRecord) ProtoMessage() {}
 
 func (x *RequestRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[51]
+	mi := &file_llmos_v1_types_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7193,7 +7355,7 @@ func (x *RequestRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RequestRecord.ProtoReflect.Descriptor instead.
 func (*RequestRecord) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{51}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *RequestRecord) GetRequestId() string {
@@ -7270,7 +7432,7 @@ type Progress struct {
 
 func (x *Progress) Reset() {
 	*x = Progress{}
-	mi := &file_llmos_v1_types_proto_msgTypes[52]
+	mi := &file_llmos_v1_types_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7282,7 +7444,7 @@ func (x *Progress) String() string {
 func (*Progress) ProtoMessage() {}
 
 func (x *Progress) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[52]
+	mi := &file_llmos_v1_types_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7295,7 +7457,7 @@ func (x *Progress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Progress.ProtoReflect.Descriptor instead.
 func (*Progress) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{52}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *Progress) GetTaskId() string {
@@ -7392,7 +7554,7 @@ type Sample struct {
 
 func (x *Sample) Reset() {
 	*x = Sample{}
-	mi := &file_llmos_v1_types_proto_msgTypes[53]
+	mi := &file_llmos_v1_types_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7404,7 +7566,7 @@ func (x *Sample) String() string {
 func (*Sample) ProtoMessage() {}
 
 func (x *Sample) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[53]
+	mi := &file_llmos_v1_types_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7417,7 +7579,7 @@ func (x *Sample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Sample.ProtoReflect.Descriptor instead.
 func (*Sample) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{53}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *Sample) GetTimeMs() int64 {
@@ -7508,7 +7670,7 @@ type Rate struct {
 
 func (x *Rate) Reset() {
 	*x = Rate{}
-	mi := &file_llmos_v1_types_proto_msgTypes[54]
+	mi := &file_llmos_v1_types_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7520,7 +7682,7 @@ func (x *Rate) String() string {
 func (*Rate) ProtoMessage() {}
 
 func (x *Rate) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[54]
+	mi := &file_llmos_v1_types_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7533,7 +7695,7 @@ func (x *Rate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Rate.ProtoReflect.Descriptor instead.
 func (*Rate) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{54}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *Rate) GetInBytesPerS() int64 {
@@ -7569,7 +7731,7 @@ type NodeSample struct {
 
 func (x *NodeSample) Reset() {
 	*x = NodeSample{}
-	mi := &file_llmos_v1_types_proto_msgTypes[55]
+	mi := &file_llmos_v1_types_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7581,7 +7743,7 @@ func (x *NodeSample) String() string {
 func (*NodeSample) ProtoMessage() {}
 
 func (x *NodeSample) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[55]
+	mi := &file_llmos_v1_types_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7594,7 +7756,7 @@ func (x *NodeSample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeSample.ProtoReflect.Descriptor instead.
 func (*NodeSample) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{55}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *NodeSample) GetTimeMs() int64 {
@@ -7660,7 +7822,7 @@ type LinkSample struct {
 
 func (x *LinkSample) Reset() {
 	*x = LinkSample{}
-	mi := &file_llmos_v1_types_proto_msgTypes[56]
+	mi := &file_llmos_v1_types_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7672,7 +7834,7 @@ func (x *LinkSample) String() string {
 func (*LinkSample) ProtoMessage() {}
 
 func (x *LinkSample) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[56]
+	mi := &file_llmos_v1_types_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7685,7 +7847,7 @@ func (x *LinkSample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LinkSample.ProtoReflect.Descriptor instead.
 func (*LinkSample) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{56}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *LinkSample) GetNodeId() string {
@@ -7728,7 +7890,7 @@ type InterfaceSample struct {
 
 func (x *InterfaceSample) Reset() {
 	*x = InterfaceSample{}
-	mi := &file_llmos_v1_types_proto_msgTypes[57]
+	mi := &file_llmos_v1_types_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7740,7 +7902,7 @@ func (x *InterfaceSample) String() string {
 func (*InterfaceSample) ProtoMessage() {}
 
 func (x *InterfaceSample) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[57]
+	mi := &file_llmos_v1_types_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7753,7 +7915,7 @@ func (x *InterfaceSample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InterfaceSample.ProtoReflect.Descriptor instead.
 func (*InterfaceSample) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{57}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *InterfaceSample) GetName() string {
@@ -7795,7 +7957,7 @@ type DeviceSample struct {
 
 func (x *DeviceSample) Reset() {
 	*x = DeviceSample{}
-	mi := &file_llmos_v1_types_proto_msgTypes[58]
+	mi := &file_llmos_v1_types_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7807,7 +7969,7 @@ func (x *DeviceSample) String() string {
 func (*DeviceSample) ProtoMessage() {}
 
 func (x *DeviceSample) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[58]
+	mi := &file_llmos_v1_types_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7820,7 +7982,7 @@ func (x *DeviceSample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeviceSample.ProtoReflect.Descriptor instead.
 func (*DeviceSample) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{58}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *DeviceSample) GetDeviceId() string {
@@ -7890,7 +8052,7 @@ type XIDActions struct {
 
 func (x *XIDActions) Reset() {
 	*x = XIDActions{}
-	mi := &file_llmos_v1_types_proto_msgTypes[59]
+	mi := &file_llmos_v1_types_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7902,7 +8064,7 @@ func (x *XIDActions) String() string {
 func (*XIDActions) ProtoMessage() {}
 
 func (x *XIDActions) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[59]
+	mi := &file_llmos_v1_types_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7915,7 +8077,7 @@ func (x *XIDActions) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use XIDActions.ProtoReflect.Descriptor instead.
 func (*XIDActions) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{59}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *XIDActions) GetXids() []*XIDAction {
@@ -7946,7 +8108,7 @@ type XIDAction struct {
 
 func (x *XIDAction) Reset() {
 	*x = XIDAction{}
-	mi := &file_llmos_v1_types_proto_msgTypes[60]
+	mi := &file_llmos_v1_types_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7958,7 +8120,7 @@ func (x *XIDAction) String() string {
 func (*XIDAction) ProtoMessage() {}
 
 func (x *XIDAction) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[60]
+	mi := &file_llmos_v1_types_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7971,7 +8133,7 @@ func (x *XIDAction) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use XIDAction.ProtoReflect.Descriptor instead.
 func (*XIDAction) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{60}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *XIDAction) GetCode() uint32 {
@@ -8575,7 +8737,7 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x06reason\x18\v \x01(\tR\x06reason\x12\x1d\n" +
 	"\n" +
 	"created_ms\x18\f \x01(\x03R\tcreatedMs\x12!\n" +
-	"\fmodify_index\x18\r \x01(\x04R\vmodifyIndex\"\xdd\x03\n" +
+	"\fmodify_index\x18\r \x01(\x04R\vmodifyIndex\"\x9a\x04\n" +
 	"\x0fSchedulerConfig\x12\x14\n" +
 	"\x05order\x18\x01 \x01(\tR\x05order\x12\x1a\n" +
 	"\bbackfill\x18\x02 \x01(\tR\bbackfill\x12\"\n" +
@@ -8593,11 +8755,12 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	" \x01(\x03R\aavoidMs\x12\x19\n" +
 	"\bclaim_ms\x18\v \x01(\x03R\aclaimMs\x12!\n" +
 	"\fmodify_index\x18\f \x01(\x04R\vmodifyIndex\x12=\n" +
-	"\x17checkpoint_retention_ms\x18\x8e\a \x01(\x03B\x04\xc0\xf3\x18\aR\x15checkpointRetentionMs\"e\n" +
+	"\x17checkpoint_retention_ms\x18\x8e\a \x01(\x03B\x04\xc0\xf3\x18\aR\x15checkpointRetentionMs\x12;\n" +
+	"\x16ephemeral_retention_ms\x18\xf2\a \x01(\x03B\x04\xc0\xf3\x18\aR\x14ephemeralRetentionMs\"e\n" +
 	"\vRightsLimit\x12\x17\n" +
 	"\x06queues\x18\xa2\a \x03(\tR\x06queues\x12\x19\n" +
 	"\aaccount\x18\xa3\a \x01(\tR\aaccount\x12\"\n" +
-	"\fother_author\x18\xa4\a \x01(\bR\votherAuthor\"\xf3\x02\n" +
+	"\fother_author\x18\xa4\a \x01(\bR\votherAuthor\"\xad\x03\n" +
 	"\tJoinToken\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12)\n" +
 	"\rsecret_sha256\x18\x02 \x01(\fB\x04\xc0\x8c\x19\x01R\fsecretSha256\x12(\n" +
@@ -8612,7 +8775,23 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\acreator\x18\xa2\a \x01(\tB\x04\xc0\xf3\x18\aR\acreator\x12'\n" +
 	"\flogin_ttl_ms\x18\xa3\a \x01(\x03B\x04\xc0\xf3\x18\aR\n" +
 	"loginTtlMs\x12(\n" +
-	"\fexpire_login\x18\xa4\a \x01(\bB\x04\xc0\xf3\x18\aR\vexpireLogin\"\xc7\x01\n" +
+	"\fexpire_login\x18\xa4\a \x01(\bB\x04\xc0\xf3\x18\aR\vexpireLogin\x128\n" +
+	"\breusable\x18\xf2\a \x01(\v2\x15.llmos.v1.NodePresetsB\x04\xc0\xf3\x18\aR\breusable\"\xa3\x01\n" +
+	"\vNodePresets\x12:\n" +
+	"\x06labels\x18\xf2\a \x03(\v2!.llmos.v1.NodePresets.LabelsEntryR\x06labels\x12\x1d\n" +
+	"\tephemeral\x18\xf3\a \x01(\bR\tephemeral\x1a9\n" +
+	"\vLabelsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xd8\x01\n" +
+	"\n" +
+	"Enrollment\x12\x18\n" +
+	"\anode_id\x18\xf2\a \x01(\tR\x06nodeId\x12\x1a\n" +
+	"\btoken_id\x18\xf3\a \x01(\tR\atokenId\x120\n" +
+	"\apresets\x18\xf4\a \x01(\v2\x15.llmos.v1.NodePresetsR\apresets\x12\x1e\n" +
+	"\n" +
+	"key_sha256\x18\xf5\a \x01(\fR\tkeySha256\x12'\n" +
+	"\x0fabsent_since_ms\x18\xf6\a \x01(\x03R\rabsentSinceMs\x12\x19\n" +
+	"\aexpired\x18\xf7\a \x01(\bR\aexpired\"\xc7\x01\n" +
 	"\x05Event\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\x04R\x05index\x12\x18\n" +
 	"\aordinal\x18\x02 \x01(\rR\aordinal\x12\x17\n" +
@@ -8857,7 +9036,7 @@ func file_llmos_v1_types_proto_rawDescGZIP() []byte {
 }
 
 var file_llmos_v1_types_proto_enumTypes = make([]protoimpl.EnumInfo, 19)
-var file_llmos_v1_types_proto_msgTypes = make([]protoimpl.MessageInfo, 65)
+var file_llmos_v1_types_proto_msgTypes = make([]protoimpl.MessageInfo, 68)
 var file_llmos_v1_types_proto_goTypes = []any{
 	(ErrorKind)(0),             // 0: llmos.v1.ErrorKind
 	(JobKind)(0),               // 1: llmos.v1.JobKind
@@ -8927,40 +9106,43 @@ var file_llmos_v1_types_proto_goTypes = []any{
 	(*SchedulerConfig)(nil),    // 65: llmos.v1.SchedulerConfig
 	(*RightsLimit)(nil),        // 66: llmos.v1.RightsLimit
 	(*JoinToken)(nil),          // 67: llmos.v1.JoinToken
-	(*Event)(nil),              // 68: llmos.v1.Event
-	(*ClusterMeta)(nil),        // 69: llmos.v1.ClusterMeta
-	(*RequestRecord)(nil),      // 70: llmos.v1.RequestRecord
-	(*Progress)(nil),           // 71: llmos.v1.Progress
-	(*Sample)(nil),             // 72: llmos.v1.Sample
-	(*Rate)(nil),               // 73: llmos.v1.Rate
-	(*NodeSample)(nil),         // 74: llmos.v1.NodeSample
-	(*LinkSample)(nil),         // 75: llmos.v1.LinkSample
-	(*InterfaceSample)(nil),    // 76: llmos.v1.InterfaceSample
-	(*DeviceSample)(nil),       // 77: llmos.v1.DeviceSample
-	(*XIDActions)(nil),         // 78: llmos.v1.XIDActions
-	(*XIDAction)(nil),          // 79: llmos.v1.XIDAction
-	nil,                        // 80: llmos.v1.JobSpec.LabelsEntry
-	nil,                        // 81: llmos.v1.RoleSpec.EnvEntry
-	nil,                        // 82: llmos.v1.Node.LabelsEntry
-	nil,                        // 83: llmos.v1.Progress.ValuesEntry
-	(*ServiceSpec)(nil),        // 84: llmos.v1.ServiceSpec
-	(*StoreResumeSpec)(nil),    // 85: llmos.v1.StoreResumeSpec
-	(*InputSpec)(nil),          // 86: llmos.v1.InputSpec
-	(*OutputSpec)(nil),         // 87: llmos.v1.OutputSpec
-	(*ReplicaStatus)(nil),      // 88: llmos.v1.ReplicaStatus
-	(*JobStoreStatus)(nil),     // 89: llmos.v1.JobStoreStatus
-	(RolloutState)(0),          // 90: llmos.v1.RolloutState
-	(*NameConflict)(nil),       // 91: llmos.v1.NameConflict
-	(*ArtifactProvenance)(nil), // 92: llmos.v1.ArtifactProvenance
-	(*RateLimit)(nil),          // 93: llmos.v1.RateLimit
-	(*KeyRing)(nil),            // 94: llmos.v1.KeyRing
-	(Doing)(0),                 // 95: llmos.v1.Doing
+	(*NodePresets)(nil),        // 68: llmos.v1.NodePresets
+	(*Enrollment)(nil),         // 69: llmos.v1.Enrollment
+	(*Event)(nil),              // 70: llmos.v1.Event
+	(*ClusterMeta)(nil),        // 71: llmos.v1.ClusterMeta
+	(*RequestRecord)(nil),      // 72: llmos.v1.RequestRecord
+	(*Progress)(nil),           // 73: llmos.v1.Progress
+	(*Sample)(nil),             // 74: llmos.v1.Sample
+	(*Rate)(nil),               // 75: llmos.v1.Rate
+	(*NodeSample)(nil),         // 76: llmos.v1.NodeSample
+	(*LinkSample)(nil),         // 77: llmos.v1.LinkSample
+	(*InterfaceSample)(nil),    // 78: llmos.v1.InterfaceSample
+	(*DeviceSample)(nil),       // 79: llmos.v1.DeviceSample
+	(*XIDActions)(nil),         // 80: llmos.v1.XIDActions
+	(*XIDAction)(nil),          // 81: llmos.v1.XIDAction
+	nil,                        // 82: llmos.v1.JobSpec.LabelsEntry
+	nil,                        // 83: llmos.v1.RoleSpec.EnvEntry
+	nil,                        // 84: llmos.v1.Node.LabelsEntry
+	nil,                        // 85: llmos.v1.NodePresets.LabelsEntry
+	nil,                        // 86: llmos.v1.Progress.ValuesEntry
+	(*ServiceSpec)(nil),        // 87: llmos.v1.ServiceSpec
+	(*StoreResumeSpec)(nil),    // 88: llmos.v1.StoreResumeSpec
+	(*InputSpec)(nil),          // 89: llmos.v1.InputSpec
+	(*OutputSpec)(nil),         // 90: llmos.v1.OutputSpec
+	(*ReplicaStatus)(nil),      // 91: llmos.v1.ReplicaStatus
+	(*JobStoreStatus)(nil),     // 92: llmos.v1.JobStoreStatus
+	(RolloutState)(0),          // 93: llmos.v1.RolloutState
+	(*NameConflict)(nil),       // 94: llmos.v1.NameConflict
+	(*ArtifactProvenance)(nil), // 95: llmos.v1.ArtifactProvenance
+	(*RateLimit)(nil),          // 96: llmos.v1.RateLimit
+	(*KeyRing)(nil),            // 97: llmos.v1.KeyRing
+	(Doing)(0),                 // 98: llmos.v1.Doing
 }
 var file_llmos_v1_types_proto_depIdxs = []int32{
 	0,  // 0: llmos.v1.Fault.kind:type_name -> llmos.v1.ErrorKind
 	1,  // 1: llmos.v1.JobSpec.kind:type_name -> llmos.v1.JobKind
 	31, // 2: llmos.v1.JobSpec.roles:type_name -> llmos.v1.RoleSpec
-	80, // 3: llmos.v1.JobSpec.labels:type_name -> llmos.v1.JobSpec.LabelsEntry
+	82, // 3: llmos.v1.JobSpec.labels:type_name -> llmos.v1.JobSpec.LabelsEntry
 	24, // 4: llmos.v1.JobSpec.after:type_name -> llmos.v1.Dependency
 	25, // 5: llmos.v1.JobSpec.array:type_name -> llmos.v1.ArraySpec
 	26, // 6: llmos.v1.JobSpec.cron:type_name -> llmos.v1.CronSpec
@@ -8968,10 +9150,10 @@ var file_llmos_v1_types_proto_depIdxs = []int32{
 	22, // 8: llmos.v1.JobSpec.checkpoint:type_name -> llmos.v1.CheckpointSpec
 	23, // 9: llmos.v1.JobSpec.resume:type_name -> llmos.v1.ResumeSpec
 	5,  // 10: llmos.v1.JobSpec.framework:type_name -> llmos.v1.Framework
-	84, // 11: llmos.v1.JobSpec.service:type_name -> llmos.v1.ServiceSpec
+	87, // 11: llmos.v1.JobSpec.service:type_name -> llmos.v1.ServiceSpec
 	2,  // 12: llmos.v1.JobSpec.on_failure:type_name -> llmos.v1.OnFailure
 	3,  // 13: llmos.v1.JobSpec.lease:type_name -> llmos.v1.LeaseMode
-	85, // 14: llmos.v1.JobSpec.store_resume:type_name -> llmos.v1.StoreResumeSpec
+	88, // 14: llmos.v1.JobSpec.store_resume:type_name -> llmos.v1.StoreResumeSpec
 	4,  // 15: llmos.v1.CheckpointSpec.ranks:type_name -> llmos.v1.CheckpointRanks
 	6,  // 16: llmos.v1.Dependency.kind:type_name -> llmos.v1.DependencyKind
 	7,  // 17: llmos.v1.CronSpec.overlap:type_name -> llmos.v1.CronOverlap
@@ -8981,10 +9163,10 @@ var file_llmos_v1_types_proto_depIdxs = []int32{
 	28, // 21: llmos.v1.Expr.not:type_name -> llmos.v1.Expr
 	30, // 22: llmos.v1.Expr.match:type_name -> llmos.v1.ExprMatch
 	28, // 23: llmos.v1.ExprList.of:type_name -> llmos.v1.Expr
-	81, // 24: llmos.v1.RoleSpec.env:type_name -> llmos.v1.RoleSpec.EnvEntry
+	83, // 24: llmos.v1.RoleSpec.env:type_name -> llmos.v1.RoleSpec.EnvEntry
 	34, // 25: llmos.v1.RoleSpec.resources:type_name -> llmos.v1.Resources
-	86, // 26: llmos.v1.RoleSpec.inputs:type_name -> llmos.v1.InputSpec
-	87, // 27: llmos.v1.RoleSpec.outputs:type_name -> llmos.v1.OutputSpec
+	89, // 26: llmos.v1.RoleSpec.inputs:type_name -> llmos.v1.InputSpec
+	90, // 27: llmos.v1.RoleSpec.outputs:type_name -> llmos.v1.OutputSpec
 	33, // 28: llmos.v1.RoleSpec.mounts:type_name -> llmos.v1.MountSpec
 	32, // 29: llmos.v1.RoleSpec.secrets:type_name -> llmos.v1.SecretUse
 	5,  // 30: llmos.v1.RoleSpec.framework:type_name -> llmos.v1.Framework
@@ -8993,16 +9175,16 @@ var file_llmos_v1_types_proto_depIdxs = []int32{
 	42, // 33: llmos.v1.Job.claim:type_name -> llmos.v1.Claim
 	41, // 34: llmos.v1.Job.avoid:type_name -> llmos.v1.AvoidedNode
 	38, // 35: llmos.v1.Job.serving:type_name -> llmos.v1.ServiceStatus
-	88, // 36: llmos.v1.Job.replica:type_name -> llmos.v1.ReplicaStatus
+	91, // 36: llmos.v1.Job.replica:type_name -> llmos.v1.ReplicaStatus
 	21, // 37: llmos.v1.Job.standby:type_name -> llmos.v1.Standby
 	66, // 38: llmos.v1.Job.limit:type_name -> llmos.v1.RightsLimit
-	89, // 39: llmos.v1.Job.store:type_name -> llmos.v1.JobStoreStatus
+	92, // 39: llmos.v1.Job.store:type_name -> llmos.v1.JobStoreStatus
 	37, // 40: llmos.v1.JobChange.after:type_name -> llmos.v1.Dependencies
 	24, // 41: llmos.v1.Dependencies.after:type_name -> llmos.v1.Dependency
 	20, // 42: llmos.v1.ServiceStatus.previous:type_name -> llmos.v1.JobSpec
-	90, // 43: llmos.v1.ServiceStatus.rollout:type_name -> llmos.v1.RolloutState
-	91, // 44: llmos.v1.ServiceStatus.conflicts:type_name -> llmos.v1.NameConflict
-	92, // 45: llmos.v1.Checkpoint.provenance:type_name -> llmos.v1.ArtifactProvenance
+	93, // 43: llmos.v1.ServiceStatus.rollout:type_name -> llmos.v1.RolloutState
+	94, // 44: llmos.v1.ServiceStatus.conflicts:type_name -> llmos.v1.NameConflict
+	95, // 45: llmos.v1.Checkpoint.provenance:type_name -> llmos.v1.ArtifactProvenance
 	9,  // 46: llmos.v1.Claim.kind:type_name -> llmos.v1.ClaimKind
 	43, // 47: llmos.v1.Claim.slots:type_name -> llmos.v1.ClaimSlot
 	58, // 48: llmos.v1.ClaimSlot.devices:type_name -> llmos.v1.DeviceGrant
@@ -9014,7 +9196,7 @@ var file_llmos_v1_types_proto_depIdxs = []int32{
 	14, // 54: llmos.v1.Device.health:type_name -> llmos.v1.DeviceHealth
 	15, // 55: llmos.v1.Node.state:type_name -> llmos.v1.NodeState
 	47, // 56: llmos.v1.Node.devices:type_name -> llmos.v1.Device
-	82, // 57: llmos.v1.Node.labels:type_name -> llmos.v1.Node.LabelsEntry
+	84, // 57: llmos.v1.Node.labels:type_name -> llmos.v1.Node.LabelsEntry
 	55, // 58: llmos.v1.Node.drain:type_name -> llmos.v1.Drain
 	53, // 59: llmos.v1.Node.interfaces:type_name -> llmos.v1.NetworkInterface
 	54, // 60: llmos.v1.Node.huge_pages:type_name -> llmos.v1.HugePages
@@ -9026,27 +9208,30 @@ var file_llmos_v1_types_proto_depIdxs = []int32{
 	58, // 66: llmos.v1.Allocation.devices:type_name -> llmos.v1.DeviceGrant
 	62, // 67: llmos.v1.Queue.limits:type_name -> llmos.v1.QuotaLimit
 	61, // 68: llmos.v1.Queue.logs:type_name -> llmos.v1.LogBounds
-	93, // 69: llmos.v1.Queue.requests:type_name -> llmos.v1.RateLimit
+	96, // 69: llmos.v1.Queue.requests:type_name -> llmos.v1.RateLimit
 	16, // 70: llmos.v1.Queue.network:type_name -> llmos.v1.NetworkReach
 	17, // 71: llmos.v1.Reservation.kind:type_name -> llmos.v1.ReservationKind
 	28, // 72: llmos.v1.Reservation.where:type_name -> llmos.v1.Expr
 	18, // 73: llmos.v1.JoinToken.role:type_name -> llmos.v1.MemberRole
-	94, // 74: llmos.v1.ClusterMeta.keys:type_name -> llmos.v1.KeyRing
-	83, // 75: llmos.v1.Progress.values:type_name -> llmos.v1.Progress.ValuesEntry
-	72, // 76: llmos.v1.Progress.sample:type_name -> llmos.v1.Sample
-	73, // 77: llmos.v1.Sample.disk:type_name -> llmos.v1.Rate
-	73, // 78: llmos.v1.Sample.network:type_name -> llmos.v1.Rate
-	95, // 79: llmos.v1.Sample.doing:type_name -> llmos.v1.Doing
-	54, // 80: llmos.v1.NodeSample.huge_pages_free:type_name -> llmos.v1.HugePages
-	76, // 81: llmos.v1.NodeSample.interfaces:type_name -> llmos.v1.InterfaceSample
-	77, // 82: llmos.v1.NodeSample.devices:type_name -> llmos.v1.DeviceSample
-	75, // 83: llmos.v1.NodeSample.links:type_name -> llmos.v1.LinkSample
-	79, // 84: llmos.v1.XIDActions.xids:type_name -> llmos.v1.XIDAction
-	85, // [85:85] is the sub-list for method output_type
-	85, // [85:85] is the sub-list for method input_type
-	85, // [85:85] is the sub-list for extension type_name
-	85, // [85:85] is the sub-list for extension extendee
-	0,  // [0:85] is the sub-list for field type_name
+	68, // 74: llmos.v1.JoinToken.reusable:type_name -> llmos.v1.NodePresets
+	85, // 75: llmos.v1.NodePresets.labels:type_name -> llmos.v1.NodePresets.LabelsEntry
+	68, // 76: llmos.v1.Enrollment.presets:type_name -> llmos.v1.NodePresets
+	97, // 77: llmos.v1.ClusterMeta.keys:type_name -> llmos.v1.KeyRing
+	86, // 78: llmos.v1.Progress.values:type_name -> llmos.v1.Progress.ValuesEntry
+	74, // 79: llmos.v1.Progress.sample:type_name -> llmos.v1.Sample
+	75, // 80: llmos.v1.Sample.disk:type_name -> llmos.v1.Rate
+	75, // 81: llmos.v1.Sample.network:type_name -> llmos.v1.Rate
+	98, // 82: llmos.v1.Sample.doing:type_name -> llmos.v1.Doing
+	54, // 83: llmos.v1.NodeSample.huge_pages_free:type_name -> llmos.v1.HugePages
+	78, // 84: llmos.v1.NodeSample.interfaces:type_name -> llmos.v1.InterfaceSample
+	79, // 85: llmos.v1.NodeSample.devices:type_name -> llmos.v1.DeviceSample
+	77, // 86: llmos.v1.NodeSample.links:type_name -> llmos.v1.LinkSample
+	81, // 87: llmos.v1.XIDActions.xids:type_name -> llmos.v1.XIDAction
+	88, // [88:88] is the sub-list for method output_type
+	88, // [88:88] is the sub-list for method input_type
+	88, // [88:88] is the sub-list for extension type_name
+	88, // [88:88] is the sub-list for extension extendee
+	0,  // [0:88] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_types_proto_init() }
@@ -9074,7 +9259,7 @@ func file_llmos_v1_types_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_llmos_v1_types_proto_rawDesc), len(file_llmos_v1_types_proto_rawDesc)),
 			NumEnums:      19,
-			NumMessages:   65,
+			NumMessages:   68,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
