@@ -40,24 +40,25 @@ import (
 
 // components holds the subsystems of a running agent.
 type components struct {
-	cfg              Config
-	dataDir          *dataDir
-	site             taskenv.Site
-	port             *transport.Port
-	gossip           *gossip.Gossip // nil if gossip is disabled
-	driver           *exec.Driver
-	devices          *nodestatus.Monitor
-	inventoryChanges <-chan device.Inventory
-	runtimeMonitor   *nodestatus.RuntimeMonitor
-	content          *content.Manager
-	logs             *logstore.Replicator
-	linkMonitor      nodestatus.LinkMonitor
-	supervisor       *supervisor
-	sessions         *sessionManager
-	departure        *departureMonitor
-	reachability     *serverconn.ReachabilityMonitor
-	server           *grpc.Server
-	tokenRejected    bool // the servers rejected Config.Token; accessed only by the session loop
+	cfg               Config
+	dataDir           *dataDir
+	site              taskenv.Site
+	port              *transport.Port
+	gossip            *gossip.Gossip // nil if gossip is disabled
+	driver            *exec.Driver
+	devices           *nodestatus.Monitor
+	inventoryChanges  <-chan device.Inventory
+	runtimeMonitor    *nodestatus.RuntimeMonitor
+	content           *content.Manager
+	logs              *logstore.Replicator
+	linkMonitor       nodestatus.LinkMonitor
+	supervisor        *supervisor
+	sessions          *sessionManager
+	departure         *departureMonitor
+	reachability      *serverconn.ReachabilityMonitor
+	server            *grpc.Server
+	tokenRejected     bool      // the servers rejected Config.Token; accessed only by the session loop
+	lastRejoinWarning time.Time // accessed only by the session loop
 }
 
 // buildComponents creates the agent's subsystems in dependency order. The only loop that it starts
@@ -137,7 +138,7 @@ func (a *Agent) buildComponents(ctx context.Context, port *transport.Port, addr 
 	})
 	p := &components{cfg: cfg, dataDir: data, site: site, port: port, gossip: gossipNode, driver: driver, devices: devices, inventoryChanges: changes, runtimeMonitor: engine, content: contentManager,
 		logs: logs, linkMonitor: linkMonitor, supervisor: sup, sessions: sessionManager, reachability: reachability, server: server}
-	sessionManager.rejoin = p.rejoinAfterRevocation
+	sessionManager.rejoin = p.rejoinAfterRejection
 	p.departure = newDepartureMonitor(departure.OpenDir(data.Path(), procfs.BootID(), cfg.Log), devices.Record, sup, cfg.Log)
 	sessionManager.onDeparture = p.departure.progress.Store
 	return p, nil

@@ -3,6 +3,7 @@ package agent
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"time"
 
@@ -14,6 +15,9 @@ import (
 
 // gossipRejoinInterval is how often an agent without gossip peers tries to rejoin.
 const gossipRejoinInterval = 5 * time.Second
+
+// rejoinWarnInterval is the time between warnings that the agent cannot rejoin.
+const rejoinWarnInterval = 10 * time.Minute
 
 // imageGCInterval is how often the agent checks whether to prune unused container images.
 const imageGCInterval = time.Minute
@@ -105,10 +109,10 @@ func (c *components) rejoinWithToken(ctx context.Context, token transport.Token,
 		Hosts: advertise.CertificateHosts(advertise.DetectHost(c.cfg.Advertise, c.cfg.Listen, addrs)), Existing: old})
 }
 
-// rejoinAfterRevocation tries to rejoin a revoked node with Config.Token and reports whether it
-// succeeded. A rejected token is not tried again. The node gets a new key, because the old key may
-// be compromised.
-func (c *components) rejoinAfterRevocation(ctx context.Context) bool {
+// rejoinAfterRejection tries to rejoin a revoked or expired node with Config.Token and reports
+// whether it succeeded. A rejected token is not tried again. The node gets a new key, because the
+// old key may be compromised.
+func (c *components) rejoinAfterRejection(ctx context.Context, rejection error) bool {
 	token, err := transport.ParseToken(c.cfg.Token)
 	if err == nil && !c.tokenRejected {
 		var joined *transport.JoinResult
@@ -118,10 +122,16 @@ func (c *components) rejoinAfterRevocation(ctx context.Context) bool {
 		c.tokenRejected = fault.Kind(err) == pb.ErrorKind_ERROR_KIND_DENIED
 	}
 	if err != nil || c.tokenRejected {
-		c.cfg.Log.Debug("this node's access was revoked, and the agent has no valid token to rejoin", "error", err)
+		if time.Since(c.lastRejoinWarning) >= rejoinWarnInterval {
+			c.lastRejoinWarning = time.Now()
+			if c.cfg.Token == "" {
+				err = errors.New("the agent was started without --token")
+			}
+			c.cfg.Log.Warn("the servers rejected this node, and the agent has no valid token to rejoin", "reason", fault.From(rejection), "error", cmp.Or(err, errors.New("the servers rejected the token")))
+		}
 		return false
 	}
-	c.cfg.Log.Info("rejoined the cluster with a new token after this node's access was revoked")
+	c.cfg.Log.Info("rejoined the cluster with the token", "reason", fault.From(rejection).Fault.GetMessage())
 	return true
 }
 

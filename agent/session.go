@@ -61,8 +61,8 @@ type sessionManager struct {
 	checkAddrChanged func(server string) (moved bool)
 	// Picks a new node name if the servers rejected the current name.
 	renameOnConflict func(rejection error) (renamed bool)
-	rejoin           func(context.Context) (joined bool)     // rejoins a revoked node with Config.Token
-	onConnected      func(context.Context, *grpc.ClientConn) // called before the hello message is sent
+	rejoin           func(context.Context, error) (joined bool) // rejoins a rejected node with Config.Token
+	onConnected      func(context.Context, *grpc.ClientConn)    // called before the hello message is sent
 	outage           serverconn.OutageTracker
 	// Window over which reconnects are spread; see serverconn.ReconnectJitter.
 	reconnectJitter time.Duration
@@ -147,7 +147,7 @@ func (s *sessionManager) tryAllServers(ctx context.Context) (wasStable bool, fat
 			}
 			return time.Since(start) >= minStableSessionDuration, nil
 		}
-		if s.rejoin != nil && fault.Kind(err) == pb.ErrorKind_ERROR_KIND_DENIED && fault.From(err).Fault.GetField() == revokedErrorField && s.rejoin(ctx) {
+		if s.rejoin != nil && fault.Kind(err) == pb.ErrorKind_ERROR_KIND_DENIED && fault.From(err).Fault.GetField() == revokedErrorField && s.rejoin(ctx, err) {
 			return true, nil
 		}
 		s.log.Debug("failed to open a server session", "server", addr, "error", err)

@@ -50,7 +50,7 @@ func (a *applier) chargeTokens(c *pb.ChargeTokens) *pb.Fault {
 	return nil
 }
 
-// consumeToken redeems a single-use join token.
+// consumeToken redeems a join token.
 func (a *applier) consumeToken(c *pb.ConsumeToken, r *pb.Result) *pb.Fault {
 	r.ClusterId = a.txn.Cluster().GetClusterId()
 	return access.ConsumeToken(a.txn, c, a.stateVersion() >= versionAccess)

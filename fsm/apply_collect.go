@@ -3,13 +3,15 @@ package fsm
 import (
 	"slices"
 
+	"llmos/fsm/access"
 	"llmos/fsm/state"
 	pb "llmos/proto/llmos/v1"
 )
 
 // collectGarbage deletes finished jobs without allocations, idempotency keys of finished jobs,
-// expired join tokens and API keys, old usage records and ended reservations. Jobs and idempotency
-// keys are deleted oldest first. The command's limit applies to each kind separately.
+// expired join tokens and API keys, old enrollments and usage records, and ended reservations. Jobs
+// and idempotency keys are deleted oldest first. The command's limit applies to each kind
+// separately.
 func (a *applier) collectGarbage(c *pb.Collect) *pb.Fault {
 	if c.Limit < 0 || c.Limit > maxCollectLimit {
 		return invalidFieldError("limit", "invalid garbage collection limit %d: must be from 0 to %d", c.Limit, maxCollectLimit)
@@ -37,6 +39,9 @@ func (a *applier) collectGarbage(c *pb.Collect) *pb.Fault {
 	}
 	for _, id := range a.txn.TokensExpiredBefore(c.TokensExpiredBeforeMs, limit) {
 		a.txn.DeleteToken(id)
+	}
+	for _, id := range a.txn.EnrollmentsAbsentBefore(max(c.TokensExpiredBeforeMs, 0)-access.EnrollmentRetentionMS, limit) {
+		a.txn.DeleteEnrollment(id)
 	}
 	for _, id := range a.txn.AccessKeysExpiredBefore(c.TokensExpiredBeforeMs, limit) {
 		a.txn.DeleteAccessKey(id)

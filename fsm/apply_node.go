@@ -27,6 +27,10 @@ func (a *applier) registerNode(c *pb.RegisterNode) *pb.Fault {
 	if f := access.CheckNodeRevoked(a.txn.AccessPolicy(), n.Id, n.KeySha256); f != nil {
 		return f
 	}
+	enrollment := a.txn.Enrollment(n.Id)
+	if f := access.CheckEnrollment(enrollment, n.KeySha256); f != nil {
+		return f
+	}
 	if holder := a.txn.NodeUsingName(n.Name, n.Id); holder != nil {
 		f := state.NewFault(pb.ErrorKind_ERROR_KIND_CONFLICT,
 			fmt.Sprintf("start the agent with a different --name, or remove the other node: llmos nodes rm %s", holder.Id),
@@ -42,6 +46,7 @@ func (a *applier) registerNode(c *pb.RegisterNode) *pb.Fault {
 	next.State, next.RegisteredMs, next.StateSinceMs = pb.NodeState_NODE_STATE_READY, a.txn.TimeMS(), a.txn.TimeMS()
 	next.Departure = a.departureAtStateVersion(n.Departure)
 	next.Drain = a.drainAfterReport(old.GetDrain(), next.Departure) // an agent never sets the drain itself
+	a.applyEnrollment(enrollment, next)
 	if !a.supportsDeviceDetails() {
 		next.Unfit, next.Interfaces, next.HugePages, next.DiskBytes = "", nil, nil, 0
 	}
@@ -220,11 +225,16 @@ var nodeStateEventKinds = map[pb.NodeState]string{
 }
 
 // removeNode deletes a node and releases the allocations of its lost tasks. The release is safe
-// because removing a node is the operator's confirmation that the host is gone.
+// because removing a node is the operator's confirmation that the host is gone. For an ephemeral
+// node, the operator gave that confirmation by creating the token.
 func (a *applier) removeNode(c *pb.RemoveNode) *pb.Fault {
 	n := a.txn.Node(c.NodeId)
 	if n == nil {
 		return state.NewFault(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "to list the nodes, run: llmos nodes", "there is no node %q", truncateText(c.NodeId))
+	}
+	expired := c.Expired && a.stateVersion() >= access.VersionEnrollment
+	if expired && !a.txn.NodeExpiry(n).IsDue(a.txn.TimeMS()) {
+		return conflictError("", "node %s is not due for automatic removal", n.Name)
 	}
 	tasks := a.txn.NodeTasks(n.Id)
 	for _, task := range tasks {
@@ -260,6 +270,11 @@ func (a *applier) removeNode(c *pb.RemoveNode) *pb.Fault {
 		a.removeArtifactHolder(v, n.Id, a.txn.Text("the node was removed"))
 	}
 	a.txn.DeleteNode(n.Id)
-	a.addEvent("node.removed", "", "", "", "node %s (%s) was removed", n.Name, n.Id)
+	a.markEnrollmentAbsent(n.Id, expired)
+	if expired {
+		a.addEvent("node.removed", "", "", "", "ephemeral node %s (%s) was removed because it was unreachable for too long", n.Name, n.Id)
+	} else {
+		a.addEvent("node.removed", "", "", "", "node %s (%s) was removed", n.Name, n.Id)
+	}
 	return nil
 }

@@ -8,6 +8,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
+	"llmos/fsm/access"
 	"llmos/fsm/state"
 	pb "llmos/proto/llmos/v1"
 )
@@ -29,6 +30,9 @@ func (a *applier) setSchedulerConfig(c *pb.SetSchedulerConfig) *pb.Fault {
 	next, old := proto.CloneOf(c.GetConfig()), a.txn.SchedulerConfig()
 	if next != nil && a.stateVersion() < versionDurableContent {
 		next.CheckpointRetentionMs = 0
+	}
+	if next != nil && a.stateVersion() < access.VersionEnrollment {
+		next.EphemeralRetentionMs = 0
 	}
 	if f := checkSchedulerConfig(next); f != nil {
 		return f
@@ -64,7 +68,7 @@ func checkSchedulerConfig(p *pb.SchedulerConfig) *pb.Fault {
 	}{
 		{"hold_after_ms", p.HoldAfterMs, false}, {"usage_half_life_ms", p.UsageHalfLifeMs, true}, {"min_run_ms", p.MinRunMs, true},
 		{"restart_ms", p.RestartMs, false}, {"elastic_every_ms", p.ElasticEveryMs, true}, {"avoid_ms", p.AvoidMs, true}, {"claim_ms", p.ClaimMs, false},
-		{"checkpoint_retention_ms", p.CheckpointRetentionMs, false},
+		{"checkpoint_retention_ms", p.CheckpointRetentionMs, false}, {"ephemeral_retention_ms", p.EphemeralRetentionMs, true},
 	} {
 		if d.ms > maxPolicyDurationMS || d.ms < -maxPolicyDurationMS || d.ms < 0 && !d.negative {
 			return withHint(invalidFieldError("config."+d.name, "invalid duration of %d ms", d.ms), "use at most 1 year, or 0 for the default")

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"io"
 
+	"llmos/fsm/access"
 	"llmos/fsm/state"
 	"llmos/proto/compat"
 	"llmos/proto/fault"
@@ -83,7 +84,8 @@ func (ss *sessionService) validateHello(ctx context.Context, hello *pb.Hello) er
 		return fault.New(pb.ErrorKind_ERROR_KIND_LIMIT, "the agent's hello message lists %d tasks; the limit is %d", len(hello.Tasks), maxReportsPerMessage)
 	}
 	ss.recordNodeKey(ctx, hello.Node)
-	return nil
+	// An agent rejoins with its token only if it is rejected before the welcome message.
+	return fault.Of(access.CheckEnrollment(ss.server.fsm.State().Enrollment(id.MemberID), hello.Node.KeySha256))
 }
 
 // recordNodeKey stores the hash of the peer certificate's key in n. It resets the node's key

@@ -29,8 +29,8 @@ const (
 // selects a whole encoded value.
 var tokenEncoding = base32.NewEncoding("abcdefghijklmnopqrstuvwxyz234567").WithPadding(base32.NoPadding)
 
-// Token is a single-use join token. The text form is llmos1.<cluster id>.<pin>.<token id>.<secret>,
-// with the pin and secret in lowercase base32.
+// Token is a join token. The text form is llmos1.<cluster id>.<pin>.<token id>.<secret>, with the
+// pin and secret in lowercase base32.
 type Token struct {
 	ClusterID string
 	CAPin     [sha256.Size]byte // fingerprint of the cluster's CA; see ComputeCAPin

@@ -61,8 +61,14 @@ func createTokenForUser(txn *state.Txn, k *pb.JoinToken, person, creator string)
 	if supportsLimits(txn) {
 		stored.Creator, stored.LoginTtlMs, stored.ExpireLogin = truncateText(creator), min(max(k.LoginTtlMs, 0), credentialRetentionMS), k.ExpireLogin
 	}
-	txn.PutToken(stored)
 	grantee := memberRoleText[k.Role]
+	if k.Reusable != nil && txn.Cluster().GetStateVersion() >= VersionEnrollment {
+		if f := checkPresets(k); f != nil {
+			return f
+		}
+		stored.Reusable, grantee = proto.CloneOf(k.Reusable), "any number of agents"
+	}
+	txn.PutToken(stored)
 	if person != "" {
 		grantee = txn.User(person).Name
 	}
@@ -76,9 +82,8 @@ func truncateText(s string) string { return s[:min(len(s), maxQuotedBytes)] }
 // newTokenHint is the common hint for a rejected join token.
 const newTokenHint = "create a new token with llmos token create"
 
-// ConsumeToken redeems a single-use join token for a new member. A caller without the token's
-// secret learns only whether the token exists. records is true if the state version supports user
-// records.
+// ConsumeToken redeems a join token for a new member. A caller without the token's secret learns
+// only whether the token exists. records is true if the state version supports user records.
 func ConsumeToken(txn *state.Txn, c *pb.ConsumeToken, records bool) *pb.Fault {
 	if !state.IsValidID(c.MemberId) {
 		return invalidFieldError("member_id", "invalid member ID %q", truncateText(c.MemberId))
@@ -92,9 +97,16 @@ func ConsumeToken(txn *state.Txn, c *pb.ConsumeToken, records bool) *pb.Fault {
 			return f
 		}
 	}
-	readmitNode(txn, c.MemberId, c.KeySha256)
-	txn.PutToken(&pb.JoinToken{Id: k.Id, SecretSha256: k.SecretSha256, Role: k.Role, CreatedMs: k.CreatedMs, ExpiresMs: k.ExpiresMs,
-		UsedBy: c.MemberId, UsedMs: txn.TimeMS(), Person: k.Person, Creator: k.Creator, LoginTtlMs: k.LoginTtlMs, ExpireLogin: k.ExpireLogin})
+	if k.Reusable != nil {
+		if f := enrollNode(txn, k, c); f != nil {
+			return f
+		}
+	} else {
+		txn.DeleteEnrollment(c.MemberId) // the latest token determines a node's presets
+		readmitNode(txn, c.MemberId, c.KeySha256)
+		txn.PutToken(&pb.JoinToken{Id: k.Id, SecretSha256: k.SecretSha256, Role: k.Role, CreatedMs: k.CreatedMs, ExpiresMs: k.ExpiresMs,
+			UsedBy: c.MemberId, UsedMs: txn.TimeMS(), Person: k.Person, Creator: k.Creator, LoginTtlMs: k.LoginTtlMs, ExpireLogin: k.ExpireLogin})
+	}
 	addEvent(txn, "member.joined", "%s joined as %s with token %s", c.MemberId, memberRoleText[k.Role], k.Id)
 	return nil
 }

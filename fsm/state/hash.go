@@ -36,6 +36,7 @@ const (
 	tableUsers
 	tableAccess
 	tableSecrets
+	tableEnrollments
 )
 
 // hashSum is an incremental hash of a set of records: the sum of the records' SHA-256 digests

@@ -56,6 +56,8 @@ func (s *State) SnapshotRecords() iter.Seq[*pb.SnapshotRecord] {
 			return &pb.SnapshotRecord{Record: &pb.SnapshotRecord_AccessPolicy{AccessPolicy: r}}
 		}) && yieldRecords(recordsWithPrefix(s.secrets, nil), yield, func(r *pb.Secret) *pb.SnapshotRecord {
 			return &pb.SnapshotRecord{Record: &pb.SnapshotRecord_Secret{Secret: r}}
+		}) && yieldRecords(recordsWithPrefix(s.enrollments, nil), yield, func(r *pb.Enrollment) *pb.SnapshotRecord {
+			return &pb.SnapshotRecord{Record: &pb.SnapshotRecord_Enrollment{Enrollment: r}}
 		})
 	}
 }
@@ -144,6 +146,8 @@ func (r *Restorer) Add(rec *pb.SnapshotRecord) error {
 		return loadRecord(r, &t.access, accessPolicyKey, rec.AccessPolicy)
 	case *pb.SnapshotRecord_Secret:
 		return loadRecord(r, &t.secrets, nulTerminatedKey(rec.Secret.GetQueue(), rec.Secret.GetName()), rec.Secret)
+	case *pb.SnapshotRecord_Enrollment:
+		return loadRecord(r, &t.enrollments, []byte(rec.Enrollment.GetNodeId()), rec.Enrollment)
 	}
 	return fmt.Errorf("the snapshot contains a record type that is unknown to this llmos version")
 }

@@ -51,6 +51,7 @@ type State struct {
 	users        rowTree[*pb.Person]          // by ID
 	access       rowTree[*pb.AccessPolicy]    // single record under accessPolicyKey
 	secrets      rowTree[*pb.Secret]          // by queue and name
+	enrollments  rowTree[*pb.Enrollment]      // by node ID
 
 	indexes
 }
@@ -104,6 +105,7 @@ func New() *State {
 		config: btree.New[*row[*pb.SchedulerConfig]](), checkpoints: btree.New[*row[*pb.Checkpoint]](),
 		artifacts: btree.New[*row[*pb.Artifact]](), versions: btree.New[*row[*pb.ArtifactVersion]](),
 		accessKeys: btree.New[*row[*pb.AccessKey]](), users: btree.New[*row[*pb.Person]](), access: btree.New[*row[*pb.AccessPolicy]](), secrets: btree.New[*row[*pb.Secret]](),
+		enrollments: btree.New[*row[*pb.Enrollment]](),
 		indexes: indexes{
 			finishedByOrder: btree.New[*pb.Job](), active: btree.New[*pb.Job](), unfinished: btree.New[*pb.Job](), finishedByTime: btree.New[string](),
 			jobNames: btree.New[string](), takenNames: btree.New[string](), taskCounts: btree.New[taskCounts](),

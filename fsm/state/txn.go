@@ -47,6 +47,7 @@ type Txn struct {
 	users        tableEditor[*pb.Person]
 	access       tableEditor[*pb.AccessPolicy]
 	secrets      tableEditor[*pb.Secret]
+	enrollments  tableEditor[*pb.Enrollment]
 
 	finishedByOrder btree.Editor[*pb.Job]
 	unfinished      btree.Editor[*pb.Job]
@@ -107,6 +108,7 @@ func (t *Txn) openTables(s *State, j *btree.Journal) {
 	t.artifacts, t.versions = newTableEditor(tableArtifacts, s.artifacts, j), newTableEditor(tableVersions, s.versions, j)
 	t.accessKeys = newTableEditor(tableAccessKeys, s.accessKeys, j)
 	t.users, t.access, t.secrets = newTableEditor(tableUsers, s.users, j), newTableEditor(tableAccess, s.access, j), newTableEditor(tableSecrets, s.secrets, j)
+	t.enrollments = newTableEditor(tableEnrollments, s.enrollments, j)
 	t.finishedByOrder, t.unfinished, t.finishedByTime = btree.NewEditor(s.finishedByOrder, j), btree.NewEditor(s.unfinished, j), btree.NewEditor(s.finishedByTime, j)
 	t.jobNames, t.takenNames, t.taskCounts = btree.NewEditor(s.jobNames, j), btree.NewEditor(s.takenNames, j), btree.NewEditor(s.taskCounts, j)
 	t.active, t.nodeTasks, t.nodeNames = btree.NewEditor(s.active, j), btree.NewEditor(s.nodeTasks, j), btree.NewEditor(s.nodeNames, j)
@@ -170,6 +172,7 @@ func (t *Txn) Commit() *State {
 	n.users = t.users.commitAndHash(&t.hash, &t.hasher)
 	n.access = t.access.commitAndHash(&t.hash, &t.hasher)
 	n.secrets = t.secrets.commitAndHash(&t.hash, &t.hasher)
+	n.enrollments = t.enrollments.commitAndHash(&t.hash, &t.hasher)
 	n.hash = t.hash
 	n.indexes = indexes{
 		finishedByOrder: t.finishedByOrder.Commit(), active: t.active.Commit(), unfinished: t.unfinished.Commit(), finishedByTime: t.finishedByTime.Commit(),

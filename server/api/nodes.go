@@ -3,21 +3,16 @@ package api
 import (
 	"context"
 	"math"
-	"time"
 
 	"llmos/fsm/access"
 	"llmos/fsm/state"
 	"llmos/proto/fault"
+	"llmos/proto/humanize"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/auth"
-	"llmos/transport"
 )
 
-const (
-	maxPageSize         = 1000 // entries
-	defaultJoinTokenTTL = time.Hour
-	maxJoinTokenTTL     = 30 * 24 * time.Hour
-)
+const maxPageSize = 1000 // entries
 
 // ListNodes returns the registered nodes, or only the named node, with resource accounts.
 func (s *clusterService) ListNodes(ctx context.Context, req *pb.ListNodesRequest) (*pb.ListNodesResponse, error) {
@@ -75,10 +70,28 @@ func (s *clusterService) buildNodeView(ctx context.Context, st *state.State, n *
 	if n.Drain != nil {
 		v.ToCopy = redactContentNames(ctx, st.ContentToCopy(n.Id))
 	}
+	enrollment := st.Enrollment(n.Id)
+	v.JoinTokenId, v.Ephemeral = enrollment.GetTokenId(), enrollment.GetPresets().GetEphemeral()
+	if e := st.NodeExpiry(n); e != nil {
+		v.RemoveAfterMs, v.KeptReason = e.AfterMS, keptReason(ctx, e)
+	}
 	if detail {
 		v.Sample = s.b.NodeSample(n.Id)
 	}
 	return v
+}
+
+// keptReason explains what prevents the automatic removal of an ephemeral node, or returns "".
+func keptReason(ctx context.Context, e *state.NodeExpiry) string {
+	switch {
+	case e.LastCopies != nil:
+		return "no ready node has a copy of " + humanize.Content(redactContentNames(ctx, e.LastCopies))
+	case e.LiveTask != nil:
+		return "the node has tasks that are not yet marked as lost"
+	case e.AfterMS == 0:
+		return "the setting scheduler.ephemeral_retention is off"
+	}
+	return ""
 }
 
 // RemoveServer permanently removes a server from the cluster.
@@ -135,47 +148,4 @@ func fillStatusCounts(st *state.State, status *pb.ClusterStatus) {
 		status.JobsPending += n.Pending
 		status.JobsRunning += n.Running + n.Parents
 	}
-}
-
-// CreateJoinToken creates a single-use token that admits one member. The cluster stores only a hash
-// of the secret.
-func (s *clusterService) CreateJoinToken(ctx context.Context, req *pb.CreateJoinTokenRequest) (*pb.CreateJoinTokenResponse, error) {
-	role, err := transport.ParseRole(transport.RoleName(req.GetRole()))
-	if err != nil {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "invalid token role: must be server, agent or user").At("role", 0)
-	}
-	if req.GetPerson() != "" {
-		return createUserToken(ctx, s.b, req)
-	}
-	if req.GetLoginTtlMs() != 0 || req.GetExpireLogin() {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "only a token for a named user can limit the duration of a login").Hint("add --for NAME").At("person", 0)
-	}
-	ttl := time.Duration(req.GetTtlMs()) * time.Millisecond
-	if req.GetTtlMs() == 0 {
-		ttl = defaultJoinTokenTTL
-	}
-	if req.GetTtlMs() < 0 || req.GetTtlMs() > maxJoinTokenTTL.Milliseconds() {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "invalid token lifetime: must be positive and at most %v", maxJoinTokenTTL).At("ttl_ms", 0)
-	}
-	if err := auth.FromContext(ctx).RequirePermission(map[bool]*access.Action{true: access.ManageNodes, false: access.Administer}[role == pb.MemberRole_MEMBER_ROLE_AGENT], access.RootQueue, ""); err != nil {
-		return nil, err
-	}
-	shown, record, err := s.b.NewJoinToken(role, ttl)
-	if err != nil {
-		return nil, err
-	}
-	st := s.b.LocalState()
-	if st.Cluster().GetStateVersion() >= access.VersionLimits {
-		record.Creator = requestingUserID(ctx)
-	}
-	_, err = s.proposeCommand(ctx, &pb.Command{Op: &pb.Command_CreateToken{CreateToken: &pb.CreateToken{Token: record}}})
-	if err != nil {
-		return nil, err
-	}
-	s.log.Info("join token created", "token", record.Id, "role", transport.RoleName(role), "user", callerUserID(ctx), "life", ttl)
-	resp := &pb.CreateJoinTokenResponse{Token: shown, ExpiresMs: record.ExpiresMs}
-	if role == pb.MemberRole_MEMBER_ROLE_USER && st.AccessPolicy().GetClosedMs() == 0 {
-		resp.Warnings = []string{"this token grants the administrator role, because no user is specified; to grant less, use --for NAME --role member --queue QUEUE"}
-	}
-	return resp, nil
 }

@@ -11,7 +11,7 @@ import (
 
 // housekeeping proposes periodic maintenance commands. Collect deletes old records to bound the
 // state size, and VerifyHash makes every server compare its state hash with the leader's. An idle
-// cluster gets no housekeeping entries unless jobs expire.
+// cluster gets no housekeeping entries unless jobs or ephemeral nodes expire.
 type housekeeping struct {
 	proposal      proposalSlot
 	collectAt     time.Duration
@@ -70,6 +70,7 @@ func (c *Controller) runHousekeeping() {
 			collect.ExpiredVersions = versions
 			commands = append(commands, &pb.Command{Op: &pb.Command_Collect{Collect: collect}})
 		}
+		commands = append(commands, c.removeExpiredNodes()...)
 	}
 	if len(commands) > 0 {
 		c.propose(&h.proposal, commands)

@@ -88,6 +88,7 @@ var SchedulerSettings = []*SchedulerSetting{
 	newDurationSetting("avoid", "1h", "how long a job avoids a node on which it failed; off disables avoidance", true, func(c *pb.SchedulerConfig) *int64 { return &c.AvoidMs }),
 	newDurationSetting("claim", "2m", "how long capacity freed by preemption stays reserved for the preempting job", false, func(c *pb.SchedulerConfig) *int64 { return &c.ClaimMs }),
 	newDurationSetting("checkpoint_retention", "7d", "how long the checkpoints of a finished job are kept", false, func(c *pb.SchedulerConfig) *int64 { return &c.CheckpointRetentionMs }),
+	newDurationSetting("ephemeral_retention", "1h", "how long an unreachable ephemeral node is kept; off disables automatic removal", true, func(c *pb.SchedulerConfig) *int64 { return &c.EphemeralRetentionMs }),
 }
 
 // newEnumSetting returns a setting whose value is one of known. The first value is the default.

@@ -33,7 +33,7 @@ var flagModes = []string{
 	"queue apply queues.yaml", "queue rm old", "config set scheduler.backfill=conservative",
 	"reserve r --start 2030-01-01T00:00 --for 1h --gpus 1", "reserve rm r",
 	"user add bob --role member --queue /", "user add bob", "user role bob member --queue /", "user account bob daemon", "user revoke bob",
-	"access apply access.yaml", "access close", "token create", "token create --for bob", "token revoke t-1",
+	"access apply access.yaml", "access close", "token create", "token create --reusable", "token create --for bob", "token revoke t-1",
 	"console link", "console link --for bob", "keys rotate ca --dry-run", "keys rotate gossip",
 	"upgrade finish", "upgrade hold", "backup job.yaml --force", "backup key", "resume",
 	"server rm s-2", "server replace s-2", "logout", "ssh-config",
@@ -54,7 +54,7 @@ var flagValues = map[string]string{
 	"expires": "1d", "requests-per-min": "6", "tokens-per-min": "7", "as-queue": "vision", "copies": "3", "exclude": "*.log",
 	"from": "https://example.com/g", "sha256": strings.Repeat("ab", 32), "stop-after": "5m",
 	"start": "2030-01-02T00:00", "for": "ann", "reserve --for": "2h", "node": "gpu-1", "nodes": "2",
-	"role": "operator", "user add --role": "admin", "token create --role": "server", "ttl": "2h", "as-server": "missing", "at": "https://example.com", "keep": "48h",
+	"role": "operator", "user add --role": "admin", "token create --role": "server", "ttl": "2h", "label": "pool=spot", "as-server": "missing", "at": "https://example.com", "keep": "48h",
 }
 
 // flagPrerequisites lists the arguments that a flag requires. If a mode rejects those arguments,
@@ -122,8 +122,8 @@ func newFlagRig(t *testing.T, command string) *flagRig {
 	s := &stubServer{responses: map[string]string{
 		"GetJob": stubFinishedJob, "WatchJob": stubFinishedJob, "SubmitJob": `job_id: "new-1"`, "Resume": stubQuarantine,
 		"RevokeCredential": `credential {id: "t-1"}`, "FetchContent": `whole {}`, "SendContent": `whole {}`,
-		"InspectWorkdir": `sharing: DIRECTORY_SHARING_SHARED platform: "amd64"`,
-		"ListQueues":     `queues {queue {name: "old"}}`, "RotateKey": `rotation {kind: KEY_KIND_GOSSIP}`,
+		"InspectWorkdir": `sharing: DIRECTORY_SHARING_SHARED platform: "amd64"`, "CreateJoinToken": `reusable: true`,
+		"ListQueues": `queues {queue {name: "old"}}`, "RotateKey": `rotation {kind: KEY_KIND_GOSSIP}`,
 	}}
 	switch command {
 	case "rollback":

@@ -64,6 +64,14 @@ func (a *app) showNodes(nodes *pb.ListNodesResponse) {
 		if d := n.GetNode().GetDrain(); d != nil {
 			a.printf("%s\n", a.formatNodeDrain(n))
 		}
+		if why := n.KeptReason; why != "" {
+			a.printf("%s: this ephemeral node is kept because %s\n", n.Node.Name, sanitizeLine(why))
+		} else if n.RemoveAfterMs > 0 {
+			a.printf("%s: this ephemeral node will be removed after %s unless it reconnects\n", n.Node.Name, a.formatDateTime(n.RemoveAfterMs))
+		}
+		if n.JoinTokenId != "" && len(nodes.Nodes) == 1 {
+			a.printf("%s: joined with reusable token %s\n", n.Node.Name, n.JoinTokenId)
+		}
 		if why := n.GetNode().GetUnfit(); why != "" {
 			a.printf("%s: not accepting new tasks: %s\n", n.Node.Name, sanitizeLine(why))
 		}
@@ -105,6 +113,9 @@ func nodeTable(nodes *pb.ListNodesResponse) *table {
 			shown = tableCell{state + ", unfit", colorYellow}
 		} else if node.GetUnreached() != "" {
 			shown = tableCell{state + ", outbound only", colorYellow}
+		}
+		if n.Ephemeral {
+			shown.text += ", ephemeral"
 		}
 		name := cmp.Or(node.GetName(), node.GetId())
 		if i > 0 && byName[i-1].GetNode().GetName() == name || i+1 < len(byName) && byName[i+1].GetNode().GetName() == name {

@@ -8,6 +8,7 @@ import (
 	"github.com/spf13/cobra"
 	"google.golang.org/grpc"
 
+	"llmos/cmd/llmos/daemonconfig"
 	"llmos/proto/client"
 	"llmos/proto/fault"
 	"llmos/proto/limits"
@@ -17,12 +18,14 @@ import (
 	"llmos/transport"
 )
 
-const maxNamedTokenTTL = 366 * 24 * time.Hour // for tokens created with --for
+const maxLongTokenTTL = 366 * 24 * time.Hour // for tokens created with --for or --reusable
 
 // tokenFlags holds the flags of `llmos token create`.
 type tokenFlags struct {
 	role, name, queue, ttl string
 	quiet, expireLogin     bool
+	reusable, ephemeral    bool
+	labels                 []string
 }
 
 func (f *tokenFlags) parseTTL(limit time.Duration) (int64, error) {
@@ -40,6 +43,14 @@ func (f *tokenFlags) parseTTL(limit time.Duration) (int64, error) {
 // buildRequest builds the request for a join token. With --for, the token is bound to a user name.
 // Otherwise it admits any member of the given role.
 func (f *tokenFlags) buildRequest() (*pb.CreateJoinTokenRequest, error) {
+	switch {
+	case f.reusable:
+		return f.buildReusableRequest()
+	case f.ephemeral:
+		return nil, invalidInputf("--ephemeral cannot be used without --reusable").Hint("add --reusable")
+	case len(f.labels) > 0:
+		return nil, invalidInputf("--label cannot be used without --reusable").Hint("add --reusable, or pass --label to llmos agent")
+	}
 	if f.name == "" {
 		member, err := transport.ParseRole(f.role)
 		if err != nil {
@@ -68,8 +79,21 @@ func (f *tokenFlags) buildRequest() (*pb.CreateJoinTokenRequest, error) {
 			return nil, invalidInputf("a queue is required to grant %s the %s role", f.name, f.role).Hint("add --queue QUEUE, or --queue / for all queues").At("--queue", 0)
 		}
 	}
-	req.TtlMs, err = f.parseTTL(maxNamedTokenTTL)
+	req.TtlMs, err = f.parseTTL(maxLongTokenTTL)
 	return req, err
+}
+
+// buildReusableRequest builds the request for a token that admits any number of agents.
+func (f *tokenFlags) buildReusableRequest() (*pb.CreateJoinTokenRequest, error) {
+	if f.role != "agent" || f.name != "" || f.queue != "" || f.expireLogin {
+		return nil, invalidInputf("--reusable is valid only for an agent token").Hint("use --role agent without --for, --queue and --expire-login")
+	}
+	labels, err := daemonconfig.ParseLabels(f.labels)
+	if err != nil {
+		return nil, err
+	}
+	ms, err := f.parseTTL(maxLongTokenTTL)
+	return &pb.CreateJoinTokenRequest{Role: pb.MemberRole_MEMBER_ROLE_AGENT, TtlMs: ms, Reusable: &pb.NodePresets{Labels: labels, Ephemeral: f.ephemeral}}, err
 }
 
 // tokenCommand returns the `llmos token` command.
@@ -85,6 +109,11 @@ func (a *app) tokenCreateCommand() *cobra.Command {
 also identifies the cluster's certificate authority (CA), so the new member can verify the cluster.
 The command prints the token to standard output and usage instructions to standard error.
 
+With --reusable, any number of agents can join with the token until it expires or you revoke it.
+Each of those nodes gets the labels from --label, and the agent cannot override them. With
+--ephemeral, llmos also removes each of those nodes after it has been unreachable for the time in
+the setting scheduler.ephemeral_retention.
+
 A token with --role user and no --for grants administrator access. To limit access, use --for.
 
 With --for, the token belongs to a named user or service account, and --role sets that account's
@@ -95,7 +124,7 @@ A login stays valid after its token has expired, unless you set --expire-login. 
 administrator, the token grants at most the member role in the queues that you operate.
 
 To create an API key for the model gateway, see "llmos key create".`,
-		Example: "  llmos token create --role agent\n  llmos token create --for bob --role member --queue vision\n  llmos token create --for ci --role member --queue vision --ttl 90d\n  TOKEN=$(llmos token create --role server --quiet)",
+		Example: "  llmos token create --role agent\n  llmos token create --role agent --reusable --ephemeral --label pool=spot\n  llmos token create --for bob --role member --queue vision\n  llmos token create --for ci --role member --queue vision --ttl 90d\n  TOKEN=$(llmos token create --role server --quiet)",
 	}
 	var c connectionFlags
 	var output outputFormat
@@ -104,13 +133,23 @@ To create an API key for the model gateway, see "llmos key create".`,
 	cmd.Flags().StringVar(&o.role, "role", "agent", "create the token for this `ROLE`: server, agent or user; with --for, one of viewer, member, operator, admin or gateway")
 	cmd.Flags().StringVar(&o.name, "for", "", "create the token for the user or service account `NAME`")
 	cmd.Flags().StringVar(&o.queue, "queue", "", "give the user named by --for their --role in `QUEUE` and its child queues; / means all queues")
-	cmd.Flags().StringVar(&o.ttl, "ttl", "1h", "make the token expire after `DURATION`: at most 30d, or 366d with --for")
+	cmd.Flags().StringVar(&o.ttl, "ttl", "1h", "make the token expire after `DURATION`: at most 30d, or 366d with --for or --reusable; --reusable changes the default to 90d")
+	cmd.Flags().StringVar(&o.ttl, "expires", "1h", "make the token expire after `DURATION`; an alias of --ttl")
+	cmd.Flags().BoolVar(&o.reusable, "reusable", false, "let any number of agents join with the token")
+	cmd.Flags().StringArrayVar(&o.labels, "label", nil, "with --reusable, set the label `NAME=VALUE` on every node that joins with the token (repeatable)")
+	cmd.Flags().BoolVar(&o.ephemeral, "ephemeral", false, "with --reusable, remove the token's nodes automatically when they stay unreachable")
 	cmd.Flags().BoolVar(&o.expireLogin, "expire-login", false, "with --for, end the user's login when the token expires")
 	cmd.Flags().BoolVarP(&o.quiet, "quiet", "q", false, "print only the token")
 	_ = cmd.RegisterFlagCompletionFunc("role", cobra.FixedCompletions([]string{"server", "agent", "user", "viewer", "member", "operator", "admin", "gateway"}, cobra.ShellCompDirectiveNoFileComp))
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		if o.name != "" && !cmd.Flags().Changed("role") {
 			o.role = ""
+		}
+		switch ttl, expires := cmd.Flags().Changed("ttl"), cmd.Flags().Changed("expires"); {
+		case ttl && expires:
+			return invalidInputf("--expires is an alias of --ttl").Hint("use only one of the two flags")
+		case o.reusable && !ttl && !expires:
+			o.ttl = "90d"
 		}
 		return a.createToken(cmd, &c, &output, o)
 	}
@@ -155,6 +194,10 @@ func (a *app) requestToken(ctx context.Context, cluster *client.Client, req *pb.
 	if err != nil {
 		return err
 	}
+	if req.Reusable != nil && !resp.Reusable { // an older server ignores the field
+		return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "cannot create a reusable token, because the servers run an older release").
+			Hint("upgrade every server, then run: llmos upgrade finish")
+	}
 	a.printWarnings(resp.Warnings)
 	return a.printResult(output, resp, func() { a.showToken(resp, o, cluster.Servers()) })
 }
@@ -178,5 +221,9 @@ func (a *app) showToken(resp *pb.CreateJoinTokenResponse, o *tokenFlags, servers
 		"agent":  "llmos agent --join " + server + " --token TOKEN",
 		"user":   "llmos login TOKEN --server " + server,
 	}[o.role]
-	a.eprintf("this token lets one %s join the cluster until %s; to use the token, run:\n  %s\n", o.role, until, use)
+	who := "one " + o.role
+	if o.reusable {
+		who = "any number of agents"
+	}
+	a.eprintf("this token lets %s join the cluster until %s; to use the token, run:\n  %s\n", who, until, use)
 }

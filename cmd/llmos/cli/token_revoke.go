@@ -3,6 +3,7 @@ package cli
 import (
 	"cmp"
 	"context"
+	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -40,6 +41,10 @@ creator was not an administrator.`,
 // showCredentials prints a table of credentials, and marks the one with the ID current.
 func (a *app) showCredentials(all []*pb.CredentialView, current string) {
 	t := &table{header: []string{"ID", "KIND", "FOR", "CREATED BY", "CREATED", "EXPIRES", "LIMIT"}}
+	labeled := slices.ContainsFunc(all, func(k *pb.CredentialView) bool { return len(k.Reusable.GetLabels()) > 0 })
+	if labeled {
+		t.header = append(t.header, "LABELS")
+	}
 	for _, k := range all {
 		kind, expires := credentialKind(k), "never"
 		if k.Id == current {
@@ -48,20 +53,30 @@ func (a *app) showCredentials(all []*pb.CredentialView, current string) {
 		if k.ExpiresMs > 0 {
 			expires = a.formatDateTime(k.ExpiresMs)
 		}
-		t.addRow(plainCell(k.Id), plainCell(kind), plainCell(credentialHolder(k)), plainCell(cmp.Or(k.Creator, "-")), plainCell(a.formatDate(k.IssuedMs)),
-			plainCell(expires), plainCell(cmp.Or(strings.Join(k.Limit.GetQueues(), ","), "-")))
+		row := []tableCell{plainCell(k.Id), plainCell(kind), plainCell(credentialHolder(k)), plainCell(cmp.Or(k.Creator, "-")), plainCell(a.formatDate(k.IssuedMs)),
+			plainCell(expires), plainCell(cmp.Or(strings.Join(k.Limit.GetQueues(), ","), "-"))}
+		if labeled {
+			row = append(row, plainCell(formatLabels(k.Reusable.GetLabels())))
+		}
+		t.addRow(row...)
 	}
 	a.printTable(t)
 }
 
 func credentialKind(k *pb.CredentialView) string {
-	if k.Login {
+	switch {
+	case k.Login:
 		return "login"
+	case k.Reusable != nil:
+		return "reusable token"
 	}
 	return "token"
 }
 
 func credentialHolder(k *pb.CredentialView) string {
+	if k.Reusable.GetEphemeral() {
+		return "any ephemeral agent"
+	}
 	return cmp.Or(k.Person, "any "+transport.RoleName(k.Role))
 }
 
@@ -69,6 +84,9 @@ func (a *app) tokenRevokeCommand() *cobra.Command {
 	cmd := &cobra.Command{Use: "revoke ID", Short: "Revoke one token or login", Args: requireArgCount(1, 1, "the ID of one token or login"),
 		Long: `Revoke one token or login immediately. The user's other tokens and logins stay valid. To find the ID,
 run "llmos token ls". You can also pass the token itself instead of its ID.
+
+Nodes that have joined with a revoked token stay in the cluster. To revoke a node, run
+"llmos nodes rm NODE --revoke".
 
 To revoke all access of a user, run "llmos user revoke".`,
 		Example: "  llmos token revoke u-1f0c9a7be2d4"}

@@ -1,0 +1,98 @@
+package api
+
+import (
+	"testing"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"llmos/fsm/access"
+	pb "llmos/proto/llmos/v1"
+	"llmos/transport"
+)
+
+func TestReusableTokenRequestsAreValidated(t *testing.T) {
+	r := newRig(t)
+	api := pb.NewClusterServiceClient(r.conn(r.server("s-000000000001"), roleUser, "jane"))
+	for name, req := range map[string]*pb.CreateJoinTokenRequest{
+		"a server token":      {Role: roleServer, Reusable: &pb.NodePresets{}},
+		"a user token":        {Role: roleUser, Person: "jane", Reusable: &pb.NodePresets{}},
+		"a long lifetime":     {Role: roleAgent, TtlMs: maxReusableTokenTTL.Milliseconds() + 1, Reusable: &pb.NodePresets{}},
+		"an empty label name": {Role: roleAgent, Reusable: &pb.NodePresets{Labels: map[string]string{"": "x"}}},
+	} {
+		_, err := api.CreateJoinToken(testContext(t), req)
+		wantKind(t, name, err, kindInvalid)
+	}
+}
+
+func TestEphemeralNodeViewExplainsWhyNodeIsKept(t *testing.T) {
+	r, ctx := newRig(t), testContext(t)
+	server := r.server("s-000000000001")
+	conn := r.conn(server, roleUser, "jane")
+	api, presets := pb.NewClusterServiceClient(conn), &pb.NodePresets{Labels: map[string]string{"pool": "spot"}, Ephemeral: true}
+	created, err := api.CreateJoinToken(ctx, &pb.CreateJoinTokenRequest{Role: roleAgent, Reusable: presets})
+	if err != nil {
+		t.Fatal(err)
+	}
+	token, err := transport.ParseToken(created.Token)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, id := range []string{nodeA, nodeB} {
+		if _, err := transport.Join(ctx, transport.JoinRequest{Addrs: []string{server.addr}, Token: token, Role: roleAgent, MemberID: id}); err != nil {
+			t.Fatal(err)
+		}
+		r.must(&pb.Command{Op: &pb.Command_RegisterNode{RegisterNode: &pb.RegisterNode{Node: &pb.Node{Id: id, Name: id, KeySha256: r.f.State().Enrollment(id).GetKeySha256()}}}})
+	}
+	listed, err := pb.NewAccessServiceClient(conn).ListCredentials(ctx, &pb.ListCredentialsRequest{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if k := listed.Credentials[0]; k.Id != token.ID || !proto.Equal(k.Reusable, presets) || time.Duration(k.ExpiresMs-k.IssuedMs)*time.Millisecond <= maxJoinTokenTTL {
+		t.Errorf("the used token is listed as %v", k)
+	}
+
+	r.storeWeights(nodeA)
+	r.disconnect(nodeA)
+	for _, want := range []string{"no ready node has a copy of " + weightsSummary, ""} {
+		nodes, err := api.ListNodes(ctx, &pb.ListNodesRequest{Node: nodeA})
+		if err != nil {
+			t.Fatal(err)
+		}
+		if v := nodes.Nodes[0]; v.KeptReason != want || !v.Ephemeral || v.JoinTokenId != token.ID || v.RemoveAfterMs != v.Node.StateSinceMs+time.Hour.Milliseconds() {
+			t.Errorf("got %v, want the reason %q", v, want)
+		}
+		r.storeWeights(nodeB)
+	}
+}
+
+func TestCertificateOfRemovedNodeExpiresBeforeItsEnrollment(t *testing.T) {
+	if access.EnrollmentRetentionMS <= transport.NodeCertificateLifetime.Milliseconds() {
+		t.Error("an enrollment is deleted while the node's certificate is valid")
+	}
+	r, ctx := newRig(t), testContext(t)
+	server := r.server("s-000000000001")
+	created, err := pb.NewClusterServiceClient(r.conn(server, roleUser, "jane")).CreateJoinToken(ctx, &pb.CreateJoinTokenRequest{Role: roleAgent, Reusable: &pb.NodePresets{}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	token, err := transport.ParseToken(created.Token)
+	if err != nil {
+		t.Fatal(err)
+	}
+	joined, err := transport.Join(ctx, transport.JoinRequest{Addrs: []string{server.addr}, Token: token, Role: roleAgent, MemberID: nodeA})
+	if err != nil {
+		t.Fatal(err)
+	}
+	csr, err := joined.Credentials.CSR()
+	if err != nil {
+		t.Fatal(err)
+	}
+	joins := pb.NewJoinServiceClient(r.conn(server, roleAgent, nodeA))
+	_, err = joins.Renew(ctx, &pb.RenewRequest{CsrDer: csr})
+	wantKind(t, "renewal for an unregistered node", err, pb.ErrorKind_ERROR_KIND_DENIED)
+	r.must(&pb.Command{Op: &pb.Command_RegisterNode{RegisterNode: &pb.RegisterNode{Node: &pb.Node{Id: nodeA, Name: "a", KeySha256: r.f.State().Enrollment(nodeA).GetKeySha256()}}}})
+	if _, err = joins.Renew(ctx, &pb.RenewRequest{CsrDer: csr}); err != nil {
+		t.Errorf("renewal for a registered node: %v", err)
+	}
+}
