@@ -198,6 +198,7 @@ func (c *components) run(ctx context.Context, cancel context.CancelFunc) error {
 		transport.RunCertificateRenewal(ctx, c.dataDir.creds, c.renewCertificate, c.saveCredentials, c.cfg.Log)
 	})
 	work.Go(func() { c.runKeyRotation(ctx) })
+	work.Go(func() { c.discovery.run(ctx) })
 	if c.gossip != nil {
 		work.Go(func() { c.maintainGossip(ctx) })
 	}

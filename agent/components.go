@@ -56,6 +56,7 @@ type components struct {
 	sessions          *sessionManager
 	departure         *departureMonitor
 	reachability      *serverconn.ReachabilityMonitor
+	discovery         *serverDiscovery
 	server            *grpc.Server
 	tokenRejected     bool      // the servers rejected Config.Token; accessed only by the session loop
 	lastRejoinWarning time.Time // accessed only by the session loop
@@ -136,8 +137,10 @@ func (a *Agent) buildComponents(ctx context.Context, port *transport.Port, addr 
 		deviceService:      nodestatus.NewDeviceService(devices, sup.queryTaskOnDevices),
 		leaderAnnouncer:    &leaderAnnouncer{sessionManager},
 	})
+	discovery := newServerDiscovery(cfg, data, sessionManager, gossipNode)
+	pb.RegisterJoinServiceServer(server, discovery)
 	p := &components{cfg: cfg, dataDir: data, site: site, port: port, gossip: gossipNode, driver: driver, devices: devices, inventoryChanges: changes, runtimeMonitor: engine, content: contentManager,
-		logs: logs, linkMonitor: linkMonitor, supervisor: sup, sessions: sessionManager, reachability: reachability, server: server}
+		logs: logs, linkMonitor: linkMonitor, supervisor: sup, sessions: sessionManager, reachability: reachability, discovery: discovery, server: server}
 	sessionManager.rejoin = p.rejoinAfterRejection
 	p.departure = newDepartureMonitor(departure.OpenDir(data.Path(), procfs.BootID(), cfg.Log), devices.Record, sup, cfg.Log)
 	sessionManager.onDeparture = p.departure.progress.Store

@@ -66,7 +66,7 @@ type Config struct {
 	// Name is the node name. It defaults to the hostname, with part of the node ID appended if
 	// another node already has that name.
 	Name string
-	// Join lists the server addresses (host:port) used to find the cluster.
+	// Join lists servers or other agents (host:port) through which to find the cluster.
 	Join []string
 	// Token is the join token. It is required for the first start, and is also used to rejoin after
 	// the node was revoked or its certificate can no longer be renewed.

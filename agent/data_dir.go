@@ -24,6 +24,7 @@ import (
 // Agent-specific entries of the data directory.
 const (
 	serversFile        = "servers.json" // last known server addresses
+	peersFile          = "peers.json"   // addresses of some other agents
 	shimLogFile        = "shims.log"    // error output of shims
 	shimDirName        = "shim"         // the installed shim binary
 	journalDirName     = "journal"

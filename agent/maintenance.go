@@ -67,7 +67,8 @@ func (c *components) maintainGossip(ctx context.Context) {
 				return
 			}
 		case <-again.C:
-			if len(c.gossip.Members()) < 2 {
+			// Agents that returned at the same time may have found only each other.
+			if len(c.gossip.Members()) < 2 || c.sessions.isConnected() && len(gossipServerAddrs(c.gossip.Members)()) == 0 {
 				if _, err := c.gossip.Join(c.sessions.addrBook.candidates()); err != nil {
 					c.cfg.Log.Debug("no gossip peers are reachable yet", "error", err)
 				}

@@ -16,8 +16,8 @@ const (
 )
 
 // serverAddrBook tracks candidate server addresses: the last known leader, the servers in the last
-// welcome message (saved to disk), Config.Join, and the servers found by gossip. It is safe for
-// concurrent use.
+// welcome message (saved to disk), the servers found by gossip or named by another member, and
+// Config.Join. It is safe for concurrent use.
 type serverAddrBook struct {
 	joinAddrs   []string
 	gossipAddrs func() []string // may be nil
@@ -27,7 +27,8 @@ type serverAddrBook struct {
 	mu         sync.Mutex
 	leader     string
 	saved      []string
-	saveFailed bool // the last write of saved to disk failed
+	referred   []string // from the last FindServers response
+	saveFailed bool     // the last write of saved to disk failed
 }
 
 // newServerAddrBook returns an address book that includes the addresses saved by the previous agent
@@ -64,7 +65,12 @@ func gossipServerAddrs(members func() []gossip.Member) func() []string {
 
 // candidates returns every known address once. The leader is first. The rest are shuffled to spread
 // the load of many agents across the servers.
-func (b *serverAddrBook) candidates() []string {
+func (b *serverAddrBook) candidates() []string { return b.serversWith(b.joinAddrs) }
+
+// servers is like candidates, but omits Config.Join, which can also name agents.
+func (b *serverAddrBook) servers() []string { return b.serversWith(nil) }
+
+func (b *serverAddrBook) serversWith(extra []string) []string {
 	var gossiped []string
 	if b.gossipAddrs != nil {
 		gossiped = b.gossipAddrs()
@@ -72,7 +78,7 @@ func (b *serverAddrBook) candidates() []string {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	var rest []string
-	for _, list := range [][]string{b.saved, b.joinAddrs, gossiped} {
+	for _, list := range [][]string{b.saved, b.referred, extra, gossiped} {
 		for _, addr := range list {
 			if addr != "" && addr != b.leader && !slices.Contains(rest, addr) {
 				rest = append(rest, addr)
@@ -93,6 +99,14 @@ func (b *serverAddrBook) setLeader(addr string) {
 	b.leader = addr
 }
 
+// setReferred records the server addresses that another member provided. They are not saved to
+// disk, because no server has confirmed them.
+func (b *serverAddrBook) setReferred(addrs []string) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.referred = addrs
+}
+
 // saveServerAddrs saves the server addresses from a welcome message. If the write fails, the
 // addresses remain candidates and the next call retries the write.
 func (b *serverAddrBook) saveServerAddrs(addrs []string) {
@@ -103,7 +117,7 @@ func (b *serverAddrBook) saveServerAddrs(addrs []string) {
 	slices.Sort(addrs)
 	b.mu.Lock()
 	onDisk := slices.Equal(addrs, b.saved) && !b.saveFailed
-	b.saved = addrs
+	b.saved, b.referred = addrs, nil
 	b.mu.Unlock()
 	if onDisk {
 		return

@@ -104,6 +104,9 @@ func (s *sessionManager) run(ctx context.Context) error {
 	return nil
 }
 
+// isConnected reports whether the agent has a stream to a server.
+func (s *sessionManager) isConnected() bool { return s.cancelSession.Load() != nil }
+
 // revokedErrorField is the fault field with which servers indicate that this node needs a new join
 // token.
 const revokedErrorField = "token"

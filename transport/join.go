@@ -3,6 +3,7 @@ package transport
 import (
 	"context"
 	"crypto"
+	"crypto/sha256"
 	"errors"
 	"fmt"
 	"time"
@@ -17,7 +18,6 @@ const (
 	joinTimeout        = 30 * time.Second // total for all attempts, if ctx has no deadline
 	joinAttemptTimeout = 10 * time.Second // timeout for one server
 	maxJoinDialRounds  = 3                // rounds before giving up if no server is reachable
-	maxJoinAddrs       = 32               // addresses per round, including leader redirects
 	minJoinRetryDelay  = 200 * time.Millisecond
 	maxJoinRetryDelay  = 2 * time.Second
 	gossipKeyBytes     = 32
@@ -25,9 +25,12 @@ const (
 
 // JoinRequest holds the arguments of Join.
 type JoinRequest struct {
-	Addrs []string // server addresses (host:port); one reachable server is enough
-	Token Token
-	Role  pb.MemberRole
+	// Addrs lists servers (host:port). An agent may also list other agents. One reachable member is
+	// enough, and a host name stands for all of its addresses.
+	Addrs  []string
+	Lookup LookupFunc // resolves the host names in Addrs; nil selects the system's resolver
+	Token  Token
+	Role   pb.MemberRole
 	// MemberID is chosen and stored by the joining process, so that a repeated join yields the same
 	// member.
 	MemberID string
@@ -53,7 +56,8 @@ type JoinResult struct {
 var errPinMismatch = errors.New("the server's certificate authority does not match the fingerprint in the token")
 
 // Join obtains a certificate from the first server that can issue one. Join sends the token's
-// secret only to a server whose certificate was issued by the CA that the token pins.
+// secret only to a server whose certificate was issued by the CA that the token pins. An agent
+// receives only a TokenProof, and responds with the addresses of the servers.
 //
 // Join follows NOT_LEADER redirects and retries transient errors until ctx is done, or for 30
 // seconds if ctx has no deadline. Every returned error is a fault.
@@ -126,42 +130,40 @@ func (j *joiner) run(ctx context.Context) (*JoinResult, error) {
 	}
 }
 
-// tryAllServers tries each address once. If a server redirects to the leader, the leader is tried
-// next.
+// tryAllServers tries each address once. The leader that a server names, and the servers that an
+// agent names, are tried next.
 func (j *joiner) tryAllServers(ctx context.Context) (*JoinResult, joinErrors) {
-	var errs joinErrors
-	queue := append([]string(nil), j.req.Addrs...)
-	tried := map[string]bool{}
-	for len(queue) > 0 && len(tried) < maxJoinAddrs && ctx.Err() == nil {
-		addr := queue[0]
-		queue = queue[1:]
-		if tried[addr] {
-			continue
-		}
-		tried[addr] = true
-		joined, err := j.tryServer(ctx, addr)
-		if err == nil {
-			return joined, errs
-		}
-		if leader := errs.recordAttempt(addr, err); leader != "" {
-			queue = append([]string{leader}, queue...)
-		}
-		if errs.permanent != nil {
+	isAgent := j.id.Role == pb.MemberRole_MEMBER_ROLE_AGENT
+	q := newDialQueue(ctx, j.req.Addrs, j.req.Lookup, func(ctx context.Context, addr string) (*Conn, error) {
+		return dialTLS(ctx, &hostNetwork{}, addr, pinnedMemberTLSConfig(j.req.Token.CAPin, j.id.ClusterID, isAgent))
+	})
+	defer q.close()
+	errs := joinErrors{retryLimits: isAgent}
+	for errs.permanent == nil {
+		r, ok := q.next()
+		if !ok {
 			break
+		}
+		if r.err != nil {
+			errs.recordDial(r.addr, r.err)
+		} else if peer, _ := r.conn.Peer(); peer.Role != pb.MemberRole_MEMBER_ROLE_SERVER {
+			sum := sha256.Sum256(j.req.Token.Secret)
+			servers, err := callFindServers(ctx, r.conn, &pb.FindServersRequest{TokenId: j.req.Token.ID, Proof: TokenProof(sum[:], peer.MemberID)})
+			errs.recordReferral(r.addr, err)
+			q.pushFront(servers...)
+		} else if joined, err := j.tryServer(ctx, r.addr, r.conn); err == nil {
+			return joined, errs
+		} else if leader := errs.recordAttempt(err); leader != "" {
+			q.pushFront(leader)
 		}
 	}
 	return nil, errs
 }
 
-// tryServer makes one join attempt. It returns a *dialError if no verified connection was
-// established.
-func (j *joiner) tryServer(ctx context.Context, addr string) (*JoinResult, error) {
+// tryServer makes one join attempt over a connection to a verified server, and closes conn.
+func (j *joiner) tryServer(ctx context.Context, addr string, conn *Conn) (*JoinResult, error) {
 	ctx, cancel := context.WithTimeout(ctx, joinAttemptTimeout)
 	defer cancel()
-	conn, err := dialTLS(ctx, &hostNetwork{}, addr, pinnedTLSConfig(j.req.Token.CAPin, j.id.ClusterID))
-	if err != nil {
-		return nil, &dialError{err}
-	}
 	defer conn.Close()
 	// Use only the verified connection, without reconnecting.
 	client, err := NewGRPCClientFromConn(conn)

@@ -6,15 +6,12 @@ import (
 	"fmt"
 	"strings"
 
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 )
-
-// dialError is an error that occurred before the server was verified, so the token's secret was not
-// sent.
-type dialError struct{ error }
-
-func (e *dialError) Unwrap() error { return e.error }
 
 // joinErrors classifies the errors of join attempts, so that the most useful error can be reported.
 type joinErrors struct {
@@ -23,24 +20,43 @@ type joinErrors struct {
 	pinMismatchAddr string   // address of a server with a different CA
 	unreachable     []string // unreachable addresses, each with its error
 	unverified      []string // addresses that failed TLS verification, each with its error
+	declined        error    // an agent's reason for naming no server
+	// retryLimits makes rate limits transient, because many agents can start at the same time.
+	retryLimits bool
 }
 
-// recordAttempt classifies the error of one attempt. It returns the leader's address if the error
-// contains a redirect.
-func (e *joinErrors) recordAttempt(addr string, err error) (leader string) {
-	var dial *dialError
-	if errors.As(err, &dial) {
-		reason := fmt.Sprintf("%s (%v)", addr, errors.Unwrap(dial.error))
-		switch {
-		case errors.Is(err, errPinMismatch):
-			e.pinMismatchAddr = addr
-		case isHandshakeFailure(dial.error):
-			e.unverified = append(e.unverified, reason)
-		default:
-			e.unreachable = append(e.unreachable, reason)
-		}
-		return ""
+// recordDial classifies an error that occurred before the peer was verified.
+func (e *joinErrors) recordDial(addr string, err error) {
+	reason := fmt.Sprintf("%s (%v)", addr, errors.Unwrap(err))
+	switch {
+	case errors.Is(err, errPinMismatch):
+		e.pinMismatchAddr = addr
+	case isHandshakeFailure(err):
+		e.unverified = append(e.unverified, reason)
+	default:
+		e.unreachable = append(e.unreachable, reason)
 	}
+}
+
+// recordReferral classifies an agent's error, which may be nil. An agent is not trusted, so its
+// error is never permanent and its text is not shown.
+func (e *joinErrors) recordReferral(addr string, err error) {
+	switch {
+	case err == nil:
+	case status.Code(err) == codes.Unimplemented:
+		e.declined = fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "cannot join through the agent at %s, which runs an older release", addr).
+			Hint("pass the address of a server to --join; the token's secret was not sent")
+	case fault.Kind(err) == pb.ErrorKind_ERROR_KIND_DENIED:
+		e.declined = fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "the agent at %s reports that the join token is unknown, expired or revoked", addr).
+			Hint("create a new token with llmos token create --role agent")
+	default:
+		e.transient = fmt.Errorf("the agent at %s is busy, cannot reach a server, or belongs to a cluster whose servers run an older release", addr)
+	}
+}
+
+// recordAttempt classifies a server's error. It returns the leader's address if the error contains
+// a redirect.
+func (e *joinErrors) recordAttempt(err error) (leader string) {
 	f := fault.From(err)
 	switch f.Fault.Kind {
 	case pb.ErrorKind_ERROR_KIND_NOT_LEADER:
@@ -48,6 +64,12 @@ func (e *joinErrors) recordAttempt(addr string, err error) (leader string) {
 		return f.Fault.LeaderAddr
 	case pb.ErrorKind_ERROR_KIND_UNAVAILABLE, pb.ErrorKind_ERROR_KIND_UNKNOWN, pb.ErrorKind_ERROR_KIND_TIMEOUT:
 		e.transient = f
+	case pb.ErrorKind_ERROR_KIND_LIMIT:
+		if e.retryLimits {
+			e.transient = f
+		} else {
+			e.permanent = f
+		}
 	default:
 		e.permanent = f
 	}
@@ -68,6 +90,9 @@ func (e *joinErrors) merge(later joinErrors) {
 	if later.transient != nil {
 		e.transient = later.transient
 	}
+	if later.declined != nil {
+		e.declined = later.declined
+	}
 	if later.pinMismatchAddr != "" {
 		e.pinMismatchAddr = later.pinMismatchAddr
 	}
@@ -85,6 +110,8 @@ func (e *joinErrors) summaryError(ctx context.Context, j *joiner) error {
 	case e.transient != nil:
 		return fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "cannot join cluster %s: no server accepted the request in time; last error: %w", cluster, e.transient).
 			Hint("check the cluster with llmos status; when the cluster has a leader, join again with the same token")
+	case e.declined != nil:
+		return e.declined
 	case e.pinMismatchAddr != "":
 		return fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "the certificate authority of the cluster at %s does not match the token", e.pinMismatchAddr).
 			Hint("check the address, and that the token was created in this cluster; the token's secret was not sent")

@@ -160,7 +160,7 @@ func TestJoinTokenIsNotSentToPeerThatIsNotServer(t *testing.T) {
 	thief := &admitter{ca: authority, record: record}
 	addr := serveGRPC(t, member(t, authority, agent, "n-9"), &peers{join: thief.join})
 	_, err = transport.Join(within(t), transport.JoinRequest{Addrs: []string{addr}, Token: token, Role: agent, MemberID: "n-1"})
-	if f := fault.From(err); f == nil || f.Fault.Kind != pb.ErrorKind_ERROR_KIND_DENIED || !strings.Contains(f.Fault.Message, "expected a server") {
+	if f := fault.From(err); f == nil || f.Fault.Kind != pb.ErrorKind_ERROR_KIND_DENIED || !strings.Contains(f.Fault.Message, "cannot join through the agent at "+addr) {
 		t.Errorf("error is %v", err)
 	}
 	if n := thief.seen(); n != 0 {

@@ -88,6 +88,12 @@ func (p Pin) CredentialsFromResponse(resp *pb.JoinResponse, key crypto.Signer, c
 // chain must contain the pinned CA, and that CA must have issued the leaf to a server of the
 // cluster. An empty clusterID means the cluster named in the CA certificate.
 func pinnedTLSConfig(pin Pin, clusterID string) *tls.Config {
+	return pinnedMemberTLSConfig(pin, clusterID, false)
+}
+
+// pinnedMemberTLSConfig is like pinnedTLSConfig, but also accepts an agent if acceptAgent is set.
+// The caller must then check the peer's role before it sends a secret.
+func pinnedMemberTLSConfig(pin Pin, clusterID string, acceptAgent bool) *tls.Config {
 	cfg := baseTLSConfig()
 	cfg.NextProtos = []string{ProtoGRPC}
 	cfg.InsecureSkipVerify = true
@@ -110,7 +116,7 @@ func pinnedTLSConfig(pin Pin, clusterID string) *tls.Config {
 		if err != nil {
 			return err
 		}
-		if id.Role != pb.MemberRole_MEMBER_ROLE_SERVER {
+		if id.Role != pb.MemberRole_MEMBER_ROLE_SERVER && (!acceptAgent || id.Role != pb.MemberRole_MEMBER_ROLE_AGENT) {
 			return fmt.Errorf("the peer is %s, expected a server", id)
 		}
 		if state.NegotiatedProtocol != ProtoGRPC {

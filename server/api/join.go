@@ -110,6 +110,29 @@ func (s *joinService) checkJoinAllowed(ctx context.Context, req *pb.JoinRequest,
 		age < joinRetryWindow, nil
 }
 
+// FindServers returns the servers' addresses to an agent. If the agent calls for a joining host,
+// the response is empty unless that host has an unexpired agent token. A used token is accepted, so
+// that the host can retry its join or receive the exact error from a server.
+func (s *joinService) FindServers(ctx context.Context, req *pb.FindServersRequest) (*pb.FindServersResponse, error) {
+	if len(req.GetProof()) > 0 {
+		st := s.b.LocalState()
+		agent, _ := CallerFromContext(ctx)
+		tok := st.Token(req.GetTokenId())
+		if tok.GetRole() != pb.MemberRole_MEMBER_ROLE_AGENT || max(st.TimeMS(), s.b.Now().UnixMilli()) >= tok.ExpiresMs ||
+			subtle.ConstantTimeCompare(req.GetProof(), transport.TokenProof(tok.SecretSha256, agent.MemberID)) != 1 {
+			return &pb.FindServersResponse{}, nil
+		}
+	}
+	return &pb.FindServersResponse{ServerAddrs: s.b.NewJoinResponse(pb.MemberRole_MEMBER_ROLE_USER).GetServerAddrs()}, nil
+}
+
+// hasTokenProof reports whether a FindServers request depends on a token. Only the leader is sure
+// to have a token that was just created.
+func hasTokenProof(req any) bool {
+	r, _ := req.(*pb.FindServersRequest)
+	return len(r.GetProof()) > 0
+}
+
 // Renew issues a new certificate for the caller's identity. Any server can handle the call, because
 // every server has the CA's key.
 func (s *joinService) Renew(ctx context.Context, req *pb.RenewRequest) (*pb.RenewResponse, error) {

@@ -1,6 +1,7 @@
 package api
 
 import (
+	"crypto/sha256"
 	"testing"
 	"time"
 
@@ -95,4 +96,36 @@ func TestCertificateOfRemovedNodeExpiresBeforeItsEnrollment(t *testing.T) {
 	if _, err = joins.Renew(ctx, &pb.RenewRequest{CsrDer: csr}); err != nil {
 		t.Errorf("renewal for a registered node: %v", err)
 	}
+}
+
+func TestFindServersRequiresProofForCallingAgent(t *testing.T) {
+	r, ctx := newRig(t), testContext(t)
+	r.server("s-000000000001")
+	follower := r.server("s-000000000002")
+	proofOf := func(role pb.MemberRole, agent string) *pb.FindServersRequest {
+		created, err := pb.NewClusterServiceClient(r.conn(follower, roleUser, "jane")).CreateJoinToken(ctx, &pb.CreateJoinTokenRequest{Role: role})
+		if err != nil {
+			t.Fatal(err)
+		}
+		token, err := transport.ParseToken(created.Token)
+		if err != nil {
+			t.Fatal(err)
+		}
+		sum := sha256.Sum256(token.Secret)
+		return &pb.FindServersRequest{TokenId: token.ID, Proof: transport.TokenProof(sum[:], agent)}
+	}
+	joins := pb.NewJoinServiceClient(r.conn(follower, roleAgent, nodeA))
+	check := func(name string, req *pb.FindServersRequest, want bool) {
+		if resp, err := joins.FindServers(ctx, req); err != nil || (len(resp.ServerAddrs) > 0) != want {
+			t.Errorf("%s: got %v, %v; want addresses: %v", name, resp, err, want)
+		}
+	}
+	valid := proofOf(roleAgent, nodeA)
+	check("the agent itself", &pb.FindServersRequest{}, true)
+	check("a valid proof", valid, true)
+	check("a proof for another agent", proofOf(roleAgent, nodeB), false)
+	check("a user token", proofOf(roleUser, nodeA), false)
+	check("an unknown token", &pb.FindServersRequest{TokenId: "t-0", Proof: transport.TokenProof(nil, nodeA)}, false)
+	r.forward(2 * defaultJoinTokenTTL)
+	check("an expired token", valid, false)
 }

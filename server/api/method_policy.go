@@ -131,6 +131,7 @@ var methodPolicies = map[string]methodPolicy{
 	pb.JoinService_Join_FullMethodName:  {roles: allMemberRoles, public: true, write: true, needsLeader: alwaysNeedsLeader},
 	pb.JoinService_Renew_FullMethodName: {roles: allMemberRoles},
 
+	pb.JoinService_FindServers_FullMethodName: {roles: agentRoles, needsLeader: hasTokenProof},
 	pb.JoinService_RenewLapsed_FullMethodName: {public: true, needsLeader: alwaysNeedsLeader}, // the handler authenticates the caller
 
 	pb.LoginService_GetProvider_FullMethodName: {public: true}, // any server, even without a leader

@@ -50,6 +50,7 @@ var allowed = map[string][]pb.MemberRole{
 	"Login":          {roleNone, roleUser, roleServer, roleAgent},
 	"GetProvider":    {roleNone, roleUser, roleServer, roleAgent},
 	"Renew":          {roleUser, roleServer, roleAgent},
+	"FindServers":    {roleAgent},
 	"Connect":        {roleAgent},
 	"CallBack":       {roleServer, roleAgent},
 	"SubmitForTask":  {roleAgent},

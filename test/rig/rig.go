@@ -159,7 +159,7 @@ func (c *Cluster) AddServer(ctx context.Context, i int) (*Process, error) {
 
 // AddAgent starts agent i, which joins with a new token.
 func (c *Cluster) AddAgent(ctx context.Context, i int) (*Process, error) {
-	p, err := c.process("agent", i)
+	p, err := c.NewAgent(i)
 	if err != nil {
 		return nil, err
 	}
@@ -167,7 +167,17 @@ func (c *Cluster) AddAgent(ctx context.Context, i int) (*Process, error) {
 	if err != nil {
 		return nil, err
 	}
-	p.argv = append(p.argv, "--name", p.Name, "--join", c.ServerAddrs(), "--port-range", c.taskPortRange(i))
+	p.argv, p.firstStartArgs = append(p.argv, "--join", c.ServerAddrs()), []string{"--token", token}
+	return p, p.Start()
+}
+
+// NewAgent returns agent i without starting it. The agent has neither --join nor --token.
+func (c *Cluster) NewAgent(i int) (*Process, error) {
+	p, err := c.process("agent", i)
+	if err != nil {
+		return nil, err
+	}
+	p.argv = append(p.argv, "--name", p.Name, "--port-range", c.taskPortRange(i))
 	if !c.NoSharedDir {
 		p.argv = append(p.argv, "--shared-dir", c.SharedDir())
 	}
@@ -180,8 +190,7 @@ func (c *Cluster) AddAgent(ctx context.Context, i int) (*Process, error) {
 	if c.Devices != "" {
 		p.argv = append(p.argv, "--devices", c.Devices)
 	}
-	p.firstStartArgs = []string{"--token", token}
-	return p, p.Start()
+	return p, nil
 }
 
 func (c *Cluster) process(kind string, i int) (*Process, error) {

@@ -64,7 +64,7 @@ func ownRequests(node string) map[string]proto.Message {
 		"CreateJoinToken": &pb.CreateJoinTokenRequest{Role: pb.MemberRole_MEMBER_ROLE_USER, Person: "ci", AccessRole: pb.AccessRole_ACCESS_ROLE_VIEWER, Queue: "red"},
 		"ListPeople":      &pb.ListPeopleRequest{}, "SetRole": &pb.SetRoleRequest{Change: &pb.SetRole{Person: "vera", Role: pb.AccessRole_ACCESS_ROLE_VIEWER, Queue: "red"}},
 		"ListCredentials": &pb.ListCredentialsRequest{}, "RevokeCredential": &pb.RevokeCredentialRequest{Id: "unknown"},
-		"Join": &pb.JoinRequest{}, "Renew": &pb.RenewRequest{}, "RenewLapsed": &pb.RenewLapsedRequest{}, "GetProvider": &pb.GetProviderRequest{}, "Login": &pb.LoginRequest{},
+		"Join": &pb.JoinRequest{}, "FindServers": &pb.FindServersRequest{}, "Renew": &pb.RenewRequest{}, "RenewLapsed": &pb.RenewLapsedRequest{}, "GetProvider": &pb.GetProviderRequest{}, "Login": &pb.LoginRequest{},
 	}
 }
 

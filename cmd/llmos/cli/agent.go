@@ -61,6 +61,7 @@ servers restart.
 
 The first start requires --join and --token. Create the token with
 "llmos token create --role agent". Later starts need neither --join nor --token.
+--join can name a server, another agent, or a DNS name with several addresses.
 
 If the agent runs as root, set --user to an unprivileged Unix account. Without --user, tasks run as
 root by default. Only cluster operators and administrators can run tasks as root, so other users'

@@ -42,7 +42,7 @@ func (p *processFlags) addFlags(cmd *cobra.Command, what, listen string) {
 	f.StringVar(&p.dataDir, "data-dir", "", "store the "+what+"'s state in `DIR` (default: /var/lib/llmos/"+what+" for root, otherwise ~/.local/share/llmos/"+what+")")
 	f.StringVar(&p.listen, "listen", listen, "listen for cluster traffic (TCP and UDP) on `HOST:PORT`")
 	f.StringVar(&p.advertise, "advertise", "", "advertise `HOST[:PORT]` as the address at which other hosts reach this "+what+" (default: the --listen address, or this host's detected address)")
-	f.StringSliceVar(&p.join, "join", nil, "comma-separated `HOST:PORT` addresses of servers in the cluster to join")
+	f.StringSliceVar(&p.join, "join", nil, "comma-separated `HOST:PORT` addresses of servers in the cluster to join; an agent can also join through other agents")
 	f.StringVar(&p.token, "token", "", "join the cluster with this `TOKEN` from \"llmos token create\"; required only when the "+what+" first joins the cluster")
 	f.StringVar(&p.name, "name", "", "register this "+what+" in the cluster as `NAME` (default: the hostname)")
 	for _, name := range []string{"data-dir", "listen", "advertise", "join", "token", "name"} {
