@@ -146,7 +146,7 @@ func (s *joinService) Renew(ctx context.Context, req *pb.RenewRequest) (*pb.Rene
 	// A renewed certificate could outlive the enrollment, and then register the node without its
 	// preset labels.
 	if s.b.LocalState().Enrollment(id.MemberID).GetAbsentSinceMs() != 0 {
-		return nil, permissionDenied("the certificate of node " + id.MemberID + " cannot be renewed, because the node is not registered")
+		return nil, permissionDenied("the certificate of node %s cannot be renewed, because the node is not registered", id.MemberID)
 	}
 	return s.b.IssueCertificate(req.GetCsrDer(), id, s.certificateHosts(ctx, id))
 }
