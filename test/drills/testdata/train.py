@@ -33,8 +33,8 @@ while step < 40:
     optimizer.step()
     print(f"loss of rank {dist.get_rank()} at step {step}: {loss.item()!r}", flush=True)
     if step % 10 == 0:
-        torch.save({"model": model.state_dict(), "optimizer": optimizer.state_dict(), "random": torch.get_rng_state(), "step": step}, directory / ".tmp")
-        (directory / ".tmp").rename(directory / f"step-{step}.pt")
+        torch.save({"model": model.state_dict(), "optimizer": optimizer.state_dict(), "random": torch.get_rng_state(), "step": step}, directory / "save.tmp")
+        (directory / "save.tmp").rename(directory / f"step-{step}.pt")
     if str(step) == os.environ.get("HOLD_AT"):
         signal.pause()
 dist.destroy_process_group()
