@@ -14,9 +14,6 @@ type CurvePoint struct {
 	Split BatchSplit
 }
 
-// maxCurvePoints limits the number of sizes in a curve.
-const maxCurvePoints = 64
-
 // candidateGPUCounts returns the allowed GPU counts: any count that fits on one node, and multiples
 // of whole nodes. Multi-node jobs therefore never share a node, and small jobs never span nodes.
 func candidateGPUCounts(gpusPerNode, nodes int, lim JobLimits) []int {
@@ -25,7 +22,7 @@ func candidateGPUCounts(gpusPerNode, nodes int, lim JobLimits) []int {
 	if lim.MaxGPUs > 0 {
 		upper = min(upper, lim.MaxGPUs)
 	}
-	for k := 1; k <= upper && len(out) < maxCurvePoints; k++ {
+	for k := 1; k <= upper; k++ {
 		if k >= lim.MinGPUs && (k <= gpusPerNode || k%gpusPerNode == 0) {
 			out = append(out, k)
 		}

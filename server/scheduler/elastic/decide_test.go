@@ -245,3 +245,18 @@ func TestGPUsGoToJobsThatScaleBest(t *testing.T) {
 		t.Errorf("a has %d, b %d, and c, which hardly gains, %d", a, b, c)
 	}
 }
+
+func TestJobThatScalesWellGrowsToTheWholeCluster(t *testing.T) {
+	nodes, lim := uniform(256, 8), FixedBatchLimits(1, 2048)
+	var profile ThroughputProfile
+	j := Job{ID: "a", Limits: lim, RemainingSteps: 1e6, RestartS: 30, SinceS: 3600}
+	for range 30 {
+		j.Curve = NewSpeedCurve(&profile, GradientNoise{}, lim, 8, len(nodes))
+		j.Held = AllocateGPUs([]Job{j}, nodes, DefaultPolicy())[0].Parts
+		j.PeakGPUs = max(j.PeakGPUs, j.heldGPUs())
+		profile = profile.Observe(FixedBatchObservation(len(j.Held), j.heldGPUs(), 1000/float64(j.heldGPUs())))
+	}
+	if j.heldGPUs() != 2048 {
+		t.Errorf("the job has %d GPUs, want 2048", j.heldGPUs())
+	}
+}
