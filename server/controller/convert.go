@@ -183,7 +183,7 @@ func toSchedulerRunning(st *state.State, j *pb.Job, a *pb.Attempt) scheduler.Run
 		v.Group = "" // a retiring replica no longer counts toward its service
 	}
 	v.Counts = state.AttemptRoleCounts(spec, a)
-	if isElasticSpec(spec) {
+	if isElasticSpec(spec) || v.Unbounded {
 		job := toSchedulerJob(st, j)
 		job.Avoid = avoidedNodeIDs(j, st.TimeMS())
 		v.Job = &job

@@ -291,3 +291,28 @@ func TestIdleReplicasAreNotCollectedWithoutWaitingRequests(t *testing.T) {
 		t.Errorf("searched for idle replicas: %t, with %g allocations", found, allocs)
 	}
 }
+
+func TestReplicaMovesWithoutDowntimeForStarvedJob(t *testing.T) {
+	m := newModelCluster(t, 2, 2, 2)
+	m.do(`log submit_job{user:"ann" spec{name:"fill" priority:50 roles{name:"w" count:1 command:"x" resources{cpu_milli:1000 gpus:1}}}}`)
+	m.run(time.Second)
+	m.serve("a", 1, "replicas_min:1 replicas_max:1", "")
+	m.serve("b", 1, "replicas_min:1 replicas_max:1", "")
+	m.do("stop fill-1")
+	m.do(`log submit_job{user:"bob" spec{name:"wide" priority:50 roles{name:"w" count:2 command:"x" resources{cpu_milli:1000 gpus:2}}}}`)
+	m.run(10 * time.Second)
+	m.ticks(4*time.Hour-30*time.Second, m.nodes...)
+	running := func() bool { return m.log.State().Job("wide-1").State == pb.JobState_JOB_STATE_RUNNING }
+	if running() || m.ready() != "a-1_0 b-1_0" {
+		t.Fatalf("before 4 hours, the wide job runs (%t) or the replicas have changed (%s)", running(), m.ready())
+	}
+	for range 60 {
+		m.run(time.Second)
+		if ready := m.ready(); !strings.Contains(ready, "a-1_") || !strings.Contains(ready, "b-1_") {
+			t.Fatalf("a service has no ready replica: %s", ready)
+		}
+	}
+	if ready := m.ready(); !running() || ready != "a-1_1 b-1_0" && ready != "a-1_0 b-1_1" {
+		t.Errorf("the wide job runs: %t, with the replicas %s; want it to run after one replica has moved", running(), ready)
+	}
+}

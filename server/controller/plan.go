@@ -80,21 +80,46 @@ func (c *Controller) runSchedulingPass() {
 	p.cutoffs = cutoffs
 	p.nextPassAt = earlierNonZero(resumes, c.nextTimedPass(len(pending) > 0))
 	if len(pending) == 0 && !c.needsPassWithoutPending() {
-		p.lastPlan = nil
+		c.setLastPlan(nil)
 		return
 	}
 	s := c.schedulerSnapshot(pending)
 	s.Sizes = c.desiredElasticSizes(s.Nodes, pending)
 	s.Turnover = c.replicaTurnover()
+	if p.lastPlan != nil {
+		s.History = p.lastPlan.History
+	}
 	plan := p.cache.Schedule(s, c.schedulerPolicy())
 	p.passRan = true
-	p.lastPlan = plan
+	c.setLastPlan(plan)
 	p.blockedKinds = blockedKindsAfterPass(plan, pending, c.hasRunningElasticJob())
 	p.gangsPlaced += len(plan.Placements)
 	p.passNeeded = plan.Truncated || (plan.PreemptionLimited && plan.HasChanges())
 	if apply := c.buildApplyPlan(plan); apply != nil {
 		c.propose(&p.proposal, c.appendYieldCommands([]*pb.Command{{Op: &pb.Command_ApplyPlan{ApplyPlan: apply}}}, plan))
 	}
+}
+
+// setLastPlan stores the result of a pass, and schedules the evaluation of the services whose
+// replicas start or stop moving.
+func (c *Controller) setLastPlan(plan *scheduler.Plan) {
+	before := c.planning.movingReplicas()
+	c.planning.lastPlan = plan
+	if now := c.planning.movingReplicas(); !slices.Equal(before, now) {
+		for _, id := range slices.Concat(before, now) {
+			if j := c.st.Job(id); j != nil {
+				c.services.markDirty(j.Parent)
+			}
+		}
+	}
+}
+
+// movingReplicas returns the IDs of the replicas that must leave their nodes for a wide job.
+func (l *schedulingLoop) movingReplicas() []string {
+	if l.lastPlan == nil {
+		return nil
+	}
+	return l.lastPlan.Moves
 }
 
 // needsPassWithoutPending reports whether a pass is useful although no job is pending. Elastic jobs

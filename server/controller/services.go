@@ -173,7 +173,7 @@ func (c *Controller) serviceSnapshot(job *pb.Job) *serving.ServiceSnapshot {
 			s.Finished = append(s.Finished, j)
 			continue
 		}
-		r := serving.Replica{Job: j}
+		r := serving.Replica{Job: j, Moving: slices.Contains(c.planning.movingReplicas(), j.Id)}
 		if a := c.st.Attempt(j.Id, j.Epoch); j.State != pb.JobState_JOB_STATE_PENDING && a.GetState() == pb.AttemptState_ATTEMPT_STATE_LIVE {
 			r.PlacedMS = a.PlacedMs
 			for t := range c.st.JobTasks(j.Id, j.Epoch) {

@@ -19,6 +19,8 @@ type backfillReservation struct {
 	window          *reservationWindow // set instead of job for a reserved window
 	closedNodes     []int32            // nodes that window closes
 	applied         bool
+	starved         bool // job is the starved job
+	lends           bool // short jobs may borrow the held capacity until job preempts them
 }
 
 func (b *backfillReservation) withholdFrom(r *freeCapacity) {
@@ -210,10 +212,9 @@ const (
 )
 
 // findEarliestStart returns a reservation at the earliest time at which the whole gang could be
-// placed. It assumes that attempts end as predicted and that jobs with a reservation start as
+// placed. It assumes that resources are released as in ends and that jobs with a reservation start as
 // planned. The free capacity and existing reservations are left unchanged.
-func (sp *schedulingPass) findEarliestStart(job *Job) (*backfillReservation, bool) {
-	ends := sp.releaseTimeline()
+func (sp *schedulingPass) findEarliestStart(job *Job, ends []releaseEvent) (*backfillReservation, bool) {
 	base := sp.current.free.nodesFittingAnyGroup(sp.current.free.taskGroups(job))
 	for _, k := range sp.reservations {
 		for i := range k.withheld {

@@ -147,6 +147,9 @@ func (p *Plan) addTimingDetails(i, more int, reason PendingReason) PendingReason
 			reason.Details = append(reason.Details, "capacity on "+where+" is reserved for this job, because the job has been pending for a long time")
 		}
 	}
+	if at := p.starvesAtMS[job.ID]; at > p.nowMS && reason.Cause >= CauseCapacity && reason.Cause <= CauseNextPass {
+		reason.Details = append(reason.Details, "if the job is still pending at "+humanize.TimeOfDay(at, p.nowMS)+", it goes ahead of the other jobs of its priority")
+	}
 	ahead, same := more, 0
 	for j := range p.jobs {
 		if !p.placed[j] && p.visitOrder[j] < p.visitOrder[i] {

@@ -151,6 +151,7 @@ func (w *world) snapshot() scheduler.Snapshot {
 
 func (w *world) schedule() string {
 	plan := scheduler.Schedule(w.snapshot(), w.policy)
+	w.history = plan.History
 	out := ""
 	for _, p := range plan.Placements {
 		out += p.JobID + w.whyPlaced(p) + ":"

@@ -21,13 +21,16 @@ func (sp *schedulingPass) reserveForBlockedJob(job *Job) (*backfillReservation, 
 	if len(sp.reservations) >= maxBackfillReservations {
 		return nil, false
 	}
+	if sp.isStarved(job) {
+		return sp.reserveForStarvedJob()
+	}
 	if sp.policy.Backfill != BackfillConservative && job.WaitedMS < sp.policy.HoldAfterMS {
 		return nil, false
 	}
 	if sp.reservedCount+sp.holdCount < sp.policy.MaxReservations && sp.startSearches < maxFailedStartSearches+sp.policy.MaxReservations {
 		sp.startSearches++
 		small := job.atSizeStep(0)
-		if k, ok := sp.findEarliestStart(&small); ok {
+		if k, ok := sp.findEarliestStart(&small, sp.releaseTimeline()); ok {
 			k.job = job
 			sp.reservedCount++
 			sp.addReservation(k)
@@ -51,18 +54,21 @@ const maxFailedStartSearches = 4
 // would fit after all finite work has ended. It fails if the job would not fit on the ready nodes
 // even then. Resources that the job does not need remain available.
 //
-// No job later in the order can use the held resources, so the held nodes only become less busy. A
-// later pass selects other nodes only if these nodes are even less busy. The job therefore starts,
-// at the latest, when the longest task on the held nodes ends.
+// A job later in the order can only borrow the held resources until job preempts it, so the held
+// nodes only become less busy. A later pass selects other nodes only if these nodes are even less
+// busy. The job therefore starts, at the latest, when the longest task on the held nodes ends.
 func (sp *schedulingPass) holdLeastBusyNodes(job *Job) (*backfillReservation, bool) {
 	e := sp.drainedClusterPlacer()
 	small := job.atSizeStep(0)
 	e.prefer = sp.current.free.busyFraction
+	sp.adjustFreeForBorrowers(job, 1) // so that borrowers do not move the hold to other nodes
 	entries, ok := e.placeGang(&small)
+	sp.adjustFreeForBorrowers(job, -1)
 	if !ok {
 		return nil, false
 	}
-	k, shortNodes := &backfillReservation{job: job, endMS: unknownTime}, []int32(nil)
+	lends := !sp.policy.NoPreempt && sp.claims[job.ID] == nil && !slices.ContainsFunc(sp.reservations, func(k *backfillReservation) bool { return k.lends }) // a borrower yields to one job only
+	k, shortNodes := &backfillReservation{job: job, endMS: unknownTime, lends: lends}, []int32(nil)
 	for _, g := range sp.current.free.taskGroups(&small) {
 		for rank := g.firstRank; rank < g.firstRank+g.count; rank++ {
 			entry := &e.free.undoLog[entries[rank]]

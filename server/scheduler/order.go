@@ -62,12 +62,12 @@ func (j *jobIterator) checkQuota(i int, d fairshare.Demand, claimed bool) fairsh
 	return j.tree.CheckQuota(j.leaf[i], j.jobs[i].User, d, j.jobs[i].NoPreempt && !claimed)
 }
 
-// recordPlacement charges demand d to the queue of job i, which must be the job that pop returned
-// last.
+// recordPlacement charges demand d to the queue of job i, which must have the priority of the job
+// that pop returned last.
 func (j *jobIterator) recordPlacement(i int, d fairshare.Demand) {
 	switch {
 	case j.fairOrder != nil:
-		j.fairOrder.RecordPlacement(d)
+		j.fairOrder.RecordPlacement(i, d)
 	case j.tree != nil:
 		j.tree.AddAttempt(j.leaf[i], j.jobs[i].User, d)
 	}

@@ -50,10 +50,11 @@ func (sp *schedulingPass) tryPreempt(i int, reason blockReason) int {
 	default:
 		return 0 // job count limits and user limits never cause preemption
 	}
-	if len(sp.failedPreemptions) > 0 && sp.isPreemptionKnownToFail(i) || sp.consumeSiblingCapacity(job) {
+	hasOwnVictims := sp.isStarved(job) || sp.backfilledFor[job.ID]
+	if !hasOwnVictims && len(sp.failedPreemptions) > 0 && sp.isPreemptionKnownToFail(i) || sp.consumeSiblingCapacity(job) {
 		return 0
 	}
-	if sp.preemptionSearches >= maxPreemptionSearches || (sp.victimScans > 0 && sp.victimScans+len(sp.snapshot.Running) > maxVictimScans) {
+	if !hasOwnVictims && (sp.preemptionSearches >= maxPreemptionSearches || sp.victimScans > 0 && sp.victimScans+len(sp.snapshot.Running) > maxVictimScans) {
 		sp.plan.PreemptionLimited = true
 		return 0
 	}
@@ -113,13 +114,15 @@ func (s *preemptionSearch) evictionKindFor(run *RunningAttempt, leaf int) Evicti
 	switch {
 	case run.Ending || run.NoPreempt || (len(s.stopped) > 0 && s.stopped[run.JobID]):
 		return 0
+	case s.backfilledUntil(run, s.job) <= s.snapshot.NowMS:
+		return EvictFair
 	case s.snapshot.NowMS-run.StartedMS < s.policy.minRunMS(run):
 		return 0
 	case run.Priority < s.job.Priority:
 		return EvictPriority
 	case s.order.tree != nil && s.withinGuarantee && s.mayReclaim(leaf):
 		return EvictReclaim
-	case s.policy.Order == OrderIndex && run.Priority == s.job.Priority && run.Index > fairPreemptionRatio*s.job.Index:
+	case s.policy.Order == OrderIndex && run.Priority == s.job.Priority && run.Index > fairPreemptionRatio*s.job.Index, s.yieldsToStarvedJob(run):
 		return EvictFair
 	case run.Priority == s.job.Priority && len(run.Elastic) > 0:
 		return EvictResize // tasks above the minimum yield to jobs of equal priority
@@ -165,12 +168,13 @@ func (s *preemptionSearch) collectCandidates() bool {
 		if v.usableGPUs = s.usableGPUsIn(v.frees); v.usableGPUs == 0 {
 			continue
 		}
-		if kind == EvictFair {
+		backfilled := s.backfilledUntil(run, s.job) <= s.snapshot.NowMS // started on the condition that it yields
+		if kind == EvictFair && s.policy.Order == OrderIndex {
 			v.cost = fairPreemptionCost(run)
 		} else if small, ok := s.shrinkVictim(run, &v, 0); ok && !s.isProtectedByGuarantee(at, true) {
 			s.victims = append(s.victims, small)
 		}
-		if kind != EvictResize && !s.isProtectedByGuarantee(at, false) {
+		if kind != EvictResize && (backfilled || !s.isProtectedByGuarantee(at, false)) {
 			s.victims = append(s.victims, v)
 		}
 	}
@@ -488,6 +492,10 @@ func (s *preemptionSearch) addEviction(v *preemptionVictim, job *Job) {
 		s.activateClaim(run.JobID, claim, unknownTime)
 	case v.kind == EvictReclaim:
 		e.Reason = fmt.Sprintf("queue %s is reclaiming borrowed quota for %s", job.Queue, job.ID)
+	case s.backfilledUntil(run, job) <= s.snapshot.NowMS:
+		e.Reason = fmt.Sprintf("was backfilled ahead of %s, which can now start", job.ID)
+	case v.kind == EvictFair && s.isStarved(job):
+		e.Reason = fmt.Sprintf("has a checkpoint and is yielding to the long-pending job %s", job.ID)
 	case v.kind == EvictFair:
 		e.Reason = fmt.Sprintf("yielding to %s for fair share", job.ID)
 	default:

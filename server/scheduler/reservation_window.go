@@ -212,7 +212,7 @@ func (sp *schedulingPass) reservationAppliesTo(k *backfillReservation, job *Job,
 	end := endTime(sp.snapshot.NowMS, durationMS)
 	w := k.window
 	if w == nil {
-		return max(k.bindsFromMS, k.earliestStartMS) < end
+		return max(k.bindsFromMS, k.earliestStartMS) < end && !(k.lends && sp.mayBorrowHeldCapacity(job, durationMS))
 	}
 	if w.StartMS <= sp.snapshot.NowMS {
 		return !sp.mayUseWindow(w, job.Reservation, job.Queue)
@@ -245,9 +245,6 @@ func (sp *schedulingPass) restrictToReservation(job *Job) (*Job, blockReason, bo
 		}
 		w.where = &NodeExpr{Match: match}
 	}
-	inside := *job
-	if inside.Where = w.where; job.Where != nil {
-		inside.Where = &NodeExpr{All: []NodeExpr{*w.where, *job.Where}}
-	}
+	inside := job.restrictedTo(w.where)
 	return &inside, blockReason{}, true
 }

@@ -9,7 +9,8 @@
 // A job that does not fit may preempt others (preempt.go) and claim the capacity that they release
 // (claim.go). Otherwise, later jobs may pass it until it has been pending for Policy.HoldAfterMS.
 // The pass then reserves capacity for it from its predicted start time (timeline.go, backfill.go),
-// or immediately if no start time can be predicted (hold.go). Nodes in a reservation are closed to
+// or immediately if no start time can be predicted (hold.go). A wide job that has waited for hours
+// goes ahead of other queues (starvation.go, replica_moves.go). Nodes in a reservation are closed to
 // jobs that would overlap it (reservation_window.go). The explain files report why a job is pending.
 package scheduler
 
@@ -24,11 +25,12 @@ type Policy struct {
 	ClaimMS         int64          // lifetime of a claim; default 120,000
 	MaxReservations int            // blocked jobs that get a reservation; default 1, 100 if conservative, none under OrderIndex with preemption; negative: none
 
-	HoldAfterMS int64        // time pending before capacity is kept for a blocked job; default 30,000
-	MaxHolds    int          // blocked jobs that may hold nodes at once; default 1; negative: none
-	MaxGangs    int          // jobs placed per plan; default 256
-	MaxTasks    int          // tasks placed per plan, unless the first gang is larger; default 8,192
-	Weights     ScoreWeights // weights of the placement score; see defaultWeights
+	HoldAfterMS    int64        // time pending before capacity is kept for a blocked job; default 30,000
+	StarvedAfterMS int64        // time pending before a wide job goes first among the jobs of its priority; default 4 hours; negative: never
+	MaxHolds       int          // blocked jobs that may hold nodes at once; default 1; negative: none
+	MaxGangs       int          // jobs placed per plan; default 256
+	MaxTasks       int          // tasks placed per plan, unless the first gang is larger; default 8,192
+	Weights        ScoreWeights // weights of the placement score; see defaultWeights
 
 	thorough bool // disables shortcuts in the victim search; for tests
 }
@@ -55,10 +57,11 @@ const (
 
 // Default values of Policy fields.
 const (
-	defaultHoldAfterMS = 30_000
-	defaultMaxHolds    = 1
-	DefaultMaxGangs    = 256
-	defaultMaxTasks    = 8192
+	defaultHoldAfterMS    = 30_000
+	defaultStarvedAfterMS = 4 * 3_600_000
+	defaultMaxHolds       = 1
+	DefaultMaxGangs       = 256
+	defaultMaxTasks       = 8192
 
 	defaultMinRunMS  = 60_000
 	DefaultRestartMS = 30_000
@@ -71,6 +74,9 @@ const (
 func (p Policy) withDefaults() Policy {
 	if p.HoldAfterMS == 0 {
 		p.HoldAfterMS = defaultHoldAfterMS
+	}
+	if p.StarvedAfterMS == 0 {
+		p.StarvedAfterMS = defaultStarvedAfterMS
 	}
 	if p.MaxHolds == 0 {
 		p.MaxHolds = defaultMaxHolds
@@ -116,6 +122,8 @@ type Plan struct {
 	Evictions         []Eviction    // attempts to stop; applied before Placements
 	Claims            []ClaimUpdate // claims to set or clear; applied after Evictions
 	Replacements      []Replacement // idle replicas to stop, now or later
+	Moves             []string      // IDs of the replicas to replace on other nodes; every plan lists all unfinished moves
+	History           History       // for the next pass
 
 	policy       Policy
 	nowMS        int64
@@ -125,6 +133,7 @@ type Plan struct {
 	running      []RunningAttempt
 	cpuPerGPU    float64
 	reservations []*backfillReservation
+	starvesAtMS  map[string]int64    // when each wide job may become the starved job, by job ID
 	claimedJobID string              // ID of some job with an active claim; empty if there is none
 	placed       map[int]bool        // by index in jobs
 	blocks       map[int]blockReason // obstacles other than lack of capacity, by index in jobs
@@ -163,7 +172,7 @@ const (
 	EvictReclaim                          // a queue reclaims capacity that it lent
 	EvictResize                           // restarts with a different task count
 	EvictDrain                            // a node is drained or reserved
-	EvictFair                             // preempted by a job of equal priority with a lower index
+	EvictFair                             // preempted for fairness, usually by a job of equal priority
 	EvictForecast                         // predicted to run out of memory or disk
 )
 
@@ -194,6 +203,7 @@ type UnplacedJob struct {
 	JobID   string
 	Held    []string // IDs of the nodes on which capacity is kept for the job
 	StartMS int64    // expected start, Unix milliseconds; 0 if unknown
+	Starved bool     // the job is a wide job that goes ahead of other queues
 }
 
 // Schedule runs one scheduling pass and returns the plan. It does not modify the snapshot, but the

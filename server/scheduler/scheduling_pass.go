@@ -42,6 +42,9 @@ type schedulingPass struct {
 	reservedCount, holdCount int                      // jobs with a reservation, and jobs with a hold
 	strictBlockerID          string                   // under BackfillNone, the job that blocks all later jobs, if any
 	placedTasks              int
+	starved                  *starvedJob         // nil if no job is starved
+	moving                   map[string]struct{} // IDs in Plan.Moves
+	backfilledFor            map[string]bool     // IDs of the pending jobs that History.backfills names
 }
 
 // blockReason records why a job was not placed.
@@ -116,6 +119,8 @@ func (sp *schedulingPass) run() *Plan {
 	plan := sp.plan
 	sp.applyReservationWindows()
 	sp.activateClaims()
+	sp.loadBackfills()
+	sp.selectStarvedJob()
 	plan.visitOrder = make([]int32, len(sp.jobs))
 	plan.Pending = make([]UnplacedJob, 0, len(sp.jobs))
 	turn := int32(0)
@@ -124,14 +129,14 @@ func (sp *schedulingPass) run() *Plan {
 		if !ok {
 			break
 		}
-		turn++
-		plan.visitOrder[i] = turn
-		if job := &sp.jobs[i]; sp.placedTasks > 0 && sp.placedTasks+job.minTaskCount() > sp.policy.MaxTasks {
-			plan.Truncated = true
-			plan.Pending = append(plan.Pending, UnplacedJob{JobID: job.ID})
-			continue
+		if sp.starvedGoesBefore(i) {
+			turn++
+			sp.visit(sp.starved.index, turn)
 		}
-		sp.scheduleJob(i)
+		if plan.visitOrder[i] == 0 && len(plan.Placements) < sp.policy.MaxGangs {
+			turn++
+			sp.visit(i, turn)
+		}
 	}
 	for i := range sp.jobs { // append unvisited jobs in sorted order, which is cheaper than fair-share order
 		if plan.visitOrder[i] == 0 {
@@ -149,6 +154,17 @@ func (sp *schedulingPass) run() *Plan {
 		}
 	}
 	return plan
+}
+
+// visit schedules job i as the given turn of the pass, unless the plan has too many tasks.
+func (sp *schedulingPass) visit(i int, turn int32) {
+	sp.plan.visitOrder[i] = turn
+	if job := &sp.jobs[i]; sp.placedTasks > 0 && sp.placedTasks+job.minTaskCount() > sp.policy.MaxTasks {
+		sp.plan.Truncated = true
+		sp.plan.Pending = append(sp.plan.Pending, UnplacedJob{JobID: job.ID})
+		return
+	}
+	sp.scheduleJob(i)
 }
 
 // scheduleJob places job i, or records why the job remains pending.
@@ -208,7 +224,7 @@ func (sp *schedulingPass) handleBlockedJob(i int, claim *activeClaim, reason blo
 		return blockReason{kind: blockedByRepair, count: len(claim.parts), atMS: claim.UntilMS}
 	}
 	if k, ok := sp.reserveForBlockedJob(job); ok {
-		w.Held, w.StartMS = k.nodeIDs(sp.current.free), k.startMS
+		w.Held, w.StartMS, w.Starved = k.nodeIDs(sp.current.free), k.startMS, k.starved
 	}
 	return reason
 }
@@ -259,6 +275,9 @@ func (sp *schedulingPass) startOnFreeCapacity(i int) (blockReason, bool) {
 // of the undo log before the placement.
 func (sp *schedulingPass) commitPlacement(i int, tasks []TaskPlacement, counts []int32, undoMark int, reason string) {
 	job := &sp.jobs[i]
+	if k := sp.recordBackfill(job, undoMark); k != nil {
+		reason = "backfilled: will be preempted if " + k.job.ID + " can start"
+	}
 	sp.plan.Placements = append(sp.plan.Placements, Placement{JobID: job.ID, Tasks: tasks, Counts: counts, Reason: reason})
 	sp.plan.placed[i] = true
 	sp.placedTasks += len(tasks)

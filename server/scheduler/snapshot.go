@@ -22,6 +22,7 @@ type Snapshot struct {
 	Packing      *packing.Prices  // prices from a PriceLearner; if nil, ScoreWeights are used
 	Sizes        []DesiredSize    // target sizes of pending and running elastic jobs, in any order
 	Turnover     *ReplicaTurnover // nil unless requests are waiting for a pending replica
+	History      History          // from the previous plan; may be zero
 }
 
 // DesiredSize is the target task count for each role of an elastic job, as computed by package
@@ -201,7 +202,7 @@ type RunningAttempt struct {
 	Counts       []int32       // tasks per role; nil if unknown
 	Elastic      []ElasticRole // the job's elastic roles, if any
 	Reservation  string
-	Job          *Job   // the job's request, for placing a larger gang; nil prevents growth
+	Job          *Job   // the job's request, for placing a larger gang or a replacement replica; nil prevents both
 	Claim        *Claim // resources kept for the next attempt while this attempt stops; may be nil
 }
 

@@ -16,6 +16,7 @@ type timeline struct {
 	queues       []scheduler.Queue
 	reservations []scheduler.Reservation
 	sizes        []scheduler.DesiredSize
+	history      scheduler.History
 	reasons      bool // if true, placements are printed with their reasons
 }
 
@@ -185,6 +186,7 @@ func (w *world) jobWord(t *testing.T, job *scheduler.Job, key, value string) boo
 // inTime adds the timeline's clock, queues, reservations and running attempts to a snapshot.
 func (w *world) inTime(s scheduler.Snapshot) scheduler.Snapshot {
 	s.NowMS, s.Queues, s.Reservations, s.Sizes = w.nowMS, w.queues, w.reservations, w.sizes
+	s.History = w.history
 	var ids []string
 	for id := range w.running {
 		ids = append(ids, id)

@@ -36,6 +36,10 @@ func (p *Plan) explainBlockedByUnbounded(job *Job) PendingReason {
 	if !slices.ContainsFunc(p.running, func(r RunningAttempt) bool { return r.Unbounded }) {
 		return PendingReason{}
 	}
+	if len(p.Moves) > 0 && p.History.movesFor == job.ID {
+		return PendingReason{Cause: CauseCapacity, Text: "waiting for " + humanize.Plural(int64(len(p.Moves)), "service replica") + " to move to other nodes: " + humanize.TruncatedList(p.Moves, maxNamesShown),
+			Remedy: "no action is needed; each replica stops once its replacement is ready"}
+	}
 	lowest, r, empty := job.atSizeStep(0), p.capacityView(modeUnboundedOnly), p.capacityView(modeEmpty)
 	fits := func(in *freeCapacity) bool {
 		pl, undoMark := newGangPlacer(in), len(in.undoLog)

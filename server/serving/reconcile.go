@@ -2,6 +2,7 @@ package serving
 
 import (
 	"fmt"
+	"slices"
 	"time"
 
 	pb "llmos/proto/llmos/v1"
@@ -20,6 +21,8 @@ const minReadyDuration = 5 * time.Second
 func (p *reconcilePass) reconcileReplicas() {
 	surge := int(max(p.spec.GetRollout().GetSurge(), defaultSurge))
 	switch {
+	case len(p.old) == 0 && p.desired > 0 && slices.ContainsFunc(p.current, isMoving):
+		p.moveReplicas()
 	case len(p.old) == 0 || p.desired == 0:
 		p.retireReplicas(p.old, len(p.old))
 		p.startReplicas(p.desired - countReachable(p.current))
@@ -40,6 +43,23 @@ func (p *reconcilePass) reconcileReplicas() {
 		p.setReasonIfEmpty(p.replacementReason())
 		p.retireSurplus(p.current, p.desired)
 	}
+}
+
+func isMoving(r *Replica) bool { return r.Moving }
+
+// moveReplicas starts a replacement for each moving replica. A moving replica that serves requests
+// is retired only if the desired number of replicas is available without it.
+func (p *reconcilePass) moveReplicas() {
+	staying := slices.DeleteFunc(slices.Clone(p.current), isMoving)
+	moving := slices.DeleteFunc(slices.Clone(p.current), func(r *Replica) bool { return !r.Moving })
+	spare := max(0, min(countAvailable(moving), countAvailable(p.current)-p.desired))
+	missing, toRetire := p.desired-countReachable(staying), spare+countMatching(moving, p.isPersistentlyUnavailable)
+	if missing > 0 || toRetire > 0 {
+		p.setReasonIfEmpty(fmt.Sprintf("moving %s to free nodes for a long-pending job", formatReplicaCount(len(moving))))
+	}
+	p.retireReplicas(moving, toRetire)
+	p.startReplicas(missing)
+	p.retireSurplus(staying, p.desired)
 }
 
 // isNewRevisionStable reports whether all available replicas of the new revision have been ready

@@ -28,6 +28,7 @@ type Replica struct {
 	Job         *pb.Job
 	PlacedMS    int64 // when the latest attempt was placed, in Unix milliseconds; 0 if not placed
 	Unreachable bool  // one of the replica's nodes is unreachable
+	Moving      bool  // the scheduler needs the replica's nodes, so another replica must replace it
 }
 
 // ServiceSnapshot is the input for one decision about a service.

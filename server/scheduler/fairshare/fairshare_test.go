@@ -105,7 +105,7 @@ func sequence(tree *fairshare.QueueTree, items []fairshare.PendingJob, place fun
 		}
 		got = append(got, i)
 		if place(i) {
-			o.RecordPlacement(items[i].Demand)
+			o.RecordPlacement(i, items[i].Demand)
 		}
 	}
 }

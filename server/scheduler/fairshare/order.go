@@ -24,7 +24,6 @@ type JobOrder struct {
 	tree  *QueueTree
 	items []PendingJob
 	bands []priorityBand // by priority, descending
-	last  int            // index of the item that Next returned last
 	// The remaining fields describe the current priority band and are keyed by tree node.
 	pendingByUser map[int][]queuedJob  // each user's items, next first
 	siblings      map[int]*siblingHeap // each inner node's children with pending items
@@ -44,7 +43,7 @@ type queuedJob struct {
 // NewJobOrder returns an iterator over items. Items with the same priority, leaf and user keep
 // their input order.
 func (t *QueueTree) NewJobOrder(items []PendingJob) *JobOrder {
-	o := &JobOrder{tree: t, items: items, last: -1, siblings: map[int]*siblingHeap{}}
+	o := &JobOrder{tree: t, items: items, siblings: map[int]*siblingHeap{}}
 	at := map[int32]int{}
 	for i := range items {
 		p := items[i].Priority
@@ -70,16 +69,15 @@ func (o *JobOrder) Next() (i int, ok bool) {
 	}
 	user := o.nextUserBelow(0)
 	list := o.pendingByUser[user]
-	o.last = int(list[0].item)
 	o.pendingByUser[user] = list[1:]
 	o.updateHeaps(user)
-	return o.last, true
+	return int(list[0].item), true
 }
 
-// RecordPlacement charges d for the item that Next returned last. d is the actual allocation, which
-// may differ from the item's Demand.
-func (o *JobOrder) RecordPlacement(d Demand) {
-	it := &o.items[o.last]
+// RecordPlacement charges d for item i, which must have the priority of the item that Next returned
+// last. d is the actual allocation, which may differ from the item's Demand.
+func (o *JobOrder) RecordPlacement(i int, d Demand) {
+	it := &o.items[i]
 	user := o.tree.userNode(it.Leaf, it.User)
 	o.tree.adjustUserUsage(user, o.tree.resourceVector(d), 1)
 	o.updateHeaps(user)

@@ -10,7 +10,7 @@ import (
 )
 
 func printTable(d cluster.Workload, columns []*column) {
-	fmt.Printf("%g days of %d to %d jobs on %d nodes of 8 GPUs, seed %d. Services are on every third node, or on none. GPUs idle in vain while a job\n"+
+	fmt.Printf("%g days of %d to %d jobs on %d nodes of 8 GPUs, seed %d. The service has one replica for every three nodes. GPUs idle in vain while a job\n"+
 		"waits that fits on them and would have ended, by what is known of run times, before a job can start for which they are kept.\n\n",
 		d.Days, columns[len(columns)-1].Jobs, columns[0].Jobs, d.Nodes, d.Seed)
 	row := func(name string, cell func(*column) string) {
@@ -48,6 +48,7 @@ func printTable(d cluster.Workload, columns []*column) {
 		return strings.Join(waits, ", ")
 	})
 	row("runs stopped for other jobs", func(c *column) string { return fmt.Sprint(c.Stops) })
+	row("service replicas moved", func(c *column) string { return fmt.Sprint(c.Moves) })
 }
 
 func minutes(ms int64) string {

@@ -9,13 +9,13 @@ import (
 
 // TestGPUsDoNotIdleWhileRunnableJobIsPending simulates one day on small clusters. No GPU may be
 // idle for more than a minute while a pending job fits on it and would finish before a reservation
-// needs it. One job stays pending all day because services leave too few GPUs for it.
+// needs it. One job stays pending all day because pinned services leave too few GPUs for it.
 func TestGPUsDoNotIdleWhileRunnableJobIsPending(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow test; run make test-all")
 	}
 	for seed := range uint64(2) {
-		f, err := Workload{Seed: seed, Days: 1, Nodes: 8, Services: true}.Simulate()
+		f, err := Workload{Seed: seed, Days: 1, Nodes: 8, Services: true, Pinned: true}.Simulate()
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -24,6 +24,18 @@ func TestGPUsDoNotIdleWhileRunnableJobIsPending(t *testing.T) {
 		}
 		if len(f.Huge) != 1 || f.Huge[0] < 17*3_600_000 {
 			t.Errorf("seed %d: what cannot start waited for %v ms, and so nothing was put to the test", seed, f.Huge)
+		}
+	}
+}
+
+func TestJobForMostNodesStartsWithinADay(t *testing.T) {
+	if testing.Short() {
+		t.Skip("slow test; run make test-all")
+	}
+	for _, services := range []bool{false, true} {
+		f, err := Workload{Seed: 1, Days: 1.5, Nodes: 16, Services: services}.Simulate()
+		if err != nil || len(f.Huge) != 1 || f.Huge[0] > 24*3_600_000 {
+			t.Errorf("services %t: the job waited for %v ms (error %v), want at most a day", services, f.Huge, err)
 		}
 	}
 }

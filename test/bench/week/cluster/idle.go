@@ -16,9 +16,10 @@ import (
 // The start time of a reserving job is found by trying each expected end of a running job. A job
 // without a runtime estimate may end at any moment. A service never ends.
 //
-// The check takes only two inputs from the scheduler: the order of the pending jobs and the nodes
-// reserved for each job. Free resources are computed from the running jobs. They are counted per
-// node rather than per device, because all tasks use whole GPUs.
+// The check takes three inputs from the scheduler: the order of the pending jobs, the nodes reserved
+// for each job, and the start of the starved job, which may preempt running jobs. Free resources are
+// computed from the running jobs. They are counted per node rather than per device, because all
+// tasks use whole GPUs.
 
 // capacity holds the free resources of each node, by node index.
 type capacity []resources
@@ -85,6 +86,9 @@ type snapshot struct {
 	gpuLimits map[string]int64 // GPU limit by queue
 	allocated map[string]int64 // allocated GPUs by queue
 
+	starved      string // ID of the starved job, if any
+	starvedStart int64
+
 	endTime func(*job) int64 // expected end of a running job; unknownEnd without an estimate; never for a service
 	runtime func(*job) int64 // expected runtime of a pending job
 }
@@ -149,6 +153,9 @@ const unknownEnd = never - 1
 // earliestStart returns the earliest time at which j fits, or never. If j must wait for a job with
 // an unknown end, j could start at any moment, so earliestStart returns the current time.
 func (s *snapshot) earliestStart(j *job) int64 {
+	if j.spec.ID == s.starved {
+		return s.starvedStart
+	}
 	then := slices.Clone(s.free)
 	coming := slices.Clone(s.running)
 	slices.SortStableFunc(coming, func(a, b placement) int { return cmp.Compare(s.endTime(a.job), s.endTime(b.job)) })

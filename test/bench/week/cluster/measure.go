@@ -15,7 +15,8 @@ type Workload struct {
 	Seed     uint64
 	Days     float64
 	Nodes    int  // number of nodes, with 8 GPUs each
-	Services bool // whether a service runs on every third node for the whole simulation
+	Services bool // whether a service with one replica for every three nodes runs for the whole simulation
+	Pinned   bool // whether each replica must run on one particular node
 }
 
 // Results holds the metrics of a simulation.
@@ -23,12 +24,13 @@ type Results struct {
 	Jobs  int
 	Busy  float64 // average fraction of GPUs allocated
 	Stops int     // number of preemptions
+	Moves int     // number of replicas that moved to another node
 
 	Idle      IdleStats // based on the runtime estimates available to the scheduler
 	Hindsight IdleStats // based on the actual runtimes, which the scheduler does not have
 
 	Wide []int64 // wait in ms of each job of 1 to 8 whole nodes, in submission order; jobs that never start wait until the end
-	Huge []int64 // like Wide, for jobs that need three quarters of the nodes and cannot start while services run
+	Huge []int64 // like Wide, for jobs that need three quarters of the nodes
 }
 
 // IdleStats accumulates the time during which GPUs were idle although a pending job could have used
@@ -82,6 +84,7 @@ func (wr Workload) Simulate() (*Results, error) {
 		f.Hindsight.record(c.now, next, s.avoidablyPending())
 	})
 	f.Busy, f.Stops = float64(busy)/float64(c.now)/float64(wr.Nodes*nodes.GPUs), c.preemptions
+	f.Moves = c.moves
 	for _, j := range jobs {
 		waited := j.firstStartMS - j.submitMS
 		if j.firstStartMS < 0 {
@@ -111,6 +114,9 @@ func (sm *simulator) snapshot() *snapshot {
 	}
 	for _, w := range sm.lastPlan.Pending {
 		s.pending = append(s.pending, sm.byID[w.JobID])
+		if w.Starved {
+			s.starved, s.starvedStart = w.JobID, max(sm.now, w.StartMS-startUnixMS)
+		}
 		for _, id := range w.Held {
 			s.reserved[w.JobID] = append(s.reserved[w.JobID], sm.nodes.At(id))
 		}

@@ -26,6 +26,7 @@ type simulator struct {
 	now         int64 // ms since the start of the simulation
 	lastPlan    *scheduler.Plan
 	preemptions int
+	moves       int
 }
 
 const (
@@ -34,6 +35,8 @@ const (
 	// idlePassIntervalMS is the time between scheduling passes while jobs are pending and no event
 	// occurs. A real leader uses 5 s.
 	idlePassIntervalMS = 30_000
+
+	replicaStartMS = 300_000 // time until a new replica is ready
 
 	maxPasses = 1000 // limit on passes at one instant of virtual time
 )
@@ -95,11 +98,27 @@ func (sm *simulator) converge() error {
 	for range maxPasses {
 		sm.lastPlan = sm.runPass()
 		sm.apply(sm.lastPlan)
-		if !sm.lastPlan.HasChanges() && !sm.lastPlan.Truncated {
+		if !sm.submitReplacements(sm.lastPlan.Moves) && !sm.lastPlan.HasChanges() && !sm.lastPlan.Truncated {
 			return nil
 		}
 	}
 	return fmt.Errorf("the scheduler does not come to rest %s after the start", time.Duration(sm.now)*time.Millisecond)
+}
+
+// submitReplacements submits a replacement for each of the given replicas that has none yet, and
+// reports whether it submitted any.
+func (sm *simulator) submitReplacements(moves []string) (submitted bool) {
+	for _, id := range moves {
+		if old := sm.byID[id]; !old.replaced {
+			j := newJob(service, 1, old.task().GPUs, priorityService, old.spec.Queue)
+			j.spec, j.submitMS, j.replaces = old.spec, sm.now, old
+			j.spec.ID += "+"
+			sm.submit(j)
+			old.replaced, submitted = true, true
+			sm.moves++
+		}
+	}
+	return submitted
 }
 
 func (sm *simulator) runPass() *scheduler.Plan {
@@ -118,6 +137,9 @@ func (sm *simulator) runPass() *scheduler.Plan {
 			j.attempt.EndQ50, j.attempt.EndQ90 = max(s.NowMS+1, began+j.remaining(j.q50)), began+j.remaining(j.q90)
 		}
 		s.Running = append(s.Running, j.attempt)
+	}
+	if sm.lastPlan != nil {
+		s.History = sm.lastPlan.History
 	}
 	return sm.cache.Schedule(s, scheduler.Policy{})
 }
@@ -163,6 +185,9 @@ func (j *job) makeAttempt() {
 	v := &j.spec
 	r := scheduler.RunningAttempt{JobID: v.ID, Name: v.ID, Queue: v.Queue, User: v.User, Group: v.Group, Priority: v.Priority, Epoch: v.Attempt - 1, Submit: v.Submit,
 		Slots: nodes.Slots(j.task(), j.tasks), StartedMS: startUnixMS + j.startMS, Unbounded: j.kind == service}
+	if r.Unbounded {
+		r.Job = v
+	}
 	j.attempt = r
 }
 
@@ -189,6 +214,10 @@ func (sm *simulator) apply(p *scheduler.Plan) {
 		j.makeAttempt()
 		sm.nodes.Take(j.task(), j.tasks)
 		heap.Push(&sm.running, j)
+		if at := slices.Index(sm.running, j.replaces); at >= 0 {
+			j.replaces.endMS = sm.now + replicaStartMS
+			heap.Fix(&sm.running, at)
+		}
 	}
 	sm.pending = slices.DeleteFunc(sm.pending, func(j *job) bool { return j.startMS >= 0 })
 }

@@ -21,7 +21,7 @@ const (
 	short
 	long
 	wide // one or more whole nodes
-	huge // three quarters of all nodes, which exceeds the number of nodes without a service
+	huge // three quarters of all nodes
 )
 
 // kindNames holds the job name for each kind. Runtime prediction uses the name to identify similar
@@ -41,6 +41,8 @@ type job struct {
 	endMS        int64 // end of the current attempt
 	tasks        []scheduler.TaskPlacement
 	attempt      scheduler.RunningAttempt // the current attempt, as passed to the scheduler
+	replaces     *job                     // the replica that stops once this replica is ready
+	replaced     bool
 
 	predictedAtMS int64 // time of the last runtime prediction; negative if none
 	q50, q90      int64 // predicted quantiles of the total runtime in ms; 0 if unknown
@@ -74,7 +76,7 @@ const (
 // not use. Demand exceeds capacity during the day and falls below capacity at night.
 const (
 	offeredLoad       = 0.95
-	serviceNodeStride = 3 // a service runs on every third node
+	serviceNodeStride = 3 // the service has one replica for every three nodes
 
 	shortShare    = 0.03 // fraction of the batch GPU hours
 	notebookShare = 0.05
@@ -94,8 +96,10 @@ func (wr Workload) generateJobs() []*job {
 		j := newJob(service, 1, int32(1+r.IntN(4)), priorityService, "product")
 		taken += j.gpus()
 		if wr.Services {
-			j.spec.Group = "chat"
-			j.spec.Where = &scheduler.NodeExpr{Match: &scheduler.LabelMatch{Key: "node", Values: []string{nodes.ID(node)}}}
+			j.spec.Group, j.spec.AntiAffinity = "chat", true
+			if wr.Pinned {
+				j.spec.Where = &scheduler.NodeExpr{Match: &scheduler.LabelMatch{Key: "node", Values: []string{nodes.ID(node)}}}
+			}
 			jobs = append(jobs, j)
 		}
 	}
