@@ -45,9 +45,13 @@ func TestPyTorchJobSurvivesDeletionOfCluster(t *testing.T) {
 	store := startSeaweedFS(t)
 	script, err := filepath.Abs("testdata/train.py")
 	must(t, err)
-	job := filepath.Join(t.TempDir(), "train.yaml")
-	must(t, os.WriteFile(job, fmt.Appendf(nil, "name: train\ncount: 2\nspread: node\nframework: pytorch\ncommand: [%q, %q]\nenv: {OMP_NUM_THREADS: '1'}\ncheckpoint: {ranks: each}\nstore: %q\n",
-		os.Getenv("LLMOS_TEST_TORCH_PYTHON"), script, store), 0o644))
+	writeJob := func(holdAtStep int) string {
+		path := filepath.Join(t.TempDir(), "train.yaml")
+		must(t, os.WriteFile(path, fmt.Appendf(nil, "name: train\ncount: 2\nspread: node\nframework: pytorch\ncommand: [%q, %q]\nenv: {OMP_NUM_THREADS: '1', HOLD_AT: '%d'}\ncheckpoint: {ranks: each}\nstore: %q\n",
+			os.Getenv("LLMOS_TEST_TORCH_PYTHON"), script, holdAtStep, store), 0o644))
+		return path
+	}
+	job := writeJob(0)
 
 	t.Setenv("AWS_SECRET_ACCESS_KEY", "wrong")
 	reference := startCluster(t, rig.Config{Servers: 1, Agents: 2})
@@ -58,7 +62,7 @@ func TestPyTorchJobSurvivesDeletionOfCluster(t *testing.T) {
 
 	t.Setenv("AWS_SECRET_ACCESS_KEY", "secret")
 	first := startCluster(t, rig.Config{Servers: 1, Agents: 2})
-	first.run("run", "--env", "HOLD_AT=25", job)
+	first.run("run", writeJob(25))
 	first.waitForOutput("loss of rank 0 at step 25", "logs", "train")
 	first.waitForOutput("loss of rank 1 at step 25", "logs", "train")
 	first.waitForOutput("has step 20", "checkpoints", "train")

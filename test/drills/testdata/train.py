@@ -12,7 +12,8 @@ import torch.distributed as dist
 
 dist.init_process_group("gloo")
 torch.manual_seed(0)
-model = torch.nn.parallel.DistributedDataParallel(torch.nn.Sequential(torch.nn.Linear(64, 32768), torch.nn.ReLU(), torch.nn.Dropout(0.1), torch.nn.Linear(32768, 1)))
+layers = torch.nn.Sequential(torch.nn.Linear(64, 32768), torch.nn.ReLU(), torch.nn.Dropout(0.1), torch.nn.Linear(32768, 1))
+model = torch.nn.parallel.DistributedDataParallel(layers)
 optimizer = torch.optim.AdamW(model.parameters(), lr=1e-5)
 torch.manual_seed(1 + dist.get_rank())
 step = 0
