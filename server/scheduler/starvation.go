@@ -69,7 +69,7 @@ func (sp *schedulingPass) selectStarvedJob() {
 			sp.updateWideRuns(least)
 		}
 		at := sp.waitingSinceMS(job) + sp.policy.StarvedAfterMS
-		if sp.plan.starvesAtMS[job.ID] = at; at <= sp.snapshot.NowMS && job.Claim == nil && sp.order.checkQuota(i, minDemand(job), false).OK {
+		if sp.plan.starvesAtMS[job.ID] = at; at <= sp.snapshot.NowMS && sp.claims[job.ID] == nil && sp.order.checkQuota(i, minDemand(job), false).OK {
 			due = append(due, i)
 		}
 	}
