@@ -130,11 +130,12 @@ check: $(RUFF)/bin/ruff $(MYPY)/bin/mypy ## run ruff, tsc, mypy, oxlint, vet, st
 	go test ./test
 
 # These packages only drive other programs, such as the binaries in bin/, which are built without the race detector.
-BLACK_BOX := %/test/e2e %/test/e2e/operate %/test/chaos %/test/tenants %/test/crossbuild
+BLACK_BOX := %/test/e2e %/test/e2e/operate %/test/chaos %/test/tenants %/test/crossbuild %/test/gpu %/test/laptop
 
 # A pure package starts no goroutines (test/purity_test.go). If its tests start none either, it cannot have a data race.
 PURE       = $(shell sed -n '/^var purePackages/,/^}/s/.*"\(.*\)",/\1/p' test/purity_test.go)
 SEQUENTIAL = $(foreach dir,$(PURE),$(if $(shell grep -lsE '(^|[{;:])\s*go |[.](Go|Parallel|RunParallel|AfterFunc)\b' $(dir)/*_test.go),,llmos/$(dir)))
+SEQUENTIAL += llmos/test/bench/week/cluster
 
 # atexit_sleep_ms=0 removes the race detector's one-second sleep at process exit, which slows tests that start many processes.
 race: programs ## run the tests under the race detector
