@@ -3,7 +3,23 @@ package e2e
 import (
 	"strings"
 	"testing"
+
+	"llmos/test/manual"
 )
+
+func documentedLeaveCommand(t *testing.T) string {
+	page, err := manual.Read("docs/admin/nodes.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, b := range page.Blocks {
+		if strings.HasPrefix(b.Text, "sudo llmos agent leave") {
+			return strings.TrimSpace(b.Text)
+		}
+	}
+	t.Fatal("the page has no example of llmos agent leave")
+	return ""
+}
 
 // TestDepartingNodeHandsOverCheckpointsAndArtifacts announces the departure of a node that has the
 // only copies of an artifact, a checkpoint on disk and a checkpoint in memory. The jobs cannot restart
@@ -67,7 +83,8 @@ command:
 		t.Fatal(err)
 	}
 
-	if s := leave("--deadline", "1m"); s.code != 0 {
+	script := documentedLeaveCommand(t) + ` --data-dir "$1"`
+	if s := call(t, nil, "sh", "-c", strings.Replace(script, "sudo llmos", `"$0"`, 1), c.LLMOS(), host.DataDir); s.code != 0 {
 		t.Fatalf("llmos agent leave: exit code %d: %s%s", s.code, s.out, s.err)
 	}
 	host.KillHost()
