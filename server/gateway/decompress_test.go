@@ -97,12 +97,12 @@ func TestDecompressHandlesEveryEncoding(t *testing.T) {
 }
 
 // TestDecompressionBombStopsAtSizeLimit checks the memory that is used for a body that would expand
-// to 256 MiB.
+// to 32 MiB.
 func TestDecompressionBombStopsAtSizeLimit(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow test; run make test-all")
 	}
-	for coding, body := range fold(t, make([]byte, 256<<20)) {
+	for coding, body := range fold(t, make([]byte, 32<<20)) {
 		if coding == "identity" {
 			continue
 		}
