@@ -42,13 +42,12 @@ func (sp *schedulingPass) planMoves(job *Job) bool {
 		if len(leaving) == 0 {
 			return false
 		}
-		sp.moving = map[string]struct{}{}
 		for _, run := range leaving {
 			at, moving := began[run.JobID]
 			if !moving {
 				at = sp.snapshot.NowMS
 			}
-			moves[run.JobID], sp.moving[run.JobID] = at, struct{}{}
+			moves[run.JobID] = at
 			sp.plan.Moves = append(sp.plan.Moves, run.JobID)
 			sp.drainedClusterPlacer().free.adjustFreeForAttempt(run, 1)
 		}

@@ -42,9 +42,8 @@ type schedulingPass struct {
 	reservedCount, holdCount int                      // jobs with a reservation, and jobs with a hold
 	strictBlockerID          string                   // under BackfillNone, the job that blocks all later jobs, if any
 	placedTasks              int
-	starved                  *starvedJob         // nil if no job is starved
-	moving                   map[string]struct{} // IDs in Plan.Moves
-	backfilledFor            map[string]bool     // IDs of the pending jobs that History.backfills names
+	starved                  *starvedJob     // nil if no job is starved
+	backfilledFor            map[string]bool // IDs of the pending jobs that History.backfills names
 }
 
 // blockReason records why a job was not placed.

@@ -158,7 +158,7 @@ func (sp *schedulingPass) starvedTimeline() []releaseEvent {
 	now, ends := sp.snapshot.NowMS, map[int32]int64{}
 	for i := range sp.snapshot.Running {
 		run := &sp.snapshot.Running[i]
-		if _, moving := sp.moving[run.JobID]; moving {
+		if run.Unbounded && slices.Contains(sp.plan.Moves, run.JobID) {
 			ends[int32(i)] = now + expectedMoveMS
 		} else if until := sp.backfilledUntil(run, sp.starved.job); until != unknownTime && !sp.policy.NoPreempt {
 			ends[int32(i)] = max(now, until) + expectedStopMS
