@@ -31,8 +31,8 @@ const (
 	referralTimeout    = 4 * time.Second
 )
 
-// serverDiscovery gives the servers' addresses to other hosts. It also requests the addresses from
-// other members when this agent can reach none of the servers that it knows.
+// serverDiscovery answers other hosts' requests for the server addresses. If no known server is
+// reachable, serverDiscovery requests the addresses from other members.
 type serverDiscovery struct {
 	pb.UnimplementedJoinServiceServer
 	dataDir  *dataDir
