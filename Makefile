@@ -13,9 +13,10 @@ PHILLY   ?= ../shared/traces/philly
 TRACE    ?= ../shared/traces/azure-llm/AzureLLMInferenceTrace_conv.csv
 SEEDS    ?= 10
 # go-nvml binds functions that NVIDIA's header marks as deprecated. Silence those warnings.
-export CGO_CFLAGS ?= -O2 -g -Wno-deprecated-declarations
+export CGO_CFLAGS ?= -O2 -Wno-deprecated-declarations
 # Every go command, including those that tests run, gets the same flags and so shares one build cache.
-BUILD_FLAGS := -buildvcs=false -trimpath
+# The binaries are stripped, so the compiler need not generate debug information.
+BUILD_FLAGS := -buildvcs=false -trimpath -gcflags=all=-dwarf=false
 override GOFLAGS := $(strip $(BUILD_FLAGS) $(filter-out $(BUILD_FLAGS),$(GOFLAGS)))
 export GOFLAGS
 
@@ -25,11 +26,16 @@ help: ## print this help
 # The web console is bundled when npm is there, and again when its sources have changed.
 CONSOLE := server/web/console
 $(CONSOLE)/dist/index.html: $(wildcard $(CONSOLE)/src/*) $(CONSOLE)/package-lock.json $(CONSOLE)/tsconfig.json $(CONSOLE)/build
-	@if command -v npm >/dev/null; then $(CONSOLE)/build; else echo "npm is missing, so llmos will have no web console"; fi
+	@if command -v npm >/dev/null; then echo "Bundling the web console"; $(CONSOLE)/build; else echo "npm is missing, so llmos will have no web console"; fi
+
+# The compiler collects garbage less often with these settings, and uses up to 1 GiB per process.
+COMPILER_GC := GOGC=400 GOMEMLIMIT=1GiB
 
 build: $(CONSOLE)/dist/index.html ## build bin/llmos and the example jobs' programs
-	@mkdir -p $(BIN) && agent/shimbinary/build
-	go build -ldflags "-s -w -X main.version=$(VERSION)" -o $(BIN)/ ./cmd/llmos ./deploy/jobs/charlm
+	@echo "Building the task shim"
+	@mkdir -p $(BIN) && $(COMPILER_GC) agent/shimbinary/build
+	@echo "Building $(BIN)/llmos; the first build takes a few minutes"
+	@$(COMPILER_GC) go build -ldflags "-s -w -X main.version=$(VERSION)" -o $(BIN)/ ./cmd/llmos ./deploy/jobs/charlm
 
 # zig cross-compiles for older glibc versions and for arm64. The first release build installs it from PyPI.
 ZIG      := $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/llmos/zig-0.17.1
@@ -50,7 +56,8 @@ packages: release ## package the release binaries as .tar.gz, .deb, .rpm and whe
 
 # The binaries that tests and benchmarks run.
 programs: build
-	@go build -o $(BIN)/ ./test/demo ./test/chaos ./test/bench/control
+	@echo "Building the demo and the test programs"
+	@$(COMPILER_GC) go build -ldflags "-s -w" -o $(BIN)/ ./test/demo ./test/chaos ./test/bench/control
 
 demo: programs ## train a model on three servers and three agents, and kill the leader during the run
 	@$(BIN)/demo -bin $(BIN)
@@ -188,6 +195,9 @@ bench-console: programs ## measure the web console in Chromium with 1,000 nodes,
 
 bench-agent: programs ## measure an agent's overhead with 200 idle tasks (PROBE=5s uses replicas with health probes)
 	@go build -o $(BIN)/bench-agent ./test/bench/agent && $(BIN)/bench-agent -bin $(BIN) $(if $(PROBE),-probe $(PROBE))
+
+bench-cli: build ## measure CLI startup, a shell loop of 200 submissions, and an idle agent after 300 tasks (SLURM=env adds Slurm)
+	@go build -o $(BIN)/bench-cli ./test/bench/cli && $(BIN)/bench-cli -bin $(BIN) $(if $(SLURM),-slurm "$(SLURM)")
 
 bench-agents: build ## measure server load from AGENTS=n agents and from 10% as many: idle, with ten tasks each, and during failover
 	@go build -o $(BIN)/bench-agents ./test/bench/agents && $(BIN)/bench-agents -bin $(BIN) $(if $(AGENTS),-agents $(AGENTS))

@@ -55,7 +55,6 @@ require (
 
 require (
 	filippo.io/hpke v0.4.0 // indirect
-	github.com/evanw/esbuild v0.28.2 // indirect
 	github.com/go-git/gcfg v1.5.1-0.20230307220236-3a3c6141e376 // indirect
 	github.com/go-git/go-billy/v5 v5.9.0 // indirect
 	github.com/hashicorp/go-uuid v1.0.3 // indirect
@@ -116,7 +115,6 @@ require (
 )
 
 tool (
-	github.com/evanw/esbuild/cmd/esbuild
 	google.golang.org/grpc/cmd/protoc-gen-go-grpc
 	google.golang.org/protobuf/cmd/protoc-gen-go
 	honnef.co/go/tools/cmd/staticcheck
