@@ -192,6 +192,7 @@ func (c *components) run(ctx context.Context, cancel context.CancelFunc) error {
 	work.Go(func() { c.reachability.Run(ctx, c.dataDir.dialServer, c.server.Serve) })
 	work.Go(func() { c.watchDeviceInventory(ctx) })
 	work.Go(func() { runPeriodically(ctx, imageGCInterval, func(time.Time) { c.driver.PruneImages() }) })
+	work.Go(func() { runPeriodically(ctx, portReleaseInterval, func(time.Time) { c.site.SoloPorts.ReleaseEnded() }) })
 	work.Go(func() { c.devices.Run(ctx) })
 	work.Go(func() { c.runtimeMonitor.Run(ctx, c.cfg.inventoryInterval(), c.driver.RemoveStaleResources) })
 	work.Go(func() {

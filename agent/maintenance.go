@@ -22,6 +22,9 @@ const rejoinWarnInterval = 10 * time.Minute
 // imageGCInterval is how often the agent checks whether to prune unused container images.
 const imageGCInterval = time.Minute
 
+// portReleaseInterval is how often the agent releases the rendezvous ports of ended tasks.
+const portReleaseInterval = 10 * time.Second
+
 // runPeriodically calls do once per period until ctx is canceled.
 func runPeriodically(ctx context.Context, period time.Duration, do func(now time.Time)) {
 	tick := time.NewTicker(period)

@@ -122,7 +122,6 @@ func (a *SoloPortAllocator) writeOwnerLink(port int, task string) {
 // loadAndSweepClaims loads the persisted reservations on first use and occasionally releases those
 // of ended tasks.
 func (a *SoloPortAllocator) loadAndSweepClaims() {
-	const few = 64
 	if a.claims == nil {
 		a.claims = map[int]portClaim{}
 		_ = os.Mkdir(a.linkDir, 0o700)
@@ -135,9 +134,20 @@ func (a *SoloPortAllocator) loadAndSweepClaims() {
 			}
 		}
 	}
-	if len(a.claims) < a.sweepThreshold {
-		return
+	if len(a.claims) >= a.sweepThreshold {
+		a.releaseEndedLocked()
 	}
+}
+
+// ReleaseEnded releases the ports of all tasks that have ended, and closes their sockets.
+func (a *SoloPortAllocator) ReleaseEnded() {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.releaseEndedLocked()
+}
+
+func (a *SoloPortAllocator) releaseEndedLocked() {
+	const few = 64
 	for port, of := range a.claims {
 		if a.hasTaskEnded(of.task) {
 			a.releasePort(port)

@@ -129,3 +129,24 @@ func TestSingleTaskJobsGetWholePortBlocks(t *testing.T) {
 		t.Errorf("all blocks are in use: got the offset %d, want the last port of a block", offsets[4])
 	}
 }
+
+func TestReleaseEndedClosesOnlyTheSocketsOfEndedTasks(t *testing.T) {
+	first := freePorts(t, 10)
+	a, _, begin := lonely(t, first)
+	defer a.close()
+	other, _, _ := lonely(t, first)
+	defer other.close()
+	other.loadAndSweepClaims()
+	ended, running := begin(0), begin(1)
+	endedPort, runningPort := a.Allocate(ended, true), a.Allocate(running, true)
+	if err := exec.WriteExit(filepath.Join(a.tasksDir, ended), exec.Exit{State: exec.Failed}); err != nil {
+		t.Fatal(err)
+	}
+	a.ReleaseEnded()
+	if _, held := a.claims[endedPort]; held {
+		t.Errorf("port %d of the ended task is still reserved", endedPort)
+	}
+	if other.tryClaim(runningPort, "other") {
+		t.Errorf("another agent reserved port %d of the running task", runningPort)
+	}
+}

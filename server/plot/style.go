@@ -3,6 +3,7 @@ package plot
 import (
 	"fmt"
 	"image/color"
+	"sync"
 
 	"codeberg.org/go-fonts/liberation/liberationsansbold"
 	"codeberg.org/go-fonts/liberation/liberationsansregular"
@@ -63,7 +64,7 @@ func seriesLineStyle(i, n int) draw.LineStyle {
 // withAlpha returns c with the given opacity.
 func withAlpha(c color.NRGBA, alpha uint8) color.NRGBA { c.A = alpha; return c }
 
-var fonts = loadFonts()
+var fonts = sync.OnceValue(loadFonts)
 
 const typeface = "Liberation"
 
@@ -86,7 +87,7 @@ func loadFonts() *font.Cache {
 // left-aligned, -0.5 centered and -1 right-aligned. ay places text vertically: 0 is above the
 // point, -0.5 centered and -1 below.
 func newTextStyle(size vg.Length, c color.Color, ax, ay float64) text.Style {
-	return text.Style{Color: c, XAlign: text.XAlignment(ax), YAlign: text.YAlignment(ay), Handler: text.Plain{Fonts: fonts},
+	return text.Style{Color: c, XAlign: text.XAlignment(ax), YAlign: text.YAlignment(ay), Handler: text.Plain{Fonts: fonts()},
 		Font: font.Font{Typeface: typeface, Variant: "Sans", Size: size}}
 }
 

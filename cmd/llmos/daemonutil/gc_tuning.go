@@ -16,7 +16,7 @@ const (
 	ballastBytes       = 32 << 20
 	maxHeapGrowthBytes = 384 << 20 // growth of a large heap between collections
 	minGCPercent       = 30        // below this, collection would use too much CPU
-	minBurstBytes      = 64 << 20  // smaller bursts do not trigger a memory release
+	minBurstBytes      = 8 << 20   // smaller bursts do not trigger a memory release
 	maxIdleAllocBytes  = 2 << 20   // per poll; raised to 1% of the heap if that is more
 	heapPollInterval   = 2 * time.Second
 )
@@ -43,6 +43,7 @@ func TuneGC(defaultPercent int) (stop func()) {
 			live, allocated := readHeapStats()
 			if w.hasBurstEnded(live, allocated) {
 				debug.FreeOSMemory()
+				unmapProgramPages()
 			}
 			if (bounded || live > maxHeapGrowthBytes) && os.Getenv("GOGC") == "" {
 				bounded = live > maxHeapGrowthBytes
@@ -63,11 +64,11 @@ type burstDetector struct{ allocatedAtLastPoll, allocatedAtLastRelease uint64 }
 
 // hasBurstEnded reports, once per burst, whether the process has become idle after a burst of
 // allocation. A burst smaller than the live heap is ignored, because it does not justify a full
-// collection.
+// collection. The startup of the process always counts as a burst.
 func (d *burstDetector) hasBurstEnded(live, allocated uint64) bool {
 	idle := allocated-d.allocatedAtLastPoll < max(maxIdleAllocBytes, live/100)
 	d.allocatedAtLastPoll = allocated
-	if !idle || allocated-d.allocatedAtLastRelease < max(minBurstBytes, live) {
+	if !idle || d.allocatedAtLastRelease > 0 && allocated-d.allocatedAtLastRelease < max(minBurstBytes, live) {
 		return false
 	}
 	d.allocatedAtLastRelease = allocated

@@ -13,7 +13,8 @@ func TestMemoryIsReleasedOnceAfterAllocationBurst(t *testing.T) {
 		live, more uint64 // live heap size and newly allocated memory, in MiB
 		want       bool
 	}{
-		{40, 40, false}, {40, 0, false},
+		{40, 35, false}, {40, 0, true}, // startup
+		{40, 30, false}, {40, 0, false},
 		{90, 200, false}, {90, 200, false}, {90, 1, true}, {50, 1, false},
 		{1000, 500, false}, {1000, 0, false}, // Allocating 500 MiB is not a burst for a heap of 1,000 MiB.
 		{1000, 600, false}, {1000, 9, true},
