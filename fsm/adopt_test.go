@@ -6,6 +6,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"llmos/fsm/state"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -16,7 +17,7 @@ func restoredTalk(t *testing.T, lines ...string) *talk {
 		k.line(line)
 	}
 	k.index++
-	txn := k.fsm.State().Begin(k.index, k.timeMS)
+	txn := state.Begin(k.fsm.State(), k.index, k.timeMS)
 	meta := proto.CloneOf(txn.Cluster())
 	meta.Generation = 2
 	txn.PutCluster(meta)

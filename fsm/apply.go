@@ -25,7 +25,7 @@ func (f *FSM) Apply(index uint64, entry *pb.Entry) []*pb.Result {
 	if err != nil {
 		return f.halt(index, entry, err)
 	}
-	txn := now.Begin(index, min(entry.GetTimeMs(), maxTimeMS))
+	txn := state.Begin(now, index, min(entry.GetTimeMs(), maxTimeMS))
 	a := &applier{fsm: f, txn: txn}
 	results := make([]*pb.Result, len(entry.GetCommands()))
 	for i, c := range entry.GetCommands() {

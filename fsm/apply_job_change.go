@@ -354,7 +354,7 @@ func fieldError(kind pb.ErrorKind, field, hint, format string, args ...any) *pb.
 // DryRun applies a command to the state now at time timeMS, and returns the resulting state and the
 // command's result. Nothing is published or persisted.
 func DryRun(now *state.State, timeMS int64, c *pb.Command) (*state.State, *pb.Result) {
-	txn := now.Begin(now.Index()+1, timeMS)
+	txn := state.Begin(now, now.Index()+1, timeMS)
 	r := (&applier{txn: txn}).applyCommand(c)
 	return txn.Commit(), r
 }

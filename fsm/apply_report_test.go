@@ -21,7 +21,7 @@ func TestFailureMessageMentionsExitStatusOnlyOnce(t *testing.T) {
 		{7, 137, 9, "OOM killed", "rank 0 was killed by signal 9 (OOM killed)"},
 		{7, 0, 0, "no such program", "rank 0 could not start (no such program)"},
 	} {
-		a := &applier{txn: state.New().Begin(1, 1)}
+		a := &applier{txn: state.Begin(state.New(), 1, 1)}
 		a.txn.PutCluster(&pb.ClusterMeta{StateVersion: c.version})
 		task := &pb.Task{State: pb.TaskState_TASK_STATE_FAILED, ExitCode: c.code, Signal: c.signal, Reason: c.reason}
 		if got := a.endCauseFromTask(task).cause; got != c.want {

@@ -59,7 +59,7 @@ func (s *servers) restore(backup *state.State) {
 	s.loseLeader()
 	next, err := raftrecovery.NextGenerationState(backup, []byte("secret"), true, s.state().Cluster().GetGeneration(), time.Now())
 	s.w.must(err)
-	txn := next.Begin(next.Index()+1, next.TimeMS())
+	txn := state.Begin(next, next.Index()+1, next.TimeMS())
 	cluster := proto.CloneOf(next.Cluster())
 	cluster.GenerationTag = fmt.Sprint("tag-", cluster.Generation) // replaces a random tag
 	txn.PutCluster(cluster)

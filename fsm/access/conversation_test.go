@@ -141,7 +141,7 @@ func (t *talk) change(w []string, set map[string]string) string {
 }
 
 func (t *talk) do(action func(*state.Txn) *pb.Fault) string {
-	x := t.now.Begin(t.now.Index()+1, t.ms)
+	x := state.Begin(t.now, t.now.Index()+1, t.ms)
 	if f := action(x); f != nil {
 		return say(f)
 	}

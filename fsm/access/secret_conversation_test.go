@@ -90,7 +90,7 @@ func (s *secretScript) line(w []string) string {
 }
 
 func (s *secretScript) do(action func(*state.Txn) *pb.Fault) string {
-	x := s.now.Begin(s.now.Index()+1, 1000)
+	x := state.Begin(s.now, s.now.Index()+1, 1000)
 	if f := action(x); f != nil {
 		return formatFault(f)
 	}

@@ -32,12 +32,12 @@ func (v version) checkDiff(t *rapid.T, older version) {
 // entry that Diff compares shows up as a change.
 func TestDiffSkipsSharedSubtrees(t *testing.T) {
 	zero := 0.0
-	txn := New[float64]().Txn()
+	txn := NewTxn(New[float64]())
 	for i := range 50 * maxEntries * maxEntries {
 		txn.Insert(fmt.Appendf(nil, "%08d", i), zero/zero)
 	}
 	older := txn.Commit()
-	txn = older.Txn()
+	txn = NewTxn(older)
 	txn.Insert([]byte("00020000x"), 1)
 	if n := len(slices.Collect(Diff(older, txn.Commit()))); n == 0 || n > 3*maxEntries {
 		t.Errorf("%d entries were looked at for one that is new", n)
@@ -50,7 +50,7 @@ func TestMergedIterationOverTwoTreesIsOrdered(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		key := func(n int) []byte { return fmt.Appendf(nil, "%04d", n) }
 		from, reverse := rapid.IntRange(-1, 300).Draw(t, "from"), rapid.Bool().Draw(t, "back")
-		txns := []*Txn[int]{New[int]().Txn(), New[int]().Txn()}
+		txns := []*Txn[int]{NewTxn(New[int]()), NewTxn(New[int]())}
 		var want []int
 		for n, in := range rapid.SliceOfN(rapid.IntRange(0, 2), 0, 300).Draw(t, "trees") {
 			if in == len(txns) {

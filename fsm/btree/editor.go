@@ -51,7 +51,7 @@ func (e *Editor[V]) Root() *Node[V] {
 
 func (e *Editor[V]) ensureTxn() {
 	if e.txn == nil {
-		e.txn = e.base.Txn()
+		e.txn = NewTxn(e.base)
 	}
 }
 

@@ -24,7 +24,7 @@ func TestTreeMatchesReferenceMapUnderRandomTransactions(t *testing.T) {
 		versions := []version{{New[int](), map[string]int{}}}
 		for round := range rapid.IntRange(1, 8).Draw(t, "transactions") {
 			from := versions[rapid.IntRange(0, len(versions)-1).Draw(t, "from")]
-			txn, want := from.tree.Txn(), maps.Clone(from.want)
+			txn, want := NewTxn(from.tree), maps.Clone(from.want)
 			for range rapid.IntRange(0, 4).Draw(t, "runs") {
 				write(t, txn, want, round)
 			}
@@ -121,7 +121,7 @@ func full(t *rapid.T, n *Node[int], root bool) (depth int) {
 }
 
 func TestSequentialInsertsFillLeaves(t *testing.T) {
-	txn := New[int]().Txn()
+	txn := NewTxn(New[int]())
 	for i := range maxEntries * maxEntries {
 		txn.Insert(fmt.Appendf(nil, "%08d", i), i)
 	}

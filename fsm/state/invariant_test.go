@@ -20,7 +20,7 @@ func must(t testing.TB, f *pb.Fault) {
 // task is lost and fenced, and a finished job.
 func sample(t testing.TB) *State {
 	t.Helper()
-	x := New().Begin(1, 1000)
+	x := Begin(New(), 1, 1000)
 	x.PutCluster(&pb.ClusterMeta{ClusterId: "c-1"})
 	x.PutQueue(&pb.Queue{Name: DefaultQueue, Weight: 1})
 	x.PutToken(&pb.JoinToken{Id: "t1", SecretSha256: []byte("hash"), Role: pb.MemberRole_MEMBER_ROLE_AGENT})
@@ -317,7 +317,7 @@ func TestInvariantCheckerDetectsEachViolation(t *testing.T) {
 		}},
 	} {
 		s := sample(t)
-		x := s.Begin(2, 1000)
+		x := Begin(s, 2, 1000)
 		c.damage(x)
 		err := CheckInvariants(x.Commit())
 		if err == nil || !strings.Contains(err.Error(), c.want) {

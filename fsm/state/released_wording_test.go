@@ -71,7 +71,7 @@ func TestLegacyMessageFormatsTakeSameArgumentsAsCurrentOnes(t *testing.T) {
 func TestStoredMessageWordingDependsOnStateVersion(t *testing.T) {
 	const released, current = "rank 0: exit 1 by u-1", "rank 0 exited with code 1 by ann"
 	for version, want := range map[uint32]string{0: released, 6: released, 7: current} {
-		txn := New().Begin(1, 1)
+		txn := Begin(New(), 1, 1)
 		if version > 0 {
 			txn.PutCluster(&pb.ClusterMeta{StateVersion: version})
 		}

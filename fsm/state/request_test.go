@@ -11,7 +11,7 @@ import (
 // after the counter for the job name is removed, and that the counter of a name still in use is
 // kept.
 func TestJobIDsAreNotReusedAfterNameCounterIsPruned(t *testing.T) {
-	x := New().Begin(1, 1)
+	x := Begin(New(), 1, 1)
 	guaranteed := map[string]bool{}
 	for round := range 3 {
 		for n := range 300 {
@@ -42,7 +42,7 @@ func TestJobIDsAreNotReusedAfterNameCounterIsPruned(t *testing.T) {
 // TestIdempotencyKeysOfUnfinishedJobsAreNotEvicted checks that the oldest idempotency keys are selected for
 // removal, except for the keys of unfinished jobs.
 func TestIdempotencyKeysOfUnfinishedJobsAreNotEvicted(t *testing.T) {
-	x := New().Begin(1, 1)
+	x := Begin(New(), 1, 1)
 	for n := range 10 {
 		id := fmt.Sprintf("job-%d", n)
 		if n < 2 {

@@ -12,7 +12,7 @@ import (
 // TestDailyUsageRecordsAreOrderedAndDoNotOverflow checks that usage records are returned in order from any
 // start day, that user names may contain any byte, and that sums do not overflow.
 func TestDailyUsageRecordsAreOrderedAndDoNotOverflow(t *testing.T) {
-	x := New().Begin(1, 9*DayMS)
+	x := Begin(New(), 1, 9*DayMS)
 	add := func(day int64, user string, gpu, cpu, jobs int64) {
 		x.AddUsage(&pb.UsageDay{Day: day, Queue: "q", User: user, GpuMilliMs: gpu, CpuMilliMs: cpu, Jobs: jobs})
 	}
@@ -38,7 +38,7 @@ func TestDailyUsageRecordsAreOrderedAndDoNotOverflow(t *testing.T) {
 	for range s.UsageDays(0) { // the iterator must support an early break
 		break
 	}
-	x = s.Begin(2, 0)
+	x = Begin(s, 2, 0)
 	for _, u := range x.UsageBefore(299, 3) {
 		x.DeleteUsage(u)
 	}
@@ -54,7 +54,7 @@ func TestDailyUsageRecordsAreOrderedAndDoNotOverflow(t *testing.T) {
 // not by name, and are counted in their queue. Propagation stays pending until a stop of the parent
 // has reached every child. A restored state must give the same results.
 func TestChildJobsAreIndexedByParent(t *testing.T) {
-	x := New().Begin(1, 1000)
+	x := Begin(New(), 1, 1000)
 	x.NextJobNumber("a")
 	spec := &pb.JobSpec{Name: "a", Array: &pb.ArraySpec{Count: 2}}
 	parent := &pb.Job{Id: "a-1", Spec: spec, State: pb.JobState_JOB_STATE_RUNNING, SubmitIndex: 1, SubmitOrdinal: x.NextSubmitOrdinal(), Copies: 2, CopiesUnfinished: 2}
@@ -70,7 +70,7 @@ func TestChildJobsAreIndexedByParent(t *testing.T) {
 	if s.FindJob("a").Id != "a-1" || s.HasPendingPropagation() || s.QueueCount(DefaultQueue) != (QueueCount{Pending: 2, Parents: 1}) || s.QueueCount(DefaultQueue).Unfinished() != 3 {
 		t.Errorf("found %v; counted %v", s.FindJob("a"), s.QueueCount(DefaultQueue))
 	}
-	x = s.Begin(2, 2000)
+	x = Begin(s, 2, 2000)
 	stopping := CopyJob(x.Job("a-1"))
 	stopping.State, stopping.StopRequested = pb.JobState_JOB_STATE_STOPPING, true
 	must(t, x.PutJob(stopping))
@@ -82,7 +82,7 @@ func TestChildJobsAreIndexedByParent(t *testing.T) {
 		}
 	}
 	for _, s := range []*State{s, r.Finish(2, 2000)} {
-		x := s.Begin(3, 3000)
+		x := Begin(s, 3, 3000)
 		id, ended, ok := x.NextPendingPropagation()
 		if id != "a-1" || ended || !ok || !s.HasPendingPropagation() || len(x.OpenChildIDs("a-1", -1)) != 2 {
 			t.Errorf("unsettled is %s, ended=%t, %t", id, ended, ok)

@@ -11,7 +11,7 @@ import (
 // TestRouteComparisonIgnoresChangesUnrelatedToRouting checks that SameRoutes distinguishes the changes that
 // affect gateway routing from all other changes.
 func TestRouteComparisonIgnoresChangesUnrelatedToRouting(t *testing.T) {
-	x := sample(t).Begin(2, 2000)
+	x := Begin(sample(t), 2, 2000)
 	spec := &pb.JobSpec{Name: "chat", Service: &pb.ServiceSpec{ReplicasMax: 2}}
 	must(t, x.PutJob(&pb.Job{Id: "chat-1", Spec: spec, State: pb.JobState_JOB_STATE_RUNNING, SubmitIndex: 2, Copies: 1, CopiesUnfinished: 1,
 		Serving: &pb.ServiceStatus{Revision: 1, Rollout: pb.RolloutState_ROLLOUT_STATE_DONE}}))
@@ -52,7 +52,7 @@ func TestRouteComparisonIgnoresChangesUnrelatedToRouting(t *testing.T) {
 		{"a key", false, func(x *Txn) { x.PutAccessKey(&pb.AccessKey{Id: "k", SecretSha256: []byte("x")}) }},
 		{"a queue", false, func(x *Txn) { x.PutQueue(&pb.Queue{Name: "q", Weight: 1, Requests: &pb.RateLimit{RequestsPerMin: 1}}) }},
 	} {
-		x := s.Begin(3, 3000)
+		x := Begin(s, 3, 3000)
 		c.change(x)
 		if got := x.Commit().SameRoutes(s); got != c.same {
 			t.Errorf("%s: the routes are the same: %t", c.what, got)

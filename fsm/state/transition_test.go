@@ -81,7 +81,7 @@ func TestIllegalStateTransitionsAreRejected(t *testing.T) {
 			return x.Allocate(x.Task("run-1.e1.r0"), x.Allocation("run-1.e1.r0"))
 		},
 	} {
-		txn := s.Begin(s.Index()+1, 0)
+		txn := Begin(s, s.Index()+1, 0)
 		f := write(txn)
 		if f.GetKind() != pb.ErrorKind_ERROR_KIND_INTERNAL {
 			t.Errorf("%s: %v", name, f)

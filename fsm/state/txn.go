@@ -82,7 +82,10 @@ type Txn struct {
 // Begin starts the transaction for the log entry at index. The new state's time is timeMS, but
 // never earlier than the current time of s. The time is at least 1, so that a timestamp of 0 always
 // means unset.
-func (s *State) Begin(index uint64, timeMS int64) *Txn {
+//
+// Begin is not a method, because the compiler would then instantiate the generic editors of all
+// tables again in every package that only reads a State.
+func Begin(s *State, index uint64, timeMS int64) *Txn {
 	t := &Txn{index: index, timeMS: max(s.timeMS, timeMS, 1), hash: s.hash, base: s}
 	t.openTables(s, &t.journal)
 	return t

@@ -12,7 +12,7 @@ import (
 // and the state hash.
 func TestRollbackUndoesWritesAfterSavepoint(t *testing.T) {
 	s := sample(t)
-	x := s.Begin(2, 2000)
+	x := Begin(s, 2, 2000)
 	before := x.Savepoint()
 	x.ReleaseAllocation(x.Task("lost-1.e1.r0"))
 	x.DeleteJob("done-1")
@@ -41,21 +41,21 @@ func TestRollbackUndoesWritesAfterSavepoint(t *testing.T) {
 // they produce the same records.
 func TestStateHashDependsOnlyOnRecords(t *testing.T) {
 	token := func(id string) *pb.JoinToken { return &pb.JoinToken{Id: id} }
-	x := New().Begin(1, 1)
+	x := Begin(New(), 1, 1)
 	x.PutToken(token("a"))
 	x.PutToken(token("b"))
 	one := x.Commit()
-	x = New().Begin(1, 1)
+	x = Begin(New(), 1, 1)
 	x.PutToken(token("c"))
 	x.PutToken(token("b"))
-	x = x.Commit().Begin(2, 1)
+	x = Begin(x.Commit(), 2, 1)
 	x.PutToken(token("a"))
 	x.DeleteToken("c")
 	two := x.Commit()
 	if one.Hash() != two.Hash() || one.Hash() == New().Hash() {
 		t.Errorf("%x and %x", one.Hash(), two.Hash())
 	}
-	x = two.Begin(3, 1)
+	x = Begin(two, 3, 1)
 	x.DeleteToken("a")
 	x.DeleteToken("b")
 	if x.Commit().Hash() != New().Hash() {

@@ -99,7 +99,7 @@ func (j jobWatches) advance(changed []string, isNew func(id string) bool) (next 
 		return j, func() {}
 	}
 	var over []*watchSignal
-	txn, births := j.jobs.Txn(), j.newJobs
+	txn, births := btree.NewTxn(j.jobs), j.newJobs
 	for _, id := range changed {
 		key := watchKey(id)
 		old, existed := txn.Get(key[:])
@@ -131,7 +131,7 @@ func (j jobWatches) fireAll() {
 
 // fork returns watches for the same jobs that fire independently of j.
 func (j jobWatches) fork() jobWatches {
-	txn := btree.New[*watchSignal]().Txn()
+	txn := btree.NewTxn(btree.New[*watchSignal]())
 	for id := range j.jobs.Root().AscendFrom(nil) {
 		txn.Insert([]byte(id), &watchSignal{})
 	}

@@ -66,7 +66,7 @@ func (s *accessService) previewChange(ctx context.Context, c *pb.ChangeAccess) (
 	if st.Cluster().GetStateVersion() < access.MinStateVersion {
 		return nil, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "user management is not available until the cluster upgrade is finished").Hint("upgrade every server, then run: llmos upgrade finish")
 	}
-	txn := st.Begin(st.Index()+1, s.b.Now().UnixMilli())
+	txn := state.Begin(st, st.Index()+1, s.b.Now().UnixMilli())
 	var before *access.Table
 	for _, cmd := range accessChangeCommands(ctx, c) {
 		before = access.NewTable(txn)

@@ -31,7 +31,7 @@ func TestErrorHintsSuggestOnlyChildJobsThatExist(t *testing.T) {
 		{"service whose first replica was replaced", serviceSpec("x"), []child{{4, running}},
 			"to see the log of the newest child job, run: llmos logs x-1_4", "specify a running child job, such as x-1_4"},
 	} {
-		txn := state.New().Begin(1, 0)
+		txn := state.Begin(state.New(), 1, 0)
 		parent := &pb.Job{Id: "x-1", Spec: c.spec, State: running}
 		txn.PutJob(parent)
 		for _, j := range c.children {

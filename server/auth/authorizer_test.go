@@ -20,7 +20,7 @@ func (s source) Leader() (id, addr string, isSelf bool) { return "s-1", "", true
 // BenchmarkCall measures the cost to authenticate and authorize one call in a cluster with 1,000
 // users.
 func BenchmarkCall(b *testing.B) {
-	txn := state.New().Begin(1, 1)
+	txn := state.Begin(state.New(), 1, 1)
 	policy := &pb.AccessPolicy{}
 	for i := range 1000 {
 		name := fmt.Sprintf("p%d", i)

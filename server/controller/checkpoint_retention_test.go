@@ -16,7 +16,7 @@ func TestJobCleanupKeepsJobsWithRetainedCheckpoints(t *testing.T) {
 		0:                {"plain-0", "plain-1", "plain-2"},
 		time.Millisecond: {"single", "tune", "plain-0", "plain-1", "plain-2"},
 	} {
-		x := state.New().Begin(1, 1000)
+		x := state.Begin(state.New(), 1, 1000)
 		x.PutCluster(&pb.ClusterMeta{ClusterId: "c", StateVersion: 7})
 		x.PutSchedulerConfig(&pb.SchedulerConfig{CheckpointRetentionMs: retention.Milliseconds()})
 		finishedMS := int64(0)

@@ -21,7 +21,7 @@ func TestNewLeaderWaitsBeforeRemovingEphemeralNodes(t *testing.T) {
 		{"after the retention time", false, time.Hour, []string{"old", "recent"}},
 		{"paused after a restore", true, time.Hour, nil},
 	} {
-		x := state.New().Begin(1, dayMS)
+		x := state.Begin(state.New(), 1, dayMS)
 		x.PutCluster(&pb.ClusterMeta{ClusterId: "c", StateVersion: 7, Paused: c.paused})
 		for id, sinceMS := range map[string]int64{"old": 1, "recent": dayMS, "permanent": 1} {
 			for _, s := range []pb.NodeState{pb.NodeState_NODE_STATE_READY, pb.NodeState_NODE_STATE_SILENT} {

@@ -26,7 +26,7 @@ func TestCleanupRemovesOldArrayJobsBeforeSingleJobs(t *testing.T) {
 		{"the newest stays", 6, []int32{1, 1, 30}, []string{"sweep-0", "sweep-1"}, 4},
 		{"by age alone, as servers of before do", 5, []int32{4, 4, 4}, nil, 11},
 	} {
-		x := state.New().Begin(1, 1)
+		x := state.Begin(state.New(), 1, 1)
 		x.PutCluster(&pb.ClusterMeta{ClusterId: "c", StateVersion: c.version})
 		end := func(j *pb.Job, ms int64) {
 			j.SubmitIndex, j.SubmitOrdinal, j.State = 1, x.NextSubmitOrdinal(), pb.JobState_JOB_STATE_PENDING
@@ -58,7 +58,7 @@ func TestCleanupRemovesOldArrayJobsBeforeSingleJobs(t *testing.T) {
 func TestManyFinishedJobsTriggerImmediateCleanup(t *testing.T) {
 	for ended, want := range map[int]bool{100: false, maxRecordsPerCollect + 1: true} {
 		c := New(Config{MaxRetainedJobs: 8}, state.New(), 0)
-		x := state.New().Begin(1, 1)
+		x := state.Begin(state.New(), 1, 1)
 		x.PutCluster(&pb.ClusterMeta{ClusterId: "c", StateVersion: 6})
 		for i := range ended {
 			j := &pb.Job{Id: fmt.Sprint("j-", i), Spec: &pb.JobSpec{GenerateName: "j"}, SubmitIndex: 1, SubmitOrdinal: x.NextSubmitOrdinal(), State: pb.JobState_JOB_STATE_PENDING}
@@ -81,7 +81,7 @@ func TestManyFinishedJobsTriggerImmediateCleanup(t *testing.T) {
 
 func TestCleanupSelectsOnlyExpiredTemporaryVersions(t *testing.T) {
 	const now = 30 * dayMS
-	x := state.New().Begin(1, now)
+	x := state.Begin(state.New(), 1, now)
 	x.PutCluster(&pb.ClusterMeta{ClusterId: "c", StateVersion: 7})
 	x.PutArtifact(&pb.Artifact{Name: "code", Tags: []*pb.ArtifactTag{{Name: "best", Version: 5}}})
 	for _, v := range []*pb.ArtifactVersion{

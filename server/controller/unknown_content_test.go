@@ -8,7 +8,7 @@ import (
 )
 
 func TestRejectedContentReportIsMarkedUnknownUnlessObsolete(t *testing.T) {
-	x := state.New().Begin(1, 1)
+	x := state.Begin(state.New(), 1, 1)
 	x.PutCluster(&pb.ClusterMeta{ClusterId: "c", StateVersion: 7, Generation: 2})
 	x.PutJob(&pb.Job{Id: "train-1", Spec: &pb.JobSpec{Name: "train"}, SubmitIndex: 1, State: pb.JobState_JOB_STATE_PENDING})
 	x.PutCheckpoint(&pb.Checkpoint{JobId: "train-1", Epoch: 2, Step: 10, WorldSize: 1})

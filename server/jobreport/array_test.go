@@ -10,7 +10,7 @@ import (
 // TestArrayJobExplanationSummarizesChildJobsByState uses an array job whose members are running, pending or
 // failed for different reasons.
 func TestArrayJobExplanationSummarizesChildJobsByState(t *testing.T) {
-	x := state.New().Begin(1, 1)
+	x := state.Begin(state.New(), 1, 1)
 	put := func(j *pb.Job) {
 		j.SubmitIndex, j.SubmitOrdinal = 1, x.NextSubmitOrdinal()
 		final := j.State

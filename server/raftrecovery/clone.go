@@ -17,7 +17,7 @@ import (
 // keeps the jobs, queues and access policy, but has no nodes, join tokens, API keys or secrets.
 // Running jobs become pending again.
 func CloneAsNewCluster(s *state.State, clusterID string, now time.Time) (*state.State, error) {
-	t := s.Begin(s.Index()+1, now.UnixMilli())
+	t := state.Begin(s, s.Index()+1, now.UnixMilli())
 	next := proto.CloneOf(t.Cluster())
 	next.ClusterId, next.Paused, next.StopStrays, next.RecoveryKey, next.Keys = clusterID, true, false, 0, nil
 	next.Generation, next.GenerationTag, next.StateVersion = 0, "", max(next.StateVersion, fsm.StateVersion)

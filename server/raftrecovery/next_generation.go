@@ -21,7 +21,7 @@ import (
 func NextGenerationState(s *state.State, taskSecret []byte, restored bool, highestSeen uint64, now time.Time) (*state.State, error) {
 	prev := compat.ClusterGeneration(s.Cluster())
 	g := compat.NewGeneration(max(prev.Number, highestSeen), "").Next("")
-	t := s.Begin(s.Index()+(g.Number-prev.Number)*compat.GenerationIndexGap, now.UnixMilli())
+	t := state.Begin(s, s.Index()+(g.Number-prev.Number)*compat.GenerationIndexGap, now.UnixMilli())
 	next := proto.CloneOf(t.Cluster())
 	g.Tag = newGenerationTag(taskSecret, g.Number)
 	next.Generation, next.GenerationTag = g.Number, g.Tag

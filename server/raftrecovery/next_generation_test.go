@@ -12,7 +12,7 @@ import (
 // TestRestoredClusterGenerationExceedsHighestSeen checks the generation and index of a restored cluster.
 // Agents and clients reject values that are lower than those they have already seen.
 func TestRestoredClusterGenerationExceedsHighestSeen(t *testing.T) {
-	txn := state.New().Begin(70, 1000)
+	txn := state.Begin(state.New(), 70, 1000)
 	txn.PutCluster(&pb.ClusterMeta{ClusterId: "c-1", Generation: 2, StateVersion: 6})
 	saved := txn.Commit()
 	for highestSeen, want := range map[uint64]uint64{0: 3, 1: 3, 2: 3, 3: 4, 7: 8} {

@@ -13,7 +13,7 @@ import (
 func TestStateDecodedDuringSnapshotVerificationIsReusedOnce(t *testing.T) {
 	snapshot := func(index uint64) *bytes.Buffer {
 		var b bytes.Buffer
-		if err := fsm.WriteSnapshot(&b, state.New().Begin(index, 1).Commit()); err != nil {
+		if err := fsm.WriteSnapshot(&b, state.Begin(state.New(), index, 1).Commit()); err != nil {
 			t.Fatal(err)
 		}
 		return &b

@@ -55,7 +55,7 @@ func TestQueueNetworkPolicyIsInheritedAndEnforced(t *testing.T) {
 // TestAllowedHostsFollowQueueNetworkPolicy checks that a task may reach the hosts of its attempt or
 // of the whole cluster, including their addresses on the network that ranks use.
 func TestAllowedHostsFollowQueueNetworkPolicy(t *testing.T) {
-	txn := stateWith(t, &pb.Queue{Name: "alone", Weight: 1, Network: nobody}, &pb.Queue{Name: "inside", Weight: 1, Network: cluster}, &pb.Queue{Name: "free", Weight: 1}).Begin(2, 0)
+	txn := state.Begin(stateWith(t, &pb.Queue{Name: "alone", Weight: 1, Network: nobody}, &pb.Queue{Name: "inside", Weight: 1, Network: cluster}, &pb.Queue{Name: "free", Weight: 1}), 2, 0)
 	for _, n := range []*pb.Node{{Id: "n-1", Name: "a", Addr: "10.0.0.1:7301"}, {Id: "n-2", Name: "b", Addr: "10.0.0.2:7301", RanksHost: "10.9.0.2"}, {Id: "n-3", Name: "c", Addr: "gpu3:7301"}} {
 		n.State = pb.NodeState_NODE_STATE_READY
 		if f := txn.PutNode(n); f != nil {

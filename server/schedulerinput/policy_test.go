@@ -4,13 +4,15 @@ import (
 	"strings"
 	"testing"
 
+	"llmos/fsm/state"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/scheduler"
 )
 
 func TestUnmetQueuePolicyConstraintsGetSpecificHints(t *testing.T) {
-	txn := stateWith(t, &pb.Queue{Name: "free", Weight: 1}, &pb.Queue{Name: "shared", Weight: 1, RunAs: []string{"train"}},
-		&pb.Queue{Name: "offline", Weight: 1, Network: pb.NetworkReach_NETWORK_REACH_NONE}, &pb.Queue{Name: "private", Weight: 1, Isolated: true}).Begin(2, 0)
+	txn := state.Begin(stateWith(t, &pb.Queue{Name: "free", Weight: 1}, &pb.Queue{Name: "shared", Weight: 1, RunAs: []string{"train"}},
+		&pb.Queue{Name: "offline", Weight: 1, Network: pb.NetworkReach_NETWORK_REACH_NONE}, &pb.Queue{Name: "private", Weight: 1, Isolated: true}), 2, 0)
+
 	txn.PutReservation(&pb.Reservation{Name: "demo", Queue: "private"})
 	txn.PutUser(&pb.Person{Id: "u-bob", Name: "bob"})
 	txn.PutAccessPolicy(&pb.AccessPolicy{Grants: []*pb.AccessGrant{{To: []string{"bob"}, Role: pb.AccessRole_ACCESS_ROLE_MEMBER, Queue: "free"}}})

@@ -64,7 +64,7 @@ func TestUnixAccountMustBeAllowedByAllParentQueues(t *testing.T) {
 // TestNonOperatorsCannotRunTasksAsRoot checks that a user who is not a cluster operator can use
 // only the accounts in the queue's run_as list and a node's non-root task user.
 func TestNonOperatorsCannotRunTasksAsRoot(t *testing.T) {
-	txn := stateWith(t, &pb.Queue{Name: "vision", Weight: 1, RunAs: []string{"train"}}, &pb.Queue{Name: "free", Weight: 1}).Begin(2, 0)
+	txn := state.Begin(stateWith(t, &pb.Queue{Name: "vision", Weight: 1, RunAs: []string{"train"}}, &pb.Queue{Name: "free", Weight: 1}), 2, 0)
 	txn.PutUser(&pb.Person{Id: "u-ann", Name: "ann"})
 	txn.PutUser(&pb.Person{Id: "u-bob", Name: "bob"})
 	txn.PutAccessPolicy(&pb.AccessPolicy{Grants: []*pb.AccessGrant{{To: []string{"ann"}, Role: pb.AccessRole_ACCESS_ROLE_OPERATOR, Queue: "/"},
@@ -91,7 +91,7 @@ func TestNonOperatorsCannotRunTasksAsRoot(t *testing.T) {
 // is a cluster operator. A task gets an account's home directory only if the account is the
 // owner's, or is one that the owner may select.
 func TestTaskConfinementAndHomeAccessDependOnOwner(t *testing.T) {
-	txn := stateWith(t, &pb.Queue{Name: "vision", Weight: 1, RunAs: []string{"bob", "eve"}}, &pb.Queue{Name: "free", Weight: 1}).Begin(2, 0)
+	txn := state.Begin(stateWith(t, &pb.Queue{Name: "vision", Weight: 1, RunAs: []string{"bob", "eve"}}, &pb.Queue{Name: "free", Weight: 1}), 2, 0)
 	txn.PutUser(&pb.Person{Id: "u-ann", Name: "ann"})
 	txn.PutUser(&pb.Person{Id: "u-bob", Name: "bob"})
 	txn.PutAccessPolicy(&pb.AccessPolicy{Grants: []*pb.AccessGrant{{To: []string{"ann"}, Role: pb.AccessRole_ACCESS_ROLE_OPERATOR, Queue: "/"},
@@ -120,7 +120,7 @@ func TestTaskConfinementAndHomeAccessDependOnOwner(t *testing.T) {
 
 func stateWith(t *testing.T, queues ...*pb.Queue) *state.State {
 	t.Helper()
-	txn := state.New().Begin(1, 0)
+	txn := state.Begin(state.New(), 1, 0)
 	for _, q := range queues {
 		txn.PutQueue(q)
 	}
@@ -130,7 +130,7 @@ func stateWith(t *testing.T, queues ...*pb.Queue) *state.State {
 // TestUserCannotExecIntoTaskWithForbiddenUnixAccount checks that a user cannot open a shell in a task whose
 // Unix account the user's own jobs may not use.
 func TestUserCannotExecIntoTaskWithForbiddenUnixAccount(t *testing.T) {
-	txn := stateWith(t, &pb.Queue{Name: "vision", Weight: 1, RunAs: []string{"train"}}, &pb.Queue{Name: "free", Weight: 1}).Begin(2, 0)
+	txn := state.Begin(stateWith(t, &pb.Queue{Name: "vision", Weight: 1, RunAs: []string{"train"}}, &pb.Queue{Name: "free", Weight: 1}), 2, 0)
 	for _, user := range []string{"root", "tasks"} {
 		if f := txn.PutNode(&pb.Node{Id: "n-" + user, Name: user, TaskUser: user, State: pb.NodeState_NODE_STATE_READY}); f != nil {
 			t.Fatal(f)

@@ -18,7 +18,7 @@ func must(t *testing.T, f *pb.Fault) {
 // scene returns a state with one service that has two replicas of two tasks each. One replica is
 // ready, and the other is not scheduled yet.
 func scene(t *testing.T) *state.State {
-	x := state.New().Begin(7, 1000)
+	x := state.Begin(state.New(), 7, 1000)
 	x.PutQueue(&pb.Queue{Name: "vision", Requests: &pb.RateLimit{RequestsPerMin: 9}})
 	x.PutAccessKey(&pb.AccessKey{Id: "k"})
 	must(t, x.PutNode(&pb.Node{Id: "n-a", Name: "a", Addr: "[fd00::7]:7301", State: pb.NodeState_NODE_STATE_READY, CpuMilli: 8000, MemoryBytes: 100, PortMin: 20000, PortMax: 20009}))
@@ -60,7 +60,7 @@ func TestRoutesPointToFirstTaskOfReplica(t *testing.T) {
 
 func TestRoutesMarkReplicaThatIsBeingRetired(t *testing.T) {
 	st := scene(t)
-	x := st.Begin(8, 2000)
+	x := state.Begin(st, 8, 2000)
 	j := state.CopyJob(x.Job("chat-1_1"))
 	j.Replica = state.CopyReplicaStatus(j.Replica)
 	j.Replica.RetireMs, j.Replica.RetireIndex = 2000, 8
