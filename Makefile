@@ -245,8 +245,8 @@ bench-goodput: programs ## measure goodput under real failures and on 16,384 sim
 	@go build -o $(BIN)/goodput ./test/bench/goodput && $(BIN)/goodput -bin $(BIN) $(if $(PARTS),-parts $(PARTS)) $(if $(BASE),-base $(BASE)) $(if $(TIMES),-times $(TIMES)) \
 	  $(if $(WRITE),-write) $(if $(PYTHON),-python "$(PYTHON)") $(if $(SETUPS),-setups $(SETUPS)) $(if $(FAILURES),-failures "$(FAILURES)") $(if $(SAVE),-save $(SAVE))
 
-bench-transport: ## compare transfers with TCP, TLS, gRPC, rsync and scp on rate-limited links (CASES=a,b)
-	@mkdir -p $(BIN) && go build -o $(BIN)/bench-transport ./test/bench/transport && $(BIN)/bench-transport -cases "$(CASES)"
+bench-transport: ## compare transfers with TCP, TLS, gRPC, rsync and scp on rate-limited links (CASES=a,b; BASE=COMMIT for the case fast)
+	@mkdir -p $(BIN) && go build -o $(BIN)/bench-transport ./test/bench/transport && $(BIN)/bench-transport -cases "$(CASES)" -base "$(BASE)"
 
 bench-collective: programs ## compare all-reduce with Gloo, on one host and over links (OUT=FILE LINKS=host,1000,100 RANKS=2,4,8 SIZES=4K,32M,256M)
 	@go build -o $(BIN)/bench-collective ./test/bench/collective && $(BIN)/bench-collective -bin $(BIN) -out "$(OUT)" \

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"io"
+	"net/netip"
 	"os"
 	"path/filepath"
 	"strings"
@@ -303,6 +304,10 @@ func TestInvalidAgentConfigIsRejected(t *testing.T) {
 		{"labels", func(c *Config) { c.Labels = map[string]string{"": "x"} }},
 		{"cpu", func(c *Config) { c.CPUMilli = -1 }},
 		{"engine", func(c *Config) { c.RuntimeSocket = "docker.sock" }},
+		{"transfer-ip", func(c *Config) { c.TransferIPs = []netip.Addr{netip.IPv4Unspecified()} }},
+		{"transfer-ip", func(c *Config) {
+			c.Listen, c.TransferIPs = "127.0.0.1:0", []netip.Addr{netip.MustParseAddr("10.1.0.7")}
+		}},
 		{"allow-device", func(c *Config) { c.AllowDevices = []string{"/etc/passwd"} }},
 		{"allow-device", func(c *Config) { c.AllowDevices = []string{"/dev/[x"} }},
 		{"memory", func(c *Config) { c.MemoryBytes = -1 }},

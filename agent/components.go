@@ -87,7 +87,7 @@ func (a *Agent) buildComponents(ctx context.Context, port *transport.Port, addr 
 	site := newTaskSite(cfg, data, devices.Record)
 	site.Caches, site.ShortLinkDir, site.ProcessDirs = caches, taskenv.MakeShortLinkDir(), &taskenv.ProcessDirIndex{}
 	site.MIGCapabilityFiles = func(id string) ([]string, error) { return nvidia.MIGCapabilityFiles(probers, id) }
-	contentManager, err := content.NewManager(content.ManagerOptions{Dir: data.Path(checkpointsDirName), Site: site, Creds: data.creds, LinkBytes: cfg.LinkBytes, MemoryDir: cfg.MemoryDir,
+	contentManager, err := content.NewManager(content.ManagerOptions{Dir: data.Path(checkpointsDirName), Site: site, Creds: data.creds, LinkBytes: cfg.LinkBytes, TransferIPs: cfg.TransferIPs, MemoryDir: cfg.MemoryDir,
 		Report: outbox.PutCheckpointReport, Log: cfg.Log})
 	if err != nil {
 		return nil, err

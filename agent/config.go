@@ -3,6 +3,7 @@ package agent
 import (
 	"log/slog"
 	"net"
+	"net/netip"
 	"os"
 	"path/filepath"
 	"strings"
@@ -17,6 +18,7 @@ import (
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/transport/gossip"
+	"llmos/transport/swarm"
 )
 
 // Default values for Config.
@@ -101,7 +103,9 @@ type Config struct {
 	CacheBytes int64
 	// LinkBytes limits the content sent to each other node, in bytes per second. 0 means no limit.
 	LinkBytes int64
-	MemoryDir string // tmpfs for in-memory checkpoints; defaults to /dev/shm
+	// TransferIPs lists further addresses of this host, over which large transfers are spread.
+	TransferIPs []netip.Addr
+	MemoryDir   string // tmpfs for in-memory checkpoints; defaults to /dev/shm
 	// SharedDir is an optional directory mounted on every node. Each job gets a subdirectory in it.
 	SharedDir string
 	// Labels describe the node for placement.
@@ -200,6 +204,9 @@ func (c Config) validateTaskSettings(invalid func(field, format string, args ...
 	if c.LinkBytes != 0 && c.LinkBytes < minLinkBytesPerSecond {
 		return invalid("link-limit", "the bandwidth limit of %d bytes per second is too low for data transfers", c.LinkBytes).Hint("use at least 100K, or omit --link-limit for no limit")
 	}
+	if err := c.validateTransferIPs(invalid); err != nil {
+		return err
+	}
 	if c.SharedDir != "" {
 		if !filepath.IsAbs(c.SharedDir) {
 			return invalid("shared-dir", "%q is not an absolute path", c.SharedDir)
@@ -237,6 +244,21 @@ func (c Config) validateTaskSettings(invalid func(field, format string, args ...
 
 // RunsTasksAsRoot reports whether tasks that do not specify a user run as root.
 func (c Config) RunsTasksAsRoot() bool { return c.TaskUser == "" && os.Geteuid() == 0 }
+
+func (c Config) validateTransferIPs(invalid func(field, format string, args ...any) *fault.Error) error {
+	if len(c.TransferIPs) > swarm.MaxStripeIPs {
+		return invalid("transfer-ip", "%d addresses are given; the limit is %d", len(c.TransferIPs), swarm.MaxStripeIPs)
+	}
+	for _, ip := range c.TransferIPs {
+		if !ip.IsGlobalUnicast() && !ip.IsLoopback() {
+			return invalid("transfer-ip", "other nodes cannot connect to %s", ip).Hint("use the address of one network interface, such as 10.1.0.7")
+		}
+		if !net.ParseIP(c.listenHost()).IsUnspecified() {
+			return invalid("transfer-ip", "the agent listens only on %s, so other nodes cannot connect to %s", c.listenHost(), ip).Hint("omit the host from --listen, as in --listen %s", DefaultListen)
+		}
+	}
+	return nil
+}
 
 // listenHost returns the host on which tasks must listen to be reachable like the agent.
 func (c Config) listenHost() string {

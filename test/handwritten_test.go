@@ -8,11 +8,12 @@ import (
 
 // ownFiles lists the files in cmd that may open files directly, and what they open.
 var ownFiles = map[string]string{
-	"cmd/llmos/submit/python_env.go":     "scripts of conda's environments",
-	"cmd/llmos/credentials/clientdir.go": "client.json, which llmos login writes",
-	"cmd/llmos/project/ignore.go":        "files that git and pip define; proto/textfile decodes them, and other encodings are used byte by byte, as git does",
-	"cmd/llmos/credentials/contexts.go":  "context.json and current-context, which llmos login and llmos context write",
-	"cmd/llmos/taskattach/ssh_config.go": "the SSH client's configuration, which gets one line and stays as it is, byte by byte",
+	"cmd/llmos/submit/python_env.go":              "scripts of conda's environments",
+	"cmd/llmos/credentials/clientdir.go":          "client.json, which llmos login writes",
+	"cmd/llmos/project/ignore.go":                 "files that git and pip define; proto/textfile decodes them, and other encodings are used byte by byte, as git does",
+	"cmd/llmos/credentials/contexts.go":           "context.json and current-context, which llmos login and llmos context write",
+	"cmd/llmos/daemonutil/program_pages_linux.go": "/proc/self/smaps, which the kernel writes",
+	"cmd/llmos/taskattach/ssh_config.go":          "the SSH client's configuration, which gets one line and stays as it is, byte by byte",
 }
 
 // machineTables lists the files that parse machine-written YAML or CSV, and what they parse.

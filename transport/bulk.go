@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"os"
 	"time"
 
 	"google.golang.org/protobuf/proto"
@@ -43,6 +44,12 @@ func (b *BulkConn) Peer() Identity { return b.peer }
 // WriteBuffers writes and consumes v, using a single writev call if the underlying connection
 // supports that. net.Buffers.WriteTo cannot detect writev support through the BulkConn wrapper.
 func (b *BulkConn) WriteBuffers(v *net.Buffers) (int64, error) { return v.WriteTo(b.Conn) }
+
+// WriteFile sends the next n bytes of f, with sendfile if the underlying connection supports that.
+func (b *BulkConn) WriteFile(f *os.File, n int64) error {
+	_, err := io.CopyN(b.Conn, f, n)
+	return err
+}
 
 // Close closes the connection.
 func (b *BulkConn) Close() error {

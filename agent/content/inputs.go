@@ -90,6 +90,7 @@ func (mgr *Manager) stageInputWithRetry(ctx context.Context, in *pb.AssignedInpu
 }
 
 func (mgr *Manager) stageInputOnce(ctx context.Context, in *pb.AssignedInput, d checkpoint.Digest, dir string, uid, gid int) error {
+	requestedAt := time.Now()
 	if !mgr.Store.Has(d) {
 		if err := mgr.fetchHolding(ctx, in.GetContent(), d, false); err != nil {
 			return err
@@ -104,7 +105,7 @@ func (mgr *Manager) stageInputOnce(ctx context.Context, in *pb.AssignedInput, d 
 	}
 	wanted, err := mgr.shardFileFilter(in, d)
 	if err == nil {
-		path, err = mgr.Store.StageSubset(ctx, d, tmp, uid, gid, mode, wanted)
+		path, err = mgr.Store.StageSubset(ctx, d, tmp, uid, gid, mode, wanted, requestedAt)
 	}
 	if errors.Is(err, checkpoint.ErrCorrupt) {
 		mgr.ReportCorrupt(d, err.Error())

@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"maps"
 	"net"
+	"net/netip"
 	"path/filepath"
 	"slices"
 	"sort"
@@ -31,11 +32,12 @@ const (
 
 // ManagerOptions configures a Manager.
 type ManagerOptions struct {
-	Dir       string                 // directory of the disk store
-	MemoryDir string                 // tmpfs for the memory tier; defaults to /dev/shm
-	Site      taskenv.Site           // the node's task settings
-	Creds     *transport.Credentials // authenticates this node to other nodes
-	LinkBytes int64                  // bytes per second sent to each other node; 0 means no limit
+	Dir         string                 // directory of the disk store
+	MemoryDir   string                 // tmpfs for the memory tier; defaults to /dev/shm
+	Site        taskenv.Site           // the node's task settings
+	Creds       *transport.Credentials // authenticates this node to other nodes
+	LinkBytes   int64                  // bytes per second sent to each other node; 0 means no limit
+	TransferIPs []netip.Addr           // further addresses of this node for large transfers
 	// Queues a report for the servers; acknowledgments arrive through MarkAcked.
 	Report func(*pb.CheckpointReport)
 	// Overrides how content is fetched; nil uses the Fetcher.
@@ -89,7 +91,7 @@ func NewManager(o ManagerOptions) (*Manager, error) {
 	removePartialDownloads(o.Dir)
 	tiers := &tieredStore{disk: store, memory: checkpoint.OpenMemoryTier(filepath.Join(o.Dir, memoryLinkName), o.MemoryDir), memoryTargets: map[*memoryTarget]bool{}}
 	reporter := newContentReporter(store, tiers.memory, o.Report, o.Log)
-	exchange := swarm.New(swarm.Config{Creds: o.Creds, Store: tiers, Log: o.Log, PeerBytesPerSecond: o.LinkBytes,
+	exchange := swarm.New(swarm.Config{Creds: o.Creds, Store: tiers, Log: o.Log, PeerBytesPerSecond: o.LinkBytes, StripeIPs: o.TransferIPs,
 		OnCorrupt: func(d chunk.Digest, err error) { reporter.ReportCorrupt(d, err.Error()) }})
 	fetcher := newFetcher(exchange, tiers, o.Log)
 	fetchContent := o.Fetch

@@ -32,6 +32,9 @@ type openContentState struct {
 	checksums checksumTable
 
 	syncMu sync.Mutex // held while chunks are synced to disk
+	// writeMu serializes the writes to each file. Linux does that too, but with a lock whose waiters
+	// spin.
+	writeMu [16]sync.Mutex
 
 	mu         sync.Mutex
 	complete   bool // the content is in objectsDir
@@ -254,7 +257,11 @@ func (c *Content) writeChunkData(k Chunk, raw []byte) error {
 	if err != nil {
 		return err
 	}
-	if _, err = f.WriteAt(raw, k.Offset); err == nil {
+	mu := &c.writeMu[k.File%len(c.writeMu)]
+	mu.Lock()
+	_, err = f.WriteAt(raw, k.Offset)
+	mu.Unlock()
+	if err == nil {
 		// Start writeback early so that the final sync has little left to do. Errors can be
 		// ignored, because syncProgress provides the durability.
 		startWriteback(f, k.Offset, int64(len(raw)))

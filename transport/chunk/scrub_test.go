@@ -122,3 +122,21 @@ func TestScrubberFindsSilentCorruptionOncePerInterval(t *testing.T) {
 		t.Errorf("the scrub read %d bytes again after a restart", total)
 	}
 }
+
+func TestStagingTrustsOnlyTheFetchThatItsCallerWaitedFor(t *testing.T) {
+	good, s := newStore(t, t.TempDir()), newStore(t, t.TempDir())
+	m := addFiles(t, good, "s", map[string][]byte{"a": noise(1, alwaysVerifyMemoryBytes+1)})
+	stage := func(requestedAt time.Time) error {
+		_, err := s.StageSubset(context.Background(), m.Digest(), filepath.Join(t.TempDir(), "in"), -1, -1, Shared, nil, requestedAt)
+		return err
+	}
+	beforeFetch := time.Now()
+	fetch(t, s, good, m)
+	corruptSilently(t, s, m, 1, 0) // shows whether staging reads the file
+	if err := stage(beforeFetch); err != nil {
+		t.Errorf("staging read the content again right after its fetch: %v", err)
+	}
+	if err := stage(time.Now()); !errors.Is(err, ErrCorrupt) {
+		t.Errorf("a later staging returned %v, want ErrCorrupt", err)
+	}
+}

@@ -29,12 +29,15 @@ const (
 // ReadOnly hard links stay owned by the store. A negative uid leaves ownership unchanged. The error
 // wraps ErrCorrupt if the content does not match its digest.
 func (s *Store) Stage(ctx context.Context, d Digest, dst string, uid, gid int, access AccessMode) (string, error) {
-	return s.StageSubset(ctx, d, dst, uid, gid, access, nil)
+	return s.StageSubset(ctx, d, dst, uid, gid, access, nil, time.Now())
 }
 
 // StageSubset is like Stage but stages only the files whose manifest index satisfies include. A nil
 // include selects all files. All directories in the manifest are created.
-func (s *Store) StageSubset(ctx context.Context, d Digest, dst string, uid, gid int, access AccessMode, include func(file int) bool) (string, error) {
+//
+// requestedAt is the time at which the caller began to obtain the content. Large content that a
+// fetch has verified since then is linked without being read again.
+func (s *Store) StageSubset(ctx context.Context, d Digest, dst string, uid, gid int, access AccessMode, include func(file int) bool, requestedAt time.Time) (string, error) {
 	tmp := dst + ".staging"
 	if err := errors.Join(os.RemoveAll(tmp), os.RemoveAll(dst)); err != nil {
 		return "", fmt.Errorf("stage %s: %w", d, err)
@@ -47,7 +50,10 @@ func (s *Store) StageSubset(ctx context.Context, d Digest, dst string, uid, gid 
 	st := &stageOperation{content: c, dir: tmp, uid: uid, gid: gid, wanted: include, linked: map[int]bool{}, shared: access == Shared,
 		link: access == ReadOnly && uid > 0 && uid != os.Geteuid()}
 	start := time.Now()
-	st.trustSince = start.Add(-s.stagingTrustPeriod(st.stagedSize()))
+	size := st.stagedSize()
+	if st.trustSince = start.Add(-s.stagingTrustPeriod(size)); size > alwaysVerifyMemoryBytes && requestedAt.Before(st.trustSince) {
+		st.trustSince = requestedAt
+	}
 	if err = st.stageAll(ctx); err == nil {
 		err = os.Rename(tmp, dst)
 	}

@@ -28,6 +28,10 @@ func startWriteback(f *os.File, at, size int64) {
 	_ = unix.SyncFileRange(int(f.Fd()), at, size, unix.SYNC_FILE_RANGE_WRITE)
 }
 
+func startReadahead(f *os.File, at, size int64) {
+	_ = unix.Fadvise(int(f.Fd()), at, size, unix.FADV_WILLNEED)
+}
+
 // seekData returns the offset of the first data at or after at.
 func seekData(f fileWithFD, at int64) (int64, error) {
 	return unix.Seek(int(f.Fd()), at, unix.SEEK_DATA)

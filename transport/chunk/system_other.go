@@ -15,6 +15,7 @@ const canSyncFileSystem = false
 func syncFileSystem(*os.Root) error                   { return errors.ErrUnsupported }
 func cloneFile(_, _ *os.File) error                   { return errors.ErrUnsupported }
 func startWriteback(*os.File, int64, int64)           {}
+func startReadahead(*os.File, int64, int64)           {}
 func seekData(fileWithFD, int64) (int64, error)       { return 0, errors.ErrUnsupported }
 func allocateRange(*os.File, int64, int64) error      { return errors.ErrUnsupported }
 func punchHole(*os.File, int64, int64) error          { return errors.ErrUnsupported }

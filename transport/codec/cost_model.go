@@ -16,6 +16,9 @@ type LinkStats struct {
 	// Encrypted is true if the traffic is encrypted and authenticated. Encryption costs more CPU
 	// than sending, so compression can also save CPU on such a link.
 	Encrypted bool
+	// CheapPlain is true if a Plain chunk skips a pass over the data at each end, which encoded
+	// chunks need for their integrity check.
+	CheapPlain bool
 }
 
 // CompressionRatios holds the encoded size divided by the original size, indexed by Codec. A ratio
@@ -41,6 +44,9 @@ const (
 	// and with encryption.
 	defaultWireRate          = 3.1e9
 	defaultEncryptedWireRate = 0.71e9
+
+	// cheapPlainCost is the relative cost of transferring a byte with LinkStats.CheapPlain.
+	cheapPlainCost = 0.7
 
 	// maxUsefulRatio is the compression ratio above which a codec is never selected.
 	maxUsefulRatio = 0.95
@@ -73,6 +79,9 @@ func PredictThroughput(l LinkStats, r *Rates, t DType, sizes CompressionRatios) 
 			encode, decode = 1/s.Encode, 1/s.Decode
 		}
 		transfer := p.Ratio / wire
+		if Codec(c) == Plain && l.CheapPlain {
+			transfer *= cheapPlainCost
+		}
 		p.CPUSecondsPerByte = encode + transfer + decode
 		if l.SharedCores {
 			p.Rate, p.Bottleneck = cores/p.CPUSecondsPerByte, "cores"

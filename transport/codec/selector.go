@@ -57,7 +57,7 @@ func (sl *Selector) Select(l LinkStats, t DType, base, chunk []byte) (Codec, err
 	}
 	sl.lastDType = t
 	s := &sl.states[t]
-	if hasBase := len(base) == len(chunk) && base != nil; !s.chosen || s.hasBase != hasBase || s.chunksSinceSample >= sampleInterval {
+	if hasBase := len(base) == len(chunk) && base != nil; sl.NeedsSample(t, hasBase) {
 		sizes, err := sl.measureSampleRatios(t, base, chunk, hasBase)
 		if err != nil {
 			return Plain, fmt.Errorf("sample a chunk of %v: %w", t, err)
@@ -72,6 +72,16 @@ func (sl *Selector) Select(l LinkStats, t DType, base, chunk []byte) (Codec, err
 		return s.codecToExplore(), nil
 	}
 	return s.codec, nil
+}
+
+// NeedsSample reports whether the next call to Select reads its chunk. Otherwise, the chunk may be
+// nil if there is no base.
+func (sl *Selector) NeedsSample(t DType, hasBase bool) bool {
+	if t >= numDTypes {
+		t = Bytes
+	}
+	s := &sl.states[t]
+	return !s.chosen || s.hasBase != hasBase || s.chunksSinceSample >= sampleInterval
 }
 
 // codecToExplore returns the fastest runner-up that is limited by CPU rather than by the link, so

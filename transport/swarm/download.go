@@ -21,20 +21,24 @@ import (
 
 // downloadConn is a connection to one source of a fetch.
 type downloadConn struct {
-	fetch      *activeFetch
-	source     Source
-	id         int // source ID in the chunkPicker
-	conn       *transport.BulkConn
-	reader     *bufio.Reader
-	wake       *broadcastSignal // wakes requestLoop
-	cancel     context.CancelCauseFunc
-	prefetched int // number of leading chunks requested before the content was opened
+	fetch       *activeFetch
+	source      Source
+	id          int // source ID in the chunkPicker
+	conn        *transport.BulkConn
+	reader      *bufio.Reader
+	wake        *broadcastSignal // wakes requestLoop
+	cancel      context.CancelCauseFunc
+	prefetched  int      // number of leading chunks requested before the content was opened
+	headerTags  bool     // the source may send frames with a header tag
+	isStripe    bool     // this is an additional connection to the source
+	stripeAddrs []string // addresses of the source for additional connections
 
 	duplicates atomic.Int32 // count of received chunks that were not pending
 
 	// Guarded by fetch.mu:
 	meter        rateMeter // rate of chunk bytes from this source
 	lastActivity time.Time // when a chunk last arrived, or when nothing was last pending
+	offered      bool      // the source has offered stripes
 	toCancel     []int     // chunks reassigned to another source
 
 	corruptChunks []int // corrupt chunks to report to the source
@@ -44,49 +48,71 @@ type downloadConn struct {
 // downloadFrom connects to a source and downloads chunks until the connection ends. moved reports
 // whether the fetch received any new chunk during that time.
 func (f *activeFetch) downloadFrom(ctx context.Context, worker *sourceWorker) (moved bool, err error) {
+	in, manifestBytes, err := f.dial(ctx, worker.source, false)
+	if err != nil {
+		return false, err
+	}
+	before := f.receivedBytes.Load()
+	var striping sync.WaitGroup
+	defer striping.Wait()
+	err = in.download(ctx, manifestBytes, func(ctx context.Context) {
+		worker.connected.Store(true)
+		f.setSourceFailing(worker.source.NodeID, false)
+		striping.Go(func() { in.maintainStripes(ctx) })
+	})
+	return f.receivedBytes.Load() > before, err
+}
+
+// dial opens a connection to a source. The caller must call download on the result.
+func (f *activeFetch) dial(ctx context.Context, source Source, stripe bool) (in *downloadConn, manifestBytes int64, err error) {
 	f.mu.Lock()
-	hello := &pb.BulkHello{Ticket: f.request.Ticket, Background: !f.foreground.Load()}
-	if f.request.Base != (chunk.Digest{}) {
-		hello.BaseSha256 = f.request.Base[:]
+	hello := &pb.BulkHello{Ticket: f.request.Ticket, Background: !f.foreground.Load(), HeaderTags: !f.fullTags, AcceptsStripes: !stripe, Stripe: stripe}
+	if base := f.request.Base; base != (chunk.Digest{}) {
+		hello.BaseSha256 = base[:]
 	}
 	f.mu.Unlock()
 	message, err := proto.Marshal(hello)
 	if err != nil {
-		return false, err
+		return nil, 0, err
 	}
-	conn, answer, err := transport.DialBulk(ctx, worker.source.Addr, f.swarm.Creds, pb.MemberRole_MEMBER_ROLE_AGENT, worker.source.NodeID, message)
+	conn, answer, err := transport.DialBulk(ctx, source.Addr, f.swarm.Creds, pb.MemberRole_MEMBER_ROLE_AGENT, source.NodeID, message)
 	if err != nil {
-		return false, err
+		return nil, 0, err
 	}
-	defer conn.Close()
-	ctx, cancel := context.WithCancelCause(ctx)
-	defer cancel(nil)
-	stop := context.AfterFunc(ctx, func() { _ = conn.Close() })
-	defer stop()
 	welcome := &pb.BulkWelcome{}
 	if err := proto.Unmarshal(answer, welcome); err != nil {
-		return false, fmt.Errorf("cannot decode the source node's response: %w", err)
+		_ = conn.Close()
+		return nil, 0, fmt.Errorf("cannot decode the source node's response: %w", err)
 	}
-	in := &downloadConn{fetch: f, source: worker.source, conn: conn, reader: bufio.NewReaderSize(conn, 64<<10), wake: newBroadcastSignal(), cancel: cancel}
-	if err := in.ensureContentOpen(ctx, welcome.ManifestBytes); err != nil {
-		return false, cancelCauseOr(ctx, err)
+	return &downloadConn{fetch: f, source: source, conn: conn, reader: bufio.NewReaderSize(conn, 16<<10), wake: newBroadcastSignal(),
+		headerTags: hello.HeaderTags, isStripe: stripe, stripeAddrs: stripeAddrs(source.Addr, welcome.StripeIps)}, welcome.ManifestBytes, nil
+}
+
+// download receives chunks until the connection ends, and closes the connection. It calls onReady
+// when the connection can receive chunks, with a context that ends with the connection.
+func (d *downloadConn) download(ctx context.Context, manifestBytes int64, onReady func(context.Context)) error {
+	f := d.fetch
+	defer d.conn.Close()
+	ctx, d.cancel = context.WithCancelCause(ctx)
+	defer d.cancel(nil)
+	stop := context.AfterFunc(ctx, func() { _ = d.conn.Close() })
+	defer stop()
+	if err := d.ensureContentOpen(ctx, manifestBytes); err != nil {
+		return cancelCauseOr(ctx, err)
 	}
-	f.addConn(in)
-	defer f.removeConn(in)
-	worker.connected.Store(true)
-	f.setSourceFailing(worker.source.NodeID, false)
+	f.addConn(d)
+	defer f.removeConn(d)
+	onReady(ctx)
 	f.wake.broadcast() // sources that are not in the request can be dropped at this point
 	var asking sync.WaitGroup
 	defer asking.Wait()
-	defer cancel(nil)
+	defer d.cancel(nil)
 	asking.Go(func() {
-		if err := in.requestLoop(ctx); err != nil {
-			cancel(err)
+		if err := d.requestLoop(ctx); err != nil {
+			d.cancel(err)
 		}
 	})
-	before := f.receivedBytes.Load()
-	err = in.receiveLoop(ctx)
-	return f.receivedBytes.Load() > before, cancelCauseOr(ctx, err)
+	return cancelCauseOr(ctx, d.receiveLoop(ctx))
 }
 
 // cancelCauseOr returns the cause with which ctx was canceled, or err if there is no specific
@@ -131,8 +157,12 @@ func (d *downloadConn) requestLoop(ctx context.Context) error {
 	for {
 		wake := d.wake.waitChan()
 		f.mu.Lock()
-		window := min(max(int(d.meter.rate*requestWindowSeconds), minRequestWindowBytes), maxRequestWindowBytes)
-		if !f.foreground.Load() && f.swarm.throttle.isForegroundActive() {
+		if d.isStripe && !f.stripes.active && !f.picker.hasPending(d.id) && d.corruptErr == nil {
+			f.mu.Unlock()
+			return errStripeRetired
+		}
+		window := d.requestWindowLocked()
+		if window > 0 && !f.foreground.Load() && f.swarm.throttle.isForegroundActive() {
 			window = 1 // request one chunk at a time, as the throttle allows
 		}
 		if window == 1 && d.corruptErr == nil && !f.swarm.throttle.allow(chunk.MaxSize) {
@@ -142,7 +172,11 @@ func (d *downloadConn) requestLoop(ctx context.Context) error {
 			}
 			continue
 		}
-		want, from, taken := f.picker.pickChunks(d.id, window)
+		var want, taken []int
+		var from int
+		if window > 0 {
+			want, from, taken = f.picker.pickChunks(d.id, window)
+		}
 		if victim := f.conns[from]; victim != nil && len(taken) > 0 {
 			victim.toCancel = append(victim.toCancel, taken...)
 			victim.wake.broadcast()
@@ -166,6 +200,21 @@ func (d *downloadConn) requestLoop(ctx context.Context) error {
 			return nil
 		}
 	}
+}
+
+// requestWindowLocked returns the number of bytes that should be pending, or zero if no request is
+// due. fetch.mu must be held.
+func (d *downloadConn) requestWindowLocked() int {
+	window := int(d.meter.rate * requestWindowSeconds)
+	if d.meter.rate == 0 { // until the first measurement, grow with the received data
+		window = d.meter.bytes / 2
+	}
+	window = min(max(window, minRequestWindowBytes), maxRequestWindowBytes)
+	// Requests go out in batches of a quarter of the window.
+	if d.isStripe && !d.fetch.stripes.active || d.fetch.picker.pendingBySource[d.id].bytes > window-window/4 {
+		return 0
+	}
+	return window
 }
 
 // appendChunkRangeFrames appends frames of kind k that name the given chunks, one frame per run of
@@ -199,7 +248,11 @@ func (d *downloadConn) readFrame() (h frameHeader, frame []byte, err error) {
 		if h.kind == kindUnavailable {
 			return h, nil, ErrContentUnavailable
 		}
-		if h.length == 0 && h.kind != kindKeepalive {
+		if h.kind == kindOfferStripes {
+			d.fetch.mu.Lock()
+			d.offered = true
+			d.fetch.mu.Unlock()
+		} else if h.length == 0 && h.kind != kindKeepalive {
 			return h, nil, fmt.Errorf("%w: unexpected frame type %d from the source node", errInvalidFrame, h.kind)
 		}
 	}

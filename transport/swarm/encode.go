@@ -17,42 +17,58 @@ type frameEncoder struct {
 	codec  codec.Encoder
 }
 
+// minSendfileBytes is the smallest chunk that is sent directly from its file. Smaller chunks are
+// cheaper to send in batches.
+const minSendfileBytes = 128 << 10
+
 // buildChunkFrame reads chunk i, encodes the chunk with the best codec for this connection, and
 // seals the frame. The chunk is not verified here, because the receiver verifies it.
 func (e *frameEncoder) buildChunkFrame(i int) (*frame, error) {
 	o := e.upload
 	k := o.content.Manifest().Chunk(i)
+	h := frameHeader{kind: kindChunk, index: i, size: k.Size}
+	h.setChunkChecksum(o.content.ChunkChecksum(i))
+	hasBase, selected := o.base != nil && o.base.baseChunkIndex[i] >= 0, false
+	if !hasBase {
+		h.codec, selected = o.selector.selectWithoutSample(k.DType)
+	}
+	if selected && h.codec == codec.Plain && o.headerTags && o.grant.sealer.aead == nil && k.Size >= minSendfileBytes {
+		if file, err := o.content.OpenChunk(i); err == nil { // otherwise, the read below handles the error
+			h.integrity = integrityHeaderChecksum
+			f := newFrame(o.frameKeyFor(i), h, chunk.Digest{}, o.grant.sealer.sealHeader(make([]byte, headerBytes, headerBytes+tagBytes), h))
+			f.file = file
+			return f, nil
+		}
+	}
 	buf := getBuffer(headerBytes + k.Size + tagBytes)
 	raw, err := o.content.ReadChunkUnverified(i, buf[headerBytes:headerBytes:cap(buf)])
+	var old []byte
+	if err == nil && hasBase {
+		scratch := getBuffer(k.Size)
+		defer putBuffer(scratch)
+		old = o.base.readBaseChunk(i, scratch)
+	}
+	if err == nil && !selected {
+		h.codec, err = o.selector.selectCodec(k.DType, old, raw)
+	}
 	if err != nil {
 		putBuffer(buf)
 		return nil, err
 	}
-	var old, fallback []byte
-	if o.base != nil && o.base.baseChunkIndex[i] >= 0 {
-		fallback = getBuffer(k.Size)
-		defer putBuffer(fallback)
-		old = o.base.readBaseChunk(i, fallback)
-	}
-	h := frameHeader{kind: kindChunk, index: i, size: k.Size}
-	h.setChunkChecksum(o.content.ChunkChecksum(i))
 	return e.encodeAndSeal(buf, raw, h, k.DType, old)
 }
 
-// encodeAndSeal encodes raw and returns the sealed frame. raw must be stored in buf, directly after
-// headerBytes of space for the header. encodeAndSeal takes ownership of buf.
+// encodeAndSeal encodes raw with h.codec, unless that saves nothing, and returns the sealed frame.
+// raw must be stored in buf, directly after headerBytes of space for the header. encodeAndSeal takes
+// ownership of buf.
 func (e *frameEncoder) encodeAndSeal(buf, raw []byte, h frameHeader, t codec.DType, old []byte) (*frame, error) {
 	o := e.upload
-	c, err := o.selector.selectCodec(t, old, raw)
-	if err != nil {
-		putBuffer(buf)
-		return nil, err
-	}
 	out := buf[:headerBytes+len(raw)]
-	if c != codec.Plain {
+	if h.codec != codec.Plain {
 		coded := getBuffer(cap(buf))
 		start := time.Now()
-		if out, h.codec, err = e.encodePayload(coded[:headerBytes], c, t, old, raw); err != nil {
+		var err error
+		if out, h.codec, err = e.encodePayload(coded[:headerBytes], h.codec, t, old, raw); err != nil {
 			putBuffer(coded)
 			putBuffer(buf)
 			return nil, fmt.Errorf("encode chunk %d of %s: %w", h.index, o.grant.content, err)
@@ -64,7 +80,12 @@ func (e *frameEncoder) encodeAndSeal(buf, raw []byte, h frameHeader, t codec.DTy
 	if h.codec == codec.Delta {
 		baseDigest = o.base.digestOrZero()
 	}
-	return newFrame(o.frameKeyFor(h.index), h, baseDigest, o.grant.sealer.seal(out, h, baseDigest)), nil
+	if h.integrity = o.grant.sealer.integrityMode(o.headerTags && h.kind == kindChunk && h.codec == codec.Plain); h.integrity.hasHeaderTag() {
+		out = o.grant.sealer.sealHeader(out, h)
+	} else {
+		out = o.grant.sealer.seal(out, h, baseDigest)
+	}
+	return newFrame(o.frameKeyFor(h.index), h, baseDigest, out), nil
 }
 
 func (e *frameEncoder) encodePayload(dst []byte, c codec.Codec, t codec.DType, old, raw []byte) ([]byte, codec.Codec, error) {
@@ -85,9 +106,13 @@ func (e *frameEncoder) sendManifest(ctx context.Context, ready chan<- *frame) er
 	for i := 0; len(rest) > 0; i++ {
 		piece := rest[:min(len(rest), chunk.MaxSize)]
 		rest = rest[len(piece):]
+		c, err := e.upload.selector.selectCodec(codec.Bytes, nil, piece)
+		if err != nil {
+			return err
+		}
 		buf := getBuffer(headerBytes + len(piece) + tagBytes)
 		raw := append(buf[headerBytes:headerBytes], piece...)
-		f, err := e.encodeAndSeal(buf, raw, frameHeader{kind: kindManifest, index: i, size: len(piece)}, codec.Bytes, nil)
+		f, err := e.encodeAndSeal(buf, raw, frameHeader{kind: kindManifest, codec: c, index: i, size: len(piece)}, codec.Bytes, nil)
 		if err == nil {
 			err = enqueueFrame(ctx, ready, f)
 		}
@@ -131,7 +156,7 @@ func typicalRates() (r codec.Rates) {
 
 func (c *codecSelector) initForConn(o *uploadConn) {
 	c.selector = codec.NewSelector(typicalRates())
-	c.link = codec.LinkStats{Goodput: defaultGoodput, IdleCores: numCodecWorkers(), Encrypted: o.grant.sealer.aead != nil}
+	c.link = codec.LinkStats{Goodput: defaultGoodput, IdleCores: numCodecWorkers(), Encrypted: o.grant.sealer.aead != nil, CheapPlain: o.headerTags}
 	c.limit = float64(o.swarm.PeerBytesPerSecond)
 	if from, to := tcpAddrIP(o.conn.LocalAddr()), tcpAddrIP(o.conn.RemoteAddr()); from != nil && from.Equal(to) {
 		c.link.SharedCores, c.link.Goodput = true, 0
@@ -152,6 +177,18 @@ func (c *codecSelector) selectCodec(t codec.DType, old, raw []byte) (codec.Codec
 	picked, err := c.selector.Select(c.link, t, old, raw)
 	c.last = picked
 	return picked, err
+}
+
+// selectWithoutSample selects the codec for a chunk that has no base, without reading the chunk. ok
+// is false if the selection needs the chunk's data.
+func (c *codecSelector) selectWithoutSample(t codec.DType) (picked codec.Codec, ok bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.selector.NeedsSample(t, false) {
+		return codec.Plain, false
+	}
+	c.last, _ = c.selector.Select(c.link, t, nil, nil) // only sampling can fail
+	return c.last, true
 }
 
 // observeEncode updates the speed estimate of a codec with one measurement.

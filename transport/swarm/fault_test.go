@@ -75,19 +75,22 @@ func TestTamperedFramesNeverCorruptContent(t *testing.T) {
 			return [][]byte{frame}, nil
 		},
 	} {
-		t.Run(name, func(t *testing.T) {
-			kept = nil
-			r := newRig(t)
-			a, b := r.node("n-a"), r.node("n-b")
-			m := a.add("w", map[string][]byte{"noise": noise(20<<20, 3)})
-			ctx, cancel := context.WithTimeout(context.Background(), patience)
-			defer cancel()
-			w := &wire{harm: harm}
-			if err := b.Fetch(ctx, swarm.FetchRequest{Ticket: r.ticket(m.Digest(), b.id), Sources: []swarm.Source{a.through(w)}}); err != nil {
-				t.Fatal(err)
-			}
-			b.holds(m)
-		})
+		for mode, key := range map[string][]byte{"encrypted": contentKey, "unencrypted": nil} {
+			t.Run(name+"/"+mode, func(t *testing.T) {
+				kept = nil
+				r := newRig(t)
+				r.key = key
+				a, b := r.node("n-a"), r.node("n-b")
+				m := a.add("w", map[string][]byte{"noise": noise(20<<20, 3)})
+				ctx, cancel := context.WithTimeout(context.Background(), patience)
+				defer cancel()
+				w := &wire{harm: harm}
+				if err := b.Fetch(ctx, swarm.FetchRequest{Ticket: r.ticket(m.Digest(), b.id), Sources: []swarm.Source{a.through(w)}}); err != nil {
+					t.Fatal(err)
+				}
+				b.holds(m)
+			})
+		}
 	}
 }
 
@@ -241,7 +244,20 @@ const frameTimeout = 25 * time.Second
 // TestCorruptSourceIsReportedAndOtherSourceIsUsed checks that a source detects corruption in its
 // own copy, and that the receiver gets the affected chunks from another source.
 func TestCorruptSourceIsReportedAndOtherSourceIsUsed(t *testing.T) {
+	for mode, key := range map[string][]byte{"encrypted": contentKey, "unencrypted": nil} {
+		t.Run(mode+"/changed", func(t *testing.T) {
+			testCorruptSource(t, key, func(f *os.File) error { _, err := f.WriteAt([]byte("oops"), 5<<20); return err })
+		})
+		t.Run(mode+"/truncated", func(t *testing.T) {
+			testCorruptSource(t, key, func(f *os.File) error { return f.Truncate(5<<20 + 100) })
+		})
+	}
+}
+
+func testCorruptSource(t *testing.T, key []byte, damage func(*os.File) error) {
+	t.Parallel()
 	r := newRig(t)
+	r.key = key
 	a, b, c := r.node("n-a"), r.node("n-b"), r.node("n-c")
 	files := map[string][]byte{"noise": noise(8<<20, 7)}
 	m := a.add("w", files)
@@ -251,7 +267,7 @@ func TestCorruptSourceIsReportedAndOtherSourceIsUsed(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := f.WriteAt([]byte("oops"), 5<<20); err != nil {
+	if err := damage(f); err != nil {
 		t.Fatal(err)
 	}
 	_ = f.Close()

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"runtime"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -175,10 +176,14 @@ type activeFetch struct {
 	conns          map[int]*downloadConn
 	// failing holds the node IDs of sources whose last connection ended through a fault of the
 	// source.
-	failing          map[string]bool
-	lastConnID       int
-	lastChunkAt      time.Time // when the last new chunk arrived
-	fatal            error
+	failing     map[string]bool
+	lastConnID  int
+	lastChunkAt time.Time // when the last new chunk arrived
+	fatal       error
+	// fullTags is set after a chunk with a header tag was corrupt. Only a full tag shows whether the
+	// network or the source caused the damage.
+	fullTags         bool
+	stripes          stripeProbe
 	codecExplanation string
 	meter            rateMeter // rate of chunk bytes from all sources
 }
@@ -237,14 +242,14 @@ func (f *activeFetch) run(ctx context.Context) error {
 	if err := f.openLocalState(ctx); err != nil {
 		return err
 	}
-	for range numCodecWorkers() {
-		work.Go(func() { f.processReceivedChunks(ctx) })
-	}
 	sources := &sourceSet{fetch: f, ctx: ctx, wg: &work, workers: map[Source]*sourceWorker{}}
 	ticker := time.NewTicker(pollInterval)
 	defer ticker.Stop()
-	for {
+	for workers := 0; ; {
 		wake := f.wake.waitChan()
+		for ; workers < f.wantedDecodeWorkers(); workers++ {
+			work.Go(func() { f.processReceivedChunks(ctx) })
+		}
 		done, err := f.pollProgress()
 		if !done {
 			done, err = sources.reconcile()
@@ -264,6 +269,13 @@ func (f *activeFetch) run(ctx context.Context) error {
 	}
 }
 
+// wantedDecodeWorkers returns the number of decode workers for the current connections.
+func (f *activeFetch) wantedDecodeWorkers() int {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return max(numCodecWorkers(), min(runtime.GOMAXPROCS(0), numCodecWorkers()*len(f.conns)))
+}
+
 // pollProgress updates the transfer rates, disconnects stalled sources and reports whether the
 // fetch has ended.
 func (f *activeFetch) pollProgress() (done bool, err error) {
@@ -271,6 +283,7 @@ func (f *activeFetch) pollProgress() (done bool, err error) {
 	defer f.mu.Unlock()
 	now := time.Now()
 	f.meter.updateRate(now)
+	f.probeStripesLocked(now)
 	for id, in := range f.conns {
 		if _, ok := in.meter.updateRate(now); ok && f.picker != nil {
 			f.picker.setSourceRate(id, in.meter.rate)

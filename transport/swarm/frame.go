@@ -1,16 +1,10 @@
 package swarm
 
 import (
-	"crypto/aes"
-	"crypto/cipher"
-	"crypto/rand"
-	"crypto/subtle"
 	"encoding/binary"
 	"errors"
 	"fmt"
 	"hash/crc32"
-
-	"github.com/zeebo/xxh3"
 
 	"llmos/transport/chunk"
 	"llmos/transport/codec"
@@ -31,6 +25,9 @@ import (
 // All numbers are little-endian. A payload ends with a 16-byte tag, either an AES-128-GCM tag or a
 // checksum. The tag also covers the content's digest and the header, so one chunk cannot be
 // substituted for another in transit.
+//
+// An uncompressed chunk can have a header tag, which does not cover the payload. The receiver does
+// not parse such a payload, and verifies it against the manifest or the header's checksum anyway.
 const (
 	headerBytes              = 32
 	tagBytes                 = 16
@@ -48,15 +45,16 @@ const (
 type frameKind uint8
 
 const (
-	kindChunk            frameKind = 1 // from the source: a chunk
-	kindManifest         frameKind = 2 // from the source: a piece of the manifest
-	kindKeepalive        frameKind = 3 // from the source: the source is alive but has nothing to send
-	kindUnavailable      frameKind = 4 // from the source: a requested chunk will never be available; ends the connection
-	kindRequestChunks    frameKind = 5 // from the receiver: send these chunks as soon as they are available
-	kindCancelChunks     frameKind = 6 // from the receiver: cancel the requests for these chunks, unless already in progress
-	kindRequestManifest  frameKind = 7 // from the receiver: send the manifest
-	kindCodecExplanation frameKind = 8 // from the source: human-readable reason for the choice of codec
-	kindReportCorrupt    frameKind = 9 // from the receiver: this chunk did not match the manifest
+	kindChunk            frameKind = 1  // from the source: a chunk
+	kindManifest         frameKind = 2  // from the source: a piece of the manifest
+	kindKeepalive        frameKind = 3  // from the source: the source is alive but has nothing to send
+	kindUnavailable      frameKind = 4  // from the source: a requested chunk will never be available; ends the connection
+	kindRequestChunks    frameKind = 5  // from the receiver: send these chunks as soon as they are available
+	kindCancelChunks     frameKind = 6  // from the receiver: cancel the requests for these chunks, unless already in progress
+	kindRequestManifest  frameKind = 7  // from the receiver: send the manifest
+	kindCodecExplanation frameKind = 8  // from the source: human-readable reason for the choice of codec
+	kindReportCorrupt    frameKind = 9  // from the receiver: this chunk did not match the manifest
+	kindOfferStripes     frameKind = 10 // from the source: additional connections may speed up the transfer
 )
 
 // integrityMode selects how a payload is protected.
@@ -65,7 +63,16 @@ type integrityMode uint8
 const (
 	integrityChecksum integrityMode = 1 // XXH3-128; detects accidental corruption but not tampering
 	integrityAEAD     integrityMode = 2 // AES-128-GCM
+	// The following modes have a header tag.
+	integrityHeaderChecksum integrityMode = 3 // XXH3-128 of the header
+	integrityHeaderAEAD     integrityMode = 4 // AES-128-CTR, and an AES-128-GCM tag of the header
 )
+
+func (m integrityMode) hasHeaderTag() bool {
+	return m == integrityHeaderChecksum || m == integrityHeaderAEAD
+}
+
+func (m integrityMode) isEncrypted() bool { return m == integrityAEAD || m == integrityHeaderAEAD }
 
 // frameHeader is a decoded frame header.
 type frameHeader struct {
@@ -87,7 +94,7 @@ func (h *frameHeader) setChunkChecksum(m chunk.Checksum) {
 
 // chunkChecksum returns the checksum stored by setChunkChecksum, or zero for an encrypted frame.
 func (h *frameHeader) chunkChecksum() chunk.Checksum {
-	if h.integrity != integrityChecksum {
+	if h.integrity.isEncrypted() {
 		return 0
 	}
 	return chunk.Checksum(binary.LittleEndian.Uint64(h.nonce[:]))
@@ -135,12 +142,14 @@ func (h *frameHeader) invalidReason(zero byte) string {
 	switch h.kind {
 	case kindChunk, kindManifest, kindCodecExplanation:
 		switch {
-		case h.integrity != integrityChecksum && h.integrity != integrityAEAD:
+		case h.integrity < integrityChecksum || h.integrity > integrityHeaderAEAD:
 			return "unknown integrity mode"
+		case h.integrity.hasHeaderTag() && (h.kind != kindChunk || h.codec != codec.Plain || h.length != h.size+tagBytes):
+			return "only an uncompressed chunk may have a header tag"
 		case h.size > chunk.MaxSize || h.length < tagBytes || h.length > h.size+tagBytes:
 			return fmt.Sprintf("a chunk of %d bytes cannot have a payload of %d bytes", h.size, h.length)
 		}
-	case kindKeepalive, kindUnavailable, kindRequestChunks, kindCancelChunks, kindRequestManifest, kindReportCorrupt:
+	case kindKeepalive, kindUnavailable, kindRequestChunks, kindCancelChunks, kindRequestManifest, kindReportCorrupt, kindOfferStripes:
 		if h.length != 0 || h.codec != 0 || h.integrity != 0 || h.nonce != [nonceBytes]byte{} {
 			return "the control frame has fields that only data frames may set"
 		}
@@ -154,88 +163,4 @@ func (h *frameHeader) invalidReason(zero byte) string {
 		return "the chunk index is out of range, or a reserved byte is not zero"
 	}
 	return ""
-}
-
-// frameSealer encrypts or checksums the frame payloads of one content.
-type frameSealer struct {
-	digest chunk.Digest
-	aead   cipher.AEAD // nil in integrityChecksum mode
-}
-
-// newFrameSealer returns a sealer that encrypts with key. An empty key selects checksums without
-// encryption.
-func newFrameSealer(d chunk.Digest, key []byte) (*frameSealer, error) {
-	s := &frameSealer{digest: d}
-	if len(key) == 0 {
-		return s, nil
-	}
-	if len(key) != keyBytes {
-		return nil, fmt.Errorf("the content key must be %d bytes long, not %d", keyBytes, len(key))
-	}
-	block, err := aes.NewCipher(key)
-	if err != nil {
-		return nil, err
-	}
-	s.aead, err = cipher.NewGCM(block)
-	return s, err
-}
-
-func (s *frameSealer) integrityMode() integrityMode {
-	if s.aead == nil {
-		return integrityChecksum
-	}
-	return integrityAEAD
-}
-
-// associatedData returns the data that the tag covers in addition to the payload. base is the
-// digest of the delta base, or zero if the frame is not a delta.
-func (s *frameSealer) associatedData(head []byte, base chunk.Digest) []byte {
-	out := make([]byte, 0, authenticatedHeaderBytes+2*len(s.digest))
-	out = append(out, head[:authenticatedHeaderBytes]...)
-	out = append(out, s.digest[:]...)
-	return append(out, base[:]...)
-}
-
-// seal completes a frame in place by writing the header, encrypting the payload if there is a key,
-// and appending the tag. buf must hold headerBytes of space followed by the encoded chunk, with
-// spare capacity for the tag.
-func (s *frameSealer) seal(buf []byte, h frameHeader, base chunk.Digest) []byte {
-	h.integrity, h.length = s.integrityMode(), len(buf)-headerBytes+tagBytes
-	if s.aead == nil {
-		h.marshalTo(buf)
-		sum := s.checksum(buf, base)
-		return append(buf, sum[:]...)
-	}
-	_, _ = rand.Read(h.nonce[:]) // crypto/rand.Read never fails
-	h.marshalTo(buf)
-	body := buf[headerBytes:]
-	return buf[:headerBytes+len(s.aead.Seal(body[:0], h.nonce[:], body, s.associatedData(buf, base)))]
-}
-
-// open verifies a frame and returns the payload without the tag. An encrypted payload is decrypted
-// into dst, which must have enough capacity. An unencrypted payload is returned as a subslice of
-// frame. frame is not modified, so it can be relayed.
-func (s *frameSealer) open(dst, frame []byte, h frameHeader, base chunk.Digest) ([]byte, error) {
-	if h.integrity != s.integrityMode() {
-		return nil, fmt.Errorf("%w: the frame does not use the negotiated integrity mode", errIntegrityCheck)
-	}
-	body := frame[headerBytes:]
-	if s.aead == nil {
-		at := len(frame) - tagBytes
-		sum := s.checksum(frame[:at], base)
-		if subtle.ConstantTimeCompare(sum[:], frame[at:]) != 1 {
-			return nil, fmt.Errorf("%w: checksum mismatch in chunk %d", errIntegrityCheck, h.index)
-		}
-		return body[:len(body)-tagBytes], nil
-	}
-	out, err := s.aead.Open(dst[:0], h.nonce[:], body, s.associatedData(frame, base))
-	if err != nil {
-		return nil, fmt.Errorf("%w: chunk %d failed authentication", errIntegrityCheck, h.index)
-	}
-	return out, nil
-}
-
-// checksum computes the tag of an unencrypted frame. frame must not include the tag.
-func (s *frameSealer) checksum(frame []byte, base chunk.Digest) [tagBytes]byte {
-	return xxh3.Hash128Seed(frame[headerBytes:], xxh3.Hash(s.associatedData(frame, base))).Bytes()
 }

@@ -1,8 +1,10 @@
 package swarm
 
 import (
+	"cmp"
 	"container/list"
 	"context"
+	"os"
 	"sync"
 	"sync/atomic"
 
@@ -48,6 +50,8 @@ type frameKey struct {
 	key     string // encryption key
 	index   int
 	base    chunk.Digest // digest of the delta base, or zero
+	// headerTag is true if the frame has a header tag. In a lookup, the receiver accepts such a frame.
+	headerTag bool
 }
 
 // frame is an encoded and sealed chunk, ready to send. A frame is immutable and reference counted;
@@ -57,11 +61,23 @@ type frame struct {
 	codec codec.Codec
 	size  int // decoded size of the chunk
 	bytes []byte
-	refs  atomic.Int32
+	// If file is not nil, bytes holds only the header and the tag, and the payload is the next size
+	// bytes of file. Such a frame is sent once and is not cached.
+	file *os.File
+	refs atomic.Int32
+}
+
+// wireBytes returns the size of the frame on the wire.
+func (f *frame) wireBytes() int {
+	if f.file != nil {
+		return len(f.bytes) + f.size
+	}
+	return len(f.bytes)
 }
 
 func newFrame(key frameKey, h frameHeader, base chunk.Digest, bytes []byte) *frame {
 	f := &frame{frameKey: key, codec: h.codec, size: h.size, bytes: bytes}
+	f.headerTag = h.integrity.hasHeaderTag()
 	if h.codec == codec.Delta {
 		f.base = base
 	}
@@ -77,7 +93,9 @@ func (f *frame) retain() *frame {
 func (f *frame) release() {
 	if f.refs.Add(-1) == 0 {
 		putBuffer(f.bytes)
-		f.bytes = nil
+		if f.bytes = nil; f.file != nil {
+			_ = f.file.Close()
+		}
 	}
 }
 
@@ -106,14 +124,14 @@ func (c *frameCache) has(key frameKey, base chunk.Digest) bool {
 	return c.elementLocked(key, base) != nil
 }
 
-// elementLocked looks up a delta frame against base, then a non-delta frame. c.mu must be held.
+// elementLocked looks up a delta frame against base, then a non-delta frame, then a frame with a
+// header tag if key accepts one. c.mu must be held.
 func (c *frameCache) elementLocked(key frameKey, base chunk.Digest) *list.Element {
-	key.base = base
-	if e := c.frames[key]; e != nil {
-		return e
-	}
+	delta, full := key, key
+	delta.base, delta.headerTag = base, false
+	full.base, full.headerTag = chunk.Digest{}, false
 	key.base = chunk.Digest{}
-	return c.frames[key]
+	return cmp.Or(c.frames[delta], c.frames[full], c.frames[key])
 }
 
 func (c *frameCache) retainLocked(key frameKey, base chunk.Digest) *frame {
@@ -169,7 +187,7 @@ func (c *frameCache) getOrEncode(ctx context.Context, key frameKey, base chunk.D
 			c.inFlight[key] = done
 			c.mu.Unlock()
 			f, err := encode()
-			if err == nil {
+			if err == nil && f.file == nil {
 				c.put(f)
 			}
 			c.mu.Lock()
@@ -190,6 +208,7 @@ func (c *frameCache) getOrEncode(ctx context.Context, key frameKey, base chunk.D
 // evictChunk drops every frame of a corrupt chunk that a receiver with the given delta base could
 // get.
 func (c *frameCache) evictChunk(key frameKey, base chunk.Digest) {
+	key.headerTag = true
 	var out []*frame
 	c.mu.Lock()
 	for e := c.elementLocked(key, base); e != nil; e = c.elementLocked(key, base) {

@@ -100,3 +100,49 @@ func TestFrameCacheStaysWithinByteLimit(t *testing.T) {
 		t.Errorf("%d bytes of nothing", r.bytes)
 	}
 }
+
+func TestHeaderTagBindsTheHeaderAndUsesTheGCMKeystream(t *testing.T) {
+	body := bytes.Repeat([]byte("some text "), 50)
+	for name, s := range sealers(t) {
+		frame := s.sealHeader(append(make([]byte, headerBytes), body...), frameHeader{kind: kindChunk, index: 7, size: len(body)})
+		h, err := parseHeader(frame)
+		if err != nil {
+			t.Fatal(name, err)
+		}
+		if open, err := s.open(make([]byte, 0, len(frame)), frame, h, chunk.Digest{}); err != nil || !bytes.Equal(open, body) {
+			t.Errorf("%s: the frame opens to %q, %v", name, open, err)
+		}
+		if s.aead != nil && !bytes.Equal(frame[headerBytes:][:len(body)], s.aead.Seal(nil, h.nonce[:], body, nil)[:len(body)]) {
+			t.Error("the ciphertext differs from that of GCM")
+		}
+		for field, change := range map[string]func(*frameHeader){"index": func(h *frameHeader) { h.index++ }, "nonce": func(h *frameHeader) { h.nonce[0]++ }} {
+			forged, changed := bytes.Clone(frame), h
+			change(&changed)
+			changed.marshalTo(forged)
+			if _, err := s.open(make([]byte, 0, len(frame)), forged, changed, chunk.Digest{}); !errors.Is(err, errIntegrityCheck) {
+				t.Errorf("%s: with another %s: %v", name, field, err)
+			}
+		}
+		h.codec = codec.Zstd
+		h.marshalTo(frame)
+		if _, err := parseHeader(frame); !errors.Is(err, errInvalidFrame) {
+			t.Errorf("%s: a compressed chunk with a header tag: %v", name, err)
+		}
+	}
+}
+
+// TestFrameCacheHidesHeaderTagsFromOlderReceivers covers relaying during a rolling upgrade.
+func TestFrameCacheHidesHeaderTagsFromOlderReceivers(t *testing.T) {
+	r := newFrameCache(1 << 20)
+	for i, mode := range []integrityMode{integrityAEAD, integrityHeaderAEAD} {
+		f := newFrame(frameKey{index: i}, frameHeader{integrity: mode}, chunk.Digest{}, getBuffer(100))
+		r.put(f)
+		f.release()
+		if !r.has(frameKey{index: i, headerTag: true}, chunk.Digest{}) {
+			t.Errorf("mode %d: a new receiver does not get the frame", mode)
+		}
+		if got, want := r.has(frameKey{index: i}, chunk.Digest{}), mode == integrityAEAD; got != want {
+			t.Errorf("mode %d: an older receiver gets the frame: %v, want %v", mode, got, want)
+		}
+	}
+}

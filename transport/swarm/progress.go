@@ -58,6 +58,7 @@ func (f *activeFetch) progress() Progress {
 		}
 	}
 	slices.Sort(p.Sources)
+	p.Sources = slices.Compact(p.Sources) // a source can have several connections
 	slices.Sort(p.Failing)
 	if f.picker != nil {
 		p.Size = f.manifest.TotalSize()

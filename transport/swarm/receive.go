@@ -33,6 +33,9 @@ func (d *downloadConn) receiveLoop(ctx context.Context) error {
 		if h.kind != kindChunk || h.index >= f.manifest.NumChunks() || h.size != f.manifest.Chunk(h.index).Size {
 			return fmt.Errorf("%w: the manifest has no chunk %d of %d bytes", errInvalidFrame, h.index, h.size)
 		}
+		if h.integrity.hasHeaderTag() && !(d.headerTags && f.manifest.HasChunkHashes()) {
+			return fmt.Errorf("%w: the tag of chunk %d does not cover the payload", errInvalidFrame, h.index)
+		}
 		f.wireBytes.Add(int64(len(frame)))
 		if f.foreground.Load() {
 			f.swarm.throttle.recordForegroundBytes(len(frame))
@@ -81,7 +84,7 @@ func (f *activeFetch) processChunk(dec *codec.Decoder, a receivedChunk) {
 		baseDigest = f.base.digestOrZero()
 	}
 	var open []byte
-	if a.header.integrity == integrityAEAD {
+	if a.header.integrity.isEncrypted() {
 		open = getBuffer(a.header.length)
 		defer putBuffer(open)
 	}
@@ -106,6 +109,10 @@ func (f *activeFetch) processChunk(dec *codec.Decoder, a receivedChunk) {
 	case errors.Is(err, errBaseUnreadable):
 		f.retryChunk(a, err)
 		f.disableDeltas(err)
+	case errors.Is(err, chunk.ErrCorrupt) && a.header.integrity.hasHeaderTag():
+		f.swarm.cache.evictChunk(key, baseDigest)
+		f.requireFullTags(fmt.Errorf("%w: chunk %d does not match its hash", errIntegrityCheck, a.header.index))
+		f.retryChunk(a, err)
 	case errors.Is(err, chunk.ErrCorrupt), errors.Is(err, codec.ErrCorrupt), errors.Is(err, codec.ErrBaseLength), errors.Is(err, codec.ErrUnknownCodec):
 		f.swarm.cache.evictChunk(key, baseDigest)
 		f.retryChunk(a, err)
@@ -198,6 +205,18 @@ func (f *activeFetch) disableDeltas(err error) {
 	defer f.mu.Unlock()
 	f.request.Base = chunk.Digest{}
 	f.reconnectAllLocked(err)
+}
+
+// requireFullTags reconnects to all sources and requests tags that cover the payload.
+func (f *activeFetch) requireFullTags(reason error) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.fullTags = true
+	for _, in := range f.conns {
+		if in.headerTags {
+			in.cancel(reason)
+		}
+	}
 }
 
 // reconnectAllLocked closes every connection, so that the workers reconnect with changed handshake

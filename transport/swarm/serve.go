@@ -53,17 +53,21 @@ func (s *Swarm) serveConn(ctx context.Context, c net.Conn) error {
 	if err != nil {
 		return err
 	}
-	limit, leave, err := s.admitPeer(r.Peer)
-	if err != nil {
-		r.Reject(err)
-		return err
-	}
-	defer leave()
 	hello := &pb.BulkHello{}
 	if err := proto.Unmarshal(r.Message, hello); err != nil {
 		r.Reject(fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "cannot decode the bulk transfer request"))
 		return err
 	}
+	admit := s.admitPeer
+	if hello.Stripe {
+		admit = s.admitStripe
+	}
+	limit, leave, err := admit(r.Peer)
+	if err != nil {
+		r.Reject(err)
+		return err
+	}
+	defer leave()
 	p, err := verifyTicket(s.Creds, hello.Ticket, r.Peer, time.Now())
 	if err != nil {
 		r.Reject(err)
@@ -127,7 +131,7 @@ func (s *Swarm) prepareUpload(ctx context.Context, p *accessGrant, hello *pb.Bul
 	if err != nil {
 		return nil, err
 	}
-	o := newUploadConn(s, p, c, hello.Background)
+	o := newUploadConn(s, p, c, hello)
 	if len(hello.BaseSha256) == 0 || !p.allowsBase(hello.BaseSha256) {
 		return o, nil
 	}

@@ -14,6 +14,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	pb "llmos/proto/llmos/v1"
 	"llmos/transport"
 	"llmos/transport/chunk"
 )
@@ -84,7 +85,7 @@ func TestStalledReaderIsDroppedAndBuffersAreFreed(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		o := newUploadConn(s, &accessGrant{content: m.Digest(), sealer: sealer}, content, false)
+		o := newUploadConn(s, &accessGrant{content: m.Digest(), sealer: sealer}, content, &pb.BulkHello{})
 		here, there := net.Pipe()
 		o.conn = &transport.BulkConn{Conn: here}
 		ended := make(chan error, 1)

@@ -7,9 +7,9 @@
 // running fetch. Received frames are relayed unchanged, even before the chunk is written to disk.
 //
 // Memory use is bounded regardless of how peers behave. Measured in buffers of about 1 MiB, a fetch
-// uses one per source and three per core, for at most 4 cores. An upload uses at most 11 buffers,
-// or 15 with delta encoding. In addition, the node caches up to Config.FrameCacheBytes of frames
-// for relaying.
+// uses one per connection and three per core, for at most 4 cores per connection. An upload uses at
+// most 11 buffers per connection, or 15 with delta encoding. In addition, the node caches up to
+// Config.FrameCacheBytes of frames for relaying.
 //
 // This package contains no policy. Servers sign the tickets that grant read access, and
 // server/controller chooses the sources. All file access goes through package chunk.
@@ -18,6 +18,7 @@ package swarm
 import (
 	"context"
 	"log/slog"
+	"net/netip"
 	"runtime"
 	"sync"
 	"time"
@@ -28,13 +29,14 @@ import (
 
 // Resource limits, timeouts and tuning parameters.
 const (
-	maxUploads                  = 64               // connections served concurrently
-	maxAcceptedConns            = 2 * maxUploads   // includes connections that are still in the handshake
-	maxUploadsPerPeer           = 16               // connections served concurrently for one member
-	maxCores                    = 4                // codec workers per upload or fetch
-	defaultFrameCacheBytes      = 64 << 20         // default for Config.FrameCacheBytes
-	unsharedFrameCacheBytes     = 8 << 20          // cache limit while no content has more than one transfer
-	idleTimeout                 = 10 * time.Second // maximum wait for any frame, including keepalives, from a source
+	maxUploads                  = 64                              // connections served concurrently
+	maxAcceptedConns            = 2*maxUploads + maxStripeUploads // includes connections that are still in the handshake
+	maxUploadsPerPeer           = 16                              // connections served concurrently for one member
+	maxStripeUploads            = 32                              // stripes served concurrently, in addition to maxUploads
+	maxCoresPerConn             = 4                               // codec workers per connection
+	defaultFrameCacheBytes      = 64 << 20                        // default for Config.FrameCacheBytes
+	unsharedFrameCacheBytes     = 8 << 20                         // cache limit while no content has more than one transfer
+	idleTimeout                 = 10 * time.Second                // maximum wait for any frame, including keepalives, from a source
 	keepaliveInterval           = 2 * time.Second
 	frameTimeout                = 30 * time.Second // maximum transfer time of one frame, which requires at least 35 KB/s
 	manifestWaitTimeout         = time.Second      // how long an upload waits for the manifest of a fetch that has just started
@@ -71,6 +73,8 @@ type Config struct {
 	// PeerBytesPerSecond limits the upload rate to each member, across all of that member's
 	// connections. Zero means no limit.
 	PeerBytesPerSecond int64
+	// StripeIPs lists further addresses of this node, over which receivers spread their stripes.
+	StripeIPs []netip.Addr
 }
 
 // Swarm fetches and serves content for one node. A Swarm is safe for concurrent use.
@@ -86,6 +90,7 @@ type Swarm struct {
 	contentRefs  map[chunk.Digest]int              // number of fetches and uploads of the content
 	peers        map[string]*peerState             // by member identity
 	numUploads   int                               // total across all peers
+	numStripes   int                               // stripes being served; not included in numUploads
 }
 
 // New returns a Swarm. A Swarm does not need to be closed.
@@ -98,9 +103,8 @@ func New(c Config) *Swarm {
 		contentRefs: map[chunk.Digest]int{}, peers: map[string]*peerState{}}
 }
 
-// numCodecWorkers returns the number of goroutines that encode for one upload or decode for one
-// fetch.
-func numCodecWorkers() int { return min(max(runtime.GOMAXPROCS(0), 2), maxCores) }
+// numCodecWorkers returns the number of goroutines that encode or decode for one connection.
+func numCodecWorkers() int { return min(max(runtime.GOMAXPROCS(0), 2), maxCoresPerConn) }
 
 // acquireContent registers a transfer of content d and returns the signal that fires when a frame
 // of d arrives. Call done when the transfer ends. After the last transfer, the content's frames are

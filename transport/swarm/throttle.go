@@ -44,34 +44,3 @@ func (t *backgroundThrottle) isForegroundActive() bool {
 func (t *backgroundThrottle) allow(n int) bool {
 	return !t.isForegroundActive() || t.limiter.AllowN(time.Now(), min(n, maxFrameBytes))
 }
-
-// rateMeter measures a transfer rate as an exponentially weighted moving average. The owner must
-// provide locking.
-type rateMeter struct {
-	bytes int
-	since time.Time
-	rate  float64 // bytes per second
-}
-
-func (m *rateMeter) add(n int) { m.bytes += n }
-
-// updateRate takes a new sample if pollInterval has passed since the last sample. It returns the
-// rate and whether a sample was taken.
-func (m *rateMeter) updateRate(now time.Time) (float64, bool) {
-	if m.since.IsZero() {
-		m.since = now
-		return 0, false
-	}
-	span := now.Sub(m.since)
-	if span < pollInterval {
-		return m.rate, false
-	}
-	newest := float64(m.bytes) / span.Seconds()
-	if m.rate == 0 {
-		m.rate = newest
-	} else {
-		m.rate += ewmaWeight * (newest - m.rate)
-	}
-	m.bytes, m.since = 0, now
-	return m.rate, true
-}

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net"
 	"slices"
 	"sync"
 	"time"
@@ -14,7 +13,6 @@ import (
 	"golang.org/x/time/rate"
 	"google.golang.org/protobuf/proto"
 
-	"llmos/proto/ctxtime"
 	pb "llmos/proto/llmos/v1"
 	"llmos/transport"
 	"llmos/transport/chunk"
@@ -32,26 +30,34 @@ const (
 // uploadConn is a connection that serves one receiver. Each requested chunk is sent as soon as the
 // chunk is available locally.
 type uploadConn struct {
-	swarm          *Swarm
-	grant          *accessGrant
-	content        *chunk.Content
-	manifest       []byte     // encoded manifest
-	base           *deltaBase // nil if deltas are not used
-	background     bool
-	conn           *transport.BulkConn
-	frameSignal    *broadcastSignal
-	releaseContent func()
-	limiter        *rate.Limiter // shared by all connections to this receiver; nil means no limit
-	selector       codecSelector
-	stats          uploadStats
+	swarm           *Swarm
+	grant           *accessGrant
+	content         *chunk.Content
+	manifest        []byte     // encoded manifest; nil for a stripe
+	base            *deltaBase // nil if deltas are not used
+	background      bool
+	headerTags      bool      // the receiver accepts frames with a header tag
+	mayOfferStripes bool      // cleared by sendLoop when it has sent the offer
+	goodput         recentMax // used only by sendLoop
+	conn            *transport.BulkConn
+	frameSignal     *broadcastSignal
+	releaseContent  func()
+	limiter         *rate.Limiter // shared by all connections to this receiver; nil means no limit
+	selector        codecSelector
+	stats           uploadStats
 
 	mu        sync.Mutex
 	requested []int
 	changed   *broadcastSignal // signaled when chunks are added to requested
 }
 
-func newUploadConn(s *Swarm, p *accessGrant, c *chunk.Content, background bool) *uploadConn {
-	o := &uploadConn{swarm: s, grant: p, content: c, manifest: c.Manifest().Encode(), background: background, changed: newBroadcastSignal()}
+func newUploadConn(s *Swarm, p *accessGrant, c *chunk.Content, hello *pb.BulkHello) *uploadConn {
+	o := &uploadConn{swarm: s, grant: p, content: c, background: hello.Background, changed: newBroadcastSignal(),
+		headerTags:      hello.HeaderTags && c.Manifest().HasChunkHashes(),
+		mayOfferStripes: hello.AcceptsStripes && !hello.Background && s.PeerBytesPerSecond == 0}
+	if !hello.Stripe {
+		o.manifest = c.Manifest().Encode()
+	}
 	o.frameSignal, o.releaseContent = s.acquireContent(p.content)
 	s.mu.Lock()
 	s.uploads[o] = struct{}{}
@@ -60,9 +66,13 @@ func newUploadConn(s *Swarm, p *accessGrant, c *chunk.Content, background bool) 
 }
 
 func (c *uploadConn) encodeWelcome() []byte {
-	out, err := proto.Marshal(&pb.BulkWelcome{ManifestBytes: int64(len(c.manifest)), Base: c.base != nil})
+	welcome := &pb.BulkWelcome{ManifestBytes: int64(len(c.manifest)), Base: c.base != nil}
+	for _, ip := range c.swarm.StripeIPs {
+		welcome.StripeIps = append(welcome.StripeIps, ip.String())
+	}
+	out, err := proto.Marshal(welcome)
 	if err != nil {
-		panic(err) // marshaling two scalar fields cannot fail
+		panic(err) // only invalid UTF-8 can fail
 	}
 	return out
 }
@@ -217,7 +227,7 @@ func (c *uploadConn) nextAvailableChunk(ctx context.Context) (int, error) {
 var ErrContentUnavailable = errors.New("the source node cannot provide the complete content")
 
 func (c *uploadConn) frameKeyFor(i int) frameKey {
-	return frameKey{content: c.grant.content, key: c.grant.key, index: i}
+	return frameKey{content: c.grant.content, key: c.grant.key, index: i, headerTag: c.headerTags}
 }
 
 // encodeLoop builds a frame for each requested chunk and sends the frame to ready. A nil frame
@@ -272,143 +282,4 @@ func enqueueFrame(ctx context.Context, ready chan<- *frame, f *frame) error {
 		f.release()
 		return ctx.Err()
 	}
-}
-
-// sendLoop writes the frames from ready, and sends keepalives while there are no frames.
-func (c *uploadConn) sendLoop(ctx context.Context, ready <-chan *frame) error {
-	idle := time.NewTicker(keepaliveInterval)
-	defer idle.Stop()
-	quiet := true
-	for {
-		select {
-		case f := <-ready:
-			if quiet = false; f == nil {
-				return errors.Join(ErrContentUnavailable, c.sendControlFrame(kindUnavailable))
-			}
-			if err := c.writeFrameBatch(ctx, f, ready); err != nil {
-				return err
-			}
-		case <-idle.C:
-			if quiet {
-				if err := c.sendControlFrame(kindKeepalive); err != nil {
-					return err
-				}
-			}
-			quiet = true
-		case <-ctx.Done():
-			return ctx.Err()
-		}
-	}
-}
-
-// sendControlFrame sends a frame that has no payload.
-func (c *uploadConn) sendControlFrame(k frameKind) error {
-	var b [headerBytes]byte
-	(&frameHeader{kind: k}).marshalTo(b[:])
-	_ = c.conn.SetWriteDeadline(time.Now().Add(frameTimeout))
-	_, err := c.conn.Write(b[:])
-	return err
-}
-
-// waitForBandwidth blocks until the background throttle and the peer's rate limit allow sending the
-// given number of bytes. Keepalives are sent during the wait.
-func (c *uploadConn) waitForBandwidth(ctx context.Context, bytes int) error {
-	if !c.background {
-		c.swarm.throttle.recordForegroundBytes(bytes)
-	}
-	passed := !c.background
-	for lastKeepalive := time.Now(); ; {
-		passed = passed || c.swarm.throttle.allow(bytes)
-		if passed && (c.limiter == nil || c.limiter.AllowN(time.Now(), min(bytes, maxFrameBytes))) {
-			return nil
-		}
-		if ctxtime.Sleep(ctx, throttlePollInterval) != nil {
-			return ctx.Err()
-		}
-		if time.Since(lastKeepalive) > keepaliveInterval {
-			if err := c.sendControlFrame(kindKeepalive); err != nil {
-				return err
-			}
-			lastKeepalive = time.Now()
-		}
-	}
-}
-
-// writeFrameBatch sends f in a single write, together with further queued frames up to about
-// writeBatchBytes.
-func (c *uploadConn) writeFrameBatch(ctx context.Context, f *frame, ready <-chan *frame) error {
-	frames := []*frame{f}
-	defer func() {
-		for _, f := range frames {
-			f.release()
-		}
-	}()
-	bytes, out := len(f.bytes), net.Buffers{f.bytes}
-gather:
-	for bytes < writeBatchBytes {
-		select {
-		case more := <-ready:
-			if more == nil {
-				return ErrContentUnavailable
-			}
-			frames, out, bytes = append(frames, more), append(out, more.bytes), bytes+len(more.bytes)
-		default:
-			break gather
-		}
-	}
-	if err := c.waitForBandwidth(ctx, bytes); err != nil {
-		return err
-	}
-	if err := c.conn.SetWriteDeadline(time.Now().Add(frameTimeout)); err != nil {
-		return err
-	}
-	if _, err := c.conn.WriteBuffers(&out); err != nil {
-		return err
-	}
-	return c.recordSentFrames(frames, bytes)
-}
-
-// uploadStats holds the statistics of an uploadConn.
-type uploadStats struct {
-	mu              sync.Mutex
-	wireBytes       int64     // bytes sent on the wire
-	decodedBytes    int64     // decoded size of the sent frames
-	meter           rateMeter // rate of decoded bytes
-	lastExplanation string
-	explainedAt     time.Time // when lastExplanation was sent
-}
-
-// recordSentFrames updates the statistics and passes the connection's goodput to the codec
-// selector. If the explanation of the codec choice has changed, the new explanation is sent to the
-// receiver, at most once per explanationInterval.
-func (c *uploadConn) recordSentFrames(frames []*frame, bytes int) error {
-	now := time.Now()
-	c.stats.mu.Lock()
-	c.stats.wireBytes += int64(bytes)
-	for _, f := range frames {
-		c.stats.decodedBytes += int64(f.size)
-		c.stats.meter.add(f.size)
-	}
-	_, updated := c.stats.meter.updateRate(now)
-	note := ""
-	if updated && now.Sub(c.stats.explainedAt) >= explanationInterval {
-		if _, reason := c.selector.explainSelection(); reason != c.stats.lastExplanation {
-			note, c.stats.lastExplanation, c.stats.explainedAt = reason, reason, now
-		}
-	}
-	c.stats.mu.Unlock()
-	if updated {
-		if goodput := transport.TCPDeliveryRate(c.conn.Conn); goodput > 0 {
-			c.selector.observeGoodput(goodput)
-		}
-	}
-	if note == "" {
-		return nil
-	}
-	text := note[:min(len(note), maxExplanationBytes)]
-	buf := append(getBuffer(headerBytes + len(text) + tagBytes)[:headerBytes], text...)
-	buf = c.grant.sealer.seal(buf, frameHeader{kind: kindCodecExplanation, size: len(text)}, chunk.Digest{})
-	_, err := c.conn.Write(buf)
-	putBuffer(buf)
-	return err
 }

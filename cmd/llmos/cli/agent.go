@@ -5,6 +5,7 @@ package cli
 import (
 	"context"
 	"errors"
+	"net/netip"
 	"os"
 	"strings"
 	"syscall"
@@ -17,6 +18,7 @@ import (
 	"llmos/agent/taskenv"
 	"llmos/cmd/llmos/daemonconfig"
 	"llmos/cmd/llmos/daemonutil"
+	"llmos/proto/fault"
 	"llmos/server/jobspec"
 )
 
@@ -42,6 +44,7 @@ type agentFlags struct {
 	xidActions     string
 	memoryOverrun  string
 	linkLimit      string
+	transferIPs    []string
 	cacheDir       string
 	memoryDir      string
 	cacheSize      string
@@ -130,6 +133,7 @@ func (a *agentFlags) addFlags(cmd *cobra.Command) {
 	f.StringVar(&a.memory, "memory", "", "let the tasks on this node use up to `SIZE` of memory in total, such as 64Gi (default: all memory minus a system reserve)")
 	f.StringVar(&a.disk, "disk", "", "let the tasks on this node request up to `SIZE` of disk space in total, such as 500Gi (default: 90% of the data directory's disk, minus the size of the download cache)")
 	f.StringVar(&a.linkLimit, "link-limit", "", "limit artifact and checkpoint transfers to each other node to `SIZE` bytes per second, such as 100M (default: no limit)")
+	f.StringArrayVar(&a.transferIPs, "transfer-ip", nil, "also send large artifacts and checkpoints through the network interface that has this `IP` address (repeatable)")
 	f.StringVar(&a.memoryDir, "memory-dir", "", "store in-memory checkpoints in `DIR`, which is a directory on a tmpfs (default: /dev/shm)")
 	f.StringVar(&a.cacheDir, "cache-dir", "", "cache task downloads (Hugging Face, pip) and compiled kernels in `DIR`; to disable the cache, use --cache-dir none (default: a cache inside the data directory)")
 	f.StringVar(&a.cacheSize, "cache-size", "", "limit the cache of task downloads to `SIZE`, such as 200Gi (default: 10% of the disk)")
@@ -197,6 +201,13 @@ func (a *app) agentConfig(ctx context.Context, o *agentFlags) (agent.Config, err
 		if *amount.into, err = amount.parse(amount.text); err != nil {
 			return cfg, errorAtField(err, amount.flag)
 		}
+	}
+	for _, text := range o.transferIPs {
+		ip, err := netip.ParseAddr(text)
+		if err != nil {
+			return cfg, invalidInputf("%s is not an IP address", fault.Quoted(text)).At("--transfer-ip", 0).Hint("use an address of this host without a port, such as 10.1.0.7")
+		}
+		cfg.TransferIPs = append(cfg.TransferIPs, ip)
 	}
 	if cfg.MemoryDir, err = a.absPath(o.memoryDir); err != nil {
 		return cfg, err

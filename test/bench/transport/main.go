@@ -30,6 +30,7 @@ type options struct {
 	links      string
 	contents   string
 	peers      string
+	base       string
 	isolated   bool
 }
 
@@ -43,6 +44,7 @@ type benchmark struct {
 // benchmarks lists the cases in the order in which they run.
 var benchmarks = []benchmark{
 	{"one", "one to one, by link and content", benchOneToOne},
+	{"fast", "CPU time on an unlimited link, and speed on a link that limits each flow", benchFastLinks},
 	{"many", "one to 4, 8 and 16 at once", benchOneToMany},
 	{"checkpoints", "a series of checkpoints of real training", benchCheckpoints},
 	{"cost", "the codec that the cost model chooses, and what each would have done", benchCostModel},
@@ -60,6 +62,7 @@ func main() {
 	flag.StringVar(&o.contents, "contents", "", "contents of the cases one and cost, separated by commas; empty: all")
 	flag.StringVar(&o.peers, "peers", "", "programs of case one beside llmos, separated by commas; empty: all")
 	flag.StringVar(&o.weightsDir, "weights", "", "a folder with real weights to measure beside the synthetic ones")
+	flag.StringVar(&o.base, "base", "", "commit to measure as well in the case fast")
 	flag.BoolVar(&o.isolated, "isolated", false, "set by the program itself inside its network namespace")
 	flag.Parse()
 	if err := wires.CheckSupport(); err != nil {
@@ -67,6 +70,10 @@ func main() {
 		os.Exit(1)
 	}
 	if !o.isolated {
+		if _, err := buildBase(context.Background(), o.base); err != nil { // modules cannot be downloaded later
+			fmt.Fprintln(os.Stderr, "bench-transport:", err)
+			os.Exit(1)
+		}
 		os.Exit(wires.Reexec())
 	}
 	if err := run(o); err != nil {

@@ -118,6 +118,26 @@ func (n *Net) SetRate(host string, mbit int) error {
 		"burst", fmt.Sprint(burst), "latency", "50ms")
 }
 
+// SetFlowRate limits each TCP connection that a host has accepted to mbit Mbit/s of outgoing
+// bandwidth. Connections are distinguished by 9 bits of the peer's port, so two connections
+// occasionally share a limit. SetRate with zero removes the limit.
+func (n *Net) SetFlowRate(host string, mbit int) error {
+	if err := n.SetRate(host, 0); err != nil {
+		return err
+	}
+	commands := []string{"qdisc add dev eth0 root handle 1: htb"}
+	for i := range 512 { // Linux prefers even ports for outgoing connections
+		commands = append(commands, fmt.Sprintf("class add dev eth0 parent 1: classid 1:%x htb rate %dmbit burst 128k cburst 128k quantum 65536", i+1, mbit),
+			fmt.Sprintf("filter add dev eth0 parent 1: protocol ip prio 1 u32 match ip dport %d 0x3fe flowid 1:%x", 2*i, i+1))
+	}
+	cmd := exec.Command("tc", "-n", host, "-batch", "-")
+	cmd.Stdin = strings.NewReader(strings.Join(commands, "\n") + "\n")
+	if out, err := cmd.CombinedOutput(); err != nil {
+		return fmt.Errorf("tc: %w: %s", err, strings.TrimSpace(string(out)))
+	}
+	return nil
+}
+
 // Cut drops packets from the first host to the second host of each pair.
 func (n *Net) Cut(pairs ...[2]string) error {
 	for _, p := range pairs {

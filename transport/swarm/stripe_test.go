@@ -1,0 +1,73 @@
+package swarm_test
+
+import (
+	"context"
+	"net"
+	"net/netip"
+	"sync"
+	"testing"
+
+	"llmos/transport/swarm"
+)
+
+// TestStripedFetchUsesEveryAddressAndSurvivesLosingStripes gives the source one working and one
+// unreachable extra address. The proxies hold back all chunks but the first until the stripes are
+// open.
+func TestStripedFetchUsesEveryAddressAndSurvivesLosingStripes(t *testing.T) {
+	for _, end := range []string{"keep", "retire", "cut"} {
+		t.Run(end, func(t *testing.T) {
+			r := newRig(t)
+			a := r.node("n-a", func(c *swarm.Config) {
+				c.StripeIPs = []netip.Addr{netip.MustParseAddr("127.0.0.2"), netip.MustParseAddr("127.0.0.3")}
+			})
+			b := r.node("n-b")
+			m := a.add("w", map[string][]byte{"noise": noise(40<<20, 3)})
+			held, release := make(chan struct{}), make(chan struct{})
+			hold := sync.OnceFunc(func() { close(held) })
+			first := &wire{harm: func(n int, frame []byte) ([][]byte, error) {
+				if n >= 2 { // after the manifest and one chunk
+					hold()
+					<-release
+				}
+				return [][]byte{frame}, nil
+			}}
+			second := &wire{to: a.addr, harm: func(_ int, frame []byte) ([][]byte, error) {
+				if <-release; end == "cut" {
+					return [][]byte{frame[:len(frame)/2]}, errCut
+				}
+				return [][]byte{frame}, nil
+			}}
+			source := a.through(first)
+			_, port, _ := net.SplitHostPort(source.Addr)
+			var err error
+			if second.Listener, err = net.Listen("tcp", net.JoinHostPort("127.0.0.2", port)); err != nil {
+				t.Skip(err)
+			}
+			defer second.Close()
+			go second.serve()
+
+			ctx, cancel := context.WithTimeout(context.Background(), patience)
+			defer cancel()
+			done := make(chan error, 1)
+			go func() {
+				done <- b.Fetch(ctx, swarm.FetchRequest{Ticket: r.ticket(m.Digest(), b.id), Sources: []swarm.Source{source}})
+			}()
+			<-held
+			b.SetStripes(m.Digest(), true)
+			eventually(t, "the last stripe", func() bool { return b.NumConns(m.Digest()) == swarm.ConnsPerSource() })
+			if second.conns.Load() == 0 {
+				t.Error("no stripe uses the second address")
+			}
+			if got := b.FetchProgress()[0].Sources; len(got) != 1 {
+				t.Errorf("the progress lists the sources %v, want one", got)
+			}
+			b.SetStripes(m.Digest(), end != "retire")
+			close(release)
+			if err := <-done; err != nil {
+				t.Fatal(err)
+			}
+			b.holds(m)
+			eventually(t, "the end of the stripes", func() bool { return a.NumStripes() == 0 })
+		})
+	}
+}
