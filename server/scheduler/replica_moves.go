@@ -1,6 +1,10 @@
 package scheduler
 
-import "slices"
+import (
+	"cmp"
+	"slices"
+	"sort"
+)
 
 // This file selects the service replicas that must leave their nodes so that the starved job can
 // start. The scheduler does not stop these replicas. The caller starts a replacement for each, and
@@ -13,9 +17,27 @@ const (
 	maxMoveSearches = 8 // node selections per job; each failure rules out one replica
 )
 
-// planMoves selects replicas whose move would let job start after all finite work has ended. It
-// reports whether there are such replicas, and adds them to the plan.
-func (sp *schedulingPass) planMoves(job *Job) bool {
+// planMovesAtDeadline moves replicas if the starved job has reached its deadline, and the moves and
+// preemptions together let the job start. The replicas then share nodes with the attempts that the
+// job cannot preempt.
+func (sp *schedulingPass) planMovesAtDeadline() {
+	now, running := sp.snapshot.NowMS, sp.snapshot.Running
+	if now < sp.starved.deadlineMS || len(sp.plan.Moves) > 0 || !slices.ContainsFunc(running, func(run RunningAttempt) bool { return run.Unbounded }) {
+		return
+	}
+	var staying []*RunningAttempt
+	ends := sp.endsForcedByStarvedJob()
+	for i := range running {
+		if at, forced := ends[int32(i)]; !running[i].Unbounded && !running[i].Ending && (!forced || at > now+expectedMoveMS) {
+			staying = append(staying, &running[i])
+		}
+	}
+	sp.planMoves(sp.starved.job, staying)
+}
+
+// planMoves selects replicas whose move would let job start after all finite work except staying
+// has ended. It reports whether there are such replicas, and adds them to the plan.
+func (sp *schedulingPass) planMoves(job *Job, staying []*RunningAttempt) bool {
 	var began map[string]int64
 	if sp.snapshot.History.movesFor == job.ID {
 		began = sp.snapshot.History.moves
@@ -34,7 +56,7 @@ func (sp *schedulingPass) planMoves(job *Job) bool {
 		sp.plan.History.moves, sp.plan.History.movesFor = moves, job.ID
 	}
 	for range maxMoveSearches {
-		leaving, elsewhere, stuck := sp.selectLeavingReplicas(job, movable, began)
+		leaving, elsewhere, stuck := sp.selectLeavingReplicas(job, movable, staying, began)
 		if stuck != nil {
 			movable = slices.DeleteFunc(movable, func(run *RunningAttempt) bool { return run == stuck })
 			continue
@@ -59,25 +81,39 @@ func (sp *schedulingPass) planMoves(job *Job) bool {
 	return false
 }
 
-// selectLeavingReplicas places job as if the movable replicas and all finite work had ended, on the
-// nodes where replicas use the fewest devices. It returns the movable replicas on these nodes, and a
-// condition that selects all other nodes. stuck is a leaving replica that fits on no other node.
-func (sp *schedulingPass) selectLeavingReplicas(job *Job, movable []*RunningAttempt, began map[string]int64) (leaving []*RunningAttempt, elsewhere *NodeExpr, stuck *RunningAttempt) {
+// selectLeavingReplicas places job as if the movable replicas and all finite work except staying had
+// ended, on the nodes where replicas use the fewest devices. It returns the movable replicas on these
+// nodes, and a condition that selects all other nodes. stuck is a leaving replica that fits on no
+// other node.
+func (sp *schedulingPass) selectLeavingReplicas(job *Job, movable, staying []*RunningAttempt, began map[string]int64) (leaving []*RunningAttempt, elsewhere *NodeExpr, stuck *RunningAttempt) {
 	free := newFreeCapacity(sp.current.free.specs, sp.policy.Weights, sp.cpuPerGPU, modeUnboundedOnly).subtractUnboundedJobs(sp.snapshot.Running)
-	cost := make([]float64, len(free.nodes))
-	for _, run := range movable {
-		free.adjustFreeForAttempt(run, 1)
-		weight := 1.0
-		if _, moving := began[run.JobID]; moving || run.Group == "" { // already leaving, which keeps the selection stable
-			weight = 1e-3
+	for _, run := range staying {
+		free.adjustFreeForAttempt(run, -1)
+	}
+	movable = sortByNodeCost(movable, free, began)
+	// Release as few replicas as possible. A node preference would not do, because the placer ranks
+	// topology first.
+	small, released := job.atSizeStep(0), 0
+	release := func(n int) {
+		for ; released < n; released++ {
+			free.adjustFreeForAttempt(movable[released], 1)
 		}
-		for _, part := range free.resolveSlots(run.Slots) {
-			cost[part.node] += weight * float64(1+len(part.devices))
+		for ; released > n; released-- {
+			free.adjustFreeForAttempt(movable[released-1], -1)
 		}
 	}
-	placer, small := sp.newPlacerOn(free), job.atSizeStep(0)
-	placer.prefer = func(node int, _ *taskShape) float64 { return cost[node] }
-	entries, ok := placer.placeGang(&small)
+	fitsWithout := func(n int) bool {
+		release(n)
+		defer free.rollback(len(free.undoLog))
+		_, ok := sp.newPlacerOn(free).placeGang(&small)
+		return ok
+	}
+	if !fitsWithout(len(movable)) {
+		return nil, nil, nil
+	}
+	release(sort.Search(len(movable), fitsWithout))
+	movable = movable[:released]
+	entries, ok := sp.newPlacerOn(free).placeGang(&small)
 	if !ok {
 		return nil, nil, nil
 	}
@@ -105,6 +141,25 @@ func (sp *schedulingPass) selectLeavingReplicas(job *Job, movable []*RunningAtte
 		}
 	}
 	return leaving, elsewhere, nil
+}
+
+// sortByNodeCost returns the replicas grouped by node, starting with the nodes on which replicas use
+// the fewest devices. Replicas that are already leaving count least, which keeps the selection stable.
+func sortByNodeCost(replicas []*RunningAttempt, free *freeCapacity, began map[string]int64) []*RunningAttempt {
+	cost, nodeOf := make([]float64, len(free.nodes)), map[*RunningAttempt]int32{}
+	for _, run := range replicas {
+		weight := 1.0
+		if _, moving := began[run.JobID]; moving || run.Group == "" {
+			weight = 1e-3
+		}
+		for _, part := range free.resolveSlots(run.Slots) {
+			cost[part.node] += weight * float64(1+len(part.devices))
+			nodeOf[run] = part.node
+		}
+	}
+	return slices.SortedStableFunc(slices.Values(replicas), func(a, b *RunningAttempt) int {
+		return cmp.Or(cmp.Compare(cost[nodeOf[a]], cost[nodeOf[b]]), cmp.Compare(nodeOf[a], nodeOf[b]))
+	})
 }
 
 // restrictReplacements keeps the pending replicas of the moving services on the given nodes.

@@ -78,9 +78,10 @@ func (sp *schedulingPass) selectStarvedJob() {
 		return cmp.Or(cmp.Compare(y.Priority, x.Priority), cmp.Compare(sp.plan.starvesAtMS[x.ID], sp.plan.starvesAtMS[y.ID]))
 	})
 	for _, i := range due[:min(len(due), maxStarvedCandidates)] {
-		if job := &sp.jobs[i]; sp.couldEventuallyFit(job) || sp.planMoves(job) {
+		if job := &sp.jobs[i]; sp.couldEventuallyFit(job) || sp.planMoves(job, nil) {
 			sp.starved = &starvedJob{index: i, job: job, share: job.minShare(), deadlineMS: sp.waitingSinceMS(job) + starvedDeadlineFactor*sp.policy.StarvedAfterMS,
 				withinGuarantee: sp.order.checkQuota(i, minDemand(job), false).WithinGuarantee}
+			sp.planMovesAtDeadline()
 			return
 		}
 	}
@@ -151,10 +152,9 @@ func (sp *schedulingPass) reserveForStarvedJob() (*backfillReservation, bool) {
 	return k, true
 }
 
-// starvedTimeline is like releaseTimeline, but an attempt that the starved job may preempt ends as
-// soon as the preemption is allowed. Otherwise, the reservation would start too late, and jobs would
-// be backfilled until then.
-func (sp *schedulingPass) starvedTimeline() []releaseEvent {
+// endsForcedByStarvedJob returns the time at which each attempt would end if the starved job
+// preempted or moved it as soon as that is allowed. The keys are indexes in Snapshot.Running.
+func (sp *schedulingPass) endsForcedByStarvedJob() map[int32]int64 {
 	now, ends := sp.snapshot.NowMS, map[int32]int64{}
 	for i := range sp.snapshot.Running {
 		run := &sp.snapshot.Running[i]
@@ -171,6 +171,14 @@ func (sp *schedulingPass) starvedTimeline() []releaseEvent {
 			}
 		}
 	}
+	return ends
+}
+
+// starvedTimeline is like releaseTimeline, but an attempt that the starved job may preempt ends as
+// soon as the preemption is allowed. Otherwise, the reservation would start too late, and jobs would
+// be backfilled until then.
+func (sp *schedulingPass) starvedTimeline() []releaseEvent {
+	ends := sp.endsForcedByStarvedJob()
 	events := slices.Clone(sp.releaseTimeline())
 	for i := range events {
 		if at, earlier := ends[events[i].run]; earlier {
