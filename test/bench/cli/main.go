@@ -26,10 +26,10 @@ const (
 
 	bareProgram = "package main\n\nimport \"fmt\"\n\nfunc main() { fmt.Println(\"hello\") }\n"
 	// Each loop submits 200 jobs and ends when all of them have finished.
-	llmosLoop = `set -e; for i in $(seq 200); do "$0" run -- true; done; while [ -n "$("$0" ps -q)" ]; do sleep 0.1; done`
+	llmosLoop = `set -e; jobs=$(for i in $(seq 200); do "$0" run -- true; done); "$0" wait $jobs`
 	slurmLoop = `set -e; for i in $(seq 200); do sbatch --mem 10 -o /dev/null --wrap true; done; while [ -n "$(squeue -h)" ]; do sleep 0.1; done`
 	// The tasks of a burst all run at the same time.
-	burstLoop = `set -e; for i in $(seq 300); do "$0" run --cpu 10m --memory 16Mi -- sleep 15; done; while [ -n "$("$0" ps -q)" ]; do sleep 1; done`
+	burstLoop = `set -e; jobs=$(for i in $(seq 300); do "$0" run --cpu 10m --memory 16Mi -- sleep 20; done); "$0" wait $jobs`
 )
 
 func main() {
@@ -54,7 +54,6 @@ func run(bin string, slurm []string) error {
 		return err
 	}
 	defer end()
-	printAgentUsage("after startup", c.Agents[0])
 	if err := measureLoops(ctx, c, slurm); err != nil {
 		return err
 	}
