@@ -15,8 +15,9 @@ SEEDS    ?= 10
 # go-nvml binds functions that NVIDIA's header marks as deprecated. Silence those warnings.
 export CGO_CFLAGS ?= -O2 -Wno-deprecated-declarations
 # Every go command, including those that tests run, gets the same flags and so shares one build cache.
-# The binaries are stripped, so the compiler need not generate debug information.
-BUILD_FLAGS := -buildvcs=false -trimpath -gcflags=all=-dwarf=false
+# The binaries are stripped, so the compiler need not generate debug information. grpcnotrace drops
+# gRPC's debug pages, whose templates would stop the linker from removing unused methods.
+BUILD_FLAGS := -buildvcs=false -trimpath -gcflags=all=-dwarf=false -tags=grpcnotrace
 override GOFLAGS := $(strip $(BUILD_FLAGS) $(filter-out $(BUILD_FLAGS),$(GOFLAGS)))
 export GOFLAGS
 

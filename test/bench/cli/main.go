@@ -151,5 +151,9 @@ func printAgentUsage(when string, agent *rig.Process) {
 		target, _ := os.Readlink(link)
 		return !strings.HasPrefix(target, "socket:")
 	})
-	fmt.Printf("agent %s: %d MiB resident, %d sockets, %d child processes\n", when, agent.MemoryRSS()>>20, len(sockets), len(agent.Children()))
+	var size, resident, shared int // in pages
+	statm, _ := os.ReadFile(fmt.Sprintf("/proc/%d/statm", agent.Pid()))
+	_, _ = fmt.Sscan(string(statm), &size, &resident, &shared)
+	fmt.Printf("agent %s: %d MiB resident, of which %d MiB private; %d sockets; %d child processes\n",
+		when, resident*os.Getpagesize()>>20, (resident-shared)*os.Getpagesize()>>20, len(sockets), len(agent.Children()))
 }
