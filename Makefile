@@ -30,13 +30,15 @@ $(CONSOLE)/dist/index.html: $(wildcard $(CONSOLE)/src/*) $(CONSOLE)/package-lock
 	@if command -v npm >/dev/null; then echo "Bundling the web console"; $(CONSOLE)/build; else echo "npm is missing, so llmos will have no web console"; fi
 
 # The compiler collects garbage less often with these settings, and uses up to 1 GiB per process.
-COMPILER_GC := GOGC=400 GOMEMLIMIT=1GiB
+# With up to four cores, one process per core keeps all cores busy, and more threads only add overhead.
+FEW_CORES  := $(filter 2 3 4,$(shell nproc 2>/dev/null))
+FAST_BUILD := GOGC=400 GOMEMLIMIT=1GiB $(if $(FEW_CORES),GOMAXPROCS=1 GOFLAGS="$$GOFLAGS -p=$(FEW_CORES)")
 
 build: $(CONSOLE)/dist/index.html ## build bin/llmos and the example jobs' programs
 	@echo "Building the task shim"
-	@mkdir -p $(BIN) && $(COMPILER_GC) agent/shimbinary/build
+	@mkdir -p $(BIN) && $(FAST_BUILD) agent/shimbinary/build
 	@echo "Building $(BIN)/llmos; the first build takes a few minutes"
-	@$(COMPILER_GC) go build -ldflags "-s -w -X main.version=$(VERSION)" -o $(BIN)/ ./cmd/llmos ./deploy/jobs/charlm
+	@$(FAST_BUILD) go build -ldflags "-s -w -X main.version=$(VERSION)" -o $(BIN)/ ./cmd/llmos ./deploy/jobs/charlm
 
 # zig cross-compiles for older glibc versions and for arm64. The first release build installs it from PyPI.
 ZIG      := $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/llmos/zig-0.17.1
@@ -58,7 +60,7 @@ packages: release ## package the release binaries as .tar.gz, .deb, .rpm and whe
 # The binaries that tests and benchmarks run.
 programs: build
 	@echo "Building the demo and the test programs"
-	@$(COMPILER_GC) go build -ldflags "-s -w" -o $(BIN)/ ./test/demo ./test/chaos ./test/bench/control
+	@$(FAST_BUILD) go build -ldflags "-s -w" -o $(BIN)/ ./test/demo ./test/chaos ./test/bench/control
 
 demo: programs ## train a model on three servers and three agents, and kill the leader during the run
 	@$(BIN)/demo -bin $(BIN)
