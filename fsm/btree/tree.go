@@ -158,7 +158,9 @@ type Txn[V any] struct {
 
 // NewTxn starts a transaction based on t. As a method of Tree, it would make every package that
 // reads a tree compile the methods of Txn.
-func NewTxn[V any](t *Tree[V]) *Txn[V] { return &Txn[V]{root: t.root, size: t.size, owner: new(ownerToken)} }
+func NewTxn[V any](t *Tree[V]) *Txn[V] {
+	return &Txn[V]{root: t.root, size: t.size, owner: new(ownerToken)}
+}
 
 // Commit returns the tree with all writes applied. The transaction must not be written to
 // afterwards.

@@ -13,6 +13,8 @@ type History struct {
 	moves     map[string]int64          // when a replica's move began, by job ID
 	movesFor  string                    // ID of the job for which the replicas move
 	wideRuns  []wideRun
+
+	nextMoveSearchMS int64 // earliest time of the next search for new moves
 }
 
 // backfillRecord describes an attempt that started ahead of a blocked job.

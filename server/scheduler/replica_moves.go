@@ -13,8 +13,9 @@ import (
 const (
 	expectedMoveMS = 10 * 60_000 // assumed time until a replacement is ready and the old replica has stopped
 	// moveTimeoutMS is the time after which a replica that has not moved is assumed to be immovable.
-	moveTimeoutMS   = 6 * 3_600_000
-	maxMoveSearches = 8 // node selections per job; each failure rules out one replica
+	moveTimeoutMS        = 6 * 3_600_000
+	maxMoveSearches      = 8          // node selections per job; each failure rules out one replica
+	moveSearchIntervalMS = 5 * 60_000 // time between searches that find no moves, which are expensive
 )
 
 // planMovesAtDeadline moves replicas if the starved job has reached its deadline, and the moves and
@@ -22,7 +23,7 @@ const (
 // job cannot preempt.
 func (sp *schedulingPass) planMovesAtDeadline() {
 	now, running := sp.snapshot.NowMS, sp.snapshot.Running
-	if now < sp.starved.deadlineMS || len(sp.plan.Moves) > 0 || !slices.ContainsFunc(running, func(run RunningAttempt) bool { return run.Unbounded }) {
+	if now < sp.starved.deadlineMS || len(sp.plan.Moves) > 0 || !sp.isMoveSearchDue(sp.starved.job) || !slices.ContainsFunc(running, func(run RunningAttempt) bool { return run.Unbounded }) {
 		return
 	}
 	var staying []*RunningAttempt
@@ -33,6 +34,16 @@ func (sp *schedulingPass) planMovesAtDeadline() {
 		}
 	}
 	sp.planMoves(sp.starved.job, staying)
+}
+
+// isMoveSearchDue reports whether replicas are moving for job, or no search has failed recently.
+func (sp *schedulingPass) isMoveSearchDue(job *Job) bool {
+	h := &sp.snapshot.History
+	if h.movesFor == job.ID || h.nextMoveSearchMS <= sp.snapshot.NowMS {
+		return true
+	}
+	sp.plan.History.nextMoveSearchMS = max(sp.plan.History.nextMoveSearchMS, h.nextMoveSearchMS)
+	return false
 }
 
 // planMoves selects replicas whose move would let job start after all finite work except staying
@@ -62,7 +73,7 @@ func (sp *schedulingPass) planMoves(job *Job, staying []*RunningAttempt) bool {
 			continue
 		}
 		if len(leaving) == 0 {
-			return false
+			break
 		}
 		for _, run := range leaving {
 			at, moving := began[run.JobID]
@@ -78,6 +89,7 @@ func (sp *schedulingPass) planMoves(job *Job, staying []*RunningAttempt) bool {
 		sp.restrictReplacements(leaving, elsewhere)
 		return true
 	}
+	sp.plan.History.nextMoveSearchMS = sp.snapshot.NowMS + moveSearchIntervalMS
 	return false
 }
 

@@ -78,7 +78,7 @@ func (sp *schedulingPass) selectStarvedJob() {
 		return cmp.Or(cmp.Compare(y.Priority, x.Priority), cmp.Compare(sp.plan.starvesAtMS[x.ID], sp.plan.starvesAtMS[y.ID]))
 	})
 	for _, i := range due[:min(len(due), maxStarvedCandidates)] {
-		if job := &sp.jobs[i]; sp.couldEventuallyFit(job) || sp.planMoves(job, nil) {
+		if job := &sp.jobs[i]; sp.couldEventuallyFit(job) || sp.isMoveSearchDue(job) && sp.planMoves(job, nil) {
 			sp.starved = &starvedJob{index: i, job: job, share: job.minShare(), deadlineMS: sp.waitingSinceMS(job) + starvedDeadlineFactor*sp.policy.StarvedAfterMS,
 				withinGuarantee: sp.order.checkQuota(i, minDemand(job), false).WithinGuarantee}
 			sp.planMovesAtDeadline()
