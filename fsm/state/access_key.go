@@ -10,7 +10,7 @@ import (
 func (s *State) AccessKey(id string) *pb.AccessKey { return lookupRecord(s.accessKeys, []byte(id)) }
 
 // AccessKeys iterates over the API keys in ID order.
-func (s *State) AccessKeys() iter.Seq[*pb.AccessKey] { return recordsWithPrefix(s.accessKeys, nil) }
+func (s *State) AccessKeys() iter.Seq[*pb.AccessKey] { return s.accessKeys.recordsWithPrefix(nil) }
 
 // AccessKey returns the API key with the given ID, or nil.
 func (t *Txn) AccessKey(id string) *pb.AccessKey { return t.accessKeys.record([]byte(id)) }

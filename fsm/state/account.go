@@ -19,7 +19,7 @@ func (s *State) Account(nodeID string) *pb.NodeAccount {
 }
 
 // Accounts iterates over the ledger accounts in node ID order.
-func (s *State) Accounts() iter.Seq[*pb.NodeAccount] { return recordsWithPrefix(s.accounts, nil) }
+func (s *State) Accounts() iter.Seq[*pb.NodeAccount] { return s.accounts.recordsWithPrefix(nil) }
 
 // Account returns a node's ledger account, which holds its capacity and allocated amounts. It
 // returns nil for an unknown node.

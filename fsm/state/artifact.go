@@ -48,7 +48,7 @@ func CanUseArtifact(a *pb.Artifact, user, queue string) bool {
 func (s *State) Artifact(name string) *pb.Artifact { return lookupRecord(s.artifacts, []byte(name)) }
 
 // Artifacts iterates over the artifacts in name order.
-func (s *State) Artifacts() iter.Seq[*pb.Artifact] { return recordsWithPrefix(s.artifacts, nil) }
+func (s *State) Artifacts() iter.Seq[*pb.Artifact] { return s.artifacts.recordsWithPrefix(nil) }
 
 // HasArtifacts reports whether any artifact exists.
 func (s *State) HasArtifacts() bool { return s.artifacts.Len() > 0 }
@@ -62,9 +62,9 @@ func (s *State) ArtifactVersion(name string, version uint64) *pb.ArtifactVersion
 // the versions of all artifacts.
 func (s *State) ArtifactVersions(name string) iter.Seq[*pb.ArtifactVersion] {
 	if name == "" {
-		return recordsWithPrefix(s.versions, nil)
+		return s.versions.recordsWithPrefix(nil)
 	}
-	return recordsWithPrefix(s.versions, nulTerminatedKey(name))
+	return s.versions.recordsWithPrefix(nulTerminatedKey(name))
 }
 
 // NodeArtifacts iterates over the artifact versions that a node holds.

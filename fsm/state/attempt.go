@@ -62,7 +62,7 @@ func (s *State) Attempt(jobID string, epoch uint64) *pb.Attempt {
 
 // Attempts iterates over the attempts of a job in epoch order.
 func (s *State) Attempts(jobID string) iter.Seq[*pb.Attempt] {
-	return recordsWithPrefix(s.attempts, nulTerminatedKey(jobID))
+	return s.attempts.recordsWithPrefix(nulTerminatedKey(jobID))
 }
 
 // Attempt returns the attempt of a job with the given epoch, or nil.

@@ -79,7 +79,7 @@ func nodeCheckpointKey(nodeID string, key []byte) []byte {
 }
 
 // Checkpoints iterates over all checkpoints, ordered by job, epoch, step, revision and rank.
-func (s *State) Checkpoints() iter.Seq[*pb.Checkpoint] { return recordsWithPrefix(s.checkpoints, nil) }
+func (s *State) Checkpoints() iter.Seq[*pb.Checkpoint] { return s.checkpoints.recordsWithPrefix(nil) }
 
 // HasCheckpoints reports whether any checkpoint exists.
 func (s *State) HasCheckpoints() bool { return s.checkpoints.Len() > 0 }
@@ -94,7 +94,7 @@ func (s *State) SameCheckpoints(o *State) bool { return s.checkpoints == o.check
 
 // SavedSteps returns the steps that a job has saved, newest first.
 func (s *State) SavedSteps(jobID string) []SavedStep {
-	return groupBySavedStep(s.Job(jobID), recordsWithPrefix(s.checkpoints, nulTerminatedKey(jobID)))
+	return groupBySavedStep(s.Job(jobID), s.checkpoints.recordsWithPrefix(nulTerminatedKey(jobID)))
 }
 
 // SavedStep returns the saved step of a job at a resume point, or nil.

@@ -101,7 +101,7 @@ func newNodeExpiry(r expiryReader, n *pb.Node, tasks iter.Seq[*pb.Task]) *NodeEx
 }
 
 func checkEnrollments(c *invariantChecker) {
-	for e := range recordsWithPrefix(c.s.enrollments, nil) {
+	for e := range c.s.enrollments.recordsWithPrefix(nil) {
 		if registered := c.s.Node(e.NodeId) != nil; registered != (e.AbsentSinceMs == 0) || registered && e.Expired {
 			c.fail("the enrollment of node %s (absent since %d, expired %v) does not match the node table", e.NodeId, e.AbsentSinceMs, e.Expired)
 		}

@@ -32,7 +32,7 @@ func checkCheckpoints(c *invariantChecker) {
 			}
 		}
 	}
-	for j := range recordsWithPrefix(c.s.jobs, nil) {
+	for j := range c.s.jobs.recordsWithPrefix(nil) {
 		checkSavedStep(c, j)
 	}
 }

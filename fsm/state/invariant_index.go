@@ -68,7 +68,7 @@ func checkHash(c *invariantChecker) {
 }
 
 func checkIdentities(c *invariantChecker) {
-	for j := range recordsWithPrefix(c.s.jobs, nil) {
+	for j := range c.s.jobs.recordsWithPrefix(nil) {
 		name := JobName(j.Spec)
 		if j.Parent != "" {
 			_, number, _ := cutLast(j.Id, "_")
@@ -106,7 +106,7 @@ func checkNoFutureRecords(c *invariantChecker) {
 			c.fail("%s %s was modified at log index %d, but the state is only at index %d", what, id, index, c.s.index)
 		}
 	}
-	for j := range recordsWithPrefix(c.s.jobs, nil) {
+	for j := range c.s.jobs.recordsWithPrefix(nil) {
 		newest("job", j.Id, max(j.ModifyIndex, j.SubmitIndex))
 		if max(j.SubmittedMs, j.StartedMs, j.FinishedMs) > c.s.timeMS {
 			c.fail("job %s has a timestamp later than the state's time", j.Id)

@@ -5,7 +5,7 @@ import (
 )
 
 func checkEpochs(c *invariantChecker) {
-	for j := range recordsWithPrefix(c.s.jobs, nil) {
+	for j := range c.s.jobs.recordsWithPrefix(nil) {
 		next := uint64(1)
 		for a := range c.s.Attempts(j.Id) {
 			if pruned := a.Epoch > next && next+RetainedAttempts <= j.Epoch; a.Epoch != next && !pruned {
@@ -28,7 +28,7 @@ func checkEpochs(c *invariantChecker) {
 }
 
 func checkJobStates(c *invariantChecker) {
-	for j := range recordsWithPrefix(c.s.jobs, nil) {
+	for j := range c.s.jobs.recordsWithPrefix(nil) {
 		newest := c.s.Attempt(j.Id, j.Epoch)
 		active := newest != nil && newest.State != pb.AttemptState_ATTEMPT_STATE_ENDED
 		runs := j.State == pb.JobState_JOB_STATE_RUNNING || j.State == pb.JobState_JOB_STATE_STOPPING
@@ -102,7 +102,7 @@ func checkAttemptTasks(c *invariantChecker, a *pb.Attempt) {
 }
 
 func checkFinishedJobs(c *invariantChecker) {
-	for j := range recordsWithPrefix(c.s.jobs, nil) {
+	for j := range c.s.jobs.recordsWithPrefix(nil) {
 		if !IsJobFinished(j.State) {
 			if j.FinishedMs != 0 {
 				c.fail("job %s is %s but has the finish time %d", j.Id, EnumText(j.State), j.FinishedMs)
@@ -112,7 +112,7 @@ func checkFinishedJobs(c *invariantChecker) {
 		if j.FinishedMs == 0 {
 			c.fail("job %s is %s but has no finish time", j.Id, EnumText(j.State))
 		}
-		for a := range recordsWithPrefix(c.s.allocations, nulTerminatedKey(j.Id)) {
+		for a := range c.s.allocations.recordsWithPrefix(nulTerminatedKey(j.Id)) {
 			if c.s.Task(a.TaskId).GetState() != pb.TaskState_TASK_STATE_LOST {
 				c.fail("job %s is %s, but its task %s still has an allocation", j.Id, EnumText(j.State), a.TaskId)
 			}

@@ -7,7 +7,7 @@ import (
 )
 
 func checkClaims(c *invariantChecker) {
-	for j := range recordsWithPrefix(c.s.jobs, nil) {
+	for j := range c.s.jobs.recordsWithPrefix(nil) {
 		claim := j.Claim
 		if claim == nil {
 			continue
@@ -39,7 +39,7 @@ func checkQueues(c *invariantChecker) {
 		inner[q.Parent] = true
 		for _, l := range q.Limits {
 			guaranteed := int64(0)
-			for child := range recordsWithPrefix(c.s.queues, []byte(q.Name+QueueSeparator)) {
+			for child := range c.s.queues.recordsWithPrefix([]byte(q.Name + QueueSeparator)) {
 				if child.Parent == q.Name {
 					guaranteed = SaturatingAdd(guaranteed, guaranteedQuota(c.s, child, l.Resource))
 				}
@@ -70,7 +70,7 @@ func guaranteedQuota(s *State, q *pb.Queue, resource string) (n int64) {
 			return l.Nominal
 		}
 	}
-	for child := range recordsWithPrefix(s.queues, []byte(q.Name+QueueSeparator)) {
+	for child := range s.queues.recordsWithPrefix([]byte(q.Name + QueueSeparator)) {
 		if child.Parent == q.Name {
 			n = SaturatingAdd(n, guaranteedQuota(s, child, resource))
 		}
@@ -79,7 +79,7 @@ func guaranteedQuota(s *State, q *pb.Queue, resource string) (n int64) {
 }
 
 func checkBlockedJobs(c *invariantChecker) {
-	for j := range recordsWithPrefix(c.s.jobs, nil) {
+	for j := range c.s.jobs.recordsWithPrefix(nil) {
 		if len(j.BlockedBy) > 0 && j.State != pb.JobState_JOB_STATE_PENDING {
 			c.fail("job %s is %s but is blocked by %v", j.Id, EnumText(j.State), j.BlockedBy)
 		}
@@ -95,7 +95,7 @@ func checkBlockedJobs(c *invariantChecker) {
 func checkChildJobs(c *invariantChecker) {
 	type counts struct{ all, unfinished, failed int32 }
 	found := map[string]counts{}
-	for j := range recordsWithPrefix(c.s.jobs, nil) {
+	for j := range c.s.jobs.recordsWithPrefix(nil) {
 		if j.Parent == "" {
 			continue
 		}
@@ -113,7 +113,7 @@ func checkChildJobs(c *invariantChecker) {
 		}
 		found[j.Parent] = n
 	}
-	for j := range recordsWithPrefix(c.s.jobs, nil) {
+	for j := range c.s.jobs.recordsWithPrefix(nil) {
 		n := found[j.Id]
 		if !IsParentJob(j) {
 			if j.Copies != 0 || j.CopiesUnfinished != 0 {
@@ -151,12 +151,12 @@ func checkReservations(c *invariantChecker) {
 }
 
 func checkUsage(c *invariantChecker) {
-	for u := range recordsWithPrefix(c.s.usage, nil) {
+	for u := range c.s.usage.recordsWithPrefix(nil) {
 		if u.Day < 0 || u.GpuMilliMs < 0 || u.CpuMilliMs < 0 || u.Jobs < 0 || u.Requests < 0 || u.PromptTokens < 0 || u.CompletionTokens < 0 || u.Day > c.s.timeMS/DayMS {
 			c.fail("invalid usage record for day %d and user %q: GPU time %d, CPU time %d, queue %s, %d jobs", u.Day, u.User, u.GpuMilliMs, u.CpuMilliMs, u.Queue, u.Jobs)
 		}
 	}
-	for j := range recordsWithPrefix(c.s.jobs, nil) {
+	for j := range c.s.jobs.recordsWithPrefix(nil) {
 		if j.GpuMilliMs < 0 || j.RunMs < 0 || j.Preemptions < 0 || j.Resizes < 0 || max(j.ReadyMs, j.FiredMs) > c.s.timeMS {
 			c.fail("job %s has invalid usage: GPU time %d, run time %d ms, ready time %d", j.Id, j.GpuMilliMs, j.RunMs, j.ReadyMs)
 		}

@@ -3,7 +3,7 @@ package state
 import pb "llmos/proto/llmos/v1"
 
 func checkServices(c *invariantChecker) {
-	for j := range recordsWithPrefix(c.s.jobs, nil) {
+	for j := range c.s.jobs.recordsWithPrefix(nil) {
 		if j.Serving != nil {
 			checkService(c, j)
 		}

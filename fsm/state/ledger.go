@@ -20,7 +20,7 @@ func (s *State) Allocation(taskID string) *pb.Allocation {
 }
 
 // Allocations iterates over all allocations, ordered by job, epoch and rank.
-func (s *State) Allocations() iter.Seq[*pb.Allocation] { return recordsWithPrefix(s.allocations, nil) }
+func (s *State) Allocations() iter.Seq[*pb.Allocation] { return s.allocations.recordsWithPrefix(nil) }
 
 // Allocation returns the resources allocated to a task, or nil if the task has no allocation.
 func (t *Txn) Allocation(taskID string) *pb.Allocation {

@@ -11,7 +11,7 @@ import (
 func (s *State) Node(id string) *pb.Node { return lookupRecord(s.nodes, []byte(id)) }
 
 // Nodes iterates over the nodes in ID order.
-func (s *State) Nodes() iter.Seq[*pb.Node] { return recordsWithPrefix(s.nodes, nil) }
+func (s *State) Nodes() iter.Seq[*pb.Node] { return s.nodes.recordsWithPrefix(nil) }
 
 // SameNodes reports whether s and o share the same node table, compared by pointer.
 func (s *State) SameNodes(o *State) bool { return s.nodes == o.nodes }

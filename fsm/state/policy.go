@@ -41,7 +41,7 @@ func (s *State) Reservation(name string) *pb.Reservation {
 
 // Reservations iterates over the reservations in name order.
 func (s *State) Reservations() iter.Seq[*pb.Reservation] {
-	return recordsWithPrefix(s.reservations, nil)
+	return s.reservations.recordsWithPrefix(nil)
 }
 
 // Reservation returns the reservation with the given name, or nil.

@@ -11,7 +11,7 @@ import (
 func (s *State) Queue(name string) *pb.Queue { return lookupRecord(s.queues, []byte(name)) }
 
 // Queues iterates over the queues in name order.
-func (s *State) Queues() iter.Seq[*pb.Queue] { return recordsWithPrefix(s.queues, nil) }
+func (s *State) Queues() iter.Seq[*pb.Queue] { return s.queues.recordsWithPrefix(nil) }
 
 // Queue returns the queue with the given name, or nil.
 func (t *Txn) Queue(name string) *pb.Queue { return t.queues.record([]byte(name)) }

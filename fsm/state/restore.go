@@ -12,51 +12,51 @@ import (
 // SnapshotRecords iterates over all records in the order that a Restorer requires.
 func (s *State) SnapshotRecords() iter.Seq[*pb.SnapshotRecord] {
 	return func(yield func(*pb.SnapshotRecord) bool) {
-		_ = yieldRecords(recordsWithPrefix(s.cluster, nil), yield, func(r *pb.ClusterMeta) *pb.SnapshotRecord {
+		_ = yieldRecords(s.cluster.recordsWithPrefix(nil), yield, func(r *pb.ClusterMeta) *pb.SnapshotRecord {
 			return &pb.SnapshotRecord{Record: &pb.SnapshotRecord_Cluster{Cluster: r}}
-		}) && yieldRecords(recordsWithPrefix(s.queues, nil), yield, func(r *pb.Queue) *pb.SnapshotRecord {
+		}) && yieldRecords(s.queues.recordsWithPrefix(nil), yield, func(r *pb.Queue) *pb.SnapshotRecord {
 			return &pb.SnapshotRecord{Record: &pb.SnapshotRecord_Queue{Queue: r}}
-		}) && yieldRecords(recordsWithPrefix(s.jobs, nil), yield, func(r *pb.Job) *pb.SnapshotRecord {
+		}) && yieldRecords(s.jobs.recordsWithPrefix(nil), yield, func(r *pb.Job) *pb.SnapshotRecord {
 			return &pb.SnapshotRecord{Record: &pb.SnapshotRecord_Job{Job: r}}
-		}) && yieldRecords(recordsWithPrefix(s.attempts, nil), yield, func(r *pb.Attempt) *pb.SnapshotRecord {
+		}) && yieldRecords(s.attempts.recordsWithPrefix(nil), yield, func(r *pb.Attempt) *pb.SnapshotRecord {
 			return &pb.SnapshotRecord{Record: &pb.SnapshotRecord_Attempt{Attempt: r}}
-		}) && yieldRecords(recordsWithPrefix(s.tasks, nil), yield, func(r *pb.Task) *pb.SnapshotRecord {
+		}) && yieldRecords(s.tasks.recordsWithPrefix(nil), yield, func(r *pb.Task) *pb.SnapshotRecord {
 			return &pb.SnapshotRecord{Record: &pb.SnapshotRecord_Task{Task: r}}
-		}) && yieldRecords(recordsWithPrefix(s.nodes, nil), yield, func(r *pb.Node) *pb.SnapshotRecord {
+		}) && yieldRecords(s.nodes.recordsWithPrefix(nil), yield, func(r *pb.Node) *pb.SnapshotRecord {
 			return &pb.SnapshotRecord{Record: &pb.SnapshotRecord_Node{Node: r}}
-		}) && yieldRecords(recordsWithPrefix(s.accounts, nil), yield, func(r *pb.NodeAccount) *pb.SnapshotRecord {
+		}) && yieldRecords(s.accounts.recordsWithPrefix(nil), yield, func(r *pb.NodeAccount) *pb.SnapshotRecord {
 			return &pb.SnapshotRecord{Record: &pb.SnapshotRecord_Account{Account: r}}
-		}) && yieldRecords(recordsWithPrefix(s.allocations, nil), yield, func(r *pb.Allocation) *pb.SnapshotRecord {
+		}) && yieldRecords(s.allocations.recordsWithPrefix(nil), yield, func(r *pb.Allocation) *pb.SnapshotRecord {
 			return &pb.SnapshotRecord{Record: &pb.SnapshotRecord_Allocation{Allocation: r}}
-		}) && yieldRecords(recordsWithPrefix(s.tokens, nil), yield, func(r *pb.JoinToken) *pb.SnapshotRecord {
+		}) && yieldRecords(s.tokens.recordsWithPrefix(nil), yield, func(r *pb.JoinToken) *pb.SnapshotRecord {
 			return &pb.SnapshotRecord{Record: &pb.SnapshotRecord_Token{Token: r}}
 		}) && yieldRecords(decodedRecords(s.requests.Root(), nil), yield, func(r *pb.RequestRecord) *pb.SnapshotRecord {
 			return &pb.SnapshotRecord{Record: &pb.SnapshotRecord_Request{Request: r}}
-		}) && yieldRecords(recordsWithPrefix(s.sequences, nil), yield, func(r *pb.NameSequence) *pb.SnapshotRecord {
+		}) && yieldRecords(s.sequences.recordsWithPrefix(nil), yield, func(r *pb.NameSequence) *pb.SnapshotRecord {
 			return &pb.SnapshotRecord{Record: &pb.SnapshotRecord_NameSequence{NameSequence: r}}
 		}) && yieldRecords(decodedRecords(s.events.Root(), nil), yield, func(r *pb.Event) *pb.SnapshotRecord {
 			return &pb.SnapshotRecord{Record: &pb.SnapshotRecord_Event{Event: r}}
-		}) && yieldRecords(recordsWithPrefix(s.usage, nil), yield, func(r *pb.UsageDay) *pb.SnapshotRecord {
+		}) && yieldRecords(s.usage.recordsWithPrefix(nil), yield, func(r *pb.UsageDay) *pb.SnapshotRecord {
 			return &pb.SnapshotRecord{Record: &pb.SnapshotRecord_UsageDay{UsageDay: r}}
-		}) && yieldRecords(recordsWithPrefix(s.reservations, nil), yield, func(r *pb.Reservation) *pb.SnapshotRecord {
+		}) && yieldRecords(s.reservations.recordsWithPrefix(nil), yield, func(r *pb.Reservation) *pb.SnapshotRecord {
 			return &pb.SnapshotRecord{Record: &pb.SnapshotRecord_Reservation{Reservation: r}}
-		}) && yieldRecords(recordsWithPrefix(s.config, nil), yield, func(r *pb.SchedulerConfig) *pb.SnapshotRecord {
+		}) && yieldRecords(s.config.recordsWithPrefix(nil), yield, func(r *pb.SchedulerConfig) *pb.SnapshotRecord {
 			return &pb.SnapshotRecord{Record: &pb.SnapshotRecord_SchedulerConfig{SchedulerConfig: r}}
-		}) && yieldRecords(recordsWithPrefix(s.checkpoints, nil), yield, func(r *pb.Checkpoint) *pb.SnapshotRecord {
+		}) && yieldRecords(s.checkpoints.recordsWithPrefix(nil), yield, func(r *pb.Checkpoint) *pb.SnapshotRecord {
 			return &pb.SnapshotRecord{Record: &pb.SnapshotRecord_Checkpoint{Checkpoint: r}}
-		}) && yieldRecords(recordsWithPrefix(s.artifacts, nil), yield, func(r *pb.Artifact) *pb.SnapshotRecord {
+		}) && yieldRecords(s.artifacts.recordsWithPrefix(nil), yield, func(r *pb.Artifact) *pb.SnapshotRecord {
 			return &pb.SnapshotRecord{Record: &pb.SnapshotRecord_Artifact{Artifact: r}}
-		}) && yieldRecords(recordsWithPrefix(s.versions, nil), yield, func(r *pb.ArtifactVersion) *pb.SnapshotRecord {
+		}) && yieldRecords(s.versions.recordsWithPrefix(nil), yield, func(r *pb.ArtifactVersion) *pb.SnapshotRecord {
 			return &pb.SnapshotRecord{Record: &pb.SnapshotRecord_ArtifactVersion{ArtifactVersion: r}}
-		}) && yieldRecords(recordsWithPrefix(s.accessKeys, nil), yield, func(r *pb.AccessKey) *pb.SnapshotRecord {
+		}) && yieldRecords(s.accessKeys.recordsWithPrefix(nil), yield, func(r *pb.AccessKey) *pb.SnapshotRecord {
 			return &pb.SnapshotRecord{Record: &pb.SnapshotRecord_AccessKey{AccessKey: r}}
-		}) && yieldRecords(recordsWithPrefix(s.users, nil), yield, func(r *pb.Person) *pb.SnapshotRecord {
+		}) && yieldRecords(s.users.recordsWithPrefix(nil), yield, func(r *pb.Person) *pb.SnapshotRecord {
 			return &pb.SnapshotRecord{Record: &pb.SnapshotRecord_Person{Person: r}}
-		}) && yieldRecords(recordsWithPrefix(s.access, nil), yield, func(r *pb.AccessPolicy) *pb.SnapshotRecord {
+		}) && yieldRecords(s.access.recordsWithPrefix(nil), yield, func(r *pb.AccessPolicy) *pb.SnapshotRecord {
 			return &pb.SnapshotRecord{Record: &pb.SnapshotRecord_AccessPolicy{AccessPolicy: r}}
-		}) && yieldRecords(recordsWithPrefix(s.secrets, nil), yield, func(r *pb.Secret) *pb.SnapshotRecord {
+		}) && yieldRecords(s.secrets.recordsWithPrefix(nil), yield, func(r *pb.Secret) *pb.SnapshotRecord {
 			return &pb.SnapshotRecord{Record: &pb.SnapshotRecord_Secret{Secret: r}}
-		}) && yieldRecords(recordsWithPrefix(s.enrollments, nil), yield, func(r *pb.Enrollment) *pb.SnapshotRecord {
+		}) && yieldRecords(s.enrollments.recordsWithPrefix(nil), yield, func(r *pb.Enrollment) *pb.SnapshotRecord {
 			return &pb.SnapshotRecord{Record: &pb.SnapshotRecord_Enrollment{Enrollment: r}}
 		})
 	}

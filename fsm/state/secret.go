@@ -12,7 +12,7 @@ func (s *State) Secret(queue, name string) *pb.Secret {
 }
 
 // Secrets iterates over the secrets, ordered by queue and name.
-func (s *State) Secrets() iter.Seq[*pb.Secret] { return recordsWithPrefix(s.secrets, nil) }
+func (s *State) Secrets() iter.Seq[*pb.Secret] { return s.secrets.recordsWithPrefix(nil) }
 
 // Secret returns the named secret of a queue, or nil. Ancestor queues are not searched.
 func (t *Txn) Secret(queue, name string) *pb.Secret {

@@ -17,7 +17,12 @@ type row[T proto.Message] struct {
 }
 
 // rowTree is a table of rows ordered by key.
-type rowTree[T proto.Message] = *btree.Tree[*row[T]]
+//
+// Its iterator must be a method. If it is a generic function, Go 1.26 has no escape analysis for it
+// in other packages, and every loop over a table allocates.
+type rowTree[T proto.Message] struct{ *btree.Tree[*row[T]] }
+
+func newRowTree[T proto.Message]() rowTree[T] { return rowTree[T]{btree.New[*row[T]]()} }
 
 // encodedTree is a table that stores records in serialized form.
 type encodedTree[T proto.Message] = *btree.Tree[encodedRecord[T]]
@@ -57,7 +62,7 @@ type tableEditor[T proto.Message] struct {
 }
 
 func newTableEditor[T proto.Message](id tableID, base rowTree[T], j *btree.Journal) tableEditor[T] {
-	return tableEditor[T]{Editor: btree.NewEditor(base, j), id: id}
+	return tableEditor[T]{Editor: btree.NewEditor(base.Tree, j), id: id}
 }
 
 func (t *tableEditor[T]) record(key []byte) T {
@@ -130,7 +135,7 @@ func (t *tableEditor[T]) commitAndHash(total *hashSum, h *recordHasher) rowTree[
 			total.Add(after.sum)
 		}
 	}
-	return t.Commit()
+	return rowTree[T]{t.Commit()}
 }
 
 // valuesWithPrefix iterates in key order over the values whose keys start with prefix.
@@ -164,7 +169,7 @@ func hasKeyWithPrefix[V any](e *btree.Editor[V], prefix []byte) bool {
 }
 
 // recordsWithPrefix iterates in key order over the records whose keys start with prefix.
-func recordsWithPrefix[T proto.Message](t rowTree[T], prefix []byte) iter.Seq[T] {
+func (t rowTree[T]) recordsWithPrefix(prefix []byte) iter.Seq[T] {
 	return func(yield func(T) bool) {
 		for _, r := range t.Root().WithPrefix(prefix) {
 			if !yield(r.rec) {

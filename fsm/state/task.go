@@ -17,7 +17,7 @@ func (s *State) Task(id string) *pb.Task {
 
 // JobTasks iterates over the tasks of an attempt in rank order.
 func (s *State) JobTasks(jobID string, epoch uint64) iter.Seq[*pb.Task] {
-	return recordsWithPrefix(s.tasks, attemptKey(jobID, epoch))
+	return s.tasks.recordsWithPrefix(attemptKey(jobID, epoch))
 }
 
 // NodeTasks iterates over the tasks that hold an allocation on a node. This includes assigned

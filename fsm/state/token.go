@@ -10,7 +10,7 @@ import (
 func (s *State) Token(id string) *pb.JoinToken { return lookupRecord(s.tokens, []byte(id)) }
 
 // Tokens iterates over the join tokens in ID order.
-func (s *State) Tokens() iter.Seq[*pb.JoinToken] { return recordsWithPrefix(s.tokens, nil) }
+func (s *State) Tokens() iter.Seq[*pb.JoinToken] { return s.tokens.recordsWithPrefix(nil) }
 
 // Token returns the join token with the given ID, or nil.
 func (t *Txn) Token(id string) *pb.JoinToken { return t.tokens.record([]byte(id)) }

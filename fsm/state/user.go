@@ -13,7 +13,7 @@ var accessPolicyKey = []byte("access")
 func (s *State) User(id string) *pb.Person { return lookupRecord(s.users, []byte(id)) }
 
 // Users iterates over the users in ID order.
-func (s *State) Users() iter.Seq[*pb.Person] { return recordsWithPrefix(s.users, nil) }
+func (s *State) Users() iter.Seq[*pb.Person] { return s.users.recordsWithPrefix(nil) }
 
 // AccessPolicy returns the access policy, which holds the role grants. It returns nil if no policy
 // was ever stored.
