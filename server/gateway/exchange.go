@@ -34,6 +34,7 @@ type exchange struct {
 	rateLimits []*rateLimit // limits that the request counts against
 
 	isModelAPI        bool   // request to an OpenAI endpoint; fully buffered and retryable
+	isControl         bool   // the request is for a control endpoint of the engine
 	storesResponse    bool   // the replica stores the response for later retrieval
 	tryNextOnNotFound bool   // on status 404, try the next candidate replica
 	pathPrefix        []byte // /services/NAME; stripped before forwarding to a plain service
@@ -83,6 +84,7 @@ var bodyBufferPool = sync.Pool{New: func() any { b := make([]byte, 0, initialBod
 // can be reused.
 func (ex *exchange) serve() (keep bool) {
 	ex.caller, ex.route, ex.rateLimits, ex.isModelAPI, ex.storesResponse, ex.tryNextOnNotFound, ex.pathPrefix, ex.modelReq = caller{}, nil, ex.rateLimits[:0], false, false, false, nil, openai.ModelRequest{}
+	ex.isControl = false
 	ex.body, ex.bodyComplete, ex.decompressed, ex.pickReq, ex.hedgedForStall, ex.failedReplica = nil, false, false, balance.Request{}, false, nil
 	ex.tries, ex.brokenConns, ex.replicaExits, ex.blamedCrashes, ex.cachedFingerprint, ex.tried, ex.firstByteAt, ex.crashedTryAt = 0, 0, 0, 0, 0, ex.tried[:0], time.Time{}, ex.c.requestStart
 	ex.responseStarted, ex.responseEnded, ex.status, ex.buffered = false, false, 0, ex.buffered[:0]

@@ -40,7 +40,9 @@ func (ex *exchange) servePlainService(target string) error {
 		if err := ex.checkControlAccess(); err != nil {
 			return err
 		}
-		defer ex.route.svc.expireModelLists() // the request may load or unload an adapter
+		// The request may load or unload an adapter, even if the gateway gets no response.
+		ex.isControl = true
+		defer ex.route.svc.expireModelLists()
 	case engine.OpenAICompatible && endpoint == responsesPath && len(ex.c.req.Upgrade) > 0 && string(ex.c.req.Method) == "GET":
 		return noResponsesWebSocketError()
 	case engine.OpenAICompatible && responseIDFromPath(endpoint) != "":

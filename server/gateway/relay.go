@@ -50,6 +50,9 @@ func (ex *exchange) relayResponseBody(l *upstreamConn) error {
 	if ex.shouldRetryOverloaded(l.resp.Status) {
 		return &replicaError{message: "all replicas are overloaded"}
 	}
+	if ex.isControl { // before the client sees the response and sends a request for the adapter
+		ex.route.svc.expireModelLists()
+	}
 	if isReplicaErrorStatus(l.resp.Status) && ex.isModelAPI && ex.isRetryable() && (ex.failedReplica == nil && ex.route.svc.shouldRetryServerError(ex.replica, ex.tried, ex.pickReq.Adapter) || ex.failedReplica == ex.replica && ex.tries < maxSameReplicaTries) {
 		ex.failedReplica = ex.replica
 		return &replicaError{status: l.resp.Status, message: "a replica failed, and no other replica was available"}
