@@ -61,7 +61,7 @@ func (s *site) page(t *testing.T) {
 	defer stop()
 	select {
 	case out := <-said:
-		compare(t, out, map[string]any{"chat": "You said: hello", "stream": "You said: hello", "id": "req_", "file": "{}", "deleted": true, "unknown": failure{"NotFoundError", "there are: org/scribe"}})
+		compare(t, out, map[string]any{"chat": "You said: hello", "stream": "You said: hello", "id": "req_", "file": "{}", "deleted": true, "unknown": failure{"NotFoundError", "available models: org/scribe"}})
 	case <-s.ctx.Done():
 		t.Error("the page said nothing")
 	}
