@@ -21,15 +21,28 @@ import (
 
 var storeRelease = flag.String("store-release", "", "write this commit's logs, snapshots and schema to `DIRECTORY`")
 
-// releaseConversations are the conversations in testdata that TestGenerateCompatibilityTestdataForRelease records. Together they
-// use every command that state version 6 added.
-var releaseConversations = []string{"access", "across", "artifact", "blocked", "change", "checkpoint", "give", "indices",
-	"pause", "remark", "results", "room", "secret", "slow", "spares", "totals"}
+// releaseConversations lists, for each state version, the conversations in testdata that
+// TestGenerateCompatibilityTestdataForRelease records.
+var releaseConversations = map[uint32][]string{
+	// These conversations use every command that state version 6 added.
+	6: {"access", "across", "artifact", "blocked", "change", "checkpoint", "give", "indices",
+		"pause", "remark", "results", "room", "secret", "slow", "spares", "totals"},
+	// State version 7 reworded the text in all kinds of records, so its list also has the
+	// conversations about older commands.
+	7: {"access", "array", "artifact", "auxiliary", "blocked", "change", "checkpoint", "cron",
+		"departure", "depend", "disk", "evict", "gang", "give", "keepers", "last_replicated", "lost",
+		"modelsize", "node", "pause", "pipeline", "queue", "repair", "reserve", "resume_failure",
+		"revise", "revision", "schedule", "secret", "seed", "service", "share", "slow", "spares",
+		"stop", "store", "submit", "temporary", "token", "unified", "usage"},
+}
 
-// TestGenerateCompatibilityTestdataForRelease writes the test data of a release. To regenerate testdata/v6, copy this file into a
-// checkout of commit 16a3ba5 and run there:
+// TestGenerateCompatibilityTestdataForRelease writes the test data of a release. Commit 16a3ba5
+// wrote testdata/v6, and commit 0242e3b9 wrote testdata/v7. To write the data of a release, list its
+// conversations in releaseConversations, copy this file into a checkout of the release and run there:
 //
-//	go test ./fsm -run TestGenerateCompatibilityTestdataForRelease -store-release /path/to/fsm/testdata/v6
+//	go test ./fsm -run TestGenerateCompatibilityTestdataForRelease -store-release /path/to/fsm/testdata/v7
+//
+// Then add the state version to TestNewRaftLogFieldsDeclareMinimumStateVersion.
 //
 // A log is a sequence of Entry messages, each preceded by its length as a big-endian uint32. A snapshot
 // contains the state at the end of the log of the same name. released.binpb is the schema of Entry.
@@ -37,12 +50,16 @@ func TestGenerateCompatibilityTestdataForRelease(t *testing.T) {
 	if *storeRelease == "" {
 		t.Skip("-store-release is not set")
 	}
+	names := releaseConversations[StateVersion]
+	if len(names) == 0 {
+		t.Fatalf("releaseConversations[%d] is empty, want the conversations to record", StateVersion)
+	}
 	write := func(name string, data []byte) {
 		if err := os.WriteFile(filepath.Join(*storeRelease, name), data, 0o644); err != nil {
 			t.Fatal(err)
 		}
 	}
-	for _, name := range releaseConversations {
+	for _, name := range names {
 		k := newTalk(t)
 		write(name+".log", recordConversation(k, fmt.Sprintf("testdata/%s.txt", name)))
 		var snapshot bytes.Buffer

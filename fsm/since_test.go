@@ -19,7 +19,7 @@ import (
 // release. A released field must not change, and any other field must declare a later state
 // version.
 func TestNewRaftLogFieldsDeclareMinimumStateVersion(t *testing.T) {
-	for _, version := range []uint32{5, 6} {
+	for _, version := range []uint32{5, 6, 7} {
 		t.Run(fmt.Sprintf("v%d", version), func(t *testing.T) { compareWithReleasedSchema(t, version) })
 	}
 }

@@ -14,7 +14,7 @@ import (
 )
 
 // TestRaftLogsOfOlderReleasesReplayToSameStateHashes replays logs written by the releases with state versions 1
-// to 6. Their VerifyHash entries contain the original hashes. A server that computed different
+// to 7. Their VerifyHash entries contain the original hashes. A server that computed different
 // hashes could not join a cluster of those releases.
 func TestRaftLogsOfOlderReleasesReplayToSameStateHashes(t *testing.T) {
 	files, err := filepath.Glob("testdata/v*/*.log")
@@ -48,11 +48,11 @@ func TestRaftLogsOfOlderReleasesReplayToSameStateHashes(t *testing.T) {
 	}
 }
 
-// TestVersion6SnapshotsRestoreWithSameHash restores the snapshots that commit 16a3ba5 wrote.
+// TestSnapshotsOfOlderReleasesRestoreWithSameHash restores the snapshots that the releases wrote.
 // ReadSnapshot compares the hash of the restored state with the hash in the snapshot, so a lost or
 // changed record fails the test.
-func TestVersion6SnapshotsRestoreWithSameHash(t *testing.T) {
-	files, err := filepath.Glob("testdata/v6/*.snapshot")
+func TestSnapshotsOfOlderReleasesRestoreWithSameHash(t *testing.T) {
+	files, err := filepath.Glob("testdata/v*/*.snapshot")
 	if err != nil || len(files) == 0 {
 		t.Fatalf("no snapshots: %v", err)
 	}
