@@ -24,8 +24,9 @@ type release struct {
 var (
 	firstRelease  = release{commit: "5384be4", stateVersion: 5}
 	secondRelease = release{commit: "16a3ba5", stateVersion: 6, shimDir: "agent/shimfile/program"}
-	latestRelease = release{commit: "047f661", stateVersion: 6, shimDir: "agent/shimbinary/program"}
-	releases      = []release{firstRelease, secondRelease, latestRelease}
+	thirdRelease  = release{commit: "047f661", stateVersion: 6, shimDir: "agent/shimbinary/program"}
+	latestRelease = release{commit: "0242e3b9", stateVersion: 7, shimDir: "agent/shimbinary/program"}
+	releases      = []release{firstRelease, secondRelease, thirdRelease, latestRelease}
 )
 
 // baseEnv selects a release by its commit. make e2e-upgrade sets it from BASE.

@@ -228,10 +228,13 @@ func (r *rolling) refuseOldProgram() {
 	if err := p.ReplaceBinary(r.old); err != nil {
 		r.t.Fatal(err)
 	}
-	if r.base == firstRelease {
+	switch r.base {
+	case firstRelease:
 		r.refused(p, "belongs to a newer version of llmos, so upgrade this program", 6, "lock")
-	} else {
+	case secondRelease, thirdRelease:
 		r.refused(p, fmt.Sprintf("has version %d, and this llmos knows up to %d; nothing was changed", fsm.StateVersion, r.base.stateVersion), 78, "")
+	default:
+		r.refused(p, fmt.Sprintf("has state version %d, but this llmos binary supports only versions up to %d; nothing was changed", fsm.StateVersion, r.base.stateVersion), 78, "")
 	}
 	r.replace(p, r.now)
 }

@@ -71,7 +71,7 @@ func writeJobFile(t *testing.T, script, fields string) string {
 // TestGenerateDataDirFixtureForRelease runs a cluster of a release, creates one object of each kind, and archives the data directories. To
 // regenerate an archive in testdata, run this in test/upgrade:
 //
-//	LLMOS_TEST_BASE=16a3ba5 LLMOS_TEST_STORE=testdata/16a3ba5.tar.gz go test -run 'TestGenerateDataDirFixtureForRelease$'
+//	LLMOS_TEST_BASE=0242e3b9 LLMOS_TEST_STORE=testdata/0242e3b9.tar.gz go test -run 'TestGenerateDataDirFixtureForRelease$'
 func TestGenerateDataDirFixtureForRelease(t *testing.T) {
 	file := os.Getenv(storeEnv)
 	if file == "" {
@@ -117,6 +117,10 @@ func TestGenerateDataDirFixtureForRelease(t *testing.T) {
 	untilSays(t, c, "2/2", "ps")
 	untilSays(t, c, "7", "checkpoints", "saves")
 	contents := []string{"server1", "agent1", "client"}
+	// storeVersion6 takes the snapshot and the backup, so the newer objects must exist first.
+	if base.stateVersion >= 7 {
+		contents = append(contents, storeVersion7(t, c)...)
+	}
 	if base.stateVersion >= 6 {
 		contents = append(contents, storeVersion6(ctx, t, c)...)
 	}
@@ -168,28 +172,35 @@ func TestDataDirsOfOldReleasesLoadCompletely(t *testing.T) {
 	}
 }
 
-func openStored(t *testing.T, r release) {
+// unpackFixture extracts a release's archive into a new directory, and returns that directory. If
+// members is not empty, unpackFixture extracts only those members.
+func unpackFixture(t *testing.T, r release, members ...string) string {
+	t.Helper()
+	dir := t.TempDir()
+	// With -m, the files get the current time. The server would delete audit files that are older than 90 days.
+	args := append([]string{"-xzmf", filepath.Join("testdata", r.commit+".tar.gz"), "-C", dir}, members...)
+	if out, err := exec.Command("tar", args...).CombinedOutput(); err != nil {
+		t.Fatalf("%v: %s", err, out)
+	}
+	return dir
+}
+
+// startCluster starts a cluster of the current binary. The cluster stops when the test ends, and a
+// failed test prints the logs of the servers and agents.
+func startCluster(t *testing.T, cfg rig.Config) *rig.Cluster {
+	t.Helper()
 	bin, err := rig.BinDir()
 	if err != nil {
 		t.Fatal(err)
 	}
-	dir := t.TempDir()
-	// With -m, the files get the current time. The server would delete audit files that are older than 90 days.
-	if out, err := exec.Command("tar", "-xzmf", filepath.Join("testdata", r.commit+".tar.gz"), "-C", dir).CombinedOutput(); err != nil {
-		t.Fatalf("%v: %s", err, out)
-	}
-	certify(t, dir)
-	// An agent rejects a data directory of another host until this file is deleted.
-	if err := os.RemoveAll(filepath.Join(dir, "agent1", "place.json")); err != nil {
-		t.Fatal(err)
-	}
-	ctx, cancel := context.WithTimeout(context.Background(), 2*patience)
+	cfg.Bin = bin
+	ctx, cancel := context.WithTimeout(context.Background(), patience)
 	defer cancel()
-	c, err := rig.Start(ctx, rig.Config{Bin: bin, Dir: dir, Servers: 1, Devices: "2xH100-80GB", Timing: "fast", NoSharedDir: true})
+	c, err := rig.Start(ctx, cfg)
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer func() {
+	t.Cleanup(func() {
 		if t.Failed() {
 			for _, p := range slices.Concat(c.Servers, c.Agents) {
 				log, _ := os.ReadFile(p.LogFile)
@@ -197,7 +208,22 @@ func openStored(t *testing.T, r release) {
 			}
 		}
 		c.Close()
-	}()
+	})
+	return c
+}
+
+// startFromFixture starts the current binary on the stored data directories of a release.
+func startFromFixture(t *testing.T, r release) *rig.Cluster {
+	t.Helper()
+	dir := unpackFixture(t, r)
+	certify(t, dir)
+	// An agent rejects a data directory of another host until this file is deleted.
+	if err := os.RemoveAll(filepath.Join(dir, "agent1", "place.json")); err != nil {
+		t.Fatal(err)
+	}
+	c := startCluster(t, rig.Config{Dir: dir, Servers: 1, Devices: "2xH100-80GB", Timing: "fast", NoSharedDir: true})
+	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	defer cancel()
 	if err := os.WriteFile(filepath.Join(c.ClientDir(), "client.json"), fmt.Appendf(nil, `{"servers":[%q]}`, c.Servers[0].Addr), 0o600); err != nil {
 		t.Fatal(err)
 	}
@@ -207,6 +233,13 @@ func openStored(t *testing.T, r release) {
 	}
 	c.Agents = append(c.Agents, agent)
 	untilSays(t, c, agent.Addr, "nodes") // the stored state has the agent's former address
+	return c
+}
+
+func openStored(t *testing.T, r release) {
+	c := startFromFixture(t, r)
+	ctx, cancel := context.WithTimeout(context.Background(), 2*patience)
+	defer cancel()
 	status, err := c.Status(ctx)
 	if err != nil || status.StateVersion != fsm.StateVersion || status.InvariantFault != "" {
 		t.Errorf("state version %d, %q, %v: a single server has the newest at once", status.GetStateVersion(), status.GetInvariantFault(), err)
@@ -227,7 +260,7 @@ func openStored(t *testing.T, r release) {
 			t.Errorf("llmos %s has no %s:\n%s", row.verb, row.has, out)
 		}
 	}
-	copied := filepath.Join(dir, "pulled")
+	copied := filepath.Join(c.Dir, "pulled")
 	must(t, c, "data", "pull", "tiny:v1", copied)
 	if b, err := os.ReadFile(filepath.Join(copied, "model", "weights")); string(b) != "0123456789" {
 		t.Errorf("the artifact holds %q: %v", b, err)
