@@ -337,7 +337,7 @@ e2e-serve: programs ## test services and SmolLM2-135M with clients, a browser an
 	@deploy/jobs/engines.sh --clients
 	LLMOS_TEST_BIN=$(CURDIR)/$(BIN) LLMOS_TEST_ENGINES=1 go test -count=1 -v -timeout $(if $(SEQUENCES),2h,15m) ./test/serve
 
-e2e-upgrade: programs ## build the latest release, 047f661, and upgrade a running cluster of it (BASE=16a3ba5 or BASE=5384be4 for an earlier release)
+e2e-upgrade: programs ## build the latest release, 0242e3b9, and upgrade a running cluster of it (BASE=047f661, BASE=16a3ba5 or BASE=5384be4 for an earlier release)
 	LLMOS_TEST_BIN=$(CURDIR)/$(BIN) LLMOS_TEST_BASE=$(BASE) LLMOS_TEST_UPGRADE=1 go test -count=1 -v -timeout 20m ./test/upgrade
 
 e2e-cgroup2: ## test task limits on an emulated kernel that has only cgroup v2 (TESTS=PATTERN ACCEL=kvm)

@@ -31,7 +31,7 @@ var errRegression = errors.New("speed was lost")
 func main() {
 	trivial.MaybeRunReplica()
 	var o options
-	flag.StringVar(&o.base, "base", "047f661", "`COMMIT` to compare with")
+	flag.StringVar(&o.base, "base", "0242e3b9", "`COMMIT` to compare with")
 	flag.StringVar(&o.paths, "paths", "", "paths to measure, separated by commas; empty: all")
 	flag.BoolVar(&o.short, "short", false, "run fewer rounds and fail only on allocations")
 	flag.Parse()
