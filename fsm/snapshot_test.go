@@ -3,6 +3,7 @@ package fsm
 import (
 	"bytes"
 	"encoding/binary"
+	"fmt"
 	"hash/crc32"
 	"os"
 	"path/filepath"
@@ -148,7 +149,7 @@ func TestSnapshotWithInvalidContentIsRejected(t *testing.T) {
 	}{
 		{"foreign", []byte("PK\x03\x04 something else"), "not an llmos snapshot"},
 		{"newer", forge(t, &pb.SnapshotHeader{Version: 99, MinReaderVersion: 97}),
-			"the snapshot has format 99 and requires support for format 97, but this llmos version supports only up to 7: upgrade llmos on this host"},
+			fmt.Sprintf("the snapshot has format 99 and requires support for format 97, but this llmos version supports only up to %d: upgrade llmos on this host", StateVersion)},
 		{"none", forge(t, &pb.SnapshotHeader{}), "invalid snapshot format 0 with minimum reader format 0"},
 		{"odd", forge(t, &pb.SnapshotHeader{Version: 1, MinReaderVersion: 1, TimeMs: -1}), "invalid snapshot timestamp -1"},
 		{"hash", forge(t, &pb.SnapshotHeader{Version: 1, MinReaderVersion: 1, StateHash: empty[1:]}), "state hash mismatch"},
@@ -165,7 +166,7 @@ func TestSnapshotWithInvalidContentIsRejected(t *testing.T) {
 			t.Errorf("%s: %v, want %q", c.name, err, c.want)
 		}
 	}
-	later := forge(t, &pb.SnapshotHeader{Version: 7, MinReaderVersion: 5, StateHash: empty[:]})
+	later := forge(t, &pb.SnapshotHeader{Version: StateVersion + 1, MinReaderVersion: 5, StateHash: empty[:]})
 	if _, err := ReadSnapshot(bytes.NewReader(later)); err != nil {
 		t.Errorf("a later format that this reader may read: %v", err)
 	}

@@ -15,7 +15,7 @@ import (
 //
 // To change what a command writes, raise this number and keep the old behavior for older versions.
 // Mark new commands and fields in the proto files with the version that adds them.
-const StateVersion = 7
+const StateVersion = 8
 
 // versionFirstRelease is the state version of the first release. Later releases always set the
 // version explicitly in InitCluster.

@@ -133,7 +133,7 @@ func TestOnlyNewTasksGetDiskAllocationAfterUpgradeToVersion3(t *testing.T) {
 // TestSnapshotsStayReadableByServersAtClusterStateVersion checks that a cluster at an older state version writes
 // snapshots that servers of that version can read.
 func TestSnapshotsStayReadableByServersAtClusterStateVersion(t *testing.T) {
-	for line, want := range map[string]uint32{"init c-1 version=2": 2, "init c-1 version=3": 3, "init c-1 version=4": 4, "init c-1 version=5": 5, "init c-1 version=6": 6, "init c-1": StateVersion} {
+	for line, want := range map[string]uint32{"init c-1 version=2": 2, "init c-1 version=3": 3, "init c-1 version=4": 4, "init c-1 version=5": 5, "init c-1 version=6": 6, "init c-1 version=7": 7, "init c-1": StateVersion} {
 		k := newTalk(t)
 		k.line(line)
 		if got := minReaderVersion(k.fsm.State()); got != want {

@@ -2,6 +2,7 @@ package server
 
 import (
 	"context"
+	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
@@ -70,7 +71,7 @@ func TestDataDirOfNewerReleaseIsRejectedUnmodified(t *testing.T) {
 		t.Fatal(err)
 	}
 	_, err = openDataDir(context.Background(), cfg)
-	want := "data directory " + cfg.DataDir + " has state version 99, but this llmos binary supports only versions up to 7; nothing was changed (hint: use llmos 1.5 or later)"
+	want := fmt.Sprintf("data directory %s has state version 99, but this llmos binary supports only versions up to %d; nothing was changed (hint: use llmos 1.5 or later)", cfg.DataDir, fsm.StateVersion)
 	if err == nil || err.Error() != want {
 		t.Errorf("got %v, want %s", err, want)
 	}
