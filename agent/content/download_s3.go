@@ -147,9 +147,8 @@ func (s s3Import) downloadKey(ctx context.Context, key, destDir string) (name st
 		return "", err
 	}
 	if key != prefix {
-		isObject := false
-		// An exact match sorts first. The credentials may allow listing only the longer prefix.
-		err := s.list(ctx, key, func(k objstore.BucketObject) bool { isObject = k.Name == key; return false })
+		// The credentials may allow access only to the longer prefix.
+		isObject, err := s.hasObject(ctx, key)
 		if err != nil && !errors.Is(err, objstore.ErrForbidden) {
 			return "", err
 		}
@@ -178,16 +177,45 @@ func singleObjectError(listErr, objectErr error) error {
 	return objectErr
 }
 
-// list calls visit for each object under prefix until visit returns false. After a transient error,
-// the listing resumes at the last key.
+// hasObject reports whether the bucket has an object with exactly the given key.
+func (s s3Import) hasObject(ctx context.Context, key string) (found bool, err error) {
+	err = s.retrier.run(ctx, func() (bool, error) {
+		_, err := s.bucket.Stat(ctx, key)
+		return false, err
+	})
+	if errors.Is(err, objstore.ErrNotFound) {
+		return false, nil
+	}
+	if err != nil {
+		return false, err
+	}
+	// A service that is backed by a file system may describe a directory as an object.
+	listed := 0
+	err = s.list(ctx, key, func(k objstore.BucketObject) bool {
+		found = k.Name == key
+		listed++
+		return !found && listed < maxBucketObjects
+	})
+	return found, err
+}
+
+// list calls visit once for each object under prefix, in any order, until visit returns false. After
+// a transient error, the listing restarts, because an unsorted listing cannot resume at a key.
 func (s s3Import) list(ctx context.Context, prefix string, visit func(objstore.BucketObject) bool) error {
-	last := ""
+	visited := map[string]bool{}
 	return s.retrier.run(ctx, func() (progressed bool, err error) {
-		for k, err := range s.bucket.List(ctx, prefix, last) {
-			if err != nil || !visit(k) {
+		for k, err := range s.bucket.List(ctx, prefix) {
+			if err != nil {
 				return progressed, err
 			}
-			last, progressed = k.Name, true
+			if visited[k.Name] {
+				continue
+			}
+			visited[k.Name] = true
+			progressed = true
+			if !visit(k) {
+				break
+			}
 		}
 		return progressed, nil
 	})

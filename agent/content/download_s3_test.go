@@ -3,14 +3,19 @@ package content
 import (
 	"context"
 	"fmt"
+	"maps"
 	"net/http"
 	"net/http/httptest"
+	"net/url"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
+
+	"llmos/proto/fault"
 )
 
 // bucketWithFilter serves a faultySource, except for the requests that filter responds to. It returns
@@ -108,5 +113,38 @@ func TestS3ImportHonorsRetryAfter(t *testing.T) {
 	got, err := importFiles(t.TempDir(), address("model/a")+"&region=us-east-1", r)
 	if err != nil || got["a"] != alphabet || !slices.Equal(delays, []time.Duration{45 * time.Second, time.Minute, maxRetryAfter}) {
 		t.Errorf("got %v, %v after the delays %v", got, err, delays)
+	}
+}
+
+// serveUnsortedListing responds to a listing with one object per page, in descending order.
+func serveUnsortedListing(w http.ResponseWriter, query url.Values, objects map[string]string) {
+	keys := slices.DeleteFunc(slices.Sorted(maps.Keys(objects)), func(key string) bool {
+		return !strings.HasPrefix(key, query.Get("prefix")) || query.Has("continuation-token") && key >= query.Get("continuation-token")
+	})
+	key := keys[len(keys)-1]
+	fmt.Fprintf(w, "<ListBucketResult><IsTruncated>%v</IsTruncated><NextContinuationToken>%s</NextContinuationToken>", len(keys) > 1, key)
+	fmt.Fprintf(w, "<Contents><Key>%s</Key><ETag>%s</ETag><Size>%d</Size></Contents></ListBucketResult>", key, etagOf(objects[key]), len(objects[key]))
+}
+
+func TestS3ImportAcceptsUnsortedListing(t *testing.T) {
+	objects := map[string]string{"model/a": "1", "model/b": "2", "model/c": "3", "both": "4", "both/a": "5"}
+	var pages atomic.Int32
+	address := bucketWithFilter(t, newFaultySource(objects, misbehavior{}), func(w http.ResponseWriter, r *http.Request) bool {
+		if !r.URL.Query().Has("list-type") {
+			return false
+		}
+		if page := pages.Add(1); page == 2 || page == 3 { // both tries of the S3 client
+			w.WriteHeader(http.StatusServiceUnavailable)
+		} else {
+			serveUnsortedListing(w, r.URL.Query(), objects)
+		}
+		return true
+	})
+	if got, err := importFiles(t.TempDir(), address("model/")+"&region=us-east-1", instantRetrier()); err != nil || len(got) != 3 {
+		t.Errorf("importFiles(model/) returned %v, %v, want 3 files", got, err)
+	}
+	const wantErr = `the S3 address is ambiguous: "both" is an object, and other objects have the prefix "both/"`
+	if _, err := importFiles(t.TempDir(), address("both")+"&region=us-east-1", instantRetrier()); err == nil || fault.From(err).Fault.Message != wantErr {
+		t.Errorf("importFiles(both) returned %v, want %s", err, wantErr)
 	}
 }

@@ -9,6 +9,7 @@ import (
 	"math"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -225,7 +226,7 @@ func (rs *replicaStore) dropOldSegments(ctx context.Context, at string, l *repli
 	}
 }
 
-// listSegmentOffsets returns the start offsets of a log's segments.
+// listSegmentOffsets returns the start offsets of a log's segments in ascending order.
 func (rs *replicaStore) listSegmentOffsets(ctx context.Context, at string) (starts []int64, err error) {
 	for info, err := range rs.store.List(ctx, at) {
 		if err != nil {
@@ -238,6 +239,7 @@ func (rs *replicaStore) listSegmentOffsets(ctx context.Context, at string) (star
 	if len(starts) == 0 && rs.localDir != "" && pathExists(filepath.Join(rs.localDir, singleSegmentKey(at))) {
 		return []int64{0}, nil
 	}
+	slices.Sort(starts)
 	return starts, nil
 }
 

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -14,6 +15,7 @@ import (
 
 	pb "llmos/proto/llmos/v1"
 	"llmos/transport/objstore"
+	"llmos/transport/objstore/objstoretest"
 )
 
 // keepers returns two stores for log replicas: "disk" uses the local disk, and "store" uses an
@@ -244,5 +246,23 @@ func TestCompleteLogIsStoredAsSingleFile(t *testing.T) {
 	}
 	if _, _, err := readAll(k, readPosition{}); !errors.Is(err, objstore.ErrNotFound) {
 		t.Errorf("after its time: %v", err)
+	}
+}
+
+func TestSegmentsOfUnsortedStoreAreListedInOrder(t *testing.T) {
+	store, err := objstore.Open(t.TempDir())
+	if err != nil {
+		t.Fatal(err)
+	}
+	at := logKeyPrefix("n-1", "a/b", "j-1.e1.r0")
+	want := []int64{0, 100, 2000}
+	for _, offset := range want {
+		if err := store.Put(t.Context(), at+fmt.Sprintf(segmentNameFormat, offset), strings.NewReader(""), 0); err != nil {
+			t.Fatal(err)
+		}
+	}
+	rs := newExternalReplicaStore(objstoretest.Reversed(store))
+	if got, err := rs.listSegmentOffsets(t.Context(), at); err != nil || !slices.Equal(got, want) {
+		t.Errorf("listSegmentOffsets() returned %v, %v, want %v", got, err, want)
 	}
 }

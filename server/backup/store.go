@@ -74,6 +74,7 @@ func uploadFile(ctx context.Context, objects objstore.Store, name, file string) 
 	return objects.Put(ctx, name, f, info.Size())
 }
 
+// listBackupObjects returns the sorted names of the backups below prefix.
 func listBackupObjects(ctx context.Context, objects objstore.Store, prefix string) (names []string, err error) {
 	for o, err := range objects.List(ctx, prefix) {
 		if err != nil {
@@ -83,6 +84,7 @@ func listBackupObjects(ctx context.Context, objects objstore.Store, prefix strin
 			names = append(names, o.Name)
 		}
 	}
+	slices.Sort(names)
 	return names, nil
 }
 

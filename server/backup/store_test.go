@@ -5,12 +5,15 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"llmos/fsm/state"
+	"llmos/transport/objstore"
+	"llmos/transport/objstore/objstoretest"
 )
 
 // TestBackupsReachStoreAfterItBecomesAvailable runs on a fake clock, so the waits take no time.
@@ -52,4 +55,20 @@ func TestBackupsReachStoreAfterItBecomesAvailable(t *testing.T) {
 			t.Errorf("with two clusters: %v", err)
 		}
 	})
+}
+
+func TestBackupsOfUnsortedStoreAreListedInOrder(t *testing.T) {
+	objects, err := objstore.Open(t.TempDir())
+	if err != nil {
+		t.Fatal(err)
+	}
+	want := []string{storeBackupsDir + "c-1/s-1/a" + fileSuffix, storeBackupsDir + "c-2/s-1/a" + fileSuffix}
+	for _, name := range want {
+		if err := objects.Put(t.Context(), name, strings.NewReader(""), 0); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if got, err := listBackupObjects(t.Context(), objstoretest.Reversed(objects), storeBackupsDir); err != nil || !slices.Equal(got, want) {
+		t.Errorf("listBackupObjects() returned %q, %v, want %q", got, err, want)
+	}
 }

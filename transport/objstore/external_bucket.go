@@ -52,16 +52,16 @@ func OpenExternalBucket(a ExternalAddress, roundTripper http.RoundTripper) (*Ext
 	return &ExternalBucket{client}, nil
 }
 
-// List yields the objects whose keys start with prefix and sort after the key startAfter, in byte
-// order. The iteration stops after an error.
-func (b *ExternalBucket) List(ctx context.Context, prefix, startAfter string) iter.Seq2[BucketObject, error] {
+// List yields the objects whose keys start with prefix, in any order. The iteration stops after an
+// error.
+func (b *ExternalBucket) List(ctx context.Context, prefix string) iter.Seq2[BucketObject, error] {
 	return func(yield func(BucketObject, error) bool) {
-		for o := range b.core.ListObjectsIter(ctx, b.name, minio.ListObjectsOptions{Prefix: prefix, StartAfter: startAfter, Recursive: true}) {
+		for o := range b.core.ListObjectsIter(ctx, b.name, minio.ListObjectsOptions{Prefix: prefix, Recursive: true}) {
 			if o.Err != nil {
 				yield(BucketObject{}, b.wrapError("list objects", o.Err))
 				return
 			}
-			if o.Key > startAfter && !yield(BucketObject{o.Key, o.Size, bareETag(o.ETag), o.LastModified}, nil) {
+			if !yield(BucketObject{o.Key, o.Size, bareETag(o.ETag), o.LastModified}, nil) {
 				return
 			}
 		}

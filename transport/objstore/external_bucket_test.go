@@ -84,7 +84,7 @@ func TestCanceledListingReturnsError(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	var last error
-	for _, last = range bucket.List(ctx, "", "") {
+	for _, last = range bucket.List(ctx, "") {
 	}
 	if !errors.Is(last, context.Canceled) {
 		t.Errorf("got %v, want a cancellation", last)

@@ -49,8 +49,9 @@ type Store interface {
 	// object. Get returns ErrNotFound if the object does not exist. The caller must close the
 	// reader.
 	Get(ctx context.Context, name string, offset, length int64) (io.ReadCloser, error)
-	// List yields the objects whose names start with prefix, in byte order. The iteration stops
-	// after an error. Concurrent writes and deletions may or may not be visible.
+	// List yields the objects whose names start with prefix, in any order. Some services, such
+	// as S3 directory buckets, do not sort their listings. The iteration stops after an error.
+	// Concurrent writes and deletions may or may not be visible.
 	List(ctx context.Context, prefix string) iter.Seq2[ObjectInfo, error]
 	// Delete removes an object. Deleting an object that does not exist is not an error.
 	Delete(ctx context.Context, name string) error
