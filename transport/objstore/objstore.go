@@ -82,7 +82,7 @@ func Open(location string) (Store, error) {
 	if err != nil || u.Scheme != "s3" {
 		return nil, invalidArgumentError("invalid storage location %q", location).Hint(locationHint)
 	}
-	return openS3Store(u)
+	return openS3Store(u, nil)
 }
 
 // OpenExisting is like Open, but a directory must exist. A missing directory often means that a network

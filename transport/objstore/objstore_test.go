@@ -195,8 +195,8 @@ func TestInvalidStoreLocationGetsClearError(t *testing.T) {
 	}
 }
 
-// TestLargeObjectCanBeWrittenAndRead uses an object that is large enough for a multipart upload to
-// S3.
+// TestLargeObjectCanBeWrittenAndRead uses an object above the S3 client's default threshold for
+// multipart uploads.
 func TestLargeObjectCanBeWrittenAndRead(t *testing.T) {
 	data := bytes.Repeat([]byte("0123456789abcdef"), 20<<20/16)
 	for kind, s := range stores(t) {

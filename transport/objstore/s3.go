@@ -11,18 +11,27 @@ import (
 	"strings"
 
 	"github.com/minio/minio-go/v7"
+	"github.com/minio/minio-go/v7/pkg/s3utils"
 )
 
-const maxS3Retries = 5 // per request, with the S3 client's backoff
+const (
+	maxS3Retries = 5 // per request, with the S3 client's backoff
+	// maxSinglePutBytes is the size of the largest object that is sent in one request. Services accept
+	// about 5 GiB.
+	maxSinglePutBytes = 4 << 30
+	// maxBufferedPutBytes replaces maxSinglePutBytes for data that can be read only once. The S3 client
+	// holds such a request in memory to compute the checksum.
+	maxBufferedPutBytes = 32 << 20
+)
 
-// s3Store stores objects under a prefix in an S3 bucket. The S3 client uses multipart uploads for
-// large objects.
+// s3Store stores objects under a prefix in an S3 bucket.
 type s3Store struct {
 	s3Client
 	prefix string // empty or ending with a slash
 }
 
-func openS3Store(u *url.URL) (Store, error) {
+// openS3Store returns the store at u. A nil transport selects the default of the S3 client.
+func openS3Store(u *url.URL, transport http.RoundTripper) (Store, error) {
 	prefix := strings.Trim(u.Path, "/")
 	if prefix != "" {
 		if err := validateName(prefix); err != nil {
@@ -39,7 +48,8 @@ func openS3Store(u *url.URL) (Store, error) {
 			return nil, invalidArgumentError("%s has the unknown option %s", u, key).Hint("the options are endpoint and region")
 		}
 	}
-	client, err := newS3Client(ExternalAddress{Bucket: u.Host, endpoint: query.Get("endpoint"), region: query.Get("region")}, minio.Options{MaxRetries: maxS3Retries})
+	opts := minio.Options{MaxRetries: maxS3Retries, TrailingHeaders: s3utils.IsS3ExpressBucket(u.Host), Transport: transport}
+	client, err := newS3Client(ExternalAddress{Bucket: u.Host, endpoint: query.Get("endpoint"), region: query.Get("region")}, opts)
 	if err != nil {
 		return nil, err
 	}
@@ -47,12 +57,39 @@ func openS3Store(u *url.URL) (Store, error) {
 }
 
 // Put uploads an object. S3 makes the object visible only when the upload is complete.
+//
+// Every request has a checksum, because the signature does not cover the body over HTTPS. Content-MD5
+// satisfies Object Lock and is the checksum that S3-compatible services have in common. Only S3
+// directory buckets do not support Content-MD5.
+//
+// Put avoids multipart uploads, because the parts of an upload stay in the bucket if the process dies.
 func (s *s3Store) Put(ctx context.Context, name string, data io.Reader, size int64) error {
 	if err := validatePut(name, size); err != nil {
 		return err
 	}
-	_, err := s.core.Client.PutObject(ctx, s.name, s.prefix+name, data, size, minio.PutObjectOptions{ContentType: "application/octet-stream"})
+	opts := minio.PutObjectOptions{ContentType: "application/octet-stream", DisableMultipart: size <= singlePutLimit(data)}
+	if s3utils.IsS3ExpressBucket(s.name) {
+		opts.Checksum = minio.ChecksumCRC32C
+	} else {
+		opts.SendContentMd5 = true
+	}
+	if !opts.DisableMultipart {
+		// The S3 client aborts its own upload after an error. This call aborts the uploads of a process
+		// that died. The error is ignored, because the credentials may not permit listing uploads.
+		_ = s.core.RemoveIncompleteUpload(ctx, s.name, s.prefix+name)
+	}
+	_, err := s.core.Client.PutObject(ctx, s.name, s.prefix+name, data, size, opts)
 	return s.wrapError("write object "+name, err)
+}
+
+// singlePutLimit returns the largest size at which Put sends data in one request.
+func singlePutLimit(data io.Reader) int64 {
+	_, canReadAt := data.(io.ReaderAt)
+	_, canSeek := data.(io.Seeker)
+	if canReadAt && canSeek {
+		return maxSinglePutBytes
+	}
+	return maxBufferedPutBytes
 }
 
 // Get requests a byte range. A range that starts at or after the end of the object yields no data,
