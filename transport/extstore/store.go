@@ -5,12 +5,19 @@
 //
 //	QUEUE/@checkpoints/JOB_NAME/TIME+RUN+STEP.json   a pb.StoredVersion
 //	QUEUE/@artifacts/NAME/TIME+RUN+VERSION.json      a pb.StoredVersion
-//	QUEUE/@content/RUN/DIGEST/manifest               a chunk.Manifest
+//	QUEUE/@content/RUN/DIGEST/manifest               a chunk.Manifest or a treeIndex
 //	QUEUE/@content/RUN/DIGEST/N                      the consecutive chunks of block N
+//	QUEUE/@shared/RUN/objects/HASH                   chunks, or compressed pieces of a manifest
+//	QUEUE/@shared/RUN/claims/upload-DIGEST           the shared objects that an upload uses
+//	QUEUE/@shared/RUN/claims/delete-ID               the shared objects that are being deleted
 //
 // RUN identifies one job or one artifact version among those of all clusters. Runs share no content, so
 // a job deletes only its own objects. The blocks are written first, then the manifest, and then the
 // JSON object. A version whose JSON object exists is therefore complete.
+//
+// A part has one of two layouts. In the block layout, the part has its own numbered blocks. In the tree
+// layout, the part's manifest object is an index into the shared objects of the run. The shared objects
+// are outside @content, because a release without the tree layout deletes unknown objects there.
 package extstore
 
 import (
@@ -18,15 +25,22 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 	"time"
+
+	"golang.org/x/sync/errgroup"
 
 	pb "llmos/proto/llmos/v1"
 	"llmos/transport/objstore"
 )
 
-// requestTimeout limits the transfer of one object, and one listing.
-const requestTimeout = 5 * time.Minute
+const (
+	// requestTimeout limits the transfer of one object, and one listing.
+	requestTimeout = 5 * time.Minute
+	// parallelRequests limits the concurrent requests of one operation that transfer no blocks.
+	parallelRequests = 16
+)
 
 // Store is an open store. It is safe for concurrent use.
 type Store struct {
@@ -87,8 +101,16 @@ func versionObject(v *pb.StoredVersion) string {
 func runDir(v *pb.StoredVersion) string { return queueDir(v.Queue) + "@content/" + runName(v) + "/" }
 
 func partDir(v *pb.StoredVersion, p *pb.StoredPart) string {
-	return fmt.Sprintf("%s%x/", runDir(v), p.ManifestSha256)
+	return runDir(v) + digestName(p) + "/"
 }
+
+func digestName(p *pb.StoredPart) string { return fmt.Sprintf("%x", p.ManifestSha256) }
+
+func sharedDir(v *pb.StoredVersion) string { return queueDir(v.Queue) + "@shared/" + runName(v) + "/" }
+
+func sharedObjectsDir(v *pb.StoredVersion) string { return sharedDir(v) + "objects/" }
+
+func claimsDir(v *pb.StoredVersion) string { return sharedDir(v) + "claims/" }
 
 const manifestObject = "manifest"
 
@@ -116,7 +138,7 @@ func (s *Store) delete(ctx context.Context, name string) error {
 	return s.objects.Delete(ctx, name)
 }
 
-// list returns the objects below dir, with names relative to dir.
+// list returns the objects below dir, sorted by their names relative to dir.
 func (s *Store) list(ctx context.Context, dir string) (objects []objstore.ObjectInfo, err error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
@@ -127,5 +149,31 @@ func (s *Store) list(ctx context.Context, dir string) (objects []objstore.Object
 		o.Name = strings.TrimPrefix(o.Name, dir)
 		objects = append(objects, o)
 	}
+	slices.SortFunc(objects, func(a, b objstore.ObjectInfo) int { return strings.Compare(a.Name, b.Name) })
 	return objects, nil
+}
+
+// listSizes returns the sizes of the objects below dir, by their names relative to dir.
+func (s *Store) listSizes(ctx context.Context, dir string) (map[string]int, error) {
+	objects, err := s.list(ctx, dir)
+	sizes := make(map[string]int, len(objects))
+	for _, o := range objects {
+		sizes[o.Name] = int(o.Bytes)
+	}
+	return sizes, err
+}
+
+// deleteAll deletes the objects with the given names relative to dir.
+func (s *Store) deleteAll(ctx context.Context, dir string, names []string) error {
+	deletes, ctx := errgroup.WithContext(ctx)
+	deletes.SetLimit(parallelRequests)
+	for _, name := range names {
+		deletes.Go(func() error {
+			if err := ctx.Err(); err != nil {
+				return err
+			}
+			return s.delete(ctx, dir+name)
+		})
+	}
+	return deletes.Wait()
 }

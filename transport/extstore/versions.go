@@ -4,27 +4,27 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"path"
 	"slices"
 	"strings"
 	"time"
 
-	"golang.org/x/sync/errgroup"
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
 
 	"llmos/proto/fault"
+	"llmos/proto/lazyregexp"
 	pb "llmos/proto/llmos/v1"
-	"llmos/transport/objstore"
 )
 
 const (
 	maxVersionBytes = 8 << 20 // limit on the JSON object of a version
-	// abandonedAfter is how much older than the newest version an unfinished upload must be before it is
-	// deleted. A younger upload may be the work of a new leader.
-	abandonedAfter  = time.Hour
-	parallelDeletes = 16
+	// maxFailedReads limits the requests for versions that may fail in one listing. More failures mean
+	// that the store itself is failing.
+	maxFailedReads = 8
 )
+
+// versionPattern matches the last segment of a version's object name.
+var versionPattern = lazyregexp.New(`^\d{8}T\d{6}\.\d{3}Z\+[^+/]+\+-?\d+\.json$`)
 
 // Commit adds v to the store. All parts of v must have been uploaded. If keep is positive, Commit then
 // deletes all but the keep newest versions of the same run.
@@ -45,14 +45,31 @@ func (s *Store) Commit(ctx context.Context, v *pb.StoredVersion, keep int) error
 		}
 		uploadedAt = at
 	}
+	shared, err := s.sharedObjectsOf(ctx, v, v.Parts)
+	if err != nil {
+		return err
+	}
+	if err := s.checkShared(ctx, v, shared); err != nil {
+		return err
+	}
 	record := proto.CloneOf(v)
 	record.Location = ""
 	text, err := protojson.MarshalOptions{Multiline: true, UseProtoNames: true}.Marshal(record)
 	if err != nil {
 		return err
 	}
-	if err := s.put(ctx, versionObject(v), text); err != nil || keep <= 0 {
+	if err := s.put(ctx, versionObject(v), text); err != nil {
 		return err
+	}
+	// The upload's claims may have expired, so only the JSON object is certain to protect the objects.
+	if err := s.checkShared(ctx, v, shared); err != nil {
+		return err
+	}
+	if len(shared) > 0 {
+		s.releaseUploadClaims(ctx, v)
+	}
+	if keep <= 0 {
+		return nil
 	}
 	if err := s.prune(ctx, v, keep, content, uploadedAt.Add(-abandonedAfter)); err != nil {
 		return fmt.Errorf("step %d is stored, but older steps cannot be deleted: %w", v.Number, err)
@@ -60,49 +77,22 @@ func (s *Store) Commit(ctx context.Context, v *pb.StoredVersion, keep int) error
 	return nil
 }
 
-// prune deletes the old versions of newest's run, the content that only those versions use, and the
-// content of uploads that were abandoned before the given time.
-func (s *Store) prune(ctx context.Context, newest *pb.StoredVersion, keep int, content []objstore.ObjectInfo, abandonedBefore time.Time) error {
-	names, err := s.versionNames(ctx, newest)
-	if err != nil {
-		return err
-	}
-	kept, dropped := map[string]bool{}, map[string]bool{} // by hexadecimal digest
-	for i, name := range slices.DeleteFunc(names, func(name string) bool { return !strings.Contains(name, "+"+runName(newest)+"+") }) {
-		v, err := s.readVersion(ctx, name)
-		if err != nil {
-			return err
-		}
-		digests := kept
-		if i >= keep && name != versionObject(newest) {
-			if digests, err = dropped, s.delete(ctx, name); err != nil {
-				return err
-			}
-		}
-		for _, p := range v.Parts {
-			digests[fmt.Sprintf("%x", p.ManifestSha256)] = true
-		}
-	}
-	deletes, ctx := errgroup.WithContext(ctx)
-	deletes.SetLimit(parallelDeletes)
-	for _, o := range content {
-		if digest := path.Dir(o.Name); !kept[digest] && (dropped[digest] || o.Modified.Before(abandonedBefore)) {
-			deletes.Go(func() error { return s.delete(ctx, runDir(newest)+o.Name) })
-		}
-	}
-	return deletes.Wait()
-}
-
 // versionNames returns the JSON objects of the versions with the same queue and name as like, newest
 // first.
 func (s *Store) versionNames(ctx context.Context, like *pb.StoredVersion) (names []string, err error) {
 	objects, err := s.list(ctx, versionsDir(like))
 	for _, o := range slices.Backward(objects) {
-		if strings.HasSuffix(o.Name, ".json") {
+		if versionPattern().MatchString(o.Name) {
 			names = append(names, versionsDir(like)+o.Name)
 		}
 	}
 	return names, err
+}
+
+// runVersionNames returns the JSON objects of the versions of like's run, newest first.
+func (s *Store) runVersionNames(ctx context.Context, like *pb.StoredVersion) ([]string, error) {
+	names, err := s.versionNames(ctx, like)
+	return slices.DeleteFunc(names, func(name string) bool { return !strings.Contains(name, "+"+runName(like)+"+") }), err
 }
 
 func (s *Store) readVersion(ctx context.Context, name string) (*pb.StoredVersion, error) {
@@ -129,8 +119,66 @@ type Query struct {
 	Number   int64 // step or version number; 0 selects all
 }
 
-// Find returns up to limit versions that match q, newest first. It returns an error if there is none.
-func (s *Store) Find(ctx context.Context, q Query, limit int) (found []*pb.StoredVersion, err error) {
+// Listing is the result of List.
+type Listing struct {
+	Versions   []*pb.StoredVersion // newest first; never empty
+	Unreadable []error             // one error for each version that was skipped, newest first
+
+	newestSkipped bool
+}
+
+// List returns up to limit readable versions that match q. It returns an error if there is none.
+func (s *Store) List(ctx context.Context, q Query, limit int) (*Listing, error) {
+	names, err := s.matchingNames(ctx, q)
+	if err != nil {
+		return nil, err
+	}
+	l := &Listing{}
+	failedReads := 0
+	for _, name := range names {
+		v, err := s.readVersion(ctx, name)
+		if err == nil {
+			l.Versions = append(l.Versions, v)
+			if len(l.Versions) >= limit {
+				break
+			}
+			continue
+		}
+		if fault.Kind(err) != pb.ErrorKind_ERROR_KIND_NOT_FOUND {
+			failedReads++
+		}
+		if failedReads > maxFailedReads || ctx.Err() != nil {
+			return nil, err
+		}
+		l.Unreadable = append(l.Unreadable, err)
+		l.newestSkipped = l.newestSkipped || len(l.Versions) == 0
+	}
+	if len(l.Versions) == 0 {
+		return nil, l.Unreadable[0]
+	}
+	return l, nil
+}
+
+// Find is like List, but the first result is always the newest version that matches q. If that version
+// is unreadable, the error names the newest readable version. Only the user can accept the loss of the
+// newer version.
+func (s *Store) Find(ctx context.Context, q Query, limit int) ([]*pb.StoredVersion, error) {
+	l, err := s.List(ctx, q, limit)
+	if err != nil {
+		return nil, err
+	}
+	if !l.newestSkipped {
+		return l.Versions, nil
+	}
+	v := l.Versions[0]
+	reference := fmt.Sprintf("%s@%d", v.JobId+v.Artifact, v.Number)
+	cause := fault.From(l.Unreadable[0]).Fault
+	return nil, fault.New(cause.Kind, "%s; the newest readable version is %s", cause.Message, reference).Hint("to use that version, specify %s", reference)
+}
+
+// matchingNames returns the JSON objects of the versions that match q, newest first. It returns an error
+// if there is none.
+func (s *Store) matchingNames(ctx context.Context, q Query) ([]string, error) {
 	names, err := s.versionNames(ctx, &pb.StoredVersion{Queue: q.Queue, JobName: q.Job, Artifact: q.Artifact})
 	if dash := strings.LastIndexByte(q.Job, '-'); err == nil && len(names) == 0 && dash > 0 { // a job ID is NAME-NUMBER
 		names, err = s.versionNames(ctx, &pb.StoredVersion{Queue: q.Queue, JobName: q.Job[:dash]})
@@ -145,14 +193,7 @@ func (s *Store) Find(ctx context.Context, q Query, limit int) (found []*pb.Store
 	if len(names) == 0 {
 		return nil, q.notFoundError(s.location)
 	}
-	for _, name := range names[:min(len(names), limit)] {
-		v, err := s.readVersion(ctx, name)
-		if err != nil {
-			return nil, err
-		}
-		found = append(found, v)
-	}
-	return found, nil
+	return names, nil
 }
 
 func (q Query) notFoundError(location string) error {

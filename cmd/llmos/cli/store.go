@@ -8,6 +8,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"llmos/proto/fault"
 	"llmos/proto/humanize"
 	pb "llmos/proto/llmos/v1"
 	"llmos/transport/clienttransfer"
@@ -29,25 +30,25 @@ func (s *storeFlags) addFlags(cmd *cobra.Command) {
 	cmd.Flags().StringVar(&s.queue, "store-queue", "", "with --store, the `QUEUE` in which the job ran (default: the queue named \"default\")")
 }
 
-func (a *app) findInStore(ctx context.Context, location string, q extstore.Query, limit int) (*extstore.Store, []*pb.StoredVersion, error) {
+// openStore opens the store at an s3:// URL or in a local directory.
+func (a *app) openStore(location string) (*extstore.Store, error) {
 	if !strings.Contains(location, "://") {
 		var err error
 		if location, err = a.absPath(location); err != nil {
-			return nil, nil, err
+			return nil, err
 		}
 	}
-	store, err := extstore.Open(location)
-	if err != nil {
-		return nil, nil, err
-	}
-	q.Queue = cmp.Or(q.Queue, defaultQueueName)
-	found, err := store.Find(ctx, q, limit)
-	return store, found, err
+	return extstore.Open(location)
 }
 
 // pullFromStore downloads the newest version that matches q into dest.
 func (a *app) pullFromStore(ctx context.Context, location string, q extstore.Query, flags *dataPullFlags, dest string) error {
-	store, found, err := a.findInStore(ctx, location, q, 1)
+	store, err := a.openStore(location)
+	if err != nil {
+		return err
+	}
+	q.Queue = cmp.Or(q.Queue, defaultQueueName)
+	found, err := store.Find(ctx, q, 1)
 	if err != nil {
 		return err
 	}
@@ -55,10 +56,18 @@ func (a *app) pullFromStore(ctx context.Context, location string, q extstore.Que
 }
 
 func (a *app) listStoredCheckpoints(ctx context.Context, s *storeFlags, f *outputFormat, job string) error {
-	_, found, err := a.findInStore(ctx, s.location, extstore.Query{Queue: s.queue, Job: job}, maxListedStoredVersions)
+	store, err := a.openStore(s.location)
 	if err != nil {
 		return err
 	}
+	listing, err := store.List(ctx, extstore.Query{Queue: cmp.Or(s.queue, defaultQueueName), Job: job}, maxListedStoredVersions)
+	if err != nil {
+		return err
+	}
+	for _, err := range listing.Unreadable {
+		a.eprintf("warning: skipped a checkpoint: %s\n", sanitizeLine(fault.From(err).Fault.Message))
+	}
+	found := listing.Versions
 	return a.printResult(f, &pb.StoredVersions{Versions: found}, func() {
 		t := &table{header: []string{"STEP", "JOB", "SAVED", "SIZE", "RANKS"}, rightAligned: map[int]bool{0: true, 3: true, 4: true}}
 		for _, v := range found {

@@ -1,0 +1,364 @@
+package extstore
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"maps"
+	"math"
+	"math/rand/v2"
+	"os"
+	"path"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/fstest"
+	"time"
+
+	"llmos/proto/fault"
+	pb "llmos/proto/llmos/v1"
+	"llmos/test/fakes3"
+	"llmos/transport/chunk"
+	"llmos/transport/clienttransfer"
+	"llmos/transport/objstore"
+)
+
+var layouts = map[string]func(*Store, context.Context, *pb.StoredVersion, *pb.StoredPart, *chunk.Content) error{
+	"block": (*Store).UploadPart,
+	"tree":  (*Store).UploadTreePart,
+}
+
+// observedStore counts the written bytes. It calls the hooks that are set before it changes an object.
+type observedStore struct {
+	objstore.Store
+	sent                    atomic.Int64
+	beforePut, beforeDelete func(name string)
+}
+
+// observe returns a second client of s.
+func observe(s *Store) (*Store, *observedStore) {
+	objects := &observedStore{Store: s.objects}
+	return &Store{s.location, objects}, objects
+}
+
+func (s *observedStore) Put(ctx context.Context, name string, data io.Reader, size int64) error {
+	if s.beforePut != nil {
+		s.beforePut(name)
+	}
+	s.sent.Add(size)
+	return s.Store.Put(ctx, name, data, size)
+}
+
+func (s *observedStore) Delete(ctx context.Context, name string) error {
+	if s.beforeDelete != nil {
+		s.beforeDelete(name)
+	}
+	return s.Store.Delete(ctx, name)
+}
+
+// tree is a version whose part is a directory tree.
+type tree struct {
+	version *pb.StoredVersion
+	content *chunk.Content
+	files   fstest.MapFS
+}
+
+func newTree(t *testing.T, step int64, files fstest.MapFS) tree {
+	dir := t.TempDir()
+	must(t, os.CopyFS(filepath.Join(dir, "out"), files))
+	root, err := os.OpenRoot(dir)
+	must(t, err)
+	defer root.Close()
+	node, err := chunk.OpenStore(t.TempDir(), chunk.Limits{})
+	must(t, err)
+	m, err := node.Add(t.Context(), chunk.Source{Root: root, Path: "out", OwnerUID: -1})
+	must(t, err)
+	c, err := node.Open(m.Digest())
+	must(t, err)
+	t.Cleanup(func() { _ = c.Close() })
+	d := m.Digest()
+	v := &pb.StoredVersion{Queue: trainQuery.Queue, JobName: "train", JobId: "train-1", OriginMs: 1000, Number: step, TimeMs: 1000 + step}
+	v.Parts = []*pb.StoredPart{{Name: m.Name(), ManifestSha256: d[:]}}
+	return tree{v, c, maps.Clone(files)}
+}
+
+// newSmallTree returns a tree of files that contain their own names.
+func newSmallTree(t *testing.T, step int64, names ...string) tree {
+	files := fstest.MapFS{}
+	for _, name := range names {
+		files[name] = &fstest.MapFile{Data: []byte(name)}
+	}
+	return newTree(t, step, files)
+}
+
+func (tr tree) upload(t *testing.T, s *Store) error {
+	return s.UploadTreePart(t.Context(), tr.version, tr.version.Parts[0], tr.content)
+}
+
+// store uploads and commits the tree, and keeps no other version.
+func (tr tree) store(t *testing.T, s *Store) {
+	t.Helper()
+	must(t, tr.upload(t, s))
+	must(t, s.Commit(t.Context(), tr.version, 1))
+}
+
+func (tr tree) pull(t *testing.T, s *Store) (dir string, err error) {
+	dest := t.TempDir()
+	open := s.PartReader(tr.version, tr.version.Parts[0])
+	err = clienttransfer.Pull(t.Context(), clienttransfer.PullRequest{Digest: tr.content.Manifest().Digest(), DestDir: dest, Name: "out", OpenStream: open})
+	return filepath.Join(dest, "out"), err
+}
+
+func (tr tree) checkPull(t *testing.T, s *Store) {
+	t.Helper()
+	dir, err := tr.pull(t, s)
+	must(t, err)
+	for name, want := range tr.files {
+		if got, err := os.ReadFile(filepath.Join(dir, name)); err != nil || !bytes.Equal(got, want.Data) {
+			t.Fatalf("Pull() wrote %d bytes to %s (%v), want the %d uploaded bytes", len(got), name, err, len(want.Data))
+		}
+	}
+}
+
+// ageFiles makes all files below dir old enough to count as abandoned.
+func ageFiles(t *testing.T, dir string) {
+	must(t, filepath.WalkDir(dir, func(name string, _ fs.DirEntry, err error) error {
+		return errors.Join(err, os.Chtimes(name, time.Time{}, time.Unix(1, 0)))
+	}))
+}
+
+// checkNoUnusedObjects checks that the run has only the content of its versions, and no claims.
+func checkNoUnusedObjects(t *testing.T, s *Store) {
+	t.Helper()
+	versions, err := s.Find(t.Context(), trainQuery, 10)
+	must(t, err)
+	used := map[string]bool{}
+	for _, v := range versions {
+		used[versionObject(v)] = true
+		used[partDir(v, v.Parts[0])] = true
+		shared, err := s.sharedObjectsOf(t.Context(), v, v.Parts)
+		must(t, err)
+		for o := range shared {
+			used[sharedObjectsDir(v)+o.Name] = true
+		}
+	}
+	objects, err := s.list(t.Context(), "")
+	must(t, err)
+	for _, o := range objects {
+		if !used[o.Name] && !used[path.Dir(o.Name)+"/"] {
+			t.Errorf("Commit() left the unused object %s, want none", o.Name)
+		}
+	}
+}
+
+func TestTreeUploadSendsOnlyNewSave(t *testing.T) {
+	for name, c := range map[string]struct {
+		path  string // format for the numbers of the save and of the file
+		sizes []int
+	}{
+		"small files":             {"checkpoint-%d/shard-%d.json", slices.Repeat([]int{1000}, 40)},
+		"interleaved small files": {"rank-%[2]d/step-%[1]d.pt", slices.Repeat([]int{2000}, 20)},
+		"mixed files":             {"step-%d-%d", []int{100, smallFileBytes + 1, 0, 30_000}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			if testing.Short() && name != "mixed files" {
+				t.Skip("slow test; run make test-all")
+			}
+			base, _ := newStore(t)
+			s, objects := observe(base)
+			random := rand.NewChaCha8([32]byte{})
+			files := fstest.MapFS{}
+			var tr tree
+			var saveBytes int64
+			for step := 1; step <= 22; step++ {
+				saveBytes = 0
+				for i, size := range c.sizes {
+					data := make([]byte, size)
+					_, _ = random.Read(data)
+					files[fmt.Sprintf(c.path, step, i)] = &fstest.MapFile{Data: data}
+					delete(files, fmt.Sprintf(c.path, step-21, i))
+					saveBytes += int64(size)
+				}
+				files["latest"] = &fstest.MapFile{Data: fmt.Append(nil, step)}
+				if step < 20 && step != 7 { // a slow store skips versions
+					continue
+				}
+				tr = newTree(t, int64(step), files)
+				objects.sent.Store(0)
+				tr.store(t, s)
+				if sent := objects.sent.Load(); step > 20 && sent > saveBytes*11/10 {
+					t.Errorf("UploadTreePart() and Commit() sent %d bytes for step %d, want at most 1.1 times %d", sent, step, saveBytes)
+				}
+			}
+			tr.checkPull(t, s)
+			checkNoUnusedObjects(t, s)
+		})
+	}
+}
+
+func TestTreeUploadSendsRepeatedAndRenamedBlocksOnce(t *testing.T) {
+	base, _ := newStore(t)
+	s, objects := observe(base)
+	weights := &fstest.MapFile{Data: make([]byte, blockBytes+1000)}
+	_, _ = rand.NewChaCha8([32]byte{}).Read(weights.Data)
+	newTree(t, 1, fstest.MapFS{"last": weights}).store(t, s)
+	tr := newTree(t, 2, fstest.MapFS{"best": weights, "copy": weights})
+	tr.store(t, s)
+	tr.checkPull(t, s)
+	if sent := objects.sent.Load(); sent > blockBytes*11/10 {
+		t.Errorf("UploadTreePart() sent %d bytes, want one copy of %d bytes", sent, len(weights.Data))
+	}
+}
+
+func TestPruningKeepsObjectsOfRunningUpload(t *testing.T) {
+	// The upload reuses the file a. Another node drops the last version with that file.
+	for _, pruneBefore := range []string{".gz", "/" + manifestObject, ".json"} {
+		s, dir := newStore(t)
+		newSmallTree(t, 1, "a").store(t, s)
+		ageFiles(t, dir)
+		uploader, objects := observe(s)
+		objects.beforePut = func(name string) {
+			if strings.HasSuffix(name, pruneBefore) {
+				newSmallTree(t, 2, "b").store(t, s)
+			}
+		}
+		running := newSmallTree(t, 3, "a", "c")
+		running.store(t, uploader)
+		running.checkPull(t, s)
+	}
+}
+
+func TestPruningSparesUploadThatStartsBeforeItsClaim(t *testing.T) {
+	s, _ := newStore(t)
+	weights := &fstest.MapFile{Data: bytes.Repeat([]byte("w"), smallFileBytes)}
+	newTree(t, 1, fstest.MapFS{"weights": weights}).store(t, s)
+	late := newTree(t, 3, fstest.MapFS{"weights": weights})
+	pruner, objects := observe(s)
+	objects.beforePut = func(name string) {
+		if strings.Contains(name, deleteClaimPrefix) {
+			must(t, late.upload(t, s))
+		}
+	}
+	newSmallTree(t, 2, "b").store(t, pruner)
+	must(t, s.Commit(t.Context(), late.version, 1))
+	late.checkPull(t, s)
+}
+
+func TestUploadFailsWhileItsObjectsAreBeingDeleted(t *testing.T) {
+	s, _ := newStore(t)
+	newSmallTree(t, 1, "a").store(t, s)
+	late := newSmallTree(t, 3, "a")
+	pruner, objects := observe(s)
+	var once sync.Once
+	var err error
+	objects.beforeDelete = func(name string) {
+		if strings.HasPrefix(name, sharedObjectsDir(late.version)) {
+			once.Do(func() { err = late.upload(t, s) })
+		}
+	}
+	newSmallTree(t, 2, "b").store(t, pruner)
+	if err == nil {
+		t.Error("UploadTreePart() succeeded during the deletion, want an error")
+	}
+	late.store(t, s)
+	late.checkPull(t, s)
+}
+
+func TestAbandonedUploadIsPrunedAndCannotBeCommitted(t *testing.T) {
+	s, dir := newStore(t)
+	abandoned := newSmallTree(t, 1, "a")
+	must(t, abandoned.upload(t, s))
+	ageFiles(t, dir)
+	newSmallTree(t, 2, "b").store(t, s)
+	checkNoUnusedObjects(t, s)
+	if err := s.Commit(t.Context(), abandoned.version, 1); err == nil {
+		t.Error("Commit() accepted a pruned upload, want an error")
+	}
+}
+
+func TestDamagedSharedObjectIsReportedAndUploadedAgain(t *testing.T) {
+	for _, pattern := range []string{"*.gz", "*[^z]"} {
+		s, dir := newStore(t)
+		first := newSmallTree(t, 1, "first")
+		first.store(t, s)
+		names, err := filepath.Glob(filepath.Join(dir, sharedObjectsDir(first.version), pattern))
+		must(t, err)
+		must(t, os.Truncate(names[0], 1))
+		if _, err := first.pull(t, s); fault.Kind(err) != pb.ErrorKind_ERROR_KIND_NOT_FOUND {
+			t.Errorf("Pull() with a damaged %s returned %v, want NOT_FOUND", pattern, err)
+		}
+		if err := s.Commit(t.Context(), first.version, 1); err == nil {
+			t.Errorf("Commit() with a damaged %s succeeded, want an error", pattern)
+		}
+		second := newSmallTree(t, 2, "first", "second")
+		second.store(t, s)
+		second.checkPull(t, s)
+	}
+}
+
+func TestInvalidIndexIsRejected(t *testing.T) {
+	m := newSmallTree(t, 1, "four").content.Manifest()
+	for _, e := range []extent{{1, 0, 4}, {-1, 0, 4}, {0, -1, 4}, {0, 1, 4}, {0, 0, 3}, {0, 0, 5}, {0, 0, -4}, {0, math.MaxInt, 4}} {
+		invalid := treeIndex{Objects: []sharedObject{{"name", 4}}, Chunks: []extent{e}}
+		index, err := decodeTreeIndex(invalid.encode())
+		if err == nil {
+			_, err = index.blocks(m)
+		}
+		if !errors.Is(err, errInvalidIndex) {
+			t.Errorf("decoding the extent %+v returned %v, want %v", e, err, errInvalidIndex)
+		}
+	}
+}
+
+// TestReleasedBlockLayoutIsReadableAndPrunable uses a store that commit 0242e3b9 wrote.
+func TestReleasedBlockLayoutIsReadableAndPrunable(t *testing.T) {
+	s, dir := newStore(t)
+	must(t, os.CopyFS(dir, os.DirFS("testdata/block_layout")))
+	checkSteps(t, s, "2=second 1=first", 0)
+	for i, want := range []string{"3=tree 2=second", "4=tree 3=tree"} {
+		v, c := newStep(t, "train-1", 1000, int64(i+3), []byte("tree"))
+		must(t, s.UploadTreePart(t.Context(), v, v.Parts[0], c))
+		must(t, s.Commit(t.Context(), v, 2))
+		checkSteps(t, s, want, 0)
+		checkNoUnusedObjects(t, s)
+	}
+}
+
+func TestBlockLayoutKeepsReleasedBoundariesAndIsNotConverted(t *testing.T) {
+	s, _ := newStore(t)
+	tr := newTree(t, 1, fstest.MapFS{"a": {Data: []byte("a")}, "b": {Data: bytes.Repeat([]byte("b"), 16<<20+5)}})
+	v := tr.version
+	must(t, s.UploadPart(t.Context(), v, v.Parts[0], tr.content))
+	tr.store(t, s)
+	got, err := s.listSizes(t.Context(), partDir(v, v.Parts[0]))
+	must(t, err)
+	want := map[string]int{"0": 16<<20 + 1, "1": 5, manifestObject: len(tr.content.Manifest().Encode())}
+	if !maps.Equal(got, want) {
+		t.Errorf("the uploads wrote %v, want %v", got, want)
+	}
+}
+
+func TestUploadToBucketReportsCorruptLocalChunk(t *testing.T) {
+	for layout, upload := range layouts {
+		s, err := Open(fakes3.NewBucket(t))
+		must(t, err)
+		intact := newSmallTree(t, 1, "a", "b")
+		must(t, upload(s, t.Context(), intact.version, intact.version.Parts[0], intact.content))
+		must(t, s.Commit(t.Context(), intact.version, 1))
+		intact.checkPull(t, s)
+
+		corrupt := newSmallTree(t, 2, "c")
+		file, err := corrupt.content.OpenChunk(0)
+		must(t, err)
+		must(t, errors.Join(file.Close(), os.Chmod(file.Name(), 0o600), os.WriteFile(file.Name(), []byte("x"), 0o600)))
+		if err := upload(s, t.Context(), corrupt.version, corrupt.version.Parts[0], corrupt.content); !errors.Is(err, chunk.ErrCorrupt) {
+			t.Errorf("the %s upload returned %v, want %v", layout, err, chunk.ErrCorrupt)
+		}
+	}
+}
