@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"sync"
 
 	"llmos/agent/checkpoint"
 	"llmos/agent/exec/starterror"
@@ -17,8 +18,70 @@ import (
 // This file copies content between the node and a store outside the cluster. The leader decides what
 // to upload. The servers have checked that the job may use the store with this node's credentials.
 
-// maxConcurrentUploads limits the parts that a node uploads at a time.
-const maxConcurrentUploads = 2
+const (
+	// maxUploadsPerStore limits the parts that a node uploads to one store at a time.
+	maxUploadsPerStore = 2
+	// maxActiveStores limits the stores to which a node uploads at a time. An upload buffers 4 MiB of
+	// file data, so all uploads together buffer at most 512 MiB.
+	maxActiveStores = 64
+)
+
+// uploadSlots limits the uploads to each store separately, so that an unreachable store delays no
+// other store. The zero value is ready to use.
+type uploadSlots struct {
+	mu     sync.Mutex
+	stores map[string]*storeSlots // by location
+}
+
+type storeSlots struct {
+	running chan struct{} // semaphore
+	users   int           // running and waiting uploads; guarded by uploadSlots.mu
+}
+
+// acquire waits until an upload to location may start. The caller must call release after the upload.
+func (u *uploadSlots) acquire(ctx context.Context, location string) (release func(), err error) {
+	slots, err := u.join(location)
+	if err != nil {
+		return nil, err
+	}
+	select {
+	case slots.running <- struct{}{}:
+		return func() {
+			<-slots.running
+			u.leave(location)
+		}, nil
+	case <-ctx.Done():
+		u.leave(location)
+		return nil, ctx.Err()
+	}
+}
+
+func (u *uploadSlots) join(location string) (*storeSlots, error) {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	if u.stores == nil {
+		u.stores = map[string]*storeSlots{}
+	}
+	if u.stores[location] == nil {
+		if len(u.stores) == maxActiveStores {
+			return nil, fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "the node is already uploading to %d other stores", maxActiveStores)
+		}
+		u.stores[location] = &storeSlots{running: make(chan struct{}, maxUploadsPerStore)}
+	}
+	slots := u.stores[location]
+	slots.users++
+	return slots, nil
+}
+
+func (u *uploadSlots) leave(location string) {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	slots := u.stores[location]
+	slots.users--
+	if slots.users == 0 {
+		delete(u.stores, location)
+	}
+}
 
 // UploadPart copies content to a store. The node keeps the content until the upload has ended, even if
 // the job's newer checkpoints replace it. A job that saves often therefore still completes uploads.
@@ -41,12 +104,11 @@ func (s *Service) UploadPart(ctx context.Context, req *pb.UploadPartRequest) (*p
 		return nil, s.toAPIError(err)
 	}
 	defer c.Close()
-	select {
-	case s.uploadSlots <- struct{}{}:
-		defer func() { <-s.uploadSlots }()
-	case <-ctx.Done():
-		return nil, ctx.Err()
+	release, err := s.uploadSlots.acquire(ctx, v.Location)
+	if err != nil {
+		return nil, err
 	}
+	defer release()
 	err = store.UploadPart(ctx, v, v.Parts[0], c)
 	if errors.Is(err, chunk.ErrCorrupt) {
 		s.manager.ReportCorrupt(d, err.Error())

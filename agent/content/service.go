@@ -28,12 +28,12 @@ type Service struct {
 	transfers   atomic.Int32 // number of active transfers
 	probes      atomic.Int32 // number of active directory probes
 	imports     sharedImports
-	uploadSlots chan struct{} // semaphore for uploads to stores
+	uploadSlots uploadSlots
 }
 
 // NewService returns a Service backed by v.
 func NewService(v *Manager) *Service {
-	return &Service{manager: v, uploadSlots: make(chan struct{}, maxConcurrentUploads)}
+	return &Service{manager: v}
 }
 
 // admitTransfer checks that the caller is a server and reserves a transfer slot, which done
