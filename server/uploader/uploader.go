@@ -40,9 +40,26 @@ type Cluster struct {
 
 // progress is the state of the uploads for one key.
 type progress struct {
-	runningIn string // location of the running upload; empty if none is running
-	failures  int    // consecutive failures
-	retryAt   time.Time
+	location string             // store of the latest upload
+	cancel   context.CancelFunc // ends the running upload; nil if none is running
+	failures int                // consecutive failures
+	retryAt  time.Time
+}
+
+// readyFor reports whether an upload to location may start. If the key has moved to another store,
+// readyFor cancels the running upload or clears the backoff, so that an unreachable store does not
+// delay its replacement.
+func (p *progress) readyFor(location string, now time.Time) bool {
+	if p.cancel != nil {
+		if p.location != location {
+			p.cancel()
+		}
+		return false
+	}
+	if p.location != location {
+		*p = progress{location: location}
+	}
+	return !now.Before(p.retryAt)
 }
 
 type result struct {
@@ -64,8 +81,10 @@ func Run(ctx context.Context, c Cluster) {
 			return
 		case r := <-results:
 			p := byKey[r.key]
-			running[p.runningIn]--
-			if p.runningIn = ""; r.err == nil {
+			running[p.location]--
+			p.cancel()
+			p.cancel = nil
+			if r.err == nil {
 				delete(byKey, r.key)
 			} else {
 				p.failures, p.retryAt = p.failures+1, time.Now().Add(min(minRetryDelay<<min(p.failures, 10), maxRetryDelay))
@@ -87,14 +106,15 @@ func Run(ctx context.Context, c Cluster) {
 				byKey[u.key] = &progress{}
 			}
 			p, location := byKey[u.key], u.version.Location
-			if p.runningIn != "" || time.Now().Before(p.retryAt) || running[location] >= maxUploadsPerStore {
+			if !p.readyFor(location, time.Now()) || running[location] >= maxUploadsPerStore {
 				continue
 			}
-			p.runningIn = location
+			uploadCtx, cancel := context.WithCancel(ctx)
+			p.cancel = cancel
 			running[location]++
 			try := p.failures
 			uploads.Go(func() {
-				err := c.uploadAndRecord(ctx, u, try)
+				err := c.uploadAndRecord(uploadCtx, u, try)
 				select {
 				case results <- result{u.key, err}:
 				case <-ctx.Done():
@@ -111,7 +131,7 @@ func forgetFinished(byKey map[string]*progress, due []upload) {
 		isDue[u.key] = true
 	}
 	for key, p := range byKey {
-		if p.runningIn == "" && !isDue[key] {
+		if p.cancel == nil && !isDue[key] {
 			delete(byKey, key)
 		}
 	}
