@@ -1,6 +1,7 @@
 package swarm_test
 
 import (
+	"fmt"
 	"syscall"
 	"testing"
 	"time"
@@ -20,7 +21,20 @@ func processorTime(b *testing.B) time.Duration {
 // BenchmarkFetch transfers 64 MiB of weights over loopback between the stores of two nodes in this
 // process.
 func BenchmarkFetch(b *testing.B) {
-	const size = 64 << 20
+	benchmarkFetch(b, map[string][]byte{"w.safetensors": safetensors(weights(64<<20, 1))})
+}
+
+// BenchmarkFetchShards is like BenchmarkFetch for a checkpoint with 8 files of 32 MiB.
+func BenchmarkFetchShards(b *testing.B) {
+	files := map[string][]byte{}
+	for i := range uint64(8) {
+		files[fmt.Sprintf("shard-%d.safetensors", i)] = safetensors(weights(32<<20, i))
+	}
+	benchmarkFetch(b, files)
+}
+
+// benchmarkFetch measures a fetch of the files, with and without encryption.
+func benchmarkFetch(b *testing.B, files map[string][]byte) {
 	for _, c := range []struct {
 		name string
 		key  []byte
@@ -29,7 +43,8 @@ func BenchmarkFetch(b *testing.B) {
 			r := newRig(b)
 			r.key = c.key
 			source := r.node("source")
-			m := source.add("weights", map[string][]byte{"w.safetensors": safetensors(weights(size, 1))})
+			m := source.add("weights", files)
+			size := m.TotalSize()
 			reader := r.node("reader")
 			b.SetBytes(size)
 			before := processorTime(b)
