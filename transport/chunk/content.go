@@ -33,8 +33,9 @@ type openContentState struct {
 
 	syncMu sync.Mutex // held while chunks are synced to disk
 	// writeMu serializes the writes to each file. Linux does that too, but with a lock whose waiters
-	// spin.
-	writeMu [16]sync.Mutex
+	// spin. The length is prime, so that the large files of directories with the same layout rarely
+	// share a mutex.
+	writeMu [61]sync.Mutex
 
 	mu         sync.Mutex
 	complete   bool // the content is in objectsDir
