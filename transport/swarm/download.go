@@ -210,8 +210,7 @@ func (d *downloadConn) requestWindowLocked() int {
 		window = d.meter.bytes / 2
 	}
 	window = min(max(window, minRequestWindowBytes), maxRequestWindowBytes)
-	// Requests go out in batches of a quarter of the window.
-	if d.isStripe && !d.fetch.stripes.active || d.fetch.picker.pendingBySource[d.id].bytes > window-window/4 {
+	if d.isStripe && !d.fetch.stripes.active || !d.fetch.picker.needsRequests(d.id, window) {
 		return 0
 	}
 	return window

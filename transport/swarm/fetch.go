@@ -329,11 +329,12 @@ func (f *activeFetch) openLocalState(ctx context.Context) error {
 // setContent stores the opened content, creates the picker and closes contentReady.
 func (f *activeFetch) setContent(c *chunk.Content) {
 	f.content, f.manifest = c, c.Manifest()
+	lanes := assignLanes(f.manifest.NumChunks(), f.manifest.Chunk)
 	f.mu.Lock()
 	if f.request.Base != (chunk.Digest{}) {
 		f.base = newDeltaBase(f.manifest, f.baseContent)
 	}
-	f.picker = newChunkPicker(c.MissingChunks(), func(i int) int { return f.manifest.Chunk(i).Size })
+	f.picker = newChunkPicker(c.MissingChunks(), lanes, func(i int) int { return f.manifest.Chunk(i).Size })
 	f.mu.Unlock()
 	close(f.contentReady)
 	f.wake.broadcast()

@@ -12,6 +12,8 @@ const (
 	// before the chunk is reassigned. The margin is needed because a chunk that is already in
 	// flight arrives twice.
 	minStealSpeedup = 2
+
+	noLane = -1 // no lane has unassigned chunks
 )
 
 // chunkPicker decides which chunks to request from which source. Each missing chunk is either
@@ -19,8 +21,9 @@ const (
 // sources' rates. A chunkPicker is not safe for concurrent use.
 type chunkPicker struct {
 	size            func(i int) int
-	unassigned      []chunk.Range // sorted and disjoint
-	sourceByChunk   map[int]int   // source ID by chunk index
+	laneByChunk     []uint8                 // from assignLanes
+	unassigned      [numLanes][]chunk.Range // by lane; sorted and disjoint
+	sourceByChunk   map[int]int             // source ID by chunk index
 	pendingBySource map[int]*pendingRequest
 	remaining       int   // number of missing chunks
 	remainingBytes  int64 // total size of the missing chunks
@@ -31,6 +34,13 @@ type pendingRequest struct {
 	chunks []int // in request order
 	bytes  int
 	rate   float64 // the source's rate in bytes per second; 0 if unknown
+	lanes  [numLanes]laneLoad
+}
+
+// laneLoad is the part of a pendingRequest that belongs to one lane.
+type laneLoad struct {
+	chunks int
+	bytes  int
 }
 
 // hasPending reports whether source has outstanding requests.
@@ -44,12 +54,11 @@ func (p *pendingRequest) estimatedSeconds(size int) float64 {
 	return float64(p.bytes+size) / max(p.rate, 1)
 }
 
-func newChunkPicker(missing []chunk.Range, size func(i int) int) *chunkPicker {
-	p := &chunkPicker{size: size, unassigned: slices.Clone(missing), sourceByChunk: map[int]int{}, pendingBySource: map[int]*pendingRequest{}}
+func newChunkPicker(missing []chunk.Range, laneByChunk []uint8, size func(i int) int) *chunkPicker {
+	p := &chunkPicker{size: size, laneByChunk: laneByChunk, sourceByChunk: map[int]int{}, pendingBySource: map[int]*pendingRequest{}}
 	for _, r := range missing {
-		p.remaining += r.To - r.From
 		for i := r.From; i < r.To; i++ {
-			p.remainingBytes += int64(size(i))
+			p.markMissing(i)
 		}
 	}
 	return p
@@ -68,26 +77,29 @@ func (p *chunkPicker) removeSource(source int) {
 	slices.Sort(pending.chunks)
 	for _, i := range pending.chunks {
 		delete(p.sourceByChunk, i)
+		p.markUnassigned(i)
 	}
-	p.markUnassigned(pending.chunks)
 }
 
-// markUnassigned adds chunks, given in ascending order, to the unassigned ranges.
-func (p *chunkPicker) markUnassigned(chunks []int) {
-	for _, i := range chunks {
-		at, _ := slices.BinarySearchFunc(p.unassigned, i, func(r chunk.Range, i int) int { return r.From - i })
-		switch before, after := at > 0 && p.unassigned[at-1].To == i, at < len(p.unassigned) && p.unassigned[at].From == i+1; {
-		case before && after:
-			p.unassigned[at-1].To = p.unassigned[at].To
-			p.unassigned = slices.Delete(p.unassigned, at, at+1)
-		case before:
-			p.unassigned[at-1].To++
-		case after:
-			p.unassigned[at].From--
-		default:
-			p.unassigned = slices.Insert(p.unassigned, at, chunk.Range{From: i, To: i + 1})
-		}
+// markUnassigned adds chunk i to the unassigned ranges of its lane.
+func (p *chunkPicker) markUnassigned(i int) {
+	lane := p.laneByChunk[i]
+	ranges := p.unassigned[lane]
+	at, _ := slices.BinarySearchFunc(ranges, i, func(r chunk.Range, i int) int { return r.From - i })
+	before := at > 0 && ranges[at-1].To == i
+	after := at < len(ranges) && ranges[at].From == i+1
+	switch {
+	case before && after:
+		ranges[at-1].To = ranges[at].To
+		ranges = slices.Delete(ranges, at, at+1)
+	case before:
+		ranges[at-1].To++
+	case after:
+		ranges[at].From--
+	default:
+		ranges = slices.Insert(ranges, at, chunk.Range{From: i, To: i + 1})
 	}
+	p.unassigned[lane] = ranges
 }
 
 // setSourceRate records a source's recent rate in bytes per second.
@@ -95,6 +107,24 @@ func (p *chunkPicker) setSourceRate(source int, rate float64) {
 	if pending := p.pendingBySource[source]; pending != nil {
 		pending.rate = rate
 	}
+}
+
+// needsRequests reports whether pickChunks is due for source. Requests go out in batches of a
+// quarter of the window, or earlier if a lane is idle or the leading lane has less than half of its
+// share pending.
+func (p *chunkPicker) needsRequests(source, window int) bool {
+	pending := p.pendingBySource[source]
+	if pending.bytes <= window-window/4 || p.idleLane(pending, window) != noLane {
+		return true
+	}
+	lane := p.leadingLane()
+	return lane != noLane && pending.lanes[lane].isBelowShare(window/2)
+}
+
+// isBelowShare reports whether the lane has less than an equal share of window pending. A lane with
+// no pending chunk is always below its share.
+func (l laneLoad) isBelowShare(window int) bool {
+	return l.chunks == 0 || l.bytes < window/numLanes && l.chunks < maxPendingPerSource/numLanes
 }
 
 // pickChunks returns in want the chunks to request from source, so that about window bytes are
@@ -106,38 +136,109 @@ func (p *chunkPicker) pickChunks(source, window int) (want []int, from int, take
 	if pending == nil {
 		return nil, 0, nil
 	}
-	for len(p.unassigned) > 0 && pending.bytes < window && len(pending.chunks) < maxPendingPerSource {
-		i := p.unassigned[0].From
-		if p.unassigned[0].From++; p.unassigned[0].From == p.unassigned[0].To {
-			p.unassigned = p.unassigned[1:]
+	leading := p.leadingLane()
+	if leading == noLane {
+		if len(pending.chunks) > 1 {
+			return nil, 0, nil
 		}
-		p.assignChunk(source, pending, i)
-		want = append(want, i)
+		from, taken = p.stealFromSlowest(source, pending)
+		return taken, from, taken
 	}
-	if len(p.unassigned) > 0 || len(want) > 0 || len(pending.chunks) > 1 {
-		return want, 0, nil
+	for pending.bytes < window && len(pending.chunks) < maxPendingPerSource {
+		lane := p.leastLoadedLane(pending)
+		if lane == noLane {
+			break
+		}
+		want = append(want, p.assignNextChunk(source, pending, lane))
 	}
-	from, taken = p.stealFromSlowest(source, pending)
-	return taken, from, taken
+	if len(want) == 0 {
+		// The leading lane gets its share even though the window is full. The source may be a relay
+		// that receives one file at a time, and then cannot serve the other lanes for minutes.
+		for len(p.unassigned[leading]) > 0 && pending.lanes[leading].isBelowShare(window) {
+			want = append(want, p.assignNextChunk(source, pending, leading))
+		}
+	}
+	// Every lane gets one chunk, so that a small window does not fall behind a relay that fills all
+	// lanes.
+	for lane := p.idleLane(pending, window); lane != noLane; lane = p.idleLane(pending, window) {
+		want = append(want, p.assignNextChunk(source, pending, lane))
+	}
+	return want, 0, nil
+}
+
+// idleLane returns a lane that has unassigned chunks but no pending chunk, or noLane. A throttled
+// fetch has a window below the minimum and no idle lanes, because it requests one chunk at a time.
+func (p *chunkPicker) idleLane(pending *pendingRequest, window int) int {
+	if window < minRequestWindowBytes {
+		return noLane
+	}
+	for lane, ranges := range p.unassigned {
+		if len(ranges) > 0 && pending.lanes[lane].chunks == 0 {
+			return lane
+		}
+	}
+	return noLane
+}
+
+// leadingLane returns the lane of the lowest unassigned chunk, or noLane.
+func (p *chunkPicker) leadingLane() int {
+	return p.leastLoadedLane(&pendingRequest{})
+}
+
+// leastLoadedLane returns the lane with the least data pending among the lanes that have unassigned
+// chunks, or noLane. The requests therefore follow the lanes that the source can serve. Loads are
+// rounded down to full chunks and the lowest chunk breaks a tie, which keeps small files in order.
+func (p *chunkPicker) leastLoadedLane(pending *pendingRequest) int {
+	best := noLane
+	var bestLoad, bestChunk int
+	for lane, ranges := range p.unassigned {
+		if len(ranges) == 0 {
+			continue
+		}
+		load := pending.lanes[lane].bytes / chunk.MaxSize
+		next := ranges[0].From
+		if best == noLane || load < bestLoad || load == bestLoad && next < bestChunk {
+			best = lane
+			bestLoad = load
+			bestChunk = next
+		}
+	}
+	return best
 }
 
 // assignInitialChunks assigns the missing chunks among the first n to source. Those chunks were
 // requested before the picker existed.
 func (p *chunkPicker) assignInitialChunks(source, n int) {
 	pending := p.pendingBySource[source]
-	for len(p.unassigned) > 0 && p.unassigned[0].From < n {
-		i := p.unassigned[0].From
-		if p.unassigned[0].From++; p.unassigned[0].From == p.unassigned[0].To {
-			p.unassigned = p.unassigned[1:]
+	for {
+		lane := p.leadingLane()
+		if lane == noLane || p.unassigned[lane][0].From >= n {
+			return
 		}
-		p.assignChunk(source, pending, i)
+		p.assignNextChunk(source, pending, lane)
 	}
+}
+
+// assignNextChunk assigns the lowest unassigned chunk of lane to source and returns the chunk.
+func (p *chunkPicker) assignNextChunk(source int, pending *pendingRequest, lane int) int {
+	first := &p.unassigned[lane][0]
+	i := first.From
+	first.From++
+	if first.From == first.To {
+		p.unassigned[lane] = p.unassigned[lane][1:]
+	}
+	p.assignChunk(source, pending, i)
+	return i
 }
 
 func (p *chunkPicker) assignChunk(source int, pending *pendingRequest, i int) {
 	p.sourceByChunk[i] = source
 	pending.chunks = append(pending.chunks, i)
-	pending.bytes += p.size(i)
+	size := p.size(i)
+	pending.bytes += size
+	load := &pending.lanes[p.laneByChunk[i]]
+	load.chunks++
+	load.bytes += size
 }
 
 // stealFromSlowest reassigns chunks to source from the source with the longest estimated time
@@ -161,8 +262,7 @@ func (p *chunkPicker) stealFromSlowest(source int, pending *pendingRequest) (fro
 		if pending.estimatedSeconds(p.size(last))*minStealSpeedup > victim.estimatedSeconds(0) {
 			break
 		}
-		victim.chunks = victim.chunks[:len(victim.chunks)-1]
-		victim.bytes -= p.size(last)
+		p.removePending(last, from)
 		p.assignChunk(source, pending, last)
 		chunks = append(chunks, last)
 	}
@@ -181,11 +281,12 @@ func (p *chunkPicker) markReceived(i int) bool {
 	return true
 }
 
-// markMissing makes a received chunk unassigned again, because the chunk could not be used.
+// markMissing adds an unassigned chunk. The chunk is either not in the store, or was received and
+// could not be used.
 func (p *chunkPicker) markMissing(i int) {
 	p.remaining++
 	p.remainingBytes += int64(p.size(i))
-	p.markUnassigned([]int{i})
+	p.markUnassigned(i)
 }
 
 // removePending removes chunk i from the pending requests of source.
@@ -194,5 +295,9 @@ func (p *chunkPicker) removePending(i, source int) {
 	pending := p.pendingBySource[source]
 	at := slices.Index(pending.chunks, i)
 	pending.chunks = slices.Delete(pending.chunks, at, at+1)
-	pending.bytes -= p.size(i)
+	size := p.size(i)
+	pending.bytes -= size
+	load := &pending.lanes[p.laneByChunk[i]]
+	load.chunks--
+	load.bytes -= size
 }

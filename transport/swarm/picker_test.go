@@ -27,18 +27,24 @@ func TestEachMissingChunkIsAssignedToOneSource(t *testing.T) {
 				missing = append(missing, chunk.Range{From: i, To: i + 1})
 			}
 		}
-		p := newChunkPicker(missing, func(i int) int { return sizes[i] })
+		lanes := rapid.SliceOfN(rapid.Uint8Range(0, numLanes-1), n, n).Draw(t, "lanes")
+		p := newChunkPicker(missing, lanes, func(i int) int { return sizes[i] })
 		there := slices.Clone(have)
 		check := func() {
 			open := map[int]bool{}
-			end := -1
-			for _, r := range p.unassigned {
-				if r.From >= r.To || r.From <= end {
-					t.Fatalf("open ranges %v", p.unassigned)
-				}
-				end = r.To
-				for i := r.From; i < r.To; i++ {
-					open[i] = true
+			for lane, ranges := range p.unassigned {
+				end := -1
+				for _, r := range ranges {
+					if r.From >= r.To || r.From <= end {
+						t.Fatalf("lane %d has the unassigned ranges %v, want sorted and disjoint ranges", lane, ranges)
+					}
+					end = r.To
+					for i := r.From; i < r.To; i++ {
+						if int(lanes[i]) != lane {
+							t.Fatalf("chunk %d is unassigned in lane %d, want lane %d", i, lane, lanes[i])
+						}
+						open[i] = true
+					}
 				}
 			}
 			left, pleas, bytes := 0, 0, int64(0)
@@ -54,11 +60,17 @@ func TestEachMissingChunkIsAssignedToOneSource(t *testing.T) {
 			}
 			for id, pending := range p.pendingBySource {
 				bytes := 0
+				var loads [numLanes]laneLoad
 				for _, i := range pending.chunks {
 					if p.sourceByChunk[i] != id {
 						t.Fatalf("chunk %d is asked of %d, listed for %d", i, p.sourceByChunk[i], id)
 					}
 					bytes += sizes[i]
+					loads[lanes[i]].chunks++
+					loads[lanes[i]].bytes += sizes[i]
+				}
+				if pending.lanes != loads {
+					t.Fatalf("source %d has the lane loads %v, want %v", id, pending.lanes, loads)
 				}
 				if pleas += len(pending.chunks); bytes != pending.bytes {
 					t.Fatalf("source %d: %d bytes, counted %d", id, bytes, pending.bytes)
@@ -143,7 +155,7 @@ func TestEachMissingChunkIsAssignedToOneSource(t *testing.T) {
 // TestChunksAreReassignedToFasterSource checks that a much faster source takes over the end of a
 // slow source's queue, but not the chunks that the slow source is about to send.
 func TestChunksAreReassignedToFasterSource(t *testing.T) {
-	p := newChunkPicker([]chunk.Range{{From: 0, To: 10}}, func(int) int { return 100 })
+	p := newChunkPicker([]chunk.Range{{From: 0, To: 10}}, make([]uint8, 10), func(int) int { return 100 })
 	p.addSource(1)
 	p.addSource(2)
 	if want, _, _ := p.pickChunks(1, 1000); len(want) != 10 {
