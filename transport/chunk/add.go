@@ -1,6 +1,7 @@
 package chunk
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -69,7 +70,14 @@ func (s *Store) addListedFiles(ctx context.Context, a *addOperation) (*Manifest,
 		if m.Entries[i].Dir {
 			continue
 		}
-		of, err := a.copyFile(ctx, i)
+		copyFile := a.copyFile
+		if f := a.treeFile(i); f.Data != nil || f.Base != nil {
+			copyFile = a.addTreeFile
+		}
+		of, err := copyFile(ctx, i)
+		if err != nil && a.tree != nil {
+			return nil, &TreeFileError{a.tree[i].Path, err}
+		}
 		if err != nil {
 			return nil, err
 		}
@@ -98,7 +106,20 @@ type addOperation struct {
 	dir           string
 	reservedBytes int64
 	moveFromDir   string // source directory whose files may be moved into the store; empty means copy
+
+	tree   []TreeFile               // by entry; nil unless the content is a tree
+	linked map[int]fileVerification // the files that are links to an earlier tree, which were not read
 }
+
+// treeFile returns the source of entry i of a tree. The result is zero for other content.
+func (a *addOperation) treeFile(i int) TreeFile {
+	if a.tree == nil {
+		return TreeFile{}
+	}
+	return a.tree[i]
+}
+
+func (a *addOperation) mayHardLink(i int) bool { return a.src.HardLink || a.treeFile(i).HardLink }
 
 // reserveSpace creates the destination files and reserves space for them. Moved, hard-linked and
 // reflinked files count against the store's limit but need no free disk space.
@@ -139,10 +160,13 @@ func (a *addOperation) reserveSpace() (err error) {
 // test.
 func (a *addOperation) canReflink() bool {
 	i := slices.IndexFunc(a.manifest.Entries, func(e Entry) bool { return e.Size > 0 })
+	if a.tree != nil {
+		i = slices.IndexFunc(a.tree, func(f TreeFile) bool { return f.Size > 0 && f.SourcePath != "" && f.Base == nil })
+	}
 	if i < 0 {
 		return false
 	}
-	src, err := a.src.openEntry(&a.manifest.Entries[i])
+	src, err := a.openEntry(i)
 	if err != nil {
 		return false
 	}
@@ -169,7 +193,7 @@ func (a *addOperation) cleanup() {
 // chunks.
 func (a *addOperation) copyFile(ctx context.Context, i int) ([]chunkHashes, error) {
 	e := &a.manifest.Entries[i]
-	in, err := a.src.openEntry(e)
+	in, err := a.openEntry(i)
 	if err != nil {
 		return nil, err
 	}
@@ -179,31 +203,32 @@ func (a *addOperation) copyFile(ctx context.Context, i int) ([]chunkHashes, erro
 			return nil, err
 		}
 	}
+	growing, shown := a.treeFile(i).Growing, cmp.Or(a.treeFile(i).SourcePath, e.Path)
 	before, err := in.Stat()
-	if err != nil || !before.Mode().IsRegular() || before.Size() != e.Size {
-		return nil, fmt.Errorf("%w: the size of %s has changed", ErrSourceChanged, e.Path)
+	if err != nil || !before.Mode().IsRegular() || before.Size() < e.Size || before.Size() > e.Size && !growing {
+		return nil, fmt.Errorf("%w: the size of %s has changed", ErrSourceChanged, shown)
 	}
 	if uid, ok := fileOwner(before); ok && a.src.OwnerUID >= 0 && uid != a.src.OwnerUID && !hasStoreXattr(in) {
-		return nil, unsupportedSourceError("%s is not owned by the task's user", e.Path)
+		return nil, unsupportedSourceError("%s is not owned by the task's user", shown)
 	}
 	from, out := in, in
-	if name := filepath.Join(a.dir, dataFileName(i)); !a.src.HardLink || hardLinkOpenFile(in, name) != nil {
+	if name := filepath.Join(a.dir, dataFileName(i)); !a.mayHardLink(i) || hardLinkOpenFile(in, name) != nil {
 		if out, err = os.OpenFile(name, os.O_RDWR, 0); err != nil {
 			return nil, fmt.Errorf("cannot store %s: %w", e.Path, err)
 		}
 		defer out.Close()
 	}
-	if a.moveFromDir != "" || cloneFile(out, in) == nil {
+	if a.moveFromDir != "" || !growing && cloneFile(out, in) == nil {
 		from = out
 	}
 	e.spans = codec.DetectLayout(from, e.Size)
 	sums, err := copyAndHashChunks(ctx, from, out, e.spans)
 	if err != nil {
-		return nil, fmt.Errorf("cannot store %s: %w", e.Path, wrapNoSpace(err))
+		return nil, fmt.Errorf("cannot store %s: %w", shown, wrapNoSpace(err))
 	}
 	after, err := in.Stat()
-	if err != nil || after.Size() != before.Size() || !after.ModTime().Equal(before.ModTime()) {
-		return nil, fmt.Errorf("%w: %s changed while llmos was reading it", ErrSourceChanged, e.Path)
+	if err != nil || !growing && (after.Size() != before.Size() || !after.ModTime().Equal(before.ModTime())) {
+		return nil, fmt.Errorf("%w: %s changed while llmos was reading it", ErrSourceChanged, shown)
 	}
 	return sums, nil
 }
@@ -270,6 +295,10 @@ func (a *addOperation) commitToStore(ctx context.Context) error {
 		if e.Dir {
 			continue
 		}
+		if check, linked := a.linked[i]; linked {
+			checks[i] = check
+			continue
+		}
 		files[i] = true
 		if modified, err := backdateRecentMtime(root, i); err == nil {
 			checks[i] = fileVerification{time.Now(), modified}
@@ -322,7 +351,7 @@ func (a *addOperation) deduplicateFiles(ctx context.Context, root *os.Root) erro
 	m := a.manifest
 	files := map[Sum]int{} // entry index by hash of the file's first chunk
 	for i, e := range m.Entries {
-		if e.Size > 0 && !a.src.HardLink {
+		if _, linked := a.linked[i]; e.Size > 0 && !linked && !a.mayHardLink(i) {
 			files[m.sums[m.chunksOf(i).From]] = i
 		}
 	}
@@ -370,14 +399,19 @@ func (c *Content) copyMissingChunks(ctx context.Context, root *os.Root) error {
 
 // openEntry opens a source file for Add. O_NONBLOCK prevents a hang if the file has been replaced
 // by a named pipe.
-func (src *Source) openEntry(e *Entry) (*os.File, error) {
-	name := path.Join(path.Dir(src.Path), e.Path)
+func (a *addOperation) openEntry(i int) (*os.File, error) {
+	src, shown := &a.src, a.manifest.Entries[i].Path
+	name := path.Join(path.Dir(src.Path), shown)
+	if a.tree != nil {
+		name = a.tree[i].SourcePath
+		shown = name
+	}
 	in, err := src.Root.OpenFile(name, os.O_RDONLY|syscall.O_NONBLOCK, 0)
 	if IsSymlinkEscape(src.Root, name, err) {
-		return nil, unsupportedSourceError("%s is a symbolic link that points outside the working directory", e.Path)
+		return nil, unsupportedSourceError("%s is a symbolic link that points outside the working directory", shown)
 	}
 	if err != nil {
-		return nil, sourceReadError(e.Path, err)
+		return nil, sourceReadError(shown, err)
 	}
 	return in, nil
 }

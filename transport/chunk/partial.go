@@ -47,6 +47,10 @@ func (s *Store) tryOpenForWrite(ctx context.Context, m *Manifest) (*Content, err
 	if err := ctx.Err(); err != nil {
 		return nil, err
 	}
+	shared, err := s.findSharedTreeFiles(m)
+	if err != nil {
+		return nil, err
+	}
 	s.spaceMu.Lock()
 	defer s.spaceMu.Unlock()
 	s.mu.Lock()
@@ -59,10 +63,14 @@ func (s *Store) tryOpenForWrite(ctx context.Context, m *Manifest) (*Content, err
 		return c.ensureLoaded()
 	}
 	s.mu.Unlock()
-	if err := s.ensureSpace(m.TotalSize(), m.DiskUsage()); err != nil {
+	need := m.DiskUsage()
+	for file := range shared {
+		need -= m.fileDiskUsage(file)
+	}
+	if err := s.ensureSpace(m.TotalSize(), need); err != nil {
 		return nil, err
 	}
-	if err := s.createPartialDir(m); err != nil {
+	if err := s.createPartialDir(m, shared); err != nil {
 		return nil, err
 	}
 	o = &contentRecord{digest: m.digest, size: m.TotalSize(), scrubbedAt: time.Now()}
@@ -75,14 +83,20 @@ func (s *Store) tryOpenForWrite(ctx context.Context, m *Manifest) (*Content, err
 }
 
 // createPartialDir creates the directory for new content, with the manifest and preallocated data
-// files.
-func (s *Store) createPartialDir(m *Manifest) error {
+// files. The files in shared get no space, because links will replace them.
+func (s *Store) createPartialDir(m *Manifest, shared map[int]bool) error {
 	tmp, err := os.MkdirTemp(filepath.Join(s.dir, partialDir), tempDirPrefix)
 	if err != nil {
 		return err
 	}
 	defer os.RemoveAll(tmp)
-	if err := createContentFiles(tmp, m, m.allocateFile); err != nil {
+	allocate := func(f *os.File, file int) error {
+		if shared[file] {
+			return f.Truncate(m.Entries[file].Size)
+		}
+		return m.allocateFile(f, file)
+	}
+	if err := createContentFiles(tmp, m, allocate); err != nil {
 		return err
 	}
 	if err := WriteSynced(filepath.Join(tmp, manifestFile), m.Encode()); err != nil {

@@ -22,6 +22,11 @@ func (c *Content) reuseLocalChunks(ctx context.Context) error {
 	if c.reuseDone || c.MissingChunks() == nil || c.manifest.version == manifestV1 {
 		return nil
 	}
+	if c.newlyCreated { // a repair must not link a damaged file again
+		if err := c.linkSharedTreeFiles(); err != nil {
+			return fmt.Errorf("cannot reuse the files of an earlier tree: %w", err)
+		}
+	}
 	if err := c.fillZeroChunks(); err != nil {
 		return err
 	}

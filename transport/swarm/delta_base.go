@@ -1,6 +1,8 @@
 package swarm
 
 import (
+	"cmp"
+	"path"
 	"strings"
 
 	"llmos/transport/chunk"
@@ -17,7 +19,7 @@ type deltaBase struct {
 
 // newDeltaBase matches each chunk of m with the chunk of before that has the same path, offset,
 // size and type. The content's name is ignored, because the name usually includes the training
-// step.
+// step. In a tree, a new file such as step-200/model is matched with step-100/model.
 func newDeltaBase(m *chunk.Manifest, before *chunk.Content) *deltaBase {
 	old := before.Manifest()
 	b := &deltaBase{Content: before, digest: old.Digest(), baseChunkIndex: make([]int32, m.NumChunks())}
@@ -27,12 +29,20 @@ func newDeltaBase(m *chunk.Manifest, before *chunk.Content) *deltaBase {
 			first[stripRootName(old.Entries[k.File].Path)] = i
 		}
 	}
+	var predecessors map[string]string
+	if m.IsTree() {
+		predecessors = latestBySeries(old)
+	}
 	file, next := -1, old.NumChunks()
 	for i := range b.baseChunkIndex {
 		k := m.Chunk(i)
 		if b.baseChunkIndex[i] = -1; k.File != file {
 			file = k.File
 			at, ok := first[stripRootName(m.Entries[file].Path)]
+			if !ok && predecessors != nil {
+				exact, loose := seriesKeys(m.Entries[file].Path)
+				at, ok = first[stripRootName(cmp.Or(predecessors[exact], predecessors[loose]))]
+			}
 			if next = at; !ok {
 				next = old.NumChunks()
 			}
@@ -49,6 +59,35 @@ func newDeltaBase(m *chunk.Manifest, before *chunk.Content) *deltaBase {
 		}
 	}
 	return b
+}
+
+// latestBySeries maps the keys of seriesKeys to the path in m with the highest numbers.
+func latestBySeries(m *chunk.Manifest) map[string]string {
+	latest := map[string]string{}
+	for _, e := range m.Entries {
+		if e.Size == 0 {
+			continue
+		}
+		exact, loose := seriesKeys(e.Path)
+		for _, key := range []string{exact, loose} {
+			if len(e.Path) >= len(latest[key]) { // the entries are sorted, and a longer number is higher
+				latest[key] = e.Path
+			}
+		}
+	}
+	return latest
+}
+
+// seriesKeys returns name without the digits of its directories, and name without any digits.
+func seriesKeys(name string) (exact, loose string) {
+	dropDigit := func(r rune) rune {
+		if '0' <= r && r <= '9' {
+			return -1
+		}
+		return r
+	}
+	dir, base := path.Split(name)
+	return strings.Map(dropDigit, dir) + base, "/" + strings.Map(dropDigit, name)
 }
 
 // stripRootName removes the first element, the content's name, from path.

@@ -1,0 +1,115 @@
+package savetree
+
+import (
+	"fmt"
+	"io/fs"
+	"path"
+
+	"llmos/transport/chunk"
+)
+
+// DoneMarker is the name of a file that marks its directory as a finished checkpoint.
+const DoneMarker = ".done"
+
+// maxLinkHops limits a chain of symbolic links.
+const maxLinkHops = 8
+
+// Compose returns the manifest of the merged tree x, or of only the file or directory top if top is
+// not empty. parts holds the manifests of the merged parts. A manifest cannot list links, so a link to
+// a file in the tree becomes a copy of that file, and other links are omitted.
+func (x *Index) Compose(parts []*chunk.Manifest, top string) (*chunk.Manifest, []chunk.Origin, error) {
+	files := x.FilesByPath()
+	name := x.Name
+	if top != "" {
+		name = path.Base(top)
+	}
+	pieces := map[string]chunk.Piece{}
+	for _, f := range files {
+		to := path.Join(name, f.Path)
+		if top != "" {
+			if !IsWithin(f.Path, top) || f.Path == path.Join(top, DoneMarker) {
+				continue
+			}
+			to = name + f.Path[len(top):]
+		}
+		piece := chunk.Piece{Path: to, Mode: f.Mode.Perm()}
+		if !f.Mode.IsDir() {
+			target, isFile := followLinks(f, files)
+			if !isFile {
+				continue
+			}
+			piece.Mode = target.Mode.Perm()
+			piece.From = parts[target.Part]
+			var found bool
+			if piece.File, found = piece.From.FindFile(target.Stored); !found {
+				return nil, nil, fmt.Errorf("%w: the checkpoint lacks the file %q", chunk.ErrCorrupt, target.Path)
+			}
+		}
+		pieces[to] = piece
+		for dir := path.Dir(to); dir != "."; dir = path.Dir(dir) {
+			if _, listed := pieces[dir]; !listed {
+				pieces[dir] = chunk.Piece{Path: dir, Mode: 0o755}
+			}
+		}
+	}
+	if len(pieces) == 0 {
+		pieces[name] = chunk.Piece{Path: name, Mode: 0o755}
+	}
+	list := make([]chunk.Piece, 0, len(pieces))
+	for _, piece := range pieces {
+		list = append(list, piece)
+	}
+	return chunk.Compose(list)
+}
+
+// FilesByPath returns the files of all entries.
+func (x *Index) FilesByPath() map[string]File {
+	files := map[string]File{}
+	for _, e := range x.Entries {
+		for _, f := range e.Files {
+			files[f.Path] = f
+		}
+	}
+	return files
+}
+
+// followLinks returns the regular file that f is or points to.
+func followLinks(f File, files map[string]File) (target File, isFile bool) {
+	for range maxLinkHops {
+		if f.Mode&fs.ModeSymlink == 0 {
+			return f, f.Mode.IsRegular()
+		}
+		next, found := files[path.Join(path.Dir(f.Path), f.Link)]
+		if !found || path.IsAbs(f.Link) {
+			break
+		}
+		f = next
+	}
+	return File{}, false
+}
+
+// ReadIndex returns the index of a part in a local store.
+func ReadIndex(c *chunk.Content) (*Index, error) {
+	chunks, err := IndexChunks(c.Manifest())
+	if err != nil {
+		return nil, err
+	}
+	var data []byte
+	for i := chunks.From; i < chunks.To; i++ {
+		raw, err := c.ReadChunk(i, nil)
+		if err != nil {
+			return nil, err
+		}
+		data = append(data, raw...)
+	}
+	return Decode(data)
+}
+
+// IndexChunks returns the chunks of a part that hold the index.
+func IndexChunks(m *chunk.Manifest) (chunk.Range, error) {
+	file, found := m.FindFile(path.Join(chunk.TreeName, IndexPath))
+	if !found || m.Entries[file].Size > MaxIndexBytes {
+		return chunk.Range{}, fmt.Errorf("%w: the content is not a checkpoint directory", chunk.ErrCorrupt)
+	}
+	return m.FileChunks(file), nil
+}

@@ -1,0 +1,230 @@
+package savetree
+
+import (
+	"cmp"
+	"maps"
+	"path"
+	"slices"
+	"strings"
+	"time"
+)
+
+// sameSaveWindow is how close two ranks' writes to a path without a step must be to count as one save.
+const sameSaveWindow = 10 * time.Second
+
+// MaxRemovals is the number of removals that an index lists, besides those of inherited files.
+const MaxRemovals = 1024
+
+// version is one part's version of a path.
+type version struct {
+	File
+	entry *Entry
+	rank  int32
+}
+
+// Merge returns the directory that a rank sees after a restore. The last change to a path wins. If
+// several ranks wrote a path in the same save, the rank gets its own version, or else that of the
+// lowest rank. parts must be sorted by rank. Name, Rank and Primary are those of parts[main].
+func Merge(parts []*Index, main int, rank int32) *Index {
+	merged := &Index{Name: parts[main].Name, Rank: parts[main].Rank, Primary: parts[main].Primary, Started: parts[main].Started}
+	for _, p := range parts {
+		merged.Started = min(merged.Started, p.Started)
+		merged.Recorded = max(merged.Recorded, p.Recorded)
+		merged.Forgotten = max(merged.Forgotten, p.Forgotten)
+		merged.Rotating = append(merged.Rotating, p.Rotating...)
+	}
+	slices.Sort(merged.Rotating)
+	merged.Rotating = slices.Compact(merged.Rotating)
+	winners := map[string]version{}
+	for name, versions := range collectVersions(parts) {
+		winners[name] = chooseVersion(versions, rank)
+	}
+	merged.Entries = groupByEntry(winners)
+	merged.Removed = mergeRemovals(parts, winners)
+	return merged
+}
+
+// collectVersions returns the versions of each path that no rank has removed, sorted by rank.
+func collectVersions(parts []*Index) map[string][]version {
+	finished := listFinished(parts)
+	removedBefore := map[string]int64{}
+	for _, p := range parts {
+		for _, r := range p.Removed {
+			if !r.Inherited && (!r.Dropped || p.Leads) {
+				removedBefore[r.Path] = max(removedBefore[r.Path], r.Before)
+			}
+		}
+	}
+	versions := map[string][]version{}
+	for i, p := range parts {
+		for k := range p.Entries {
+			e := &p.Entries[k]
+			owner := finished.ownerOf(e)
+			if owner == nil {
+				continue
+			}
+			for _, f := range e.Files {
+				f.Part = i
+				f.Stored = StoredPath(f.Path)
+				f.Path = owner.Path + strings.TrimPrefix(f.Path, e.Path)
+				if !isRemoved(f, removedBefore) {
+					versions[f.Path] = append(versions[f.Path], version{f, owner, p.Rank})
+				}
+			}
+		}
+	}
+	return versions
+}
+
+func isRemoved(f File, removedBefore map[string]int64) bool {
+	for name := f.Path; name != "."; name = path.Dir(name) {
+		if before, found := removedBefore[name]; found && (f.Inherited || f.Changed <= before) {
+			return true
+		}
+	}
+	return false
+}
+
+// finishedSaves indexes the saves for which some rank has evidence of its own.
+type finishedSaves struct {
+	byPath map[string]*Entry
+	byStep map[int64][]*Entry
+	series map[string]bool
+}
+
+func listFinished(parts []*Index) finishedSaves {
+	s := finishedSaves{map[string]*Entry{}, map[int64][]*Entry{}, map[string]bool{}}
+	for _, p := range parts {
+		for i := range p.Entries {
+			e := &p.Entries[i]
+			if e.Kind != Save || e.Shard {
+				continue
+			}
+			if other := s.byPath[e.Path]; other == nil || other.Inherited && !e.Inherited {
+				s.byPath[e.Path] = e
+				s.byStep[e.Step] = append(s.byStep[e.Step], e)
+			}
+			s.series[e.Series] = true
+		}
+	}
+	return s
+}
+
+// ownerOf returns the entry whose directory gets the files of e. The result is nil for a shard of a
+// save that the finishing rank has deleted, or has not finished.
+func (s finishedSaves) ownerOf(e *Entry) *Entry {
+	if !e.Shard {
+		return e
+	}
+	if owner := s.byPath[e.Path]; owner != nil {
+		return owner
+	}
+	if IsTemporaryName(path.Base(e.Path)) { // the finishing rank renamed the directory on its own node
+		for _, final := range s.byStep[e.Step] {
+			if path.Dir(final.Path) == path.Dir(e.Path) && strings.Contains(path.Base(e.Path), path.Base(final.Path)) {
+				return final
+			}
+		}
+		return nil
+	}
+	if s.series[e.Series] && !slices.ContainsFunc(s.byStep[e.Step], func(other *Entry) bool { return other.Series == e.Series }) {
+		return nil
+	}
+	return e
+}
+
+// chooseVersion returns the version of a path that rank gets.
+func chooseVersion(versions []version, rank int32) version {
+	last := versions[0]
+	for _, v := range versions {
+		if !v.Inherited && (last.Inherited || v.Changed > last.Changed) {
+			last = v
+		}
+	}
+	sameSave := slices.DeleteFunc(versions, func(v version) bool {
+		switch {
+		case v.Inherited || last.Inherited:
+			return v.Inherited != last.Inherited
+		case v.entry.Step != NoStep && last.entry.Step != NoStep:
+			return v.entry.Step != last.entry.Step
+		}
+		return last.Changed-v.Changed > int64(sameSaveWindow)
+	})
+	own := slices.IndexFunc(sameSave, func(v version) bool { return v.rank == rank })
+	return sameSave[max(own, 0)]
+}
+
+// groupByEntry returns the entries of the winning versions, sorted by path. It deletes the winners
+// that are below a file or a link, so that no restore writes through a link.
+func groupByEntry(winners map[string]version) (entries []Entry) {
+	position := map[string]int{}
+	for _, name := range slices.Sorted(maps.Keys(winners)) {
+		v := winners[name]
+		if isBelowFile(name, winners) {
+			delete(winners, name)
+			continue
+		}
+		at, known := position[v.entry.Path]
+		if !known {
+			at = len(entries)
+			position[v.entry.Path] = at
+			entries = append(entries, Entry{Inherited: true})
+		}
+		if e := &entries[at]; !known || e.Inherited && !v.entry.Inherited {
+			files := e.Files
+			*e = *v.entry
+			e.Files = files
+		}
+		entries[at].Files = append(entries[at].Files, v.File)
+	}
+	slices.SortFunc(entries, func(a, b Entry) int { return strings.Compare(a.Path, b.Path) })
+	return entries
+}
+
+func isBelowFile(name string, winners map[string]version) bool {
+	for dir := path.Dir(name); dir != "."; dir = path.Dir(dir) {
+		if v, found := winners[dir]; found && !v.Mode.IsDir() {
+			return true
+		}
+	}
+	return false
+}
+
+// mergeRemovals returns the removals of the paths that have no winner, oldest first.
+func mergeRemovals(parts []*Index, winners map[string]version) []Removal {
+	byPath := map[string]Removal{}
+	for _, p := range parts {
+		for _, r := range p.Removed {
+			_, exists := winners[r.Path]
+			if other, known := byPath[r.Path]; !exists && (!known || other.Dropped) {
+				byPath[r.Path] = r
+			}
+		}
+	}
+	return slices.SortedFunc(maps.Values(byPath), func(a, b Removal) int {
+		return cmp.Or(cmp.Compare(a.Before, b.Before), strings.Compare(a.Path, b.Path))
+	})
+}
+
+// IsTemporaryName reports whether name looks like that of a temporary or unfinished file.
+func IsTemporaryName(name string) bool {
+	return strings.HasPrefix(name, ".") || HasTemporaryWord(name)
+}
+
+// HasTemporaryWord is like IsTemporaryName, but does not count a leading dot.
+func HasTemporaryWord(name string) bool {
+	lower := strings.ToLower(name)
+	if strings.HasPrefix(lower, "tmp") || strings.HasSuffix(lower, "~") {
+		return true
+	}
+	parts := strings.FieldsFunc(lower, func(r rune) bool { return r == '.' || r == '-' || r == '_' })
+	for i, part := range parts {
+		switch part {
+		case "tmp", "temp", "partial", "incomplete", "inprogress":
+			return true
+		case "part", "lock", "swp":
+			return i == len(parts)-1
+		}
+	}
+	return false
+}
