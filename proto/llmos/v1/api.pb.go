@@ -2442,7 +2442,9 @@ type ListCheckpointsResponse struct {
 	// The job's store outside the cluster. Empty if the job has none.
 	Store string `protobuf:"bytes,980,opt,name=store,proto3" json:"store,omitempty"`
 	// State of the job's copies in the store.
-	StoreStatus   *JobStoreStatus `protobuf:"bytes,981,opt,name=store_status,json=storeStatus,proto3" json:"store_status,omitempty"`
+	StoreStatus *JobStoreStatus `protobuf:"bytes,981,opt,name=store_status,json=storeStatus,proto3" json:"store_status,omitempty"`
+	// Limitations that affect how the job resumes, one sentence each.
+	Warnings      []string `protobuf:"bytes,1100,rep,name=warnings,proto3" json:"warnings,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2515,6 +2517,13 @@ func (x *ListCheckpointsResponse) GetStore() string {
 func (x *ListCheckpointsResponse) GetStoreStatus() *JobStoreStatus {
 	if x != nil {
 		return x.StoreStatus
+	}
+	return nil
+}
+
+func (x *ListCheckpointsResponse) GetWarnings() []string {
+	if x != nil {
+		return x.Warnings
 	}
 	return nil
 }
@@ -5589,14 +5598,15 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\ato_copy\x18\x98\a \x01(\v2\x18.llmos.v1.ContentSummaryR\x06toCopy\"E\n" +
 	"\x16ListCheckpointsRequest\x12\x15\n" +
 	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12\x14\n" +
-	"\x05stale\x18\x02 \x01(\bR\x05stale\"\x83\x02\n" +
+	"\x05stale\x18\x02 \x01(\bR\x05stale\"\xa0\x02\n" +
 	"\x17ListCheckpointsResponse\x12\x15\n" +
 	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12:\n" +
 	"\vcheckpoints\x18\x02 \x03(\v2\x18.llmos.v1.CheckpointViewR\vcheckpoints\x12\x14\n" +
 	"\x05index\x18\x03 \x01(\x04R\x05index\x12*\n" +
 	"\arefused\x18\x8c\x01 \x03(\v2\x0f.llmos.v1.EventR\arefused\x12\x15\n" +
 	"\x05store\x18\xd4\a \x01(\tR\x05store\x12<\n" +
-	"\fstore_status\x18\xd5\a \x01(\v2\x18.llmos.v1.JobStoreStatusR\vstoreStatus\"\x88\x03\n" +
+	"\fstore_status\x18\xd5\a \x01(\v2\x18.llmos.v1.JobStoreStatusR\vstoreStatus\x12\x1b\n" +
+	"\bwarnings\x18\xcc\b \x03(\tR\bwarnings\"\x88\x03\n" +
 	"\x0eCheckpointView\x12\x14\n" +
 	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\x12\x12\n" +
 	"\x04step\x18\x02 \x01(\x03R\x04step\x12/\n" +

@@ -1256,8 +1256,10 @@ func (x *LogRules) GetQueues() map[string]*LogBounds {
 // Holdings lists all checkpoints that a node should store. The agent fetches missing checkpoints,
 // and deletes checkpoints that the agent has reported but that are not listed.
 type Holdings struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Holdings      []*Holding             `protobuf:"bytes,1,rep,name=holdings,proto3" json:"holdings,omitempty"`
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Holdings []*Holding             `protobuf:"bytes,1,rep,name=holdings,proto3" json:"holdings,omitempty"`
+	// One entry for each gang on the node that has a recovery point in its current attempt.
+	TreeRetention []*TreeRetention `protobuf:"bytes,1100,rep,name=tree_retention,json=treeRetention,proto3" json:"tree_retention,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1295,6 +1297,13 @@ func (*Holdings) Descriptor() ([]byte, []int) {
 func (x *Holdings) GetHoldings() []*Holding {
 	if x != nil {
 		return x.Holdings
+	}
+	return nil
+}
+
+func (x *Holdings) GetTreeRetention() []*TreeRetention {
+	if x != nil {
+		return x.TreeRetention
 	}
 	return nil
 }
@@ -1517,6 +1526,8 @@ type Assignment struct {
 	Group *RankGroup `protobuf:"bytes,52,opt,name=group,proto3" json:"group,omitempty"`
 	// The addresses of each role's tasks. Set only in a job with several roles.
 	RoleAddresses []*RoleAddresses `protobuf:"bytes,53,rep,name=role_addresses,json=roleAddresses,proto3" json:"role_addresses,omitempty"`
+	// If resume is a tree: the other parts of the recovery point that the task gets, sorted by rank.
+	ResumeParts   []*Holding `protobuf:"bytes,1100,rep,name=resume_parts,json=resumeParts,proto3" json:"resume_parts,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1785,6 +1796,13 @@ func (x *Assignment) GetGroup() *RankGroup {
 func (x *Assignment) GetRoleAddresses() []*RoleAddresses {
 	if x != nil {
 		return x.RoleAddresses
+	}
+	return nil
+}
+
+func (x *Assignment) GetResumeParts() []*Holding {
+	if x != nil {
+		return x.ResumeParts
 	}
 	return nil
 }
@@ -3569,7 +3587,7 @@ var File_llmos_v1_session_proto protoreflect.FileDescriptor
 
 const file_llmos_v1_session_proto_rawDesc = "" +
 	"\n" +
-	"\x16llmos/v1/session.proto\x12\bllmos.v1\x1a\x14llmos/v1/types.proto\x1a\x15llmos/v1/access.proto\x1a\x17llmos/v1/artifact.proto\x1a\x16llmos/v1/command.proto\x1a\x1allmos/v1/interactive.proto\x1a\x13llmos/v1/keys.proto\x1a\x17llmos/v1/recovery.proto\x1a\x17llmos/v1/selftest.proto\x1a\x16llmos/v1/service.proto\x1a\x14llmos/v1/store.proto\x1a\x17llmos/v1/transfer.proto\x1a\x16llmos/v1/workdir.proto\x1a\x14llmos/v1/watch.proto\"&\n" +
+	"\x16llmos/v1/session.proto\x12\bllmos.v1\x1a\x1ellmos/v1/checkpoint_tree.proto\x1a\x14llmos/v1/types.proto\x1a\x15llmos/v1/access.proto\x1a\x17llmos/v1/artifact.proto\x1a\x16llmos/v1/command.proto\x1a\x1allmos/v1/interactive.proto\x1a\x13llmos/v1/keys.proto\x1a\x17llmos/v1/recovery.proto\x1a\x17llmos/v1/selftest.proto\x1a\x16llmos/v1/service.proto\x1a\x14llmos/v1/store.proto\x1a\x17llmos/v1/transfer.proto\x1a\x16llmos/v1/workdir.proto\x1a\x14llmos/v1/watch.proto\"&\n" +
 	"\x0fCallBackRequest\x12\x13\n" +
 	"\x04addr\x18\x8e\x02 \x01(\tR\x04addr\"1\n" +
 	"\x10CallBackResponse\x12\x1d\n" +
@@ -3658,9 +3676,10 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"\x06queues\x18\x01 \x03(\v2\x1e.llmos.v1.LogRules.QueuesEntryR\x06queues\x1aN\n" +
 	"\vQueuesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12)\n" +
-	"\x05value\x18\x02 \x01(\v2\x13.llmos.v1.LogBoundsR\x05value:\x028\x01\"9\n" +
+	"\x05value\x18\x02 \x01(\v2\x13.llmos.v1.LogBoundsR\x05value:\x028\x01\"z\n" +
 	"\bHoldings\x12-\n" +
-	"\bholdings\x18\x01 \x03(\v2\x11.llmos.v1.HoldingR\bholdings\"\xfc\x01\n" +
+	"\bholdings\x18\x01 \x03(\v2\x11.llmos.v1.HoldingR\bholdings\x12?\n" +
+	"\x0etree_retention\x18\xcc\b \x03(\v2\x17.llmos.v1.TreeRetentionR\rtreeRetention\"\xfc\x01\n" +
 	"\aHolding\x124\n" +
 	"\n" +
 	"checkpoint\x18\x01 \x01(\v2\x14.llmos.v1.CheckpointR\n" +
@@ -3672,8 +3691,7 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"\x06stored\x18\xd4\a \x01(\v2\x17.llmos.v1.StoredVersionR\x06storedJ\x04\b\x04\x10\x05\"?\n" +
 	"\x10CheckpointSource\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12\x12\n" +
-	"\x04addr\x18\x02 \x01(\tR\x04addr\"\xda\n" +
-	"\n" +
+	"\x04addr\x18\x02 \x01(\tR\x04addr\"\x91\v\n" +
 	"\n" +
 	"Assignment\x12\"\n" +
 	"\x04task\x18\x01 \x01(\v2\x0e.llmos.v1.TaskR\x04task\x12&\n" +
@@ -3718,7 +3736,8 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"\x14checkpoint_revisions\x18\x84\a \x01(\bR\x13checkpointRevisions\x12&\n" +
 	"\x0eisolated_queue\x18\xa2\a \x01(\tR\risolatedQueue\x12)\n" +
 	"\x05group\x184 \x01(\v2\x13.llmos.v1.RankGroupR\x05group\x12>\n" +
-	"\x0erole_addresses\x185 \x03(\v2\x17.llmos.v1.RoleAddressesR\rroleAddresses\"\xb6\x01\n" +
+	"\x0erole_addresses\x185 \x03(\v2\x17.llmos.v1.RoleAddressesR\rroleAddresses\x125\n" +
+	"\fresume_parts\x18\xcc\b \x03(\v2\x11.llmos.v1.HoldingR\vresumeParts\"\xb6\x01\n" +
 	"\tRankGroup\x12\x12\n" +
 	"\x04rank\x18\x01 \x01(\x05R\x04rank\x12\x12\n" +
 	"\x04size\x18\x02 \x01(\x05R\x04size\x12\x12\n" +
@@ -3965,165 +3984,168 @@ var file_llmos_v1_session_proto_goTypes = []any{
 	(*MemberKeys)(nil),                // 54: llmos.v1.MemberKeys
 	(*LeaseOrder)(nil),                // 55: llmos.v1.LeaseOrder
 	(*ShutNode)(nil),                  // 56: llmos.v1.ShutNode
-	(*StoredVersion)(nil),             // 57: llmos.v1.StoredVersion
-	(*Task)(nil),                      // 58: llmos.v1.Task
-	(*RoleSpec)(nil),                  // 59: llmos.v1.RoleSpec
-	(*Allocation)(nil),                // 60: llmos.v1.Allocation
-	(*Attempt)(nil),                   // 61: llmos.v1.Attempt
-	(*CheckpointSpec)(nil),            // 62: llmos.v1.CheckpointSpec
-	(Framework)(0),                    // 63: llmos.v1.Framework
-	(*OutputSpec)(nil),                // 64: llmos.v1.OutputSpec
-	(*ServiceSpec)(nil),               // 65: llmos.v1.ServiceSpec
-	(*FoundImage)(nil),                // 66: llmos.v1.FoundImage
-	(NetworkReach)(0),                 // 67: llmos.v1.NetworkReach
-	(LeaseMode)(0),                    // 68: llmos.v1.LeaseMode
-	(InputUse)(0),                     // 69: llmos.v1.InputUse
-	(*Device)(nil),                    // 70: llmos.v1.Device
-	(MemberRole)(0),                   // 71: llmos.v1.MemberRole
-	(*LogBounds)(nil),                 // 72: llmos.v1.LogBounds
-	(*ExecInput)(nil),                 // 73: llmos.v1.ExecInput
-	(*ForwardInput)(nil),              // 74: llmos.v1.ForwardInput
-	(*SignalTaskRequest)(nil),         // 75: llmos.v1.SignalTaskRequest
-	(*SendContentInput)(nil),          // 76: llmos.v1.SendContentInput
-	(*ReadContentRequest)(nil),        // 77: llmos.v1.ReadContentRequest
-	(*DirectoryProbe)(nil),            // 78: llmos.v1.DirectoryProbe
-	(*StoreWrittenFilesRequest)(nil),  // 79: llmos.v1.StoreWrittenFilesRequest
-	(*StatContentRequest)(nil),        // 80: llmos.v1.StatContentRequest
-	(*ListQuarantineRequest)(nil),     // 81: llmos.v1.ListQuarantineRequest
-	(*FetchContentRequest)(nil),       // 82: llmos.v1.FetchContentRequest
-	(*UploadPartRequest)(nil),         // 83: llmos.v1.UploadPartRequest
-	(*CommitUploadRequest)(nil),       // 84: llmos.v1.CommitUploadRequest
-	(*FindStoredRequest)(nil),         // 85: llmos.v1.FindStoredRequest
-	(*TestNodeRequest)(nil),           // 86: llmos.v1.TestNodeRequest
-	(*ExecOutput)(nil),                // 87: llmos.v1.ExecOutput
-	(*ForwardOutput)(nil),             // 88: llmos.v1.ForwardOutput
-	(*SignalTaskResponse)(nil),        // 89: llmos.v1.SignalTaskResponse
-	(*SendContentOutput)(nil),         // 90: llmos.v1.SendContentOutput
-	(*ContentPart)(nil),               // 91: llmos.v1.ContentPart
-	(*ProbeDirectoryResponse)(nil),    // 92: llmos.v1.ProbeDirectoryResponse
-	(*StoreWrittenFilesResponse)(nil), // 93: llmos.v1.StoreWrittenFilesResponse
-	(*ContentStat)(nil),               // 94: llmos.v1.ContentStat
-	(*ListQuarantineResponse)(nil),    // 95: llmos.v1.ListQuarantineResponse
-	(*FetchProgress)(nil),             // 96: llmos.v1.FetchProgress
-	(*UploadPartResponse)(nil),        // 97: llmos.v1.UploadPartResponse
-	(*CommitUploadResponse)(nil),      // 98: llmos.v1.CommitUploadResponse
-	(*TestNodeResponse)(nil),          // 99: llmos.v1.TestNodeResponse
+	(*TreeRetention)(nil),             // 57: llmos.v1.TreeRetention
+	(*StoredVersion)(nil),             // 58: llmos.v1.StoredVersion
+	(*Task)(nil),                      // 59: llmos.v1.Task
+	(*RoleSpec)(nil),                  // 60: llmos.v1.RoleSpec
+	(*Allocation)(nil),                // 61: llmos.v1.Allocation
+	(*Attempt)(nil),                   // 62: llmos.v1.Attempt
+	(*CheckpointSpec)(nil),            // 63: llmos.v1.CheckpointSpec
+	(Framework)(0),                    // 64: llmos.v1.Framework
+	(*OutputSpec)(nil),                // 65: llmos.v1.OutputSpec
+	(*ServiceSpec)(nil),               // 66: llmos.v1.ServiceSpec
+	(*FoundImage)(nil),                // 67: llmos.v1.FoundImage
+	(NetworkReach)(0),                 // 68: llmos.v1.NetworkReach
+	(LeaseMode)(0),                    // 69: llmos.v1.LeaseMode
+	(InputUse)(0),                     // 70: llmos.v1.InputUse
+	(*Device)(nil),                    // 71: llmos.v1.Device
+	(MemberRole)(0),                   // 72: llmos.v1.MemberRole
+	(*LogBounds)(nil),                 // 73: llmos.v1.LogBounds
+	(*ExecInput)(nil),                 // 74: llmos.v1.ExecInput
+	(*ForwardInput)(nil),              // 75: llmos.v1.ForwardInput
+	(*SignalTaskRequest)(nil),         // 76: llmos.v1.SignalTaskRequest
+	(*SendContentInput)(nil),          // 77: llmos.v1.SendContentInput
+	(*ReadContentRequest)(nil),        // 78: llmos.v1.ReadContentRequest
+	(*DirectoryProbe)(nil),            // 79: llmos.v1.DirectoryProbe
+	(*StoreWrittenFilesRequest)(nil),  // 80: llmos.v1.StoreWrittenFilesRequest
+	(*StatContentRequest)(nil),        // 81: llmos.v1.StatContentRequest
+	(*ListQuarantineRequest)(nil),     // 82: llmos.v1.ListQuarantineRequest
+	(*FetchContentRequest)(nil),       // 83: llmos.v1.FetchContentRequest
+	(*UploadPartRequest)(nil),         // 84: llmos.v1.UploadPartRequest
+	(*CommitUploadRequest)(nil),       // 85: llmos.v1.CommitUploadRequest
+	(*FindStoredRequest)(nil),         // 86: llmos.v1.FindStoredRequest
+	(*TestNodeRequest)(nil),           // 87: llmos.v1.TestNodeRequest
+	(*ExecOutput)(nil),                // 88: llmos.v1.ExecOutput
+	(*ForwardOutput)(nil),             // 89: llmos.v1.ForwardOutput
+	(*SignalTaskResponse)(nil),        // 90: llmos.v1.SignalTaskResponse
+	(*SendContentOutput)(nil),         // 91: llmos.v1.SendContentOutput
+	(*ContentPart)(nil),               // 92: llmos.v1.ContentPart
+	(*ProbeDirectoryResponse)(nil),    // 93: llmos.v1.ProbeDirectoryResponse
+	(*StoreWrittenFilesResponse)(nil), // 94: llmos.v1.StoreWrittenFilesResponse
+	(*ContentStat)(nil),               // 95: llmos.v1.ContentStat
+	(*ListQuarantineResponse)(nil),    // 96: llmos.v1.ListQuarantineResponse
+	(*FetchProgress)(nil),             // 97: llmos.v1.FetchProgress
+	(*UploadPartResponse)(nil),        // 98: llmos.v1.UploadPartResponse
+	(*CommitUploadResponse)(nil),      // 99: llmos.v1.CommitUploadResponse
+	(*TestNodeResponse)(nil),          // 100: llmos.v1.TestNodeResponse
 }
 var file_llmos_v1_session_proto_depIdxs = []int32{
-	4,  // 0: llmos.v1.AgentMessage.hello:type_name -> llmos.v1.Hello
-	5,  // 1: llmos.v1.AgentMessage.reports:type_name -> llmos.v1.Reports
-	7,  // 2: llmos.v1.AgentMessage.heartbeat:type_name -> llmos.v1.Heartbeat
-	8,  // 3: llmos.v1.AgentMessage.telemetry:type_name -> llmos.v1.Telemetry
-	46, // 4: llmos.v1.AgentMessage.inventory:type_name -> llmos.v1.Node
-	47, // 5: llmos.v1.AgentMessage.transfers:type_name -> llmos.v1.Transfers
-	46, // 6: llmos.v1.Hello.node:type_name -> llmos.v1.Node
-	48, // 7: llmos.v1.Hello.tasks:type_name -> llmos.v1.TaskReport
-	48, // 8: llmos.v1.Reports.reports:type_name -> llmos.v1.TaskReport
-	6,  // 9: llmos.v1.Reports.checkpoints:type_name -> llmos.v1.CheckpointReport
-	49, // 10: llmos.v1.CheckpointReport.checkpoint:type_name -> llmos.v1.Checkpoint
-	50, // 11: llmos.v1.Telemetry.progress:type_name -> llmos.v1.Progress
-	51, // 12: llmos.v1.Telemetry.node:type_name -> llmos.v1.NodeSample
-	52, // 13: llmos.v1.Telemetry.leases:type_name -> llmos.v1.LeaseReport
-	12, // 14: llmos.v1.ServerMessage.welcome:type_name -> llmos.v1.Welcome
-	13, // 15: llmos.v1.ServerMessage.desired:type_name -> llmos.v1.Desired
-	24, // 16: llmos.v1.ServerMessage.acknowledge:type_name -> llmos.v1.Acknowledge
-	53, // 17: llmos.v1.ServerMessage.route:type_name -> llmos.v1.Route
-	54, // 18: llmos.v1.ServerMessage.keys:type_name -> llmos.v1.MemberKeys
-	11, // 19: llmos.v1.ServerMessage.shut:type_name -> llmos.v1.ShutNodes
-	55, // 20: llmos.v1.ServerMessage.lease:type_name -> llmos.v1.LeaseOrder
-	10, // 21: llmos.v1.ServerMessage.departure:type_name -> llmos.v1.DepartureProgress
-	56, // 22: llmos.v1.ShutNodes.nodes:type_name -> llmos.v1.ShutNode
-	18, // 23: llmos.v1.Desired.assignments:type_name -> llmos.v1.Assignment
-	15, // 24: llmos.v1.Desired.holdings:type_name -> llmos.v1.Holdings
-	14, // 25: llmos.v1.Desired.log_rules:type_name -> llmos.v1.LogRules
-	45, // 26: llmos.v1.LogRules.queues:type_name -> llmos.v1.LogRules.QueuesEntry
-	16, // 27: llmos.v1.Holdings.holdings:type_name -> llmos.v1.Holding
-	49, // 28: llmos.v1.Holding.checkpoint:type_name -> llmos.v1.Checkpoint
-	17, // 29: llmos.v1.Holding.sources:type_name -> llmos.v1.CheckpointSource
-	0,  // 30: llmos.v1.Holding.tier:type_name -> llmos.v1.Tier
-	57, // 31: llmos.v1.Holding.stored:type_name -> llmos.v1.StoredVersion
-	58, // 32: llmos.v1.Assignment.task:type_name -> llmos.v1.Task
-	59, // 33: llmos.v1.Assignment.role:type_name -> llmos.v1.RoleSpec
-	60, // 34: llmos.v1.Assignment.allocation:type_name -> llmos.v1.Allocation
-	61, // 35: llmos.v1.Assignment.attempt:type_name -> llmos.v1.Attempt
-	62, // 36: llmos.v1.Assignment.checkpoint:type_name -> llmos.v1.CheckpointSpec
-	16, // 37: llmos.v1.Assignment.resume:type_name -> llmos.v1.Holding
-	63, // 38: llmos.v1.Assignment.framework:type_name -> llmos.v1.Framework
-	23, // 39: llmos.v1.Assignment.peers:type_name -> llmos.v1.Peer
-	17, // 40: llmos.v1.Assignment.log_keepers:type_name -> llmos.v1.CheckpointSource
-	22, // 41: llmos.v1.Assignment.inputs:type_name -> llmos.v1.AssignedInput
-	64, // 42: llmos.v1.Assignment.outputs:type_name -> llmos.v1.OutputSpec
-	65, // 43: llmos.v1.Assignment.service:type_name -> llmos.v1.ServiceSpec
-	66, // 44: llmos.v1.Assignment.image:type_name -> llmos.v1.FoundImage
-	67, // 45: llmos.v1.Assignment.network:type_name -> llmos.v1.NetworkReach
-	68, // 46: llmos.v1.Assignment.lease:type_name -> llmos.v1.LeaseMode
-	21, // 47: llmos.v1.Assignment.standing:type_name -> llmos.v1.Standing
-	19, // 48: llmos.v1.Assignment.group:type_name -> llmos.v1.RankGroup
-	20, // 49: llmos.v1.Assignment.role_addresses:type_name -> llmos.v1.RoleAddresses
-	16, // 50: llmos.v1.AssignedInput.content:type_name -> llmos.v1.Holding
-	69, // 51: llmos.v1.AssignedInput.use:type_name -> llmos.v1.InputUse
-	49, // 52: llmos.v1.Acknowledge.unknown:type_name -> llmos.v1.Checkpoint
-	28, // 53: llmos.v1.KeepLogsRequest.pieces:type_name -> llmos.v1.LogPiece
-	70, // 54: llmos.v1.DivideGPUResponse.devices:type_name -> llmos.v1.Device
-	71, // 55: llmos.v1.JoinRequest.role:type_name -> llmos.v1.MemberRole
-	72, // 56: llmos.v1.LogRules.QueuesEntry.value:type_name -> llmos.v1.LogBounds
-	3,  // 57: llmos.v1.SessionService.Connect:input_type -> llmos.v1.AgentMessage
-	1,  // 58: llmos.v1.SessionService.CallBack:input_type -> llmos.v1.CallBackRequest
-	36, // 59: llmos.v1.AgentService.ReadLogs:input_type -> llmos.v1.ReadLogsRequest
-	73, // 60: llmos.v1.AgentService.Exec:input_type -> llmos.v1.ExecInput
-	74, // 61: llmos.v1.AgentService.Forward:input_type -> llmos.v1.ForwardInput
-	75, // 62: llmos.v1.AgentService.SignalTask:input_type -> llmos.v1.SignalTaskRequest
-	76, // 63: llmos.v1.AgentService.SendContent:input_type -> llmos.v1.SendContentInput
-	77, // 64: llmos.v1.AgentService.ReadContent:input_type -> llmos.v1.ReadContentRequest
-	78, // 65: llmos.v1.AgentService.ProbeDirectory:input_type -> llmos.v1.DirectoryProbe
-	79, // 66: llmos.v1.AgentService.StoreWrittenFiles:input_type -> llmos.v1.StoreWrittenFilesRequest
-	80, // 67: llmos.v1.AgentService.StatContent:input_type -> llmos.v1.StatContentRequest
-	81, // 68: llmos.v1.AgentService.ListQuarantine:input_type -> llmos.v1.ListQuarantineRequest
-	82, // 69: llmos.v1.AgentService.FetchContent:input_type -> llmos.v1.FetchContentRequest
-	83, // 70: llmos.v1.AgentService.UploadPart:input_type -> llmos.v1.UploadPartRequest
-	84, // 71: llmos.v1.AgentService.CommitUpload:input_type -> llmos.v1.CommitUploadRequest
-	85, // 72: llmos.v1.AgentService.FindStored:input_type -> llmos.v1.FindStoredRequest
-	30, // 73: llmos.v1.AgentService.Probe:input_type -> llmos.v1.ProbeRequest
-	32, // 74: llmos.v1.AgentService.DivideGPU:input_type -> llmos.v1.DivideGPURequest
-	34, // 75: llmos.v1.AgentService.RepairNode:input_type -> llmos.v1.RepairNodeRequest
-	86, // 76: llmos.v1.AgentService.TestNode:input_type -> llmos.v1.TestNodeRequest
-	27, // 77: llmos.v1.AgentService.KeepLogs:input_type -> llmos.v1.KeepLogsRequest
-	25, // 78: llmos.v1.AgentService.Summon:input_type -> llmos.v1.SummonRequest
-	40, // 79: llmos.v1.JoinService.Join:input_type -> llmos.v1.JoinRequest
-	42, // 80: llmos.v1.JoinService.Renew:input_type -> llmos.v1.RenewRequest
-	43, // 81: llmos.v1.JoinService.RenewLapsed:input_type -> llmos.v1.RenewLapsedRequest
-	38, // 82: llmos.v1.JoinService.FindServers:input_type -> llmos.v1.FindServersRequest
-	9,  // 83: llmos.v1.SessionService.Connect:output_type -> llmos.v1.ServerMessage
-	2,  // 84: llmos.v1.SessionService.CallBack:output_type -> llmos.v1.CallBackResponse
-	37, // 85: llmos.v1.AgentService.ReadLogs:output_type -> llmos.v1.LogChunk
-	87, // 86: llmos.v1.AgentService.Exec:output_type -> llmos.v1.ExecOutput
-	88, // 87: llmos.v1.AgentService.Forward:output_type -> llmos.v1.ForwardOutput
-	89, // 88: llmos.v1.AgentService.SignalTask:output_type -> llmos.v1.SignalTaskResponse
-	90, // 89: llmos.v1.AgentService.SendContent:output_type -> llmos.v1.SendContentOutput
-	91, // 90: llmos.v1.AgentService.ReadContent:output_type -> llmos.v1.ContentPart
-	92, // 91: llmos.v1.AgentService.ProbeDirectory:output_type -> llmos.v1.ProbeDirectoryResponse
-	93, // 92: llmos.v1.AgentService.StoreWrittenFiles:output_type -> llmos.v1.StoreWrittenFilesResponse
-	94, // 93: llmos.v1.AgentService.StatContent:output_type -> llmos.v1.ContentStat
-	95, // 94: llmos.v1.AgentService.ListQuarantine:output_type -> llmos.v1.ListQuarantineResponse
-	96, // 95: llmos.v1.AgentService.FetchContent:output_type -> llmos.v1.FetchProgress
-	97, // 96: llmos.v1.AgentService.UploadPart:output_type -> llmos.v1.UploadPartResponse
-	98, // 97: llmos.v1.AgentService.CommitUpload:output_type -> llmos.v1.CommitUploadResponse
-	57, // 98: llmos.v1.AgentService.FindStored:output_type -> llmos.v1.StoredVersion
-	31, // 99: llmos.v1.AgentService.Probe:output_type -> llmos.v1.ProbeData
-	33, // 100: llmos.v1.AgentService.DivideGPU:output_type -> llmos.v1.DivideGPUResponse
-	35, // 101: llmos.v1.AgentService.RepairNode:output_type -> llmos.v1.RepairNodeResponse
-	99, // 102: llmos.v1.AgentService.TestNode:output_type -> llmos.v1.TestNodeResponse
-	29, // 103: llmos.v1.AgentService.KeepLogs:output_type -> llmos.v1.KeepLogsResponse
-	26, // 104: llmos.v1.AgentService.Summon:output_type -> llmos.v1.SummonResponse
-	41, // 105: llmos.v1.JoinService.Join:output_type -> llmos.v1.JoinResponse
-	44, // 106: llmos.v1.JoinService.Renew:output_type -> llmos.v1.RenewResponse
-	44, // 107: llmos.v1.JoinService.RenewLapsed:output_type -> llmos.v1.RenewResponse
-	39, // 108: llmos.v1.JoinService.FindServers:output_type -> llmos.v1.FindServersResponse
-	83, // [83:109] is the sub-list for method output_type
-	57, // [57:83] is the sub-list for method input_type
-	57, // [57:57] is the sub-list for extension type_name
-	57, // [57:57] is the sub-list for extension extendee
-	0,  // [0:57] is the sub-list for field type_name
+	4,   // 0: llmos.v1.AgentMessage.hello:type_name -> llmos.v1.Hello
+	5,   // 1: llmos.v1.AgentMessage.reports:type_name -> llmos.v1.Reports
+	7,   // 2: llmos.v1.AgentMessage.heartbeat:type_name -> llmos.v1.Heartbeat
+	8,   // 3: llmos.v1.AgentMessage.telemetry:type_name -> llmos.v1.Telemetry
+	46,  // 4: llmos.v1.AgentMessage.inventory:type_name -> llmos.v1.Node
+	47,  // 5: llmos.v1.AgentMessage.transfers:type_name -> llmos.v1.Transfers
+	46,  // 6: llmos.v1.Hello.node:type_name -> llmos.v1.Node
+	48,  // 7: llmos.v1.Hello.tasks:type_name -> llmos.v1.TaskReport
+	48,  // 8: llmos.v1.Reports.reports:type_name -> llmos.v1.TaskReport
+	6,   // 9: llmos.v1.Reports.checkpoints:type_name -> llmos.v1.CheckpointReport
+	49,  // 10: llmos.v1.CheckpointReport.checkpoint:type_name -> llmos.v1.Checkpoint
+	50,  // 11: llmos.v1.Telemetry.progress:type_name -> llmos.v1.Progress
+	51,  // 12: llmos.v1.Telemetry.node:type_name -> llmos.v1.NodeSample
+	52,  // 13: llmos.v1.Telemetry.leases:type_name -> llmos.v1.LeaseReport
+	12,  // 14: llmos.v1.ServerMessage.welcome:type_name -> llmos.v1.Welcome
+	13,  // 15: llmos.v1.ServerMessage.desired:type_name -> llmos.v1.Desired
+	24,  // 16: llmos.v1.ServerMessage.acknowledge:type_name -> llmos.v1.Acknowledge
+	53,  // 17: llmos.v1.ServerMessage.route:type_name -> llmos.v1.Route
+	54,  // 18: llmos.v1.ServerMessage.keys:type_name -> llmos.v1.MemberKeys
+	11,  // 19: llmos.v1.ServerMessage.shut:type_name -> llmos.v1.ShutNodes
+	55,  // 20: llmos.v1.ServerMessage.lease:type_name -> llmos.v1.LeaseOrder
+	10,  // 21: llmos.v1.ServerMessage.departure:type_name -> llmos.v1.DepartureProgress
+	56,  // 22: llmos.v1.ShutNodes.nodes:type_name -> llmos.v1.ShutNode
+	18,  // 23: llmos.v1.Desired.assignments:type_name -> llmos.v1.Assignment
+	15,  // 24: llmos.v1.Desired.holdings:type_name -> llmos.v1.Holdings
+	14,  // 25: llmos.v1.Desired.log_rules:type_name -> llmos.v1.LogRules
+	45,  // 26: llmos.v1.LogRules.queues:type_name -> llmos.v1.LogRules.QueuesEntry
+	16,  // 27: llmos.v1.Holdings.holdings:type_name -> llmos.v1.Holding
+	57,  // 28: llmos.v1.Holdings.tree_retention:type_name -> llmos.v1.TreeRetention
+	49,  // 29: llmos.v1.Holding.checkpoint:type_name -> llmos.v1.Checkpoint
+	17,  // 30: llmos.v1.Holding.sources:type_name -> llmos.v1.CheckpointSource
+	0,   // 31: llmos.v1.Holding.tier:type_name -> llmos.v1.Tier
+	58,  // 32: llmos.v1.Holding.stored:type_name -> llmos.v1.StoredVersion
+	59,  // 33: llmos.v1.Assignment.task:type_name -> llmos.v1.Task
+	60,  // 34: llmos.v1.Assignment.role:type_name -> llmos.v1.RoleSpec
+	61,  // 35: llmos.v1.Assignment.allocation:type_name -> llmos.v1.Allocation
+	62,  // 36: llmos.v1.Assignment.attempt:type_name -> llmos.v1.Attempt
+	63,  // 37: llmos.v1.Assignment.checkpoint:type_name -> llmos.v1.CheckpointSpec
+	16,  // 38: llmos.v1.Assignment.resume:type_name -> llmos.v1.Holding
+	64,  // 39: llmos.v1.Assignment.framework:type_name -> llmos.v1.Framework
+	23,  // 40: llmos.v1.Assignment.peers:type_name -> llmos.v1.Peer
+	17,  // 41: llmos.v1.Assignment.log_keepers:type_name -> llmos.v1.CheckpointSource
+	22,  // 42: llmos.v1.Assignment.inputs:type_name -> llmos.v1.AssignedInput
+	65,  // 43: llmos.v1.Assignment.outputs:type_name -> llmos.v1.OutputSpec
+	66,  // 44: llmos.v1.Assignment.service:type_name -> llmos.v1.ServiceSpec
+	67,  // 45: llmos.v1.Assignment.image:type_name -> llmos.v1.FoundImage
+	68,  // 46: llmos.v1.Assignment.network:type_name -> llmos.v1.NetworkReach
+	69,  // 47: llmos.v1.Assignment.lease:type_name -> llmos.v1.LeaseMode
+	21,  // 48: llmos.v1.Assignment.standing:type_name -> llmos.v1.Standing
+	19,  // 49: llmos.v1.Assignment.group:type_name -> llmos.v1.RankGroup
+	20,  // 50: llmos.v1.Assignment.role_addresses:type_name -> llmos.v1.RoleAddresses
+	16,  // 51: llmos.v1.Assignment.resume_parts:type_name -> llmos.v1.Holding
+	16,  // 52: llmos.v1.AssignedInput.content:type_name -> llmos.v1.Holding
+	70,  // 53: llmos.v1.AssignedInput.use:type_name -> llmos.v1.InputUse
+	49,  // 54: llmos.v1.Acknowledge.unknown:type_name -> llmos.v1.Checkpoint
+	28,  // 55: llmos.v1.KeepLogsRequest.pieces:type_name -> llmos.v1.LogPiece
+	71,  // 56: llmos.v1.DivideGPUResponse.devices:type_name -> llmos.v1.Device
+	72,  // 57: llmos.v1.JoinRequest.role:type_name -> llmos.v1.MemberRole
+	73,  // 58: llmos.v1.LogRules.QueuesEntry.value:type_name -> llmos.v1.LogBounds
+	3,   // 59: llmos.v1.SessionService.Connect:input_type -> llmos.v1.AgentMessage
+	1,   // 60: llmos.v1.SessionService.CallBack:input_type -> llmos.v1.CallBackRequest
+	36,  // 61: llmos.v1.AgentService.ReadLogs:input_type -> llmos.v1.ReadLogsRequest
+	74,  // 62: llmos.v1.AgentService.Exec:input_type -> llmos.v1.ExecInput
+	75,  // 63: llmos.v1.AgentService.Forward:input_type -> llmos.v1.ForwardInput
+	76,  // 64: llmos.v1.AgentService.SignalTask:input_type -> llmos.v1.SignalTaskRequest
+	77,  // 65: llmos.v1.AgentService.SendContent:input_type -> llmos.v1.SendContentInput
+	78,  // 66: llmos.v1.AgentService.ReadContent:input_type -> llmos.v1.ReadContentRequest
+	79,  // 67: llmos.v1.AgentService.ProbeDirectory:input_type -> llmos.v1.DirectoryProbe
+	80,  // 68: llmos.v1.AgentService.StoreWrittenFiles:input_type -> llmos.v1.StoreWrittenFilesRequest
+	81,  // 69: llmos.v1.AgentService.StatContent:input_type -> llmos.v1.StatContentRequest
+	82,  // 70: llmos.v1.AgentService.ListQuarantine:input_type -> llmos.v1.ListQuarantineRequest
+	83,  // 71: llmos.v1.AgentService.FetchContent:input_type -> llmos.v1.FetchContentRequest
+	84,  // 72: llmos.v1.AgentService.UploadPart:input_type -> llmos.v1.UploadPartRequest
+	85,  // 73: llmos.v1.AgentService.CommitUpload:input_type -> llmos.v1.CommitUploadRequest
+	86,  // 74: llmos.v1.AgentService.FindStored:input_type -> llmos.v1.FindStoredRequest
+	30,  // 75: llmos.v1.AgentService.Probe:input_type -> llmos.v1.ProbeRequest
+	32,  // 76: llmos.v1.AgentService.DivideGPU:input_type -> llmos.v1.DivideGPURequest
+	34,  // 77: llmos.v1.AgentService.RepairNode:input_type -> llmos.v1.RepairNodeRequest
+	87,  // 78: llmos.v1.AgentService.TestNode:input_type -> llmos.v1.TestNodeRequest
+	27,  // 79: llmos.v1.AgentService.KeepLogs:input_type -> llmos.v1.KeepLogsRequest
+	25,  // 80: llmos.v1.AgentService.Summon:input_type -> llmos.v1.SummonRequest
+	40,  // 81: llmos.v1.JoinService.Join:input_type -> llmos.v1.JoinRequest
+	42,  // 82: llmos.v1.JoinService.Renew:input_type -> llmos.v1.RenewRequest
+	43,  // 83: llmos.v1.JoinService.RenewLapsed:input_type -> llmos.v1.RenewLapsedRequest
+	38,  // 84: llmos.v1.JoinService.FindServers:input_type -> llmos.v1.FindServersRequest
+	9,   // 85: llmos.v1.SessionService.Connect:output_type -> llmos.v1.ServerMessage
+	2,   // 86: llmos.v1.SessionService.CallBack:output_type -> llmos.v1.CallBackResponse
+	37,  // 87: llmos.v1.AgentService.ReadLogs:output_type -> llmos.v1.LogChunk
+	88,  // 88: llmos.v1.AgentService.Exec:output_type -> llmos.v1.ExecOutput
+	89,  // 89: llmos.v1.AgentService.Forward:output_type -> llmos.v1.ForwardOutput
+	90,  // 90: llmos.v1.AgentService.SignalTask:output_type -> llmos.v1.SignalTaskResponse
+	91,  // 91: llmos.v1.AgentService.SendContent:output_type -> llmos.v1.SendContentOutput
+	92,  // 92: llmos.v1.AgentService.ReadContent:output_type -> llmos.v1.ContentPart
+	93,  // 93: llmos.v1.AgentService.ProbeDirectory:output_type -> llmos.v1.ProbeDirectoryResponse
+	94,  // 94: llmos.v1.AgentService.StoreWrittenFiles:output_type -> llmos.v1.StoreWrittenFilesResponse
+	95,  // 95: llmos.v1.AgentService.StatContent:output_type -> llmos.v1.ContentStat
+	96,  // 96: llmos.v1.AgentService.ListQuarantine:output_type -> llmos.v1.ListQuarantineResponse
+	97,  // 97: llmos.v1.AgentService.FetchContent:output_type -> llmos.v1.FetchProgress
+	98,  // 98: llmos.v1.AgentService.UploadPart:output_type -> llmos.v1.UploadPartResponse
+	99,  // 99: llmos.v1.AgentService.CommitUpload:output_type -> llmos.v1.CommitUploadResponse
+	58,  // 100: llmos.v1.AgentService.FindStored:output_type -> llmos.v1.StoredVersion
+	31,  // 101: llmos.v1.AgentService.Probe:output_type -> llmos.v1.ProbeData
+	33,  // 102: llmos.v1.AgentService.DivideGPU:output_type -> llmos.v1.DivideGPUResponse
+	35,  // 103: llmos.v1.AgentService.RepairNode:output_type -> llmos.v1.RepairNodeResponse
+	100, // 104: llmos.v1.AgentService.TestNode:output_type -> llmos.v1.TestNodeResponse
+	29,  // 105: llmos.v1.AgentService.KeepLogs:output_type -> llmos.v1.KeepLogsResponse
+	26,  // 106: llmos.v1.AgentService.Summon:output_type -> llmos.v1.SummonResponse
+	41,  // 107: llmos.v1.JoinService.Join:output_type -> llmos.v1.JoinResponse
+	44,  // 108: llmos.v1.JoinService.Renew:output_type -> llmos.v1.RenewResponse
+	44,  // 109: llmos.v1.JoinService.RenewLapsed:output_type -> llmos.v1.RenewResponse
+	39,  // 110: llmos.v1.JoinService.FindServers:output_type -> llmos.v1.FindServersResponse
+	85,  // [85:111] is the sub-list for method output_type
+	59,  // [59:85] is the sub-list for method input_type
+	59,  // [59:59] is the sub-list for extension type_name
+	59,  // [59:59] is the sub-list for extension extendee
+	0,   // [0:59] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_session_proto_init() }
@@ -4131,6 +4153,7 @@ func file_llmos_v1_session_proto_init() {
 	if File_llmos_v1_session_proto != nil {
 		return
 	}
+	file_llmos_v1_checkpoint_tree_proto_init()
 	file_llmos_v1_types_proto_init()
 	file_llmos_v1_access_proto_init()
 	file_llmos_v1_artifact_proto_init()

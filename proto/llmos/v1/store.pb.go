@@ -171,8 +171,10 @@ type StoredPart struct {
 	ManifestSha256 []byte                 `protobuf:"bytes,3,opt,name=manifest_sha256,json=manifestSha256,proto3" json:"manifest_sha256,omitempty"`
 	SizeBytes      int64                  `protobuf:"varint,4,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"`
 	Files          int32                  `protobuf:"varint,5,opt,name=files,proto3" json:"files,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// Set if the content is the rank's whole checkpoint directory. See Checkpoint.tree.
+	Tree          *CheckpointTree `protobuf:"bytes,1100,opt,name=tree,proto3" json:"tree,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *StoredPart) Reset() {
@@ -238,6 +240,13 @@ func (x *StoredPart) GetFiles() int32 {
 		return x.Files
 	}
 	return 0
+}
+
+func (x *StoredPart) GetTree() *CheckpointTree {
+	if x != nil {
+		return x.Tree
+	}
+	return nil
 }
 
 // JobStoreStatus is the state of a job's copies in a store.
@@ -762,7 +771,7 @@ var File_llmos_v1_store_proto protoreflect.FileDescriptor
 
 const file_llmos_v1_store_proto_rawDesc = "" +
 	"\n" +
-	"\x14llmos/v1/store.proto\x12\bllmos.v1\"\xe5\x02\n" +
+	"\x14llmos/v1/store.proto\x12\bllmos.v1\x1a\x1ellmos/v1/checkpoint_tree.proto\x1a\x14llmos/v1/since.proto\"\xe5\x02\n" +
 	"\rStoredVersion\x12\x1a\n" +
 	"\blocation\x18\x01 \x01(\tR\blocation\x12\x14\n" +
 	"\x05queue\x18\x02 \x01(\tR\x05queue\x12\x19\n" +
@@ -777,7 +786,7 @@ const file_llmos_v1_store_proto_rawDesc = "" +
 	" \x01(\rR\rfallbackLevel\x12\x1d\n" +
 	"\n" +
 	"world_size\x18\v \x01(\x05R\tworldSize\x12*\n" +
-	"\x05parts\x18\f \x03(\v2\x14.llmos.v1.StoredPartR\x05parts\"\x92\x01\n" +
+	"\x05parts\x18\f \x03(\v2\x14.llmos.v1.StoredPartR\x05parts\"\xc7\x01\n" +
 	"\n" +
 	"StoredPart\x12\x12\n" +
 	"\x04rank\x18\x01 \x01(\x05R\x04rank\x12\x12\n" +
@@ -785,7 +794,8 @@ const file_llmos_v1_store_proto_rawDesc = "" +
 	"\x0fmanifest_sha256\x18\x03 \x01(\fR\x0emanifestSha256\x12\x1d\n" +
 	"\n" +
 	"size_bytes\x18\x04 \x01(\x03R\tsizeBytes\x12\x14\n" +
-	"\x05files\x18\x05 \x01(\x05R\x05files\"\x88\x01\n" +
+	"\x05files\x18\x05 \x01(\x05R\x05files\x123\n" +
+	"\x04tree\x18\xcc\b \x01(\v2\x18.llmos.v1.CheckpointTreeB\x04\xc0\xf3\x18\bR\x04tree\"\x88\x01\n" +
 	"\x0eJobStoreStatus\x12/\n" +
 	"\x06newest\x18\x01 \x01(\v2\x17.llmos.v1.StoredVersionR\x06newest\x12/\n" +
 	"\x06resume\x18\x02 \x01(\v2\x17.llmos.v1.StoredVersionR\x06resume\x12\x14\n" +
@@ -843,21 +853,23 @@ var file_llmos_v1_store_proto_goTypes = []any{
 	(*CommitUploadResponse)(nil), // 9: llmos.v1.CommitUploadResponse
 	(*FindStoredRequest)(nil),    // 10: llmos.v1.FindStoredRequest
 	(*StoredVersions)(nil),       // 11: llmos.v1.StoredVersions
+	(*CheckpointTree)(nil),       // 12: llmos.v1.CheckpointTree
 }
 var file_llmos_v1_store_proto_depIdxs = []int32{
-	1, // 0: llmos.v1.StoredVersion.parts:type_name -> llmos.v1.StoredPart
-	0, // 1: llmos.v1.JobStoreStatus.newest:type_name -> llmos.v1.StoredVersion
-	0, // 2: llmos.v1.JobStoreStatus.resume:type_name -> llmos.v1.StoredVersion
-	0, // 3: llmos.v1.RecordUpload.version:type_name -> llmos.v1.StoredVersion
-	0, // 4: llmos.v1.UploadPartRequest.version:type_name -> llmos.v1.StoredVersion
-	0, // 5: llmos.v1.CommitUploadRequest.version:type_name -> llmos.v1.StoredVersion
-	4, // 6: llmos.v1.FindStoredRequest.checkpoint:type_name -> llmos.v1.StoreResumeSpec
-	0, // 7: llmos.v1.StoredVersions.versions:type_name -> llmos.v1.StoredVersion
-	8, // [8:8] is the sub-list for method output_type
-	8, // [8:8] is the sub-list for method input_type
-	8, // [8:8] is the sub-list for extension type_name
-	8, // [8:8] is the sub-list for extension extendee
-	0, // [0:8] is the sub-list for field type_name
+	1,  // 0: llmos.v1.StoredVersion.parts:type_name -> llmos.v1.StoredPart
+	12, // 1: llmos.v1.StoredPart.tree:type_name -> llmos.v1.CheckpointTree
+	0,  // 2: llmos.v1.JobStoreStatus.newest:type_name -> llmos.v1.StoredVersion
+	0,  // 3: llmos.v1.JobStoreStatus.resume:type_name -> llmos.v1.StoredVersion
+	0,  // 4: llmos.v1.RecordUpload.version:type_name -> llmos.v1.StoredVersion
+	0,  // 5: llmos.v1.UploadPartRequest.version:type_name -> llmos.v1.StoredVersion
+	0,  // 6: llmos.v1.CommitUploadRequest.version:type_name -> llmos.v1.StoredVersion
+	4,  // 7: llmos.v1.FindStoredRequest.checkpoint:type_name -> llmos.v1.StoreResumeSpec
+	0,  // 8: llmos.v1.StoredVersions.versions:type_name -> llmos.v1.StoredVersion
+	9,  // [9:9] is the sub-list for method output_type
+	9,  // [9:9] is the sub-list for method input_type
+	9,  // [9:9] is the sub-list for extension type_name
+	9,  // [9:9] is the sub-list for extension extendee
+	0,  // [0:9] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_store_proto_init() }
@@ -865,6 +877,8 @@ func file_llmos_v1_store_proto_init() {
 	if File_llmos_v1_store_proto != nil {
 		return
 	}
+	file_llmos_v1_checkpoint_tree_proto_init()
+	file_llmos_v1_since_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

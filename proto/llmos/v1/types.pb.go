@@ -267,6 +267,58 @@ func (LeaseMode) EnumDescriptor() ([]byte, []int) {
 	return file_llmos_v1_types_proto_rawDescGZIP(), []int{3}
 }
 
+// CheckpointRestore selects the files that a rank gets back.
+type CheckpointRestore int32
+
+const (
+	// The same as OWN for in-memory checkpoints in which each rank's part is complete by itself, and
+	// otherwise the same as ALL.
+	CheckpointRestore_CHECKPOINT_RESTORE_UNSPECIFIED CheckpointRestore = 0
+	CheckpointRestore_CHECKPOINT_RESTORE_ALL         CheckpointRestore = 1 // The files of all ranks.
+	CheckpointRestore_CHECKPOINT_RESTORE_OWN         CheckpointRestore = 2 // Only the files that the rank wrote, unless the rank count changed.
+)
+
+// Enum value maps for CheckpointRestore.
+var (
+	CheckpointRestore_name = map[int32]string{
+		0: "CHECKPOINT_RESTORE_UNSPECIFIED",
+		1: "CHECKPOINT_RESTORE_ALL",
+		2: "CHECKPOINT_RESTORE_OWN",
+	}
+	CheckpointRestore_value = map[string]int32{
+		"CHECKPOINT_RESTORE_UNSPECIFIED": 0,
+		"CHECKPOINT_RESTORE_ALL":         1,
+		"CHECKPOINT_RESTORE_OWN":         2,
+	}
+)
+
+func (x CheckpointRestore) Enum() *CheckpointRestore {
+	p := new(CheckpointRestore)
+	*p = x
+	return p
+}
+
+func (x CheckpointRestore) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (CheckpointRestore) Descriptor() protoreflect.EnumDescriptor {
+	return file_llmos_v1_types_proto_enumTypes[4].Descriptor()
+}
+
+func (CheckpointRestore) Type() protoreflect.EnumType {
+	return &file_llmos_v1_types_proto_enumTypes[4]
+}
+
+func (x CheckpointRestore) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use CheckpointRestore.Descriptor instead.
+func (CheckpointRestore) EnumDescriptor() ([]byte, []int) {
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{4}
+}
+
 // CheckpointRanks selects the ranks that must save a step for the step to be complete.
 type CheckpointRanks int32
 
@@ -301,11 +353,11 @@ func (x CheckpointRanks) String() string {
 }
 
 func (CheckpointRanks) Descriptor() protoreflect.EnumDescriptor {
-	return file_llmos_v1_types_proto_enumTypes[4].Descriptor()
+	return file_llmos_v1_types_proto_enumTypes[5].Descriptor()
 }
 
 func (CheckpointRanks) Type() protoreflect.EnumType {
-	return &file_llmos_v1_types_proto_enumTypes[4]
+	return &file_llmos_v1_types_proto_enumTypes[5]
 }
 
 func (x CheckpointRanks) Number() protoreflect.EnumNumber {
@@ -314,7 +366,7 @@ func (x CheckpointRanks) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use CheckpointRanks.Descriptor instead.
 func (CheckpointRanks) EnumDescriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{4}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{5}
 }
 
 // Framework selects the environment variables through which the ranks of a job discover each other.
@@ -361,11 +413,11 @@ func (x Framework) String() string {
 }
 
 func (Framework) Descriptor() protoreflect.EnumDescriptor {
-	return file_llmos_v1_types_proto_enumTypes[5].Descriptor()
+	return file_llmos_v1_types_proto_enumTypes[6].Descriptor()
 }
 
 func (Framework) Type() protoreflect.EnumType {
-	return &file_llmos_v1_types_proto_enumTypes[5]
+	return &file_llmos_v1_types_proto_enumTypes[6]
 }
 
 func (x Framework) Number() protoreflect.EnumNumber {
@@ -374,7 +426,7 @@ func (x Framework) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Framework.Descriptor instead.
 func (Framework) EnumDescriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{5}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{6}
 }
 
 // DependencyKind is the outcome of the other job that satisfies a dependency.
@@ -414,11 +466,11 @@ func (x DependencyKind) String() string {
 }
 
 func (DependencyKind) Descriptor() protoreflect.EnumDescriptor {
-	return file_llmos_v1_types_proto_enumTypes[6].Descriptor()
+	return file_llmos_v1_types_proto_enumTypes[7].Descriptor()
 }
 
 func (DependencyKind) Type() protoreflect.EnumType {
-	return &file_llmos_v1_types_proto_enumTypes[6]
+	return &file_llmos_v1_types_proto_enumTypes[7]
 }
 
 func (x DependencyKind) Number() protoreflect.EnumNumber {
@@ -427,7 +479,7 @@ func (x DependencyKind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use DependencyKind.Descriptor instead.
 func (DependencyKind) EnumDescriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{6}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{7}
 }
 
 // CronOverlap selects the action taken when a cron run is due while an earlier run is unfinished.
@@ -467,11 +519,11 @@ func (x CronOverlap) String() string {
 }
 
 func (CronOverlap) Descriptor() protoreflect.EnumDescriptor {
-	return file_llmos_v1_types_proto_enumTypes[7].Descriptor()
+	return file_llmos_v1_types_proto_enumTypes[8].Descriptor()
 }
 
 func (CronOverlap) Type() protoreflect.EnumType {
-	return &file_llmos_v1_types_proto_enumTypes[7]
+	return &file_llmos_v1_types_proto_enumTypes[8]
 }
 
 func (x CronOverlap) Number() protoreflect.EnumNumber {
@@ -480,7 +532,7 @@ func (x CronOverlap) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use CronOverlap.Descriptor instead.
 func (CronOverlap) EnumDescriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{7}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{8}
 }
 
 // JobState is the lifecycle state of a job.
@@ -532,11 +584,11 @@ func (x JobState) String() string {
 }
 
 func (JobState) Descriptor() protoreflect.EnumDescriptor {
-	return file_llmos_v1_types_proto_enumTypes[8].Descriptor()
+	return file_llmos_v1_types_proto_enumTypes[9].Descriptor()
 }
 
 func (JobState) Type() protoreflect.EnumType {
-	return &file_llmos_v1_types_proto_enumTypes[8]
+	return &file_llmos_v1_types_proto_enumTypes[9]
 }
 
 func (x JobState) Number() protoreflect.EnumNumber {
@@ -545,7 +597,7 @@ func (x JobState) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use JobState.Descriptor instead.
 func (JobState) EnumDescriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{8}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{9}
 }
 
 // ClaimKind is the reason that capacity is reserved for a job's next attempt.
@@ -585,11 +637,11 @@ func (x ClaimKind) String() string {
 }
 
 func (ClaimKind) Descriptor() protoreflect.EnumDescriptor {
-	return file_llmos_v1_types_proto_enumTypes[9].Descriptor()
+	return file_llmos_v1_types_proto_enumTypes[10].Descriptor()
 }
 
 func (ClaimKind) Type() protoreflect.EnumType {
-	return &file_llmos_v1_types_proto_enumTypes[9]
+	return &file_llmos_v1_types_proto_enumTypes[10]
 }
 
 func (x ClaimKind) Number() protoreflect.EnumNumber {
@@ -598,7 +650,7 @@ func (x ClaimKind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ClaimKind.Descriptor instead.
 func (ClaimKind) EnumDescriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{9}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{10}
 }
 
 // AttemptState is the lifecycle state of an attempt.
@@ -639,11 +691,11 @@ func (x AttemptState) String() string {
 }
 
 func (AttemptState) Descriptor() protoreflect.EnumDescriptor {
-	return file_llmos_v1_types_proto_enumTypes[10].Descriptor()
+	return file_llmos_v1_types_proto_enumTypes[11].Descriptor()
 }
 
 func (AttemptState) Type() protoreflect.EnumType {
-	return &file_llmos_v1_types_proto_enumTypes[10]
+	return &file_llmos_v1_types_proto_enumTypes[11]
 }
 
 func (x AttemptState) Number() protoreflect.EnumNumber {
@@ -652,7 +704,7 @@ func (x AttemptState) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use AttemptState.Descriptor instead.
 func (AttemptState) EnumDescriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{10}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{11}
 }
 
 // EvictionKind is the reason that llmos stopped an attempt and requeued the job.
@@ -708,11 +760,11 @@ func (x EvictionKind) String() string {
 }
 
 func (EvictionKind) Descriptor() protoreflect.EnumDescriptor {
-	return file_llmos_v1_types_proto_enumTypes[11].Descriptor()
+	return file_llmos_v1_types_proto_enumTypes[12].Descriptor()
 }
 
 func (EvictionKind) Type() protoreflect.EnumType {
-	return &file_llmos_v1_types_proto_enumTypes[11]
+	return &file_llmos_v1_types_proto_enumTypes[12]
 }
 
 func (x EvictionKind) Number() protoreflect.EnumNumber {
@@ -721,7 +773,7 @@ func (x EvictionKind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use EvictionKind.Descriptor instead.
 func (EvictionKind) EnumDescriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{11}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{12}
 }
 
 // TaskState is the lifecycle state of a task.
@@ -773,11 +825,11 @@ func (x TaskState) String() string {
 }
 
 func (TaskState) Descriptor() protoreflect.EnumDescriptor {
-	return file_llmos_v1_types_proto_enumTypes[12].Descriptor()
+	return file_llmos_v1_types_proto_enumTypes[13].Descriptor()
 }
 
 func (TaskState) Type() protoreflect.EnumType {
-	return &file_llmos_v1_types_proto_enumTypes[12]
+	return &file_llmos_v1_types_proto_enumTypes[13]
 }
 
 func (x TaskState) Number() protoreflect.EnumNumber {
@@ -786,7 +838,7 @@ func (x TaskState) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use TaskState.Descriptor instead.
 func (TaskState) EnumDescriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{12}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{13}
 }
 
 // TaskDesired is the desired state of a task, set by the servers.
@@ -823,11 +875,11 @@ func (x TaskDesired) String() string {
 }
 
 func (TaskDesired) Descriptor() protoreflect.EnumDescriptor {
-	return file_llmos_v1_types_proto_enumTypes[13].Descriptor()
+	return file_llmos_v1_types_proto_enumTypes[14].Descriptor()
 }
 
 func (TaskDesired) Type() protoreflect.EnumType {
-	return &file_llmos_v1_types_proto_enumTypes[13]
+	return &file_llmos_v1_types_proto_enumTypes[14]
 }
 
 func (x TaskDesired) Number() protoreflect.EnumNumber {
@@ -836,7 +888,7 @@ func (x TaskDesired) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use TaskDesired.Descriptor instead.
 func (TaskDesired) EnumDescriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{13}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{14}
 }
 
 // DeviceHealth is the health of a device as the agent reports it.
@@ -885,11 +937,11 @@ func (x DeviceHealth) String() string {
 }
 
 func (DeviceHealth) Descriptor() protoreflect.EnumDescriptor {
-	return file_llmos_v1_types_proto_enumTypes[14].Descriptor()
+	return file_llmos_v1_types_proto_enumTypes[15].Descriptor()
 }
 
 func (DeviceHealth) Type() protoreflect.EnumType {
-	return &file_llmos_v1_types_proto_enumTypes[14]
+	return &file_llmos_v1_types_proto_enumTypes[15]
 }
 
 func (x DeviceHealth) Number() protoreflect.EnumNumber {
@@ -898,7 +950,7 @@ func (x DeviceHealth) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use DeviceHealth.Descriptor instead.
 func (DeviceHealth) EnumDescriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{14}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{15}
 }
 
 // NodeState describes whether the servers can reach a node.
@@ -941,11 +993,11 @@ func (x NodeState) String() string {
 }
 
 func (NodeState) Descriptor() protoreflect.EnumDescriptor {
-	return file_llmos_v1_types_proto_enumTypes[15].Descriptor()
+	return file_llmos_v1_types_proto_enumTypes[16].Descriptor()
 }
 
 func (NodeState) Type() protoreflect.EnumType {
-	return &file_llmos_v1_types_proto_enumTypes[15]
+	return &file_llmos_v1_types_proto_enumTypes[16]
 }
 
 func (x NodeState) Number() protoreflect.EnumNumber {
@@ -954,7 +1006,7 @@ func (x NodeState) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use NodeState.Descriptor instead.
 func (NodeState) EnumDescriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{15}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{16}
 }
 
 // NetworkReach is a network policy that limits the destinations that a task can reach.
@@ -994,11 +1046,11 @@ func (x NetworkReach) String() string {
 }
 
 func (NetworkReach) Descriptor() protoreflect.EnumDescriptor {
-	return file_llmos_v1_types_proto_enumTypes[16].Descriptor()
+	return file_llmos_v1_types_proto_enumTypes[17].Descriptor()
 }
 
 func (NetworkReach) Type() protoreflect.EnumType {
-	return &file_llmos_v1_types_proto_enumTypes[16]
+	return &file_llmos_v1_types_proto_enumTypes[17]
 }
 
 func (x NetworkReach) Number() protoreflect.EnumNumber {
@@ -1007,7 +1059,7 @@ func (x NetworkReach) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use NetworkReach.Descriptor instead.
 func (NetworkReach) EnumDescriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{16}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{17}
 }
 
 // ReservationKind is the purpose of a reservation.
@@ -1045,11 +1097,11 @@ func (x ReservationKind) String() string {
 }
 
 func (ReservationKind) Descriptor() protoreflect.EnumDescriptor {
-	return file_llmos_v1_types_proto_enumTypes[17].Descriptor()
+	return file_llmos_v1_types_proto_enumTypes[18].Descriptor()
 }
 
 func (ReservationKind) Type() protoreflect.EnumType {
-	return &file_llmos_v1_types_proto_enumTypes[17]
+	return &file_llmos_v1_types_proto_enumTypes[18]
 }
 
 func (x ReservationKind) Number() protoreflect.EnumNumber {
@@ -1058,7 +1110,7 @@ func (x ReservationKind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ReservationKind.Descriptor instead.
 func (ReservationKind) EnumDescriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{17}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{18}
 }
 
 // MemberRole is the kind of a cluster member.
@@ -1098,11 +1150,11 @@ func (x MemberRole) String() string {
 }
 
 func (MemberRole) Descriptor() protoreflect.EnumDescriptor {
-	return file_llmos_v1_types_proto_enumTypes[18].Descriptor()
+	return file_llmos_v1_types_proto_enumTypes[19].Descriptor()
 }
 
 func (MemberRole) Type() protoreflect.EnumType {
-	return &file_llmos_v1_types_proto_enumTypes[18]
+	return &file_llmos_v1_types_proto_enumTypes[19]
 }
 
 func (x MemberRole) Number() protoreflect.EnumNumber {
@@ -1111,7 +1163,7 @@ func (x MemberRole) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use MemberRole.Descriptor instead.
 func (MemberRole) EnumDescriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{18}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{19}
 }
 
 // Fault is a structured error with a message for users.
@@ -1622,6 +1674,8 @@ type CheckpointSpec struct {
 	// If positive, the checkpoint directory is in memory, and a step is copied to another node's
 	// memory at this interval. 0 means that the directory is on disk.
 	MemoryEveryMs int64 `protobuf:"varint,810,opt,name=memory_every_ms,json=memoryEveryMs,proto3" json:"memory_every_ms,omitempty"`
+	// What each rank finds in its checkpoint directory after a restart. Applies only if path is set.
+	Restore       CheckpointRestore `protobuf:"varint,1100,opt,name=restore,proto3,enum=llmos.v1.CheckpointRestore" json:"restore,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1689,6 +1743,13 @@ func (x *CheckpointSpec) GetMemoryEveryMs() int64 {
 		return x.MemoryEveryMs
 	}
 	return 0
+}
+
+func (x *CheckpointSpec) GetRestore() CheckpointRestore {
+	if x != nil {
+		return x.Restore
+	}
+	return CheckpointRestore_CHECKPOINT_RESTORE_UNSPECIFIED
 }
 
 // ResumeSpec identifies a checkpoint of another job.
@@ -3494,6 +3555,9 @@ type Checkpoint struct {
 	// In a job with auxiliary roles: the number of training tasks of the attempt that saved the
 	// checkpoint. Those tasks have the lowest ranks. 0 in other jobs.
 	TrainingTasks int32 `protobuf:"varint,55,opt,name=training_tasks,json=trainingTasks,proto3" json:"training_tasks,omitempty"`
+	// Set if the content is the rank's whole checkpoint directory. revision then numbers the task's
+	// parts from 1, across all steps.
+	Tree          *CheckpointTree `protobuf:"bytes,1100,opt,name=tree,proto3" json:"tree,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3680,6 +3744,13 @@ func (x *Checkpoint) GetTrainingTasks() int32 {
 		return x.TrainingTasks
 	}
 	return 0
+}
+
+func (x *Checkpoint) GetTree() *CheckpointTree {
+	if x != nil {
+		return x.Tree
+	}
+	return nil
 }
 
 // ResumePoint identifies the checkpoint step from which all ranks of an attempt resume.
@@ -3990,9 +4061,11 @@ type Attempt struct {
 	Resume *ResumePoint `protobuf:"bytes,18,opt,name=resume,proto3" json:"resume,omitempty"`
 	// The attempt ended because of an infrastructure failure: a node, a container runtime or the
 	// network. Does not consume a retry.
-	Blameless     bool `protobuf:"varint,100,opt,name=blameless,proto3" json:"blameless,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Blameless bool `protobuf:"varint,100,opt,name=blameless,proto3" json:"blameless,omitempty"`
+	// If true, the agents record the tasks' whole checkpoint directories. See Checkpoint.tree.
+	CheckpointTrees bool `protobuf:"varint,1100,opt,name=checkpoint_trees,json=checkpointTrees,proto3" json:"checkpoint_trees,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *Attempt) Reset() {
@@ -4154,6 +4227,13 @@ func (x *Attempt) GetResume() *ResumePoint {
 func (x *Attempt) GetBlameless() bool {
 	if x != nil {
 		return x.Blameless
+	}
+	return false
+}
+
+func (x *Attempt) GetCheckpointTrees() bool {
+	if x != nil {
+		return x.CheckpointTrees
 	}
 	return false
 }
@@ -4708,9 +4788,11 @@ type Node struct {
 	// uploaded code.
 	TaskPlatform string `protobuf:"bytes,960,opt,name=task_platform,json=taskPlatform,proto3" json:"task_platform,omitempty"`
 	// Set by the agent while the host is about to shut down. The node is drained meanwhile.
-	Departure     *Departure `protobuf:"bytes,1000,opt,name=departure,proto3" json:"departure,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Departure *Departure `protobuf:"bytes,1000,opt,name=departure,proto3" json:"departure,omitempty"`
+	// Whether the agent can record and restore whole checkpoint directories. See Checkpoint.tree.
+	CheckpointTrees bool `protobuf:"varint,1100,opt,name=checkpoint_trees,json=checkpointTrees,proto3" json:"checkpoint_trees,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *Node) Reset() {
@@ -5049,6 +5131,13 @@ func (x *Node) GetDeparture() *Departure {
 		return x.Departure
 	}
 	return nil
+}
+
+func (x *Node) GetCheckpointTrees() bool {
+	if x != nil {
+		return x.CheckpointTrees
+	}
+	return false
 }
 
 // Departure announces that a host is about to shut down or to be preempted.
@@ -8168,7 +8257,7 @@ var File_llmos_v1_types_proto protoreflect.FileDescriptor
 
 const file_llmos_v1_types_proto_rawDesc = "" +
 	"\n" +
-	"\x14llmos/v1/types.proto\x12\bllmos.v1\x1a\x17llmos/v1/artifact.proto\x1a\x18llmos/v1/sensitive.proto\x1a\x13llmos/v1/keys.proto\x1a\x16llmos/v1/service.proto\x1a\x14llmos/v1/since.proto\x1a\x14llmos/v1/store.proto\x1a\x14llmos/v1/watch.proto\"\xa9\x01\n" +
+	"\x14llmos/v1/types.proto\x12\bllmos.v1\x1a\x17llmos/v1/artifact.proto\x1a\x1ellmos/v1/checkpoint_tree.proto\x1a\x18llmos/v1/sensitive.proto\x1a\x13llmos/v1/keys.proto\x1a\x16llmos/v1/service.proto\x1a\x14llmos/v1/since.proto\x1a\x14llmos/v1/store.proto\x1a\x14llmos/v1/watch.proto\"\xa9\x01\n" +
 	"\x05Fault\x12'\n" +
 	"\x04kind\x18\x01 \x01(\x0e2\x13.llmos.v1.ErrorKindR\x04kind\x12\x18\n" +
 	"\amessage\x18\x02 \x01(\tR\amessage\x12\x12\n" +
@@ -8227,13 +8316,14 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"1\n" +
 	"\aStandby\x12\x16\n" +
 	"\x06spares\x18\x01 \x03(\tR\x06spares\x12\x0e\n" +
-	"\x02of\x18\x02 \x01(\tR\x02of\"\xb0\x01\n" +
+	"\x02of\x18\x02 \x01(\tR\x02of\"\xee\x01\n" +
 	"\x0eCheckpointSpec\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x12\n" +
 	"\x04keep\x18\x02 \x01(\x05R\x04keep\x12/\n" +
 	"\x05ranks\x18\x03 \x01(\x0e2\x19.llmos.v1.CheckpointRanksR\x05ranks\x12\x16\n" +
 	"\x06copies\x18\x04 \x01(\x05R\x06copies\x12-\n" +
-	"\x0fmemory_every_ms\x18\xaa\x06 \x01(\x03B\x04\xc0\xf3\x18\x06R\rmemoryEveryMs\"2\n" +
+	"\x0fmemory_every_ms\x18\xaa\x06 \x01(\x03B\x04\xc0\xf3\x18\x06R\rmemoryEveryMs\x12<\n" +
+	"\arestore\x18\xcc\b \x01(\x0e2\x1b.llmos.v1.CheckpointRestoreB\x04\xc0\xf3\x18\bR\arestore\"2\n" +
 	"\n" +
 	"ResumeSpec\x12\x10\n" +
 	"\x03job\x18\x01 \x01(\tR\x03job\x12\x12\n" +
@@ -8406,7 +8496,7 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x06reason\x18\a \x01(\tR\x06reason\x12\x1b\n" +
 	"\tscaled_ms\x18\b \x01(\x03R\bscaledMs\x12'\n" +
 	"\x0ffailed_revision\x18\t \x01(\x04R\x0efailedRevision\x12;\n" +
-	"\tconflicts\x18\xa2\a \x03(\v2\x16.llmos.v1.NameConflictB\x04\xc0\xf3\x18\aR\tconflicts\"\xda\x05\n" +
+	"\tconflicts\x18\xa2\a \x03(\v2\x16.llmos.v1.NameConflictB\x04\xc0\xf3\x18\aR\tconflicts\"\x8f\x06\n" +
 	"\n" +
 	"Checkpoint\x12\x15\n" +
 	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12\x14\n" +
@@ -8437,7 +8527,8 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\n" +
 	"provenance\x18\x8e\a \x01(\v2\x1c.llmos.v1.ArtifactProvenanceB\x04\xc0\xf3\x18\aR\n" +
 	"provenance\x12+\n" +
-	"\x0etraining_tasks\x187 \x01(\x05B\x04\xc0\xf3\x18\aR\rtrainingTasks\"Z\n" +
+	"\x0etraining_tasks\x187 \x01(\x05B\x04\xc0\xf3\x18\aR\rtrainingTasks\x123\n" +
+	"\x04tree\x18\xcc\b \x01(\v2\x18.llmos.v1.CheckpointTreeB\x04\xc0\xf3\x18\bR\x04tree\"Z\n" +
 	"\vResumePoint\x12\x14\n" +
 	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\x12\x12\n" +
 	"\x04step\x18\x02 \x01(\x03R\x04step\x12!\n" +
@@ -8458,7 +8549,7 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\adevices\x18\x04 \x03(\v2\x15.llmos.v1.DeviceGrantR\adevices\x12\x1d\n" +
 	"\n" +
 	"disk_bytes\x18\x05 \x01(\x03R\tdiskBytes\x12\x1b\n" +
-	"\x05place\x18\xbe\x06 \x01(\x05B\x04\xc0\xf3\x18\x06R\x05place\"\xf0\x04\n" +
+	"\x05place\x18\xbe\x06 \x01(\x05B\x04\xc0\xf3\x18\x06R\x05place\"\xa2\x05\n" +
 	"\aAttempt\x12\x15\n" +
 	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12,\n" +
@@ -8483,7 +8574,8 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\n" +
 	"running_ms\x18\x11 \x01(\x03R\trunningMs\x12-\n" +
 	"\x06resume\x18\x12 \x01(\v2\x15.llmos.v1.ResumePointR\x06resume\x12\"\n" +
-	"\tblameless\x18d \x01(\bB\x04\xc0\xf3\x18\x06R\tblameless\"f\n" +
+	"\tblameless\x18d \x01(\bB\x04\xc0\xf3\x18\x06R\tblameless\x120\n" +
+	"\x10checkpoint_trees\x18\xcc\b \x01(\bB\x04\xc0\xf3\x18\bR\x0fcheckpointTrees\"f\n" +
 	"\n" +
 	"FoundImage\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1c\n" +
@@ -8537,7 +8629,7 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\tpcie_path\x18\x0f \x01(\tR\bpciePath\x12\x18\n" +
 	"\anvlinks\x18\x10 \x01(\x05R\anvlinks\x12+\n" +
 	"\x0eunified_memory\x18\x11 \x01(\bB\x04\xc0\xf3\x18\aR\runifiedMemory\x12)\n" +
-	"\rnvlink_domain\x18\x12 \x01(\tB\x04\xc0\xf3\x18\aR\fnvlinkDomain\"\xad\r\n" +
+	"\rnvlink_domain\x18\x12 \x01(\tB\x04\xc0\xf3\x18\aR\fnvlinkDomain\"\xdf\r\n" +
 	"\x04Node\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
@@ -8591,7 +8683,8 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x0ebounds_network\x18\x8a\x04 \x01(\bB\x04\xc0\xf3\x18\x06R\rboundsNetwork\x12.\n" +
 	"\x0fisolates_queues\x18\xa2\a \x01(\bB\x04\xc0\xf3\x18\aR\x0eisolatesQueues\x12*\n" +
 	"\rtask_platform\x18\xc0\a \x01(\tB\x04\xc0\xf3\x18\aR\ftaskPlatform\x128\n" +
-	"\tdeparture\x18\xe8\a \x01(\v2\x13.llmos.v1.DepartureB\x04\xc0\xf3\x18\aR\tdeparture\x1a9\n" +
+	"\tdeparture\x18\xe8\a \x01(\v2\x13.llmos.v1.DepartureB\x04\xc0\xf3\x18\aR\tdeparture\x120\n" +
+	"\x10checkpoint_trees\x18\xcc\b \x01(\bB\x04\xc0\xf3\x18\bR\x0fcheckpointTrees\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"F\n" +
@@ -8932,7 +9025,11 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x16LEASE_MODE_UNSPECIFIED\x10\x00\x12\x15\n" +
 	"\x11LEASE_MODE_REPORT\x10\x01\x12\x12\n" +
 	"\x0eLEASE_MODE_ACT\x10\x02\x12\x12\n" +
-	"\x0eLEASE_MODE_OFF\x10\x03*j\n" +
+	"\x0eLEASE_MODE_OFF\x10\x03*o\n" +
+	"\x11CheckpointRestore\x12\"\n" +
+	"\x1eCHECKPOINT_RESTORE_UNSPECIFIED\x10\x00\x12\x1a\n" +
+	"\x16CHECKPOINT_RESTORE_ALL\x10\x01\x12\x1a\n" +
+	"\x16CHECKPOINT_RESTORE_OWN\x10\x02*j\n" +
 	"\x0fCheckpointRanks\x12 \n" +
 	"\x1cCHECKPOINT_RANKS_UNSPECIFIED\x10\x00\x12\x1a\n" +
 	"\x16CHECKPOINT_RANKS_FIRST\x10\x01\x12\x19\n" +
@@ -9035,203 +9132,207 @@ func file_llmos_v1_types_proto_rawDescGZIP() []byte {
 	return file_llmos_v1_types_proto_rawDescData
 }
 
-var file_llmos_v1_types_proto_enumTypes = make([]protoimpl.EnumInfo, 19)
+var file_llmos_v1_types_proto_enumTypes = make([]protoimpl.EnumInfo, 20)
 var file_llmos_v1_types_proto_msgTypes = make([]protoimpl.MessageInfo, 68)
 var file_llmos_v1_types_proto_goTypes = []any{
 	(ErrorKind)(0),             // 0: llmos.v1.ErrorKind
 	(JobKind)(0),               // 1: llmos.v1.JobKind
 	(OnFailure)(0),             // 2: llmos.v1.OnFailure
 	(LeaseMode)(0),             // 3: llmos.v1.LeaseMode
-	(CheckpointRanks)(0),       // 4: llmos.v1.CheckpointRanks
-	(Framework)(0),             // 5: llmos.v1.Framework
-	(DependencyKind)(0),        // 6: llmos.v1.DependencyKind
-	(CronOverlap)(0),           // 7: llmos.v1.CronOverlap
-	(JobState)(0),              // 8: llmos.v1.JobState
-	(ClaimKind)(0),             // 9: llmos.v1.ClaimKind
-	(AttemptState)(0),          // 10: llmos.v1.AttemptState
-	(EvictionKind)(0),          // 11: llmos.v1.EvictionKind
-	(TaskState)(0),             // 12: llmos.v1.TaskState
-	(TaskDesired)(0),           // 13: llmos.v1.TaskDesired
-	(DeviceHealth)(0),          // 14: llmos.v1.DeviceHealth
-	(NodeState)(0),             // 15: llmos.v1.NodeState
-	(NetworkReach)(0),          // 16: llmos.v1.NetworkReach
-	(ReservationKind)(0),       // 17: llmos.v1.ReservationKind
-	(MemberRole)(0),            // 18: llmos.v1.MemberRole
-	(*Fault)(nil),              // 19: llmos.v1.Fault
-	(*JobSpec)(nil),            // 20: llmos.v1.JobSpec
-	(*Standby)(nil),            // 21: llmos.v1.Standby
-	(*CheckpointSpec)(nil),     // 22: llmos.v1.CheckpointSpec
-	(*ResumeSpec)(nil),         // 23: llmos.v1.ResumeSpec
-	(*Dependency)(nil),         // 24: llmos.v1.Dependency
-	(*ArraySpec)(nil),          // 25: llmos.v1.ArraySpec
-	(*CronSpec)(nil),           // 26: llmos.v1.CronSpec
-	(*PlacementSpec)(nil),      // 27: llmos.v1.PlacementSpec
-	(*Expr)(nil),               // 28: llmos.v1.Expr
-	(*ExprList)(nil),           // 29: llmos.v1.ExprList
-	(*ExprMatch)(nil),          // 30: llmos.v1.ExprMatch
-	(*RoleSpec)(nil),           // 31: llmos.v1.RoleSpec
-	(*SecretUse)(nil),          // 32: llmos.v1.SecretUse
-	(*MountSpec)(nil),          // 33: llmos.v1.MountSpec
-	(*Resources)(nil),          // 34: llmos.v1.Resources
-	(*Job)(nil),                // 35: llmos.v1.Job
-	(*JobChange)(nil),          // 36: llmos.v1.JobChange
-	(*Dependencies)(nil),       // 37: llmos.v1.Dependencies
-	(*ServiceStatus)(nil),      // 38: llmos.v1.ServiceStatus
-	(*Checkpoint)(nil),         // 39: llmos.v1.Checkpoint
-	(*ResumePoint)(nil),        // 40: llmos.v1.ResumePoint
-	(*AvoidedNode)(nil),        // 41: llmos.v1.AvoidedNode
-	(*Claim)(nil),              // 42: llmos.v1.Claim
-	(*ClaimSlot)(nil),          // 43: llmos.v1.ClaimSlot
-	(*Attempt)(nil),            // 44: llmos.v1.Attempt
-	(*FoundImage)(nil),         // 45: llmos.v1.FoundImage
-	(*Task)(nil),               // 46: llmos.v1.Task
-	(*Device)(nil),             // 47: llmos.v1.Device
-	(*Node)(nil),               // 48: llmos.v1.Node
-	(*Departure)(nil),          // 49: llmos.v1.Departure
-	(*Stray)(nil),              // 50: llmos.v1.Stray
-	(*HostFolder)(nil),         // 51: llmos.v1.HostFolder
-	(*ContainerEngine)(nil),    // 52: llmos.v1.ContainerEngine
-	(*NetworkInterface)(nil),   // 53: llmos.v1.NetworkInterface
-	(*HugePages)(nil),          // 54: llmos.v1.HugePages
-	(*Drain)(nil),              // 55: llmos.v1.Drain
-	(*DeviceAccount)(nil),      // 56: llmos.v1.DeviceAccount
-	(*NodeAccount)(nil),        // 57: llmos.v1.NodeAccount
-	(*DeviceGrant)(nil),        // 58: llmos.v1.DeviceGrant
-	(*Allocation)(nil),         // 59: llmos.v1.Allocation
-	(*Queue)(nil),              // 60: llmos.v1.Queue
-	(*LogBounds)(nil),          // 61: llmos.v1.LogBounds
-	(*QuotaLimit)(nil),         // 62: llmos.v1.QuotaLimit
-	(*UsageDay)(nil),           // 63: llmos.v1.UsageDay
-	(*Reservation)(nil),        // 64: llmos.v1.Reservation
-	(*SchedulerConfig)(nil),    // 65: llmos.v1.SchedulerConfig
-	(*RightsLimit)(nil),        // 66: llmos.v1.RightsLimit
-	(*JoinToken)(nil),          // 67: llmos.v1.JoinToken
-	(*NodePresets)(nil),        // 68: llmos.v1.NodePresets
-	(*Enrollment)(nil),         // 69: llmos.v1.Enrollment
-	(*Event)(nil),              // 70: llmos.v1.Event
-	(*ClusterMeta)(nil),        // 71: llmos.v1.ClusterMeta
-	(*RequestRecord)(nil),      // 72: llmos.v1.RequestRecord
-	(*Progress)(nil),           // 73: llmos.v1.Progress
-	(*Sample)(nil),             // 74: llmos.v1.Sample
-	(*Rate)(nil),               // 75: llmos.v1.Rate
-	(*NodeSample)(nil),         // 76: llmos.v1.NodeSample
-	(*LinkSample)(nil),         // 77: llmos.v1.LinkSample
-	(*InterfaceSample)(nil),    // 78: llmos.v1.InterfaceSample
-	(*DeviceSample)(nil),       // 79: llmos.v1.DeviceSample
-	(*XIDActions)(nil),         // 80: llmos.v1.XIDActions
-	(*XIDAction)(nil),          // 81: llmos.v1.XIDAction
-	nil,                        // 82: llmos.v1.JobSpec.LabelsEntry
-	nil,                        // 83: llmos.v1.RoleSpec.EnvEntry
-	nil,                        // 84: llmos.v1.Node.LabelsEntry
-	nil,                        // 85: llmos.v1.NodePresets.LabelsEntry
-	nil,                        // 86: llmos.v1.Progress.ValuesEntry
-	(*ServiceSpec)(nil),        // 87: llmos.v1.ServiceSpec
-	(*StoreResumeSpec)(nil),    // 88: llmos.v1.StoreResumeSpec
-	(*InputSpec)(nil),          // 89: llmos.v1.InputSpec
-	(*OutputSpec)(nil),         // 90: llmos.v1.OutputSpec
-	(*ReplicaStatus)(nil),      // 91: llmos.v1.ReplicaStatus
-	(*JobStoreStatus)(nil),     // 92: llmos.v1.JobStoreStatus
-	(RolloutState)(0),          // 93: llmos.v1.RolloutState
-	(*NameConflict)(nil),       // 94: llmos.v1.NameConflict
-	(*ArtifactProvenance)(nil), // 95: llmos.v1.ArtifactProvenance
-	(*RateLimit)(nil),          // 96: llmos.v1.RateLimit
-	(*KeyRing)(nil),            // 97: llmos.v1.KeyRing
-	(Doing)(0),                 // 98: llmos.v1.Doing
+	(CheckpointRestore)(0),     // 4: llmos.v1.CheckpointRestore
+	(CheckpointRanks)(0),       // 5: llmos.v1.CheckpointRanks
+	(Framework)(0),             // 6: llmos.v1.Framework
+	(DependencyKind)(0),        // 7: llmos.v1.DependencyKind
+	(CronOverlap)(0),           // 8: llmos.v1.CronOverlap
+	(JobState)(0),              // 9: llmos.v1.JobState
+	(ClaimKind)(0),             // 10: llmos.v1.ClaimKind
+	(AttemptState)(0),          // 11: llmos.v1.AttemptState
+	(EvictionKind)(0),          // 12: llmos.v1.EvictionKind
+	(TaskState)(0),             // 13: llmos.v1.TaskState
+	(TaskDesired)(0),           // 14: llmos.v1.TaskDesired
+	(DeviceHealth)(0),          // 15: llmos.v1.DeviceHealth
+	(NodeState)(0),             // 16: llmos.v1.NodeState
+	(NetworkReach)(0),          // 17: llmos.v1.NetworkReach
+	(ReservationKind)(0),       // 18: llmos.v1.ReservationKind
+	(MemberRole)(0),            // 19: llmos.v1.MemberRole
+	(*Fault)(nil),              // 20: llmos.v1.Fault
+	(*JobSpec)(nil),            // 21: llmos.v1.JobSpec
+	(*Standby)(nil),            // 22: llmos.v1.Standby
+	(*CheckpointSpec)(nil),     // 23: llmos.v1.CheckpointSpec
+	(*ResumeSpec)(nil),         // 24: llmos.v1.ResumeSpec
+	(*Dependency)(nil),         // 25: llmos.v1.Dependency
+	(*ArraySpec)(nil),          // 26: llmos.v1.ArraySpec
+	(*CronSpec)(nil),           // 27: llmos.v1.CronSpec
+	(*PlacementSpec)(nil),      // 28: llmos.v1.PlacementSpec
+	(*Expr)(nil),               // 29: llmos.v1.Expr
+	(*ExprList)(nil),           // 30: llmos.v1.ExprList
+	(*ExprMatch)(nil),          // 31: llmos.v1.ExprMatch
+	(*RoleSpec)(nil),           // 32: llmos.v1.RoleSpec
+	(*SecretUse)(nil),          // 33: llmos.v1.SecretUse
+	(*MountSpec)(nil),          // 34: llmos.v1.MountSpec
+	(*Resources)(nil),          // 35: llmos.v1.Resources
+	(*Job)(nil),                // 36: llmos.v1.Job
+	(*JobChange)(nil),          // 37: llmos.v1.JobChange
+	(*Dependencies)(nil),       // 38: llmos.v1.Dependencies
+	(*ServiceStatus)(nil),      // 39: llmos.v1.ServiceStatus
+	(*Checkpoint)(nil),         // 40: llmos.v1.Checkpoint
+	(*ResumePoint)(nil),        // 41: llmos.v1.ResumePoint
+	(*AvoidedNode)(nil),        // 42: llmos.v1.AvoidedNode
+	(*Claim)(nil),              // 43: llmos.v1.Claim
+	(*ClaimSlot)(nil),          // 44: llmos.v1.ClaimSlot
+	(*Attempt)(nil),            // 45: llmos.v1.Attempt
+	(*FoundImage)(nil),         // 46: llmos.v1.FoundImage
+	(*Task)(nil),               // 47: llmos.v1.Task
+	(*Device)(nil),             // 48: llmos.v1.Device
+	(*Node)(nil),               // 49: llmos.v1.Node
+	(*Departure)(nil),          // 50: llmos.v1.Departure
+	(*Stray)(nil),              // 51: llmos.v1.Stray
+	(*HostFolder)(nil),         // 52: llmos.v1.HostFolder
+	(*ContainerEngine)(nil),    // 53: llmos.v1.ContainerEngine
+	(*NetworkInterface)(nil),   // 54: llmos.v1.NetworkInterface
+	(*HugePages)(nil),          // 55: llmos.v1.HugePages
+	(*Drain)(nil),              // 56: llmos.v1.Drain
+	(*DeviceAccount)(nil),      // 57: llmos.v1.DeviceAccount
+	(*NodeAccount)(nil),        // 58: llmos.v1.NodeAccount
+	(*DeviceGrant)(nil),        // 59: llmos.v1.DeviceGrant
+	(*Allocation)(nil),         // 60: llmos.v1.Allocation
+	(*Queue)(nil),              // 61: llmos.v1.Queue
+	(*LogBounds)(nil),          // 62: llmos.v1.LogBounds
+	(*QuotaLimit)(nil),         // 63: llmos.v1.QuotaLimit
+	(*UsageDay)(nil),           // 64: llmos.v1.UsageDay
+	(*Reservation)(nil),        // 65: llmos.v1.Reservation
+	(*SchedulerConfig)(nil),    // 66: llmos.v1.SchedulerConfig
+	(*RightsLimit)(nil),        // 67: llmos.v1.RightsLimit
+	(*JoinToken)(nil),          // 68: llmos.v1.JoinToken
+	(*NodePresets)(nil),        // 69: llmos.v1.NodePresets
+	(*Enrollment)(nil),         // 70: llmos.v1.Enrollment
+	(*Event)(nil),              // 71: llmos.v1.Event
+	(*ClusterMeta)(nil),        // 72: llmos.v1.ClusterMeta
+	(*RequestRecord)(nil),      // 73: llmos.v1.RequestRecord
+	(*Progress)(nil),           // 74: llmos.v1.Progress
+	(*Sample)(nil),             // 75: llmos.v1.Sample
+	(*Rate)(nil),               // 76: llmos.v1.Rate
+	(*NodeSample)(nil),         // 77: llmos.v1.NodeSample
+	(*LinkSample)(nil),         // 78: llmos.v1.LinkSample
+	(*InterfaceSample)(nil),    // 79: llmos.v1.InterfaceSample
+	(*DeviceSample)(nil),       // 80: llmos.v1.DeviceSample
+	(*XIDActions)(nil),         // 81: llmos.v1.XIDActions
+	(*XIDAction)(nil),          // 82: llmos.v1.XIDAction
+	nil,                        // 83: llmos.v1.JobSpec.LabelsEntry
+	nil,                        // 84: llmos.v1.RoleSpec.EnvEntry
+	nil,                        // 85: llmos.v1.Node.LabelsEntry
+	nil,                        // 86: llmos.v1.NodePresets.LabelsEntry
+	nil,                        // 87: llmos.v1.Progress.ValuesEntry
+	(*ServiceSpec)(nil),        // 88: llmos.v1.ServiceSpec
+	(*StoreResumeSpec)(nil),    // 89: llmos.v1.StoreResumeSpec
+	(*InputSpec)(nil),          // 90: llmos.v1.InputSpec
+	(*OutputSpec)(nil),         // 91: llmos.v1.OutputSpec
+	(*ReplicaStatus)(nil),      // 92: llmos.v1.ReplicaStatus
+	(*JobStoreStatus)(nil),     // 93: llmos.v1.JobStoreStatus
+	(RolloutState)(0),          // 94: llmos.v1.RolloutState
+	(*NameConflict)(nil),       // 95: llmos.v1.NameConflict
+	(*ArtifactProvenance)(nil), // 96: llmos.v1.ArtifactProvenance
+	(*CheckpointTree)(nil),     // 97: llmos.v1.CheckpointTree
+	(*RateLimit)(nil),          // 98: llmos.v1.RateLimit
+	(*KeyRing)(nil),            // 99: llmos.v1.KeyRing
+	(Doing)(0),                 // 100: llmos.v1.Doing
 }
 var file_llmos_v1_types_proto_depIdxs = []int32{
-	0,  // 0: llmos.v1.Fault.kind:type_name -> llmos.v1.ErrorKind
-	1,  // 1: llmos.v1.JobSpec.kind:type_name -> llmos.v1.JobKind
-	31, // 2: llmos.v1.JobSpec.roles:type_name -> llmos.v1.RoleSpec
-	82, // 3: llmos.v1.JobSpec.labels:type_name -> llmos.v1.JobSpec.LabelsEntry
-	24, // 4: llmos.v1.JobSpec.after:type_name -> llmos.v1.Dependency
-	25, // 5: llmos.v1.JobSpec.array:type_name -> llmos.v1.ArraySpec
-	26, // 6: llmos.v1.JobSpec.cron:type_name -> llmos.v1.CronSpec
-	27, // 7: llmos.v1.JobSpec.placement:type_name -> llmos.v1.PlacementSpec
-	22, // 8: llmos.v1.JobSpec.checkpoint:type_name -> llmos.v1.CheckpointSpec
-	23, // 9: llmos.v1.JobSpec.resume:type_name -> llmos.v1.ResumeSpec
-	5,  // 10: llmos.v1.JobSpec.framework:type_name -> llmos.v1.Framework
-	87, // 11: llmos.v1.JobSpec.service:type_name -> llmos.v1.ServiceSpec
-	2,  // 12: llmos.v1.JobSpec.on_failure:type_name -> llmos.v1.OnFailure
-	3,  // 13: llmos.v1.JobSpec.lease:type_name -> llmos.v1.LeaseMode
-	88, // 14: llmos.v1.JobSpec.store_resume:type_name -> llmos.v1.StoreResumeSpec
-	4,  // 15: llmos.v1.CheckpointSpec.ranks:type_name -> llmos.v1.CheckpointRanks
-	6,  // 16: llmos.v1.Dependency.kind:type_name -> llmos.v1.DependencyKind
-	7,  // 17: llmos.v1.CronSpec.overlap:type_name -> llmos.v1.CronOverlap
-	28, // 18: llmos.v1.PlacementSpec.where:type_name -> llmos.v1.Expr
-	29, // 19: llmos.v1.Expr.all:type_name -> llmos.v1.ExprList
-	29, // 20: llmos.v1.Expr.any:type_name -> llmos.v1.ExprList
-	28, // 21: llmos.v1.Expr.not:type_name -> llmos.v1.Expr
-	30, // 22: llmos.v1.Expr.match:type_name -> llmos.v1.ExprMatch
-	28, // 23: llmos.v1.ExprList.of:type_name -> llmos.v1.Expr
-	83, // 24: llmos.v1.RoleSpec.env:type_name -> llmos.v1.RoleSpec.EnvEntry
-	34, // 25: llmos.v1.RoleSpec.resources:type_name -> llmos.v1.Resources
-	89, // 26: llmos.v1.RoleSpec.inputs:type_name -> llmos.v1.InputSpec
-	90, // 27: llmos.v1.RoleSpec.outputs:type_name -> llmos.v1.OutputSpec
-	33, // 28: llmos.v1.RoleSpec.mounts:type_name -> llmos.v1.MountSpec
-	32, // 29: llmos.v1.RoleSpec.secrets:type_name -> llmos.v1.SecretUse
-	5,  // 30: llmos.v1.RoleSpec.framework:type_name -> llmos.v1.Framework
-	20, // 31: llmos.v1.Job.spec:type_name -> llmos.v1.JobSpec
-	8,  // 32: llmos.v1.Job.state:type_name -> llmos.v1.JobState
-	42, // 33: llmos.v1.Job.claim:type_name -> llmos.v1.Claim
-	41, // 34: llmos.v1.Job.avoid:type_name -> llmos.v1.AvoidedNode
-	38, // 35: llmos.v1.Job.serving:type_name -> llmos.v1.ServiceStatus
-	91, // 36: llmos.v1.Job.replica:type_name -> llmos.v1.ReplicaStatus
-	21, // 37: llmos.v1.Job.standby:type_name -> llmos.v1.Standby
-	66, // 38: llmos.v1.Job.limit:type_name -> llmos.v1.RightsLimit
-	92, // 39: llmos.v1.Job.store:type_name -> llmos.v1.JobStoreStatus
-	37, // 40: llmos.v1.JobChange.after:type_name -> llmos.v1.Dependencies
-	24, // 41: llmos.v1.Dependencies.after:type_name -> llmos.v1.Dependency
-	20, // 42: llmos.v1.ServiceStatus.previous:type_name -> llmos.v1.JobSpec
-	93, // 43: llmos.v1.ServiceStatus.rollout:type_name -> llmos.v1.RolloutState
-	94, // 44: llmos.v1.ServiceStatus.conflicts:type_name -> llmos.v1.NameConflict
-	95, // 45: llmos.v1.Checkpoint.provenance:type_name -> llmos.v1.ArtifactProvenance
-	9,  // 46: llmos.v1.Claim.kind:type_name -> llmos.v1.ClaimKind
-	43, // 47: llmos.v1.Claim.slots:type_name -> llmos.v1.ClaimSlot
-	58, // 48: llmos.v1.ClaimSlot.devices:type_name -> llmos.v1.DeviceGrant
-	10, // 49: llmos.v1.Attempt.state:type_name -> llmos.v1.AttemptState
-	11, // 50: llmos.v1.Attempt.eviction:type_name -> llmos.v1.EvictionKind
-	40, // 51: llmos.v1.Attempt.resume:type_name -> llmos.v1.ResumePoint
-	13, // 52: llmos.v1.Task.desired:type_name -> llmos.v1.TaskDesired
-	12, // 53: llmos.v1.Task.state:type_name -> llmos.v1.TaskState
-	14, // 54: llmos.v1.Device.health:type_name -> llmos.v1.DeviceHealth
-	15, // 55: llmos.v1.Node.state:type_name -> llmos.v1.NodeState
-	47, // 56: llmos.v1.Node.devices:type_name -> llmos.v1.Device
-	84, // 57: llmos.v1.Node.labels:type_name -> llmos.v1.Node.LabelsEntry
-	55, // 58: llmos.v1.Node.drain:type_name -> llmos.v1.Drain
-	53, // 59: llmos.v1.Node.interfaces:type_name -> llmos.v1.NetworkInterface
-	54, // 60: llmos.v1.Node.huge_pages:type_name -> llmos.v1.HugePages
-	52, // 61: llmos.v1.Node.engine:type_name -> llmos.v1.ContainerEngine
-	51, // 62: llmos.v1.Node.folders:type_name -> llmos.v1.HostFolder
-	50, // 63: llmos.v1.Node.strays:type_name -> llmos.v1.Stray
-	49, // 64: llmos.v1.Node.departure:type_name -> llmos.v1.Departure
-	56, // 65: llmos.v1.NodeAccount.devices:type_name -> llmos.v1.DeviceAccount
-	58, // 66: llmos.v1.Allocation.devices:type_name -> llmos.v1.DeviceGrant
-	62, // 67: llmos.v1.Queue.limits:type_name -> llmos.v1.QuotaLimit
-	61, // 68: llmos.v1.Queue.logs:type_name -> llmos.v1.LogBounds
-	96, // 69: llmos.v1.Queue.requests:type_name -> llmos.v1.RateLimit
-	16, // 70: llmos.v1.Queue.network:type_name -> llmos.v1.NetworkReach
-	17, // 71: llmos.v1.Reservation.kind:type_name -> llmos.v1.ReservationKind
-	28, // 72: llmos.v1.Reservation.where:type_name -> llmos.v1.Expr
-	18, // 73: llmos.v1.JoinToken.role:type_name -> llmos.v1.MemberRole
-	68, // 74: llmos.v1.JoinToken.reusable:type_name -> llmos.v1.NodePresets
-	85, // 75: llmos.v1.NodePresets.labels:type_name -> llmos.v1.NodePresets.LabelsEntry
-	68, // 76: llmos.v1.Enrollment.presets:type_name -> llmos.v1.NodePresets
-	97, // 77: llmos.v1.ClusterMeta.keys:type_name -> llmos.v1.KeyRing
-	86, // 78: llmos.v1.Progress.values:type_name -> llmos.v1.Progress.ValuesEntry
-	74, // 79: llmos.v1.Progress.sample:type_name -> llmos.v1.Sample
-	75, // 80: llmos.v1.Sample.disk:type_name -> llmos.v1.Rate
-	75, // 81: llmos.v1.Sample.network:type_name -> llmos.v1.Rate
-	98, // 82: llmos.v1.Sample.doing:type_name -> llmos.v1.Doing
-	54, // 83: llmos.v1.NodeSample.huge_pages_free:type_name -> llmos.v1.HugePages
-	78, // 84: llmos.v1.NodeSample.interfaces:type_name -> llmos.v1.InterfaceSample
-	79, // 85: llmos.v1.NodeSample.devices:type_name -> llmos.v1.DeviceSample
-	77, // 86: llmos.v1.NodeSample.links:type_name -> llmos.v1.LinkSample
-	81, // 87: llmos.v1.XIDActions.xids:type_name -> llmos.v1.XIDAction
-	88, // [88:88] is the sub-list for method output_type
-	88, // [88:88] is the sub-list for method input_type
-	88, // [88:88] is the sub-list for extension type_name
-	88, // [88:88] is the sub-list for extension extendee
-	0,  // [0:88] is the sub-list for field type_name
+	0,   // 0: llmos.v1.Fault.kind:type_name -> llmos.v1.ErrorKind
+	1,   // 1: llmos.v1.JobSpec.kind:type_name -> llmos.v1.JobKind
+	32,  // 2: llmos.v1.JobSpec.roles:type_name -> llmos.v1.RoleSpec
+	83,  // 3: llmos.v1.JobSpec.labels:type_name -> llmos.v1.JobSpec.LabelsEntry
+	25,  // 4: llmos.v1.JobSpec.after:type_name -> llmos.v1.Dependency
+	26,  // 5: llmos.v1.JobSpec.array:type_name -> llmos.v1.ArraySpec
+	27,  // 6: llmos.v1.JobSpec.cron:type_name -> llmos.v1.CronSpec
+	28,  // 7: llmos.v1.JobSpec.placement:type_name -> llmos.v1.PlacementSpec
+	23,  // 8: llmos.v1.JobSpec.checkpoint:type_name -> llmos.v1.CheckpointSpec
+	24,  // 9: llmos.v1.JobSpec.resume:type_name -> llmos.v1.ResumeSpec
+	6,   // 10: llmos.v1.JobSpec.framework:type_name -> llmos.v1.Framework
+	88,  // 11: llmos.v1.JobSpec.service:type_name -> llmos.v1.ServiceSpec
+	2,   // 12: llmos.v1.JobSpec.on_failure:type_name -> llmos.v1.OnFailure
+	3,   // 13: llmos.v1.JobSpec.lease:type_name -> llmos.v1.LeaseMode
+	89,  // 14: llmos.v1.JobSpec.store_resume:type_name -> llmos.v1.StoreResumeSpec
+	5,   // 15: llmos.v1.CheckpointSpec.ranks:type_name -> llmos.v1.CheckpointRanks
+	4,   // 16: llmos.v1.CheckpointSpec.restore:type_name -> llmos.v1.CheckpointRestore
+	7,   // 17: llmos.v1.Dependency.kind:type_name -> llmos.v1.DependencyKind
+	8,   // 18: llmos.v1.CronSpec.overlap:type_name -> llmos.v1.CronOverlap
+	29,  // 19: llmos.v1.PlacementSpec.where:type_name -> llmos.v1.Expr
+	30,  // 20: llmos.v1.Expr.all:type_name -> llmos.v1.ExprList
+	30,  // 21: llmos.v1.Expr.any:type_name -> llmos.v1.ExprList
+	29,  // 22: llmos.v1.Expr.not:type_name -> llmos.v1.Expr
+	31,  // 23: llmos.v1.Expr.match:type_name -> llmos.v1.ExprMatch
+	29,  // 24: llmos.v1.ExprList.of:type_name -> llmos.v1.Expr
+	84,  // 25: llmos.v1.RoleSpec.env:type_name -> llmos.v1.RoleSpec.EnvEntry
+	35,  // 26: llmos.v1.RoleSpec.resources:type_name -> llmos.v1.Resources
+	90,  // 27: llmos.v1.RoleSpec.inputs:type_name -> llmos.v1.InputSpec
+	91,  // 28: llmos.v1.RoleSpec.outputs:type_name -> llmos.v1.OutputSpec
+	34,  // 29: llmos.v1.RoleSpec.mounts:type_name -> llmos.v1.MountSpec
+	33,  // 30: llmos.v1.RoleSpec.secrets:type_name -> llmos.v1.SecretUse
+	6,   // 31: llmos.v1.RoleSpec.framework:type_name -> llmos.v1.Framework
+	21,  // 32: llmos.v1.Job.spec:type_name -> llmos.v1.JobSpec
+	9,   // 33: llmos.v1.Job.state:type_name -> llmos.v1.JobState
+	43,  // 34: llmos.v1.Job.claim:type_name -> llmos.v1.Claim
+	42,  // 35: llmos.v1.Job.avoid:type_name -> llmos.v1.AvoidedNode
+	39,  // 36: llmos.v1.Job.serving:type_name -> llmos.v1.ServiceStatus
+	92,  // 37: llmos.v1.Job.replica:type_name -> llmos.v1.ReplicaStatus
+	22,  // 38: llmos.v1.Job.standby:type_name -> llmos.v1.Standby
+	67,  // 39: llmos.v1.Job.limit:type_name -> llmos.v1.RightsLimit
+	93,  // 40: llmos.v1.Job.store:type_name -> llmos.v1.JobStoreStatus
+	38,  // 41: llmos.v1.JobChange.after:type_name -> llmos.v1.Dependencies
+	25,  // 42: llmos.v1.Dependencies.after:type_name -> llmos.v1.Dependency
+	21,  // 43: llmos.v1.ServiceStatus.previous:type_name -> llmos.v1.JobSpec
+	94,  // 44: llmos.v1.ServiceStatus.rollout:type_name -> llmos.v1.RolloutState
+	95,  // 45: llmos.v1.ServiceStatus.conflicts:type_name -> llmos.v1.NameConflict
+	96,  // 46: llmos.v1.Checkpoint.provenance:type_name -> llmos.v1.ArtifactProvenance
+	97,  // 47: llmos.v1.Checkpoint.tree:type_name -> llmos.v1.CheckpointTree
+	10,  // 48: llmos.v1.Claim.kind:type_name -> llmos.v1.ClaimKind
+	44,  // 49: llmos.v1.Claim.slots:type_name -> llmos.v1.ClaimSlot
+	59,  // 50: llmos.v1.ClaimSlot.devices:type_name -> llmos.v1.DeviceGrant
+	11,  // 51: llmos.v1.Attempt.state:type_name -> llmos.v1.AttemptState
+	12,  // 52: llmos.v1.Attempt.eviction:type_name -> llmos.v1.EvictionKind
+	41,  // 53: llmos.v1.Attempt.resume:type_name -> llmos.v1.ResumePoint
+	14,  // 54: llmos.v1.Task.desired:type_name -> llmos.v1.TaskDesired
+	13,  // 55: llmos.v1.Task.state:type_name -> llmos.v1.TaskState
+	15,  // 56: llmos.v1.Device.health:type_name -> llmos.v1.DeviceHealth
+	16,  // 57: llmos.v1.Node.state:type_name -> llmos.v1.NodeState
+	48,  // 58: llmos.v1.Node.devices:type_name -> llmos.v1.Device
+	85,  // 59: llmos.v1.Node.labels:type_name -> llmos.v1.Node.LabelsEntry
+	56,  // 60: llmos.v1.Node.drain:type_name -> llmos.v1.Drain
+	54,  // 61: llmos.v1.Node.interfaces:type_name -> llmos.v1.NetworkInterface
+	55,  // 62: llmos.v1.Node.huge_pages:type_name -> llmos.v1.HugePages
+	53,  // 63: llmos.v1.Node.engine:type_name -> llmos.v1.ContainerEngine
+	52,  // 64: llmos.v1.Node.folders:type_name -> llmos.v1.HostFolder
+	51,  // 65: llmos.v1.Node.strays:type_name -> llmos.v1.Stray
+	50,  // 66: llmos.v1.Node.departure:type_name -> llmos.v1.Departure
+	57,  // 67: llmos.v1.NodeAccount.devices:type_name -> llmos.v1.DeviceAccount
+	59,  // 68: llmos.v1.Allocation.devices:type_name -> llmos.v1.DeviceGrant
+	63,  // 69: llmos.v1.Queue.limits:type_name -> llmos.v1.QuotaLimit
+	62,  // 70: llmos.v1.Queue.logs:type_name -> llmos.v1.LogBounds
+	98,  // 71: llmos.v1.Queue.requests:type_name -> llmos.v1.RateLimit
+	17,  // 72: llmos.v1.Queue.network:type_name -> llmos.v1.NetworkReach
+	18,  // 73: llmos.v1.Reservation.kind:type_name -> llmos.v1.ReservationKind
+	29,  // 74: llmos.v1.Reservation.where:type_name -> llmos.v1.Expr
+	19,  // 75: llmos.v1.JoinToken.role:type_name -> llmos.v1.MemberRole
+	69,  // 76: llmos.v1.JoinToken.reusable:type_name -> llmos.v1.NodePresets
+	86,  // 77: llmos.v1.NodePresets.labels:type_name -> llmos.v1.NodePresets.LabelsEntry
+	69,  // 78: llmos.v1.Enrollment.presets:type_name -> llmos.v1.NodePresets
+	99,  // 79: llmos.v1.ClusterMeta.keys:type_name -> llmos.v1.KeyRing
+	87,  // 80: llmos.v1.Progress.values:type_name -> llmos.v1.Progress.ValuesEntry
+	75,  // 81: llmos.v1.Progress.sample:type_name -> llmos.v1.Sample
+	76,  // 82: llmos.v1.Sample.disk:type_name -> llmos.v1.Rate
+	76,  // 83: llmos.v1.Sample.network:type_name -> llmos.v1.Rate
+	100, // 84: llmos.v1.Sample.doing:type_name -> llmos.v1.Doing
+	55,  // 85: llmos.v1.NodeSample.huge_pages_free:type_name -> llmos.v1.HugePages
+	79,  // 86: llmos.v1.NodeSample.interfaces:type_name -> llmos.v1.InterfaceSample
+	80,  // 87: llmos.v1.NodeSample.devices:type_name -> llmos.v1.DeviceSample
+	78,  // 88: llmos.v1.NodeSample.links:type_name -> llmos.v1.LinkSample
+	82,  // 89: llmos.v1.XIDActions.xids:type_name -> llmos.v1.XIDAction
+	90,  // [90:90] is the sub-list for method output_type
+	90,  // [90:90] is the sub-list for method input_type
+	90,  // [90:90] is the sub-list for extension type_name
+	90,  // [90:90] is the sub-list for extension extendee
+	0,   // [0:90] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_types_proto_init() }
@@ -9240,6 +9341,7 @@ func file_llmos_v1_types_proto_init() {
 		return
 	}
 	file_llmos_v1_artifact_proto_init()
+	file_llmos_v1_checkpoint_tree_proto_init()
 	file_llmos_v1_sensitive_proto_init()
 	file_llmos_v1_keys_proto_init()
 	file_llmos_v1_service_proto_init()
@@ -9258,7 +9360,7 @@ func file_llmos_v1_types_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_llmos_v1_types_proto_rawDesc), len(file_llmos_v1_types_proto_rawDesc)),
-			NumEnums:      19,
+			NumEnums:      20,
 			NumMessages:   68,
 			NumExtensions: 0,
 			NumServices:   0,
