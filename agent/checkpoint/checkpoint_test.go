@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"io/fs"
+	"llmos/transport/savetree"
 	"os"
 	"path/filepath"
 	"slices"
@@ -80,7 +81,7 @@ func TestFinishedCheckpointsAreRecognizedByFilesAndNames(t *testing.T) {
 	}
 	for name, want := range map[string]bool{"step-1.pt": false, "step-1.pt.tmp": true, "step-1.tmp.x8f2": true, ".step-1": true, "tmpabc": true,
 		"step-1~": true, "step-1_partial": true, "model.part": true, "model-part-1.bin": false, "temperature-5": false, "---": false, "": false} {
-		if got := IsTemporaryName(name); got != want {
+		if got := savetree.IsTemporaryName(name); got != want {
 			t.Errorf("%q is temporary: %v, want %v", name, got, want)
 		}
 	}

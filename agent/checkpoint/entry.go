@@ -8,10 +8,10 @@ import (
 	"time"
 
 	"llmos/proto/lazyregexp"
+	"llmos/transport/savetree"
 )
 
-// doneMarker is the name of a file that marks its directory as a finished checkpoint.
-const doneMarker = ".done"
+const doneMarker = savetree.DoneMarker
 
 // Entry is a snapshot of one entry in a task's checkpoint directory.
 type Entry struct {
@@ -112,24 +112,6 @@ func (e Entry) FallbackLevel() uint32 {
 // IsLogOrImage reports whether the entry is a kind of file that scripts write next to checkpoints,
 // and that is never a checkpoint itself.
 func (e Entry) IsLogOrImage() bool { return !e.IsDir && logOrImageRE().MatchString(e.Name) }
-
-// IsTemporaryName reports whether name looks like that of a temporary or unfinished file.
-func IsTemporaryName(name string) bool {
-	lower := strings.ToLower(name)
-	if strings.HasPrefix(lower, ".") || strings.HasPrefix(lower, "tmp") || strings.HasSuffix(lower, "~") {
-		return true
-	}
-	parts := strings.FieldsFunc(lower, func(r rune) bool { return r == '.' || r == '-' || r == '_' })
-	for i, part := range parts {
-		switch part {
-		case "tmp", "temp", "partial", "incomplete", "inprogress":
-			return true
-		case "part", "lock", "swp":
-			return i == len(parts)-1
-		}
-	}
-	return false
-}
 
 // maxStepDigits ensures that a step fits in an int64.
 const maxStepDigits = 18

@@ -1,6 +1,10 @@
 package checkpoint
 
-import "time"
+import (
+	"time"
+
+	"llmos/transport/savetree"
+)
 
 // This file decides whether an entry is a finished save.
 
@@ -22,6 +26,7 @@ type TaskState int
 const (
 	TaskRunning     TaskState = iota
 	TaskInterrupted           // the task failed or was killed, possibly in the middle of a save
+	TaskTerminated            // the stop signal ended the task, or the task then exited with code 143
 	TaskStopped               // the task exited with code 0 after the stop signal
 	TaskSucceeded             // the task exited with code 0 by itself
 )
@@ -48,6 +53,12 @@ type Evidence struct {
 // IsFinished reports whether an entry is one complete save. If the evidence is insufficient, the
 // result is false, and the job keeps its previous checkpoint.
 func IsFinished(s Entry, e Evidence) bool {
+	if e.Task == TaskTerminated {
+		e.Task = TaskInterrupted
+		if s.Complete && !s.Shape.isSmallerThan(e.Previous) {
+			e.Task = TaskStopped
+		}
+	}
 	ended := e.Task != TaskRunning
 	// settled reports whether the task lived for the delay after the last change, and has closed
 	// the files.
@@ -61,7 +72,7 @@ func IsFinished(s Entry, e Evidence) bool {
 		// The task may begin its next save before the announcement is read. The entry is then
 		// smaller than the previous save.
 		return s.Complete || !e.Reused || !s.Shape.isSmallerThan(e.Previous) || settled(shortSettleDelay)
-	case IsTemporaryName(s.Name):
+	case savetree.IsTemporaryName(s.Name):
 		return false
 	case s.HasDoneMarker, e.Renamed:
 		return true

@@ -14,6 +14,7 @@ import (
 
 	"llmos/proto/lazyregexp"
 	"llmos/transport/chunk"
+	"llmos/transport/savetree"
 )
 
 // frameworkLayout describes the files of a checkpoint that a framework writes in place, without a
@@ -64,7 +65,7 @@ func IsCheckpointName(name string) bool { return checkpointNameRE().MatchString(
 // IsPartiallyWritten reports whether an unstored entry left by an ended task may be a partial
 // checkpoint that a framework would mistake for its latest checkpoint.
 func IsPartiallyWritten(s Entry) bool {
-	if s.HasDoneMarker || IsTemporaryName(s.Name) {
+	if s.HasDoneMarker || savetree.IsTemporaryName(s.Name) {
 		return false
 	}
 	return s.IncompleteReason != "" || s.MayGrow || s.Overwriting || !s.Complete && s.IsDir && numberedDirRE().MatchString(s.Name)
@@ -78,10 +79,8 @@ func (e *Entry) inspectDir(root chunk.Root, dir string) {
 		return
 	}
 	e.HasWeights = slices.ContainsFunc(names, weightsFileRE().MatchString)
-	e.HasCheckpoints = slices.Contains(names, "checkpoints") || slices.ContainsFunc(names, numberedDirRE().MatchString)
-	at := slices.IndexFunc(frameworkLayouts, func(l frameworkLayout) bool {
-		return strings.HasSuffix(e.Name, l.dirSuffix) && matchesAnyPattern(l.markerPatterns, names)
-	})
+	e.HasCheckpoints = containsCheckpoints(names)
+	at := findLayout(e.Name, names)
 	for _, name := range names {
 		if weightsFileRE().MatchString(name) && isTruncatedZip(readHeadAndTail(root, path.Join(dir, name))) {
 			e.Truncated, e.IncompleteReason = true, fmt.Sprintf("the file %s is truncated", name)
@@ -105,6 +104,18 @@ func (e *Entry) inspectDir(root chunk.Root, dir string) {
 			return
 		}
 	}
+}
+
+// findLayout returns the position in frameworkLayouts of a directory's layout, or -1.
+func findLayout(dirName string, names []string) int {
+	return slices.IndexFunc(frameworkLayouts, func(l frameworkLayout) bool {
+		return strings.HasSuffix(dirName, l.dirSuffix) && matchesAnyPattern(l.markerPatterns, names)
+	})
+}
+
+// containsCheckpoints reports whether a directory with the given entries holds a framework's checkpoints.
+func containsCheckpoints(names []string) bool {
+	return slices.Contains(names, "checkpoints") || slices.ContainsFunc(names, numberedDirRE().MatchString)
 }
 
 // newestWrite returns the time of the latest write to a file that matches a pattern, or the zero time

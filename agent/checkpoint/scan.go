@@ -29,19 +29,8 @@ const (
 // name. If that fingerprint has no Tree, the files under the entry are not examined.
 func ScanDir(root chunk.Root, dir string, known func(name string) Fingerprint) ([]Entry, error) {
 	names, err := chunk.ReadDirNames(root, dir, maxScanEntries)
-	switch {
-	case errors.Is(err, fs.ErrNotExist):
-		return nil, nil
-	case chunk.IsSymlinkEscape(root, dir, err):
-		return nil, fmt.Errorf("%w: %s is a symbolic link that points outside the working directory", ErrRejected, dir)
-	case errors.Is(err, taskfs.ErrHidden):
-		return nil, fmt.Errorf("%w: %w", ErrRejected, err)
-	case errors.Is(err, fs.ErrPermission):
-		return nil, fmt.Errorf("%w: no permission to read the directory %s; grant access with chmod u+rwx", ErrRejected, dir)
-	case errors.Is(err, syscall.ENOTDIR):
-		return nil, fmt.Errorf("%w: %s is not a directory; set checkpoint.path to the directory in which the task saves checkpoints", ErrRejected, dir)
-	case err != nil:
-		return nil, fmt.Errorf("cannot scan the checkpoint directory: %w", err)
+	if err != nil {
+		return nil, explainListError(root, dir, err)
 	}
 	var out []Entry
 	for _, name := range names {
@@ -54,6 +43,23 @@ func ScanDir(root chunk.Root, dir string, known func(name string) Fingerprint) (
 		}
 	}
 	return out, nil
+}
+
+// explainListError converts an error from listing a checkpoint directory. A missing directory is no error.
+func explainListError(root chunk.Root, dir string, err error) error {
+	switch {
+	case err == nil, errors.Is(err, fs.ErrNotExist):
+		return nil
+	case chunk.IsSymlinkEscape(root, dir, err):
+		return fmt.Errorf("%w: %s is a symbolic link that points outside the working directory", ErrRejected, dir)
+	case errors.Is(err, taskfs.ErrHidden):
+		return fmt.Errorf("%w: %w", ErrRejected, err)
+	case errors.Is(err, fs.ErrPermission):
+		return fmt.Errorf("%w: no permission to read the directory %s; grant access with chmod u+rwx", ErrRejected, dir)
+	case errors.Is(err, syscall.ENOTDIR):
+		return fmt.Errorf("%w: %s is not a directory; set checkpoint.path to the directory in which the task saves checkpoints", ErrRejected, dir)
+	}
+	return fmt.Errorf("cannot scan the checkpoint directory: %w", err)
 }
 
 // ScanEntry inspects one entry. It returns false if the entry does not exist, should be omitted, or

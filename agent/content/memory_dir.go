@@ -11,6 +11,7 @@ import (
 	"llmos/agent/exec"
 	"llmos/agent/taskenv"
 	pb "llmos/proto/llmos/v1"
+	"llmos/transport/savetree"
 )
 
 // This file manages the tmpfs directories of tasks that save checkpoints in memory.
@@ -69,7 +70,7 @@ func (mgr *Manager) removeInheritedCheckpoints(a *pb.Assignment, memoryDir strin
 	for _, dir := range []string{checkpoint.SavesDirName, path.Join(checkpoint.SavesDirName, accelerateDirName)} {
 		entries, _ := checkpoint.ScanDir(root, dir, nil)
 		for _, s := range entries {
-			if s.HasStep() && !checkpoint.IsTemporaryName(s.Name) {
+			if s.HasStep() && !savetree.IsTemporaryName(s.Name) {
 				// On failure, the files are removed when the processes exit.
 				_ = root.RemoveAll(path.Join(dir, s.Name))
 			}

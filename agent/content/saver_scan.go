@@ -12,6 +12,7 @@ import (
 	"llmos/agent/exec"
 	"llmos/agent/taskfs"
 	pb "llmos/proto/llmos/v1"
+	"llmos/transport/savetree"
 )
 
 // This file finds checkpoint candidates and decides which are ready to be stored.
@@ -236,7 +237,7 @@ func (sv *CheckpointSaver) reportSkipped(f checkpointCandidate, e checkpoint.Evi
 	case waiting, sv.manager.now().Before(state.retryAt):
 		return
 	case e.Announced || state.wasAnnounced:
-	case checkpoint.IsTemporaryName(f.Name), !f.HasCheckpoints && sv.isOutranked(f, e):
+	case savetree.IsTemporaryName(f.Name), !f.HasCheckpoints && sv.isOutranked(f, e):
 		return
 	case sv.baseKey.Rank > 0 && !sv.perRank: // this rank writes only part of a checkpoint that rank 0 finishes
 		return

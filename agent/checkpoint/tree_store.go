@@ -1,0 +1,128 @@
+package checkpoint
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"path"
+
+	"llmos/transport/chunk"
+	"llmos/transport/savetree"
+)
+
+// This file copies a planned tree into a store.
+
+// TreeCopier stores the trees of one task.
+type TreeCopier struct {
+	Dir      TreeDir
+	OwnerUID int // see Source.Owner
+	// Open opens a part that holds unchanged files, in any store of the node.
+	Open func(Digest) (*chunk.Content, error)
+}
+
+// AddTree copies the changed files of a plan into s and links the others. The content is pinned once
+// for the caller. The error may wrap ErrRejected, ErrChanged or ErrNoSpace.
+func (t *TreeTracker) AddTree(ctx context.Context, s *Store, c TreeCopier, p *TreePlan) (*chunk.Manifest, error) {
+	bases := map[Digest]*chunk.Content{}
+	for _, d := range t.Contents() {
+		if base, err := c.Open(d); err == nil { // otherwise the files are read again
+			defer base.Close()
+			bases[d] = base
+		}
+	}
+	accepted := map[string]*treeItem{}
+	for _, it := range p.accepted {
+		accepted[it.Path] = it
+	}
+	src := chunk.TreeSource{Root: c.Dir.Root, OwnerUID: c.OwnerUID, Verify: func() error { return t.verifyUnchanged(c.Dir, p) }}
+	entries := p.Index.Entries
+	p.Index.Entries = nil
+	for _, e := range entries {
+		files, available := t.listSources(c.Dir, &e, accepted[e.Path], bases, s.InMemory)
+		if available {
+			src.Files = append(src.Files, files...)
+			p.Index.Entries = append(p.Index.Entries, e)
+		} else if savetree.IsWithin(e.Path, p.Index.Primary) {
+			return nil, fmt.Errorf("%w: the node no longer has the stored version of %s", ErrChanged, e.Path)
+		}
+	}
+	return addWithIndex(ctx, s, src, p.Index)
+}
+
+// AddEmptyTree stores the part that reports a WritingSave.
+func (t *TreeTracker) AddEmptyTree(ctx context.Context, s *Store) (*chunk.Manifest, error) {
+	return addWithIndex(ctx, s, chunk.TreeSource{}, &savetree.Index{Name: t.Index.Name, Rank: t.Rank})
+}
+
+func addWithIndex(ctx context.Context, s *Store, src chunk.TreeSource, x *savetree.Index) (*chunk.Manifest, error) {
+	index, err := x.Encode()
+	if err != nil {
+		return nil, err
+	}
+	if len(index) > savetree.MaxIndexBytes || len(src.Files) > savetree.MaxFiles {
+		return nil, ErrTooManyFiles
+	}
+	src.Files = append(src.Files, chunk.TreeFile{Path: savetree.IndexPath, Mode: 0o644, Size: int64(len(index)), Data: index})
+	return s.AddTree(ctx, src)
+}
+
+// listSources returns where the data of an entry's files comes from. it is nil if the plan keeps the
+// stored version. available is false if neither a store nor the directory has that version any longer.
+func (t *TreeTracker) listSources(dir TreeDir, e *savetree.Entry, it *treeItem, bases map[Digest]*chunk.Content, mayLink bool) (files []chunk.TreeFile, available bool) {
+	for i, f := range e.Files {
+		if !f.Mode.IsRegular() {
+			continue
+		}
+		tracked := t.Files[f.Path]
+		file := chunk.TreeFile{Path: path.Join(savetree.FilesDir, f.Path), Mode: f.Mode, Size: f.Size, SourcePath: dir.join(f.Path)}
+		base := bases[tracked.Content]
+		switch {
+		case it != nil && !tracked.matches(it.nodes[i].id):
+			file.Growing = e.Kind == savetree.Log || isLogName(path.Base(f.Path))
+			file.HardLink = it.hardLink && mayLink && !file.Growing
+			file.Data = it.text
+		case base != nil && base.HasFile(savetree.StoredPath(f.Path), f.Size):
+			file.Base = base
+		case !tracked.matches(currentID(dir, f.Path)):
+			return nil, false
+		}
+		files = append(files, file)
+	}
+	return files, true
+}
+
+func currentID(dir TreeDir, name string) FileID {
+	n := &treeNode{}
+	if info, err := dir.Root.Stat(dir.join(name)); err == nil {
+		n.setInfo(info)
+	}
+	return n.id
+}
+
+// verifyUnchanged returns ErrChanged if the task has modified a save of the plan since the scan. A save
+// that the task has deleted or replaced by a rename is intact, because all its files were read.
+func (t *TreeTracker) verifyUnchanged(dir TreeDir, p *TreePlan) error {
+	for _, it := range p.accepted {
+		if it.Kind != savetree.Save {
+			continue
+		}
+		for _, n := range it.nodes {
+			if !n.id.Mode.IsRegular() || isLogName(n.name()) {
+				continue
+			}
+			known := trackedFile{ID: n.id, IsLinked: it.hardLink || t.Files[n.path].IsLinked}
+			if now := currentID(dir, n.path); !known.matches(now) && now != (FileID{}) {
+				return fmt.Errorf("%w: %s was modified while llmos was copying it", ErrChanged, n.path)
+			}
+		}
+	}
+	return nil
+}
+
+// FailedFile returns the file in the directory that made AddTree fail, or "".
+func FailedFile(err error) string {
+	if failure, found := errors.AsType[*chunk.TreeFileError](err); found && savetree.IsWithin(failure.Path, savetree.FilesDir) {
+		return failure.Path[len(savetree.FilesDir)+1:]
+	}
+	return ""
+}

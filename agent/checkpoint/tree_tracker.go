@@ -1,0 +1,297 @@
+package checkpoint
+
+import (
+	"encoding/gob"
+	"io"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"llmos/transport/savetree"
+)
+
+// TreeTracker follows one task's checkpoint directory and decides what each recovery point contains.
+// The caller repeats three steps: Scan lists the directory, Plan selects the finished changes, and
+// Commit records that the planned tree was stored. A TreeTracker is not safe for concurrent use.
+type TreeTracker struct {
+	TreeOptions
+	trackerState
+	pending map[string]*pendingState // by entry path; lost when the agent restarts
+}
+
+// TreeOptions describes the task of a TreeTracker.
+type TreeOptions struct {
+	Rank     int32
+	Keep     int  // the number of saves to keep of a series from which the script never deletes
+	InMemory bool // only the latest save of each series is kept
+	PerRank  bool // the job says that every rank saves
+}
+
+// trackerState is the part of a TreeTracker that survives a restart of the agent.
+type trackerState struct {
+	Index    savetree.Index         // the latest stored tree, or else the restored tree
+	Files    map[string]trackedFile // the files of Index
+	Revision uint32                 // number of parts that the task has stored
+
+	Foreign   map[string]FileID       // the files that the directory had before the task started
+	Dropped   map[string]DroppedEntry // the entries that the retention rule omits
+	History   map[string][]saveEvent  // the latest saves of each series, oldest first
+	Announced map[string]bool         // the paths that the task has announced
+	Reported  map[uint64]bool         // the series that the servers know this rank to write
+	Logs      map[string]bool         // the files that the task only appends to
+	Born      map[string]uint32       // the first revision with each entry that the task wrote
+
+	LastAnnouncement int64 // time of the latest announcement
+	Amendments       int   // trees without a new save since the latest save
+	Explicit         bool  // the task marked the latest primary entry as finished
+	KnowsWriters     bool  // an earlier attempt has shown which ranks write the restored series
+}
+
+// trackedFile is a file as it was when the tracker stored or restored it.
+type trackedFile struct {
+	ID       FileID
+	Content  Digest // the part that has the data; zero if only the directory has it
+	IsLinked bool   // the store has a hard link to the file, and may set its time back
+	Text     []byte // the content of a small file that may name another entry
+}
+
+// matches reports whether a file with the given ID is unchanged.
+func (f trackedFile) matches(id FileID) bool {
+	if f.IsLinked && id.Modified < f.ID.Modified {
+		id.Modified = f.ID.Modified
+	}
+	return f.ID == id
+}
+
+// DroppedEntry is an entry that the directory has and the tree omits.
+type DroppedEntry struct {
+	ID          FileID
+	Series      string
+	First, Last uint32 // the revisions of the first and the last part with the entry
+}
+
+// pendingState is what earlier scans saw of an entry with unstored changes.
+type pendingState struct {
+	began    int64  // time of the first write that a scan saw
+	missing  int64  // when a scan first missed the entry; 0 if the entry exists
+	seenOpen string // the entry had this fingerprint while a file was open for writing
+	rejected string // the entry cannot be stored while it has this fingerprint
+	reason   string // why, if rejected is set
+	reported string // the skip reason that the user has seen
+	writing  bool   // the servers know that this rank is adding to a stored shard
+
+	head    []byte // the first bytes of a file
+	size    int64
+	appends int // number of consecutive scans that found only appended data
+}
+
+// NewTreeTracker returns a tracker for a task that is about to start in the directory name.
+func NewTreeTracker(o TreeOptions, name string, started time.Time) *TreeTracker {
+	t := &TreeTracker{TreeOptions: o}
+	t.Index = savetree.Index{Name: name, Rank: o.Rank, Started: started.UnixNano()}
+	t.makeMaps()
+	return t
+}
+
+// LoadTreeTracker returns the tracker that Save wrote.
+func LoadTreeTracker(o TreeOptions, r io.Reader) (*TreeTracker, error) {
+	t := &TreeTracker{TreeOptions: o}
+	t.makeMaps()
+	return t, gob.NewDecoder(r).Decode(&t.trackerState)
+}
+
+func (t *TreeTracker) makeMaps() {
+	t.Files = map[string]trackedFile{}
+	t.Foreign = map[string]FileID{}
+	t.Dropped = map[string]DroppedEntry{}
+	t.History = map[string][]saveEvent{}
+	t.Announced = map[string]bool{}
+	t.Reported = map[uint64]bool{}
+	t.Logs = map[string]bool{}
+	t.Born = map[string]uint32{}
+	t.pending = map[string]*pendingState{}
+}
+
+// Save writes the state that a restarted agent needs.
+func (t *TreeTracker) Save(w io.Writer) error { return gob.NewEncoder(w).Encode(&t.trackerState) }
+
+func (t *TreeTracker) pendingFor(name string) *pendingState {
+	if t.pending[name] == nil {
+		t.pending[name] = &pendingState{}
+	}
+	return t.pending[name]
+}
+
+// Restored describes what a restore has put into the directory.
+type Restored struct {
+	Tree     *savetree.Index // the merged tree; nil if the task resumes from a single entry or from nothing
+	Parts    []Digest        // the content of the merged parts
+	Entry    string          // the name of the single entry that the task resumes from, or ""
+	OtherJob bool            // another job saved the checkpoint
+	// The part that this rank stored, if the job has the same ranks as then. It predicts the next saves.
+	Own       *savetree.Index
+	SameRanks bool
+}
+
+// SetBaseline records the directory as the task first sees it. The restored files become part of the
+// task's tree. All other files belong to someone else until the task changes them.
+func (t *TreeTracker) SetBaseline(dir TreeDir, r Restored) error {
+	top, err := t.walk(dir, &Observation{})
+	if err != nil {
+		return err
+	}
+	nodes := map[string]*treeNode{}
+	for _, n := range top.flatten(nil)[1:] {
+		nodes[n.path] = n
+		t.Foreign[n.path] = n.id
+	}
+	t.KnowsWriters = r.SameRanks && !r.OtherJob
+	if r.Tree != nil {
+		t.inheritTree(dir, r, nodes)
+		return nil
+	}
+	for _, n := range t.partition(top, &Observation{}) {
+		if n.name() == r.Entry && n.link == "" {
+			it := t.describe(dir, n, &Observation{})
+			t.inheritEntry(dir, it.Entry, r, nodes)
+			t.Index.Primary = n.path
+		}
+	}
+	return nil
+}
+
+func (t *TreeTracker) inheritTree(dir TreeDir, r Restored, nodes map[string]*treeNode) {
+	t.Index.Primary = r.Tree.Primary
+	t.Index.Started = r.Tree.Started
+	t.Index.Forgotten = r.Tree.Forgotten
+	t.Index.Rotating = r.Tree.Rotating
+	for _, removal := range r.Tree.Removed {
+		removal.Inherited = true
+		t.Index.Removed = append(t.Index.Removed, removal)
+	}
+	for _, e := range r.Tree.Entries {
+		t.inheritEntry(dir, e, r, nodes)
+	}
+	if !t.KnowsWriters || r.Own == nil {
+		return
+	}
+	written := slices.DeleteFunc(slices.Clone(r.Own.Entries), func(e savetree.Entry) bool { return e.WrittenFiles == 0 || e.Kind == savetree.Log })
+	slices.SortFunc(written, compareWritten)
+	for _, e := range written {
+		if stored := t.storedEntry(e.Path); stored != nil {
+			stored.WrittenFiles = e.WrittenFiles
+			stored.WrittenBytes = e.WrittenBytes
+			t.recordSave(&e, t.isPointer(&e, t.Files[e.Path].Text))
+		}
+	}
+}
+
+// inheritEntry adds the files of a restored entry that the directory has to the tree.
+func (t *TreeTracker) inheritEntry(dir TreeDir, e savetree.Entry, r Restored, nodes map[string]*treeNode) {
+	files := e.Files
+	e.Files = nil
+	e.Inherited = true
+	e.OtherJob = e.OtherJob || r.OtherJob
+	e.Shard, e.Announced = false, false
+	e.WrittenFiles, e.WrittenBytes = 0, 0
+	for _, f := range files {
+		n := nodes[f.Path]
+		if n == nil || n.id.Mode.Type() != f.Mode.Type() {
+			continue
+		}
+		tracked := trackedFile{ID: n.id, IsLinked: t.InMemory}
+		if r.Tree != nil && f.Mode.IsRegular() && f.Size == n.id.Size && f.Modified == n.id.Modified && f.Stored == savetree.StoredPath(f.Path) {
+			tracked.Content = r.Parts[f.Part]
+		}
+		if e.Kind == savetree.Side {
+			tracked.Text = pointerText(n, readSmallFile(dir, n))
+		}
+		inherited := n.toFile()
+		inherited.Changed = f.Changed
+		inherited.Inherited = true
+		e.Files = append(e.Files, inherited)
+		t.Files[f.Path] = tracked
+		delete(t.Foreign, f.Path)
+	}
+	if len(e.Files) > 0 {
+		t.Index.Entries = append(t.Index.Entries, e)
+		slices.SortFunc(t.Index.Entries, comparePaths)
+	}
+}
+
+func comparePaths(a, b savetree.Entry) int { return strings.Compare(a.Path, b.Path) }
+
+// storedEntry returns the entry of the tree with the given path, or nil.
+func (t *TreeTracker) storedEntry(name string) *savetree.Entry {
+	at, found := slices.BinarySearchFunc(t.Index.Entries, savetree.Entry{Path: name}, comparePaths)
+	if !found {
+		return nil
+	}
+	return &t.Index.Entries[at]
+}
+
+// Contents returns the parts that hold the files of the tree.
+func (t *TreeTracker) Contents() []Digest {
+	used := map[Digest]bool{}
+	for _, f := range t.Files {
+		used[f.Content] = true
+	}
+	delete(used, Digest{})
+	return slices.Collect(maps.Keys(used))
+}
+
+// Commit records that the tree of a plan was stored as content.
+func (t *TreeTracker) Commit(p *TreePlan, content Digest) {
+	t.Revision++
+	files := make(map[string]trackedFile, len(t.Files))
+	for _, e := range p.Index.Entries {
+		for _, f := range e.Files {
+			files[f.Path] = t.Files[f.Path]
+		}
+	}
+	t.Amendments++
+	slices.SortFunc(p.accepted, func(a, b *treeItem) int { return compareWritten(a.Entry, b.Entry) })
+	for _, it := range p.accepted {
+		t.commitEntry(it, files)
+	}
+	for name, f := range files {
+		f.Content = content
+		files[name] = f
+	}
+	for name, dropped := range p.dropped {
+		dropped.First = t.Born[name]
+		dropped.Last = t.Revision - 1
+		t.Dropped[name] = dropped
+	}
+	for _, save := range p.Saves {
+		t.Reported[save.Series] = true
+	}
+	t.Explicit = p.Explicit
+	t.Files = files
+	t.Index = *p.Index
+	maps.DeleteFunc(t.Born, func(name string, _ uint32) bool { return t.storedEntry(name) == nil })
+}
+
+func (t *TreeTracker) commitEntry(it *treeItem, files map[string]trackedFile) {
+	for _, n := range it.nodes {
+		delete(t.Foreign, n.path)
+		if old, kept := files[n.path]; kept && !old.matches(n.id) {
+			files[n.path] = trackedFile{ID: n.id, IsLinked: it.hardLink, Text: pointerText(n, it.text)}
+		}
+	}
+	if t.Born[it.Path] == 0 {
+		t.Born[it.Path] = t.Revision
+	}
+	if it.Kind != savetree.Log && it.changed.Files > 0 {
+		t.recordSave(&it.Entry, it.isPointer)
+		if it.Kind == savetree.Save {
+			t.Amendments = 0
+		}
+	}
+	state := t.pendingFor(it.Path)
+	*state = pendingState{head: state.head, size: state.size, appends: state.appends}
+}
+
+// Forget removes a dropped entry that the caller has deleted from the directory.
+func (t *TreeTracker) Forget(name string) { delete(t.Dropped, name) }
