@@ -39,7 +39,7 @@ func prepareApptainerLaunch(dir string, spec Spec) (launchConfig, *startError) {
 		}
 	}
 	if c.Workdir == "" {
-		c.Workdir = HomeDir(dir)
+		c.Workdir = spec.defaultWorkdir(dir)
 	}
 	if spec.CacheDir != "" {
 		isSet := func(name string) bool { return processsetup.Getenv(spec.Env, name) != "" }

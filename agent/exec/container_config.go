@@ -54,7 +54,10 @@ func (t *containerTask) buildConfig(ctx context.Context, finder *container.Image
 	}
 	setContainerEnv(&c, image.Config.Env, spec)
 	if spec.Workdir == "" && (c.WorkingDir == "" || c.WorkingDir == "/" || spec.CheckpointDir == "." || spec.HasCode) {
-		c.WorkingDir = HomeDir(s.dir)
+		c.WorkingDir = spec.defaultWorkdir(s.dir)
+	}
+	if spec.HasStableWorkdir && processsetup.Getenv(c.Env, "PWD") == "" {
+		c.Env = append(c.Env, "PWD="+c.WorkingDir)
 	}
 	credential, startErr := t.chooseUser(&c, image.Config.User)
 	if startErr != nil {
@@ -72,7 +75,7 @@ func (t *containerTask) buildConfig(ctx context.Context, finder *container.Image
 	h.SecurityOpt = []string{"no-new-privileges"}
 	t.allowRankSyscalls(ctx, h)
 	h.Mounts = containerMounts(s.dir, spec.withPinnedMounts(s.dir))
-	if spec.CheckpointDir != "" && c.WorkingDir != HomeDir(s.dir) {
+	if spec.CheckpointDir != "" && c.WorkingDir != spec.defaultWorkdir(s.dir) {
 		h.Mounts = append(h.Mounts, docker.BindMount(filepath.Join(HomeDir(s.dir), spec.CheckpointDir), filepath.Join(c.WorkingDir, spec.CheckpointDir), false))
 	}
 	setContainerLimits(h, spec)
@@ -184,6 +187,9 @@ func containerMounts(dir string, spec Spec) []docker.Mount {
 	}
 	if spec.ShortDir != "" && spec.ShortDir != dir {
 		mounts = append(mounts, docker.BindMount(HomeDir(dir), HomeDir(spec.ShortDir), false))
+	}
+	if spec.HasStableWorkdir {
+		mounts = append(mounts, docker.BindMount(HomeDir(dir), StableWorkdir, false))
 	}
 	for _, dir := range append([]string{spec.CacheDir, spec.JobDir, spec.MemoryTierDir}, spec.SharedDirs...) {
 		if dir != "" && !slices.ContainsFunc(spec.Mounts, func(m Mount) bool { return m.Target == dir }) {

@@ -37,7 +37,7 @@ func (t *containerTask) chooseUser(c *docker.ContainerConfig, image string) (*sy
 		name = image
 		c.Env = slices.DeleteFunc(slices.Clone(c.Env), func(v string) bool { // keep the home directory that the image defines
 			home, isHome := strings.CutPrefix(v, "HOME=")
-			return isHome && (home == HomeDir(t.shim.dir) || home == HomeDir(t.shim.spec.ShortDir))
+			return isHome && (home == HomeDir(t.shim.dir) || home == HomeDir(t.shim.spec.ShortDir) || home == StableWorkdir)
 		})
 	}
 	c.User, t.userFromImage = name, true
@@ -107,7 +107,7 @@ func (t *containerTask) ensureTmpDir(ctx context.Context) {
 // exists in the home directory is not copied.
 func (t *containerTask) copyOutResults(o stopCause) {
 	home := HomeDir(t.shim.dir)
-	if t.workdir == home || t.exit.code != 0 || o.stopRequested || o.failReason != "" {
+	if t.workdir == t.shim.spec.defaultWorkdir(t.shim.dir) || t.exit.code != 0 || o.stopRequested || o.failReason != "" {
 		return
 	}
 	ctx, cancel := context.WithCancel(context.Background())

@@ -157,9 +157,9 @@ func (s *shim) handleExec(c *net.UnixConn) {
 }
 
 // prepareExecLaunch is like prepareLaunch for an exec command. The command may be in the task's
-// private /tmp, which only the fork thread can see.
+// private /tmp, or behind a link to StableWorkdir. Only the fork thread can see those directories.
 func (s *shim) prepareExecLaunch(spec Spec) (l launchConfig, startErr *startError) {
-	if spec.Isolation.Tag == 0 || spec.ApptainerPath != "" {
+	if spec.Isolation.Tag == 0 && !spec.HasStableWorkdir || spec.ApptainerPath != "" {
 		return prepareLaunch(s.dir, spec)
 	}
 	startErr = newStartError(ExitCannotStart, "%v", ErrNoTask)

@@ -13,7 +13,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"llmos/agent/exec/container"
-	"llmos/agent/exec/processsetup"
 	"llmos/agent/exec/sandbox"
 	"llmos/agent/exec/starterror"
 )
@@ -79,11 +78,14 @@ func prepareLaunch(dir string, spec Spec) (launchConfig, *startError) {
 	if err := checkWorkdir(dir, l.workdir, l.sandbox.view, spec); err != nil {
 		return l, err
 	}
-	found, startErr := processsetup.ResolveCommand(spec.Command[0], spec.Env, l.workdir, spec.NodeName)
+	found, startErr := resolveCommand(dir, l.workdir, spec)
 	if startErr != nil {
 		return l, newStartError(startErr.Code, "%s", startErr.Reason)
 	}
 	l.path, l.notice = found.Path, found.Warning
+	if spec.HasStableWorkdir {
+		l.workdir = StableWorkdir
+	}
 	return l, nil
 }
 

@@ -176,6 +176,9 @@ func (s *shim) startGracefulStop(done <-chan struct{}, list func(unix.Signal) []
 	o := stop.Request{Signal: taskconventions.StopSignal(s.spec.StopSignal), Grace: gracePeriod(s.spec), List: list, Send: send}
 	if s.peerFailed.Load() {
 		o.CheckpointDir = processsetup.Getenv(s.spec.Env, checkpointDirEnvVar)
+		if s.spec.HasStableWorkdir {
+			o.CheckpointDir = StablePathToHost(s.dir, o.CheckpointDir)
+		}
 	}
 	if s.hung.Load() {
 		o.LogStacks = s.logNotice

@@ -36,13 +36,18 @@ func newTaskSandbox(dir string, spec Spec) taskSandbox {
 	if spec.Isolation.Tag != 0 {
 		b.view.Replaced = map[string]string{"/tmp": spec.AttemptTempDir, "/dev/shm": spec.Isolation.SharedMemDir}
 	}
-	if b.hasView() {
+	if spec.HasStableWorkdir && spec.ApptainerPath == "" { // Apptainer mounts the directory itself
+		b.view.Alias = sandbox.Alias{Source: HomeDir(dir), Target: StableWorkdir}
+	}
+	if b.view.Restricts() {
 		b.view.Visible = append([]string{dir, spec.JobDir, spec.CacheDir, spec.Secrets.Dir, spec.AttemptTempDir}, spec.VisiblePaths...)
 	}
 	return b
 }
 
-func (s taskSandbox) hasView() bool { return len(s.view.Hidden)+len(s.view.Replaced) > 0 }
+func (s taskSandbox) hasView() bool { return s.view.Restricts() || s.hasAlias() }
+
+func (s taskSandbox) hasAlias() bool { return s.view.Alias.Target != "" }
 
 // enter restricts the calling thread, which must be locked and have no_new_privs set. The order
 // matters: Landlock and seccomp can forbid mounting.
@@ -70,7 +75,7 @@ func (s taskSandbox) enterView(user *syscall.Credential) error {
 		return nil
 	}
 	err := s.view.Enter()
-	if !errors.Is(err, sandbox.ErrNoMountNamespace) || len(s.view.Replaced) > 0 {
+	if !errors.Is(err, sandbox.ErrNoMountNamespace) || len(s.view.Replaced) > 0 || s.hasAlias() {
 		return err
 	}
 	if s.fallbackDir == "" {

@@ -60,6 +60,12 @@ func MountNamespacesSupported() (supported bool) {
 	return supported
 }
 
+// CanEnter reports whether this process can create a mount namespace that implements v.
+func (v View) CanEnter() (ok bool) {
+	onTemporaryThread(func() { ok = v.Enter() == nil })
+	return ok
+}
+
 // onTemporaryThread calls f on a thread that exits afterwards. It never uses the main thread, which
 // cannot exit and whose namespaces /proc reports for the whole process.
 func onTemporaryThread(f func()) {

@@ -19,7 +19,33 @@ type View struct {
 	Hidden   []string          // directories that appear empty, except for Visible
 	Replaced map[string]string // maps a directory to the host directory that takes its place
 	Visible  []string          // paths that stay available below Hidden and Replaced; "" is ignored
+	Alias    Alias             // optional
 }
+
+// Alias makes a directory available under a second path. Unlike a symbolic link, the second path is
+// also the result of getcwd and realpath.
+type Alias struct {
+	Source string // must be visible in the View
+	Target string // created if necessary; the parent directory must exist
+}
+
+func (a Alias) mount() error {
+	if a.Target == "" {
+		return nil
+	}
+	source, err := unix.Open(a.Source, unix.O_PATH|unix.O_DIRECTORY|unix.O_NOFOLLOW|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return fmt.Errorf("open %s: %w", a.Source, err)
+	}
+	defer unix.Close(source)
+	if err := bindMount(source, filepath.Dir(a.Target), a.Target); err != nil {
+		return fmt.Errorf("mount %s: %w", a.Target, err)
+	}
+	return nil
+}
+
+// Restricts reports whether v hides or replaces a directory.
+func (v View) Restricts() bool { return len(v.Hidden)+len(v.Replaced) > 0 }
 
 // ErrNoMountNamespace means that this process is not permitted to create a mount namespace.
 var ErrNoMountNamespace = errors.New("the agent cannot create mount namespaces")
@@ -117,10 +143,13 @@ func unshareMounts() error {
 
 // Enter moves the calling thread and its future children into a new mount namespace that
 // implements v. The thread must be locked, and must not be in a Landlock domain that forbids
-// mounting.
+// mounting. A view that only has an Alias keeps the host's /proc and the thread's umask.
 func (v View) Enter() error {
 	if err := unshareMounts(); err != nil {
 		return err
+	}
+	if !v.Restricts() {
+		return v.Alias.mount()
 	}
 	unix.Umask(0o022) // affects only this thread, which no longer shares its file system attributes
 	mounts, err := v.mounts()
@@ -158,7 +187,7 @@ func (v View) Enter() error {
 		}
 	}
 	mountPrivateProc()
-	return nil
+	return v.Alias.mount()
 }
 
 // bindMount makes the open file source available at target, which is base or a path below base.
