@@ -86,6 +86,7 @@ func (a *Agent) buildComponents(ctx context.Context, port *transport.Port, addr 
 	engine := nodestatus.NewRuntimeMonitor(ctx, cfg.RuntimeSocket, devices.Record, cfg.Log)
 	site := newTaskSite(cfg, data, devices.Record)
 	site.Caches, site.ShortLinkDir, site.ProcessDirs = caches, taskenv.MakeShortLinkDir(), &taskenv.ProcessDirIndex{}
+	site.CanMountWorkdir = taskenv.ProbeWorkdirMount(site.ShortLinkDir)
 	site.MIGCapabilityFiles = func(id string) ([]string, error) { return nvidia.MIGCapabilityFiles(probers, id) }
 	contentManager, err := content.NewManager(content.ManagerOptions{Dir: data.Path(checkpointsDirName), Site: site, Creds: data.creds, LinkBytes: cfg.LinkBytes, TransferIPs: cfg.TransferIPs, MemoryDir: cfg.MemoryDir,
 		Report: outbox.PutCheckpointReport, Log: cfg.Log})

@@ -62,8 +62,8 @@ type rig struct {
 func newRig(t *testing.T, dir string) *rig { return newRigWith(t, dir, nil, newEventQueue()) }
 
 // newRigWith is like newRig, but also takes the monitor of the node's devices and the event queue
-// to which that monitor posts.
-func newRigWith(t *testing.T, dir string, devices *nodestatus.Monitor, mail *eventQueue) *rig {
+// to which that monitor posts. The options change the site before any component uses the site.
+func newRigWith(t *testing.T, dir string, devices *nodestatus.Monitor, mail *eventQueue, options ...func(*taskenv.Site)) *rig {
 	t.Helper()
 	for _, name := range []string{journalDirName, tasksDirName} {
 		if err := os.MkdirAll(filepath.Join(dir, name), 0o711); err != nil {
@@ -76,6 +76,9 @@ func newRigWith(t *testing.T, dir string, devices *nodestatus.Monitor, mail *eve
 	}
 	r := &rig{t: t, dir: dir, outbox: serverconn.NewOutbox(), ended: make(chan struct{}), index: 100}
 	r.site = taskenv.Site{NodeID: "n-agenttest", NodeName: "n1", TasksDir: filepath.Join(dir, tasksDirName)}
+	for _, option := range options {
+		option(&r.site)
+	}
 	r.driver = exec.NewDriver(exec.DriverConfig{Self: self, Args: []string{"shim"}, NodeID: "n-agenttest", WarmShims: 1, Log: quiet})
 	if r.journal, err = journal.Open(filepath.Join(dir, journalDirName)); err != nil {
 		t.Fatal(err)

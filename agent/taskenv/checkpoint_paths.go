@@ -34,6 +34,12 @@ func containerCheckpointPath(a *pb.Assignment) string {
 // CheckpointHostPath converts a checkpoint path as the task sees it to a host path.
 func (s Site) CheckpointHostPath(a *pb.Assignment, name string) string {
 	dir, at := s.TaskDir(a.GetTask().GetId()), containerCheckpointPath(a)
+	if s.StableWorkdir(a) != "" && path.IsAbs(name) {
+		// The container's checkpoint path is mounted last, so it takes precedence.
+		if clean := path.Clean(name); isBelow(exec.StableWorkdir, clean) && !isBelow(at, clean) {
+			return exec.StablePathToHost(dir, clean)
+		}
+	}
 	if at == "" {
 		return name
 	}

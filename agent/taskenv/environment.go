@@ -48,6 +48,8 @@ type Site struct {
 	Caches       *DownloadCaches  // nil disables the shared download caches
 	ProcessDirs  *ProcessDirIndex // nil disables process parking
 	ShortLinkDir string           // directory for short symlinks to task directories; may be empty
+
+	CanMountWorkdir bool // tasks without a container can get exec.StableWorkdir; see ProbeWorkdirMount
 }
 
 // buildEnv returns the task's complete environment as NAME=value strings in a fixed order. Nothing
@@ -145,13 +147,21 @@ func (s Site) setCheckpointEnv(a *pb.Assignment, set func(name, value string)) {
 	if ms := a.GetCheckpoint().GetMemoryEveryMs(); ms > 0 {
 		set("LLMOS_CHECKPOINT_SECONDS", strconv.FormatFloat(float64(ms)/1000, 'f', -1, 64))
 	}
+	dir := ""
 	if UsesPrivateCheckpointDir(a) {
-		set("LLMOS_CHECKPOINT_DIR", exec.DefaultCheckpointDir(s.TaskDir(a.GetTask().GetId())))
+		dir = exec.DefaultCheckpointDir(s.TaskDir(a.GetTask().GetId()))
 	} else if path := a.GetCheckpoint().GetPath(); path != "" {
 		if rel, err := RelPathWithin(s.Workdir(a), path); err == nil {
-			set("LLMOS_CHECKPOINT_DIR", filepath.Join(s.Workdir(a), filepath.FromSlash(rel)))
+			dir = filepath.Join(s.Workdir(a), filepath.FromSlash(rel))
 		}
 	}
+	if dir == "" {
+		return
+	}
+	if stable := s.StableWorkdir(a); stable != "" {
+		dir = stable + strings.TrimPrefix(dir, s.Workdir(a))
+	}
+	set("LLMOS_CHECKPOINT_DIR", dir)
 }
 
 // setArrayEnv sets the index and bounds for an array task. If ArrayMax is 0, either 0 is the only

@@ -122,6 +122,7 @@ func (s Site) Prepare(a *pb.Assignment, localWorld int) (exec.Spec, error) {
 			return spec, err
 		}
 	}
+	s.configureStableWorkdir(a, &spec)
 	if len(a.GetAllocation().GetDevices()) > 0 {
 		if err := s.configureDevices(a, &spec); err != nil {
 			return spec, err

@@ -87,6 +87,9 @@ func (s Site) OwnerIDs(a *pb.Assignment) (uid, gid int, err error) {
 // owned by the user, because many accounts have no home directory on a node.
 func (s Site) homeDir(a *pb.Assignment) string {
 	private := exec.HomeDir(s.shortPathIfLinked(s.TaskDir(a.GetTask().GetId())))
+	if stable := s.StableWorkdir(a); stable != "" {
+		private = stable // a rename between two mounts of one directory would fail
+	}
 	if !a.GetStanding().GetAtHome() || RunsInContainer(a) {
 		return private
 	}

@@ -1,0 +1,65 @@
+package taskenv
+
+import (
+	"path/filepath"
+
+	"llmos/agent/exec"
+	"llmos/agent/exec/processsetup"
+	pb "llmos/proto/llmos/v1"
+)
+
+// This file decides which tasks get a working directory whose path is the same in every attempt.
+// See "Stable checkpoint path" in DESIGN.md.
+
+// ProbeWorkdirMount returns the value for Site.CanMountWorkdir. shortLinkDir is the result of
+// MakeShortLinkDir, which has verified that no other user can replace the mount point.
+func ProbeWorkdirMount(shortLinkDir string) bool {
+	return shortLinkDir == filepath.Dir(exec.StableWorkdir) && exec.CanMountStableWorkdir()
+}
+
+// StableWorkdir returns the fixed path under which the task has or will have its private directory,
+// or "" if the task has no such path. The path is the task's working directory, unless a container
+// starts in the working directory of its image.
+func (s Site) StableWorkdir(a *pb.Assignment) string {
+	if !a.GetAttempt().GetCheckpointTrees() || a.GetRole().GetWorkdir() != "" {
+		return ""
+	}
+	// Running processes keep their mounts, even if another agent or task started the processes.
+	stable, started := exec.StartedWithStableWorkdir(s.TaskDir(a.GetTask().GetId()))
+	if !started {
+		stable = s.CanMountWorkdir || RunsInContainer(a)
+	}
+	if !stable {
+		return ""
+	}
+	return exec.StableWorkdir
+}
+
+// HasStableCheckpointPath reports whether the task's checkpoint directory has the same absolute path
+// in every attempt and on every node, even after symbolic links are resolved. With in-memory
+// checkpoints, a directory below StableWorkdir is a link to a path that differs for each task.
+func (s Site) HasStableCheckpointPath(a *pb.Assignment) bool {
+	checkpoint := a.GetCheckpoint()
+	switch {
+	case checkpoint.GetPath() == "":
+		return false
+	case a.GetRole().GetWorkdir() != "", containerCheckpointPath(a) != "":
+		return true
+	case checkpoint.GetMemoryEveryMs() > 0 && filepath.Clean(checkpoint.GetPath()) != ".":
+		return false
+	}
+	return s.StableWorkdir(a) != ""
+}
+
+// configureStableWorkdir requests the stable working directory in spec, if the task gets one. For
+// Docker and Podman, the shim sets PWD, because only the shim has the image's working directory.
+func (s Site) configureStableWorkdir(a *pb.Assignment, spec *exec.Spec) {
+	stable := s.StableWorkdir(a)
+	if stable == "" {
+		return
+	}
+	spec.HasStableWorkdir = true
+	if usesRuntime := spec.Image != "" && spec.ApptainerPath == ""; !usesRuntime && processsetup.Getenv(spec.Env, "PWD") == "" {
+		spec.Env = append(spec.Env, "PWD="+stable)
+	}
+}
