@@ -66,6 +66,10 @@ func (a *applier) registerCheckpoint(c *pb.RegisterCheckpoint) *pb.Fault {
 // checkpointAtStateVersion returns a reported checkpoint without the fields that the cluster's state
 // version lacks.
 func (a *applier) checkpointAtStateVersion(c *pb.Checkpoint) *pb.Checkpoint {
+	if a.stateVersion() < state.VersionCheckpointTrees && c.GetTree() != nil {
+		c = state.CopyCheckpoint(c)
+		c.Tree = nil
+	}
 	if a.stateVersion() >= versionRevisions || c.GetRevision() == 0 && c.GetFallbackLevel() == 0 {
 		return c
 	}
@@ -106,7 +110,7 @@ func checkCheckpoint(c *pb.Checkpoint) *pb.Fault {
 	case c.Name == "" || len(c.Name) > maxCheckpointNameBytes || strings.Contains(c.Name, "/"):
 		return invalidFieldError("checkpoint.name", "invalid checkpoint name %q", truncateText(c.Name))
 	}
-	return nil
+	return checkTree(c)
 }
 
 // storeCheckpoint stores a new checkpoint, replacing any older record for the same step, revision
@@ -129,7 +133,16 @@ func (a *applier) storeCheckpoint(job *pb.Job, nodeID string, input *pb.Checkpoi
 	}
 	next.FirstOfJob = len(job.SavingRanks) == 0 && a.stateVersion() >= versionRevisions
 	next.SavedMs = min(max(next.SavedMs, 0), maxTimeMS)
+	if next.Tree != nil {
+		next.FirstOfJob = false
+		next.Tree = state.CopyTree(next.Tree)
+		next.Tree.Members = nil
+		next.Tree.SourceFinishedMs = 0
+	}
 	a.txn.PutCheckpoint(state.WithCheckpointHolder(next, nodeID, inMemory))
+	if next.Tree != nil {
+		return a.refreshSavedStep(job.Id, a.linkTreePart(job, next)...)
+	}
 	return a.refreshSavedStep(job.Id, next.Rank)
 }
 
@@ -230,10 +243,8 @@ func (a *applier) pruneJobCheckpoints(job *pb.Job, named []*pb.ResumePoint) *pb.
 	if a.stateVersion() >= versionDurableContent {
 		over = state.WithoutLastReplicatedStep(job, steps, over)
 	}
-	for _, s := range over {
-		for _, c := range s.Ranks {
-			a.txn.DeleteCheckpoint(c)
-		}
+	for _, c := range state.PartsOnlyIn(over, steps) {
+		a.txn.DeleteCheckpoint(c)
 	}
 	return a.refreshSavedStep(job.Id)
 }

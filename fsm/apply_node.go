@@ -61,6 +61,9 @@ func (a *applier) registerNode(c *pb.RegisterNode) *pb.Fault {
 	if a.stateVersion() < versionTenants {
 		next.IsolatesQueues = false
 	}
+	if a.stateVersion() < state.VersionCheckpointTrees {
+		next.CheckpointTrees = false
+	}
 	if next.TaskPlatform = truncateText(next.TaskPlatform); a.stateVersion() < versionUploadedCode {
 		next.TaskPlatform = ""
 	}

@@ -86,6 +86,7 @@ func (a *applier) placeGang(g *pb.GangPlacement) *pb.Fault {
 	if a.supportsScheduling() {
 		attempt.Counts = counts
 	}
+	attempt.CheckpointTrees = a.recordsTrees(job, g.Tasks)
 	var stored *pb.StoredVersion
 	if attempt.Resume, stored, f = a.chooseResumePoint(job); f != nil {
 		return f

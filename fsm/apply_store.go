@@ -81,8 +81,12 @@ func (a *applier) startFromStore(jobID string, v *pb.StoredVersion) *pb.Fault {
 
 // storedResume returns the stored checkpoint that a job's next attempt loads instead of local, or nil.
 // local is the newest checkpoint on reachable nodes, or nil. A store that is failing is the last resort.
-func storedResume(job *pb.Job, local *state.SavedStep) *pb.StoredVersion {
-	if newest := job.Store.GetNewest(); state.IsStoredNewer(newest, local) && (local == nil || job.Store.Error == "") {
+func (a *applier) storedResume(job *pb.Job, local *state.SavedStep) *pb.StoredVersion {
+	isNewer := state.IsStoredNewer
+	if a.stateVersion() < state.VersionCheckpointTrees {
+		isNewer = state.IsStoredNewerBeforeTrees
+	}
+	if newest := job.Store.GetNewest(); isNewer(newest, local) && (local == nil || job.Store.Error == "") {
 		return newest
 	}
 	return nil

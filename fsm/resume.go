@@ -27,7 +27,7 @@ func (a *applier) chooseResumePoint(job *pb.Job) (*pb.ResumePoint, *pb.StoredVer
 			break
 		}
 	}
-	if stored := storedResume(job, reachable); stored != nil {
+	if stored := a.storedResume(job, reachable); stored != nil {
 		a.addEvent("checkpoint.from_store", job.Id, "", "", "the attempt loads step %d of job %s from the store %s", stored.Number, truncateText(stored.JobId), stored.Location)
 		return nil, stored, nil
 	}
@@ -54,7 +54,9 @@ func (a *applier) markResumeStepBroken(task *pb.Task, reason string, badCopyNode
 		return nil
 	}
 	mayBeIntact := func(holder string) bool { return !slices.Contains(badCopyNodes, holder) }
-	if a.stateVersion() >= versionDurableContent && slices.ContainsFunc(step.CheckpointForRank(task.Rank).NodeIds, mayBeIntact) {
+	parts := append(step.OtherPartsForRank(a.txn.Job(task.JobId).GetSpec().GetCheckpoint(), task.Rank, attempt.WorldSize), step.CheckpointForRank(task.Rank))
+	hasNoIntactCopy := func(c *pb.Checkpoint) bool { return !slices.ContainsFunc(c.NodeIds, mayBeIntact) }
+	if a.stateVersion() >= versionDurableContent && !slices.ContainsFunc(parts, hasNoIntactCopy) {
 		return nil
 	}
 	if reason == "" {
@@ -68,7 +70,11 @@ func (a *applier) markResumeStepBroken(task *pb.Task, reason string, badCopyNode
 
 // setStepFault records why no attempt may resume from a step.
 func (a *applier) setStepFault(step *state.SavedStep, fault string) {
-	for _, c := range step.Ranks {
+	parts := step.Ranks
+	if step.Leader != nil { // other recovery points may share the other parts
+		parts = []*pb.Checkpoint{step.Leader}
+	}
+	for _, c := range parts {
 		next := state.CopyCheckpoint(c)
 		next.Fault = truncateText(fault)
 		a.txn.PutCheckpoint(next)
@@ -84,25 +90,34 @@ const shardWaitMS = 10_000
 // killed right after another rank's first save may have been about to save its own shard.
 func (a *applier) rejectStepWithUnknownShards(attempt *pb.Attempt) *pb.Fault {
 	job := a.txn.Job(attempt.JobId)
-	if a.stateVersion() < versionRevisions || len(job.SavingRanks) == 0 || attempt.Preempted || job.StopRequested ||
+	if a.stateVersion() < versionRevisions || len(job.SavingRanks) == 0 && !attempt.CheckpointTrees || attempt.Preempted || job.StopRequested ||
 		job.Spec.GetCheckpoint().GetRanks() != pb.CheckpointRanks_CHECKPOINT_RANKS_UNSPECIFIED {
 		return nil
 	}
 	step := state.NewestUsableStep(a.txn.SavedSteps(job.Id))
+	if step != nil && step.Leader != nil {
+		return a.rejectTreesWithUnknownShards(job, attempt)
+	}
 	if step == nil || step.Epoch != attempt.Epoch || !slices.ContainsFunc(step.Ranks, (*pb.Checkpoint).GetFirstOfJob) ||
 		a.txn.TimeMS() >= step.RegisteredMS()+shardWaitMS {
 		return nil
 	}
+	task := a.findInterruptedTask(job, attempt, func(rank int32) bool { return slices.Contains(job.SavingRanks, rank) })
+	if task == nil {
+		return nil
+	}
+	a.setStepFault(step, describeUnknownShard(task))
+	a.addEvent("checkpoint.partial", job.Id, task.Id, task.NodeId, "the checkpoint at step %d cannot be used: %s", step.Step, describeUnknownShard(task))
+	return a.refreshSavedStep(job.Id)
+}
+
+// findInterruptedTask returns a training task that neither exited cleanly nor has saved, or nil.
+func (a *applier) findInterruptedTask(job *pb.Job, attempt *pb.Attempt, hasSaved func(rank int32) bool) *pb.Task {
 	for _, task := range a.txn.JobTasks(job.Id, attempt.Epoch) {
 		exitedCleanly := task.State != pb.TaskState_TASK_STATE_LOST && task.ExitCode == 0 && task.Signal == 0
-		if exitedCleanly || slices.Contains(job.SavingRanks, task.Rank) || state.IsAuxiliaryTask(job.Spec, task) {
-			continue
+		if !exitedCleanly && !hasSaved(task.Rank) && !state.IsAuxiliaryTask(job.Spec, task) {
+			return task
 		}
-		fault := fmt.Sprintf("rank %d was interrupted before it could save a shard of this first checkpoint; "+
-			"if rank 0 saves for all ranks, set checkpoint: {ranks: first}", task.Rank)
-		a.setStepFault(step, fault)
-		a.addEvent("checkpoint.partial", job.Id, task.Id, task.NodeId, "the checkpoint at step %d cannot be used: %s", step.Step, fault)
-		return a.refreshSavedStep(job.Id)
 	}
 	return nil
 }
@@ -159,8 +174,13 @@ func (a *applier) inheritCheckpoint(job *pb.Job, parts []*pb.Checkpoint) *pb.Fau
 		next := state.CopyCheckpoint(c)
 		next.JobId, next.Epoch = job.Id, 0
 		next.Origin = fmt.Sprintf("%s@%d", c.JobId, c.Step)
+		if c.Tree != nil {
+			next.Tree = state.CopyTree(c.Tree)
+			next.Tree.SourceFinishedMs = a.txn.Job(c.JobId).GetFinishedMs()
+		} else {
+			ranks = append(ranks, c.Rank)
+		}
 		a.txn.PutCheckpoint(next)
-		ranks = append(ranks, c.Rank)
 	}
 	return a.refreshSavedStep(job.Id, ranks...)
 }
@@ -174,6 +194,8 @@ func checkCheckpointAndResumeSpec(s *pb.JobSpec) *pb.Fault {
 			return invalidFieldError("checkpoint.keep", "invalid number of checkpoints to keep, %d: must be from 1 to %d", c.Keep, maxCheckpointsKept)
 		case c.Ranks < 0 || c.Ranks > pb.CheckpointRanks_CHECKPOINT_RANKS_EACH:
 			return invalidFieldError("checkpoint.ranks", "unknown value %d for checkpoint.ranks", c.Ranks)
+		case c.Restore < 0 || c.Restore > pb.CheckpointRestore_CHECKPOINT_RESTORE_OWN:
+			return invalidFieldError("checkpoint.restore", "unknown value %d for checkpoint.restore", c.Restore)
 		}
 	}
 	switch r := s.Resume; {

@@ -94,7 +94,7 @@ func CopyAttempt(a *pb.Attempt) *pb.Attempt {
 		Cause: a.Cause, ExitCode: a.ExitCode, Lost: a.Lost, WorldSize: a.WorldSize, RendezvousHost: a.RendezvousHost,
 		RendezvousPort: a.RendezvousPort, CauseTask: a.CauseTask, Preempted: a.Preempted,
 		Eviction: a.Eviction, EvictedFor: a.EvictedFor, Counts: a.Counts, RunningMs: a.RunningMs,
-		Resume: a.Resume, Blameless: a.Blameless}
+		Resume: a.Resume, Blameless: a.Blameless, CheckpointTrees: a.CheckpointTrees}
 }
 
 // PutAttempt creates or updates an attempt. It rejects an illegal state transition.

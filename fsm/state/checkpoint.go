@@ -23,7 +23,14 @@ type SavedStep struct {
 	Ranks         []*pb.Checkpoint // sorted by rank
 	RequiredRanks []int32          // ranks that must save the step, in ascending order
 	Usable        bool             // every required rank saved the step, and the step is not marked broken
+
+	// The remaining fields are set only for trees; see checkpoint_tree.go.
+	Leader     *pb.Checkpoint // the part that lists the others; nil if the step is no recovery point
+	Superseded bool           // a newer version of the step is usable, or the step has no save that could become usable
 }
+
+// Main returns the checkpoint that describes the step as a whole.
+func (s *SavedStep) Main() *pb.Checkpoint { return cmp.Or(s.Leader, s.Ranks[0]) }
 
 // ResumePoint returns the identity of the step.
 func (s *SavedStep) ResumePoint() *pb.ResumePoint {
@@ -36,12 +43,15 @@ func (s *SavedStep) Is(at *pb.ResumePoint) bool {
 }
 
 // FailureReason returns the reason that the step was marked as broken, or "" if the step is intact.
-func (s *SavedStep) FailureReason() string { return s.Ranks[0].GetFault() }
+func (s *SavedStep) FailureReason() string { return s.Main().GetFault() }
 
 // CheckpointForRank returns the checkpoint that a rank resumes from. A required rank uses its own
 // checkpoint. Any other rank uses the checkpoint of the lowest required rank, which saves on behalf
 // of the rest.
 func (s *SavedStep) CheckpointForRank(rank int32) *pb.Checkpoint {
+	if s.Leader != nil {
+		return s.entryPart(rank)
+	}
 	lowest := s.Ranks[0]
 	for _, c := range s.RequiredCheckpoints() {
 		if c.Rank == rank {
@@ -140,7 +150,12 @@ func NewestUsableStep(steps []SavedStep) *SavedStep {
 // first. A step counts as older than every step with a lower fallback level. The checkpoints must
 // be in key order.
 func groupBySavedStep(j *pb.Job, all iter.Seq[*pb.Checkpoint]) (steps []SavedStep) {
+	var trees []*pb.Checkpoint
 	for c := range all {
+		if c.Tree != nil {
+			trees = append(trees, c)
+			continue
+		}
 		if n := len(steps); n == 0 || steps[n-1].Epoch != c.Epoch || steps[n-1].Step != c.Step || steps[n-1].Revision != c.Revision {
 			steps = append(steps, SavedStep{Epoch: c.Epoch, Step: c.Step, Revision: c.Revision})
 		}
@@ -153,17 +168,28 @@ func groupBySavedStep(j *pb.Job, all iter.Seq[*pb.Checkpoint]) (steps []SavedSte
 		s.Usable = s.FailureReason() == "" && s.hasRequiredRanks()
 	}
 	slices.Reverse(steps)
+	if len(trees) > 0 {
+		// A task stores single entries only after it has given up on trees.
+		steps = append(steps, groupTrees(trees)...)
+		slices.SortStableFunc(steps, func(a, b SavedStep) int { return cmp.Compare(b.Epoch, a.Epoch) })
+	}
 	sortByFallbackLevel(steps)
 	return steps
 }
 
 // sortByFallbackLevel moves steps with higher fallback levels to the end, and otherwise keeps the
-// order. A step that was inherited from another job stays last.
+// order. A step that was inherited from another job stays last. All trees count as the best level that
+// any has, so that only time orders them.
 func sortByFallbackLevel(steps []SavedStep) {
 	var lowest uint32
+	treeLevel := uint32(math.MaxUint32)
 	for i := range steps {
-		if level := steps[i].Ranks[0].FallbackLevel; level > 0 && (lowest == 0 || level < lowest) {
-			lowest = level
+		c := steps[i].Main()
+		if c.FallbackLevel > 0 && (lowest == 0 || c.FallbackLevel < lowest) {
+			lowest = c.FallbackLevel
+		}
+		if c.Tree != nil && c.Epoch > 0 {
+			treeLevel = min(treeLevel, c.FallbackLevel)
 		}
 	}
 	if lowest == 0 {
@@ -173,6 +199,8 @@ func sortByFallbackLevel(steps []SavedStep) {
 		switch c := s.Ranks[0]; {
 		case s.Epoch == 0:
 			return math.MaxUint32
+		case c.Tree != nil:
+			return treeLevel
 		case c.FallbackLevel == 0 && c.Step == c.SavedMs/1000:
 			return lowest // an unnumbered checkpoint from a release without fallback levels
 		default:
@@ -260,7 +288,7 @@ func CopyCheckpoint(c *pb.Checkpoint) *pb.Checkpoint {
 	return &pb.Checkpoint{JobId: c.JobId, Epoch: c.Epoch, Step: c.Step, Rank: c.Rank, Name: c.Name, ManifestSha256: c.ManifestSha256,
 		SizeBytes: c.SizeBytes, Files: c.Files, SavedMs: c.SavedMs, RegisteredMs: c.RegisteredMs, WorldSize: c.WorldSize, TrainingTasks: c.TrainingTasks,
 		NodeIds: c.NodeIds, MemoryNodeIds: c.MemoryNodeIds, Fault: c.Fault, Origin: c.Origin, Artifact: c.Artifact,
-		Revision: c.Revision, FallbackLevel: c.FallbackLevel, FirstOfJob: c.FirstOfJob, PeakCopies: c.PeakCopies, Provenance: c.Provenance}
+		Revision: c.Revision, FallbackLevel: c.FallbackLevel, FirstOfJob: c.FirstOfJob, PeakCopies: c.PeakCopies, Provenance: c.Provenance, Tree: c.Tree}
 }
 
 // PutCheckpoint creates or updates a checkpoint record.

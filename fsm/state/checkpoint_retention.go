@@ -77,9 +77,12 @@ func PrunableSteps(job *pb.Job, newest *pb.Attempt, steps []SavedStep) (out []Sa
 	good, partial := 0, 0
 	for _, s := range steps {
 		var keeps bool
-		if s.Usable {
+		if s.Usable && s.Superseded {
+			keeps = false
+		} else if s.Usable {
 			good++
-			keeps = good <= keep
+			// A rank can amend its part of the newest tree, which then lacks replicas again.
+			keeps = good <= keep || good == 2 && s.Leader != nil && len(s.Ranks) > 1
 		} else {
 			partial++
 			keeps = good == 0 && partial <= RetainedPartialSteps
@@ -118,6 +121,9 @@ func StepInUse(a *pb.Attempt, steps []SavedStep) *SavedStep {
 // DescribeIncompleteStep explains why the newest step of a job's last attempt cannot be resumed, if
 // the checkpoint of a required rank is missing. Otherwise it returns "".
 func (t *Txn) DescribeIncompleteStep(job *pb.Job, steps []SavedStep) string {
+	for len(steps) > 0 && steps[0].Superseded {
+		steps = steps[1:]
+	}
 	if len(steps) == 0 || steps[0].Epoch != job.Epoch || steps[0].Usable || steps[0].FailureReason() != "" {
 		return ""
 	}
@@ -126,9 +132,13 @@ func (t *Txn) DescribeIncompleteStep(job *pb.Job, steps []SavedStep) string {
 	if len(saved) == 0 {
 		return "" // only ranks that are not required saved this step
 	}
+	saved = slices.CompactFunc(saved, func(a, b *pb.Checkpoint) bool { return a.Rank == b.Rank })
 	first := 0
 	for first < len(saved) && saved[first].Rank == s.RequiredRanks[first] {
 		first++
+	}
+	if first == len(s.RequiredRanks) {
+		return "" // the leading rank has stored only a shard
 	}
 	who := t.Textf("rank %d has", s.RequiredRanks[first])
 	if others := len(s.RequiredRanks) - len(saved) - 1; others > 0 {
@@ -139,6 +149,26 @@ func (t *Txn) DescribeIncompleteStep(job *pb.Job, steps []SavedStep) string {
 		summary = t.Textf("the newest complete step is %d", good.Step)
 	}
 	return t.Textf("skipped the incomplete checkpoint at step %d: rank %d has saved it, but %s not; %s", s.Step, saved[0].Rank, who, summary)
+}
+
+// PartsOnlyIn returns the checkpoints of the steps in prunable that no other step in steps shares.
+func PartsOnlyIn(prunable, steps []SavedStep) (parts []*pb.Checkpoint) {
+	needed := map[*pb.Checkpoint]bool{}
+	for i := range steps {
+		kept := !slices.ContainsFunc(prunable, func(s SavedStep) bool { return s.Is(steps[i].ResumePoint()) })
+		for _, c := range steps[i].Ranks {
+			needed[c] = needed[c] || kept
+		}
+	}
+	for _, s := range prunable {
+		for _, c := range s.Ranks {
+			if !needed[c] {
+				needed[c] = true
+				parts = append(parts, c)
+			}
+		}
+	}
+	return parts
 }
 
 // CheckpointsToKeep returns the number of usable steps that a job keeps.

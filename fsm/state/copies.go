@@ -77,9 +77,11 @@ func neededContent(r contentReader, versions iter.Seq[*pb.ArtifactVersion], part
 		job = part.JobId
 		steps := r.SavedSteps(job)
 		newest := NewestUsableStep(steps)
+		listed := map[*pb.Checkpoint]bool{} // recovery points can share a part
 		for i := range steps {
 			for _, c := range steps[i].RequiredCheckpoints() {
-				if steps[i].Usable && (&steps[i] == newest || isOnDisk(c)) {
+				if steps[i].Usable && (&steps[i] == newest || isOnDisk(c)) && !listed[c] {
+					listed[c] = true
 					all = append(all, storedContent{part: c})
 				}
 			}

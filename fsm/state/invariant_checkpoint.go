@@ -19,7 +19,7 @@ func checkCheckpoints(c *invariantChecker) {
 			c.fail("checkpoint %d.%d (rank %d of %d) of job %s has an invalid step, rank, digest, size (%d bytes) or registration time (%d)", k.Epoch, k.Step, k.Rank, k.WorldSize,
 				k.JobId, k.SizeBytes, k.RegisteredMs)
 		}
-		if _, known := slices.BinarySearch(j.SavingRanks, k.Rank); !known {
+		if _, known := slices.BinarySearch(j.SavingRanks, k.Rank); !known && k.Tree == nil {
 			c.fail("rank %d of job %s saved step %d but is not listed as a saving rank", k.Rank, k.JobId, k.Step)
 		}
 		if len(k.NodeIds) == 0 || !slices.IsSorted(k.NodeIds) || len(slices.Compact(slices.Clone(k.NodeIds))) != len(k.NodeIds) ||
@@ -52,7 +52,7 @@ func checkSavedStep(c *invariantChecker, j *pb.Job) {
 	}
 	for _, s := range steps {
 		for _, k := range s.Ranks {
-			if (k.Fault == "") != (s.FailureReason() == "") || k.WorldSize != s.Ranks[0].WorldSize {
+			if (k.Fault == "") != (s.FailureReason() == "") && k.Tree == nil || k.WorldSize != s.Ranks[0].WorldSize {
 				c.fail("the shards of checkpoint %d.%d of job %s are inconsistent", s.Epoch, s.Step, j.Id)
 			}
 		}

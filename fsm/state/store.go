@@ -24,7 +24,20 @@ func IsNewerThanStored(step *SavedStep, v *pb.StoredVersion) bool {
 	return v == nil || compareWithStored(step, v) > 0
 }
 
+// IsStoredNewerBeforeTrees is IsStoredNewer as state versions before VersionCheckpointTrees compute it.
+func IsStoredNewerBeforeTrees(v *pb.StoredVersion, step *SavedStep) bool {
+	return v != nil && (step == nil || compareEntryWithStored(step, v) < 0)
+}
+
 func compareWithStored(step *SavedStep, v *pb.StoredVersion) int {
+	// A job's own save is newer than the checkpoint that the job started from.
+	if step.Leader != nil || len(v.Parts) > 0 && v.Parts[0].Tree != nil || (step.Epoch == 0) != (v.Epoch == 0) {
+		return cmp.Or(cmp.Compare(step.Epoch, v.Epoch), cmp.Compare(step.RegisteredMS(), v.TimeMs), cmp.Compare(step.Step, v.Number))
+	}
+	return compareEntryWithStored(step, v)
+}
+
+func compareEntryWithStored(step *SavedStep, v *pb.StoredVersion) int {
 	return cmp.Or(cmp.Compare(v.FallbackLevel, step.Ranks[0].FallbackLevel), cmp.Compare(step.Epoch, v.Epoch), cmp.Compare(step.Step, v.Number),
 		cmp.Compare(step.RegisteredMS(), v.TimeMs)) // a later revision of the step is registered later
 }

@@ -114,9 +114,12 @@ func (p *tierPlanner) deadlinePassed(ms int64) bool {
 // retainStep adds the flags in f to the retention of s. A nil step is ignored.
 func (p *tierPlanner) retainStep(s *state.SavedStep, f stepRetention) {
 	if s != nil {
-		previous := p.retention[s]
-		p.retention[s] = stepRetention{memory: previous.memory || f.memory, disk: previous.disk || f.disk, replicate: previous.replicate || f.replicate, prefetch: previous.prefetch || f.prefetch}
+		p.retention[s] = p.retention[s].union(f)
 	}
+}
+
+func (r stepRetention) union(other stepRetention) stepRetention {
+	return stepRetention{memory: r.memory || other.memory, disk: r.disk || other.disk, replicate: r.replicate || other.replicate, prefetch: r.prefetch || other.prefetch}
 }
 
 // retainNewestSteps retains the step that the next attempt would resume from, the step that the
@@ -139,9 +142,11 @@ func (p *tierPlanner) retainNewestSteps(idle bool) {
 func (p *tierPlanner) retainDiskSteps(idle bool) {
 	spec := p.Job.GetSpec()
 	left := cmp.Or(int(spec.GetCheckpoint().GetKeep()), state.DefaultRetainedCheckpoints)
+	var kept *state.SavedStep
 	for i := range p.Steps {
-		if s := &p.Steps[i]; left > 0 && s.Usable && isStepOnDisk(s) {
+		if s := &p.Steps[i]; left > 0 && s.Usable && isStepOnDisk(s) && (!s.Superseded || kept == nil || kept.Step != s.Step) {
 			p.retainStep(s, stepRetention{disk: true, replicate: true})
+			kept = s
 			left--
 		}
 	}
@@ -256,13 +261,23 @@ func (p *tierPlanner) lastAndNextStep(done func(*state.SavedStep) bool, gapMS, l
 func (p *tierPlanner) buildPlan() tierPlan {
 	out := tierPlan{ReplanAfter: time.Duration(p.replanAfterMS) * time.Millisecond}
 	var near *replicaRing
+	byPart := map[*pb.Checkpoint]stepRetention{} // recovery points can share a part
+	for i := range p.Steps {
+		for _, part := range p.Steps[i].Ranks {
+			byPart[part] = byPart[part].union(p.retention[&p.Steps[i]])
+		}
+	}
 	for i := range p.Steps {
 		s := &p.Steps[i]
-		f, kept := p.retention[s]
-		if !kept {
+		if _, kept := p.retention[s]; !kept {
 			out.Prune = append(out.Prune, s.ResumePoint())
 		}
 		for _, part := range s.Ranks {
+			f, unassigned := byPart[part]
+			if !unassigned {
+				continue
+			}
+			delete(byPart, part)
 			o := tierAssignment{Part: part, Tier: f.tier()}
 			if f.replicate && p.isPartReachable(part) && !p.hasEnoughReplicas(part) {
 				if near == nil {

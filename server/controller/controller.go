@@ -146,7 +146,11 @@ func (c *Controller) Step(ev Event, now time.Duration) {
 	switch ev := ev.(type) {
 	case StateChanged:
 		if ev.State.Index() >= c.st.Index() && ev.State != c.st {
+			upgraded := ev.State.Cluster().GetStateVersion() > c.st.Cluster().GetStateVersion()
 			c.st, c.stateReceivedAt, c.needsSync = ev.State, now, true
+			if upgraded {
+				c.reportInventoriesAgain()
+			}
 		}
 	case SessionOpened:
 		c.openSession(ev)
@@ -159,7 +163,7 @@ func (c *Controller) Step(ev Event, now time.Duration) {
 	case InventoryChanged:
 		c.recordHeartbeat(ev.NodeID, 0)
 		if s := c.sessions[ev.NodeID]; s != nil {
-			c.reports.add(&queuedReport{node: ev.NodeID, session: s.id, kind: reportInventory, register: c.filterNodeByVersion(s.agentProtocol, ev.Node)})
+			c.reportInventory(s, ev.Node)
 		}
 	case ReportsReceived:
 		c.recordHeartbeat(ev.NodeID, 0)

@@ -20,7 +20,8 @@ type session struct {
 	node          string
 	id            uint64
 	hello         *pb.Hello
-	agentProtocol uint32 // protocol version of the agent
+	inventory     *pb.Node // the agent's latest description of its node
+	agentProtocol uint32   // protocol version of the agent
 	phase         sessionPhase
 	minStateIndex uint64 // log index that the state must reach before the session proceeds
 	ackedSeq      uint64 // highest report sequence number acknowledged
@@ -69,7 +70,7 @@ func (c *Controller) openSession(ev SessionOpened) {
 	if old := c.sessions[ev.NodeID]; old != nil {
 		c.dropSession(old)
 	}
-	s := &session{node: ev.NodeID, id: ev.Session, hello: ev.Hello, agentProtocol: ev.Hello.GetProtocol(), tasks: map[string]*agentTask{}}
+	s := &session{node: ev.NodeID, id: ev.Session, hello: ev.Hello, inventory: ev.Hello.GetNode(), agentProtocol: ev.Hello.GetProtocol(), tasks: map[string]*agentTask{}}
 	c.sessions[ev.NodeID] = s
 	c.openingSessions = append(c.openingSessions, ev.NodeID)
 	c.liveness.SetConnected(ev.NodeID, true, c.now)
@@ -294,10 +295,8 @@ func (c *Controller) buildAssignment(s *session, t *pb.Task) *pb.Assignment {
 		a.Standing = c.guard.TaskPrivileges(c.st, j, a.Role, c.st.Node(t.NodeId))
 		rules := state.RulesForQueue(c.st, state.JobQueue(j.GetSpec()))
 		a.Network, a.Reachable, a.IsolatedQueue = rules.Network, c.guard.ReachableHosts(c.st, t, rules.Network), rules.Isolated
-		a.Checkpoint, a.Resume = effectiveCheckpointSpec(j.GetSpec()), c.resumeCheckpoint(t, a.Attempt)
-		if stored := j.Store.GetResume(); stored != nil && t.Epoch == j.Epoch {
-			a.Resume = storedCheckpoint(t, stored)
-		}
+		a.Checkpoint = effectiveCheckpointSpec(j.GetSpec())
+		a.Resume, a.ResumeParts = c.resumeContent(t, j, a.Attempt)
 		a.CheckpointRevisions = a.Checkpoint != nil && c.st.Cluster().GetStateVersion() >= stateVersionRevisions
 		a.Keep, a.Park = state.ParksProcesses(j), k.sentDesired == pb.TaskDesired_TASK_DESIRED_STOP && state.IsTaskLive(t.State) && state.ShouldParkTask(c.st.Job, t)
 		a.Inputs, a.Outputs = c.taskInputs(t, j, a.Attempt), c.taskOutputs(t, j, a.Role)

@@ -311,6 +311,9 @@ func (c *Controller) isInBackoff(j *pb.Job) bool {
 
 func (c *Controller) buildPendingJob(e *jobEntry, nowMS int64) scheduler.Job {
 	job := c.guard.ConstrainJob(c.st, e.value, e.job.Spec, access.JobLimit(e.job))
+	if c.st.ResumesFromTree(e.job) {
+		job = schedulerinput.RequireCheckpointTrees(job)
+	}
 	job.Avoid = avoidedNodeIDs(e.job, nowMS)
 	job.WaitedMS = max(0, nowMS-max(e.job.SubmittedMs, e.job.ReadyMs))
 	c.setPredictedRuntime(e, &job)

@@ -18,13 +18,14 @@ import (
 // must therefore be computed from a state that includes the agent's reports. After checkpoint
 // reports are acknowledged, the holdings are sent again even if unchanged.
 type replicationLoop struct {
-	proposal       proposalSlot
-	stale          bool          // the plan may be out of date
-	notBefore      time.Duration // earliest time of the next recomputation
-	replanAt       time.Duration // time at which the plan expires; 0 means never
-	computedFrom   *state.State  // state from which the plan was computed
-	holdingsByNode map[string][]*pb.Holding
-	sendPending    bool // some agents may need updated holdings
+	proposal        proposalSlot
+	stale           bool          // the plan may be out of date
+	notBefore       time.Duration // earliest time of the next recomputation
+	replanAt        time.Duration // time at which the plan expires; 0 means never
+	computedFrom    *state.State  // state from which the plan was computed
+	holdingsByNode  map[string][]*pb.Holding
+	retentionByNode map[string][]*pb.TreeRetention
+	sendPending     bool // some agents may need updated holdings
 
 	artifacts artifactHoldingsCache
 	departing map[string]bool // IDs of the nodes with a departure; see departure.go
@@ -91,33 +92,6 @@ func effectiveCheckpointSpec(spec *pb.JobSpec) *pb.CheckpointSpec {
 	return spec.GetCheckpoint()
 }
 
-// resumeCheckpoint returns the checkpoint that a task resumes from, with the nodes that hold it, or
-// nil if the task starts from scratch. If the step's record was deleted, the result has no content
-// digest. The agent then fails the resume, and the next attempt uses another step.
-func (c *Controller) resumeCheckpoint(t *pb.Task, a *pb.Attempt) *pb.Holding {
-	at := a.GetResume()
-	if at == nil {
-		return nil
-	}
-	step := c.st.SavedStep(t.JobId, at)
-	if step == nil {
-		return &pb.Holding{Checkpoint: &pb.Checkpoint{JobId: t.JobId, Epoch: at.Epoch, Step: at.Step, Rank: t.Rank}}
-	}
-	part := step.CheckpointForRank(t.Rank)
-	return &pb.Holding{Checkpoint: part, Held: slices.Contains(part.NodeIds, t.NodeId), Sources: c.checkpointSources(part, t.NodeId)}
-}
-
-// storedCheckpoint returns the part of v that a task resumes from: its own rank's part, or else the
-// first part.
-func storedCheckpoint(t *pb.Task, v *pb.StoredVersion) *pb.Holding {
-	p := v.Parts[max(0, slices.IndexFunc(v.Parts, func(p *pb.StoredPart) bool { return p.Rank == t.Rank }))]
-	return &pb.Holding{
-		Checkpoint: &pb.Checkpoint{JobId: t.JobId, Epoch: v.Epoch, Step: v.Number, Rank: p.Rank, Name: p.Name, ManifestSha256: p.ManifestSha256, SizeBytes: p.SizeBytes, Files: p.Files,
-			SavedMs: v.TimeMs, WorldSize: v.WorldSize, FallbackLevel: v.FallbackLevel},
-		Stored: &pb.StoredVersion{Location: v.Location, Queue: v.Queue, JobName: v.JobName, JobId: v.JobId, OriginMs: v.OriginMs, Number: v.Number, Parts: []*pb.StoredPart{p}},
-	}
-}
-
 // checkpointSources returns the ready nodes that hold a checkpoint, other than the node except.
 func (c *Controller) checkpointSources(k *pb.Checkpoint, except string) (out []*pb.CheckpointSource) {
 	return c.readySources(k.NodeIds, except)
@@ -177,7 +151,7 @@ func (c *Controller) sendHoldings(s *session) {
 		k.stale, k.sendPending = true, true
 		return
 	}
-	own := &pb.Holdings{Holdings: k.holdingsByNode[s.node]}
+	own := &pb.Holdings{Holdings: k.holdingsByNode[s.node], TreeRetention: k.retentionByNode[s.node]}
 	if proto.Equal(s.holdings, own) && !s.resendHoldings {
 		return
 	}
@@ -189,7 +163,9 @@ func (c *Controller) planReplication() {
 	k := &c.replication
 	k.stale, k.sendPending, k.computedFrom, k.notBefore = false, true, c.st, c.now+replicationInterval
 	k.holdingsByNode, k.replanAt = map[string][]*pb.Holding{}, 0
+	k.retentionByNode = nil
 	eligible := c.listReplicationNodes()
+	forTrees := c.treeReplicationNodes(eligible)
 	// unordered: each node has a separate list.
 	for id, held := range c.planArtifactHoldings(c.artifactReplicationNodes(eligible)) {
 		k.holdingsByNode[id] = slices.Clip(held)
@@ -203,15 +179,18 @@ func (c *Controller) planReplication() {
 		last = one.JobId
 		steps, wanted, gang := c.st.SavedSteps(last), state.CheckpointReplicaCount(c.st.Job(last)), c.activeNodeIDs(c.st.Job(last))
 		prune, due := &pb.PruneCheckpoints{JobId: last}, false
+		eligible := eligible
+		if slices.ContainsFunc(steps, func(s state.SavedStep) bool { return s.Ranks[0].Tree != nil }) {
+			eligible = forTrees
+			c.addTreeRetention(c.st.Job(last), steps, gang)
+		}
 		if j := c.st.Job(last); j.GetSpec().GetCheckpoint().GetMemoryEveryMs() > 0 {
 			prune.Steps = c.applyTierPlan(tierPlanInput{Job: j, Attempt: c.st.Attempt(last, j.Epoch), Steps: steps, NowMS: c.wallClockMS(),
 				ReplicaCount: wanted, GangNodes: gang, SpareNodes: c.spareNodeIDs(j), Sources: eligible.sources, Targets: eligible.targets, Departing: eligible.departing, Node: c.st.Node})
 			due = len(prune.Steps) > 0
 		} else {
-			for i := range steps {
-				for _, part := range steps[i].Ranks {
-					c.addCheckpointHoldings(part, pb.Tier_TIER_UNSPECIFIED, pickCheckpointReplicaTarget(part, eligible.sources, eligible.targets, gang, wanted))
-				}
+			for _, part := range distinctParts(steps) {
+				c.addCheckpointHoldings(part, pb.Tier_TIER_UNSPECIFIED, pickCheckpointReplicaTarget(part, eligible.sources, eligible.targets, gang, wanted))
 			}
 			due = c.shouldPruneCheckpoints(last, steps, eligible)
 		}
@@ -221,6 +200,47 @@ func (c *Controller) planReplication() {
 	}
 	if len(prunes) > 0 && k.proposal.canPropose(c, true) {
 		c.propose(&k.proposal, prunes)
+	}
+}
+
+// distinctParts returns each checkpoint of the steps once. Recovery points can share a part.
+func distinctParts(steps []state.SavedStep) (parts []*pb.Checkpoint) {
+	listed := map[*pb.Checkpoint]bool{}
+	for i := range steps {
+		for _, part := range steps[i].Ranks {
+			if !listed[part] {
+				listed[part] = true
+				parts = append(parts, part)
+			}
+		}
+	}
+	return parts
+}
+
+// treeReplicationNodes removes the targets whose agents are too old for trees. Such an agent would
+// neither record a tree's description nor encode its differences as its peers do.
+func (c *Controller) treeReplicationNodes(eligible replicationNodes) replicationNodes {
+	isOld := func(id string) bool { return !c.st.Node(id).GetCheckpointTrees() }
+	if slices.ContainsFunc(eligible.targets, isOld) {
+		eligible.targets = slices.DeleteFunc(slices.Clone(eligible.targets), isOld)
+	}
+	return eligible
+}
+
+// addTreeRetention tells the nodes of a gang which saves its leading rank keeps.
+func (c *Controller) addTreeRetention(j *pb.Job, steps []state.SavedStep, gang []string) {
+	at := slices.IndexFunc(steps, func(s state.SavedStep) bool { return s.Leader != nil && s.Epoch == j.Epoch })
+	if at < 0 || len(gang) < 2 || len(steps[at].Leader.Tree.Saves) == 0 {
+		return
+	}
+	k, leader := &c.replication, steps[at].Leader
+	if k.retentionByNode == nil {
+		k.retentionByNode = map[string][]*pb.TreeRetention{}
+	}
+	retention := &pb.TreeRetention{JobId: j.Id, Epoch: j.Epoch, LeadingRank: leader.Rank, KeptSteps: leader.Tree.KeptSteps,
+		SavedMs: leader.Tree.Saves[0].SavedMs, Explicit: leader.Tree.Explicit}
+	for _, id := range slices.Compact(slices.Sorted(slices.Values(gang))) {
+		k.retentionByNode[id] = append(k.retentionByNode[id], retention)
 	}
 }
 

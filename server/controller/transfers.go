@@ -118,8 +118,8 @@ func (c *Controller) findWantedContent(node string, digest []byte) *pb.Holding {
 // taskContent returns the content that a task needs in order to start: its resume checkpoint and
 // its input artifacts.
 func (c *Controller) taskContent(t *pb.Task) (out []*pb.Holding) {
-	if h := c.resumeCheckpoint(t, c.st.Attempt(t.JobId, t.Epoch)); h != nil {
-		out = append(out, h)
+	if h, others := c.resumeContent(t, c.st.Job(t.JobId), c.st.Attempt(t.JobId, t.Epoch)); h != nil && h.Stored == nil {
+		out = append(others, h)
 	}
 	for _, in := range c.taskInputs(t, c.st.Job(t.JobId), c.st.Attempt(t.JobId, t.Epoch)) {
 		out = append(out, in.Content)
@@ -158,11 +158,10 @@ func (c *Controller) deltaBases(node string, digest []byte) (out [][]byte) {
 		return c.artifactDeltaBases(node, k)
 	}
 	// Empty if the node no longer needs the content.
-	for _, step := range c.st.SavedSteps(k.GetJobId()) {
-		for _, part := range step.Ranks {
-			if part.Rank == k.Rank && !bytes.Equal(part.ManifestSha256, digest) && slices.Contains(part.NodeIds, node) && len(out) < maxDeltaBases {
-				out = append(out, part.ManifestSha256)
-			}
+	for _, part := range distinctParts(c.st.SavedSteps(k.GetJobId())) {
+		isEmpty := part.Tree.GetState() == pb.TreeState_TREE_STATE_WRITING
+		if part.Rank == k.Rank && !isEmpty && !bytes.Equal(part.ManifestSha256, digest) && slices.Contains(part.NodeIds, node) && len(out) < maxDeltaBases {
+			out = append(out, part.ManifestSha256)
 		}
 	}
 	return out

@@ -30,7 +30,7 @@ func isObsolete(st *state.State, k *pb.Checkpoint) bool {
 		return !compat.ClusterGeneration(st.Cluster()).IsEarlierEpoch(k.Epoch)
 	}
 	return slices.ContainsFunc(st.SavedSteps(k.JobId), func(s state.SavedStep) bool {
-		level := s.Ranks[0].FallbackLevel
+		level := s.Main().FallbackLevel
 		return s.Usable && (level < k.FallbackLevel || level == k.FallbackLevel && s.Step >= k.Step)
 	})
 }

@@ -1,6 +1,9 @@
 package controller
 
 import (
+	"maps"
+	"slices"
+
 	"google.golang.org/protobuf/proto"
 
 	"llmos/proto/compat"
@@ -49,4 +52,19 @@ func (c *Controller) filterNodeByVersion(agent uint32, n *pb.Node) *pb.Node {
 		}
 	}
 	return n
+}
+
+// reportInventory queues an agent's description of its node.
+func (c *Controller) reportInventory(s *session, n *pb.Node) {
+	s.inventory = n
+	c.reports.add(&queuedReport{node: s.node, session: s.id, kind: reportInventory, register: c.filterNodeByVersion(s.agentProtocol, n)})
+}
+
+// reportInventoriesAgain records the fields of the nodes that an earlier state version had to omit.
+func (c *Controller) reportInventoriesAgain() {
+	for _, id := range slices.Sorted(maps.Keys(c.sessions)) {
+		if s := c.sessions[id]; s.inventory != nil {
+			c.reportInventory(s, s.inventory)
+		}
+	}
 }

@@ -23,7 +23,8 @@ func (d *decoder) decodeCheckpoint(n *yamlNode, field string, s *pb.JobSpec) {
 		d.quantityReader(&s.CheckpointEveryMs, ParseDuration)(n, field)
 		return
 	}
-	c, ranks := &pb.CheckpointSpec{}, ""
+	c := &pb.CheckpointSpec{}
+	var ranks, restore string
 	d.decodeMapping(n, field+".", []fieldRule{
 		{"path", d.stringReader(&c.Path)},
 		{"every", d.quantityReader(&s.CheckpointEveryMs, ParseDuration)},
@@ -36,11 +37,14 @@ func (d *decoder) decodeCheckpoint(n *yamlNode, field string, s *pb.JobSpec) {
 		}},
 		{"copies", d.intReader(&c.Copies)},
 		{"ranks", d.enumReader(&ranks, "first", "each")},
+		{"restore", d.enumReader(&restore, "all", "own")},
 		{"restart", d.quantityReader(&s.RestartMs, ParseDuration)},
 	})
 	c.Ranks = map[string]pb.CheckpointRanks{"first": pb.CheckpointRanks_CHECKPOINT_RANKS_FIRST,
 		"each": pb.CheckpointRanks_CHECKPOINT_RANKS_EACH}[ranks]
-	if c.Path != "" || c.Keep != 0 || c.Copies != 0 || c.MemoryEveryMs != 0 || ranks != "" {
+	c.Restore = map[string]pb.CheckpointRestore{"all": pb.CheckpointRestore_CHECKPOINT_RESTORE_ALL,
+		"own": pb.CheckpointRestore_CHECKPOINT_RESTORE_OWN}[restore]
+	if restore != "" || c.Path != "" || c.Keep != 0 || c.Copies != 0 || c.MemoryEveryMs != 0 || ranks != "" {
 		s.Checkpoint = c
 	}
 }
@@ -82,6 +86,11 @@ func (vl *validator) checkCheckpointAndResume(s *pb.JobSpec) {
 		}
 		if k.Ranks < 0 || k.Ranks > pb.CheckpointRanks_CHECKPOINT_RANKS_EACH {
 			vl.addErrorf("checkpoint.ranks", "unknown value %d", k.Ranks).Hint("use first or each")
+		}
+		if k.Restore < 0 || k.Restore > pb.CheckpointRestore_CHECKPOINT_RESTORE_OWN {
+			vl.addErrorf("checkpoint.restore", "unknown value %d", k.Restore).Hint("use all or own")
+		} else if k.Restore != 0 && k.Path == "" {
+			vl.addErrorf("checkpoint.restore", "restore applies only to a job that sets checkpoint.path").Hint("set path to the directory in which the script saves, or omit restore")
 		}
 		vl.checkOptionalDuration("checkpoint.memory", k.MemoryEveryMs)
 		vl.checkCheckpointPath(s, k.Path)

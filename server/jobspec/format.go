@@ -158,6 +158,7 @@ func failureFields(s *pb.JobSpec) (m yamlMapping) {
 	c.integer("keep", s.Checkpoint.GetKeep())
 	c.integer("copies", s.Checkpoint.GetCopies())
 	c.text("ranks", enumWord(s.Checkpoint.GetRanks(), "first", "each"))
+	c.text("restore", enumWord(s.Checkpoint.GetRestore(), "all", "own"))
 	c.duration("restart", s.RestartMs)
 	m.mapping("checkpoint", c)
 	m.text("resume", formatResume(s))

@@ -82,6 +82,9 @@ func NodeLabels(n *pb.Node) map[string]string {
 	if n.GetIsolatesQueues() {
 		labels[labelIsolatesQueues] = ""
 	}
+	if !n.GetCheckpointTrees() {
+		labels[labelNoCheckpointTrees] = ""
+	}
 	if n.GetUnreached() != "" {
 		labels[labelOutboundOnly] = ""
 	}

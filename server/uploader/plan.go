@@ -90,9 +90,9 @@ func (p *planner) addJob(j *pb.Job) {
 		}
 		u := upload{key: j.Id, keep: int32(state.CheckpointsToKeep(j)), lastError: j.Store.GetError(), denied: p.isDenied(location, queue, j.User, j.Limit),
 			version: &pb.StoredVersion{Location: location, Queue: queue, JobName: state.JobName(j.Spec), JobId: j.Id, OriginMs: j.SubmittedMs, Number: step.Step,
-				TimeMs: step.RegisteredMS(), Epoch: step.Epoch, FallbackLevel: step.Ranks[0].FallbackLevel, WorldSize: cmp.Or(step.Ranks[0].TrainingTasks, step.Ranks[0].WorldSize)}}
+				TimeMs: step.RegisteredMS(), Epoch: step.Epoch, FallbackLevel: step.Main().FallbackLevel, WorldSize: cmp.Or(step.Main().TrainingTasks, step.Main().WorldSize),
+				Parts: step.StoredParts()}}
 		for _, c := range step.RequiredCheckpoints() {
-			u.version.Parts = append(u.version.Parts, &pb.StoredPart{Rank: c.Rank, Name: c.Name, ManifestSha256: c.ManifestSha256, SizeBytes: c.SizeBytes, Files: c.Files})
 			u.holders = append(u.holders, p.readyNodes(c.NodeIds, c.MemoryNodeIds))
 		}
 		if p.add(u) {

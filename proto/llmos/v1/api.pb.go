@@ -1148,8 +1148,10 @@ type Explanation struct {
 	WouldStart []string `protobuf:"bytes,8,rep,name=would_start,json=wouldStart,proto3" json:"would_start,omitempty"`
 	// Indices of an array job that ended without succeeding, such as "3,7,10-12".
 	FailedIndices string `protobuf:"bytes,170,opt,name=failed_indices,json=failedIndices,proto3" json:"failed_indices,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	// Limitations that affect how the job resumes from its checkpoints, one sentence each.
+	CheckpointWarnings []string `protobuf:"bytes,1100,rep,name=checkpoint_warnings,json=checkpointWarnings,proto3" json:"checkpoint_warnings,omitempty"`
+	unknownFields      protoimpl.UnknownFields
+	sizeCache          protoimpl.SizeCache
 }
 
 func (x *Explanation) Reset() {
@@ -1250,6 +1252,13 @@ func (x *Explanation) GetFailedIndices() string {
 		return x.FailedIndices
 	}
 	return ""
+}
+
+func (x *Explanation) GetCheckpointWarnings() []string {
+	if x != nil {
+		return x.CheckpointWarnings
+	}
+	return nil
 }
 
 type PlanJobRequest struct {
@@ -5513,7 +5522,7 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\x05index\x18\x02 \x01(\x04R\x05index\x12(\n" +
 	"\x0fcontinuing_runs\x18\xac\a \x03(\tR\x0econtinuingRuns\"*\n" +
 	"\x11ExplainJobRequest\x12\x15\n" +
-	"\x06job_id\x18\x01 \x01(\tR\x05jobId\"\xd3\x02\n" +
+	"\x06job_id\x18\x01 \x01(\tR\x05jobId\"\x85\x03\n" +
 	"\vExplanation\x12\x15\n" +
 	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12(\n" +
 	"\x05state\x18\x02 \x01(\x0e2\x12.llmos.v1.JobStateR\x05state\x12\x16\n" +
@@ -5525,7 +5534,8 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\bposition\x18\xb5\x04 \x01(\x05R\bposition\x12\x1f\n" +
 	"\vwould_start\x18\b \x03(\tR\n" +
 	"wouldStart\x12&\n" +
-	"\x0efailed_indices\x18\xaa\x01 \x01(\tR\rfailedIndices\"7\n" +
+	"\x0efailed_indices\x18\xaa\x01 \x01(\tR\rfailedIndices\x120\n" +
+	"\x13checkpoint_warnings\x18\xcc\b \x03(\tR\x12checkpointWarnings\"7\n" +
 	"\x0ePlanJobRequest\x12%\n" +
 	"\x04spec\x18\x01 \x01(\v2\x11.llmos.v1.JobSpecR\x04spec\"\x96\x02\n" +
 	"\x0fPlanJobResponse\x12\x1d\n" +

@@ -433,6 +433,7 @@ type TreeRetention struct {
 	LeadingRank   int32                  `protobuf:"varint,3,opt,name=leading_rank,json=leadingRank,proto3" json:"leading_rank,omitempty"`
 	KeptSteps     []int64                `protobuf:"varint,4,rep,packed,name=kept_steps,json=keptSteps,proto3" json:"kept_steps,omitempty"`
 	SavedMs       int64                  `protobuf:"varint,5,opt,name=saved_ms,json=savedMs,proto3" json:"saved_ms,omitempty"` // Time of the leading rank's latest save. Later saves are not listed yet.
+	Explicit      bool                   `protobuf:"varint,6,opt,name=explicit,proto3" json:"explicit,omitempty"`              // See CheckpointTree.explicit.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -502,6 +503,13 @@ func (x *TreeRetention) GetSavedMs() int64 {
 	return 0
 }
 
+func (x *TreeRetention) GetExplicit() bool {
+	if x != nil {
+		return x.Explicit
+	}
+	return false
+}
+
 var File_llmos_v1_checkpoint_tree_proto protoreflect.FileDescriptor
 
 const file_llmos_v1_checkpoint_tree_proto_rawDesc = "" +
@@ -538,14 +546,15 @@ const file_llmos_v1_checkpoint_tree_proto_rawDesc = "" +
 	"\x04rank\x18\x01 \x01(\x05R\x04rank\x12\x12\n" +
 	"\x04step\x18\x02 \x01(\x03R\x04step\x12\x1a\n" +
 	"\brevision\x18\x03 \x01(\rR\brevision\x12\x1a\n" +
-	"\brequired\x18\x04 \x01(\bR\brequired\"\x99\x01\n" +
+	"\brequired\x18\x04 \x01(\bR\brequired\"\xb5\x01\n" +
 	"\rTreeRetention\x12\x15\n" +
 	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12!\n" +
 	"\fleading_rank\x18\x03 \x01(\x05R\vleadingRank\x12\x1d\n" +
 	"\n" +
 	"kept_steps\x18\x04 \x03(\x03R\tkeptSteps\x12\x19\n" +
-	"\bsaved_ms\x18\x05 \x01(\x03R\asavedMs*n\n" +
+	"\bsaved_ms\x18\x05 \x01(\x03R\asavedMs\x12\x1a\n" +
+	"\bexplicit\x18\x06 \x01(\bR\bexplicit*n\n" +
 	"\tTreeState\x12\x1a\n" +
 	"\x16TREE_STATE_UNSPECIFIED\x10\x00\x12\x16\n" +
 	"\x12TREE_STATE_WRITING\x10\x01\x12\x14\n" +

@@ -115,6 +115,8 @@ var checkpoint = mapping(
 	Field{"copies", integer, "`2`", "3", "The number of nodes that store each checkpoint, including the node that wrote the checkpoint."},
 	Field{"ranks", enum("first", "each"), "every rank that has saved before", "each",
 		"The ranks that must save a step before the checkpoint is complete. With `first`, rank 0 saves for all ranks. With `each`, every rank saves its own shard."},
+	Field{"restore", enum("all", "own"), "`all`; with `memory`, `own` if each rank's save is complete by itself", "own",
+		"The files that a rank finds in `path` after a restart. With `all`, every rank gets the files of all ranks. With `own`, a rank gets only the files that it wrote, unless the number of ranks has changed."},
 	Field{"every", duration, "unknown; `10m` with `memory`", "10m",
 		"How often your script saves a checkpoint. The scheduler uses this value to estimate the work that a preemption would lose. With `checkpoint.memory`, `every` is the interval at which llmos writes a checkpoint to disk."},
 	Field{"memory", duration, "disabled", "30s", "Keeps the checkpoint directory in memory, and copies a checkpoint to another node's memory at this interval."},

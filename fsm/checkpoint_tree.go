@@ -1,0 +1,276 @@
+package fsm
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+
+	"llmos/fsm/state"
+	pb "llmos/proto/llmos/v1"
+)
+
+// This file decides which parts of a gang's checkpoint trees form a recovery point. A save is complete
+// when every rank that writes its series has stored the same save.
+
+// Limits on the description of a tree.
+const (
+	maxTreeSaves     = 8
+	maxTreeKeptSteps = 1024
+	maxTreePathBytes = 4096
+)
+
+func checkTree(c *pb.Checkpoint) *pb.Fault {
+	switch t := c.Tree; {
+	case t == nil:
+	case c.Revision == 0 || t.State < pb.TreeState_TREE_STATE_WRITING || t.State > pb.TreeState_TREE_STATE_FINISHED:
+		return invalidFieldError("checkpoint.tree", "a tree needs a revision and a state")
+	case len(t.Saves) > maxTreeSaves || len(t.KeptSteps) > maxTreeKeptSteps || len(t.CoveredRanks) > maxTasks || len(t.EntryPath) > maxTreePathBytes ||
+		len(t.Notice) > maxTextBytes || len(t.OtherContent.GetManifestSha256()) > manifestDigestBytes:
+		return invalidFieldError("checkpoint.tree", "the description of the tree is too large")
+	}
+	return nil
+}
+
+// recordsTrees reports whether the tasks of a placement can all record their checkpoint directories.
+func (a *applier) recordsTrees(job *pb.Job, tasks []*pb.TaskPlacement) bool {
+	return a.stateVersion() >= state.VersionCheckpointTrees && job.Spec.GetCheckpoint().GetPath() != "" &&
+		!slices.ContainsFunc(tasks, func(t *pb.TaskPlacement) bool { return !a.txn.Node(t.GetNodeId()).GetCheckpointTrees() })
+}
+
+// treeMatcher holds the tree parts of one attempt.
+type treeMatcher struct {
+	job     *pb.Job
+	byRank  map[int32][]*pb.Checkpoint // newest first
+	covered map[int32]bool
+	leader  int32 // -1 if no rank has finished a save
+	world   int32
+	// The ranks below this number must save each step, because the job says so.
+	trainingTasks int32
+}
+
+func newTreeMatcher(job *pb.Job, parts []*pb.Checkpoint) *treeMatcher {
+	m := &treeMatcher{job: job, byRank: map[int32][]*pb.Checkpoint{}, covered: map[int32]bool{}, leader: -1, world: parts[0].WorldSize}
+	if m.ranks() == pb.CheckpointRanks_CHECKPOINT_RANKS_EACH {
+		m.trainingTasks = cmp.Or(parts[0].TrainingTasks, m.world)
+	}
+	slices.SortFunc(parts, func(a, b *pb.Checkpoint) int {
+		return cmp.Or(cmp.Compare(a.Rank, b.Rank), cmp.Compare(b.Revision, a.Revision))
+	})
+	var level uint32
+	for _, c := range parts {
+		m.byRank[c.Rank] = append(m.byRank[c.Rank], c)
+		for _, rank := range c.Tree.CoveredRanks {
+			m.covered[rank] = true
+		}
+		mayLead := c.Rank == 0 || m.ranks() != pb.CheckpointRanks_CHECKPOINT_RANKS_FIRST
+		if mayLead && c.Tree.State == pb.TreeState_TREE_STATE_FINISHED && (m.leader < 0 || c.FallbackLevel < level) {
+			m.leader = c.Rank
+			level = c.FallbackLevel
+		}
+	}
+	return m
+}
+
+func (m *treeMatcher) ranks() pb.CheckpointRanks { return m.job.Spec.GetCheckpoint().GetRanks() }
+
+// linkTreePart updates the recovery points of an attempt after a new part was stored. It returns the
+// ranks that are now known to write every save.
+func (a *applier) linkTreePart(job *pb.Job, added *pb.Checkpoint) (savingRanks []int32) {
+	parts := a.txn.TreeParts(job.Id, added.Epoch)
+	m := newTreeMatcher(job, parts)
+	var previous *pb.Checkpoint
+	for _, c := range slices.Backward(parts) { // each rank's oldest part first
+		var members []*pb.TreeMember
+		switch {
+		case c.Rank != m.leader || c.Tree.State != pb.TreeState_TREE_STATE_FINISHED:
+		case len(c.Tree.Members) == 0 || len(added.Tree.CoveredRanks) > 0 && added.Rank != m.leader:
+			members = m.matchAll(c, previous)
+		case added.Rank == m.leader:
+			members = c.Tree.Members
+		default:
+			members = withMember(c.Tree.Members, added.Rank, m.matchRank(c, previous, added.Rank))
+		}
+		if !slices.EqualFunc(members, c.Tree.Members, isSameMember) {
+			c = state.CopyCheckpoint(c)
+			c.Tree = state.CopyTree(c.Tree)
+			c.Tree.Members = members
+			a.txn.PutCheckpoint(c)
+		}
+		if len(members) > 0 {
+			previous = c
+		}
+	}
+	return m.partners(previous, added.Rank)
+}
+
+func isSameMember(a, b *pb.TreeMember) bool {
+	return a.Rank == b.Rank && a.Revision == b.Revision && a.Required == b.Required
+}
+
+// withMember returns members with the member of a rank replaced. A nil member removes the rank.
+func withMember(members []*pb.TreeMember, rank int32, member *pb.TreeMember) []*pb.TreeMember {
+	members = slices.DeleteFunc(slices.Clone(members), func(m *pb.TreeMember) bool { return m.Rank == rank })
+	if member == nil {
+		return members
+	}
+	at, _ := slices.BinarySearchFunc(members, rank, func(m *pb.TreeMember, rank int32) int { return cmp.Compare(m.Rank, rank) })
+	return slices.Insert(members, at, member)
+}
+
+func (m *treeMatcher) matchAll(leader, previous *pb.Checkpoint) (members []*pb.TreeMember) {
+	for rank := range m.world {
+		if rank == leader.Rank {
+			members = append(members, &pb.TreeMember{Rank: rank, Step: leader.Step, Revision: leader.Revision, Required: true})
+		} else if member := m.matchRank(leader, previous, rank); member != nil {
+			members = append(members, member)
+		}
+	}
+	return members
+}
+
+// matchRank returns a rank's member of the recovery point that leader leads, or nil if the rank has
+// nothing to add. previous is the preceding part of the leading rank, and may be nil.
+func (m *treeMatcher) matchRank(leader, previous *pb.Checkpoint, rank int32) *pb.TreeMember {
+	parts := m.byRank[rank]
+	shared := slices.DeleteFunc(slices.Clone(leader.Tree.Saves), func(save *pb.TreeSave) bool {
+		return !slices.ContainsFunc(parts, func(c *pb.Checkpoint) bool { return saveOfSeries(c, save.Series) != nil })
+	})
+	everySave := m.writesEverySave(leader, previous, rank, len(shared) > 0)
+	required := (len(shared) > 0 || everySave) && m.ranks() != pb.CheckpointRanks_CHECKPOINT_RANKS_FIRST
+	matches := func(c *pb.Checkpoint) bool {
+		if slices.ContainsFunc(shared, func(save *pb.TreeSave) bool { return !isSameSave(save, saveOfSeries(c, save.Series)) }) {
+			return false
+		}
+		return len(shared) > 0 && (rank >= m.trainingTasks || shared[0] == leader.Tree.Saves[0]) || everySave && hasPrimarySave(c, leader)
+	}
+	// A rank that must mark each of its saves has not finished a save that is only quiet.
+	needsEvidence := rank < m.trainingTasks && leader.Tree.Explicit
+	for _, c := range parts {
+		if c.Tree.State == pb.TreeState_TREE_STATE_WRITING {
+			if slices.ContainsFunc(shared, func(save *pb.TreeSave) bool { return isSameSave(save, saveOfSeries(c, save.Series)) }) {
+				break // the rank's earlier parts lack some files of the save
+			}
+		} else if matches(c) && (!needsEvidence || c.Tree.State == pb.TreeState_TREE_STATE_FINISHED) {
+			return &pb.TreeMember{Rank: rank, Step: c.Step, Revision: c.Revision, Required: required}
+		}
+	}
+	if required {
+		return &pb.TreeMember{Rank: rank, Required: true}
+	}
+	for _, c := range parts {
+		if c.Tree.State != pb.TreeState_TREE_STATE_WRITING && c.SavedMs <= leader.SavedMs+shardWaitMS {
+			return &pb.TreeMember{Rank: rank, Step: c.Step, Revision: c.Revision}
+		}
+	}
+	return nil
+}
+
+// writesEverySave reports whether a rank must have the leading rank's primary save, even if its own
+// entry belongs to another series, as rank-1-step-10 and step-10 do.
+func (m *treeMatcher) writesEverySave(leader, previous *pb.Checkpoint, rank int32, sharesSeries bool) bool {
+	parts := m.byRank[rank]
+	hasStepOf := func(of *pb.Checkpoint) bool {
+		return len(of.GetTree().GetSaves()) > 0 && of.Tree.Saves[0].Step >= 0 &&
+			slices.ContainsFunc(parts, func(c *pb.Checkpoint) bool {
+				return len(c.Tree.Saves) > 0 && c.Tree.Saves[0].Step == of.Tree.Saves[0].Step
+			})
+	}
+	wasRequired := func(of *pb.Checkpoint) bool {
+		return state.FindTreeMember(of.GetTree().GetMembers(), rank).GetRequired()
+	}
+	_, saved := slices.BinarySearch(m.job.SavingRanks, rank)
+	switch {
+	case len(parts) == 0:
+		return !m.covered[rank] && (rank < m.trainingTasks || saved || wasRequired(leader) || wasRequired(previous))
+	case rank < m.trainingTasks:
+		return true
+	}
+	return !sharesSeries && (saved || hasStepOf(leader) || hasStepOf(previous))
+}
+
+func saveOfSeries(c *pb.Checkpoint, series uint64) *pb.TreeSave {
+	if at := slices.IndexFunc(c.Tree.Saves, func(s *pb.TreeSave) bool { return s.Series == series }); at >= 0 {
+		return c.Tree.Saves[at]
+	}
+	return nil
+}
+
+// hasPrimarySave reports whether a part has the save after which the leading rank's part is named.
+func hasPrimarySave(c, leader *pb.Checkpoint) bool {
+	if len(leader.Tree.Saves) == 0 || len(c.Tree.Saves) == 0 {
+		return false
+	}
+	primary := leader.Tree.Saves[0]
+	return isSameSave(primary, cmp.Or(saveOfSeries(c, primary.Series), c.Tree.Saves[0]))
+}
+
+// isSameSave reports whether two ranks describe the same save. Saves without a step are the same if
+// they are closer to each other than to either rank's previous save. b may be nil.
+func isSameSave(a, b *pb.TreeSave) bool {
+	switch {
+	case b == nil:
+		return false
+	case a.Step >= 0 && b.Step >= 0:
+		return a.Step == b.Step
+	}
+	distance := max(a.BeganMs, b.BeganMs) - min(a.SavedMs, b.SavedMs)
+	return (a.GapMs == 0 || distance < a.GapMs/2) && (b.GapMs == 0 || distance < b.GapMs/2)
+}
+
+// partners returns the leading rank and the ranks that have written its primary series repeatedly.
+// Later attempts wait for those ranks from their first save on.
+func (m *treeMatcher) partners(leader *pb.Checkpoint, changed int32) (ranks []int32) {
+	if leader == nil || leader.Tree.First {
+		return nil
+	}
+	for _, member := range leader.Tree.Members {
+		if member.Rank == leader.Rank || !member.Required || changed != leader.Rank && changed != member.Rank {
+			continue
+		}
+		if slices.ContainsFunc(m.byRank[member.Rank], func(c *pb.Checkpoint) bool {
+			return c.Revision == member.Revision && hasPrimarySave(c, leader) && (c.FallbackLevel == leader.FallbackLevel || saveOfSeries(c, leader.Tree.Saves[0].Series) != nil)
+		}) {
+			ranks = append(ranks, member.Rank)
+		}
+	}
+	if len(ranks) == 0 {
+		return nil
+	}
+	return append(ranks, leader.Rank)
+}
+
+// rejectTreesWithUnknownShards is rejectStepWithUnknownShards for the first save of a series in a tree.
+func (a *applier) rejectTreesWithUnknownShards(job *pb.Job, attempt *pb.Attempt) *pb.Fault {
+	steps := a.txn.SavedSteps(job.Id)
+	newest := state.NewestUsableStep(steps)
+	if !newest.Leader.Tree.First || newest.Epoch != attempt.Epoch {
+		return nil
+	}
+	points := slices.DeleteFunc(slices.Clone(steps), func(s state.SavedStep) bool {
+		return !s.Usable || s.Leader == nil || s.Epoch != newest.Epoch || s.Step != newest.Step
+	})
+	if a.txn.TimeMS() >= points[len(points)-1].Leader.RegisteredMs+shardWaitMS {
+		return nil
+	}
+	accounted := map[int32]bool{newest.Leader.Rank: true}
+	for _, c := range newest.Ranks {
+		accounted[c.Rank] = accounted[c.Rank] || len(c.Tree.Saves) > 0
+		for _, rank := range c.Tree.CoveredRanks {
+			accounted[rank] = true
+		}
+	}
+	task := a.findInterruptedTask(job, attempt, func(rank int32) bool { return accounted[rank] })
+	if task == nil {
+		return nil
+	}
+	for i := range points {
+		a.setStepFault(&points[i], describeUnknownShard(task))
+	}
+	a.addEvent("checkpoint.partial", job.Id, task.Id, task.NodeId, "the checkpoint at step %d cannot be used: %s", newest.Step, describeUnknownShard(task))
+	return a.refreshSavedStep(job.Id)
+}
+
+func describeUnknownShard(task *pb.Task) string {
+	return fmt.Sprintf("rank %d was interrupted before it could save a shard of this first checkpoint; "+
+		"if rank 0 saves for all ranks, set checkpoint: {ranks: first}", task.Rank)
+}

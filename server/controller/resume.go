@@ -1,0 +1,54 @@
+package controller
+
+import (
+	"slices"
+
+	"llmos/fsm/state"
+	pb "llmos/proto/llmos/v1"
+)
+
+// This file selects the content from which a task resumes.
+
+// resumeContent returns the checkpoint that a task resumes from, or nil if the task starts from
+// scratch. others holds the further parts of a tree.
+func (c *Controller) resumeContent(t *pb.Task, j *pb.Job, a *pb.Attempt) (main *pb.Holding, others []*pb.Holding) {
+	var step *state.SavedStep
+	holding := func(part *pb.Checkpoint) *pb.Holding {
+		return &pb.Holding{Checkpoint: withoutMembers(part), Held: slices.Contains(part.NodeIds, t.NodeId), Sources: c.checkpointSources(part, t.NodeId)}
+	}
+	switch at, stored := a.GetResume(), j.GetStore().GetResume(); {
+	case stored != nil && t.Epoch == j.Epoch:
+		step = state.StoredStep(t.JobId, stored)
+		holding = func(part *pb.Checkpoint) *pb.Holding { return storedHolding(stored, withoutMembers(part)) }
+	case at == nil:
+		return nil, nil
+	default:
+		if step = c.st.SavedStep(t.JobId, at); step == nil || step.Leader != nil && !step.Usable {
+			// Without a digest, the agent fails the resume, and the next attempt uses another step.
+			return &pb.Holding{Checkpoint: &pb.Checkpoint{JobId: t.JobId, Epoch: at.Epoch, Step: at.Step, Rank: t.Rank}}, nil
+		}
+	}
+	for _, part := range step.OtherPartsForRank(j.GetSpec().GetCheckpoint(), t.Rank, a.GetWorldSize()) {
+		others = append(others, holding(part))
+	}
+	return holding(step.CheckpointForRank(t.Rank)), others
+}
+
+// withoutMembers returns a part without the list of its recovery point, which an agent does not need
+// and which grows with the gang.
+func withoutMembers(part *pb.Checkpoint) *pb.Checkpoint {
+	if len(part.Tree.GetMembers()) == 0 {
+		return part
+	}
+	part = state.CopyCheckpoint(part)
+	part.Tree = state.CopyTree(part.Tree)
+	part.Tree.Members = nil
+	return part
+}
+
+// storedHolding describes one part of the version v in a store.
+func storedHolding(v *pb.StoredVersion, part *pb.Checkpoint) *pb.Holding {
+	p := &pb.StoredPart{Rank: part.Rank, Name: part.Name, ManifestSha256: part.ManifestSha256, SizeBytes: part.SizeBytes, Files: part.Files}
+	return &pb.Holding{Checkpoint: part,
+		Stored: &pb.StoredVersion{Location: v.Location, Queue: v.Queue, JobName: v.JobName, JobId: v.JobId, OriginMs: v.OriginMs, Number: v.Number, Parts: []*pb.StoredPart{p}}}
+}
