@@ -28,11 +28,6 @@ func (d *Driver) shimForTask(dir string, spec *Spec) (w *shimConn, err error) {
 	if !box.needsDomain {
 		return d.pool.Get()
 	}
-	if box.hasAlias() { // the shim creates the directory only after the view exists
-		if err := os.Mkdir(HomeDir(dir), 0o700); err != nil && !errors.Is(err, fs.ErrExist) {
-			return nil, fmt.Errorf("create the task's working directory: %w", err)
-		}
-	}
 	view, err := box.view.Open()
 	for _, f := range view {
 		defer f.Close()

@@ -12,14 +12,18 @@ import (
 // This file lets a task use its private directory under a path that is the same for all tasks.
 // See "Stable working directory" in DESIGN.md.
 
-// StableWorkdir is the path at which a task with Spec.HasStableWorkdir finds its HomeDir. On the
-// host, the path is an empty directory.
-const StableWorkdir = "/run/llmos/work"
+const (
+	// StableTaskDir is the path at which a process with Spec.HasStableWorkdir finds its task directory.
+	// On the host, the path is an empty directory.
+	StableTaskDir = "/run/llmos/task"
+	// StableWorkdir is the path at which a task with Spec.HasStableWorkdir finds its HomeDir.
+	StableWorkdir = StableTaskDir + "/work"
+)
 
 // CanMountStableWorkdir reports whether this host can give StableWorkdir to a task that runs without
-// a container. The parent of StableWorkdir must exist, and only root may be able to write to it.
+// a container. The parent of StableTaskDir must exist, and only root may be able to write to it.
 func CanMountStableWorkdir() bool {
-	probe := sandbox.View{Alias: sandbox.Alias{Source: filepath.Dir(StableWorkdir), Target: StableWorkdir}}
+	probe := sandbox.View{Alias: sandbox.Alias{Source: filepath.Dir(StableTaskDir), Target: StableTaskDir}}
 	return probe.CanEnter()
 }
 

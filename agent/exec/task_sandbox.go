@@ -37,7 +37,7 @@ func newTaskSandbox(dir string, spec Spec) taskSandbox {
 		b.view.Replaced = map[string]string{"/tmp": spec.AttemptTempDir, "/dev/shm": spec.Isolation.SharedMemDir}
 	}
 	if spec.HasStableWorkdir && spec.ApptainerPath == "" { // Apptainer mounts the directory itself
-		b.view.Alias = sandbox.Alias{Source: HomeDir(dir), Target: StableWorkdir}
+		b.view.Alias = sandbox.Alias{Source: dir, Target: StableTaskDir}
 	}
 	if b.view.Restricts() {
 		b.view.Visible = append([]string{dir, spec.JobDir, spec.CacheDir, spec.Secrets.Dir, spec.AttemptTempDir}, spec.VisiblePaths...)

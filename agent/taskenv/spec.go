@@ -122,7 +122,6 @@ func (s Site) Prepare(a *pb.Assignment, localWorld int) (exec.Spec, error) {
 			return spec, err
 		}
 	}
-	s.configureStableWorkdir(a, &spec)
 	if len(a.GetAllocation().GetDevices()) > 0 {
 		if err := s.configureDevices(a, &spec); err != nil {
 			return spec, err
@@ -131,6 +130,7 @@ func (s Site) Prepare(a *pb.Assignment, localWorld int) (exec.Spec, error) {
 	if err := s.configureSandbox(a, localWorld, &spec); err != nil {
 		return spec, err
 	}
+	s.configureStableWorkdir(a, &spec)
 	return spec, s.configureAPISocket(a, &spec)
 }
 

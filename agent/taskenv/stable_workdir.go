@@ -2,6 +2,7 @@ package taskenv
 
 import (
 	"path/filepath"
+	"slices"
 
 	"llmos/agent/exec"
 	"llmos/agent/exec/processsetup"
@@ -14,7 +15,7 @@ import (
 // ProbeWorkdirMount returns the value for Site.CanMountWorkdir. shortLinkDir is the result of
 // MakeShortLinkDir, which has verified that no other user can replace the mount point.
 func ProbeWorkdirMount(shortLinkDir string) bool {
-	return shortLinkDir == filepath.Dir(exec.StableWorkdir) && exec.CanMountStableWorkdir()
+	return shortLinkDir == filepath.Dir(exec.StableTaskDir) && exec.CanMountStableWorkdir()
 }
 
 // StableWorkdir returns the fixed path under which the task has or will have its private directory,
@@ -61,5 +62,9 @@ func (s Site) configureStableWorkdir(a *pb.Assignment, spec *exec.Spec) {
 	spec.HasStableWorkdir = true
 	if usesRuntime := spec.Image != "" && spec.ApptainerPath == ""; !usesRuntime && processsetup.Getenv(spec.Env, "PWD") == "" {
 		spec.Env = append(spec.Env, "PWD="+stable)
+	}
+	// A file can be renamed from TMPDIR into the working directory only within one mount.
+	if i := slices.Index(spec.Env, "TMPDIR="+exec.TempDir(spec.ShortDir)); i >= 0 && spec.Image == "" {
+		spec.Env[i] = "TMPDIR=" + exec.TempDir(exec.StableTaskDir)
 	}
 }
