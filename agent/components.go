@@ -110,6 +110,7 @@ func (a *Agent) buildComponents(ctx context.Context, port *transport.Port, addr 
 	}
 	devices.Record.Update(func(n *pb.Node) {
 		n.Unheld, n.BoundsNetwork, n.IsolatesQueues = driver.UnenforcedLimits(), driver.CanRestrictEgress(), isolates
+		n.CheckpointTrees = true
 	})
 	host, _, _ := net.SplitHostPort(addr)
 	addrBook := newServerAddrBook(cfg, data, gossipNode)

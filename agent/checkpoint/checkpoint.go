@@ -1,12 +1,14 @@
 // Package checkpoint detects finished checkpoints in a task's directory and stores them on the
 // node.
 //
-// [ScanDir] and [IsFinished] detect checkpoints. [Store] indexes content from transport/chunk by
+// [TreeTracker] follows the whole directory of a job that sets checkpoint.path. For other jobs,
+// [ScanDir] and [IsFinished] detect single checkpoints. [Store] indexes content from transport/chunk by
 // job, attempt, step and rank. [MemoryTier] holds one Store per job in a tmpfs. The servers decide
 // retention, access and placement, and package content applies their decisions.
 package checkpoint
 
 import (
+	"encoding/base64"
 	"fmt"
 
 	"llmos/transport/chunk"
@@ -29,7 +31,7 @@ type Key struct {
 	Step  int64  `json:"step"`
 	Rank  int32  `json:"rank"`
 
-	Revision uint32 `json:"revision,omitempty"` // number of earlier saves of the step by the same task
+	Revision uint32 `json:"revision,omitempty"` // number of earlier saves of the step by the same task; for a tree, the task's count of parts
 }
 
 // String returns a description such as "step 1200 of rank 0 of train-1".
@@ -56,9 +58,26 @@ type Ref struct {
 
 	FallbackLevel uint32 `json:"fallback_level,omitempty"` // see LevelNumbered
 
+	Tree EncodedTree `json:"tree,omitempty"` // empty unless the content is a tree
+
 	// A restored cluster needs these fields to adopt the content. Earlier releases did not store them.
 	WorldSize  int32      `json:"world_size,omitempty"` // number of tasks of the attempt that saved the checkpoint
 	Provenance Provenance `json:"provenance,omitzero"`
+}
+
+// EncodedTree is a pb.CheckpointTree in its wire format.
+type EncodedTree string
+
+// MarshalText returns the tree in base64.
+func (t EncodedTree) MarshalText() ([]byte, error) {
+	return base64.StdEncoding.AppendEncode(nil, []byte(t)), nil
+}
+
+// UnmarshalText parses the result of MarshalText.
+func (t *EncodedTree) UnmarshalText(text []byte) error {
+	raw, err := base64.StdEncoding.AppendDecode(nil, text)
+	*t = EncodedTree(raw)
+	return err
 }
 
 // Provenance holds the ownership of an artifact version, as the servers last listed it.

@@ -33,6 +33,9 @@ func (p *treePlanner) buildTree() *TreePlan {
 		if p.ready[it] {
 			it.hardLink = p.InMemory && it.Kind == savetree.Save && (it.renamed || it.Series != it.Path && !it.Rewritten)
 			plan.accepted = append(plan.accepted, it)
+			if changed := time.Unix(0, it.lastChange()); it.Kind != savetree.Log && changed.After(plan.Saved) {
+				plan.Saved = changed
+			}
 		}
 	}
 	x.Entries = p.keptEntries(plan)
@@ -154,14 +157,14 @@ func (p *treePlanner) choosePrimary(plan *TreePlan) *savetree.Entry {
 	comparePreference := func(a, b *savetree.Entry) int {
 		isOwn := func(e *savetree.Entry) bool { return !e.OtherJob && e.Level <= LevelLatest }
 		return cmp.Or(compareBool(p.Rank > 0 && !a.Inherited, p.Rank > 0 && !b.Inherited), compareBool(isOwn(a), isOwn(b)),
-			cmp.Compare(b.Level, a.Level), compareBool(a.Announced, b.Announced))
+			cmp.Compare(b.Level, a.Level))
 	}
 	latest := slices.MaxFunc(candidates, func(a, b *savetree.Entry) int { return cmp.Or(comparePreference(a, b), compareWritten(*a, *b)) })
 	candidates = slices.DeleteFunc(candidates, func(e *savetree.Entry) bool {
 		return comparePreference(e, latest) != 0 || e.Inherited != latest.Inherited || !eventOf(e).isWith(eventOf(latest))
 	})
 	return slices.MaxFunc(candidates, func(a, b *savetree.Entry) int {
-		return cmp.Or(compareBool(auxiliaryRE().MatchString(b.Path), auxiliaryRE().MatchString(a.Path)), compareWritten(*a, *b))
+		return cmp.Or(compareBool(a.Announced, b.Announced), compareBool(auxiliaryRE().MatchString(b.Path), auxiliaryRE().MatchString(a.Path)), compareWritten(*a, *b))
 	})
 }
 
@@ -233,7 +236,7 @@ func (p *treePlanner) describeSave(e *savetree.Entry) TreeSave {
 // findWriting returns a save that the servers must wait for and do not know of: this rank's first of a
 // series, or a stored shard to which the rank is adding files.
 func (p *treePlanner) findWriting() *WritingSave {
-	if p.Rank == 0 || p.obs.OnlyAnnounced {
+	if !p.InGang || p.obs.OnlyAnnounced {
 		return nil
 	}
 	for _, it := range p.items {
@@ -256,4 +259,15 @@ func (t *TreeTracker) CommitWriting(w *WritingSave) {
 	t.Revision++
 	t.Reported[w.Save.Series] = true
 	t.pendingFor(w.Entry.Path).writing = true
+}
+
+// KeptSteps returns the steps of up to limit saves in the tree, preferring the latest.
+func (plan *TreePlan) KeptSteps(limit int) (steps []int64) {
+	entries := slices.SortedFunc(slices.Values(plan.Index.Entries), compareWritten)
+	for _, e := range slices.Backward(entries) {
+		if e.Kind == savetree.Save && e.Step != savetree.NoStep && len(steps) < limit && !slices.Contains(steps, e.Step) {
+			steps = append(steps, e.Step)
+		}
+	}
+	return steps
 }

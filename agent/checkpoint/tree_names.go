@@ -131,3 +131,18 @@ func namesEntry(text []byte, e *savetree.Entry) bool {
 		from = at + 1
 	}
 }
+
+const stateDirSuffix = ".llmos"
+
+// StateDirName returns the name of the directory in which agents keep their files about a user's
+// checkpoint directory. No tree includes such a directory.
+func StateDirName(dir string, uid int) string {
+	if dir == "." {
+		dir = "checkpoints"
+	}
+	return "." + dir[:min(len(dir), 200)] + "." + strconv.Itoa(uid) + stateDirSuffix
+}
+
+func isStateDirName(name string) bool {
+	return strings.HasPrefix(name, ".") && strings.HasSuffix(name, stateDirSuffix)
+}

@@ -27,8 +27,9 @@ type TreePlan struct {
 	Index    *savetree.Index
 	Primary  savetree.Entry // the entry that the part is named after
 	Saves    []TreeSave
-	Explicit bool // the task marked the primary entry as finished
-	First    bool // no earlier save shows which ranks write the primary entry's series
+	Saved    time.Time // the latest change; zero if the plan only removes entries
+	Explicit bool      // the task marked the primary entry as finished
+	First    bool      // no earlier save shows which ranks write the primary entry's series
 
 	accepted []*treeItem
 	dropped  map[string]DroppedEntry

@@ -138,6 +138,9 @@ func (t *TreeTracker) walkAndNote(s *TreeScan) (*treeNode, error) {
 			}
 			delete(t.Dropped, n.path)
 		}
+		if isStateDirName(n.name()) {
+			return false
+		}
 		if s.obs.OnlyAnnounced {
 			return t.leadsToAnnounced(n.path) || t.isWithinAnnounced(n.path)
 		}

@@ -24,6 +24,7 @@ type TreeTracker struct {
 type TreeOptions struct {
 	Rank     int32
 	Keep     int  // the number of saves to keep of a series from which the script never deletes
+	InGang   bool // the job has other ranks
 	InMemory bool // only the latest save of each series is kept
 	PerRank  bool // the job says that every rank saves
 }

@@ -5,13 +5,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"io/fs"
 	"os"
 	"path"
 	"path/filepath"
 	"strings"
-	"syscall"
 	"time"
 
 	"llmos/agent/checkpoint"
@@ -22,8 +20,8 @@ import (
 	"llmos/transport/chunk"
 )
 
-// This file prepares a task's checkpoint directory, so that a framework that searches it for the
-// latest checkpoint finds the right one.
+// This file prepares the checkpoint directory of a task that resumes from a single entry, so that a
+// framework that searches the directory for the latest checkpoint finds the right one.
 
 // checkpointDir is the directory in which a task saves checkpoints.
 type checkpointDir struct {
@@ -41,7 +39,7 @@ func (mgr *Manager) prepareCheckpointDir(ctx context.Context, a *pb.Assignment) 
 	}
 	err := mgr.placeResumeCheckpoint(ctx, a, name)
 	if err != nil && ctx.Err() == nil {
-		mgr.reportRejected(checkpoint.Key{Job: task.GetJobId(), Epoch: task.GetEpoch(), Rank: task.GetRank()}, name,
+		mgr.reportRejected(taskKey(a), name,
 			"cannot restore the checkpoint into the checkpoint directory, so a framework that looks there will not find it: "+err.Error())
 	}
 	// So that the installed files are not detected as a new checkpoint.
@@ -81,7 +79,7 @@ func (mgr *Manager) locateCheckpointDir(a *pb.Assignment) (dir, rel string) {
 	case taskenv.UsesPrivateCheckpointDir(a):
 		name = exec.DefaultCheckpointDir(mgr.site.TaskDir(a.GetTask().GetId()))
 	case a.GetRole().GetWorkdir() == "" || taskenv.RunsInContainer(a):
-	case a.GetTask().GetLocalRank() > 0:
+	case a.GetTask().GetLocalRank() > 0 && !recordsTree(a):
 		// local rank 0 prepares the directory that the node's ranks share
 		return "", ""
 	default:
@@ -275,15 +273,5 @@ func (d *checkpointDir) copyTree(ctx context.Context, from *taskfs.Dir, name, to
 	if path.Dir(name) != "." && from.Name() == filepath.Join(d.root.Name(), resumeDirName) {
 		return d.root.Link(path.Join(resumeDirName, name), to)
 	}
-	in, err := from.OpenFile(name, os.O_RDONLY|syscall.O_NONBLOCK, 0) // O_NONBLOCK in case name is a named pipe
-	if err != nil {
-		return err
-	}
-	defer in.Close()
-	out, err := d.root.OpenFile(to, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o644)
-	if err != nil {
-		return err
-	}
-	_, err = io.Copy(out, in) // uses reflinks if the file system supports them
-	return errors.Join(err, out.Close())
+	return copyFile(from, name, d.root, to, 0o644)
 }

@@ -109,7 +109,11 @@ func (s *Service) UploadPart(ctx context.Context, req *pb.UploadPartRequest) (*p
 		return nil, err
 	}
 	defer release()
-	err = store.UploadPart(ctx, v, v.Parts[0], c)
+	upload := store.UploadPart
+	if c.Manifest().IsTree() {
+		upload = store.UploadTreePart
+	}
+	err = upload(ctx, v, v.Parts[0], c)
 	if errors.Is(err, chunk.ErrCorrupt) {
 		s.manager.ReportCorrupt(d, err.Error())
 	}

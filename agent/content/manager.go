@@ -58,17 +58,19 @@ type Manager struct {
 	Fetcher      *Fetcher
 	fetchContent func(context.Context, FetchRequest) error // see ManagerOptions.Fetch
 	now          func() time.Time
+	viewFiles    func(chunk.Root) chunk.Root // if set, converts the times of task files to the clock of now
 
 	repairMu sync.Mutex // orders the report of a damaged copy before the report of its repair
 
 	mu sync.Mutex
 	// Latest holdings list from the servers; nil until the first arrives.
-	wanted       map[checkpoint.Key]*pb.Holding
-	pins         map[checkpoint.Digest]int          // reference counts of content that is being staged
-	diskOnlyJobs map[string]bool                    // jobs whose checkpoints did not fit in memory on this node
-	retry        map[checkpoint.Digest]fetchBackoff // backoff state of failed replica fetches
-	wakeFetch    chan struct{}                      // signaled when there may be replicas to fetch
-	wakeFlush    chan struct{}                      // signaled when there may be checkpoints to flush to disk
+	wanted        map[checkpoint.Key]*pb.Holding
+	treeRetention []*pb.TreeRetention                // from the latest holdings list
+	pins          map[checkpoint.Digest]int          // reference counts of content that is being staged
+	diskOnlyJobs  map[string]bool                    // jobs whose checkpoints did not fit in memory on this node
+	retry         map[checkpoint.Digest]fetchBackoff // backoff state of failed replica fetches
+	wakeFetch     chan struct{}                      // signaled when there may be replicas to fetch
+	wakeFlush     chan struct{}                      // signaled when there may be checkpoints to flush to disk
 }
 
 // fetchBackoff holds the next retry time and the current delay of a failed fetch.
@@ -181,6 +183,7 @@ func holdingsByKey(h *pb.Holdings) map[checkpoint.Key]*pb.Holding {
 func (mgr *Manager) SetWantedHoldings(h *pb.Holdings) {
 	mgr.mu.Lock()
 	mgr.wanted = holdingsByKey(h)
+	mgr.treeRetention = h.GetTreeRetention()
 	if len(mgr.retry) > 0 {
 		maps.DeleteFunc(mgr.retry, func(d checkpoint.Digest, _ fetchBackoff) bool {
 			return !slices.ContainsFunc(h.GetHoldings(), func(holding *pb.Holding) bool { return holdingHasDigest(holding, d) })

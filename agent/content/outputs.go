@@ -1,6 +1,7 @@
 package content
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -93,8 +94,8 @@ func (mgr *Manager) storeOutput(ctx context.Context, a *pb.Assignment, out *pb.O
 		owner = uid
 	}
 	src := chunk.Source{Root: root, Path: rel, OwnerUID: owner, Quiescent: true}
-	if taskenv.RunsInContainer(a) {
-		src.RootAlias = a.GetRole().GetWorkdir()
+	if src.RootAlias = mgr.site.StableWorkdir(a); taskenv.RunsInContainer(a) {
+		src.RootAlias = cmp.Or(a.GetRole().GetWorkdir(), src.RootAlias)
 	}
 	deadline := mgr.now().Add(outputSpaceTimeout)
 	for {

@@ -1,6 +1,7 @@
 package content
 
 import (
+	"cmp"
 	"context"
 	"encoding/hex"
 	"errors"
@@ -35,7 +36,7 @@ func (mgr *Manager) installProject(a *pb.Assignment, inputsDir string, spec *exe
 				return fmt.Errorf("cannot install the code from %s: %w", in.GetName(), err)
 			}
 		case pb.InputUse_INPUT_USE_ENVIRONMENT:
-			if err := envbuild.Relocate(staged, mgr.site.Workdir(a)); err != nil {
+			if err := envbuild.Relocate(staged, cmp.Or(mgr.site.StableWorkdir(a), mgr.site.Workdir(a))); err != nil {
 				return fmt.Errorf("cannot install the environment from %s: %w", in.GetName(), err)
 			}
 			spec.Env = envbuild.Activate(spec.Env, staged)

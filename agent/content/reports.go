@@ -2,7 +2,10 @@ package content
 
 import (
 	"log/slog"
+	"strings"
 	"sync"
+
+	"google.golang.org/protobuf/proto"
 
 	"llmos/agent/checkpoint"
 	pb "llmos/proto/llmos/v1"
@@ -37,7 +40,27 @@ func KeyFromProto(c *pb.Checkpoint) checkpoint.Key {
 // refFromProto converts a checkpoint record from the servers to a Ref.
 func refFromProto(c *pb.Checkpoint, d checkpoint.Digest) checkpoint.Ref {
 	return checkpoint.Ref{Key: KeyFromProto(c), Name: c.GetName(), Digest: d, Size: c.GetSizeBytes(), Files: int(c.GetFiles()), SavedMS: c.GetSavedMs(),
-		FallbackLevel: c.GetFallbackLevel(), WorldSize: c.GetWorldSize(), Provenance: provenanceFromProto(c.GetProvenance())}
+		FallbackLevel: c.GetFallbackLevel(), WorldSize: c.GetWorldSize(), Provenance: provenanceFromProto(c.GetProvenance()), Tree: encodeTree(c.GetTree())}
+}
+
+// encodeTree returns the description of a tree without the fields that the servers compute.
+func encodeTree(tree *pb.CheckpointTree) checkpoint.EncodedTree {
+	if tree == nil {
+		return ""
+	}
+	tree = proto.CloneOf(tree)
+	tree.Members = nil
+	encoded, _ := proto.Marshal(tree) // the message was decoded from the same format
+	return checkpoint.EncodedTree(encoded)
+}
+
+func decodeTree(encoded checkpoint.EncodedTree) *pb.CheckpointTree {
+	if encoded == "" {
+		return nil
+	}
+	tree := &pb.CheckpointTree{}
+	_ = proto.Unmarshal([]byte(encoded), tree) // the servers reject a damaged description
+	return tree
 }
 
 func provenanceFromProto(p *pb.ArtifactProvenance) checkpoint.Provenance {
@@ -55,7 +78,7 @@ func provenanceToProto(p checkpoint.Provenance) *pb.ArtifactProvenance {
 func refToProto(r checkpoint.Ref) *pb.Checkpoint {
 	return &pb.Checkpoint{Artifact: r.Artifact, JobId: r.Job, Epoch: r.Epoch, Step: r.Step, Rank: r.Rank, Name: r.Name, ManifestSha256: r.Digest[:],
 		SizeBytes: r.Size, Files: clampFileCount(r.Files), SavedMs: r.SavedMS, Revision: r.Revision, FallbackLevel: r.FallbackLevel,
-		WorldSize: r.WorldSize, Provenance: provenanceToProto(r.Provenance)}
+		WorldSize: r.WorldSize, Provenance: provenanceToProto(r.Provenance), Tree: decodeTree(r.Tree)}
 }
 
 // clampFileCount limits a file count to 1,048,576, the maximum that the servers record.
@@ -91,7 +114,7 @@ func (r *contentReporter) findRef(key checkpoint.Key, d checkpoint.Digest) (chec
 func (r *contentReporter) reportRejected(key checkpoint.Key, name, reason string) {
 	r.log.Warn("checkpoint rejected", "job", key.Job, "rank", key.Rank, "name", name, "reason", reason)
 	r.send(&pb.CheckpointReport{Checkpoint: &pb.Checkpoint{JobId: key.Job, Epoch: key.Epoch, Step: key.Step, Rank: key.Rank,
-		Name: name, Fault: reason}})
+		Name: strings.ToValidUTF8(name, "?"), Fault: strings.ToValidUTF8(reason, "?")}})
 }
 
 // ReportCorrupt removes the Refs to corrupt content and reports them as lost, unless the other tier

@@ -15,7 +15,6 @@ import (
 	"llmos/proto/ctxtime"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
-	"llmos/transport/chunk"
 	"llmos/transport/swarm"
 )
 
@@ -48,85 +47,136 @@ func newNoIntactCopyError(holding *pb.Holding, cause error) error {
 	return e
 }
 
-// stageResumeCheckpoint stages the task's resume checkpoint and returns the environment variables
-// that describe it. If a replica does not match its digest, the next replica is tried. The error
-// is a NoIntactCopyError if no replica is intact. A timeout or a local error is the node's fault,
-// and the next attempt resumes from the same step.
-func (mgr *Manager) stageResumeCheckpoint(ctx context.Context, a *pb.Assignment) ([]string, error) {
-	holding := a.GetResume()
-	if holding == nil {
-		return nil, nil
-	}
-	c := holding.GetCheckpoint()
-	d, err := checkpoint.ParseDigest(c.GetManifestSha256())
+// resumePart is content that a task needs to resume.
+type resumePart struct {
+	holding     *pb.Holding
+	digest      checkpoint.Digest
+	isReplica   bool // the node reports its copy to the servers
+	requestedAt time.Time
+	releases    []func()
+}
+
+// newResumePart returns a part that the node does not drop until release is called.
+func (mgr *Manager) newResumePart(holding *pb.Holding) (*resumePart, error) {
+	d, err := checkpoint.ParseDigest(holding.GetCheckpoint().GetManifestSha256())
 	if err != nil {
 		return nil, newNoIntactCopyError(holding, err)
 	}
+	return &resumePart{holding: holding, digest: d, requestedAt: time.Now(), releases: []func(){mgr.pinDigest(d)}}, nil
+}
+
+func (p *resumePart) checkpoint() *pb.Checkpoint { return p.holding.GetCheckpoint() }
+func (p *resumePart) ref() checkpoint.Ref        { return refFromProto(p.checkpoint(), p.digest) }
+
+func (p *resumePart) release() {
+	for _, release := range p.releases {
+		release()
+	}
+}
+
+// stageResumeCheckpoint stages the task's resume checkpoint and returns the environment variables
+// that describe it. tree is nil unless the checkpoint is a tree. The error is a NoIntactCopyError if
+// no replica is intact.
+func (mgr *Manager) stageResumeCheckpoint(ctx context.Context, a *pb.Assignment) (env []string, tree *stagedTree, err error) {
+	holding := a.GetResume()
+	if holding == nil {
+		return nil, nil, nil
+	}
+	c, memoryDir := holding.GetCheckpoint(), mgr.taskMemoryDir(a)
+	if memoryDir != "" {
+		holding = &pb.Holding{Checkpoint: c, Sources: holding.Sources, Stored: holding.Stored, Tier: pb.Tier_TIER_MEMORY}
+	}
+	part, err := mgr.newResumePart(holding)
+	if err != nil {
+		return nil, nil, err
+	}
+	defer part.release()
+	part.isReplica = true
 	uid, gid, err := mgr.site.OwnerIDs(a)
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
-	defer mgr.pinDigest(d)()
-	if len(holding.GetStored().GetParts()) > 0 {
-		release, err := mgr.fetchFromExternalStore(ctx, holding, d)
+	var path string
+	if c.GetTree() != nil {
+		if tree, path, err = mgr.stageResumeTree(ctx, a, part); err == nil {
+			path = filepath.Join(path, tree.merged.Primary)
+		}
+	} else {
+		err = mgr.useResumePart(ctx, part, func(store *checkpoint.Store) (err error) {
+			base, inTmpfs := mgr.site.TaskDir(a.GetTask().GetId()), store.InMemory && memoryDir != ""
+			if inTmpfs {
+				base = memoryDir
+			}
+			path, err = store.Store.Stage(ctx, part.digest, filepath.Join(base, resumeDirName), uid, gid, stagingAccess(store, inTmpfs))
+			return err
+		})
+	}
+	if err != nil {
+		return nil, nil, err
+	}
+	return resumeEnv(c, path), tree, nil
+}
+
+// useResumePart calls use with a store that has the part, and fetches the part first if necessary. If
+// a replica does not match its digest, the next replica is tried. A timeout or a local error is the
+// node's fault, and the next attempt resumes from the same step.
+func (mgr *Manager) useResumePart(ctx context.Context, part *resumePart, use func(*checkpoint.Store) error) error {
+	c := part.checkpoint()
+	if len(part.holding.GetStored().GetParts()) > 0 && len(part.releases) == 1 {
+		release, err := mgr.fetchFromExternalStore(ctx, part.holding, part.digest)
 		if err != nil {
-			return nil, err
+			return err
 		}
-		defer release()
-	}
-	memoryDir := mgr.taskMemoryDir(a)
-	if memoryDir != "" {
-		holding = &pb.Holding{Checkpoint: c, Sources: holding.Sources, Tier: pb.Tier_TIER_MEMORY}
-	}
-	stage := func() (string, error) {
-		held, destDir := mgr.memory.JobStore(c.GetJobId()), filepath.Join(mgr.site.TaskDir(a.GetTask().GetId()), resumeDirName)
-		switch {
-		case held == nil || !mgr.isInMemory(refFromProto(c, d)):
-			return mgr.Store.Stage(ctx, d, destDir, uid, gid)
-		case memoryDir == "":
-			return held.Store.Stage(ctx, d, destDir, uid, gid, chunk.ReadWrite)
-		}
-		return held.Store.Stage(ctx, d, filepath.Join(memoryDir, resumeDirName), uid, gid, chunk.Shared)
+		part.releases = append(part.releases, release)
 	}
 	deadline := mgr.now().Add(resumeFetchTimeout)
 	for wait := minStageRetryDelay; ; wait = min(2*wait, maxResumeRetryDelay) {
-		path, err := mgr.stageOrFetch(ctx, holding, d, stage)
-		if err == nil {
-			return resumeEnv(c, path), nil
-		}
-		if _, definite := errors.AsType[*NoIntactCopyError](err); definite || ctx.Err() != nil || errors.Is(err, checkpoint.ErrNoSpace) {
-			return nil, err
+		err := mgr.useOrFetch(ctx, part, use)
+		if _, definite := errors.AsType[*NoIntactCopyError](err); err == nil || definite || ctx.Err() != nil || errors.Is(err, checkpoint.ErrNoSpace) {
+			return err
 		}
 		if mgr.now().After(deadline) {
-			return nil, starterror.Wrap(starterror.Node, false, fmt.Errorf("cannot fetch or read the checkpoint at step %d of rank %d; "+
+			return starterror.Wrap(starterror.Node, false, fmt.Errorf("cannot fetch or read the checkpoint at step %d of rank %d; "+
 				"the next attempt will retry the same step: %w", c.GetStep(), c.GetRank(), err))
 		}
 		if err := ctxtime.Sleep(ctx, wait); err != nil {
-			return nil, err
+			return err
 		}
 	}
 }
 
-// stageOrFetch calls stage, first fetching the checkpoint if the local copy is missing or corrupt.
-func (mgr *Manager) stageOrFetch(ctx context.Context, holding *pb.Holding, d checkpoint.Digest, stage func() (string, error)) (string, error) {
+// useOrFetch calls use, first fetching the part if the local copy is missing or corrupt.
+func (mgr *Manager) useOrFetch(ctx context.Context, part *resumePart, use func(*checkpoint.Store) error) error {
+	d, holding := part.digest, part.holding
+	store := func() *checkpoint.Store {
+		if held := mgr.memory.JobStore(part.checkpoint().GetJobId()); held != nil && mgr.isInMemory(part.ref()) {
+			return held
+		}
+		return mgr.Store
+	}
 	var corruptErr error
-	if mgr.Store.Has(d) || mgr.isInMemory(refFromProto(holding.GetCheckpoint(), d)) {
-		path, err := stage()
+	if mgr.Store.Has(d) || mgr.isInMemory(part.ref()) {
+		err := use(store())
 		if !errors.Is(err, checkpoint.ErrCorrupt) {
-			return path, err
+			return err
 		}
 		corruptErr = fmt.Errorf("this node's copy: %w", err)
 		mgr.ReportCorrupt(d, err.Error())
 	}
 	asksSources := mgr.memory.FindStoreWith(d) == nil
-	switch err := mgr.fetchHolding(ctx, holding, d, false); {
-	case err == nil:
-		return stage()
-	case asksSources && provesNoIntactCopy(err):
-		return "", newNoIntactCopyError(holding, errors.Join(corruptErr, err))
-	default:
-		return "", errors.Join(corruptErr, err)
+	var err error
+	if part.isReplica || !asksSources || corruptErr != nil || len(holding.GetSources()) == 0 {
+		err = mgr.fetchHolding(ctx, holding, d, false)
+	} else { // every node needs every part, and the servers need not record all those copies
+		err = mgr.fetchContent(ctx, FetchRequest{Digest: d, Name: contentDisplayName(part.checkpoint()), FallbackSources: holding.GetSources()})
 	}
+	switch {
+	case err == nil:
+		return use(store())
+	case asksSources && provesNoIntactCopy(err):
+		return newNoIntactCopyError(holding, errors.Join(corruptErr, err))
+	}
+	return errors.Join(corruptErr, err)
 }
 
 // provesNoIntactCopy reports whether a fetch failed because every source sent corrupt data or said

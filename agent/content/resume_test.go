@@ -37,7 +37,7 @@ func TestCheckpointRestoreFailsOnlyOnPermanentFetchErrors(t *testing.T) {
 				return c.err
 			}
 			_, saved := aVault(t, oneKey, "weights")
-			_, err := v.stageResumeCheckpoint(t.Context(), &pb.Assignment{Resume: &pb.Holding{Checkpoint: saved, Sources: sources("n-a")}})
+			_, _, err := v.stageResumeCheckpoint(t.Context(), &pb.Assignment{Resume: &pb.Holding{Checkpoint: saved, Sources: sources("n-a")}})
 			_, definite := errors.AsType[*NoIntactCopyError](err)
 			if definite != c.definite || !definite && starterror.Classify(err).Source != starterror.Node {
 				t.Errorf("definite is %v for the error %v", definite, err)

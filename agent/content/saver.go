@@ -20,8 +20,6 @@ import (
 
 const (
 	checkpointScanInterval = 2 * time.Second // time between scans of a task's checkpoint directory
-	// Time for the task to announce the step of a checkpoint whose name has no number.
-	stepAnnounceDelay = 3 * time.Second
 	// Limit for storing the last checkpoint after the task ends; it may have a million files.
 	finalSaveTimeout   = 30 * time.Minute
 	finalAckTimeout    = 2 * time.Minute  // limit for the servers to acknowledge the last checkpoint
@@ -64,6 +62,9 @@ type CheckpointSaver struct {
 	newest           checkpoint.Ref // the stored checkpoint that the job would resume from
 	hasStored        bool
 	reportedDenial   bool // the user was told that the task may not use one of the roots
+
+	tree   *treeRecorder // nil if the task stores single entries
+	shared *sharedDir    // nil unless the task may share a tree's directory
 
 	memorySaveState
 
@@ -148,12 +149,10 @@ func (mgr *Manager) newCheckpointSaver(ctx context.Context, a *pb.Assignment, wa
 	case home != sv.workDir:
 		sv.homeDir = home
 	}
-	// Files in a shared working directory cannot be attributed to a task. Only local rank 0 scans
-	// such a directory, and the other ranks must announce their checkpoints.
 	switch {
 	case taskenv.UsesPrivateCheckpointDir(a):
 		sv.scanDir, _ = sv.resolveTaskPath(exec.DefaultCheckpointDir(mgr.site.TaskDir(task.GetId())))
-	case a.GetRole().GetWorkdir() == "" || task.GetLocalRank() == 0:
+	case recordsTree(a) || !sharesWorkdirWithLowerRank(a):
 		rel, err := taskenv.RelPathWithin(sv.workDir, spec.GetPath())
 		if err != nil {
 			mgr.reportRejected(sv.baseKey, spec.GetPath(), err.Error())
@@ -161,7 +160,16 @@ func (mgr *Manager) newCheckpointSaver(ctx context.Context, a *pb.Assignment, wa
 		sv.scanDir = rel
 	}
 	sv.initMemoryState(a)
+	if recordsTree(a) {
+		sv.loadTreeRecorder(a)
+	}
 	return sv
+}
+
+// sharesWorkdirWithLowerRank reports whether a lower rank on the node has the task's checkpoint
+// directory. Files there cannot be attributed to a task, so the task must announce its checkpoints.
+func sharesWorkdirWithLowerRank(a *pb.Assignment) bool {
+	return a.GetTask().GetLocalRank() > 0 && a.GetRole().GetWorkdir() != "" && !taskenv.UsesPrivateCheckpointDir(a)
 }
 
 // Announce passes the task's checkpoint announcements to the saver.
@@ -226,6 +234,9 @@ func (sv *CheckpointSaver) run() {
 		case <-sv.ending:
 			sv.drainAnnouncements()
 			sv.scanAndStore(true)
+			if sv.shared != nil {
+				sv.shared.leave(sv.manager.now())
+			}
 			return
 		case announced := <-sv.announcements:
 			sv.applyAnnouncements(announced)
@@ -238,6 +249,9 @@ func (sv *CheckpointSaver) run() {
 
 func (sv *CheckpointSaver) close() {
 	sv.watcher.Close()
+	if sv.tree != nil {
+		sv.tree.unpin()
+	}
 	for _, root := range []*taskfs.Dir{sv.workRoot, sv.homeRoot, sv.memoryRoot} {
 		if root != nil {
 			root.Close()
@@ -280,6 +294,12 @@ func (sv *CheckpointSaver) rootAndRelPath(p string) (*taskfs.Dir, string) {
 // stored for this task.
 func (sv *CheckpointSaver) restoreFromStoredRefs() {
 	for _, ref := range sv.storedRefs() {
+		if ref.Tree != "" {
+			if sv.tree != nil {
+				sv.noteStored(ref)
+			}
+			continue
+		}
 		// Entries that are older than a numbered checkpoint need no second look. Entries in the tmpfs
 		// are stored again, so that the saver can track when to free them.
 		at := time.UnixMilli(ref.SavedMS).Add(time.Millisecond)
@@ -326,6 +346,13 @@ func (sv *CheckpointSaver) scanAndStore(ended bool) {
 		return
 	}
 	defer sv.freeDroppedCheckpoints()
+	var users dirUsers
+	if sv.shared != nil { // also after a fallback, so that other jobs see this task
+		users = sv.shared.users(sv.manager.now())
+	}
+	if sv.tree != nil && sv.scanTree(ended, users) {
+		return
+	}
 	task, until := sv.taskState(ended)
 	all := append(sv.listCandidates(), sv.listAnnouncedCandidates()...)
 	slices.SortStableFunc(all, func(a, b checkpointCandidate) int {
@@ -353,6 +380,12 @@ func (sv *CheckpointSaver) scanAndStore(ended bool) {
 func (sv *CheckpointSaver) openDirs() bool {
 	if !sv.openRoot(&sv.workRoot, sv.workDir) || !sv.openRoot(&sv.homeRoot, sv.homeDir) || !sv.openRoot(&sv.memoryRoot, sv.memoryDir) {
 		return false
+	}
+	if a := sv.files.assignment; sv.shared == nil && recordsTree(a) && sv.scanDir != "" {
+		root, dir := sv.rootAndRelPath(sv.scanDir)
+		if d := (&checkpointDir{root: root, dir: dir}); sv.manager.isLastingDir(d, a) {
+			sv.shared = newSharedDir(d, a, sv.ownerUID)
+		}
 	}
 	if sv.watcher == nil && sv.scanDir != "" {
 		if w, err := checkpoint.WatchRenames(sv.rootAndRelPath(sv.scanDir)); err == nil {

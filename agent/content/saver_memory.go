@@ -17,6 +17,7 @@ import (
 	"llmos/agent/taskenv"
 	"llmos/agent/taskfs"
 	pb "llmos/proto/llmos/v1"
+	"llmos/transport/chunk"
 )
 
 // This file contains the CheckpointSaver logic for tasks that save to a tmpfs. The task's directory
@@ -43,7 +44,7 @@ type memorySaveState struct {
 	memoryLink  string
 	memoryRoot  *taskfs.Dir // root for memoryDir
 	memoryLimit int64       // the task's memory limit in bytes; 0 if unspecified
-	shared      map[string]sharedEntry
+	linked      map[string]sharedEntry
 	lastFullMS  atomic.Int64 // Unix time in milliseconds at which the tmpfs was last seen full
 
 	resumed     checkpoint.Key // key of the resume checkpoint
@@ -60,12 +61,16 @@ type sharedEntry struct {
 
 // initMemoryState configures the saver for the task's tmpfs directory, if it has one.
 func (sv *CheckpointSaver) initMemoryState(a *pb.Assignment) {
-	sv.memoryDir, sv.memoryLimit, sv.shared = sv.manager.taskMemoryDir(a), a.GetAllocation().GetMemoryBytes(), map[string]sharedEntry{}
+	sv.memoryDir, sv.memoryLimit, sv.linked = sv.manager.taskMemoryDir(a), a.GetAllocation().GetMemoryBytes(), map[string]sharedEntry{}
 	if _, sv.memoryLink = sv.manager.memoryDirAndLink(a); sv.memoryLink != "" {
 		sv.scanDir = memoryPathPrefix + checkpoint.SavesDirName
 	}
 	if c := a.GetResume().GetCheckpoint(); sv.memoryDir != "" && filepath.IsLocal(c.GetName()) {
 		sv.resumed = KeyFromProto(c)
+		if c.Tree != nil {
+			sv.resumePaths = []string{path.Join(resumeDirName, c.Tree.EntryPath)}
+			return
+		}
 		for _, dir := range []string{resumeDirName, checkpoint.SavesDirName, path.Join(checkpoint.SavesDirName, accelerateDirName)} {
 			sv.resumePaths = append(sv.resumePaths, path.Join(dir, c.GetName()))
 		}
@@ -89,21 +94,26 @@ func (sv *CheckpointSaver) resolveMemoryPath(name string) (string, bool) {
 	return "", false
 }
 
-// storeInMemoryOrOnDisk stores an entry in the memory tier if the job uses that tier and there is
-// space, and otherwise on disk.
+// storeInMemoryOrOnDisk stores a single entry.
 func (sv *CheckpointSaver) storeInMemoryOrOnDisk(f checkpointCandidate, src checkpoint.Source, key checkpoint.Key, savedMS int64) (ref checkpoint.Ref, err error) {
-	if err = checkpoint.ErrNoSpace; isInTmpfs(f) || sv.memoryDir != "" && sv.manager.memory.NoSpaceReason(0) == "" {
-		if store, release, acquireErr := sv.manager.memory.AcquireStore(key.Job); acquireErr == nil {
+	return sv.addInMemoryOrOnDisk(isInTmpfs(f), func(store *checkpoint.Store) (checkpoint.Ref, error) {
+		src.HardLink = store.InMemory && sv.isHardLinked(f)
+		return store.AddCheckpoint(sv.ctx, src, key, savedMS)
+	})
+}
+
+// addInMemoryOrOnDisk calls add for the memory tier if the job uses that tier and there is space, and
+// otherwise for the disk. inTmpfs means that the files need no further space.
+func (sv *CheckpointSaver) addInMemoryOrOnDisk(inTmpfs bool, add func(*checkpoint.Store) (checkpoint.Ref, error)) (checkpoint.Ref, error) {
+	if inTmpfs || sv.memoryDir != "" && sv.manager.memory.NoSpaceReason(0) == "" {
+		if store, release, err := sv.manager.memory.AcquireStore(sv.baseKey.Job); err == nil {
 			defer release()
-			memorySrc := src
-			memorySrc.HardLink = sv.isHardLinked(f)
-			ref, err = store.AddCheckpoint(sv.ctx, memorySrc, key, savedMS)
+			if ref, err := add(store); !errors.Is(err, checkpoint.ErrNoSpace) {
+				return ref, err
+			}
 		}
 	}
-	if errors.Is(err, checkpoint.ErrNoSpace) {
-		ref, err = sv.manager.Store.AddCheckpoint(sv.ctx, src, key, savedMS)
-	}
-	return ref, err
+	return add(sv.manager.Store)
 }
 
 func isInTmpfs(f checkpointCandidate) bool { return strings.HasPrefix(f.path, memoryPathPrefix) }
@@ -132,7 +142,7 @@ func (sv *CheckpointSaver) isNamedAfterStep(f checkpointCandidate) bool {
 func (sv *CheckpointSaver) trackInMemory(f checkpointCandidate, key checkpoint.Key) {
 	if isInTmpfs(f) {
 		removable := sv.isNamedAfterStep(f) || f.announcement != nil && !sv.peekState(f.path).wasStored() && f.HasStep()
-		sv.shared[f.path] = sharedEntry{key: key, fingerprint: f.Fingerprint.Top, removable: removable}
+		sv.linked[f.path] = sharedEntry{key: key, fingerprint: f.Fingerprint.Top, removable: removable}
 	}
 }
 
@@ -142,7 +152,7 @@ func (sv *CheckpointSaver) freeDroppedCheckpoints() {
 	if sv.memoryRoot == nil {
 		return
 	}
-	for p, l := range sv.shared {
+	for p, l := range sv.linked {
 		if _, kept := sv.manager.memory.Ref(l.key); kept || l.key == sv.newest.Key {
 			continue
 		}
@@ -155,6 +165,12 @@ func (sv *CheckpointSaver) freeDroppedCheckpoints() {
 		}
 	}
 	if len(sv.resumePaths) > 0 && sv.isResumeCheckpointObsolete() {
+		if sv.resume.GetTree() != nil {
+			sv.resumePaths, _ = chunk.ReadDirNames(sv.memoryRoot, resumeDirName, -1)
+			for i, name := range sv.resumePaths {
+				sv.resumePaths[i] = path.Join(resumeDirName, name)
+			}
+		}
 		for _, rel := range sv.resumePaths {
 			if !sv.peekState(memoryPathPrefix+rel).wasStored() && (path.Dir(rel) == resumeDirName || sv.isPlacedResumeEntry(rel)) {
 				_ = sv.memoryRoot.RemoveAll(rel) // on failure, the files are removed with the task
@@ -166,7 +182,7 @@ func (sv *CheckpointSaver) freeDroppedCheckpoints() {
 
 // forgetPath removes all state for a path. A month of training can produce 100,000 paths.
 func (sv *CheckpointSaver) forgetPath(p string) {
-	delete(sv.shared, p)
+	delete(sv.linked, p)
 	delete(sv.paths, p)
 }
 

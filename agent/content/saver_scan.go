@@ -6,6 +6,7 @@ import (
 	"path"
 	"slices"
 	"strings"
+	"syscall"
 	"time"
 
 	"llmos/agent/checkpoint"
@@ -159,6 +160,8 @@ func (sv *CheckpointSaver) taskState(ended bool) (checkpoint.TaskState, time.Tim
 		return checkpoint.TaskInterrupted, time.Time{} // the exit time is unknown
 	case err != nil || end == nil:
 		return checkpoint.TaskRunning, sv.manager.now()
+	case (end.State == exec.Stopped || end.ShimTerminated) && !end.LeftoverTree && (end.Code == 128+int(syscall.SIGTERM) || end.Signal == int(syscall.SIGTERM)):
+		return checkpoint.TaskTerminated, time.UnixMilli(end.EndedMS)
 	case end.Code != 0 || end.Signal != 0 || end.LeftoverTree || end.State == exec.Lost:
 		return checkpoint.TaskInterrupted, time.UnixMilli(end.EndedMS)
 	case end.State == exec.Succeeded && !end.ShimTerminated: // a host shutdown acts as a stop signal
@@ -192,7 +195,7 @@ func (sv *CheckpointSaver) previousShape(f checkpointCandidate) checkpoint.Shape
 	switch level := f.fallbackLevel(); {
 	case sv.hasStored && sv.newest.FallbackLevel == level:
 		return checkpoint.Shape{Files: sv.newest.Files, Bytes: sv.newest.Size}
-	case sv.resume.GetEpoch() > 0 && sv.resume.FallbackLevel == level: // epoch 0 is another job's checkpoint
+	case sv.resume.GetEpoch() > 0 && sv.resume.Tree == nil && sv.resume.FallbackLevel == level: // epoch 0 is another job's checkpoint
 		return checkpoint.Shape{Files: int(sv.resume.Files), Bytes: sv.resume.SizeBytes}
 	}
 	return checkpoint.Shape{}
@@ -209,7 +212,7 @@ func (sv *CheckpointSaver) isReadyToStore(f checkpointCandidate, e checkpoint.Ev
 	case e.Announced:
 	case state.wasAnnounced, sv.isOutranked(f, e), f.HasCheckpoints && !f.HasDoneMarker && !e.Renamed:
 		return false
-	case !f.HasStep() && e.Task == checkpoint.TaskRunning && now.Sub(f.LastChange()) < stepAnnounceDelay:
+	case !f.HasStep() && e.Task == checkpoint.TaskRunning && now.Sub(f.LastChange()) < checkpoint.AnnounceDelay:
 		return false // the task may still announce the step
 	}
 	return checkpoint.IsFinished(f.Entry, e)

@@ -130,6 +130,9 @@ func (sv *CheckpointSaver) markStored(f checkpointCandidate, ref checkpoint.Ref)
 // noteStored makes ref the newest checkpoint, unless the job would rather resume from another.
 func (sv *CheckpointSaver) noteStored(ref checkpoint.Ref) {
 	order := cmp.Or(cmp.Compare(sv.newest.FallbackLevel, ref.FallbackLevel), cmp.Compare(ref.Step, sv.newest.Step), cmp.Compare(ref.Revision, sv.newest.Revision))
+	if ref.Tree != "" {
+		order = cmp.Compare(ref.Revision, sv.newest.Revision)
+	}
 	if !sv.hasStored || order >= 0 {
 		sv.newest, sv.hasStored = ref, true
 	}

@@ -21,7 +21,7 @@ func (mgr *Manager) StageTaskContent(ctx context.Context, a *pb.Assignment, spec
 	var failed error
 	var staging sync.WaitGroup
 	staging.Go(func() { inputs, failed = mgr.stageInputs(ctx, a) })
-	resume, err := mgr.stageResumeCheckpoint(ctx, a)
+	resume, tree, err := mgr.stageResumeCheckpoint(ctx, a)
 	staging.Wait()
 	if err = errors.Join(err, failed); errors.Is(err, checkpoint.ErrNoSpace) {
 		return starterror.Wrap(starterror.Node, false, err)
@@ -31,7 +31,13 @@ func (mgr *Manager) StageTaskContent(ctx context.Context, a *pb.Assignment, spec
 	if err := mgr.installProject(a, inputs, spec); err != nil {
 		return err
 	}
-	mgr.prepareCheckpointDir(ctx, a)
+	if recordsTree(a) || tree != nil && a.GetSpareOf() == "" && a.GetCheckpoint() != nil {
+		if err := mgr.prepareTreeDir(ctx, a, tree); err != nil {
+			return err
+		}
+	} else if tree == nil {
+		mgr.prepareCheckpointDir(ctx, a)
+	}
 	spec.Env = append(spec.Env, resume...)
 	// A container sees only the parts of the task directory that spec lists.
 	if len(resume) > 0 {

@@ -136,8 +136,11 @@ func (d *Dir) Symlink(target, name string) error {
 }
 
 // Link creates to as a hard link to from.
-func (d *Dir) Link(from, to string) error {
-	return d.do("link", from, false, func(fromDir int, fromLast string) error {
+func (d *Dir) Link(from, to string) error { return d.LinkFrom(d, from, to) }
+
+// LinkFrom is like Link for a file in another directory of the same task.
+func (d *Dir) LinkFrom(source *Dir, from, to string) error {
+	return source.do("link", from, false, func(fromDir int, fromLast string) error {
 		return d.at(to, false, func(dir int, last string) error { return unix.Linkat(fromDir, fromLast, dir, last, 0) })
 	})
 }
@@ -147,6 +150,17 @@ func (d *Dir) Rename(from, to string) error {
 	return d.do("rename", from, false, func(fromDir int, fromLast string) error {
 		return d.at(to, false, func(dir int, last string) error { return unix.Renameat(fromDir, fromLast, dir, last) })
 	})
+}
+
+// SetModified sets the modification time of a file or link, in Unix nanoseconds.
+func (d *Dir) SetModified(name string, modified int64) error {
+	times := []unix.Timespec{{Nsec: unix.UTIME_OMIT}, unix.NsecToTimespec(modified)}
+	return d.do("utimes", name, false, func(dir int, last string) error { return unix.UtimesNanoAt(dir, last, times, unix.AT_SYMLINK_NOFOLLOW) })
+}
+
+// RemoveEmptyDir removes a directory if it is empty.
+func (d *Dir) RemoveEmptyDir(name string) error {
+	return d.do("rmdir", name, false, func(dir int, last string) error { return unix.Unlinkat(dir, last, unix.AT_REMOVEDIR) })
 }
 
 // RemoveAll removes name and everything under it. A missing name is no error.

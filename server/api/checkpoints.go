@@ -3,7 +3,10 @@ package api
 import (
 	"bytes"
 	"context"
+	"errors"
 	"slices"
+
+	"google.golang.org/grpc"
 
 	"llmos/fsm/access"
 	"llmos/fsm/state"
@@ -11,6 +14,8 @@ import (
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/auth"
 	"llmos/server/jobreport"
+	"llmos/transport/clienttransfer"
+	"llmos/transport/savetree"
 )
 
 // ListCheckpoints returns a job's checkpoints, one per step, newest first.
@@ -24,9 +29,9 @@ func (s *clusterService) ListCheckpoints(ctx context.Context, req *pb.ListCheckp
 		return nil, err
 	}
 	resp := &pb.ListCheckpointsResponse{JobId: job.Id, Index: st.Index(), Store: state.JobStore(st, job.Spec), StoreStatus: job.Store}
-	for _, step := range st.SavedSteps(job.Id) {
-		resp.Checkpoints = append(resp.Checkpoints, jobreport.BuildCheckpointView(st, &step))
-	}
+	steps := st.SavedSteps(job.Id)
+	resp.Checkpoints = jobreport.BuildCheckpointViews(st, steps)
+	resp.Warnings = jobreport.CheckpointWarnings(st, job, steps)
 	for _, e := range st.JobEvents(job.Id) {
 		if e.Kind == state.EventCheckpointRefused {
 			resp.Refused = append(resp.Refused, e)
@@ -45,14 +50,62 @@ func findReadableCheckpoint(ctx context.Context, st *state.State, req *pb.ReadCo
 	if err != nil {
 		return nil, err
 	}
+	var found *readableContent
 	for _, step := range st.SavedSteps(job.Id) {
 		for _, c := range step.Ranks {
-			if bytes.Equal(c.ManifestSha256, req.ManifestSha256) {
-				onDisk := slices.DeleteFunc(slices.Clone(c.NodeIds), func(id string) bool { return slices.Contains(c.MemoryNodeIds, id) })
-				return &readableContent{c.ManifestSha256, onDisk, fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "no reachable node has step %d of job %s on disk", c.Step, job.Id).
-					Hint("use another step; to list the checkpoints, run: llmos checkpoints %s", job.Id)}, nil
+			isEntry := c.Tree != nil && bytes.Equal(c.Tree.OtherContent.GetManifestSha256(), req.ManifestSha256)
+			if !isEntry && !bytes.Equal(c.ManifestSha256, req.ManifestSha256) {
+				continue
+			}
+			content := readableCheckpoint(c)
+			content.isTreeEntry = isEntry
+			if found == nil || len(found.nodeIDs) == 0 { // several trees can have the same entry
+				found = content
 			}
 		}
 	}
+	if found != nil {
+		return found, nil
+	}
 	return nil, fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "job %s no longer has this checkpoint", job.Id).Hint("run the command again to get a newer checkpoint")
 }
+
+func readableCheckpoint(c *pb.Checkpoint) *readableContent {
+	onDisk := slices.DeleteFunc(slices.Clone(c.NodeIds), func(id string) bool { return slices.Contains(c.MemoryNodeIds, id) })
+	return &readableContent{digest: c.ManifestSha256, nodeIDs: onDisk,
+		unreachable: fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "no reachable node has step %d of job %s on disk", c.Step, c.JobId).
+			Hint("use another step; to list the checkpoints, run: llmos checkpoints %s", c.JobId)}
+}
+
+// errSeparateEntries means that the ranks of a tree saved entries that do not form one file or directory.
+var errSeparateEntries = errors.New("the ranks saved separate checkpoints")
+
+// openEntryView returns the primary entry of parts[main], with the files that the other parts add.
+func (s *clusterService) openEntryView(ctx context.Context, st *state.State, parts []*readableContent, main int) (*clienttransfer.View, error) {
+	var readers []clienttransfer.TreePart
+	for _, part := range parts {
+		readers = append(readers, clienttransfer.TreePart{Digest: part.digest,
+			Read: func(ctx context.Context, manifest bool, chunks *pb.ContentRanges) (grpc.ServerStreamingClient[pb.ContentPart], error) {
+				return clienttransfer.NewStream(ctx, func(send func(*pb.ContentPart) error) error {
+					return s.relayContent(ctx, st, part, &pb.ReadContentRequest{Manifest: manifest, Chunks: chunks}, sendFunc{send: send})
+				}), nil
+			}})
+	}
+	tree, err := clienttransfer.OpenTree(ctx, readers)
+	if err != nil {
+		return nil, err
+	}
+	if savetree.HaveOwnVersions(tree.Indexes, main) {
+		return nil, errSeparateEntries
+	}
+	merged := savetree.Merge(tree.Indexes, main, tree.Indexes[main].Rank)
+	return tree.View(merged, merged.Primary)
+}
+
+// sendFunc is the sending side of a stream that has no gRPC call behind it. Only Send may be called.
+type sendFunc struct {
+	grpc.ServerStream
+	send func(*pb.ContentPart) error
+}
+
+func (s sendFunc) Send(part *pb.ContentPart) error { return s.send(part) }

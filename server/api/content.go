@@ -74,6 +74,18 @@ func (s *clusterService) ReadContent(req *pb.ReadContentRequest, caller grpc.Ser
 	if err != nil {
 		return err
 	}
+	if content.isTreeEntry {
+		view, err := s.openEntryView(ctx, st, []*readableContent{content}, 0)
+		if err != nil {
+			return err
+		}
+		return view.Serve(ctx, req, caller.Send)
+	}
+	return s.relayContent(ctx, st, content, req, caller)
+}
+
+// relayContent sends what req asks for from the nodes that store the content.
+func (s *clusterService) relayContent(ctx context.Context, st *state.State, content *readableContent, req *pb.ReadContentRequest, caller grpc.ServerStreamingServer[pb.ContentPart]) error {
 	requested := &pb.ReadContentRequest{ManifestSha256: content.digest, Manifest: req.Manifest, Chunks: req.Chunks, Files: req.Files}
 	last := content.unreachable
 	for _, id := range content.nodeIDs {
@@ -97,6 +109,7 @@ type readableContent struct {
 	digest      []byte
 	nodeIDs     []string
 	unreachable error // the result if none of the nodes is ready
+	isTreeEntry bool  // the caller named the primary entry of the tree digest
 }
 
 func findReadableVersion(ctx context.Context, st *state.State, req *pb.ReadContentRequest) (*readableContent, error) {
@@ -112,7 +125,7 @@ func findReadableVersion(ctx context.Context, st *state.State, req *pb.ReadConte
 		return nil, fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "artifact %s has no such version", req.Artifact.Name).
 			Hint("to list the versions, run: llmos data ls %s", req.Artifact.Name)
 	}
-	return &readableContent{v.ManifestSha256, v.NodeIds, fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "no reachable node stores version %d of artifact %s", v.Version, v.Artifact).
+	return &readableContent{digest: v.ManifestSha256, nodeIDs: v.NodeIds, unreachable: fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "no reachable node stores version %d of artifact %s", v.Version, v.Artifact).
 		Hint("wait for a node that stores this version to come back online, or push the same files again")}, nil
 }
 

@@ -111,7 +111,7 @@ func statPublishableContent(ctx context.Context, st *state.State, agent pb.Agent
 // queues. The digest must not belong to an artifact version that the caller may read.
 func isOtherTeamsContent(ctx context.Context, st *state.State, digest []byte) (known bool) {
 	for c := range st.Checkpoints() {
-		if !bytes.Equal(c.ManifestSha256, digest) {
+		if !bytes.Equal(c.ManifestSha256, digest) && !bytes.Equal(c.Tree.GetOtherContent().GetManifestSha256(), digest) {
 			continue
 		}
 		if job := st.Job(c.JobId); job != nil && auth.FromContext(ctx).IsAllowed(access.UseData, state.JobQueue(job.Spec), "") {

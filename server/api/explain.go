@@ -27,6 +27,7 @@ func (s *clusterService) ExplainJob(ctx context.Context, req *pb.ExplainJobReque
 		return nil, err
 	}
 	x := &pb.Explanation{JobId: job.Id, State: job.State, Events: st.JobEvents(job.Id)}
+	x.CheckpointWarnings = jobreport.CheckpointWarnings(st, job, st.SavedSteps(job.Id))
 	if job.State == pb.JobState_JOB_STATE_PENDING {
 		fillPendingExplanation(s.pendingExplanation(job), x)
 		if len(job.BlockedBy) == 0 && job.Parent == "" && !state.IsJobHeld(st, job) {

@@ -5,15 +5,75 @@ import (
 	"slices"
 
 	"llmos/fsm/state"
+	"llmos/proto/humanize"
 	pb "llmos/proto/llmos/v1"
 )
+
+// BuildCheckpointViews describes a job's steps. It omits an earlier version of a step unless the job
+// would resume from that version.
+func BuildCheckpointViews(st *state.State, steps []state.SavedStep) (views []*pb.CheckpointView) {
+	for i := range steps {
+		step := &steps[i]
+		isReplaced := func(v *pb.CheckpointView) bool {
+			return v.Epoch == step.Epoch && v.Step == step.Step && (v.State == pb.CheckpointState_CHECKPOINT_STATE_GOOD || !step.Usable)
+		}
+		if step.Superseded && step.Leader == nil || step.Leader != nil && slices.ContainsFunc(views, isReplaced) {
+			continue
+		}
+		views = append(views, BuildCheckpointView(st, step))
+	}
+	return views
+}
+
+// CheckpointWarnings returns the limitations that affect how a job resumes from its newest checkpoint.
+func CheckpointWarnings(st *state.State, job *pb.Job, steps []state.SavedStep) (warnings []string) {
+	step := state.NewestUsableStep(steps)
+	if step == nil || step.Leader == nil || job.FinishedMs > 0 {
+		return nil
+	}
+	if at := slices.IndexFunc(step.Ranks, func(c *pb.Checkpoint) bool { return c.Tree.Notice != "" }); at >= 0 {
+		warnings = append(warnings, step.Ranks[at].Tree.Notice)
+	}
+	if len(step.OtherPartsForRank(job.Spec.Checkpoint, step.Leader.Rank, step.Leader.WorldSize)) == 0 {
+		return warnings
+	}
+	var need int64
+	for _, c := range step.Ranks { // a node has the tree in its store and in the checkpoint directory
+		need += 2 * int64(state.CheckpointsToKeep(job)) * c.Tree.OtherContent.GetSizeBytes()
+	}
+	for task := range st.JobTasks(job.Id, job.Epoch) {
+		if n := st.Node(task.NodeId); n.GetDiskBytes() > 0 && n.DiskBytes < need {
+			return append(warnings, fmt.Sprintf("a restart needs %s on each node for the checkpoints of all ranks, but the disk of node %s has %s; "+
+				"lower checkpoint.keep, or set checkpoint: {restore: own} if each rank loads only its own files", humanize.CompactBytes(need), n.Name, humanize.CompactBytes(n.DiskBytes)))
+		}
+	}
+	return warnings
+}
+
+// describeEntry returns a part as the API presents it. For a tree, the part then describes the primary
+// entry, which is what clients expect to download.
+func describeEntry(c *pb.Checkpoint) *pb.Checkpoint {
+	entry := c.Tree.GetOtherContent()
+	if entry == nil {
+		return c
+	}
+	view := state.CopyCheckpoint(c)
+	view.ManifestSha256 = entry.ManifestSha256
+	view.SizeBytes = entry.SizeBytes
+	view.Files = entry.Files
+	view.Tree = &pb.CheckpointTree{EntryPath: c.Tree.EntryPath, State: c.Tree.State, Members: c.Tree.Members, CoveredRanks: c.Tree.CoveredRanks,
+		OtherContent: &pb.CheckpointContent{ManifestSha256: c.ManifestSha256, SizeBytes: c.SizeBytes, Files: c.Files}}
+	return view
+}
 
 // BuildCheckpointView describes the checkpoint of one step: the size, the nodes that store it, and
 // whether a job can resume from it.
 func BuildCheckpointView(st *state.State, step *state.SavedStep) *pb.CheckpointView {
-	v := &pb.CheckpointView{Epoch: step.Epoch, Step: step.Step, Ranks: step.Ranks, RanksNeeded: int32(len(step.RequiredRanks)), RanksSaved: int32(len(step.RequiredCheckpoints())), Reason: step.FailureReason(),
+	v := &pb.CheckpointView{Epoch: step.Epoch, Step: step.Step, RanksNeeded: int32(len(step.RequiredRanks)), RanksSaved: int32(len(step.RequiredCheckpoints())), Reason: step.FailureReason(),
 		Origin: step.Ranks[0].GetOrigin(), State: pb.CheckpointState_CHECKPOINT_STATE_GOOD}
 	for _, c := range step.Ranks {
+		c = describeEntry(c)
+		v.Ranks = append(v.Ranks, c)
 		v.SavedMs = max(v.SavedMs, c.SavedMs)
 		v.SizeBytes += c.SizeBytes
 		for _, id := range c.NodeIds {
@@ -24,6 +84,10 @@ func BuildCheckpointView(st *state.State, step *state.SavedStep) *pb.CheckpointV
 		for _, id := range c.MemoryNodeIds {
 			v.MemoryNames = append(v.MemoryNames, st.Node(id).GetName())
 		}
+	}
+	if step.Leader == nil && step.Ranks[0].Tree != nil { // a rank can have several parts that wait for the leading rank
+		v.RanksSaved = int32(len(slices.CompactFunc(slices.Clone(step.Ranks), func(a, b *pb.Checkpoint) bool { return a.Rank == b.Rank })))
+		v.RanksSaved = min(v.RanksSaved, v.RanksNeeded-1)
 	}
 	slices.Sort(v.NodeNames)
 	slices.Sort(v.MemoryNames)

@@ -28,19 +28,8 @@ func ServeContent(ctx context.Context, store *chunk.Store, req *pb.ReadContentRe
 	}
 	defer c.Close()
 	m := c.Manifest()
-	if req.GetManifest() {
-		for text := m.Encode(); len(text) > 0; {
-			piece := text[:min(len(text), manifestPieceBytes)]
-			text = text[len(piece):]
-			if err := send(&pb.ContentPart{Part: &pb.ContentPart_Manifest{Manifest: piece}}); err != nil {
-				return err
-			}
-		}
-	}
-	if req.GetFiles() {
-		if err := sendFingerprints(m, send); err != nil {
-			return err
-		}
+	if err := sendDescription(m, req, send); err != nil {
+		return err
 	}
 	wanted := rangesFromProto(m, req.GetChunks())
 	var damage atomic.Pointer[error]
@@ -59,6 +48,21 @@ func ServeContent(ctx context.Context, store *chunk.Store, req *pb.ReadContentRe
 		return *found
 	}
 	return err
+}
+
+// sendDescription sends the manifest and the file fingerprints, each only if requested.
+func sendDescription(m *chunk.Manifest, req *pb.ReadContentRequest, send func(*pb.ContentPart) error) error {
+	if req.GetManifest() {
+		for piece := range slices.Chunk(m.Encode(), manifestPieceBytes) {
+			if err := send(&pb.ContentPart{Part: &pb.ContentPart_Manifest{Manifest: piece}}); err != nil {
+				return err
+			}
+		}
+	}
+	if req.GetFiles() {
+		return sendFingerprints(m, send)
+	}
+	return nil
 }
 
 // OpenStreamFunc opens a read stream for content that the function has already identified. The

@@ -19,10 +19,19 @@ import (
 func SendContent(ctx context.Context, stream grpc.BidiStreamingClient[pb.SendContentInput, pb.SendContentOutput], nodeID string, files *chunk.LocalFiles,
 	onProgress func(Progress)) (*pb.ContentStat, error) {
 	m := files.Manifest()
+	return upload(stream, &pb.SendContentStart{NodeId: nodeID}, m, func(wanted []chunk.Range, send func(*pb.ContentChunk) error) error {
+		return sendChunks(ctx, m, wanted, files.ReadChunk, newProgressTracker(m, wanted, onProgress), send)
+	})
+}
+
+// upload implements SendContent. It completes start, and calls sendWanted for the chunks that the node requests.
+func upload(stream grpc.BidiStreamingClient[pb.SendContentInput, pb.SendContentOutput], start *pb.SendContentStart, m *chunk.Manifest,
+	sendWanted func(wanted []chunk.Range, send func(*pb.ContentChunk) error) error) (*pb.ContentStat, error) {
 	digest, text := m.Digest(), m.Encode()
+	start.ManifestSha256 = digest[:]
+	start.ManifestBytes = int64(len(text))
 	s := sendStream{stream}
-	err := s.send(&pb.SendContentInput{Input: &pb.SendContentInput_Start{Start: &pb.SendContentStart{NodeId: nodeID, ManifestSha256: digest[:],
-		ManifestBytes: int64(len(text))}}})
+	err := s.send(&pb.SendContentInput{Input: &pb.SendContentInput_Start{Start: start}})
 	if err != nil {
 		return nil, err
 	}
@@ -40,8 +49,7 @@ func SendContent(ctx context.Context, stream grpc.BidiStreamingClient[pb.SendCon
 	if response, err = s.receive(); err != nil {
 		return nil, err
 	}
-	wanted := rangesFromProto(m, response.GetChunksWanted())
-	err = sendChunks(ctx, m, wanted, files.ReadChunk, newProgressTracker(m, wanted, onProgress), func(k *pb.ContentChunk) error {
+	err = sendWanted(rangesFromProto(m, response.GetChunksWanted()), func(k *pb.ContentChunk) error {
 		return s.send(&pb.SendContentInput{Input: &pb.SendContentInput_Chunk{Chunk: k}})
 	})
 	if err != nil {

@@ -148,15 +148,14 @@ func (s *Store) PartReader(v *pb.StoredVersion, p *pb.StoredPart) clienttransfer
 				return nil, err
 			}
 		}
-		stream := &partStream{parts: make(chan *pb.ContentPart, 1)}
-		if manifest {
-			stream.parts <- &pb.ContentPart{Part: &pb.ContentPart_Manifest{Manifest: part.manifest.Encode()}}
-		}
-		go func() {
-			defer close(stream.parts)
-			stream.err = s.sendChunks(ctx, part, chunks, stream.parts)
-		}()
-		return stream, nil
+		return clienttransfer.NewStream(ctx, func(send func(*pb.ContentPart) error) error {
+			if manifest {
+				if err := send(&pb.ContentPart{Part: &pb.ContentPart_Manifest{Manifest: part.manifest.Encode()}}); err != nil {
+					return err
+				}
+			}
+			return s.sendChunks(ctx, part, chunks, send)
+		}), nil
 	}
 }
 
@@ -223,7 +222,7 @@ func (s *Store) readManifestObject(ctx context.Context, v *pb.StoredVersion, p *
 }
 
 // sendChunks downloads the blocks that contain wanted chunks, and sends those chunks in any order.
-func (s *Store) sendChunks(ctx context.Context, part *openedPart, ranges *pb.ContentRanges, out chan<- *pb.ContentPart) error {
+func (s *Store) sendChunks(ctx context.Context, part *openedPart, ranges *pb.ContentRanges, send func(*pb.ContentPart) error) error {
 	m := part.manifest
 	wanted := make([]bool, m.NumChunks())
 	for _, r := range ranges.GetRanges() {
@@ -258,33 +257,14 @@ func (s *Store) sendChunks(ctx context.Context, part *openedPart, ranges *pb.Con
 				if m.Chunk(i).Sum != (chunk.Sum{}) && !m.MatchesChunk(i, raw) { // the receiver's error would not name the object
 					return damagedError(name, chunk.ErrCorrupt)
 				}
-				select {
-				case out <- &pb.ContentPart{Part: &pb.ContentPart_Chunk{Chunk: &pb.ContentChunk{Number: int32(i), Data: raw}}}:
-				case <-ctx.Done():
-					return ctx.Err()
+				if err := send(&pb.ContentPart{Part: &pb.ContentPart_Chunk{Chunk: &pb.ContentChunk{Number: int32(i), Data: raw}}}); err != nil {
+					return err
 				}
 			}
 			return nil
 		})
 	}
 	return downloads.Wait()
-}
-
-// partStream is the receiving side of a stream that has no gRPC call behind it. Only Recv may be called.
-type partStream struct {
-	grpc.ClientStream
-	parts chan *pb.ContentPart
-	err   error // valid after parts is closed
-}
-
-func (s *partStream) Recv() (*pb.ContentPart, error) {
-	if part, ok := <-s.parts; ok {
-		return part, nil
-	}
-	if s.err != nil {
-		return nil, s.err
-	}
-	return nil, io.EOF
 }
 
 // damagedError reports an object that will not become readable by waiting.

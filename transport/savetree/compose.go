@@ -73,6 +73,19 @@ func (x *Index) FilesByPath() map[string]File {
 	return files
 }
 
+// OtherLinks returns the links that Compose omits.
+func (x *Index) OtherLinks() (links []File) {
+	files := x.FilesByPath()
+	for _, e := range x.Entries {
+		for _, f := range e.Files {
+			if _, isFile := followLinks(f, files); !isFile && !f.Mode.IsDir() {
+				links = append(links, f)
+			}
+		}
+	}
+	return links
+}
+
 // followLinks returns the regular file that f is or points to.
 func followLinks(f File, files map[string]File) (target File, isFile bool) {
 	for range maxLinkHops {

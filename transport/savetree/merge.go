@@ -206,6 +206,30 @@ func mergeRemovals(parts []*Index, winners map[string]version) []Removal {
 	})
 }
 
+// HaveOwnVersions reports whether the primary entry of parts[main] cannot stand for all ranks: another
+// rank saved its own version of a file in the entry, or saved the same step under another name.
+func HaveOwnVersions(parts []*Index, main int) bool {
+	top := parts[main].Primary
+	var step int64 = NoStep
+	for name, versions := range collectVersions(parts) {
+		if IsWithin(name, top) {
+			first := chooseVersion(slices.Clone(versions), parts[main].Rank)
+			step = first.entry.Step
+			differs := func(v version) bool {
+				return v.Mode.IsRegular() && !v.Inherited && path.Base(name) != DoneMarker && chooseVersion(slices.Clone(versions), v.rank).Part != first.Part
+			}
+			if slices.ContainsFunc(versions, differs) {
+				return true
+			}
+		}
+	}
+	return step != NoStep && slices.ContainsFunc(parts, func(p *Index) bool {
+		return p.Primary != top && slices.ContainsFunc(p.Entries, func(e Entry) bool {
+			return e.Path == p.Primary && e.Kind == Save && e.Step == step && !IsTemporaryName(path.Base(e.Path))
+		})
+	})
+}
+
 // IsTemporaryName reports whether name looks like that of a temporary or unfinished file.
 func IsTemporaryName(name string) bool {
 	return strings.HasPrefix(name, ".") || HasTemporaryWord(name)

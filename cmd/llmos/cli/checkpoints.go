@@ -29,8 +29,8 @@ checkpoint, run "llmos run --resume JOB@STEP".
 To enable checkpoints, add this line to the job file:
   checkpoint: {path: out, keep: 3}
 
-llmos detects complete checkpoints that Hugging Face Trainer, Accelerate and Lightning write to the
-checkpoint path. Other programs can mark a checkpoint as complete in one of these ways:
+llmos records that directory after each save, and restores it for the next attempt. A program can
+mark a save as complete in one of these ways, so that llmos records it immediately:
   - Write the checkpoint under a temporary name, and then rename it to its final name.
   - Create a file named .done in the checkpoint's directory.
   - Print the line "@llmos checkpoint step=N path=PATH".`,
@@ -79,6 +79,9 @@ func (a *app) showCheckpoints(job *pb.Job, list *pb.ListCheckpointsResponse) {
 	defer func() {
 		for _, e := range list.Refused {
 			a.eprintf("%s ago: %s\n", formatDuration(a.sinceUnixMilli(e.TimeMs)), sanitizeLine(e.Message))
+		}
+		for _, warning := range list.Warnings {
+			a.eprintf("warning: %s\n", sanitizeLine(warning))
 		}
 	}()
 	if len(list.Checkpoints) == 0 && (len(list.Refused) > 0 || list.StoreStatus.GetNewest() != nil) {

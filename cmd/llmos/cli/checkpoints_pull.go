@@ -16,6 +16,7 @@ import (
 	"llmos/transport/chunk"
 	"llmos/transport/clienttransfer"
 	"llmos/transport/extstore"
+	"llmos/transport/savetree"
 )
 
 // checkpointPullFlags holds the flags of `llmos checkpoints pull`.
@@ -23,6 +24,7 @@ type checkpointPullFlags struct {
 	conn   connectionFlags
 	store  storeFlags
 	force  bool
+	tree   bool
 	output outputFormat // only for the listing
 }
 
@@ -31,8 +33,11 @@ func (a *app) checkpointsPullCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "pull JOB[@STEP] [DIR]", Short: "Download a checkpoint to this machine", Args: requireArgCount(0, 2, "a job and an optional directory"),
 		Long: `Download a checkpoint into the directory DIR, or into the current directory if you omit DIR. Without
-@STEP, the command downloads the newest checkpoint that is on disk. If several ranks saved the
-checkpoint, each rank's part goes into a subdirectory such as rank-0.
+@STEP, the command downloads the newest checkpoint that is on disk. The result has the shards of all
+ranks. If each rank saved a checkpoint of its own, each rank's part goes into a subdirectory such as
+rank-0.
+
+With --tree, the command downloads the job's whole checkpoint.path as it was after that save.
 
 To resume an interrupted download, run the same command again with --force. With --store, the
 command reads from a store and needs no cluster.`,
@@ -50,7 +55,7 @@ command reads from a store and needs no cluster.`,
 				return err
 			}
 			if o.store.location != "" {
-				return a.pullFromStore(cmd.Context(), o.store.location, extstore.Query{Queue: o.store.queue, Job: ref.Job, Number: ref.Step}, &dataPullFlags{force: o.force}, dest)
+				return a.pullFromStore(cmd.Context(), o.store.location, extstore.Query{Queue: o.store.queue, Job: ref.Job, Number: ref.Step}, &dataPullFlags{force: o.force, tree: o.tree}, dest)
 			}
 			return a.pullCheckpoint(cmd.Context(), &o, ref, dest)
 		},
@@ -60,6 +65,7 @@ command reads from a store and needs no cluster.`,
 	o.output.addFlag(cmd)
 	_ = cmd.Flags().MarkHidden("output")
 	cmd.Flags().BoolVar(&o.force, "force", false, "update an existing local copy by overwriting the files that differ")
+	cmd.Flags().BoolVar(&o.tree, "tree", false, "download the whole checkpoint directory, with earlier saves and pointer files")
 	return cmd
 }
 
@@ -88,9 +94,13 @@ func (a *app) pullCheckpoint(ctx context.Context, o *checkpointPullFlags, ref *p
 	}
 	var parts []*pb.StoredPart
 	for _, c := range list.Checkpoints[i].Ranks {
-		parts = append(parts, &pb.StoredPart{Rank: c.Rank, Name: c.Name, ManifestSha256: c.ManifestSha256})
+		p := &pb.StoredPart{Rank: c.Rank, Name: c.Name, ManifestSha256: c.ManifestSha256, Tree: c.Tree}
+		if c.Tree != nil {
+			p.ManifestSha256 = c.Tree.OtherContent.GetManifestSha256()
+		}
+		parts = append(parts, p)
 	}
-	return s.diagnoseError(a.pullParts(ctx, parts, &dataPullFlags{force: o.force}, dest, func(p *pb.StoredPart) clienttransfer.OpenStreamFunc {
+	return s.diagnoseError(a.pullParts(ctx, parts, &dataPullFlags{force: o.force, tree: o.tree}, dest, func(p *pb.StoredPart) clienttransfer.OpenStreamFunc {
 		return func(ctx context.Context, manifest bool, chunks *pb.ContentRanges) (grpc.ServerStreamingClient[pb.ContentPart], error) {
 			return s.ReadContent(ctx, &pb.ReadContentRequest{CheckpointJob: list.JobId, ManifestSha256: p.ManifestSha256, Index: list.Index, Manifest: manifest, Chunks: chunks})
 		}
@@ -99,17 +109,79 @@ func (a *app) pullCheckpoint(ctx context.Context, o *checkpointPullFlags, ref *p
 
 // pullParts downloads the parts of a checkpoint into dest, and prints their paths.
 func (a *app) pullParts(ctx context.Context, parts []*pb.StoredPart, flags *dataPullFlags, dest string, reader func(*pb.StoredPart) clienttransfer.OpenStreamFunc) error {
+	if parts[0].Tree != nil {
+		return a.pullTree(ctx, parts, flags, dest, reader)
+	}
+	if flags.tree {
+		return invalidInputf("the checkpoint is a single file or directory, because its job set no checkpoint.path or ran on an earlier release").Hint("omit --tree")
+	}
 	for _, p := range parts {
-		if err := chunk.CheckLocalName(p.Name); err != nil || filepath.Base(p.Name) != p.Name { // anyone with access to a store can write the name
-			return invalidInputf("the name %q is not valid on this machine", p.Name)
-		}
 		dir := dest
 		if len(parts) > 1 {
-			dir = filepath.Join(dest, "rank-"+strconv.Itoa(int(p.Rank)))
+			dir = rankDir(dest, p.Rank)
 		}
-		if err := a.pullContent(ctx, p.ManifestSha256, reader(p), flags, dir, p.Name, "name another directory"); err != nil {
+		if err := a.pullCheckpointContent(ctx, p.ManifestSha256, reader(p), flags, dir, p.Name); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+func rankDir(dest string, rank int32) string {
+	return filepath.Join(dest, "rank-"+strconv.Itoa(int(rank)))
+}
+
+func (a *app) pullCheckpointContent(ctx context.Context, digest []byte, read clienttransfer.OpenStreamFunc, flags *dataPullFlags, dir, name string) error {
+	if err := chunk.CheckLocalName(name); err != nil || filepath.Base(name) != name { // anyone with access to a store can write the name
+		return invalidInputf("the name %q is not valid on this machine", name)
+	}
+	return a.pullContent(ctx, digest, read, flags, dir, name, "name another directory")
+}
+
+// pullTree implements pullParts for a checkpoint directory.
+func (a *app) pullTree(ctx context.Context, parts []*pb.StoredPart, flags *dataPullFlags, dest string, reader func(*pb.StoredPart) clienttransfer.OpenStreamFunc) error {
+	var readers []clienttransfer.TreePart
+	for _, p := range parts {
+		readers = append(readers, clienttransfer.TreePart{Digest: p.ManifestSha256, Read: reader(p)})
+	}
+	tree, err := clienttransfer.OpenTree(ctx, readers)
+	if err != nil {
+		return err
+	}
+	pull := func(tree *clienttransfer.Tree, merged *savetree.Index, top, dir string) error {
+		view, err := tree.View(merged, top)
+		if err != nil {
+			return err
+		}
+		digest := view.Manifest.Digest()
+		return a.pullCheckpointContent(ctx, digest[:], view.Read, flags, dir, view.Manifest.Name())
+	}
+	leader := max(slices.IndexFunc(parts, func(p *pb.StoredPart) bool { return len(p.Tree.GetMembers()) > 0 }), 0)
+	merged := savetree.Merge(tree.Indexes, leader, parts[leader].Rank)
+	if flags.tree {
+		a.reportOmittedLinks(merged)
+		return pull(tree, merged, "", dest)
+	}
+	writers := slices.DeleteFunc(slices.Clone(parts), func(p *pb.StoredPart) bool {
+		isWriter := func(m *pb.TreeMember) bool { return m.Rank == p.Rank && m.Required }
+		return !slices.ContainsFunc(parts[leader].Tree.GetMembers(), isWriter)
+	})
+	hasShard := slices.ContainsFunc(writers, func(p *pb.StoredPart) bool { return p.Tree.GetState() != pb.TreeState_TREE_STATE_FINISHED })
+	if len(writers) < 2 || hasShard && !savetree.HaveOwnVersions(tree.Indexes, leader) {
+		return pull(tree, merged, merged.Primary, dest)
+	}
+	for _, p := range writers {
+		own := tree.Only(slices.Index(parts, p))
+		if err := pull(own, savetree.Merge(own.Indexes, 0, p.Rank), own.Indexes[0].Primary, rankDir(dest, p.Rank)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// reportOmittedLinks lists the links that a download cannot represent as files.
+func (a *app) reportOmittedLinks(merged *savetree.Index) {
+	for _, f := range merged.OtherLinks() {
+		a.eprintf("the download omits the symbolic link %s, which points to %s\n", sanitizeLine(f.Path), sanitizeLine(f.Link))
+	}
 }

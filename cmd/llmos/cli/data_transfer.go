@@ -223,6 +223,7 @@ files that differ. Local files that are not part of the artifact are kept, unles
 type dataPullFlags struct {
 	asQueueFlag
 	force, delete bool
+	tree          bool // download a checkpoint's whole directory
 	store         string
 	name          string // name of an existing destination; empty means the content's name
 }

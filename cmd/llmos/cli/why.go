@@ -72,6 +72,9 @@ func (a *app) showExplanation(e *pb.Explanation, verbose bool) {
 	if refused := lastRejectedCheckpoint(e.Events); refused != nil && !verbose {
 		a.printf("%s\n", sanitizeLine(refused.Message))
 	}
+	for _, warning := range e.CheckpointWarnings {
+		a.printf("warning: %s\n", sanitizeLine(warning))
+	}
 	if !verbose {
 		if len(e.Details)+len(e.Events) > 0 {
 			a.eprintf("%s\n", a.stderrColorizer().colorize(styleFaint, "for details, run: llmos why -v "+e.JobId))

@@ -1,0 +1,295 @@
+package content
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path"
+	"strings"
+	"syscall"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"llmos/agent/checkpoint"
+	"llmos/agent/exec"
+	"llmos/agent/exec/starterror"
+	"llmos/agent/taskfs"
+	pb "llmos/proto/llmos/v1"
+	"llmos/transport/chunk"
+	"llmos/transport/savetree"
+)
+
+// This file makes a task's checkpoint directory equal to the tree from which the task resumes.
+
+// maxConcurrentCopies limits the files that a restore writes at a time.
+const maxConcurrentCopies = 8
+
+// recordsTree reports whether a task's checkpoints are whole directories.
+func recordsTree(a *pb.Assignment) bool {
+	return a.GetAttempt().GetCheckpointTrees() && a.GetCheckpoint() != nil && a.GetSpareOf() == ""
+}
+
+// prepareTreeDir restores the task's checkpoint directory, and records the result as the baseline of
+// the task's saves. tree is nil if the task resumes from a single entry or from nothing.
+func (mgr *Manager) prepareTreeDir(ctx context.Context, a *pb.Assignment, tree *stagedTree) error {
+	tracker := checkpoint.NewTreeTracker(mgr.treeOptions(a), treeName(a), mgr.now())
+	d, err := mgr.openCheckpointDir(a)
+	if d == nil && tree != nil {
+		err = cmp.Or(err, errors.New("the task's user cannot open the working directory"))
+		return restoreError(a, err)
+	}
+	if d == nil { // the saver or the start of the task reports the cause
+		return mgr.saveTracker(a.GetTask().GetId(), tracker)
+	}
+	defer d.root.Close()
+	uid, _, _ := mgr.site.OwnerIDs(a) // opening the directory has checked the user
+	r := treeRestore{manager: mgr, assignment: a, dir: d, shared: newSharedDir(d, a, uid), uid: uid}
+	restored := describeRestored(a, tree)
+	restore := func() error {
+		if tree == nil {
+			mgr.prepareCheckpointDir(ctx, a)
+			return nil
+		}
+		return r.restore(ctx, tree.merged)
+	}
+	if mgr.isLastingDir(d, a) {
+		err = r.shared.restoreOnce(ctx, restore)
+	} else {
+		err = restore()
+	}
+	if err != nil {
+		return restoreError(a, err)
+	}
+	mgr.site.MarkPrepared(a.GetTask().GetId())
+	if err := tracker.SetBaseline(mgr.treeDir(d.root, d.dir), restored); errors.Is(err, checkpoint.ErrTooManyFiles) {
+		mgr.reportFallback(taskKey(a), err.Error())
+		return nil
+	}
+	return mgr.saveTracker(a.GetTask().GetId(), tracker) // the saver reports a directory that it cannot list
+}
+
+func restoreError(a *pb.Assignment, err error) error {
+	source := starterror.Job
+	if errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EIO) {
+		source = starterror.Node
+	}
+	return starterror.Wrap(source, false, fmt.Errorf("cannot restore the checkpoint into %s: %w", a.GetCheckpoint().GetPath(), err))
+}
+
+// isLastingDir reports whether the checkpoint directory is in a workdir, which outlives the task and
+// which other tasks may use.
+func (mgr *Manager) isLastingDir(d *checkpointDir, a *pb.Assignment) bool {
+	return d.root.Name() != exec.HomeDir(mgr.site.TaskDir(a.GetTask().GetId())) && !mgr.memory.ContainsPath(d.root.Name())
+}
+
+func treeName(a *pb.Assignment) string {
+	if name := path.Base(path.Clean(a.GetCheckpoint().GetPath())); name != "." {
+		return name
+	}
+	return "workdir"
+}
+
+func taskKey(a *pb.Assignment) checkpoint.Key {
+	return checkpoint.Key{Job: a.GetTask().GetJobId(), Epoch: a.GetTask().GetEpoch(), Rank: a.GetTask().GetRank()}
+}
+
+func describeRestored(a *pb.Assignment, tree *stagedTree) checkpoint.Restored {
+	c := a.GetResume().GetCheckpoint()
+	r := checkpoint.Restored{Entry: c.GetName(), OtherJob: c.GetEpoch() == 0, SameRanks: c.GetWorldSize() == a.GetAttempt().GetWorldSize()}
+	if tree == nil {
+		return r
+	}
+	r.Tree = tree.merged
+	for i, part := range tree.parts {
+		r.Parts = append(r.Parts, part.digest)
+		if tree.indexes[i].Rank == a.GetTask().GetRank() {
+			r.Own = tree.indexes[i]
+		}
+	}
+	return r
+}
+
+// treeRestore is one restore of a tree.
+type treeRestore struct {
+	manager    *Manager
+	assignment *pb.Assignment
+	dir        *checkpointDir
+	shared     *sharedDir
+	uid        int
+	// Another job is running in the directory, so the restore only adds files.
+	addOnly bool
+}
+
+func (r *treeRestore) report(reason string) {
+	r.manager.reportRejected(taskKey(r.assignment), r.assignment.GetResume().GetCheckpoint().GetName(), reason)
+}
+
+func (r *treeRestore) restore(ctx context.Context, tree *savetree.Index) error {
+	from, err := r.manager.filesOf(r.assignment).open(r.manager.resumeDir(r.assignment))
+	if err != nil {
+		return err
+	}
+	defer from.Close()
+	if err := r.dir.root.MkdirAll(r.dir.dir, 0o755); err != nil {
+		return err
+	}
+	if r.manager.isLastingDir(r.dir, r.assignment) {
+		if job := r.shared.users(r.manager.now()).otherJob; job != "" {
+			r.addOnly = true
+			r.report(fmt.Sprintf("job %s is using the same checkpoint directory, so llmos restored only the missing files; give each job its own checkpoint.path", job))
+		}
+	}
+	if err := r.removeStale(tree); err != nil {
+		return err
+	}
+	copies, ctx := errgroup.WithContext(ctx)
+	copies.SetLimit(maxConcurrentCopies)
+	for i := range tree.Entries {
+		e := &tree.Entries[i]
+		for _, f := range e.Files {
+			missing, err := r.makeRoomFor(e, f)
+			if err = cmp.Or(err, ctx.Err()); err != nil {
+				return cmp.Or(copies.Wait(), err)
+			}
+			if missing {
+				copies.Go(func() error { return r.create(from, e, f) })
+			}
+		}
+	}
+	if err := copies.Wait(); err != nil {
+		return err
+	}
+	for _, f := range tree.FilesByPath() { // frameworks sort their checkpoints by this time
+		if f.Mode.IsDir() && !r.addOnly {
+			_ = r.dir.root.SetModified(path.Join(r.dir.dir, f.Path), f.Modified) // another user may own the directory
+		}
+	}
+	return nil
+}
+
+// removeStale takes the job's entries that the tree lacks out of the directory.
+func (r *treeRestore) removeStale(tree *savetree.Index) error {
+	if r.addOnly {
+		return nil
+	}
+	a := r.assignment
+	q := checkpoint.StaleQuery{Tree: tree, OwnerUID: r.uid, Until: r.manager.now().Add(time.Hour)}
+	if finished := a.GetResume().GetCheckpoint().GetTree().GetSourceFinishedMs(); finished > 0 && a.GetTask().GetEpoch() == 1 {
+		q.Until = time.UnixMilli(finished + 1).Add(checkpoint.ClockTolerance(r.dir.root, r.dir.dir))
+	}
+	mayBeOwn := a.GetCheckpoint().GetRestore() == pb.CheckpointRestore_CHECKPOINT_RESTORE_OWN || a.GetCheckpoint().GetMemoryEveryMs() > 0
+	q.OwnOnly = mayBeOwn && a.GetAttempt().GetWorldSize() > 1 && r.manager.isLastingDir(r.dir, a)
+	stale, foreign, err := checkpoint.FindStale(r.manager.treeDir(r.dir.root, r.dir.dir), q)
+	if err != nil {
+		return err
+	}
+	if len(foreign) > 0 {
+		return fmt.Errorf("the directory has later checkpoints of another job or user, from which a framework would resume: %s; move them, or use another directory",
+			strings.Join(foreign[:min(len(foreign), 3)], ", "))
+	}
+	for _, name := range stale {
+		if err := r.takeOut(name); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// takeOut moves an entry aside. In memory, where the space is needed, it deletes the entry.
+func (r *treeRestore) takeOut(name string) error {
+	if r.manager.memory.ContainsPath(r.dir.root.Name()) {
+		return r.dir.root.RemoveAll(path.Join(r.dir.dir, name))
+	}
+	r.manager.log.Info("moved a checkpoint entry aside", "task", r.assignment.GetTask().GetId(), "entry", name, "to", r.shared.asideDir())
+	return r.shared.moveAside(r.dir, name)
+}
+
+// makeRoomFor takes another version of f out of the directory, and creates f if it is a directory. It
+// reports whether f must still be created.
+func (r *treeRestore) makeRoomFor(e *savetree.Entry, f savetree.File) (missing bool, err error) {
+	root, name := r.dir.root, path.Join(r.dir.dir, f.Path)
+	if info, err := root.Lstat(name); err == nil {
+		if r.addOnly || e.Kind == savetree.Log || isSameFile(root, name, info, f) {
+			return false, nil
+		}
+		if owner := int(info.Sys().(*syscall.Stat_t).Uid); r.uid >= 0 && owner != r.uid && r.manager.isLastingDir(r.dir, r.assignment) {
+			return false, fmt.Errorf("%s belongs to another user and differs from the checkpoint; move it, or use another directory", f.Path)
+		}
+		if err := r.takeOut(f.Path); err != nil {
+			return false, err
+		}
+	}
+	if f.Mode.IsDir() {
+		return false, root.MkdirAll(name, f.Mode.Perm()|0o700)
+	}
+	return true, root.MkdirAll(path.Dir(name), 0o755)
+}
+
+// isSameFile reports whether the directory already has f. A link that the tree records as a file counts.
+func isSameFile(root *taskfs.Dir, name string, info fs.FileInfo, f savetree.File) bool {
+	if info.Mode()&fs.ModeSymlink != 0 {
+		if target, err := root.Readlink(name); err == nil && target == f.Link {
+			return true
+		}
+		var err error
+		if info, err = root.Stat(name); err != nil || !f.Mode.IsRegular() {
+			return false
+		}
+	}
+	return info.Mode().Type() == f.Mode.Type() && (f.Mode.IsDir() || info.Size() == f.Size && info.ModTime().UnixNano() == f.Modified)
+}
+
+// create copies a file or link from the resume directory.
+func (r *treeRestore) create(from *taskfs.Dir, e *savetree.Entry, f savetree.File) error {
+	root, name := r.dir.root, path.Join(r.dir.dir, f.Path)
+	var err error
+	switch {
+	case !f.Mode.IsRegular():
+		err = root.Symlink(f.Link, name)
+	case r.mayLink(from, e, f) && root.LinkFrom(from, f.Path, name) == nil:
+	default:
+		err = copyFile(from, f.Path, root, name, f.Mode.Perm())
+	}
+	if err != nil {
+		return err
+	}
+	return root.SetModified(name, f.Modified)
+}
+
+// mayLink reports whether the checkpoint directory and the resume directory can share a file. The file
+// must be the task's own, and one that the script does not overwrite.
+func (r *treeRestore) mayLink(from *taskfs.Dir, e *savetree.Entry, f savetree.File) bool {
+	info, err := from.Lstat(f.Path)
+	if err != nil || e.Kind != savetree.Save || e.Series == e.Path || e.Rewritten {
+		return false
+	}
+	return r.uid < 0 || int(info.Sys().(*syscall.Stat_t).Uid) == r.uid
+}
+
+func copyFile(from *taskfs.Dir, name string, to *taskfs.Dir, toName string, perm fs.FileMode) error {
+	in, err := from.OpenFile(name, os.O_RDONLY|syscall.O_NONBLOCK, 0) // O_NONBLOCK in case name is a named pipe
+	if err != nil {
+		return err
+	}
+	defer in.Close()
+	out, err := to.OpenFile(toName, os.O_WRONLY|os.O_CREATE|os.O_EXCL, perm)
+	if err != nil {
+		return err
+	}
+	_, err = io.Copy(out, in) // uses reflinks if the file system supports them
+	return errors.Join(err, out.Close())
+}
+
+// treeDir returns a checkpoint directory as the tracker reads it.
+func (mgr *Manager) treeDir(root *taskfs.Dir, dir string) checkpoint.TreeDir {
+	var files chunk.Root = root
+	if mgr.viewFiles != nil {
+		files = mgr.viewFiles(root)
+	}
+	return checkpoint.TreeDir{Root: files, Path: dir}
+}
