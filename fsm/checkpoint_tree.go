@@ -44,6 +44,7 @@ type treeMatcher struct {
 	covered map[int32]bool
 	leader  int32 // -1 if no rank has finished a save
 	world   int32
+	resumed *state.SavedStep // the recovery point of the same ranks that the attempt started from, or nil
 	// The ranks below this number must save each step, because the job says so.
 	trainingTasks int32
 }
@@ -78,6 +79,9 @@ func (m *treeMatcher) ranks() pb.CheckpointRanks { return m.job.Spec.GetCheckpoi
 func (a *applier) linkTreePart(job *pb.Job, added *pb.Checkpoint) (savingRanks []int32) {
 	parts := a.txn.TreeParts(job.Id, added.Epoch)
 	m := newTreeMatcher(job, parts)
+	if step := a.txn.SavedStep(job.Id, a.txn.Attempt(job.Id, added.Epoch).GetResume()); step != nil && step.Epoch > 0 && step.Leader.GetWorldSize() == m.world {
+		m.resumed = step
+	}
 	var previous *pb.Checkpoint
 	for _, c := range slices.Backward(parts) { // each rank's oldest part first
 		var members []*pb.TreeMember
@@ -179,6 +183,7 @@ func (m *treeMatcher) writesEverySave(leader, previous *pb.Checkpoint, rank int3
 		return state.FindTreeMember(of.GetTree().GetMembers(), rank).GetRequired()
 	}
 	_, saved := slices.BinarySearch(m.job.SavingRanks, rank)
+	saved = saved || m.wroteResumedSave(leader, rank)
 	switch {
 	case len(parts) == 0:
 		return !m.covered[rank] && (rank < m.trainingTasks || saved || wasRequired(leader) || wasRequired(previous))
@@ -186,6 +191,17 @@ func (m *treeMatcher) writesEverySave(leader, previous *pb.Checkpoint, rank int3
 		return true
 	}
 	return !sharesSeries && (saved || hasStepOf(leader) || hasStepOf(previous))
+}
+
+// wroteResumedSave reports whether a rank had a share in the save that the attempt started from, and
+// the leading rank is continuing a series of that save.
+func (m *treeMatcher) wroteResumedSave(leader *pb.Checkpoint, rank int32) bool {
+	if m.resumed == nil || len(leader.Tree.Saves) == 0 || !state.FindTreeMember(m.resumed.Leader.Tree.Members, rank).GetRequired() {
+		return false
+	}
+	own, other := m.resumed.PartOfRank(leader.Rank), m.resumed.PartOfRank(rank)
+	return own != nil && other != nil && saveOfSeries(own, leader.Tree.Saves[0].Series) != nil &&
+		(other == m.resumed.Leader || hasPrimarySave(other, m.resumed.Leader))
 }
 
 func saveOfSeries(c *pb.Checkpoint, series uint64) *pb.TreeSave {
@@ -256,7 +272,7 @@ func (a *applier) rejectTreesWithUnknownShards(job *pb.Job, attempt *pb.Attempt)
 	for _, c := range newest.Ranks {
 		accounted[c.Rank] = accounted[c.Rank] || len(c.Tree.Saves) > 0
 		for _, rank := range c.Tree.CoveredRanks {
-			accounted[rank] = true
+			accounted[rank] = accounted[rank] || !c.Tree.Explicit // a rank's own mark says nothing about the others
 		}
 	}
 	task := a.findInterruptedTask(job, attempt, func(rank int32) bool { return accounted[rank] })

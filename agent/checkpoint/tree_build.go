@@ -26,7 +26,7 @@ type TreeSave struct {
 func (p *treePlanner) buildTree() *TreePlan {
 	x := p.Index
 	x.Recorded = p.obs.Now.UnixNano()
-	x.Leads = p.obs.Leader == nil && !p.obs.OnlyAnnounced
+	x.Leads = p.Rank == 0 && p.obs.Leader == nil || p.obs.Leads
 	x.Removed = slices.Clone(x.Removed)
 	plan := &TreePlan{Index: &x, dropped: map[string]DroppedEntry{}}
 	for _, it := range p.items {

@@ -154,11 +154,7 @@ func (p *treePlanner) holdIncompleteSaves() (held bool) {
 
 // lacksCompanion reports whether an entry that accompanied the earlier saves is still to come.
 func (p *treePlanner) lacksCompanion(it *treeItem) bool {
-	patience := shrunkSettleDelay
-	if it.isExplicit() {
-		patience = SettleDelay
-	}
-	waited := p.hasLived(it, patience)
+	waited := p.hasLived(it, shrunkSettleDelay)
 	for _, series := range p.dueCompanions(&it.Entry) {
 		isSave := p.lastEvent(series).IsSave
 		at := slices.IndexFunc(p.items, func(other *treeItem) bool {

@@ -44,8 +44,8 @@ func (p *treePlanner) applyRetention(plan *TreePlan) {
 	}
 	for _, e := range old {
 		if !named[e.Step] && !p.isNeededByLeader(&e) {
-			plan.dropped[e.Path] = DroppedEntry{ID: currentID(p.dir, e.Path), Series: e.Series}
-			plan.remove(savetree.Removal{Path: e.Path, Before: x.Recorded, Dropped: true})
+			plan.dropped[e.Path] = DroppedEntry{ID: currentID(p.dir, e.Path), Series: e.Series, Step: e.Step}
+			plan.remove(savetree.Removal{Path: e.Path, Before: x.Recorded, Dropped: true, Step: e.Step, IsShare: !e.Inherited})
 		}
 	}
 	x.Entries = slices.DeleteFunc(x.Entries, func(e savetree.Entry) bool {
@@ -84,10 +84,10 @@ func (p *treePlanner) olderSaves(entries []savetree.Entry) []savetree.Entry {
 // isNeededByLeader reports whether the leading rank may keep the save to which a shard belongs.
 func (p *treePlanner) isNeededByLeader(e *savetree.Entry) bool {
 	switch leader := p.obs.Leader; {
-	case p.Rank == 0 || p.InMemory:
+	case p.InMemory:
 		return false
 	case leader == nil:
-		return e.Shard
+		return p.Rank > 0 && !p.obs.Leads
 	default:
 		return p.leaderHas(e.Step) || e.Began > leader.Saved.UnixNano() && !e.Inherited
 	}

@@ -40,6 +40,7 @@ type Observation struct {
 	// Another rank records the directory, which this task shares. This task records only what it announces.
 	OnlyAnnounced bool
 	Leader        *LeaderTree // nil unless another rank is known to lead
+	Leads bool // this rank is known to lead
 }
 
 // Announcement is a task's statement that a save is finished.
@@ -132,7 +133,8 @@ func (t *TreeTracker) walkAndNote(s *TreeScan) (*treeNode, error) {
 	w := treeWalker{TreeDir: s.dir, left: savetree.MaxFiles}
 	w.include = func(n *treeNode) bool {
 		if dropped, found := t.Dropped[n.path]; found {
-			if (trackedFile{ID: dropped.ID, IsLinked: t.InMemory}).matches(n.id) {
+			isWanted := s.obs.Leader != nil && !t.InMemory && slices.Contains(s.obs.Leader.KeptSteps, dropped.Step)
+			if (trackedFile{ID: dropped.ID, IsLinked: t.InMemory}).matches(n.id) && !isWanted {
 				s.present[n.path] = true
 				return false
 			}
@@ -251,6 +253,7 @@ func (t *TreeTracker) isUnchanged(n *treeNode, obs *Observation) bool {
 func (t *TreeTracker) describe(dir TreeDir, n *treeNode, obs *Observation) *treeItem {
 	it := &treeItem{nodes: n.flatten(nil), stored: t.storedEntry(n.path)}
 	it.Path = n.path
+	it.Rank = t.Rank
 	it.Step, it.Series = labelAndSeries(n.path)
 	t.classify(dir, it)
 	t.compareFiles(it)

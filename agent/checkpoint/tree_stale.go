@@ -75,7 +75,8 @@ func (f *staleFinder) isMisleading(it *treeItem) bool {
 	case wasRemoved && removal.Dropped: // a shared file system would still have the entry
 		return it.Written > removal.Before
 	}
-	return wasRemoved || f.series[it.Series] || it.Kind == savetree.Save && (it.isTemporary() || it.probe.IncompleteReason != "")
+	isUnfinished := it.isTemporary() && (it.Kind == savetree.Save || it.Written > f.Tree.Recorded) || it.probe.IncompleteReason != ""
+	return wasRemoved || f.series[it.Series] || isUnfinished
 }
 
 // appendExtraFiles appends the job's files below a restored directory that the tree lacks.

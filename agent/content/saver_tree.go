@@ -169,7 +169,8 @@ func (sv *CheckpointSaver) scanTree(ended bool, users dirUsers) bool {
 func (sv *CheckpointSaver) observe(ended bool, users dirUsers) (obs *checkpoint.Observation, outside string) {
 	root, dir := sv.rootAndRelPath(sv.scanDir)
 	obs = &checkpoint.Observation{Announcements: map[string]checkpoint.Announcement{}, Tolerance: checkpoint.ClockTolerance(root, dir),
-		OnlyAnnounced: len(users.ranks) > 0 && users.ranks[0] < sv.baseKey.Rank, Leader: sv.manager.leaderTree(sv.baseKey)}
+		OnlyAnnounced: len(users.ranks) > 0 && users.ranks[0] < sv.baseKey.Rank}
+	obs.Leader, obs.Leads = sv.manager.leaderTree(sv.baseKey)
 	obs.Task, obs.Now = sv.taskState(ended)
 	if obs.Task == checkpoint.TaskSucceeded && users.running && !obs.OnlyAnnounced { // other ranks may still be writing
 		obs.Task = checkpoint.TaskTerminated
@@ -385,15 +386,19 @@ func savesToProto(saves ...checkpoint.TreeSave) (out []*pb.TreeSave) {
 
 // leaderTree returns what the servers know of the rank that leads a task's gang, or nil if that is the
 // task's own rank or not known yet.
-func (mgr *Manager) leaderTree(task checkpoint.Key) *checkpoint.LeaderTree {
+func (mgr *Manager) leaderTree(task checkpoint.Key) (other *checkpoint.LeaderTree, isOwn bool) {
 	mgr.mu.Lock()
 	defer mgr.mu.Unlock()
 	for _, r := range mgr.treeRetention {
-		if r.JobId == task.Job && r.Epoch == task.Epoch && r.LeadingRank != task.Rank {
-			return &checkpoint.LeaderTree{KeptSteps: r.KeptSteps, Saved: time.UnixMilli(r.SavedMs), Explicit: r.Explicit}
+		switch {
+		case r.JobId != task.Job || r.Epoch != task.Epoch:
+		case r.LeadingRank == task.Rank:
+			return nil, true
+		default:
+			return &checkpoint.LeaderTree{KeptSteps: r.KeptSteps, Saved: time.UnixMilli(r.SavedMs), Explicit: r.Explicit}, false
 		}
 	}
-	return nil
+	return nil, false
 }
 
 // freeDroppedEntries deletes the older saves from an in-memory directory once no part in memory has them.

@@ -85,8 +85,8 @@ func TestConcurrentTasksHaveOwnStableWorkdirs(t *testing.T) {
 					t.Errorf("exec of a link to the stable path printed %q, want %q", got, dir+dir)
 				}
 			}
-			if entries, err := os.ReadDir(StableWorkdir); err != nil || len(entries) > 0 {
-				t.Errorf("ReadDir(%s) on the host = %v, %v, want an empty directory", StableWorkdir, entries, err)
+			if entries, err := os.ReadDir(StableTaskDir); err != nil || len(entries) > 0 {
+				t.Errorf("ReadDir(%s) on the host = %v, %v, want an empty directory", StableTaskDir, entries, err)
 			}
 			got := h.exec(dirs[0], "sh", "-c", "test -e "+dirs[1]+" && echo visible")
 			if sandboxed := c.user != "" && !c.noSandbox; (got == "") != sandboxed {
@@ -121,7 +121,7 @@ func TestReusedShimDoesNotKeepStableWorkdir(t *testing.T) {
 	shim := newLone(t, d)
 	for _, stable := range []bool{true, false, true} {
 		dir := taskDir(t, d)
-		spec := shell(dir, "pwd -P; ls "+StableWorkdir+"; touch file")
+		spec := shell(dir, "pwd -P; test $(pwd -P) = "+StableWorkdir+" || ls "+StableTaskDir+"; touch file")
 		spec.HasStableWorkdir = stable
 		shim.give(dir, spec)
 		shim.free()

@@ -117,14 +117,15 @@ func groupUnlisted(parts []*pb.Checkpoint, points []SavedStep, revision uint32) 
 // entryPart returns the part whose entry a rank's LLMOS_RESUME names: the rank's own if the rank
 // wrote a share of the save, and otherwise that of the leading rank.
 func (s *SavedStep) entryPart(rank int32) *pb.Checkpoint {
-	own := s.partOfRank(rank)
+	own := s.PartOfRank(rank)
 	if own == nil || !s.isRequiredMember(rank) || own.FallbackLevel != s.Leader.FallbackLevel {
 		return s.Leader
 	}
 	return own
 }
 
-func (s *SavedStep) partOfRank(rank int32) *pb.Checkpoint {
+// PartOfRank returns a rank's part of the step, or nil.
+func (s *SavedStep) PartOfRank(rank int32) *pb.Checkpoint {
 	at, found := slices.BinarySearchFunc(s.Ranks, rank, func(c *pb.Checkpoint, rank int32) int { return cmp.Compare(c.Rank, rank) })
 	if !found {
 		return nil
@@ -158,8 +159,20 @@ func (s *SavedStep) OtherPartsForRank(spec *pb.CheckpointSpec, rank, world int32
 	}
 	onlyOwn = onlyOwn && world == s.Leader.WorldSize
 	return slices.DeleteFunc(slices.Clone(s.Ranks), func(c *pb.Checkpoint) bool {
-		return c == main || onlyOwn && c.Rank != rank && (s.partOfRank(rank) != nil || !slices.Contains(c.Tree.CoveredRanks, rank))
+		return c == main || onlyOwn && c.Rank != rank && (s.PartOfRank(rank) != nil || !slices.Contains(c.Tree.CoveredRanks, rank))
 	})
+}
+
+// TreeRetention returns the saves that the leading rank of a job's latest attempt keeps, or nil if no
+// rank has finished a save.
+func TreeRetention(j *pb.Job, steps []SavedStep) *pb.TreeRetention {
+	at := slices.IndexFunc(steps, func(s SavedStep) bool { return s.Leader != nil && s.Epoch == j.Epoch })
+	if at < 0 || len(steps[at].Leader.Tree.Saves) == 0 {
+		return nil
+	}
+	leader := steps[at].Leader
+	return &pb.TreeRetention{JobId: j.Id, Epoch: j.Epoch, LeadingRank: leader.Rank, KeptSteps: leader.Tree.KeptSteps,
+		SavedMs: leader.Tree.Saves[0].SavedMs, Explicit: leader.Tree.Explicit}
 }
 
 // StoredStep returns a version in a store as a step of a job.

@@ -45,7 +45,7 @@ func something(f protoreflect.FieldDescriptor) protoreflect.Value {
 		return protoreflect.ValueOfInt64(4)
 	case protoreflect.Uint32Kind:
 		return protoreflect.ValueOfUint32(5)
-	case protoreflect.Uint64Kind:
+	case protoreflect.Uint64Kind, protoreflect.Fixed64Kind:
 		return protoreflect.ValueOfUint64(6)
 	case protoreflect.DoubleKind:
 		return protoreflect.ValueOfFloat64(0.5)

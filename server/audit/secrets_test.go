@@ -19,6 +19,7 @@ var harmless = map[string]string{
 	"llmos.v1.ArtifactRef.manifest_sha256":      "names content, which only those may read who may read its artifact",
 	"llmos.v1.ArtifactVersion.manifest_sha256":  "likewise",
 	"llmos.v1.Checkpoint.manifest_sha256":       "likewise",
+	"llmos.v1.CheckpointContent.manifest_sha256": "likewise",
 	"llmos.v1.HoldArtifact.manifest_sha256":     "likewise",
 	"llmos.v1.StoredPart.manifest_sha256":       "likewise",
 	"llmos.v1.VerifyHash.hash":                  "of the state",

@@ -229,16 +229,13 @@ func (c *Controller) treeReplicationNodes(eligible replicationNodes) replication
 
 // addTreeRetention tells the nodes of a gang which saves its leading rank keeps.
 func (c *Controller) addTreeRetention(j *pb.Job, steps []state.SavedStep, gang []string) {
-	at := slices.IndexFunc(steps, func(s state.SavedStep) bool { return s.Leader != nil && s.Epoch == j.Epoch })
-	if at < 0 || len(gang) < 2 || len(steps[at].Leader.Tree.Saves) == 0 {
+	k, retention := &c.replication, state.TreeRetention(j, steps)
+	if retention == nil || len(gang) < 2 {
 		return
 	}
-	k, leader := &c.replication, steps[at].Leader
 	if k.retentionByNode == nil {
 		k.retentionByNode = map[string][]*pb.TreeRetention{}
 	}
-	retention := &pb.TreeRetention{JobId: j.Id, Epoch: j.Epoch, LeadingRank: leader.Rank, KeptSteps: leader.Tree.KeptSteps,
-		SavedMs: leader.Tree.Saves[0].SavedMs, Explicit: leader.Tree.Explicit}
 	for _, id := range slices.Compact(slices.Sorted(slices.Values(gang))) {
 		k.retentionByNode[id] = append(k.retentionByNode[id], retention)
 	}

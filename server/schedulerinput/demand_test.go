@@ -33,7 +33,7 @@ func TestJobGetsTPUOnlyIfItRequestsTPUModel(t *testing.T) {
 }
 
 func TestNodeLabelsMergeCustomAndBuiltInLabels(t *testing.T) {
-	n := &pb.Node{Os: "linux", CpuModel: "EPYC", TaskUser: "train", BoundsNetwork: true, Labels: map[string]string{"os": "mine", "rack": "r7"}}
+	n := &pb.Node{Os: "linux", CpuModel: "EPYC", TaskUser: "train", BoundsNetwork: true, CheckpointTrees: true, Labels: map[string]string{"os": "mine", "rack": "r7"}}
 	got := NodeLabels(n)
 	if len(got) != 3 || got["os"] != "mine" || got["cpu_model"] != "EPYC" || got["rack"] != "r7" || len(n.Labels) != 2 {
 		t.Errorf("got %v of %v", got, n.Labels)

@@ -69,6 +69,7 @@ type Entry struct {
 	Kind   Kind   `json:"kind"`
 	Series string `json:"series"` // the path without the numbers that change from save to save
 	Step   int64  `json:"step"`
+	Rank int32 `json:"rank"` // the rank that recorded the entry
 	Level  uint32 `json:"level"` // lower levels are preferred for LLMOS_RESUME
 
 	Shard     bool `json:"shard,omitempty"`     // only another rank can know that the save is finished
@@ -106,6 +107,8 @@ type Removal struct {
 	Path      string `json:"path"`
 	Before    int64  `json:"before"`              // later changes of other ranks are not affected
 	Dropped   bool   `json:"dropped,omitempty"`   // the retention rule omits the path; the script did not delete it
+	Step int64 `json:"step,omitempty"` // with Dropped: the step of the save
+	IsShare bool `json:"share,omitempty"` // with Dropped: no other rank has the files
 	Inherited bool   `json:"inherited,omitempty"` // an earlier attempt removed the path
 }
 

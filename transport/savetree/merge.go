@@ -41,6 +41,13 @@ func Merge(parts []*Index, main int, rank int32) *Index {
 	}
 	merged.Entries = groupByEntry(winners)
 	merged.Removed = mergeRemovals(parts, winners)
+	finished := listFinished(parts)
+	for i := range parts[main].Entries {
+		if e := &parts[main].Entries[i]; e.Path == merged.Primary {
+			merged.Primary = cmp.Or(finished.ownerOf(e), e).Path
+			break
+		}
+	}
 	return merged
 }
 
@@ -60,7 +67,7 @@ func collectVersions(parts []*Index) map[string][]version {
 		for k := range p.Entries {
 			e := &p.Entries[k]
 			owner := finished.ownerOf(e)
-			if owner == nil {
+			if owner == nil || finished.isDropped(e, p) {
 				continue
 			}
 			for _, f := range e.Files {
@@ -90,10 +97,38 @@ type finishedSaves struct {
 	byPath map[string]*Entry
 	byStep map[int64][]*Entry
 	series map[string]bool
+
+	leader  int32
+	dropped map[int64]bool // the steps that the leading rank's retention rule omits
+	lacking map[int64]bool // the steps of which another rank has dropped its share
+}
+
+// isDropped reports whether the entry e of a part belongs to a save of which another rank has dropped its
+// share. A save is kept whole or not at all.
+func (s finishedSaves) isDropped(e *Entry, part *Index) bool {
+	if e.Kind != Save || e.Series == e.Path {
+		return false
+	}
+	return s.lacking[e.Step] || s.dropped[e.Step] && e.Rank != s.leader && !slices.Contains(part.Rotating, e.Series)
 }
 
 func listFinished(parts []*Index) finishedSaves {
-	s := finishedSaves{map[string]*Entry{}, map[int64][]*Entry{}, map[string]bool{}}
+	s := finishedSaves{byPath: map[string]*Entry{}, byStep: map[int64][]*Entry{}, series: map[string]bool{}, dropped: map[int64]bool{}, lacking: map[int64]bool{}}
+	if at := slices.IndexFunc(parts, func(p *Index) bool { return p.Leads }); at >= 0 {
+		s.leader = parts[at].Rank
+		for _, r := range parts[at].Removed {
+			s.dropped[r.Step] = s.dropped[r.Step] || r.Dropped && !r.Inherited
+		}
+		for _, p := range parts {
+			for _, r := range p.Removed {
+				s.lacking[r.Step] = s.lacking[r.Step] || p != parts[at] && r.Dropped && r.IsShare && !r.Inherited
+			}
+		}
+		for _, e := range parts[at].Entries {
+			s.dropped[e.Step] = s.dropped[e.Step] && (e.Kind != Save || e.Rank != s.leader)
+			s.lacking[e.Step] = s.lacking[e.Step] && e.Path != parts[at].Primary
+		}
+	}
 	for _, p := range parts {
 		for i := range p.Entries {
 			e := &p.Entries[i]
@@ -192,15 +227,23 @@ func isBelowFile(name string, winners map[string]version) bool {
 
 // mergeRemovals returns the removals of the paths that have no winner, oldest first.
 func mergeRemovals(parts []*Index, winners map[string]version) []Removal {
-	byPath := map[string]Removal{}
+	byPath, finished := map[string]Removal{}, listFinished(parts)
 	for _, p := range parts {
+		for i := range p.Entries {
+			if e := &p.Entries[i]; finished.isDropped(e, p) {
+				byPath[e.Path] = Removal{Path: e.Path, Before: p.Recorded, Dropped: true, Step: e.Step}
+			}
+		}
 		for _, r := range p.Removed {
-			_, exists := winners[r.Path]
-			if other, known := byPath[r.Path]; !exists && (!known || other.Dropped) {
+			if other, known := byPath[r.Path]; !known || other.Dropped {
 				byPath[r.Path] = r
 			}
 		}
 	}
+	maps.DeleteFunc(byPath, func(name string, _ Removal) bool {
+		_, exists := winners[name]
+		return exists
+	})
 	return slices.SortedFunc(maps.Values(byPath), func(a, b Removal) int {
 		return cmp.Or(cmp.Compare(a.Before, b.Before), strings.Compare(a.Path, b.Path))
 	})

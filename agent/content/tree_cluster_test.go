@@ -1,0 +1,286 @@
+package content
+
+import (
+	"context"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+	"time"
+
+	"golang.org/x/sys/unix"
+	"pgregory.net/rapid"
+
+	"llmos/agent/exec"
+	"llmos/agent/taskenv"
+	"llmos/fsm"
+	"llmos/fsm/state"
+	pb "llmos/proto/llmos/v1"
+	"llmos/transport/chunk"
+)
+
+// This file runs one job on real Managers and the real state machine, without goroutines and on a fake
+// clock. Each rank has a node of its own.
+
+// fakeClock is the time of the test. Scripts set the modification times themselves, but only the kernel
+// can set a change time, so the clock remembers the renames.
+type fakeClock struct {
+	now     time.Time
+	started time.Time // of the attempt; the time of the directories that a restore created
+	renamed map[uint64]time.Time
+}
+
+func inodeOf(name string) uint64 {
+	var stat unix.Stat_t
+	_ = unix.Lstat(name, &stat)
+	return stat.Ino
+}
+
+func (c *fakeClock) noteRename(name string)   { c.renamed[inodeOf(name)] = c.now }
+func (c *fakeClock) forgetRename(name string) { delete(c.renamed, inodeOf(name)) }
+
+func setModified(name string, at time.Time) error {
+	ts := unix.NsecToTimespec(at.UnixNano())
+	return unix.UtimesNanoAt(unix.AT_FDCWD, name, []unix.Timespec{ts, ts}, unix.AT_SYMLINK_NOFOLLOW)
+}
+
+// clockedRoot shows a directory with the times of a fakeClock.
+type clockedRoot struct {
+	chunk.Root
+	clock *fakeClock
+}
+
+func (r clockedRoot) Lstat(name string) (fs.FileInfo, error) { return r.convert(r.Root.Lstat(name)) }
+func (r clockedRoot) Stat(name string) (fs.FileInfo, error)  { return r.convert(r.Root.Stat(name)) }
+
+func (r clockedRoot) convert(info fs.FileInfo, err error) (fs.FileInfo, error) {
+	if err != nil {
+		return nil, err
+	}
+	stat := info.Sys().(*syscall.Stat_t)
+	if stat.Mtim.Nano() > r.clock.now.UnixNano() {
+		stat.Mtim = syscall.NsecToTimespec(r.clock.started.UnixNano())
+	}
+	stat.Ctim = stat.Mtim
+	if at, found := r.clock.renamed[stat.Ino]; found {
+		stat.Ctim = syscall.NsecToTimespec(at.UnixNano())
+	}
+	return info, nil
+}
+
+// treeCluster is a cluster with one job.
+type treeCluster struct {
+	t       *rapid.T
+	dir     string
+	clock   *fakeClock
+	machine *fsm.FSM
+	nodes   map[string]*Manager
+	job     string
+	workdir string // the directory that all ranks and attempts share; empty if each task has its own
+	tasks   []*treeTask
+	skipped []string
+}
+
+// treeTask is a running rank.
+type treeTask struct {
+	manager    *Manager
+	assignment *pb.Assignment
+	saver      *CheckpointSaver
+	files      *clockedDir
+	env        []string
+}
+
+func newTreeCluster(t *rapid.T, dir string) *treeCluster {
+	c := &treeCluster{t: t, dir: dir, machine: fsm.New(), nodes: map[string]*Manager{},
+		clock: &fakeClock{now: time.Date(2020, 1, 1, 0, 0, 0, 0, time.UTC), renamed: map[uint64]time.Time{}}}
+	c.apply(&pb.Command{Op: &pb.Command_InitCluster{InitCluster: &pb.InitCluster{Meta: &pb.ClusterMeta{ClusterId: "c-000000000001", Name: "test", StateVersion: fsm.StateVersion}}}})
+	return c
+}
+
+func (c *treeCluster) apply(command *pb.Command) *pb.Result {
+	result := c.machine.Apply(c.machine.State().Index()+1, &pb.Entry{TimeMs: c.clock.now.UnixMilli(), Proposer: "s-1", Commands: []*pb.Command{command}})[0]
+	if result.GetFault() != nil {
+		c.t.Fatalf("Apply(%v) failed: %v", command, result.Fault)
+	}
+	return result
+}
+
+func (c *treeCluster) submit(ranks int, spec *pb.CheckpointSpec, resume *pb.ResumeSpec) {
+	role := &pb.RoleSpec{Name: "worker", Count: int32(ranks), Command: []string{"train"}, Workdir: c.workdir, Resources: &pb.Resources{CpuMilli: 1}}
+	job := &pb.JobSpec{GenerateName: "train", Kind: pb.JobKind_JOB_KIND_BATCH, Roles: []*pb.RoleSpec{role}, Retries: 9, Checkpoint: spec, Resume: resume}
+	c.job = c.apply(&pb.Command{Op: &pb.Command_SubmitJob{SubmitJob: &pb.SubmitJob{Spec: job, User: "ada"}}}).GetJobId()
+}
+
+func (c *treeCluster) addNode() string {
+	id := fmt.Sprint("n-", len(c.nodes))
+	dir := filepath.Join(c.dir, id)
+	must(c.t, os.MkdirAll(filepath.Join(dir, "tasks"), 0o755))
+	manager, err := NewManager(ManagerOptions{Dir: filepath.Join(dir, "store"), MemoryDir: dir, Site: taskenv.Site{NodeName: id, TasksDir: filepath.Join(dir, "tasks")}, Log: quiet,
+		Report: func(r *pb.CheckpointReport) { c.register(id, r) },
+		Fetch:  func(ctx context.Context, p FetchRequest) error { return c.fetch(ctx, c.nodes[id], p) }})
+	must(c.t, err)
+	manager.Store.Reserve = 0
+	manager.now = func() time.Time { return c.clock.now }
+	manager.viewFiles = func(root chunk.Root) chunk.Root { return clockedRoot{root, c.clock} }
+	c.nodes[id] = manager
+	c.apply(&pb.Command{Op: &pb.Command_RegisterNode{RegisterNode: &pb.RegisterNode{Node: &pb.Node{Id: id, Name: id, Addr: id + ":7300", BootId: "boot",
+		CpuMilli: 8000, MemoryBytes: 1 << 30, PortMin: 20000, PortMax: 20099, CheckpointTrees: true}}}})
+	return id
+}
+
+// register records a node's report, prunes, and passes the leading rank's steps on, as the leader does.
+func (c *treeCluster) register(node string, r *pb.CheckpointReport) {
+	if r.Checkpoint.Fault != "" {
+		c.skipped = append(c.skipped, r.Checkpoint.Name+": "+r.Checkpoint.Fault)
+		return
+	}
+	c.apply(&pb.Command{Op: &pb.Command_RegisterCheckpoint{RegisterCheckpoint: &pb.RegisterCheckpoint{NodeId: node, Checkpoint: r.Checkpoint}}})
+	c.apply(&pb.Command{Op: &pb.Command_PruneCheckpoints{PruneCheckpoints: &pb.PruneCheckpoints{JobId: c.job}}})
+	st := c.machine.State()
+	if retention := state.TreeRetention(st.Job(c.job), st.SavedSteps(c.job)); retention != nil {
+		for _, task := range c.tasks {
+			task.manager.treeRetention = []*pb.TreeRetention{retention}
+		}
+	}
+}
+
+func (c *treeCluster) fetch(ctx context.Context, to *Manager, p FetchRequest) error {
+	from, err := c.nodes[p.FallbackSources[0].NodeId].Store.Open(p.Digest)
+	if err != nil {
+		return err
+	}
+	defer from.Close()
+	content, err := to.Store.OpenForWrite(ctx, from.Manifest())
+	if err != nil {
+		return err
+	}
+	defer content.Close()
+	for _, missing := range content.MissingChunks() {
+		for i := missing.From; i < missing.To && err == nil; i++ {
+			var raw []byte
+			if raw, err = from.ReadChunk(i, nil); err == nil {
+				err = content.WriteChunk(i, raw)
+			}
+		}
+	}
+	return err
+}
+
+// startAttempt places the job on new nodes, and stages and starts its tasks.
+func (c *treeCluster) startAttempt() {
+	c.clock.now = c.clock.now.Add(time.Minute)
+	c.clock.started = c.clock.now
+	job := c.machine.State().Job(c.job)
+	gang := &pb.GangPlacement{JobId: c.job, Epoch: job.Epoch + 1}
+	for range job.Spec.Roles[0].Count {
+		gang.Tasks = append(gang.Tasks, &pb.TaskPlacement{NodeId: c.addNode()})
+	}
+	if len(gang.Tasks) > 1 {
+		gang.Tasks[0].Ports = []int32{20000}
+	}
+	c.apply(&pb.Command{Op: &pb.Command_ApplyPlan{ApplyPlan: &pb.ApplyPlan{Gangs: []*pb.GangPlacement{gang}}}})
+	st := c.machine.State()
+	c.tasks = nil
+	for task := range st.JobTasks(c.job, gang.Epoch) {
+		c.tasks = append(c.tasks, c.stageTask(st, task))
+	}
+	for _, task := range c.tasks {
+		task.startSaver(c.t)
+	}
+	c.clock.now = c.clock.now.Add(time.Minute)
+}
+
+func (c *treeCluster) stageTask(st *state.State, task *pb.Task) *treeTask {
+	job, attempt := st.Job(task.JobId), st.Attempt(task.JobId, task.Epoch)
+	a := &pb.Assignment{Task: task, Role: job.Spec.Roles[0], Attempt: attempt, Checkpoint: job.Spec.Checkpoint, CheckpointRevisions: true}
+	holding := func(part *pb.Checkpoint) *pb.Holding {
+		return &pb.Holding{Checkpoint: part, Sources: []*pb.CheckpointSource{{NodeId: part.NodeIds[0]}}}
+	}
+	if step := st.SavedStep(c.job, attempt.Resume); step != nil {
+		a.Resume = holding(step.CheckpointForRank(task.Rank))
+		for _, part := range step.OtherPartsForRank(a.Checkpoint, task.Rank, attempt.WorldSize) {
+			a.ResumeParts = append(a.ResumeParts, holding(part))
+		}
+	}
+	manager := c.nodes[task.NodeId]
+	must(c.t, manager.site.MakeTaskDir(task.Id))
+	var spec exec.Spec
+	must(c.t, manager.StageTaskContent(c.t.Context(), a, &spec))
+	dir := filepath.Join(manager.site.Workdir(a), "out")
+	must(c.t, os.MkdirAll(exec.HomeDir(manager.site.TaskDir(task.Id)), 0o755))
+	must(c.t, os.MkdirAll(dir, 0o755))
+	return &treeTask{manager: manager, assignment: a, env: spec.Env, files: &clockedDir{t: c.t, clock: c.clock, dir: dir, open: map[string]*os.File{}}}
+}
+
+func (task *treeTask) startSaver(t *rapid.T) {
+	task.saver = task.manager.newCheckpointSaver(t.Context(), task.assignment, nil)
+	task.saver.openDirs()
+	task.saver.restoreFromStoredRefs()
+}
+
+func (task *treeTask) scan(ended bool) {
+	task.saver.applyAnnouncements(task.files.notices)
+	if task.saver.tree != nil {
+		task.saver.tree.nextScan = time.Time{} // the pause depends on the real duration of a scan
+	}
+	task.saver.scanAndStore(ended)
+}
+
+func (task *treeTask) getenv(name string) string {
+	for _, variable := range task.env {
+		if value, found := strings.CutPrefix(variable, name+"="); found {
+			return value
+		}
+	}
+	return ""
+}
+
+// endAttempt ends all tasks with exit. The agents of the lost ranks store nothing further.
+func (c *treeCluster) endAttempt(exit exec.Exit, lost ...int) {
+	exit.EndedMS = c.clock.now.UnixMilli()
+	for _, task := range c.tasks {
+		task.files.kill()
+	}
+	for rank, task := range c.tasks {
+		must(c.t, exec.WriteExit(task.manager.site.TaskDir(task.assignment.Task.Id), exit))
+		if !slices.Contains(lost, rank) {
+			task.scan(true)
+		}
+		if task.saver.shared != nil {
+			task.saver.shared.leave(time.Now())
+		}
+		task.saver.close()
+	}
+	for _, task := range c.tasks {
+		report := &pb.TaskReport{TaskId: task.assignment.Task.Id, Epoch: task.assignment.Task.Epoch, State: pb.TaskState_TASK_STATE_SUCCEEDED}
+		if exit.State != exec.Succeeded {
+			report.State, report.ExitCode, report.Signal = pb.TaskState_TASK_STATE_FAILED, 137, 9
+		}
+		c.apply(&pb.Command{Op: &pb.Command_ReportTasks{ReportTasks: &pb.ReportTasks{NodeId: task.assignment.Task.NodeId, Reports: []*pb.TaskReport{report}}}})
+	}
+	c.tasks = nil
+	if violations := state.CheckInvariants(c.machine.State()); violations != nil {
+		c.t.Fatalf("CheckInvariants() = %v, want nil", violations)
+	}
+}
+
+func (c *treeCluster) close() {
+	for _, task := range c.tasks {
+		task.files.kill()
+		if task.saver != nil {
+			task.saver.close()
+		}
+	}
+}
+
+// describe lists the job's steps and the skipped saves, for a failure message.
+func (c *treeCluster) describe() (text string) {
+	for _, step := range c.machine.State().SavedSteps(c.job) {
+		text += fmt.Sprintf("step %d of attempt %d: usable %v, %s, members %v\n", step.Step, step.Epoch, step.Usable, step.FailureReason(), step.Leader.GetTree().GetMembers())
+	}
+	return text + strings.Join(c.skipped, "\n")
+}
+
