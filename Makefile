@@ -303,6 +303,15 @@ e2e-drills: programs frameworks ## run recovery drills with SeaweedFS, PyTorch a
 	LLMOS_TEST_BIN=$(CURDIR)/$(BIN) LLMOS_TEST_DRILL_PROGRAMS=$(DRILL_PROGRAMS)/bin LLMOS_TEST_TORCH_PYTHON=$(or $(XDG_CACHE_HOME),$(HOME)/.cache)/llmos/frameworks/torch/bin/python \
 		go test -count=1 -v -timeout 30m -exec $(CURDIR)/test/isolate -run '$(DRILL)' ./test/drills
 
+SAVERS := $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/llmos/savers
+
+# pip does not contact the registry if these versions are already installed.
+e2e-checkpoints: programs ## resume the Trainer, Lightning, Accelerate and torch.distributed.checkpoint on nodes that share no files; needs micromamba (TESTS=PATTERN)
+	[ -x $(SAVERS)/bin/torchrun ] || micromamba create -y -q -p $(SAVERS) -c conda-forge python=3.11 pytorch-cpu=2.13.0 pip
+	$(SAVERS)/bin/python -m pip install -q --disable-pip-version-check --root-user-action ignore torch==2.13.0 transformers==5.27.1 accelerate==1.16.0 lightning==2.6.6
+	LLMOS_TEST_BIN=$(CURDIR)/$(BIN) LLMOS_TEST_SAVERS_PYTHON=$(SAVERS)/bin/python \
+		go test -count=1 -v -timeout 45m -exec $(CURDIR)/test/isolate -run '$(TESTS)' ./test/checkpoints
+
 LAPTOP_CACHE := $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/llmos/laptop
 
 e2e-laptop: programs $(LLMOS_TEST_UV)/bin/uv ## run the laptop quickstart with a real model, and share one download and one build among 16 agents; needs root

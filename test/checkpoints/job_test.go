@@ -1,0 +1,173 @@
+package checkpoints
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"syscall"
+	"time"
+
+	pb "llmos/proto/llmos/v1"
+	"llmos/test/rig"
+)
+
+const jobFile = `name: %s
+command: [%q, %q]
+count: %d
+spread: node
+framework: pytorch
+resources: {cpu: 1, memory: 2Gi}
+env:
+  CONTROL_DIR: %q
+  KILL: %q
+  GLOO_SOCKET_IFNAME: lo
+  HF_HUB_OFFLINE: "1"
+  HF_HUB_DISABLE_TELEMETRY: "1"
+  OMP_NUM_THREADS: "1"
+  PYTHONDONTWRITEBYTECODE: "1"
+%s
+`
+
+// job is a job that runs a saver's script. The test and testdata/harness.py communicate through the
+// files in controlDir.
+type job struct {
+	*cluster
+	saver
+	name       string
+	controlDir string
+	kill       string           // selects the save in which the script kills a rank; empty for none
+	pauses     map[int]*os.File // locked files, by step
+}
+
+func (c *cluster) newJob(name string, s saver) *job {
+	return &job{cluster: c, saver: s, name: name, controlDir: c.t.TempDir(), pauses: map[int]*os.File{}}
+}
+
+// submit submits the job with additional job-file fields and flags of `llmos run`.
+func (j *job) submit(fields string, flags ...string) {
+	j.t.Helper()
+	script, err := filepath.Abs(filepath.Join("testdata", j.script))
+	must(j.t, err)
+	path := filepath.Join(j.controlDir, "job.yaml")
+	text := fmt.Sprintf(jobFile, j.name, os.Getenv(pythonEnv), script, j.ranks, j.controlDir, j.kill, fields)
+	must(j.t, os.WriteFile(path, []byte(text), 0o644))
+	_, err = j.Run(j.ctx, slices.Concat([]string{"run"}, flags, []string{path})...)
+	must(j.t, err)
+	j.t.Cleanup(j.logDiagnostics)
+}
+
+// logDiagnostics logs the job's state and output if the test has failed.
+func (j *job) logDiagnostics() {
+	if !j.t.Failed() {
+		return
+	}
+	for _, args := range [][]string{{"why", j.name}, {"checkpoints", j.name}, {"logs", "--tail", "30", j.name}} {
+		out, _ := j.Command(j.ctx, args...).CombinedOutput() // the output includes any error
+		j.t.Logf("llmos %v:\n%s", args, out)
+	}
+}
+
+// pauseAt makes every rank block after the given step until continueFrom is called.
+func (j *job) pauseAt(step int) {
+	lock, err := os.Create(filepath.Join(j.controlDir, fmt.Sprintf("pause-%d", step)))
+	must(j.t, err)
+	j.t.Cleanup(func() { lock.Close() })
+	must(j.t, syscall.Flock(int(lock.Fd()), syscall.LOCK_EX))
+	j.pauses[step] = lock
+}
+
+func (j *job) continueFrom(step int) {
+	must(j.t, syscall.Flock(int(j.pauses[step].Fd()), syscall.LOCK_UN))
+}
+
+// waitFor polls the job until check returns nil. It fails the test if the job ends first.
+func (j *job) waitFor(check func(*pb.JobView) error) {
+	j.t.Helper()
+	tick := time.NewTicker(pollInterval)
+	defer tick.Stop()
+	deadline := time.After(waitTimeout)
+	for {
+		view, err := j.api.GetJob(j.ctx, &pb.GetJobRequest{JobId: j.name})
+		must(j.t, err)
+		err = check(view)
+		if err == nil {
+			return
+		}
+		if view.Job.State == pb.JobState_JOB_STATE_FAILED || view.Job.State == pb.JobState_JOB_STATE_SUCCEEDED {
+			j.t.Fatalf("job %s ended: %v", j.name, err)
+		}
+		select {
+		case <-tick.C:
+		case <-deadline:
+			j.t.Fatalf("job %s timed out: %v", j.name, err)
+		}
+	}
+}
+
+func (j *job) waitForSuccess() {
+	j.t.Helper()
+	j.waitFor(func(view *pb.JobView) error {
+		if view.Job.State != pb.JobState_JOB_STATE_SUCCEEDED {
+			return fmt.Errorf("GetJob() returned state %v, want %v", view.Job.State, pb.JobState_JOB_STATE_SUCCEEDED)
+		}
+		return nil
+	})
+}
+
+// waitForSave waits until all ranks of an attempt have paused after the save of a step, and llmos
+// has that save on two nodes.
+func (j *job) waitForSave(attempt uint64, step int) {
+	j.t.Helper()
+	j.waitFor(func(*pb.JobView) error {
+		records := j.records()
+		for rank := range j.ranks {
+			want := record{Attempt: attempt, Rank: rank, Name: stepRecord, Value: strconv.Itoa(step + saveSteps/2)}
+			if !slices.Contains(records, want) {
+				return fmt.Errorf("the script reported the starts %+v, want the record %+v", j.starts(), want)
+			}
+		}
+		return j.checkReplicated(attempt, step)
+	})
+}
+
+// checkReplicated returns an error unless the job's newest checkpoint is the given save, and two
+// nodes store each of its parts.
+func (j *job) checkReplicated(attempt uint64, step int) error {
+	label := step
+	if j.label != nil {
+		label = j.label(step)
+	}
+	list, err := j.api.ListCheckpoints(j.ctx, &pb.ListCheckpointsRequest{JobId: j.name})
+	if err != nil {
+		return err
+	}
+	if len(list.Checkpoints) == 0 {
+		return fmt.Errorf("ListCheckpoints() returned no checkpoints, want step %d", label)
+	}
+	newest := list.Checkpoints[0]
+	if newest.Epoch != attempt || newest.Step != int64(label) || newest.State != pb.CheckpointState_CHECKPOINT_STATE_GOOD {
+		return fmt.Errorf("ListCheckpoints() returned step %d of attempt %d in state %v, want a good step %d of attempt %d",
+			newest.Step, newest.Epoch, newest.State, label, attempt)
+	}
+	for _, part := range newest.Ranks {
+		if len(part.NodeIds) < 2 {
+			return fmt.Errorf("ListCheckpoints() returned %d copies of rank %d's part of step %d, want 2", len(part.NodeIds), part.Rank, label)
+		}
+	}
+	return nil
+}
+
+// agentOf returns the agent that runs a rank of the current attempt.
+func (j *job) agentOf(rank int) *rig.Process {
+	j.t.Helper()
+	view, err := j.api.GetJob(j.ctx, &pb.GetJobRequest{JobId: j.name})
+	must(j.t, err)
+	task := view.Tasks[rank]
+	i := slices.IndexFunc(j.Agents, func(agent *rig.Process) bool { return agent.HasTask(task.Id) })
+	if i < 0 {
+		j.t.Fatalf("HasTask(%s) returned false on all agents, want true on one", task.Id)
+	}
+	return j.Agents[i]
+}

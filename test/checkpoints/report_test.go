@@ -1,0 +1,125 @@
+package checkpoints
+
+import (
+	"cmp"
+	"encoding/json"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+)
+
+// Names of the records that describe a job's progress. All other records are results.
+const (
+	startRecord = "start" // the value is the step that the rank loaded, or 0
+	stepRecord  = "step"  // the value is the step that the rank has just taken
+)
+
+// record is a line that testdata/harness.py appends to the report file.
+type record struct {
+	Attempt uint64
+	Rank    int
+	Name    string
+	Value   string
+}
+
+// records returns the records that the job has reported so far.
+func (j *job) records() []record {
+	text, err := os.ReadFile(filepath.Join(j.controlDir, "report"))
+	if os.IsNotExist(err) {
+		return nil
+	}
+	must(j.t, err)
+	var records []record
+	for line := range strings.Lines(string(text)) {
+		if !strings.HasSuffix(line, "\n") { // a rank is still writing the line
+			break
+		}
+		var r record
+		must(j.t, json.Unmarshal([]byte(line), &r))
+		records = append(records, r)
+	}
+	return records
+}
+
+// starts returns the start records, sorted by attempt and rank.
+func (j *job) starts() []record {
+	starts := slices.DeleteFunc(j.records(), func(r record) bool { return r.Name != startRecord })
+	slices.SortFunc(starts, func(a, b record) int {
+		return cmp.Or(cmp.Compare(a.Attempt, b.Attempt), cmp.Compare(a.Rank, b.Rank))
+	})
+	return starts
+}
+
+// results returns the result records in the order in which the ranks reported them.
+func (j *job) results() []record {
+	return slices.DeleteFunc(j.records(), func(r record) bool { return r.Name == startRecord || r.Name == stepRecord })
+}
+
+// result returns the value that a rank last reported under name.
+func (j *job) result(rank int, name string) string {
+	j.t.Helper()
+	for _, r := range slices.Backward(j.results()) {
+		if r.Rank == rank && r.Name == name {
+			return r.Value
+		}
+	}
+	j.t.Fatalf("rank %d of job %s reported no %s, want a value", rank, j.name, name)
+	return ""
+}
+
+func (j *job) checkResult(rank int, name, want string) {
+	j.t.Helper()
+	if got := j.result(rank, name); got != want {
+		j.t.Errorf("rank %d of job %s reported %s = %s, want %s", rank, j.name, name, got, want)
+	}
+}
+
+// checkStarts checks that the job had one attempt for each of the steps, and that all ranks of the
+// attempt started from that step.
+func (j *job) checkStarts(steps ...int) {
+	j.t.Helper()
+	var want []record
+	for i, step := range steps {
+		for rank := range j.ranks {
+			want = append(want, record{Attempt: uint64(i + 1), Rank: rank, Name: startRecord, Value: strconv.Itoa(step)})
+		}
+	}
+	if got := j.starts(); !slices.Equal(got, want) {
+		j.t.Errorf("job %s reported the starts %+v, want %+v", j.name, got, want)
+	}
+}
+
+// checkLastSteps checks the last step that the victim took in each attempt, which shows where the
+// faults struck.
+func (j *job) checkLastSteps(want ...int) {
+	j.t.Helper()
+	last := map[uint64]int{}
+	for _, r := range j.records() {
+		if r.Rank == j.victim && r.Name == stepRecord {
+			step, err := strconv.Atoi(r.Value)
+			must(j.t, err)
+			last[r.Attempt] = step
+		}
+	}
+	for i, step := range want {
+		if got := last[uint64(i+1)]; got != step {
+			j.t.Errorf("rank %d of attempt %d reported the last step %d, want %d", j.victim, i+1, got, step)
+		}
+	}
+}
+
+// checkSameResults checks that the job reported every result of the reference job, and that no
+// attempt reported a different value. It stops at the first difference, which causes the others.
+func (j *job) checkSameResults(reference *job) {
+	j.t.Helper()
+	for _, got := range j.results() {
+		if want := reference.result(got.Rank, got.Name); got.Value != want {
+			j.t.Fatalf("rank %d of attempt %d reported %s = %s, want %s as in job %s", got.Rank, got.Attempt, got.Name, got.Value, want, reference.name)
+		}
+	}
+	for _, want := range reference.results() {
+		j.checkResult(want.Rank, want.Name, want.Value)
+	}
+}
