@@ -48,7 +48,7 @@ func main() {
 		flag.StringVar(&o.bin, "bin", "bin", "folder of the built programs")
 		flag.StringVar(&o.parts, "parts", "real,simulated", "which of real, large, loss, slow and simulated")
 		flag.StringVar(&o.base, "base", "", "a commit whose program goes through the same")
-		flag.StringVar(&o.setups, "setups", "", "only these of release, restart, replace and spare")
+		flag.StringVar(&o.setups, "setups", "", "run only these setups: restart, replace, spare, path and, with -base, release, base-restart and base-path")
 		flag.StringVar(&o.failures, "failures", "", "file with a failure on each line, in place of the recorded list")
 		flag.IntVar(&o.times, "times", 0, "each kind of failure of the list so often, in place of the list")
 		flag.DurationVar(&o.save, "save", 30*time.Second, "between two checkpoints; a failure comes after one or two such times")

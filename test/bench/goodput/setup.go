@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -29,7 +30,19 @@ type setup struct {
 func configureRestart(spec *pb.JobSpec, save time.Duration) {
 	spec.Checkpoint.MemoryEveryMs = save.Milliseconds()
 	spec.Roles[0].Resources.MemoryBytes *= 2 // in-memory checkpoints count toward the task's memory
-	spec.HungAfterMs, spec.Lease = model.HungAfter*1000, pb.LeaseMode_LEASE_MODE_ACT
+	configureDetection(spec)
+}
+
+// configureDetection enables the fast detection of hung ranks and lost hosts.
+func configureDetection(spec *pb.JobSpec) {
+	spec.HungAfterMs = model.HungAfter * 1000
+	spec.Lease = pb.LeaseMode_LEASE_MODE_ACT
+}
+
+// configurePath saves to a directory on disk that llmos restores, as a training framework needs.
+func configurePath(spec *pb.JobSpec, _ time.Duration) {
+	spec.Checkpoint.Path = cmp.Or(spec.Checkpoint.Path, "out") // charlm sets its own path
+	configureDetection(spec)
 }
 
 func configureReplace(spec *pb.JobSpec, save time.Duration) {
@@ -44,24 +57,38 @@ func configureSpare(spec *pb.JobSpec, save time.Duration) {
 
 // selectedSetups returns the setups that the options select.
 func (o options) selectedSetups(ctx context.Context) ([]setup, error) {
-	all := []setup{{model.Restart, o.bin, "this tree with hung_after: 10s, lease: act, checkpoints in memory", configureRestart},
-		{model.Replace, o.bin, "this tree with hung_after: 10s, lease: act, checkpoints in memory, on_failure: replace", configureReplace},
-		{model.Spare, o.bin, "this tree with hung_after: 10s, lease: act, checkpoints in memory, on_failure: replace, spares: 1", configureSpare}}
+	const (
+		restartSettings = " with hung_after: 10s, lease: act, checkpoints in memory"
+		pathSettings    = " with hung_after: 10s, lease: act, checkpoints on disk in checkpoint.path"
+	)
+	all := []setup{
+		{model.Restart, o.bin, "this tree" + restartSettings, configureRestart},
+		{model.Replace, o.bin, "this tree" + restartSettings + ", on_failure: replace", configureReplace},
+		{model.Spare, o.bin, "this tree" + restartSettings + ", on_failure: replace, spares: 1", configureSpare},
+		{"path", o.bin, "this tree" + pathSettings, configurePath},
+	}
+	var optional []setup // not run by default, because the first release lacks their settings
 	if o.base != "" {
-		folder, err := buildCommit(ctx, o.base)
+		dir, err := buildCommit(ctx, o.base)
 		if err != nil {
 			return nil, err
 		}
-		all = append(all, setup{model.Release, folder, "the program of " + o.base, func(*pb.JobSpec, time.Duration) {}})
+		program := "the program of " + o.base
+		all = append(all, setup{model.Release, dir, program, func(*pb.JobSpec, time.Duration) {}})
+		optional = []setup{
+			{"base-restart", dir, program + restartSettings, configureRestart},
+			{"base-path", dir, program + pathSettings, configurePath},
+		}
 	}
 	if o.setups == "" {
 		return all, nil
 	}
+	all = append(all, optional...)
 	var chosen []setup
 	for name := range strings.SplitSeq(o.setups, ",") {
 		i := slices.IndexFunc(all, func(s setup) bool { return s.name == name })
 		if i < 0 {
-			return nil, fmt.Errorf("-setups: there is no %q; there are restart, replace, spare and, with -base, release", name)
+			return nil, fmt.Errorf("-setups: there is no %q; there are restart, replace, spare, path and, with -base, release, base-restart and base-path", name)
 		}
 		chosen = append(chosen, all[i])
 	}
