@@ -130,6 +130,7 @@ func (s Site) Prepare(a *pb.Assignment, localWorld int) (exec.Spec, error) {
 	if err := s.configureSandbox(a, localWorld, &spec); err != nil {
 		return spec, err
 	}
+	s.configureStableWorkdir(a, &spec)
 	return spec, s.configureAPISocket(a, &spec)
 }
 
