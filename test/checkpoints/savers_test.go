@@ -81,7 +81,7 @@ func (j *job) runWithFaults() {
 	for _, step := range []int{15, 25, 35, 45} {
 		j.pauseAt(step)
 	}
-	j.submit("checkpoint: {path: out}\nretries: 2")
+	j.submit("checkpoint: {path: out}\nretries: 2\nlost_after: 10s")
 
 	j.waitForSave(1, 10)
 	j.continueFrom(15)
