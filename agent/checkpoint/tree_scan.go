@@ -101,6 +101,9 @@ func (t *TreeTracker) Scan(dir TreeDir, obs *Observation) (*TreeScan, error) {
 		t.Announced[name] = true
 		t.LastAnnouncement = max(t.LastAnnouncement, a.At.UnixNano())
 	}
+	if obs.OnlyAnnounced { // the recording rank has the other entries, so their absence here is no deletion
+		t.Index.Entries = slices.DeleteFunc(t.Index.Entries, func(e savetree.Entry) bool { return !t.isWithinAnnounced(e.Path) })
+	}
 	s := &TreeScan{dir: dir, obs: obs, present: map[string]bool{}}
 	top, err := t.walkAndNote(s)
 	if err != nil {

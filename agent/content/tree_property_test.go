@@ -194,10 +194,12 @@ func (r *oracleRun) mismatch(got map[string]string, n int, final map[string]stri
 		maps.DeleteFunc(rest, func(name, _ string) bool { _, own := have[name]; return own })
 		isDeleted := !maps.Equal(r.entryFiles(final, k), want)
 		isRetained := k > n-r.keep || k == 1 && r.style.KeepsBest
+		// If another rank finishes first, it leads for a moment, and rank 0 keeps what that rank has.
+		mayStay := isRetained || k == n-r.keep && r.style.Ranks > 1 || r.workdir != ""
 		switch {
 		case maps.Equal(have, want) && n == r.settled && len(r.entryFiles(save.ended, k)) == 0:
 			return fmt.Sprintf("save %d is there, although the script has deleted it", k)
-		case maps.Equal(have, want) && n == r.settled && r.style.Rotation == 0 && !isRetained && r.workdir == "":
+		case maps.Equal(have, want) && n == r.settled && r.style.Rotation == 0 && !mayStay:
 			return fmt.Sprintf("save %d is there, although the job keeps only %d", k, r.keep)
 		case maps.Equal(have, want), k < n && isDeleted, k < n && len(have) == 0 && !isRetained:
 		default:
