@@ -39,11 +39,14 @@ func (t *TreeTracker) AddTree(ctx context.Context, s *Store, c TreeCopier, p *Tr
 	p.Index.Entries = nil
 	for _, e := range entries {
 		files, available := t.listSources(c.Dir, &e, accepted[e.Path], bases, s.InMemory)
-		if available {
+		switch {
+		case available:
 			src.Files = append(src.Files, files...)
 			p.Index.Entries = append(p.Index.Entries, e)
-		} else if savetree.IsWithin(e.Path, p.Index.Primary) {
+		case savetree.IsWithin(e.Path, p.Index.Primary):
 			return nil, fmt.Errorf("%w: the node no longer has the stored version of %s", ErrChanged, e.Path)
+		default: // the other ranks' files of the entry must not return without these
+			p.remove(savetree.Removal{Path: e.Path, Before: e.Files[0].Changed})
 		}
 	}
 	return addWithIndex(ctx, s, src, p.Index)
