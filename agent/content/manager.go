@@ -60,6 +60,8 @@ type Manager struct {
 	now          func() time.Time
 	viewFiles    func(chunk.Root) chunk.Root // if set, converts the times of task files to the clock of now
 
+	sharedCopies sharedCopies
+
 	repairMu sync.Mutex // orders the report of a damaged copy before the report of its repair
 
 	mu sync.Mutex

@@ -265,7 +265,7 @@ func (r *treeRestore) create(from *taskfs.Dir, e *savetree.Entry, f savetree.Fil
 // must be the task's own, and one that the script does not overwrite.
 func (r *treeRestore) mayLink(from *taskfs.Dir, e *savetree.Entry, f savetree.File) bool {
 	info, err := from.Lstat(f.Path)
-	if err != nil || e.Kind != savetree.Save || e.Series == e.Path || e.Rewritten {
+	if err != nil || !isImmutable(e) {
 		return false
 	}
 	return r.uid < 0 || int(info.Sys().(*syscall.Stat_t).Uid) == r.uid

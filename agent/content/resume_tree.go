@@ -3,6 +3,7 @@ package content
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -12,6 +13,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"llmos/agent/checkpoint"
+	"llmos/agent/exec"
 	pb "llmos/proto/llmos/v1"
 	"llmos/transport/chunk"
 	"llmos/transport/savetree"
@@ -83,7 +85,19 @@ func (mgr *Manager) readIndexes(ctx context.Context, tree *stagedTree) error {
 	return fetches.Wait()
 }
 
-// stageMerged creates dir with the files of the merged tree. The work happens in a directory that only
+// fileGroup identifies the files that one call to StageSubset stages.
+type fileGroup struct {
+	part   int
+	shared bool // the node's tasks link one copy of the files
+}
+
+// isImmutable reports whether an entry is a save that the script does not overwrite, so that several
+// directories can link its files.
+func isImmutable(e *savetree.Entry) bool {
+	return e.Kind == savetree.Save && e.Series != e.Path && !e.Rewritten
+}
+
+// stageMerged creates dir with the files of the merged tree. The work happens in directories that only
 // the agent can enter, because processes of the task's user may be running.
 func (mgr *Manager) stageMerged(ctx context.Context, a *pb.Assignment, tree *stagedTree, dir string) error {
 	uid, gid, err := mgr.site.OwnerIDs(a)
@@ -95,32 +109,33 @@ func (mgr *Manager) stageMerged(ctx context.Context, a *pb.Assignment, tree *sta
 		return err
 	}
 	defer os.RemoveAll(work)
-	files := tree.merged.FilesByPath()
-	wanted := make([]map[string]bool, len(tree.parts))
-	for _, f := range files {
-		if f.Mode.IsRegular() {
-			if wanted[f.Part] == nil {
-				wanted[f.Part] = map[string]bool{}
-			}
-			wanted[f.Part][f.Stored] = true
-		}
-	}
-	inTmpfs := mgr.memory.ContainsPath(dir)
+	// A private checkpoint directory starts empty, so it needs a copy of every save.
+	parent, _ := mgr.locateCheckpointDir(a)
+	needsCopies := parent == exec.HomeDir(mgr.site.TaskDir(a.GetTask().GetId())) && mgr.taskMemoryDir(a) == ""
+	groupOf := func(e *savetree.Entry, f savetree.File) fileGroup { return fileGroup{f.Part, needsCopies && isImmutable(e)} }
 	staging, stagingCtx := errgroup.WithContext(ctx)
 	staging.SetLimit(maxConcurrentParts)
-	for i, part := range tree.parts {
-		if wanted[i] == nil {
+	sources := map[fileGroup]string{}
+	for group, names := range groupFiles(tree.merged, groupOf) {
+		s := subsetStaging{part: tree.parts[group.part], names: names, uid: uid, gid: gid, inTmpfs: mgr.memory.ContainsPath(dir)}
+		if !group.shared {
+			s.dir = filepath.Join(work, strconv.Itoa(group.part))
+			sources[group] = s.dir
+			staging.Go(func() error { return mgr.stageSubset(stagingCtx, s) })
 			continue
 		}
+		key := fmt.Sprintf("%s %d %d %d %s %q", a.GetTask().GetJobId(), a.GetTask().GetEpoch(), uid, gid, s.part.digest, names)
+		shared, release := mgr.sharedCopies.acquire(key, dir+".shared"+strconv.Itoa(group.part))
+		defer release()
+		s.dir = filepath.Join(shared.dir, "files")
+		s.writable = true
+		sources[group] = s.dir
 		staging.Go(func() error {
-			return mgr.useResumePart(stagingCtx, part, func(store *checkpoint.Store) error {
-				m, err := store.Manifest(part.digest)
-				if err != nil {
+			return shared.ensure(stagingCtx, func() error {
+				if err := os.MkdirAll(shared.dir, 0o700); err != nil {
 					return err
 				}
-				include := func(file int) bool { return wanted[i][m.Entries[file].Path] }
-				_, err = store.StageSubset(stagingCtx, part.digest, filepath.Join(work, strconv.Itoa(i)), uid, gid, stagingAccess(store, inTmpfs), include, part.requestedAt)
-				return err
+				return mgr.stageSubset(stagingCtx, s)
 			})
 		})
 	}
@@ -128,10 +143,56 @@ func (mgr *Manager) stageMerged(ctx context.Context, a *pb.Assignment, tree *sta
 		return err
 	}
 	merged := filepath.Join(work, resumeDirName)
-	if err := assembleTree(files, work, merged, uid, gid); err != nil {
+	source := func(e *savetree.Entry, f savetree.File) string { return filepath.Join(sources[groupOf(e, f)], f.Stored) }
+	if err := assembleTree(tree.merged, source, merged, uid, gid); err != nil {
 		return err
 	}
 	return cmp.Or(os.RemoveAll(dir), os.Rename(merged, dir))
+}
+
+// groupFiles returns the stored paths of a tree's regular files, sorted within each group.
+func groupFiles(tree *savetree.Index, groupOf func(*savetree.Entry, savetree.File) fileGroup) map[fileGroup][]string {
+	groups := map[fileGroup][]string{}
+	for i := range tree.Entries {
+		for _, f := range tree.Entries[i].Files {
+			if group := groupOf(&tree.Entries[i], f); f.Mode.IsRegular() {
+				groups[group] = append(groups[group], f.Stored)
+			}
+		}
+	}
+	for _, names := range groups {
+		slices.Sort(names)
+	}
+	return groups
+}
+
+// subsetStaging describes files of one part that a task needs in dir.
+type subsetStaging struct {
+	part     *resumePart
+	names    []string // sorted
+	dir      string
+	uid, gid int
+	inTmpfs  bool
+	writable bool // the files must not be links to the store's files
+}
+
+func (mgr *Manager) stageSubset(ctx context.Context, s subsetStaging) error {
+	return mgr.useResumePart(ctx, s.part, func(store *checkpoint.Store) error {
+		m, err := store.Manifest(s.part.digest)
+		if err != nil {
+			return err
+		}
+		access := stagingAccess(store, s.inTmpfs)
+		if s.writable {
+			access = chunk.ReadWrite
+		}
+		include := func(file int) bool {
+			_, found := slices.BinarySearch(s.names, m.Entries[file].Path)
+			return found
+		}
+		_, err = store.StageSubset(ctx, s.part.digest, s.dir, s.uid, s.gid, access, include, s.part.requestedAt)
+		return err
+	})
 }
 
 // stagingAccess returns how a task gets the files of a store.
@@ -145,25 +206,27 @@ func stagingAccess(store *checkpoint.Store, inTmpfs bool) chunk.AccessMode {
 	return chunk.ReadWrite
 }
 
-// assembleTree moves the files of the parts that are staged in work into the new directory top.
-func assembleTree(files map[string]savetree.File, work, top string, uid, gid int) error {
+// assembleTree creates the directory top, with links to the staged files that source locates.
+func assembleTree(tree *savetree.Index, source func(*savetree.Entry, savetree.File) string, top string, uid, gid int) error {
 	if err := os.Mkdir(top, 0o700); err != nil {
 		return err
 	}
-	for _, f := range files {
-		to := filepath.Join(top, f.Path)
-		err := os.MkdirAll(filepath.Dir(to), 0o755)
-		switch {
-		case err != nil:
-		case f.Mode.IsDir():
-			err = os.MkdirAll(to, 0o755)
-		case f.Mode.IsRegular():
-			err = os.Rename(filepath.Join(work, strconv.Itoa(f.Part), f.Stored), to)
-		default:
-			err = os.Symlink(f.Link, to)
-		}
-		if err != nil {
-			return err
+	for i := range tree.Entries {
+		for _, f := range tree.Entries[i].Files {
+			to := filepath.Join(top, f.Path)
+			err := os.MkdirAll(filepath.Dir(to), 0o755)
+			switch {
+			case err != nil:
+			case f.Mode.IsDir():
+				err = os.MkdirAll(to, 0o755)
+			case f.Mode.IsRegular():
+				err = os.Link(source(&tree.Entries[i], f), to)
+			default:
+				err = os.Symlink(f.Link, to)
+			}
+			if err != nil {
+				return err
+			}
 		}
 	}
 	if uid < 0 {
