@@ -38,6 +38,7 @@ func (p *treePlanner) buildTree() *TreePlan {
 			}
 		}
 	}
+	p.joinCompanions(plan.accepted)
 	x.Entries = p.keptEntries(plan)
 	for _, it := range plan.accepted {
 		x.Entries = append(x.Entries, it.Entry)

@@ -22,13 +22,14 @@ const (
 type saveEvent struct {
 	Step           int64
 	Began, Written int64
-	Entries        int  // the number of entries with this step, such as a file for each local rank
-	IsEssential    bool // the series holds training state or points to it
+	Joined         int64 // see savetree.Entry.Joined
+	Entries        int   // the number of entries with this step, such as a file for each local rank
+	IsEssential    bool  // the series holds training state or points to it
 	IsSave         bool
 }
 
 func eventOf(e *savetree.Entry) saveEvent {
-	return saveEvent{Step: e.Step, Began: e.Began, Written: e.Written, Entries: 1, IsSave: e.Kind == savetree.Save}
+	return saveEvent{Step: e.Step, Began: e.Began, Written: e.Written, Joined: e.Joined, Entries: 1, IsSave: e.Kind == savetree.Save}
 }
 
 // isWith reports whether two entries of different series were written in the same save.
@@ -36,7 +37,7 @@ func (e saveEvent) isWith(other saveEvent) bool {
 	if e.Step != savetree.NoStep && other.Step != savetree.NoStep {
 		return e.Step == other.Step
 	}
-	return e.isNear(other)
+	return e.isNear(other) || e.Joined != 0 && e.Joined == other.Joined
 }
 
 func (e saveEvent) isNear(other saveEvent) bool {
@@ -129,6 +130,31 @@ func (t *TreeTracker) dueCompanions(e *savetree.Entry) (due []string) {
 		}
 	}
 	return due
+}
+
+// joinCompanions marks the entries that were expected together as one save, so that a long pause
+// within this save does not separate their series.
+func (t *TreeTracker) joinCompanions(items []*treeItem) {
+	began := map[string]int64{} // of the latest entry of each series
+	for _, it := range items {
+		if it.Kind != savetree.Log && it.changed.Files > 0 {
+			began[it.Series] = max(began[it.Series], it.Began)
+		}
+	}
+	for _, it := range items {
+		if it.extends() {
+			it.Joined = it.stored.Joined
+			continue
+		}
+		if it.Began != began[it.Series] {
+			continue
+		}
+		for _, series := range t.dueCompanions(&it.Entry) {
+			if other, found := began[series]; found {
+				it.Joined = min(cmp.Or(it.Joined, it.Began), other)
+			}
+		}
+	}
 }
 
 // isPointer reports whether the text of the side file e names a stored save.

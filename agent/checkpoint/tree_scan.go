@@ -40,7 +40,7 @@ type Observation struct {
 	// Another rank records the directory, which this task shares. This task records only what it announces.
 	OnlyAnnounced bool
 	Leader        *LeaderTree // nil unless another rank is known to lead
-	Leads bool // this rank is known to lead
+	Leads         bool        // this rank is known to lead
 }
 
 // Announcement is a task's statement that a save is finished.

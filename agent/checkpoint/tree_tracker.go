@@ -69,7 +69,7 @@ func (f trackedFile) matches(id FileID) bool {
 type DroppedEntry struct {
 	ID          FileID
 	Series      string
-	Step int64
+	Step        int64
 	First, Last uint32 // the revisions of the first and the last part with the entry
 }
 

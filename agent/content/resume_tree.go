@@ -112,7 +112,9 @@ func (mgr *Manager) stageMerged(ctx context.Context, a *pb.Assignment, tree *sta
 	// A private checkpoint directory starts empty, so it needs a copy of every save.
 	parent, _ := mgr.locateCheckpointDir(a)
 	needsCopies := parent == exec.HomeDir(mgr.site.TaskDir(a.GetTask().GetId())) && mgr.taskMemoryDir(a) == ""
-	groupOf := func(e *savetree.Entry, f savetree.File) fileGroup { return fileGroup{f.Part, needsCopies && isImmutable(e)} }
+	groupOf := func(e *savetree.Entry, f savetree.File) fileGroup {
+		return fileGroup{f.Part, needsCopies && isImmutable(e)}
+	}
 	staging, stagingCtx := errgroup.WithContext(ctx)
 	staging.SetLimit(maxConcurrentParts)
 	sources := map[fileGroup]string{}
@@ -143,7 +145,9 @@ func (mgr *Manager) stageMerged(ctx context.Context, a *pb.Assignment, tree *sta
 		return err
 	}
 	merged := filepath.Join(work, resumeDirName)
-	source := func(e *savetree.Entry, f savetree.File) string { return filepath.Join(sources[groupOf(e, f)], f.Stored) }
+	source := func(e *savetree.Entry, f savetree.File) string {
+		return filepath.Join(sources[groupOf(e, f)], f.Stored)
+	}
 	if err := assembleTree(tree.merged, source, merged, uid, gid); err != nil {
 		return err
 	}

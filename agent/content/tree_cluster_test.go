@@ -283,4 +283,3 @@ func (c *treeCluster) describe() (text string) {
 	}
 	return text + strings.Join(c.skipped, "\n")
 }
-

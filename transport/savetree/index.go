@@ -69,7 +69,7 @@ type Entry struct {
 	Kind   Kind   `json:"kind"`
 	Series string `json:"series"` // the path without the numbers that change from save to save
 	Step   int64  `json:"step"`
-	Rank int32 `json:"rank"` // the rank that recorded the entry
+	Rank   int32  `json:"rank"`  // the rank that recorded the entry
 	Level  uint32 `json:"level"` // lower levels are preferred for LLMOS_RESUME
 
 	Shard     bool `json:"shard,omitempty"`     // only another rank can know that the save is finished
@@ -80,6 +80,8 @@ type Entry struct {
 
 	Began   int64 `json:"began"`
 	Written int64 `json:"written"`
+	// When the save began, if the rank's earlier saves show that this entry is one of several; otherwise 0.
+	Joined int64 `json:"joined,omitempty"`
 	// The number and size of the files that this rank wrote in the entry's latest save.
 	WrittenFiles int   `json:"written_files"`
 	WrittenBytes int64 `json:"written_bytes"`
@@ -107,8 +109,8 @@ type Removal struct {
 	Path      string `json:"path"`
 	Before    int64  `json:"before"`              // later changes of other ranks are not affected
 	Dropped   bool   `json:"dropped,omitempty"`   // the retention rule omits the path; the script did not delete it
-	Step int64 `json:"step,omitempty"` // with Dropped: the step of the save
-	IsShare bool `json:"share,omitempty"` // with Dropped: no other rank has the files
+	Step      int64  `json:"step,omitempty"`      // with Dropped: the step of the save
+	IsShare   bool   `json:"share,omitempty"`     // with Dropped: no other rank has the files
 	Inherited bool   `json:"inherited,omitempty"` // an earlier attempt removed the path
 }
 
