@@ -244,6 +244,9 @@ bench-lend: programs ## run a service and an elastic training job on the same GP
 bench-recovery: programs ## measure the time from killing a host or a rank to the next training step (ROUNDS=n)
 	@go build -o $(BIN)/recovery ./test/bench/recovery && $(BIN)/recovery -bin $(BIN) $(if $(ROUNDS),-rounds $(ROUNDS))
 
+bench-saves: programs ## measure the bytes read and sent for a checkpoint in a directory with 20 older saves
+	@go build -o $(BIN)/saves ./test/bench/saves && test/isolate $(BIN)/saves -bin $(BIN)
+
 bench-goodput: programs ## measure goodput under real failures and on 16,384 simulated GPUs (PARTS=real,large,loss,slow,simulated BASE=COMMIT TIMES=5 WRITE=1 PYTHON=BINARY)
 	@go build -o $(BIN)/goodput ./test/bench/goodput && $(BIN)/goodput -bin $(BIN) $(if $(PARTS),-parts $(PARTS)) $(if $(BASE),-base $(BASE)) $(if $(TIMES),-times $(TIMES)) \
 	  $(if $(WRITE),-write) $(if $(PYTHON),-python "$(PYTHON)") $(if $(SETUPS),-setups $(SETUPS)) $(if $(FAILURES),-failures "$(FAILURES)") $(if $(SAVE),-save $(SAVE))
