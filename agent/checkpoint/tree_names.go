@@ -17,7 +17,8 @@ import (
 var (
 	// notStepRE matches the numbers of shards and the values of metrics.
 	notStepRE = lazyregexp.New(`(?i)[0-9]+-of-[0-9]+|^__[0-9]+(_[0-9]+)?|[0-9]+\.[0-9]+(e-?[0-9]+)?|` +
-		`(^|[^a-z])(rank|shard|part|worker|node|process|device|gpu|[tpmde]p|world_size|seed|fold|rng|rng_state|random_states|loss|acc|score|ppl|reward)[-_=]?[0-9]+`)
+		`(^|[^a-z])(rank|shard|part|worker|node|process|device|gpu|[tpmde]p|world_size|seed|fold|rng|rng_state|random_states)[-_=]?[0-9]+|` +
+		`(^|[^a-z])(loss|acc|score|ppl|reward)[-_=]?[0-9]+(\.[0-9]+(e-?[0-9]+)?)?`)
 	versionSuffixRE = lazyregexp.New(`-v[0-9]+(\.|$)`)
 	stepWordRE      = lazyregexp.New(`(?i)(?:steps?|iter|iteration|updates?)[-_=]?([0-9]+)`)
 	counterWordRE   = lazyregexp.New(`(?i)(?:epoch|checkpoint|ckpt)[-_=]?([0-9]+)`)
