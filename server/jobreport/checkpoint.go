@@ -28,8 +28,11 @@ func BuildCheckpointViews(st *state.State, steps []state.SavedStep) (views []*pb
 // CheckpointWarnings returns the limitations that affect how a job resumes from its newest checkpoint.
 func CheckpointWarnings(st *state.State, job *pb.Job, steps []state.SavedStep) (warnings []string) {
 	step := state.NewestUsableStep(steps)
-	if step == nil || step.Leader == nil || job.FinishedMs > 0 {
+	if step == nil || job.FinishedMs > 0 {
 		return nil
+	}
+	if step.Leader == nil {
+		return singleEntryWarnings(st, job, step)
 	}
 	if at := slices.IndexFunc(step.Ranks, func(c *pb.Checkpoint) bool { return c.Tree.Notice != "" }); at >= 0 {
 		warnings = append(warnings, step.Ranks[at].Tree.Notice)
@@ -103,4 +106,16 @@ func BuildCheckpointView(st *state.State, step *state.SavedStep) *pb.CheckpointV
 		v.Reason = "for at least one rank, no node that stores this checkpoint is reachable"
 	}
 	return v
+}
+
+// singleEntryWarnings tells the owner of a job with checkpoint.path that step is not the whole directory.
+func singleEntryWarnings(st *state.State, job *pb.Job, step *state.SavedStep) []string {
+	const warning = "llmos stores only single checkpoints of this attempt, and not the files next to them"
+	switch attempt := st.Attempt(job.Id, job.Epoch); {
+	case job.Spec.GetCheckpoint().GetPath() == "" || attempt == nil || step.Epoch != job.Epoch:
+		return nil
+	case attempt.CheckpointTrees:
+		return []string{warning + "; for the reason, run: llmos checkpoints " + job.Id}
+	}
+	return []string{warning + ", because the attempt started before its nodes and the cluster's state version were upgraded"}
 }

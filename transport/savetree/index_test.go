@@ -1,0 +1,67 @@
+package savetree
+
+import (
+	"errors"
+	"io/fs"
+	"maps"
+	"reflect"
+	"testing"
+	"time"
+
+	"llmos/transport/chunk"
+)
+
+// fileEntry returns an entry with one regular file.
+func fileEntry(name string, changed time.Duration) Entry {
+	return Entry{Path: name, Kind: Side, Series: name, Step: NoStep, Files: []File{{Path: name, Mode: 0o644, Changed: int64(changed)}}}
+}
+
+func TestIndexKeepsAnyFileName(t *testing.T) {
+	want := &Index{Name: "100%", Primary: "a\xff b", Entries: []Entry{fileEntry("a\xff b", 1)}, Removed: []Removal{{Path: "%41"}}}
+	data, err := want.Encode()
+	if err != nil {
+		t.Fatal(err)
+	}
+	if got, err := Decode(data); err != nil || !reflect.DeepEqual(got, want) {
+		t.Errorf("Decode(Encode()) = %+v, %v, want %+v", got, err, want)
+	}
+}
+
+func TestDecodeRejectsPathsOutsideTheDirectory(t *testing.T) {
+	for _, text := range []string{
+		`{"primary": "../x"}`,
+		`{"entries": [{"path": "/etc"}]}`,
+		`{"entries": [{"path": "%2e%2e/x"}]}`,
+		`{"entries": [{"path": "a", "files": [{"path": "a/../../x"}]}]}`,
+		`{"entries": [{"path": "a", "files": [{"path": "b"}]}]}`,
+		`{"entries": [{"path": "a", "files": [{"path": "a", "mode": 8388608}]}]}`, // setuid
+		`{"entries": `,
+	} {
+		if _, err := Decode([]byte(text)); !errors.Is(err, chunk.ErrCorrupt) {
+			t.Errorf("Decode(%s) = %v, want ErrCorrupt", text, err)
+		}
+	}
+}
+
+func TestMergeChoosesThePartOfEachPath(t *testing.T) {
+	link := fileEntry("link", time.Minute)
+	link.Files[0].Mode = fs.ModeSymlink
+	link.Files[0].Link = "/etc"
+	parts := []*Index{
+		{Rank: 0, Entries: []Entry{fileEntry("later", time.Second), link, fileEntry("same", time.Minute)}, Removed: []Removal{{Path: "deleted", Before: int64(time.Minute)}}},
+		{Rank: 1, Entries: []Entry{fileEntry("deleted", time.Second), fileEntry("later", time.Minute), fileEntry("link/passwd", time.Minute), fileEntry("same", time.Minute+time.Second)}},
+	}
+	for rank, want := range []map[string]int{
+		{"later": 1, "link": 0, "same": 0},
+		{"later": 1, "link": 0, "same": 1},
+		{"later": 1, "link": 0, "same": 0}, // a new rank
+	} {
+		got := map[string]int{}
+		for name, f := range Merge(parts, 0, int32(rank)).FilesByPath() {
+			got[name] = f.Part
+		}
+		if !maps.Equal(got, want) {
+			t.Errorf("rank %d gets the parts %v, want %v", rank, got, want)
+		}
+	}
+}
