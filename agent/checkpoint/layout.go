@@ -166,6 +166,8 @@ func isTruncatedFile(root chunk.Root, name string) bool {
 		return false // missing or not a regular file
 	case len(head) < len(zipHeaderMagic):
 		return weightsFileRE().MatchString(name) || path.Base(name) == trainerStateFile
+	case path.Base(name) == trainerStateFile && !bytes.HasPrefix(head, []byte("{\n")): // the script wrote one line
+		return !bytes.HasSuffix(bytes.TrimSpace(end), []byte("}")) || len(head) < headBytes && !isValidJSON(head)
 	case path.Base(name) == trainerStateFile:
 		// only the outermost closing brace is at the start of a line
 		return !bytes.HasSuffix(bytes.TrimSpace(end), []byte("\n}"))

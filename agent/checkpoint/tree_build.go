@@ -81,15 +81,11 @@ func (p *treePlanner) keptEntries(plan *TreePlan) (kept []savetree.Entry) {
 		case isReplaced(e.Path), parents[e.Path] && !e.Files[0].Mode.IsDir():
 			for _, f := range e.Files {
 				if !p.present[f.Path] {
-					plan.remove(savetree.Removal{Path: f.Path, Before: f.Changed})
+					plan.remove(p.removalOf(&e, f))
 				}
 			}
 		case !p.present[e.Path] && p.mayRemove(&e):
-			removal := savetree.Removal{Path: e.Path, Before: e.Files[0].Changed}
-			if e.Series != e.Path { // no rank writes this path again
-				removal.Before = p.obs.Now.UnixNano()
-			}
-			plan.remove(removal)
+			plan.remove(p.removalOf(&e, e.Files[0]))
 		case parents[e.Path]: // the directory has become a container
 			e.Files = slices.DeleteFunc(slices.Clone(e.Files), func(f savetree.File) bool { return isReplaced(f.Path) })
 			if slices.ContainsFunc(e.Files, func(f savetree.File) bool { return !f.Mode.IsDir() }) {
@@ -101,6 +97,15 @@ func (p *treePlanner) keptEntries(plan *TreePlan) (kept []savetree.Entry) {
 	}
 	plan.Index.Removed = slices.DeleteFunc(plan.Index.Removed, func(r savetree.Removal) bool { return p.present[r.Path] && isReplaced(r.Path) })
 	return kept
+}
+
+// removalOf returns the record that the task has deleted the file f of an entry.
+func (p *treePlanner) removalOf(e *savetree.Entry, f savetree.File) savetree.Removal {
+	isRewritten := slices.ContainsFunc(p.items, func(it *treeItem) bool { return it.Path == e.Path && it.changed.Files > 0 })
+	if e.Series != e.Path && !isRewritten { // no rank writes this path again
+		return savetree.Removal{Path: f.Path, Before: p.obs.Now.UnixNano()}
+	}
+	return savetree.Removal{Path: f.Path, Before: f.Changed}
 }
 
 func (plan *TreePlan) remove(r savetree.Removal) {

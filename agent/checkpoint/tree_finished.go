@@ -22,6 +22,16 @@ func (it *treeItem) lastChange() int64 {
 	return max(it.Written, it.nodes[0].changed)
 }
 
+// lastDeletion returns the latest time at which the task can have deleted a file from an entry.
+func (it *treeItem) lastDeletion() (last int64) {
+	for _, n := range it.nodes {
+		if n.isDir() {
+			last = max(last, n.changed)
+		}
+	}
+	return last
+}
+
 // isTemporary reports whether an entry has a temporary name, or is inside a temporary directory.
 func (it *treeItem) isTemporary() bool {
 	name := path.Base(it.Path)
@@ -129,6 +139,8 @@ func (p *treePlanner) isSaveFinished(it *treeItem) bool {
 		return e.Complete || !it.rewrites || !it.isSmaller(expected) || p.isSettled(it, shortSettleDelay)
 	case p.Announced[it.Path] && it.rewrites && p.obs.Task != TaskSucceeded:
 		return false
+	case p.isOverwrittenTooOften(it) && !it.isExplicit() && p.LastAnnouncement == 0:
+		return p.isClosed(it)
 	case it.Step == savetree.NoStep && it.stored == nil && !ended && !p.hasLived(it, AnnounceDelay):
 		return false
 	case it.isExplicit():
@@ -144,6 +156,15 @@ func (p *treePlanner) isSaveFinished(it *treeItem) bool {
 		return !it.stored.Shard && p.obs.Task != TaskTerminated && p.isSettled(it, shortSettleDelay)
 	}
 	return p.isInPlaceSaveFinished(it, expected)
+}
+
+// isOverwrittenTooOften reports whether a file is the task's whole save, is complete by its format, and
+// has been rewritten for so long that it may never settle.
+func (p *treePlanner) isOverwrittenTooOften(it *treeItem) bool {
+	isOtherSave := func(other *treeItem) bool {
+		return other != it && other.Kind == savetree.Save && other.Level <= LevelLatest
+	}
+	return !it.isDir() && it.probe.Complete && it.Written-it.Began >= int64(SettleDelay) && !slices.ContainsFunc(p.items, isOtherSave)
 }
 
 // isInPlaceSaveFinished implements isSaveFinished for a save that the task did not mark as finished.

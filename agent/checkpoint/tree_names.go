@@ -20,7 +20,7 @@ var (
 		`(^|[^a-z])(rank|shard|part|worker|node|process|device|gpu|[tpmde]p|world_size|seed|fold|rng|rng_state|random_states)[-_=]?[0-9]+|` +
 		`(^|[^a-z])(loss|acc|score|ppl|reward)[-_=]?[0-9]+(\.[0-9]+(e-?[0-9]+)?)?`)
 	versionSuffixRE = lazyregexp.New(`-v[0-9]+(\.|$)`)
-	stepWordRE      = lazyregexp.New(`(?i)(?:steps?|iter|iteration|updates?)[-_=]?([0-9]+)`)
+	stepWordRE      = lazyregexp.New(`(?i)(?:steps?|iter|iteration|updates?|-ba)[-_=]?([0-9]+)`)
 	counterWordRE   = lazyregexp.New(`(?i)(?:epoch|checkpoint|ckpt)[-_=]?([0-9]+)`)
 	countsSavesRE   = lazyregexp.New(`(?i)(step|iter|iteration|update|epoch)s?[-_=]?[0-9]`)
 	separateRE      = lazyregexp.New(`(?:^|[-_=.])([0-9]+)[-_.]`)

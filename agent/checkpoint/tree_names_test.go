@@ -14,6 +14,7 @@ func TestLabelOfName(t *testing.T) {
 		"epoch=3-step=1200-v1.ckpt":        1200,
 		"epoch05-loss0.2140.pt":            5,
 		"epoch=4-val_loss=1.5e-3.ckpt":     4,
+		"ep2-ba600-rank0.pt":               600,
 		"optim_000100_rank1.pt":            100,
 		"model-00001-of-00008.safetensors": savetree.NoStep,
 		"__1_0.distcp":                     savetree.NoStep,

@@ -60,18 +60,20 @@ type treePlanner struct {
 	series   map[string][]*treeItem // the changed saves of each series, oldest first
 	pointers []*treeItem
 	ready    map[*treeItem]bool
-	blocker  *treeItem // the oldest save that is omitted although it is newer than all others
+	held     map[*treeItem]bool // finished, but another entry of the same save is not
+	blocker  *treeItem          // the oldest save that is omitted although it is newer than all others
 }
 
 // Plan decides which changes of a scan are finished. If several saves have finished since the last
 // tree, the plan has only the oldest, so the caller must scan again after each Commit.
 func (t *TreeTracker) Plan(s *TreeScan) (d Decision) {
-	p := &treePlanner{TreeTracker: t, TreeScan: s, series: map[string][]*treeItem{}, ready: map[*treeItem]bool{}}
+	p := &treePlanner{TreeTracker: t, TreeScan: s, series: map[string][]*treeItem{}, ready: map[*treeItem]bool{}, held: map[*treeItem]bool{}}
 	slices.SortFunc(s.items, func(a, b *treeItem) int { return compareWritten(a.Entry, b.Entry) })
 	p.indexItems()
 	p.findFinished()
 	for p.holdIncompleteSaves() {
 	}
+	p.acceptShrunkPrimary()
 	d.Writing = p.findWriting()
 	d.Skipped = p.explainSkipped()
 	d.Resolved = p.resolveAnnouncements(&d)
@@ -127,6 +129,21 @@ func (p *treePlanner) findFinished() {
 	}
 }
 
+// hasShrunk reports whether the task has only deleted files from a stored save.
+func (it *treeItem) hasShrunk() bool {
+	return it.Kind == savetree.Save && it.extends() && it.changed.Files == 0 && len(it.Files) < len(it.stored.Files)
+}
+
+// acceptShrunkPrimary accepts the deletions in the latest stored save once that save has a successor.
+func (p *treePlanner) acceptShrunkPrimary() {
+	at := slices.IndexFunc(p.items, func(it *treeItem) bool { return it.Path == p.Index.Primary && it.hasShrunk() && it.problem == "" })
+	if at >= 0 && slices.ContainsFunc(p.items, func(it *treeItem) bool {
+		return p.ready[it] && it.stored == nil && it.isNewSave() && it.Series == p.items[at].Series
+	}) {
+		p.ready[p.items[at]] = true
+	}
+}
+
 // isNewSave reports whether the task has written or announced training state in an entry.
 func (it *treeItem) isNewSave() bool {
 	if it.Kind != savetree.Save {
@@ -146,7 +163,9 @@ func (p *treePlanner) holdIncompleteSaves() (held bool) {
 			continue
 		}
 		if p.lacksCompanion(it) || p.hasUnfinishedSibling(it) {
-			p.ready[it], held = false, true
+			p.ready[it] = false
+			p.held[it] = true
+			held = true
 		}
 	}
 	return held
@@ -158,7 +177,9 @@ func (p *treePlanner) lacksCompanion(it *treeItem) bool {
 	for _, series := range p.dueCompanions(&it.Entry) {
 		isSave := p.lastEvent(series).IsSave
 		at := slices.IndexFunc(p.items, func(other *treeItem) bool {
-			return other.Series == series && (other.Step == it.Step || other.Step == savetree.NoStep || it.Step == savetree.NoStep) && other.changed.Files > 0
+			// A new entry can continue a series in whose names no number looks like a step.
+			isNext := other.Series == series || other.stored == nil && other.Step == savetree.NoStep && withoutNumbers(other.Path) == withoutNumbers(series)
+			return isNext && (other.Step == it.Step || other.Step == savetree.NoStep || it.Step == savetree.NoStep) && other.changed.Files > 0
 		})
 		switch {
 		case at >= 0 && p.ready[p.items[at]], !isSave && (waited || p.obs.Task == TaskStopped):
@@ -284,6 +305,8 @@ func (p *treePlanner) isTreeDue() bool {
 		switch {
 		case !p.ready[it] || it.Kind == savetree.Log:
 		case it.isNewSave(), it.isPointer && newest > 0 && p.Amendments <= maxAmendments:
+			return true
+		case it.hasShrunk() && p.blocker == nil && amends(it.lastDeletion()) && it.lastDeletion() < newest+int64(SettleDelay):
 			return true
 		case it.Kind == savetree.Save || it.isDir() || isHidden(it.Path):
 		case !it.renamed && !p.hasLived(it, shortSettleDelay) && p.obs.Task < TaskStopped && !(p.obs.Task != TaskRunning && path.Ext(it.Path) == ".json"):

@@ -509,5 +509,7 @@ func pointerText(n *treeNode, content []byte) []byte {
 
 // isCutShort reports whether the content of a side file shows that the file is not fully written.
 func (it *treeItem) isCutShort() bool {
-	return path.Ext(it.Path) == ".json" && it.text != nil && !json.Valid(nonFiniteRE().ReplaceAll(it.text, []byte("0")))
+	return path.Ext(it.Path) == ".json" && it.text != nil && !isValidJSON(it.text)
 }
+
+func isValidJSON(text []byte) bool { return json.Valid(nonFiniteRE().ReplaceAll(text, []byte("0"))) }

@@ -30,7 +30,12 @@ func (p *treePlanner) explainSkipped() (skipped []SkippedSave) {
 }
 
 func (p *treePlanner) skipReason(it *treeItem) string {
-	fix := "; save under a temporary name and rename the checkpoint when it is complete, or print @llmos checkpoint step=N path=" + p.dir.join(it.Path)
+	fix := "; save under a temporary name and rename the checkpoint when it is complete, or print @llmos checkpoint step=N path="
+	if p.InMemory { // the task knows the directory by another name
+		fix += path.Join("$LLMOS_CHECKPOINT_DIR", it.Path)
+	} else {
+		fix += p.dir.join(it.Path)
+	}
 	switch {
 	case it.probe.IncompleteReason != "" && (p.Rank == 0 || it.probe.Truncated):
 		return "the checkpoint is incomplete: " + it.probe.IncompleteReason
@@ -40,7 +45,7 @@ func (p *treePlanner) skipReason(it *treeItem) string {
 		return "the checkpoint has fewer files or bytes than the previous one, so it may be incomplete" + fix
 	case it.isDir() && it.rewrites:
 		return "the checkpoint was overwritten in place, so it may mix files from two saves" + fix
-	case p.lacksCompanion(it) || p.hasUnfinishedSibling(it):
+	case p.held[it]:
 		return "another file of the same save is missing or incomplete"
 	case p.obs.Task != TaskRunning:
 		return "the task exited before llmos could confirm that the checkpoint was complete" + fix

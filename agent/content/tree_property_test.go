@@ -12,6 +12,7 @@ import (
 
 	"pgregory.net/rapid"
 
+	"llmos/agent/checkpoint"
 	"llmos/agent/exec"
 	pb "llmos/proto/llmos/v1"
 	"llmos/transport/savetree"
@@ -24,6 +25,8 @@ const maxPausesInSave = 30 * time.Second
 type oracleSave struct {
 	whole map[string]string // after the last file of the training state
 	ended map[string]string // after the pointer, the side file and the rotation; nil until then
+	// The rotation came so late that it may be the start of the next save, which deletes first.
+	rotatedLate bool
 }
 
 // oracleRun runs a generated script on a cluster and on the oracle.
@@ -126,11 +129,13 @@ func (r *oracleRun) save(n int) {
 			}
 		})
 	}
+	written := r.clock.now
 	r.runPhase(r.style.tailPhase(n), nil)
 	if !r.style.DeleteFirst {
 		r.runPhase(r.style.deletePhase(n), nil)
 	}
 	save.ended = readTree(r.t, r.oracle.dir)
+	save.rotatedLate = r.clock.now.Sub(written) >= checkpoint.SettleDelay
 	if isFirst && r.killIn <= 0 {
 		r.killIn = killIn
 	}
@@ -197,7 +202,7 @@ func (r *oracleRun) mismatch(got map[string]string, n int, final map[string]stri
 		// If another rank finishes first, it leads for a moment, and rank 0 keeps what that rank has.
 		mayStay := isRetained || k == n-r.keep && r.style.Ranks > 1 || r.workdir != ""
 		switch {
-		case maps.Equal(have, want) && n == r.settled && len(r.entryFiles(save.ended, k)) == 0:
+		case maps.Equal(have, want) && n == r.settled && len(r.entryFiles(save.ended, k)) == 0 && !save.rotatedLate:
 			return fmt.Sprintf("save %d is there, although the script has deleted it", k)
 		case maps.Equal(have, want) && n == r.settled && r.style.Rotation == 0 && !mayStay:
 			return fmt.Sprintf("save %d is there, although the job keeps only %d", k, r.keep)

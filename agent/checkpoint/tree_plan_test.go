@@ -1,0 +1,124 @@
+package checkpoint
+
+import (
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+)
+
+// wholeArchive is the smallest file that looks like a complete PyTorch file.
+var wholeArchive = "PK\x03\x04PK\x05\x06" + strings.Repeat("\x00", 18)
+
+// trackedDir is a checkpoint directory with a tracker that stores nothing.
+type trackedDir struct {
+	*TreeTracker
+	t    *testing.T
+	root *os.Root
+}
+
+func newTrackedDir(t *testing.T) *trackedDir {
+	root, err := os.OpenRoot(t.TempDir())
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { root.Close() })
+	return &trackedDir{NewTreeTracker(TreeOptions{Keep: 3}, "out", time.Now()), t, root}
+}
+
+func (d *trackedDir) check(err error) {
+	d.t.Helper()
+	if err != nil {
+		d.t.Fatal(err)
+	}
+}
+
+func (d *trackedDir) write(name, content string) {
+	d.check(d.root.MkdirAll(filepath.Join("out", filepath.Dir(name)), 0o755))
+	d.check(d.root.WriteFile("out/"+name, []byte(content), 0o644))
+}
+
+// scanAfter commits the trees that are due if the task runs for the delay, and returns the stored files.
+func (d *trackedDir) scanAfter(delay time.Duration) (files []string) {
+	for {
+		scan, err := d.Scan(TreeDir{Root: d.root, Path: "out"}, &Observation{Task: TaskRunning, Now: time.Now().Add(delay)})
+		d.check(err)
+		plan := d.Plan(scan).Tree
+		if plan == nil {
+			break
+		}
+		d.Commit(plan, Digest{})
+	}
+	stored := d.Index.FilesByPath()
+	for _, name := range slices.Sorted(maps.Keys(stored)) {
+		if f := stored[name]; f.Link != "" {
+			files = append(files, name+"->"+f.Link)
+		} else if !f.Mode.IsDir() {
+			files = append(files, name)
+		}
+	}
+	return files
+}
+
+func (d *trackedDir) requireAfter(delay time.Duration, want ...string) {
+	d.t.Helper()
+	if got := d.scanAfter(delay); !slices.Equal(got, want) {
+		d.t.Fatalf("the tree has %q, want %q", got, want)
+	}
+}
+
+func TestLinkFollowsSavesWithoutSteps(t *testing.T) {
+	d := newTrackedDir(t)
+	for _, name := range []string{"a1b.pt", "a22b.pt"} {
+		d.write(name, wholeArchive)
+		d.check(d.root.RemoveAll("out/current"))
+		d.check(d.root.Symlink(name, "out/current"))
+		d.scanAfter(SettleDelay)
+	}
+	d.requireAfter(SettleDelay, "a1b.pt", "a22b.pt", "current->a22b.pt")
+}
+
+func TestDeletionWithinOlderSaveIsRecorded(t *testing.T) {
+	for name, scansBetween := range map[string]bool{"with the next save": false, "after the next save": true} {
+		t.Run(name, func(t *testing.T) {
+			d := newTrackedDir(t)
+			for _, dir := range []string{"step-1", "step-2"} {
+				if dir == "step-2" {
+					d.scanAfter(SettleDelay)
+				}
+				d.write(dir+"/actor/model.pt", wholeArchive)
+				d.write(dir+"/data.pt", wholeArchive)
+				d.write("latest", dir)
+			}
+			if scansBetween {
+				d.scanAfter(SettleDelay)
+			}
+			d.check(d.root.RemoveAll("out/step-1/actor"))
+			d.requireAfter(SettleDelay, "latest", "step-1/data.pt", "step-2/actor/model.pt", "step-2/data.pt")
+		})
+	}
+}
+
+func TestFileThatNeverSettlesIsStoredWhenWhole(t *testing.T) {
+	d := newTrackedDir(t)
+	d.write("last.ckpt", wholeArchive[:6])
+	longAgo := time.Now().Add(-2 * SettleDelay)
+	d.requireAfter(0)
+	d.pending["last.ckpt"].began = longAgo.UnixNano()
+	d.requireAfter(0)
+	d.write("last.ckpt", wholeArchive)
+	d.requireAfter(0, "last.ckpt")
+}
+
+func TestTrainerStateMayBeOneLine(t *testing.T) {
+	d := newTrackedDir(t)
+	for content, want := range map[string]bool{`{"global_step": 20}`: false, `{"log": {"loss": 1}`: true, "{\n  \"log\": {\n  }": true, "{\n  \"a\": 1\n}\n": false} {
+		d.write(trainerStateFile, content)
+		if got := isTruncatedFile(d.root, "out/"+trainerStateFile); got != want {
+			t.Errorf("isTruncatedFile(%q) = %v, want %v", content, got, want)
+		}
+	}
+}
