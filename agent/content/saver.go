@@ -54,7 +54,8 @@ type CheckpointSaver struct {
 	workRoot         *taskfs.Dir
 	homeRoot         *taskfs.Dir // root for homeDir
 	watcher          *checkpoint.RenameWatcher
-	lastAnnouncement int64 // sequence number of the last announcement processed
+	parentWatcher    *checkpoint.RenameWatcher // wakes the saver when the task creates the checkpoint directory
+	lastAnnouncement int64                     // sequence number of the last announcement processed
 	paths            map[string]*pathState
 	announces        bool           // the task has announced a checkpoint
 	recentlyStored   []string       // the last maxDeepScans paths that were stored
@@ -227,6 +228,8 @@ func (sv *CheckpointSaver) run() {
 		var changed <-chan struct{}
 		if sv.watcher != nil {
 			changed = sv.watcher.Changed()
+		} else if sv.parentWatcher != nil {
+			changed = sv.parentWatcher.Changed()
 		}
 		select {
 		case <-sv.ctx.Done():
@@ -249,6 +252,7 @@ func (sv *CheckpointSaver) run() {
 
 func (sv *CheckpointSaver) close() {
 	sv.watcher.Close()
+	sv.parentWatcher.Close()
 	if sv.tree != nil {
 		sv.tree.unpin()
 	}
@@ -388,11 +392,22 @@ func (sv *CheckpointSaver) openDirs() bool {
 		}
 	}
 	if sv.watcher == nil && sv.scanDir != "" {
-		if w, err := checkpoint.WatchRenames(sv.rootAndRelPath(sv.scanDir)); err == nil {
-			sv.watcher = w
-		}
+		sv.startWatcher()
 	}
 	return true
+}
+
+// startWatcher watches the checkpoint directory, or its parent while the directory is missing. After an
+// error, the next scan tries again.
+func (sv *CheckpointSaver) startWatcher() {
+	root, dir := sv.rootAndRelPath(sv.scanDir)
+	if sv.watcher, _ = checkpoint.WatchRenames(root, dir); sv.watcher == nil && sv.parentWatcher == nil {
+		sv.parentWatcher, _ = checkpoint.WatchRenames(root, path.Dir(dir))
+		sv.watcher, _ = checkpoint.WatchRenames(root, dir) // the task may have created it just now
+	}
+	if sv.watcher != nil {
+		sv.parentWatcher.Close()
+	}
 }
 
 // openRoot opens dir as *root, unless dir is empty or already open. It returns false on failure, and
