@@ -177,6 +177,7 @@ func (a *applier) inheritCheckpoint(job *pb.Job, parts []*pb.Checkpoint) *pb.Fau
 		if c.Tree != nil {
 			next.Tree = state.CopyTree(c.Tree)
 			next.Tree.SourceFinishedMs = a.txn.Job(c.JobId).GetFinishedMs()
+			next.RegisteredMs = a.txn.TimeMS() // the job's files are newer
 		} else {
 			ranks = append(ranks, c.Rank)
 		}

@@ -12,9 +12,10 @@ import (
 // StaleQuery describes a directory into which a tree is about to be restored.
 type StaleQuery struct {
 	Tree     *savetree.Index
-	OwnerUID int       // negative allows any owner
-	Until    time.Time // the job and the job that it resumed from wrote nothing after this time
-	OwnOnly  bool      // the tree may lack the files of other ranks
+	OwnerUID int // negative allows any owner
+	// Between these times, neither the job nor the job that it resumed from was running.
+	IdleFrom, IdleUntil time.Time
+	OwnOnly             bool // the tree may lack the files of other ranks
 }
 
 // FindStale returns the paths that the job wrote and the tree lacks: later saves, partial saves, and
@@ -63,7 +64,9 @@ type staleFinder struct {
 
 // isOwn reports whether the job, or the job that it resumed from, can have written a file.
 func (f *staleFinder) isOwn(n *treeNode, written int64) bool {
-	return (f.OwnerUID < 0 || int(n.id.UID) == f.OwnerUID) && written >= f.Tree.Started && written <= f.Until.UnixNano()
+	at := time.Unix(0, written)
+	wasIdle := at.After(f.IdleFrom) && at.Before(f.IdleUntil)
+	return (f.OwnerUID < 0 || int(n.id.UID) == f.OwnerUID) && written >= f.Tree.Started && !wasIdle
 }
 
 // isMisleading reports whether a framework could take an entry that the tree lacks for a save.

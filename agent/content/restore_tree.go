@@ -58,7 +58,9 @@ func (mgr *Manager) prepareTreeDir(ctx context.Context, a *pb.Assignment, tree *
 		return r.restore(ctx, tree.merged)
 	}
 	if mgr.isLastingDir(d, a) {
-		err = r.shared.restoreOnce(ctx, restore)
+		if err = r.shared.restoreOnce(ctx, restore); err != nil {
+			r.shared.leave(mgr.now()) // no saver will do so
+		}
 	} else {
 		err = restore()
 	}
@@ -174,13 +176,14 @@ func (r *treeRestore) restore(ctx context.Context, tree *savetree.Index) error {
 
 // removeStale takes the job's entries that the tree lacks out of the directory.
 func (r *treeRestore) removeStale(tree *savetree.Index) error {
-	if r.addOnly {
-		return nil
-	}
-	a := r.assignment
-	q := checkpoint.StaleQuery{Tree: tree, OwnerUID: r.uid, Until: r.manager.now().Add(time.Hour)}
-	if finished := a.GetResume().GetCheckpoint().GetTree().GetSourceFinishedMs(); finished > 0 && a.GetTask().GetEpoch() == 1 {
-		q.Until = time.UnixMilli(finished + 1).Add(checkpoint.ClockTolerance(r.dir.root, r.dir.dir))
+	a, resumed := r.assignment, r.assignment.GetResume().GetCheckpoint()
+	q := checkpoint.StaleQuery{Tree: tree, OwnerUID: r.uid}
+	if finished := resumed.GetTree().GetSourceFinishedMs(); finished > 0 {
+		q.IdleFrom = time.UnixMilli(finished + 1).Add(checkpoint.ClockTolerance(r.dir.root, r.dir.dir))
+		q.IdleUntil = time.UnixMilli(resumed.GetRegisteredMs() + 1) // when this job was submitted
+		if a.GetTask().GetEpoch() == 1 {
+			q.IdleUntil = r.manager.now().Add(time.Hour)
+		}
 	}
 	mayBeOwn := a.GetCheckpoint().GetRestore() == pb.CheckpointRestore_CHECKPOINT_RESTORE_OWN || a.GetCheckpoint().GetMemoryEveryMs() > 0
 	q.OwnOnly = mayBeOwn && a.GetAttempt().GetWorldSize() > 1 && r.manager.isLastingDir(r.dir, a)
@@ -191,6 +194,9 @@ func (r *treeRestore) removeStale(tree *savetree.Index) error {
 	if len(foreign) > 0 {
 		return fmt.Errorf("the directory has later checkpoints of another job or user, from which a framework would resume: %s; move them, or use another directory",
 			strings.Join(foreign[:min(len(foreign), 3)], ", "))
+	}
+	if r.addOnly {
+		return nil
 	}
 	for _, name := range stale {
 		if err := r.takeOut(name); err != nil {

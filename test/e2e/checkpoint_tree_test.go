@@ -91,3 +91,18 @@ func TestUnstorableDirectoryIsReportedWhileTheJobRuns(t *testing.T) {
 	requireLines(t, succeeds(t, c, "why", "train"), "stores only single checkpoints")
 	requireLines(t, succeeds(t, c, "checkpoints", "train"), "other.pt, which is not a file or directory in checkpoint.path")
 }
+
+func TestResumeLeavesLaterSavesOfAnotherJobAlone(t *testing.T) {
+	slow(t)
+	_, c := start(t, 1, 1, "")
+	dir := t.TempDir()
+	job := writeTreeJob(t, "workdir: "+dir+"\nretries: 1\ncheckpoint: {path: out}")
+	succeeds(t, c, "run", "--follow", job)
+	succeeds(t, c, "run", "--follow", "--resume", "train-1", job)
+	for range 2 { // a failed restore must not change what the next attempt or job does
+		if s := llmos(t, c, "run", "--follow", "--resume", "train-1", job); s.code == 0 || !strings.Contains(s.err, "later checkpoints of another job") {
+			t.Errorf("exit code %d, want a failure that names the later save: %s%s", s.code, s.out, s.err)
+		}
+	}
+	requireFile(t, filepath.Join(dir, "out", "step-2", "shard0.dat"), "shard 0 of step 2\n")
+}
