@@ -236,7 +236,7 @@ func isSameSave(a, b *pb.TreeSave) bool {
 // partners returns the leading rank and the ranks that have written its primary series repeatedly.
 // Later attempts wait for those ranks from their first save on.
 func (m *treeMatcher) partners(leader *pb.Checkpoint, changed int32) (ranks []int32) {
-	if leader == nil || leader.Tree.First {
+	if leader == nil {
 		return nil
 	}
 	for _, member := range leader.Tree.Members {
@@ -244,12 +244,16 @@ func (m *treeMatcher) partners(leader *pb.Checkpoint, changed int32) (ranks []in
 			continue
 		}
 		if slices.ContainsFunc(m.byRank[member.Rank], func(c *pb.Checkpoint) bool {
-			return c.Revision == member.Revision && hasPrimarySave(c, leader) && (c.FallbackLevel == leader.FallbackLevel || saveOfSeries(c, leader.Tree.Saves[0].Series) != nil)
+			if c.Revision != member.Revision || !hasPrimarySave(c, leader) {
+				return false
+			}
+			// With the first save, a rank may write a file that it never writes again.
+			return saveOfSeries(c, leader.Tree.Saves[0].Series) != nil || !leader.Tree.First && c.FallbackLevel == leader.FallbackLevel
 		}) {
 			ranks = append(ranks, member.Rank)
 		}
 	}
-	if len(ranks) == 0 {
+	if len(ranks) == 0 && leader.Rank > 0 { // the rank may lead only until rank 0 has saved
 		return nil
 	}
 	return append(ranks, leader.Rank)

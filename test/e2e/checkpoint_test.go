@@ -1,6 +1,7 @@
 package e2e
 
 import (
+	"cmp"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -119,7 +120,9 @@ func TestResumeFromCheckpointAfterHostLoss(t *testing.T) {
 // storedContent returns the paths of a checkpoint's files in an agent's store.
 func storedContent(t *testing.T, a *rig.Process, c *pb.Checkpoint) []string {
 	t.Helper()
-	files, err := filepath.Glob(filepath.Join(a.DataDir, "checkpoints", "objects", fmt.Sprintf("%x", c.ManifestSha256), "[0-9]*"))
+	files, err := filepath.Glob(filepath.Join(a.DataDir, "checkpoints", "objects", fmt.Sprintf("%x", c.Tree.GetOtherContent().GetManifestSha256()), "[0-9]*"))
+	slices.SortFunc(files, func(a, b string) int { return cmp.Or(len(a)-len(b), strings.Compare(a, b)) })
+	files = files[:max(len(files)-1, 0)] // the last file is the index of the tree
 	if err != nil || len(files) == 0 {
 		t.Fatalf("node %s has no content of step %d: %v", a.Name, c.Step, err)
 	}

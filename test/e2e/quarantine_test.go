@@ -50,7 +50,7 @@ func TestQuarantinedCheckpointCanBeAdopted(t *testing.T) {
 	waitFor(t, "the checkpoint to leave the quarantine", func() bool { return must(t, c, "data", "quarantine") == empty })
 	pulled := filepath.Join(dir, "pulled")
 	must(t, c, "data", "pull", version, pulled)
-	if got, err := os.ReadFile(filepath.Join(pulled, "step-10", "weights")); err != nil || !bytes.Equal(got, want) {
+	if got, err := os.ReadFile(filepath.Join(pulled, ".llmos-tree", "files", "step-10", "weights")); err != nil || !bytes.Equal(got, want) {
 		t.Errorf("the adopted artifact differs from the checkpoint: read %d of %d bytes, error %v", len(got), len(want), err)
 	}
 }
