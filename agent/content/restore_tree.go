@@ -44,7 +44,7 @@ func (mgr *Manager) prepareTreeDir(ctx context.Context, a *pb.Assignment, tree *
 		return restoreError(a, err)
 	}
 	if d == nil { // the saver or the start of the task reports the cause
-		return mgr.saveTracker(a.GetTask().GetId(), tracker)
+		return mgr.saveBaseline(a.GetTask().GetId(), tracker)
 	}
 	defer d.root.Close()
 	uid, _, _ := mgr.site.OwnerIDs(a) // opening the directory has checked the user
@@ -72,7 +72,7 @@ func (mgr *Manager) prepareTreeDir(ctx context.Context, a *pb.Assignment, tree *
 		mgr.reportFallback(taskKey(a), err.Error())
 		return nil
 	}
-	return mgr.saveTracker(a.GetTask().GetId(), tracker) // the saver reports a directory that it cannot list
+	return mgr.saveBaseline(a.GetTask().GetId(), tracker) // the saver reports a directory that it cannot list
 }
 
 func restoreError(a *pb.Assignment, err error) error {

@@ -60,6 +60,16 @@ func (mgr *Manager) trackerPath(taskID string) string {
 	return filepath.Join(mgr.site.RecordDir(taskID), trackerFile)
 }
 
+// saveBaseline writes the tracker of a task that has not started. It does not sync the file, because a
+// sync can wait for the restored files to reach the disk. A power failure ends the task in any case.
+func (mgr *Manager) saveBaseline(taskID string, t *checkpoint.TreeTracker) error {
+	var state bytes.Buffer
+	if err := t.Save(&state); err != nil {
+		return err
+	}
+	return os.WriteFile(mgr.trackerPath(taskID), state.Bytes(), 0o600)
+}
+
 func (mgr *Manager) saveTracker(taskID string, t *checkpoint.TreeTracker) error {
 	var state bytes.Buffer
 	if err := t.Save(&state); err != nil {
