@@ -20,9 +20,14 @@ import (
 
 // shimForTask returns a shim that can run the task in dir, and records in spec what the shim has
 // inherited.
-func (d *Driver) shimForTask(dir string, spec *Spec) (w *shimConn, err error) {
-	if !spec.HasLocalPeers {
-		return d.pool.Get()
+func (d *Driver) shimForTask(dir string, spec *Spec) (*shimConn, error) {
+	runsInDaemon := spec.Image != "" && spec.ApptainerPath == ""
+	spec.InPIDNamespace = d.usesPIDNamespaces && spec.isSandboxed() && !runsInDaemon
+	switch {
+	case !spec.HasLocalPeers:
+		return d.poolFor(*spec).Get()
+	case spec.InPIDNamespace:
+		return d.spawnShim(roleMember, func(cmd *osexec.Cmd) error { return d.startInAttemptNamespace(spec.AttemptDir, cmd) })
 	}
 	box := newTaskSandbox(dir, *spec)
 	if !box.needsDomain {
@@ -37,14 +42,10 @@ func (d *Driver) shimForTask(dir string, spec *Spec) (w *shimConn, err error) {
 	}
 	spec.InAttemptDomain, spec.InheritsView = true, err == nil
 	attemptDir := spec.AttemptDir
-	w, err = d.spawnShim(func(cmd *osexec.Cmd) error {
+	return d.spawnShim("", func(cmd *osexec.Cmd) error {
 		cmd.ExtraFiles = view
 		return d.domains.startShim(dir, attemptDir, cmd)
 	})
-	if err == nil {
-		w.reusable = false // a shim cannot leave the domain
-	}
-	return w, err
 }
 
 // attemptDomains holds the threads that are in attempts' Landlock domains. The zero value is ready

@@ -25,6 +25,7 @@ import (
 	"llmos/agent/exec/docker"
 	"llmos/agent/exec/processsetup"
 	"llmos/agent/exec/procfs"
+	"llmos/agent/exec/sandbox"
 	"llmos/proto/ctxtime"
 )
 
@@ -58,7 +59,11 @@ type Driver struct {
 	errLog      *os.File // nil if there is no error log
 	runID       string   // distinguishes this driver's cgroup names from an earlier driver's
 
-	pool         *shimPool
+	usesPIDNamespaces bool       // sandboxed attempts get PID namespaces
+	namespaceMu       sync.Mutex // held while a shim joins an attempt's PID namespace
+
+	pool         *shimPool // shims in the agent's PID namespace
+	ownerPool    *shimPool // shims that are PID 1 of their own namespace
 	domains      attemptDomains
 	startLimiter startLimiter
 	wg           sync.WaitGroup
@@ -81,14 +86,26 @@ func NewDriver(cfg DriverConfig) *Driver {
 			cfg.Log.Warn("failed to open the log file for task shims", "error", err)
 		}
 	}
-	d.pool = newShimPool(cfg.WarmShims, func() (*shimConn, error) { return d.spawnShim(startChildShim) }, cfg.Log)
+	d.usesPIDNamespaces = !sandbox.LandlockScopesSupported() && d.probePIDNamespaces()
+	d.pool = newShimPool(cfg.WarmShims, func() (*shimConn, error) { return d.spawnShim("", startChildShim) }, cfg.Log)
+	d.ownerPool = newShimPool(cfg.WarmShims, func() (*shimConn, error) { return d.spawnShim(roleOwner, startInNewNamespace) }, cfg.Log)
+	d.pool.Fill() // ownerPool is filled once a task needs it
 	return d
+}
+
+// poolFor returns the pool whose shims can run the task.
+func (d *Driver) poolFor(spec Spec) *shimPool {
+	if spec.InPIDNamespace {
+		return d.ownerPool
+	}
+	return d.pool
 }
 
 // Close disconnects the warm shims, which then exit. Running tasks are not affected, and Handles
 // remain valid.
 func (d *Driver) Close() {
 	d.pool.Close()
+	d.ownerPool.Close()
 	d.domains.close()
 	d.wg.Wait()
 	if d.errLog != nil {
@@ -98,7 +115,7 @@ func (d *Driver) Close() {
 
 // spawnShim calls start to start a shim in a new session. The shim's stdin is one end of a socket
 // pair. Apart from the error log, the command inherits no other file.
-func (d *Driver) spawnShim(start func(*osexec.Cmd) error) (*shimConn, error) {
+func (d *Driver) spawnShim(namespaceRole string, start func(*osexec.Cmd) error) (*shimConn, error) {
 	fds, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
 		return nil, fmt.Errorf("cannot start the task's shim process: %w", err)
@@ -114,15 +131,26 @@ func (d *Driver) spawnShim(start func(*osexec.Cmd) error) (*shimConn, error) {
 	if d.cfg.NodeID != "" {
 		slot = cgroup.FirstGroupName(fmt.Sprintf("%s/%s/%s-%d", d.baseCgroup, d.cfg.NodeID, d.runID, d.lastSlot.Add(1)))
 	}
-	err = start(d.shimCommand(cmp.Or(d.cfg.ShimBinary, d.cfg.Self), slot, childEnds))
-	if err != nil && d.cfg.ShimBinary != "" { // the shim binary may have been deleted
-		err = start(d.shimCommand(d.cfg.Self, slot, childEnds))
-	}
+	err = d.withShimBinary(func(path string) error {
+		cmd := d.shimCommand(path, slot, namespaceRole)
+		cmd.Stdin = childEnds
+		return start(cmd)
+	})
 	if err != nil {
 		conn.Close()
 		return nil, fmt.Errorf("cannot start the task's shim process: %w", err)
 	}
-	return &shimConn{conn: conn.(*net.UnixConn), cgroup: slot, reusable: true}, nil
+	return &shimConn{conn: conn.(*net.UnixConn), cgroup: slot}, nil
+}
+
+// withShimBinary calls start with the path of the small shim binary. If that fails, for example
+// because the binary was deleted, it calls start with the path of the full binary.
+func (d *Driver) withShimBinary(start func(path string) error) error {
+	err := start(cmp.Or(d.cfg.ShimBinary, d.cfg.Self))
+	if err != nil && d.cfg.ShimBinary != "" {
+		err = start(d.cfg.Self)
+	}
+	return err
 }
 
 // startChildShim starts a shim as a child of the calling thread.
@@ -143,11 +171,14 @@ func reapChild(cmd *osexec.Cmd) {
 }
 
 // shimCommand returns the command that starts a shim from the binary at path.
-func (d *Driver) shimCommand(path, slot string, agent *os.File) *osexec.Cmd {
-	cmd := osexec.Command(path, append(slices.Clone(d.cfg.Args), cgroup.ShimGroupFlag+slot, reuseArg)...)
+func (d *Driver) shimCommand(path, slot, namespaceRole string) *osexec.Cmd {
+	args := append(slices.Clone(d.cfg.Args), cgroup.ShimGroupFlag+slot)
+	if namespaceRole != "" {
+		args = append(args, "-"+namespaceFlag+"="+namespaceRole)
+	}
+	cmd := osexec.Command(path, append(args, reuseArg)...)
 	cmd.Env = append([]string{"PATH=" + os.Getenv("PATH"), cgroup.SingleProcEnv}, d.cfg.Env...)
 	cmd.Dir = "/"
-	cmd.Stdin = agent
 	if d.errLog != nil {
 		cmd.Stderr = d.errLog
 	}
@@ -159,10 +190,10 @@ func (d *Driver) shimCommand(path, slot string, agent *os.File) *osexec.Cmd {
 // the task's status. The directory dir must exist and must belong only to this task. An error means
 // that no shim has received the task.
 func (d *Driver) StartTask(dir string, spec Spec) (*Handle, error) {
-	defer d.pool.Fill()
+	defer func() { d.poolFor(spec).Fill() }()
 	spec.Account = processsetup.ResolveAccount(spec.User, spec.NodeName)
 	release := d.startLimiter.Acquire()
-	w, err := d.assignToShim(dir, spec)
+	w, err := d.assignToShim(dir, &spec)
 	if err != nil {
 		release()
 		return nil, err
@@ -171,9 +202,9 @@ func (d *Driver) StartTask(dir string, spec Spec) (*Handle, error) {
 }
 
 // assignToShim writes the spec and sends the task directory to a shim.
-func (d *Driver) assignToShim(dir string, spec Spec) (*shimConn, error) {
+func (d *Driver) assignToShim(dir string, spec *Spec) (*shimConn, error) {
 	for {
-		w, err := d.shimForTask(dir, &spec)
+		w, err := d.shimForTask(dir, spec)
 		if err != nil {
 			return nil, err
 		}
@@ -184,7 +215,7 @@ func (d *Driver) assignToShim(dir string, spec Spec) (*shimConn, error) {
 		}
 		if _, err := w.conn.Write([]byte(dir + "\n")); err != nil {
 			w.conn.Close()
-			if !spec.InAttemptDomain && (errors.Is(err, unix.EPIPE) || errors.Is(err, unix.ECONNRESET)) {
+			if !spec.isBoundToAttempt() && (errors.Is(err, unix.EPIPE) || errors.Is(err, unix.ECONNRESET)) {
 				continue // the idle shim died before reading the task
 			}
 			return nil, fmt.Errorf("cannot send the task to its shim process: %w", err)

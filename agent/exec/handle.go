@@ -184,11 +184,14 @@ func (d *Driver) watchStatus(ctx context.Context, h *Handle, w *shimConn) error 
 	for w.conn != nil {
 		lines := bufio.NewScanner(w.conn)
 		last, ended := h.readStatuses(lines)
-		if ended {
-			d.pool.Recycle(w, lines, cgroup.NextGroupName(w.cgroup))
+		if ended && w.pool != nil {
+			w.pool.Recycle(w, lines, cgroup.NextGroupName(w.cgroup))
 			return nil
 		}
 		w.conn.Close()
+		if ended {
+			return nil
+		}
 		next, err := d.reconnect(ctx, h.dir, last.Refused)
 		if err != nil {
 			return err

@@ -23,7 +23,7 @@ import (
 var onOldKernels = []string{"TestTaskExitStateAndOutputAreRecorded", "TestStopKillsWholeProcessTree", "TestLeftoverProcessesAreKilledAfterMainExits", "TestTaskIsKilledAfterGracePeriod",
 	"TestKillSkipsGracePeriod", "TestTaskSurvivesExecDriverRestart", "TestShimCompletesStopWithoutAgent", "TestShimDeathKillsTask",
 	"TestStopWorksOnSuspendedShim", "TestReapCollectsChildExitStatus", "TestExecHasTaskEnvStdioAndExitCode", "TestDaemonizedChildrenIgnoringSignalsAreKilled",
-	"TestOOMExitReasonStatesMemoryLimit", "TestTaskStartsInsideCgroup"}
+	"TestOOMExitReasonStatesMemoryLimit", "TestTaskStartsInsideCgroup", "TestAgentSeesHostPIDsOfNamespacedTask"}
 
 // TestTaskLifecycleWorksOnOldKernels reruns the tests in onOldKernels under filters that block
 // newer system calls.
@@ -33,17 +33,31 @@ func TestTaskLifecycleWorksOnOldKernels(t *testing.T) {
 	}
 	for _, era := range oldkernel.Profiles {
 		t.Run(era.Name, func(t *testing.T) {
-			out, err := osexec.Command(os.Args[0], oldkernel.Subcommand, era.Name, os.Args[0], "-test.v", "-test.timeout=5m",
-				"-test.run=^(TestOldKernelFilterBlocksPidfdOpen|"+strings.Join(onOldKernels, "|")+")$").CombinedOutput()
-			if err != nil {
-				t.Errorf("%v\n%s", err, out)
-			}
-			for _, name := range append(onOldKernels, "TestOldKernelFilterBlocksPidfdOpen") {
-				if !regexp.MustCompile(`(?m)^--- (PASS|SKIP): ` + name + ` `).Match(out) {
-					t.Errorf("%s did not run to its end", name)
-				}
-			}
+			rerunTests(t, era, append(onOldKernels, "TestOldKernelFilterBlocksPidfdOpen"))
 		})
+	}
+}
+
+// TestSandboxWorksWithoutLandlock reruns the tests of the sandbox with PID namespaces in place of Landlock.
+func TestSandboxWorksWithoutLandlock(t *testing.T) {
+	if testing.Short() {
+		t.Skip("slow test; run make test-all")
+	}
+	rerunTests(t, oldkernel.NoLandlock, []string{"TestSandboxIsolatesAttemptsFromEachOther", "TestHostMountsReachRunningTasks"})
+}
+
+// rerunTests runs the named tests in a new process, under the filter of a profile.
+func rerunTests(t *testing.T, profile oldkernel.Profile, names []string) {
+	t.Helper()
+	out, err := osexec.Command(os.Args[0], oldkernel.Subcommand, profile.Name, os.Args[0], "-test.v", "-test.timeout=5m",
+		"-test.run=^("+strings.Join(names, "|")+")$").CombinedOutput()
+	if err != nil {
+		t.Errorf("%v\n%s", err, out)
+	}
+	for _, name := range names {
+		if !regexp.MustCompile(`(?m)^--- (PASS|SKIP): ` + name + ` `).Match(out) {
+			t.Errorf("%s did not run to its end", name)
+		}
 	}
 }
 

@@ -8,7 +8,6 @@ import (
 
 	"llmos/agent/exec/cgroup"
 	"llmos/agent/exec/procfs"
-	"llmos/agent/exec/sandbox"
 )
 
 // QueueIsolation holds the settings of a task in an isolated queue. It is zero for other tasks.
@@ -19,7 +18,7 @@ type QueueIsolation struct {
 
 // CanIsolateQueues reports whether this host can run tasks with a QueueIsolation.
 func (d *Driver) CanIsolateQueues() bool {
-	return os.Geteuid() == 0 && sandbox.MountNamespacesSupported() && d.hierarchies.CanIsolateQueues(d.baseCgroup)
+	return d.SandboxFeatures().SeparatesAttempts() && d.hierarchies.CanIsolateQueues(d.baseCgroup)
 }
 
 // isolateQueue blocks connections between the task and the tasks of other queues, if the spec

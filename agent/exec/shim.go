@@ -34,8 +34,12 @@ import (
 func ShimMain(args []string) int {
 	flags := flag.NewFlagSet("shim", flag.ContinueOnError)
 	slot := flags.String("cgroup", "", "name of the cgroup to create")
+	namespaceRole := flags.String(namespaceFlag, "", "role of this process in its PID namespace")
 	if err := flags.Parse(args); err != nil {
 		return ExitCannotStart
+	}
+	if code, done := takeNamespaceRole(*namespaceRole); done {
+		return code
 	}
 	// The shim must survive signals that terminate the agent. Catch the signals instead of ignoring
 	// them, because tasks would inherit an ignored disposition.
@@ -156,15 +160,16 @@ func (s *shim) runTask(agent *agentConn, unsynced *deferredSyncer) (code int, fr
 	s.status.close()
 	listener.Close()
 	_ = os.Remove(filepath.Join(s.dir, controlSocketFile))
-	return 0, err == nil && s.spec.Image == "" && s.spec.Secrets.Dir == "" && !s.spec.InAttemptDomain
+	return 0, err == nil && s.spec.Image == "" && s.spec.Secrets.Dir == "" && !s.spec.isBoundToAttempt()
 }
 
 func newSelfClaim() shimClaim {
-	c := shimClaim{BootID: procfs.BootID(), PID: os.Getpid()}
-	if stat, err := procfs.ReadStat(c.PID); err == nil {
+	c := shimClaim{BootID: procfs.BootID()}
+	c.PID, _ = procfs.OuterSelf()
+	if stat, err := procfs.ReadStat(os.Getpid()); err == nil {
 		c.StartTicks = stat.StartTicks
 	}
-	c.ReadBytes, c.WrittenBytes, _ = procfs.DiskIO(c.PID)
+	c.ReadBytes, c.WrittenBytes, _ = procfs.DiskIO(os.Getpid())
 	return c
 }
 
@@ -213,7 +218,10 @@ func (s *shim) executeTask() Exit {
 		return s.exitBeforeStart(o, startErr)
 	}
 	stat, err := procfs.ReadStat(s.tree.pid)
-	id := TaskIdentity{TaskID: s.spec.TaskID, BootID: procfs.BootID(), PID: s.tree.pid, StartTicks: stat.StartTicks, Cgroup: s.spec.Cgroup, StartedMS: s.now().UnixMilli()}
+	id := TaskIdentity{TaskID: s.spec.TaskID, BootID: procfs.BootID(), StartTicks: stat.StartTicks, Cgroup: s.spec.Cgroup, StartedMS: s.now().UnixMilli()}
+	if err == nil {
+		id.PID, err = procfs.OuterChild(s.tree.pid)
+	}
 	if err == nil {
 		err = writeJSON(s.dir, identityFile, id, syncNone)
 	}

@@ -26,9 +26,9 @@ const idleMessage = "free"
 
 // shimConn is the agent's connection to a shim.
 type shimConn struct {
-	conn     *net.UnixConn
-	cgroup   string // name of the shim's cgroup; empty if none
-	reusable bool   // the shim may run another task after the current task
+	conn   *net.UnixConn
+	cgroup string    // name of the shim's cgroup; empty if none
+	pool   *shimPool // receives the shim after the current task; nil if the shim cannot run another task
 }
 
 // shimPool holds an agent's idle shims. It is safe for concurrent use.
@@ -46,11 +46,17 @@ type shimPool struct {
 	wg       sync.WaitGroup
 }
 
-// newShimPool returns a pool that calls start to keep at least minIdle shims ready. If minIdle is
-// 0, no shims are started in advance.
+// newShimPool returns a pool that calls start to keep at least minIdle shims ready, from the first
+// call of Fill on. If minIdle is 0, no shims are started in advance.
 func newShimPool(minIdle int, start func() (*shimConn, error), log *slog.Logger) *shimPool {
-	s := &shimPool{spawn: start, minIdle: minIdle, log: log, cleaning: map[*shimConn]bool{}}
-	s.Fill()
+	s := &shimPool{minIdle: minIdle, log: log, cleaning: map[*shimConn]bool{}}
+	s.spawn = func() (*shimConn, error) {
+		w, err := start()
+		if err == nil {
+			w.pool = s
+		}
+		return w, err
+	}
 	return s
 }
 
@@ -136,13 +142,12 @@ func (s *shimPool) IdleCount() int {
 	return len(s.idle)
 }
 
-// Recycle returns a shim to the pool after the shim's task has exited, or closes the connection if
-// the shim is not reusable. In the background, Recycle discards lines until the shim sends
-// idleMessage. The group argument names the shim's next cgroup.
+// Recycle returns a shim to the pool after the shim's task has exited. In the background, Recycle
+// discards lines until the shim sends idleMessage. The group argument names the shim's next cgroup.
 func (s *shimPool) Recycle(w *shimConn, lines *bufio.Scanner, group string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.closed || !w.reusable {
+	if s.closed {
 		w.conn.Close()
 		return
 	}
@@ -157,7 +162,7 @@ func (s *shimPool) Recycle(w *shimConn, lines *bufio.Scanner, group string) {
 		defer s.mu.Unlock()
 		delete(s.cleaning, w)
 		if free && w.conn.SetDeadline(time.Time{}) == nil { // also clears the write deadline of the last request
-			s.addIdleLocked(&shimConn{conn: w.conn, cgroup: group, reusable: true}, len(s.idle))
+			s.addIdleLocked(&shimConn{conn: w.conn, cgroup: group, pool: s}, len(s.idle))
 			return
 		}
 		w.conn.Close()

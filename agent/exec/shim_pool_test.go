@@ -45,7 +45,7 @@ func (h *house) start() (*shimConn, error) {
 	}
 	h.count++
 	h.ends = append(h.ends, end)
-	return &shimConn{conn: conn, cgroup: "g-" + strconv.Itoa(h.count), reusable: true}, nil
+	return &shimConn{conn: conn, cgroup: "g-" + strconv.Itoa(h.count)}, nil
 }
 
 // letGo blocks on the shim's end of a connection, and reports whether the pool has closed the
@@ -81,7 +81,7 @@ func TestShimPoolReusesIdleShim(t *testing.T) {
 	}
 	back(s, w, "g-1.1")
 	again, err := s.Get()
-	if err != nil || again.conn != w.conn || again.cgroup != "g-1.1" || !again.reusable || h.count != 1 {
+	if err != nil || again.conn != w.conn || again.cgroup != "g-1.1" || again.pool != s || h.count != 1 {
 		t.Errorf("got %+v (%v) after %d starts", again, err, h.count)
 	}
 	if _, err := again.conn.Write([]byte("/next\n")); err != nil {
@@ -90,28 +90,18 @@ func TestShimPoolReusesIdleShim(t *testing.T) {
 	s.Close()
 }
 
-func TestShimPoolDropsExitedOrSingleUseShim(t *testing.T) {
+func TestShimPoolDropsExitedShim(t *testing.T) {
 	h := newHouse(t)
 	s := h.shims()
 	defer s.Close()
-	for _, once := range []bool{false, true} {
-		w, err := s.Get()
-		if err != nil {
-			t.Fatal(err)
-		}
-		end := h.ends[len(h.ends)-1]
-		if once {
-			w.reusable = false
-		} else {
-			end.Close()
-		}
-		back(s, w, "next")
-		if s.IdleCount() != 0 {
-			t.Errorf("once=%t: it waits for a task", once)
-		}
-		if once && !letGo(end) {
-			t.Error("nobody has let go of it")
-		}
+	w, err := s.Get()
+	if err != nil {
+		t.Fatal(err)
+	}
+	h.ends[0].Close()
+	back(s, w, "next")
+	if got := s.IdleCount(); got != 0 {
+		t.Errorf("IdleCount() = %d after the shim exited, want 0", got)
 	}
 }
 
@@ -195,6 +185,7 @@ func TestShimPoolCapsAndExpiresIdleShims(t *testing.T) {
 func TestShimPoolPrestartsMinimumIdleShims(t *testing.T) {
 	h := newHouse(t)
 	s := newShimPool(1, h.start, slog.New(slog.DiscardHandler))
+	s.Fill()
 	s.wg.Wait()
 	if s.IdleCount() != 1 {
 		t.Errorf("%d wait, want 1", s.IdleCount())

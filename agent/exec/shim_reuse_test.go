@@ -25,7 +25,7 @@ type lone struct {
 
 func newLone(t *testing.T, d *Driver) *lone {
 	t.Helper()
-	w, err := d.spawnShim(startChildShim)
+	w, err := d.spawnShim("", startChildShim)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -158,7 +158,22 @@ type Spec struct {
 	InAttemptDomain bool     `json:"in_domain,omitempty"`     // the shim started in the attempt's Landlock domain; set by the Driver
 	InheritsView    bool     `json:"inherits_view,omitempty"` // the shim inherited the task's mount namespace; set by the Driver
 
+	InPIDNamespace bool `json:"in_pid_namespace,omitempty"` // the shim runs in a PID namespace without other attempts; set by the Driver
+
 	Isolation QueueIsolation `json:"isolation,omitzero"`
+}
+
+// isBoundToAttempt reports whether the task's shim is in a domain or namespace that it shares with
+// the attempt's other shims and cannot leave.
+func (spec Spec) isBoundToAttempt() bool {
+	return spec.InAttemptDomain || spec.InPIDNamespace && spec.HasLocalPeers
+}
+
+// isSandboxed reports whether the task's files and processes are separated from other attempts. A
+// task that runs as root or as the agent's user could leave a sandbox, so nothing is hidden from it.
+func (spec Spec) isSandboxed() bool {
+	user := spec.Account.Credential()
+	return spec.HiddenDir != "" && user != nil && user.Uid != 0
 }
 
 // grantedDevices returns the device files that the task may open because of its allocation.
@@ -179,7 +194,7 @@ type Mount struct {
 type TaskIdentity struct {
 	TaskID     string `json:"task_id"`
 	BootID     string `json:"boot_id"`
-	PID        int    `json:"pid"`         // leader of the task's session and process group
+	PID        int    `json:"pid"`         // leader of the task's session and process group, in the agent's PID namespace
 	StartTicks uint64 `json:"start_ticks"` // start time of PID, in clock ticks since boot
 	Cgroup     string `json:"cgroup"`
 	Container  string `json:"container"` // container ID; empty for a plain process

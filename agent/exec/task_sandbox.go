@@ -20,15 +20,14 @@ type taskSandbox struct {
 	nodeName        string
 }
 
-// newTaskSandbox returns the sandbox of the task in dir. A task that runs as root or as the agent's
-// user could leave a sandbox, so nothing is hidden from it.
+// newTaskSandbox returns the sandbox of the task in dir.
 func newTaskSandbox(dir string, spec Spec) taskSandbox {
 	mounts := spec.ApptainerPath != ""
 	b := taskSandbox{inheritsView: spec.InheritsView, inheritsDomain: spec.InAttemptDomain, confined: spec.Confined,
 		allowNamespaces: mounts || spec.HiddenDir == "", nodeName: spec.NodeName}
-	if user := spec.Account.Credential(); spec.HiddenDir != "" && user != nil && user.Uid != 0 {
+	if spec.isSandboxed() {
 		b.view.Hidden = append([]string{spec.HiddenDir}, spec.OtherHiddenDirs...)
-		b.needsDomain = sandbox.LandlockScopesSupported() || !mounts && sandbox.LandlockSupported()
+		b.needsDomain = !spec.InPIDNamespace && (sandbox.LandlockScopesSupported() || !mounts && sandbox.LandlockSupported())
 		if !mounts {
 			b.fallbackDir = spec.HiddenDir
 		}

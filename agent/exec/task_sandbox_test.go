@@ -25,8 +25,9 @@ type sandboxHost struct {
 func newSandboxHost(t *testing.T) sandboxHost {
 	t.Helper()
 	asRoot(t)
-	if !sandbox.MountNamespacesSupported() || !sandbox.LandlockScopesSupported() {
-		t.Skip("the test needs mount namespaces and Linux 6.12")
+	driver := testDriver(t)
+	if !driver.SandboxFeatures().SeparatesAttempts() {
+		t.Skip("the test needs mount namespaces, and PID namespaces or Linux 6.12")
 	}
 	if _, err := os.Stat("/usr/bin/python3"); err != nil {
 		t.Skip("the test needs /usr/bin/python3")
@@ -39,7 +40,7 @@ func newSandboxHost(t *testing.T) sandboxHost {
 	if err := os.Chmod(root, 0o755); err != nil {
 		t.Fatal(err)
 	}
-	h := sandboxHost{t: t, driver: testDriver(t), data: filepath.Join(root, "data"), shared: filepath.Join(root, "shared")}
+	h := sandboxHost{t: t, driver: driver, data: filepath.Join(root, "data"), shared: filepath.Join(root, "shared")}
 	h.mkdir(h.shared)
 	return h
 }
@@ -135,6 +136,10 @@ if len(sys.argv) == 6: signal.pause()
 
 func TestSandboxIsolatesAttemptsFromEachOther(t *testing.T) {
 	const everything = "read write chmod root signal memory trace getfd procfd socket tmpdir abstract "
+	unconfined := ""
+	if !sandbox.LandlockScopesSupported() {
+		unconfined = "abstract "
+	}
 	for _, hasPeers := range []bool{false, true} {
 		t.Run("local peers "+strconv.FormatBool(hasPeers), func(t *testing.T) {
 			h := newSandboxHost(t)
@@ -151,10 +156,10 @@ func TestSandboxIsolatesAttemptsFromEachOther(t *testing.T) {
 			if got := h.exec(earlier, "sh", "-c", "ulimit -n 99 && ulimit -n; prlimit --pid "+args[0]+" --cpu=1 || echo denied"); got != "99\ndenied\n" {
 				t.Errorf("setting its own limit and another job's limit prints %q", got)
 			}
-			if got := h.exec(earlier, command...); got != "ready\n" {
+			if got := h.exec(earlier, command...); got != unconfined+"ready\n" {
 				t.Errorf("a command in another job has access by %q", got)
 			}
-			if got := h.start(h.spec("later-3", "r0", hasPeers, accessProgram, args...)); got != "" {
+			if got := h.start(h.spec("later-3", "r0", hasPeers, accessProgram, args...)); got != unconfined {
 				t.Errorf("another job has access by %q", got)
 			}
 			if got := h.exec(target, "ls", "-l", "/proc/self/fd"); strings.Contains(got, "mnt:") || strings.Contains(got, "-> /\n") {

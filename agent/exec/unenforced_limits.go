@@ -4,9 +4,6 @@ import (
 	"fmt"
 	"os"
 	"strings"
-
-	"llmos/agent/exec/cgroup"
-	"llmos/agent/exec/sandbox"
 )
 
 // UnenforcedLimits returns the limits that cannot be enforced on this host: "memory", "cpu" or
@@ -27,29 +24,5 @@ func (d *Driver) IsolationWarnings() (warnings []string) {
 	if os.Geteuid() != 0 {
 		return append(warnings, "tasks are not isolated from each other or from the agent, and isolated queues cannot use this node: the agent does not run as root; start it as root with --user")
 	}
-	warnings = append(warnings, sandboxWarnings(sandbox.MountNamespacesSupported(), sandbox.LandlockSupported(), sandbox.LandlockScopesSupported())...)
-	if !sandbox.SeccompSupported() {
-		warnings = append(warnings, "the kernel does not support seccomp filters, so all tasks can make any system call, including the tasks of users who are not node operators")
-	}
-	if d.hierarchies.Unified != "" && !cgroup.CanFilterDevices() {
-		warnings = append(warnings, "a task can open any device file that its user can access, including devices that are not allocated to the task: the kernel does not support the cgroup device filter; use Linux 4.15 or later")
-	}
-	return warnings
-}
-
-// sandboxWarnings describes what the task sandbox cannot enforce without the given kernel features.
-func sandboxWarnings(mountNamespaces, landlock, landlockScopes bool) (warnings []string) {
-	if !mountNamespaces {
-		warnings = append(warnings, "tasks of one Unix user can access each other's job directories and sockets and change each other's file modes, and ranks cannot share memory: "+
-			"the agent cannot create mount namespaces; run it outside a container or with CAP_SYS_ADMIN")
-	}
-	switch {
-	case !landlock:
-		warnings = append(warnings, "tasks of one Unix user can signal and trace each other, and can access each other's files through /proc: "+
-			"the kernel has no Landlock that can prevent this; use Linux 6.12 or later, or give each team its own Unix user")
-	case !landlockScopes:
-		warnings = append(warnings, "tasks of one Unix user can signal each other, and all tasks can connect to each other's abstract Unix sockets: "+
-			"the kernel's Landlock is too old to prevent this; use Linux 6.12 or later")
-	}
-	return warnings
+	return append(warnings, d.SandboxFeatures().warnings()...)
 }

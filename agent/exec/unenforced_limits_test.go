@@ -5,20 +5,23 @@ import (
 	"testing"
 )
 
-func TestSandboxWarningsNameMissingKernelFeatures(t *testing.T) {
-	for _, c := range []struct {
-		mountNamespaces, landlock, scopes bool
-		cause                             string
-	}{
-		{true, true, false, "the kernel's Landlock is too old"},
-		{true, false, false, "the kernel has no Landlock"},
-		{false, true, true, "the agent cannot create mount namespaces"},
-	} {
-		if got := sandboxWarnings(c.mountNamespaces, c.landlock, c.scopes); len(got) != 1 || !strings.Contains(got[0], c.cause) {
-			t.Errorf("%+v: got %q", c, got)
-		}
-	}
-	if got := sandboxWarnings(true, true, true); len(got) > 0 {
+func TestSandboxWarningsNameMissingFeatures(t *testing.T) {
+	all := SandboxFeatures{Files: true, Processes: true, Signals: true, AbstractSockets: true, SystemCalls: true, Devices: true}
+	if got := all.warnings(); len(got) > 0 {
 		t.Errorf("a host with all features has the warnings %q", got)
+	}
+	for want, remove := range map[string]func(*SandboxFeatures){
+		"cannot create mount namespaces": func(f *SandboxFeatures) { f.Files = false },
+		"signal and trace each other":    func(f *SandboxFeatures) { f.Processes, f.Signals = false, false },
+		"can signal each other":          func(f *SandboxFeatures) { f.Signals = false },
+		"abstract Unix sockets":          func(f *SandboxFeatures) { f.AbstractSockets = false },
+		"seccomp":                        func(f *SandboxFeatures) { f.SystemCalls = false },
+		"device file":                    func(f *SandboxFeatures) { f.Devices = false },
+	} {
+		f := all
+		remove(&f)
+		if got := f.warnings(); len(got) != 1 || !strings.Contains(got[0], want) {
+			t.Errorf("warnings() of %+v = %q, want one with %q", f, got, want)
+		}
 	}
 }

@@ -20,10 +20,12 @@ type Host struct {
 	Disk  func(path string) (free, all int64) // bytes of the file system that holds path; 0 if unknown
 	Clock func() ClockState
 	// Landlock is the kernel's Landlock ABI version, or 0 if unsupported.
-	Landlock    int
-	CurrentUser User
-	LookupUser  func(name string) (User, bool)
-	SMI         func(ctx context.Context) []byte // output of "nvidia-smi -q -x"; empty on failure
+	Landlock int
+	// NoNamespaces means that this process cannot create mount and PID namespaces.
+	NoNamespaces bool
+	CurrentUser  User
+	LookupUser   func(name string) (User, bool)
+	SMI          func(ctx context.Context) []byte // output of "nvidia-smi -q -x"; empty on failure
 	// ProbeNVIDIA returns the GPUs as the agent would detect them.
 	ProbeNVIDIA func(ctx context.Context) ([]*pb.Device, error)
 	Dial        func(ctx context.Context, addr string) error

@@ -51,7 +51,7 @@ func mountFacts(v *mountinfo.Info) MountFacts {
 }
 
 func (h Host) readKernel() KernelFacts {
-	k := KernelFacts{Release: h.readText("/proc/sys/kernel/osrelease"), Landlock: h.Landlock}
+	k := KernelFacts{Release: h.readText("/proc/sys/kernel/osrelease"), Landlock: h.Landlock, NoNamespaces: h.NoNamespaces}
 	// The EFI variable's value follows four bytes of attributes (UEFI specification, "Globally
 	// Defined Variables").
 	for _, f := range h.glob("/sys/firmware/efi/efivars/SecureBoot-*") {

@@ -100,13 +100,14 @@ type ContainerFacts struct {
 
 // KernelFacts describes the kernel's features.
 type KernelFacts struct {
-	Release     string
-	Landlock    int // ABI version; 0 if unsupported
-	SecureBoot  bool
-	Cgroups     string   // "v2", "v1", or empty if not mounted
-	HasCgroupV2 bool     // cgroup v2 is mounted, possibly next to v1
-	Controllers []string // available cgroup controllers
-	ReadOnly    bool     // the cgroup file system is mounted read-only
+	Release      string
+	Landlock     int  // ABI version; 0 if unsupported
+	NoNamespaces bool // the agent cannot create mount and PID namespaces
+	SecureBoot   bool
+	Cgroups      string   // "v2", "v1", or empty if not mounted
+	HasCgroupV2  bool     // cgroup v2 is mounted, possibly next to v1
+	Controllers  []string // available cgroup controllers
+	ReadOnly     bool     // the cgroup file system is mounted read-only
 }
 
 // User is a user account on the host.

@@ -83,6 +83,8 @@ func answer(t *testing.T, h *Host, calls string) {
 			h.Clock = func() ClockState {
 				return map[string]ClockState{"kept": ClockSynchronized, "free": ClockUnsynchronized}[f[1]]
 			}
+		case "no-namespaces":
+			h.NoNamespaces = true
 		case "landlock":
 			_, err = fmt.Sscan(f[1], &h.Landlock)
 		case "file":
@@ -283,8 +285,9 @@ func TestHostCheckFindingsDependOnAgentSettings(t *testing.T) {
 	}{
 		{"configuration", func(s *AgentSettings) { s.ConfigError, s.ConfigHint = "no such folder", "make it" }, "", "fault no such folder"},
 		{"devices", func(s *AgentSettings) { s.NoDevices = true }, "", "ok not checked, because --devices specifies the devices"},
-		{"Landlock", func(*AgentSettings) {}, "landlock 1\nfile / 0755 0 0", "warning on kernel 6.8.0-55-generic, tasks of one Unix user can signal and trace each other, and can access each other's files through /proc"},
-		{"Landlock", func(*AgentSettings) {}, "landlock 4", "warning on kernel 6.8.0-55-generic, tasks of one Unix user can signal each other, and all tasks can connect to each other's abstract Unix sockets"},
+		{"Landlock", func(*AgentSettings) {}, "landlock 1\nno-namespaces\nfile / 0755 0 0", "warning on kernel 6.8.0-55-generic, tasks of one Unix user can signal and trace each other, and can access each other's files through /proc"},
+		{"Landlock", func(*AgentSettings) {}, "landlock 0", "warning on kernel 6.8.0-55-generic, PID namespaces isolate the tasks of different jobs, but all tasks can connect to each other's abstract Unix sockets"},
+		{"Landlock", func(*AgentSettings) {}, "landlock 4\nno-namespaces", "warning on kernel 6.8.0-55-generic, tasks of one Unix user can signal each other, and all tasks can connect to each other's abstract Unix sockets"},
 		{"Landlock", func(s *AgentSettings) { s.NoLandlock = true }, "", "warning the sandbox is disabled, so tasks of one Unix user are not isolated from each other"},
 		{"Landlock", func(*AgentSettings) {}, "landlock 6", "ok isolates the tasks of different jobs, even under one Unix user"},
 		{"queue isolation", func(*AgentSettings) {}, "me ann 1001 1001", "warning isolated queues cannot use this host, because the agent does not run as root"},

@@ -14,6 +14,7 @@ import (
 
 	"llmos/agent/device/nvidia"
 	"llmos/agent/exec/processsetup"
+	"llmos/agent/exec/sandbox"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -25,7 +26,7 @@ const (
 
 // LocalHost returns the Host for this machine.
 func LocalHost() Host {
-	return Host{Root: "/", Stat: statFile, Disk: diskSpace, Clock: clockSyncState, Landlock: landlockABI(), CurrentUser: currentUser(), LookupUser: lookupUser, SMI: runNvidiaSMI, ProbeNVIDIA: probeNVIDIA, Dial: probeTCP}
+	return Host{Root: "/", Stat: statFile, Disk: diskSpace, Clock: clockSyncState, Landlock: landlockABI(), NoNamespaces: !sandbox.MountNamespacesSupported(), CurrentUser: currentUser(), LookupUser: lookupUser, SMI: runNvidiaSMI, ProbeNVIDIA: probeNVIDIA, Dial: probeTCP}
 }
 
 func statFile(path string) FilePermissions {

@@ -120,6 +120,14 @@ func AllowsDevice(rules []DeviceRule, file string) bool {
 	})
 }
 
+// CanLimitDevices reports whether the host has a mechanism for LimitDevices.
+func (h Hierarchies) CanLimitDevices() bool {
+	if h.Unified != "" {
+		return CanFilterDevices()
+	}
+	return h.V1["devices"] != ""
+}
+
 // LimitDevices restricts the cgroup's processes to the devices in rules, using a BPF program on v2
 // or the devices controller on v1. If the mechanism is unavailable, LimitDevices returns nil and
 // leaves g.DeviceRules unset. File permissions still keep the tasks of an unprivileged agent from

@@ -6,10 +6,11 @@ import (
 	"io"
 	"os"
 	"path/filepath"
-	"strconv"
 	"strings"
 
 	"golang.org/x/sys/unix"
+
+	"llmos/agent/exec/procfs"
 )
 
 // Limits and units of a directory scan.
@@ -102,7 +103,7 @@ func (c *blockCounter) addDir(f *os.File, depth int) error {
 // addDeletedOpenFiles counts the files that were deleted from dirs but are still open in process
 // pid.
 func (c *blockCounter) addDeletedOpenFiles(pid int, dirs []string) {
-	dir := "/proc/" + strconv.Itoa(pid) + "/fd"
+	dir := procfs.Dir(pid) + "/fd"
 	entries, err := os.ReadDir(dir)
 	if err != nil {
 		return

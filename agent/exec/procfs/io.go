@@ -30,7 +30,7 @@ func GroupBytesWritten(pgid int) (total int64, ok bool) {
 
 // readIOCounters returns two counters from /proc/PID/io.
 func readIOCounters(pid int, readKey, writeKey string) (read, written int64, err error) {
-	account, err := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/io")
+	account, err := os.ReadFile(Dir(pid) + "/io")
 	for line := range strings.Lines(string(account)) {
 		key, value, _ := strings.Cut(strings.TrimSpace(line), ": ")
 		n, _ := strconv.ParseInt(value, 10, 64)

@@ -2,7 +2,6 @@ package procfs
 
 import (
 	"os"
-	"strconv"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -107,6 +106,6 @@ func hasLiveThreads(pid int, startTicks uint64) bool {
 	if err != nil || stat.StartTicks != startTicks {
 		return false
 	}
-	threads, err := os.ReadDir("/proc/" + strconv.Itoa(pid) + "/task")
+	threads, err := os.ReadDir(Dir(pid) + "/task")
 	return err == nil && (len(threads) > 1 || !stat.HasExited())
 }

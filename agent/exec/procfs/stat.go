@@ -27,8 +27,10 @@ func BootID() string {
 }
 
 // ListPIDs returns the PIDs of all processes.
-func ListPIDs() []int {
-	d, err := os.Open("/proc")
+func ListPIDs() []int { return listPIDsIn(root) }
+
+func listPIDsIn(proc string) []int {
+	d, err := os.Open(proc)
 	if err != nil {
 		return nil
 	}
@@ -65,7 +67,7 @@ func (s Stat) HasExited() bool { return s.State == 'Z' || s.State == 'X' }
 
 // ReadStat reads /proc/PID/stat.
 func ReadStat(pid int) (Stat, error) {
-	data, err := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/stat")
+	data, err := os.ReadFile(Dir(pid) + "/stat")
 	if err != nil {
 		return Stat{}, err
 	}

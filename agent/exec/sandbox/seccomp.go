@@ -64,8 +64,8 @@ func ApplySeccomp(allowNamespaces bool) error {
 	// filtered process. The mitigations protect only against untrusted code in the same address
 	// space.
 	_, _, errno := unix.Syscall(unix.SYS_SECCOMP, unix.SECCOMP_SET_MODE_FILTER, unix.SECCOMP_FILTER_FLAG_SPEC_ALLOW, uintptr(unsafe.Pointer(&filter)))
-	if errno == unix.EINVAL { // kernels before 4.17 lack the flag
-		_, _, errno = unix.Syscall(unix.SYS_SECCOMP, unix.SECCOMP_SET_MODE_FILTER, 0, uintptr(unsafe.Pointer(&filter)))
+	if errno == unix.EINVAL || errno == unix.ENOSYS { // kernels before 4.17 lack the flag, and those before 3.17 the call
+		_, _, errno = unix.Syscall(unix.SYS_PRCTL, unix.PR_SET_SECCOMP, unix.SECCOMP_MODE_FILTER, uintptr(unsafe.Pointer(&filter)))
 	}
 	if errno != 0 {
 		return fmt.Errorf("cannot apply the seccomp filter: %w", errno)

@@ -186,7 +186,9 @@ func (v View) Enter() error {
 			return fmt.Errorf("mount %s: %w", m.target, err)
 		}
 	}
-	mountPrivateProc()
+	if err := mountPrivateProc(); err != nil {
+		return err
+	}
 	return v.Alias.mount()
 }
 

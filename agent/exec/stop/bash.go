@@ -6,9 +6,10 @@ import (
 	"encoding/binary"
 	"io"
 	"os"
-	"strconv"
 
 	"golang.org/x/sys/unix"
+
+	"llmos/agent/exec/procfs"
 )
 
 // This file determines whether bash has a trap for a signal.
@@ -60,7 +61,7 @@ func (p *Process) catchesOnlyToExit(sig unix.Signal) bool {
 // for loadable builtins. ok is false if the executable does not export the table, or if the
 // process's memory is not readable.
 func readBashTrap(pid int, sig unix.Signal) (trapped, ok bool) {
-	dir := "/proc/" + strconv.Itoa(pid)
+	dir := procfs.Dir(pid)
 	exe, err := os.Open(dir + "/exe")
 	if err != nil {
 		return false, false

@@ -100,7 +100,7 @@ func readProcessTable() (all map[int]*Process, consistent bool) {
 
 // loadStatus reads the program name and the disposition of sig from /proc.
 func (p *Process) loadStatus(sig unix.Signal) {
-	dir := "/proc/" + strconv.Itoa(p.PID)
+	dir := procfs.Dir(p.PID)
 	data, err := os.ReadFile(dir + "/status")
 	if err != nil {
 		p.state = 'X'
@@ -187,7 +187,7 @@ func (p *Process) isWaitingForChildren() bool {
 	if p.threads != 1 || p.state != 'S' || p.ContainerOnly {
 		return false
 	}
-	where, _ := os.ReadFile("/proc/" + strconv.Itoa(p.PID) + "/wchan")
+	where, _ := os.ReadFile(procfs.Dir(p.PID) + "/wchan")
 	return string(where) == "do_wait" || slices.Contains(shellPrograms, p.program) && bytes.Contains(where, []byte("sigsuspend"))
 }
 
@@ -197,7 +197,7 @@ func (p *Process) stdinIsPipe() bool {
 	if p.ContainerOnly {
 		return slices.Contains(filterPrograms, p.program)
 	}
-	info, err := os.Stat("/proc/" + strconv.Itoa(p.PID) + "/fd/0")
+	info, err := os.Stat(procfs.Dir(p.PID) + "/fd/0")
 	return err == nil && info.Mode()&(os.ModeNamedPipe|os.ModeSocket) != 0
 }
 

@@ -12,6 +12,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"llmos/agent/exec/procfs"
+	"llmos/agent/exec/sandbox"
 	"llmos/proto/ctxtime"
 )
 
@@ -66,7 +68,7 @@ func (r Request) dumpStacks() {
 // summarizeThreads describes the state and kernel stack of each thread of process pid. Identical
 // threads share one line.
 func summarizeThreads(pid int) string {
-	dirs, _ := filepath.Glob("/proc/" + strconv.Itoa(pid) + "/task/*")
+	dirs, _ := filepath.Glob(procfs.Dir(pid) + "/task/*")
 	var places []string
 	counts := map[string]int{}
 	for _, dir := range dirs[:min(len(dirs), maxDumpedThreads)] {
@@ -116,7 +118,8 @@ func runPySpy(ctx context.Context, pid int) string {
 		}
 		cmd := exec.CommandContext(ctx, program, "dump", "--nonblocking", "--pid", strconv.Itoa(pid))
 		cmd.WaitDelay = stackWriteDelay
-		out, _ := cmd.Output()
+		var out []byte
+		sandbox.WithOwnProc(func() { out, _ = cmd.Output() })
 		if _, dump, found := strings.Cut(string(out[:min(len(out), maxPySpyBytes)]), "\nThread "); found {
 			return "stack trace from py-spy:\nThread " + strings.TrimSpace(dump)
 		}

@@ -10,6 +10,7 @@ import (
 	"os"
 	"os/exec"
 	"runtime"
+	"slices"
 	"syscall"
 	"unsafe"
 
@@ -34,10 +35,14 @@ var Profiles = []Profile{
 	{"old-runtime", unix.SYS_PIDFD_SEND_SIGNAL - 1, unix.EPERM},
 }
 
+// NoLandlock simulates Linux 5.12, the last version without Landlock. It is not in Profiles, because it
+// lacks nothing that a task's lifecycle needs.
+var NoLandlock = Profile{"no-landlock", unix.SYS_LANDLOCK_CREATE_RULESET - 1, unix.ENOSYS}
+
 // Main replaces this process with the command args[1:], run under the profile named by args[0]. It
 // returns an exit code only on failure.
 func Main(args []string) int {
-	for _, e := range Profiles {
+	for _, e := range append(slices.Clip(Profiles), NoLandlock) {
 		if len(args) > 1 && e.Name == args[0] {
 			fmt.Fprintf(os.Stderr, "%s: %v\n", Subcommand, e.exec(args[1:]))
 			return 126
