@@ -104,13 +104,13 @@ func (a *Agent) buildComponents(ctx context.Context, port *transport.Port, addr 
 	}
 	// No step below can fail, so there is no error path that must close the driver.
 	driver := startExecDriver(ctx, cfg, data)
-	isolates := driver.CanIsolateQueues()
-	if !isolates && os.Geteuid() == 0 {
-		cfg.Log.Warn("isolated queues cannot use this node: they require Linux 5.8 or later, cgroup v2, and permission to create mount namespaces and load BPF programs")
+	isolates, sandbox := !cfg.NoLandlock && driver.CanIsolateQueues(), describeSandbox(cfg, driver.SandboxFeatures())
+	if !isolates && !cfg.NoLandlock && os.Geteuid() == 0 {
+		cfg.Log.Warn("isolated queues cannot use this node: they require Linux 5.8 or later, cgroup v2, and permission to create mount and PID namespaces and load BPF programs")
 	}
 	devices.Record.Update(func(n *pb.Node) {
 		n.Unheld, n.BoundsNetwork, n.IsolatesQueues = driver.UnenforcedLimits(), driver.CanRestrictEgress(), isolates
-		n.CheckpointTrees = true
+		n.CheckpointTrees, n.Sandbox = true, sandbox
 	})
 	host, _, _ := net.SplitHostPort(addr)
 	addrBook := newServerAddrBook(cfg, data, gossipNode)
@@ -195,9 +195,18 @@ func startExecDriver(ctx context.Context, cfg Config, h *dataDir) *exec.Driver {
 		cfg.Log.Warn(warning)
 	}
 	if cfg.NoLandlock {
-		cfg.Log.Warn("tasks of one Unix user are not isolated from each other, because the agent runs with --no-landlock")
+		cfg.Log.Warn("tasks of one Unix user are not isolated from each other, and isolated queues cannot use this node, because the agent runs with --no-landlock")
 	}
 	return d
+}
+
+// describeSandbox returns what the node enforces with the given configuration.
+func describeSandbox(cfg Config, f exec.SandboxFeatures) *pb.NodeSandbox {
+	s := &pb.NodeSandbox{SystemCalls: f.SystemCalls, Devices: f.Devices, RootAgent: os.Geteuid() == 0, Disabled: cfg.NoLandlock}
+	if !s.Disabled {
+		s.Files, s.Processes, s.Signals, s.AbstractSockets = f.Files, f.Processes, f.Signals, f.AbstractSockets
+	}
+	return s
 }
 
 // nodeFromConfig returns a node record with the fields that come from the configuration.

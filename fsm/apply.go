@@ -186,7 +186,8 @@ func (a *applier) initCluster(c *pb.InitCluster, r *pb.Result) *pb.Fault {
 	} else if version := initialStateVersion(m); now != nil && version > now.StateVersion {
 		a.setStateVersion(now, version)
 	} else if now == nil {
-		a.txn.PutCluster(&pb.ClusterMeta{ClusterId: m.ClusterId, Name: m.Name, CreatedMs: a.txn.TimeMS(), StateVersion: version})
+		a.txn.PutCluster(&pb.ClusterMeta{ClusterId: m.ClusterId, Name: m.Name, CreatedMs: a.txn.TimeMS(), StateVersion: version,
+			PrivateDefaultOutputs: m.PrivateDefaultOutputs && version >= state.VersionOrigins})
 		a.txn.PutQueue(&pb.Queue{Name: state.DefaultQueue, Weight: 1})
 		a.addEvent("cluster.created", "", "", "", "cluster %s was created", m.ClusterId)
 	}

@@ -42,8 +42,13 @@ func (a *applier) publishArtifact(c *pb.PublishArtifact, r *pb.Result) *pb.Fault
 	next := state.CopyArtifactVersion(input)
 	next.User, next.NodeIds, next.Pin, next.Array, next.Store = c.User, []string{c.NodeId}, nil, "", nil
 	by := artifactWriter{actor: actor{user: c.User, queue: queueOrDefault(c.AsQueue)}, scope: c.Queue, keepMS: input.KeepMs}
+	if a.stateVersion() >= state.VersionOrigins {
+		by.limit = c.Limit
+	}
+	var task *pb.Task
 	if input.JobId != "" {
-		task, f := a.findReportingTask(a.txn.Job(input.JobId), c.NodeId, &pb.Checkpoint{JobId: input.JobId, Epoch: input.Epoch, Rank: input.Rank})
+		var f *pb.Fault
+		task, f = a.findReportingTask(a.txn.Job(input.JobId), c.NodeId, &pb.Checkpoint{JobId: input.JobId, Epoch: input.Epoch, Rank: input.Rank})
 		if f != nil {
 			return f
 		}
@@ -56,6 +61,7 @@ func (a *applier) publishArtifact(c *pb.PublishArtifact, r *pb.Result) *pb.Fault
 	if f != nil {
 		return f
 	}
+	next.Origin = a.versionOrigin(by.actor, task)
 	a.setRetention(next, by.keepMS)
 	if f := checkTemporaryScope(artifact, next, by.scope); f != nil {
 		return f
@@ -113,7 +119,8 @@ func (a *applier) artifactForWrite(name string, by artifactWriter) (*pb.Artifact
 	if a.txn.ArtifactCount() >= maxArtifacts {
 		return nil, limitError("remove unused data with llmos data rm", "the cluster has reached the limit of %d artifacts", maxArtifacts)
 	}
-	return &pb.Artifact{Name: name, Owner: by.user, Queue: by.scope, CreatedMs: a.txn.TimeMS()}, nil
+	queue, f := a.claimArtifactName(name, by.scope, by.actor)
+	return &pb.Artifact{Name: name, Owner: by.user, Queue: queue, CreatedMs: a.txn.TimeMS()}, f
 }
 
 // checkArtifactAccess returns an error unless the actor may use an artifact in the actor's queue.

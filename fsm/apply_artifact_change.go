@@ -37,6 +37,9 @@ func (a *applier) changeArtifact(c *pb.ChangeArtifact, r *pb.Result) *pb.Fault {
 		if q := c.Scope.Queue; q != "" && a.txn.Queue(q) == nil {
 			return withField(state.NewFault(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "to list the queues, run: llmos queue ls", "there is no queue %q", truncateText(q)), "queue")
 		}
+		if f := a.checkArtifactMove(artifact.Name, c.Scope.Queue); f != nil {
+			return f
+		}
 		artifact.Queue = c.Scope.Queue
 	}
 	next := state.CopyArtifactVersion(v)

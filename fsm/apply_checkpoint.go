@@ -126,7 +126,7 @@ func (a *applier) storeCheckpoint(job *pb.Job, nodeID string, input *pb.Checkpoi
 	}
 	next := state.CopyCheckpoint(input)
 	next.NodeIds, next.MemoryNodeIds, next.RegisteredMs, next.Fault, next.Origin = nil, nil, a.txn.TimeMS(), "", ""
-	next.Provenance, next.PeakCopies = nil, 0
+	next.Provenance, next.Proof, next.PeakCopies = nil, nil, 0
 	next.WorldSize, next.TrainingTasks = a.savingWorldSize(job, input), 0
 	if a.stateVersion() >= VersionAuxiliaryRoles {
 		next.TrainingTasks = state.TrainingTasks(job.Spec, a.txn.Attempt(job.Id, input.Epoch))

@@ -64,6 +64,9 @@ func (a *applier) registerNode(c *pb.RegisterNode) *pb.Fault {
 	if a.stateVersion() < state.VersionCheckpointTrees {
 		next.CheckpointTrees = false
 	}
+	if a.stateVersion() < state.VersionOrigins {
+		next.Sandbox = nil
+	}
 	if next.TaskPlatform = truncateText(next.TaskPlatform); a.stateVersion() < versionUploadedCode {
 		next.TaskPlatform = ""
 	}

@@ -72,7 +72,7 @@ func (w words) n32(key string, missing int32) int32 { return int32(w.number(key,
 var commands = map[string]func(*talk, words) *pb.Command{
 	"init": func(_ *talk, w words) *pb.Command {
 		return &pb.Command{Op: &pb.Command_InitCluster{InitCluster: &pb.InitCluster{Meta: &pb.ClusterMeta{ClusterId: w.arg(0), Name: "test",
-			StateVersion: uint32(w.n("version", StateVersion))}}}}
+			StateVersion: uint32(w.n("version", StateVersion)), PrivateDefaultOutputs: w.set["outputs"] == "private"}}}}
 	},
 	"raise": func(_ *talk, w words) *pb.Command {
 		return &pb.Command{Op: &pb.Command_RaiseVersion{RaiseVersion: &pb.RaiseVersion{Version: uint32(w.number("", 0, w.arg(0)))}}}

@@ -41,10 +41,14 @@ func (a *applier) resolveInputs(spec *pb.JobSpec, who actor) (*pb.JobSpec, *pb.F
 			}
 		}
 		for k, out := range role.Outputs {
+			var f *pb.Fault
 			if existing := a.txn.Artifact(out.Artifact); existing != nil {
-				if f := a.checkOutputAccess(existing, who); f != nil {
-					return nil, withField(f, fmt.Sprintf("roles[%d].outputs[%d].artifact", i, k))
-				}
+				f = a.checkOutputAccess(existing, who)
+			} else {
+				_, f = a.claimArtifactName(out.Artifact, who.queue, who)
+			}
+			if f != nil {
+				return nil, withField(f, fmt.Sprintf("roles[%d].outputs[%d].artifact", i, k))
 			}
 		}
 	}
@@ -90,8 +94,8 @@ func (a *applier) authorizeOutput(task *pb.Task, name string) (artifactWriter, s
 			if a.stateVersion() >= versionUploadedCode {
 				by.keepMS = out.KeepMs
 			}
-			if by.scope == state.DefaultQueue && by.keepMS <= 0 {
-				by.scope = "" // outputs of jobs in the default queue are visible to all queues
+			if by.scope == state.DefaultQueue && by.keepMS <= 0 && a.sharesDefaultOutputs() {
+				by.scope = ""
 			}
 			var f *pb.Fault
 			if existing := a.txn.Artifact(name); existing != nil {

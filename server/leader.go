@@ -194,7 +194,8 @@ func (s *Server) initCluster(ctx context.Context) error {
 		}
 		return s.proposeVersionRaise(ctx, fsm.StateVersion, "")
 	}
-	meta := &pb.ClusterMeta{ClusterId: s.dir.id.ClusterID, Name: s.cfg.ClusterName, CreatedMs: s.clock.Now().UnixMilli(), StateVersion: fsm.StateVersion}
+	meta := &pb.ClusterMeta{ClusterId: s.dir.id.ClusterID, Name: s.cfg.ClusterName, CreatedMs: s.clock.Now().UnixMilli(), StateVersion: fsm.StateVersion,
+		PrivateDefaultOutputs: true}
 	results, err := s.proposer.Propose(ctx, &pb.Command{Op: &pb.Command_InitCluster{InitCluster: &pb.InitCluster{Meta: meta}}})
 	if err != nil {
 		return err
@@ -209,6 +210,14 @@ func (s *Server) deriveAttemptKey(jobID string, epoch uint64) []byte {
 	mac.Write([]byte(jobID))
 	mac.Write([]byte{0})
 	mac.Write(binary.LittleEndian.AppendUint64(nil, epoch))
+	return mac.Sum(nil)
+}
+
+// deriveProofKey derives controller.Config.ProofKey. The label contains no NUL, so it differs from the
+// input of every attempt key.
+func (s *Server) deriveProofKey() []byte {
+	mac := hmac.New(sha256.New, s.dir.taskSecret)
+	mac.Write([]byte("content proofs"))
 	return mac.Sum(nil)
 }
 

@@ -63,6 +63,7 @@ type Ref struct {
 	// A restored cluster needs these fields to adopt the content. Earlier releases did not store them.
 	WorldSize  int32      `json:"world_size,omitempty"` // number of tasks of the attempt that saved the checkpoint
 	Provenance Provenance `json:"provenance,omitzero"`
+	Proof      string     `json:"proof,omitempty"` // pb.Checkpoint.proof in hexadecimal
 }
 
 // EncodedTree is a pb.CheckpointTree in its wire format.

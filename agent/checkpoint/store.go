@@ -143,6 +143,7 @@ type Source struct {
 
 	FallbackLevel uint32 // see Ref.FallbackLevel
 	WorldSize     int32  // see Ref.WorldSize
+	Proof         string // see Ref.Proof
 }
 
 // AddCheckpoint copies a task's checkpoint into the store under key. The checkpoint becomes visible
@@ -153,7 +154,7 @@ func (s *Store) AddCheckpoint(ctx context.Context, src Source, key Key, savedMS 
 		return Ref{}, err
 	}
 	defer s.Unpin(m.Digest())
-	ref := Ref{Key: key, Name: m.Name(), Digest: m.Digest(), Size: m.TotalSize(), Files: m.NumFiles(), SavedMS: savedMS, FallbackLevel: src.FallbackLevel, WorldSize: src.WorldSize}
+	ref := Ref{Key: key, Name: m.Name(), Digest: m.Digest(), Size: m.TotalSize(), Files: m.NumFiles(), SavedMS: savedMS, FallbackLevel: src.FallbackLevel, WorldSize: src.WorldSize, Proof: src.Proof}
 	return ref, s.PutRef(ref)
 }
 

@@ -36,15 +36,17 @@ func (mgr *Manager) makeSpareEvictable(holding *pb.Holding, d checkpoint.Digest)
 	}
 }
 
-// updateProvenance stores the provenance that the servers list for an artifact version, if the
-// provenance has changed.
-func (mgr *Manager) updateProvenance(ref checkpoint.Ref, holding *pb.Holding) {
-	listed := provenanceFromProto(holding.GetCheckpoint().GetProvenance())
-	if listed.Generation == 0 || listed == ref.Provenance {
+// updateOrigin stores the provenance and the proof that the servers list for a copy on disk, if the
+// provenance has changed or the copy has no proof.
+func (mgr *Manager) updateOrigin(ref checkpoint.Ref, holding *pb.Holding) {
+	c := holding.GetCheckpoint()
+	listed := provenanceFromProto(c.GetProvenance())
+	hasChanged := listed.Generation != 0 && listed != ref.Provenance
+	gainsProof := ref.Proof == "" && len(c.GetProof()) > 0
+	if !hasChanged && !gainsProof || !mgr.isOnDisk(ref) {
 		return
 	}
-	ref.Provenance = listed
-	if err := mgr.Store.PutRef(ref); err != nil {
-		mgr.log.Warn("failed to record the owner of an artifact version", "artifact", ref.Key, "error", err)
+	if err := mgr.Store.PutRef(refFromProto(c, ref.Digest)); err != nil {
+		mgr.log.Warn("failed to record the origin of stored content", "content", ref.Key, "error", err)
 	}
 }

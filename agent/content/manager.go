@@ -351,7 +351,7 @@ func (mgr *Manager) reconcileHolding(holding *pb.Holding, d checkpoint.Digest) b
 		if !holding.GetHeld() && mgr.acks.isAcked(key) {
 			mgr.reportStored(ref)
 		}
-		mgr.updateProvenance(ref, holding)
+		mgr.updateOrigin(ref, holding)
 		return true
 	}
 	if mgr.Store.Has(d) && mgr.linkAndReport(holding, d) == nil {

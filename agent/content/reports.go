@@ -1,6 +1,7 @@
 package content
 
 import (
+	"encoding/hex"
 	"log/slog"
 	"strings"
 	"sync"
@@ -40,7 +41,8 @@ func KeyFromProto(c *pb.Checkpoint) checkpoint.Key {
 // refFromProto converts a checkpoint record from the servers to a Ref.
 func refFromProto(c *pb.Checkpoint, d checkpoint.Digest) checkpoint.Ref {
 	return checkpoint.Ref{Key: KeyFromProto(c), Name: c.GetName(), Digest: d, Size: c.GetSizeBytes(), Files: int(c.GetFiles()), SavedMS: c.GetSavedMs(),
-		FallbackLevel: c.GetFallbackLevel(), WorldSize: c.GetWorldSize(), Provenance: provenanceFromProto(c.GetProvenance()), Tree: encodeTree(c.GetTree())}
+		FallbackLevel: c.GetFallbackLevel(), WorldSize: c.GetWorldSize(), Provenance: provenanceFromProto(c.GetProvenance()), Tree: encodeTree(c.GetTree()),
+		Proof: hex.EncodeToString(c.GetProof())}
 }
 
 // encodeTree returns the description of a tree without the fields that the servers compute.
@@ -76,9 +78,10 @@ func provenanceToProto(p checkpoint.Provenance) *pb.ArtifactProvenance {
 
 // refToProto converts a Ref to the record that the servers store.
 func refToProto(r checkpoint.Ref) *pb.Checkpoint {
+	proof, _ := hex.DecodeString(r.Proof) // the servers reject a damaged proof
 	return &pb.Checkpoint{Artifact: r.Artifact, JobId: r.Job, Epoch: r.Epoch, Step: r.Step, Rank: r.Rank, Name: r.Name, ManifestSha256: r.Digest[:],
 		SizeBytes: r.Size, Files: clampFileCount(r.Files), SavedMs: r.SavedMS, Revision: r.Revision, FallbackLevel: r.FallbackLevel,
-		WorldSize: r.WorldSize, Provenance: provenanceToProto(r.Provenance), Tree: decodeTree(r.Tree)}
+		WorldSize: r.WorldSize, Provenance: provenanceToProto(r.Provenance), Tree: decodeTree(r.Tree), Proof: proof}
 }
 
 // clampFileCount limits a file count to 1,048,576, the maximum that the servers record.

@@ -3,6 +3,7 @@ package content
 import (
 	"cmp"
 	"context"
+	"encoding/hex"
 	"errors"
 	"io/fs"
 	"path"
@@ -35,6 +36,7 @@ type CheckpointSaver struct {
 	cancel       context.CancelFunc
 	taskID       string
 	worldSize    int32
+	proof        string         // see checkpoint.Ref.Proof
 	baseKey      checkpoint.Key // key of the task's checkpoints, without the step
 	perRank      bool           // every rank saves its own shard
 	useRevisions bool           // the servers keep each save of a step separately
@@ -137,6 +139,7 @@ func (mgr *Manager) newCheckpointSaver(ctx context.Context, a *pb.Assignment, wa
 	sv := &CheckpointSaver{manager: mgr, files: mgr.filesOf(a), ctx: ctx, cancel: cancel, workDir: mgr.site.Workdir(a), ownerUID: -1, scanInterval: checkpointScanInterval,
 		startedAt: mgr.site.PreparedAt(task.GetId()),
 		taskID:    task.GetId(), worldSize: a.GetAttempt().GetWorldSize(), perRank: savesPerRank(spec), useRevisions: a.GetCheckpointRevisions(),
+		proof:         hex.EncodeToString(a.GetCheckpointProof()),
 		baseKey:       checkpoint.Key{Job: task.GetJobId(), Epoch: task.GetEpoch(), Rank: task.GetRank()},
 		hostPath:      func(name string) string { return mgr.site.CheckpointHostPath(a, name) },
 		announcements: make(chan []exec.CheckpointNotice, 1), ending: make(chan struct{}), done: make(chan struct{}),

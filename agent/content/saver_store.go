@@ -60,7 +60,7 @@ func (s *pathState) markHandled(f checkpointCandidate) {
 // content equals that of the earlier save, the result is the earlier Ref.
 func (sv *CheckpointSaver) storeAsNextRevision(f checkpointCandidate, key checkpoint.Key, ended bool) (checkpoint.Ref, error) {
 	root, rel := sv.rootAndRelPath(f.path)
-	src := checkpoint.Source{Root: root, Path: rel, Owner: sv.ownerUID, TaskExited: ended, FallbackLevel: f.fallbackLevel(), WorldSize: sv.worldSize}
+	src := checkpoint.Source{Root: root, Path: rel, Owner: sv.ownerUID, TaskExited: ended, FallbackLevel: f.fallbackLevel(), WorldSize: sv.worldSize, Proof: sv.proof}
 	if f.Fingerprint.Top != "" {
 		src.Verify = checkpoint.WatchForChanges(root, rel, f.Entry)
 	}

@@ -301,7 +301,7 @@ func (sv *CheckpointSaver) addPart(add func(*checkpoint.Store) (*chunk.Manifest,
 // newPartRef returns the Ref of the task's next part.
 func (sv *CheckpointSaver) newPartRef(m *chunk.Manifest, e *savetree.Entry, name string, saved time.Time, tree *pb.CheckpointTree) (checkpoint.Ref, error) {
 	ref := checkpoint.Ref{Key: sv.baseKey, Name: strings.ToValidUTF8(path.Base(name), "?"), Digest: m.Digest(), Size: m.TotalSize(), Files: m.NumFiles(),
-		SavedMS: max(saved.UnixMilli(), sv.tree.lastSaved), FallbackLevel: e.Level, WorldSize: sv.worldSize}
+		SavedMS: max(saved.UnixMilli(), sv.tree.lastSaved), FallbackLevel: e.Level, WorldSize: sv.worldSize, Proof: sv.proof}
 	ref.Revision = sv.tree.Revision + 1
 	if ref.Step = e.Step; e.Step == savetree.NoStep {
 		ref.Step = max(time.Unix(0, e.Written).Unix(), 0)

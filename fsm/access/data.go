@@ -2,6 +2,7 @@ package access
 
 import (
 	"cmp"
+	"slices"
 
 	"llmos/fsm/state"
 	pb "llmos/proto/llmos/v1"
@@ -36,6 +37,22 @@ func QueueForReading(user *User, a *pb.Artifact) string {
 // must be a member of the artifact's queue. The owner may also be a member of a queue below it.
 func CanWriteArtifact(user *User, a *pb.Artifact) bool {
 	return Allow(user, UseData, a.GetQueue(), "") || actsAsOwner(user, a) && CanReadArtifact(user, a)
+}
+
+// ArtifactNameReservedError returns the error for a user in queue who may not create an artifact below
+// the name of the queue owner.
+func ArtifactNameReservedError(name, owner, queue string) *pb.Fault {
+	return state.NewFault(pb.ErrorKind_ERROR_KIND_DENIED, "choose a name below "+queue+"/, or ask an operator for the role "+roleBinding{roleMember, owner}.String(),
+		"cannot write artifact %s, because names below %s/ belong to queue %s", name, owner, owner)
+}
+
+// HasSameRights reports whether something that was made under one limit may run under another. Code
+// from another author never may, because the limit does not identify the author.
+func HasSameRights(made, now *pb.RightsLimit) bool {
+	if made == nil || now == nil {
+		return made == now
+	}
+	return !made.OtherAuthor && !now.OtherAuthor && made.Account == now.Account && slices.Equal(made.Queues, now.Queues)
 }
 
 // actsAsOwner reports whether user owns an artifact and has no limit that excludes the artifact.

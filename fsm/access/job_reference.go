@@ -9,6 +9,7 @@ import (
 
 // JobReader looks up jobs. State and Txn in package state both implement JobReader.
 type JobReader interface {
+	Cluster() *pb.ClusterMeta
 	JobsMatching(idOrName string) iter.Seq[*pb.Job]
 }
 
@@ -17,7 +18,8 @@ type JobReader interface {
 //
 // A name selects the newest job that is in the same queue or belongs to the user. Another team's
 // job therefore never hides the user's own. If there is no such job, the name selects the newest
-// job that the user may see.
+// job that the user may see. A name never selects a job in another queue that was given to the user,
+// because anyone in that queue can give the user a job with any name.
 //
 // lookUpUser is called only for a job in another queue, because the lookup can be expensive.
 func FindReferencedJob(r JobReader, idOrName, queue string, lookUpUser func() *User) (found *pb.Job) {
@@ -31,7 +33,10 @@ func FindReferencedJob(r JobReader, idOrName, queue string, lookUpUser func() *U
 		}
 		switch {
 		case !Allow(user, ViewJobs, state.JobQueue(job.Spec), job.User):
-		case job.Id == idOrName || job.User == user.ID:
+		case job.Id == idOrName:
+			return job
+		case job.User == user.ID && job.Limit.GetOtherAuthor() && r.Cluster().GetStateVersion() >= state.VersionOrigins:
+		case job.User == user.ID:
 			return job
 		case found == nil:
 			found = job

@@ -1,8 +1,10 @@
 package access
 
 import (
+	"cmp"
 	"iter"
 	"slices"
+	"strings"
 
 	"llmos/fsm/state"
 	pb "llmos/proto/llmos/v1"
@@ -182,4 +184,17 @@ func CredentialWarnings(r Reader, before, after *Table, nowMS int64) (out []stri
 		}
 	}
 	return out
+}
+
+// CacheOwner returns a value that is equal for two jobs only if either may run what the other left in a
+// cache. A job with another user's code shares a cache only with its own tasks and child jobs.
+func CacheOwner(job *pb.Job) string {
+	switch limit := job.Limit; {
+	case limit == nil:
+		return job.User
+	case limit.OtherAuthor:
+		return job.User + " job " + cmp.Or(job.Parent, job.Id)
+	default:
+		return job.User + " limit " + limit.Account + " " + strings.Join(limit.Queues, " ")
+	}
 }

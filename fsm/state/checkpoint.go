@@ -9,6 +9,7 @@ import (
 	"math"
 	"slices"
 
+	"llmos/fsm/btree"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -251,14 +252,24 @@ func requiredRanks(j *pb.Job, world, training int32) []int32 {
 // content as c, or nil. If c has revision 0, any revision matches, because agents of earlier releases
 // omit the revision when they report a replica.
 func (t *Txn) CheckpointWithContent(c *pb.Checkpoint) *pb.Checkpoint {
-	if exact := t.Checkpoint(c); exact != nil && bytes.Equal(exact.ManifestSha256, c.GetManifestSha256()) {
+	return checkpointWithContent(t.checkpoints.Root(), t.Checkpoint(c), c)
+}
+
+// CheckpointWithContent is like Txn.CheckpointWithContent.
+func (s *State) CheckpointWithContent(c *pb.Checkpoint) *pb.Checkpoint {
+	return checkpointWithContent(s.checkpoints.Root(), lookupRecord(s.checkpoints, checkpointKey(c)), c)
+}
+
+// checkpointWithContent implements CheckpointWithContent. exact is the record with the key of c, or nil.
+func checkpointWithContent(records *btree.Node[*row[*pb.Checkpoint]], exact, c *pb.Checkpoint) *pb.Checkpoint {
+	if exact != nil && bytes.Equal(exact.ManifestSha256, c.GetManifestSha256()) {
 		return exact
 	}
 	if c.GetRevision() > 0 {
 		return nil
 	}
 	laterRevisions := append(binary.BigEndian.AppendUint64(attemptKey(c.GetJobId(), c.GetEpoch()), uint64(c.GetStep())), 0xff)
-	for r := range valuesWithPrefix(t.checkpoints.Root(), laterRevisions) {
+	for r := range valuesWithPrefix(records, laterRevisions) {
 		if r.rec.Rank == c.GetRank() && bytes.Equal(r.rec.ManifestSha256, c.GetManifestSha256()) {
 			return r.rec
 		}
@@ -288,7 +299,7 @@ func CopyCheckpoint(c *pb.Checkpoint) *pb.Checkpoint {
 	return &pb.Checkpoint{JobId: c.JobId, Epoch: c.Epoch, Step: c.Step, Rank: c.Rank, Name: c.Name, ManifestSha256: c.ManifestSha256,
 		SizeBytes: c.SizeBytes, Files: c.Files, SavedMs: c.SavedMs, RegisteredMs: c.RegisteredMs, WorldSize: c.WorldSize, TrainingTasks: c.TrainingTasks,
 		NodeIds: c.NodeIds, MemoryNodeIds: c.MemoryNodeIds, Fault: c.Fault, Origin: c.Origin, Artifact: c.Artifact,
-		Revision: c.Revision, FallbackLevel: c.FallbackLevel, FirstOfJob: c.FirstOfJob, PeakCopies: c.PeakCopies, Provenance: c.Provenance, Tree: c.Tree}
+		Revision: c.Revision, FallbackLevel: c.FallbackLevel, FirstOfJob: c.FirstOfJob, PeakCopies: c.PeakCopies, Provenance: c.Provenance, Tree: c.Tree, Proof: c.Proof}
 }
 
 // PutCheckpoint creates or updates a checkpoint record.

@@ -57,6 +57,7 @@ var retryPolicies = map[string]retryPolicy{
 	pb.ClusterService_ListCheckpoints_FullMethodName:    {idempotent: true},
 	pb.ClusterService_ListTransfers_FullMethodName:      {idempotent: true},
 	pb.ClusterService_ListArtifacts_FullMethodName:      {idempotent: true},
+	pb.ClusterService_ResolveInput_FullMethodName:       {idempotent: true},
 	pb.ClusterService_InspectWorkdir_FullMethodName:     {idempotent: true},
 	pb.ClusterService_CollectFiles_FullMethodName:       {idempotent: true},
 	pb.ClusterService_PreparePush_FullMethodName:        {idempotent: true},

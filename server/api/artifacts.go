@@ -122,7 +122,7 @@ func (s *clusterService) PreparePush(ctx context.Context, req *pb.PreparePushReq
 		return nil, err
 	}
 	known := st.Artifact(req.GetName())
-	queue, err := auth.AuthorizeArtifactWrite(ctx, known, req.GetAsQueue())
+	queue, err := auth.AuthorizeArtifactWrite(ctx, st, req.GetName(), req.GetAsQueue())
 	if err == nil && known != nil {
 		_, err = findUsableArtifact(ctx, st, known.Name, queue)
 	}
@@ -188,7 +188,7 @@ func (s *clusterService) hasDiskSpace(n *pb.Node, bytes int64) bool {
 // file count come from that node's agent, not from the caller. The caller must have uploaded the
 // content, or be allowed to read it.
 func (s *clusterService) PublishArtifact(ctx context.Context, req *pb.PublishArtifactRequest) (*pb.PublishArtifactResponse, error) {
-	queue, err := auth.AuthorizeArtifactWrite(ctx, s.b.LocalState().Artifact(req.GetName()), req.GetAsQueue())
+	queue, err := auth.AuthorizeArtifactWrite(ctx, s.b.LocalState(), req.GetName(), req.GetAsQueue())
 	if err == nil {
 		err = auth.AuthorizeArtifactScope(ctx, queue, req.GetQueue())
 	}
@@ -204,10 +204,14 @@ func (s *clusterService) PublishArtifact(ctx context.Context, req *pb.PublishArt
 		return nil, err
 	}
 	before := s.b.LocalState()
-	res, err := s.proposeCommand(ctx, &pb.Command{Op: &pb.Command_PublishArtifact{PublishArtifact: &pb.PublishArtifact{
+	publish := &pb.PublishArtifact{
 		NodeId: node.Id, Tag: req.Tag, User: callerUserID(ctx), AsQueue: queue, Queue: auth.QueueForNewArtifact(ctx, req.Queue, queue),
 		Version: &pb.ArtifactVersion{Artifact: req.Name, ManifestSha256: req.ManifestSha256, ContentName: stat.Name, SizeBytes: stat.SizeBytes,
-			Files: stat.Files, Source: req.Source, Copies: req.Copies, KeepMs: req.KeepMs}}}})
+			Files: stat.Files, Source: req.Source, Copies: req.Copies, KeepMs: req.KeepMs}}
+	if before.Cluster().GetStateVersion() >= state.VersionOrigins {
+		publish.Limit = auth.FromContext(ctx).UserRecord().Limit()
+	}
+	res, err := s.proposeCommand(ctx, &pb.Command{Op: &pb.Command_PublishArtifact{PublishArtifact: publish}})
 	if err != nil {
 		return nil, err
 	}

@@ -146,7 +146,7 @@ func (s *clusterService) findLiveOrArchivedJob(ctx context.Context, st *state.St
 	if fault.Kind(err) != pb.ErrorKind_ERROR_KIND_NOT_FOUND {
 		return st, job, err
 	}
-	archived, job, failed := jobreport.LoadArchivedJob(s.b.Archive(), st, name)
+	archived, job, failed := jobreport.LoadArchivedJob(s.b.Archive(), st, name, auth.JobVisibilityFilter(ctx))
 	if failed != nil {
 		return nil, nil, fault.New(pb.ErrorKind_ERROR_KIND_INTERNAL, "cannot read the job archive: %w", failed)
 	} else if job == nil {

@@ -2,6 +2,7 @@ package archive
 
 import (
 	"bytes"
+	"iter"
 	"slices"
 
 	"go.etcd.io/bbolt"
@@ -32,34 +33,62 @@ func (r *blockReader) loadBlock(number uint64) (*decodedBlock, error) {
 // FindJob looks up a job by the same rules as the state: by ID, then as the newest job with that
 // name, then as name_n, meaning child n of the newest job called name. It returns nil if no job
 // matches.
-func (a *Archive) FindJob(idOrName string) (found *state.ArchivedJob, err error) {
+func (a *Archive) FindJob(idOrName string) (*state.ArchivedJob, error) {
+	return a.FindJobFunc(idOrName, func(*pb.Job) bool { return true })
+}
+
+// FindJobFunc is like FindJob, but skips the jobs for which accept returns false.
+func (a *Archive) FindJobFunc(idOrName string, accept func(*pb.Job) bool) (found *state.ArchivedJob, err error) {
 	err = a.view(func(tx *bbolt.Tx) error {
 		r := &blockReader{tx: tx}
-		if found, err = r.findByID(idOrName); found != nil || err != nil {
-			return err
-		}
-		if id := newestJobID(tx, idOrName); id != "" {
-			found, err = r.findByID(id)
-			return err
-		}
-		if name, n, ok := ParseChildJobID(idOrName); ok {
-			if id := newestJobID(tx, name); id != "" {
-				found, err = r.findByID(state.ChildJobID(id, n))
+		for id := range candidateIDs(tx, idOrName) {
+			e, err := r.findByID(id)
+			if err != nil {
+				return err
+			}
+			if e != nil && accept(e.Job) {
+				found = e
+				break
 			}
 		}
-		return err
+		return nil
 	})
 	return found, err
 }
 
-// newestJobID returns the ID of the newest job with the given name, or "" if there is none.
-func newestJobID(tx *bbolt.Tx, name string) string {
-	prefix := append([]byte(name), 0)
-	key, id := tx.Bucket(bucketNames).Cursor().Seek(prefix)
-	if !bytes.HasPrefix(key, prefix) {
-		return ""
+// candidateIDs iterates over the IDs that idOrName can refer to, in the order of FindJob.
+func candidateIDs(tx *bbolt.Tx, idOrName string) iter.Seq[string] {
+	return func(yield func(string) bool) {
+		if !yield(idOrName) {
+			return
+		}
+		for id := range idsWithName(tx, idOrName) {
+			if !yield(id) {
+				return
+			}
+		}
+		if name, n, ok := ParseChildJobID(idOrName); ok {
+			for id := range idsWithName(tx, name) {
+				if !yield(state.ChildJobID(id, n)) {
+					return
+				}
+			}
+		}
 	}
-	return string(id)
+}
+
+// maxJobsPerName limits how many jobs with the same name one lookup reads.
+const maxJobsPerName = 100_000
+
+// idsWithName iterates over the IDs of the jobs with the given name, newest first.
+func idsWithName(tx *bbolt.Tx, name string) iter.Seq[string] {
+	return func(yield func(string) bool) {
+		prefix, c := append([]byte(name), 0), tx.Bucket(bucketNames).Cursor()
+		key, id := c.Seek(prefix)
+		for n := 0; n < maxJobsPerName && bytes.HasPrefix(key, prefix) && yield(string(id)); n++ {
+			key, id = c.Next()
+		}
+	}
 }
 
 func (r *blockReader) findByID(id string) (*state.ArchivedJob, error) {

@@ -72,11 +72,7 @@ func authorizeInputsAndOutputs(ctx context.Context, st *state.State, spec *pb.Jo
 			}
 		}
 		for k, out := range role.GetOutputs() {
-			a := st.Artifact(out.GetArtifact())
-			if a == nil {
-				continue
-			}
-			if _, err := AuthorizeArtifactWrite(ctx, a, state.JobQueue(spec)); err != nil {
+			if _, err := AuthorizeArtifactWrite(ctx, st, out.GetArtifact(), state.JobQueue(spec)); err != nil {
 				return fault.From(err).At(fmt.Sprintf("roles[%d].outputs[%d].artifact", i, k), 0)
 			}
 		}
@@ -95,19 +91,26 @@ func ResolveActingQueue(ctx context.Context, named string, action *access.Action
 	return named, p.RequirePermission(action, named, "")
 }
 
-// AuthorizeArtifactWrite returns the queue on whose behalf the caller writes artifact a, which is
-// nil for a new artifact. The caller needs access.UseData in that queue, and write access to the
-// artifact. Artifact names are cluster-wide, so a conflict with a hidden artifact must be reported.
-// The error does not reveal the owner.
-func AuthorizeArtifactWrite(ctx context.Context, a *pb.Artifact, named string) (string, error) {
-	queue, err := ResolveActingQueue(ctx, named, access.UseData)
-	if err == nil && a != nil && !canSeeArtifact(ctx, a) {
-		return "", artifactNameTakenError(a.Name, queue).At("name", 0)
+// AuthorizeArtifactWrite returns the queue on whose behalf the caller writes the named artifact. The
+// caller needs access.UseData in that queue, and write access to the artifact or its name.
+//
+// The error for a name below another team's queue is the same whether or not the artifact exists. Other
+// names are cluster-wide, so a conflict with a hidden artifact must be reported.
+func AuthorizeArtifactWrite(ctx context.Context, st *state.State, name, asQueue string) (string, error) {
+	queue, err := ResolveActingQueue(ctx, asQueue, access.UseData)
+	if err != nil {
+		return queue, err
 	}
-	if err == nil && a != nil {
-		err = authorizeArtifactUpdate(ctx, a)
+	a, owner := st.Artifact(name), state.QueueOfArtifactName(st, name)
+	switch {
+	case a != nil && canSeeArtifact(ctx, a):
+		return queue, authorizeArtifactUpdate(ctx, a)
+	case !state.AreQueuesRelated(queue, owner) && !FromContext(ctx).IsAllowed(access.UseData, owner, ""):
+		return "", fault.From(fault.Of(access.ArtifactNameReservedError(name, owner, queue))).At("name", 0)
+	case a != nil:
+		return "", artifactNameTakenError(name, queue).At("name", 0)
 	}
-	return queue, err
+	return queue, nil
 }
 
 // AuthorizeArtifactChange is like AuthorizeArtifactWrite for an existing artifact. A hidden
@@ -116,11 +119,15 @@ func AuthorizeArtifactChange(ctx context.Context, st *state.State, ref *pb.Artif
 	if f := state.CheckArtifactRef(ref); f != nil { // validate first, so the error does not reveal whether the artifact exists
 		return "", fault.Of(f)
 	}
-	a := st.Artifact(ref.Name)
-	if a != nil && !canSeeArtifact(ctx, a) {
+	queue, err := ResolveActingQueue(ctx, named, access.UseData)
+	switch a := st.Artifact(ref.Name); {
+	case err != nil, a == nil: // the state machine reports a missing artifact
+		return queue, err
+	case !canSeeArtifact(ctx, a):
 		return "", artifactNotFoundError(a.Name)
+	default:
+		return queue, authorizeArtifactUpdate(ctx, a)
 	}
-	return AuthorizeArtifactWrite(ctx, a, named)
 }
 
 // AuthorizeArtifactScope returns an error unless a caller who acts in queue may restrict an artifact

@@ -61,6 +61,8 @@ type Config struct {
 	// AttemptKey derives the 32-byte key that the ranks of one attempt share. It must be a pure
 	// function of its arguments and the cluster secret. If AttemptKey is nil, tasks get no key.
 	AttemptKey func(jobID string, epoch uint64) []byte
+	// ProofKey authenticates the proofs that nodes store with content. It must survive a restore.
+	ProofKey []byte
 }
 
 func (c Config) withDefaults() Config {
@@ -100,6 +102,7 @@ type Controller struct {
 	needsSync       bool // view has not been updated to st yet
 	effects         []Effect
 	lastProposalID  uint64
+	prover          *contentProver
 
 	view             *schedulerView
 	sessions         map[string]*session // by node ID
@@ -132,6 +135,7 @@ type Controller struct {
 func New(cfg Config, st *state.State, now time.Duration) *Controller {
 	c := &Controller{cfg: cfg.withDefaults(), st: st, stateReceivedAt: now, now: now, needsSync: true,
 		view: newSchedulerView(), sessions: map[string]*session{}, nodesWithOrphans: map[string]bool{}, gangsToCheck: map[string]bool{}, history: &predict.RuntimeHistory{}}
+	c.prover = newContentProver(cfg.ProofKey)
 	c.loadRuntimeHistory(st)
 	c.planning.backoffs = map[string]*placementBackoff{}
 	c.liveness = newLivenessLoop(c.cfg, st, now)

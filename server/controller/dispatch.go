@@ -6,6 +6,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"llmos/fsm/access"
 	"llmos/fsm/state"
 	"llmos/proto/indices"
 	pb "llmos/proto/llmos/v1"
@@ -182,8 +183,9 @@ func (c *Controller) sendFullDesiredState(s *session) {
 		d.Assignments = append(d.Assignments, c.buildAssignment(s, t))
 	}
 	d.Forget = c.forgetFinishedTasks(s)
-	d.Holdings, d.LogRules = c.currentHoldings(s.node), c.logs.rules
-	s.holdings, s.orphans = d.Holdings, findOrphanTasks(c.st, s.hello.GetTasks())
+	s.holdings = c.currentHoldings(s.node)
+	d.Holdings, d.LogRules = c.prover.withProofs(s.holdings), c.logs.rules
+	s.orphans = findOrphanTasks(c.st, s.hello.GetTasks())
 	if d.Strays = s.orphans; len(s.orphans) > 0 {
 		c.nodesWithOrphans[s.node] = true
 	}
@@ -292,10 +294,14 @@ func (c *Controller) buildAssignment(s *session, t *pb.Task) *pb.Assignment {
 			a.Role = j.Spec.Roles[i]
 		}
 		a.Framework, a.Group, a.RoleAddresses = roleFramework(j.GetSpec(), a.Role), rankGroup(c.st, j.GetSpec(), a), roleAddresses(c.st, j.GetSpec(), a)
+		a.Owner = access.CacheOwner(j)
 		a.Standing = c.guard.TaskPrivileges(c.st, j, a.Role, c.st.Node(t.NodeId))
 		rules := state.RulesForQueue(c.st, state.JobQueue(j.GetSpec()))
 		a.Network, a.Reachable, a.IsolatedQueue = rules.Network, c.guard.ReachableHosts(c.st, t, rules.Network), rules.Isolated
 		a.Checkpoint = effectiveCheckpointSpec(j.GetSpec())
+		if a.Checkpoint != nil {
+			a.CheckpointProof = c.prover.taskProof(t.JobId, t.Epoch, t.Rank, t.NodeId)
+		}
 		a.Resume, a.ResumeParts = c.resumeContent(t, j, a.Attempt)
 		a.CheckpointRevisions = a.Checkpoint != nil && c.st.Cluster().GetStateVersion() >= stateVersionRevisions
 		a.Keep, a.Park = state.ParksProcesses(j), k.sentDesired == pb.TaskDesired_TASK_DESIRED_STOP && state.IsTaskLive(t.State) && state.ShouldParkTask(c.st.Job, t)

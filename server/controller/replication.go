@@ -156,7 +156,7 @@ func (c *Controller) sendHoldings(s *session) {
 		return
 	}
 	s.holdings, s.resendHoldings = own, false
-	c.sendToAgent(s, &pb.ServerMessage{Message: &pb.ServerMessage_Desired{Desired: &pb.Desired{Index: c.st.Index(), Holdings: own}}})
+	c.sendToAgent(s, &pb.ServerMessage{Message: &pb.ServerMessage_Desired{Desired: &pb.Desired{Index: c.st.Index(), Holdings: c.prover.withProofs(own)}}})
 }
 
 func (c *Controller) planReplication() {

@@ -27,6 +27,7 @@ type queuedReport struct {
 	register    *pb.Node         // node record; set for reportHello and reportInventory
 	reports     []*pb.TaskReport // may be empty
 	checkpoints []*pb.CheckpointReport
+	unproven    []*pb.Checkpoint // reported content that is rejected without a command
 }
 
 type reportKind int
@@ -63,7 +64,8 @@ func (c *Controller) handleReports(ev ReportsReceived) {
 	for _, r := range ev.Reports {
 		c.recordTaskReady(s, r)
 	}
-	e := &queuedReport{node: ev.NodeID, session: ev.Session, seq: ev.Seq, kind: reportTaskUpdates, reports: withoutReadyReports(ev.Reports), checkpoints: c.supportedCheckpointReports(ev.Checkpoints)}
+	e := &queuedReport{node: ev.NodeID, session: ev.Session, seq: ev.Seq, kind: reportTaskUpdates, reports: withoutReadyReports(ev.Reports)}
+	e.checkpoints, e.unproven = c.checkProofs(ev.NodeID, c.supportedCheckpointReports(ev.Checkpoints))
 	// Nothing to commit, and no earlier batch is unacknowledged.
 	if len(ev.Reports) > 0 && e.size() == 0 && s.ackedSeq == s.queuedSeq {
 		s.ackedSeq, s.queuedSeq = ev.Seq, ev.Seq
@@ -101,7 +103,7 @@ func (c *Controller) proposeReports() {
 }
 
 // size returns the number of task and checkpoint reports in q.
-func (q *queuedReport) size() int { return len(q.reports) + len(q.checkpoints) }
+func (q *queuedReport) size() int { return len(q.reports) + len(q.checkpoints) + len(q.unproven) }
 
 // toCommands converts q to commands: one for the node registration, one for all task reports and
 // one per checkpoint report. The result always has at least one command.
@@ -160,9 +162,10 @@ func (c *Controller) handleReportsCommitted(ev ProposalDone, applied bool) {
 			s.phase = phaseStarting
 		case reportTaskUpdates:
 			s.ackedSeq = max(s.ackedSeq, e.seq)
-			if len(e.checkpoints) > 0 {
+			if len(e.checkpoints)+len(e.unproven) > 0 {
 				s.resendHoldings, c.replication.sendPending = true, true
 				s.unknownContent = append(s.unknownContent, findUnknownContent(c.st, e.checkpoints, own[n-len(e.checkpoints):])...)
+				s.unknownContent = append(s.unknownContent, slices.DeleteFunc(e.unproven, func(k *pb.Checkpoint) bool { return isObsolete(c.st, k) })...)
 			}
 			if !slices.Contains(acked, s) {
 				acked = append(acked, s)

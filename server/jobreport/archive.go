@@ -15,11 +15,11 @@ const maxLogStoreNodes = 3
 
 // LoadArchivedJob looks up a job in the archive by ID, by name, or by array name and index. It
 // returns the job and a temporary state that contains only the job and the nodes that may have the
-// job's logs. Both are nil if the job is not found.
-func LoadArchivedJob(a *archive.Archive, st *state.State, name string) (*state.State, *pb.Job, error) {
-	e, err := a.FindJob(name)
+// job's logs. Both are nil if visible accepts no such job.
+func LoadArchivedJob(a *archive.Archive, st *state.State, name string, visible func(*pb.Job) bool) (*state.State, *pb.Job, error) {
+	e, err := findArchivedArrayTask(a, st, name, visible)
 	if e == nil && err == nil {
-		e, err = findArchivedArrayTask(a, st, name)
+		e, err = a.FindJobFunc(name, visible)
 	}
 	if e == nil || err != nil {
 		return nil, nil, err
@@ -33,16 +33,17 @@ func LoadArchivedJob(a *archive.Archive, st *state.State, name string) (*state.S
 
 // findArchivedArrayTask resolves a name such as sweep_3 when the array job is archived but the
 // array, sweep-1, is still in the state.
-func findArchivedArrayTask(a *archive.Archive, st *state.State, name string) (*state.ArchivedJob, error) {
+func findArchivedArrayTask(a *archive.Archive, st *state.State, name string, visible func(*pb.Job) bool) (*state.ArchivedJob, error) {
 	base, n, ok := archive.ParseChildJobID(name)
 	if !ok {
 		return nil, nil
 	}
-	parent := st.FindJob(base)
-	if parent == nil {
-		return nil, nil
+	for parent := range st.JobsMatching(base) {
+		if visible(parent) {
+			return a.FindJob(state.ChildJobID(parent.Id, n))
+		}
 	}
-	return a.FindJob(state.ChildJobID(parent.Id, n))
+	return nil, nil
 }
 
 // buildSingleJobState returns a state that contains one archived job.

@@ -3,6 +3,7 @@ package jobspec
 import (
 	"cmp"
 	"path"
+	"strconv"
 	"strings"
 
 	"llmos/proto/importsource"
@@ -16,6 +17,12 @@ import (
 // maxImportNameBytes leaves space for the queue in the name of an import's artifact.
 const maxImportNameBytes = 80
 
+// Schemes that state whether NAME@NUMBER is an artifact version or a job's checkpoint.
+const (
+	ArtifactScheme   = "artifact://"
+	CheckpointScheme = "checkpoint://"
+)
+
 var (
 	s3Pattern = lazyregexp.New(`(?s)^s3://(?:[^/]*@)?([^/?#]+(?:/.*?)?)(?:\?\w+=[^?]*)?$`)
 	// invalidNamePattern matches the text that an element of an artifact name cannot contain.
@@ -28,6 +35,13 @@ type Import struct {
 	Input *pb.InputSpec
 	URL   string
 }
+
+// IsArtifact reports whether the URL names an artifact, which needs no import.
+func (m Import) IsArtifact() bool { return strings.HasPrefix(m.URL, ArtifactScheme) }
+
+// IsCheckpoint reports whether the URL names a checkpoint. The input's name is then the job, and its
+// version is the step.
+func (m Import) IsCheckpoint() bool { return strings.HasPrefix(m.URL, CheckpointScheme) }
 
 // Imports returns the file's inputs that name a URL.
 func (f *File) Imports() []Import { return f.d.imports }
@@ -58,8 +72,14 @@ func setInputSource(in *pb.InputSpec, text string) (imports []Import, err error)
 		name, in.Path = "hf/"+repo.Path(), repo.Name
 	case bucket != nil:
 		name, in.Path = "s3/"+bucket[1], path.Base(bucket[1])
+	case strings.HasPrefix(text, ArtifactScheme):
+		in.Artifact, err = ParseArtifact(strings.TrimPrefix(text, ArtifactScheme))
+		return []Import{{in, text}}, err
+	case strings.HasPrefix(text, CheckpointScheme):
+		in.Artifact, err = parseCheckpointInput(strings.TrimPrefix(text, CheckpointScheme))
+		return []Import{{in, text}}, err
 	case strings.Contains(text, "://"):
-		return nil, invalidf("an input URL must have the form hf://ORG/NAME or s3://BUCKET/PREFIX").Hint("to use another URL, import it first with llmos data push --from")
+		return nil, invalidf("an input URL must have the form hf://ORG/NAME, s3://BUCKET/PREFIX, artifact://NAME or checkpoint://JOB@STEP").Hint("to use another URL, import it first with llmos data push --from")
 	default:
 		in.Artifact, err = ParseArtifact(text)
 		return nil, err
@@ -77,4 +97,16 @@ func setInputSource(in *pb.InputSpec, text string) (imports []Import, err error)
 func QueueArtifactName(queue, name string) string {
 	name = queue + "/" + name
 	return strings.TrimSuffix(name[:min(len(name), maxArtifactNameBytes)], "/")
+}
+
+// parseCheckpointInput parses JOB@STEP.
+func parseCheckpointInput(text string) (*pb.ArtifactRef, error) {
+	job, number, _ := strings.Cut(text, "@")
+	ref, err := ParseArtifact(job)
+	step, stepErr := strconv.ParseUint(number, 10, 63)
+	if err != nil || stepErr != nil || ref.Name != job {
+		return &pb.ArtifactRef{}, invalidf("a checkpoint input must have the form checkpoint://JOB@STEP").Hint("to list the steps, run: llmos checkpoints JOB")
+	}
+	ref.Version = step
+	return ref, nil
 }

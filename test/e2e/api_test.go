@@ -197,6 +197,7 @@ var requests = []struct {
 	{"CreateAccessKey", request{"", "", `{"queue": "vision"}`, 200}},
 	{"ListAccessKeys", request{"", "", "", 200}},
 	{"RemoveAccessKey", request{"nothing", "", "", 404}},
+	{"ResolveInput", request{"", "", `{"artifact": {"name": "train", "version": 2}}`, 200}},
 	{"InspectWorkdir", request{"", "", `{"probe": {"path": "/nowhere"}}`, 200}},
 	{"CollectFiles", request{"nothing", "", `{}`, 404}},
 	{"PreparePush", request{"", "", `{"name": "weights"}`, 400}},

@@ -37,6 +37,7 @@ type Config struct {
 
 	ServerArgs   func(i int) []string // extra flags for server i; if nil, the gateway is disabled
 	AgentArgs    func(i int) []string // extra flags for agent i; may be nil
+	AgentPrefix  []string             // a command that runs each agent, such as env
 	NoSharedDir  bool                 // start the agents without --shared-dir
 	CopyBinaries bool                 // each process runs its own copy of the binary, as ReplaceBinary requires
 	// Host returns the command prefix and IP address for process i of a kind ("server" or "agent").
@@ -177,6 +178,7 @@ func (c *Cluster) NewAgent(i int) (*Process, error) {
 	if err != nil {
 		return nil, err
 	}
+	p.prefix = slices.Concat(p.prefix, c.AgentPrefix)
 	p.argv = append(p.argv, "--name", p.Name, "--port-range", c.taskPortRange(i))
 	if !c.NoSharedDir {
 		p.argv = append(p.argv, "--shared-dir", c.SharedDir())

@@ -43,10 +43,18 @@ type user struct {
 	token     string // the user's token for HTTP requests
 }
 
-func startCluster(t *testing.T, image string) *cluster {
+// clusterOptions describes how a cluster differs from the default.
+type clusterOptions struct {
+	image         string   // the jobs' image; empty for processes
+	agentPrefix   []string // a command that runs the agent
+	agentArgs     []string
+	probesDevices bool // the agent asks NVML instead of simulating GPUs
+}
+
+func startCluster(t *testing.T, o clusterOptions) *cluster {
 	ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
 	t.Cleanup(cancel)
-	c := &cluster{t: t, ctx: ctx, image: image, users: map[string]*user{}}
+	c := &cluster{t: t, ctx: ctx, image: o.image, users: map[string]*user{}}
 	bin, err := rig.BinDir()
 	c.must(err)
 	dir := t.TempDir()
@@ -58,13 +66,17 @@ func startCluster(t *testing.T, image string) *cluster {
 	}
 	tokenFile := filepath.Join(t.TempDir(), "metrics-token")
 	c.must(os.WriteFile(tokenFile, []byte(metricsToken), 0o600))
-	c.Cluster, err = rig.Start(ctx, rig.Config{Bin: bin, Dir: dir, Servers: 1, Agents: 1, Devices: "2xH100-80GB",
+	devices := "2xH100-80GB"
+	if o.probesDevices {
+		devices = ""
+	}
+	c.Cluster, err = rig.Start(ctx, rig.Config{Bin: bin, Dir: dir, Servers: 1, Agents: 1, Devices: devices, AgentPrefix: o.agentPrefix,
 		ServerArgs: func(int) []string {
 			return []string{"--gateway", c.gateway, "--metrics", c.metrics, "--metrics-token-file", tokenFile}
 		},
 		// A careless administrator allows mounts of the parents of the agent's directories.
 		AgentArgs: func(int) []string {
-			return []string{"--user", "nobody", "--allow-mount", filepath.Dir(dir), "--allow-mount", "/run", "--allow-mount", "/dev/shm"}
+			return append([]string{"--user", "nobody", "--allow-mount", filepath.Dir(dir), "--allow-mount", "/run", "--allow-mount", "/dev/shm"}, o.agentArgs...)
 		}})
 	c.must(err)
 	t.Cleanup(func() {
@@ -160,6 +172,20 @@ func (c *cluster) await(u *user, id string, done func(*pb.JobView) bool) *pb.Job
 		}
 		if done(view) {
 			return view
+		}
+	}
+}
+
+// poll waits for a condition that no event reports.
+func (c *cluster) poll(what string, done func() bool) {
+	c.t.Helper()
+	ticker := time.NewTicker(50 * time.Millisecond)
+	defer ticker.Stop()
+	for timeout := time.After(time.Minute); !done(); {
+		select {
+		case <-ticker.C:
+		case <-timeout:
+			c.t.Fatalf("timed out waiting for %s", what)
 		}
 	}
 }

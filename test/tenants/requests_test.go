@@ -51,6 +51,7 @@ func ownRequests(node string) map[string]proto.Message {
 		"ListReservations": &pb.ListReservationsRequest{}, "GetSchedulerConfig": &pb.GetSchedulerConfigRequest{}, "ListTransfers": &pb.ListTransfersRequest{},
 
 		"ListArtifacts": &pb.ListArtifactsRequest{}, "ReadContent": &pb.ReadContentRequest{Artifact: own, Manifest: true, Chunks: &pb.ContentRanges{Ranges: []*pb.ContentRange{{To: 1}}}},
+		"ResolveInput":   &pb.ResolveInputRequest{Queue: "red", Artifact: &pb.ArtifactRef{Name: "wide", Version: 1}},
 		"InspectWorkdir": &pb.InspectWorkdirRequest{Queue: "red", Probe: &pb.DirectoryProbe{Path: "/"}}, "CollectFiles": &pb.CollectFilesRequest{JobId: "wide"},
 		"PreparePush":     &pb.PreparePushRequest{Name: "pushed", ManifestSha256: make([]byte, 32)},
 		"PublishArtifact": &pb.PublishArtifactRequest{Name: "pushed", NodeId: node, ManifestSha256: make([]byte, 32)},

@@ -2,7 +2,8 @@
 //
 // Team blue puts a marker into everything that it owns. Team red's viewer, member and operator then
 // use every RPC, HTTP route and job field with blue's identifiers and paths. Red never sends the
-// marker, so a marker in any response is a leak.
+// marker, so a marker in any response is a leak. Red then plants a marker of its own wherever blue's
+// jobs could pick it up.
 package tenants
 
 import (
@@ -14,14 +15,19 @@ import (
 
 const marker = "bluemarker"
 
-func TestTeamsCannotAccessEachOthersData(t *testing.T) {
+func skipUnlessSlowAndRoot(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow test; run make test-all")
 	}
 	if os.Geteuid() != 0 {
 		t.Skip("the agent needs root to run tasks as another user")
 	}
-	t.Run("processes", func(t *testing.T) { testIsolation(t, "") })
+}
+
+func TestTeamsCannotAccessEachOthersData(t *testing.T) {
+	skipUnlessSlowAndRoot(t)
+	t.Run("processes", func(t *testing.T) { testIsolation(t, clusterOptions{}) })
+	t.Run("without Landlock", func(t *testing.T) { testIsolation(t, clusterOptions{agentPrefix: withoutLandlock()}) })
 	t.Run("docker", func(t *testing.T) {
 		if why := rig.EngineSkipReason("docker"); why != "" {
 			t.Skip(why)
@@ -36,13 +42,12 @@ func TestTeamsCannotAccessEachOthersData(t *testing.T) {
 			}
 		})
 		t.Setenv("LLMOS_ENGINE", engine.Socket)
-		testIsolation(t, rig.EngineImage)
+		testIsolation(t, clusterOptions{image: rig.EngineImage})
 	})
 }
 
-// testIsolation runs the jobs of both teams in image, or as processes if image is empty.
-func testIsolation(t *testing.T, image string) {
-	c := startCluster(t, image)
+func testIsolation(t *testing.T, o clusterOptions) {
+	c := startCluster(t, o)
 	blue := c.plantMarkers()
 	before := c.describeBlue(blue)
 	red := []*user{c.users["vera"], c.users["rita"], c.users["olga"]}
@@ -56,5 +61,8 @@ func testIsolation(t *testing.T, image string) {
 
 	if after := c.describeBlue(blue); after != before {
 		t.Errorf("blue's objects changed:\n%s", firstDifference(before, after))
+	}
+	if o.image == "" {
+		c.testPlanting()
 	}
 }

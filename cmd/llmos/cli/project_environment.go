@@ -3,6 +3,7 @@ package cli
 import (
 	"cmp"
 	"context"
+	"crypto/rand"
 	"crypto/sha256"
 	"fmt"
 	"maps"
@@ -10,7 +11,6 @@ import (
 	"strings"
 
 	"llmos/cmd/llmos/project"
-	"llmos/proto/client"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/taskconventions"
@@ -41,8 +41,11 @@ func (p *jobPreparer) attachEnvironment(ctx context.Context, spec *pb.JobSpec, r
 		return nil
 	}
 	h := sha256.New()
-	// The user is part of the hash, because a build can run any code as the user who later runs the job.
+	// The user is part of the hash, so that each user's builds have their own names.
 	_, _ = fmt.Fprintf(h, "%q %q %q %x\n", nodes.Caller, cmp.Or(spec.Queue, defaultQueueName), nodes.Platform, sum)
+	if role.User != "" {
+		_, _ = fmt.Fprintf(h, "user %q\n", role.User)
+	}
 	for _, name := range slices.Sorted(maps.Keys(role.Env)) {
 		if slices.ContainsFunc(buildEnvPrefixes, func(prefix string) bool { return strings.HasPrefix(name, prefix) }) || strings.Contains(local.Setup, name) {
 			_, _ = fmt.Fprintf(h, "%q=%q\n", name, role.Env[name])
@@ -77,42 +80,32 @@ func (p *jobPreparer) attachEnvironment(ctx context.Context, spec *pb.JobSpec, r
 	if err := p.a.followBuild(ctx, p.s, build); err != nil {
 		return err
 	}
-	if found, err := p.findEnvironment(ctx, spec, nodes.Caller, in.Artifact); err != nil || found {
+	if _, err := p.findEnvironment(ctx, spec, role, nodes.Caller, in.Artifact); err != nil || in.Artifact.Version > 0 {
 		return err
 	}
 	return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "job %s did not store the environment", build).Hint("for details, run: llmos why %s", build)
 }
 
-// findEnvironment sets ref to the newest version that the caller has built, and reports whether such
-// a version exists.
-func (p *jobPreparer) findEnvironment(ctx context.Context, spec *pb.JobSpec, caller string, ref *pb.ArtifactRef) (bool, error) {
-	ctx, cancel := context.WithTimeout(ctx, p.timeout)
-	defer cancel()
-	list, err := p.s.ListArtifacts(ctx, &pb.ListArtifactsRequest{Name: ref.Name, AsQueue: cmp.Or(spec.Queue, defaultQueueName)})
-	if fault.Kind(err) == pb.ErrorKind_ERROR_KIND_NOT_FOUND {
-		return false, nil
-	} else if err != nil {
-		return false, err
-	}
-	for _, artifact := range list.Artifacts {
-		for _, v := range artifact.Versions {
-			if v.User == caller && len(v.NodeIds) > 0 {
-				ref.Version, ref.ManifestSha256 = v.Version, v.ManifestSha256
-				return true, nil
-			}
-		}
-	}
-	return false, nil
+// findEnvironment sets the version in ref if the caller has built the environment. Otherwise it returns
+// the ID of the caller's unfinished build, or "".
+func (p *jobPreparer) findEnvironment(ctx context.Context, spec *pb.JobSpec, role *pb.RoleSpec, caller string, ref *pb.ArtifactRef) (build string, err error) {
+	req := &pb.ResolveInputRequest{Queue: cmp.Or(spec.Queue, defaultQueueName), Artifact: ref, Use: pb.InputUse_INPUT_USE_ENVIRONMENT, UnixUser: role.User}
+	found, err := p.resolveInput(ctx, req, caller)
+	ref.Version, ref.ManifestSha256 = found.GetArtifact().GetVersion(), found.GetArtifact().GetManifestSha256()
+	return found.GetJobId(), err
 }
 
 // findOrStartBuild returns the ID of a job that builds the environment ref. If the environment exists,
 // it sets the version in ref and returns "".
 func (p *jobPreparer) findOrStartBuild(ctx context.Context, spec *pb.JobSpec, role *pb.RoleSpec, local jobspec.Project, nodes *pb.InspectWorkdirResponse, ref *pb.ArtifactRef) (string, error) {
 	for attempt := 1; ; attempt++ {
-		if found, err := p.findEnvironment(ctx, spec, nodes.Caller, ref); err != nil || found {
-			return "", err
+		if running, err := p.findEnvironment(ctx, spec, role, nodes.Caller, ref); err != nil || running != "" || ref.Version > 0 {
+			return running, err
 		}
 		build := newBuildSpec(spec, role, local, ref.Name, nodes.Platform)
+		if attempt == maxBuildSubmissions { // another user's job has the name
+			build.Name += "-" + strings.ToLower(rand.Text()[:6])
+		}
 		if local.Dir != "" {
 			if err := p.attachCode(ctx, build, build.Roles[0], local.Dir); err != nil {
 				return "", err
@@ -120,15 +113,8 @@ func (p *jobPreparer) findOrStartBuild(ctx context.Context, spec *pb.JobSpec, ro
 		}
 		callCtx, cancel := context.WithTimeout(ctx, p.timeout)
 		resp, err := p.s.SubmitJob(callCtx, &pb.SubmitJobRequest{RequestId: newRequestID(), Spec: build})
-		var running *pb.JobView
-		if fault.Kind(err) == pb.ErrorKind_ERROR_KIND_CONFLICT {
-			running, _ = p.s.GetJob(callCtx, &pb.GetJobRequest{JobId: build.Name}) // on failure, the conflict is reported
-		}
 		cancel()
-		switch job := running.GetJob(); {
-		case job != nil && job.User == nodes.Caller && !client.Finished(job.State):
-			return job.Id, nil
-		case job == nil || attempt == maxBuildSubmissions:
+		if fault.Kind(err) != pb.ErrorKind_ERROR_KIND_CONFLICT || attempt == maxBuildSubmissions {
 			return resp.GetJobId(), err
 		}
 	}

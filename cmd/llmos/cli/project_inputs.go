@@ -44,10 +44,13 @@ func (p *jobPreparer) prepareInputs(ctx context.Context, spec *pb.JobSpec) error
 			}
 			prepared[in] = true
 			var err error
-			if i := slices.IndexFunc(p.flags.imports, func(m jobspec.Import) bool { return m.Input == in }); i >= 0 {
+			switch i := slices.IndexFunc(p.flags.imports, func(m jobspec.Import) bool { return m.Input == in }); {
+			case i < 0:
+				in.Artifact, err = p.resolveNumberedInput(ctx, queue, in.Artifact)
+			case p.flags.imports[i].IsCheckpoint():
+				in.Artifact, err = p.checkpointInput(ctx, queue, in.Artifact.Name, in.Artifact)
+			case !p.flags.imports[i].IsArtifact():
 				in.Artifact, err = p.importInput(ctx, spec, role, queue, p.flags.imports[i])
-			} else {
-				in.Artifact, err = p.resolveCheckpointInput(ctx, queue, in.Artifact)
 			}
 			if err != nil {
 				return err
@@ -162,26 +165,33 @@ func (p *jobPreparer) findImport(ctx context.Context, queue, name, source string
 	return nil, nil
 }
 
-// resolveCheckpointInput returns ref, unless ref has the form JOB@STEP and no artifact has that name. It
-// then returns a version with the checkpoint's content, or nil in a dry run.
-func (p *jobPreparer) resolveCheckpointInput(ctx context.Context, queue string, ref *pb.ArtifactRef) (*pb.ArtifactRef, error) {
+// resolveNumberedInput returns ref, unless ref has the form NAME@NUMBER and the servers decide that it names
+// a checkpoint.
+func (p *jobPreparer) resolveNumberedInput(ctx context.Context, queue string, ref *pb.ArtifactRef) (*pb.ArtifactRef, error) {
 	if ref.GetVersion() == 0 || len(ref.ManifestSha256) > 0 || p.s.taskSocket != "" {
 		return ref, nil
 	}
-	callCtx, cancel := context.WithTimeout(ctx, p.timeout)
-	defer cancel()
+	found, err := p.resolveInput(ctx, &pb.ResolveInputRequest{Queue: queue, Artifact: ref}, "")
 	// If the name is neither an artifact nor a job, the submission reports the error with its location.
-	if _, err := p.s.ListArtifacts(callCtx, &pb.ListArtifactsRequest{Name: ref.Name, AsQueue: queue}); fault.Kind(err) != pb.ErrorKind_ERROR_KIND_NOT_FOUND {
-		return ref, nil
+	if err != nil || found.JobId == "" {
+		return ref, err
 	}
-	list, err := p.s.ListCheckpoints(callCtx, &pb.ListCheckpointsRequest{JobId: ref.Name})
-	if fault.Kind(err) == pb.ErrorKind_ERROR_KIND_NOT_FOUND {
-		return ref, nil
+	return p.checkpointInput(ctx, queue, found.JobId, ref)
+}
+
+// checkpointInput returns a version with the content of a job's checkpoint, or nil in a dry run. ref has
+// the name that the user gave, and the step as its version.
+func (p *jobPreparer) checkpointInput(ctx context.Context, queue, job string, ref *pb.ArtifactRef) (*pb.ArtifactRef, error) {
+	if p.s.taskSocket != "" {
+		return nil, invalidInputf("a task cannot use a checkpoint as an input").Hint("save the model as an output, and use the artifact as the input")
 	}
 	step := int64(ref.Version)
 	if !p.dryRun {
-		return p.publishInput(ctx, queue, &pb.PublishArtifactRequest{Name: jobspec.QueueArtifactName(queue, "checkpoints/"+ref.Name), CheckpointJob: ref.Name, CheckpointStep: step})
+		return p.publishInput(ctx, queue, &pb.PublishArtifactRequest{Name: jobspec.QueueArtifactName(queue, "checkpoints/"+ref.Name), CheckpointJob: job, CheckpointStep: step})
 	}
+	ctx, cancel := context.WithTimeout(ctx, p.timeout)
+	defer cancel()
+	list, err := p.s.ListCheckpoints(ctx, &pb.ListCheckpointsRequest{JobId: job})
 	if err == nil && !slices.ContainsFunc(list.Checkpoints, func(c *pb.CheckpointView) bool { return c.Step == step }) {
 		err = fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "job %s has no checkpoint at step %d", list.JobId, step).Hint("to list the checkpoints, run: llmos checkpoints %s", list.JobId)
 	}

@@ -7,6 +7,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"llmos/cmd/llmos/submit"
+	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -29,7 +30,11 @@ func (a *app) resubmitJob(cmd *cobra.Command, r *runFlags) error {
 	defer s.close()
 	ctx, cancel := context.WithTimeout(cmd.Context(), r.conn.timeout)
 	defer cancel()
-	spec, err := submit.BuildRerunSpec(ctx, s, r.again, a.now())
+	id, err := resolveRerunJob(ctx, s, r.again)
+	if err != nil {
+		return s.diagnoseError(err)
+	}
+	spec, err := submit.BuildRerunSpec(ctx, s, id, a.now())
 	if err != nil {
 		return s.diagnoseError(err)
 	}
@@ -46,6 +51,22 @@ func (a *app) resubmitJob(cmd *cobra.Command, r *runFlags) error {
 		return err
 	}
 	return a.submitAll(cmd.Context(), s, r, b)
+}
+
+// resolveRerunJob returns the ID of the job that idOrName selects. A job that another user wrote must be
+// selected by its ID, because any user can submit a newer job with the same name.
+func resolveRerunJob(ctx context.Context, s *session, idOrName string) (string, error) {
+	view, err := s.GetJob(ctx, &pb.GetJobRequest{JobId: idOrName})
+	job := view.GetJob()
+	if err != nil || job.GetId() == idOrName || s.taskSocket != "" { // a task sees only the jobs that it submitted
+		return job.GetId(), err
+	}
+	users, err := pb.NewAccessServiceClient(s).ListPeople(ctx, &pb.ListPeopleRequest{})
+	if err == nil && (job.GetUser() != users.Caller || job.GetLimit().GetOtherAuthor()) {
+		err = fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "the newest job named %s is %s, which another user wrote", idOrName, job.GetId()).
+			Hint("to run that job's program with your rights, run: llmos run --again %s; to find your own job, run: llmos ps --all", job.GetId())
+	}
+	return job.GetId(), err
 }
 
 // applyFlagsToRerunSpec applies the flags that the user set to the spec of an earlier job.

@@ -2211,7 +2211,7 @@ var File_llmos_v1_access_proto protoreflect.FileDescriptor
 
 const file_llmos_v1_access_proto_rawDesc = "" +
 	"\n" +
-	"\x15llmos/v1/access.proto\x12\bllmos.v1\x1a\x14llmos/v1/since.proto\x1a\x14llmos/v1/types.proto\"\x9b\x02\n" +
+	"\x15llmos/v1/access.proto\x12\bllmos.v1\x1a\x15llmos/v1/rights.proto\x1a\x14llmos/v1/since.proto\x1a\x14llmos/v1/types.proto\"\x9b\x02\n" +
 	"\x06Person\x12\x0f\n" +
 	"\x02id\x18\xe8\x02 \x01(\tR\x02id\x12\x13\n" +
 	"\x04name\x18\xe9\x02 \x01(\tR\x04name\x12\x1d\n" +
@@ -2502,6 +2502,7 @@ func file_llmos_v1_access_proto_init() {
 	if File_llmos_v1_access_proto != nil {
 		return
 	}
+	file_llmos_v1_rights_proto_init()
 	file_llmos_v1_since_proto_init()
 	file_llmos_v1_types_proto_init()
 	file_llmos_v1_access_proto_msgTypes[7].OneofWrappers = []any{

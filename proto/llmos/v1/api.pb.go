@@ -5870,7 +5870,7 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\x15CHECKPOINT_STATE_GOOD\x10\x01\x12\x1c\n" +
 	"\x18CHECKPOINT_STATE_PARTIAL\x10\x02\x12 \n" +
 	"\x1cCHECKPOINT_STATE_UNREACHABLE\x10\x03\x12\x1b\n" +
-	"\x17CHECKPOINT_STATE_BROKEN\x10\x042\xd5*\n" +
+	"\x17CHECKPOINT_STATE_BROKEN\x10\x042\xc3+\n" +
 	"\x0eClusterService\x12Y\n" +
 	"\tSubmitJob\x12\x1a.llmos.v1.SubmitJobRequest\x1a\x1b.llmos.v1.SubmitJobResponse\"\x13\x82\xd3\xe4\x93\x02\r:\x01*\"\b/v1/jobs\x12c\n" +
 	"\n" +
@@ -5915,7 +5915,8 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\x0fListCheckpoints\x12 .llmos.v1.ListCheckpointsRequest\x1a!.llmos.v1.ListCheckpointsResponse\"%\x82\xd3\xe4\x93\x02\x1f\x12\x1d/v1/jobs/{job_id}/checkpoints\x12g\n" +
 	"\rListArtifacts\x12\x1e.llmos.v1.ListArtifactsRequest\x1a\x1f.llmos.v1.ListArtifactsResponse\"\x15\x82\xd3\xe4\x93\x02\x0f\x12\r/v1/artifacts\x12l\n" +
 	"\vPreparePush\x12\x1c.llmos.v1.PreparePushRequest\x1a\x1d.llmos.v1.PreparePushResponse\" \x82\xd3\xe4\x93\x02\x1a:\x01*\"\x15/v1/artifacts:prepare\x12p\n" +
-	"\x0fPublishArtifact\x12 .llmos.v1.PublishArtifactRequest\x1a!.llmos.v1.PublishArtifactResponse\"\x18\x82\xd3\xe4\x93\x02\x12:\x01*\"\r/v1/artifacts\x12s\n" +
+	"\x0fPublishArtifact\x12 .llmos.v1.PublishArtifactRequest\x1a!.llmos.v1.PublishArtifactResponse\"\x18\x82\xd3\xe4\x93\x02\x12:\x01*\"\r/v1/artifacts\x12l\n" +
+	"\fResolveInput\x12\x1d.llmos.v1.ResolveInputRequest\x1a\x1e.llmos.v1.ResolveInputResponse\"\x1d\x82\xd3\xe4\x93\x02\x17:\x01*\"\x12/v1/inputs:resolve\x12s\n" +
 	"\x0eInspectWorkdir\x12\x1f.llmos.v1.InspectWorkdirRequest\x1a .llmos.v1.InspectWorkdirResponse\"\x1e\x82\xd3\xe4\x93\x02\x18:\x01*\"\x13/v1/workdir:inspect\x12x\n" +
 	"\fCollectFiles\x12\x1d.llmos.v1.CollectFilesRequest\x1a\x1e.llmos.v1.CollectFilesResponse\")\x82\xd3\xe4\x93\x02#:\x01*\"\x1e/v1/jobs/{job_id}:collectFiles\x12J\n" +
 	"\vSendContent\x12\x1a.llmos.v1.SendContentInput\x1a\x1b.llmos.v1.SendContentOutput(\x010\x01\x12D\n" +
@@ -6060,46 +6061,48 @@ var file_llmos_v1_api_proto_goTypes = []any{
 	(*ListArtifactsRequest)(nil),       // 103: llmos.v1.ListArtifactsRequest
 	(*PreparePushRequest)(nil),         // 104: llmos.v1.PreparePushRequest
 	(*PublishArtifactRequest)(nil),     // 105: llmos.v1.PublishArtifactRequest
-	(*InspectWorkdirRequest)(nil),      // 106: llmos.v1.InspectWorkdirRequest
-	(*CollectFilesRequest)(nil),        // 107: llmos.v1.CollectFilesRequest
-	(*SendContentInput)(nil),           // 108: llmos.v1.SendContentInput
-	(*ReadContentRequest)(nil),         // 109: llmos.v1.ReadContentRequest
-	(*FetchContentRequest)(nil),        // 110: llmos.v1.FetchContentRequest
-	(*ChangeArtifactRequest)(nil),      // 111: llmos.v1.ChangeArtifactRequest
-	(*RemoveArtifactRequest)(nil),      // 112: llmos.v1.RemoveArtifactRequest
-	(*DivideGPURequest)(nil),           // 113: llmos.v1.DivideGPURequest
-	(*RepairNodeRequest)(nil),          // 114: llmos.v1.RepairNodeRequest
-	(*TestNodeRequest)(nil),            // 115: llmos.v1.TestNodeRequest
-	(*ScaleServiceRequest)(nil),        // 116: llmos.v1.ScaleServiceRequest
-	(*CreateAccessKeyRequest)(nil),     // 117: llmos.v1.CreateAccessKeyRequest
-	(*ListAccessKeysRequest)(nil),      // 118: llmos.v1.ListAccessKeysRequest
-	(*RemoveAccessKeyRequest)(nil),     // 119: llmos.v1.RemoveAccessKeyRequest
-	(*WatchRoutesRequest)(nil),         // 120: llmos.v1.WatchRoutesRequest
-	(*ReportTrafficRequest)(nil),       // 121: llmos.v1.ReportTrafficRequest
-	(*SignalJobResponse)(nil),          // 122: llmos.v1.SignalJobResponse
-	(*LogChunk)(nil),                   // 123: llmos.v1.LogChunk
-	(*ExecOutput)(nil),                 // 124: llmos.v1.ExecOutput
-	(*ForwardOutput)(nil),              // 125: llmos.v1.ForwardOutput
-	(*ListTransfersResponse)(nil),      // 126: llmos.v1.ListTransfersResponse
-	(*ListArtifactsResponse)(nil),      // 127: llmos.v1.ListArtifactsResponse
-	(*PreparePushResponse)(nil),        // 128: llmos.v1.PreparePushResponse
-	(*PublishArtifactResponse)(nil),    // 129: llmos.v1.PublishArtifactResponse
-	(*InspectWorkdirResponse)(nil),     // 130: llmos.v1.InspectWorkdirResponse
-	(*CollectFilesResponse)(nil),       // 131: llmos.v1.CollectFilesResponse
-	(*SendContentOutput)(nil),          // 132: llmos.v1.SendContentOutput
-	(*ContentPart)(nil),                // 133: llmos.v1.ContentPart
-	(*FetchProgress)(nil),              // 134: llmos.v1.FetchProgress
-	(*ChangeArtifactResponse)(nil),     // 135: llmos.v1.ChangeArtifactResponse
-	(*RemoveArtifactResponse)(nil),     // 136: llmos.v1.RemoveArtifactResponse
-	(*DivideGPUResponse)(nil),          // 137: llmos.v1.DivideGPUResponse
-	(*RepairNodeResponse)(nil),         // 138: llmos.v1.RepairNodeResponse
-	(*TestNodeResponse)(nil),           // 139: llmos.v1.TestNodeResponse
-	(*ScaleServiceResponse)(nil),       // 140: llmos.v1.ScaleServiceResponse
-	(*CreateAccessKeyResponse)(nil),    // 141: llmos.v1.CreateAccessKeyResponse
-	(*ListAccessKeysResponse)(nil),     // 142: llmos.v1.ListAccessKeysResponse
-	(*RemoveAccessKeyResponse)(nil),    // 143: llmos.v1.RemoveAccessKeyResponse
-	(*ServiceRoutes)(nil),              // 144: llmos.v1.ServiceRoutes
-	(*ReportTrafficResponse)(nil),      // 145: llmos.v1.ReportTrafficResponse
+	(*ResolveInputRequest)(nil),        // 106: llmos.v1.ResolveInputRequest
+	(*InspectWorkdirRequest)(nil),      // 107: llmos.v1.InspectWorkdirRequest
+	(*CollectFilesRequest)(nil),        // 108: llmos.v1.CollectFilesRequest
+	(*SendContentInput)(nil),           // 109: llmos.v1.SendContentInput
+	(*ReadContentRequest)(nil),         // 110: llmos.v1.ReadContentRequest
+	(*FetchContentRequest)(nil),        // 111: llmos.v1.FetchContentRequest
+	(*ChangeArtifactRequest)(nil),      // 112: llmos.v1.ChangeArtifactRequest
+	(*RemoveArtifactRequest)(nil),      // 113: llmos.v1.RemoveArtifactRequest
+	(*DivideGPURequest)(nil),           // 114: llmos.v1.DivideGPURequest
+	(*RepairNodeRequest)(nil),          // 115: llmos.v1.RepairNodeRequest
+	(*TestNodeRequest)(nil),            // 116: llmos.v1.TestNodeRequest
+	(*ScaleServiceRequest)(nil),        // 117: llmos.v1.ScaleServiceRequest
+	(*CreateAccessKeyRequest)(nil),     // 118: llmos.v1.CreateAccessKeyRequest
+	(*ListAccessKeysRequest)(nil),      // 119: llmos.v1.ListAccessKeysRequest
+	(*RemoveAccessKeyRequest)(nil),     // 120: llmos.v1.RemoveAccessKeyRequest
+	(*WatchRoutesRequest)(nil),         // 121: llmos.v1.WatchRoutesRequest
+	(*ReportTrafficRequest)(nil),       // 122: llmos.v1.ReportTrafficRequest
+	(*SignalJobResponse)(nil),          // 123: llmos.v1.SignalJobResponse
+	(*LogChunk)(nil),                   // 124: llmos.v1.LogChunk
+	(*ExecOutput)(nil),                 // 125: llmos.v1.ExecOutput
+	(*ForwardOutput)(nil),              // 126: llmos.v1.ForwardOutput
+	(*ListTransfersResponse)(nil),      // 127: llmos.v1.ListTransfersResponse
+	(*ListArtifactsResponse)(nil),      // 128: llmos.v1.ListArtifactsResponse
+	(*PreparePushResponse)(nil),        // 129: llmos.v1.PreparePushResponse
+	(*PublishArtifactResponse)(nil),    // 130: llmos.v1.PublishArtifactResponse
+	(*ResolveInputResponse)(nil),       // 131: llmos.v1.ResolveInputResponse
+	(*InspectWorkdirResponse)(nil),     // 132: llmos.v1.InspectWorkdirResponse
+	(*CollectFilesResponse)(nil),       // 133: llmos.v1.CollectFilesResponse
+	(*SendContentOutput)(nil),          // 134: llmos.v1.SendContentOutput
+	(*ContentPart)(nil),                // 135: llmos.v1.ContentPart
+	(*FetchProgress)(nil),              // 136: llmos.v1.FetchProgress
+	(*ChangeArtifactResponse)(nil),     // 137: llmos.v1.ChangeArtifactResponse
+	(*RemoveArtifactResponse)(nil),     // 138: llmos.v1.RemoveArtifactResponse
+	(*DivideGPUResponse)(nil),          // 139: llmos.v1.DivideGPUResponse
+	(*RepairNodeResponse)(nil),         // 140: llmos.v1.RepairNodeResponse
+	(*TestNodeResponse)(nil),           // 141: llmos.v1.TestNodeResponse
+	(*ScaleServiceResponse)(nil),       // 142: llmos.v1.ScaleServiceResponse
+	(*CreateAccessKeyResponse)(nil),    // 143: llmos.v1.CreateAccessKeyResponse
+	(*ListAccessKeysResponse)(nil),     // 144: llmos.v1.ListAccessKeysResponse
+	(*RemoveAccessKeyResponse)(nil),    // 145: llmos.v1.RemoveAccessKeyResponse
+	(*ServiceRoutes)(nil),              // 146: llmos.v1.ServiceRoutes
+	(*ReportTrafficResponse)(nil),      // 147: llmos.v1.ReportTrafficResponse
 }
 var file_llmos_v1_api_proto_depIdxs = []int32{
 	73,  // 0: llmos.v1.SubmitJobRequest.spec:type_name -> llmos.v1.JobSpec
@@ -6201,82 +6204,84 @@ var file_llmos_v1_api_proto_depIdxs = []int32{
 	103, // 96: llmos.v1.ClusterService.ListArtifacts:input_type -> llmos.v1.ListArtifactsRequest
 	104, // 97: llmos.v1.ClusterService.PreparePush:input_type -> llmos.v1.PreparePushRequest
 	105, // 98: llmos.v1.ClusterService.PublishArtifact:input_type -> llmos.v1.PublishArtifactRequest
-	106, // 99: llmos.v1.ClusterService.InspectWorkdir:input_type -> llmos.v1.InspectWorkdirRequest
-	107, // 100: llmos.v1.ClusterService.CollectFiles:input_type -> llmos.v1.CollectFilesRequest
-	108, // 101: llmos.v1.ClusterService.SendContent:input_type -> llmos.v1.SendContentInput
-	109, // 102: llmos.v1.ClusterService.ReadContent:input_type -> llmos.v1.ReadContentRequest
-	110, // 103: llmos.v1.ClusterService.FetchContent:input_type -> llmos.v1.FetchContentRequest
-	111, // 104: llmos.v1.ClusterService.ChangeArtifact:input_type -> llmos.v1.ChangeArtifactRequest
-	112, // 105: llmos.v1.ClusterService.RemoveArtifact:input_type -> llmos.v1.RemoveArtifactRequest
-	40,  // 106: llmos.v1.ClusterService.GetForecast:input_type -> llmos.v1.GetForecastRequest
-	113, // 107: llmos.v1.ClusterService.DivideGPU:input_type -> llmos.v1.DivideGPURequest
-	114, // 108: llmos.v1.ClusterService.RepairNode:input_type -> llmos.v1.RepairNodeRequest
-	115, // 109: llmos.v1.ClusterService.TestNode:input_type -> llmos.v1.TestNodeRequest
-	116, // 110: llmos.v1.ClusterService.ScaleService:input_type -> llmos.v1.ScaleServiceRequest
-	117, // 111: llmos.v1.ClusterService.CreateAccessKey:input_type -> llmos.v1.CreateAccessKeyRequest
-	118, // 112: llmos.v1.ClusterService.ListAccessKeys:input_type -> llmos.v1.ListAccessKeysRequest
-	119, // 113: llmos.v1.ClusterService.RemoveAccessKey:input_type -> llmos.v1.RemoveAccessKeyRequest
-	67,  // 114: llmos.v1.ClusterService.FinishUpgrade:input_type -> llmos.v1.FinishUpgradeRequest
-	70,  // 115: llmos.v1.ClusterService.HoldUpgrade:input_type -> llmos.v1.HoldUpgradeRequest
-	68,  // 116: llmos.v1.ClusterService.RemoveServer:input_type -> llmos.v1.RemoveServerRequest
-	120, // 117: llmos.v1.ClusterService.WatchRoutes:input_type -> llmos.v1.WatchRoutesRequest
-	121, // 118: llmos.v1.ClusterService.ReportTraffic:input_type -> llmos.v1.ReportTrafficRequest
-	2,   // 119: llmos.v1.ClusterService.SubmitJob:output_type -> llmos.v1.SubmitJobResponse
-	4,   // 120: llmos.v1.ClusterService.SubmitJobs:output_type -> llmos.v1.SubmitJobsResponse
-	7,   // 121: llmos.v1.ClusterService.GetJob:output_type -> llmos.v1.JobView
-	11,  // 122: llmos.v1.ClusterService.ListJobs:output_type -> llmos.v1.ListJobsResponse
-	13,  // 123: llmos.v1.ClusterService.StopJob:output_type -> llmos.v1.StopJobResponse
-	122, // 124: llmos.v1.ClusterService.SignalJob:output_type -> llmos.v1.SignalJobResponse
-	47,  // 125: llmos.v1.ClusterService.UpdateJobs:output_type -> llmos.v1.UpdateJobsResponse
-	15,  // 126: llmos.v1.ClusterService.ExplainJob:output_type -> llmos.v1.Explanation
-	7,   // 127: llmos.v1.ClusterService.WatchJob:output_type -> llmos.v1.JobView
-	45,  // 128: llmos.v1.ClusterService.WatchChanges:output_type -> llmos.v1.Changes
-	123, // 129: llmos.v1.ClusterService.ReadLogs:output_type -> llmos.v1.LogChunk
-	49,  // 130: llmos.v1.ClusterService.GetSeries:output_type -> llmos.v1.GetSeriesResponse
-	52,  // 131: llmos.v1.ClusterService.GetReport:output_type -> llmos.v1.JobReport
-	124, // 132: llmos.v1.ClusterService.Exec:output_type -> llmos.v1.ExecOutput
-	125, // 133: llmos.v1.ClusterService.Forward:output_type -> llmos.v1.ForwardOutput
-	58,  // 134: llmos.v1.ClusterService.ListNodes:output_type -> llmos.v1.ListNodesResponse
-	60,  // 135: llmos.v1.ClusterService.RemoveNode:output_type -> llmos.v1.RemoveNodeResponse
-	65,  // 136: llmos.v1.ClusterService.GetStatus:output_type -> llmos.v1.ClusterStatus
-	72,  // 137: llmos.v1.ClusterService.CreateJoinToken:output_type -> llmos.v1.CreateJoinTokenResponse
-	17,  // 138: llmos.v1.ClusterService.PlanJob:output_type -> llmos.v1.PlanJobResponse
-	20,  // 139: llmos.v1.ClusterService.ListQueues:output_type -> llmos.v1.ListQueuesResponse
-	23,  // 140: llmos.v1.ClusterService.SetQueues:output_type -> llmos.v1.SetQueuesResponse
-	25,  // 141: llmos.v1.ClusterService.ListUsage:output_type -> llmos.v1.ListUsageResponse
-	27,  // 142: llmos.v1.ClusterService.CreateReservation:output_type -> llmos.v1.CreateReservationResponse
-	29,  // 143: llmos.v1.ClusterService.RemoveReservation:output_type -> llmos.v1.RemoveReservationResponse
-	31,  // 144: llmos.v1.ClusterService.ListReservations:output_type -> llmos.v1.ListReservationsResponse
-	88,  // 145: llmos.v1.ClusterService.GetSchedulerConfig:output_type -> llmos.v1.SchedulerConfig
-	34,  // 146: llmos.v1.ClusterService.SetSchedulerConfig:output_type -> llmos.v1.SetSchedulerConfigResponse
-	36,  // 147: llmos.v1.ClusterService.DrainNode:output_type -> llmos.v1.DrainNodeResponse
-	126, // 148: llmos.v1.ClusterService.ListTransfers:output_type -> llmos.v1.ListTransfersResponse
-	38,  // 149: llmos.v1.ClusterService.ListCheckpoints:output_type -> llmos.v1.ListCheckpointsResponse
-	127, // 150: llmos.v1.ClusterService.ListArtifacts:output_type -> llmos.v1.ListArtifactsResponse
-	128, // 151: llmos.v1.ClusterService.PreparePush:output_type -> llmos.v1.PreparePushResponse
-	129, // 152: llmos.v1.ClusterService.PublishArtifact:output_type -> llmos.v1.PublishArtifactResponse
-	130, // 153: llmos.v1.ClusterService.InspectWorkdir:output_type -> llmos.v1.InspectWorkdirResponse
-	131, // 154: llmos.v1.ClusterService.CollectFiles:output_type -> llmos.v1.CollectFilesResponse
-	132, // 155: llmos.v1.ClusterService.SendContent:output_type -> llmos.v1.SendContentOutput
-	133, // 156: llmos.v1.ClusterService.ReadContent:output_type -> llmos.v1.ContentPart
-	134, // 157: llmos.v1.ClusterService.FetchContent:output_type -> llmos.v1.FetchProgress
-	135, // 158: llmos.v1.ClusterService.ChangeArtifact:output_type -> llmos.v1.ChangeArtifactResponse
-	136, // 159: llmos.v1.ClusterService.RemoveArtifact:output_type -> llmos.v1.RemoveArtifactResponse
-	41,  // 160: llmos.v1.ClusterService.GetForecast:output_type -> llmos.v1.Forecast
-	137, // 161: llmos.v1.ClusterService.DivideGPU:output_type -> llmos.v1.DivideGPUResponse
-	138, // 162: llmos.v1.ClusterService.RepairNode:output_type -> llmos.v1.RepairNodeResponse
-	139, // 163: llmos.v1.ClusterService.TestNode:output_type -> llmos.v1.TestNodeResponse
-	140, // 164: llmos.v1.ClusterService.ScaleService:output_type -> llmos.v1.ScaleServiceResponse
-	141, // 165: llmos.v1.ClusterService.CreateAccessKey:output_type -> llmos.v1.CreateAccessKeyResponse
-	142, // 166: llmos.v1.ClusterService.ListAccessKeys:output_type -> llmos.v1.ListAccessKeysResponse
-	143, // 167: llmos.v1.ClusterService.RemoveAccessKey:output_type -> llmos.v1.RemoveAccessKeyResponse
-	66,  // 168: llmos.v1.ClusterService.FinishUpgrade:output_type -> llmos.v1.Upgrade
-	66,  // 169: llmos.v1.ClusterService.HoldUpgrade:output_type -> llmos.v1.Upgrade
-	69,  // 170: llmos.v1.ClusterService.RemoveServer:output_type -> llmos.v1.RemoveServerResponse
-	144, // 171: llmos.v1.ClusterService.WatchRoutes:output_type -> llmos.v1.ServiceRoutes
-	145, // 172: llmos.v1.ClusterService.ReportTraffic:output_type -> llmos.v1.ReportTrafficResponse
-	119, // [119:173] is the sub-list for method output_type
-	65,  // [65:119] is the sub-list for method input_type
+	106, // 99: llmos.v1.ClusterService.ResolveInput:input_type -> llmos.v1.ResolveInputRequest
+	107, // 100: llmos.v1.ClusterService.InspectWorkdir:input_type -> llmos.v1.InspectWorkdirRequest
+	108, // 101: llmos.v1.ClusterService.CollectFiles:input_type -> llmos.v1.CollectFilesRequest
+	109, // 102: llmos.v1.ClusterService.SendContent:input_type -> llmos.v1.SendContentInput
+	110, // 103: llmos.v1.ClusterService.ReadContent:input_type -> llmos.v1.ReadContentRequest
+	111, // 104: llmos.v1.ClusterService.FetchContent:input_type -> llmos.v1.FetchContentRequest
+	112, // 105: llmos.v1.ClusterService.ChangeArtifact:input_type -> llmos.v1.ChangeArtifactRequest
+	113, // 106: llmos.v1.ClusterService.RemoveArtifact:input_type -> llmos.v1.RemoveArtifactRequest
+	40,  // 107: llmos.v1.ClusterService.GetForecast:input_type -> llmos.v1.GetForecastRequest
+	114, // 108: llmos.v1.ClusterService.DivideGPU:input_type -> llmos.v1.DivideGPURequest
+	115, // 109: llmos.v1.ClusterService.RepairNode:input_type -> llmos.v1.RepairNodeRequest
+	116, // 110: llmos.v1.ClusterService.TestNode:input_type -> llmos.v1.TestNodeRequest
+	117, // 111: llmos.v1.ClusterService.ScaleService:input_type -> llmos.v1.ScaleServiceRequest
+	118, // 112: llmos.v1.ClusterService.CreateAccessKey:input_type -> llmos.v1.CreateAccessKeyRequest
+	119, // 113: llmos.v1.ClusterService.ListAccessKeys:input_type -> llmos.v1.ListAccessKeysRequest
+	120, // 114: llmos.v1.ClusterService.RemoveAccessKey:input_type -> llmos.v1.RemoveAccessKeyRequest
+	67,  // 115: llmos.v1.ClusterService.FinishUpgrade:input_type -> llmos.v1.FinishUpgradeRequest
+	70,  // 116: llmos.v1.ClusterService.HoldUpgrade:input_type -> llmos.v1.HoldUpgradeRequest
+	68,  // 117: llmos.v1.ClusterService.RemoveServer:input_type -> llmos.v1.RemoveServerRequest
+	121, // 118: llmos.v1.ClusterService.WatchRoutes:input_type -> llmos.v1.WatchRoutesRequest
+	122, // 119: llmos.v1.ClusterService.ReportTraffic:input_type -> llmos.v1.ReportTrafficRequest
+	2,   // 120: llmos.v1.ClusterService.SubmitJob:output_type -> llmos.v1.SubmitJobResponse
+	4,   // 121: llmos.v1.ClusterService.SubmitJobs:output_type -> llmos.v1.SubmitJobsResponse
+	7,   // 122: llmos.v1.ClusterService.GetJob:output_type -> llmos.v1.JobView
+	11,  // 123: llmos.v1.ClusterService.ListJobs:output_type -> llmos.v1.ListJobsResponse
+	13,  // 124: llmos.v1.ClusterService.StopJob:output_type -> llmos.v1.StopJobResponse
+	123, // 125: llmos.v1.ClusterService.SignalJob:output_type -> llmos.v1.SignalJobResponse
+	47,  // 126: llmos.v1.ClusterService.UpdateJobs:output_type -> llmos.v1.UpdateJobsResponse
+	15,  // 127: llmos.v1.ClusterService.ExplainJob:output_type -> llmos.v1.Explanation
+	7,   // 128: llmos.v1.ClusterService.WatchJob:output_type -> llmos.v1.JobView
+	45,  // 129: llmos.v1.ClusterService.WatchChanges:output_type -> llmos.v1.Changes
+	124, // 130: llmos.v1.ClusterService.ReadLogs:output_type -> llmos.v1.LogChunk
+	49,  // 131: llmos.v1.ClusterService.GetSeries:output_type -> llmos.v1.GetSeriesResponse
+	52,  // 132: llmos.v1.ClusterService.GetReport:output_type -> llmos.v1.JobReport
+	125, // 133: llmos.v1.ClusterService.Exec:output_type -> llmos.v1.ExecOutput
+	126, // 134: llmos.v1.ClusterService.Forward:output_type -> llmos.v1.ForwardOutput
+	58,  // 135: llmos.v1.ClusterService.ListNodes:output_type -> llmos.v1.ListNodesResponse
+	60,  // 136: llmos.v1.ClusterService.RemoveNode:output_type -> llmos.v1.RemoveNodeResponse
+	65,  // 137: llmos.v1.ClusterService.GetStatus:output_type -> llmos.v1.ClusterStatus
+	72,  // 138: llmos.v1.ClusterService.CreateJoinToken:output_type -> llmos.v1.CreateJoinTokenResponse
+	17,  // 139: llmos.v1.ClusterService.PlanJob:output_type -> llmos.v1.PlanJobResponse
+	20,  // 140: llmos.v1.ClusterService.ListQueues:output_type -> llmos.v1.ListQueuesResponse
+	23,  // 141: llmos.v1.ClusterService.SetQueues:output_type -> llmos.v1.SetQueuesResponse
+	25,  // 142: llmos.v1.ClusterService.ListUsage:output_type -> llmos.v1.ListUsageResponse
+	27,  // 143: llmos.v1.ClusterService.CreateReservation:output_type -> llmos.v1.CreateReservationResponse
+	29,  // 144: llmos.v1.ClusterService.RemoveReservation:output_type -> llmos.v1.RemoveReservationResponse
+	31,  // 145: llmos.v1.ClusterService.ListReservations:output_type -> llmos.v1.ListReservationsResponse
+	88,  // 146: llmos.v1.ClusterService.GetSchedulerConfig:output_type -> llmos.v1.SchedulerConfig
+	34,  // 147: llmos.v1.ClusterService.SetSchedulerConfig:output_type -> llmos.v1.SetSchedulerConfigResponse
+	36,  // 148: llmos.v1.ClusterService.DrainNode:output_type -> llmos.v1.DrainNodeResponse
+	127, // 149: llmos.v1.ClusterService.ListTransfers:output_type -> llmos.v1.ListTransfersResponse
+	38,  // 150: llmos.v1.ClusterService.ListCheckpoints:output_type -> llmos.v1.ListCheckpointsResponse
+	128, // 151: llmos.v1.ClusterService.ListArtifacts:output_type -> llmos.v1.ListArtifactsResponse
+	129, // 152: llmos.v1.ClusterService.PreparePush:output_type -> llmos.v1.PreparePushResponse
+	130, // 153: llmos.v1.ClusterService.PublishArtifact:output_type -> llmos.v1.PublishArtifactResponse
+	131, // 154: llmos.v1.ClusterService.ResolveInput:output_type -> llmos.v1.ResolveInputResponse
+	132, // 155: llmos.v1.ClusterService.InspectWorkdir:output_type -> llmos.v1.InspectWorkdirResponse
+	133, // 156: llmos.v1.ClusterService.CollectFiles:output_type -> llmos.v1.CollectFilesResponse
+	134, // 157: llmos.v1.ClusterService.SendContent:output_type -> llmos.v1.SendContentOutput
+	135, // 158: llmos.v1.ClusterService.ReadContent:output_type -> llmos.v1.ContentPart
+	136, // 159: llmos.v1.ClusterService.FetchContent:output_type -> llmos.v1.FetchProgress
+	137, // 160: llmos.v1.ClusterService.ChangeArtifact:output_type -> llmos.v1.ChangeArtifactResponse
+	138, // 161: llmos.v1.ClusterService.RemoveArtifact:output_type -> llmos.v1.RemoveArtifactResponse
+	41,  // 162: llmos.v1.ClusterService.GetForecast:output_type -> llmos.v1.Forecast
+	139, // 163: llmos.v1.ClusterService.DivideGPU:output_type -> llmos.v1.DivideGPUResponse
+	140, // 164: llmos.v1.ClusterService.RepairNode:output_type -> llmos.v1.RepairNodeResponse
+	141, // 165: llmos.v1.ClusterService.TestNode:output_type -> llmos.v1.TestNodeResponse
+	142, // 166: llmos.v1.ClusterService.ScaleService:output_type -> llmos.v1.ScaleServiceResponse
+	143, // 167: llmos.v1.ClusterService.CreateAccessKey:output_type -> llmos.v1.CreateAccessKeyResponse
+	144, // 168: llmos.v1.ClusterService.ListAccessKeys:output_type -> llmos.v1.ListAccessKeysResponse
+	145, // 169: llmos.v1.ClusterService.RemoveAccessKey:output_type -> llmos.v1.RemoveAccessKeyResponse
+	66,  // 170: llmos.v1.ClusterService.FinishUpgrade:output_type -> llmos.v1.Upgrade
+	66,  // 171: llmos.v1.ClusterService.HoldUpgrade:output_type -> llmos.v1.Upgrade
+	69,  // 172: llmos.v1.ClusterService.RemoveServer:output_type -> llmos.v1.RemoveServerResponse
+	146, // 173: llmos.v1.ClusterService.WatchRoutes:output_type -> llmos.v1.ServiceRoutes
+	147, // 174: llmos.v1.ClusterService.ReportTraffic:output_type -> llmos.v1.ReportTrafficResponse
+	120, // [120:175] is the sub-list for method output_type
+	65,  // [65:120] is the sub-list for method input_type
 	65,  // [65:65] is the sub-list for extension type_name
 	65,  // [65:65] is the sub-list for extension extendee
 	0,   // [0:65] is the sub-list for field type_name

@@ -56,6 +56,7 @@ const (
 	ClusterService_ListArtifacts_FullMethodName      = "/llmos.v1.ClusterService/ListArtifacts"
 	ClusterService_PreparePush_FullMethodName        = "/llmos.v1.ClusterService/PreparePush"
 	ClusterService_PublishArtifact_FullMethodName    = "/llmos.v1.ClusterService/PublishArtifact"
+	ClusterService_ResolveInput_FullMethodName       = "/llmos.v1.ClusterService/ResolveInput"
 	ClusterService_InspectWorkdir_FullMethodName     = "/llmos.v1.ClusterService/InspectWorkdir"
 	ClusterService_CollectFiles_FullMethodName       = "/llmos.v1.ClusterService/CollectFiles"
 	ClusterService_SendContent_FullMethodName        = "/llmos.v1.ClusterService/SendContent"
@@ -155,6 +156,9 @@ type ClusterServiceClient interface {
 	PreparePush(ctx context.Context, in *PreparePushRequest, opts ...grpc.CallOption) (*PreparePushResponse, error)
 	// PublishArtifact creates an artifact version from content that is already stored on a node.
 	PublishArtifact(ctx context.Context, in *PublishArtifactRequest, opts ...grpc.CallOption) (*PublishArtifactResponse, error)
+	// ResolveInput selects the cached environment, checkpoint or artifact version that a name means for
+	// the caller's next job.
+	ResolveInput(ctx context.Context, in *ResolveInputRequest, opts ...grpc.CallOption) (*ResolveInputResponse, error)
 	// InspectWorkdir reports whether the nodes that could run a job share a directory with the caller.
 	InspectWorkdir(ctx context.Context, in *InspectWorkdirRequest, opts ...grpc.CallOption) (*InspectWorkdirResponse, error)
 	// CollectFiles stores the files that a task wrote into its copy of uploaded code as a temporary
@@ -579,6 +583,16 @@ func (c *clusterServiceClient) PublishArtifact(ctx context.Context, in *PublishA
 	return out, nil
 }
 
+func (c *clusterServiceClient) ResolveInput(ctx context.Context, in *ResolveInputRequest, opts ...grpc.CallOption) (*ResolveInputResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ResolveInputResponse)
+	err := c.cc.Invoke(ctx, ClusterService_ResolveInput_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *clusterServiceClient) InspectWorkdir(ctx context.Context, in *InspectWorkdirRequest, opts ...grpc.CallOption) (*InspectWorkdirResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(InspectWorkdirResponse)
@@ -886,6 +900,9 @@ type ClusterServiceServer interface {
 	PreparePush(context.Context, *PreparePushRequest) (*PreparePushResponse, error)
 	// PublishArtifact creates an artifact version from content that is already stored on a node.
 	PublishArtifact(context.Context, *PublishArtifactRequest) (*PublishArtifactResponse, error)
+	// ResolveInput selects the cached environment, checkpoint or artifact version that a name means for
+	// the caller's next job.
+	ResolveInput(context.Context, *ResolveInputRequest) (*ResolveInputResponse, error)
 	// InspectWorkdir reports whether the nodes that could run a job share a directory with the caller.
 	InspectWorkdir(context.Context, *InspectWorkdirRequest) (*InspectWorkdirResponse, error)
 	// CollectFiles stores the files that a task wrote into its copy of uploaded code as a temporary
@@ -1038,6 +1055,9 @@ func (UnimplementedClusterServiceServer) PreparePush(context.Context, *PreparePu
 }
 func (UnimplementedClusterServiceServer) PublishArtifact(context.Context, *PublishArtifactRequest) (*PublishArtifactResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method PublishArtifact not implemented")
+}
+func (UnimplementedClusterServiceServer) ResolveInput(context.Context, *ResolveInputRequest) (*ResolveInputResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ResolveInput not implemented")
 }
 func (UnimplementedClusterServiceServer) InspectWorkdir(context.Context, *InspectWorkdirRequest) (*InspectWorkdirResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method InspectWorkdir not implemented")
@@ -1689,6 +1709,24 @@ func _ClusterService_PublishArtifact_Handler(srv interface{}, ctx context.Contex
 	return interceptor(ctx, in, info, handler)
 }
 
+func _ClusterService_ResolveInput_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ResolveInputRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(ClusterServiceServer).ResolveInput(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: ClusterService_ResolveInput_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(ClusterServiceServer).ResolveInput(ctx, req.(*ResolveInputRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _ClusterService_InspectWorkdir_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(InspectWorkdirRequest)
 	if err := dec(in); err != nil {
@@ -2139,6 +2177,10 @@ var ClusterService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "PublishArtifact",
 			Handler:    _ClusterService_PublishArtifact_Handler,
+		},
+		{
+			MethodName: "ResolveInput",
+			Handler:    _ClusterService_ResolveInput_Handler,
 		},
 		{
 			MethodName: "InspectWorkdir",

@@ -371,7 +371,10 @@ type ArtifactVersion struct {
 	// For a temporary version, when it was last published or an input of a job, to within an hour.
 	UsedMs int64 `protobuf:"varint,961,opt,name=used_ms,json=usedMs,proto3" json:"used_ms,omitempty"`
 	// State of the version's copy in a store. Unset if the version is not copied to a store.
-	Store         *ArtifactStoreStatus `protobuf:"bytes,980,opt,name=store,proto3" json:"store,omitempty"`
+	Store *ArtifactStoreStatus `protobuf:"bytes,980,opt,name=store,proto3" json:"store,omitempty"`
+	// The rights with which the version was made. Unset for an adopted version, and for a version from
+	// before state version 8.
+	Origin        *ArtifactOrigin `protobuf:"bytes,1200,opt,name=origin,proto3" json:"origin,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -546,6 +549,78 @@ func (x *ArtifactVersion) GetStore() *ArtifactStoreStatus {
 	return nil
 }
 
+func (x *ArtifactVersion) GetOrigin() *ArtifactOrigin {
+	if x != nil {
+		return x.Origin
+	}
+	return nil
+}
+
+// ArtifactOrigin records on whose behalf an artifact version was made. It complements the version's
+// user and job_id.
+type ArtifactOrigin struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The job's queue, or the queue on whose behalf the version was pushed.
+	Queue string `protobuf:"bytes,1,opt,name=queue,proto3" json:"queue,omitempty"`
+	// The limit on the rights of the job or the credential. Unset means the user's full rights.
+	Limit *RightsLimit `protobuf:"bytes,2,opt,name=limit,proto3" json:"limit,omitempty"`
+	// The Unix user of the task that produced the version. Empty for a push.
+	UnixUser      string `protobuf:"bytes,3,opt,name=unix_user,json=unixUser,proto3" json:"unix_user,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ArtifactOrigin) Reset() {
+	*x = ArtifactOrigin{}
+	mi := &file_llmos_v1_artifact_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ArtifactOrigin) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ArtifactOrigin) ProtoMessage() {}
+
+func (x *ArtifactOrigin) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_artifact_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ArtifactOrigin.ProtoReflect.Descriptor instead.
+func (*ArtifactOrigin) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *ArtifactOrigin) GetQueue() string {
+	if x != nil {
+		return x.Queue
+	}
+	return ""
+}
+
+func (x *ArtifactOrigin) GetLimit() *RightsLimit {
+	if x != nil {
+		return x.Limit
+	}
+	return nil
+}
+
+func (x *ArtifactOrigin) GetUnixUser() string {
+	if x != nil {
+		return x.UnixUser
+	}
+	return ""
+}
+
 // ArtifactPin protects an artifact version from removal.
 type ArtifactPin struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -558,7 +633,7 @@ type ArtifactPin struct {
 
 func (x *ArtifactPin) Reset() {
 	*x = ArtifactPin{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[3]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -570,7 +645,7 @@ func (x *ArtifactPin) String() string {
 func (*ArtifactPin) ProtoMessage() {}
 
 func (x *ArtifactPin) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[3]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -583,7 +658,7 @@ func (x *ArtifactPin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ArtifactPin.ProtoReflect.Descriptor instead.
 func (*ArtifactPin) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{3}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *ArtifactPin) GetUser() string {
@@ -621,7 +696,7 @@ type ArtifactRef struct {
 
 func (x *ArtifactRef) Reset() {
 	*x = ArtifactRef{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[4]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -633,7 +708,7 @@ func (x *ArtifactRef) String() string {
 func (*ArtifactRef) ProtoMessage() {}
 
 func (x *ArtifactRef) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[4]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -646,7 +721,7 @@ func (x *ArtifactRef) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ArtifactRef.ProtoReflect.Descriptor instead.
 func (*ArtifactRef) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{4}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *ArtifactRef) GetName() string {
@@ -693,7 +768,7 @@ type InputSpec struct {
 
 func (x *InputSpec) Reset() {
 	*x = InputSpec{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[5]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -705,7 +780,7 @@ func (x *InputSpec) String() string {
 func (*InputSpec) ProtoMessage() {}
 
 func (x *InputSpec) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[5]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -718,7 +793,7 @@ func (x *InputSpec) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InputSpec.ProtoReflect.Descriptor instead.
 func (*InputSpec) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{5}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *InputSpec) GetArtifact() *ArtifactRef {
@@ -774,7 +849,7 @@ type OutputSpec struct {
 
 func (x *OutputSpec) Reset() {
 	*x = OutputSpec{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[6]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -786,7 +861,7 @@ func (x *OutputSpec) String() string {
 func (*OutputSpec) ProtoMessage() {}
 
 func (x *OutputSpec) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[6]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -799,7 +874,7 @@ func (x *OutputSpec) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OutputSpec.ProtoReflect.Descriptor instead.
 func (*OutputSpec) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{6}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *OutputSpec) GetArtifact() string {
@@ -855,20 +930,22 @@ func (x *OutputSpec) GetKeepMs() int64 {
 // needed. If the newest version has identical content, the command reuses that version, so a retry
 // creates no duplicate.
 type PublishArtifact struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Version       *ArtifactVersion       `protobuf:"bytes,1,opt,name=version,proto3" json:"version,omitempty"`             // The version's number, creation time and user are ignored.
-	NodeId        string                 `protobuf:"bytes,2,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"` // Node that stores the content.
-	Tag           string                 `protobuf:"bytes,3,opt,name=tag,proto3" json:"tag,omitempty"`                     // Tag to move to the version. Empty means no tag.
-	User          string                 `protobuf:"bytes,4,opt,name=user,proto3" json:"user,omitempty"`
-	AsQueue       string                 `protobuf:"bytes,5,opt,name=as_queue,json=asQueue,proto3" json:"as_queue,omitempty"` // Queue on whose behalf the request is made.
-	Queue         string                 `protobuf:"bytes,6,opt,name=queue,proto3" json:"queue,omitempty"`                    // The artifact's queue. Used only if the artifact is new.
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Version *ArtifactVersion       `protobuf:"bytes,1,opt,name=version,proto3" json:"version,omitempty"`             // The version's number, creation time and user are ignored.
+	NodeId  string                 `protobuf:"bytes,2,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"` // Node that stores the content.
+	Tag     string                 `protobuf:"bytes,3,opt,name=tag,proto3" json:"tag,omitempty"`                     // Tag to move to the version. Empty means no tag.
+	User    string                 `protobuf:"bytes,4,opt,name=user,proto3" json:"user,omitempty"`
+	AsQueue string                 `protobuf:"bytes,5,opt,name=as_queue,json=asQueue,proto3" json:"as_queue,omitempty"` // Queue on whose behalf the request is made.
+	Queue   string                 `protobuf:"bytes,6,opt,name=queue,proto3" json:"queue,omitempty"`                    // The artifact's queue. Used only if the artifact is new.
+	// The limit on the rights of the user's credential or task.
+	Limit         *RightsLimit `protobuf:"bytes,1200,opt,name=limit,proto3" json:"limit,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *PublishArtifact) Reset() {
 	*x = PublishArtifact{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[7]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -880,7 +957,7 @@ func (x *PublishArtifact) String() string {
 func (*PublishArtifact) ProtoMessage() {}
 
 func (x *PublishArtifact) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[7]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -893,7 +970,7 @@ func (x *PublishArtifact) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishArtifact.ProtoReflect.Descriptor instead.
 func (*PublishArtifact) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{7}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *PublishArtifact) GetVersion() *ArtifactVersion {
@@ -938,6 +1015,13 @@ func (x *PublishArtifact) GetQueue() string {
 	return ""
 }
 
+func (x *PublishArtifact) GetLimit() *RightsLimit {
+	if x != nil {
+		return x.Limit
+	}
+	return nil
+}
+
 // HoldArtifact is the Raft command that records that a node stores an artifact version or has lost
 // the version.
 type HoldArtifact struct {
@@ -959,7 +1043,7 @@ type HoldArtifact struct {
 
 func (x *HoldArtifact) Reset() {
 	*x = HoldArtifact{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[8]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -971,7 +1055,7 @@ func (x *HoldArtifact) String() string {
 func (*HoldArtifact) ProtoMessage() {}
 
 func (x *HoldArtifact) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[8]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -984,7 +1068,7 @@ func (x *HoldArtifact) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HoldArtifact.ProtoReflect.Descriptor instead.
 func (*HoldArtifact) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{8}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *HoldArtifact) GetNodeId() string {
@@ -1065,7 +1149,7 @@ type ChangeArtifact struct {
 
 func (x *ChangeArtifact) Reset() {
 	*x = ChangeArtifact{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[9]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1077,7 +1161,7 @@ func (x *ChangeArtifact) String() string {
 func (*ChangeArtifact) ProtoMessage() {}
 
 func (x *ChangeArtifact) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[9]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1090,7 +1174,7 @@ func (x *ChangeArtifact) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeArtifact.ProtoReflect.Descriptor instead.
 func (*ChangeArtifact) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{9}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *ChangeArtifact) GetArtifact() *ArtifactRef {
@@ -1166,7 +1250,7 @@ type ArtifactScope struct {
 
 func (x *ArtifactScope) Reset() {
 	*x = ArtifactScope{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[10]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1178,7 +1262,7 @@ func (x *ArtifactScope) String() string {
 func (*ArtifactScope) ProtoMessage() {}
 
 func (x *ArtifactScope) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[10]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1191,7 +1275,7 @@ func (x *ArtifactScope) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ArtifactScope.ProtoReflect.Descriptor instead.
 func (*ArtifactScope) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{10}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *ArtifactScope) GetQueue() string {
@@ -1215,7 +1299,7 @@ type RemoveArtifact struct {
 
 func (x *RemoveArtifact) Reset() {
 	*x = RemoveArtifact{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[11]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1227,7 +1311,7 @@ func (x *RemoveArtifact) String() string {
 func (*RemoveArtifact) ProtoMessage() {}
 
 func (x *RemoveArtifact) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[11]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1240,7 +1324,7 @@ func (x *RemoveArtifact) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveArtifact.ProtoReflect.Descriptor instead.
 func (*RemoveArtifact) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{11}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *RemoveArtifact) GetArtifact() *ArtifactRef {
@@ -1289,7 +1373,7 @@ type ListArtifactsRequest struct {
 
 func (x *ListArtifactsRequest) Reset() {
 	*x = ListArtifactsRequest{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[12]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1301,7 +1385,7 @@ func (x *ListArtifactsRequest) String() string {
 func (*ListArtifactsRequest) ProtoMessage() {}
 
 func (x *ListArtifactsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[12]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1314,7 +1398,7 @@ func (x *ListArtifactsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListArtifactsRequest.ProtoReflect.Descriptor instead.
 func (*ListArtifactsRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{12}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *ListArtifactsRequest) GetName() string {
@@ -1363,7 +1447,7 @@ type ListArtifactsResponse struct {
 
 func (x *ListArtifactsResponse) Reset() {
 	*x = ListArtifactsResponse{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[13]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1375,7 +1459,7 @@ func (x *ListArtifactsResponse) String() string {
 func (*ListArtifactsResponse) ProtoMessage() {}
 
 func (x *ListArtifactsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[13]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1388,7 +1472,7 @@ func (x *ListArtifactsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListArtifactsResponse.ProtoReflect.Descriptor instead.
 func (*ListArtifactsResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{13}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *ListArtifactsResponse) GetArtifacts() []*ArtifactView {
@@ -1412,6 +1496,131 @@ func (x *ListArtifactsResponse) GetMore() bool {
 	return false
 }
 
+// ResolveInputRequest asks what an input's name means for a job that the caller is about to submit.
+type ResolveInputRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Queue string                 `protobuf:"bytes,1,opt,name=queue,proto3" json:"queue,omitempty"` // The job's queue. Empty means "default".
+	// An environment's artifact name, or NAME@NUMBER, which can be an artifact version or a checkpoint.
+	Artifact *ArtifactRef `protobuf:"bytes,2,opt,name=artifact,proto3" json:"artifact,omitempty"`
+	Use      InputUse     `protobuf:"varint,3,opt,name=use,proto3,enum=llmos.v1.InputUse" json:"use,omitempty"`
+	// For an environment: the Unix user that the job's role names, if any.
+	UnixUser      string `protobuf:"bytes,4,opt,name=unix_user,json=unixUser,proto3" json:"unix_user,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ResolveInputRequest) Reset() {
+	*x = ResolveInputRequest{}
+	mi := &file_llmos_v1_artifact_proto_msgTypes[15]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ResolveInputRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ResolveInputRequest) ProtoMessage() {}
+
+func (x *ResolveInputRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_artifact_proto_msgTypes[15]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ResolveInputRequest.ProtoReflect.Descriptor instead.
+func (*ResolveInputRequest) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{15}
+}
+
+func (x *ResolveInputRequest) GetQueue() string {
+	if x != nil {
+		return x.Queue
+	}
+	return ""
+}
+
+func (x *ResolveInputRequest) GetArtifact() *ArtifactRef {
+	if x != nil {
+		return x.Artifact
+	}
+	return nil
+}
+
+func (x *ResolveInputRequest) GetUse() InputUse {
+	if x != nil {
+		return x.Use
+	}
+	return InputUse_INPUT_USE_UNSPECIFIED
+}
+
+func (x *ResolveInputRequest) GetUnixUser() string {
+	if x != nil {
+		return x.UnixUser
+	}
+	return ""
+}
+
+// ResolveInputResponse has at most one field set. If neither is set, no such input exists.
+type ResolveInputResponse struct {
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Artifact *ArtifactRef           `protobuf:"bytes,1,opt,name=artifact,proto3" json:"artifact,omitempty"` // The artifact version to use.
+	// The job whose checkpoint to use, or the unfinished job that builds the environment.
+	JobId         string `protobuf:"bytes,2,opt,name=job_id,json=jobId,proto3" json:"job_id,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ResolveInputResponse) Reset() {
+	*x = ResolveInputResponse{}
+	mi := &file_llmos_v1_artifact_proto_msgTypes[16]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ResolveInputResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ResolveInputResponse) ProtoMessage() {}
+
+func (x *ResolveInputResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_artifact_proto_msgTypes[16]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ResolveInputResponse.ProtoReflect.Descriptor instead.
+func (*ResolveInputResponse) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{16}
+}
+
+func (x *ResolveInputResponse) GetArtifact() *ArtifactRef {
+	if x != nil {
+		return x.Artifact
+	}
+	return nil
+}
+
+func (x *ResolveInputResponse) GetJobId() string {
+	if x != nil {
+		return x.JobId
+	}
+	return ""
+}
+
 // ArtifactView is an artifact and its versions.
 type ArtifactView struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1423,7 +1632,7 @@ type ArtifactView struct {
 
 func (x *ArtifactView) Reset() {
 	*x = ArtifactView{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[14]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1435,7 +1644,7 @@ func (x *ArtifactView) String() string {
 func (*ArtifactView) ProtoMessage() {}
 
 func (x *ArtifactView) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[14]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1448,7 +1657,7 @@ func (x *ArtifactView) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ArtifactView.ProtoReflect.Descriptor instead.
 func (*ArtifactView) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{14}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *ArtifactView) GetArtifact() *Artifact {
@@ -1474,7 +1683,7 @@ type ChangeArtifactRequest struct {
 
 func (x *ChangeArtifactRequest) Reset() {
 	*x = ChangeArtifactRequest{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[15]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1486,7 +1695,7 @@ func (x *ChangeArtifactRequest) String() string {
 func (*ChangeArtifactRequest) ProtoMessage() {}
 
 func (x *ChangeArtifactRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[15]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1499,7 +1708,7 @@ func (x *ChangeArtifactRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeArtifactRequest.ProtoReflect.Descriptor instead.
 func (*ChangeArtifactRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{15}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *ChangeArtifactRequest) GetChange() *ChangeArtifact {
@@ -1519,7 +1728,7 @@ type ChangeArtifactResponse struct {
 
 func (x *ChangeArtifactResponse) Reset() {
 	*x = ChangeArtifactResponse{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[16]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1531,7 +1740,7 @@ func (x *ChangeArtifactResponse) String() string {
 func (*ChangeArtifactResponse) ProtoMessage() {}
 
 func (x *ChangeArtifactResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[16]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1544,7 +1753,7 @@ func (x *ChangeArtifactResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeArtifactResponse.ProtoReflect.Descriptor instead.
 func (*ChangeArtifactResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{16}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *ChangeArtifactResponse) GetIndex() uint64 {
@@ -1572,7 +1781,7 @@ type RemoveArtifactRequest struct {
 
 func (x *RemoveArtifactRequest) Reset() {
 	*x = RemoveArtifactRequest{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[17]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1584,7 +1793,7 @@ func (x *RemoveArtifactRequest) String() string {
 func (*RemoveArtifactRequest) ProtoMessage() {}
 
 func (x *RemoveArtifactRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[17]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1597,7 +1806,7 @@ func (x *RemoveArtifactRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveArtifactRequest.ProtoReflect.Descriptor instead.
 func (*RemoveArtifactRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{17}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *RemoveArtifactRequest) GetArtifact() *ArtifactRef {
@@ -1631,7 +1840,7 @@ type RemoveArtifactResponse struct {
 
 func (x *RemoveArtifactResponse) Reset() {
 	*x = RemoveArtifactResponse{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[18]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1643,7 +1852,7 @@ func (x *RemoveArtifactResponse) String() string {
 func (*RemoveArtifactResponse) ProtoMessage() {}
 
 func (x *RemoveArtifactResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[18]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1656,7 +1865,7 @@ func (x *RemoveArtifactResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveArtifactResponse.ProtoReflect.Descriptor instead.
 func (*RemoveArtifactResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{18}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *RemoveArtifactResponse) GetIndex() uint64 {
@@ -1694,7 +1903,7 @@ type PreparePushRequest struct {
 
 func (x *PreparePushRequest) Reset() {
 	*x = PreparePushRequest{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[19]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1706,7 +1915,7 @@ func (x *PreparePushRequest) String() string {
 func (*PreparePushRequest) ProtoMessage() {}
 
 func (x *PreparePushRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[19]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1719,7 +1928,7 @@ func (x *PreparePushRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PreparePushRequest.ProtoReflect.Descriptor instead.
 func (*PreparePushRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{19}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *PreparePushRequest) GetName() string {
@@ -1778,7 +1987,7 @@ type PreparePushResponse struct {
 
 func (x *PreparePushResponse) Reset() {
 	*x = PreparePushResponse{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[20]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1790,7 +1999,7 @@ func (x *PreparePushResponse) String() string {
 func (*PreparePushResponse) ProtoMessage() {}
 
 func (x *PreparePushResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[20]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1803,7 +2012,7 @@ func (x *PreparePushResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PreparePushResponse.ProtoReflect.Descriptor instead.
 func (*PreparePushResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{20}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *PreparePushResponse) GetNodeId() string {
@@ -1852,7 +2061,7 @@ type PublishArtifactRequest struct {
 
 func (x *PublishArtifactRequest) Reset() {
 	*x = PublishArtifactRequest{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[21]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1864,7 +2073,7 @@ func (x *PublishArtifactRequest) String() string {
 func (*PublishArtifactRequest) ProtoMessage() {}
 
 func (x *PublishArtifactRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[21]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1877,7 +2086,7 @@ func (x *PublishArtifactRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishArtifactRequest.ProtoReflect.Descriptor instead.
 func (*PublishArtifactRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{21}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *PublishArtifactRequest) GetName() string {
@@ -1967,7 +2176,7 @@ type PublishArtifactResponse struct {
 
 func (x *PublishArtifactResponse) Reset() {
 	*x = PublishArtifactResponse{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[22]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1979,7 +2188,7 @@ func (x *PublishArtifactResponse) String() string {
 func (*PublishArtifactResponse) ProtoMessage() {}
 
 func (x *PublishArtifactResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[22]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1992,7 +2201,7 @@ func (x *PublishArtifactResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishArtifactResponse.ProtoReflect.Descriptor instead.
 func (*PublishArtifactResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{22}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *PublishArtifactResponse) GetIndex() uint64 {
@@ -2026,7 +2235,7 @@ type SendContentInput struct {
 
 func (x *SendContentInput) Reset() {
 	*x = SendContentInput{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[23]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2038,7 +2247,7 @@ func (x *SendContentInput) String() string {
 func (*SendContentInput) ProtoMessage() {}
 
 func (x *SendContentInput) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[23]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2051,7 +2260,7 @@ func (x *SendContentInput) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendContentInput.ProtoReflect.Descriptor instead.
 func (*SendContentInput) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{23}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *SendContentInput) GetInput() isSendContentInput_Input {
@@ -2124,7 +2333,7 @@ type SendContentStart struct {
 
 func (x *SendContentStart) Reset() {
 	*x = SendContentStart{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[24]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2136,7 +2345,7 @@ func (x *SendContentStart) String() string {
 func (*SendContentStart) ProtoMessage() {}
 
 func (x *SendContentStart) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[24]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2149,7 +2358,7 @@ func (x *SendContentStart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendContentStart.ProtoReflect.Descriptor instead.
 func (*SendContentStart) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{24}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *SendContentStart) GetNodeId() string {
@@ -2194,7 +2403,7 @@ type ContentUploader struct {
 
 func (x *ContentUploader) Reset() {
 	*x = ContentUploader{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[25]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2206,7 +2415,7 @@ func (x *ContentUploader) String() string {
 func (*ContentUploader) ProtoMessage() {}
 
 func (x *ContentUploader) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[25]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2219,7 +2428,7 @@ func (x *ContentUploader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContentUploader.ProtoReflect.Descriptor instead.
 func (*ContentUploader) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{25}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *ContentUploader) GetId() string {
@@ -2258,7 +2467,7 @@ type SendContentOutput struct {
 
 func (x *SendContentOutput) Reset() {
 	*x = SendContentOutput{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[26]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2270,7 +2479,7 @@ func (x *SendContentOutput) String() string {
 func (*SendContentOutput) ProtoMessage() {}
 
 func (x *SendContentOutput) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[26]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2283,7 +2492,7 @@ func (x *SendContentOutput) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendContentOutput.ProtoReflect.Descriptor instead.
 func (*SendContentOutput) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{26}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *SendContentOutput) GetOutput() isSendContentOutput_Output {
@@ -2352,7 +2561,7 @@ type ContentRanges struct {
 
 func (x *ContentRanges) Reset() {
 	*x = ContentRanges{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[27]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2364,7 +2573,7 @@ func (x *ContentRanges) String() string {
 func (*ContentRanges) ProtoMessage() {}
 
 func (x *ContentRanges) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[27]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2377,7 +2586,7 @@ func (x *ContentRanges) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContentRanges.ProtoReflect.Descriptor instead.
 func (*ContentRanges) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{27}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *ContentRanges) GetRanges() []*ContentRange {
@@ -2398,7 +2607,7 @@ type ContentRange struct {
 
 func (x *ContentRange) Reset() {
 	*x = ContentRange{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[28]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2410,7 +2619,7 @@ func (x *ContentRange) String() string {
 func (*ContentRange) ProtoMessage() {}
 
 func (x *ContentRange) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[28]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2423,7 +2632,7 @@ func (x *ContentRange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContentRange.ProtoReflect.Descriptor instead.
 func (*ContentRange) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{28}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *ContentRange) GetFrom() int32 {
@@ -2452,7 +2661,7 @@ type ContentChunk struct {
 
 func (x *ContentChunk) Reset() {
 	*x = ContentChunk{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[29]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2464,7 +2673,7 @@ func (x *ContentChunk) String() string {
 func (*ContentChunk) ProtoMessage() {}
 
 func (x *ContentChunk) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[29]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2477,7 +2686,7 @@ func (x *ContentChunk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContentChunk.ProtoReflect.Descriptor instead.
 func (*ContentChunk) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{29}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *ContentChunk) GetNumber() int32 {
@@ -2516,7 +2725,7 @@ type ContentStat struct {
 
 func (x *ContentStat) Reset() {
 	*x = ContentStat{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[30]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2528,7 +2737,7 @@ func (x *ContentStat) String() string {
 func (*ContentStat) ProtoMessage() {}
 
 func (x *ContentStat) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[30]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2541,7 +2750,7 @@ func (x *ContentStat) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContentStat.ProtoReflect.Descriptor instead.
 func (*ContentStat) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{30}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *ContentStat) GetName() string {
@@ -2586,7 +2795,7 @@ type StatContentRequest struct {
 
 func (x *StatContentRequest) Reset() {
 	*x = StatContentRequest{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[31]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2598,7 +2807,7 @@ func (x *StatContentRequest) String() string {
 func (*StatContentRequest) ProtoMessage() {}
 
 func (x *StatContentRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[31]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2611,7 +2820,7 @@ func (x *StatContentRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatContentRequest.ProtoReflect.Descriptor instead.
 func (*StatContentRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{31}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *StatContentRequest) GetManifestSha256() []byte {
@@ -2661,7 +2870,7 @@ type ReadContentRequest struct {
 
 func (x *ReadContentRequest) Reset() {
 	*x = ReadContentRequest{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[32]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2673,7 +2882,7 @@ func (x *ReadContentRequest) String() string {
 func (*ReadContentRequest) ProtoMessage() {}
 
 func (x *ReadContentRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[32]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2686,7 +2895,7 @@ func (x *ReadContentRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadContentRequest.ProtoReflect.Descriptor instead.
 func (*ReadContentRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{32}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *ReadContentRequest) GetArtifact() *ArtifactRef {
@@ -2760,7 +2969,7 @@ type ContentPart struct {
 
 func (x *ContentPart) Reset() {
 	*x = ContentPart{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[33]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2772,7 +2981,7 @@ func (x *ContentPart) String() string {
 func (*ContentPart) ProtoMessage() {}
 
 func (x *ContentPart) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[33]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2785,7 +2994,7 @@ func (x *ContentPart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContentPart.ProtoReflect.Descriptor instead.
 func (*ContentPart) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{33}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *ContentPart) GetPart() isContentPart_Part {
@@ -2856,7 +3065,7 @@ type ContentFiles struct {
 
 func (x *ContentFiles) Reset() {
 	*x = ContentFiles{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[34]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2868,7 +3077,7 @@ func (x *ContentFiles) String() string {
 func (*ContentFiles) ProtoMessage() {}
 
 func (x *ContentFiles) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[34]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2881,7 +3090,7 @@ func (x *ContentFiles) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContentFiles.ProtoReflect.Descriptor instead.
 func (*ContentFiles) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{34}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *ContentFiles) GetSums() [][]byte {
@@ -2932,7 +3141,7 @@ type FetchContentRequest struct {
 
 func (x *FetchContentRequest) Reset() {
 	*x = FetchContentRequest{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[35]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2944,7 +3153,7 @@ func (x *FetchContentRequest) String() string {
 func (*FetchContentRequest) ProtoMessage() {}
 
 func (x *FetchContentRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[35]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2957,7 +3166,7 @@ func (x *FetchContentRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchContentRequest.ProtoReflect.Descriptor instead.
 func (*FetchContentRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{35}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *FetchContentRequest) GetNodeId() string {
@@ -3055,7 +3264,7 @@ type FetchProgress struct {
 
 func (x *FetchProgress) Reset() {
 	*x = FetchProgress{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[36]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3067,7 +3276,7 @@ func (x *FetchProgress) String() string {
 func (*FetchProgress) ProtoMessage() {}
 
 func (x *FetchProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[36]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3080,7 +3289,7 @@ func (x *FetchProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchProgress.ProtoReflect.Descriptor instead.
 func (*FetchProgress) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{36}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *FetchProgress) GetBytes() int64 {
@@ -3141,7 +3350,7 @@ type ArtifactProvenance struct {
 
 func (x *ArtifactProvenance) Reset() {
 	*x = ArtifactProvenance{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[37]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3153,7 +3362,7 @@ func (x *ArtifactProvenance) String() string {
 func (*ArtifactProvenance) ProtoMessage() {}
 
 func (x *ArtifactProvenance) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[37]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3166,7 +3375,7 @@ func (x *ArtifactProvenance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ArtifactProvenance.ProtoReflect.Descriptor instead.
 func (*ArtifactProvenance) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{37}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *ArtifactProvenance) GetGeneration() uint64 {
@@ -3215,7 +3424,7 @@ var File_llmos_v1_artifact_proto protoreflect.FileDescriptor
 
 const file_llmos_v1_artifact_proto_rawDesc = "" +
 	"\n" +
-	"\x17llmos/v1/artifact.proto\x12\bllmos.v1\x1a\x18llmos/v1/sensitive.proto\x1a\x14llmos/v1/since.proto\x1a\x14llmos/v1/store.proto\"\xe3\x01\n" +
+	"\x17llmos/v1/artifact.proto\x12\bllmos.v1\x1a\x15llmos/v1/rights.proto\x1a\x18llmos/v1/sensitive.proto\x1a\x14llmos/v1/since.proto\x1a\x14llmos/v1/store.proto\"\xe3\x01\n" +
 	"\bArtifact\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05owner\x18\x02 \x01(\tR\x05owner\x12\x14\n" +
@@ -3228,7 +3437,7 @@ const file_llmos_v1_artifact_proto_rawDesc = "" +
 	"\x04made\x18\b \x01(\x04R\x04made\";\n" +
 	"\vArtifactTag\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
-	"\aversion\x18\x02 \x01(\x04R\aversion\"\xea\x04\n" +
+	"\aversion\x18\x02 \x01(\x04R\aversion\"\xa3\x05\n" +
 	"\x0fArtifactVersion\x12\x1a\n" +
 	"\bartifact\x18\x01 \x01(\tR\bartifact\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\x04R\aversion\x12'\n" +
@@ -3252,7 +3461,12 @@ const file_llmos_v1_artifact_proto_rawDesc = "" +
 	"\aadopted\x18\x8e\a \x01(\bB\x04\xc0\xf3\x18\aR\aadopted\x12\x1e\n" +
 	"\akeep_ms\x18\xc0\a \x01(\x03B\x04\xc0\xf3\x18\aR\x06keepMs\x12\x1e\n" +
 	"\aused_ms\x18\xc1\a \x01(\x03B\x04\xc0\xf3\x18\aR\x06usedMs\x12:\n" +
-	"\x05store\x18\xd4\a \x01(\v2\x1d.llmos.v1.ArtifactStoreStatusB\x04\xc0\xf3\x18\aR\x05store\"R\n" +
+	"\x05store\x18\xd4\a \x01(\v2\x1d.llmos.v1.ArtifactStoreStatusB\x04\xc0\xf3\x18\aR\x05store\x127\n" +
+	"\x06origin\x18\xb0\t \x01(\v2\x18.llmos.v1.ArtifactOriginB\x04\xc0\xf3\x18\bR\x06origin\"p\n" +
+	"\x0eArtifactOrigin\x12\x14\n" +
+	"\x05queue\x18\x01 \x01(\tR\x05queue\x12+\n" +
+	"\x05limit\x18\x02 \x01(\v2\x15.llmos.v1.RightsLimitR\x05limit\x12\x1b\n" +
+	"\tunix_user\x18\x03 \x01(\tR\bunixUser\"R\n" +
 	"\vArtifactPin\x12\x12\n" +
 	"\x04user\x18\x01 \x01(\tR\x04user\x12\x17\n" +
 	"\atime_ms\x18\x02 \x01(\x03R\x06timeMs\x12\x16\n" +
@@ -3276,14 +3490,15 @@ const file_llmos_v1_artifact_proto_rawDesc = "" +
 	"\aby_copy\x18\x82\x01 \x01(\bB\x04\xc0\xf3\x18\x06R\x06byCopy\x12$\n" +
 	"\n" +
 	"size_bytes\x18\xdf\x02 \x01(\x03B\x04\xc0\xf3\x18\x06R\tsizeBytes\x12\x1e\n" +
-	"\akeep_ms\x18\xc0\a \x01(\x03B\x04\xc0\xf3\x18\aR\x06keepMs\"\xb6\x01\n" +
+	"\akeep_ms\x18\xc0\a \x01(\x03B\x04\xc0\xf3\x18\aR\x06keepMs\"\xea\x01\n" +
 	"\x0fPublishArtifact\x123\n" +
 	"\aversion\x18\x01 \x01(\v2\x19.llmos.v1.ArtifactVersionR\aversion\x12\x17\n" +
 	"\anode_id\x18\x02 \x01(\tR\x06nodeId\x12\x10\n" +
 	"\x03tag\x18\x03 \x01(\tR\x03tag\x12\x12\n" +
 	"\x04user\x18\x04 \x01(\tR\x04user\x12\x19\n" +
 	"\bas_queue\x18\x05 \x01(\tR\aasQueue\x12\x14\n" +
-	"\x05queue\x18\x06 \x01(\tR\x05queue\"\xb3\x02\n" +
+	"\x05queue\x18\x06 \x01(\tR\x05queue\x122\n" +
+	"\x05limit\x18\xb0\t \x01(\v2\x15.llmos.v1.RightsLimitB\x04\xc0\xf3\x18\bR\x05limit\"\xb3\x02\n" +
 	"\fHoldArtifact\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12\x1a\n" +
 	"\bartifact\x18\x02 \x01(\tR\bartifact\x12\x18\n" +
@@ -3321,7 +3536,15 @@ const file_llmos_v1_artifact_proto_rawDesc = "" +
 	"\x15ListArtifactsResponse\x124\n" +
 	"\tartifacts\x18\x01 \x03(\v2\x16.llmos.v1.ArtifactViewR\tartifacts\x12\x14\n" +
 	"\x05index\x18\x02 \x01(\x04R\x05index\x12\x13\n" +
-	"\x04more\x18\xb5\x04 \x01(\bR\x04more\"u\n" +
+	"\x04more\x18\xb5\x04 \x01(\bR\x04more\"\xa1\x01\n" +
+	"\x13ResolveInputRequest\x12\x14\n" +
+	"\x05queue\x18\x01 \x01(\tR\x05queue\x121\n" +
+	"\bartifact\x18\x02 \x01(\v2\x15.llmos.v1.ArtifactRefR\bartifact\x12$\n" +
+	"\x03use\x18\x03 \x01(\x0e2\x12.llmos.v1.InputUseR\x03use\x12\x1b\n" +
+	"\tunix_user\x18\x04 \x01(\tR\bunixUser\"`\n" +
+	"\x14ResolveInputResponse\x121\n" +
+	"\bartifact\x18\x01 \x01(\v2\x15.llmos.v1.ArtifactRefR\bartifact\x12\x15\n" +
+	"\x06job_id\x18\x02 \x01(\tR\x05jobId\"u\n" +
 	"\fArtifactView\x12.\n" +
 	"\bartifact\x18\x01 \x01(\v2\x12.llmos.v1.ArtifactR\bartifact\x125\n" +
 	"\bversions\x18\x02 \x03(\v2\x19.llmos.v1.ArtifactVersionR\bversions\"I\n" +
@@ -3476,7 +3699,7 @@ func file_llmos_v1_artifact_proto_rawDescGZIP() []byte {
 }
 
 var file_llmos_v1_artifact_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_llmos_v1_artifact_proto_msgTypes = make([]protoimpl.MessageInfo, 38)
+var file_llmos_v1_artifact_proto_msgTypes = make([]protoimpl.MessageInfo, 41)
 var file_llmos_v1_artifact_proto_goTypes = []any{
 	(InputShard)(0),                 // 0: llmos.v1.InputShard
 	(InputUse)(0),                   // 1: llmos.v1.InputUse
@@ -3484,79 +3707,89 @@ var file_llmos_v1_artifact_proto_goTypes = []any{
 	(*Artifact)(nil),                // 3: llmos.v1.Artifact
 	(*ArtifactTag)(nil),             // 4: llmos.v1.ArtifactTag
 	(*ArtifactVersion)(nil),         // 5: llmos.v1.ArtifactVersion
-	(*ArtifactPin)(nil),             // 6: llmos.v1.ArtifactPin
-	(*ArtifactRef)(nil),             // 7: llmos.v1.ArtifactRef
-	(*InputSpec)(nil),               // 8: llmos.v1.InputSpec
-	(*OutputSpec)(nil),              // 9: llmos.v1.OutputSpec
-	(*PublishArtifact)(nil),         // 10: llmos.v1.PublishArtifact
-	(*HoldArtifact)(nil),            // 11: llmos.v1.HoldArtifact
-	(*ChangeArtifact)(nil),          // 12: llmos.v1.ChangeArtifact
-	(*ArtifactScope)(nil),           // 13: llmos.v1.ArtifactScope
-	(*RemoveArtifact)(nil),          // 14: llmos.v1.RemoveArtifact
-	(*ListArtifactsRequest)(nil),    // 15: llmos.v1.ListArtifactsRequest
-	(*ListArtifactsResponse)(nil),   // 16: llmos.v1.ListArtifactsResponse
-	(*ArtifactView)(nil),            // 17: llmos.v1.ArtifactView
-	(*ChangeArtifactRequest)(nil),   // 18: llmos.v1.ChangeArtifactRequest
-	(*ChangeArtifactResponse)(nil),  // 19: llmos.v1.ChangeArtifactResponse
-	(*RemoveArtifactRequest)(nil),   // 20: llmos.v1.RemoveArtifactRequest
-	(*RemoveArtifactResponse)(nil),  // 21: llmos.v1.RemoveArtifactResponse
-	(*PreparePushRequest)(nil),      // 22: llmos.v1.PreparePushRequest
-	(*PreparePushResponse)(nil),     // 23: llmos.v1.PreparePushResponse
-	(*PublishArtifactRequest)(nil),  // 24: llmos.v1.PublishArtifactRequest
-	(*PublishArtifactResponse)(nil), // 25: llmos.v1.PublishArtifactResponse
-	(*SendContentInput)(nil),        // 26: llmos.v1.SendContentInput
-	(*SendContentStart)(nil),        // 27: llmos.v1.SendContentStart
-	(*ContentUploader)(nil),         // 28: llmos.v1.ContentUploader
-	(*SendContentOutput)(nil),       // 29: llmos.v1.SendContentOutput
-	(*ContentRanges)(nil),           // 30: llmos.v1.ContentRanges
-	(*ContentRange)(nil),            // 31: llmos.v1.ContentRange
-	(*ContentChunk)(nil),            // 32: llmos.v1.ContentChunk
-	(*ContentStat)(nil),             // 33: llmos.v1.ContentStat
-	(*StatContentRequest)(nil),      // 34: llmos.v1.StatContentRequest
-	(*ReadContentRequest)(nil),      // 35: llmos.v1.ReadContentRequest
-	(*ContentPart)(nil),             // 36: llmos.v1.ContentPart
-	(*ContentFiles)(nil),            // 37: llmos.v1.ContentFiles
-	(*FetchContentRequest)(nil),     // 38: llmos.v1.FetchContentRequest
-	(*FetchProgress)(nil),           // 39: llmos.v1.FetchProgress
-	(*ArtifactProvenance)(nil),      // 40: llmos.v1.ArtifactProvenance
-	(*ArtifactStoreStatus)(nil),     // 41: llmos.v1.ArtifactStoreStatus
+	(*ArtifactOrigin)(nil),          // 6: llmos.v1.ArtifactOrigin
+	(*ArtifactPin)(nil),             // 7: llmos.v1.ArtifactPin
+	(*ArtifactRef)(nil),             // 8: llmos.v1.ArtifactRef
+	(*InputSpec)(nil),               // 9: llmos.v1.InputSpec
+	(*OutputSpec)(nil),              // 10: llmos.v1.OutputSpec
+	(*PublishArtifact)(nil),         // 11: llmos.v1.PublishArtifact
+	(*HoldArtifact)(nil),            // 12: llmos.v1.HoldArtifact
+	(*ChangeArtifact)(nil),          // 13: llmos.v1.ChangeArtifact
+	(*ArtifactScope)(nil),           // 14: llmos.v1.ArtifactScope
+	(*RemoveArtifact)(nil),          // 15: llmos.v1.RemoveArtifact
+	(*ListArtifactsRequest)(nil),    // 16: llmos.v1.ListArtifactsRequest
+	(*ListArtifactsResponse)(nil),   // 17: llmos.v1.ListArtifactsResponse
+	(*ResolveInputRequest)(nil),     // 18: llmos.v1.ResolveInputRequest
+	(*ResolveInputResponse)(nil),    // 19: llmos.v1.ResolveInputResponse
+	(*ArtifactView)(nil),            // 20: llmos.v1.ArtifactView
+	(*ChangeArtifactRequest)(nil),   // 21: llmos.v1.ChangeArtifactRequest
+	(*ChangeArtifactResponse)(nil),  // 22: llmos.v1.ChangeArtifactResponse
+	(*RemoveArtifactRequest)(nil),   // 23: llmos.v1.RemoveArtifactRequest
+	(*RemoveArtifactResponse)(nil),  // 24: llmos.v1.RemoveArtifactResponse
+	(*PreparePushRequest)(nil),      // 25: llmos.v1.PreparePushRequest
+	(*PreparePushResponse)(nil),     // 26: llmos.v1.PreparePushResponse
+	(*PublishArtifactRequest)(nil),  // 27: llmos.v1.PublishArtifactRequest
+	(*PublishArtifactResponse)(nil), // 28: llmos.v1.PublishArtifactResponse
+	(*SendContentInput)(nil),        // 29: llmos.v1.SendContentInput
+	(*SendContentStart)(nil),        // 30: llmos.v1.SendContentStart
+	(*ContentUploader)(nil),         // 31: llmos.v1.ContentUploader
+	(*SendContentOutput)(nil),       // 32: llmos.v1.SendContentOutput
+	(*ContentRanges)(nil),           // 33: llmos.v1.ContentRanges
+	(*ContentRange)(nil),            // 34: llmos.v1.ContentRange
+	(*ContentChunk)(nil),            // 35: llmos.v1.ContentChunk
+	(*ContentStat)(nil),             // 36: llmos.v1.ContentStat
+	(*StatContentRequest)(nil),      // 37: llmos.v1.StatContentRequest
+	(*ReadContentRequest)(nil),      // 38: llmos.v1.ReadContentRequest
+	(*ContentPart)(nil),             // 39: llmos.v1.ContentPart
+	(*ContentFiles)(nil),            // 40: llmos.v1.ContentFiles
+	(*FetchContentRequest)(nil),     // 41: llmos.v1.FetchContentRequest
+	(*FetchProgress)(nil),           // 42: llmos.v1.FetchProgress
+	(*ArtifactProvenance)(nil),      // 43: llmos.v1.ArtifactProvenance
+	(*ArtifactStoreStatus)(nil),     // 44: llmos.v1.ArtifactStoreStatus
+	(*RightsLimit)(nil),             // 45: llmos.v1.RightsLimit
 }
 var file_llmos_v1_artifact_proto_depIdxs = []int32{
 	4,  // 0: llmos.v1.Artifact.tags:type_name -> llmos.v1.ArtifactTag
-	6,  // 1: llmos.v1.ArtifactVersion.pin:type_name -> llmos.v1.ArtifactPin
-	41, // 2: llmos.v1.ArtifactVersion.store:type_name -> llmos.v1.ArtifactStoreStatus
-	7,  // 3: llmos.v1.InputSpec.artifact:type_name -> llmos.v1.ArtifactRef
-	0,  // 4: llmos.v1.InputSpec.shard:type_name -> llmos.v1.InputShard
-	1,  // 5: llmos.v1.InputSpec.use:type_name -> llmos.v1.InputUse
-	2,  // 6: llmos.v1.OutputSpec.ranks:type_name -> llmos.v1.OutputRanks
-	5,  // 7: llmos.v1.PublishArtifact.version:type_name -> llmos.v1.ArtifactVersion
-	5,  // 8: llmos.v1.HoldArtifact.content:type_name -> llmos.v1.ArtifactVersion
-	40, // 9: llmos.v1.HoldArtifact.provenance:type_name -> llmos.v1.ArtifactProvenance
-	7,  // 10: llmos.v1.ChangeArtifact.artifact:type_name -> llmos.v1.ArtifactRef
-	6,  // 11: llmos.v1.ChangeArtifact.pin:type_name -> llmos.v1.ArtifactPin
-	13, // 12: llmos.v1.ChangeArtifact.scope:type_name -> llmos.v1.ArtifactScope
-	7,  // 13: llmos.v1.RemoveArtifact.artifact:type_name -> llmos.v1.ArtifactRef
-	17, // 14: llmos.v1.ListArtifactsResponse.artifacts:type_name -> llmos.v1.ArtifactView
-	3,  // 15: llmos.v1.ArtifactView.artifact:type_name -> llmos.v1.Artifact
-	5,  // 16: llmos.v1.ArtifactView.versions:type_name -> llmos.v1.ArtifactVersion
-	12, // 17: llmos.v1.ChangeArtifactRequest.change:type_name -> llmos.v1.ChangeArtifact
-	7,  // 18: llmos.v1.RemoveArtifactRequest.artifact:type_name -> llmos.v1.ArtifactRef
-	27, // 19: llmos.v1.SendContentInput.start:type_name -> llmos.v1.SendContentStart
-	32, // 20: llmos.v1.SendContentInput.chunk:type_name -> llmos.v1.ContentChunk
-	28, // 21: llmos.v1.SendContentStart.uploader:type_name -> llmos.v1.ContentUploader
-	30, // 22: llmos.v1.SendContentOutput.chunks_wanted:type_name -> llmos.v1.ContentRanges
-	33, // 23: llmos.v1.SendContentOutput.whole:type_name -> llmos.v1.ContentStat
-	31, // 24: llmos.v1.ContentRanges.ranges:type_name -> llmos.v1.ContentRange
-	7,  // 25: llmos.v1.ReadContentRequest.artifact:type_name -> llmos.v1.ArtifactRef
-	30, // 26: llmos.v1.ReadContentRequest.chunks:type_name -> llmos.v1.ContentRanges
-	32, // 27: llmos.v1.ContentPart.chunk:type_name -> llmos.v1.ContentChunk
-	37, // 28: llmos.v1.ContentPart.files:type_name -> llmos.v1.ContentFiles
-	33, // 29: llmos.v1.FetchProgress.whole:type_name -> llmos.v1.ContentStat
-	30, // [30:30] is the sub-list for method output_type
-	30, // [30:30] is the sub-list for method input_type
-	30, // [30:30] is the sub-list for extension type_name
-	30, // [30:30] is the sub-list for extension extendee
-	0,  // [0:30] is the sub-list for field type_name
+	7,  // 1: llmos.v1.ArtifactVersion.pin:type_name -> llmos.v1.ArtifactPin
+	44, // 2: llmos.v1.ArtifactVersion.store:type_name -> llmos.v1.ArtifactStoreStatus
+	6,  // 3: llmos.v1.ArtifactVersion.origin:type_name -> llmos.v1.ArtifactOrigin
+	45, // 4: llmos.v1.ArtifactOrigin.limit:type_name -> llmos.v1.RightsLimit
+	8,  // 5: llmos.v1.InputSpec.artifact:type_name -> llmos.v1.ArtifactRef
+	0,  // 6: llmos.v1.InputSpec.shard:type_name -> llmos.v1.InputShard
+	1,  // 7: llmos.v1.InputSpec.use:type_name -> llmos.v1.InputUse
+	2,  // 8: llmos.v1.OutputSpec.ranks:type_name -> llmos.v1.OutputRanks
+	5,  // 9: llmos.v1.PublishArtifact.version:type_name -> llmos.v1.ArtifactVersion
+	45, // 10: llmos.v1.PublishArtifact.limit:type_name -> llmos.v1.RightsLimit
+	5,  // 11: llmos.v1.HoldArtifact.content:type_name -> llmos.v1.ArtifactVersion
+	43, // 12: llmos.v1.HoldArtifact.provenance:type_name -> llmos.v1.ArtifactProvenance
+	8,  // 13: llmos.v1.ChangeArtifact.artifact:type_name -> llmos.v1.ArtifactRef
+	7,  // 14: llmos.v1.ChangeArtifact.pin:type_name -> llmos.v1.ArtifactPin
+	14, // 15: llmos.v1.ChangeArtifact.scope:type_name -> llmos.v1.ArtifactScope
+	8,  // 16: llmos.v1.RemoveArtifact.artifact:type_name -> llmos.v1.ArtifactRef
+	20, // 17: llmos.v1.ListArtifactsResponse.artifacts:type_name -> llmos.v1.ArtifactView
+	8,  // 18: llmos.v1.ResolveInputRequest.artifact:type_name -> llmos.v1.ArtifactRef
+	1,  // 19: llmos.v1.ResolveInputRequest.use:type_name -> llmos.v1.InputUse
+	8,  // 20: llmos.v1.ResolveInputResponse.artifact:type_name -> llmos.v1.ArtifactRef
+	3,  // 21: llmos.v1.ArtifactView.artifact:type_name -> llmos.v1.Artifact
+	5,  // 22: llmos.v1.ArtifactView.versions:type_name -> llmos.v1.ArtifactVersion
+	13, // 23: llmos.v1.ChangeArtifactRequest.change:type_name -> llmos.v1.ChangeArtifact
+	8,  // 24: llmos.v1.RemoveArtifactRequest.artifact:type_name -> llmos.v1.ArtifactRef
+	30, // 25: llmos.v1.SendContentInput.start:type_name -> llmos.v1.SendContentStart
+	35, // 26: llmos.v1.SendContentInput.chunk:type_name -> llmos.v1.ContentChunk
+	31, // 27: llmos.v1.SendContentStart.uploader:type_name -> llmos.v1.ContentUploader
+	33, // 28: llmos.v1.SendContentOutput.chunks_wanted:type_name -> llmos.v1.ContentRanges
+	36, // 29: llmos.v1.SendContentOutput.whole:type_name -> llmos.v1.ContentStat
+	34, // 30: llmos.v1.ContentRanges.ranges:type_name -> llmos.v1.ContentRange
+	8,  // 31: llmos.v1.ReadContentRequest.artifact:type_name -> llmos.v1.ArtifactRef
+	33, // 32: llmos.v1.ReadContentRequest.chunks:type_name -> llmos.v1.ContentRanges
+	35, // 33: llmos.v1.ContentPart.chunk:type_name -> llmos.v1.ContentChunk
+	40, // 34: llmos.v1.ContentPart.files:type_name -> llmos.v1.ContentFiles
+	36, // 35: llmos.v1.FetchProgress.whole:type_name -> llmos.v1.ContentStat
+	36, // [36:36] is the sub-list for method output_type
+	36, // [36:36] is the sub-list for method input_type
+	36, // [36:36] is the sub-list for extension type_name
+	36, // [36:36] is the sub-list for extension extendee
+	0,  // [0:36] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_artifact_proto_init() }
@@ -3564,20 +3797,21 @@ func file_llmos_v1_artifact_proto_init() {
 	if File_llmos_v1_artifact_proto != nil {
 		return
 	}
+	file_llmos_v1_rights_proto_init()
 	file_llmos_v1_sensitive_proto_init()
 	file_llmos_v1_since_proto_init()
 	file_llmos_v1_store_proto_init()
-	file_llmos_v1_artifact_proto_msgTypes[23].OneofWrappers = []any{
+	file_llmos_v1_artifact_proto_msgTypes[26].OneofWrappers = []any{
 		(*SendContentInput_Start)(nil),
 		(*SendContentInput_Manifest)(nil),
 		(*SendContentInput_Chunk)(nil),
 	}
-	file_llmos_v1_artifact_proto_msgTypes[26].OneofWrappers = []any{
+	file_llmos_v1_artifact_proto_msgTypes[29].OneofWrappers = []any{
 		(*SendContentOutput_ManifestWanted)(nil),
 		(*SendContentOutput_ChunksWanted)(nil),
 		(*SendContentOutput_Whole)(nil),
 	}
-	file_llmos_v1_artifact_proto_msgTypes[33].OneofWrappers = []any{
+	file_llmos_v1_artifact_proto_msgTypes[36].OneofWrappers = []any{
 		(*ContentPart_Manifest)(nil),
 		(*ContentPart_Chunk)(nil),
 		(*ContentPart_Files)(nil),
@@ -3588,7 +3822,7 @@ func file_llmos_v1_artifact_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_llmos_v1_artifact_proto_rawDesc), len(file_llmos_v1_artifact_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   38,
+			NumMessages:   41,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

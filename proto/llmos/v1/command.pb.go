@@ -3714,7 +3714,7 @@ var File_llmos_v1_command_proto protoreflect.FileDescriptor
 
 const file_llmos_v1_command_proto_rawDesc = "" +
 	"\n" +
-	"\x16llmos/v1/command.proto\x12\bllmos.v1\x1a\x14llmos/v1/types.proto\x1a\x15llmos/v1/access.proto\x1a\x17llmos/v1/artifact.proto\x1a\x14llmos/v1/audit.proto\x1a\x18llmos/v1/sensitive.proto\x1a\x13llmos/v1/keys.proto\x1a\x15llmos/v1/secret.proto\x1a\x16llmos/v1/service.proto\x1a\x14llmos/v1/since.proto\x1a\x14llmos/v1/store.proto\x1a\x14llmos/v1/watch.proto\"k\n" +
+	"\x16llmos/v1/command.proto\x12\bllmos.v1\x1a\x14llmos/v1/types.proto\x1a\x15llmos/v1/access.proto\x1a\x17llmos/v1/artifact.proto\x1a\x14llmos/v1/audit.proto\x1a\x15llmos/v1/rights.proto\x1a\x18llmos/v1/sensitive.proto\x1a\x13llmos/v1/keys.proto\x1a\x15llmos/v1/secret.proto\x1a\x16llmos/v1/service.proto\x1a\x14llmos/v1/since.proto\x1a\x14llmos/v1/store.proto\x1a\x14llmos/v1/watch.proto\"k\n" +
 	"\x05Entry\x12\x17\n" +
 	"\atime_ms\x18\x01 \x01(\x03R\x06timeMs\x12\x1a\n" +
 	"\bproposer\x18\x02 \x01(\tR\bproposer\x12-\n" +
@@ -4212,6 +4212,7 @@ func file_llmos_v1_command_proto_init() {
 	file_llmos_v1_access_proto_init()
 	file_llmos_v1_artifact_proto_init()
 	file_llmos_v1_audit_proto_init()
+	file_llmos_v1_rights_proto_init()
 	file_llmos_v1_sensitive_proto_init()
 	file_llmos_v1_keys_proto_init()
 	file_llmos_v1_secret_proto_init()

@@ -1500,7 +1500,8 @@ type Assignment struct {
 	Network NetworkReach `protobuf:"varint,520,opt,name=network,proto3,enum=llmos.v1.NetworkReach" json:"network,omitempty"`
 	// If network limits access: the hosts that the task may reach, by name or address.
 	Reachable []string `protobuf:"bytes,521,rep,name=reachable,proto3" json:"reachable,omitempty"`
-	// Name of the job's owner.
+	// Identifies the user and the rights with which the task runs. Tasks share caches only if they have
+	// the same value.
 	Owner string `protobuf:"bytes,540,opt,name=owner,proto3" json:"owner,omitempty"`
 	// LEASE_MODE_REPORT or LEASE_MODE_ACT. Unspecified means that the task uses no lease, as in a
 	// gang on a single host.
@@ -1527,9 +1528,12 @@ type Assignment struct {
 	// The addresses of each role's tasks. Set only in a job with several roles.
 	RoleAddresses []*RoleAddresses `protobuf:"bytes,53,rep,name=role_addresses,json=roleAddresses,proto3" json:"role_addresses,omitempty"`
 	// If resume is a tree: the other parts of the recovery point that the task gets, sorted by rank.
-	ResumeParts   []*Holding `protobuf:"bytes,1100,rep,name=resume_parts,json=resumeParts,proto3" json:"resume_parts,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	ResumeParts []*Holding `protobuf:"bytes,1100,rep,name=resume_parts,json=resumeParts,proto3" json:"resume_parts,omitempty"`
+	// The servers' proof that this node runs the task. The node stores it with the task's checkpoints.
+	// See Checkpoint.proof.
+	CheckpointProof []byte `protobuf:"bytes,1200,opt,name=checkpoint_proof,json=checkpointProof,proto3" json:"checkpoint_proof,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *Assignment) Reset() {
@@ -1803,6 +1807,13 @@ func (x *Assignment) GetRoleAddresses() []*RoleAddresses {
 func (x *Assignment) GetResumeParts() []*Holding {
 	if x != nil {
 		return x.ResumeParts
+	}
+	return nil
+}
+
+func (x *Assignment) GetCheckpointProof() []byte {
+	if x != nil {
+		return x.CheckpointProof
 	}
 	return nil
 }
@@ -3691,7 +3702,7 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"\x06stored\x18\xd4\a \x01(\v2\x17.llmos.v1.StoredVersionR\x06storedJ\x04\b\x04\x10\x05\"?\n" +
 	"\x10CheckpointSource\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12\x12\n" +
-	"\x04addr\x18\x02 \x01(\tR\x04addr\"\x91\v\n" +
+	"\x04addr\x18\x02 \x01(\tR\x04addr\"\xbd\v\n" +
 	"\n" +
 	"Assignment\x12\"\n" +
 	"\x04task\x18\x01 \x01(\v2\x0e.llmos.v1.TaskR\x04task\x12&\n" +
@@ -3737,7 +3748,8 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"\x0eisolated_queue\x18\xa2\a \x01(\tR\risolatedQueue\x12)\n" +
 	"\x05group\x184 \x01(\v2\x13.llmos.v1.RankGroupR\x05group\x12>\n" +
 	"\x0erole_addresses\x185 \x03(\v2\x17.llmos.v1.RoleAddressesR\rroleAddresses\x125\n" +
-	"\fresume_parts\x18\xcc\b \x03(\v2\x11.llmos.v1.HoldingR\vresumeParts\"\xb6\x01\n" +
+	"\fresume_parts\x18\xcc\b \x03(\v2\x11.llmos.v1.HoldingR\vresumeParts\x12*\n" +
+	"\x10checkpoint_proof\x18\xb0\t \x01(\fR\x0fcheckpointProof\"\xb6\x01\n" +
 	"\tRankGroup\x12\x12\n" +
 	"\x04rank\x18\x01 \x01(\x05R\x04rank\x12\x12\n" +
 	"\x04size\x18\x02 \x01(\x05R\x04size\x12\x12\n" +

@@ -3557,7 +3557,10 @@ type Checkpoint struct {
 	TrainingTasks int32 `protobuf:"varint,55,opt,name=training_tasks,json=trainingTasks,proto3" json:"training_tasks,omitempty"`
 	// Set if the content is the rank's whole checkpoint directory. revision then numbers the task's
 	// parts from 1, across all steps.
-	Tree          *CheckpointTree `protobuf:"bytes,1100,opt,name=tree,proto3" json:"tree,omitempty"`
+	Tree *CheckpointTree `protobuf:"bytes,1100,opt,name=tree,proto3" json:"tree,omitempty"`
+	// The servers' proof that the content is genuine, which a restored cluster requires before it adopts
+	// the content. Used only between agents and servers.
+	Proof         []byte `protobuf:"bytes,1200,opt,name=proof,proto3" json:"proof,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3749,6 +3752,13 @@ func (x *Checkpoint) GetTrainingTasks() int32 {
 func (x *Checkpoint) GetTree() *CheckpointTree {
 	if x != nil {
 		return x.Tree
+	}
+	return nil
+}
+
+func (x *Checkpoint) GetProof() []byte {
+	if x != nil {
+		return x.Proof
 	}
 	return nil
 }
@@ -4791,8 +4801,10 @@ type Node struct {
 	Departure *Departure `protobuf:"bytes,1000,opt,name=departure,proto3" json:"departure,omitempty"`
 	// Whether the agent can record and restore whole checkpoint directories. See Checkpoint.tree.
 	CheckpointTrees bool `protobuf:"varint,1100,opt,name=checkpoint_trees,json=checkpointTrees,proto3" json:"checkpoint_trees,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// What the node's task sandbox enforces. Unset if the agent is too old to report it.
+	Sandbox       *NodeSandbox `protobuf:"bytes,1200,opt,name=sandbox,proto3" json:"sandbox,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Node) Reset() {
@@ -5140,6 +5152,115 @@ func (x *Node) GetCheckpointTrees() bool {
 	return false
 }
 
+func (x *Node) GetSandbox() *NodeSandbox {
+	if x != nil {
+		return x.Sandbox
+	}
+	return nil
+}
+
+// NodeSandbox describes what a node enforces between attempts that run as the same Unix user. It does
+// not apply to tasks that run as root.
+type NodeSandbox struct {
+	state           protoimpl.MessageState `protogen:"open.v1"`
+	Files           bool                   `protobuf:"varint,1,opt,name=files,proto3" json:"files,omitempty"`                                            // Other attempts' directories and sockets are hidden.
+	Processes       bool                   `protobuf:"varint,2,opt,name=processes,proto3" json:"processes,omitempty"`                                    // Other attempts' processes cannot be traced or read through /proc.
+	Signals         bool                   `protobuf:"varint,3,opt,name=signals,proto3" json:"signals,omitempty"`                                        // Other attempts' processes cannot be signaled.
+	AbstractSockets bool                   `protobuf:"varint,4,opt,name=abstract_sockets,json=abstractSockets,proto3" json:"abstract_sockets,omitempty"` // Other attempts' abstract Unix sockets are unreachable.
+	SystemCalls     bool                   `protobuf:"varint,5,opt,name=system_calls,json=systemCalls,proto3" json:"system_calls,omitempty"`             // A seccomp filter confines the tasks of users who are not cluster operators.
+	Devices         bool                   `protobuf:"varint,6,opt,name=devices,proto3" json:"devices,omitempty"`                                        // A task can open only the devices that are allocated to it.
+	RootAgent       bool                   `protobuf:"varint,7,opt,name=root_agent,json=rootAgent,proto3" json:"root_agent,omitempty"`                   // The agent runs as root, which the first four protections require.
+	Disabled        bool                   `protobuf:"varint,8,opt,name=disabled,proto3" json:"disabled,omitempty"`                                      // The agent runs with --no-landlock.
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
+}
+
+func (x *NodeSandbox) Reset() {
+	*x = NodeSandbox{}
+	mi := &file_llmos_v1_types_proto_msgTypes[30]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *NodeSandbox) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*NodeSandbox) ProtoMessage() {}
+
+func (x *NodeSandbox) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_types_proto_msgTypes[30]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use NodeSandbox.ProtoReflect.Descriptor instead.
+func (*NodeSandbox) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{30}
+}
+
+func (x *NodeSandbox) GetFiles() bool {
+	if x != nil {
+		return x.Files
+	}
+	return false
+}
+
+func (x *NodeSandbox) GetProcesses() bool {
+	if x != nil {
+		return x.Processes
+	}
+	return false
+}
+
+func (x *NodeSandbox) GetSignals() bool {
+	if x != nil {
+		return x.Signals
+	}
+	return false
+}
+
+func (x *NodeSandbox) GetAbstractSockets() bool {
+	if x != nil {
+		return x.AbstractSockets
+	}
+	return false
+}
+
+func (x *NodeSandbox) GetSystemCalls() bool {
+	if x != nil {
+		return x.SystemCalls
+	}
+	return false
+}
+
+func (x *NodeSandbox) GetDevices() bool {
+	if x != nil {
+		return x.Devices
+	}
+	return false
+}
+
+func (x *NodeSandbox) GetRootAgent() bool {
+	if x != nil {
+		return x.RootAgent
+	}
+	return false
+}
+
+func (x *NodeSandbox) GetDisabled() bool {
+	if x != nil {
+		return x.Disabled
+	}
+	return false
+}
+
 // Departure announces that a host is about to shut down or to be preempted.
 type Departure struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -5151,7 +5272,7 @@ type Departure struct {
 
 func (x *Departure) Reset() {
 	*x = Departure{}
-	mi := &file_llmos_v1_types_proto_msgTypes[30]
+	mi := &file_llmos_v1_types_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5163,7 +5284,7 @@ func (x *Departure) String() string {
 func (*Departure) ProtoMessage() {}
 
 func (x *Departure) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[30]
+	mi := &file_llmos_v1_types_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5176,7 +5297,7 @@ func (x *Departure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Departure.ProtoReflect.Descriptor instead.
 func (*Departure) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{30}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *Departure) GetDeadlineMs() int64 {
@@ -5206,7 +5327,7 @@ type Stray struct {
 
 func (x *Stray) Reset() {
 	*x = Stray{}
-	mi := &file_llmos_v1_types_proto_msgTypes[31]
+	mi := &file_llmos_v1_types_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5218,7 +5339,7 @@ func (x *Stray) String() string {
 func (*Stray) ProtoMessage() {}
 
 func (x *Stray) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[31]
+	mi := &file_llmos_v1_types_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5231,7 +5352,7 @@ func (x *Stray) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Stray.ProtoReflect.Descriptor instead.
 func (*Stray) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{31}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *Stray) GetTaskId() string {
@@ -5262,7 +5383,7 @@ type HostFolder struct {
 
 func (x *HostFolder) Reset() {
 	*x = HostFolder{}
-	mi := &file_llmos_v1_types_proto_msgTypes[32]
+	mi := &file_llmos_v1_types_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5274,7 +5395,7 @@ func (x *HostFolder) String() string {
 func (*HostFolder) ProtoMessage() {}
 
 func (x *HostFolder) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[32]
+	mi := &file_llmos_v1_types_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5287,7 +5408,7 @@ func (x *HostFolder) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostFolder.ProtoReflect.Descriptor instead.
 func (*HostFolder) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{32}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *HostFolder) GetPath() string {
@@ -5331,7 +5452,7 @@ type ContainerEngine struct {
 
 func (x *ContainerEngine) Reset() {
 	*x = ContainerEngine{}
-	mi := &file_llmos_v1_types_proto_msgTypes[33]
+	mi := &file_llmos_v1_types_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5343,7 +5464,7 @@ func (x *ContainerEngine) String() string {
 func (*ContainerEngine) ProtoMessage() {}
 
 func (x *ContainerEngine) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[33]
+	mi := &file_llmos_v1_types_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5356,7 +5477,7 @@ func (x *ContainerEngine) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContainerEngine.ProtoReflect.Descriptor instead.
 func (*ContainerEngine) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{33}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *ContainerEngine) GetKind() string {
@@ -5421,7 +5542,7 @@ type NetworkInterface struct {
 
 func (x *NetworkInterface) Reset() {
 	*x = NetworkInterface{}
-	mi := &file_llmos_v1_types_proto_msgTypes[34]
+	mi := &file_llmos_v1_types_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5433,7 +5554,7 @@ func (x *NetworkInterface) String() string {
 func (*NetworkInterface) ProtoMessage() {}
 
 func (x *NetworkInterface) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[34]
+	mi := &file_llmos_v1_types_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5446,7 +5567,7 @@ func (x *NetworkInterface) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NetworkInterface.ProtoReflect.Descriptor instead.
 func (*NetworkInterface) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{34}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *NetworkInterface) GetName() string {
@@ -5490,7 +5611,7 @@ type HugePages struct {
 
 func (x *HugePages) Reset() {
 	*x = HugePages{}
-	mi := &file_llmos_v1_types_proto_msgTypes[35]
+	mi := &file_llmos_v1_types_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5502,7 +5623,7 @@ func (x *HugePages) String() string {
 func (*HugePages) ProtoMessage() {}
 
 func (x *HugePages) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[35]
+	mi := &file_llmos_v1_types_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5515,7 +5636,7 @@ func (x *HugePages) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HugePages.ProtoReflect.Descriptor instead.
 func (*HugePages) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{35}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *HugePages) GetPageBytes() int64 {
@@ -5548,7 +5669,7 @@ type Drain struct {
 
 func (x *Drain) Reset() {
 	*x = Drain{}
-	mi := &file_llmos_v1_types_proto_msgTypes[36]
+	mi := &file_llmos_v1_types_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5560,7 +5681,7 @@ func (x *Drain) String() string {
 func (*Drain) ProtoMessage() {}
 
 func (x *Drain) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[36]
+	mi := &file_llmos_v1_types_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5573,7 +5694,7 @@ func (x *Drain) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Drain.ProtoReflect.Descriptor instead.
 func (*Drain) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{36}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *Drain) GetSinceMs() int64 {
@@ -5626,7 +5747,7 @@ type DeviceAccount struct {
 
 func (x *DeviceAccount) Reset() {
 	*x = DeviceAccount{}
-	mi := &file_llmos_v1_types_proto_msgTypes[37]
+	mi := &file_llmos_v1_types_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5638,7 +5759,7 @@ func (x *DeviceAccount) String() string {
 func (*DeviceAccount) ProtoMessage() {}
 
 func (x *DeviceAccount) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[37]
+	mi := &file_llmos_v1_types_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5651,7 +5772,7 @@ func (x *DeviceAccount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeviceAccount.ProtoReflect.Descriptor instead.
 func (*DeviceAccount) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{37}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *DeviceAccount) GetDeviceId() string {
@@ -5721,7 +5842,7 @@ type NodeAccount struct {
 
 func (x *NodeAccount) Reset() {
 	*x = NodeAccount{}
-	mi := &file_llmos_v1_types_proto_msgTypes[38]
+	mi := &file_llmos_v1_types_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5733,7 +5854,7 @@ func (x *NodeAccount) String() string {
 func (*NodeAccount) ProtoMessage() {}
 
 func (x *NodeAccount) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[38]
+	mi := &file_llmos_v1_types_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5746,7 +5867,7 @@ func (x *NodeAccount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeAccount.ProtoReflect.Descriptor instead.
 func (*NodeAccount) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{38}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *NodeAccount) GetNodeId() string {
@@ -5852,7 +5973,7 @@ type DeviceGrant struct {
 
 func (x *DeviceGrant) Reset() {
 	*x = DeviceGrant{}
-	mi := &file_llmos_v1_types_proto_msgTypes[39]
+	mi := &file_llmos_v1_types_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5864,7 +5985,7 @@ func (x *DeviceGrant) String() string {
 func (*DeviceGrant) ProtoMessage() {}
 
 func (x *DeviceGrant) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[39]
+	mi := &file_llmos_v1_types_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5877,7 +5998,7 @@ func (x *DeviceGrant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeviceGrant.ProtoReflect.Descriptor instead.
 func (*DeviceGrant) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{39}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *DeviceGrant) GetDeviceId() string {
@@ -5926,7 +6047,7 @@ type Allocation struct {
 
 func (x *Allocation) Reset() {
 	*x = Allocation{}
-	mi := &file_llmos_v1_types_proto_msgTypes[40]
+	mi := &file_llmos_v1_types_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5938,7 +6059,7 @@ func (x *Allocation) String() string {
 func (*Allocation) ProtoMessage() {}
 
 func (x *Allocation) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[40]
+	mi := &file_llmos_v1_types_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5951,7 +6072,7 @@ func (x *Allocation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Allocation.ProtoReflect.Descriptor instead.
 func (*Allocation) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{40}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *Allocation) GetTaskId() string {
@@ -6082,7 +6203,7 @@ type Queue struct {
 
 func (x *Queue) Reset() {
 	*x = Queue{}
-	mi := &file_llmos_v1_types_proto_msgTypes[41]
+	mi := &file_llmos_v1_types_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6094,7 +6215,7 @@ func (x *Queue) String() string {
 func (*Queue) ProtoMessage() {}
 
 func (x *Queue) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[41]
+	mi := &file_llmos_v1_types_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6107,7 +6228,7 @@ func (x *Queue) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Queue.ProtoReflect.Descriptor instead.
 func (*Queue) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{41}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *Queue) GetName() string {
@@ -6249,7 +6370,7 @@ type LogBounds struct {
 
 func (x *LogBounds) Reset() {
 	*x = LogBounds{}
-	mi := &file_llmos_v1_types_proto_msgTypes[42]
+	mi := &file_llmos_v1_types_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6261,7 +6382,7 @@ func (x *LogBounds) String() string {
 func (*LogBounds) ProtoMessage() {}
 
 func (x *LogBounds) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[42]
+	mi := &file_llmos_v1_types_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6274,7 +6395,7 @@ func (x *LogBounds) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogBounds.ProtoReflect.Descriptor instead.
 func (*LogBounds) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{42}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *LogBounds) GetKeepMs() int64 {
@@ -6309,7 +6430,7 @@ type QuotaLimit struct {
 
 func (x *QuotaLimit) Reset() {
 	*x = QuotaLimit{}
-	mi := &file_llmos_v1_types_proto_msgTypes[43]
+	mi := &file_llmos_v1_types_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6321,7 +6442,7 @@ func (x *QuotaLimit) String() string {
 func (*QuotaLimit) ProtoMessage() {}
 
 func (x *QuotaLimit) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[43]
+	mi := &file_llmos_v1_types_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6334,7 +6455,7 @@ func (x *QuotaLimit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuotaLimit.ProtoReflect.Descriptor instead.
 func (*QuotaLimit) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{43}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *QuotaLimit) GetResource() string {
@@ -6384,7 +6505,7 @@ type UsageDay struct {
 
 func (x *UsageDay) Reset() {
 	*x = UsageDay{}
-	mi := &file_llmos_v1_types_proto_msgTypes[44]
+	mi := &file_llmos_v1_types_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6396,7 +6517,7 @@ func (x *UsageDay) String() string {
 func (*UsageDay) ProtoMessage() {}
 
 func (x *UsageDay) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[44]
+	mi := &file_llmos_v1_types_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6409,7 +6530,7 @@ func (x *UsageDay) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UsageDay.ProtoReflect.Descriptor instead.
 func (*UsageDay) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{44}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *UsageDay) GetQueue() string {
@@ -6501,7 +6622,7 @@ type Reservation struct {
 
 func (x *Reservation) Reset() {
 	*x = Reservation{}
-	mi := &file_llmos_v1_types_proto_msgTypes[45]
+	mi := &file_llmos_v1_types_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6513,7 +6634,7 @@ func (x *Reservation) String() string {
 func (*Reservation) ProtoMessage() {}
 
 func (x *Reservation) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[45]
+	mi := &file_llmos_v1_types_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6526,7 +6647,7 @@ func (x *Reservation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reservation.ProtoReflect.Descriptor instead.
 func (*Reservation) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{45}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *Reservation) GetName() string {
@@ -6656,7 +6777,7 @@ type SchedulerConfig struct {
 
 func (x *SchedulerConfig) Reset() {
 	*x = SchedulerConfig{}
-	mi := &file_llmos_v1_types_proto_msgTypes[46]
+	mi := &file_llmos_v1_types_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6668,7 +6789,7 @@ func (x *SchedulerConfig) String() string {
 func (*SchedulerConfig) ProtoMessage() {}
 
 func (x *SchedulerConfig) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[46]
+	mi := &file_llmos_v1_types_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6681,7 +6802,7 @@ func (x *SchedulerConfig) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SchedulerConfig.ProtoReflect.Descriptor instead.
 func (*SchedulerConfig) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{46}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *SchedulerConfig) GetOrder() string {
@@ -6780,72 +6901,6 @@ func (x *SchedulerConfig) GetEphemeralRetentionMs() int64 {
 		return x.EphemeralRetentionMs
 	}
 	return 0
-}
-
-// RightsLimit is an upper bound on the rights that a credential or a job takes from its user. The
-// user's roles apply only up to the member role, and only in the listed queues.
-type RightsLimit struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// Queues whose subtrees are accessible, sorted. "/" is the root queue.
-	Queues []string `protobuf:"bytes,930,rep,name=queues,proto3" json:"queues,omitempty"`
-	// The Unix account that remains usable if it is the user's own. Empty means none.
-	Account string `protobuf:"bytes,931,opt,name=account,proto3" json:"account,omitempty"`
-	// True for a job that runs another user's code. Such a job has no special rights to the artifacts
-	// that its owner created.
-	OtherAuthor   bool `protobuf:"varint,932,opt,name=other_author,json=otherAuthor,proto3" json:"other_author,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *RightsLimit) Reset() {
-	*x = RightsLimit{}
-	mi := &file_llmos_v1_types_proto_msgTypes[47]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *RightsLimit) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*RightsLimit) ProtoMessage() {}
-
-func (x *RightsLimit) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[47]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use RightsLimit.ProtoReflect.Descriptor instead.
-func (*RightsLimit) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{47}
-}
-
-func (x *RightsLimit) GetQueues() []string {
-	if x != nil {
-		return x.Queues
-	}
-	return nil
-}
-
-func (x *RightsLimit) GetAccount() string {
-	if x != nil {
-		return x.Account
-	}
-	return ""
-}
-
-func (x *RightsLimit) GetOtherAuthor() bool {
-	if x != nil {
-		return x.OtherAuthor
-	}
-	return false
 }
 
 // JoinToken allows new members to join the cluster. Only the hash of the token's secret is stored.
@@ -7263,8 +7318,11 @@ type ClusterMeta struct {
 	Keys          *KeyRing `protobuf:"bytes,440,opt,name=keys,proto3" json:"keys,omitempty"`                       // Unset if no key has ever been rotated.
 	// Number of checkpoints on disk whose last copy was lost.
 	CheckpointsLost int64 `protobuf:"varint,920,opt,name=checkpoints_lost,json=checkpointsLost,proto3" json:"checkpoints_lost,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// If true, the outputs of jobs in the queue "default" belong to that queue. If false, they are shared
+	// with all queues, as in a cluster that was created before state version 8.
+	PrivateDefaultOutputs bool `protobuf:"varint,1200,opt,name=private_default_outputs,json=privateDefaultOutputs,proto3" json:"private_default_outputs,omitempty"`
+	unknownFields         protoimpl.UnknownFields
+	sizeCache             protoimpl.SizeCache
 }
 
 func (x *ClusterMeta) Reset() {
@@ -7400,6 +7458,13 @@ func (x *ClusterMeta) GetCheckpointsLost() int64 {
 		return x.CheckpointsLost
 	}
 	return 0
+}
+
+func (x *ClusterMeta) GetPrivateDefaultOutputs() bool {
+	if x != nil {
+		return x.PrivateDefaultOutputs
+	}
+	return false
 }
 
 // RequestRecord stores the outcome of a request under the request's idempotency key.
@@ -8257,7 +8322,7 @@ var File_llmos_v1_types_proto protoreflect.FileDescriptor
 
 const file_llmos_v1_types_proto_rawDesc = "" +
 	"\n" +
-	"\x14llmos/v1/types.proto\x12\bllmos.v1\x1a\x17llmos/v1/artifact.proto\x1a\x1ellmos/v1/checkpoint_tree.proto\x1a\x18llmos/v1/sensitive.proto\x1a\x13llmos/v1/keys.proto\x1a\x16llmos/v1/service.proto\x1a\x14llmos/v1/since.proto\x1a\x14llmos/v1/store.proto\x1a\x14llmos/v1/watch.proto\"\xa9\x01\n" +
+	"\x14llmos/v1/types.proto\x12\bllmos.v1\x1a\x17llmos/v1/artifact.proto\x1a\x1ellmos/v1/checkpoint_tree.proto\x1a\x15llmos/v1/rights.proto\x1a\x18llmos/v1/sensitive.proto\x1a\x13llmos/v1/keys.proto\x1a\x16llmos/v1/service.proto\x1a\x14llmos/v1/since.proto\x1a\x14llmos/v1/store.proto\x1a\x14llmos/v1/watch.proto\"\xa9\x01\n" +
 	"\x05Fault\x12'\n" +
 	"\x04kind\x18\x01 \x01(\x0e2\x13.llmos.v1.ErrorKindR\x04kind\x12\x18\n" +
 	"\amessage\x18\x02 \x01(\tR\amessage\x12\x12\n" +
@@ -8496,7 +8561,7 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x06reason\x18\a \x01(\tR\x06reason\x12\x1b\n" +
 	"\tscaled_ms\x18\b \x01(\x03R\bscaledMs\x12'\n" +
 	"\x0ffailed_revision\x18\t \x01(\x04R\x0efailedRevision\x12;\n" +
-	"\tconflicts\x18\xa2\a \x03(\v2\x16.llmos.v1.NameConflictB\x04\xc0\xf3\x18\aR\tconflicts\"\x8f\x06\n" +
+	"\tconflicts\x18\xa2\a \x03(\v2\x16.llmos.v1.NameConflictB\x04\xc0\xf3\x18\aR\tconflicts\"\xac\x06\n" +
 	"\n" +
 	"Checkpoint\x12\x15\n" +
 	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12\x14\n" +
@@ -8528,7 +8593,8 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"provenance\x18\x8e\a \x01(\v2\x1c.llmos.v1.ArtifactProvenanceB\x04\xc0\xf3\x18\aR\n" +
 	"provenance\x12+\n" +
 	"\x0etraining_tasks\x187 \x01(\x05B\x04\xc0\xf3\x18\aR\rtrainingTasks\x123\n" +
-	"\x04tree\x18\xcc\b \x01(\v2\x18.llmos.v1.CheckpointTreeB\x04\xc0\xf3\x18\bR\x04tree\"Z\n" +
+	"\x04tree\x18\xcc\b \x01(\v2\x18.llmos.v1.CheckpointTreeB\x04\xc0\xf3\x18\bR\x04tree\x12\x1b\n" +
+	"\x05proof\x18\xb0\t \x01(\fB\x04\xc0\xf3\x18\bR\x05proof\"Z\n" +
 	"\vResumePoint\x12\x14\n" +
 	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\x12\x12\n" +
 	"\x04step\x18\x02 \x01(\x03R\x04step\x12!\n" +
@@ -8629,7 +8695,7 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\tpcie_path\x18\x0f \x01(\tR\bpciePath\x12\x18\n" +
 	"\anvlinks\x18\x10 \x01(\x05R\anvlinks\x12+\n" +
 	"\x0eunified_memory\x18\x11 \x01(\bB\x04\xc0\xf3\x18\aR\runifiedMemory\x12)\n" +
-	"\rnvlink_domain\x18\x12 \x01(\tB\x04\xc0\xf3\x18\aR\fnvlinkDomain\"\xdf\r\n" +
+	"\rnvlink_domain\x18\x12 \x01(\tB\x04\xc0\xf3\x18\aR\fnvlinkDomain\"\x97\x0e\n" +
 	"\x04Node\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
@@ -8684,10 +8750,21 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x0fisolates_queues\x18\xa2\a \x01(\bB\x04\xc0\xf3\x18\aR\x0eisolatesQueues\x12*\n" +
 	"\rtask_platform\x18\xc0\a \x01(\tB\x04\xc0\xf3\x18\aR\ftaskPlatform\x128\n" +
 	"\tdeparture\x18\xe8\a \x01(\v2\x13.llmos.v1.DepartureB\x04\xc0\xf3\x18\aR\tdeparture\x120\n" +
-	"\x10checkpoint_trees\x18\xcc\b \x01(\bB\x04\xc0\xf3\x18\bR\x0fcheckpointTrees\x1a9\n" +
+	"\x10checkpoint_trees\x18\xcc\b \x01(\bB\x04\xc0\xf3\x18\bR\x0fcheckpointTrees\x126\n" +
+	"\asandbox\x18\xb0\t \x01(\v2\x15.llmos.v1.NodeSandboxB\x04\xc0\xf3\x18\bR\asandbox\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"F\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xfe\x01\n" +
+	"\vNodeSandbox\x12\x14\n" +
+	"\x05files\x18\x01 \x01(\bR\x05files\x12\x1c\n" +
+	"\tprocesses\x18\x02 \x01(\bR\tprocesses\x12\x18\n" +
+	"\asignals\x18\x03 \x01(\bR\asignals\x12)\n" +
+	"\x10abstract_sockets\x18\x04 \x01(\bR\x0fabstractSockets\x12!\n" +
+	"\fsystem_calls\x18\x05 \x01(\bR\vsystemCalls\x12\x18\n" +
+	"\adevices\x18\x06 \x01(\bR\adevices\x12\x1d\n" +
+	"\n" +
+	"root_agent\x18\a \x01(\bR\trootAgent\x12\x1a\n" +
+	"\bdisabled\x18\b \x01(\bR\bdisabled\"F\n" +
 	"\tDeparture\x12 \n" +
 	"\vdeadline_ms\x18\xe8\a \x01(\x03R\n" +
 	"deadlineMs\x12\x17\n" +
@@ -8849,11 +8926,7 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\bclaim_ms\x18\v \x01(\x03R\aclaimMs\x12!\n" +
 	"\fmodify_index\x18\f \x01(\x04R\vmodifyIndex\x12=\n" +
 	"\x17checkpoint_retention_ms\x18\x8e\a \x01(\x03B\x04\xc0\xf3\x18\aR\x15checkpointRetentionMs\x12;\n" +
-	"\x16ephemeral_retention_ms\x18\xf2\a \x01(\x03B\x04\xc0\xf3\x18\aR\x14ephemeralRetentionMs\"e\n" +
-	"\vRightsLimit\x12\x17\n" +
-	"\x06queues\x18\xa2\a \x03(\tR\x06queues\x12\x19\n" +
-	"\aaccount\x18\xa3\a \x01(\tR\aaccount\x12\"\n" +
-	"\fother_author\x18\xa4\a \x01(\bR\votherAuthor\"\xad\x03\n" +
+	"\x16ephemeral_retention_ms\x18\xf2\a \x01(\x03B\x04\xc0\xf3\x18\aR\x14ephemeralRetentionMs\"\xad\x03\n" +
 	"\tJoinToken\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12)\n" +
 	"\rsecret_sha256\x18\x02 \x01(\fB\x04\xc0\x8c\x19\x01R\fsecretSha256\x12(\n" +
@@ -8893,7 +8966,7 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x06job_id\x18\x05 \x01(\tR\x05jobId\x12\x17\n" +
 	"\atask_id\x18\x06 \x01(\tR\x06taskId\x12\x17\n" +
 	"\anode_id\x18\a \x01(\tR\x06nodeId\x12\x18\n" +
-	"\amessage\x18\b \x01(\tR\amessage\"\xd0\x04\n" +
+	"\amessage\x18\b \x01(\tR\amessage\"\x8f\x05\n" +
 	"\vClusterMeta\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x12\n" +
@@ -8915,7 +8988,8 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x0ejobs_cancelled\x18\xce\x03 \x01(\x03B\x04\xc0\xf3\x18\x06R\rjobsCancelled\x12 \n" +
 	"\bsaved_ms\x18\xcf\x03 \x01(\x03B\x04\xc0\xf3\x18\x06R\asavedMs\x12,\n" +
 	"\x04keys\x18\xb8\x03 \x01(\v2\x11.llmos.v1.KeyRingB\x04\xc0\xf3\x18\x06R\x04keys\x120\n" +
-	"\x10checkpoints_lost\x18\x98\a \x01(\x03B\x04\xc0\xf3\x18\aR\x0fcheckpointsLost\"\xcc\x01\n" +
+	"\x10checkpoints_lost\x18\x98\a \x01(\x03B\x04\xc0\xf3\x18\aR\x0fcheckpointsLost\x12=\n" +
+	"\x17private_default_outputs\x18\xb0\t \x01(\bB\x04\xc0\xf3\x18\bR\x15privateDefaultOutputs\"\xcc\x01\n" +
 	"\rRequestRecord\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\tR\trequestId\x12\x14\n" +
@@ -9185,24 +9259,24 @@ var file_llmos_v1_types_proto_goTypes = []any{
 	(*Task)(nil),               // 47: llmos.v1.Task
 	(*Device)(nil),             // 48: llmos.v1.Device
 	(*Node)(nil),               // 49: llmos.v1.Node
-	(*Departure)(nil),          // 50: llmos.v1.Departure
-	(*Stray)(nil),              // 51: llmos.v1.Stray
-	(*HostFolder)(nil),         // 52: llmos.v1.HostFolder
-	(*ContainerEngine)(nil),    // 53: llmos.v1.ContainerEngine
-	(*NetworkInterface)(nil),   // 54: llmos.v1.NetworkInterface
-	(*HugePages)(nil),          // 55: llmos.v1.HugePages
-	(*Drain)(nil),              // 56: llmos.v1.Drain
-	(*DeviceAccount)(nil),      // 57: llmos.v1.DeviceAccount
-	(*NodeAccount)(nil),        // 58: llmos.v1.NodeAccount
-	(*DeviceGrant)(nil),        // 59: llmos.v1.DeviceGrant
-	(*Allocation)(nil),         // 60: llmos.v1.Allocation
-	(*Queue)(nil),              // 61: llmos.v1.Queue
-	(*LogBounds)(nil),          // 62: llmos.v1.LogBounds
-	(*QuotaLimit)(nil),         // 63: llmos.v1.QuotaLimit
-	(*UsageDay)(nil),           // 64: llmos.v1.UsageDay
-	(*Reservation)(nil),        // 65: llmos.v1.Reservation
-	(*SchedulerConfig)(nil),    // 66: llmos.v1.SchedulerConfig
-	(*RightsLimit)(nil),        // 67: llmos.v1.RightsLimit
+	(*NodeSandbox)(nil),        // 50: llmos.v1.NodeSandbox
+	(*Departure)(nil),          // 51: llmos.v1.Departure
+	(*Stray)(nil),              // 52: llmos.v1.Stray
+	(*HostFolder)(nil),         // 53: llmos.v1.HostFolder
+	(*ContainerEngine)(nil),    // 54: llmos.v1.ContainerEngine
+	(*NetworkInterface)(nil),   // 55: llmos.v1.NetworkInterface
+	(*HugePages)(nil),          // 56: llmos.v1.HugePages
+	(*Drain)(nil),              // 57: llmos.v1.Drain
+	(*DeviceAccount)(nil),      // 58: llmos.v1.DeviceAccount
+	(*NodeAccount)(nil),        // 59: llmos.v1.NodeAccount
+	(*DeviceGrant)(nil),        // 60: llmos.v1.DeviceGrant
+	(*Allocation)(nil),         // 61: llmos.v1.Allocation
+	(*Queue)(nil),              // 62: llmos.v1.Queue
+	(*LogBounds)(nil),          // 63: llmos.v1.LogBounds
+	(*QuotaLimit)(nil),         // 64: llmos.v1.QuotaLimit
+	(*UsageDay)(nil),           // 65: llmos.v1.UsageDay
+	(*Reservation)(nil),        // 66: llmos.v1.Reservation
+	(*SchedulerConfig)(nil),    // 67: llmos.v1.SchedulerConfig
 	(*JoinToken)(nil),          // 68: llmos.v1.JoinToken
 	(*NodePresets)(nil),        // 69: llmos.v1.NodePresets
 	(*Enrollment)(nil),         // 70: llmos.v1.Enrollment
@@ -9228,14 +9302,15 @@ var file_llmos_v1_types_proto_goTypes = []any{
 	(*InputSpec)(nil),          // 90: llmos.v1.InputSpec
 	(*OutputSpec)(nil),         // 91: llmos.v1.OutputSpec
 	(*ReplicaStatus)(nil),      // 92: llmos.v1.ReplicaStatus
-	(*JobStoreStatus)(nil),     // 93: llmos.v1.JobStoreStatus
-	(RolloutState)(0),          // 94: llmos.v1.RolloutState
-	(*NameConflict)(nil),       // 95: llmos.v1.NameConflict
-	(*ArtifactProvenance)(nil), // 96: llmos.v1.ArtifactProvenance
-	(*CheckpointTree)(nil),     // 97: llmos.v1.CheckpointTree
-	(*RateLimit)(nil),          // 98: llmos.v1.RateLimit
-	(*KeyRing)(nil),            // 99: llmos.v1.KeyRing
-	(Doing)(0),                 // 100: llmos.v1.Doing
+	(*RightsLimit)(nil),        // 93: llmos.v1.RightsLimit
+	(*JobStoreStatus)(nil),     // 94: llmos.v1.JobStoreStatus
+	(RolloutState)(0),          // 95: llmos.v1.RolloutState
+	(*NameConflict)(nil),       // 96: llmos.v1.NameConflict
+	(*ArtifactProvenance)(nil), // 97: llmos.v1.ArtifactProvenance
+	(*CheckpointTree)(nil),     // 98: llmos.v1.CheckpointTree
+	(*RateLimit)(nil),          // 99: llmos.v1.RateLimit
+	(*KeyRing)(nil),            // 100: llmos.v1.KeyRing
+	(Doing)(0),                 // 101: llmos.v1.Doing
 }
 var file_llmos_v1_types_proto_depIdxs = []int32{
 	0,   // 0: llmos.v1.Fault.kind:type_name -> llmos.v1.ErrorKind
@@ -9277,18 +9352,18 @@ var file_llmos_v1_types_proto_depIdxs = []int32{
 	39,  // 36: llmos.v1.Job.serving:type_name -> llmos.v1.ServiceStatus
 	92,  // 37: llmos.v1.Job.replica:type_name -> llmos.v1.ReplicaStatus
 	22,  // 38: llmos.v1.Job.standby:type_name -> llmos.v1.Standby
-	67,  // 39: llmos.v1.Job.limit:type_name -> llmos.v1.RightsLimit
-	93,  // 40: llmos.v1.Job.store:type_name -> llmos.v1.JobStoreStatus
+	93,  // 39: llmos.v1.Job.limit:type_name -> llmos.v1.RightsLimit
+	94,  // 40: llmos.v1.Job.store:type_name -> llmos.v1.JobStoreStatus
 	38,  // 41: llmos.v1.JobChange.after:type_name -> llmos.v1.Dependencies
 	25,  // 42: llmos.v1.Dependencies.after:type_name -> llmos.v1.Dependency
 	21,  // 43: llmos.v1.ServiceStatus.previous:type_name -> llmos.v1.JobSpec
-	94,  // 44: llmos.v1.ServiceStatus.rollout:type_name -> llmos.v1.RolloutState
-	95,  // 45: llmos.v1.ServiceStatus.conflicts:type_name -> llmos.v1.NameConflict
-	96,  // 46: llmos.v1.Checkpoint.provenance:type_name -> llmos.v1.ArtifactProvenance
-	97,  // 47: llmos.v1.Checkpoint.tree:type_name -> llmos.v1.CheckpointTree
+	95,  // 44: llmos.v1.ServiceStatus.rollout:type_name -> llmos.v1.RolloutState
+	96,  // 45: llmos.v1.ServiceStatus.conflicts:type_name -> llmos.v1.NameConflict
+	97,  // 46: llmos.v1.Checkpoint.provenance:type_name -> llmos.v1.ArtifactProvenance
+	98,  // 47: llmos.v1.Checkpoint.tree:type_name -> llmos.v1.CheckpointTree
 	10,  // 48: llmos.v1.Claim.kind:type_name -> llmos.v1.ClaimKind
 	44,  // 49: llmos.v1.Claim.slots:type_name -> llmos.v1.ClaimSlot
-	59,  // 50: llmos.v1.ClaimSlot.devices:type_name -> llmos.v1.DeviceGrant
+	60,  // 50: llmos.v1.ClaimSlot.devices:type_name -> llmos.v1.DeviceGrant
 	11,  // 51: llmos.v1.Attempt.state:type_name -> llmos.v1.AttemptState
 	12,  // 52: llmos.v1.Attempt.eviction:type_name -> llmos.v1.EvictionKind
 	41,  // 53: llmos.v1.Attempt.resume:type_name -> llmos.v1.ResumePoint
@@ -9298,41 +9373,42 @@ var file_llmos_v1_types_proto_depIdxs = []int32{
 	16,  // 57: llmos.v1.Node.state:type_name -> llmos.v1.NodeState
 	48,  // 58: llmos.v1.Node.devices:type_name -> llmos.v1.Device
 	85,  // 59: llmos.v1.Node.labels:type_name -> llmos.v1.Node.LabelsEntry
-	56,  // 60: llmos.v1.Node.drain:type_name -> llmos.v1.Drain
-	54,  // 61: llmos.v1.Node.interfaces:type_name -> llmos.v1.NetworkInterface
-	55,  // 62: llmos.v1.Node.huge_pages:type_name -> llmos.v1.HugePages
-	53,  // 63: llmos.v1.Node.engine:type_name -> llmos.v1.ContainerEngine
-	52,  // 64: llmos.v1.Node.folders:type_name -> llmos.v1.HostFolder
-	51,  // 65: llmos.v1.Node.strays:type_name -> llmos.v1.Stray
-	50,  // 66: llmos.v1.Node.departure:type_name -> llmos.v1.Departure
-	57,  // 67: llmos.v1.NodeAccount.devices:type_name -> llmos.v1.DeviceAccount
-	59,  // 68: llmos.v1.Allocation.devices:type_name -> llmos.v1.DeviceGrant
-	63,  // 69: llmos.v1.Queue.limits:type_name -> llmos.v1.QuotaLimit
-	62,  // 70: llmos.v1.Queue.logs:type_name -> llmos.v1.LogBounds
-	98,  // 71: llmos.v1.Queue.requests:type_name -> llmos.v1.RateLimit
-	17,  // 72: llmos.v1.Queue.network:type_name -> llmos.v1.NetworkReach
-	18,  // 73: llmos.v1.Reservation.kind:type_name -> llmos.v1.ReservationKind
-	29,  // 74: llmos.v1.Reservation.where:type_name -> llmos.v1.Expr
-	19,  // 75: llmos.v1.JoinToken.role:type_name -> llmos.v1.MemberRole
-	69,  // 76: llmos.v1.JoinToken.reusable:type_name -> llmos.v1.NodePresets
-	86,  // 77: llmos.v1.NodePresets.labels:type_name -> llmos.v1.NodePresets.LabelsEntry
-	69,  // 78: llmos.v1.Enrollment.presets:type_name -> llmos.v1.NodePresets
-	99,  // 79: llmos.v1.ClusterMeta.keys:type_name -> llmos.v1.KeyRing
-	87,  // 80: llmos.v1.Progress.values:type_name -> llmos.v1.Progress.ValuesEntry
-	75,  // 81: llmos.v1.Progress.sample:type_name -> llmos.v1.Sample
-	76,  // 82: llmos.v1.Sample.disk:type_name -> llmos.v1.Rate
-	76,  // 83: llmos.v1.Sample.network:type_name -> llmos.v1.Rate
-	100, // 84: llmos.v1.Sample.doing:type_name -> llmos.v1.Doing
-	55,  // 85: llmos.v1.NodeSample.huge_pages_free:type_name -> llmos.v1.HugePages
-	79,  // 86: llmos.v1.NodeSample.interfaces:type_name -> llmos.v1.InterfaceSample
-	80,  // 87: llmos.v1.NodeSample.devices:type_name -> llmos.v1.DeviceSample
-	78,  // 88: llmos.v1.NodeSample.links:type_name -> llmos.v1.LinkSample
-	82,  // 89: llmos.v1.XIDActions.xids:type_name -> llmos.v1.XIDAction
-	90,  // [90:90] is the sub-list for method output_type
-	90,  // [90:90] is the sub-list for method input_type
-	90,  // [90:90] is the sub-list for extension type_name
-	90,  // [90:90] is the sub-list for extension extendee
-	0,   // [0:90] is the sub-list for field type_name
+	57,  // 60: llmos.v1.Node.drain:type_name -> llmos.v1.Drain
+	55,  // 61: llmos.v1.Node.interfaces:type_name -> llmos.v1.NetworkInterface
+	56,  // 62: llmos.v1.Node.huge_pages:type_name -> llmos.v1.HugePages
+	54,  // 63: llmos.v1.Node.engine:type_name -> llmos.v1.ContainerEngine
+	53,  // 64: llmos.v1.Node.folders:type_name -> llmos.v1.HostFolder
+	52,  // 65: llmos.v1.Node.strays:type_name -> llmos.v1.Stray
+	51,  // 66: llmos.v1.Node.departure:type_name -> llmos.v1.Departure
+	50,  // 67: llmos.v1.Node.sandbox:type_name -> llmos.v1.NodeSandbox
+	58,  // 68: llmos.v1.NodeAccount.devices:type_name -> llmos.v1.DeviceAccount
+	60,  // 69: llmos.v1.Allocation.devices:type_name -> llmos.v1.DeviceGrant
+	64,  // 70: llmos.v1.Queue.limits:type_name -> llmos.v1.QuotaLimit
+	63,  // 71: llmos.v1.Queue.logs:type_name -> llmos.v1.LogBounds
+	99,  // 72: llmos.v1.Queue.requests:type_name -> llmos.v1.RateLimit
+	17,  // 73: llmos.v1.Queue.network:type_name -> llmos.v1.NetworkReach
+	18,  // 74: llmos.v1.Reservation.kind:type_name -> llmos.v1.ReservationKind
+	29,  // 75: llmos.v1.Reservation.where:type_name -> llmos.v1.Expr
+	19,  // 76: llmos.v1.JoinToken.role:type_name -> llmos.v1.MemberRole
+	69,  // 77: llmos.v1.JoinToken.reusable:type_name -> llmos.v1.NodePresets
+	86,  // 78: llmos.v1.NodePresets.labels:type_name -> llmos.v1.NodePresets.LabelsEntry
+	69,  // 79: llmos.v1.Enrollment.presets:type_name -> llmos.v1.NodePresets
+	100, // 80: llmos.v1.ClusterMeta.keys:type_name -> llmos.v1.KeyRing
+	87,  // 81: llmos.v1.Progress.values:type_name -> llmos.v1.Progress.ValuesEntry
+	75,  // 82: llmos.v1.Progress.sample:type_name -> llmos.v1.Sample
+	76,  // 83: llmos.v1.Sample.disk:type_name -> llmos.v1.Rate
+	76,  // 84: llmos.v1.Sample.network:type_name -> llmos.v1.Rate
+	101, // 85: llmos.v1.Sample.doing:type_name -> llmos.v1.Doing
+	56,  // 86: llmos.v1.NodeSample.huge_pages_free:type_name -> llmos.v1.HugePages
+	79,  // 87: llmos.v1.NodeSample.interfaces:type_name -> llmos.v1.InterfaceSample
+	80,  // 88: llmos.v1.NodeSample.devices:type_name -> llmos.v1.DeviceSample
+	78,  // 89: llmos.v1.NodeSample.links:type_name -> llmos.v1.LinkSample
+	82,  // 90: llmos.v1.XIDActions.xids:type_name -> llmos.v1.XIDAction
+	91,  // [91:91] is the sub-list for method output_type
+	91,  // [91:91] is the sub-list for method input_type
+	91,  // [91:91] is the sub-list for extension type_name
+	91,  // [91:91] is the sub-list for extension extendee
+	0,   // [0:91] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_types_proto_init() }
@@ -9342,6 +9418,7 @@ func file_llmos_v1_types_proto_init() {
 	}
 	file_llmos_v1_artifact_proto_init()
 	file_llmos_v1_checkpoint_tree_proto_init()
+	file_llmos_v1_rights_proto_init()
 	file_llmos_v1_sensitive_proto_init()
 	file_llmos_v1_keys_proto_init()
 	file_llmos_v1_service_proto_init()

@@ -12,6 +12,9 @@
 //   NVML_REMAP_FAILED   if 1, a row remapping has failed on GPU 0
 //   NVML_XID            XID error that GPU 0 reports once
 //   NVML_RECOVERY       recovery action of each GPU; not supported if unset
+//
+// A process named uses-gpu-N has 1 GiB of memory on GPU N.
+#include <glob.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -33,9 +36,26 @@ int nvmlDeviceGetUUID(gpu *g, char *text, unsigned size) { snprintf(text, size, 
 int nvmlDeviceGetMinorNumber(gpu *g, unsigned *minor) { *minor = g->index; return SUCCESS; }
 int nvmlDeviceGetTemperature(gpu *g, int sensor, unsigned *celsius) { *celsius = 40 + g->index; return SUCCESS; }
 
+typedef struct { unsigned pid; unsigned long long bytes; } process;
+
+int nvmlDeviceGetComputeRunningProcesses(gpu *g, unsigned *count, process *list) {
+	glob_t names;
+	unsigned found = 0;
+	if (glob("/proc/[0-9]*/comm", 0, NULL, &names) != 0) return NOT_SUPPORTED;
+	for (size_t i = 0; i < names.gl_pathc && found < *count; i++) {
+		FILE *f = fopen(names.gl_pathv[i], "r");
+		int index;
+		if (!f) continue;
+		if (fscanf(f, "uses-gpu-%d", &index) == 1 && index == g->index) list[found++] = (process){atoi(names.gl_pathv[i] + strlen("/proc/")), 1ULL << 30};
+		fclose(f);
+	}
+	globfree(&names);
+	*count = found;
+	return SUCCESS;
+}
+
 int nvmlDeviceGetPciInfo_v3(void) { return NOT_SUPPORTED; }
 int nvmlDeviceGetMigMode(void) { return NOT_SUPPORTED; }
-int nvmlDeviceGetComputeRunningProcesses(void) { return NOT_SUPPORTED; }
 int nvmlDeviceGetGraphicsRunningProcesses(void) { return NOT_SUPPORTED; }
 int nvmlDeviceGetUtilizationRates(void) { return NOT_SUPPORTED; }
 int nvmlDeviceGetPowerUsage(void) { return NOT_SUPPORTED; }
