@@ -19,3 +19,11 @@ func (sup *supervisor) stopTask(t *task) {
 	}
 	t.handle.Stop()
 }
+
+// forceKill kills a task whose shim has not done so after the grace period. The shim may be blocked,
+// so the agent also kills the task's processes directly.
+func (sup *supervisor) forceKill(t *task) {
+	t.handle.Kill()
+	dir := sup.site.TaskDir(t.id())
+	sup.work.Go(func() { sup.driver.KillProcesses(dir) })
+}

@@ -178,6 +178,9 @@ func (sup *supervisor) handleShimAttached(n shimAttachedEvent) {
 	t.applyGangImage(sup.desired[n.id])
 	if t.phase == reconcile.Stopping {
 		sup.stopTask(t)
+		if t.killed { // the grace period expired before the task had a shim
+			t.handle.Kill()
+		}
 	}
 }
 
@@ -373,7 +376,7 @@ func (sup *supervisor) reconcileOnce(ctx context.Context) time.Time {
 			}
 			sup.log.Warn("killing task", "task", a.TaskID)
 			if t.handle != nil {
-				t.handle.Kill()
+				sup.forceKill(t)
 			}
 		case reconcile.Report:
 			t.unreported = false

@@ -13,6 +13,7 @@ import (
 	"path/filepath"
 	"strings"
 	"sync"
+	"syscall"
 	"time"
 
 	"llmos/agent/exec"
@@ -126,7 +127,7 @@ type cleaner struct {
 
 // cleanDir deletes the entries of dir that are not results, and reports whether any entry is left.
 func (c *cleaner) cleanDir(dir string, depth int) (kept bool, err error) {
-	d, err := c.root.Open(dir)
+	d, err := c.root.OpenFile(dir, os.O_RDONLY|syscall.O_DIRECTORY, 0)
 	if err != nil {
 		return true, err
 	}

@@ -15,6 +15,7 @@ import (
 	"llmos/agent/codecopy"
 	"llmos/agent/envbuild"
 	"llmos/agent/exec"
+	"llmos/agent/taskfs"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/taskconventions"
@@ -64,26 +65,53 @@ func (s *Service) ProbeDirectory(ctx context.Context, probe *pb.DirectoryProbe) 
 	if s.probes.Add(1) > maxConcurrentProbes {
 		return &pb.ProbeDirectoryResponse{}, nil
 	}
-	return &pb.ProbeDirectoryResponse{Sharing: probeDirectory(probe)}, nil
+	return &pb.ProbeDirectoryResponse{Sharing: probeDirectory(s.manager.site.PublicFileAccess(), probe)}, nil
 }
 
 // probeDirectory looks for the client's probe file, or compares the directory's identity if there is
-// no such file. Both values are hard to guess, so a user learns nothing about other directories.
-func probeDirectory(probe *pb.DirectoryProbe) pb.DirectorySharing {
+// no such file. The node does not know the client's Unix user, so public has the rights of every user.
+func probeDirectory(public *taskfs.Access, probe *pb.DirectoryProbe) pb.DirectorySharing {
 	path := probe.GetPath()
-	if token, err := hex.DecodeString(probe.GetToken()); err == nil && len(token) == taskconventions.ProbeTokenBytes {
+	if !filepath.IsAbs(path) {
+		return pb.DirectorySharing_DIRECTORY_SHARING_NOT_SHARED
+	}
+	token, err := hex.DecodeString(probe.GetToken())
+	hasProbeFile := err == nil && len(token) == taskconventions.ProbeTokenBytes
+	if hasProbeFile {
 		path = filepath.Join(path, taskconventions.ProbeFilePrefix+probe.Token)
 	}
-	info, err := os.Stat(path)
+	real, info, err := resolveWith(public, path)
+	if hasProbeFile && errors.Is(err, syscall.EACCES) {
+		err = findPrivateProbeFile(public, real)
+	}
 	switch {
-	case !filepath.IsAbs(path), errors.Is(err, fs.ErrNotExist), errors.Is(err, syscall.ENOTDIR):
-		return pb.DirectorySharing_DIRECTORY_SHARING_NOT_SHARED
-	case err != nil: // for example, NFS denies root access to a private directory
+	case errors.Is(err, syscall.EACCES): // for example, NFS denies root access to a private directory
 		return pb.DirectorySharing_DIRECTORY_SHARING_UNSPECIFIED
-	case path != probe.Path, info.Sys().(*syscall.Stat_t).Ino == probe.Inode && info.ModTime().UnixNano() == probe.ModifiedNs:
+	case err == nil && (hasProbeFile || info.Sys().(*syscall.Stat_t).Ino == probe.Inode && info.ModTime().UnixNano() == probe.ModifiedNs):
 		return pb.DirectorySharing_DIRECTORY_SHARING_SHARED
 	}
 	return pb.DirectorySharing_DIRECTORY_SHARING_NOT_SHARED
+}
+
+// findPrivateProbeFile looks for a probe file in a directory that not every user can enter, such as
+// a home directory. Only a user who can write to the directory knows the file's random name. A path
+// with a symbolic link or ".." counts as missing, because such a path could pass through another
+// user's directory and end at the client's own file.
+func findPrivateProbeFile(public *taskfs.Access, path string) error {
+	real, _, err := resolveWith(public.AsAgent(), path)
+	if real != path || path != filepath.Clean(path) {
+		return fs.ErrNotExist
+	}
+	return err
+}
+
+func resolveWith(access *taskfs.Access, path string) (real string, info fs.FileInfo, err error) {
+	root, err := access.Root()
+	if err != nil {
+		return "", nil, err
+	}
+	defer root.Close()
+	return root.Resolve(path)
 }
 
 // StoreWrittenFiles adds the files that a finished task wrote into its copy of uploaded code to the
@@ -109,13 +137,17 @@ func (s *Service) StoreWrittenFiles(ctx context.Context, req *pb.StoreWrittenFil
 	if err != nil || !exec.IsWorkdirRetained(dir, time.Now()) {
 		return &pb.StoreWrittenFilesResponse{}, nil
 	}
-	root, err := os.OpenRoot(dir)
+	owner, user := info.Sys().(*syscall.Stat_t), (*syscall.Credential)(nil)
+	if os.Geteuid() == 0 {
+		user = &syscall.Credential{Uid: owner.Uid, Gid: owner.Gid}
+	}
+	root, err := taskfs.NewAccess(user, nil, []string{dir}).OpenBeneath(dir, ".")
 	if err != nil {
 		return nil, err
 	}
 	defer root.Close()
 	// A task can hard-link another user's file, so only the task's own files are read.
-	m, err := s.manager.Store.Add(ctx, chunk.Source{Root: root, Path: info.Name(), OwnerUID: int(info.Sys().(*syscall.Stat_t).Uid), Quiescent: true})
+	m, err := s.manager.Store.Add(ctx, chunk.Source{Root: root, Path: info.Name(), OwnerUID: int(owner.Uid), Quiescent: true})
 	if err != nil {
 		return nil, s.toAPIError(err)
 	}

@@ -12,29 +12,21 @@ import (
 	"llmos/agent/exec/container"
 	"llmos/agent/exec/docker"
 	"llmos/agent/exec/processsetup"
-	"llmos/agent/exec/sandbox"
+	"llmos/agent/taskfs"
 	"llmos/proto/taskconventions"
 )
 
-// prepareApptainerLaunch is the variant of prepareLaunch for Apptainer tasks. Apptainer runs as an
-// ordinary process of the task. The sandbox omits the restrictions that would prevent mounting the
-// image.
-func prepareApptainerLaunch(dir string, spec Spec) (launchConfig, *startError) {
+// newApptainerLaunchConfig is the variant of newLaunchConfig for Apptainer tasks. Apptainer runs as
+// an ordinary process of the task. The sandbox omits the restrictions that would prevent mounting
+// the image.
+func newApptainerLaunchConfig(files *taskfs.Dir, dir string, spec Spec) (launchConfig, *startError) {
 	l := launchConfig{path: spec.ApptainerPath, argv: spec.Command, env: spec.Env, workdir: HomeDir(dir), dir: dir, sandbox: newTaskSandbox(dir, spec), cpus: spec.CPUs}
-	credential, startErr := taskCredential(spec)
-	if startErr != nil {
-		return l, startErr
-	}
-	l.credential = credential
-	if startErr := createPrivateDirs(append(privateDirs(dir, spec), checkpointPathDirs(HomeDir(dir), spec.CheckpointDir)...), spec, credential); startErr != nil {
-		return l, startErr
-	}
-	c := &container.ApptainerCommand{Binary: spec.ApptainerPath, Image: newApptainerPull(dir, spec, credential).ImagePath(), Command: spec.Command, UseEntrypoint: spec.UseEntrypoint || len(spec.Command) == 0,
+	l.credential = spec.Account.Credential()
+	c := &container.ApptainerCommand{Binary: spec.ApptainerPath, Image: newApptainerPull(dir, spec, l.credential).ImagePath(), Command: spec.Command, UseEntrypoint: spec.UseEntrypoint || len(spec.Command) == 0,
 		Env: spec.Env, Workdir: spec.Workdir, Home: HomeDir(dir), Temp: TempDir(dir)}
 	if taskconventions.IsImageFile(spec.Image) {
 		c.Image = spec.Image
-		var wrong string
-		if sandbox.WithUserFileAccess(credential, func() { wrong = container.DiagnoseImageFile(spec.Image, userDisplayName(spec.User), spec.NodeName) }); wrong != "" {
+		if wrong := container.DiagnoseImageFile(files, spec.Image, userDisplayName(spec.User), spec.NodeName); wrong != "" {
 			return l, newStartError(ExitCannotStart, "%s", wrong)
 		}
 	}
@@ -71,9 +63,12 @@ func (s *shim) pullApptainerImage(l launchConfig) (o stopCause, startErr *startE
 	}
 	f, k := newApptainerPull(s.dir, s.spec, l.credential), &containerTask{shim: s}
 	return s.runCancelable(func(ctx context.Context) *startError {
-		var err error
-		present := false
-		if sandbox.WithUserFileAccess(l.credential, func() { present = f.IsCached() }); present {
+		files, err := taskFileAccess(s.dir, s.spec).Root()
+		if err != nil {
+			return newStartError(ExitCannotStart, "the task was not started on node %s: %v", s.spec.NodeName, err)
+		}
+		defer files.Close()
+		if f.IsCached(files) {
 			return nil
 		}
 		s.logNotice("pulling image " + s.spec.Image)
@@ -82,8 +77,7 @@ func (s *shim) pullApptainerImage(l launchConfig) (o stopCause, startErr *startE
 		}
 		s.status.update(true, func(st *Status) { st.WaitReason = taskconventions.PullingImage + s.spec.Image })
 		defer s.status.update(true, func(st *Status) { st.WaitReason = "" })
-		sandbox.WithUserFileAccess(l.credential, func() { err = k.retryTransient(ctx, func() error { return f.Run(ctx) }) })
-		if err != nil {
+		if err := k.retryTransient(ctx, func() error { return f.Run(ctx, files) }); err != nil {
 			return newStartError(ExitCannotStart, "image %s is not on node %s and could not be pulled: %v", s.spec.Image, s.spec.NodeName, err)
 		}
 		return nil

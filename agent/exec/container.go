@@ -167,6 +167,9 @@ func (t *containerTask) createContainer(ctx context.Context) *startError {
 	if startErr != nil {
 		return startErr
 	}
+	if startErr := checkMountedWorkdir(t.shim.spec, config.WorkingDir); startErr != nil {
+		return startErr
+	}
 	t.joinGangNamespaces(ctx, &config)
 	err := t.createWithRetry(ctx, config)
 	for tries := 0; container.IsNoSuchContainer(err) && container.WaitBeforeRetry(ctx, tries); tries++ { // the last rank to exit has just removed the pause container

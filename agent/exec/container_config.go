@@ -266,6 +266,9 @@ func (t *containerTask) checkCommandExists(ctx context.Context, c docker.Contain
 	if slices.ContainsFunc(candidates, t.layers.HasExecutable) {
 		return nil
 	}
+	if slices.ContainsFunc(spec.Mounts, spec.needsPin) {
+		return nil // the runtime would look up names in the mounts as root
+	}
 	unusable := false
 	for _, path := range candidates {
 		mode, err := t.client.StatPath(ctx, t.id, path)

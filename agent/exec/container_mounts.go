@@ -57,11 +57,7 @@ func openAllowedDir(spec Spec, m Mount) (*taskfs.Dir, error) {
 	if startErr != nil {
 		user = &syscall.Credential{Uid: nobodyID, Gid: nobodyID}
 	}
-	access := taskfs.NewAccess(user, spec.PrivatePaths, []string{spec.JobDir})
-	if spec.JobDir != "" && spec.User != "" {
-		access.HideEntries(filepath.Dir(spec.JobDir), taskfs.IsUnpublishedJobDir)
-	}
-	return access.OpenBeneath(m.AllowedDir, ".")
+	return containerFileAccess(spec, user).OpenBeneath(m.AllowedDir, ".")
 }
 
 // pinMounts pins the sources of the task's mounts. The caller must call unpinMounts, even after an
@@ -114,6 +110,24 @@ func pinMount(spec Spec, m Mount, pin string) error {
 		return err
 	}
 	return unix.Mount(descriptor, pin, "", unix.MS_BIND|unix.MS_REC, "")
+}
+
+// checkMountedWorkdir rejects a container's working directory that is in a pinned mount, if the
+// task's user cannot reach the directory. The runtime would enter or create the directory as root.
+func checkMountedWorkdir(spec Spec, workdir string) *startError {
+	m, rel, isPinned := spec.pinnedMountOf(filepath.Join("/", workdir))
+	if !isPinned {
+		return nil
+	}
+	allowed, err := openAllowedDir(spec, m)
+	if err == nil {
+		defer allowed.Close()
+		_, err = allowed.Stat(rel)
+	}
+	if errors.Is(err, fs.ErrPermission) {
+		return newStartError(ExitCannotStart, "cannot access working directory %s on node %s as %s: %v", workdir, spec.NodeName, userDisplayName(spec.User), errors.Unwrap(err))
+	}
+	return nil
 }
 
 func createMountPoint(path string, isDir bool) error {

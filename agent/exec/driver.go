@@ -296,6 +296,15 @@ func (d *Driver) connectShim(ctx context.Context, dir string) (*net.UnixConn, er
 	return nil, ErrShimDied
 }
 
+// KillProcesses sends SIGKILL to the processes of the running task in dir, without the help of the
+// shim. It does not wait for the processes to exit.
+func (d *Driver) KillProcesses(dir string) {
+	var id TaskIdentity
+	if found, err := readJSON(dir, identityFile, &id); err == nil && found && id.BootID == procfs.BootID() && !HasExited(dir) {
+		killOrphanProcesses(dir, &id, cgroup.Open(d.hierarchies, id.Cgroup), time.Time{})
+	}
+}
+
 // cleanUpDeadShim removes the processes, container, cgroup and secrets left by a dead shim.
 func (d *Driver) cleanUpDeadShim(dir string) error {
 	var spec Spec

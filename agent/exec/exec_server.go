@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"llmos/agent/taskfs"
 )
 
 // execSocketFile is the socket on which the shim accepts exec requests. The shim starts each
@@ -134,7 +136,7 @@ func (s *shim) handleExec(c *net.UnixConn) {
 		return
 	}
 	spec := s.spec
-	spec.Command, spec.Env, spec.OwnedPaths = request.Command, append(append([]string{}, s.spec.Env...), request.Env...), nil
+	spec.Command, spec.Env = request.Command, append(append([]string{}, s.spec.Env...), request.Env...)
 	l, startErr := s.prepareExecLaunch(spec)
 	if startErr != nil {
 		writeExecResponse(c, execWireResponse{Error: startErr.reason, Code: startErr.code})
@@ -156,14 +158,15 @@ func (s *shim) handleExec(c *net.UnixConn) {
 	writeExecResponse(c, execWireResponse{Ended: true, Code: code})
 }
 
-// prepareExecLaunch is like prepareLaunch for an exec command. The command may be in the task's
+// prepareExecLaunch returns the launchConfig of an exec command. The command may be in the task's
 // private /tmp, or behind a link to StableWorkdir. Only the fork thread can see those directories.
 func (s *shim) prepareExecLaunch(spec Spec) (l launchConfig, startErr *startError) {
 	if spec.Isolation.Tag == 0 && !spec.HasStableWorkdir || spec.ApptainerPath != "" {
-		return prepareLaunch(s.dir, spec)
+		return newLaunchConfig(s.dir, spec, taskFileAccess(s.dir, spec))
 	}
 	startErr = newStartError(ExitCannotStart, "%v", ErrNoTask)
-	s.forkThread.call(func() { l, startErr = prepareLaunch(s.dir, spec) })
+	access := taskfs.NewAccess(spec.Account.Credential(), nil, nil) // the thread's mount namespace hides the other tasks
+	s.forkThread.call(func() { l, startErr = newLaunchConfig(s.dir, spec, access) })
 	return l, startErr
 }
 

@@ -15,6 +15,7 @@ import (
 	"llmos/agent/exec/container"
 	"llmos/agent/exec/sandbox"
 	"llmos/agent/exec/starterror"
+	"llmos/agent/taskfs"
 )
 
 // startError describes why a task could not be started, with the exit code to record.
@@ -53,32 +54,44 @@ type launchConfig struct {
 	apptainer *container.ApptainerCommand // nil unless the task runs in Apptainer
 }
 
-// prepareLaunch validates the spec against the node and creates the task's directories.
+// prepareLaunch creates the task's directories and validates the spec against the node.
 func prepareLaunch(dir string, spec Spec) (launchConfig, *startError) {
+	credential, startErr := taskCredential(spec)
+	if startErr != nil {
+		return launchConfig{}, startErr
+	}
+	private := privateDirs(dir, spec)
+	if spec.Workdir == "" || spec.ApptainerPath != "" {
+		private = append(private, checkpointPathDirs(HomeDir(dir), spec.CheckpointDir)...)
+	}
+	if startErr := createPrivateDirs(private, spec, credential); startErr != nil {
+		return launchConfig{}, startErr
+	}
+	return newLaunchConfig(dir, spec, taskFileAccess(dir, spec))
+}
+
+// newLaunchConfig looks up the working directory and the program of a task or of an exec command.
+// It changes no files.
+func newLaunchConfig(dir string, spec Spec, access *taskfs.Access) (launchConfig, *startError) {
+	files, err := access.Root()
+	if err != nil {
+		return launchConfig{}, newStartError(ExitCannotStart, "the task was not started on node %s: %v", spec.NodeName, starterror.Wrap(starterror.Node, false, err))
+	}
+	defer files.Close()
 	if spec.ApptainerPath != "" {
-		return prepareApptainerLaunch(dir, spec)
+		return newApptainerLaunchConfig(files, dir, spec)
 	}
 	l := launchConfig{argv: spec.Command, env: spec.Env, workdir: spec.Workdir, dir: dir, sandbox: newTaskSandbox(dir, spec), cpus: spec.CPUs}
 	if len(spec.Command) == 0 || spec.Command[0] == "" {
 		return l, newStartError(ExitCannotStart, "the task has no command")
 	}
-	credential, err := taskCredential(spec)
-	if err != nil {
-		return l, err
-	}
-	l.credential = credential
-	private := privateDirs(dir, spec)
+	l.credential = spec.Account.Credential()
 	if l.workdir == "" {
 		l.workdir = HomeDir(dir)
-		private = append(private, checkpointPathDirs(l.workdir, spec.CheckpointDir)...)
+	} else if startErr := checkWorkdir(files, dir, l.sandbox.view, spec); startErr != nil {
+		return l, startErr
 	}
-	if err := createPrivateDirs(private, spec, credential); err != nil {
-		return l, err
-	}
-	if err := checkWorkdir(dir, l.workdir, l.sandbox.view, spec); err != nil {
-		return l, err
-	}
-	found, startErr := resolveCommand(dir, l.workdir, spec)
+	found, startErr := resolveCommand(files, dir, l.workdir, spec)
 	if startErr != nil {
 		return l, newStartError(startErr.Code, "%s", startErr.Reason)
 	}
@@ -140,34 +153,26 @@ func createPrivateDirs(dirs []string, spec Spec, credential *syscall.Credential)
 	return nil
 }
 
-// checkWorkdir returns an error unless workdir is an existing directory. It also rejects a workdir
-// that resolves to a hidden location, such as the directory of another task or of the agent.
-func checkWorkdir(dir, workdir string, view sandbox.View, spec Spec) *startError {
-	info, err := os.Stat(workdir)
+// checkWorkdir returns an error unless spec.Workdir is a directory that the task can reach. It also
+// rejects the agent's directories for a task without a sandbox.
+func checkWorkdir(files *taskfs.Dir, dir string, view sandbox.View, spec Spec) *startError {
+	workdir := spec.Workdir
+	real, info, err := files.Resolve(workdir)
+	isHidden := errors.Is(err, taskfs.ErrHidden)
+	isOwn := !isHidden && (isWithinDir(real, dir) || spec.JobDir != "" && isWithinDir(real, spec.JobDir))
 	switch {
+	case !isOwn && spec.HiddenDir != "" && isWithinDir(real, spec.HiddenDir):
+		return newStartError(ExitCannotStart, "working directory %s resolves to %s on node %s, which is private to the agent", workdir, real, spec.NodeName)
+	case isHidden && view.Conceals(real) != "":
+		return newStartError(ExitCannotStart, "working directory %s is not available on node %s, because the task sandbox hides that part of %s; choose another working directory", workdir, spec.NodeName, view.Conceals(real))
+	case isHidden && view.Conceals(real+"/entry") != "":
+		return nil // the sandbox hides only the directory's entries
 	case errors.Is(err, fs.ErrNotExist):
 		return newStartError(ExitCannotStart, "working directory %s does not exist on node %s", workdir, spec.NodeName)
 	case err != nil:
-		return newStartError(ExitCannotStart, "cannot access working directory %s on node %s: %v", workdir, spec.NodeName, err)
+		return newStartError(ExitCannotStart, "cannot access working directory %s on node %s as %s: %v", workdir, spec.NodeName, userDisplayName(spec.User), errors.Unwrap(err))
 	case !info.IsDir():
 		return newStartError(ExitCannotStart, "working directory %s on node %s is not a directory", workdir, spec.NodeName)
-	case spec.HiddenDir == "" && spec.Isolation.Tag == 0, workdir == HomeDir(dir):
-		return nil
-	}
-	real, err := filepath.EvalSymlinks(workdir)
-	if err != nil {
-		return newStartError(ExitCannotStart, "cannot access working directory %s on node %s: %v", workdir, spec.NodeName, err)
-	}
-	for _, own := range []string{dir, spec.JobDir} {
-		if own != "" && isWithinDir(real, own) {
-			return nil
-		}
-	}
-	if spec.HiddenDir != "" && isWithinDir(real, spec.HiddenDir) {
-		return newStartError(ExitCannotStart, "working directory %s resolves to %s on node %s, which is private to the agent", workdir, real, spec.NodeName)
-	}
-	if cover := view.Conceals(real); cover != "" {
-		return newStartError(ExitCannotStart, "working directory %s is not available on node %s, because the task sandbox hides that part of %s; choose another working directory", workdir, spec.NodeName, cover)
 	}
 	return nil
 }
@@ -210,9 +215,7 @@ func forkStartError(err error, spec Spec, l launchConfig) *startError {
 		return newStartError(ExitCannotStart, "%s, which runs image %s, could not be started on node %s: %v", l.path, spec.Image, spec.NodeName, err)
 	}
 	name := spec.Command[0]
-	switch cover := l.sandbox.view.Conceals(l.path); {
-	case errors.Is(err, unix.ENOENT) && cover != "":
-		return newStartError(exitNotFound, "command %q is not available on node %s, because the task sandbox hides that part of %s; move the program to another directory", name, spec.NodeName, cover)
+	switch {
 	case errors.Is(err, unix.ENOENT):
 		return newStartError(exitNotFound, "command %q on node %s requires an interpreter that does not exist (see the first line of %s)", name, spec.NodeName, l.path)
 	case errors.Is(err, unix.ENOEXEC):

@@ -10,8 +10,8 @@ import (
 )
 
 // This file creates a task's private directories and changes their owner. The task's user may
-// already be able to write to an outer directory, for example during `llmos exec`. Paths below the
-// outermost directory are therefore resolved without leaving that directory.
+// already be able to write to an outer directory, and uploaded code can contain links. Paths below
+// the outermost directory are therefore resolved without leaving that directory.
 
 // inOutermostDir calls f with the first of dirs that contains path, and with the path relative to
 // that directory. It returns false if no directory contains path.

@@ -114,9 +114,9 @@ func (t *processTree) kill() {
 	}
 }
 
-// killOrphanProcesses kills the processes left by a dead shim: members of the cgroup, the first
-// process as identified by id, and processes whose environment names the task directory. It reports
-// whether all of the processes exited before the deadline.
+// killOrphanProcesses kills the processes of a dead or blocked shim: members of the cgroup, the
+// first process as identified by id, and processes whose environment names the task directory. It
+// reports whether all of the processes exited before the deadline.
 func killOrphanProcesses(dir string, id *TaskIdentity, group *cgroup.Group, deadline time.Time) bool {
 	const pauseMin, pauseMax = 2 * time.Millisecond, 200 * time.Millisecond
 	for delay := pauseMin; ; delay = min(2*delay, pauseMax) {

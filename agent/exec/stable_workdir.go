@@ -7,6 +7,7 @@ import (
 
 	"llmos/agent/exec/processsetup"
 	"llmos/agent/exec/sandbox"
+	"llmos/agent/taskfs"
 )
 
 // This file lets a task use its private directory under a path that is the same for all tasks.
@@ -55,16 +56,16 @@ func (spec Spec) defaultWorkdir(dir string) string {
 // resolveCommand finds the executable of the task in dir. workdir is a host path, and the result is
 // a path in the task's mount namespace. A script gets that path as its name, and often derives its
 // output directory from the name.
-func resolveCommand(dir, workdir string, spec Spec) (processsetup.ResolvedCommand, *processsetup.CommandError) {
+func resolveCommand(files *taskfs.Dir, dir, workdir string, spec Spec) (processsetup.ResolvedCommand, *processsetup.CommandError) {
 	if !spec.HasStableWorkdir {
-		return processsetup.ResolveCommand(spec.Command[0], spec.Env, workdir, spec.NodeName)
+		return processsetup.ResolveCommand(files, spec.Command[0], spec.Env, workdir, spec.NodeName)
 	}
 	searchPath := filepath.SplitList(processsetup.Getenv(spec.Env, "PATH"))
 	for i, entry := range searchPath {
 		searchPath[i] = StablePathToHost(dir, entry)
 	}
 	env := append(slices.Clip(spec.Env), "PATH="+strings.Join(searchPath, ":"))
-	found, err := processsetup.ResolveCommand(StablePathToHost(dir, spec.Command[0]), env, workdir, spec.NodeName)
+	found, err := processsetup.ResolveCommand(files, StablePathToHost(dir, spec.Command[0]), env, workdir, spec.NodeName)
 	if rel, relErr := filepath.Rel(workdir, found.Path); relErr == nil && filepath.IsLocal(rel) {
 		found.Path = filepath.Join(StableWorkdir, rel)
 	}

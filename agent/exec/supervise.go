@@ -2,6 +2,7 @@ package exec
 
 import (
 	"context"
+	"sync"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -9,6 +10,7 @@ import (
 	"llmos/agent/exec/processsetup"
 	"llmos/agent/exec/procfs"
 	"llmos/agent/exec/stop"
+	"llmos/agent/taskfs"
 	"llmos/proto/taskconventions"
 )
 
@@ -174,11 +176,12 @@ const checkpointDirEnvVar = "LLMOS_CHECKPOINT_DIR"
 // startGracefulStop starts the stop sequence for the task's processes. See stop.Start.
 func (s *shim) startGracefulStop(done <-chan struct{}, list func(unix.Signal) []*stop.Process, send func(*stop.Process, unix.Signal)) (graceExpired <-chan struct{}) {
 	o := stop.Request{Signal: taskconventions.StopSignal(s.spec.StopSignal), Grace: gracePeriod(s.spec), List: list, Send: send}
-	if s.peerFailed.Load() {
-		o.CheckpointDir = processsetup.Getenv(s.spec.Env, checkpointDirEnvVar)
+	if path := processsetup.Getenv(s.spec.Env, checkpointDirEnvVar); path != "" && s.peerFailed.Load() {
 		if s.spec.HasStableWorkdir {
-			o.CheckpointDir = StablePathToHost(s.dir, o.CheckpointDir)
+			path = StablePathToHost(s.dir, path)
 		}
+		access := sync.OnceValue(func() *taskfs.Access { return taskFileAccess(s.dir, s.spec) })
+		o.OpenCheckpointDir = func() (*taskfs.Dir, error) { return access().Open(path) }
 	}
 	if s.hung.Load() {
 		o.LogStacks = s.logNotice

@@ -24,7 +24,7 @@ import (
 )
 
 // KillMargin is how long the agent waits after a task's grace period for the shim to kill the task,
-// before it requests the kill itself.
+// before it kills the task itself.
 const KillMargin = 5 * time.Second
 
 // GangHoldTimeout is how long a held task waits for its release without any contact with a server.
@@ -200,27 +200,39 @@ func (p *planner) planStops() {
 				continue
 			}
 			if reason := p.stopReason(o); reason != "" {
-				p.addAction(Action{Kind: Stop, TaskID: taskID(o.Assignment), Reason: reason})
+				p.stop(o, reason)
 			} else if o.Phase == Ready && !o.Released {
 				p.planHeldTask(o)
 			}
 		case Ended:
 			p.planKillParked(o)
 		case Stopping:
-			due := o.StopAt.Add(gracePeriod(o.Assignment) + KillMargin)
-			if departure.isAnnounced() && departure.KillAt.Before(due) {
-				due = departure.KillAt
-			}
 			if o.Killed {
 				continue
 			}
-			if !p.now.Before(due) {
+			if due := p.killTime(o, o.StopAt); !p.now.Before(due) {
 				p.addAction(Action{Kind: Kill, TaskID: taskID(o.Assignment)})
 			} else {
 				p.replanAt(due)
 			}
 		}
 	}
+}
+
+// stop stops a task and schedules the fallback kill. A task that ignores the stop causes no further
+// event, so nothing else would call Plan again.
+func (p *planner) stop(o ObservedTask, reason string) {
+	p.addAction(Action{Kind: Stop, TaskID: taskID(o.Assignment), Reason: reason})
+	p.replanAt(p.killTime(o, p.now))
+}
+
+// killTime returns when the agent kills a task that it stopped at stopAt.
+func (p *planner) killTime(o ObservedTask, stopAt time.Time) time.Time {
+	due := stopAt.Add(gracePeriod(o.Assignment) + KillMargin)
+	if departure := p.desired.Departure; departure.isAnnounced() && departure.KillAt.Before(due) {
+		return departure.KillAt
+	}
+	return due
 }
 
 // planDepartingTask stops a task of a departing host. The stop normally comes from the servers, which
@@ -231,8 +243,7 @@ func (p *planner) planDepartingTask(o ObservedTask) {
 		p.replanAt(departure.StopAt)
 		return
 	}
-	p.addAction(Action{Kind: Stop, TaskID: taskID(o.Assignment), Reason: departureReason})
-	p.replanAt(departure.KillAt)
+	p.stop(o, departureReason)
 }
 
 // replanAt lowers NextDeadline to at.
@@ -260,7 +271,7 @@ func (p *planner) planHeldTask(o ObservedTask) {
 		p.replanAt(due)
 		return
 	}
-	p.addAction(Action{Kind: Stop, TaskID: id, Reason: fmt.Sprintf("the task was ready, but no server confirmed the start of the gang within %s", GangHoldTimeout)})
+	p.stop(o, fmt.Sprintf("the task was ready, but no server confirmed the start of the gang within %s", GangHoldTimeout))
 }
 
 // stopReason returns why a live task must be stopped, or "" if it should keep running. A task keeps

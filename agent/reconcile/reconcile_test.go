@@ -174,6 +174,18 @@ func TestNextReconcileIsDueWhenGracePeriodEnds(t *testing.T) {
 	}
 }
 
+func TestStopSchedulesFallbackKill(t *testing.T) {
+	for name, desired := range map[string]DesiredState{
+		"unassigned task": {Complete: true},
+		"departing host":  {Departure: Departure{StopAt: epoch0, KillAt: epoch0.Add(time.Hour)}},
+	} {
+		r := Plan(desired, []ObservedTask{sees("running a.e1.r0")}, epoch0)
+		if want := epoch0.Add(time.Second + KillMargin); !r.NextDeadline.Equal(want) {
+			t.Errorf("%s: Plan returned the deadline %v, want %v", name, r.NextDeadline, want)
+		}
+	}
+}
+
 func TestNextReconcileIsDueWhenGangStartWaitTimesOut(t *testing.T) {
 	held := DesiredState{Complete: true, LastServerContact: epoch0, Assignments: []*pb.Assignment{want("a.e1.r0 hold")}}
 	if r := Plan(held, []ObservedTask{sees("ready a.e1.r0")}, epoch0.Add(time.Second)); !r.NextDeadline.Equal(epoch0.Add(GangHoldTimeout)) {

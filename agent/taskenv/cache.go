@@ -17,11 +17,12 @@ import (
 	"slices"
 	"strings"
 	"sync"
-	"syscall"
 	"time"
 
 	"golang.org/x/sys/unix"
 
+	"llmos/agent/exec/diskusage"
+	"llmos/agent/taskfs"
 	"llmos/proto/ctxtime"
 	pb "llmos/proto/llmos/v1"
 )
@@ -253,19 +254,13 @@ func removeCacheEntry(dir string, t cacheEntry) error {
 // only the library knows which files belong together. In the Hugging Face cache, each model and
 // dataset is an entry.
 func listCacheEntries(dir, cacheName string) (entries []cacheEntry) {
-	root, err := openCacheRoot(dir, cacheName)
-	if err != nil {
-		return nil
-	}
-	defer root.Close()
 	at := map[string]int{}
-	_ = fs.WalkDir(root.FS(), ".", func(p string, d fs.DirEntry, err error) error {
-		if err != nil {
-			return nil // the file was removed during the walk
+	_ = diskusage.WalkTaskDir(filepath.Join(dir, cacheName), func(e *taskfs.Entry) error {
+		if e.Depth > diskusage.MaxDepth {
+			return fs.SkipDir
 		}
-		info, err := d.Info()
-		name := cacheEntryForPath(p, d.IsDir())
-		if err != nil || p == "." || name == "" {
+		name := cacheEntryForPath(path.Join(e.Dir, e.Name), e.IsDir())
+		if e.Depth == 0 || name == "" {
 			return nil
 		}
 		i, known := at[name]
@@ -273,14 +268,13 @@ func listCacheEntries(dir, cacheName string) (entries []cacheEntry) {
 			i = len(entries)
 			at[name], entries = i, append(entries, cacheEntry{cacheName: cacheName, path: name})
 		}
-		if stat, ok := info.Sys().(*syscall.Stat_t); ok {
-			entries[i].bytes += stat.Blocks * statBlockBytes
-			if used := time.Unix(max(stat.Atim.Sec, stat.Mtim.Sec), 0); !d.IsDir() && used.After(entries[i].lastUsed) {
-				entries[i].lastUsed = used
-			}
+		entries[i].bytes += e.Stat.Blocks * statBlockBytes
+		if used := time.Unix(max(e.Stat.Atim.Sec, e.Stat.Mtim.Sec), 0); !e.IsDir() && used.After(entries[i].lastUsed) {
+			entries[i].lastUsed = used
 		}
 		return nil
 	})
+	slices.SortFunc(entries, func(a, b cacheEntry) int { return cmp.Compare(a.path, b.path) })
 	return entries
 }
 

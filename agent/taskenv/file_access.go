@@ -48,7 +48,7 @@ func (s Site) checkImageFile(a *pb.Assignment) error {
 	if !taskconventions.IsImageFile(image) {
 		return nil
 	}
-	dir, err := s.fileAccessAs(a, nil).Open(image)
+	dir, err := s.fileAccessAs(a, s.fileCredentialOrNobody(a)).Open(image)
 	if err == nil {
 		dir.Close()
 	} else if errors.Is(err, taskfs.ErrHidden) {
@@ -72,6 +72,35 @@ func (s Site) fileCredential(a *pb.Assignment) (*syscall.Credential, error) {
 		return &syscall.Credential{Uid: home.Uid, Gid: home.Gid}, nil
 	}
 	return nil, errors.New(account.Error)
+}
+
+// fileCredentialOrNobody is like fileCredential before the task has started. A user that only the
+// image defines is not known yet, and has the permissions of nobody.
+func (s Site) fileCredentialOrNobody(a *pb.Assignment) *syscall.Credential {
+	user, err := s.fileCredential(a)
+	if err != nil {
+		return nobody()
+	}
+	return user
+}
+
+// nobody returns a user without privileges, or nil if the agent cannot change its user.
+func nobody() *syscall.Credential {
+	const nobodyID = 65534
+	if os.Geteuid() != 0 {
+		return nil
+	}
+	return &syscall.Credential{Uid: nobodyID, Gid: nobodyID}
+}
+
+// PublicFileAccess returns the access that every task on the node has. Use it for a path from a
+// user whose Unix account is unknown.
+func (s Site) PublicFileAccess() *taskfs.Access {
+	access := taskfs.NewAccess(nobody(), s.hiddenPaths(), nil)
+	if s.SharedDir != "" && os.Geteuid() == 0 {
+		access.HideEntries(s.SharedDir, taskfs.IsUnpublishedJobDir)
+	}
+	return access
 }
 
 // OpenTaskDir opens dir, which is below the task's directory.

@@ -2,8 +2,10 @@ package taskenv
 
 import (
 	"errors"
+	"fmt"
 	"os"
 	"slices"
+	"strings"
 	"testing"
 
 	"llmos/agent/exec"
@@ -30,6 +32,27 @@ func TestSandboxedTaskCannotMountAgentDirectories(t *testing.T) {
 			if (err == nil) != (wantConfined || !confined) {
 				t.Errorf("mounting %q with confined=%t returned %v", source, confined, err)
 			}
+		}
+	}
+}
+
+func TestMountErrorsDoNotRevealPrivateNames(t *testing.T) {
+	if os.Geteuid() != 0 {
+		t.Skip("the test needs root")
+	}
+	s, dir := newSiteInMountDir(t)
+	s.TaskUser = "nobody"
+	if err := errors.Join(os.Chmod(dir, 0o755), os.MkdirAll(dir+"/private/other", 0o700)); err != nil {
+		t.Fatal(err)
+	}
+	mount := func(parent, name string) string {
+		_, err := s.resolveMounts(&pb.Assignment{Task: &pb.Task{Id: "t-1.e1.r0"}, Standing: &pb.Standing{Confined: true},
+			Role: &pb.RoleSpec{Image: "python", Mounts: []*pb.MountSpec{{Source: dir + parent + name}}}})
+		return strings.ReplaceAll(fmt.Sprint(err), parent+name, "/NAME")
+	}
+	for _, parent := range []string{"/private/", "/agent/tasks/", "/link/"} {
+		if found, missing := mount(parent, "other"), mount(parent, "missing"); found != missing {
+			t.Errorf("mounting an existing name in %s returned %q and a missing name %q, want the same error", parent, found, missing)
 		}
 	}
 }

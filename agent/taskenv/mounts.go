@@ -1,7 +1,9 @@
 package taskenv
 
 import (
+	"errors"
 	"fmt"
+	"io/fs"
 	"os"
 	"path/filepath"
 	"slices"
@@ -10,6 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"llmos/agent/exec"
+	"llmos/agent/taskfs"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 )
@@ -46,13 +49,17 @@ func (s Site) resolveMounts(a *pb.Assignment) (all []exec.Mount, err error) {
 	if !RunsInContainer(a) || s.Node == nil {
 		return nil, nil
 	}
+	access := taskfs.NewAccess(nil, nil, nil) // the owner of an unconfined job may run tasks as root
+	if a.GetStanding().GetConfined() && len(a.GetRole().GetMounts()) > 0 {
+		access = s.fileAccessAs(a, s.fileCredentialOrNobody(a))
+	}
 	for _, m := range a.GetRole().GetMounts() {
-		found, err := s.resolveMount(m)
-		if err != nil {
+		found, err := s.resolveMount(access, m)
+		if err != nil && !errors.Is(err, taskfs.ErrHidden) {
 			return nil, err
 		}
 		// A container has no sandbox that would hide a part of the mount.
-		if a.GetStanding().GetConfined() && s.fileAccessAs(a, nil).Exposes(found.Source) {
+		if err != nil || access.Exposes(found.Source) {
 			return nil, fmt.Errorf("mount %s includes files of the agent or of other tasks; mount a directory that contains only your data", m.GetSource())
 		}
 		all = append(all, found)
@@ -60,18 +67,18 @@ func (s Site) resolveMounts(a *pb.Assignment) (all []exec.Mount, err error) {
 	return all, nil
 }
 
-func (s Site) resolveMount(m *pb.MountSpec) (exec.Mount, error) {
+func (s Site) resolveMount(access *taskfs.Access, m *pb.MountSpec) (exec.Mount, error) {
 	deniedErr := fmt.Errorf("the node does not allow tasks to mount %s; an administrator can allow the mount with llmos agent --allow-mount", m.GetSource())
 	for _, f := range s.Node().GetFolders() {
 		path, ok := resolveMountSource(f, m.GetSource())
-		if !ok {
+		if !ok || !isWithinDir(path, f.GetPath()) {
 			continue
 		}
 		root, err := filepath.EvalSymlinks(f.GetPath())
 		if err != nil {
 			return exec.Mount{}, fmt.Errorf("cannot mount %s: %w", m.GetSource(), err)
 		}
-		real, err := filepath.EvalSymlinks(path)
+		real, err := resolveInAllowedDir(access, root, filepath.Join(root, strings.TrimPrefix(path, f.GetPath())))
 		if err != nil {
 			return exec.Mount{}, fmt.Errorf("cannot mount %s: %w", m.GetSource(), err)
 		}
@@ -90,6 +97,26 @@ func (s Site) resolveMount(m *pb.MountSpec) (exec.Mount, error) {
 		return exec.Mount{Source: real, AllowedDir: root, Target: filepath.Clean(target), ReadOnly: m.GetReadOnly() || f.GetReadOnly()}, nil
 	}
 	return exec.Mount{}, deniedErr
+}
+
+// resolveInAllowedDir returns the real location of path, which is below the allowed directory. The
+// task's user needs permission to reach that directory only if a symbolic link leaves it.
+func resolveInAllowedDir(access *taskfs.Access, allowed, path string) (real string, err error) {
+	dir, err := access.OpenBeneath(allowed, ".")
+	if err == nil {
+		defer dir.Close()
+		real, _, err = dir.Resolve("./" + strings.TrimPrefix(path, allowed))
+	}
+	if errors.Is(err, taskfs.ErrEscapes) || errors.Is(err, taskfs.ErrHidden) { // a hidden directory can contain the task's own
+		if dir, err = access.Root(); err == nil {
+			defer dir.Close()
+			real, _, err = dir.Resolve(path)
+		}
+	}
+	if pathErr, ok := errors.AsType[*fs.PathError](err); ok {
+		err = pathErr.Err
+	}
+	return real, err
 }
 
 // replaceableJobDirMount returns a mount for the job's directory if tasks may be able to replace that

@@ -6,6 +6,9 @@
 // The package resolves symbolic links itself, opens the directory that contains the last element of
 // a path, and checks the real location of that descriptor. The operation then uses the descriptor,
 // so replacing a directory after the check has no effect.
+//
+// No name is looked up in a hidden directory, so a result never depends on what the directory
+// contains. No operation waits for a named pipe, a device or a file lease.
 package taskfs
 
 import (
@@ -47,13 +50,19 @@ type Access struct {
 func NewAccess(user *syscall.Credential, hidden, own []string) *Access {
 	a := &Access{user: user}
 	for _, dir := range hidden {
-		if real, err := filepath.EvalSymlinks(dir); err == nil && dir != "" {
-			dir = real
+		if dir != "" {
+			a.hidden = append(a.hidden, resolveTrusted(dir))
 		}
-		a.hidden = appendWithRealParent(a.hidden, dir)
 	}
+	parent, realParent := "", ""
 	for _, dir := range own { // a task may be able to replace its own directory with a link
-		a.own = appendWithRealParent(a.own, dir)
+		if dir == "" {
+			continue
+		}
+		if filepath.Dir(dir) != parent { // a shared directory can have a thousand entries
+			parent, realParent = filepath.Dir(dir), resolveTrusted(filepath.Dir(dir))
+		}
+		a.own = append(a.own, filepath.Join(realParent, filepath.Base(dir)))
 	}
 	return a
 }
@@ -61,33 +70,48 @@ func NewAccess(user *syscall.Credential, hidden, own []string) *Access {
 // HideEntries also hides the entries of dir for which isHidden returns true. It must be called
 // before any other method, and at most once.
 func (a *Access) HideEntries(dir string, isHidden func(path string) bool) {
-	if real, err := filepath.EvalSymlinks(dir); err == nil {
-		dir = real
-	}
-	a.entriesDir, a.isHiddenEntry = dir, isHidden
+	a.entriesDir, a.isHiddenEntry = resolveTrusted(dir), isHidden
 }
 
-func appendWithRealParent(paths []string, path string) []string {
-	if path == "" {
-		return paths
-	}
+// AsAgent returns an Access that hides the same directories as a, but has the file permissions of
+// this process.
+func (a *Access) AsAgent() *Access {
+	privileged := *a
+	privileged.user = nil
+	return &privileged
+}
+
+// resolveTrusted returns the real path of a file that the agent has chosen. The file need not exist.
+func resolveTrusted(path string) string {
 	if abs, err := filepath.Abs(path); err == nil {
 		path = abs
 	}
-	if parent, err := filepath.EvalSymlinks(filepath.Dir(path)); err == nil {
-		path = filepath.Join(parent, filepath.Base(path))
+	if real, err := filepath.EvalSymlinks(path); err == nil {
+		return real
 	}
-	return append(paths, path)
+	if parent, err := filepath.EvalSymlinks(filepath.Dir(path)); err == nil {
+		return filepath.Join(parent, filepath.Base(path))
+	}
+	return path
+}
+
+// Root opens the root directory of the calling thread. The methods of the result accept absolute
+// paths, and follow symbolic links anywhere.
+func (a *Access) Root() (*Dir, error) {
+	top, err := a.openTrusted("/")
+	if err == nil {
+		top.isFileSystemRoot = true
+	}
+	return top, err
 }
 
 // Open opens the directory at an absolute path. Symbolic links in path may lead anywhere.
 func (a *Access) Open(path string) (*Dir, error) {
-	top, err := a.openTrusted("/")
+	top, err := a.Root()
 	if err != nil {
 		return nil, err
 	}
 	defer top.Close()
-	top.isFileSystemRoot = true
 	return top.openDir(path, path)
 }
 
@@ -112,11 +136,26 @@ func (a *Access) openTrusted(path string) (*Dir, error) {
 
 // Exposes reports whether the real path is hidden or contains a hidden directory.
 func (a *Access) Exposes(path string) bool {
-	return a.isHidden(path) || slices.ContainsFunc(a.hidden, func(dir string) bool { return isWithin(dir, path) && !a.isOwn(path) })
+	return a.isHidden(path) || slices.ContainsFunc(a.hidden, func(dir string) bool { return isWithin(dir, path) })
 }
 
+// isOwn reports whether path is in one of the task's directories, and no hidden directory lies
+// between the two.
 func (a *Access) isOwn(path string) bool {
-	return slices.ContainsFunc(a.own, func(dir string) bool { return isWithin(path, dir) })
+	return slices.ContainsFunc(a.own, func(own string) bool {
+		return isWithin(path, own) && !slices.ContainsFunc(a.hidden, func(dir string) bool { return isWithin(dir, own) && isWithin(path, dir) })
+	})
+}
+
+// isEntirelyOwn reports whether path belongs to the task and contains no hidden directory.
+func (a *Access) isEntirelyOwn(path string) bool {
+	return a.isOwn(path) && !slices.ContainsFunc(a.hidden, func(dir string) bool { return isWithin(dir, path) })
+}
+
+// canTraverse reports whether a lookup may pass through path. The task's own directories are often
+// below a hidden directory.
+func (a *Access) canTraverse(path string) bool {
+	return !a.isHidden(path) || slices.ContainsFunc(a.own, func(own string) bool { return isWithin(own, path) })
 }
 
 func (a *Access) isHidden(path string) bool {
@@ -136,19 +175,24 @@ func (a *Access) isHidden(path string) bool {
 
 // check returns ErrHidden if the task may not use the entry name of the open directory dir.
 func (a *Access) check(dir int, name string) error {
-	var stat unix.Statfs_t
-	if err := unix.Fstatfs(dir, &stat); err != nil {
+	if err := rejectProcfs(dir); err != nil || len(a.hidden) == 0 && a.isHiddenEntry == nil {
 		return err
-	}
-	// The agent keeps CAP_SYS_PTRACE, so procfs would show it the data of every process.
-	if stat.Type == unix.PROC_SUPER_MAGIC {
-		return ErrHidden
 	}
 	path, err := realPath(dir)
 	if err == nil && a.isHidden(filepath.Join(path, name)) {
 		return ErrHidden
 	}
 	return err
+}
+
+// rejectProcfs returns ErrHidden if dir is in procfs. The agent keeps CAP_SYS_PTRACE, so procfs would
+// show it the data of every process.
+func rejectProcfs(dir int) error {
+	var stat unix.Statfs_t
+	if err := unix.Fstatfs(dir, &stat); err != nil || stat.Type != unix.PROC_SUPER_MAGIC {
+		return err
+	}
+	return ErrHidden
 }
 
 // realPath returns the current location of an open file.

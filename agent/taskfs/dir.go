@@ -70,20 +70,58 @@ func (d *Dir) openDir(name, fullName string) (*Dir, error) {
 		return nil, err
 	}
 	real, err := realPath(sub.fd)
-	sub.isOwn = err == nil && d.access.isOwn(real)
+	sub.isOwn = err == nil && d.access.isEntirelyOwn(real)
 	return sub, nil
 }
 
-// OpenFile opens a file like os.OpenFile.
+// ErrSpecialFile is the error for opening a named pipe, a socket or a device.
+var ErrSpecialFile = errors.New("not a regular file or directory")
+
+// OpenFile opens a regular file or a directory like os.OpenFile. It rejects other files unless flag
+// includes O_PATH, because a read from such a file can block forever, even with O_NONBLOCK.
 func (d *Dir) OpenFile(name string, flag int, perm fs.FileMode) (f *os.File, err error) {
 	err = d.do("open", name, flag&(unix.O_EXCL|unix.O_NOFOLLOW) == 0, func(dir int, last string) error {
-		fd, err := unix.Openat(dir, last, flag|unix.O_NOFOLLOW|unix.O_CLOEXEC|unix.O_NOCTTY, uint32(perm.Perm()))
-		if err == nil {
-			f = os.NewFile(uintptr(fd), path.Join(d.name, name))
+		fd, err := unix.Openat(dir, last, flag|unix.O_NOFOLLOW|unix.O_CLOEXEC|unix.O_NOCTTY|unix.O_NONBLOCK, uint32(perm.Perm()))
+		if errors.Is(err, unix.ENXIO) { // a socket, or a pipe without a reader
+			return ErrSpecialFile
+		} else if err != nil {
+			return err
 		}
-		return err
+		var stat unix.Stat_t
+		err = unix.Fstat(fd, &stat)
+		if kind := stat.Mode & unix.S_IFMT; err == nil && flag&unix.O_PATH == 0 && kind != unix.S_IFREG && kind != unix.S_IFDIR {
+			err = ErrSpecialFile
+		}
+		if err != nil {
+			unix.Close(fd)
+			return err
+		}
+		f = os.NewFile(uintptr(fd), path.Join(d.name, name))
+		return nil
 	})
 	return f, err
+}
+
+// Resolve is like Stat, and also returns the file's absolute path without symbolic links. After an
+// error, the path is resolved only as far as the task can see, and ends with the remaining elements.
+func (d *Dir) Resolve(name string) (real string, _ fs.FileInfo, err error) {
+	info := &fileInfo{name: path.Base(name)}
+	err = asUser(d.access.user, func() (err error) {
+		var dir int
+		var last string
+		if dir, last, real, err = d.resolveStepwise(name, true); err != nil {
+			return err
+		}
+		defer d.release(dir)
+		if err := d.access.check(dir, last); err != nil {
+			return err
+		}
+		return retryInterrupted(func() error { return info.load(dir, last) })
+	})
+	if err != nil {
+		return real, nil, &fs.PathError{Op: "stat", Path: name, Err: err}
+	}
+	return real, info, nil
 }
 
 // Stat describes a file, and follows a symbolic link.
@@ -94,17 +132,29 @@ func (d *Dir) Lstat(name string) (fs.FileInfo, error) { return d.stat(name, fals
 
 func (d *Dir) stat(name string, follow bool) (fs.FileInfo, error) {
 	info := &fileInfo{name: path.Base(name)}
-	// Scans consist mostly of this call, and changing the IDs costs more than the call itself. The
-	// metadata of a task's own directory is no secret from the task.
-	if d.isOwn {
-		if err := d.at(name, follow, info.load); err == nil {
-			return info, nil
-		}
+	if d.isOwn && d.statInOwnDir(name, info) && !(follow && info.Mode()&fs.ModeSymlink != 0) {
+		return info, nil
 	}
 	if err := d.do("stat", name, follow, info.load); err != nil {
 		return nil, err
 	}
 	return info, nil
+}
+
+// statInOwnDir loads info without changing the thread's IDs, if the task's user owns the directory
+// that contains name. An owner can always grant itself access. Scans consist mostly of this call,
+// and changing the IDs costs more than the call itself.
+func (d *Dir) statInOwnDir(name string, info *fileInfo) (ok bool) {
+	dir, last, ok := d.resolveWithoutLinks(name)
+	if !ok {
+		return false
+	}
+	defer d.release(dir)
+	var parent unix.Stat_t
+	if user := d.access.user; user != nil && (unix.Fstat(dir, &parent) != nil || parent.Uid != user.Uid) {
+		return false
+	}
+	return info.load(dir, last) == nil
 }
 
 // Readlink returns the target of a symbolic link.

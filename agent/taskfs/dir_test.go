@@ -61,7 +61,7 @@ func TestReadingPathsHiddenFromTaskIsRejected(t *testing.T) {
 		"project/file": nil, "database/file": nil, "data/own/file": nil, "project/to-own/file": nil, "project/../project/file": nil,
 		"data": ErrHidden, "data/other/file": ErrHidden, "data/other/missing": ErrHidden, "data/own/../other/file": ErrHidden,
 		"data/own/..": ErrHidden, "secrets-0/other/file": ErrHidden, "project/to-file": ErrHidden, "project/to-dir/file": ErrHidden,
-		"project/absolute": errEscapes, "project/up/file": errEscapes, "..": errEscapes, "/etc/passwd": errEscapes, "project/loop": unix.ELOOP,
+		"project/absolute": ErrEscapes, "project/up/file": ErrEscapes, "..": ErrEscapes, "/etc/passwd": ErrEscapes, "project/loop": unix.ELOOP,
 	} {
 		if got, err := read(d, name); !errors.Is(err, want) {
 			t.Errorf("reading %s returned %q and %v, want %v", name, got, err, want)
@@ -174,6 +174,84 @@ func TestFileOperationsUseTaskUserPermissions(t *testing.T) {
 }
 
 // BenchmarkLstat compares Dir with os.Root for the most frequent operation of a checkpoint scan.
+func TestLookupDoesNotRevealHiddenNames(t *testing.T) {
+	host, access := newHost(t)
+	must(t, os.Symlink(host+"/project", host+"/data/link"))
+	root, err := access.Root()
+	must(t, err)
+	defer root.Close()
+	for _, name := range []string{"other", "link", "other/file", "missing"} {
+		for _, rest := range []string{"", "/file", "/a/b", "/../own/file", "/../../project/file"} {
+			path := host + "/data/" + name + rest
+			if _, err := root.Stat(path); !errors.Is(err, ErrHidden) {
+				t.Errorf("Stat(%s) returned %v, want ErrHidden", path, err)
+			}
+			if real, _, err := root.Resolve(path); real != path || !errors.Is(err, ErrHidden) {
+				t.Errorf("Resolve(%s) = %s, %v, want the same path and ErrHidden", path, real, err)
+			}
+		}
+	}
+}
+
+func TestHiddenDirInsideOwnDirStaysHidden(t *testing.T) {
+	host, _ := newHost(t)
+	d := open(t, NewAccess(nil, []string{host + "/data"}, []string{host, host + "/data/own"}), host)
+	for name, want := range map[string]error{"project/file": nil, "data/own/file": nil, "data/other/file": ErrHidden} {
+		if _, err := read(d, name); !errors.Is(err, want) {
+			t.Errorf("reading %s returned %v, want %v", name, err, want)
+		}
+	}
+}
+
+func TestOpenFileRejectsSpecialFiles(t *testing.T) {
+	host, access := newHost(t)
+	must(t, unix.Mkfifo(host+"/pipe", 0o666), unix.Mknod(host+"/socket", unix.S_IFSOCK|0o666, 0))
+	d := open(t, access, "/")
+	for _, path := range []string{host + "/pipe", host + "/socket", "/dev/zero"} {
+		for _, flag := range []int{os.O_RDONLY, os.O_WRONLY, os.O_RDWR} {
+			if _, err := d.OpenFile(path[1:], flag, 0); !errors.Is(err, ErrSpecialFile) {
+				t.Errorf("OpenFile(%s, %d) returned %v, want ErrSpecialFile", path, flag, err)
+			}
+		}
+	}
+}
+
+func TestWalkOmitsHiddenAndReplacedDirs(t *testing.T) {
+	host, access := newHost(t)
+	var files []string
+	must(t, open(t, access, host).Walk(func(e *Entry) error {
+		path := filepath.Join(host, e.Dir, e.Name)
+		switch {
+		case e.Name == "project":
+			return errors.Join(os.RemoveAll(path), os.Symlink("data/other", path))
+		case e.Name == "database":
+			return errors.Join(os.RemoveAll(path), unix.Mkfifo(path, 0o644))
+		case e.Name == "file":
+			files = append(files, path)
+		}
+		return nil
+	}))
+	if len(files) > 0 {
+		t.Errorf("Walk visited %v, want no files", files)
+	}
+}
+
+func TestStatInOwnDirDoesNotEnterOtherUsersDir(t *testing.T) {
+	if os.Geteuid() != 0 {
+		t.Skip("the test needs root")
+	}
+	own := t.TempDir()
+	must(t, os.MkdirAll(own+"/private/name", 0o700), os.Chown(own, nobody, nobody))
+	d, err := NewAccess(&syscall.Credential{Uid: nobody, Gid: nobody}, nil, []string{own}).OpenBeneath(own, ".")
+	must(t, err)
+	defer d.Close()
+	for _, name := range []string{"private/name", "private/missing"} {
+		if _, err := d.Lstat(name); !errors.Is(err, unix.EACCES) {
+			t.Errorf("Lstat(%s) returned %v, want EACCES", name, err)
+		}
+	}
+}
+
 func BenchmarkLstat(b *testing.B) {
 	const name = "checkpoints/step-1/weights"
 	dir := b.TempDir()

@@ -60,6 +60,27 @@ func asUser(user *syscall.Credential, f func() error) error {
 	return f()
 }
 
+// asProcess calls f with the file permissions of this process, from a function that asUser has
+// called for user.
+func asProcess(user *syscall.Credential, f func() error) error {
+	if user == nil {
+		return f()
+	}
+	own, err := processIdentity()
+	if err != nil {
+		return err
+	}
+	defer func() {
+		if err := (identity{uid: int(user.Uid), gid: int(user.Gid)}).setIDs(); err != nil {
+			panic("taskfs: cannot restore the task's identity: " + err.Error())
+		}
+	}()
+	if err := own.setIDs(); err != nil {
+		return err
+	}
+	return f()
+}
+
 // parentDeathSignal returns the signal that the calling thread gets when its parent exits, or 0.
 func parentDeathSignal() (signal int32) {
 	_, _, _ = unix.RawSyscall(unix.SYS_PRCTL, unix.PR_GET_PDEATHSIG, uintptr(unsafe.Pointer(&signal)), 0)

@@ -14,7 +14,8 @@ const maxSymlinks = 40
 
 const dirFlags = unix.O_PATH | unix.O_DIRECTORY | unix.O_NOFOLLOW | unix.O_CLOEXEC
 
-var errEscapes = errors.New("path escapes from parent")
+// ErrEscapes is the error for a name that leads out of its Dir.
+var ErrEscapes = errors.New("path escapes from parent")
 
 // resolve opens the directory that contains the last element of name, and returns that element. If
 // follow is set, the element was no symbolic link during the call. The caller must release the
@@ -28,36 +29,57 @@ func (d *Dir) resolve(name string, follow bool) (dir int, last string, err error
 		}
 		d.release(dir)
 	}
+	dir, last, _, err = d.resolveStepwise(name, follow)
+	return dir, last, err
+}
+
+// resolveStepwise is the general case of resolve, and checks each element before it looks up the
+// element. It also returns the real path of name. After an error, that path ends with the
+// unresolved elements.
+func (d *Dir) resolveStepwise(name string, follow bool) (dir int, last, real string, err error) {
 	open := []int{d.fd} // the directories from d to the current position
+	paths := []string{"/"}
+	if !d.isFileSystemRoot {
+		if path.IsAbs(name) {
+			return -1, "", name, ErrEscapes
+		}
+		if paths[0], err = realPath(d.fd); err != nil {
+			return -1, "", name, err
+		}
+	}
 	leave := func(keep int) {
 		for _, fd := range open[keep:] {
 			d.release(fd)
 		}
-		open = open[:keep]
+		open, paths = open[:keep], paths[:keep]
 	}
 	defer leave(0)
-	if path.IsAbs(name) && !d.isFileSystemRoot {
-		return -1, "", errEscapes
-	}
 	last = "."
 	for rest, links := splitPath(name), 0; len(rest) > 0; {
-		element, at := rest[0], open[len(open)-1]
+		element, at, atPath := rest[0], open[len(open)-1], paths[len(open)-1]
+		next, unresolved := path.Join(atPath, element), rest
 		rest = rest[1:]
+		if !d.isOwn && element != ".." {
+			if err = rejectProcfs(at); err == nil && !d.access.canTraverse(next) {
+				err = ErrHidden
+			}
+		}
 		switch {
+		case err != nil:
 		case element == ".." && len(open) == 1 && !d.isFileSystemRoot:
-			return -1, "", errEscapes
+			err = ErrEscapes
 		case element == "..":
 			leave(max(len(open)-1, 1))
 		case (follow || len(rest) > 0) && isSymlink(at, element):
 			// Only the text of a link is used, so a link in /proc cannot enter another mount namespace.
-			target, err := readlinkAt(at, element)
+			var target string
+			target, err = readlinkAt(at, element)
 			switch links++; {
 			case err != nil:
-				return -1, "", err
 			case links > maxSymlinks:
-				return -1, "", unix.ELOOP
+				err = unix.ELOOP
 			case path.IsAbs(target) && !d.isFileSystemRoot:
-				return -1, "", errEscapes
+				err = ErrEscapes
 			case path.IsAbs(target):
 				leave(1)
 			}
@@ -65,22 +87,33 @@ func (d *Dir) resolve(name string, follow bool) (dir int, last string, err error
 		case len(rest) == 0:
 			last = element
 		default:
-			fd, err := openDirAt(at, element)
-			if err != nil {
-				return -1, "", err
+			var fd int
+			fd, err = openDirAt(at, element)
+			// The sandbox replaces a hidden directory, so the directory's mode does not apply to the task.
+			if errors.Is(err, unix.EACCES) && d.access.isHidden(atPath) {
+				err = asProcess(d.access.user, func() (err error) { fd, err = openDirAt(at, element); return err })
 			}
-			open = append(open, fd)
+			if err == nil {
+				open, paths = append(open, fd), append(paths, next)
+			}
+		}
+		if err != nil {
+			return -1, "", strings.TrimSuffix(atPath, "/") + "/" + strings.Join(unresolved, "/"), err
 		}
 	}
 	dir, open = open[len(open)-1], open[:len(open)-1]
-	return dir, last, nil
+	return dir, last, path.Join(paths[len(open)], last), nil
 }
 
 // resolveWithoutLinks is the fast case of resolve. It fails if the parent directories include a
-// symbolic link, or if the kernel is older than Linux 5.6.
+// symbolic link, or if the kernel is older than Linux 5.6. It also fails for "..", because the result
+// would show whether the preceding element exists in a hidden directory.
 func (d *Dir) resolveWithoutLinks(name string) (dir int, last string, ok bool) {
+	if d.isFileSystemRoot {
+		name = strings.TrimLeft(name, "/")
+	}
 	parent, last := path.Split(name)
-	if last == "" || last == ".." {
+	if last == "" || strings.Contains(name, "..") {
 		return -1, "", false
 	}
 	if parent == "" {

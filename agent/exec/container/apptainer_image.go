@@ -7,7 +7,7 @@ import (
 	"io/fs"
 	"os"
 
-	"golang.org/x/sys/unix"
+	"llmos/agent/taskfs"
 )
 
 // imageHeaderBytes is how much of a file is read to detect the format. The SIF magic number follows
@@ -17,11 +17,11 @@ const imageHeaderBytes = 64
 // imageMagics are the magic numbers of the supported image formats, SIF and squashfs.
 var imageMagics = [][]byte{[]byte("SIF_MAGIC"), []byte("hsqs")}
 
-// DiagnoseImageFile checks that path is an image file that the calling thread can read. It returns
+// DiagnoseImageFile checks that path is an image file that the task can read in files. It returns
 // a user-facing description of the problem, or "" if no problem is found. The user and node
 // arguments appear only in the description.
-func DiagnoseImageFile(path, user, node string) string {
-	what, hint := imageFileProblem(path)
+func DiagnoseImageFile(files *taskfs.Dir, path, user, node string) string {
+	what, hint := imageFileProblem(files, path)
 	switch what {
 	case "":
 		return ""
@@ -31,15 +31,21 @@ func DiagnoseImageFile(path, user, node string) string {
 	return "image " + path + " " + what + " on node " + node + hint
 }
 
-const problemUnreadable = "is not readable"
+const (
+	problemUnreadable = "is not readable"
+	problemNotAnImage = "is not a SIF or SquashFS file"
+	buildImageHint    = " (create an image file with apptainer build)"
+)
 
-func imageFileProblem(path string) (what, hint string) {
-	f, err := os.OpenFile(path, os.O_RDONLY|unix.O_NONBLOCK, 0) // opening a FIFO would otherwise block
+func imageFileProblem(files *taskfs.Dir, path string) (what, hint string) {
+	f, err := files.OpenFile(path, os.O_RDONLY, 0)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
 		return "does not exist", ""
 	case errors.Is(err, fs.ErrPermission):
 		return problemUnreadable, ""
+	case errors.Is(err, taskfs.ErrSpecialFile):
+		return problemNotAnImage, buildImageHint
 	case err != nil:
 		return "cannot be read", ": " + err.Error()
 	}
@@ -57,5 +63,5 @@ func imageFileProblem(path string) (what, hint string) {
 			return "", ""
 		}
 	}
-	return "is not a SIF or SquashFS file", " (create an image file with apptainer build)"
+	return problemNotAnImage, buildImageHint
 }

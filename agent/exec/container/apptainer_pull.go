@@ -11,6 +11,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"runtime"
 	"strings"
 	"syscall"
 	"time"
@@ -19,6 +20,7 @@ import (
 
 	"llmos/agent/exec/docker"
 	"llmos/agent/exec/procfs"
+	"llmos/agent/taskfs"
 	"llmos/proto/ctxtime"
 )
 
@@ -49,19 +51,20 @@ func (p ApptainerPull) ImagePath() string {
 	return filepath.Join(p.CacheDir, url.PathEscape(p.Image)+".sif")
 }
 
-// IsCached reports whether the image file exists and has not expired.
-func (p ApptainerPull) IsCached() bool {
-	info, err := os.Stat(p.ImagePath())
+// IsCached reports whether the image file exists and has not expired. files is the root directory
+// with the task's rights, because tasks can write to the cache.
+func (p ApptainerPull) IsCached(files *taskfs.Dir) bool {
+	info, err := files.Stat(p.ImagePath())
 	return err == nil && (!p.MutableTag || time.Since(info.ModTime()) < mutableImageTTL)
 }
 
 // Run pulls the image unless the image is cached. A file lock serializes concurrent pulls of the
 // same image.
-func (p ApptainerPull) Run(ctx context.Context) error {
-	if err := os.MkdirAll(p.CacheDir, 0o755); err != nil {
+func (p ApptainerPull) Run(ctx context.Context, files *taskfs.Dir) error {
+	if err := files.MkdirAll(p.CacheDir, 0o755); err != nil {
 		return err
 	}
-	lock, err := os.OpenFile(p.ImagePath()+".lock", os.O_CREATE|os.O_RDWR|unix.O_NOFOLLOW, 0o644)
+	lock, err := files.OpenFile(p.ImagePath()+".lock", os.O_CREATE|os.O_RDWR|unix.O_NOFOLLOW, 0o644)
 	if err != nil {
 		return err
 	}
@@ -71,15 +74,18 @@ func (p ApptainerPull) Run(ctx context.Context) error {
 			return err
 		}
 	}
-	if p.IsCached() {
+	if p.IsCached(files) {
 		return nil
 	}
 	tmpPath := p.ImagePath() + ".new"
-	defer os.Remove(tmpPath)
+	if err := files.RemoveAll(tmpPath); err != nil { // a task may have left a link or a named pipe
+		return err
+	}
+	defer files.RemoveAll(tmpPath)
 	if err := p.pull(ctx, tmpPath); err != nil {
 		return err
 	}
-	return os.Rename(tmpPath, p.ImagePath())
+	return files.Rename(tmpPath, p.ImagePath())
 }
 
 // pull runs Apptainer to download and convert the image. Canceling ctx kills Apptainer's process
@@ -93,6 +99,8 @@ func (p ApptainerPull) pull(ctx context.Context, into string) error {
 	cmd.Stdout, cmd.Stderr = output, output
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Credential: p.User, Pdeathsig: syscall.SIGKILL}
 	cmd.Cancel = func() error { return unix.Kill(-cmd.Process.Pid, unix.SIGKILL) }
+	runtime.LockOSThread() // Pdeathsig fires when the forking thread exits
+	defer runtime.UnlockOSThread()
 	err := cmd.Start()
 	if err == nil {
 		go p.watchProgress(ctx, cmd.Process.Pid, watchdog)

@@ -6,6 +6,8 @@ import (
 	"path/filepath"
 	"testing"
 	"time"
+
+	"llmos/agent/taskfs"
 )
 
 func TestStalledApptainerPullIsKilled(t *testing.T) {
@@ -17,7 +19,17 @@ func TestStalledApptainerPullIsKilled(t *testing.T) {
 	if err := os.WriteFile(p.Binary, []byte("#!/bin/sh\nsleep 1000\n"), 0o755); err != nil {
 		t.Fatal(err)
 	}
-	if got, want := fmt.Sprint(p.Run(t.Context())), "the image pull has made no progress for 50ms"; got != want {
+	if got, want := fmt.Sprint(p.Run(t.Context(), rootDir(t))), "the image pull has made no progress for 50ms"; got != want {
 		t.Errorf("got %s, want %s", got, want)
 	}
+}
+
+func rootDir(t *testing.T) *taskfs.Dir {
+	t.Helper()
+	root, err := taskfs.NewAccess(nil, nil, nil).Root()
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { root.Close() })
+	return root
 }

@@ -1,15 +1,15 @@
 package diskusage
 
 import (
-	"errors"
 	"fmt"
-	"io"
 	"os"
 	"path/filepath"
 	"strconv"
 	"strings"
 
 	"golang.org/x/sys/unix"
+
+	"llmos/agent/taskfs"
 )
 
 // Limits and units of a directory scan.
@@ -25,21 +25,12 @@ var ErrTooDeep = fmt.Errorf("the task's private directory is nested more than %d
 
 // AllocatedBytes returns the disk space allocated to all files under dirs. The total includes files
 // that were deleted from dirs but are still open in a process in pids. A file with several hard
-// links counts once. Other file systems mounted under dirs are excluded.
+// links counts once. The rules of WalkTaskDir apply.
 func AllocatedBytes(dirs []string, pids []int) (int64, error) {
 	c := blockCounter{seenInodes: map[uint64]bool{}}
 	var first error
 	for _, path := range dirs {
-		fd, err := unix.Open(path, unix.O_RDONLY|unix.O_DIRECTORY|unix.O_NOFOLLOW|unix.O_CLOEXEC, 0)
-		if err != nil {
-			continue
-		}
-		var st unix.Stat_t
-		if unix.Fstat(fd, &st) == nil {
-			c.device = st.Dev
-			c.addFile(&st)
-		}
-		if err := c.addDir(os.NewFile(uintptr(fd), path), 0); err != nil && first == nil {
+		if err := WalkTaskDir(path, c.addEntry); first == nil {
 			first = err
 		}
 	}
@@ -66,37 +57,15 @@ func (c *blockCounter) addFile(st *unix.Stat_t) {
 	c.sum += st.Blocks * blockBytes
 }
 
-// addDir recursively counts the contents of the open directory f, and closes f. Files deleted
-// during the scan are skipped.
-func (c *blockCounter) addDir(f *os.File, depth int) error {
-	defer f.Close()
-	if depth > MaxDepth {
+func (c *blockCounter) addEntry(e *taskfs.Entry) error {
+	if e.Depth == 0 {
+		c.device = e.Stat.Dev
+	}
+	c.addFile(&e.Stat)
+	if e.IsDir() && e.Depth > MaxDepth {
 		return ErrTooDeep
 	}
-	const batch = 512
-	for {
-		names, err := f.Readdirnames(batch)
-		for _, name := range names {
-			var st unix.Stat_t
-			if unix.Fstatat(int(f.Fd()), name, &st, unix.AT_SYMLINK_NOFOLLOW) != nil {
-				continue
-			}
-			c.addFile(&st)
-			if st.Mode&unix.S_IFMT != unix.S_IFDIR || st.Dev != c.device {
-				continue
-			}
-			fd, err := unix.Openat(int(f.Fd()), name, unix.O_RDONLY|unix.O_DIRECTORY|unix.O_NOFOLLOW|unix.O_CLOEXEC, 0)
-			if err != nil {
-				continue
-			}
-			if err := c.addDir(os.NewFile(uintptr(fd), name), depth+1); err != nil {
-				return err
-			}
-		}
-		if err != nil && !errors.Is(err, io.EOF) || len(names) == 0 {
-			return nil
-		}
-	}
+	return nil
 }
 
 // addDeletedOpenFiles counts the files that were deleted from dirs but are still open in process

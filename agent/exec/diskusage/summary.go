@@ -1,18 +1,14 @@
 package diskusage
 
 import (
-	"os"
-	"path/filepath"
+	"io/fs"
 	"time"
+
+	"llmos/agent/taskfs"
 )
 
-// A task directory can contain millions of files, so Summarize reads entries in small batches and
-// does not retain them. Summarize opens no regular files and follows no symbolic links.
-
-const (
-	readDirBatchSize = 512
-	maxSummaryDepth  = 64 // maximum directory nesting that Summarize scans
-)
+// maxSummaryDepth is the maximum directory nesting that a Summary covers.
+const maxSummaryDepth = 64
 
 // Summary describes the contents of a directory tree.
 type Summary struct {
@@ -22,47 +18,34 @@ type Summary struct {
 	Truncated bool      // the scan reached the entry or depth limit
 }
 
-// Summarize scans at most maxEntries entries under dir and returns the totals. Files deleted during
-// the scan are skipped.
+// Summarize scans at most maxEntries entries under a task directory or a task's tmpfs directory, and
+// returns the totals. It applies the rules of WalkTaskDir to each subdirectory.
 func Summarize(dir string, maxEntries int) Summary {
-	var s Summary
-	if info, err := os.Lstat(dir); err == nil {
-		s.Newest = info.ModTime()
-	}
-	remaining := maxEntries
-	s.addDir(dir, maxSummaryDepth, &remaining)
-	return s
+	return summarize(func(visit func(*taskfs.Entry) error) error { return walkAsOwner(dir, 1, visit) }, maxEntries)
 }
 
-func (s *Summary) addDir(dir string, depth int, remaining *int) {
-	d, err := os.Open(dir)
-	if err != nil {
-		return
-	}
-	defer d.Close()
-	for {
-		entries, err := d.ReadDir(readDirBatchSize)
-		for _, e := range entries {
-			if *remaining--; *remaining < 0 || depth == 0 {
-				s.Truncated = true
-				return
-			}
-			info, err := e.Info()
-			if err != nil {
-				continue
-			}
-			if info.ModTime().After(s.Newest) {
-				s.Newest = info.ModTime()
-			}
-			if e.IsDir() {
-				s.addDir(filepath.Join(dir, e.Name()), depth-1, remaining)
-				continue
-			}
+// SummarizeAsTask is like Summarize for a directory that the job names or the task can replace.
+func SummarizeAsTask(dir *taskfs.Dir, maxEntries int) Summary { return summarize(dir.Walk, maxEntries) }
+
+func summarize(walk func(func(*taskfs.Entry) error) error, remaining int) (s Summary) {
+	err := walk(func(e *taskfs.Entry) error {
+		if e.Depth > maxSummaryDepth {
+			s.Truncated = true
+			return fs.SkipDir
+		}
+		if remaining < 0 { // the top directory does not count
+			return fs.SkipAll
+		}
+		remaining--
+		if modified := time.Unix(e.Stat.Mtim.Unix()); modified.After(s.Newest) {
+			s.Newest = modified
+		}
+		if !e.IsDir() {
 			s.Files++
-			s.Bytes += info.Size()
+			s.Bytes += e.Stat.Size
 		}
-		if err != nil || len(entries) == 0 {
-			return
-		}
-	}
+		return nil
+	})
+	s.Truncated = s.Truncated || err != nil
+	return s
 }

@@ -1,9 +1,11 @@
 package diskusage
 
 import (
+	"errors"
 	"os"
 	"path/filepath"
 	"strconv"
+	"syscall"
 	"testing"
 	"time"
 )
@@ -11,9 +13,10 @@ import (
 // TestDiskUsageScanCoversNestedDirsUpToEntryLimit summarizes nested directories with more entries
 // than one read batch, and checks that the scan stops at the entry limit.
 func TestDiskUsageScanCoversNestedDirsUpToEntryLimit(t *testing.T) {
+	const files = 2048
 	dir := t.TempDir()
 	newest := time.Unix(4_000_000_000, 0)
-	for i := range 2 * readDirBatchSize {
+	for i := range files {
 		sub := filepath.Join(dir, strconv.Itoa(i%3))
 		if err := os.MkdirAll(sub, 0o755); err != nil {
 			t.Fatal(err)
@@ -29,7 +32,7 @@ func TestDiskUsageScanCoversNestedDirsUpToEntryLimit(t *testing.T) {
 		t.Fatal(err)
 	}
 	whole := Summarize(dir, 10_000)
-	if whole.Files != 2*readDirBatchSize+1 || whole.Bytes != 3*2*readDirBatchSize+1 || !whole.Newest.Equal(newest) || whole.Truncated {
+	if whole.Files != files+1 || whole.Bytes != 3*files+1 || !whole.Newest.Equal(newest) || whole.Truncated {
 		t.Errorf("got %+v", whole)
 	}
 	if part := Summarize(dir, 100); !part.Truncated || part.Files > 100 || part.Files == 0 {
@@ -37,5 +40,35 @@ func TestDiskUsageScanCoversNestedDirsUpToEntryLimit(t *testing.T) {
 	}
 	if none := Summarize(filepath.Join(dir, "gone"), 100); none != (Summary{}) {
 		t.Errorf("of a folder that is not there: %+v", none)
+	}
+}
+
+func TestSummaryOfNamedPipeIsEmpty(t *testing.T) {
+	pipe := filepath.Join(t.TempDir(), "pipe")
+	if err := syscall.Mkfifo(pipe, 0o644); err != nil {
+		t.Fatal(err)
+	}
+	if got := Summarize(pipe, 100); got != (Summary{}) {
+		t.Errorf("Summarize(pipe) = %+v, want an empty summary", got)
+	}
+}
+
+func TestScansOmitOtherUsersPrivateDirsButNotLockedOwnDirs(t *testing.T) {
+	if os.Geteuid() != 0 {
+		t.Skip("the test needs root")
+	}
+	const taskUser, otherUser, size = 65534, 65533, 1 << 20
+	dir := t.TempDir()
+	work := dir + "/work"
+	if err := errors.Join(os.MkdirAll(work+"/locked", 0o700), os.Mkdir(work+"/foreign", 0o700),
+		os.WriteFile(work+"/locked/file", make([]byte, size), 0o644), os.WriteFile(work+"/foreign/file", make([]byte, 2*size), 0o644), os.Chmod(work+"/locked", 0),
+		os.Chown(work, taskUser, taskUser), os.Chown(work+"/locked", taskUser, taskUser), os.Chown(work+"/foreign", otherUser, otherUser)); err != nil {
+		t.Fatal(err)
+	}
+	if got := Summarize(dir, 100).Bytes; got != size {
+		t.Errorf("Summarize counted %d bytes, want %d", got, size)
+	}
+	if got, err := AllocatedBytes([]string{work}, nil); err != nil || got < size || got >= 2*size {
+		t.Errorf("AllocatedBytes = %d, %v, want about %d", got, err, size)
 	}
 }

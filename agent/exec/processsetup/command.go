@@ -2,12 +2,15 @@ package processsetup
 
 import (
 	"bufio"
+	"errors"
 	"fmt"
+	"io/fs"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 
+	"llmos/agent/taskfs"
 	"llmos/proto/taskconventions"
 )
 
@@ -54,30 +57,35 @@ func Getenv(env []string, name string) string {
 
 // ResolveCommand finds the executable for a task's command on this node. A bare name is looked up
 // in the PATH of env, and a relative path is resolved against workdir. ResolveCommand fails if env
-// names a missing Python environment and a different Python would run as a result.
-func ResolveCommand(name string, env []string, workdir, node string) (ResolvedCommand, *CommandError) {
+// names a missing Python environment and a different Python would run as a result. files is the
+// root directory with the task's rights, so the result reveals nothing that the task cannot see.
+func ResolveCommand(files *taskfs.Dir, name string, env []string, workdir, node string) (ResolvedCommand, *CommandError) {
 	if strings.Contains(name, "/") {
-		path, unusable := checkExecutable(name, workdir)
+		path, unusable, err := checkExecutable(files, name, workdir)
 		switch {
 		case path != "":
-			return ResolvedCommand{Path: path, Warning: missingDirsWarning(missingPythonEnvDirs(env), node)}, nil
+			return ResolvedCommand{Path: path, Warning: missingDirsWarning(missingPythonEnvDirs(files, env), node)}, nil
 		case unusable != "":
 			return ResolvedCommand{}, newCommandError(ExitNotExecutable, "command %q %s on node %s", name, unusable, node)
+		case errors.Is(err, taskfs.ErrHidden):
+			return ResolvedCommand{}, newCommandError(ExitNotFound, "command %q is not available on node %s, because the task sandbox hides its directory; move the program to another directory", name, node)
+		case errors.Is(err, fs.ErrPermission):
+			return ResolvedCommand{}, newCommandError(ExitNotExecutable, "cannot run command %q on node %s: permission denied; the task's user needs search permission on each directory of the path", name, node)
 		}
 		return ResolvedCommand{}, newCommandError(ExitNotFound, "command %q was not found on node %s", name, node)
 	}
 	path, notExecutable, missing := Getenv(env, "PATH"), "", []string(nil)
 	for _, dir := range filepath.SplitList(path) {
-		if isMissingPathDir(dir) {
+		if isMissingPathDir(files, dir) {
 			missing = append(missing, dir)
 			continue
 		}
-		found, unusable := checkExecutable(filepath.Join(dir, ".", name), workdir)
+		found, unusable, _ := checkExecutable(files, filepath.Join(dir, ".", name), workdir)
 		if found == "" {
 			notExecutable = max(notExecutable, unusable)
 			continue
 		}
-		if f := checkPythonFallback(name, found, env, missing, node); f != nil {
+		if f := checkPythonFallback(files, name, found, env, missing, node); f != nil {
 			return ResolvedCommand{}, f
 		}
 		return ResolvedCommand{Path: found, Warning: missingDirsWarning(missing, node)}, nil
@@ -93,40 +101,39 @@ func ResolveCommand(name string, env []string, workdir, node string) (ResolvedCo
 }
 
 // checkExecutable returns the absolute path in found if the file is executable. If the file exists
-// but cannot be executed, unusable holds the reason. Both results are empty if the file does not
-// exist.
-func checkExecutable(path, workdir string) (found, unusable string) {
+// but cannot be executed, unusable holds the reason. err is set if the task cannot find the file.
+func checkExecutable(files *taskfs.Dir, path, workdir string) (found, unusable string, err error) {
 	if !filepath.IsAbs(path) {
 		path = filepath.Join(workdir, path)
 	}
-	info, err := os.Stat(path)
+	info, err := files.Stat(path)
 	switch {
 	case err != nil:
-		return "", ""
+		return "", "", err
 	case info.IsDir():
-		return "", "is a directory"
-	case info.Mode()&0o111 == 0:
-		return "", "is not executable"
+		return "", "is a directory", nil
+	case !info.Mode().IsRegular() || info.Mode()&0o111 == 0:
+		return "", "is not executable", nil
 	}
-	return path, ""
+	return path, "", nil
 }
 
-// isMissingPathDir reports whether the PATH entry dir does not exist. Relative entries and entries
-// of the default PATH are never reported.
-func isMissingPathDir(dir string) bool {
+// isMissingPathDir reports whether the PATH entry dir does not exist for the task. Relative entries
+// and entries of the default PATH are never reported.
+func isMissingPathDir(files *taskfs.Dir, dir string) bool {
 	if !filepath.IsAbs(dir) || slices.Contains(filepath.SplitList(taskconventions.DefaultPath), dir) {
 		return false
 	}
-	_, err := os.Stat(dir)
-	return os.IsNotExist(err)
+	_, err := files.Stat(dir)
+	return errors.Is(err, fs.ErrNotExist) || errors.Is(err, taskfs.ErrHidden)
 }
 
 // missingPythonEnvDirs returns the bin directories of active Python environments that are in PATH
 // but do not exist.
-func missingPythonEnvDirs(env []string) (missing []string) {
+func missingPythonEnvDirs(files *taskfs.Dir, env []string) (missing []string) {
 	for _, v := range pythonEnvVars {
 		if envDir := Getenv(env, v); envDir != "" {
-			if dir := filepath.Join(envDir, "bin"); isMissingPathDir(dir) && slices.Contains(filepath.SplitList(Getenv(env, "PATH")), dir) {
+			if dir := filepath.Join(envDir, "bin"); isMissingPathDir(files, dir) && slices.Contains(filepath.SplitList(Getenv(env, "PATH")), dir) {
 				missing = append(missing, dir)
 			}
 		}
@@ -136,10 +143,10 @@ func missingPythonEnvDirs(env []string) (missing []string) {
 
 // checkPythonFallback returns an error if found is a Python program that was selected only because
 // a Python environment earlier in PATH is missing.
-func checkPythonFallback(name, found string, env, missing []string, node string) *CommandError {
+func checkPythonFallback(files *taskfs.Dir, name, found string, env, missing []string, node string) *CommandError {
 	for _, v := range pythonEnvVars {
 		envDir := Getenv(env, v)
-		if envDir != "" && slices.Contains(missing, filepath.Join(envDir, "bin")) && isPythonProgram(found) {
+		if envDir != "" && slices.Contains(missing, filepath.Join(envDir, "bin")) && isPythonProgram(files, found) {
 			return newCommandError(ExitNotFound, "%s: the Python environment %s does not exist on node %s, so %q would run %s from a different environment; "+
 				"create the environment on a file system that the node can access, or submit with llmos run --no-environment", v, envDir, node, name, found)
 		}
@@ -149,11 +156,11 @@ func checkPythonFallback(name, found string, env, missing []string, node string)
 
 // isPythonProgram reports whether path is a Python interpreter or a script with a Python shebang
 // line.
-func isPythonProgram(path string) bool {
+func isPythonProgram(files *taskfs.Dir, path string) bool {
 	if strings.HasPrefix(filepath.Base(path), "python") {
 		return true
 	}
-	f, err := os.Open(path)
+	f, err := files.OpenFile(path, os.O_RDONLY, 0)
 	if err != nil {
 		return false
 	}

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"llmos/agent/taskfs"
 	"llmos/proto/taskconventions"
 )
 
@@ -25,6 +26,11 @@ func TestCommandLookupFindsProgramOrExplainsFailure(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(node, "bin/notes"), nil, 0o644); err != nil {
 		t.Fatal(err)
 	}
+	files, err := taskfs.NewAccess(nil, nil, nil).Root()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer files.Close()
 	const gone = "VIRTUAL_ENV=/N/gone"
 	for _, c := range []struct {
 		name, path, environment string
@@ -51,7 +57,7 @@ func TestCommandLookupFindsProgramOrExplainsFailure(t *testing.T) {
 	} {
 		here := strings.NewReplacer("/N/", node+"/")
 		env := []string{"PATH=" + taskconventions.DefaultPath, "PATH=" + here.Replace(c.path), here.Replace(c.environment)}
-		found, fault := ResolveCommand(here.Replace(c.name), env, filepath.Join(node, "work"), "n1")
+		found, fault := ResolveCommand(files, here.Replace(c.name), env, filepath.Join(node, "work"), "n1")
 		got := found.Path + " " + found.Warning
 		if fault != nil {
 			got = map[int]string{ExitNotFound: "127 ", ExitNotExecutable: "126 "}[fault.Code] + fault.Reason

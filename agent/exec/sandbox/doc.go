@@ -3,6 +3,4 @@
 // ApplySeccomp allows only the system calls in list.txt: Docker's default profile plus the calls that
 // ranks need to share memory. A View hides the files of other tasks, and EnterDomain isolates
 // processes. None of these can be undone.
-//
-// WithUserFileAccess runs a function with the file permissions of a task's user.
 package sandbox

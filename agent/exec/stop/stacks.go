@@ -32,6 +32,23 @@ const (
 // runs with the shim's privileges.
 var pySpyPaths = []string{"/usr/local/bin/py-spy", "/usr/bin/py-spy"}
 
+// dumpStacksWithTimeout calls dumpStacks, and abandons the dump if a read from a process blocks.
+func (r Request) dumpStacksWithTimeout() {
+	ctx, cancel := context.WithTimeout(context.Background(), stackDumpTimeout+stackWriteDelay)
+	defer cancel()
+	log := r.LogStacks
+	r.LogStacks = func(text string) {
+		if ctx.Err() == nil {
+			log(text)
+		}
+	}
+	go func() {
+		defer cancel()
+		r.dumpStacks()
+	}()
+	<-ctx.Done()
+}
+
 // dumpStacks writes the stack traces of the task's processes to the task log.
 func (r Request) dumpStacks() {
 	ctx, cancel := context.WithTimeout(context.Background(), stackDumpTimeout)

@@ -1,6 +1,7 @@
 package stop
 
 import (
+	"context"
 	"maps"
 	"slices"
 	"time"
@@ -8,6 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"llmos/agent/exec/procfs"
+	"llmos/agent/taskfs"
 )
 
 // Polling intervals, timeouts and limits for stopping a task.
@@ -19,6 +21,7 @@ const (
 	pipeDrainTimeout      = time.Second // a pipe reader that is idle this long is considered drained
 	maxTrackedProcesses   = 10_000      // above this count, entries for exited processes are dropped
 	finalSignalTimeout    = 100 * time.Millisecond
+	killDelayLimit        = time.Second     // how long a slow or blocked scan can delay the kill after the grace period
 	checkpointIdleTimeout = 3 * time.Second // a rank that writes nothing this long after a peer failure is not checkpointing
 )
 
@@ -40,8 +43,6 @@ type stopper struct {
 	idle            map[processKey]idleState
 	handlerSignaled bool          // a process with a handler has been signaled
 	exited          chan struct{} // receives a value when a signaled process exits
-	checkpointDir   string        // see Request.CheckpointDir
-	done            chan struct{} // closed when the remaining processes should be killed
 }
 
 // processKey identifies a process during a stop. The key includes the program name because a
@@ -62,40 +63,59 @@ type idleState struct {
 
 // Request describes how to stop a task.
 type Request struct {
-	Signal        unix.Signal
-	Grace         time.Duration
-	List          func(sig unix.Signal) []*Process // returns the task's process trees
-	Send          func(p *Process, sig unix.Signal)
-	CheckpointDir string            // if set, the grace period ends once the task stops writing to this directory
-	LogStacks     func(text string) // if not nil, receives stack traces before the stop signal is sent
+	Signal    unix.Signal
+	Grace     time.Duration
+	List      func(sig unix.Signal) []*Process // returns the task's process trees
+	Send      func(p *Process, sig unix.Signal)
+	LogStacks func(text string) // if not nil, receives stack traces before the stop signal is sent
+
+	// If not nil, the grace period ends once the task stops writing to the directory that this
+	// function opens.
+	OpenCheckpointDir func() (*taskfs.Dir, error)
 }
 
 // Start begins a graceful stop of a task. Signaling continues in the background until all processes
 // have exited, the grace period ends, or done is closed. The returned channel is then closed, and
-// the caller should kill any remaining processes.
+// the caller should kill any remaining processes. A timer closes the channel even if a file
+// operation never returns.
 func Start(o Request, done <-chan struct{}) (over <-chan struct{}) {
 	if o.LogStacks != nil {
-		o.dumpStacks()
+		o.dumpStacksWithTimeout()
 	}
-	t := &stopper{sig: o.Signal, send: o.Send, checkpointDir: o.CheckpointDir, signaled: map[processKey]bool{}, suspended: map[processKey]bool{}, idle: map[processKey]idleState{},
-		exited: make(chan struct{}, 1), done: make(chan struct{})}
+	t := &stopper{sig: o.Signal, send: o.Send, signaled: map[processKey]bool{}, suspended: map[processKey]bool{}, idle: map[processKey]idleState{},
+		exited: make(chan struct{}, 1)}
 	t.list = func() []*Process { return o.List(t.sig) }
-	go t.run(done, o.Grace)
-	return t.done
+	ctx, cancel := context.WithTimeout(context.Background(), o.Grace+killDelayLimit)
+	var checkpointIdle <-chan struct{}
+	if o.OpenCheckpointDir != nil {
+		checkpointIdle = watchForIdle(o.OpenCheckpointDir, ctx.Done())
+	}
+	go func() {
+		defer cancel()
+		t.run(done, checkpointIdle, o.Grace)
+	}()
+	return ctx.Done()
 }
 
 // run polls the process tree and signals processes until the stop is over. Polling is necessary
 // because there is no notification when a grandchild exits or changes a signal handler.
-func (s *stopper) run(done <-chan struct{}, grace time.Duration) {
-	defer close(s.done)
+func (s *stopper) run(done, checkpointIdle <-chan struct{}, grace time.Duration) {
 	if s.sig == unix.SIGKILL {
 		return
 	}
 	deadline := time.After(grace)
-	monitor := newWriteMonitor(s.checkpointDir)
-	for pause := minPollInterval; ; {
-		start := time.Now()
-		left, progressed := s.signalNextProcesses(s.list())
+	for pause, expired := minPollInterval, false; ; {
+		start, roots := time.Now(), s.list()
+		select {
+		case <-done: // after a slow scan, roots may belong to the next task of a reused shim
+			return
+		default:
+		}
+		if expired {
+			s.signalBeforeKill(roots)
+			return
+		}
+		left, progressed := s.signalNextProcesses(roots)
 		if !left {
 			return
 		}
@@ -106,14 +126,11 @@ func (s *stopper) run(done <-chan struct{}, grace time.Duration) {
 		case <-done:
 			return
 		case <-deadline:
-			s.signalBeforeKill(s.list())
-			return
+			expired = true
+		case <-checkpointIdle:
+			expired = true
 		case <-s.exited:
 		case <-time.After(max(pause, min(pollIdleFactor*time.Since(start), maxThrottledInterval))):
-		}
-		if s.checkpointDir != "" && monitor.idleDuration(time.Now()) > checkpointIdleTimeout {
-			s.signalBeforeKill(s.list())
-			return
 		}
 	}
 }

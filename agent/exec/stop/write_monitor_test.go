@@ -5,11 +5,13 @@ import (
 	"path/filepath"
 	"testing"
 	"time"
+
+	"llmos/agent/taskfs"
 )
 
 func TestWriteMonitorResetsIdleTimeOnWrite(t *testing.T) {
 	dir := t.TempDir()
-	w := newWriteMonitor(dir)
+	w := newWriteMonitor(func() (*taskfs.Dir, error) { return taskfs.NewAccess(nil, nil, nil).Open(dir) })
 	now := w.lastChange
 	idle := func(after time.Duration) time.Duration { now = now.Add(after); return w.idleDuration(now) }
 	if got := idle(time.Minute); got != time.Minute {
