@@ -80,6 +80,9 @@ var commands = map[string]func(*talk, words) *pb.Command{
 	"backup-taken": func(*talk, words) *pb.Command {
 		return &pb.Command{Op: &pb.Command_ChangeCluster{ChangeCluster: &pb.ChangeCluster{Saved: true}}}
 	},
+	"content-key": func(_ *talk, w words) *pb.Command {
+		return &pb.Command{Op: &pb.Command_ChangeCluster{ChangeCluster: &pb.ChangeCluster{ContentKeyEpoch: uint64(w.number("", 0, w.arg(0)))}}}
+	},
 	"submit":    func(_ *talk, w words) *pb.Command { return submitCommand(w) },
 	"node":      func(_ *talk, w words) *pb.Command { return nodeCommand(w) },
 	"plan":      func(_ *talk, w words) *pb.Command { return planCommand(w) },

@@ -75,7 +75,8 @@ type Config struct {
 	// certificate. If nil, browsers get the certificate issued by the cluster's CA.
 	WebTLS *tls.Config
 	// UnencryptedTransfers disables encryption of content transferred between nodes, for trusted
-	// networks. Checksums replace the authentication tags. Transfers are encrypted by default.
+	// networks. Checksums replace the authentication tags, so tampering is not detected. Transfers
+	// are encrypted by default.
 	UnencryptedTransfers bool
 	// Timing holds the timeouts and intervals. The default suits a LAN. Tests use FastTiming.
 	Timing Timing

@@ -1,8 +1,6 @@
 package server
 
 import (
-	"crypto/hmac"
-	"crypto/sha256"
 	"time"
 
 	pb "llmos/proto/llmos/v1"
@@ -11,22 +9,9 @@ import (
 	"llmos/transport/swarm"
 )
 
-const (
-	// ticketTTL is how long a ticket is valid for opening connections. The TTL is long enough for a
-	// download to continue while the cluster has no leader.
-	ticketTTL       = 12 * time.Hour
-	contentKeyBytes = 16
-)
-
-// deriveContentKey derives the key that encrypts the chunks of the content with the given digest.
-// Every leader derives the same key, so nodes can forward encrypted chunks to other nodes. The key
-// is never stored in the Raft log or a snapshot.
-func (s *Server) deriveContentKey(digest []byte) []byte {
-	mac := hmac.New(sha256.New, s.dir.taskSecret)
-	mac.Write([]byte("content\x00"))
-	mac.Write(digest)
-	return mac.Sum(nil)[:contentKeyBytes]
-}
+// ticketTTL is how long a ticket is valid for opening connections. The TTL is long enough for a
+// download to continue while the cluster has no leader.
+const ticketTTL = 12 * time.Hour
 
 // SessionKey returns the key for browser sessions. All servers derive the same key, so a session
 // created by one server is valid on the others.
@@ -37,7 +22,7 @@ func (s *Server) signContentTicket(node string, digest []byte, bases [][]byte) (
 	t := &pb.Ticket{ClusterId: s.dir.id.ClusterID, ContentSha256: digest, Role: pb.MemberRole_MEMBER_ROLE_AGENT, ReaderId: node,
 		ExpiresMs: s.Now().Add(ticketTTL).UnixMilli(), BasesSha256: bases}
 	if !s.cfg.UnencryptedTransfers {
-		t.Key = s.deriveContentKey(digest)
+		t.Key = s.dir.keys.ContentKey(s.fsm.State().Cluster(), digest)
 	}
 	return swarm.SignTicket(s.dir.creds, t)
 }

@@ -27,15 +27,38 @@ const (
 	// bulkPlaintextMarker is the first byte that the client sends after leaving TLS. The value is
 	// not a TLS record type, so a TLS alert cannot be mistaken for the marker.
 	bulkPlaintextMarker = 0x4c
+
+	bulkExporterLabel = "EXPORTER-llmos-bulk-keys" // part of the wire protocol
 )
 
 // BulkConn is a TCP connection that was authenticated with mutual TLS and then switched to plain
 // TCP. The connection no longer encrypts or authenticates data, so the caller must protect the data
-// that it sends.
+// that it sends, for example with the connection's Keys.
 type BulkConn struct {
 	net.Conn
 	peer    Identity
+	keys    BulkKeys
 	onClose func() // optional; may be called more than once
+}
+
+// BulkKey is a secret that only the two ends of one bulk connection have.
+type BulkKey [32]byte
+
+// BulkKeys holds one key for each direction of a bulk connection. The Send key of one end is the
+// Receive key of the other end.
+type BulkKeys struct{ Send, Receive BulkKey }
+
+// Keys returns the keys that were exported from the connection's TLS session.
+func (b *BulkConn) Keys() BulkKeys { return b.keys }
+
+// exportBulkKeys derives the keys of both directions with the TLS exporter (RFC 8446, section 7.5).
+func exportBulkKeys(c *tls.Conn) (fromClient, fromServer BulkKey, err error) {
+	session := c.ConnectionState()
+	secret, err := session.ExportKeyingMaterial(bulkExporterLabel, nil, len(fromClient)+len(fromServer))
+	if err != nil {
+		return fromClient, fromServer, fmt.Errorf("cannot derive keys from the TLS session: %w", err)
+	}
+	return BulkKey(secret), BulkKey(secret[len(fromClient):]), nil
 }
 
 // Peer returns the identity that the peer proved during the TLS handshake.
@@ -80,6 +103,10 @@ func DialBulk(ctx context.Context, addr string, creds *Credentials, want pb.Memb
 	if !stop() && err == nil {
 		err = ctx.Err()
 	}
+	var keys BulkKeys
+	if err == nil {
+		keys.Send, keys.Receive, err = exportBulkKeys(c.Conn)
+	}
 	if err != nil {
 		_ = raw.Close()
 		if ctx.Err() != nil {
@@ -87,7 +114,7 @@ func DialBulk(ctx context.Context, addr string, creds *Credentials, want pb.Memb
 		}
 		return nil, nil, fmt.Errorf("cannot open a bulk transfer connection to %s: %w", addr, err)
 	}
-	return &BulkConn{Conn: raw, peer: c.peer}, response, nil
+	return &BulkConn{Conn: raw, peer: c.peer, keys: keys}, response, nil
 }
 
 // sendBulkRequest performs the client side of the exchange and returns the response.
@@ -181,11 +208,15 @@ func (r *BulkRequest) Accept(response []byte) (*BulkConn, error) {
 	if err == nil {
 		err = raw.SetDeadline(time.Time{})
 	}
+	var keys BulkKeys
+	if err == nil {
+		keys.Receive, keys.Send, err = exportBulkKeys(r.conn.Conn)
+	}
 	if err != nil {
 		r.conn.closeWithoutAlert()
 		return nil, fmt.Errorf("cannot switch the connection with %s from TLS to plaintext: %w", r.Peer, err)
 	}
-	return &BulkConn{Conn: raw, peer: r.Peer, onClose: r.conn.onClose}, nil
+	return &BulkConn{Conn: raw, peer: r.Peer, keys: keys, onClose: r.conn.onClose}, nil
 }
 
 // Reject sends reason to the peer as a fault and closes the connection.

@@ -55,6 +55,8 @@ func TestBulkTransferConnectionDeliversAllBytesBothWays(t *testing.T) {
 	l := p.Listener(transport.ProtoBulk)
 	up, down := noise(300_000, 1), noise(500_000, 2)
 	served := make(chan error, 1)
+	var serverKeys transport.BulkKeys
+	usedKeys := map[transport.BulkKey]bool{}
 	serve := func() error {
 		c, err := l.Accept()
 		if err != nil {
@@ -72,6 +74,7 @@ func TestBulkTransferConnectionDeliversAllBytesBothWays(t *testing.T) {
 			return err
 		}
 		defer b.Close()
+		serverKeys = b.Keys()
 		v := net.Buffers{down[:1], down[1:100_000], down[100_000:]}
 		if _, err := b.WriteBuffers(&v); err != nil {
 			return err
@@ -106,6 +109,13 @@ func TestBulkTransferConnectionDeliversAllBytesBothWays(t *testing.T) {
 		}
 		if err := errors.Join(<-sent, <-served, b.Close()); err != nil {
 			t.Fatal(err)
+		}
+		keys := b.Keys()
+		if want := (transport.BulkKeys{Send: serverKeys.Receive, Receive: serverKeys.Send}); keys != want {
+			t.Fatalf("Keys() = %x, want %x", keys, want)
+		}
+		if usedKeys[keys.Send], usedKeys[keys.Receive] = true, true; len(usedKeys) != 2*(i+1) {
+			t.Fatalf("Keys() returned %d distinct keys for %d connections, want 2 for each", len(usedKeys), i+1)
 		}
 	}
 }

@@ -6,6 +6,9 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
+// VersionContentKeyEpochs added the rotation of the content key.
+const VersionContentKeyEpochs = 8
+
 // maxKeyRingBytes is the maximum encoded size of the key ring. Two CAs and two gossip keys take 3
 // KB.
 const maxKeyRingBytes = 32 << 10
@@ -25,7 +28,14 @@ func (t *Txn) ApplyClusterChange(now *pb.ClusterMeta, c *pb.ChangeCluster) (next
 			return nil, e, f
 		}
 	}
+	rotatesContentKey := c.ContentKeyEpoch > 0 && now.StateVersion >= VersionContentKeyEpochs
+	if rotatesContentKey && c.ContentKeyEpoch != now.ContentKeyEpoch+1 {
+		return nil, e, NewFault(pb.ErrorKind_ERROR_KIND_CONFLICT, "check the current keys with llmos keys, then try again", "the content key was rotated at the same time: epoch %d is not the successor of epoch %d", c.ContentKeyEpoch, now.ContentKeyEpoch)
+	}
 	next = proto.CloneOf(now)
+	if rotatesContentKey {
+		next.ContentKeyEpoch, next.ContentKeyRotatedMs = c.ContentKeyEpoch, t.TimeMS()
+	}
 	next.Paused, next.StopStrays, next.RecoveryKey = now.Paused && !c.Resume, now.StopStrays || c.StopStrays, max(now.RecoveryKey, c.RecoveryKey)
 	if c.Keys != nil {
 		next.Keys = proto.CloneOf(c.Keys)
@@ -34,6 +44,8 @@ func (t *Txn) ApplyClusterChange(now *pb.ClusterMeta, c *pb.ChangeCluster) (next
 	switch was, is := now.Keys.GetRotation(), next.Keys.GetRotation(); {
 	case now.Paused && !next.Paused:
 		e = ClusterEvent{"cluster.resumed", t.Textf("scheduling on the restored cluster was resumed%s", by)}
+	case rotatesContentKey:
+		e = ClusterEvent{"cluster.rotated", t.Textf("the content key was rotated to epoch %d%s", next.ContentKeyEpoch, by)}
 	case was == nil && is != nil:
 		e = ClusterEvent{"cluster.rotation", KeyKindText[is.Kind] + " is being rotated" + by}
 	case was != nil && is == nil:

@@ -6,6 +6,8 @@ import (
 	"iter"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	"llmos/fsm/access"
 	"llmos/fsm/state"
 	"llmos/proto/fault"
@@ -44,13 +46,13 @@ func AdvanceRotation(ctx context.Context, c RotationBackend) error {
 	if err != nil || len(pendingMembers(ring, servers, rotationNodes(st), c.Now().UnixMilli())) > 0 {
 		return err
 	}
-	return proposeKeyRing(ctx, c, ringAtNextStep(ring, c.Now().UnixMilli()), "")
+	return proposeClusterChange(ctx, c, &pb.ChangeCluster{Keys: ringAtNextStep(ring, c.Now().UnixMilli())})
 }
 
-func proposeKeyRing(ctx context.Context, c RotationBackend, ring *pb.KeyRing, user string) error {
+func proposeClusterChange(ctx context.Context, c RotationBackend, change *pb.ChangeCluster) error {
 	ctx, cancel := context.WithTimeout(ctx, proposeTimeout)
 	defer cancel()
-	results, err := c.Propose(ctx, &pb.Command{Op: &pb.Command_ChangeCluster{ChangeCluster: &pb.ChangeCluster{Keys: ring, User: user}}})
+	results, err := c.Propose(ctx, &pb.Command{Op: &pb.Command_ChangeCluster{ChangeCluster: change}})
 	if err != nil {
 		return err
 	}
@@ -65,8 +67,10 @@ func (m *Manager) StartRotation(ctx context.Context, c RotationBackend, st *stat
 	r := ring.GetRotation()
 	restart := r != nil && req.Now && r.Kind == kind
 	switch {
+	case kind == pb.KeyKind_KEY_KIND_CONTENT:
+		return m.rotateContentKey(ctx, c, st, req, user)
 	case kind != pb.KeyKind_KEY_KIND_GOSSIP && kind != pb.KeyKind_KEY_KIND_AUTHORITY:
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "unknown key type: only the CA and the gossip key can be rotated").At("kind", 0)
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "unknown key type: only the CA, the gossip key and the content key can be rotated").At("kind", 0)
 	case kind == pb.KeyKind_KEY_KIND_GOSSIP && (req.Now || req.KeepMs != 0):
 		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "--now and --keep do not apply to the gossip key, because the old gossip key is removed as soon as all members have the new key").Hint("omit --now and --keep").At("now", 0)
 	case req.KeepMs < 0 || req.KeepMs > maxCARetention.Milliseconds() || req.KeepMs > 0 && req.Now:
@@ -93,10 +97,12 @@ func (m *Manager) StartRotation(ctx context.Context, c RotationBackend, st *stat
 		r.KeepUntilMs = now.Add(max(time.Duration(req.KeepMs)*time.Millisecond, c.MinCARetention())).UnixMilli()
 	}
 	next := ringWithRotationStarted(ring, r, current, added)
-	if err := proposeKeyRing(ctx, c, next, user); err != nil {
+	if err := proposeClusterChange(ctx, c, &pb.ChangeCluster{Keys: next, User: user}); err != nil {
 		return nil, err
 	}
-	return &pb.Keys{Keys: m.keyViews(&pb.ClusterMeta{Keys: next, CreatedMs: st.Cluster().CreatedMs}), Rotation: next.Rotation, Missing: pendingMembers(next, servers, rotationNodes(st), now.UnixMilli())}, nil
+	cluster := proto.CloneOf(st.Cluster())
+	cluster.Keys = next
+	return &pb.Keys{Keys: m.keyViews(cluster), Rotation: next.Rotation, Missing: pendingMembers(next, servers, rotationNodes(st), now.UnixMilli())}, nil
 }
 
 // generateNextKey generates a new key of the given kind. It returns the current key and the new
@@ -168,7 +174,7 @@ func (m *Manager) keyViews(cluster *pb.ClusterMeta) (out []*pb.KeyView) {
 		CreatedMs: authority.NotBefore.UnixMilli(), Fingerprint: caFingerprint(transport.ComputeCAPin(authority))})
 	add(pb.KeyKind_KEY_KIND_GOSSIP, cluster.GetKeys().GetGossip(), &pb.KeyView{Kind: pb.KeyKind_KEY_KIND_GOSSIP,
 		CreatedMs: cluster.GetCreatedMs(), Fingerprint: gossipFingerprint(h.gossip[0])})
-	return out
+	return append(out, m.contentKeyView(cluster))
 }
 
 // rotationNodes iterates over the nodes that take part in a rotation. A revoked node stays in the

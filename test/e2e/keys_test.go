@@ -82,6 +82,39 @@ func TestGossipKeyRotationSurvivesOutages(t *testing.T) {
 	}
 }
 
+// TestContentKeyRotation rotates the content key and then reads an artifact on both nodes. A CA
+// rotation must not block the next rotation.
+func TestContentKeyRotation(t *testing.T) {
+	_, c := start(t, 1, 2, "none")
+	fingerprint := func() string {
+		_, row, _ := strings.Cut(did(t, c, "keys"), "\ncontent ")
+		return strings.Fields(row)[1]
+	}
+	rotate := func(want string, flags ...string) {
+		t.Helper()
+		if got := did(t, c, append([]string{"keys", "rotate", "content"}, flags...)...); got != want {
+			t.Errorf("llmos keys rotate content %v printed %q, want %q", flags, got, want)
+		}
+	}
+	first := fingerprint()
+	rotate("the content key would be rotated to epoch 1\ndry run: no changes were applied\n", "--dry-run")
+	refuses(t, c, "--now and --keep do not apply to the content key, because its rotation completes immediately", "keys", "rotate", "content", "--now")
+	if got := fingerprint(); got != first {
+		t.Errorf("llmos keys shows the fingerprint %s before a rotation, want %s", got, first)
+	}
+	rotate("rotated the content key to epoch 1; new transfers use new keys\n")
+	if got := fingerprint(); got == first {
+		t.Errorf("llmos keys shows the fingerprint %s after a rotation, want another fingerprint", got)
+	}
+	dir, _ := dataSet(t, "data", 100_000)
+	did(t, c, "data", "push", "--copies", "1", dir, "data")
+	for _, agent := range c.Agents {
+		did(t, c, "run", "--wait", "--where", "node = "+agent.Name, "--input", "data", "--", "sh", "-c", "ls $LLMOS_INPUTS/data")
+	}
+	did(t, c, "keys", "rotate", "ca")
+	rotate("rotated the content key to epoch 2; new transfers use new keys\n")
+}
+
 // notInClear checks that the key does not appear unencrypted in a server's replicated data.
 func notInClear(t *testing.T, dir, key string) {
 	t.Helper()

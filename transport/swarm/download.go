@@ -26,6 +26,9 @@ type downloadConn struct {
 	id          int // source ID in the chunkPicker
 	conn        *transport.BulkConn
 	reader      *bufio.Reader
+	grant       *accessGrant // from the ticket that opened this connection
+	controlOut  controlStream
+	controlIn   controlStream
 	wake        *broadcastSignal // wakes requestLoop
 	cancel      context.CancelCauseFunc
 	prefetched  int      // number of leading chunks requested before the content was opened
@@ -66,11 +69,17 @@ func (f *activeFetch) downloadFrom(ctx context.Context, worker *sourceWorker) (m
 // dial opens a connection to a source. The caller must call download on the result.
 func (f *activeFetch) dial(ctx context.Context, source Source, stripe bool) (in *downloadConn, manifestBytes int64, err error) {
 	f.mu.Lock()
-	hello := &pb.BulkHello{Ticket: f.request.Ticket, Background: !f.foreground.Load(), HeaderTags: !f.fullTags, AcceptsStripes: !stripe, Stripe: stripe}
+	hello := &pb.BulkHello{Ticket: f.request.Ticket, Background: !f.foreground.Load(), HeaderTags: !f.fullTags, ControlTags: true, AcceptsStripes: !stripe, Stripe: stripe}
 	if base := f.request.Base; base != (chunk.Digest{}) {
 		hello.BaseSha256 = base[:]
 	}
 	f.mu.Unlock()
+	// The source encrypts with the key in this ticket, which can be newer than the fetch's first ticket.
+	_, grant, err := parseTicket(hello.Ticket)
+	if err != nil {
+		return nil, 0, err
+	}
+	hello.HeaderTags = hello.HeaderTags && !grant.sealer.encrypts()
 	message, err := proto.Marshal(hello)
 	if err != nil {
 		return nil, 0, err
@@ -84,8 +93,10 @@ func (f *activeFetch) dial(ctx context.Context, source Source, stripe bool) (in 
 		_ = conn.Close()
 		return nil, 0, fmt.Errorf("cannot decode the source node's response: %w", err)
 	}
-	return &downloadConn{fetch: f, source: source, conn: conn, reader: bufio.NewReaderSize(conn, 16<<10), wake: newBroadcastSignal(),
-		headerTags: hello.HeaderTags, isStripe: stripe, stripeAddrs: stripeAddrs(source.Addr, welcome.StripeIps)}, welcome.ManifestBytes, nil
+	in = &downloadConn{fetch: f, source: source, grant: grant, conn: conn, reader: bufio.NewReaderSize(conn, 16<<10), wake: newBroadcastSignal(),
+		headerTags: hello.HeaderTags, isStripe: stripe, stripeAddrs: stripeAddrs(source.Addr, welcome.StripeIps)}
+	in.controlOut, in.controlIn = newControlStreams(conn, welcome.ControlTags)
+	return in, welcome.ManifestBytes, nil
 }
 
 // download receives chunks until the connection ends, and closes the connection. It calls onReady
@@ -181,10 +192,12 @@ func (d *downloadConn) requestLoop(ctx context.Context) error {
 			victim.toCancel = append(victim.toCancel, taken...)
 			victim.wake.broadcast()
 		}
-		drops, corruptErr := d.toCancel, d.corruptErr
+		drops, corrupt, corruptErr := d.toCancel, d.corruptChunks, d.corruptErr
 		d.toCancel = nil
-		out := appendChunkRangeFrames(appendChunkRangeFrames(appendChunkRangeFrames(nil, kindCancelChunks, drops), kindReportCorrupt, d.corruptChunks), kindRequestChunks, want)
 		f.mu.Unlock()
+		out := d.controlOut.appendChunkRanges(nil, kindCancelChunks, drops)
+		out = d.controlOut.appendChunkRanges(out, kindReportCorrupt, corrupt)
+		out = d.controlOut.appendChunkRanges(out, kindRequestChunks, want)
 		if len(out) > 0 {
 			_ = d.conn.SetWriteDeadline(time.Now().Add(frameTimeout))
 			if _, err := d.conn.Write(out); err != nil {
@@ -216,25 +229,11 @@ func (d *downloadConn) requestWindowLocked() int {
 	return window
 }
 
-// appendChunkRangeFrames appends frames of kind k that name the given chunks, one frame per run of
-// consecutive indices.
-func appendChunkRangeFrames(out []byte, k frameKind, chunks []int) []byte {
-	for at := 0; at < len(chunks); {
-		n := 1
-		for at+n < len(chunks) && chunks[at+n] == chunks[at]+n && n < maxChunksPerRequest {
-			n++
-		}
-		out = append(out, make([]byte, headerBytes)...)
-		(&frameHeader{kind: k, index: chunks[at], size: n}).marshalTo(out[len(out)-headerBytes:])
-		at += n
-	}
-	return out
-}
-
-// readFrame reads the next frame that has a payload into a pooled buffer, skipping keepalives.
+// readFrame reads the next frame that has a payload into a pooled buffer. It handles the
+// control frames before that frame.
 func (d *downloadConn) readFrame() (h frameHeader, frame []byte, err error) {
 	var head [headerBytes]byte
-	for h.length == 0 {
+	for {
 		if err := d.conn.SetReadDeadline(time.Now().Add(idleTimeout)); err != nil {
 			return h, nil, err
 		}
@@ -244,14 +243,21 @@ func (d *downloadConn) readFrame() (h frameHeader, frame []byte, err error) {
 		if h, err = parseHeader(head[:]); err != nil {
 			return h, nil, err
 		}
-		if h.kind == kindUnavailable {
-			return h, nil, ErrContentUnavailable
+		if h.kind.hasPayload() {
+			break
 		}
-		if h.kind == kindOfferStripes {
+		if err := d.controlIn.verify(d.reader, head[:], h); err != nil {
+			return h, nil, err
+		}
+		switch h.kind {
+		case kindKeepalive:
+		case kindUnavailable:
+			return h, nil, ErrContentUnavailable
+		case kindOfferStripes:
 			d.fetch.mu.Lock()
 			d.offered = true
 			d.fetch.mu.Unlock()
-		} else if h.length == 0 && h.kind != kindKeepalive {
+		default:
 			return h, nil, fmt.Errorf("%w: unexpected frame type %d from the source node", errInvalidFrame, h.kind)
 		}
 	}
@@ -288,7 +294,7 @@ func (d *downloadConn) ensureContentOpen(ctx context.Context, manifestBytes int6
 	if err != nil {
 		return fmt.Errorf("fetch the manifest: %w", err)
 	}
-	m, err := chunk.DecodeManifest(f.grant.content, data)
+	m, err := chunk.DecodeManifest(f.digest, data)
 	if err != nil {
 		return err
 	}
@@ -318,9 +324,7 @@ func (d *downloadConn) requestInitialChunks(m *chunk.Manifest) error {
 	if d.prefetched == 0 {
 		return nil
 	}
-	var want [headerBytes]byte
-	(&frameHeader{kind: kindRequestChunks, size: d.prefetched}).marshalTo(want[:])
-	_, err := d.conn.Write(want[:])
+	_, err := d.conn.Write(d.controlOut.appendFrame(nil, kindRequestChunks, 0, d.prefetched))
 	return err
 }
 
@@ -338,9 +342,7 @@ func (d *downloadConn) downloadManifest(size int64) ([]byte, error) {
 	if size <= 0 || size > chunk.MaxManifestBytes {
 		return nil, fmt.Errorf("%w: invalid manifest size of %d bytes", errInvalidFrame, size)
 	}
-	var ask [headerBytes]byte
-	(&frameHeader{kind: kindRequestManifest}).marshalTo(ask[:])
-	if _, err := d.conn.Write(ask[:]); err != nil {
+	if _, err := d.conn.Write(d.controlOut.appendFrame(nil, kindRequestManifest, 0, 0)); err != nil {
 		return nil, err
 	}
 	var (
@@ -355,7 +357,7 @@ func (d *downloadConn) downloadManifest(size int64) ([]byte, error) {
 		if h.kind != kindManifest || h.index != i || int64(len(data)+h.size) > size || h.size == 0 {
 			return nil, fmt.Errorf("%w: expected part %d of the manifest", errInvalidFrame, i)
 		}
-		body, err := d.fetch.grant.sealer.open(make([]byte, 0, h.length), frame, h, chunk.Digest{})
+		body, err := d.grant.sealer.open(make([]byte, 0, h.length), frame, h, chunk.Digest{})
 		if err == nil {
 			data = append(data, make([]byte, h.size)...)
 			err = dec.Decode(data[len(data)-h.size:], h.codec, codec.Bytes, body)

@@ -32,7 +32,7 @@ func (e *frameEncoder) buildChunkFrame(i int) (*frame, error) {
 	if !hasBase {
 		h.codec, selected = o.selector.selectWithoutSample(k.DType)
 	}
-	if selected && h.codec == codec.Plain && o.headerTags && o.grant.sealer.aead == nil && k.Size >= minSendfileBytes {
+	if selected && h.codec == codec.Plain && o.headerTags && k.Size >= minSendfileBytes {
 		if file, err := o.content.OpenChunk(i); err == nil { // otherwise, the read below handles the error
 			h.integrity = integrityHeaderChecksum
 			f := newFrame(o.frameKeyFor(i), h, chunk.Digest{}, o.grant.sealer.sealHeader(make([]byte, headerBytes, headerBytes+tagBytes), h))
@@ -80,7 +80,8 @@ func (e *frameEncoder) encodeAndSeal(buf, raw []byte, h frameHeader, t codec.DTy
 	if h.codec == codec.Delta {
 		baseDigest = o.base.digestOrZero()
 	}
-	if h.integrity = o.grant.sealer.integrityMode(o.headerTags && h.kind == kindChunk && h.codec == codec.Plain); h.integrity.hasHeaderTag() {
+	if o.headerTags && h.kind == kindChunk && h.codec == codec.Plain {
+		h.integrity = integrityHeaderChecksum
 		out = o.grant.sealer.sealHeader(out, h)
 	} else {
 		out = o.grant.sealer.seal(out, h, baseDigest)
@@ -156,7 +157,7 @@ func typicalRates() (r codec.Rates) {
 
 func (c *codecSelector) initForConn(o *uploadConn) {
 	c.selector = codec.NewSelector(typicalRates())
-	c.link = codec.LinkStats{Goodput: defaultGoodput, IdleCores: numCodecWorkers(), Encrypted: o.grant.sealer.aead != nil, CheapPlain: o.headerTags}
+	c.link = codec.LinkStats{Goodput: defaultGoodput, IdleCores: numCodecWorkers(), Encrypted: o.grant.sealer.encrypts(), CheapPlain: o.headerTags}
 	c.limit = float64(o.swarm.PeerBytesPerSecond)
 	if from, to := tcpAddrIP(o.conn.LocalAddr()), tcpAddrIP(o.conn.RemoteAddr()); from != nil && from.Equal(to) {
 		c.link.SharedCores, c.link.Goodput = true, 0

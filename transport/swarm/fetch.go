@@ -110,7 +110,8 @@ func (s *Swarm) getOrCreateFetch(p *accessGrant, o FetchRequest) (f *activeFetch
 
 // UpdateSources replaces the sources of a running fetch and, if ticket is not nil, the ticket. The
 // fallback sources do not change. A removed source stays in use until one of the new sources has
-// connected. UpdateSources reports whether the content is being fetched.
+// connected. Open connections keep the key of the ticket that opened them. UpdateSources reports
+// whether the content is being fetched.
 func (s *Swarm) UpdateSources(d chunk.Digest, sources []Source, ticket *pb.SignedTicket) bool {
 	s.mu.Lock()
 	f := s.fetches[d]
@@ -147,7 +148,7 @@ func (s *Swarm) isFetching(d chunk.Digest) bool {
 // activeFetch is the state of a running Fetch.
 type activeFetch struct {
 	swarm        *Swarm
-	grant        *accessGrant
+	digest       chunk.Digest
 	contentReady chan struct{} // closed when content is set
 	done         chan struct{} // closed when err is set
 	err          error
@@ -192,7 +193,7 @@ func newActiveFetch(s *Swarm, p *accessGrant, o FetchRequest) *activeFetch {
 	if o.StallTimeout == 0 {
 		o.StallTimeout = DefaultStallTimeout
 	}
-	f := &activeFetch{swarm: s, grant: p, request: o, contentReady: make(chan struct{}), done: make(chan struct{}), wake: newBroadcastSignal(), startedAt: time.Now(),
+	f := &activeFetch{swarm: s, digest: p.content, request: o, contentReady: make(chan struct{}), done: make(chan struct{}), wake: newBroadcastSignal(), startedAt: time.Now(),
 		arrivals: make(chan receivedChunk), manifestSlot: make(chan struct{}, 1), conns: map[int]*downloadConn{}, failing: map[string]bool{}, lastChunkAt: time.Now()}
 	f.foreground.Store(!o.Background)
 	return f
@@ -230,7 +231,7 @@ var errPromotedToForeground = errors.New("the background transfer is restarting 
 // until the fetch completes or fails.
 func (f *activeFetch) run(ctx context.Context) error {
 	ctx, cancel := context.WithCancel(ctx)
-	frameSignal, done := f.swarm.acquireContent(f.grant.content)
+	frameSignal, done := f.swarm.acquireContent(f.digest)
 	f.frameSignal = frameSignal
 	defer done()
 	var work sync.WaitGroup
@@ -255,7 +256,7 @@ func (f *activeFetch) run(ctx context.Context) error {
 			done, err = sources.reconcile()
 		}
 		if done && err != nil {
-			return fmt.Errorf("fetch %s: %w", f.grant.content, errors.Join(append([]error{err}, sources.sourceErrors()...)...))
+			return fmt.Errorf("fetch %s: %w", f.digest, errors.Join(append([]error{err}, sources.sourceErrors()...)...))
 		}
 		if done {
 			return nil
@@ -314,7 +315,7 @@ func (f *activeFetch) openLocalState(ctx context.Context) error {
 			f.request.Base = chunk.Digest{}
 		}
 	}
-	m, err := f.swarm.Store.Manifest(f.grant.content)
+	m, err := f.swarm.Store.Manifest(f.digest)
 	if err != nil {
 		return nil // no earlier attempt; a source will supply the manifest
 	}
@@ -347,7 +348,7 @@ func (f *activeFetch) closeContent() {
 	}
 	if f.content != nil {
 		if err := f.content.Close(); err != nil {
-			f.swarm.Log.Warn("failed to save the fetched content; it may need to be fetched again", "content", f.grant.content, "error", err)
+			f.swarm.Log.Warn("failed to save the fetched content; it may need to be fetched again", "content", f.digest, "error", err)
 		}
 	}
 }

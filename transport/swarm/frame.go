@@ -26,8 +26,11 @@ import (
 // checksum. The tag also covers the content's digest and the header, so one chunk cannot be
 // substituted for another in transit.
 //
-// An uncompressed chunk can have a header tag, which does not cover the payload. The receiver does
-// not parse such a payload, and verifies it against the manifest or the header's checksum anyway.
+// Without encryption, an uncompressed chunk can have a header tag, which does not cover the payload.
+// The receiver does not parse such a payload, and verifies it against the manifest or the header's
+// checksum anyway.
+//
+// A control frame has no payload. Its header is followed by a tag; see controlStream.
 const (
 	headerBytes              = 32
 	tagBytes                 = 16
@@ -57,22 +60,23 @@ const (
 	kindOfferStripes     frameKind = 10 // from the source: additional connections may speed up the transfer
 )
 
+// hasPayload reports whether k is a data frame. All other frames are control frames.
+func (k frameKind) hasPayload() bool {
+	return k == kindChunk || k == kindManifest || k == kindCodecExplanation
+}
+
 // integrityMode selects how a payload is protected.
 type integrityMode uint8
 
 const (
-	integrityChecksum integrityMode = 1 // XXH3-128; detects accidental corruption but not tampering
-	integrityAEAD     integrityMode = 2 // AES-128-GCM
-	// The following modes have a header tag.
+	integrityChecksum       integrityMode = 1 // XXH3-128; detects accidental corruption but not tampering
+	integrityAEAD           integrityMode = 2 // AES-GCM
 	integrityHeaderChecksum integrityMode = 3 // XXH3-128 of the header
-	integrityHeaderAEAD     integrityMode = 4 // AES-128-CTR, and an AES-128-GCM tag of the header
+	// The value 4 is reserved. Released agents send it only to receivers that request header tags
+	// for an encrypted transfer.
 )
 
-func (m integrityMode) hasHeaderTag() bool {
-	return m == integrityHeaderChecksum || m == integrityHeaderAEAD
-}
-
-func (m integrityMode) isEncrypted() bool { return m == integrityAEAD || m == integrityHeaderAEAD }
+func (m integrityMode) hasHeaderTag() bool { return m == integrityHeaderChecksum }
 
 // frameHeader is a decoded frame header.
 type frameHeader struct {
@@ -94,7 +98,7 @@ func (h *frameHeader) setChunkChecksum(m chunk.Checksum) {
 
 // chunkChecksum returns the checksum stored by setChunkChecksum, or zero for an encrypted frame.
 func (h *frameHeader) chunkChecksum() chunk.Checksum {
-	if h.integrity.isEncrypted() {
+	if h.integrity == integrityAEAD {
 		return 0
 	}
 	return chunk.Checksum(binary.LittleEndian.Uint64(h.nonce[:]))
@@ -142,7 +146,7 @@ func (h *frameHeader) invalidReason(zero byte) string {
 	switch h.kind {
 	case kindChunk, kindManifest, kindCodecExplanation:
 		switch {
-		case h.integrity < integrityChecksum || h.integrity > integrityHeaderAEAD:
+		case h.integrity < integrityChecksum || h.integrity > integrityHeaderChecksum:
 			return "unknown integrity mode"
 		case h.integrity.hasHeaderTag() && (h.kind != kindChunk || h.codec != codec.Plain || h.length != h.size+tagBytes):
 			return "only an uncompressed chunk may have a header tag"
@@ -150,7 +154,8 @@ func (h *frameHeader) invalidReason(zero byte) string {
 			return fmt.Sprintf("a chunk of %d bytes cannot have a payload of %d bytes", h.size, h.length)
 		}
 	case kindKeepalive, kindUnavailable, kindRequestChunks, kindCancelChunks, kindRequestManifest, kindReportCorrupt, kindOfferStripes:
-		if h.length != 0 || h.codec != 0 || h.integrity != 0 || h.nonce != [nonceBytes]byte{} {
+		tagged, untagged := h.integrity == integrityAEAD && h.length == tagBytes, h.integrity == 0 && h.length == 0
+		if !tagged && !untagged || h.codec != 0 || h.nonce != [nonceBytes]byte{} {
 			return "the control frame has fields that only data frames may set"
 		}
 		if h.size > maxChunksPerRequest {

@@ -68,7 +68,7 @@ func FuzzHeader(f *testing.F) {
 	for _, s := range sealers(f) {
 		f.Add(seal(s, frameHeader{kind: kindChunk, index: 7, size: 9}, chunk.Digest{}, []byte("some text"))[:headerBytes])
 	}
-	f.Add(appendChunkRangeFrames(nil, kindRequestChunks, []int{3, 4, 5}))
+	f.Add(new(controlStream).appendChunkRanges(nil, kindRequestChunks, []int{3, 4, 5}))
 	f.Fuzz(func(t *testing.T, data []byte) {
 		h, err := parseHeader(data)
 		if err != nil {
@@ -101,32 +101,38 @@ func TestFrameCacheStaysWithinByteLimit(t *testing.T) {
 	}
 }
 
-func TestHeaderTagBindsTheHeaderAndUsesTheGCMKeystream(t *testing.T) {
+func TestHeaderTagBindsTheHeaderAndRequiresAnUnencryptedTransfer(t *testing.T) {
 	body := bytes.Repeat([]byte("some text "), 50)
-	for name, s := range sealers(t) {
-		frame := s.sealHeader(append(make([]byte, headerBytes), body...), frameHeader{kind: kindChunk, index: 7, size: len(body)})
-		h, err := parseHeader(frame)
-		if err != nil {
-			t.Fatal(name, err)
+	s := sealers(t)["summed"]
+	frame := s.sealHeader(append(make([]byte, headerBytes), body...), frameHeader{kind: kindChunk, index: 7, size: len(body)})
+	h, err := parseHeader(frame)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if got, err := s.open(nil, frame, h, chunk.Digest{}); err != nil || !bytes.Equal(got, body) {
+		t.Errorf("open() = %q, %v; want the payload", got, err)
+	}
+	if _, err := sealers(t)["sealed"].open(nil, frame, h, chunk.Digest{}); !errors.Is(err, errIntegrityCheck) {
+		t.Errorf("open() with a key = %v, want %v", err, errIntegrityCheck)
+	}
+	for _, c := range []struct {
+		field  string
+		change func(*frameHeader)
+		want   error
+	}{
+		{"index", func(h *frameHeader) { h.index++ }, errIntegrityCheck},
+		{"checksum", func(h *frameHeader) { h.nonce[0]++ }, errIntegrityCheck},
+		{"codec", func(h *frameHeader) { h.codec = codec.Zstd }, errInvalidFrame},
+		{"integrity mode", func(h *frameHeader) { h.integrity = 4 }, errInvalidFrame},
+	} {
+		forged, changed := bytes.Clone(frame), h
+		c.change(&changed)
+		changed.marshalTo(forged)
+		if _, err = parseHeader(forged); err == nil {
+			_, err = s.open(nil, forged, changed, chunk.Digest{})
 		}
-		if open, err := s.open(make([]byte, 0, len(frame)), frame, h, chunk.Digest{}); err != nil || !bytes.Equal(open, body) {
-			t.Errorf("%s: the frame opens to %q, %v", name, open, err)
-		}
-		if s.aead != nil && !bytes.Equal(frame[headerBytes:][:len(body)], s.aead.Seal(nil, h.nonce[:], body, nil)[:len(body)]) {
-			t.Error("the ciphertext differs from that of GCM")
-		}
-		for field, change := range map[string]func(*frameHeader){"index": func(h *frameHeader) { h.index++ }, "nonce": func(h *frameHeader) { h.nonce[0]++ }} {
-			forged, changed := bytes.Clone(frame), h
-			change(&changed)
-			changed.marshalTo(forged)
-			if _, err := s.open(make([]byte, 0, len(frame)), forged, changed, chunk.Digest{}); !errors.Is(err, errIntegrityCheck) {
-				t.Errorf("%s: with another %s: %v", name, field, err)
-			}
-		}
-		h.codec = codec.Zstd
-		h.marshalTo(frame)
-		if _, err := parseHeader(frame); !errors.Is(err, errInvalidFrame) {
-			t.Errorf("%s: a compressed chunk with a header tag: %v", name, err)
+		if !errors.Is(err, c.want) {
+			t.Errorf("parseHeader() and open() with another %s = %v, want %v", c.field, err, c.want)
 		}
 	}
 }
@@ -134,14 +140,14 @@ func TestHeaderTagBindsTheHeaderAndUsesTheGCMKeystream(t *testing.T) {
 // TestFrameCacheHidesHeaderTagsFromOlderReceivers covers relaying during a rolling upgrade.
 func TestFrameCacheHidesHeaderTagsFromOlderReceivers(t *testing.T) {
 	r := newFrameCache(1 << 20)
-	for i, mode := range []integrityMode{integrityAEAD, integrityHeaderAEAD} {
+	for i, mode := range []integrityMode{integrityChecksum, integrityHeaderChecksum} {
 		f := newFrame(frameKey{index: i}, frameHeader{integrity: mode}, chunk.Digest{}, getBuffer(100))
 		r.put(f)
 		f.release()
 		if !r.has(frameKey{index: i, headerTag: true}, chunk.Digest{}) {
 			t.Errorf("mode %d: a new receiver does not get the frame", mode)
 		}
-		if got, want := r.has(frameKey{index: i}, chunk.Digest{}), mode == integrityAEAD; got != want {
+		if got, want := r.has(frameKey{index: i}, chunk.Digest{}), mode == integrityChecksum; got != want {
 			t.Errorf("mode %d: an older receiver gets the frame: %v, want %v", mode, got, want)
 		}
 	}

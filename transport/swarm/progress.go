@@ -47,7 +47,7 @@ func (s *Swarm) FetchProgress() []Progress {
 func (f *activeFetch) progress() Progress {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	p := Progress{Content: f.grant.content, Name: f.request.Name, Since: f.startedAt, Moved: f.receivedBytes.Load(), Wire: f.wireBytes.Load(),
+	p := Progress{Content: f.digest, Name: f.request.Name, Since: f.startedAt, Moved: f.receivedBytes.Load(), Wire: f.wireBytes.Load(),
 		Rate: f.meter.rate, Background: !f.foreground.Load(), Reason: f.codecExplanation}
 	for _, in := range f.conns {
 		p.Sources = append(p.Sources, in.source.NodeID)

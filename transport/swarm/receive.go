@@ -55,7 +55,7 @@ func (d *downloadConn) receiveLoop(ctx context.Context) error {
 
 // handleCodecExplanation stores the source's explanation of its choice of codec.
 func (d *downloadConn) handleCodecExplanation(h frameHeader, frame []byte) {
-	if body, err := d.fetch.grant.sealer.open(make([]byte, 0, h.length), frame, h, chunk.Digest{}); err == nil {
+	if body, err := d.grant.sealer.open(make([]byte, 0, h.length), frame, h, chunk.Digest{}); err == nil {
 		d.fetch.mu.Lock()
 		d.fetch.codecExplanation = string(body)
 		d.fetch.mu.Unlock()
@@ -76,25 +76,26 @@ func (f *activeFetch) processReceivedChunks(ctx context.Context) {
 	}
 }
 
-// processChunk verifies a frame, caches the unchanged frame for relaying, and writes the decoded
-// chunk to the store.
+// processChunk verifies a frame's tag, caches the unchanged frame for relaying, and writes the
+// decoded chunk to the store. The tag of an encrypted frame covers the payload, so a chunk that was
+// changed in transit is never relayed.
 func (f *activeFetch) processChunk(dec *codec.Decoder, a receivedChunk) {
 	var baseDigest chunk.Digest
 	if a.header.codec == codec.Delta {
 		baseDigest = f.base.digestOrZero()
 	}
 	var open []byte
-	if a.header.integrity.isEncrypted() {
+	if a.header.integrity == integrityAEAD {
 		open = getBuffer(a.header.length)
 		defer putBuffer(open)
 	}
-	body, err := f.grant.sealer.open(open, a.frame, a.header, baseDigest)
+	body, err := a.conn.grant.sealer.open(open, a.frame, a.header, baseDigest)
 	if err != nil {
 		putBuffer(a.frame)
 		a.conn.cancel(err) // the chunk index is unreliable, so reconnect and repeat all pending requests
 		return
 	}
-	key := frameKey{content: f.grant.content, key: f.grant.key, index: a.header.index}
+	key := frameKey{content: f.digest, key: a.conn.grant.key, index: a.header.index}
 	frame := newFrame(key, a.header, baseDigest, a.frame)
 	defer frame.release()
 	if !f.claimReceivedChunk(a) {
@@ -192,7 +193,7 @@ func (d *downloadConn) reportCorruptChunk(i int, reason error) {
 
 // retryChunk requests a chunk again after the received copy proved unusable.
 func (f *activeFetch) retryChunk(a receivedChunk, err error) {
-	f.swarm.Log.Warn("received chunk is unusable; fetching it again", "content", f.grant.content, "chunk", a.header.index, "from", a.conn.source.NodeID, "error", err)
+	f.swarm.Log.Warn("received chunk is unusable; fetching it again", "content", f.digest, "chunk", a.header.index, "from", a.conn.source.NodeID, "error", err)
 	f.mu.Lock()
 	f.picker.markMissing(a.header.index)
 	f.wakeConnsLocked()

@@ -5,7 +5,6 @@ import (
 	"crypto/cipher"
 	"crypto/rand"
 	"crypto/subtle"
-	"encoding/binary"
 	"fmt"
 
 	"github.com/zeebo/xxh3"
@@ -16,8 +15,7 @@ import (
 // frameSealer encrypts or checksums the frame payloads of one content.
 type frameSealer struct {
 	digest chunk.Digest
-	block  cipher.Block // nil without encryption
-	aead   cipher.AEAD  // nil without encryption
+	aead   cipher.AEAD // nil without encryption
 }
 
 // newFrameSealer returns a sealer that encrypts with key. An empty key selects checksums without
@@ -34,21 +32,18 @@ func newFrameSealer(d chunk.Digest, key []byte) (*frameSealer, error) {
 	if err != nil {
 		return nil, err
 	}
-	s.block = block
 	s.aead, err = cipher.NewGCM(block)
 	return s, err
 }
 
-func (s *frameSealer) integrityMode(headerTag bool) integrityMode {
-	switch {
-	case s.aead == nil && headerTag:
-		return integrityHeaderChecksum
-	case s.aead == nil:
-		return integrityChecksum
-	case headerTag:
-		return integrityHeaderAEAD
+func (s *frameSealer) encrypts() bool { return s.aead != nil }
+
+// integrityMode returns the mode of a frame whose tag covers the payload.
+func (s *frameSealer) integrityMode() integrityMode {
+	if s.encrypts() {
+		return integrityAEAD
 	}
-	return integrityAEAD
+	return integrityChecksum
 }
 
 // associatedData returns the data that the tag covers in addition to the payload. base is the
@@ -64,8 +59,8 @@ func (s *frameSealer) associatedData(head []byte, base chunk.Digest) []byte {
 // and appending the tag. buf must hold headerBytes of space followed by the encoded chunk, with
 // spare capacity for the tag.
 func (s *frameSealer) seal(buf []byte, h frameHeader, base chunk.Digest) []byte {
-	h.integrity, h.length = s.integrityMode(false), len(buf)-headerBytes+tagBytes
-	if s.aead == nil {
+	h.integrity, h.length = s.integrityMode(), len(buf)-headerBytes+tagBytes
+	if !s.encrypts() {
 		h.marshalTo(buf)
 		sum := s.checksum(buf, base)
 		return append(buf, sum[:]...)
@@ -81,22 +76,17 @@ func (s *frameSealer) seal(buf []byte, h frameHeader, base chunk.Digest) []byte 
 // frame. frame is not modified, so it can be relayed. If the frame has a header tag, the caller must
 // verify the payload before using it.
 func (s *frameSealer) open(dst, frame []byte, h frameHeader, base chunk.Digest) ([]byte, error) {
-	if h.integrity != s.integrityMode(h.integrity.hasHeaderTag()) {
+	body := frame[headerBytes:]
+	if h.integrity == integrityHeaderChecksum && !s.encrypts() {
+		if sum := s.headerChecksum(frame, &h); subtle.ConstantTimeCompare(sum[:], body[h.size:]) != 1 {
+			return nil, fmt.Errorf("%w: checksum mismatch in the header of chunk %d", errIntegrityCheck, h.index)
+		}
+		return body[:h.size], nil
+	}
+	if h.integrity != s.integrityMode() {
 		return nil, fmt.Errorf("%w: the frame does not use the negotiated integrity mode", errIntegrityCheck)
 	}
-	body := frame[headerBytes:]
-	if h.integrity.hasHeaderTag() {
-		body, tag := body[:h.size], body[h.size:]
-		if subtle.ConstantTimeCompare(s.appendHeaderTag(nil, frame, &h), tag) != 1 {
-			return nil, fmt.Errorf("%w: the header of chunk %d failed authentication", errIntegrityCheck, h.index)
-		}
-		if s.aead == nil {
-			return body, nil
-		}
-		s.applyKeystream(dst[:h.size], body, &h)
-		return dst[:h.size], nil
-	}
-	if s.aead == nil {
+	if !s.encrypts() {
 		at := len(frame) - tagBytes
 		sum := s.checksum(frame[:at], base)
 		if subtle.ConstantTimeCompare(sum[:], frame[at:]) != 1 {
@@ -116,32 +106,16 @@ func (s *frameSealer) checksum(frame []byte, base chunk.Digest) [tagBytes]byte {
 	return xxh3.Hash128Seed(frame[headerBytes:], xxh3.Hash(s.associatedData(frame, base))).Bytes()
 }
 
-// sealHeader is like seal, but for a frame with a header tag. Without encryption, buf may omit the
-// payload, and the result is then only the header followed by the tag.
+// sealHeader is like seal, but for a frame with a header tag, which is only valid without
+// encryption. buf may omit the payload, and the result is then only the header followed by the tag.
 func (s *frameSealer) sealHeader(buf []byte, h frameHeader) []byte {
-	h.integrity, h.length = s.integrityMode(true), h.size+tagBytes
-	if s.aead != nil {
-		_, _ = rand.Read(h.nonce[:])
-		s.applyKeystream(buf[headerBytes:], buf[headerBytes:], &h)
-	}
+	h.integrity, h.length = integrityHeaderChecksum, h.size+tagBytes
 	h.marshalTo(buf)
-	return s.appendHeaderTag(buf, buf, &h)
+	sum := s.headerChecksum(buf, &h)
+	return append(buf, sum[:]...)
 }
 
-// appendHeaderTag appends the tag of the encoded header head. The tag binds the nonce to the chunk,
-// so an attacker cannot test whether one chunk's ciphertext decrypts to another chunk.
-func (s *frameSealer) appendHeaderTag(dst, head []byte, h *frameHeader) []byte {
-	covered := s.associatedData(head, chunk.Digest{})
-	if s.aead != nil {
-		return s.aead.Seal(dst, h.nonce[:], nil, covered)
-	}
-	sum := xxh3.Hash128(append(covered, h.nonce[:]...)).Bytes()
-	return append(dst, sum[:]...)
-}
-
-// applyKeystream encrypts or decrypts src with the keystream that GCM would use for the header's
-// nonce. GCM reserves the counter value 1 for the tag (NIST SP 800-38D, section 7.1).
-func (s *frameSealer) applyKeystream(dst, src []byte, h *frameHeader) {
-	counter := binary.BigEndian.AppendUint32(h.nonce[:nonceBytes:nonceBytes], 2)
-	cipher.NewCTR(s.block, counter).XORKeyStream(dst, src)
+// headerChecksum computes the header tag of the encoded header head.
+func (s *frameSealer) headerChecksum(head []byte, h *frameHeader) [tagBytes]byte {
+	return xxh3.Hash128(append(s.associatedData(head, chunk.Digest{}), h.nonce[:]...)).Bytes()
 }

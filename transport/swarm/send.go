@@ -41,10 +41,8 @@ func (c *uploadConn) sendLoop(ctx context.Context, ready <-chan *frame) error {
 
 // sendControlFrame sends a frame that has no payload.
 func (c *uploadConn) sendControlFrame(k frameKind) error {
-	var b [headerBytes]byte
-	(&frameHeader{kind: k}).marshalTo(b[:])
 	_ = c.conn.SetWriteDeadline(time.Now().Add(frameTimeout))
-	_, err := c.conn.Write(b[:])
+	_, err := c.conn.Write(c.controlOut.appendFrame(nil, k, 0, 0))
 	return err
 }
 

@@ -134,7 +134,7 @@ func (ss *sourceSet) startWorker(s Source) {
 			done := isPermanentError(err) || corrupt >= maxCorruptChunks || notFound >= maxNotFoundResponses
 			ss.fetch.setSourceFailing(s.NodeID, done || !errors.Is(err, errPromotedToForeground) && !isSourceNotReady(err))
 			worker.recordError(err, done)
-			ss.fetch.swarm.Log.Debug("failed to fetch from a source node", "content", ss.fetch.grant.content, "node", s.NodeID, "for_good", done, "error", err)
+			ss.fetch.swarm.Log.Debug("failed to fetch from a source node", "content", ss.fetch.digest, "node", s.NodeID, "for_good", done, "error", err)
 			ss.fetch.wake.broadcast()
 			if moved {
 				wait = minRetryDelay

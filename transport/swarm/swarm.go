@@ -4,7 +4,8 @@
 // Each agent has one Swarm. Serve sends complete or partial content to members that present a valid
 // ticket. Fetch downloads content from several sources at once, resumes earlier attempts and
 // reassigns chunks from slow sources to faster sources. UpdateSources changes the sources of a
-// running fetch. Received frames are relayed unchanged, even before the chunk is written to disk.
+// running fetch. A received frame is relayed unchanged once its tag is verified, even before the
+// chunk is written to disk.
 //
 // Memory use is bounded regardless of how peers behave. Measured in buffers of about 1 MiB, a fetch
 // uses one per connection and three per core, for at most 4 cores per connection. An upload uses at

@@ -36,9 +36,12 @@ type uploadConn struct {
 	manifest        []byte     // encoded manifest; nil for a stripe
 	base            *deltaBase // nil if deltas are not used
 	background      bool
-	headerTags      bool      // the receiver accepts frames with a header tag
-	mayOfferStripes bool      // cleared by sendLoop when it has sent the offer
-	goodput         recentMax // used only by sendLoop
+	headerTags      bool          // the transfer is unencrypted, and the receiver accepts header tags
+	controlTags     bool          // the receiver supports authenticated control frames
+	controlOut      controlStream // used only by sendLoop
+	controlIn       controlStream // used only by readRequests
+	mayOfferStripes bool          // cleared by sendLoop when it has sent the offer
+	goodput         recentMax     // used only by sendLoop
 	conn            *transport.BulkConn
 	frameSignal     *broadcastSignal
 	releaseContent  func()
@@ -53,7 +56,8 @@ type uploadConn struct {
 
 func newUploadConn(s *Swarm, p *accessGrant, c *chunk.Content, hello *pb.BulkHello) *uploadConn {
 	o := &uploadConn{swarm: s, grant: p, content: c, background: hello.Background, changed: newBroadcastSignal(),
-		headerTags:      hello.HeaderTags && c.Manifest().HasChunkHashes(),
+		headerTags:      hello.HeaderTags && !p.sealer.encrypts() && c.Manifest().HasChunkHashes(),
+		controlTags:     hello.ControlTags,
 		mayOfferStripes: hello.AcceptsStripes && !hello.Background && s.PeerBytesPerSecond == 0}
 	if !hello.Stripe {
 		o.manifest = c.Manifest().Encode()
@@ -66,7 +70,7 @@ func newUploadConn(s *Swarm, p *accessGrant, c *chunk.Content, hello *pb.BulkHel
 }
 
 func (c *uploadConn) encodeWelcome() []byte {
-	welcome := &pb.BulkWelcome{ManifestBytes: int64(len(c.manifest)), Base: c.base != nil}
+	welcome := &pb.BulkWelcome{ManifestBytes: int64(len(c.manifest)), Base: c.base != nil, ControlTags: c.controlTags}
 	for _, ip := range c.swarm.StripeIPs {
 		welcome.StripeIps = append(welcome.StripeIps, ip.String())
 	}
@@ -99,6 +103,7 @@ func (c *uploadConn) run(ctx context.Context) error {
 	defer cancel(nil)
 	stop := context.AfterFunc(ctx, func() { _ = c.conn.Close() })
 	defer stop()
+	c.controlOut, c.controlIn = newControlStreams(c.conn, c.controlTags)
 	c.selector.initForConn(c)
 	ready := make(chan *frame, sendQueueDepth)
 	var work sync.WaitGroup
@@ -136,6 +141,9 @@ func (c *uploadConn) readRequests(context.Context) error {
 			return errors.Join(errPeerDisconnected, err)
 		}
 		h, err := parseHeader(head)
+		if err == nil {
+			err = c.controlIn.verify(in, head, h)
+		}
 		if err != nil {
 			return err
 		}

@@ -16,11 +16,11 @@ import (
 )
 
 const (
-	plainMark  = 0x4c // the first byte after the connection leaves TLS
-	headBytes  = 32   // size of a frame header
-	lengthAt   = 12   // offset of the payload length in a frame header
-	recordHead = 5    // size of a TLS record header
-	noteKind   = 8    // the kind of the optional note frames
+	plainMark    = 0x4c // the first byte after the connection leaves TLS
+	headBytes    = 32   // size of a frame header
+	lengthAt     = 12   // offset of the payload length in a frame header
+	recordHead   = 5    // size of a TLS record header
+	manifestKind = 2    // the frame kind of a piece of the manifest
 )
 
 // wire is a proxy between a source and its readers that can corrupt or delay the frames that pass
@@ -28,10 +28,13 @@ const (
 type wire struct {
 	net.Listener
 	to string
-	// harm receives each frame, numbered from 0 across all connections, and returns the data to
-	// send instead. If harm returns an error, the proxy sends that data and then closes the
-	// connection.
+	// harm receives each chunk and manifest frame, numbered from 0 across all connections, and
+	// returns the data to send instead. If harm returns an error, the proxy sends that data and
+	// then closes the connection.
 	harm func(n int, frame []byte) ([][]byte, error)
+	// harmRequest, if not nil, receives each frame from a receiver and returns the data to send
+	// instead.
+	harmRequest func(frame []byte) []byte
 	// pace, if not nil, is called before each write and may block to slow the connection.
 	pace func(bytes int)
 
@@ -72,7 +75,7 @@ func (w *wire) serve() {
 		go func() {
 			defer up.Close()
 			defer down.Close()
-			passRequests(up, down, plain)
+			w.passRequests(up, down, plain)
 		}()
 		go func() {
 			defer up.Close()
@@ -84,7 +87,7 @@ func (w *wire) serve() {
 
 // passRequests forwards the receiver's data to the source, and sets plain when the receiver leaves
 // TLS.
-func passRequests(up, down net.Conn, plain *atomic.Bool) {
+func (w *wire) passRequests(up, down net.Conn, plain *atomic.Bool) {
 	in := bufio.NewReader(down)
 	for {
 		kind, err := in.Peek(1)
@@ -93,7 +96,9 @@ func passRequests(up, down net.Conn, plain *atomic.Bool) {
 		}
 		if kind[0] == plainMark {
 			plain.Store(true)
-			_, _ = io.Copy(up, in)
+			if _, err := io.CopyN(up, in, 1); err == nil {
+				w.harmRequests(up, in)
+			}
 			return
 		}
 		head, err := in.Peek(recordHead)
@@ -101,6 +106,21 @@ func passRequests(up, down net.Conn, plain *atomic.Bool) {
 			return
 		}
 		if _, err := io.CopyN(up, in, recordHead+int64(binary.BigEndian.Uint16(head[3:]))); err != nil {
+			return
+		}
+	}
+}
+
+func (w *wire) harmRequests(up io.Writer, in io.Reader) {
+	for {
+		frame, err := readFrame(in)
+		if err != nil {
+			return
+		}
+		if w.harmRequest != nil {
+			frame = w.harmRequest(frame)
+		}
+		if _, err := up.Write(frame); err != nil {
 			return
 		}
 	}
@@ -127,12 +147,12 @@ func (w *wire) passFrames(down, up net.Conn, plain *atomic.Bool) {
 
 func (w *wire) harmFrames(down io.Writer, in io.Reader) {
 	for {
-		frame, err := w.next(in)
+		frame, err := readFrame(in)
 		if err != nil {
 			return
 		}
 		out, cut := [][]byte{frame}, error(nil)
-		if w.harm != nil && len(frame) > headBytes && frame[0] != noteKind {
+		if w.harm != nil && (frame[0] == chunkKind || frame[0] == manifestKind) {
 			w.mu.Lock()
 			out, cut = w.harm(int(w.frames.Add(1)-1), frame)
 			w.mu.Unlock()
@@ -152,7 +172,7 @@ func (w *wire) harmFrames(down io.Writer, in io.Reader) {
 	}
 }
 
-func (w *wire) next(in io.Reader) ([]byte, error) {
+func readFrame(in io.Reader) ([]byte, error) {
 	frame := make([]byte, headBytes)
 	if _, err := io.ReadFull(in, frame); err != nil {
 		return nil, err

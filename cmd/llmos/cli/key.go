@@ -17,7 +17,7 @@ OpenAI clients accept the key as their API key. Other HTTP clients send the head
 "Authorization: Bearer KEY". llmos attributes usage to the service's queue and to the user who
 created the key.
 
-To manage the cluster's internal CA and gossip keys, see "llmos keys".`
+To manage the cluster's internal CA, gossip and content keys, see "llmos keys".`
 
 func (a *app) keyCommand() *cobra.Command {
 	cmd := &cobra.Command{

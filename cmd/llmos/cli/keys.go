@@ -15,15 +15,16 @@ import (
 
 const keysLong = `Show the age and fingerprint of the cluster's internal keys, and the progress of any key rotation.
 
-The cluster has two internal keys:
-  ca      The certificate authority (CA), which signs the certificates of servers, agents and users.
-  gossip  The key that encrypts the membership messages between servers and agents.
+The cluster has three internal keys:
+  ca       The certificate authority (CA), which signs the certificates of servers, agents and users.
+  gossip   The key that encrypts the membership messages between servers and agents.
+  content  The source of the keys that encrypt artifact and checkpoint transfers between nodes.
 
 To manage API keys for clients of the model gateway, see "llmos key".`
 
 // keysCommand returns the `llmos keys` command.
 func (a *app) keysCommand() *cobra.Command {
-	cmd := &cobra.Command{Use: "keys", Short: "Show or rotate the cluster's CA and gossip keys", Long: keysLong, Args: requireArgCount(0, 0, "no arguments"),
+	cmd := &cobra.Command{Use: "keys", Short: "Show or rotate the cluster's CA, gossip and content keys", Long: keysLong, Args: requireArgCount(0, 0, "no arguments"),
 		Example: "  llmos keys\n  llmos keys rotate gossip --dry-run"}
 	var c connectionFlags
 	c.addFlags(cmd)
@@ -40,16 +41,21 @@ func (a *app) keysCommand() *cobra.Command {
 	return cmd
 }
 
-const keysRotateLong = `Rotate the cluster's certificate authority (ca) or gossip encryption key (gossip) without downtime.
-llmos distributes the new key before using it, and removes the old key last. Run "llmos keys" to see
-the progress, and the servers or agents that the rotation is waiting for.
+const keysRotateLong = `Rotate the cluster's certificate authority (ca), gossip key (gossip) or content key (content) without
+downtime.
+
+For the CA and the gossip key, llmos distributes the new key before using it, and removes the old key
+last. Run "llmos keys" to see the progress, and the servers or agents that the rotation is waiting for.
+
+A rotation of the content key completes immediately. Transfers that start afterwards use new keys.
+Running transfers can finish with their old keys.
 
 llmos removes the old CA after every server and agent has a new certificate and the --keep period
 has passed. A user's certificate renews automatically when the user runs an llmos command during the
 rotation. Users who run no llmos command before the old CA is removed must log in again with a new
 token.
 
-If a key is compromised, use --now. With --now, users have 2.5 minutes to renew their certificates.
+If the CA is compromised, use --now. With --now, users have 2.5 minutes to renew their certificates.
 Agents that are offline during a rotation with --now must rejoin with a new token.`
 
 // defaultOldCARetention is how long the old CA stays trusted after a rotation. A week lets users
@@ -57,12 +63,12 @@ Agents that are offline during a rotation with --now must rejoin with a new toke
 const defaultOldCARetention = 7 * 24 * time.Hour
 
 // keyKindNames maps key kinds to their names on the command line.
-var keyKindNames = map[pb.KeyKind]string{pb.KeyKind_KEY_KIND_GOSSIP: "gossip", pb.KeyKind_KEY_KIND_AUTHORITY: "ca"}
+var keyKindNames = map[pb.KeyKind]string{pb.KeyKind_KEY_KIND_GOSSIP: "gossip", pb.KeyKind_KEY_KIND_AUTHORITY: "ca", pb.KeyKind_KEY_KIND_CONTENT: "content"}
 
 func (a *app) keysRotateCommand() *cobra.Command {
 	req, keep := &pb.RotateKeyRequest{}, time.Duration(0)
-	cmd := &cobra.Command{Use: "rotate (ca | gossip)", Short: "Rotate the CA or the gossip key without downtime", Long: keysRotateLong, Args: requireArgCount(1, 1, "the key to rotate: ca or gossip"),
-		Example: "  llmos keys rotate ca --dry-run\n  llmos keys rotate ca\n  llmos keys rotate gossip"}
+	cmd := &cobra.Command{Use: "rotate (ca | gossip | content)", Short: "Rotate the CA, the gossip key or the content key without downtime", Long: keysRotateLong, Args: requireArgCount(1, 1, "the key to rotate: ca, gossip or content"),
+		Example: "  llmos keys rotate ca --dry-run\n  llmos keys rotate ca\n  llmos keys rotate gossip\n  llmos keys rotate content"}
 	var c connectionFlags
 	c.addFlags(cmd)
 	cmd.Flags().BoolVar(&req.DryRun, "dry-run", false, "print the rotation steps and any unreachable servers or agents, without rotating the key")
@@ -75,7 +81,7 @@ func (a *app) keysRotateCommand() *cobra.Command {
 			}
 		}
 		if req.Kind == pb.KeyKind_KEY_KIND_UNSPECIFIED {
-			return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "unknown cluster key %q", args[0]).Hint("use ca or gossip")
+			return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "unknown cluster key %q", args[0]).Hint("use ca, gossip or content")
 		}
 		if cmd.Flags().Changed("keep") || req.Kind == pb.KeyKind_KEY_KIND_AUTHORITY && !req.Now {
 			req.KeepMs = keep.Milliseconds()
@@ -85,6 +91,8 @@ func (a *app) keysRotateCommand() *cobra.Command {
 			switch {
 			case err != nil:
 				return err
+			case req.Kind == pb.KeyKind_KEY_KIND_CONTENT:
+				a.printf("%s", formatContentKeyRotation(keys, req.DryRun))
 			case req.DryRun:
 				a.printf("%s", formatRotationPlan(req.Kind, keys.Missing))
 			default:
@@ -157,6 +165,19 @@ func formatRotationStatus(r *pb.Rotation, now time.Time) string {
 	steps := rotationStepDescriptions[r.Kind]
 	step := min(max(int(r.Step), 1), len(steps))
 	return fmt.Sprintf("rotating the %s key, step %d of %d (started %s ago): %s", keyKindNames[r.Kind], step, len(steps), formatCoarseAge(r.StepMs, now), steps[step-1])
+}
+
+func formatContentKeyRotation(k *pb.Keys, dryRun bool) string {
+	var epoch uint64
+	for _, key := range k.Keys {
+		if key.Kind == pb.KeyKind_KEY_KIND_CONTENT {
+			epoch = key.Epoch
+		}
+	}
+	if dryRun {
+		return fmt.Sprintf("the content key would be rotated to epoch %d\ndry run: no changes were applied\n", epoch+1)
+	}
+	return fmt.Sprintf("rotated the content key to epoch %d; new transfers use new keys\n", epoch)
 }
 
 func formatRotationPlan(kind pb.KeyKind, missing []*pb.MissingMember) string {

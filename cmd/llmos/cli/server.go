@@ -91,7 +91,7 @@ func (s *serverFlags) addFlags(cmd *cobra.Command) {
 	f.StringVar(&s.backupStore, "backup-store", "", "copy the automatic backups to `LOCATION`: s3://BUCKET/PREFIX?endpoint=URL, or the absolute path of a directory (default: no copy)")
 	f.StringVar(&s.metricsTokenFile, "metrics-token-file", "", "require the bearer token in `FILE` for requests to the --metrics address (default: no authentication)")
 	f.StringVar(&s.auditTo, "audit-to", "", "also write audit log entries to `DESTINATION`: a file path, or the word \"journald\" for the systemd journal")
-	f.StringVar(&s.bulkEncryption, "bulk-seal", "aes", "encrypt artifact and checkpoint transfers between nodes with `MODE`, which is aes; to disable encryption on a trusted network, use --bulk-seal none")
+	f.StringVar(&s.bulkEncryption, "bulk-seal", "aes", "encrypt artifact and checkpoint transfers between nodes with `MODE`, which is aes; on a trusted network, --bulk-seal none disables both encryption and tamper protection")
 	s.gateway.addFlags(cmd, "gateway", ":"+defaultGatewayPort, "; to disable this server's gateway, use --gateway none")
 	f.BoolVar(&s.rejoin, "rejoin", false, `rejoin the cluster as a new server, for example after "llmos server rm"; the old Raft log is kept as a backup`)
 	f.BoolVar(&s.moved, "moved", false, "confirm that the data directory was moved rather than copied, so that the server keeps its identity")

@@ -921,9 +921,11 @@ type ChangeCluster struct {
 	User        string                 `protobuf:"bytes,293,opt,name=user,proto3" json:"user,omitempty"`
 	Saved       bool                   `protobuf:"varint,460,opt,name=saved,proto3" json:"saved,omitempty"` // Records that a backup was taken.
 	// Replaces the current key ring. The revision must be the current revision plus 1.
-	Keys          *KeyRing `protobuf:"bytes,440,opt,name=keys,proto3" json:"keys,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Keys *KeyRing `protobuf:"bytes,440,opt,name=keys,proto3" json:"keys,omitempty"`
+	// New epoch of the content key. Must be the current epoch plus 1.
+	ContentKeyEpoch uint64 `protobuf:"varint,1170,opt,name=content_key_epoch,json=contentKeyEpoch,proto3" json:"content_key_epoch,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *ChangeCluster) Reset() {
@@ -996,6 +998,13 @@ func (x *ChangeCluster) GetKeys() *KeyRing {
 		return x.Keys
 	}
 	return nil
+}
+
+func (x *ChangeCluster) GetContentKeyEpoch() uint64 {
+	if x != nil {
+		return x.ContentKeyEpoch
+	}
+	return 0
 }
 
 // RaiseVersion raises the cluster's state version, so later commands follow the rules of the new
@@ -3777,7 +3786,7 @@ const file_llmos_v1_command_proto_rawDesc = "" +
 	"\x06change\x18\xd9\x04 \x01(\v2\x13.llmos.v1.JobChangeR\x06change\x12\x13\n" +
 	"\x04user\x18\xda\x04 \x01(\tR\x04user\"8\n" +
 	"\vInitCluster\x12)\n" +
-	"\x04meta\x18\x01 \x01(\v2\x15.llmos.v1.ClusterMetaR\x04meta\"\xc2\x01\n" +
+	"\x04meta\x18\x01 \x01(\v2\x15.llmos.v1.ClusterMetaR\x04meta\"\xf5\x01\n" +
 	"\rChangeCluster\x12\x17\n" +
 	"\x06resume\x18\xa2\x02 \x01(\bR\x06resume\x12 \n" +
 	"\vstop_strays\x18\xa3\x02 \x01(\bR\n" +
@@ -3785,7 +3794,8 @@ const file_llmos_v1_command_proto_rawDesc = "" +
 	"\frecovery_key\x18\xa4\x02 \x01(\rR\vrecoveryKey\x12\x13\n" +
 	"\x04user\x18\xa5\x02 \x01(\tR\x04user\x12\x15\n" +
 	"\x05saved\x18\xcc\x03 \x01(\bR\x05saved\x12&\n" +
-	"\x04keys\x18\xb8\x03 \x01(\v2\x11.llmos.v1.KeyRingR\x04keys\"<\n" +
+	"\x04keys\x18\xb8\x03 \x01(\v2\x11.llmos.v1.KeyRingR\x04keys\x121\n" +
+	"\x11content_key_epoch\x18\x92\t \x01(\x04B\x04\xc0\xf3\x18\bR\x0fcontentKeyEpoch\"<\n" +
 	"\fRaiseVersion\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x12\x12\n" +
 	"\x04user\x18\x02 \x01(\tR\x04user\"\xe9\x01\n" +

@@ -33,6 +33,9 @@ const (
 	KeyKind_KEY_KIND_AUTHORITY KeyKind = 1
 	// The key that encrypts membership gossip between servers and agents.
 	KeyKind_KEY_KIND_GOSSIP KeyKind = 2
+	// The key from which servers derive the keys that encrypt artifact and checkpoint transfers. A
+	// rotation of this key has no steps and completes immediately.
+	KeyKind_KEY_KIND_CONTENT KeyKind = 3
 )
 
 // Enum value maps for KeyKind.
@@ -41,11 +44,13 @@ var (
 		0: "KEY_KIND_UNSPECIFIED",
 		1: "KEY_KIND_AUTHORITY",
 		2: "KEY_KIND_GOSSIP",
+		3: "KEY_KIND_CONTENT",
 	}
 	KeyKind_value = map[string]int32{
 		"KEY_KIND_UNSPECIFIED": 0,
 		"KEY_KIND_AUTHORITY":   1,
 		"KEY_KIND_GOSSIP":      2,
+		"KEY_KIND_CONTENT":     3,
 	}
 )
 
@@ -595,10 +600,12 @@ func (x *Keys) GetMissing() []*MissingMember {
 
 // KeyView describes a cluster key without revealing the key.
 type KeyView struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Kind          KeyKind                `protobuf:"varint,440,opt,name=kind,proto3,enum=llmos.v1.KeyKind" json:"kind,omitempty"`
-	CreatedMs     int64                  `protobuf:"varint,441,opt,name=created_ms,json=createdMs,proto3" json:"created_ms,omitempty"`
-	Fingerprint   string                 `protobuf:"bytes,442,opt,name=fingerprint,proto3" json:"fingerprint,omitempty"`
+	state       protoimpl.MessageState `protogen:"open.v1"`
+	Kind        KeyKind                `protobuf:"varint,440,opt,name=kind,proto3,enum=llmos.v1.KeyKind" json:"kind,omitempty"`
+	CreatedMs   int64                  `protobuf:"varint,441,opt,name=created_ms,json=createdMs,proto3" json:"created_ms,omitempty"`
+	Fingerprint string                 `protobuf:"bytes,442,opt,name=fingerprint,proto3" json:"fingerprint,omitempty"`
+	// Number of times that the key was rotated. Set only for the content key.
+	Epoch         uint64 `protobuf:"varint,1170,opt,name=epoch,proto3" json:"epoch,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -652,6 +659,13 @@ func (x *KeyView) GetFingerprint() string {
 		return x.Fingerprint
 	}
 	return ""
+}
+
+func (x *KeyView) GetEpoch() uint64 {
+	if x != nil {
+		return x.Epoch
+	}
+	return 0
 }
 
 // MissingMember is a member that a key rotation is waiting for.
@@ -744,19 +758,21 @@ const file_llmos_v1_keys_proto_rawDesc = "" +
 	"\x04Keys\x12&\n" +
 	"\x04keys\x18\xb8\x03 \x03(\v2\x11.llmos.v1.KeyViewR\x04keys\x12/\n" +
 	"\brotation\x18\xb9\x03 \x01(\v2\x12.llmos.v1.RotationR\brotation\x122\n" +
-	"\amissing\x18\xba\x03 \x03(\v2\x17.llmos.v1.MissingMemberR\amissing\"t\n" +
+	"\amissing\x18\xba\x03 \x03(\v2\x17.llmos.v1.MissingMemberR\amissing\"\x8b\x01\n" +
 	"\aKeyView\x12&\n" +
 	"\x04kind\x18\xb8\x03 \x01(\x0e2\x11.llmos.v1.KeyKindR\x04kind\x12\x1e\n" +
 	"\n" +
 	"created_ms\x18\xb9\x03 \x01(\x03R\tcreatedMs\x12!\n" +
-	"\vfingerprint\x18\xba\x03 \x01(\tR\vfingerprint\";\n" +
+	"\vfingerprint\x18\xba\x03 \x01(\tR\vfingerprint\x12\x15\n" +
+	"\x05epoch\x18\x92\t \x01(\x04R\x05epoch\";\n" +
 	"\rMissingMember\x12\x17\n" +
 	"\x06member\x18\xb8\x03 \x01(\tR\x06member\x12\x11\n" +
-	"\x03why\x18\xb9\x03 \x01(\tR\x03why*P\n" +
+	"\x03why\x18\xb9\x03 \x01(\tR\x03why*f\n" +
 	"\aKeyKind\x12\x18\n" +
 	"\x14KEY_KIND_UNSPECIFIED\x10\x00\x12\x16\n" +
 	"\x12KEY_KIND_AUTHORITY\x10\x01\x12\x13\n" +
-	"\x0fKEY_KIND_GOSSIP\x10\x02*u\n" +
+	"\x0fKEY_KIND_GOSSIP\x10\x02\x12\x14\n" +
+	"\x10KEY_KIND_CONTENT\x10\x03*u\n" +
 	"\fRotationStep\x12\x1d\n" +
 	"\x19ROTATION_STEP_UNSPECIFIED\x10\x00\x12\x15\n" +
 	"\x11ROTATION_STEP_ADD\x10\x01\x12\x15\n" +

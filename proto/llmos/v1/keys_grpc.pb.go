@@ -30,7 +30,7 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// KeyService manages the cluster's CA and gossip keys. Servers provide the service to
+// KeyService manages the cluster's CA, gossip and content keys. Servers provide the service to
 // administrators.
 type KeyServiceClient interface {
 	// ListKeys returns descriptions of the keys and the progress of any rotation.
@@ -72,7 +72,7 @@ func (c *keyServiceClient) RotateKey(ctx context.Context, in *RotateKeyRequest, 
 // All implementations must embed UnimplementedKeyServiceServer
 // for forward compatibility.
 //
-// KeyService manages the cluster's CA and gossip keys. Servers provide the service to
+// KeyService manages the cluster's CA, gossip and content keys. Servers provide the service to
 // administrators.
 type KeyServiceServer interface {
 	// ListKeys returns descriptions of the keys and the progress of any rotation.

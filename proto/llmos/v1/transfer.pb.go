@@ -195,12 +195,15 @@ type BulkHello struct {
 	// If true, the transfer yields bandwidth to other transfers.
 	Background bool `protobuf:"varint,3,opt,name=background,proto3" json:"background,omitempty"`
 	// If true, the receiver accepts uncompressed chunks whose tag covers only the frame header. The
-	// receiver verifies such chunks by their hash or checksum.
+	// receiver verifies such chunks by their checksum. The source ignores the field if the ticket has
+	// a key.
 	HeaderTags bool `protobuf:"varint,4,opt,name=header_tags,json=headerTags,proto3" json:"header_tags,omitempty"`
 	// If true, the source may offer additional connections for this transfer.
 	AcceptsStripes bool `protobuf:"varint,5,opt,name=accepts_stripes,json=acceptsStripes,proto3" json:"accepts_stripes,omitempty"`
 	// If true, this is such an additional connection.
-	Stripe        bool `protobuf:"varint,6,opt,name=stripe,proto3" json:"stripe,omitempty"`
+	Stripe bool `protobuf:"varint,6,opt,name=stripe,proto3" json:"stripe,omitempty"`
+	// If true, the receiver supports authenticated control frames, such as chunk requests.
+	ControlTags   bool `protobuf:"varint,7,opt,name=control_tags,json=controlTags,proto3" json:"control_tags,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -277,13 +280,23 @@ func (x *BulkHello) GetStripe() bool {
 	return false
 }
 
+func (x *BulkHello) GetControlTags() bool {
+	if x != nil {
+		return x.ControlTags
+	}
+	return false
+}
+
 // BulkWelcome is the source node's response to BulkHello.
 type BulkWelcome struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	ManifestBytes int64                  `protobuf:"varint,1,opt,name=manifest_bytes,json=manifestBytes,proto3" json:"manifest_bytes,omitempty"`
 	Base          bool                   `protobuf:"varint,2,opt,name=base,proto3" json:"base,omitempty"` // True if the source also stores the base and may send deltas.
 	// Further IP addresses of the source, at which additional connections can reach the same port.
-	StripeIps     []string `protobuf:"bytes,3,rep,name=stripe_ips,json=stripeIps,proto3" json:"stripe_ips,omitempty"`
+	StripeIps []string `protobuf:"bytes,3,rep,name=stripe_ips,json=stripeIps,proto3" json:"stripe_ips,omitempty"`
+	// If true, both nodes must authenticate every control frame. The source sets the field only if
+	// BulkHello.control_tags is true.
+	ControlTags   bool `protobuf:"varint,4,opt,name=control_tags,json=controlTags,proto3" json:"control_tags,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -337,6 +350,13 @@ func (x *BulkWelcome) GetStripeIps() []string {
 		return x.StripeIps
 	}
 	return nil
+}
+
+func (x *BulkWelcome) GetControlTags() bool {
+	if x != nil {
+		return x.ControlTags
+	}
+	return false
 }
 
 // Transfers lists all content that a node is fetching. A transfer that is no longer listed has
@@ -837,7 +857,7 @@ const file_llmos_v1_transfer_proto_rawDesc = "" +
 	"\fSignedTicket\x12\x16\n" +
 	"\x06ticket\x18\x01 \x01(\fR\x06ticket\x12\x1c\n" +
 	"\tsignature\x18\x02 \x01(\fR\tsignature\x12'\n" +
-	"\x0fcertificate_der\x18\x03 \x01(\fR\x0ecertificateDer\"\xde\x01\n" +
+	"\x0fcertificate_der\x18\x03 \x01(\fR\x0ecertificateDer\"\x81\x02\n" +
 	"\tBulkHello\x12.\n" +
 	"\x06ticket\x18\x01 \x01(\v2\x16.llmos.v1.SignedTicketR\x06ticket\x12\x1f\n" +
 	"\vbase_sha256\x18\x02 \x01(\fR\n" +
@@ -848,12 +868,14 @@ const file_llmos_v1_transfer_proto_rawDesc = "" +
 	"\vheader_tags\x18\x04 \x01(\bR\n" +
 	"headerTags\x12'\n" +
 	"\x0faccepts_stripes\x18\x05 \x01(\bR\x0eacceptsStripes\x12\x16\n" +
-	"\x06stripe\x18\x06 \x01(\bR\x06stripe\"g\n" +
+	"\x06stripe\x18\x06 \x01(\bR\x06stripe\x12!\n" +
+	"\fcontrol_tags\x18\a \x01(\bR\vcontrolTags\"\x8a\x01\n" +
 	"\vBulkWelcome\x12%\n" +
 	"\x0emanifest_bytes\x18\x01 \x01(\x03R\rmanifestBytes\x12\x12\n" +
 	"\x04base\x18\x02 \x01(\bR\x04base\x12\x1d\n" +
 	"\n" +
-	"stripe_ips\x18\x03 \x03(\tR\tstripeIps\"`\n" +
+	"stripe_ips\x18\x03 \x03(\tR\tstripeIps\x12!\n" +
+	"\fcontrol_tags\x18\x04 \x01(\bR\vcontrolTags\"`\n" +
 	"\tTransfers\x120\n" +
 	"\ttransfers\x18\x01 \x03(\v2\x12.llmos.v1.TransferR\ttransfers\x12!\n" +
 	"\fwhole_sha256\x18\x02 \x03(\fR\vwholeSha256\"\x8f\x03\n" +

@@ -7263,8 +7263,12 @@ type ClusterMeta struct {
 	Keys          *KeyRing `protobuf:"bytes,440,opt,name=keys,proto3" json:"keys,omitempty"`                       // Unset if no key has ever been rotated.
 	// Number of checkpoints on disk whose last copy was lost.
 	CheckpointsLost int64 `protobuf:"varint,920,opt,name=checkpoints_lost,json=checkpointsLost,proto3" json:"checkpoints_lost,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// Epoch of the content key, which increases with each rotation of that key.
+	ContentKeyEpoch uint64 `protobuf:"varint,1170,opt,name=content_key_epoch,json=contentKeyEpoch,proto3" json:"content_key_epoch,omitempty"`
+	// When the content key was last rotated, in Unix milliseconds. 0 means never.
+	ContentKeyRotatedMs int64 `protobuf:"varint,1171,opt,name=content_key_rotated_ms,json=contentKeyRotatedMs,proto3" json:"content_key_rotated_ms,omitempty"`
+	unknownFields       protoimpl.UnknownFields
+	sizeCache           protoimpl.SizeCache
 }
 
 func (x *ClusterMeta) Reset() {
@@ -7398,6 +7402,20 @@ func (x *ClusterMeta) GetKeys() *KeyRing {
 func (x *ClusterMeta) GetCheckpointsLost() int64 {
 	if x != nil {
 		return x.CheckpointsLost
+	}
+	return 0
+}
+
+func (x *ClusterMeta) GetContentKeyEpoch() uint64 {
+	if x != nil {
+		return x.ContentKeyEpoch
+	}
+	return 0
+}
+
+func (x *ClusterMeta) GetContentKeyRotatedMs() int64 {
+	if x != nil {
+		return x.ContentKeyRotatedMs
 	}
 	return 0
 }
@@ -8893,7 +8911,7 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x06job_id\x18\x05 \x01(\tR\x05jobId\x12\x17\n" +
 	"\atask_id\x18\x06 \x01(\tR\x06taskId\x12\x17\n" +
 	"\anode_id\x18\a \x01(\tR\x06nodeId\x12\x18\n" +
-	"\amessage\x18\b \x01(\tR\amessage\"\xd0\x04\n" +
+	"\amessage\x18\b \x01(\tR\amessage\"\xbf\x05\n" +
 	"\vClusterMeta\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x12\n" +
@@ -8915,7 +8933,9 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x0ejobs_cancelled\x18\xce\x03 \x01(\x03B\x04\xc0\xf3\x18\x06R\rjobsCancelled\x12 \n" +
 	"\bsaved_ms\x18\xcf\x03 \x01(\x03B\x04\xc0\xf3\x18\x06R\asavedMs\x12,\n" +
 	"\x04keys\x18\xb8\x03 \x01(\v2\x11.llmos.v1.KeyRingB\x04\xc0\xf3\x18\x06R\x04keys\x120\n" +
-	"\x10checkpoints_lost\x18\x98\a \x01(\x03B\x04\xc0\xf3\x18\aR\x0fcheckpointsLost\"\xcc\x01\n" +
+	"\x10checkpoints_lost\x18\x98\a \x01(\x03B\x04\xc0\xf3\x18\aR\x0fcheckpointsLost\x121\n" +
+	"\x11content_key_epoch\x18\x92\t \x01(\x04B\x04\xc0\xf3\x18\bR\x0fcontentKeyEpoch\x12:\n" +
+	"\x16content_key_rotated_ms\x18\x93\t \x01(\x03B\x04\xc0\xf3\x18\bR\x13contentKeyRotatedMs\"\xcc\x01\n" +
 	"\rRequestRecord\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\tR\trequestId\x12\x14\n" +
