@@ -7321,8 +7321,12 @@ type ClusterMeta struct {
 	// If true, the outputs of jobs in the queue "default" belong to that queue. If false, they are shared
 	// with all queues, as in a cluster that was created before state version 8.
 	PrivateDefaultOutputs bool `protobuf:"varint,1200,opt,name=private_default_outputs,json=privateDefaultOutputs,proto3" json:"private_default_outputs,omitempty"`
-	unknownFields         protoimpl.UnknownFields
-	sizeCache             protoimpl.SizeCache
+	// Epoch of the content key, which increases with each rotation of that key.
+	ContentKeyEpoch uint64 `protobuf:"varint,1170,opt,name=content_key_epoch,json=contentKeyEpoch,proto3" json:"content_key_epoch,omitempty"`
+	// When the content key was last rotated, in Unix milliseconds. 0 means never.
+	ContentKeyRotatedMs int64 `protobuf:"varint,1171,opt,name=content_key_rotated_ms,json=contentKeyRotatedMs,proto3" json:"content_key_rotated_ms,omitempty"`
+	unknownFields       protoimpl.UnknownFields
+	sizeCache           protoimpl.SizeCache
 }
 
 func (x *ClusterMeta) Reset() {
@@ -7465,6 +7469,20 @@ func (x *ClusterMeta) GetPrivateDefaultOutputs() bool {
 		return x.PrivateDefaultOutputs
 	}
 	return false
+}
+
+func (x *ClusterMeta) GetContentKeyEpoch() uint64 {
+	if x != nil {
+		return x.ContentKeyEpoch
+	}
+	return 0
+}
+
+func (x *ClusterMeta) GetContentKeyRotatedMs() int64 {
+	if x != nil {
+		return x.ContentKeyRotatedMs
+	}
+	return 0
 }
 
 // RequestRecord stores the outcome of a request under the request's idempotency key.
@@ -8966,7 +8984,7 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x06job_id\x18\x05 \x01(\tR\x05jobId\x12\x17\n" +
 	"\atask_id\x18\x06 \x01(\tR\x06taskId\x12\x17\n" +
 	"\anode_id\x18\a \x01(\tR\x06nodeId\x12\x18\n" +
-	"\amessage\x18\b \x01(\tR\amessage\"\x8f\x05\n" +
+	"\amessage\x18\b \x01(\tR\amessage\"\xfe\x05\n" +
 	"\vClusterMeta\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x12\n" +
@@ -8989,7 +9007,9 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\bsaved_ms\x18\xcf\x03 \x01(\x03B\x04\xc0\xf3\x18\x06R\asavedMs\x12,\n" +
 	"\x04keys\x18\xb8\x03 \x01(\v2\x11.llmos.v1.KeyRingB\x04\xc0\xf3\x18\x06R\x04keys\x120\n" +
 	"\x10checkpoints_lost\x18\x98\a \x01(\x03B\x04\xc0\xf3\x18\aR\x0fcheckpointsLost\x12=\n" +
-	"\x17private_default_outputs\x18\xb0\t \x01(\bB\x04\xc0\xf3\x18\bR\x15privateDefaultOutputs\"\xcc\x01\n" +
+	"\x17private_default_outputs\x18\xb0\t \x01(\bB\x04\xc0\xf3\x18\bR\x15privateDefaultOutputs\x121\n" +
+	"\x11content_key_epoch\x18\x92\t \x01(\x04B\x04\xc0\xf3\x18\bR\x0fcontentKeyEpoch\x12:\n" +
+	"\x16content_key_rotated_ms\x18\x93\t \x01(\x03B\x04\xc0\xf3\x18\bR\x13contentKeyRotatedMs\"\xcc\x01\n" +
 	"\rRequestRecord\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\tR\trequestId\x12\x14\n" +
