@@ -118,12 +118,7 @@ func DescribeChanges(before, after *Table) (out []string) {
 			}
 		}
 	}
-	if before.issuer != after.issuer && before.issuer != "" {
-		out = append(out, "login through "+before.issuer+" is disabled; existing logins stay valid until they expire")
-	}
-	if before.issuer != after.issuer && after.issuer != "" {
-		out = append(out, "users log in through "+after.issuer)
-	}
+	out = append(out, describeIssuerChange(before.issuer, after.issuer)...)
 	if before.open && !after.open {
 		out = append(out, "certificates without a user record are now rejected")
 	}

@@ -77,6 +77,7 @@ func (s *accessService) previewChange(ctx context.Context, c *pb.ChangeAccess) (
 	after := access.NewTable(txn)
 	out := &pb.AccessChanges{Changes: access.DescribeChanges(before, after), Doubts: access.CredentialWarnings(txn, before, after, txn.TimeMS())}
 	if c.GetPolicy() != nil {
+		out.Changes = access.AppendPolicyChanges(out.Changes, st.AccessPolicy(), txn.AccessPolicy())
 		out.Doubts = append(out.Doubts, access.PolicyWarnings(txn)...)
 	}
 	return out, nil

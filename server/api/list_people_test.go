@@ -5,6 +5,7 @@ import (
 	"slices"
 	"testing"
 
+	"llmos/proto/fault"
 	"llmos/proto/limits"
 	pb "llmos/proto/llmos/v1"
 )
@@ -29,4 +30,18 @@ func TestListPeopleResolvesUserIDsToNames(t *testing.T) {
 	}
 	_, err := lookUp(slices.Repeat([]string{bea}, limits.NameLookups+1)...)
 	c.wantError(err, invalid, "name_ids: the request has 1001 user IDs; the limit is 1000")
+}
+
+func TestUserWithoutRoleListsOnlyThemselves(t *testing.T) {
+	c := newTeams(t)
+	if _, err := c.access("olga").SetRole(c.ctx, &pb.SetRoleRequest{Change: &pb.SetRole{Person: "rita", Queue: "red"}}); err != nil {
+		t.Fatal(err)
+	}
+	resp, err := c.access("rita").ListPeople(c.ctx, &pb.ListPeopleRequest{})
+	if err != nil || len(resp.People) != 1 || resp.People[0].Person.Name != "rita" || len(resp.People[0].Roles) != 0 {
+		t.Fatalf("ListPeople() = %v, %v; want only rita, without roles", resp, err)
+	}
+	if _, err := c.access("rita").ListPeople(c.ctx, &pb.ListPeopleRequest{NameIds: []string{resp.Caller}}); fault.Kind(err) != pb.ErrorKind_ERROR_KIND_DENIED {
+		t.Errorf("ListPeople(name_ids) returned the error %v, want a denial", err)
+	}
 }

@@ -21,7 +21,7 @@ import (
 // scope in which the caller needs that role. With the scope "own", the caller needs the role in the
 // object's queue for another user's object, but only the member role for their own object.
 var rights = map[string][2]string{
-	"GetStatus": {"any", "anywhere"}, "ListPeople": {"any", "anywhere"},
+	"GetStatus": {"any", "anywhere"}, "ListPeople": {"none", "anywhere"},
 	"ListCredentials": {"none", "anywhere"}, "RevokeCredential": {"none", "anywhere"}, // The handlers check these permissions; see TestCredentialsAreListedAndRevoked.
 	"WatchChanges": {"viewer", "anywhere"}, "ListNodes": {"viewer", "anywhere"}, "ListQueues": {"viewer", "anywhere"}, "ListReservations": {"viewer", "anywhere"}, "GetSchedulerConfig": {"viewer", "anywhere"},
 	"GetJob": {"viewer", "queue"}, "WatchJob": {"viewer", "queue"}, "ExplainJob": {"viewer", "queue"}, "GetForecast": {"viewer", "queue"},

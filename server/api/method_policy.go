@@ -106,7 +106,7 @@ var methodPolicies = map[string]methodPolicy{
 	pb.RecoveryService_GetRecoveryKey_FullMethodName: {roles: userRoles, action: access.Administer, write: true, needsLeader: alwaysNeedsLeader},
 	pb.RecoveryService_Resume_FullMethodName:         {roles: userRoles, action: access.Administer, write: true, needsLeader: alwaysNeedsLeader},
 
-	pb.AccessService_ListPeople_FullMethodName:       {roles: userRoles, action: access.QueryCluster, needsLeader: alwaysNeedsLeader}, // the handler filters users by the caller's permissions
+	pb.AccessService_ListPeople_FullMethodName:       {roles: userRoles, needsLeader: alwaysNeedsLeader}, // the handler filters users by the caller's permissions
 	pb.AccessService_GetAccess_FullMethodName:        {roles: userRoles, action: access.Administer, needsLeader: alwaysNeedsLeader},
 	pb.AccessService_SetAccess_FullMethodName:        {roles: userRoles, action: access.Administer, write: true, needsLeader: alwaysNeedsLeader},
 	pb.AccessService_SetRole_FullMethodName:          {roles: userRoles, action: access.AdmitUsers, scope: scopeObjectQueue, write: true, needsLeader: alwaysNeedsLeader},

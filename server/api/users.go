@@ -105,8 +105,8 @@ func unfinishedJobsOfUser(st *state.State, id string) func(func(*pb.Job) bool) {
 }
 
 // ListPeople returns the caller and the users whose access the caller may manage, sorted by name.
-// If the request has user IDs, ListPeople returns only their names. Any user may look up a name,
-// because the caller has already seen the ID on a job or another object.
+// If the request has user IDs, ListPeople returns only their names. Any user who has a role may look
+// up a name, because the caller has already seen the ID on a job or another object.
 func (s *accessService) ListPeople(ctx context.Context, req *pb.ListPeopleRequest) (*pb.ListPeopleResponse, error) {
 	st, err := s.b.ConsistentState(ctx)
 	if err != nil {
@@ -115,6 +115,9 @@ func (s *accessService) ListPeople(ctx context.Context, req *pb.ListPeopleReques
 	if ids := req.GetNameIds(); len(ids) > limits.NameLookups {
 		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the request has %d user IDs; the limit is %d", len(ids), limits.NameLookups).Hint("split the request").At("name_ids", 0)
 	} else if len(ids) > 0 {
+		if err := auth.FromContext(ctx).RequireInAnyQueue(access.QueryCluster); err != nil {
+			return nil, err
+		}
 		resp := &pb.ListPeopleResponse{Caller: auth.FromContext(ctx).UserID(), Names: map[string]string{}}
 		for _, id := range ids {
 			if user := st.User(id); user != nil {

@@ -80,6 +80,10 @@ func provided(t *testing.T, c *rig.Cluster) *sso.Provider {
 	if out := did(t, c, "access", "apply", file); !strings.Contains(out, "users log in through "+p.URL) {
 		t.Errorf("the policy was applied with %q", out)
 	}
+	changed := jobFile(t, strings.Replace(policy, "client_id: llmos", "client_id: other", 1))
+	if out, want := did(t, c, "access", "apply", changed, "--dry-run"), "provider.client_id changes from llmos to other\n"; out != want {
+		t.Errorf("llmos access apply --dry-run printed %q, want %q", out, want)
+	}
 	return p
 }
 
@@ -127,6 +131,9 @@ func TestOIDCLoginGrantsRolesFromGroups(t *testing.T) {
 	p.Set(sso.Behavior{Claims: map[string]any{"preferred_username": "caroline\x1b[31m"}})
 	if s := browse(t, c, "--client-dir", carol); s.code != 0 || !strings.Contains(s.out, "logged in as carol to cluster ") || !strings.Contains(s.out, "; roles: none\n") {
 		t.Fatalf("logged in again: %s%s", s.out, s.err)
+	}
+	if out := did(t, c, "whoami", "--client-dir", carol); !strings.Contains(out, "user:     carol\n") || !strings.Contains(out, "roles:    none\n") {
+		t.Errorf("llmos whoami printed %q, want the user carol without roles", out)
 	}
 	refuses(t, c, "carol is not allowed to submit jobs", "run", "--queue", "vision", "--client-dir", carol, "--", "true")
 	refuses(t, c, "contains long-lived credentials from a token", "login", address)

@@ -21,8 +21,9 @@ func (a *app) accessCommand() *cobra.Command {
 func (a *app) accessApplyCommand() *cobra.Command {
 	var dry, giveUp bool
 	cmd := &cobra.Command{Use: "apply FILE", Short: "Replace the access policy with a policy file", Args: requireArgCount(1, 1, "one file, or - for standard input"),
-		Long: `Replace the cluster's access policy with a YAML file, and print which users gain or lose
-permissions. The access policy contains all role grants and the single sign-on (OIDC) settings.
+		Long: `Replace the cluster's access policy with a YAML file, and print every change to the roles, grants,
+tests and provider. The access policy contains all role grants and the single sign-on (OIDC)
+settings.
 
 If FILE is "-", the command reads standard input.
 
@@ -38,7 +39,7 @@ Run "llmos access show" to print the current policy in the same format.`,
 	var output outputFormat
 	c.addFlags(cmd)
 	output.addFlag(cmd)
-	cmd.Flags().BoolVar(&dry, "dry-run", false, "print which users would gain or lose permissions, without changing the policy")
+	cmd.Flags().BoolVar(&dry, "dry-run", false, "print the changes without applying them")
 	addGiveUpAdminFlag(cmd, &giveUp)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		src, err := a.readAccessPolicy(cmd.Context(), args[0])
