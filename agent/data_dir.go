@@ -107,7 +107,7 @@ func (d *dataDir) createSubdirs() error {
 func (d *dataDir) joinCluster(ctx context.Context, cfg Config) error {
 	if cfg.Token == "" {
 		return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "data directory %s does not belong to a cluster yet, and no join token was provided", d.Path()).
-			Hint("pass a join token with --token; to create a token, run: llmos token create --role agent")
+			Hint("pass a join token with --token-file; to create a token, run: llmos token create --role agent")
 	}
 	token, err := transport.ParseToken(cfg.Token)
 	if err != nil {

@@ -129,7 +129,7 @@ func (c *components) rejoinAfterRejection(ctx context.Context, rejection error) 
 		if time.Since(c.lastRejoinWarning) >= rejoinWarnInterval {
 			c.lastRejoinWarning = time.Now()
 			if c.cfg.Token == "" {
-				err = errors.New("the agent was started without --token")
+				err = errors.New("the agent was started without a join token")
 			}
 			c.cfg.Log.Warn("the servers rejected this node, and the agent has no valid token to rejoin", "reason", fault.From(rejection), "error", cmp.Or(err, errors.New("the servers rejected the token")))
 		}

@@ -133,16 +133,16 @@ func sumCounts(counts []int32) (n int) {
 func (a *applier) placeTasks(job *pb.Job, g *pb.GangPlacement, counts []int32, world int) *pb.Fault {
 	local := make(map[string]int32)
 	keepers := make(map[string][]string) // log keepers by node ID
-	rank := int32(0)
+	rank, queue := int32(0), state.JobQueue(job.Spec)
 	for r, role := range job.Spec.Roles {
 		for i := range counts[r] {
 			p := g.Tasks[rank]
 			nodeID := p.GetNodeId()
 			if local[nodeID] == 0 {
-				if f := a.checkNodeSchedulable(nodeID); f != nil {
+				if f := a.checkNodeSchedulable(nodeID, queue); f != nil {
 					return f
 				}
-				keepers[nodeID] = a.chooseLogKeepers(nodeID, nil)
+				keepers[nodeID] = a.chooseLogKeepers(nodeID, queue, nil)
 			}
 			task := &pb.Task{Id: state.TaskID(job.Id, g.Epoch, rank), JobId: job.Id, Epoch: g.Epoch, Role: role.Name, Index: i,
 				Rank: rank, NodeId: nodeID, Desired: pb.TaskDesired_TASK_DESIRED_RUN,
@@ -165,11 +165,13 @@ func (a *applier) placeTasks(job *pb.Job, g *pb.GangPlacement, counts []int32, w
 	return nil
 }
 
-// checkNodeSchedulable returns an error if an operator has drained the node or its agent reports
-// the node as unfit.
-func (a *applier) checkNodeSchedulable(nodeID string) *pb.Fault {
+// checkNodeSchedulable returns an error if an operator has drained the node, its agent reports the
+// node as unfit, or the node is limited to other queues.
+func (a *applier) checkNodeSchedulable(nodeID, queue string) *pb.Fault {
 	n := a.txn.Node(nodeID)
 	switch {
+	case !state.NodeAllowsQueue(n, queue):
+		return state.NewFault(pb.ErrorKind_ERROR_KIND_NO_CAPACITY, "retry scheduling with the latest cluster state", "the join token of node %s does not allow queue %s", nodeID, queue)
 	case n.GetDrain() != nil:
 		return state.NewFault(pb.ErrorKind_ERROR_KIND_NO_CAPACITY, "retry scheduling with the latest cluster state", "node %s is drained", nodeID)
 	case n.GetUnfit() != "":

@@ -17,7 +17,6 @@ import (
 // Limits on the queue tree.
 const (
 	maxQueues      = limits.Queues
-	maxQueueDepth  = limits.QueueDepth
 	maxQueueWeight = limits.QueueWeight
 	maxQueueLimits = limits.QueueQuotas // quota entries per queue
 )
@@ -321,7 +320,7 @@ func (t *queueTree) guaranteedQuota(name, resource string) (n int64) {
 // checkQueue validates the fields of one queue without regard to other queues.
 func checkQueue(field string, q *pb.Queue) *pb.Fault {
 	switch {
-	case !isValidQueueName(q.GetName()):
+	case !state.IsValidQueueName(q.GetName()):
 		return withHint(invalidFieldError(field+".name", "invalid queue name %q", truncateText(q.GetName())), "use letters, digits, - _ and ., with %s between levels, such as vision/detection",
 			state.QueueSeparator)
 	case q.Weight < 1 || q.Weight > maxQueueWeight:
@@ -367,24 +366,4 @@ func checkQueue(field string, q *pb.Queue) *pb.Fault {
 func isValidResource(name string) bool {
 	model, ofModel := strings.CutPrefix(name, "gpu:")
 	return name == "gpu" || name == "cpu" || name == "memory" || ofModel && state.IsValidID(model)
-}
-
-// isValidQueueName reports whether name is a valid queue path. A path has slash-separated segments
-// of letters, digits, '-', '_' and '.', and each segment starts with a letter or digit.
-func isValidQueueName(name string) bool {
-	parts := strings.Split(name, state.QueueSeparator)
-	if len(name) > state.MaxIDBytes || len(parts) > maxQueueDepth {
-		return false
-	}
-	for _, part := range parts {
-		if part == "" || strings.ContainsAny(part[:1], "-_.") {
-			return false
-		}
-		for _, r := range part {
-			if !(r >= 'a' && r <= 'z' || r >= 'A' && r <= 'Z' || r >= '0' && r <= '9' || strings.ContainsRune("-_.", r)) {
-				return false
-			}
-		}
-	}
-	return true
 }

@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	"llmos/fsm/state"
+	"llmos/proto/limits"
 )
 
 // TestValidationLimitsNeverChange pins the limits that commands are validated against. Servers of
@@ -20,7 +21,7 @@ func TestValidationLimitsNeverChange(t *testing.T) {
 		{"probeCountMax", maxProbeThreshold, 1_000_000}, {"dependenciesMax", maxDependencies, 64}, {"arrayCopiesMax", maxArraySize, 10_000},
 		{"scheduleBytesMax", maxScheduleBytes, 256}, {"modelsMax", maxGPUModels, 64}, {"namesNearMax", maxAffinityNames, 64},
 		{"exprNodesMax", maxExprNodes, 256}, {"exprDepthMax", maxExprDepth, 16}, {"inputsMax", maxInputs, 64}, {"outputsMax", maxOutputs, 16},
-		{"queuesMax", maxQueues, 1000}, {"queueDepthMax", maxQueueDepth, 8}, {"queueWeightMax", maxQueueWeight, 10_000},
+		{"queuesMax", maxQueues, 1000}, {"queueDepthMax", limits.QueueDepth, 8}, {"queueWeightMax", maxQueueWeight, 10_000},
 		{"queueLimitsMax", maxQueueLimits, 32}, {"reservedNodesMax", maxReservedNodes, 10_000}, {"reservationSpanMax", maxReservationDurationMS, 31_622_400_000},
 		{"checkpointsKeptMax", maxCheckpointsKept, 100}, {"state.IDBytesMax", state.MaxIDBytes, 128},
 	} {

@@ -26,10 +26,10 @@ const (
 	sameZoneCost    = 1
 )
 
-// chooseLogKeepers returns the nodes that store the logs of a node's tasks. Nodes in kept are
-// retained if they are ready. The result has fewer than logReplicaCount nodes only if too few
-// candidates are ready, and is empty if the node's agent exports logs to external storage.
-func (a *applier) chooseLogKeepers(nodeID string, kept []string) (keepers []string) {
+// chooseLogKeepers returns the nodes that store the logs of a node's tasks in a queue. Nodes in
+// kept are retained if they are ready. The result has fewer than logReplicaCount nodes only if too
+// few candidates are ready, and is empty if the node's agent exports logs to external storage.
+func (a *applier) chooseLogKeepers(nodeID, queue string, kept []string) (keepers []string) {
 	taskNode := a.txn.Node(nodeID)
 	if taskNode == nil || taskNode.LogStore || !a.supportsLogKeepers() {
 		return nil
@@ -43,6 +43,9 @@ func (a *applier) chooseLogKeepers(nodeID string, kept []string) (keepers []stri
 	var found []*pb.Node
 	examined := 0
 	for n := range a.txn.NodesAfter(nodeID) {
+		if !state.NodeAllowsQueue(n, queue) {
+			continue
+		}
 		if examined++; examined > maxLogKeeperCandidates || len(keepers) >= logReplicaCount {
 			break
 		}
@@ -92,12 +95,12 @@ func (a *applier) refillLogKeepers(c *pb.KeepLogs) *pb.Fault {
 	if attempt == nil || attempt.State == pb.AttemptState_ATTEMPT_STATE_ENDED {
 		return nil // the attempt ended after the command was proposed
 	}
-	changed := false
+	changed, queue := false, state.JobQueue(a.txn.Job(c.JobId).GetSpec())
 	for _, task := range a.txn.JobTasks(c.JobId, c.Epoch) {
 		if !state.IsTaskLive(task.State) {
 			continue
 		}
-		keepers := a.chooseLogKeepers(task.NodeId, task.LogKeepers)
+		keepers := a.chooseLogKeepers(task.NodeId, queue, task.LogKeepers)
 		if slices.Equal(keepers, task.LogKeepers) || len(keepers) == 0 {
 			continue
 		}

@@ -82,7 +82,7 @@ func openDataDir(ctx context.Context, cfg Config) (h *serverDir, err error) {
 		return h, h.joinCluster(ctx, cfg)
 	}
 	return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "data directory %s is empty, and neither --bootstrap nor a join token was specified", cfg.DataDir).
-		Hint("start the first server of a cluster with --bootstrap, and start additional servers with --join HOST:PORT --token TOKEN")
+		Hint("start the first server of a cluster with --bootstrap, and start additional servers with --join HOST:PORT --token-file FILE")
 }
 
 // checkTokenCluster returns an error if the join token and the data directory belong to different

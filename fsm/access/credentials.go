@@ -37,7 +37,7 @@ func (t *Table) ListCredentials(r CredentialReader, nowMS int64) (out []ListedCr
 	for k := range r.Tokens() {
 		if k.Person == "" && k.UsedBy == "" && nowMS < k.ExpiresMs {
 			out = append(out, ListedCredential{Creator: k.Creator,
-				View: &pb.CredentialView{Id: k.Id, Role: k.Role, Creator: cmp.Or(t.UserName(k.Creator), k.Creator), IssuedMs: k.CreatedMs, ExpiresMs: k.ExpiresMs, Reusable: k.Reusable}})
+				View: &pb.CredentialView{Id: k.Id, Role: k.Role, Creator: cmp.Or(t.UserName(k.Creator), k.Creator), IssuedMs: k.CreatedMs, ExpiresMs: k.ExpiresMs, Reusable: k.Reusable, NodeQueues: k.NodeQueues}})
 		}
 	}
 	for rec := range r.Users() {

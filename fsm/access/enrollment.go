@@ -5,19 +5,21 @@ import (
 	"crypto/sha256"
 	"maps"
 	"slices"
+	"strings"
 
 	"llmos/fsm/state"
 	pb "llmos/proto/llmos/v1"
 )
 
-// This file admits nodes that join with a reusable token.
+// This file admits nodes that join with a reusable token, or with a token that is limited to queues.
 
 // VersionEnrollment is the state version that added reusable join tokens and ephemeral nodes.
 const VersionEnrollment = 7
 
 const (
 	maxPresetLabels     = 16
-	maxPresetLabelBytes = 256     // name and value together
+	maxPresetLabelBytes = 256 // name and value together
+	maxNodeQueues       = 64
 	maxEnrollments      = 200_000 // twice the limit on nodes
 
 	// EnrollmentRetentionMS is how long the enrollment of an absent node is kept. The servers do
@@ -43,7 +45,46 @@ func checkPresets(k *pb.JoinToken) *pb.Fault {
 	return nil
 }
 
-// enrollNode admits a node with the reusable token k. Many hosts have such a token, so the token
+// checkNodeQueues validates the queue limit of a new token. The queues do not have to exist.
+func checkNodeQueues(k *pb.JoinToken) *pb.Fault {
+	switch {
+	case k.Role != pb.MemberRole_MEMBER_ROLE_AGENT:
+		return invalidFieldError("node_queues", "only an agent token can limit nodes to queues")
+	case len(k.NodeQueues) > maxNodeQueues:
+		return fieldError(pb.ErrorKind_ERROR_KIND_INVALID, "node_queues", "name a parent queue, which includes its child queues", "the token has %d queues; the limit is %d", len(k.NodeQueues), maxNodeQueues)
+	}
+	for _, queue := range k.NodeQueues {
+		if !state.IsValidQueueName(queue) {
+			return fieldError(pb.ErrorKind_ERROR_KIND_INVALID, "node_queues", "use a name from llmos queue ls; to allow all queues, omit --queue", "invalid queue name %q", truncateText(queue))
+		}
+	}
+	return nil
+}
+
+// NeedsEnrollment reports whether a node that joins with the token k gets an enrollment. old is the
+// node's current enrollment. Both arguments may be nil.
+func NeedsEnrollment(k *pb.JoinToken, old *pb.Enrollment) bool {
+	return k.GetReusable() != nil || len(k.GetNodeQueues()) > 0 || len(old.GetQueues()) > 0
+}
+
+// queuesAfterJoin returns the queue limit of a node that joins with the token k. A node keeps the
+// limit with which it first joined. A wider limit would undo the first token's restriction, and a
+// narrower limit would leave tasks and data of other queues on the node.
+func queuesAfterJoin(txn *state.Txn, k *pb.JoinToken, nodeID string) ([]string, *pb.Fault) {
+	const hint = "to join as a new node, start the agent with an empty data directory"
+	old := txn.Enrollment(nodeID).GetQueues()
+	switch {
+	case len(k.NodeQueues) == 0 || slices.Equal(k.NodeQueues, old):
+		return old, nil
+	case len(old) > 0:
+		return nil, deniedError(hint, "node %s is limited to the queues %s, and a token for other queues cannot change the limit", nodeID, strings.Join(old, ", "))
+	case txn.Node(nodeID) != nil:
+		return nil, deniedError(hint, "node %s serves all queues, and cannot join again with a token that is limited to queues", nodeID)
+	}
+	return k.NodeQueues, nil
+}
+
+// enrollNode admits a node with the token k. Many hosts have a reusable token, so such a token
 // neither takes over a registered node nor readmits a revoked node.
 func enrollNode(txn *state.Txn, k *pb.JoinToken, c *pb.ConsumeToken) *pb.Fault {
 	const hint = "start the agent with a single-use token; to create one, run: llmos token create --role agent"
@@ -51,14 +92,18 @@ func enrollNode(txn *state.Txn, k *pb.JoinToken, c *pb.ConsumeToken) *pb.Fault {
 	switch {
 	case len(c.KeySha256) != sha256.Size:
 		return invalidFieldError("key_sha256", "the hash of the key is %d bytes long, expected %d", len(c.KeySha256), sha256.Size)
-	case CheckNodeRevoked(txn.AccessPolicy(), c.MemberId, c.KeySha256) != nil:
+	case k.Reusable != nil && CheckNodeRevoked(txn.AccessPolicy(), c.MemberId, c.KeySha256) != nil:
 		return deniedError(hint, "the access of node %s was revoked, and a reusable token cannot restore it", c.MemberId)
-	case n != nil && !bytes.Equal(n.KeySha256, c.KeySha256):
+	case k.Reusable != nil && n != nil && !bytes.Equal(n.KeySha256, c.KeySha256):
 		return deniedError(hint, "node %s is registered with a different key, and a reusable token cannot replace that key", c.MemberId)
 	case txn.Enrollment(c.MemberId) == nil && txn.EnrollmentCount() >= maxEnrollments:
 		return state.NewFault(pb.ErrorKind_ERROR_KIND_LIMIT, hint, "the cluster has reached the limit of %d current and recent nodes that joined with reusable tokens", maxEnrollments)
 	}
-	e := &pb.Enrollment{NodeId: c.MemberId, TokenId: k.Id, Presets: k.Reusable, KeySha256: c.KeySha256}
+	queues, f := queuesAfterJoin(txn, k, c.MemberId)
+	if f != nil {
+		return f
+	}
+	e := &pb.Enrollment{NodeId: c.MemberId, TokenId: k.Id, Presets: k.Reusable, KeySha256: c.KeySha256, Queues: queues}
 	if n == nil {
 		e.AbsentSinceMs = txn.TimeMS()
 	}
@@ -69,7 +114,7 @@ func enrollNode(txn *state.Txn, k *pb.JoinToken, c *pb.ConsumeToken) *pb.Fault {
 // CheckEnrollment returns an error if the agent that has the given key must join again before it
 // can register the enrolled node. e may be nil.
 func CheckEnrollment(e *pb.Enrollment, key []byte) *pb.Fault {
-	const hint = "restart the node's agent with --token; to create a token, run: llmos token create --role agent --reusable --ephemeral"
+	const hint = "restart the node's agent with --token-file; to create a token, run: llmos token create --role agent --reusable --ephemeral"
 	switch {
 	case e == nil:
 		return nil

@@ -68,6 +68,12 @@ func createTokenForUser(txn *state.Txn, k *pb.JoinToken, person, creator string)
 		}
 		stored.Reusable, grantee = proto.CloneOf(k.Reusable), "any number of agents"
 	}
+	if len(k.NodeQueues) > 0 && txn.Cluster().GetStateVersion() >= state.VersionNodeQueues {
+		if f := checkNodeQueues(k); f != nil {
+			return f
+		}
+		stored.NodeQueues = slices.Compact(slices.Sorted(slices.Values(k.NodeQueues)))
+	}
 	txn.PutToken(stored)
 	if person != "" {
 		grantee = txn.User(person).Name
@@ -97,15 +103,15 @@ func ConsumeToken(txn *state.Txn, c *pb.ConsumeToken, records bool) *pb.Fault {
 			return f
 		}
 	}
-	if k.Reusable != nil {
-		if f := enrollNode(txn, k, c); f != nil {
-			return f
-		}
-	} else {
+	if !NeedsEnrollment(k, txn.Enrollment(c.MemberId)) {
 		txn.DeleteEnrollment(c.MemberId) // the latest token determines a node's presets
+	} else if f := enrollNode(txn, k, c); f != nil {
+		return f
+	}
+	if k.Reusable == nil {
 		readmitNode(txn, c.MemberId, c.KeySha256)
 		txn.PutToken(&pb.JoinToken{Id: k.Id, SecretSha256: k.SecretSha256, Role: k.Role, CreatedMs: k.CreatedMs, ExpiresMs: k.ExpiresMs,
-			UsedBy: c.MemberId, UsedMs: txn.TimeMS(), Person: k.Person, Creator: k.Creator, LoginTtlMs: k.LoginTtlMs, ExpireLogin: k.ExpireLogin})
+			UsedBy: c.MemberId, UsedMs: txn.TimeMS(), Person: k.Person, Creator: k.Creator, LoginTtlMs: k.LoginTtlMs, ExpireLogin: k.ExpireLogin, NodeQueues: k.NodeQueues})
 	}
 	addEvent(txn, "member.joined", "%s joined as %s with token %s", c.MemberId, memberRoleText[k.Role], k.Id)
 	return nil

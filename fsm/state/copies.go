@@ -164,20 +164,25 @@ func LastCopiesFault(n *pb.Node, last *pb.ContentSummary) *pb.Fault {
 func (s *State) ContentHealth() *pb.ContentHealth {
 	h := &pb.ContentHealth{CheckpointsLost: s.Cluster().GetCheckpointsLost()}
 	inService := 0
+	var limited []*pb.Node // the nodes in service that are limited to queues
 	for n := range s.Nodes() {
 		if n.Drain == nil {
 			inService++
+			if len(n.Queues) > 0 {
+				limited = append(limited, n)
+			}
 		}
 	}
 	for _, c := range neededContent(s, s.ArtifactVersions(""), s.Checkpoints()) {
-		ready, wanted := 0, c.version.GetCopies()
+		ready, wanted, queue := 0, c.version.GetCopies(), s.Artifact(c.version.GetArtifact()).GetQueue()
 		for _, id := range c.holders() {
 			if isNodeReady(s.Node(id)) {
 				ready++
 			}
 		}
 		if c.part != nil {
-			wanted = s.Job(c.part.JobId).GetSpec().GetCheckpoint().GetCopies()
+			spec := s.Job(c.part.JobId).GetSpec()
+			wanted, queue = spec.GetCheckpoint().GetCopies(), JobQueue(spec)
 		}
 		switch {
 		case len(c.holders()) == 0:
@@ -185,7 +190,7 @@ func (s *State) ContentHealth() *pb.ContentHealth {
 		case ready == 0:
 			h.Unavailable = c.addTo(h.Unavailable)
 		case c.part != nil && !isOnDisk(c.part): // by design, only some steps in memory are replicated
-		case ready < min(cmp.Or(int(wanted), DefaultReplicaCount), inService):
+		case ready < min(cmp.Or(int(wanted), DefaultReplicaCount), inService-CountNodesExcluding(limited, queue)):
 			h.UnderReplicated = c.addTo(h.UnderReplicated)
 		}
 	}

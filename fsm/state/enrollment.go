@@ -8,8 +8,8 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// This file stores the enrollments of nodes that joined with a reusable token, and decides when an
-// ephemeral node can be removed.
+// This file stores the enrollments of nodes that joined with a reusable token or with a token that
+// is limited to queues. It also decides when an ephemeral node can be removed.
 
 // defaultEphemeralRetentionMS is the default of SchedulerConfig.EphemeralRetentionMs.
 const defaultEphemeralRetentionMS = 60 * 60 * 1000
@@ -104,6 +104,11 @@ func checkEnrollments(c *invariantChecker) {
 	for e := range c.s.enrollments.recordsWithPrefix(nil) {
 		if registered := c.s.Node(e.NodeId) != nil; registered != (e.AbsentSinceMs == 0) || registered && e.Expired {
 			c.fail("the enrollment of node %s (absent since %d, expired %v) does not match the node table", e.NodeId, e.AbsentSinceMs, e.Expired)
+		}
+	}
+	for n := range c.s.Nodes() {
+		if enrolled := c.s.Enrollment(n.Id).GetQueues(); !slices.Equal(n.Queues, enrolled) {
+			c.fail("node %s is limited to the queues %q, but its enrollment has %q", n.Id, n.Queues, enrolled)
 		}
 	}
 }

@@ -57,7 +57,7 @@ var invariants = []struct {
 	{"I27", "an API key has a secret and refers to an existing queue; API key names are unique within a queue", checkAccessKeys},
 	{"I28", "a credential belongs to one user, and user names are unique", checkUsers},
 	{"I29", "a secret is encrypted, has a name and a version, and belongs to the root or an existing queue", checkSecrets},
-	{"I30", "an enrollment is marked as absent exactly while its node is not registered", checkEnrollments},
+	{"I30", "an enrollment is marked as absent exactly while its node is not registered, and a node has the queue limit of its enrollment", checkEnrollments},
 }
 
 // invariantChecker collects the invariant violations of one state.

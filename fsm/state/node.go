@@ -87,7 +87,8 @@ func CopyNode(n *pb.Node) *pb.Node {
 		Unfit: n.Unfit, Interfaces: n.Interfaces, HugePages: n.HugePages, DiskBytes: n.DiskBytes, Engine: n.Engine,
 		TaskDiskBytes: n.TaskDiskBytes, LogStore: n.LogStore, Folders: n.Folders, NoSharedFolder: n.NoSharedFolder, Unreached: n.Unreached, RanksHost: n.RanksHost, PortsTaken: n.PortsTaken,
 		KeySha256: n.KeySha256, Strays: n.Strays, DiskTakenBytes: n.DiskTakenBytes, MemoryKeptBytes: n.MemoryKeptBytes, Unheld: n.Unheld, Host: n.Host, Folder: n.Folder, TaskUser: n.TaskUser, KeysRevision: n.KeysRevision, BoundsNetwork: n.BoundsNetwork,
-		IsolatesQueues: n.IsolatesQueues, TaskPlatform: n.TaskPlatform, Departure: n.Departure, CheckpointTrees: n.CheckpointTrees}
+		IsolatesQueues: n.IsolatesQueues, TaskPlatform: n.TaskPlatform, Departure: n.Departure, CheckpointTrees: n.CheckpointTrees,
+		Queues: n.Queues}
 }
 
 // PutNode creates or updates a node, and updates the capacity, devices and availability in the

@@ -3,7 +3,9 @@ package state
 import (
 	"iter"
 	"slices"
+	"strings"
 
+	"llmos/proto/limits"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -50,4 +52,24 @@ func QueueParent(name string) string {
 		return ""
 	}
 	return parent
+}
+
+// IsValidQueueName reports whether name is a valid queue path. A path has slash-separated segments
+// of letters, digits, '-', '_' and '.', and each segment starts with a letter or digit.
+func IsValidQueueName(name string) bool {
+	parts := strings.Split(name, QueueSeparator)
+	if len(name) > MaxIDBytes || len(parts) > limits.QueueDepth {
+		return false
+	}
+	for _, part := range parts {
+		if part == "" || strings.ContainsAny(part[:1], "-_.") {
+			return false
+		}
+		for _, r := range part {
+			if !(r >= 'a' && r <= 'z' || r >= 'A' && r <= 'Z' || r >= '0' && r <= '9' || strings.ContainsRune("-_.", r)) {
+				return false
+			}
+		}
+	}
+	return true
 }

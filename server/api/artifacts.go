@@ -139,12 +139,24 @@ func (s *clusterService) PreparePush(ctx context.Context, req *pb.PreparePushReq
 			}
 		}
 	}
-	if n := nodeWithNewestVersion(st, known); req.Incremental && n != nil && s.hasDiskSpace(n, req.SizeBytes) {
+	scope := req.GetQueue()
+	if known != nil {
+		scope = known.Queue
+	}
+	if !state.IsQueueWithin(queue, scope) {
+		queue = scope // the data belongs to another queue than the one in which the caller acts
+	}
+	if n := nodeWithNewestVersion(st, known); req.Incremental && n != nil && state.NodeAllowsQueue(n, queue) && s.hasDiskSpace(n, req.SizeBytes) {
 		return &pb.PreparePushResponse{NodeId: n.Id, NodeName: n.Name}, nil
 	}
 	best, maxFreeBytes, rank := (*pb.Node)(nil), int64(0), uint64(0)
+	limited := false // a node was skipped because of its queue limit
 	for n := range st.Nodes() {
 		if n.State != pb.NodeState_NODE_STATE_READY || n.Drain != nil {
+			continue
+		}
+		if !state.NodeAllowsQueue(n, queue) {
+			limited = true
 			continue
 		}
 		if sample := s.b.NodeSample(n.Id); sample.GetDiskFreeBytes() > 0 {
@@ -159,6 +171,10 @@ func (s *clusterService) PreparePush(ctx context.Context, req *pb.PreparePushReq
 		if best == nil || r > rank {
 			best, rank = n, r
 		}
+	}
+	if best == nil && limited && maxFreeBytes == 0 {
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_NO_CAPACITY, "no node can store the data, because every available node is limited to other queues").
+			Hint("select one of those queues with --queue, or add a node; to see the limits, run: llmos nodes")
 	}
 	if best == nil {
 		f := fault.New(pb.ErrorKind_ERROR_KIND_NO_CAPACITY, "no reachable node has %d bytes of free artifact storage", req.SizeBytes)

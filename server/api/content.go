@@ -42,11 +42,11 @@ func (s *clusterService) SendContent(caller grpc.BidiStreamingServer[pb.SendCont
 func (s *clusterService) FetchContent(req *pb.FetchContentRequest, caller grpc.ServerStreamingServer[pb.FetchProgress]) error {
 	ctx, cancel := s.cancelOnShutdown(caller.Context())
 	defer cancel()
-	agent, _, err := s.agentClientByName(s.b.LocalState(), req.GetNodeId())
+	agent, node, err := s.agentClientByName(s.b.LocalState(), req.GetNodeId())
 	if err != nil {
 		return err
 	}
-	if err := s.authorizeImport(ctx, req); err != nil {
+	if err := s.authorizeImport(ctx, req, node); err != nil {
 		return err
 	}
 	req.Outside, req.UploaderId = !isClusterOperator(ctx), uploaderID(ctx)

@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"llmos/fsm/access"
+	"llmos/fsm/state"
 	"llmos/proto/fault"
 	"llmos/proto/importsource"
 	pb "llmos/proto/llmos/v1"
@@ -15,7 +16,7 @@ import (
 
 // authorizeImport checks the queue of an import, and sets the hub token from the named secret. A secret
 // needs the right to submit jobs, because a job of the queue could read the secret anyway.
-func (s *clusterService) authorizeImport(ctx context.Context, req *pb.FetchContentRequest) (err error) {
+func (s *clusterService) authorizeImport(ctx context.Context, req *pb.FetchContentRequest, node *pb.Node) (err error) {
 	req.HubToken = nil
 	if req.AsInput {
 		if req.AsQueue, err = auth.ResolveActingQueue(ctx, req.AsQueue, access.UseData); err != nil {
@@ -30,6 +31,9 @@ func (s *clusterService) authorizeImport(ctx context.Context, req *pb.FetchConte
 	}
 	backend, hasKeys := s.b.(SecretsBackend)
 	switch {
+	case !state.NodeAllowsQueue(node, req.AsQueue):
+		return permissionDenied("node %s cannot receive a secret of queue %s, because the node is limited to other queues", node.Name, req.AsQueue).
+			Hint("set --as-queue to the queue of the artifact")
 	case !hasKeys || !importsource.IsHub(req.Url):
 		return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "only a Hugging Face import can use a secret").Hint("omit the secret")
 	case !access.IsValidSecretName(req.Secret):

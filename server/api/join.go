@@ -56,7 +56,7 @@ func (s *joinService) Join(ctx context.Context, req *pb.JoinRequest) (*pb.JoinRe
 
 func (s *joinService) consumeToken(ctx context.Context, req *pb.JoinRequest, sum [sha256.Size]byte) error {
 	c := &pb.ConsumeToken{Id: req.GetTokenId(), SecretSha256: sum[:], Role: req.GetRole(), MemberId: req.GetMemberId()}
-	if st := s.b.LocalState(); st.Token(c.Id).GetReusable() != nil || access.CheckNodeRevoked(st.AccessPolicy(), c.MemberId, nil) != nil {
+	if st := s.b.LocalState(); access.NeedsEnrollment(st.Token(c.Id), st.Enrollment(c.MemberId)) || access.CheckNodeRevoked(st.AccessPolicy(), c.MemberId, nil) != nil {
 		csr, err := x509.ParseCertificateRequest(req.GetCsrDer())
 		if err != nil {
 			return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "invalid certificate signing request: %w", err).At("csr_der", 0)
@@ -144,7 +144,7 @@ func (s *joinService) Renew(ctx context.Context, req *pb.RenewRequest) (*pb.Rene
 		return nil, err
 	}
 	// A renewed certificate could outlive the enrollment, and then register the node without its
-	// preset labels.
+	// preset labels and its queue limit.
 	if s.b.LocalState().Enrollment(id.MemberID).GetAbsentSinceMs() != 0 {
 		return nil, permissionDenied("the certificate of node %s cannot be renewed, because the node is not registered", id.MemberID)
 	}

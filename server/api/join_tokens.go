@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"llmos/fsm/access"
+	"llmos/fsm/state"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/auth"
@@ -33,6 +34,9 @@ func (s *clusterService) CreateJoinToken(ctx context.Context, req *pb.CreateJoin
 		}
 		ttl, maxTTL = defaultReusableTokenTTL, maxReusableTokenTTL
 	}
+	if len(req.GetNodeQueues()) > 0 && (role != pb.MemberRole_MEMBER_ROLE_AGENT || req.GetPerson() != "") {
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "only an agent token can limit nodes to queues").At("node_queues", 0)
+	}
 	if req.GetPerson() != "" {
 		return createUserToken(ctx, s.b, req)
 	}
@@ -52,7 +56,7 @@ func (s *clusterService) CreateJoinToken(ctx context.Context, req *pb.CreateJoin
 	if err != nil {
 		return nil, err
 	}
-	record.ExpiresMs, record.Reusable = record.CreatedMs+ttl.Milliseconds(), req.GetReusable()
+	record.ExpiresMs, record.Reusable, record.NodeQueues = record.CreatedMs+ttl.Milliseconds(), req.GetReusable(), req.GetNodeQueues()
 	st := s.b.LocalState()
 	if st.Cluster().GetStateVersion() >= access.VersionLimits {
 		record.Creator = requestingUserID(ctx)
@@ -62,7 +66,12 @@ func (s *clusterService) CreateJoinToken(ctx context.Context, req *pb.CreateJoin
 		return nil, err
 	}
 	s.log.Info("join token created", "token", record.Id, "role", transport.RoleName(role), "user", callerUserID(ctx), "life", ttl)
-	resp := &pb.CreateJoinTokenResponse{Token: shown, ExpiresMs: record.ExpiresMs, Reusable: record.Reusable != nil}
+	resp := &pb.CreateJoinTokenResponse{Token: shown, ExpiresMs: record.ExpiresMs, Reusable: record.Reusable != nil, NodeQueues: record.NodeQueues}
+	for _, queue := range record.NodeQueues {
+		if queue != state.DefaultQueue && st.Queue(queue) == nil {
+			resp.Warnings = append(resp.Warnings, "queue "+queue+" does not exist yet; to list the queues, run: llmos queue ls")
+		}
+	}
 	if role == pb.MemberRole_MEMBER_ROLE_USER && st.AccessPolicy().GetClosedMs() == 0 {
 		resp.Warnings = []string{"this token grants the administrator role, because no user is specified; to grant less, use --for NAME --role member --queue QUEUE"}
 	}

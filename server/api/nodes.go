@@ -70,8 +70,9 @@ func (s *clusterService) buildNodeView(ctx context.Context, st *state.State, n *
 	if n.Drain != nil {
 		v.ToCopy = redactContentNames(ctx, st.ContentToCopy(n.Id))
 	}
-	enrollment := st.Enrollment(n.Id)
-	v.JoinTokenId, v.Ephemeral = enrollment.GetTokenId(), enrollment.GetPresets().GetEphemeral()
+	if e := st.Enrollment(n.Id); e.GetPresets() != nil {
+		v.JoinTokenId, v.Ephemeral = e.TokenId, e.Presets.Ephemeral
+	}
 	if e := st.NodeExpiry(n); e != nil {
 		v.RemoveAfterMs, v.KeptReason = e.AfterMS, keptReason(ctx, e)
 	}

@@ -32,7 +32,7 @@ func (s *clusterService) resolveStoreResume(ctx context.Context, st *state.State
 	last := fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "no node is ready to read the store %s", req.Location).Hint("add a node, and submit the job again")
 	asked := 0
 	for node := range st.Nodes() {
-		if node.State != pb.NodeState_NODE_STATE_READY {
+		if node.State != pb.NodeState_NODE_STATE_READY || !state.NodeAllowsQueue(node, req.Queue) {
 			continue
 		}
 		agent, err := s.agentClient(node)

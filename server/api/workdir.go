@@ -29,14 +29,15 @@ const (
 // InspectWorkdir reports whether the nodes that could run a job share a directory with the caller,
 // and which platform most of those nodes have.
 func (s *clusterService) InspectWorkdir(ctx context.Context, req *pb.InspectWorkdirRequest) (*pb.InspectWorkdirResponse, error) {
-	if _, err := auth.ResolveActingQueue(ctx, cmp.Or(req.GetQueue(), state.DefaultQueue), access.SubmitJobs); err != nil {
+	queue := cmp.Or(req.GetQueue(), state.DefaultQueue)
+	if _, err := auth.ResolveActingQueue(ctx, queue, access.SubmitJobs); err != nil {
 		return nil, err
 	}
 	if err := cmp.Or(checkFieldLength("probe.path", req.GetProbe().GetPath(), maxProbePathBytes), jobspec.ValidateWhere(req.GetWhere())); err != nil {
 		return nil, err
 	}
 	nodes := slices.DeleteFunc(schedulerinput.MatchingNodes(s.b.LocalState(), req.GetWhere()), func(n *pb.Node) bool {
-		return n.TaskPlatform == "" || n.State != pb.NodeState_NODE_STATE_READY || req.GetGpus() && len(n.Devices) == 0
+		return n.TaskPlatform == "" || n.State != pb.NodeState_NODE_STATE_READY || req.GetGpus() && len(n.Devices) == 0 || !state.NodeAllowsQueue(n, queue)
 	})
 	resp := &pb.InspectWorkdirResponse{Platform: mostCommonPlatform(nodes), Caller: callerUserID(ctx)}
 	if req.GetProbe() != nil {

@@ -68,6 +68,7 @@ func (c *Controller) planArtifactHoldings(eligible replicationNodes) map[string]
 		return h.byNode
 	}
 	*h = artifactHoldingsCache{byNode: map[string][]*pb.Holding{}, computedFrom: c.st, nodes: eligible}
+	byQueue := map[string]replicationNodes{}
 	for v := range c.st.ArtifactVersions("") {
 		if len(v.NodeIds) == 0 {
 			continue
@@ -77,13 +78,21 @@ func (c *Controller) planArtifactHoldings(eligible replicationNodes) map[string]
 			wanted = state.DefaultReplicaCount
 		}
 		content := c.artifactWithProvenance(v)
+		queue := content.Provenance.GetQueue()
+		if _, known := byQueue[queue]; !known {
+			byQueue[queue] = eligible.forQueue(queue)
+		}
+		eligible := byQueue[queue]
 		if countInSorted(v.NodeIds, eligible.sources) > 0 && !eligible.hasEnoughReplicas(v.NodeIds, wanted) {
 			target := pickHolderByHash(v.ManifestSha256, v.NodeIds, eligible.targets)
 			h.byNode[target] = append(h.byNode[target], &pb.Holding{Checkpoint: content, Sources: c.readySources(v.NodeIds, target)})
 		}
 		spare := surplusReplicaNodes(v, eligible, wanted)
+		replicated := len(eligible.targets) > 0 && eligible.hasEnoughReplicas(v.NodeIds, wanted)
 		for _, id := range v.NodeIds {
-			h.byNode[id] = append(h.byNode[id], &pb.Holding{Checkpoint: content, Held: true, Sources: c.readySources(v.NodeIds, id), Spare: slices.Contains(spare, id)})
+			// A limited node stores a shared artifact only because one of its queues used it.
+			isSpare := slices.Contains(spare, id) || replicated && !state.NodeAllowsQueue(eligible.limited[id], queue)
+			h.byNode[id] = append(h.byNode[id], &pb.Holding{Checkpoint: content, Held: true, Sources: c.readySources(v.NodeIds, id), Spare: isSpare})
 		}
 	}
 	return h.byNode

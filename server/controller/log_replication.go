@@ -45,10 +45,14 @@ func (c *Controller) reconcileLogReplicas() {
 	k.nextCheckAt = c.now + logKeeperCheckInterval
 	eligible := map[string]bool{} // IDs of the nodes that count as working log keepers
 	ready := 0
+	var limited []*pb.Node // the ready nodes that are limited to queues
 	for _, e := range c.view.sortedNodes {
 		switch since := time.Duration(c.wallClockMS()-e.node.StateSinceMs) * time.Millisecond; {
 		case e.node.State == pb.NodeState_NODE_STATE_READY:
 			eligible[e.id], ready = true, ready+1
+			if len(e.node.Queues) > 0 {
+				limited = append(limited, e.node)
+			}
 		case since < logKeeperTimeout:
 			eligible[e.id] = true
 		}
@@ -59,7 +63,8 @@ func (c *Controller) reconcileLogReplicas() {
 			k.nextCheckAt = c.now
 			break
 		}
-		if c.needsLogKeepers(e.job, eligible, min(logReplicaCount, ready-1)) {
+		candidates := ready - 1 - state.CountNodesExcluding(limited, state.JobQueue(e.job.Spec))
+		if c.needsLogKeepers(e.job, eligible, min(logReplicaCount, candidates)) {
 			commands = append(commands, &pb.Command{Op: &pb.Command_KeepLogs{KeepLogs: &pb.KeepLogs{JobId: e.job.Id, Epoch: e.job.Epoch}}})
 		}
 	}

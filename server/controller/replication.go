@@ -184,6 +184,7 @@ func (c *Controller) planReplication() {
 			eligible = forTrees
 			c.addTreeRetention(c.st.Job(last), steps, gang)
 		}
+		eligible = eligible.forQueue(state.JobQueue(c.st.Job(last).GetSpec()))
 		if j := c.st.Job(last); j.GetSpec().GetCheckpoint().GetMemoryEveryMs() > 0 {
 			prune.Steps = c.applyTierPlan(tierPlanInput{Job: j, Attempt: c.st.Attempt(last, j.Epoch), Steps: steps, NowMS: c.wallClockMS(),
 				ReplicaCount: wanted, GangNodes: gang, SpareNodes: c.spareNodeIDs(j), Sources: eligible.sources, Targets: eligible.targets, Departing: eligible.departing, Node: c.st.Node})
@@ -254,15 +255,28 @@ func (c *Controller) isAwaitingAdoption(steps []state.SavedStep, wanted int) boo
 
 // replicationNodes lists the nodes that can currently take part in replication, sorted by ID.
 type replicationNodes struct {
-	sources   []string // ready nodes with a live session
-	targets   []string // subset of sources that is not drained; only replicas on these nodes count
-	departing []string // subset of sources whose hosts are about to shut down
+	sources   []string            // ready nodes with a live session
+	targets   []string            // subset of sources that is not drained; only replicas on these nodes count
+	departing []string            // subset of sources whose hosts are about to shut down
+	limited   map[string]*pb.Node // the sources that are limited to queues, by ID
+}
+
+// forQueue removes the targets that must not store the data of a queue.
+func (n replicationNodes) forQueue(queue string) replicationNodes {
+	if len(n.limited) > 0 {
+		n.targets = slices.DeleteFunc(slices.Clone(n.targets), func(id string) bool { return !state.NodeAllowsQueue(n.limited[id], queue) })
+	}
+	return n
 }
 
 func (c *Controller) listReplicationNodes() (eligible replicationNodes) {
+	eligible.limited = map[string]*pb.Node{}
 	for n := range c.st.Nodes() {
 		if s := c.sessions[n.Id]; n.State == pb.NodeState_NODE_STATE_READY && s != nil && s.phase == phaseLive {
 			eligible.sources = append(eligible.sources, n.Id)
+			if len(n.Queues) > 0 {
+				eligible.limited[n.Id] = n
+			}
 			if n.Drain == nil {
 				eligible.targets = append(eligible.targets, n.Id)
 			} else if n.Departure != nil {

@@ -67,7 +67,7 @@ func CheckFeasible(job Job, nodes []Node) PendingReason {
 
 func noNodesReason() PendingReason {
 	return PendingReason{Cause: CauseNoNodes, Text: "no node has joined the cluster",
-		Remedy: "to add a node, run on that host: llmos agent --join ADDRESS --token TOKEN"}
+		Remedy: "to add a node, run on that host: llmos agent --join ADDRESS --token-file FILE"}
 }
 
 // checkResourcesFeasible returns a reason if the job's resource requests provably exceed fc, which

@@ -68,6 +68,7 @@ func NodeLabels(n *pb.Node) map[string]string {
 		labels[taskconventions.PlatformLabel] = n.TaskPlatform
 	}
 	addMountLabels(n, labels)
+	setQueueLimitLabels(n, labels)
 	if n.GetEngine().GetFileRunner() != "" {
 		labels[labelRunsImageFiles] = ""
 	}

@@ -1,19 +1,22 @@
 package schedulerinput
 
 import (
+	"slices"
+
 	"llmos/fsm/access"
 	"llmos/fsm/state"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/scheduler"
 )
 
-// PolicyEnforcer applies the run-as, network and reservation policies at scheduling time. A check
-// at submission is not enough, because a policy may be newer than the job and each node has its own
-// default user. The zero value is ready to use.
+// PolicyEnforcer applies the run-as, network and reservation policies and the queue limits of nodes
+// at scheduling time. A check at submission is not enough, because a policy may be newer than the
+// job and each node has its own default user. The zero value is ready to use.
 type PolicyEnforcer struct {
 	version     [2]any // State.AccessVersion from which accessCache was built
 	accessCache *access.Table
 	hosts       clusterHostsCache
+	queueLimits queueLimitCache
 }
 
 // ConstrainJob returns job with the node constraints that the policies require. limit is the limit
@@ -21,7 +24,7 @@ type PolicyEnforcer struct {
 func (e *PolicyEnforcer) ConstrainJob(st *state.State, job scheduler.Job, spec *pb.JobSpec, limit *pb.RightsLimit) scheduler.Job {
 	table := e.accessTable(st)
 	runAs := RunAsPolicyFor(st, table, table.Actor(job.User, limit), job.Queue)
-	all := append(networkConstraints(runAs.rules, spec), runAs.nodeConstraints(spec)...)
+	all := slices.Concat(e.queueLimits.constraints(st, job.Queue), networkConstraints(runAs.rules, spec), runAs.nodeConstraints(spec))
 	if name := spec.GetReservation(); name != "" && !access.CanUseReservation(runAs.user, job.Queue, st.Reservation(name)) {
 		all = append(all, unsatisfiable("the job is allowed to use reservation "+name+" (the reservation belongs to another queue)",
 			"resubmit the job to the reservation's queue, or without the reservation; to list the reservations, run: llmos reserve ls"))

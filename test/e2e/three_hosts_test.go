@@ -48,7 +48,7 @@ func TestSetupGuideBuildsThreeHostCluster(t *testing.T) {
 				tokens["$USER_TOKEN"] = s.token(local)
 			case strings.Contains(line, "token create"):
 				role := line[strings.LastIndex(line, " ")+1:]
-				tokens["$"+strings.ToUpper(role)+"_TOKEN"] = s.token(local)
+				tokens[role+".token"] = tokenFile(t, s.token(local))
 			case strings.HasPrefix(line, "llmos server") || strings.HasPrefix(line, "llmos agent"):
 				s.background(local, host)
 				if strings.Contains(line, "--bootstrap") {
@@ -56,7 +56,7 @@ func TestSetupGuideBuildsThreeHostCluster(t *testing.T) {
 				}
 				if strings.Contains(line, "llmos server --listen") { // a token works once, so the next server needs a new one
 					s.until(bin+"/llmos status", strings.Fields(addresses.Replace(strings.TrimPrefix(line, "llmos server --listen ")))[0])
-					tokens["$SERVER_TOKEN"] = s.token(bin + "/llmos token create --role server")
+					tokens["server.token"] = tokenFile(t, s.token(bin+"/llmos token create --role server"))
 				}
 			case line == "llmos nodes":
 				s.until(local, "ready")

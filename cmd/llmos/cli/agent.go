@@ -62,8 +62,8 @@ const agentLong = `Run the llmos agent, which makes this host a node of the clus
 and runs the tasks that the servers assign to the node. Tasks keep running while the agent or the
 servers restart.
 
-The first start requires --join and --token. Create the token with
-"llmos token create --role agent". Later starts need neither --join nor --token.
+The first start requires --join and --token-file. Create the token with
+"llmos token create --role agent", and save the token in the file. Later starts need neither flag.
 --join can name a server, another agent, or a DNS name with several addresses.
 
 If the agent runs as root, set --user to an unprivileged Unix account. Without --user, tasks run as
@@ -78,9 +78,9 @@ func (a *app) agentCommand() *cobra.Command {
 	o := &agentFlags{}
 	cmd := &cobra.Command{
 		Use: "agent", Short: "Run the agent that executes tasks on this host", Long: agentLong, Args: requireArgCount(0, 0, "no arguments"),
-		Example: "  llmos agent --join 10.0.0.1:7300 --token TOKEN --shared-dir /srv/shared\n" +
-			"  sudo llmos agent --join 10.0.0.1:7300 --token TOKEN --user train\n" +
-			"  llmos agent --join 10.0.0.1:7300 --token TOKEN --devices 4xH100-80GB   # simulate four GPUs\n" +
+		Example: "  llmos agent --join 10.0.0.1:7300 --token-file agent.token --shared-dir /srv/shared\n" +
+			"  sudo llmos agent --join 10.0.0.1:7300 --token-file agent.token --user train\n" +
+			"  llmos agent --join 10.0.0.1:7300 --token-file agent.token --devices 4xH100-80GB   # simulate four GPUs\n" +
 			"  llmos agent --check",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			file, err := o.loadSettingsFile(a, cmd, "agent")
@@ -96,6 +96,9 @@ func (a *app) agentCommand() *cobra.Command {
 			}
 			if cmd.Flags().Changed("output") {
 				return invalidInputf("--output cannot be used without --check").Hint("to print the host check as JSON, run: llmos agent --check -o json")
+			}
+			if cfg.Token, err = o.takeJoinToken(a, cmd, cfg.DataDir); err != nil {
+				return err
 			}
 			if os.Getenv("GOGC") == "" {
 				daemonutil.SetGCPercent(agentGCPercent)

@@ -30,18 +30,18 @@ func (a *app) importArtifactFromURL(ctx context.Context, s *session, p *dataPush
 		return nil
 	}
 	if !importsource.IsHub(p.sourceURL) {
-		return a.fetchOnNode(ctx, s, req.Name, fetch, 1, bar, use)
+		return a.fetchOnNode(ctx, s, req.Name, req.Queue, fetch, 1, bar, use)
 	}
 	fetch.HubEndpoint = a.getenv(importsource.EndpointEnv)
-	return a.fetchOnNode(ctx, s, req.Name, fetch, maxImportAttempts, bar, use)
+	return a.fetchOnNode(ctx, s, req.Name, req.Queue, fetch, maxImportAttempts, bar, use)
 }
 
 // fetchOnNode runs fetch for an artifact on a node, and passes the node's last message to use. If the node
 // fails or cannot reach the source, another node is tried. Equal requests select the same nodes in the
-// same order, so that they can share a download.
-func (a *app) fetchOnNode(ctx context.Context, s *session, artifact string, fetch *pb.FetchContentRequest, attempts int, bar *transferProgressBar, use func(*pb.FetchProgress) error) error {
+// same order, so that they can share a download. queue is the queue of a new artifact, or "".
+func (a *app) fetchOnNode(ctx context.Context, s *session, artifact, queue string, fetch *pb.FetchContentRequest, attempts int, bar *transferProgressBar, use func(*pb.FetchProgress) error) error {
 	key := sha256.Sum256([]byte(fetch.Url))
-	choose := &pb.PreparePushRequest{Name: artifact, AsQueue: fetch.AsQueue, ManifestSha256: key[:]}
+	choose := &pb.PreparePushRequest{Name: artifact, AsQueue: fetch.AsQueue, Queue: queue, ManifestSha256: key[:]}
 	for attempt := 1; ; attempt++ {
 		to, err := s.PreparePush(ctx, choose)
 		if err != nil {

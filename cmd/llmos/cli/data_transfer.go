@@ -153,7 +153,7 @@ func sendLocalFiles(ctx context.Context, s *session, path string, files *chunk.L
 	req.ManifestSha256, req.Source = d[:], strings.ToValidUTF8(host+":"+path, "?")
 	isSnapshot := req.KeepMs > 0
 	err = clienttransfer.RetryTransient(ctx, func() error {
-		to, err := s.PreparePush(ctx, &pb.PreparePushRequest{Name: req.Name, AsQueue: req.AsQueue, ManifestSha256: d[:], SizeBytes: files.Manifest().DiskUsage(), Incremental: isSnapshot})
+		to, err := s.PreparePush(ctx, &pb.PreparePushRequest{Name: req.Name, AsQueue: req.AsQueue, Queue: req.Queue, ManifestSha256: d[:], SizeBytes: files.Manifest().DiskUsage(), Incremental: isSnapshot})
 		if err != nil {
 			return err
 		}

@@ -21,6 +21,7 @@ import (
 	"llmos/agent/device/nvidia"
 	"llmos/cmd/llmos/consoleproxy"
 	"llmos/cmd/llmos/credentials"
+	"llmos/cmd/llmos/daemonutil"
 	"llmos/proto/client"
 	"llmos/proto/fault"
 	"llmos/proto/humanize"
@@ -115,6 +116,7 @@ type devCluster struct {
 }
 
 func (a *app) runDev(ctx context.Context, o *devFlags) error {
+	daemonutil.UnsetTokenEnv()
 	d := &devCluster{a: a, flags: o}
 	logFile, err := d.initDataDirAndLog()
 	if err != nil {

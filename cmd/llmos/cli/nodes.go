@@ -56,7 +56,7 @@ whether the runtime supports the Container Device Interface (CDI).`,
 
 func (a *app) showNodes(nodes *pb.ListNodesResponse) {
 	if len(nodes.Nodes) == 0 {
-		a.eprintf("no nodes found; to add a node:\n  llmos token create --role agent          # create a join token\n  llmos agent --join SERVER --token TOKEN  # run this on the new host\n")
+		a.eprintf("no nodes found; to add a node:\n  llmos token create --role agent              # create a join token, and save it in a file\n  llmos agent --join SERVER --token-file FILE  # run this on the new host\n")
 		return
 	}
 	a.printTable(nodeTable(nodes))
@@ -71,6 +71,9 @@ func (a *app) showNodes(nodes *pb.ListNodesResponse) {
 		}
 		if n.JoinTokenId != "" && len(nodes.Nodes) == 1 {
 			a.printf("%s: joined with reusable token %s\n", n.Node.Name, n.JoinTokenId)
+		}
+		if queues := n.GetNode().GetQueues(); len(queues) > 0 {
+			a.printf("%s: limited by its join token to these queues and their child queues: %s\n", n.Node.Name, strings.Join(queues, ", "))
 		}
 		if why := n.GetNode().GetUnfit(); why != "" {
 			a.printf("%s: not accepting new tasks: %s\n", n.Node.Name, sanitizeLine(why))

@@ -28,6 +28,7 @@ type processFlags struct {
 	advertise string
 	join      []string
 	token     string
+	tokenFile string
 	name      string
 	logFormat string
 	logLevel  string
@@ -43,13 +44,14 @@ func (p *processFlags) addFlags(cmd *cobra.Command, what, listen string) {
 	f.StringVar(&p.listen, "listen", listen, "listen for cluster traffic (TCP and UDP) on `HOST:PORT`")
 	f.StringVar(&p.advertise, "advertise", "", "advertise `HOST[:PORT]` as the address at which other hosts reach this "+what+" (default: the --listen address, or this host's detected address)")
 	f.StringSliceVar(&p.join, "join", nil, "comma-separated `HOST:PORT` addresses of servers in the cluster to join; an agent can also join through other agents")
-	f.StringVar(&p.token, "token", "", "join the cluster with this `TOKEN` from \"llmos token create\"; required only when the "+what+" first joins the cluster")
+	f.StringVar(&p.tokenFile, "token-file", "", "join the cluster with the token from \"llmos token create\" that is stored in `FILE`; required only when the "+what+" first joins the cluster")
+	f.StringVar(&p.token, "token", "", "join the cluster with this `TOKEN`; prefer --token-file, because other users of the host can read command lines")
 	f.StringVar(&p.name, "name", "", "register this "+what+" in the cluster as `NAME` (default: the hostname)")
-	for _, name := range []string{"data-dir", "listen", "advertise", "join", "token", "name"} {
+	for _, name := range []string{"data-dir", "listen", "advertise", "join", "token", "token-file", "name"} {
 		bindFlagToEnv(f, name, "LLMOS_"+strings.ToUpper(strings.ReplaceAll(name, "-", "_")))
 	}
 	daemonconfig.MarkActionFlags(f, "config", "save")
-	daemonconfig.MarkTransient(f, "data-dir", "join", "token")
+	daemonconfig.MarkTransient(f, "data-dir", "join", "token", "token-file")
 	p.addLogFlags(cmd)
 }
 

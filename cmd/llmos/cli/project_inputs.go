@@ -118,7 +118,7 @@ func (p *jobPreparer) importInput(ctx context.Context, spec *pb.JobSpec, role *p
 		p.notify("downloading %s", what)
 		bar := p.a.newTransferProgressBar()
 		defer bar.clear()
-		err = p.a.fetchOnNode(ctx, p.s, name, fetch, maxImportAttempts, bar, func(last *pb.FetchProgress) (err error) {
+		err = p.a.fetchOnNode(ctx, p.s, name, fetch.AsQueue, fetch, maxImportAttempts, bar, func(last *pb.FetchProgress) (err error) {
 			ref, err = p.publishInput(ctx, queue, &pb.PublishArtifactRequest{Name: name, NodeId: fetch.NodeId, ManifestSha256: last.ManifestSha256, Source: last.Source})
 			return err
 		})
@@ -139,7 +139,7 @@ func (p *jobPreparer) resolveImport(ctx context.Context, artifact string, fetch 
 	}
 	fetch = proto.CloneOf(fetch)
 	fetch.ResolveOnly = true
-	err = p.a.fetchOnNode(ctx, p.s, artifact, fetch, maxImportAttempts, p.a.newTransferProgressBar(), func(last *pb.FetchProgress) error { remote = last; return nil })
+	err = p.a.fetchOnNode(ctx, p.s, artifact, fetch.AsQueue, fetch, maxImportAttempts, p.a.newTransferProgressBar(), func(last *pb.FetchProgress) error { remote = last; return nil })
 	return remote, err
 }
 

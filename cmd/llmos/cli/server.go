@@ -44,18 +44,18 @@ One server is enough to start. For high availability, run three or five servers.
 Start the first server with --bootstrap. Bootstrapping creates the cluster, the certificate
 authority (CA) and your administrator credentials.
 
-Start each additional server with --join and --token. Create the token with
-"llmos token create --role server".
+Start each additional server with --join and --token-file. Create the token with
+"llmos token create --role server", and save the token in the file.
 
-Later starts do not need --bootstrap, --join or --token, because the server stores its identity in
-its data directory.`
+Later starts do not need --bootstrap, --join or --token-file, because the server stores its identity
+in its data directory.`
 
 func (a *app) serverCommand() *cobra.Command {
 	o := &serverFlags{}
 	cmd := &cobra.Command{
 		Use: "server", Short: "Run a control plane server", Long: serverLong, Args: requireArgCount(0, 0, "no arguments"),
 		Example: "  llmos server --bootstrap --listen 10.0.0.1:7300\n" +
-			"  llmos server --listen 10.0.0.2:7300 --join 10.0.0.1:7300 --token TOKEN",
+			"  llmos server --listen 10.0.0.2:7300 --join 10.0.0.1:7300 --token-file server.token",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			file, err := o.loadSettingsFile(a, cmd, "server")
 			if err != nil {
@@ -64,6 +64,9 @@ func (a *app) serverCommand() *cobra.Command {
 			cfg, err := a.serverConfig(o)
 			if err != nil {
 				return daemonconfig.AddErrorLocation(cmd.Flags(), err)
+			}
+			if cfg.Token, err = o.takeJoinToken(a, cmd, cfg.DataDir); err != nil {
+				return err
 			}
 			// The default gateway port may already be in use if several test servers share a host.
 			// Only an explicit --gateway address is required to work.
@@ -133,7 +136,7 @@ func (a *app) serverConfig(o *serverFlags) (server.Config, error) {
 		cfg.Timing.SnapshotThreshold = o.snapshotThreshold
 	}
 	cfg.Listen, cfg.Advertise, cfg.Name, cfg.ClusterName = o.listen, o.advertise, o.name, o.clusterName
-	cfg.Bootstrap, cfg.Join, cfg.Token, cfg.Version = o.bootstrap, o.join, o.token, readBuildInfo(version).Version
+	cfg.Bootstrap, cfg.Join, cfg.Version = o.bootstrap, o.join, readBuildInfo(version).Version
 	cfg.MetricsAddr, cfg.AuditForwardTo, cfg.Rejoin, cfg.Moved = o.metricsAddr, o.auditTo, o.rejoin, o.moved
 	if err := jobspec.CheckStoreLocation(o.backupStore); err != nil {
 		return cfg, err.At("backup-store", 0)

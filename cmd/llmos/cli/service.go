@@ -18,7 +18,7 @@ import (
 
 // serviceCommand returns the `llmos service` command.
 func (a *app) serviceCommand() *cobra.Command {
-	const agentExample = "agent --join 10.0.0.1:7300 --token TOKEN"
+	const agentExample = "agent --join 10.0.0.1:7300 --token-file agent.token"
 	// Cobra validates arguments only for a command that has a run function.
 	showHelp := func(cmd *cobra.Command, _ []string) error { return cmd.Help() }
 	example := "  llmos service install " + agentExample
@@ -70,8 +70,12 @@ func (a *app) serviceInstallCommand(kind, example string, p *processFlags, addFl
 		if err != nil {
 			return err
 		}
-		s := &daemonutil.SystemdService{Kind: kind, Executable: self, Args: daemonconfig.ExplicitFlagArgs(cmd.Flags(), "data-dir"), DataDir: dir, Out: a.errOut,
-			Token: p.token, Changes: settings.Changes()}
+		token, err := p.takeJoinToken(a, cmd, dir)
+		if err != nil {
+			return err
+		}
+		s := &daemonutil.SystemdService{Kind: kind, Executable: self, Args: daemonconfig.ExplicitFlagArgs(cmd.Flags(), "data-dir", "token", "token-file"), DataDir: dir, Out: a.errOut,
+			Token: token, Changes: settings.Changes()}
 		if settings.IsManaged() {
 			s.ManagedSettings = settings.Path
 		}

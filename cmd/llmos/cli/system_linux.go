@@ -11,11 +11,13 @@ import (
 	"llmos/agent/exec"
 	"llmos/agent/mpi"
 	"llmos/agent/selftest"
+	"llmos/cmd/llmos/daemonutil"
 	"llmos/server"
 	"llmos/transport/collective/hosthub"
 )
 
-// prepareProcess runs the hidden subcommand in os.Args, if there is one, and then exits.
+// prepareProcess runs the hidden subcommand in os.Args, if there is one, and then exits. For any
+// other command, it erases tokens from the process list.
 func prepareProcess() {
 	// Hidden subcommands run for every task and every GPU driver query. Dispatch them before
 	// building the command tree, so that they start quickly.
@@ -33,7 +35,11 @@ func prepareProcess() {
 			os.Exit(mpi.Main(os.Args[1], os.Args[2:]))
 		}
 	}
+	errHideTokens = daemonutil.HideTokens()
 }
+
+// errHideTokens is the reason why a token is still visible in /proc/PID/environ, or nil.
+var errHideTokens error
 
 // raiseInterrupt sends SIGINT to this process. A signal to the calling thread arrives before the
 // system call returns. The call returns only if the process started with SIGINT ignored.

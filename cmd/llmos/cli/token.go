@@ -3,6 +3,7 @@ package cli
 import (
 	"context"
 	"path/filepath"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -25,7 +26,7 @@ type tokenFlags struct {
 	role, name, queue, ttl string
 	quiet, expireLogin     bool
 	reusable, ephemeral    bool
-	labels                 []string
+	labels, queues         []string
 }
 
 func (f *tokenFlags) parseTTL(limit time.Duration) (int64, error) {
@@ -38,6 +39,15 @@ func (f *tokenFlags) parseTTL(limit time.Duration) (int64, error) {
 		return 0, invalidInputf("invalid --ttl %s", f.ttl).Hint("use a duration greater than 0 and at most %gh", limit.Hours())
 	}
 	return ms, nil
+}
+
+// nodeQueues returns the queues to which an agent token limits its nodes. An empty name is kept, so
+// that the server rejects the name instead of creating a token without a limit.
+func (f *tokenFlags) nodeQueues() []string {
+	if len(f.queues) == 0 || f.role != "agent" {
+		return nil
+	}
+	return strings.Split(strings.Join(f.queues, ","), ",")
 }
 
 // buildRequest builds the request for a join token. With --for, the token is bound to a user name.
@@ -57,13 +67,13 @@ func (f *tokenFlags) buildRequest() (*pb.CreateJoinTokenRequest, error) {
 			return nil, invalidInputf("%w", err).At("--role", 0)
 		}
 		ms, err := f.parseTTL(limits.JoinTokenMS * time.Millisecond)
-		if err == nil && f.queue != "" {
-			err = invalidInputf("a queue can be set only for a token that names a user with --for").Hint("for example: llmos token create --for NAME --role member --queue %s", f.queue).At("--queue", 0)
+		if err == nil && f.queue != "" && member != pb.MemberRole_MEMBER_ROLE_AGENT {
+			err = invalidInputf("a queue can be set only for an agent token, or for a token that names a user with --for").Hint("for example: llmos token create --for NAME --role member --queue %s", f.queue).At("--queue", 0)
 		}
 		if err == nil && f.expireLogin {
 			err = invalidInputf("--expire-login cannot be used without --for").Hint("add --for NAME")
 		}
-		return &pb.CreateJoinTokenRequest{Role: member, TtlMs: ms}, err
+		return &pb.CreateJoinTokenRequest{Role: member, TtlMs: ms, NodeQueues: f.nodeQueues()}, err
 	}
 	req := &pb.CreateJoinTokenRequest{Role: pb.MemberRole_MEMBER_ROLE_USER, Person: f.name, Queue: f.queue, ExpireLogin: f.expireLogin}
 	var err error
@@ -85,15 +95,15 @@ func (f *tokenFlags) buildRequest() (*pb.CreateJoinTokenRequest, error) {
 
 // buildReusableRequest builds the request for a token that admits any number of agents.
 func (f *tokenFlags) buildReusableRequest() (*pb.CreateJoinTokenRequest, error) {
-	if f.role != "agent" || f.name != "" || f.queue != "" || f.expireLogin {
-		return nil, invalidInputf("--reusable is valid only for an agent token").Hint("use --role agent without --for, --queue and --expire-login")
+	if f.role != "agent" || f.name != "" || f.expireLogin {
+		return nil, invalidInputf("--reusable is valid only for an agent token").Hint("use --role agent without --for and --expire-login")
 	}
 	labels, err := daemonconfig.ParseLabels(f.labels)
 	if err != nil {
 		return nil, err
 	}
 	ms, err := f.parseTTL(maxLongTokenTTL)
-	return &pb.CreateJoinTokenRequest{Role: pb.MemberRole_MEMBER_ROLE_AGENT, TtlMs: ms, Reusable: &pb.NodePresets{Labels: labels, Ephemeral: f.ephemeral}}, err
+	return &pb.CreateJoinTokenRequest{Role: pb.MemberRole_MEMBER_ROLE_AGENT, TtlMs: ms, NodeQueues: f.nodeQueues(), Reusable: &pb.NodePresets{Labels: labels, Ephemeral: f.ephemeral}}, err
 }
 
 // tokenCommand returns the `llmos token` command.
@@ -114,6 +124,9 @@ Each of those nodes gets the labels from --label, and the agent cannot override 
 --ephemeral, llmos also removes each of those nodes after it has been unreachable for the time in
 the setting scheduler.ephemeral_retention.
 
+With --queue, a node that joins with an agent token receives only the tasks, secrets and data of
+those queues and their child queues. The agent cannot remove the limit.
+
 A token with --role user and no --for grants administrator access. To limit access, use --for.
 
 With --for, the token belongs to a named user or service account, and --role sets that account's
@@ -124,7 +137,7 @@ A login stays valid after its token has expired, unless you set --expire-login. 
 administrator, the token grants at most the member role in the queues that you operate.
 
 To create an API key for the model gateway, see "llmos key create".`,
-		Example: "  llmos token create --role agent\n  llmos token create --role agent --reusable --ephemeral --label pool=spot\n  llmos token create --for bob --role member --queue vision\n  llmos token create --for ci --role member --queue vision --ttl 90d\n  TOKEN=$(llmos token create --role server --quiet)",
+		Example: "  llmos token create --role agent\n  llmos token create --role agent --reusable --ephemeral --label pool=spot\n  llmos token create --role agent --reusable --queue vision\n  llmos token create --for bob --role member --queue vision\n  llmos token create --for ci --role member --queue vision --ttl 90d\n  TOKEN=$(llmos token create --role server --quiet)",
 	}
 	var c connectionFlags
 	var output outputFormat
@@ -132,7 +145,7 @@ To create an API key for the model gateway, see "llmos key create".`,
 	output.addFlag(cmd)
 	cmd.Flags().StringVar(&o.role, "role", "agent", "create the token for this `ROLE`: server, agent or user; with --for, one of viewer, member, operator, admin or gateway")
 	cmd.Flags().StringVar(&o.name, "for", "", "create the token for the user or service account `NAME`")
-	cmd.Flags().StringVar(&o.queue, "queue", "", "give the user named by --for their --role in `QUEUE` and its child queues; / means all queues")
+	cmd.Flags().StringArrayVar(&o.queues, "queue", nil, "for an agent token, limit the nodes to `QUEUE` and its child queues (repeatable); with --for, grant --role in that queue, where / means all queues")
 	cmd.Flags().StringVar(&o.ttl, "ttl", "1h", "make the token expire after `DURATION`: at most 30d, or 366d with --for or --reusable; --reusable changes the default to 90d")
 	cmd.Flags().StringVar(&o.ttl, "expires", "1h", "make the token expire after `DURATION`; an alias of --ttl")
 	cmd.Flags().BoolVar(&o.reusable, "reusable", false, "let any number of agents join with the token")
@@ -144,6 +157,9 @@ To create an API key for the model gateway, see "llmos key create".`,
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		if o.name != "" && !cmd.Flags().Changed("role") {
 			o.role = ""
+		}
+		if len(o.queues) > 0 {
+			o.queue = o.queues[len(o.queues)-1] // a user's role has one queue
 		}
 		switch ttl, expires := cmd.Flags().Changed("ttl"), cmd.Flags().Changed("expires"); {
 		case ttl && expires:
@@ -198,6 +214,10 @@ func (a *app) requestToken(ctx context.Context, cluster *client.Client, req *pb.
 		return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "cannot create a reusable token, because the servers run an older release").
 			Hint("upgrade every server, then run: llmos upgrade finish")
 	}
+	if len(req.NodeQueues) > 0 && len(resp.NodeQueues) == 0 {
+		return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "cannot limit a token to queues, because the servers run an older release").
+			Hint("upgrade every server, then run: llmos upgrade finish")
+	}
 	a.printWarnings(resp.Warnings)
 	return a.printResult(output, resp, func() { a.showToken(resp, o, cluster.Servers()) })
 }
@@ -217,13 +237,20 @@ func (a *app) showToken(resp *pb.CreateJoinTokenResponse, o *tokenFlags, servers
 		return
 	}
 	use := map[string]string{
-		"server": "llmos server --join " + server + " --token TOKEN",
-		"agent":  "llmos agent --join " + server + " --token TOKEN",
+		"server": "llmos server --join " + server + " --token-file FILE",
+		"agent":  "llmos agent --join " + server + " --token-file FILE",
 		"user":   "llmos login TOKEN --server " + server,
 	}[o.role]
 	who := "one " + o.role
 	if o.reusable {
 		who = "any number of agents"
 	}
-	a.eprintf("this token lets %s join the cluster until %s; to use the token, run:\n  %s\n", who, until, use)
+	if len(resp.NodeQueues) > 0 {
+		a.eprintf("nodes that join with this token are limited to these queues and their child queues: %s\n", strings.Join(resp.NodeQueues, ", "))
+	}
+	how := "save the token in a file on the new host and run"
+	if o.role == "user" {
+		how = "run"
+	}
+	a.eprintf("this token lets %s join the cluster until %s; to use the token, %s:\n  %s\n", who, until, how, use)
 }

@@ -19,8 +19,8 @@ func (a *app) tokenListCommand() *cobra.Command {
 Every user sees their own tokens and logins, and the tokens that they created. An operator also sees
 those of the members of the operator's queues. An administrator sees all tokens and logins.
 
-The LIMIT column lists the queues to which a credential is limited. A credential has a limit if its
-creator was not an administrator.`,
+The LIMIT column lists the queues to which a credential is limited. A user's credential has a limit
+if its creator was not an administrator. An agent token has a limit if it was created with --queue.`,
 		Example: "  llmos token ls\n  llmos token ls ci"}
 	var c connectionFlags
 	var output outputFormat
@@ -54,7 +54,7 @@ func (a *app) showCredentials(all []*pb.CredentialView, current string) {
 			expires = a.formatDateTime(k.ExpiresMs)
 		}
 		row := []tableCell{plainCell(k.Id), plainCell(kind), plainCell(credentialHolder(k)), plainCell(cmp.Or(k.Creator, "-")), plainCell(a.formatDate(k.IssuedMs)),
-			plainCell(expires), plainCell(cmp.Or(strings.Join(k.Limit.GetQueues(), ","), "-"))}
+			plainCell(expires), plainCell(cmp.Or(strings.Join(slices.Concat(k.Limit.GetQueues(), k.NodeQueues), ","), "-"))}
 		if labeled {
 			row = append(row, plainCell(formatLabels(k.Reusable.GetLabels())))
 		}

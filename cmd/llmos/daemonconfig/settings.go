@@ -64,6 +64,13 @@ func IsOnCommandLine(f *pflag.Flag) bool {
 	return f.Changed && flagAnnotation(f, sourceAnnotation) == ""
 }
 
+// Overrides reports whether the value of f has a source of higher precedence than the value of
+// other. Both flags must be set.
+func Overrides(f, other *pflag.Flag) bool {
+	fromEnv := func(f *pflag.Flag) bool { return strings.HasPrefix(flagAnnotation(f, sourceAnnotation), "$") }
+	return !IsOnCommandLine(other) && (IsOnCommandLine(f) || fromEnv(f) && !fromEnv(other))
+}
+
 // ApplyEnv fills in unset flags from their environment variables. command is used in error
 // messages.
 func ApplyEnv(flags *pflag.FlagSet, command string, getenv func(string) (string, bool)) error {
@@ -164,10 +171,10 @@ func PersistableEntries(flags *pflag.FlagSet, absolute func(string) string) (out
 }
 
 // ExplicitFlagArgs returns the flags that were set on the command line as --name=value arguments.
-// The flag named except is omitted.
-func ExplicitFlagArgs(flags *pflag.FlagSet, except string) (out []string) {
+// The flags named in except are omitted.
+func ExplicitFlagArgs(flags *pflag.FlagSet, except ...string) (out []string) {
 	flags.VisitAll(func(f *pflag.Flag) {
-		if IsOnCommandLine(f) && f.Name != except && f.Name != "help" {
+		if IsOnCommandLine(f) && !slices.Contains(except, f.Name) && f.Name != "help" {
 			for _, text := range flagValues(f) {
 				out = append(out, "--"+f.Name+"="+text)
 			}

@@ -25,11 +25,11 @@ import (
 type SystemdService struct {
 	Kind       string   // "server" or "agent"
 	Executable string   // path of the llmos binary
-	Args       []string // flags for the first start, without --data-dir
+	Args       []string // flags for the first start, without --data-dir and the join token
 	DataDir    string
 	Out        io.Writer
 
-	Token           string   // join token in Args, if any
+	Token           string   // join token for the first start, if any
 	Changes         string   // the flags in Args that differ from the settings file; see SettingsFile.Changes
 	ManagedSettings string   // path of the settings file if --save cannot change it
 	Mounts          []string // absolute paths other than DataDir that must be mounted before the start
@@ -190,7 +190,7 @@ func (s *SystemdService) runUntilReady(ctx context.Context) error {
 	}
 	cmd := exec.CommandContext(ctx, s.Executable, args...)
 	cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGINT) }
-	cmd.Env = append(os.Environ(), NotifySocketEnvVar+"="+socket)
+	cmd.Env = append(os.Environ(), NotifySocketEnvVar+"="+socket, TokenEnvVar+"="+s.Token) // other users can read arguments
 	cmd.Stdout, cmd.Stderr = s.Out, s.Out
 	if err := cmd.Start(); err != nil {
 		return err

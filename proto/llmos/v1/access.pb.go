@@ -1740,9 +1740,10 @@ type CredentialView struct {
 	Person        string                 `protobuf:"bytes,933,opt,name=person,proto3" json:"person,omitempty"`                       // Name of the user. Empty for a token that names no user.
 	Creator       string                 `protobuf:"bytes,934,opt,name=creator,proto3" json:"creator,omitempty"`                     // Name of the user who created the token. Empty if unknown.
 	IssuedMs      int64                  `protobuf:"varint,935,opt,name=issued_ms,json=issuedMs,proto3" json:"issued_ms,omitempty"`
-	ExpiresMs     int64                  `protobuf:"varint,936,opt,name=expires_ms,json=expiresMs,proto3" json:"expires_ms,omitempty"` // 0 for a login that can be renewed indefinitely.
-	Limit         *RightsLimit           `protobuf:"bytes,937,opt,name=limit,proto3" json:"limit,omitempty"`                           // See Credential.limit.
-	Reusable      *NodePresets           `protobuf:"bytes,1010,opt,name=reusable,proto3" json:"reusable,omitempty"`                    // Set for a reusable agent token.
+	ExpiresMs     int64                  `protobuf:"varint,936,opt,name=expires_ms,json=expiresMs,proto3" json:"expires_ms,omitempty"`    // 0 for a login that can be renewed indefinitely.
+	Limit         *RightsLimit           `protobuf:"bytes,937,opt,name=limit,proto3" json:"limit,omitempty"`                              // See Credential.limit.
+	Reusable      *NodePresets           `protobuf:"bytes,1010,opt,name=reusable,proto3" json:"reusable,omitempty"`                       // Set for a reusable agent token.
+	NodeQueues    []string               `protobuf:"bytes,1101,rep,name=node_queues,json=nodeQueues,proto3" json:"node_queues,omitempty"` // The queues to which an agent token limits its nodes.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1836,6 +1837,13 @@ func (x *CredentialView) GetLimit() *RightsLimit {
 func (x *CredentialView) GetReusable() *NodePresets {
 	if x != nil {
 		return x.Reusable
+	}
+	return nil
+}
+
+func (x *CredentialView) GetNodeQueues() []string {
+	if x != nil {
+		return x.NodeQueues
 	}
 	return nil
 }
@@ -2339,7 +2347,7 @@ const file_llmos_v1_access_proto_rawDesc = "" +
 	"\astopped\x18\xea\x02 \x03(\tR\astopped\x12\x19\n" +
 	"\arunning\x18\xeb\x02 \x01(\x05R\arunning\x12J\n" +
 	"\x13created_credentials\x18\xa2\a \x03(\v2\x18.llmos.v1.CredentialViewR\x12createdCredentials\x12\"\n" +
-	"\fcreated_keys\x18\xa3\a \x03(\tR\vcreatedKeys\"\xb7\x02\n" +
+	"\fcreated_keys\x18\xa3\a \x03(\tR\vcreatedKeys\"\xd9\x02\n" +
 	"\x0eCredentialView\x12\x0f\n" +
 	"\x02id\x18\xa2\a \x01(\tR\x02id\x12\x15\n" +
 	"\x05login\x18\xa3\a \x01(\bR\x05login\x12)\n" +
@@ -2350,7 +2358,9 @@ const file_llmos_v1_access_proto_rawDesc = "" +
 	"\n" +
 	"expires_ms\x18\xa8\a \x01(\x03R\texpiresMs\x12,\n" +
 	"\x05limit\x18\xa9\a \x01(\v2\x15.llmos.v1.RightsLimitR\x05limit\x122\n" +
-	"\breusable\x18\xf2\a \x01(\v2\x15.llmos.v1.NodePresetsR\breusable\"1\n" +
+	"\breusable\x18\xf2\a \x01(\v2\x15.llmos.v1.NodePresetsR\breusable\x12 \n" +
+	"\vnode_queues\x18\xcd\b \x03(\tR\n" +
+	"nodeQueues\"1\n" +
 	"\x16ListCredentialsRequest\x12\x17\n" +
 	"\x06person\x18\xa2\a \x01(\tR\x06person\"q\n" +
 	"\x17ListCredentialsResponse\x12;\n" +

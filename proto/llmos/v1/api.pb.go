@@ -5279,7 +5279,10 @@ type CreateJoinTokenRequest struct {
 	ExpireLogin bool `protobuf:"varint,932,opt,name=expire_login,json=expireLogin,proto3" json:"expire_login,omitempty"`
 	// If set, any number of agents can join with the token, and ttl_ms defaults to 90 days. Valid
 	// only for the agent role.
-	Reusable      *NodePresets `protobuf:"bytes,1010,opt,name=reusable,proto3" json:"reusable,omitempty"`
+	Reusable *NodePresets `protobuf:"bytes,1010,opt,name=reusable,proto3" json:"reusable,omitempty"`
+	// If set, nodes that join with the token serve only these queues and their descendants. Valid
+	// only for the agent role.
+	NodeQueues    []string `protobuf:"bytes,1101,rep,name=node_queues,json=nodeQueues,proto3" json:"node_queues,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5370,13 +5373,21 @@ func (x *CreateJoinTokenRequest) GetReusable() *NodePresets {
 	return nil
 }
 
+func (x *CreateJoinTokenRequest) GetNodeQueues() []string {
+	if x != nil {
+		return x.NodeQueues
+	}
+	return nil
+}
+
 type CreateJoinTokenResponse struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	Token     string                 `protobuf:"bytes,1,opt,name=token,proto3" json:"token,omitempty"` // The token. The server returns the token only once.
 	ExpiresMs int64                  `protobuf:"varint,2,opt,name=expires_ms,json=expiresMs,proto3" json:"expires_ms,omitempty"`
 	// Notes on the rights that the token grants, one sentence each.
 	Warnings      []string `protobuf:"bytes,930,rep,name=warnings,proto3" json:"warnings,omitempty"`
-	Reusable      bool     `protobuf:"varint,1010,opt,name=reusable,proto3" json:"reusable,omitempty"` // True if any number of agents can join with the token.
+	Reusable      bool     `protobuf:"varint,1010,opt,name=reusable,proto3" json:"reusable,omitempty"`                      // True if any number of agents can join with the token.
+	NodeQueues    []string `protobuf:"bytes,1101,rep,name=node_queues,json=nodeQueues,proto3" json:"node_queues,omitempty"` // The queues to which the token limits its nodes.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5437,6 +5448,13 @@ func (x *CreateJoinTokenResponse) GetReusable() bool {
 		return x.Reusable
 	}
 	return false
+}
+
+func (x *CreateJoinTokenResponse) GetNodeQueues() []string {
+	if x != nil {
+		return x.NodeQueues
+	}
+	return nil
 }
 
 var File_llmos_v1_api_proto protoreflect.FileDescriptor
@@ -5847,7 +5865,7 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\x06voters\x18\x03 \x03(\tR\x06voters\"D\n" +
 	"\x12HoldUpgradeRequest\x12\x18\n" +
 	"\arelease\x18\x01 \x01(\bR\arelease\x12\x14\n" +
-	"\x05local\x18\x02 \x01(\bR\x05local\"\xbc\x02\n" +
+	"\x05local\x18\x02 \x01(\bR\x05local\"\xde\x02\n" +
 	"\x16CreateJoinTokenRequest\x12(\n" +
 	"\x04role\x18\x01 \x01(\x0e2\x14.llmos.v1.MemberRoleR\x04role\x12\x15\n" +
 	"\x06ttl_ms\x18\x02 \x01(\x03R\x05ttlMs\x12\x17\n" +
@@ -5858,13 +5876,17 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\flogin_ttl_ms\x18\xa3\a \x01(\x03R\n" +
 	"loginTtlMs\x12\"\n" +
 	"\fexpire_login\x18\xa4\a \x01(\bR\vexpireLogin\x122\n" +
-	"\breusable\x18\xf2\a \x01(\v2\x15.llmos.v1.NodePresetsR\breusable\"\x88\x01\n" +
+	"\breusable\x18\xf2\a \x01(\v2\x15.llmos.v1.NodePresetsR\breusable\x12 \n" +
+	"\vnode_queues\x18\xcd\b \x03(\tR\n" +
+	"nodeQueues\"\xaa\x01\n" +
 	"\x17CreateJoinTokenResponse\x12\x14\n" +
 	"\x05token\x18\x01 \x01(\tR\x05token\x12\x1d\n" +
 	"\n" +
 	"expires_ms\x18\x02 \x01(\x03R\texpiresMs\x12\x1b\n" +
 	"\bwarnings\x18\xa2\a \x03(\tR\bwarnings\x12\x1b\n" +
-	"\breusable\x18\xf2\a \x01(\bR\breusable*\xab\x01\n" +
+	"\breusable\x18\xf2\a \x01(\bR\breusable\x12 \n" +
+	"\vnode_queues\x18\xcd\b \x03(\tR\n" +
+	"nodeQueues*\xab\x01\n" +
 	"\x0fCheckpointState\x12 \n" +
 	"\x1cCHECKPOINT_STATE_UNSPECIFIED\x10\x00\x12\x19\n" +
 	"\x15CHECKPOINT_STATE_GOOD\x10\x01\x12\x1c\n" +

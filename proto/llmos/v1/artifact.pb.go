@@ -1687,7 +1687,9 @@ type PreparePushRequest struct {
 	// Prefer a node that stores the artifact's newest version, so that only changed files are sent.
 	Incremental bool `protobuf:"varint,960,opt,name=incremental,proto3" json:"incremental,omitempty"`
 	// Nodes on which the transfer has failed. They are selected only if no other node qualifies.
-	AvoidNodeIds  []string `protobuf:"bytes,970,rep,name=avoid_node_ids,json=avoidNodeIds,proto3" json:"avoid_node_ids,omitempty"`
+	AvoidNodeIds []string `protobuf:"bytes,970,rep,name=avoid_node_ids,json=avoidNodeIds,proto3" json:"avoid_node_ids,omitempty"`
+	// Queue to which a new artifact will be restricted. The selected node must allow that queue.
+	Queue         string `protobuf:"bytes,1101,opt,name=queue,proto3" json:"queue,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1762,6 +1764,13 @@ func (x *PreparePushRequest) GetAvoidNodeIds() []string {
 		return x.AvoidNodeIds
 	}
 	return nil
+}
+
+func (x *PreparePushRequest) GetQueue() string {
+	if x != nil {
+		return x.Queue
+	}
+	return ""
 }
 
 type PreparePushResponse struct {
@@ -3336,7 +3345,7 @@ const file_llmos_v1_artifact_proto_rawDesc = "" +
 	"\bas_queue\x18\x03 \x01(\tR\aasQueue\"H\n" +
 	"\x16RemoveArtifactResponse\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\x04R\x05index\x12\x18\n" +
-	"\aversion\x18\x02 \x01(\x04R\aversion\"\xd5\x01\n" +
+	"\aversion\x18\x02 \x01(\x04R\aversion\"\xec\x01\n" +
 	"\x12PreparePushRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x19\n" +
 	"\bas_queue\x18\x02 \x01(\tR\aasQueue\x12'\n" +
@@ -3344,7 +3353,8 @@ const file_llmos_v1_artifact_proto_rawDesc = "" +
 	"\n" +
 	"size_bytes\x18\x04 \x01(\x03R\tsizeBytes\x12!\n" +
 	"\vincremental\x18\xc0\a \x01(\bR\vincremental\x12%\n" +
-	"\x0eavoid_node_ids\x18\xca\a \x03(\tR\favoidNodeIds\"_\n" +
+	"\x0eavoid_node_ids\x18\xca\a \x03(\tR\favoidNodeIds\x12\x15\n" +
+	"\x05queue\x18\xcd\b \x01(\tR\x05queue\"_\n" +
 	"\x13PreparePushResponse\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12\x1b\n" +
 	"\tnode_name\x18\x02 \x01(\tR\bnodeName\x12\x12\n" +

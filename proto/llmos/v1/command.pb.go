@@ -2090,7 +2090,7 @@ type ConsumeToken struct {
 	Role         MemberRole             `protobuf:"varint,3,opt,name=role,proto3,enum=llmos.v1.MemberRole" json:"role,omitempty"`
 	MemberId     string                 `protobuf:"bytes,4,opt,name=member_id,json=memberId,proto3" json:"member_id,omitempty"`
 	// Hash of the public key that will identify the member. Used when a previously revoked node joins
-	// again, and when a node joins with a reusable token.
+	// again, and when a node joins with a token that is reusable or limited to queues.
 	KeySha256     []byte `protobuf:"bytes,565,opt,name=key_sha256,json=keySha256,proto3" json:"key_sha256,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -4791,8 +4791,11 @@ type Node struct {
 	Departure *Departure `protobuf:"bytes,1000,opt,name=departure,proto3" json:"departure,omitempty"`
 	// Whether the agent can record and restore whole checkpoint directories. See Checkpoint.tree.
 	CheckpointTrees bool `protobuf:"varint,1100,opt,name=checkpoint_trees,json=checkpointTrees,proto3" json:"checkpoint_trees,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// If set, the node serves only these queues and their descendants. The servers copy the list from
+	// the node's join token, and ignore the value that the agent reports.
+	Queues        []string `protobuf:"bytes,1101,rep,name=queues,proto3" json:"queues,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Node) Reset() {
@@ -5138,6 +5141,13 @@ func (x *Node) GetCheckpointTrees() bool {
 		return x.CheckpointTrees
 	}
 	return false
+}
+
+func (x *Node) GetQueues() []string {
+	if x != nil {
+		return x.Queues
+	}
+	return nil
 }
 
 // Departure announces that a host is about to shut down or to be preempted.
@@ -6868,7 +6878,9 @@ type JoinToken struct {
 	// If true, a login with this token ends at expires_ms.
 	ExpireLogin bool `protobuf:"varint,932,opt,name=expire_login,json=expireLogin,proto3" json:"expire_login,omitempty"`
 	// Set if any number of agents can join with the token. Such a token is never marked as used.
-	Reusable      *NodePresets `protobuf:"bytes,1010,opt,name=reusable,proto3" json:"reusable,omitempty"`
+	Reusable *NodePresets `protobuf:"bytes,1010,opt,name=reusable,proto3" json:"reusable,omitempty"`
+	// For an agent token: the queues to which the token limits its nodes, sorted. See Node.queues.
+	NodeQueues    []string `protobuf:"bytes,1101,rep,name=node_queues,json=nodeQueues,proto3" json:"node_queues,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6987,6 +6999,13 @@ func (x *JoinToken) GetReusable() *NodePresets {
 	return nil
 }
 
+func (x *JoinToken) GetNodeQueues() []string {
+	if x != nil {
+		return x.NodeQueues
+	}
+	return nil
+}
+
 // NodePresets are the settings that a reusable join token applies to each node that joins with it.
 type NodePresets struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -7043,19 +7062,21 @@ func (x *NodePresets) GetEphemeral() bool {
 	return false
 }
 
-// Enrollment records that a node joined with a reusable token. The record outlives the token. It
-// also outlives the node, until the node's certificate has expired.
+// Enrollment records that a node joined with a token that is reusable or limited to queues. The
+// record outlives the token. It also outlives the node, until the node's certificate has expired.
 type Enrollment struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	NodeId  string                 `protobuf:"bytes,1010,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
 	TokenId string                 `protobuf:"bytes,1011,opt,name=token_id,json=tokenId,proto3" json:"token_id,omitempty"`
-	Presets *NodePresets           `protobuf:"bytes,1012,opt,name=presets,proto3" json:"presets,omitempty"`
+	Presets *NodePresets           `protobuf:"bytes,1012,opt,name=presets,proto3" json:"presets,omitempty"` // Unset for a single-use token.
 	// Hash of the public key with which the node joined. No other key can register the node.
 	KeySha256 []byte `protobuf:"bytes,1013,opt,name=key_sha256,json=keySha256,proto3" json:"key_sha256,omitempty"`
 	// When the node joined or was removed, in Unix milliseconds. 0 while the node is registered.
 	AbsentSinceMs int64 `protobuf:"varint,1014,opt,name=absent_since_ms,json=absentSinceMs,proto3" json:"absent_since_ms,omitempty"`
 	// If true, the node was removed automatically, and its agent must join again with a token.
-	Expired       bool `protobuf:"varint,1015,opt,name=expired,proto3" json:"expired,omitempty"`
+	Expired bool `protobuf:"varint,1015,opt,name=expired,proto3" json:"expired,omitempty"`
+	// The queues to which the node is limited, sorted. A later token does not change the list.
+	Queues        []string `protobuf:"bytes,1101,rep,name=queues,proto3" json:"queues,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -7130,6 +7151,13 @@ func (x *Enrollment) GetExpired() bool {
 		return x.Expired
 	}
 	return false
+}
+
+func (x *Enrollment) GetQueues() []string {
+	if x != nil {
+		return x.Queues
+	}
+	return nil
 }
 
 // Event is an entry in the cluster's event log.
@@ -8629,7 +8657,7 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\tpcie_path\x18\x0f \x01(\tR\bpciePath\x12\x18\n" +
 	"\anvlinks\x18\x10 \x01(\x05R\anvlinks\x12+\n" +
 	"\x0eunified_memory\x18\x11 \x01(\bB\x04\xc0\xf3\x18\aR\runifiedMemory\x12)\n" +
-	"\rnvlink_domain\x18\x12 \x01(\tB\x04\xc0\xf3\x18\aR\fnvlinkDomain\"\xdf\r\n" +
+	"\rnvlink_domain\x18\x12 \x01(\tB\x04\xc0\xf3\x18\aR\fnvlinkDomain\"\xfe\r\n" +
 	"\x04Node\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
@@ -8684,7 +8712,8 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x0fisolates_queues\x18\xa2\a \x01(\bB\x04\xc0\xf3\x18\aR\x0eisolatesQueues\x12*\n" +
 	"\rtask_platform\x18\xc0\a \x01(\tB\x04\xc0\xf3\x18\aR\ftaskPlatform\x128\n" +
 	"\tdeparture\x18\xe8\a \x01(\v2\x13.llmos.v1.DepartureB\x04\xc0\xf3\x18\aR\tdeparture\x120\n" +
-	"\x10checkpoint_trees\x18\xcc\b \x01(\bB\x04\xc0\xf3\x18\bR\x0fcheckpointTrees\x1a9\n" +
+	"\x10checkpoint_trees\x18\xcc\b \x01(\bB\x04\xc0\xf3\x18\bR\x0fcheckpointTrees\x12\x1d\n" +
+	"\x06queues\x18\xcd\b \x03(\tB\x04\xc0\xf3\x18\bR\x06queues\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"F\n" +
@@ -8853,7 +8882,7 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\vRightsLimit\x12\x17\n" +
 	"\x06queues\x18\xa2\a \x03(\tR\x06queues\x12\x19\n" +
 	"\aaccount\x18\xa3\a \x01(\tR\aaccount\x12\"\n" +
-	"\fother_author\x18\xa4\a \x01(\bR\votherAuthor\"\xad\x03\n" +
+	"\fother_author\x18\xa4\a \x01(\bR\votherAuthor\"\xd5\x03\n" +
 	"\tJoinToken\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12)\n" +
 	"\rsecret_sha256\x18\x02 \x01(\fB\x04\xc0\x8c\x19\x01R\fsecretSha256\x12(\n" +
@@ -8869,13 +8898,15 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\flogin_ttl_ms\x18\xa3\a \x01(\x03B\x04\xc0\xf3\x18\aR\n" +
 	"loginTtlMs\x12(\n" +
 	"\fexpire_login\x18\xa4\a \x01(\bB\x04\xc0\xf3\x18\aR\vexpireLogin\x128\n" +
-	"\breusable\x18\xf2\a \x01(\v2\x15.llmos.v1.NodePresetsB\x04\xc0\xf3\x18\aR\breusable\"\xa3\x01\n" +
+	"\breusable\x18\xf2\a \x01(\v2\x15.llmos.v1.NodePresetsB\x04\xc0\xf3\x18\aR\breusable\x12&\n" +
+	"\vnode_queues\x18\xcd\b \x03(\tB\x04\xc0\xf3\x18\bR\n" +
+	"nodeQueues\"\xa3\x01\n" +
 	"\vNodePresets\x12:\n" +
 	"\x06labels\x18\xf2\a \x03(\v2!.llmos.v1.NodePresets.LabelsEntryR\x06labels\x12\x1d\n" +
 	"\tephemeral\x18\xf3\a \x01(\bR\tephemeral\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xd8\x01\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xf7\x01\n" +
 	"\n" +
 	"Enrollment\x12\x18\n" +
 	"\anode_id\x18\xf2\a \x01(\tR\x06nodeId\x12\x1a\n" +
@@ -8884,7 +8915,8 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\n" +
 	"key_sha256\x18\xf5\a \x01(\fR\tkeySha256\x12'\n" +
 	"\x0fabsent_since_ms\x18\xf6\a \x01(\x03R\rabsentSinceMs\x12\x19\n" +
-	"\aexpired\x18\xf7\a \x01(\bR\aexpired\"\xc7\x01\n" +
+	"\aexpired\x18\xf7\a \x01(\bR\aexpired\x12\x1d\n" +
+	"\x06queues\x18\xcd\b \x03(\tB\x04\xc0\xf3\x18\bR\x06queues\"\xc7\x01\n" +
 	"\x05Event\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\x04R\x05index\x12\x18\n" +
 	"\aordinal\x18\x02 \x01(\rR\aordinal\x12\x17\n" +

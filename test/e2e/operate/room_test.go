@@ -66,8 +66,9 @@ var (
 	path   = regexp.MustCompile(`(?:^|[\s=>"])(/[a-z][\w./-]*)`)
 )
 
-// tokenFlags maps each token variable of the pages to the flags of `llmos token create`.
-var tokenFlags = map[string]string{"SERVER_TOKEN": "--role server", "AGENT_TOKEN": "--role agent", "USER_TOKEN": "--for ann"}
+// tokenFlags maps each token file and token variable of the pages to the flags of
+// `llmos token create`.
+var tokenFlags = map[string]string{"server.token": "--role server", "agent.token": "--role agent", "$USER_TOKEN": "--for ann"}
 
 func newRoom(t *testing.T, root string) *room {
 	t.Helper()
@@ -177,9 +178,19 @@ func (h *host) types(b manual.Block) string {
 	env := []string{"PATH=" + filepath.Join(h.dir, "path"), pathVariable + "=" + os.Getenv("PATH"), hostVariable + "=" + h.addr, dirVariable + "=" + h.dir,
 		roomVariable + "=" + filepath.Join(h.room.dir, "s")}
 	for name, flags := range tokenFlags {
-		if strings.Contains(text, "$"+name) {
-			env = append(env, name+"="+strings.TrimSpace(h.room.host("10.0.0.1").llmos(strings.Fields("token create --quiet "+flags)...)))
+		if !strings.Contains(text, name) {
+			continue
 		}
+		token := h.room.host("10.0.0.1").llmos(strings.Fields("token create --quiet " + flags)...)
+		if variable, ok := strings.CutPrefix(name, "$"); ok {
+			env = append(env, variable+"="+strings.TrimSpace(token))
+			continue
+		}
+		file := filepath.Join(h.dir, "root", name)
+		if err := os.WriteFile(file, []byte(token), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		text = strings.ReplaceAll(text, name, file)
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()

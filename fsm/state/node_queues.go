@@ -1,0 +1,27 @@
+package state
+
+import (
+	"slices"
+
+	pb "llmos/proto/llmos/v1"
+)
+
+// VersionNodeQueues added join tokens that limit their nodes to queues.
+const VersionNodeQueues = 8
+
+// NodeAllowsQueue reports whether a node may receive the tasks and the data of a queue. A node
+// without a limit allows every queue, and so does a nil node. A limited node allows its queues and
+// their descendants.
+func NodeAllowsQueue(n *pb.Node, queue string) bool {
+	return len(n.GetQueues()) == 0 || slices.ContainsFunc(n.Queues, func(above string) bool { return IsQueueWithin(queue, above) })
+}
+
+// CountNodesExcluding returns how many of the nodes do not allow a queue.
+func CountNodesExcluding(nodes []*pb.Node, queue string) (count int) {
+	for _, n := range nodes {
+		if !NodeAllowsQueue(n, queue) {
+			count++
+		}
+	}
+	return count
+}
