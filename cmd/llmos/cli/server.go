@@ -136,7 +136,7 @@ func (a *app) serverConfig(o *serverFlags) (server.Config, error) {
 		cfg.Timing.SnapshotThreshold = o.snapshotThreshold
 	}
 	cfg.Listen, cfg.Advertise, cfg.Name, cfg.ClusterName = o.listen, o.advertise, o.name, o.clusterName
-	cfg.Bootstrap, cfg.Join, cfg.Version = o.bootstrap, o.join, readBuildInfo(version).Version
+	cfg.Bootstrap, cfg.Join, cfg.Token, cfg.Version = o.bootstrap, o.join, o.token, readBuildInfo(version).Version
 	cfg.MetricsAddr, cfg.AuditForwardTo, cfg.Rejoin, cfg.Moved = o.metricsAddr, o.auditTo, o.rejoin, o.moved
 	if err := jobspec.CheckStoreLocation(o.backupStore); err != nil {
 		return cfg, err.At("backup-store", 0)
