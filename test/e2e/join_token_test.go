@@ -162,6 +162,21 @@ func TestLimitedNodeServesOnlyItsQueues(t *testing.T) {
 			t.Errorf("artifact %s is on the nodes %q, want no copy on the limited node %s", name, got, node.ID)
 		}
 	}
+	did(t, c, "run", "--name", "saver", "--queue", "redder", "--workdir", t.TempDir(), "--checkpoint-path", "saves", "--", "sh", "-c", "mkdir -p saves/step-1 && echo weights > saves/step-1/model && echo step-1 > saves/latest; sleep 600")
+	var copies []string
+	waitFor(t, "two copies of the checkpoint", func() bool {
+		resp, err := api.ListCheckpoints(ctx, &pb.ListCheckpointsRequest{JobId: "saver"})
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, step := range resp.Checkpoints {
+			copies = step.Ranks[0].NodeIds
+		}
+		return len(copies) >= 2
+	})
+	if slices.Contains(copies, node.ID) {
+		t.Errorf("the checkpoint is on the nodes %q, want no copy on the limited node %s", copies, node.ID)
+	}
 	if out := did(t, c, "status"); strings.Contains(out, "under-replicated") {
 		t.Errorf("llmos status printed %q, want no under-replicated data", out)
 	}
