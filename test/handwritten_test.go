@@ -13,6 +13,7 @@ var ownFiles = map[string]string{
 	"cmd/llmos/project/ignore.go":                 "files that git and pip define; proto/textfile decodes them, and other encodings are used byte by byte, as git does",
 	"cmd/llmos/credentials/contexts.go":           "context.json and current-context, which llmos login and llmos context write",
 	"cmd/llmos/daemonutil/program_pages_linux.go": "/proc/self/smaps, which the kernel writes",
+	"cmd/llmos/daemonutil/hide_tokens_linux.go":   "/proc/self/stat, which the kernel writes",
 	"cmd/llmos/taskattach/ssh_config.go":          "the SSH client's configuration, which gets one line and stays as it is, byte by byte",
 }
 

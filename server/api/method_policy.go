@@ -84,7 +84,7 @@ var methodPolicies = map[string]methodPolicy{
 	pb.ClusterService_PublishArtifact_FullMethodName:    {roles: userRoles, action: access.UseData, scope: scopeObjectQueue, write: true, needsLeader: alwaysNeedsLeader},
 	pb.ClusterService_ChangeArtifact_FullMethodName:     {roles: userRoles, action: access.UseData, scope: scopeObjectQueue, write: true, needsLeader: alwaysNeedsLeader},
 	pb.ClusterService_RemoveArtifact_FullMethodName:     {roles: userRoles, action: access.UseData, scope: scopeObjectQueue, write: true, needsLeader: alwaysNeedsLeader},
-	pb.ClusterService_ResolveInput_FullMethodName:       {roles: userRoles, action: access.SubmitJobs, scope: scopeObjectQueue},
+	pb.ClusterService_ResolveInput_FullMethodName:       {roles: userRoles, action: access.SubmitJobs, scope: scopeObjectQueue, needsLeader: alwaysNeedsLeader},
 	pb.ClusterService_InspectWorkdir_FullMethodName:     {roles: userRoles, action: access.SubmitJobs, scope: scopeObjectQueue, needsRecentLeader: true},
 	pb.ClusterService_CollectFiles_FullMethodName:       {roles: userRoles, action: access.ExecInTasks, scope: scopeObjectQueue, write: true, needsLeader: alwaysNeedsLeader, longRunning: true},
 	pb.ClusterService_SendContent_FullMethodName:        {roles: userRoles, action: access.UseData, needsRecentLeader: true},
