@@ -121,11 +121,15 @@ func TestGPUMemoryIsChargedToNamespacedTask(t *testing.T) {
 	c := startCluster(t, clusterOptions{agentPrefix: append(withoutLandlock(), "env", "LD_LIBRARY_PATH="+lib), probesDevices: true})
 	bea := c.users["bea"]
 	spec := c.job("train", "blue", `cp /bin/sleep uses-gpu-0; exec ./uses-gpu-0 3600`)
-	spec.Roles[0].Resources.Gpus = 2
+	spec.Roles[0].Resources.Gpus = 1
+	spec.Roles[0].Resources.GpuModel = "A100"
 	id := c.submit(bea, spec)
 	c.poll("the task's GPU memory", func() bool {
 		v, err := bea.api.GetJob(c.ctx, &pb.GetJobRequest{JobId: id})
 		c.must(err)
+		if isFinished(v) {
+			t.Fatalf("the job does not run: %s", c.run(nil, "why", id))
+		}
 		return len(v.Progress) > 0 && v.Progress[0].GetSample().GetGpuMemoryBytes() == 1<<30
 	})
 }

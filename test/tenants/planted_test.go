@@ -58,13 +58,20 @@ func (c *cluster) dirWith(name, text string) string {
 	return dir
 }
 
-// submitAndGive submits a job as author, and gives it to dora before it starts. The job stays on hold.
+// submitHeld submits a job and puts it on hold before it starts.
+func (c *cluster) submitHeld(u *user, spec *pb.JobSpec) string {
+	gate := c.submit(u, c.job("gate", spec.Queue, "exec sleep 3600"))
+	spec.After = []*pb.Dependency{{Job: gate, Kind: pb.DependencyKind_DEPENDENCY_KIND_ANY}}
+	id := c.submit(u, spec)
+	c.run(u, "update", id, "--hold")
+	c.run(u, "stop", gate)
+	return id
+}
+
+// submitAndGive submits a job as author and gives it to dora. The job stays on hold.
 func (c *cluster) submitAndGive(author string, spec *pb.JobSpec) string {
-	c.run(nil, "queue", "hold", spec.Queue)
-	id := c.submit(c.users[author], spec)
-	c.run(c.users[author], "hold", id)
+	id := c.submitHeld(c.users[author], spec)
 	c.run(c.users[author], "give", id, "dora")
-	c.run(nil, "queue", "release", spec.Queue)
 	return id
 }
 
@@ -72,16 +79,17 @@ func (c *cluster) submitAndGive(author string, spec *pb.JobSpec) string {
 func (c *cluster) runAsGift(author string, spec *pb.JobSpec) {
 	c.t.Helper()
 	id := c.submitAndGive(author, spec)
-	c.run(nil, "release", id)
+	c.run(nil, "update", id, "--release")
 	if v := c.await(c.users["dora"], id, isFinished); v.Job.State != pb.JobState_JOB_STATE_SUCCEEDED {
 		c.t.Fatalf("the given job did not succeed: %v", v.Job)
 	}
 }
 
 func (c *cluster) plantEnvironments() {
-	dora, project := c.users["dora"], c.dirWith("train", "")
+	dora := c.users["dora"]
+	c.t.Chdir(c.dirWith("train", ""))
 	useEnvironment := func() string {
-		return c.runToEnd(dora, "blue", "--code", "upload", "--workdir", project, "--setup", `printf '#!/bin/sh\necho own tool\n' > $LLMOS_ENV/bin/tool; chmod +x $LLMOS_ENV/bin/tool`, "--", "tool")
+		return c.runToEnd(dora, "blue", "--code", "upload", "--setup", `printf '#!/bin/sh\necho own tool\n' > $LLMOS_ENV/bin/tool; chmod +x $LLMOS_ENV/bin/tool`, "--", "tool")
 	}
 	c.checkOutput("dora's first job", useEnvironment(), "own tool")
 	name := regexp.MustCompile(`blue/env-\w+`).FindString(c.run(dora, "data", "ls", "--as-queue", "blue"))
@@ -173,12 +181,7 @@ func (c *cluster) plantRerun() {
 // The forged records give red's content the names of blue's artifact and job.
 func (c *cluster) plantAdoptedContent() {
 	dora, rita, agent := c.users["dora"], c.users["rita"], c.Agents[0]
-	c.run(nil, "queue", "hold", "blue")
-	victim := c.submit(dora, c.training("victim", "blue", "own weights"))
-	c.run(dora, "hold", victim)
-	c.run(nil, "queue", "release", "blue")
-	late := c.submit(dora, c.training("late", "blue", "own weights"))
-	c.await(dora, late, isFinished)
+	victim := c.submitHeld(dora, c.training("victim", "blue", "own weights"))
 	c.run(dora, "data", "push", "--as-queue", "blue", c.dirWith("weights", "first"), "blue/model")
 	backup := filepath.Join(c.t.TempDir(), "backup")
 	c.run(nil, "backup", backup)
