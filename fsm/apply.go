@@ -151,6 +151,8 @@ func (a *applier) dispatchServing(c *pb.Command, r *pb.Result) *pb.Fault {
 	switch op := c.GetOp().(type) {
 	case *pb.Command_ChangeReplicas:
 		return a.changeReplicas(op.ChangeReplicas)
+	case *pb.Command_ChangeAdapterNames:
+		return a.changeAdapterNames(op.ChangeAdapterNames)
 	case *pb.Command_ScaleService:
 		return a.scaleService(op.ScaleService, r)
 	case *pb.Command_CreateAccessKey:

@@ -68,7 +68,7 @@ func (a *applier) updateService(job *pb.Job, spec *pb.JobSpec, request submitReq
 			a.addEvent("service.revised", job.Id, "", "", "revision %d replaces revision %d%s", next.Serving.Revision, r.Revision, a.txn.ByUserSuffix(request.by.user))
 		}
 		r.Revision = next.Serving.Revision
-		a.claimNames(next, job.Spec, request.by)
+		a.claimNames(next, job, request.by)
 		a.setDesiredReplicas(next, clampReplicas(next.Serving.Replicas, spec.Service))
 		if f := a.txn.PutJob(next); f != nil {
 			return f
@@ -291,7 +291,7 @@ func (a *applier) rollBackService(service *pb.Job, reason string) *pb.Fault {
 	next.RetriesLeft = next.Spec.Retries
 	v := state.CopyServiceStatus(was)
 	next.Serving = v
-	a.claimNames(next, service.Spec, jobActor(service))
+	a.claimNames(next, service, jobActor(service))
 	v.Revision, v.FailedRevision, v.Previous, v.PreviousRevision = was.Revision+1, was.Revision, nil, 0
 	v.Rollout, v.RolloutSinceMs = pb.RolloutState_ROLLOUT_STATE_ROLLING, a.txn.TimeMS()
 	for _, job := range a.txn.Replicas(service.Id) {

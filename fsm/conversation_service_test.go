@@ -29,7 +29,22 @@ func init() {
 		return &pb.Command{Op: &pb.Command_ChargeTokens{ChargeTokens: &pb.ChargeTokens{Charges: []*pb.TokenCharge{{Queue: w.arg(0), User: w.arg(1),
 			Day: w.n("day", 0), Requests: w.n("requests", 1), PromptTokens: w.n("prompt", 0), CompletionTokens: w.n("completion", 0)}}}}}
 	}
+	commands["adapters"] = func(_ *talk, w words) *pb.Command {
+		return &pb.Command{Op: &pb.Command_ChangeAdapterNames{ChangeAdapterNames: &pb.ChangeAdapterNames{JobId: w.arg(0), Add: list(w.set["add"]), Remove: list(w.set["remove"])}}}
+	}
 	shows["service"] = showService
+	shows["gatewaynames"] = func(s *state.State, _ words) string {
+		return lines(s.Services(), func(j *pb.Job) string {
+			out := fmt.Sprintf("%s models=%v", j.Id, state.ModelNames(j.Spec))
+			for _, a := range j.Serving.AdapterNames {
+				out += " adapter=" + a.Name
+			}
+			for _, c := range j.Serving.Conflicts {
+				out += fmt.Sprintf("; yields %s to %s", c.Name, c.Queue)
+			}
+			return out
+		})
+	}
 	shows["keys"] = func(s *state.State, _ words) string {
 		return lines(s.AccessKeys(), func(k *pb.AccessKey) string {
 			return fmt.Sprintf("%s %q of queue %q, user %q, until %d %s", k.Id, k.Name, k.Queue, k.User, k.ExpiresMs, plain(k.Limit))

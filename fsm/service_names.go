@@ -15,43 +15,72 @@ import (
 // gatewayName is a name by which clients select a service.
 type gatewayName struct {
 	name  string
-	model bool // a model name, as opposed to the name of the service
+	model bool // a model name or adapter name, as opposed to the name of the service
 }
 
-func gatewayNames(spec *pb.JobSpec) (names []gatewayName) {
-	if spec == nil {
+// queuedName is a name together with a queue that uses the name.
+type queuedName struct {
+	gatewayName
+	queue string
+}
+
+func gatewayNames(service *pb.Job) (names []gatewayName) {
+	if service == nil {
 		return nil
 	}
-	for _, model := range state.ModelNames(spec) {
+	for _, model := range state.ModelNames(service.Spec) {
 		names = append(names, gatewayName{model, true})
 	}
-	return append(names, gatewayName{name: state.JobName(spec)})
+	for _, adapter := range service.Serving.AdapterNames {
+		names = append(names, gatewayName{adapter.Name, true})
+	}
+	return append(names, gatewayName{name: state.JobName(service.Spec)})
 }
 
-// claimNames updates the name conflicts of a service whose spec has changed. before is the previous
-// spec, or nil for a new service. service and its status must be mutable copies.
+func gatewayNameSet(service *pb.Job) map[gatewayName]bool {
+	set := map[gatewayName]bool{}
+	for _, name := range gatewayNames(service) {
+		set[name] = true
+	}
+	return set
+}
+
+func conflictSet(conflicts []*pb.NameConflict) map[queuedName]bool {
+	set := map[queuedName]bool{}
+	for _, c := range conflicts {
+		set[queuedName{gatewayName{c.Name, c.Model}, c.Queue}] = true
+	}
+	return set
+}
+
+// claimNames updates the name conflicts of a service whose spec or adapter names have changed. before
+// is the previous record, or nil for a new service. service and its status must be mutable copies.
 //
 // A conflict remains after the earlier service has stopped. Requests therefore do not go to another
 // team while the earlier service is redeployed. There is no conflict with a queue of which by is a
 // member, so one team can move a name between its queues.
-func (a *applier) claimNames(service *pb.Job, before *pb.JobSpec, by actor) {
+func (a *applier) claimNames(service, before *pb.Job, by actor) {
 	if a.stateVersion() < versionTenants {
 		return
 	}
-	names, queue := gatewayNames(service.Spec), state.JobQueue(service.Spec)
+	names, held, queue := gatewayNameSet(service), gatewayNameSet(before), state.JobQueue(service.Spec)
 	conflicts := slices.DeleteFunc(slices.Clone(service.Serving.Conflicts), func(c *pb.NameConflict) bool {
-		return !slices.Contains(names, gatewayName{c.Name, c.Model})
+		return !names[gatewayName{c.Name, c.Model}]
 	})
-	held := gatewayNames(before)
-	added := slices.DeleteFunc(names, func(name gatewayName) bool { return slices.Contains(held, name) })
+	yields := conflictSet(conflicts)
 	for other := range a.txn.Services() {
 		otherQueue := state.JobQueue(other.Spec)
 		if otherQueue == queue {
 			continue
 		}
-		for _, name := range gatewayNames(other.Spec) {
-			if slices.Contains(added, name) && !hasConflict(other.Serving.Conflicts, name, queue) && !hasConflict(conflicts, name, otherQueue) &&
-				!access.Allow(a.rightsOf(by), access.SubmitJobs, otherQueue, "") {
+		shared := slices.DeleteFunc(gatewayNames(other), func(name gatewayName) bool { return !names[name] || held[name] })
+		if len(shared) == 0 || access.Allow(a.rightsOf(by), access.SubmitJobs, otherQueue, "") {
+			continue
+		}
+		otherYields := conflictSet(other.Serving.Conflicts)
+		for _, name := range shared {
+			if !otherYields[queuedName{name, queue}] && !yields[queuedName{name, otherQueue}] {
+				yields[queuedName{name, otherQueue}] = true
 				conflicts = append(conflicts, &pb.NameConflict{Name: name.name, Model: name.model, Queue: otherQueue})
 			}
 		}
@@ -59,6 +88,23 @@ func (a *applier) claimNames(service *pb.Job, before *pb.JobSpec, by actor) {
 	service.Serving.Conflicts = conflicts
 }
 
-func hasConflict(conflicts []*pb.NameConflict, name gatewayName, queue string) bool {
-	return slices.ContainsFunc(conflicts, func(c *pb.NameConflict) bool { return gatewayName{c.Name, c.Model} == name && c.Queue == queue })
+// changeAdapterNames records the adapter names that a gateway has observed. The service claims a new
+// name with its own rights, because the user who loaded an adapter is unknown.
+func (a *applier) changeAdapterNames(c *pb.ChangeAdapterNames) *pb.Fault {
+	if a.stateVersion() < state.VersionAdapterNames {
+		return conflictError("upgrade every server, then run: llmos upgrade finish", "the cluster's state version does not support adapter names yet")
+	}
+	service := a.txn.Job(c.JobId)
+	if !state.IsService(service) || state.IsJobFinished(service.State) {
+		return withField(state.NewFault(pb.ErrorKind_ERROR_KIND_NOT_FOUND, staleDecisionHint, "there is no running service %q", truncateText(c.JobId)), "job_id")
+	}
+	names, changed := state.AdapterNamesAfter(service.Serving.AdapterNames, c, a.txn.TimeMS())
+	if !changed {
+		return nil
+	}
+	next := state.CopyJob(service)
+	next.Serving = state.CopyServiceStatus(service.Serving)
+	next.Serving.AdapterNames = names
+	a.claimNames(next, service, jobActor(service))
+	return a.txn.PutJob(next)
 }

@@ -35,6 +35,9 @@ func checkService(c *invariantChecker, j *pb.Job) {
 	if v.Rollout < pb.RolloutState_ROLLOUT_STATE_DONE || v.Rollout > pb.RolloutState_ROLLOUT_STATE_ROLLING || max(v.RolloutSinceMs, v.ScaledMs) > c.s.timeMS {
 		c.fail("service %s has an invalid rollout state (%d) or rollout time (%d)", j.Id, v.Rollout, v.RolloutSinceMs)
 	}
+	if _, changed := AdapterNamesAfter(v.AdapterNames, &pb.ChangeAdapterNames{}, 0); changed {
+		c.fail("the adapter names of service %s have duplicates or exceed the limits", j.Id)
+	}
 }
 
 func checkReplica(c *invariantChecker, j *pb.Job) {

@@ -33,11 +33,11 @@ func (s *State) Replicas(serviceID string) iter.Seq[*pb.Job] {
 }
 
 // SameRoutes reports whether two states have the same routing data for gateways: services,
-// replicas, node addresses, API keys and queue limits. It compares five pointers, and can return
-// false for an irrelevant change such as a job's counters.
+// replicas, node addresses, API keys, queues and the state version. It compares the tables by pointer,
+// and can return false for an irrelevant change such as a job's counters.
 func (s *State) SameRoutes(other *State) bool {
 	return s.services == other.services && s.replicas == other.replicas && s.nodeAddrs == other.nodeAddrs &&
-		s.accessKeys == other.accessKeys && s.queues == other.queues
+		s.accessKeys == other.accessKeys && s.queues == other.queues && s.Cluster().GetStateVersion() == other.Cluster().GetStateVersion()
 }
 
 // Replicas returns the unfinished replicas of a service in creation order.
@@ -49,7 +49,8 @@ func (t *Txn) Replicas(serviceID string) []*pb.Job {
 // previous revision is shared.
 func CopyServiceStatus(s *pb.ServiceStatus) *pb.ServiceStatus {
 	return &pb.ServiceStatus{Replicas: s.Replicas, Revision: s.Revision, Previous: s.Previous, PreviousRevision: s.PreviousRevision,
-		Rollout: s.Rollout, RolloutSinceMs: s.RolloutSinceMs, Reason: s.Reason, ScaledMs: s.ScaledMs, FailedRevision: s.FailedRevision, Conflicts: s.Conflicts}
+		Rollout: s.Rollout, RolloutSinceMs: s.RolloutSinceMs, Reason: s.Reason, ScaledMs: s.ScaledMs, FailedRevision: s.FailedRevision, Conflicts: s.Conflicts,
+		AdapterNames: s.AdapterNames}
 }
 
 // CopyReplicaStatus returns a copy of a replica status for modification.

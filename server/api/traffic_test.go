@@ -45,8 +45,9 @@ func TestGatewayTrafficReportsAreValidated(t *testing.T) {
 		t.Errorf("got %v, %v", got, err)
 	}
 	for field, req := range map[string]*pb.ReportTrafficRequest{
-		"gateway_id": {},
-		"charges":    {GatewayId: "abc", Charges: make([]*pb.TokenCharge, maxReportedCharges+1)},
+		"gateway_id":      {},
+		"adapter_changes": {GatewayId: "abc", AdapterChanges: []*pb.ChangeAdapterNames{{Add: []string{""}}}},
+		"charges":         {GatewayId: "abc", Charges: make([]*pb.TokenCharge, maxReportedCharges+1)},
 	} {
 		for i := range req.Charges {
 			req.Charges[i] = &pb.TokenCharge{}

@@ -327,6 +327,8 @@ func (c *Controller) handleProposalDone(ev ProposalDone) {
 		c.handleServiceResults(ev)
 	case c.services.billing.inflightID:
 		c.handleChargeResult(ev)
+	case c.services.adapters.inflightID:
+		c.services.adapters.finish(ev, c.now)
 	case c.logs.proposal.inflightID:
 		c.logs.proposal.finish(ev, c.now)
 	case c.housekeeping.proposal.inflightID:

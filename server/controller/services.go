@@ -24,6 +24,9 @@ type serviceLoop struct {
 	billing         proposalSlot
 	billAt          time.Duration     // earliest time of the next ChargeTokens proposal
 	inflightCharges []*pb.TokenCharge // charges in the in-flight billing proposal
+
+	adapters       proposalSlot
+	adapterChanges map[string]*pb.ChangeAdapterNames // latest reported change that is not proposed yet, by service ID
 }
 
 // serviceEntry is the leader's in-memory state for one service.
@@ -33,6 +36,9 @@ type serviceEntry struct {
 	nextEvalAt   time.Duration // time of the next evaluation; 0 means only after a change
 	lastEvalAt   time.Duration
 	rejectReason string // error from the last decision; empty if the decision was accepted
+
+	// adapterBudgetFullAt is when the service may again change its adapter names in a full burst.
+	adapterBudgetFullAt time.Duration
 }
 
 const (
@@ -46,12 +52,13 @@ const (
 )
 
 func newServiceLoop(now time.Duration) serviceLoop {
-	return serviceLoop{traffic: serving.NewTrafficTable(now), byID: map[string]*serviceEntry{}, billAt: now + billingInterval}
+	return serviceLoop{traffic: serving.NewTrafficTable(now), byID: map[string]*serviceEntry{}, billAt: now + billingInterval,
+		adapterChanges: map[string]*pb.ChangeAdapterNames{}}
 }
 
 // wakeupTimes returns the times at which the service loop has work to do.
 func (l *serviceLoop) wakeupTimes() []time.Duration {
-	due := []time.Duration{l.nextEvalAt, l.proposal.retryAt, l.billing.retryAt}
+	due := []time.Duration{l.nextEvalAt, l.proposal.retryAt, l.billing.retryAt, l.adapters.retryAt}
 	if l.traffic.HasPendingCharges() {
 		due = append(due, l.billAt)
 	}
@@ -99,6 +106,7 @@ func owningServiceID(j *pb.Job) string {
 func (c *Controller) reconcileServices() {
 	v := &c.services
 	c.proposeTokenCharges()
+	c.proposeAdapterChanges()
 	if !v.dirty && (v.nextEvalAt == 0 || c.now < v.nextEvalAt) || !v.proposal.canPropose(c, true) || c.st.Cluster().GetPaused() {
 		return
 	}
@@ -196,6 +204,7 @@ func (c *Controller) ReportTraffic(r *pb.ReportTrafficRequest) *pb.ReportTraffic
 			known.Services = append(known.Services, s)
 		}
 	}
+	c.queueAdapterChanges(r.AdapterChanges)
 	resp := v.traffic.HandleReport(known, c.now)
 	for _, s := range known.Services {
 		scaledToZero := s.Waiting > 0 && c.st.Job(s.JobId).GetServing().GetReplicas() == 0

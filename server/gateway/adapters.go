@@ -47,21 +47,69 @@ func (w *route) qualifiesAdapter(m openai.EngineModel) bool {
 // routeForAdapter returns the service with the adapter that model selects, or nil. If no cached list
 // has the adapter, routeForAdapter fetches the lists, because the adapter may have just been loaded.
 func (g *Gateway) routeForAdapter(t *routingTable, model string, client caller) *route {
-	find := func() *route {
-		for _, w := range t.routes {
-			if client.canUseQueue(w.Queue) && w.adapterForModel(model) != "" {
-				return w
-			}
-		}
-		return nil
-	}
-	if w := find(); w != nil {
-		if g.refreshModelLists(w.svc, modelListTTL); w.adapterForModel(model) != "" {
+	for _, w := range t.byAdapter[model] {
+		if w.isReachableAs(model, true, client) && g.confirmAdapter(w, model) {
 			return w
 		}
 	}
-	g.refreshAllModelLists(t, client, minModelListAge)
-	return find()
+	if w := t.routeForCachedAdapter(model, client); w != nil && g.confirmAdapter(w, model) {
+		return w
+	}
+	return g.searchForAdapter(t, model, client)
+}
+
+// confirmAdapter reports whether model selects an adapter in the service's unexpired model lists.
+func (g *Gateway) confirmAdapter(w *route, model string) bool {
+	g.refreshModelLists(w.svc, modelListTTL)
+	return w.adapterForModel(model) != ""
+}
+
+// searchForAdapter fetches the model lists of the services that client may use, and returns the first
+// service that may serve the adapter, or nil. It does not wait for the remaining lists, so a slow
+// engine does not delay the result.
+func (g *Gateway) searchForAdapter(t *routingTable, model string, client caller) *route {
+	usable := t.usableRoutes(client)
+	fetched := make(chan *route, len(usable))
+	go forEachConcurrently(usable, func(w *route) {
+		g.refreshModelLists(w.svc, minModelListAge)
+		fetched <- w
+	})
+	for range usable {
+		if w := <-fetched; t.recordsAdapters && w.adapterForModel(model) != "" { // without records, only all lists give a stable result
+			if found := t.routeForCachedAdapter(model, client); found != nil {
+				return found
+			}
+		}
+	}
+	return t.routeForCachedAdapter(model, client)
+}
+
+// routeForCachedAdapter is like routeForAdapter, but fetches no model list.
+func (t *routingTable) routeForCachedAdapter(model string, client caller) *route {
+	for _, w := range t.byAdapter[model] {
+		if w.isReachableAs(model, true, client) && w.adapterForModel(model) != "" {
+			return w
+		}
+	}
+	for _, w := range t.routes {
+		if client.canUseQueue(w.Queue) && w.adapterForModel(model) != "" && t.mayServeUnrecordedAdapter(w, model, client) {
+			return w
+		}
+	}
+	return nil
+}
+
+// mayServeUnrecordedAdapter reports whether client may select w by an adapter name that is not
+// recorded yet. Such a name yields to a recorded name in another queue, even while that adapter is not
+// loaded. A name beyond the service's limits never gets a conflict, so only the API keys of the
+// service's own queue can use that name.
+func (t *routingTable) mayServeUnrecordedAdapter(w *route, name string, client caller) bool {
+	for _, holder := range t.byAdapter[name] {
+		if holder.Queue != w.Queue && holder.isReachableAs(name, true, client) {
+			return false
+		}
+	}
+	return w.isReachableAs(name, true, client) && (!t.recordsAdapters || w.adapterUsage.Fits(name) || client.key != nil && client.key.Queue == w.Queue)
 }
 
 // selectAdapter sets the adapter that the request needs, if there is one.

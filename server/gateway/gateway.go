@@ -87,6 +87,7 @@ type Gateway struct {
 	table           atomic.Pointer[routingTable]
 	rateLimits      rateLimitSet
 	reporter        trafficReporter
+	pollTrigger     chan struct{} // wakes pollModelLists
 
 	background      context.Context // canceled when the last request has ended
 	stopBackground  context.CancelFunc
@@ -130,8 +131,8 @@ func Listen(cfg Config) (*Gateway, error) {
 	var random [16]byte
 	_, _ = rand.Read(random[:]) // never fails
 	g := &Gateway{cfg: cfg, listener: l, cors: cors, queueTimeout: defaultQueueTimeout, engineClient: newEngineClient(), bodyMemory: newMemoryBudget(cfg.MaxBodyMemory), seed: binary.LittleEndian.Uint64(random[:8]), ready: make(chan struct{}), conns: map[*clientConn]struct{}{},
-		rateLimits: rateLimitSet{byName: map[string]*rateLimit{}}}
-	g.reporter = trafficReporter{g: g, gatewayID: "g-" + hex.EncodeToString(random[8:]), trigger: make(chan struct{}, 1), charges: map[tokenChargeKey]*pb.TokenCharge{}}
+		rateLimits: rateLimitSet{byName: map[string]*rateLimit{}}, pollTrigger: make(chan struct{}, 1)}
+	g.reporter = trafficReporter{g: g, gatewayID: "g-" + hex.EncodeToString(random[8:]), trigger: make(chan struct{}, 1), adapterTrigger: make(chan struct{}, 1), charges: map[tokenChargeKey]*pb.TokenCharge{}}
 	g.table.Store(newRoutingTable(0))
 	g.background, g.stopBackground = context.WithCancel(context.Background())
 	g.batchServer = batch.NewServer(batch.ServerConfig{Dir: cfg.FilesDir, ListGateways: cfg.ListGateways, SelfURL: g.URL, PeerTLS: peerTLSConfig(cfg.TLS), Dial: g.dialInProcess, DrainTimeout: cfg.DrainTimeout, Log: cfg.Log})
@@ -167,6 +168,7 @@ func (g *Gateway) Run(ctx context.Context) error {
 	var work sync.WaitGroup
 	work.Go(func() { g.reporter.run(g.background) })
 	work.Go(func() { g.pollEngineMetrics(g.background) })
+	work.Go(func() { g.pollModelLists(g.background) })
 	work.Go(func() {
 		select {
 		case <-g.ready:

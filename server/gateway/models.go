@@ -5,7 +5,6 @@ import (
 	"errors"
 	"maps"
 	"net/http"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -50,7 +49,10 @@ func (l *modelList) adapter(name string) (m openai.EngineModel, ok bool) {
 // replicaModels is the cached model list of one replica. The service's mutex guards the fields.
 type replicaModels struct {
 	list        *modelList // nil until a fetch has succeeded
-	fetchedAt   time.Time  // when the last fetch started
+	fetchedAt   time.Time  // when the last fetch for a request started
+	listedAt    time.Time  // when the fetch that returned list started
+	polledAt    time.Time  // when the last background poll started
+	failures    int        // consecutive fetches that returned no list
 	notAnEngine bool       // the last response was not a model list
 }
 
@@ -60,6 +62,11 @@ type serviceModels struct {
 	// combined has the base models of one replica and the adapters of all replicas. While the service
 	// has no replica, the last value is kept, so that a request for an adapter can start a replica.
 	combined atomic.Pointer[modelList]
+
+	polling bool // a background poll is running; guarded by the service's mutex
+	// missingSince has the recorded adapter names that the service no longer has. Only the traffic
+	// reporter uses the map.
+	missingSince map[string]time.Time
 }
 
 func newEngineClient() *http.Client {
@@ -67,16 +74,21 @@ func newEngineClient() *http.Client {
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }}
 }
 
-// refreshModelLists fetches the lists of the service's ready replicas that are older than maxAge. If a
-// fetch fails, the replica's old list stays in use.
+// refreshModelLists fetches the lists of the service's ready replicas that are older than maxAge.
 func (g *Gateway) refreshModelLists(s *service, maxAge time.Duration) {
+	calledAt := time.Now() // before the wait, so that the callers that wait for a slow engine share one fetch
 	s.models.fetchMu.Lock()
 	defer s.models.fetchMu.Unlock()
-	due := s.startModelListFetches(time.Now(), maxAge)
-	if len(due) == 0 {
-		return
+	if due := s.startModelListFetches(calledAt, maxAge); len(due) > 0 {
+		g.fetchModelLists(context.Background(), s, due)
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), engineRequestTimeout)
+}
+
+// fetchModelLists fetches and stores the lists of some replicas of s. If a fetch fails, the replica's
+// old list stays in use.
+func (g *Gateway) fetchModelLists(ctx context.Context, s *service, due []*replica) {
+	start := time.Now()
+	ctx, cancel := context.WithTimeout(ctx, engineRequestTimeout)
 	defer cancel()
 	forEachConcurrently(due, func(r *replica) {
 		e := r.endpoint.Load()
@@ -84,9 +96,13 @@ func (g *Gateway) refreshModelLists(s *service, maxAge time.Duration) {
 		models := openai.ParseEngineModels(text)
 		s.mu.Lock()
 		defer s.mu.Unlock()
+		if start.Before(r.models.listedAt) { // a poll and a fetch for a request can overlap
+			return
+		}
+		r.models.failures++
 		r.models.notAnEngine = len(models) == 0 && (err == nil || errors.Is(err, errEngineStatus))
 		if len(models) > 0 {
-			r.models.list = newModelList(models)
+			r.models.list, r.models.listedAt, r.models.failures = newModelList(models), start, 0
 		}
 	})
 	s.mu.Lock()
@@ -105,7 +121,7 @@ func (s *service) startModelListFetches(now time.Time, maxAge time.Duration) (du
 			continue
 		}
 		if age := now.Sub(r.models.fetchedAt); age >= modelListTTL || age >= maxAge && !r.models.notAnEngine {
-			r.models.fetchedAt = now
+			r.models.fetchedAt = time.Now()
 			due = append(due, r)
 		}
 	}
@@ -131,20 +147,14 @@ func (s *service) combineModelLists() {
 }
 
 // expireModelLists makes the next request that needs the service's model lists fetch the lists.
+// It also triggers a background poll.
 func (s *service) expireModelLists() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, r := range s.replicas {
-		r.models.fetchedAt = time.Time{}
+		r.models.fetchedAt, r.models.polledAt = time.Time{}, time.Time{}
 	}
-}
-
-// refreshAllModelLists refreshes the lists of all services that client may use, and returns the
-// routes of those services.
-func (g *Gateway) refreshAllModelLists(t *routingTable, client caller, maxAge time.Duration) []*route {
-	usable := slices.DeleteFunc(slices.Clone(t.routes), func(w *route) bool { return !client.canUseQueue(w.Queue) })
-	forEachConcurrently(usable, func(w *route) { g.refreshModelLists(w.svc, maxAge) })
-	return usable
+	s.pollSoon()
 }
 
 // availableModel is a model that a caller may request.
@@ -158,10 +168,11 @@ type availableModel struct {
 // models of the routes, the adapters that engines have loaded, and the adapters that engines load at
 // startup.
 func (g *Gateway) availableModels(t *routingTable, client caller) map[string]availableModel {
-	usable := g.refreshAllModelLists(t, client, modelListTTL)
+	usable := t.usableRoutes(client)
+	forEachConcurrently(usable, func(w *route) { g.refreshModelLists(w.svc, modelListTTL) })
 	out := map[string]availableModel{}
-	add := func(name string, m availableModel) {
-		if _, taken := out[name]; !taken {
+	addAdapter := func(name string, m availableModel) {
+		if _, taken := out[name]; !taken && t.routeForCachedAdapter(name, client) == m.route {
 			out[name] = m
 		}
 	}
@@ -170,16 +181,16 @@ func (g *Gateway) availableModels(t *routingTable, client caller) map[string]ava
 		if l := m.route.svc.models.combined.Load(); l != nil {
 			m.maxLen = openai.MaxContextLength(l.models, name)
 		}
-		add(name, m)
+		out[name] = m
 	}
 	for _, w := range usable {
 		if l := w.svc.models.combined.Load(); l != nil {
 			for name, m := range l.adapters {
-				add(name, availableModel{route: w, maxLen: m.MaxLen, parent: m.Parent})
+				addAdapter(name, availableModel{route: w, maxLen: m.MaxLen, parent: m.Parent})
 			}
 		}
 		for _, name := range w.Adapters {
-			add(name, availableModel{route: w, parent: w.Models[0]})
+			addAdapter(name, availableModel{route: w, parent: w.Models[0]})
 		}
 	}
 	return out

@@ -210,7 +210,12 @@ func (ex *exchange) findModelRoute(t *routingTable) *route {
 	if w := ex.g.routeForAdapter(t, ex.modelReq.Model, ex.caller); w != nil {
 		return w
 	}
-	return lookupOrWaitForRoutes(ex.g, t, ex.modelReq.Model, func(t *routingTable) *route { return t.routeForModel(ex.modelReq.Model, ex.caller) })
+	return lookupOrWaitForRoutes(ex.g, t, ex.modelReq.Model, func(t *routingTable) *route {
+		if w := t.routeForModel(ex.modelReq.Model, ex.caller); w != nil {
+			return w
+		}
+		return t.routeForCachedAdapter(ex.modelReq.Model, ex.caller)
+	})
 }
 
 func (ex *exchange) parseModelRequest() (openai.ModelRequest, error) {

@@ -15,6 +15,8 @@ type routingTable struct {
 	index            uint64
 	routes           []*route            // sorted by job ID
 	byModel          map[string][]*route // keyed by model name
+	byAdapter        map[string][]*route // keyed by recorded adapter name; the earliest holder is first
+	recordsAdapters  bool                // the leader records the adapter names that gateways report
 	byName           map[string][]*route // keyed by both service ID and service name
 	keys             map[string]*accessKey
 	largestBodyLimit int64 // maximum of the body size limits of all services
@@ -24,7 +26,7 @@ type routingTable struct {
 }
 
 func newRoutingTable(index uint64) *routingTable {
-	return &routingTable{index: index, byModel: map[string][]*route{}, byName: map[string][]*route{}, keys: map[string]*accessKey{}, largestBodyLimit: defaultMaxBodyBytes,
+	return &routingTable{index: index, byModel: map[string][]*route{}, byAdapter: map[string][]*route{}, byName: map[string][]*route{}, keys: map[string]*accessKey{}, largestBodyLimit: defaultMaxBodyBytes,
 		services: map[string]*service{}, replaced: make(chan struct{})}
 }
 
@@ -35,6 +37,16 @@ type route struct {
 	engine     *inference.Engine
 	rateLimits []*rateLimit   // limits of the service's queue and all ancestor queues
 	affinity   clientAffinity // how clients are identified for session affinity
+
+	yieldsTo     map[routeName][]string // Conflicts: the queues that used each name first
+	recordedMS   map[string]int64       // AdapterNames: when each name was recorded
+	adapterUsage state.AdapterNameUsage // of AdapterNames
+}
+
+// routeName is a model name or the name of a service.
+type routeName struct {
+	name    string
+	isModel bool
 }
 
 // accessKey is an API key together with its rate limit state.
@@ -53,10 +65,11 @@ func (g *Gateway) SetRoutes(routes *pb.ServiceRoutes) {
 		return
 	}
 	t := newRoutingTable(routes.Index)
+	t.recordsAdapters = routes.RecordsAdapters
 	for _, r := range routes.Routes {
 		s := old.services[r.JobId]
 		if s == nil {
-			s = newService(r, g.seed, g.reportSoon)
+			s = newService(r, g.seed, g.reportSoon, g.pollModelListsSoon)
 		}
 		s.updateRoute(r)
 		w := &route{ServiceRoute: r, svc: s, engine: inference.ByName(r.GetService().GetEngine()), affinity: parseClientAffinity(r.GetService().GetTraffic().GetAffinity())}
@@ -90,6 +103,20 @@ func (t *routingTable) addRoute(w *route) {
 	t.largestBodyLimit = max(t.largestBodyLimit, maxBodyBytes(w.Service))
 	for _, m := range w.Models {
 		t.byModel[m] = append(t.byModel[m], w)
+	}
+	w.yieldsTo, w.recordedMS = map[routeName][]string{}, make(map[string]int64, len(w.AdapterNames))
+	for _, c := range w.Conflicts {
+		name := routeName{c.Name, c.Model}
+		w.yieldsTo[name] = append(w.yieldsTo[name], c.Queue)
+	}
+	for _, a := range w.AdapterNames {
+		w.recordedMS[a.Name] = a.RecordedMs
+		w.adapterUsage.Add(a.Name)
+		holders := t.byAdapter[a.Name]
+		i, _ := slices.BinarySearchFunc(holders, w, func(x, y *route) int {
+			return cmp.Or(cmp.Compare(x.recordedMS[a.Name], y.recordedMS[a.Name]), cmp.Compare(x.SubmittedMs, y.SubmittedMs))
+		})
+		t.byAdapter[a.Name] = slices.Insert(holders, i, w)
 	}
 	t.byName[w.JobId] = append(t.byName[w.JobId], w)
 	if w.Name != w.JobId {
@@ -129,9 +156,12 @@ func oldestPermittedRoute(routes []*route, client caller, name string, isModel b
 // isReachableAs reports whether client may select the service by name. A name that a service in
 // another queue used first is reserved for that service, if client may use both queues.
 func (r *route) isReachableAs(name string, isModel bool, client caller) bool {
-	return client.canUseQueue(r.Queue) && !slices.ContainsFunc(r.Conflicts, func(c *pb.NameConflict) bool {
-		return c.Name == name && c.Model == isModel && client.canUseQueue(c.Queue)
-	})
+	return client.canUseQueue(r.Queue) && !slices.ContainsFunc(r.yieldsTo[routeName{name, isModel}], client.canUseQueue)
+}
+
+// usableRoutes returns the routes of the services that client may use.
+func (t *routingTable) usableRoutes(client caller) []*route {
+	return slices.DeleteFunc(slices.Clone(t.routes), func(w *route) bool { return !client.canUseQueue(w.Queue) })
 }
 
 // modelNames returns the sorted names of the models that client may use.

@@ -36,6 +36,7 @@ type service struct {
 	id         string
 	name       string
 	reportSoon func() // triggers an immediate traffic report to the leader
+	pollSoon   func() // triggers the polls of model lists that are due
 
 	mu            sync.Mutex
 	route         *pb.ServiceRoute // most recent route
@@ -97,8 +98,8 @@ type queuedRequest struct {
 	assigned     chan *replica // capacity 1; closed when the service is removed
 }
 
-func newService(route *pb.ServiceRoute, seed uint64, wake func()) *service {
-	return &service{id: route.JobId, name: route.Name, reportSoon: wake, replicas: map[string]*replica{},
+func newService(route *pb.ServiceRoute, seed uint64, reportSoon, pollSoon func()) *service {
+	return &service{id: route.JobId, name: route.Name, reportSoon: reportSoon, pollSoon: pollSoon, replicas: map[string]*replica{},
 		balancer: balance.New(balance.Policy{PrefixAffinity: usesPrefixAffinity(route.GetService()), Seed: seed})}
 }
 

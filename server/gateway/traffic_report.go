@@ -16,14 +16,15 @@ const (
 )
 
 // trafficReporter reports the gateway's traffic to the leader once per second. It also reports as
-// soon as a request is queued, which starts a service that has scaled to zero. A failed report is
-// resent.
+// soon as a request is queued, which starts a service that has scaled to zero, and as soon as a
+// service has a new adapter. A failed report is resent.
 type trafficReporter struct {
-	g         *Gateway
-	gatewayID string
-	trigger   chan struct{}
-	seq       uint64
-	unacked   *pb.ReportTrafficRequest // report that the leader has not acknowledged, or nil
+	g              *Gateway
+	gatewayID      string
+	trigger        chan struct{}
+	adapterTrigger chan struct{}
+	seq            uint64
+	unacked        *pb.ReportTrafficRequest // report that the leader has not acknowledged, or nil
 
 	mu      sync.Mutex
 	charges map[tokenChargeKey]*pb.TokenCharge
@@ -35,9 +36,12 @@ type tokenChargeKey struct {
 }
 
 // reportSoon triggers a traffic report before the next tick.
-func (g *Gateway) reportSoon() {
+func (g *Gateway) reportSoon() { wake(g.reporter.trigger) }
+
+// wake signals a channel with a capacity of 1, unless a signal is already pending.
+func wake(trigger chan<- struct{}) {
 	select {
-	case g.reporter.trigger <- struct{}{}:
+	case trigger <- struct{}{}:
 	default:
 	}
 }
@@ -66,6 +70,7 @@ func (r *trafficReporter) run(ctx context.Context) {
 	tick := time.NewTicker(reportInterval)
 	defer tick.Stop()
 	r.g.reportSoon() // register the gateway's URL at once, for users who just started the cluster
+	var adaptersReportedAt time.Time
 	for {
 		select {
 		case <-ctx.Done():
@@ -75,6 +80,9 @@ func (r *trafficReporter) run(ctx context.Context) {
 			r.g.bodyMemory.maybeFreeOSMemory(time.Now())
 		case <-r.trigger:
 			time.Sleep(reportCoalesceDelay) // let more queued requests join this report
+		case <-r.adapterTrigger: // the first report is not delayed, because another team could claim the name
+			time.Sleep(reportCoalesceDelay - time.Since(adaptersReportedAt))
+			adaptersReportedAt = time.Now()
 		}
 		r.sendReport(ctx, false)
 	}
@@ -105,6 +113,7 @@ func (r *trafficReporter) sendReport(ctx context.Context, final bool) {
 		r.g.refreshTrafficReports(r.unacked.Services)
 	}
 	r.unacked.Index, r.unacked.Leaves, r.unacked.Url = index, final, r.g.URL()
+	r.unacked.AdapterChanges = r.g.table.Load().adapterChanges(time.Now())
 	ctx, cancel := context.WithTimeout(ctx, reportTimeout)
 	defer cancel()
 	resp, err := r.g.cfg.ReportTraffic(ctx, r.unacked)

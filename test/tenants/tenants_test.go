@@ -63,6 +63,7 @@ func testIsolation(t *testing.T, o clusterOptions) {
 		t.Errorf("blue's objects changed:\n%s", firstDifference(before, after))
 	}
 	if o.image == "" {
+		c.tryAdapterName(blue)
 		c.testPlanting()
 	}
 }

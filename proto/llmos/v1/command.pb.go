@@ -133,6 +133,7 @@ type Command struct {
 	//	*Command_ChangeJob
 	//	*Command_Remark
 	//	*Command_RecordUpload
+	//	*Command_ChangeAdapterNames
 	Op isCommand_Op `protobuf_oneof:"op"`
 	// The client that requested the command. Unset if the leader issued the command automatically or
 	// in response to a member's report. The state machine ignores this field.
@@ -547,6 +548,15 @@ func (x *Command) GetRecordUpload() *RecordUpload {
 	return nil
 }
 
+func (x *Command) GetChangeAdapterNames() *ChangeAdapterNames {
+	if x != nil {
+		if x, ok := x.Op.(*Command_ChangeAdapterNames); ok {
+			return x.ChangeAdapterNames
+		}
+	}
+	return nil
+}
+
 func (x *Command) GetCaller() *Caller {
 	if x != nil {
 		return x.Caller
@@ -722,6 +732,10 @@ type Command_RecordUpload struct {
 	RecordUpload *RecordUpload `protobuf:"bytes,980,opt,name=record_upload,json=recordUpload,proto3,oneof"`
 }
 
+type Command_ChangeAdapterNames struct {
+	ChangeAdapterNames *ChangeAdapterNames `protobuf:"bytes,1300,opt,name=change_adapter_names,json=changeAdapterNames,proto3,oneof"`
+}
+
 func (*Command_InitCluster) isCommand_Op() {}
 
 func (*Command_SubmitJob) isCommand_Op() {}
@@ -803,6 +817,8 @@ func (*Command_ChangeJob) isCommand_Op() {}
 func (*Command_Remark) isCommand_Op() {}
 
 func (*Command_RecordUpload) isCommand_Op() {}
+
+func (*Command_ChangeAdapterNames) isCommand_Op() {}
 
 // ChangeJob updates a submitted job. For an array job, the update also applies to the unfinished
 // elements.
@@ -3727,7 +3743,7 @@ const file_llmos_v1_command_proto_rawDesc = "" +
 	"\x05Entry\x12\x17\n" +
 	"\atime_ms\x18\x01 \x01(\x03R\x06timeMs\x12\x1a\n" +
 	"\bproposer\x18\x02 \x01(\tR\bproposer\x12-\n" +
-	"\bcommands\x18\x03 \x03(\v2\x11.llmos.v1.CommandR\bcommands\"\xf2\x14\n" +
+	"\bcommands\x18\x03 \x03(\v2\x11.llmos.v1.CommandR\bcommands\"\xcb\x15\n" +
 	"\aCommand\x12:\n" +
 	"\finit_cluster\x18\x01 \x01(\v2\x15.llmos.v1.InitClusterH\x00R\vinitCluster\x124\n" +
 	"\n" +
@@ -3778,7 +3794,9 @@ const file_llmos_v1_command_proto_rawDesc = "" +
 	"\n" +
 	"change_job\x18\xd8\x04 \x01(\v2\x13.llmos.v1.ChangeJobB\x04\xc0\xf3\x18\x06H\x00R\tchangeJob\x121\n" +
 	"\x06remark\x18\xb4\x06 \x01(\v2\x10.llmos.v1.RemarkB\x04\xc0\xf3\x18\x06H\x00R\x06remark\x12D\n" +
-	"\rrecord_upload\x18\xd4\a \x01(\v2\x16.llmos.v1.RecordUploadB\x04\xc0\xf3\x18\aH\x00R\frecordUpload\x12/\n" +
+	"\rrecord_upload\x18\xd4\a \x01(\v2\x16.llmos.v1.RecordUploadB\x04\xc0\xf3\x18\aH\x00R\frecordUpload\x12W\n" +
+	"\x14change_adapter_names\x18\x94\n" +
+	" \x01(\v2\x1c.llmos.v1.ChangeAdapterNamesB\x04\xc0\xf3\x18\bH\x00R\x12changeAdapterNames\x12/\n" +
 	"\x06caller\x18\x90\x03 \x01(\v2\x10.llmos.v1.CallerB\x04\xc0\xf3\x18\x06R\x06callerB\x04\n" +
 	"\x02op\"f\n" +
 	"\tChangeJob\x12\x16\n" +
@@ -4067,45 +4085,46 @@ var file_llmos_v1_command_proto_goTypes = []any{
 	(*GiveJob)(nil),            // 51: llmos.v1.GiveJob
 	(*Remark)(nil),             // 52: llmos.v1.Remark
 	(*RecordUpload)(nil),       // 53: llmos.v1.RecordUpload
-	(*Caller)(nil),             // 54: llmos.v1.Caller
-	(*JobChange)(nil),          // 55: llmos.v1.JobChange
-	(*ClusterMeta)(nil),        // 56: llmos.v1.ClusterMeta
-	(*KeyRing)(nil),            // 57: llmos.v1.KeyRing
-	(*JobSpec)(nil),            // 58: llmos.v1.JobSpec
-	(*RightsLimit)(nil),        // 59: llmos.v1.RightsLimit
-	(*StoredVersion)(nil),      // 60: llmos.v1.StoredVersion
-	(*Node)(nil),               // 61: llmos.v1.Node
-	(NodeState)(0),             // 62: llmos.v1.NodeState
-	(EvictionKind)(0),          // 63: llmos.v1.EvictionKind
-	(*Claim)(nil),              // 64: llmos.v1.Claim
-	(*DeviceGrant)(nil),        // 65: llmos.v1.DeviceGrant
-	(TaskState)(0),             // 66: llmos.v1.TaskState
-	(*FoundImage)(nil),         // 67: llmos.v1.FoundImage
-	(*JoinToken)(nil),          // 68: llmos.v1.JoinToken
-	(MemberRole)(0),            // 69: llmos.v1.MemberRole
-	(*ArtifactRef)(nil),        // 70: llmos.v1.ArtifactRef
-	(*Queue)(nil),              // 71: llmos.v1.Queue
-	(*SchedulerConfig)(nil),    // 72: llmos.v1.SchedulerConfig
-	(*Reservation)(nil),        // 73: llmos.v1.Reservation
-	(*Drain)(nil),              // 74: llmos.v1.Drain
-	(*Checkpoint)(nil),         // 75: llmos.v1.Checkpoint
-	(*ResumePoint)(nil),        // 76: llmos.v1.ResumePoint
-	(*Fault)(nil),              // 77: llmos.v1.Fault
-	(*Job)(nil),                // 78: llmos.v1.Job
-	(*Attempt)(nil),            // 79: llmos.v1.Attempt
-	(*Task)(nil),               // 80: llmos.v1.Task
-	(*NodeAccount)(nil),        // 81: llmos.v1.NodeAccount
-	(*Allocation)(nil),         // 82: llmos.v1.Allocation
-	(*RequestRecord)(nil),      // 83: llmos.v1.RequestRecord
-	(*Event)(nil),              // 84: llmos.v1.Event
-	(*UsageDay)(nil),           // 85: llmos.v1.UsageDay
-	(*Artifact)(nil),           // 86: llmos.v1.Artifact
-	(*ArtifactVersion)(nil),    // 87: llmos.v1.ArtifactVersion
-	(*AccessKey)(nil),          // 88: llmos.v1.AccessKey
-	(*Person)(nil),             // 89: llmos.v1.Person
-	(*AccessPolicy)(nil),       // 90: llmos.v1.AccessPolicy
-	(*Secret)(nil),             // 91: llmos.v1.Secret
-	(*Enrollment)(nil),         // 92: llmos.v1.Enrollment
+	(*ChangeAdapterNames)(nil), // 54: llmos.v1.ChangeAdapterNames
+	(*Caller)(nil),             // 55: llmos.v1.Caller
+	(*JobChange)(nil),          // 56: llmos.v1.JobChange
+	(*ClusterMeta)(nil),        // 57: llmos.v1.ClusterMeta
+	(*KeyRing)(nil),            // 58: llmos.v1.KeyRing
+	(*JobSpec)(nil),            // 59: llmos.v1.JobSpec
+	(*RightsLimit)(nil),        // 60: llmos.v1.RightsLimit
+	(*StoredVersion)(nil),      // 61: llmos.v1.StoredVersion
+	(*Node)(nil),               // 62: llmos.v1.Node
+	(NodeState)(0),             // 63: llmos.v1.NodeState
+	(EvictionKind)(0),          // 64: llmos.v1.EvictionKind
+	(*Claim)(nil),              // 65: llmos.v1.Claim
+	(*DeviceGrant)(nil),        // 66: llmos.v1.DeviceGrant
+	(TaskState)(0),             // 67: llmos.v1.TaskState
+	(*FoundImage)(nil),         // 68: llmos.v1.FoundImage
+	(*JoinToken)(nil),          // 69: llmos.v1.JoinToken
+	(MemberRole)(0),            // 70: llmos.v1.MemberRole
+	(*ArtifactRef)(nil),        // 71: llmos.v1.ArtifactRef
+	(*Queue)(nil),              // 72: llmos.v1.Queue
+	(*SchedulerConfig)(nil),    // 73: llmos.v1.SchedulerConfig
+	(*Reservation)(nil),        // 74: llmos.v1.Reservation
+	(*Drain)(nil),              // 75: llmos.v1.Drain
+	(*Checkpoint)(nil),         // 76: llmos.v1.Checkpoint
+	(*ResumePoint)(nil),        // 77: llmos.v1.ResumePoint
+	(*Fault)(nil),              // 78: llmos.v1.Fault
+	(*Job)(nil),                // 79: llmos.v1.Job
+	(*Attempt)(nil),            // 80: llmos.v1.Attempt
+	(*Task)(nil),               // 81: llmos.v1.Task
+	(*NodeAccount)(nil),        // 82: llmos.v1.NodeAccount
+	(*Allocation)(nil),         // 83: llmos.v1.Allocation
+	(*RequestRecord)(nil),      // 84: llmos.v1.RequestRecord
+	(*Event)(nil),              // 85: llmos.v1.Event
+	(*UsageDay)(nil),           // 86: llmos.v1.UsageDay
+	(*Artifact)(nil),           // 87: llmos.v1.Artifact
+	(*ArtifactVersion)(nil),    // 88: llmos.v1.ArtifactVersion
+	(*AccessKey)(nil),          // 89: llmos.v1.AccessKey
+	(*Person)(nil),             // 90: llmos.v1.Person
+	(*AccessPolicy)(nil),       // 91: llmos.v1.AccessPolicy
+	(*Secret)(nil),             // 92: llmos.v1.Secret
+	(*Enrollment)(nil),         // 93: llmos.v1.Enrollment
 }
 var file_llmos_v1_command_proto_depIdxs = []int32{
 	1,  // 0: llmos.v1.Entry.commands:type_name -> llmos.v1.Command
@@ -4150,67 +4169,68 @@ var file_llmos_v1_command_proto_depIdxs = []int32{
 	2,  // 39: llmos.v1.Command.change_job:type_name -> llmos.v1.ChangeJob
 	52, // 40: llmos.v1.Command.remark:type_name -> llmos.v1.Remark
 	53, // 41: llmos.v1.Command.record_upload:type_name -> llmos.v1.RecordUpload
-	54, // 42: llmos.v1.Command.caller:type_name -> llmos.v1.Caller
-	55, // 43: llmos.v1.ChangeJob.change:type_name -> llmos.v1.JobChange
-	56, // 44: llmos.v1.InitCluster.meta:type_name -> llmos.v1.ClusterMeta
-	57, // 45: llmos.v1.ChangeCluster.keys:type_name -> llmos.v1.KeyRing
-	58, // 46: llmos.v1.SubmitJob.spec:type_name -> llmos.v1.JobSpec
-	59, // 47: llmos.v1.SubmitJob.limit:type_name -> llmos.v1.RightsLimit
-	60, // 48: llmos.v1.SubmitJob.stored:type_name -> llmos.v1.StoredVersion
-	61, // 49: llmos.v1.RegisterNode.node:type_name -> llmos.v1.Node
-	62, // 50: llmos.v1.SetNodeState.state:type_name -> llmos.v1.NodeState
-	14, // 51: llmos.v1.ApplyPlan.gangs:type_name -> llmos.v1.GangPlacement
-	12, // 52: llmos.v1.ApplyPlan.evictions:type_name -> llmos.v1.Eviction
-	13, // 53: llmos.v1.ApplyPlan.claims:type_name -> llmos.v1.SetClaim
-	63, // 54: llmos.v1.Eviction.kind:type_name -> llmos.v1.EvictionKind
-	64, // 55: llmos.v1.SetClaim.claim:type_name -> llmos.v1.Claim
-	15, // 56: llmos.v1.GangPlacement.tasks:type_name -> llmos.v1.TaskPlacement
-	65, // 57: llmos.v1.TaskPlacement.devices:type_name -> llmos.v1.DeviceGrant
-	17, // 58: llmos.v1.ReportTasks.reports:type_name -> llmos.v1.TaskReport
-	66, // 59: llmos.v1.TaskReport.state:type_name -> llmos.v1.TaskState
-	67, // 60: llmos.v1.TaskReport.image:type_name -> llmos.v1.FoundImage
-	68, // 61: llmos.v1.CreateToken.token:type_name -> llmos.v1.JoinToken
-	69, // 62: llmos.v1.ConsumeToken.role:type_name -> llmos.v1.MemberRole
-	70, // 63: llmos.v1.Collect.expired_versions:type_name -> llmos.v1.ArtifactRef
-	71, // 64: llmos.v1.SetQueues.queues:type_name -> llmos.v1.Queue
-	72, // 65: llmos.v1.SetSchedulerConfig.config:type_name -> llmos.v1.SchedulerConfig
-	73, // 66: llmos.v1.CreateReservation.reservation:type_name -> llmos.v1.Reservation
-	74, // 67: llmos.v1.DrainNode.drain:type_name -> llmos.v1.Drain
-	75, // 68: llmos.v1.RegisterCheckpoint.checkpoint:type_name -> llmos.v1.Checkpoint
-	75, // 69: llmos.v1.LoseCheckpoint.checkpoint:type_name -> llmos.v1.Checkpoint
-	76, // 70: llmos.v1.PruneCheckpoints.steps:type_name -> llmos.v1.ResumePoint
-	77, // 71: llmos.v1.Result.fault:type_name -> llmos.v1.Fault
-	35, // 72: llmos.v1.Result.gangs:type_name -> llmos.v1.GangResult
-	77, // 73: llmos.v1.Result.evictions:type_name -> llmos.v1.Fault
-	77, // 74: llmos.v1.GangResult.fault:type_name -> llmos.v1.Fault
-	56, // 75: llmos.v1.SnapshotRecord.cluster:type_name -> llmos.v1.ClusterMeta
-	78, // 76: llmos.v1.SnapshotRecord.job:type_name -> llmos.v1.Job
-	79, // 77: llmos.v1.SnapshotRecord.attempt:type_name -> llmos.v1.Attempt
-	80, // 78: llmos.v1.SnapshotRecord.task:type_name -> llmos.v1.Task
-	61, // 79: llmos.v1.SnapshotRecord.node:type_name -> llmos.v1.Node
-	81, // 80: llmos.v1.SnapshotRecord.account:type_name -> llmos.v1.NodeAccount
-	82, // 81: llmos.v1.SnapshotRecord.allocation:type_name -> llmos.v1.Allocation
-	71, // 82: llmos.v1.SnapshotRecord.queue:type_name -> llmos.v1.Queue
-	68, // 83: llmos.v1.SnapshotRecord.token:type_name -> llmos.v1.JoinToken
-	83, // 84: llmos.v1.SnapshotRecord.request:type_name -> llmos.v1.RequestRecord
-	84, // 85: llmos.v1.SnapshotRecord.event:type_name -> llmos.v1.Event
-	38, // 86: llmos.v1.SnapshotRecord.name_sequence:type_name -> llmos.v1.NameSequence
-	85, // 87: llmos.v1.SnapshotRecord.usage_day:type_name -> llmos.v1.UsageDay
-	73, // 88: llmos.v1.SnapshotRecord.reservation:type_name -> llmos.v1.Reservation
-	72, // 89: llmos.v1.SnapshotRecord.scheduler_config:type_name -> llmos.v1.SchedulerConfig
-	75, // 90: llmos.v1.SnapshotRecord.checkpoint:type_name -> llmos.v1.Checkpoint
-	86, // 91: llmos.v1.SnapshotRecord.artifact:type_name -> llmos.v1.Artifact
-	87, // 92: llmos.v1.SnapshotRecord.artifact_version:type_name -> llmos.v1.ArtifactVersion
-	88, // 93: llmos.v1.SnapshotRecord.access_key:type_name -> llmos.v1.AccessKey
-	89, // 94: llmos.v1.SnapshotRecord.person:type_name -> llmos.v1.Person
-	90, // 95: llmos.v1.SnapshotRecord.access_policy:type_name -> llmos.v1.AccessPolicy
-	91, // 96: llmos.v1.SnapshotRecord.secret:type_name -> llmos.v1.Secret
-	92, // 97: llmos.v1.SnapshotRecord.enrollment:type_name -> llmos.v1.Enrollment
-	98, // [98:98] is the sub-list for method output_type
-	98, // [98:98] is the sub-list for method input_type
-	98, // [98:98] is the sub-list for extension type_name
-	98, // [98:98] is the sub-list for extension extendee
-	0,  // [0:98] is the sub-list for field type_name
+	54, // 42: llmos.v1.Command.change_adapter_names:type_name -> llmos.v1.ChangeAdapterNames
+	55, // 43: llmos.v1.Command.caller:type_name -> llmos.v1.Caller
+	56, // 44: llmos.v1.ChangeJob.change:type_name -> llmos.v1.JobChange
+	57, // 45: llmos.v1.InitCluster.meta:type_name -> llmos.v1.ClusterMeta
+	58, // 46: llmos.v1.ChangeCluster.keys:type_name -> llmos.v1.KeyRing
+	59, // 47: llmos.v1.SubmitJob.spec:type_name -> llmos.v1.JobSpec
+	60, // 48: llmos.v1.SubmitJob.limit:type_name -> llmos.v1.RightsLimit
+	61, // 49: llmos.v1.SubmitJob.stored:type_name -> llmos.v1.StoredVersion
+	62, // 50: llmos.v1.RegisterNode.node:type_name -> llmos.v1.Node
+	63, // 51: llmos.v1.SetNodeState.state:type_name -> llmos.v1.NodeState
+	14, // 52: llmos.v1.ApplyPlan.gangs:type_name -> llmos.v1.GangPlacement
+	12, // 53: llmos.v1.ApplyPlan.evictions:type_name -> llmos.v1.Eviction
+	13, // 54: llmos.v1.ApplyPlan.claims:type_name -> llmos.v1.SetClaim
+	64, // 55: llmos.v1.Eviction.kind:type_name -> llmos.v1.EvictionKind
+	65, // 56: llmos.v1.SetClaim.claim:type_name -> llmos.v1.Claim
+	15, // 57: llmos.v1.GangPlacement.tasks:type_name -> llmos.v1.TaskPlacement
+	66, // 58: llmos.v1.TaskPlacement.devices:type_name -> llmos.v1.DeviceGrant
+	17, // 59: llmos.v1.ReportTasks.reports:type_name -> llmos.v1.TaskReport
+	67, // 60: llmos.v1.TaskReport.state:type_name -> llmos.v1.TaskState
+	68, // 61: llmos.v1.TaskReport.image:type_name -> llmos.v1.FoundImage
+	69, // 62: llmos.v1.CreateToken.token:type_name -> llmos.v1.JoinToken
+	70, // 63: llmos.v1.ConsumeToken.role:type_name -> llmos.v1.MemberRole
+	71, // 64: llmos.v1.Collect.expired_versions:type_name -> llmos.v1.ArtifactRef
+	72, // 65: llmos.v1.SetQueues.queues:type_name -> llmos.v1.Queue
+	73, // 66: llmos.v1.SetSchedulerConfig.config:type_name -> llmos.v1.SchedulerConfig
+	74, // 67: llmos.v1.CreateReservation.reservation:type_name -> llmos.v1.Reservation
+	75, // 68: llmos.v1.DrainNode.drain:type_name -> llmos.v1.Drain
+	76, // 69: llmos.v1.RegisterCheckpoint.checkpoint:type_name -> llmos.v1.Checkpoint
+	76, // 70: llmos.v1.LoseCheckpoint.checkpoint:type_name -> llmos.v1.Checkpoint
+	77, // 71: llmos.v1.PruneCheckpoints.steps:type_name -> llmos.v1.ResumePoint
+	78, // 72: llmos.v1.Result.fault:type_name -> llmos.v1.Fault
+	35, // 73: llmos.v1.Result.gangs:type_name -> llmos.v1.GangResult
+	78, // 74: llmos.v1.Result.evictions:type_name -> llmos.v1.Fault
+	78, // 75: llmos.v1.GangResult.fault:type_name -> llmos.v1.Fault
+	57, // 76: llmos.v1.SnapshotRecord.cluster:type_name -> llmos.v1.ClusterMeta
+	79, // 77: llmos.v1.SnapshotRecord.job:type_name -> llmos.v1.Job
+	80, // 78: llmos.v1.SnapshotRecord.attempt:type_name -> llmos.v1.Attempt
+	81, // 79: llmos.v1.SnapshotRecord.task:type_name -> llmos.v1.Task
+	62, // 80: llmos.v1.SnapshotRecord.node:type_name -> llmos.v1.Node
+	82, // 81: llmos.v1.SnapshotRecord.account:type_name -> llmos.v1.NodeAccount
+	83, // 82: llmos.v1.SnapshotRecord.allocation:type_name -> llmos.v1.Allocation
+	72, // 83: llmos.v1.SnapshotRecord.queue:type_name -> llmos.v1.Queue
+	69, // 84: llmos.v1.SnapshotRecord.token:type_name -> llmos.v1.JoinToken
+	84, // 85: llmos.v1.SnapshotRecord.request:type_name -> llmos.v1.RequestRecord
+	85, // 86: llmos.v1.SnapshotRecord.event:type_name -> llmos.v1.Event
+	38, // 87: llmos.v1.SnapshotRecord.name_sequence:type_name -> llmos.v1.NameSequence
+	86, // 88: llmos.v1.SnapshotRecord.usage_day:type_name -> llmos.v1.UsageDay
+	74, // 89: llmos.v1.SnapshotRecord.reservation:type_name -> llmos.v1.Reservation
+	73, // 90: llmos.v1.SnapshotRecord.scheduler_config:type_name -> llmos.v1.SchedulerConfig
+	76, // 91: llmos.v1.SnapshotRecord.checkpoint:type_name -> llmos.v1.Checkpoint
+	87, // 92: llmos.v1.SnapshotRecord.artifact:type_name -> llmos.v1.Artifact
+	88, // 93: llmos.v1.SnapshotRecord.artifact_version:type_name -> llmos.v1.ArtifactVersion
+	89, // 94: llmos.v1.SnapshotRecord.access_key:type_name -> llmos.v1.AccessKey
+	90, // 95: llmos.v1.SnapshotRecord.person:type_name -> llmos.v1.Person
+	91, // 96: llmos.v1.SnapshotRecord.access_policy:type_name -> llmos.v1.AccessPolicy
+	92, // 97: llmos.v1.SnapshotRecord.secret:type_name -> llmos.v1.Secret
+	93, // 98: llmos.v1.SnapshotRecord.enrollment:type_name -> llmos.v1.Enrollment
+	99, // [99:99] is the sub-list for method output_type
+	99, // [99:99] is the sub-list for method input_type
+	99, // [99:99] is the sub-list for extension type_name
+	99, // [99:99] is the sub-list for extension extendee
+	0,  // [0:99] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_command_proto_init() }
@@ -4272,6 +4292,7 @@ func file_llmos_v1_command_proto_init() {
 		(*Command_ChangeJob)(nil),
 		(*Command_Remark)(nil),
 		(*Command_RecordUpload)(nil),
+		(*Command_ChangeAdapterNames)(nil),
 	}
 	file_llmos_v1_command_proto_msgTypes[37].OneofWrappers = []any{
 		(*SnapshotRecord_Cluster)(nil),

@@ -1797,9 +1797,11 @@ type ServiceRoutes struct {
 	Routes []*ServiceRoute        `protobuf:"bytes,2,rep,name=routes,proto3" json:"routes,omitempty"` // Sorted by job ID.
 	Keys   []*AccessKey           `protobuf:"bytes,3,rep,name=keys,proto3" json:"keys,omitempty"`     // Sorted by ID.
 	// Rate limits by queue name, for the queues that have a limit.
-	Queues        map[string]*RateLimit `protobuf:"bytes,4,rep,name=queues,proto3" json:"queues,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Queues map[string]*RateLimit `protobuf:"bytes,4,rep,name=queues,proto3" json:"queues,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// If true, gateways watch the adapters of every service and report changes to the leader.
+	RecordsAdapters bool `protobuf:"varint,1300,opt,name=records_adapters,json=recordsAdapters,proto3" json:"records_adapters,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *ServiceRoutes) Reset() {
@@ -1860,6 +1862,13 @@ func (x *ServiceRoutes) GetQueues() map[string]*RateLimit {
 	return nil
 }
 
+func (x *ServiceRoutes) GetRecordsAdapters() bool {
+	if x != nil {
+		return x.RecordsAdapters
+	}
+	return false
+}
+
 // ServiceRoute is the routing information for a service.
 type ServiceRoute struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
@@ -1874,7 +1883,8 @@ type ServiceRoute struct {
 	SubmittedMs int64           `protobuf:"varint,85,opt,name=submitted_ms,json=submittedMs,proto3" json:"submitted_ms,omitempty"`
 	Conflicts   []*NameConflict `protobuf:"bytes,930,rep,name=conflicts,proto3" json:"conflicts,omitempty"` // See ServiceStatus.conflicts.
 	// Names of the LoRA adapters that the command of the latest revision loads.
-	Adapters      []string `protobuf:"bytes,7,rep,name=adapters,proto3" json:"adapters,omitempty"`
+	Adapters      []string       `protobuf:"bytes,7,rep,name=adapters,proto3" json:"adapters,omitempty"`
+	AdapterNames  []*AdapterName `protobuf:"bytes,1300,rep,name=adapter_names,json=adapterNames,proto3" json:"adapter_names,omitempty"` // See ServiceStatus.adapter_names.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1968,6 +1978,13 @@ func (x *ServiceRoute) GetConflicts() []*NameConflict {
 func (x *ServiceRoute) GetAdapters() []string {
 	if x != nil {
 		return x.Adapters
+	}
+	return nil
+}
+
+func (x *ServiceRoute) GetAdapterNames() []*AdapterName {
+	if x != nil {
+		return x.AdapterNames
 	}
 	return nil
 }
@@ -2086,7 +2103,7 @@ func (x *Endpoint) GetEngineModel() string {
 }
 
 // ReportTrafficRequest is the traffic report that a gateway sends about once per second. Reports
-// are telemetry and are never written to the Raft log.
+// are telemetry. The leader writes only the charges and the adapter changes to the Raft log.
 type ReportTrafficRequest struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	GatewayId string                 `protobuf:"bytes,1,opt,name=gateway_id,json=gatewayId,proto3" json:"gateway_id,omitempty"` // Generated each time the gateway starts.
@@ -2102,10 +2119,13 @@ type ReportTrafficRequest struct {
 	Seq    uint64 `protobuf:"varint,7,opt,name=seq,proto3" json:"seq,omitempty"` // Sequence number, starting at 1. A duplicate report is counted once.
 	// Base URL at which clients reach the gateway, such as http://10.0.0.1:7380. Empty if not
 	// reported.
-	Url           string   `protobuf:"bytes,70,opt,name=url,proto3" json:"url,omitempty"`
-	Deaths        []*Death `protobuf:"bytes,600,rep,name=deaths,proto3" json:"deaths,omitempty"` // Replica crashes since the previous report.
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Url    string   `protobuf:"bytes,70,opt,name=url,proto3" json:"url,omitempty"`
+	Deaths []*Death `protobuf:"bytes,600,rep,name=deaths,proto3" json:"deaths,omitempty"` // Replica crashes since the previous report.
+	// Differences between the adapters that the gateway observes and the recorded adapter names. The
+	// gateway repeats a difference until the routing table includes the change.
+	AdapterChanges []*ChangeAdapterNames `protobuf:"bytes,1300,rep,name=adapter_changes,json=adapterChanges,proto3" json:"adapter_changes,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *ReportTrafficRequest) Reset() {
@@ -2197,6 +2217,13 @@ func (x *ReportTrafficRequest) GetUrl() string {
 func (x *ReportTrafficRequest) GetDeaths() []*Death {
 	if x != nil {
 		return x.Deaths
+	}
+	return nil
+}
+
+func (x *ReportTrafficRequest) GetAdapterChanges() []*ChangeAdapterNames {
+	if x != nil {
+		return x.AdapterChanges
 	}
 	return nil
 }
@@ -2726,6 +2753,122 @@ func (x *NameConflict) GetQueue() string {
 	return ""
 }
 
+// AdapterName is a model name that a service holds because the name selects one of the service's
+// LoRA adapters.
+type AdapterName struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`                                // The adapter's name, or BASE:ADAPTER.
+	RecordedMs    int64                  `protobuf:"varint,2,opt,name=recorded_ms,json=recordedMs,proto3" json:"recorded_ms,omitempty"` // When the cluster recorded the name.
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AdapterName) Reset() {
+	*x = AdapterName{}
+	mi := &file_llmos_v1_service_proto_msgTypes[33]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AdapterName) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AdapterName) ProtoMessage() {}
+
+func (x *AdapterName) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_service_proto_msgTypes[33]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AdapterName.ProtoReflect.Descriptor instead.
+func (*AdapterName) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_service_proto_rawDescGZIP(), []int{33}
+}
+
+func (x *AdapterName) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *AdapterName) GetRecordedMs() int64 {
+	if x != nil {
+		return x.RecordedMs
+	}
+	return 0
+}
+
+// ChangeAdapterNames updates the adapter names of a service. Names that exceed the limits of a
+// service are ignored.
+type ChangeAdapterNames struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	JobId         string                 `protobuf:"bytes,1,opt,name=job_id,json=jobId,proto3" json:"job_id,omitempty"` // Job ID of the service.
+	Add           []string               `protobuf:"bytes,2,rep,name=add,proto3" json:"add,omitempty"`
+	Remove        []string               `protobuf:"bytes,3,rep,name=remove,proto3" json:"remove,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ChangeAdapterNames) Reset() {
+	*x = ChangeAdapterNames{}
+	mi := &file_llmos_v1_service_proto_msgTypes[34]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ChangeAdapterNames) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ChangeAdapterNames) ProtoMessage() {}
+
+func (x *ChangeAdapterNames) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_service_proto_msgTypes[34]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ChangeAdapterNames.ProtoReflect.Descriptor instead.
+func (*ChangeAdapterNames) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_service_proto_rawDescGZIP(), []int{34}
+}
+
+func (x *ChangeAdapterNames) GetJobId() string {
+	if x != nil {
+		return x.JobId
+	}
+	return ""
+}
+
+func (x *ChangeAdapterNames) GetAdd() []string {
+	if x != nil {
+		return x.Add
+	}
+	return nil
+}
+
+func (x *ChangeAdapterNames) GetRemove() []string {
+	if x != nil {
+		return x.Remove
+	}
+	return nil
+}
+
 var File_llmos_v1_service_proto protoreflect.FileDescriptor
 
 const file_llmos_v1_service_proto_rawDesc = "" +
@@ -2864,15 +3007,17 @@ const file_llmos_v1_service_proto_rawDesc = "" +
 	"\x05index\x18\x01 \x01(\x04R\x05index\"5\n" +
 	"\x12WatchRoutesRequest\x12\x1f\n" +
 	"\vafter_index\x18\x01 \x01(\x04R\n" +
-	"afterIndex\"\x8b\x02\n" +
+	"afterIndex\"\xb7\x02\n" +
 	"\rServiceRoutes\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\x04R\x05index\x12.\n" +
 	"\x06routes\x18\x02 \x03(\v2\x16.llmos.v1.ServiceRouteR\x06routes\x12'\n" +
 	"\x04keys\x18\x03 \x03(\v2\x13.llmos.v1.AccessKeyR\x04keys\x12;\n" +
-	"\x06queues\x18\x04 \x03(\v2#.llmos.v1.ServiceRoutes.QueuesEntryR\x06queues\x1aN\n" +
+	"\x06queues\x18\x04 \x03(\v2#.llmos.v1.ServiceRoutes.QueuesEntryR\x06queues\x12*\n" +
+	"\x10records_adapters\x18\x94\n" +
+	" \x01(\bR\x0frecordsAdapters\x1aN\n" +
 	"\vQueuesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12)\n" +
-	"\x05value\x18\x02 \x01(\v2\x13.llmos.v1.RateLimitR\x05value:\x028\x01\"\xc0\x02\n" +
+	"\x05value\x18\x02 \x01(\v2\x13.llmos.v1.RateLimitR\x05value:\x028\x01\"\xfd\x02\n" +
 	"\fServiceRoute\x12\x15\n" +
 	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x14\n" +
@@ -2882,7 +3027,9 @@ const file_llmos_v1_service_proto_rawDesc = "" +
 	"\tendpoints\x18\x06 \x03(\v2\x12.llmos.v1.EndpointR\tendpoints\x12!\n" +
 	"\fsubmitted_ms\x18U \x01(\x03R\vsubmittedMs\x125\n" +
 	"\tconflicts\x18\xa2\a \x03(\v2\x16.llmos.v1.NameConflictR\tconflicts\x12\x1a\n" +
-	"\badapters\x18\a \x03(\tR\badapters\"\x85\x02\n" +
+	"\badapters\x18\a \x03(\tR\badapters\x12;\n" +
+	"\radapter_names\x18\x94\n" +
+	" \x03(\v2\x15.llmos.v1.AdapterNameR\fadapterNames\"\x85\x02\n" +
 	"\bEndpoint\x12\x15\n" +
 	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12\x12\n" +
 	"\x04addr\x18\x02 \x01(\tR\x04addr\x12\x1a\n" +
@@ -2893,7 +3040,7 @@ const file_llmos_v1_service_proto_rawDesc = "" +
 	"\fmetrics_addr\x18V \x01(\tR\vmetricsAddr\x12#\n" +
 	"\n" +
 	"engine_key\x18\a \x01(\tB\x04\xc0\x8c\x19\x01R\tengineKey\x12!\n" +
-	"\fengine_model\x18\b \x01(\tR\vengineModel\"\xa8\x03\n" +
+	"\fengine_model\x18\b \x01(\tR\vengineModel\"\xf0\x03\n" +
 	"\x14ReportTrafficRequest\x12\x1d\n" +
 	"\n" +
 	"gateway_id\x18\x01 \x01(\tR\tgatewayId\x12\x14\n" +
@@ -2904,7 +3051,9 @@ const file_llmos_v1_service_proto_rawDesc = "" +
 	"\x06leaves\x18\x06 \x01(\bR\x06leaves\x12\x10\n" +
 	"\x03seq\x18\a \x01(\x04R\x03seq\x12\x10\n" +
 	"\x03url\x18F \x01(\tR\x03url\x12(\n" +
-	"\x06deaths\x18\xd8\x04 \x03(\v2\x0f.llmos.v1.DeathR\x06deaths\x1aM\n" +
+	"\x06deaths\x18\xd8\x04 \x03(\v2\x0f.llmos.v1.DeathR\x06deaths\x12F\n" +
+	"\x0fadapter_changes\x18\x94\n" +
+	" \x03(\v2\x1c.llmos.v1.ChangeAdapterNamesR\x0eadapterChanges\x1aM\n" +
 	"\n" +
 	"SpentEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12)\n" +
@@ -2956,7 +3105,15 @@ const file_llmos_v1_service_proto_rawDesc = "" +
 	"\fNameConflict\x12\x13\n" +
 	"\x04name\x18\xa2\a \x01(\tR\x04name\x12\x15\n" +
 	"\x05model\x18\xa3\a \x01(\bR\x05model\x12\x15\n" +
-	"\x05queue\x18\xa4\a \x01(\tR\x05queue*z\n" +
+	"\x05queue\x18\xa4\a \x01(\tR\x05queue\"B\n" +
+	"\vAdapterName\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1f\n" +
+	"\vrecorded_ms\x18\x02 \x01(\x03R\n" +
+	"recordedMs\"U\n" +
+	"\x12ChangeAdapterNames\x12\x15\n" +
+	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12\x10\n" +
+	"\x03add\x18\x02 \x03(\tR\x03add\x12\x16\n" +
+	"\x06remove\x18\x03 \x03(\tR\x06remove*z\n" +
 	"\fRolloutState\x12\x1d\n" +
 	"\x19ROLLOUT_STATE_UNSPECIFIED\x10\x00\x12\x16\n" +
 	"\x12ROLLOUT_STATE_DONE\x10\x01\x12\x18\n" +
@@ -2976,7 +3133,7 @@ func file_llmos_v1_service_proto_rawDescGZIP() []byte {
 }
 
 var file_llmos_v1_service_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_llmos_v1_service_proto_msgTypes = make([]protoimpl.MessageInfo, 36)
+var file_llmos_v1_service_proto_msgTypes = make([]protoimpl.MessageInfo, 38)
 var file_llmos_v1_service_proto_goTypes = []any{
 	(RolloutState)(0),               // 0: llmos.v1.RolloutState
 	(*ServiceSpec)(nil),             // 1: llmos.v1.ServiceSpec
@@ -3012,9 +3169,11 @@ var file_llmos_v1_service_proto_goTypes = []any{
 	(*ReportTrafficResponse)(nil),   // 31: llmos.v1.ReportTrafficResponse
 	(*ServiceView)(nil),             // 32: llmos.v1.ServiceView
 	(*NameConflict)(nil),            // 33: llmos.v1.NameConflict
-	nil,                             // 34: llmos.v1.ServiceRoutes.QueuesEntry
-	nil,                             // 35: llmos.v1.ReportTrafficRequest.SpentEntry
-	nil,                             // 36: llmos.v1.ReportTrafficResponse.SpentEntry
+	(*AdapterName)(nil),             // 34: llmos.v1.AdapterName
+	(*ChangeAdapterNames)(nil),      // 35: llmos.v1.ChangeAdapterNames
+	nil,                             // 36: llmos.v1.ServiceRoutes.QueuesEntry
+	nil,                             // 37: llmos.v1.ReportTrafficRequest.SpentEntry
+	nil,                             // 38: llmos.v1.ReportTrafficResponse.SpentEntry
 }
 var file_llmos_v1_service_proto_depIdxs = []int32{
 	2,  // 0: llmos.v1.ServiceSpec.startup:type_name -> llmos.v1.Probe
@@ -3032,26 +3191,28 @@ var file_llmos_v1_service_proto_depIdxs = []int32{
 	9,  // 12: llmos.v1.ListAccessKeysResponse.keys:type_name -> llmos.v1.AccessKey
 	25, // 13: llmos.v1.ServiceRoutes.routes:type_name -> llmos.v1.ServiceRoute
 	9,  // 14: llmos.v1.ServiceRoutes.keys:type_name -> llmos.v1.AccessKey
-	34, // 15: llmos.v1.ServiceRoutes.queues:type_name -> llmos.v1.ServiceRoutes.QueuesEntry
+	36, // 15: llmos.v1.ServiceRoutes.queues:type_name -> llmos.v1.ServiceRoutes.QueuesEntry
 	1,  // 16: llmos.v1.ServiceRoute.service:type_name -> llmos.v1.ServiceSpec
 	26, // 17: llmos.v1.ServiceRoute.endpoints:type_name -> llmos.v1.Endpoint
 	33, // 18: llmos.v1.ServiceRoute.conflicts:type_name -> llmos.v1.NameConflict
-	29, // 19: llmos.v1.ReportTrafficRequest.services:type_name -> llmos.v1.ServiceTraffic
-	14, // 20: llmos.v1.ReportTrafficRequest.charges:type_name -> llmos.v1.TokenCharge
-	35, // 21: llmos.v1.ReportTrafficRequest.spent:type_name -> llmos.v1.ReportTrafficRequest.SpentEntry
-	28, // 22: llmos.v1.ReportTrafficRequest.deaths:type_name -> llmos.v1.Death
-	28, // 23: llmos.v1.Death.before:type_name -> llmos.v1.Death
-	30, // 24: llmos.v1.ServiceTraffic.replicas:type_name -> llmos.v1.ReplicaTraffic
-	36, // 25: llmos.v1.ReportTrafficResponse.spent:type_name -> llmos.v1.ReportTrafficResponse.SpentEntry
-	28, // 26: llmos.v1.ReportTrafficResponse.deaths:type_name -> llmos.v1.Death
-	10, // 27: llmos.v1.ServiceRoutes.QueuesEntry.value:type_name -> llmos.v1.RateLimit
-	10, // 28: llmos.v1.ReportTrafficRequest.SpentEntry.value:type_name -> llmos.v1.RateLimit
-	10, // 29: llmos.v1.ReportTrafficResponse.SpentEntry.value:type_name -> llmos.v1.RateLimit
-	30, // [30:30] is the sub-list for method output_type
-	30, // [30:30] is the sub-list for method input_type
-	30, // [30:30] is the sub-list for extension type_name
-	30, // [30:30] is the sub-list for extension extendee
-	0,  // [0:30] is the sub-list for field type_name
+	34, // 19: llmos.v1.ServiceRoute.adapter_names:type_name -> llmos.v1.AdapterName
+	29, // 20: llmos.v1.ReportTrafficRequest.services:type_name -> llmos.v1.ServiceTraffic
+	14, // 21: llmos.v1.ReportTrafficRequest.charges:type_name -> llmos.v1.TokenCharge
+	37, // 22: llmos.v1.ReportTrafficRequest.spent:type_name -> llmos.v1.ReportTrafficRequest.SpentEntry
+	28, // 23: llmos.v1.ReportTrafficRequest.deaths:type_name -> llmos.v1.Death
+	35, // 24: llmos.v1.ReportTrafficRequest.adapter_changes:type_name -> llmos.v1.ChangeAdapterNames
+	28, // 25: llmos.v1.Death.before:type_name -> llmos.v1.Death
+	30, // 26: llmos.v1.ServiceTraffic.replicas:type_name -> llmos.v1.ReplicaTraffic
+	38, // 27: llmos.v1.ReportTrafficResponse.spent:type_name -> llmos.v1.ReportTrafficResponse.SpentEntry
+	28, // 28: llmos.v1.ReportTrafficResponse.deaths:type_name -> llmos.v1.Death
+	10, // 29: llmos.v1.ServiceRoutes.QueuesEntry.value:type_name -> llmos.v1.RateLimit
+	10, // 30: llmos.v1.ReportTrafficRequest.SpentEntry.value:type_name -> llmos.v1.RateLimit
+	10, // 31: llmos.v1.ReportTrafficResponse.SpentEntry.value:type_name -> llmos.v1.RateLimit
+	32, // [32:32] is the sub-list for method output_type
+	32, // [32:32] is the sub-list for method input_type
+	32, // [32:32] is the sub-list for extension type_name
+	32, // [32:32] is the sub-list for extension extendee
+	0,  // [0:32] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_service_proto_init() }
@@ -3067,7 +3228,7 @@ func file_llmos_v1_service_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_llmos_v1_service_proto_rawDesc), len(file_llmos_v1_service_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   36,
+			NumMessages:   38,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

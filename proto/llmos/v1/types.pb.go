@@ -3403,7 +3403,9 @@ type ServiceStatus struct {
 	ScaledMs         int64        `protobuf:"varint,8,opt,name=scaled_ms,json=scaledMs,proto3" json:"scaled_ms,omitempty"`                     // When the desired number of replicas last changed.
 	FailedRevision   uint64       `protobuf:"varint,9,opt,name=failed_revision,json=failedRevision,proto3" json:"failed_revision,omitempty"`   // Latest revision that was rolled back. 0 means none.
 	// The service's names that a service in another queue used first.
-	Conflicts     []*NameConflict `protobuf:"bytes,930,rep,name=conflicts,proto3" json:"conflicts,omitempty"`
+	Conflicts []*NameConflict `protobuf:"bytes,930,rep,name=conflicts,proto3" json:"conflicts,omitempty"`
+	// The model names that select the service's LoRA adapters, in the order of recording.
+	AdapterNames  []*AdapterName `protobuf:"bytes,1300,rep,name=adapter_names,json=adapterNames,proto3" json:"adapter_names,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3504,6 +3506,13 @@ func (x *ServiceStatus) GetFailedRevision() uint64 {
 func (x *ServiceStatus) GetConflicts() []*NameConflict {
 	if x != nil {
 		return x.Conflicts
+	}
+	return nil
+}
+
+func (x *ServiceStatus) GetAdapterNames() []*AdapterName {
+	if x != nil {
+		return x.AdapterNames
 	}
 	return nil
 }
@@ -8596,7 +8605,7 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\f_deadline_msB\a\n" +
 	"\x05_held\";\n" +
 	"\fDependencies\x12+\n" +
-	"\x05after\x18\xd8\x04 \x03(\v2\x14.llmos.v1.DependencyR\x05after\"\x9a\x03\n" +
+	"\x05after\x18\xd8\x04 \x03(\v2\x14.llmos.v1.DependencyR\x05after\"\xdd\x03\n" +
 	"\rServiceStatus\x12\x1a\n" +
 	"\breplicas\x18\x01 \x01(\x05R\breplicas\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\x12-\n" +
@@ -8607,7 +8616,9 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x06reason\x18\a \x01(\tR\x06reason\x12\x1b\n" +
 	"\tscaled_ms\x18\b \x01(\x03R\bscaledMs\x12'\n" +
 	"\x0ffailed_revision\x18\t \x01(\x04R\x0efailedRevision\x12;\n" +
-	"\tconflicts\x18\xa2\a \x03(\v2\x16.llmos.v1.NameConflictB\x04\xc0\xf3\x18\aR\tconflicts\"\xac\x06\n" +
+	"\tconflicts\x18\xa2\a \x03(\v2\x16.llmos.v1.NameConflictB\x04\xc0\xf3\x18\aR\tconflicts\x12A\n" +
+	"\radapter_names\x18\x94\n" +
+	" \x03(\v2\x15.llmos.v1.AdapterNameB\x04\xc0\xf3\x18\bR\fadapterNames\"\xac\x06\n" +
 	"\n" +
 	"Checkpoint\x12\x15\n" +
 	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12\x14\n" +
@@ -9358,11 +9369,12 @@ var file_llmos_v1_types_proto_goTypes = []any{
 	(*JobStoreStatus)(nil),     // 94: llmos.v1.JobStoreStatus
 	(RolloutState)(0),          // 95: llmos.v1.RolloutState
 	(*NameConflict)(nil),       // 96: llmos.v1.NameConflict
-	(*ArtifactProvenance)(nil), // 97: llmos.v1.ArtifactProvenance
-	(*CheckpointTree)(nil),     // 98: llmos.v1.CheckpointTree
-	(*RateLimit)(nil),          // 99: llmos.v1.RateLimit
-	(*KeyRing)(nil),            // 100: llmos.v1.KeyRing
-	(Doing)(0),                 // 101: llmos.v1.Doing
+	(*AdapterName)(nil),        // 97: llmos.v1.AdapterName
+	(*ArtifactProvenance)(nil), // 98: llmos.v1.ArtifactProvenance
+	(*CheckpointTree)(nil),     // 99: llmos.v1.CheckpointTree
+	(*RateLimit)(nil),          // 100: llmos.v1.RateLimit
+	(*KeyRing)(nil),            // 101: llmos.v1.KeyRing
+	(Doing)(0),                 // 102: llmos.v1.Doing
 }
 var file_llmos_v1_types_proto_depIdxs = []int32{
 	0,   // 0: llmos.v1.Fault.kind:type_name -> llmos.v1.ErrorKind
@@ -9411,56 +9423,57 @@ var file_llmos_v1_types_proto_depIdxs = []int32{
 	21,  // 43: llmos.v1.ServiceStatus.previous:type_name -> llmos.v1.JobSpec
 	95,  // 44: llmos.v1.ServiceStatus.rollout:type_name -> llmos.v1.RolloutState
 	96,  // 45: llmos.v1.ServiceStatus.conflicts:type_name -> llmos.v1.NameConflict
-	97,  // 46: llmos.v1.Checkpoint.provenance:type_name -> llmos.v1.ArtifactProvenance
-	98,  // 47: llmos.v1.Checkpoint.tree:type_name -> llmos.v1.CheckpointTree
-	10,  // 48: llmos.v1.Claim.kind:type_name -> llmos.v1.ClaimKind
-	44,  // 49: llmos.v1.Claim.slots:type_name -> llmos.v1.ClaimSlot
-	60,  // 50: llmos.v1.ClaimSlot.devices:type_name -> llmos.v1.DeviceGrant
-	11,  // 51: llmos.v1.Attempt.state:type_name -> llmos.v1.AttemptState
-	12,  // 52: llmos.v1.Attempt.eviction:type_name -> llmos.v1.EvictionKind
-	41,  // 53: llmos.v1.Attempt.resume:type_name -> llmos.v1.ResumePoint
-	14,  // 54: llmos.v1.Task.desired:type_name -> llmos.v1.TaskDesired
-	13,  // 55: llmos.v1.Task.state:type_name -> llmos.v1.TaskState
-	15,  // 56: llmos.v1.Device.health:type_name -> llmos.v1.DeviceHealth
-	16,  // 57: llmos.v1.Node.state:type_name -> llmos.v1.NodeState
-	48,  // 58: llmos.v1.Node.devices:type_name -> llmos.v1.Device
-	85,  // 59: llmos.v1.Node.labels:type_name -> llmos.v1.Node.LabelsEntry
-	57,  // 60: llmos.v1.Node.drain:type_name -> llmos.v1.Drain
-	55,  // 61: llmos.v1.Node.interfaces:type_name -> llmos.v1.NetworkInterface
-	56,  // 62: llmos.v1.Node.huge_pages:type_name -> llmos.v1.HugePages
-	54,  // 63: llmos.v1.Node.engine:type_name -> llmos.v1.ContainerEngine
-	53,  // 64: llmos.v1.Node.folders:type_name -> llmos.v1.HostFolder
-	52,  // 65: llmos.v1.Node.strays:type_name -> llmos.v1.Stray
-	51,  // 66: llmos.v1.Node.departure:type_name -> llmos.v1.Departure
-	50,  // 67: llmos.v1.Node.sandbox:type_name -> llmos.v1.NodeSandbox
-	58,  // 68: llmos.v1.NodeAccount.devices:type_name -> llmos.v1.DeviceAccount
-	60,  // 69: llmos.v1.Allocation.devices:type_name -> llmos.v1.DeviceGrant
-	64,  // 70: llmos.v1.Queue.limits:type_name -> llmos.v1.QuotaLimit
-	63,  // 71: llmos.v1.Queue.logs:type_name -> llmos.v1.LogBounds
-	99,  // 72: llmos.v1.Queue.requests:type_name -> llmos.v1.RateLimit
-	17,  // 73: llmos.v1.Queue.network:type_name -> llmos.v1.NetworkReach
-	18,  // 74: llmos.v1.Reservation.kind:type_name -> llmos.v1.ReservationKind
-	29,  // 75: llmos.v1.Reservation.where:type_name -> llmos.v1.Expr
-	19,  // 76: llmos.v1.JoinToken.role:type_name -> llmos.v1.MemberRole
-	69,  // 77: llmos.v1.JoinToken.reusable:type_name -> llmos.v1.NodePresets
-	86,  // 78: llmos.v1.NodePresets.labels:type_name -> llmos.v1.NodePresets.LabelsEntry
-	69,  // 79: llmos.v1.Enrollment.presets:type_name -> llmos.v1.NodePresets
-	100, // 80: llmos.v1.ClusterMeta.keys:type_name -> llmos.v1.KeyRing
-	87,  // 81: llmos.v1.Progress.values:type_name -> llmos.v1.Progress.ValuesEntry
-	75,  // 82: llmos.v1.Progress.sample:type_name -> llmos.v1.Sample
-	76,  // 83: llmos.v1.Sample.disk:type_name -> llmos.v1.Rate
-	76,  // 84: llmos.v1.Sample.network:type_name -> llmos.v1.Rate
-	101, // 85: llmos.v1.Sample.doing:type_name -> llmos.v1.Doing
-	56,  // 86: llmos.v1.NodeSample.huge_pages_free:type_name -> llmos.v1.HugePages
-	79,  // 87: llmos.v1.NodeSample.interfaces:type_name -> llmos.v1.InterfaceSample
-	80,  // 88: llmos.v1.NodeSample.devices:type_name -> llmos.v1.DeviceSample
-	78,  // 89: llmos.v1.NodeSample.links:type_name -> llmos.v1.LinkSample
-	82,  // 90: llmos.v1.XIDActions.xids:type_name -> llmos.v1.XIDAction
-	91,  // [91:91] is the sub-list for method output_type
-	91,  // [91:91] is the sub-list for method input_type
-	91,  // [91:91] is the sub-list for extension type_name
-	91,  // [91:91] is the sub-list for extension extendee
-	0,   // [0:91] is the sub-list for field type_name
+	97,  // 46: llmos.v1.ServiceStatus.adapter_names:type_name -> llmos.v1.AdapterName
+	98,  // 47: llmos.v1.Checkpoint.provenance:type_name -> llmos.v1.ArtifactProvenance
+	99,  // 48: llmos.v1.Checkpoint.tree:type_name -> llmos.v1.CheckpointTree
+	10,  // 49: llmos.v1.Claim.kind:type_name -> llmos.v1.ClaimKind
+	44,  // 50: llmos.v1.Claim.slots:type_name -> llmos.v1.ClaimSlot
+	60,  // 51: llmos.v1.ClaimSlot.devices:type_name -> llmos.v1.DeviceGrant
+	11,  // 52: llmos.v1.Attempt.state:type_name -> llmos.v1.AttemptState
+	12,  // 53: llmos.v1.Attempt.eviction:type_name -> llmos.v1.EvictionKind
+	41,  // 54: llmos.v1.Attempt.resume:type_name -> llmos.v1.ResumePoint
+	14,  // 55: llmos.v1.Task.desired:type_name -> llmos.v1.TaskDesired
+	13,  // 56: llmos.v1.Task.state:type_name -> llmos.v1.TaskState
+	15,  // 57: llmos.v1.Device.health:type_name -> llmos.v1.DeviceHealth
+	16,  // 58: llmos.v1.Node.state:type_name -> llmos.v1.NodeState
+	48,  // 59: llmos.v1.Node.devices:type_name -> llmos.v1.Device
+	85,  // 60: llmos.v1.Node.labels:type_name -> llmos.v1.Node.LabelsEntry
+	57,  // 61: llmos.v1.Node.drain:type_name -> llmos.v1.Drain
+	55,  // 62: llmos.v1.Node.interfaces:type_name -> llmos.v1.NetworkInterface
+	56,  // 63: llmos.v1.Node.huge_pages:type_name -> llmos.v1.HugePages
+	54,  // 64: llmos.v1.Node.engine:type_name -> llmos.v1.ContainerEngine
+	53,  // 65: llmos.v1.Node.folders:type_name -> llmos.v1.HostFolder
+	52,  // 66: llmos.v1.Node.strays:type_name -> llmos.v1.Stray
+	51,  // 67: llmos.v1.Node.departure:type_name -> llmos.v1.Departure
+	50,  // 68: llmos.v1.Node.sandbox:type_name -> llmos.v1.NodeSandbox
+	58,  // 69: llmos.v1.NodeAccount.devices:type_name -> llmos.v1.DeviceAccount
+	60,  // 70: llmos.v1.Allocation.devices:type_name -> llmos.v1.DeviceGrant
+	64,  // 71: llmos.v1.Queue.limits:type_name -> llmos.v1.QuotaLimit
+	63,  // 72: llmos.v1.Queue.logs:type_name -> llmos.v1.LogBounds
+	100, // 73: llmos.v1.Queue.requests:type_name -> llmos.v1.RateLimit
+	17,  // 74: llmos.v1.Queue.network:type_name -> llmos.v1.NetworkReach
+	18,  // 75: llmos.v1.Reservation.kind:type_name -> llmos.v1.ReservationKind
+	29,  // 76: llmos.v1.Reservation.where:type_name -> llmos.v1.Expr
+	19,  // 77: llmos.v1.JoinToken.role:type_name -> llmos.v1.MemberRole
+	69,  // 78: llmos.v1.JoinToken.reusable:type_name -> llmos.v1.NodePresets
+	86,  // 79: llmos.v1.NodePresets.labels:type_name -> llmos.v1.NodePresets.LabelsEntry
+	69,  // 80: llmos.v1.Enrollment.presets:type_name -> llmos.v1.NodePresets
+	101, // 81: llmos.v1.ClusterMeta.keys:type_name -> llmos.v1.KeyRing
+	87,  // 82: llmos.v1.Progress.values:type_name -> llmos.v1.Progress.ValuesEntry
+	75,  // 83: llmos.v1.Progress.sample:type_name -> llmos.v1.Sample
+	76,  // 84: llmos.v1.Sample.disk:type_name -> llmos.v1.Rate
+	76,  // 85: llmos.v1.Sample.network:type_name -> llmos.v1.Rate
+	102, // 86: llmos.v1.Sample.doing:type_name -> llmos.v1.Doing
+	56,  // 87: llmos.v1.NodeSample.huge_pages_free:type_name -> llmos.v1.HugePages
+	79,  // 88: llmos.v1.NodeSample.interfaces:type_name -> llmos.v1.InterfaceSample
+	80,  // 89: llmos.v1.NodeSample.devices:type_name -> llmos.v1.DeviceSample
+	78,  // 90: llmos.v1.NodeSample.links:type_name -> llmos.v1.LinkSample
+	82,  // 91: llmos.v1.XIDActions.xids:type_name -> llmos.v1.XIDAction
+	92,  // [92:92] is the sub-list for method output_type
+	92,  // [92:92] is the sub-list for method input_type
+	92,  // [92:92] is the sub-list for extension type_name
+	92,  // [92:92] is the sub-list for extension extendee
+	0,   // [0:92] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_types_proto_init() }

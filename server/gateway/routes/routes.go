@@ -30,7 +30,9 @@ func FromState(st *state.State) *pb.ServiceRoutes {
 	for k := range st.AccessKeys() {
 		r.Keys = append(r.Keys, k)
 	}
+	queues := 0
 	for q := range st.Queues() {
+		queues++
 		if q.Requests != nil {
 			if r.Queues == nil {
 				r.Queues = map[string]*pb.RateLimit{}
@@ -38,13 +40,15 @@ func FromState(st *state.State) *pb.ServiceRoutes {
 			r.Queues[q.Name] = q.Requests
 		}
 	}
+	// Names conflict only between queues, so a cluster with one queue needs no adapter names.
+	r.RecordsAdapters = queues > 1 && st.Cluster().GetStateVersion() >= state.VersionAdapterNames
 	return r
 }
 
 func buildServiceRoute(st *state.State, j *pb.Job) *pb.ServiceRoute {
 	spec := j.Spec.Service
 	route := &pb.ServiceRoute{JobId: j.Id, Name: state.JobName(j.Spec), Queue: state.JobQueue(j.Spec), Models: state.ModelNames(j.Spec),
-		Service: spec, SubmittedMs: j.SubmittedMs, Conflicts: j.Serving.GetConflicts()}
+		Service: spec, SubmittedMs: j.SubmittedMs, Conflicts: j.Serving.GetConflicts(), AdapterNames: j.Serving.GetAdapterNames()}
 	port := spec.GetPort()
 	if port == "" {
 		port = defaultPort

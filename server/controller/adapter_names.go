@@ -1,0 +1,61 @@
+package controller
+
+import (
+	"time"
+
+	"llmos/fsm/state"
+	pb "llmos/proto/llmos/v1"
+)
+
+// This file proposes the changes to adapter names that gateways report. A gateway repeats a change
+// until the change is recorded, so the leader can drop any change and retries nothing.
+
+const (
+	// A service's engine decides how often the adapters change. Each service can therefore cause only
+	// adapterChangeBurst commands at once, and then one command per adapterChangeInterval.
+	adapterChangeBurst    = 10
+	adapterChangeInterval = 10 * time.Second
+	maxAdapterChanges     = 16 // per proposal
+)
+
+// queueAdapterChanges keeps the latest change for each known service.
+func (c *Controller) queueAdapterChanges(changes []*pb.ChangeAdapterNames) {
+	if c.st.Cluster().GetStateVersion() < state.VersionAdapterNames {
+		return
+	}
+	for _, change := range changes {
+		if c.services.byID[change.JobId] != nil {
+			c.services.adapterChanges[change.JobId] = change
+		}
+	}
+}
+
+// proposeAdapterChanges proposes the queued changes that have an effect. If several services add a
+// name at the same time, the oldest service gets the name.
+func (c *Controller) proposeAdapterChanges() {
+	v := &c.services
+	if len(v.adapterChanges) == 0 || !v.adapters.canPropose(c, true) {
+		return
+	}
+	var commands []*pb.Command
+	for job := range c.st.Services() {
+		change, k := v.adapterChanges[job.Id], v.byID[job.Id]
+		if change == nil || k == nil || k.adapterBudgetFullAt-c.now > (adapterChangeBurst-1)*adapterChangeInterval {
+			continue
+		}
+		if _, changed := state.AdapterNamesAfter(job.Serving.AdapterNames, change, 0); !changed {
+			continue
+		}
+		k.adapterBudgetFullAt = max(k.adapterBudgetFullAt, c.now) + adapterChangeInterval
+		delete(v.adapterChanges, job.Id)
+		if commands = append(commands, &pb.Command{Op: &pb.Command_ChangeAdapterNames{ChangeAdapterNames: change}}); len(commands) == maxAdapterChanges {
+			break
+		}
+	}
+	if len(commands) < maxAdapterChanges { // otherwise, the remaining changes go into the next proposal
+		clear(v.adapterChanges)
+	}
+	if len(commands) > 0 {
+		c.propose(&v.adapters, commands)
+	}
+}

@@ -1,0 +1,61 @@
+package controller_test
+
+import (
+	"fmt"
+	"testing"
+	"time"
+
+	pb "llmos/proto/llmos/v1"
+)
+
+func (r *rig) commitAll() {
+	for r.flush(); len(r.flight) > 0; {
+		r.commit(outcomeApplied)
+	}
+}
+
+func (r *rig) addServices(names ...string) {
+	for _, name := range names {
+		r.apply(&pb.Command{Op: &pb.Command_SubmitJob{SubmitJob: &pb.SubmitJob{Spec: &pb.JobSpec{Name: name, Kind: pb.JobKind_JOB_KIND_SERVICE, Service: &pb.ServiceSpec{ReplicasMax: 1},
+			Roles: []*pb.RoleSpec{{Name: "replica", Count: 1, Command: []string{"x"}, Ports: []string{"http"}, Resources: &pb.Resources{CpuMilli: 100}}}}}}})
+	}
+	r.commitAll()
+}
+
+// reportAdapter reports an adapter of a service, and returns the number of recorded names.
+func (r *rig) reportAdapter(service, name string) int {
+	r.traffic(fmt.Sprintf(`gateway_id:"g" adapter_changes{job_id:%q add:%q}`, service, name))
+	r.commitAll()
+	return len(r.log.State().Job(service).Serving.AdapterNames)
+}
+
+func TestAdapterChangesAreRateLimitedPerService(t *testing.T) {
+	r := newRig(t)
+	r.addServices("busy", "calm")
+	for range 30 { // a recorded name does not count against the limit
+		r.reportAdapter("busy-1", "sql")
+	}
+	got := 0
+	for i := range 30 {
+		got = r.reportAdapter("busy-1", fmt.Sprint("step-", i))
+	}
+	if got != 10 {
+		t.Errorf("a burst of reports records %d names, want 10", got)
+	}
+	if got := r.reportAdapter("calm-1", "sql"); got != 1 {
+		t.Errorf("a report for another service records %d names, want 1", got)
+	}
+	r.pass(10 * time.Second)
+	if got := r.reportAdapter("busy-1", "later"); got != 11 {
+		t.Errorf("after a later report, the service has %d names, want 11", got)
+	}
+}
+
+func TestAdapterChangesAreNotProposedBeforeStateVersion8(t *testing.T) {
+	r := newRigOf(t, 7)
+	r.addServices("chat")
+	before := r.index
+	if r.reportAdapter("chat-1", "sql"); r.index != before {
+		t.Errorf("the report adds %d log entries, want none", r.index-before)
+	}
+}
