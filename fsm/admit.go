@@ -64,6 +64,9 @@ func (a *applier) admitToQueue(spec *pb.JobSpec, pending int, from string) *pb.F
 	case a.txn.IsInnerQueue(name):
 		return withField(a.storableError(pb.ErrorKind_ERROR_KIND_INVALID, "use "+a.formatLeafQueues(name), "queue %s has child queues and cannot accept jobs itself", name), "queue")
 	}
+	if f := state.RulesForQueue(a.txn, name).DefaultPriorityLimitError(pb.ErrorKind_ERROR_KIND_INVALID, spec.Priority); f != nil {
+		return f
+	}
 	for ; queue != nil; queue = a.limitingParent(queue) {
 		if queue.PriorityMax > 0 && spec.Priority > queue.PriorityMax {
 			return withField(a.storableError(pb.ErrorKind_ERROR_KIND_INVALID, fmt.Sprintf("use a priority of at most %d", queue.PriorityMax),

@@ -34,8 +34,14 @@ func (a *applier) setSchedulerConfig(c *pb.SetSchedulerConfig) *pb.Fault {
 	if next != nil && a.stateVersion() < access.VersionEnrollment {
 		next.EphemeralRetentionMs = 0
 	}
+	if next != nil && a.stateVersion() < state.VersionMultiTeam {
+		next.MultiTeam = false
+	}
 	if f := checkSchedulerConfig(next); f != nil {
 		return f
+	}
+	if next.MultiTeam != old.MultiTeam && !c.ChangesMultiTeam { // the setting changed after the leader authorized the command
+		return fieldConflictError("config.multi_team", "to see the current configuration, run: llmos config get", "the setting %s was changed by another request", state.MultiTeamSetting)
 	}
 	if len(c.User) > state.MaxIDBytes {
 		return invalidFieldError("user", "the user name is %d bytes long; the limit is %d", len(c.User), state.MaxIDBytes)

@@ -55,4 +55,6 @@ func (a *applier) checkArtifactMove(name, scope string) *pb.Fault {
 }
 
 // sharesDefaultOutputs reports whether the outputs of jobs in the default queue are visible to all queues.
-func (a *applier) sharesDefaultOutputs() bool { return !a.txn.Cluster().GetPrivateDefaultOutputs() }
+func (a *applier) sharesDefaultOutputs() bool {
+	return state.SharesDefaultOutputs(a.txn, a.txn.Cluster())
+}

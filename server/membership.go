@@ -214,6 +214,21 @@ func (m *membership) peerHealth(id string) (autopilot.ServerHealth, bool) {
 	return w.health(), true
 }
 
+// peerSecurity returns the security settings that a server reported, or nil if the latest probe
+// failed or the server's release reports no settings.
+func (m *membership) peerSecurity(id string) *pb.ServerSecurity {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if probe := m.health[id]; probe != nil && probe.ok {
+		for _, server := range probe.status.GetServers() {
+			if server.Id == id {
+				return server.Security
+			}
+		}
+	}
+	return nil
+}
+
 // clearHealth discards the health data from an earlier leader term.
 func (m *membership) clearHealth() {
 	m.mu.Lock()

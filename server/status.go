@@ -50,10 +50,10 @@ func (s *Server) ClusterStatus(ctx context.Context, local bool) *pb.ClusterStatu
 		if m.ID == s.ServerID() {
 			v.Addr = s.addr // the Raft configuration may have an old address
 			v.Reachable, v.AppliedIndex, v.Version, v.StateVersionKnown = true, st.Index(), s.cfg.Version, fsm.StateVersion
-			v.AuditLost = out.AuditLost
+			v.AuditLost, v.Security = out.AuditLost, s.securitySettings()
 		} else if h, ok := s.members.peerHealth(m.ID); ok {
 			v.Reachable, v.AppliedIndex, v.Version, v.StateVersionKnown = h.OK, h.AppliedIndex, h.BinaryVersion, h.MaxStateVersion
-			v.AuditLost = h.AuditLost
+			v.AuditLost, v.Security = h.AuditLost, s.members.peerSecurity(m.ID)
 		}
 		out.Servers = append(out.Servers, v)
 	}

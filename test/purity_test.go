@@ -54,6 +54,7 @@ var purePackages = []string{
 	"server/scheduler/fairshare",
 	"server/scheduler/packing",
 	"server/scheduler/predict",
+	"server/securitycheck",
 	"server/serving",
 	"transport/codec",
 	"transport/codec/gradient",

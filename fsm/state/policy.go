@@ -21,6 +21,18 @@ func (t *Txn) SchedulerConfig() *pb.SchedulerConfig {
 	return configOrDefault(t.config.record(schedulerConfigKey))
 }
 
+// IsMultiTeam reports whether the setting security.multi_team is on.
+func (s *State) IsMultiTeam() bool { return lookupRecord(s.config, schedulerConfigKey).GetMultiTeam() }
+
+// IsMultiTeam reports whether the setting security.multi_team is on.
+func (t *Txn) IsMultiTeam() bool { return t.config.record(schedulerConfigKey).GetMultiTeam() }
+
+// SharesDefaultOutputs reports whether the outputs of jobs in the default queue are visible to all
+// queues.
+func SharesDefaultOutputs(r QueueReader, cluster *pb.ClusterMeta) bool {
+	return !cluster.GetPrivateDefaultOutputs() && !r.IsMultiTeam()
+}
+
 func configOrDefault(c *pb.SchedulerConfig) *pb.SchedulerConfig {
 	if c == nil {
 		return &pb.SchedulerConfig{}

@@ -1,15 +1,24 @@
 package state
 
 import (
+	"fmt"
 	"slices"
 	"strings"
 
+	"llmos/proto/limits"
 	pb "llmos/proto/llmos/v1"
 )
 
-// QueueReader looks up queues. State and Txn both implement QueueReader.
+// VersionMultiTeam added the setting security.multi_team.
+const VersionMultiTeam = 8
+
+// MultiTeamSetting is the user-visible name of SchedulerConfig.MultiTeam.
+const MultiTeamSetting = "security.multi_team"
+
+// QueueReader looks up queues and the cluster's defaults for queues. State and Txn both implement QueueReader.
 type QueueReader interface {
 	Queue(name string) *pb.Queue
+	IsMultiTeam() bool
 }
 
 // QueueRules are the restrictions that apply to the jobs of a queue. They combine the settings of
@@ -28,12 +37,17 @@ type QueueRules struct {
 	NetworkFrom string
 	Isolated    string // nearest isolated queue; empty if there is none
 	Store       string // location of the nearest store; empty if there is none
+
+	// MultiTeam is true if security.multi_team is on. The fields that end in ByDefault are true if
+	// the restriction comes from that setting, which applies to top-level queues.
+	MultiTeam                               bool
+	PriorityMaxByDefault, IsolatedByDefault bool
 }
 
 // RulesForQueue returns the restrictions for the named queue. The root queue, "", has none.
 func RulesForQueue(r QueueReader, name string) QueueRules {
 	if name == "" {
-		return QueueRules{Network: pb.NetworkReach_NETWORK_REACH_ALL}
+		return QueueRules{Network: pb.NetworkReach_NETWORK_REACH_ALL, MultiTeam: r.IsMultiTeam()}
 	}
 	return RulesForQueue(r, QueueParent(name)).ForChild(r.Queue(name))
 }
@@ -44,8 +58,14 @@ func (r QueueRules) ForChild(q *pb.Queue) QueueRules {
 	if q == nil {
 		return r
 	}
+	if r.MultiTeam && QueueParent(q.Name) == "" {
+		r.Isolated, r.IsolatedByDefault = q.Name, true
+		if q.PriorityMax == 0 {
+			r.PriorityMax, r.PriorityMaxFrom, r.PriorityMaxByDefault = limits.DefaultPriority, q.Name, true
+		}
+	}
 	if q.PriorityMax > 0 && (r.PriorityMax == 0 || q.PriorityMax < r.PriorityMax) {
-		r.PriorityMax, r.PriorityMaxFrom = q.PriorityMax, q.Name
+		r.PriorityMax, r.PriorityMaxFrom, r.PriorityMaxByDefault = q.PriorityMax, q.Name, false
 	}
 	if q.Account != "" && r.Account == "" && r.AdmitsAccount(q.Account) {
 		r.Account, r.AccountFrom = q.Account, q.Name
@@ -64,9 +84,20 @@ func (r QueueRules) ForChild(q *pb.Queue) QueueRules {
 		r.Store = q.Store
 	}
 	if q.Isolated {
-		r.Isolated = q.Name
+		r.Isolated, r.IsolatedByDefault = q.Name, false
 	}
 	return r
+}
+
+// DefaultPriorityLimitError returns an error if priority exceeds a limit that comes from
+// security.multi_team.
+func (r QueueRules) DefaultPriorityLimitError(kind pb.ErrorKind, priority int32) *pb.Fault {
+	if !r.PriorityMaxByDefault || priority <= r.PriorityMax {
+		return nil
+	}
+	return &pb.Fault{Kind: kind, Field: "priority",
+		Message: fmt.Sprintf("priority %d exceeds the maximum priority of queue %s, which is %d because the setting %s is on", priority, r.PriorityMaxFrom, r.PriorityMax, MultiTeamSetting),
+		Hint:    fmt.Sprintf("use a priority of at most %d, or ask a cluster operator to raise the limit: llmos queue set %s --priority-max %d", r.PriorityMax, r.PriorityMaxFrom, priority)}
 }
 
 // AdmitsAccount reports whether every run_as list of the queue and its ancestors contains account.

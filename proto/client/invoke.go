@@ -51,6 +51,7 @@ var retryPolicies = map[string]retryPolicy{
 	pb.ClusterService_RemoveReservation_FullMethodName:  {write: true},
 	pb.ClusterService_ListReservations_FullMethodName:   {idempotent: true},
 	pb.ClusterService_GetSchedulerConfig_FullMethodName: {idempotent: true},
+	pb.ClusterService_CheckSecurity_FullMethodName:      {idempotent: true},
 	pb.ClusterService_SetSchedulerConfig_FullMethodName: {write: true},
 	pb.ClusterService_DrainNode_FullMethodName:          {write: true, idempotent: true}, // identifies the node by ID or name
 	pb.ClusterService_GetForecast_FullMethodName:        {idempotent: true},

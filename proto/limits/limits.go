@@ -12,6 +12,10 @@ const (
 	TextBytes = 1024 // fsm: reason or stored path
 )
 
+// DefaultPriority is the priority of a job that sets none. fsm uses the value as the priority limit
+// of security.multi_team.
+const DefaultPriority = 50
+
 // Limits per job.
 const (
 	SpecBytes       = 768 << 10   // spec as submitted

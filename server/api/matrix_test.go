@@ -43,7 +43,7 @@ var rights = map[string][2]string{
 	"FinishUpgrade": {"admin", "root"}, "HoldUpgrade": {"admin", "root"}, "RemoveServer": {"admin", "root"},
 	"Backup": {"admin", "root"}, "GetRecoveryKey": {"admin", "root"}, "Resume": {"admin", "root"},
 	"ListSecrets": {"viewer", "anywhere"}, "SetSecret": {"member", "anywhere"}, "RemoveSecret": {"member", "anywhere"}, // The handlers check the queue permissions.
-	"ListKeys": {"admin", "root"}, "RotateKey": {"admin", "root"}, "ListAudit": {"admin", "root"}, "TakeProfile": {"admin", "root"},
+	"CheckSecurity": {"admin", "root"}, "ListKeys": {"admin", "root"}, "RotateKey": {"admin", "root"}, "ListAudit": {"admin", "root"}, "TakeProfile": {"admin", "root"},
 }
 
 var roleRanks = map[string]int{"": 0, "any": 1, "viewer": 1, "member": 2, "operator": 3, "admin": 4}

@@ -75,6 +75,7 @@ var methodPolicies = map[string]methodPolicy{
 	pb.ClusterService_ListReservations_FullMethodName:   {roles: userRoles, action: access.ViewJobs, needsLeader: alwaysNeedsLeader},
 	pb.ClusterService_GetSchedulerConfig_FullMethodName: {roles: userRoles, action: access.ViewJobs, needsLeader: alwaysNeedsLeader},
 	pb.ClusterService_SetSchedulerConfig_FullMethodName: {roles: userRoles, action: access.ManageNodes, write: true, needsLeader: alwaysNeedsLeader},
+	pb.ClusterService_CheckSecurity_FullMethodName:      {roles: userRoles, action: access.Administer, needsLeader: alwaysNeedsLeader},
 	pb.ClusterService_DrainNode_FullMethodName:          {roles: userRoles, action: access.ManageNodes, write: true, needsLeader: alwaysNeedsLeader},
 	pb.ClusterService_GetForecast_FullMethodName:        {roles: userRoles, action: access.ViewJobs, scope: scopeObjectQueue, needsLeader: alwaysNeedsLeader},
 	pb.ClusterService_ListCheckpoints_FullMethodName:    {roles: userRoles, action: access.ViewJobs, scope: scopeObjectQueue, needsLeader: needsLeaderUnlessStale},

@@ -10,6 +10,7 @@ import (
 	"llmos/proto/humanize"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/auth"
+	"llmos/server/securitycheck"
 )
 
 const maxPageSize = 1000 // entries
@@ -20,7 +21,7 @@ func (s *clusterService) ListNodes(ctx context.Context, req *pb.ListNodesRequest
 	if err != nil {
 		return nil, err
 	}
-	resp := &pb.ListNodesResponse{Index: st.Index()}
+	resp := &pb.ListNodesResponse{Index: st.Index(), MultiUser: securitycheck.IsMultiUser(st)}
 	if name := req.GetNode(); name != "" {
 		n, err := findNode(st, name)
 		if err != nil {
@@ -60,7 +61,7 @@ func pageSize(limit int32) (int, error) {
 // buildNodeView returns a node with its resource account and task count. With detail set, the view
 // also has the allocations and the latest sample.
 func (s *clusterService) buildNodeView(ctx context.Context, st *state.State, n *pb.Node, detail bool) *pb.NodeView {
-	v := &pb.NodeView{Node: n, Account: st.Account(n.Id)}
+	v := &pb.NodeView{Node: n, Account: st.Account(n.Id), SandboxProblem: securitycheck.SandboxProblem(n)}
 	for t := range st.NodeTasks(n.Id) {
 		v.Tasks++
 		if a := st.Allocation(t.Id); a != nil && detail {
@@ -109,9 +110,15 @@ func (s *clusterService) GetStatus(ctx context.Context, req *pb.GetStatusRequest
 	status := s.b.ClusterStatus(ctx, req.GetLocal())
 	fillStatusCounts(st, status)
 	if !req.GetLocal() { // members and clients poll the local status, which must stay cheap
+		status.SandboxProblems, status.MultiUser = securitycheck.CountSandboxProblems(st), securitycheck.IsMultiUser(st)
 		status.Content = st.ContentHealth()
 		for _, set := range []*pb.ContentSummary{status.Content.Lost, status.Content.Unavailable, status.Content.UnderReplicated} {
 			redactContentNames(ctx, set)
+		}
+	}
+	if !auth.FromContext(ctx).IsAllowed(access.Administer, access.RootQueue, "") {
+		for _, server := range status.Servers {
+			server.Security = nil
 		}
 	}
 	if req.GetEvents() {

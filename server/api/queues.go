@@ -23,17 +23,34 @@ const (
 // records and job counts, because only the leader computes shares.
 func (s *clusterService) ListQueues(ctx context.Context, req *pb.ListQueuesRequest) (*pb.ListQueuesResponse, error) {
 	if req.GetStale() {
-		return &pb.ListQueuesResponse{Queues: queueViewsFromState(s.b.LocalState())}, nil
+		st := s.b.LocalState()
+		return &pb.ListQueuesResponse{Queues: withEffectiveRules(st, queueViewsFromState(st))}, nil
 	}
 	// Run the read barrier first, so that the controller's answer is at least as recent.
-	if _, err := s.b.ConsistentState(ctx); err != nil {
+	st, err := s.b.ConsistentState(ctx)
+	if err != nil {
 		return nil, err
 	}
 	views, err := s.b.QueueViews(ctx)
 	if err != nil {
 		return nil, err
 	}
-	return &pb.ListQueuesResponse{Queues: views}, nil
+	return &pb.ListQueuesResponse{Queues: withEffectiveRules(st, views)}, nil
+}
+
+// withEffectiveRules adds the restrictions in effect to each view, and returns views.
+func withEffectiveRules(st *state.State, views []*pb.QueueView) []*pb.QueueView {
+	for _, v := range views {
+		rules := state.RulesForQueue(st, v.GetQueue().GetName())
+		v.Effective = &pb.EffectiveQueueRules{PriorityMax: rules.PriorityMax, Isolated: rules.Isolated != "", Network: rules.Network}
+		if !rules.PriorityMaxByDefault {
+			v.Effective.PriorityMaxFrom = rules.PriorityMaxFrom
+		}
+		if !rules.IsolatedByDefault {
+			v.Effective.IsolatedFrom = rules.Isolated
+		}
+	}
+	return views
 }
 
 // queueViewsFromState returns the queues, parents first. Job counts include descendant queues.

@@ -14,6 +14,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/auth"
 	"llmos/server/jobspec"
+	"llmos/server/securitycheck"
 )
 
 const (
@@ -39,22 +40,42 @@ func (s *clusterService) SetSchedulerConfig(ctx context.Context, req *pb.SetSche
 		return nil, err
 	}
 	config := proto.CloneOf(req.GetConfig())
-	if config.ModifyIndex != 0 {
-		st, err := s.b.ConsistentState(ctx)
-		if err != nil {
+	st, err := s.b.ConsistentState(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if config.ModifyIndex != 0 && config.ModifyIndex != st.SchedulerConfig().ModifyIndex {
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "the scheduler configuration was changed by another request").Hint("to see the current configuration, run: llmos config get")
+	}
+	config.ModifyIndex = 0
+	cmd := &pb.SetSchedulerConfig{Config: config, User: callerUserID(ctx), ChangesMultiTeam: config.MultiTeam != st.IsMultiTeam()}
+	if cmd.ChangesMultiTeam {
+		if err := authorizeMultiTeamChange(ctx); err != nil {
 			return nil, err
 		}
-		if now := st.SchedulerConfig().ModifyIndex; now != config.ModifyIndex {
-			return nil, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "the scheduler configuration was changed by another request").Hint("to see the current configuration, run: llmos config get")
-		}
-		config.ModifyIndex = 0
 	}
-	res, err := s.proposeCommand(ctx, &pb.Command{Op: &pb.Command_SetSchedulerConfig{SetSchedulerConfig: &pb.SetSchedulerConfig{Config: config, User: callerUserID(ctx)}}})
+	res, err := s.proposeCommand(ctx, &pb.Command{Op: &pb.Command_SetSchedulerConfig{SetSchedulerConfig: cmd}})
 	if err != nil {
 		return nil, err
 	}
 	s.log.Info("scheduling policy changed", "user", callerUserID(ctx))
-	return &pb.SetSchedulerConfigResponse{Index: res.Index}, nil
+	resp := &pb.SetSchedulerConfigResponse{Index: res.Index}
+	if cmd.ChangesMultiTeam && config.MultiTeam {
+		resp.Warnings = securitycheck.MultiTeamWarnings(s.b.LocalState())
+	}
+	return resp, nil
+}
+
+// authorizeMultiTeamChange returns an error unless the caller is an administrator. The error names
+// the setting, because a request that omits the field also changes the setting.
+func authorizeMultiTeamChange(ctx context.Context) error {
+	err := auth.FromContext(ctx).RequirePermission(access.Administer, access.RootQueue, "")
+	if err == nil {
+		return nil
+	}
+	denied := fault.From(err).Fault
+	return fault.New(denied.Kind, "the request would change the setting %s, and %s", state.MultiTeamSetting, denied.Message).
+		Hint("keep the current value of the setting, or %s", denied.Hint)
 }
 
 // DrainNode stops new tasks from being placed on a node, given by ID or name. With req.Undo set, it

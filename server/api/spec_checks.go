@@ -63,11 +63,8 @@ func validateSpecAgainstState(ctx context.Context, now int64, st *state.State, s
 }
 
 func checkQueueAcceptsJob(st *state.State, spec *pb.JobSpec) error {
-	name := spec.GetQueue()
-	if name == "" {
-		return nil
-	}
-	if st.Queue(name) == nil {
+	name := state.JobQueue(spec)
+	if st.Queue(name) == nil && name != state.DefaultQueue {
 		return queueNotFoundError(name)
 	}
 	for child := range st.Queues() {
@@ -76,7 +73,11 @@ func checkQueueAcceptsJob(st *state.State, spec *pb.JobSpec) error {
 				Hint("submit to a child queue such as %s; to list the queues, run: llmos queue ls", child.Name).At("queue", 0)
 		}
 	}
-	if rules := state.RulesForQueue(st, name); rules.PriorityMax > 0 && spec.GetPriority() > rules.PriorityMax {
+	rules := state.RulesForQueue(st, name)
+	if f := rules.DefaultPriorityLimitError(pb.ErrorKind_ERROR_KIND_DENIED, spec.GetPriority()); f != nil {
+		return fault.Of(f)
+	}
+	if rules.PriorityMax > 0 && spec.GetPriority() > rules.PriorityMax {
 		return fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "priority %d exceeds the maximum priority of queue %s, which is %d", spec.GetPriority(), rules.PriorityMaxFrom, rules.PriorityMax).
 			Hint("lower the priority, or choose another queue").At("priority", 0)
 	}

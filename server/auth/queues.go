@@ -59,6 +59,9 @@ func (c changedQueues) Queue(name string) *pb.Queue {
 	return c.st.Queue(name)
 }
 
+// IsMultiTeam implements state.QueueReader.
+func (c changedQueues) IsMultiTeam() bool { return c.st.IsMultiTeam() }
+
 // A widening is a queue setting that grants more than the queue's ancestors have.
 type widening struct {
 	setting, cause string
@@ -97,8 +100,11 @@ func findWidenings(tree state.QueueReader, table *access.Table, q, old *pb.Queue
 		all = append(all, widening{"store " + q.Store, "the nodes write to a store with their own credentials", false, q.Store == old.GetStore()})
 	}
 	if above.PriorityMax > 0 && q.PriorityMax > above.PriorityMax {
-		all = append(all, widening{fmt.Sprintf("priority_max %d", q.PriorityMax), fmt.Sprintf("queue %s has priority_max %d", above.PriorityMaxFrom, above.PriorityMax), true,
-			q.PriorityMax <= old.GetPriorityMax()})
+		cause := fmt.Sprintf("queue %s has priority_max %d", above.PriorityMaxFrom, above.PriorityMax)
+		if above.PriorityMaxByDefault {
+			cause = fmt.Sprintf("the setting %s limits queue %s to priority %d", state.MultiTeamSetting, above.PriorityMaxFrom, above.PriorityMax)
+		}
+		all = append(all, widening{fmt.Sprintf("priority_max %d", q.PriorityMax), cause, true, q.PriorityMax <= old.GetPriorityMax()})
 	}
 	return slices.Concat(all, quotaWidenings(tree, q, old), logWidenings(tree, q, old))
 }

@@ -1,6 +1,7 @@
 package jobspec
 
 import (
+	"llmos/proto/limits"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -16,7 +17,7 @@ const (
 	maxEnvValueBytes  = 64 << 10
 	maxLabels         = 64
 	maxPathBytes      = 4096
-	DefaultPriority   = 50
+	DefaultPriority   = limits.DefaultPriority
 	minDurationMS     = 1000 // for time_limit and similar fields
 	maxDurationMS     = 366 * 24 * 3600 * 1000
 	maxCPUMilli       = 100_000_000 // per task: 100,000 cores

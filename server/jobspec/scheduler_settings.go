@@ -15,6 +15,7 @@ import (
 // Keywords for setting values.
 const (
 	settingValueDefault = "default" // resets a setting
+	settingValueOn      = "on"
 	settingValueOff     = "off"
 )
 
@@ -67,21 +68,7 @@ var SchedulerSettings = []*SchedulerSetting{
 		clear: func(c *pb.SchedulerConfig) { c.ReservationsMax = 0 }},
 	newDurationSetting("usage_half_life", "7d", "half-life of past usage in fair share; off ignores past usage", true,
 		func(c *pb.SchedulerConfig) *int64 { return &c.UsageHalfLifeMs }),
-	{Key: settingPrefix + "preemption", Default: "on", Description: "whether the scheduler may stop a job to start another job (on, off)",
-		get: func(c *pb.SchedulerConfig) string {
-			if c.GetNoPreempt() {
-				return settingValueOff
-			}
-			return ""
-		},
-		set: func(c *pb.SchedulerConfig, text string) error {
-			if text != "on" && text != settingValueOff {
-				return invalidf("invalid value %s: must be on or off", fault.Quoted(text))
-			}
-			c.NoPreempt = text == settingValueOff
-			return nil
-		},
-		clear: func(c *pb.SchedulerConfig) { c.NoPreempt = false }},
+	newSwitchSetting(settingPrefix+"preemption", settingValueOn, "whether the scheduler may stop a job to start another job", func(c *pb.SchedulerConfig) *bool { return &c.NoPreempt }),
 	newDurationSetting("min_run", "1m", "minimum run time before a job can be preempted; off means no minimum", true, func(c *pb.SchedulerConfig) *int64 { return &c.MinRunMs }),
 	newDurationSetting("restart", "30s", "restart time that the scheduler assumes when it estimates the cost of a preemption", false, func(c *pb.SchedulerConfig) *int64 { return &c.RestartMs }),
 	newDurationSetting("elastic_every", "1m", "interval at which elastic jobs are resized; off disables resizing", true, func(c *pb.SchedulerConfig) *int64 { return &c.ElasticEveryMs }),
@@ -89,6 +76,32 @@ var SchedulerSettings = []*SchedulerSetting{
 	newDurationSetting("claim", "2m", "how long capacity freed by preemption stays reserved for the preempting job", false, func(c *pb.SchedulerConfig) *int64 { return &c.ClaimMs }),
 	newDurationSetting("checkpoint_retention", "7d", "how long the checkpoints of a finished job are kept", false, func(c *pb.SchedulerConfig) *int64 { return &c.CheckpointRetentionMs }),
 	newDurationSetting("ephemeral_retention", "1h", "how long an unreachable ephemeral node is kept; off disables automatic removal", true, func(c *pb.SchedulerConfig) *int64 { return &c.EphemeralRetentionMs }),
+	newSwitchSetting("security.multi_team", settingValueOff, "whether the defaults for several teams apply: isolated queues and a priority limit",
+		func(c *pb.SchedulerConfig) *bool { return &c.MultiTeam }),
+}
+
+// newSwitchSetting returns a setting that is on or off. The field is true if the value differs from
+// defaultValue.
+func newSwitchSetting(key, defaultValue, description string, of func(*pb.SchedulerConfig) *bool) *SchedulerSetting {
+	other := settingValueOn
+	if defaultValue == settingValueOn {
+		other = settingValueOff
+	}
+	return &SchedulerSetting{Key: key, Default: defaultValue, Description: description + " (on, off)",
+		get: func(c *pb.SchedulerConfig) string {
+			if *of(c) {
+				return other
+			}
+			return ""
+		},
+		set: func(c *pb.SchedulerConfig, text string) error {
+			if text != settingValueOn && text != settingValueOff {
+				return invalidf("invalid value %s: must be on or off", fault.Quoted(text))
+			}
+			*of(c) = text == other
+			return nil
+		},
+		clear: func(c *pb.SchedulerConfig) { *of(c) = false }}
 }
 
 // newEnumSetting returns a setting whose value is one of known. The first value is the default.
@@ -168,20 +181,25 @@ func SetSchedulerSetting(c *pb.SchedulerConfig, assignment string) error {
 	return nil
 }
 
-// FindSchedulerSetting returns the setting for key. The prefix "scheduler." is optional.
+// FindSchedulerSetting returns the setting for key. A prefix such as "scheduler." is optional.
 func FindSchedulerSetting(key string) (*SchedulerSetting, error) {
-	short := make([]string, len(SchedulerSettings))
-	for i, s := range SchedulerSettings {
-		if short[i] = strings.TrimPrefix(s.Key, settingPrefix); key == s.Key || key == short[i] {
+	var keys, short []string
+	for _, s := range SchedulerSettings {
+		if key == s.Key || key == withoutPrefix(s.Key) {
 			return s, nil
 		}
+		keys, short = append(keys, s.Key), append(short, withoutPrefix(s.Key))
 	}
 	e := invalidf("unknown setting %s", fault.Quoted(key))
-	if suggestion, _ := SuggestField(strings.TrimPrefix(key, settingPrefix), short); suggestion != "" {
-		return nil, e.Hint("did you mean %s%s?", settingPrefix, suggestion)
+	suggestion, _ := SuggestField(withoutPrefix(key), short)
+	if i := slices.Index(short, suggestion); i >= 0 {
+		return nil, e.Hint("did you mean %s?", keys[i])
 	}
-	return nil, e.Hint("the settings are %s%s", settingPrefix, strings.Join(short, ", "+settingPrefix))
+	return nil, e.Hint("the settings are %s", strings.Join(keys, ", "))
 }
+
+// withoutPrefix returns the part of a setting's key after the first dot.
+func withoutPrefix(key string) string { return key[strings.Index(key, ".")+1:] }
 
 // ValidateSchedulerConfig validates an untrusted scheduler configuration. Invalid settings are
 // reported as an ErrorList.

@@ -22,17 +22,25 @@ const labelIsolatesQueues = "isolates queues"
 const (
 	agentRemedy     = "use another queue, or ask a cluster operator to add a node whose agent can enforce the queue's restrictions"
 	containerRemedy = "use another queue, run the job without an image, or ask a cluster operator to add a node that runs images with Apptainer"
+
+	multiTeamAgentRemedy     = "ask an administrator to fix the nodes that this command lists: llmos security check"
+	multiTeamContainerRemedy = "run the job without an image, or ask a cluster operator to add a node that runs images with Apptainer"
 )
 
 // networkConstraints returns the node constraints needed to enforce a queue's network policy and
 // isolation for a job.
 func networkConstraints(rules state.QueueRules, spec *pb.JobSpec) (all []scheduler.NodeExpr) {
 	if rules.Isolated != "" {
+		queue, nodeRemedy, imageRemedy := rules.Isolated, agentRemedy, containerRemedy
+		if rules.MultiTeam { // every other queue is also isolated
+			queue += ", as the setting " + state.MultiTeamSetting + " requires"
+			nodeRemedy, imageRemedy = multiTeamAgentRemedy, multiTeamContainerRemedy
+		}
 		all = append(all, scheduler.NodeExpr{Match: &scheduler.LabelMatch{Key: labelIsolatesQueues},
-			Description: "the agent can isolate queue " + rules.Isolated + " (see llmos agent --check)", Remedy: agentRemedy})
+			Description: "the agent can isolate queue " + queue + " (see llmos agent --check)", Remedy: nodeRemedy})
 		if usesContainerRuntime(spec) {
 			all = append(all, scheduler.NodeExpr{Not: &scheduler.NodeExpr{Match: &scheduler.LabelMatch{Key: labelNoContainerNetworkIsolation}},
-				Description: "images run with Apptainer, because Docker and Podman cannot isolate queue " + rules.Isolated, Remedy: containerRemedy})
+				Description: "images run with Apptainer, because Docker and Podman cannot isolate queue " + queue, Remedy: imageRemedy})
 		}
 	}
 	if rules.Network == pb.NetworkReach_NETWORK_REACH_ALL {

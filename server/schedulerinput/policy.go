@@ -1,6 +1,7 @@
 package schedulerinput
 
 import (
+	"cmp"
 	"slices"
 
 	"llmos/fsm/access"
@@ -19,11 +20,15 @@ type PolicyEnforcer struct {
 	queueLimits queueLimitCache
 }
 
-// ConstrainJob returns job with the node constraints that the policies require. limit is the limit
-// on the job's rights, or nil.
+// ConstrainJob returns job with the node constraints that the policies require. Under
+// security.multi_team, it also lowers the priority to the queue's limit. limit is the limit on the
+// job's rights, or nil.
 func (e *PolicyEnforcer) ConstrainJob(st *state.State, job scheduler.Job, spec *pb.JobSpec, limit *pb.RightsLimit) scheduler.Job {
 	table := e.accessTable(st)
 	runAs := RunAsPolicyFor(st, table, table.Actor(job.User, limit), job.Queue)
+	if runAs.rules.MultiTeam { // a job that was submitted before the setting was turned on can exceed the limit
+		job.Priority = min(job.Priority, cmp.Or(runAs.rules.PriorityMax, job.Priority))
+	}
 	all := slices.Concat(e.queueLimits.constraints(st, job.Queue), networkConstraints(runAs.rules, spec), runAs.nodeConstraints(spec))
 	if name := spec.GetReservation(); name != "" && !access.CanUseReservation(runAs.user, job.Queue, st.Reservation(name)) {
 		all = append(all, unsatisfiable("the job is allowed to use reservation "+name+" (the reservation belongs to another queue)",

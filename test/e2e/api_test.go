@@ -207,6 +207,7 @@ var requests = []struct {
 	{"ListArtifacts", request{"", "", "", 200}},
 	{"FetchContent", request{"", "", `{}`, 404}},
 	{"ListTransfers", request{"", "", "", 200}},
+	{"CheckSecurity", request{"", "", "", 200}},
 	{"HoldUpgrade", request{"", "", `{"release": true}`, 200}},
 	{"FinishUpgrade", request{"", "", `{}`, 200}},
 	{"RemoveServer", request{"nowhere", "", `{}`, 404}},

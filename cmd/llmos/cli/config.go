@@ -92,8 +92,11 @@ func (a *app) configSetCommand() *cobra.Command {
 		Long: `Change one or more scheduler settings. If any value is invalid, no setting changes. Use KEY=default
 to reset a setting. The "scheduler." prefix of a key is optional.
 
+The setting security.multi_team applies the defaults for teams that do not trust each other. Only an
+administrator can change that setting.
+
 Run "llmos config get" to list the available settings.`,
-		Example: "  llmos config set scheduler.backfill=conservative\n  llmos config set hold_after=1m preemption=off\n  llmos config set order=default",
+		Example: "  llmos config set scheduler.backfill=conservative\n  llmos config set hold_after=1m preemption=off\n  llmos config set order=default\n  llmos config set security.multi_team=on",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			for _, assignment := range args { // validate before contacting a server
 				if err := jobspec.SetSchedulerSetting(&pb.SchedulerConfig{}, assignment); err != nil {
@@ -115,7 +118,10 @@ Run "llmos config get" to list the available settings.`,
 				if err != nil {
 					return err
 				}
-				return a.printResult(&f, resp, func() { a.showConfigChanges(now, config) })
+				return a.printResult(&f, resp, func() {
+					a.showConfigChanges(now, config)
+					a.printWarnings(resp.Warnings)
+				})
 			})
 		},
 	}

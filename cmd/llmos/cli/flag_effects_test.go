@@ -30,7 +30,7 @@ var flagModes = []string{
 	"data push run.log file", "data push . dir", "data push --from https://example.com/f file", "data push --from hf://org/model file", "data adopt 616263646566 file",
 	"data tag file v1", "data pin file", "data unpin file", "data share file", "data rm file@1",
 	"nodes rm gpu-1", "drain gpu-1", "drain gpu-1 --undo", "repair gpu-1", "test gpu-1", "mig gpu-1 0 whole",
-	"queue apply queues.yaml", "queue rm old", "config set scheduler.backfill=conservative",
+	"queue apply queues.yaml", "queue rm old", "queue set old --network all", "config set scheduler.backfill=conservative",
 	"reserve r --start 2030-01-01T00:00 --for 1h --gpus 1", "reserve rm r",
 	"user add bob --role member --queue /", "user add bob", "user role bob member --queue /", "user account bob daemon", "user revoke bob",
 	"access apply access.yaml", "access close", "token create", "token create --reusable", "token create --for bob", "token revoke t-1",
@@ -54,6 +54,7 @@ var flagValues = map[string]string{
 	"expires": "1d", "requests-per-min": "6", "tokens-per-min": "7", "as-queue": "vision", "copies": "3", "exclude": "*.log",
 	"from": "https://example.com/g", "sha256": strings.Repeat("ab", 32), "stop-after": "5m",
 	"start": "2030-01-02T00:00", "for": "ann", "reserve --for": "2h", "node": "gpu-1", "nodes": "2",
+	"network": "none", "priority-max": "high", "account": "daemon",
 	"role": "operator", "user add --role": "admin", "token create --role": "server", "ttl": "2h", "label": "pool=spot", "as-server": "missing", "at": "https://example.com", "keep": "48h",
 }
 
@@ -80,7 +81,7 @@ var commandsWithoutFlagModes = []string{
 	// These commands change nothing in the cluster.
 	"access show", "attach", "audit", "checkpoints", "checkpoints pull", "config get", "console", "data du", "data ls", "data pull", "data quarantine",
 	"debug profile", "devices", "exec", "forecast", "forward", "history export", "key ls", "keys", "links", "logs", "nodes", "ps", "pull", "prepare-project",
-	"queue ls", "queue usage", "report", "reserve ls", "secret ls", "simulate", "ssh-proxy", "status", "token ls", "top", "transfers",
+	"queue ls", "queue usage", "report", "reserve ls", "secret ls", "security check", "simulate", "ssh-proxy", "status", "token ls", "top", "transfers",
 	"upgrade", "user ls", "version", "wait", "whoami", "why", "xid", "completion bash", "completion fish", "completion powershell", "completion zsh",
 	// The flags of these commands are daemon settings.
 	"agent", "agent config", "dev", "gateway", "server", "server config", "service install agent", "service install server",

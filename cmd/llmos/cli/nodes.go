@@ -26,7 +26,10 @@ func (a *app) nodesCommand() *cobra.Command {
 command also shows that node's recent events.
 
 The ENGINE column shows the node's container runtime. Use -o json to see the runtime's version and
-whether the runtime supports the Container Device Interface (CDI).`,
+whether the runtime supports the Container Device Interface (CDI).
+
+A line below the table counts the nodes that lack a full task sandbox. On a cluster with several
+users, the SANDBOX column then shows the reason for each node.`,
 		Example: "  llmos nodes\n  llmos nodes gpu-17\n  llmos nodes rm gpu-17",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			name := cmp.Or(args...)
@@ -60,6 +63,9 @@ func (a *app) showNodes(nodes *pb.ListNodesResponse) {
 		return
 	}
 	a.printTable(nodeTable(nodes))
+	if summary := a.sandboxSummary(countSandboxProblems(nodes.Nodes), nodes.MultiUser); summary != "" {
+		a.printf("%s\n", summary)
+	}
 	for _, n := range nodes.Nodes {
 		if d := n.GetNode().GetDrain(); d != nil {
 			a.printf("%s\n", a.formatNodeDrain(n))
@@ -93,6 +99,10 @@ func nodeTable(nodes *pb.ListNodesResponse) *table {
 	labelled := slices.ContainsFunc(nodes.Nodes, func(n *pb.NodeView) bool { return len(n.GetNode().GetLabels()) > 0 })
 	if labelled {
 		t.header = append(t.header, "LABELS")
+	}
+	showSandbox := nodes.MultiUser && len(countSandboxProblems(nodes.Nodes)) > 0
+	if showSandbox {
+		t.header = append(t.header, "SANDBOX")
 	}
 	versions := map[string]bool{}
 	for _, n := range nodes.Nodes {
@@ -130,6 +140,9 @@ func nodeTable(nodes *pb.ListNodesResponse) *table {
 			plainCell(formatNodeDisk(acct)), plainCell(formatNodeGPUs(n)), containerRuntimeCell(node.GetEngine()), plainCell(fmt.Sprint(n.Tasks)), plainCell(node.GetAddr())}
 		if labelled {
 			row = append(row, plainCell(formatLabels(node.GetLabels())))
+		}
+		if showSandbox {
+			row = append(row, sandboxCell(n))
 		}
 		if len(versions) > 1 {
 			row = append(row, plainCell(cmp.Or(node.GetVersion(), "-")))

@@ -101,6 +101,9 @@ reserve later --start $(date -d tomorrow +%FT%R) --for 1h --nodes 1
 reserve ls
 reserve rm later
 config
+security
+security check
+queue set default --network all
 config get
 config set scheduler.backfill=conservative
 simulate --nodes 1x8xH100-80GB --trace trace.csv

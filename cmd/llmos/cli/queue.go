@@ -37,11 +37,11 @@ Example queue file for "llmos queue apply":
 
 func (a *app) queueCommand() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "queue", Short: "Manage queues and quotas", Long: queueLong, Args: requireArgCount(0, 0, "the subcommand apply, ls, rm or usage"),
+		Use: "queue", Short: "Manage queues and quotas", Long: queueLong, Args: requireArgCount(0, 0, "the subcommand apply, ls, rm, set or usage"),
 		Example: "  llmos queue apply queues.yaml\n  llmos queue ls\n  llmos queue usage",
 		RunE:    func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
-	cmd.AddCommand(a.queueApplyCommand(), a.queueListCommand(), a.queueRemoveCommand(), a.queueUsageCommand())
+	cmd.AddCommand(a.queueApplyCommand(), a.queueListCommand(), a.queueRemoveCommand(), a.queueSetCommand(), a.queueUsageCommand())
 	return cmd
 }
 
@@ -138,7 +138,10 @@ func (a *app) queueListCommand() *cobra.Command {
 Columns:
   SHARE  The queue's current share of the cluster's scarcest resource, and the queue's fair share.
   QUOTA  The queue's allocated resources, compared with its guaranteed quota.
-  PAST   The queue's past usage that counts toward fair share, in GPU hours.`,
+  PAST   The queue's past usage that counts toward fair share, in GPU hours.
+
+If any queue is restricted, the columns MAX-PRIORITY, ISOLATED and NETWORK show the restrictions in
+effect, including those from parent queues. A * marks a value from the setting security.multi_team.`,
 		Example: "  llmos queue ls\n  llmos queue ls -o json",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return a.withSession(cmd, &c, func(ctx context.Context, s *session) error {
@@ -146,7 +149,7 @@ Columns:
 				if err != nil {
 					return err
 				}
-				return a.printResult(&f, resp, func() { a.printTable(queueTable(resp.Queues, stale)) })
+				return a.printResult(&f, resp, func() { a.showQueues(resp.Queues, stale) })
 			})
 		},
 	}

@@ -9,11 +9,59 @@ import (
 	"llmos/server/jobspec"
 )
 
+// multiTeamMark follows a value that comes from the setting security.multi_team.
+const multiTeamMark = "*"
+
+func (a *app) showQueues(views []*pb.QueueView, omitShares bool) {
+	a.printTable(queueTable(views, omitShares))
+	if slices.ContainsFunc(views, func(v *pb.QueueView) bool {
+		return isPriorityMaxByDefault(v.Effective) || isIsolatedByDefault(v.Effective)
+	}) {
+		a.printf("%s from the setting security.multi_team\n", multiTeamMark)
+	}
+}
+
+func isPriorityMaxByDefault(r *pb.EffectiveQueueRules) bool {
+	return r.GetPriorityMax() > 0 && r.PriorityMaxFrom == ""
+}
+
+func isIsolatedByDefault(r *pb.EffectiveQueueRules) bool {
+	return r.GetIsolated() && r.IsolatedFrom == ""
+}
+
+func isRestrictedQueue(v *pb.QueueView) bool {
+	r := v.Effective
+	return r.GetPriorityMax() > 0 || r.GetIsolated() || r.GetNetwork() > pb.NetworkReach_NETWORK_REACH_ALL
+}
+
+// queueRuleCells returns the cells for a queue's priority limit, isolation and network policy.
+func queueRuleCells(r *pb.EffectiveQueueRules) []tableCell {
+	priority, isolated := "-", "no"
+	if r.GetPriorityMax() > 0 {
+		priority = fmt.Sprint(r.PriorityMax)
+	}
+	if isPriorityMaxByDefault(r) {
+		priority += multiTeamMark
+	}
+	if r.GetIsolated() {
+		isolated = "yes"
+	}
+	if isIsolatedByDefault(r) {
+		isolated += multiTeamMark
+	}
+	return []tableCell{plainCell(priority), plainCell(isolated), plainCell(enumDisplayName(r.GetNetwork().String(), "NETWORK_REACH_"))}
+}
+
 // queueTable returns the queue tree as a table, with children indented below the parent. omitShares
 // hides the values that only the leader computes.
 func queueTable(views []*pb.QueueView, omitShares bool) *table {
 	t := &table{header: []string{"QUEUE", "WEIGHT", "SHARE", "FAIR", "RUNNING", "PENDING", "PAST", "QUOTA"},
 		rightAligned: map[int]bool{1: true, 2: true, 3: true, 4: true, 5: true, 6: true}}
+	const rulesColumn = 7
+	restricted := slices.ContainsFunc(views, isRestrictedQueue)
+	if restricted {
+		t.header = slices.Insert(t.header, rulesColumn, "MAX-PRIORITY", "ISOLATED", "NETWORK")
+	}
 	sorted := slices.SortedStableFunc(slices.Values(views), func(a, b *pb.QueueView) int {
 		return slices.Compare(strings.Split(a.GetQueue().GetName(), "/"), strings.Split(b.GetQueue().GetName(), "/"))
 	})
@@ -24,8 +72,12 @@ func queueTable(views []*pb.QueueView, omitShares bool) *table {
 		if omitShares {
 			share, fair, past = "-", "-", "-"
 		}
-		t.addRow(plainCell(strings.Repeat("  ", len(path)-1)+path[len(path)-1]), plainCell(fmt.Sprint(q.GetWeight())), plainCell(share), plainCell(fair),
-			plainCell(formatCountWithLimit(v.Running, q.GetRunningMax())), plainCell(formatCountWithLimit(v.Pending, q.GetPendingMax())), plainCell(past), plainCell(formatQueueQuota(v, omitShares)))
+		row := []tableCell{plainCell(strings.Repeat("  ", len(path)-1) + path[len(path)-1]), plainCell(fmt.Sprint(q.GetWeight())), plainCell(share), plainCell(fair),
+			plainCell(formatCountWithLimit(v.Running, q.GetRunningMax())), plainCell(formatCountWithLimit(v.Pending, q.GetPendingMax())), plainCell(past), plainCell(formatQueueQuota(v, omitShares))}
+		if restricted {
+			row = slices.Insert(row, rulesColumn, queueRuleCells(v.Effective)...)
+		}
+		t.addRow(row...)
 	}
 	return t
 }

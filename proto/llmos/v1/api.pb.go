@@ -25,6 +25,55 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+type SecuritySeverity int32
+
+const (
+	SecuritySeverity_SECURITY_SEVERITY_UNSPECIFIED SecuritySeverity = 0
+	SecuritySeverity_SECURITY_SEVERITY_NOTE        SecuritySeverity = 1 // A remaining risk that does not fail the check.
+	SecuritySeverity_SECURITY_SEVERITY_GAP         SecuritySeverity = 2 // A missing boundary between teams, or a boundary that cannot be verified.
+)
+
+// Enum value maps for SecuritySeverity.
+var (
+	SecuritySeverity_name = map[int32]string{
+		0: "SECURITY_SEVERITY_UNSPECIFIED",
+		1: "SECURITY_SEVERITY_NOTE",
+		2: "SECURITY_SEVERITY_GAP",
+	}
+	SecuritySeverity_value = map[string]int32{
+		"SECURITY_SEVERITY_UNSPECIFIED": 0,
+		"SECURITY_SEVERITY_NOTE":        1,
+		"SECURITY_SEVERITY_GAP":         2,
+	}
+)
+
+func (x SecuritySeverity) Enum() *SecuritySeverity {
+	p := new(SecuritySeverity)
+	*p = x
+	return p
+}
+
+func (x SecuritySeverity) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (SecuritySeverity) Descriptor() protoreflect.EnumDescriptor {
+	return file_llmos_v1_api_proto_enumTypes[0].Descriptor()
+}
+
+func (SecuritySeverity) Type() protoreflect.EnumType {
+	return &file_llmos_v1_api_proto_enumTypes[0]
+}
+
+func (x SecuritySeverity) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use SecuritySeverity.Descriptor instead.
+func (SecuritySeverity) EnumDescriptor() ([]byte, []int) {
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{0}
+}
+
 // CheckpointState indicates whether a job can resume from a checkpoint.
 type CheckpointState int32
 
@@ -69,11 +118,11 @@ func (x CheckpointState) String() string {
 }
 
 func (CheckpointState) Descriptor() protoreflect.EnumDescriptor {
-	return file_llmos_v1_api_proto_enumTypes[0].Descriptor()
+	return file_llmos_v1_api_proto_enumTypes[1].Descriptor()
 }
 
 func (CheckpointState) Type() protoreflect.EnumType {
-	return &file_llmos_v1_api_proto_enumTypes[0]
+	return &file_llmos_v1_api_proto_enumTypes[1]
 }
 
 func (x CheckpointState) Number() protoreflect.EnumNumber {
@@ -82,7 +131,7 @@ func (x CheckpointState) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use CheckpointState.Descriptor instead.
 func (CheckpointState) EnumDescriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{0}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{1}
 }
 
 type SubmitJobRequest struct {
@@ -1581,7 +1630,9 @@ type QueueView struct {
 	// Past usage in device hours, with older usage decayed.
 	PastUsage float64 `protobuf:"fixed64,8,opt,name=past_usage,json=pastUsage,proto3" json:"past_usage,omitempty"`
 	// Current usage for each of the queue's limits. The nominal field contains the allocated amount.
-	Used          []*QuotaLimit `protobuf:"bytes,9,rep,name=used,proto3" json:"used,omitempty"`
+	Used []*QuotaLimit `protobuf:"bytes,9,rep,name=used,proto3" json:"used,omitempty"`
+	// The restrictions in effect for the queue's jobs. Unset if the server predates this field.
+	Effective     *EffectiveQueueRules `protobuf:"bytes,1200,opt,name=effective,proto3" json:"effective,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1675,6 +1726,13 @@ func (x *QueueView) GetPastUsage() float64 {
 func (x *QueueView) GetUsed() []*QuotaLimit {
 	if x != nil {
 		return x.Used
+	}
+	return nil
+}
+
+func (x *QueueView) GetEffective() *EffectiveQueueRules {
+	if x != nil {
+		return x.Effective
 	}
 	return nil
 }
@@ -2136,6 +2194,395 @@ func (x *ListReservationsResponse) GetReservations() []*Reservation {
 	return nil
 }
 
+// EffectiveQueueRules combines the settings of a queue, its ancestors and security.multi_team.
+type EffectiveQueueRules struct {
+	state       protoimpl.MessageState `protogen:"open.v1"`
+	PriorityMax int32                  `protobuf:"varint,1,opt,name=priority_max,json=priorityMax,proto3" json:"priority_max,omitempty"` // 0 means no limit.
+	// Queue that sets priority_max. Empty if security.multi_team sets the limit, or if there is no limit.
+	PriorityMaxFrom string `protobuf:"bytes,2,opt,name=priority_max_from,json=priorityMaxFrom,proto3" json:"priority_max_from,omitempty"`
+	Isolated        bool   `protobuf:"varint,3,opt,name=isolated,proto3" json:"isolated,omitempty"`
+	// Nearest queue that sets isolated. Empty if only security.multi_team isolates the queue, or if the
+	// queue is not isolated.
+	IsolatedFrom  string       `protobuf:"bytes,4,opt,name=isolated_from,json=isolatedFrom,proto3" json:"isolated_from,omitempty"`
+	Network       NetworkReach `protobuf:"varint,5,opt,name=network,proto3,enum=llmos.v1.NetworkReach" json:"network,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *EffectiveQueueRules) Reset() {
+	*x = EffectiveQueueRules{}
+	mi := &file_llmos_v1_api_proto_msgTypes[31]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *EffectiveQueueRules) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*EffectiveQueueRules) ProtoMessage() {}
+
+func (x *EffectiveQueueRules) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_api_proto_msgTypes[31]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use EffectiveQueueRules.ProtoReflect.Descriptor instead.
+func (*EffectiveQueueRules) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{31}
+}
+
+func (x *EffectiveQueueRules) GetPriorityMax() int32 {
+	if x != nil {
+		return x.PriorityMax
+	}
+	return 0
+}
+
+func (x *EffectiveQueueRules) GetPriorityMaxFrom() string {
+	if x != nil {
+		return x.PriorityMaxFrom
+	}
+	return ""
+}
+
+func (x *EffectiveQueueRules) GetIsolated() bool {
+	if x != nil {
+		return x.Isolated
+	}
+	return false
+}
+
+func (x *EffectiveQueueRules) GetIsolatedFrom() string {
+	if x != nil {
+		return x.IsolatedFrom
+	}
+	return ""
+}
+
+func (x *EffectiveQueueRules) GetNetwork() NetworkReach {
+	if x != nil {
+		return x.Network
+	}
+	return NetworkReach_NETWORK_REACH_UNSPECIFIED
+}
+
+// ServerSecurity contains the settings of one server that CheckSecurity inspects.
+type ServerSecurity struct {
+	state                protoimpl.MessageState `protogen:"open.v1"`
+	Host                 string                 `protobuf:"bytes,1,opt,name=host,proto3" json:"host,omitempty"`                                                              // Hostname of the server's machine.
+	BootId               string                 `protobuf:"bytes,2,opt,name=boot_id,json=bootId,proto3" json:"boot_id,omitempty"`                                            // Boot ID of the server's kernel. Empty if unknown.
+	UnixUser             string                 `protobuf:"bytes,3,opt,name=unix_user,json=unixUser,proto3" json:"unix_user,omitempty"`                                      // Unix user that runs the server.
+	MetricsWithoutToken  bool                   `protobuf:"varint,4,opt,name=metrics_without_token,json=metricsWithoutToken,proto3" json:"metrics_without_token,omitempty"`  // The metrics endpoint is on and requires no token.
+	UnencryptedTransfers bool                   `protobuf:"varint,5,opt,name=unencrypted_transfers,json=unencryptedTransfers,proto3" json:"unencrypted_transfers,omitempty"` // The server runs with --bulk-seal none.
+	GatewayAddr          string                 `protobuf:"bytes,6,opt,name=gateway_addr,json=gatewayAddr,proto3" json:"gateway_addr,omitempty"`                             // host:port on which the gateway listens. Empty if there is no gateway.
+	GatewayUrl           string                 `protobuf:"bytes,7,opt,name=gateway_url,json=gatewayUrl,proto3" json:"gateway_url,omitempty"`                                // Base URL that the gateway advertises, if any.
+	GatewayTls           bool                   `protobuf:"varint,8,opt,name=gateway_tls,json=gatewayTls,proto3" json:"gateway_tls,omitempty"`
+	GatewayKeysOptional  bool                   `protobuf:"varint,9,opt,name=gateway_keys_optional,json=gatewayKeysOptional,proto3" json:"gateway_keys_optional,omitempty"` // Programs on the server's host need no API key.
+	unknownFields        protoimpl.UnknownFields
+	sizeCache            protoimpl.SizeCache
+}
+
+func (x *ServerSecurity) Reset() {
+	*x = ServerSecurity{}
+	mi := &file_llmos_v1_api_proto_msgTypes[32]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ServerSecurity) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ServerSecurity) ProtoMessage() {}
+
+func (x *ServerSecurity) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_api_proto_msgTypes[32]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ServerSecurity.ProtoReflect.Descriptor instead.
+func (*ServerSecurity) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{32}
+}
+
+func (x *ServerSecurity) GetHost() string {
+	if x != nil {
+		return x.Host
+	}
+	return ""
+}
+
+func (x *ServerSecurity) GetBootId() string {
+	if x != nil {
+		return x.BootId
+	}
+	return ""
+}
+
+func (x *ServerSecurity) GetUnixUser() string {
+	if x != nil {
+		return x.UnixUser
+	}
+	return ""
+}
+
+func (x *ServerSecurity) GetMetricsWithoutToken() bool {
+	if x != nil {
+		return x.MetricsWithoutToken
+	}
+	return false
+}
+
+func (x *ServerSecurity) GetUnencryptedTransfers() bool {
+	if x != nil {
+		return x.UnencryptedTransfers
+	}
+	return false
+}
+
+func (x *ServerSecurity) GetGatewayAddr() string {
+	if x != nil {
+		return x.GatewayAddr
+	}
+	return ""
+}
+
+func (x *ServerSecurity) GetGatewayUrl() string {
+	if x != nil {
+		return x.GatewayUrl
+	}
+	return ""
+}
+
+func (x *ServerSecurity) GetGatewayTls() bool {
+	if x != nil {
+		return x.GatewayTls
+	}
+	return false
+}
+
+func (x *ServerSecurity) GetGatewayKeysOptional() bool {
+	if x != nil {
+		return x.GatewayKeysOptional
+	}
+	return false
+}
+
+type CheckSecurityRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CheckSecurityRequest) Reset() {
+	*x = CheckSecurityRequest{}
+	mi := &file_llmos_v1_api_proto_msgTypes[33]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CheckSecurityRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CheckSecurityRequest) ProtoMessage() {}
+
+func (x *CheckSecurityRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_api_proto_msgTypes[33]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CheckSecurityRequest.ProtoReflect.Descriptor instead.
+func (*CheckSecurityRequest) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{33}
+}
+
+// SecurityReport is the result of CheckSecurity.
+type SecurityReport struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Findings      []*SecurityFinding     `protobuf:"bytes,1,rep,name=findings,proto3" json:"findings,omitempty"` // Gaps precede notes.
+	Gaps          int32                  `protobuf:"varint,2,opt,name=gaps,proto3" json:"gaps,omitempty"`        // Number of findings that are gaps. The cluster passes the check if gaps is 0.
+	Notes         int32                  `protobuf:"varint,3,opt,name=notes,proto3" json:"notes,omitempty"`      // Number of findings that are notes.
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SecurityReport) Reset() {
+	*x = SecurityReport{}
+	mi := &file_llmos_v1_api_proto_msgTypes[34]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SecurityReport) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SecurityReport) ProtoMessage() {}
+
+func (x *SecurityReport) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_api_proto_msgTypes[34]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SecurityReport.ProtoReflect.Descriptor instead.
+func (*SecurityReport) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{34}
+}
+
+func (x *SecurityReport) GetFindings() []*SecurityFinding {
+	if x != nil {
+		return x.Findings
+	}
+	return nil
+}
+
+func (x *SecurityReport) GetGaps() int32 {
+	if x != nil {
+		return x.Gaps
+	}
+	return 0
+}
+
+func (x *SecurityReport) GetNotes() int32 {
+	if x != nil {
+		return x.Notes
+	}
+	return 0
+}
+
+// SecurityFinding is one failed rule of the security checklist.
+type SecurityFinding struct {
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Id       string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"` // Stable name of the rule, such as "tasks-run-as-root".
+	Severity SecuritySeverity       `protobuf:"varint,2,opt,name=severity,proto3,enum=llmos.v1.SecuritySeverity" json:"severity,omitempty"`
+	Problem  string                 `protobuf:"bytes,3,opt,name=problem,proto3" json:"problem,omitempty"`
+	// Type of the affected objects, such as "node" or "queue". Empty if the finding concerns the cluster.
+	ObjectKind  string   `protobuf:"bytes,4,opt,name=object_kind,json=objectKind,proto3" json:"object_kind,omitempty"`
+	Objects     []string `protobuf:"bytes,5,rep,name=objects,proto3" json:"objects,omitempty"`                             // The first 100 affected objects, sorted by name.
+	ObjectCount int32    `protobuf:"varint,6,opt,name=object_count,json=objectCount,proto3" json:"object_count,omitempty"` // Number of affected objects, including the omitted objects.
+	Fix         string   `protobuf:"bytes,7,opt,name=fix,proto3" json:"fix,omitempty"`                                     // Instructions that remove the finding.
+	// Shell commands for the fix. Words in capitals, such as FILE, are placeholders.
+	Commands      []string `protobuf:"bytes,8,rep,name=commands,proto3" json:"commands,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SecurityFinding) Reset() {
+	*x = SecurityFinding{}
+	mi := &file_llmos_v1_api_proto_msgTypes[35]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SecurityFinding) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SecurityFinding) ProtoMessage() {}
+
+func (x *SecurityFinding) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_api_proto_msgTypes[35]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SecurityFinding.ProtoReflect.Descriptor instead.
+func (*SecurityFinding) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{35}
+}
+
+func (x *SecurityFinding) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *SecurityFinding) GetSeverity() SecuritySeverity {
+	if x != nil {
+		return x.Severity
+	}
+	return SecuritySeverity_SECURITY_SEVERITY_UNSPECIFIED
+}
+
+func (x *SecurityFinding) GetProblem() string {
+	if x != nil {
+		return x.Problem
+	}
+	return ""
+}
+
+func (x *SecurityFinding) GetObjectKind() string {
+	if x != nil {
+		return x.ObjectKind
+	}
+	return ""
+}
+
+func (x *SecurityFinding) GetObjects() []string {
+	if x != nil {
+		return x.Objects
+	}
+	return nil
+}
+
+func (x *SecurityFinding) GetObjectCount() int32 {
+	if x != nil {
+		return x.ObjectCount
+	}
+	return 0
+}
+
+func (x *SecurityFinding) GetFix() string {
+	if x != nil {
+		return x.Fix
+	}
+	return ""
+}
+
+func (x *SecurityFinding) GetCommands() []string {
+	if x != nil {
+		return x.Commands
+	}
+	return nil
+}
+
 type GetSchedulerConfigRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -2144,7 +2591,7 @@ type GetSchedulerConfigRequest struct {
 
 func (x *GetSchedulerConfigRequest) Reset() {
 	*x = GetSchedulerConfigRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[31]
+	mi := &file_llmos_v1_api_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2156,7 +2603,7 @@ func (x *GetSchedulerConfigRequest) String() string {
 func (*GetSchedulerConfigRequest) ProtoMessage() {}
 
 func (x *GetSchedulerConfigRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[31]
+	mi := &file_llmos_v1_api_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2169,7 +2616,7 @@ func (x *GetSchedulerConfigRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetSchedulerConfigRequest.ProtoReflect.Descriptor instead.
 func (*GetSchedulerConfigRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{31}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{36}
 }
 
 type SetSchedulerConfigRequest struct {
@@ -2181,7 +2628,7 @@ type SetSchedulerConfigRequest struct {
 
 func (x *SetSchedulerConfigRequest) Reset() {
 	*x = SetSchedulerConfigRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[32]
+	mi := &file_llmos_v1_api_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2193,7 +2640,7 @@ func (x *SetSchedulerConfigRequest) String() string {
 func (*SetSchedulerConfigRequest) ProtoMessage() {}
 
 func (x *SetSchedulerConfigRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[32]
+	mi := &file_llmos_v1_api_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2206,7 +2653,7 @@ func (x *SetSchedulerConfigRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetSchedulerConfigRequest.ProtoReflect.Descriptor instead.
 func (*SetSchedulerConfigRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{32}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *SetSchedulerConfigRequest) GetConfig() *SchedulerConfig {
@@ -2218,14 +2665,15 @@ func (x *SetSchedulerConfigRequest) GetConfig() *SchedulerConfig {
 
 type SetSchedulerConfigResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Index         uint64                 `protobuf:"varint,1,opt,name=index,proto3" json:"index,omitempty"` // State index at which the change was committed.
+	Index         uint64                 `protobuf:"varint,1,opt,name=index,proto3" json:"index,omitempty"`         // State index at which the change was committed.
+	Warnings      []string               `protobuf:"bytes,1200,rep,name=warnings,proto3" json:"warnings,omitempty"` // Consequences of the change that need attention.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *SetSchedulerConfigResponse) Reset() {
 	*x = SetSchedulerConfigResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[33]
+	mi := &file_llmos_v1_api_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2237,7 +2685,7 @@ func (x *SetSchedulerConfigResponse) String() string {
 func (*SetSchedulerConfigResponse) ProtoMessage() {}
 
 func (x *SetSchedulerConfigResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[33]
+	mi := &file_llmos_v1_api_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2250,7 +2698,7 @@ func (x *SetSchedulerConfigResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetSchedulerConfigResponse.ProtoReflect.Descriptor instead.
 func (*SetSchedulerConfigResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{33}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *SetSchedulerConfigResponse) GetIndex() uint64 {
@@ -2258,6 +2706,13 @@ func (x *SetSchedulerConfigResponse) GetIndex() uint64 {
 		return x.Index
 	}
 	return 0
+}
+
+func (x *SetSchedulerConfigResponse) GetWarnings() []string {
+	if x != nil {
+		return x.Warnings
+	}
+	return nil
 }
 
 type DrainNodeRequest struct {
@@ -2275,7 +2730,7 @@ type DrainNodeRequest struct {
 
 func (x *DrainNodeRequest) Reset() {
 	*x = DrainNodeRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[34]
+	mi := &file_llmos_v1_api_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2287,7 +2742,7 @@ func (x *DrainNodeRequest) String() string {
 func (*DrainNodeRequest) ProtoMessage() {}
 
 func (x *DrainNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[34]
+	mi := &file_llmos_v1_api_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2300,7 +2755,7 @@ func (x *DrainNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainNodeRequest.ProtoReflect.Descriptor instead.
 func (*DrainNodeRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{34}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *DrainNodeRequest) GetNodeId() string {
@@ -2342,7 +2797,7 @@ type DrainNodeResponse struct {
 
 func (x *DrainNodeResponse) Reset() {
 	*x = DrainNodeResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[35]
+	mi := &file_llmos_v1_api_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2354,7 +2809,7 @@ func (x *DrainNodeResponse) String() string {
 func (*DrainNodeResponse) ProtoMessage() {}
 
 func (x *DrainNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[35]
+	mi := &file_llmos_v1_api_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2367,7 +2822,7 @@ func (x *DrainNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainNodeResponse.ProtoReflect.Descriptor instead.
 func (*DrainNodeResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{35}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *DrainNodeResponse) GetIndex() uint64 {
@@ -2396,7 +2851,7 @@ type ListCheckpointsRequest struct {
 
 func (x *ListCheckpointsRequest) Reset() {
 	*x = ListCheckpointsRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[36]
+	mi := &file_llmos_v1_api_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2408,7 +2863,7 @@ func (x *ListCheckpointsRequest) String() string {
 func (*ListCheckpointsRequest) ProtoMessage() {}
 
 func (x *ListCheckpointsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[36]
+	mi := &file_llmos_v1_api_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2421,7 +2876,7 @@ func (x *ListCheckpointsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListCheckpointsRequest.ProtoReflect.Descriptor instead.
 func (*ListCheckpointsRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{36}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *ListCheckpointsRequest) GetJobId() string {
@@ -2460,7 +2915,7 @@ type ListCheckpointsResponse struct {
 
 func (x *ListCheckpointsResponse) Reset() {
 	*x = ListCheckpointsResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[37]
+	mi := &file_llmos_v1_api_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2472,7 +2927,7 @@ func (x *ListCheckpointsResponse) String() string {
 func (*ListCheckpointsResponse) ProtoMessage() {}
 
 func (x *ListCheckpointsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[37]
+	mi := &file_llmos_v1_api_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2485,7 +2940,7 @@ func (x *ListCheckpointsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListCheckpointsResponse.ProtoReflect.Descriptor instead.
 func (*ListCheckpointsResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{37}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *ListCheckpointsResponse) GetJobId() string {
@@ -2569,7 +3024,7 @@ type CheckpointView struct {
 
 func (x *CheckpointView) Reset() {
 	*x = CheckpointView{}
-	mi := &file_llmos_v1_api_proto_msgTypes[38]
+	mi := &file_llmos_v1_api_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2581,7 +3036,7 @@ func (x *CheckpointView) String() string {
 func (*CheckpointView) ProtoMessage() {}
 
 func (x *CheckpointView) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[38]
+	mi := &file_llmos_v1_api_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2594,7 +3049,7 @@ func (x *CheckpointView) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckpointView.ProtoReflect.Descriptor instead.
 func (*CheckpointView) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{38}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *CheckpointView) GetEpoch() uint64 {
@@ -2691,7 +3146,7 @@ type GetForecastRequest struct {
 
 func (x *GetForecastRequest) Reset() {
 	*x = GetForecastRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[39]
+	mi := &file_llmos_v1_api_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2703,7 +3158,7 @@ func (x *GetForecastRequest) String() string {
 func (*GetForecastRequest) ProtoMessage() {}
 
 func (x *GetForecastRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[39]
+	mi := &file_llmos_v1_api_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2716,7 +3171,7 @@ func (x *GetForecastRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetForecastRequest.ProtoReflect.Descriptor instead.
 func (*GetForecastRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{39}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *GetForecastRequest) GetJobId() string {
@@ -2744,7 +3199,7 @@ type Forecast struct {
 
 func (x *Forecast) Reset() {
 	*x = Forecast{}
-	mi := &file_llmos_v1_api_proto_msgTypes[40]
+	mi := &file_llmos_v1_api_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2756,7 +3211,7 @@ func (x *Forecast) String() string {
 func (*Forecast) ProtoMessage() {}
 
 func (x *Forecast) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[40]
+	mi := &file_llmos_v1_api_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2769,7 +3224,7 @@ func (x *Forecast) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Forecast.ProtoReflect.Descriptor instead.
 func (*Forecast) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{40}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *Forecast) GetJobId() string {
@@ -2814,7 +3269,7 @@ type ForecastSeries struct {
 
 func (x *ForecastSeries) Reset() {
 	*x = ForecastSeries{}
-	mi := &file_llmos_v1_api_proto_msgTypes[41]
+	mi := &file_llmos_v1_api_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2826,7 +3281,7 @@ func (x *ForecastSeries) String() string {
 func (*ForecastSeries) ProtoMessage() {}
 
 func (x *ForecastSeries) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[41]
+	mi := &file_llmos_v1_api_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2839,7 +3294,7 @@ func (x *ForecastSeries) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForecastSeries.ProtoReflect.Descriptor instead.
 func (*ForecastSeries) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{41}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *ForecastSeries) GetResource() string {
@@ -2919,7 +3374,7 @@ type ForecastPoint struct {
 
 func (x *ForecastPoint) Reset() {
 	*x = ForecastPoint{}
-	mi := &file_llmos_v1_api_proto_msgTypes[42]
+	mi := &file_llmos_v1_api_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2931,7 +3386,7 @@ func (x *ForecastPoint) String() string {
 func (*ForecastPoint) ProtoMessage() {}
 
 func (x *ForecastPoint) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[42]
+	mi := &file_llmos_v1_api_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2944,7 +3399,7 @@ func (x *ForecastPoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForecastPoint.ProtoReflect.Descriptor instead.
 func (*ForecastPoint) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{42}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *ForecastPoint) GetTimeMs() int64 {
@@ -2986,7 +3441,7 @@ type WatchChangesRequest struct {
 
 func (x *WatchChangesRequest) Reset() {
 	*x = WatchChangesRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[43]
+	mi := &file_llmos_v1_api_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2998,7 +3453,7 @@ func (x *WatchChangesRequest) String() string {
 func (*WatchChangesRequest) ProtoMessage() {}
 
 func (x *WatchChangesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[43]
+	mi := &file_llmos_v1_api_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3011,7 +3466,7 @@ func (x *WatchChangesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchChangesRequest.ProtoReflect.Descriptor instead.
 func (*WatchChangesRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{43}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *WatchChangesRequest) GetAfterIndex() uint64 {
@@ -3041,7 +3496,7 @@ type Changes struct {
 
 func (x *Changes) Reset() {
 	*x = Changes{}
-	mi := &file_llmos_v1_api_proto_msgTypes[44]
+	mi := &file_llmos_v1_api_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3053,7 +3508,7 @@ func (x *Changes) String() string {
 func (*Changes) ProtoMessage() {}
 
 func (x *Changes) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[44]
+	mi := &file_llmos_v1_api_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3066,7 +3521,7 @@ func (x *Changes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Changes.ProtoReflect.Descriptor instead.
 func (*Changes) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{44}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *Changes) GetIndex() uint64 {
@@ -3118,7 +3573,7 @@ type UpdateJobsRequest struct {
 
 func (x *UpdateJobsRequest) Reset() {
 	*x = UpdateJobsRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[45]
+	mi := &file_llmos_v1_api_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3130,7 +3585,7 @@ func (x *UpdateJobsRequest) String() string {
 func (*UpdateJobsRequest) ProtoMessage() {}
 
 func (x *UpdateJobsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[45]
+	mi := &file_llmos_v1_api_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3143,7 +3598,7 @@ func (x *UpdateJobsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateJobsRequest.ProtoReflect.Descriptor instead.
 func (*UpdateJobsRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{45}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *UpdateJobsRequest) GetJobIds() []string {
@@ -3178,7 +3633,7 @@ type UpdateJobsResponse struct {
 
 func (x *UpdateJobsResponse) Reset() {
 	*x = UpdateJobsResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[46]
+	mi := &file_llmos_v1_api_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3190,7 +3645,7 @@ func (x *UpdateJobsResponse) String() string {
 func (*UpdateJobsResponse) ProtoMessage() {}
 
 func (x *UpdateJobsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[46]
+	mi := &file_llmos_v1_api_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3203,7 +3658,7 @@ func (x *UpdateJobsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateJobsResponse.ProtoReflect.Descriptor instead.
 func (*UpdateJobsResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{46}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *UpdateJobsResponse) GetJobs() []*JobView {
@@ -3239,7 +3694,7 @@ type GetSeriesRequest struct {
 
 func (x *GetSeriesRequest) Reset() {
 	*x = GetSeriesRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[47]
+	mi := &file_llmos_v1_api_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3251,7 +3706,7 @@ func (x *GetSeriesRequest) String() string {
 func (*GetSeriesRequest) ProtoMessage() {}
 
 func (x *GetSeriesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[47]
+	mi := &file_llmos_v1_api_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3264,7 +3719,7 @@ func (x *GetSeriesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetSeriesRequest.ProtoReflect.Descriptor instead.
 func (*GetSeriesRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{47}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *GetSeriesRequest) GetJobId() string {
@@ -3318,7 +3773,7 @@ type GetSeriesResponse struct {
 
 func (x *GetSeriesResponse) Reset() {
 	*x = GetSeriesResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[48]
+	mi := &file_llmos_v1_api_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3330,7 +3785,7 @@ func (x *GetSeriesResponse) String() string {
 func (*GetSeriesResponse) ProtoMessage() {}
 
 func (x *GetSeriesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[48]
+	mi := &file_llmos_v1_api_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3343,7 +3798,7 @@ func (x *GetSeriesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetSeriesResponse.ProtoReflect.Descriptor instead.
 func (*GetSeriesResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{48}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *GetSeriesResponse) GetFromMs() int64 {
@@ -3384,7 +3839,7 @@ type Series struct {
 
 func (x *Series) Reset() {
 	*x = Series{}
-	mi := &file_llmos_v1_api_proto_msgTypes[49]
+	mi := &file_llmos_v1_api_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3396,7 +3851,7 @@ func (x *Series) String() string {
 func (*Series) ProtoMessage() {}
 
 func (x *Series) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[49]
+	mi := &file_llmos_v1_api_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3409,7 +3864,7 @@ func (x *Series) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Series.ProtoReflect.Descriptor instead.
 func (*Series) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{49}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *Series) GetName() string {
@@ -3477,7 +3932,7 @@ type GetReportRequest struct {
 
 func (x *GetReportRequest) Reset() {
 	*x = GetReportRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[50]
+	mi := &file_llmos_v1_api_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3489,7 +3944,7 @@ func (x *GetReportRequest) String() string {
 func (*GetReportRequest) ProtoMessage() {}
 
 func (x *GetReportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[50]
+	mi := &file_llmos_v1_api_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3502,7 +3957,7 @@ func (x *GetReportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetReportRequest.ProtoReflect.Descriptor instead.
 func (*GetReportRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{50}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *GetReportRequest) GetJobId() string {
@@ -3541,7 +3996,7 @@ type JobReport struct {
 
 func (x *JobReport) Reset() {
 	*x = JobReport{}
-	mi := &file_llmos_v1_api_proto_msgTypes[51]
+	mi := &file_llmos_v1_api_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3553,7 +4008,7 @@ func (x *JobReport) String() string {
 func (*JobReport) ProtoMessage() {}
 
 func (x *JobReport) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[51]
+	mi := &file_llmos_v1_api_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3566,7 +4021,7 @@ func (x *JobReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobReport.ProtoReflect.Descriptor instead.
 func (*JobReport) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{51}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *JobReport) GetJobId() string {
@@ -3663,7 +4118,7 @@ type TimePart struct {
 
 func (x *TimePart) Reset() {
 	*x = TimePart{}
-	mi := &file_llmos_v1_api_proto_msgTypes[52]
+	mi := &file_llmos_v1_api_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3675,7 +4130,7 @@ func (x *TimePart) String() string {
 func (*TimePart) ProtoMessage() {}
 
 func (x *TimePart) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[52]
+	mi := &file_llmos_v1_api_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3688,7 +4143,7 @@ func (x *TimePart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TimePart.ProtoReflect.Descriptor instead.
 func (*TimePart) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{52}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *TimePart) GetName() string {
@@ -3730,7 +4185,7 @@ type TimeLoss struct {
 
 func (x *TimeLoss) Reset() {
 	*x = TimeLoss{}
-	mi := &file_llmos_v1_api_proto_msgTypes[53]
+	mi := &file_llmos_v1_api_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3742,7 +4197,7 @@ func (x *TimeLoss) String() string {
 func (*TimeLoss) ProtoMessage() {}
 
 func (x *TimeLoss) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[53]
+	mi := &file_llmos_v1_api_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3755,7 +4210,7 @@ func (x *TimeLoss) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TimeLoss.ProtoReflect.Descriptor instead.
 func (*TimeLoss) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{53}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *TimeLoss) GetEpoch() uint64 {
@@ -3803,7 +4258,7 @@ type WatchJobRequest struct {
 
 func (x *WatchJobRequest) Reset() {
 	*x = WatchJobRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[54]
+	mi := &file_llmos_v1_api_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3815,7 +4270,7 @@ func (x *WatchJobRequest) String() string {
 func (*WatchJobRequest) ProtoMessage() {}
 
 func (x *WatchJobRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[54]
+	mi := &file_llmos_v1_api_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3828,7 +4283,7 @@ func (x *WatchJobRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchJobRequest.ProtoReflect.Descriptor instead.
 func (*WatchJobRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{54}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *WatchJobRequest) GetJobId() string {
@@ -3863,7 +4318,7 @@ type ListNodesRequest struct {
 
 func (x *ListNodesRequest) Reset() {
 	*x = ListNodesRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[55]
+	mi := &file_llmos_v1_api_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3875,7 +4330,7 @@ func (x *ListNodesRequest) String() string {
 func (*ListNodesRequest) ProtoMessage() {}
 
 func (x *ListNodesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[55]
+	mi := &file_llmos_v1_api_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3888,7 +4343,7 @@ func (x *ListNodesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNodesRequest.ProtoReflect.Descriptor instead.
 func (*ListNodesRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{55}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *ListNodesRequest) GetStale() bool {
@@ -3950,14 +4405,16 @@ type NodeView struct {
 	// milliseconds. 0 if automatic removal is off.
 	RemoveAfterMs int64 `protobuf:"varint,1012,opt,name=remove_after_ms,json=removeAfterMs,proto3" json:"remove_after_ms,omitempty"`
 	// For an unreachable ephemeral node: why the node cannot be removed automatically.
-	KeptReason    string `protobuf:"bytes,1013,opt,name=kept_reason,json=keptReason,proto3" json:"kept_reason,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	KeptReason string `protobuf:"bytes,1013,opt,name=kept_reason,json=keptReason,proto3" json:"kept_reason,omitempty"`
+	// Why the node's task sandbox is missing or incomplete. Empty if the node has a sandbox.
+	SandboxProblem string `protobuf:"bytes,1200,opt,name=sandbox_problem,json=sandboxProblem,proto3" json:"sandbox_problem,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *NodeView) Reset() {
 	*x = NodeView{}
-	mi := &file_llmos_v1_api_proto_msgTypes[56]
+	mi := &file_llmos_v1_api_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3969,7 +4426,7 @@ func (x *NodeView) String() string {
 func (*NodeView) ProtoMessage() {}
 
 func (x *NodeView) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[56]
+	mi := &file_llmos_v1_api_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3982,7 +4439,7 @@ func (x *NodeView) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeView.ProtoReflect.Descriptor instead.
 func (*NodeView) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{56}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *NodeView) GetNode() *Node {
@@ -4062,18 +4519,27 @@ func (x *NodeView) GetKeptReason() string {
 	return ""
 }
 
+func (x *NodeView) GetSandboxProblem() string {
+	if x != nil {
+		return x.SandboxProblem
+	}
+	return ""
+}
+
 type ListNodesResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Nodes         []*NodeView            `protobuf:"bytes,1,rep,name=nodes,proto3" json:"nodes,omitempty"`  // Sorted by ID.
-	Index         uint64                 `protobuf:"varint,2,opt,name=index,proto3" json:"index,omitempty"` // State index at which the data was read.
-	More          bool                   `protobuf:"varint,565,opt,name=more,proto3" json:"more,omitempty"` // True if more results exist beyond the limit.
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Nodes []*NodeView            `protobuf:"bytes,1,rep,name=nodes,proto3" json:"nodes,omitempty"`  // Sorted by ID.
+	Index uint64                 `protobuf:"varint,2,opt,name=index,proto3" json:"index,omitempty"` // State index at which the data was read.
+	More  bool                   `protobuf:"varint,565,opt,name=more,proto3" json:"more,omitempty"` // True if more results exist beyond the limit.
+	// True if the cluster has several users, or if security.multi_team is on.
+	MultiUser     bool `protobuf:"varint,1200,opt,name=multi_user,json=multiUser,proto3" json:"multi_user,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ListNodesResponse) Reset() {
 	*x = ListNodesResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[57]
+	mi := &file_llmos_v1_api_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4085,7 +4551,7 @@ func (x *ListNodesResponse) String() string {
 func (*ListNodesResponse) ProtoMessage() {}
 
 func (x *ListNodesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[57]
+	mi := &file_llmos_v1_api_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4098,7 +4564,7 @@ func (x *ListNodesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNodesResponse.ProtoReflect.Descriptor instead.
 func (*ListNodesResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{57}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *ListNodesResponse) GetNodes() []*NodeView {
@@ -4122,6 +4588,13 @@ func (x *ListNodesResponse) GetMore() bool {
 	return false
 }
 
+func (x *ListNodesResponse) GetMultiUser() bool {
+	if x != nil {
+		return x.MultiUser
+	}
+	return false
+}
+
 type RemoveNodeRequest struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	NodeId string                 `protobuf:"bytes,1,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
@@ -4137,7 +4610,7 @@ type RemoveNodeRequest struct {
 
 func (x *RemoveNodeRequest) Reset() {
 	*x = RemoveNodeRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[58]
+	mi := &file_llmos_v1_api_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4149,7 +4622,7 @@ func (x *RemoveNodeRequest) String() string {
 func (*RemoveNodeRequest) ProtoMessage() {}
 
 func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[58]
+	mi := &file_llmos_v1_api_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4162,7 +4635,7 @@ func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeRequest.ProtoReflect.Descriptor instead.
 func (*RemoveNodeRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{58}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *RemoveNodeRequest) GetNodeId() string {
@@ -4197,7 +4670,7 @@ type RemoveNodeResponse struct {
 
 func (x *RemoveNodeResponse) Reset() {
 	*x = RemoveNodeResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[59]
+	mi := &file_llmos_v1_api_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4209,7 +4682,7 @@ func (x *RemoveNodeResponse) String() string {
 func (*RemoveNodeResponse) ProtoMessage() {}
 
 func (x *RemoveNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[59]
+	mi := &file_llmos_v1_api_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4222,7 +4695,7 @@ func (x *RemoveNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeResponse.ProtoReflect.Descriptor instead.
 func (*RemoveNodeResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{59}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *RemoveNodeResponse) GetLastCopies() *ContentSummary {
@@ -4247,7 +4720,7 @@ type ContentSummary struct {
 
 func (x *ContentSummary) Reset() {
 	*x = ContentSummary{}
-	mi := &file_llmos_v1_api_proto_msgTypes[60]
+	mi := &file_llmos_v1_api_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4259,7 +4732,7 @@ func (x *ContentSummary) String() string {
 func (*ContentSummary) ProtoMessage() {}
 
 func (x *ContentSummary) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[60]
+	mi := &file_llmos_v1_api_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4272,7 +4745,7 @@ func (x *ContentSummary) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContentSummary.ProtoReflect.Descriptor instead.
 func (*ContentSummary) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{60}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *ContentSummary) GetArtifactVersions() int32 {
@@ -4320,7 +4793,7 @@ type ContentHealth struct {
 
 func (x *ContentHealth) Reset() {
 	*x = ContentHealth{}
-	mi := &file_llmos_v1_api_proto_msgTypes[61]
+	mi := &file_llmos_v1_api_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4332,7 +4805,7 @@ func (x *ContentHealth) String() string {
 func (*ContentHealth) ProtoMessage() {}
 
 func (x *ContentHealth) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[61]
+	mi := &file_llmos_v1_api_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4345,7 +4818,7 @@ func (x *ContentHealth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContentHealth.ProtoReflect.Descriptor instead.
 func (*ContentHealth) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{61}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *ContentHealth) GetLost() *ContentSummary {
@@ -4386,7 +4859,7 @@ type GetStatusRequest struct {
 
 func (x *GetStatusRequest) Reset() {
 	*x = GetStatusRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[62]
+	mi := &file_llmos_v1_api_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4398,7 +4871,7 @@ func (x *GetStatusRequest) String() string {
 func (*GetStatusRequest) ProtoMessage() {}
 
 func (x *GetStatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[62]
+	mi := &file_llmos_v1_api_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4411,7 +4884,7 @@ func (x *GetStatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetStatusRequest.ProtoReflect.Descriptor instead.
 func (*GetStatusRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{62}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *GetStatusRequest) GetLocal() bool {
@@ -4448,14 +4921,17 @@ type ServerStatus struct {
 	// Human-readable name. Empty if the leader has not learned the name yet.
 	Name string `protobuf:"bytes,310,opt,name=name,proto3" json:"name,omitempty"`
 	// Number of audit log entries that the server failed to write since startup.
-	AuditLost     uint64 `protobuf:"varint,400,opt,name=audit_lost,json=auditLost,proto3" json:"audit_lost,omitempty"`
+	AuditLost uint64 `protobuf:"varint,400,opt,name=audit_lost,json=auditLost,proto3" json:"audit_lost,omitempty"`
+	// The server's security settings. Set only for administrators, and only if the server is reachable
+	// and reports its settings.
+	Security      *ServerSecurity `protobuf:"bytes,1200,opt,name=security,proto3" json:"security,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ServerStatus) Reset() {
 	*x = ServerStatus{}
-	mi := &file_llmos_v1_api_proto_msgTypes[63]
+	mi := &file_llmos_v1_api_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4467,7 +4943,7 @@ func (x *ServerStatus) String() string {
 func (*ServerStatus) ProtoMessage() {}
 
 func (x *ServerStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[63]
+	mi := &file_llmos_v1_api_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4480,7 +4956,7 @@ func (x *ServerStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServerStatus.ProtoReflect.Descriptor instead.
 func (*ServerStatus) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{63}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *ServerStatus) GetId() string {
@@ -4560,6 +5036,13 @@ func (x *ServerStatus) GetAuditLost() uint64 {
 	return 0
 }
 
+func (x *ServerStatus) GetSecurity() *ServerSecurity {
+	if x != nil {
+		return x.Security
+	}
+	return nil
+}
+
 // ClusterStatus is the status of the cluster as seen by the responding server.
 type ClusterStatus struct {
 	state        protoimpl.MessageState `protogen:"open.v1"`
@@ -4634,13 +5117,19 @@ type ClusterStatus struct {
 	Content *ContentHealth `protobuf:"bytes,920,opt,name=content,proto3" json:"content,omitempty"`
 	// Free space on the file system of the responding server's data directory. 0 if unknown.
 	DiskFreeBytes int64 `protobuf:"varint,990,opt,name=disk_free_bytes,json=diskFreeBytes,proto3" json:"disk_free_bytes,omitempty"`
+	// Number of nodes with each sandbox problem (see NodeView.sandbox_problem). Not set if the request
+	// sets local.
+	SandboxProblems map[string]int32 `protobuf:"bytes,1200,rep,name=sandbox_problems,json=sandboxProblems,proto3" json:"sandbox_problems,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
+	// True if the cluster has several users, or if security.multi_team is on. Not set if the request
+	// sets local.
+	MultiUser     bool `protobuf:"varint,1201,opt,name=multi_user,json=multiUser,proto3" json:"multi_user,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ClusterStatus) Reset() {
 	*x = ClusterStatus{}
-	mi := &file_llmos_v1_api_proto_msgTypes[64]
+	mi := &file_llmos_v1_api_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4652,7 +5141,7 @@ func (x *ClusterStatus) String() string {
 func (*ClusterStatus) ProtoMessage() {}
 
 func (x *ClusterStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[64]
+	mi := &file_llmos_v1_api_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4665,7 +5154,7 @@ func (x *ClusterStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterStatus.ProtoReflect.Descriptor instead.
 func (*ClusterStatus) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{64}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *ClusterStatus) GetClusterId() string {
@@ -4948,6 +5437,20 @@ func (x *ClusterStatus) GetDiskFreeBytes() int64 {
 	return 0
 }
 
+func (x *ClusterStatus) GetSandboxProblems() map[string]int32 {
+	if x != nil {
+		return x.SandboxProblems
+	}
+	return nil
+}
+
+func (x *ClusterStatus) GetMultiUser() bool {
+	if x != nil {
+		return x.MultiUser
+	}
+	return false
+}
+
 // Upgrade is the progress of raising the state version, which is the version of the replicated
 // state's format. The state version can be raised after every server's binary supports a newer
 // version.
@@ -4971,7 +5474,7 @@ type Upgrade struct {
 
 func (x *Upgrade) Reset() {
 	*x = Upgrade{}
-	mi := &file_llmos_v1_api_proto_msgTypes[65]
+	mi := &file_llmos_v1_api_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4983,7 +5486,7 @@ func (x *Upgrade) String() string {
 func (*Upgrade) ProtoMessage() {}
 
 func (x *Upgrade) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[65]
+	mi := &file_llmos_v1_api_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4996,7 +5499,7 @@ func (x *Upgrade) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Upgrade.ProtoReflect.Descriptor instead.
 func (*Upgrade) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{65}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *Upgrade) GetStateVersion() uint32 {
@@ -5042,7 +5545,7 @@ type FinishUpgradeRequest struct {
 
 func (x *FinishUpgradeRequest) Reset() {
 	*x = FinishUpgradeRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[66]
+	mi := &file_llmos_v1_api_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5054,7 +5557,7 @@ func (x *FinishUpgradeRequest) String() string {
 func (*FinishUpgradeRequest) ProtoMessage() {}
 
 func (x *FinishUpgradeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[66]
+	mi := &file_llmos_v1_api_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5067,7 +5570,7 @@ func (x *FinishUpgradeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinishUpgradeRequest.ProtoReflect.Descriptor instead.
 func (*FinishUpgradeRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{66}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{71}
 }
 
 // RemoveServerRequest permanently removes a server from the cluster.
@@ -5089,7 +5592,7 @@ type RemoveServerRequest struct {
 
 func (x *RemoveServerRequest) Reset() {
 	*x = RemoveServerRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[67]
+	mi := &file_llmos_v1_api_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5101,7 +5604,7 @@ func (x *RemoveServerRequest) String() string {
 func (*RemoveServerRequest) ProtoMessage() {}
 
 func (x *RemoveServerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[67]
+	mi := &file_llmos_v1_api_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5114,7 +5617,7 @@ func (x *RemoveServerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveServerRequest.ProtoReflect.Descriptor instead.
 func (*RemoveServerRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{67}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *RemoveServerRequest) GetServer() string {
@@ -5160,7 +5663,7 @@ type RemoveServerResponse struct {
 
 func (x *RemoveServerResponse) Reset() {
 	*x = RemoveServerResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[68]
+	mi := &file_llmos_v1_api_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5172,7 +5675,7 @@ func (x *RemoveServerResponse) String() string {
 func (*RemoveServerResponse) ProtoMessage() {}
 
 func (x *RemoveServerResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[68]
+	mi := &file_llmos_v1_api_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5185,7 +5688,7 @@ func (x *RemoveServerResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveServerResponse.ProtoReflect.Descriptor instead.
 func (*RemoveServerResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{68}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *RemoveServerResponse) GetServerId() string {
@@ -5219,7 +5722,7 @@ type HoldUpgradeRequest struct {
 
 func (x *HoldUpgradeRequest) Reset() {
 	*x = HoldUpgradeRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[69]
+	mi := &file_llmos_v1_api_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5231,7 +5734,7 @@ func (x *HoldUpgradeRequest) String() string {
 func (*HoldUpgradeRequest) ProtoMessage() {}
 
 func (x *HoldUpgradeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[69]
+	mi := &file_llmos_v1_api_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5244,7 +5747,7 @@ func (x *HoldUpgradeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HoldUpgradeRequest.ProtoReflect.Descriptor instead.
 func (*HoldUpgradeRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{69}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *HoldUpgradeRequest) GetRelease() bool {
@@ -5289,7 +5792,7 @@ type CreateJoinTokenRequest struct {
 
 func (x *CreateJoinTokenRequest) Reset() {
 	*x = CreateJoinTokenRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[70]
+	mi := &file_llmos_v1_api_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5301,7 +5804,7 @@ func (x *CreateJoinTokenRequest) String() string {
 func (*CreateJoinTokenRequest) ProtoMessage() {}
 
 func (x *CreateJoinTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[70]
+	mi := &file_llmos_v1_api_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5314,7 +5817,7 @@ func (x *CreateJoinTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateJoinTokenRequest.ProtoReflect.Descriptor instead.
 func (*CreateJoinTokenRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{70}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *CreateJoinTokenRequest) GetRole() MemberRole {
@@ -5394,7 +5897,7 @@ type CreateJoinTokenResponse struct {
 
 func (x *CreateJoinTokenResponse) Reset() {
 	*x = CreateJoinTokenResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[71]
+	mi := &file_llmos_v1_api_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5406,7 +5909,7 @@ func (x *CreateJoinTokenResponse) String() string {
 func (*CreateJoinTokenResponse) ProtoMessage() {}
 
 func (x *CreateJoinTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[71]
+	mi := &file_llmos_v1_api_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5419,7 +5922,7 @@ func (x *CreateJoinTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateJoinTokenResponse.ProtoReflect.Descriptor instead.
 func (*CreateJoinTokenResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{71}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *CreateJoinTokenResponse) GetToken() string {
@@ -5576,7 +6079,7 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\x11ListQueuesRequest\x12\x14\n" +
 	"\x05stale\x18\x01 \x01(\bR\x05stale\"A\n" +
 	"\x12ListQueuesResponse\x12+\n" +
-	"\x06queues\x18\x01 \x03(\v2\x13.llmos.v1.QueueViewR\x06queues\"\x9e\x02\n" +
+	"\x06queues\x18\x01 \x03(\v2\x13.llmos.v1.QueueViewR\x06queues\"\xdc\x02\n" +
 	"\tQueueView\x12%\n" +
 	"\x05queue\x18\x01 \x01(\v2\x0f.llmos.v1.QueueR\x05queue\x12\x18\n" +
 	"\arunning\x18\x02 \x01(\x05R\arunning\x12\x18\n" +
@@ -5588,7 +6091,8 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"fair_share\x18\a \x01(\x01R\tfairShare\x12\x1d\n" +
 	"\n" +
 	"past_usage\x18\b \x01(\x01R\tpastUsage\x12(\n" +
-	"\x04used\x18\t \x03(\v2\x14.llmos.v1.QuotaLimitR\x04used\"S\n" +
+	"\x04used\x18\t \x03(\v2\x14.llmos.v1.QuotaLimitR\x04used\x12<\n" +
+	"\teffective\x18\xb0\t \x01(\v2\x1d.llmos.v1.EffectiveQueueRulesR\teffective\"S\n" +
 	"\x10SetQueuesRequest\x12'\n" +
 	"\x06queues\x18\x01 \x03(\v2\x0f.llmos.v1.QueueR\x06queues\x12\x16\n" +
 	"\x06remove\x18\x02 \x03(\tR\x06remove\"F\n" +
@@ -5610,12 +6114,46 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\x05index\x18\x01 \x01(\x04R\x05index\"\x19\n" +
 	"\x17ListReservationsRequest\"U\n" +
 	"\x18ListReservationsResponse\x129\n" +
-	"\freservations\x18\x01 \x03(\v2\x15.llmos.v1.ReservationR\freservations\"\x1b\n" +
+	"\freservations\x18\x01 \x03(\v2\x15.llmos.v1.ReservationR\freservations\"\xd7\x01\n" +
+	"\x13EffectiveQueueRules\x12!\n" +
+	"\fpriority_max\x18\x01 \x01(\x05R\vpriorityMax\x12*\n" +
+	"\x11priority_max_from\x18\x02 \x01(\tR\x0fpriorityMaxFrom\x12\x1a\n" +
+	"\bisolated\x18\x03 \x01(\bR\bisolated\x12#\n" +
+	"\risolated_from\x18\x04 \x01(\tR\fisolatedFrom\x120\n" +
+	"\anetwork\x18\x05 \x01(\x0e2\x16.llmos.v1.NetworkReachR\anetwork\"\xdc\x02\n" +
+	"\x0eServerSecurity\x12\x12\n" +
+	"\x04host\x18\x01 \x01(\tR\x04host\x12\x17\n" +
+	"\aboot_id\x18\x02 \x01(\tR\x06bootId\x12\x1b\n" +
+	"\tunix_user\x18\x03 \x01(\tR\bunixUser\x122\n" +
+	"\x15metrics_without_token\x18\x04 \x01(\bR\x13metricsWithoutToken\x123\n" +
+	"\x15unencrypted_transfers\x18\x05 \x01(\bR\x14unencryptedTransfers\x12!\n" +
+	"\fgateway_addr\x18\x06 \x01(\tR\vgatewayAddr\x12\x1f\n" +
+	"\vgateway_url\x18\a \x01(\tR\n" +
+	"gatewayUrl\x12\x1f\n" +
+	"\vgateway_tls\x18\b \x01(\bR\n" +
+	"gatewayTls\x122\n" +
+	"\x15gateway_keys_optional\x18\t \x01(\bR\x13gatewayKeysOptional\"\x16\n" +
+	"\x14CheckSecurityRequest\"q\n" +
+	"\x0eSecurityReport\x125\n" +
+	"\bfindings\x18\x01 \x03(\v2\x19.llmos.v1.SecurityFindingR\bfindings\x12\x12\n" +
+	"\x04gaps\x18\x02 \x01(\x05R\x04gaps\x12\x14\n" +
+	"\x05notes\x18\x03 \x01(\x05R\x05notes\"\xff\x01\n" +
+	"\x0fSecurityFinding\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x126\n" +
+	"\bseverity\x18\x02 \x01(\x0e2\x1a.llmos.v1.SecuritySeverityR\bseverity\x12\x18\n" +
+	"\aproblem\x18\x03 \x01(\tR\aproblem\x12\x1f\n" +
+	"\vobject_kind\x18\x04 \x01(\tR\n" +
+	"objectKind\x12\x18\n" +
+	"\aobjects\x18\x05 \x03(\tR\aobjects\x12!\n" +
+	"\fobject_count\x18\x06 \x01(\x05R\vobjectCount\x12\x10\n" +
+	"\x03fix\x18\a \x01(\tR\x03fix\x12\x1a\n" +
+	"\bcommands\x18\b \x03(\tR\bcommands\"\x1b\n" +
 	"\x19GetSchedulerConfigRequest\"N\n" +
 	"\x19SetSchedulerConfigRequest\x121\n" +
-	"\x06config\x18\x01 \x01(\v2\x19.llmos.v1.SchedulerConfigR\x06config\"2\n" +
+	"\x06config\x18\x01 \x01(\v2\x19.llmos.v1.SchedulerConfigR\x06config\"O\n" +
 	"\x1aSetSchedulerConfigResponse\x12\x14\n" +
-	"\x05index\x18\x01 \x01(\x04R\x05index\"{\n" +
+	"\x05index\x18\x01 \x01(\x04R\x05index\x12\x1b\n" +
+	"\bwarnings\x18\xb0\t \x03(\tR\bwarnings\"{\n" +
 	"\x10DrainNodeRequest\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12\x12\n" +
 	"\x04undo\x18\x02 \x01(\bR\x04undo\x12\"\n" +
@@ -5743,7 +6281,7 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\x06detail\x18\x02 \x01(\bR\x06detail\x12\x12\n" +
 	"\x04node\x18n \x01(\tR\x04node\x12\x15\n" +
 	"\x05limit\x18\xb5\x04 \x01(\x05R\x05limit\x12\x15\n" +
-	"\x05after\x18\xb6\x04 \x01(\tR\x05after\"\xc7\x03\n" +
+	"\x05after\x18\xb6\x04 \x01(\tR\x05after\"\xf1\x03\n" +
 	"\bNodeView\x12\"\n" +
 	"\x04node\x18\x01 \x01(\v2\x0e.llmos.v1.NodeR\x04node\x12/\n" +
 	"\aaccount\x18\x02 \x01(\v2\x15.llmos.v1.NodeAccountR\aaccount\x12\x14\n" +
@@ -5756,11 +6294,14 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\tephemeral\x18\xf3\a \x01(\bR\tephemeral\x12'\n" +
 	"\x0fremove_after_ms\x18\xf4\a \x01(\x03R\rremoveAfterMs\x12 \n" +
 	"\vkept_reason\x18\xf5\a \x01(\tR\n" +
-	"keptReason\"h\n" +
+	"keptReason\x12(\n" +
+	"\x0fsandbox_problem\x18\xb0\t \x01(\tR\x0esandboxProblem\"\x88\x01\n" +
 	"\x11ListNodesResponse\x12(\n" +
 	"\x05nodes\x18\x01 \x03(\v2\x12.llmos.v1.NodeViewR\x05nodes\x12\x14\n" +
 	"\x05index\x18\x02 \x01(\x04R\x05index\x12\x13\n" +
-	"\x04more\x18\xb5\x04 \x01(\bR\x04more\"\\\n" +
+	"\x04more\x18\xb5\x04 \x01(\bR\x04more\x12\x1e\n" +
+	"\n" +
+	"multi_user\x18\xb0\t \x01(\bR\tmultiUser\"\\\n" +
 	"\x11RemoveNodeRequest\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12\x17\n" +
 	"\x06revoke\x18\x9c\x04 \x01(\bR\x06revoke\x12\x15\n" +
@@ -5781,7 +6322,7 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\x10checkpoints_lost\x18\x04 \x01(\x03R\x0fcheckpointsLost\"@\n" +
 	"\x10GetStatusRequest\x12\x14\n" +
 	"\x05local\x18\x01 \x01(\bR\x05local\x12\x16\n" +
-	"\x06events\x18n \x01(\bR\x06events\"\xc1\x02\n" +
+	"\x06events\x18n \x01(\bR\x06events\"\xf8\x02\n" +
 	"\fServerStatus\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04addr\x18\x02 \x01(\tR\x04addr\x12\x14\n" +
@@ -5794,7 +6335,8 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\tunreached\x18\x8e\x02 \x01(\tR\tunreached\x12\x13\n" +
 	"\x04name\x18\xb6\x02 \x01(\tR\x04name\x12\x1e\n" +
 	"\n" +
-	"audit_lost\x18\x90\x03 \x01(\x04R\tauditLost\"\xa4\v\n" +
+	"audit_lost\x18\x90\x03 \x01(\x04R\tauditLost\x125\n" +
+	"\bsecurity\x18\xb0\t \x01(\v2\x18.llmos.v1.ServerSecurityR\bsecurity\"\xe2\f\n" +
 	"\rClusterStatus\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x12\n" +
@@ -5846,7 +6388,13 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"audit_lost\x18\x90\x03 \x01(\x04R\tauditLost\x12$\n" +
 	"\rkeys_revision\x18\xb8\x03 \x01(\x04R\fkeysRevision\x122\n" +
 	"\acontent\x18\x98\a \x01(\v2\x17.llmos.v1.ContentHealthR\acontent\x12'\n" +
-	"\x0fdisk_free_bytes\x18\xde\a \x01(\x03R\rdiskFreeBytes\"\xad\x01\n" +
+	"\x0fdisk_free_bytes\x18\xde\a \x01(\x03R\rdiskFreeBytes\x12X\n" +
+	"\x10sandbox_problems\x18\xb0\t \x03(\v2,.llmos.v1.ClusterStatus.SandboxProblemsEntryR\x0fsandboxProblems\x12\x1e\n" +
+	"\n" +
+	"multi_user\x18\xb1\t \x01(\bR\tmultiUser\x1aB\n" +
+	"\x14SandboxProblemsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\x05R\x05value:\x028\x01\"\xad\x01\n" +
 	"\aUpgrade\x12#\n" +
 	"\rstate_version\x18\x01 \x01(\rR\fstateVersion\x12,\n" +
 	"\x12state_version_next\x18\x02 \x01(\rR\x10stateVersionNext\x12\x1e\n" +
@@ -5886,13 +6434,17 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\bwarnings\x18\xa2\a \x03(\tR\bwarnings\x12\x1b\n" +
 	"\breusable\x18\xf2\a \x01(\bR\breusable\x12 \n" +
 	"\vnode_queues\x18\xcd\b \x03(\tR\n" +
-	"nodeQueues*\xab\x01\n" +
+	"nodeQueues*l\n" +
+	"\x10SecuritySeverity\x12!\n" +
+	"\x1dSECURITY_SEVERITY_UNSPECIFIED\x10\x00\x12\x1a\n" +
+	"\x16SECURITY_SEVERITY_NOTE\x10\x01\x12\x19\n" +
+	"\x15SECURITY_SEVERITY_GAP\x10\x02*\xab\x01\n" +
 	"\x0fCheckpointState\x12 \n" +
 	"\x1cCHECKPOINT_STATE_UNSPECIFIED\x10\x00\x12\x19\n" +
 	"\x15CHECKPOINT_STATE_GOOD\x10\x01\x12\x1c\n" +
 	"\x18CHECKPOINT_STATE_PARTIAL\x10\x02\x12 \n" +
 	"\x1cCHECKPOINT_STATE_UNREACHABLE\x10\x03\x12\x1b\n" +
-	"\x17CHECKPOINT_STATE_BROKEN\x10\x042\xc3+\n" +
+	"\x17CHECKPOINT_STATE_BROKEN\x10\x042\xa4,\n" +
 	"\x0eClusterService\x12Y\n" +
 	"\tSubmitJob\x12\x1a.llmos.v1.SubmitJobRequest\x1a\x1b.llmos.v1.SubmitJobResponse\"\x13\x82\xd3\xe4\x93\x02\r:\x01*\"\b/v1/jobs\x12c\n" +
 	"\n" +
@@ -5931,7 +6483,8 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\x11RemoveReservation\x12\".llmos.v1.RemoveReservationRequest\x1a#.llmos.v1.RemoveReservationResponse\"\x1f\x82\xd3\xe4\x93\x02\x19*\x17/v1/reservations/{name}\x12s\n" +
 	"\x10ListReservations\x12!.llmos.v1.ListReservationsRequest\x1a\".llmos.v1.ListReservationsResponse\"\x18\x82\xd3\xe4\x93\x02\x12\x12\x10/v1/reservations\x12r\n" +
 	"\x12GetSchedulerConfig\x12#.llmos.v1.GetSchedulerConfigRequest\x1a\x19.llmos.v1.SchedulerConfig\"\x1c\x82\xd3\xe4\x93\x02\x16\x12\x14/v1/config/scheduler\x12\x80\x01\n" +
-	"\x12SetSchedulerConfig\x12#.llmos.v1.SetSchedulerConfigRequest\x1a$.llmos.v1.SetSchedulerConfigResponse\"\x1f\x82\xd3\xe4\x93\x02\x19:\x01*\x1a\x14/v1/config/scheduler\x12j\n" +
+	"\x12SetSchedulerConfig\x12#.llmos.v1.SetSchedulerConfigRequest\x1a$.llmos.v1.SetSchedulerConfigResponse\"\x1f\x82\xd3\xe4\x93\x02\x19:\x01*\x1a\x14/v1/config/scheduler\x12_\n" +
+	"\rCheckSecurity\x12\x1e.llmos.v1.CheckSecurityRequest\x1a\x18.llmos.v1.SecurityReport\"\x14\x82\xd3\xe4\x93\x02\x0e\x12\f/v1/security\x12j\n" +
 	"\tDrainNode\x12\x1a.llmos.v1.DrainNodeRequest\x1a\x1b.llmos.v1.DrainNodeResponse\"$\x82\xd3\xe4\x93\x02\x1e:\x01*\"\x19/v1/nodes/{node_id}:drain\x12g\n" +
 	"\rListTransfers\x12\x1e.llmos.v1.ListTransfersRequest\x1a\x1f.llmos.v1.ListTransfersResponse\"\x15\x82\xd3\xe4\x93\x02\x0f\x12\r/v1/transfers\x12}\n" +
 	"\x0fListCheckpoints\x12 .llmos.v1.ListCheckpointsRequest\x1a!.llmos.v1.ListCheckpointsResponse\"%\x82\xd3\xe4\x93\x02\x1f\x12\x1d/v1/jobs/{job_id}/checkpoints\x12g\n" +
@@ -5974,339 +6527,355 @@ func file_llmos_v1_api_proto_rawDescGZIP() []byte {
 	return file_llmos_v1_api_proto_rawDescData
 }
 
-var file_llmos_v1_api_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_llmos_v1_api_proto_msgTypes = make([]protoimpl.MessageInfo, 72)
+var file_llmos_v1_api_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
+var file_llmos_v1_api_proto_msgTypes = make([]protoimpl.MessageInfo, 78)
 var file_llmos_v1_api_proto_goTypes = []any{
-	(CheckpointState)(0),               // 0: llmos.v1.CheckpointState
-	(*SubmitJobRequest)(nil),           // 1: llmos.v1.SubmitJobRequest
-	(*SubmitJobResponse)(nil),          // 2: llmos.v1.SubmitJobResponse
-	(*SubmitJobsRequest)(nil),          // 3: llmos.v1.SubmitJobsRequest
-	(*SubmitJobsResponse)(nil),         // 4: llmos.v1.SubmitJobsResponse
-	(*SubmittedJob)(nil),               // 5: llmos.v1.SubmittedJob
-	(*GetJobRequest)(nil),              // 6: llmos.v1.GetJobRequest
-	(*JobView)(nil),                    // 7: llmos.v1.JobView
-	(*ReplicaView)(nil),                // 8: llmos.v1.ReplicaView
-	(*Stall)(nil),                      // 9: llmos.v1.Stall
-	(*ListJobsRequest)(nil),            // 10: llmos.v1.ListJobsRequest
-	(*ListJobsResponse)(nil),           // 11: llmos.v1.ListJobsResponse
-	(*StopJobRequest)(nil),             // 12: llmos.v1.StopJobRequest
-	(*StopJobResponse)(nil),            // 13: llmos.v1.StopJobResponse
-	(*ExplainJobRequest)(nil),          // 14: llmos.v1.ExplainJobRequest
-	(*Explanation)(nil),                // 15: llmos.v1.Explanation
-	(*PlanJobRequest)(nil),             // 16: llmos.v1.PlanJobRequest
-	(*PlanJobResponse)(nil),            // 17: llmos.v1.PlanJobResponse
-	(*PlannedTask)(nil),                // 18: llmos.v1.PlannedTask
-	(*ListQueuesRequest)(nil),          // 19: llmos.v1.ListQueuesRequest
-	(*ListQueuesResponse)(nil),         // 20: llmos.v1.ListQueuesResponse
-	(*QueueView)(nil),                  // 21: llmos.v1.QueueView
-	(*SetQueuesRequest)(nil),           // 22: llmos.v1.SetQueuesRequest
-	(*SetQueuesResponse)(nil),          // 23: llmos.v1.SetQueuesResponse
-	(*ListUsageRequest)(nil),           // 24: llmos.v1.ListUsageRequest
-	(*ListUsageResponse)(nil),          // 25: llmos.v1.ListUsageResponse
-	(*CreateReservationRequest)(nil),   // 26: llmos.v1.CreateReservationRequest
-	(*CreateReservationResponse)(nil),  // 27: llmos.v1.CreateReservationResponse
-	(*RemoveReservationRequest)(nil),   // 28: llmos.v1.RemoveReservationRequest
-	(*RemoveReservationResponse)(nil),  // 29: llmos.v1.RemoveReservationResponse
-	(*ListReservationsRequest)(nil),    // 30: llmos.v1.ListReservationsRequest
-	(*ListReservationsResponse)(nil),   // 31: llmos.v1.ListReservationsResponse
-	(*GetSchedulerConfigRequest)(nil),  // 32: llmos.v1.GetSchedulerConfigRequest
-	(*SetSchedulerConfigRequest)(nil),  // 33: llmos.v1.SetSchedulerConfigRequest
-	(*SetSchedulerConfigResponse)(nil), // 34: llmos.v1.SetSchedulerConfigResponse
-	(*DrainNodeRequest)(nil),           // 35: llmos.v1.DrainNodeRequest
-	(*DrainNodeResponse)(nil),          // 36: llmos.v1.DrainNodeResponse
-	(*ListCheckpointsRequest)(nil),     // 37: llmos.v1.ListCheckpointsRequest
-	(*ListCheckpointsResponse)(nil),    // 38: llmos.v1.ListCheckpointsResponse
-	(*CheckpointView)(nil),             // 39: llmos.v1.CheckpointView
-	(*GetForecastRequest)(nil),         // 40: llmos.v1.GetForecastRequest
-	(*Forecast)(nil),                   // 41: llmos.v1.Forecast
-	(*ForecastSeries)(nil),             // 42: llmos.v1.ForecastSeries
-	(*ForecastPoint)(nil),              // 43: llmos.v1.ForecastPoint
-	(*WatchChangesRequest)(nil),        // 44: llmos.v1.WatchChangesRequest
-	(*Changes)(nil),                    // 45: llmos.v1.Changes
-	(*UpdateJobsRequest)(nil),          // 46: llmos.v1.UpdateJobsRequest
-	(*UpdateJobsResponse)(nil),         // 47: llmos.v1.UpdateJobsResponse
-	(*GetSeriesRequest)(nil),           // 48: llmos.v1.GetSeriesRequest
-	(*GetSeriesResponse)(nil),          // 49: llmos.v1.GetSeriesResponse
-	(*Series)(nil),                     // 50: llmos.v1.Series
-	(*GetReportRequest)(nil),           // 51: llmos.v1.GetReportRequest
-	(*JobReport)(nil),                  // 52: llmos.v1.JobReport
-	(*TimePart)(nil),                   // 53: llmos.v1.TimePart
-	(*TimeLoss)(nil),                   // 54: llmos.v1.TimeLoss
-	(*WatchJobRequest)(nil),            // 55: llmos.v1.WatchJobRequest
-	(*ListNodesRequest)(nil),           // 56: llmos.v1.ListNodesRequest
-	(*NodeView)(nil),                   // 57: llmos.v1.NodeView
-	(*ListNodesResponse)(nil),          // 58: llmos.v1.ListNodesResponse
-	(*RemoveNodeRequest)(nil),          // 59: llmos.v1.RemoveNodeRequest
-	(*RemoveNodeResponse)(nil),         // 60: llmos.v1.RemoveNodeResponse
-	(*ContentSummary)(nil),             // 61: llmos.v1.ContentSummary
-	(*ContentHealth)(nil),              // 62: llmos.v1.ContentHealth
-	(*GetStatusRequest)(nil),           // 63: llmos.v1.GetStatusRequest
-	(*ServerStatus)(nil),               // 64: llmos.v1.ServerStatus
-	(*ClusterStatus)(nil),              // 65: llmos.v1.ClusterStatus
-	(*Upgrade)(nil),                    // 66: llmos.v1.Upgrade
-	(*FinishUpgradeRequest)(nil),       // 67: llmos.v1.FinishUpgradeRequest
-	(*RemoveServerRequest)(nil),        // 68: llmos.v1.RemoveServerRequest
-	(*RemoveServerResponse)(nil),       // 69: llmos.v1.RemoveServerResponse
-	(*HoldUpgradeRequest)(nil),         // 70: llmos.v1.HoldUpgradeRequest
-	(*CreateJoinTokenRequest)(nil),     // 71: llmos.v1.CreateJoinTokenRequest
-	(*CreateJoinTokenResponse)(nil),    // 72: llmos.v1.CreateJoinTokenResponse
-	(*JobSpec)(nil),                    // 73: llmos.v1.JobSpec
-	(*Fault)(nil),                      // 74: llmos.v1.Fault
-	(*Job)(nil),                        // 75: llmos.v1.Job
-	(*Attempt)(nil),                    // 76: llmos.v1.Attempt
-	(*Task)(nil),                       // 77: llmos.v1.Task
-	(*Allocation)(nil),                 // 78: llmos.v1.Allocation
-	(*Progress)(nil),                   // 79: llmos.v1.Progress
-	(*Event)(nil),                      // 80: llmos.v1.Event
-	(*ServiceView)(nil),                // 81: llmos.v1.ServiceView
-	(JobState)(0),                      // 82: llmos.v1.JobState
-	(*ReplicaStatus)(nil),              // 83: llmos.v1.ReplicaStatus
-	(*Queue)(nil),                      // 84: llmos.v1.Queue
-	(*QuotaLimit)(nil),                 // 85: llmos.v1.QuotaLimit
-	(*UsageDay)(nil),                   // 86: llmos.v1.UsageDay
-	(*Reservation)(nil),                // 87: llmos.v1.Reservation
-	(*SchedulerConfig)(nil),            // 88: llmos.v1.SchedulerConfig
-	(*JobStoreStatus)(nil),             // 89: llmos.v1.JobStoreStatus
-	(*Checkpoint)(nil),                 // 90: llmos.v1.Checkpoint
-	(*JobChange)(nil),                  // 91: llmos.v1.JobChange
-	(*Node)(nil),                       // 92: llmos.v1.Node
-	(*NodeAccount)(nil),                // 93: llmos.v1.NodeAccount
-	(*NodeSample)(nil),                 // 94: llmos.v1.NodeSample
-	(MemberRole)(0),                    // 95: llmos.v1.MemberRole
-	(AccessRole)(0),                    // 96: llmos.v1.AccessRole
-	(*NodePresets)(nil),                // 97: llmos.v1.NodePresets
-	(*SignalJobRequest)(nil),           // 98: llmos.v1.SignalJobRequest
-	(*ReadLogsRequest)(nil),            // 99: llmos.v1.ReadLogsRequest
-	(*ExecInput)(nil),                  // 100: llmos.v1.ExecInput
-	(*ForwardInput)(nil),               // 101: llmos.v1.ForwardInput
-	(*ListTransfersRequest)(nil),       // 102: llmos.v1.ListTransfersRequest
-	(*ListArtifactsRequest)(nil),       // 103: llmos.v1.ListArtifactsRequest
-	(*PreparePushRequest)(nil),         // 104: llmos.v1.PreparePushRequest
-	(*PublishArtifactRequest)(nil),     // 105: llmos.v1.PublishArtifactRequest
-	(*ResolveInputRequest)(nil),        // 106: llmos.v1.ResolveInputRequest
-	(*InspectWorkdirRequest)(nil),      // 107: llmos.v1.InspectWorkdirRequest
-	(*CollectFilesRequest)(nil),        // 108: llmos.v1.CollectFilesRequest
-	(*SendContentInput)(nil),           // 109: llmos.v1.SendContentInput
-	(*ReadContentRequest)(nil),         // 110: llmos.v1.ReadContentRequest
-	(*FetchContentRequest)(nil),        // 111: llmos.v1.FetchContentRequest
-	(*ChangeArtifactRequest)(nil),      // 112: llmos.v1.ChangeArtifactRequest
-	(*RemoveArtifactRequest)(nil),      // 113: llmos.v1.RemoveArtifactRequest
-	(*DivideGPURequest)(nil),           // 114: llmos.v1.DivideGPURequest
-	(*RepairNodeRequest)(nil),          // 115: llmos.v1.RepairNodeRequest
-	(*TestNodeRequest)(nil),            // 116: llmos.v1.TestNodeRequest
-	(*ScaleServiceRequest)(nil),        // 117: llmos.v1.ScaleServiceRequest
-	(*CreateAccessKeyRequest)(nil),     // 118: llmos.v1.CreateAccessKeyRequest
-	(*ListAccessKeysRequest)(nil),      // 119: llmos.v1.ListAccessKeysRequest
-	(*RemoveAccessKeyRequest)(nil),     // 120: llmos.v1.RemoveAccessKeyRequest
-	(*WatchRoutesRequest)(nil),         // 121: llmos.v1.WatchRoutesRequest
-	(*ReportTrafficRequest)(nil),       // 122: llmos.v1.ReportTrafficRequest
-	(*SignalJobResponse)(nil),          // 123: llmos.v1.SignalJobResponse
-	(*LogChunk)(nil),                   // 124: llmos.v1.LogChunk
-	(*ExecOutput)(nil),                 // 125: llmos.v1.ExecOutput
-	(*ForwardOutput)(nil),              // 126: llmos.v1.ForwardOutput
-	(*ListTransfersResponse)(nil),      // 127: llmos.v1.ListTransfersResponse
-	(*ListArtifactsResponse)(nil),      // 128: llmos.v1.ListArtifactsResponse
-	(*PreparePushResponse)(nil),        // 129: llmos.v1.PreparePushResponse
-	(*PublishArtifactResponse)(nil),    // 130: llmos.v1.PublishArtifactResponse
-	(*ResolveInputResponse)(nil),       // 131: llmos.v1.ResolveInputResponse
-	(*InspectWorkdirResponse)(nil),     // 132: llmos.v1.InspectWorkdirResponse
-	(*CollectFilesResponse)(nil),       // 133: llmos.v1.CollectFilesResponse
-	(*SendContentOutput)(nil),          // 134: llmos.v1.SendContentOutput
-	(*ContentPart)(nil),                // 135: llmos.v1.ContentPart
-	(*FetchProgress)(nil),              // 136: llmos.v1.FetchProgress
-	(*ChangeArtifactResponse)(nil),     // 137: llmos.v1.ChangeArtifactResponse
-	(*RemoveArtifactResponse)(nil),     // 138: llmos.v1.RemoveArtifactResponse
-	(*DivideGPUResponse)(nil),          // 139: llmos.v1.DivideGPUResponse
-	(*RepairNodeResponse)(nil),         // 140: llmos.v1.RepairNodeResponse
-	(*TestNodeResponse)(nil),           // 141: llmos.v1.TestNodeResponse
-	(*ScaleServiceResponse)(nil),       // 142: llmos.v1.ScaleServiceResponse
-	(*CreateAccessKeyResponse)(nil),    // 143: llmos.v1.CreateAccessKeyResponse
-	(*ListAccessKeysResponse)(nil),     // 144: llmos.v1.ListAccessKeysResponse
-	(*RemoveAccessKeyResponse)(nil),    // 145: llmos.v1.RemoveAccessKeyResponse
-	(*ServiceRoutes)(nil),              // 146: llmos.v1.ServiceRoutes
-	(*ReportTrafficResponse)(nil),      // 147: llmos.v1.ReportTrafficResponse
+	(SecuritySeverity)(0),              // 0: llmos.v1.SecuritySeverity
+	(CheckpointState)(0),               // 1: llmos.v1.CheckpointState
+	(*SubmitJobRequest)(nil),           // 2: llmos.v1.SubmitJobRequest
+	(*SubmitJobResponse)(nil),          // 3: llmos.v1.SubmitJobResponse
+	(*SubmitJobsRequest)(nil),          // 4: llmos.v1.SubmitJobsRequest
+	(*SubmitJobsResponse)(nil),         // 5: llmos.v1.SubmitJobsResponse
+	(*SubmittedJob)(nil),               // 6: llmos.v1.SubmittedJob
+	(*GetJobRequest)(nil),              // 7: llmos.v1.GetJobRequest
+	(*JobView)(nil),                    // 8: llmos.v1.JobView
+	(*ReplicaView)(nil),                // 9: llmos.v1.ReplicaView
+	(*Stall)(nil),                      // 10: llmos.v1.Stall
+	(*ListJobsRequest)(nil),            // 11: llmos.v1.ListJobsRequest
+	(*ListJobsResponse)(nil),           // 12: llmos.v1.ListJobsResponse
+	(*StopJobRequest)(nil),             // 13: llmos.v1.StopJobRequest
+	(*StopJobResponse)(nil),            // 14: llmos.v1.StopJobResponse
+	(*ExplainJobRequest)(nil),          // 15: llmos.v1.ExplainJobRequest
+	(*Explanation)(nil),                // 16: llmos.v1.Explanation
+	(*PlanJobRequest)(nil),             // 17: llmos.v1.PlanJobRequest
+	(*PlanJobResponse)(nil),            // 18: llmos.v1.PlanJobResponse
+	(*PlannedTask)(nil),                // 19: llmos.v1.PlannedTask
+	(*ListQueuesRequest)(nil),          // 20: llmos.v1.ListQueuesRequest
+	(*ListQueuesResponse)(nil),         // 21: llmos.v1.ListQueuesResponse
+	(*QueueView)(nil),                  // 22: llmos.v1.QueueView
+	(*SetQueuesRequest)(nil),           // 23: llmos.v1.SetQueuesRequest
+	(*SetQueuesResponse)(nil),          // 24: llmos.v1.SetQueuesResponse
+	(*ListUsageRequest)(nil),           // 25: llmos.v1.ListUsageRequest
+	(*ListUsageResponse)(nil),          // 26: llmos.v1.ListUsageResponse
+	(*CreateReservationRequest)(nil),   // 27: llmos.v1.CreateReservationRequest
+	(*CreateReservationResponse)(nil),  // 28: llmos.v1.CreateReservationResponse
+	(*RemoveReservationRequest)(nil),   // 29: llmos.v1.RemoveReservationRequest
+	(*RemoveReservationResponse)(nil),  // 30: llmos.v1.RemoveReservationResponse
+	(*ListReservationsRequest)(nil),    // 31: llmos.v1.ListReservationsRequest
+	(*ListReservationsResponse)(nil),   // 32: llmos.v1.ListReservationsResponse
+	(*EffectiveQueueRules)(nil),        // 33: llmos.v1.EffectiveQueueRules
+	(*ServerSecurity)(nil),             // 34: llmos.v1.ServerSecurity
+	(*CheckSecurityRequest)(nil),       // 35: llmos.v1.CheckSecurityRequest
+	(*SecurityReport)(nil),             // 36: llmos.v1.SecurityReport
+	(*SecurityFinding)(nil),            // 37: llmos.v1.SecurityFinding
+	(*GetSchedulerConfigRequest)(nil),  // 38: llmos.v1.GetSchedulerConfigRequest
+	(*SetSchedulerConfigRequest)(nil),  // 39: llmos.v1.SetSchedulerConfigRequest
+	(*SetSchedulerConfigResponse)(nil), // 40: llmos.v1.SetSchedulerConfigResponse
+	(*DrainNodeRequest)(nil),           // 41: llmos.v1.DrainNodeRequest
+	(*DrainNodeResponse)(nil),          // 42: llmos.v1.DrainNodeResponse
+	(*ListCheckpointsRequest)(nil),     // 43: llmos.v1.ListCheckpointsRequest
+	(*ListCheckpointsResponse)(nil),    // 44: llmos.v1.ListCheckpointsResponse
+	(*CheckpointView)(nil),             // 45: llmos.v1.CheckpointView
+	(*GetForecastRequest)(nil),         // 46: llmos.v1.GetForecastRequest
+	(*Forecast)(nil),                   // 47: llmos.v1.Forecast
+	(*ForecastSeries)(nil),             // 48: llmos.v1.ForecastSeries
+	(*ForecastPoint)(nil),              // 49: llmos.v1.ForecastPoint
+	(*WatchChangesRequest)(nil),        // 50: llmos.v1.WatchChangesRequest
+	(*Changes)(nil),                    // 51: llmos.v1.Changes
+	(*UpdateJobsRequest)(nil),          // 52: llmos.v1.UpdateJobsRequest
+	(*UpdateJobsResponse)(nil),         // 53: llmos.v1.UpdateJobsResponse
+	(*GetSeriesRequest)(nil),           // 54: llmos.v1.GetSeriesRequest
+	(*GetSeriesResponse)(nil),          // 55: llmos.v1.GetSeriesResponse
+	(*Series)(nil),                     // 56: llmos.v1.Series
+	(*GetReportRequest)(nil),           // 57: llmos.v1.GetReportRequest
+	(*JobReport)(nil),                  // 58: llmos.v1.JobReport
+	(*TimePart)(nil),                   // 59: llmos.v1.TimePart
+	(*TimeLoss)(nil),                   // 60: llmos.v1.TimeLoss
+	(*WatchJobRequest)(nil),            // 61: llmos.v1.WatchJobRequest
+	(*ListNodesRequest)(nil),           // 62: llmos.v1.ListNodesRequest
+	(*NodeView)(nil),                   // 63: llmos.v1.NodeView
+	(*ListNodesResponse)(nil),          // 64: llmos.v1.ListNodesResponse
+	(*RemoveNodeRequest)(nil),          // 65: llmos.v1.RemoveNodeRequest
+	(*RemoveNodeResponse)(nil),         // 66: llmos.v1.RemoveNodeResponse
+	(*ContentSummary)(nil),             // 67: llmos.v1.ContentSummary
+	(*ContentHealth)(nil),              // 68: llmos.v1.ContentHealth
+	(*GetStatusRequest)(nil),           // 69: llmos.v1.GetStatusRequest
+	(*ServerStatus)(nil),               // 70: llmos.v1.ServerStatus
+	(*ClusterStatus)(nil),              // 71: llmos.v1.ClusterStatus
+	(*Upgrade)(nil),                    // 72: llmos.v1.Upgrade
+	(*FinishUpgradeRequest)(nil),       // 73: llmos.v1.FinishUpgradeRequest
+	(*RemoveServerRequest)(nil),        // 74: llmos.v1.RemoveServerRequest
+	(*RemoveServerResponse)(nil),       // 75: llmos.v1.RemoveServerResponse
+	(*HoldUpgradeRequest)(nil),         // 76: llmos.v1.HoldUpgradeRequest
+	(*CreateJoinTokenRequest)(nil),     // 77: llmos.v1.CreateJoinTokenRequest
+	(*CreateJoinTokenResponse)(nil),    // 78: llmos.v1.CreateJoinTokenResponse
+	nil,                                // 79: llmos.v1.ClusterStatus.SandboxProblemsEntry
+	(*JobSpec)(nil),                    // 80: llmos.v1.JobSpec
+	(*Fault)(nil),                      // 81: llmos.v1.Fault
+	(*Job)(nil),                        // 82: llmos.v1.Job
+	(*Attempt)(nil),                    // 83: llmos.v1.Attempt
+	(*Task)(nil),                       // 84: llmos.v1.Task
+	(*Allocation)(nil),                 // 85: llmos.v1.Allocation
+	(*Progress)(nil),                   // 86: llmos.v1.Progress
+	(*Event)(nil),                      // 87: llmos.v1.Event
+	(*ServiceView)(nil),                // 88: llmos.v1.ServiceView
+	(JobState)(0),                      // 89: llmos.v1.JobState
+	(*ReplicaStatus)(nil),              // 90: llmos.v1.ReplicaStatus
+	(*Queue)(nil),                      // 91: llmos.v1.Queue
+	(*QuotaLimit)(nil),                 // 92: llmos.v1.QuotaLimit
+	(*UsageDay)(nil),                   // 93: llmos.v1.UsageDay
+	(*Reservation)(nil),                // 94: llmos.v1.Reservation
+	(NetworkReach)(0),                  // 95: llmos.v1.NetworkReach
+	(*SchedulerConfig)(nil),            // 96: llmos.v1.SchedulerConfig
+	(*JobStoreStatus)(nil),             // 97: llmos.v1.JobStoreStatus
+	(*Checkpoint)(nil),                 // 98: llmos.v1.Checkpoint
+	(*JobChange)(nil),                  // 99: llmos.v1.JobChange
+	(*Node)(nil),                       // 100: llmos.v1.Node
+	(*NodeAccount)(nil),                // 101: llmos.v1.NodeAccount
+	(*NodeSample)(nil),                 // 102: llmos.v1.NodeSample
+	(MemberRole)(0),                    // 103: llmos.v1.MemberRole
+	(AccessRole)(0),                    // 104: llmos.v1.AccessRole
+	(*NodePresets)(nil),                // 105: llmos.v1.NodePresets
+	(*SignalJobRequest)(nil),           // 106: llmos.v1.SignalJobRequest
+	(*ReadLogsRequest)(nil),            // 107: llmos.v1.ReadLogsRequest
+	(*ExecInput)(nil),                  // 108: llmos.v1.ExecInput
+	(*ForwardInput)(nil),               // 109: llmos.v1.ForwardInput
+	(*ListTransfersRequest)(nil),       // 110: llmos.v1.ListTransfersRequest
+	(*ListArtifactsRequest)(nil),       // 111: llmos.v1.ListArtifactsRequest
+	(*PreparePushRequest)(nil),         // 112: llmos.v1.PreparePushRequest
+	(*PublishArtifactRequest)(nil),     // 113: llmos.v1.PublishArtifactRequest
+	(*ResolveInputRequest)(nil),        // 114: llmos.v1.ResolveInputRequest
+	(*InspectWorkdirRequest)(nil),      // 115: llmos.v1.InspectWorkdirRequest
+	(*CollectFilesRequest)(nil),        // 116: llmos.v1.CollectFilesRequest
+	(*SendContentInput)(nil),           // 117: llmos.v1.SendContentInput
+	(*ReadContentRequest)(nil),         // 118: llmos.v1.ReadContentRequest
+	(*FetchContentRequest)(nil),        // 119: llmos.v1.FetchContentRequest
+	(*ChangeArtifactRequest)(nil),      // 120: llmos.v1.ChangeArtifactRequest
+	(*RemoveArtifactRequest)(nil),      // 121: llmos.v1.RemoveArtifactRequest
+	(*DivideGPURequest)(nil),           // 122: llmos.v1.DivideGPURequest
+	(*RepairNodeRequest)(nil),          // 123: llmos.v1.RepairNodeRequest
+	(*TestNodeRequest)(nil),            // 124: llmos.v1.TestNodeRequest
+	(*ScaleServiceRequest)(nil),        // 125: llmos.v1.ScaleServiceRequest
+	(*CreateAccessKeyRequest)(nil),     // 126: llmos.v1.CreateAccessKeyRequest
+	(*ListAccessKeysRequest)(nil),      // 127: llmos.v1.ListAccessKeysRequest
+	(*RemoveAccessKeyRequest)(nil),     // 128: llmos.v1.RemoveAccessKeyRequest
+	(*WatchRoutesRequest)(nil),         // 129: llmos.v1.WatchRoutesRequest
+	(*ReportTrafficRequest)(nil),       // 130: llmos.v1.ReportTrafficRequest
+	(*SignalJobResponse)(nil),          // 131: llmos.v1.SignalJobResponse
+	(*LogChunk)(nil),                   // 132: llmos.v1.LogChunk
+	(*ExecOutput)(nil),                 // 133: llmos.v1.ExecOutput
+	(*ForwardOutput)(nil),              // 134: llmos.v1.ForwardOutput
+	(*ListTransfersResponse)(nil),      // 135: llmos.v1.ListTransfersResponse
+	(*ListArtifactsResponse)(nil),      // 136: llmos.v1.ListArtifactsResponse
+	(*PreparePushResponse)(nil),        // 137: llmos.v1.PreparePushResponse
+	(*PublishArtifactResponse)(nil),    // 138: llmos.v1.PublishArtifactResponse
+	(*ResolveInputResponse)(nil),       // 139: llmos.v1.ResolveInputResponse
+	(*InspectWorkdirResponse)(nil),     // 140: llmos.v1.InspectWorkdirResponse
+	(*CollectFilesResponse)(nil),       // 141: llmos.v1.CollectFilesResponse
+	(*SendContentOutput)(nil),          // 142: llmos.v1.SendContentOutput
+	(*ContentPart)(nil),                // 143: llmos.v1.ContentPart
+	(*FetchProgress)(nil),              // 144: llmos.v1.FetchProgress
+	(*ChangeArtifactResponse)(nil),     // 145: llmos.v1.ChangeArtifactResponse
+	(*RemoveArtifactResponse)(nil),     // 146: llmos.v1.RemoveArtifactResponse
+	(*DivideGPUResponse)(nil),          // 147: llmos.v1.DivideGPUResponse
+	(*RepairNodeResponse)(nil),         // 148: llmos.v1.RepairNodeResponse
+	(*TestNodeResponse)(nil),           // 149: llmos.v1.TestNodeResponse
+	(*ScaleServiceResponse)(nil),       // 150: llmos.v1.ScaleServiceResponse
+	(*CreateAccessKeyResponse)(nil),    // 151: llmos.v1.CreateAccessKeyResponse
+	(*ListAccessKeysResponse)(nil),     // 152: llmos.v1.ListAccessKeysResponse
+	(*RemoveAccessKeyResponse)(nil),    // 153: llmos.v1.RemoveAccessKeyResponse
+	(*ServiceRoutes)(nil),              // 154: llmos.v1.ServiceRoutes
+	(*ReportTrafficResponse)(nil),      // 155: llmos.v1.ReportTrafficResponse
 }
 var file_llmos_v1_api_proto_depIdxs = []int32{
-	73,  // 0: llmos.v1.SubmitJobRequest.spec:type_name -> llmos.v1.JobSpec
-	1,   // 1: llmos.v1.SubmitJobsRequest.jobs:type_name -> llmos.v1.SubmitJobRequest
-	5,   // 2: llmos.v1.SubmitJobsResponse.jobs:type_name -> llmos.v1.SubmittedJob
-	2,   // 3: llmos.v1.SubmittedJob.job:type_name -> llmos.v1.SubmitJobResponse
-	74,  // 4: llmos.v1.SubmittedJob.refused:type_name -> llmos.v1.Fault
-	75,  // 5: llmos.v1.JobView.job:type_name -> llmos.v1.Job
-	76,  // 6: llmos.v1.JobView.attempt:type_name -> llmos.v1.Attempt
-	77,  // 7: llmos.v1.JobView.tasks:type_name -> llmos.v1.Task
-	78,  // 8: llmos.v1.JobView.allocations:type_name -> llmos.v1.Allocation
-	79,  // 9: llmos.v1.JobView.progress:type_name -> llmos.v1.Progress
-	80,  // 10: llmos.v1.JobView.events:type_name -> llmos.v1.Event
-	81,  // 11: llmos.v1.JobView.service:type_name -> llmos.v1.ServiceView
-	8,   // 12: llmos.v1.JobView.replicas:type_name -> llmos.v1.ReplicaView
-	9,   // 13: llmos.v1.JobView.stalls:type_name -> llmos.v1.Stall
-	82,  // 14: llmos.v1.ReplicaView.state:type_name -> llmos.v1.JobState
-	83,  // 15: llmos.v1.ReplicaView.status:type_name -> llmos.v1.ReplicaStatus
-	82,  // 16: llmos.v1.ListJobsRequest.state:type_name -> llmos.v1.JobState
-	7,   // 17: llmos.v1.ListJobsResponse.jobs:type_name -> llmos.v1.JobView
-	82,  // 18: llmos.v1.Explanation.state:type_name -> llmos.v1.JobState
-	80,  // 19: llmos.v1.Explanation.events:type_name -> llmos.v1.Event
-	73,  // 20: llmos.v1.PlanJobRequest.spec:type_name -> llmos.v1.JobSpec
-	18,  // 21: llmos.v1.PlanJobResponse.tasks:type_name -> llmos.v1.PlannedTask
-	15,  // 22: llmos.v1.PlanJobResponse.explanation:type_name -> llmos.v1.Explanation
-	15,  // 23: llmos.v1.PlanJobResponse.blocked_after_stop:type_name -> llmos.v1.Explanation
-	21,  // 24: llmos.v1.ListQueuesResponse.queues:type_name -> llmos.v1.QueueView
-	84,  // 25: llmos.v1.QueueView.queue:type_name -> llmos.v1.Queue
-	85,  // 26: llmos.v1.QueueView.used:type_name -> llmos.v1.QuotaLimit
-	84,  // 27: llmos.v1.SetQueuesRequest.queues:type_name -> llmos.v1.Queue
-	86,  // 28: llmos.v1.ListUsageResponse.days:type_name -> llmos.v1.UsageDay
-	87,  // 29: llmos.v1.CreateReservationRequest.reservation:type_name -> llmos.v1.Reservation
-	87,  // 30: llmos.v1.ListReservationsResponse.reservations:type_name -> llmos.v1.Reservation
-	88,  // 31: llmos.v1.SetSchedulerConfigRequest.config:type_name -> llmos.v1.SchedulerConfig
-	61,  // 32: llmos.v1.DrainNodeResponse.to_copy:type_name -> llmos.v1.ContentSummary
-	39,  // 33: llmos.v1.ListCheckpointsResponse.checkpoints:type_name -> llmos.v1.CheckpointView
-	80,  // 34: llmos.v1.ListCheckpointsResponse.refused:type_name -> llmos.v1.Event
-	89,  // 35: llmos.v1.ListCheckpointsResponse.store_status:type_name -> llmos.v1.JobStoreStatus
-	0,   // 36: llmos.v1.CheckpointView.state:type_name -> llmos.v1.CheckpointState
-	90,  // 37: llmos.v1.CheckpointView.ranks:type_name -> llmos.v1.Checkpoint
-	42,  // 38: llmos.v1.Forecast.series:type_name -> llmos.v1.ForecastSeries
-	43,  // 39: llmos.v1.ForecastSeries.samples:type_name -> llmos.v1.ForecastPoint
-	43,  // 40: llmos.v1.ForecastSeries.band:type_name -> llmos.v1.ForecastPoint
-	91,  // 41: llmos.v1.UpdateJobsRequest.change:type_name -> llmos.v1.JobChange
-	7,   // 42: llmos.v1.UpdateJobsResponse.jobs:type_name -> llmos.v1.JobView
-	50,  // 43: llmos.v1.GetSeriesResponse.series:type_name -> llmos.v1.Series
-	53,  // 44: llmos.v1.JobReport.parts:type_name -> llmos.v1.TimePart
-	54,  // 45: llmos.v1.JobReport.losses:type_name -> llmos.v1.TimeLoss
-	53,  // 46: llmos.v1.TimeLoss.parts:type_name -> llmos.v1.TimePart
-	92,  // 47: llmos.v1.NodeView.node:type_name -> llmos.v1.Node
-	93,  // 48: llmos.v1.NodeView.account:type_name -> llmos.v1.NodeAccount
-	94,  // 49: llmos.v1.NodeView.sample:type_name -> llmos.v1.NodeSample
-	78,  // 50: llmos.v1.NodeView.allocations:type_name -> llmos.v1.Allocation
-	80,  // 51: llmos.v1.NodeView.events:type_name -> llmos.v1.Event
-	61,  // 52: llmos.v1.NodeView.to_copy:type_name -> llmos.v1.ContentSummary
-	57,  // 53: llmos.v1.ListNodesResponse.nodes:type_name -> llmos.v1.NodeView
-	61,  // 54: llmos.v1.RemoveNodeResponse.last_copies:type_name -> llmos.v1.ContentSummary
-	61,  // 55: llmos.v1.ContentHealth.lost:type_name -> llmos.v1.ContentSummary
-	61,  // 56: llmos.v1.ContentHealth.unavailable:type_name -> llmos.v1.ContentSummary
-	61,  // 57: llmos.v1.ContentHealth.under_replicated:type_name -> llmos.v1.ContentSummary
-	64,  // 58: llmos.v1.ClusterStatus.servers:type_name -> llmos.v1.ServerStatus
-	66,  // 59: llmos.v1.ClusterStatus.upgrade:type_name -> llmos.v1.Upgrade
-	80,  // 60: llmos.v1.ClusterStatus.events:type_name -> llmos.v1.Event
-	62,  // 61: llmos.v1.ClusterStatus.content:type_name -> llmos.v1.ContentHealth
-	95,  // 62: llmos.v1.CreateJoinTokenRequest.role:type_name -> llmos.v1.MemberRole
-	96,  // 63: llmos.v1.CreateJoinTokenRequest.access_role:type_name -> llmos.v1.AccessRole
-	97,  // 64: llmos.v1.CreateJoinTokenRequest.reusable:type_name -> llmos.v1.NodePresets
-	1,   // 65: llmos.v1.ClusterService.SubmitJob:input_type -> llmos.v1.SubmitJobRequest
-	3,   // 66: llmos.v1.ClusterService.SubmitJobs:input_type -> llmos.v1.SubmitJobsRequest
-	6,   // 67: llmos.v1.ClusterService.GetJob:input_type -> llmos.v1.GetJobRequest
-	10,  // 68: llmos.v1.ClusterService.ListJobs:input_type -> llmos.v1.ListJobsRequest
-	12,  // 69: llmos.v1.ClusterService.StopJob:input_type -> llmos.v1.StopJobRequest
-	98,  // 70: llmos.v1.ClusterService.SignalJob:input_type -> llmos.v1.SignalJobRequest
-	46,  // 71: llmos.v1.ClusterService.UpdateJobs:input_type -> llmos.v1.UpdateJobsRequest
-	14,  // 72: llmos.v1.ClusterService.ExplainJob:input_type -> llmos.v1.ExplainJobRequest
-	55,  // 73: llmos.v1.ClusterService.WatchJob:input_type -> llmos.v1.WatchJobRequest
-	44,  // 74: llmos.v1.ClusterService.WatchChanges:input_type -> llmos.v1.WatchChangesRequest
-	99,  // 75: llmos.v1.ClusterService.ReadLogs:input_type -> llmos.v1.ReadLogsRequest
-	48,  // 76: llmos.v1.ClusterService.GetSeries:input_type -> llmos.v1.GetSeriesRequest
-	51,  // 77: llmos.v1.ClusterService.GetReport:input_type -> llmos.v1.GetReportRequest
-	100, // 78: llmos.v1.ClusterService.Exec:input_type -> llmos.v1.ExecInput
-	101, // 79: llmos.v1.ClusterService.Forward:input_type -> llmos.v1.ForwardInput
-	56,  // 80: llmos.v1.ClusterService.ListNodes:input_type -> llmos.v1.ListNodesRequest
-	59,  // 81: llmos.v1.ClusterService.RemoveNode:input_type -> llmos.v1.RemoveNodeRequest
-	63,  // 82: llmos.v1.ClusterService.GetStatus:input_type -> llmos.v1.GetStatusRequest
-	71,  // 83: llmos.v1.ClusterService.CreateJoinToken:input_type -> llmos.v1.CreateJoinTokenRequest
-	16,  // 84: llmos.v1.ClusterService.PlanJob:input_type -> llmos.v1.PlanJobRequest
-	19,  // 85: llmos.v1.ClusterService.ListQueues:input_type -> llmos.v1.ListQueuesRequest
-	22,  // 86: llmos.v1.ClusterService.SetQueues:input_type -> llmos.v1.SetQueuesRequest
-	24,  // 87: llmos.v1.ClusterService.ListUsage:input_type -> llmos.v1.ListUsageRequest
-	26,  // 88: llmos.v1.ClusterService.CreateReservation:input_type -> llmos.v1.CreateReservationRequest
-	28,  // 89: llmos.v1.ClusterService.RemoveReservation:input_type -> llmos.v1.RemoveReservationRequest
-	30,  // 90: llmos.v1.ClusterService.ListReservations:input_type -> llmos.v1.ListReservationsRequest
-	32,  // 91: llmos.v1.ClusterService.GetSchedulerConfig:input_type -> llmos.v1.GetSchedulerConfigRequest
-	33,  // 92: llmos.v1.ClusterService.SetSchedulerConfig:input_type -> llmos.v1.SetSchedulerConfigRequest
-	35,  // 93: llmos.v1.ClusterService.DrainNode:input_type -> llmos.v1.DrainNodeRequest
-	102, // 94: llmos.v1.ClusterService.ListTransfers:input_type -> llmos.v1.ListTransfersRequest
-	37,  // 95: llmos.v1.ClusterService.ListCheckpoints:input_type -> llmos.v1.ListCheckpointsRequest
-	103, // 96: llmos.v1.ClusterService.ListArtifacts:input_type -> llmos.v1.ListArtifactsRequest
-	104, // 97: llmos.v1.ClusterService.PreparePush:input_type -> llmos.v1.PreparePushRequest
-	105, // 98: llmos.v1.ClusterService.PublishArtifact:input_type -> llmos.v1.PublishArtifactRequest
-	106, // 99: llmos.v1.ClusterService.ResolveInput:input_type -> llmos.v1.ResolveInputRequest
-	107, // 100: llmos.v1.ClusterService.InspectWorkdir:input_type -> llmos.v1.InspectWorkdirRequest
-	108, // 101: llmos.v1.ClusterService.CollectFiles:input_type -> llmos.v1.CollectFilesRequest
-	109, // 102: llmos.v1.ClusterService.SendContent:input_type -> llmos.v1.SendContentInput
-	110, // 103: llmos.v1.ClusterService.ReadContent:input_type -> llmos.v1.ReadContentRequest
-	111, // 104: llmos.v1.ClusterService.FetchContent:input_type -> llmos.v1.FetchContentRequest
-	112, // 105: llmos.v1.ClusterService.ChangeArtifact:input_type -> llmos.v1.ChangeArtifactRequest
-	113, // 106: llmos.v1.ClusterService.RemoveArtifact:input_type -> llmos.v1.RemoveArtifactRequest
-	40,  // 107: llmos.v1.ClusterService.GetForecast:input_type -> llmos.v1.GetForecastRequest
-	114, // 108: llmos.v1.ClusterService.DivideGPU:input_type -> llmos.v1.DivideGPURequest
-	115, // 109: llmos.v1.ClusterService.RepairNode:input_type -> llmos.v1.RepairNodeRequest
-	116, // 110: llmos.v1.ClusterService.TestNode:input_type -> llmos.v1.TestNodeRequest
-	117, // 111: llmos.v1.ClusterService.ScaleService:input_type -> llmos.v1.ScaleServiceRequest
-	118, // 112: llmos.v1.ClusterService.CreateAccessKey:input_type -> llmos.v1.CreateAccessKeyRequest
-	119, // 113: llmos.v1.ClusterService.ListAccessKeys:input_type -> llmos.v1.ListAccessKeysRequest
-	120, // 114: llmos.v1.ClusterService.RemoveAccessKey:input_type -> llmos.v1.RemoveAccessKeyRequest
-	67,  // 115: llmos.v1.ClusterService.FinishUpgrade:input_type -> llmos.v1.FinishUpgradeRequest
-	70,  // 116: llmos.v1.ClusterService.HoldUpgrade:input_type -> llmos.v1.HoldUpgradeRequest
-	68,  // 117: llmos.v1.ClusterService.RemoveServer:input_type -> llmos.v1.RemoveServerRequest
-	121, // 118: llmos.v1.ClusterService.WatchRoutes:input_type -> llmos.v1.WatchRoutesRequest
-	122, // 119: llmos.v1.ClusterService.ReportTraffic:input_type -> llmos.v1.ReportTrafficRequest
-	2,   // 120: llmos.v1.ClusterService.SubmitJob:output_type -> llmos.v1.SubmitJobResponse
-	4,   // 121: llmos.v1.ClusterService.SubmitJobs:output_type -> llmos.v1.SubmitJobsResponse
-	7,   // 122: llmos.v1.ClusterService.GetJob:output_type -> llmos.v1.JobView
-	11,  // 123: llmos.v1.ClusterService.ListJobs:output_type -> llmos.v1.ListJobsResponse
-	13,  // 124: llmos.v1.ClusterService.StopJob:output_type -> llmos.v1.StopJobResponse
-	123, // 125: llmos.v1.ClusterService.SignalJob:output_type -> llmos.v1.SignalJobResponse
-	47,  // 126: llmos.v1.ClusterService.UpdateJobs:output_type -> llmos.v1.UpdateJobsResponse
-	15,  // 127: llmos.v1.ClusterService.ExplainJob:output_type -> llmos.v1.Explanation
-	7,   // 128: llmos.v1.ClusterService.WatchJob:output_type -> llmos.v1.JobView
-	45,  // 129: llmos.v1.ClusterService.WatchChanges:output_type -> llmos.v1.Changes
-	124, // 130: llmos.v1.ClusterService.ReadLogs:output_type -> llmos.v1.LogChunk
-	49,  // 131: llmos.v1.ClusterService.GetSeries:output_type -> llmos.v1.GetSeriesResponse
-	52,  // 132: llmos.v1.ClusterService.GetReport:output_type -> llmos.v1.JobReport
-	125, // 133: llmos.v1.ClusterService.Exec:output_type -> llmos.v1.ExecOutput
-	126, // 134: llmos.v1.ClusterService.Forward:output_type -> llmos.v1.ForwardOutput
-	58,  // 135: llmos.v1.ClusterService.ListNodes:output_type -> llmos.v1.ListNodesResponse
-	60,  // 136: llmos.v1.ClusterService.RemoveNode:output_type -> llmos.v1.RemoveNodeResponse
-	65,  // 137: llmos.v1.ClusterService.GetStatus:output_type -> llmos.v1.ClusterStatus
-	72,  // 138: llmos.v1.ClusterService.CreateJoinToken:output_type -> llmos.v1.CreateJoinTokenResponse
-	17,  // 139: llmos.v1.ClusterService.PlanJob:output_type -> llmos.v1.PlanJobResponse
-	20,  // 140: llmos.v1.ClusterService.ListQueues:output_type -> llmos.v1.ListQueuesResponse
-	23,  // 141: llmos.v1.ClusterService.SetQueues:output_type -> llmos.v1.SetQueuesResponse
-	25,  // 142: llmos.v1.ClusterService.ListUsage:output_type -> llmos.v1.ListUsageResponse
-	27,  // 143: llmos.v1.ClusterService.CreateReservation:output_type -> llmos.v1.CreateReservationResponse
-	29,  // 144: llmos.v1.ClusterService.RemoveReservation:output_type -> llmos.v1.RemoveReservationResponse
-	31,  // 145: llmos.v1.ClusterService.ListReservations:output_type -> llmos.v1.ListReservationsResponse
-	88,  // 146: llmos.v1.ClusterService.GetSchedulerConfig:output_type -> llmos.v1.SchedulerConfig
-	34,  // 147: llmos.v1.ClusterService.SetSchedulerConfig:output_type -> llmos.v1.SetSchedulerConfigResponse
-	36,  // 148: llmos.v1.ClusterService.DrainNode:output_type -> llmos.v1.DrainNodeResponse
-	127, // 149: llmos.v1.ClusterService.ListTransfers:output_type -> llmos.v1.ListTransfersResponse
-	38,  // 150: llmos.v1.ClusterService.ListCheckpoints:output_type -> llmos.v1.ListCheckpointsResponse
-	128, // 151: llmos.v1.ClusterService.ListArtifacts:output_type -> llmos.v1.ListArtifactsResponse
-	129, // 152: llmos.v1.ClusterService.PreparePush:output_type -> llmos.v1.PreparePushResponse
-	130, // 153: llmos.v1.ClusterService.PublishArtifact:output_type -> llmos.v1.PublishArtifactResponse
-	131, // 154: llmos.v1.ClusterService.ResolveInput:output_type -> llmos.v1.ResolveInputResponse
-	132, // 155: llmos.v1.ClusterService.InspectWorkdir:output_type -> llmos.v1.InspectWorkdirResponse
-	133, // 156: llmos.v1.ClusterService.CollectFiles:output_type -> llmos.v1.CollectFilesResponse
-	134, // 157: llmos.v1.ClusterService.SendContent:output_type -> llmos.v1.SendContentOutput
-	135, // 158: llmos.v1.ClusterService.ReadContent:output_type -> llmos.v1.ContentPart
-	136, // 159: llmos.v1.ClusterService.FetchContent:output_type -> llmos.v1.FetchProgress
-	137, // 160: llmos.v1.ClusterService.ChangeArtifact:output_type -> llmos.v1.ChangeArtifactResponse
-	138, // 161: llmos.v1.ClusterService.RemoveArtifact:output_type -> llmos.v1.RemoveArtifactResponse
-	41,  // 162: llmos.v1.ClusterService.GetForecast:output_type -> llmos.v1.Forecast
-	139, // 163: llmos.v1.ClusterService.DivideGPU:output_type -> llmos.v1.DivideGPUResponse
-	140, // 164: llmos.v1.ClusterService.RepairNode:output_type -> llmos.v1.RepairNodeResponse
-	141, // 165: llmos.v1.ClusterService.TestNode:output_type -> llmos.v1.TestNodeResponse
-	142, // 166: llmos.v1.ClusterService.ScaleService:output_type -> llmos.v1.ScaleServiceResponse
-	143, // 167: llmos.v1.ClusterService.CreateAccessKey:output_type -> llmos.v1.CreateAccessKeyResponse
-	144, // 168: llmos.v1.ClusterService.ListAccessKeys:output_type -> llmos.v1.ListAccessKeysResponse
-	145, // 169: llmos.v1.ClusterService.RemoveAccessKey:output_type -> llmos.v1.RemoveAccessKeyResponse
-	66,  // 170: llmos.v1.ClusterService.FinishUpgrade:output_type -> llmos.v1.Upgrade
-	66,  // 171: llmos.v1.ClusterService.HoldUpgrade:output_type -> llmos.v1.Upgrade
-	69,  // 172: llmos.v1.ClusterService.RemoveServer:output_type -> llmos.v1.RemoveServerResponse
-	146, // 173: llmos.v1.ClusterService.WatchRoutes:output_type -> llmos.v1.ServiceRoutes
-	147, // 174: llmos.v1.ClusterService.ReportTraffic:output_type -> llmos.v1.ReportTrafficResponse
-	120, // [120:175] is the sub-list for method output_type
-	65,  // [65:120] is the sub-list for method input_type
-	65,  // [65:65] is the sub-list for extension type_name
-	65,  // [65:65] is the sub-list for extension extendee
-	0,   // [0:65] is the sub-list for field type_name
+	80,  // 0: llmos.v1.SubmitJobRequest.spec:type_name -> llmos.v1.JobSpec
+	2,   // 1: llmos.v1.SubmitJobsRequest.jobs:type_name -> llmos.v1.SubmitJobRequest
+	6,   // 2: llmos.v1.SubmitJobsResponse.jobs:type_name -> llmos.v1.SubmittedJob
+	3,   // 3: llmos.v1.SubmittedJob.job:type_name -> llmos.v1.SubmitJobResponse
+	81,  // 4: llmos.v1.SubmittedJob.refused:type_name -> llmos.v1.Fault
+	82,  // 5: llmos.v1.JobView.job:type_name -> llmos.v1.Job
+	83,  // 6: llmos.v1.JobView.attempt:type_name -> llmos.v1.Attempt
+	84,  // 7: llmos.v1.JobView.tasks:type_name -> llmos.v1.Task
+	85,  // 8: llmos.v1.JobView.allocations:type_name -> llmos.v1.Allocation
+	86,  // 9: llmos.v1.JobView.progress:type_name -> llmos.v1.Progress
+	87,  // 10: llmos.v1.JobView.events:type_name -> llmos.v1.Event
+	88,  // 11: llmos.v1.JobView.service:type_name -> llmos.v1.ServiceView
+	9,   // 12: llmos.v1.JobView.replicas:type_name -> llmos.v1.ReplicaView
+	10,  // 13: llmos.v1.JobView.stalls:type_name -> llmos.v1.Stall
+	89,  // 14: llmos.v1.ReplicaView.state:type_name -> llmos.v1.JobState
+	90,  // 15: llmos.v1.ReplicaView.status:type_name -> llmos.v1.ReplicaStatus
+	89,  // 16: llmos.v1.ListJobsRequest.state:type_name -> llmos.v1.JobState
+	8,   // 17: llmos.v1.ListJobsResponse.jobs:type_name -> llmos.v1.JobView
+	89,  // 18: llmos.v1.Explanation.state:type_name -> llmos.v1.JobState
+	87,  // 19: llmos.v1.Explanation.events:type_name -> llmos.v1.Event
+	80,  // 20: llmos.v1.PlanJobRequest.spec:type_name -> llmos.v1.JobSpec
+	19,  // 21: llmos.v1.PlanJobResponse.tasks:type_name -> llmos.v1.PlannedTask
+	16,  // 22: llmos.v1.PlanJobResponse.explanation:type_name -> llmos.v1.Explanation
+	16,  // 23: llmos.v1.PlanJobResponse.blocked_after_stop:type_name -> llmos.v1.Explanation
+	22,  // 24: llmos.v1.ListQueuesResponse.queues:type_name -> llmos.v1.QueueView
+	91,  // 25: llmos.v1.QueueView.queue:type_name -> llmos.v1.Queue
+	92,  // 26: llmos.v1.QueueView.used:type_name -> llmos.v1.QuotaLimit
+	33,  // 27: llmos.v1.QueueView.effective:type_name -> llmos.v1.EffectiveQueueRules
+	91,  // 28: llmos.v1.SetQueuesRequest.queues:type_name -> llmos.v1.Queue
+	93,  // 29: llmos.v1.ListUsageResponse.days:type_name -> llmos.v1.UsageDay
+	94,  // 30: llmos.v1.CreateReservationRequest.reservation:type_name -> llmos.v1.Reservation
+	94,  // 31: llmos.v1.ListReservationsResponse.reservations:type_name -> llmos.v1.Reservation
+	95,  // 32: llmos.v1.EffectiveQueueRules.network:type_name -> llmos.v1.NetworkReach
+	37,  // 33: llmos.v1.SecurityReport.findings:type_name -> llmos.v1.SecurityFinding
+	0,   // 34: llmos.v1.SecurityFinding.severity:type_name -> llmos.v1.SecuritySeverity
+	96,  // 35: llmos.v1.SetSchedulerConfigRequest.config:type_name -> llmos.v1.SchedulerConfig
+	67,  // 36: llmos.v1.DrainNodeResponse.to_copy:type_name -> llmos.v1.ContentSummary
+	45,  // 37: llmos.v1.ListCheckpointsResponse.checkpoints:type_name -> llmos.v1.CheckpointView
+	87,  // 38: llmos.v1.ListCheckpointsResponse.refused:type_name -> llmos.v1.Event
+	97,  // 39: llmos.v1.ListCheckpointsResponse.store_status:type_name -> llmos.v1.JobStoreStatus
+	1,   // 40: llmos.v1.CheckpointView.state:type_name -> llmos.v1.CheckpointState
+	98,  // 41: llmos.v1.CheckpointView.ranks:type_name -> llmos.v1.Checkpoint
+	48,  // 42: llmos.v1.Forecast.series:type_name -> llmos.v1.ForecastSeries
+	49,  // 43: llmos.v1.ForecastSeries.samples:type_name -> llmos.v1.ForecastPoint
+	49,  // 44: llmos.v1.ForecastSeries.band:type_name -> llmos.v1.ForecastPoint
+	99,  // 45: llmos.v1.UpdateJobsRequest.change:type_name -> llmos.v1.JobChange
+	8,   // 46: llmos.v1.UpdateJobsResponse.jobs:type_name -> llmos.v1.JobView
+	56,  // 47: llmos.v1.GetSeriesResponse.series:type_name -> llmos.v1.Series
+	59,  // 48: llmos.v1.JobReport.parts:type_name -> llmos.v1.TimePart
+	60,  // 49: llmos.v1.JobReport.losses:type_name -> llmos.v1.TimeLoss
+	59,  // 50: llmos.v1.TimeLoss.parts:type_name -> llmos.v1.TimePart
+	100, // 51: llmos.v1.NodeView.node:type_name -> llmos.v1.Node
+	101, // 52: llmos.v1.NodeView.account:type_name -> llmos.v1.NodeAccount
+	102, // 53: llmos.v1.NodeView.sample:type_name -> llmos.v1.NodeSample
+	85,  // 54: llmos.v1.NodeView.allocations:type_name -> llmos.v1.Allocation
+	87,  // 55: llmos.v1.NodeView.events:type_name -> llmos.v1.Event
+	67,  // 56: llmos.v1.NodeView.to_copy:type_name -> llmos.v1.ContentSummary
+	63,  // 57: llmos.v1.ListNodesResponse.nodes:type_name -> llmos.v1.NodeView
+	67,  // 58: llmos.v1.RemoveNodeResponse.last_copies:type_name -> llmos.v1.ContentSummary
+	67,  // 59: llmos.v1.ContentHealth.lost:type_name -> llmos.v1.ContentSummary
+	67,  // 60: llmos.v1.ContentHealth.unavailable:type_name -> llmos.v1.ContentSummary
+	67,  // 61: llmos.v1.ContentHealth.under_replicated:type_name -> llmos.v1.ContentSummary
+	34,  // 62: llmos.v1.ServerStatus.security:type_name -> llmos.v1.ServerSecurity
+	70,  // 63: llmos.v1.ClusterStatus.servers:type_name -> llmos.v1.ServerStatus
+	72,  // 64: llmos.v1.ClusterStatus.upgrade:type_name -> llmos.v1.Upgrade
+	87,  // 65: llmos.v1.ClusterStatus.events:type_name -> llmos.v1.Event
+	68,  // 66: llmos.v1.ClusterStatus.content:type_name -> llmos.v1.ContentHealth
+	79,  // 67: llmos.v1.ClusterStatus.sandbox_problems:type_name -> llmos.v1.ClusterStatus.SandboxProblemsEntry
+	103, // 68: llmos.v1.CreateJoinTokenRequest.role:type_name -> llmos.v1.MemberRole
+	104, // 69: llmos.v1.CreateJoinTokenRequest.access_role:type_name -> llmos.v1.AccessRole
+	105, // 70: llmos.v1.CreateJoinTokenRequest.reusable:type_name -> llmos.v1.NodePresets
+	2,   // 71: llmos.v1.ClusterService.SubmitJob:input_type -> llmos.v1.SubmitJobRequest
+	4,   // 72: llmos.v1.ClusterService.SubmitJobs:input_type -> llmos.v1.SubmitJobsRequest
+	7,   // 73: llmos.v1.ClusterService.GetJob:input_type -> llmos.v1.GetJobRequest
+	11,  // 74: llmos.v1.ClusterService.ListJobs:input_type -> llmos.v1.ListJobsRequest
+	13,  // 75: llmos.v1.ClusterService.StopJob:input_type -> llmos.v1.StopJobRequest
+	106, // 76: llmos.v1.ClusterService.SignalJob:input_type -> llmos.v1.SignalJobRequest
+	52,  // 77: llmos.v1.ClusterService.UpdateJobs:input_type -> llmos.v1.UpdateJobsRequest
+	15,  // 78: llmos.v1.ClusterService.ExplainJob:input_type -> llmos.v1.ExplainJobRequest
+	61,  // 79: llmos.v1.ClusterService.WatchJob:input_type -> llmos.v1.WatchJobRequest
+	50,  // 80: llmos.v1.ClusterService.WatchChanges:input_type -> llmos.v1.WatchChangesRequest
+	107, // 81: llmos.v1.ClusterService.ReadLogs:input_type -> llmos.v1.ReadLogsRequest
+	54,  // 82: llmos.v1.ClusterService.GetSeries:input_type -> llmos.v1.GetSeriesRequest
+	57,  // 83: llmos.v1.ClusterService.GetReport:input_type -> llmos.v1.GetReportRequest
+	108, // 84: llmos.v1.ClusterService.Exec:input_type -> llmos.v1.ExecInput
+	109, // 85: llmos.v1.ClusterService.Forward:input_type -> llmos.v1.ForwardInput
+	62,  // 86: llmos.v1.ClusterService.ListNodes:input_type -> llmos.v1.ListNodesRequest
+	65,  // 87: llmos.v1.ClusterService.RemoveNode:input_type -> llmos.v1.RemoveNodeRequest
+	69,  // 88: llmos.v1.ClusterService.GetStatus:input_type -> llmos.v1.GetStatusRequest
+	77,  // 89: llmos.v1.ClusterService.CreateJoinToken:input_type -> llmos.v1.CreateJoinTokenRequest
+	17,  // 90: llmos.v1.ClusterService.PlanJob:input_type -> llmos.v1.PlanJobRequest
+	20,  // 91: llmos.v1.ClusterService.ListQueues:input_type -> llmos.v1.ListQueuesRequest
+	23,  // 92: llmos.v1.ClusterService.SetQueues:input_type -> llmos.v1.SetQueuesRequest
+	25,  // 93: llmos.v1.ClusterService.ListUsage:input_type -> llmos.v1.ListUsageRequest
+	27,  // 94: llmos.v1.ClusterService.CreateReservation:input_type -> llmos.v1.CreateReservationRequest
+	29,  // 95: llmos.v1.ClusterService.RemoveReservation:input_type -> llmos.v1.RemoveReservationRequest
+	31,  // 96: llmos.v1.ClusterService.ListReservations:input_type -> llmos.v1.ListReservationsRequest
+	38,  // 97: llmos.v1.ClusterService.GetSchedulerConfig:input_type -> llmos.v1.GetSchedulerConfigRequest
+	39,  // 98: llmos.v1.ClusterService.SetSchedulerConfig:input_type -> llmos.v1.SetSchedulerConfigRequest
+	35,  // 99: llmos.v1.ClusterService.CheckSecurity:input_type -> llmos.v1.CheckSecurityRequest
+	41,  // 100: llmos.v1.ClusterService.DrainNode:input_type -> llmos.v1.DrainNodeRequest
+	110, // 101: llmos.v1.ClusterService.ListTransfers:input_type -> llmos.v1.ListTransfersRequest
+	43,  // 102: llmos.v1.ClusterService.ListCheckpoints:input_type -> llmos.v1.ListCheckpointsRequest
+	111, // 103: llmos.v1.ClusterService.ListArtifacts:input_type -> llmos.v1.ListArtifactsRequest
+	112, // 104: llmos.v1.ClusterService.PreparePush:input_type -> llmos.v1.PreparePushRequest
+	113, // 105: llmos.v1.ClusterService.PublishArtifact:input_type -> llmos.v1.PublishArtifactRequest
+	114, // 106: llmos.v1.ClusterService.ResolveInput:input_type -> llmos.v1.ResolveInputRequest
+	115, // 107: llmos.v1.ClusterService.InspectWorkdir:input_type -> llmos.v1.InspectWorkdirRequest
+	116, // 108: llmos.v1.ClusterService.CollectFiles:input_type -> llmos.v1.CollectFilesRequest
+	117, // 109: llmos.v1.ClusterService.SendContent:input_type -> llmos.v1.SendContentInput
+	118, // 110: llmos.v1.ClusterService.ReadContent:input_type -> llmos.v1.ReadContentRequest
+	119, // 111: llmos.v1.ClusterService.FetchContent:input_type -> llmos.v1.FetchContentRequest
+	120, // 112: llmos.v1.ClusterService.ChangeArtifact:input_type -> llmos.v1.ChangeArtifactRequest
+	121, // 113: llmos.v1.ClusterService.RemoveArtifact:input_type -> llmos.v1.RemoveArtifactRequest
+	46,  // 114: llmos.v1.ClusterService.GetForecast:input_type -> llmos.v1.GetForecastRequest
+	122, // 115: llmos.v1.ClusterService.DivideGPU:input_type -> llmos.v1.DivideGPURequest
+	123, // 116: llmos.v1.ClusterService.RepairNode:input_type -> llmos.v1.RepairNodeRequest
+	124, // 117: llmos.v1.ClusterService.TestNode:input_type -> llmos.v1.TestNodeRequest
+	125, // 118: llmos.v1.ClusterService.ScaleService:input_type -> llmos.v1.ScaleServiceRequest
+	126, // 119: llmos.v1.ClusterService.CreateAccessKey:input_type -> llmos.v1.CreateAccessKeyRequest
+	127, // 120: llmos.v1.ClusterService.ListAccessKeys:input_type -> llmos.v1.ListAccessKeysRequest
+	128, // 121: llmos.v1.ClusterService.RemoveAccessKey:input_type -> llmos.v1.RemoveAccessKeyRequest
+	73,  // 122: llmos.v1.ClusterService.FinishUpgrade:input_type -> llmos.v1.FinishUpgradeRequest
+	76,  // 123: llmos.v1.ClusterService.HoldUpgrade:input_type -> llmos.v1.HoldUpgradeRequest
+	74,  // 124: llmos.v1.ClusterService.RemoveServer:input_type -> llmos.v1.RemoveServerRequest
+	129, // 125: llmos.v1.ClusterService.WatchRoutes:input_type -> llmos.v1.WatchRoutesRequest
+	130, // 126: llmos.v1.ClusterService.ReportTraffic:input_type -> llmos.v1.ReportTrafficRequest
+	3,   // 127: llmos.v1.ClusterService.SubmitJob:output_type -> llmos.v1.SubmitJobResponse
+	5,   // 128: llmos.v1.ClusterService.SubmitJobs:output_type -> llmos.v1.SubmitJobsResponse
+	8,   // 129: llmos.v1.ClusterService.GetJob:output_type -> llmos.v1.JobView
+	12,  // 130: llmos.v1.ClusterService.ListJobs:output_type -> llmos.v1.ListJobsResponse
+	14,  // 131: llmos.v1.ClusterService.StopJob:output_type -> llmos.v1.StopJobResponse
+	131, // 132: llmos.v1.ClusterService.SignalJob:output_type -> llmos.v1.SignalJobResponse
+	53,  // 133: llmos.v1.ClusterService.UpdateJobs:output_type -> llmos.v1.UpdateJobsResponse
+	16,  // 134: llmos.v1.ClusterService.ExplainJob:output_type -> llmos.v1.Explanation
+	8,   // 135: llmos.v1.ClusterService.WatchJob:output_type -> llmos.v1.JobView
+	51,  // 136: llmos.v1.ClusterService.WatchChanges:output_type -> llmos.v1.Changes
+	132, // 137: llmos.v1.ClusterService.ReadLogs:output_type -> llmos.v1.LogChunk
+	55,  // 138: llmos.v1.ClusterService.GetSeries:output_type -> llmos.v1.GetSeriesResponse
+	58,  // 139: llmos.v1.ClusterService.GetReport:output_type -> llmos.v1.JobReport
+	133, // 140: llmos.v1.ClusterService.Exec:output_type -> llmos.v1.ExecOutput
+	134, // 141: llmos.v1.ClusterService.Forward:output_type -> llmos.v1.ForwardOutput
+	64,  // 142: llmos.v1.ClusterService.ListNodes:output_type -> llmos.v1.ListNodesResponse
+	66,  // 143: llmos.v1.ClusterService.RemoveNode:output_type -> llmos.v1.RemoveNodeResponse
+	71,  // 144: llmos.v1.ClusterService.GetStatus:output_type -> llmos.v1.ClusterStatus
+	78,  // 145: llmos.v1.ClusterService.CreateJoinToken:output_type -> llmos.v1.CreateJoinTokenResponse
+	18,  // 146: llmos.v1.ClusterService.PlanJob:output_type -> llmos.v1.PlanJobResponse
+	21,  // 147: llmos.v1.ClusterService.ListQueues:output_type -> llmos.v1.ListQueuesResponse
+	24,  // 148: llmos.v1.ClusterService.SetQueues:output_type -> llmos.v1.SetQueuesResponse
+	26,  // 149: llmos.v1.ClusterService.ListUsage:output_type -> llmos.v1.ListUsageResponse
+	28,  // 150: llmos.v1.ClusterService.CreateReservation:output_type -> llmos.v1.CreateReservationResponse
+	30,  // 151: llmos.v1.ClusterService.RemoveReservation:output_type -> llmos.v1.RemoveReservationResponse
+	32,  // 152: llmos.v1.ClusterService.ListReservations:output_type -> llmos.v1.ListReservationsResponse
+	96,  // 153: llmos.v1.ClusterService.GetSchedulerConfig:output_type -> llmos.v1.SchedulerConfig
+	40,  // 154: llmos.v1.ClusterService.SetSchedulerConfig:output_type -> llmos.v1.SetSchedulerConfigResponse
+	36,  // 155: llmos.v1.ClusterService.CheckSecurity:output_type -> llmos.v1.SecurityReport
+	42,  // 156: llmos.v1.ClusterService.DrainNode:output_type -> llmos.v1.DrainNodeResponse
+	135, // 157: llmos.v1.ClusterService.ListTransfers:output_type -> llmos.v1.ListTransfersResponse
+	44,  // 158: llmos.v1.ClusterService.ListCheckpoints:output_type -> llmos.v1.ListCheckpointsResponse
+	136, // 159: llmos.v1.ClusterService.ListArtifacts:output_type -> llmos.v1.ListArtifactsResponse
+	137, // 160: llmos.v1.ClusterService.PreparePush:output_type -> llmos.v1.PreparePushResponse
+	138, // 161: llmos.v1.ClusterService.PublishArtifact:output_type -> llmos.v1.PublishArtifactResponse
+	139, // 162: llmos.v1.ClusterService.ResolveInput:output_type -> llmos.v1.ResolveInputResponse
+	140, // 163: llmos.v1.ClusterService.InspectWorkdir:output_type -> llmos.v1.InspectWorkdirResponse
+	141, // 164: llmos.v1.ClusterService.CollectFiles:output_type -> llmos.v1.CollectFilesResponse
+	142, // 165: llmos.v1.ClusterService.SendContent:output_type -> llmos.v1.SendContentOutput
+	143, // 166: llmos.v1.ClusterService.ReadContent:output_type -> llmos.v1.ContentPart
+	144, // 167: llmos.v1.ClusterService.FetchContent:output_type -> llmos.v1.FetchProgress
+	145, // 168: llmos.v1.ClusterService.ChangeArtifact:output_type -> llmos.v1.ChangeArtifactResponse
+	146, // 169: llmos.v1.ClusterService.RemoveArtifact:output_type -> llmos.v1.RemoveArtifactResponse
+	47,  // 170: llmos.v1.ClusterService.GetForecast:output_type -> llmos.v1.Forecast
+	147, // 171: llmos.v1.ClusterService.DivideGPU:output_type -> llmos.v1.DivideGPUResponse
+	148, // 172: llmos.v1.ClusterService.RepairNode:output_type -> llmos.v1.RepairNodeResponse
+	149, // 173: llmos.v1.ClusterService.TestNode:output_type -> llmos.v1.TestNodeResponse
+	150, // 174: llmos.v1.ClusterService.ScaleService:output_type -> llmos.v1.ScaleServiceResponse
+	151, // 175: llmos.v1.ClusterService.CreateAccessKey:output_type -> llmos.v1.CreateAccessKeyResponse
+	152, // 176: llmos.v1.ClusterService.ListAccessKeys:output_type -> llmos.v1.ListAccessKeysResponse
+	153, // 177: llmos.v1.ClusterService.RemoveAccessKey:output_type -> llmos.v1.RemoveAccessKeyResponse
+	72,  // 178: llmos.v1.ClusterService.FinishUpgrade:output_type -> llmos.v1.Upgrade
+	72,  // 179: llmos.v1.ClusterService.HoldUpgrade:output_type -> llmos.v1.Upgrade
+	75,  // 180: llmos.v1.ClusterService.RemoveServer:output_type -> llmos.v1.RemoveServerResponse
+	154, // 181: llmos.v1.ClusterService.WatchRoutes:output_type -> llmos.v1.ServiceRoutes
+	155, // 182: llmos.v1.ClusterService.ReportTraffic:output_type -> llmos.v1.ReportTrafficResponse
+	127, // [127:183] is the sub-list for method output_type
+	71,  // [71:127] is the sub-list for method input_type
+	71,  // [71:71] is the sub-list for extension type_name
+	71,  // [71:71] is the sub-list for extension extendee
+	0,   // [0:71] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_api_proto_init() }
@@ -6324,14 +6893,14 @@ func file_llmos_v1_api_proto_init() {
 	file_llmos_v1_store_proto_init()
 	file_llmos_v1_transfer_proto_init()
 	file_llmos_v1_workdir_proto_init()
-	file_llmos_v1_api_proto_msgTypes[47].OneofWrappers = []any{}
+	file_llmos_v1_api_proto_msgTypes[52].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_llmos_v1_api_proto_rawDesc), len(file_llmos_v1_api_proto_rawDesc)),
-			NumEnums:      1,
-			NumMessages:   72,
+			NumEnums:      2,
+			NumMessages:   78,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -50,6 +50,7 @@ const (
 	ClusterService_ListReservations_FullMethodName   = "/llmos.v1.ClusterService/ListReservations"
 	ClusterService_GetSchedulerConfig_FullMethodName = "/llmos.v1.ClusterService/GetSchedulerConfig"
 	ClusterService_SetSchedulerConfig_FullMethodName = "/llmos.v1.ClusterService/SetSchedulerConfig"
+	ClusterService_CheckSecurity_FullMethodName      = "/llmos.v1.ClusterService/CheckSecurity"
 	ClusterService_DrainNode_FullMethodName          = "/llmos.v1.ClusterService/DrainNode"
 	ClusterService_ListTransfers_FullMethodName      = "/llmos.v1.ClusterService/ListTransfers"
 	ClusterService_ListCheckpoints_FullMethodName    = "/llmos.v1.ClusterService/ListCheckpoints"
@@ -144,6 +145,8 @@ type ClusterServiceClient interface {
 	GetSchedulerConfig(ctx context.Context, in *GetSchedulerConfigRequest, opts ...grpc.CallOption) (*SchedulerConfig, error)
 	// SetSchedulerConfig replaces the scheduler configuration.
 	SetSchedulerConfig(ctx context.Context, in *SetSchedulerConfigRequest, opts ...grpc.CallOption) (*SetSchedulerConfigResponse, error)
+	// CheckSecurity checks the cluster against the security checklist for several teams.
+	CheckSecurity(ctx context.Context, in *CheckSecurityRequest, opts ...grpc.CallOption) (*SecurityReport, error)
 	// DrainNode stops scheduling new tasks on a node, or undoes an earlier drain.
 	DrainNode(ctx context.Context, in *DrainNodeRequest, opts ...grpc.CallOption) (*DrainNodeResponse, error)
 	// ListTransfers returns the content transfers in progress between nodes.
@@ -523,6 +526,16 @@ func (c *clusterServiceClient) SetSchedulerConfig(ctx context.Context, in *SetSc
 	return out, nil
 }
 
+func (c *clusterServiceClient) CheckSecurity(ctx context.Context, in *CheckSecurityRequest, opts ...grpc.CallOption) (*SecurityReport, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(SecurityReport)
+	err := c.cc.Invoke(ctx, ClusterService_CheckSecurity_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *clusterServiceClient) DrainNode(ctx context.Context, in *DrainNodeRequest, opts ...grpc.CallOption) (*DrainNodeResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(DrainNodeResponse)
@@ -888,6 +901,8 @@ type ClusterServiceServer interface {
 	GetSchedulerConfig(context.Context, *GetSchedulerConfigRequest) (*SchedulerConfig, error)
 	// SetSchedulerConfig replaces the scheduler configuration.
 	SetSchedulerConfig(context.Context, *SetSchedulerConfigRequest) (*SetSchedulerConfigResponse, error)
+	// CheckSecurity checks the cluster against the security checklist for several teams.
+	CheckSecurity(context.Context, *CheckSecurityRequest) (*SecurityReport, error)
 	// DrainNode stops scheduling new tasks on a node, or undoes an earlier drain.
 	DrainNode(context.Context, *DrainNodeRequest) (*DrainNodeResponse, error)
 	// ListTransfers returns the content transfers in progress between nodes.
@@ -1037,6 +1052,9 @@ func (UnimplementedClusterServiceServer) GetSchedulerConfig(context.Context, *Ge
 }
 func (UnimplementedClusterServiceServer) SetSchedulerConfig(context.Context, *SetSchedulerConfigRequest) (*SetSchedulerConfigResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method SetSchedulerConfig not implemented")
+}
+func (UnimplementedClusterServiceServer) CheckSecurity(context.Context, *CheckSecurityRequest) (*SecurityReport, error) {
+	return nil, status.Error(codes.Unimplemented, "method CheckSecurity not implemented")
 }
 func (UnimplementedClusterServiceServer) DrainNode(context.Context, *DrainNodeRequest) (*DrainNodeResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method DrainNode not implemented")
@@ -1601,6 +1619,24 @@ func _ClusterService_SetSchedulerConfig_Handler(srv interface{}, ctx context.Con
 	return interceptor(ctx, in, info, handler)
 }
 
+func _ClusterService_CheckSecurity_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(CheckSecurityRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(ClusterServiceServer).CheckSecurity(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: ClusterService_CheckSecurity_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(ClusterServiceServer).CheckSecurity(ctx, req.(*CheckSecurityRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _ClusterService_DrainNode_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(DrainNodeRequest)
 	if err := dec(in); err != nil {
@@ -2153,6 +2189,10 @@ var ClusterService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "SetSchedulerConfig",
 			Handler:    _ClusterService_SetSchedulerConfig_Handler,
+		},
+		{
+			MethodName: "CheckSecurity",
+			Handler:    _ClusterService_CheckSecurity_Handler,
 		},
 		{
 			MethodName: "DrainNode",

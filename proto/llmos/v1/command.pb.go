@@ -2350,11 +2350,14 @@ func (x *SetQueues) GetUser() string {
 
 // SetSchedulerConfig sets the scheduling policy.
 type SetSchedulerConfig struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Config        *SchedulerConfig       `protobuf:"bytes,1,opt,name=config,proto3" json:"config,omitempty"` // Replaces the entire policy.
-	User          string                 `protobuf:"bytes,2,opt,name=user,proto3" json:"user,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Config *SchedulerConfig       `protobuf:"bytes,1,opt,name=config,proto3" json:"config,omitempty"` // Replaces the entire policy.
+	User   string                 `protobuf:"bytes,2,opt,name=user,proto3" json:"user,omitempty"`
+	// Set if the leader authorized a change of config.multi_team. Without this field, a command that
+	// would change multi_team is rejected.
+	ChangesMultiTeam bool `protobuf:"varint,1200,opt,name=changes_multi_team,json=changesMultiTeam,proto3" json:"changes_multi_team,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *SetSchedulerConfig) Reset() {
@@ -2399,6 +2402,13 @@ func (x *SetSchedulerConfig) GetUser() string {
 		return x.User
 	}
 	return ""
+}
+
+func (x *SetSchedulerConfig) GetChangesMultiTeam() bool {
+	if x != nil {
+		return x.ChangesMultiTeam
+	}
+	return false
 }
 
 // CreateReservation adds an advance reservation.
@@ -3897,10 +3907,11 @@ const file_llmos_v1_command_proto_rawDesc = "" +
 	"\tSetQueues\x12'\n" +
 	"\x06queues\x18\x01 \x03(\v2\x0f.llmos.v1.QueueR\x06queues\x12\x16\n" +
 	"\x06remove\x18\x02 \x03(\tR\x06remove\x12\x12\n" +
-	"\x04user\x18\x03 \x01(\tR\x04user\"[\n" +
+	"\x04user\x18\x03 \x01(\tR\x04user\"\x90\x01\n" +
 	"\x12SetSchedulerConfig\x121\n" +
 	"\x06config\x18\x01 \x01(\v2\x19.llmos.v1.SchedulerConfigR\x06config\x12\x12\n" +
-	"\x04user\x18\x02 \x01(\tR\x04user\"L\n" +
+	"\x04user\x18\x02 \x01(\tR\x04user\x123\n" +
+	"\x12changes_multi_team\x18\xb0\t \x01(\bB\x04\xc0\xf3\x18\bR\x10changesMultiTeam\"L\n" +
 	"\x11CreateReservation\x127\n" +
 	"\vreservation\x18\x01 \x01(\v2\x15.llmos.v1.ReservationR\vreservation\";\n" +
 	"\x11RemoveReservation\x12\x12\n" +

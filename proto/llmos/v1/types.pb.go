@@ -6781,8 +6781,12 @@ type SchedulerConfig struct {
 	CheckpointRetentionMs int64 `protobuf:"varint,910,opt,name=checkpoint_retention_ms,json=checkpointRetentionMs,proto3" json:"checkpoint_retention_ms,omitempty"`
 	// How long an unreachable ephemeral node is kept. Default 3,600,000. Negative means forever.
 	EphemeralRetentionMs int64 `protobuf:"varint,1010,opt,name=ephemeral_retention_ms,json=ephemeralRetentionMs,proto3" json:"ephemeral_retention_ms,omitempty"`
-	unknownFields        protoimpl.UnknownFields
-	sizeCache            protoimpl.SizeCache
+	// The setting security.multi_team. If true, every top-level queue is isolated, a top-level queue
+	// without priority_max is limited to the default job priority, and the outputs of jobs in the queue
+	// "default" belong to that queue. Only an administrator may change this field.
+	MultiTeam     bool `protobuf:"varint,1200,opt,name=multi_team,json=multiTeam,proto3" json:"multi_team,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *SchedulerConfig) Reset() {
@@ -6911,6 +6915,13 @@ func (x *SchedulerConfig) GetEphemeralRetentionMs() int64 {
 		return x.EphemeralRetentionMs
 	}
 	return 0
+}
+
+func (x *SchedulerConfig) GetMultiTeam() bool {
+	if x != nil {
+		return x.MultiTeam
+	}
+	return false
 }
 
 // JoinToken allows new members to join the cluster. Only the hash of the token's secret is stored.
@@ -8954,7 +8965,7 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x06reason\x18\v \x01(\tR\x06reason\x12\x1d\n" +
 	"\n" +
 	"created_ms\x18\f \x01(\x03R\tcreatedMs\x12!\n" +
-	"\fmodify_index\x18\r \x01(\x04R\vmodifyIndex\"\x9a\x04\n" +
+	"\fmodify_index\x18\r \x01(\x04R\vmodifyIndex\"\xc0\x04\n" +
 	"\x0fSchedulerConfig\x12\x14\n" +
 	"\x05order\x18\x01 \x01(\tR\x05order\x12\x1a\n" +
 	"\bbackfill\x18\x02 \x01(\tR\bbackfill\x12\"\n" +
@@ -8973,7 +8984,9 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\bclaim_ms\x18\v \x01(\x03R\aclaimMs\x12!\n" +
 	"\fmodify_index\x18\f \x01(\x04R\vmodifyIndex\x12=\n" +
 	"\x17checkpoint_retention_ms\x18\x8e\a \x01(\x03B\x04\xc0\xf3\x18\aR\x15checkpointRetentionMs\x12;\n" +
-	"\x16ephemeral_retention_ms\x18\xf2\a \x01(\x03B\x04\xc0\xf3\x18\aR\x14ephemeralRetentionMs\"\xd5\x03\n" +
+	"\x16ephemeral_retention_ms\x18\xf2\a \x01(\x03B\x04\xc0\xf3\x18\aR\x14ephemeralRetentionMs\x12$\n" +
+	"\n" +
+	"multi_team\x18\xb0\t \x01(\bB\x04\xc0\xf3\x18\bR\tmultiTeam\"\xd5\x03\n" +
 	"\tJoinToken\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12)\n" +
 	"\rsecret_sha256\x18\x02 \x01(\fB\x04\xc0\x8c\x19\x01R\fsecretSha256\x12(\n" +

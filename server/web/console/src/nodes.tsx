@@ -144,6 +144,7 @@ export function NodePage({ id }: { id: string }): JSX.Element {
     </section>
     <section><h2>Host</h2><dl class="facts">
       {([['Tasks', String(view.tasks)], ['CPU', `${value(Number(node.cpu_milli) / 1000)} cores, ${node.cpu_model}`], ['Memory', bytes(node.memory_bytes)], ['Operating system', node.os], ['Address', node.addr],
+        ['Task sandbox', view.sandbox_problem ? `No: ${view.sandbox_problem}. To see the fix, run llmos security check.` : 'Yes'],
         ...Object.entries(node.labels)] as [string, string][]).map(([k, v]) => <div key={k}><dt><Text of={k} /></dt><dd><Text of={v} /></dd></div>)}
       <div><dt>{capitalize(nodeState(view))} since</dt><dd><Moment ms={node.drain?.since_ms ?? node.state_since_ms} /></dd></div></dl></section>
     {view.events.length > 0 && <section><h2>Events</h2><ol class="events">{[...view.events].reverse().slice(0, 50).map((e) => <li key={`${e.index}.${e.message}`}><Moment ms={e.time_ms} seconds /> <Message of={e.message} /></li>)}</ol></section>}

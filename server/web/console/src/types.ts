@@ -80,7 +80,7 @@ export interface Node {
 export interface DeviceSample { device_id: string; percent: number; memory_used_bytes: string; celsius: number; milliwatt: string }
 
 export interface NodeView {
-  node: Node; tasks: number; allocations?: Allocation[]; events: Event[];
+  node: Node; tasks: number; sandbox_problem?: string; allocations?: Allocation[]; events: Event[];
   account: { cpu_capacity: string; cpu_allocated: string; memory_capacity: string; memory_allocated: string;
     devices: { device_id: string; share_allocated: number; available: boolean }[] } | null;
   sample: { devices: DeviceSample[] } | null;

@@ -1,0 +1,65 @@
+package cli
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"llmos/proto/humanize"
+	pb "llmos/proto/llmos/v1"
+)
+
+const securityCheckHint = "an administrator can see the fix with: llmos security check"
+
+// formatSandboxProblems summarizes the number of nodes with each sandbox problem in one line. It
+// returns "" if there are no problems.
+func formatSandboxProblems(counts map[string]int32, multiUser bool) string {
+	var total int32
+	var reasons []string
+	for _, reason := range slices.Sorted(maps.Keys(counts)) {
+		total += counts[reason]
+		if len(counts) > 1 {
+			reason = fmt.Sprintf("%d: %s", counts[reason], reason)
+		}
+		reasons = append(reasons, sanitizeLine(reason))
+	}
+	if total == 0 {
+		return ""
+	}
+	hint := securityCheckHint
+	if !multiUser {
+		hint = "before you add users, run: llmos security check"
+	}
+	return fmt.Sprintf("%s without a full sandbox (%s); %s", humanize.Plural(total, "node"), strings.Join(reasons, "; "), hint)
+}
+
+// sandboxSummary returns the colored line about nodes without a sandbox, or "". The line is faint on a
+// single-user cluster, where a sandbox matters little.
+func (a *app) sandboxSummary(counts map[string]int32, multiUser bool) string {
+	text := formatSandboxProblems(counts, multiUser)
+	switch {
+	case text == "":
+		return ""
+	case multiUser:
+		return a.stdoutColorizer().colorize(colorYellow, text)
+	}
+	return a.stdoutColorizer().colorize(styleFaint, text)
+}
+
+func countSandboxProblems(nodes []*pb.NodeView) map[string]int32 {
+	counts := map[string]int32{}
+	for _, n := range nodes {
+		if n.SandboxProblem != "" {
+			counts[n.SandboxProblem]++
+		}
+	}
+	return counts
+}
+
+func sandboxCell(n *pb.NodeView) tableCell {
+	if n.SandboxProblem == "" {
+		return plainCell("yes")
+	}
+	return tableCell{"no: " + sanitizeLine(n.SandboxProblem), colorYellow}
+}

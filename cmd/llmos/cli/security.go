@@ -1,0 +1,93 @@
+package cli
+
+import (
+	"context"
+	"fmt"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"llmos/proto/humanize"
+	pb "llmos/proto/llmos/v1"
+)
+
+// maxObjectsShown is the number of affected objects that the text output lists for one finding.
+const maxObjectsShown = 10
+
+func (a *app) securityCommand() *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "security", Short: "Check whether the cluster is safe for several teams", Args: requireArgCount(0, 0, "the subcommand check"),
+		Example: "  llmos security check",
+		RunE:    func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
+	}
+	cmd.AddCommand(a.securityCheckCommand())
+	return cmd
+}
+
+func (a *app) securityCheckCommand() *cobra.Command {
+	var c connectionFlags
+	var f outputFormat
+	cmd := &cobra.Command{
+		Use: "check", Short: "List the cluster's security gaps and their fixes", Args: requireArgCount(0, 0, "no arguments"),
+		Long: `Check the servers, nodes, queues, credentials and artifacts against the security checklist for
+teams that do not trust each other. The command changes nothing, and requires the admin role.
+
+Each finding is a gap or a note, and has a stable ID and a fix. Words in capitals in a fix, such as
+FILE, are placeholders. An unreachable server or node is a gap, because its settings are unknown.
+
+The exit code is 1 if the cluster has a gap. Notes do not affect the exit code.`,
+		Example: "  llmos security check\n  llmos security check -o json",
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			return a.withSession(cmd, &c, func(ctx context.Context, s *session) error {
+				report, err := s.CheckSecurity(ctx, &pb.CheckSecurityRequest{})
+				if err != nil {
+					return err
+				}
+				if err := a.printResult(&f, report, func() { a.showSecurityReport(report) }); err != nil {
+					return err
+				}
+				if report.Gaps > 0 {
+					return exitStatus(exitFailed)
+				}
+				return nil
+			})
+		},
+	}
+	c.addFlags(cmd)
+	f.addFlag(cmd)
+	return cmd
+}
+
+func (a *app) showSecurityReport(report *pb.SecurityReport) {
+	t := a.stdoutColorizer()
+	for _, f := range report.Findings {
+		label := t.colorize(colorRed, "GAP ")
+		if f.Severity == pb.SecuritySeverity_SECURITY_SEVERITY_NOTE {
+			label = t.colorize(colorYellow, "NOTE")
+		}
+		a.printf("%s  %s\n      %s\n", label, f.Id, f.Problem)
+		if f.ObjectCount > 0 {
+			a.printf("      %s: %s\n", humanize.Plural(f.ObjectCount, f.ObjectKind), formatAffectedObjects(f))
+		}
+		a.printf("      Fix: %s\n", f.Fix)
+		for _, command := range f.Commands {
+			a.printf("        %s\n", sanitizeLine(command))
+		}
+		a.printf("\n")
+	}
+	notes := humanize.Plural(report.Notes, "note")
+	if report.Gaps == 0 {
+		a.printf("%s: no gaps, %s\n", t.colorize(colorGreen, "passed"), notes)
+	} else {
+		a.printf("%s: %s, %s; apply the fixes, and then run the check again\n", t.colorize(colorRed, "failed"), humanize.Plural(report.Gaps, "gap"), notes)
+	}
+}
+
+func formatAffectedObjects(f *pb.SecurityFinding) string {
+	shown := f.Objects[:min(len(f.Objects), maxObjectsShown)]
+	text := sanitizeLine(strings.Join(shown, ", "))
+	if more := int(f.ObjectCount) - len(shown); more > 0 {
+		text += fmt.Sprintf(" and %d more", more)
+	}
+	return text
+}

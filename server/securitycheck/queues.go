@@ -1,0 +1,84 @@
+package securitycheck
+
+import (
+	"slices"
+
+	"llmos/fsm/state"
+	"llmos/proto/limits"
+	pb "llmos/proto/llmos/v1"
+)
+
+const (
+	multiTeamFix     = "Turn on the defaults for several teams."
+	multiTeamCommand = "llmos config set " + state.MultiTeamSetting + "=on"
+)
+
+func (r *report) checkQueues(f Facts) {
+	r.add(rule{"queue-not-isolated", gap, "Queues are not isolated, so their tasks share /tmp, /dev/shm and local ports with other teams.", multiTeamFix},
+		"queue", teamsWhere(f, func(q Queue) bool { return q.Rules.Isolated == "" }), multiTeamCommand)
+	r.add(rule{"queue-no-priority-limit", gap, "Queues have no priority limit, so any member can preempt other teams' jobs.", multiTeamFix},
+		"queue", teamsWhere(f, func(q Queue) bool { return q.Rules.PriorityMax == 0 }), multiTeamCommand)
+
+	open := teamsWhere(f, func(q Queue) bool { return !q.HasNetworkPolicy })
+	r.add(rule{"queue-no-network-policy", gap, "Queues have no network policy, so their tasks can connect to any address.",
+		"Set a policy, and add it to your queue file. The policy cluster blocks the internet. To accept the risk, use --network all."},
+		"queue", open, commandForAll("llmos queue set {} --network cluster", open))
+
+	sharing := teamsSharingUnixUser(f)
+	r.add(rule{"teams-share-unix-user", gap, "Teams run tasks as the same Unix user on nodes that have a shared directory or allowed mounts, so they can access each other's files.",
+		"Create a Unix account for each team on all nodes, and set it on the team's queue. You can instead map each user with llmos user account."},
+		"queue", sharing, commandForEach("llmos queue set {} --account ACCOUNT", sharing)...)
+
+	urgent := teamsWhere(f, func(q Queue) bool { return q.Rules.PriorityMax > limits.DefaultPriority })
+	r.add(rule{"queue-high-priority", note, "Queues allow a priority above the default, so their jobs can preempt other teams' jobs.", "Lower the limit unless you intend this."},
+		"queue", urgent, commandForAll("llmos queue set {} --priority-max normal", urgent))
+	if !f.MultiTeam {
+		r.addForCluster(rule{"multi-team-off", note, "The setting " + state.MultiTeamSetting + " is off, so a new queue is not isolated and has no priority limit.", multiTeamFix}, multiTeamCommand)
+	}
+}
+
+// teamsWhere returns the top-level queues that contain a matching queue. A fix on the top-level queue
+// also covers the child queues that the team adds later.
+func teamsWhere(f Facts, matches func(Queue) bool) []string {
+	return slices.Compact(slices.Sorted(slices.Values(namesWhere(f.Queues, func(q Queue) string { return q.Team }, matches))))
+}
+
+// teamsSharingUnixUser returns the teams that can use the same Unix account as another team on nodes
+// with host directories. Users' own accounts do not count.
+func teamsSharingUnixUser(f Facts) []string {
+	nodes := slices.DeleteFunc(slices.Clone(f.Nodes), func(n *pb.Node) bool { return n.NoSharedFolder && len(n.Folders) == 0 })
+	accounts := map[string][]string{} // by queue
+	teams := map[string][]string{}    // by account
+	for _, q := range f.Queues {
+		accounts[q.Name] = sharedAccounts(q, nodes)
+		for _, account := range accounts[q.Name] {
+			if !slices.Contains(teams[account], q.Team) {
+				teams[account] = append(teams[account], q.Team)
+			}
+		}
+	}
+	return teamsWhere(f, func(q Queue) bool {
+		return slices.ContainsFunc(accounts[q.Name], func(account string) bool { return len(teams[account]) > 1 })
+	})
+}
+
+// sharedAccounts returns the Unix accounts that a queue's tasks can use on nodes, other than users' own
+// accounts.
+func sharedAccounts(q Queue, nodes []*pb.Node) []string {
+	var defaults []string
+	for _, n := range nodes {
+		serves := len(n.Queues) == 0 || slices.ContainsFunc(n.Queues, func(limit string) bool { return state.IsQueueWithin(q.Name, limit) })
+		if serves && !slices.Contains(defaults, n.TaskUser) {
+			defaults = append(defaults, n.TaskUser)
+		}
+	}
+	switch {
+	case len(defaults) == 0:
+		return nil
+	case q.Rules.Account != "":
+		return []string{q.Rules.Account}
+	case q.HasUnmappedUser:
+		return append(defaults, q.Rules.RunAs...)
+	}
+	return q.Rules.RunAs
+}

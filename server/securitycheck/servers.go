@@ -1,0 +1,54 @@
+package securitycheck
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+
+	pb "llmos/proto/llmos/v1"
+)
+
+const restartServer = "Restart each server with this command, one server at a time."
+
+func (r *report) checkServers(f Facts) {
+	servers := f.Status.GetServers()
+	add := func(broken rule, matches func(*pb.ServerStatus) bool, commands ...string) {
+		r.add(broken, "server", namesWhere(servers, func(s *pb.ServerStatus) string { return cmp.Or(s.Name, s.Id) }, matches), commands...)
+	}
+	if slices.ContainsFunc(servers, func(s *pb.ServerStatus) bool { return s.StateVersionKnown > f.Status.GetStateVersion() }) {
+		r.addForCluster(rule{"upgrade-unfinished", gap, "An upgrade is not finished, so some boundaries of this release do not apply yet.",
+			"Upgrade all servers, and then finish the upgrade. You cannot return to the earlier release afterwards."}, "llmos upgrade finish")
+	}
+	if len(servers) == 0 {
+		r.addForCluster(rule{"servers-unknown", gap, "The leader could not list the servers, so their settings are unknown.", "Check the servers, and then run the check again."}, "llmos status")
+	}
+	add(rule{"server-unreachable", gap, "Servers are unreachable, so their settings are unknown.", "Start each server. If a host is permanently gone, remove its server."},
+		func(s *pb.ServerStatus) bool { return !s.Reachable }, "llmos server rm SERVER")
+	add(rule{"server-settings-unknown", gap, "Servers do not report their settings, because they run an earlier release.", "Install the current release on each server, and restart one server at a time."},
+		func(s *pb.ServerStatus) bool { return s.Reachable && s.Security == nil }, "sudo systemctl restart llmos-server")
+	add(rule{"metrics-without-token", gap, "Servers serve metrics without a token, and metrics contain the names of all jobs.", "Write a random token to FILE. " + restartServer},
+		func(s *pb.ServerStatus) bool { return s.Security.GetMetricsWithoutToken() }, "llmos server --metrics-token-file FILE --save")
+	add(rule{"transfers-unencrypted", gap, "Servers run with --bulk-seal none, so transfers between nodes can be read and changed on the network.", restartServer},
+		func(s *pb.ServerStatus) bool { return s.Security.GetUnencryptedTransfers() }, "llmos server --bulk-seal aes --save")
+	add(rule{"gateway-without-tls", gap, "The gateways of servers use plain HTTP, so API keys and requests can be read on the network.",
+		restartServer + " If you serve no models, use --gateway none instead."},
+		func(s *pb.ServerStatus) bool {
+			return s.Security.GetGatewayAddr() != "" && !s.Security.GatewayTls && !isLoopback(s.Security.GatewayAddr)
+		}, "llmos server --gateway-cert CERT_FILE --gateway-key KEY_FILE --save")
+	add(rule{"gateway-keys-optional", gap, "The gateways of servers accept local requests without an API key, because the cluster runs with llmos dev.",
+		"Create the cluster with llmos server and llmos agent instead."},
+		func(s *pb.ServerStatus) bool { return s.Security.GetGatewayKeysOptional() }, "llmos server --bootstrap")
+
+	standalone := slices.DeleteFunc(slices.Clone(f.Status.GetGateways()), func(url string) bool {
+		addr, isPlain := strings.CutPrefix(url, "http://")
+		return !isPlain || isLoopback(addr) || slices.ContainsFunc(servers, func(s *pb.ServerStatus) bool { return s.Security.GetGatewayUrl() == url })
+	})
+	r.add(rule{"standalone-gateway-without-tls", gap, "Separate gateways use plain HTTP, so API keys and requests can be read on the network.", "Restart each gateway with these additional flags."},
+		"gateway", standalone, "llmos gateway --gateway-cert CERT_FILE --gateway-key KEY_FILE")
+}
+
+// isLoopback reports whether a listener's IP:PORT is reachable only from its own host, as it is behind
+// a local proxy that terminates TLS.
+func isLoopback(addr string) bool {
+	return strings.HasPrefix(addr, "127.") && strings.Trim(addr, "0123456789.:") == "" || strings.HasPrefix(addr, "[::1]:")
+}
