@@ -1,7 +1,6 @@
 package securitycheck
 
 import (
-	"cmp"
 	"slices"
 	"strings"
 
@@ -13,7 +12,7 @@ const restartServer = "Restart each server with this command, one server at a ti
 func (r *report) checkServers(f Facts) {
 	servers := f.Status.GetServers()
 	add := func(broken rule, matches func(*pb.ServerStatus) bool, commands ...string) {
-		r.add(broken, "server", namesWhere(servers, func(s *pb.ServerStatus) string { return cmp.Or(s.Name, s.Id) }, matches), commands...)
+		r.add(broken, "server", namesWhere(servers, serverName, matches), commands...)
 	}
 	if slices.ContainsFunc(servers, func(s *pb.ServerStatus) bool { return s.StateVersionKnown > f.Status.GetStateVersion() }) {
 		r.addForCluster(rule{"upgrade-unfinished", gap, "An upgrade is not finished, so some boundaries of this release do not apply yet.",
@@ -45,6 +44,14 @@ func (r *report) checkServers(f Facts) {
 	})
 	r.add(rule{"standalone-gateway-without-tls", gap, "Separate gateways use plain HTTP, so API keys and requests can be read on the network.", "Restart each gateway with these additional flags."},
 		"gateway", standalone, "llmos gateway --gateway-cert CERT_FILE --gateway-key KEY_FILE")
+}
+
+// serverName includes the ID, because several servers can have the same name.
+func serverName(s *pb.ServerStatus) string {
+	if s.Name == "" {
+		return s.Id
+	}
+	return s.Name + " (" + s.Id + ")"
 }
 
 // isLoopback reports whether a listener's IP:PORT is reachable only from its own host, as it is behind
