@@ -158,7 +158,7 @@ func queuesCommand(w words) *pb.Command {
 func policyCommand(w words) *pb.Command {
 	return &pb.Command{Op: &pb.Command_SetSchedulerConfig{SetSchedulerConfig: &pb.SetSchedulerConfig{User: w.set["user"], ChangesMultiTeam: w.set["teams"] != "", Config: &pb.SchedulerConfig{
 		MultiTeam: w.set["teams"] == "on",
-		Order: w.set["order"], Backfill: w.set["backfill"], HoldAfterMs: w.n("hold", 0), ReservationsMax: w.n32("max", 0),
+		Order:     w.set["order"], Backfill: w.set["backfill"], HoldAfterMs: w.n("hold", 0), ReservationsMax: w.n32("max", 0),
 		UsageHalfLifeMs: w.n("half", 0), MinRunMs: w.n("min", 0), RestartMs: w.n("restart", 0), ElasticEveryMs: w.n("elastic", 0),
 		AvoidMs: w.n("avoid", 0), ClaimMs: w.n("claim", 0), NoPreempt: w.set["nopreempt"] != ""}}}}
 }

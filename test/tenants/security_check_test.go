@@ -151,7 +151,7 @@ func TestFollowingPrintedFixesPassesSecurityCheck(t *testing.T) {
 	c.awaitGaps()
 	c.wantOutput(nil, 0, "passed: no gaps", "security", "check")
 	c.wantOutput(nil, 0, "no-landlock false", "agent", "config", "--data-dir", c.Agents[0].DataDir) // --save kept the fix
-	c.wantOutput(rita, 0, "red 3 ", "queue", "ls") // llmos queue set kept the weight
+	c.wantOutput(rita, 0, "red 3 ", "queue", "ls")                                                  // llmos queue set kept the weight
 	c.wantOutput(rita, 0, "50* yes* cluster", "queue", "ls")
 	if v, err := c.admin.GetJob(c.ctx, &pb.GetJobRequest{JobId: resp.JobId}); err != nil || v.Job.State != pb.JobState_JOB_STATE_RUNNING || v.Job.Epoch != 1 {
 		t.Errorf("GetJob(earlier) = %v, %v; want the first attempt to keep running", v.GetJob(), err)
