@@ -131,7 +131,7 @@ func newFlagRig(t *testing.T, command string) *flagRig {
 		s.responses["GetJob"] = stubService
 	case "shell":
 		s.responses["WatchJob"], s.responses["Exec"] = `job {state: JOB_STATE_RUNNING started_ms: 1}`, `end {}`
-		s.responses["ListArtifacts"] = `artifacts {versions {version: 1 node_ids: "n-1"}}` // a build job would never finish
+		s.responses["ResolveInput"] = `artifact {version: 1}` // a build job would never finish
 	}
 	r := &flagRig{server: s}
 	r.app, r.out, r.errOut, r.clientDir = s.start(t)
