@@ -123,9 +123,12 @@ func TestNamespacedShimIsReusedOnlyForSandboxedTasks(t *testing.T) {
 	run := func(job, user string) (namespace string) {
 		dir, spec := h.spec(job, "r0", false, `import os; print(os.readlink("/proc/self/ns/pid"), end="")`)
 		spec.User = user
-		if e := awaitExit(t, start(t, h.driver, dir, spec)); e.State != Succeeded {
+		task := start(t, h.driver, dir, spec)
+		if e := awaitExit(t, task); e.State != Succeeded {
 			t.Fatalf("job %s ended with %+v: %s", job, e, output(t, dir))
 		}
+		// The handle reports the exit before it returns the shim to the pool.
+		<-task.done
 		h.driver.ownerPool.wg.Wait() // the shim is idle again
 		return output(t, dir)
 	}
