@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"llmos/fsm/state"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/test/cluster"
@@ -46,6 +47,14 @@ func TestSingleServerKeepsJobsAcrossRestart(t *testing.T) {
 	}
 	if status.InvariantFault != "" || status.LeaderId != s.ServerID() || status.ClusterId != s.ClusterID() || len(status.StateHash) != 32 {
 		t.Fatalf("status %v", status)
+	}
+}
+
+func TestNewClusterKeepsDefaultQueueOutputsPrivate(t *testing.T) {
+	s := cluster.Start(t, 1).Servers[0]
+	cluster.Wait(t, "the cluster record", func() bool { return s.LocalState().Cluster() != nil })
+	if st := s.LocalState(); state.SharesDefaultOutputs(st, st.Cluster()) {
+		t.Errorf("SharesDefaultOutputs() = true for the new cluster %v, want false", st.Cluster())
 	}
 }
 
