@@ -101,6 +101,44 @@ func TestArchiveFindsJobsByIDNameAndArrayIndex(t *testing.T) {
 	}
 }
 
+// TestFindJobFuncSkipsRejectedJobs checks that another team's newer job does not hide the caller's
+// job with the same name.
+func TestFindJobFuncSkipsRejectedJobs(t *testing.T) {
+	a := open(t, DefaultRetention)
+	inQueue := func(queue string, jobs ...state.ArchivedJob) []state.ArchivedJob {
+		for _, e := range jobs {
+			e.Job.Spec.Queue = queue
+		}
+		return jobs
+	}
+	add(t, a, 10, inQueue("red", ended("train-1", 1, 0, 7), ended("train-2", 2, 0, 7))...)
+	add(t, a, 11, inQueue("red", array("sweep-1", 3, 2)...)...)
+	add(t, a, 12, inQueue("red", ended("train-3-1", 4, 0, 7))...) // the name is the ID of a job in queue blue
+	add(t, a, 13, inQueue("blue", ended("train-3", 5, 0, 8))...)
+	add(t, a, 14, inQueue("blue", array("sweep-2", 6, 3)...)...)
+	for _, c := range []struct{ queue, name, want string }{
+		{"red", "train", "train-2"},
+		{"blue", "train", "train-3"},
+		{"green", "train", ""},
+		{"blue", "train-1", ""},
+		{"red", "train-3", "train-3-1"},
+		{"blue", "train-3", "train-3"},
+		{"red", "sweep_2", "sweep-1_2"},
+		{"blue", "sweep_2", "sweep-2_2"},
+		{"red", "sweep_4", ""},
+		{"red", "sweep-2_2", ""},
+	} {
+		e, err := a.FindJobFunc(c.name, func(j *pb.Job) bool { return j.Spec.Queue == c.queue })
+		got := ""
+		if e != nil {
+			got = e.Job.Id
+		}
+		if err != nil || got != c.want {
+			t.Errorf("FindJobFunc(%q) in queue %s = %q, %v; want %q", c.name, c.queue, got, err, c.want)
+		}
+	}
+}
+
 // TestReplayedRaftEntriesDoNotDuplicateArchivedJobs adds the same Raft entries twice, as a server does
 // after a restart.
 func TestReplayedRaftEntriesDoNotDuplicateArchivedJobs(t *testing.T) {
