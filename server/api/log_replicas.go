@@ -1,10 +1,12 @@
 package api
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
 
+	"llmos/fsm/state"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 )
@@ -15,7 +17,7 @@ const maxLogStoreReaders = 3
 
 // replicaNodes returns the ready nodes that may be able to serve a replica of the task's log. These
 // are the task's assigned log keepers or, if none were assigned, a few nodes with access to the
-// external log store.
+// external log store that allow the job's queue.
 func (t *taskLogReader) replicaNodes() (nodes []*pb.Node) {
 	st := t.r.b.LocalState()
 	ids := slices.Concat(latestTaskRecord(st, t.task).LogKeepers, t.task.LogKeepers)
@@ -31,7 +33,7 @@ func (t *taskLogReader) replicaNodes() (nodes []*pb.Node) {
 		if len(nodes) == maxLogStoreReaders {
 			break
 		}
-		if n.LogStore && n.State == pb.NodeState_NODE_STATE_READY && n.Id != t.task.NodeId {
+		if n.LogStore && n.State == pb.NodeState_NODE_STATE_READY && n.Id != t.task.NodeId && state.NodeAllowsQueue(n, cmp.Or(t.r.queue, state.DefaultQueue)) {
 			nodes = append(nodes, n)
 		}
 	}

@@ -98,7 +98,7 @@ func nodesWithJobLogs(e *state.ArchivedJob, now *state.State) iter.Seq[*pb.Node]
 			if stores == maxLogStoreNodes {
 				return
 			}
-			if n.LogStore && n.State == pb.NodeState_NODE_STATE_READY && !seen[n.Id] {
+			if n.LogStore && n.State == pb.NodeState_NODE_STATE_READY && !seen[n.Id] && state.NodeAllowsQueue(n, state.JobQueue(e.Job.Spec)) {
 				if stores++; !yield(n) {
 					return
 				}
