@@ -203,7 +203,7 @@ func (c *Controller) schedulerSnapshot(pending []scheduler.Job) scheduler.Snapsh
 		s.Queues = append(s.Queues, schedulerinput.QueueFromProto(q))
 	}
 	for r := range c.st.Reservations() {
-		s.Reservations = append(s.Reservations, toSchedulerReservation(r))
+		s.Reservations = append(s.Reservations, c.guard.ConstrainReservation(c.st, toSchedulerReservation(r)))
 	}
 	s.Past = c.decayedUsage(s.Nodes)
 	s.Packing = c.learner.Prices(s.Nodes)

@@ -44,6 +44,23 @@ func (e *PolicyEnforcer) ConstrainJob(st *state.State, job scheduler.Job, spec *
 	return job
 }
 
+// ConstrainReservation returns r with a constraint that excludes the nodes that are limited to other
+// queues. The jobs of the reservation's queue cannot run on such nodes.
+func (e *PolicyEnforcer) ConstrainReservation(st *state.State, r scheduler.Reservation) scheduler.Reservation {
+	if r.Queue == "" {
+		return r
+	}
+	all := e.queueLimits.constraints(st, r.Queue)
+	if len(all) == 0 {
+		return r
+	}
+	if r.Where != nil {
+		all = append(slices.Clip(all), *r.Where)
+	}
+	r.Where = &scheduler.NodeExpr{All: all}
+	return r
+}
+
 // unsatisfiable returns a constraint that no node meets, so that a job stays pending with a reason.
 func unsatisfiable(description, remedy string) scheduler.NodeExpr {
 	return scheduler.NodeExpr{Any: []scheduler.NodeExpr{{Match: &scheduler.LabelMatch{Key: "denied by policy"}}}, Description: description, Remedy: remedy}
