@@ -91,11 +91,26 @@ func (f *forkThread) fork(l launchConfig, files []*os.File, terminal bool) (pid 
 	if l.apptainer != nil {
 		l.argv, l.env = l.apptainer.Argv(), l.apptainer.Environment([]string{"PATH=" + os.Getenv("PATH"), taskDirEnvPrefix + l.dir})
 	}
+	chownPipes(files, l.credential)
 	oomscore.StartKillable(f.oomScore, func() {
 		pid, err = cgroup.ForkExecInGroup(f.group.Dir, l.path, l.argv, &syscall.ProcAttr{Dir: l.workdir, Env: l.env,
 			Files: []uintptr{files[0].Fd(), files[1].Fd(), files[2].Fd()}, Sys: attr})
 	})
 	return pid, err
+}
+
+// chownPipes makes user the owner of the pipes among files. A process opens /dev/stdout and
+// /proc/PID/fd/1 like files, and only the owner of a pipe may do that.
+func chownPipes(files []*os.File, user *syscall.Credential) {
+	if user == nil {
+		return
+	}
+	for _, f := range files {
+		var st unix.Stat_t
+		if fd := int(f.Fd()); unix.Fstat(fd, &st) == nil && st.Mode&unix.S_IFMT == unix.S_IFIFO {
+			_ = unix.Fchown(fd, int(user.Uid), int(user.Gid)) // the inherited descriptors work regardless
+		}
+	}
 }
 
 // leaveCgroup moves the fork thread out of the task's cgroups, so that the cgroups contain only the

@@ -233,3 +233,19 @@ func TestWorkdirOfAnotherJobIsRejected(t *testing.T) {
 		t.Errorf("got %+v, want %q", e, want)
 	}
 }
+
+// Shell scripts write to /dev/stderr, and an MPI rank opens its task's output through /proc.
+func TestUnprivilegedTaskCanReopenItsOutput(t *testing.T) {
+	h := newSandboxHost(t)
+	dir, spec := h.spec("job", "0", false, `import signal
+print("reopened", file=open("/dev/stdout", "w"), flush=True)
+open("/dev/stderr", "w").close()
+print("ready")
+signal.pause()`)
+	if got := h.start(dir, spec); got != "reopened\n" {
+		t.Errorf("the task printed %q, want %q", got, "reopened\n")
+	}
+	if got := h.exec(dir, "sh", "-c", "true </dev/stdin >/dev/stderr && echo reopened >/dev/stdout"); got != "reopened\n" {
+		t.Errorf("the exec command printed %q, want %q", got, "reopened\n")
+	}
+}
