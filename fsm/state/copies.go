@@ -184,13 +184,17 @@ func (s *State) ContentHealth() *pb.ContentHealth {
 			spec := s.Job(c.part.JobId).GetSpec()
 			wanted, queue = spec.GetCheckpoint().GetCopies(), JobQueue(spec)
 		}
+		targets := inService - CountNodesExcluding(limited, queue)
+		if targets == 0 && c.part == nil {
+			targets = len(slices.DeleteFunc(slices.Clone(limited), func(n *pb.Node) bool { return !NodeCanReadArtifactsOf(n, queue) }))
+		}
 		switch {
 		case len(c.holders()) == 0:
 			h.Lost = c.addTo(h.Lost)
 		case ready == 0:
 			h.Unavailable = c.addTo(h.Unavailable)
 		case c.part != nil && !isOnDisk(c.part): // by design, only some steps in memory are replicated
-		case ready < min(cmp.Or(int(wanted), DefaultReplicaCount), inService-CountNodesExcluding(limited, queue)):
+		case ready < min(cmp.Or(int(wanted), DefaultReplicaCount), targets):
 			h.UnderReplicated = c.addTo(h.UnderReplicated)
 		}
 	}

@@ -16,6 +16,12 @@ func NodeAllowsQueue(n *pb.Node, queue string) bool {
 	return len(n.GetQueues()) == 0 || slices.ContainsFunc(n.Queues, func(above string) bool { return IsQueueWithin(queue, above) })
 }
 
+// NodeCanReadArtifactsOf reports whether one of a node's queues can use the artifacts that belong to
+// queue. Such a node stores replicas if no node in service allows the queue.
+func NodeCanReadArtifactsOf(n *pb.Node, queue string) bool {
+	return NodeAllowsQueue(n, queue) || slices.ContainsFunc(n.Queues, func(own string) bool { return IsQueueWithin(own, queue) })
+}
+
 // CountNodesExcluding returns how many of the nodes do not allow a queue.
 func CountNodesExcluding(nodes []*pb.Node, queue string) (count int) {
 	for _, n := range nodes {

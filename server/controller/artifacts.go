@@ -80,7 +80,7 @@ func (c *Controller) planArtifactHoldings(eligible replicationNodes) map[string]
 		content := c.artifactWithProvenance(v)
 		queue := content.Provenance.GetQueue()
 		if _, known := byQueue[queue]; !known {
-			byQueue[queue] = eligible.forQueue(queue)
+			byQueue[queue] = eligible.forArtifactsOf(queue)
 		}
 		eligible := byQueue[queue]
 		if countInSorted(v.NodeIds, eligible.sources) > 0 && !eligible.hasEnoughReplicas(v.NodeIds, wanted) {
@@ -90,8 +90,8 @@ func (c *Controller) planArtifactHoldings(eligible replicationNodes) map[string]
 		spare := surplusReplicaNodes(v, eligible, wanted)
 		replicated := len(eligible.targets) > 0 && eligible.hasEnoughReplicas(v.NodeIds, wanted)
 		for _, id := range v.NodeIds {
-			// A limited node stores a shared artifact only because one of its queues used it.
-			isSpare := slices.Contains(spare, id) || replicated && !state.NodeAllowsQueue(eligible.limited[id], queue)
+			// A limited node that is not a target stores an artifact only because one of its queues used it.
+			isSpare := slices.Contains(spare, id) || replicated && !state.NodeAllowsQueue(eligible.limited[id], queue) && countInSorted([]string{id}, eligible.targets) == 0
 			h.byNode[id] = append(h.byNode[id], &pb.Holding{Checkpoint: content, Held: true, Sources: c.readySources(v.NodeIds, id), Spare: isSpare})
 		}
 	}

@@ -269,6 +269,16 @@ func (n replicationNodes) forQueue(queue string) replicationNodes {
 	return n
 }
 
+// forArtifactsOf is like forQueue. If that leaves no target, the nodes whose queues can read the
+// artifacts become the targets.
+func (n replicationNodes) forArtifactsOf(queue string) replicationNodes {
+	if allowed := n.forQueue(queue); len(allowed.targets) > 0 {
+		return allowed
+	}
+	n.targets = slices.DeleteFunc(slices.Clone(n.targets), func(id string) bool { return !state.NodeCanReadArtifactsOf(n.limited[id], queue) })
+	return n
+}
+
 func (c *Controller) listReplicationNodes() (eligible replicationNodes) {
 	eligible.limited = map[string]*pb.Node{}
 	for n := range c.st.Nodes() {
