@@ -269,15 +269,6 @@ func DefaultQueueFor(user *User, action *Action) string {
 	return state.DefaultQueue
 }
 
-// FirstQueue returns a queue on which the user holds a role, for use in permission errors. It
-// returns RootQueue if the user has no role.
-func (u *User) FirstQueue() string {
-	if u == nil || len(u.bindings) == 0 {
-		return RootQueue
-	}
-	return u.bindings[0].queue
-}
-
 // CertificateLifetime returns the maximum lifetime of a certificate for member: limit, shortened so
 // that the certificate does not outlive its credential.
 func CertificateLifetime(r Reader, member string, limit time.Duration, now time.Time) time.Duration {

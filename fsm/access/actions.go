@@ -9,6 +9,8 @@ type Action struct {
 	minRole      pb.AccessRole
 	ownerAllowed bool // the member role suffices for the user's own objects
 	clusterWide  bool // only a role on the root queue counts
+
+	ownDescription string // if ownerAllowed, describes the action on the user's own objects
 }
 
 // Actions and their required roles.
@@ -17,8 +19,8 @@ var (
 	SubmitJobs        = &Action{name: "submit", description: "submit jobs", minRole: pb.AccessRole_ACCESS_ROLE_MEMBER}
 	SetSecrets        = &Action{name: "secrets", description: "set secrets", minRole: pb.AccessRole_ACCESS_ROLE_MEMBER}
 	UseData           = &Action{name: "push", description: "read and write data", minRole: pb.AccessRole_ACCESS_ROLE_MEMBER}
-	ManageJobs        = &Action{name: "stop", description: "stop or change other users' jobs", minRole: pb.AccessRole_ACCESS_ROLE_OPERATOR, ownerAllowed: true}
-	ExecInTasks       = &Action{name: "exec", description: "run commands in other users' tasks", minRole: pb.AccessRole_ACCESS_ROLE_OPERATOR, ownerAllowed: true}
+	ManageJobs        = &Action{name: "stop", description: "stop or change other users' jobs", minRole: pb.AccessRole_ACCESS_ROLE_OPERATOR, ownerAllowed: true, ownDescription: "stop or change jobs"}
+	ExecInTasks       = &Action{name: "exec", description: "run commands in other users' tasks", minRole: pb.AccessRole_ACCESS_ROLE_OPERATOR, ownerAllowed: true, ownDescription: "run commands in tasks"}
 	ExecInSharedTasks = &Action{description: "run commands in shared tasks", minRole: pb.AccessRole_ACCESS_ROLE_MEMBER}
 	ManageQueues      = &Action{name: "queues", description: "change queues", minRole: pb.AccessRole_ACCESS_ROLE_OPERATOR}
 	ManageKeys        = &Action{name: "keys", description: "manage API keys", minRole: pb.AccessRole_ACCESS_ROLE_OPERATOR}
@@ -27,6 +29,21 @@ var (
 	Administer        = &Action{name: "administer", description: "administer the cluster", minRole: pb.AccessRole_ACCESS_ROLE_ADMIN, clusterWide: true}
 	RouteRequests     = &Action{name: "route", description: "route requests", minRole: pb.AccessRole_ACCESS_ROLE_GATEWAY, clusterWide: true}
 )
+
+// These actions require the same role as ViewJobs, and differ only in their permission errors.
+var (
+	ViewNodes        = viewAction("nodes")
+	ViewQueues       = viewAction("queues")
+	ViewReservations = viewAction("reservations")
+	ViewSettings     = viewAction("settings")
+	ViewUsage        = viewAction("usage")
+	ViewArtifacts    = viewAction("artifacts")
+	ViewSecretNames  = viewAction("the names of secrets")
+)
+
+func viewAction(objects string) *Action {
+	return &Action{description: "view " + objects, minRole: ViewJobs.minRole}
+}
 
 // QueryCluster is allowed for every user who holds a role.
 var QueryCluster = &Action{description: "query the cluster"}

@@ -18,13 +18,41 @@ func (t *Table) DeniedError(user *User, action *Action, queue string) *pb.Fault 
 		queue = RootQueue
 	}
 	role := max(action.minRole, pb.AccessRole_ACCESS_ROLE_VIEWER)
+	return t.missingRoleError(user, action.description, roleBinding{role, queue}.String(), roleBinding{role, queue}, t.usersWhoCanGrant(role, queue))
+}
+
+// DeniedInEveryQueueError returns the permission error for a user for whom AllowInAnyQueue is false.
+// requested is the queue that the request names, if any.
+//
+// The error recommends a role in one queue, because a role on the root queue gives access to all
+// teams. The error lists only contacts who can grant the role in every queue, so that it reveals
+// nothing about the requested queue.
+func (t *Table) DeniedInEveryQueueError(user *User, action *Action, requested string) *pb.Fault {
+	if action.clusterWide {
+		return t.DeniedError(user, action, RootQueue)
+	}
+	description, role := action.description, max(action.minRole, pb.AccessRole_ACCESS_ROLE_VIEWER)
+	if action.ownerAllowed {
+		description, role = action.ownDescription, pb.AccessRole_ACCESS_ROLE_MEMBER
+	}
+	grant := roleBinding{role, requested}
+	required := grant.String()
+	if !state.IsValidQueueName(requested) {
+		grant.queue, required = "QUEUE", RoleName(role)+" in at least one queue"
+	}
+	return t.missingRoleError(user, description, required, grant, t.usersWhoCanGrant(role, RootQueue))
+}
+
+// missingRoleError returns an error that names the required role. The hint recommends that one of
+// the contacts adds grant.
+func (t *Table) missingRoleError(user *User, description, required string, grant roleBinding, contacts []string) *pb.Fault {
 	if user.limit != nil { // the same error whether or not the user holds the role, which the caller must not learn
 		return state.NewFault(pb.ErrorKind_ERROR_KIND_DENIED, t.contactAdminHint("grant the role and create a token without a limit", "llmos token create --for "+user.Name),
 			"%s is not allowed to %s: this requires the role %s, but this credential or job is limited to the member role in: %s",
-			user.Name, action.description, roleBinding{role, queue}, strings.Join(user.limit.Queues, ", "))
+			user.Name, description, required, strings.Join(user.limit.Queues, ", "))
 	}
-	return state.NewFault(pb.ErrorKind_ERROR_KIND_DENIED, formatContactHint(t.usersWhoCanGrant(role, queue), "grant the role", fmt.Sprintf("llmos user role %s %s --queue %s", user.Name, RoleName(role), queue)),
-		"%s is not allowed to %s: this requires the role %s", user.Name, action.description, roleBinding{role, queue})
+	return state.NewFault(pb.ErrorKind_ERROR_KIND_DENIED, formatContactHint(contacts, "grant the role", fmt.Sprintf("llmos user role %s %s --queue %s", user.Name, RoleName(grant.role), grant.queue)),
+		"%s is not allowed to %s: this requires the role %s", user.Name, description, required)
 }
 
 // usersWhoCanGrant returns the names of the users who can grant role on queue.

@@ -27,7 +27,7 @@ func (s *clusterService) ListArtifacts(ctx context.Context, req *pb.ListArtifact
 		resp.Artifacts = append(resp.Artifacts, newArtifactView(st, a))
 		return resp, nil
 	}
-	queue, err := auth.ResolveActingQueue(ctx, req.GetAsQueue(), access.ViewJobs)
+	queue, err := auth.ResolveActingQueue(ctx, req.GetAsQueue(), access.ViewArtifacts)
 	if err != nil {
 		return nil, err
 	}

@@ -51,10 +51,10 @@ func newAuthInterceptor(b Backend, log *slog.Logger) *authInterceptor {
 }
 
 // authorizeCall authenticates and authorizes the caller, and returns a context that carries the
-// caller's identity.
-func (i *authInterceptor) authorizeCall(ctx context.Context, method string) (context.Context, callInfo, error) {
+// caller's identity. req is nil for a stream.
+func (i *authInterceptor) authorizeCall(ctx context.Context, method string, req any) (context.Context, callInfo, error) {
 	c, err := identifyCaller(ctx, i.peerIdentity)
-	c.task = callingTaskID(ctx, c.caller)
+	c.task, c.queue = callingTaskID(ctx, c.caller), requestedQueue(req)
 	if err == nil {
 		err = authorizeMethod(method, c)
 	}
@@ -77,7 +77,7 @@ func (i *authInterceptor) authorizeCall(ctx context.Context, method string) (con
 
 func (i *authInterceptor) interceptUnary(ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (resp any, err error) {
 	defer i.recoverAndConvertError(info.FullMethod, &err)
-	ctx, c, err := i.authorizeCall(ctx, info.FullMethod)
+	ctx, c, err := i.authorizeCall(ctx, info.FullMethod, req)
 	if err != nil {
 		return nil, err
 	}
@@ -119,7 +119,7 @@ func (i *authInterceptor) callHandler(ctx context.Context, handler grpc.UnaryHan
 
 func (i *authInterceptor) interceptStream(srv any, ss grpc.ServerStream, info *grpc.StreamServerInfo, handler grpc.StreamHandler) (err error) {
 	defer i.recoverAndConvertError(info.FullMethod, &err)
-	ctx, c, err := i.authorizeCall(ss.Context(), info.FullMethod)
+	ctx, c, err := i.authorizeCall(ss.Context(), info.FullMethod, nil)
 	if err != nil {
 		return err
 	}

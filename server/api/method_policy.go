@@ -61,26 +61,26 @@ var methodPolicies = map[string]methodPolicy{
 	pb.ClusterService_Exec_FullMethodName:            {roles: userRoles, action: access.ExecInTasks, scope: scopeObjectQueue, needsRecentLeader: true},
 	pb.ClusterService_SignalJob_FullMethodName:       {roles: userRoles, action: access.ManageJobs, scope: scopeObjectQueue, write: true, needsRecentLeader: true},
 	pb.ClusterService_Forward_FullMethodName:         {roles: userRoles, action: access.ExecInTasks, scope: scopeObjectQueue, needsRecentLeader: true},
-	pb.ClusterService_ListNodes_FullMethodName:       {roles: userRoles, action: access.ViewJobs, needsLeader: needsLeaderUnlessStale},
+	pb.ClusterService_ListNodes_FullMethodName:       {roles: userRoles, action: access.ViewNodes, needsLeader: needsLeaderUnlessStale},
 	pb.ClusterService_RemoveNode_FullMethodName:      {roles: userRoles, action: access.ManageNodes, write: true, needsLeader: alwaysNeedsLeader},
 	pb.ClusterService_GetStatus_FullMethodName:       {roles: userRoles, action: access.QueryCluster, needsLeader: needsLeaderUnlessLocal},
 	pb.ClusterService_CreateJoinToken_FullMethodName: {roles: userRoles, action: access.AdmitUsers, scope: scopeObjectQueue, write: true, needsLeader: alwaysNeedsLeader},
 
 	pb.ClusterService_PlanJob_FullMethodName:            {roles: userRoles, action: access.SubmitJobs, scope: scopeObjectQueue, needsLeader: alwaysNeedsLeader},
-	pb.ClusterService_ListQueues_FullMethodName:         {roles: userRoles, action: access.ViewJobs, needsLeader: needsLeaderUnlessStale},
+	pb.ClusterService_ListQueues_FullMethodName:         {roles: userRoles, action: access.ViewQueues, needsLeader: needsLeaderUnlessStale},
 	pb.ClusterService_SetQueues_FullMethodName:          {roles: userRoles, action: access.ManageQueues, scope: scopeObjectQueue, write: true, needsLeader: alwaysNeedsLeader},
-	pb.ClusterService_ListUsage_FullMethodName:          {roles: userRoles, action: access.ViewJobs, scope: scopeObjectQueue, needsLeader: alwaysNeedsLeader},
+	pb.ClusterService_ListUsage_FullMethodName:          {roles: userRoles, action: access.ViewUsage, scope: scopeObjectQueue, needsLeader: alwaysNeedsLeader},
 	pb.ClusterService_CreateReservation_FullMethodName:  {roles: userRoles, action: access.ManageNodes, write: true, needsLeader: alwaysNeedsLeader},
 	pb.ClusterService_RemoveReservation_FullMethodName:  {roles: userRoles, action: access.ManageNodes, write: true, needsLeader: alwaysNeedsLeader},
-	pb.ClusterService_ListReservations_FullMethodName:   {roles: userRoles, action: access.ViewJobs, needsLeader: alwaysNeedsLeader},
-	pb.ClusterService_GetSchedulerConfig_FullMethodName: {roles: userRoles, action: access.ViewJobs, needsLeader: alwaysNeedsLeader},
+	pb.ClusterService_ListReservations_FullMethodName:   {roles: userRoles, action: access.ViewReservations, needsLeader: alwaysNeedsLeader},
+	pb.ClusterService_GetSchedulerConfig_FullMethodName: {roles: userRoles, action: access.ViewSettings, needsLeader: alwaysNeedsLeader},
 	pb.ClusterService_SetSchedulerConfig_FullMethodName: {roles: userRoles, action: access.ManageNodes, write: true, needsLeader: alwaysNeedsLeader},
 	pb.ClusterService_CheckSecurity_FullMethodName:      {roles: userRoles, action: access.Administer, needsLeader: alwaysNeedsLeader},
 	pb.ClusterService_DrainNode_FullMethodName:          {roles: userRoles, action: access.ManageNodes, write: true, needsLeader: alwaysNeedsLeader},
 	pb.ClusterService_GetForecast_FullMethodName:        {roles: userRoles, action: access.ViewJobs, scope: scopeObjectQueue, needsLeader: alwaysNeedsLeader},
 	pb.ClusterService_ListCheckpoints_FullMethodName:    {roles: userRoles, action: access.ViewJobs, scope: scopeObjectQueue, needsLeader: needsLeaderUnlessStale},
 	pb.ClusterService_ListTransfers_FullMethodName:      {roles: userRoles, action: access.ViewJobs, scope: scopeObjectQueue, needsLeader: alwaysNeedsLeader},
-	pb.ClusterService_ListArtifacts_FullMethodName:      {roles: userRoles, action: access.ViewJobs, scope: scopeObjectQueue, needsLeader: needsLeaderUnlessStale},
+	pb.ClusterService_ListArtifacts_FullMethodName:      {roles: userRoles, action: access.ViewArtifacts, scope: scopeObjectQueue, needsLeader: needsLeaderUnlessStale},
 	pb.ClusterService_PreparePush_FullMethodName:        {roles: userRoles, action: access.UseData, scope: scopeObjectQueue, needsLeader: alwaysNeedsLeader},
 	pb.ClusterService_PublishArtifact_FullMethodName:    {roles: userRoles, action: access.UseData, scope: scopeObjectQueue, write: true, needsLeader: alwaysNeedsLeader},
 	pb.ClusterService_ChangeArtifact_FullMethodName:     {roles: userRoles, action: access.UseData, scope: scopeObjectQueue, write: true, needsLeader: alwaysNeedsLeader},
@@ -122,7 +122,7 @@ var methodPolicies = map[string]methodPolicy{
 	pb.KeyService_RotateKey_FullMethodName: {roles: userRoles, action: access.Administer, write: true, needsLeader: alwaysNeedsLeader},
 
 	pb.SecretService_SetSecret_FullMethodName:    {roles: userRoles, action: access.SetSecrets, scope: scopeObjectQueue, write: true, needsLeader: alwaysNeedsLeader},
-	pb.SecretService_ListSecrets_FullMethodName:  {roles: userRoles, action: access.ViewJobs, scope: scopeObjectQueue, needsLeader: alwaysNeedsLeader},
+	pb.SecretService_ListSecrets_FullMethodName:  {roles: userRoles, action: access.ViewSecretNames, scope: scopeObjectQueue, needsLeader: alwaysNeedsLeader},
 	pb.SecretService_RemoveSecret_FullMethodName: {roles: userRoles, action: access.SetSecrets, scope: scopeObjectQueue, write: true, needsLeader: alwaysNeedsLeader},
 	pb.SecretKeeper_GetSecrets_FullMethodName:    {roles: agentRoles, needsLeader: alwaysNeedsLeader}, // only secrets of the agent's own tasks
 
@@ -194,6 +194,7 @@ type callInfo struct {
 	peer          transport.Identity // identity at the other end of the connection
 	protocol      uint32             // the client's protocol version
 	task          string             // ID of the task for which an agent calls; empty otherwise
+	queue         string             // queue that the request names, for permission errors; not validated
 }
 
 type callContextKey struct{}

@@ -46,7 +46,25 @@ func (i *authInterceptor) authenticatePrincipal(method string, c callInfo, key [
 	if err != nil {
 		return nil, err
 	}
-	return principal, cmp.Or(principal.RequireInAnyQueue(methodPolicies[method].action), principal.RequireRecentLeader(methodPolicies[method].needsRecentLeader))
+	return principal, cmp.Or(principal.RequireInAnyQueue(methodPolicies[method].action, c.queue), principal.RequireRecentLeader(methodPolicies[method].needsRecentLeader))
+}
+
+// requestedQueue returns the queue that a request names, or "" if the request names no queue.
+func requestedQueue(req any) string {
+	if r, ok := req.(interface{ GetAsQueue() string }); ok && r.GetAsQueue() != "" {
+		return r.GetAsQueue()
+	}
+	switch r := req.(type) {
+	case *pb.SubmitJobsRequest:
+		if jobs := r.GetJobs(); len(jobs) > 0 {
+			return jobs[0].GetSpec().GetQueue()
+		}
+	case interface{ GetSpec() *pb.JobSpec }:
+		return r.GetSpec().GetQueue()
+	case interface{ GetQueue() string }:
+		return r.GetQueue()
+	}
+	return ""
 }
 
 // backfillUser creates a record for a user whose certificate predates user records, so that

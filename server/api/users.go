@@ -115,7 +115,7 @@ func (s *accessService) ListPeople(ctx context.Context, req *pb.ListPeopleReques
 	if ids := req.GetNameIds(); len(ids) > limits.NameLookups {
 		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the request has %d user IDs; the limit is %d", len(ids), limits.NameLookups).Hint("split the request").At("name_ids", 0)
 	} else if len(ids) > 0 {
-		if err := auth.FromContext(ctx).RequireInAnyQueue(access.QueryCluster); err != nil {
+		if err := auth.FromContext(ctx).RequireInAnyQueue(access.QueryCluster, ""); err != nil {
 			return nil, err
 		}
 		resp := &pb.ListPeopleResponse{Caller: auth.FromContext(ctx).UserID(), Names: map[string]string{}}

@@ -80,9 +80,9 @@ func authorizeInputsAndOutputs(ctx context.Context, st *state.State, spec *pb.Jo
 	return nil
 }
 
-// ResolveActingQueue returns the queue on whose behalf the caller lists artifacts (access.ViewJobs)
-// or transfers data (access.UseData). If named is empty, it picks the caller's default queue for the
-// action. It returns an error if the caller lacks the permission in that queue.
+// ResolveActingQueue returns the queue on whose behalf the caller lists artifacts
+// (access.ViewArtifacts) or transfers data (access.UseData). If named is empty, it picks the caller's
+// default queue for the action. It returns an error if the caller lacks the permission in that queue.
 func ResolveActingQueue(ctx context.Context, named string, action *access.Action) (string, error) {
 	p := FromContext(ctx)
 	if named == "" {

@@ -131,13 +131,14 @@ func (p *Principal) currentAccess() *accessStatus {
 func (a *Authorizer) nowMS() int64 { return max(a.src.LocalState().TimeMS(), a.src.Now().UnixMilli()) }
 
 // RequireInAnyQueue returns an error unless the caller may perform action in at least one queue. A
-// nil action is allowed for every authenticated caller.
-func (p *Principal) RequireInAnyQueue(action *access.Action) error {
+// nil action is allowed for every authenticated caller. requested is the queue that the request
+// names, if any, and affects only the text of the error.
+func (p *Principal) RequireInAnyQueue(action *access.Action, requested string) error {
 	s := p.currentAccess()
 	if action == nil || access.AllowInAnyQueue(s.user, action) {
 		return nil
 	}
-	return fault.Of(s.table.DeniedError(s.user, action, s.user.FirstQueue()))
+	return fault.Of(s.table.DeniedInEveryQueueError(s.user, action, requested))
 }
 
 type principalKey struct{}

@@ -34,7 +34,7 @@ func BenchmarkCall(b *testing.B) {
 	for b.Loop() {
 		pass, err := book.Authenticate(who, nil)
 		if err == nil {
-			err = pass.RequireInAnyQueue(access.SubmitJobs)
+			err = pass.RequireInAnyQueue(access.SubmitJobs, "")
 		}
 		if err == nil {
 			err = pass.RequirePermission(access.SubmitJobs, "vision/detection", "")
