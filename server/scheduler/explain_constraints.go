@@ -52,11 +52,6 @@ const labelsRemedy = "to see the labels of each node, run: llmos nodes"
 // checkWhereFeasible checks the job's resource requests against only the nodes that satisfy
 // job.Where. It also returns a capacity model of these nodes.
 func (fc *freeCapacity) checkWhereFeasible(job *Job) (*freeCapacity, PendingReason) {
-	if part := findUnsatisfiableTerm(job.Where, fc.specs); part != nil {
-		return nil, PendingReason{Cause: CauseConstraint, Field: fieldWhere,
-			Text:   fmt.Sprintf("no eligible nodes: the job requires nodes where %s%s", part, fc.describeLabelValues(part)),
-			Remedy: strings.Join(part.remedies(), "; ")}
-	}
 	var some []Node
 	for i := range fc.specs {
 		if fc.specs[i].Satisfies(job.Where) {
@@ -64,17 +59,27 @@ func (fc *freeCapacity) checkWhereFeasible(job *Job) (*freeCapacity, PendingReas
 		}
 	}
 	if len(some) == 0 {
-		return nil, PendingReason{Cause: CauseConstraint, Field: fieldWhere,
-			Text:   fmt.Sprintf("no eligible nodes: the job requires nodes where %s, but no single node meets all of these conditions", job.Where),
-			Remedy: strings.Join(job.Where.remedies(), "; ")}
+		return nil, fc.explainNoEligibleNodes(job.Where)
 	}
 	sub := newFreeCapacity(some, ScoreWeights{}, 0, modeRegistered)
 	reason := sub.checkResourcesFeasible(job)
 	if reason.Cause != CauseNone {
-		reason.Text += fmt.Sprintf(" (counting only the %s where %s)", humanize.Plural(int64(len(some)), "node"), job.Where)
+		reason.Text += fmt.Sprintf(" (counting only the %s where %s)", humanize.Plural(int64(len(some)), "node"), excludingTerms(job.Where, fc.specs))
 		reason.Field = fieldWhere
 	}
 	return sub, reason
+}
+
+// explainNoEligibleNodes explains a condition that none of fc's nodes satisfies.
+func (fc *freeCapacity) explainNoEligibleNodes(where *NodeExpr) PendingReason {
+	where = cmp.Or(excludingTerms(where, fc.specs), where) // no term excludes a node of an empty cluster
+	detail := ", but no single node meets all of these conditions"
+	if part := findUnsatisfiableTerm(where, fc.specs); part != nil {
+		where, detail = part, fc.describeLabelValues(part)
+	}
+	return PendingReason{Cause: CauseConstraint, Field: fieldWhere,
+		Text:   fmt.Sprintf("no eligible nodes: the job requires nodes where %s%s", where, detail),
+		Remedy: strings.Join(where.remedies(), "; ")}
 }
 
 // describeLabelValues returns text that lists the values in the cluster of the label that e
@@ -201,7 +206,7 @@ func (p *Plan) explainConstraints(job *Job) PendingReason {
 	}
 	d, ok := pl.resolveConstraints(job)
 	if !ok {
-		return PendingReason{Cause: CauseConstraint, Field: fieldApart, Text: "no eligible nodes: the job requires nodes " + describeNodeConstraints(job),
+		return PendingReason{Cause: CauseConstraint, Field: fieldApart, Text: "no eligible nodes: the job requires nodes " + describeNodeConstraints(job, r.specs),
 			Remedy: "wait for a matching node to join, or for the jobs listed in apart to finish"}
 	}
 	if d.nodes == nil {
@@ -214,7 +219,9 @@ func (p *Plan) explainConstraints(job *Job) PendingReason {
 	for i, g := range r.taskGroupsWithCounts(job, minRoleCounts(job)) {
 		if r.countFitsUpTo(&g.shape, int64(g.count)) < int64(g.count) {
 			reason := p.explainRoleShortage(job, &job.Roles[i], &g)
-			reason.Text += fmt.Sprintf(" (counting only the %s %s)", humanize.Plural(count, "node"), describeNodeConstraints(job))
+			if constraints := describeNodeConstraints(job, r.specs); constraints != "" {
+				reason.Text += fmt.Sprintf(" (counting only the %s %s)", humanize.Plural(count, "node"), constraints)
+			}
 			return reason
 		}
 	}
@@ -261,11 +268,12 @@ func (p *Plan) plannedHoldingsOn(nodes []bool) []JobHolding {
 	return all
 }
 
-// describeNodeConstraints formats the job's where, near and apart constraints.
-func describeNodeConstraints(job *Job) string {
+// describeNodeConstraints formats the job's where, near and apart constraints. It omits the where
+// conditions that all nodes meet.
+func describeNodeConstraints(job *Job, nodes []Node) string {
 	var parts []string
-	if job.Where != nil {
-		parts = append(parts, "where "+job.Where.String())
+	if where := excludingTerms(job.Where, nodes); where != nil {
+		parts = append(parts, "where "+where.String())
 	}
 	if len(job.Near) > 0 {
 		parts = append(parts, "running "+strings.Join(job.Near, " and "))

@@ -132,6 +132,32 @@ func (n *Node) matchesLabel(m *LabelMatch) bool {
 	return has && (len(m.Values) == 0 || slices.Contains(m.Values, value))
 }
 
+// excludingTerms returns the distinct conjuncts of e that exclude at least one of the nodes, or nil
+// if there are none. The other conjuncts do not explain why a job is pending.
+func excludingTerms(e *NodeExpr, nodes []Node) *NodeExpr {
+	var terms []NodeExpr
+	var collect func(*NodeExpr)
+	collect = func(e *NodeExpr) {
+		switch {
+		case !slices.ContainsFunc(nodes, func(n Node) bool { return !n.Satisfies(e) }):
+		case e.All != nil && e.Description == "":
+			for i := range e.All {
+				collect(&e.All[i])
+			}
+		case !slices.ContainsFunc(terms, func(term NodeExpr) bool { return term.String() == e.String() }):
+			terms = append(terms, *e)
+		}
+	}
+	collect(e)
+	switch len(terms) {
+	case 0:
+		return nil
+	case 1:
+		return &terms[0]
+	}
+	return &NodeExpr{All: terms}
+}
+
 // findUnsatisfiableTerm returns the first conjunct of e that no node satisfies. It returns nil if
 // each conjunct is satisfied by some node, even if no node satisfies all conjuncts together.
 func findUnsatisfiableTerm(e *NodeExpr, nodes []Node) *NodeExpr {
