@@ -69,7 +69,7 @@ unfinished jobs cannot be pruned.`,
 						return err
 					}
 				}
-				resp, err := s.SetQueues(ctx, req)
+				resp, err := a.setQueuesAndWarn(ctx, s, req)
 				if err != nil {
 					return err
 				}
