@@ -60,7 +60,7 @@ func (a *app) dataListCommand() *cobra.Command {
 		Example: "  llmos data ls\n  llmos data ls llama",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.withSession(cmd, &c, func(ctx context.Context, s *session) error {
-				name := strings.Join(args, "")
+				name := strings.TrimPrefix(strings.Join(args, ""), jobspec.ArtifactScheme)
 				list, err := s.ListArtifacts(ctx, &pb.ListArtifactsRequest{Name: name, AsQueue: as.queue})
 				if err != nil {
 					return err
@@ -83,7 +83,7 @@ func (a *app) dataListCommand() *cobra.Command {
 // changeArtifact applies a metadata change to the named artifact version and prints the version
 // followed by done.
 func (a *app) changeArtifact(cmd *cobra.Command, c *connectionFlags, f *outputFormat, change *pb.ChangeArtifact, name, done string) error {
-	ref, err := jobspec.ParseArtifact(name)
+	ref, err := parseArtifactArg(name)
 	if err != nil {
 		return err
 	}
@@ -202,7 +202,7 @@ with all its versions.
 You cannot delete a version that is pinned or that is an input of an unfinished job.`,
 		Example: "  llmos data rm llama@3\n  llmos data rm --all llama",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			ref, err := jobspec.ParseArtifact(args[0])
+			ref, err := parseArtifactArg(args[0])
 			if err != nil {
 				return err
 			}

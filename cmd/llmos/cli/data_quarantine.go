@@ -11,7 +11,6 @@ import (
 
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
-	"llmos/server/jobspec"
 )
 
 // quarantineIDDigits is the number of digits of the content's digest that identify quarantined
@@ -100,7 +99,7 @@ the content and then run "llmos data rm".
 Only administrators can adopt quarantined content.`,
 		Example: "  llmos data adopt 3fa9c2d41b07 rescued-model --queue vision",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			ref, err := jobspec.ParseArtifact(args[1])
+			ref, err := parseArtifactArg(args[1])
 			if err != nil {
 				return err
 			}

@@ -86,7 +86,7 @@ a cluster operator, the S3 objects must be public.`,
 }
 
 func (a *app) pushArtifact(ctx context.Context, c *connectionFlags, f *outputFormat, p *dataPushFlags, args []string) error {
-	ref, err := jobspec.ParseArtifact(args[len(args)-1])
+	ref, err := parseArtifactArg(args[len(args)-1])
 	if err != nil {
 		return err
 	}
@@ -188,7 +188,7 @@ files that differ. Local files that are not part of the artifact are kept, unles
 --delete.`,
 		Example: "  llmos data pull my-model\n  llmos data pull llama:v3 /models\n  llmos data pull --force llama /models",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			ref, err := jobspec.ParseArtifact(args[0])
+			ref, err := parseArtifactArg(args[0])
 			if err != nil {
 				return err
 			}
