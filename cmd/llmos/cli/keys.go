@@ -151,9 +151,9 @@ var rotationStepDescriptions = map[pb.KeyKind][]string{
 
 func formatClusterKeys(k *pb.Keys, now time.Time) string {
 	var b strings.Builder
-	fmt.Fprintf(&b, "%-7s %-8s %s\n", "KEY", "AGE", "FINGERPRINT")
+	fmt.Fprintf(&b, "%-7s  %-6s  %s\n", "KEY", "AGE", "FINGERPRINT")
 	for _, key := range k.Keys {
-		fmt.Fprintf(&b, "%-7s %-8s %s\n", keyKindNames[key.Kind], formatCoarseAge(key.CreatedMs, now), key.Fingerprint)
+		fmt.Fprintf(&b, "%-7s  %-6s  %s\n", keyKindNames[key.Kind], formatCoarseAge(key.CreatedMs, now), key.Fingerprint)
 	}
 	if k.Rotation != nil {
 		fmt.Fprintf(&b, "%s\n", formatRotationStatus(k.Rotation, now))
