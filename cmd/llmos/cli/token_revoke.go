@@ -80,6 +80,17 @@ func credentialHolder(k *pb.CredentialView) string {
 	return cmp.Or(k.Person, "any "+transport.RoleName(k.Role))
 }
 
+// describeCredential returns text such as "token t-1 of ann" or "reusable agent token t-2".
+func describeCredential(k *pb.CredentialView) string {
+	switch {
+	case k.Person != "":
+		return credentialKind(k) + " " + k.Id + " of " + k.Person
+	case k.Reusable != nil:
+		return "reusable " + transport.RoleName(k.Role) + " token " + k.Id
+	}
+	return transport.RoleName(k.Role) + " " + credentialKind(k) + " " + k.Id
+}
+
 func (a *app) tokenRevokeCommand() *cobra.Command {
 	cmd := &cobra.Command{Use: "revoke ID", Short: "Revoke one token or login", Args: requireArgCount(1, 1, "the ID of one token or login"),
 		Long: `Revoke one token or login immediately. The user's other tokens and logins stay valid. To find the ID,
@@ -107,9 +118,7 @@ To revoke all access of a user, run "llmos user revoke".`,
 			if err != nil {
 				return err
 			}
-			return a.printResult(&output, resp, func() {
-				a.printf("Revoked %s %s of %s.\n", credentialKind(resp.Credential), resp.Credential.Id, credentialHolder(resp.Credential))
-			})
+			return a.printResult(&output, resp, func() { a.printf("Revoked %s.\n", describeCredential(resp.Credential)) })
 		})
 	}
 	return cmd
