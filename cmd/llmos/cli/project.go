@@ -35,8 +35,6 @@ const (
 	gitDirtyLabel  = "git-dirty"
 )
 
-const maxOmittedPathsShown = 5
-
 // projectFlags holds the flags that override a job's jobspec.Project.
 type projectFlags struct{ code, codeLimit, requirements, setup string }
 
@@ -257,11 +255,13 @@ func (p *jobPreparer) uploadCode(ctx context.Context, spec *pb.JobSpec, dir stri
 	if code := p.uploaded[[2]string{queue, dir}]; code != nil {
 		return code, nil
 	}
-	snapshot, err := project.List(ctx, dir, p.flags.maxCodeBytes)
+	snapshot, err := project.List(ctx, dir, project.Options{MaxBytes: p.flags.maxCodeBytes})
 	if err != nil {
 		return nil, err
 	}
-	p.reportOmissions(snapshot)
+	for _, notice := range snapshot.Notices() {
+		p.notify("%s", notice)
+	}
 	code, size := &uploadedCode{}, humanize.Plural(snapshot.Files, "file")+", "+humanize.CompactBytes(snapshot.Bytes)
 	p.uploaded[[2]string{queue, dir}] = code
 	if p.dryRun {
@@ -292,16 +292,6 @@ func (p *jobPreparer) uploadCode(ctx context.Context, spec *pb.JobSpec, dir stri
 	p.notify("uploaded the working directory (%s; sent %s)", size, humanize.CompactBytes(sent))
 	code.ref = &pb.ArtifactRef{Name: req.Name, Version: resp.Version, ManifestSha256: req.ManifestSha256}
 	return code, nil
-}
-
-func (p *jobPreparer) reportOmissions(s *project.Snapshot) {
-	if len(s.Credentials) > 0 {
-		p.notify("not uploading what looks like credentials: %s; use llmos secret, or add the line !%s to %s",
-			humanize.TruncatedList(s.Credentials, maxOmittedPathsShown), s.Credentials[0], project.IgnoreFile)
-	}
-	if len(s.Unsupported) > 0 {
-		p.notify("not uploading broken links and special files: %s", humanize.TruncatedList(s.Unsupported, maxOmittedPathsShown))
-	}
 }
 
 // snapshotArtifactName returns the artifact for the snapshots of one directory on this machine.

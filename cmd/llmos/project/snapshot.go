@@ -39,9 +39,31 @@ type Snapshot struct {
 	Unsupported  []string // omitted broken links, sockets, pipes and devices
 }
 
-// List selects the files of a snapshot of dir. It returns an error if the files exceed maxBytes or
+// Notices returns a message for each kind of omission that the user should know about.
+func (s *Snapshot) Notices() (notices []string) {
+	if len(s.Credentials) > 0 {
+		notices = append(notices, fmt.Sprintf("not uploading what looks like credentials: %s; use llmos secret, or add the line !%s to %s",
+			humanize.TruncatedList(s.Credentials, maxPathsInError), s.Credentials[0], IgnoreFile))
+	}
+	if len(s.Unsupported) > 0 {
+		notices = append(notices, "not uploading broken links and special files: "+humanize.TruncatedList(s.Unsupported, maxPathsInError))
+	}
+	return notices
+}
+
+// Options modify the selection of a snapshot. Paths are slash-separated and relative to the snapshot.
+type Options struct {
+	MaxBytes int64
+	// Required lists files that are included even if git ignores them. All other rules still apply.
+	Required []string
+	// Keep, if set, must return true for a path and each of its parents for the path to be considered.
+	Keep func(name string) bool
+}
+
+// List selects the files of a snapshot of dir. It returns an error if the files exceed o.MaxBytes or
 // MaxEntries.
-func List(ctx context.Context, dir string, maxBytes int64) (*Snapshot, error) {
+func List(ctx context.Context, dir string, o Options) (*Snapshot, error) {
+	maxBytes := o.MaxBytes
 	if info, err := os.Stat(dir); err != nil || !info.IsDir() {
 		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the working directory %s does not exist on this machine", dir).
 			Hint("to use a directory that exists only on the nodes, give its absolute path")
@@ -50,6 +72,9 @@ func List(ctx context.Context, dir string, maxBytes int64) (*Snapshot, error) {
 	sizes, entries := map[string]usage{}, 0
 	verdicts := map[string]bool{} // ListTree asks twice about a link to a directory
 	skip := func(name string, _ bool) bool {
+		if o.Keep != nil && !o.Keep(name) {
+			return true
+		}
 		if skipped, seen := verdicts[name]; seen || entries > 4*MaxEntries { // enough to find the largest paths
 			return skipped || !seen
 		}
