@@ -5,7 +5,6 @@ import (
 	"context"
 	"fmt"
 
-	"llmos/fsm/state"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -23,22 +22,18 @@ func fetchQueueTree(ctx context.Context, s *session) (queueTree, error) {
 	return tree, err
 }
 
-// Queue implements state.QueueReader.
-func (t queueTree) Queue(name string) *pb.Queue { return t[name].GetQueue() }
-
-// IsMultiTeam implements state.QueueReader. The effects of the setting are in the queue views.
-func (t queueTree) IsMultiTeam() bool { return false }
-
-// rules returns the restrictions in effect for a queue.
-func (t queueTree) rules(name string) state.QueueRules {
-	rules := state.RulesForQueue(t, name)
+// restrictions returns the network policy, isolation, priority limit and Unix account in effect for
+// an existing queue. If the server does not report the first three, they are the queue's own settings.
+func (t queueTree) restrictions(name string) *pb.Queue {
+	q := t[name].GetQueue()
+	r := &pb.Queue{Network: max(q.Network, pb.NetworkReach_NETWORK_REACH_ALL), Isolated: q.Isolated, PriorityMax: q.PriorityMax}
 	if e := t[name].GetEffective(); e != nil {
-		rules.PriorityMax = e.PriorityMax
-		if e.Isolated {
-			rules.Isolated = name
-		}
+		r.Network, r.Isolated, r.PriorityMax = e.Network, e.Isolated, e.PriorityMax
 	}
-	return rules
+	for ; q != nil; q = t[q.Parent].GetQueue() {
+		r.Account = cmp.Or(q.Account, r.Account)
+	}
+	return r
 }
 
 // setQueuesAndWarn sends req, and prints a warning for each restriction that req loosens. A failure
@@ -64,11 +59,11 @@ func (a *app) setQueuesAndWarn(ctx context.Context, s *session, req *pb.SetQueue
 // a restriction in effect. A restriction that a parent queue or security.multi_team still imposes
 // causes no warning.
 func loosenedRestrictions(before, after queueTree, name string) (warnings []string) {
-	old, q := before.Queue(name), after.Queue(name)
+	old, q := before[name].GetQueue(), after[name].GetQueue()
 	if old == nil || q == nil {
 		return nil
 	}
-	was, now := before.rules(name), after.rules(name)
+	was, now := before.restrictions(name), after.restrictions(name)
 	warn := func(change, field string, value any) {
 		warnings = append(warnings, fmt.Sprintf("queue %s: the file %s; to undo this change, set \"%s: %v\" in the file and apply the file again", name, change, field, value))
 	}
@@ -76,7 +71,7 @@ func loosenedRestrictions(before, after queueTree, name string) (warnings []stri
 		from, to := enumDisplayName(was.Network.String(), "NETWORK_REACH_"), enumDisplayName(now.Network.String(), "NETWORK_REACH_")
 		warn(fmt.Sprintf("loosens the network policy from %s to %s", from, to), "network", from)
 	}
-	if old.Isolated && now.Isolated == "" {
+	if old.Isolated && !now.Isolated {
 		warn("turns off isolation", "isolated", true)
 	}
 	if q.PriorityMax != old.PriorityMax && was.PriorityMax > 0 {
