@@ -43,10 +43,12 @@ type ignoreRules struct {
 	git, llmos  map[string][]gitignore.Pattern
 	top         string
 	credentials gitignore.Matcher
+	required    []string
+	ignored     map[string]bool // included paths that git ignores
 }
 
 func newIgnoreRules(dir string) *ignoreRules {
-	r := &ignoreRules{top: dir, git: map[string][]gitignore.Pattern{}, llmos: map[string][]gitignore.Pattern{},
+	r := &ignoreRules{top: dir, ignored: map[string]bool{}, git: map[string][]gitignore.Pattern{}, llmos: map[string][]gitignore.Pattern{},
 		credentials: gitignore.NewMatcher(parsePatterns(credentialPatterns, nil))}
 	base := parsePatterns(defaultPatterns, nil)
 	if repository := findRepository(dir); repository != "" {
@@ -64,17 +66,6 @@ func newIgnoreRules(dir string) *ignoreRules {
 	}
 	r.loadDir(".", base, nil)
 	return r
-}
-
-// findRepository returns the root of the git work tree that contains dir, or "".
-func findRepository(dir string) string {
-	for ; ; dir = filepath.Dir(dir) {
-		if _, err := os.Lstat(filepath.Join(dir, ".git")); err == nil {
-			return dir
-		} else if dir == filepath.Dir(dir) {
-			return ""
-		}
-	}
 }
 
 func relativeElements(parent, dir string) []string {
@@ -111,11 +102,15 @@ const (
 func (r *ignoreRules) classify(name string, info fs.FileInfo) verdict {
 	parent, elements, onDisk := path.Dir(name), r.elements(name), filepath.Join(r.top, name)
 	own := lastMatch(r.llmos[parent], elements, info.IsDir())
+	ignored := r.ignored[parent] || lastMatch(r.git[parent], elements, info.IsDir()) == gitignore.Exclude
+	if ignored && slices.ContainsFunc(r.required, func(file string) bool { return file == name || strings.HasPrefix(file, name+"/") }) {
+		r.ignored[name] = true
+	}
 	switch {
 	case own == gitignore.Exclude:
 		return ignore
 	case own == gitignore.Include:
-	case lastMatch(r.git[parent], elements, info.IsDir()) == gitignore.Exclude, info.IsDir() && isPythonEnv(onDisk):
+	case ignored && !r.ignored[name], info.IsDir() && isPythonEnv(onDisk):
 		return ignore
 	case r.credentials.Match([]string{path.Base(name)}, info.IsDir()), hasPrivateKey(onDisk, info):
 		return omitCredential

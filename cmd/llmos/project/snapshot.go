@@ -8,7 +8,6 @@ import (
 	"io/fs"
 	"maps"
 	"os"
-	"os/exec"
 	"path"
 	"path/filepath"
 	"slices"
@@ -37,6 +36,7 @@ type Snapshot struct {
 	Files, Bytes int64
 	Credentials  []string // omitted paths that look like credentials
 	Unsupported  []string // omitted broken links, sockets, pipes and devices
+	Forced       []string // required files that git ignores
 }
 
 // Notices returns a message for each kind of omission that the user should know about.
@@ -47,6 +47,9 @@ func (s *Snapshot) Notices() (notices []string) {
 	}
 	if len(s.Unsupported) > 0 {
 		notices = append(notices, "not uploading broken links and special files: "+humanize.TruncatedList(s.Unsupported, maxPathsInError))
+	}
+	if len(s.Forced) > 0 {
+		notices = append(notices, "uploading files that git ignores, because the job needs them: "+humanize.TruncatedList(s.Forced, maxPathsInError))
 	}
 	return notices
 }
@@ -69,6 +72,7 @@ func List(ctx context.Context, dir string, o Options) (*Snapshot, error) {
 			Hint("to use a directory that exists only on the nodes, give its absolute path")
 	}
 	s, rules := &Snapshot{}, newIgnoreRules(dir)
+	rules.required = o.Required
 	sizes, entries := map[string]usage{}, 0
 	verdicts := map[string]bool{} // ListTree asks twice about a link to a directory
 	skip := func(name string, _ bool) bool {
@@ -119,6 +123,9 @@ func (s *Snapshot) admit(rules *ignoreRules, dir, name string) (fs.FileInfo, boo
 	case !info.IsDir() && !info.Mode().IsRegular():
 		s.Unsupported = append(s.Unsupported, name)
 	default:
+		if rules.ignored[name] && !info.IsDir() {
+			s.Forced = append(s.Forced, name)
+		}
 		return info, true
 	}
 	return nil, false
@@ -159,23 +166,4 @@ func IsHomeOrAbove(dir, home string) bool {
 		}
 	}
 	return false
-}
-
-// GitState returns the commit that is checked out in dir, and whether dir has uncommitted changes.
-// The commit is empty if dir is not in a repository or git is not installed.
-func GitState(ctx context.Context, dir string) (commit string, dirty bool) {
-	if findRepository(dir) == "" {
-		return "", false
-	}
-	out, err := exec.CommandContext(ctx, "git", "--no-optional-locks", "-C", dir, "status", "--porcelain=v2", "--branch", "--no-ahead-behind", "--", ".").Output()
-	if err != nil {
-		return "", false
-	}
-	for line := range strings.Lines(string(out)) {
-		if id, ok := strings.CutPrefix(line, "# branch.oid "); ok && !strings.HasPrefix(id, "(") {
-			commit = strings.TrimSpace(id)
-		}
-		dirty = dirty || !strings.HasPrefix(line, "#")
-	}
-	return commit, dirty
 }
