@@ -4,148 +4,76 @@ package project
 
 import (
 	"bytes"
+	"errors"
 	"io"
 	"io/fs"
 	"os"
-	"path"
-	"path/filepath"
 	"slices"
 	"strings"
 
-	"github.com/go-git/go-git/v5/plumbing/format/gitignore"
+	"golang.org/x/text/unicode/norm"
 
+	"llmos/proto/humanize"
 	"llmos/proto/textfile"
 )
+
+// This file reads ignore files, and evaluates llmos's own patterns.
 
 // IgnoreFile is the name of the files with llmos's own exclusion patterns, in .gitignore syntax.
 const IgnoreFile = ".llmosignore"
 
-const (
-	maxIgnoreFileBytes = 1 << 20
-	maxKeyFileBytes    = 64 << 10 // larger files are not checked for a private key
-)
+const maxIgnoreFileBytes = 1 << 20
 
 // defaultPatterns exclude version control data, caches and llmos's own temporary files.
-var defaultPatterns = []string{".git", ".hg/", ".svn/", "__pycache__/", ".ipynb_checkpoints/", ".DS_Store", ".llmos-*"}
+var defaultPatterns = parsePatterns(".hg/\n.svn/\n__pycache__/\n.ipynb_checkpoints/\n.DS_Store\n.llmos-*", 0, false)
 
-// credentialPatterns match the usual names of files with passwords, tokens and private keys.
-var credentialPatterns = []string{".env", ".env.*", "*.env", "!*example*", "!*sample*", "!*template*", ".envrc", ".netrc", ".pypirc", ".npmrc", ".git-credentials",
-	".ssh/", ".aws/", ".kube/", ".gnupg/", "id_rsa", "id_dsa", "id_ecdsa", "id_ed25519", "*.p12", "*.pfx", "kaggle.json"}
-
-// keyFileExtensions are the extensions of files that are credentials if they contain a private key.
-var keyFileExtensions = []string{".pem", ".key", ".json", ""}
-
-// ignoreRules decides which paths a snapshot omits. Paths are relative to the root of the git
-// repository, so that the patterns of parent directories apply.
-type ignoreRules struct {
-	prefix []string // path of the snapshot's directory
-	// By directory; the patterns that apply to the directory's entries, in order of precedence.
-	git, llmos  map[string][]gitignore.Pattern
-	top         string
-	credentials gitignore.Matcher
-	required    []string
-	ignored     map[string]bool // included paths that git ignores
+// ownMatch is the effect of the patterns in IgnoreFiles on one path.
+type ownMatch struct {
+	excluded  bool // the last matching line is an exclusion
+	included  bool // the last matching line starts with !
+	named     bool // an including line has no wildcard in its last element
+	overrides bool // an including line overrides an earlier exclusion
 }
 
-func newIgnoreRules(dir string) *ignoreRules {
-	r := &ignoreRules{top: dir, ignored: map[string]bool{}, git: map[string][]gitignore.Pattern{}, llmos: map[string][]gitignore.Pattern{},
-		credentials: gitignore.NewMatcher(parsePatterns(credentialPatterns, nil))}
-	base := parsePatterns(defaultPatterns, nil)
-	if repository := findRepository(dir); repository != "" {
-		outer := slices.Concat(base, readPatterns(filepath.Join(repository, ".git", "info", "exclude"), nil))
-		for _, name := range relativeElements(repository, dir) {
-			outer = append(outer, readPatterns(filepath.Join(repository, filepath.Join(r.prefix...), ".gitignore"), r.prefix)...)
-			r.prefix = append(slices.Clip(r.prefix), name)
+func matchOwnPatterns(patterns []pattern, elements []string, isDir bool) (m ownMatch) {
+	for i := len(patterns) - 1; i >= 0; i-- {
+		p := &patterns[i]
+		if !p.matches(elements, isDir) {
+			continue
 		}
-		// If the repository ignores the directory itself, its patterns would exclude every file.
-		if len(r.prefix) == 0 || !gitignore.NewMatcher(outer).Match(r.prefix, true) {
-			base = outer
-		} else {
-			r.prefix = nil
+		if !p.negated {
+			m.excluded, m.overrides = !m.included, m.included
+			break
 		}
+		m.included = true
+		m.named = m.named || p.hasLiteralName()
 	}
-	r.loadDir(".", base, nil)
-	return r
+	return m
 }
 
-func relativeElements(parent, dir string) []string {
-	if rel, err := filepath.Rel(parent, dir); err == nil && rel != "." {
-		return strings.Split(filepath.ToSlash(rel), "/")
-	}
-	return nil
+// keepNegations returns all exclusions, and the negated patterns for which keep returns true. found
+// reports whether there is such a negated pattern.
+func keepNegations(patterns []pattern, keep func(*pattern) bool) (kept []pattern, found bool) {
+	kept = slices.DeleteFunc(slices.Clone(patterns), func(p pattern) bool { return p.negated && !keep(&p) })
+	return kept, slices.ContainsFunc(kept, func(p pattern) bool { return p.negated })
 }
 
-func (r *ignoreRules) elements(name string) []string {
-	if name == "." {
-		return r.prefix
-	}
-	return slices.Concat(r.prefix, strings.Split(name, "/"))
+// readOwnPatterns returns the patterns of an IgnoreFile that is depth directories below the root.
+func (s *selector) readOwnPatterns(file string, depth int) []pattern {
+	return parsePatterns(norm.NFC.String(decodeText(s.readIgnoreFile(file))), depth, s.foldCase)
 }
 
-// loadDir reads the ignore files of a directory, and adds their patterns to those of the parent.
-func (r *ignoreRules) loadDir(dir string, git, llmos []gitignore.Pattern) {
-	r.git[dir] = append(slices.Clip(git), readPatterns(filepath.Join(r.top, dir, ".gitignore"), r.elements(dir))...)
-	r.llmos[dir] = append(slices.Clip(llmos), readPatterns(filepath.Join(r.top, dir, IgnoreFile), r.elements(dir))...)
-}
-
-// verdict is what a snapshot does with a path.
-type verdict int
-
-const (
-	include verdict = iota
-	ignore
-	omitCredential
-)
-
-// classify returns the verdict for an entry whose parent directory was included. A pattern in an
-// IgnoreFile overrides every other rule.
-func (r *ignoreRules) classify(name string, info fs.FileInfo) verdict {
-	parent, elements, onDisk := path.Dir(name), r.elements(name), filepath.Join(r.top, name)
-	own := lastMatch(r.llmos[parent], elements, info.IsDir())
-	ignored := r.ignored[parent] || lastMatch(r.git[parent], elements, info.IsDir()) == gitignore.Exclude
-	if ignored && slices.ContainsFunc(r.required, func(file string) bool { return file == name || strings.HasPrefix(file, name+"/") }) {
-		r.ignored[name] = true
+// readIgnoreFile returns the content of an ignore file, or nil if the file does not exist.
+func (s *selector) readIgnoreFile(file string) []byte {
+	data, err := readStart(file, maxIgnoreFileBytes+1)
+	if errors.Is(err, fs.ErrPermission) {
+		s.warn("%s has no effect, because you lack the permission to read it; grant access with chmod", file)
 	}
-	switch {
-	case own == gitignore.Exclude:
-		return ignore
-	case own == gitignore.Include:
-	case ignored && !r.ignored[name], info.IsDir() && isPythonEnv(onDisk):
-		return ignore
-	case r.credentials.Match([]string{path.Base(name)}, info.IsDir()), hasPrivateKey(onDisk, info):
-		return omitCredential
+	if len(data) > maxIgnoreFileBytes {
+		s.warn("llmos reads only the first %s of %s; replace lists of files with patterns", humanize.CompactBytes(maxIgnoreFileBytes), file)
+		data = data[:bytes.LastIndexByte(data[:maxIgnoreFileBytes], '\n')+1]
 	}
-	if info.IsDir() {
-		r.loadDir(name, r.git[parent], r.llmos[parent])
-	}
-	return include
-}
-
-func lastMatch(patterns []gitignore.Pattern, elements []string, isDir bool) gitignore.MatchResult {
-	for _, p := range slices.Backward(patterns) {
-		if result := p.Match(elements, isDir); result != gitignore.NoMatch {
-			return result
-		}
-	}
-	return gitignore.NoMatch
-}
-
-// isPythonEnv reports whether dir is a virtual environment or a conda environment, which works only on
-// the machine where it was created.
-func isPythonEnv(dir string) bool {
-	return slices.ContainsFunc([]string{"pyvenv.cfg", "conda-meta"}, func(name string) bool {
-		_, err := os.Lstat(filepath.Join(dir, name))
-		return err == nil
-	})
-}
-
-// hasPrivateKey reports whether a file contains a PEM private key.
-func hasPrivateKey(file string, info fs.FileInfo) bool {
-	if !info.Mode().IsRegular() || info.Size() > maxKeyFileBytes || !slices.Contains(keyFileExtensions, filepath.Ext(file)) {
-		return false
-	}
-	data, _ := readStart(file, maxKeyFileBytes) // the upload reports a file that cannot be read
-	return bytes.Contains(data, []byte("PRIVATE KEY-----"))
+	return data
 }
 
 func readStart(file string, limit int64) ([]byte, error) {
@@ -166,23 +94,19 @@ func readStart(file string, limit int64) ([]byte, error) {
 // saves the output of "pip freeze" as UTF-16.
 func readText(file string, limit int64) (string, error) {
 	data, err := readStart(file, limit)
-	if decoded, decodeErr := textfile.Normalize(data); decodeErr == nil {
+	return decodeText(data), err
+}
+
+// decodeText converts text to UTF-8 with Unix line endings. It keeps the bytes of an unknown
+// encoding.
+func decodeText(data []byte) string {
+	if decoded, err := textfile.Normalize(data); err == nil {
 		data = decoded
 	}
-	return strings.ReplaceAll(string(data), "\r\n", "\n"), err
+	return strings.ReplaceAll(string(data), "\r\n", "\n")
 }
 
-// readPatterns returns the patterns of an ignore file in the directory domain, if the file exists.
-func readPatterns(file string, domain []string) []gitignore.Pattern {
-	text, _ := readText(file, maxIgnoreFileBytes)
-	return parsePatterns(strings.Split(text, "\n"), domain)
-}
-
-func parsePatterns(lines, domain []string) (patterns []gitignore.Pattern) {
-	for _, line := range lines {
-		if strings.TrimSpace(line) != "" && !strings.HasPrefix(line, "#") {
-			patterns = append(patterns, gitignore.ParsePattern(line, domain))
-		}
-	}
-	return patterns
+// isUTF16 reports whether data starts with a UTF-16 byte order mark.
+func isUTF16(data []byte) bool {
+	return bytes.HasPrefix(data, []byte("\xff\xfe")) || bytes.HasPrefix(data, []byte("\xfe\xff"))
 }

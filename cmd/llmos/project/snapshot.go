@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io/fs"
 	"maps"
 	"os"
 	"path"
@@ -37,20 +36,40 @@ type Snapshot struct {
 	Credentials  []string // omitted paths that look like credentials
 	Unsupported  []string // omitted broken links, sockets, pipes and devices
 	Forced       []string // required files that git ignores
+
+	credentialDirs  []string // the directories in Credentials
+	omittedLinks    []omittedLink
+	emptySubmodules []string
+	lfsPointers     []string
+	warnings        []string // about git and the ignore files
 }
 
 // Notices returns a message for each kind of omission that the user should know about.
-func (s *Snapshot) Notices() (notices []string) {
+func (s *Snapshot) Notices() []string {
+	notices := slices.Clone(s.warnings)
+	add := func(format string, paths []string, args ...any) {
+		if len(paths) > 0 {
+			notices = append(notices, fmt.Sprintf(format, append([]any{humanize.TruncatedList(paths, maxPathsInError)}, args...)...))
+		}
+	}
 	if len(s.Credentials) > 0 {
-		notices = append(notices, fmt.Sprintf("not uploading what looks like credentials: %s; use llmos secret, or add the line !%s to %s",
-			humanize.TruncatedList(s.Credentials, maxPathsInError), s.Credentials[0], IgnoreFile))
+		line := escapePattern(s.Credentials[0])
+		if slices.Contains(s.credentialDirs, s.Credentials[0]) {
+			line += "/FILE"
+		}
+		add("not uploading what looks like credentials: %s; use llmos secret, or add the line !%s to %s", s.Credentials, line, IgnoreFile)
 	}
-	if len(s.Unsupported) > 0 {
-		notices = append(notices, "not uploading broken links and special files: "+humanize.TruncatedList(s.Unsupported, maxPathsInError))
+	if len(s.omittedLinks) > 0 {
+		var names []string
+		for _, link := range s.omittedLinks {
+			names = append(names, link.name)
+		}
+		add("not uploading links whose targets are excluded: %s; to upload %s, add the line !/%s to %s", names, names[0], escapePattern(s.omittedLinks[0].include), IgnoreFile)
 	}
-	if len(s.Forced) > 0 {
-		notices = append(notices, "uploading files that git ignores, because the job needs them: "+humanize.TruncatedList(s.Forced, maxPathsInError))
-	}
+	add("not uploading broken links and special files: %s", s.Unsupported)
+	add("uploading files that git ignores, because the job needs them: %s", s.Forced)
+	add("uploading empty directories for submodules that are not initialized: %s; to get their files, run: git submodule update --init --recursive", s.emptySubmodules)
+	add("uploading Git LFS pointers instead of the files' content: %s; to get the content, run: git lfs pull", s.lfsPointers)
 	return notices
 }
 
@@ -66,69 +85,50 @@ type Options struct {
 // List selects the files of a snapshot of dir. It returns an error if the files exceed o.MaxBytes or
 // MaxEntries.
 func List(ctx context.Context, dir string, o Options) (*Snapshot, error) {
-	maxBytes := o.MaxBytes
 	if info, err := os.Stat(dir); err != nil || !info.IsDir() {
 		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the working directory %s does not exist on this machine", dir).
 			Hint("to use a directory that exists only on the nodes, give its absolute path")
 	}
-	s, rules := &Snapshot{}, newIgnoreRules(dir)
-	rules.required = o.Required
-	sizes, entries := map[string]usage{}, 0
-	verdicts := map[string]bool{} // ListTree asks twice about a link to a directory
-	skip := func(name string, _ bool) bool {
-		if o.Keep != nil && !o.Keep(name) {
-			return true
-		}
-		if skipped, seen := verdicts[name]; seen || entries > 4*MaxEntries { // enough to find the largest paths
-			return skipped || !seen
-		}
-		clear(verdicts)
-		info, ok := s.admit(rules, dir, name)
-		if verdicts[name] = !ok; !ok {
-			return true
-		}
-		entries++
-		u := usage{entries: 1}
-		if !info.IsDir() {
-			u.bytes, s.Files, s.Bytes = info.Size(), s.Files+1, s.Bytes+info.Size()
-		}
-		top, _, _ := strings.Cut(name, "/")
-		sizes[top] = usage{sizes[top].entries + u.entries, sizes[top].bytes + u.bytes}
-		return false
+	selector := newSelector(ctx, dir, o)
+	s := selector.snapshot
+	entries, err := s.list(ctx, dir, selector.skip)
+	if err != nil {
+		return nil, err
 	}
-	var err error
+	if !selector.truncated {
+		// The review needs the sizes from the listing. It rarely removes an entry, so a second walk
+		// in that case costs less than a second stat call for every file.
+		if kept := selector.review(s.Listing, entries); len(kept) < len(entries) {
+			if entries, err = s.list(ctx, dir, func(name string, _ bool) bool { return kept[name] == nil }); err != nil {
+				return nil, err
+			}
+		}
+	}
+	sizes := map[string]usage{}
+	for _, e := range entries {
+		if e.Mode.IsRegular() {
+			s.Files++
+			s.Bytes += e.Size
+		}
+		top, _, _ := strings.Cut(e.Path, "/")
+		sizes[top] = usage{sizes[top].entries + 1, sizes[top].bytes + e.Size}
+	}
+	if s.Bytes > o.MaxBytes || len(entries) > MaxEntries {
+		return s, tooLargeError(dir, sizes, s.Bytes > o.MaxBytes, o.MaxBytes)
+	}
+	return s, ctx.Err()
+}
+
+// list sets s.Listing to the paths in dir that skip does not reject, and returns their entries.
+func (s *Snapshot) list(ctx context.Context, dir string, skip func(name string, isDir bool) bool) (entries []chunk.ListingEntry, err error) {
 	s.Listing, err = chunk.ListTree(ctx, dir, contentName, skip)
 	if unsupported, ok := errors.AsType[*chunk.UnsupportedFileError](err); ok {
 		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "cannot upload the working directory: %w", unsupported).Hint("add the path to %s", IgnoreFile)
 	}
-	if err == nil && (s.Bytes > maxBytes || entries > MaxEntries) {
-		err = tooLargeError(dir, sizes, s.Bytes > maxBytes, maxBytes)
-	}
-	return s, err
-}
-
-// admit reports whether a snapshot includes an entry, and records an omission that the user should
-// know about.
-func (s *Snapshot) admit(rules *ignoreRules, dir, name string) (fs.FileInfo, bool) {
-	info, err := os.Stat(filepath.Join(dir, name))
 	if err != nil {
-		if info, err = os.Lstat(filepath.Join(dir, name)); err != nil {
-			return nil, false // the entry was deleted
-		}
+		return nil, err
 	}
-	switch v := rules.classify(name, info); {
-	case v == ignore:
-	case v == omitCredential:
-		s.Credentials = append(s.Credentials, name)
-	case !info.IsDir() && !info.Mode().IsRegular():
-		s.Unsupported = append(s.Unsupported, name)
-	default:
-		if rules.ignored[name] && !info.IsDir() {
-			s.Forced = append(s.Forced, name)
-		}
-		return info, true
-	}
-	return nil, false
+	return listedEntries(s.Listing), nil
 }
 
 type usage struct{ entries, bytes int64 }
