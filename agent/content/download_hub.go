@@ -7,6 +7,7 @@ import (
 	"crypto/sha256"
 	"encoding/hex"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"net/http"
@@ -38,6 +39,8 @@ var (
 	hubTokenPattern = lazyregexp.New(`^[!-~]*$`)
 )
 
+var errNoHubDirectory = fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "the hub cannot list the directory").Hint("check the path")
+
 // hubFile is an entry of the tree API.
 type hubFile struct {
 	Type, Path string
@@ -60,26 +63,13 @@ func (r downloadRequest) resolveHub(ctx context.Context, operatorEndpoint string
 	if err != nil {
 		return nil, err
 	}
-	var info struct{ SHA string }
-	if _, err := h.getJSON(ctx, h.apiURL("revision", url.PathEscape(cmp.Or(h.repo.Revision, "main"))), &info); err != nil {
-		return nil, h.describeError("", err)
-	}
-	if !commitPattern().MatchString(info.SHA) {
-		return nil, h.describeError("", h.notAHubError())
-	}
-	files, err := h.listFiles(ctx, info.SHA)
-	if err == nil && !h.repo.Dataset {
-		files, err = dropDuplicateWeights(files, h.repo.Quantization)
-	}
+	selection, err := h.selectFiles(ctx)
 	if err != nil {
 		return nil, h.describeError("", err)
 	}
-	pinned := h.repo
-	pinned.Revision = info.SHA
-	c := &remoteContent{source: importsource.VerifiedPrefix + pinned.String(), ggufFile: findGGUFModel(files)}
-	if h.endpoint.String() != defaultHubEndpoint { // another hub can claim any commit
-		c.source += " from " + h.endpoint.String()
-	}
+	files := selection.files
+	c := &remoteContent{source: h.source(selection), selection: h.describe(selection)}
+	c.ggufFile = findGGUFModel(files, c.selection.Directory, h.repo.Quantization)
 	for _, f := range files {
 		if c.bytes += f.Size; c.bytes < 0 {
 			return nil, h.describeError("", h.notAHubError())
@@ -90,7 +80,7 @@ func (r downloadRequest) resolveHub(ctx context.Context, operatorEndpoint string
 			return "", h.describeError("", tooLargeError(c.bytes, h.maxBytes))
 		}
 		return h.repo.Name, h.downloadInParallel(ctx, len(files), c.bytes, func(ctx context.Context, i int, onProgress func(have, total int64)) error {
-			return h.describeError(files[i].Path, h.downloadFile(ctx, info.SHA, files[i], filepath.Join(destDir, h.repo.Name), onProgress))
+			return h.describeError(files[i].Path, h.downloadFile(ctx, selection.commit, files[i], filepath.Join(destDir, h.repo.Name), onProgress))
 		})
 	}
 	return c, nil
@@ -228,15 +218,32 @@ func (h *hubImport) getJSON(ctx context.Context, address string, result any) (ne
 	return next, err
 }
 
-// listFiles returns all files of a commit.
-func (h *hubImport) listFiles(ctx context.Context, commit string) (files []hubFile, err error) {
-	next := h.apiURL("tree", commit) + "?recursive=true&expand=false"
+// listFiles returns the files of a commit in dir. The result is empty if dir is not a directory.
+func (h *hubImport) listFiles(ctx context.Context, commit, dir string, recursive bool) (files []hubFile, err error) {
+	next := h.apiURL("tree", commit)
+	if dir != "" {
+		next += "/" + url.PathEscape(dir)
+		// The commit exists, so status 404 refers to the directory.
+		lister := *h
+		lister.explainStatus = func(resp *http.Response) error {
+			if resp.StatusCode == http.StatusNotFound {
+				return errNoHubDirectory
+			}
+			return lister.explainHubStatus(resp)
+		}
+		h = &lister
+	}
+	next += fmt.Sprintf("?recursive=%t&expand=false", recursive)
 	for pages := 0; next != ""; pages++ {
 		if pages == maxHubPages || len(files) > maxBucketObjects {
-			return nil, invalidArgumentError("the repository has too many files; the limit is %d", maxBucketObjects)
+			return nil, invalidArgumentError("the repository has too many files; the limit is %d", maxBucketObjects).Hint("select a directory, as in hf://%s/DIRECTORY", h.repo.Path())
 		}
 		var entries []hubFile
-		if next, err = h.getJSON(ctx, next, &entries); err != nil {
+		next, err = h.getJSON(ctx, next, &entries)
+		if pages == 0 && errors.Is(err, errNoHubDirectory) {
+			return nil, nil
+		}
+		if err != nil {
 			return nil, err
 		}
 		for _, f := range entries {
@@ -248,9 +255,6 @@ func (h *hubImport) listFiles(ctx context.Context, commit string) (files []hubFi
 			}
 			files = append(files, f)
 		}
-	}
-	if len(files) == 0 {
-		return nil, invalidArgumentError("the repository has no files").Hint("use another revision")
 	}
 	return files, nil
 }

@@ -31,9 +31,10 @@ const (
 type remoteContent struct {
 	// source identifies the exact content, and starts with importsource.VerifiedPrefix. It is empty
 	// if the content is not known before the download.
-	source   string
-	bytes    int64
-	ggufFile string // see FetchProgress.gguf_file
+	source    string
+	bytes     int64
+	ggufFile  string           // see FetchProgress.gguf_file
+	selection *pb.HubSelection // nil unless the content is on a hub
 	// download creates a file or directory in destDir, and returns its name.
 	download func(ctx context.Context, destDir string) (name string, err error)
 }
@@ -58,7 +59,7 @@ func (s *Service) FetchContent(req *pb.FetchContentRequest, stream grpc.ServerSt
 		return err
 	}
 	if req.GetAsInput() && req.GetResolveOnly() {
-		return stream.Send(&pb.FetchProgress{BytesTotal: remote.bytes, Source: remote.source, GgufFile: remote.ggufFile})
+		return stream.Send(&pb.FetchProgress{BytesTotal: remote.bytes, Source: remote.source, GgufFile: remote.ggufFile, HubSelection: remote.selection})
 	}
 	var m *chunk.Manifest
 	add := func() (*chunk.Manifest, error) { return s.addRemoteContent(stream, remote) }
@@ -81,7 +82,7 @@ func (s *Service) FetchContent(req *pb.FetchContentRequest, stream grpc.ServerSt
 	if err != nil {
 		return s.toAPIError(err)
 	}
-	return stream.Send(&pb.FetchProgress{Bytes: m.TotalSize(), BytesTotal: m.TotalSize(), Whole: manifestToStat(m), ManifestSha256: d[:], Source: remote.source})
+	return stream.Send(&pb.FetchProgress{Bytes: m.TotalSize(), BytesTotal: m.TotalSize(), Whole: manifestToStat(m), ManifestSha256: d[:], Source: remote.source, HubSelection: remote.selection})
 }
 
 // resolveImport determines what a request would download.

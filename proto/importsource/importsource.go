@@ -4,6 +4,8 @@ package importsource
 
 import (
 	"strings"
+	"unicode"
+	"unicode/utf8"
 
 	"llmos/proto/fault"
 	"llmos/proto/lazyregexp"
@@ -20,32 +22,95 @@ const (
 	VerifiedPrefix = "import "
 
 	hubScheme = "hf://"
+	// maxSubpathBytes keeps the source of an import within limits.TextBytes.
+	maxSubpathBytes = 480
 )
 
 // ProofID returns the ID under which a node records that it imported source for an uploader.
 func ProofID(uploaderID, source string) string { return source + "\n" + uploaderID }
 
-// Repo is a revision of a repository on a Hugging Face hub.
+// Repo is a revision of a repository on a Hugging Face hub, or a part of that revision.
 type Repo struct {
 	Dataset      bool
 	Org, Name    string
 	Quantization string // selects GGUF files, such as Q8_0; may be empty
 	Revision     string // a branch, a tag or a commit; empty means main
+	Subpath      string // a file, a directory or a glob pattern; empty means the whole repository
 }
 
-var repoPattern = lazyregexp.New(`^hf://(datasets/)?(\w[\w.-]{0,95})/(\w[\w.-]{0,95})(?::(\w[\w.-]{0,31}))?/?(?:@(\w[\w./+-]{0,199}))?$`)
+var (
+	// The groups are the type, the organization, the name, the quantization, the revision with the
+	// path after it, and the path of a URL without a revision.
+	repoPattern       = lazyregexp.New(`(?s)^hf://(?:(datasets|models)/)?(\w[\w.-]{0,95})/(\w[\w.-]{0,95})(?::(\w[\w.-]{0,31}))?(?:/?@(.+)|/(.*))?$`)
+	revisionPattern   = lazyregexp.New(`^\w[\w./+-]{0,199}$`)
+	specialRefPattern = lazyregexp.New(`(?s)^(refs/(?:convert/[\w.-]+|pr/\d+))(?:/(.*))?$`)
+	// otherTypePattern matches the URLs of the repository types that llmos does not import.
+	otherTypePattern = lazyregexp.New(`^hf://(spaces|buckets|kernels)/[^/@]+/[^@]`)
+
+	revisionUnescaper = strings.NewReplacer("%2F", "/", "%2f", "/", "%2B", "+", "%2b", "+")
+)
 
 // IsHub reports whether url has the scheme of a hub repository.
 func IsHub(url string) bool { return strings.HasPrefix(url, hubScheme) }
 
-// ParseRepo parses hf://[datasets/]ORG/NAME[:QUANTIZATION][@REVISION].
+// ParseRepo parses hf://[datasets/|models/]ORG/NAME[@REVISION][/PATH] and
+// hf://ORG/NAME:QUANTIZATION[@REVISION]. As in HfFileSystem, a revision ends at the first slash, except
+// for refs/pr/N and refs/convert/NAME. See also Repo.AsRevision.
 func ParseRepo(url string) (Repo, error) {
-	m := repoPattern().FindStringSubmatch(url)
-	if m == nil || strings.Contains(url, "..") || m[2] == "datasets" || m[1] != "" && m[4] != "" {
-		return Repo{}, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "invalid Hugging Face repository %s", fault.Quoted(url)).
-			Hint("use hf://ORG/NAME, hf://ORG/NAME@REVISION or hf://datasets/ORG/NAME")
+	invalid := func(hint string) (Repo, error) {
+		return Repo{}, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "invalid Hugging Face repository %s", fault.Quoted(url)).Hint("%s", hint)
 	}
-	return Repo{Dataset: m[1] != "", Org: m[2], Name: m[3], Quantization: m[4], Revision: m[5]}, nil
+	const usage = "use hf://ORG/NAME[@REVISION][/PATH] or hf://datasets/ORG/NAME[@REVISION][/PATH]"
+	m := repoPattern().FindStringSubmatch(url)
+	if m == nil || m[2] == "datasets" || strings.Contains(m[2]+"/"+m[3]+"/"+m[4], "..") || otherTypePattern().MatchString(url) {
+		return invalid(usage)
+	}
+	r := Repo{Dataset: m[1] == "datasets", Org: m[2], Name: m[3], Quantization: m[4], Subpath: m[6]}
+	switch special := specialRefPattern().FindStringSubmatch(m[5]); {
+	case m[5] == "":
+	case r.Quantization != "":
+		r.Revision = m[5]
+	case special != nil:
+		r.Revision, r.Subpath = special[1], special[2]
+	default:
+		r.Revision, r.Subpath, _ = strings.Cut(m[5], "/")
+	}
+	r.Revision = revisionUnescaper.Replace(r.Revision)
+	switch {
+	case m[5] != "" && !isValidRevision(r.Revision):
+		return invalid(usage)
+	case r.Quantization != "" && (r.Dataset || r.Subpath != ""):
+		return invalid("a quantization applies only to a whole model; use hf://ORG/NAME:QUANTIZATION or hf://ORG/NAME/PATH")
+	case len(r.Subpath) > maxSubpathBytes:
+		return invalid("the path is too long; use a directory or a pattern")
+	case r.Subpath != "" && !isValidSubpath(r.Subpath):
+		return invalid(`use a path without control characters, empty elements, "." and ".."`)
+	}
+	if _, err := compileGlob(r.Subpath); err != nil {
+		return invalid(err.Error() + ", as in data/**/*.parquet")
+	}
+	return r, nil
+}
+
+func isValidRevision(revision string) bool {
+	return revisionPattern().MatchString(revision) && !strings.Contains(revision, "..")
+}
+
+func isValidSubpath(subpath string) bool {
+	for element := range strings.SplitSeq(strings.TrimSuffix(subpath, "/"), "/") {
+		if element == "" || element == "." || element == ".." {
+			return false
+		}
+	}
+	return utf8.ValidString(subpath) && !strings.ContainsFunc(subpath, unicode.IsControl)
+}
+
+// AsRevision returns the other meaning of ORG/NAME@a/b, which is the whole repository at the revision
+// a/b. ok is false if r has no such meaning.
+func (r Repo) AsRevision() (whole Repo, ok bool) {
+	whole = r
+	whole.Revision, whole.Subpath = r.Revision+"/"+r.Subpath, ""
+	return whole, r.Revision != "" && r.Subpath != "" && isValidRevision(whole.Revision)
 }
 
 // ID returns ORG/NAME.
@@ -65,8 +130,13 @@ func (r Repo) String() string {
 	if r.Quantization != "" {
 		text += ":" + r.Quantization
 	}
-	if r.Revision != "" {
+	if special := specialRefPattern().FindStringSubmatch(r.Revision); special != nil && special[2] == "" {
 		text += "@" + r.Revision
+	} else if r.Revision != "" {
+		text += "@" + strings.ReplaceAll(r.Revision, "/", "%2F")
+	}
+	if r.Subpath != "" {
+		text += "/" + r.Subpath
 	}
 	return text
 }

@@ -85,7 +85,7 @@ func TestHubModelIsDownloadedOnceForAllNodesAndUsers(t *testing.T) {
 		}
 	}
 	l.as("ann", "default").llmos("run", "--follow", "--input", "model=hf://acme/tiny@"+commit, "--", "sh", "-c", `cd "$LLMOS_INPUTS"; find model`).
-		expect(0, "model/tokenizer/vocab #1.txt", "!downloading", "!onnx", "!.bin")
+		expect(0, "model/tokenizer/vocab #1.txt", "!downloading", "!model/onnx", "!model/pytorch_model.bin")
 	l.llmos("plan", "job.yaml").expect(0, "would download nothing")
 	expectDownloads(t, hub, oneDownloadEach)
 
@@ -113,6 +113,43 @@ func TestHubModelIsDownloadedOnceForAllNodesAndUsers(t *testing.T) {
 			t.Errorf("publishing other content with the source %q: %v", oldest.Source, err)
 		}
 	})
+}
+
+func TestHubPathsSelectFiles(t *testing.T) {
+	l, hub, commit := startWithHub(t, 1)
+	rows := []string{"README.md", "", "en/a.parquet", "a", "en/old/b.parquet", "b", "english.txt", "c"}
+	addRepo(t, hub, mockhub.Repo{ID: "datasets/acme/rows"}, rows...)
+	addRepo(t, hub, mockhub.Repo{ID: "datasets/acme/rows", Branch: "refs/convert/parquet"}, "default/0.parquet", "d", "other/0.parquet", "e")
+	addRepo(t, hub, mockhub.Repo{ID: "datasets/acme/rows", Branch: "fix/typo"}, "fixed.txt", "f", "other.txt", "g")
+	args, want := []string{"run", "--follow"}, []string{}
+	for i, c := range [][2]string{
+		{"acme/tiny", "config.json model.safetensors tokenizer/vocab #1.txt"},
+		{"acme/tiny/**", "config.json model.safetensors onnx/model.onnx pytorch_model.bin tokenizer/vocab #1.txt"},
+		{"models/acme/tiny/tokenizer/vocab #1.txt", "tokenizer/vocab #1.txt"},
+		{"datasets/acme/rows/en", "en/a.parquet en/old/b.parquet"},
+		{"datasets/acme/rows@main/README.md", "README.md"},
+		{"datasets/acme/rows/en/*.parquet", "en/a.parquet"},
+		{"datasets/acme/rows/**/[!a].parque?", "en/old/b.parquet"},
+		{"datasets/acme/rows@refs/convert/parquet/default", "default/0.parquet"},
+		{"datasets/acme/rows@fix/typo", "fixed.txt other.txt"},
+		{"datasets/acme/rows@fix%2Ftypo/fixed.txt", "fixed.txt"},
+	} {
+		args = append(args, fmt.Sprintf("--input=%d=hf://%s", i, c[0]))
+		want = append(want, fmt.Sprintf("%d: %s.\n", i, c[1]))
+	}
+	const notice = "omitted 2 files with duplicate weights (18): onnx/model.onnx, pytorch_model.bin; to get all files, use 'hf://acme/tiny/**'"
+	const list = `cd "$LLMOS_INPUTS"; for d in *; do echo $d: $(cd $d; find -L . -type f | cut -c3- | LC_ALL=C sort).; done`
+	l.llmos(append(args, "--", "sh", "-c", list)...).expect(0, append(want, notice)...)
+	l.llmos("plan", "--input", "hf://acme/tiny", "--", "true").expect(0, notice)
+	l.llmos("data", "push", "--from", "hf://acme/tiny", "tiny").expect(0, notice)
+	l.llmos("data", "push", "--from", "hf://acme/tiny/**", "tiny").expect(0, "!omitted")
+	// An earlier release stores a model under a source that ends with the hub's address.
+	l.llmos("data", "ls", "default/hf/acme/tiny", "-o", "json").expect(0, "import hf://acme/tiny@"+commit+" from "+hub.URL+" with listing ")
+
+	for _, path := range []string{"/e", "/en/*.csv", "@main/missing/a", "/README.md/"} {
+		l.llmos("run", "--input", "hf://datasets/acme/rows"+path, "--", "true").expect(3, "no file matches the path", "check the path at "+hub.URL+"/datasets/acme/rows/tree/main")
+	}
+	l.llmos("run", "--input", "hf://datasets/acme/rows/en**", "--", "true").expect(2, "** must be a whole element of the path")
 }
 
 func TestImportMovesToAnotherNodeIfItsNodeFails(t *testing.T) {

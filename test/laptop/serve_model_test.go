@@ -42,6 +42,10 @@ func TestServeStartsTheInstalledEngineOnAHubModel(t *testing.T) {
 	l.llmos("devices").expect(0, "tiny")
 	expectDownloads(t, hub, oneDownloadEach)
 
+	addRepo(t, hub, mockhub.Repo{ID: "acme/nested"}, "README.md", "", "chat/model.safetensors", "nested weights")
+	l.llmos("serve", path, "--gpus", "0", "hf://acme/nested/chat").expect(0)
+	l.llmos("logs", "nested").expect(0, "/model/chat ", "nested weights")
+
 	l.llmos("serve", path, "hf://acme/Small-GGUF").expect(0)
 	l.llmos("logs", "small-gguf").expect(0, "llama-server --model /", "--alias acme/Small-GGUF", "four bits")
 	l.llmos("serve", "--engine", "vllm", "hf://acme/Small-GGUF").expect(2, "use --engine llama.cpp")

@@ -4,10 +4,12 @@ import (
 	"context"
 	"crypto/sha256"
 	"errors"
+	"fmt"
 	"io"
 	"strings"
 
 	"llmos/proto/fault"
+	"llmos/proto/humanize"
 	"llmos/proto/importsource"
 	pb "llmos/proto/llmos/v1"
 	"llmos/transport/clienttransfer"
@@ -23,6 +25,10 @@ const maxImportAttempts = 3
 func (a *app) importArtifactFromURL(ctx context.Context, s *session, p *dataPushFlags, req *pb.PublishArtifactRequest, bar *transferProgressBar) error {
 	fetch := &pb.FetchContentRequest{Url: p.sourceURL, Sha256: p.sha256, Secret: p.secret, AsQueue: req.AsQueue}
 	use := func(last *pb.FetchProgress) error {
+		if notice := describeOmittedFiles(p.sourceURL, last); notice != "" {
+			bar.clear()
+			a.eprintf("%s\n", sanitizeLine(notice))
+		}
 		req.NodeId, req.ManifestSha256, req.Source = fetch.NodeId, last.ManifestSha256, redactURL(p.sourceURL)
 		if last.Source != "" {
 			req.Source = strings.TrimPrefix(last.Source, importsource.VerifiedPrefix)
@@ -34,6 +40,22 @@ func (a *app) importArtifactFromURL(ctx context.Context, s *session, p *dataPush
 	}
 	fetch.HubEndpoint = a.getenv(importsource.EndpointEnv)
 	return a.fetchOnNode(ctx, s, req.Name, req.Queue, fetch, maxImportAttempts, bar, use)
+}
+
+// describeOmittedFiles returns a notice about the files of a hub model that a node omits, or "".
+func describeOmittedFiles(url string, reported *pb.FetchProgress) string {
+	repo, err := importsource.ParseRepo(url)
+	selection := reported.GetHubSelection()
+	switch {
+	case err != nil || repo.Dataset:
+		return ""
+	case selection == nil:
+		return fmt.Sprintf("warning: %s may lack weight files, because the importing node runs an older llmos release that also omits files that are not duplicates; upgrade the agents, and run the command again", url)
+	case selection.OmittedFiles == 0:
+		return ""
+	}
+	return fmt.Sprintf("omitted %s with duplicate weights (%s): %s; to get all files, use %s", humanize.Plural(int(selection.OmittedFiles), "file"),
+		humanize.CompactBytes(selection.OmittedBytes), strings.Join(selection.OmittedPaths, ", "), quoteShellWord(selection.AllFilesUrl))
 }
 
 // fetchOnNode runs fetch for an artifact on a node, and passes the node's last message to use. If the node

@@ -53,6 +53,7 @@ With --from, you omit PATH, and a node downloads the data directly from one of t
   s3://BUCKET/PREFIX?endpoint=https://HOST:PORT   all objects under an S3 prefix
   hf://ORG/NAME[@REVISION]                        a Hugging Face model, without duplicate weights
   hf://datasets/ORG/NAME[@REVISION]               a Hugging Face dataset
+  hf://[datasets/]ORG/NAME[@REVISION]/PATH        a directory, a file or a pattern; ** is all files
 
 S3 downloads use the node's credentials if you are an operator of the whole cluster. If you are not
 a cluster operator, the S3 objects must be public.`,

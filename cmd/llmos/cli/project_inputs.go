@@ -111,6 +111,10 @@ func (p *jobPreparer) importInput(ctx context.Context, spec *pb.JobSpec, role *p
 		return nil, err
 	}
 	what := fmt.Sprintf("%s (%s)", strings.TrimPrefix(remote.Source, importsource.VerifiedPrefix), humanize.CompactBytes(remote.BytesTotal))
+	notice := describeOmittedFiles(m.URL, remote)
+	if notice != "" {
+		p.notify("%s", notice)
+	}
 	switch {
 	case ref != nil && p.dryRun:
 		p.notify("the cluster already stores %s, so llmos would download nothing", what)
@@ -122,6 +126,10 @@ func (p *jobPreparer) importInput(ctx context.Context, spec *pb.JobSpec, role *p
 		bar := p.a.newTransferProgressBar()
 		defer bar.clear()
 		err = p.a.fetchOnNode(ctx, p.s, name, fetch.AsQueue, fetch, maxImportAttempts, bar, func(last *pb.FetchProgress) (err error) {
+			if actual := describeOmittedFiles(m.URL, last); actual != notice && actual != "" { // another node downloaded the files
+				bar.clear()
+				p.notify("%s", actual)
+			}
 			ref, err = p.publishInput(ctx, queue, &pb.PublishArtifactRequest{Name: name, NodeId: fetch.NodeId, ManifestSha256: last.ManifestSha256, Source: last.Source})
 			return err
 		})

@@ -3,6 +3,7 @@ package cli
 import (
 	"cmp"
 	"context"
+	"path"
 	"slices"
 	"strings"
 	"time"
@@ -101,6 +102,9 @@ func (p *jobPreparer) setModelCommand(ctx context.Context, spec *pb.JobSpec, def
 		}
 	}
 	model := inference.StagedModel{Dir: servedModelDir, GGUFFile: remote.GgufFile, Names: spec.Service.Models}
+	if model.GGUFFile == "" {
+		model.Dir = path.Join(model.Dir, remote.GetHubSelection().GetDirectory())
+	}
 	engine, usable := spec.Service.Engine, model.Engines()
 	if engine != "" && !slices.Contains(usable, engine) {
 		return invalidInputf("llmos cannot start the engine %s for %s", engine, input.URL).Hint("use --engine %s, or pass the engine's command after -- and the model with --input", strings.Join(usable, " or "))

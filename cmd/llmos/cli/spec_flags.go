@@ -64,7 +64,7 @@ func (s *specFlags) addFlags(f *pflag.FlagSet) {
 	addImageFlag(f, &s.image, "run the tasks in a container `IMAGE`: a registry reference such as python:3.12, or an Apptainer file such as train.sif")
 	f.StringArrayVar(&s.mounts, "mount", nil, "mount a directory of the node into the container, given as `SOURCE[:TARGET][:ro]`, such as /datasets:/data:ro (repeatable)")
 	f.StringArrayVar(&s.secrets, "secret", nil, "provide a secret to the tasks as a file (repeatable); `NAME=SECRET` writes the secret SECRET to $LLMOS_SECRETS/NAME; to also set the environment variable NAME, use NAME=SECRET:env")
-	f.StringArrayVar(&s.inputs, "input", nil, "provide `[PATH=]SOURCE` to the tasks in $LLMOS_INPUTS (repeatable); SOURCE is an artifact, hf://ORG/NAME, s3://BUCKET/PREFIX or a checkpoint JOB@STEP; the prefix artifact:// or checkpoint:// selects the meaning of NAME@NUMBER")
+	f.StringArrayVar(&s.inputs, "input", nil, "provide `[PATH=]SOURCE` to the tasks in $LLMOS_INPUTS (repeatable); SOURCE is an artifact, hf://ORG/NAME[/PATH], s3://BUCKET/PREFIX or a checkpoint JOB@STEP; the prefix artifact:// or checkpoint:// selects the meaning of NAME@NUMBER")
 	f.StringArrayVarP(&s.env, "env", "e", nil, "set an environment variable in the tasks, given as `NAME=VALUE`; pass only NAME to copy the value from your shell (repeatable)")
 	f.StringVar(&s.workdir, "workdir", "", "run the tasks in the working directory `DIR` (default: your current directory, or the image's working directory with --image)")
 	s.project.addFlags(f)

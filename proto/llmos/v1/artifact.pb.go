@@ -3266,7 +3266,10 @@ type FetchProgress struct {
 	// a job input.
 	Source string `protobuf:"bytes,970,opt,name=source,proto3" json:"source,omitempty"`
 	// With resolve_only, the first file of a model whose weights are in the GGUF format.
-	GgufFile      string `protobuf:"bytes,971,opt,name=gguf_file,json=ggufFile,proto3" json:"gguf_file,omitempty"`
+	GgufFile string `protobuf:"bytes,971,opt,name=gguf_file,json=ggufFile,proto3" json:"gguf_file,omitempty"`
+	// For an hf URL, set together with source. An agent of an earlier release does not set the field,
+	// and may omit model files that are not duplicates.
+	HubSelection  *HubSelection `protobuf:"bytes,972,opt,name=hub_selection,json=hubSelection,proto3" json:"hub_selection,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3343,6 +3346,94 @@ func (x *FetchProgress) GetGgufFile() string {
 	return ""
 }
 
+func (x *FetchProgress) GetHubSelection() *HubSelection {
+	if x != nil {
+		return x.HubSelection
+	}
+	return nil
+}
+
+// HubSelection describes which files of a Hugging Face repository an import contains.
+type HubSelection struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Deepest directory of the repository that contains all imported files. Empty for the top directory.
+	Directory    string `protobuf:"bytes,1,opt,name=directory,proto3" json:"directory,omitempty"`
+	OmittedFiles int32  `protobuf:"varint,2,opt,name=omitted_files,json=omittedFiles,proto3" json:"omitted_files,omitempty"` // Number of files that were omitted as duplicate weights.
+	OmittedBytes int64  `protobuf:"varint,3,opt,name=omitted_bytes,json=omittedBytes,proto3" json:"omitted_bytes,omitempty"` // Total size of the omitted files.
+	// Paths of the omitted files, for display. A long list has one pattern for the shards of a model, and
+	// ends with "..." if the list is incomplete.
+	OmittedPaths []string `protobuf:"bytes,4,rep,name=omitted_paths,json=omittedPaths,proto3" json:"omitted_paths,omitempty"`
+	// URL that imports all files of the same revision. Set if files were omitted.
+	AllFilesUrl   string `protobuf:"bytes,5,opt,name=all_files_url,json=allFilesUrl,proto3" json:"all_files_url,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *HubSelection) Reset() {
+	*x = HubSelection{}
+	mi := &file_llmos_v1_artifact_proto_msgTypes[40]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *HubSelection) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*HubSelection) ProtoMessage() {}
+
+func (x *HubSelection) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_artifact_proto_msgTypes[40]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use HubSelection.ProtoReflect.Descriptor instead.
+func (*HubSelection) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{40}
+}
+
+func (x *HubSelection) GetDirectory() string {
+	if x != nil {
+		return x.Directory
+	}
+	return ""
+}
+
+func (x *HubSelection) GetOmittedFiles() int32 {
+	if x != nil {
+		return x.OmittedFiles
+	}
+	return 0
+}
+
+func (x *HubSelection) GetOmittedBytes() int64 {
+	if x != nil {
+		return x.OmittedBytes
+	}
+	return 0
+}
+
+func (x *HubSelection) GetOmittedPaths() []string {
+	if x != nil {
+		return x.OmittedPaths
+	}
+	return nil
+}
+
+func (x *HubSelection) GetAllFilesUrl() string {
+	if x != nil {
+		return x.AllFilesUrl
+	}
+	return ""
+}
+
 // ArtifactProvenance is stored with each copy of an artifact version. A restored cluster uses the
 // provenance to adopt a version that was created after the backup.
 type ArtifactProvenance struct {
@@ -3359,7 +3450,7 @@ type ArtifactProvenance struct {
 
 func (x *ArtifactProvenance) Reset() {
 	*x = ArtifactProvenance{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[40]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3371,7 +3462,7 @@ func (x *ArtifactProvenance) String() string {
 func (*ArtifactProvenance) ProtoMessage() {}
 
 func (x *ArtifactProvenance) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[40]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3384,7 +3475,7 @@ func (x *ArtifactProvenance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ArtifactProvenance.ProtoReflect.Descriptor instead.
 func (*ArtifactProvenance) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{40}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *ArtifactProvenance) GetGeneration() uint64 {
@@ -3665,7 +3756,7 @@ const file_llmos_v1_artifact_proto_rawDesc = "" +
 	"\x06secret\x18\xcc\a \x01(\tR\x06secret\x12\"\n" +
 	"\thub_token\x18\xcd\a \x01(\fB\x04\xc0\x8c\x19\x01R\bhubToken\x12\x1a\n" +
 	"\bas_input\x18\xce\a \x01(\bR\aasInput\x12\"\n" +
-	"\fresolve_only\x18\xcf\a \x01(\bR\vresolveOnly\"\xd3\x01\n" +
+	"\fresolve_only\x18\xcf\a \x01(\bR\vresolveOnly\"\x91\x02\n" +
 	"\rFetchProgress\x12\x14\n" +
 	"\x05bytes\x18\x01 \x01(\x03R\x05bytes\x12\x1f\n" +
 	"\vbytes_total\x18\x02 \x01(\x03R\n" +
@@ -3673,7 +3764,14 @@ const file_llmos_v1_artifact_proto_rawDesc = "" +
 	"\x05whole\x18\x03 \x01(\v2\x15.llmos.v1.ContentStatR\x05whole\x12'\n" +
 	"\x0fmanifest_sha256\x18\x04 \x01(\fR\x0emanifestSha256\x12\x17\n" +
 	"\x06source\x18\xca\a \x01(\tR\x06source\x12\x1c\n" +
-	"\tgguf_file\x18\xcb\a \x01(\tR\bggufFile\"\xa4\x01\n" +
+	"\tgguf_file\x18\xcb\a \x01(\tR\bggufFile\x12<\n" +
+	"\rhub_selection\x18\xcc\a \x01(\v2\x16.llmos.v1.HubSelectionR\fhubSelection\"\xbf\x01\n" +
+	"\fHubSelection\x12\x1c\n" +
+	"\tdirectory\x18\x01 \x01(\tR\tdirectory\x12#\n" +
+	"\romitted_files\x18\x02 \x01(\x05R\fomittedFiles\x12#\n" +
+	"\romitted_bytes\x18\x03 \x01(\x03R\fomittedBytes\x12#\n" +
+	"\romitted_paths\x18\x04 \x03(\tR\fomittedPaths\x12\"\n" +
+	"\rall_files_url\x18\x05 \x01(\tR\vallFilesUrl\"\xa4\x01\n" +
 	"\x12ArtifactProvenance\x12\x1e\n" +
 	"\n" +
 	"generation\x18\x01 \x01(\x04R\n" +
@@ -3709,7 +3807,7 @@ func file_llmos_v1_artifact_proto_rawDescGZIP() []byte {
 }
 
 var file_llmos_v1_artifact_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_llmos_v1_artifact_proto_msgTypes = make([]protoimpl.MessageInfo, 41)
+var file_llmos_v1_artifact_proto_msgTypes = make([]protoimpl.MessageInfo, 42)
 var file_llmos_v1_artifact_proto_goTypes = []any{
 	(InputShard)(0),                 // 0: llmos.v1.InputShard
 	(InputUse)(0),                   // 1: llmos.v1.InputUse
@@ -3754,24 +3852,25 @@ var file_llmos_v1_artifact_proto_goTypes = []any{
 	(*ContentFiles)(nil),            // 40: llmos.v1.ContentFiles
 	(*FetchContentRequest)(nil),     // 41: llmos.v1.FetchContentRequest
 	(*FetchProgress)(nil),           // 42: llmos.v1.FetchProgress
-	(*ArtifactProvenance)(nil),      // 43: llmos.v1.ArtifactProvenance
-	(*ArtifactStoreStatus)(nil),     // 44: llmos.v1.ArtifactStoreStatus
-	(*RightsLimit)(nil),             // 45: llmos.v1.RightsLimit
+	(*HubSelection)(nil),            // 43: llmos.v1.HubSelection
+	(*ArtifactProvenance)(nil),      // 44: llmos.v1.ArtifactProvenance
+	(*ArtifactStoreStatus)(nil),     // 45: llmos.v1.ArtifactStoreStatus
+	(*RightsLimit)(nil),             // 46: llmos.v1.RightsLimit
 }
 var file_llmos_v1_artifact_proto_depIdxs = []int32{
 	4,  // 0: llmos.v1.Artifact.tags:type_name -> llmos.v1.ArtifactTag
 	7,  // 1: llmos.v1.ArtifactVersion.pin:type_name -> llmos.v1.ArtifactPin
-	44, // 2: llmos.v1.ArtifactVersion.store:type_name -> llmos.v1.ArtifactStoreStatus
+	45, // 2: llmos.v1.ArtifactVersion.store:type_name -> llmos.v1.ArtifactStoreStatus
 	6,  // 3: llmos.v1.ArtifactVersion.origin:type_name -> llmos.v1.ArtifactOrigin
-	45, // 4: llmos.v1.ArtifactOrigin.limit:type_name -> llmos.v1.RightsLimit
+	46, // 4: llmos.v1.ArtifactOrigin.limit:type_name -> llmos.v1.RightsLimit
 	8,  // 5: llmos.v1.InputSpec.artifact:type_name -> llmos.v1.ArtifactRef
 	0,  // 6: llmos.v1.InputSpec.shard:type_name -> llmos.v1.InputShard
 	1,  // 7: llmos.v1.InputSpec.use:type_name -> llmos.v1.InputUse
 	2,  // 8: llmos.v1.OutputSpec.ranks:type_name -> llmos.v1.OutputRanks
 	5,  // 9: llmos.v1.PublishArtifact.version:type_name -> llmos.v1.ArtifactVersion
-	45, // 10: llmos.v1.PublishArtifact.limit:type_name -> llmos.v1.RightsLimit
+	46, // 10: llmos.v1.PublishArtifact.limit:type_name -> llmos.v1.RightsLimit
 	5,  // 11: llmos.v1.HoldArtifact.content:type_name -> llmos.v1.ArtifactVersion
-	43, // 12: llmos.v1.HoldArtifact.provenance:type_name -> llmos.v1.ArtifactProvenance
+	44, // 12: llmos.v1.HoldArtifact.provenance:type_name -> llmos.v1.ArtifactProvenance
 	8,  // 13: llmos.v1.ChangeArtifact.artifact:type_name -> llmos.v1.ArtifactRef
 	7,  // 14: llmos.v1.ChangeArtifact.pin:type_name -> llmos.v1.ArtifactPin
 	14, // 15: llmos.v1.ChangeArtifact.scope:type_name -> llmos.v1.ArtifactScope
@@ -3795,11 +3894,12 @@ var file_llmos_v1_artifact_proto_depIdxs = []int32{
 	35, // 33: llmos.v1.ContentPart.chunk:type_name -> llmos.v1.ContentChunk
 	40, // 34: llmos.v1.ContentPart.files:type_name -> llmos.v1.ContentFiles
 	36, // 35: llmos.v1.FetchProgress.whole:type_name -> llmos.v1.ContentStat
-	36, // [36:36] is the sub-list for method output_type
-	36, // [36:36] is the sub-list for method input_type
-	36, // [36:36] is the sub-list for extension type_name
-	36, // [36:36] is the sub-list for extension extendee
-	0,  // [0:36] is the sub-list for field type_name
+	43, // 36: llmos.v1.FetchProgress.hub_selection:type_name -> llmos.v1.HubSelection
+	37, // [37:37] is the sub-list for method output_type
+	37, // [37:37] is the sub-list for method input_type
+	37, // [37:37] is the sub-list for extension type_name
+	37, // [37:37] is the sub-list for extension extendee
+	0,  // [0:37] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_artifact_proto_init() }
@@ -3832,7 +3932,7 @@ func file_llmos_v1_artifact_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_llmos_v1_artifact_proto_rawDesc), len(file_llmos_v1_artifact_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   41,
+			NumMessages:   42,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -27,7 +27,7 @@ var Role = []Field{
 		"Directories of the node to mount in the container, each as `SOURCE[:TARGET][:ro]`. The node must allow the directory with `llmos agent --allow-mount`."},
 	{"driver", enum("process", "container"), "`container` if `image` is set, otherwise `process`", "process", "Selects whether a task runs as a process on the node or in a container."},
 	{"inputs", oneOrList(anyOf(text, input)), "none", "[llama:v3]",
-		"The data to download before a task starts: artifacts, `hf://ORG/NAME[@REVISION]`, `s3://BUCKET/PREFIX`, or a checkpoint as `JOB@STEP`. The prefix `artifact://` or `checkpoint://` selects the meaning of `NAME@NUMBER`. Each input appears under `$LLMOS_INPUTS`. In a file with `roles`, top-level inputs apply to all roles."},
+		"The data to download before a task starts: artifacts, `hf://ORG/NAME[@REVISION][/PATH]`, `s3://BUCKET/PREFIX`, or a checkpoint as `JOB@STEP`. The prefix `artifact://` or `checkpoint://` selects the meaning of `NAME@NUMBER`. Each input appears under `$LLMOS_INPUTS`. In a file with `roles`, top-level inputs apply to all roles."},
 	{"outputs", oneOrList(output), "none", "[{path: out, artifact: my-model}]", "The files or directories to store as artifacts when a task succeeds."},
 	{"ports", listOf(text), "none", "[http]",
 		"Names of the TCP ports to allocate for each task. For the name `http`, the task finds its port number in `$LLMOS_PORT_HTTP`."},

@@ -178,6 +178,10 @@ func (h *Hub) serve(w http.ResponseWriter, r *http.Request, isCDN bool) {
 		http.NotFound(w, r)
 		return
 	}
+	var dir string
+	if m[3] == "tree" {
+		m[4], dir, _ = strings.Cut(m[4], "/")
+	}
 	h.mu.Lock()
 	exists, c, intercept := h.revisions[m[1]+m[2]] != nil, h.revisions[m[1]+m[2]][m[4]], h.intercept
 	h.mu.Unlock()
@@ -200,11 +204,20 @@ func (h *Hub) serve(w http.ResponseWriter, r *http.Request, isCDN bool) {
 	case m[3] == "revision":
 		_ = json.NewEncoder(w).Encode(map[string]any{"id": m[2], "sha": c.id})
 	case m[3] == "tree":
+		recursive := strings.EqualFold(r.URL.Query().Get("recursive"), "true")
+		listed := slices.DeleteFunc(slices.Clone(c.files), func(e entry) bool {
+			name, below := strings.CutPrefix(e.Path, strings.TrimPrefix(dir+"/", "/"))
+			return !below || !recursive && strings.Contains(name, "/")
+		})
+		if dir != "" && len(listed) == 0 {
+			fail(http.StatusNotFound, "EntryNotFound")
+			return
+		}
 		from, _ := strconv.Atoi(r.URL.Query().Get("cursor"))
-		rest := c.files[min(max(from, 0), len(c.files)):]
+		rest := listed[min(max(from, 0), len(listed)):]
 		if len(rest) > pageSize {
 			rest = rest[:pageSize]
-			w.Header().Set("Link", fmt.Sprintf(`<%s%s?recursive=true&cursor=%d>; rel="next"`, h.URL, r.URL.Path, from+pageSize))
+			w.Header().Set("Link", fmt.Sprintf(`<%s%s?recursive=%t&cursor=%d>; rel="next"`, h.URL, r.URL.EscapedPath(), recursive, from+pageSize))
 		}
 		_ = json.NewEncoder(w).Encode(rest)
 	case !isCDN && c.Token != "" && token != c.Token:

@@ -1,0 +1,20 @@
+package cli
+
+import (
+	"testing"
+
+	pb "llmos/proto/llmos/v1"
+)
+
+func TestModelImportOnAnOlderNodePrintsAWarning(t *testing.T) {
+	for url, want := range map[string]string{
+		"hf://acme/tiny": "warning: hf://acme/tiny may lack weight files, because the importing node runs an older llmos release " +
+			"that also omits files that are not duplicates; upgrade the agents, and run the command again",
+		"hf://datasets/acme/rows": "",
+		"s3://bucket/rows":        "",
+	} {
+		if got := describeOmittedFiles(url, &pb.FetchProgress{Source: "import " + url}); got != want {
+			t.Errorf("describeOmittedFiles(%q) = %q, want %q", url, got, want)
+		}
+	}
+}
