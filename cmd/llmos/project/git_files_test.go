@@ -122,9 +122,10 @@ func TestSnapshotUsesPatternsIfGitFails(t *testing.T) {
 
 func TestSnapshotReportsIgnoreFilesThatGitCannotRead(t *testing.T) {
 	requireGit(t)
-	dir := realPath(commitTree(t, "", ".gitignore", "\xff\xfea\x00\n\x00", "sub/a", ""))
+	dir := realPath(commitTree(t, "", ".gitignore", "\xff\xfea\x00\n\x00", "old/.gitignore", "a\rb\r", "sub/a", ""))
 	symlink(t, dir, "sub/.gitignore", "a")
 	checkSnapshot(t, dir, "sub/a", dir+"/.gitignore has no effect, because git cannot read UTF-16; save the file as UTF-8",
+		dir+"/old/.gitignore has no effect, because git does not accept CR as a line ending; save the file with LF line endings",
 		dir+"/sub/.gitignore has no effect, because git does not read a .gitignore that is a symbolic link; replace the link with a copy of its target")
 }
 

@@ -100,6 +100,9 @@ func (s *selector) readGitPatterns(file string, r *gitRules) []pattern {
 		}
 		text = decodeText(data)
 	}
+	if line := strings.TrimRight(text, "\r\n"); !strings.Contains(line, "\n") && strings.Contains(strings.ReplaceAll(line, "[\r]", ""), "\r") {
+		s.warn("%s has no effect, because git does not accept CR as a line ending; save the file with LF line endings", file)
+	}
 	return parsePatterns(text, len(r.elements), r.foldCase)
 }
 
