@@ -95,3 +95,16 @@ func TestUploadedJobRecordsGitState(t *testing.T) {
 		l.write("a.txt", "changed")
 	}
 }
+
+func TestUploadHasGitsFilesWithoutOwnSecrets(t *testing.T) {
+	if _, err := exec.LookPath("git"); err != nil {
+		t.Skip("git is not installed")
+	}
+	l := start(t, 1)
+	l.write(".gitignore", "data/\n", ".llmosignore", "!data/vocab.json\n", "data/tracked.json", "", "data/vocab.json", "", "data/big.bin", "",
+		"hello.key", l.llmos("key", "create", "--name", "hello", "--queue", "default", "--quiet").expect(0).stdout,
+		"ci.token", l.llmos("token", "create", "--for", "ci", "--role", "member", "--queue", "default", "--quiet").expect(0).stdout)
+	l.run("", "sh", "-c", "git init -q && git add --force data/tracked.json && mkdir data/run && ln -s data/run best").expect(0)
+	l.llmos("run", "--follow", "--", "find", ".").expect(0, "./data/tracked.json", "./data/vocab.json", "!big.bin", "!./hello.key", "!./ci.token", "!./best",
+		"looks like credentials: ci.token, hello.key", "to upload best, add the line !/data/run to .llmosignore")
+}
