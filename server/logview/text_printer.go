@@ -26,6 +26,8 @@ type Options struct {
 	Raw            bool        // copy the bytes without line processing
 	Filter         string      // print only finished lines that contain this; not with Live or Raw
 	Times          TimeOptions // not with Raw
+	// EditMessage, if not nil, changes each message from llmos. It does not apply to task output.
+	EditMessage func(string) string
 }
 
 // TimeOptions controls filtering and labeling by time. A line's time is when the task wrote the end
@@ -275,6 +277,9 @@ func streamLabel(k streamKey) string {
 
 // PrintMessage writes a message to standard error, on a line separate from task output.
 func (p *TextPrinter) PrintMessage(text string) error {
+	if p.opts.EditMessage != nil {
+		text = p.opts.EditMessage(text)
+	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return firstError(p.err.renderMessage(p.opts.Err, text), p.flush())

@@ -88,7 +88,7 @@ func (a *app) accessShowCommand() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return a.printResult(&output, policy, func() { a.printf("%s", text) })
+			return a.printResult(&output, policy, func() { a.printData("%s", text) })
 		})
 	}
 	return cmd

@@ -35,6 +35,7 @@ type app struct {
 	now           func() time.Time
 	location      *time.Location
 	logTimes      logview.TimeOptions // how to show timestamps in logs
+	clusterFlags  []clusterFlag       // the flags that suggested commands must repeat
 }
 
 func newApp() *app {
@@ -76,8 +77,19 @@ func (a *app) getenv(name string) string {
 	return v
 }
 
-func (a *app) printf(format string, args ...any)  { fmt.Fprintf(a.out, format, args...) }
-func (a *app) eprintf(format string, args ...any) { fmt.Fprintf(a.errOut, format, args...) }
+// printf and eprintf print a message. They add the user's cluster flags to the commands that the message
+// suggests, so one call must print a whole command.
+func (a *app) printf(format string, args ...any)  { fmt.Fprintf(a.messageOut(), format, args...) }
+func (a *app) eprintf(format string, args ...any) { fmt.Fprintf(a.messageErrOut(), format, args...) }
+
+// messageOut and messageErrOut return the writers of printf and eprintf.
+func (a *app) messageOut() io.Writer    { return messageWriter{a, a.out} }
+func (a *app) messageErrOut() io.Writer { return messageWriter{a, a.errOut} }
+
+// printData and eprintData print text unchanged. They are for data, for the text of users, and for
+// commands that run on another machine.
+func (a *app) printData(format string, args ...any)  { fmt.Fprintf(a.out, format, args...) }
+func (a *app) eprintData(format string, args ...any) { fmt.Fprintf(a.errOut, format, args...) }
 
 // colorizer adds ANSI colors to text when true. Colors are enabled only on a terminal, and are
 // disabled by NO_COLOR or TERM=dumb.

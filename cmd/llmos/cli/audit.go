@@ -86,13 +86,13 @@ func (a *app) showAudit(ctx context.Context, s *session, req *pb.ListAuditReques
 	}
 	if raw {
 		for _, line := range all.Lines {
-			fmt.Fprintln(a.out, line)
+			a.printData("%s\n", line)
 		}
 	} else if err := writeAuditTable(a.out, all.Lines, fetchUserNames(ctx, s)); err != nil {
 		return err
 	}
 	for _, note := range auditWarnings(&all) {
-		fmt.Fprintln(a.errOut, note)
+		a.eprintf("%s\n", note)
 	}
 	return nil
 }

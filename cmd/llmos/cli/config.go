@@ -67,7 +67,7 @@ func lookupSchedulerSettings(keys []string) (asked []*jobspec.SchedulerSetting, 
 func (a *app) showSchedulerSettings(config *pb.SchedulerConfig, asked []*jobspec.SchedulerSetting) {
 	for _, s := range asked {
 		value, _ := s.Get(config)
-		a.printf("%s\n", value)
+		a.printData("%s\n", value)
 	}
 	if len(asked) > 0 {
 		return

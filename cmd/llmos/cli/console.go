@@ -3,7 +3,6 @@ package cli
 import (
 	"cmp"
 	"context"
-	"fmt"
 	"net/url"
 	"strings"
 	"time"
@@ -102,7 +101,7 @@ func (a *app) consoleLinkCommand() *cobra.Command {
 			}
 			a.printf("%s/#%s\nThis link works once, expires in %s, and signs in to the console as %s.\n", to, code, o.ttl, o.name)
 			if isLoopbackURL(to.String()) {
-				fmt.Fprintln(a.out, "The link works only on this machine. To use an address that other machines can reach, set --at.")
+				a.printf("The link works only on this machine. To use an address that other machines can reach, set --at.\n")
 			}
 			return nil
 		})

@@ -278,7 +278,7 @@ func (a *app) pullContent(ctx context.Context, digest []byte, read clienttransfe
 		return err
 	}
 	bar.clear()
-	a.printf("%s\n", to)
+	a.printData("%s\n", to)
 	return nil
 }
 

@@ -3,7 +3,6 @@ package cli
 import (
 	"context"
 	"errors"
-	"fmt"
 	"io"
 	"os"
 	"time"
@@ -75,7 +74,7 @@ func (a *app) saveProfile(ctx context.Context, s *session, req *pb.TakeProfileRe
 	if err := os.WriteFile(out, text, 0o600); err != nil {
 		return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "cannot write the profile: %w", err).At("--out", 0)
 	}
-	_, err = fmt.Fprintf(a.out, "%s\n", out)
+	_, err = io.WriteString(a.out, out+"\n")
 	a.eprintf("  go tool pprof -top %s\n", out)
 	return err
 }

@@ -189,7 +189,7 @@ type logPrinter interface {
 // the corresponding streams of the CLI.
 func (a *app) newLogView(labels, live, raw bool) *logview.TextPrinter {
 	return logview.NewTextPrinter(logview.Options{Out: a.out, Err: a.errOut, OutTTY: a.outTTY, ErrTTY: a.errTTY, Columns: a.terminalWidth,
-		Color: a.getenv("NO_COLOR") == "" && a.getenv("TERM") != "dumb", Labels: labels, Live: live, Raw: raw, Times: a.logTimes})
+		Color: a.getenv("NO_COLOR") == "" && a.getenv("TERM") != "dumb", Labels: labels, Live: live, Raw: raw, Times: a.logTimes, EditMessage: a.addClusterFlags})
 }
 
 // explainEmptyLog prints why a job has no output.

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/spf13/cobra"
 	"google.golang.org/protobuf/encoding/protojson"
@@ -64,7 +65,7 @@ func (a *app) printJSON(m proto.Message) error {
 	if err != nil {
 		return fmt.Errorf("cannot encode the response as JSON: %w", err)
 	}
-	a.printf("%s\n", raw)
+	a.printData("%s\n", raw)
 	return nil
 }
 
@@ -109,7 +110,26 @@ func (a *app) printTable(t *table) {
 			width = a.terminalWidth()
 		}
 	}
-	a.printf("%s", t.render(width, a.stdoutColorizer()))
+	a.printData("%s", a.renderTable(t, width))
+}
+
+// renderTable formats a table for standard output. Only a WHY column holds messages, which can suggest
+// commands. The other columns hold data.
+func (a *app) renderTable(t *table, width int) string {
+	shown := *t
+	if why := slices.IndexFunc(t.header, func(h string) bool { return strings.HasPrefix(h, "WHY") }); why >= 0 && len(a.clusterFlags) > 0 {
+		shown.rows = nil
+		for _, row := range t.rows {
+			row = slices.Clone(row)
+			// The user who stopped a job wrote its reason.
+			isCancelled := slices.ContainsFunc(row, func(c tableCell) bool { return c.text == "cancelled" })
+			if why < len(row) && !isCancelled {
+				row[why].text = a.addClusterFlags(row[why].text)
+			}
+			shown.addRow(row...)
+		}
+	}
+	return shown.render(width, a.stdoutColorizer())
 }
 
 var truncateText, sanitizeLine = display.Truncate, display.SanitizeLine

@@ -74,6 +74,9 @@ func (a *app) runGuarded(ctx context.Context, run func(context.Context, *app) er
 	guarded := *a
 	guarded.guard, guarded.out, guarded.errOut = g, guardedWriter{to: a.out, guard: g}, guardedWriter{to: a.errOut, guard: g, isStderr: true}
 	err := run(commandCtx, &guarded)
+	unguarded := *a
+	unguarded.clusterFlags = guarded.clusterFlags // for the hint of err
+	a = &unguarded
 	g.mu.Lock()
 	writeErr := g.err
 	g.mu.Unlock()

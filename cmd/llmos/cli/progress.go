@@ -54,8 +54,12 @@ func (p *statusPrinter) redrawStatusLine(now time.Time) {
 	if !p.useStatusLine || !p.hasView {
 		return
 	}
-	if line := p.formatter.statusLine(now, min(p.a.terminalWidth(), maxOutputWidth)-1); line != "" {
-		p.a.eprintf("\r\x1b[K%s", line)
+	width := min(p.a.terminalWidth(), maxOutputWidth) - 1
+	if line := p.formatter.statusLine(now, width); line != "" {
+		if longer := p.a.addClusterFlags(line); longer != line { // a line that wraps cannot be overwritten
+			line = truncateText(longer, width)
+		}
+		p.a.eprintData("\r\x1b[K%s", line)
 		p.lineVisible = true
 	}
 }

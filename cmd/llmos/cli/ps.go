@@ -209,7 +209,7 @@ func (a *app) showWideJobs(jobs *pb.ListJobsResponse, nodes map[string]string, c
 		job := row.view.GetJob()
 		t.rows[i] = slices.Insert(t.rows[i], afterQueue, plainCell(cmp.Or(job.GetUser(), "-")), plainCell(fmt.Sprint(job.GetSpec().GetPriority())))
 	}
-	a.printf("%s", t.render(0, a.stdoutColorizer()))
+	a.printData("%s", a.renderTable(t, 0))
 	a.warnOfMoreJobs(jobs)
 }
 

@@ -54,8 +54,8 @@ func (a *app) reportCommand() *cobra.Command {
 			}
 			return a.printResult(&output, r, func() {
 				view, _ := s.GetJob(ctx, &pb.GetJobRequest{JobId: r.JobId}) // the report is useful without the job and its events
-				writeJobReport(a.out, view.GetJob(), r)
-				writeStallEvents(a.out, view.GetEvents(), a.location)
+				writeJobReport(a.messageOut(), view.GetJob(), r)
+				writeStallEvents(a.messageOut(), view.GetEvents(), a.location)
 			})
 		})
 	}

@@ -98,7 +98,17 @@ func (a *app) execute(ctx context.Context, args []string) error {
 		registerCompletions(root, a.dialForCompletion)
 	}
 	root.SetArgs(args)
-	return root.ExecuteContext(ctx)
+	started := false
+	root.PersistentPreRunE = func(cmd *cobra.Command, _ []string) error {
+		started = true
+		a.recordClusterFlags(cmd)
+		return a.applyEnvToFlags(cmd)
+	}
+	cmd, err := root.ExecuteContextC(ctx)
+	if !started { // an error in the arguments suggests an example
+		a.recordClusterFlags(cmd)
+	}
+	return err
 }
 
 const rootLong = `llmos runs training jobs and serves models on a cluster of GPU hosts.
@@ -166,7 +176,6 @@ func (a *app) rootCommand(args ...string) *cobra.Command {
 	root.SetFlagErrorFunc(func(cmd *cobra.Command, err error) error {
 		return invalidInputf("%s", strings.TrimPrefix(err.Error(), "pflag: ")).Hint("to list the flags, run: %s --help", cmd.CommandPath())
 	})
-	root.PersistentPreRunE = func(cmd *cobra.Command, _ []string) error { return a.applyEnvToFlags(cmd) }
 	for _, group := range commandGroups {
 		if group.ID != "" {
 			root.AddGroup(&group)

@@ -86,7 +86,7 @@ func splitSecretPath(path string) (queue, name string) {
 // exceeded.
 func (a *app) readSecretValue(ctx context.Context) ([]byte, error) {
 	if f, is := a.in.(*os.File); is && term.IsTerminal(int(f.Fd())) {
-		fmt.Fprintln(a.errOut, "enter the secret, and then press Ctrl-D on an empty line (to read the secret from a file, use < FILE)")
+		a.eprintf("enter the secret, and then press Ctrl-D on an empty line (to read the secret from a file, use < FILE)\n")
 	}
 	in := open.CancelableReader(ctx, a.in)
 	defer in.Close()
@@ -136,7 +136,7 @@ func (a *app) secretListCommand() *cobra.Command {
 
 func (a *app) showSecrets(all []*pb.SecretView) {
 	if len(all) == 0 {
-		fmt.Fprintln(a.errOut, "no secrets found; to create a secret, run: llmos secret set QUEUE/NAME < FILE")
+		a.eprintf("no secrets found; to create a secret, run: llmos secret set QUEUE/NAME < FILE\n")
 		return
 	}
 	w := tabwriter.NewWriter(a.out, 0, 0, 2, ' ', 0)

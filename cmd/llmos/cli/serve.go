@@ -138,7 +138,7 @@ func (a *app) runServe(cmd *cobra.Command, o *serveFlags, args []string) error {
 func (a *app) deployServiceRevision(ctx context.Context, s *session, o *serveFlags, b *submission, shown *pb.JobSpec) error {
 	gap, err := predictUpdateDowntime(ctx, s, b.specs[0], o.conn.timeout)
 	if gap != nil && !o.stopFirst {
-		err = gap.confirmWithUser(a.in, a.errOut, a.errTTY)
+		err = gap.confirmWithUser(a.in, a.messageErrOut(), a.errTTY)
 	}
 	if err != nil {
 		return s.diagnoseError(err)

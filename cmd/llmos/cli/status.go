@@ -34,7 +34,7 @@ The exit code is 1 if the cluster state fails an internal consistency check.`,
 				}
 				if err := a.printResult(&f, status, func() {
 					if a.showStatus(status); s.taskSocket == "" {
-						a.printf("\nif the cluster uses single sign-on, log in with: llmos login %s\n", s.loginAddress())
+						a.printData("\nif the cluster uses single sign-on, log in with: llmos login %s\n", s.loginAddress())
 					}
 				}); err != nil {
 					return err

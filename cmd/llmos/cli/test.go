@@ -49,7 +49,7 @@ func (a *app) testCommand() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			if err := a.printResult(&output, r, func() { writeNodeTestResult(a.out, args[0], r) }); err != nil || r.Unfit == "" {
+			if err := a.printResult(&output, r, func() { writeNodeTestResult(a.messageOut(), args[0], r) }); err != nil || r.Unfit == "" {
 				return err
 			}
 			return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "node %s is not accepting new tasks: %s", args[0], display.SanitizeLine(r.Unfit)).

@@ -233,7 +233,7 @@ func (a *app) showToken(resp *pb.CreateJoinTokenResponse, o *tokenFlags, servers
 	}
 	until := a.formatDateTime(resp.ExpiresMs)
 	if o.name != "" {
-		a.eprintf("this token is valid for %s until %s; use it in one of these ways:\n  to log in:    llmos login TOKEN --server %s\n  in a script:  LLMOS_TOKEN=TOKEN LLMOS_SERVER=%s llmos ps\n", o.name, until, server, server)
+		a.eprintData("this token is valid for %s until %s; use it in one of these ways:\n  to log in:    llmos login TOKEN --server %s\n  in a script:  LLMOS_TOKEN=TOKEN LLMOS_SERVER=%s llmos ps\n", o.name, until, server, server)
 		return
 	}
 	use := map[string]string{
@@ -252,5 +252,5 @@ func (a *app) showToken(resp *pb.CreateJoinTokenResponse, o *tokenFlags, servers
 	if o.role == "user" {
 		how = "run"
 	}
-	a.eprintf("this token lets %s join the cluster until %s; to use the token, %s:\n  %s\n", who, until, how, use)
+	a.eprintData("this token lets %s join the cluster until %s; to use the token, %s:\n  %s\n", who, until, how, use)
 }

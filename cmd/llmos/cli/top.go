@@ -65,7 +65,7 @@ func (a *app) runTop(ctx context.Context, s *session, o *topFlags) error {
 		if a.outTTY {
 			width = a.terminalWidth()
 		}
-		a.printf("%s", b.render(width, 0))
+		a.printData("%s", b.render(width, 0))
 		return nil
 	}
 	return a.runInteractiveTop(ctx, b, fetchSnapshot, o.interval)

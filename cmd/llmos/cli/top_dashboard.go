@@ -197,7 +197,7 @@ func (td *topDashboard) render(width, height int) string {
 	if len(jobs) == 0 {
 		parts = append(parts, "no pending or running jobs\n")
 	} else {
-		parts = append(parts, td.jobTable(jobs, height > 0).render(width, td.a.stdoutColorizer()))
+		parts = append(parts, td.a.renderTable(td.jobTable(jobs, height > 0), width))
 	}
 	if td.showRanks && len(jobs) > 0 {
 		parts = append(parts, td.rankTable(jobs[td.selected]).render(width, td.a.stdoutColorizer()))

@@ -80,7 +80,7 @@ func (a *app) drawTop(b *topDashboard, tty *os.File) {
 	}
 	text := strings.ReplaceAll(b.render(width, height), "\n", ansiClearToLineEnd+"\r\n")
 	fmt.Fprint(a.unfilteredOut(), ansiCursorHome)
-	a.printf("%s%s%s", text, ansiClearToLineEnd, ansiClearToScreenEnd)
+	a.printData("%s%s%s", text, ansiClearToLineEnd, ansiClearToScreenEnd)
 }
 
 // pollTopSnapshots sends a new snapshot at every interval until ctx is canceled.

@@ -2,7 +2,6 @@ package cli
 
 import (
 	"context"
-	"fmt"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -66,10 +65,10 @@ You must be the job's owner or an operator of the job's queue.`,
 			}
 			return a.printResult(&output, resp, func() {
 				for _, effect := range resp.Effects {
-					fmt.Fprintln(a.out, effect)
+					a.printf("%s\n", effect)
 				}
 				if t.dryRun {
-					fmt.Fprintln(a.errOut, "dry run: no changes were applied")
+					a.eprintf("dry run: no changes were applied\n")
 				}
 			})
 		})

@@ -64,7 +64,9 @@ func (a *app) showExplanation(e *pb.Explanation, verbose bool) {
 		verb = " "
 	}
 	a.printf("%s%s%s", t.colorize(styleBold, e.JobId), verb, t.colorize(stateColor(state), state))
-	if e.Reason != "" {
+	if e.Reason != "" && e.State == pb.JobState_JOB_STATE_CANCELLED { // the user who stopped the job wrote the reason
+		a.printData(": %s", sanitizeLine(e.Reason))
+	} else if e.Reason != "" {
 		a.printf(": %s", sanitizeLine(e.Reason))
 	}
 	a.printf("\n")
@@ -117,7 +119,7 @@ func (a *app) showFailedRankLog(ctx context.Context, s *session, jobID string) {
 	}
 	a.printf("\n%s\n", a.stdoutColorizer().colorize(styleFaint, fmt.Sprintf("end of the log of rank %d:", rank)))
 	for line := range strings.Lines(text.String()) {
-		a.printf("  %s\n", sanitizeLine(strings.TrimSuffix(line, "\n")))
+		a.printData("  %s\n", sanitizeLine(strings.TrimSuffix(line, "\n")))
 	}
 }
 
