@@ -42,12 +42,17 @@ func (a *app) importArtifactFromURL(ctx context.Context, s *session, p *dataPush
 	return a.fetchOnNode(ctx, s, req.Name, req.Queue, fetch, maxImportAttempts, bar, use)
 }
 
-// describeOmittedFiles returns a notice about the files of a hub model that a node omits, or "".
+// describeOmittedFiles returns a notice about the files of a hub repository that a node omits, or about
+// a node that may select the wrong files. It returns "" if neither applies.
 func describeOmittedFiles(url string, reported *pb.FetchProgress) string {
 	repo, err := importsource.ParseRepo(url)
 	selection := reported.GetHubSelection()
 	switch {
-	case err != nil || repo.Dataset:
+	case err != nil:
+		return ""
+	case selection == nil && repo.Subpath != "":
+		return fmt.Sprintf("warning: the importing node runs an older llmos release, which reads %s/%s as a revision and selects no path; upgrade the agents, and run the command again", repo.Revision, repo.Subpath)
+	case repo.Dataset:
 		return ""
 	case selection == nil:
 		return fmt.Sprintf("warning: %s may lack weight files, because the importing node runs an older llmos release that also omits files that are not duplicates; upgrade the agents, and run the command again", url)

@@ -6,10 +6,12 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-func TestModelImportOnAnOlderNodePrintsAWarning(t *testing.T) {
+func TestHubImportOnAnOlderNodePrintsAWarning(t *testing.T) {
 	for url, want := range map[string]string{
 		"hf://acme/tiny": "warning: hf://acme/tiny may lack weight files, because the importing node runs an older llmos release " +
 			"that also omits files that are not duplicates; upgrade the agents, and run the command again",
+		"hf://datasets/acme/rows@v1/en": "warning: the importing node runs an older llmos release, which reads v1/en as a revision " +
+			"and selects no path; upgrade the agents, and run the command again",
 		"hf://datasets/acme/rows": "",
 		"s3://bucket/rows":        "",
 	} {
