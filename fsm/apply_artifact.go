@@ -62,6 +62,9 @@ func (a *applier) publishArtifact(c *pb.PublishArtifact, r *pb.Result) *pb.Fault
 		return f
 	}
 	next.Origin = a.versionOrigin(by.actor, task)
+	if next.BuildInputs, f = a.checkBuildInputs(input, task); f != nil {
+		return f
+	}
 	a.setRetention(next, by.keepMS)
 	if f := checkTemporaryScope(artifact, next, by.scope); f != nil {
 		return f

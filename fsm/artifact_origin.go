@@ -3,9 +3,11 @@ package fsm
 import (
 	"cmp"
 	"fmt"
+	"slices"
 
 	"llmos/fsm/access"
 	"llmos/fsm/state"
+	"llmos/proto/limits"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -24,6 +26,20 @@ func (a *applier) versionOrigin(by actor, task *pb.Task) *pb.ArtifactOrigin {
 		}
 	}
 	return origin
+}
+
+// checkBuildInputs returns the build inputs to store with a version. task is nil for a push, which has none.
+func (a *applier) checkBuildInputs(v *pb.ArtifactVersion, task *pb.Task) ([]*pb.BuildInput, *pb.Fault) {
+	if a.stateVersion() < state.VersionBuildInputs || task == nil {
+		return nil, nil
+	}
+	isTooLarge := func(in *pb.BuildInput) bool {
+		return len(in.GetName()) > limits.BuildInputNameBytes || len(in.GetDigest()) > limits.BuildInputDigestBytes
+	}
+	if len(v.BuildInputs) > limits.BuildInputs || slices.ContainsFunc(v.BuildInputs, isTooLarge) {
+		return nil, invalidFieldError("build_inputs", "there are more than %d build inputs, or an input is too large", limits.BuildInputs)
+	}
+	return v.BuildInputs, nil
 }
 
 // claimArtifactName returns the queue of a new artifact that an actor would restrict to scope. A name

@@ -14,7 +14,11 @@ import (
 
 func init() {
 	commands["publish"] = func(_ *talk, w words) *pb.Command {
-		return &pb.Command{Op: &pb.Command_PublishArtifact{PublishArtifact: publishOf(w)}}
+		c := publishOf(w)
+		for i := range w.n32("build_inputs", 0) {
+			c.Version.BuildInputs = append(c.Version.BuildInputs, &pb.BuildInput{Name: fmt.Sprint("file:", i)})
+		}
+		return &pb.Command{Op: &pb.Command_PublishArtifact{PublishArtifact: c}}
 	}
 	commands["hold"] = func(_ *talk, w words) *pb.Command { return holdCommand(w, false) }
 	commands["unhold"] = func(_ *talk, w words) *pb.Command { return holdCommand(w, true) }
@@ -47,6 +51,9 @@ func init() {
 			}
 			for v := range s.ArtifactVersions(a.Name) {
 				out += fmt.Sprintf("\n  %d on %s: %d bytes from %s", v.Version, strings.Join(v.NodeIds, "+"), v.SizeBytes, v.Source)
+				if len(v.BuildInputs) > 0 {
+					out += fmt.Sprintf(", %d build inputs", len(v.BuildInputs))
+				}
 				if v.Pin != nil {
 					out += ", pinned: " + v.Pin.Reason
 				}

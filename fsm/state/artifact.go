@@ -226,7 +226,7 @@ func CopyArtifactVersion(v *pb.ArtifactVersion) *pb.ArtifactVersion {
 	return &pb.ArtifactVersion{Artifact: v.Artifact, Version: v.Version, ManifestSha256: v.ManifestSha256, ContentName: v.ContentName,
 		SizeBytes: v.SizeBytes, Files: v.Files, Source: v.Source, User: v.User, CreatedMs: v.CreatedMs, NodeIds: v.NodeIds, Copies: v.Copies,
 		Pin: v.Pin, JobId: v.JobId, Epoch: v.Epoch, Rank: v.Rank, Array: v.Array, Adopted: v.Adopted,
-		KeepMs: v.KeepMs, UsedMs: v.UsedMs, Store: v.Store, Origin: v.Origin}
+		KeepMs: v.KeepMs, UsedMs: v.UsedMs, Store: v.Store, Origin: v.Origin, BuildInputs: v.BuildInputs}
 }
 
 // PutArtifactVersion creates or updates an artifact version.

@@ -60,6 +60,13 @@ const (
 	ProbeThreshold = 1_000_000 // fsm: consecutive failures or successes
 )
 
+// Limits on the inputs that are recorded for a built environment.
+const (
+	BuildInputs           = 64  // fsm
+	BuildInputNameBytes   = 256 // fsm
+	BuildInputDigestBytes = 32  // fsm
+)
+
 // Limits per progress line.
 const (
 	ProgressValues    = 32

@@ -20,3 +20,11 @@ const SnapshotRetention = 14 * 24 * time.Hour
 // EnvironmentDir is the directory in which a build job creates an environment, relative to the job's
 // working directory. It is also the environment's path in the input directory of other jobs.
 const EnvironmentDir = ".llmos-env"
+
+// EnvironmentRoot is the path at which a build job and all later tasks find an environment, if their
+// agents can mount directories.
+const EnvironmentRoot = "/run/llmos/env"
+
+// WorkspaceInput is the path of the input with the project's files from outside the working directory,
+// such as the other members of a uv workspace.
+const WorkspaceInput = ".llmos-workspace"

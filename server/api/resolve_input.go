@@ -46,7 +46,7 @@ func findEnvironment(user *access.User, st *state.State, queue string, req *pb.R
 			isOwn = st.Artifact(v.Artifact).Queue == queue
 		}
 		if isOwn && v.User == user.ID && v.JobId != "" && len(v.NodeIds) > 0 {
-			resp.Artifact = exactRef(v)
+			resp.Artifact, resp.BuildInputs = exactRef(v), v.BuildInputs
 		}
 	}
 	build := st.UnfinishedJobByName(queue, jobspec.BuildJobName(req.Artifact.Name))

@@ -16,6 +16,7 @@ import (
 	"llmos/proto/limits"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/rankaddr"
+	"llmos/proto/taskconventions"
 	"llmos/server/auth"
 	"llmos/server/jobspec"
 )
@@ -176,7 +177,9 @@ func (c callingTask) inheritProject(spec *pb.JobSpec) {
 		return
 	}
 	own, inherited := c.job.Spec.Roles[i], false
-	isProject := func(in *pb.InputSpec) bool { return in.GetUse() != pb.InputUse_INPUT_USE_UNSPECIFIED }
+	isProject := func(in *pb.InputSpec) bool {
+		return in.GetUse() != pb.InputUse_INPUT_USE_UNSPECIFIED || in.GetPath() == taskconventions.WorkspaceInput
+	}
 	for _, r := range spec.Roles {
 		if r == nil || r.Image != own.Image || slices.ContainsFunc(r.Inputs, isProject) {
 			continue

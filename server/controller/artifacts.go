@@ -41,7 +41,7 @@ func artifactReportCommand(node string, r *pb.CheckpointReport) *pb.Command {
 	if k.JobId != "" && !r.Lost {
 		return &pb.Command{Op: &pb.Command_PublishArtifact{PublishArtifact: &pb.PublishArtifact{NodeId: node, Tag: r.Tag, Version: &pb.ArtifactVersion{
 			Artifact: k.Artifact, ManifestSha256: k.ManifestSha256, ContentName: k.Name, SizeBytes: k.SizeBytes, Files: k.Files,
-			JobId: k.JobId, Epoch: k.Epoch, Rank: k.Rank}}}}
+			JobId: k.JobId, Epoch: k.Epoch, Rank: k.Rank, BuildInputs: r.BuildInputs}}}}
 	}
 	hold := &pb.HoldArtifact{NodeId: node, Artifact: k.Artifact, Version: k.Epoch, ManifestSha256: k.ManifestSha256, Lost: r.Lost, Reason: r.Reason}
 	if k.Provenance != nil && !r.Lost {

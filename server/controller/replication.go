@@ -58,6 +58,10 @@ func (c *Controller) supportedCheckpointReports(reports []*pb.CheckpointReport) 
 			reports[i] = proto.CloneOf(r)
 			reports[i].Checkpoint.Provenance = nil
 		}
+		if len(r.GetBuildInputs()) > 0 && c.st.Cluster().GetStateVersion() < state.VersionBuildInputs {
+			reports[i] = proto.CloneOf(reports[i])
+			reports[i].BuildInputs = nil
+		}
 	}
 	return slices.DeleteFunc(reports, func(r *pb.CheckpointReport) bool {
 		return r.GetCheckpoint() == nil || r.Checkpoint.Artifact != "" && c.st.Cluster().GetStateVersion() < stateVersionArtifacts

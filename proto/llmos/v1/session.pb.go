@@ -515,7 +515,9 @@ type CheckpointReport struct {
 	// For a task's output: the tag to move to the new artifact version.
 	Tag string `protobuf:"bytes,4,opt,name=tag,proto3" json:"tag,omitempty"`
 	// True if the checkpoint is in the node's memory but not on disk.
-	InMemory      bool `protobuf:"varint,810,opt,name=in_memory,json=inMemory,proto3" json:"in_memory,omitempty"`
+	InMemory bool `protobuf:"varint,810,opt,name=in_memory,json=inMemory,proto3" json:"in_memory,omitempty"`
+	// For the output of an environment build: the build_inputs of the new artifact version.
+	BuildInputs   []*BuildInput `protobuf:"bytes,1200,rep,name=build_inputs,json=buildInputs,proto3" json:"build_inputs,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -583,6 +585,13 @@ func (x *CheckpointReport) GetInMemory() bool {
 		return x.InMemory
 	}
 	return false
+}
+
+func (x *CheckpointReport) GetBuildInputs() []*BuildInput {
+	if x != nil {
+		return x.BuildInputs
+	}
+	return nil
 }
 
 // Heartbeat shows the leader that an agent is alive.
@@ -3629,7 +3638,7 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"\aReports\x12\x10\n" +
 	"\x03seq\x18\x01 \x01(\x04R\x03seq\x12.\n" +
 	"\areports\x18\x02 \x03(\v2\x14.llmos.v1.TaskReportR\areports\x12<\n" +
-	"\vcheckpoints\x18\x03 \x03(\v2\x1a.llmos.v1.CheckpointReportR\vcheckpoints\"\xa4\x01\n" +
+	"\vcheckpoints\x18\x03 \x03(\v2\x1a.llmos.v1.CheckpointReportR\vcheckpoints\"\xde\x01\n" +
 	"\x10CheckpointReport\x124\n" +
 	"\n" +
 	"checkpoint\x18\x01 \x01(\v2\x14.llmos.v1.CheckpointR\n" +
@@ -3637,7 +3646,8 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"\x04lost\x18\x02 \x01(\bR\x04lost\x12\x16\n" +
 	"\x06reason\x18\x03 \x01(\tR\x06reason\x12\x10\n" +
 	"\x03tag\x18\x04 \x01(\tR\x03tag\x12\x1c\n" +
-	"\tin_memory\x18\xaa\x06 \x01(\bR\binMemory\"$\n" +
+	"\tin_memory\x18\xaa\x06 \x01(\bR\binMemory\x128\n" +
+	"\fbuild_inputs\x18\xb0\t \x03(\v2\x14.llmos.v1.BuildInputR\vbuildInputs\"$\n" +
 	"\tHeartbeat\x12\x17\n" +
 	"\atime_ms\x18\x01 \x01(\x03R\x06timeMs\"\x95\x01\n" +
 	"\tTelemetry\x12.\n" +
@@ -3989,57 +3999,58 @@ var file_llmos_v1_session_proto_goTypes = []any{
 	(*Transfers)(nil),                 // 47: llmos.v1.Transfers
 	(*TaskReport)(nil),                // 48: llmos.v1.TaskReport
 	(*Checkpoint)(nil),                // 49: llmos.v1.Checkpoint
-	(*Progress)(nil),                  // 50: llmos.v1.Progress
-	(*NodeSample)(nil),                // 51: llmos.v1.NodeSample
-	(*LeaseReport)(nil),               // 52: llmos.v1.LeaseReport
-	(*Route)(nil),                     // 53: llmos.v1.Route
-	(*MemberKeys)(nil),                // 54: llmos.v1.MemberKeys
-	(*LeaseOrder)(nil),                // 55: llmos.v1.LeaseOrder
-	(*ShutNode)(nil),                  // 56: llmos.v1.ShutNode
-	(*TreeRetention)(nil),             // 57: llmos.v1.TreeRetention
-	(*StoredVersion)(nil),             // 58: llmos.v1.StoredVersion
-	(*Task)(nil),                      // 59: llmos.v1.Task
-	(*RoleSpec)(nil),                  // 60: llmos.v1.RoleSpec
-	(*Allocation)(nil),                // 61: llmos.v1.Allocation
-	(*Attempt)(nil),                   // 62: llmos.v1.Attempt
-	(*CheckpointSpec)(nil),            // 63: llmos.v1.CheckpointSpec
-	(Framework)(0),                    // 64: llmos.v1.Framework
-	(*OutputSpec)(nil),                // 65: llmos.v1.OutputSpec
-	(*ServiceSpec)(nil),               // 66: llmos.v1.ServiceSpec
-	(*FoundImage)(nil),                // 67: llmos.v1.FoundImage
-	(NetworkReach)(0),                 // 68: llmos.v1.NetworkReach
-	(LeaseMode)(0),                    // 69: llmos.v1.LeaseMode
-	(InputUse)(0),                     // 70: llmos.v1.InputUse
-	(*Device)(nil),                    // 71: llmos.v1.Device
-	(MemberRole)(0),                   // 72: llmos.v1.MemberRole
-	(*LogBounds)(nil),                 // 73: llmos.v1.LogBounds
-	(*ExecInput)(nil),                 // 74: llmos.v1.ExecInput
-	(*ForwardInput)(nil),              // 75: llmos.v1.ForwardInput
-	(*SignalTaskRequest)(nil),         // 76: llmos.v1.SignalTaskRequest
-	(*SendContentInput)(nil),          // 77: llmos.v1.SendContentInput
-	(*ReadContentRequest)(nil),        // 78: llmos.v1.ReadContentRequest
-	(*DirectoryProbe)(nil),            // 79: llmos.v1.DirectoryProbe
-	(*StoreWrittenFilesRequest)(nil),  // 80: llmos.v1.StoreWrittenFilesRequest
-	(*StatContentRequest)(nil),        // 81: llmos.v1.StatContentRequest
-	(*ListQuarantineRequest)(nil),     // 82: llmos.v1.ListQuarantineRequest
-	(*FetchContentRequest)(nil),       // 83: llmos.v1.FetchContentRequest
-	(*UploadPartRequest)(nil),         // 84: llmos.v1.UploadPartRequest
-	(*CommitUploadRequest)(nil),       // 85: llmos.v1.CommitUploadRequest
-	(*FindStoredRequest)(nil),         // 86: llmos.v1.FindStoredRequest
-	(*TestNodeRequest)(nil),           // 87: llmos.v1.TestNodeRequest
-	(*ExecOutput)(nil),                // 88: llmos.v1.ExecOutput
-	(*ForwardOutput)(nil),             // 89: llmos.v1.ForwardOutput
-	(*SignalTaskResponse)(nil),        // 90: llmos.v1.SignalTaskResponse
-	(*SendContentOutput)(nil),         // 91: llmos.v1.SendContentOutput
-	(*ContentPart)(nil),               // 92: llmos.v1.ContentPart
-	(*ProbeDirectoryResponse)(nil),    // 93: llmos.v1.ProbeDirectoryResponse
-	(*StoreWrittenFilesResponse)(nil), // 94: llmos.v1.StoreWrittenFilesResponse
-	(*ContentStat)(nil),               // 95: llmos.v1.ContentStat
-	(*ListQuarantineResponse)(nil),    // 96: llmos.v1.ListQuarantineResponse
-	(*FetchProgress)(nil),             // 97: llmos.v1.FetchProgress
-	(*UploadPartResponse)(nil),        // 98: llmos.v1.UploadPartResponse
-	(*CommitUploadResponse)(nil),      // 99: llmos.v1.CommitUploadResponse
-	(*TestNodeResponse)(nil),          // 100: llmos.v1.TestNodeResponse
+	(*BuildInput)(nil),                // 50: llmos.v1.BuildInput
+	(*Progress)(nil),                  // 51: llmos.v1.Progress
+	(*NodeSample)(nil),                // 52: llmos.v1.NodeSample
+	(*LeaseReport)(nil),               // 53: llmos.v1.LeaseReport
+	(*Route)(nil),                     // 54: llmos.v1.Route
+	(*MemberKeys)(nil),                // 55: llmos.v1.MemberKeys
+	(*LeaseOrder)(nil),                // 56: llmos.v1.LeaseOrder
+	(*ShutNode)(nil),                  // 57: llmos.v1.ShutNode
+	(*TreeRetention)(nil),             // 58: llmos.v1.TreeRetention
+	(*StoredVersion)(nil),             // 59: llmos.v1.StoredVersion
+	(*Task)(nil),                      // 60: llmos.v1.Task
+	(*RoleSpec)(nil),                  // 61: llmos.v1.RoleSpec
+	(*Allocation)(nil),                // 62: llmos.v1.Allocation
+	(*Attempt)(nil),                   // 63: llmos.v1.Attempt
+	(*CheckpointSpec)(nil),            // 64: llmos.v1.CheckpointSpec
+	(Framework)(0),                    // 65: llmos.v1.Framework
+	(*OutputSpec)(nil),                // 66: llmos.v1.OutputSpec
+	(*ServiceSpec)(nil),               // 67: llmos.v1.ServiceSpec
+	(*FoundImage)(nil),                // 68: llmos.v1.FoundImage
+	(NetworkReach)(0),                 // 69: llmos.v1.NetworkReach
+	(LeaseMode)(0),                    // 70: llmos.v1.LeaseMode
+	(InputUse)(0),                     // 71: llmos.v1.InputUse
+	(*Device)(nil),                    // 72: llmos.v1.Device
+	(MemberRole)(0),                   // 73: llmos.v1.MemberRole
+	(*LogBounds)(nil),                 // 74: llmos.v1.LogBounds
+	(*ExecInput)(nil),                 // 75: llmos.v1.ExecInput
+	(*ForwardInput)(nil),              // 76: llmos.v1.ForwardInput
+	(*SignalTaskRequest)(nil),         // 77: llmos.v1.SignalTaskRequest
+	(*SendContentInput)(nil),          // 78: llmos.v1.SendContentInput
+	(*ReadContentRequest)(nil),        // 79: llmos.v1.ReadContentRequest
+	(*DirectoryProbe)(nil),            // 80: llmos.v1.DirectoryProbe
+	(*StoreWrittenFilesRequest)(nil),  // 81: llmos.v1.StoreWrittenFilesRequest
+	(*StatContentRequest)(nil),        // 82: llmos.v1.StatContentRequest
+	(*ListQuarantineRequest)(nil),     // 83: llmos.v1.ListQuarantineRequest
+	(*FetchContentRequest)(nil),       // 84: llmos.v1.FetchContentRequest
+	(*UploadPartRequest)(nil),         // 85: llmos.v1.UploadPartRequest
+	(*CommitUploadRequest)(nil),       // 86: llmos.v1.CommitUploadRequest
+	(*FindStoredRequest)(nil),         // 87: llmos.v1.FindStoredRequest
+	(*TestNodeRequest)(nil),           // 88: llmos.v1.TestNodeRequest
+	(*ExecOutput)(nil),                // 89: llmos.v1.ExecOutput
+	(*ForwardOutput)(nil),             // 90: llmos.v1.ForwardOutput
+	(*SignalTaskResponse)(nil),        // 91: llmos.v1.SignalTaskResponse
+	(*SendContentOutput)(nil),         // 92: llmos.v1.SendContentOutput
+	(*ContentPart)(nil),               // 93: llmos.v1.ContentPart
+	(*ProbeDirectoryResponse)(nil),    // 94: llmos.v1.ProbeDirectoryResponse
+	(*StoreWrittenFilesResponse)(nil), // 95: llmos.v1.StoreWrittenFilesResponse
+	(*ContentStat)(nil),               // 96: llmos.v1.ContentStat
+	(*ListQuarantineResponse)(nil),    // 97: llmos.v1.ListQuarantineResponse
+	(*FetchProgress)(nil),             // 98: llmos.v1.FetchProgress
+	(*UploadPartResponse)(nil),        // 99: llmos.v1.UploadPartResponse
+	(*CommitUploadResponse)(nil),      // 100: llmos.v1.CommitUploadResponse
+	(*TestNodeResponse)(nil),          // 101: llmos.v1.TestNodeResponse
 }
 var file_llmos_v1_session_proto_depIdxs = []int32{
 	4,   // 0: llmos.v1.AgentMessage.hello:type_name -> llmos.v1.Hello
@@ -4053,111 +4064,112 @@ var file_llmos_v1_session_proto_depIdxs = []int32{
 	48,  // 8: llmos.v1.Reports.reports:type_name -> llmos.v1.TaskReport
 	6,   // 9: llmos.v1.Reports.checkpoints:type_name -> llmos.v1.CheckpointReport
 	49,  // 10: llmos.v1.CheckpointReport.checkpoint:type_name -> llmos.v1.Checkpoint
-	50,  // 11: llmos.v1.Telemetry.progress:type_name -> llmos.v1.Progress
-	51,  // 12: llmos.v1.Telemetry.node:type_name -> llmos.v1.NodeSample
-	52,  // 13: llmos.v1.Telemetry.leases:type_name -> llmos.v1.LeaseReport
-	12,  // 14: llmos.v1.ServerMessage.welcome:type_name -> llmos.v1.Welcome
-	13,  // 15: llmos.v1.ServerMessage.desired:type_name -> llmos.v1.Desired
-	24,  // 16: llmos.v1.ServerMessage.acknowledge:type_name -> llmos.v1.Acknowledge
-	53,  // 17: llmos.v1.ServerMessage.route:type_name -> llmos.v1.Route
-	54,  // 18: llmos.v1.ServerMessage.keys:type_name -> llmos.v1.MemberKeys
-	11,  // 19: llmos.v1.ServerMessage.shut:type_name -> llmos.v1.ShutNodes
-	55,  // 20: llmos.v1.ServerMessage.lease:type_name -> llmos.v1.LeaseOrder
-	10,  // 21: llmos.v1.ServerMessage.departure:type_name -> llmos.v1.DepartureProgress
-	56,  // 22: llmos.v1.ShutNodes.nodes:type_name -> llmos.v1.ShutNode
-	18,  // 23: llmos.v1.Desired.assignments:type_name -> llmos.v1.Assignment
-	15,  // 24: llmos.v1.Desired.holdings:type_name -> llmos.v1.Holdings
-	14,  // 25: llmos.v1.Desired.log_rules:type_name -> llmos.v1.LogRules
-	45,  // 26: llmos.v1.LogRules.queues:type_name -> llmos.v1.LogRules.QueuesEntry
-	16,  // 27: llmos.v1.Holdings.holdings:type_name -> llmos.v1.Holding
-	57,  // 28: llmos.v1.Holdings.tree_retention:type_name -> llmos.v1.TreeRetention
-	49,  // 29: llmos.v1.Holding.checkpoint:type_name -> llmos.v1.Checkpoint
-	17,  // 30: llmos.v1.Holding.sources:type_name -> llmos.v1.CheckpointSource
-	0,   // 31: llmos.v1.Holding.tier:type_name -> llmos.v1.Tier
-	58,  // 32: llmos.v1.Holding.stored:type_name -> llmos.v1.StoredVersion
-	59,  // 33: llmos.v1.Assignment.task:type_name -> llmos.v1.Task
-	60,  // 34: llmos.v1.Assignment.role:type_name -> llmos.v1.RoleSpec
-	61,  // 35: llmos.v1.Assignment.allocation:type_name -> llmos.v1.Allocation
-	62,  // 36: llmos.v1.Assignment.attempt:type_name -> llmos.v1.Attempt
-	63,  // 37: llmos.v1.Assignment.checkpoint:type_name -> llmos.v1.CheckpointSpec
-	16,  // 38: llmos.v1.Assignment.resume:type_name -> llmos.v1.Holding
-	64,  // 39: llmos.v1.Assignment.framework:type_name -> llmos.v1.Framework
-	23,  // 40: llmos.v1.Assignment.peers:type_name -> llmos.v1.Peer
-	17,  // 41: llmos.v1.Assignment.log_keepers:type_name -> llmos.v1.CheckpointSource
-	22,  // 42: llmos.v1.Assignment.inputs:type_name -> llmos.v1.AssignedInput
-	65,  // 43: llmos.v1.Assignment.outputs:type_name -> llmos.v1.OutputSpec
-	66,  // 44: llmos.v1.Assignment.service:type_name -> llmos.v1.ServiceSpec
-	67,  // 45: llmos.v1.Assignment.image:type_name -> llmos.v1.FoundImage
-	68,  // 46: llmos.v1.Assignment.network:type_name -> llmos.v1.NetworkReach
-	69,  // 47: llmos.v1.Assignment.lease:type_name -> llmos.v1.LeaseMode
-	21,  // 48: llmos.v1.Assignment.standing:type_name -> llmos.v1.Standing
-	19,  // 49: llmos.v1.Assignment.group:type_name -> llmos.v1.RankGroup
-	20,  // 50: llmos.v1.Assignment.role_addresses:type_name -> llmos.v1.RoleAddresses
-	16,  // 51: llmos.v1.Assignment.resume_parts:type_name -> llmos.v1.Holding
-	16,  // 52: llmos.v1.AssignedInput.content:type_name -> llmos.v1.Holding
-	70,  // 53: llmos.v1.AssignedInput.use:type_name -> llmos.v1.InputUse
-	49,  // 54: llmos.v1.Acknowledge.unknown:type_name -> llmos.v1.Checkpoint
-	28,  // 55: llmos.v1.KeepLogsRequest.pieces:type_name -> llmos.v1.LogPiece
-	71,  // 56: llmos.v1.DivideGPUResponse.devices:type_name -> llmos.v1.Device
-	72,  // 57: llmos.v1.JoinRequest.role:type_name -> llmos.v1.MemberRole
-	73,  // 58: llmos.v1.LogRules.QueuesEntry.value:type_name -> llmos.v1.LogBounds
-	3,   // 59: llmos.v1.SessionService.Connect:input_type -> llmos.v1.AgentMessage
-	1,   // 60: llmos.v1.SessionService.CallBack:input_type -> llmos.v1.CallBackRequest
-	36,  // 61: llmos.v1.AgentService.ReadLogs:input_type -> llmos.v1.ReadLogsRequest
-	74,  // 62: llmos.v1.AgentService.Exec:input_type -> llmos.v1.ExecInput
-	75,  // 63: llmos.v1.AgentService.Forward:input_type -> llmos.v1.ForwardInput
-	76,  // 64: llmos.v1.AgentService.SignalTask:input_type -> llmos.v1.SignalTaskRequest
-	77,  // 65: llmos.v1.AgentService.SendContent:input_type -> llmos.v1.SendContentInput
-	78,  // 66: llmos.v1.AgentService.ReadContent:input_type -> llmos.v1.ReadContentRequest
-	79,  // 67: llmos.v1.AgentService.ProbeDirectory:input_type -> llmos.v1.DirectoryProbe
-	80,  // 68: llmos.v1.AgentService.StoreWrittenFiles:input_type -> llmos.v1.StoreWrittenFilesRequest
-	81,  // 69: llmos.v1.AgentService.StatContent:input_type -> llmos.v1.StatContentRequest
-	82,  // 70: llmos.v1.AgentService.ListQuarantine:input_type -> llmos.v1.ListQuarantineRequest
-	83,  // 71: llmos.v1.AgentService.FetchContent:input_type -> llmos.v1.FetchContentRequest
-	84,  // 72: llmos.v1.AgentService.UploadPart:input_type -> llmos.v1.UploadPartRequest
-	85,  // 73: llmos.v1.AgentService.CommitUpload:input_type -> llmos.v1.CommitUploadRequest
-	86,  // 74: llmos.v1.AgentService.FindStored:input_type -> llmos.v1.FindStoredRequest
-	30,  // 75: llmos.v1.AgentService.Probe:input_type -> llmos.v1.ProbeRequest
-	32,  // 76: llmos.v1.AgentService.DivideGPU:input_type -> llmos.v1.DivideGPURequest
-	34,  // 77: llmos.v1.AgentService.RepairNode:input_type -> llmos.v1.RepairNodeRequest
-	87,  // 78: llmos.v1.AgentService.TestNode:input_type -> llmos.v1.TestNodeRequest
-	27,  // 79: llmos.v1.AgentService.KeepLogs:input_type -> llmos.v1.KeepLogsRequest
-	25,  // 80: llmos.v1.AgentService.Summon:input_type -> llmos.v1.SummonRequest
-	40,  // 81: llmos.v1.JoinService.Join:input_type -> llmos.v1.JoinRequest
-	42,  // 82: llmos.v1.JoinService.Renew:input_type -> llmos.v1.RenewRequest
-	43,  // 83: llmos.v1.JoinService.RenewLapsed:input_type -> llmos.v1.RenewLapsedRequest
-	38,  // 84: llmos.v1.JoinService.FindServers:input_type -> llmos.v1.FindServersRequest
-	9,   // 85: llmos.v1.SessionService.Connect:output_type -> llmos.v1.ServerMessage
-	2,   // 86: llmos.v1.SessionService.CallBack:output_type -> llmos.v1.CallBackResponse
-	37,  // 87: llmos.v1.AgentService.ReadLogs:output_type -> llmos.v1.LogChunk
-	88,  // 88: llmos.v1.AgentService.Exec:output_type -> llmos.v1.ExecOutput
-	89,  // 89: llmos.v1.AgentService.Forward:output_type -> llmos.v1.ForwardOutput
-	90,  // 90: llmos.v1.AgentService.SignalTask:output_type -> llmos.v1.SignalTaskResponse
-	91,  // 91: llmos.v1.AgentService.SendContent:output_type -> llmos.v1.SendContentOutput
-	92,  // 92: llmos.v1.AgentService.ReadContent:output_type -> llmos.v1.ContentPart
-	93,  // 93: llmos.v1.AgentService.ProbeDirectory:output_type -> llmos.v1.ProbeDirectoryResponse
-	94,  // 94: llmos.v1.AgentService.StoreWrittenFiles:output_type -> llmos.v1.StoreWrittenFilesResponse
-	95,  // 95: llmos.v1.AgentService.StatContent:output_type -> llmos.v1.ContentStat
-	96,  // 96: llmos.v1.AgentService.ListQuarantine:output_type -> llmos.v1.ListQuarantineResponse
-	97,  // 97: llmos.v1.AgentService.FetchContent:output_type -> llmos.v1.FetchProgress
-	98,  // 98: llmos.v1.AgentService.UploadPart:output_type -> llmos.v1.UploadPartResponse
-	99,  // 99: llmos.v1.AgentService.CommitUpload:output_type -> llmos.v1.CommitUploadResponse
-	58,  // 100: llmos.v1.AgentService.FindStored:output_type -> llmos.v1.StoredVersion
-	31,  // 101: llmos.v1.AgentService.Probe:output_type -> llmos.v1.ProbeData
-	33,  // 102: llmos.v1.AgentService.DivideGPU:output_type -> llmos.v1.DivideGPUResponse
-	35,  // 103: llmos.v1.AgentService.RepairNode:output_type -> llmos.v1.RepairNodeResponse
-	100, // 104: llmos.v1.AgentService.TestNode:output_type -> llmos.v1.TestNodeResponse
-	29,  // 105: llmos.v1.AgentService.KeepLogs:output_type -> llmos.v1.KeepLogsResponse
-	26,  // 106: llmos.v1.AgentService.Summon:output_type -> llmos.v1.SummonResponse
-	41,  // 107: llmos.v1.JoinService.Join:output_type -> llmos.v1.JoinResponse
-	44,  // 108: llmos.v1.JoinService.Renew:output_type -> llmos.v1.RenewResponse
-	44,  // 109: llmos.v1.JoinService.RenewLapsed:output_type -> llmos.v1.RenewResponse
-	39,  // 110: llmos.v1.JoinService.FindServers:output_type -> llmos.v1.FindServersResponse
-	85,  // [85:111] is the sub-list for method output_type
-	59,  // [59:85] is the sub-list for method input_type
-	59,  // [59:59] is the sub-list for extension type_name
-	59,  // [59:59] is the sub-list for extension extendee
-	0,   // [0:59] is the sub-list for field type_name
+	50,  // 11: llmos.v1.CheckpointReport.build_inputs:type_name -> llmos.v1.BuildInput
+	51,  // 12: llmos.v1.Telemetry.progress:type_name -> llmos.v1.Progress
+	52,  // 13: llmos.v1.Telemetry.node:type_name -> llmos.v1.NodeSample
+	53,  // 14: llmos.v1.Telemetry.leases:type_name -> llmos.v1.LeaseReport
+	12,  // 15: llmos.v1.ServerMessage.welcome:type_name -> llmos.v1.Welcome
+	13,  // 16: llmos.v1.ServerMessage.desired:type_name -> llmos.v1.Desired
+	24,  // 17: llmos.v1.ServerMessage.acknowledge:type_name -> llmos.v1.Acknowledge
+	54,  // 18: llmos.v1.ServerMessage.route:type_name -> llmos.v1.Route
+	55,  // 19: llmos.v1.ServerMessage.keys:type_name -> llmos.v1.MemberKeys
+	11,  // 20: llmos.v1.ServerMessage.shut:type_name -> llmos.v1.ShutNodes
+	56,  // 21: llmos.v1.ServerMessage.lease:type_name -> llmos.v1.LeaseOrder
+	10,  // 22: llmos.v1.ServerMessage.departure:type_name -> llmos.v1.DepartureProgress
+	57,  // 23: llmos.v1.ShutNodes.nodes:type_name -> llmos.v1.ShutNode
+	18,  // 24: llmos.v1.Desired.assignments:type_name -> llmos.v1.Assignment
+	15,  // 25: llmos.v1.Desired.holdings:type_name -> llmos.v1.Holdings
+	14,  // 26: llmos.v1.Desired.log_rules:type_name -> llmos.v1.LogRules
+	45,  // 27: llmos.v1.LogRules.queues:type_name -> llmos.v1.LogRules.QueuesEntry
+	16,  // 28: llmos.v1.Holdings.holdings:type_name -> llmos.v1.Holding
+	58,  // 29: llmos.v1.Holdings.tree_retention:type_name -> llmos.v1.TreeRetention
+	49,  // 30: llmos.v1.Holding.checkpoint:type_name -> llmos.v1.Checkpoint
+	17,  // 31: llmos.v1.Holding.sources:type_name -> llmos.v1.CheckpointSource
+	0,   // 32: llmos.v1.Holding.tier:type_name -> llmos.v1.Tier
+	59,  // 33: llmos.v1.Holding.stored:type_name -> llmos.v1.StoredVersion
+	60,  // 34: llmos.v1.Assignment.task:type_name -> llmos.v1.Task
+	61,  // 35: llmos.v1.Assignment.role:type_name -> llmos.v1.RoleSpec
+	62,  // 36: llmos.v1.Assignment.allocation:type_name -> llmos.v1.Allocation
+	63,  // 37: llmos.v1.Assignment.attempt:type_name -> llmos.v1.Attempt
+	64,  // 38: llmos.v1.Assignment.checkpoint:type_name -> llmos.v1.CheckpointSpec
+	16,  // 39: llmos.v1.Assignment.resume:type_name -> llmos.v1.Holding
+	65,  // 40: llmos.v1.Assignment.framework:type_name -> llmos.v1.Framework
+	23,  // 41: llmos.v1.Assignment.peers:type_name -> llmos.v1.Peer
+	17,  // 42: llmos.v1.Assignment.log_keepers:type_name -> llmos.v1.CheckpointSource
+	22,  // 43: llmos.v1.Assignment.inputs:type_name -> llmos.v1.AssignedInput
+	66,  // 44: llmos.v1.Assignment.outputs:type_name -> llmos.v1.OutputSpec
+	67,  // 45: llmos.v1.Assignment.service:type_name -> llmos.v1.ServiceSpec
+	68,  // 46: llmos.v1.Assignment.image:type_name -> llmos.v1.FoundImage
+	69,  // 47: llmos.v1.Assignment.network:type_name -> llmos.v1.NetworkReach
+	70,  // 48: llmos.v1.Assignment.lease:type_name -> llmos.v1.LeaseMode
+	21,  // 49: llmos.v1.Assignment.standing:type_name -> llmos.v1.Standing
+	19,  // 50: llmos.v1.Assignment.group:type_name -> llmos.v1.RankGroup
+	20,  // 51: llmos.v1.Assignment.role_addresses:type_name -> llmos.v1.RoleAddresses
+	16,  // 52: llmos.v1.Assignment.resume_parts:type_name -> llmos.v1.Holding
+	16,  // 53: llmos.v1.AssignedInput.content:type_name -> llmos.v1.Holding
+	71,  // 54: llmos.v1.AssignedInput.use:type_name -> llmos.v1.InputUse
+	49,  // 55: llmos.v1.Acknowledge.unknown:type_name -> llmos.v1.Checkpoint
+	28,  // 56: llmos.v1.KeepLogsRequest.pieces:type_name -> llmos.v1.LogPiece
+	72,  // 57: llmos.v1.DivideGPUResponse.devices:type_name -> llmos.v1.Device
+	73,  // 58: llmos.v1.JoinRequest.role:type_name -> llmos.v1.MemberRole
+	74,  // 59: llmos.v1.LogRules.QueuesEntry.value:type_name -> llmos.v1.LogBounds
+	3,   // 60: llmos.v1.SessionService.Connect:input_type -> llmos.v1.AgentMessage
+	1,   // 61: llmos.v1.SessionService.CallBack:input_type -> llmos.v1.CallBackRequest
+	36,  // 62: llmos.v1.AgentService.ReadLogs:input_type -> llmos.v1.ReadLogsRequest
+	75,  // 63: llmos.v1.AgentService.Exec:input_type -> llmos.v1.ExecInput
+	76,  // 64: llmos.v1.AgentService.Forward:input_type -> llmos.v1.ForwardInput
+	77,  // 65: llmos.v1.AgentService.SignalTask:input_type -> llmos.v1.SignalTaskRequest
+	78,  // 66: llmos.v1.AgentService.SendContent:input_type -> llmos.v1.SendContentInput
+	79,  // 67: llmos.v1.AgentService.ReadContent:input_type -> llmos.v1.ReadContentRequest
+	80,  // 68: llmos.v1.AgentService.ProbeDirectory:input_type -> llmos.v1.DirectoryProbe
+	81,  // 69: llmos.v1.AgentService.StoreWrittenFiles:input_type -> llmos.v1.StoreWrittenFilesRequest
+	82,  // 70: llmos.v1.AgentService.StatContent:input_type -> llmos.v1.StatContentRequest
+	83,  // 71: llmos.v1.AgentService.ListQuarantine:input_type -> llmos.v1.ListQuarantineRequest
+	84,  // 72: llmos.v1.AgentService.FetchContent:input_type -> llmos.v1.FetchContentRequest
+	85,  // 73: llmos.v1.AgentService.UploadPart:input_type -> llmos.v1.UploadPartRequest
+	86,  // 74: llmos.v1.AgentService.CommitUpload:input_type -> llmos.v1.CommitUploadRequest
+	87,  // 75: llmos.v1.AgentService.FindStored:input_type -> llmos.v1.FindStoredRequest
+	30,  // 76: llmos.v1.AgentService.Probe:input_type -> llmos.v1.ProbeRequest
+	32,  // 77: llmos.v1.AgentService.DivideGPU:input_type -> llmos.v1.DivideGPURequest
+	34,  // 78: llmos.v1.AgentService.RepairNode:input_type -> llmos.v1.RepairNodeRequest
+	88,  // 79: llmos.v1.AgentService.TestNode:input_type -> llmos.v1.TestNodeRequest
+	27,  // 80: llmos.v1.AgentService.KeepLogs:input_type -> llmos.v1.KeepLogsRequest
+	25,  // 81: llmos.v1.AgentService.Summon:input_type -> llmos.v1.SummonRequest
+	40,  // 82: llmos.v1.JoinService.Join:input_type -> llmos.v1.JoinRequest
+	42,  // 83: llmos.v1.JoinService.Renew:input_type -> llmos.v1.RenewRequest
+	43,  // 84: llmos.v1.JoinService.RenewLapsed:input_type -> llmos.v1.RenewLapsedRequest
+	38,  // 85: llmos.v1.JoinService.FindServers:input_type -> llmos.v1.FindServersRequest
+	9,   // 86: llmos.v1.SessionService.Connect:output_type -> llmos.v1.ServerMessage
+	2,   // 87: llmos.v1.SessionService.CallBack:output_type -> llmos.v1.CallBackResponse
+	37,  // 88: llmos.v1.AgentService.ReadLogs:output_type -> llmos.v1.LogChunk
+	89,  // 89: llmos.v1.AgentService.Exec:output_type -> llmos.v1.ExecOutput
+	90,  // 90: llmos.v1.AgentService.Forward:output_type -> llmos.v1.ForwardOutput
+	91,  // 91: llmos.v1.AgentService.SignalTask:output_type -> llmos.v1.SignalTaskResponse
+	92,  // 92: llmos.v1.AgentService.SendContent:output_type -> llmos.v1.SendContentOutput
+	93,  // 93: llmos.v1.AgentService.ReadContent:output_type -> llmos.v1.ContentPart
+	94,  // 94: llmos.v1.AgentService.ProbeDirectory:output_type -> llmos.v1.ProbeDirectoryResponse
+	95,  // 95: llmos.v1.AgentService.StoreWrittenFiles:output_type -> llmos.v1.StoreWrittenFilesResponse
+	96,  // 96: llmos.v1.AgentService.StatContent:output_type -> llmos.v1.ContentStat
+	97,  // 97: llmos.v1.AgentService.ListQuarantine:output_type -> llmos.v1.ListQuarantineResponse
+	98,  // 98: llmos.v1.AgentService.FetchContent:output_type -> llmos.v1.FetchProgress
+	99,  // 99: llmos.v1.AgentService.UploadPart:output_type -> llmos.v1.UploadPartResponse
+	100, // 100: llmos.v1.AgentService.CommitUpload:output_type -> llmos.v1.CommitUploadResponse
+	59,  // 101: llmos.v1.AgentService.FindStored:output_type -> llmos.v1.StoredVersion
+	31,  // 102: llmos.v1.AgentService.Probe:output_type -> llmos.v1.ProbeData
+	33,  // 103: llmos.v1.AgentService.DivideGPU:output_type -> llmos.v1.DivideGPUResponse
+	35,  // 104: llmos.v1.AgentService.RepairNode:output_type -> llmos.v1.RepairNodeResponse
+	101, // 105: llmos.v1.AgentService.TestNode:output_type -> llmos.v1.TestNodeResponse
+	29,  // 106: llmos.v1.AgentService.KeepLogs:output_type -> llmos.v1.KeepLogsResponse
+	26,  // 107: llmos.v1.AgentService.Summon:output_type -> llmos.v1.SummonResponse
+	41,  // 108: llmos.v1.JoinService.Join:output_type -> llmos.v1.JoinResponse
+	44,  // 109: llmos.v1.JoinService.Renew:output_type -> llmos.v1.RenewResponse
+	44,  // 110: llmos.v1.JoinService.RenewLapsed:output_type -> llmos.v1.RenewResponse
+	39,  // 111: llmos.v1.JoinService.FindServers:output_type -> llmos.v1.FindServersResponse
+	86,  // [86:112] is the sub-list for method output_type
+	60,  // [60:86] is the sub-list for method input_type
+	60,  // [60:60] is the sub-list for extension type_name
+	60,  // [60:60] is the sub-list for extension extendee
+	0,   // [0:60] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_session_proto_init() }
