@@ -218,6 +218,10 @@ bench-files: build ## measure saving, pulling and resuming from outputs of 10,00
 bench-code: build ## measure the start of a job after a one-line edit of a project with 5,000 files and 200 MB
 	@go build -o $(BIN)/bench-code ./test/bench/code && $(BIN)/bench-code -bin $(BIN)
 
+bench-environment: build $(LLMOS_TEST_UV)/bin/uv ## measure the start and the disk space of tasks whose environment is PyTorch (5.5 GiB); needs root
+	test/laptop/prefill.sh $(LAPTOP_CACHE)
+	@go build -o $(BIN)/bench-environment ./test/bench/environment && $(BIN)/bench-environment -bin $(BIN) -wheels $(LAPTOP_CACHE)/wheels -uv $(LLMOS_TEST_UV)/bin/uv
+
 bench-inputs: build ## measure CLI time and memory at 1, 10 and 100 times the typical input size, and above each limit (ONLY=WORD)
 	@go build -o $(BIN)/bench-inputs ./test/bench/inputs && $(BIN)/bench-inputs -bin $(BIN) $(if $(ONLY),-only "$(ONLY)")
 
@@ -317,9 +321,9 @@ e2e-checkpoints: programs ## resume the Trainer, Lightning, Accelerate and torch
 
 LAPTOP_CACHE := $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/llmos/laptop
 
-e2e-laptop: programs $(LLMOS_TEST_UV)/bin/uv ## run the laptop quickstart with a real model, and share one download and one build among 16 agents; needs root
+e2e-laptop: programs $(LLMOS_TEST_UV)/bin/uv ## run the laptop quickstart with a real model, install projects with the real build backends, and share one build among 16 agents; needs root
 	test/laptop/prefill.sh $(LAPTOP_CACHE)
-	LLMOS_TEST_BIN=$(CURDIR)/$(BIN) LLMOS_TEST_PREFILLED=$(LAPTOP_CACHE) LLMOS_TEST_AGENTS=16 go test -count=1 -v -timeout 1h ./test/laptop
+	LLMOS_TEST_BIN=$(CURDIR)/$(BIN) LLMOS_TEST_PREFILLED=$(LAPTOP_CACHE) LLMOS_TEST_AGENTS=16 LLMOS_TEST_EDITS=60 go test -count=1 -v -timeout 1h ./test/laptop
 
 e2e-lightning: programs ## run Lightning on several devices and nodes; installs Lightning and PyTorch from PyPI (6 GB in ~/.cache)
 	LIGHTNING=1 deploy/jobs/frameworks.sh $(FRAMEWORKS)

@@ -119,7 +119,10 @@ func (a *Agent) buildComponents(ctx context.Context, port *transport.Port, addr 
 		readDeviceUsage: func(ctx context.Context) (device.Usage, error) { return device.CollectUsage(ctx, probers) },
 		overrunPolicy:   cfg.OverrunPolicy, probes: newTaskProbeScheduler(site, host, events.post, cfg.Log), taskAPI: newTaskAPIServer(site, data, addrBook, events, cfg.Log), log: cfg.Log,
 	})
-	devices.DiskBytesAccounted = func() int64 { u := contentManager.Store.Usage(); return sup.diskQuotaUsed.Load() + u.Bytes - u.Pinned }
+	devices.DiskBytesAccounted = func() int64 {
+		u := contentManager.Store.Usage()
+		return sup.diskQuotaUsed.Load() + u.Bytes - u.Pinned + contentManager.IdleEnvironmentBytes()
+	}
 	reachability := &serverconn.ReachabilityMonitor{Creds: data.creds, Node: devices.Record, TaskNetwork: cfg.TaskNetwork, Log: cfg.Log}
 	sessionManager := &sessionManager{
 		onConnected: reachability.CheckIfDue, conns: &serverconn.ConnPool{Dial: data.dialSession, ClientCerts: data.creds.CertificatesDER},

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"slices"
 	"strings"
 	"time"
 
@@ -57,7 +58,7 @@ func (r taskRunner) startTask(ctx, stagingCtx context.Context, a *pb.Assignment,
 		err = r.devices.AwaitSelfTests(stagingCtx, a, func(reason string) { r.post(taskWarningEvent{id, reason}) })
 	}
 	if err == nil {
-		err = r.content.StageTaskContent(stagingCtx, a, &spec)
+		err = r.stageContent(stagingCtx, a, &spec)
 	}
 	if err == nil {
 		err = r.secrets.injectSecrets(stagingCtx, a, &spec, func(reason string) { r.post(taskWarningEvent{id, reason}) })
@@ -88,6 +89,27 @@ func (r taskRunner) startTask(ctx, stagingCtx context.Context, a *pb.Assignment,
 		return
 	}
 	r.monitorTask(ctx, a, h, socket, false)
+}
+
+// unpackNoticeDelay is how long staging can take before users see that an environment is being unpacked.
+const unpackNoticeDelay = 3 * time.Second
+
+// stageContent stages a task's inputs and checkpoint, and reports a long wait for an environment.
+func (r taskRunner) stageContent(ctx context.Context, a *pb.Assignment, spec *exec.Spec) error {
+	if slices.ContainsFunc(a.GetInputs(), func(in *pb.AssignedInput) bool { return in.GetUse() == pb.InputUse_INPUT_USE_ENVIRONMENT }) {
+		id, posted := a.GetTask().GetId(), make(chan struct{})
+		notice := time.AfterFunc(unpackNoticeDelay, func() {
+			r.post(taskWarningEvent{id, "preparing the environment and the inputs on node " + r.site.NodeName})
+			close(posted)
+		})
+		defer func() {
+			if !notice.Stop() {
+				<-posted
+				r.post(taskWarningEvent{id: id})
+			}
+		}()
+	}
+	return r.content.StageTaskContent(ctx, a, spec)
 }
 
 // reportStartFailure records the exit of a task that err prevented from starting.

@@ -18,7 +18,7 @@ func TestNodeKeepsArtifactReplicaWhileServersRequireIt(t *testing.T) {
 	c := saveIn(t, v, left, "weights")
 	d := checkpoint.Digest(c.ManifestSha256)
 	ref, _ := v.Store.Ref(left)
-	v.reportOutput(ref, "best")
+	v.reportOutput(ref, "best", nil)
 	if said := r.said(); len(said) != 1 || said[0].Tag != "best" || said[0].Checkpoint.Artifact != "model" || said[0].Checkpoint.JobId != "j-1" {
 		t.Fatalf("reported: %v", said)
 	}

@@ -16,6 +16,7 @@ import (
 	"llmos/agent/exec/starterror"
 	"llmos/proto/ctxtime"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/taskconventions"
 	"llmos/transport/chunk"
 )
 
@@ -46,6 +47,9 @@ func (mgr *Manager) stageInputs(ctx context.Context, a *pb.Assignment) (dir stri
 	slots, errs := make(chan struct{}, maxConcurrentInputs), make([]error, len(a.Inputs))
 	var all sync.WaitGroup
 	for i, in := range a.Inputs {
+		if mgr.sharesEnvironment(in) {
+			continue
+		}
 		all.Go(func() {
 			slots <- struct{}{}
 			defer func() { <-slots }()
@@ -76,6 +80,9 @@ func (mgr *Manager) stageInputWithRetry(ctx context.Context, in *pb.AssignedInpu
 		if err = mgr.stageInputOnce(ctx, in, d, dir, uid, gid); err == nil {
 			return nil
 		}
+		if errors.Is(err, checkpoint.ErrNoSpace) && mgr.environments.evict(0, mgr.Store.Has) {
+			continue
+		}
 		if damaged = damaged || errors.Is(err, errTryAnotherReplica); damaged && isPermanentFetchError(err) {
 			return fmt.Errorf("input %s is corrupt on this node, and no other node has an intact copy; push the same files again with llmos data push: %w", in.GetName(), err)
 		}
@@ -100,7 +107,7 @@ func (mgr *Manager) stageInputOnce(ctx context.Context, in *pb.AssignedInput, d 
 	// yet.
 	path, tmp := "", filepath.Join(dir, ".staged-"+strings.ReplaceAll(in.GetPath(), "/", "%"))
 	mode := chunk.ReadOnly
-	if in.GetUse() == pb.InputUse_INPUT_USE_CODE {
+	if in.GetUse() == pb.InputUse_INPUT_USE_CODE || in.GetPath() == taskconventions.WorkspaceInput || mgr.sharesEnvironment(in) {
 		mode = chunk.ReadWrite
 	}
 	wanted, err := mgr.shardFileFilter(in, d)

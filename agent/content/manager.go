@@ -61,6 +61,7 @@ type Manager struct {
 	viewFiles    func(chunk.Root) chunk.Root // if set, converts the times of task files to the clock of now
 
 	sharedCopies sharedCopies
+	environments *environmentCopies
 
 	repairMu sync.Mutex // orders the report of a damaged copy before the report of its repair
 
@@ -103,6 +104,7 @@ func NewManager(o ManagerOptions) (*Manager, error) {
 		fetchContent = fetcher.fetch
 	}
 	v := &Manager{contentReporter: reporter, dir: o.Dir, tiers: tiers, quarantine: quarantine, site: o.Site, swarm: exchange, Fetcher: fetcher, fetchContent: fetchContent, now: time.Now,
+		environments: newEnvironmentCopies(filepath.Join(filepath.Dir(o.Site.TasksDir), "environments")),
 		diskOnlyJobs: map[string]bool{}, pins: map[checkpoint.Digest]int{}, retry: map[checkpoint.Digest]fetchBackoff{},
 		wakeFetch: make(chan struct{}, 1), wakeFlush: make(chan struct{}, 1)}
 	for _, ref := range store.Refs() {
@@ -149,6 +151,7 @@ func (mgr *Manager) runTrimLoop(ctx context.Context) {
 			return
 		case <-tick.C:
 			mgr.expireQuarantine()
+			mgr.environments.evict(mgr.environments.idleBudget(), mgr.Store.Has)
 			mgr.Store.EvictIfDiskLow()
 		}
 	}

@@ -16,13 +16,16 @@ import (
 	"llmos/agent/taskenv"
 	"llmos/agent/taskfs"
 	"llmos/proto/ctxtime"
+	"llmos/proto/humanize"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/taskconventions"
 	"llmos/transport/chunk"
 )
 
 const (
 	outputSpaceTimeout    = 10 * time.Minute // how long to wait for disk space to store an output
 	outputSpaceRetryDelay = 10 * time.Second
+	outputReportInterval  = 3 * time.Second // between reports of the progress of one output
 )
 
 // StoreOutputs stores the declared outputs of a successful task and returns the task's final exit.
@@ -31,7 +34,7 @@ const (
 //
 // A missing output fails the task. An output that exists but cannot be stored does not. It is
 // retained on the node for a while and listed in UnsavedResults. warn is called while waiting for
-// disk space.
+// disk space, and with the progress of a large output.
 func (mgr *Manager) StoreOutputs(ctx context.Context, a *pb.Assignment, end exec.Exit, warn func(reason string)) exec.Exit {
 	acks, errs := make([]*reportAck, len(a.Outputs)), make([]error, len(a.Outputs))
 	for i, out := range a.Outputs {
@@ -99,6 +102,7 @@ func (mgr *Manager) storeOutput(ctx context.Context, a *pb.Assignment, out *pb.O
 	}
 	deadline := mgr.now().Add(outputSpaceTimeout)
 	for {
+		src.OnCopied = newCopyReporter(out.GetPath(), mgr.now, warn)
 		m, err := mgr.Store.Add(ctx, src)
 		if err == nil {
 			defer mgr.Store.Unpin(m.Digest())
@@ -106,14 +110,33 @@ func (mgr *Manager) storeOutput(ctx context.Context, a *pb.Assignment, out *pb.O
 			if err := mgr.Store.PutRef(ref); err != nil {
 				return nil, err
 			}
-			return mgr.reportOutput(ref, out.GetTag()), nil
+			return mgr.reportOutput(ref, out.GetTag(), readBuildInputs(root, rel)), nil
 		}
 		if !errors.Is(err, checkpoint.ErrNoSpace) || mgr.now().After(deadline) {
 			return nil, err
 		}
+		if mgr.environments.evict(0, mgr.Store.Has) {
+			continue
+		}
 		warn(fmt.Sprintf("output %s is waiting for free disk space on node %s", out.GetPath(), mgr.site.NodeName))
 		if err := ctxtime.Sleep(ctx, outputSpaceRetryDelay); err != nil {
 			return nil, err
+		}
+	}
+}
+
+// newCopyReporter returns a chunk.Source.OnCopied that periodically passes the progress to report.
+func newCopyReporter(output string, now func() time.Time, report func(text string)) func(bytes int64) {
+	var total int64
+	reported := now()
+	what := "output " + output
+	if output == taskconventions.EnvironmentDir {
+		what = "the environment"
+	}
+	return func(bytes int64) {
+		if total += bytes; now().Sub(reported) >= outputReportInterval {
+			reported = now()
+			report(fmt.Sprintf("storing %s: %s copied", what, humanize.Bytes(total)))
 		}
 	}
 }

@@ -1,7 +1,6 @@
 package content
 
 import (
-	"cmp"
 	"context"
 	"encoding/hex"
 	"errors"
@@ -13,7 +12,6 @@ import (
 	"time"
 
 	"llmos/agent/codecopy"
-	"llmos/agent/envbuild"
 	"llmos/agent/exec"
 	"llmos/agent/taskfs"
 	"llmos/proto/fault"
@@ -23,27 +21,29 @@ import (
 	"llmos/transport/chunk"
 )
 
-// This file handles the code and the environment that a user uploaded with a job.
+// This file handles the code that a user uploaded with a job.
 
-// installProject moves a task's staged code into its working directory, and activates its staged
-// environment.
-func (mgr *Manager) installProject(a *pb.Assignment, inputsDir string, spec *exec.Spec) error {
-	for _, in := range a.GetInputs() {
-		staged := filepath.Join(inputsDir, filepath.FromSlash(in.GetPath()))
-		switch in.GetUse() {
-		case pb.InputUse_INPUT_USE_CODE:
-			spec.HasCode = true
-			if err := errors.Join(codecopy.Install(mgr.site.TaskDir(a.GetTask().GetId()), staged, spec.CreateCheckpointDir), os.RemoveAll(staged)); err != nil {
-				return fmt.Errorf("cannot install the code from %s: %w", in.GetName(), err)
-			}
-		case pb.InputUse_INPUT_USE_ENVIRONMENT:
-			if err := envbuild.Relocate(staged, cmp.Or(mgr.site.StableWorkdir(a), mgr.site.Workdir(a))); err != nil {
-				return fmt.Errorf("cannot install the environment from %s: %w", in.GetName(), err)
-			}
-			spec.Env = envbuild.Activate(spec.Env, staged)
+// installProject activates a task's environment, and moves its staged code into its working directory.
+func (mgr *Manager) installProject(ctx context.Context, a *pb.Assignment, inputsDir string, spec *exec.Spec) error {
+	for _, in := range a.GetInputs() { // first, because a build can add files to the code
+		if in.GetUse() != pb.InputUse_INPUT_USE_ENVIRONMENT {
+			continue
+		}
+		if err := mgr.installEnvironment(ctx, a, in, inputsDir, spec); err != nil {
+			return fmt.Errorf("cannot install the environment from %s: %w", in.GetName(), err)
 		}
 	}
-	return nil
+	for _, in := range a.GetInputs() {
+		if in.GetUse() != pb.InputUse_INPUT_USE_CODE {
+			continue
+		}
+		spec.HasCode = true
+		staged := filepath.Join(inputsDir, filepath.FromSlash(in.GetPath()))
+		if err := errors.Join(codecopy.Install(mgr.site.TaskDir(a.GetTask().GetId()), staged, spec.CreateCheckpointDir), os.RemoveAll(staged)); err != nil {
+			return fmt.Errorf("cannot install the code from %s: %w", in.GetName(), err)
+		}
+	}
+	return mgr.prepareBuild(a, spec)
 }
 
 func requireServer(ctx context.Context) error {

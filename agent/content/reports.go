@@ -170,9 +170,9 @@ func (r *contentReporter) MarkAcked(recorded []*pb.CheckpointReport, unknown ...
 }
 
 // reportOutput reports a task output to the servers and returns the pending acknowledgment.
-func (r *contentReporter) reportOutput(ref checkpoint.Ref, tag string) *reportAck {
+func (r *contentReporter) reportOutput(ref checkpoint.Ref, tag string, inputs []*pb.BuildInput) *reportAck {
 	ack := r.acks.expectAck(ref.Key)
 	r.log.Info("task output stored", "output", ref.Key, "bytes", ref.Size)
-	r.send(&pb.CheckpointReport{Checkpoint: refToProto(ref), Tag: tag})
+	r.send(&pb.CheckpointReport{Checkpoint: refToProto(ref), Tag: tag, BuildInputs: inputs})
 	return ack
 }

@@ -23,12 +23,12 @@ func (mgr *Manager) StageTaskContent(ctx context.Context, a *pb.Assignment, spec
 	staging.Go(func() { inputs, failed = mgr.stageInputs(ctx, a) })
 	resume, tree, err := mgr.stageResumeCheckpoint(ctx, a)
 	staging.Wait()
-	if err = errors.Join(err, failed); errors.Is(err, checkpoint.ErrNoSpace) {
+	if err = errors.Join(err, failed); err == nil {
+		err = mgr.installProject(ctx, a, inputs, spec)
+	}
+	if errors.Is(err, checkpoint.ErrNoSpace) {
 		return starterror.Wrap(starterror.Node, false, err)
 	} else if err != nil {
-		return err
-	}
-	if err := mgr.installProject(a, inputs, spec); err != nil {
 		return err
 	}
 	if recordsTree(a) || tree != nil && a.GetSpareOf() == "" && a.GetCheckpoint() != nil {

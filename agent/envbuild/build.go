@@ -2,36 +2,45 @@
 // for a task.
 //
 // Build runs as an ordinary task, with the task's user, sandbox and secrets. The job stores the
-// environment as an artifact. An environment contains the absolute paths at which it was built, so
-// Relocate rewrites those paths in each task's copy.
+// environment as an artifact. See DESIGN.md.
 package envbuild
 
 import (
-	"cmp"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
 
+	"llmos/agent/envspec"
+	"llmos/proto/humanize"
 	"llmos/proto/taskconventions"
 )
 
-// Subdirectories of an environment.
+// Entries of an environment's root directory.
 const (
-	prefixDir = "venv"   // LLMOS_ENV: the virtual environment, and the results of the setup script
-	pythonDir = "python" // a Python that uv has downloaded, if the node has no suitable one
+	prefixDir    = "venv"      // LLMOS_ENV: the virtual environment, and the results of the setup script
+	pythonDir    = "python"    // a Python that uv has downloaded, if the node has no suitable one
+	pipDir       = "pip"       // pip's modules, if pip is not a package of the virtual environment
+	installerDir = "installer" // uv, if the node has none
+	wrappersDir  = "wrappers"  // the script that runs UVCommand
+	generatedDir = "generated" // the files that the build has added to the project
+
+	// InputsFile has the envspec.Inputs of the build, as JSON.
+	InputsFile = "inputs.json"
 )
 
 // Request describes an environment to build.
 type Request struct {
+	envspec.Options
 	Workdir      string   // absolute path of the project, without symbolic links
-	Requirements string   // path of uv.lock, pyproject.toml or a requirements file; may be empty
-	Setup        string   // shell script; may be empty
+	Workspace    string   // directory with the rest of the workspace; used only if Subdir is set
+	Requirements string   // path of uv.lock, pyproject.toml, setup.py or a requirements file; may be empty
+	Setup        string   // script; may be empty
 	Env          []string // environment variables, as NAME=value
 	ToolDirs     []string // directories to search for uv and python3, in order
 	Log          io.Writer
@@ -39,164 +48,124 @@ type Request struct {
 
 type builder struct {
 	Request
+	log          *buildLog
 	root, prefix string
+	dir          string // where commands run: the copy of Workdir, as long as it exists
 	uv           string // path of uv; empty if the node has none
+	settings     installerSettings
 }
 
 // Build creates an environment in the directory taskconventions.EnvironmentDir of the project.
 func Build(ctx context.Context, r Request) error {
-	b := &builder{Request: r, root: filepath.Join(r.Workdir, taskconventions.EnvironmentDir)}
-	b.prefix, b.uv = filepath.Join(b.root, prefixDir), findProgram("uv", r.ToolDirs)
-	if err := errors.Join(os.RemoveAll(b.root), os.Mkdir(b.root, 0o755)); err != nil {
+	b := &builder{Request: r, log: newBuildLog(r.Log), uv: findProgram("uv", r.ToolDirs)}
+	defer b.log.close()
+	if err := b.createRoot(); err != nil {
 		return err
 	}
+	sources, err := copySources(r, b.root)
+	if err != nil {
+		return fmt.Errorf("cannot copy the project: %w", err)
+	}
+	b.dir = filepath.Join(sources.dir, r.Subdir)
+	watcher := watchAccesses(sources.dir)
+	err = b.install(ctx)
+	accesses := watcher.stop()
+	if err != nil {
+		return err
+	}
+	inputs, err := sources.finish(accesses, b.prefix, b.log)
+	if err != nil {
+		return fmt.Errorf("cannot record which files the build has used: %w", err)
+	}
+	b.dir = b.root // the copy of the project no longer exists
+	return b.finish(ctx, inputs, layout{SourceDir: filepath.Base(sources.dir), Subdir: r.Subdir, Project: filepath.Dir(r.Requirements), Selection: r.Selection})
+}
+
+// createRoot selects the path under which the environment is built. An agent that can mount directories
+// has made the output directory available at the fixed path.
+func (b *builder) createRoot() error {
+	b.root = filepath.Join(b.Workdir, taskconventions.EnvironmentDir)
+	output, err := os.Stat(b.root)
+	if fixed, fixedErr := os.Stat(taskconventions.EnvironmentRoot); err == nil && fixedErr == nil && os.SameFile(output, fixed) {
+		b.root = taskconventions.EnvironmentRoot
+	} else if err := errors.Join(os.RemoveAll(b.root), os.Mkdir(b.root, 0o755)); err != nil {
+		return err
+	}
+	b.prefix = filepath.Join(b.root, prefixDir)
+	return nil
+}
+
+// install installs the packages and runs the setup script.
+func (b *builder) install(ctx context.Context) error {
+	b.settings = readInstallerSettings(b.Env, b.dir, "/")
 	// The first value of a variable is a default that the job can override. The last value wins.
-	b.Env = slices.Concat(mirrorIndexSettings(r.Env), []string{"UV_LINK_MODE=copy", "PIP_DISABLE_PIP_VERSION_CHECK=1"}, r.Env,
-		[]string{"UV_PYTHON_INSTALL_DIR=" + filepath.Join(b.root, pythonDir), "UV_PROJECT_ENVIRONMENT=" + b.prefix})
+	b.Env = slices.Concat(b.settings.mirrored, []string{"UV_LINK_MODE=copy", "PIP_DISABLE_PIP_VERSION_CHECK=1", "PIP_ROOT_USER_ACTION=ignore"}, b.Env,
+		[]string{"PWD=" + b.dir, "UV_PYTHON_INSTALL_DIR=" + filepath.Join(b.root, pythonDir), "UV_PROJECT_ENVIRONMENT=" + b.prefix})
 	if err := b.installPackages(ctx); err != nil {
 		return err
 	}
 	if err := os.MkdirAll(filepath.Join(b.prefix, "bin"), 0o755); err != nil {
 		return err
 	}
-	b.Env = Activate(b.Env, b.root)
-	if r.Setup != "" {
-		if err := b.run(ctx, "/bin/sh", "-ec", r.Setup); err != nil {
+	if b.Setup != "" {
+		if err := b.runSetup(ctx); err != nil {
 			return fmt.Errorf("the setup script failed: %w", err)
 		}
 	}
-	// Tasks cannot write to the environment, so Python would compile every module at every start. Some
-	// packages contain files that do not compile.
-	compile := b.command(ctx, b.python(), "-m", "compileall", "-qq", "-f", "-j", "0", "--invalidation-mode", "unchecked-hash", filepath.Join(b.prefix, "lib"))
-	_ = compile.Run()
-	return prepareRelocation(b.root, r.Workdir)
+	b.providePip(ctx)
+	return nil
 }
 
-func (b *builder) python() string { return filepath.Join(b.prefix, "bin", "python") }
+// runSetup runs the setup script in the activated environment.
+func (b *builder) runSetup(ctx context.Context) error {
+	// A script that builds packages without isolation may need the setuptools that comes with pip.
+	if strings.Contains(b.Setup, "pip") && !b.hasPipPackage() {
+		_ = b.command(ctx, b.python(), "-I", "-m", "ensurepip", "--default-pip").Run() // providePip is the alternative
+	}
+	b.providePip(ctx)
+	b.Env = Activate(b.Env, b.root, b.root)
+	if b.uv != "" {
+		b.Env = append(b.Env, "PATH="+lookupEnv(b.Env, "PATH")+":"+filepath.Dir(b.uv))
+	}
+	if !strings.HasPrefix(b.Setup, "#!") {
+		return b.run(ctx, "/bin/sh", "-ec", b.Setup)
+	}
+	script := filepath.Join(b.root, "setup")
+	// The kernel would take a carriage return as part of the interpreter's name.
+	if err := os.WriteFile(script, []byte(strings.ReplaceAll(b.Setup, "\r\n", "\n")), 0o755); err != nil {
+		return err
+	}
+	defer os.Remove(script)
+	err := b.run(ctx, script)
+	if errors.Is(err, os.ErrNotExist) {
+		shebang, _, _ := strings.Cut(b.Setup, "\n")
+		return fmt.Errorf("the node does not have the interpreter in the line %s", strings.TrimSpace(shebang))
+	}
+	return err
+}
 
-// installPackages creates the virtual environment and installs the requirements.
-func (b *builder) installPackages(ctx context.Context) error {
-	name := filepath.Base(b.Requirements)
-	if b.Requirements == "" && findProgram("python3", b.ToolDirs) == "" {
-		return nil // the setup script may install something other than Python packages
+// finish turns the installed environment into a directory that can be stored as an artifact.
+func (b *builder) finish(ctx context.Context, inputs envspec.Inputs, l layout) error {
+	if b.sitePackages() != "" {
+		// Otherwise every task would compile the modules that it imports. An artifact keeps no modification
+		// times, so Python has to compare hashes. Some packages contain files that do not compile.
+		b.log.step("compiling the Python modules")
+		_ = b.command(ctx, b.python(), "-I", "-m", "compileall", "-qq", "-f", "-j", "0", "--invalidation-mode", "checked-hash", b.sitePackages()).Run()
 	}
-	var err error
-	switch {
-	case name == "uv.lock" || name == "pyproject.toml":
-		err = b.syncProject(ctx, name == "uv.lock")
-	case b.uv != "":
-		if err = b.run(ctx, b.uv, "venv", b.prefix); err == nil && b.Requirements != "" {
-			err = b.run(ctx, b.uv, "pip", "install", "--python", b.python(), "-r", b.Requirements)
-		}
-	case b.Requirements == "" && !strings.Contains(b.Setup, "pip"):
-		return b.createVenv(ctx, b.prefix, "--without-pip")
-	default:
-		if err = b.createVenv(ctx, b.prefix); err == nil && b.Requirements != "" {
-			err = b.run(ctx, b.python(), "-m", "pip", "install", "--no-compile", "-r", b.Requirements)
-		}
+	if err := errors.Join(b.writeUVWrapper(), writeJSON(filepath.Join(b.root, InputsFile), inputs), writeJSON(filepath.Join(b.root, layoutFile), l)); err != nil {
+		return err
 	}
+	files, size, err := prepareRelocation(b.root, l)
+	if err == nil {
+		b.log.printf("the environment is built (%s, %s)", humanize.Plural(files, "file"), humanize.Bytes(size))
+	}
+	return err
+}
+
+func writeJSON(file string, value any) error {
+	data, err := json.Marshal(value)
 	if err != nil {
-		return fmt.Errorf("cannot install the dependencies from %s: %w", cmp.Or(b.Requirements, "the setup script"), err)
+		return err
 	}
-	// uv creates environments without pip. A failure here shows up as an error of the script.
-	if b.uv != "" && strings.Contains(b.Setup, "pip") && b.command(ctx, b.python(), "-m", "ensurepip", "--default-pip").Run() != nil {
-		_ = b.run(ctx, b.uv, "pip", "install", "--python", b.python(), "pip")
-	}
-	return nil
-}
-
-// syncProject installs a project with uv. pip cannot read uv.lock, so if the node has no uv, pip first
-// installs uv from the package index.
-func (b *builder) syncProject(ctx context.Context, locked bool) error {
-	if b.uv == "" {
-		tools := filepath.Join(b.Workdir, ".llmos-uv")
-		if err := b.createVenv(ctx, tools); err != nil {
-			return err
-		}
-		if err := b.run(ctx, filepath.Join(tools, "bin", "python"), "-m", "pip", "install", "uv"); err != nil {
-			return fmt.Errorf("the node has no uv, and pip cannot install it: %w", err)
-		}
-		b.uv = filepath.Join(tools, "bin", "uv")
-	}
-	args := []string{"sync", "--project", filepath.Dir(b.Requirements)}
-	if locked {
-		args = append(args, "--frozen")
-	}
-	return b.run(ctx, b.uv, args...)
-}
-
-func (b *builder) createVenv(ctx context.Context, dir string, flags ...string) error {
-	python := findProgram("python3", b.ToolDirs)
-	if python == "" {
-		return errors.New("the node has neither uv nor python3")
-	}
-	if err := b.run(ctx, python, slices.Concat([]string{"-m", "venv"}, flags, []string{dir})...); err != nil {
-		return fmt.Errorf("the node has no uv, and Python's venv module does not work: %w", err)
-	}
-	return nil
-}
-
-func (b *builder) command(ctx context.Context, program string, args ...string) *exec.Cmd {
-	cmd := exec.CommandContext(ctx, program, args...)
-	cmd.Dir, cmd.Env = b.Workdir, b.Env
-	return cmd
-}
-
-// run runs a program and copies the command line and the output to the log.
-func (b *builder) run(ctx context.Context, program string, args ...string) error {
-	_, _ = fmt.Fprintln(b.Log, "+", filepath.Base(program), strings.ReplaceAll(strings.Join(args, " "), b.Workdir+"/", ""))
-	cmd := b.command(ctx, program, args...)
-	cmd.Stdout, cmd.Stderr = b.Log, b.Log
-	return cmd.Run()
-}
-
-// findProgram returns the path of the first executable file with the given name in dirs, or "".
-func findProgram(name string, dirs []string) string {
-	for _, dir := range dirs {
-		if path, err := exec.LookPath(filepath.Join(dir, name)); err == nil {
-			return path
-		}
-	}
-	return ""
-}
-
-// indexSettings pairs the variables with which pip and uv select package indexes.
-var indexSettings = [][2]string{{"PIP_INDEX_URL", "UV_DEFAULT_INDEX"}, {"PIP_EXTRA_INDEX_URL", "UV_INDEX"}}
-
-// mirrorIndexSettings returns variables that give each installer the other's index settings, because
-// the user cannot know which installer a node has.
-func mirrorIndexSettings(env []string) (mirrored []string) {
-	for _, pair := range indexSettings {
-		for i, name := range pair {
-			if value := lookupEnv(env, name); value != "" {
-				mirrored = append(mirrored, pair[1-i]+"="+value)
-			}
-		}
-	}
-	return mirrored
-}
-
-// lookupEnv returns the last value of a variable in env, or "".
-func lookupEnv(env []string, name string) string {
-	for _, v := range slices.Backward(env) {
-		if value, ok := strings.CutPrefix(v, name+"="); ok {
-			return value
-		}
-	}
-	return ""
-}
-
-// Activate returns env with the variables that make programs use the environment in root.
-func Activate(env []string, root string) []string {
-	prefix := filepath.Join(root, prefixDir)
-	set := []string{"LLMOS_ENV=" + prefix, "PATH=" + filepath.Join(prefix, "bin") + ":" + lookupEnv(env, "PATH")}
-	if _, err := os.Lstat(filepath.Join(prefix, "pyvenv.cfg")); err == nil {
-		// The last two make "uv run" use the environment as it is.
-		set = append(set, "VIRTUAL_ENV="+prefix, "UV_PROJECT_ENVIRONMENT="+prefix, "UV_NO_SYNC=1")
-	}
-	others := slices.DeleteFunc(slices.Clone(env), func(v string) bool {
-		name, _, _ := strings.Cut(v, "=")
-		return lookupEnv(set, name) != ""
-	})
-	return append(others, set...)
+	return os.WriteFile(file, data, 0o644)
 }

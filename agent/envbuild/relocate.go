@@ -27,16 +27,20 @@ const (
 // relocation describes the parts of an environment that depend on its location.
 type relocation struct {
 	Root    string            `json:"root"`    // where the environment was built
-	Workdir string            `json:"workdir"` // where the project was; an editable install refers to it
-	Files   []string          `json:"files"`   // text files that contain Workdir, which is a prefix of Root
+	Workdir string            `json:"workdir"` // the parent of Root; stands for the task's working directory
+	Files   []string          `json:"files"`   // text files that contain one of those paths
 	Links   map[string]string `json:"links"`   // targets by path
 }
 
-// prepareRelocation writes the relocation file of a finished environment. It also replaces all symbolic
-// links with entries in that file, because an artifact cannot contain a link to the node's Python.
-func prepareRelocation(root, workdir string) error {
-	r := relocation{Root: root, Workdir: workdir, Links: map[string]string{}}
-	err := fs.WalkDir(os.DirFS(root), ".", func(name string, d fs.DirEntry, err error) error {
+// prepareRelocation writes the relocation file of a finished environment, and returns the environment's
+// size. It also replaces all symbolic links with entries in that file, because an artifact cannot contain
+// a link to the node's Python.
+func prepareRelocation(root string, l layout) (files, size int64, err error) {
+	r := relocation{Root: root, Workdir: filepath.Dir(root), Links: map[string]string{}}
+	if l.Subdir == "" {
+		r.Links[l.SourceDir] = r.Workdir
+	}
+	err = fs.WalkDir(os.DirFS(root), ".", func(name string, d fs.DirEntry, err error) error {
 		path := filepath.Join(root, name)
 		switch {
 		case err != nil, d.IsDir():
@@ -49,20 +53,19 @@ func prepareRelocation(root, workdir string) error {
 		case !d.Type().IsRegular():
 			return os.Remove(path)
 		}
-		found, err := isTextContaining(path, workdir)
+		if info, err := d.Info(); err == nil {
+			files, size = files+1, size+info.Size()
+		}
+		found, err := isTextContaining(path, root)
 		if found {
 			r.Files = append(r.Files, name)
 		}
 		return err
 	})
 	if err != nil {
-		return err
+		return 0, 0, err
 	}
-	data, err := json.Marshal(r)
-	if err != nil {
-		return err
-	}
-	return os.WriteFile(filepath.Join(root, relocationFile), data, 0o644)
+	return files, size, writeJSON(filepath.Join(root, relocationFile), r)
 }
 
 // isTextContaining reports whether the file at path is a text file that contains text.
@@ -80,10 +83,10 @@ func isTextContaining(path, text string) (bool, error) {
 	return len(all) <= maxTextFileBytes && bytes.Contains(all, []byte(text)), err
 }
 
-// Relocate adapts the copy of an environment in dir to its location and to the task's working
-// directory. No task may have access to dir yet. Relocate never writes outside dir, and never
-// modifies an existing file, which may be a hard link into the content store.
-func Relocate(dir, workdir string) error {
+// Relocate prepares the copy of an environment in dir for tasks that see the copy at the path at. No
+// task may have access to dir yet. Relocate never writes outside dir, and never modifies an existing
+// file, which may be a hard link into the content store.
+func Relocate(dir, at string, owner Owner) error {
 	root, err := os.OpenRoot(dir)
 	if err != nil {
 		return err
@@ -101,24 +104,29 @@ func Relocate(dir, workdir string) error {
 	if len(r.Workdir) < len("/a/tasks/") || !strings.HasPrefix(r.Root, r.Workdir) || len(r.Files)+len(r.Links) > maxRelocations {
 		return errors.New("the environment's " + relocationFile + " is invalid or too large")
 	}
-	replacer, written := strings.NewReplacer(r.Root, dir, r.Workdir, workdir), 0
+	workdir := filepath.Join(at, workdirLink)
+	replacer, written := strings.NewReplacer(r.Root, at, r.Workdir, workdir), 0
 	for _, name := range r.Files {
 		data, mode, err := readLimited(root, name)
 		if err != nil {
 			return err
 		}
-		if written += len(data) + bytes.Count(data, []byte(r.Workdir))*max(len(dir), len(workdir)); written > maxRewrittenBytes {
+		if written += len(data) + bytes.Count(data, []byte(r.Workdir))*len(workdir); written > maxRewrittenBytes {
 			return errors.New("too many files of the environment contain its path")
+		}
+		text := replacer.Replace(string(data))
+		if text == string(data) {
+			continue
 		}
 		if err := root.Remove(name); err != nil {
 			return err
 		}
-		if err := errors.Join(root.WriteFile(name, []byte(replacer.Replace(string(data))), 0o600), root.Chmod(name, mode&0o555|0o444)); err != nil {
+		if err := errors.Join(root.WriteFile(name, []byte(text), 0o600), root.Chmod(name, mode&0o755|0o444), owner.chown(root, name)); err != nil {
 			return err
 		}
 	}
 	for name, target := range r.Links {
-		if err := root.Symlink(replacer.Replace(target), name); err != nil {
+		if err := errors.Join(root.Symlink(replacer.Replace(target), name), owner.chown(root, name)); err != nil {
 			return err
 		}
 	}

@@ -12,13 +12,14 @@ func TestRelocateRewritesPathsWithoutChangingStoredFiles(t *testing.T) {
 	workdir, stored := t.TempDir(), filepath.Join(t.TempDir(), "stored")
 	built, moved := filepath.Join(workdir, "env"), filepath.Join(t.TempDir(), "env")
 	script := "#!" + built + "/python\nimport " + workdir + "/src\n"
+	prepare := func() error { _, _, err := prepareRelocation(built, layout{SourceDir: "src-1"}); return err }
 	err := errors.Join(os.Mkdir(built, 0o755), os.WriteFile(built+"/script", []byte(script), 0o755), os.Link(built+"/script", stored),
 		os.WriteFile(built+"/binary", []byte("\x00"+built), 0o644), os.Symlink(built+"/script", built+"/link"),
-		prepareRelocation(built, workdir), os.Rename(built, moved), Relocate(moved, "/work"))
+		prepare(), os.Rename(built, moved), Relocate(moved, moved, Owner{-1, -1}))
 	if err != nil {
 		t.Fatal(err)
 	}
-	for file, want := range map[string]string{moved + "/link": "#!" + moved + "/python\nimport /work/src\n", moved + "/binary": "\x00" + built, stored: script} {
+	for file, want := range map[string]string{moved + "/link": "#!" + moved + "/python\nimport " + moved + "/workdir/src\n", moved + "/binary": "\x00" + built, stored: script} {
 		if got, err := os.ReadFile(file); string(got) != want {
 			t.Errorf("%s = %q, %v; want %q", file, got, err, want)
 		}
@@ -39,7 +40,7 @@ func TestRelocateNeverWritesOutsideTheEnvironment(t *testing.T) {
 			os.WriteFile(parent+"/outside", []byte(text), 0o644)); err != nil {
 			t.Fatal(err)
 		}
-		err := Relocate(dir, "/work")
+		err := Relocate(dir, dir, Owner{-1, -1})
 		entries, _ := os.ReadDir(parent)
 		if got, _ := os.ReadFile(parent + "/outside"); err == nil || string(got) != text || len(entries) != 2 {
 			t.Errorf("%s: Relocate returned %v, and the parent has %v with the content %q", name, err, entries, got)

@@ -75,9 +75,10 @@ func diskScanInterval(left int64, took time.Duration) time.Duration {
 	return max(min(max(delay, minDiskScanInterval), maxDiskScanInterval), diskScanIdleFactor*took)
 }
 
-// DiskUsage returns the bytes used by the home and temporary directories of the task in dir.
+// DiskUsage returns the bytes used by the home and temporary directories of the task in dir, and by the
+// task's changes to its environment.
 func DiskUsage(dir string) int64 {
 	shared, _ := os.Readlink(TempDir(dir))
-	sum, _ := diskusage.AllocatedBytes([]string{HomeDir(dir), cmp.Or(shared, TempDir(dir))}, nil)
+	sum, _ := diskusage.AllocatedBytes([]string{HomeDir(dir), cmp.Or(shared, TempDir(dir)), EnvironmentLayersDir(dir)}, nil)
 	return sum
 }

@@ -9,8 +9,6 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
-
-	"llmos/agent/taskfs"
 )
 
 // execSocketFile is the socket on which the shim accepts exec requests. The shim starts each
@@ -159,14 +157,14 @@ func (s *shim) handleExec(c *net.UnixConn) {
 }
 
 // prepareExecLaunch returns the launchConfig of an exec command. The command may be in the task's
-// private /tmp, or behind a link to StableWorkdir. Only the fork thread can see those directories.
+// private /tmp, in its environment, or behind a link to StableWorkdir. Only the fork thread can see those
+// directories.
 func (s *shim) prepareExecLaunch(spec Spec) (l launchConfig, startErr *startError) {
-	if spec.Isolation.Tag == 0 && !spec.HasStableWorkdir || spec.ApptainerPath != "" {
-		return newLaunchConfig(s.dir, spec, taskFileAccess(s.dir, spec))
+	if spec.Isolation.Tag == 0 && !spec.HasStableWorkdir && spec.Environment.Dir == "" || spec.ApptainerPath != "" {
+		return newLaunchConfig(s.dir, spec, taskFileAccess(s.dir, spec), false)
 	}
 	startErr = newStartError(ExitCannotStart, "%v", ErrNoTask)
-	access := taskfs.NewAccess(spec.Account.Credential(), nil, nil) // the thread's mount namespace hides the other tasks
-	s.forkThread.call(func() { l, startErr = newLaunchConfig(s.dir, spec, access) })
+	s.forkThread.call(func() { l, startErr = newLaunchConfig(s.dir, spec, accessInSandbox(spec), false) })
 	return l, startErr
 }
 

@@ -57,7 +57,7 @@ func (f *forkThread) call(fn func()) {
 
 // startTask forks the task into the cgroup, in a new session. The fork thread stays in the task's
 // sandbox, so later exec commands start in the same sandbox.
-func (f *forkThread) startTask(l launchConfig, stdout, stderr *os.File) (pid int, err error) {
+func (f *forkThread) startTask(l *launchConfig, stdout, stderr *os.File) (pid int, err error) {
 	<-f.ready
 	null, err := os.OpenFile(os.DevNull, os.O_RDWR, 0)
 	if err != nil {
@@ -69,7 +69,13 @@ func (f *forkThread) startTask(l launchConfig, stdout, stderr *os.File) (pid int
 		if err = l.sandbox.enter(l.credential); err != nil {
 			return
 		}
-		pid, err = f.fork(l, []*os.File{null, stdout, stderr}, false)
+		if l.findProgram != nil {
+			if startErr := l.findProgram(l); startErr != nil {
+				err = startErr
+				return
+			}
+		}
+		pid, err = f.fork(*l, []*os.File{null, stdout, stderr}, false)
 	})
 	return pid, err
 }

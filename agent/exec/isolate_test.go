@@ -71,7 +71,7 @@ func runIn(t *testing.T, g *cgroup.Group, script string) string {
 			fn()
 		}
 	})
-	pid, err := f.startTask(launchConfig{path: "/bin/sh", argv: []string{"sh", "-c", script}, env: []string{"PATH=/usr/bin:/bin"}, workdir: "/"}, w, w)
+	pid, err := f.startTask(&launchConfig{path: "/bin/sh", argv: []string{"sh", "-c", script}, env: []string{"PATH=/usr/bin:/bin"}, workdir: "/"}, w, w)
 	w.Close()
 	if err != nil {
 		t.Fatal(err)

@@ -52,6 +52,8 @@ type launchConfig struct {
 	cpus       []int // CPU affinity; empty means all CPUs
 
 	apptainer *container.ApptainerCommand // nil unless the task runs in Apptainer
+	// If set, path is unknown until the fork thread has entered the sandbox and called this function.
+	findProgram func(*launchConfig) *startError
 }
 
 // prepareLaunch creates the task's directories and validates the spec against the node.
@@ -67,12 +69,19 @@ func prepareLaunch(dir string, spec Spec) (launchConfig, *startError) {
 	if startErr := createPrivateDirs(private, spec, credential); startErr != nil {
 		return launchConfig{}, startErr
 	}
-	return newLaunchConfig(dir, spec, taskFileAccess(dir, spec))
+	return newLaunchConfig(dir, spec, taskFileAccess(dir, spec), spec.Environment.Dir != "")
+}
+
+// accessInSandbox returns the task's file access for the fork thread, whose mount namespace hides the
+// other tasks.
+func accessInSandbox(spec Spec) *taskfs.Access {
+	return taskfs.NewAccess(spec.Account.Credential(), nil, nil)
 }
 
 // newLaunchConfig looks up the working directory and the program of a task or of an exec command.
-// It changes no files.
-func newLaunchConfig(dir string, spec Spec, access *taskfs.Access) (launchConfig, *startError) {
+// It changes no files. With needsSandbox, the program may exist only in the task's mount namespace, so
+// the result has findProgram instead of a path.
+func newLaunchConfig(dir string, spec Spec, access *taskfs.Access, needsSandbox bool) (launchConfig, *startError) {
 	files, err := access.Root()
 	if err != nil {
 		return launchConfig{}, newStartError(ExitCannotStart, "the task was not started on node %s: %v", spec.NodeName, starterror.Wrap(starterror.Node, false, err))
@@ -90,6 +99,14 @@ func newLaunchConfig(dir string, spec Spec, access *taskfs.Access) (launchConfig
 		l.workdir = HomeDir(dir)
 	} else if startErr := checkWorkdir(files, dir, l.sandbox.view, spec); startErr != nil {
 		return l, startErr
+	}
+	if needsSandbox {
+		l.findProgram = func(l *launchConfig) *startError {
+			found, startErr := newLaunchConfig(dir, spec, accessInSandbox(spec), false)
+			l.path, l.notice, l.workdir = found.path, found.notice, found.workdir
+			return startErr
+		}
+		return l, nil
 	}
 	found, startErr := resolveCommand(files, dir, l.workdir, spec)
 	if startErr != nil {

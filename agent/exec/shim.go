@@ -239,7 +239,11 @@ func (s *shim) executeTask() Exit {
 	if s.spec.DiskBytes > 0 {
 		done := make(chan struct{})
 		defer close(done)
-		go s.enforceDiskLimit(done, []string{HomeDir(s.dir), TempDir(s.dir)}, s.tree.group.PIDs)
+		dirs := []string{HomeDir(s.dir), TempDir(s.dir)}
+		if s.spec.Environment.Base != "" {
+			dirs = append(dirs, s.spec.Environment.Dir)
+		}
+		go s.enforceDiskLimit(done, dirs, s.tree.group.PIDs)
 	}
 	if s.spec.MemoryBytes == 0 && s.spec.FallbackMemoryLimit > 0 {
 		done := make(chan struct{})
@@ -281,9 +285,6 @@ func (s *shim) startProcess() (o stopCause, startErr *startError) {
 	if startErr != nil {
 		return o, startErr
 	}
-	if l.notice != "" {
-		s.logNotice(l.notice)
-	}
 	if o, startErr = s.pullApptainerImage(l); startErr != nil {
 		return o, startErr
 	}
@@ -306,9 +307,12 @@ func (s *shim) startProcess() (o stopCause, startErr *startError) {
 	}
 	s.tree, s.forkThread.oomScore = &processTree{group: s.forkThread.group}, oomScore(s.spec)
 	var err error
-	s.tree.pid, err = s.forkThread.startTask(l, stdout, stderr)
+	s.tree.pid, err = s.forkThread.startTask(&l, stdout, stderr)
 	stdout.Close()
 	stderr.Close()
+	if l.notice != "" {
+		s.logNotice(l.notice)
+	}
 	if err != nil {
 		s.tree = nil
 		return o, forkStartError(err, s.spec, l)

@@ -150,6 +150,8 @@ type Spec struct {
 
 	HasStableWorkdir bool `json:"stable_workdir,omitempty"` // HomeDir is also mounted at StableWorkdir; requires an empty Workdir
 
+	Environment EnvironmentMount `json:"environment,omitzero"`
+
 	OtherHiddenDirs []string `json:"hidden_dirs,omitempty"`   // hidden like HiddenDir, because they hold other jobs' files
 	VisiblePaths    []string `json:"visible_paths,omitempty"` // additional paths that stay available in hidden directories
 	AttemptDir      string   `json:"attempt_dir,omitempty"`   // optional directory that the attempt's tasks on the node share

@@ -38,15 +38,18 @@ func newTaskSandbox(dir string, spec Spec) taskSandbox {
 	if spec.HasStableWorkdir && spec.ApptainerPath == "" { // Apptainer mounts the directory itself
 		b.view.Alias = sandbox.Alias{Source: dir, Target: StableTaskDir}
 	}
+	b.view.Overlay = spec.Environment.overlay()
 	if b.view.Restricts() {
 		b.view.Visible = append([]string{dir, spec.JobDir, spec.CacheDir, spec.Secrets.Dir, spec.AttemptTempDir}, spec.VisiblePaths...)
 	}
 	return b
 }
 
-func (s taskSandbox) hasView() bool { return s.view.Restricts() || s.hasAlias() }
+func (s taskSandbox) hasView() bool { return s.view.Restricts() || s.hasFixedPaths() }
 
-func (s taskSandbox) hasAlias() bool { return s.view.Alias.Target != "" }
+func (s taskSandbox) hasFixedPaths() bool {
+	return s.view.Alias.Target != "" || s.view.Overlay.Target != ""
+}
 
 // enter restricts the calling thread, which must be locked and have no_new_privs set. The order
 // matters: Landlock and seccomp can forbid mounting.
@@ -74,7 +77,7 @@ func (s taskSandbox) enterView(user *syscall.Credential) error {
 		return nil
 	}
 	err := s.view.Enter()
-	if !errors.Is(err, sandbox.ErrNoMountNamespace) || len(s.view.Replaced) > 0 || s.hasAlias() {
+	if !errors.Is(err, sandbox.ErrNoMountNamespace) || len(s.view.Replaced) > 0 || s.hasFixedPaths() {
 		return err
 	}
 	if s.fallbackDir == "" {

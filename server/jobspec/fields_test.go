@@ -240,6 +240,9 @@ func TestDocumentedFieldExamplesAreValid(t *testing.T) {
 				if f.path == "driver" && value == "container" {
 					src = append(src, "image: python\n"...)
 				}
+				if f.path == "extras" || f.path == "dependency_groups" {
+					src = append(src, "workdir: .\n"...)
+				}
 				if f.path == "checkpoint.restore" {
 					src = bytes.Replace(src, []byte("checkpoint:\n"), []byte("checkpoint:\n  path: out\n"), 1)
 				}

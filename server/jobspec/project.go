@@ -7,12 +7,14 @@ import (
 	"strings"
 
 	"llmos/proto/fault"
+	"llmos/proto/lazyregexp"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/taskconventions"
 )
 
-// This file handles the fields that describe a role's local project: code, requirements and setup.
-// They are not part of the job spec. The CLI replaces them with inputs before it submits the job.
+// This file handles the fields that describe a role's local project: code, requirements, extras,
+// dependency_groups and setup. They are not part of the job spec. The CLI replaces them with inputs
+// before it submits the job.
 
 // CodeMode selects whether a role's working directory is uploaded.
 type CodeMode string
@@ -34,13 +36,26 @@ type Project struct {
 	Dir          string
 	Code         CodeMode // empty means CodeAuto
 	Requirements string   // a file relative to Dir, or NoRequirements; empty means to detect the file
-	Setup        string   // shell script
+	Extras       []string // optional dependencies to install
+	Groups       []string // dependency groups to install, in addition to the default groups
+	Setup        string   // script
 }
 
 // NamesDependencies reports whether the user has explicitly requested an environment.
 func (p Project) NamesDependencies() bool {
-	return p.Setup != "" || p.Requirements != "" && p.Requirements != NoRequirements
+	return p.Setup != "" || p.NamesProjectFiles()
 }
+
+// NamesProjectFiles reports whether the user has requested dependencies that a file in Dir lists.
+func (p Project) NamesProjectFiles() bool {
+	return p.SelectsPackages() || p.Requirements != "" && p.Requirements != NoRequirements
+}
+
+// SelectsPackages reports whether the user has named extras or dependency groups.
+func (p Project) SelectsPackages() bool { return len(p.Extras)+len(p.Groups) > 0 }
+
+// selectionNamePattern matches the name of an extra or a dependency group, as in PEP 685 and PEP 735.
+var selectionNamePattern = lazyregexp.New(`^[A-Za-z0-9]([A-Za-z0-9._-]*[A-Za-z0-9])?$`)
 
 // Check returns the first error in the project of role r. The error's field is relative to the role.
 func (p Project) Check(r *pb.RoleSpec) *fault.Error {
@@ -60,6 +75,18 @@ func (p Project) Check(r *pb.RoleSpec) *fault.Error {
 	case hasFile && (p.Dir == "" || !isLocalSubpath(p.Requirements)):
 		return invalid("requirements", "the requirements file %s must be inside a relative working directory", quoteInput(p.Requirements)).
 			Hint("use a relative path, and set workdir: . in a job file")
+	}
+	for i, names := range [][]string{p.Extras, p.Groups} {
+		field := []string{"extras", "dependency_groups"}[i]
+		switch bad := slices.IndexFunc(names, func(name string) bool { return !selectionNamePattern().MatchString(name) }); {
+		case len(names) == 0:
+		case bad >= 0:
+			return invalid(field, "invalid name %s", quoteInput(names[bad])).Hint("use one name from pyproject.toml for each entry")
+		case r.Image != "":
+			return invalid(field, "dependencies cannot be installed in an image").Hint("install the dependencies in the image")
+		case p.Dir == "" || p.Requirements == NoRequirements:
+			return invalid(field, "there is no project to install").Hint("use a relative working directory, and do not turn off the dependency file")
+		}
 	}
 	return nil
 }
@@ -100,6 +127,8 @@ func (d *decoder) projectRules(r *pb.RoleSpec) []fieldRule {
 	return []fieldRule{
 		{"code", d.enumReader((*string)(&p.Code), string(CodeAuto), string(CodeUpload), string(CodeShared))},
 		{"requirements", d.stringReader(&p.Requirements)},
+		{"extras", d.stringOrListReader(&p.Extras)},
+		{"dependency_groups", d.stringOrListReader(&p.Groups)},
 		{"setup", d.stringReader(&p.Setup)},
 	}
 }

@@ -1,10 +1,13 @@
 package laptop
 
 import (
+	"bufio"
 	"cmp"
+	"errors"
 	"net/http"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -33,11 +36,9 @@ setup: |
 	l.llmos("plan", "job.yaml").expect(0, "would install the dependencies from requirements.txt", "!your active")
 	l.llmos("run", "--name", "early", "job.yaml").expect(0, "installing the dependencies")
 	out := l.llmos("run", "--follow", "job.yaml").expect(0, "Successfully installed greet", "!"+indexPassword).stdout
-	for _, agent := range l.cluster.Agents {
-		for _, text := range []string{"hello from ", "tool in "} {
-			if !strings.Contains(out, text+agent.DataDir+"/") {
-				t.Errorf("no task printed %q with a path on %s:\n%s", text, agent.Name, out)
-			}
+	for _, text := range []string{"hello from /", "tool in /"} {
+		if n := strings.Count(out, text); n != agents {
+			t.Errorf("%d tasks printed %q, want %d:\n%s", n, text, agents, out)
 		}
 	}
 	l.llmos("wait", "early").expect(0)
@@ -80,20 +81,47 @@ func TestBuildMovesToAnotherNodeIfItsNodeFails(t *testing.T) {
 	l.llmos("logs", "--follow", "job").expect(0, "hello from")
 }
 
+func TestSubmissionWaitsForABuildOfOtherFiles(t *testing.T) {
+	proceed := make(chan struct{})
+	index := startIndex(t, func(_ int32, r *http.Request) {
+		select {
+		case <-proceed:
+		case <-r.Context().Done():
+		}
+	})
+	l := start(t, 1)
+	flags := []string{"run", l.useIndex(index), "-e", "PATH=" + installUV(t) + ":${PATH}", "--setup", "sh install.sh"}
+	l.write("requirements.txt", "greet\n", "install.sh", `cp value "$LLMOS_ENV"`, "value", "first")
+	command := []string{"--", "sh", "-c", `echo "value=$(cat "$LLMOS_ENV/value")"`}
+	l.llmos(slices.Concat(flags, []string{"--name", "first"}, command)...).expect(0, "installing")
+	l.llmos(slices.Concat(flags, []string{"-e", "SEED=2"}, command)...).expect(0, "installing", "!waiting")
+
+	l.write("value", "second")
+	cmd := l.cluster.Command(l.ctx, slices.Concat(flags, []string{"--follow"}, command)...)
+	cmd.Dir, cmd.Env = l.dir, append(cmd.Env, l.env...)
+	out, err := cmd.StdoutPipe()
+	if cmd.Stderr = cmd.Stdout; errors.Join(err, cmd.Start()) != nil {
+		t.Fatal("cannot start llmos run", err)
+	}
+	r := result{t: t, command: "llmos run"}
+	for lines := bufio.NewScanner(out); lines.Scan(); {
+		if r.stdout += lines.Text() + "\n"; strings.HasPrefix(lines.Text(), "waiting for job") {
+			close(proceed)
+		}
+	}
+	_ = cmd.Wait()
+	r.code = cmd.ProcessState.ExitCode()
+	r.expect(0, "waiting for job", "the build depends on value", "value=second")
+	l.llmos("logs", "--follow", "first").expect(0, "value=first")
+}
+
 func TestUVInstallsALockedProject(t *testing.T) {
 	index := startIndex(t, nil)
-	uv, err := os.ReadFile(filepath.Join(os.Getenv("LLMOS_TEST_UV"), "bin", "uv"))
-	if err != nil {
-		t.Skip("uv is not installed; make test-all installs it")
-	}
-	tools := publicDir(t)
-	if err := os.WriteFile(filepath.Join(tools, "uv"), uv, 0o755); err != nil {
-		t.Fatal(err)
-	}
+	tools := installUV(t)
 	l := start(t, 1)
 	flags := []string{"run", "--follow", l.useIndex(index), "-e", "PATH=" + tools + ":${PATH}"}
 	l.write("requirements.txt", "greet\n")
-	l.llmos(append(flags, "--", "greet")...).expect(0, "+ uv pip install", "hello from")
+	l.llmos(append(flags, "--", "greet")...).expect(0, "+ uv pip install", "hello from", "!error", "!warning")
 
 	l.write("pyproject.toml", "[project]\nname = \"demo\"\nversion = \"1\"\nrequires-python = \">=3.8\"\ndependencies = [\"greet\"]\n")
 	l.run("", filepath.Join(tools, "uv"), "lock", "--no-config", "--no-cache", "--python", "/usr/bin/python3", "--default-index", index.url).expect(0)

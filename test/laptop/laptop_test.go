@@ -1,7 +1,6 @@
 package laptop
 
 import (
-	"archive/zip"
 	"bytes"
 	"context"
 	"errors"
@@ -31,13 +30,19 @@ type laptop struct {
 // start starts a cluster. If the test runs as root, tasks run as nobody.
 func start(t *testing.T, agents int, agentArgs ...string) *laptop {
 	t.Helper()
+	return startWithPrefix(t, nil, agents, agentArgs...)
+}
+
+// startWithPrefix is like start, and runs each agent with the command prefix.
+func startWithPrefix(t *testing.T, prefix []string, agents int, agentArgs ...string) *laptop {
+	t.Helper()
 	bin, err := rig.BinDir()
 	if err != nil {
 		t.Fatal(err)
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Minute)
 	t.Cleanup(cancel)
-	cfg := rig.Config{Bin: bin, Dir: publicDir(t), Servers: 1, Agents: agents, Timing: "fast", NoSharedDir: true, CopyBinaries: os.Geteuid() == 0}
+	cfg := rig.Config{Bin: bin, Dir: publicDir(t), Servers: 1, Agents: agents, Timing: "fast", NoSharedDir: true, CopyBinaries: os.Geteuid() == 0, AgentPrefix: prefix}
 	if os.Geteuid() == 0 {
 		agentArgs = append(agentArgs, "--user", "nobody")
 	}
@@ -135,21 +140,9 @@ func startIndex(t *testing.T, beforeDownload func(int32, *http.Request)) *packag
 	if exec.Command("/usr/bin/python3", "-c", "import ensurepip").Run() != nil {
 		t.Skip("the system's Python has no venv module")
 	}
-	var wheel bytes.Buffer
-	w := zip.NewWriter(&wheel)
-	for name, text := range map[string]string{
-		"greet.py":                             "import sys\ndef main():\n    print('hello from', sys.prefix)\n",
-		"greet-1.0.dist-info/METADATA":         "Metadata-Version: 2.1\nName: greet\nVersion: 1.0\n",
-		"greet-1.0.dist-info/WHEEL":            "Wheel-Version: 1.0\nRoot-Is-Purelib: true\nTag: py3-none-any\n",
-		"greet-1.0.dist-info/entry_points.txt": "[console_scripts]\ngreet = greet:main\n",
-		"greet-1.0.dist-info/RECORD":           "",
-	} {
-		f, _ := w.Create(name)
-		_, _ = f.Write([]byte(text))
-	}
-	if err := w.Close(); err != nil {
-		t.Fatal(err)
-	}
+	wheel := zipFiles(t, "greet.py", "import sys\ndef main():\n    print('hello from', sys.prefix)\n",
+		"greet-1.0.dist-info/METADATA", "Metadata-Version: 2.1\nName: greet\nVersion: 1.0\n", "greet-1.0.dist-info/WHEEL", wheelMetadata,
+		"greet-1.0.dist-info/entry_points.txt", "[console_scripts]\ngreet = greet:main\n", "greet-1.0.dist-info/RECORD", "")
 	x := &packageIndex{beforeDownload: beforeDownload}
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch _, password, _ := r.BasicAuth(); {
@@ -164,7 +157,7 @@ func startIndex(t *testing.T, beforeDownload func(int32, *http.Request)) *packag
 					x.beforeDownload(n, r)
 				}
 			}
-			http.ServeContent(w, r, wheelName, time.Time{}, bytes.NewReader(wheel.Bytes()))
+			http.ServeContent(w, r, wheelName, time.Time{}, bytes.NewReader(wheel))
 		default:
 			http.NotFound(w, r)
 		}

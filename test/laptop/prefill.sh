@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
 # Usage: test/laptop/prefill.sh DIR
 #
-# Downloads the wheels and the model that the laptop quickstart uses into DIR (3.3 GB). The test
-# serves them from DIR, because its network namespaces reach no registry.
+# Downloads the wheels and the model that the laptop quickstart uses into DIR (3.3 GB), and the
+# common build backends. The tests serve them from DIR, because their network namespaces reach no registry.
 set -euo pipefail
 dir=$1
 
@@ -21,4 +21,12 @@ snapshot_download("HuggingFaceTB/SmolLM2-135M-Instruct", local_dir=sys.argv[1],
 PYTHON
   rm -rf "$dir/tools" "$dir/model/.cache"
   touch "$dir/complete"
+fi
+
+if [ ! -e "$dir/backends/complete" ]; then
+  /usr/bin/python3 -m venv "$dir/tools"
+  "$dir/tools/bin/pip" download -q --only-binary=:all: -d "$dir/backends" setuptools setuptools-scm wheel hatchling hatch-vcs editables \
+    flit_core poetry-core pdm-backend uv-dynamic-versioning
+  rm -rf "$dir/tools"
+  touch "$dir/backends/complete"
 fi

@@ -81,7 +81,9 @@ func (s *Store) addListedFiles(ctx context.Context, a *addOperation) (*Manifest,
 		if err != nil {
 			return nil, err
 		}
-		sums = append(sums, of...)
+		if sums = append(sums, of...); a.src.OnCopied != nil {
+			a.src.OnCopied(m.Entries[i].Size)
+		}
 	}
 	if a.src.Verify != nil {
 		if err := a.src.Verify(); err != nil {

@@ -168,7 +168,9 @@ func (p *packWriter) writeFile(in *os.File, dstPath string) error {
 		return fmt.Errorf("cannot archive %s: %w", dstPath, wrapNoSpace(err))
 	}
 	p.size += (n + tarBlockSize - 1) / tarBlockSize * tarBlockSize
-	p.files++
+	if p.files++; p.src.OnCopied != nil {
+		p.src.OnCopied(n)
+	}
 	after, err := in.Stat()
 	if err != nil || n != info.Size() || after.Size() != n || !after.ModTime().Equal(info.ModTime()) {
 		return fmt.Errorf("%w: %s changed while llmos was reading it", ErrSourceChanged, dstPath)

@@ -44,6 +44,8 @@ type Source struct {
 	// Verify, if set, is called after all files have been read. An error discards the copy. Add
 	// detects a change only to the file that it is reading, so Verify must check the other files.
 	Verify func() error
+	// OnCopied, if set, is called with the size of each file after the file has been read.
+	OnCopied func(bytes int64)
 }
 
 func unsupportedSourceError(format string, args ...any) error {

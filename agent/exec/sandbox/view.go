@@ -20,6 +20,7 @@ type View struct {
 	Replaced map[string]string // maps a directory to the host directory that takes its place
 	Visible  []string          // paths that stay available below Hidden and Replaced; "" is ignored
 	Alias    Alias             // optional
+	Overlay  Overlay           // optional
 }
 
 // Alias makes a directory available under a second path. Unlike a symbolic link, the second path is
@@ -143,9 +144,12 @@ func unshareMounts() error {
 
 // Enter moves the calling thread and its future children into a new mount namespace that
 // implements v. The thread must be locked, and must not be in a Landlock domain that forbids
-// mounting. A view that only has an Alias keeps the host's /proc and the thread's umask.
+// mounting. A view that does not restrict keeps the host's /proc and the thread's umask.
 func (v View) Enter() error {
 	if err := unshareMounts(); err != nil {
+		return err
+	}
+	if err := v.Overlay.mount(); err != nil { // first, because the other mounts conceal its directories
 		return err
 	}
 	if !v.Restricts() {

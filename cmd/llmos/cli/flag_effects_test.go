@@ -44,7 +44,7 @@ var flagValues = map[string]string{
 	"client-dir": "missing", "context": "missing", "server": "localhost:PORT", "timeout": "1ns", "output": "json", "request-id": "key", "again": "other",
 	"name": "other", "tasks": "3", "gpus": "2", "gpu-model": "H100-80GB", "gpu-share": "0.5", "gpu-memory": "1Gi", "cpu": "3",
 	"memory": "2Gi", "disk": "3Gi", "image": "python:3", "mount": "/new:/data", "secret": "TOKEN=new", "env": "A=new",
-	"input": "model=llama:v3", "data push --secret": "token", "code": "upload", "code-limit": "1", "requirements": "run.log", "setup": "true",
+	"input": "model=llama:v3", "data push --secret": "token", "code": "upload", "code-limit": "1", "requirements": "run.log", "extras": "gpu", "dependency-groups": "train", "setup": "true",
 	"workdir": "/work", "user": "daemon", "retries": "4", "framework": "jax", "grace": "7s", "stop-signal": "INT",
 	"queue": "vision", "priority": "high", "after": "first", "array": "5", "cron": "@daily", "time-zone": "Europe/Berlin",
 	"overlap": "allow", "time-limit": "1h", "expected": "2h", "deadline": "2030-01-01T00:00", "checkpoint": "5m",
@@ -63,11 +63,13 @@ var flagValues = map[string]string{
 var flagPrerequisites = map[string]string{
 	"mount": "--image=base", "time-zone": "--cron=@hourly", "overlap": "--cron=@hourly", "gpu-model": "--gpus=1", "gpu-memory": "--gpus=1",
 	"checkpoint-memory": "--checkpoint-path=base", "code-limit": "--code=upload",
+	"requirements": "--code=upload", "extras": "--code=upload --requirements=uv.lock", "dependency-groups": "--code=upload --requirements=uv.lock",
 }
 
 // unobservedFlags lists the flags whose effect a stubServer cannot show.
 var unobservedFlags = map[string]string{
 	"notebook --port":        "needs a running Jupyter server",
+	"plan --files":           "needs a project with more than 40 files; test/laptop covers it",
 	"stop --runs":            "needs a cron job with a run; test/e2e covers it",
 	"stop --stray":           "without the flag, the command needs a job",
 	"notebook --no-browser":  "needs a running Jupyter server",
@@ -94,6 +96,7 @@ var flagTestFiles = map[string]string{
 	"service.yaml": "kind: service\nname: web\ncommand: [sleep, '1']\n",
 	"queues.yaml":  "queues: [{name: vision}]\n",
 	"run.log":      "text",
+	"uv.lock":      "",
 	"access.yaml":  "{}\n",
 }
 
@@ -285,8 +288,8 @@ func TestEveryFlagHasEffectOrIsRejected(t *testing.T) {
 				}
 				without, flags := plain, []string{arg}
 				if needs := flagPrerequisites[f.Name]; needs != "" {
-					if o := run(t, needs); o.code != exitInvalid {
-						without, flags = o, []string{needs, arg}
+					if o := run(t, strings.Fields(needs)...); o.code != exitInvalid {
+						without, flags = o, append(strings.Fields(needs), arg)
 					}
 				}
 				effect := describeEffect(f.Name, without, run(t, flags...))

@@ -22,12 +22,14 @@ func (a *app) planCommand() *cobra.Command {
 	var c connectionFlags
 	var f outputFormat
 	var spec specFlags
+	var listFiles bool
 	cmd := &cobra.Command{
 		Use: "plan (FILE | -- COMMAND [ARGUMENT...])", Short: "Preview how a job would be scheduled, without submitting it",
 		Long: `Show what the scheduler would do if you submitted a job now. The job is not submitted.
 
 If the job could start, the command shows the nodes that the job would use and the jobs that would
 be preempted. If the job would be pending, the command shows the reason and the expected start time.
+For a job with uploaded code, the command also shows the files, the dependency file and the Python version.
 
 The command accepts the same job file and job flags as "llmos run".`,
 		Example: "  llmos plan train.yaml\n  llmos plan -n 8 --gpus 1 -- python train.py",
@@ -43,7 +45,7 @@ The command accepts the same job file and job flags as "llmos run".`,
 				return err
 			}
 			return a.withSession(cmd, &c, func(ctx context.Context, s *session) error {
-				p := &jobPreparer{a: a, s: s, flags: &spec, timeout: c.timeout, dryRun: true}
+				p := &jobPreparer{a: a, s: s, flags: &spec, timeout: c.timeout, dryRun: true, listsAllFiles: listFiles}
 				if err := p.prepareJobs(ctx, b.specs[0]); err != nil {
 					return err
 				}
@@ -58,6 +60,7 @@ The command accepts the same job file and job flags as "llmos run".`,
 	c.addFlags(cmd)
 	f.addFlag(cmd)
 	cmd.Flags().SortFlags = false
+	cmd.Flags().BoolVar(&listFiles, "files", false, "list every file that would be uploaded, even if there are more than 40")
 	spec.addFlags(cmd.Flags())
 	return cmd
 }

@@ -3,47 +3,45 @@ package cli
 import (
 	"cmp"
 	"context"
-	"crypto/sha256"
 	"fmt"
+	"maps"
 	"os"
+	"path"
 	"path/filepath"
 	"slices"
-	"strconv"
 	"strings"
+	"sync"
 	"time"
 	"unicode/utf8"
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
+	"llmos/agent/envspec"
 	"llmos/cmd/llmos/project"
 	"llmos/cmd/llmos/submit"
 	"llmos/proto/fault"
-	"llmos/proto/humanize"
 	pb "llmos/proto/llmos/v1"
-	"llmos/proto/taskconventions"
 	"llmos/server/jobspec"
-	"llmos/transport/chunk"
-	"llmos/transport/clienttransfer"
 )
 
-// This file sends a job's code with the job if the nodes do not share the working directory.
-
-// Job labels that record the git state of uploaded code.
-const (
-	gitCommitLabel = "git-commit"
-	gitDirtyLabel  = "git-dirty"
-)
+// This file decides which parts of the local project a job needs: its code if the nodes do not share the
+// working directory, and its environment.
 
 // projectFlags holds the flags that override a job's jobspec.Project.
-type projectFlags struct{ code, codeLimit, requirements, setup string }
+type projectFlags struct {
+	code, codeLimit, requirements, setup string
+	extras, groups                       []string
+}
 
-var projectFlagNames = []string{"code", "code-limit", "requirements", "setup"}
+var projectFlagNames = []string{"code", "code-limit", "requirements", "extras", "dependency-groups", "setup"}
 
 func (p *projectFlags) addFlags(f *pflag.FlagSet) {
 	f.StringVar(&p.code, "code", "", "choose how tasks get the working directory: `MODE` is upload, shared, or auto to upload unless the nodes share the directory (default: auto)")
 	f.StringVar(&p.codeLimit, "code-limit", "", "upload at most `SIZE` of code (default: 1Gi)")
-	f.StringVar(&p.requirements, "requirements", "", "install the Python dependencies in `FILE`, or none (default: uv.lock, pyproject.toml or requirements.txt of uploaded code)")
+	f.StringVar(&p.requirements, "requirements", "", "install the Python dependencies in `FILE`, or none (default: uv.lock, pyproject.toml, requirements.txt or setup.py of uploaded code)")
+	f.StringSliceVar(&p.extras, "extras", nil, "also install the project's extras with these comma-separated `NAMES`")
+	f.StringSliceVar(&p.groups, "dependency-groups", nil, "also install the project's dependency groups with these comma-separated `NAMES`")
 	f.StringVar(&p.setup, "setup", "", "run the shell `SCRIPT` once to install further dependencies into $LLMOS_ENV, and cache the result")
 }
 
@@ -52,6 +50,12 @@ func (p *projectFlags) addFlags(f *pflag.FlagSet) {
 func (s *specFlags) setProject(role *pb.RoleSpec, p jobspec.Project, defaultDir string) (errs jobspec.ErrorList) {
 	p.Code = cmp.Or(jobspec.CodeMode(s.project.code), p.Code)
 	p.Requirements, p.Setup = cmp.Or(filepath.ToSlash(s.project.requirements), p.Requirements), cmp.Or(s.project.setup, p.Setup)
+	if len(s.project.extras) > 0 {
+		p.Extras = s.project.extras
+	}
+	if len(s.project.groups) > 0 {
+		p.Groups = s.project.groups
+	}
 	if p.Code == jobspec.CodeUpload && p.Dir == "" && role.Workdir == "" {
 		p.Dir = defaultDir
 	}
@@ -83,19 +87,15 @@ type jobPreparer struct {
 	timeout time.Duration // of one call
 	// dryRun only describes the decisions in notes, and uploads nothing.
 	dryRun bool
+	// listsAllFiles makes a dry run name every file, however many there are.
+	listsAllFiles bool
 	// waitForBuilds makes each job ready to start, instead of dependent on a build job.
 	waitForBuilds bool
 
 	notes     []string
 	inspected map[string]*pb.InspectWorkdirResponse // by request, without the probe
-	uploaded  map[[2]string]*uploadedCode           // by queue and directory
+	projects  map[string]*localProject              // by request
 	imported  map[string]*pb.ArtifactRef            // by request
-}
-
-type uploadedCode struct {
-	ref    *pb.ArtifactRef
-	commit string
-	dirty  bool
 }
 
 func (a *app) newJobPreparer(s *session, r *runFlags, waitForBuilds bool) *jobPreparer {
@@ -105,7 +105,7 @@ func (a *app) newJobPreparer(s *session, r *runFlags, waitForBuilds bool) *jobPr
 // prepareJobs uploads the code of jobs and arranges for their environments, as far as necessary. A job
 // in a shared directory gets the user's active Python environment instead.
 func (p *jobPreparer) prepareJobs(ctx context.Context, specs ...*pb.JobSpec) error {
-	p.inspected, p.uploaded = map[string]*pb.InspectWorkdirResponse{}, map[[2]string]*uploadedCode{}
+	p.inspected, p.projects = map[string]*pb.InspectWorkdirResponse{}, map[string]*localProject{}
 	for _, spec := range specs {
 		if err := p.prepareInputs(ctx, spec); err != nil {
 			return p.s.diagnoseError(err)
@@ -161,31 +161,100 @@ func (p *jobPreparer) prepareRole(ctx context.Context, spec *pb.JobSpec, role *p
 		return nil, false, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "no ready node that matches the job can run uploaded code").
 			Hint("check the nodes with llmos nodes; after an upgrade of the servers and agents, run: llmos upgrade finish")
 	}
+	isUnshared := upload
 	if upload {
 		role.Workdir = ""
 	}
 	if home, _ := os.UserHomeDir(); local.Code != jobspec.CodeUpload && (upload || explicit) && project.IsHomeOrAbove(local.Dir, cmp.Or(p.a.getenv("HOME"), home)) {
+		if local.NamesProjectFiles() {
+			return nil, false, invalidInputf("cannot install dependencies from your home directory, because llmos does not upload that directory").
+				Hint("move the project into a directory of its own, or omit --requirements, --extras and --dependency-groups")
+		}
 		if local.Dir = ""; upload {
 			p.notify("llmos does not upload your home directory, so the job runs in an empty directory; to send your code, submit from the project's directory")
 		}
 	}
-	if upload && local.Dir != "" {
-		if err := p.attachCode(ctx, spec, role, local.Dir); err != nil {
-			return nil, false, err
-		}
-		if local.Requirements == "" && role.Image == "" {
-			local.Requirements = project.DetectRequirements(local.Dir)
-		}
-	} else if nodes.GetSharing() == pb.DirectorySharing_DIRECTORY_SHARING_SHARED {
+	if upload = upload && local.Dir != ""; !upload && nodes.GetSharing() == pb.DirectorySharing_DIRECTORY_SHARING_SHARED {
 		p.notes = append(p.notes, "the nodes share the working directory "+local.Dir+", so llmos uploads no code")
 	}
-	if !local.NamesDependencies() {
-		return nodes, !upload, nil
+	if !upload && !local.NamesDependencies() {
+		return nodes, !isUnshared, nil
 	}
-	if local.Requirements == jobspec.NoRequirements {
-		local.Requirements = ""
+	return nodes, false, p.attachProject(ctx, &environmentRequest{spec: spec, role: role, nodes: nodes, setup: local.Setup}, local, upload)
+}
+
+// attachProject gives a role its code if upload is true, and its environment if it has dependencies.
+func (p *jobPreparer) attachProject(ctx context.Context, r *environmentRequest, local jobspec.Project, upload bool) (err error) {
+	req := project.Request{Dir: local.Dir, HasSetup: local.Setup != "", Scripts: []string{local.Setup}, MaxBytes: p.flags.maxCodeBytes}
+	if local.Requirements != jobspec.NoRequirements && r.role.Image == "" {
+		req.Requirements, req.Detect = local.Requirements, upload || local.SelectsPackages()
+		req.Selection = selectionFlags(local, r.role.Command)
 	}
-	return nodes, false, p.attachEnvironment(ctx, spec, role, local, nodes)
+	for _, name := range slices.Sorted(maps.Keys(r.role.Env)) {
+		if isBuildVariable(name) {
+			req.Scripts = append(req.Scripts, r.role.Env[name])
+		}
+	}
+	if r.project, err = p.openProject(ctx, req); err != nil {
+		return err
+	}
+	switch file := r.project.Requirements; {
+	case project.IsUVProject(file):
+		r.options.Selection = req.Selection
+	case project.IsSetuptoolsProject(file) && len(local.Groups) == 0:
+		r.options.Selection = selectionFlags(local, nil)
+	case local.SelectsPackages():
+		return invalidInputf("cannot install extras or dependency groups from %s", cmp.Or(file, "a directory without a Python project")).
+			Hint("extras need a pyproject.toml with the table [project], or a setup.py; dependency groups need a pyproject.toml; to choose the file, use --requirements")
+	}
+	if r.options.Subdir = r.project.Subdir; upload {
+		err = p.attachCode(ctx, r.spec, r.role, r.project)
+	}
+	if err != nil || r.project.Requirements == "" && local.Setup == "" {
+		return err
+	}
+	return p.attachEnvironment(ctx, r)
+}
+
+// openProject lists a project once for all jobs of a command, and prints the notices about its dependencies.
+func (p *jobPreparer) openProject(ctx context.Context, req project.Request) (*localProject, error) {
+	key := fmt.Sprintf("%#v", req)
+	if p.projects[key] != nil {
+		return p.projects[key], nil
+	}
+	opened, err := project.Open(ctx, req)
+	if err != nil {
+		return nil, err
+	}
+	for _, notice := range opened.Notices {
+		p.notify("%s", notice)
+	}
+	p.projects[key] = &localProject{Project: opened, dir: req.Dir, uploaded: map[snapshotUpload]*pb.ArtifactRef{},
+		gitState: sync.OnceValues(func() (string, bool) { return project.GitState(ctx, req.Dir) })}
+	return p.projects[key], nil
+}
+
+// selectionFlags returns uv's flags for the extras and groups that a job names, and for those that its
+// command requests. For a "uv run" elsewhere in a script, uv installs the packages in the task.
+func selectionFlags(local jobspec.Project, command []string) (flags []string) {
+	for _, name := range local.Extras {
+		flags = append(flags, "--extra="+name)
+	}
+	for _, name := range local.Groups {
+		flags = append(flags, "--group="+name)
+	}
+	if len(command) == 3 && command[1] == "-c" {
+		line, _, _ := strings.Cut(strings.TrimSpace(strings.ReplaceAll(command[2], "\\\n", " ")), "\n")
+		command = strings.Fields(strings.TrimPrefix(line, "exec "))
+	}
+	if len(command) > 0 && path.Base(command[0]) == "uv" {
+		// Only the shell knows what a quoted or expanded argument means.
+		if run := envspec.ParseUVRun(command[1:]); !run.OtherProject && !strings.ContainsAny(strings.Join(run.Selection, ""), "$`'\"\\;&|") {
+			flags = append(flags, run.Selection...)
+		}
+	}
+	slices.Sort(flags)
+	return slices.Compact(flags)
 }
 
 // notify prints a notice, or adds it to the notes of a dry run.
@@ -224,89 +293,6 @@ func (p *jobPreparer) inspectNodes(ctx context.Context, spec *pb.JobSpec, dir st
 	}
 	p.inspected[key] = resp // an older server does not know the call
 	return resp, nil
-}
-
-// attachCode makes a snapshot of dir the working directory of a role.
-func (p *jobPreparer) attachCode(ctx context.Context, spec *pb.JobSpec, role *pb.RoleSpec, dir string) error {
-	code, err := p.uploadCode(ctx, spec, dir)
-	if err != nil {
-		return err
-	}
-	if p.dryRun {
-		role.Workdir = "/" // keeps a relative program path valid
-		if role.Image != "" {
-			role.Workdir = ""
-		}
-		return nil
-	}
-	role.Inputs = append(role.Inputs, &pb.InputSpec{Artifact: code.ref, Path: ".llmos-code", Use: pb.InputUse_INPUT_USE_CODE})
-	if code.commit != "" {
-		if spec.Labels == nil {
-			spec.Labels = map[string]string{}
-		}
-		spec.Labels[gitCommitLabel], spec.Labels[gitDirtyLabel] = code.commit, strconv.FormatBool(code.dirty)
-	}
-	return nil
-}
-
-// uploadCode stores a snapshot of dir in the job's queue.
-func (p *jobPreparer) uploadCode(ctx context.Context, spec *pb.JobSpec, dir string) (*uploadedCode, error) {
-	queue := cmp.Or(spec.Queue, defaultQueueName)
-	if code := p.uploaded[[2]string{queue, dir}]; code != nil {
-		return code, nil
-	}
-	snapshot, err := project.List(ctx, dir, project.Options{MaxBytes: p.flags.maxCodeBytes})
-	if err != nil {
-		return nil, err
-	}
-	for _, notice := range snapshot.Notices() {
-		p.notify("%s", notice)
-	}
-	code, size := &uploadedCode{}, humanize.Plural(snapshot.Files, "file")+", "+humanize.CompactBytes(snapshot.Bytes)
-	p.uploaded[[2]string{queue, dir}] = code
-	if p.dryRun {
-		p.notify("llmos would upload the working directory %s (%s)", dir, size)
-		return code, nil
-	}
-	gitDone := make(chan struct{})
-	go func() { defer close(gitDone); code.commit, code.dirty = project.GitState(ctx, dir) }()
-	defer func() { <-gitDone }()
-	bar := p.a.newTransferProgressBar()
-	defer bar.clear()
-	files, err := chunk.HashEditedListing(ctx, snapshot.Listing, bar.readCounter())
-	if err != nil {
-		return nil, clienttransfer.WrapPushError(dir, err)
-	}
-	req := &pb.PublishArtifactRequest{Name: snapshotArtifactName(queue, dir), AsQueue: queue, Queue: queue, KeepMs: taskconventions.SnapshotRetention.Milliseconds()}
-	sent, err := sendLocalFiles(ctx, p.s, dir, files, req, bar)
-	if err != nil {
-		return nil, err
-	}
-	callCtx, cancel := context.WithTimeout(ctx, p.timeout)
-	defer cancel()
-	resp, err := p.s.PublishArtifact(callCtx, req)
-	if err != nil {
-		return nil, err
-	}
-	bar.clear()
-	p.notify("uploaded the working directory (%s; sent %s)", size, humanize.CompactBytes(sent))
-	code.ref = &pb.ArtifactRef{Name: req.Name, Version: resp.Version, ManifestSha256: req.ManifestSha256}
-	return code, nil
-}
-
-// snapshotArtifactName returns the artifact for the snapshots of one directory on this machine.
-func snapshotArtifactName(queue, dir string) string {
-	const maxBaseBytes, hashBytes = 24, 4
-	host, _ := os.Hostname()
-	sum := sha256.Sum256([]byte(host + "\x00" + dir))
-	base := strings.Map(func(r rune) rune {
-		if r >= 'a' && r <= 'z' || r >= '0' && r <= '9' || r == '-' || r == '_' {
-			return r
-		}
-		return -1
-	}, strings.ToLower(filepath.Base(dir)))
-	base = cmp.Or(strings.Trim(base[:min(len(base), maxBaseBytes)], "-"), "project")
-	return fmt.Sprintf("%s/code/%s-%x", queue, base, sum[:hashBytes])
 }
 
 // prepareProjectCommand returns the command with which the Python SDK sends its working directory with a

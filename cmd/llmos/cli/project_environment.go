@@ -1,171 +1,292 @@
 package cli
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"crypto/rand"
-	"crypto/sha256"
-	"fmt"
+	"encoding/hex"
+	"encoding/json"
 	"maps"
+	"path"
 	"slices"
 	"strings"
 
+	"llmos/agent/envspec"
 	"llmos/cmd/llmos/project"
 	"llmos/proto/fault"
+	"llmos/proto/humanize"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/taskconventions"
 	"llmos/server/jobspec"
 )
 
 // This file gives a job its Python dependencies. A separate job builds the environment and stores it as
-// an artifact, so the build holds no GPUs and moves to another node if its node fails. The names of
-// the job and the artifact contain a hash of the build's inputs, so equal builds happen once.
+// an artifact, so the build holds no GPUs and moves to another node if its node fails. "Cache lookup" in
+// agent/envbuild/DESIGN.md explains the names.
 
-// maxBuildSubmissions limits the attempts to join or start a build that others start and finish
-// at the same time.
-const maxBuildSubmissions = 3
+const (
+	// maxBuildSubmissions limits the attempts to join, await or start a build that others start and finish
+	// at the same time.
+	maxBuildSubmissions = 5
+	// maxOutdatedEnvironments is the number of outdated environments after which the next name depends on
+	// the whole project.
+	maxOutdatedEnvironments = 4
+)
 
-// buildEnvPrefixes start the names of the environment variables that can change a build's result.
-var buildEnvPrefixes = []string{"UV_", "PIP_"}
+// buildVariablePatterns match the environment variables that change a build even if no file mentions them.
+var buildVariablePatterns = []string{"UV_*", "PIP_*", "PATH", "CC", "CXX", "CFLAGS", "CXXFLAGS", "CPPFLAGS", "LDFLAGS", "RUSTFLAGS", "CMAKE_*", "SKBUILD_*", "SETUPTOOLS_*", "HATCH_*",
+	"PDM_*", "POETRY_*", "PBR_*", "CUDA_HOME", "TORCH_CUDA_ARCH_LIST", "PYTORCH_ROCM_ARCH", "FORCE_CUDA", "FLASH_ATTENTION_*", "DS_BUILD_*", "VLLM_TARGET_DEVICE", "VLLM_USE_PRECOMPILED"}
+
+func isBuildVariable(name string) bool {
+	return slices.ContainsFunc(buildVariablePatterns, func(pattern string) bool { matches, _ := path.Match(pattern, name); return matches })
+}
+
+// environmentRequest describes the environment that one role needs.
+type environmentRequest struct {
+	spec    *pb.JobSpec
+	role    *pb.RoleSpec
+	nodes   *pb.InspectWorkdirResponse
+	project *localProject
+	setup   string
+	env     map[string]string // the variables of the build job
+	options envspec.Options   // Versions is set on first use
+}
+
+func (r *environmentRequest) queue() string { return cmp.Or(r.spec.Queue, defaultQueueName) }
 
 // attachEnvironment adds the environment of a project to a role's inputs. It starts a build if the
 // environment does not exist.
-func (p *jobPreparer) attachEnvironment(ctx context.Context, spec *pb.JobSpec, role *pb.RoleSpec, local jobspec.Project, nodes *pb.InspectWorkdirResponse) error {
-	sum, usesCode, err := project.HashDependencies(local.Dir, local.Requirements, local.Setup)
-	if err != nil {
+func (p *jobPreparer) attachEnvironment(ctx context.Context, r *environmentRequest) error {
+	source := cmp.Or(r.project.Requirements, "the setup script")
+	if len(r.options.Selection) > 0 {
+		source += " with " + strings.Join(r.options.Selection, " ")
+	}
+	if err := p.attachWorkspace(ctx, r.spec, r.role, r.project); err != nil {
 		return err
 	}
-	source := cmp.Or(local.Requirements, "the setup script")
 	if p.dryRun {
 		p.notify("llmos would install the dependencies from %s, unless that environment is cached", source)
+		p.notify("the environment would use %s", r.project.DescribePython(r.nodes.GetPlatform()))
 		return nil
 	}
-	h := sha256.New()
-	// The user is part of the hash, so that each user's builds have their own names.
-	_, _ = fmt.Fprintf(h, "%q %q %q %x\n", nodes.Caller, cmp.Or(spec.Queue, defaultQueueName), nodes.Platform, sum)
-	if role.User != "" {
-		_, _ = fmt.Fprintf(h, "user %q\n", role.User)
-	}
-	for _, name := range slices.Sorted(maps.Keys(role.Env)) {
-		if slices.ContainsFunc(buildEnvPrefixes, func(prefix string) bool { return strings.HasPrefix(name, prefix) }) || strings.Contains(local.Setup, name) {
-			_, _ = fmt.Fprintf(h, "%q=%q\n", name, role.Env[name])
-		}
-	}
-	if usesCode {
-		code, err := p.uploadCode(ctx, spec, local.Dir)
-		if err != nil {
-			return err
-		}
-		h.Write(code.ref.ManifestSha256)
-	}
-	const hashBytes = 6
-	in := &pb.InputSpec{Path: taskconventions.EnvironmentDir, Use: pb.InputUse_INPUT_USE_ENVIRONMENT,
-		Artifact: &pb.ArtifactRef{Name: fmt.Sprintf("%s/env-%x", cmp.Or(spec.Queue, defaultQueueName), h.Sum(nil)[:hashBytes])}}
-	build, err := p.findOrStartBuild(ctx, spec, role, local, nodes, in.Artifact)
-	if err != nil {
+	r.setVariables(ctx)
+	in := &pb.InputSpec{Path: taskconventions.EnvironmentDir, Use: pb.InputUse_INPUT_USE_ENVIRONMENT}
+	var build string
+	var err error
+	if in.Artifact, build, err = p.findOrStartBuild(ctx, r); err != nil {
 		return err
 	}
-	role.Inputs = append(role.Inputs, in)
-	if build == "" {
+	if r.role.Inputs = append(r.role.Inputs, in); build == "" {
 		return nil
 	}
 	p.notify("installing the dependencies from %s in job %s", source, build)
 	// Only a batch job can wait for the output of another job.
-	if !p.waitForBuilds && spec.Cron == nil && spec.Kind != pb.JobKind_JOB_KIND_SERVICE {
-		if !slices.ContainsFunc(spec.After, func(d *pb.Dependency) bool { return d.Job == build }) {
-			spec.After = append(spec.After, &pb.Dependency{Job: build})
+	if !p.waitForBuilds && r.spec.Cron == nil && r.spec.Kind != pb.JobKind_JOB_KIND_SERVICE {
+		if !slices.ContainsFunc(r.spec.After, func(d *pb.Dependency) bool { return d.Job == build }) {
+			r.spec.After = append(r.spec.After, &pb.Dependency{Job: build})
 		}
 		return nil
 	}
-	if err := p.a.followBuild(ctx, p.s, build); err != nil {
+	if job, err := p.a.followBuild(ctx, p.s, build); err != nil {
 		return err
+	} else if job.GetState() != pb.JobState_JOB_STATE_SUCCEEDED {
+		return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the dependencies could not be installed: job %s: %s", build, job.GetReason()).
+			Hint("correct the error in the output above, and submit the job again")
 	}
-	if _, err := p.findEnvironment(ctx, spec, role, nodes.Caller, in.Artifact); err != nil || in.Artifact.Version > 0 {
+	found, err := p.findEnvironment(ctx, r, in.Artifact.Name)
+	if in.Artifact = found.GetArtifact(); err != nil || in.Artifact != nil {
 		return err
 	}
 	return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "job %s did not store the environment", build).Hint("for details, run: llmos why %s", build)
 }
 
-// findEnvironment sets the version in ref if the caller has built the environment. Otherwise it returns
-// the ID of the caller's unfinished build, or "".
-func (p *jobPreparer) findEnvironment(ctx context.Context, spec *pb.JobSpec, role *pb.RoleSpec, caller string, ref *pb.ArtifactRef) (build string, err error) {
-	req := &pb.ResolveInputRequest{Queue: cmp.Or(spec.Queue, defaultQueueName), Artifact: ref, Use: pb.InputUse_INPUT_USE_ENVIRONMENT, UnixUser: role.User}
-	found, err := p.resolveInput(ctx, req, caller)
-	ref.Version, ref.ManifestSha256 = found.GetArtifact().GetVersion(), found.GetArtifact().GetManifestSha256()
-	return found.GetJobId(), err
+// setVariables selects the environment variables of the build.
+func (r *environmentRequest) setVariables(ctx context.Context) {
+	r.env, r.options.Variables = map[string]string{}, map[string]string{}
+	maps.Copy(r.env, r.project.VersionVariables(ctx))
+	maps.Copy(r.env, r.role.Env)
+	// These variables can refer to ports, inputs and devices that the build does not have.
+	maps.DeleteFunc(r.env, func(name, value string) bool { return name != "PATH" && strings.Contains(value, "${") })
+	for name, value := range r.env {
+		r.options.Variables[name] = envspec.Digest(value)
+	}
 }
 
-// findOrStartBuild returns the ID of a job that builds the environment ref. If the environment exists,
-// it sets the version in ref and returns "".
-func (p *jobPreparer) findOrStartBuild(ctx context.Context, spec *pb.JobSpec, role *pb.RoleSpec, local jobspec.Project, nodes *pb.InspectWorkdirResponse, ref *pb.ArtifactRef) (string, error) {
-	for attempt := 1; ; attempt++ {
-		if running, err := p.findEnvironment(ctx, spec, role, nodes.Caller, ref); err != nil || running != "" || ref.Version > 0 {
-			return running, err
+// firstKey returns a digest of everything that is known to affect the build before it runs.
+func (r *environmentRequest) firstKey() (string, error) {
+	variables := envspec.VariablesIn([]byte(r.setup), r.options.Variables)
+	for name, digest := range r.options.Variables {
+		if isBuildVariable(name) {
+			variables[name] = digest
 		}
-		build := newBuildSpec(spec, role, local, ref.Name, nodes.Platform)
-		if attempt == maxBuildSubmissions { // another user's job has the name
-			build.Name += "-" + strings.ToLower(rand.Text()[:6])
+	}
+	for _, use := range r.role.Secrets {
+		if isBuildVariable(use.Name) {
+			variables[use.Name] = use.Secret
 		}
-		if local.Dir != "" {
-			if err := p.attachCode(ctx, build, build.Roles[0], local.Dir); err != nil {
-				return "", err
+	}
+	files, err := r.project.Key()
+	// The user is part of the key, so that each user's builds have their own names.
+	return envspec.Digest(r.nodes.GetCaller(), r.queue(), r.nodes.GetPlatform(), r.role.User, r.setup, r.options.Selection, variables, files), err
+}
+
+// measure returns the project's digests for the named inputs.
+func (r *environmentRequest) measure(ctx context.Context, names []string) (envspec.Inputs, error) {
+	if r.options.Versions == nil && slices.Contains(names, envspec.GitTagsInput) {
+		r.options.Versions = r.project.Versions(ctx)
+	}
+	return envspec.Measure(r.project.Tree(), r.options, names)
+}
+
+// checkInputs compares the recorded inputs of the environment with the given key to the project. It returns
+// "" if the environment is valid, and otherwise the key to try next and the names of the changed inputs.
+// outdated counts the environments that were rejected before.
+func (r *environmentRequest) checkInputs(ctx context.Context, key string, recorded []*pb.BuildInput, outdated int) (next string, changed []string, err error) {
+	var names []string
+	for _, in := range recorded {
+		names = append(names, in.Name)
+	}
+	if len(recorded) == 0 && outdated == 0 { // an earlier release has built the environment
+		names = r.project.GuessedInputs()
+	}
+	current, err := r.measure(ctx, names)
+	for _, in := range recorded {
+		if current[in.Name] != hex.EncodeToString(in.Digest) {
+			changed = append(changed, in.Name)
+		}
+	}
+	if err != nil || len(names) == 0 || len(recorded) > 0 && len(changed) == 0 || outdated >= maxOutdatedEnvironments {
+		return "", nil, err
+	}
+	if outdated+1 == maxOutdatedEnvironments {
+		current, err = r.measure(ctx, []string{envspec.TreeInput + ".", envspec.GitTagsInput})
+		key = envspec.Digest(key, r.options.Variables)
+	}
+	return envspec.Digest(key, current), changed, err
+}
+
+// findEnvironment returns the caller's environment with the given name, or else the caller's unfinished build.
+func (p *jobPreparer) findEnvironment(ctx context.Context, r *environmentRequest, name string) (*pb.ResolveInputResponse, error) {
+	req := &pb.ResolveInputRequest{Queue: r.queue(), Artifact: &pb.ArtifactRef{Name: name}, Use: pb.InputUse_INPUT_USE_ENVIRONMENT, UnixUser: r.role.User}
+	return p.resolveInput(ctx, req, r.nodes.GetCaller())
+}
+
+// findOrStartBuild returns a valid environment. If none exists, ref has only a name, and build is the ID of
+// the job that builds the environment.
+func (p *jobPreparer) findOrStartBuild(ctx context.Context, r *environmentRequest) (ref *pb.ArtifactRef, build string, err error) {
+	const nameDigits = 12
+	key, err := r.firstKey()
+	var changed []string
+	for attempt, outdated := 1, 0; err == nil; {
+		ref = &pb.ArtifactRef{Name: r.queue() + "/env-" + key[:nameDigits]}
+		var found *pb.ResolveInputResponse
+		if found, err = p.findEnvironment(ctx, r, ref.Name); err != nil {
+			break
+		}
+		if found.GetArtifact() != nil {
+			if key, changed, err = r.checkInputs(ctx, key, found.BuildInputs, outdated); key == "" {
+				return found.Artifact, "", err
+			}
+			outdated++
+			continue
+		}
+		isLast := attempt == maxBuildSubmissions
+		if build, err = p.joinOrStartBuild(ctx, r, ref.Name, found.GetJobId(), isLast); build != "" && len(changed) > 0 {
+			p.notify("the cached environment is out of date: %s", describeChangedInputs(changed))
+		}
+		if build != "" || isLast {
+			break
+		}
+		if attempt++; fault.Kind(err) == pb.ErrorKind_ERROR_KIND_CONFLICT {
+			err = nil
+		}
+	}
+	return ref, build, err
+}
+
+func describeChangedInputs(names []string) string {
+	const maxShown = 3
+	var parts []string
+	for _, name := range names {
+		parts = append(parts, envspec.DescribeInput(name))
+	}
+	return "the build depends on " + humanize.TruncatedList(slices.Compact(parts), maxShown)
+}
+
+// joinOrStartBuild returns the ID of a job that builds the artifact from this project. running is the
+// caller's unfinished build of the artifact, or "". If that build has other files, only its result shows
+// whether they matter, so joinOrStartBuild waits for the build and returns "". With isLast, it always
+// starts a build instead.
+func (p *jobPreparer) joinOrStartBuild(ctx context.Context, r *environmentRequest, artifact, running string, isLast bool) (string, error) {
+	build, err := p.newBuildSpec(ctx, r, artifact)
+	if err != nil {
+		return "", err
+	}
+	callCtx, cancel := context.WithTimeout(ctx, p.timeout)
+	defer cancel()
+	if running != "" && !isLast {
+		view, err := p.s.GetJob(callCtx, &pb.GetJobRequest{JobId: running})
+		if err != nil {
+			return "", err
+		}
+		if roles := view.GetJob().GetSpec().GetRoles(); len(roles) == 1 && r.buildsSameEnvironment(roles[0], build.Roles[0]) {
+			return running, nil
+		}
+		p.notify("waiting for job %s, which is building the environment for an earlier version of the project", running)
+		_, err = p.a.followBuild(ctx, p.s, running)
+		return "", err
+	}
+	if isLast { // another job has the name
+		build.Name += "-" + strings.ToLower(rand.Text()[:6])
+	}
+	resp, err := p.s.SubmitJob(callCtx, &pb.SubmitJobRequest{RequestId: newRequestID(), Spec: build})
+	return resp.GetJobId(), err
+}
+
+// buildsSameEnvironment reports whether two builds with the same key have the same files, and differ only
+// in variables that no file mentions.
+func (r *environmentRequest) buildsSameEnvironment(a, b *pb.RoleSpec) bool {
+	differing := map[string]string{}
+	for _, env := range []map[string]string{a.Env, b.Env} {
+		for name := range env {
+			if a.Env[name] != b.Env[name] && name != envspec.OptionsEnv {
+				differing[name] = ""
 			}
 		}
-		callCtx, cancel := context.WithTimeout(ctx, p.timeout)
-		resp, err := p.s.SubmitJob(callCtx, &pb.SubmitJobRequest{RequestId: newRequestID(), Spec: build})
-		cancel()
-		if fault.Kind(err) != pb.ErrorKind_ERROR_KIND_CONFLICT || attempt == maxBuildSubmissions {
-			return resp.GetJobId(), err
-		}
 	}
+	t := r.project.Tree()
+	return slices.EqualFunc(a.Inputs, b.Inputs, func(a, b *pb.InputSpec) bool {
+		return bytes.Equal(a.GetArtifact().GetManifestSha256(), b.GetArtifact().GetManifestSha256())
+	}) && len(t.MentionedVariables(t.Names(t.Has), differing)) == 0
 }
 
-// newBuildSpec returns the job that builds the environment of a role. The job has the role's user,
-// variables and secrets, so that it can reach private package indexes.
-func newBuildSpec(spec *pb.JobSpec, role *pb.RoleSpec, local jobspec.Project, artifact, platform string) *pb.JobSpec {
+// newBuildSpec uploads the project, and returns the job that builds its environment. The job has the role's
+// user, variables and secrets, so that it can reach private package indexes.
+func (p *jobPreparer) newBuildSpec(ctx context.Context, r *environmentRequest, artifact string) (*pb.JobSpec, error) {
+	if r.options.Versions == nil {
+		r.options.Versions = r.project.Versions(ctx)
+	}
+	options, err := json.Marshal(r.options)
+	if err != nil {
+		return nil, err
+	}
 	quote := func(s string) string { return "'" + strings.ReplaceAll(s, "'", `'\''`) + "'" }
-	build := &pb.JobSpec{Name: jobspec.BuildJobName(artifact), Kind: pb.JobKind_JOB_KIND_BATCH, Queue: spec.Queue, Priority: spec.Priority, Reservation: spec.Reservation, LostAfterMs: spec.LostAfterMs,
-		Framework: pb.Framework_FRAMEWORK_NONE, Placement: &pb.PlacementSpec{Where: spec.GetPlacement().GetWhere()},
-		Roles: []*pb.RoleSpec{{Name: jobspec.DefaultRoleName, Count: 1, User: role.User, Secrets: role.Secrets, Env: maps.Clone(role.Env),
-			Command: []string{"/bin/sh", "-c", `exec "$LLMOS_PROGRAM" build-env ` + quote(local.Requirements) + " " + quote(local.Setup)},
-			Outputs: []*pb.OutputSpec{{Artifact: artifact, Path: taskconventions.EnvironmentDir, KeepMs: taskconventions.SnapshotRetention.Milliseconds()}}}}}
-	// These variables can refer to ports, inputs and devices that the build does not have.
-	maps.DeleteFunc(build.Roles[0].Env, func(name, value string) bool { return name != "PATH" && strings.Contains(value, "${") })
-	jobspec.AddNodeCondition(build, taskconventions.PlatformLabel, platform)
-	return build
-}
-
-// followBuild copies the log of a build job to standard error until the job has finished. It returns an
-// error unless the job has succeeded.
-func (a *app) followBuild(ctx context.Context, s *session, id string) error {
-	to := *a
-	to.out, to.outTTY = a.errOut, a.errTTY
-	view, err := s.FindJob(ctx, id)
-	if err == nil {
-		err = to.printLogsOrExplainEmpty(ctx, s, view.Job, &pb.ReadLogsRequest{JobId: id, Rank: allRanks, Follow: true}, false, false, false)
+	script := `exec "$LLMOS_PROGRAM" build-env ` + quote(r.project.Requirements) + " " + quote(r.setup)
+	if r.options.NeedsCurrentAgent() || project.IsSetuptoolsProject(r.project.Requirements) {
+		script += " 'this project needs a newer agent'"
 	}
-	if ctx.Err() == nil { // the result is needed even if the log is unavailable
-		err = s.WatchJob(ctx, id, func(v *pb.JobView) error { view = v; return nil })
+	role := &pb.RoleSpec{Name: jobspec.DefaultRoleName, Count: 1, User: r.role.User, Secrets: r.role.Secrets, Env: maps.Clone(r.env), Command: []string{"/bin/sh", "-c", script},
+		Outputs: []*pb.OutputSpec{{Artifact: artifact, Path: taskconventions.EnvironmentDir, KeepMs: taskconventions.SnapshotRetention.Milliseconds()}}}
+	role.Env[envspec.OptionsEnv] = string(options)
+	build := &pb.JobSpec{Name: jobspec.BuildJobName(artifact), Kind: pb.JobKind_JOB_KIND_BATCH, Queue: r.spec.Queue, Priority: r.spec.Priority, Reservation: r.spec.Reservation,
+		LostAfterMs: r.spec.LostAfterMs, Framework: pb.Framework_FRAMEWORK_NONE, Placement: &pb.PlacementSpec{Where: r.spec.GetPlacement().GetWhere()}, Roles: []*pb.RoleSpec{role}}
+	jobspec.AddNodeCondition(build, taskconventions.PlatformLabel, r.nodes.GetPlatform())
+	if r.project.Code == nil {
+		return build, nil
 	}
-	switch {
-	case ctx.Err() != nil:
-		a.eprintf("detached; job %s continues to install the dependencies\n", id)
-		return exitStatus(exitInterrupted)
-	case err != nil:
-		return s.diagnoseError(err)
-	case view.GetJob().GetState() != pb.JobState_JOB_STATE_SUCCEEDED:
-		return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the dependencies could not be installed: job %s: %s", id, view.GetJob().GetReason()).
-			Hint("correct the error in the output above, and submit the job again")
+	if err := p.attachCode(ctx, build, role, r.project); err != nil {
+		return nil, err
 	}
-	return nil
-}
-
-// printBuildLogs copies the logs of the jobs that build a job's environments to standard error.
-func (a *app) printBuildLogs(ctx context.Context, s *session, spec *pb.JobSpec, req *pb.ReadLogsRequest) {
-	to := *a
-	to.out, to.outTTY = a.errOut, a.errTTY
-	for _, id := range jobspec.EnvironmentBuilds(spec) {
-		// The job's own log matters more, and the build's log may have been deleted.
-		_, _ = to.printJobLogs(ctx, s, &pb.ReadLogsRequest{JobId: id, Rank: allRanks, Follow: req.Follow, TailLines: req.TailLines, SinceMs: req.SinceMs}, false, false, false)
-	}
+	return build, p.attachWorkspace(ctx, build, role, r.project)
 }

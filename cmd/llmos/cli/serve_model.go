@@ -52,7 +52,7 @@ func (a *app) serveHubModel(cmd *cobra.Command, o *serveFlags, url string, engin
 	if !cmd.Flags().Changed("name") {
 		spec.Name = jobspec.ServiceNameFromCommand([]string{"vllm", "serve", repo.Name})
 	}
-	if local := flags.projects[role]; flags.workdir == "" && flags.project.code == "" && flags.project.requirements == "" {
+	if local := flags.projects[role]; flags.workdir == "" && flags.project.code == "" && flags.project.requirements == "" && !local.SelectsPackages() {
 		role.Workdir, local.Dir = "", ""
 		flags.projects[role] = local
 	}

@@ -8,6 +8,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"llmos/agent/device/nvidia"
+	"llmos/agent/envbuild"
 	"llmos/agent/exec"
 	"llmos/agent/mpi"
 	"llmos/agent/selftest"
@@ -31,6 +32,8 @@ func prepareProcess() {
 			os.Exit(selftest.Main(os.Args[2:], os.Stdout))
 		case hosthub.Subcommand:
 			os.Exit(hosthub.Main(os.Args[2:]))
+		case envbuild.UVCommand:
+			os.Exit(envbuild.UVMain(os.Args[2:]))
 		case mpi.TaskCommand, mpi.LauncherCommand, mpi.RankCommand:
 			os.Exit(mpi.Main(os.Args[1], os.Args[2:]))
 		}

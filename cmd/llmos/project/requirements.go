@@ -1,127 +1,163 @@
 package project
 
 import (
-	"crypto/sha256"
-	"errors"
+	"cmp"
 	"fmt"
-	"hash"
-	"io/fs"
-	"os"
 	"path"
 	"path/filepath"
+	"slices"
 	"strings"
 
 	"llmos/proto/fault"
-	"llmos/proto/lazyregexp"
 	pb "llmos/proto/llmos/v1"
 )
 
-const (
-	maxDependencyFileBytes = 32 << 20
-	maxDependencyFiles     = 256
-)
+// This file chooses the file that lists a project's Python dependencies.
+
+// otherManager is a package manager whose files llmos does not install by itself.
+type otherManager struct {
+	files []string
+	setup string // a script that installs them, or ""; %s stands for the file
+}
 
 var (
-	// A pyproject.toml without dependencies usually contains only the settings of tools.
-	projectDependenciesPattern = lazyregexp.New(`(?ms)^\[project\].*^(dependencies\s*=|dynamic\s*=[^\]]*"dependencies")`)
-	// includePattern matches a requirements line that names another requirements or constraints file.
-	includePattern = lazyregexp.New(`(?m)^\s*(?:-r|-c|--requirement|--constraint)[\s=]*([^\s#]+)`)
-	// editablePattern matches the path of a local package that is installed in editable mode.
-	editablePattern = lazyregexp.New(`(?m)^\s*(?:-e|--editable)[\s=]+([^\s#\[:]+)|\beditable = "([^"]+)"`)
-	// localPackagePattern matches a local package that is copied into the environment.
-	localPackagePattern = lazyregexp.New(`(?m)^\s*(?:\.|[\w./-]+\.(?:whl|tar\.gz|zip)\s*$|[\w.-]+/|(?:-f|--find-links)[\s=]+[^h\s])|@\s*(?:file:|\.)|= \{ *(?:directory|path) = "`)
-	wordPattern         = lazyregexp.New(`[\w./-]+`)
+	poetry        = otherManager{[]string{"poetry.lock"}, `uvx poetry install`}
+	otherManagers = []otherManager{poetry,
+		{[]string{"pdm.lock"}, ""},
+		{[]string{"Pipfile.lock", "Pipfile"}, `uvx pipenv install`},
+		{[]string{"environment.yml", "environment.yaml"}, `rm -r "$LLMOS_ENV" && micromamba create -y -p "$LLMOS_ENV" -f %s`},
+		{[]string{"pixi.toml"}, ""},
+	}
 )
 
-// packageFiles are the files that declare a Python package's dependencies and entry points.
-var packageFiles = []string{"pyproject.toml", "setup.py", "setup.cfg"}
-
-// DetectRequirements returns the name of the file in dir that lists the project's Python
-// dependencies, or "".
-func DetectRequirements(dir string) string {
-	for _, name := range []string{"uv.lock", "pyproject.toml", "requirements.txt"} {
-		text, err := readText(filepath.Join(dir, name), maxDependencyFileBytes)
-		if err == nil && (name != "pyproject.toml" || projectDependenciesPattern().MatchString(text)) {
-			return name
-		}
+// advice returns how to install file.
+func (m otherManager) advice(file string) string {
+	if m.setup == "" {
+		return "export the dependencies in pip's format and name that file with --requirements, or use an image"
 	}
-	return ""
+	return "to install it, use: --requirements none --setup '" + strings.ReplaceAll(m.setup, "%s", file) + "'"
 }
 
-// HashDependencies returns a hash of the files in dir from which an environment is built: the
-// requirements, the files that those include, and the files that the setup script names. dir,
-// requirements and setup may be empty.
-//
-// usesCode is true if the requirements install a copy of a local package, so that any change of the
-// code can change the environment.
-func HashDependencies(dir, requirements, setup string) (sum []byte, usesCode bool, err error) {
-	h := &dependencyHasher{dir: dir, hash: sha256.New(), seen: map[string]bool{}}
-	_, _ = fmt.Fprintf(h.hash, "%q %q\n", requirements, setup)
-	if dir == "" {
-		return h.hash.Sum(nil), false, nil
+// detectRequirements returns the dependency file of the working directory, or "". The notices name the
+// files that may list other dependencies. has reports whether the directory has a file.
+func detectRequirements(r Request, has func(name string) bool) (file string, notices []string) {
+	var p *pyproject
+	var parseErr error
+	if has("pyproject.toml") {
+		p, parseErr = readPyproject(r.Dir)
 	}
-	if requirements != "" {
-		if _, err := os.Stat(filepath.Join(dir, requirements)); errors.Is(err, fs.ErrNotExist) {
-			return nil, false, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the requirements file %s does not exist in %s", requirements, dir).Hint("check the path")
-		}
-		h.addRequirements(requirements)
-		for _, name := range []string{"uv.toml", ".python-version"} {
-			h.addFile(name)
-		}
-		if base := path.Base(requirements); base == "uv.lock" || base == "pyproject.toml" {
-			h.addPackage(path.Dir(requirements))
-		}
+	uvFile := "pyproject.toml"
+	if has("uv.lock") {
+		uvFile = "uv.lock"
 	}
-	for _, word := range wordPattern().FindAllString(setup, maxDependencyFiles) {
-		// A directory, as in "pip install ./lib", is too large to hash separately.
-		if info, err := os.Stat(filepath.Join(dir, word)); err == nil && filepath.IsLocal(word) {
-			h.usesCode = h.usesCode || info.IsDir()
-			h.addFile(word)
+	// uv cannot install a Poetry project that has no table [project] or is not a package.
+	needsPoetry := p != nil && p.Tool.Poetry != nil && !has("uv.lock") &&
+		(len(p.Tool.Poetry.Dependencies) > 0 && !p.listsDependencies() || p.Tool.Poetry.PackageMode != nil && !*p.Tool.Poetry.PackageMode)
+	isProject := p != nil && p.Project != nil && !needsPoetry
+	switch dir, _ := filepath.EvalSymlinks(r.Dir); {
+	case isProject && (p.listsDependencies() || len(r.Selection) > 0), p != nil && findWorkspace(dir, p) != nil:
+		if file = uvFile; has("requirements.txt") && p.Project != nil && !slices.Contains(p.Project.Dynamic, "dependencies") {
+			notices = append(notices, "using "+file+" instead of requirements.txt; to change this, use --requirements requirements.txt")
 		}
+	case has("requirements.txt"):
+		file = "requirements.txt"
+	case needsPoetry:
+	case isProject && (has("uv.lock") || p.BuildSystem != nil || p.Project.Dependencies != nil && p.Tool.Pixi == nil), p != nil && has("uv.lock"), parseErr != nil:
+		file = uvFile
+	case has("setup.py") && mentions(filepath.Join(r.Dir, "setup.py"), "setuptools", "distutils", "skbuild"):
+		file = "setup.py"
+	case has("setup.cfg") && p != nil && mentions(filepath.Join(r.Dir, "setup.cfg"), "[options]"):
+		file = "setup.cfg"
+	case has("pylock.toml"):
+		file = "pylock.toml"
 	}
-	return h.hash.Sum(nil), h.usesCode, nil
+	if parseErr != nil {
+		notices = append(notices, fmt.Sprintf("cannot read pyproject.toml: %v", parseErr))
+	}
+	if !r.HasSetup && file != "uv.lock" && file != "requirements.txt" {
+		notices = append(notices, unusedFileNotices(r.Dir, file, needsPoetry, p, has)...)
+	}
+	return file, notices
 }
 
-type dependencyHasher struct {
-	dir      string
-	hash     hash.Hash
-	seen     map[string]bool
-	usesCode bool
+// unusedFileNotices names the dependencies that llmos does not install if it uses file.
+func unusedFileNotices(dir, file string, needsPoetry bool, p *pyproject, has func(string) bool) (notices []string) {
+	for _, m := range otherManagers {
+		if i := slices.IndexFunc(m.files, has); i >= 0 {
+			notices = append(notices, "not installing "+m.files[i]+"; "+m.advice(m.files[i]))
+		}
+	}
+	if needsPoetry && !has("poetry.lock") {
+		notices = append(notices, "not installing the Poetry project in pyproject.toml; "+poetry.advice(""))
+	}
+	if file != "" || len(notices) > 0 {
+		return notices
+	}
+	if p != nil && p.Tool.Pixi != nil {
+		return []string{"not installing the pixi project in pyproject.toml; " + otherManager{}.advice("")}
+	}
+	if p != nil && len(p.requirements()) > 0 {
+		return []string{"pyproject.toml has only extras or dependency groups; to install them, use --extras or --dependency-groups"}
+	}
+	if others := slices.DeleteFunc(globDirs(dir, []string{"requirements*.txt", "requirements*.in", "requirements/*.txt"}), func(f string) bool { return !has(relativeName(dir, f)) }); len(others) > 0 {
+		return []string{"the directory has no requirements.txt; to install another file, use: --requirements " + relativeName(dir, others[0])}
+	}
+	repository := findRepository(dir)
+	for parent := dir; repository != "" && parent != repository; {
+		parent = filepath.Dir(parent)
+		for _, name := range []string{"uv.lock", "requirements.txt", "pyproject.toml", "setup.py"} {
+			if at := filepath.Join(parent, name); isFile(at) {
+				return []string{"not installing " + relativeName(dir, at) + ", which is outside the working directory; to install it, submit the job from " + parent}
+			}
+		}
+	}
+	return nil
 }
 
-// addFile hashes a file and returns its text. It returns "" if the file is missing or was added before.
-func (h *dependencyHasher) addFile(name string) string {
-	name = path.Clean(name)
-	if h.seen[name] || !filepath.IsLocal(name) {
-		return ""
+func mentions(file string, words ...string) bool {
+	text, _ := readText(file, maxDependencyFileBytes)
+	return slices.ContainsFunc(words, func(word string) bool { return strings.Contains(text, word) })
+}
+
+// checkRequirementsFile returns an error if the user has named the file of another package manager.
+func checkRequirementsFile(file string) error {
+	for _, m := range otherManagers {
+		if slices.Contains(m.files, path.Base(file)) {
+			return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "neither pip nor uv can install %s", file).Hint("%s", m.advice(file))
+		}
 	}
-	h.seen[name] = true
-	text, err := readText(filepath.Join(h.dir, name), maxDependencyFileBytes)
-	if len(text) >= maxDependencyFileBytes || len(h.seen) > maxDependencyFiles {
-		h.usesCode = true // the snapshot's digest covers the rest
-		return ""
+	return nil
+}
+
+// IsUVProject reports whether a dependency file is installed with "uv sync".
+func IsUVProject(file string) bool {
+	return slices.Contains([]string{"uv.lock", "pyproject.toml"}, path.Base(file))
+}
+
+// IsSetuptoolsProject reports whether a dependency file is installed as an editable package.
+func IsSetuptoolsProject(file string) bool {
+	return slices.Contains([]string{"setup.py", "setup.cfg"}, path.Base(file))
+}
+
+// DescribePython describes which Python a build would use on nodes with the given task platform.
+func (p *Project) DescribePython(platform string) string {
+	for _, flag := range slices.Backward(p.request.Selection) {
+		if version, ok := strings.CutPrefix(flag, "--python="); ok {
+			return "Python " + version + ", which the command requests"
+		}
 	}
-	if err == nil {
-		_, _ = fmt.Fprintf(h.hash, "%q %d\n%s", name, len(text), text)
+	if pin := p.references.pythonPin; pin != "" && p.Tree().Has(p.treeName(pin)) {
+		text, _ := readText(pin, maxDependencyFileBytes)
+		for line := range strings.Lines(text) {
+			if line = strings.TrimSpace(line); line != "" && line[0] != '#' {
+				return "Python " + line + " from " + relativeName(p.references.dir, pin)
+			}
+		}
+	}
+	_, version, _ := strings.Cut(platform, "-python")
+	text := "the nodes' Python " + cmp.Or(version, "3")
+	if project, _ := readPyproject(filepath.Join(p.request.Dir, path.Dir(p.Requirements))); p.request.Dir != "" && project != nil && project.Project != nil && project.Project.RequiresPython != "" {
+		text += ", or another version if requires-python " + project.Project.RequiresPython + " excludes it"
 	}
 	return text
-}
-
-func (h *dependencyHasher) addPackage(dir string) {
-	for _, name := range packageFiles {
-		h.addFile(path.Join(dir, name))
-	}
-}
-
-func (h *dependencyHasher) addRequirements(name string) {
-	text := h.addFile(name)
-	h.usesCode = h.usesCode || localPackagePattern().MatchString(text)
-	for _, m := range editablePattern().FindAllStringSubmatch(text, maxDependencyFiles) {
-		h.addPackage(m[1] + m[2])
-	}
-	for _, m := range includePattern().FindAllStringSubmatch(text, maxDependencyFiles) {
-		if !strings.Contains(m[1], "://") {
-			h.addRequirements(path.Join(path.Dir(name), m[1]))
-		}
-	}
 }

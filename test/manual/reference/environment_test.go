@@ -83,8 +83,8 @@ var taskVariables = map[string][]envRow{
 	"files": {
 		{"LLMOS_TASK_DIR", inEveryTask, "The task's private directory on the node."},
 		{"LLMOS_JOB_DIR", "The agent runs with `--shared-dir`.", "The job's directory on the shared filesystem. All tasks and attempts of the job use the same directory."},
-		{"LLMOS_ENV", inBuiltEnv, "The directory of the [built environment](../jobs/code.md#python-dependencies). Its `bin` directory is first in `PATH`, and `VIRTUAL_ENV` has the same value."},
-		{"UV_PROJECT_ENVIRONMENT UV_NO_SYNC", inBuiltEnv, "Settings that make `uv run` use the built environment without changing it."},
+		{"LLMOS_ENV", inBuiltEnv, "The directory of the [built environment](../jobs/dependencies.md). Its `bin` directory is first in `PATH`, and `VIRTUAL_ENV` has the same value."},
+		{"UV_PROJECT_ENVIRONMENT UV_NO_SYNC", inBuiltEnv, "Settings that make `uv run` use the built environment. uv installs packages only for a command that [requests other extras or groups](../jobs/dependencies.md#extras-and-dependency-groups)."},
 		{"LLMOS_INPUTS", "The role has `inputs`.", "The directory that contains the task's [input artifacts](../jobs/data.md)."},
 		{"LLMOS_SECRETS", "The role has `secrets`.", "The directory that contains one file for each [secret](../jobs/secrets.md)."},
 		{"LLMOS_PROGRAM", inEveryTask, "The path of the `llmos` binary."},
@@ -173,8 +173,8 @@ var taskVariables = map[string][]envRow{
 
 // jobVariables describes the variables that change the behavior of llmos when a job sets them.
 var jobVariables = []envRow{
-	{"PIP_INDEX_URL UV_DEFAULT_INDEX", "", "llmos installs the job's dependencies from this package index, with either pip or uv."},
-	{"PIP_EXTRA_INDEX_URL UV_INDEX", "", "llmos also searches this package index, with either pip or uv."},
+	{"UV_DEFAULT_INDEX UV_INDEX_URL UV_INDEX UV_EXTRA_INDEX_URL UV_FIND_LINKS UV_CONSTRAINT UV_BUILD_CONSTRAINT UV_INSECURE_HOST PIP_CONFIG_FILE", "",
+		"llmos applies the setting when it installs the job's dependencies, [with either pip or uv](../jobs/dependencies.md#pip-and-uv-settings). The same holds for the `PIP_` variables, such as `PIP_INDEX_URL`."},
 	{"OMP_PROC_BIND OMP_PLACES GOMP_CPU_AFFINITY KMP_AFFINITY", "", "llmos does not pin the task to the CPUs that are closest to the task's GPUs."},
 	{"HF_HOME HUGGINGFACE_HUB_CACHE TRITON_HOME", "", "llmos does not redirect the variable's library (Hugging Face or Triton) to the [shared cache](#caches)."},
 }
@@ -194,6 +194,7 @@ var programVariables = []envRow{
 	{"PATH VIRTUAL_ENV CONDA_PREFIX", "CLI", "The CLI detects your active Python environment from these variables and activates that environment in the job's tasks."},
 	{"PYTHONPATH", "Python SDK", "`llmos.submit` and `llmos.map` pass your `PYTHONPATH` to the remote function."},
 	{"OMPI_COMM_WORLD_RANK OMPI_COMM_WORLD_SIZE", "Python SDK", "If `mpirun` starts several ranks inside a job's only task, the SDK reads the rank and the world size from these variables."},
+	{"GIT_CONFIG_GLOBAL GIT_CONFIG_SYSTEM GIT_CONFIG_NOSYSTEM", "CLI", "As for git, these variables select the configuration that names your [global ignore file](../jobs/code.md#choose-the-files)."},
 	{"NO_COLOR", "CLI", "Any non-empty value disables colored output."},
 	{"TERM", "CLI", "The value `dumb` disables colored output."},
 	{"DISPLAY WAYLAND_DISPLAY", "CLI", "On Linux, `llmos notebook` opens a browser only if one of these variables is set."},
@@ -219,13 +220,20 @@ var programVariables = []envRow{
 // undocumentedNames lists the names that the scan finds but that the page omits.
 var undocumentedNames = strings.Fields(strings.Join([]string{
 	// Variables that one llmos process passes to another.
-	"LLMOS_MPI_STATE LLMOS_MPI_OUT OMPI_COMM_WORLD_LOCAL_SIZE GOMAXPROCS CUDA_CACHE_DISABLE FUNCTION_CALL",
+	"LLMOS_MPI_STATE LLMOS_MPI_OUT OMPI_COMM_WORLD_LOCAL_SIZE GOMAXPROCS CUDA_CACHE_DISABLE FUNCTION_CALL BUILD_OPTIONS_FOR_LLMOS",
 	// The name of a secret, and GGUF quantizations.
 	"HF_TOKEN Q4_K_M Q8_0",
 	// Inference engines read these variables; see docs/serving/engines.md.
 	"LLAMA_API_KEY VLLM_API_KEY",
 	// Settings of the installers that build an environment.
-	"PIP_DISABLE_PIP_VERSION_CHECK UV_LINK_MODE UV_PYTHON_INSTALL_DIR",
+	"PIP_DISABLE_PIP_VERSION_CHECK PIP_REQUIRE_HASHES PIP_ROOT_USER_ACTION HTTP_PROXY HTTPS_PROXY SSL_CERT_FILE SSL_CLIENT_CERT PDM_BUILD_SCM_VERSION",
+	"UV_CACHE_DIR UV_HTTP_RETRIES UV_HTTP_TIMEOUT UV_INDEX_STRATEGY UV_LINK_MODE UV_NATIVE_TLS UV_NO_CACHE UV_NO_PROGRESS UV_PRERELEASE UV_PROJECT",
+	"UV_PYTHON_INSTALL_DIR UV_REQUIRE_HASHES UV_SYSTEM_CERTS",
+	// Settings of compilers, which are part of an environment's cache key.
+	"CUDA_HOME FORCE_CUDA PYTORCH_ROCM_ARCH TORCH_CUDA_ARCH_LIST VLLM_TARGET_DEVICE VLLM_USE_PRECOMPILED",
+	// Variables that the CLI removes when it runs git.
+	"GIT_ALTERNATE_OBJECT_DIRECTORIES GIT_COMMON_DIR GIT_CONFIG GIT_DIR GIT_GLOB_PATHSPECS GIT_GRAFT_FILE GIT_ICASE_PATHSPECS GIT_IMPLICIT_WORK_TREE GIT_INDEX_FILE",
+	"GIT_LITERAL_PATHSPECS GIT_NAMESPACE GIT_NOGLOB_PATHSPECS GIT_OBJECT_DIRECTORY GIT_PREFIX GIT_QUARANTINE_PATH GIT_SHALLOW_FILE GIT_WORK_TREE",
 	// Suffixes of the variables that configure Apptainer.
 	"PREPEND_PATH APPEND_PATH DOCKER_USERNAME DOCKER_PASSWORD",
 	// An instance of LLMOS_PORT_NAME.

@@ -1,0 +1,132 @@
+package content
+
+import (
+	"cmp"
+	"context"
+	"encoding/hex"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+
+	"llmos/agent/checkpoint"
+	"llmos/agent/envbuild"
+	"llmos/agent/envspec"
+	"llmos/agent/exec"
+	"llmos/agent/taskenv"
+	"llmos/agent/taskfs"
+	"llmos/proto/limits"
+	pb "llmos/proto/llmos/v1"
+	"llmos/proto/taskconventions"
+)
+
+// This file gives a task its built environment, and gives a build job the directory in which it builds
+// one. See agent/envbuild/DESIGN.md.
+
+// sharesEnvironment reports whether a task gets the input as an overlay on the node's shared copy.
+func (mgr *Manager) sharesEnvironment(in *pb.AssignedInput) bool {
+	return in.GetUse() == pb.InputUse_INPUT_USE_ENVIRONMENT && in.GetParts() <= 1 && mgr.site.CanMountWorkdir && mgr.environments.canOverlay()
+}
+
+// installEnvironment connects the environment in to a task. The task's other inputs are in inputsDir.
+func (mgr *Manager) installEnvironment(ctx context.Context, a *pb.Assignment, in *pb.AssignedInput, inputsDir string, spec *exec.Spec) error {
+	uid, gid, err := mgr.site.OwnerIDs(a)
+	if err != nil {
+		return err
+	}
+	own := filepath.Join(inputsDir, filepath.FromSlash(in.GetPath()))
+	t := envbuild.Task{Base: own, Writable: own, Workdir: cmp.Or(mgr.site.StableWorkdir(a), mgr.site.Workdir(a)), Owner: envbuild.Owner{UID: uid, GID: gid}}
+	for _, other := range a.GetInputs() {
+		if staged := filepath.Join(inputsDir, filepath.FromSlash(other.GetPath())); other.GetUse() == pb.InputUse_INPUT_USE_CODE {
+			t.Code = staged
+		} else if other.GetPath() == taskconventions.WorkspaceInput {
+			t.Workspace = staged
+		}
+	}
+	root := taskconventions.EnvironmentRoot
+	switch {
+	case mgr.sharesEnvironment(in):
+		spec.Environment, err = mgr.prepareOverlay(ctx, in, exec.EnvironmentLayersDir(mgr.site.TaskDir(a.GetTask().GetId())), t.Owner)
+		t.Base, t.Writable = spec.Environment.Base, spec.Environment.Dir
+	case mgr.site.CanMountWorkdir:
+		spec.Environment, err = exec.EnvironmentMount{Dir: own}, envbuild.Relocate(own, root, t.Owner)
+	default:
+		root, err = own, envbuild.Relocate(own, own, t.Owner)
+	}
+	if err != nil {
+		return err
+	}
+	spec.Env = envbuild.Activate(spec.Env, t.Base, root)
+	return envbuild.Connect(t)
+}
+
+// prepareOverlay creates the layers of a task's overlay in dir, and unpacks the environment if the node
+// has no copy for that owner.
+func (mgr *Manager) prepareOverlay(ctx context.Context, in *pb.AssignedInput, dir string, owner envbuild.Owner) (m exec.EnvironmentMount, err error) {
+	m = exec.EnvironmentMount{Dir: filepath.Join(dir, "upper"), Work: filepath.Join(dir, "work")}
+	d, err := checkpoint.ParseDigest(in.GetContent().GetCheckpoint().GetManifestSha256())
+	// The task may change the upper layer only through the overlay, so dir stays private.
+	if err = errors.Join(err, os.RemoveAll(dir), os.Mkdir(dir, 0o700), os.Mkdir(m.Work, 0o700), os.Mkdir(m.Dir, 0o755), os.Lchown(m.Dir, owner.UID, owner.GID)); err != nil {
+		return m, err
+	}
+	m.Base, err = mgr.environments.acquire(ctx, fmt.Sprintf("%x-%d.%d", d[:], owner.UID, owner.GID), dir, func(root string) (copyRecord, error) {
+		record, parent := copyRecord{Digest: d, Bytes: in.GetContent().GetCheckpoint().GetSizeBytes()}, filepath.Dir(root)
+		if err := mgr.stageInputWithRetry(ctx, in, parent, owner.UID, owner.GID); err != nil {
+			return record, err
+		}
+		if err := os.Rename(filepath.Join(parent, filepath.FromSlash(in.GetPath())), root); err != nil {
+			return record, err
+		}
+		return record, envbuild.Relocate(root, taskconventions.EnvironmentRoot, owner)
+	})
+	return m, err
+}
+
+// prepareBuild makes the output directory of a build job available at the environments' fixed path.
+func (mgr *Manager) prepareBuild(a *pb.Assignment, spec *exec.Spec) error {
+	isEnvironment := func(out *pb.OutputSpec) bool { return out.GetPath() == taskconventions.EnvironmentDir }
+	if !slices.ContainsFunc(a.GetOutputs(), isEnvironment) || !mgr.site.CanMountWorkdir || spec.Environment.Dir != "" ||
+		a.GetRole().GetWorkdir() != "" || taskenv.RunsInContainer(a) || mgr.site.CanParkProcesses(a) {
+		return nil
+	}
+	uid, gid, err := mgr.site.OwnerIDs(a)
+	if err != nil {
+		return err
+	}
+	home := exec.HomeDir(mgr.site.TaskDir(a.GetTask().GetId()))
+	spec.Environment.Dir = filepath.Join(home, taskconventions.EnvironmentDir)
+	// Uploaded code could have a link with this name.
+	if err := errors.Join(os.MkdirAll(home, 0o700), os.RemoveAll(spec.Environment.Dir), os.Mkdir(spec.Environment.Dir, 0o755)); err != nil {
+		return err
+	}
+	return os.Lchown(spec.Environment.Dir, uid, gid)
+}
+
+// readBuildInputs returns the inputs that a build job has recorded in its output, or nil.
+func readBuildInputs(workdir *taskfs.Dir, output string) (list []*pb.BuildInput) {
+	const maxFileBytes = 256 << 10
+	if output != taskconventions.EnvironmentDir {
+		return nil
+	}
+	f, err := workdir.OpenFile(filepath.Join(output, envbuild.InputsFile), os.O_RDONLY, 0)
+	if err != nil {
+		return nil
+	}
+	defer f.Close()
+	var inputs envspec.Inputs
+	if json.NewDecoder(io.LimitReader(f, maxFileBytes)).Decode(&inputs) != nil || len(inputs) > limits.BuildInputs {
+		return nil
+	}
+	for _, name := range slices.Sorted(maps.Keys(inputs)) {
+		digest, err := hex.DecodeString(inputs[name])
+		if err != nil || len(digest) > limits.BuildInputDigestBytes || len(name) > limits.BuildInputNameBytes {
+			return nil
+		}
+		list = append(list, &pb.BuildInput{Name: name, Digest: digest})
+	}
+	return list
+}

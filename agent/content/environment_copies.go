@@ -1,0 +1,204 @@
+package content
+
+import (
+	"context"
+	"crypto/rand"
+	"encoding/json"
+	"errors"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"sync"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"llmos/agent/checkpoint"
+	"llmos/agent/exec"
+	"llmos/agent/exec/procfs"
+)
+
+// This file keeps one unpacked copy of each environment on a node. The copies are the lower layers of the
+// tasks' overlays, so no task can change them.
+
+// Entries of a copy's directory.
+const (
+	copyRootName   = "root"      // the environment; exists once it is complete
+	copyRecordName = "copy.json" // the copyRecord
+	copyUsersName  = "users"     // a link to the layers directory of each task that uses the copy
+)
+
+// idleCopiesDivisor limits the unused copies to 1/idleCopiesDivisor of the disk. All unused copies are
+// deleted while less than that is free.
+const idleCopiesDivisor = 10
+
+// copyRecord describes a copy.
+type copyRecord struct {
+	Digest checkpoint.Digest `json:"digest"`
+	Bytes  int64             `json:"bytes"`
+	BootID string            `json:"boot_id"` // a copy is not synced, so it is valid only until the host restarts
+}
+
+// environmentCopies is safe for concurrent use.
+type environmentCopies struct {
+	dir          string
+	canOverlay   func() bool // reports whether tasks can mount the copies
+	mu           sync.Mutex
+	beingCreated map[string]chan struct{} // by name; closed when the attempt has ended
+	idleBytes    int64                    // as of the last call to evict
+}
+
+func newEnvironmentCopies(dir string) *environmentCopies {
+	c := &environmentCopies{dir: dir, beingCreated: map[string]chan struct{}{}}
+	c.canOverlay = sync.OnceValue(c.probeOverlay)
+	return c
+}
+
+// probeOverlay reports whether the file system supports overlays. NFS and another overlay do not.
+func (c *environmentCopies) probeOverlay() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	dir := filepath.Join(c.dir, "probe")
+	m := exec.EnvironmentMount{Base: filepath.Join(dir, "base"), Dir: filepath.Join(dir, "upper"), Work: filepath.Join(dir, "work")}
+	defer os.RemoveAll(dir)
+	return errors.Join(os.RemoveAll(dir), os.MkdirAll(m.Base, 0o700), os.Mkdir(m.Dir, 0o700), os.Mkdir(m.Work, 0o700)) == nil && m.CanMount()
+}
+
+// acquire returns the root of the copy with the given name. The copy stays until the directory user is
+// deleted. If the copy does not exist, acquire calls create with the path at which to create the root.
+func (c *environmentCopies) acquire(ctx context.Context, name, user string, create func(root string) (copyRecord, error)) (root string, err error) {
+	dir := filepath.Join(c.dir, name+"-"+procfs.BootID())
+	root = filepath.Join(dir, copyRootName)
+	for {
+		c.mu.Lock()
+		err = addCopyUser(dir, user)
+		_, missing := os.Lstat(root)
+		other, done := c.beingCreated[name], make(chan struct{})
+		if err == nil && missing != nil && other == nil {
+			c.beingCreated[name] = done
+		}
+		c.mu.Unlock()
+		switch {
+		case err != nil, missing == nil:
+			return root, err
+		case other == nil:
+			err = createCopy(dir, create)
+			c.mu.Lock()
+			delete(c.beingCreated, name)
+			c.mu.Unlock()
+			close(done)
+			return root, err
+		}
+		select {
+		case <-other:
+		case <-ctx.Done():
+			return "", ctx.Err()
+		}
+	}
+}
+
+// addCopyUser also updates the modification time of the users directory, which is the time of the last use.
+func addCopyUser(dir, user string) error {
+	users := filepath.Join(dir, copyUsersName)
+	if err := os.MkdirAll(users, 0o700); err != nil {
+		return err
+	}
+	if err := os.Symlink(user, filepath.Join(users, filepath.Base(filepath.Dir(user)))); !errors.Is(err, fs.ErrExist) {
+		return err
+	}
+	return nil
+}
+
+func createCopy(dir string, create func(root string) (copyRecord, error)) error {
+	partial := filepath.Join(dir, "partial")
+	defer os.RemoveAll(partial)
+	if err := errors.Join(os.RemoveAll(partial), os.Mkdir(partial, 0o700)); err != nil {
+		return err
+	}
+	record, err := create(filepath.Join(partial, copyRootName))
+	if err != nil {
+		return err
+	}
+	record.BootID = procfs.BootID()
+	data, err := json.Marshal(record)
+	if err = errors.Join(err, os.WriteFile(filepath.Join(dir, copyRecordName), data, 0o600)); err != nil {
+		return err
+	}
+	return os.Rename(filepath.Join(partial, copyRootName), filepath.Join(dir, copyRootName))
+}
+
+// idleBudget returns how many bytes the unused copies may occupy now.
+func (c *environmentCopies) idleBudget() int64 {
+	var st unix.Statfs_t
+	if unix.Statfs(c.dir, &st) != nil || st.Bavail < st.Blocks/idleCopiesDivisor {
+		return 0
+	}
+	return int64(st.Blocks/idleCopiesDivisor) * st.Bsize
+}
+
+// evict deletes unused copies, least recently used first, until the rest fits into budget. It also
+// deletes those that fail keep. It reports whether it has deleted anything.
+func (c *environmentCopies) evict(budget int64, keep func(checkpoint.Digest) bool) bool {
+	type idleCopy struct {
+		dir  string
+		used time.Time
+		copyRecord
+	}
+	c.mu.Lock()
+	var idle []idleCopy
+	entries, _ := os.ReadDir(c.dir) // the directory exists only after the first use
+	for _, e := range entries {
+		found := idleCopy{dir: filepath.Join(c.dir, e.Name())}
+		if hasCopyUsers(found.dir) {
+			continue
+		}
+		if info, err := os.Stat(filepath.Join(found.dir, copyUsersName)); err == nil {
+			found.used = info.ModTime()
+		}
+		data, _ := os.ReadFile(filepath.Join(found.dir, copyRecordName))
+		_ = json.Unmarshal(data, &found.copyRecord) // a copy without a valid record has no boot ID
+		idle = append(idle, found)
+	}
+	slices.SortFunc(idle, func(a, b idleCopy) int { return b.used.Compare(a.used) })
+	var trash []string
+	c.idleBytes = 0
+	for _, found := range idle {
+		if found.BootID == procfs.BootID() && c.idleBytes+found.Bytes <= budget && keep(found.Digest) {
+			c.idleBytes += found.Bytes
+			continue
+		}
+		// Without its record, a directory that is not deleted completely is deleted by the next call.
+		_ = os.Remove(filepath.Join(found.dir, copyRecordName))
+		if to := filepath.Join(c.dir, "deleted-"+rand.Text()); os.Rename(found.dir, to) == nil {
+			trash = append(trash, to)
+		}
+	}
+	c.mu.Unlock()
+	for _, dir := range trash {
+		_ = os.RemoveAll(dir)
+	}
+	return len(trash) > 0
+}
+
+// hasCopyUsers reports whether a task uses the copy in dir, and forgets the tasks that have ended.
+func hasCopyUsers(dir string) (used bool) {
+	users, err := os.ReadDir(filepath.Join(dir, copyUsersName))
+	for _, u := range users {
+		link := filepath.Join(dir, copyUsersName, u.Name())
+		if _, err := os.Stat(link); errors.Is(err, fs.ErrNotExist) {
+			_ = os.Remove(link)
+		} else {
+			used = true
+		}
+	}
+	return used || err != nil && !errors.Is(err, fs.ErrNotExist)
+}
+
+// IdleEnvironmentBytes returns the size of the unpacked environments that no task uses. The Manager
+// deletes them when tasks need the space.
+func (mgr *Manager) IdleEnvironmentBytes() int64 {
+	mgr.environments.mu.Lock()
+	defer mgr.environments.mu.Unlock()
+	return mgr.environments.idleBytes
+}

@@ -1,0 +1,246 @@
+package envbuild
+
+import (
+	"bytes"
+	"crypto/rand"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"net/url"
+	"os"
+	"path"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+
+	"llmos/agent/envspec"
+	"llmos/proto/humanize"
+	"llmos/proto/taskconventions"
+)
+
+// This file manages the copy of the project from which a build installs.
+
+// sourceDirPrefix starts the name of the copy in the environment's root. The name is unique, because uv
+// caches the wheel of a local package by the package's path.
+const sourceDirPrefix = "src-"
+
+// maxGeneratedBytes limits the files that a build adds to the project, because every task gets a copy.
+const maxGeneratedBytes = 1 << 30
+
+type sources struct {
+	dir      string
+	options  envspec.Options
+	tree     envspec.Tree         // refers to the original files
+	states   map[string]fileState // of the copied files, before the build
+	archival []string             // names of the files that describe the git commit
+}
+
+// fileState changes if a file is written, replaced, moved or linked.
+type fileState struct {
+	inode, links uint64
+	changed      syscall.Timespec
+}
+
+func (s *sources) stateOf(name string) fileState {
+	var st syscall.Stat_t
+	_ = syscall.Lstat(filepath.Join(s.dir, name), &st) // a missing file has the zero state
+	return fileState{st.Ino, uint64(st.Nlink), st.Ctim}
+}
+
+// copySources copies the project into a new directory below root.
+func copySources(r Request, root string) (*sources, error) {
+	s := &sources{dir: filepath.Join(root, sourceDirPrefix+strings.ToLower(rand.Text()[:8])), options: r.Options, tree: envspec.NewTree(), states: map[string]fileState{}}
+	if r.Subdir != "" {
+		if err := s.copyDir(r.Workspace, "."); err != nil {
+			return nil, err
+		}
+	}
+	if err := s.copyDir(r.Workdir, r.Subdir); err != nil {
+		return nil, err
+	}
+	for _, dir := range s.tree.PackageDirs() {
+		v, isOwn := r.Versions[dir]
+		if !isOwn {
+			v = r.Versions[""]
+		}
+		if err := s.writeArchival(dir, v); err != nil {
+			return nil, err
+		}
+	}
+	for name := range s.tree.Files {
+		s.states[name] = s.stateOf(name)
+	}
+	return s, nil
+}
+
+// copyDir copies the directory from to the path at in the tree.
+func (s *sources) copyDir(from, at string) error {
+	return filepath.WalkDir(from, func(original string, d fs.DirEntry, err error) error {
+		if err != nil {
+			return err
+		}
+		name := path.Join(at, "."+strings.TrimPrefix(original, from))
+		switch to := filepath.Join(s.dir, name); {
+		case original == filepath.Join(from, taskconventions.EnvironmentDir):
+			return fs.SkipDir
+		case d.IsDir():
+			return os.MkdirAll(to, 0o755)
+		case d.Type() == fs.ModeSymlink:
+			s.tree.Links[name], err = os.Readlink(original)
+			return errors.Join(err, os.Symlink(s.tree.Links[name], to))
+		case d.Type().IsRegular():
+			s.tree.Files[name] = original
+			in, err := os.Open(original)
+			if err != nil {
+				return err
+			}
+			defer in.Close()
+			return copyFile(in, to, os.OpenFile)
+		}
+		return nil
+	})
+}
+
+// copyFile copies in to the new file name, which it creates with create.
+func copyFile(in *os.File, name string, create func(string, int, fs.FileMode) (*os.File, error)) error {
+	info, err := in.Stat()
+	if err != nil {
+		return err
+	}
+	out, err := create(name, os.O_WRONLY|os.O_CREATE|os.O_EXCL, info.Mode().Perm()|0o200)
+	if err != nil {
+		return err
+	}
+	_, err = io.Copy(out, in)
+	return errors.Join(err, out.Close())
+}
+
+// writeArchival describes the commit of the package in dir as "git archive" does. A snapshot has no
+// repository, and setuptools-scm and Dunamai then derive the package's version from these files.
+func (s *sources) writeArchival(dir string, v envspec.GitVersion) error {
+	if v.Commit == "" {
+		return nil
+	}
+	dunamai, err := json.Marshal(map[string]string{"hash-full": v.Commit, "hash-short": v.Commit[:min(len(v.Commit), 7)], "timestamp": v.Date, "refs": "", "describe": v.Describe})
+	for file, text := range map[string]string{
+		".git_archival.txt":  fmt.Sprintf("node: %s\nnode-date: %s\ndescribe-name: %s\n", v.Commit, v.Date, v.Describe),
+		".git_archival.json": string(dunamai),
+	} {
+		name := path.Join(dir, file)
+		s.archival = append(s.archival, name)
+		err = errors.Join(err, os.WriteFile(filepath.Join(s.dir, name), []byte(text), 0o644))
+	}
+	return err
+}
+
+// finish returns the inputs of the build, and deletes the copy except for the generated files.
+func (s *sources) finish(a envspec.Accesses, prefix string, log *buildLog) (envspec.Inputs, error) {
+	for _, name := range s.tree.Names(s.tree.Has) {
+		if s.stateOf(name) == s.states[name] {
+			continue
+		}
+		if a.Opened[name] = true; path.Base(name) == "uv.lock" {
+			log.printf("%s does not match the project or the node's package index, so uv has updated the build's copy; to lock the same versions for all jobs, run: uv lock", name)
+		}
+	}
+	for _, name := range s.archival {
+		if a.GitTags = a.GitTags || a.Opened[name]; !a.Opened[name] && !a.Unknown {
+			_ = os.Remove(filepath.Join(s.dir, name)) // if this fails, tasks get a harmless file
+		}
+	}
+	if a.Unknown {
+		log.printf("llmos cannot observe which files the build reads, so every change of the project will start a new build; " +
+			"an administrator can raise the node's limits fs.inotify.max_user_watches and fs.inotify.max_user_instances")
+	}
+	var editable []string
+	editable, a.OnPath = s.editableDirs(prefix)
+	inputs, err := envspec.Measure(s.tree, s.options, a.InputNames(s.tree))
+	if err != nil {
+		return nil, err
+	}
+	return inputs, errors.Join(s.keepGeneratedFiles(editable, log), removeAllWritable(s.dir))
+}
+
+// editableDirs returns the directories of the packages that are installed in editable mode. onPath has
+// those whose installation has no Python module, such as an import hook with a list of packages.
+func (s *sources) editableDirs(prefix string) (dirs, onPath []string) {
+	site := findSitePackages(prefix)
+	entries, _ := os.ReadDir(site)
+	for _, e := range entries {
+		var dir string
+		if strings.HasSuffix(e.Name(), ".egg-link") { // from "setup.py develop"
+			data, _ := readStart(filepath.Join(site, e.Name()))
+			eggDir, setupDir, _ := strings.Cut(string(data), "\n")
+			dir = filepath.Join(eggDir, strings.TrimSpace(setupDir))
+		} else if data, err := readStart(filepath.Join(site, e.Name(), "direct_url.json")); err == nil {
+			var origin struct { // see PEP 610
+				URL     string
+				DirInfo struct{ Editable bool } `json:"dir_info"`
+			}
+			_ = json.Unmarshal(data, &origin) // a file that is not valid names no directory
+			if u, err := url.Parse(origin.URL); err == nil && origin.DirInfo.Editable {
+				dir = u.Path
+			}
+		}
+		if rel, err := filepath.Rel(s.dir, dir); err == nil && filepath.IsLocal(rel) {
+			dirs = append(dirs, rel)
+			if record, _ := readStart(filepath.Join(site, e.Name(), "RECORD")); !bytes.Contains(record, []byte(".py,")) {
+				onPath = append(onPath, rel)
+			}
+		}
+	}
+	return dirs, onPath
+}
+
+// keepGeneratedFiles moves the files that the build has added to an editable package into generatedDir.
+// Such a package imports its compiled extensions and its version file from the project.
+func (s *sources) keepGeneratedFiles(packages []string, log *buildLog) error {
+	if len(packages) == 0 {
+		return nil
+	}
+	var names []string
+	var size int64
+	err := filepath.WalkDir(s.dir, func(file string, d fs.DirEntry, err error) error {
+		name := path.Clean("." + strings.TrimPrefix(file, s.dir))
+		switch {
+		case err != nil:
+			return err
+		case d.IsDir() && slices.Contains([]string{"__pycache__", ".git", ".eggs"}, d.Name()):
+			return fs.SkipDir
+		case d.IsDir(), s.tree.Has(name), s.tree.Links[name] != "", !slices.ContainsFunc(packages, func(dir string) bool { return envspec.IsBelow(name, dir) }):
+			return nil
+		}
+		info, err := d.Info()
+		if err == nil {
+			names, size = append(names, name), size+info.Size()
+		}
+		return err
+	})
+	if err == nil && size > maxGeneratedBytes {
+		log.printf("tasks do not get the files that the build has added to the project, because %s exceed the limit of %s; delete temporary files in the setup script",
+			humanize.Bytes(size), humanize.Bytes(maxGeneratedBytes))
+		return nil
+	}
+	for _, name := range names {
+		to := filepath.Join(filepath.Dir(s.dir), generatedDir, name)
+		err = errors.Join(err, os.MkdirAll(filepath.Dir(to), 0o755), os.Rename(filepath.Join(s.dir, name), to))
+	}
+	return err
+}
+
+// removeAllWritable is like os.RemoveAll, and also removes read-only directories, such as Go's module cache.
+func removeAllWritable(dir string) error {
+	if os.RemoveAll(dir) == nil {
+		return nil
+	}
+	_ = filepath.WalkDir(dir, func(path string, d fs.DirEntry, err error) error {
+		if err == nil && d.IsDir() {
+			_ = os.Chmod(path, 0o700)
+		}
+		return nil
+	})
+	return os.RemoveAll(dir)
+}

@@ -1,0 +1,29 @@
+package exec
+
+import (
+	"path/filepath"
+
+	"llmos/agent/exec/sandbox"
+	"llmos/proto/taskconventions"
+)
+
+// EnvironmentMount describes the directory that a task finds at taskconventions.EnvironmentRoot. The
+// zero value mounts nothing. See "Environment mount" in DESIGN.md.
+type EnvironmentMount struct {
+	Dir  string `json:"dir"`            // receives the task's changes
+	Base string `json:"base,omitempty"` // optional read-only layer below Dir
+	Work string `json:"work,omitempty"` // with Base, an empty directory for the kernel
+}
+
+// EnvironmentLayersDir returns the directory for the overlay of the task in dir.
+func EnvironmentLayersDir(dir string) string { return filepath.Join(dir, "env") }
+
+func (m EnvironmentMount) overlay() sandbox.Overlay {
+	if m.Dir == "" {
+		return sandbox.Overlay{}
+	}
+	return sandbox.Overlay{Lower: m.Base, Upper: m.Dir, Work: m.Work, Target: taskconventions.EnvironmentRoot}
+}
+
+// CanMount reports whether this host supports the mount. The directories are unusable afterwards.
+func (m EnvironmentMount) CanMount() bool { return sandbox.View{Overlay: m.overlay()}.CanEnter() }

@@ -1,0 +1,163 @@
+package laptop
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+)
+
+// TestJobHasThePackagesOfAFreshInstall applies random edits to a project, and compares each job's packages
+// with those that uv installs from a copy of the project.
+func TestJobHasThePackagesOfAFreshInstall(t *testing.T) {
+	seed, _ := strconv.ParseUint(os.Getenv("RAPID_SEED"), 10, 64)
+	edits, _ := strconv.Atoi(os.Getenv("LLMOS_TEST_EDITS"))
+	var random *rand.Rand
+	// Only one file pins each package, so the requirements never conflict.
+	pick := func(name string) string {
+		return []string{"", name, name + "==1", name + "==2", name + "<3"}[random.IntN(5)]
+	}
+	project := func() string {
+		return fmt.Sprintf("[project]\nname = 'app'\nversion = '1'\nrequires-python = '>=3.8'\ndependencies = ['lib', '%s']\n[dependency-groups]\ndev = ['%s']\n[tool.uv.sources]\n"+
+			"lib = {workspace = true}\ncopied = {path = '../copied'}\n[project.optional-dependencies]\nx = ['copied']\n", cmp.Or(pick("a"), "a==3"), cmp.Or(pick("b"), "b==3"))
+	}
+	for name, c := range map[string]struct {
+		install string
+		flags   []string
+		files   map[string]func() string
+	}{
+		"requirements": {"uv venv && uv pip install -r requirements.txt -c pins", []string{"-e", "PIP_CONSTRAINT=pins"}, map[string]func() string{
+			"app/requirements.txt": func() string { return "-r ../shared.in\n-e ../lib\n../copied\n" + pick("a") },
+			"shared.in":            func() string { return "b" + strings.TrimPrefix(pick("b"), "b") },
+			"app/pins":             func() string { return []string{"", "d<3"}[random.IntN(2)] },
+		}},
+		"workspace": {"uv sync --extra x", []string{"--extras", "x"}, map[string]func() string{
+			"app/pyproject.toml": project,
+			"pyproject.toml": func() string {
+				return "[tool.uv.workspace]\nmembers = ['app', 'lib']\n[tool.uv]\nconstraint-dependencies = ['" + []string{"d", "d<3"}[random.IntN(2)] + "']\n"
+			},
+		}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			random = rand.New(rand.NewPCG(seed, 0))
+			l := startPython(t)
+			l.writePackage("lib", "lib", "")
+			l.writePackage("copied", "copied", "")
+			c.files["lib/deps.list"], c.files["copied/deps.list"] = func() string { return pick("c") }, func() string { return []string{"", "d", "d==1"}[random.IntN(3)] }
+			names := slices.Sorted(maps.Keys(c.files))
+			for _, file := range names {
+				l.write(file, c.files[file]())
+			}
+			top := *l.laptop
+			l.dir = filepath.Join(l.dir, "app")
+			for i := range cmp.Or(edits, 8) {
+				file := names[random.IntN(len(names))]
+				top.write(file, c.files[file]())
+				fresh := top.run("", "sh", "-ec", fmt.Sprintf(`cp -r . %[1]s; cd %[1]s/app; unset VIRTUAL_ENV
+					export PATH=%s:/usr/bin:/bin UV_NO_CACHE=1 UV_DEFAULT_INDEX=%s UV_PYTHON_DOWNLOADS=never UV_PROJECT_ENVIRONMENT=$PWD/.venv
+					%s; .venv/bin/python -c '%s'`, t.TempDir(), l.tools, l.index, c.install, listPackages)).expect(0, "installed:")
+				job := slices.Concat(c.flags, []string{"--", "python", "-c", "import lib, lib_built; print(lib.VALUE); " + listPackages})
+				l.submit(job...).expect(0, fresh.stdout)
+
+				top.write("lib/src/lib.py", fmt.Sprintf("VALUE = 'edit %d'", i), fmt.Sprintf("app/script%d.py", i), "")
+				if l.submit(job...).expect(0, fresh.stdout, fmt.Sprint("edit ", i), "!installing"); t.Failed() {
+					t.Fatalf("edit %d of %s failed", i, file)
+				}
+			}
+		})
+	}
+}
+
+func TestExtrasAndGroupsAreInstalled(t *testing.T) {
+	l := startPython(t)
+	l.write("pyproject.toml", "[project]\nname = 'app'\nversion = '1'\nrequires-python = '>=3.8'\ndependencies = ['a']\n[project.optional-dependencies]\ngpu = ['b']\n[dependency-groups]\ntrain = ['c']\n",
+		"list.py", listPackages, "script.sh", "uv run --group train list.py", ".python-version", "3\n",
+		"job.yaml", "command: [python, list.py]\nworkdir: .\nextras: [gpu]\ndependency_groups: [train]\nenv: {PIP_INDEX_URL: '"+l.index+"', PATH: '"+l.tools+":${PATH}'}\n")
+	l.llmos("plan", "--extras", "gpu", "--", "true").expect(0, "  list.py\n", "from pyproject.toml with --extra=gpu", "Python 3 from .python-version")
+	l.submit("--extras", "gpu", "--", "python", "list.py").expect(0, "installed: a==3 b==3;")
+	l.submit("--", "uv", "run", "--extra", "gpu", "list.py").expect(0, "installed: a==3 b==3;", "!installing", "!Installed")
+	l.submit("--dependency-groups", "train", "--", "python", "list.py").expect(0, "installed: a==3 c==3;")
+	l.llmos("run", "--follow", "job.yaml").expect(0, "installed: a==3 b==3 c==3;")
+	l.submit("--", "sh", "script.sh").expect(0, "installed: a==3 c==3;")
+	l.submit("--extras", "cpu", "--", "true").expect(1, "`cpu` is not defined")
+	l.write("requirements.txt", "a")
+	l.submit("--extras", "gpu", "--requirements", "requirements.txt", "--", "true").expect(2, "cannot install extras or dependency groups from requirements.txt")
+}
+
+func TestRequirementsMeanWhatTheyMeanToPip(t *testing.T) {
+	l := startPython(t)
+	list := []string{"--", "python", "-c", listPackages}
+	l.write("requirements.txt", "--pre\na\n")
+	l.submit(list...).expect(0, "installed: a==4rc1;")
+	l.write("requirements.txt", "a==1 --prefer-binary\n")
+	l.submit(list...).expect(0, "llmos tries pip", "installed: a==1;")
+	l.write("requirements.txt", "a==2\n")
+	l.submit(append([]string{"-e", "PIP_ONLY_BINARY=:all:"}, list...)...).expect(0, "installing with pip", "installed: a==2;")
+	l.write(".python-version", "3.99\n")
+	l.submit(list...).expect(1, "change .python-version")
+}
+
+func TestSetupScriptUsesItsInterpreter(t *testing.T) {
+	l := startPython(t)
+	l.submit("--setup", "#!/usr/bin/env python\nimport sys; open(sys.prefix + '/made', 'w').write('by Python')", "--", "sh", "-c", `cat "$LLMOS_ENV/made"`).expect(0, "by Python")
+	l.submit("--setup", "#!/no/such/shell\ntrue", "--", "true").expect(1, "does not have the interpreter in the line #!/no/such/shell")
+}
+
+func TestPlanListsEveryFileOnRequest(t *testing.T) {
+	l := start(t, 1)
+	for i := range 41 {
+		l.write(fmt.Sprintf("lib/m%d.py", i), "")
+	}
+	l.llmos("plan", "--", "true").expect(0, "  lib/ (41 files)\n", "!m40.py")
+	l.llmos("plan", "--files", "--", "true").expect(0, "  lib/m40.py\n")
+}
+
+// TestRealBuildBackends installs a project with each common backend, and then edits only its code.
+func TestRealBuildBackends(t *testing.T) {
+	prefilled := os.Getenv("LLMOS_TEST_PREFILLED")
+	if prefilled == "" {
+		t.Skip("make e2e-laptop runs this test")
+	}
+	l := startPython(t)
+	wheels := publicDir(t)
+	if err := os.CopyFS(wheels, os.DirFS(filepath.Join(prefilled, "backends"))); err != nil {
+		t.Fatal(err)
+	}
+	const static, dynamic = "version = '1.2.3'\n", "dynamic = ['version']\n"
+	for name, c := range map[string]struct{ requires, backend, rest string }{
+		"setuptools":     {"'setuptools'", "setuptools.build_meta", static + "[tool.setuptools]\npackages = ['app']"},
+		"setuptools-scm": {"'setuptools', 'setuptools-scm'", "setuptools.build_meta", dynamic + "[tool.setuptools]\npackages = ['app']\n[tool.setuptools_scm]"},
+		"hatch-vcs":      {"'hatchling', 'hatch-vcs'", "hatchling.build", dynamic + "[tool.hatch.version]\nsource = 'vcs'"},
+		"dunamai":        {"'hatchling', 'uv-dynamic-versioning'", "hatchling.build", dynamic + "[tool.hatch.version]\nsource = 'uv-dynamic-versioning'"},
+		"flit":           {"'flit_core'", "flit_core.buildapi", static},
+		"poetry-core":    {"'poetry-core'", "poetry.core.masonry.api", static},
+		"pdm":            {"'pdm-backend'", "pdm.backend", dynamic + "[tool.pdm.version]\nsource = 'scm'"},
+		"setup.py":       {},
+	} {
+		t.Run(name, func(t *testing.T) {
+			l.t, l.dir = t, publicDir(t)
+			if l.write("README.md", "", "app/__init__.py", "VALUE = 'first'", "scripts/main.py", "import a, app\nprint(app.VALUE)\n"+listPackages); c.backend == "" {
+				l.write("setup.py", "from setuptools import setup\nsetup(name='app', version='1.2.3', packages=['app'], install_requires=['a'])")
+			} else {
+				l.write("pyproject.toml", fmt.Sprintf("[build-system]\nrequires = [%s]\nbuild-backend = '%s'\n[project]\nname = 'app'\ndescription = ''\nreadme = 'README.md'\ndependencies = ['a']\n%s\n", c.requires, c.backend, c.rest))
+			}
+			const commit = "git add . && git -c user.name=test -c user.email=test@example.com commit -qm work"
+			l.run("", "sh", "-ec", "git init -q && "+commit+" && git tag v1.2.3").expect(0)
+			job := []string{"-e", "PIP_FIND_LINKS=" + wheels, "--", "python", "scripts/main.py"}
+			l.submit(job...).expect(0, "first", "installed: a==3 app==1.2.3;")
+			l.write("README.md", "edited", "app/__init__.py", "from .new import VALUE", "app/new.py", "VALUE = 'second'")
+			l.run("", "sh", "-ec", commit).expect(0)
+			l.submit(job...).expect(0, "second", "!installing")
+			if strings.HasPrefix(c.rest, dynamic) {
+				l.run("", "git", "tag", "v2.0.0").expect(0)
+				l.submit(job...).expect(0, "app==2.0.0;")
+			}
+		})
+	}
+}
