@@ -69,14 +69,15 @@ func areShards(a, b *savetree.Entry) bool {
 	return a.Series == b.Series && isFile(a) && isFile(b) && (a.Step == b.Step+1 || b.Step == a.Step+1) && eventOf(a).isNear(eventOf(b))
 }
 
-// recordSave adds a stored entry to the history.
-func (t *TreeTracker) recordSave(e *savetree.Entry, isPointer bool) {
+// recordSave adds a stored entry to the history. If isNew is false, the entry replaces an earlier
+// version, so the number of entries of its step stays the same.
+func (t *TreeTracker) recordSave(e *savetree.Entry, isPointer, isNew bool) {
 	event, events := eventOf(e), t.History[e.Series]
 	event.IsEssential = isPointer || e.Level <= LevelNumberedText
 	if last := len(events) - 1; last >= 0 && (events[last].Began == e.Began && e.Series == e.Path || e.Step != savetree.NoStep && events[last].Step == e.Step && e.Series != e.Path) {
 		event.Began = min(event.Began, events[last].Began)
 		event.Entries = events[last].Entries
-		if t.storedEntry(e.Path) == nil || e.Inherited {
+		if isNew {
 			event.Entries++
 		}
 		events = events[:last]

@@ -8,6 +8,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"llmos/transport/savetree"
 )
 
 // wholeArchive is the smallest file that looks like a complete PyTorch file.
@@ -67,6 +69,37 @@ func (d *trackedDir) requireAfter(delay time.Duration, want ...string) {
 	d.t.Helper()
 	if got := d.scanAfter(delay); !slices.Equal(got, want) {
 		d.t.Fatalf("the tree has %q, want %q", got, want)
+	}
+}
+
+// resume replaces the tracker with that of a next attempt, which resumes from the stored tree.
+func (d *trackedDir) resume() {
+	own := d.Index
+	restored := Restored{Tree: savetree.Merge([]*savetree.Index{&own}, 0, 0), Parts: []Digest{{}}, Own: &own, SameRanks: true}
+	d.TreeTracker = NewTreeTracker(d.TreeOptions, "out", time.Now())
+	d.check(d.SetBaseline(TreeDir{Root: d.root, Path: "out"}, restored))
+}
+
+func TestSaveWaitsForAsManyShardsAsPreviousSave(t *testing.T) {
+	for name, resumes := range map[string]bool{"in the same attempt": false, "after a restore": true} {
+		t.Run(name, func(t *testing.T) {
+			d := newTrackedDir(t)
+			var stored []string
+			for _, step := range []string{"100", "200", "300"} {
+				files := []string{"model_" + step + ".pt", "optim_" + step + "_rank0.pt", "optim_" + step + "_rank1.pt", "optim_" + step + "_rank2.pt"}
+				for _, file := range files {
+					if len(stored) > 0 { // no earlier save predicts the files of the first save
+						d.requireAfter(SettleDelay, stored...)
+					}
+					d.write(file, wholeArchive)
+				}
+				stored = slices.Sorted(slices.Values(append(stored, files...)))
+				d.requireAfter(SettleDelay, stored...)
+				if resumes {
+					d.resume()
+				}
+			}
+		})
 	}
 }
 

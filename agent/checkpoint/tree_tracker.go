@@ -184,7 +184,7 @@ func (t *TreeTracker) inheritTree(dir TreeDir, r Restored, nodes map[string]*tre
 		if stored := t.storedEntry(e.Path); stored != nil {
 			stored.WrittenFiles = e.WrittenFiles
 			stored.WrittenBytes = e.WrittenBytes
-			t.recordSave(&e, t.isPointer(&e, t.Files[e.Path].Text))
+			t.recordSave(&e, t.isPointer(&e, t.Files[e.Path].Text), true)
 		}
 	}
 }
@@ -286,7 +286,7 @@ func (t *TreeTracker) commitEntry(it *treeItem, files map[string]trackedFile) {
 		t.Born[it.Path] = t.Revision
 	}
 	if it.Kind != savetree.Log && it.changed.Files > 0 {
-		t.recordSave(&it.Entry, it.isPointer)
+		t.recordSave(&it.Entry, it.isPointer, it.stored == nil)
 		if it.Kind == savetree.Save {
 			t.Amendments = 0
 		}
