@@ -72,6 +72,9 @@ func areShards(a, b *savetree.Entry) bool {
 // recordSave adds a stored entry to the history. If isNew is false, the entry replaces an earlier
 // version, so the number of entries of its step stays the same.
 func (t *TreeTracker) recordSave(e *savetree.Entry, isPointer, isNew bool) {
+	if t.precedesLatestSave(e) {
+		return
+	}
 	event, events := eventOf(e), t.History[e.Series]
 	event.IsEssential = isPointer || e.Level <= LevelNumberedText
 	if last := len(events) - 1; last >= 0 && (events[last].Began == e.Began && e.Series == e.Path || e.Step != savetree.NoStep && events[last].Step == e.Step && e.Series != e.Path) {
@@ -94,6 +97,17 @@ func (t *TreeTracker) recordSave(e *savetree.Entry, isPointer, isNew bool) {
 		}
 	}
 	delete(t.History, oldest)
+}
+
+// precedesLatestSave reports whether an entry belongs to an older save than the latest recorded save of
+// its series. Such an entry is stored when an omitted save returns to the tree, or when the task adds a
+// file to an old save. The entry does not predict the next save.
+func (t *TreeTracker) precedesLatestSave(e *savetree.Entry) bool {
+	if e.Series == e.Path || len(t.History[e.Series]) == 0 {
+		return false
+	}
+	latest := t.lastEvent(e.Series)
+	return e.Step != latest.Step && cmp.Or(cmp.Compare(e.Written, latest.Written), cmp.Compare(e.Step, latest.Step)) < 0
 }
 
 func (t *TreeTracker) lastEvent(series string) saveEvent {

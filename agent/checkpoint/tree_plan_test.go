@@ -80,13 +80,22 @@ func (d *trackedDir) resume() {
 	d.check(d.SetBaseline(TreeDir{Root: d.root, Path: "out"}, restored))
 }
 
+// shardedSaves returns the sorted files of saves that consist of a model and three optimizer shards.
+func shardedSaves(steps ...string) (files []string) {
+	for _, step := range steps {
+		files = append(files, "model_"+step+".pt", "optim_"+step+"_rank0.pt", "optim_"+step+"_rank1.pt", "optim_"+step+"_rank2.pt")
+	}
+	slices.Sort(files)
+	return files
+}
+
 func TestSaveWaitsForAsManyShardsAsPreviousSave(t *testing.T) {
 	for name, resumes := range map[string]bool{"in the same attempt": false, "after a restore": true} {
 		t.Run(name, func(t *testing.T) {
 			d := newTrackedDir(t)
 			var stored []string
 			for _, step := range []string{"100", "200", "300"} {
-				files := []string{"model_" + step + ".pt", "optim_" + step + "_rank0.pt", "optim_" + step + "_rank1.pt", "optim_" + step + "_rank2.pt"}
+				files := shardedSaves(step)
 				for _, file := range files {
 					if len(stored) > 0 { // no earlier save predicts the files of the first save
 						d.requireAfter(SettleDelay, stored...)
@@ -101,6 +110,30 @@ func TestSaveWaitsForAsManyShardsAsPreviousSave(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestSaveWaitsForCompanionsAfterOmittedSaveReturns(t *testing.T) {
+	d := newTrackedDir(t)
+	for _, step := range []string{"100", "200", "300", "400"} {
+		for _, file := range shardedSaves(step) {
+			d.write(file, wholeArchive)
+		}
+		d.scanAfter(SettleDelay)
+	}
+	d.requireAfter(SettleDelay, shardedSaves("200", "300", "400")...)
+
+	// The script begins to rotate the omitted save, so the last file of that save returns to the tree.
+	for _, file := range shardedSaves("100")[:3] {
+		d.check(d.root.Remove("out/" + file))
+	}
+	stored := append(shardedSaves("200", "300", "400"), "optim_100_rank2.pt")
+	slices.Sort(stored)
+	for _, file := range shardedSaves("500") {
+		d.requireAfter(SettleDelay, stored...)
+		d.write(file, wholeArchive)
+	}
+	d.check(d.root.Remove("out/optim_100_rank2.pt"))
+	d.requireAfter(SettleDelay, shardedSaves("200", "300", "400", "500")...)
 }
 
 func TestLinkFollowsSavesWithoutSteps(t *testing.T) {

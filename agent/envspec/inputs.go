@@ -145,6 +145,7 @@ var manifestNames = []string{"pyproject.toml", "uv.lock", "uv.toml", ".python-ve
 // without such a file did not open it, so Inputs cannot name it.
 func IsManifest(name string) bool {
 	base := path.Base(name)
-	return slices.Contains(manifestNames, base) || strings.HasSuffix(base, ".whl") || strings.HasSuffix(base, ".tar.gz") ||
+	isSourceArchive, _ := path.Match("*-[0-9]*.*.tar.gz", base) // NAME-VERSION.tar.gz
+	return slices.Contains(manifestNames, base) || strings.HasSuffix(base, ".whl") || isSourceArchive ||
 		strings.HasPrefix(base, "requirements") && strings.HasSuffix(base, ".txt")
 }

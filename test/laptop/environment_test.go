@@ -140,4 +140,10 @@ func TestPythonFunctionRunsInUploadedCode(t *testing.T) {
 	l.run("", "cp", "-r", filepath.Join(root, "agent/sdk/python/src/llmos"), cloudpickle, ".").expect(0)
 	l.write("answer.txt", "42", "main.py", "import llmos\nprint('the answer is', llmos.submit(lambda: open('answer.txt').read()).result())\n")
 	l.run("", "/usr/bin/python3", "main.py").expect(0, "the answer is 42")
+
+	// A dependency outside the directory adds another input.
+	l.run("", "sh", "-c", "mkdir app && mv answer.txt main.py llmos cloudpickle app").expect(0)
+	l.write("base.txt", "", "app/requirements.txt", "-r ../base.txt")
+	l.dir = filepath.Join(l.dir, "app")
+	l.run("", "/usr/bin/python3", "main.py").expect(0, "the answer is 42")
 }

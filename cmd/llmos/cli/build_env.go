@@ -8,20 +8,27 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
+	"slices"
 
 	"github.com/spf13/cobra"
 
 	"llmos/agent/envbuild"
 	"llmos/agent/envspec"
+	"llmos/proto/fault"
+	pb "llmos/proto/llmos/v1"
 	"llmos/proto/taskconventions"
 )
 
-// buildEnvCommand returns the command of a build job. An optional third argument has no effect, except that
-// agents of release 0242e3b9 reject it.
 func (a *app) buildEnvCommand() *cobra.Command {
 	return &cobra.Command{Use: "build-env REQUIREMENTS SETUP", Short: "Build a job's environment (used internally by build jobs)", Hidden: true, DisableFlagParsing: true,
-		Example: "  llmos build-env requirements.txt ''", Args: requireArgCount(2, 3, "a requirements file and a setup script, which may be empty"),
+		Example: "  llmos build-env requirements.txt ''",
 		RunE: func(cmd *cobra.Command, args []string) error {
+			if slices.Equal(args, []string{checkBuildOptionsArg}) {
+				return nil
+			}
+			if err := requireArgCount(2, 2, "a requirements file and a setup script, which may be empty")(cmd, args); err != nil {
+				return err
+			}
 			dir, err := a.getwd()
 			if err == nil {
 				dir, err = filepath.EvalSymlinks(dir)
@@ -32,6 +39,9 @@ func (a *app) buildEnvCommand() *cobra.Command {
 			if err := errors.Join(err, selfErr, json.Unmarshal([]byte(cmp.Or(a.getenv(envspec.OptionsEnv), "{}")), &r.Options)); err != nil {
 				return err
 			}
-			return envbuild.Build(cmd.Context(), r)
+			if err := envbuild.Build(cmd.Context(), r); err != nil {
+				return fault.New(pb.ErrorKind_ERROR_KIND_UNKNOWN, "%w", err).Hint("if the output names a missing file, list the uploaded files with: llmos plan --files")
+			}
+			return nil
 		}}
 }

@@ -16,6 +16,7 @@ import (
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
+	"google.golang.org/protobuf/encoding/protojson"
 
 	"llmos/agent/envspec"
 	"llmos/cmd/llmos/project"
@@ -320,7 +321,10 @@ func (a *app) prepareProjectCommand() *cobra.Command {
 			if err := a.newJobPreparer(s, r, true).prepareJobs(cmd.Context(), spec); err != nil {
 				return err
 			}
-			return a.printJSON(spec)
+			raw, err := protojson.MarshalOptions{UseProtoNames: true, EmitUnpopulated: true}.Marshal(spec)
+			// Released SDKs copy the last word of an input's use into a job file, where the default is "data".
+			a.printData("%s\n", strings.ReplaceAll(string(raw), `"INPUT_USE_UNSPECIFIED"`, `"INPUT_USE_DATA"`))
+			return err
 		}}
 	r.conn.addFlags(cmd)
 	cmd.Flags().StringVar(&queue, "queue", "", "prepare the project for jobs in `QUEUE`")

@@ -34,6 +34,10 @@ const (
 	maxOutdatedEnvironments = 4
 )
 
+// checkBuildOptionsArg is the only argument of a build-env command that does nothing. The command fails in
+// release 0242e3b9, which ignores envspec.Options.
+const checkBuildOptionsArg = "--supports-options"
+
 // buildVariablePatterns match the environment variables that change a build even if no file mentions them.
 var buildVariablePatterns = []string{"UV_*", "PIP_*", "PATH", "CC", "CXX", "CFLAGS", "CXXFLAGS", "CPPFLAGS", "LDFLAGS", "RUSTFLAGS", "CMAKE_*", "SKBUILD_*", "SETUPTOOLS_*", "HATCH_*",
 	"PDM_*", "POETRY_*", "PBR_*", "CUDA_HOME", "TORCH_CUDA_ARCH_LIST", "PYTORCH_ROCM_ARCH", "FORCE_CUDA", "FLASH_ATTENTION_*", "DS_BUILD_*", "VLLM_TARGET_DEVICE", "VLLM_USE_PRECOMPILED"}
@@ -274,7 +278,8 @@ func (p *jobPreparer) newBuildSpec(ctx context.Context, r *environmentRequest, a
 	quote := func(s string) string { return "'" + strings.ReplaceAll(s, "'", `'\''`) + "'" }
 	script := `exec "$LLMOS_PROGRAM" build-env ` + quote(r.project.Requirements) + " " + quote(r.setup)
 	if r.options.NeedsCurrentAgent() || project.IsSetuptoolsProject(r.project.Requirements) {
-		script += " 'this project needs a newer agent'"
+		script = `"$LLMOS_PROGRAM" build-env ` + checkBuildOptionsArg + ` 2>/dev/null || { echo "llmos: node $LLMOS_NODE_NAME runs an earlier release, which cannot install ` +
+			`extras, workspaces or setup.py; ask an administrator to upgrade the agent" >&2; exit 1; }; ` + script
 	}
 	role := &pb.RoleSpec{Name: jobspec.DefaultRoleName, Count: 1, User: r.role.User, Secrets: r.role.Secrets, Env: maps.Clone(r.env), Command: []string{"/bin/sh", "-c", script},
 		Outputs: []*pb.OutputSpec{{Artifact: artifact, Path: taskconventions.EnvironmentDir, KeepMs: taskconventions.SnapshotRetention.Milliseconds()}}}

@@ -11,6 +11,7 @@ import (
 
 	"llmos/agent/envspec"
 	"llmos/proto/fault"
+	"llmos/proto/humanize"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -73,10 +74,33 @@ func Open(ctx context.Context, r Request) (*Project, error) {
 	if err := p.listWorkspace(ctx); err != nil {
 		return nil, err
 	}
-	if pin := p.references.pythonPin; pin != "" && p.Requirements != "" && !p.Tree().Has(p.treeName(pin)) {
-		p.Notices = append(p.Notices, "not using .python-version, because the file is not uploaded; to use it, add the line !.python-version to "+IgnoreFile)
+	if p.Requirements != "" {
+		p.Notices = append(p.Notices, p.omittedReferenceNotices()...)
 	}
 	return p, nil
+}
+
+// omittedReferenceNotices names the files and packages that the dependencies use, but that are not uploaded.
+func (p *Project) omittedReferenceNotices() (notices []string) {
+	uploaded, omitted := map[string]bool{".": true}, []string(nil)
+	for _, name := range p.Tree().Names(func(string) bool { return true }) {
+		for ; !uploaded[name]; name = path.Dir(name) {
+			uploaded[name] = true
+		}
+	}
+	for at := range p.references.uses {
+		switch name := p.treeName(at); {
+		case uploaded[name], !uploaded[path.Dir(name)] && p.references.uses[filepath.Dir(at)] != 0, p.Code.has(relativeName(p.references.dir, at)):
+		case at == p.references.pythonPin:
+			notices = append(notices, "not using .python-version, because the file is not uploaded; to use it, add the line !.python-version to "+IgnoreFile)
+		case path.Base(name) != "uv.lock": // only a line in IgnoreFile excludes this file
+			omitted = append(omitted, relativeName(p.references.dir, at))
+		}
+	}
+	if slices.Sort(omitted); len(omitted) > 0 {
+		notices = append(notices, "not uploading excluded paths that the dependencies use: "+humanize.TruncatedList(omitted, maxPathsInError)+"; to upload a path, add a ! line to "+IgnoreFile)
+	}
+	return notices
 }
 
 func (p *Project) findDependencies(has func(name string) bool) {

@@ -35,6 +35,7 @@ func TestDependencyFileIsChosenByItsContent(t *testing.T) {
 		{"ignored lock file", "uv.lock", "", []string{"pyproject.toml", withDependencies, "uv.lock", "", ".gitignore", "uv.lock"}},
 		{"excluded lock file", "pyproject.toml", "", []string{"pyproject.toml", withDependencies, "uv.lock", "", IgnoreFile, "uv.lock"}},
 		{"ignored pin", "requirements.txt", "not using .python-version", []string{"requirements.txt", "", ".python-version", "3.8", ".gitignore", ".python-version"}},
+		{"ignored package", "requirements.txt", "not uploading excluded paths that the dependencies use: vendor/lib;", []string{"requirements.txt", "-e vendor/lib", "vendor/lib/setup.py", "", "vendor/lib/a.py", "", ".gitignore", "vendor"}},
 		{"package without dependencies", "pyproject.toml", "", []string{"pyproject.toml", "[build-system]\n[project]\nname = 'a'\n"}},
 		{"workspace root", "pyproject.toml", "", []string{"pyproject.toml", "[tool.uv.workspace]\nmembers = ['a']\n"}},
 		{"setup.py", "setup.py", "", []string{"setup.py", "from setuptools import setup", "pyproject.toml", "[build-system]\n"}},

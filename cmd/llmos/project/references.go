@@ -16,6 +16,9 @@ import (
 // maxReferences limits the files and packages that are followed.
 const maxReferences = 4096
 
+// packageFiles are the files that declare a package.
+var packageFiles = []string{"pyproject.toml", "setup.py", "setup.cfg"}
+
 // use is what an installer does with a path. A larger value includes the smaller ones.
 type use int
 
@@ -28,6 +31,7 @@ const (
 
 type references struct {
 	dir       string         // the working directory, without symbolic links
+	project   string         // the directory of the dependency file
 	top       string         // the highest directory that any relative path passes through
 	uses      map[string]use // by absolute path
 	pythonPin string         // path of the .python-version that uv would find, or ""
@@ -38,8 +42,8 @@ func findReferences(dir, file string) *references {
 	if real, err := filepath.EvalSymlinks(dir); err == nil {
 		dir = real
 	}
-	r := &references{dir: dir, top: dir, uses: map[string]use{}}
 	at := filepath.Join(dir, path.Dir(file))
+	r := &references{dir: dir, project: at, top: dir, uses: map[string]use{}}
 	switch {
 	case IsUVProject(file):
 		r.addProject(at)
@@ -60,10 +64,11 @@ func findReferences(dir, file string) *references {
 }
 
 // requiredBelow returns the dependency files inside dir, relative to dir. A .python-version that git
-// ignores is a personal setting, so it is not required.
+// ignores is a personal setting. The manifests of another package are useless without its code.
 func (r *references) requiredBelow(dir string) (names []string) {
 	for at, use := range r.uses {
-		if name := relativeName(dir, at); use == readFile && at != r.pythonPin && filepath.IsLocal(name) {
+		isOtherPackage := filepath.Dir(at) != r.project && slices.Contains(packageFiles, filepath.Base(at))
+		if name := relativeName(dir, at); use == readFile && at != r.pythonPin && !isOtherPackage && filepath.IsLocal(name) {
 			names = append(names, name)
 		}
 	}
@@ -141,7 +146,7 @@ func (r *references) addPackage(dir string, u use) {
 	if !r.add(dir, u) {
 		return
 	}
-	for _, name := range []string{"pyproject.toml", "setup.py", "setup.cfg"} {
+	for _, name := range packageFiles {
 		if at := filepath.Join(dir, name); isFile(at) {
 			r.add(at, readFile)
 		}
