@@ -126,6 +126,7 @@ func TestSaveWaitsForCompanionsAfterOmittedSaveReturns(t *testing.T) {
 	for _, file := range shardedSaves("100")[:3] {
 		d.check(d.root.Remove("out/" + file))
 	}
+	d.scanAfter(SettleDelay) // detects the deletions; the next scan lists the file
 	stored := append(shardedSaves("200", "300", "400"), "optim_100_rank2.pt")
 	slices.Sort(stored)
 	for _, file := range shardedSaves("500") {
