@@ -73,6 +73,7 @@ func Build(ctx context.Context, r Request) error {
 	if err != nil {
 		return err
 	}
+	accesses.LacksUV = b.uv == ""
 	inputs, err := sources.finish(accesses, b.prefix, b.log)
 	if err != nil {
 		return fmt.Errorf("cannot record which files the build has used: %w", err)

@@ -112,8 +112,8 @@ func Connect(t Task) error {
 	return copyGenerated(base, path.Join(generatedDir, l.Subdir), "", t.Code, t.Owner)
 }
 
-// copyGenerated copies the directory from in base to dir, except for the subdirectory skip. A file that
-// already exists is kept.
+// copyGenerated copies the directory from in base to dir, except for the subdirectory skip. A generated
+// file replaces an uploaded one, such as an extension that was compiled on the user's machine.
 func copyGenerated(base *os.Root, from, skip, dir string, owner Owner) error {
 	if info, err := base.Lstat(from); err != nil || !info.IsDir() {
 		return nil
@@ -131,10 +131,10 @@ func copyGenerated(base *os.Root, from, skip, dir string, owner Owner) error {
 			return err
 		case d.IsDir() && (name == skip || existing != nil && !existing.IsDir()):
 			return fs.SkipDir
-		case existing != nil:
-			return nil
 		case d.IsDir():
 			return owner.mkdirAll(to, name)
+		case existing != nil && (existing.IsDir() || to.Remove(name) != nil):
+			return nil
 		case d.Type() == fs.ModeSymlink:
 			target, err := base.Readlink(source)
 			return errors.Join(err, to.Symlink(target, name), owner.chown(to, name))

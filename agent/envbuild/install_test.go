@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-func TestConnectAddsGeneratedFilesWithoutReplacingCode(t *testing.T) {
+func TestConnectGivesCodeTheGeneratedFiles(t *testing.T) {
 	base := writeFiles(t, layoutFile, `{"source_dir": "src-1", "subdir": "apps/a"}`,
 		"generated/apps/a/pkg/ext.so", "built", "generated/apps/a/version.py", "built", "generated/libs/b/ext.so", "built")
 	task := Task{Base: base, Writable: t.TempDir(), Code: writeFiles(t, "version.py", "uploaded"), Workspace: writeFiles(t, "libs/b/b.py", "uploaded"), Owner: Owner{-1, -1}}
@@ -15,7 +15,7 @@ func TestConnectAddsGeneratedFilesWithoutReplacingCode(t *testing.T) {
 	if err := Connect(task); err != nil {
 		t.Fatal(err)
 	}
-	for name, want := range map[string]string{"apps/a/pkg/ext.so": "built", "apps/a/version.py": "uploaded", "libs/b/ext.so": "built", "libs/b/b.py": "uploaded"} {
+	for name, want := range map[string]string{"apps/a/pkg/ext.so": "built", "apps/a/version.py": "built", "libs/b/ext.so": "built", "libs/b/b.py": "uploaded"} {
 		if got, err := os.ReadFile(filepath.Join(task.Writable, "src-1", name)); string(got) != want {
 			t.Errorf("%s = %q, %v; want %q", name, got, err, want)
 		}

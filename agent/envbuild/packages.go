@@ -101,7 +101,7 @@ func (b *builder) installLikePip(ctx context.Context, args ...string) error {
 		if err == nil || ctx.Err() != nil || b.settings.configuresUV {
 			return err
 		}
-		b.log.printf("uv is stricter than pip, so llmos tries pip")
+		b.log.printf("pip accepts some requirements that uv rejects, so llmos tries pip")
 		if err := errors.Join(os.RemoveAll(b.prefix), b.createVenv(ctx)); err != nil {
 			return err
 		}
@@ -167,16 +167,18 @@ func (b *builder) provideUV(ctx context.Context) error {
 	if b.uv != "" {
 		return nil
 	}
-	var reason string
+	reason, isOptional := "", false // whether pip may be enough
 	switch pin := b.unmetPythonPin(ctx); {
 	case pin != "":
 		reason = "Python " + pin + " from .python-version"
 	case b.isUVProject(), strings.HasPrefix(filepath.Base(b.Requirements), "pylock."):
 		reason = b.Requirements
+	case b.RunsUV:
+		reason, isOptional = "the job's command", true // the requirements may list uv
 	case b.setupUsesUV():
-		reason = "the setup script"
+		reason, isOptional = "the setup script", true
 	case b.settings.needsUV:
-		reason = "the job's uv settings"
+		reason, isOptional = "the job's uv settings", true
 	default:
 		return nil
 	}
@@ -189,7 +191,7 @@ func (b *builder) provideUV(ctx context.Context) error {
 	install := b.command(ctx, filepath.Join(venv, "bin", "python"), "-I", "-m", "pip", "install", "--quiet", "uv")
 	install.Env = append(slices.Clip(b.Env), "PIP_REQUIRE_HASHES=0")
 	err := b.runLogged(install, &outputStart{})
-	if err != nil && (reason == "the setup script" || reason == "the job's uv settings") { // pip may be enough
+	if err != nil && isOptional {
 		b.log.printf("continuing without uv; to install uv on the nodes, put the binary into /usr/local/bin")
 		return nil
 	} else if err != nil {

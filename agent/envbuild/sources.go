@@ -61,11 +61,7 @@ func copySources(r Request, root string) (*sources, error) {
 	if err := s.copyDir(r.Workdir, r.Subdir); err != nil {
 		return nil, err
 	}
-	for _, dir := range s.tree.PackageDirs() {
-		v, isOwn := r.Versions[dir]
-		if !isOwn {
-			v = r.Versions[""]
-		}
+	for dir, v := range archivalDirs(s.tree, r.Versions) {
 		if err := s.writeArchival(dir, v); err != nil {
 			return nil, err
 		}
@@ -116,6 +112,24 @@ func copyFile(in *os.File, name string, create func(string, int, fs.FileMode) (*
 	}
 	_, err = io.Copy(out, in)
 	return errors.Join(err, out.Close())
+}
+
+// archivalDirs returns the commit to describe in each directory. A package in a monorepo can name one of its
+// parents as the repository's root, so the parents get the package's commit too.
+func archivalDirs(t envspec.Tree, versions map[string]envspec.GitVersion) map[string]envspec.GitVersion {
+	dirs := map[string]envspec.GitVersion{}
+	for _, dir := range t.PackageDirs() {
+		v, isOwn := versions[dir]
+		if !isOwn {
+			v = versions[""]
+		}
+		for dirs[dir] = v; dir != "."; {
+			if dir = path.Dir(dir); dirs[dir].Commit == "" {
+				dirs[dir] = v
+			}
+		}
+	}
+	return dirs
 }
 
 // writeArchival describes the commit of the package in dir as "git archive" does. A snapshot has no
@@ -195,7 +209,7 @@ func (s *sources) editableDirs(prefix string) (dirs, onPath []string) {
 	return dirs, onPath
 }
 
-// keepGeneratedFiles moves the files that the build has added to an editable package into generatedDir.
+// keepGeneratedFiles moves the files that the build has written into an editable package to generatedDir.
 // Such a package imports its compiled extensions and its version file from the project.
 func (s *sources) keepGeneratedFiles(packages []string, log *buildLog) error {
 	if len(packages) == 0 {
@@ -210,7 +224,7 @@ func (s *sources) keepGeneratedFiles(packages []string, log *buildLog) error {
 			return err
 		case d.IsDir() && slices.Contains([]string{"__pycache__", ".git", ".eggs"}, d.Name()):
 			return fs.SkipDir
-		case d.IsDir(), s.tree.Has(name), s.tree.Links[name] != "", !slices.ContainsFunc(packages, func(dir string) bool { return envspec.IsBelow(name, dir) }):
+		case d.IsDir(), s.tree.Has(name) && s.stateOf(name) == s.states[name], s.tree.Links[name] != "", !slices.ContainsFunc(packages, func(dir string) bool { return envspec.IsBelow(name, dir) }):
 			return nil
 		}
 		info, err := d.Info()

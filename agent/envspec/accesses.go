@@ -16,6 +16,7 @@ import (
 type Accesses struct {
 	Opened  map[string]bool // names of files and directories; the root is "."
 	GitTags bool            // the build used Options.Versions
+	LacksUV bool            // neither the node nor the environment has uv
 	Unknown bool            // some accesses were not observed
 	// OnPath has the directories of the editable packages that Python finds through its search path. Such an
 	// installation already includes a top-level package that is added later.
@@ -35,10 +36,13 @@ func (a Accesses) InputNames(t Tree) []string {
 		a.addFiles(t, names)
 		a.addListings(t, names)
 	}
-	const reserved = 2 // for the inputs without a path
+	const reserved = 3 // for the inputs without a path
 	list := append(coarsen(names, limits.BuildInputs-reserved), variablesInput)
 	if a.GitTags || a.Unknown {
 		list = append(list, GitTagsInput)
+	}
+	if a.LacksUV {
+		list = append(list, runsUVInput)
 	}
 	return list
 }

@@ -7,6 +7,7 @@ import (
 	"os"
 	"path"
 	"slices"
+	"strconv"
 	"strings"
 )
 
@@ -26,6 +27,8 @@ const (
 	variablesInput = "variables"
 	// The nearest git tag of each package. Other commits do not count, as they do not for uv.
 	GitTagsInput = "git-tags"
+	// Options.RunsUV, which matters only for an environment without uv.
+	runsUVInput = "runs-uv"
 )
 
 // maxSearchedFileBytes limits how much of a file is searched for the names of variables.
@@ -58,6 +61,8 @@ func Measure(t Tree, o Options, names []string) (Inputs, error) {
 				})
 			})
 			inputs[name] = Digest(t.MentionedVariables(files, o.Variables))
+		case runsUVInput + ":":
+			inputs[name] = Digest(strconv.FormatBool(o.RunsUV))
 		case GitTagsInput + ":":
 			tags := map[string]string{}
 			for dir, v := range o.Versions {
@@ -83,8 +88,10 @@ func DescribeInput(name string) string {
 		return at
 	case variablesInput + ":":
 		return "the job's environment variables"
+	case runsUVInput + ":":
+		return "the job's command"
 	case GitTagsInput + ":":
-		return "the latest git tag"
+		return "the git tags"
 	}
 	return "the files in " + at
 }

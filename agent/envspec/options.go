@@ -15,6 +15,8 @@ const OptionsEnv = "BUILD_OPTIONS_FOR_LLMOS" // a job cannot set a name that sta
 type Options struct {
 	// Selection has uv's flags for extras, groups, packages and Python, each as one argument.
 	Selection []string `json:"selection,omitempty"`
+	// RunsUV is true if the job's command is uv, which the environment must then provide.
+	RunsUV bool `json:"runs_uv,omitempty"`
 	// Subdir is the path of the working directory in the workspace. It is empty without a workspace.
 	Subdir string `json:"subdir,omitempty"`
 	// Versions has the git state of each package, by the package's directory in the Tree. The key "" stands

@@ -129,30 +129,45 @@ func TestRealBuildBackends(t *testing.T) {
 	if err := os.CopyFS(wheels, os.DirFS(filepath.Join(prefilled, "backends"))); err != nil {
 		t.Fatal(err)
 	}
+	t.Run("a node without uv", func(t *testing.T) {
+		l.t = t
+		l.write("requirements.txt", "a")
+		flags := []string{"run", "--follow", "-e", "PIP_INDEX_URL=" + l.index, "-e", "PIP_FIND_LINKS=" + wheels, "--"}
+		l.llmos(append(flags, "python", "-c", listPackages)...).expect(0, "a==3")
+		l.llmos(append(flags, "uv", "run", "python", "-c", listPackages)...).expect(0, "a==3")
+	})
 	const static, dynamic = "version = '1.2.3'\n", "dynamic = ['version']\n"
 	for name, c := range map[string]struct{ requires, backend, rest string }{
-		"setuptools":     {"'setuptools'", "setuptools.build_meta", static + "[tool.setuptools]\npackages = ['app']"},
-		"setuptools-scm": {"'setuptools', 'setuptools-scm'", "setuptools.build_meta", dynamic + "[tool.setuptools]\npackages = ['app']\n[tool.setuptools_scm]"},
-		"hatch-vcs":      {"'hatchling', 'hatch-vcs'", "hatchling.build", dynamic + "[tool.hatch.version]\nsource = 'vcs'"},
-		"dunamai":        {"'hatchling', 'uv-dynamic-versioning'", "hatchling.build", dynamic + "[tool.hatch.version]\nsource = 'uv-dynamic-versioning'"},
-		"flit":           {"'flit_core'", "flit_core.buildapi", static},
-		"poetry-core":    {"'poetry-core'", "poetry.core.masonry.api", static},
-		"pdm":            {"'pdm-backend'", "pdm.backend", dynamic + "[tool.pdm.version]\nsource = 'scm'"},
-		"setup.py":       {},
+		"setuptools":              {"'setuptools'", "setuptools.build_meta", static + "[tool.setuptools]\npackages = ['app']"},
+		"setuptools-scm":          {"'setuptools', 'setuptools-scm'", "setuptools.build_meta", dynamic + "[tool.setuptools]\npackages = ['app']\n[tool.setuptools_scm]"},
+		"hatch-vcs":               {"'hatchling', 'hatch-vcs'", "hatchling.build", dynamic + "[tool.hatch.version]\nsource = 'vcs'"},
+		"hatch-vcs in a monorepo": {"'hatchling', 'hatch-vcs'", "hatchling.build", dynamic + "[tool.hatch.version]\nsource = 'vcs'\n[tool.hatch.version.raw-options]\nroot = '..'\ngit_describe_command = 'git describe --tags --long --match v*'"},
+		"dunamai":                 {"'hatchling', 'uv-dynamic-versioning'", "hatchling.build", dynamic + "[tool.hatch.version]\nsource = 'uv-dynamic-versioning'"},
+		"flit":                    {"'flit_core'", "flit_core.buildapi", static},
+		"poetry-core":             {"'poetry-core'", "poetry.core.masonry.api", static},
+		"pdm":                     {"'pdm-backend'", "pdm.backend", dynamic + "[tool.pdm.version]\nsource = 'scm'"},
+		"setup.py":                {},
 	} {
 		t.Run(name, func(t *testing.T) {
-			l.t, l.dir = t, publicDir(t)
+			l.t, l.dir = t, filepath.Join(publicDir(t), "app")
 			if l.write("README.md", "", "app/__init__.py", "VALUE = 'first'", "scripts/main.py", "import a, app\nprint(app.VALUE)\n"+listPackages); c.backend == "" {
 				l.write("setup.py", "from setuptools import setup\nsetup(name='app', version='1.2.3', packages=['app'], install_requires=['a'])")
 			} else {
 				l.write("pyproject.toml", fmt.Sprintf("[build-system]\nrequires = [%s]\nbuild-backend = '%s'\n[project]\nname = 'app'\ndescription = ''\nreadme = 'README.md'\ndependencies = ['a']\n%s\n", c.requires, c.backend, c.rest))
 			}
 			const commit = "git add . && git -c user.name=test -c user.email=test@example.com commit -qm work"
-			l.run("", "sh", "-ec", "git init -q && "+commit+" && git tag v1.2.3").expect(0)
+			repository := "."
+			if strings.Contains(c.rest, "root = '..'") {
+				repository = ".."
+			}
+			l.run("", "sh", "-ec", "git init -q "+repository+" && "+commit+" && git tag v1.2.3").expect(0)
 			job := []string{"-e", "PIP_FIND_LINKS=" + wheels, "--", "python", "scripts/main.py"}
 			l.submit(job...).expect(0, "first", "installed: a==3 app==1.2.3;")
 			l.write("README.md", "edited", "app/__init__.py", "from .new import VALUE", "app/new.py", "VALUE = 'second'")
 			l.run("", "sh", "-ec", commit).expect(0)
+			if strings.Contains(c.rest, "--match") || name == "dunamai" {
+				l.run("", "git", "tag", "run-7").expect(0)
+			}
 			l.submit(job...).expect(0, "second", "!installing")
 			if strings.HasPrefix(c.rest, dynamic) {
 				l.run("", "git", "tag", "v2.0.0").expect(0)

@@ -34,7 +34,7 @@ func TestTasksChangeOnlyTheirOwnEnvironment(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			l := startPython(t, c.prefix...)
 			l.writePackage(".", "app", "a==1")
-			l.write("show.py", "import a, app, app_built, sys\nprint('a is', a.VERSION, app.VALUE, 'in', sys.prefix)\n")
+			l.write("src/app_built.py", "raise SystemExit('built on the laptop')", "show.py", "import a, app, app_built, sys\nprint('a is', a.VERSION, app.VALUE, 'in', sys.prefix)\n")
 			// The NUL byte makes the file binary, like a compiled program that contains its own path.
 			l.flags = append(l.flags, "--setup", `printf '%s\0' "$LLMOS_ENV" > "$LLMOS_ENV/compiled"`)
 			out := l.submit("-n", "2", "--", "sh", "-ec", `[ $RANK = 0 ] || pip install -q a==2; python show.py; test -d "$(tr -d '\0' < "$LLMOS_ENV/compiled")" && echo path is valid || true`).

@@ -111,7 +111,7 @@ func TestSubmissionWaitsForABuildOfOtherFiles(t *testing.T) {
 	}
 	_ = cmd.Wait()
 	r.code = cmd.ProcessState.ExitCode()
-	r.expect(0, "waiting for job", "the build depends on value", "value=second")
+	r.expect(0, "waiting for job", "another version of value", "value=second")
 	l.llmos("logs", "--follow", "first").expect(0, "value=first")
 }
 

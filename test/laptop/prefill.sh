@@ -26,7 +26,7 @@ fi
 if [ ! -e "$dir/backends/complete" ]; then
   /usr/bin/python3 -m venv "$dir/tools"
   "$dir/tools/bin/pip" download -q --only-binary=:all: -d "$dir/backends" setuptools setuptools-scm wheel hatchling hatch-vcs editables \
-    flit_core poetry-core pdm-backend uv-dynamic-versioning
+    flit_core poetry-core pdm-backend uv-dynamic-versioning uv
   rm -rf "$dir/tools"
   touch "$dir/backends/complete"
 fi

@@ -106,7 +106,7 @@ def build(directory, editable):
              info + "WHEEL": "Wheel-Version: 1.0\nRoot-Is-Purelib: true\nTag: py3-none-any\n"}
     if editable:
         files[name + ".pth"] = os.path.abspath("src")
-        open(f"src/{name}_built.py", "w").close()
+        open(f"src/{name}_built.py", "w").write("")
     else:
         files.update({f: open("src/" + f).read() for f in os.listdir("src") if f.endswith(".py")})
     files[info + "RECORD"] = "".join(f + ",,\n" for f in [*files, info + "RECORD"])

@@ -21,14 +21,12 @@ import (
 
 func (a *app) buildEnvCommand() *cobra.Command {
 	return &cobra.Command{Use: "build-env REQUIREMENTS SETUP", Short: "Build a job's environment (used internally by build jobs)", Hidden: true, DisableFlagParsing: true,
-		Example: "  llmos build-env requirements.txt ''",
+		Example: "  llmos build-env requirements.txt ''", Args: requireArgCount(1, 2, "a requirements file and a setup script, which may be empty"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if slices.Equal(args, []string{checkBuildOptionsArg}) {
 				return nil
 			}
-			if err := requireArgCount(2, 2, "a requirements file and a setup script, which may be empty")(cmd, args); err != nil {
-				return err
-			}
+			args = append(args, "")
 			dir, err := a.getwd()
 			if err == nil {
 				dir, err = filepath.EvalSymlinks(dir)

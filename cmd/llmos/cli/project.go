@@ -187,9 +187,10 @@ func (p *jobPreparer) prepareRole(ctx context.Context, spec *pb.JobSpec, role *p
 // attachProject gives a role its code if upload is true, and its environment if it has dependencies.
 func (p *jobPreparer) attachProject(ctx context.Context, r *environmentRequest, local jobspec.Project, upload bool) (err error) {
 	req := project.Request{Dir: local.Dir, HasSetup: local.Setup != "", Scripts: []string{local.Setup}, MaxBytes: p.flags.maxCodeBytes}
+	uvArgs := uvArguments(r.role.Command)
 	if local.Requirements != jobspec.NoRequirements && r.role.Image == "" {
 		req.Requirements, req.Detect = local.Requirements, upload || local.SelectsPackages()
-		req.Selection = selectionFlags(local, r.role.Command)
+		req.Selection = selectionFlags(local, uvArgs)
 	}
 	for _, name := range slices.Sorted(maps.Keys(r.role.Env)) {
 		if isBuildVariable(name) {
@@ -208,6 +209,7 @@ func (p *jobPreparer) attachProject(ctx context.Context, r *environmentRequest, 
 		return invalidInputf("cannot install extras or dependency groups from %s", cmp.Or(file, "a directory without a Python project")).
 			Hint("extras need a pyproject.toml with the table [project], or a setup.py; dependency groups need a pyproject.toml; to choose the file, use --requirements")
 	}
+	r.options.RunsUV = len(uvArgs) > 0
 	if r.options.Subdir = r.project.Subdir; upload {
 		err = p.attachCode(ctx, r.spec, r.role, r.project)
 	}
@@ -235,24 +237,30 @@ func (p *jobPreparer) openProject(ctx context.Context, req project.Request) (*lo
 	return p.projects[key], nil
 }
 
-// selectionFlags returns uv's flags for the extras and groups that a job names, and for those that its
-// command requests. For a "uv run" elsewhere in a script, uv installs the packages in the task.
-func selectionFlags(local jobspec.Project, command []string) (flags []string) {
+// uvArguments returns the arguments of a command that starts with uv, or nil.
+func uvArguments(command []string) []string {
+	if len(command) == 3 && command[1] == "-c" {
+		line, _, _ := strings.Cut(strings.TrimSpace(strings.ReplaceAll(command[2], "\\\n", " ")), "\n")
+		command = strings.Fields(strings.TrimPrefix(line, "exec "))
+	}
+	if len(command) == 0 || path.Base(command[0]) != "uv" {
+		return nil
+	}
+	return command[1:]
+}
+
+// selectionFlags returns uv's flags for the extras and groups that a job names, and for those in the
+// arguments of its command. For a "uv run" elsewhere in a script, uv installs the packages in the task.
+func selectionFlags(local jobspec.Project, uvArgs []string) (flags []string) {
 	for _, name := range local.Extras {
 		flags = append(flags, "--extra="+name)
 	}
 	for _, name := range local.Groups {
 		flags = append(flags, "--group="+name)
 	}
-	if len(command) == 3 && command[1] == "-c" {
-		line, _, _ := strings.Cut(strings.TrimSpace(strings.ReplaceAll(command[2], "\\\n", " ")), "\n")
-		command = strings.Fields(strings.TrimPrefix(line, "exec "))
-	}
-	if len(command) > 0 && path.Base(command[0]) == "uv" {
-		// Only the shell knows what a quoted or expanded argument means.
-		if run := envspec.ParseUVRun(command[1:]); !run.OtherProject && !strings.ContainsAny(strings.Join(run.Selection, ""), "$`'\"\\;&|") {
-			flags = append(flags, run.Selection...)
-		}
+	// Only the shell knows what a quoted or expanded argument means.
+	if run := envspec.ParseUVRun(uvArgs); !run.OtherProject && !strings.ContainsAny(strings.Join(run.Selection, ""), "$`'\"\\;&|") {
+		flags = append(flags, run.Selection...)
 	}
 	slices.Sort(flags)
 	return slices.Compact(flags)

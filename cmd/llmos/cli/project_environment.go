@@ -7,6 +7,7 @@ import (
 	"crypto/rand"
 	"encoding/hex"
 	"encoding/json"
+	"fmt"
 	"maps"
 	"path"
 	"slices"
@@ -62,7 +63,7 @@ func (r *environmentRequest) queue() string { return cmp.Or(r.spec.Queue, defaul
 // attachEnvironment adds the environment of a project to a role's inputs. It starts a build if the
 // environment does not exist.
 func (p *jobPreparer) attachEnvironment(ctx context.Context, r *environmentRequest) error {
-	source := cmp.Or(r.project.Requirements, "the setup script")
+	source := cmp.Or(r.project.DescribeRequirements(), "the setup script")
 	if len(r.options.Selection) > 0 {
 		source += " with " + strings.Join(r.options.Selection, " ")
 	}
@@ -165,7 +166,7 @@ func (r *environmentRequest) checkInputs(ctx context.Context, key string, record
 	}
 	if outdated+1 == maxOutdatedEnvironments {
 		current, err = r.measure(ctx, []string{envspec.TreeInput + ".", envspec.GitTagsInput})
-		key = envspec.Digest(key, r.options.Variables)
+		key = envspec.Digest(key, r.options.Variables, fmt.Sprint(r.options.RunsUV))
 	}
 	return envspec.Digest(key, current), changed, err
 }
@@ -197,7 +198,7 @@ func (p *jobPreparer) findOrStartBuild(ctx context.Context, r *environmentReques
 		}
 		isLast := attempt == maxBuildSubmissions
 		if build, err = p.joinOrStartBuild(ctx, r, ref.Name, found.GetJobId(), isLast); build != "" && len(changed) > 0 {
-			p.notify("the cached environment is out of date: %s", describeChangedInputs(changed))
+			p.notify("a cached environment does not match: %s", describeChangedInputs(changed))
 		}
 		if build != "" || isLast {
 			break
@@ -215,7 +216,7 @@ func describeChangedInputs(names []string) string {
 	for _, name := range names {
 		parts = append(parts, envspec.DescribeInput(name))
 	}
-	return "the build depends on " + humanize.TruncatedList(slices.Compact(parts), maxShown)
+	return "it was built with another version of " + humanize.TruncatedList(slices.Compact(parts), maxShown)
 }
 
 // joinOrStartBuild returns the ID of a job that builds the artifact from this project. running is the

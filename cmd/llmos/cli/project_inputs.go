@@ -110,7 +110,7 @@ func (p *jobPreparer) importInput(ctx context.Context, spec *pb.JobSpec, role *p
 	if ref, err = p.findImport(ctx, queue, name, remote.Source); err != nil {
 		return nil, err
 	}
-	what := fmt.Sprintf("%s (%s)", strings.TrimPrefix(remote.Source, importsource.VerifiedPrefix), humanize.CompactBytes(remote.BytesTotal))
+	what := fmt.Sprintf("%s (%s)", strings.TrimPrefix(remote.Source, importsource.VerifiedPrefix), humanize.Bytes(remote.BytesTotal))
 	notice := describeOmittedFiles(m.URL, remote)
 	if notice != "" {
 		p.notify("%s", notice)

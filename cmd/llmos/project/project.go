@@ -76,6 +76,7 @@ func Open(ctx context.Context, r Request) (*Project, error) {
 	}
 	if p.Requirements != "" {
 		p.Notices = append(p.Notices, p.omittedReferenceNotices()...)
+		p.Notices = append(p.Notices, p.versioneerNotices()...)
 	}
 	return p, nil
 }
@@ -110,7 +111,7 @@ func (p *Project) findDependencies(has func(name string) bool) {
 	} else if r.Detect {
 		p.Requirements, p.Notices = detectRequirements(r, has)
 	}
-	p.references = findReferences(r.Dir, p.Requirements)
+	p.references = findReferences(r.Dir, p.Requirements, r.Selection)
 }
 
 func (p *Project) missingRequirementsError() error {

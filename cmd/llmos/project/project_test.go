@@ -39,6 +39,7 @@ func TestDependencyFileIsChosenByItsContent(t *testing.T) {
 		{"package without dependencies", "pyproject.toml", "", []string{"pyproject.toml", "[build-system]\n[project]\nname = 'a'\n"}},
 		{"workspace root", "pyproject.toml", "", []string{"pyproject.toml", "[tool.uv.workspace]\nmembers = ['a']\n"}},
 		{"setup.py", "setup.py", "", []string{"setup.py", "from setuptools import setup", "pyproject.toml", "[build-system]\n"}},
+		{"versioneer", "setup.py", "the project's version is 0+unknown", []string{"setup.py", "import setuptools", "setup.cfg", "[versioneer]", ".git/HEAD", ""}},
 		{"script named setup.py", "", "", []string{"setup.py", "download_data()"}},
 		{"invalid TOML", "pyproject.toml", "cannot read pyproject.toml: toml: line 1", []string{"pyproject.toml", "[project"}},
 		{"Poetry", "", "--setup 'uvx poetry install'", []string{"pyproject.toml", poetryProject}},
@@ -102,6 +103,15 @@ func TestKeyChangesOnlyWithKnownInputs(t *testing.T) {
 		writeTree(t, dir, file, "changed")
 		if after, err := openProject(t, r).Key(); (before != after) != want || err != nil {
 			t.Errorf("an edit of %s changes the key: %v, want %v (error: %v)", file, !want, want, err)
+		}
+	}
+}
+
+func TestSelectedMembersAreUploaded(t *testing.T) {
+	dir := writeTree(t, "", "pyproject.toml", "[tool.uv.workspace]\nmembers = ['*']\n", "app/pyproject.toml", withDependencies, "other/pyproject.toml", "[project]\nname = 'o_1'\n", "other/o.py", "")
+	for flag, want := range map[string]bool{"--all-packages": true, "--package=o-1": true, "--package=app": false} {
+		if got := openProject(t, Request{Dir: filepath.Join(dir, "app"), Selection: []string{flag}}).Tree().Has("other/o.py"); got != want {
+			t.Errorf("with %s, the other member's code is uploaded: %v, want %v", flag, got, want)
 		}
 	}
 }

@@ -40,8 +40,30 @@ type pyproject struct {
 			Dependencies map[string]any
 			PackageMode  *bool `toml:"package-mode"`
 		}
-		Pixi *struct{}
-		PDM  struct{ Version struct{ Source string } }
+		Pixi, Versioneer *struct{}
+		SetuptoolsSCM    *scmOptions `toml:"setuptools_scm"`
+		Hatch            struct {
+			Version struct {
+				Source     string
+				RawOptions scmOptions `toml:"raw-options"`
+			}
+		}
+		PDM struct{ Version struct{ Source string } }
+	}
+}
+
+// scmOptions are the settings of setuptools-scm that select the repository and its tags.
+type scmOptions struct {
+	Root            string
+	DescribeCommand any `toml:"git_describe_command"` // a string or a list
+	SCM             struct {
+		Git struct {
+			DescribeCommand any `toml:"describe_command"`
+		}
+	}
+	Tag struct {
+		Prefix string
+		Strict bool
 	}
 }
 

@@ -37,8 +37,8 @@ type references struct {
 	pythonPin string         // path of the .python-version that uv would find, or ""
 }
 
-// findReferences follows the dependency file in dir, which may be "".
-func findReferences(dir, file string) *references {
+// findReferences follows the dependency file in dir, which may be "". selection has uv's flags.
+func findReferences(dir, file string, selection []string) *references {
 	if real, err := filepath.EvalSymlinks(dir); err == nil {
 		dir = real
 	}
@@ -46,7 +46,7 @@ func findReferences(dir, file string) *references {
 	r := &references{dir: dir, project: at, top: dir, uses: map[string]use{}}
 	switch {
 	case IsUVProject(file):
-		r.addProject(at)
+		r.addProject(at, selection)
 	case IsSetuptoolsProject(file):
 		r.addPackage(at, editPackage)
 	case file != "":
@@ -114,13 +114,19 @@ func (r *references) resolve(base, text string) string {
 
 // addProject adds a project that "uv sync" installs. uv reads the metadata of all members of the project's
 // workspace.
-func (r *references) addProject(dir string) {
+func (r *references) addProject(dir string, selection []string) {
 	r.addPackage(dir, editPackage)
 	p, _ := readPyproject(dir) // uv reports the error
 	if w := findWorkspace(dir, p); w != nil {
 		dir = w.dir
-		for member := range w.members {
-			r.addPackage(member, readMetadata)
+		for at, member := range w.members {
+			isSelected := func(flag string) bool {
+				name, ok := strings.CutPrefix(flag, "--package=")
+				return flag == "--all-packages" || ok && member.Project != nil && packageName(name) == packageName(member.Project.Name)
+			}
+			if r.addPackage(at, readMetadata); member.Project != nil && slices.ContainsFunc(selection, isSelected) {
+				r.addPackage(at, editPackage)
+			}
 		}
 	}
 	for _, name := range []string{"uv.lock", "uv.toml"} {
@@ -154,6 +160,7 @@ func (r *references) addPackage(dir string, u use) {
 	if p == nil {
 		return
 	}
+	r.resolve(dir, p.Tool.Hatch.Version.RawOptions.Root) // the build describes the commit in this directory
 	locations := slices.Clone(p.Tool.UV.FindLinks)
 	for _, index := range p.Tool.UV.Index {
 		locations = append(locations, index.URL)

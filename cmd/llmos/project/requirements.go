@@ -139,6 +139,16 @@ func IsSetuptoolsProject(file string) bool {
 	return slices.Contains([]string{"setup.py", "setup.cfg"}, path.Base(file))
 }
 
+// DescribeRequirements names the dependency file, and the lock file if that is in a parent directory.
+func (p *Project) DescribeRequirements() string {
+	for at := range p.references.uses {
+		if name := relativeName(p.references.dir, at); path.Base(name) == "uv.lock" && !filepath.IsLocal(name) && p.Tree().Has(p.treeName(at)) {
+			return p.Requirements + " and " + name
+		}
+	}
+	return p.Requirements
+}
+
 // DescribePython describes which Python a build would use on nodes with the given task platform.
 func (p *Project) DescribePython(platform string) string {
 	for _, flag := range slices.Backward(p.request.Selection) {
