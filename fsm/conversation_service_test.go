@@ -20,7 +20,7 @@ func init() {
 	commands["key"] = func(_ *talk, w words) *pb.Command {
 		secret := sha256.Sum256([]byte(w.set["secret"]))
 		return &pb.Command{Op: &pb.Command_CreateAccessKey{CreateAccessKey: &pb.CreateAccessKey{Key: &pb.AccessKey{Id: w.arg(0), Name: w.set["name"],
-			SecretSha256: secret[:w.n("hash", 32)], Queue: w.set["queue"], User: w.set["user"], ExpiresMs: w.n("expires", 0), Limit: rateOf(w.set["limit"])}}}}
+			SecretSha256: secret[:w.n("hash", 32)], Queue: w.set["queue"], User: w.set["user"], ExpiresMs: w.n("expires", 0), Limit: rateOf(w.set["limit"]), Control: w.n("control", 0) == 1}}}}
 	}
 	commands["unkey"] = func(_ *talk, w words) *pb.Command {
 		return &pb.Command{Op: &pb.Command_RemoveAccessKey{RemoveAccessKey: &pb.RemoveAccessKey{Id: w.arg(0), User: w.set["user"]}}}
@@ -47,7 +47,11 @@ func init() {
 	}
 	shows["keys"] = func(s *state.State, _ words) string {
 		return lines(s.AccessKeys(), func(k *pb.AccessKey) string {
-			return fmt.Sprintf("%s %q of queue %q, user %q, until %d %s", k.Id, k.Name, k.Queue, k.User, k.ExpiresMs, plain(k.Limit))
+			out := fmt.Sprintf("%s %q of queue %q, user %q, until %d %s", k.Id, k.Name, k.Queue, k.User, k.ExpiresMs, plain(k.Limit))
+			if k.Control {
+				out += " control"
+			}
+			return out
 		})
 	}
 }

@@ -10,6 +10,9 @@ import (
 
 const maxAccessKeys = 10_000 // API keys per cluster
 
+// VersionControlKeys is the first state version that stores AccessKey.control.
+const VersionControlKeys = 8
+
 // CreateKey stores an API key that authorizes requests to the services of a queue. queues is a list
 // of example queue names for the error hint.
 func CreateKey(txn *state.Txn, k *pb.AccessKey, queues string) *pb.Fault {
@@ -39,7 +42,7 @@ func CreateKey(txn *state.Txn, k *pb.AccessKey, queues string) *pb.Fault {
 		}
 	}
 	txn.PutAccessKey(&pb.AccessKey{Id: k.Id, SecretSha256: k.SecretSha256, Name: k.Name, Queue: k.Queue, User: k.User, CreatedMs: txn.TimeMS(),
-		ExpiresMs: k.ExpiresMs, Limit: k.Limit})
+		ExpiresMs: k.ExpiresMs, Limit: k.Limit, Control: k.Control && txn.Cluster().GetStateVersion() >= VersionControlKeys})
 	addEvent(txn, "key.created", "API key %s was created%s for %s", formatKey(k), txn.ByUserSuffix(k.User), formatKeyScope(k))
 	return nil
 }
