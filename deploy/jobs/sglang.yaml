@@ -13,10 +13,10 @@ count: 2                          # tasks of a replica
 spread: node
 within: rack                      # each token crosses the network
 inputs: deepseek-v3
-image: lmsysorg/sglang:v0.5.9
+image: lmsysorg/sglang:v1.0.1
 ports: [http]
 command:
-  - python3                       # llmos adds its --port and --host
+  - python3                       # llmos adds --port, --host and --enable-metrics
   - -m
   - sglang.launch_server
   - --model-path=/inputs/deepseek-v3
@@ -25,6 +25,5 @@ command:
   - --nnodes=${WORLD_SIZE}
   - --node-rank=${RANK}
   - --dist-init-addr=${MASTER_ADDR}:${MASTER_PORT}
-  - --enable-metrics
 resources: {cpu: 32, memory: 512Gi, gpus: 8, gpu_model: H100-80GB|H200}
 grace: 2m

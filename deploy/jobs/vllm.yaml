@@ -15,7 +15,7 @@ service:
     live: {http: /health, every: 10s, timeout: 10s, failures: 6}  # an engine that hangs is started anew
   scale: {queue_time: 500ms, outstanding: 64}
 inputs: qwen3-32b
-image: vllm/vllm-openai:v0.31.0
+image: vllm/vllm-openai:v0.36.0
 command:
   - vllm                          # llmos adds its --port
   - serve

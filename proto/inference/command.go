@@ -180,6 +180,15 @@ func (c Command) SubstituteModel(names []string) string {
 	return served[0]
 }
 
+// ExportsNoMetrics reports whether the engine is certain to lack the flag that turns on its metrics.
+// The flag could also come from a configuration file or a shell expansion.
+func (c Command) ExportsNoMetrics() bool {
+	mayBeFlag := func(word string) bool {
+		return strings.ContainsAny(word, "$`") && !strings.Contains(word, "LLMOS_") && !strings.HasPrefix(word, "-")
+	}
+	return c.engine.MetricsFlag != "" && !c.Has(c.engine.MetricsFlag, "--config") && !slices.ContainsFunc(c.words, mayBeFlag)
+}
+
 // Adapters returns the names of the LoRA adapters that the engine loads at startup.
 func (c Command) Adapters() (names []string) {
 	for _, value := range c.Values(c.engine.AdapterFlag) {

@@ -4,6 +4,7 @@
 package inference
 
 import (
+	"slices"
 	"strings"
 	"time"
 )
@@ -56,7 +57,8 @@ type Engine struct {
 	// leading method and a space restrict an entry to that method.
 	ControlPaths []string
 
-	Metrics Metrics
+	Metrics     Metrics
+	MetricsFlag string // flag that llmos adds so that the engine exports metrics
 }
 
 // UnsupportedFlag is a flag with which the gateway cannot use an engine.
@@ -116,7 +118,7 @@ var Engines = []*Engine{
 			"/dump", "/end_weight", "/flush_cache", "/freeze_gc", "/get_remote_instance", "/get_server_info", "/get_weights", "/hicache/", "/init_weights", "/load_lora_adapter",
 			"/pause_generation", "/pd_role_switch", "/plugin_weight", "/release_", "/remote_instance", "/remove_external_corpus", "/resume_", "/send_weights", "/server_info",
 			"/set_", "/slow_down", "/start_", "/stop_", "/unified-cache/", "/unload_lora_adapter", "/update_weight", "/weights_checker"},
-		Metrics: Metrics{"sglang:num_running_reqs", "sglang:num_queue_reqs", []string{"sglang:token_usage"}},
+		Metrics: Metrics{"sglang:num_running_reqs", "sglang:num_queue_reqs", []string{"sglang:token_usage"}}, MetricsFlag: "--enable-metrics",
 	},
 	{
 		Name: "llama.cpp", CheckedAgainst: "running version 9222", OpenAICompatible: true,
@@ -161,6 +163,17 @@ func ByName(name string) *Engine {
 
 // IsKnown reports whether e is an entry of Engines.
 func (e *Engine) IsKnown() bool { return e.Name != "" }
+
+// IsQueueMetric reports whether name is the metric in which a known engine counts its waiting requests.
+func IsQueueMetric(name string) bool {
+	return name != "" && slices.ContainsFunc(Engines, func(e *Engine) bool { return e.Metrics.Waiting == name })
+}
+
+// OwnsMetric reports whether a metric's name has the engine's prefix, such as "sglang:".
+func (e *Engine) OwnsMetric(name string) bool {
+	prefix, _, found := strings.Cut(e.Metrics.Waiting, ":")
+	return found && strings.HasPrefix(name, prefix+":")
+}
 
 // IsControlRequest reports whether a request changes or reveals the engine's state. path must be
 // decoded and clean. The match may start at any segment, because an engine can be configured to accept

@@ -96,9 +96,9 @@ func applyEngineDefaults(e *inference.Engine, spec *pb.JobSpec) {
 		v.Traffic.Concurrency = engineConcurrency(e, command, role)
 	}
 	plain := e.StartsEngine(role.Command) // flags can be appended only to an argument list, not to a shell string
-	addFlag := func(flag, value string) {
+	addFlag := func(flag string, values ...string) {
 		if plain && flag != "" && !command.Has(flag) {
-			role.Command = append(slices.Clone(role.Command), flag, value)
+			role.Command = slices.Concat(role.Command, []string{flag}, values)
 		}
 	}
 	addFlag(e.PortFlag, "${"+taskconventions.PortEnvName(v.Port)+"}")
@@ -106,6 +106,7 @@ func applyEngineDefaults(e *inference.Engine, spec *pb.JobSpec) {
 	if command.Has(e.NeedsRendezvous...) {
 		addFlag(e.RendezvousFlag, "${MASTER_ADDR}:${MASTER_PORT}")
 	}
+	addFlag(e.MetricsFlag)
 	if e.ServedNameFlag != "" {
 		syncServedModelNames(e, spec, command, plain)
 	}
@@ -189,6 +190,9 @@ func (vl *validator) checkEngineCommand(e *inference.Engine, spec *pb.JobSpec) {
 		if command.Has(u.Flag) {
 			vl.addErrorf("roles[0].command", "llmos cannot use %s with %s, because %s", e.Name, u.Flag, u.Reason).Hint("%s", u.Fix)
 		}
+	}
+	if metric := v.GetScale().GetMetric(); e.OwnsMetric(metric) && command.ExportsNoMetrics() {
+		vl.addErrorf("service.scale.metric", "%s exports the metric %s only with the flag %s", e.Name, metric, e.MetricsFlag).Hint("add %s to the command", e.MetricsFlag)
 	}
 	vl.checkEnginePort(e, v, role, command)
 }

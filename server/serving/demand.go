@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"time"
 
+	"llmos/proto/inference"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -64,7 +65,12 @@ func (d *demandEstimator) replicasNeeded(spec *pb.ServiceSpec, l LoadSample, dt 
 		consider(rate/t, "%.0f tokens/s; the target is %g per replica", rate, t)
 	}
 	if t := scale.GetMetricTarget(); scale.GetMetric() != "" && t > 0 {
-		consider(float64(l.Ready)*l.Metric/t, "metric %s is %.4g; the target is %g", scale.GetMetric(), l.Metric, t)
+		if inference.IsQueueMetric(scale.GetMetric()) { // the gateways hold the requests that the engine has no slot for
+			waiting := float64(l.Ready)*l.Metric + float64(l.Waiting)
+			consider(waiting/t, "%.0f requests wait in the gateways and the engines; the target for %s is %g per replica", waiting, scale.GetMetric(), t)
+		} else {
+			consider(float64(l.Ready)*l.Metric/t, "metric %s is %.4g; the target is %g", scale.GetMetric(), l.Metric, t)
+		}
 	}
 	return need, reason
 }

@@ -31,8 +31,8 @@ part_sglang() {
   local program ranks
   needs_engine SGLang "${LLMOS_CHECK_SGLANG:-sglang}" LLMOS_CHECK_SGLANG || return
   record SGLang "$program" version
-  check_engine sglang "$ranks" --gpus "$ranks" --memory "$((ranks * 10))Gi" -e "PATH=${program%/*}:$PATH" -- "$program" serve --model-path "$model" --disable-cuda-graph \
-    --context-length 2048 --max-running-requests "$slots" --data-parallel-size "$ranks" ${adapter:+--enable-lora --lora-paths "check-adapter=$adapter"}
+  check_engine sglang "$ranks" --gpus "$ranks" --memory "$((ranks * 10))Gi" -e "PATH=${program%/*}:$PATH" -- "$program" serve --model-path "$model" \
+    --disable-decode-cuda-graph --disable-prefill-cuda-graph --context-length 2048 --max-running-requests "$slots" --data-parallel-size "$ranks" ${adapter:+--enable-lora --lora-paths "check-adapter=$adapter"}
 }
 
 # check_engine ENGINE RANKS FLAG... -- COMMAND...
