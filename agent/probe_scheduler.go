@@ -36,11 +36,10 @@ type probedTask struct {
 	busy    bool // a probe is in flight
 }
 
-// newProbeScheduler returns a scheduler that probes tasks at host, the name or address at which
-// gateways reach this node. It calls changed whenever a task's status changes. Calls for one task
-// are sequential and may block.
-func newProbeScheduler(host string, changed func(taskID string, prev, status probe.Status)) *probeScheduler {
-	return &probeScheduler{runProbe: newProber(host).runProbe, onChange: changed, now: time.Now, tasks: map[string]*probedTask{}, wakeCh: make(chan struct{}, 1)}
+// newProbeScheduler returns a scheduler that probes tasks at hosts, the result of probeHosts. It
+// calls changed whenever a task's status changes. Calls for one task are sequential and may block.
+func newProbeScheduler(hosts []string, changed func(taskID string, prev, status probe.Status)) *probeScheduler {
+	return &probeScheduler{runProbe: newProber(hosts...).runProbe, onChange: changed, now: time.Now, tasks: map[string]*probedTask{}, wakeCh: make(chan struct{}, 1)}
 }
 
 // addTask starts probing a running task, unless the task was already added. known is the status

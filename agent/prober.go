@@ -7,7 +7,9 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"net/url"
 	"os"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -25,21 +27,17 @@ const (
 	probeDrainTimeout   = 100 * time.Millisecond // time to wait for output after the command exits
 )
 
-const loopbackAddr = "127.0.0.1"
-
 // prober runs HTTP, TCP and exec probes against the tasks on this host. Package probe decides which
 // probes to run and evaluates the results.
 type prober struct {
-	host       string // address at which gateways reach the tasks
-	isExternal bool   // host is a non-loopback IP address
-	client     http.RoundTripper
+	hosts  []string // IP addresses at which gateways reach the tasks; at least one
+	client http.RoundTripper
 }
 
-func newProber(host string) *prober {
+func newProber(hosts ...string) *prober {
 	// Each probe uses a new connection. An idle connection would occupy a slot in a server that
 	// allows few, and would not show whether the server accepts new connections.
-	ip := net.ParseIP(host)
-	return &prober{host: host, isExternal: ip != nil && !ip.IsLoopback(), client: &http.Transport{DisableKeepAlives: true, DisableCompression: true, MaxResponseHeaderBytes: maxProbeHeaderBytes}}
+	return &prober{hosts: hosts, client: &http.Transport{DisableKeepAlives: true, DisableCompression: true, MaxResponseHeaderBytes: maxProbeHeaderBytes}}
 }
 
 // runProbe runs one probe against the task in dir. A startup probe fails if an unrelated process
@@ -47,10 +45,10 @@ func newProber(host string) *prober {
 func (p *prober) runProbe(ctx context.Context, dir string, q probe.Spec) probe.Result {
 	a := p.dispatchProbe(ctx, dir, q)
 	if a.OK && q.Kind == probe.Startup && q.Port > 0 && isPortHeldByOlderProcess(dir, q.Port) {
-		return failedProbe("reached another program, which was listening on port %d before the task started", q.Port)
+		a.OK, a.Message = false, fmt.Sprintf("reached another program, which was listening on port %d before the task started", q.Port)
 	}
 	if a.OK && q.KeyCheck.Path != "" && p.rejectsGatewayKey(ctx, q) {
-		return failedProbe("passed, but the engine requires an API key that llmos does not know (set the key with --api-key in the service's command, or remove the key)")
+		a.OK, a.Message = false, "passed, but the engine requires an API key that llmos does not know (set the key with --api-key in the service's command, or remove the key)"
 	}
 	return a
 }
@@ -60,20 +58,26 @@ func (p *prober) runProbe(ctx context.Context, dir string, q probe.Spec) probe.R
 func (p *prober) rejectsGatewayKey(ctx context.Context, q probe.Spec) bool {
 	ctx, cancel := context.WithTimeout(ctx, q.Timeout)
 	defer cancel()
-	q.Path, q.Port = q.KeyCheck.Path, q.KeyCheck.Port
-	request, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+p.targetAddr(q)+q.Path, nil)
-	if err != nil {
-		return false
+	for _, host := range p.hosts {
+		status, err := p.fetchStatus(ctx, net.JoinHostPort(host, strconv.Itoa(q.KeyCheck.Port)), q.KeyCheck.Path, q.KeyCheck.Key)
+		if err == nil {
+			return status == http.StatusUnauthorized
+		}
 	}
-	if q.KeyCheck.Key != "" {
-		request.Header.Set("Authorization", "Bearer "+q.KeyCheck.Key)
-	}
-	status, err := p.fetchStatus(request)
-	return err == nil && status == http.StatusUnauthorized
+	return false
 }
 
-func (p *prober) fetchStatus(request *http.Request) (int, error) {
+// fetchStatus sends a GET request and returns the response's status. An empty key is not sent.
+func (p *prober) fetchStatus(ctx context.Context, addr, path, key string) (int, error) {
+	origin := url.URL{Scheme: "http", Host: addr} // escapes the zone of an IPv6 address
+	request, err := http.NewRequestWithContext(ctx, http.MethodGet, origin.String()+path, nil)
+	if err != nil {
+		return 0, err
+	}
 	request.Header.Set("User-Agent", "llmos-probe")
+	if key != "" {
+		request.Header.Set("Authorization", "Bearer "+key)
+	}
 	resp, err := p.client.RoundTrip(request)
 	if err != nil {
 		return 0, err
@@ -91,19 +95,24 @@ func (p *prober) dispatchProbe(parent context.Context, dir string, q probe.Spec)
 		return probeExec(ctx, dir, q)
 	case q.Port == 0:
 		return failedProbe("is not a port of the task's role")
-	case q.Path != "":
-		return p.probeHTTP(ctx, q)
 	}
-	conn, err := (&net.Dialer{}).DialContext(ctx, "tcp", p.targetAddr(q))
-	if err != nil {
-		return p.classifyConnError(ctx, q, err)
+	// A gateway that dials a host name also tries each address until one accepts the connection.
+	var first probe.Result
+	for i, host := range p.hosts {
+		addr := net.JoinHostPort(host, strconv.Itoa(q.Port))
+		a, err := p.probeAddr(ctx, q, addr)
+		if err != nil {
+			a = p.classifyConnError(ctx, dir, q, err)
+		}
+		a.Addr = addr
+		if !a.Inconclusive && !errors.Is(err, syscall.ECONNREFUSED) {
+			return a
+		}
+		if i == 0 {
+			first = a
+		}
 	}
-	conn.Close()
-	return probe.Result{OK: true}
-}
-
-func (p *prober) targetAddr(q probe.Spec) string {
-	return net.JoinHostPort(p.host, strconv.Itoa(q.Port))
+	return first
 }
 
 func failedProbe(format string, args ...any) probe.Result {
@@ -114,57 +123,55 @@ func inconclusiveProbe(format string, args ...any) probe.Result {
 	return probe.Result{Inconclusive: true, Message: fmt.Sprintf(format, args...)}
 }
 
-// probeHTTP runs an HTTP probe. A redirect counts as success and is not followed.
-func (p *prober) probeHTTP(ctx context.Context, q probe.Spec) probe.Result {
-	request, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+p.targetAddr(q)+q.Path, nil)
-	if err != nil {
-		return failedProbe("is not a valid HTTP request: %v", err)
+// probeAddr runs an HTTP or TCP probe against addr. It returns an error if there is no response. An
+// HTTP redirect counts as success and is not followed.
+func (p *prober) probeAddr(ctx context.Context, q probe.Spec, addr string) (probe.Result, error) {
+	if q.Path == "" {
+		err := dialAndClose(ctx, addr)
+		return probe.Result{OK: err == nil}, err
 	}
-	status, err := p.fetchStatus(request)
+	status, err := p.fetchStatus(ctx, addr, q.Path, "")
 	if err != nil {
-		return p.classifyConnError(ctx, q, err)
+		return probe.Result{}, err
 	}
 	if status < 200 || status > 399 {
-		return failedProbe("returned status %d", status)
+		return failedProbe("returned status %d", status), nil
 	}
-	return probe.Result{OK: true}
+	return probe.Result{OK: true}, nil
+}
+
+func dialAndClose(ctx context.Context, addr string) error {
+	conn, err := (&net.Dialer{}).DialContext(ctx, "tcp", addr)
+	if err == nil {
+		conn.Close()
+	}
+	return err
 }
 
 // classifyConnError converts a connection error to a probe result with a readable message.
-func (p *prober) classifyConnError(ctx context.Context, q probe.Spec, err error) probe.Result {
-	to := ""
-	if q.Path != "" {
-		to = fmt.Sprintf(" on port %d", q.Port)
-	}
+func (p *prober) classifyConnError(ctx context.Context, dir string, q probe.Spec, err error) probe.Result {
 	switch {
 	case errors.Is(err, syscall.EMFILE), errors.Is(err, syscall.ENFILE), errors.Is(err, syscall.EADDRNOTAVAIL), errors.Is(err, syscall.ENOBUFS):
-		return inconclusiveProbe("could not be probed: %v", err) // local resource exhaustion
+		return inconclusiveProbe("could not be probed: %s", rootCauseText(err)) // local resource exhaustion
 	case errors.Is(err, syscall.ECONNREFUSED):
-		if p.listensOnLoopbackOnly(ctx, q) {
-			return failedProbe("accepts connections%s only from localhost (make the program listen on 0.0.0.0)", to)
+		if p.listensOnLocalhost(ctx, dir, q.Port) {
+			return failedProbe("refused the connection (the port is open on %s; make the program listen on $LLMOS_HOST)", loopbackAddr)
 		}
-		if q.Path == "" {
-			return failedProbe("refused the connection")
-		}
-		return failedProbe("could not connect%s", to)
+		return failedProbe("refused the connection")
 	case ctx.Err() != nil, errors.Is(err, os.ErrDeadlineExceeded):
-		return failedProbe("did not respond%s within %s", to, q.Timeout)
+		return failedProbe("did not respond within %s", q.Timeout)
 	}
-	return failedProbe("failed%s: %s", to, rootCauseText(err))
+	return failedProbe("failed: %s", rootCauseText(err))
 }
 
-// listensOnLoopbackOnly reports whether a port that refused a connection on the external address
-// accepts connections on loopback.
-func (p *prober) listensOnLoopbackOnly(ctx context.Context, q probe.Spec) bool {
-	if !p.isExternal {
+// listensOnLocalhost reports whether a port that refused a probe accepts connections on 127.0.0.1.
+func (p *prober) listensOnLocalhost(ctx context.Context, dir string, port int) bool {
+	if slices.Contains(p.hosts, loopbackAddr) || dialAndClose(ctx, net.JoinHostPort(loopbackAddr, strconv.Itoa(port))) != nil {
 		return false
 	}
-	conn, err := (&net.Dialer{}).DialContext(ctx, "tcp", net.JoinHostPort(loopbackAddr, strconv.Itoa(q.Port)))
-	if err != nil {
-		return false
-	}
-	conn.Close()
-	return true
+	// Another agent on this host can give the same port number to one of its tasks.
+	_, err := exec.FindListenAddr(dir, port)
+	return err == nil
 }
 
 // rootCauseText returns the text of the innermost error, which omits the addresses and ports that

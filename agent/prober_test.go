@@ -71,11 +71,11 @@ func TestProberReportsHTTPAndTCPResults(t *testing.T) {
 		{"/moved", web, ""},
 		{"/endless", web, ""},
 		{"/bad", web, "returned status 503"},
-		{"/cut", web, fmt.Sprintf("failed on port %d: EOF", web)},
-		{"/slow", web, fmt.Sprintf("did not respond on port %d within 300ms", web)},
+		{"/cut", web, "failed: EOF"},
+		{"/slow", web, "did not respond within 300ms"},
 		{"", portOf(t, mute.Addr().String()), ""},
 		{"", closed, "refused the connection"},
-		{"/fine", closed, fmt.Sprintf("could not connect on port %d", closed)},
+		{"/fine", closed, "refused the connection"},
 		{"/fine", 0, "is not a port of the task's role"},
 	} {
 		timeout := 10 * time.Second
@@ -86,25 +86,32 @@ func TestProberReportsHTTPAndTCPResults(t *testing.T) {
 		if a.OK != (c.want == "") || a.Message != c.want || a.Inconclusive {
 			t.Errorf("%q on port %d: %+v, want %q", c.path, c.port, a, c.want)
 		}
+		if want := fmt.Sprintf("127.0.0.1:%d", c.port); c.port != 0 && a.Addr != want {
+			t.Errorf("%q: the address is %q, want %q", c.path, a.Addr, want)
+		}
 	}
 }
 
-// TestProbeExplainsLoopbackOnlyListener covers a common mistake: a server that listens only on
-// loopback, where other hosts cannot reach it.
-func TestProbeExplainsLoopbackOnlyListener(t *testing.T) {
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer l.Close()
-	k := newProber("127.0.0.2") // another local address, on which nothing listens
-	q := probe.Spec{Port: portOf(t, l.Addr().String()), Timeout: 10 * time.Second}
-	if a := k.runProbe(t.Context(), "", q); !strings.HasPrefix(a.Message, "refused the connection") {
-		t.Errorf("within the host: %+v", a)
-	}
-	k.isExternal = true
-	if a := k.runProbe(t.Context(), "", q); a.OK || !strings.Contains(a.Message, "make the program listen on 0.0.0.0") {
-		t.Errorf("%+v", a)
+// TestProberTriesEachAddress covers a host name with several addresses, of which the task listens
+// on one.
+func TestProberTriesEachAddress(t *testing.T) {
+	server := httptest.NewServer(http.NotFoundHandler())
+	defer server.Close()
+	addr := server.Listener.Addr().String()
+	port := portOf(t, addr)
+	for _, c := range []struct {
+		hosts, path string
+		want        probe.Result
+	}{
+		{"127.0.0.2 127.0.0.1", "", probe.Result{OK: true, Addr: addr}},
+		{"127.0.0.2 127.0.0.1", "/", probe.Result{Message: "returned status 404", Addr: addr}},
+		// The listener on 127.0.0.1 does not belong to the task, so the message does not mention it.
+		{"127.0.0.2 127.0.0.3", "/", probe.Result{Message: "refused the connection", Addr: fmt.Sprintf("127.0.0.2:%d", port)}},
+	} {
+		q := probe.Spec{Kind: probe.Readiness, Path: c.path, Port: port, Timeout: time.Minute}
+		if got := newProber(strings.Fields(c.hosts)...).runProbe(t.Context(), t.TempDir(), q); got != c.want {
+			t.Errorf("%q at %s: got %+v, want %+v", c.path, c.hosts, got, c.want)
+		}
 	}
 }
 
@@ -116,7 +123,7 @@ func TestProbeSchedulerLimitsConcurrentHungProbes(t *testing.T) {
 		const tasks = 3*maxConcurrentProbes + 5
 		var mu sync.Mutex
 		now, most, heard := map[string]int{}, 0, map[string]probe.Status{}
-		a := newProbeScheduler(loopbackAddr, func(id string, prev, status probe.Status) {
+		a := newProbeScheduler([]string{loopbackAddr}, func(id string, prev, status probe.Status) {
 			mu.Lock()
 			defer mu.Unlock()
 			if prev != heard[id] {

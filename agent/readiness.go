@@ -1,13 +1,9 @@
 package agent
 
 import (
-	"context"
 	"encoding/json"
 	"log/slog"
-	"net"
 	"path/filepath"
-	"slices"
-	"time"
 
 	"llmos/agent/probe"
 	"llmos/agent/reconcile"
@@ -22,9 +18,6 @@ import (
 // replica keeps serving while the agent is down, so the next agent process must not treat the
 // replica as newly started.
 
-// hostLookupTimeout limits the DNS lookup of this host's address.
-const hostLookupTimeout = 2 * time.Second
-
 // probeStatusFile is the file in the task directory that stores the probe status. It exists once
 // the task has passed its startup probe.
 const probeStatusFile = "answers.json"
@@ -38,7 +31,7 @@ type storedProbeStatus struct {
 // newTaskProbeScheduler returns a probe scheduler that saves status changes and posts them to the
 // supervisor. host is the node's advertised host.
 func newTaskProbeScheduler(s taskenv.Site, host string, post func(event) bool, log *slog.Logger) *probeScheduler {
-	return newProbeScheduler(resolveLocalAddr(host), func(id string, prev, status probe.Status) {
+	return newProbeScheduler(probeHosts(host, s.ServiceHost(), resolveLocalIPs), func(id string, prev, status probe.Status) {
 		// Save the change before reporting it.
 		if prev.Started != status.Started || prev.Ready != status.Ready {
 			if err := saveProbeStatus(s.TaskDir(id), status); err != nil {
@@ -47,27 +40,6 @@ func newTaskProbeScheduler(s taskenv.Site, host string, post func(event) bool, l
 		}
 		post(probeStatusEvent{id, status})
 	})
-}
-
-// resolveLocalAddr returns the local interface address that host resolves to. It returns the
-// loopback address if there is none, for example because host is a NAT router's address.
-func resolveLocalAddr(host string) string {
-	ctx, cancel := context.WithTimeout(context.Background(), hostLookupTimeout)
-	defer cancel()
-	ips, err := net.DefaultResolver.LookupIP(ctx, "ip", host)
-	if err != nil || len(ips) == 0 {
-		return loopbackAddr
-	}
-	own, err := net.InterfaceAddrs()
-	if err != nil {
-		return loopbackAddr
-	}
-	for _, a := range own {
-		if n, ok := a.(*net.IPNet); ok && slices.ContainsFunc(ips, n.IP.Equal) {
-			return n.IP.String()
-		}
-	}
-	return loopbackAddr
 }
 
 func saveProbeStatus(dir string, status probe.Status) error {

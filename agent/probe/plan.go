@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"strings"
 	"time"
+	"unicode"
 
 	"llmos/proto/inference"
 	pb "llmos/proto/llmos/v1"
@@ -22,6 +23,12 @@ const (
 	// busyTimeout is how long a ready task may take to answer its readiness probe. A loaded server
 	// answers late, and taking it out of service would overload the other replicas.
 	busyTimeout = 30 * time.Second
+)
+
+// Limits on the parts of a message. A result can quote a malformed response or a command's output.
+const (
+	maxTargetRunes = 60
+	maxResultRunes = 300
 )
 
 // Kind is the purpose of a probe.
@@ -129,24 +136,33 @@ func (p *Plan) specFor(k Kind) *Spec {
 	}
 }
 
-// describeTarget describes the probe's target for use in messages.
-func (s Spec) describeTarget() string {
+// describeResult describes the probe's target and its result for use in messages.
+func (s Spec) describeResult(a Result) string {
+	var target string
 	switch {
 	case len(s.Command) > 0:
-		return "command `" + truncateForMessage(strings.Join(s.Command, " ")) + "`"
+		target = "command `" + truncateForMessage(strings.Join(s.Command, " "), maxTargetRunes) + "`"
 	case s.Port == 0:
-		return "port " + truncateForMessage(s.PortName)
+		target = "port " + truncateForMessage(s.PortName, maxTargetRunes)
 	case s.Path != "":
-		return "GET " + truncateForMessage(s.Path)
+		target = "GET http://" + a.Addr + truncateForMessage(s.Path, maxTargetRunes)
+	default:
+		target = "TCP " + a.Addr
 	}
-	return fmt.Sprintf("port %d", s.Port)
+	return fmt.Sprintf("%s probe: %s %s", s.Kind, target, truncateForMessage(a.Message, maxResultRunes))
 }
 
-// truncateForMessage shortens user-supplied text for use in a message.
-func truncateForMessage(s string) string {
-	const maxRunes = 60
-	if runes := []rune(s); len(runes) > maxRunes {
-		return string(runes[:maxRunes-1]) + "…"
+// truncateForMessage shortens user-supplied text to maxRunes for use in a message. It replaces
+// invalid UTF-8 and unprintable characters, so that the text cannot control a terminal.
+func truncateForMessage(s string, maxRunes int) string {
+	runes := []rune(s)
+	if len(runes) > maxRunes {
+		runes = append(runes[:maxRunes-1], '…')
 	}
-	return s
+	for i, r := range runes {
+		if !unicode.IsPrint(r) {
+			runes[i] = ' '
+		}
+	}
+	return string(runes)
 }

@@ -17,6 +17,7 @@ type Result struct {
 	Inconclusive bool // the probe could not run through no fault of the task, and is not counted
 	// Describes the failure as a phrase that follows the target, such as "returned status 503".
 	Message string
+	Addr    string // host:port that an HTTP or TCP probe connected to
 }
 
 // Status is the probe status of a task. Only Started and Ready persist across agent restarts.
@@ -41,7 +42,7 @@ type Tracker struct {
 type resultStreak struct {
 	successes, failures int
 	sameFailures        int // number of most recent failures with the same message
-	lastMessage         string
+	lastFailure         Result
 }
 
 // NewTracker returns a Tracker for one task. known is the status saved by a previous agent process,
@@ -102,7 +103,7 @@ func (t *Tracker) RecordResult(k Kind, a Result, probedAt, now time.Time) {
 	t.due[k] = probedAt.Add(q.Period)
 	if a.Inconclusive {
 		if !t.status.Ready {
-			t.status.UnreadyReason = q.Kind.String() + " probe: " + q.describeTarget() + " " + a.Message
+			t.status.UnreadyReason = q.describeResult(a)
 		}
 		return
 	}
@@ -114,7 +115,7 @@ func (t *Tracker) RecordResult(k Kind, a Result, probedAt, now time.Time) {
 	case Startup:
 		t.evaluateStartup(q, r, a, probedAt, now)
 	case Readiness:
-		t.evaluateReadiness(q, r)
+		t.evaluateReadiness(q, r, a)
 	case Liveness:
 		if r.failures >= q.FailureThreshold {
 			t.markFailed(q, r, formatRepeatCount(r.failures))
@@ -127,10 +128,10 @@ func (r *resultStreak) add(a Result) {
 		*r = resultStreak{successes: min(r.successes+1, 1<<30)}
 		return
 	}
-	if r.failures == 0 || r.lastMessage != a.Message {
+	if r.failures == 0 || r.lastFailure != a {
 		r.sameFailures = 0
 	}
-	r.successes, r.failures, r.sameFailures, r.lastMessage = 0, min(r.failures+1, 1<<30), min(r.sameFailures+1, 1<<30), a.Message
+	r.successes, r.failures, r.sameFailures, r.lastFailure = 0, min(r.failures+1, 1<<30), min(r.sameFailures+1, 1<<30), a
 }
 
 // evaluateStartup updates the status after a startup probe. Startup fails after FailureThreshold
@@ -148,17 +149,21 @@ func (t *Tracker) evaluateStartup(q *Spec, r *resultStreak, a Result, probedAt, 
 	case now.Sub(t.startedAt) >= timeout && r.failures > 0:
 		t.markFailed(q, r, "for "+strings.Replace(timeout.String(), "m0s", "m", 1))
 	case r.failures > 0:
-		t.status.UnreadyReason = "starting: " + q.describeTarget() + " " + r.lastMessage
+		t.status.UnreadyReason = q.describeResult(a)
+	default:
+		t.status.UnreadyReason = q.successMessage(r, a)
 	}
 }
 
 // evaluateReadiness updates readiness. The state changes only when a streak reaches its threshold.
-func (t *Tracker) evaluateReadiness(q *Spec, r *resultStreak) {
+func (t *Tracker) evaluateReadiness(q *Spec, r *resultStreak, a Result) {
 	switch {
 	case r.successes >= q.SuccessThreshold:
 		t.status.Ready, t.status.UnreadyReason = true, ""
 	case r.failures >= q.FailureThreshold || r.failures > 0 && !t.status.Ready:
 		t.status.Ready, t.status.UnreadyReason = false, q.failureMessage(r, formatRepeatCount(r.failures))
+	case !t.status.Ready:
+		t.status.UnreadyReason = q.successMessage(r, a)
 	}
 }
 
@@ -169,11 +174,17 @@ func (t *Tracker) markFailed(q *Spec, r *resultStreak, howOften string) {
 
 // failureMessage describes the latest failure and how often the probe failed in a row.
 func (s Spec) failureMessage(r *resultStreak, howOften string) string {
-	message := fmt.Sprintf("%s probe: %s %s", s.Kind, s.describeTarget(), r.lastMessage)
+	message := s.describeResult(r.lastFailure)
 	if r.sameFailures < r.failures {
 		return message + "; the probe failed " + howOften
 	}
 	return strings.TrimSpace(message + " " + howOften)
+}
+
+// successMessage describes a probe that passed but has not reached its success threshold.
+func (s Spec) successMessage(r *resultStreak, a Result) string {
+	a.Message = fmt.Sprintf("passed %d of the %d required consecutive checks", r.successes, s.SuccessThreshold)
+	return s.describeResult(a)
 }
 
 // formatRepeatCount returns a phrase such as "twice" or "7 times". It returns "" for a count of 1.

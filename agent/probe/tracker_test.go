@@ -88,6 +88,7 @@ func (s *scene) answer(text string) string {
 	if after, void := strings.CutPrefix(text, "void "); void {
 		a = probe.Result{Inconclusive: true, Message: after}
 	}
+	a.Addr = fmt.Sprintf("10.0.0.7:%d", q.Port)
 	s.watch.RecordResult(q.Kind, a, probedAt, s.now)
 	return fmt.Sprintf("%s %s: %s", probedAt.Sub(dawn), q.Kind, s.standing())
 }
@@ -223,5 +224,15 @@ func TestReadyTaskMayAnswerReadinessProbeLate(t *testing.T) {
 		if got := fmt.Sprint(timeouts); got != want {
 			t.Errorf("with timeout_ms %d, the timeouts are %s, want %s", timeoutMs, got, want)
 		}
+	}
+}
+
+// TestUnreadyReasonIsShortAndPrintable covers a result that quotes the task's output.
+func TestUnreadyReasonIsShortAndPrintable(t *testing.T) {
+	w := probe.NewTracker(probe.NewPlan(&pb.ServiceSpec{Readiness: &pb.Probe{Command: []string{"sh", "-c", "a\nb"}}}, nil, ports), probe.Status{}, 0, dawn)
+	w.RecordResult(probe.Startup, probe.Result{Message: "\x1b[2J\r\u009b\u202e\xff" + strings.Repeat("x", 64<<10)}, dawn, dawn)
+	want := "startup probe: command `sh -c a b`  [2J   \ufffd" + strings.Repeat("x", 291) + "…"
+	if got := w.Status().UnreadyReason; got != want {
+		t.Errorf("got %q, want %q", got, want)
 	}
 }
