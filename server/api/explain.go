@@ -12,6 +12,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/jobreport"
 	"llmos/server/jobspec"
+	"llmos/server/serving"
 )
 
 // ExplainJob explains a job's current state. If the job or some of its ranks are pending, the
@@ -40,12 +41,16 @@ func (s *clusterService) ExplainJob(ctx context.Context, req *pb.ExplainJobReque
 	} else if state.IsParentJob(job) {
 		s.explainParentJob(job, x)
 	} else {
-		jobreport.ExplainJobState(st, job, x)
+		progress, lastProbe := s.b.JobProgress(job.Id), ""
+		if len(progress) > 0 {
+			lastProbe = serving.LastProbe(st, job, progress[0])
+		}
+		jobreport.ExplainJobState(st, job, lastProbe, x)
 		if why := s.b.ExplainPending(job.Id); job.State == pb.JobState_JOB_STATE_RUNNING && why.GetReason() != "" {
 			x.Reason, x.Remedy = why.Reason, why.Remedy
 			x.Details = append(x.Details, why.Details...)
 		}
-		if warning := jobreport.FirstTaskWarning(s.b.JobProgress(job.Id)); warning != "" {
+		if warning := jobreport.FirstTaskWarning(progress); warning != "" {
 			x.Reason += "; " + warning
 		}
 	}

@@ -9,7 +9,7 @@ import (
 )
 
 // TestExplainDescribesServiceAndReplicas checks that the explanation of a service comes from the
-// leader's controller, and that of a replica from its job record.
+// leader's controller, and that of a replica from its job record and its last probe.
 func TestExplainDescribesServiceAndReplicas(t *testing.T) {
 	r := newRig(t)
 	api := pb.NewClusterServiceClient(r.conn(r.server("s-000000000001"), roleUser, "jane"))
@@ -36,6 +36,27 @@ func TestExplainDescribesServiceAndReplicas(t *testing.T) {
 	if err != nil || !strings.Contains(x.Reason, "the replica is not ready yet") {
 		t.Errorf("its replica: %v, %v", x, err)
 	}
+
+	task := taskID("chat-1_0", 1, 0)
+	reportReadiness := func(ready bool, reason string) {
+		r.must(&pb.Command{Op: &pb.Command_ReportTasks{ReportTasks: &pb.ReportTasks{NodeId: node,
+			Reports: []*pb.TaskReport{{TaskId: task, Epoch: 1, State: taskRunning, Answers: ready, Reason: reason}}}}})
+	}
+	expectReadiness := func(lastProbe, want string) {
+		t.Helper()
+		r.say("", &pb.Progress{TaskId: task, Unready: lastProbe})
+		x, err := api.ExplainJob(testContext(t), &pb.ExplainJobRequest{JobId: "chat-1_0"})
+		if _, got, _ := strings.Cut(x.GetReason(), "; "); err != nil || got != want {
+			t.Errorf("got %q, %v; want %q", got, err, want)
+		}
+	}
+	expectReadiness("status 404", "the replica is not ready: status 404")
+	expectReadiness(strings.Repeat("x", 64<<10), "the replica is not ready: "+strings.Repeat("x", 599)+"…")
+	reportReadiness(true, "")
+	expectReadiness("status 404", "") // the progress report is older than the task report
+	reportReadiness(false, "status 503")
+	expectReadiness("", "the replica is not ready: status 503")
+	expectReadiness("status 500", "the replica is not ready: status 500")
 }
 
 func TestGatewayTrafficReportsAreValidated(t *testing.T) {

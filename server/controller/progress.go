@@ -28,6 +28,12 @@ func (c *Controller) handleProgress(ev ProgressReceived) {
 			continue
 		}
 		e.progress.record(task, p)
+		if task.Rank == 0 {
+			e.unready = nil
+			if p.Unready != "" {
+				e.unready = p
+			}
+		}
 		if e.job.Spec.TimeLimitMs > 0 && e.pulls.record(task, p, c.wallClockMS()) {
 			c.timers.nextDueAt = c.now
 		}

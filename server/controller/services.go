@@ -272,7 +272,13 @@ func (c *Controller) explainService(job *pb.Job) *pb.Explanation {
 	if k == nil || job.State != pb.JobState_JOB_STATE_RUNNING {
 		return nil
 	}
-	x := k.Explain(c.serviceSnapshot(job), c.Explain, func(replicaID string) bool {
+	snapshot := c.serviceSnapshot(job)
+	for i, r := range snapshot.Replicas {
+		if e := c.view.jobs[r.Job.Id]; e != nil {
+			snapshot.Replicas[i].LastProbe = serving.LastProbe(c.st, r.Job, e.unready)
+		}
+	}
+	x := k.Explain(snapshot, c.Explain, func(replicaID string) bool {
 		plan := c.planning.lastPlan
 		return plan != nil && explainBlockedAfterStop(plan, c.st, job.Id, replicaID) == nil
 	})

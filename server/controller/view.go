@@ -47,6 +47,7 @@ type jobEntry struct {
 	estimate runtimeEstimate
 	hang     hang.Detector // detects hangs and stragglers
 	progress stepProgress  // training steps reported by the tasks
+	unready  *pb.Progress  // latest report of a replica's rank 0, if it has a probe result; else nil
 	pulls    imagePulls
 	usage    *usageTracker             // measured resource usage; nil until the first sample
 	profile  elastic.ThroughputProfile // throughput by size, for an elastic job

@@ -1,6 +1,7 @@
 package jobreport
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -17,7 +18,8 @@ import (
 const maxNodesInReason = 3 // with more nodes, only the count is shown
 
 // ExplainJobState sets the reason, remedy and details in x for a job that is not pending.
-func ExplainJobState(st *state.State, job *pb.Job, x *pb.Explanation) {
+// lastProbe describes the probe that keeps a replica from being ready, and may be empty.
+func ExplainJobState(st *state.State, job *pb.Job, lastProbe string, x *pb.Explanation) {
 	total, running, ended, unreachable := 0, 0, 0, 0
 	for task := range st.JobTasks(job.Id, job.Epoch) {
 		total++
@@ -34,7 +36,7 @@ func ExplainJobState(st *state.State, job *pb.Job, x *pb.Explanation) {
 	x.Reason = job.Reason
 	switch job.State {
 	case pb.JobState_JOB_STATE_RUNNING:
-		x.Reason = runningReason(st, job, running+ended, total) + replicaReadinessSuffix(job.Replica)
+		x.Reason = runningReason(st, job, running+ended, total) + replicaReadinessSuffix(job.Replica, lastProbe)
 		if unreachable > 0 {
 			x.Details = append(x.Details, fmt.Sprintf("%s on unreachable nodes and not yet considered lost", humanize.AppendIsOrAre(humanize.Plural(unreachable, "task"))))
 		}
@@ -77,16 +79,18 @@ func firewallHint(st *state.State, job *pb.Job) string {
 
 // replicaReadinessSuffix returns text that explains why a replica is not accepting new requests. It
 // returns "" for a ready replica and for other jobs.
-func replicaReadinessSuffix(r *pb.ReplicaStatus) string {
+func replicaReadinessSuffix(r *pb.ReplicaStatus, lastProbe string) string {
 	switch {
+	case r.GetRetireMs() > 0 && lastProbe != "":
+		return "; the replica accepts no new requests: " + r.Reason + "; " + lastProbe
 	case r.GetRetireMs() > 0:
 		return "; the replica accepts no new requests: " + r.Reason
 	case r == nil || r.Ready:
 		return ""
-	case r.Reason == "":
+	case r.Reason == "" && lastProbe == "":
 		return "; the replica is not ready yet"
 	}
-	return "; the replica is not ready: " + r.Reason
+	return "; the replica is not ready: " + cmp.Or(lastProbe, r.Reason)
 }
 
 // runningReason describes how many tasks have started and on which nodes. For an elastic job, it

@@ -3,6 +3,8 @@ package serving
 import (
 	"cmp"
 	"fmt"
+	"slices"
+	"strings"
 	"time"
 
 	pb "llmos/proto/llmos/v1"
@@ -15,11 +17,27 @@ func (rc *Reconciler) Explain(snapshot *ServiceSnapshot, waits func(jobID string
 	d := newReconcilePass(rc, snapshot)
 	x := &pb.Explanation{}
 	d.explain(x, waits, startsAlone)
+	d.addLastProbes(x)
 	if d.status.GetReason() != "" {
 		x.Details = append(x.Details, "last scaling or rollout decision: "+d.status.GetReason())
 	}
 	x.Details = append(x.Details, d.serviceView().Next)
 	return x
+}
+
+// addLastProbes adds the failing probes that the reason in x does not contain yet. The reason
+// contains at least one failing probe afterwards, and the details list the others.
+func (p *reconcilePass) addLastProbes(x *pb.Explanation) {
+	failing := slices.DeleteFunc(slices.Concat(p.current, p.old), func(r *Replica) bool { return r.LastProbe == "" || r.Unreachable })
+	shown := slices.IndexFunc(failing, func(r *Replica) bool { return strings.HasSuffix(x.Reason, r.LastProbe) })
+	for i, r := range failing {
+		text := fmt.Sprintf("replica %s is not ready: %s", r.Job.GetId(), r.LastProbe)
+		if i == 0 && shown < 0 {
+			x.Reason += "; " + text
+		} else if i != shown {
+			x.Details = append(x.Details, text)
+		}
+	}
 }
 
 func (p *reconcilePass) explain(x *pb.Explanation, waits func(string) *pb.Explanation, startsAlone func(string) bool) {
@@ -53,7 +71,7 @@ func (p *reconcilePass) explain(x *pb.Explanation, waits func(string) *pb.Explan
 		}
 		if !r.isAvailable() {
 			x.Reason, x.Remedy = fmt.Sprintf("%s: replica %s is not ready yet", summary, r.Job.GetId()), "to see the replica's progress, run: llmos logs "+r.Job.GetId()
-			if reason := r.Job.GetReplica().GetReason(); reason != "" {
+			if reason := cmp.Or(r.LastProbe, r.Job.GetReplica().GetReason()); reason != "" {
 				x.Reason += ": " + reason
 			}
 			return

@@ -29,6 +29,8 @@ type Replica struct {
 	PlacedMS    int64 // when the latest attempt was placed, in Unix milliseconds; 0 if not placed
 	Unreachable bool  // one of the replica's nodes is unreachable
 	Moving      bool  // the scheduler needs the replica's nodes, so another replica must replace it
+	// LastProbe is the result of the function LastProbe. Only Explain uses it.
+	LastProbe string
 }
 
 // ServiceSnapshot is the input for one decision about a service.
