@@ -31,7 +31,7 @@ type storedProbeStatus struct {
 // newTaskProbeScheduler returns a probe scheduler that saves status changes and posts them to the
 // supervisor. host is the node's advertised host.
 func newTaskProbeScheduler(s taskenv.Site, host string, post func(event) bool, log *slog.Logger) *probeScheduler {
-	return newProbeScheduler(probeHosts(host, s.ServiceHost(), resolveLocalIPs), func(id string, prev, status probe.Status) {
+	return newProbeScheduler(probeHosts(host, s.Host, resolveLocalIPs), func(id string, prev, status probe.Status) {
 		// Save the change before reporting it.
 		if prev.Started != status.Started || prev.Ready != status.Ready {
 			if err := saveProbeStatus(s.TaskDir(id), status); err != nil {

@@ -86,9 +86,7 @@ func (s Site) buildEnv(a *pb.Assignment, localWorld int) []string {
 	s.setFrameworkEnv(a, group, port, set)
 	set("LLMOS_NODE_ID", s.NodeID)
 	set("LLMOS_NODE_NAME", s.NodeName)
-	if a.GetService() != nil && s.Host != "" {
-		set(taskconventions.EnvHost, s.ServiceHost())
-	} else if s.Host != "" {
+	if s.Host != "" {
 		set(taskconventions.EnvHost, s.Host)
 	}
 	set("LLMOS_DEVICES", strings.Join(seen.ids, ","))
