@@ -43,7 +43,17 @@ func newProber(hosts ...string) *prober {
 // runProbe runs one probe against the task in dir. A startup probe fails if an unrelated process
 // holds the port, because that process could respond as if the task were ready.
 func (p *prober) runProbe(ctx context.Context, dir string, q probe.Spec) probe.Result {
+	if q.PauseCheck.First {
+		if paused := p.checkPause(ctx, q.PauseCheck); paused.Paused {
+			return paused
+		}
+	}
 	a := p.dispatchProbe(ctx, dir, q)
+	if q.PauseCheck.Path != "" && !q.PauseCheck.First {
+		if paused := p.checkPause(ctx, q.PauseCheck); paused.Paused {
+			return paused
+		}
+	}
 	if a.OK && q.Kind == probe.Startup && q.Port > 0 && isPortHeldByOlderProcess(dir, q.Port) {
 		a.OK, a.Message = false, fmt.Sprintf("reached another program, which was listening on port %d before the task started", q.Port)
 	}
@@ -51,6 +61,19 @@ func (p *prober) runProbe(ctx context.Context, dir string, q probe.Spec) probe.R
 		a.OK, a.Message = false, "passed, but the engine requires an API key that llmos does not know (set the key with --api-key in the service's command, or remove the key)"
 	}
 	return a
+}
+
+// checkPause returns a result with Paused set if the task's inference engine reports that it cannot generate.
+func (p *prober) checkPause(ctx context.Context, c probe.PauseCheck) probe.Result {
+	ctx, cancel := context.WithTimeout(ctx, c.Timeout)
+	defer cancel()
+	for _, host := range p.hosts {
+		addr := net.JoinHostPort(host, strconv.Itoa(c.Port))
+		if status, err := p.fetchStatus(ctx, addr, c.Path, ""); err == nil {
+			return probe.Result{Paused: status == http.StatusServiceUnavailable, Addr: addr, Message: "returned status 503 (the engine is paused or cannot generate)"}
+		}
+	}
+	return probe.Result{}
 }
 
 // rejectsGatewayKey reports whether the task's inference engine would answer every request of a

@@ -195,3 +195,31 @@ func TestStartupProbeFailsIfEngineRejectsGatewayKey(t *testing.T) {
 		}
 	}
 }
+
+// TestPausedEngineIsUnreadyAfterOneProbe uses engines whose health path succeeds during a pause. An older
+// engine lacks the path that shows a pause.
+func TestPausedEngineIsUnreadyAfterOneProbe(t *testing.T) {
+	for name, path := range map[string]string{"vllm": "/health_generate", "sglang": "/ready"} {
+		statuses := make(chan int, 1)
+		engine := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			if r.URL.Path == path {
+				w.WriteHeader(<-statuses)
+			}
+		}))
+		defer engine.Close()
+		plan := probe.NewPlan(&pb.ServiceSpec{Engine: name, Readiness: &pb.Probe{HttpPath: "/health", TimeoutMs: 60_000}}, &pb.RoleSpec{},
+			func(string) int { return portOf(t, engine.Listener.Addr().String()) })
+		plan.Readiness.PauseCheck.Timeout = time.Minute
+		now := time.Now()
+		tracker := probe.NewTracker(plan, probe.Status{Started: true, Ready: true}, 0, now)
+		for _, status := range []int{200, 503, 503, 200, 404} {
+			statuses <- status
+			q, _, _ := tracker.NextProbe()
+			tracker.RecordResult(q.Kind, newProber(loopbackAddr).runProbe(t.Context(), t.TempDir(), q), now, now)
+			got := tracker.Status()
+			if got.Ready != (status != 503) || !got.Ready && !strings.Contains(got.UnreadyReason, path+" returned status 503 (the engine is paused") {
+				t.Errorf("%s: after status %d: %+v", name, status, got)
+			}
+		}
+	}
+}

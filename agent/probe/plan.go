@@ -63,6 +63,7 @@ type Spec struct {
 	FailureThreshold int           // consecutive failures needed to fail; at least 1
 	SuccessThreshold int           // consecutive successes needed to pass; at least 1
 	KeyCheck         KeyCheck      // only for a startup probe
+	PauseCheck       PauseCheck    // only for a readiness probe
 	toleratesBusy    bool          // the probe waits for busyTimeout while the task is ready
 }
 
@@ -72,6 +73,17 @@ type KeyCheck struct {
 	Path string
 	Port int
 	Key  string // empty if gateways send no key
+}
+
+// PauseCheck is a request to which a paused inference engine responds with status 503. The health path of
+// a paused engine succeeds or hangs. Path is empty if there is no such request.
+type PauseCheck struct {
+	Path    string
+	Port    int
+	Timeout time.Duration
+	// First means that the check precedes the probe, so that a probe that hangs does not delay the result.
+	// An unready task gets the probe first, because SGLang needs a successful probe to become ready again.
+	First bool
 }
 
 // Plan holds all probes of a task.
@@ -117,6 +129,7 @@ func NewPlan(s *pb.ServiceSpec, role *pb.RoleSpec, port func(name string) int) P
 		key, _ := engine.ParseCommand(role).APIKey() // gateways send no key in case of an error
 		plan.Startup.KeyCheck = KeyCheck{Path: engine.KeyCheckPath, Port: port(cmp.Or(s.GetPort(), defaultPortName)), Key: key}
 	}
+	plan.Readiness.PauseCheck = PauseCheck{Path: engine.PausePath, Port: port(cmp.Or(s.GetPort(), defaultPortName)), Timeout: defaultTimeout}
 	if s.GetLiveness() != nil {
 		q := fill(Liveness, s.GetLiveness())
 		plan.Liveness = &q
@@ -140,6 +153,8 @@ func (p *Plan) specFor(k Kind) *Spec {
 func (s Spec) describeResult(a Result) string {
 	var target string
 	switch {
+	case a.Paused:
+		target = "GET http://" + a.Addr + s.PauseCheck.Path
 	case len(s.Command) > 0:
 		target = "command `" + truncateForMessage(strings.Join(s.Command, " "), maxTargetRunes) + "`"
 	case s.Port == 0:

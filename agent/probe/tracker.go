@@ -15,6 +15,7 @@ const minStartupInterval = 50 * time.Millisecond
 type Result struct {
 	OK           bool
 	Inconclusive bool // the probe could not run through no fault of the task, and is not counted
+	Paused       bool // the pause check failed, which makes the task unready at once
 	// Describes the failure as a phrase that follows the target, such as "returned status 503".
 	Message string
 	Addr    string // host:port that an HTTP or TCP probe connected to
@@ -89,6 +90,7 @@ func (t *Tracker) NextProbe() (q Spec, at time.Time, ok bool) {
 	if q = *next; q.toleratesBusy && t.status.Ready && t.streaks[Readiness].failures == 0 {
 		q.Timeout = busyTimeout
 	}
+	q.PauseCheck.First = q.PauseCheck.Path != "" && t.status.Ready
 	return q, t.due[q.Kind], true
 }
 
@@ -160,7 +162,7 @@ func (t *Tracker) evaluateReadiness(q *Spec, r *resultStreak, a Result) {
 	switch {
 	case r.successes >= q.SuccessThreshold:
 		t.status.Ready, t.status.UnreadyReason = true, ""
-	case r.failures >= q.FailureThreshold || r.failures > 0 && !t.status.Ready:
+	case r.failures >= q.FailureThreshold || r.failures > 0 && (a.Paused || !t.status.Ready):
 		t.status.Ready, t.status.UnreadyReason = false, q.failureMessage(r, formatRepeatCount(r.failures))
 	case !t.status.Ready:
 		t.status.UnreadyReason = q.successMessage(r, a)

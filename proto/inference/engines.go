@@ -47,15 +47,18 @@ type Engine struct {
 	// ProgressPath returns status 200 only while the engine's generation loop runs, even if every
 	// slot is busy.
 	ProgressPath string
+	PausePath    string // returns status 503 at once while the engine is paused; older versions lack the path
 	KeyCheckPath string // returns status 401 to a GET request without the engine's API key
 	// QualifiedAdapters means that a request selects an adapter as BASE:ADAPTER. The engine answers
 	// any other model name with the base model.
 	QualifiedAdapters bool
-	Realtime          bool     // the engine serves the WebSocket /v1/realtime
-	ExtraModelPaths   []string // endpoints that run the model, besides those that the gateway routes by model
-	// ControlPaths are path prefixes of the endpoints that change or reveal the engine's state. A
-	// leading method and a space restrict an entry to that method.
-	ControlPaths []string
+	Realtime          bool // the engine serves the WebSocket /v1/realtime
+	// HasOneModelName means that some routes of the engine reject every name but the one in its model list.
+	HasOneModelName bool
+	// HasUnlistedModels means that the engine's model list lacks some names that select a model.
+	HasUnlistedModels bool
+
+	routes func() *routeIndex // see FindRoute
 
 	Metrics     Metrics
 	MetricsFlag string // flag that llmos adds so that the engine exports metrics
@@ -89,21 +92,17 @@ func noHTTPFlag(flag string) UnsupportedFlag {
 // Engines lists the known engines. Callers must not modify the entries.
 var Engines = []*Engine{
 	{
-		Name: "vllm", CheckedAgainst: "source of 0.36.0", OpenAICompatible: true,
+		Name: "vllm", CheckedAgainst: "running version 0.36.0", OpenAICompatible: true, routes: indexRoutes(vllmRoutes),
 		Subcommands: [][2]string{{"vllm", "serve"}}, Modules: []string{"vllm.entrypoints.openai.api_server"}, FindCommand: "command -v vllm",
 		UnderscoreFlags: true, PortFlag: "--port", ModelFlags: []string{"--model"}, ServedNameFlag: "--served-model-name",
 		ConcurrencyFlags: []string{"--max-num-seqs"}, DefaultConcurrency: 1024, DataParallelFlags: []string{"--data-parallel-size", "-dp"},
 		AdapterFlag: "--lora-modules", KeyFlag: "--api-key", KeyEnv: "VLLM_API_KEY",
 		Unsupported: []UnsupportedFlag{tlsFlag("--ssl-certfile"), noHTTPFlag("--uds"), noHTTPFlag("--headless"), noHTTPFlag("--grpc")},
-		HealthPath:  "/health", ProgressPath: "/health_generate", KeyCheckPath: "/v1/models", Realtime: true,
-		ExtraModelPaths: []string{"/invocations", "/cohere/v2/chat", "/v2/embed", "/generative_scoring"},
-		ControlPaths: []string{"/abort_requests", "/checkpoint/", "/collective_rpc", "/finish_weight", "/init_weight", "/pause", "/release_", "/reset_", "/resume",
-			"/scale_elastic_ep", "/server_info", "/shutdown_weight", "/sleep", "/start_", "/stop_", "/update_weight", "/wake_up", "/weight_checker",
-			"/v1/fault_tolerance/apply", "/v1/load_lora_adapter", "/v1/unload_lora_adapter"},
+		HealthPath:  "/health", ProgressPath: "/health_generate", PausePath: "/health_generate", KeyCheckPath: "/v1/models", Realtime: true,
 		Metrics: Metrics{"vllm:num_requests_running", "vllm:num_requests_waiting", []string{"vllm:kv_cache_usage_perc", "vllm:gpu_cache_usage_perc"}},
 	},
 	{
-		Name: "sglang", CheckedAgainst: "source of 1.0.1", OpenAICompatible: true,
+		Name: "sglang", CheckedAgainst: "running version 1.0.1", OpenAICompatible: true, routes: indexRoutes(sglangRoutes), HasOneModelName: true,
 		Subcommands: [][2]string{{"sglang", "serve"}}, Modules: []string{"sglang.launch_server"},
 		FindCommand: `python3 -c 'import importlib.util, sys; sys.exit(not importlib.util.find_spec("sglang"))'`,
 		PortFlag:    "--port", HostFlag: "--host", ModelFlags: []string{"--model-path", "--model"},
@@ -112,35 +111,27 @@ var Engines = []*Engine{
 		RendezvousFlag: "--dist-init-addr", NeedsRendezvous: []string{"--enable-dp-attention", "--attn-dp-size"},
 		Unsupported: []UnsupportedFlag{tlsFlag("--ssl-certfile"), noHTTPFlag("--grpc-mode")},
 		// /health generates a token, and gives up after 20 s.
-		HealthPath: "/health", HealthTimeout: 20 * time.Second, ProgressPath: "/health_generate", KeyCheckPath: "/v1/models", QualifiedAdapters: true, Realtime: true,
-		ExtraModelPaths: []string{"/invocations", "/api/chat", "/api/generate", "/vertex_generate"},
-		ControlPaths: []string{"/abort_request", "/add_external_corpus", "/begin_weight", "/checkpoint/", "/configure_logging", "/continue_generation", "/destroy_weights",
-			"/dump", "/end_weight", "/flush_cache", "/freeze_gc", "/get_remote_instance", "/get_server_info", "/get_weights", "/hicache/", "/init_weights", "/load_lora_adapter",
-			"/pause_generation", "/pd_role_switch", "/plugin_weight", "/release_", "/remote_instance", "/remove_external_corpus", "/resume_", "/send_weights", "/server_info",
-			"/set_", "/slow_down", "/start_", "/stop_", "/unified-cache/", "/unload_lora_adapter", "/update_weight", "/weights_checker"},
+		HealthPath: "/health", HealthTimeout: 20 * time.Second, ProgressPath: "/health_generate", PausePath: "/ready", KeyCheckPath: "/v1/models", QualifiedAdapters: true, Realtime: true,
 		Metrics: Metrics{"sglang:num_running_reqs", "sglang:num_queue_reqs", []string{"sglang:token_usage"}}, MetricsFlag: "--enable-metrics",
 	},
 	{
-		Name: "llama.cpp", CheckedAgainst: "running version 9222", OpenAICompatible: true,
+		Name: "llama.cpp", CheckedAgainst: "running version 9222", OpenAICompatible: true, routes: indexRoutes(llamaRoutes),
 		Programs: []string{"llama-server"}, FindCommand: "command -v llama-server",
 		UnderscoreFlags: true, PortFlag: "--port", HostFlag: "--host", ModelFlags: []string{"--model", "-m", "--hf-repo", "-hf"},
 		ConcurrencyFlags: []string{"--parallel", "-np"}, DefaultConcurrency: 4, KeyFlag: "--api-key", KeyEnv: "LLAMA_API_KEY", KeyIsList: true,
 		Unsupported: []UnsupportedFlag{tlsFlag("--ssl-cert-file"), {"--api-key-file", "the gateway cannot read the key from a file on the node", "use --api-key, or remove the flag"}},
 		HealthPath:  "/health", ProgressPath: "/slots", KeyCheckPath: "/props",
-		ExtraModelPaths: []string{"/api/chat"},
-		ControlPaths:    []string{"POST /lora-adapters", "POST /models/", "POST /props", "POST /slots"},
-		Metrics:         Metrics{"llamacpp:requests_processing", "llamacpp:requests_deferred", []string{"llamacpp:kv_cache_usage_ratio"}},
+		Metrics: Metrics{"llamacpp:requests_processing", "llamacpp:requests_deferred", []string{"llamacpp:kv_cache_usage_ratio"}},
 	},
 	{
-		Name: "tgi", CheckedAgainst: "documentation of 2026", OpenAICompatible: true,
+		Name: "tgi", CheckedAgainst: "documentation of 2026", OpenAICompatible: true, routes: indexRoutes(tgiRoutes), HasUnlistedModels: true,
 		Programs: []string{"text-generation-launcher"},
 		PortFlag: "--port", ModelFlags: []string{"--model-id"}, ConcurrencyFlags: []string{"--max-concurrent-requests"}, DefaultConcurrency: 128, KeyFlag: "--api-key",
-		HealthPath:      "/health",
-		ExtraModelPaths: []string{"/", "/generate_stream", "/invocations"},
-		Metrics:         Metrics{Running: "tgi_batch_current_size", Waiting: "tgi_queue_size"},
+		HealthPath: "/health",
+		Metrics:    Metrics{Running: "tgi_batch_current_size", Waiting: "tgi_queue_size"},
 	},
 	{
-		Name: "triton", CheckedAgainst: "documentation of 2026",
+		Name: "triton", CheckedAgainst: "documentation of 2026", routes: indexRoutes(kserveRoutes),
 		Programs:   []string{"tritonserver"},
 		HealthPath: "/v2/health/ready",
 		Metrics:    Metrics{Waiting: "nv_inference_pending_request_count"},
@@ -173,19 +164,4 @@ func IsQueueMetric(name string) bool {
 func (e *Engine) OwnsMetric(name string) bool {
 	prefix, _, found := strings.Cut(e.Metrics.Waiting, ":")
 	return found && strings.HasPrefix(name, prefix+":")
-}
-
-// IsControlRequest reports whether a request changes or reveals the engine's state. path must be
-// decoded and clean. The match may start at any segment, because an engine can be configured to accept
-// a prefix before its paths.
-func (e *Engine) IsControlRequest(method, path string) bool {
-	for _, prefix := range e.ControlPaths {
-		if only, rest, restricted := strings.Cut(prefix, " "); restricted && only == method {
-			prefix = rest
-		}
-		if strings.Contains(path, prefix) && prefix[0] == '/' {
-			return true
-		}
-	}
-	return false
 }

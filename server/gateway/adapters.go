@@ -1,7 +1,10 @@
 package gateway
 
 import (
+	"cmp"
 	"errors"
+	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -112,23 +115,56 @@ func (t *routingTable) mayServeUnrecordedAdapter(w *route, name string, client c
 	return w.isReachableAs(name, true, client) && (!t.recordsAdapters || w.adapterUsage.Fits(name) || client.key != nil && client.key.Queue == w.Queue)
 }
 
+// knowsModel reports whether name selects the service's base model or one of its adapters.
+func (w *route) knowsModel(name string) bool {
+	return name == "" || w.namesBaseModel(name) || w.adapterForModel(name) != "" || w.svc.models.combined.Load().has(name)
+}
+
+// checkModelName returns an error if the service lacks the requested model. Several engines would answer
+// such a request with the base model.
+func (ex *exchange) checkModelName() error {
+	w, req := ex.route, &ex.modelReq
+	if req.AdapterPath == "" && (req.Model == "" || slices.Contains(w.Models, req.Model)) {
+		return nil
+	}
+	ex.g.refreshModelLists(w.svc, modelListTTL)
+	if !w.engine.OpenAICompatible || w.engine.HasUnlistedModels {
+		return nil
+	}
+	if !w.knowsModel(req.Model) || req.AdapterPath != "" && !w.hasAdapter(req.AdapterPath) { // the adapter may have just been loaded
+		ex.g.refreshModelLists(w.svc, minModelListAge)
+	}
+	rejectsUnknownNames := w.engine.ServedNameFlag != "" && ex.engineRoute.Adapter == inference.AdapterByModel
+	if w.knowsModel(req.Model) || rejectsUnknownNames && w.svc.models.combined.Load() == nil {
+		return nil
+	}
+	return modelNotFoundError(req.Model, slices.Sorted(maps.Keys(w.models())))
+}
+
 // selectAdapter sets the adapter that the request needs, if there is one.
 func (ex *exchange) selectAdapter() error {
+	if err := ex.checkModelName(); err != nil {
+		return err
+	}
 	w, req := ex.route, &ex.modelReq
-	if req.AdapterPath != "" || req.Model != "" && !slices.Contains(w.Models, req.Model) {
-		if ex.g.refreshModelLists(w.svc, modelListTTL); w.adapterForModel(req.Model) == "" && !w.hasAdapter(req.AdapterPath) && w.engine.QualifiedAdapters {
-			ex.g.refreshModelLists(w.svc, minModelListAge) // the engine would answer with the base model
-		}
-	}
-	name := w.adapterForModel(req.Model)
-	if name == "" {
-		ex.pickReq.Adapter = req.AdapterPath
+	named := w.adapterForModel(req.Model)
+	name := cmp.Or(named, req.AdapterPath)
+	if ex.pickReq.Adapter = name; name == "" {
 		return nil
 	}
-	ex.pickReq.Adapter = name
 	m, _ := w.svc.models.combined.Load().adapter(name)
-	if !w.qualifiesAdapter(m) {
+	engine, route := w.engine, ex.engineRoute
+	if !engine.IsKnown() { // the model list identifies an engine that a script starts
+		engine = inference.ByName(m.OwnedBy)
+		route, _ = engine.FindRoute(string(ex.c.req.Method), ex.endpoint)
+	}
+	switch {
+	case route.Class == inference.Inference && route.Adapter == inference.AdapterIgnored:
+		return adapterIgnoredError(engine, ex.endpoint, name)
+	case !engine.QualifiedAdapters:
 		return nil
+	case named != "" && req.AdapterPath != "" && req.AdapterPath != named:
+		return openai.InvalidRequestf("lora_path", "model selects the adapter %q, but lora_path selects %q; remove lora_path", named, req.AdapterPath)
 	}
 	base := m.Parent
 	if base == "" { // no replica has run yet; the engine ignores the part before the colon
@@ -140,11 +176,13 @@ func (ex *exchange) selectAdapter() error {
 		}
 		return openai.InvalidRequestf("model", "in a multipart form, select the adapter as %s:%s", base, name)
 	}
-	ex.engineModel = openai.ModelMember(base + ":" + name)
-	if req.AdapterPath == "" && openai.FormatOf(ex.endpoint) == openai.FormatNative { // these endpoints ignore the model
-		ex.engineModel = openai.AppendAdapterPath(ex.engineModel, name)
-	}
+	ex.adapterModel, ex.addsAdapterPath = base+":"+name, req.AdapterPath == "" && route.Adapter == inference.AdapterByPath
 	return nil
+}
+
+func adapterIgnoredError(engine *inference.Engine, endpoint, adapter string) error {
+	return &openai.Error{Status: 400, Type: openai.TypeInvalidRequest, Code: "adapter_not_supported", Param: "model",
+		Message: fmt.Sprintf("%s ignores adapters at %s, and would answer with the base model instead of %q; use another endpoint, such as /v1/chat/completions", engine.Name, endpoint, adapter)}
 }
 
 // appendReplicasWithoutAdapter appends the replicas that lack the adapter to a copy of ids. If no replica

@@ -100,13 +100,16 @@ func TestSGLangAdapterIsSelectedWithBaseModel(t *testing.T) {
 			{"/v1/chat/completions", `{"n": 1, "model": "sql" , "x":"sql"}`, `{"n": 1, "model": "org/m:8b:sql" , "x":"sql"}`},
 			{"/v1/completions", `{"model":"chat:sql"}`, `{"model":"org/m:8b:sql"}`},
 			{"/v1/completions", `{"model":"org/m:8b:sql"}`, `{"model":"org/m:8b:sql"}`},
-			{"/v1/completions", `{"model":"chat"}`, `{"model":"chat"}`},
+			{"/v1/score", `{"model":"chat","lora_path":"sql"}`, `{"model":"org/m:8b:sql","lora_path":"sql"}`},
 			{"/generate", `{"model":"sql"}`, `{"model":"org/m:8b:sql","lora_path":"sql"}`},
 			{"/generate", `{"lora_path":"sql"}`, `{"lora_path":"sql"}`},
 		} {
 			if status, _, got := r.with("POST", c[0], c[1]); status != 200 || got != c[2] {
 				t.Errorf("engine %q: %s %s: the engine got %s (status %d), want %s", engine, c[0], c[1], got, status, c[2])
 			}
+		}
+		if status, _, got := r.with("POST", "/v1/responses", `{"model":"sql"}`); status != 400 || !strings.Contains(got, "adapter_not_supported") {
+			t.Errorf("engine %q: the Responses API with an adapter: %d %s", engine, status, got)
 		}
 	}
 }

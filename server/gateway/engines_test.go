@@ -272,3 +272,20 @@ func TestReportDistinguishesMissingScaleMetricFromZero(t *testing.T) {
 		}
 	}
 }
+
+// TestInvalidLongBodyIsClientError uses an engine that answers invalid JSON with status 500.
+func TestInvalidLongBodyIsClientError(t *testing.T) {
+	r := newRig(t)
+	var posts atomic.Int32
+	fails := func(w http.ResponseWriter, req *http.Request) {
+		if _, _ = io.Copy(io.Discard, req.Body); req.Method == "POST" {
+			posts.Add(1)
+		}
+		w.WriteHeader(http.StatusInternalServerError)
+	}
+	r.service("m", &pb.ServiceSpec{Engine: "llama.cpp"}, engineOf(t, fails), engineOf(t, fails))
+	status, _, got := r.with("POST", "/v1/completions", `{"model":"m","prompt":"`+strings.Repeat("a", 20_000)+`\x"}`)
+	if status != 400 || !strings.Contains(got, "invalid escape sequence") || posts.Load() != 1 {
+		t.Errorf("after %d attempts: %d %s", posts.Load(), status, got)
+	}
+}

@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"llmos/proto/inference"
 	"llmos/server/gateway/balance"
 	"llmos/server/gateway/http1"
 	"llmos/server/gateway/openai"
@@ -35,17 +36,20 @@ type exchange struct {
 
 	isModelAPI        bool   // request to an OpenAI endpoint; fully buffered and retryable
 	isControl         bool   // the request is for a control endpoint of the engine
+	readsResponse     bool   // the gateway reads the response to a request that is not a model request
 	storesResponse    bool   // the replica stores the response for later retrieval
 	tryNextOnNotFound bool   // on status 404, try the next candidate replica
 	pathPrefix        []byte // /services/NAME; stripped before forwarding to a plain service
 	endpoint          string // the engine's path of a model request
 	modelReq          openai.ModelRequest
-	engineModel       []byte  // if not nil, replaces the model in the body; see openai.ModelMember
-	pooledBody        *[]byte // from bodyBufferPool
-	body              []byte  // buffered request body
-	bodyComplete      bool    // body holds the entire request body
-	decompressed      bool    // the client sent a compressed body
-	reservedBytes     int64   // bytes reserved from Gateway.bodyMemory
+	engineRoute       inference.Route // the zero value if the service has no known engine
+	adapterModel      string          // if not empty, replaces the model in the body
+	addsAdapterPath   bool            // the body also needs the adapter in lora_path
+	pooledBody        *[]byte         // from bodyBufferPool
+	body              []byte          // buffered request body
+	bodyComplete      bool            // body holds the entire request body
+	decompressed      bool            // the client sent a compressed body
+	reservedBytes     int64           // bytes reserved from Gateway.bodyMemory
 	pickReq           balance.Request
 	arrived           time.Time
 	deadline          time.Time
@@ -63,7 +67,8 @@ type exchange struct {
 	responseStarted bool // part of the response has been sent to the client
 	responseEnded   bool // the response is complete, possibly ending in an error event
 	framing         responseFraming
-	buffered        []byte // response bytes held back until an event or JSON body is complete
+	buffered        []byte        // response bytes held back until an event or JSON body is complete
+	names           *nameReplacer // nil if the response body is forwarded unchanged
 	meter           openai.UsageMeter
 	firstByteAt     time.Time // when the first response byte arrived
 	replica         *replica  // replica of the current attempt
@@ -84,11 +89,11 @@ var bodyBufferPool = sync.Pool{New: func() any { b := make([]byte, 0, initialBod
 // can be reused.
 func (ex *exchange) serve() (keep bool) {
 	ex.caller, ex.route, ex.rateLimits, ex.isModelAPI, ex.storesResponse, ex.tryNextOnNotFound, ex.pathPrefix, ex.modelReq = caller{}, nil, ex.rateLimits[:0], false, false, false, nil, openai.ModelRequest{}
-	ex.isControl = false
+	ex.isControl, ex.readsResponse, ex.engineRoute, ex.hedgeAt, ex.names = false, false, inference.Route{}, time.Time{}, nil
 	ex.body, ex.bodyComplete, ex.decompressed, ex.pickReq, ex.hedgedForStall, ex.failedReplica = nil, false, false, balance.Request{}, false, nil
 	ex.tries, ex.brokenConns, ex.replicaExits, ex.blamedCrashes, ex.cachedFingerprint, ex.tried, ex.firstByteAt, ex.crashedTryAt = 0, 0, 0, 0, 0, ex.tried[:0], time.Time{}, ex.c.requestStart
 	ex.responseStarted, ex.responseEnded, ex.status, ex.buffered = false, false, 0, ex.buffered[:0]
-	ex.arrived, ex.endpoint, ex.engineModel, ex.replica = ex.c.requestStart, "", nil, nil
+	ex.arrived, ex.endpoint, ex.adapterModel, ex.replica = ex.c.requestStart, "", "", nil
 	err := ex.routeRequest()
 	connected := ex.c.stopDisconnectWatch()
 	ex.recordStats(err)
@@ -214,7 +219,7 @@ func (ex *exchange) forwardWithRetries() error {
 		ex.pickReq.ClientHash = by.clientHash(&ex.c.req, ex.c.remoteHost)
 		ex.pickReq.Pin = positiveOrDefault(ex.pickReq.Pin, by.pinFromCookie(&ex.c.req, ex.route.Name))
 	}
-	ex.deadline = ex.arrived.Add(millisOrDefault(ex.route.Service.GetTraffic().GetRequestMs(), defaultRequestTimeout))
+	ex.setDeadline()
 	if s := ex.route.svc; !s.quarantine.isEmpty() && ex.isRetryable() {
 		ex.blamedCrashes, ex.pickReq.WasSuspected = s.quarantine.crashCount(ex.fingerprint(), ex.arrived), s.quarantine.wasSuspected(ex.fingerprint())
 	}
@@ -226,6 +231,7 @@ func (ex *exchange) forwardWithRetries() error {
 		if err != nil {
 			return err
 		}
+		ex.learnModelName(r)
 		ex.hedgeAt = ex.hedgeStartTime()
 		if err = ex.tryReplica(r, nil); ex.hedge != nil {
 			err = ex.finishHedge(err)
@@ -248,6 +254,10 @@ func (ex *exchange) forwardWithRetries() error {
 		}
 		ex.tried = append(ex.tried, r.id)
 	}
+}
+
+func (ex *exchange) setDeadline() {
+	ex.deadline = ex.arrived.Add(millisOrDefault(ex.route.Service.GetTraffic().GetRequestMs(), defaultRequestTimeout))
 }
 
 // isRetryable reports whether the request may be sent again after a replica may already have

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"maps"
 	"net/http"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -44,6 +45,11 @@ func (l *modelList) adapter(name string) (m openai.EngineModel, ok bool) {
 		m, ok = l.adapters[name]
 	}
 	return m, ok
+}
+
+// has reports whether the list has a model with the given name. l may be nil.
+func (l *modelList) has(name string) bool {
+	return l != nil && slices.ContainsFunc(l.models, func(m openai.EngineModel) bool { return m.ID == name })
 }
 
 // replicaModels is the cached model list of one replica. The service's mutex guards the fields.
@@ -186,7 +192,7 @@ func (g *Gateway) availableModels(t *routingTable, client caller) map[string]ava
 	for _, w := range usable {
 		if l := w.svc.models.combined.Load(); l != nil {
 			for name, m := range l.adapters {
-				addAdapter(name, availableModel{route: w, maxLen: m.MaxLen, parent: m.Parent})
+				addAdapter(name, w.describeAdapter(m))
 			}
 		}
 		for _, name := range w.Adapters {
@@ -194,4 +200,33 @@ func (g *Gateway) availableModels(t *routingTable, client caller) map[string]ava
 		}
 	}
 	return out
+}
+
+// models returns the service's models and adapters, keyed by name.
+func (w *route) models() map[string]availableModel {
+	out := map[string]availableModel{}
+	for _, name := range w.Adapters {
+		out[name] = availableModel{route: w, parent: w.Models[0]}
+	}
+	var listed []openai.EngineModel
+	if l := w.svc.models.combined.Load(); l != nil {
+		listed = l.models
+		for name, m := range l.adapters {
+			out[name] = w.describeAdapter(m)
+		}
+	}
+	for _, name := range w.Models {
+		if out[name].route == nil {
+			out[name] = availableModel{route: w, maxLen: openai.MaxContextLength(listed, name)}
+		}
+	}
+	return out
+}
+
+// describeAdapter converts an entry of an engine's list. The engine's name for the parent can be a node path.
+func (w *route) describeAdapter(m openai.EngineModel) availableModel {
+	if !slices.Contains(w.Models, m.Parent) && len(w.Models) > 0 {
+		m.Parent = w.Models[0]
+	}
+	return availableModel{route: w, maxLen: m.MaxLen, parent: m.Parent}
 }

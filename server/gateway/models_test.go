@@ -22,12 +22,12 @@ func TestModelListIncludesContextLengthAndLoRAAdapters(t *testing.T) {
 	}))
 	r.service("web", &pb.ServiceSpec{}, engineOf(t, http.NotFound))
 	_, _, list := r.with("GET", "/v1/models", "")
-	for _, pickReq := range []string{`{"id":"chat","object":"model","created":0,"owned_by":"default","max_model_len":4096}`, `"id":"sql"`, `"parent":"/models/chat"`, `{"id":"web","object":"model","created":0,"owned_by":"default"}`} {
+	for _, pickReq := range []string{`{"id":"chat","object":"model","created":0,"owned_by":"default","max_model_len":4096}`, `"id":"sql"`, `"parent":"chat"`, `{"id":"web","object":"model","created":0,"owned_by":"default"}`} {
 		if !strings.Contains(list, pickReq) {
 			t.Errorf("%s is not in %s", pickReq, list)
 		}
 	}
-	if strings.Contains(list, `"id":"/models/chat"`) {
+	if strings.Contains(list, "/models/chat") {
 		t.Errorf("the engine's own name is listed, too: %s", list)
 	}
 	if status, _, body := r.with("GET", "/v1/models/sql", ""); status != 200 || !strings.Contains(body, `"id":"sql"`) {

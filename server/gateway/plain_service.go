@@ -2,13 +2,11 @@ package gateway
 
 import (
 	"errors"
-	"fmt"
 	"net/url"
 	"path"
-	"slices"
 	"strings"
 
-	"llmos/server/gateway/batch"
+	"llmos/proto/inference"
 	"llmos/server/gateway/http1"
 	"llmos/server/gateway/openai"
 )
@@ -31,27 +29,61 @@ func (ex *exchange) servePlainService(target string) error {
 		location = append(location, ex.c.req.Target[len(ex.pathPrefix):]...)
 		return ex.c.writeResponse(308, "", nil, http1.Field{Name: []byte("Location"), Value: location})
 	}
-	endpoint, err := ex.normalizeEndpoint(target[len(ex.pathPrefix):])
-	if err != nil {
-		return err
+	if ex.route.engine.IsKnown() {
+		return ex.serveEngineRoute(t, target[len(ex.pathPrefix):])
 	}
-	switch engine := ex.route.engine; {
-	case engine.IsControlRequest(string(ex.c.req.Method), endpoint):
-		if err := ex.checkControlAccess(); err != nil {
-			return err
+	if endpoint := normalizeEndpoint(target[len(ex.pathPrefix):]); string(ex.c.req.Method) == "POST" && openai.IsTextEndpoint(endpoint) && ex.c.body.Length <= defaultMaxBodyBytes {
+		return ex.forwardServiceRequest(endpoint)
+	}
+	return ex.forwardPlainRequest()
+}
+
+// serveEngineRoute handles a request to a known engine by the class of its route. raw is the path after
+// /services/NAME.
+func (ex *exchange) serveEngineRoute(t *routingTable, raw string) error {
+	var replicaID string
+	if rest, named := strings.CutPrefix(raw, replicaPathPrefix); named {
+		var hasPath bool
+		if replicaID, _, hasPath = strings.Cut(rest, "/"); !hasPath || replicaID == "" {
+			return notFoundError("", "the URL must name a replica and a path; use %s", ex.replicaPathHint())
 		}
-		// The request may load or unload an adapter, even if the gateway gets no response.
-		ex.isControl = true
-		defer ex.route.svc.expireModelLists()
-	case engine.OpenAICompatible && endpoint == responsesPath && len(ex.c.req.Upgrade) > 0 && string(ex.c.req.Method) == "GET":
+		raw = rest[len(replicaID):]
+		ex.pathPrefix = ex.c.req.Target[:len(ex.pathPrefix)+len(replicaPathPrefix)+len(replicaID)]
+	}
+	decoded, err := url.PathUnescape(raw)
+	if err != nil {
+		return openai.InvalidRequestf("", "invalid request URL: %v", err)
+	}
+	engine, method := ex.route.engine, string(ex.c.req.Method)
+	var endpoint string
+	ex.engineRoute, endpoint = engine.FindRoute(method, decoded)
+	isModelList := engine.OpenAICompatible && method == "GET" && (endpoint == modelsPath || strings.HasPrefix(endpoint, modelsPath+"/"))
+	switch {
+	case replicaID != "" && ex.engineRoute.Class == inference.Inference:
+		return openai.InvalidRequestf("", "an inference request cannot name a replica; use %s%s%s", servicePathPrefix, ex.route.Name, raw)
+	case replicaID != "" && (ex.engineRoute.NeedsControlRight() || isModelList): // an engine's own list has node paths
+		return ex.forwardControlRequest(replicaID)
+	case replicaID != "":
+		return ex.forwardToReplicas(replicaID)
+	case isModelList:
+		return ex.serveServiceModelList(strings.TrimPrefix(endpoint[len(modelsPath):], "/"))
+	case engine.OpenAICompatible && endpoint == responsesPath && len(ex.c.req.Upgrade) > 0 && method == "GET":
 		return noResponsesWebSocketError()
-	case engine.OpenAICompatible && responseIDFromPath(endpoint) != "":
+	case engine.OpenAICompatible && responseIDFromPath(endpoint) != "" && endpoint == path.Clean(endpoint):
 		ex.isModelAPI = true
 		return ex.serveStoredResponse(t, responseIDFromPath(endpoint))
-	default:
-		if ex.isModelAPI, err = ex.readServiceModelRequest(endpoint); err != nil {
-			return err
-		}
+	case ex.engineRoute.NeedsControlRight():
+		return ex.forwardControlRequest("")
+	case ex.engineRoute.Class == inference.Inference && engine.OpenAICompatible:
+		return ex.forwardServiceRequest(endpoint)
+	}
+	return ex.forwardPlainRequest()
+}
+
+// forwardServiceRequest forwards a request to an endpoint that may run a model.
+func (ex *exchange) forwardServiceRequest(endpoint string) (err error) {
+	if ex.isModelAPI, err = ex.readServiceModelRequest(endpoint); err != nil {
+		return err
 	}
 	if ex.isModelAPI {
 		return ex.forwardModelRequest()
@@ -60,6 +92,14 @@ func (ex *exchange) servePlainService(target string) error {
 }
 
 func (ex *exchange) forwardPlainRequest() error {
+	if err := ex.preparePlainRequest(); err != nil {
+		return err
+	}
+	return ex.forwardWithRetries()
+}
+
+// preparePlainRequest checks the limits of a request that is not a model request.
+func (ex *exchange) preparePlainRequest() error {
 	if err := ex.checkRateLimits(); err != nil {
 		return err
 	}
@@ -68,51 +108,28 @@ func (ex *exchange) forwardPlainRequest() error {
 		return bodyTooLargeError(limit)
 	}
 	if !ex.bodyComplete && !ex.c.body.Chunked && ex.c.body.Length <= maxBufferedBytes { // buffer a short body to allow retries
-		if err := ex.readFullBody(limit); err != nil {
-			return err
-		}
+		return ex.readFullBody(limit)
 	}
-	return ex.forwardWithRetries()
+	return nil
 }
 
-// normalizeEndpoint returns the path that an engine could make of raw. The gateway decides on the
+// normalizeEndpoint returns the path that a server could make of raw. The gateway decides on the
 // result, so that a different spelling evades no limit.
-func (ex *exchange) normalizeEndpoint(raw string) (string, error) {
-	decoded, err := url.PathUnescape(raw)
-	if err == nil {
-		return path.Clean(decoded), nil
+func normalizeEndpoint(raw string) string {
+	if decoded, err := url.PathUnescape(raw); err == nil {
+		return path.Clean(decoded)
 	}
-	if ex.route.engine.IsKnown() {
-		return "", openai.InvalidRequestf("", "invalid request URL: %v", err)
-	}
-	return raw, nil
-}
-
-// checkControlAccess returns an error unless the caller may use an engine's control endpoints.
-func (ex *exchange) checkControlAccess() error {
-	if ex.caller.key == nil || ex.caller.key.Control {
-		return nil
-	}
-	return &openai.Error{Status: 403, Type: openai.TypePermission, Code: "control_not_allowed",
-		Message: fmt.Sprintf("this API key is not allowed to use the control endpoints of %s; to create a key that is, run: llmos key create --control", ex.route.Name)}
+	return raw
 }
 
 // readServiceModelRequest reports whether a request under /services/NAME/ runs a model. If so, the body
 // has been read and parsed. A service without a known engine can be any web application, so the body
 // must then also look like a model request.
 func (ex *exchange) readServiceModelRequest(endpoint string) (bool, error) {
-	method, isEngine := string(ex.c.req.Method), ex.route.engine.OpenAICompatible
-	if method != "POST" && (method != "PUT" || !isEngine) || ex.c.body.Length == 0 && !ex.c.body.Chunked {
+	if string(ex.c.req.Method) == "GET" || ex.c.body.Length == 0 && !ex.c.body.Chunked {
 		return false, nil
 	}
-	if isEngine {
-		endpoint = ex.engineModelEndpoint(endpoint)
-	} else if !openai.IsTextEndpoint(endpoint) || ex.c.body.Length > defaultMaxBodyBytes {
-		endpoint = ""
-	}
-	if endpoint == "" {
-		return false, nil
-	}
+	isEngine := ex.route.engine.OpenAICompatible
 	limit := maxBodyBytes(ex.route.Service)
 	if err := ex.readFullBody(limit); err != nil {
 		return false, err
@@ -130,25 +147,4 @@ func (ex *exchange) readServiceModelRequest(endpoint string) (bool, error) {
 	}
 	ex.endpoint, ex.modelReq = endpoint, req
 	return err == nil, err
-}
-
-// engineModelEndpoint returns the model endpoint of the service's engine that a path ends with, or "".
-// An engine can be configured to accept a prefix before its paths.
-func (ex *exchange) engineModelEndpoint(p string) string {
-	for {
-		if slices.Contains(ex.route.engine.ExtraModelPaths, p) {
-			return p
-		}
-		if endpoint, _ := openai.ResolveEnginePath(p); endpoint != "" {
-			if batch.HandlesPath(endpoint) {
-				return ""
-			}
-			return endpoint
-		}
-		slash := strings.IndexByte(p[1:], '/')
-		if slash < 0 {
-			return ""
-		}
-		p = p[1+slash:]
-	}
 }

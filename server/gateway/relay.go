@@ -47,6 +47,12 @@ func (ex *exchange) chooseBufferMode(resp *http1.Response) bufferMode {
 // relayResponseBody forwards the response to the client as the body arrives. If the status calls
 // for another replica, it returns an error without forwarding anything.
 func (ex *exchange) relayResponseBody(l *upstreamConn) error {
+	if l.resp.Status >= 400 && ex.isModelAPI { // some engines answer invalid JSON with a server error
+		if err := ex.modelReq.CheckSkippedStrings(ex.body); err != nil {
+			ex.firstContentAt = time.Now()
+			return err
+		}
+	}
 	if ex.shouldRetryOverloaded(l.resp.Status) {
 		return &replicaError{message: "all replicas are overloaded"}
 	}
@@ -190,7 +196,7 @@ const (
 // writeResponsePart sends the head with the first part of the body.
 func (ex *exchange) prepareResponseHead(l *upstreamConn) {
 	c, resp := ex.c, &l.resp
-	ex.status = resp.Status
+	ex.status, ex.names = resp.Status, ex.newNameReplacer(resp)
 	b := append(c.out[:0], "HTTP/1.1 "...)
 	b = append(b, resp.StatusLine...)
 	b = append(b, "\r\n"...)
@@ -218,7 +224,7 @@ func (ex *exchange) prepareResponseHead(l *upstreamConn) {
 	}
 	length, known := resp.ContentLength()
 	switch {
-	case l.remaining.IsEmpty() || !l.remaining.Chunked && !l.remaining.UntilClose:
+	case l.remaining.IsEmpty() || !l.remaining.Chunked && !l.remaining.UntilClose && ex.names == nil:
 		ex.framing = framingContentLength
 		if known {
 			b = appendContentLength(b, length)
@@ -234,6 +240,9 @@ func (ex *exchange) prepareResponseHead(l *upstreamConn) {
 
 // writeResponsePart sends a part of the response body, preceded by the head on the first call.
 func (ex *exchange) writeResponsePart(part []byte, end bool) error {
+	if ex.names != nil {
+		part = ex.names.replace(part, end)
+	}
 	b := ex.c.out
 	if ex.framing == framingChunked {
 		if len(part) > 0 {

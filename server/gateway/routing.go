@@ -118,11 +118,8 @@ func (ex *exchange) serveModelRequest(path string, modelOptional bool) error {
 	if ex.route = ex.findModelRoute(t); ex.route == nil {
 		return ex.modelNotFoundError(t)
 	}
-	if ex.route.engine.IsControlRequest("POST", path) {
-		if err := ex.checkControlAccess(); err != nil {
-			return err
-		}
-		defer ex.route.svc.expireModelLists()
+	if ex.engineRoute, _ = ex.route.engine.FindRoute("POST", path); ex.route.engine.IsKnown() && ex.engineRoute.NeedsControlRight() {
+		return ex.forwardControlRequest("")
 	}
 	ex.endpoint = path
 	return ex.forwardModelRequest()
@@ -186,15 +183,16 @@ func (ex *exchange) serveModelInQuery(t *routingTable, path string) error {
 	if path == responsesPath && ex.route.engine.IsKnown() {
 		return noResponsesWebSocketError()
 	}
-	if ex.route.engine.IsControlRequest("GET", path) {
-		if err := ex.checkControlAccess(); err != nil {
-			return err
-		}
+	if ex.engineRoute, _ = ex.route.engine.FindRoute("GET", path); ex.route.engine.IsKnown() && ex.engineRoute.NeedsControlRight() {
+		return ex.forwardControlRequest("")
+	}
+	ex.pickReq.Adapter = ex.route.adapterForModel(ex.modelReq.Model)
+	if ex.pickReq.Adapter != "" && ex.engineRoute.Class == inference.Inference && ex.engineRoute.Adapter == inference.AdapterIgnored {
+		return adapterIgnoredError(ex.route.engine, path, ex.pickReq.Adapter)
 	}
 	if err := ex.checkRateLimits(); err != nil {
 		return err
 	}
-	ex.pickReq.Adapter = ex.route.adapterForModel(ex.modelReq.Model)
 	return ex.forwardWithRetries()
 }
 
@@ -229,9 +227,12 @@ func (ex *exchange) parseModelRequest() (openai.ModelRequest, error) {
 
 // modelNotFoundError returns a 404 error that lists the models available to the caller.
 func (ex *exchange) modelNotFoundError(t *routingTable) error {
-	names := t.modelNames(ex.caller)
+	return modelNotFoundError(ex.modelReq.Model, t.modelNames(ex.caller))
+}
+
+func modelNotFoundError(model string, names []string) error {
 	if len(names) == 0 {
-		e := notFoundError("model_not_found", "the model %q does not exist; no models are available", ex.modelReq.Model)
+		e := notFoundError("model_not_found", "the model %q does not exist; no models are available", model)
 		e.Param = "model"
 		return e
 	}
@@ -239,7 +240,7 @@ func (ex *exchange) modelNotFoundError(t *routingTable) error {
 	if len(names) > maxModelsInError {
 		names, more = names[:maxModelsInError], " and others"
 	}
-	e := notFoundError("model_not_found", "the model %q does not exist; available models: %s%s", ex.modelReq.Model, strings.Join(names, ", "), more)
+	e := notFoundError("model_not_found", "the model %q does not exist; available models: %s%s", model, strings.Join(names, ", "), more)
 	e.Param = "model"
 	return e
 }
@@ -251,7 +252,18 @@ func (ex *exchange) serveModelList(name string) error {
 	if err != nil {
 		return err
 	}
-	models := ex.g.availableModels(t, client)
+	return ex.writeModelList(ex.g.availableModels(t, client), name)
+}
+
+// serveServiceModelList is like serveModelList for the models of the service in the path. The engine's own
+// list would show node paths, and could lack some of the service's names.
+func (ex *exchange) serveServiceModelList(name string) error {
+	ex.g.refreshModelLists(ex.route.svc, modelListTTL)
+	ex.status = 200
+	return ex.writeModelList(ex.route.models(), name)
+}
+
+func (ex *exchange) writeModelList(models map[string]availableModel, name string) error {
 	describe := func(name string) openai.Model {
 		o := models[name]
 		return openai.Model{ID: name, Object: "model", Created: o.route.SubmittedMs / 1000, OwnedBy: o.route.Queue, MaxLen: o.maxLen, Parent: o.parent}
@@ -266,8 +278,7 @@ func (ex *exchange) serveModelList(name string) error {
 	} else if models[name].route != nil {
 		response = describe(name)
 	} else {
-		ex.modelReq.Model = name
-		return ex.modelNotFoundError(t)
+		return modelNotFoundError(name, slices.Sorted(maps.Keys(models)))
 	}
 	b, err := json.Marshal(response)
 	if err != nil {

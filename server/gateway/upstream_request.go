@@ -54,15 +54,6 @@ func (ex *exchange) requestBuffers(b []byte, r *replica) net.Buffers {
 	return append(net.Buffers{ex.appendUpstreamHead(b, r, length)}, body...)
 }
 
-// modelForReplica returns the encoded model name that r's engine needs instead of the client's name, or
-// nil.
-func (ex *exchange) modelForReplica(r *replica) []byte {
-	if name := r.endpoint.Load().EngineModel; name != "" && ex.pickReq.Adapter == "" && ex.modelReq.CanReplaceModel() && slices.Contains(ex.route.Models, ex.modelReq.Model) {
-		return openai.ModelMember(name)
-	}
-	return ex.engineModel
-}
-
 // appendUpstreamHead appends the head of the request for r. bodyLength applies to a buffered body.
 func (ex *exchange) appendUpstreamHead(b []byte, r *replica, bodyLength int) []byte {
 	req, to := &ex.c.req, r.endpoint.Load()
@@ -74,14 +65,14 @@ func (ex *exchange) appendUpstreamHead(b []byte, r *replica, bodyLength int) []b
 	if ex.decompressed {
 		dropped |= http1.NewKindSet(http1.FieldContentEncoding)
 	}
-	if ex.isModelAPI { // the gateway reads the response
+	if ex.isModelAPI || ex.readsResponse || ex.engineRoute.ShowsModelPath { // the gateway reads the response
 		dropped |= http1.NewKindSet(http1.FieldAcceptEncoding)
 	}
 	if to.EngineKey != "" && !ex.hasServiceCredential() {
 		dropped |= http1.NewKindSet(http1.FieldAuthorization, http1.FieldAPIKey)
 		b = append(append(append(b, "Authorization: Bearer "...), to.EngineKey...), "\r\n"...)
 	}
-	if ex.isModelAPI && len(ex.pathPrefix) == 0 {
+	if (ex.isModelAPI || ex.isControl && len(req.Upgrade) == 0) && len(ex.pathPrefix) == 0 {
 		b = http1.AppendField(b, "Host", to.Addr)
 		b = http1.AppendFields(b, req.Fields, modelAPIDroppedHeaders|dropped)
 	} else {

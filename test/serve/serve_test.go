@@ -42,6 +42,11 @@ type site struct {
 
 func newSite(t *testing.T) *site {
 	t.Helper()
+	return newSiteWithTimeout(t, patience)
+}
+
+func newSiteWithTimeout(t *testing.T, timeout time.Duration) *site {
+	t.Helper()
 	if os.Getenv(installed) == "" {
 		t.Skip("make e2e-serve installs the engines and runs this")
 	}
@@ -49,7 +54,7 @@ func newSite(t *testing.T) *site {
 	if err != nil {
 		t.Fatal(err)
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), timeout)
 	t.Cleanup(cancel)
 	s := &site{ctx: ctx, t: t}
 	if s.program, err = os.Executable(); err != nil {

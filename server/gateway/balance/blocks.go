@@ -3,7 +3,7 @@ package balance
 import (
 	"math"
 
-	"github.com/cespare/xxhash/v2"
+	"github.com/zeebo/xxh3"
 )
 
 // Prompts are split into blocks for prefix matching. The first fixedSizeBlocks blocks have
@@ -48,7 +48,7 @@ func HashPromptBlocks(prompt []byte) []uint64 {
 		if to > len(prompt) {
 			return out
 		}
-		chain = mix64(chain ^ xxhash.Sum64(prompt[from:to]))
+		chain = mix64(chain ^ xxh3.Hash(prompt[from:to]))
 		out = append(out, chain)
 		from = to
 	}

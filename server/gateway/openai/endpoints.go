@@ -13,15 +13,21 @@ const (
 	FormatOpenAI   Format = iota
 	FormatMessages        // Anthropic's Messages API
 	FormatNative          // an engine's own generation endpoint
+	FormatOllama          // a JSON object, or one JSON object per line
+	FormatCohere
 )
 
-// FormatOf returns the format of an endpoint. endpoint is a result of ResolveEnginePath.
+// FormatOf returns the format of an endpoint. endpoint is the engine's path.
 func FormatOf(endpoint string) Format {
 	switch endpoint {
 	case "/v1/messages":
 		return FormatMessages
-	case "/generate", "/generate_stream", "/encode", "/completion", "/infill":
+	case "/generate", "/generate_stream", "/encode", "/classify", "/completion", "/completions", "/infill", "/vertex_generate":
 		return FormatNative
+	case "/api/chat", "/api/generate":
+		return FormatOllama
+	case "/cohere/v2/chat", "/v2/embed":
+		return FormatCohere
 	}
 	return FormatOpenAI
 }

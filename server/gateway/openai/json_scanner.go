@@ -1,6 +1,9 @@
 package openai
 
-import "encoding/binary"
+import (
+	"bytes"
+	"encoding/binary"
+)
 
 // maxJSONDepth limits the nesting depth of JSON values. Engines reject much shallower nesting.
 const maxJSONDepth = 200
@@ -11,6 +14,8 @@ type jsonScanner struct {
 	b     []byte
 	i     int
 	depth int
+	// skipsStrings turns off the checks of the content of string values. The structure is still checked.
+	skipsStrings bool
 }
 
 // scanDocument checks that the input is exactly one JSON object, and calls member for each
@@ -50,6 +55,8 @@ func (s *jsonScanner) skipWhitespace() {
 
 func (s *jsonScanner) scanValue() error {
 	switch c := s.peek(); {
+	case c == '"' && s.skipsStrings:
+		return s.skipString()
 	case c == '"':
 		return s.scanString()
 	case c == '{':
@@ -195,6 +202,25 @@ func (s *jsonScanner) scanString() error {
 			i += 6
 		default:
 			return jsonSyntaxError(i, "invalid escape sequence")
+		}
+	}
+}
+
+// skipString finds the end of a string, which is the first quote after an even number of backslashes.
+func (s *jsonScanner) skipString() error {
+	for i := s.i + 1; ; i++ {
+		n := bytes.IndexByte(s.b[i:], '"')
+		if n < 0 {
+			return jsonSyntaxError(len(s.b), "unterminated string")
+		}
+		i += n
+		before := i - 1
+		for s.b[before] == '\\' { // ends at the opening quote at the latest
+			before--
+		}
+		if (i-before)%2 == 1 {
+			s.i = i + 1
+			return nil
 		}
 	}
 }

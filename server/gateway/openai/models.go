@@ -26,6 +26,7 @@ type EngineModel struct {
 	ID      string `json:"id"`
 	MaxLen  int64  `json:"max_model_len"` // context length in tokens, including the response; 0 if unknown
 	Parent  string `json:"parent"`        // base model of an adapter; empty for a base model
+	Root    string `json:"root"`          // location of the weights
 	OwnedBy string `json:"owned_by"`      // vLLM and SGLang report their own name
 }
 

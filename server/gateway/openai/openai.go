@@ -8,6 +8,7 @@ package openai
 import (
 	"bytes"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"unicode/utf8"
 )
@@ -22,8 +23,9 @@ type ModelRequest struct {
 	Prompt             []byte // raw JSON of the first member in promptKeys; nil if there is none
 	AdapterPath        string // SGLang's lora_path, which selects an adapter
 
-	preambleBytes      int // size of the system prompt and the tool definitions
-	modelFrom, modelTo int // position of the model's JSON string in the body; 0 if there is none
+	skippedStrings     bool // the content of the body's string values has not been checked
+	preambleBytes      int  // size of the system prompt and the tool definitions
+	modelFrom, modelTo int  // position of the model's JSON string in the body; 0 if there is none
 }
 
 // bytesPerToken is the average size of a token in English text.
@@ -63,16 +65,37 @@ var ErrNoModel = invalidParamError("model", "you must provide a model parameter"
 // promptKeys are the request members that hold the model input, depending on the endpoint.
 var promptKeys = map[string]bool{"messages": true, "prompt": true, "input": true, "query": true, "text": true, "token_ids": true, "input_ids": true}
 
+// maxFullyCheckedBytes is the size of the largest body whose string values are checked. The check would take
+// most of the gateway's time for a long prompt. The content of a string cannot change the structure of a
+// document, and engines reject invalid content themselves.
+const maxFullyCheckedBytes = 16 << 10
+
 // ParseJSONRequest validates a JSON request body and extracts a ModelRequest. It rejects a
 // duplicate "model" or "stream" member, because the gateway and the engine could each use a
 // different value. A returned error has type *Error.
 func ParseJSONRequest(body []byte) (ModelRequest, error) {
-	var a ModelRequest
+	return parseJSONRequest(body, len(body) > maxFullyCheckedBytes)
+}
+
+// CheckSkippedStrings performs the checks that ParseJSONRequest has omitted for a long body. body is the body
+// that a was parsed from.
+func (a *ModelRequest) CheckSkippedStrings(body []byte) error {
+	if !a.skippedStrings {
+		return nil
+	}
+	if _, err := parseJSONRequest(body, false); !errors.Is(err, ErrNoModel) {
+		return err
+	}
+	return nil
+}
+
+func parseJSONRequest(body []byte, skipStrings bool) (ModelRequest, error) {
+	a := ModelRequest{skippedStrings: skipStrings}
 	named, streams := 0, 0
-	if !utf8.Valid(body) { // parsers handle invalid UTF-8 inconsistently
+	s := jsonScanner{b: body, skipsStrings: skipStrings}
+	if !s.skipsStrings && !utf8.Valid(body) {
 		return a, &Error{Status: 400, Type: TypeInvalidRequest, Message: "the request body is not valid JSON: invalid UTF-8"}
 	}
-	s := jsonScanner{b: body}
 	err := s.scanDocument(func(key, value []byte) error {
 		switch {
 		case string(key) == "model":
@@ -80,7 +103,9 @@ func ParseJSONRequest(body []byte) (ModelRequest, error) {
 			if value[0] != '"' {
 				return invalidParamError("model", "model must be a string")
 			}
-			a.Model = string(unquote(value))
+			if a.Model = string(unquote(value)); a.Model == "" && len(value) > 2 || !utf8.Valid(value) {
+				return invalidParamError("model", "model is not a valid JSON string")
+			}
 			a.modelFrom = cap(body) - cap(value)
 			a.modelTo = a.modelFrom + len(value)
 		case string(key) == "stream":
@@ -112,14 +137,14 @@ func ParseJSONRequest(body []byte) (ModelRequest, error) {
 	return a, nil
 }
 
-// unquote decodes a JSON string that has already been validated.
+// unquote decodes a JSON string. The result is empty if the string has an invalid escape sequence.
 func unquote(quoted []byte) []byte {
 	inner := quoted[1 : len(quoted)-1]
 	if bytes.IndexByte(inner, '\\') < 0 {
 		return inner
 	}
 	var out string
-	_ = json.Unmarshal(quoted, &out) // cannot fail: validated by the scanner
+	_ = json.Unmarshal(quoted, &out) // leaves out empty in case of an error
 	return []byte(out)
 }
 

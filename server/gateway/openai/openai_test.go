@@ -3,6 +3,7 @@ package openai
 import (
 	"encoding/binary"
 	"encoding/json"
+	"reflect"
 	"strings"
 	"testing"
 	"time"
@@ -178,4 +179,26 @@ func TestUnicodeEscapeAcceptsOnlyHexDigits(t *testing.T) {
 			t.Errorf("byte %#02x: got error %v, want accepted = %t", c, err, want)
 		}
 	}
+}
+
+// FuzzLongRequest checks that a valid body has the same meaning with and without the checks of its strings.
+func FuzzLongRequest(f *testing.F) {
+	for _, body := range []string{
+		`{"prompt":"a\\","model":"m"}`, `{"prompt":"a\\\",\"model\":\"x","model":"m","stream":true}`, `{"prompt":"","model":"\u006d"}`,
+		`{"prompt":"a","model":"m","model":"n"}`, `{"prompt":"a\"`, `{"model":"\x"}`, "{\"model\":\"\xff\"}",
+	} {
+		f.Add(body)
+	}
+	f.Fuzz(func(t *testing.T, body string) {
+		want, wantErr := ParseJSONRequest([]byte(body))
+		long := []byte(body + strings.Repeat(" ", maxFullyCheckedBytes))
+		got, err := ParseJSONRequest(long)
+		if !json.Valid([]byte(body)) || !utf8.ValidString(body) {
+			if err == nil && (got.Model == "" || !utf8.ValidString(got.Model) || got.CheckSkippedStrings(long) == nil) {
+				t.Fatalf("an invalid body passed with the model %q", got.Model)
+			}
+		} else if got.skippedStrings = false; (err == nil) != (wantErr == nil) || !reflect.DeepEqual(got, want) {
+			t.Fatalf("got %+v (%v), want %+v (%v)", got, err, want, wantErr)
+		}
+	})
 }

@@ -45,21 +45,31 @@ func (u *usageCounts) prompt() int64 {
 const (
 	maxUsageBytes = 1 << 10 // a larger usage object is missed if it spans two parts
 	maxTokenCount = 1 << 40 // a larger count is ignored, so that sums cannot overflow
-	usageKey      = `"usage"`
 )
+
+// usageKey returns the JSON key of the object that holds the token counts.
+func (f Format) usageKey() string {
+	if f == FormatCohere {
+		return `"billed_units"`
+	}
+	return `"usage"`
+}
 
 // Reset prepares the meter for a new response in the given format.
 func (m *UsageMeter) Reset(f Format) { *m = UsageMeter{format: f, tail: m.tail[:0]} }
 
 // ScanBody scans the next part of a non-streamed response.
 func (m *UsageMeter) ScanBody(part []byte) {
+	if m.format == FormatOllama { // SGLang reports no counts in a stream, which has one line per token
+		m.Events += int64(bytes.Count(part, []byte("\n")))
+	}
 	seen := len(m.tail)
 	if seen > 0 {
 		m.tail = append(m.tail, part...)
 		part = m.tail
 	}
 	from := 0
-	if m.format == FormatNative {
+	if m.format == FormatNative || m.format == FormatOllama {
 		m.extractNativeCounts(part, seen, true)
 	} else {
 		from = m.extractUsage(part)
@@ -81,7 +91,7 @@ func (m *UsageMeter) ScanEvents(events []byte) {
 		}
 	}
 	switch m.format {
-	case FormatOpenAI:
+	case FormatOpenAI, FormatOllama, FormatCohere: // llama.cpp answers at Ollama's paths in the OpenAI format
 		m.extractUsage(events)
 	case FormatNative:
 		m.extractNativeCounts(events, 0, false)
@@ -110,13 +120,16 @@ func (m *UsageMeter) UsageOrEstimate(prompt int) TokenUsage {
 	if !m.counts.has[countOutput] || m.IsStreamUnfinished() {
 		u.Completion += m.Events - m.eventsAtCount
 	}
+	if m.format == FormatNative { // in a stream for several prompts, each event has the count of only one prompt
+		u.Completion = max(u.Completion, m.Events-1)
+	}
 	return u
 }
 
 // extractUsage parses every usage object in b. It returns the offset from which an incomplete usage
 // object may continue in the next part.
 func (m *UsageMeter) extractUsage(b []byte) int {
-	from := 0
+	from, usageKey := 0, m.format.usageKey()
 	for {
 		i := bytes.Index(b[from:], []byte(usageKey))
 		if i < 0 {
@@ -177,7 +190,7 @@ func (u *usageCounts) parseField(key, value []byte) {
 }
 
 func parseTokenCount(text []byte) (int64, bool) {
-	n, err := strconv.ParseInt(string(text), 10, 64)
+	n, err := strconv.ParseInt(string(bytes.TrimSuffix(text, []byte(".0"))), 10, 64) // Cohere's counts are floating-point numbers
 	return n, err == nil && n >= 0 && n <= maxTokenCount
 }
 
@@ -188,7 +201,8 @@ var nativeCountKeys = []struct {
 }{
 	{`"prompt_tokens":`, countInput}, {`"completion_tokens":`, countOutput}, // SGLang
 	{`"tokens_evaluated":`, countInput}, {`"tokens_predicted":`, countOutput}, // llama.cpp
-	{`"generated_tokens":`, countOutput}, // TGI
+	{`"generated_tokens":`, countOutput},                                 // TGI
+	{`"prompt_eval_count":`, countInput}, {`"eval_count":`, countOutput}, // Ollama
 }
 
 // extractNativeCounts parses the counts in b that end after the first seen bytes. If add is true,

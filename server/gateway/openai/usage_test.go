@@ -58,3 +58,23 @@ func TestPromptEstimateCountsTokenIDsAndSystemPrompt(t *testing.T) {
 		}
 	}
 }
+
+// TestUsageOfEngineSpecificEndpoints uses shortened answers of SGLang 1.0.1 and vLLM 0.36.0.
+func TestUsageOfEngineSpecificEndpoints(t *testing.T) {
+	for _, c := range []struct {
+		endpoint, body string
+		want           TokenUsage
+	}{
+		{"/api/chat", `{"done":true,"prompt_eval_count":31,"eval_count":3}`, TokenUsage{31, 3}},
+		{"/api/generate", `{"response":",\n","eval_count":null}` + "\n" + `{"response":"","done":true,"eval_count":null}` + "\n", TokenUsage{7, 2}},
+		{"/vertex_generate", `{"predictions":[{"meta_info":{"prompt_tokens":1,"completion_tokens":3}},{"meta_info":{"prompt_tokens":2,"completion_tokens":4}}]}`, TokenUsage{3, 7}},
+		{"/cohere/v2/chat", `{"usage":{"billed_units":{"input_tokens":31.0,"output_tokens":3.0},"tokens":{"input_tokens":31.0,"output_tokens":3.0}}}`, TokenUsage{31, 3}},
+		{"/v2/embed", `{"meta":{"billed_units":{"input_tokens":5}}}`, TokenUsage{5, 0}},
+	} {
+		var m UsageMeter
+		m.Reset(FormatOf(c.endpoint))
+		if m.ScanBody([]byte(c.body)); m.UsageOrEstimate(7) != c.want {
+			t.Errorf("%s: got %+v, want %+v", c.endpoint, m.UsageOrEstimate(7), c.want)
+		}
+	}
+}

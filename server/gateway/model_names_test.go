@@ -1,0 +1,71 @@
+package gateway
+
+import (
+	"encoding/json"
+	"fmt"
+	"io"
+	"net/http"
+	"strings"
+	"testing"
+
+	pb "llmos/proto/llmos/v1"
+)
+
+// TestClientsSeeOnlyServiceModelNames uses the behavior of SGLang 1.0.1 without --served-model-name.
+func TestClientsSeeOnlyServiceModelNames(t *testing.T) {
+	r := newRig(t)
+	r.service("m", &pb.ServiceSpec{Engine: "sglang"}, engineOf(t, func(w http.ResponseWriter, req *http.Request) {
+		var body struct{ Model string }
+		_ = json.NewDecoder(req.Body).Decode(&body)
+		w.Header().Set("Content-Type", "application/json")
+		switch {
+		case req.URL.Path == "/v1/models":
+			_, _ = io.WriteString(w, `{"data":[{"id":"/data/m","root":"/data/m","parent":null},{"id":"sql","root":"/data/sql","parent":"/data/m"}]}`)
+		case req.URL.Path == "/api/tags":
+			_, _ = io.WriteString(w, `{"models":[{"name":"/data/m","model":"/data/m"}]}`)
+		case req.URL.Path == "/v1/responses" && body.Model != "/data/m":
+			w.WriteHeader(http.StatusNotFound)
+		case req.URL.Path == "/api/chat":
+			_, _ = io.WriteString(w, `{"model":"/data/m"}`)
+		default:
+			fmt.Fprintf(w, `{"model":%q,"text":%q}`, body.Model, `"model":"/data/m"`)
+		}
+	}))
+	const text = `,"text":"\"model\":\"/data/m\""}`
+	for _, c := range []struct {
+		request, model string
+		status         int
+		want           string
+	}{
+		{"POST /v1/responses", "m", 200, `{"model":"m"` + text},
+		{"POST /v1/completions", "sql", 200, `{"model":"sql"` + text},
+		{"POST /services/m/api/chat", "m", 200, `{"model":"m"}`},
+		{"POST /services/m/api/chat", "sql", 400, "adapter_not_supported"},
+		{"POST /services/m/v1/completions", "typo", 404, "available models: m, sql"},
+		{"GET /services/m/api/tags", "", 200, `{"models":[{"name":"m","model":"m"}]}`},
+		{"GET /services/m/v1/models", "", 200, `{"id":"sql","object":"model","created":0,"owned_by":"default","parent":"m"}`},
+		{"GET /services/m/v1/models/typo", "", 404, "available models: m, sql"},
+	} {
+		method, path, _ := strings.Cut(c.request, " ")
+		if status, _, got := r.with(method, path, fmt.Sprintf(`{"model":%q}`, c.model)); status != c.status || !strings.Contains(got, c.want) {
+			t.Errorf("%s for %q: got %d %s, want %d %s", c.request, c.model, status, got, c.status, c.want)
+		}
+	}
+}
+
+func TestNameReplacerIsIndependentOfParts(t *testing.T) {
+	const text, want = `{"model":"/a:b","x":"/a"}{"model":"/a"}{"model":"/`, `{"model":"b","x":"/a"}{"model":"m"}{"model":"/`
+	for size := 1; size <= len(text); size++ {
+		var n nameReplacer
+		n.add(`"model":`, "/a", "m")
+		n.add(`"model":`, "/a:b", "b")
+		var got []byte
+		for from := 0; from < len(text); from += size {
+			to := min(from+size, len(text))
+			got = append(got, n.replace([]byte(text[from:to]), to == len(text))...)
+		}
+		if string(got) != want {
+			t.Errorf("parts of %d bytes: got %s", size, got)
+		}
+	}
+}

@@ -1,0 +1,308 @@
+package serve
+
+import (
+	"encoding/json"
+	"fmt"
+	"io"
+	"net/http"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+
+	"llmos/proto/inference"
+	pb "llmos/proto/llmos/v1"
+)
+
+const (
+	chatBody    = `"messages":[{"role":"user","content":"Hi"}],"max_tokens":3,"temperature":0`
+	scoreBody   = `"query":"Hi","items":["a"],"label_token_ids":[5,6]`
+	sglangInput = `"sampling_params":{"max_new_tokens":3,"temperature":0}`
+	ollamaInput = `"stream":false,"options":{"num_predict":3,"temperature":0}`
+	adminKey    = "admin-key"
+)
+
+// generation is a request that the engine answers with the model's weights.
+type generation struct {
+	path, members string
+	reference     string // key in reference.json; empty if the answers of the base model and the adapter must only differ
+	noAdapter     bool   // a request for the adapter must be rejected
+}
+
+var commonGenerations = []generation{
+	{path: "/v1/completions", members: `"prompt":"Hi","max_tokens":3,"temperature":0`, reference: "text"},
+	{path: "/v1/chat/completions", members: chatBody, reference: "chat"},
+	{path: "/v1/chat/completions", members: chatBody + `,"stream":true,"stream_options":{"include_usage":true}`},
+	{path: "/v1/messages", members: chatBody, reference: "chat"},
+}
+
+// realEngine is a service named m with two replicas of an engine and the adapter "tuned".
+type realEngine struct {
+	*site
+	name, dir  string
+	controlKey string
+}
+
+func TestRealVLLM(t *testing.T) {
+	e := newRealEngine(t, "vllm", "LLMOS_TEST_VLLM")
+	e.deploy([]string{"VLLM_CPU_OMP_THREADS_BIND=nobind", "VLLM_ENABLE_V1_MULTIPROCESSING=0", "VLLM_CACHE_ROOT=" + e.dir + "/cache", "VLLM_NO_USAGE_STATS=1", "VLLM_HOST_IP=127.0.0.1",
+		"VLLM_SERVER_DEV_MODE=1", "VLLM_ALLOW_RUNTIME_LORA_UPDATING=1"},
+		e.dir+"/model", "--enforce-eager", "--max-model-len=1024", "--max-num-batched-tokens=64", "--kv-cache-memory-bytes=200000000",
+		"--enable-tokenizer-info-endpoint", "--enable-scale-out", "--enable-lora", "--lora-modules", "tuned="+e.dir+"/adapter")
+	routes := e.documentedRoutes()
+	for _, m := range regexp.MustCompile(`Route: (/\S*), Methods: ([A-Z, ]+)`).FindAllStringSubmatch(e.run("logs", e.replica("m").GetJob().GetId()), -1) {
+		for method := range strings.SplitSeq(m[2], ", ") {
+			routes = append(routes, method+" "+m[1])
+		}
+	}
+	if !slices.Contains(routes, "GET /openapi.json") {
+		t.Errorf("the engine's log does not list the routes that its OpenAPI document omits")
+	}
+	e.checkRoutes(routes, append([]generation{
+		{path: "/v1/responses", members: `"input":"Hi","max_output_tokens":3,"temperature":0`, reference: "chat"},
+		{path: "/v1/chat/completions/batch", members: `"messages":[[{"role":"user","content":"Hi"}]],"max_tokens":3,"temperature":0`, reference: "chat"},
+		{path: "/inference/v1/generate", members: `"token_ids":[26843],"sampling_params":{"max_tokens":3,"temperature":0}`, reference: "text IDs"},
+		{path: "/generative_scoring", members: scoreBody},
+		{path: "/invocations", members: chatBody, reference: "chat", noAdapter: true},
+	}, commonGenerations...))
+	e.checkControl("/v1/load_lora_adapter", "/pause", "/resume")
+}
+
+func TestRealSGLang(t *testing.T) {
+	e := newRealEngine(t, "sglang", "LLMOS_TEST_SGLANG")
+	e.deploy([]string{"SGLANG_USE_CPU_ENGINE=1", "SGLANG_HOST_IP=127.0.0.1", "SGLANG_DISABLED_MODEL_ARCHS=" + strings.TrimSpace(string(e.readFile("skip-archs")))},
+		"--model-path", e.dir+"/model", "--device=cpu", "--attention-backend=torch_native", "--max-total-tokens=4096", "--context-length=1024", "--mem-fraction-static=0.9",
+		"--disable-overlap-schedule", "--disable-decode-cuda-graph", "--disable-prefill-cuda-graph", "--sleep-on-idle", "--admin-api-key", adminKey,
+		"--enable-lora", "--lora-backend=torch_native", "--max-loras-per-batch=3", "--lora-paths", "tuned="+e.dir+"/adapter")
+	var declared map[string]string // includes the routes of SGLang's other servers, but has no methods
+	e.decode(e.readFile("auth_levels.json"), &declared)
+	for path := range declared {
+		isClassified := func(method string) bool { return e.classify(method+" "+path) != inference.Unclassified }
+		if !slices.ContainsFunc([]string{"GET", "POST", "PUT", "DELETE"}, isClassified) && !strings.HasPrefix(path, "/metrics/") {
+			if status, _ := e.send(e.controlKey, "GET", "/services/m"+path, ""); status != http.StatusNotFound {
+				t.Errorf("llmos does not classify the route %s", path)
+			}
+		}
+	}
+	e.checkRoutes(e.documentedRoutes(), append([]generation{
+		{path: "/v1/responses", members: `"input":"Hi","max_output_tokens":3,"temperature":0`, reference: "chat", noAdapter: true},
+		{path: "/generate", members: `"text":"Hi",` + sglangInput, reference: "text"},
+		{path: "/vertex_generate", members: `"instances":[{"text":"Hi"}],"parameters":{` + sglangInput + `}`, reference: "text", noAdapter: true},
+		{path: "/api/generate", members: `"prompt":"Hi",` + ollamaInput, reference: "text", noAdapter: true},
+		{path: "/api/chat", members: `"messages":[{"role":"user","content":"Hi"}],` + ollamaInput, reference: "chat", noAdapter: true},
+		{path: "/invocations", members: chatBody, reference: "chat"},
+		{path: "/v1/score", members: scoreBody},
+		{path: "/v1/decisions", members: `"input":"It rains.","questions":[{"id":"q","type":"yes_no","question":"Is it wet?"}]`, noAdapter: true},
+		{path: "/v1/systemone", members: `"state":"It rains.","questions":{"q":{"type":"noul","instructions":"Is it wet?"}}`, noAdapter: true},
+	}, commonGenerations...))
+	if _, metrics := e.send(e.key, "GET", "/services/m/metrics", ""); !strings.Contains(metrics, "\nsglang:num_queue_reqs") {
+		t.Errorf("the engine does not export sglang:num_queue_reqs")
+	}
+	e.checkControl("/load_lora_adapter", "/pause_generation", "/continue_generation")
+}
+
+// newRealEngine starts a cluster. variable names the directory that engines/install.sh has filled.
+func newRealEngine(t *testing.T, name, variable string) *realEngine {
+	dir := os.Getenv(variable)
+	if dir == "" {
+		t.Skipf("make e2e-%s installs the engine and runs this test", name)
+	}
+	s := newSiteWithTimeout(t, 2*patience)
+	return &realEngine{site: s, name: name, dir: dir, controlKey: strings.TrimSpace(s.run("key", "create", "--name", "trainer", "--control"))}
+}
+
+func (e *realEngine) deploy(env []string, engineArgs ...string) {
+	args := []string{"serve", "--name", "m", "--replicas", "2", "--gpus", "1", "--cpu", "500m", "--workdir", e.t.TempDir()}
+	for _, v := range append(env, "DO_NOT_TRACK=1", "HF_HUB_OFFLINE=1", "GLOO_SOCKET_IFNAME=lo", "OMP_NUM_THREADS=1") {
+		args = append(args, "-e", v)
+	}
+	e.run(slices.Concat(args, []string{"--", filepath.Join(e.dir, "bin", e.name), "serve"}, engineArgs, []string{"--dtype=float32"})...)
+	e.until("m", "two replicas", ready(2))
+}
+
+func (e *realEngine) readFile(name string) []byte {
+	text, err := os.ReadFile(filepath.Join(e.dir, name))
+	if err != nil {
+		e.t.Fatal(err)
+	}
+	return text
+}
+
+func (e *realEngine) decode(text []byte, into any) {
+	if err := json.Unmarshal(text, into); err != nil {
+		e.t.Fatalf("%v: %.300s", err, text)
+	}
+}
+
+// send sends a request through the first gateway.
+func (e *realEngine) send(key, method, path, body string) (int, string) {
+	req, err := http.NewRequestWithContext(e.ctx, method, e.doors[0]+path, strings.NewReader(body))
+	if err != nil {
+		e.t.Fatal(err)
+	}
+	req.Header.Set("Content-Type", "application/json")
+	req.Header.Set("X-API-Key", key)
+	if key == e.controlKey {
+		req.Header.Set("Authorization", "Bearer "+adminKey)
+	}
+	resp, err := http.DefaultClient.Do(req)
+	if err != nil {
+		e.t.Fatal(err)
+	}
+	defer resp.Body.Close()
+	answer, err := io.ReadAll(resp.Body)
+	if err != nil {
+		e.t.Fatal(err)
+	}
+	if key == e.key && strings.Contains(string(answer), e.dir) {
+		e.t.Errorf("%s %s shows a node path: %.500s", method, path, answer)
+	}
+	return resp.StatusCode, string(answer)
+}
+
+// documentedRoutes returns the routes in the engine's OpenAPI document, as "METHOD PATH".
+func (e *realEngine) documentedRoutes() (routes []string) {
+	var document struct{ Paths map[string]map[string]any }
+	_, text := e.send(e.key, "GET", "/services/m/openapi.json", "")
+	e.decode([]byte(text), &document)
+	for path, methods := range document.Paths {
+		for method := range methods {
+			routes = append(routes, strings.ToUpper(method)+" "+path)
+		}
+	}
+	return routes
+}
+
+func (e *realEngine) classify(route string) inference.RouteClass {
+	method, path, _ := strings.Cut(route, " ")
+	r, _ := inference.ByName(e.name).FindRoute(method, path)
+	return r.Class
+}
+
+// checkRoutes sends a request with an ordinary key to each of the engine's routes.
+func (e *realEngine) checkRoutes(routes []string, generations []generation) {
+	e.checkGenerations(generations)
+	usesOnlyTokenizer := regexp.MustCompile(`(tokenize|render|count_tokens)$`)
+	slices.Sort(routes)
+	routes = slices.Compact(routes)
+	for _, route := range routes {
+		method, path, _ := strings.Cut(route, " ")
+		url := "/services/m" + strings.NewReplacer("{", "", "}", "").Replace(path)
+		switch e.classify(route) {
+		case inference.Unclassified:
+			e.t.Errorf("llmos does not classify the route %s", route)
+		case inference.Control:
+			if status, answer := e.send(e.key, method, url, "{}"); status != http.StatusForbidden {
+				e.t.Errorf("%s: got %d %s, want status 403", route, status, answer)
+			}
+		case inference.Harmless:
+			if status, answer := e.send(e.key, method, url, ""); status == http.StatusForbidden || status >= 500 {
+				e.t.Errorf("%s: got %d %s", route, status, answer)
+			}
+		case inference.Inference:
+			if status, answer := e.send(e.key, method, url, `{"model":"typo"}`); status != http.StatusNotFound {
+				e.t.Errorf("%s with an unknown model: got %d %s, want status 404", route, status, answer)
+			}
+			if usesOnlyTokenizer.MatchString(path) || slices.ContainsFunc(generations, func(g generation) bool { return g.path == path }) {
+				continue
+			}
+			for _, model := range []string{"m", "tuned"} { // the route needs another kind of model
+				if status, answer := e.send(e.key, method, url, `{"model":"`+model+`","input":"Hi","text":"Hi","texts":["Hi"],"query":"Hi","documents":["a"]}`); status < 400 {
+					e.t.Errorf("%s answers for %s, but the test does not check the answer: %.300s", route, model, answer)
+				}
+			}
+		}
+	}
+	e.t.Logf("checked %d routes", len(routes))
+}
+
+// checkGenerations compares the answers with the reference, and the usage records with the engine's counts.
+func (e *realEngine) checkGenerations(generations []generation) {
+	var reference map[string]map[string]string
+	e.decode(e.readFile("reference.json"), &reference)
+	if reference["m"]["chat"] == reference["tuned"]["chat"] || reference["m"]["text"] == reference["tuned"]["text"] {
+		e.t.Fatalf("the adapter does not change the reference: %v", reference)
+	}
+	count := func(answer, names string) int64 {
+		m := regexp.MustCompile(`"(?:` + names + `)": ?(\d+)`).FindStringSubmatch(answer)
+		if m == nil {
+			e.t.Fatalf("the answer has none of %s: %s", names, answer)
+		}
+		n, _ := strconv.ParseInt(m[1], 10, 64)
+		return n
+	}
+	content := regexp.MustCompile(`"content":"[^"]*"|"scores?":[^}"]*`)
+	var want pb.UsageDay
+	for _, g := range generations {
+		contents := map[string]string{}
+		for _, model := range []string{"m", "tuned"} {
+			if g.noAdapter && model == "tuned" {
+				continue // checked below, because the gateway charges an estimate for an error of the engine
+			}
+			status, answer := e.send(e.key, "POST", "/services/m"+g.path, `{"model":"`+model+`",`+g.members+`}`)
+			if status != http.StatusOK || !strings.Contains(answer, reference[model][g.reference]) {
+				e.t.Fatalf("%s for %s: got %d %s, want %s", g.path, model, status, answer, reference[model][g.reference])
+			}
+			contents[model] = strings.Join(content.FindAllString(answer, -1), "")
+			want.Requests++
+			want.PromptTokens += count(answer, "prompt_tokens|input_tokens|prompt_eval_count")
+			want.CompletionTokens += count(answer, "completion_tokens|output_tokens|eval_count")
+		}
+		if g.reference == "" && !g.noAdapter && contents["m"] == contents["tuned"] {
+			e.t.Errorf("%s: the base model and the adapter both answer %s", g.path, contents["m"])
+		}
+	}
+	var got pb.UsageDay
+	e.until("m", "usage records", func(*pb.JobView) bool {
+		usage, _ := e.cl.ListUsage(e.ctx, &pb.ListUsageRequest{})
+		got.Reset()
+		for _, day := range usage.GetDays() {
+			got.Requests, got.PromptTokens, got.CompletionTokens = got.Requests+day.Requests, got.PromptTokens+day.PromptTokens, got.CompletionTokens+day.CompletionTokens
+		}
+		return got.Requests >= want.Requests
+	})
+	if got.String() != want.String() {
+		e.t.Errorf("the usage records have %v, but the engine reported %v", &got, &want)
+	}
+	e.t.Logf("usage: %v", &got)
+	for _, g := range generations {
+		if !g.noAdapter {
+			continue
+		}
+		if status, answer := e.send(e.key, "POST", "/services/m"+g.path, `{"model":"tuned",`+g.members+`}`); status != http.StatusBadRequest {
+			e.t.Errorf("%s for the adapter: got %d %s, want status 400", g.path, status, answer)
+		}
+	}
+}
+
+// checkControl loads an adapter into all replicas, and pauses and resumes replicas.
+func (e *realEngine) checkControl(load, pause, resume string) {
+	control := func(method, path, body string) string {
+		status, answer := e.send(e.controlKey, method, "/services/m"+path, body)
+		if status != http.StatusOK {
+			e.t.Fatalf("%s: %d %s", path, status, answer)
+		}
+		return answer
+	}
+	control("POST", load, fmt.Sprintf(`{"lora_name":"late","lora_path":%q}`, e.dir+"/adapter"))
+	for _, id := range []string{"m-1_0", "m-1_1"} {
+		if list := control("GET", "/replicas/"+id+"/v1/models", ""); !strings.Contains(list, `"late"`) {
+			e.t.Errorf("%s lacks the new adapter: %s", id, list)
+		}
+	}
+	control("POST", "/replicas/m-1_1"+pause, "{}")
+	e.until("m", "one ready replica", ready(1))
+	if why := e.run("why", "m-1_1"); !strings.Contains(why, "the engine is paused") {
+		e.t.Errorf("llmos why does not mention the pause: %s", why)
+	}
+	control("POST", pause, "{}")
+	e.until("m", "no ready replica", ready(0))
+	control("POST", resume, "{}")
+	e.until("m", "two ready replicas", ready(2))
+	if status, answer := e.send(e.key, "POST", "/v1/chat/completions", `{"model":"late",`+chatBody+`}`); status != http.StatusOK {
+		e.t.Errorf("after the pause: %d %s", status, answer)
+	}
+}
