@@ -17,10 +17,22 @@ import (
 // ioTimeout limits dialing and I/O on a connection.
 const ioTimeout = time.Minute
 
-// buildRequest returns a chat completion request like that of OpenAI's Python client, with a prompt
-// of about 1 kB. more is appended to the JSON fields.
-func buildRequest(more string) []byte {
-	body := `{"messages":[{"role":"user","content":"` + strings.Repeat("The gateway is the door. ", 40) + `"}],"model":"null"` + more + `}`
+// shortPrompt is the messages member of a request of about 1 kB.
+var shortPrompt = `[{"role":"user","content":"` + strings.Repeat("The gateway is the door. ", 40) + `"}]`
+
+// agentPrompt returns a messages member of about size bytes. Like the conversation of a coding agent, it
+// alternates between prose and source code, which has many escape sequences.
+func agentPrompt(size int) string {
+	prose := strings.Repeat(`The test fails because the parser drops the last field — I will read the file first.\n`, 8)
+	code := strings.Repeat(`def read_field(record, name):\n    if name not in record.fields:\n        raise KeyError(f\"no field {name}\")\n    return record.fields[name]\n\n`, 20)
+	turn := `{"role":"assistant","content":"` + prose + `"},{"role":"tool","content":"` + code + `"},`
+	return "[" + strings.Repeat(turn, (size+len(turn)/2)/len(turn)) + `{"role":"user","content":"Continue."}]`
+}
+
+// buildRequest returns a chat completion request like that of OpenAI's Python client. more is appended to
+// the JSON fields.
+func buildRequest(messages, more string) []byte {
+	body := `{"messages":` + messages + `,"model":"null"` + more + `}`
 	return []byte("POST /v1/chat/completions HTTP/1.1\r\nHost: bench\r\nAccept-Encoding: gzip, deflate\r\nConnection: keep-alive\r\n" +
 		"Accept: application/json\r\nContent-Type: application/json\r\nUser-Agent: OpenAI/Python 1.90.0\r\nX-Stainless-Lang: python\r\n" +
 		"X-Stainless-Package-Version: 1.90.0\r\nX-Stainless-OS: Linux\r\nX-Stainless-Arch: x64\r\nX-Stainless-Runtime: CPython\r\n" +
@@ -36,13 +48,13 @@ type clientConn struct {
 	buf         []byte
 }
 
-func dial(addr, more string) (*clientConn, error) {
+func dial(addr string, request []byte) (*clientConn, error) {
 	nc, err := net.DialTimeout("tcp", addr, ioTimeout)
 	if err != nil {
 		return nil, err
 	}
 	_ = nc.SetDeadline(time.Now().Add(ioTimeout))
-	return &clientConn{Conn: nc, request: buildRequest(more), buf: make([]byte, 8<<10)}, nil
+	return &clientConn{Conn: nc, request: request, buf: make([]byte, 8<<10)}, nil
 }
 
 var errBadResponse = errors.New("the answer is not what the replica says")
@@ -88,7 +100,7 @@ func responseLength(b []byte) int {
 func measureLatency(ways []*target, calls int) error {
 	lines, took := make([]*clientConn, len(ways)), make([][]time.Duration, len(ways))
 	for i, w := range ways {
-		l, err := dial(w.addr, "")
+		l, err := dial(w.addr, buildRequest(shortPrompt, ""))
 		if err != nil {
 			return err
 		}
@@ -112,9 +124,9 @@ func measureLatency(ways []*target, calls int) error {
 }
 
 // measureThroughput measures the request rate and the proxy's CPU time per request.
-func (t *target) measureThroughput(o options) error {
+func (t *target) measureThroughput(o options, request []byte) error {
 	before, began := cpuTime(t.pid), time.Now()
-	done, err := sendConcurrently(t.addr, o)
+	done, err := sendConcurrently(t.addr, o, request)
 	if err != nil {
 		return err
 	}
@@ -124,13 +136,13 @@ func (t *target) measureThroughput(o options) error {
 }
 
 // sendConcurrently sends requests over o.conns connections and returns the number of responses.
-func sendConcurrently(addr string, o options) (int, error) {
+func sendConcurrently(addr string, o options, request []byte) (int, error) {
 	counts, errs := make([]int, o.conns), make([]error, o.conns)
 	var running sync.WaitGroup
 	until := time.Now().Add(o.duration)
 	for i := range o.conns {
 		running.Go(func() {
-			l, err := dial(addr, "")
+			l, err := dial(addr, request)
 			if err != nil {
 				errs[i] = err
 				return
@@ -156,7 +168,7 @@ func runStreams(addr string, n, conns int) error {
 	var running sync.WaitGroup
 	for i := range conns {
 		running.Go(func() {
-			l, err := dial(addr, `,"stream":true`)
+			l, err := dial(addr, buildRequest(shortPrompt, `,"stream":true`))
 			if err != nil {
 				errs[i] = err
 				return
@@ -197,7 +209,7 @@ func (c *clientConn) stream(end string) error {
 func openIdleStreams(addr string, n int) ([]io.Closer, error) {
 	var out []io.Closer
 	for range n {
-		l, err := dial(addr, `,"stream":true,"idle":true`)
+		l, err := dial(addr, buildRequest(shortPrompt, `,"stream":true,"idle":true`))
 		if err != nil {
 			return out, err
 		}

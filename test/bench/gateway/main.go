@@ -4,7 +4,7 @@
 // are medians of several rounds.
 //
 // The command then measures the gateway's memory with many short streams and with many idle
-// streams. It prints a table and a line of JSON, and fails if the gateway misses a performance
+// streams, and the throughput with long prompts. It prints a table and a line of JSON, and fails if the gateway misses a performance
 // goal. Run it with `make bench-gateway`.
 package main
 
@@ -27,6 +27,9 @@ const (
 	maxMemoryGrowth = 0.1      // relative memory growth during the stream test
 	maxIdleMiB      = 100.0    // MiB with the idle streams open
 )
+
+// longPromptKB lists the sizes of the long prompts: about 10,000 and 50,000 tokens.
+var longPromptKB = []int{40, 200}
 
 type options struct {
 	rounds, calls, conns, streams, idle int
@@ -78,6 +81,18 @@ type results struct {
 	AfterMiB  float64 `json:"rss_after_streams_mib"`
 	Idle      int     `json:"idle_streams"`
 	IdleMiB   float64 `json:"rss_idle_streams_mib"`
+
+	LongPrompts []longPromptResult `json:"long_prompts"`
+}
+
+// longPromptResult holds the throughput for one size of prompt.
+type longPromptResult struct {
+	KB        int     `json:"prompt_kb"`
+	Rate      float64 `json:"requests_per_s"`
+	NginxRate float64 `json:"nginx_requests_per_s"`
+	Share     float64 `json:"share_of_nginx"`
+	CPUUS     float64 `json:"cpu_us_per_request"`
+	NginxCPU  float64 `json:"nginx_cpu_us_per_request"`
 }
 
 func run(o options) error {
@@ -91,11 +106,8 @@ func run(o options) error {
 		if err := measureLatency(cast.targets, o.calls); err != nil {
 			return err
 		}
-		for i := range cast.targets { // each round starts with a different target
-			w := cast.targets[(round+i)%len(cast.targets)]
-			if err := w.measureThroughput(o); err != nil {
-				return fmt.Errorf("%s: %w", w.name, err)
-			}
+		if err := measureRound(cast.targets, round, o, shortPrompt); err != nil {
+			return err
 		}
 	}
 	direct, ours, nginx := cast.targets[0], cast.targets[1], cast.targets[2]
@@ -108,12 +120,48 @@ func run(o options) error {
 	if err := f.measureMemory(ours, o); err != nil {
 		return err
 	}
+	for _, kB := range longPromptKB {
+		long, err := measureLongPrompt(cast.targets, kB, o)
+		if err != nil {
+			return err
+		}
+		f.LongPrompts = append(f.LongPrompts, long)
+	}
 	line, err := json.Marshal(f)
 	if err != nil {
 		return err
 	}
 	fmt.Println(string(line))
 	return f.checkGoals()
+}
+
+// measureRound measures the throughput of each target once. Each round starts with a different target.
+func measureRound(targets []*target, round int, o options, messages string) error {
+	for i := range targets {
+		w := targets[(round+i)%len(targets)]
+		if err := w.measureThroughput(o, buildRequest(messages, "")); err != nil {
+			return fmt.Errorf("%s: %w", w.name, err)
+		}
+	}
+	return nil
+}
+
+// measureLongPrompt measures and prints the throughput of the proxies with prompts of the given size.
+func measureLongPrompt(targets []*target, kB int, o options) (longPromptResult, error) {
+	var proxies []*target
+	for _, w := range targets[1:] {
+		proxies = append(proxies, &target{name: w.name, addr: w.addr, pid: w.pid})
+	}
+	for round := range o.rounds {
+		if err := measureRound(proxies, round, o, agentPrompt(kB*1000)); err != nil {
+			return longPromptResult{}, err
+		}
+	}
+	for _, w := range proxies {
+		fmt.Printf("%3d kB prompts: %-10s %6.0f requests/s %8.1fus of CPU per request\n", kB, w.name, median(w.rate), median(w.cpu))
+	}
+	ours, nginx := proxies[0], proxies[1]
+	return longPromptResult{KB: kB, Rate: median(ours.rate), NginxRate: median(nginx.rate), Share: median(ours.rate) / median(nginx.rate), CPUUS: median(ours.cpu), NginxCPU: median(nginx.cpu)}, nil
 }
 
 func printTable(ways []*target) {
@@ -158,6 +206,7 @@ func (r *results) checkGoals() error {
 		{r.P50US < micros(maxP50Overhead), "the median overhead is too high"},
 		{r.P99US < micros(maxP99Overhead), "the overhead at the 99th percentile is too high"},
 		{r.Rate >= max(minRate, minNginxShare*r.NginxRate) || r.Rate >= minNginxShare*r.NginxRate && r.NginxRate < minRate, "too few requests pass in a second"},
+		{!slices.ContainsFunc(r.LongPrompts, func(l longPromptResult) bool { return l.Share < minNginxShare }), "the request rate with long prompts is too low"},
 		{r.AfterMiB <= r.BeforeMiB*(1+maxMemoryGrowth)+1, "memory grows with the streams"},
 		{r.IdleMiB < maxIdleMiB, "idle streams take too much memory"},
 	} {

@@ -123,10 +123,12 @@ func serveConn(nc net.Conn) error {
 					if err := req.Parse(buf[:end]); err != nil {
 						return err
 					}
+					buf = append(buf, make([]byte, max(end+int(req.Body.Length)-len(buf), 0))...)
 				}
 			}
 		}
-		if !bytes.Contains(buf[end:n], []byte(`"stream":true`)) {
+		options := buf[max(end, n-64):n] // follow the prompt
+		if !bytes.Contains(options, []byte(`"stream":true`)) {
 			if _, err := nc.Write(full); err != nil {
 				return err
 			}
@@ -135,7 +137,7 @@ func serveConn(nc net.Conn) error {
 		if _, err := nc.Write(append(begin[:len(begin):len(begin)], event...)); err != nil {
 			return err
 		}
-		if bytes.Contains(buf[end:n], []byte(`"idle":true`)) {
+		if bytes.Contains(options, []byte(`"idle":true`)) {
 			_, err := nc.Read(buf) // block until the client disconnects
 			return err
 		}

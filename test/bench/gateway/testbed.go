@@ -126,6 +126,7 @@ error_log stderr crit;
 events { worker_connections 4096; }
 http {
   access_log off;
+  client_body_buffer_size 512k;
   client_body_temp_path %[2]s/body;
   proxy_temp_path %[2]s/proxy;
   fastcgi_temp_path %[2]s/fastcgi;
