@@ -27,7 +27,7 @@ type engineMetrics struct {
 	known        bool
 	load         openai.EngineLoad
 	scaleValue   float64 // value of the metric that ScaleSpec.metric names
-	scaleMissing bool    // the engine exports metrics, but not that metric
+	scaleMissing bool    // the engine answers, but does not export that metric
 }
 
 func (m engineMetrics) queueDepth() int32 {
@@ -75,6 +75,7 @@ func forEachConcurrently[T any](items []T, do func(T)) {
 type scrapeTarget struct {
 	svc                           *service
 	id, addr, key, engine, metric string
+	ready                         bool
 }
 
 // scrapeTargets returns the replicas to scrape. The result is nil unless the service's engine
@@ -89,7 +90,7 @@ func (s *service) scrapeTargets() []scrapeTarget {
 	var out []scrapeTarget
 	for _, r := range s.replicas {
 		if !r.removed {
-			out = append(out, scrapeTarget{svc: s, id: r.id, addr: r.metricsAddr, key: r.endpoint.Load().EngineKey, engine: spec.GetEngine(), metric: spec.GetScale().GetMetric()})
+			out = append(out, scrapeTarget{svc: s, id: r.id, addr: r.metricsAddr, key: r.endpoint.Load().EngineKey, engine: spec.GetEngine(), metric: spec.GetScale().GetMetric(), ready: r.endpoint.Load().Ready})
 		}
 	}
 	return out
@@ -101,7 +102,9 @@ func (s *service) scrapeReplica(ctx context.Context, client *http.Client, t scra
 	ctx, cancel := context.WithTimeout(ctx, engineRequestTimeout)
 	defer cancel()
 	m := engineMetrics{}
-	if text, err := fetchFromEngine(ctx, client, t.addr, "/metrics", t.key); err == nil {
+	if text, err := fetchFromEngine(ctx, client, t.addr, "/metrics", t.key); errors.Is(err, errEngineStatus) {
+		m.scaleMissing = t.metric != "" && t.ready
+	} else if err == nil {
 		var found bool
 		m.load, found = openai.ParseEngineLoad(inference.ByName(t.engine).Metrics, text)
 		value, has := openai.FindPrometheusMetric(text, t.metric)

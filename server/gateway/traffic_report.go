@@ -225,7 +225,7 @@ func (s *service) takeTrafficReport(now time.Time) *pb.ServiceTraffic {
 	t.LongestWaitMs = s.longestWait.Milliseconds()
 	s.arrived, s.rejected, s.longestWait = 0, 0, 0
 	for id, r := range s.replicas {
-		if unresponsive := s.balancer.IsUnresponsive(id); unresponsive || r.outstanding > 0 || r.counts.completed > 0 || r.metrics.known {
+		if unresponsive := s.balancer.IsUnresponsive(id); unresponsive || r.outstanding > 0 || r.counts.completed > 0 || r.metrics.known || r.metrics.scaleMissing {
 			report := r.takeTrafficReport()
 			report.Mute = unresponsive
 			t.Replicas = append(t.Replicas, report)

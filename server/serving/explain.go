@@ -94,6 +94,9 @@ func (p *reconcilePass) explain(x *pb.Explanation, waits func(string) *pb.Explan
 		if other, ok := p.yieldedTo(); ok {
 			x.Reason = "scaled to zero, because the service was idle and service " + other + " needed the capacity"
 		}
+	case p.scaleMetricState() == pb.ScaleMetricState_SCALE_METRIC_STATE_MISSING:
+		x.Reason = fmt.Sprintf("%s; no replica exports the metric %s", summary, p.spec.GetScale().GetMetric())
+		x.Remedy = "check service.scale.metric against the names on the replicas' /metrics page"
 	default:
 		x.Reason = summary
 	}
@@ -107,8 +110,16 @@ func (rc *Reconciler) View(snapshot *ServiceSnapshot) *pb.ServiceView {
 func (p *reconcilePass) serviceView() *pb.ServiceView {
 	v := p.Traffic.ServiceView(p.Job.GetId(), p.Now)
 	v.Ready = int32(countAvailable(p.current) + countAvailable(p.old))
+	v.ScaleMetric = p.scaleMetricState()
 	v.Next = p.service.scaler.describeNextScaling(p.spec, p.desired)
 	return v
+}
+
+func (p *reconcilePass) scaleMetricState() pb.ScaleMetricState {
+	if p.spec.GetScale().GetMetric() == "" {
+		return pb.ScaleMetricState_SCALE_METRIC_STATE_UNSPECIFIED
+	}
+	return p.Traffic.scaleMetricState(p.Job.GetId(), p.Now)
 }
 
 // describeNextScaling describes the conditions under which the service will scale up or down.

@@ -56,6 +56,7 @@ type ReplicaStats struct {
 	queued          int           // requests waiting inside the engine; -1 if unknown
 	metric          float64       // latest value of ScaleSpec.metric
 	metricExpiresAt time.Duration // when metric becomes too old to use; 0 if there is no value
+	lacksMetric     bool          // the last report says that the replica does not export the metric
 	reportedAt      time.Duration // when a gateway last reported the replica
 	usedAt          time.Duration // when a gateway last reported a request on the replica; 0 if never
 	unresponsiveAt  time.Duration // when a gateway last reported the replica as unresponsive; 0 if never
@@ -156,6 +157,23 @@ func (t *TrafficTable) ServiceLoad(serviceID string, now time.Duration) LoadSamp
 	l.Metric /= float64(max(withMetric, 1))
 	l.MetricMissing = reported > 0 && withMetric == 0
 	return l
+}
+
+// scaleMetricState reports whether the replicas of a service export the metric on which the service scales.
+func (t *TrafficTable) scaleMetricState(serviceID string, now time.Duration) (state pb.ScaleMetricState) {
+	f := t.services[serviceID]
+	if f == nil {
+		return state
+	}
+	for _, id := range f.replicas {
+		switch u := t.replicas[id]; {
+		case now < u.metricExpiresAt:
+			return pb.ScaleMetricState_SCALE_METRIC_STATE_EXPORTED
+		case u.lacksMetric && now-u.reportedAt < GatewayReportTTL:
+			state = pb.ScaleMetricState_SCALE_METRIC_STATE_MISSING
+		}
+	}
+	return state
 }
 
 // HasWaitingRequests reports whether a request for the service is queued at any gateway.

@@ -60,7 +60,7 @@ func (t *TrafficTable) applyReport(g *gatewayState, r *pb.ReportTrafficRequest, 
 			}
 			g.replicas[reported.JobId] += int(reported.Outstanding)
 			u.Outstanding += int(reported.Outstanding)
-			u.queued, u.reportedAt = int(reported.EngineWaiting), now
+			u.queued, u.reportedAt, u.lacksMetric = int(reported.EngineWaiting), now, reported.MetricMissing
 			if hasMetric(reported) {
 				u.metric, u.metricExpiresAt = reported.Metric, now+GatewayReportTTL
 			}

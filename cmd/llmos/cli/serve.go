@@ -160,6 +160,9 @@ func (a *app) deployServiceRevision(ctx context.Context, s *session, o *serveFla
 	if err != nil {
 		return err
 	}
+	if metric := shown.GetService().GetScale().GetMetric(); metric != "" && !o.noWait && isScaleMetricMissing(ctx, s, resp.JobId) {
+		a.printWarnings([]string{"no replica exports the metric " + metric + ", so the service cannot scale on it; check service.scale.metric against the names on the replicas' /metrics page"})
+	}
 	return a.showServiceEndpoints(ctx, s, o, shown, resp)
 }
 

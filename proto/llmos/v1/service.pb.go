@@ -78,6 +78,57 @@ func (RolloutState) EnumDescriptor() ([]byte, []int) {
 	return file_llmos_v1_service_proto_rawDescGZIP(), []int{0}
 }
 
+// ScaleMetricState tells whether the replicas of a service export the metric in ScaleSpec.metric.
+type ScaleMetricState int32
+
+const (
+	// The service does not scale on a metric, or no gateway has read the metrics of a replica yet.
+	ScaleMetricState_SCALE_METRIC_STATE_UNSPECIFIED ScaleMetricState = 0
+	ScaleMetricState_SCALE_METRIC_STATE_EXPORTED    ScaleMetricState = 1 // At least one replica exports the metric.
+	ScaleMetricState_SCALE_METRIC_STATE_MISSING     ScaleMetricState = 2 // No replica exports the metric.
+)
+
+// Enum value maps for ScaleMetricState.
+var (
+	ScaleMetricState_name = map[int32]string{
+		0: "SCALE_METRIC_STATE_UNSPECIFIED",
+		1: "SCALE_METRIC_STATE_EXPORTED",
+		2: "SCALE_METRIC_STATE_MISSING",
+	}
+	ScaleMetricState_value = map[string]int32{
+		"SCALE_METRIC_STATE_UNSPECIFIED": 0,
+		"SCALE_METRIC_STATE_EXPORTED":    1,
+		"SCALE_METRIC_STATE_MISSING":     2,
+	}
+)
+
+func (x ScaleMetricState) Enum() *ScaleMetricState {
+	p := new(ScaleMetricState)
+	*p = x
+	return p
+}
+
+func (x ScaleMetricState) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (ScaleMetricState) Descriptor() protoreflect.EnumDescriptor {
+	return file_llmos_v1_service_proto_enumTypes[1].Descriptor()
+}
+
+func (ScaleMetricState) Type() protoreflect.EnumType {
+	return &file_llmos_v1_service_proto_enumTypes[1]
+}
+
+func (x ScaleMetricState) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use ScaleMetricState.Descriptor instead.
+func (ScaleMetricState) EnumDescriptor() ([]byte, []int) {
+	return file_llmos_v1_service_proto_rawDescGZIP(), []int{1}
+}
+
 // ServiceSpec makes a job a service. A service has no tasks itself and keeps replicas running. Each
 // replica is a separate job with the ID <service ID>_<n>. The tasks of a replica serve requests as
 // a unit.
@@ -2605,9 +2656,10 @@ type ServiceView struct {
 	RequestsPerS float64                `protobuf:"fixed64,3,opt,name=requests_per_s,json=requestsPerS,proto3" json:"requests_per_s,omitempty"`
 	TokensPerS   float64                `protobuf:"fixed64,4,opt,name=tokens_per_s,json=tokensPerS,proto3" json:"tokens_per_s,omitempty"`
 	// Fraction of the requests that failed, among the requests that ended in the last minute.
-	FailedShare   float64 `protobuf:"fixed64,5,opt,name=failed_share,json=failedShare,proto3" json:"failed_share,omitempty"`
-	Ready         int32   `protobuf:"varint,6,opt,name=ready,proto3" json:"ready,omitempty"` // Number of ready replicas.
-	Next          string  `protobuf:"bytes,7,opt,name=next,proto3" json:"next,omitempty"`    // One sentence that describes the condition for the next scaling step.
+	FailedShare   float64          `protobuf:"fixed64,5,opt,name=failed_share,json=failedShare,proto3" json:"failed_share,omitempty"`
+	Ready         int32            `protobuf:"varint,6,opt,name=ready,proto3" json:"ready,omitempty"` // Number of ready replicas.
+	Next          string           `protobuf:"bytes,7,opt,name=next,proto3" json:"next,omitempty"`    // One sentence that describes the condition for the next scaling step.
+	ScaleMetric   ScaleMetricState `protobuf:"varint,8,opt,name=scale_metric,json=scaleMetric,proto3,enum=llmos.v1.ScaleMetricState" json:"scale_metric,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2689,6 +2741,13 @@ func (x *ServiceView) GetNext() string {
 		return x.Next
 	}
 	return ""
+}
+
+func (x *ServiceView) GetScaleMetric() ScaleMetricState {
+	if x != nil {
+		return x.ScaleMetric
+	}
+	return ScaleMetricState_SCALE_METRIC_STATE_UNSPECIFIED
 }
 
 // NameConflict records that a service in another queue used a name first. A client that may use
@@ -3092,7 +3151,7 @@ const file_llmos_v1_service_proto_rawDesc = "" +
 	"\n" +
 	"SpentEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12)\n" +
-	"\x05value\x18\x02 \x01(\v2\x13.llmos.v1.RateLimitR\x05value:\x028\x01\"\xde\x01\n" +
+	"\x05value\x18\x02 \x01(\v2\x13.llmos.v1.RateLimitR\x05value:\x028\x01\"\x9d\x02\n" +
 	"\vServiceView\x12 \n" +
 	"\voutstanding\x18\x01 \x01(\x05R\voutstanding\x12\x18\n" +
 	"\awaiting\x18\x02 \x01(\x05R\awaiting\x12$\n" +
@@ -3101,7 +3160,8 @@ const file_llmos_v1_service_proto_rawDesc = "" +
 	"tokensPerS\x12!\n" +
 	"\ffailed_share\x18\x05 \x01(\x01R\vfailedShare\x12\x14\n" +
 	"\x05ready\x18\x06 \x01(\x05R\x05ready\x12\x12\n" +
-	"\x04next\x18\a \x01(\tR\x04next\"Q\n" +
+	"\x04next\x18\a \x01(\tR\x04next\x12=\n" +
+	"\fscale_metric\x18\b \x01(\x0e2\x1a.llmos.v1.ScaleMetricStateR\vscaleMetric\"Q\n" +
 	"\fNameConflict\x12\x13\n" +
 	"\x04name\x18\xa2\a \x01(\tR\x04name\x12\x15\n" +
 	"\x05model\x18\xa3\a \x01(\bR\x05model\x12\x15\n" +
@@ -3118,7 +3178,11 @@ const file_llmos_v1_service_proto_rawDesc = "" +
 	"\x19ROLLOUT_STATE_UNSPECIFIED\x10\x00\x12\x16\n" +
 	"\x12ROLLOUT_STATE_DONE\x10\x01\x12\x18\n" +
 	"\x14ROLLOUT_STATE_CANARY\x10\x02\x12\x19\n" +
-	"\x15ROLLOUT_STATE_ROLLING\x10\x03B\x1eZ\x1cllmos/proto/llmos/v1;llmosv1b\x06proto3"
+	"\x15ROLLOUT_STATE_ROLLING\x10\x03*w\n" +
+	"\x10ScaleMetricState\x12\"\n" +
+	"\x1eSCALE_METRIC_STATE_UNSPECIFIED\x10\x00\x12\x1f\n" +
+	"\x1bSCALE_METRIC_STATE_EXPORTED\x10\x01\x12\x1e\n" +
+	"\x1aSCALE_METRIC_STATE_MISSING\x10\x02B\x1eZ\x1cllmos/proto/llmos/v1;llmosv1b\x06proto3"
 
 var (
 	file_llmos_v1_service_proto_rawDescOnce sync.Once
@@ -3132,87 +3196,89 @@ func file_llmos_v1_service_proto_rawDescGZIP() []byte {
 	return file_llmos_v1_service_proto_rawDescData
 }
 
-var file_llmos_v1_service_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
+var file_llmos_v1_service_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
 var file_llmos_v1_service_proto_msgTypes = make([]protoimpl.MessageInfo, 38)
 var file_llmos_v1_service_proto_goTypes = []any{
 	(RolloutState)(0),               // 0: llmos.v1.RolloutState
-	(*ServiceSpec)(nil),             // 1: llmos.v1.ServiceSpec
-	(*Probe)(nil),                   // 2: llmos.v1.Probe
-	(*RolloutSpec)(nil),             // 3: llmos.v1.RolloutSpec
-	(*ScaleSpec)(nil),               // 4: llmos.v1.ScaleSpec
-	(*TrafficSpec)(nil),             // 5: llmos.v1.TrafficSpec
-	(*ReplicaStatus)(nil),           // 6: llmos.v1.ReplicaStatus
-	(*ChangeReplicas)(nil),          // 7: llmos.v1.ChangeReplicas
-	(*ScaleService)(nil),            // 8: llmos.v1.ScaleService
-	(*AccessKey)(nil),               // 9: llmos.v1.AccessKey
-	(*RateLimit)(nil),               // 10: llmos.v1.RateLimit
-	(*CreateAccessKey)(nil),         // 11: llmos.v1.CreateAccessKey
-	(*RemoveAccessKey)(nil),         // 12: llmos.v1.RemoveAccessKey
-	(*ChargeTokens)(nil),            // 13: llmos.v1.ChargeTokens
-	(*TokenCharge)(nil),             // 14: llmos.v1.TokenCharge
-	(*ScaleServiceRequest)(nil),     // 15: llmos.v1.ScaleServiceRequest
-	(*ScaleServiceResponse)(nil),    // 16: llmos.v1.ScaleServiceResponse
-	(*CreateAccessKeyRequest)(nil),  // 17: llmos.v1.CreateAccessKeyRequest
-	(*CreateAccessKeyResponse)(nil), // 18: llmos.v1.CreateAccessKeyResponse
-	(*ListAccessKeysRequest)(nil),   // 19: llmos.v1.ListAccessKeysRequest
-	(*ListAccessKeysResponse)(nil),  // 20: llmos.v1.ListAccessKeysResponse
-	(*RemoveAccessKeyRequest)(nil),  // 21: llmos.v1.RemoveAccessKeyRequest
-	(*RemoveAccessKeyResponse)(nil), // 22: llmos.v1.RemoveAccessKeyResponse
-	(*WatchRoutesRequest)(nil),      // 23: llmos.v1.WatchRoutesRequest
-	(*ServiceRoutes)(nil),           // 24: llmos.v1.ServiceRoutes
-	(*ServiceRoute)(nil),            // 25: llmos.v1.ServiceRoute
-	(*Endpoint)(nil),                // 26: llmos.v1.Endpoint
-	(*ReportTrafficRequest)(nil),    // 27: llmos.v1.ReportTrafficRequest
-	(*Death)(nil),                   // 28: llmos.v1.Death
-	(*ServiceTraffic)(nil),          // 29: llmos.v1.ServiceTraffic
-	(*ReplicaTraffic)(nil),          // 30: llmos.v1.ReplicaTraffic
-	(*ReportTrafficResponse)(nil),   // 31: llmos.v1.ReportTrafficResponse
-	(*ServiceView)(nil),             // 32: llmos.v1.ServiceView
-	(*NameConflict)(nil),            // 33: llmos.v1.NameConflict
-	(*AdapterName)(nil),             // 34: llmos.v1.AdapterName
-	(*ChangeAdapterNames)(nil),      // 35: llmos.v1.ChangeAdapterNames
-	nil,                             // 36: llmos.v1.ServiceRoutes.QueuesEntry
-	nil,                             // 37: llmos.v1.ReportTrafficRequest.SpentEntry
-	nil,                             // 38: llmos.v1.ReportTrafficResponse.SpentEntry
+	(ScaleMetricState)(0),           // 1: llmos.v1.ScaleMetricState
+	(*ServiceSpec)(nil),             // 2: llmos.v1.ServiceSpec
+	(*Probe)(nil),                   // 3: llmos.v1.Probe
+	(*RolloutSpec)(nil),             // 4: llmos.v1.RolloutSpec
+	(*ScaleSpec)(nil),               // 5: llmos.v1.ScaleSpec
+	(*TrafficSpec)(nil),             // 6: llmos.v1.TrafficSpec
+	(*ReplicaStatus)(nil),           // 7: llmos.v1.ReplicaStatus
+	(*ChangeReplicas)(nil),          // 8: llmos.v1.ChangeReplicas
+	(*ScaleService)(nil),            // 9: llmos.v1.ScaleService
+	(*AccessKey)(nil),               // 10: llmos.v1.AccessKey
+	(*RateLimit)(nil),               // 11: llmos.v1.RateLimit
+	(*CreateAccessKey)(nil),         // 12: llmos.v1.CreateAccessKey
+	(*RemoveAccessKey)(nil),         // 13: llmos.v1.RemoveAccessKey
+	(*ChargeTokens)(nil),            // 14: llmos.v1.ChargeTokens
+	(*TokenCharge)(nil),             // 15: llmos.v1.TokenCharge
+	(*ScaleServiceRequest)(nil),     // 16: llmos.v1.ScaleServiceRequest
+	(*ScaleServiceResponse)(nil),    // 17: llmos.v1.ScaleServiceResponse
+	(*CreateAccessKeyRequest)(nil),  // 18: llmos.v1.CreateAccessKeyRequest
+	(*CreateAccessKeyResponse)(nil), // 19: llmos.v1.CreateAccessKeyResponse
+	(*ListAccessKeysRequest)(nil),   // 20: llmos.v1.ListAccessKeysRequest
+	(*ListAccessKeysResponse)(nil),  // 21: llmos.v1.ListAccessKeysResponse
+	(*RemoveAccessKeyRequest)(nil),  // 22: llmos.v1.RemoveAccessKeyRequest
+	(*RemoveAccessKeyResponse)(nil), // 23: llmos.v1.RemoveAccessKeyResponse
+	(*WatchRoutesRequest)(nil),      // 24: llmos.v1.WatchRoutesRequest
+	(*ServiceRoutes)(nil),           // 25: llmos.v1.ServiceRoutes
+	(*ServiceRoute)(nil),            // 26: llmos.v1.ServiceRoute
+	(*Endpoint)(nil),                // 27: llmos.v1.Endpoint
+	(*ReportTrafficRequest)(nil),    // 28: llmos.v1.ReportTrafficRequest
+	(*Death)(nil),                   // 29: llmos.v1.Death
+	(*ServiceTraffic)(nil),          // 30: llmos.v1.ServiceTraffic
+	(*ReplicaTraffic)(nil),          // 31: llmos.v1.ReplicaTraffic
+	(*ReportTrafficResponse)(nil),   // 32: llmos.v1.ReportTrafficResponse
+	(*ServiceView)(nil),             // 33: llmos.v1.ServiceView
+	(*NameConflict)(nil),            // 34: llmos.v1.NameConflict
+	(*AdapterName)(nil),             // 35: llmos.v1.AdapterName
+	(*ChangeAdapterNames)(nil),      // 36: llmos.v1.ChangeAdapterNames
+	nil,                             // 37: llmos.v1.ServiceRoutes.QueuesEntry
+	nil,                             // 38: llmos.v1.ReportTrafficRequest.SpentEntry
+	nil,                             // 39: llmos.v1.ReportTrafficResponse.SpentEntry
 }
 var file_llmos_v1_service_proto_depIdxs = []int32{
-	2,  // 0: llmos.v1.ServiceSpec.startup:type_name -> llmos.v1.Probe
-	2,  // 1: llmos.v1.ServiceSpec.readiness:type_name -> llmos.v1.Probe
-	2,  // 2: llmos.v1.ServiceSpec.liveness:type_name -> llmos.v1.Probe
-	3,  // 3: llmos.v1.ServiceSpec.rollout:type_name -> llmos.v1.RolloutSpec
-	4,  // 4: llmos.v1.ServiceSpec.scale:type_name -> llmos.v1.ScaleSpec
-	5,  // 5: llmos.v1.ServiceSpec.traffic:type_name -> llmos.v1.TrafficSpec
+	3,  // 0: llmos.v1.ServiceSpec.startup:type_name -> llmos.v1.Probe
+	3,  // 1: llmos.v1.ServiceSpec.readiness:type_name -> llmos.v1.Probe
+	3,  // 2: llmos.v1.ServiceSpec.liveness:type_name -> llmos.v1.Probe
+	4,  // 3: llmos.v1.ServiceSpec.rollout:type_name -> llmos.v1.RolloutSpec
+	5,  // 4: llmos.v1.ServiceSpec.scale:type_name -> llmos.v1.ScaleSpec
+	6,  // 5: llmos.v1.ServiceSpec.traffic:type_name -> llmos.v1.TrafficSpec
 	0,  // 6: llmos.v1.ChangeReplicas.rollout:type_name -> llmos.v1.RolloutState
-	10, // 7: llmos.v1.AccessKey.limit:type_name -> llmos.v1.RateLimit
-	9,  // 8: llmos.v1.CreateAccessKey.key:type_name -> llmos.v1.AccessKey
-	14, // 9: llmos.v1.ChargeTokens.charges:type_name -> llmos.v1.TokenCharge
-	10, // 10: llmos.v1.CreateAccessKeyRequest.limit:type_name -> llmos.v1.RateLimit
-	9,  // 11: llmos.v1.CreateAccessKeyResponse.record:type_name -> llmos.v1.AccessKey
-	9,  // 12: llmos.v1.ListAccessKeysResponse.keys:type_name -> llmos.v1.AccessKey
-	25, // 13: llmos.v1.ServiceRoutes.routes:type_name -> llmos.v1.ServiceRoute
-	9,  // 14: llmos.v1.ServiceRoutes.keys:type_name -> llmos.v1.AccessKey
-	36, // 15: llmos.v1.ServiceRoutes.queues:type_name -> llmos.v1.ServiceRoutes.QueuesEntry
-	1,  // 16: llmos.v1.ServiceRoute.service:type_name -> llmos.v1.ServiceSpec
-	26, // 17: llmos.v1.ServiceRoute.endpoints:type_name -> llmos.v1.Endpoint
-	33, // 18: llmos.v1.ServiceRoute.conflicts:type_name -> llmos.v1.NameConflict
-	34, // 19: llmos.v1.ServiceRoute.adapter_names:type_name -> llmos.v1.AdapterName
-	29, // 20: llmos.v1.ReportTrafficRequest.services:type_name -> llmos.v1.ServiceTraffic
-	14, // 21: llmos.v1.ReportTrafficRequest.charges:type_name -> llmos.v1.TokenCharge
-	37, // 22: llmos.v1.ReportTrafficRequest.spent:type_name -> llmos.v1.ReportTrafficRequest.SpentEntry
-	28, // 23: llmos.v1.ReportTrafficRequest.deaths:type_name -> llmos.v1.Death
-	35, // 24: llmos.v1.ReportTrafficRequest.adapter_changes:type_name -> llmos.v1.ChangeAdapterNames
-	28, // 25: llmos.v1.Death.before:type_name -> llmos.v1.Death
-	30, // 26: llmos.v1.ServiceTraffic.replicas:type_name -> llmos.v1.ReplicaTraffic
-	38, // 27: llmos.v1.ReportTrafficResponse.spent:type_name -> llmos.v1.ReportTrafficResponse.SpentEntry
-	28, // 28: llmos.v1.ReportTrafficResponse.deaths:type_name -> llmos.v1.Death
-	10, // 29: llmos.v1.ServiceRoutes.QueuesEntry.value:type_name -> llmos.v1.RateLimit
-	10, // 30: llmos.v1.ReportTrafficRequest.SpentEntry.value:type_name -> llmos.v1.RateLimit
-	10, // 31: llmos.v1.ReportTrafficResponse.SpentEntry.value:type_name -> llmos.v1.RateLimit
-	32, // [32:32] is the sub-list for method output_type
-	32, // [32:32] is the sub-list for method input_type
-	32, // [32:32] is the sub-list for extension type_name
-	32, // [32:32] is the sub-list for extension extendee
-	0,  // [0:32] is the sub-list for field type_name
+	11, // 7: llmos.v1.AccessKey.limit:type_name -> llmos.v1.RateLimit
+	10, // 8: llmos.v1.CreateAccessKey.key:type_name -> llmos.v1.AccessKey
+	15, // 9: llmos.v1.ChargeTokens.charges:type_name -> llmos.v1.TokenCharge
+	11, // 10: llmos.v1.CreateAccessKeyRequest.limit:type_name -> llmos.v1.RateLimit
+	10, // 11: llmos.v1.CreateAccessKeyResponse.record:type_name -> llmos.v1.AccessKey
+	10, // 12: llmos.v1.ListAccessKeysResponse.keys:type_name -> llmos.v1.AccessKey
+	26, // 13: llmos.v1.ServiceRoutes.routes:type_name -> llmos.v1.ServiceRoute
+	10, // 14: llmos.v1.ServiceRoutes.keys:type_name -> llmos.v1.AccessKey
+	37, // 15: llmos.v1.ServiceRoutes.queues:type_name -> llmos.v1.ServiceRoutes.QueuesEntry
+	2,  // 16: llmos.v1.ServiceRoute.service:type_name -> llmos.v1.ServiceSpec
+	27, // 17: llmos.v1.ServiceRoute.endpoints:type_name -> llmos.v1.Endpoint
+	34, // 18: llmos.v1.ServiceRoute.conflicts:type_name -> llmos.v1.NameConflict
+	35, // 19: llmos.v1.ServiceRoute.adapter_names:type_name -> llmos.v1.AdapterName
+	30, // 20: llmos.v1.ReportTrafficRequest.services:type_name -> llmos.v1.ServiceTraffic
+	15, // 21: llmos.v1.ReportTrafficRequest.charges:type_name -> llmos.v1.TokenCharge
+	38, // 22: llmos.v1.ReportTrafficRequest.spent:type_name -> llmos.v1.ReportTrafficRequest.SpentEntry
+	29, // 23: llmos.v1.ReportTrafficRequest.deaths:type_name -> llmos.v1.Death
+	36, // 24: llmos.v1.ReportTrafficRequest.adapter_changes:type_name -> llmos.v1.ChangeAdapterNames
+	29, // 25: llmos.v1.Death.before:type_name -> llmos.v1.Death
+	31, // 26: llmos.v1.ServiceTraffic.replicas:type_name -> llmos.v1.ReplicaTraffic
+	39, // 27: llmos.v1.ReportTrafficResponse.spent:type_name -> llmos.v1.ReportTrafficResponse.SpentEntry
+	29, // 28: llmos.v1.ReportTrafficResponse.deaths:type_name -> llmos.v1.Death
+	1,  // 29: llmos.v1.ServiceView.scale_metric:type_name -> llmos.v1.ScaleMetricState
+	11, // 30: llmos.v1.ServiceRoutes.QueuesEntry.value:type_name -> llmos.v1.RateLimit
+	11, // 31: llmos.v1.ReportTrafficRequest.SpentEntry.value:type_name -> llmos.v1.RateLimit
+	11, // 32: llmos.v1.ReportTrafficResponse.SpentEntry.value:type_name -> llmos.v1.RateLimit
+	33, // [33:33] is the sub-list for method output_type
+	33, // [33:33] is the sub-list for method input_type
+	33, // [33:33] is the sub-list for extension type_name
+	33, // [33:33] is the sub-list for extension extendee
+	0,  // [0:33] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_service_proto_init() }
@@ -3227,7 +3293,7 @@ func file_llmos_v1_service_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_llmos_v1_service_proto_rawDesc), len(file_llmos_v1_service_proto_rawDesc)),
-			NumEnums:      1,
+			NumEnums:      2,
 			NumMessages:   38,
 			NumExtensions: 0,
 			NumServices:   0,
