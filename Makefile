@@ -349,6 +349,16 @@ e2e-llama: programs engines ## test conda-forge's llama.cpp with the OpenAI and 
 	test/serve/install_llama.sh $(LLAMA_CACHE)
 	LLMOS_TEST_BIN=$(CURDIR)/$(BIN) LLMOS_TEST_ENGINES=1 LLMOS_TEST_LLAMA=$(LLAMA_CACHE) go test -count=1 -v -timeout 15m -run TestLlamaServer ./test/serve
 
+ENGINE_CACHE ?= $(HOME)/.cache/llmos
+REAL_ENGINE_TEST = LLMOS_TEST_BIN=$(CURDIR)/$(BIN) LLMOS_TEST_ENGINES=1 go test -count=1 -v -timeout 20m -exec $(CURDIR)/test/isolate ./test/serve
+e2e-vllm: programs ## test every route of vLLM on CPUs through a gateway (7 GB in ~/.cache)
+	test/serve/engines/install.sh vllm $(ENGINE_CACHE)/vllm
+	LLMOS_TEST_VLLM=$(ENGINE_CACHE)/vllm $(REAL_ENGINE_TEST) -run TestRealVLLM
+
+e2e-sglang: programs ## test every route of SGLang on CPUs through a gateway (7 GB in ~/.cache)
+	test/serve/engines/install.sh sglang $(ENGINE_CACHE)/sglang
+	LLMOS_TEST_SGLANG=$(ENGINE_CACHE)/sglang $(REAL_ENGINE_TEST) -run TestRealSGLang
+
 e2e-serve: programs ## test services and SmolLM2-135M with clients, a browser and nginx, then inject faults during streams (SEQUENCES=n)
 	@deploy/jobs/engines.sh --clients
 	LLMOS_TEST_BIN=$(CURDIR)/$(BIN) LLMOS_TEST_ENGINES=1 go test -count=1 -v -timeout $(if $(SEQUENCES),2h,15m) ./test/serve

@@ -55,6 +55,8 @@ type Engine struct {
 	Realtime          bool // the engine serves the WebSocket /v1/realtime
 	// HasOneModelName means that some routes of the engine reject every name but the one in its model list.
 	HasOneModelName bool
+	// ErrorsShowSourcePaths means that the answer to an invalid request has the path of a Python file on the node.
+	ErrorsShowSourcePaths bool
 	// HasUnlistedModels means that the engine's model list lacks some names that select a model.
 	HasUnlistedModels bool
 
@@ -102,7 +104,7 @@ var Engines = []*Engine{
 		Metrics: Metrics{"vllm:num_requests_running", "vllm:num_requests_waiting", []string{"vllm:kv_cache_usage_perc", "vllm:gpu_cache_usage_perc"}},
 	},
 	{
-		Name: "sglang", CheckedAgainst: "running version 1.0.1", OpenAICompatible: true, routes: indexRoutes(sglangRoutes), HasOneModelName: true,
+		Name: "sglang", CheckedAgainst: "running version 1.0.1", OpenAICompatible: true, routes: indexRoutes(sglangRoutes), HasOneModelName: true, ErrorsShowSourcePaths: true,
 		Subcommands: [][2]string{{"sglang", "serve"}}, Modules: []string{"sglang.launch_server"},
 		FindCommand: `python3 -c 'import importlib.util, sys; sys.exit(not importlib.util.find_spec("sglang"))'`,
 		PortFlag:    "--port", HostFlag: "--host", ModelFlags: []string{"--model-path", "--model"},

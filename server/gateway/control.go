@@ -67,6 +67,9 @@ func (ex *exchange) forwardToReplicas(id string) error {
 	ex.learnModelName(ex.replica)
 	err := ex.proxyViaPool(targets[0].pool, nil)
 	var f *replicaError
+	if err == nil || ex.responseStarted {
+		ex.g.chargeUsage(ex, 0, 0)
+	}
 	switch {
 	case !errors.As(err, &f):
 		return err
@@ -139,6 +142,7 @@ func (ex *exchange) broadcast(targets []heldReplica) error {
 		wg.Go(func() { answers[i] = sendControlRequest(ctx, r.pool.addr, method, head, ex.body, keep) })
 	}
 	wg.Wait()
+	ex.g.chargeUsage(ex, 0, 0)
 	ex.route.svc.expireModelLists() // before the client sees the response and sends a request for the adapter
 	first := answers[0]
 	differs := func(a controlAnswer) bool { return a.status != first.status && !(a.succeeded() && first.succeeded()) }

@@ -2,8 +2,10 @@ package gateway
 
 import (
 	"bytes"
+	"regexp"
 	"slices"
 	"strings"
+	"sync"
 
 	"llmos/server/gateway/http1"
 	"llmos/server/gateway/openai"
@@ -65,11 +67,10 @@ func (w *route) namesBaseModel(name string) bool {
 
 // newNameReplacer returns the replacer for a response of the current replica, or nil if the response needs none.
 func (ex *exchange) newNameReplacer(resp *http1.Response) *nameReplacer {
-	if !ex.isModelAPI && !ex.engineRoute.ShowsModelPath || len(ex.route.Models) == 0 {
-		return nil
-	}
-	var n nameReplacer
-	if ex.engineRoute.ShowsModelPath {
+	n := nameReplacer{shortensSourcePaths: ex.route.engine.ErrorsShowSourcePaths && resp.Status >= 400 && !ex.isControl}
+	switch {
+	case len(ex.route.Models) == 0:
+	case ex.engineRoute.ShowsModelPath:
 		if l := ex.route.svc.modelListOf(ex.replica); l != nil {
 			for _, m := range l.models {
 				for _, name := range []string{m.ID, m.Root} {
@@ -79,7 +80,7 @@ func (ex *exchange) newNameReplacer(resp *http1.Response) *nameReplacer {
 				}
 			}
 		}
-	} else {
+	case ex.isModelAPI:
 		asked := ex.modelReq.Model
 		if asked == "" {
 			asked = ex.route.Models[0]
@@ -91,10 +92,10 @@ func (ex *exchange) newNameReplacer(resp *http1.Response) *nameReplacer {
 			}
 		}
 	}
-	if len(n.pairs) == 0 || slices.ContainsFunc(resp.Fields, func(f http1.Field) bool { return f.Kind == http1.FieldContentEncoding }) {
+	if len(n.pairs) == 0 && !n.shortensSourcePaths || slices.ContainsFunc(resp.Fields, func(f http1.Field) bool { return f.Kind == http1.FieldContentEncoding }) {
 		return nil
 	}
-	return &nameReplacer{pairs: n.pairs}
+	return &nameReplacer{pairs: n.pairs, shortensSourcePaths: n.shortensSourcePaths}
 }
 
 // hasJSONBody reports whether the body is one JSON value or a stream of JSON values.
@@ -109,7 +110,12 @@ func hasJSONBody(resp *http1.Response) bool {
 type nameReplacer struct {
 	pairs [][2][]byte // old and new text
 	held  []byte      // end of the previous part, which may be the start of an old text
+
+	shortensSourcePaths bool // also remove the directories from a Python traceback
 }
+
+// sourceDirectory matches the start of a traceback's line in a JSON string, up to the file's name.
+var sourceDirectory = sync.OnceValue(func() *regexp.Regexp { return regexp.MustCompile(`(File \\")/[^"]*/`) })
 
 // add makes n replace the JSON string from with the JSON string to, where the string follows prefix.
 func (n *nameReplacer) add(prefix, from, to string) {
@@ -120,6 +126,13 @@ func (n *nameReplacer) add(prefix, from, to string) {
 func (n *nameReplacer) replace(part []byte, end bool) (out []byte) {
 	if len(n.held) > 0 {
 		part, n.held = append(n.held, part...), nil
+	}
+	if n.shortensSourcePaths {
+		if !end && len(part) < maxBufferedBytes {
+			n.held = bytes.Clone(part)
+			return nil
+		}
+		part = sourceDirectory().ReplaceAll(part, []byte("$1"))
 	}
 	for {
 		at, pair := len(part), -1

@@ -25,6 +25,9 @@ func TestClientsSeeOnlyServiceModelNames(t *testing.T) {
 			_, _ = io.WriteString(w, `{"models":[{"name":"/data/m","model":"/data/m"}]}`)
 		case req.URL.Path == "/v1/responses" && body.Model != "/data/m":
 			w.WriteHeader(http.StatusNotFound)
+		case req.URL.Path == "/api/show":
+			w.WriteHeader(http.StatusBadRequest)
+			_, _ = io.WriteString(w, `{"message":"1 validation error:\n  File \"/data/env/sglang/http_server.py\", line 2304\n    POST /api/show"}`)
 		case req.URL.Path == "/api/chat":
 			_, _ = io.WriteString(w, `{"model":"/data/m"}`)
 		default:
@@ -42,6 +45,7 @@ func TestClientsSeeOnlyServiceModelNames(t *testing.T) {
 		{"POST /services/m/api/chat", "m", 200, `{"model":"m"}`},
 		{"POST /services/m/api/chat", "sql", 400, "adapter_not_supported"},
 		{"POST /services/m/v1/completions", "typo", 404, "available models: m, sql"},
+		{"POST /services/m/api/show", "m", 400, `File \"http_server.py\", line 2304\n    POST /api/show"}`},
 		{"GET /services/m/api/tags", "", 200, `{"models":[{"name":"m","model":"m"}]}`},
 		{"GET /services/m/v1/models", "", 200, `{"id":"sql","object":"model","created":0,"owned_by":"default","parent":"m"}`},
 		{"GET /services/m/v1/models/typo", "", 404, "available models: m, sql"},

@@ -44,6 +44,7 @@ type realEngine struct {
 	*site
 	name, dir  string
 	controlKey string
+	sent       int64 // number of requests
 }
 
 func TestRealVLLM(t *testing.T) {
@@ -143,6 +144,7 @@ func (e *realEngine) send(key, method, path, body string) (int, string) {
 	if err != nil {
 		e.t.Fatal(err)
 	}
+	e.sent++
 	req.Header.Set("Content-Type", "application/json")
 	req.Header.Set("X-API-Key", key)
 	if key == e.controlKey {
@@ -247,7 +249,6 @@ func (e *realEngine) checkGenerations(generations []generation) {
 				e.t.Fatalf("%s for %s: got %d %s, want %s", g.path, model, status, answer, reference[model][g.reference])
 			}
 			contents[model] = strings.Join(content.FindAllString(answer, -1), "")
-			want.Requests++
 			want.PromptTokens += count(answer, "prompt_tokens|input_tokens|prompt_eval_count")
 			want.CompletionTokens += count(answer, "completion_tokens|output_tokens|eval_count")
 		}
@@ -255,6 +256,7 @@ func (e *realEngine) checkGenerations(generations []generation) {
 			e.t.Errorf("%s: the base model and the adapter both answer %s", g.path, contents["m"])
 		}
 	}
+	want.Requests = e.sent
 	var got pb.UsageDay
 	e.until("m", "usage records", func(*pb.JobView) bool {
 		usage, _ := e.cl.ListUsage(e.ctx, &pb.ListUsageRequest{})
