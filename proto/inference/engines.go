@@ -133,7 +133,7 @@ var Engines = []*Engine{
 		Metrics:    Metrics{Running: "tgi_batch_current_size", Waiting: "tgi_queue_size"},
 	},
 	{
-		Name: "triton", CheckedAgainst: "documentation of 2026", routes: indexRoutes(kserveRoutes),
+		Name: "triton", CheckedAgainst: "documentation of 2026", routes: indexRoutes(tritonRoutes),
 		Programs:   []string{"tritonserver"},
 		HealthPath: "/v2/health/ready",
 		Metrics:    Metrics{Waiting: "nv_inference_pending_request_count"},

@@ -93,11 +93,14 @@ func kserveRoutes() []routeGroup {
 	}
 	return []routeGroup{
 		inferenceRoutes(AdapterByModel, "POST", infer),
-		harmlessRoutes("GET", "/v2 /v2/health/live /v2/health/ready /metrics"+describe),
+		harmlessRoutes("GET", "/v2 /v2/health/live /v2/health/ready"+describe),
 		harmlessRoutes("POST", "/v2/repository/index"),
 		controlRoutes("/v2/repository/models/{name}/load /v2/repository/models/{name}/unload /v2/logging /v2/trace/setting /v2/models/{name}/trace/setting"),
 	}
 }
+
+// tritonRoutes includes the routes of Triton's OpenAI frontend.
+func tritonRoutes() []routeGroup { return withOpenAIRoutes(AdapterByModel, kserveRoutes()...) }
 
 func tgiRoutes() []routeGroup {
 	return append(withOpenAIRoutes(AdapterByModel,

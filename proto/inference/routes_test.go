@@ -16,7 +16,7 @@ func TestFindRouteClassifiesRequests(t *testing.T) {
 		"sglang PUT /generate": Inference, "sglang GET /flush_cache": Control, "sglang GET /model_info": Control, "sglang GET /": Harmless,
 		"llama.cpp GET /props": Harmless, "llama.cpp POST /props": Control, "llama.cpp POST /tools": Control,
 		"tgi POST /": Inference, "tgi GET /info": Harmless,
-		"triton POST /v2/models/m/versions/2/infer": Inference, "triton GET /v2/models/m/ready": Harmless,
+		"triton POST /v1/completions": Inference, "triton POST /v2/models/m/versions/2/infer": Inference, "triton GET /v2/models/m/ready": Harmless,
 		"triton POST /v2/repository/models/m/unload": Control, "triton POST /v2/systemsharedmemory/region/r/register": Unclassified,
 		"none GET /health": Unclassified,
 	} {

@@ -74,7 +74,7 @@ func (ex *exchange) serveEngineRoute(t *routingTable, raw string) error {
 		return ex.serveStoredResponse(t, responseIDFromPath(endpoint))
 	case ex.engineRoute.NeedsControlRight():
 		return ex.forwardControlRequest("")
-	case ex.engineRoute.Class == inference.Inference && engine.OpenAICompatible:
+	case ex.engineRoute.Class == inference.Inference && (engine.OpenAICompatible || openai.IsTextEndpoint(endpoint)):
 		return ex.forwardServiceRequest(endpoint)
 	}
 	return ex.forwardPlainRequest()
