@@ -21,10 +21,18 @@ func (s *service) modelListOf(r *replica) *modelList {
 	return r.models.list
 }
 
-// learnModelName fetches the replica's model list, if the request needs the list and the gateway has none.
+// learnModelName fetches the replica's model list, if the request needs the list and the list is missing or
+// has been expired. SGLang changes its model's name when it loads other weights.
 func (ex *exchange) learnModelName(r *replica) {
-	if (ex.isModelAPI && ex.route.engine.HasOneModelName || ex.engineRoute.ShowsModelPath) && ex.route.svc.modelListOf(r) == nil {
-		ex.g.refreshModelLists(ex.route.svc, modelListTTL)
+	if !(ex.isModelAPI && ex.route.engine.HasOneModelName) && !ex.engineRoute.ShowsModelPath {
+		return
+	}
+	s := ex.route.svc
+	s.mu.Lock()
+	isCurrent := r.models.list != nil && !r.models.fetchedAt.IsZero()
+	s.mu.Unlock()
+	if !isCurrent {
+		ex.g.refreshModelLists(s, modelListTTL)
 	}
 }
 

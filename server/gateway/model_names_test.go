@@ -6,6 +6,7 @@ import (
 	"io"
 	"net/http"
 	"strings"
+	"sync/atomic"
 	"testing"
 
 	pb "llmos/proto/llmos/v1"
@@ -54,6 +55,32 @@ func TestClientsSeeOnlyServiceModelNames(t *testing.T) {
 		if status, _, got := r.with(method, path, fmt.Sprintf(`{"model":%q}`, c.model)); status != c.status || !strings.Contains(got, c.want) {
 			t.Errorf("%s for %q: got %d %s, want %d %s", c.request, c.model, status, got, c.status, c.want)
 		}
+	}
+}
+
+func TestGatewayFollowsRenamedEngineModel(t *testing.T) {
+	r := newRig(t)
+	var version atomic.Int32
+	r.service("m", &pb.ServiceSpec{Engine: "sglang"}, engineOf(t, func(w http.ResponseWriter, req *http.Request) {
+		var body struct{ Model string }
+		_ = json.NewDecoder(req.Body).Decode(&body)
+		switch name := fmt.Sprint("/data/step-", version.Load()); {
+		case req.URL.Path == "/v1/models":
+			fmt.Fprintf(w, `{"data":[{"id":%q}]}`, name)
+		case req.URL.Path == "/update_weights_from_disk":
+			version.Add(1)
+		case body.Model != name:
+			w.WriteHeader(http.StatusNotFound)
+		}
+	}))
+	ask := func() int { status, _, _ := r.with("POST", "/v1/responses", `{"model":"m"}`); return status }
+	first := ask()
+	r.with("POST", "/services/m/update_weights_from_disk", "{}")
+	updated := ask()
+	version.Add(1) // an update that bypasses the gateway costs one request
+	ask()
+	if last := ask(); first != 200 || updated != 200 || last != 200 {
+		t.Errorf("the statuses are %d, %d and %d", first, updated, last)
 	}
 }
 

@@ -56,7 +56,8 @@ func (ex *exchange) relayResponseBody(l *upstreamConn) error {
 	if ex.shouldRetryOverloaded(l.resp.Status) {
 		return &replicaError{message: "all replicas are overloaded"}
 	}
-	if ex.isControl { // before the client sees the response and sends a request for the adapter
+	mayBeRenamed := l.resp.Status == http.StatusNotFound && ex.route.engine.HasOneModelName && ex.endpoint == responsesPath
+	if ex.isControl || mayBeRenamed { // before the client sees the response and sends the next request
 		ex.route.svc.expireModelLists()
 	}
 	if isReplicaErrorStatus(l.resp.Status) && ex.isModelAPI && ex.isRetryable() && (ex.failedReplica == nil && ex.route.svc.shouldRetryServerError(ex.replica, ex.tried, ex.pickReq.Adapter) || ex.failedReplica == ex.replica && ex.tries < maxSameReplicaTries) {
