@@ -17,6 +17,14 @@ func routesThatShowModelPath(paths string) routeGroup {
 
 func controlRoutes(paths string) routeGroup { return routeGroup{Route{Class: Control}, "", paths} }
 
+func pauseRoutes(paths string) routeGroup {
+	return routeGroup{Route{Class: Control, Pauses: true}, "", paths}
+}
+
+func resumeRoutes(paths string) routeGroup {
+	return routeGroup{Route{Class: Control, Resumes: true}, "", paths}
+}
+
 // withOpenAIRoutes appends the routes of the OpenAI and Anthropic APIs. An engine can have any of these routes,
 // depending on its version and its model.
 func withOpenAIRoutes(adapter AdapterSelection, groups ...routeGroup) []routeGroup {
@@ -44,7 +52,8 @@ func vllmRoutes() []routeGroup {
 			/inference/v1/render_fingerprint`),
 		harmlessRoutes("GET POST", "/ping /is_scaling_elastic_ep"),
 		routesThatShowModelPath("/tokenizer_info"),
-		controlRoutes(`/pause /resume /sleep /wake_up /abort_requests /inference/v1/abort_requests /collective_rpc /server_info /kv_event_sources
+		pauseRoutes("/pause /sleep"), resumeRoutes("/resume /wake_up"),
+		controlRoutes(`/abort_requests /inference/v1/abort_requests /collective_rpc /server_info /kv_event_sources
 			/v1/load_lora_adapter /v1/unload_lora_adapter /adapters /adapters/{name}
 			/init_weight_transfer_engine /shutdown_weight_transfer_engine /start_weight_update /start_draft_weight_update /update_weights
 			/finish_weight_update /update_weight_version /weight_checker
@@ -61,7 +70,8 @@ func sglangRoutes() []routeGroup {
 		harmlessRoutes("GET", fastAPIPaths+" / /ready /liveness /health_generate /ping /v1/loads /is_scaling_elastic_ep"),
 		harmlessRoutes("POST", "/api/show /parse_function_call /separate_reasoning"),
 		routesThatShowModelPath("/api/tags"),
-		controlRoutes(`/pause_generation /continue_generation /abort_request /open_session /close_session /slow_down /pd_role_switch /scale_elastic_ep
+		pauseRoutes("/pause_generation"), resumeRoutes("/continue_generation"),
+		controlRoutes(`/abort_request /open_session /close_session /slow_down /pd_role_switch /scale_elastic_ep
 			/model_info /get_model_info /server_info /get_server_info /set_internal_state /configure_logging /set_trace_level /freeze_gc /dumper/{method}
 			/load_lora_adapter /load_lora_adapter_from_tensors /unload_lora_adapter
 			/begin_weight_update /end_weight_update /plugin_weight_update /update_weight_version /get_weights_by_name /weights_checker

@@ -36,9 +36,10 @@ const (
 
 // Route describes an HTTP route of an engine.
 type Route struct {
-	Class          RouteClass
-	Adapter        AdapterSelection // for inference routes
-	ShowsModelPath bool             // the answer can contain the model's path on the node
+	Class           RouteClass
+	Adapter         AdapterSelection // for inference routes
+	Pauses, Resumes bool             // the route stops or continues generation
+	ShowsModelPath  bool             // the answer can contain the model's path on the node
 }
 
 // NeedsControlRight reports whether only API keys with the control right may use the route.

@@ -124,21 +124,39 @@ func (w *route) knowsModel(name string) bool {
 // such a request with the base model.
 func (ex *exchange) checkModelName() error {
 	w, req := ex.route, &ex.modelReq
-	if req.AdapterPath == "" && (req.Model == "" || slices.Contains(w.Models, req.Model)) {
+	usesPath := req.AdapterPath != "" || len(req.AdapterList) > 0
+	mayBeNewAdapter := w.engine.QualifiedAdapters && w.svc.models.expired.Load() // an adapter can have one of the service's names
+	if !usesPath && !mayBeNewAdapter && (req.Model == "" || slices.Contains(w.Models, req.Model)) {
 		return nil
 	}
 	ex.g.refreshModelLists(w.svc, modelListTTL)
 	if !w.engine.OpenAICompatible || w.engine.HasUnlistedModels {
 		return nil
 	}
-	if !w.knowsModel(req.Model) || req.AdapterPath != "" && !w.hasAdapter(req.AdapterPath) { // the adapter may have just been loaded
+	if ex.unknownModelName() != "" { // the adapter may have just been loaded
 		ex.g.refreshModelLists(w.svc, minModelListAge)
 	}
+	unknown := ex.unknownModelName()
 	rejectsUnknownNames := w.engine.ServedNameFlag != "" && ex.engineRoute.Adapter == inference.AdapterByModel
-	if w.knowsModel(req.Model) || rejectsUnknownNames && w.svc.models.combined.Load() == nil {
+	if unknown == "" || (rejectsUnknownNames || unknown != req.Model) && w.svc.models.combined.Load() == nil {
 		return nil
 	}
-	return modelNotFoundError(req.Model, slices.Sorted(maps.Keys(w.models())))
+	return modelNotFoundError(unknown, slices.Sorted(maps.Keys(w.models())))
+}
+
+// unknownModelName returns a model or an adapter of the request that the service lacks, or "". SGLang would
+// reload an unloaded adapter that lora_path names.
+func (ex *exchange) unknownModelName() string {
+	w, req := ex.route, &ex.modelReq
+	if !w.knowsModel(req.Model) {
+		return req.Model
+	}
+	for _, name := range append(slices.Clip(req.AdapterList), req.AdapterPath) {
+		if name != "" && w.engine.QualifiedAdapters && !w.hasAdapter(name) {
+			return name
+		}
+	}
+	return ""
 }
 
 // selectAdapter sets the adapter that the request needs, if there is one.
@@ -149,6 +167,9 @@ func (ex *exchange) selectAdapter() error {
 	w, req := ex.route, &ex.modelReq
 	named := w.adapterForModel(req.Model)
 	name := cmp.Or(named, req.AdapterPath)
+	if name == "" && len(req.AdapterList) > 0 {
+		name = req.AdapterList[0]
+	}
 	if ex.pickReq.Adapter = name; name == "" {
 		return nil
 	}
@@ -163,8 +184,10 @@ func (ex *exchange) selectAdapter() error {
 		return adapterIgnoredError(engine, ex.endpoint, name)
 	case !engine.QualifiedAdapters:
 		return nil
-	case named != "" && req.AdapterPath != "" && req.AdapterPath != named:
-		return openai.InvalidRequestf("lora_path", "model selects the adapter %q, but lora_path selects %q; remove lora_path", named, req.AdapterPath)
+	case named != "" && (req.AdapterPath != "" && req.AdapterPath != named || len(req.AdapterList) > 0):
+		return openai.InvalidRequestf("lora_path", "model selects the adapter %q, but lora_path selects other adapters; remove lora_path", named)
+	case len(req.AdapterList) > 0: // an adapter in the model would override the list
+		return nil
 	}
 	base := m.Parent
 	if base == "" { // no replica has run yet; the engine ignores the part before the colon

@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"time"
 
 	"llmos/server/gateway/http1"
 	"llmos/server/gateway/openai"
@@ -26,6 +27,8 @@ const (
 	replicasHeader        = "X-Llmos-Replicas"
 	maxReplicaErrorBytes  = 200 // of a replica's answer, in the gateway's error message
 	maxControlAnswerBytes = 4 << 20
+	// pauseNoticeTime is the time within which a readiness probe shows a pause to all gateways.
+	pauseNoticeTime = 15 * time.Second
 )
 
 // checkControlAccess returns an error unless the caller may use an engine's control endpoints.
@@ -55,6 +58,9 @@ func (ex *exchange) forwardToReplicas(id string) error {
 	ex.setDeadline()
 	targets := ex.route.svc.holdReplicas(id)
 	defer ex.route.svc.releaseHeldReplicas(targets)
+	if r := ex.engineRoute; r.Pauses || r.Resumes {
+		ex.route.svc.expectPause(targets, r.Pauses)
+	}
 	switch {
 	case len(targets) == 0 && id != "":
 		return notFoundError("replica_not_found", "the service %s has no running replica %q; to list the replicas, run: llmos ps %s", ex.route.Name, id, ex.route.Name)
@@ -105,6 +111,40 @@ func (s *service) releaseHeldReplicas(held []heldReplica) {
 	for _, r := range held {
 		r.outstanding--
 	}
+}
+
+// expectPause makes this gateway avoid replicas that it is about to pause, or stop avoiding them.
+func (s *service) expectPause(held []heldReplica, paused bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	var until time.Time
+	if paused {
+		until = time.Now().Add(pauseNoticeTime)
+		s.anyPausedUntil = until
+	}
+	for _, r := range held {
+		r.pausedUntil = until
+	}
+}
+
+// appendPausedReplicas appends the replicas that this gateway has just paused to a copy of ids, unless no
+// other replica could take a request. s.mu must be held.
+func (s *service) appendPausedReplicas(ids []string, now time.Time) []string {
+	if !now.Before(s.anyPausedUntil) {
+		return ids
+	}
+	with, hasOther := slices.Clip(ids), false
+	for _, e := range s.route.GetEndpoints() {
+		if r := s.replicas[e.JobId]; r != nil && now.Before(r.pausedUntil) {
+			with = append(with, r.id)
+		} else if e.Ready && !e.Retires && !slices.Contains(ids, e.JobId) {
+			hasOther = true
+		}
+	}
+	if !hasOther {
+		return ids
+	}
+	return with
 }
 
 // controlAnswer is the answer of one replica to a control request.

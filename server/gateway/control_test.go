@@ -8,6 +8,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	pb "llmos/proto/llmos/v1"
 )
@@ -72,6 +73,30 @@ func TestControlRequestReachesAllReplicasOrNamedReplica(t *testing.T) {
 		state := fmt.Sprint(paused[0].Load(), paused[1].Load(), paused[2].Load())
 		if status != c.status || !strings.Contains(answer, c.answer) || state != c.paused {
 			t.Errorf("%s: got %d %s and the state %s, want %+v", c.request, status, answer, state, c)
+		}
+	}
+}
+
+func TestGatewayAvoidsReplicaThatItHasPaused(t *testing.T) {
+	r := newRig(t)
+	var addrs []string
+	for i := range 2 {
+		addrs = append(addrs, engineOf(t, func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, i) }))
+	}
+	r.service("m", &pb.ServiceSpec{Engine: "vllm"}, addrs...)
+	s := r.table.Load().services["m-1"]
+	for _, c := range [][2]string{{"replicas/m-1_0/pause", "1"}, {"pause", "01"}, {"replicas/m-1_0/resume", "0"}} {
+		r.with("POST", "/services/m/"+c[0], "")
+		s.mu.Lock()
+		s.anyPausedUntil = s.anyPausedUntil.Add(time.Hour) // a slow machine must not end the pause
+		for _, replica := range s.replicas {
+			replica.pausedUntil = replica.pausedUntil.Add(time.Hour)
+		}
+		s.mu.Unlock()
+		for range 10 {
+			if resp, body := r.post("m", ""); resp.StatusCode != 200 || !strings.Contains(c[1], body) {
+				t.Errorf("after %s: status %d from replica %s", c[0], resp.StatusCode, body)
+			}
 		}
 	}
 }

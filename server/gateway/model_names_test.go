@@ -58,6 +58,31 @@ func TestClientsSeeOnlyServiceModelNames(t *testing.T) {
 	}
 }
 
+func TestAdapterPathIsCheckedAndRouted(t *testing.T) {
+	r := newRig(t)
+	replica := func(adapters string) string {
+		return engineOf(t, func(w http.ResponseWriter, req *http.Request) {
+			body, _ := io.ReadAll(req.Body)
+			if req.URL.Path == "/v1/models" {
+				body = []byte(`{"data":[{"id":"m"}` + adapters + `]}`)
+			} else if adapters == "" {
+				w.WriteHeader(http.StatusBadRequest)
+			}
+			_, _ = w.Write(body)
+		})
+	}
+	r.service("m", &pb.ServiceSpec{Engine: "sglang"}, replica(""), replica(`,{"id":"sql","parent":"m"}`), replica(""))
+	for range 5 {
+		for body, want := range map[string]int{
+			`{"model":"m","lora_path":[null,"sql","sql"]}`: 200, `{"lora_path":"unloaded"}`: 404, `{"lora_path":["sql","unloaded"]}`: 404, `{"model":"sql","lora_path":[null,"sql"]}`: 400,
+		} {
+			if status, _, got := r.with("POST", "/generate", body); status != want || status == 200 && got != body {
+				t.Errorf("%s: got %d %s, want status %d", body, status, got, want)
+			}
+		}
+	}
+}
+
 func TestGatewayFollowsRenamedEngineModel(t *testing.T) {
 	r := newRig(t)
 	var version atomic.Int32

@@ -69,7 +69,8 @@ type serviceModels struct {
 	// has no replica, the last value is kept, so that a request for an adapter can start a replica.
 	combined atomic.Pointer[modelList]
 
-	polling bool // a background poll is running; guarded by the service's mutex
+	expired atomic.Bool // a control request may have changed the lists since the last fetch for a request
+	polling bool        // a background poll is running; guarded by the service's mutex
 	// missingSince has the recorded adapter names that the service no longer has. Only the traffic
 	// reporter uses the map.
 	missingSince map[string]time.Time
@@ -88,6 +89,7 @@ func (g *Gateway) refreshModelLists(s *service, maxAge time.Duration) {
 	if due := s.startModelListFetches(calledAt, maxAge); len(due) > 0 {
 		g.fetchModelLists(context.Background(), s, due)
 	}
+	s.models.expired.Store(false)
 }
 
 // fetchModelLists fetches and stores the lists of some replicas of s. If a fetch fails, the replica's
@@ -160,6 +162,7 @@ func (s *service) expireModelLists() {
 	for _, r := range s.replicas {
 		r.models.fetchedAt, r.models.polledAt = time.Time{}, time.Time{}
 	}
+	s.models.expired.Store(true)
 	s.pollSoon()
 }
 

@@ -38,17 +38,18 @@ type service struct {
 	reportSoon func() // triggers an immediate traffic report to the leader
 	pollSoon   func() // triggers the polls of model lists that are due
 
-	mu            sync.Mutex
-	route         *pb.ServiceRoute // most recent route
-	removed       bool             // the service has been removed from the routes
-	balancer      *balance.Balancer
-	replicas      map[string]*replica // includes removed replicas with open requests or unreported counters
-	readyReplicas int                 // number of replicas that accept requests
-	waiting       list.List           // queue of *queuedRequest, in dispatch order
-	arrived       int64               // requests received; this and the next two fields reset with each report
-	rejected      int64
-	longestWait   time.Duration // longest time that a request spent in the queue
-	backlog       batch.BacklogTracker
+	mu             sync.Mutex
+	route          *pb.ServiceRoute // most recent route
+	removed        bool             // the service has been removed from the routes
+	balancer       *balance.Balancer
+	replicas       map[string]*replica // includes removed replicas with open requests or unreported counters
+	readyReplicas  int                 // number of replicas that accept requests
+	waiting        list.List           // queue of *queuedRequest, in dispatch order
+	arrived        int64               // requests received; this and the next two fields reset with each report
+	rejected       int64
+	longestWait    time.Duration // longest time that a request spent in the queue
+	backlog        batch.BacklogTracker
+	anyPausedUntil time.Time // at least the latest replica.pausedUntil
 
 	stats      RequestStats
 	quarantine quarantine
@@ -68,6 +69,7 @@ type replica struct {
 	models       replicaModels
 	progress     progressCheck
 	lastAnswerAt time.Time // when the replica last completed a request
+	pausedUntil  time.Time // end of the time in which this gateway avoids the replica after pausing it
 
 	metricsAddr string
 	metrics     engineMetrics
@@ -334,7 +336,7 @@ func noReplicaError(format string, args ...any) error {
 // pickReplica reserves a replica that is not in tried, or returns nil if no replica is available.
 // suspect is true if the request may have crashed a replica. s.mu must be held.
 func (s *service) pickReplica(pickReq balance.Request, tried []string, suspect bool) *replica {
-	tried = s.appendReplicasWithoutAdapter(tried, pickReq.Adapter)
+	tried = s.appendPausedReplicas(s.appendReplicasWithoutAdapter(tried, pickReq.Adapter), pickReq.Now)
 	if suspect {
 		var more bool
 		if tried, more = s.exclusionsForSuspect(pickReq.Now, tried); !more {

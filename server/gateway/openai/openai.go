@@ -10,6 +10,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"slices"
 	"unicode/utf8"
 )
 
@@ -17,11 +18,12 @@ import (
 // body.
 type ModelRequest struct {
 	Model              string
-	Stream             bool   // the client requests an event stream
-	Store              bool   // the replica stores the response for later retrieval
-	PreviousResponseID string // stored response that the request continues, if any
-	Prompt             []byte // raw JSON of the first member in promptKeys; nil if there is none
-	AdapterPath        string // SGLang's lora_path, which selects an adapter
+	Stream             bool     // the client requests an event stream
+	Store              bool     // the replica stores the response for later retrieval
+	PreviousResponseID string   // stored response that the request continues, if any
+	Prompt             []byte   // raw JSON of the first member in promptKeys; nil if there is none
+	AdapterPath        string   // SGLang's lora_path, which selects an adapter
+	AdapterList        []string // the names in lora_path, if lora_path has one entry per prompt
 
 	skippedStrings     bool // the content of the body's string values has not been checked
 	preambleBytes      int  // size of the system prompt and the tool definitions
@@ -117,6 +119,8 @@ func parseJSONRequest(body []byte, skipStrings bool) (ModelRequest, error) {
 			a.PreviousResponseID = string(unquote(value))
 		case string(key) == "lora_path" && value[0] == '"':
 			a.AdapterPath = string(unquote(value))
+		case string(key) == "lora_path" && value[0] == '[':
+			a.AdapterList = distinctNames(value)
 		case string(key) == "system", string(key) == "instructions", string(key) == "tools":
 			a.preambleBytes += len(value)
 		case a.Prompt == nil && value[0] != 'n' && promptKeys[string(key)]: // clients send unused members as null
@@ -135,6 +139,20 @@ func parseJSONRequest(body []byte, skipStrings bool) (ModelRequest, error) {
 		return a, ErrNoModel
 	}
 	return a, nil
+}
+
+// maxAdapterListBytes limits the memory for decoding a list of adapters.
+const maxAdapterListBytes = 1 << 20
+
+// distinctNames returns the distinct, nonempty strings of a JSON array. A longer array than
+// maxAdapterListBytes is left to the engine.
+func distinctNames(array []byte) (names []string) {
+	if len(array) > maxAdapterListBytes {
+		return nil
+	}
+	_ = json.Unmarshal(array, &names) // the engine rejects entries of other types
+	slices.Sort(names)
+	return slices.DeleteFunc(slices.Compact(names), func(name string) bool { return name == "" })
 }
 
 // unquote decodes a JSON string. The result is empty if the string has an invalid escape sequence.
