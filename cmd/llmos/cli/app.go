@@ -126,7 +126,7 @@ func stateColor(state string) string {
 		return colorGreen
 	case "failed", "lost":
 		return colorRed
-	case "pending", "stopping", "silent", "assigned", "ending", "starting":
+	case "pending", "stopping", "silent", "assigned", "ending", "starting", "unready":
 		return colorYellow
 	case "succeeded", "scheduled", "sleeping":
 		return colorBlue

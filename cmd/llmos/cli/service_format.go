@@ -34,6 +34,7 @@ func formatReplicaRange(v *pb.ServiceSpec) string {
 // replicaCounts counts the listed replicas of a service by state.
 type replicaCounts struct {
 	ready, starting, pending, retiring int
+	unready                            int    // replicas that were ready before, such as paused engines
 	pendingReason                      string // reason of the first pending replica
 }
 
@@ -49,6 +50,8 @@ func countReplicaStates(replicas []*pb.JobView) (s replicaCounts) {
 		case job.GetState() == pb.JobState_JOB_STATE_PENDING:
 			s.pending++
 			s.pendingReason = cmp.Or(s.pendingReason, v.WaitingReason)
+		case job.GetReplica().GetReadyMs() > 0:
+			s.unready++
 		default:
 			s.starting++
 		}
@@ -73,8 +76,8 @@ func roundForDisplay(v float64) float64 {
 	return float64(int(v*10+0.5)) / 10
 }
 
-// serviceStateName returns the state shown for a service: ready, starting, sleeping, or the job
-// state if the service is not running.
+// serviceStateName returns the state shown for a service: ready, starting, unready, sleeping, or
+// the job state if the service is not running.
 func (r psRow) serviceStateName(s replicaCounts) string {
 	job := r.view.GetJob()
 	switch wanted := int(job.GetServing().GetReplicas()); {
@@ -84,6 +87,8 @@ func (r psRow) serviceStateName(s replicaCounts) string {
 		return "sleeping"
 	case s.ready >= wanted:
 		return "ready"
+	case s.unready > 0 && s.starting+s.pending == 0:
+		return "unready"
 	}
 	return "starting"
 }
@@ -124,7 +129,7 @@ func (r psRow) formatServiceStatus(s replicaCounts) string {
 	for _, p := range []struct {
 		n    int
 		what string
-	}{{s.starting, "starting"}, {s.retiring, "draining"}, {s.pending, "pending"}} {
+	}{{s.starting, "starting"}, {s.unready, "unready"}, {s.retiring, "draining"}, {s.pending, "pending"}} {
 		if p.n > 0 {
 			parts = append(parts, fmt.Sprintf("%d %s", p.n, p.what))
 		}
