@@ -171,7 +171,6 @@ func (ex *exchange) broadcast(targets []heldReplica) error {
 	ctx, cancel := context.WithDeadline(ex.g.background, ex.deadline)
 	defer cancel()
 	answers, ids, method := make([]controlAnswer, len(targets)), make([]string, len(targets)), string(ex.c.req.Method)
-	ex.readsResponse = true
 	var wg sync.WaitGroup
 	for i, r := range targets {
 		ids[i] = r.id

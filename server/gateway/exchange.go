@@ -36,7 +36,6 @@ type exchange struct {
 
 	isModelAPI        bool   // request to an OpenAI endpoint; fully buffered and retryable
 	isControl         bool   // the request is for a control endpoint of the engine
-	readsResponse     bool   // the gateway reads the response to a request that is not a model request
 	storesResponse    bool   // the replica stores the response for later retrieval
 	tryNextOnNotFound bool   // on status 404, try the next candidate replica
 	pathPrefix        []byte // /services/NAME; stripped before forwarding to a plain service
@@ -89,7 +88,7 @@ var bodyBufferPool = sync.Pool{New: func() any { b := make([]byte, 0, initialBod
 // can be reused.
 func (ex *exchange) serve() (keep bool) {
 	ex.caller, ex.route, ex.rateLimits, ex.isModelAPI, ex.storesResponse, ex.tryNextOnNotFound, ex.pathPrefix, ex.modelReq = caller{}, nil, ex.rateLimits[:0], false, false, false, nil, openai.ModelRequest{}
-	ex.isControl, ex.readsResponse, ex.engineRoute, ex.hedgeAt, ex.names = false, false, inference.Route{}, time.Time{}, nil
+	ex.isControl, ex.engineRoute, ex.hedgeAt, ex.names = false, inference.Route{}, time.Time{}, nil
 	ex.body, ex.bodyComplete, ex.decompressed, ex.pickReq, ex.hedgedForStall, ex.failedReplica = nil, false, false, balance.Request{}, false, nil
 	ex.tries, ex.brokenConns, ex.replicaExits, ex.blamedCrashes, ex.cachedFingerprint, ex.tried, ex.firstByteAt, ex.crashedTryAt = 0, 0, 0, 0, 0, ex.tried[:0], time.Time{}, ex.c.requestStart
 	ex.responseStarted, ex.responseEnded, ex.status, ex.buffered = false, false, 0, ex.buffered[:0]

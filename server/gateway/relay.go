@@ -47,14 +47,14 @@ func (ex *exchange) chooseBufferMode(resp *http1.Response) bufferMode {
 // relayResponseBody forwards the response to the client as the body arrives. If the status calls
 // for another replica, it returns an error without forwarding anything.
 func (ex *exchange) relayResponseBody(l *upstreamConn) error {
+	if ex.shouldRetryOverloaded(l.resp.Status) {
+		return &replicaError{message: "all replicas are overloaded"}
+	}
 	if l.resp.Status >= 400 && ex.isModelAPI { // some engines answer invalid JSON with a server error
 		if err := ex.modelReq.CheckSkippedStrings(ex.body); err != nil {
 			ex.firstContentAt = time.Now()
 			return err
 		}
-	}
-	if ex.shouldRetryOverloaded(l.resp.Status) {
-		return &replicaError{message: "all replicas are overloaded"}
 	}
 	mayBeRenamed := l.resp.Status == http.StatusNotFound && ex.route.engine.HasOneModelName && ex.endpoint == responsesPath
 	if ex.isControl || mayBeRenamed { // before the client sees the response and sends the next request

@@ -65,7 +65,7 @@ func (ex *exchange) appendUpstreamHead(b []byte, r *replica, bodyLength int) []b
 	if ex.decompressed {
 		dropped |= http1.NewKindSet(http1.FieldContentEncoding)
 	}
-	if ex.isModelAPI || ex.readsResponse || ex.engineRoute.ShowsModelPath { // the gateway reads the response
+	if ex.isModelAPI || ex.isControl || ex.engineRoute.ShowsModelPath { // the gateway reads the response
 		dropped |= http1.NewKindSet(http1.FieldAcceptEncoding)
 	}
 	if to.EngineKey != "" && !ex.hasServiceCredential() {
