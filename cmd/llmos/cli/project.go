@@ -184,7 +184,8 @@ func (p *jobPreparer) prepareRole(ctx context.Context, spec *pb.JobSpec, role *p
 	return nodes, false, p.attachProject(ctx, &environmentRequest{spec: spec, role: role, nodes: nodes, setup: local.Setup}, local, upload)
 }
 
-// attachProject gives a role its code if upload is true, and its environment if it has dependencies.
+// attachProject adds the project's code to a role if upload is true. It also adds an environment if the
+// project has dependencies.
 func (p *jobPreparer) attachProject(ctx context.Context, r *environmentRequest, local jobspec.Project, upload bool) (err error) {
 	req := project.Request{Dir: local.Dir, HasSetup: local.Setup != "", Scripts: []string{local.Setup}, MaxBytes: p.flags.maxCodeBytes}
 	uvArgs := uvArguments(r.role.Command)

@@ -67,7 +67,7 @@ func (p *jobPreparer) attachCode(ctx context.Context, spec *pb.JobSpec, role *pb
 	return nil
 }
 
-// attachWorkspace gives a role the project's files from outside the working directory, if there are any.
+// attachWorkspace adds to role the project's files that are outside the working directory, if there are any.
 func (p *jobPreparer) attachWorkspace(ctx context.Context, spec *pb.JobSpec, role *pb.RoleSpec, local *localProject) error {
 	if local.Workspace == nil {
 		return nil
