@@ -26,6 +26,7 @@ var purePackages = []string{
 	"fsm/btree",
 	"fsm/snapshotframes",
 	"fsm/state",
+	"proto/backoff",
 	"proto/compat",
 	"proto/humanize",
 	"proto/importsource",
