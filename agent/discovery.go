@@ -10,6 +10,7 @@ import (
 
 	"golang.org/x/time/rate"
 
+	"llmos/proto/backoff"
 	"llmos/proto/ctxtime"
 	"llmos/proto/fault"
 	"llmos/proto/limits"
@@ -91,16 +92,18 @@ func (d *serverDiscovery) run(ctx context.Context) {
 	if _, err := datadir.ReadJSON(d.dataDir.Path(peersFile), &peers); err != nil {
 		d.log.Warn("failed to read the saved addresses of other agents", "error", err)
 	}
-	for backoff := 1; ctxtime.Sleep(ctx, d.interval*time.Duration(backoff)) == nil; {
+	searches := 0
+	for ctxtime.Sleep(ctx, backoff.Delay(d.interval, maxDiscoveryBackoff*d.interval, searches)) == nil {
 		if d.sessions.isConnected() {
-			backoff, peers = 1, d.savePeers(peers)
+			searches = 0
+			peers = d.savePeers(peers)
 			continue
 		}
 		// A server in gossip is already a candidate. Requests would only add load to an election.
 		if len(gossipServerAddrs(d.members)()) > 0 {
 			continue
 		}
-		backoff = min(2*backoff, maxDiscoveryBackoff)
+		searches++
 		book := d.sessions.addrBook
 		addrs, err := transport.FindServers(ctx, slices.Concat(book.joinAddrs, peers), d.dataDir.creds, pb.MemberRole_MEMBER_ROLE_UNSPECIFIED, &pb.FindServersRequest{})
 		if err != nil {

@@ -12,6 +12,7 @@ import (
 
 	"llmos/agent/exec"
 	"llmos/agent/exec/starterror"
+	"llmos/proto/backoff"
 	"llmos/proto/ctxtime"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
@@ -78,7 +79,8 @@ func (p *secretProvider) injectSecrets(ctx context.Context, a *pb.Assignment, sp
 // or a permanent error.
 func (p *secretProvider) fetchWithRetry(ctx context.Context, req *pb.GetSecretsRequest, reportWaiting func(string)) ([]exec.Secret, error) {
 	defer reportWaiting("")
-	for delay := minSecretsRetryDelay; ; delay = min(2*delay, maxSecretsRetryDelay) {
+	retry := backoff.New(minSecretsRetryDelay, maxSecretsRetryDelay)
+	for {
 		err := error(fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "no server address is known"))
 		for _, addr := range p.servers() {
 			var resp *pb.GetSecretsResponse
@@ -91,7 +93,7 @@ func (p *secretProvider) fetchWithRetry(ctx context.Context, req *pb.GetSecretsR
 		}
 		p.log.Debug("failed to fetch the task's secrets; retrying", "task", req.TaskId, "error", err)
 		reportWaiting("waiting for a server to provide the task's secrets: " + fault.From(err).Fault.Message)
-		if err := ctxtime.Sleep(ctx, delay); err != nil {
+		if err := ctxtime.Sleep(ctx, retry.Next()); err != nil {
 			return nil, err
 		}
 	}

@@ -18,6 +18,7 @@ import (
 	"llmos/agent/logstore"
 	"llmos/agent/nodestatus"
 	"llmos/agent/serverconn"
+	"llmos/proto/backoff"
 	"llmos/proto/compat"
 	"llmos/proto/ctxtime"
 	"llmos/proto/fault"
@@ -88,18 +89,18 @@ var errSessionClosed = errors.New("the server closed the session")
 func (s *sessionManager) run(ctx context.Context) error {
 	defer s.conns.CloseAll()
 	s.supervisor.waitForAdoption(ctx)
-	delay := minReconnectDelay
+	retry := backoff.New(minReconnectDelay, maxReconnectDelay)
 	for ctx.Err() == nil {
 		wasStable, err := s.tryAllServers(ctx)
 		if err != nil {
 			return err
 		}
 		if wasStable {
-			delay = minReconnectDelay
+			retry.Reset()
 		}
+		delay := retry.Next()
 		jittered := delay/2 + rand.N(max(delay, s.reconnectJitter))
 		_ = ctxtime.Sleep(ctx, jittered)
-		delay = min(2*delay, maxReconnectDelay)
 	}
 	return nil
 }

@@ -3,6 +3,7 @@ package fsm
 import (
 	"time"
 
+	"llmos/proto/backoff"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -28,7 +29,7 @@ func (a *applier) setRetryBackoff(job *pb.Job, ended *pb.Attempt) {
 	}
 	job.Fruitless, job.RetryMs = a.attemptsWithoutProgress(job, ended), 0
 	if n := job.Fruitless - 2; n >= 0 {
-		job.RetryMs = a.txn.TimeMS() + min(minRetryDelayMS<<min(n, 20), maxRetryDelayMS)
+		job.RetryMs = a.txn.TimeMS() + backoff.Delay(minRetryDelayMS, maxRetryDelayMS, int(n))
 	}
 }
 

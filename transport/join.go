@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"time"
 
+	"llmos/proto/backoff"
 	"llmos/proto/compat"
 	"llmos/proto/ctxtime"
 	"llmos/proto/fault"
@@ -109,7 +110,7 @@ func (j *joiner) prepareRequest() (err error) {
 // run tries all addresses in rounds until a server admits the member, a server returns a permanent
 // error or ctx is done. It gives up after maxJoinDialRounds if no server has responded.
 func (j *joiner) run(ctx context.Context) (*JoinResult, error) {
-	delay := minJoinRetryDelay
+	retry := backoff.New(minJoinRetryDelay, maxJoinRetryDelay)
 	var all joinErrors
 	for round := 1; ; round++ {
 		joined, errs := j.tryAllServers(ctx)
@@ -123,10 +124,9 @@ func (j *joiner) run(ctx context.Context) (*JoinResult, error) {
 		if all.permanent != nil || (all.transient == nil && round >= maxJoinDialRounds) {
 			return nil, all.summaryError(ctx, j)
 		}
-		if ctxtime.Sleep(ctx, delay) != nil {
+		if ctxtime.Sleep(ctx, retry.Next()) != nil {
 			return nil, all.summaryError(ctx, j)
 		}
-		delay = min(2*delay, maxJoinRetryDelay)
 	}
 }
 

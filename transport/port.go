@@ -15,6 +15,7 @@ import (
 	"syscall"
 	"time"
 
+	"llmos/proto/backoff"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 )
@@ -163,11 +164,11 @@ func (p *Port) updateOfferedProtocols() {
 // Serve accepts connections until Close is called and then returns nil. Accept errors, such as too
 // many open files, are logged and retried with backoff.
 func (p *Port) Serve() error {
-	delay := minAcceptDelay
+	retry := backoff.New(minAcceptDelay, maxAcceptDelay)
 	for {
 		raw, err := p.accept()
 		if err == nil {
-			delay = minAcceptDelay
+			retry.Reset()
 			p.admitConn(raw)
 			continue
 		}
@@ -179,13 +180,13 @@ func (p *Port) Serve() error {
 		if errors.Is(err, net.ErrClosed) {
 			return fmt.Errorf("accept on %s: %w", p.tcp.Addr(), err)
 		}
+		delay := retry.Next()
 		p.log.Warn("failed to accept a connection; retrying", "error", err, "wait", delay)
 		select {
 		case <-p.closed:
 			return nil
 		case <-time.After(delay):
 		}
-		delay = min(2*delay, maxAcceptDelay)
 	}
 }
 

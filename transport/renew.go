@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"llmos/proto/backoff"
 	"llmos/proto/ctxtime"
 	pb "llmos/proto/llmos/v1"
 )
@@ -131,10 +132,11 @@ func (r *certRenewer) timeUntilDue() time.Duration {
 
 // nextRetryDelay returns the backoff delay that follows delay.
 func (r *certRenewer) nextRetryDelay(delay time.Duration) time.Duration {
+	initial, limit := r.minRetryDelay, maxRenewRetryDelay
 	if r.isExpired() {
-		return min(max(2*delay, min(minExpiredRetryDelay, r.minRetryDelay)), maxExpiredRetryDelay)
+		initial, limit = min(initial, minExpiredRetryDelay), maxExpiredRetryDelay
 	}
-	return min(max(2*delay, r.minRetryDelay), maxRenewRetryDelay)
+	return min(max(backoff.Delay(delay, limit, 1), initial), limit)
 }
 
 func (r *certRenewer) isExpired() bool { return !r.now().Before(r.creds.NotAfter()) }

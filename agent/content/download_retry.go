@@ -13,6 +13,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"llmos/proto/backoff"
 	"llmos/proto/ctxtime"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
@@ -77,7 +78,7 @@ func (r *retrier) run(ctx context.Context, attempt func() (progressed bool, err 
 		if failures >= maxDownloadAttempts {
 			return fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "the download made no progress in %d attempts: %s", failures, fault.From(err).Fault.Message).Hint("run the command again later")
 		}
-		delay := min(firstRetryDelay<<(failures-1), maxRetryDelay)
+		delay := backoff.Delay(firstRetryDelay, maxRetryDelay, failures-1)
 		delay -= rand.N(delay / 4) // Parallel requests should not retry at the same time.
 		retryable, _ := errors.AsType[retryableError](err)
 		if err := r.sleep(ctx, max(delay, min(retryable.retryAfter, maxRetryAfter))); err != nil {

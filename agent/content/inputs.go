@@ -14,6 +14,7 @@ import (
 
 	"llmos/agent/checkpoint"
 	"llmos/agent/exec/starterror"
+	"llmos/proto/backoff"
 	"llmos/proto/ctxtime"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/taskconventions"
@@ -76,7 +77,8 @@ func (mgr *Manager) stageInputWithRetry(ctx context.Context, in *pb.AssignedInpu
 	defer mgr.pinDigest(d)()
 	deadline := mgr.now().Add(inputFetchTimeout)
 	damaged := false
-	for wait := minStageRetryDelay; ; wait = min(2*wait, maxInputRetryDelay) {
+	retry := backoff.New(minStageRetryDelay, maxInputRetryDelay)
+	for {
 		if err = mgr.stageInputOnce(ctx, in, d, dir, uid, gid); err == nil {
 			return nil
 		}
@@ -92,7 +94,7 @@ func (mgr *Manager) stageInputWithRetry(ctx context.Context, in *pb.AssignedInpu
 		if mgr.now().After(deadline) {
 			return starterror.Wrap(starterror.ContentPeers, false, fmt.Errorf("cannot fetch input %s, because the nodes that store it are unreachable: %w", in.GetName(), err))
 		}
-		_ = ctxtime.Sleep(ctx, wait)
+		_ = ctxtime.Sleep(ctx, retry.Next())
 	}
 }
 

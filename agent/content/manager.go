@@ -16,6 +16,7 @@ import (
 
 	"llmos/agent/checkpoint"
 	"llmos/agent/taskenv"
+	"llmos/proto/backoff"
 	pb "llmos/proto/llmos/v1"
 	"llmos/transport"
 	"llmos/transport/chunk"
@@ -76,10 +77,10 @@ type Manager struct {
 	wakeFlush     chan struct{}                      // signaled when there may be checkpoints to flush to disk
 }
 
-// fetchBackoff holds the next retry time and the current delay of a failed fetch.
+// fetchBackoff holds the next retry time and the number of consecutive failures of a fetch.
 type fetchBackoff struct {
-	until time.Time
-	delay time.Duration
+	until    time.Time
+	failures int
 }
 
 // NewManager opens the store and queues reports for its content, because the previous agent process
@@ -306,8 +307,8 @@ func (mgr *Manager) fetchMissingHoldings(ctx context.Context) (next time.Time) {
 			mgr.mu.Unlock()
 			continue
 		}
-		wait.delay = min(max(2*wait.delay, minFetchRetryDelay), maxFetchRetryDelay)
-		wait.until = mgr.now().Add(wait.delay)
+		wait.until = mgr.now().Add(backoff.Delay(minFetchRetryDelay, maxFetchRetryDelay, wait.failures))
+		wait.failures++
 		mgr.mu.Lock()
 		mgr.retry[d] = wait
 		mgr.mu.Unlock()

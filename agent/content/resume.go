@@ -12,6 +12,7 @@ import (
 
 	"llmos/agent/checkpoint"
 	"llmos/agent/exec/starterror"
+	"llmos/proto/backoff"
 	"llmos/proto/ctxtime"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
@@ -130,7 +131,8 @@ func (mgr *Manager) useResumePart(ctx context.Context, part *resumePart, use fun
 		part.releases = append(part.releases, release)
 	}
 	deadline := mgr.now().Add(resumeFetchTimeout)
-	for wait := minStageRetryDelay; ; wait = min(2*wait, maxResumeRetryDelay) {
+	retry := backoff.New(minStageRetryDelay, maxResumeRetryDelay)
+	for {
 		err := mgr.useOrFetch(ctx, part, use)
 		if _, definite := errors.AsType[*NoIntactCopyError](err); err == nil || definite || ctx.Err() != nil || errors.Is(err, checkpoint.ErrNoSpace) {
 			return err
@@ -139,7 +141,7 @@ func (mgr *Manager) useResumePart(ctx context.Context, part *resumePart, use fun
 			return starterror.Wrap(starterror.Node, false, fmt.Errorf("cannot fetch or read the checkpoint at step %d of rank %d; "+
 				"the next attempt will retry the same step: %w", c.GetStep(), c.GetRank(), err))
 		}
-		if err := ctxtime.Sleep(ctx, wait); err != nil {
+		if err := ctxtime.Sleep(ctx, retry.Next()); err != nil {
 			return err
 		}
 	}

@@ -17,6 +17,7 @@ import (
 
 	"llmos/agent/checkpoint"
 	"llmos/agent/taskfs"
+	"llmos/proto/backoff"
 	"llmos/proto/ctxtime"
 	pb "llmos/proto/llmos/v1"
 	"llmos/transport/chunk"
@@ -115,8 +116,9 @@ func (s *sharedDir) restoreOnce(ctx context.Context, restore func() error) error
 		}
 		return s.touch(s.attempt + "+" + restoredName)
 	}
-	for wait := restorePollInterval; isMissing(s.root, s.pathOf(s.attempt+"+"+restoredName)); wait = min(2*wait, time.Second) {
-		if err := ctxtime.Sleep(ctx, wait); err != nil { // if the restore fails, the attempt ends
+	retry := backoff.New(restorePollInterval, time.Second)
+	for isMissing(s.root, s.pathOf(s.attempt+"+"+restoredName)) {
+		if err := ctxtime.Sleep(ctx, retry.Next()); err != nil { // if the restore fails, the attempt ends
 			return err
 		}
 		_ = s.touch(s.marker) // also expires the directory in the cache of a network file system

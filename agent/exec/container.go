@@ -15,6 +15,7 @@ import (
 	"llmos/agent/exec/docker"
 	"llmos/agent/exec/procfs"
 	"llmos/agent/exec/stop"
+	"llmos/proto/backoff"
 	"llmos/proto/taskconventions"
 )
 
@@ -248,7 +249,8 @@ func (t *containerTask) reattach() *docker.Stream {
 		return nil
 	case <-time.After(exitSettleDelay):
 	}
-	for delay := minRuntimeRetryDelay; ; delay = min(2*delay, maxRuntimeRetryDelay) {
+	retry := backoff.New(minRuntimeRetryDelay, maxRuntimeRetryDelay)
+	for {
 		ctx, cancel := context.WithTimeout(context.Background(), runtimeCallTimeout)
 		c, err := t.client.Inspect(ctx, t.id)
 		if docker.IsNotFound(err) || err == nil && !c.State.Running {
@@ -267,7 +269,7 @@ func (t *containerTask) reattach() *docker.Stream {
 		select {
 		case <-t.exited:
 			return nil
-		case <-time.After(delay):
+		case <-time.After(retry.Next()):
 		}
 	}
 }
@@ -301,12 +303,12 @@ func (t *containerTask) supervise(o stopCause) stopCause {
 			graceExpired = s.startGracefulStop(t.exited, t.listProcesses, t.signalProcess)
 		}
 	}
-	killing, retry := false, 100*time.Millisecond
+	killing := false
+	retry := backoff.New(100*time.Millisecond, maxRuntimeRetryDelay)
 	for {
 		if killing {
 			go t.signalInit(unix.SIGKILL) // repeated with backoff, in case the runtime does not respond
-			again = time.After(retry)
-			retry = min(2*retry, maxRuntimeRetryDelay)
+			again = time.After(retry.Next())
 		}
 		select {
 		case <-t.exited:

@@ -12,6 +12,7 @@ import (
 	"llmos/agent/exec/container"
 	"llmos/agent/exec/docker"
 	"llmos/agent/exec/starterror"
+	"llmos/proto/backoff"
 )
 
 // This file handles outages of the container runtime and the registry. Before the container starts,
@@ -161,7 +162,8 @@ func (t *containerTask) awaitExit() {
 		return
 	}
 	unwritten := 0
-	for delay := minRuntimeRetryDelay; ; delay = min(2*delay, maxRuntimeRetryDelay) {
+	retry := backoff.New(minRuntimeRetryDelay, maxRuntimeRetryDelay)
+	for {
 		code, err := t.waitExitCode()
 		switch {
 		case err == nil && (code >= 0 || unwritten == maxExitCodeRetries):
@@ -180,7 +182,7 @@ func (t *containerTask) awaitExit() {
 				description: fmt.Sprintf("the container runtime on node %s is not responding, so the task's exit status is unknown", t.shim.spec.NodeName)}
 			return
 		}
-		time.Sleep(delay)
+		time.Sleep(retry.Next())
 	}
 }
 

@@ -12,6 +12,7 @@ import (
 	"llmos/agent/exec/cgroup"
 	"llmos/agent/exec/procfs"
 	"llmos/agent/exec/stop"
+	"llmos/proto/backoff"
 )
 
 // processTree tracks the processes of a task that the shim forked. The shim is the subreaper, so
@@ -118,8 +119,8 @@ func (t *processTree) kill() {
 // first process as identified by id, and processes whose environment names the task directory. It
 // reports whether all of the processes exited before the deadline.
 func killOrphanProcesses(dir string, id *TaskIdentity, group *cgroup.Group, deadline time.Time) bool {
-	const pauseMin, pauseMax = 2 * time.Millisecond, 200 * time.Millisecond
-	for delay := pauseMin; ; delay = min(2*delay, pauseMax) {
+	retry := backoff.New(2*time.Millisecond, 200*time.Millisecond)
+	for {
 		left := len(group.PIDs())
 		if left > 0 {
 			group.Kill()
@@ -135,7 +136,7 @@ func killOrphanProcesses(dir string, id *TaskIdentity, group *cgroup.Group, dead
 		if time.Now().After(deadline) {
 			return false
 		}
-		time.Sleep(delay)
+		time.Sleep(retry.Next())
 	}
 }
 

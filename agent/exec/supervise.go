@@ -11,6 +11,7 @@ import (
 	"llmos/agent/exec/procfs"
 	"llmos/agent/exec/stop"
 	"llmos/agent/taskfs"
+	"llmos/proto/backoff"
 	"llmos/proto/taskconventions"
 )
 
@@ -114,7 +115,7 @@ func (s *shim) exitBeforeStart(o stopCause, startErr *startError) Exit {
 // progress. A graceful stop kills all processes when the grace period ends. An accepted request is
 // completed even if the agent exits.
 func (s *shim) supervise() (o stopCause) {
-	const retryMin, retryMax = 2 * time.Millisecond, time.Second
+	const minKillInterval, maxKillInterval = 2 * time.Millisecond, time.Second
 	var again <-chan time.Time
 	var graceExpired <-chan struct{} // nil until a graceful stop begins
 	done := make(chan struct{})
@@ -124,7 +125,8 @@ func (s *shim) supervise() (o stopCause) {
 			graceExpired = s.startGracefulStop(done, s.tree.listProcesses, signalProcess)
 		}
 	}
-	ended, killing, retry := false, false, retryMin
+	var ended, killing bool
+	kills := 0
 	for {
 		nowEnded, empty := s.tree.reapChildren()
 		if empty {
@@ -134,11 +136,11 @@ func (s *shim) supervise() (o stopCause) {
 			ended, killing = true, killing || graceExpired == nil
 		}
 		if killing {
-			first := retry == retryMin // later passes could mistake orphans of exec commands for leftovers
+			first := kills == 0 // later passes could mistake orphans of exec commands for leftovers
 			o.hadLeftovers = o.hadLeftovers || ended && first && len(s.tree.listProcesses(unix.SIGKILL)) > 0
 			s.tree.kill()
-			again = time.After(retry)
-			retry = min(2*retry, retryMax)
+			again = time.After(backoff.Delay(minKillInterval, maxKillInterval, kills))
+			kills++
 		}
 		select {
 		case <-s.sigchld:

@@ -12,6 +12,7 @@ import (
 
 	"llmos/agent/exec"
 	"llmos/agent/exec/tasklog"
+	"llmos/proto/backoff"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -33,9 +34,9 @@ const (
 // logCursor tracks the replication of one log to one replica. The fields after pollInterval are
 // accessed only by the sender's goroutine.
 type logCursor struct {
-	log          taskLog
-	nextPoll     time.Time     // when to check the log for new output
-	pollInterval time.Duration // current backoff between polls
+	log      taskLog
+	nextPoll time.Time // when to check the log for new output
+	polls    int       // polls since the backoff was reset
 
 	reader      *tasklog.Reader // if nil, it is opened at ackedOffset on the next read
 	ackedOffset int64           // assumed end of the replica's copy; the replica's response corrects it
@@ -92,7 +93,8 @@ func (s *replicaSender) pollAfter(taskID string, wait time.Duration) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if g := s.cursors[taskID]; g != nil {
-		g.nextPoll, g.pollInterval = time.Now().Add(wait), 0
+		g.nextPoll = time.Now().Add(wait)
+		g.polls = 0
 		s.wakeUp()
 	}
 }
@@ -198,11 +200,12 @@ func (s *replicaSender) sendBatch(ctx context.Context, due []*logCursor) (sent i
 func (s *replicaSender) scheduleNextPoll(g *logCursor, grew bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	g.pollInterval = min(max(2*g.pollInterval, s.shipper.pollInterval), maxPollBackoffFactor*s.shipper.pollInterval)
 	if grew {
-		g.pollInterval = s.shipper.pollInterval
+		g.polls = 0
 	}
-	g.nextPoll = time.Now().Add(g.pollInterval)
+	interval := s.shipper.pollInterval
+	g.nextPoll = time.Now().Add(backoff.Delay(interval, maxPollBackoffFactor*interval, g.polls))
+	g.polls++
 }
 
 // handleAck processes the end offset that the replica returned for piece p. If the offset is
@@ -237,8 +240,9 @@ func (s *replicaSender) backOffAfterError(ctx context.Context, due []*logCursor,
 		g.nextPoll = time.Time{}
 		s.mu.Unlock()
 	}
-	wait := min(minShipRetryDelay<<min(s.failures, 10), maxShipRetryDelay)
-	if s.failures++; s.failures == 3 {
+	wait := backoff.Delay(minShipRetryDelay, maxShipRetryDelay, s.failures)
+	s.failures++
+	if s.failures == 3 {
 		s.shipper.log.Warn("log replication is delayed, because sending to the replica store keeps failing", "keeper", s.name, "error", err)
 	}
 	sleepOrWake(ctx, wait, nil)

@@ -17,21 +17,23 @@ func Delay[T ~int | ~int64](initial, limit T, n int) T {
 	return min(delay, limit)
 }
 
-// A Backoff produces the delays of one retry loop: Initial, twice that, and so on up to Max.
+// A Backoff produces the delays of one retry loop.
 type Backoff struct {
-	Initial, Max time.Duration
-
-	retries int
+	initial, limit time.Duration
+	retries        int
 }
+
+// New returns a Backoff whose delays start at initial and double up to limit.
+func New(initial, limit time.Duration) Backoff { return Backoff{initial: initial, limit: limit} }
 
 // Next returns the delay before the next retry.
 func (b *Backoff) Next() time.Duration {
-	delay := Delay(b.Initial, b.Max, b.retries)
-	if delay < b.Max {
+	delay := Delay(b.initial, b.limit, b.retries)
+	if delay < b.limit {
 		b.retries++
 	}
 	return delay
 }
 
-// Reset makes Next start again from Initial.
+// Reset makes Next start again from the initial delay.
 func (b *Backoff) Reset() { b.retries = 0 }

@@ -29,7 +29,7 @@ func TestDelayDoublesUpToLimitWithoutOverflow(t *testing.T) {
 }
 
 func TestBackoffRestartsAfterReset(t *testing.T) {
-	b := Backoff{Initial: 2, Max: 5}
+	b := New(2, 5)
 	got := []time.Duration{b.Next(), b.Next(), b.Next(), b.Next()}
 	b.Reset()
 	got = append(got, b.Next())

@@ -7,6 +7,7 @@ import (
 	mathrand "math/rand/v2"
 	"time"
 
+	"llmos/proto/backoff"
 	"llmos/proto/ctxtime"
 )
 
@@ -76,9 +77,6 @@ func newRequestID() string {
 // backoff returns the delay after n failed rounds, for n >= 1. The delay is exponential, capped and
 // jittered.
 func (o *options) backoff(n int) time.Duration {
-	d := maxBackoff
-	if n < 8 {
-		d = min(maxBackoff, initialBackoff<<(n-1))
-	}
+	d := backoff.Delay(initialBackoff, maxBackoff, n-1)
 	return time.Duration(float64(d) * (minJitterFraction + (1-minJitterFraction)*o.jitter()))
 }

@@ -16,6 +16,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/reflect/protoregistry"
 
+	"llmos/proto/backoff"
 	"llmos/proto/compat"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
@@ -37,13 +38,15 @@ type leaderCall struct {
 func (i *authInterceptor) runOnLeader(ctx context.Context, c callInfo, write bool, p leaderCall) error {
 	timeout := time.NewTimer(i.leaderTimeout)
 	defer timeout.Stop()
-	for wait := leaderPollInterval; ; {
+	overloads := 0
+	for {
 		requested, _, _ := i.b.Leader()
 		sent, err := i.tryOnLeader(ctx, c, write, p)
 		if err == nil || sent || c.forwarded || !isSafeToRetry(err) {
 			return err
 		}
 		now := requested // a dying leader returns UNAVAILABLE; retry as soon as the leader changes
+		wait := backoff.Delay(leaderPollInterval, maxLeaderPollInterval, overloads)
 		for rest := wait; rest > 0 && now == requested; rest -= leaderPollInterval {
 			select {
 			case <-time.After(leaderPollInterval):
@@ -57,9 +60,9 @@ func (i *authInterceptor) runOnLeader(ctx context.Context, c callInfo, write boo
 			now, _, _ = i.b.Leader()
 		}
 		if now != requested {
-			wait = leaderPollInterval
+			overloads = 0
 		} else if fault.Kind(err) == pb.ErrorKind_ERROR_KIND_UNAVAILABLE {
-			wait = min(2*wait, maxLeaderPollInterval) // back off, as the leader may be overloaded
+			overloads++ // back off, as the leader may be overloaded
 		}
 	}
 }

@@ -10,6 +10,7 @@ import (
 
 	"google.golang.org/grpc"
 
+	"llmos/proto/backoff"
 	"llmos/proto/ctxtime"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
@@ -37,7 +38,8 @@ type taskLogReader struct {
 // incomplete, or "".
 func (t *taskLogReader) followUntilEnd(ctx context.Context) string {
 	end := t.taskEndedChan(ctx)
-	wait, tries := initialAgentBackoff, 0
+	retry := backoff.New(initialAgentBackoff, maxAgentBackoff)
+	tries := 0
 	for {
 		before, taskEnded := t.chunkCount.Load(), isClosed(end)
 		err := t.readFromOwnNode(ctx, end, true)
@@ -49,18 +51,19 @@ func (t *taskLogReader) followUntilEnd(ctx context.Context) string {
 			return ""
 		}
 		if t.chunkCount.Load() != before {
-			wait, tries = initialAgentBackoff, 0
+			retry.Reset()
+			tries = 0
 		}
 		if taskEnded {
 			if err == nil {
 				return ""
 			}
-			if tries++; tries > maxAgentRetries || t.isPermanentError(err) {
+			tries++
+			if tries > maxAgentRetries || t.isPermanentError(err) {
 				return t.reportIncomplete(copied, err)
 			}
 		}
-		_ = ctxtime.Sleep(ctx, wait)
-		wait = min(2*wait, maxAgentBackoff)
+		_ = ctxtime.Sleep(ctx, retry.Next())
 	}
 }
 

@@ -21,6 +21,7 @@ import (
 	"time"
 
 	"llmos/fsm/state"
+	"llmos/proto/backoff"
 	"llmos/proto/compat"
 	pb "llmos/proto/llmos/v1"
 
@@ -356,7 +357,7 @@ const (
 func (s *proposalSlot) finish(ev ProposalDone, now time.Duration) bool {
 	s.inflightID = 0
 	if ev.Err != nil {
-		s.retryAt = now + min(maxRetryDelay, minRetryDelay<<min(s.failures, 10))
+		s.retryAt = now + backoff.Delay(minRetryDelay, maxRetryDelay, s.failures)
 		s.failures++
 		return false
 	}

@@ -6,6 +6,7 @@ import (
 
 	"llmos/fsm/access"
 	"llmos/fsm/state"
+	"llmos/proto/backoff"
 	"llmos/proto/compat"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/scheduler"
@@ -372,7 +373,7 @@ func (c *Controller) handlePlanResults(results []*pb.Result) {
 			ref.count++
 			ref.reason = g.Fault.Message
 			if ref.count > rejectionsBeforeBackoff {
-				ref.until = c.now + min(maxPlacementBackoff, minPlacementBackoff<<min(ref.count-rejectionsBeforeBackoff-1, 10))
+				ref.until = c.now + backoff.Delay(minPlacementBackoff, maxPlacementBackoff, ref.count-rejectionsBeforeBackoff-1)
 			}
 		}
 		if r.GetFault() != nil {

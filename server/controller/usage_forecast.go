@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"llmos/proto/backoff"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/usageforecast"
 )
@@ -163,7 +164,7 @@ func (c *Controller) memoryEvictionBackoffMS(e *jobEntry) int64 {
 		if c.st.Attempt(e.job.Id, epoch).GetEviction() != pb.EvictionKind_EVICTION_KIND_FORECAST {
 			break
 		}
-		minimum = min(maxMemoryEvictionBackoffMS, max(minMemoryEvictionBackoffMS, 2*minimum))
+		minimum = backoff.Delay(minMemoryEvictionBackoffMS, maxMemoryEvictionBackoffMS, int(e.job.Epoch-1-epoch))
 	}
 	return minimum
 }

@@ -4,6 +4,8 @@ import (
 	"context"
 	"sync"
 	"time"
+
+	"llmos/proto/backoff"
 )
 
 // This file polls the replicas' model lists in the background, so that a service holds the name of an
@@ -11,8 +13,8 @@ import (
 
 const (
 	modelPollInterval = time.Second
-	// maxModelPollBackoff limits how often the interval doubles for a replica that returns no model list.
-	maxModelPollBackoff = 6
+	// maxModelPollInterval limits the backoff for a replica that returns no model list.
+	maxModelPollInterval = 64 * modelPollInterval
 )
 
 // pollModelListsSoon starts the polls that are due before the next tick.
@@ -75,7 +77,7 @@ func (s *service) startModelPoll(now time.Time) (due []*replica) {
 		}
 		interval := modelPollInterval
 		if r.models.list == nil {
-			interval <<= min(r.models.failures, maxModelPollBackoff)
+			interval = backoff.Delay(modelPollInterval, maxModelPollInterval, r.models.failures)
 		}
 		if now.Sub(r.models.polledAt) >= interval {
 			r.models.polledAt = now

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"llmos/proto/backoff"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -67,7 +68,7 @@ func (p *reconcilePass) crashHistoryFor(revision uint64) crashHistory {
 
 // crashBackoff returns the replacement delay after streak consecutive exits.
 func crashBackoff(streak int) time.Duration {
-	return min(minCrashBackoff<<min(max(streak-1, 0), 10), maxCrashBackoff)
+	return backoff.Delay(minCrashBackoff, maxCrashBackoff, streak-1)
 }
 
 // backoffJustExpired reports whether the newest exit is recent enough to be the reason for a start:

@@ -18,6 +18,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"llmos/fsm/state"
+	"llmos/proto/backoff"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 )
@@ -87,7 +88,8 @@ func Run(ctx context.Context, c Cluster) {
 			if r.err == nil {
 				delete(byKey, r.key)
 			} else {
-				p.failures, p.retryAt = p.failures+1, time.Now().Add(min(minRetryDelay<<min(p.failures, 10), maxRetryDelay))
+				p.retryAt = time.Now().Add(backoff.Delay(minRetryDelay, maxRetryDelay, p.failures))
+				p.failures++
 			}
 			continue
 		case <-tick.C:

@@ -13,6 +13,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
+	"llmos/proto/backoff"
 	"llmos/proto/compat"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
@@ -190,7 +191,8 @@ func (ah *apiHandler) streamWithResume(ctx context.Context, a *apiRequest, f *st
 		}
 		seen = n
 	}
-	wait, lastMessageAt := minResumeDelay, time.Now()
+	retry := backoff.New(minResumeDelay, maxResumeDelay)
+	lastMessageAt := time.Now()
 	for {
 		err := ah.services.CallServerStream(ctx, a.route.fullMethod, func(m proto.Message) error {
 			err := a.populateMessage(m)
@@ -211,13 +213,13 @@ func (ah *apiHandler) streamWithResume(ctx context.Context, a *apiRequest, f *st
 				seen = m.ProtoReflect().Get(index).Uint()
 				id = strconv.FormatUint(seen, 10)
 			}
-			wait, lastMessageAt = minResumeDelay, time.Now()
+			retry.Reset()
+			lastMessageAt = time.Now()
 			return f.writeMessage(id, body)
 		})
-		if after == nil || !isTransient(err) || time.Since(lastMessageAt) > resumeTimeout || !ah.sleepUnlessStopping(ctx, wait) {
+		if after == nil || !isTransient(err) || time.Since(lastMessageAt) > resumeTimeout || !ah.sleepUnlessStopping(ctx, retry.Next()) {
 			return err
 		}
-		wait = min(2*wait, maxResumeDelay)
 	}
 }
 

@@ -13,6 +13,7 @@ import (
 
 	"github.com/hashicorp/memberlist"
 
+	"llmos/proto/backoff"
 	pb "llmos/proto/llmos/v1"
 	"llmos/transport"
 )
@@ -61,7 +62,7 @@ func (t *portTransport) startReaders() {
 func (t *portTransport) readPackets() {
 	defer t.readers.Done()
 	buf := make([]byte, packetBufferBytes)
-	delay := minReadRetryDelay
+	retry := backoff.New(minReadRetryDelay, maxReadRetryDelay)
 	for {
 		n, from, err := t.udp.ReadFrom(buf)
 		now := time.Now()
@@ -73,12 +74,11 @@ func (t *portTransport) readPackets() {
 			select {
 			case <-t.done:
 				return
-			case <-time.After(delay):
+			case <-time.After(retry.Next()):
 			}
-			delay = min(2*delay, maxReadRetryDelay)
 			continue
 		}
-		delay = minReadRetryDelay
+		retry.Reset()
 		if n == 0 {
 			continue
 		}

@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"llmos/proto/backoff"
 	"llmos/proto/ctxtime"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
@@ -119,7 +120,8 @@ func (ss *sourceSet) startWorker(s Source) {
 	ss.wg.Go(func() {
 		defer cancel()
 		corrupt, notFound := 0, 0
-		for wait := minRetryDelay; ; wait = min(2*wait, maxRetryDelay) {
+		retry := backoff.New(minRetryDelay, maxRetryDelay)
+		for {
 			moved, err := ss.fetch.downloadFrom(ctx, worker)
 			worker.connected.Store(false)
 			if ctx.Err() != nil {
@@ -137,9 +139,9 @@ func (ss *sourceSet) startWorker(s Source) {
 			ss.fetch.swarm.Log.Debug("failed to fetch from a source node", "content", ss.fetch.digest, "node", s.NodeID, "for_good", done, "error", err)
 			ss.fetch.wake.broadcast()
 			if moved {
-				wait = minRetryDelay
+				retry.Reset()
 			}
-			if done || ctxtime.Sleep(ctx, wait) != nil {
+			if done || ctxtime.Sleep(ctx, retry.Next()) != nil {
 				return
 			}
 		}

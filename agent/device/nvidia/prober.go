@@ -16,6 +16,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"llmos/agent/device"
+	"llmos/proto/backoff"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -53,9 +54,9 @@ type nvmlProber struct {
 	killedChild    *nvmlChild // killed child that may still be stuck in the driver
 	lastRequestID  uint64     // ID of the most recent request
 	nextStart      time.Time  // earliest time to start a child; zero means immediately
-	backoff        time.Duration
-	noDriver       bool // whether the last child found no driver
-	foundDevices   bool // whether devices were ever found; if so, a missing driver is an error
+	failures       int        // consecutive failures of the child
+	noDriver       bool       // whether the last child found no driver
+	foundDevices   bool       // whether devices were ever found; if so, a missing driver is an error
 	lastErr        error
 	lastSetupError string                  // last driver setup error, to avoid logging duplicates
 	knownGPUs      map[string][]*pb.Device // last listed devices, by GPU UUID
@@ -123,7 +124,8 @@ func (n *nvmlProber) Probe(ctx context.Context) ([]*pb.Device, error) {
 	if n.noDriver || !n.foundDevices {
 		n.log.Info("NVML initialized", "driver", a.Driver, "devices", len(a.Devices))
 	}
-	n.noDriver, n.backoff = false, 0
+	n.noDriver = false
+	n.failures = 0
 	n.memoryNodes.Store(&a.MemoryNodes)
 	n.migSlices.update(a.Devices)
 	n.foundDevices = n.foundDevices || len(a.Devices) > 0
@@ -332,8 +334,10 @@ func (n *nvmlProber) callChild(ctx context.Context, q childRequest, timeout time
 // stopChildAndBackOff kills the child, increases the restart delay and returns err.
 func (n *nvmlProber) stopChildAndBackOff(err error) error {
 	n.stopChild()
-	n.backoff = min(max(2*n.backoff, n.minRestartDelay), maxRestartDelay)
-	n.nextStart, n.noDriver, n.lastErr = n.now().Add(n.backoff), false, err
+	n.nextStart = n.now().Add(backoff.Delay(n.minRestartDelay, maxRestartDelay, n.failures))
+	n.failures++
+	n.noDriver = false
+	n.lastErr = err
 	return err
 }
 

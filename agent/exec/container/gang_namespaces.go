@@ -15,6 +15,7 @@ import (
 
 	"llmos/agent/exec/docker"
 	"llmos/agent/exec/starterror"
+	"llmos/proto/backoff"
 	"llmos/proto/ctxtime"
 )
 
@@ -119,7 +120,7 @@ func WaitBeforeRetry(ctx context.Context, tries int) bool {
 	select {
 	case <-ctx.Done():
 		return false
-	case <-time.After(min(maxGangRetryDelay, pauseRetryInterval<<tries)):
+	case <-time.After(backoff.Delay(pauseRetryInterval, maxGangRetryDelay, tries)):
 		return true
 	}
 }

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"llmos/agent/exec/starterror"
+	"llmos/proto/backoff"
 	"llmos/proto/ctxtime"
 )
 
@@ -124,16 +125,16 @@ func (m *DaemonMonitor) Close() {
 func (m *DaemonMonitor) reconnectLoop(ctx context.Context) {
 	defer close(m.done)
 	m.mu.Lock()
-	gone, delay := m.disconnected, minReconnectDelay
+	gone := m.disconnected
+	retry := backoff.New(minReconnectDelay, maxReconnectDelay)
 	m.mu.Unlock()
 	for ctx.Err() == nil {
 		if gone != nil {
 			<-gone
 			m.setConnState(nil, time.Now())
-			delay = minReconnectDelay
+			retry.Reset()
 		}
-		_ = ctxtime.Sleep(ctx, delay)
-		delay = min(2*delay, maxReconnectDelay)
+		_ = ctxtime.Sleep(ctx, retry.Next())
 		next, err := m.client.WatchDisconnect(ctx)
 		if gone = next; err == nil {
 			m.setConnState(gone, time.Time{})

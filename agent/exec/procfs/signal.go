@@ -5,6 +5,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"llmos/proto/backoff"
 )
 
 // KillIf sends SIGKILL to process pid if check returns true. See SignalIf.
@@ -91,10 +93,10 @@ func pidfdHasExited(fd uintptr) bool {
 
 // pollForExit polls /proc until process pid exits. It is the fallback when pidfds are unavailable.
 func pollForExit(pid int) {
-	const minDelay, maxDelay = 2 * time.Millisecond, 100 * time.Millisecond
 	first, err := ReadStat(pid)
-	for delay := minDelay; err == nil && hasLiveThreads(pid, first.StartTicks); delay = min(2*delay, maxDelay) {
-		time.Sleep(delay)
+	retry := backoff.New(2*time.Millisecond, 100*time.Millisecond)
+	for err == nil && hasLiveThreads(pid, first.StartTicks) {
+		time.Sleep(retry.Next())
 	}
 }
 

@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"llmos/proto/backoff"
 	"llmos/proto/ctxtime"
 )
 
@@ -21,7 +22,8 @@ const (
 // also calls onWait with a timeout of 0 before returning.
 func Retry(ctx context.Context, timeout time.Duration, onWait func(v Class, timeout time.Duration), attempt func() error) error {
 	start, waited := time.Now(), false
-	for delay := minRetryDelay; ; delay = min(2*delay, maxRetryDelay) {
+	retry := backoff.New(minRetryDelay, maxRetryDelay)
+	for {
 		err := attempt()
 		v := Classify(err)
 		limit := v.RetryTimeout()
@@ -36,6 +38,6 @@ func Retry(ctx context.Context, timeout time.Duration, onWait func(v Class, time
 		}
 		waited = true
 		onWait(v, limit)
-		_ = ctxtime.Sleep(ctx, delay)
+		_ = ctxtime.Sleep(ctx, retry.Next())
 	}
 }

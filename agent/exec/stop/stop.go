@@ -10,6 +10,7 @@ import (
 
 	"llmos/agent/exec/procfs"
 	"llmos/agent/taskfs"
+	"llmos/proto/backoff"
 )
 
 // Polling intervals, timeouts and limits for stopping a task.
@@ -104,7 +105,8 @@ func (s *stopper) run(done, checkpointIdle <-chan struct{}, grace time.Duration)
 		return
 	}
 	deadline := time.After(grace)
-	for pause, expired := minPollInterval, false; ; {
+	idlePolls := 0
+	for expired := false; ; {
 		start, roots := time.Now(), s.list()
 		select {
 		case <-done: // after a slow scan, roots may belong to the next task of a reused shim
@@ -119,9 +121,11 @@ func (s *stopper) run(done, checkpointIdle <-chan struct{}, grace time.Duration)
 		if !left {
 			return
 		}
-		if pause = min(2*pause, maxPollInterval); progressed {
-			pause = minPollInterval
+		idlePolls++
+		if progressed {
+			idlePolls = 0
 		}
+		pause := backoff.Delay(minPollInterval, maxPollInterval, idlePolls)
 		select {
 		case <-done:
 			return

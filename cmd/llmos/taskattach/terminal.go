@@ -10,6 +10,7 @@ import (
 	"golang.org/x/term"
 	"google.golang.org/protobuf/proto"
 
+	"llmos/proto/backoff"
 	"llmos/proto/ctxtime"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
@@ -58,20 +59,21 @@ func (t *Terminal) Attach(ctx context.Context, start *pb.ExecStart) (*pb.ExecEnd
 	t.input = newInputBuffer(func() { cancel(errDetached) })
 	defer t.input.close()
 	defer WatchWindowSize(t.input.markResized)()
-	for wait := minReconnectDelay; ; wait = min(2*wait, maxReconnectDelay) {
+	retry := backoff.New(minReconnectDelay, maxReconnectDelay)
+	for {
 		before := t.outputOffset
 		end, err := t.runConnection(ctx)
 		if end != nil || !errors.Is(err, errConnectionLost) {
 			return end, err
 		}
 		if t.outputOffset > before {
-			wait = minReconnectDelay
+			retry.Reset()
 		}
 		t.input.markDisconnected()
 		if t.noticeTimer == nil {
 			t.noticeTimer = time.AfterFunc(disconnectNoticeDelay, func() { _, _ = io.WriteString(t.Out, disconnectNotice) })
 		}
-		if ctxtime.Sleep(ctx, wait) != nil {
+		if ctxtime.Sleep(ctx, retry.Next()) != nil {
 			return nil, nil
 		}
 	}

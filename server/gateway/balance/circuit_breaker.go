@@ -1,6 +1,10 @@
 package balance
 
-import "time"
+import (
+	"time"
+
+	"llmos/proto/backoff"
+)
 
 // A circuit opens for minOpenDuration after maxConsecutiveFailures failures. Each failed trial
 // doubles the duration, up to maxOpenDuration. The failure count matches Envoy's outlier detection
@@ -42,7 +46,7 @@ func (c *circuitBreaker) recordStart() { c.probing = c.openFor > 0 }
 func (c *circuitBreaker) recordOutcome(now time.Time, o Outcome, unresponsive bool) {
 	switch {
 	case o.Unresponsive && c.probing:
-		c.trip(now, min(2*c.openFor, maxOpenDuration))
+		c.trip(now, backoff.Delay(c.openFor, maxOpenDuration, 1))
 	case unresponsive && c.openFor == 0:
 		c.trip(now, minOpenDuration)
 	case !o.Failed && o.Responded:
@@ -50,7 +54,7 @@ func (c *circuitBreaker) recordOutcome(now time.Time, o Outcome, unresponsive bo
 	case !o.Failed:
 		c.probing = false
 	case c.probing:
-		c.trip(now, min(2*c.openFor, maxOpenDuration))
+		c.trip(now, backoff.Delay(c.openFor, maxOpenDuration, 1))
 	case o.Exited && c.openFor == 0:
 		c.trip(now, minOpenDuration)
 	default:

@@ -16,6 +16,7 @@ import (
 	"sync"
 	"time"
 
+	"llmos/proto/backoff"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 )
@@ -24,6 +25,8 @@ const (
 	maxResponseBytes  = 64 << 20
 	maxTries          = 5 // attempts for a request that gets 5xx responses
 	minRetryDelay     = 250 * time.Millisecond
+	maxRejectionDelay = 4 * time.Second  // limit on the backoff after a 429 or 503
+	maxFailureDelay   = 16 * time.Second // limit on the backoff after other failures
 	maxRetryDelay     = 30 * time.Second
 	codeModelNotFound = "model_not_found" // error code from the gateway
 )
@@ -174,7 +177,7 @@ func (r *runner) sendWithRetries(ctx context.Context, req inputRequest) *resultL
 			if r.abortIfUnreachable(err) {
 				return nil
 			}
-			got = &gatewayResponse{retryAfter: minRetryDelay << min(failures, 6)}
+			got = &gatewayResponse{retryAfter: backoff.Delay(minRetryDelay, maxFailureDelay, failures)}
 			failures++
 		case got.noRetry:
 			return r.recordResponse(sent, req, got)
@@ -184,13 +187,13 @@ func (r *runner) sendWithRetries(ctx context.Context, req inputRequest) *resultL
 				r.limiter.recordRejection(sent, time.Since(r.start))
 				r.mu.Unlock()
 			}
-			got.retryAfter = max(got.retryAfter, minRetryDelay<<min(rejections, 4))
+			got.retryAfter = max(got.retryAfter, backoff.Delay(minRetryDelay, maxRejectionDelay, rejections))
 			rejections++
 		case got.status/100 != 2 && errorCode(got.body) == codeModelNotFound:
 			r.stopSending(fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "%s", errorMessage(got.body)).Hint("when the model is available again, run the same command to resume the batch"))
 			return nil
 		case got.status >= 500 && failures+1 < maxTries:
-			got.retryAfter = max(got.retryAfter, minRetryDelay<<failures)
+			got.retryAfter = max(got.retryAfter, backoff.Delay(minRetryDelay, maxFailureDelay, failures))
 			failures++
 		default:
 			return r.recordResponse(sent, req, got)
