@@ -9,7 +9,7 @@ import (
 	"testing"
 )
 
-func state(step int) Checkpoint {
+func newCheckpoint(step int) Checkpoint {
 	return Checkpoint{Step: step, Shape: "s", Loss: 1.5, Params: []float32{1, 2, float32(step)}, M: []float32{3, 4, 5}, V: []float32{6, 7, 8}}
 }
 
@@ -25,7 +25,7 @@ func mustOpen(t *testing.T, dir string, epoch uint64) *checkpointStore {
 func mustSave(t *testing.T, s *checkpointStore, steps ...int) {
 	t.Helper()
 	for _, step := range steps {
-		if err := s.Save(state(step)); err != nil {
+		if err := s.Save(newCheckpoint(step)); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -35,20 +35,20 @@ func TestNewestCheckpointIsLoaded(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "job", "x")
 	s := mustOpen(t, dir, 4)
 	if _, found, notes, err := s.LoadLatest("s"); found || notes != nil || err != nil {
-		t.Fatalf("an empty folder gives %v %v %v", found, notes, err)
+		t.Fatalf("LoadLatest() in an empty directory: found = %v, notes = %v, err = %v; want no checkpoint", found, notes, err)
 	}
 	mustSave(t, s, 10, 20, 30, 40, 1000)
 	got, found, notes, err := s.LoadLatest("s")
-	want := state(1000)
+	want := newCheckpoint(1000)
 	want.Epoch = 4
 	if err != nil || !found || notes != nil || !reflect.DeepEqual(got, want) {
-		t.Errorf("%+v %v %v %v, want %+v", got, found, notes, err, want)
+		t.Errorf("LoadLatest() = %+v, %v, %v, %v; want %+v", got, found, notes, err, want)
 	}
 	if names, err := s.listNewestFirst(); err != nil || len(names) != checkpointsToKeep {
-		t.Errorf("%v are kept (%v), want %d", names, err, checkpointsToKeep)
+		t.Errorf("listNewestFirst() = %v, %v; want %d checkpoints", names, err, checkpointsToKeep)
 	}
 	if _, _, _, err := s.LoadLatest("other"); err == nil || !strings.Contains(err.Error(), "has model shape s, but this run has shape other") {
-		t.Errorf("another shape gives %v", err)
+		t.Errorf("LoadLatest() with another shape returned %v, want a shape mismatch error", err)
 	}
 }
 
@@ -59,7 +59,7 @@ func TestCorruptCheckpointFallsBackToPrevious(t *testing.T) {
 	s := mustOpen(t, dir, 1)
 	mustSave(t, s, 10, 20)
 	path := filepath.Join(dir, s.fileNameForStep(20))
-	whole, err := os.ReadFile(path)
+	content, err := os.ReadFile(path)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -70,14 +70,14 @@ func TestCorruptCheckpointFallsBackToPrevious(t *testing.T) {
 		}
 		got, found, notes, err := s.LoadLatest("s")
 		if err != nil || !found || got.Step != 10 || len(notes) != 1 || !strings.HasPrefix(notes[0], "skipped checkpoint step-000000020.e1.ckpt: ") {
-			t.Fatalf("%s at %d: %+v %v %v %v, want step 10 and one note", action, at, got, found, notes, err)
+			t.Fatalf("file %s at byte %d: LoadLatest() = %+v, %v, %v, %v; want step 10 and one note", action, at, got, found, notes, err)
 		}
 	}
-	for n := range whole {
-		check("cut", n, whole[:n])
-		flipped := append([]byte(nil), whole...)
+	for n := range content {
+		check("truncated", n, content[:n])
+		flipped := append([]byte(nil), content...)
 		flipped[n] ^= 0x10
-		check("flipped", n, flipped)
+		check("corrupted", n, flipped)
 	}
 }
 
@@ -85,16 +85,16 @@ func TestSupersededAttemptCannotSaveCheckpoint(t *testing.T) {
 	dir := t.TempDir()
 	old := mustOpen(t, dir, 1)
 	mustSave(t, old, 10)
-	now := mustOpen(t, dir, 2)
-	err := old.Save(state(20))
+	current := mustOpen(t, dir, 2)
+	err := old.Save(newCheckpoint(20))
 	if !errors.Is(err, errStaleEpoch) || !strings.Contains(err.Error(), "the checkpoints belong to attempt 2, but this is attempt 1") {
-		t.Errorf("the older epoch saves: %v", err)
+		t.Errorf("Save() in the older epoch returned %v, want errStaleEpoch", err)
 	}
 	if _, err := openCheckpointStore(dir, 1); !errors.Is(err, errStaleEpoch) {
-		t.Errorf("the older epoch opens: %v", err)
+		t.Errorf("openCheckpointStore() in the older epoch returned %v, want errStaleEpoch", err)
 	}
-	if got, _, _, err := now.LoadLatest("s"); err != nil || got.Step != 10 || got.Epoch != 1 {
-		t.Errorf("%+v %v", got, err)
+	if got, _, _, err := current.LoadLatest("s"); err != nil || got.Step != 10 || got.Epoch != 1 {
+		t.Errorf("LoadLatest() = %+v, %v; want step 10 of epoch 1", got, err)
 	}
 }
 
@@ -105,9 +105,9 @@ func TestLateCheckpointFromSupersededAttemptIsIgnored(t *testing.T) {
 	dir := t.TempDir()
 	old := mustOpen(t, dir, 9)
 	mustSave(t, old, 10, 20, 30)
-	now := mustOpen(t, dir, 10)
-	mustSave(t, now, 25)
-	late := state(40)
+	current := mustOpen(t, dir, 10)
+	mustSave(t, current, 25)
+	late := newCheckpoint(40)
 	late.Epoch = 9
 	data, err := encodeCheckpoint(late)
 	if err != nil {
@@ -116,14 +116,14 @@ func TestLateCheckpointFromSupersededAttemptIsIgnored(t *testing.T) {
 	if err := writeFile(filepath.Join(dir, old.fileNameForStep(40)), data); err != nil {
 		t.Fatal(err)
 	}
-	mustSave(t, now, 30)
-	names, err := now.listNewestFirst()
-	if err != nil || len(names) != checkpointsToKeep || names[0] != now.fileNameForStep(30) || names[1] != now.fileNameForStep(25) {
-		t.Errorf("kept are %v (%v), want the steps 30 and 25 of epoch 10 first", names, err)
+	mustSave(t, current, 30)
+	names, err := current.listNewestFirst()
+	if err != nil || len(names) != checkpointsToKeep || names[0] != current.fileNameForStep(30) || names[1] != current.fileNameForStep(25) {
+		t.Errorf("listNewestFirst() = %v, %v; want steps 30 and 25 of epoch 10 first", names, err)
 	}
 	got, found, _, err := mustOpen(t, dir, 11).LoadLatest("s")
 	if err != nil || !found || got.Step != 30 || got.Epoch != 10 {
-		t.Errorf("%+v %v %v, want step 30 of epoch 10", got, found, err)
+		t.Errorf("LoadLatest() = %+v, %v, %v; want step 30 of epoch 10", got, found, err)
 	}
 }
 
@@ -133,20 +133,20 @@ func TestSupersededAttemptCannotWriteResult(t *testing.T) {
 	if err := old.WriteResult("result.json", []byte("1")); err != nil {
 		t.Fatal(err)
 	}
-	now := mustOpen(t, dir, 2)
-	if err := now.WriteResult("result.json", []byte("2")); err != nil {
+	current := mustOpen(t, dir, 2)
+	if err := current.WriteResult("result.json", []byte("2")); err != nil {
 		t.Fatal(err)
 	}
 	if err := old.WriteResult("result.json", []byte("1")); !errors.Is(err, errStaleEpoch) {
-		t.Errorf("the older epoch writes its result: %v", err)
+		t.Errorf("WriteResult() in the older epoch returned %v, want errStaleEpoch", err)
 	}
 	if got, err := os.ReadFile(filepath.Join(dir, "result.json")); err != nil || string(got) != "2" {
-		t.Errorf("%q %v", got, err)
+		t.Errorf("result.json = %q, %v; want the result of epoch 2", got, err)
 	}
 }
 
 func FuzzDecode(f *testing.F) {
-	good, err := encodeCheckpoint(state(3))
+	good, err := encodeCheckpoint(newCheckpoint(3))
 	if err != nil {
 		f.Fatal(err)
 	}
@@ -155,7 +155,7 @@ func FuzzDecode(f *testing.F) {
 	f.Fuzz(func(t *testing.T, data []byte) {
 		st, err := decodeCheckpoint(data)
 		if err == nil && (len(st.Params) != len(st.M) || st.Step < 0) {
-			t.Fatalf("%+v passes", st)
+			t.Fatalf("decodeCheckpoint() accepted the invalid checkpoint %+v", st)
 		}
 	})
 }

@@ -50,15 +50,15 @@ var asciiReplacer = strings.NewReplacer("\u2018", "'", "\u2019", "'", "\u201c", 
 func encodeSymbols(text string) []byte {
 	text = asciiReplacer.Replace(text)
 	out := make([]byte, 0, len(text))
-	ends := 0
+	newlines := 0
 	for _, r := range text {
 		switch {
 		case r == '\n':
-			if ends++; ends <= 2 {
+			if newlines++; newlines <= 2 {
 				out = append(out, 0)
 			}
 		case r >= ' ' && r <= '~':
-			ends = 0
+			newlines = 0
 			out = append(out, byte(r-' ')+1)
 		}
 	}
@@ -99,14 +99,14 @@ func (c *Corpus) HeldOutSample(seed uint64, i, context int) (window []byte, next
 	return c.pickWindow(splitMix64(splitMix64(seed)^uint64(i)), context, true)
 }
 
-// pickWindow draws pseudorandom positions until isHeldOut equals wanted, and returns the sample at
-// that position.
-func (c *Corpus) pickWindow(state uint64, context int, wanted bool) (window []byte, next byte) {
-	places := uint64(len(c.Text) - context)
+// pickWindow draws pseudorandom positions until it finds one in the requested part of the text
+// (held-out or training), and returns the sample at that position.
+func (c *Corpus) pickWindow(state uint64, context int, heldOut bool) (window []byte, next byte) {
+	positions := uint64(len(c.Text) - context)
 	for {
 		state = splitMix64(state)
-		at := int(state%places) + context
-		if isHeldOut(at) == wanted {
+		at := int(state%positions) + context
+		if isHeldOut(at) == heldOut {
 			return c.Text[at-context : at], c.Text[at]
 		}
 	}

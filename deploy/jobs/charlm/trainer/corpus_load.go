@@ -114,16 +114,16 @@ func readProse(path string) (string, error) {
 // groups.
 func extractLineComments(text string) string {
 	var b strings.Builder
-	inside := false
+	inComment := false
 	for line := range strings.Lines(text) {
-		words, ok := strings.CutPrefix(strings.TrimSpace(line), "//")
-		if ok && !strings.HasPrefix(words, "go:") {
-			b.WriteString(strings.TrimPrefix(words, " "))
+		comment, ok := strings.CutPrefix(strings.TrimSpace(line), "//")
+		if ok && !strings.HasPrefix(comment, "go:") {
+			b.WriteString(strings.TrimPrefix(comment, " "))
 			b.WriteByte('\n')
-		} else if inside {
+		} else if inComment {
 			b.WriteByte('\n')
 		}
-		inside = ok
+		inComment = ok
 	}
 	return b.String()
 }

@@ -11,13 +11,13 @@ import (
 
 const (
 	reportStepInterval    = 10                     // maximum steps between progress reports
-	reportInterval        = 300 * time.Millisecond // report sooner if steps are slow
-	lossWindow            = 20                     // final steps averaged for Result.Loss
-	heldOutSampleCount    = 2000                   // samples used for evaluation
+	reportInterval        = 300 * time.Millisecond // time after which progress is reported even if fewer steps ran
+	lossWindow            = 20                     // number of final steps that are averaged for Result.Loss
+	heldOutSampleCount    = 2000                   // number of samples used for evaluation
 	samplingTemperature   = 0.6                    // lower values generate more likely text
 	samplePrompt          = "# The "
 	resultFileName        = "result.json"
-	samplesPerCancelCheck = 16 // samples between checks of ctx
+	samplesPerCancelCheck = 16 // number of samples between checks for cancellation
 )
 
 // runSteps runs the remaining training steps.

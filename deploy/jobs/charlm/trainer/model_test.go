@@ -11,7 +11,7 @@ type sample struct {
 	next    byte
 }
 
-func samples(shape Shape) []sample {
+func newSamples(shape Shape) []sample {
 	var out []sample
 	for i := range 5 {
 		context := make([]byte, shape.Context)
@@ -34,7 +34,7 @@ func TestGradientMatchesFiniteDifferences(t *testing.T) {
 		for i := range net.layers.w2 {
 			net.layers.w2[i] *= 10 // larger gradients, so that rounding does not hide an error
 		}
-		data := samples(shape)
+		data := newSamples(shape)
 		loss := func() (sum float64) {
 			for _, s := range data {
 				sum += net.Loss(s.context, s.next)
@@ -47,9 +47,9 @@ func TestGradientMatchesFiniteDifferences(t *testing.T) {
 			total += net.AccumulateGradient(grad, s.context, s.next)
 		}
 		if want := loss(); math.Abs(total-want) > 1e-9 {
-			t.Errorf("%+v: Gradient says the loss is %v, Loss says %v", shape, total, want)
+			t.Errorf("%+v: AccumulateGradient() returned loss %v, want %v as from Loss()", shape, total, want)
 		}
-		moved := 0
+		nonzero := 0
 		for i := range net.Params {
 			const h = 1.0 / 256
 			old := net.Params[i]
@@ -59,14 +59,14 @@ func TestGradientMatchesFiniteDifferences(t *testing.T) {
 			slope := (up - loss()) / (2 * h)
 			net.Params[i] = old
 			if diff := math.Abs(slope - float64(grad[i])); diff > 2e-3*math.Max(1, math.Abs(slope)) {
-				t.Errorf("%+v: parameter %d: gradient %v, slope %v", shape, i, grad[i], slope)
+				t.Errorf("%+v: parameter %d: gradient = %v, want the finite difference %v", shape, i, grad[i], slope)
 			}
 			if grad[i] != 0 {
-				moved++
+				nonzero++
 			}
 		}
-		if moved < shape.NumParams()/2 {
-			t.Errorf("%+v: only %d of %d parameters have a gradient", shape, moved, shape.NumParams())
+		if nonzero < shape.NumParams()/2 {
+			t.Errorf("%+v: only %d of %d parameters have a nonzero gradient, want at least half", shape, nonzero, shape.NumParams())
 		}
 	}
 }
@@ -83,10 +83,10 @@ func TestPredictedProbabilitiesSumToOne(t *testing.T) {
 		sum += float64(x)
 	}
 	if math.Abs(sum-1) > 1e-5 {
-		t.Errorf("they add up to %v", sum)
+		t.Errorf("the predicted probabilities sum to %v, want 1", sum)
 	}
 	if loss := net.Loss(make([]byte, 8), 5); math.Abs(loss-math.Log(96)) > 0.5 {
-		t.Errorf("the first guess has loss %v, want about %v", loss, math.Log(96))
+		t.Errorf("the untrained model has loss %v, want about %v", loss, math.Log(96))
 	}
 }
 
@@ -98,7 +98,7 @@ func TestAdamConvergesOnQuadratic(t *testing.T) {
 	}
 	for i, p := range params {
 		if math.Abs(float64(p)-1) > 0.05 {
-			t.Errorf("parameter %d ends at %v, want 1", i, p)
+			t.Errorf("parameter %d = %v after 500 steps, want 1", i, p)
 		}
 	}
 }
@@ -106,7 +106,7 @@ func TestAdamConvergesOnQuadratic(t *testing.T) {
 func TestNeuralNetRejectsInvalidLayerSizes(t *testing.T) {
 	for _, s := range []Shape{{}, {Vocab: 300, Context: 1, Embed: 1, Hidden: 1}, {Vocab: 96, Context: 60000, Embed: 60000, Hidden: 60000}} {
 		if _, err := NewNet(s, 1); err == nil {
-			t.Errorf("shape %+v is accepted", s)
+			t.Errorf("NewNet(%+v) succeeded, want an error", s)
 		}
 	}
 }

@@ -55,18 +55,18 @@ func runAttempt(ctx context.Context, train func(context.Context) error, isPeerLo
 	task := os.Getenv("LLMOS_TASK_ID")
 	running, end := context.WithCancelCause(ctx)
 	defer end(nil)
-	refused := make(chan struct{})
+	rejected := make(chan struct{})
 	go func() {
 		switch status, _ := callAgentWithRetry(running, "watch", task, ""); {
 		case status == http.StatusNoContent:
 			end(errAttemptEnded)
 		case status != 0:
-			close(refused)
+			close(rejected)
 		}
 	}()
 	err = train(running)
 	select {
-	case <-refused:
+	case <-rejected:
 		return false, err
 	default:
 	}
@@ -125,11 +125,11 @@ func callAgent(ctx context.Context, action string, body []byte) (status int, env
 		return 0, nil, err
 	}
 	defer resp.Body.Close()
-	var answer struct {
+	var reply struct {
 		Variables map[string]string `json:"variables"`
 	}
 	if resp.StatusCode == http.StatusOK {
-		err = json.NewDecoder(resp.Body).Decode(&answer)
+		err = json.NewDecoder(resp.Body).Decode(&reply)
 	}
-	return resp.StatusCode, answer.Variables, err
+	return resp.StatusCode, reply.Variables, err
 }

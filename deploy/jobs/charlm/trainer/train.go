@@ -23,14 +23,14 @@ type Options struct {
 	Shape  Shape
 	Steps  int
 	Batch  int     // global batch size, across all ranks
-	Lanes  int     // separately summed parts of a batch; see computeLocalGradient
+	Lanes  int     // number of batch shards that are summed separately; see computeLocalGradient
 	Rate   float64 // peak learning rate
 	Seed   uint64
 	Sample int // characters of text to generate at the end
 
 	// The following fields apply only to rank 0.
 	SaveEvery int    // steps between checkpoints
-	Dir       string // for checkpoints and the result; empty disables both
+	Dir       string // directory for the checkpoints and the result; if empty, neither is saved
 	Epoch     uint64
 }
 
@@ -80,8 +80,8 @@ type Reporter interface {
 
 // Result summarizes a finished run.
 type Result struct {
-	Loss        float64 `json:"loss"`          // mean of the final steps, in nats per character
-	HeldOutLoss float64 `json:"held_out_loss"` // on text excluded from training
+	Loss        float64 `json:"loss"`          // mean loss of the final steps, in nats per character
+	HeldOutLoss float64 `json:"held_out_loss"` // loss on the text that was excluded from training
 	TokensPerS  float64 `json:"tokens_per_s"`  // characters per second, across all ranks
 	Steps       int     `json:"steps"`
 	ResumedFrom int     `json:"resumed_from"` // checkpoint step, or 0 for a fresh run
@@ -100,12 +100,12 @@ type trainingRun struct {
 	store     *checkpointStore // nil unless this is rank 0 and Dir is set
 	reporter  Reporter
 	grad      []float32 // gradient of all parameters, followed by the loss
-	laneGrad  []float32 // like grad, for one lane
+	laneGrad  []float32 // scratch buffer like grad, for one shard (lane) of the batch
 	step      int       // completed steps
 	savedStep int       // step of the latest checkpoint
-	losses    []float64 // for each step run by this process
+	losses    []float64 // loss of each step that this process ran
 
-	lastLoss  float64 // from the restored checkpoint
+	lastLoss  float64 // loss stored in the restored checkpoint
 	startTime time.Time
 	startStep int
 }
@@ -150,11 +150,11 @@ func (r *trainingRun) isRankZero() bool { return r.group.Rank() == 0 }
 func (r *trainingRun) verifyRanksMatch(ctx context.Context) error {
 	o := r.Options
 	o.Dir, o.SaveEvery, o.Epoch = "", 0, 0
-	words, err := json.Marshal(o)
+	encoded, err := json.Marshal(o)
 	if err != nil {
 		return fmt.Errorf("cannot encode the training options: %w", err)
 	}
-	sum := sha256.Sum256(words)
+	sum := sha256.Sum256(encoded)
 	all, err := r.group.AllGather(ctx, append(sum[:], r.corpus.Digest()...))
 	if err != nil {
 		return err
@@ -176,7 +176,7 @@ func (r *trainingRun) verifyRanksMatch(ctx context.Context) error {
 func (r *trainingRun) restoreCheckpoint(ctx context.Context) error {
 	var st Checkpoint
 	var loadErr error
-	answer := int64(-1)
+	resumeStep := int64(-1)
 	if r.store != nil {
 		var found bool
 		var notes []string
@@ -191,13 +191,13 @@ func (r *trainingRun) restoreCheckpoint(ctx context.Context) error {
 			return loadErr
 		}
 		if found {
-			answer, r.lastLoss = int64(st.Step), st.Loss
+			resumeStep, r.lastLoss = int64(st.Step), st.Loss
 			copy(r.net.Params, st.Params)
 			copy(r.adam.M, st.M)
 			copy(r.adam.V, st.V)
 		}
 	}
-	all, err := r.group.AllGather(ctx, binary.BigEndian.AppendUint64(nil, uint64(answer)))
+	all, err := r.group.AllGather(ctx, binary.BigEndian.AppendUint64(nil, uint64(resumeStep)))
 	if err != nil {
 		return err
 	}

@@ -17,10 +17,10 @@ import (
 	"llmos/transport/collective"
 )
 
-var small = Options{Shape: Shape{Vocab: VocabSize, Context: 6, Embed: 4, Hidden: 12}, Steps: 30, Batch: 48, Lanes: 4,
+var smallOptions = Options{Shape: Shape{Vocab: VocabSize, Context: 6, Embed: 4, Hidden: 12}, Steps: 30, Batch: 48, Lanes: 4,
 	Rate: 0.01, Seed: 5, SaveEvery: 7, Epoch: 1}
 
-func text() *Corpus {
+func newCorpus() *Corpus {
 	var b strings.Builder
 	for i := range 3000 {
 		fmt.Fprintf(&b, "The %d task of job %d ended. ", i%17, i%29)
@@ -33,7 +33,7 @@ func text() *Corpus {
 type recorder struct {
 	losses map[int]float64
 	notes  []string
-	at     func(step int)
+	onStep func(step int)
 }
 
 func (r *recorder) Logf(format string, args ...any) {
@@ -42,21 +42,21 @@ func (r *recorder) Logf(format string, args ...any) {
 func (r *recorder) ReportResult(Result) {}
 func (r *recorder) ReportStep(step, _ int, loss, _ float64) {
 	r.losses[step] = loss
-	if r.at != nil {
-		r.at(step)
+	if r.onStep != nil {
+		r.onStep(step)
 	}
 }
 
-// outcome is the result of one training run, with the error of each rank.
-type outcome struct {
+// runOutcome is the result of one training run, with the error of each rank.
+type runOutcome struct {
 	result Result
 	errs   []error
 	*recorder
 }
 
-// world calls Run on n ranks that communicate over loopback. The function change can give each rank
-// its own options and context.
-func world(t *testing.T, n int, o Options, rec *recorder, change func(rank int, o *Options) context.Context) outcome {
+// runRanks calls Run on n ranks that communicate over loopback. The function change can give each
+// rank its own options and context.
+func runRanks(t *testing.T, n int, o Options, rec *recorder, change func(rank int, o *Options) context.Context) runOutcome {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -66,7 +66,7 @@ func world(t *testing.T, n int, o Options, rec *recorder, change func(rank int, 
 	if rec.losses == nil {
 		rec.losses = map[int]float64{}
 	}
-	out := outcome{errs: make([]error, n), recorder: rec}
+	out := runOutcome{errs: make([]error, n), recorder: rec}
 	var all sync.WaitGroup
 	for rank := range n {
 		o, ctx := o, context.Background()
@@ -87,11 +87,11 @@ func world(t *testing.T, n int, o Options, rec *recorder, change func(rank int, 
 				return
 			}
 			defer g.Close()
-			mine := &recorder{losses: map[int]float64{}}
+			reporter := &recorder{losses: map[int]float64{}}
 			if rank == 0 {
-				mine = rec
+				reporter = rec
 			}
-			res, err := Run(ctx, o, g, text(), mine)
+			res, err := Run(ctx, o, g, newCorpus(), reporter)
 			out.errs[rank] = err
 			if rank == 0 {
 				out.result = res
@@ -102,17 +102,17 @@ func world(t *testing.T, n int, o Options, rec *recorder, change func(rank int, 
 	return out
 }
 
-func mustWorld(t *testing.T, n int, o Options) outcome {
+func mustRunRanks(t *testing.T, n int, o Options) runOutcome {
 	t.Helper()
-	out := world(t, n, o, &recorder{}, nil)
+	out := runRanks(t, n, o, &recorder{}, nil)
 	if err := errors.Join(out.errs...); err != nil {
 		t.Fatal(err)
 	}
 	return out
 }
 
-// apart returns the largest relative difference between the losses of two runs.
-func apart(t *testing.T, a, b outcome) float64 {
+// maxLossDifference returns the largest relative difference between the losses of two runs.
+func maxLossDifference(t *testing.T, a, b runOutcome) float64 {
 	t.Helper()
 	worst := 0.0
 	for step, loss := range a.losses {
@@ -126,22 +126,22 @@ func apart(t *testing.T, a, b outcome) float64 {
 }
 
 func TestTrainingLossIsIndependentOfWorldSize(t *testing.T) {
-	one := mustWorld(t, 1, small)
+	one := mustRunRanks(t, 1, smallOptions)
 	if first, last := one.losses[1], one.losses[30]; math.Abs(first-math.Log(VocabSize)) > 0.3 || last > first-1 {
-		t.Errorf("the loss goes from %v to %v: nothing was learned", first, last)
+		t.Errorf("the loss went from %v to %v, want a start near ln(VocabSize) and a decrease of at least 1", first, last)
 	}
-	four, again := mustWorld(t, 4, small), mustWorld(t, 4, small)
-	if d := apart(t, four, again); d != 0 || four.result.Sample != again.result.Sample || four.result.HeldOutLoss != again.result.HeldOutLoss {
-		t.Errorf("two equal runs differ by %g", d)
+	four, again := mustRunRanks(t, 4, smallOptions), mustRunRanks(t, 4, smallOptions)
+	if d := maxLossDifference(t, four, again); d != 0 || four.result.Sample != again.result.Sample || four.result.HeldOutLoss != again.result.HeldOutLoss {
+		t.Errorf("the losses of two identical runs differ by %g, want identical results", d)
 	}
 	// When the number of ranks equals the number of lanes, the losses match exactly, including
 	// rounding.
-	if d := apart(t, one, four); d != 0 || one.result.HeldOutLoss != four.result.HeldOutLoss {
-		t.Errorf("1 rank and 4 ranks differ by %g", d)
+	if d := maxLossDifference(t, one, four); d != 0 || one.result.HeldOutLoss != four.result.HeldOutLoss {
+		t.Errorf("the losses with 1 rank and 4 ranks differ by %g, want identical results", d)
 	}
 	for _, n := range []int{2, 3, 5} {
-		if d := apart(t, one, mustWorld(t, n, small)); d > 1e-4 {
-			t.Errorf("1 rank and %d ranks differ by %g", n, d)
+		if d := maxLossDifference(t, one, mustRunRanks(t, n, smallOptions)); d > 1e-4 {
+			t.Errorf("the losses with 1 rank and %d ranks differ by %g, want at most 1e-4", n, d)
 		}
 	}
 }
@@ -149,53 +149,53 @@ func TestTrainingLossIsIndependentOfWorldSize(t *testing.T) {
 // TestResumedRunMatchesUninterruptedRun stops a run after some steps and resumes it in a new
 // attempt. The losses must equal those of an uninterrupted run.
 func TestResumedRunMatchesUninterruptedRun(t *testing.T) {
-	whole := mustWorld(t, 4, small)
-	o := small
+	uninterrupted := mustRunRanks(t, 4, smallOptions)
+	o := smallOptions
 	o.Dir = t.TempDir()
 	ctx, cancel := context.WithCancelCause(context.Background())
-	stop := errors.New("asked to end")
-	first := world(t, 4, o, &recorder{at: func(step int) {
+	stop := errors.New("stopped by the test")
+	first := runRanks(t, 4, o, &recorder{onStep: func(step int) {
 		if step == 20 {
 			cancel(stop)
 		}
 	}}, func(int, *Options) context.Context { return ctx })
 	for rank, err := range first.errs {
 		if err == nil {
-			t.Fatalf("rank %d ended well although it was stopped", rank)
+			t.Fatalf("Run() on rank %d succeeded after cancellation, want an error", rank)
 		}
 	}
 	o.Epoch = 2
-	second := mustWorld(t, 4, o)
+	second := mustRunRanks(t, 4, o)
 	if second.result.ResumedFrom < 20 || second.result.Epoch != 2 || second.result.World != 4 {
-		t.Errorf("%+v, want it resumed from step 20 or later", second.result)
+		t.Errorf("Run() = %+v, want 4 ranks in epoch 2 that resumed from step 20 or later", second.result)
 	}
 	if _, ok := second.losses[10]; ok {
-		t.Error("a step was taken twice")
+		t.Error("the resumed run repeated step 10")
 	}
-	if d := apart(t, whole, second); d != 0 || len(second.losses) == 0 || second.result.HeldOutLoss != whole.result.HeldOutLoss {
-		t.Errorf("the resumed run differs by %g", d)
+	if d := maxLossDifference(t, uninterrupted, second); d != 0 || len(second.losses) == 0 || second.result.HeldOutLoss != uninterrupted.result.HeldOutLoss {
+		t.Errorf("the losses of the resumed and uninterrupted runs differ by %g, want identical results", d)
 	}
 	if len(second.notes) == 0 || !strings.HasSuffix(second.notes[0], ", saved by attempt 1") {
-		t.Errorf("notes %q", second.notes)
+		t.Errorf("log messages = %q, want a first message about the checkpoint of attempt 1", second.notes)
 	}
 	text, err := os.ReadFile(filepath.Join(o.Dir, resultFileName))
 	var res Result
-	if err != nil || json.Unmarshal(text, &res) != nil || res.Steps != 30 || res.ResumedFrom != second.result.ResumedFrom || len(res.Sample) == 0 && small.Sample > 0 {
-		t.Errorf("result.json %s (%v)", text, err)
+	if err != nil || json.Unmarshal(text, &res) != nil || res.Steps != 30 || res.ResumedFrom != second.result.ResumedFrom || len(res.Sample) == 0 && smallOptions.Sample > 0 {
+		t.Errorf("result.json = %s, %v; want the result of the resumed run", text, err)
 	}
-	third := mustWorld(t, 2, func() Options { o := o; o.Epoch = 3; return o }())
+	third := mustRunRanks(t, 2, func() Options { o := o; o.Epoch = 3; return o }())
 	if third.result.ResumedFrom != 30 || third.result.Loss <= 0 || len(third.losses) != 0 {
-		t.Errorf("a finished run that is started again: %+v", third.result)
+		t.Errorf("Run() after a finished run = %+v, want a resume from step 30 and no new steps", third.result)
 	}
 }
 
 // TestLastCompletedStepIsCheckpointedWhenRankDies stops one rank during training. The other ranks' errors must
 // name that rank, and rank 0 must have saved the last completed step.
 func TestLastCompletedStepIsCheckpointedWhenRankDies(t *testing.T) {
-	o := small
+	o := smallOptions
 	o.Dir, o.SaveEvery = t.TempDir(), 1000
 	ctx, cancel := context.WithCancel(context.Background())
-	out := world(t, 3, o, &recorder{at: func(step int) {
+	out := runRanks(t, 3, o, &recorder{onStep: func(step int) {
 		if step == 10 {
 			cancel()
 		}
@@ -206,25 +206,25 @@ func TestLastCompletedStepIsCheckpointedWhenRankDies(t *testing.T) {
 		return nil
 	})
 	for rank, err := range out.errs[:2] {
-		var isPeerLoss *collective.RankError
-		if !errors.As(err, &isPeerLoss) || isPeerLoss.Rank != 2 {
-			t.Errorf("rank %d: %v, want one that names rank 2", rank, err)
+		var rankErr *collective.RankError
+		if !errors.As(err, &rankErr) || rankErr.Rank != 2 {
+			t.Errorf("Run() on rank %d returned %v, want a RankError that names rank 2", rank, err)
 		}
 	}
 	o.Epoch = 2
-	if next := mustWorld(t, 3, o); next.result.ResumedFrom < 10 {
+	if next := mustRunRanks(t, 3, o); next.result.ResumedFrom < 10 {
 		t.Errorf("resumed from %d, want 10 or later", next.result.ResumedFrom)
 	}
 }
 
 func TestRanksWithDifferentOptionsAreRejected(t *testing.T) {
-	out := world(t, 2, small, &recorder{}, func(rank int, o *Options) context.Context {
+	out := runRanks(t, 2, smallOptions, &recorder{}, func(rank int, o *Options) context.Context {
 		o.Seed += uint64(rank)
 		return nil
 	})
 	for _, err := range out.errs {
 		if err == nil || err.Error() != "rank 1 was started with different options than rank 0" {
-			t.Errorf("%v", err)
+			t.Errorf("Run() returned %v, want an error about the different options of rank 1", err)
 		}
 	}
 }
@@ -235,10 +235,10 @@ func TestInvalidTrainingOptionsAreRejected(t *testing.T) {
 		func(o *Options) { o.Rate = math.NaN() }, func(o *Options) { o.Sample = -1 }, func(o *Options) { o.SaveEvery = 0 },
 		func(o *Options) { o.Shape.Hidden = 0 },
 	} {
-		o := small
+		o := smallOptions
 		change(&o)
 		if o.Validate() == nil {
-			t.Errorf("%+v is accepted", o)
+			t.Errorf("Validate() accepted %+v, want an error", o)
 		}
 	}
 }
