@@ -1,8 +1,9 @@
-# An array: 12 copies, at most 4 at a time, each with its LLMOS_ARRAY_INDEX from 0 to 11.
+# A job array of 12 jobs, of which at most 4 run at the same time. Each job reads its index
+# (0 to 11) from the environment variable LLMOS_ARRAY_INDEX.
 #
 #   llmos run --wait deploy/jobs/array.yaml
-#   llmos logs sweep_7                      # the output of copy 7
-#   llmos ps --copies                       # a line for each
+#   llmos logs sweep_7                      # show the output of index 7
+#   llmos ps --copies                       # list each job of the array in a separate row
 name: sweep
 array: {count: 12, parallel: 4}
 command: |

@@ -1,7 +1,8 @@
-# Four ranks, one GPU each, train a language model of characters on this repository's own
-# text: a real training job that needs nothing but `make build`. When a node or a rank is
-# lost, the gang starts again and goes on from its newest checkpoint, if the agents were
-# started with a shared folder.
+# Trains a character-level language model on the text of this repository, with four ranks and one
+# GPU per rank. The job needs only the binaries from `make build`.
+#
+# If a node or a rank fails, llmos restarts all ranks. Training resumes from the latest checkpoint
+# if the agents run with --shared-dir.
 #
 #   llmos run deploy/jobs/charlm.yaml
 name: charlm
@@ -11,6 +12,6 @@ roles:
   - name: worker
     count: 4
     command: [bin/charlm, -steps, "400", -checkpoint-every, "25"]
-    workdir: ../..                # the repository; relative to this file
+    workdir: ../..                # the repository root, relative to this file
     resources: {cpu: 500m, memory: 256Mi, gpus: 1}
-    grace: 10s                    # on SIGTERM it saves and ends
+    grace: 10s                    # time to save a checkpoint and exit after SIGTERM

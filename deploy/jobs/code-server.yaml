@@ -1,24 +1,26 @@
-# VS Code in a browser, on a node with devices of its own, by code-server (https://github.com/coder/code-server). It listens
-# on the node's loopback alone. Its log says what to type on your machine to open it, and where its password is:
+# Runs VS Code on a GPU node with code-server (https://github.com/coder/code-server), for use in a
+# browser. code-server listens only on the node's loopback address. The job's log shows the
+# commands that forward the port to your machine and print the password:
 #
 #   llmos run deploy/jobs/code-server.yaml
 #   llmos logs code-server
 #
-# code-server comes from the node, or from an image that has it.
+# Install code-server on the node, or set `image` to a container image that includes code-server.
 name: code-server
-may: [submit]                     # jobs from its terminals, by llmos run and llmos.submit
+may: [submit]                     # lets you use llmos run and llmos.submit in the editor's terminals
 resources: {cpu: 2, memory: 8Gi, gpus: 1}
-workdir: .                        # the folder that it opens
-ports: [editor]                   # chosen by llmos, so that several run on one node
+workdir: .                        # the directory that the editor opens
+ports: [editor]                   # llmos assigns a free port, so several editors can share a node
 command:
   - /bin/sh
   - -c
   - |
     if ! command -v code-server >/dev/null; then
-      echo "code-server is not installed on node $LLMOS_NODE_NAME: install it there, or name an image that has it" >&2
+      echo "code-server is not installed on node $LLMOS_NODE_NAME; install code-server on that node, or use an image that includes code-server" >&2
       exit 127
     fi
-    # Who has the password gets in. It is made from the secret that this attempt's tasks share, and stands in no command line.
+    # The password grants access to the editor. It is derived from the attempt's key, so it
+    # appears in no command line.
     export PASSWORD="$({ echo editor; cat "$LLMOS_ATTEMPT_KEY_FILE"; } | sha256sum | cut -c1-48)"
     (umask 077 && echo "$PASSWORD" >"$HOME/password")
     echo "llmos forward $LLMOS_JOB_ID 8443:$LLMOS_PORT_EDITOR    # then open http://127.0.0.1:8443"

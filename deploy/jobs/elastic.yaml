@@ -1,9 +1,11 @@
-# An elastic job: it starts with as many of 2 to 8 ranks as there is room for, gives some
-# back when others need them, and grows again. Each change is a restart from the newest
-# checkpoint, so it says how often it saves itself and what a start costs. RANK and
-# WORLD_SIZE tell each attempt how many it has.
+# An elastic job, which runs with 2 to 8 ranks depending on the free capacity. llmos shrinks the job
+# when other jobs need the GPUs, and grows the job when GPUs become free.
 #
-#   llmos plan deploy/jobs/elastic.yaml     # where it would start, with how many
+# Each resize restarts the job, and a training script then resumes from its latest checkpoint. The
+# `checkpoint` field gives the save interval and the restart time, from which the scheduler estimates
+# the cost of a resize. After each restart, RANK and WORLD_SIZE reflect the new number of ranks.
+#
+#   llmos plan deploy/jobs/elastic.yaml     # preview the nodes and the number of ranks
 #   llmos run deploy/jobs/elastic.yaml
 name: elastic
 count: 2..8

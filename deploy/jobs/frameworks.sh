@@ -1,21 +1,33 @@
 #!/usr/bin/env bash
-# Installs what the example jobs of the four fields need: PyTorch, Open MPI, mpi4py and the speech
-# synthesiser from Debian; TensorFlow, JAX for CPUs, and Accelerate and Transformers from PyPI; the data that packages bring; and
-# the Python package of llmos. `make frameworks` runs it. What it makes is below FOLDER (default
-# $XDG_CACHE_HOME/llmos/frameworks, or ~/.cache), with a link to it at bin/frameworks; about 2.2 GB.
-# A second run installs the Python package of llmos alone.
-# With LIGHTNING=1 it installs Lightning alone, with the PyTorch of PyPI, which takes 6 GB more.
+# Installs the dependencies of the language, vision, speech and recommendation example jobs.
+# `make frameworks` runs this script:
+#
+#   deploy/jobs/frameworks.sh [DIR]
+#
+# The script installs:
+#
+#   - PyTorch, Open MPI, mpi4py and the espeak-ng speech synthesizer from Debian
+#   - TensorFlow, JAX for CPUs, Accelerate and Transformers from PyPI
+#   - the data sets of the examples, which come from those packages
+#   - the llmos Python SDK
+#
+# The files take about 2.2 GB in DIR, and the script links bin/frameworks to DIR. The default DIR is
+# $XDG_CACHE_HOME/llmos/frameworks or ~/.cache/llmos/frameworks. A second run reinstalls only the SDK.
+#
+# With LIGHTNING=1, the script installs only Lightning and PyTorch from PyPI, which take another 6 GB.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 
-folder=${1:-${XDG_CACHE_HOME:-$HOME/.cache}/llmos/frameworks}
-# PyTorch is Debian's build for CPUs: PyPI's brings 3 GB of CUDA along.
+install_dir=${1:-${XDG_CACHE_HOME:-$HOME/.cache}/llmos/frameworks}
+# Use Debian's CPU build of PyTorch, because the PyPI build includes 3 GB of CUDA libraries.
 debian=(python3-torch python3-mpi4py python3-numpy python3-psutil python3-requests python3-yaml python3-venv openmpi-bin libopenblas0-pthread espeak-ng)
-# These work with it. They come without what they depend on, for that would be PyPI's.
+# These versions are compatible with Debian's PyTorch. They are installed with --no-deps, because
+# pip would otherwise install PyTorch from PyPI.
 libraries=(accelerate==0.26.1 transformers==4.45.2 tokenizers==0.20.3 huggingface-hub==0.26.5 safetensors==0.4.5 regex==2024.11.6 tqdm==4.67.1
   filelock==3.16.1 packaging==24.2 fsspec==2024.10.0)
-# Debian's PyTorch cannot import its own sharded tensors on Python 3.11, and Lightning does.
-lightning=(lightning==2.6.6 click==8.5.1) # click is for its `fabric run`
+# Lightning needs PyTorch from PyPI. Lightning imports PyTorch's sharded tensors, and that import
+# fails with Debian's PyTorch on Python 3.11.
+lightning=(lightning==2.6.6 click==8.5.1) # Lightning's `fabric run` command needs click
 if [ -n "${LIGHTNING:-}" ]; then
   debian=(python3-venv)
 fi
@@ -36,44 +48,44 @@ if [ ${#missing[@]} -gt 0 ]; then
   apt-get install -y -qq -o Acquire::Retries=5 --no-install-recommends "${missing[@]}" >/dev/null
 fi
 
-mkdir -p "$folder" bin
-if [ "$(readlink -f bin/frameworks || true)" != "$(readlink -f "$folder")" ]; then
+mkdir -p "$install_dir" bin
+if [ "$(readlink -f bin/frameworks || true)" != "$(readlink -f "$install_dir")" ]; then
   rm -f bin/frameworks
-  ln -s "$folder" bin/frameworks
+  ln -s "$install_dir" bin/frameworks
 fi
 if [ -n "${LIGHTNING:-}" ]; then
-  if ! "$folder/lightning/bin/python" -c 'import click, lightning' 2>/dev/null; then
+  if ! "$install_dir/lightning/bin/python" -c 'import click, lightning' 2>/dev/null; then
     echo "frameworks: pip install ${lightning[*]}"
-    rm -rf "$folder/lightning"
-    python3 -m venv "$folder/lightning"
-    "$folder/lightning/bin/pip" install -q --disable-pip-version-check --no-compile "${lightning[@]}"
+    rm -rf "$install_dir/lightning"
+    python3 -m venv "$install_dir/lightning"
+    "$install_dir/lightning/bin/pip" install -q --disable-pip-version-check --no-compile "${lightning[@]}"
   fi
   exit
 fi
 stamp=$(printf '%s\n' "${wheels[@]}" | sha256sum | cut -c1-16)
-if [ ! -x "$folder/torch/bin/python" ]; then
-  /usr/bin/python3 -m venv --system-site-packages "$folder/torch"
+if [ ! -x "$install_dir/torch/bin/python" ]; then
+  /usr/bin/python3 -m venv --system-site-packages "$install_dir/torch"
 fi
-"$folder/torch/bin/pip" install -q --disable-pip-version-check --no-compile --no-deps "${libraries[@]}"
-if [ "$(cat "$folder/wheels.stamp" 2>/dev/null)" != "$stamp" ]; then
+"$install_dir/torch/bin/pip" install -q --disable-pip-version-check --no-compile --no-deps "${libraries[@]}"
+if [ "$(cat "$install_dir/wheels.stamp" 2>/dev/null)" != "$stamp" ]; then
   echo "frameworks: pip install ${wheels[*]}"
-  rm -rf "$folder/wheels"
-  python3 -m venv "$folder/wheels"
-  "$folder/wheels/bin/pip" install -q --disable-pip-version-check --no-compile "${wheels[@]}"
-  mkdir -p "$folder/data"
-  "$folder/wheels/bin/python" deploy/jobs/recommendation/ratings.py "$folder/data/movielens.npz"
-  echo "$stamp" >"$folder/wheels.stamp"
+  rm -rf "$install_dir/wheels"
+  python3 -m venv "$install_dir/wheels"
+  "$install_dir/wheels/bin/pip" install -q --disable-pip-version-check --no-compile "${wheels[@]}"
+  mkdir -p "$install_dir/data"
+  "$install_dir/wheels/bin/python" deploy/jobs/recommendation/ratings.py "$install_dir/data/movielens.npz"
+  echo "$stamp" >"$install_dir/wheels.stamp"
 fi
-if [ ! -s "$folder/data/spoken-digits.npz" ]; then
-  "$folder/wheels/bin/python" -B deploy/jobs/speech/audio.py "$folder/data/.new.npz"
-  mv "$folder/data/.new.npz" "$folder/data/spoken-digits.npz"
+if [ ! -s "$install_dir/data/spoken-digits.npz" ]; then
+  "$install_dir/wheels/bin/python" -B deploy/jobs/speech/audio.py "$install_dir/data/.new.npz"
+  mv "$install_dir/data/.new.npz" "$install_dir/data/spoken-digits.npz"
 fi
 
-# From a copy, because setuptools builds in the folder that it is given.
+# Install the SDK from a copy, because setuptools writes build files into the source directory.
 copy=$(mktemp -d)
 trap 'rm -rf "$copy"' EXIT
 cp -r agent/sdk/python "$copy/llmos"
 for environment in torch wheels; do
-  "$folder/$environment/bin/pip" install -q --disable-pip-version-check --no-deps --force-reinstall "$copy/llmos"
+  "$install_dir/$environment/bin/pip" install -q --disable-pip-version-check --no-deps --force-reinstall "$copy/llmos"
 done
-echo "frameworks: installed in $folder"
+echo "frameworks: installed in $install_dir"

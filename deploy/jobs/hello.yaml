@@ -1,4 +1,4 @@
-# The smallest job: two tasks that say who they are.
+# A minimal job with two tasks. Each task prints its rank and the name of its node.
 #
 #   llmos run deploy/jobs/hello.yaml
 name: hello

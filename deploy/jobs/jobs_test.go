@@ -13,7 +13,7 @@ import (
 func TestExampleJobFilesAreValid(t *testing.T) {
 	paths, err := filepath.Glob("*.yaml")
 	if err != nil || len(paths) < 7 {
-		t.Fatalf("found %v (%v), want the examples", paths, err)
+		t.Fatalf("Glob() = %v, %v; want at least 7 example files", paths, err)
 	}
 	for _, path := range paths {
 		src, err := os.ReadFile(path)
@@ -22,7 +22,7 @@ func TestExampleJobFilesAreValid(t *testing.T) {
 		}
 		if path == "queues.yaml" {
 			if queues, err := jobspec.ParseQueues(path, src); err != nil || len(queues) != 4 {
-				t.Errorf("%s: %d queues, %v", path, len(queues), err)
+				t.Errorf("ParseQueues(%s) returned %d queues, %v; want 4 queues", path, len(queues), err)
 			}
 			continue
 		}
@@ -42,7 +42,7 @@ func TestExampleJobFilesAreValid(t *testing.T) {
 				t.Fatal(err)
 			}
 			if role.Workdir != root || strings.Join(role.Command[:1], " ") != "bin/charlm" || role.Count != 4 || role.Resources.Gpus != 1 || spec.Retries != 3 {
-				t.Errorf("%s: %+v", path, spec)
+				t.Errorf("Parse(%s) = %+v, want 4 bin/charlm tasks in the repository root, with 1 GPU each and 3 retries", path, spec)
 			}
 		}
 	}

@@ -1,15 +1,18 @@
-# JupyterLab on a node, with devices of its own. `llmos notebook --gpus 1` does the same in one line; a file is for what a team
-# starts again and again. It listens on the node's loopback alone, and this opens it, as often as you like:
+# Runs JupyterLab on a GPU node. `llmos notebook --gpus 1` does the same without a job file. Use a
+# job file for a configuration that your team starts often.
+#
+# JupyterLab listens only on the node's loopback address. The second command opens JupyterLab in
+# your browser, and you can repeat that command to reconnect:
 #
 #   llmos run deploy/jobs/jupyterlab.yaml
 #   llmos notebook jupyterlab
 #
-# JupyterLab comes from the environment that you submit from, or from an image: the nodes must have one of them.
+# The nodes need JupyterLab, either in the environment that you submit from or in a container image.
 name: jupyterlab
-may: [submit]                     # llmos.submit in a notebook sends functions to other nodes
+may: [submit]                     # lets a notebook run functions on other nodes with llmos.submit
 resources: {cpu: 2, memory: 8Gi, gpus: 1}
-workdir: .                        # its notebooks are in the folder of this file
-ports: [notebook]                 # chosen by llmos, so that several run on one node
+workdir: .                        # notebooks are stored in the directory of this file
+ports: [notebook]                 # llmos assigns a free port, so several notebooks can share a node
 command:
   - /bin/sh
   - -c

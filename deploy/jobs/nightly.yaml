@@ -1,10 +1,9 @@
-# A cron job: a copy at three in the morning, Berlin time, on working days; none while the
-# one before is still running. The five fields are minute, hour, day of the month, month and
-# day of the week.
+# A cron job that runs at 03:00 Berlin time from Monday to Friday. llmos skips a run if the previous
+# run is still active. The schedule's fields are minute, hour, day of month, month and day of week.
 #
 #   llmos run deploy/jobs/nightly.yaml
-#   llmos ps                                # when the next copy starts
-#   llmos stop nightly                      # no more copies
+#   llmos ps                                # show when the next run starts
+#   llmos stop nightly                      # stop scheduling new runs
 name: nightly
 cron: {schedule: "0 3 * * mon-fri", time_zone: Europe/Berlin, overlap: skip}
 command: echo "the evaluation of $(date -u +%F) would run here"

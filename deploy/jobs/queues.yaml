@@ -1,5 +1,6 @@
-# A queue tree. What a queue is guaranteed by its quota and does not use is lent to its
-# siblings and taken back when it needs it; what nobody is guaranteed is divided by weight.
+# A hierarchy of queues. A quota guarantees resources to a queue. Sibling queues can borrow unused
+# quota, and llmos reclaims the borrowed resources when the owner needs them. Capacity that no quota
+# guarantees is divided among the queues in proportion to their weights.
 #
 #   llmos queue apply deploy/jobs/queues.yaml
 #   llmos queue ls
@@ -7,14 +8,15 @@
 queues:
   - name: vision
     weight: 3
-    quota: {gpu: 2}                 # guaranteed to vision and all below it
+    quota: {gpu: 2}                 # 2 GPUs are guaranteed to vision and its child queues together
     children:
       - name: detection
         quota: {gpu: {nominal: 1, borrow: 2, lend: all}}
-      - name: tracking              # no guarantee of its own: a share of what vision has
+      - name: tracking              # has no quota, so it gets a weighted share of vision's capacity
         weight: 2
   - name: language
-    quota: {gpu: 2, memory: 64Gi}   # borrow: any and lend: all, as nothing else is said
-    user_gpus_max: 2                # held by one user at a time
+    quota: {gpu: 2, memory: 64Gi}   # uses the defaults, borrow: any and lend: all
+    user_gpus_max: 2                # each user can have at most 2 GPUs allocated at a time
     priority_max: high
-    logs: {keep: 30d, size: 20Gi}   # of each node and of the log store; 7d and 10Gi when nothing is said
+    # Log retention (default: 7d and 10Gi). The size limit applies to each node and to the log store.
+    logs: {keep: 30d, size: 20Gi}

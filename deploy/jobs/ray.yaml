@@ -1,17 +1,23 @@
-# A Ray cluster that lives as long as its driver: the head and its workers start together or not at all, the driver
-# runs when all of them are there, and the job ends with its exit code. Ray must be on every node: submit the job
-# from the virtual or conda environment that has it. Put your own driver in the place of python/squares.py; its
-# ray.init() finds the cluster. Ray's connections are not encrypted: use a network that you trust. Its head asks the
-# metadata addresses of clouds where it is, and tells its makers that it runs, even with usage statistics switched off.
+# Runs a Ray cluster for the lifetime of one driver script. llmos starts the head and the workers
+# together. The driver starts when all workers have joined, and the driver's exit code becomes the
+# job's exit code.
+#
+# Ray must be installed on every node, so submit the job from a virtual or conda environment that
+# includes Ray. Replace python/squares.py with your own driver. In the driver, ray.init() connects to
+# the cluster automatically.
+#
+# Ray does not encrypt its connections, so use a trusted network. Even with usage statistics
+# disabled, the Ray head queries cloud metadata endpoints and reports to Ray's developers that it runs.
 #
 #   llmos run --follow deploy/jobs/ray.yaml
 name: ray
 roles:
-  - name: head                    # rank 0: $MASTER_ADDR and $MASTER_PORT are its own
-    workdir: .                    # the folder of this file, on every node
+  - name: head                    # the head is rank 0, so it listens on $MASTER_ADDR:$MASTER_PORT
+    workdir: .                    # run in the directory of this file
     resources: {cpu: 2, memory: 4Gi}
     ports: [node, objects, agent, dashboard, client]
-    env: &size {RAY_USAGE_STATS_ENABLED: 0, CPUS: 2, STORE: 500000000}   # of each task: cores, and bytes of shared objects
+    # For each task, CPUS is the number of cores, and STORE is the size of Ray's object store in bytes.
+    env: &size {RAY_USAGE_STATS_ENABLED: 0, CPUS: 2, STORE: 500000000}
     command: &start
       - bash
       - -c
@@ -20,14 +26,15 @@ roles:
         node=(--temp-dir="$TMPDIR/ray" --num-cpus="$CPUS" --num-gpus="${#gpus[@]}" --object-store-memory="$STORE"
           --node-manager-port="$LLMOS_PORT_NODE" --object-manager-port="$LLMOS_PORT_OBJECTS" --dashboard-agent-listen-port="$LLMOS_PORT_AGENT")
         export RAY_ADDRESS="$MASTER_ADDR:$MASTER_PORT"
-        # Ray lets in who has its token. It is made from the secret that the tasks of this attempt share, which stays here.
+        # The token grants access to the Ray cluster. It is a hash of the key that all tasks of this
+        # attempt share, so Ray never receives the key itself.
         export RAY_AUTH_TOKEN="$({ echo ray; cat "$LLMOS_ATTEMPT_KEY_FILE"; } | sha256sum | cut -d' ' -f1)"
         head_is_there() { (: <"/dev/tcp/$MASTER_ADDR/$MASTER_PORT") 2>/dev/null; }
         if [ "$LLMOS_ROLE" = worker ]; then
           until head_is_there; do sleep 1; done
           ray start --address="$RAY_ADDRESS" "${node[@]}" || exit
           while head_is_there; do sleep 1; done
-          exit 0                  # the driver has ended, and its exit code is the job's
+          exit 0                  # the driver has exited, and its exit code decides the job's result
         fi
         ray start --head --node-ip-address="$MASTER_ADDR" --port="$MASTER_PORT" "${node[@]}" \
           --dashboard-port="$LLMOS_PORT_DASHBOARD" --ray-client-server-port="$LLMOS_PORT_CLIENT" || exit

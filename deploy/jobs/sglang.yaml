@@ -1,17 +1,18 @@
-# A model that no node holds alone, by SGLang: one replica is a gang of two nodes with eight GPUs each.
-# It is placed whole or not at all, and started again whole when one of them is lost.
+# Serves a model that is too large for one node, with SGLang. Each replica runs on two nodes with
+# eight GPUs each. llmos starts both tasks together, and restarts both if either node fails.
 #
 #   llmos data push ./DeepSeek-V3 deepseek-v3
 #   llmos serve deploy/jobs/sglang.yaml
 #
-# The first task answers requests; the other only /health. On SIGTERM SGLang finishes its answers.
+# The first task serves inference requests, and the second task serves only /health. After SIGTERM,
+# SGLang finishes the requests that are in progress.
 name: sglang
 service:
   replicas: 1
   models: [deepseek-v3]
-count: 2                          # tasks of a replica
+count: 2                          # number of tasks per replica
 spread: node
-within: rack                      # each token crosses the network
+within: rack                      # use nodes in one rack, because every token needs network traffic
 inputs: deepseek-v3
 image: lmsysorg/sglang:v1.0.1
 ports: [http]
@@ -21,7 +22,7 @@ command:
   - sglang.launch_server
   - --model-path=/inputs/deepseek-v3
   - --served-model-name=deepseek-v3
-  - --tp=16                       # GPUs of all tasks
+  - --tp=16                       # tensor parallelism across the 16 GPUs of both tasks
   - --nnodes=${WORLD_SIZE}
   - --node-rank=${RANK}
   - --dist-init-addr=${MASTER_ADDR}:${MASTER_PORT}

@@ -1,6 +1,8 @@
-# Speech: spoken digits, by JAX. The voices are espeak-ng's, Debian's speech synthesiser: 240
-# clips in 24 voices, speeds and pitches, of which six are held out. llmos sets the
-# coordinator for the job's framework. `make frameworks` installs JAX and makes the clips.
+# Trains a JAX model to recognize spoken digits. The data set has 240 clips from the espeak-ng speech
+# synthesizer, in 24 combinations of voice, speed and pitch. Six of the 24 are held out for
+# evaluation. With `framework: jax`, llmos sets the address of the JAX coordinator.
+#
+# Run `make frameworks` first to install JAX and generate the clips.
 #
 #   llmos run --follow deploy/jobs/speech.yaml
 name: speech

@@ -1,9 +1,10 @@
-# A SavedModel by TensorFlow Serving, on processors or a GPU. The folder has one folder a version:
+# Serves a SavedModel with TensorFlow Serving, on CPUs or a GPU. The model directory must contain one
+# subdirectory for each version of the model:
 #
-#   llmos data push ./digits digits         # digits/1/saved_model.pb, ...
+#   llmos data push ./digits digits         # contains digits/1/saved_model.pb, for example
 #   llmos serve deploy/jobs/tensorflow-serving.yaml
 #
-# It opens its port when the model is loaded.
+# TensorFlow Serving opens its port after it has loaded the model.
 name: digits
 service:
   replicas: 2

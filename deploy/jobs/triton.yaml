@@ -1,9 +1,9 @@
-# Models of any framework by NVIDIA's Triton Inference Server, from a repository of models:
+# Serves a model repository with NVIDIA's Triton Inference Server, which supports many frameworks:
 #
 #   llmos data push ./model_repository models
 #   llmos serve deploy/jobs/triton.yaml
 #
-# It is asked by its own protocol, through llmos' door for plain HTTP.
+# Clients use Triton's own HTTP API. The llmos gateway forwards those requests as plain HTTP.
 name: triton
 service:
   replicas: 1..4
@@ -16,7 +16,7 @@ command:
   - --http-port=${LLMOS_PORT_HTTP}
   - --grpc-port=${LLMOS_PORT_GRPC}
   - --metrics-port=${LLMOS_PORT_METRICS}
-  - --strict-readiness=true       # /v2/health/ready says 200 when every model is loaded
-  - --exit-timeout-secs=30        # on SIGTERM it finishes what it works on
+  - --strict-readiness=true       # /v2/health/ready returns 200 only when all models are loaded
+  - --exit-timeout-secs=30        # after SIGTERM, Triton has 30 seconds to finish its requests
 resources: {cpu: 8, memory: 32Gi, gpus: 1}
 grace: 40s

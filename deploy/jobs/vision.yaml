@@ -1,6 +1,8 @@
-# Vision: handwritten digits, by TensorFlow's MultiWorkerMirroredStrategy. llmos sets TF_CONFIG
-# for the job's framework. `make frameworks` installs TensorFlow, and scikit-learn, which brings
-# the 1,797 images of the UCI set of handwritten digits.
+# Trains a classifier for handwritten digits with TensorFlow's MultiWorkerMirroredStrategy. With
+# `framework: tensorflow`, llmos sets TF_CONFIG for each task.
+#
+# Run `make frameworks` first to install TensorFlow and scikit-learn. scikit-learn includes the
+# 1,797 images of the UCI handwritten digits data set.
 #
 #   llmos run --follow deploy/jobs/vision.yaml
 name: vision

@@ -1,8 +1,8 @@
-# Counts the words of an artifact of texts, each of three tasks in its part, and leaves what it found
-# as new artifacts: word-counts-0, word-counts-1 and word-counts-2.
+# Counts the words in the artifact `texts`. Each of the three tasks reads one shard of the files, and
+# stores its counts as a new artifact: word-counts-0, word-counts-1 or word-counts-2.
 #
 #   llmos data push docs texts
-#   llmos run --wait words.yaml
+#   llmos run --wait deploy/jobs/words.yaml
 #   llmos data pull word-counts-0
 name: words
 count: 3
