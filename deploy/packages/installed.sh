@@ -1,4 +1,5 @@
 #!/bin/sh
-# After an installation or an upgrade. Nothing is started or stopped: servers and agents are restarted one after the
-# other, by whoever runs the cluster (docs/admin/recovery.md).
+# The package manager runs this script after an installation or an upgrade. The script does not start
+# or restart llmos, because an administrator must restart the servers and agents one at a time. See
+# docs/admin/recovery.md.
 if [ -d /run/systemd/system ]; then systemctl daemon-reload || true; fi

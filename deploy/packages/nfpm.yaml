@@ -1,8 +1,9 @@
-# What a .deb and an .rpm hold. `make packages` sets the variables; TREE is the folder that becomes the .tar.gz as well.
+# The nFPM configuration for the .deb and .rpm packages. `make packages` sets the environment
+# variables. TREE is the directory of files to package, which is also the content of the .tar.gz.
 name: llmos
 arch: ${ARCH}
 version: ${VERSION}
-version_schema: none        # deploy/packages/version gives one that holds as it is
+version_schema: none        # use the output of deploy/packages/version unchanged
 section: admin
 priority: optional
 maintainer: The llmos authors <llmos@localhost>

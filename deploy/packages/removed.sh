@@ -1,5 +1,7 @@
 #!/bin/sh
-# Before a removal. dpkg says "remove" and RPM "0" then; at an upgrade nothing is stopped. Tasks outlive the agent.
+# The package manager runs this script before a removal or an upgrade. The script stops llmos only for
+# a removal, for which dpkg passes "remove" and RPM passes "0". Running tasks continue after the agent
+# stops.
 case $1 in
 remove | 0)
   if [ -d /run/systemd/system ]; then

@@ -11,8 +11,8 @@ import (
 	"testing"
 )
 
-// values returns the values of a setting in a unit file.
-func values(t *testing.T, unit, key string) (all []string) {
+// settingValues returns all values of a setting in a unit file.
+func settingValues(t *testing.T, unit, key string) (all []string) {
 	t.Helper()
 	text, err := Units.ReadFile(unit)
 	if err != nil {
@@ -29,14 +29,14 @@ func values(t *testing.T, unit, key string) (all []string) {
 const leaveUnit = "llmos-agent-leave.service"
 
 func TestLeaveUnitStartsWithAgentAndStopsBeforeIt(t *testing.T) {
-	lists := func(unit, key, want string) bool {
-		return slices.Contains(strings.Fields(strings.Join(values(t, unit, key), " ")), want)
+	settingContains := func(unit, key, want string) bool {
+		return slices.Contains(strings.Fields(strings.Join(settingValues(t, unit, key), " ")), want)
 	}
-	if !lists("llmos-agent.service", "Wants", leaveUnit) {
+	if !settingContains("llmos-agent.service", "Wants", leaveUnit) {
 		t.Errorf("the agent's unit does not start %s", leaveUnit)
 	}
 	for _, unit := range []string{"llmos-agent.service", "llmos-server.service", "network-online.target"} {
-		if !lists(leaveUnit, "After", unit) {
+		if !settingContains(leaveUnit, "After", unit) {
 			t.Errorf("%s is not ordered after %s", leaveUnit, unit)
 		}
 	}
@@ -53,9 +53,9 @@ func TestLeaveUnitDrainsOnlyAtShutdown(t *testing.T) {
 			}
 		}
 		// A shell splits and expands this command line as systemd does, except for "$$".
-		line := strings.NewReplacer("$$", "$", "/usr/local/bin", dir).Replace(values(t, leaveUnit, "ExecStop")[0])
+		line := strings.NewReplacer("$$", "$", "/usr/local/bin", dir).Replace(settingValues(t, leaveUnit, "ExecStop")[0])
 		cmd := exec.Command("/bin/sh", "-c", line)
-		cmd.Env = append(values(t, leaveUnit, "Environment"), "PATH="+dir)
+		cmd.Env = append(settingValues(t, leaveUnit, "Environment"), "PATH="+dir)
 		if out, err := cmd.CombinedOutput(); err != nil || string(out) != want {
 			t.Errorf("system state %s: got %q, %v; want %q", state, out, err, want)
 		}
