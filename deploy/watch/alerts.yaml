@@ -1,4 +1,5 @@
-# Alert rules for Prometheus. They expect each server's metrics (llmos server --metrics) under a scrape job named llmos.
+# Prometheus alert rules for llmos. Start each server with --metrics, and scrape all servers in a
+# Prometheus job named llmos.
 groups:
   - name: llmos-servers
     rules:
@@ -21,22 +22,22 @@ groups:
         for: 30m
         labels: {severity: warning}
         annotations:
-          summary: "Only {{ $value }} servers vote, so the cluster stops if one server fails"
-          description: "Prometheus scrapes more servers than that. To see the servers, run: llmos status. Then add servers until three vote."
+          summary: "The cluster has only {{ $value }} voting servers, and loses quorum if one fails"
+          description: "Prometheus scrapes more servers than the cluster has voters. List the servers with llmos status, and add servers until the cluster has three voters."
       - alert: LlmosClusterPaused
         expr: max(llmos_cluster_paused) == 1
         for: 15m
         labels: {severity: critical}
         annotations:
-          summary: "The cluster was restored from a backup and starts no jobs"
+          summary: "The cluster is paused after a restore from a backup, and starts no jobs"
           description: "Review the output of llmos resume --look, and then run: llmos resume"
       - alert: LlmosKeyRotationStuck
         expr: max by (kind) (llmos_key_rotation_waiting) == 1
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: "The rotation of the {{ $labels.kind }} key has waited for an hour, and the old key is still accepted"
-          description: "To see the servers and nodes that the rotation waits for, run: llmos keys"
+          summary: "The rotation of the {{ $labels.kind }} key has been blocked for an hour, and the old key is still accepted"
+          description: "To list the servers and nodes that block the rotation, run: llmos keys"
       - alert: LlmosServerBehind
         expr: scalar(max(llmos_server_commit_index)) - llmos_server_applied_index > 10000
         for: 5m
@@ -70,7 +71,7 @@ groups:
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: "Server {{ $labels.instance }} cannot copy its automatic backups to the store"
+          summary: "Server {{ $labels.instance }} cannot copy its automatic backups to the external store"
           description: "See the server's log for the cause. The server retries every 10 minutes."
       - alert: LlmosCertificateEnds
         expr: llmos_server_certificate_end_timestamp_seconds - time() < 5 * 86400
@@ -122,8 +123,8 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $value }} artifact versions have no copy"
-          description: "llmos status lists the versions. Push the same files again, or remove the versions with llmos data rm."
+          summary: "{{ $value }} artifact versions have no remaining copy on any node"
+          description: "Run llmos status to list the lost versions. Push the same files again, or remove the versions with llmos data rm."
       - alert: LlmosCheckpointsLost
         expr: max(llmos_checkpoints_lost_total) - min(min_over_time(llmos_checkpoints_lost_total[1h])) > 0
         labels: {severity: critical}
@@ -136,20 +137,20 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $value }} artifact versions and checkpoints are only on unreachable nodes"
-          description: "llmos status lists the data, and llmos nodes lists the unreachable nodes. Bring one of those nodes back."
+          description: "Run llmos status to list the affected data, and llmos nodes to list the unreachable nodes. Restore a node that stores the data."
       - alert: LlmosDataUnderReplicated
         expr: max(llmos_artifact_versions_degraded{state="under_replicated"}) + max(llmos_checkpoints_degraded{state="under_replicated"}) > 0
         for: 30m
         labels: {severity: warning}
         annotations:
           summary: "{{ $value }} artifact versions and checkpoints have fewer copies than requested"
-          description: "llmos status lists the data, and llmos transfers shows the replication. Check for unreachable nodes and full disks."
+          description: "Run llmos status to list the affected data, and llmos transfers to see the replication progress. Check for unreachable nodes and full disks."
       - alert: LlmosJobStoreFails
         expr: llmos_job_store_failing == 1
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "Job {{ $labels.job_id }} cannot upload to its store, so its newest checkpoints are only in the cluster"
+          summary: "Job {{ $labels.job_id }} cannot upload to its external store, so its newest checkpoints are only in the cluster"
           description: "To see the cause, run: llmos why {{ $labels.job_id }}"
   - name: llmos-work
     rules:
@@ -161,7 +162,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $value | humanize }} jobs failed within an hour, more than half of all jobs that finished"
-          description: "List the jobs with llmos ps -a, and see each cause with llmos why JOB. Check for a common node or directory."
+          description: "List the jobs with llmos ps -a, and see each cause with llmos why JOB. Check whether the failed jobs share a node or a directory."
       - alert: LlmosJobStalled
         expr: llmos_job_stalled_ranks > 0
         for: 15m
