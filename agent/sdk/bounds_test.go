@@ -17,11 +17,11 @@ func TestPythonSDKProgressLimitsMatchServerLimits(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, want := range []string{
-		fmt.Sprintf("_VALUES_MAX = %d\n", limits.ProgressValues),
+		fmt.Sprintf("_MAX_METRICS = %d\n", limits.ProgressValues),
 		fmt.Sprintf(`{0,%d}\Z")`, limits.ProgressNameBytes-1),
 	} {
 		if !strings.Contains(string(source), want) {
-			t.Errorf("_report.py does not say %q", want)
+			t.Errorf("_report.py does not contain %q", want)
 		}
 	}
 }

@@ -17,11 +17,11 @@ import (
 	"llmos/transport/collective/hosthub"
 )
 
-// isolated reports whether this process has its own network namespaces. See
+// isolated reports whether this process runs in its own network and mount namespaces. See
 // TestPythonCollectivesRunAcrossTwoHosts.
 var isolated bool
 
-// TestMain lets the test binary run the hub subcommand of the llmos binary.
+// TestMain lets the test binary act as the collective hub, so that the tests need no llmos binary.
 func TestMain(m *testing.M) {
 	if len(os.Args) > 1 && os.Args[1] == hosthub.Subcommand {
 		os.Exit(hosthub.Main(os.Args[2:]))
@@ -32,12 +32,12 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// python returns the path of a Python interpreter that the SDK supports, or skips the test.
-func python(t *testing.T) string {
+// findPython returns the path of a Python interpreter that the SDK supports, or skips the test.
+func findPython(t *testing.T) string {
 	t.Helper()
 	path, err := exec.LookPath("python3")
 	if err != nil {
-		t.Skip("there is no python3")
+		t.Skip("python3 is not installed")
 	}
 	if err := exec.Command(path, "-c", "import sys; sys.exit(sys.version_info < (3, 9))").Run(); err != nil {
 		t.Skipf("%s is older than 3.9, or does not run: %v", path, err)
@@ -50,7 +50,7 @@ func TestPythonSDKUnitTestsPass(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	cmd := exec.Command(python(t), "-m", "unittest", "discover", "-s", "tests")
+	cmd := exec.Command(findPython(t), "-m", "unittest", "discover", "-s", "tests")
 	cmd.Dir = "python"
 	cmd.Env = append(os.Environ(), "PYTHONPATH="+strings.Trim(source+":"+os.Getenv("LLMOS_TEST_CLOUDPICKLE"), ":"), "PYTHONDONTWRITEBYTECODE=1")
 	out, err := cmd.CombinedOutput()
@@ -84,7 +84,7 @@ func TestPythonCollectivesRunAcrossLocalRanks(t *testing.T) {
 		}
 		return
 	}
-	t.Skip("no Python here has numpy")
+	t.Skip("numpy is not installed")
 }
 
 // TestOldSDKsWorkWithCurrentCollectiveHub runs the collective tests with the SDK of each release,
@@ -166,7 +166,7 @@ func TestPythonCollectivesRunAcrossTwoHosts(t *testing.T) {
 				return // This rank kills itself on purpose.
 			}
 			if err != nil || !strings.Contains(string(out), "well\nrank 3 is to blame\n") {
-				t.Errorf("rank %d: %v\n%s", rank, err, out)
+				t.Errorf("rank %d exited with error %v, want success and a report that rank 3 died; output:\n%s", rank, err, out)
 			}
 		})
 	}
@@ -178,7 +178,7 @@ func TestPythonCollectivesRunAcrossTwoHosts(t *testing.T) {
 func TestPythonSDKPassesStrictMypy(t *testing.T) {
 	path := "../../bin/frameworks/wheels/bin/python"
 	if _, err := os.Stat(path); err != nil {
-		path = python(t)
+		path = findPython(t)
 	}
 	path, err := filepath.Abs(path)
 	if err != nil {

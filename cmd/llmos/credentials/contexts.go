@@ -23,7 +23,7 @@ import (
 //
 // Releases without contexts use only the top-level client.json and tls/. They rewrite client.json,
 // so the name is in a separate file. A context's directory never moves, because running commands
-// save renewed certificates there. The Python SDK reads the same layout in _identity.py.
+// save renewed certificates there. The Python SDK reads the same layout in _credentials.py.
 
 const (
 	contextsDir        = "contexts"

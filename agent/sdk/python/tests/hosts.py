@@ -1,4 +1,7 @@
-"""One rank of TestPythonCollectivesRunAcrossTwoHosts in sdk_test.go: four ranks on two hosts, with a real network between."""
+"""Runs one rank of TestPythonCollectivesRunAcrossTwoHosts in sdk_test.go.
+
+That test starts four ranks on two simulated hosts, which are connected by a virtual network.
+"""
 
 import os
 import signal
@@ -22,7 +25,7 @@ def train(compress: str) -> torch.Tensor:
     parallel.register_comm_hook(None, llmos.torch.ddp_hook(compress))
     optimizer = torch.optim.SGD(parallel.parameters(), lr=0.1)
     torch.manual_seed(2 + rank)
-    for _ in range(6):  # the first step makes the buckets anew
+    for _ in range(6):  # DDP rebuilds its gradient buckets after the first step
         optimizer.zero_grad()
         parallel(torch.randn(4, 64)).square().mean().backward()
         optimizer.step()
@@ -30,10 +33,10 @@ def train(compress: str) -> torch.Tensor:
 
 
 exact = train("none")
-for compress, near in (("none", 0.0), ("bf16", 1e-4), ("int8", 1e-4), ("auto", 1e-4), ("topk", 1e-2)):
+for compress, tolerance in (("none", 0.0), ("bf16", 1e-4), ("int8", 1e-4), ("auto", 1e-4), ("topk", 1e-2)):
     got = train(compress)
-    assert all(torch.equal(part, got) for part in collective.all_gather(got)), f"{compress}: the replicas have drifted apart"
-    assert (got - exact).abs().max() <= near, (compress, (got - exact).abs().max())
+    assert all(torch.equal(part, got) for part in collective.all_gather(got)), f"{compress}: the model parameters differ between ranks"
+    assert (got - exact).abs().max() <= tolerance, (compress, (got - exact).abs().max())
 x = torch.arange(8.0) + rank
 assert collective.broadcast(x.clone(), root=3).tolist() == [v + 3.0 for v in range(8)]
 assert collective.reduce_scatter(x).tolist() == [4.0 * v + 6 for v in range(2 * rank, 2 * rank + 2)]
@@ -46,4 +49,4 @@ try:
         collective.all_reduce(x)
 except collective.RankError as error:
     print(f"rank {error.rank} is to blame", flush=True)
-os._exit(0)  # torch would wait for the dead rank
+os._exit(0)  # skip PyTorch's cleanup, which would wait for the dead rank

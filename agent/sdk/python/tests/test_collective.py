@@ -1,5 +1,8 @@
-"""Collectives of real processes, by the hub of the llmos program. They need that program
-(LLMOS_PROGRAM) and numpy or torch; TestPythonCollectivesRunAcrossLocalRanks in sdk_test.go runs them with all three."""
+"""Tests collective operations with real rank processes and a real collective hub.
+
+The tests need NumPy, and the llmos binary in LLMOS_PROGRAM.
+TestPythonCollectivesRunAcrossLocalRanks in sdk_test.go sets that variable and runs the tests.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +15,7 @@ import tempfile
 import unittest
 from typing import List, Tuple
 
-ORDINARY = """
+ALL_OPERATIONS_SCRIPT = """
 import numpy, llmos, llmos.collective as c
 rank, world = llmos.rank(), llmos.world_size()
 for n in (1, 1000, 3_000_001):
@@ -20,10 +23,10 @@ for n in (1, 1000, 3_000_001):
     got = c.all_reduce(x)
     want = (numpy.arange(n, dtype="f4") % 1000) * world + sum(range(world))
     assert got is x and (x == want).all(), (n, x, want)
-lying = numpy.frombuffer(c.shared(6), "f4")
-lying[:] = rank
-assert (c.all_reduce(lying, op="mean") == (world - 1) / 2).all()
-del lying  # its address may be given to others: their sums must not go there
+shared_array = numpy.frombuffer(c.shared(6), "f4")
+shared_array[:] = rank
+assert (c.all_reduce(shared_array, op="mean") == (world - 1) / 2).all()
+del shared_array  # a later buffer can reuse this address, and the hub must then use the new memory
 for _ in range(50):
     y = numpy.frombuffer(c.shared(300_000), "f4")
     y[:] = 1
@@ -40,7 +43,7 @@ c.barrier()
 print("well")
 """
 
-DYING = """
+DYING_RANK_SCRIPT = """
 import os, signal, numpy, llmos, llmos.collective as c
 x = numpy.ones(100_000, "f4")
 try:
@@ -53,36 +56,36 @@ except c.RankError as error:
 """
 
 
-def ranks(program: str, world: int) -> List[Tuple[int, str]]:
-    """Runs a program as the ranks of one host and gives their exit codes and output."""
+def run_ranks(script: str, world: int) -> List[Tuple[int, str]]:
+    """Run a script as `world` ranks on one host, and return each rank's exit code and output."""
     with tempfile.NamedTemporaryFile("w") as key, contextlib.ExitStack() as running:
         key.write(os.urandom(32).hex())
         key.flush()
         started = []
         for rank in range(world):
-            place = {"RANK": rank, "LOCAL_RANK": 0, "WORLD_SIZE": world, "LOCAL_WORLD_SIZE": 1, "LLMOS_LOCAL_RANK": rank,
+            task_env = {"RANK": rank, "LOCAL_RANK": 0, "WORLD_SIZE": world, "LOCAL_WORLD_SIZE": 1, "LLMOS_LOCAL_RANK": rank,
                      "LLMOS_LOCAL_WORLD_SIZE": world, "LLMOS_EPOCH": 1, "MASTER_PORT": 1}
-            environment = {**os.environ, **{name: str(value) for name, value in place.items()},
+            environment = {**os.environ, **{name: str(value) for name, value in task_env.items()},
                            "LLMOS_JOB_ID": "sdk-1", "MASTER_ADDR": "127.0.0.1", "LLMOS_ATTEMPT_KEY_FILE": key.name}
             started.append(running.enter_context(subprocess.Popen(
-                [sys.executable, "-c", program], env=environment, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)))
-        return [(one.wait(), out) for one, out in [(one, one.communicate(timeout=120)[0]) for one in started]]
+                [sys.executable, "-c", script], env=environment, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)))
+        return [(process.wait(), out) for process, out in [(process, process.communicate(timeout=120)[0]) for process in started]]
 
 
 @unittest.skipUnless(os.environ.get("LLMOS_PROGRAM"), "LLMOS_PROGRAM is not set")
-class Collectives(unittest.TestCase):
+class CollectiveTest(unittest.TestCase):
     def setUp(self) -> None:
         try:
             import numpy  # noqa: F401
         except ImportError:
             self.skipTest("numpy is not installed")
 
-    def test_numpy(self) -> None:
-        for code, out in ranks(ORDINARY, 3):
+    def test_operations_on_numpy_arrays(self) -> None:
+        for code, out in run_ranks(ALL_OPERATIONS_SCRIPT, 3):
             self.assertEqual((code, out), (0, "well\n"))
 
     def test_dead_rank_is_named(self) -> None:
-        first, dead, last = ranks(DYING, 3)
+        first, dead, last = run_ranks(DYING_RANK_SCRIPT, 3)
         self.assertEqual(dead[0], -signal.SIGKILL)
         for _, out in (first, last):
             self.assertIn("1 rank 1 of job sdk-1 (epoch 1) closed its connection during collective 5\n", out)

@@ -10,10 +10,10 @@ from pathlib import Path
 from unittest import mock
 
 from llmos import LlmosError
-from llmos._identity import folder
+from llmos._credentials import context_dir
 
 
-class Contexts(unittest.TestCase):
+class ContextTest(unittest.TestCase):
     def setUp(self) -> None:
         directory = tempfile.TemporaryDirectory()
         self.addCleanup(directory.cleanup)
@@ -25,23 +25,23 @@ class Contexts(unittest.TestCase):
         (self.west / "client.json").write_text(json.dumps({"cluster_id": "c-2"}))
         (self.west / "context.json").write_text(json.dumps({"name": "west", "cluster_id": "c-2"}))
 
-    def selected(self, context: str = "") -> object:
+    def selected_directory(self, context: str = "") -> object:
         with mock.patch.dict(os.environ, {"LLMOS_CLIENT_DIR": str(self.root), "LLMOS_CONTEXT": context}):
-            return folder()
+            return context_dir()
 
     def test_current_context(self) -> None:
-        self.assertEqual(self.selected(), self.root)
+        self.assertEqual(self.selected_directory(), self.root)
         (self.root / "current-context").write_text("c-2\n")
-        self.assertEqual(self.selected(), self.west)
-        self.assertEqual(self.selected("default"), self.root)
+        self.assertEqual(self.selected_directory(), self.west)
+        self.assertEqual(self.selected_directory("default"), self.root)
 
     def test_name_or_cluster_id(self) -> None:
-        self.assertEqual(self.selected("west"), self.west)
-        self.assertEqual(self.selected("c-2"), self.west)
+        self.assertEqual(self.selected_directory("west"), self.west)
+        self.assertEqual(self.selected_directory("c-2"), self.west)
         with self.assertRaises(LlmosError):
-            self.selected("stale")
+            self.selected_directory("stale")
 
     def test_platform_defaults(self) -> None:
         for platform, want in (("linux", "/h/.config/llmos"), ("darwin", "/h/Library/Application Support/llmos"), ("win32", "/a/llmos")):
             with mock.patch.dict(os.environ, {"HOME": "/h", "APPDATA": "/a"}, clear=True), mock.patch("sys.platform", platform):
-                self.assertEqual(folder(), Path(want))
+                self.assertEqual(context_dir(), Path(want))

@@ -1,4 +1,6 @@
-"""The communication hook of DistributedDataParallel, in real processes; see test_collective."""
+"""Tests the DistributedDataParallel hook with real rank processes. See test_collective.py for the
+setup.
+"""
 
 from __future__ import annotations
 
@@ -6,9 +8,9 @@ import os
 import tempfile
 import unittest
 
-from test_collective import ranks
+from test_collective import run_ranks
 
-TRAINING = """
+TRAINING_SCRIPT = """
 import torch, torch.distributed as dist, llmos, llmos.torch
 from llmos import collective
 from torch.nn.parallel import DistributedDataParallel
@@ -24,7 +26,7 @@ def train(compress, dtype=torch.float32, **how):
         parallel.register_comm_hook(None, llmos.torch.ddp_hook(compress))
     optimizer = torch.optim.SGD(parallel.parameters(), lr=0.1)
     torch.manual_seed(2 + rank)
-    for _ in range(4):  # the first step makes the buckets anew
+    for _ in range(4):  # DDP rebuilds its gradient buckets after the first step
         optimizer.zero_grad()
         parallel(torch.randn(4, 64, dtype=dtype)).square().mean().backward()
         optimizer.step()
@@ -35,29 +37,31 @@ for how in ({}, {"gradient_as_bucket_view": True}):
     got = train("none", **how)
     assert torch.allclose(got, want, atol=1e-6), (got - want).abs().max()
     whole = collective.all_gather(got)
-    assert all(torch.equal(part, got) for part in whole), "the replicas have drifted apart"
-assert torch.allclose(train("none", torch.float64), train(None, torch.float64), atol=1e-12)  # torch's own sum: ours would lose half of it
+    assert all(torch.equal(part, got) for part in whole), "the model parameters differ between ranks"
+# The hook passes float64 gradients to PyTorch's all-reduce, because the hub sums in float32.
+assert torch.allclose(train("none", torch.float64), train(None, torch.float64), atol=1e-12)
 
-def full(tensor):
+def fail_to_share(tensor):
     raise RuntimeError("/dev/shm is full")
 
-move, torch.Tensor.share_memory_ = torch.Tensor.share_memory_, full  # gradients are copied then
+# If a bucket cannot move to shared memory, the hook must copy the gradients instead.
+share_memory, torch.Tensor.share_memory_ = torch.Tensor.share_memory_, fail_to_share
 assert torch.allclose(train("none"), want, atol=1e-6)
-torch.Tensor.share_memory_ = move
-lying = torch.zeros(3, 4)
-view = lying[1]
-collective.all_reduce(collective.share(lying).add_(1))
+torch.Tensor.share_memory_ = share_memory
+shared_tensor = torch.zeros(3, 4)
+view = shared_tensor[1]
+collective.all_reduce(collective.share(shared_tensor).add_(1))
 assert view.tolist() == [world] * 4
 
 x = torch.full((5,), float(rank), dtype=torch.float16)
 assert collective.all_reduce(x, op="mean").tolist() == [(world - 1) / 2] * 5
 assert collective.broadcast(torch.tensor([rank, 7], dtype=torch.int64), root=1).tolist() == [1, 7]
-dist.destroy_process_group()  # else its threads may outlive what they use
+dist.destroy_process_group()  # otherwise, PyTorch's threads can use freed objects at exit
 print("well")
 """
 
 
-WITHOUT_PROGRAM = """
+MISSING_BINARY_SCRIPT = """
 import os, torch, torch.distributed as dist, llmos, llmos.torch
 os.environ["LLMOS_PROGRAM"] = "/nowhere/llmos"
 dist.init_process_group("gloo", store=dist.FileStore(STORE, llmos.world_size()), rank=llmos.rank(), world_size=llmos.world_size())
@@ -68,33 +72,34 @@ for _ in range(3):
     model.zero_grad()
     model(torch.full((1, 3), float(llmos.rank()))).sum().backward()
     assert model.module.weight.grad.tolist() == [[0.5] * 3], model.module.weight.grad
-dist.destroy_process_group()  # else its threads may outlive what they use
+dist.destroy_process_group()  # otherwise, PyTorch's threads can use freed objects at exit
 print("well")
 """
 
 
 @unittest.skipUnless(os.environ.get("LLMOS_PROGRAM"), "LLMOS_PROGRAM is not set")
-class Hook(unittest.TestCase):
+class DDPHookTest(unittest.TestCase):
     def setUp(self) -> None:
         try:
             import torch  # noqa: F401
         except ImportError:
             self.skipTest("torch is not installed")
 
-    def run_ranks(self, program: str) -> str:
-        """Runs two ranks, which must be well, and gives what rank 0 said."""
-        with tempfile.TemporaryDirectory() as folder:
-            said = ranks(program.replace("STORE", repr(folder + "/store")), 2)
-        for code, out in said:
+    def run_two_ranks(self, script: str) -> str:
+        """Run a script on two ranks, check that both succeed, and return the output of rank 0."""
+        with tempfile.TemporaryDirectory() as directory:
+            results = run_ranks(script.replace("STORE", repr(directory + "/store")), 2)
+        for code, out in results:
             self.assertEqual(code, 0, out)
             self.assertTrue(out.endswith("well\n"), out)
-        return said[0][1]
+        return results[0][1]
 
-    def test_one_host(self) -> None:
-        self.assertIn("summing gradients in this host's shared memory, without compression", self.run_ranks(TRAINING))
+    def test_one_host_sums_in_shared_memory(self) -> None:
+        self.assertIn("summing gradients in this host's shared memory, without compression", self.run_two_ranks(TRAINING_SCRIPT))
 
-    def test_without_the_program_torch_sums(self) -> None:
-        self.assertIn("using PyTorch's all-reduce for gradients, without compression: rank 0 cannot find the llmos binary", self.run_ranks(WITHOUT_PROGRAM))
+    def test_missing_binary_falls_back_to_torch(self) -> None:
+        output = self.run_two_ranks(MISSING_BINARY_SCRIPT)
+        self.assertIn("using PyTorch's all-reduce for gradients, without compression: rank 0 cannot find the llmos binary", output)
 
 
 if __name__ == "__main__":

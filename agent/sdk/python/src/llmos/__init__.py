@@ -72,9 +72,9 @@ __all__ = [
 
 __version__ = "0.1.0"
 
-# Where each name is. It is imported when it is first used: thousands of small functions, each a process of its own, would
-# wait for what they do not need.
-_PARTS = {
+# __getattr__ imports the module of a public name on first use. Each submitted function runs in a
+# new process, and importing modules that the function does not need would delay its start.
+_NAMES_BY_MODULE = {
     "_checkpoint": ("StaleAttemptError", "checkpoint_dir", "checkpoint_saved", "resume_path", "resume_step", "saving", "should_save"),
     "_client": ("Job", "Result", "run"),
     "_error": ("LlmosError",),
@@ -84,20 +84,20 @@ _PARTS = {
     "_task": ("Task", "epoch", "init", "job_dir", "local_rank", "local_world_size", "rank", "should_stop", "task", "world_size"),
     "_waiting": ("as_completed", "wait_any"),
 }
-_WHERE = {name: part for part, names in _PARTS.items() for name in names}
-_MODULES = ("collective", "jax", "tensorflow", "torch")
+_MODULE_BY_NAME = {name: module for module, names in _NAMES_BY_MODULE.items() for name in names}
+_PUBLIC_SUBMODULES = ("collective", "jax", "tensorflow", "torch")
 
 
 def __getattr__(name: str) -> Any:
     """Import a public name or submodule on first use."""
-    if name in _MODULES:
+    if name in _PUBLIC_SUBMODULES:
         return importlib.import_module(f"{__name__}.{name}")
-    if name not in _WHERE:
+    if name not in _MODULE_BY_NAME:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    value = getattr(importlib.import_module(f"{__name__}.{_WHERE[name]}"), name)
+    value = getattr(importlib.import_module(f"{__name__}.{_MODULE_BY_NAME[name]}"), name)
     globals()[name] = value
     return value
 
 
 def __dir__() -> List[str]:
-    return sorted([*globals(), *__all__, *_MODULES])
+    return sorted([*globals(), *__all__, *_PUBLIC_SUBMODULES])

@@ -1,4 +1,7 @@
-"""Checkpoints: written whole or not at all, found again, fenced by the attempt."""
+"""Saves checkpoints atomically, and finds the checkpoint from which a job resumes.
+
+An attempt cannot save a checkpoint after a newer attempt of the job has saved one.
+"""
 
 from __future__ import annotations
 
@@ -13,12 +16,12 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Dict, Iterator, List, Optional, Union
 
-from ._report import say
+from ._report import send_to_agent
 from ._task import Task, task
 
-_RECORDS = ".llmos"
-_TRAILING = re.compile(r"([0-9]{1,18})(\.[A-Za-z][A-Za-z0-9]*)*\Z")
-_TEMPORARY = {"tmp", "temp", "partial", "incomplete", "inprogress"}
+_RECORDS_DIR = ".llmos"
+_STEP_SUFFIX = re.compile(r"([0-9]{1,18})(\.[A-Za-z][A-Za-z0-9]*)*\Z")
+_TEMPORARY_MARKERS = {"tmp", "temp", "partial", "incomplete", "inprogress"}
 
 
 class StaleAttemptError(RuntimeError):
@@ -30,7 +33,7 @@ class StaleAttemptError(RuntimeError):
 
 @dataclass(frozen=True)
 class _Record:
-    """What checkpoint_saved notes of one rank's checkpoint."""
+    """The metadata of one rank's checkpoint, as stored in the job's shared directory."""
 
     rank: int
     step: int
@@ -40,14 +43,14 @@ class _Record:
 
 
 @dataclass
-class _Pace:
-    """When this process last saved, or first asked, and how long that held up its steps."""
+class _SaveTiming:
+    """The timing of this process's last save, from which `should_save` schedules the next save."""
 
-    last: Optional[float] = None
-    took: float = 0.0
+    last_started: Optional[float] = None  # start of the last save, or the first call of should_save
+    blocked_seconds: float = 0.0  # how long the last save blocked the training loop
 
 
-_pace = _Pace()
+_save_timing = _SaveTiming()
 
 
 def should_save(*, share: float = 0.005) -> bool:
@@ -63,22 +66,27 @@ def should_save(*, share: float = 0.005) -> bool:
     if not 0 < share <= 1:
         raise ValueError(f"invalid share {share}: must be greater than 0 and at most 1")
     now = time.monotonic()
-    if _pace.last is None:
-        _pace.last = now
-    every = float(os.environ.get("LLMOS_CHECKPOINT_SECONDS") or 600)
-    return now - _pace.last >= max(every, _pace.took / share)
+    if _save_timing.last_started is None:
+        _save_timing.last_started = now
+    interval = float(os.environ.get("LLMOS_CHECKPOINT_SECONDS") or 600)
+    return now - _save_timing.last_started >= max(interval, _save_timing.blocked_seconds / share)
 
 
-def _kept() -> Optional[Path]:
-    """The folder from which llmos keeps what this task saves; None when the job file has no
-    `checkpoint:`. Then nothing else is asked: which checkpoint counts is the cluster's to say."""
-    kept = os.environ.get("LLMOS_CHECKPOINT_DIR", "")
-    return Path(kept) if kept else None
+def _managed_dir() -> Optional[Path]:
+    """Return the directory in which llmos collects this task's checkpoints.
+
+    The result is `None` if the job file does not set `checkpoint`. If the field is set, the cluster
+    selects the checkpoint to resume from, and the SDK searches no directory.
+    """
+    managed = os.environ.get("LLMOS_CHECKPOINT_DIR", "")
+    return Path(managed) if managed else None
 
 
-def _shared() -> Optional[Path]:
-    """The job's shared folder, where checkpoints are found again that llmos does not keep."""
-    return task().job_dir if _kept() is None else None
+def _shared_dir() -> Optional[Path]:
+    """Return the job's shared directory, or `None` if there is none or llmos manages the
+    checkpoints.
+    """
+    return task().job_dir if _managed_dir() is None else None
 
 
 def checkpoint_dir() -> Path:
@@ -87,9 +95,9 @@ def checkpoint_dir() -> Path:
     If the job file sets `checkpoint`, the function returns `$LLMOS_CHECKPOINT_DIR`. Otherwise, the function returns the
     subdirectory `checkpoints` of `llmos.job_dir()`, or of the working directory if the node has no shared directory.
     """
-    kept, shared = _kept(), _shared()
-    if kept is not None:
-        return kept
+    managed, shared = _managed_dir(), _shared_dir()
+    if managed is not None:
+        return managed
     return (shared if shared is not None else Path.cwd()) / "checkpoints"
 
 
@@ -109,50 +117,52 @@ def saving(step: int, *, suffix: str = "", keep: int = 3) -> Iterator[Path]:
     - `keep`: The number of this rank's latest checkpoints to keep on disk. The SDK deletes older checkpoints only if the
       job sets `checkpoint` or has a shared directory.
     """
-    me, folder = _saver(), checkpoint_dir()
-    folder.mkdir(parents=True, exist_ok=True)
-    name = f"{_beginning(me.rank)}{step}{suffix}"
-    partial = folder / f".tmp-{name}-{me.epoch}-{os.getpid()}"
-    say("saving")
-    began = _pace.last = time.monotonic()
+    this_task, directory = _saving_task(), checkpoint_dir()
+    directory.mkdir(parents=True, exist_ok=True)
+    name = f"{_name_prefix(this_task.rank)}{step}{suffix}"
+    partial = directory / f".tmp-{name}-{this_task.epoch}-{os.getpid()}"
+    send_to_agent("saving")
+    started = _save_timing.last_started = time.monotonic()
     try:
         yield partial
-        final = folder / name
-        _sync(partial)
-        _refuse_stale()
+        final = directory / name
+        _fsync_files(partial)
+        _reject_stale_attempt()
         if final.is_dir():
-            shutil.rmtree(final)  # of an attempt that was stopped between its move and its word
+            # An earlier attempt renamed this directory, but stopped before registering the
+            # checkpoint.
+            shutil.rmtree(final)
         os.replace(partial, final)
     finally:
-        _remove(partial)
+        _remove_path(partial)
     checkpoint_saved(final, step)
-    _prune(max(1, keep))
-    _pace.took = time.monotonic() - began if threading.current_thread() is threading.main_thread() else 0.0
+    _delete_old_checkpoints(max(1, keep))
+    _save_timing.blocked_seconds = time.monotonic() - started if threading.current_thread() is threading.main_thread() else 0.0
 
 
-def _saver() -> Task:
+def _saving_task() -> Task:
     """Return the identity under which this process saves checkpoints.
 
     An auxiliary task has RANK 0. It saves under its rank in the job, so that it does not replace the trainer's checkpoints.
     """
-    me, text = task(), os.environ.get("LLMOS_AUXILIARY_RANK", "")
+    this_task, text = task(), os.environ.get("LLMOS_AUXILIARY_RANK", "")
     if not text.isdigit():
-        return me
-    return replace(me, rank=int(text) + me.rank, world_size=int(text) + me.world_size)
+        return this_task
+    return replace(this_task, rank=int(text) + this_task.rank, world_size=int(text) + this_task.world_size)
 
 
-def _beginning(rank: int) -> str:
-    """How the names of a rank's checkpoints begin; their step follows."""
+def _name_prefix(rank: int) -> str:
+    """Return the part of a rank's checkpoint names that precedes the step number."""
     return "step-" if rank == 0 else f"rank-{rank}-step-"
 
 
-def _sync(path: Path) -> None:
-    for one in [p for p in path.rglob("*") if p.is_file()] if path.is_dir() else [path]:
-        with open(one, "rb") as f:
+def _fsync_files(path: Path) -> None:
+    for file in [p for p in path.rglob("*") if p.is_file()] if path.is_dir() else [path]:
+        with open(file, "rb") as f:
             os.fsync(f.fileno())
 
 
-def _remove(path: Path) -> None:
+def _remove_path(path: Path) -> None:
     if path.is_dir():
         shutil.rmtree(path, ignore_errors=True)
     else:
@@ -165,114 +175,121 @@ def checkpoint_saved(path: Union[str, "os.PathLike[str]"], step: int) -> None:
     After a failure, the job can resume from the checkpoint. The function raises `StaleAttemptError` if a newer attempt
     has already saved a checkpoint in the job's shared directory.
     """
-    where = Path(path)
-    if not where.exists():
-        raise FileNotFoundError(f"the checkpoint {where} does not exist")
+    location = Path(path)
+    if not location.exists():
+        raise FileNotFoundError(f"the checkpoint {location} does not exist")
     if step < 0:
         raise ValueError(f"invalid step {step}: must not be negative")
-    if "\n" in str(where):
+    if "\n" in str(location):
         raise ValueError("the checkpoint path must not contain a line break")
-    _refuse_stale()
-    me = _saver()
-    shared = _shared()
+    _reject_stale_attempt()
+    this_task = _saving_task()
+    shared = _shared_dir()
     if shared is not None:
-        _write_record(shared, _Record(me.rank, step, me.epoch, me.world_size, where.absolute()))
-    say(f"checkpoint step={step} path={_told(where)}")
+        _write_record(shared, _Record(this_task.rank, step, this_task.epoch, this_task.world_size, location.absolute()))
+    send_to_agent(f"checkpoint step={step} path={_path_to_report(location)}")
 
 
-def _refuse_stale() -> None:
-    """An attempt that has been replaced, and does not know it yet, must not save any more."""
-    me, shared = task(), _shared()
+def _reject_stale_attempt() -> None:
+    """Raise `StaleAttemptError` if a newer attempt of the job has already saved a checkpoint."""
+    this_task, shared = task(), _shared_dir()
     if shared is None:
-        return  # llmos refuses what a replaced attempt saves
-    newest = max((r.epoch for r in _records(shared)), default=0)
-    if newest > me.epoch:
-        raise StaleAttemptError(f"cannot save a checkpoint in attempt {me.epoch}: the newer attempt {newest} has already saved a checkpoint")
+        # If llmos manages the checkpoints, the cluster rejects saves from a replaced attempt.
+        return
+    newest = max((r.epoch for r in _read_records(shared)), default=0)
+    if newest > this_task.epoch:
+        raise StaleAttemptError(f"cannot save a checkpoint in attempt {this_task.epoch}: the newer attempt {newest} has already saved a checkpoint")
 
 
-def _told(path: Path) -> Path:
-    """The path as seen from the working directory when it lies below it."""
-    whole = path.absolute()
+def _path_to_report(path: Path) -> Path:
+    """Return `path` relative to the working directory, or as an absolute path if it is outside."""
+    absolute = path.absolute()
     try:
-        return whole.relative_to(Path.cwd())
+        return absolute.relative_to(Path.cwd())
     except ValueError:
-        return whole
+        return absolute
 
 
 def _write_record(root: Path, r: _Record) -> None:
-    folder = root / _RECORDS / f"rank-{r.rank}"
-    folder.mkdir(parents=True, exist_ok=True)
+    directory = root / _RECORDS_DIR / f"rank-{r.rank}"
+    directory.mkdir(parents=True, exist_ok=True)
     try:
-        where = str(r.path.relative_to(root.absolute()))
+        location = str(r.path.relative_to(root.absolute()))
     except ValueError:
-        where = str(r.path)
-    partial = folder / f".step-{r.step}.{os.getpid()}"
-    partial.write_text(json.dumps({"step": r.step, "epoch": r.epoch, "world": r.world, "path": where}))
-    os.replace(partial, folder / f"step-{r.step}.json")
+        location = str(r.path)
+    partial = directory / f".step-{r.step}.{os.getpid()}"
+    partial.write_text(json.dumps({"step": r.step, "epoch": r.epoch, "world": r.world, "path": location}))
+    os.replace(partial, directory / f"step-{r.step}.json")
 
 
-def _records(root: Path) -> List[_Record]:
-    """Every announced checkpoint that is still there."""
-    out = []
-    for file in (root / _RECORDS).glob("rank-*/step-*.json"):
+def _read_records(root: Path) -> List[_Record]:
+    """Return the records of all registered checkpoints that still exist on disk."""
+    records = []
+    for file in (root / _RECORDS_DIR).glob("rank-*/step-*.json"):
         try:
-            says = json.loads(file.read_text())
-            record = _Record(int(file.parent.name[5:]), int(says["step"]), int(says["epoch"]), int(says["world"]), root / str(says["path"]))
+            fields = json.loads(file.read_text())
+            record = _Record(int(file.parent.name[5:]), int(fields["step"]), int(fields["epoch"]), int(fields["world"]), root / str(fields["path"]))
         except (ValueError, KeyError, OSError):
-            continue  # another rank is replacing it, or it is none of ours
+            continue  # another rank is replacing the file, or the SDK did not write the file
         if record.path.exists():
-            out.append(record)
-    return out
+            records.append(record)
+    return records
 
 
-def _prune(keep: int) -> None:
-    me, kept, shared = _saver(), _kept(), _shared()
-    if kept is not None:  # llmos has copied the older ones
-        own = re.compile(re.escape(_beginning(me.rank)) + r"([0-9]{1,18})(\.[A-Za-z][A-Za-z0-9]*)*\Z")
-        steps = sorted((int(name.group(1)), name.string) for name in map(own.match, os.listdir(kept)) if name is not None)
+def _delete_old_checkpoints(keep: int) -> None:
+    this_task, managed, shared = _saving_task(), _managed_dir(), _shared_dir()
+    if managed is not None:  # llmos has already copied the older checkpoints, so deleting them is safe
+        own_name = re.compile(re.escape(_name_prefix(this_task.rank)) + r"([0-9]{1,18})(\.[A-Za-z][A-Za-z0-9]*)*\Z")
+        steps = sorted((int(name.group(1)), name.string) for name in map(own_name.match, os.listdir(managed)) if name is not None)
         for _, name in steps[:-keep]:
-            _remove(kept / name)
+            _remove_path(managed / name)
     if shared is None:
         return
-    mine = sorted((r for r in _records(shared) if r.rank == me.rank), key=lambda r: (r.epoch, r.step))
-    for old in mine[:-keep]:
-        (shared / _RECORDS / f"rank-{old.rank}" / f"step-{old.step}.json").unlink(missing_ok=True)
+    own_records = sorted((r for r in _read_records(shared) if r.rank == this_task.rank), key=lambda r: (r.epoch, r.step))
+    for old in own_records[:-keep]:
+        (shared / _RECORDS_DIR / f"rank-{old.rank}" / f"step-{old.step}.json").unlink(missing_ok=True)
         if old.path.parent == checkpoint_dir().absolute():
-            _remove(old.path)
+            _remove_path(old.path)
 
 
-def _newest() -> Optional[_Record]:
-    """The checkpoint to go on from: the newest step that every rank which saves has saved. A
-    rank that saves none takes that of the lowest rank that does."""
-    me, shared = _saver(), _shared()
-    if _kept() is not None:
-        return None  # llmos would have named it in LLMOS_RESUME
+def _find_latest_checkpoint() -> Optional[_Record]:
+    """Return the checkpoint from which this rank resumes, or `None` if there is none.
+
+    The function selects the latest step that all saving ranks have completed. A rank that saves no
+    checkpoints uses the checkpoint of the lowest rank that does.
+    """
+    this_task, shared = _saving_task(), _shared_dir()
+    if _managed_dir() is not None:
+        return None  # llmos sets LLMOS_RESUME if it has a checkpoint for this task
     if shared is None:
-        return _named(checkpoint_dir())
-    records = _records(shared)
+        return _find_latest_by_name(checkpoint_dir())
+    records = _read_records(shared)
     if not records:
-        return _named(checkpoint_dir())
+        return _find_latest_by_name(checkpoint_dir())
     last = max(records, key=lambda r: (r.epoch, r.step))
     by_step: Dict[int, Dict[int, _Record]] = {}
-    savers = set()
+    saving_ranks = set()
     for r in records:
         if r.rank < last.world:
-            savers.add(r.rank)
+            saving_ranks.add(r.rank)
             by_step.setdefault(r.step, {})[r.rank] = r
     for step in sorted(by_step, reverse=True):
         ranks = by_step[step]
-        if set(ranks) == savers:
-            return ranks[me.rank] if me.rank in ranks else ranks[min(ranks)]
+        if set(ranks) == saving_ranks:
+            return ranks[this_task.rank] if this_task.rank in ranks else ranks[min(ranks)]
     return None
 
 
-def _named(folder: Path) -> Optional[_Record]:
-    """Without records: the finished entry of a folder whose name has the highest step."""
+def _find_latest_by_name(directory: Path) -> Optional[_Record]:
+    """Return the checkpoint in `directory` whose name ends in the highest step.
+
+    This search is the fallback when no checkpoint was registered. It skips temporary files.
+    """
     best: Optional[_Record] = None
-    if not folder.is_dir():
+    if not directory.is_dir():
         return None
-    for entry in sorted(folder.iterdir()):
-        number = _TRAILING.search(entry.name)
+    for entry in sorted(directory.iterdir()):
+        number = _STEP_SUFFIX.search(entry.name)
         if number is None or _is_temporary(entry.name):
             continue
         if best is None or int(number.group(1)) > best.step:
@@ -282,7 +299,7 @@ def _named(folder: Path) -> Optional[_Record]:
 
 def _is_temporary(name: str) -> bool:
     lower = name.lower()
-    return lower.startswith((".", "tmp")) or lower.endswith("~") or bool(_TEMPORARY & set(re.split(r"[._-]+", lower)))
+    return lower.startswith((".", "tmp")) or lower.endswith("~") or bool(_TEMPORARY_MARKERS & set(re.split(r"[._-]+", lower)))
 
 
 def resume_path() -> Optional[Path]:
@@ -292,10 +309,10 @@ def resume_path() -> Optional[Path]:
     set `checkpoint`, the function searches `llmos.checkpoint_dir()` for the latest complete checkpoint. If several
     ranks save checkpoints, all of those ranks must have finished saving the step.
     """
-    given = os.environ.get("LLMOS_RESUME", "")
-    if given:
-        return Path(given)
-    found = _newest()
+    resume_from = os.environ.get("LLMOS_RESUME", "")
+    if resume_from:
+        return Path(resume_from)
+    found = _find_latest_checkpoint()
     return found.path if found is not None else None
 
 
@@ -305,7 +322,7 @@ def resume_step() -> int:
         text = os.environ.get("LLMOS_RESUME_STEP", "")
         if text.isdigit():
             return int(text)
-        number = _TRAILING.search(Path(os.environ["LLMOS_RESUME"]).name)
+        number = _STEP_SUFFIX.search(Path(os.environ["LLMOS_RESUME"]).name)
         return int(number.group(1)) if number else 0
-    found = _newest()
+    found = _find_latest_checkpoint()
     return found.step if found is not None else 0

@@ -1,4 +1,4 @@
-"""Submitting and following jobs."""
+"""Submits jobs, and provides the `Job` handle that tracks a submitted job."""
 
 from __future__ import annotations
 
@@ -11,19 +11,19 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Callable, Dict, Iterable, Iterator, List, Mapping, Optional, Sequence, Union
 from urllib.parse import quote
 
+from ._api_client import try_get_client
+from ._callbacks import call_when_done, create_future
+from ._cli import cli_output, run_cli, stream_cli_lines
 from ._error import LlmosError, timeout_error
-from ._outcome import ENDED, ended, outcome, raised, view
-from ._program import call, checked, lines
-from ._raised import is_raised
-from ._servers import known
-from ._watching import call_when_done, future_of
+from ._exception_file import is_exception_line
+from ._job_result import FINAL_STATES, fetch_exception, fetch_job, fetch_result, wait_for_job
 
 if TYPE_CHECKING:
     from concurrent.futures import Future
 
 _PathLike = Union[str, "os.PathLike[str]"]
 
-_CANCEL_POLL_S = 0.01  # doubles after each poll
+_CANCEL_POLL_S = 0.01  # first interval at which Job.cancel polls the state; doubles after each poll
 _MAX_CANCEL_POLL_S = 0.5
 
 
@@ -74,22 +74,22 @@ class Job:
         - `attempt`: Return the output of this attempt. The default, 0, selects the latest attempt.
         - `failed`: For a job array, omit the indices that succeeded.
         """
-        done = self._printed(self._logs(rank, tail, attempt) + ["--failed"] * failed)
-        return _for_people(done.stdout + done.stderr)
+        completed = self._run_cli_checked(self._logs_arguments(rank, tail, attempt) + ["--failed"] * failed)
+        return _strip_exception_lines(completed.stdout + completed.stderr)
 
     def stdout(self) -> str:
         """Return the standard output of the job's latest attempt."""
-        return _for_people(self._printed(self._logs(None, 0, 0)).stdout)
+        return _strip_exception_lines(self._run_cli_checked(self._logs_arguments(None, 0, 0)).stdout)
 
     def stderr(self) -> str:
         """Return the standard error of the job's latest attempt."""
-        return _for_people(self._printed(self._logs(None, 0, 0)).stderr)
+        return _strip_exception_lines(self._run_cli_checked(self._logs_arguments(None, 0, 0)).stderr)
 
-    def _printed(self, arguments: Sequence[str]) -> "subprocess.CompletedProcess[str]":
-        done = call(arguments)
-        if done.returncode != 0:
-            raise LlmosError(done.stderr.strip(), done.returncode)
-        return done
+    def _run_cli_checked(self, arguments: Sequence[str]) -> "subprocess.CompletedProcess[str]":
+        completed = run_cli(arguments)
+        if completed.returncode != 0:
+            raise LlmosError(completed.stderr.strip(), completed.returncode)
+        return completed
 
     def follow(self, *, rank: Optional[int] = None, tail: int = 0, attempt: int = 0) -> Iterator[str]:
         """Yield the job's log lines as they are written, until the job finishes.
@@ -99,15 +99,15 @@ class Job:
         """
         self.done()  # raises for an unknown job, so that the CLI's error message is not yielded as a log line
         try:
-            with lines([*self._logs(rank, tail, attempt), "--follow"]) as printed:
-                for line in printed:
-                    if not is_raised(line):
+            with stream_cli_lines([*self._logs_arguments(rank, tail, attempt), "--follow"]) as lines:
+                for line in lines:
+                    if not is_exception_line(line):
                         yield line.rstrip("\n")
         except LlmosError:
             if self.state not in ("failed", "cancelled"):  # otherwise, the CLI exited with the job's exit code
                 raise
 
-    def _logs(self, rank: Optional[int], tail: int, attempt: int) -> List[str]:
+    def _logs_arguments(self, rank: Optional[int], tail: int, attempt: int) -> List[str]:
         arguments = ["logs", self.id]
         if rank is not None:
             arguments += ["--rank", str(rank)]
@@ -124,13 +124,13 @@ class Job:
         The value is `"pending"`, `"running"`, `"stopping"`, `"succeeded"`, `"failed"`, `"cancelled"`, or `"scheduled"`
         for a cron job.
         """
-        servers = known()
-        said = view(servers, self.id)["job"] if servers else self._explanation()
-        return _word(str(said.get("state", "")))
+        client = try_get_client()
+        fields = fetch_job(client, self.id)["job"] if client else self._fetch_explanation()
+        return _parse_state(str(fields.get("state", "")))
 
     def done(self) -> bool:
         """Return `True` if the job has succeeded, has failed or was cancelled. The call does not wait for the job."""
-        return self.state in ENDED
+        return self.state in FINAL_STATES
 
     def running(self) -> bool:
         """Return `True` if the job is running or stopping."""
@@ -146,20 +146,21 @@ class Job:
         A failed job does not raise an exception, so check `Result.ok`. If `timeout` seconds pass first, the call raises
         `TimeoutError` and the job keeps running.
         """
-        servers = known()
-        if servers:
-            end = ended(servers, self.id, timeout)
-            if end is not None:
-                return _result(end)
+        client = try_get_client()
+        if client:
+            response = wait_for_job(client, self.id, timeout)
+            if response is not None:
+                return _parse_result(response)
         elif timeout is not None and self.done():
-            timeout = None  # the program needs a moment to say so
+            # The job has finished, so do not time out while the CLI starts and prints the result.
+            timeout = None
         try:
-            done = call(["wait", "-o", "json", self.id], timeout)
+            completed = run_cli(["wait", "-o", "json", self.id], timeout)
         except subprocess.TimeoutExpired:
             raise timeout_error(f"job {self.id} did not finish within {timeout} seconds") from None
-        if not done.stdout.strip():
-            raise LlmosError(done.stderr.strip(), done.returncode)
-        return _result(json.loads(done.stdout))
+        if not completed.stdout.strip():
+            raise LlmosError(completed.stderr.strip(), completed.returncode)
+        return _parse_result(json.loads(completed.stdout))
 
     def result(self, timeout: Optional[float] = None) -> Any:
         """Wait for a function that `llmos.submit` started, and return the function's return value.
@@ -168,7 +169,7 @@ class Job:
         raises `concurrent.futures.CancelledError`. If `timeout` seconds pass first, the call raises `TimeoutError` and
         the job keeps running.
         """
-        return outcome(self.id, timeout)
+        return fetch_result(self.id, timeout)
 
     def exception(self, timeout: Optional[float] = None) -> Optional[BaseException]:
         """Wait for the job, and return the exception that `Job.result` would raise, or `None` if the job succeeded.
@@ -176,7 +177,7 @@ class Job:
         If the job was cancelled, this method raises `concurrent.futures.CancelledError`. If `timeout` seconds pass
         first, the call raises `TimeoutError` and the job keeps running.
         """
-        return raised(self.id, timeout)
+        return fetch_exception(self.id, timeout)
 
     def add_done_callback(self, function: Callable[[Job], object]) -> None:
         """Call `function(job)` in a background thread when the job finishes.
@@ -192,30 +193,30 @@ class Job:
         Use the future with functions such as `concurrent.futures.wait` and `asyncio.wrap_future`. Cancelling the future
         cancels the job.
         """
-        return future_of(self)
+        return create_future(self)
 
     def why(self) -> str:
         """Return a message that explains the state of the job, such as the reason why the job is pending."""
-        return str(self._explanation().get("reason", ""))
+        return str(self._fetch_explanation().get("reason", ""))
 
     def failed_indices(self) -> List[int]:
         """Return the indices of a job array that failed or were cancelled, in ascending order."""
-        return list(_indices(str(self._explanation().get("failed_indices", ""))))
+        return list(_parse_indices(str(self._fetch_explanation().get("failed_indices", ""))))
 
-    def _explanation(self) -> Dict[str, Any]:
-        servers = known()
-        if servers:
-            return servers.json(f"/jobs/{quote(self.id, safe='')}:explain")
-        explanation: Dict[str, Any] = json.loads(checked(["why", "-o", "json", self.id]))
+    def _fetch_explanation(self) -> Dict[str, Any]:
+        client = try_get_client()
+        if client:
+            return client.get_json(f"/jobs/{quote(self.id, safe='')}:explain")
+        explanation: Dict[str, Any] = json.loads(cli_output(["why", "-o", "json", self.id]))
         return explanation
 
     def stop(self) -> None:
         """Stop the job. The call does not wait for the tasks to exit."""
-        servers = known()
-        if servers:
-            servers.ask("POST", f"/jobs/{quote(self.id, safe='')}:stop", b"{}", {"Content-Type": "application/json"})
+        client = try_get_client()
+        if client:
+            client.request("POST", f"/jobs/{quote(self.id, safe='')}:stop", b"{}", {"Content-Type": "application/json"})
         else:
-            checked(["stop", self.id])
+            cli_output(["stop", self.id])
 
     def cancel(self) -> bool:
         """Stop the job, wait until its tasks have exited, and return `True` if the job was cancelled.
@@ -224,34 +225,34 @@ class Job:
         """
         if not self.done():
             self.stop()
-        pause = _CANCEL_POLL_S
-        while (state := self.state) not in ENDED:
-            time.sleep(pause)
-            pause = min(2 * pause, _MAX_CANCEL_POLL_S)
+        interval = _CANCEL_POLL_S
+        while (state := self.state) not in FINAL_STATES:
+            time.sleep(interval)
+            interval = min(2 * interval, _MAX_CANCEL_POLL_S)
         return state == "cancelled"
 
 
-def _for_people(log: str) -> str:
-    return "".join(line for line in log.splitlines(keepends=True) if not is_raised(line))
+def _strip_exception_lines(log: str) -> str:
+    return "".join(line for line in log.splitlines(keepends=True) if not is_exception_line(line))
 
 
-def _word(state: str) -> str:
+def _parse_state(state: str) -> str:
     return state[len("JOB_STATE_") :].lower()
 
 
-def _result(end: Mapping[str, Any]) -> Result:
-    job: Dict[str, Any] = end["job"]
+def _parse_result(response: Mapping[str, Any]) -> Result:
+    job: Dict[str, Any] = response["job"]
     return Result(
         job_id=str(job["id"]),
-        state=_word(str(job["state"])),
+        state=_parse_state(str(job["state"])),
         exit_code=int(job.get("exit_code", 0)),
         reason=str(job.get("reason", "")),
         attempts=int(job.get("epoch", 0)),
     )
 
 
-def _indices(text: str) -> Iterator[int]:
-    """Reads the indices of copies as llmos prints them, such as 1-5,8,10-20:2."""
+def _parse_indices(text: str) -> Iterator[int]:
+    """Yield the array indices in a string that llmos prints, such as "1-5,8,10-20:2"."""
     for part in filter(None, text.split(",")):
         span, _, step = part.partition(":")
         first, _, last = span.partition("-")
@@ -305,7 +306,7 @@ def run(
     """
     arguments = ["run", "-o", "json"]
     if array is not None and not isinstance(array, (int, str)):
-        array = f"[{','.join(map(str, array))}]"  # the brackets tell copy 5 alone from 5 copies
+        array = f"[{','.join(map(str, array))}]"  # "[5]" means only index 5, but "5" means five jobs
     for flag, value in (
         ("--again", again.id if isinstance(again, Job) else again),
         ("--name", name), ("--tasks", tasks), ("--gpus", gpus), ("--cpu", cpu), ("--memory", memory), ("--framework", framework),
@@ -314,8 +315,8 @@ def run(
     ):  # fmt: skip
         if value is not None:
             arguments += [flag, str(value)]
-    for before in [after] if isinstance(after, (Job, str)) else after:
-        arguments += ["--after", before.id if isinstance(before, Job) else before]
+    for dependency in [after] if isinstance(after, (Job, str)) else after:
+        arguments += ["--after", dependency.id if isinstance(dependency, Job) else dependency]
     for variable, text in (env or {}).items():
         arguments += ["--env", f"{variable}={text}"]
     arguments += options
@@ -325,4 +326,4 @@ def run(
         if not job:
             raise ValueError("nothing to run: pass a command as a list of arguments, the path of a job file, or again=JOB")
         arguments += ["--", *job]
-    return Job(str(json.loads(checked(arguments))["job_id"]))
+    return Job(str(json.loads(cli_output(arguments))["job_id"]))

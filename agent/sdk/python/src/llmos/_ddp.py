@@ -1,4 +1,7 @@
-"""Gradients of torch's DistributedDataParallel by the hub of each host."""
+"""Averages the gradients of PyTorch's DistributedDataParallel (DDP) across ranks.
+
+Each rank passes its gradients to the collective hub, a helper process that runs on each host.
+"""
 
 from __future__ import annotations
 
@@ -13,166 +16,183 @@ from . import _hub, collective
 from ._task import task
 
 
-def _storage(tensor: Any) -> Any:
+def _untyped_storage(tensor: Any) -> Any:
     return tensor.untyped_storage() if hasattr(tensor, "untyped_storage") else tensor.storage().untyped()
 
 
-def _row(memory: _hub.Memory) -> Any:
+def _as_float_tensor(memory: _hub.SharedMemory) -> Any:
     assert memory.view is not None
     return torch.frombuffer(memory.view, dtype=torch.float32)
 
 
 class _Bucket:
-    """What belongs to one bucket of gradients for as long as it has the same parameters."""
+    """The shared memory of one DDP gradient bucket.
+
+    The memory is valid until DDP assigns different parameters to the bucket.
+    """
 
     def __init__(self, hub: _hub.Hub, gradients: Any, parameters: List[Any], lossy: bool) -> None:
         self.parameters = [(id(p), int(p.numel())) for p in parameters]
         self.count = int(gradients.numel())
-        self.row = gradients  # what the hub adds up
-        self.memories = [self._share(hub, gradients)]
-        if self.row is not gradients and gradients.is_cuda:
-            # Pinned, so that the GPU copies at full speed.
-            torch.cuda.cudart().cudaHostRegister(self.row.data_ptr(), 4 * self.count, 0)
-        self.place = (self.memories[0].number, self.row.data_ptr() - self.memories[0].address)
+        self.buffer = gradients  # the tensor that the hub sums: the gradients, or a float32 copy
+        self.memories = [self._share_with_hub(hub, gradients)]
+        if self.buffer is not gradients and gradients.is_cuda:
+            # Pin the host memory, so that copies to and from the GPU run at full speed.
+            torch.cuda.cudart().cudaHostRegister(self.buffer.data_ptr(), 4 * self.count, 0)
+        self.location = (self.memories[0].number, self.buffer.data_ptr() - self.memories[0].address)
         self.address = int(gradients.data_ptr())
         self.residual: Optional[Any] = None
-        self.residual_place = (0, 0)
+        self.residual_location = (0, 0)
         if lossy and hub.keeps_residuals:
             self.memories.append(hub.allocate(4 * self.count))
-            self.residual, self.residual_place = _row(self.memories[1]), (self.memories[1].number, 0)
+            self.residual, self.residual_location = _as_float_tensor(self.memories[1]), (self.memories[1].number, 0)
 
-    def _share(self, hub: _hub.Hub, gradients: Any) -> _hub.Memory:
-        """Moves the bucket itself into shared memory, with every gradient that is a view of it, so
-        that nothing is copied. Where that cannot be, the hub gets a copy in float32."""
+    def _share_with_hub(self, hub: _hub.Hub, gradients: Any) -> _hub.SharedMemory:
+        """Share the bucket's gradients with the hub, and return the shared memory.
+
+        A float32 CPU bucket moves into shared memory with all its views, which avoids a copy. For
+        any other bucket, or if the move fails, the method allocates a float32 buffer for a copy.
+        """
         if gradients.device.type == "cpu" and gradients.dtype == torch.float32:
             try:
                 gradients.share_memory_()
-                storage = _storage(gradients)
+                storage = _untyped_storage(gradients)
                 descriptor, size = storage._share_fd_cpu_()[:2]
                 return hub.share(descriptor, size, storage.data_ptr())
             except (RuntimeError, AttributeError):
-                pass  # /dev/shm is full, or torch has changed
+                pass  # /dev/shm is full, or this PyTorch version lacks the private storage API
         memory = hub.allocate(4 * self.count)
-        self.row = _row(memory)
+        self.buffer = _as_float_tensor(memory)
         return memory
 
-    def fits(self, gradients: Any, parameters: List[Any]) -> bool:
+    def matches(self, gradients: Any, parameters: List[Any]) -> bool:
         return self.address == gradients.data_ptr() and self.parameters == [(id(p), int(p.numel())) for p in parameters]
 
-    def residuals(self) -> Dict[int, Any]:
-        """The part of each parameter."""
-        out, start = {}, 0
+    def residuals_by_parameter(self) -> Dict[int, Any]:
+        """Return each parameter's slice of the residual (the accumulated compression error)."""
+        residuals, start = {}, 0
         for key, size in self.parameters:
             if self.residual is not None:
-                out[key] = self.residual[start : start + size]
+                residuals[key] = self.residual[start : start + size]
             start += size
-        return out
+        return residuals
 
 
 class Reducer:
-    """Averages the buckets of one model over all ranks."""
+    """Averages the gradient buckets of one model across all ranks."""
 
     def __init__(self, compress: str) -> None:
         if compress not in _hub.CODECS:
             raise ValueError(f"invalid compress {compress!r}: must be one of {', '.join(_hub.CODECS)}")
         self._compress = compress
         self._hub: Optional[_hub.Hub] = None
-        self._plain = False  # no hub: torch sums by itself
+        self._use_torch_all_reduce = False  # set if the llmos binary is missing, so no hub can run
         self._buckets: Dict[int, _Bucket] = {}
-        self._new: Set[int] = set()  # buckets made since the last pass ended
-        self._kept: Dict[int, Any] = {}  # residuals of parameters that wait for their new bucket
-        self._waiter = ThreadPoolExecutor(1, "llmos-gradients")  # for torch's own sums; begins when there is one
+        self._new_indices: Set[int] = set()  # indices of the buckets created in this backward pass
+        # Maps a parameter's ID to its residual while DDP moves the parameter to another bucket.
+        self._moved_residuals: Dict[int, Any] = {}
+        # This executor waits for PyTorch's all-reduce. Its thread starts on first use.
+        self._waiter = ThreadPoolExecutor(1, "llmos-gradients")
 
     def reduce(self, bucket: Any) -> Any:
-        """Gives the future of the bucket's mean."""
+        """Start averaging a gradient bucket across all ranks, and return a future of the mean."""
         gradients = bucket.buffer()
         if dist.get_world_size() == 1:
-            return self._ready(gradients)
-        if self._hub is None and not self._plain:
-            self._join()
+            return self._completed_future(gradients)
+        if self._hub is None and not self._use_torch_all_reduce:
+            self._connect_to_hub()
         if self._hub is None or gradients.dtype not in (torch.float32, torch.float16, torch.bfloat16):
-            return self._by_torch(gradients)
-        mine = self._bucket(self._hub, bucket.index(), gradients, bucket.parameters())
-        if mine.row is not gradients:
-            mine.row.copy_(gradients)
-        answer, result = self._promise(gradients, mine.row)
-        self._hub.ask(_hub.ALL_REDUCE, mine.place, mine.count, codec=_hub.CODECS[self._codec(self._hub)], scale=1.0 / task().world_size,
-                      residual=mine.residual_place, then=answer)
+            return self._reduce_with_torch(gradients)
+        shared = self._get_bucket(self._hub, bucket.index(), gradients, bucket.parameters())
+        if shared.buffer is not gradients:
+            shared.buffer.copy_(gradients)
+        complete, result = self._create_future(gradients, shared.buffer)
+        self._hub.ask(_hub.ALL_REDUCE, shared.location, shared.count, codec=_hub.CODECS[self._select_codec(self._hub)], scale=1.0 / task().world_size,
+                      residual=shared.residual_location, on_done=complete)
         if bucket.is_last():
-            self._new.clear()
+            self._new_indices.clear()
         return result
 
     @staticmethod
-    def _promise(gradients: Any, row: Any) -> Tuple[Callable[[Optional[Exception]], None], Any]:
-        """A future of the gradients, which will be in row, and what is to be called with the error
-        or None once they are."""
-        asked: Any = torch.futures.Future(devices=[gradients.device] if gradients.is_cuda else None)
+    def _create_future(gradients: Any, buffer: Any) -> Tuple[Callable[[Optional[Exception]], None], Any]:
+        """Return a completion callback and a future of the averaged gradients.
 
-        def finish(answer: Any) -> Any:
-            error = answer.value()
+        Call the callback with `None` when `buffer` holds the mean, or with the error on failure.
+        """
+        pending: Any = torch.futures.Future(devices=[gradients.device] if gradients.is_cuda else None)
+
+        def finish(future: Any) -> Any:
+            error = future.value()
             if error is not None:
                 raise error
-            if row is not gradients:
-                gradients.copy_(row)
+            if buffer is not gradients:
+                gradients.copy_(buffer)
             return gradients
 
-        return asked.set_result, asked.then(finish)
+        return pending.set_result, pending.then(finish)
 
-    def _by_torch(self, gradients: Any) -> Any:
-        """The mean by torch's process group. Python waits for it in a thread of its own, which it
-        joins before it ends: a callback on a thread of torch may still run then, and aborts a
-        program that has done all its work."""
+    def _reduce_with_torch(self, gradients: Any) -> Any:
+        """Average the gradients with PyTorch's process group, and return a future of the mean.
+
+        A Python thread waits for the operation, because the interpreter joins Python threads before
+        it exits. A callback on a PyTorch thread could still run during interpreter shutdown, and
+        would abort a program that has finished its work.
+        """
         work = dist.all_reduce(gradients.div_(dist.get_world_size()), async_op=True)
-        answer, result = self._promise(gradients, gradients)
+        complete, result = self._create_future(gradients, gradients)
 
         def wait() -> None:
             try:
                 work.wait()
-            except Exception as error:  # torch has no one kind for a rank that is gone
-                answer(error)
+            except Exception as error:  # PyTorch has no specific exception type for a lost rank
+                complete(error)
             else:
-                answer(None)
+                complete(None)
 
         self._waiter.submit(wait)
         return result
 
     @staticmethod
-    def _ready(gradients: Any) -> Any:
+    def _completed_future(gradients: Any) -> Any:
         future: Any = torch.futures.Future()
         future.set_result(gradients)
         return future
 
-    def _codec(self, hub: _hub.Hub) -> str:
-        return hub.auto if self._compress == "auto" else self._compress
+    def _select_codec(self, hub: _hub.Hub) -> str:
+        return hub.auto_codec if self._compress == "auto" else self._compress
 
-    def _join(self) -> None:
+    def _connect_to_hub(self) -> None:
         try:
             hub = self._hub = collective.join(dist.distributed_c10d._get_default_store())
         except collective.NoProgramError as error:
-            self._plain = True
-            said = f"using PyTorch's all-reduce for gradients, without compression: {error}"
+            self._use_torch_all_reduce = True
+            message = f"using PyTorch's all-reduce for gradients, without compression: {error}"
         else:
-            said = f"exchanging gradients between {hub.hosts} hosts with compression {self._codec(hub)}; the measured bandwidth is {hub.mbit:.0f} Mbit/s"
+            codec = self._select_codec(hub)
+            message = f"exchanging gradients between {hub.hosts} hosts with compression {codec}; the measured bandwidth is {hub.mbit:.0f} Mbit/s"
             if hub.hosts == 1:
-                said = "summing gradients in this host's shared memory, without compression"
+                message = "summing gradients in this host's shared memory, without compression"
         if task().rank == 0:
-            print(f"llmos: {said}", file=sys.stderr, flush=True)
+            print(f"llmos: {message}", file=sys.stderr, flush=True)
 
-    def _bucket(self, hub: _hub.Hub, index: int, gradients: Any, parameters: List[Any]) -> _Bucket:
-        """The bucket's memory. After the first step DistributedDataParallel divides the parameters
-        anew: each takes its part of the residual along."""
+    def _get_bucket(self, hub: _hub.Hub, index: int, gradients: Any, parameters: List[Any]) -> _Bucket:
+        """Return the shared memory for a DDP bucket, and allocate it if the bucket has changed.
+
+        DDP rebuilds its buckets after the first step. The residual of each parameter moves with the
+        parameter to its new bucket.
+        """
         old = self._buckets.get(index)
-        if old is not None and old.fits(gradients, parameters):
+        if old is not None and old.matches(gradients, parameters):
             return old
-        for number in [n for n in self._buckets if n not in self._new]:
-            gone = self._buckets.pop(number)
-            self._kept.update(gone.residuals())
-            for memory in gone.memories:
-                hub.forget(memory)
-        new = _Bucket(hub, gradients, parameters, hub.hosts > 1 and self._codec(hub) in ("int8", "topk"))
-        for key, part in new.residuals().items():
-            if key in self._kept:
-                part.copy_(self._kept.pop(key))
+        for number in [n for n in self._buckets if n not in self._new_indices]:
+            removed = self._buckets.pop(number)
+            self._moved_residuals.update(removed.residuals_by_parameter())
+            for memory in removed.memories:
+                hub.unshare(memory)
+        new = _Bucket(hub, gradients, parameters, hub.hosts > 1 and self._select_codec(hub) in ("int8", "topk"))
+        for key, part in new.residuals_by_parameter().items():
+            if key in self._moved_residuals:
+                part.copy_(self._moved_residuals.pop(key))
         self._buckets[index] = new
-        self._new.add(index)
+        self._new_indices.add(index)
         return new

@@ -1,4 +1,7 @@
-"""The error of every call that asks llmos for something."""
+"""The exceptions that the SDK raises when a request to llmos fails or times out.
+
+Stored pickles refer to `LlmosError` and `timeout_error` in this module, so do not move them.
+"""
 
 from __future__ import annotations
 

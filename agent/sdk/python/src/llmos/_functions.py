@@ -1,4 +1,4 @@
-"""Functions that run on the cluster, and their values."""
+"""Runs Python functions on the cluster: `llmos.submit` and `llmos.map`."""
 
 from __future__ import annotations
 
@@ -15,15 +15,17 @@ from datetime import datetime, timezone
 from pathlib import Path
 from typing import Any, Callable, Dict, Iterable, Iterator, List, Optional, Sequence, Union, overload
 
+from ._api_client import ApiClient, get_client
+from ._call_file import CALL_FILE, CALL_INPUT_DIR, INLINE_CALL_VARIABLE, VALUE_FILE, WORKER_ARGUMENTS, Call, function_name, write_call_file
+from ._cli import cli_output
 from ._client import Job
 from ._error import LlmosError
-from ._packing import FILE, FOLDER, SHORT, VALUE_FILE, WORKER_ARGUMENTS, Call, name_of, pack
-from ._program import checked
 from ._project import project_fields
-from ._servers import Servers, found
 
-_SHORT_BYTES = 48 << 10  # of a job with its copies: what is sent in its description, which every server keeps
-_COPIES_MOST = 10_000  # of an array
+# A call file up to this size, summed over all jobs of the array, is sent inside the job spec. The
+# limit is small because every server stores the spec. A larger file is uploaded as an artifact.
+_MAX_INLINE_BYTES = 48 << 10
+_MAX_ARRAY_SIZE = 10_000  # maximum number of jobs in a job array
 
 Amount = Union[int, float, str, None]
 
@@ -54,11 +56,11 @@ def submit(
     `llmos run`. The job gets 1 CPU core by default. Your function never receives these six arguments. If your function
     has its own `name` parameter, for example, submit `functools.partial(f, name="value")`.
     """
-    options = _options(function, gpus=gpus, cpu=cpu, memory=memory, name=name, queue=queue, time_limit=time_limit)
-    return Job(f"{_start(function, [(args, kwargs)], options)[0]}_0")
+    options = _check_options(function, gpus=gpus, cpu=cpu, memory=memory, name=name, queue=queue, time_limit=time_limit)
+    return Job(f"{_submit_calls(function, [(args, kwargs)], options)[0]}_0")
 
 
-def map(  # as concurrent.futures calls it
+def map(  # named after concurrent.futures.Executor.map
     function: Callable[..., Any],
     /,
     *inputs: Iterable[Any],
@@ -80,12 +82,12 @@ def map(  # as concurrent.futures calls it
     keyword arguments apply to each call and have the same meaning as in `llmos.submit`. If there are no inputs, the
     sequence is empty and no job is submitted.
     """
-    options = _options(function, gpus=gpus, cpu=cpu, memory=memory, name=name, queue=queue, time_limit=time_limit)
-    some = itertools.islice(zip(*inputs), _COPIES_MOST + 1)  # there may be no end of them
-    first = next(some, None)
+    options = _check_options(function, gpus=gpus, cpu=cpu, memory=memory, name=name, queue=queue, time_limit=time_limit)
+    bounded_inputs = itertools.islice(zip(*inputs), _MAX_ARRAY_SIZE + 1)  # the inputs may be infinite
+    first = next(bounded_inputs, None)
     if first is None:
         return Results("", 0)
-    return Results(*_start(function, ((one, {}) for one in itertools.chain([first], some)), options))
+    return Results(*_submit_calls(function, ((args, {}) for args in itertools.chain([first], bounded_inputs)), options))
 
 
 class Results(Sequence[Any]):
@@ -120,89 +122,100 @@ class Results(Sequence[Any]):
     def __getitem__(self, i: Union[int, slice]) -> Any:
         if isinstance(i, slice):
             return [job.result() for job in self.jobs[i]]
-        return self._one(range(self._count)[i]).result()
+        return self._job_at(range(self._count)[i]).result()
 
     def __iter__(self) -> Iterator[Any]:
         for i in range(self._count):
-            yield self._one(i).result()
+            yield self._job_at(i).result()
 
     @property
     def jobs(self) -> List[Job]:
         """A list with one `Job` for each call."""
-        return [self._one(i) for i in range(self._count)]
+        return [self._job_at(i) for i in range(self._count)]
 
-    def _one(self, i: int) -> Job:
+    def _job_at(self, i: int) -> Job:
         return Job(f"{self._id}_{i}")
 
     def __repr__(self) -> str:
         return f"<{self._count} results of {self._id}>" if self._count else "<0 results>"
 
 
-def _options(function: Callable[..., Any], **given: Any) -> Dict[str, Any]:
-    """What was given, unless the function has an argument of that name: nobody could tell whose it is."""
+def _check_options(function: Callable[..., Any], **options: Any) -> Dict[str, Any]:
+    """Return the job options that are not `None`.
+
+    Raise `TypeError` if `function` has a parameter with the name of such an option, because the
+    argument could then be meant for either the job or the function.
+    """
     import inspect
 
-    given = {word: value for word, value in given.items() if value is not None}
+    options = {key: value for key, value in options.items() if value is not None}
     try:
-        own = inspect.signature(function).parameters if given else {}
+        parameters = inspect.signature(function).parameters if options else {}
     except (TypeError, ValueError):
-        own = {}  # of a function in C
-    for word in given:
-        if word in own and own[word].kind is not inspect.Parameter.POSITIONAL_ONLY and not hasattr(function, "func"):
-            called = name_of(function)
+        parameters = {}  # a function that is implemented in C may have no signature
+    for key in options:
+        if key in parameters and parameters[key].kind is not inspect.Parameter.POSITIONAL_ONLY and not hasattr(function, "func"):
+            name = function_name(function)
             raise TypeError(
-                f"{word} is both an llmos job option and a parameter of {called}; to pass it to the function, use functools.partial({called}, {word}=...)",
+                f"{key} is both an llmos job option and a parameter of {name}; to pass it to the function, use functools.partial({name}, {key}=...)",
             )
-    return given
+    return options
 
 
-def _start(function: Callable[..., Any], calls: Iterable[Call], options: Dict[str, Any]) -> "tuple[str, int]":
-    """Submits an array with a copy for each call."""
-    servers = found()
-    with tempfile.TemporaryDirectory(prefix="llmos-") as folder:
-        path = Path(folder) / FILE
-        with open(path, "w+b") as to:
-            count = pack(to, function, calls)
-        if count > _COPIES_MOST:
-            raise LlmosError(f"cannot map {name_of(function)} over more than {_COPIES_MOST} inputs\nhint: pass a batch of inputs to each call", 7)
-        own = _own(servers) if servers.by_agent else {"may": ["submit"]}
-        queue = str(options.get("queue") or own.get("queue") or "default")
-        job = {**own, **_described(options, queue, count)}
-        job.update(project_fields(queue, bool(options.get("gpus")), in_task=servers.by_agent))
-        short = base64.b64encode(zlib.compress(path.read_bytes())).decode() if path.stat().st_size * count <= 4 * _SHORT_BYTES else ""
-        if short and len(short) * count <= _SHORT_BYTES:
-            job["env"][SHORT] = short
+def _submit_calls(function: Callable[..., Any], calls: Iterable[Call], options: Dict[str, Any]) -> "tuple[str, int]":
+    """Submit a job array with one job for each call. Return the array's ID and the number of calls."""
+    client = get_client()
+    with tempfile.TemporaryDirectory(prefix="llmos-") as directory:
+        path = Path(directory) / CALL_FILE
+        with open(path, "w+b") as file:
+            count = write_call_file(file, function, calls)
+        if count > _MAX_ARRAY_SIZE:
+            raise LlmosError(f"cannot map {function_name(function)} over more than {_MAX_ARRAY_SIZE} inputs\nhint: pass a batch of inputs to each call", 7)
+        inherited = _inherited_job_fields(client) if client.uses_agent else {"may": ["submit"]}
+        queue = str(options.get("queue") or inherited.get("queue") or "default")
+        job = {**inherited, **_build_job_file(options, queue, count)}
+        job.update(project_fields(queue, bool(options.get("gpus")), in_task=client.uses_agent))
+        inline = base64.b64encode(zlib.compress(path.read_bytes())).decode() if path.stat().st_size * count <= 4 * _MAX_INLINE_BYTES else ""
+        if inline and len(inline) * count <= _MAX_INLINE_BYTES:
+            job["env"][INLINE_CALL_VARIABLE] = inline
         else:
-            pushed = json.loads(checked(["data", "push", "-o", "json", "--as-queue", queue, "--queue", queue, str(path), f"{queue}/functions"]))
-            job["inputs"] = [*job.get("inputs", []), {"artifact": f"{queue}/functions@{pushed['version']}", "path": FOLDER}]
-        return _post(servers, job, name_of(function)), count
+            pushed = json.loads(cli_output(["data", "push", "-o", "json", "--as-queue", queue, "--queue", queue, str(path), f"{queue}/functions"]))
+            job["inputs"] = [*job.get("inputs", []), {"artifact": f"{queue}/functions@{pushed['version']}", "path": CALL_INPUT_DIR}]
+        return _post_job(client, job, function_name(function)), count
 
 
-def _described(options: Dict[str, Any], queue: str, count: int) -> Dict[str, Any]:
-    """The job file."""
-    job: Dict[str, Any] = {word: options[word] for word in ("name", "queue", "time_limit") if word in options}
-    job["resources"] = {"cpu": 1, **{word: options[word] for word in ("gpus", "cpu", "memory") if word in options}}
+def _build_job_file(options: Dict[str, Any], queue: str, count: int) -> Dict[str, Any]:
+    """Return the job file fields for a job array that runs `count` calls."""
+    job: Dict[str, Any] = {key: options[key] for key in ("name", "queue", "time_limit") if key in options}
+    job["resources"] = {"cpu": 1, **{key: options[key] for key in ("gpus", "cpu", "memory") if key in options}}
     job["array"] = count
     job["command"] = [sys.executable or "python3", *WORKER_ARGUMENTS]
-    job["env"] = _surroundings()
-    # One artifact a day: the list stays short, and old values are easily removed.
+    job["env"] = _python_environment()
+    # One artifact per day stores all return values. The list of artifacts stays short, and users
+    # can easily remove old values.
     job["outputs"] = [{"path": VALUE_FILE, "artifact": f"{queue}/values/{datetime.now(timezone.utc):%Y-%m-%d}"}]
     return job
 
 
-def _own(servers: Servers) -> Dict[str, Any]:
-    """What a function that a task submits has of the task's own job: its Python is in the same image."""
-    spec = servers.json(f"/jobs/{os.environ['LLMOS_JOB_ID']}?fields=job.spec")["job"]["spec"]
+def _inherited_job_fields(client: ApiClient) -> Dict[str, Any]:
+    """Return the queue, image and mounts that a function inherits from the task that submits it.
+
+    The function needs the task's image, because the Python interpreter is in that image.
+    """
+    spec = client.get_json(f"/jobs/{os.environ['LLMOS_JOB_ID']}?fields=job.spec")["job"]["spec"]
     role: Dict[str, Any] = next((r for r in spec["roles"] if r["name"] == os.environ.get("LLMOS_ROLE")), {})
-    own: Dict[str, Any] = {"queue": spec.get("queue")}
+    fields: Dict[str, Any] = {"queue": spec.get("queue")}
     if role.get("image"):
-        own["image"] = role["image"]
-        own["mounts"] = [f"{m['source']}:{m.get('target') or m['source']}{':ro' * bool(m.get('read_only'))}" for m in role.get("mounts", [])]
-    return {word: value for word, value in own.items() if value}
+        fields["image"] = role["image"]
+        fields["mounts"] = [f"{m['source']}:{m.get('target') or m['source']}{':ro' * bool(m.get('read_only'))}" for m in role.get("mounts", [])]
+    return {key: value for key, value in fields.items() if value}
 
 
-def _surroundings() -> Dict[str, str]:
-    """The Python environment of this process, whether a shell has activated it or not."""
+def _python_environment() -> Dict[str, str]:
+    """Return the environment variables that activate this process's Python environment on a node.
+
+    The function uses `sys.prefix`, so it also works if no shell has activated the environment.
+    """
     env = {"PATH": f"{os.path.join(sys.prefix, 'bin')}:${{PATH}}"}
     if os.path.isdir(os.path.join(sys.prefix, "conda-meta")):
         env["CONDA_PREFIX"] = sys.prefix
@@ -213,8 +226,8 @@ def _surroundings() -> Dict[str, str]:
     return env
 
 
-def _post(servers: Servers, job: Dict[str, Any], name: str) -> str:
-    file = re.sub(r"[^A-Za-z0-9_-]", "", name) or "function"  # of which the job's name is made
+def _post_job(client: ApiClient, job: Dict[str, Any], name: str) -> str:
+    file = re.sub(r"[^A-Za-z0-9_-]", "", name) or "function"  # the server derives the job's name from the file name
     headers = {"Content-Type": "application/yaml", "Content-Disposition": f'attachment; filename="{file}.yaml"', "Idempotency-Key": uuid.uuid4().hex}
-    answer = json.loads(servers.ask("POST", "/jobs", json.dumps(job).encode(), headers))
-    return str(answer["job_id"])
+    response = json.loads(client.request("POST", "/jobs", json.dumps(job).encode(), headers))
+    return str(response["job_id"])

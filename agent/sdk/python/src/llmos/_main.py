@@ -2,6 +2,8 @@
 
 cloudpickle sends the functions and classes of a script by value, but `pickle` and `multiprocessing`
 look them up by name in `__main__`. The worker therefore loads them into a new `__main__` module.
+
+Stored pickles refer to `main_globals` and `define` in this module, so do not rename or move them.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Sends the working directory with a function if the nodes do not share it."""
+"""Uploads the working directory for a submitted function if the nodes do not share that directory."""
 
 from __future__ import annotations
 
@@ -8,12 +8,13 @@ import shutil
 import sys
 from typing import Any, Dict, Set, Tuple
 
+from ._call_file import WORKER_ARGUMENTS
+from ._cli import cli_output, find_binary, run_cli
 from ._error import LlmosError
-from ._packing import WORKER_ARGUMENTS
-from ._program import call, checked, program
 
-# The working directories, with queue and GPU use, that the nodes are known to share.
-_shared: Set[Tuple[str, str, bool]] = set()
+# Caches the working directories that the nodes are known to share. Each key consists of the
+# directory, the queue, and whether the job requests GPUs.
+_shared_workdirs: Set[Tuple[str, str, bool]] = set()
 
 
 def project_fields(queue: str, gpus: bool, *, in_task: bool) -> Dict[str, Any]:
@@ -23,22 +24,23 @@ def project_fields(queue: str, gpus: bool, *, in_task: bool) -> Dict[str, Any]:
     """
     node_python: Dict[str, Any] = {"command": ["python3", *WORKER_ARGUMENTS], "env": {}}
     if in_task:
-        # The new job inherits a built environment, but at another path.
+        # The new job inherits the Python environment that llmos built for this task, but the
+        # environment's path can differ. The job must therefore find `python3` in PATH.
         return node_python if os.environ.get("LLMOS_ENV") == sys.prefix else {}
     key = (os.getcwd(), queue, gpus)
-    if key in _shared:
+    if key in _shared_workdirs:
         return {}
-    if shutil.which(program()) is None:
-        return {}  # a small function needs no llmos binary
+    if shutil.which(find_binary()) is None:
+        return {}  # without the CLI, the SDK can still submit a small function over HTTP
     try:
-        spec = json.loads(checked(["prepare-project", "--queue", queue, "--gpus", str(int(gpus))]))
+        spec = json.loads(cli_output(["prepare-project", "--queue", queue, "--gpus", str(int(gpus))]))
     except LlmosError:
-        if "--gpus" in call(["prepare-project", "--help"]).stdout.partition("Flags:")[2]:
+        if "--gpus" in run_cli(["prepare-project", "--help"]).stdout.partition("Flags:")[2]:
             raise
-        spec = {"roles": [{"workdir": key[0]}]}  # the binary is from an earlier release
+        spec = {"roles": [{"workdir": key[0]}]}  # a CLI from an earlier release lacks the --gpus flag
     role = spec["roles"][0]
     if role["workdir"]:
-        _shared.add(key)
+        _shared_workdirs.add(key)
         return {}
     if not role["inputs"]:
         return {}  # a home directory is not uploaded

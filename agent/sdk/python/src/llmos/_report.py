@@ -1,4 +1,4 @@
-"""Lines on standard output by which a task speaks to its agent."""
+"""Reports a task's progress to the agent through "@llmos" lines on standard output."""
 
 from __future__ import annotations
 
@@ -10,13 +10,13 @@ from typing import Optional, SupportsFloat, SupportsIndex, Union
 
 Number = Union[SupportsFloat, SupportsIndex]
 
-_KEY = re.compile(r"[A-Za-z_][A-Za-z0-9_.-]{0,63}\Z")
-_VALUES_MAX = 32
+_METRIC_NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_.-]{0,63}\Z")
+_MAX_METRICS = 32
 _lock = threading.Lock()
 
 
-def say(text: str) -> None:
-    """Writes one whole line at once, so that lines of threads do not mix."""
+def send_to_agent(text: str) -> None:
+    """Print one "@llmos" line for the agent. A lock keeps the lines of different threads separate."""
     with _lock:
         sys.stdout.write(f"@llmos {text}\n")
         sys.stdout.flush()
@@ -27,7 +27,7 @@ def evaluating() -> None:
 
     For a pause longer than 1 hour, call the function again within the hour.
     """
-    say("evaluating")
+    send_to_agent("evaluating")
 
 
 def report(*, step: int, steps: Optional[int] = None, loss: Optional[Number] = None, **values: Number) -> None:
@@ -43,16 +43,16 @@ def report(*, step: int, steps: Optional[int] = None, loss: Optional[Number] = N
     """
     if step < 0 or (steps is not None and steps < 0):
         raise ValueError(f"step and steps must not be negative, got step={step} and steps={steps}")
-    words = [f"step={int(step)}"]
+    fields = [f"step={int(step)}"]
     if steps is not None:
-        words.append(f"steps={int(steps)}")
-    told = dict(values) if loss is None else {"loss": loss, **values}
-    if len(told) > _VALUES_MAX:
-        raise ValueError(f"cannot report {len(told)} metrics; the limit is {_VALUES_MAX}")
-    for key, value in told.items():
-        if not _KEY.match(key):
+        fields.append(f"steps={int(steps)}")
+    metrics = dict(values) if loss is None else {"loss": loss, **values}
+    if len(metrics) > _MAX_METRICS:
+        raise ValueError(f"cannot report {len(metrics)} metrics; the limit is {_MAX_METRICS}")
+    for key, value in metrics.items():
+        if not _METRIC_NAME.match(key):
             raise ValueError(f"invalid metric name {key!r}: must start with a letter or '_', and have at most 64 letters, digits, '_', '.' or '-'")
         number = float(value)
         if math.isfinite(number):
-            words.append(f"{key}={number:.8g}")
-    say(" ".join(words))
+            fields.append(f"{key}={number:.8g}")
+    send_to_agent(" ".join(fields))

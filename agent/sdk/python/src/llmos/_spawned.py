@@ -1,7 +1,7 @@
 """The main module of a process that a submitted function starts with spawn or forkserver.
 
 On the submitter's machine, such a process imports the script again. The script may not exist on the
-node, so this module loads the script's definitions from the packed call instead.
+node, so this module loads the script's definitions from the call file instead.
 """
 
 if __name__ == "__mp_main__":

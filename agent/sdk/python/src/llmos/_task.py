@@ -1,4 +1,4 @@
-"""The place of this process in its job, as the agent tells it by variables."""
+"""Reads this process's rank and job from the agent's environment variables, and handles SIGTERM."""
 
 from __future__ import annotations
 
@@ -12,8 +12,8 @@ from pathlib import Path
 from types import FrameType
 from typing import Callable, Mapping, Optional
 
-_STACKS_SIGNAL = 62  # by which the agent asks a task that hangs where it stands
-_LOCAL_RANK = "LLMOS_LOCAL_RANK"  # of a task among those of its attempt on the same node
+_DUMP_STACKS_SIGNAL = 62  # the agent sends this signal to request the stack traces of a hung task
+_LOCAL_RANK = "LLMOS_LOCAL_RANK"  # index of a task among its attempt's tasks on the same node
 _LOCAL_WORLD_SIZE = "LLMOS_LOCAL_WORLD_SIZE"
 
 
@@ -66,27 +66,27 @@ class Task:
         If the mapping has no llmos variables, the result describes a job with one rank.
         """
         shared = env.get("LLMOS_JOB_DIR", "")
-        world, number = _number(env, "WORLD_SIZE", 1), _number(env, "RANK", 0)
-        if world == 1:  # mpirun may have started several ranks in one task, and tells them their numbers
-            world, number = _number(env, "OMPI_COMM_WORLD_SIZE", world), _number(env, "OMPI_COMM_WORLD_RANK", number)
-        if number < 0 or number >= world:
-            raise ValueError(f"invalid RANK {number} for WORLD_SIZE {world}: must be from 0 to WORLD_SIZE - 1")
-        port = _number(env, "MASTER_PORT", 0)
+        world, rank = _int_from_env(env, "WORLD_SIZE", 1), _int_from_env(env, "RANK", 0)
+        if world == 1:  # mpirun can start several ranks in one task, and sets its own variables
+            world, rank = _int_from_env(env, "OMPI_COMM_WORLD_SIZE", world), _int_from_env(env, "OMPI_COMM_WORLD_RANK", rank)
+        if rank < 0 or rank >= world:
+            raise ValueError(f"invalid RANK {rank} for WORLD_SIZE {world}: must be from 0 to WORLD_SIZE - 1")
+        port = _int_from_env(env, "MASTER_PORT", 0)
         # LOCAL_RANK counts the processes of one task, and there may be other tasks on the node.
-        local, processes = _number(env, "LOCAL_RANK", 0), _number(env, "LOCAL_WORLD_SIZE", 1)
+        local, processes = _int_from_env(env, "LOCAL_RANK", 0), _int_from_env(env, "LOCAL_WORLD_SIZE", 1)
         return cls(
             job_id=env.get("LLMOS_JOB_ID", ""),
             job_name=env.get("LLMOS_JOB_NAME", ""),
             task_id=env.get("LLMOS_TASK_ID", ""),
             role=env.get("LLMOS_ROLE", "worker"),
-            role_index=_number(env, "LLMOS_ROLE_INDEX", 0),
-            rank=number,
+            role_index=_int_from_env(env, "LLMOS_ROLE_INDEX", 0),
+            rank=rank,
             world_size=world,
             local_rank=local,
             local_world_size=processes,
-            node_index=_number(env, _LOCAL_RANK, 0) * processes + local,
-            node_ranks=_number(env, _LOCAL_WORLD_SIZE, 1) * processes,
-            epoch=_number(env, "LLMOS_EPOCH", 0),
+            node_index=_int_from_env(env, _LOCAL_RANK, 0) * processes + local,
+            node_ranks=_int_from_env(env, _LOCAL_WORLD_SIZE, 1) * processes,
+            epoch=_int_from_env(env, "LLMOS_EPOCH", 0),
             master_addr=env.get("MASTER_ADDR", "127.0.0.1"),
             master_port=port if port > 0 else None,
             framework=env.get("LLMOS_FRAMEWORK", ""),
@@ -94,10 +94,10 @@ class Task:
         )
 
 
-def _number(env: Mapping[str, str], name: str, otherwise: int) -> int:
+def _int_from_env(env: Mapping[str, str], name: str, default: int) -> int:
     text = env.get(name, "")
     if text == "":
-        return otherwise
+        return default
     try:
         return int(text)
     except ValueError:
@@ -124,24 +124,24 @@ def init() -> Task:
     Call this function from the main thread, because Python can install a signal handler only there. Repeated calls are
     safe. The function returns the `Task` that describes this process.
     """
-    now = task()
+    current = task()
     if _state.handler is None and threading.current_thread() is threading.main_thread():
-        before = signal.getsignal(signal.SIGTERM)
+        previous_handler = signal.getsignal(signal.SIGTERM)
 
-        def asked(number: int, frame: Optional[FrameType]) -> None:
+        def handle_sigterm(signal_number: int, frame: Optional[FrameType]) -> None:
             _state.stop.set()
-            if callable(before):
-                before(number, frame)
+            if callable(previous_handler):
+                previous_handler(signal_number, frame)
 
-        signal.signal(signal.SIGTERM, asked)
-        _state.handler = asked
-        with contextlib.suppress(AttributeError, OSError, RuntimeError, ValueError):  # a system without that signal
-            faulthandler.register(_STACKS_SIGNAL, file=2, all_threads=True)
-    return now
+        signal.signal(signal.SIGTERM, handle_sigterm)
+        _state.handler = handle_sigterm
+        with contextlib.suppress(AttributeError, OSError, RuntimeError, ValueError):  # the signal does not exist on every platform
+            faulthandler.register(_DUMP_STACKS_SIGNAL, file=2, all_threads=True)
+    return current
 
 
-def take_signal_back() -> None:
-    """Takes SIGTERM again from a framework that has put a handler of its own in place."""
+def restore_sigterm_handler() -> None:
+    """Reinstall the SDK's `SIGTERM` handler after a framework has replaced the handler."""
     if _state.handler is not None and threading.current_thread() is threading.main_thread():
         signal.signal(signal.SIGTERM, _state.handler)
 
@@ -153,8 +153,8 @@ def task() -> Task:
     return _state.task
 
 
-def forget() -> None:
-    """Has the place read anew: the process has become another task."""
+def clear_cached_task() -> None:
+    """Make `task` read the environment again, after llmos has assigned a new task to this process."""
     _state.task = None
 
 

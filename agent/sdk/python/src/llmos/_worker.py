@@ -1,4 +1,8 @@
-"""What runs on a node for llmos.submit and llmos.map: python -m llmos._worker calls the function and leaves its value."""
+"""The worker that runs a function from `llmos.submit` or `llmos.map` on a node.
+
+The worker calls the function and writes the return value to the job's output file. Stored jobs run
+`python -m llmos._worker`, and the agent recognizes that command, so do not rename this module.
+"""
 
 from __future__ import annotations
 
@@ -10,30 +14,31 @@ import sys
 import zlib
 from typing import Any, BinaryIO, Dict
 
-from . import _main, _raised
+from . import _main
+from ._call_file import CALL_FILE, CALL_INPUT_DIR, INLINE_CALL_VARIABLE, INSTALL_CLOUDPICKLE_HINT, VALUE_FILE, CallFileReader
 from ._error import LlmosError
-from ._packing import FILE, FOLDER, MISSING, SHORT, VALUE_FILE, Packed
+from ._exception_file import encode_exception
 
 
 def main() -> int:
     """Call the function, write its return value or exception to the output file, and return the exit code."""
     output, pid = os.path.abspath(VALUE_FILE), os.getpid()
     try:
-        with _sent() as source:
-            packed = Packed(source)
-            if refusal := packed.refusal():
-                raise LlmosError(f"{refusal}\nhint: submit from the same Python version that the nodes use", 2)
+        with _open_call_file() as source:
+            reader = CallFileReader(source)
+            if mismatch := reader.version_mismatch():
+                raise LlmosError(f"{mismatch}\nhint: submit from the same Python version that the nodes use", 2)
             try:
                 import cloudpickle
             except ImportError:
-                raise LlmosError(f"cloudpickle is not installed for {sys.executable} on the node\nhint: {MISSING}", 2) from None
-            _settle(packed)
+                raise LlmosError(f"cloudpickle is not installed for {sys.executable} on the node\nhint: {INSTALL_CLOUDPICKLE_HINT}", 2) from None
+            _use_submitter_paths(reader)
             _main.replace_main_module()
-            function = packed.function()
-            args, kwargs = packed.call(int(os.environ["LLMOS_ARRAY_INDEX"]))
-        _leave(cloudpickle, function(*args, **kwargs), output)
+            function = reader.load_function()
+            args, kwargs = reader.load_call(int(os.environ["LLMOS_ARRAY_INDEX"]))
+        _write_return_value(cloudpickle, function(*args, **kwargs), output)
     except BaseException as e:
-        if os.getpid() != pid:  # a process that the function forked
+        if os.getpid() != pid:  # only the worker reports exceptions, not a child that it forked
             raise
         _report_exception(e, output)
         return e.code if isinstance(e, SystemExit) and isinstance(e.code, int) and 0 < e.code < 256 else 1
@@ -43,11 +48,11 @@ def main() -> int:
 def load_definitions(namespace: Dict[str, Any]) -> None:
     """Load the functions, classes and globals of the submitter's script in a spawned process."""
     _main.use_namespace(namespace)
-    with _sent() as source:
-        packed, index = Packed(source), int(os.environ["LLMOS_ARRAY_INDEX"])
-        packed.function()
-        if index in packed.about.get("calls_with_definitions", ()):
-            packed.call(index)
+    with _open_call_file() as source:
+        reader, index = CallFileReader(source), int(os.environ["LLMOS_ARRAY_INDEX"])
+        reader.load_function()
+        if index in reader.metadata.get("calls_with_definitions", ()):
+            reader.load_call(index)
 
 
 def _report_exception(error: BaseException, path: str) -> None:
@@ -57,37 +62,39 @@ def _report_exception(error: BaseException, path: str) -> None:
     text = "".join(traceback.format_exception(type(error), error, trace))
     with contextlib.suppress(OSError, ValueError):  # the function may have closed standard error
         print(text, end="", file=sys.stderr, flush=True)
-    with open(path + ".part", "wb") as to:
-        to.write(_raised.encode(error, text, int(os.environ.get("LLMOS_EPOCH", "0"))))
+    with open(path + ".part", "wb") as file:
+        file.write(encode_exception(error, text, int(os.environ.get("LLMOS_EPOCH", "0"))))
     os.rename(path + ".part", path)
 
 
-def _sent() -> BinaryIO:
-    short = os.environ.get(SHORT, "")  # stays set for spawned processes
-    if short:
-        return io.BytesIO(zlib.decompress(base64.b64decode(short)))
-    return open(os.path.join(os.environ["LLMOS_INPUTS"], FOLDER, FILE), "rb")
+def _open_call_file() -> BinaryIO:
+    inline = os.environ.get(INLINE_CALL_VARIABLE, "")  # stays set, because spawned processes also read the call file
+    if inline:
+        return io.BytesIO(zlib.decompress(base64.b64decode(inline)))
+    return open(os.path.join(os.environ["LLMOS_INPUTS"], CALL_INPUT_DIR, CALL_FILE), "rb")
 
 
-def _settle(packed: Packed) -> None:
-    """Finds modules and files where the caller does, as far as they are on this node."""
-    sys.path[:0] = [p for p in packed.about["path"] if p not in sys.path]
+def _use_submitter_paths(reader: CallFileReader) -> None:
+    """Use the submitter's module search path, and its working directory if this node has that
+    directory.
+    """
+    sys.path[:0] = [p for p in reader.metadata["path"] if p not in sys.path]
     try:
-        os.chdir(packed.about["folder"])
+        os.chdir(reader.metadata["folder"])
     except OSError as e:
         print(
-            f"llmos: running the function in an empty directory, because {packed.about['folder']} is not accessible on this node: {e.strerror}",
+            f"llmos: running the function in an empty directory, because {reader.metadata['folder']} is not accessible on this node: {e.strerror}",
             file=sys.stderr,
         )
 
 
-def _leave(cloudpickle: Any, value: Any, path: str) -> None:
+def _write_return_value(cloudpickle: Any, value: Any, path: str) -> None:
     try:
-        with open(path + ".part", "wb") as to:
-            cloudpickle.dump(value, to)
+        with open(path + ".part", "wb") as file:
+            cloudpickle.dump(value, file)
     except OSError:
-        raise  # a full disk, for one
-    except Exception as e:  # of any object's own methods
+        raise  # an I/O error, such as a full disk, is not a pickling error
+    except Exception as e:  # an object's pickling methods can raise any exception
         raise LlmosError(
             f"cannot pickle the function's return value: {type(e).__name__}: {e}"
             "\nhint: return a picklable value, such as a number, a string, an array or a file path", 2,

@@ -24,14 +24,16 @@ from collections import deque
 from typing import Any, Deque, List, Optional, Protocol, Tuple
 
 from . import _hub
+from ._arrays import ArrayAdapter, adapter_for, check_summable
 from ._hub import RankError
 from ._task import Task, task
-from ._vector import Library, check_sum, library
 
 __all__ = ["NoProgramError", "RankError", "all_gather", "all_reduce", "barrier", "broadcast", "close", "join", "reduce_scatter", "share", "shared"]
 
-_SLOT = 256 * 1024  # elements that are copied at a time, so that copy and sum overlap in the caches
-_SLOTS = 4
+# Data is copied to shared memory in slots of this many elements. Small slots let the copy of one
+# slot overlap with the sum of another slot while both are in the CPU cache.
+_SLOT_ELEMENTS = 256 * 1024
+_SLOT_COUNT = 4
 
 
 class NoProgramError(RankError):
@@ -52,15 +54,15 @@ class _State:
     def __init__(self) -> None:
         self.lock = threading.RLock()
         self.hub: Optional[_hub.Hub] = None
-        self.joined = 0  # times, as this task: a process that was kept counts as a new one does
+        self.join_count = 0  # number of joins by the current task; reset when the process gets a new task
         self.task_id = ""
-        self.window: Optional[_hub.Memory] = None
+        self.staging: Optional[_hub.SharedMemory] = None
 
 
 _state = _State()
 
 
-def _program() -> Optional[str]:
+def _find_binary() -> Optional[str]:
     return shutil.which(os.environ.get("LLMOS_PROGRAM") or "llmos")
 
 
@@ -79,67 +81,79 @@ def join(store: Optional[Store] = None, patience_s: float = 1800) -> _hub.Hub:
     """
     with _state.lock:
         if _state.hub is None:
-            me = task()
-            _state.joined, _state.task_id = _state.joined + 1 if _state.task_id == me.task_id else 1, me.task_id
-            key, first, local, arguments, keep = _meet(me, store) if store is not None else _alone(me)
-            if first:
-                environment = {**os.environ, "RANK": str(me.rank), "WORLD_SIZE": str(me.world_size),
-                               "LLMOS_JOB_ID": me.job_id or "local", "LLMOS_EPOCH": str(me.epoch),
-                               "MASTER_ADDR": me.master_addr, "MASTER_PORT": str(me.master_port or 1),
-                               # --local says all: the hub need not look for other tasks.
+            this_task = task()
+            _state.join_count = _state.join_count + 1 if _state.task_id == this_task.task_id else 1
+            _state.task_id = this_task.task_id
+            settings = _hub_settings_from_store(this_task, store) if store is not None else _hub_settings_from_env(this_task)
+            key, starts_hub, local_ranks, arguments, listeners = settings
+            if starts_hub:
+                environment = {**os.environ, "RANK": str(this_task.rank), "WORLD_SIZE": str(this_task.world_size),
+                               "LLMOS_JOB_ID": this_task.job_id or "local", "LLMOS_EPOCH": str(this_task.epoch),
+                               "MASTER_ADDR": this_task.master_addr, "MASTER_PORT": str(this_task.master_port or 1),
+                               # --local gives the number of ranks, so the hub need not find other
+                               # tasks.
                                "LLMOS_LOCAL_RANK": "0", "LLMOS_LOCAL_WORLD_SIZE": "1"}
-                program = _program()
+                program = _find_binary()
                 if program is None:
                     raise NoProgramError("the llmos binary was not found; add llmos to PATH, or set LLMOS_PROGRAM to its path")
-                _hub.start(program, environment, ["--local", str(local), "--patience", f"{patience_s}s", *arguments], key, tuple(s.fileno() for s in keep))
-            for listener in keep:
+                hub_arguments = ["--local", str(local_ranks), "--patience", f"{patience_s}s", *arguments]
+                _hub.start(program, environment, hub_arguments, key, tuple(s.fileno() for s in listeners))
+            for listener in listeners:
                 listener.close()
-            _state.hub = _hub.Hub(key, me.rank)
+            _state.hub = _hub.Hub(key, this_task.rank)
             atexit.register(close)
         return _state.hub
 
 
-def _alone(me: Task) -> Tuple[bytes, bool, int, List[str], List[socket.socket]]:
-    """What a task of llmos knows by its environment."""
+def _hub_settings_from_env(this_task: Task) -> Tuple[bytes, bool, int, List[str], List[socket.socket]]:
+    """Return the hub settings from the environment variables of an llmos task.
+
+    The result has the same elements as the result of `_hub_settings_from_store`.
+    """
     path = os.environ.get("LLMOS_ATTEMPT_KEY_FILE")
     if not path:
         raise RankError("LLMOS_ATTEMPT_KEY_FILE is not set; outside an llmos job, pass a store such as torch.distributed.Store to join()")
     with open(path, encoding="ascii") as file:
-        return bytes.fromhex(file.read().strip()), me.node_index == 0, me.node_ranks, [], []
+        return bytes.fromhex(file.read().strip()), this_task.node_index == 0, this_task.node_ranks, [], []
 
 
-def _meet(me: Task, store: Store) -> Tuple[bytes, bool, int, List[str], List[socket.socket]]:
-    """Finds out through a store who shares a host, and where the hub of rank 0 listens."""
-    prefix = f"llmos/{me.epoch}/{_state.joined}/"
+def _hub_settings_from_store(this_task: Task, store: Store) -> Tuple[bytes, bool, int, List[str], List[socket.socket]]:
+    """Use a key-value store to find the ranks on this host and the address of rank 0's hub.
+
+    Return the attempt's key, whether this rank starts the hub, the number of ranks on this host,
+    extra arguments for the hub, and the listening sockets that the hub inherits.
+    """
+    prefix = f"llmos/{this_task.epoch}/{_state.join_count}/"
     with open("/proc/sys/kernel/random/boot_id", encoding="ascii") as file:
         host = " ".join([file.read().strip(), os.readlink("/proc/self/ns/net"), os.environ.get("LLMOS_NODE_ID", "")])
-    store.set(prefix + str(me.rank), host if _program() else host + " -")
-    hosts = [store.get(prefix + str(rank)).decode() for rank in range(me.world_size)]
-    lacking = [rank for rank, text in enumerate(hosts) if text.endswith(" -")]
-    if lacking:  # every rank sees it, and none waits for the others
-        raise NoProgramError(f"rank {lacking[0]} cannot find the llmos binary; add llmos to PATH, or set LLMOS_PROGRAM to its path")
-    mine = [rank for rank, text in enumerate(hosts) if text == host]
-    path, keep, arguments = os.environ.get("LLMOS_ATTEMPT_KEY_FILE"), [], []
-    if me.rank == 0:
+    store.set(prefix + str(this_task.rank), host if _find_binary() else host + " -")
+    hosts = [store.get(prefix + str(rank)).decode() for rank in range(this_task.world_size)]
+    ranks_without_binary = [rank for rank, text in enumerate(hosts) if text.endswith(" -")]
+    if ranks_without_binary:  # all ranks raise this error, so no rank waits for the others
+        raise NoProgramError(f"rank {ranks_without_binary[0]} cannot find the llmos binary; add llmos to PATH, or set LLMOS_PROGRAM to its path")
+    host_ranks = [rank for rank, text in enumerate(hosts) if text == host]
+    path, listeners, arguments = os.environ.get("LLMOS_ATTEMPT_KEY_FILE"), [], []
+    if this_task.rank == 0:
         if not path:
-            # Outside llmos the key is as secret as the store, which carries the ranks' data too.
+            # Outside llmos, the key is only as secret as the store, which also carries the ranks'
+            # data.
             store.set(prefix + "key", os.urandom(32).hex())
-        if len(mine) < me.world_size:
-            listener = _listen(me.master_addr)
-            keep, arguments = [listener], ["--listen", str(listener.fileno())]
+        if len(host_ranks) < this_task.world_size:
+            listener = _listen_on_free_port(this_task.master_addr)
+            listeners, arguments = [listener], ["--listen", str(listener.fileno())]
             store.set(prefix + "port", str(listener.getsockname()[1]))
-    elif me.rank == mine[0]:
-        arguments = ["--master", f"{me.master_addr}:{store.get(prefix + 'port').decode()}"] if len(mine) < me.world_size else []
+    elif this_task.rank == host_ranks[0]:
+        arguments = ["--master", f"{this_task.master_addr}:{store.get(prefix + 'port').decode()}"] if len(host_ranks) < this_task.world_size else []
     if path:
         with open(path, encoding="ascii") as file:
             key = file.read()
     else:
         key = store.get(prefix + "key").decode()
-    return bytes.fromhex(key.strip()), me.rank == mine[0], len(mine), arguments, keep
+    return bytes.fromhex(key.strip()), this_task.rank == host_ranks[0], len(host_ranks), arguments, listeners
 
 
-def _listen(address: str) -> socket.socket:
-    """Listens on a free port of an address, or of all where it is not this host's own."""
+def _listen_on_free_port(address: str) -> socket.socket:
+    """Listen on a free port of `address`, or of all interfaces if `address` is not local."""
     family = socket.getaddrinfo(address, None)[0][0]
     try:
         return socket.create_server((address, 0), family=family)
@@ -159,7 +173,7 @@ def close() -> None:
     with _state.lock:
         if _state.hub is not None:
             _state.hub.close()
-            _state.hub, _state.window = None, None
+            _state.hub, _state.staging = None, None
 
 
 def shared(count: int) -> memoryview[float]:
@@ -212,36 +226,36 @@ def all_reduce(array: Any, op: str = "sum", compress: str = "none") -> Any:
         raise ValueError(f"invalid op {op!r}: must be sum or mean")
     if compress not in _hub.CODECS:
         raise ValueError(f"invalid compress {compress!r}: must be one of {', '.join(_hub.CODECS)}")
-    check_sum(array)
-    world, lib = task().world_size, library(array)
+    check_summable(array)
+    world, adapter = task().world_size, adapter_for(array)
     if world > 1:
-        row = lib.floats(array)
-        _run(lib, row, _hub.ALL_REDUCE, codec=_hub.CODECS[compress], scale=1.0 if op == "sum" else 1.0 / world)
-        lib.put(array, row)
+        vector = adapter.to_floats(array)
+        _run_collective(adapter, vector, _hub.ALL_REDUCE, codec=_hub.CODECS[compress], scale=1.0 if op == "sum" else 1.0 / world)
+        adapter.copy_into(array, vector)
     return array
 
 
 def broadcast(array: Any, root: int = 0) -> Any:
     """Replace `array` in place with the array of rank `root`, and return the array. Any data type is allowed."""
     if task().world_size > 1:
-        lib = library(array)
-        row = lib.words(array)
-        _run(lib, row, _hub.BROADCAST, root=root)
-        lib.put(array, lib.from_words(row, array))
+        adapter = adapter_for(array)
+        vector = adapter.to_words(array)
+        _run_collective(adapter, vector, _hub.BROADCAST, root=root)
+        adapter.copy_into(array, adapter.from_words(vector, array))
     return array
 
 
 def all_gather(array: Any) -> List[Any]:
     """Return a list of the arrays of all ranks, in rank order. All arrays must have the same shape and data type."""
-    me, lib = task(), library(array)
-    row = lib.words(array)
-    count = len(row)
+    this_task, adapter = task(), adapter_for(array)
+    vector = adapter.to_words(array)
+    count = len(vector)
     with _state.lock:
-        whole = _window(lib, count * me.world_size)
-        whole[me.rank * count : (me.rank + 1) * count] = row
-        _run(lib, whole, _hub.ALL_GATHER)
-        parts = lib.copy(whole, row)
-    return [lib.from_words(parts[rank * count : (rank + 1) * count], array) for rank in range(me.world_size)]
+        staged = _staging_vector(adapter, count * this_task.world_size)
+        staged[this_task.rank * count : (this_task.rank + 1) * count] = vector
+        _run_collective(adapter, staged, _hub.ALL_GATHER)
+        parts = adapter.copy_like(staged, vector)
+    return [adapter.from_words(parts[rank * count : (rank + 1) * count], array) for rank in range(this_task.world_size)]
 
 
 def reduce_scatter(array: Any) -> Any:
@@ -250,18 +264,18 @@ def reduce_scatter(array: Any) -> Any:
     The sum is split into equal parts along the first dimension. The length of that dimension must be divisible by the
     number of ranks.
     """
-    check_sum(array)
-    me, lib = task(), library(array)
-    if len(array) % me.world_size:
-        raise ValueError(f"an array of {len(array)} rows cannot be divided equally among {me.world_size} ranks")
-    row = lib.floats(array)
-    count = len(row) // me.world_size
+    check_summable(array)
+    this_task, adapter = task(), adapter_for(array)
+    if len(array) % this_task.world_size:
+        raise ValueError(f"an array of {len(array)} rows cannot be divided equally among {this_task.world_size} ranks")
+    vector = adapter.to_floats(array)
+    count = len(vector) // this_task.world_size
     with _state.lock:
-        whole = _window(lib, len(row))
-        whole[:] = row
-        _run(lib, whole, _hub.REDUCE_SCATTER, scale=1.0)
-        part = lib.copy(whole[me.rank * count : (me.rank + 1) * count], array)
-    return part.reshape((len(array) // me.world_size, *array.shape[1:]))
+        staged = _staging_vector(adapter, len(vector))
+        staged[:] = vector
+        _run_collective(adapter, staged, _hub.REDUCE_SCATTER, scale=1.0)
+        part = adapter.copy_like(staged[this_task.rank * count : (this_task.rank + 1) * count], array)
+    return part.reshape((len(array) // this_task.world_size, *array.shape[1:]))
 
 
 def barrier() -> None:
@@ -271,53 +285,58 @@ def barrier() -> None:
         hub.wait(hub.ask(_hub.BARRIER))
 
 
-def _window(lib: Library, count: int) -> Any:
-    """A row of shared memory, into which vectors from elsewhere are copied. The memory grows to
-    the largest, and a rank alone needs none that is shared."""
+def _staging_vector(adapter: ArrayAdapter, count: int) -> Any:
+    """Return a staging vector of `count` elements in shared memory, for arrays that are not shared.
+
+    The staging buffer grows to the largest requested size. A job with one rank uses private memory.
+    """
     if task().world_size == 1:
-        return lib.wrap(memoryview(bytearray(4 * max(count, 1))))[:count]
-    hub, window = join(), _state.window
-    if window is None or window.size < 4 * count:
-        if window is not None:
-            hub.forget(window)
-        window = _state.window = hub.allocate(4 * max(count, _SLOT * _SLOTS))
-    assert window.view is not None
-    return lib.wrap(window.view)[:count]
+        return adapter.wrap_memory(memoryview(bytearray(4 * max(count, 1))))[:count]
+    hub, staging = join(), _state.staging
+    if staging is None or staging.size < 4 * count:
+        if staging is not None:
+            hub.unshare(staging)
+        staging = _state.staging = hub.allocate(4 * max(count, _SLOT_ELEMENTS * _SLOT_COUNT))
+    assert staging.view is not None
+    return adapter.wrap_memory(staging.view)[:count]
 
 
-def _run(lib: Library, row: Any, operation: int, **how: Any) -> None:
-    """Does a collective on a row where it lies, or through the window. On one host the copy goes
-    slot by slot, so that one is copied while another is summed; between hosts the hub overlaps
-    transfers by itself, and wants the row as a whole."""
-    count = len(row)
+def _run_collective(adapter: ArrayAdapter, vector: Any, operation: int, **options: Any) -> None:
+    """Run a collective operation on `vector`, in place if the vector is in shared memory.
+
+    Any other vector is copied through the staging buffer. On a single host, the function copies one
+    slot while the hub sums another slot. With several hosts, the function passes the whole vector,
+    because the hub overlaps the transfers itself.
+    """
+    count = len(vector)
     if task().world_size == 1 or count == 0:
         return
     with _state.lock:
         hub = join()
-        address = lib.address(row)
-        place = hub.find(address, 4 * count) if address else None
-        if place is not None:
-            hub.wait(hub.ask(operation, place, count, **how))
+        address = adapter.address(vector)
+        location = hub.find(address, 4 * count) if address else None
+        if location is not None:
+            hub.wait(hub.ask(operation, location, count, **options))
             return
-        size = min(_SLOT, count) if hub.hosts == 1 else count
-        window = _window(lib, min(count, size * _SLOTS))
-        number, offset = hub.find(lib.address(window), 4) or (0, 0)
-        asked: Deque[Tuple[int, int, _hub.Pending]] = deque()
+        size = min(_SLOT_ELEMENTS, count) if hub.hosts == 1 else count
+        staging = _staging_vector(adapter, min(count, size * _SLOT_COUNT))
+        number, offset = hub.find(adapter.address(staging), 4) or (0, 0)
+        in_flight: Deque[Tuple[int, int, _hub.PendingOperation]] = deque()
 
-        def take() -> None:
-            start, slot, pending = asked.popleft()
+        def finish_oldest_slot() -> None:
+            start, slot, pending = in_flight.popleft()
             hub.wait(pending)
             end = min(start + size, count)
-            row[start:end] = window[slot : slot + end - start]
+            vector[start:end] = staging[slot : slot + end - start]
 
         for piece, start in enumerate(range(0, count, size)):
-            if len(asked) == _SLOTS:
-                take()
-            slot, end = piece % _SLOTS * size, min(start + size, count)
-            window[slot : slot + end - start] = row[start:end]
-            asked.append((start, slot, hub.ask(operation, (number, offset + 4 * slot), end - start, **how)))
-        while asked:
-            take()
+            if len(in_flight) == _SLOT_COUNT:
+                finish_oldest_slot()
+            slot, end = piece % _SLOT_COUNT * size, min(start + size, count)
+            staging[slot : slot + end - start] = vector[start:end]
+            in_flight.append((start, slot, hub.ask(operation, (number, offset + 4 * slot), end - start, **options)))
+        while in_flight:
+            finish_oldest_slot()
 
 
 if sys.platform != "linux":

@@ -11,7 +11,7 @@ from __future__ import annotations
 import jax
 
 from ._task import init as _init
-from ._task import take_signal_back
+from ._task import restore_sigterm_handler
 
 
 def init() -> None:
@@ -19,14 +19,14 @@ def init() -> None:
 
     Call this function before any other JAX function. A job with one rank does not use a coordinator.
     """
-    me = _init()
-    if me.world_size == 1:
+    this_task = _init()
+    if this_task.world_size == 1:
         return
-    if me.master_port is None:
+    if this_task.master_port is None:
         raise RuntimeError("cannot initialize distributed training: MASTER_PORT is not set")
     jax.distributed.initialize(
-        coordinator_address=f"{me.master_addr}:{me.master_port}",
-        num_processes=me.world_size,
-        process_id=me.rank,
+        coordinator_address=f"{this_task.master_addr}:{this_task.master_port}",
+        num_processes=this_task.world_size,
+        process_id=this_task.rank,
     )
-    take_signal_back()  # JAX's preemption service has taken SIGTERM
+    restore_sigterm_handler()  # JAX's preemption service has replaced the SIGTERM handler

@@ -17,6 +17,7 @@ import torch.distributed
 
 from ._checkpoint import resume_path, saving, should_save
 from ._task import init as _init
+from ._task import should_stop
 
 
 def init(backend: Optional[str] = None) -> Any:
@@ -25,19 +26,19 @@ def init(backend: Optional[str] = None) -> Any:
     The device is `cuda:0` if the task has a GPU, and the CPU otherwise. The default `backend` is `"nccl"` with a GPU
     and `"gloo"` without a GPU. In a job with one rank, the function creates no process group.
     """
-    me = _init()
+    this_task = _init()
     cuda = bool(torch.cuda.is_available())
     device = torch.device("cuda", 0) if cuda else torch.device("cpu")
     if cuda:
         torch.cuda.set_device(device)
-    if me.world_size > 1 and not torch.distributed.is_initialized():
-        if me.master_port is None:
+    if this_task.world_size > 1 and not torch.distributed.is_initialized():
+        if this_task.master_port is None:
             raise RuntimeError("cannot initialize distributed training: MASTER_PORT is not set")
         torch.distributed.init_process_group(
             backend or ("nccl" if cuda else "gloo"),
-            init_method=f"tcp://{me.master_addr}:{me.master_port}",
-            rank=me.rank,
-            world_size=me.world_size,
+            init_method=f"tcp://{this_task.master_addr}:{this_task.master_port}",
+            rank=this_task.rank,
+            world_size=this_task.world_size,
         )
     return device
 
@@ -66,7 +67,7 @@ def ddp_hook(compress: str = "none") -> Any:
 
     reducer = Reducer(compress)
 
-    def hook(state, bucket):  # type: ignore[no-untyped-def]  # torch checks annotations, not their text
+    def hook(state, bucket):  # type: ignore[no-untyped-def]  # PyTorch rejects string annotations on a hook
         return reducer.reduce(bucket)
 
     return hook
@@ -78,9 +79,7 @@ def any_should_stop() -> bool:
     With this function, all ranks stop at the same step, and no rank blocks in a collective operation. Every rank must
     call this function at the same point in the training loop.
     """
-    from ._task import should_stop
-
-    return _any(should_stop())
+    return _true_on_any_rank(should_stop())
 
 
 def any_should_save() -> bool:
@@ -89,13 +88,13 @@ def any_should_save() -> bool:
     Use this function for sharded checkpoints, so that all ranks save the same step. Every rank must call this function
     at the same point in the training loop.
     """
-    return _any(should_save())
+    return _true_on_any_rank(should_save())
 
 
-def _any(mine: bool) -> bool:
+def _true_on_any_rank(local_value: bool) -> bool:
     if not (torch.distributed.is_available() and torch.distributed.is_initialized()):
-        return mine
-    flag = torch.tensor([1.0 if mine else 0.0])
+        return local_value
+    flag = torch.tensor([1.0 if local_value else 0.0])
     if torch.distributed.get_backend() == "nccl":
         flag = flag.cuda()
     torch.distributed.all_reduce(flag)

@@ -1,0 +1,89 @@
+"""The format in which an exception returns from a node.
+
+The worker writes the exception to the job's output file in place of the return value. The agent
+stores that file even though the task fails.
+"""
+
+from __future__ import annotations
+
+import base64
+import contextlib
+import pickle
+import zlib
+from typing import Optional
+
+from ._error import LlmosError
+from ._raised import RemoteTraceback
+
+MAX_FILE_BYTES = 64 << 20
+
+_MAGIC = b"llmos exception\n"  # prefix that distinguishes an exception from a return value
+_MAX_TRACEBACK_CHARS = 1 << 20
+_MAX_SUMMARY_CHARS = 1000
+_LOG_PREFIX = "@llmos raised "  # earlier SDKs print the exception as a log line
+
+
+def encode_exception(error: BaseException, traceback: str, attempt: int) -> bytes:
+    """Return the content of the output file. An exception that cannot be sent becomes a `RuntimeError`."""
+
+    def build_content(pickled: bytes) -> bytes:
+        return _MAGIC + pickle.dumps((attempt, traceback[-_MAX_TRACEBACK_CHARS:], pickled), protocol=4)
+
+    with contextlib.suppress(Exception):  # an exception's pickling methods can raise any error
+        content = build_content(_pickle_exception(error))
+        if len(content) <= MAX_FILE_BYTES:
+            return content
+    return build_content(pickle.dumps(RuntimeError(f"{type(error).__name__}: {error}"[:_MAX_SUMMARY_CHARS]), protocol=4))
+
+
+def _pickle_exception(error: BaseException) -> bytes:
+    try:
+        from ._picklers import dumps_exception
+    except ImportError:  # without cloudpickle, the worker must still report that it is missing
+        return pickle.dumps(error, protocol=4)
+    return dumps_exception(error)
+
+
+def decode_exception(content: bytes, job: str, attempt: int) -> Optional[BaseException]:
+    """Return the exception in an output file, or `None` if the file holds no exception of that attempt."""
+    if not content.startswith(_MAGIC):
+        return None
+    written_by, traceback, pickled = pickle.loads(content[len(_MAGIC) :])
+    if written_by != attempt:
+        return None
+    try:
+        error = pickle.loads(pickled)
+    except Exception as e:  # for example, the exception's module is not installed here
+        error = _unpickling_error(job, e)
+    return _attach_traceback(error, traceback)
+
+
+def _unpickling_error(job: str, cause: Exception) -> LlmosError:
+    return LlmosError(f"job {job} raised an exception that cannot be unpickled on this machine: {cause}\nhint: to see the traceback, run: llmos logs {job}", 1)
+
+
+def _attach_traceback(error: BaseException, traceback: str) -> BaseException:
+    """Append the node's traceback to the end of the chain of causes."""
+    last, seen = error, {id(error)}
+    while last.__cause__ is not None and id(last.__cause__) not in seen:
+        last = last.__cause__
+        seen.add(id(last))
+    last.__cause__ = RemoteTraceback(traceback)
+    return error
+
+
+def is_exception_line(line: str) -> bool:
+    """Return whether a log line, with or without an array index, holds an exception from an earlier SDK."""
+    return line.startswith(_LOG_PREFIX) or (line.startswith("[") and line.partition("] ")[2].startswith(_LOG_PREFIX))
+
+
+def decode_exception_from_log(log: str, job: str) -> Optional[BaseException]:
+    """Return the exception that the worker of an earlier SDK printed, or `None`."""
+    for line in reversed(log.splitlines()):
+        if line.startswith(_LOG_PREFIX):
+            try:
+                error, traceback = pickle.loads(zlib.decompress(base64.b64decode(line[len(_LOG_PREFIX) :])))
+            except Exception as e:  # a pickle can raise any exception
+                return _unpickling_error(job, e)
+            return _attach_traceback(error, traceback)
+    return None
