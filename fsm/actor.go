@@ -3,6 +3,7 @@ package fsm
 import (
 	"llmos/fsm/access"
 	"llmos/fsm/state"
+	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -21,7 +22,7 @@ func jobActor(job *pb.Job) actor {
 // submitter returns the actor of a SubmitJob command.
 func (a *applier) submitter(c *pb.SubmitJob) actor {
 	by := actor{user: c.User, queue: state.JobQueue(c.Spec)}
-	if a.stateVersion() >= versionTenants {
+	if a.txn.Supports(stateversion.Tenants) {
 		by.limit = c.Limit
 	}
 	return by
@@ -35,7 +36,7 @@ func (a *applier) rightsOf(by actor) *access.User {
 
 // findReferencedJob resolves the job ID or name in an after or resume field.
 func (a *applier) findReferencedJob(idOrName string, by actor) *pb.Job {
-	if a.stateVersion() < versionTenants {
+	if !a.txn.Supports(stateversion.Tenants) {
 		return a.txn.FindJob(idOrName)
 	}
 	return access.FindReferencedJob(a.txn, idOrName, by.queue, func() *access.User { return a.rightsOf(by) })
@@ -43,7 +44,7 @@ func (a *applier) findReferencedJob(idOrName string, by actor) *pb.Job {
 
 // checkCanUseData returns an error unless the actor may read the checkpoints of jobs in queue.
 func (a *applier) checkCanUseData(by actor, queue string) *pb.Fault {
-	if a.stateVersion() < versionTenants || queue == by.queue || access.Allow(a.rightsOf(by), access.UseData, queue, "") {
+	if !a.txn.Supports(stateversion.Tenants) || queue == by.queue || access.Allow(a.rightsOf(by), access.UseData, queue, "") {
 		return nil
 	}
 	return a.dataDeniedError(by, queue)

@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"llmos/fsm/state"
+	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -31,7 +32,7 @@ func (a *applier) admitJob(spec *pb.JobSpec) *pb.Fault {
 	if n := a.txn.UnfinishedJobCount(); n+jobCountForSpec(spec) > a.txn.MaxUnfinishedJobs() {
 		return a.storableError(pb.ErrorKind_ERROR_KIND_LIMIT, "wait until some jobs have finished", "the cluster already has %d unfinished jobs and cannot accept more", n)
 	}
-	if n := a.txn.JobNameCount(); a.stateVersion() < versionArchive && n >= maxJobNames && !a.txn.HasJobName(state.JobName(spec)) {
+	if n := a.txn.JobNameCount(); !a.txn.Supports(stateversion.Archive) && n >= maxJobNames && !a.txn.HasJobName(state.JobName(spec)) {
 		return a.storableError(pb.ErrorKind_ERROR_KIND_LIMIT, "reuse the name of an earlier job", "the cluster has reached the limit of %d distinct job names", n)
 	}
 	return a.admitToReservation(spec.Reservation)
@@ -78,7 +79,7 @@ func (a *applier) admitToQueue(spec *pb.JobSpec, pending int, from string) *pb.F
 
 // limitingParent returns the parent of a queue if the parent's limits apply to the queue, or nil.
 func (a *applier) limitingParent(queue *pb.Queue) *pb.Queue {
-	if a.stateVersion() < versionTenants || queue.Parent == "" {
+	if !a.txn.Supports(stateversion.Tenants) || queue.Parent == "" {
 		return nil
 	}
 	return a.txn.Queue(queue.Parent)

@@ -6,6 +6,7 @@ import (
 	"math"
 
 	"llmos/fsm/state"
+	"llmos/fsm/stateversion"
 	"llmos/proto/compat"
 	pb "llmos/proto/llmos/v1"
 )
@@ -18,7 +19,7 @@ import (
 // that no recorded attempt of the job has replaced. Any holder may report such a checkpoint, because
 // the state may not know which nodes ran the attempt.
 func (a *applier) canAdoptCheckpoint(job *pb.Job, c *pb.Checkpoint) bool {
-	return a.stateVersion() >= versionDurableContent && compat.ClusterGeneration(a.txn.Cluster()).IsEarlierEpoch(c.Epoch) &&
+	return a.txn.Supports(stateversion.DurableContent) && compat.ClusterGeneration(a.txn.Cluster()).IsEarlierEpoch(c.Epoch) &&
 		c.Epoch >= max(job.Epoch, 1) && !state.IsParentJob(job) && c.Rank < a.savingWorldSize(job, c)
 }
 
@@ -91,7 +92,7 @@ func (a *applier) adoptionObstacle(c *pb.HoldArtifact, artifact *pb.Artifact) st
 // nextArtifactVersion returns the number for a new version of an artifact. After a restore, the
 // number skips the numbers that an earlier generation may have used.
 func (a *applier) nextArtifactVersion(artifact *pb.Artifact) uint64 {
-	if a.stateVersion() < versionDurableContent {
+	if !a.txn.Supports(stateversion.DurableContent) {
 		return artifact.Made + 1
 	}
 	return compat.ClusterGeneration(a.txn.Cluster()).NextNumberAfter(artifact.Made)
@@ -101,7 +102,7 @@ func (a *applier) nextArtifactVersion(artifact *pb.Artifact) uint64 {
 // the parent is from an earlier generation, the number skips the numbers that were used there.
 func (a *applier) nextChildNumber(parent *pb.Job) int32 {
 	generation := compat.ClusterGeneration(a.txn.Cluster())
-	if a.stateVersion() < versionDurableContent || parent.SubmitIndex/compat.GenerationIndexGap+1 >= generation.Number {
+	if !a.txn.Supports(stateversion.DurableContent) || parent.SubmitIndex/compat.GenerationIndexGap+1 >= generation.Number {
 		return parent.Copies
 	}
 	return int32(min(generation.NextNumberAfter(0), math.MaxInt32/2)) + parent.Copies

@@ -5,6 +5,7 @@ import (
 
 	"llmos/fsm/access"
 	"llmos/fsm/state"
+	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -32,7 +33,7 @@ func (f *FSM) Apply(index uint64, entry *pb.Entry) []*pb.Result {
 		results[i] = a.applyCommand(c)
 	}
 	a.propagatePending()
-	if ended := txn.ArchivedJobs(); f.archive != nil && len(ended) > 0 && a.stateVersion() >= versionArchive {
+	if ended := txn.ArchivedJobs(); f.archive != nil && len(ended) > 0 && a.txn.Supports(stateversion.Archive) {
 		if err := f.archive(index, ended); err != nil {
 			return f.halt(index, entry, fmt.Errorf("%w: cannot archive the finished jobs of log entry %d: %w", errDiverged, index, err))
 		}
@@ -142,12 +143,8 @@ func (a *applier) dispatch(c *pb.Command, r *pb.Result) *pb.Fault {
 	return a.dispatchServing(c, r)
 }
 
-// dispatchServing handles the commands that require a state version with service support: services,
-// API keys, token usage, job changes and remarks.
+// dispatchServing handles the commands for services, API keys, token usage, job changes and remarks.
 func (a *applier) dispatchServing(c *pb.Command, r *pb.Result) *pb.Fault {
-	if f := a.requireServiceSupport(); f != nil {
-		return f
-	}
 	switch op := c.GetOp().(type) {
 	case *pb.Command_ChangeReplicas:
 		return a.changeReplicas(op.ChangeReplicas)
@@ -189,7 +186,7 @@ func (a *applier) initCluster(c *pb.InitCluster, r *pb.Result) *pb.Fault {
 		a.setStateVersion(now, version)
 	} else if now == nil {
 		a.txn.PutCluster(&pb.ClusterMeta{ClusterId: m.ClusterId, Name: m.Name, CreatedMs: a.txn.TimeMS(), StateVersion: version,
-			PrivateDefaultOutputs: m.PrivateDefaultOutputs && version >= state.VersionOrigins})
+			PrivateDefaultOutputs: m.PrivateDefaultOutputs && version >= stateversion.Origins})
 		a.txn.PutQueue(&pb.Queue{Name: state.DefaultQueue, Weight: 1})
 		a.addEvent("cluster.created", "", "", "", "cluster %s was created", m.ClusterId)
 	}

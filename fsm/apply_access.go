@@ -5,6 +5,7 @@ import (
 
 	"llmos/fsm/access"
 	"llmos/fsm/state"
+	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -53,12 +54,12 @@ func (a *applier) chargeTokens(c *pb.ChargeTokens) *pb.Fault {
 // consumeToken redeems a join token.
 func (a *applier) consumeToken(c *pb.ConsumeToken, r *pb.Result) *pb.Fault {
 	r.ClusterId = a.txn.Cluster().GetClusterId()
-	return access.ConsumeToken(a.txn, c, a.stateVersion() >= versionAccess)
+	return access.ConsumeToken(a.txn, c, a.txn.Supports(stateversion.Access))
 }
 
 // changeAccessOrOwner applies a ChangeAccess or GiveJob command.
 func (a *applier) changeAccessOrOwner(c *pb.Command, r *pb.Result) (f *pb.Fault) {
-	if a.stateVersion() < versionAccess {
+	if !a.txn.Supports(stateversion.Access) {
 		return conflictError("upgrade every server, then run: llmos upgrade finish", "the cluster's state version does not support users yet")
 	}
 	if c.GetGiveJob() == nil {

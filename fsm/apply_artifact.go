@@ -8,6 +8,7 @@ import (
 
 	"llmos/fsm/access"
 	"llmos/fsm/state"
+	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -30,7 +31,7 @@ const (
 // version.
 func (a *applier) publishArtifact(c *pb.PublishArtifact, r *pb.Result) *pb.Fault {
 	input := c.GetVersion()
-	if !a.supportsArtifacts() {
+	if !a.txn.Supports(stateversion.Artifacts) {
 		return conflictError("upgrade every server", "the cluster's state version does not support artifacts yet")
 	}
 	if a.txn.Node(c.NodeId) == nil {
@@ -42,7 +43,7 @@ func (a *applier) publishArtifact(c *pb.PublishArtifact, r *pb.Result) *pb.Fault
 	next := state.CopyArtifactVersion(input)
 	next.User, next.NodeIds, next.Pin, next.Array, next.Store = c.User, []string{c.NodeId}, nil, "", nil
 	by := artifactWriter{actor: actor{user: c.User, queue: queueOrDefault(c.AsQueue)}, scope: c.Queue, keepMS: input.KeepMs}
-	if a.stateVersion() >= state.VersionOrigins {
+	if a.txn.Supports(stateversion.Origins) {
 		by.limit = c.Limit
 	}
 	var task *pb.Task
@@ -130,7 +131,7 @@ func (a *applier) artifactForWrite(name string, by artifactWriter) (*pb.Artifact
 // The owner may use the artifact in another queue, but only while the owner can still read it.
 func (a *applier) checkArtifactAccess(existing *pb.Artifact, by actor) *pb.Fault {
 	if state.CanUseArtifact(existing, by.user, by.queue) {
-		if a.stateVersion() < versionTenants || state.IsQueueWithin(by.queue, existing.Queue) || access.CanReadArtifact(a.rightsOf(by), existing) {
+		if !a.txn.Supports(stateversion.Tenants) || state.IsQueueWithin(by.queue, existing.Queue) || access.CanReadArtifact(a.rightsOf(by), existing) {
 			return nil
 		}
 		return a.dataDeniedError(by, existing.Queue)
@@ -231,7 +232,7 @@ func (a *applier) updateArtifactHolder(c *pb.HoldArtifact) *pb.Fault {
 		return nil
 	}
 	if !known {
-		if !c.Lost && a.stateVersion() >= versionDurableContent {
+		if !c.Lost && a.txn.Supports(stateversion.DurableContent) {
 			return a.adoptArtifactVersion(c)
 		}
 		return nil
@@ -267,9 +268,4 @@ func (a *applier) removeArtifactHolder(existing *pb.ArtifactVersion, nodeID, rea
 		a.txn.ReplaceEvent(&pb.Event{Kind: "artifact.lost", Message: a.txn.Textf("version %d of artifact %s is lost because its last copy, on node %s, is gone: %s",
 			existing.Version, existing.Artifact, a.nodeName(nodeID), reason)})
 	}
-}
-
-// supportsArtifacts reports whether the cluster's state version supports artifacts.
-func (a *applier) supportsArtifacts() bool {
-	return a.stateVersion() >= versionArtifacts
 }

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"llmos/fsm/state"
+	"llmos/fsm/stateversion"
 	"llmos/proto/limits"
 	pb "llmos/proto/llmos/v1"
 )
@@ -24,8 +25,8 @@ const (
 // checkpoints of that attempt are accepted. For the exception after a restore, see
 // canAdoptCheckpoint.
 func (a *applier) registerCheckpoint(c *pb.RegisterCheckpoint) *pb.Fault {
-	input, inMemory := a.checkpointAtStateVersion(c.GetCheckpoint()), c.InMemory && a.stateVersion() >= versionRetryBackoff
-	if !a.supportsCheckpoints() {
+	input, inMemory := a.checkpointAtStateVersion(c.GetCheckpoint()), c.InMemory && a.txn.Supports(stateversion.MemoryCheckpoints)
+	if !a.txn.Supports(stateversion.Checkpoints) {
 		return conflictError("upgrade every server", "the cluster's state version does not support checkpoints yet")
 	}
 	if a.txn.Node(c.NodeId) == nil {
@@ -66,11 +67,11 @@ func (a *applier) registerCheckpoint(c *pb.RegisterCheckpoint) *pb.Fault {
 // checkpointAtStateVersion returns a reported checkpoint without the fields that the cluster's state
 // version lacks.
 func (a *applier) checkpointAtStateVersion(c *pb.Checkpoint) *pb.Checkpoint {
-	if a.stateVersion() < state.VersionCheckpointTrees && c.GetTree() != nil {
+	if !a.txn.Supports(stateversion.CheckpointTrees) && c.GetTree() != nil {
 		c = state.CopyCheckpoint(c)
 		c.Tree = nil
 	}
-	if a.stateVersion() >= versionRevisions || c.GetRevision() == 0 && c.GetFallbackLevel() == 0 {
+	if a.txn.Supports(stateversion.Revisions) || c.GetRevision() == 0 && c.GetFallbackLevel() == 0 {
 		return c
 	}
 	c = state.CopyCheckpoint(c)
@@ -128,10 +129,10 @@ func (a *applier) storeCheckpoint(job *pb.Job, nodeID string, input *pb.Checkpoi
 	next.NodeIds, next.MemoryNodeIds, next.RegisteredMs, next.Fault, next.Origin = nil, nil, a.txn.TimeMS(), "", ""
 	next.Provenance, next.Proof, next.PeakCopies = nil, nil, 0
 	next.WorldSize, next.TrainingTasks = a.savingWorldSize(job, input), 0
-	if a.stateVersion() >= VersionAuxiliaryRoles {
+	if a.txn.Supports(stateversion.AuxiliaryRoles) {
 		next.TrainingTasks = state.TrainingTasks(job.Spec, a.txn.Attempt(job.Id, input.Epoch))
 	}
-	next.FirstOfJob = len(job.SavingRanks) == 0 && a.stateVersion() >= versionRevisions
+	next.FirstOfJob = len(job.SavingRanks) == 0 && a.txn.Supports(stateversion.Revisions)
 	next.SavedMs = min(max(next.SavedMs, 0), maxTimeMS)
 	if next.Tree != nil {
 		next.FirstOfJob = false
@@ -201,14 +202,14 @@ func (a *applier) nodeName(id string) string {
 // checkpoint if no holder remains.
 func (a *applier) removeCheckpointHolder(existing *pb.Checkpoint, nodeID string) *pb.Fault {
 	if next := state.WithoutCheckpointHolder(existing, nodeID); len(next.NodeIds) > 0 {
-		if a.stateVersion() >= versionDurableContent {
+		if a.txn.Supports(stateversion.DurableContent) {
 			next.PeakCopies = max(next.PeakCopies, int32(len(existing.NodeIds)))
 		}
 		a.txn.PutCheckpoint(next)
 		return nil
 	}
 	a.txn.DeleteCheckpoint(existing)
-	if a.stateVersion() >= VersionLastCopies && !slices.Contains(existing.MemoryNodeIds, nodeID) {
+	if a.txn.Supports(stateversion.LastCopies) && !slices.Contains(existing.MemoryNodeIds, nodeID) {
 		a.txn.CountLostCheckpoint()
 	}
 	a.addEvent("checkpoint.lost", existing.JobId, "", nodeID, "the checkpoint at step %d of rank %d is lost: no node has a copy", existing.Step, existing.Rank)
@@ -237,19 +238,14 @@ func (a *applier) pruneCheckpoints(c *pb.PruneCheckpoints) *pb.Fault {
 func (a *applier) pruneJobCheckpoints(job *pb.Job, named []*pb.ResumePoint) *pb.Fault {
 	newest, steps := a.txn.Attempt(job.Id, job.Epoch), a.txn.SavedSteps(job.Id)
 	over := state.PrunableSteps(job, newest, steps)
-	if job.Spec.GetCheckpoint().GetMemoryEveryMs() > 0 && a.stateVersion() >= versionRetryBackoff {
+	if job.Spec.GetCheckpoint().GetMemoryEveryMs() > 0 && a.txn.Supports(stateversion.MemoryCheckpoints) {
 		over = state.PrunableAmong(named, newest, steps)
 	}
-	if a.stateVersion() >= versionDurableContent {
+	if a.txn.Supports(stateversion.DurableContent) {
 		over = state.WithoutLastReplicatedStep(job, steps, over)
 	}
 	for _, c := range state.PartsOnlyIn(over, steps) {
 		a.txn.DeleteCheckpoint(c)
 	}
 	return a.refreshSavedStep(job.Id)
-}
-
-// supportsCheckpoints reports whether the cluster's state version supports checkpoints.
-func (a *applier) supportsCheckpoints() bool {
-	return a.stateVersion() >= versionCheckpoints
 }

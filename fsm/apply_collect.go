@@ -5,6 +5,7 @@ import (
 
 	"llmos/fsm/access"
 	"llmos/fsm/state"
+	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -22,7 +23,7 @@ func (a *applier) collectGarbage(c *pb.Collect) *pb.Fault {
 	}
 	ids := a.txn.JobsFinishedBefore(c.JobsFinishedBeforeMs, limit)
 	for _, id := range c.JobIds {
-		if a.stateVersion() >= versionArrayIndices && state.IsJobFinished(a.txn.Job(id).GetState()) && !slices.Contains(ids, id) {
+		if a.txn.Supports(stateversion.ArrayIndices) && state.IsJobFinished(a.txn.Job(id).GetState()) && !slices.Contains(ids, id) {
 			ids = a.txn.AppendDeletableJobs(ids, id, limit)
 		}
 	}
@@ -32,7 +33,7 @@ func (a *applier) collectGarbage(c *pb.Collect) *pb.Fault {
 	for _, id := range a.txn.RequestsBefore(c.RequestsBeforeMs, limit) {
 		a.txn.DeleteRequestRecord(id)
 	}
-	if a.stateVersion() >= versionArchive && c.RequestsMost > 0 {
+	if a.txn.Supports(stateversion.Archive) && c.RequestsMost > 0 {
 		for _, id := range a.txn.SurplusRequests(int(c.RequestsMost), maxRequestsPerCollect) {
 			a.txn.DeleteRequestRecord(id)
 		}
@@ -62,7 +63,7 @@ func (a *applier) collectGarbage(c *pb.Collect) *pb.Fault {
 func (a *applier) deleteJob(id string) {
 	name := state.JobName(a.txn.Job(id).GetSpec())
 	a.txn.DeleteJob(id)
-	if a.stateVersion() >= versionArchive && a.txn.JobNameCount() > retainedJobNames {
+	if a.txn.Supports(stateversion.Archive) && a.txn.JobNameCount() > retainedJobNames {
 		a.txn.DeleteNameSequence(name)
 	}
 }

@@ -9,6 +9,7 @@ import (
 
 	"llmos/fsm/access"
 	"llmos/fsm/state"
+	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -31,7 +32,7 @@ func (a *applier) submitJob(c *pb.SubmitJob, r *pb.Result) *pb.Fault {
 	if f := checkCheckpointAndResumeSpec(spec); f != nil {
 		return f
 	}
-	if f := a.checkServiceIfSupported(spec); f != nil {
+	if f := checkServiceSpec(spec); f != nil {
 		return f
 	}
 	if len(c.User) > state.MaxIDBytes {
@@ -97,7 +98,7 @@ type submitRequest struct {
 // findRequest returns the stored form of a command's idempotency key, and the key's record if the
 // request is a repetition.
 func (a *applier) findRequest(c *pb.SubmitJob) (key string, seen *pb.RequestRecord) {
-	if a.stateVersion() < versionTenants {
+	if !a.txn.Supports(stateversion.Tenants) {
 		return c.RequestId, a.txn.RequestRecord(c.RequestId)
 	}
 	return state.FindUserRequest(a.txn, c.User, c.RequestId)
@@ -109,7 +110,7 @@ func (a *applier) recordRequest(request submitRequest, jobID string, revision ui
 		return
 	}
 	record := &pb.RequestRecord{RequestId: request.key, Index: a.txn.Index(), TimeMs: a.txn.TimeMS(), JobId: jobID, SpecSha256: request.digest, Revision: revision}
-	if a.stateVersion() >= versionTenants {
+	if a.txn.Supports(stateversion.Tenants) {
 		record.User = request.by.user
 	}
 	a.txn.PutRequestRecord(record)
@@ -150,7 +151,7 @@ func (a *applier) createJob(request submitRequest, spec *pb.JobSpec, blocked []s
 	case len(blocked) > 0:
 		job.BlockedBy, job.Reason = blocked, a.pendingReason(blocked)
 	default:
-		job.ReadyMs = a.readyMS()
+		job.ReadyMs = a.txn.TimeMS()
 	}
 	if job.State == pb.JobState_JOB_STATE_PENDING {
 		if f := a.bindUpstreamInputs(job, outputIndex{}); f != nil {

@@ -10,6 +10,7 @@ import (
 
 	"llmos/fsm/access"
 	"llmos/fsm/state"
+	"llmos/fsm/stateversion"
 	"llmos/proto/limits"
 	pb "llmos/proto/llmos/v1"
 )
@@ -17,9 +18,6 @@ import (
 // The ChangeJob command modifies submitted jobs: priority, queue, time limit, deadline,
 // dependencies, hold, and position among the owner's other jobs. A changed job keeps its submission
 // order and its progress. Package server/api authorizes the request first.
-
-// versionJobChanges is the state version that added the ChangeJob command.
-const versionJobChanges = 6
 
 // JobIDSeparator separates the job IDs in a ChangeJob command. The command changes all listed jobs
 // or none.
@@ -43,7 +41,7 @@ type jobChanger struct {
 // back. The result holds the ID of the first job.
 func (a *applier) changeJob(c *pb.ChangeJob, r *pb.Result) *pb.Fault {
 	txn := a.txn
-	if txn.Cluster().GetStateVersion() < versionJobChanges {
+	if !txn.Supports(stateversion.JobChanges) {
 		return fieldError(pb.ErrorKind_ERROR_KIND_CONFLICT, "", "upgrade every server, then run: llmos upgrade finish", "the cluster's state version does not support job updates yet")
 	}
 	if c.GetChange() == nil || proto.Equal(c.Change, &pb.JobChange{}) {

@@ -9,6 +9,7 @@ import (
 
 	"llmos/fsm/access"
 	"llmos/fsm/state"
+	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -16,11 +17,7 @@ import (
 // report that matches the stored record writes nothing.
 func (a *applier) registerNode(c *pb.RegisterNode) *pb.Fault {
 	n := c.GetNode()
-	worst := pb.DeviceHealth_DEVICE_HEALTH_GONE
-	if a.supportsDeviceDetails() {
-		worst = pb.DeviceHealth_DEVICE_HEALTH_BLOCKED
-	}
-	if f := checkNode(n, worst); f != nil {
+	if f := checkNode(n); f != nil {
 		return f
 	}
 	// The report may have been in flight during the revocation.
@@ -47,33 +44,27 @@ func (a *applier) registerNode(c *pb.RegisterNode) *pb.Fault {
 	next.Departure = a.departureAtStateVersion(n.Departure)
 	next.Drain = a.drainAfterReport(old.GetDrain(), next.Departure) // an agent never sets the drain itself
 	a.applyEnrollment(enrollment, next)
-	if !a.supportsDeviceDetails() {
-		next.Unfit, next.Interfaces, next.HugePages, next.DiskBytes = "", nil, nil, 0
-	}
-	if !a.supportsDiskAccounting() {
-		next.Engine, next.TaskDiskBytes = nil, 0
-	}
 	// A leader running the previous release does not strip these fields.
-	if a.stateVersion() < versionReachability {
+	if !a.txn.Supports(stateversion.Reachability) {
 		next.Unreached, next.RanksHost, next.Folders, next.NoSharedFolder, next.PortsTaken, next.Strays = "", "", nil, false, nil, nil
 		next.DiskTakenBytes, next.MemoryKeptBytes, next.Unheld, next.Host, next.Folder, next.TaskUser, next.KeysRevision, next.BoundsNetwork = 0, 0, nil, "", "", "", 0, false
 	}
-	if a.stateVersion() < versionTenants {
+	if !a.txn.Supports(stateversion.Tenants) {
 		next.IsolatesQueues = false
 	}
-	if a.stateVersion() < state.VersionCheckpointTrees {
+	if !a.txn.Supports(stateversion.CheckpointTrees) {
 		next.CheckpointTrees = false
 	}
-	if a.stateVersion() < state.VersionOrigins {
+	if !a.txn.Supports(stateversion.Origins) {
 		next.Sandbox = nil
 	}
-	if next.TaskPlatform = truncateText(next.TaskPlatform); a.stateVersion() < versionUploadedCode {
+	if next.TaskPlatform = truncateText(next.TaskPlatform); !a.txn.Supports(stateversion.UploadedCode) {
 		next.TaskPlatform = ""
 	}
-	if a.stateVersion() < versionUnifiedMemory {
+	if !a.txn.Supports(stateversion.UnifiedMemory) {
 		next.Devices = withoutVersion7DeviceFields(next.Devices)
 	}
-	if a.stateVersion() < versionNodeKeys || len(next.KeySha256) != sha256.Size {
+	if !a.txn.Supports(stateversion.NodeKeys) || len(next.KeySha256) != sha256.Size {
 		next.KeySha256 = nil
 	}
 	next.Unfit, next.Unreached = truncateText(next.Unfit), truncateText(next.Unreached)
@@ -93,7 +84,7 @@ func (a *applier) registerNode(c *pb.RegisterNode) *pb.Fault {
 	return nil
 }
 
-// withoutVersion7DeviceFields returns the devices without the fields that versionUnifiedMemory
+// withoutVersion7DeviceFields returns the devices without the fields that stateversion.UnifiedMemory
 // added. It does not modify its argument.
 func withoutVersion7DeviceFields(devices []*pb.Device) []*pb.Device {
 	devices = slices.Clone(devices)
@@ -139,7 +130,7 @@ func (a *applier) addNodeEvents(old, n *pb.Node) {
 		i := slices.IndexFunc(old.Devices, func(o *pb.Device) bool { return o.Id == d.Id })
 		if i >= 0 && old.Devices[i].Health != d.Health {
 			why := ""
-			if d.Reason != "" && a.supportsDeviceDetails() {
+			if d.Reason != "" {
 				why = ": " + truncateText(d.Reason)
 			}
 			a.addEvent("device.health", "", "", n.Id, "the health of device %s changed from %s to %s%s", d.Id, state.EnumText(old.Devices[i].Health), state.EnumText(d.Health), why)
@@ -147,9 +138,8 @@ func (a *applier) addNodeEvents(old, n *pb.Node) {
 	}
 }
 
-// checkNode validates a node report. worst is the highest device health value that the state
-// version supports.
-func checkNode(n *pb.Node, worst pb.DeviceHealth) *pb.Fault {
+// checkNode validates a node report.
+func checkNode(n *pb.Node) *pb.Fault {
 	switch {
 	case !state.IsValidID(n.GetId()):
 		return invalidFieldError("node.id", "invalid node ID %q", truncateText(n.GetId()))
@@ -184,7 +174,7 @@ func checkNode(n *pb.Node, worst pb.DeviceHealth) *pb.Fault {
 			return invalidFieldError(field+".id", "duplicate device %s", d.Id)
 		case !isValidQuantity(d.MemoryBytes):
 			return invalidFieldError(field+".memory_bytes", "invalid size of %d bytes", d.MemoryBytes)
-		case d.Health < pb.DeviceHealth_DEVICE_HEALTH_OK || d.Health > worst:
+		case d.Health < pb.DeviceHealth_DEVICE_HEALTH_OK || d.Health > pb.DeviceHealth_DEVICE_HEALTH_BLOCKED:
 			return invalidFieldError(field+".health", "device %s has an invalid health value", d.Id)
 		}
 		seen[d.Id] = true
@@ -238,7 +228,7 @@ func (a *applier) removeNode(c *pb.RemoveNode) *pb.Fault {
 	if n == nil {
 		return state.NewFault(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "to list the nodes, run: llmos nodes", "there is no node %q", truncateText(c.NodeId))
 	}
-	expired := c.Expired && a.stateVersion() >= access.VersionEnrollment
+	expired := c.Expired && a.txn.Supports(stateversion.Enrollment)
 	if expired && !a.txn.NodeExpiry(n).IsDue(a.txn.TimeMS()) {
 		return conflictError("", "node %s is not due for automatic removal", n.Name)
 	}
@@ -256,7 +246,7 @@ func (a *applier) removeNode(c *pb.RemoveNode) *pb.Fault {
 		return state.NewFault(pb.ErrorKind_ERROR_KIND_CONFLICT, "stop the node's agent, and wait until the node is unreachable",
 			"node %s is still connected", n.Name)
 	}
-	if c.KeepLastCopies && a.stateVersion() >= VersionLastCopies {
+	if c.KeepLastCopies && a.txn.Supports(stateversion.LastCopies) {
 		if last := a.txn.LastCopies(n.Id); last != nil {
 			return state.LastCopiesFault(n, last)
 		}

@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"llmos/fsm/state"
+	"llmos/fsm/stateversion"
 	"llmos/proto/compat"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/rankaddr"
@@ -82,10 +83,7 @@ func (a *applier) placeGang(g *pb.GangPlacement) *pb.Fault {
 		return state.NewFault(pb.ErrorKind_ERROR_KIND_INVALID, "", "job %s has %d tasks, but the placement has %d", job.Id, world, len(g.Tasks))
 	}
 	attempt := &pb.Attempt{JobId: job.Id, Epoch: g.Epoch, State: pb.AttemptState_ATTEMPT_STATE_LIVE, PlacedMs: a.txn.TimeMS(),
-		WorldSize: int32(world), RendezvousHost: rankaddr.Host(a.txn.Node(g.Tasks[0].GetNodeId()))}
-	if a.supportsScheduling() {
-		attempt.Counts = counts
-	}
+		WorldSize: int32(world), RendezvousHost: rankaddr.Host(a.txn.Node(g.Tasks[0].GetNodeId())), Counts: counts}
 	attempt.CheckpointTrees = a.recordsTrees(job, g.Tasks)
 	var stored *pb.StoredVersion
 	if attempt.Resume, stored, f = a.chooseResumePoint(job); f != nil {
@@ -108,7 +106,7 @@ func (a *applier) placeGang(g *pb.GangPlacement) *pb.Fault {
 	if job.Store != nil {
 		next.Store = &pb.JobStoreStatus{Newest: job.Store.Newest, Resume: stored, Error: job.Store.Error}
 	}
-	if job.Epoch > 0 && g.Epoch > job.Epoch+1 && a.stateVersion() >= versionAttemptNumbers {
+	if job.Epoch > 0 && g.Epoch > job.Epoch+1 && a.txn.Supports(stateversion.AttemptNumbers) {
 		next.EarlierEpochs = append(slices.Clip(job.EarlierEpochs), job.Epoch)
 	}
 	if f := a.txn.PutJob(next); f != nil {
@@ -207,12 +205,12 @@ func (a *applier) buildAllocation(task *pb.Task, role *pb.RoleSpec, p *pb.TaskPl
 		GrantedMs: a.txn.TimeMS()}
 	if account.DiskCapacity > 0 {
 		out.DiskBytes = want.GetDiskBytes()
-		if a.stateVersion() >= versionOutputDisk {
+		if a.txn.Supports(stateversion.OutputDisk) {
 			out.DiskBytes = state.TaskDiskBytes(role)
 		}
 	}
 	for _, d := range p.Devices {
-		grant, f := buildDeviceGrant(task, account, want, d, truncateText(d.GetDeviceId()), a.stateVersion())
+		grant, f := buildDeviceGrant(task, account, want, d, truncateText(d.GetDeviceId()), a.txn.StateVersion())
 		if f != nil {
 			return nil, f
 		}
@@ -224,7 +222,7 @@ func (a *applier) buildAllocation(task *pb.Task, role *pb.RoleSpec, p *pb.TaskPl
 	if want.GetGpuMemoryBytes() > 0 && slices.ContainsFunc(a.txn.Node(task.NodeId).GetDevices(), (*pb.Device).GetUnifiedMemory) {
 		out.MemoryBytes = taskconventions.UnifiedMemory(out.MemoryBytes, want.GpuMemoryBytes, want.Gpus)
 	}
-	if a.stateVersion() >= versionGPUCharging {
+	if a.txn.Supports(stateversion.GPUCharging) {
 		out.GpusBlockedMilli = taskconventions.BlockedGPUMilli(nodeCapacity(account), out.CpuMilli, out.MemoryBytes, len(out.Devices))
 	}
 	return out, nil

@@ -10,6 +10,7 @@ import (
 
 	"llmos/fsm/access"
 	"llmos/fsm/state"
+	"llmos/fsm/stateversion"
 	"llmos/proto/limits"
 	pb "llmos/proto/llmos/v1"
 )
@@ -105,17 +106,11 @@ func (a *applier) writeQueues(c *pb.SetQueues, tree *queueTree) {
 	var changed []string
 	for _, name := range tree.names {
 		next := tree.queues[name]
-		if next.Logs != nil && !a.supportsLogKeepers() {
-			next.Logs = nil
-		}
-		if next.Requests != nil && !a.supportsServices() {
-			next.Requests = nil
-		}
 		// A leader running the previous release does not strip these fields.
-		if a.stateVersion() < versionReachability {
+		if !a.txn.Supports(stateversion.Reachability) {
 			next.RunAs, next.Network, next.Held = nil, 0, false
 		}
-		if a.stateVersion() < versionTenants {
+		if !a.txn.Supports(stateversion.Tenants) {
 			next.Isolated, next.Account, next.Store = false, "", ""
 		}
 		old := a.txn.Queue(name)

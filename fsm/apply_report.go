@@ -4,6 +4,7 @@ import (
 	"strings"
 
 	"llmos/fsm/state"
+	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/taskconventions"
 )
@@ -86,13 +87,13 @@ func (a *applier) applyTaskReport(task *pb.Task, report *pb.TaskReport) (bool, *
 		}
 		if report.State != pb.TaskState_TASK_STATE_SUCCEEDED {
 			next.ExitCode, next.Signal = report.ExitCode, report.Signal
-			next.ProgramFailed = report.ProgramFailed && a.stateVersion() >= versionProgramFailed
-		} else if report.Unkept != "" && a.stateVersion() >= versionResults {
+			next.ProgramFailed = report.ProgramFailed && a.txn.Supports(stateversion.ProgramFailed)
+		} else if report.Unkept != "" && a.txn.Supports(stateversion.Results) {
 			next.Unkept = truncateText(report.Unkept)
 		} else if name := a.missingOutput(task); name != "" {
 			next.State, next.ExitCode, next.Reason = pb.TaskState_TASK_STATE_FAILED, 1, a.txn.Textf("output %s was not recorded", name)
 		}
-		return true, a.finishTask(next, report.Blameless && a.stateVersion() >= versionRetryBackoff)
+		return true, a.finishTask(next, report.Blameless && a.txn.Supports(stateversion.RetryBackoff))
 	}
 	return false, nil
 }
@@ -113,7 +114,7 @@ func (a *applier) releaseLostTask(task *pb.Task, report *pb.TaskReport) bool {
 func (a *applier) markAttemptRunning(jobID string, epoch uint64) *pb.Fault {
 	attempt := a.txn.Attempt(jobID, epoch)
 	_, running, succeeded := a.txn.AttemptTaskCounts(jobID, epoch)
-	if attempt.RunningMs != 0 || running+succeeded < attempt.WorldSize || !a.supportsScheduling() {
+	if attempt.RunningMs != 0 || running+succeeded < attempt.WorldSize {
 		return nil
 	}
 	next := state.CopyAttempt(attempt)
@@ -191,7 +192,7 @@ func (a *applier) endCauseFromTask(task *pb.Task) attemptEndCause {
 	case task.State == pb.TaskState_TASK_STATE_LOST:
 		why.lost, why.cause = true, a.txn.Textf("rank %d was lost: its node no longer has the task", task.Rank)
 		// A host can reboot before the leader declares it lost, but after other ranks have failed.
-		why.nodeLost = a.stateVersion() >= versionDeparture
+		why.nodeLost = a.txn.Supports(stateversion.Departure)
 	case task.State == pb.TaskState_TASK_STATE_STOPPED:
 		why.lost, why.cause = true, a.txn.Textf("rank %d was stopped by its node", task.Rank)
 	case task.Signal != 0:

@@ -8,8 +8,8 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
-	"llmos/fsm/access"
 	"llmos/fsm/state"
+	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -28,13 +28,13 @@ const (
 // setSchedulerConfig validates and replaces the scheduler configuration.
 func (a *applier) setSchedulerConfig(c *pb.SetSchedulerConfig) *pb.Fault {
 	next, old := proto.CloneOf(c.GetConfig()), a.txn.SchedulerConfig()
-	if next != nil && a.stateVersion() < versionDurableContent {
+	if next != nil && !a.txn.Supports(stateversion.DurableContent) {
 		next.CheckpointRetentionMs = 0
 	}
-	if next != nil && a.stateVersion() < access.VersionEnrollment {
+	if next != nil && !a.txn.Supports(stateversion.Enrollment) {
 		next.EphemeralRetentionMs = 0
 	}
-	if next != nil && a.stateVersion() < state.VersionMultiTeam {
+	if next != nil && !a.txn.Supports(stateversion.MultiTeam) {
 		next.MultiTeam = false
 	}
 	if f := checkSchedulerConfig(next); f != nil {
@@ -112,8 +112,8 @@ func (a *applier) avoidNode(jobID, nodeID string, epoch uint64) *pb.Fault {
 		forMS = defaultAvoidMS
 	}
 	attempt := a.txn.Attempt(jobID, epoch)
-	saved := a.stateVersion() >= versionRetryBackoff && a.txn.Job(jobID).GetSavedMs() > attempt.GetPlacedMs()
-	if forMS < 0 || saved && attempt.GetEviction() != pb.EvictionKind_EVICTION_KIND_SLOW || !a.supportsScheduling() {
+	saved := a.txn.Supports(stateversion.RetryBackoff) && a.txn.Job(jobID).GetSavedMs() > attempt.GetPlacedMs()
+	if forMS < 0 || saved && attempt.GetEviction() != pb.EvictionKind_EVICTION_KIND_SLOW {
 		return nil
 	}
 	next := state.CopyJob(a.txn.Job(jobID))

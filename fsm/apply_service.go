@@ -5,6 +5,7 @@ import (
 
 	"llmos/fsm/access"
 	"llmos/fsm/state"
+	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -61,7 +62,7 @@ func (a *applier) updateService(job *pb.Job, spec *pb.JobSpec, request submitReq
 		if sameReplicaSpec(spec, job.Spec) {
 			a.addEvent("service.changed", job.Id, "", "", "service updated%s without restarting its replicas", a.txn.ByUserSuffix(request.by.user))
 		} else {
-			if a.stateVersion() >= versionTenants {
+			if a.txn.Supports(stateversion.Tenants) {
 				next.Limit = access.LimitAfterUpdate(job, a.rightsOf(request.by))
 			}
 			a.startNextRevision(next, job)

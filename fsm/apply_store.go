@@ -7,17 +7,16 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"llmos/fsm/state"
+	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
 )
 
 // This file records the copies of checkpoints and artifact versions in stores outside the cluster.
 
-func (a *applier) supportsStores() bool { return a.stateVersion() >= state.VersionStores }
-
 // recordUpload records the result of an upload. The error of an output is also recorded in its job.
 func (a *applier) recordUpload(c *pb.RecordUpload) *pb.Fault {
 	v, failure := c.GetVersion(), truncateText(c.Error)
-	if !a.supportsStores() {
+	if !a.txn.Supports(stateversion.Stores) {
 		return conflictError("upgrade every server, then run: llmos upgrade finish", "the cluster's state version does not support stores yet")
 	}
 	if f := checkStoredVersion(v); f != nil {
@@ -68,7 +67,7 @@ func (a *applier) changeStoreStatus(jobID string, change func(*pb.JobStoreStatus
 
 // startFromStore makes a new job start from the checkpoint v of another job.
 func (a *applier) startFromStore(jobID string, v *pb.StoredVersion) *pb.Fault {
-	if v == nil || !a.supportsStores() {
+	if v == nil || !a.txn.Supports(stateversion.Stores) {
 		return nil
 	}
 	if f := checkStoredVersion(v); f != nil {
@@ -83,7 +82,7 @@ func (a *applier) startFromStore(jobID string, v *pb.StoredVersion) *pb.Fault {
 // local is the newest checkpoint on reachable nodes, or nil. A store that is failing is the last resort.
 func (a *applier) storedResume(job *pb.Job, local *state.SavedStep) *pb.StoredVersion {
 	isNewer := state.IsStoredNewer
-	if a.stateVersion() < state.VersionCheckpointTrees {
+	if !a.txn.Supports(stateversion.CheckpointTrees) {
 		isNewer = state.IsStoredNewerBeforeTrees
 	}
 	if newest := job.Store.GetNewest(); isNewer(newest, local) && (local == nil || job.Store.Error == "") {
@@ -96,7 +95,7 @@ func (a *applier) storedResume(job *pb.Job, local *state.SavedStep) *pb.StoredVe
 // to a store. queue is the queue that publishes the version.
 func (a *applier) newArtifactStoreStatus(v *pb.ArtifactVersion, queue string) *pb.ArtifactStoreStatus {
 	own := a.txn.Job(v.JobId).GetSpec().GetStore()
-	if !a.supportsStores() || v.KeepMs > 0 || cmp.Or(own, state.RulesForQueue(a.txn, queue).Store) == "" {
+	if !a.txn.Supports(stateversion.Stores) || v.KeepMs > 0 || cmp.Or(own, state.RulesForQueue(a.txn, queue).Store) == "" {
 		return nil
 	}
 	return &pb.ArtifactStoreStatus{Location: own, Queue: queue}

@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"llmos/fsm/state"
+	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -23,7 +24,7 @@ func end(k *talk, names ...string) {
 // before readers see them removed. State versions that predate the archive must archive nothing.
 // The state is the same with and without an archiver.
 func TestFinishedJobsAreArchivedBeforeRemoval(t *testing.T) {
-	for version, want := range map[int]string{versionFirstRelease: "", versionArchive: "[a-1 b-1]"} {
+	for version, want := range map[int]string{stateversion.FirstRelease: "", stateversion.Archive: "[a-1 b-1]"} {
 		k, alone := newTalk(t), newTalk(t)
 		got := ""
 		k.fsm.SetArchiver(func(index uint64, ended []state.ArchivedJob) error {
@@ -63,7 +64,7 @@ func TestArchiveWriteFailureHaltsStateMachine(t *testing.T) {
 // TestIdempotencyKeyCountIsBounded checks that only a limited number of keys of finished jobs is
 // kept, even if the keys have not expired. Older state versions keep all of them.
 func TestIdempotencyKeyCountIsBounded(t *testing.T) {
-	for version, want := range map[int]int{versionFirstRelease: 5, versionArchive: 2} {
+	for version, want := range map[int]int{stateversion.FirstRelease: 5, stateversion.Archive: 2} {
 		k := newTalk(t)
 		k.line(fmt.Sprintf("init c-1 version=%d", version))
 		var keys []string

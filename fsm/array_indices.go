@@ -5,15 +5,16 @@ import (
 	"slices"
 
 	"llmos/fsm/state"
+	"llmos/fsm/stateversion"
 	"llmos/proto/indices"
 	pb "llmos/proto/llmos/v1"
 )
 
 // arrayIndices returns the indices of an array job's tasks. Explicit index lists are ignored before
-// versionArrayIndices, because a leader running the previous release can write such lists to the
+// stateversion.ArrayIndices, because a leader running the previous release can write such lists to the
 // log before the cluster supports them.
 func (a *applier) arrayIndices(array *pb.ArraySpec) indices.Set {
-	if a.stateVersion() < versionArrayIndices {
+	if !a.txn.Supports(stateversion.ArrayIndices) {
 		return indices.First(array.GetCount())
 	}
 	return indices.Of(array)
@@ -21,7 +22,7 @@ func (a *applier) arrayIndices(array *pb.ArraySpec) indices.Set {
 
 // checkArrayIndices checks that an array's index lists parse and agree with its count.
 func (a *applier) checkArrayIndices(array *pb.ArraySpec) *pb.Fault {
-	if a.stateVersion() < versionArrayIndices || array == nil {
+	if !a.txn.Supports(stateversion.ArrayIndices) || array == nil {
 		return nil
 	}
 	for _, input := range []struct{ field, text string }{{"array.indices", array.GetIndices()}, {"array.whole", array.GetWhole()}} {
@@ -38,7 +39,7 @@ func (a *applier) checkArrayIndices(array *pb.ArraySpec) *pb.Fault {
 // arraySpecBytes returns the total size of the specs of all array tasks. The index lists are
 // excluded, because only the parent job stores them.
 func (a *applier) arraySpecBytes(encoded int, array *pb.ArraySpec) int {
-	if a.stateVersion() >= versionArrayIndices {
+	if a.txn.Supports(stateversion.ArrayIndices) {
 		encoded -= len(array.GetIndices()) + len(array.GetWhole())
 	}
 	return encoded * int(array.GetCount())
@@ -47,7 +48,7 @@ func (a *applier) arraySpecBytes(encoded int, array *pb.ArraySpec) int {
 // isPerIndexDependency reports whether d makes each array task wait for the task with the same
 // index in another array job.
 func (a *applier) isPerIndexDependency(d *pb.Dependency) bool {
-	return d.Each && a.stateVersion() >= versionArrayIndices
+	return d.Each && a.txn.Supports(stateversion.ArrayIndices)
 }
 
 // checkPerIndexDependency checks that every array task of spec has a counterpart with the same

@@ -7,6 +7,7 @@ import (
 
 	"llmos/fsm/access"
 	"llmos/fsm/state"
+	"llmos/fsm/stateversion"
 	"llmos/proto/limits"
 	pb "llmos/proto/llmos/v1"
 )
@@ -16,7 +17,7 @@ import (
 
 // versionOrigin returns the origin of a version that an actor publishes. task is nil for a push.
 func (a *applier) versionOrigin(by actor, task *pb.Task) *pb.ArtifactOrigin {
-	if a.stateVersion() < state.VersionOrigins {
+	if !a.txn.Supports(stateversion.Origins) {
 		return nil
 	}
 	origin := &pb.ArtifactOrigin{Queue: by.queue, Limit: by.limit}
@@ -30,7 +31,7 @@ func (a *applier) versionOrigin(by actor, task *pb.Task) *pb.ArtifactOrigin {
 
 // checkBuildInputs returns the build inputs to store with a version. task is nil for a push, which has none.
 func (a *applier) checkBuildInputs(v *pb.ArtifactVersion, task *pb.Task) ([]*pb.BuildInput, *pb.Fault) {
-	if a.stateVersion() < state.VersionBuildInputs || task == nil {
+	if !a.txn.Supports(stateversion.BuildInputs) || task == nil {
 		return nil, nil
 	}
 	isTooLarge := func(in *pb.BuildInput) bool {
@@ -47,7 +48,7 @@ func (a *applier) checkBuildInputs(v *pb.ArtifactVersion, task *pb.Task) ([]*pb.
 // visible to that queue.
 func (a *applier) claimArtifactName(name, scope string, by actor) (string, *pb.Fault) {
 	owner := state.QueueOfArtifactName(a.txn, name)
-	if a.stateVersion() < state.VersionOrigins || owner == "" {
+	if !a.txn.Supports(stateversion.Origins) || owner == "" {
 		return scope, nil
 	}
 	if !state.AreQueuesRelated(by.queue, owner) && !access.Allow(a.rightsOf(by), access.UseData, owner, "") {
@@ -63,7 +64,7 @@ func (a *applier) claimArtifactName(name, scope string, by actor) (string, *pb.F
 // owns its name.
 func (a *applier) checkArtifactMove(name, scope string) *pb.Fault {
 	owner := state.QueueOfArtifactName(a.txn, name)
-	if a.stateVersion() < state.VersionOrigins || state.AreQueuesRelated(scope, owner) {
+	if !a.txn.Supports(stateversion.Origins) || state.AreQueuesRelated(scope, owner) {
 		return nil
 	}
 	return fieldConflictError("queue", fmt.Sprintf("share the artifact with all queues, or push the files under a name below %s/", scope),

@@ -4,6 +4,7 @@ import (
 	"cmp"
 
 	"llmos/fsm/state"
+	"llmos/fsm/stateversion"
 	"llmos/proto/compat"
 	pb "llmos/proto/llmos/v1"
 )
@@ -104,7 +105,7 @@ func (a *applier) finishAttemptIfDone(jobID string, epoch uint64) *pb.Fault {
 		return a.cancelRetiredReplica(job, attempt.Cause)
 	case attempt.Preempted:
 		return cmp.Or(a.requeueEvicted(job, attempt), a.stopSpares(job))
-	case (attempt.Lost || attempt.Blameless && a.stateVersion() >= versionDurableContent) && a.hasLostResumeCheckpoint(job):
+	case (attempt.Lost || attempt.Blameless && a.txn.Supports(stateversion.DurableContent)) && a.hasLostResumeCheckpoint(job):
 		return a.finishJob(job, pb.JobState_JOB_STATE_FAILED, 1, attempt.Cause)
 	case attempt.Lost || attempt.Blameless:
 		if why := a.giveUpReason(job, attempt); why != "" {
@@ -120,7 +121,7 @@ func (a *applier) finishAttemptIfDone(jobID string, epoch uint64) *pb.Fault {
 
 // requeueJob makes a job pending again after an attempt has ended. job must be a mutable copy.
 func (a *applier) requeueJob(job *pb.Job, attempt *pb.Attempt) *pb.Fault {
-	job.State, job.ReadyMs = pb.JobState_JOB_STATE_PENDING, a.readyMS()
+	job.State, job.ReadyMs = pb.JobState_JOB_STATE_PENDING, a.txn.TimeMS()
 	job.Reason = truncateText(a.txn.Textf("attempt %d ended (%s); waiting to be rescheduled", a.attemptNumber(job, attempt.Epoch), attempt.Cause))
 	a.setRetryBackoff(job, attempt)
 	if f := a.txn.PutJob(job); f != nil {
@@ -130,14 +131,10 @@ func (a *applier) requeueJob(job *pb.Job, attempt *pb.Attempt) *pb.Fault {
 	return a.promoteSpares(job, attempt)
 }
 
-// versionAttemptNumbers is the state version from which jobs record their earlier epochs and stored
-// text shows attempt numbers instead of epochs.
-const versionAttemptNumbers = 7
-
 // attemptNumber returns the number that stored text shows for the job's attempt with the given
 // epoch.
 func (a *applier) attemptNumber(job *pb.Job, epoch uint64) uint64 {
-	if a.stateVersion() < versionAttemptNumbers {
+	if !a.txn.Supports(stateversion.AttemptNumbers) {
 		return epoch
 	}
 	return compat.AttemptNumber(job, epoch)

@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"llmos/fsm/state"
+	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -33,7 +34,7 @@ func checkTree(c *pb.Checkpoint) *pb.Fault {
 
 // recordsTrees reports whether the tasks of a placement can all record their checkpoint directories.
 func (a *applier) recordsTrees(job *pb.Job, tasks []*pb.TaskPlacement) bool {
-	return a.stateVersion() >= state.VersionCheckpointTrees && job.Spec.GetCheckpoint().GetPath() != "" &&
+	return a.txn.Supports(stateversion.CheckpointTrees) && job.Spec.GetCheckpoint().GetPath() != "" &&
 		!slices.ContainsFunc(tasks, func(t *pb.TaskPlacement) bool { return !a.txn.Node(t.GetNodeId()).GetCheckpointTrees() })
 }
 

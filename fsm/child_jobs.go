@@ -4,6 +4,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"llmos/fsm/state"
+	"llmos/fsm/stateversion"
 	"llmos/proto/limits"
 	pb "llmos/proto/llmos/v1"
 )
@@ -49,7 +50,7 @@ func (a *applier) newChildJob(parent *pb.Job, spec *pb.JobSpec, n int32, blocked
 		c.ArrayIndex = n
 	}
 	if len(blocked) == 0 {
-		c.ReadyMs = a.readyMS()
+		c.ReadyMs = a.txn.TimeMS()
 	}
 	return c
 }
@@ -172,7 +173,7 @@ func (a *applier) fireCron(c *pb.FireCron, r *pb.Result) *pb.Fault {
 // that still have tasks, so that two runs never overlap. It adds those runs to spec, which must not
 // be shared, and returns their IDs.
 func (a *applier) waitForReplacedRuns(job *pb.Job, spec *pb.JobSpec) []string {
-	if a.stateVersion() < versionPipelines || job.Spec.Cron.Overlap != pb.CronOverlap_CRON_OVERLAP_REPLACE {
+	if !a.txn.Supports(stateversion.Pipelines) || job.Spec.Cron.Overlap != pb.CronOverlap_CRON_OVERLAP_REPLACE {
 		return nil
 	}
 	var ids []string

@@ -1,13 +1,16 @@
 package fsm
 
-import pb "llmos/proto/llmos/v1"
+import (
+	"llmos/fsm/stateversion"
+	pb "llmos/proto/llmos/v1"
+)
 
 // This file drains a node for as long as its agent reports a departure. A node with a departure
 // always has a drain. An operator's drain takes precedence, and outlasts the departure.
 
 // departureAtStateVersion returns the departure to store for an agent's report.
 func (a *applier) departureAtStateVersion(d *pb.Departure) *pb.Departure {
-	if d == nil || a.stateVersion() < versionDeparture {
+	if d == nil || !a.txn.Supports(stateversion.Departure) {
 		return nil
 	}
 	return &pb.Departure{DeadlineMs: min(max(d.DeadlineMs, 0), maxTimeMS), Reason: truncateText(d.Reason)}

@@ -7,6 +7,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"llmos/fsm/state"
+	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -64,7 +65,7 @@ func (a *applier) isDependencySatisfied(kind pb.DependencyKind, on *pb.Job) bool
 // failed. A job that a user stopped does not count as failed.
 func (a *applier) countsAsFailed(job *pb.Job) bool {
 	if job.GetState() == pb.JobState_JOB_STATE_CANCELLED {
-		return !job.Skipped && (!job.StopRequested || a.stateVersion() < versionStopIsNotFailure)
+		return !job.Skipped && (!job.StopRequested || !a.txn.Supports(stateversion.StopIsNotFailure))
 	}
 	return job.GetState() == pb.JobState_JOB_STATE_FAILED
 }
@@ -91,7 +92,7 @@ func (a *applier) handleDependencyEnd(ended, blockedID string, outputs outputInd
 		met = met || state.DependencyMatches(next, d, ended) && a.isDependencySatisfied(d.Kind, on)
 	}
 	if !met {
-		next.Skipped = a.stateVersion() >= versionPipelines && !a.countsAsFailed(on)
+		next.Skipped = a.txn.Supports(stateversion.Pipelines) && !a.countsAsFailed(on)
 		return a.finishJob(next, pb.JobState_JOB_STATE_CANCELLED, 0,
 			a.txn.Textf("dependency not met: job %s %s", ended, a.txn.Text(finalStateText[final])))
 	}
@@ -103,7 +104,7 @@ func (a *applier) handleDependencyEnd(ended, blockedID string, outputs outputInd
 		next.Reason = a.pendingReason(next.BlockedBy)
 		return a.txn.PutJob(next)
 	}
-	next.BlockedBy, next.Reason, next.ReadyMs = nil, a.pendingReason(nil), a.readyMS()
+	next.BlockedBy, next.Reason, next.ReadyMs = nil, a.pendingReason(nil), a.txn.TimeMS()
 	if f := a.txn.PutJob(next); f != nil {
 		return f
 	}

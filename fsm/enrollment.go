@@ -9,7 +9,7 @@ import (
 )
 
 // This file keeps a node's enrollment in step with the node. Enrollments exist only from
-// access.VersionEnrollment on.
+// stateversion.Enrollment on.
 
 // applyEnrollment sets the queue limit and the preset labels on a node that is being registered,
 // and marks the enrollment as in use. e may be nil.

@@ -275,15 +275,3 @@ func TestOldFinishedServiceReplicasArePruned(t *testing.T) {
 		t.Errorf("%d are kept: %v", len(kept), kept)
 	}
 }
-
-// TestServicesRequireStateVersion5 checks that state version 4 rejects commands that create
-// services or API keys.
-func TestServicesRequireStateVersion5(t *testing.T) {
-	k := newTalk(t)
-	got := k.line("init c-1 version=4") + k.line("submit chat replicas=1/1 ports=http") + k.line("key k1 secret=x") + k.line("queues q:1") +
-		k.line("init c-1") + k.line("submit chat replicas=1/1 ports=http") + k.line("key k1 secret=x")
-	const unknown = "the cluster's state version does not support services yet (hint: upgrade every server)\n"
-	if want := "ok c-1\nCONFLICT kind: " + unknown + "CONFLICT: " + unknown + "ok\nok c-1\nok chat-1 revision=1\nok\n"; got != want {
-		t.Errorf("got:\n%s\nwant:\n%s", got, want)
-	}
-}

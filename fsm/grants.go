@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"llmos/fsm/state"
+	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/taskconventions"
 )
@@ -52,7 +53,7 @@ func nodeCapacity(account *pb.NodeAccount) taskconventions.NodeCapacity {
 
 // buildDeviceGrant validates an assigned device against the role's request and returns the grant. A
 // whole device is granted all its memory. A fractional share is granted the requested memory, or a
-// proportional amount by default. Since versionGPUCharging, the share grows to cover the fraction
+// proportional amount by default. Since stateversion.GPUCharging, the share grows to cover the fraction
 // of the device that other tasks can no longer use. displayID names the device in errors.
 func buildDeviceGrant(task *pb.Task, account *pb.NodeAccount, want *pb.Resources, d *pb.DeviceGrant, displayID string, version uint32) (*pb.DeviceGrant, *pb.Fault) {
 	refuse := func(format string, args ...any) (*pb.DeviceGrant, *pb.Fault) {
@@ -64,7 +65,7 @@ func buildDeviceGrant(task *pb.Task, account *pb.NodeAccount, want *pb.Resources
 			account.NodeId, displayID)
 	}
 	matches := func(name string) bool {
-		return name == page.Model || version >= versionModelSizes && taskconventions.GPUModelMatches(name, page.Model)
+		return name == page.Model || version >= stateversion.ModelSizes && taskconventions.GPUModelMatches(name, page.Model)
 	}
 	if len(want.GpuModels) > 0 && !slices.ContainsFunc(want.GpuModels, matches) {
 		return refuse("task %s requests the GPU model %s, but device %s is model %s", task.Id, strings.Join(want.GpuModels, " or "), page.DeviceId, page.Model)
@@ -82,7 +83,7 @@ func buildDeviceGrant(task *pb.Task, account *pb.NodeAccount, want *pb.Resources
 		return refuse("task %s requests %d bytes of GPU memory, but device %s has %d", task.Id, want.GpuMemoryBytes, page.DeviceId, page.MemoryCapacity)
 	}
 	part := share
-	if want.GpuShareMilli > 0 && version >= versionGPUCharging {
+	if want.GpuShareMilli > 0 && version >= stateversion.GPUCharging {
 		part = taskconventions.EffectiveGPUShare(share, max(memory, d.MemoryBytes), page.MemoryCapacity)
 	}
 	if d.ShareMilli != share && d.ShareMilli != part && d.ShareMilli != 0 {

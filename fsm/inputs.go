@@ -9,6 +9,7 @@ import (
 
 	"llmos/fsm/access"
 	"llmos/fsm/state"
+	"llmos/fsm/stateversion"
 	"llmos/proto/limits"
 	pb "llmos/proto/llmos/v1"
 )
@@ -27,7 +28,7 @@ func (a *applier) resolveInputs(spec *pb.JobSpec, who actor) (*pb.JobSpec, *pb.F
 	if !slices.ContainsFunc(spec.Roles, func(r *pb.RoleSpec) bool { return len(r.Inputs)+len(r.Outputs) > 0 }) {
 		return spec, nil
 	}
-	if !a.supportsArtifacts() {
+	if !a.txn.Supports(stateversion.Artifacts) {
 		return nil, a.storableError(pb.ErrorKind_ERROR_KIND_CONFLICT, "upgrade every server", "the cluster's state version does not support artifacts yet")
 	}
 	next := proto.CloneOf(spec)
@@ -91,7 +92,7 @@ func (a *applier) authorizeOutput(task *pb.Task, name string) (artifactWriter, s
 	for out, names := range a.declaredOutputs(job, task) {
 		if slices.Contains(names, name) {
 			by := artifactWriter{actor: jobActor(job), scope: state.JobQueue(job.Spec)}
-			if a.stateVersion() >= versionUploadedCode {
+			if a.txn.Supports(stateversion.UploadedCode) {
 				by.keepMS = out.KeepMs
 			}
 			if by.scope == state.DefaultQueue && by.keepMS <= 0 && a.sharesDefaultOutputs() {
@@ -114,7 +115,7 @@ func (a *applier) checkOutputAccess(existing *pb.Artifact, by actor) *pb.Fault {
 		return f
 	}
 	isOwn := existing.Queue == by.queue || existing.Owner == by.user && by.limit == nil
-	if a.stateVersion() < versionTenants || isOwn || a.keepsOutputAfterTransfer(by.job, existing) || access.CanWriteArtifact(a.rightsOf(by), existing) {
+	if !a.txn.Supports(stateversion.Tenants) || isOwn || a.keepsOutputAfterTransfer(by.job, existing) || access.CanWriteArtifact(a.rightsOf(by), existing) {
 		return nil
 	}
 	return a.dataDeniedError(by, existing.Queue)

@@ -13,7 +13,7 @@ import (
 // and reports the line in the job file. These checks keep the state bounded regardless of what a
 // command contains.
 const (
-	// maxJobNames limits the number of distinct job names before versionArchive, when names were
+	// maxJobNames limits the number of distinct job names before stateversion.Archive, when names were
 	// never deleted.
 	maxJobNames      = 1_000_000
 	retainedJobNames = 100_000      // above this count, a name is deleted with its last job
@@ -24,7 +24,7 @@ const (
 	maxPriority      = limits.Priority
 	maxRetries       = limits.Retries
 	// maxLostAttempts is the number of attempts that a job can lose to node failures before the job
-	// fails. From versionRetryBackoff on, only consecutive attempts without progress count.
+	// fails. From stateversion.RetryBackoff on, only consecutive attempts without progress count.
 	maxLostAttempts   = 100
 	maxClaims         = 10_000
 	maxUsageRecords   = 1_000_000 // one record per day, queue and user

@@ -31,7 +31,7 @@ const (
 // few candidates are ready, and is empty if the node's agent exports logs to external storage.
 func (a *applier) chooseLogKeepers(nodeID, queue string, kept []string) (keepers []string) {
 	taskNode := a.txn.Node(nodeID)
-	if taskNode == nil || taskNode.LogStore || !a.supportsLogKeepers() {
+	if taskNode == nil || taskNode.LogStore {
 		return nil
 	}
 	near := []*pb.Node{taskNode}

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"llmos/fsm/state"
+	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -16,7 +17,7 @@ const maxArrayVersions = 10 * maxArraySize
 // task.
 func (a *applier) parentArrayID(jobID string) string {
 	job := a.txn.Job(jobID)
-	if a.stateVersion() < versionResults || a.txn.Job(job.GetParent()).GetSpec().GetArray() == nil {
+	if !a.txn.Supports(stateversion.Results) || a.txn.Job(job.GetParent()).GetSpec().GetArray() == nil {
 		return ""
 	}
 	return job.Parent
@@ -27,7 +28,7 @@ func (a *applier) parentArrayID(jobID string) string {
 // array results have a separate limit and never evict results of the same array.
 func (a *applier) evictOldestVersionIfFull(artifact *pb.Artifact, next *pb.ArtifactVersion) *pb.Fault {
 	all, upper := a.txn.ArtifactVersions(artifact.Name), maxArtifactVersions
-	if a.stateVersion() >= versionResults {
+	if a.txn.Supports(stateversion.Results) {
 		var sameKind []*pb.ArtifactVersion
 		for _, v := range all {
 			if (v.Array != "") == (next.Array != "") {
@@ -56,10 +57,10 @@ func (a *applier) evictOldestVersionIfFull(artifact *pb.Artifact, next *pb.Artif
 }
 
 // checkArrayOutputNames checks that output names remain valid with the largest array index
-// appended. The check is skipped before versionResults: a leader running the previous release can
+// appended. The check is skipped before stateversion.Results: a leader running the previous release can
 // write per-index outputs to the log, but the cluster ignores that setting.
 func (a *applier) checkArrayOutputNames(spec *pb.JobSpec) *pb.Fault {
-	if a.stateVersion() < versionResults {
+	if !a.txn.Supports(stateversion.Results) {
 		return nil
 	}
 	highest := max(maxArraySize, a.arrayIndices(spec.Array).Max())
@@ -108,7 +109,7 @@ func (a *applier) missingOutput(task *pb.Task) string {
 // index, and is used by tasks that started before the state version was raised.
 func (a *applier) declaredOutputs(job *pb.Job, task *pb.Task) func(func(*pb.OutputSpec, []string) bool) {
 	index := int32(state.NoArrayIndex)
-	if a.stateVersion() >= versionResults {
+	if a.txn.Supports(stateversion.Results) {
 		index = job.GetArrayIndex()
 	}
 	return func(yield func(*pb.OutputSpec, []string) bool) {

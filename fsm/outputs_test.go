@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+
+	"llmos/fsm/stateversion"
 )
 
 // TestArrayJobOutputsAreExemptFromArtifactVersionLimit checks that an artifact keeps the output of every index
@@ -11,7 +13,7 @@ import (
 // versions regardless of their source.
 func TestArrayJobOutputsAreExemptFromArtifactVersionLimit(t *testing.T) {
 	const copies = maxArtifactVersions + 5
-	for version, want := range map[int]int{5: maxArtifactVersions, versionResults: copies + maxArtifactVersions} {
+	for version, want := range map[int]int{5: maxArtifactVersions, stateversion.Results: copies + maxArtifactVersions} {
 		k := newTalk(t)
 		do := func(lines ...string) {
 			t.Helper()

@@ -7,6 +7,7 @@ import (
 	"pgregory.net/rapid"
 
 	"llmos/fsm/state"
+	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -146,7 +147,7 @@ func drawReport(t *rapid.T, s *state.State) *pb.Command {
 		}
 		c.Reports = append(c.Reports, &pb.TaskReport{TaskId: task.Id, Epoch: task.Epoch,
 			State:        states[rapid.IntRange(0, len(states)-1).Draw(t, "state")],
-			ResumeFailed: chance(t, 50), Answers: chance(t, 70), Listens: s.Cluster().GetStateVersion() > versionFirstRelease,
+			ResumeFailed: chance(t, 50), Answers: chance(t, 70), Listens: s.Cluster().GetStateVersion() > stateversion.FirstRelease,
 			ExitCode: int32(rapid.IntRange(0, 2).Draw(t, "exit")), Signal: int32(rapid.IntRange(0, 1).Draw(t, "signal") * 9)})
 	}
 	return &pb.Command{Op: &pb.Command_ReportTasks{ReportTasks: c}}

@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"llmos/fsm/state"
+	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -18,7 +19,7 @@ const maxRemarkBytes = 1024
 func recordRemark(txn *state.Txn, c *pb.Remark) *pb.Fault {
 	task := txn.Task(c.GetTaskId())
 	switch {
-	case txn.Cluster().GetStateVersion() < versionJobChanges:
+	case !txn.Supports(stateversion.Remarks):
 		return state.NewFault(pb.ErrorKind_ERROR_KIND_CONFLICT, "upgrade every server, then run: llmos upgrade finish", "the cluster's state version does not support task remarks yet")
 	case !slices.Contains(remarkEventKinds, c.GetKind()) || len(c.GetMessage()) > maxRemarkBytes:
 		return state.NewFault(pb.ErrorKind_ERROR_KIND_INVALID, "", "invalid task remark: the kind must be one of %v, and the message at most %d bytes long", remarkEventKinds, maxRemarkBytes)

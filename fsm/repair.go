@@ -18,7 +18,7 @@ const defaultRepairMS = 120_000
 func (a *applier) claimSurvivorResources(jobID string, epoch uint64) *pb.Fault {
 	job, attempt := a.txn.Job(jobID), a.txn.Attempt(jobID, epoch)
 	repairMS := job.GetSpec().GetRepairMs()
-	if !a.supportsScheduling() || repairMS < 0 || job.Epoch != epoch || attempt.Preempted || job.StopRequested || state.IsJobFinished(job.State) {
+	if repairMS < 0 || job.Epoch != epoch || attempt.Preempted || job.StopRequested || state.IsJobFinished(job.State) {
 		return nil
 	}
 	if repairMS == 0 {

@@ -7,6 +7,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"llmos/fsm/state"
+	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -17,7 +18,7 @@ import (
 func (a *applier) chooseResumePoint(job *pb.Job) (*pb.ResumePoint, *pb.StoredVersion, *pb.Fault) {
 	steps := a.txn.SavedSteps(job.Id)
 	newestGood := state.NewestUsableStep(steps)
-	if why := a.txn.DescribeIncompleteStep(job, steps); why != "" && a.stateVersion() >= versionRetryBackoff {
+	if why := a.txn.DescribeIncompleteStep(job, steps); why != "" && a.txn.Supports(stateversion.RetryBackoff) {
 		a.addEvent("checkpoint.partial", job.Id, "", "", "%s", why)
 	}
 	var reachable *state.SavedStep
@@ -45,18 +46,18 @@ func (a *applier) chooseResumePoint(job *pb.Job) (*pb.ResumePoint, *pb.StoredVer
 
 // markResumeStepBroken marks the step that an attempt failed to resume from, so that the next
 // attempt uses an earlier step. A step is not marked if its nodes are merely unreachable. From
-// versionDurableContent, badCopyNodes must include every holder of the rank's checkpoint. Agents of
+// stateversion.DurableContent, badCopyNodes must include every holder of the rank's checkpoint. Agents of
 // earlier releases name no nodes, and also report a failed resume after a timeout.
 func (a *applier) markResumeStepBroken(task *pb.Task, reason string, badCopyNodes []string) *pb.Fault {
 	attempt := a.txn.Attempt(task.JobId, task.Epoch)
 	step := a.txn.SavedStep(task.JobId, attempt.GetResume())
-	if step == nil || step.FailureReason() != "" || a.stateVersion() >= versionRetryBackoff && !step.IsReachable(a.txn.Node) {
+	if step == nil || step.FailureReason() != "" || a.txn.Supports(stateversion.RetryBackoff) && !step.IsReachable(a.txn.Node) {
 		return nil
 	}
 	mayBeIntact := func(holder string) bool { return !slices.Contains(badCopyNodes, holder) }
 	parts := append(step.OtherPartsForRank(a.txn.Job(task.JobId).GetSpec().GetCheckpoint(), task.Rank, attempt.WorldSize), step.CheckpointForRank(task.Rank))
 	hasNoIntactCopy := func(c *pb.Checkpoint) bool { return !slices.ContainsFunc(c.NodeIds, mayBeIntact) }
-	if a.stateVersion() >= versionDurableContent && !slices.ContainsFunc(parts, hasNoIntactCopy) {
+	if a.txn.Supports(stateversion.DurableContent) && !slices.ContainsFunc(parts, hasNoIntactCopy) {
 		return nil
 	}
 	if reason == "" {
@@ -90,7 +91,7 @@ const shardWaitMS = 10_000
 // killed right after another rank's first save may have been about to save its own shard.
 func (a *applier) rejectStepWithUnknownShards(attempt *pb.Attempt) *pb.Fault {
 	job := a.txn.Job(attempt.JobId)
-	if a.stateVersion() < versionRevisions || len(job.SavingRanks) == 0 && !attempt.CheckpointTrees || attempt.Preempted || job.StopRequested ||
+	if !a.txn.Supports(stateversion.Revisions) || len(job.SavingRanks) == 0 && !attempt.CheckpointTrees || attempt.Preempted || job.StopRequested ||
 		job.Spec.GetCheckpoint().GetRanks() != pb.CheckpointRanks_CHECKPOINT_RANKS_UNSPECIFIED {
 		return nil
 	}
@@ -135,7 +136,7 @@ func (a *applier) resolveResume(spec *pb.JobSpec, by actor) (*pb.JobSpec, []*pb.
 	if want == nil {
 		return spec, nil, nil
 	}
-	if !a.supportsCheckpoints() {
+	if !a.txn.Supports(stateversion.Checkpoints) {
 		return nil, nil, withField(conflictError("upgrade every server", "the cluster's state version does not support checkpoints yet"), "resume")
 	}
 	job := a.findReferencedJob(want.Job, by)

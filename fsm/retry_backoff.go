@@ -3,6 +3,7 @@ package fsm
 import (
 	"time"
 
+	"llmos/fsm/stateversion"
 	"llmos/proto/backoff"
 	pb "llmos/proto/llmos/v1"
 )
@@ -20,7 +21,7 @@ const (
 // earliest time of the next attempt. job must be a mutable copy. An eviction causes no backoff,
 // unless the job hung or was about to run out of memory or disk.
 func (a *applier) setRetryBackoff(job *pb.Job, ended *pb.Attempt) {
-	if a.stateVersion() < versionRetryBackoff {
+	if !a.txn.Supports(stateversion.RetryBackoff) {
 		return
 	}
 	if ended.Preempted && ended.Eviction != pb.EvictionKind_EVICTION_KIND_FORECAST && ended.Eviction != pb.EvictionKind_EVICTION_KIND_HUNG {
@@ -47,7 +48,7 @@ func (a *applier) attemptsWithoutProgress(job *pb.Job, ended *pb.Attempt) int32 
 // giveUpReason returns the reason to fail a job whose attempts keep ending because of node
 // failures, or "" if the job should be retried.
 func (a *applier) giveUpReason(job *pb.Job, ended *pb.Attempt) string {
-	if a.stateVersion() < versionRetryBackoff {
+	if !a.txn.Supports(stateversion.RetryBackoff) {
 		if n := a.txn.CountLostAttempts(job.Id); n >= maxLostAttempts {
 			return a.txn.Textf("%d attempts were lost with their nodes", n)
 		}

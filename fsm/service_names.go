@@ -5,6 +5,7 @@ import (
 
 	"llmos/fsm/access"
 	"llmos/fsm/state"
+	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -60,7 +61,7 @@ func conflictSet(conflicts []*pb.NameConflict) map[queuedName]bool {
 // team while the earlier service is redeployed. There is no conflict with a queue of which by is a
 // member, so one team can move a name between its queues.
 func (a *applier) claimNames(service, before *pb.Job, by actor) {
-	if a.stateVersion() < versionTenants {
+	if !a.txn.Supports(stateversion.Tenants) {
 		return
 	}
 	names, held, queue := gatewayNameSet(service), gatewayNameSet(before), state.JobQueue(service.Spec)
@@ -91,7 +92,7 @@ func (a *applier) claimNames(service, before *pb.Job, by actor) {
 // changeAdapterNames records the adapter names that a gateway has observed. The service claims a new
 // name with its own rights, because the user who loaded an adapter is unknown.
 func (a *applier) changeAdapterNames(c *pb.ChangeAdapterNames) *pb.Fault {
-	if a.stateVersion() < state.VersionAdapterNames {
+	if !a.txn.Supports(stateversion.AdapterNames) {
 		return conflictError("upgrade every server, then run: llmos upgrade finish", "the cluster's state version does not support adapter names yet")
 	}
 	service := a.txn.Job(c.JobId)

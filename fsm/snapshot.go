@@ -11,23 +11,15 @@ import (
 
 	"llmos/fsm/snapshotframes"
 	"llmos/fsm/state"
+	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
 )
 
 // A snapshot consists of snapshotMagic followed by frames: one SnapshotHeader, any number of
 // SnapshotRecords and one SnapshotTrailer. No data may follow the trailer.
 
-// snapshotVersion is the format version that WriteSnapshot writes. The other constants are minimum
-// reader versions; see minReaderVersion. Raise a minimum only if an older reader would misread the
-// snapshot.
-const (
-	snapshotVersion   = StateVersion
-	snapshotMinReader = 2 // a version 1 reader would drop job fields when copying a job
-	snapshotReader3   = 3 // required once the state can hold checkpoints
-	snapshotReader4   = 4 // required for artifacts, disk accounting and log keepers
-	snapshotReader5   = 5 // required for services, replicas and API keys
-	// From state version 6 on, the minimum reader version equals the state version.
-)
+// snapshotVersion is the format version that WriteSnapshot writes.
+const snapshotVersion = StateVersion
 
 const (
 	snapshotMagic       = "llmos\x00s\n"
@@ -43,7 +35,8 @@ func WriteSnapshot(w io.Writer, s *state.State) error {
 	if _, err := io.WriteString(out.W, snapshotMagic); err != nil {
 		return fmt.Errorf("cannot write the snapshot: %w", err)
 	}
-	header := &pb.SnapshotHeader{Version: snapshotVersion, MinReaderVersion: minReaderVersion(s), Index: s.Index(),
+	// Every server that supports the cluster's state version can read the snapshot.
+	header := &pb.SnapshotHeader{Version: snapshotVersion, MinReaderVersion: max(s.StateVersion(), stateversion.FirstRelease), Index: s.Index(),
 		TimeMs: s.TimeMS(), StateHash: hash[:]}
 	if err := out.Write(snapshotframes.KindHeader, header); err != nil {
 		return err
@@ -63,21 +56,6 @@ func WriteSnapshot(w io.Writer, s *state.State) error {
 		return fmt.Errorf("cannot write the snapshot: %w", err)
 	}
 	return nil
-}
-
-// minReaderVersion returns the oldest reader version that can read a snapshot of s.
-func minReaderVersion(s *state.State) uint32 {
-	switch v := s.Cluster().GetStateVersion(); {
-	case v > versionFirstRelease:
-		return v
-	case v == 0 || v >= versionServices:
-		return snapshotReader5
-	case v >= versionArtifacts:
-		return snapshotReader4
-	case v >= versionCheckpoints:
-		return snapshotReader3
-	}
-	return snapshotMinReader
 }
 
 // ReadSnapshot reads a state written by WriteSnapshot. It detects corruption by verifying the

@@ -23,18 +23,6 @@ const (
 // service names another port.
 const defaultServicePort = "http"
 
-// checkServiceIfSupported validates the service fields of a spec. Before versionServices, the
-// service job kind is rejected, and other service fields are stored without validation.
-func (a *applier) checkServiceIfSupported(s *pb.JobSpec) *pb.Fault {
-	if a.supportsServices() {
-		return checkServiceSpec(s)
-	}
-	if s.Kind == pb.JobKind_JOB_KIND_SERVICE {
-		return withField(a.requireServiceSupport(), "kind")
-	}
-	return nil
-}
-
 // checkServiceSpec validates the service fields of a spec, and rejects fields that do not apply to
 // a long-running service.
 func checkServiceSpec(s *pb.JobSpec) *pb.Fault {

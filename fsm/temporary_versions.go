@@ -4,6 +4,7 @@ import (
 	"bytes"
 
 	"llmos/fsm/state"
+	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -13,7 +14,7 @@ import (
 // setRetention makes a version that is about to be published temporary if keepMS is positive.
 func (a *applier) setRetention(v *pb.ArtifactVersion, keepMS int64) {
 	v.KeepMs, v.UsedMs = 0, 0
-	if keepMS > 0 && a.stateVersion() >= versionUploadedCode {
+	if keepMS > 0 && a.txn.Supports(stateversion.UploadedCode) {
 		v.KeepMs, v.UsedMs = min(keepMS, maxTimeMS), a.txn.TimeMS()
 	}
 }

@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"llmos/fsm/state"
+	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -21,7 +22,7 @@ const missingInputExitCode = 125
 
 // isUpstreamInput reports whether ref names an output of one of spec's dependencies.
 func (a *applier) isUpstreamInput(spec *pb.JobSpec, ref *pb.ArtifactRef) bool {
-	if a.stateVersion() < versionPipelines || spec.Cron != nil || spec.Service != nil {
+	if !a.txn.Supports(stateversion.Pipelines) || spec.Cron != nil || spec.Service != nil {
 		return false
 	}
 	return slices.ContainsFunc(spec.After, func(d *pb.Dependency) bool { return a.upstreamOutputName(d, ref, 0) != "" })
@@ -30,7 +31,7 @@ func (a *applier) isUpstreamInput(spec *pb.JobSpec, ref *pb.ArtifactRef) bool {
 // checkNewDependencies returns an error if a dependency that is in after but not in the job's spec
 // writes an input that already has a version. The job would wait for a result and not read it.
 func (a *applier) checkNewDependencies(job *pb.Job, after []*pb.Dependency) *pb.Fault {
-	if a.stateVersion() < versionPipelines {
+	if !a.txn.Supports(stateversion.Pipelines) {
 		return nil
 	}
 	for _, d := range after {
@@ -126,7 +127,7 @@ func (i outputIndex) newestVersion(txn *state.Txn, name, jobID string) uint64 {
 // bindUpstreamInputs resolves each unresolved input of a job unless a job in job.BlockedBy still
 // has to write it. job must be a mutable copy, and must be a job that runs tasks itself.
 func (a *applier) bindUpstreamInputs(job *pb.Job, outputs outputIndex) *pb.Fault {
-	if a.stateVersion() < versionPipelines {
+	if !a.txn.Supports(stateversion.Pipelines) {
 		return nil
 	}
 	shared := job.Spec

@@ -2,6 +2,7 @@ package fsm
 
 import (
 	"llmos/fsm/state"
+	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -36,7 +37,7 @@ func (u usageAmount) Plus(o usageAmount) usageAmount {
 // allocation was held.
 func (a *applier) releaseAndCharge(task *pb.Task) {
 	held := a.txn.ReleaseAllocation(task)
-	if held == nil || !a.supportsScheduling() {
+	if held == nil {
 		return
 	}
 	job := a.txn.Job(held.JobId)
@@ -67,7 +68,7 @@ func (a *applier) releaseAndCharge(task *pb.Task) {
 // countFinishedJob adds a finished job to the daily usage and to the cluster's lifetime totals.
 // Parent jobs are not counted.
 func (a *applier) countFinishedJob(job *pb.Job) {
-	if a.supportsScheduling() && !state.IsParentJob(job) {
+	if !state.IsParentJob(job) {
 		a.charges.finished.Count(job.State)
 		a.charges.days.Add(usageKey{day: a.txn.TimeMS() / state.DayMS, queue: state.JobQueue(job.Spec), user: job.User}, usageAmount{jobs: 1})
 	}
@@ -128,7 +129,7 @@ func (a *applier) writeCharges() *pb.Fault {
 // addJobTotals adds finished-job counts to the cluster record, so that the totals survive the
 // deletion of the jobs.
 func (a *applier) addJobTotals(e state.JobTotals) {
-	if e != (state.JobTotals{}) && a.stateVersion() >= versionJobTotals {
+	if e != (state.JobTotals{}) && a.txn.Supports(stateversion.JobTotals) {
 		a.txn.PutCluster(e.AddedTo(a.txn.Cluster()))
 	}
 }

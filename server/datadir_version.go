@@ -4,9 +4,9 @@ import (
 	"time"
 
 	"llmos/fsm"
+	"llmos/fsm/stateversion"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
-	"llmos/server/autopilot"
 	"llmos/transport/datadir"
 )
 
@@ -75,7 +75,7 @@ func (d *serverDir) raiseStateVersion(version uint32) error {
 	if err != nil {
 		return err
 	}
-	if version > stored && version > autopilot.BaselineStateVersion {
+	if version > stored && version > stateversion.FirstRelease {
 		if err := d.SaveStateVersion(d.id, version, d.binaryVersion); err != nil {
 			return err
 		}

@@ -6,6 +6,7 @@ import (
 	"sync"
 	"time"
 
+	"llmos/fsm/stateversion"
 	"llmos/proto/ctxtime"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/autopilot"
@@ -48,7 +49,7 @@ type peerProbe struct {
 
 func (p *peerProbe) health() autopilot.ServerHealth {
 	return autopilot.ServerHealth{OK: p.ok, Duration: time.Since(p.since), AppliedIndex: p.status.GetAppliedIndex(), BinaryVersion: p.status.GetVersion(),
-		MaxStateVersion: max(p.status.GetStateVersionKnown(), autopilot.BaselineStateVersion), Replaces: p.status.GetReplaces(), AuditLost: p.status.GetAuditLost(),
+		MaxStateVersion: max(p.status.GetStateVersionKnown(), stateversion.FirstRelease), Replaces: p.status.GetReplaces(), AuditLost: p.status.GetAuditLost(),
 		DiskFreeBytes: p.status.GetDiskFreeBytes()}
 }
 
@@ -294,7 +295,7 @@ func (m *membership) probePeer(ctx context.Context, id, addr string, w *peerProb
 	w.inFlight, w.lastStarted = false, start
 	if ok := err == nil; ok != w.ok || w.since.IsZero() {
 		w.ok, w.since = ok, time.Now()
-		if maxVersion, version := max(status.GetStateVersionKnown(), autopilot.BaselineStateVersion), m.server.stateVersion(); ok && maxVersion < version {
+		if maxVersion, version := max(status.GetStateVersionKnown(), stateversion.FirstRelease), m.server.stateVersion(); ok && maxVersion < version {
 			m.server.log.Warn("a server's llmos version is too old for the cluster; that server cannot become a member until it is upgraded",
 				"server", id, "addr", addr, "program", status.GetVersion(), "knows", maxVersion, "state version", version)
 		}

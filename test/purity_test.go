@@ -26,6 +26,7 @@ var purePackages = []string{
 	"fsm/btree",
 	"fsm/snapshotframes",
 	"fsm/state",
+	"fsm/stateversion",
 	"proto/backoff",
 	"proto/compat",
 	"proto/humanize",

@@ -24,13 +24,6 @@ import (
 // RootQueue is the user-facing name of the root of the queue tree.
 const RootQueue = "/"
 
-// MinStateVersion is the state version that added users and roles.
-const MinStateVersion = 6
-
-// VersionLimits is the state version that added rights limits, Unix accounts, expiring logins and
-// the revocation of single credentials.
-const VersionLimits = 7
-
 // Reader provides the records from which a Table is built. State and Txn in package state both
 // implement Reader.
 type Reader interface {

@@ -8,6 +8,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"llmos/fsm/state"
+	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -106,4 +107,4 @@ func findCredential(rec *pb.Person, id string) *pb.Credential {
 	return nil
 }
 
-func supportsLimits(txn *state.Txn) bool { return txn.Cluster().GetStateVersion() >= VersionLimits }
+func supportsLimits(txn *state.Txn) bool { return txn.Supports(stateversion.Tenants) }

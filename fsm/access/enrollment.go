@@ -13,9 +13,6 @@ import (
 
 // This file admits nodes that join with a reusable token, or with a token that is limited to queues.
 
-// VersionEnrollment is the state version that added reusable join tokens and ephemeral nodes.
-const VersionEnrollment = 7
-
 const (
 	maxPresetLabels     = 16
 	maxPresetLabelBytes = 256 // name and value together

@@ -4,12 +4,13 @@ import (
 	"iter"
 
 	"llmos/fsm/state"
+	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
 )
 
 // JobReader looks up jobs. State and Txn in package state both implement JobReader.
 type JobReader interface {
-	Cluster() *pb.ClusterMeta
+	Supports(behavior uint32) bool
 	JobsMatching(idOrName string) iter.Seq[*pb.Job]
 }
 
@@ -35,7 +36,7 @@ func FindReferencedJob(r JobReader, idOrName, queue string, lookUpUser func() *U
 		case !Allow(user, ViewJobs, state.JobQueue(job.Spec), job.User):
 		case job.Id == idOrName:
 			return job
-		case job.User == user.ID && job.Limit.GetOtherAuthor() && r.Cluster().GetStateVersion() >= state.VersionOrigins:
+		case job.User == user.ID && job.Limit.GetOtherAuthor() && r.Supports(stateversion.Origins):
 		case job.User == user.ID:
 			return job
 		case found == nil:

@@ -5,13 +5,11 @@ import (
 	"fmt"
 
 	"llmos/fsm/state"
+	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
 )
 
 const maxAccessKeys = 10_000 // API keys per cluster
-
-// VersionControlKeys is the first state version that stores AccessKey.control.
-const VersionControlKeys = 8
 
 // CreateKey stores an API key that authorizes requests to the services of a queue. queues is a list
 // of example queue names for the error hint.
@@ -42,7 +40,7 @@ func CreateKey(txn *state.Txn, k *pb.AccessKey, queues string) *pb.Fault {
 		}
 	}
 	txn.PutAccessKey(&pb.AccessKey{Id: k.Id, SecretSha256: k.SecretSha256, Name: k.Name, Queue: k.Queue, User: k.User, CreatedMs: txn.TimeMS(),
-		ExpiresMs: k.ExpiresMs, Limit: k.Limit, Control: k.Control && txn.Cluster().GetStateVersion() >= VersionControlKeys})
+		ExpiresMs: k.ExpiresMs, Limit: k.Limit, Control: k.Control && txn.Supports(stateversion.ControlKeys)})
 	addEvent(txn, "key.created", "API key %s was created%s for %s", formatKey(k), txn.ByUserSuffix(k.User), formatKeyScope(k))
 	return nil
 }

@@ -6,15 +6,13 @@ import (
 	"strings"
 
 	"llmos/fsm/state"
+	"llmos/fsm/stateversion"
 	"llmos/proto/limits"
 	pb "llmos/proto/llmos/v1"
 )
 
 // Secrets belong to queues and are provided to the tasks of the jobs in the queue and its
 // descendants. Values are encrypted before they reach this package.
-
-// secretsStateVersion is the state version that added secrets.
-const secretsStateVersion = 6
 
 // maxEncryptionOverhead is the maximum number of bytes that encryption adds to a secret's value.
 const maxEncryptionOverhead = 64
@@ -24,7 +22,7 @@ const maxEncryptionOverhead = 64
 type SecretReader interface {
 	Secret(queue, name string) *pb.Secret
 	Secrets() iter.Seq[*pb.Secret]
-	Cluster() *pb.ClusterMeta
+	Supports(behavior uint32) bool
 }
 
 // SecretPath returns the user-facing path of a secret, such as vision/hf-token, or /hf-token for a
@@ -55,7 +53,7 @@ func FindSecret(r SecretReader, queue, name string) *pb.Secret {
 
 // CheckJobSecrets returns an error if a spec refers to a secret that is invalid or does not exist.
 func CheckJobSecrets(r SecretReader, spec *pb.JobSpec) *pb.Fault {
-	if r.Cluster().GetStateVersion() < secretsStateVersion {
+	if !r.Supports(stateversion.Secrets) {
 		return nil
 	}
 	queue := state.JobQueue(spec)
@@ -92,7 +90,7 @@ func CheckQueueHasNoSecrets(r SecretReader, queue string) *pb.Fault {
 // version, because the ciphertext is bound to the version. If two updates race, one is rejected and
 // must encrypt the value again.
 func ChangeSecret(txn *state.Txn, c *pb.ChangeSecrets) *pb.Fault {
-	if txn.Cluster().GetStateVersion() < secretsStateVersion {
+	if !txn.Supports(stateversion.Secrets) {
 		return fieldError(pb.ErrorKind_ERROR_KIND_CONFLICT, "", "upgrade every server, then run: llmos upgrade finish", "the cluster's state version does not support secrets yet")
 	}
 	if len(c.User) > state.MaxIDBytes {

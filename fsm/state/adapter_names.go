@@ -2,9 +2,6 @@ package state
 
 import pb "llmos/proto/llmos/v1"
 
-// VersionAdapterNames added the adapter names of services, which conflict like model names.
-const VersionAdapterNames = 8
-
 // Limits on the adapter names of one service. The state machine checks these limits, so they must
 // never change.
 const (

@@ -1,12 +1,5 @@
 package state
 
-// VersionOrigins added the origin of artifact versions, gives each queue the artifact names below the
-// queue's name, and added the nodes' sandbox reports.
-const VersionOrigins = 8
-
-// VersionBuildInputs added the build inputs of artifact versions.
-const VersionBuildInputs = 8
-
 // QueueOfArtifactName returns the innermost queue whose name is a directory of an artifact name, or ""
 // if there is no such queue.
 func QueueOfArtifactName(r QueueReader, name string) (queue string) {

@@ -11,9 +11,6 @@ import (
 // is a recovery point, and lists the other ranks' parts that belong to it. Several recovery points can
 // therefore share a part.
 
-// VersionCheckpointTrees added checkpoints that are whole directories.
-const VersionCheckpointTrees = 8
-
 type partID struct {
 	rank     int32
 	revision uint32

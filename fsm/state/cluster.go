@@ -3,11 +3,9 @@ package state
 import (
 	"google.golang.org/protobuf/proto"
 
+	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
 )
-
-// VersionContentKeyEpochs added the rotation of the content key.
-const VersionContentKeyEpochs = 8
 
 // maxKeyRingBytes is the maximum encoded size of the key ring. Two CAs and two gossip keys take 3
 // KB.
@@ -28,7 +26,7 @@ func (t *Txn) ApplyClusterChange(now *pb.ClusterMeta, c *pb.ChangeCluster) (next
 			return nil, e, f
 		}
 	}
-	rotatesContentKey := c.ContentKeyEpoch > 0 && now.StateVersion >= VersionContentKeyEpochs
+	rotatesContentKey := c.ContentKeyEpoch > 0 && now.StateVersion >= stateversion.ContentKeyEpochs
 	if rotatesContentKey && c.ContentKeyEpoch != now.ContentKeyEpoch+1 {
 		return nil, e, NewFault(pb.ErrorKind_ERROR_KIND_CONFLICT, "check the current keys with llmos keys, then try again", "the content key was rotated at the same time: epoch %d is not the successor of epoch %d", c.ContentKeyEpoch, now.ContentKeyEpoch)
 	}
@@ -65,4 +63,23 @@ func checkKeyRing(now, next *pb.KeyRing) *pb.Fault {
 		return NewFault(pb.ErrorKind_ERROR_KIND_LIMIT, "", "the cluster keys total %d bytes; the limit is %d", n, maxKeyRingBytes)
 	}
 	return nil
+}
+
+// StateVersion returns the cluster's state version.
+func (s *State) StateVersion() uint32 { return stateVersionOf(s.Cluster()) }
+
+// StateVersion returns the cluster's state version.
+func (t *Txn) StateVersion() uint32 { return stateVersionOf(t.Cluster()) }
+
+// Supports reports whether the cluster has a behavior from package stateversion.
+func (s *State) Supports(behavior uint32) bool { return s.StateVersion() >= behavior }
+
+// Supports reports whether the cluster has a behavior from package stateversion.
+func (t *Txn) Supports(behavior uint32) bool { return t.StateVersion() >= behavior }
+
+func stateVersionOf(cluster *pb.ClusterMeta) uint32 {
+	if cluster == nil {
+		return stateversion.FirstRelease
+	}
+	return cluster.StateVersion
 }

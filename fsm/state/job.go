@@ -5,6 +5,7 @@ import (
 	"strconv"
 
 	"llmos/fsm/btree"
+	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -167,17 +168,16 @@ func (s *State) UnfinishedJobByName(queue, name string) *pb.Job {
 // UnfinishedJobCount returns the number of unfinished jobs.
 func (t *Txn) UnfinishedJobCount() int { return t.unfinished.Len() }
 
-// Limits on the number of unfinished jobs. From versionLargeQueue on, the limit allows a million
+// Limits on the number of unfinished jobs. From stateversion.LargeQueue on, the limit allows a million
 // pending jobs in addition to the running jobs.
 const (
 	maxUnfinishedJobs       = 1_200_000
-	versionLargeQueue       = 6
 	legacyMaxUnfinishedJobs = 100_000
 )
 
 // MaxUnfinishedJobs returns the limit on unfinished jobs for the active state version.
 func (t *Txn) MaxUnfinishedJobs() int {
-	if t.Cluster().GetStateVersion() < versionLargeQueue {
+	if !t.Supports(stateversion.LargeQueue) {
 		return legacyMaxUnfinishedJobs
 	}
 	return maxUnfinishedJobs

@@ -6,9 +6,6 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// VersionNodeQueues added join tokens that limit their nodes to queues.
-const VersionNodeQueues = 8
-
 // NodeAllowsQueue reports whether a node may receive the tasks and the data of a queue. A node
 // without a limit allows every queue, and so does a nil node. A limited node allows its queues and
 // their descendants.

@@ -9,9 +9,6 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// VersionMultiTeam added the setting security.multi_team.
-const VersionMultiTeam = 8
-
 // MultiTeamSetting is the user-visible name of SchedulerConfig.MultiTeam.
 const MultiTeamSetting = "security.multi_team"
 

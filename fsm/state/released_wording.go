@@ -1,18 +1,18 @@
 package state
 
-import "fmt"
+import (
+	"fmt"
 
-// versionPlainText is the state version that reworded the text in stored records, and that names
-// users by name instead of by ID.
-const versionPlainText = 7
+	"llmos/fsm/stateversion"
+)
 
 // UsesReleasedWording reports whether stored text must have the wording of state versions before
-// versionPlainText. A state without a cluster record counts as the first release.
-func (t *Txn) UsesReleasedWording() bool { return t.Cluster().GetStateVersion() < versionPlainText }
+// stateversion.PlainText. A state without a cluster record counts as the first release.
+func (t *Txn) UsesReleasedWording() bool { return !t.Supports(stateversion.PlainText) }
 
 // Textf formats text that can end up in a record, such as an event message or a job's reason. Such
 // text is part of the state hash, so servers of different releases must produce the same bytes.
-// Before versionPlainText, Textf uses the released wording of format.
+// Before stateversion.PlainText, Textf uses the released wording of format.
 func (t *Txn) Textf(format string, args ...any) string {
 	if released := t.Text(format); released != format {
 		return fmt.Sprintf(released, args...)
@@ -30,7 +30,7 @@ func (t *Txn) Text(text string) string {
 	return text
 }
 
-// releasedWording maps the current format of stored text to its format before versionPlainText. The
+// releasedWording maps the current format of stored text to its format before stateversion.PlainText. The
 // values are frozen: changing one changes the state hash that an old log produces. Both formats of
 // an entry take the same arguments. A key applies to every call of Textf or Text with that format.
 var releasedWording = map[string]string{

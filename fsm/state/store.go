@@ -6,9 +6,6 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// VersionStores added the stores outside the cluster.
-const VersionStores = 7
-
 // JobStore returns the location of the store for a job's checkpoints and outputs, or "".
 func JobStore(r QueueReader, spec *pb.JobSpec) string {
 	return cmp.Or(spec.GetStore(), RulesForQueue(r, JobQueue(spec)).Store)
@@ -24,7 +21,7 @@ func IsNewerThanStored(step *SavedStep, v *pb.StoredVersion) bool {
 	return v == nil || compareWithStored(step, v) > 0
 }
 
-// IsStoredNewerBeforeTrees is IsStoredNewer as state versions before VersionCheckpointTrees compute it.
+// IsStoredNewerBeforeTrees is IsStoredNewer as state versions before stateversion.CheckpointTrees compute it.
 func IsStoredNewerBeforeTrees(v *pb.StoredVersion, step *SavedStep) bool {
 	return v != nil && (step == nil || compareEntryWithStored(step, v) < 0)
 }

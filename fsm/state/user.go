@@ -31,7 +31,7 @@ func (t *Txn) User(id string) *pb.Person { return t.users.record([]byte(id)) }
 func (t *Txn) Users() iter.Seq[*pb.Person] { return t.users.recordsWithPrefix(nil) }
 
 // ByUserSuffix returns " by NAME" for a user ID, or "" for an empty ID. The suffix has the ID
-// instead of the name if the user has no record, or before versionPlainText.
+// instead of the name if the user has no record, or before stateversion.PlainText.
 func (t *Txn) ByUserSuffix(id string) string {
 	if id == "" {
 		return ""

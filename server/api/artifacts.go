@@ -7,6 +7,7 @@ import (
 
 	"llmos/fsm/access"
 	"llmos/fsm/state"
+	"llmos/fsm/stateversion"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/auth"
@@ -224,7 +225,7 @@ func (s *clusterService) PublishArtifact(ctx context.Context, req *pb.PublishArt
 		NodeId: node.Id, Tag: req.Tag, User: callerUserID(ctx), AsQueue: queue, Queue: auth.QueueForNewArtifact(ctx, req.Queue, queue),
 		Version: &pb.ArtifactVersion{Artifact: req.Name, ManifestSha256: req.ManifestSha256, ContentName: stat.Name, SizeBytes: stat.SizeBytes,
 			Files: stat.Files, Source: req.Source, Copies: req.Copies, KeepMs: req.KeepMs}}
-	if before.Cluster().GetStateVersion() >= state.VersionOrigins {
+	if before.Supports(stateversion.Origins) {
 		publish.Limit = auth.FromContext(ctx).UserRecord().Limit()
 	}
 	res, err := s.proposeCommand(ctx, &pb.Command{Op: &pb.Command_PublishArtifact{PublishArtifact: publish}})

@@ -25,14 +25,14 @@ func TestArtifactRPCsRespectCallerPermissions(t *testing.T) {
 	wantKind(t, "a push for which no disk has the room", err, pb.ErrorKind_ERROR_KIND_NO_CAPACITY)
 	first, err := jane.PreparePush(ctx, &pb.PreparePushRequest{Name: "llama", ManifestSha256: digest, SizeBytes: 1})
 	if err != nil || first.Held {
-		t.Fatal(first, err)
+		t.Fatalf("first PreparePush() = %v, %v; want Held = false", first, err)
 	}
 	r.must(&pb.Command{Op: &pb.Command_SetQueues{SetQueues: &pb.SetQueues{Queues: []*pb.Queue{{Name: "vision", Weight: 1}, {Name: "text", Weight: 1}}}}})
 	r.must(&pb.Command{Op: &pb.Command_PublishArtifact{PublishArtifact: &pb.PublishArtifact{NodeId: first.NodeId, User: "jane", Queue: "vision", Tag: "v1",
 		Version: &pb.ArtifactVersion{Artifact: "llama", ManifestSha256: digest, ContentName: "llama", SizeBytes: 5, Files: 1}}}})
 	again, err := jane.PreparePush(ctx, &pb.PreparePushRequest{Name: "llama", ManifestSha256: digest, SizeBytes: 1})
 	if err != nil || !again.Held || again.NodeId != first.NodeId {
-		t.Errorf("pushed again: %v, %v", again, err)
+		t.Errorf("second PreparePush() = %v, %v; want Held = true on node %s", again, err, first.NodeId)
 	}
 	_, err = john.PreparePush(ctx, &pb.PreparePushRequest{Name: "llama", ManifestSha256: digest})
 	wantKind(t, "a push into another's queue", err, pb.ErrorKind_ERROR_KIND_DENIED)
@@ -45,7 +45,7 @@ func TestArtifactRPCsRespectCallerPermissions(t *testing.T) {
 	}{{"the owner", jane, "", 1}, {"another", john, "", 0}, {"another in its queue", john, "vision", 1}} {
 		list, err := who.api.ListArtifacts(ctx, &pb.ListArtifactsRequest{AsQueue: who.queue})
 		if err != nil || len(list.Artifacts) != who.sees {
-			t.Errorf("%s sees %v, %v", who.name, list, err)
+			t.Errorf("ListArtifacts() as %s = %v, %v; want %d artifacts", who.name, list, err, who.sees)
 		}
 	}
 	_, err = john.ListArtifacts(ctx, &pb.ListArtifactsRequest{Name: "llama"})
@@ -56,10 +56,10 @@ func TestArtifactRPCsRespectCallerPermissions(t *testing.T) {
 	ref := &pb.ArtifactRef{Name: "llama", Tag: "v1"}
 	changed, err := jane.ChangeArtifact(ctx, &pb.ChangeArtifactRequest{Change: &pb.ChangeArtifact{Artifact: ref, User: "john", Tags: []string{"best"}, Pin: &pb.ArtifactPin{}}})
 	if err != nil || changed.Version != 1 {
-		t.Fatal(changed, err)
+		t.Fatalf("ChangeArtifact() = %v, %v; want version 1", changed, err)
 	}
 	if pin := server.LocalState().ArtifactVersion("llama", 1).GetPin(); pin.GetUser() != "jane" {
-		t.Errorf("pinned by %v", pin)
+		t.Errorf("the artifact's pin is %v, want a pin by the caller jane", pin)
 	}
 	_, err = jane.RemoveArtifact(ctx, &pb.RemoveArtifactRequest{Artifact: ref})
 	wantKind(t, "a pinned version", err, pb.ErrorKind_ERROR_KIND_CONFLICT)

@@ -65,11 +65,11 @@ func TestSubmitAcceptsSpecAtSizeLimitButNotAbove(t *testing.T) {
 			spec := simpleSpec("most", 1)
 			c.set(spec, c.limit)
 			if _, err := api.SubmitJob(testContext(t), &pb.SubmitJobRequest{Spec: spec}); err != nil {
-				t.Errorf("%d are refused: %v", c.limit, err)
+				t.Errorf("SubmitJob() with a spec at the size limit of %d failed: %v", c.limit, err)
 			}
 			c.set(spec, c.limit+1)
 			if jobspec.Validate(spec) == nil {
-				t.Errorf("%d are taken", c.limit+1)
+				t.Errorf("Validate() accepted a spec of size %d, want an error above the limit", c.limit+1)
 			}
 		})
 	}

@@ -32,11 +32,11 @@ func TestWatcherReceivesOnlyChangesItMayView(t *testing.T) {
 	}
 	all := watch("viewer-of-all", 0)
 	if c := all(); !c.Jobs || !c.Nodes || !c.Queues || c.Index != index {
-		t.Errorf("at first: %v", c)
+		t.Errorf("first change notice = %v, want Jobs, Nodes and Queues set at index %d", c, index)
 	}
 	some := watch("viewer", index-1)
 	if c := some(); !c.Jobs || c.Index != index {
-		t.Errorf("after an older index: %v", c)
+		t.Errorf("change notice after an older index = %v, want Jobs set at index %d", c, index)
 	}
 	submit := func(queue string, n int) (ids []string) {
 		var cmds []*pb.Command
@@ -52,21 +52,21 @@ func TestWatcherReceivesOnlyChangesItMayView(t *testing.T) {
 	}
 	other := submit("language", 1)
 	if c := all(); fmt.Sprint(c.JobIds) != fmt.Sprint(other) || c.Jobs || c.Nodes || c.Queues {
-		t.Errorf("a job of another team: %v", c)
+		t.Errorf("change notice for another team's job = %v, want only the job IDs %v", c, other)
 	}
 	r.must(&pb.Command{Op: &pb.Command_SetQueues{SetQueues: &pb.SetQueues{Queues: []*pb.Queue{{Name: "speech", Weight: 1}}}}})
 	if c := some(); !c.Queues || c.Jobs || len(c.JobIds) > 0 {
-		t.Errorf("a queue, and a job that they do not see: %v", c)
+		t.Errorf("change notice for a queue and a hidden job = %v, want Queues set and no jobs", c)
 	}
 	if c := all(); !c.Queues || c.Jobs || len(c.JobIds) > 0 {
-		t.Errorf("a queue: %v", c)
+		t.Errorf("change notice for a queue = %v, want Queues set and no jobs", c)
 	}
 	mine := submit("vision", 101)
 	if c := some(); !c.Jobs || len(c.JobIds) > 0 || c.Index != r.f.State().Index() {
-		t.Errorf("%d jobs: %v", len(mine), c)
+		t.Errorf("change notice for %d jobs = %v, want Jobs set, no job IDs and the current index", len(mine), c)
 	}
 	r.node("n-2", "gpu-2", "127.0.0.1:2", 1)
 	if c := some(); !c.Nodes || c.Jobs || c.Queues {
-		t.Errorf("a node: %v", c)
+		t.Errorf("change notice for a node = %v, want only Nodes set", c)
 	}
 }

@@ -23,12 +23,12 @@ func TestListCheckpointsShowsStateAndLocations(t *testing.T) {
 		t.Helper()
 		resp, err := api.ListCheckpoints(testContext(t), &pb.ListCheckpointsRequest{JobId: "train"})
 		if err != nil || resp.JobId != id {
-			t.Fatal(resp, err)
+			t.Fatalf("ListCheckpoints() = %v, %v; want the job ID %s", resp, err, id)
 		}
 		return resp.Checkpoints
 	}
 	if got := list(); len(got) != 0 {
-		t.Errorf("before anything was saved: %v", got)
+		t.Errorf("ListCheckpoints() before the first save = %v, want none", got)
 	}
 	save(0, 10)
 	save(1, 10)
@@ -36,11 +36,11 @@ func TestListCheckpointsShowsStateAndLocations(t *testing.T) {
 	got := list()
 	if len(got) != 2 || got[0].State != pb.CheckpointState_CHECKPOINT_STATE_PARTIAL || got[0].Reason != "only 1 of the 2 required ranks have saved this checkpoint" ||
 		got[1].State != pb.CheckpointState_CHECKPOINT_STATE_GOOD || got[1].SizeBytes != 100 || got[1].SavedMs != 110 || got[1].RanksSaved != 2 || got[1].NodeNames[0] != "a" {
-		t.Errorf("listed: %v", got)
+		t.Errorf("ListCheckpoints() = %v, want a partial checkpoint, then a good one of 100 bytes from 2 ranks on node a", got)
 	}
 	r.must(&pb.Command{Op: &pb.Command_SetNodeState{SetNodeState: &pb.SetNodeState{NodeId: "n-000000000001", State: pb.NodeState_NODE_STATE_SILENT}}})
 	if got := list(); got[1].State != pb.CheckpointState_CHECKPOINT_STATE_UNREACHABLE || got[1].Reason == "" {
-		t.Errorf("with a silent node: %v", got)
+		t.Errorf("ListCheckpoints() with an unreachable node = %v, want the second checkpoint UNREACHABLE with a reason", got)
 	}
 	_, err := api.ListCheckpoints(testContext(t), &pb.ListCheckpointsRequest{JobId: "nobody"})
 	wantKind(t, "an unknown job", err, kindNotFound)

@@ -39,10 +39,10 @@ func TestErrorHintsSuggestOnlyChildJobsThatExist(t *testing.T) {
 		}
 		st := txn.Commit()
 		if got := childLogHint(st, parent); got != c.log {
-			t.Errorf("%s: got log hint %q, want %q", c.name, got, c.log)
+			t.Errorf("%s: childLogHint() = %q, want %q", c.name, got, c.log)
 		}
 		if got := runningChildHint(st, parent); got != c.running {
-			t.Errorf("%s: got hint %q, want %q", c.name, got, c.running)
+			t.Errorf("%s: runningChildHint() = %q, want %q", c.name, got, c.running)
 		}
 	}
 }

@@ -54,26 +54,28 @@ func TestGPUPartitionAndNodeRepairRequestsReachAgent(t *testing.T) {
 		agent.asked = ""
 		resp, err := c.DivideGPU(ctx, &pb.DivideGPURequest{NodeId: "gpu-1", DeviceId: x.gpu, Profiles: x.profiles})
 		if agent.asked != x.asked || (err == nil) != (x.fails == "") || err == nil && len(resp.Devices) != 1 {
-			t.Errorf("%s: asked %q, %v", x.gpu, agent.asked, err)
+			t.Errorf("DivideGPU(%s) sent %q to the agent and returned %v, %v; want %q sent and the error %q",
+				x.gpu, agent.asked, resp, err, x.asked, x.fails)
 		}
 		if err != nil && fault.From(err).Error() != x.fails {
-			t.Errorf("%s: %v, want %s", x.gpu, fault.From(err), x.fails)
+			t.Errorf("DivideGPU(%s) returned the error %q, want %q", x.gpu, fault.From(err), x.fails)
 		}
 	}
 	for device, want := range map[string]string{"": "repair ", "1": "repair " + n.Devices[1].Id, "m-1": "repair m-1"} {
 		if resp, err := c.RepairNode(ctx, &pb.RepairNodeRequest{NodeId: "n-a", DeviceId: device}); err != nil || agent.asked != want || len(resp.Cleared) != 1 {
-			t.Errorf("%q: asked %q, %v", device, agent.asked, err)
+			t.Errorf("RepairNode(%q) sent %q to the agent and returned %v, %v; want %q sent and 1 cleared fault",
+				device, agent.asked, resp, err, want)
 		}
 	}
 	if _, err := c.RepairNode(ctx, &pb.RepairNodeRequest{NodeId: "n-a", DeviceId: "7"}); err == nil || !strings.Contains(fault.From(err).Error(), "several devices of node gpu-1 have the index 7") {
-		t.Errorf("%v", err)
+		t.Errorf("RepairNode() with an ambiguous index returned %v, want an error that several devices have the index 7", err)
 	}
 	nodes, err := c.ListNodes(ctx, &pb.ListNodesRequest{Detail: true})
 	if err != nil || nodes.Nodes[0].Sample.GetTimeMs() != 7 {
-		t.Errorf("%v, %v", nodes, err)
+		t.Errorf("ListNodes(Detail) = %v, %v; want a first node with a sample from time 7", nodes, err)
 	}
 	agent.stop()
 	if _, err := c.RepairNode(ctx, &pb.RepairNodeRequest{NodeId: "n-a"}); err == nil || !strings.Contains(fault.From(err).Error(), "node gpu-1 ("+agent.addr+") did not respond") {
-		t.Errorf("%v", err)
+		t.Errorf("RepairNode() with an unreachable agent returned %v, want an error that gpu-1 did not respond", err)
 	}
 }

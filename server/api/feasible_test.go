@@ -53,9 +53,9 @@ func TestSubmitDistinguishesGPUsFromTPUsAndMIGSlices(t *testing.T) {
 			_, err := api.SubmitJob(testContext(t), &pb.SubmitJobRequest{Spec: spec})
 			switch {
 			case err == nil && c.words != "":
-				t.Errorf("accepted, want %q", c.words)
+				t.Errorf("SubmitJob() succeeded, want the error %q", c.words)
 			case err != nil && fault.From(err).Error() != c.words:
-				t.Errorf("got  %q\nwant %q", fault.From(err).Error(), c.words)
+				t.Errorf("SubmitJob() returned the error\n%q, want\n%q", fault.From(err).Error(), c.words)
 			}
 		})
 	}

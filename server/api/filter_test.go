@@ -18,7 +18,7 @@ func TestListJobsFiltersLiveAndArchivedJobs(t *testing.T) {
 		spec.Queue = queue
 		res := r.apply(&pb.Command{Op: &pb.Command_SubmitJob{SubmitJob: &pb.SubmitJob{Spec: spec, User: user}}})
 		if res[0].Fault != nil {
-			t.Fatal(res[0].Fault)
+			t.Fatalf("submitting a job failed: %v", res[0].Fault)
 		}
 		return res[0].JobId
 	}
@@ -41,14 +41,14 @@ func TestListJobsFiltersLiveAndArchivedJobs(t *testing.T) {
 	} {
 		page, err := api.ListJobs(testContext(t), c.req)
 		if err != nil {
-			t.Fatalf("%s: %v", c.what, err)
+			t.Fatalf("ListJobs(%s) failed: %v", c.what, err)
 		}
 		var got []string
 		for _, v := range page.Jobs {
 			got = append(got, v.Job.Id)
 		}
 		if !slices.Equal(got, c.want) || page.More {
-			t.Errorf("jobs %s: %q, more %v, want %q", c.what, got, page.More, c.want)
+			t.Errorf("ListJobs(%s) = %q with More = %v, want %q and no more pages", c.what, got, page.More, c.want)
 		}
 	}
 }

@@ -33,11 +33,11 @@ func TestJobThatCallerMayNotViewLooksNonexistent(t *testing.T) {
 			requested++
 			got, want := callWith(t, conn, full, m, seen), callWith(t, conn, full, m, absent)
 			if got == nil || strings.ReplaceAll(got.Error(), foreign, none) != want.Error() {
-				t.Errorf("%s by %s: %v, and of a job that does not exist: %v", name, who, got, want)
+				t.Errorf("%s by %s on a hidden job returned %v, want the same error as for a missing job: %v", name, who, got, want)
 			}
 		})
 		if requested < 8 {
-			t.Errorf("only %d methods were asked", requested)
+			t.Errorf("the test called %d RPCs that take a job, want at least 8", requested)
 		}
 	}
 	api := pb.NewClusterServiceClient(r.conn(server, roleUser, "u-member"))
@@ -47,7 +47,7 @@ func TestJobThatCallerMayNotViewLooksNonexistent(t *testing.T) {
 		_, err := api.SubmitJob(testContext(t), &pb.SubmitJobRequest{Spec: spec})
 		wantKind(t, "wait for "+job, err, pb.ErrorKind_ERROR_KIND_NOT_FOUND)
 		if f := fault.From(err).Fault; f.Message != `there is no job "`+job+`" to wait for` || f.Field != "after[0].job" || f.Hint != "submit that job first; to list the jobs, run: llmos ps --all" {
-			t.Errorf("it says %v", f)
+			t.Errorf("the error for a dependency on job %q is %v, want \"there is no job\" for after[0].job with a hint", job, f)
 		}
 	}
 	for who, all := range map[string]bool{"viewer": false, "viewer-of-all": true} {
@@ -60,7 +60,7 @@ func TestJobThatCallerMayNotViewLooksNonexistent(t *testing.T) {
 			reported = reported || strings.HasPrefix(e.Kind, "key.") || strings.HasPrefix(e.Kind, "access.")
 		}
 		if reported != all {
-			t.Errorf("%s is told of other teams' keys and people: %v", who, reported)
+			t.Errorf("%s receives key and access events: %v, want %v", who, reported, all)
 		}
 	}
 }
@@ -111,12 +111,12 @@ func TestArtifactsAndAPIKeysThatCallerMayNotViewLookNonexistent(t *testing.T) {
 	} {
 		got, want := ask("data-language"), ask("data-languagE")
 		if want == nil || got == nil || !strings.EqualFold(strings.ReplaceAll(got.Error(), keyAbout("language-of-somebody", "viewer"), "data-language"), want.Error()) {
-			t.Errorf("%s: %v, and of one that does not exist: %v", action, got, want)
+			t.Errorf("%s on a hidden object returned %v, want the same error as for a missing object: %v", action, got, want)
 		}
 	}
 	_, err := api.PublishArtifact(ctx, &pb.PublishArtifactRequest{Name: "data-language"})
 	wantKind(t, "push under a name that others have", err, pb.ErrorKind_ERROR_KIND_CONFLICT)
 	if err != nil && strings.Contains(err.Error(), "queue language") {
-		t.Errorf("it says whose it is: %v", err)
+		t.Errorf("the name conflict error is %q, want it not to reveal the queue language", err)
 	}
 }

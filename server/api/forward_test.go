@@ -34,20 +34,20 @@ func TestFollowerForwardsCallsWithCallerIdentity(t *testing.T) {
 	}
 	view, err := api.GetJob(ctx, &pb.GetJobRequest{JobId: submitted.JobId})
 	if err != nil || view.Job.User != "jane" {
-		t.Fatalf("got user %q, %v; want jane", view.GetJob().GetUser(), err)
+		t.Fatalf("GetJob() through a follower returned the user %q, %v; want jane", view.GetJob().GetUser(), err)
 	}
 	stream, err := api.WatchJob(ctx, &pb.WatchJobRequest{JobId: "x"})
 	if err != nil {
 		t.Fatal(err)
 	}
 	if v, err := stream.Recv(); err != nil || v.Job.Id != submitted.JobId {
-		t.Errorf("watch: got %v, %v", v, err)
+		t.Errorf("WatchJob() through a follower sent %v, %v; want job %s", v, err, submitted.JobId)
 	}
 	if status, err := api.GetStatus(ctx, &pb.GetStatusRequest{Local: true}); err != nil || status.ServerId != follower.id {
-		t.Errorf("the local status was answered by %s, %v", status.GetServerId(), err)
+		t.Errorf("GetStatus(Local) was served by %s (error %v), want the follower %s", status.GetServerId(), err, follower.id)
 	}
 	if status, err := api.GetStatus(ctx, &pb.GetStatusRequest{}); err != nil || status.ServerId != "s-000000000001" {
-		t.Errorf("the status was answered by %s, %v", status.GetServerId(), err)
+		t.Errorf("GetStatus() was served by %s (error %v), want the leader s-000000000001", status.GetServerId(), err)
 	}
 }
 
@@ -68,7 +68,7 @@ func TestForwardingPreservesErrorDetails(t *testing.T) {
 		r.script(func(context.Context, func() []*pb.Result) ([]*pb.Result, error) { return nil, want })
 		_, err := api.SubmitJob(testContext(t), &pb.SubmitJobRequest{Spec: simpleSpec("x", 1)})
 		if got := fault.From(err); got == nil || !proto.Equal(got.Fault, want.Fault) {
-			t.Errorf("%v: got %v", kind, err)
+			t.Errorf("the forwarded %v error is %v, want %v", kind, err, want)
 		}
 	}
 	r.script(func(context.Context, func() []*pb.Result) ([]*pb.Result, error) {
@@ -89,7 +89,7 @@ func TestRequestForwardingBetweenServersDoesNotLoop(t *testing.T) {
 	_, err = pb.NewClusterServiceClient(r.conn(b, roleServer, a.id)).ListNodes(ctx, &pb.ListNodesRequest{})
 	wantKind(t, "a forwarded call at a server that does not lead", err, pb.ErrorKind_ERROR_KIND_NOT_LEADER)
 	if got := fault.From(err).Fault.LeaderAddr; got != a.addr {
-		t.Errorf("leader address %q, want %q", got, a.addr)
+		t.Errorf("the error has the leader address %q, want %q", got, a.addr)
 	}
 }
 
@@ -103,7 +103,7 @@ func TestCallWaitsForLeaderElection(t *testing.T) {
 	_, err := api.ListNodes(testContext(t), &pb.ListNodesRequest{})
 	wantKind(t, "nobody leads", err, pb.ErrorKind_ERROR_KIND_UNAVAILABLE)
 	if fault.From(err).Fault.Hint == "" {
-		t.Error("the fault has no hint")
+		t.Error("the error for a cluster without a leader has no hint, want one")
 	}
 	answered := make(chan error, 1)
 	go func() {
@@ -112,10 +112,10 @@ func TestCallWaitsForLeaderElection(t *testing.T) {
 	}()
 	r.setLeader(leader.id)
 	if err := <-answered; err != nil {
-		t.Errorf("a submit that waited: %v", err)
+		t.Errorf("SubmitJob() returned %v after waiting for the election, want success", err)
 	}
 	if _, err := api.ListNodes(testContext(t), &pb.ListNodesRequest{Stale: true}); err != nil {
-		t.Errorf("a stale read: %v", err)
+		t.Errorf("ListNodes(Stale) without a leader returned %v, want success", err)
 	}
 }
 
@@ -163,12 +163,12 @@ func TestRetriedSubmitCreatesOneJob(t *testing.T) {
 			t.Fatal(err)
 		}
 		if want := i%2 == 0; resp.RepeatedRequest != want {
-			t.Errorf("submit %d: repeated %v, want %v", i, resp.RepeatedRequest, want)
+			t.Errorf("submission %d returned RepeatedRequest = %v, want %v", i, resp.RepeatedRequest, want)
 		}
 	}
 	list, err := c.ListJobs(testContext(t), &pb.ListJobsRequest{All: true})
 	if err != nil || len(list.Jobs) != 8 {
-		t.Errorf("%d jobs, %v; want 8", len(list.GetJobs()), err)
+		t.Errorf("ListJobs() returned %d jobs, %v; want 8", len(list.GetJobs()), err)
 	}
 }
 
@@ -202,6 +202,6 @@ func TestForwardedCallsDoNotWaitForDeposedLeader(t *testing.T) {
 	r.setLeader(next.id)
 	wantKind(t, "a write", <-wrote, pb.ErrorKind_ERROR_KIND_UNKNOWN)
 	if err := <-read; err != nil {
-		t.Errorf("a read: %v", err)
+		t.Errorf("a read that was forwarded to the deposed leader returned %v, want success", err)
 	}
 }

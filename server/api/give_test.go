@@ -17,16 +17,16 @@ func TestTransferringJobGivesNewOwnerPermissions(t *testing.T) {
 	owner, next := r.conn(server, roleUser, "u-member"), r.conn(server, roleUser, "u-member-of-all")
 	_, err := pb.NewAccessServiceClient(owner).GiveJob(testContext(t), &pb.GiveJobRequest{JobId: "train", Person: "viewer"})
 	if wantKind(t, "give to a viewer", err, pb.ErrorKind_ERROR_KIND_CONFLICT); !strings.Contains(err.Error(), `no user named "viewer" has the role member in queue vision`) {
-		t.Errorf("it says %v", err)
+		t.Errorf("GiveJob() to a viewer returned %v, want an error that the user lacks the role member", err)
 	}
 	given, err := pb.NewAccessServiceClient(owner).GiveJob(testContext(t), &pb.GiveJobRequest{JobId: "train", Person: "member-of-all"})
 	if err != nil || given.JobId != "train-1" || given.Name != "member-of-all" || given.Index == 0 {
-		t.Fatalf("given: %v, %v", given, err)
+		t.Fatalf("GiveJob() = %v, %v; want train-1 given to member-of-all at a nonzero index", given, err)
 	}
 	_, err = pb.NewClusterServiceClient(owner).StopJob(testContext(t), &pb.StopJobRequest{JobId: "train"})
 	wantKind(t, "a stop by the old owner", err, pb.ErrorKind_ERROR_KIND_DENIED)
 	if _, err = pb.NewClusterServiceClient(next).StopJob(testContext(t), &pb.StopJobRequest{JobId: "train"}); err != nil {
-		t.Errorf("a stop by the new owner: %v", err)
+		t.Errorf("StopJob() by the new owner returned %v, want success", err)
 	}
 }
 

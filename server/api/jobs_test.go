@@ -30,7 +30,7 @@ func TestSubmitRejectsJobThatCanNeverRun(t *testing.T) {
 		return s
 	}
 	if _, err := api.SubmitJob(testContext(t), &pb.SubmitJobRequest{Spec: ask("early", 16)}); err != nil {
-		t.Errorf("with no node registered nothing is impossible: %v", err)
+		t.Errorf("SubmitJob() in a cluster without nodes returned %v, want success", err)
 	}
 	r.node("n-000000000001", "a", "127.0.0.1:1", 8)
 	r.node("n-000000000002", "b", "127.0.0.1:2", 8)
@@ -60,13 +60,13 @@ func TestSubmitRejectsJobThatCanNeverRun(t *testing.T) {
 		_, err := api.SubmitJob(testContext(t), c.req)
 		wantKind(t, c.name, err, c.kind)
 		if err != nil && !strings.Contains(fault.From(err).Error(), c.words) {
-			t.Errorf("%s: %q does not say %q", c.name, fault.From(err).Error(), c.words)
+			t.Errorf("%s: SubmitJob() returned the error %q, want it to contain %q", c.name, fault.From(err).Error(), c.words)
 		}
 	}
 	_, err := api.SubmitJob(testContext(t), &pb.SubmitJobRequest{Spec: ask("x", 16)})
 	wantKind(t, "16 GPUs without a request ID", err, kindNoCapacity)
 	if n := len(slices.Collect(r.f.State().Jobs())); n != 1 {
-		t.Errorf("%d jobs in the state, want the one that was accepted", n)
+		t.Errorf("the state has %d jobs, want only the 1 accepted job", n)
 	}
 }
 
@@ -78,7 +78,7 @@ func TestSubmitGeneratesMissingRequestID(t *testing.T) {
 		t.Fatal(err)
 	}
 	if key := r.f.State().Job(resp.JobId).RequestId; !strings.HasPrefix(key, "made-") {
-		t.Errorf("request ID %q", key)
+		t.Errorf("the generated request ID is %q, want the prefix made-", key)
 	}
 }
 
@@ -104,7 +104,7 @@ func TestJobListPaginationStaysCorrectWhileJobsFinish(t *testing.T) {
 		for _, v := range page.Jobs {
 			got = append(got, v.Job.Id)
 			if len(v.Events) > 0 {
-				t.Error("a list shows events")
+				t.Errorf("ListJobs() returned the events %v for job %s, want none", v.Events, v.Job.Id)
 			}
 		}
 		if !page.More {
@@ -114,11 +114,11 @@ func TestJobListPaginationStaysCorrectWhileJobsFinish(t *testing.T) {
 		stop(after) // The next page starts after a job that is no longer listed.
 	}
 	if !slices.Equal(got, want) {
-		t.Errorf("got %q, want %q", got, want)
+		t.Errorf("the pages of ListJobs() contain %q, want %q", got, want)
 	}
 	all, err := api.ListJobs(testContext(t), &pb.ListJobsRequest{All: true, Stale: true})
 	if err != nil || len(all.Jobs) != 7 || all.More {
-		t.Errorf("all: %d jobs, more %v, %v", len(all.GetJobs()), all.GetMore(), err)
+		t.Errorf("ListJobs(All) returned %d jobs, More = %v, error %v; want 7 jobs on one page", len(all.GetJobs()), all.GetMore(), err)
 	}
 	_, err = api.ListJobs(testContext(t), &pb.ListJobsRequest{Limit: -1})
 	wantKind(t, "a negative limit", err, kindInvalid)
@@ -135,7 +135,7 @@ func TestStopJobAcceptsNameOrIDAndIsIdempotent(t *testing.T) {
 	for _, name := range []string{"x", id} {
 		resp, err := api.StopJob(testContext(t), &pb.StopJobRequest{JobId: name, Reason: "enough"})
 		if err != nil || resp.JobId != id {
-			t.Errorf("stop %s: %v, %v", name, resp, err)
+			t.Errorf("StopJob(%s) = %v, %v; want the job ID %s", name, resp, err, id)
 		}
 	}
 	_, err := api.StopJob(testContext(t), &pb.StopJobRequest{JobId: "y"})
@@ -159,10 +159,10 @@ func TestExplainDescribesEachJobState(t *testing.T) {
 			t.Fatal(err)
 		}
 		if x.JobId != id || x.State != s || !strings.Contains(x.Reason, reason) || len(x.Events) == 0 {
-			t.Errorf("%s: got %v, want state %v and %q", stage, x, s, reason)
+			t.Errorf("%s: ExplainJob() = %v, want state %v, the reason %q and events", stage, x, s, reason)
 		}
 		if detail != "" && !strings.Contains(strings.Join(x.Details, "\n"), detail) {
-			t.Errorf("%s: details %q, want %q", stage, x.Details, detail)
+			t.Errorf("%s: ExplainJob() returned the details %q, want them to contain %q", stage, x.Details, detail)
 		}
 	}
 	explain("at once", pb.JobState_JOB_STATE_PENDING, "has not evaluated the job", "")
@@ -194,7 +194,7 @@ func TestNodeListAndClusterStatusReportResourceCounts(t *testing.T) {
 	r.place(id, node)
 	nodes, err := api.ListNodes(testContext(t), &pb.ListNodesRequest{})
 	if err != nil || len(nodes.Nodes) != 2 || nodes.Nodes[0].Tasks+nodes.Nodes[1].Tasks != 1 || nodes.Nodes[0].Account == nil {
-		t.Errorf("nodes: %v, %v", nodes, err)
+		t.Errorf("ListNodes() = %v, %v; want 2 nodes with resource accounts and 1 task in total", nodes, err)
 	}
 	s, err := api.GetStatus(testContext(t), &pb.GetStatusRequest{})
 	if err != nil {
@@ -203,10 +203,10 @@ func TestNodeListAndClusterStatusReportResourceCounts(t *testing.T) {
 	got := fmt.Sprintf("%s %d/%d nodes %d/%d devices %d pending %d running fault %q", s.Name, s.NodesReady, s.NodesTotal,
 		s.DevicesFree, s.DevicesTotal, s.JobsPending, s.JobsRunning, s.InvariantFault)
 	if want := `test 2/2 nodes 3/3 devices 1 pending 1 running fault ""`; got != want {
-		t.Errorf("got %s, want %s", got, want)
+		t.Errorf("GetStatus() summary = %s, want %s", got, want)
 	}
 	if hash := r.f.State().Hash(); string(s.StateHash) != string(hash[:]) || s.StateIndex != r.f.State().Index() {
-		t.Error("the state's hash or index is wrong")
+		t.Errorf("GetStatus() returned state hash %x at index %d, want %x at %d", s.StateHash, s.StateIndex, hash, r.f.State().Index())
 	}
 	_, err = api.RemoveNode(testContext(t), &pb.RemoveNodeRequest{NodeId: "b"})
 	wantKind(t, "a node that is connected", err, pb.ErrorKind_ERROR_KIND_CONFLICT)
@@ -217,7 +217,7 @@ func TestNodeListAndClusterStatusReportResourceCounts(t *testing.T) {
 	_, err = api.RemoveNode(testContext(t), &pb.RemoveNodeRequest{NodeId: "b"})
 	wantKind(t, "a node that is gone", err, kindNotFound)
 	if _, err = api.RemoveNode(testContext(t), &pb.RemoveNodeRequest{NodeId: node}); err == nil {
-		t.Error("a node with a live task was removed")
+		t.Error("RemoveNode() succeeded for a node with a running task, want an error")
 	}
 }
 
@@ -262,10 +262,10 @@ func TestSubmitJobsValidatesBatchAndKeepsOrder(t *testing.T) {
 			got = []string{fault.From(err).Error()}
 		}
 		if words := strings.Join(got, " "); !strings.HasPrefix(words, c.want) {
-			t.Errorf("%q, want %q", words, c.want)
+			t.Errorf("SubmitJobs() results = %q, want the prefix %q", words, c.want)
 		}
 	}
 	if r.f.State().RequestRecord("d") != nil {
-		t.Error("one of a request that is wrong was submitted")
+		t.Error("SubmitJobs() submitted job d of an invalid batch, want no job submitted")
 	}
 }

@@ -26,7 +26,7 @@ func TestClusterJoinAcceptsOnlyValidTokens(t *testing.T) {
 			t.Fatal(err)
 		}
 		if ttl := time.Until(time.UnixMilli(made.ExpiresMs)); ttl < 50*time.Minute || ttl > 70*time.Minute {
-			t.Errorf("a token without a life lives for %v", ttl)
+			t.Errorf("a join token with the default TTL is valid for %v, want about 1h", ttl)
 		}
 		tok, err := transport.ParseToken(made.Token)
 		if err != nil {
@@ -44,24 +44,24 @@ func TestClusterJoinAcceptsOnlyValidTokens(t *testing.T) {
 		t.Fatal(err)
 	}
 	if id := first.Credentials.Identity(); id.Role != roleAgent || id.MemberID != "n-000000000001" || len(first.CAKeyDER) > 0 {
-		t.Errorf("an agent joined as %v, with %d bytes of the authority's key", id, len(first.CAKeyDER))
+		t.Errorf("the agent joined as %v with %d bytes of the CA key, want agent n-000000000001 without the key", id, len(first.CAKeyDER))
 	}
 	again, err := join(agentToken, roleAgent, "n-000000000001")
 	if err != nil || again == nil {
-		t.Errorf("the same agent with the same token: %v", err)
+		t.Errorf("repeating the agent's join with the same token returned %v, want credentials", err)
 	}
 	for _, unreachable := range []time.Duration{2 * joinRetryWindow, -2 * joinRetryWindow} { // The negative offset simulates a token that was used while the clock was ahead.
 		r.forward(unreachable)
 		if _, err := join(agentToken, roleAgent, "n-000000000001"); err == nil {
-			t.Errorf("the same agent was admitted again %s later with the token it had used", unreachable)
+			t.Errorf("the agent joined again with its used token %s later, want an error", unreachable)
 		}
 	}
 	r.forward(0)
 	if j, err := join(token(roleServer), roleServer, "s-000000000003"); err != nil || len(j.CAKeyDER) == 0 || len(j.TaskSecret) == 0 {
-		t.Errorf("a server: %v", err)
+		t.Errorf("joining as a server returned the error %v, want a response with the CA key and the task secret", err)
 	}
 	if _, err := join(token(roleUser), roleUser, "joe"); err != nil {
-		t.Errorf("a person: %v", err)
+		t.Errorf("joining as a user returned %v, want success", err)
 	}
 	forged := token(roleAgent)
 	forged.Secret = bytes.Repeat([]byte{7}, len(forged.Secret))
@@ -105,10 +105,10 @@ func TestJoinTokenRequestsAreValidatedAndJoinsAreRateLimited(t *testing.T) {
 		}
 	}
 	if refused == 0 {
-		t.Error("joins are not limited")
+		t.Error("no join in the burst was rejected, want a rate limit error")
 	}
 	if _, err := api.ListNodes(testContext(t), &pb.ListNodesRequest{}); err != nil {
-		t.Errorf("other calls suffer from it: %v", err)
+		t.Errorf("ListNodes() returned %v while joins were rate limited, want success", err)
 	}
 }
 
@@ -135,7 +135,7 @@ func TestCertificateRenewalWorksWithoutLeader(t *testing.T) {
 	}
 	before := creds.Identity()
 	if err := creds.ReplaceCertificates(resp.CertificateDer); err != nil || creds.Identity() != before {
-		t.Errorf("renewed as %v: %v", creds.Identity(), err)
+		t.Errorf("ReplaceCertificates() left the identity %v (error %v), want %v", creds.Identity(), err, before)
 	}
 	_, err = pb.NewJoinServiceClient(conn).Renew(testContext(t), &pb.RenewRequest{CsrDer: []byte("junk")})
 	wantKind(t, "junk", err, kindInvalid)
@@ -195,10 +195,10 @@ func TestExpiredCertificateRenewalRequiresRegisteredNodeKey(t *testing.T) {
 	}
 	defer conn.Close()
 	if _, err := pb.NewJoinServiceClient(conn).Renew(testContext(t), &pb.RenewRequest{}); err == nil || fault.Kind(err) == kindInvalid {
-		t.Errorf("a connection with an expired certificate was admitted: %v", err)
+		t.Errorf("Renew() with an expired certificate returned %v, want the connection to be rejected", err)
 	}
 	if err := renew(known); err != nil || !known.NotAfter().After(time.Now()) {
-		t.Errorf("a node on record: %v, its certificate ends on %s", err, known.NotAfter())
+		t.Errorf("renewal for a registered node returned %v and the expiry %s, want an expiry in the future", err, known.NotAfter())
 	}
 	r.must(&pb.Command{Op: &pb.Command_SetNodeState{SetNodeState: &pb.SetNodeState{NodeId: "n-000000000001", State: pb.NodeState_NODE_STATE_SILENT}}})
 	r.must(&pb.Command{Op: &pb.Command_RemoveNode{RemoveNode: &pb.RemoveNode{NodeId: "n-000000000001"}}})

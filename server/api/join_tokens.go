@@ -6,6 +6,7 @@ import (
 
 	"llmos/fsm/access"
 	"llmos/fsm/state"
+	"llmos/fsm/stateversion"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/auth"
@@ -58,7 +59,7 @@ func (s *clusterService) CreateJoinToken(ctx context.Context, req *pb.CreateJoin
 	}
 	record.ExpiresMs, record.Reusable, record.NodeQueues = record.CreatedMs+ttl.Milliseconds(), req.GetReusable(), req.GetNodeQueues()
 	st := s.b.LocalState()
-	if st.Cluster().GetStateVersion() >= access.VersionLimits {
+	if st.Supports(stateversion.Tenants) {
 		record.Creator = requestingUserID(ctx)
 	}
 	_, err = s.proposeCommand(ctx, &pb.Command{Op: &pb.Command_CreateToken{CreateToken: &pb.CreateToken{Token: record}}})

@@ -50,7 +50,7 @@ func TestEphemeralNodeViewExplainsWhyNodeIsKept(t *testing.T) {
 		t.Fatal(err)
 	}
 	if k := listed.Credentials[0]; k.Id != token.ID || !proto.Equal(k.Reusable, presets) || time.Duration(k.ExpiresMs-k.IssuedMs)*time.Millisecond <= maxJoinTokenTTL {
-		t.Errorf("the used token is listed as %v", k)
+		t.Errorf("the used token is listed as %v, want ID %s, its presets and a TTL above maxJoinTokenTTL", k, token.ID)
 	}
 
 	r.storeWeights(nodeA)
@@ -61,7 +61,7 @@ func TestEphemeralNodeViewExplainsWhyNodeIsKept(t *testing.T) {
 			t.Fatal(err)
 		}
 		if v := nodes.Nodes[0]; v.KeptReason != want || !v.Ephemeral || v.JoinTokenId != token.ID || v.RemoveAfterMs != v.Node.StateSinceMs+time.Hour.Milliseconds() {
-			t.Errorf("got %v, want the reason %q", v, want)
+			t.Errorf("ListNodes() returned %v, want an ephemeral node with its token, removal after 1h and KeptReason %q", v, want)
 		}
 		r.storeWeights(nodeB)
 	}
@@ -69,7 +69,8 @@ func TestEphemeralNodeViewExplainsWhyNodeIsKept(t *testing.T) {
 
 func TestCertificateOfRemovedNodeExpiresBeforeItsEnrollment(t *testing.T) {
 	if access.EnrollmentRetentionMS <= transport.NodeCertificateLifetime.Milliseconds() {
-		t.Error("an enrollment is deleted while the node's certificate is valid")
+		t.Errorf("EnrollmentRetentionMS = %d, want more than the node certificate lifetime %v",
+			access.EnrollmentRetentionMS, transport.NodeCertificateLifetime)
 	}
 	r, ctx := newRig(t), testContext(t)
 	server := r.server("s-000000000001")
@@ -94,7 +95,7 @@ func TestCertificateOfRemovedNodeExpiresBeforeItsEnrollment(t *testing.T) {
 	wantKind(t, "renewal for an unregistered node", err, pb.ErrorKind_ERROR_KIND_DENIED)
 	r.must(&pb.Command{Op: &pb.Command_RegisterNode{RegisterNode: &pb.RegisterNode{Node: &pb.Node{Id: nodeA, Name: "a", KeySha256: r.f.State().Enrollment(nodeA).GetKeySha256()}}}})
 	if _, err = joins.Renew(ctx, &pb.RenewRequest{CsrDer: csr}); err != nil {
-		t.Errorf("renewal for a registered node: %v", err)
+		t.Errorf("Renew() for a registered node returned %v, want success", err)
 	}
 }
 
@@ -117,7 +118,7 @@ func TestFindServersRequiresProofForCallingAgent(t *testing.T) {
 	joins := pb.NewJoinServiceClient(r.conn(follower, roleAgent, nodeA))
 	check := func(name string, req *pb.FindServersRequest, want bool) {
 		if resp, err := joins.FindServers(ctx, req); err != nil || (len(resp.ServerAddrs) > 0) != want {
-			t.Errorf("%s: got %v, %v; want addresses: %v", name, resp, err, want)
+			t.Errorf("%s: FindServers() = %v, %v; want addresses: %v", name, resp, err, want)
 		}
 	}
 	valid := proofOf(roleAgent, nodeA)

@@ -22,7 +22,7 @@ func TestSubmitWarnsAboutNodesThatCannotEnforceResourceLimit(t *testing.T) {
 	}
 	for i, r := range f.Apply(1, &pb.Entry{Commands: commands}) {
 		if r.Fault != nil {
-			t.Fatalf("command %d: %v", i, r.Fault)
+			t.Fatalf("applying command %d failed: %v", i, r.Fault)
 		}
 	}
 	for _, c := range []struct {
@@ -43,7 +43,7 @@ func TestSubmitWarnsAboutNodesThatCannotEnforceResourceLimit(t *testing.T) {
 		}
 		got := unenforcedLimitWarnings(f.State(), spec)
 		if len(got) != len(c.want) || len(got) == 1 && !strings.HasPrefix(got[0], c.want[0]) {
-			t.Errorf("%s: %q, want %q", c.what, got, c.want)
+			t.Errorf("%s: unenforcedLimitWarnings() = %q, want %q", c.what, got, c.want)
 		}
 	}
 }

@@ -25,7 +25,7 @@ func TestListPeopleResolvesUserIDsToNames(t *testing.T) {
 	} {
 		resp, err := lookUp(ids...)
 		if err != nil || !maps.Equal(resp.Names, want) || len(resp.People) != 0 {
-			t.Errorf("%s: got %v, %v; want the names %v and no people", name, resp, err, want)
+			t.Errorf("%s: ListPeople() = %v, %v; want the names %v and no user records", name, resp, err, want)
 		}
 	}
 	_, err := lookUp(slices.Repeat([]string{bea}, limits.NameLookups+1)...)

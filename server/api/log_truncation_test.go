@@ -20,10 +20,11 @@ func TestTruncatedLogReportsMissingBytes(t *testing.T) {
 		chunk := &pb.LogChunk{Rank: 3, Offset: 100, Data: []byte(c.kept)}
 		note := truncationNotice(chunk, c.asked)
 		if string(chunk.Data) != c.shown || !strings.HasPrefix(note.Note, c.missing) || note.Offset != c.asked {
-			t.Errorf("%s: %q behind %q at %d", c.name, chunk.Data, note.Note, note.Offset)
+			t.Errorf("%s: truncationNotice() left the data %q and the note %q at offset %d, want %q and %q at %d",
+				c.name, chunk.Data, note.Note, note.Offset, c.shown, c.missing, c.asked)
 		}
 		if end := chunk.Offset + int64(len(chunk.Data)); end != 100+int64(len(c.kept)) {
-			t.Errorf("%s: the next chunk is expected at %d", c.name, end)
+			t.Errorf("%s: the chunk ends at offset %d, want %d", c.name, end, 100+len(c.kept))
 		}
 	}
 }

@@ -26,7 +26,7 @@ func TestLoginReportsUnreachableOIDCProvider(t *testing.T) {
 	cluster := pb.NewLoginServiceClient(r.conn(server, roleNone, ""))
 	where, err := cluster.GetProvider(testContext(t), &pb.GetProviderRequest{})
 	if err != nil || where.Issuer != p.URL {
-		t.Fatalf("people are sent to %v, %v", where, err)
+		t.Fatalf("GetProvider() = %v, %v; want the issuer %s", where, err, p.URL)
 	}
 	key, err := transport.GenerateKey()
 	if err != nil {
@@ -42,18 +42,18 @@ func TestLoginReportsUnreachableOIDCProvider(t *testing.T) {
 	}
 	resp, err := cluster.Login(testContext(t), &pb.LoginRequest{IdToken: token, CsrDer: csr})
 	if err != nil || resp.Name != "carol" || len(resp.Roles) != 1 {
-		t.Fatalf("logged in as %v, %v", resp, err)
+		t.Fatalf("Login() = %v, %v; want carol with 1 role", resp, err)
 	}
 	if _, err := cluster.Login(testContext(t), &pb.LoginRequest{IdToken: token, CsrDer: []byte("junk")}); err == nil || !strings.Contains(err.Error(), "invalid certificate signing request") {
-		t.Errorf("without a request: %v", err)
+		t.Errorf("Login() with an invalid CSR returned %v, want \"invalid certificate signing request\"", err)
 	}
 	p.Close()
 	index := server.LocalState().Index()
 	want := "server s-000000000001 cannot verify your login with the identity provider: cannot reach the identity provider at " + p.URL
 	if _, err := cluster.Login(testContext(t), &pb.LoginRequest{IdToken: token, CsrDer: csr}); err == nil || !strings.Contains(err.Error(), want) {
-		t.Errorf("said %v, want %s", err, want)
+		t.Errorf("Login() returned %v, want an error that contains %q", err, want)
 	}
 	if now := server.LocalState().Index(); now != index {
-		t.Errorf("a refused login has written entry %d", now)
+		t.Errorf("the state index after a rejected login is %d, want it to stay %d", now, index)
 	}
 }

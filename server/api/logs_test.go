@@ -68,10 +68,10 @@ func (tr *transcript) await(t *testing.T, ctx context.Context, task, want string
 			got = tr.text[task]
 			tr.mu.Unlock()
 			if got != want {
-				t.Fatalf("%s: the reading ended with %v at %q, want %q", task, err, got, want)
+				t.Fatalf("ReadLogs(%s) ended with error %v after the output %q, want %q", task, err, got, want)
 			}
 		case <-ctx.Done():
-			t.Fatalf("%s: stays at %q, want %q", task, got, want)
+			t.Fatalf("timed out reading the log of %s: got %q, want %q", task, got, want)
 		}
 	}
 }
@@ -97,11 +97,11 @@ func TestReadLogsReturnsRanksInOrder(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got := fmt.Sprint(tr.order, tr.text); got != fmt.Sprintf("[%s %[2]s] map[%[1]s:zero\n %[2]s:one\n]", taskID(id, 1, 0), taskID(id, 1, 1)) {
-		t.Errorf("got %s", got)
+		t.Errorf("ReadLogs() returned the task order and output %s, want rank 0 with \"zero\", then rank 1 with \"one\"", got)
 	}
 	one := r.read(c, &pb.ReadLogsRequest{JobId: id, Rank: 1, Offset: 2})
 	if err := <-one.done; err != nil || one.text[taskID(id, 1, 1)] != "e\n" {
-		t.Errorf("got %q, %v", one.text, err)
+		t.Errorf("ReadLogs() for rank 1 = %q, %v; want \"e\n\"", one.text, err)
 	}
 }
 
@@ -115,7 +115,7 @@ func TestReadLogsReportsTruncationUnlessOnlyTailIsRequested(t *testing.T) {
 	for tail, want := range map[int64]string{0: "[6 earlier bytes of output from rank 0 are no longer stored; to store more, increase log_max in the job file] last\n", 9: "[] rst\nlast\n"} {
 		tr := r.read(c, &pb.ReadLogsRequest{JobId: id, Rank: 0, TailLines: tail})
 		if err := <-tr.done; err != nil || fmt.Sprint(tr.notes)+" "+tr.text[task] != want {
-			t.Errorf("tail %d: %q, %v, %v", tail, tr.text, tr.notes, err)
+			t.Errorf("ReadLogs(tail %d) returned the output %q, notes %v and error %v; want %q", tail, tr.text, tr.notes, err, want)
 		}
 	}
 }
@@ -136,12 +136,12 @@ func TestReadLogsMergesRanksByTimestamp(t *testing.T) {
 			return nil
 		})
 		if text := strings.Join(got, ""); err != nil || text != "1 zero\n2 one\n3 one\n4 zero\n5 zero\n6 one\n" {
-			t.Errorf("follow %v: %q, %v", follow, text, err)
+			t.Errorf("ReadLogs(follow %v) = %q, %v; want lines 1 to 6 in timestamp order", follow, text, err)
 		}
 	}
 	tr := r.read(c, &pb.ReadLogsRequest{JobId: id, Rank: allRanks, Epoch: 1, Offsets: []int64{14, 6}})
 	if err := <-tr.done; err != nil || tr.text[taskID(id, 1, 0)] != "5 zero\n" || tr.text[taskID(id, 1, 1)] != "3 one\n6 one\n" {
-		t.Errorf("from offsets: %q, %v", tr.text, err)
+		t.Errorf("ReadLogs() from offsets = %q, %v; want line 5 from rank 0 and lines 3 and 6 from rank 1", tr.text, err)
 	}
 }
 
@@ -160,7 +160,7 @@ func TestReadLogsUsesLogReplicasWhenNodeIsLost(t *testing.T) {
 	r.reportAll(id, testNode, taskRunning)
 	task := taskID(id, 1, 0)
 	if kept := r.f.State().Task(task).LogKeepers; len(kept) != 2 {
-		t.Fatalf("the log is kept by %v", kept)
+		t.Fatalf("the task's log replicas are on %v, want 2 nodes", kept)
 	}
 	hosts[testNode].write(task, "one\n")
 	c := r.client("jane", follower, leader)
@@ -174,10 +174,10 @@ func TestReadLogsUsesLogReplicasWhenNodeIsLost(t *testing.T) {
 	r.setLeader("")
 	last := r.read(c, &pb.ReadLogsRequest{JobId: id, Rank: 0, Offset: 4})
 	if err := <-last.done; err != nil || last.text[task] != "two\nthree\n" {
-		t.Errorf("without a leader: %q, %v", last.text, err)
+		t.Errorf("ReadLogs() without a leader = %q, %v; want \"two\nthree\n\"", last.text, err)
 	}
 	if len(last.notes) != 1 || !strings.Contains(last.notes[0], "rank 0 was read from a replica") {
-		t.Errorf("it says %q", last.notes)
+		t.Errorf("ReadLogs() returned the notes %q, want one note that rank 0 was read from a replica", last.notes)
 	}
 }
 
@@ -226,7 +226,7 @@ func TestFollowLogsSurvivesFailoverAndJobRestart(t *testing.T) {
 		t.Error(err)
 	}
 	if got := tr.text[first]; got != "step 1\nstep 2\nstep 3\nstep 4\n" {
-		t.Errorf("rank 0 of attempt 1 in all: %q", got)
+		t.Errorf("the log of rank 0 in attempt 1 is %q, want steps 1 to 4 once each", got)
 	}
 }
 
@@ -255,10 +255,10 @@ func TestReadLogsReportsMissingLogsOfRanksOnDeadNode(t *testing.T) {
 		err := <-tr.done
 		wantKind(t, "a dead node", err, kindNotFound)
 		if words := fault.From(err).Error(); !strings.Contains(words, "rank 0") || !strings.Contains(words, "node b") || !strings.Contains(words, "is unreachable") {
-			t.Errorf("follow %v: the fault says %q", follow, words)
+			t.Errorf("ReadLogs(follow %v) returned the error %q, want it to name rank 0 and the unreachable node b", follow, words)
 		}
 		if tr.text[taskID(two, 1, 1)] != "alive\n" {
-			t.Errorf("follow %v: the other rank gave %q", follow, tr.text)
+			t.Errorf("ReadLogs(follow %v) = %q, want \"alive\n\" from rank 1", follow, tr.text)
 		}
 		_ = id
 	}
@@ -290,7 +290,7 @@ func TestReadLogsSucceedsForTaskThatNeverRan(t *testing.T) {
 			r.report(id, testNode, 0, taskSucceeded, 0)
 		}
 		if err := <-r.read(c, &pb.ReadLogsRequest{JobId: id, Rank: allRanks, Follow: follow}).done; err != nil {
-			t.Errorf("follow %v: %v", follow, err)
+			t.Errorf("ReadLogs(follow %v) for a task that never ran returned %v, want success", follow, err)
 		}
 	}
 }
@@ -333,7 +333,8 @@ func TestReadLogsWarnsOfIncompleteLogAfterPowerLoss(t *testing.T) {
 			want = ""
 		}
 		if err := <-tr.done; err != nil || tr.text[task] != replica.text || strings.Join(tr.notes, ";") != want {
-			t.Errorf("got %q with the notes %q (%v)", tr.text, tr.notes, err)
+			t.Errorf("ReadLogs() returned the output %q, notes %q and error %v; want %q and the notes %q",
+				tr.text, tr.notes, err, replica.text, want)
 		}
 	}
 }

@@ -119,7 +119,7 @@ func TestEveryRPCEnforcesPermissionMatrix(t *testing.T) {
 		}
 		right, ok := rights[name]
 		if !ok {
-			t.Errorf("%s has no row in the matrix: say who may call it", name)
+			t.Errorf("RPC %s has no entry in requiredRights; add the role and scope that it requires", name)
 			return
 		}
 		for _, c := range callers {
@@ -132,11 +132,12 @@ func TestEveryRPCEnforcesPermissionMatrix(t *testing.T) {
 					err := callWith(t, conns[c.name], full, m, req)
 					absent := notThere(err, queue+"-of-"+owner, "data-"+queue, keyAbout(queue+"-of-"+owner, c.name)) // A hidden object is reported as not found.
 					if canSee := c.may([2]string{"viewer", "queue"}, queue, false); absent && canSee {
-						t.Errorf("%s by %s: %v", name, c.name, err)
+						t.Errorf("%s by %s returned %v, want the object to be visible to that user", name, c.name, err)
 					}
 					refused := absent || fault.Kind(err) == pb.ErrorKind_ERROR_KIND_DENIED
 					if want := !c.may(right, queue, owner == c.name); refused != want {
-						t.Errorf("%s by %s (%s at %q) about what %s has in %s: refused %v, want %v", name, c.name, c.role, c.queue, owner, queue, refused, want)
+						t.Errorf("%s by %s (%s in %q) on an object of %s in queue %s: denied = %v, want %v",
+							name, c.name, c.role, c.queue, owner, queue, refused, want)
 					}
 				}
 			}
@@ -227,7 +228,7 @@ func TestListRPCsOmitObjectsThatCallerMayNotView(t *testing.T) {
 	viewer := pb.NewClusterServiceClient(r.conn(server, roleUser, "u-viewer"))
 	all, err := viewer.ListJobs(ctx, &pb.ListJobsRequest{All: true})
 	if err != nil || len(all.Jobs) != 12 {
-		t.Fatalf("%v: %d jobs are seen, want the 12 of vision", err, len(all.Jobs))
+		t.Fatalf("ListJobs() as a viewer returned error %v and %d jobs, want the 12 jobs of queue vision", err, len(all.Jobs))
 	}
 	paged := 0
 	for after := ""; ; {
@@ -238,7 +239,7 @@ func TestListRPCsOmitObjectsThatCallerMayNotView(t *testing.T) {
 		for _, v := range page.Jobs {
 			paged, after = paged+1, v.Job.Id
 			if v.Job.Spec.Queue != "vision" {
-				t.Errorf("%s of %s is listed", v.Job.Id, v.Job.Spec.Queue)
+				t.Errorf("ListJobs() returned job %s of queue %s, want only jobs of queue vision", v.Job.Id, v.Job.Spec.Queue)
 			}
 		}
 		if !page.More {
@@ -246,13 +247,13 @@ func TestListRPCsOmitObjectsThatCallerMayNotView(t *testing.T) {
 		}
 	}
 	if paged != 12 {
-		t.Errorf("the pages have %d jobs, want 12", paged)
+		t.Errorf("the pages of ListJobs() contain %d jobs, want 12", paged)
 	}
 	if data, err := viewer.ListArtifacts(ctx, &pb.ListArtifactsRequest{}); err != nil || len(data.Artifacts) != 1 || data.Artifacts[0].Artifact.Name != "data-vision" {
-		t.Errorf("artifacts: %v, %v", data, err)
+		t.Errorf("ListArtifacts() as a viewer = %v, %v; want only data-vision", data, err)
 	}
 	operator := pb.NewClusterServiceClient(r.conn(server, roleUser, "u-operator"))
 	if keys, err := operator.ListAccessKeys(ctx, &pb.ListAccessKeysRequest{}); err != nil || len(keys.Keys) != 23 || keys.Keys[0].Queue != "vision" {
-		t.Errorf("keys: %v, %v", keys, err)
+		t.Errorf("ListAccessKeys() as an operator = %v, %v; want the 23 keys of queue vision", keys, err)
 	}
 }

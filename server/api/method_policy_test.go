@@ -33,12 +33,12 @@ func TestEveryRPCHasAccessPolicy(t *testing.T) {
 	left := maps.Clone(methodPolicies)
 	forEachRPCMethod(func(full string, _ protoreflect.MethodDescriptor) {
 		if _, ok := methodPolicies[full]; !ok {
-			t.Errorf("%s has no rule: add it to the table in method_policy.go", full)
+			t.Errorf("RPC %s has no access policy; add it to methodPolicies in method_policy.go", full)
 		}
 		delete(left, full)
 	})
 	for full := range left {
-		t.Errorf("the rule of %s belongs to no method", full)
+		t.Errorf("methodPolicies has an entry for %s, which is not an RPC", full)
 	}
 }
 
@@ -72,7 +72,7 @@ func TestEveryRPCEnforcesCertificateRole(t *testing.T) {
 			}
 			refused := fault.Kind(callEmpty(t, conn, full, m)) == pb.ErrorKind_ERROR_KIND_DENIED
 			if want := !slices.Contains(roles, role); refused != want {
-				t.Errorf("%s as %v: refused %v, want %v", full, role, refused, want)
+				t.Errorf("calling %s with certificate role %v: denied = %v, want %v", full, role, refused, want)
 			}
 		})
 	}
@@ -158,6 +158,6 @@ func TestHandlerPanicReturnsInternalError(t *testing.T) {
 
 func TestCallerFromContextIsEmptyOutsideRPC(t *testing.T) {
 	if _, ok := CallerFromContext(context.Background()); ok {
-		t.Error("a context without a call has a caller")
+		t.Error("CallerFromContext(context.Background()) returned a caller, want none")
 	}
 }

@@ -47,7 +47,7 @@ func TestDeniedErrorRecommendsRoleInOneQueue(t *testing.T) {
 		want := fmt.Sprintf("%s is not allowed to %s: this requires the role %s %s (hint: ask %s to grant the role: llmos user role %[1]s %[3]s --queue %[6]s)",
 			test.user, test.action, test.role, test.scope, contacts, test.queue)
 		if fault.Kind(test.err) != denied || status.Convert(test.err).Message() != want {
-			t.Errorf("case %d:\ngot  %v\nwant %s", i, test.err, want)
+			t.Errorf("case %d: the permission error is\n%v, want\n%s", i, test.err, want)
 		}
 	}
 }

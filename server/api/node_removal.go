@@ -3,8 +3,8 @@ package api
 import (
 	"context"
 
-	"llmos/fsm"
 	"llmos/fsm/state"
+	"llmos/fsm/stateversion"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 )
@@ -26,7 +26,7 @@ func (s *clusterService) RemoveNode(ctx context.Context, req *pb.RemoveNodeReque
 	last := st.LastCopies(node.Id)
 	rejected := last != nil && !req.GetForce()
 	remove := &pb.Command{Op: &pb.Command_RemoveNode{RemoveNode: &pb.RemoveNode{NodeId: node.Id,
-		KeepLastCopies: !req.GetForce() && st.Cluster().GetStateVersion() >= fsm.VersionLastCopies}}}
+		KeepLastCopies: !req.GetForce() && st.Supports(stateversion.LastCopies)}}}
 	switch {
 	case req.GetRevoke() && rejected:
 		if _, err = commitAccessCommands(ctx, s.b, revocationCommands(ctx, st, node)); err == nil {

@@ -41,7 +41,7 @@ func wantContent(t *testing.T, what string, got *pb.ContentSummary, want string)
 		text = humanize.Content(got)
 	}
 	if text != want {
-		t.Errorf("%s: got %q, want %q", what, text, want)
+		t.Errorf("%s: the content summary is %q, want %q", what, text, want)
 	}
 }
 
@@ -92,10 +92,10 @@ func TestRemovingNodeWithLastCopyOfDataRequiresForce(t *testing.T) {
 	want := "the node's certificate was revoked, but node b was not removed, because no other ready node has a copy of " + both +
 		" (hint: start the agent of a node that has a copy, and wait until llmos status shows no under-replicated data; or accept the loss with llmos nodes rm b --force)"
 	if err = fault.Crossed(err, false); err == nil || err.Error() != want {
-		t.Errorf("got %v, want %s", err, want)
+		t.Errorf("RemoveNode() returned %v, want %q", err, want)
 	}
 	if st := r.f.State(); access.CheckNodeRevoked(st.AccessPolicy(), nodeB, nil) == nil || st.Node(nodeB).GetState() != pb.NodeState_NODE_STATE_SILENT {
-		t.Errorf("node b is not revoked and unreachable: %v", st.Node(nodeB))
+		t.Errorf("node b after revocation is %v, want it revoked and in state SILENT", st.Node(nodeB))
 	}
 	wantContent(t, "unavailable", health().Unavailable, both)
 	_, err = api.RemoveNode(ctx, &pb.RemoveNodeRequest{NodeId: "b"})
@@ -108,7 +108,7 @@ func TestRemovingNodeWithLastCopyOfDataRequiresForce(t *testing.T) {
 	wantContent(t, "forced removal", resp.LastCopies, both)
 	wantContent(t, "lost", health().Lost, weightsSummary)
 	if got := health().CheckpointsLost; got != 1 {
-		t.Errorf("%d checkpoints count as lost, want 1", got)
+		t.Errorf("cluster health reports CheckpointsLost = %d, want 1", got)
 	}
 }
 
@@ -124,7 +124,7 @@ func TestNodeRemovalFailsIfOtherDataCopyIsLostMeanwhile(t *testing.T) {
 	_, err := api.RemoveNode(testContext(t), &pb.RemoveNodeRequest{NodeId: "a"})
 	wantKind(t, "removal", err, pb.ErrorKind_ERROR_KIND_CONFLICT)
 	if r.f.State().Node(nodeA) == nil {
-		t.Error("the node with the last copy was removed")
+		t.Error("RemoveNode() removed the node with the last copy of an artifact, want the node kept")
 	}
 }
 
@@ -135,11 +135,11 @@ func TestReusedNodeNameNeverSelectsWrongNode(t *testing.T) {
 	r.disconnect(nodeA)
 	r.node(reinstalled, "a", "127.0.0.1:9", 1)
 	if _, err := api.DrainNode(ctx, &pb.DrainNodeRequest{NodeId: "a"}); err != nil || r.f.State().Node(reinstalled).Drain == nil {
-		t.Errorf("the ready node was not drained: %v", err)
+		t.Errorf("DrainNode(a) returned %v, want it to drain the ready node of that name", err)
 	}
 	_, err := api.RemoveNode(ctx, &pb.RemoveNodeRequest{NodeId: "a", Force: true})
 	if want := "2 nodes have the name a: n-000000000000 (ready, at 127.0.0.1:9), " + nodeA + " (silent, at 127.0.0.1:1)"; fault.From(err).Fault.Message != want {
-		t.Errorf("got %v, want %s", err, want)
+		t.Errorf("the error for an ambiguous node name is %v, want %q", err, want)
 	}
 	if _, err := api.RemoveNode(ctx, &pb.RemoveNodeRequest{NodeId: nodeA}); err != nil {
 		t.Error(err)

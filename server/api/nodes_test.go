@@ -26,25 +26,25 @@ func TestNodeAndClusterEventsAreReturnedOnRequest(t *testing.T) {
 	for _, name := range []string{"a", "n-000000000001"} {
 		resp, err := api.ListNodes(testContext(t), &pb.ListNodesRequest{Node: name})
 		if err != nil || len(resp.Nodes) != 1 {
-			t.Fatalf("%s: %v, %v", name, resp, err)
+			t.Fatalf("ListNodes(%s) = %v, %v; want 1 node", name, resp, err)
 		}
 		if got := kinds(resp.Nodes[0].Events); !slices.Equal(got, []string{"node.registered", "node.silent"}) {
-			t.Errorf("%s has the events %q", name, got)
+			t.Errorf("ListNodes(%s) returned the events %q, want node.registered and node.silent", name, got)
 		}
 	}
 	all, err := api.ListNodes(testContext(t), &pb.ListNodesRequest{})
 	if err != nil || len(all.Nodes) != 2 || len(all.Nodes[0].Events) != 0 {
-		t.Errorf("the list of all nodes is %v, %v", all, err)
+		t.Errorf("ListNodes() = %v, %v; want 2 nodes without events", all, err)
 	}
 	_, err = api.ListNodes(testContext(t), &pb.ListNodesRequest{Node: "c"})
 	const want = `there is no node "c" (hint: to list the nodes, run: llmos nodes)`
 	if err == nil || fault.From(err).Error() != want {
-		t.Errorf("got %v, want %s", err, want)
+		t.Errorf("ListNodes() for an unknown node returned %v, want %q", err, want)
 	}
 	for ask, want := range map[bool][]string{false: nil, true: {"cluster.created"}} {
 		status, err := api.GetStatus(testContext(t), &pb.GetStatusRequest{Events: ask})
 		if err != nil || !slices.Equal(kinds(status.Events), want) {
-			t.Errorf("events %t: the status has %q, %v", ask, kinds(status.GetEvents()), err)
+			t.Errorf("GetStatus(Events: %t) returned the events %q, %v; want %q", ask, kinds(status.GetEvents()), err, want)
 		}
 	}
 }
@@ -87,7 +87,7 @@ func TestListNodesAndListArtifactsPaginate(t *testing.T) {
 		}
 	}
 	if text := strings.Join(got, " "); text != "n-1 n-2 n-3 | a b | n-1 n-2 | n-3 | a | b |" {
-		t.Errorf("got %s", text)
+		t.Errorf("the pages of nodes and artifacts are %q, want \"n-1 n-2 n-3 | a b | n-1 n-2 | n-3 | a | b |\"", text)
 	}
 	_, err := api.ListNodes(ctx, &pb.ListNodesRequest{Limit: -1})
 	wantKind(t, "a negative limit", err, pb.ErrorKind_ERROR_KIND_INVALID)

@@ -76,10 +76,10 @@ func TestJobRPCsReturnSameResultsAfterArchiving(t *testing.T) {
 	before := ask()
 	r.forget()
 	if r.f.State().Job(id) != nil {
-		t.Fatal("the state has kept the job")
+		t.Fatalf("job %s is still in the state after archiving, want it removed", id)
 	}
 	if after := ask(); !slices.Equal(before, after) {
-		t.Errorf("after the state has let go of it: %q\nbefore: %q", after, before)
+		t.Errorf("the job RPCs returned %q after archiving, want the same results as before: %q", after, before)
 	}
 }
 
@@ -151,10 +151,10 @@ func TestListJobsMergesLiveAndArchivedJobs(t *testing.T) {
 			want = all
 		}
 		if !slices.Equal(up, want) || !slices.Equal(down, want) {
-			t.Errorf("gathered %v: upwards %v\ndownwards %v\nwant %v", gathered, up, down, want)
+			t.Errorf("ListJobs(Gathered: %v) returned\nascending  %v\ndescending %v\nwant       %v", gathered, up, down, want)
 		}
 	}
 	if living, _ := list(&pb.ListJobsRequest{Gathered: true}); len(living) != 8 {
-		t.Errorf("%v wait, want 8", living)
+		t.Errorf("ListJobs() returned the unfinished jobs %v, want 8", living)
 	}
 }

@@ -24,7 +24,7 @@ func TestSubmitRejectsUnsatisfiablePlacement(t *testing.T) {
 		return err
 	}
 	if err := submit("early", 0, &pb.PlacementSpec{Where: match("rack", "r7")}); err != nil {
-		t.Errorf("with no node registered nothing is impossible: %v", err)
+		t.Errorf("SubmitJob() in a cluster without nodes returned %v, want success", err)
 	}
 	r.node("n-000000000001", "a", "127.0.0.1:1", 8)
 	r.node("n-000000000002", "b", "127.0.0.1:2", 2)
@@ -46,13 +46,13 @@ func TestSubmitRejectsUnsatisfiablePlacement(t *testing.T) {
 		err := submit(c.name, c.gpus, c.place)
 		if c.field == "" {
 			if err != nil {
-				t.Errorf("%s: %v", c.name, err)
+				t.Errorf("%s: SubmitJob() returned %v, want success", c.name, err)
 			}
 			continue
 		}
 		wantKind(t, c.name, err, kindNoCapacity)
 		if f := fault.From(err).Fault; f.Field != c.field || f.Message != c.words {
-			t.Errorf("%s: field %q, %q", c.name, f.Field, f.Message)
+			t.Errorf("%s: SubmitJob() rejected field %q with %q, want field %q with %q", c.name, f.Field, f.Message, c.field, c.words)
 		}
 	}
 }

@@ -7,6 +7,7 @@ import (
 
 	"llmos/fsm/access"
 	"llmos/fsm/state"
+	"llmos/fsm/stateversion"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/auth"
@@ -30,7 +31,7 @@ func (i *authInterceptor) attachPrincipal(ctx context.Context, method string, c 
 	if err != nil {
 		return ctx, err
 	}
-	if i.onUnregisteredUser != nil && c.task == "" && principal.IsUnregistered() && i.b.LocalState().Cluster().GetStateVersion() >= access.MinStateVersion {
+	if i.onUnregisteredUser != nil && c.task == "" && principal.IsUnregistered() && i.b.LocalState().Supports(stateversion.Access) {
 		if _, known := i.backfilled.LoadOrStore(c.caller.MemberID, true); !known {
 			go i.onUnregisteredUser(c)
 		}

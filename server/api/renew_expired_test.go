@@ -81,9 +81,10 @@ func TestExpiredCertRenewalRequiresAgentKeySignature(t *testing.T) {
 		id, key, err := verifyExpiredCertRequest(authority.CertificateDER(), c.req)
 		switch {
 		case c.want != "" && (err == nil || !strings.Contains(err.Error(), c.want)):
-			t.Errorf("%s: %v, want %q", name, err, c.want)
+			t.Errorf("%s: verifying the renewal request returned %v, want an error that contains %q", name, err, c.want)
 		case c.want == "" && (err != nil || id.MemberID != "n-1" || len(key) != 32):
-			t.Errorf("%s: it is of %v with key %x: %v", name, id, key, err)
+			t.Errorf("%s: verifying the renewal request returned identity %v, key %x, error %v; want n-1 with a 32-byte key",
+				name, id, key, err)
 		}
 	}
 }

@@ -38,12 +38,12 @@ func TestJobReportCountsTrainingStepsRepeatedAfterFailure(t *testing.T) {
 		share += part.Share
 	}
 	if resp.Attempts != 2 || sum != resp.HeldMs || resp.Widest != 2 || resp.Devices {
-		t.Errorf("the report is %v", resp)
+		t.Errorf("GetReport() = %v, want 2 attempts, Widest 2, no devices and HeldMs = %d", resp, sum)
 	}
 	if resp.HeldMs > 0 && (share < 0.999 || share > 1.001) {
-		t.Errorf("the shares are together %v", share)
+		t.Errorf("the time shares in the report add up to %v, want 1", share)
 	}
 	if len(resp.Losses) != 1 || resp.Losses[0].Epoch != 1 || resp.Losses[0].Cause != "rank 1 exited with code 1" || resp.Losses[0].Node != testNode {
-		t.Errorf("it lost %v", resp.Losses)
+		t.Errorf("the report lists the losses %v, want one for attempt 1 because rank 1 exited with code 1", resp.Losses)
 	}
 }

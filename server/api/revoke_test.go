@@ -53,7 +53,7 @@ func TestRevokingUserClosesTheirOpenStreams(t *testing.T) {
 	for {
 		v, err := other.Recv()
 		if err != nil {
-			t.Fatalf("an administrator's watch: %v", err)
+			t.Fatalf("the administrator's watch ended with %v, want it to stay open", err)
 		}
 		if state.IsJobFinished(v.Job.State) {
 			break
@@ -90,16 +90,16 @@ func TestNamedLoginTokenIsReusableUntilExpiredOrRevoked(t *testing.T) {
 		}
 		api := r.as(server, joined.Credentials)
 		if _, err := api.SubmitJob(ctx, &pb.SubmitJobRequest{Spec: simpleSpec(job, 1)}); err != nil {
-			t.Errorf("submit: %v", err)
+			t.Errorf("SubmitJob() with the token's login returned %v, want success", err)
 		}
 		_, err = api.DrainNode(ctx, &pb.DrainNodeRequest{NodeId: "n-1"})
 		if wantKind(t, "drain", err, pb.ErrorKind_ERROR_KIND_DENIED); !strings.Contains(err.Error(), "ci is not allowed to manage nodes: this requires the role operator in the whole cluster (hint: ask jane to grant the role") {
-			t.Errorf("the denial says %v", err)
+			t.Errorf("DrainNode() as ci returned %v, want an error that names the required role operator", err)
 		}
 	}
 	for job := range r.f.State().Jobs() {
 		if job.User != "ci" {
-			t.Errorf("%s belongs to %q", job.Id, job.User)
+			t.Errorf("job %s belongs to %q, want ci", job.Id, job.User)
 		}
 	}
 	person := token("bob")
@@ -113,7 +113,7 @@ func TestNamedLoginTokenIsReusableUntilExpiredOrRevoked(t *testing.T) {
 	for _, name := range []string{"ci", "bob"} {
 		resp, err := pb.NewAccessServiceClient(admin).RevokeAccess(ctx, &pb.RevokeAccessRequest{Person: name, StopJobs: true})
 		if err != nil || name == "ci" && len(resp.Stopped) != 2 {
-			t.Errorf("revoke %s: %v, %v", name, resp, err)
+			t.Errorf("RevokeAccess(%s) = %v, %v; want success, with 2 stopped jobs for ci", name, resp, err)
 		}
 	}
 	_, err = login(ci, ci.ID)
@@ -157,14 +157,14 @@ func TestLegacyCertificateGetsUserRecordOnFirstCall(t *testing.T) {
 			changed := r.f.StateChanged()
 			if p := r.f.State().User(member); p != nil {
 				if !p.Inherited {
-					t.Errorf("%s is no administrator any more", member)
+					t.Errorf("the user record of %s has Inherited = false, want true", member)
 				}
 				break
 			}
 			select {
 			case <-changed:
 			case <-ctx.Done():
-				t.Fatalf("%s was never written down", member)
+				t.Fatalf("timed out waiting for a user record for %s", member)
 			}
 		}
 	}
@@ -193,11 +193,12 @@ func TestJobEnvIsHiddenFromUsersWithoutExecAccess(t *testing.T) {
 			list, err := api.ListJobs(testContext(t), &pb.ListJobsRequest{})
 			at := slices.IndexFunc(list.GetJobs(), func(v *pb.JobView) bool { return v.Job.Id == one.Job.Id })
 			if at < 0 {
-				t.Fatal(list, err)
+				t.Fatalf("ListJobs() = %v, %v; want it to include job %s", list, err, one.Job.Id)
 			}
 			for _, v := range []*pb.JobView{one, list.Jobs[at]} {
 				if got := v.Job.Spec.Roles[0].Env["TOKEN"] == "secret"; got != canSee || v.EnvHidden == canSee {
-					t.Errorf("%s: %s sees %v, hidden %v", name, who, v.Job.Spec.Roles[0].Env, v.EnvHidden)
+					t.Errorf("%s as %s returned the environment %v with EnvHidden = %v, want EnvHidden = %v",
+						name, who, v.Job.Spec.Roles[0].Env, v.EnvHidden, !canSee)
 				}
 			}
 		}
@@ -248,7 +249,7 @@ func TestPartitionedServerDeniesExecIfAccessControlIsEnabled(t *testing.T) {
 		}
 		wantKind(t, "exec without a leader", exec(), pb.ErrorKind_ERROR_KIND_UNAVAILABLE)
 		if _, err := api.ListJobs(testContext(t), &pb.ListJobsRequest{Stale: true}); err != nil {
-			t.Errorf("a list: %v", err)
+			t.Errorf("ListJobs(Stale) on a partitioned server returned %v, want success", err)
 		}
 	}
 }
@@ -269,7 +270,7 @@ func TestRoleChangeAppliesOnLaggingFollower(t *testing.T) {
 	follower.behind.Store(r.f.State())
 	role(pb.AccessRole_ACCESS_ROLE_MEMBER)
 	if _, err := api.ListJobs(testContext(t), &pb.ListJobsRequest{Stale: true}); err != nil {
-		t.Errorf("a role that was just given: %v", err)
+		t.Errorf("ListJobs(Stale) right after the role was granted returned %v, want success", err)
 	}
 	follower.behind.Store(r.f.State())
 	r.must(changeAccess(&pb.ChangeAccess{Change: &pb.ChangeAccess_Revoke{Revoke: "member-of-all"}}))

@@ -186,11 +186,11 @@ func (r *rig) must(cmds ...*pb.Command) {
 	r.t.Helper()
 	for _, res := range r.apply(cmds...) {
 		if res.Fault != nil {
-			r.t.Fatalf("command refused: %v", res.Fault)
+			r.t.Fatalf("the state machine rejected a setup command: %v", res.Fault)
 		}
 		for _, g := range res.Gangs {
 			if g.Fault != nil {
-				r.t.Fatalf("gang refused: %v", g.Fault)
+				r.t.Fatalf("the state machine rejected a gang placement: %v", g.Fault)
 			}
 		}
 	}
@@ -418,6 +418,6 @@ func kinded(kind pb.ErrorKind) *fault.Error {
 func wantKind(t *testing.T, action string, err error, kind pb.ErrorKind) {
 	t.Helper()
 	if fault.Kind(err) != kind {
-		t.Errorf("%s: got %v, want a fault of kind %v", action, err, kind)
+		t.Errorf("%s returned %v, want an error of kind %v", action, err, kind)
 	}
 }

@@ -25,7 +25,7 @@ func (r *rig) submit(name string, count int32) string {
 	spec.Retries = 3
 	res := r.apply(&pb.Command{Op: &pb.Command_SubmitJob{SubmitJob: &pb.SubmitJob{RequestId: "submit-" + name, Spec: spec, User: "jane"}}})
 	if res[0].Fault != nil {
-		r.t.Fatalf("submit %s: %v", name, res[0].Fault)
+		r.t.Fatalf("submitting job %s failed: %v", name, res[0].Fault)
 	}
 	return res[0].JobId
 }

@@ -19,13 +19,13 @@ func says(t *testing.T, action string, err error, kind pb.ErrorKind, words strin
 	t.Helper()
 	if kind == 0 {
 		if err != nil {
-			t.Errorf("%s: %v", action, err)
+			t.Errorf("%s returned %v, want success", action, err)
 		}
 		return
 	}
 	wantKind(t, action, err, kind)
 	if err != nil && !strings.Contains(fault.From(err).Error(), words) {
-		t.Errorf("%s: %q does not say %q", action, fault.From(err).Error(), words)
+		t.Errorf("%s returned the error %q, want it to contain %q", action, fault.From(err).Error(), words)
 	}
 }
 
@@ -58,15 +58,15 @@ func TestSetQueuesBuildsTreeAndRejectsInvalidChanges(t *testing.T) {
 	for _, v := range bare.Queues {
 		names = append(names, v.Queue.Name)
 		if want := v.Queue.Name == "a" || v.Queue.Name == "a/b"; (v.Pending == 1) != want {
-			t.Errorf("%s: %d pending", v.Queue.Name, v.Pending)
+			t.Errorf("queue %s has %d pending jobs, want 1 only in the queues a and a/b", v.Queue.Name, v.Pending)
 		}
 	}
 	if got := strings.Join(names, " "); got != "a a/b a-c default" {
-		t.Errorf("the tree is %s", got)
+		t.Errorf("ListQueues() = %q, want \"a a/b a-c default\"", got)
 	}
 	full, err := api.ListQueues(testContext(t), &pb.ListQueuesRequest{})
 	if err != nil || len(full.Queues) != 4 || full.Queues[0].Share != 0.5 {
-		t.Errorf("the leader's view: %v, %v", full, err)
+		t.Errorf("ListQueues() from the leader = %v, %v; want 4 queues, the first with share 0.5", full, err)
 	}
 }
 
@@ -114,13 +114,13 @@ func TestReservationsCanBeCreatedListedAndRemoved(t *testing.T) {
 		for _, x := range resp.Reservations {
 			names = append(names, x.Name)
 			if x.User != "jane" || x.Name == "soon" && strings.Join(x.NodeIds, " ") != "n-000000000002" {
-				t.Errorf("the record is %v", x)
+				t.Errorf("the listed reservation is %v, want user jane, and node n-000000000002 for \"soon\"", x)
 			}
 		}
 		return strings.Join(names, " ")
 	}
 	if got := list(); got != "now soon later" {
-		t.Errorf("by start: %s", got)
+		t.Errorf("the listed reservations are %q, want \"now soon later\"", got)
 	}
 	if _, err := api.RemoveReservation(testContext(t), &pb.RemoveReservationRequest{Name: "soon"}); err != nil {
 		t.Error(err)
@@ -128,7 +128,7 @@ func TestReservationsCanBeCreatedListedAndRemoved(t *testing.T) {
 	_, err := api.RemoveReservation(testContext(t), &pb.RemoveReservationRequest{Name: "soon"})
 	says(t, "what is gone", err, kindNotFound, "llmos reserve ls")
 	if got := list(); got != "now later" {
-		t.Errorf("after one went: %s", got)
+		t.Errorf("the reservations after a removal are %q, want \"now later\"", got)
 	}
 }
 
@@ -156,7 +156,7 @@ func TestSchedulerConfigRejectsConflictingUpdate(t *testing.T) {
 	says(t, "mine", set(mine), 0, "")
 	says(t, "theirs, read before", set(theirs), kindConflict, "changed by another request")
 	if c := get(); c.Order != "fifo" || c.Backfill != "conservative" || c.MinRunMs != 0 {
-		t.Errorf("the policy is %v", c)
+		t.Errorf("the scheduler configuration is %v, want order fifo, conservative backfill and no minimum run time", c)
 	}
 	says(t, "no such word", set(&pb.SchedulerConfig{Order: "random"}), kindInvalid, "scheduler.order")
 	says(t, "none", set(nil), kindInvalid, "the scheduler configuration is missing")
@@ -176,12 +176,13 @@ func TestNodeCanBeDrainedAndUndrainedUsingItsName(t *testing.T) {
 		says(t, "drain", drain(&pb.DrainNodeRequest{NodeId: "gpu-1", Reason: "fan", StopAfterMs: c.after}), 0, "")
 		d := r.f.State().Node("n-000000000001").GetDrain()
 		if d.GetReason() != "fan" || d.GetUser() != "jane" || (d.GetStopAtMs() == 0) != (c.after == 0) {
-			t.Errorf("after %d ms: %v", c.after, d)
+			t.Errorf("DrainNode() with a deadline of %d ms stored %v, want reason fan, user jane and a stop time only with a deadline",
+				c.after, d)
 		}
 	}
 	says(t, "undo", drain(&pb.DrainNodeRequest{NodeId: "gpu-1", Undo: true}), 0, "")
 	if r.f.State().Node("n-000000000001").GetDrain() != nil {
-		t.Error("the node is drained still")
+		t.Error("the node is still drained after DrainNode(Undo), want no drain")
 	}
 	says(t, "nobody", drain(&pb.DrainNodeRequest{NodeId: "gpu-9"}), kindNotFound, "llmos nodes")
 	says(t, "for ever", drain(&pb.DrainNodeRequest{NodeId: "gpu-1", StopAfterMs: 1 << 60}), kindInvalid, "stop_after_ms")
@@ -214,7 +215,7 @@ func TestDryRunRejectsSameJobsAsSubmit(t *testing.T) {
 		resp, err := api.PlanJob(testContext(t), &pb.PlanJobRequest{Spec: spec})
 		says(t, "plan", err, c.kind, c.words)
 		if err == nil && resp.Explanation.GetReason() != "planned x for jane" {
-			t.Errorf("the leader answered %v", resp)
+			t.Errorf("the dry run returned %v, want the reason \"planned x for jane\"", resp)
 		}
 	}
 	late := simpleSpec("late", 1)
@@ -230,7 +231,7 @@ func TestForecastAndUsageRPCsReturnBackendResults(t *testing.T) {
 	id := r.submit("x", 1)
 	got, err := api.GetForecast(testContext(t), &pb.GetForecastRequest{JobId: "x"})
 	if err != nil || got.JobId != id+" for 3600000" {
-		t.Errorf("forecast %v, %v", got, err)
+		t.Errorf("GetForecast() = %v, %v; want the backend's forecast for job %s over 3600000 ms", got, err, id)
 	}
 	_, err = api.GetForecast(testContext(t), &pb.GetForecastRequest{JobId: "x", HorizonMs: -1})
 	says(t, "backwards", err, kindInvalid, "horizon_ms")
@@ -241,7 +242,7 @@ func TestForecastAndUsageRPCsReturnBackendResults(t *testing.T) {
 	r.report(id, "n-000000000001", 0, taskSucceeded, 0)
 	used, err := api.ListUsage(testContext(t), &pb.ListUsageRequest{})
 	if err != nil || len(used.Days) != 1 || used.Days[0].User != "jane" || used.Days[0].Queue != "default" || used.Days[0].Jobs != 1 {
-		t.Errorf("usage %v, %v", used, err)
+		t.Errorf("ListUsage() = %v, %v; want 1 day with 1 job of jane in queue default", used, err)
 	}
 	_, err = api.ListUsage(testContext(t), &pb.ListUsageRequest{FromDay: 9, ToDay: 8})
 	says(t, "backwards", err, kindInvalid, "from_day")
@@ -269,15 +270,15 @@ func TestExplainCoversArrayCronAndDependentJobs(t *testing.T) {
 		"last": "waiting for " + array, "sweep_2": "has not evaluated the job", array + "_0": "has not evaluated the job"} {
 		x, err := api.ExplainJob(testContext(t), &pb.ExplainJobRequest{JobId: job})
 		if err != nil || !strings.Contains(x.GetReason(), want) {
-			t.Errorf("%s: %v, %v; want %q", job, x, err, want)
+			t.Errorf("ExplainJob(%s) = %v, %v; want a reason that contains %q", job, x, err, want)
 		}
 		if job == "tick" && time.Until(time.UnixMilli(x.GetExpectedStartMs())) > 25*time.Hour {
-			t.Errorf("the next copy starts at %d", x.GetExpectedStartMs())
+			t.Errorf("the cron job's next run starts at %d ms, want a time within 25 hours", x.GetExpectedStartMs())
 		}
 	}
 	v, err := api.GetJob(testContext(t), &pb.GetJobRequest{JobId: "tick"})
 	if err != nil || v.ExpectedStartMs == 0 {
-		t.Errorf("the view of a cron job: %v, %v", v, err)
+		t.Errorf("GetJob() for a cron job = %v, %v; want an expected start time", v, err)
 	}
 	stream, err := api.ReadLogs(testContext(t), &pb.ReadLogsRequest{JobId: "sweep"})
 	if err == nil {

@@ -78,7 +78,7 @@ func (b *fakeSecretsBackend) must(cmds ...*pb.Command) {
 	results, _ := b.Propose(context.Background(), cmds...)
 	for _, r := range results {
 		if r.Fault != nil || len(r.Gangs) > 0 && r.Gangs[0].Fault != nil {
-			b.t.Fatal(r)
+			b.t.Fatalf("the state machine rejected a setup command: %v", r)
 		}
 	}
 }
@@ -115,11 +115,11 @@ func TestSecretAccessFollowsQueueRoles(t *testing.T) {
 	} {
 		_, err := s.SetSecret(c.as(try.who), &pb.SetSecretRequest{Queue: try.queue, Name: try.name, Value: []byte(try.value)})
 		if got := fault.From(err); err != nil && got.Fault.Message != try.want || (err == nil) != (try.want == "") {
-			t.Errorf("%s sets %s/%s: %v, want %q", try.who, try.queue, try.name, err, try.want)
+			t.Errorf("SetSecret() by %s for %s/%s returned %v, want the error %q", try.who, try.queue, try.name, err, try.want)
 		}
 	}
 	if strings.Contains(c.log.String(), value) {
-		t.Error("the log holds the value")
+		t.Error("the server log contains the secret's value, want it left out")
 	}
 	for who, want := range map[string]string{"u-root": "/hf-token.1 language/hf-token.1 vision/hf-token.2 vision/wandb.1", "u-eve": "vision/hf-token.2 vision/wandb.1"} {
 		resp, err := s.ListSecrets(c.as(who), &pb.ListSecretsRequest{})
@@ -131,14 +131,14 @@ func TestSecretAccessFollowsQueueRoles(t *testing.T) {
 			got = append(got, fmt.Sprintf("%s/%s.%d", strings.TrimSuffix(k.Queue, "/"), k.Name, k.Version))
 		}
 		if strings.Join(got, " ") != want {
-			t.Errorf("%s sees %v, want %s", who, got, want)
+			t.Errorf("ListSecrets() as %s = %v, want %s", who, got, want)
 		}
 	}
 	if _, err := s.RemoveSecret(c.as("u-eve"), &pb.RemoveSecretRequest{Queue: "vision", Name: "wandb"}); fault.Kind(err) != pb.ErrorKind_ERROR_KIND_DENIED {
-		t.Errorf("a viewer removes one: %v", err)
+		t.Errorf("RemoveSecret() as a viewer returned %v, want a permission error", err)
 	}
 	if _, err := s.RemoveSecret(c.as("u-ann"), &pb.RemoveSecretRequest{Queue: "vision", Name: "wandb"}); err != nil || c.LocalState().Secret("vision", "wandb") != nil {
-		t.Errorf("a member removes one: %v", err)
+		t.Errorf("RemoveSecret() as a member returned %v, want the secret removed", err)
 	}
 }
 
@@ -156,10 +156,10 @@ func TestConcurrentSecretWriteRetriesWithNextVersion(t *testing.T) {
 	}
 	c.race = func() { set("first") }
 	if resp := set("second"); resp.Version != 2 {
-		t.Errorf("the second has version %d", resp.Version)
+		t.Errorf("the second SetSecret() returned version %d, want 2", resp.Version)
 	}
 	if got, err := c.keys.DecryptSecret(c.LocalState().Secret("vision", "hf-token").Sealed, secretAssociatedData(c.LocalState().Secret("vision", "hf-token"))); err != nil || string(got) != "second" {
-		t.Errorf("kept is %q, %v", got, err)
+		t.Errorf("the stored secret decrypts to %q, %v; want \"second\"", got, err)
 	}
 }
 
@@ -200,19 +200,19 @@ func TestSecretsAreSentOnlyToNodeRunningTask(t *testing.T) {
 			got = []string{fault.From(err).Fault.Message}
 		}
 		if strings.Join(got, ", ") != ask.want {
-			t.Errorf("%+v: %q", ask, got)
+			t.Errorf("request %+v returned the secrets %q, want %q", ask, got, ask.want)
 		}
 	}
 	if list, err := s.ListSecrets(c.as("u-ann"), &pb.ListSecretsRequest{}); err != nil || len(list.Secrets) != 1 || strings.Join(list.Secrets[0].UsedBy, " ") != "train-1" {
-		t.Errorf("ann sees %v, %v", list, err)
+		t.Errorf("ListSecrets() as ann = %v, %v; want 1 secret that train-1 uses", list, err)
 	}
 	sealed := c.LocalState().Secret("vision", "token-vision")
 	moved := &pb.Secret{Queue: "language", Name: sealed.Name, Version: sealed.Version}
 	if _, err := c.keys.DecryptSecret(sealed.Sealed, secretAssociatedData(moved)); err == nil {
-		t.Error("a value opens in another queue")
+		t.Error("DecryptSecret() succeeded for a secret moved to another queue, want an error")
 	}
 	c.must(&pb.Command{Op: &pb.Command_StopJob{StopJob: &pb.StopJob{JobId: "train-1"}}})
 	if _, err := s.decryptTaskSecrets(c.LocalState(), "n-1", &pb.GetSecretsRequest{TaskId: "train-1.e1.r1", Epoch: 1}); fault.Kind(err) != pb.ErrorKind_ERROR_KIND_DENIED {
-		t.Errorf("a task that is to stop is given them: %v", err)
+		t.Errorf("decryptTaskSecrets() for a stopping task returned %v, want a permission error", err)
 	}
 }

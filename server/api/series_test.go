@@ -43,13 +43,13 @@ func TestJobMetricsRemainReadableAcrossAttemptsAndNodeLoss(t *testing.T) {
 		return got
 	}
 	if got, want := ask(&pb.GetSeriesRequest{}), "cpucores 1:[2] cpucores 2:[2] loss 1:[5] loss 2:[6] step 1:[1] step 2:[1] "; got != want {
-		t.Errorf("all: %s\nwant %s", got, want)
+		t.Errorf("GetSeries() = %q, want %q", got, want)
 	}
 	if got, want := ask(&pb.GetSeriesRequest{Epoch: 2, Names: []string{"loss"}}), "loss 2:[6] "; got != want {
-		t.Errorf("of attempt 2: %s, want %s", got, want)
+		t.Errorf("GetSeries() for attempt 2 = %q, want %q", got, want)
 	}
 	if got, want := ask(&pb.GetSeriesRequest{Epoch: 3}), "epoch: job "+id+" has no attempt 3 yet"; got != want {
-		t.Errorf("of attempt 3: %s, want %s", got, want)
+		t.Errorf("GetSeries() for attempt 3 = %q, want %q", got, want)
 	}
 	task, copies := taskID(id, 2, 0), hosts["n-000000000002"]
 	copies.update(func() {
@@ -58,7 +58,7 @@ func TestJobMetricsRemainReadableAcrossAttemptsAndNodeLoss(t *testing.T) {
 	})
 	hosts[testNode].stop()
 	if got, want := ask(&pb.GetSeriesRequest{Epoch: 2}), "cpucores 2:[3] loss 2:[7] "; got != want {
-		t.Errorf("from copies: %s, want %s", got, want)
+		t.Errorf("GetSeries() from replicas = %q, want %q", got, want)
 	}
 }
 
@@ -91,7 +91,7 @@ func TestMetricsOfAnyRankCanBeRequestedInVeryLargeJob(t *testing.T) {
 			got = fmt.Sprintf("%d:%v", resp.Series[0].Rank, resp.Series[0].Value)
 		}
 		if got != c.values {
-			t.Errorf("rank %d: %s, want %s", c.rank, got, c.values)
+			t.Errorf("GetSeries() for rank %d = %s, want %s", c.rank, got, c.values)
 		}
 	}
 }

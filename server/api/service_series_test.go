@@ -24,6 +24,6 @@ func TestServiceTrafficMetricsAreReadFromLeader(t *testing.T) {
 	}
 	got, err := api.GetSeries(testContext(t), &pb.GetSeriesRequest{JobId: "web", Names: []string{"loss," + serving.RequestRateSeries}})
 	if err != nil || len(got.Series) != 1 || got.Series[0].Name != serving.RequestRateSeries || got.Series[0].Unit != leader.id {
-		t.Errorf("got %v, %v; want the request rate from %s", got, err, leader.id)
+		t.Errorf("GetSeries() = %v, %v; want the request rate from the leader %s", got, err, leader.id)
 	}
 }

@@ -34,7 +34,7 @@ func TestServiceCanBeSubmittedUpdatedAndScaled(t *testing.T) {
 	next := serviceSpec("chat")
 	next.Roles[0].Command = []string{"better"}
 	if second := submit(next); second.JobId != first.JobId || first.Revision != 1 || second.Revision != 2 {
-		t.Errorf("first %v, second %v", first, second)
+		t.Errorf("submitting a service twice returned %v, then %v; want revisions 1 and 2 of one job", first, second)
 	}
 	if _, err := api.ScaleService(ctx, &pb.ScaleServiceRequest{JobId: "chat", ReplicasMin: 2, ReplicasMax: 3}); err != nil {
 		t.Fatal(err)
@@ -48,10 +48,10 @@ func TestServiceCanBeSubmittedUpdatedAndScaled(t *testing.T) {
 		t.Fatal(err)
 	}
 	if v := view.Job.Spec.Service; v.ReplicasMin != 2 || v.ReplicasMax != 3 || v.Port != "http" {
-		t.Errorf("the service is %v", v)
+		t.Errorf("the service spec is %v, want 2 to 3 replicas and port http", v)
 	}
 	if len(view.Replicas) != 2 || view.Replicas[1].JobId != first.JobId+"_1" || view.Replicas[1].Status.GetRevision() != 2 || view.Replicas[0].Reason != "no node is free" {
-		t.Errorf("replicas %v", view.Replicas)
+		t.Errorf("the service's replicas are %v, want 2: one pending with \"no node is free\" and one at revision 2", view.Replicas)
 	}
 	batch, err := api.SubmitJob(ctx, &pb.SubmitJobRequest{Spec: simpleSpec("train", 1)})
 	if err != nil {
@@ -83,7 +83,7 @@ func TestServiceCanBeSubmittedUpdatedAndScaled(t *testing.T) {
 		err := c.call()
 		wantKind(t, c.name, err, c.kind)
 		if err != nil && !strings.Contains(fault.From(err).Error(), c.words) {
-			t.Errorf("%s: %q does not say %q", c.name, fault.From(err).Error(), c.words)
+			t.Errorf("%s returned the error %q, want it to contain %q", c.name, fault.From(err).Error(), c.words)
 		}
 	}
 }
@@ -113,7 +113,7 @@ func TestServiceRollbackRestoresPreviousRevision(t *testing.T) {
 	submit("new", 2)
 	decide(&pb.ChangeReplicas{JobId: id, Revision: 2, Replicas: -1, Start: 1})
 	if rollback := submit("old", 0); rollback.JobId != id || rollback.Revision != 3 || rollback.Index == 0 {
-		t.Errorf("went back to %v", rollback)
+		t.Errorf("the rollback returned %v, want revision 3 of job %s at a nonzero index", rollback, id)
 	}
 	view, err := api.GetJob(ctx, &pb.GetJobRequest{JobId: "chat"})
 	if err != nil {
@@ -125,10 +125,11 @@ func TestServiceRollbackRestoresPreviousRevision(t *testing.T) {
 	}
 	if s := view.Job.Serving; revisions[id+"_0"] != 3 || revisions[id+"_1"] != 3 || revisions[id+"_2"] != 2 || s.FailedRevision != 2 || view.Job.Spec.Service.ReplicasMin != 2 ||
 		s.Reason != "jane rolled back to the previous revision" {
-		t.Errorf("replicas are of revisions %v, and the service is %v", revisions, s)
+		t.Errorf("the rollback left the replica revisions %v and the status %v, want revisions 3, 3, 2 and failed revision 2",
+			revisions, s)
 	}
 	if again := submit("old", 0); again.Revision != 3 {
-		t.Errorf("the same again gives revision %d", again.Revision)
+		t.Errorf("repeating the rollback returned revision %d, want 3", again.Revision)
 	}
 	// After a rollout has finished, the previous spec becomes a new revision with its own rollout.
 	decide(&pb.ChangeReplicas{JobId: id, Revision: 3, Replicas: -1, Rollout: pb.RolloutState_ROLLOUT_STATE_DONE})
@@ -136,7 +137,7 @@ func TestServiceRollbackRestoresPreviousRevision(t *testing.T) {
 	decide(&pb.ChangeReplicas{JobId: id, Revision: 4, Replicas: -1, Rollout: pb.RolloutState_ROLLOUT_STATE_DONE})
 	submit("old", 0)
 	if view, err = api.GetJob(ctx, &pb.GetJobRequest{JobId: "chat"}); err != nil || view.Job.Serving.PreviousRevision != 4 {
-		t.Errorf("%v, and before it was %v", err, view.GetJob().GetServing())
+		t.Errorf("GetJob() returned error %v and the service status %v, want PreviousRevision 4", err, view.GetJob().GetServing())
 	}
 }
 
@@ -174,11 +175,11 @@ func TestAPIKeyRPCsNeverExposeKeyHashes(t *testing.T) {
 	id, secret, ok := routes.ParseAccessKey(made.Key)
 	kept := r.f.State().AccessKey(id)
 	if !ok || !routes.SecretMatches(kept, secret) || routes.SecretMatches(kept, secret+"0") || kept.User != "jane" || kept.ExpiresMs == 0 || kept.Limit.GetTokensPerMin() != 5 {
-		t.Errorf("key %s, kept as %v", made.Key, kept)
+		t.Errorf("API key %s is stored as %v, want a matching hash, user jane, an expiry and 5 tokens per minute", made.Key, kept)
 	}
 	list, err := api.ListAccessKeys(ctx, &pb.ListAccessKeysRequest{})
 	if err != nil || len(list.Keys) != 1 || list.Keys[0].Name != "web" || len(list.Keys[0].SecretSha256)+len(made.Record.SecretSha256) > 0 {
-		t.Errorf("listed %v (%v)", list, err)
+		t.Errorf("ListAccessKeys() = %v, %v; want only the key web, and no hash in any response", list, err)
 	}
 	for name, req := range map[string]*pb.CreateAccessKeyRequest{
 		"a name of two lines": {Name: "a\nb"}, "a negative bound": {Limit: &pb.RateLimit{RequestsPerMin: -1}}, "a negative time": {TtlMs: -1},
@@ -189,7 +190,7 @@ func TestAPIKeyRPCsNeverExposeKeyHashes(t *testing.T) {
 	_, err = api.CreateAccessKey(ctx, &pb.CreateAccessKeyRequest{Queue: "nowhere"})
 	wantKind(t, "a queue that is not there", err, kindNotFound)
 	if _, err := api.RemoveAccessKey(ctx, &pb.RemoveAccessKeyRequest{Id: made.Key}); err != nil {
-		t.Errorf("removing by the key itself: %v", err)
+		t.Errorf("RemoveAccessKey() with the full key as the ID returned %v, want success", err)
 	}
 	_, err = api.RemoveAccessKey(ctx, &pb.RemoveAccessKeyRequest{Id: "web"})
 	wantKind(t, "removing it again", err, kindNotFound)
@@ -216,7 +217,8 @@ func TestServiceUpdateKeepsManualReplicaCount(t *testing.T) {
 			t.Fatal(err)
 		}
 		if v := view.Job.Spec.Service; v.ReplicasMin != step.want || v.ReplicasMax != step.want || view.Job.Serving.Replicas != step.want {
-			t.Errorf("after the %s there are %d to %d replicas, and %d are wanted; not %d", step.command, v.ReplicasMin, v.ReplicasMax, view.Job.Serving.Replicas, step.want)
+			t.Errorf("after the %s, the service has min %d, max %d and target %d replicas; want %d for all",
+				step.command, v.ReplicasMin, v.ReplicasMax, view.Job.Serving.Replicas, step.want)
 		}
 		if _, err := api.ScaleService(ctx, &pb.ScaleServiceRequest{JobId: "chat", ReplicasMin: 4, ReplicasMax: 4}); err != nil {
 			t.Fatal(err)

@@ -21,7 +21,7 @@ func TestShutdownCancelsBlockedCalls(t *testing.T) {
 		t.Helper()
 		wantKind(t, action, err, pb.ErrorKind_ERROR_KIND_UNAVAILABLE)
 		if !strings.Contains(fault.From(err).Fault.Message, "stopping") {
-			t.Errorf("%s: %v", action, err)
+			t.Errorf("%s returned %v, want an error that the server is stopping", action, err)
 		}
 	}
 	api := pb.NewClusterServiceClient(r.conn(leader, roleUser, "jane"))

@@ -8,9 +8,9 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"llmos/fsm"
 	"llmos/fsm/access"
 	"llmos/fsm/state"
+	"llmos/fsm/stateversion"
 	"llmos/proto/fault"
 	"llmos/proto/limits"
 	pb "llmos/proto/llmos/v1"
@@ -45,7 +45,7 @@ func normalizeAndValidateSpec(spec *pb.JobSpec) error {
 // separateAuxiliaryRoles marks the roles that do not train, if the cluster can store the marks. It
 // can reorder the roles, so it must follow the checks whose errors name a role by its index.
 func separateAuxiliaryRoles(st *state.State, spec *pb.JobSpec) {
-	if st.Cluster().GetStateVersion() >= fsm.VersionAuxiliaryRoles {
+	if st.Supports(stateversion.AuxiliaryRoles) {
 		jobspec.SeparateAuxiliaryRoles(spec)
 	}
 }

@@ -44,10 +44,10 @@ func TestCallRetriesImmediatelyOnNewLeader(t *testing.T) {
 			return false, nil
 		}})
 		if late := time.Since(b.begun) - b.known; err != nil || late > leaderPollInterval {
-			t.Errorf("%v, %v after another leader was known", err, late)
+			t.Errorf("the call returned %v, %v after the new leader was known; want success within %v", err, late, leaderPollInterval)
 		}
 		if requested > 10 {
-			t.Errorf("the dead leader was asked %d times", requested-1)
+			t.Errorf("the server called the dead leader %d times, want at most 9", requested-1)
 		}
 	})
 }

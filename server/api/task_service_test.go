@@ -24,7 +24,7 @@ func (r *rig) pipeline(name, user string, may ...string) string {
 	}
 	res := r.apply(&pb.Command{Op: &pb.Command_SubmitJob{SubmitJob: &pb.SubmitJob{RequestId: "run-" + name, Spec: spec, User: user}}})
 	if res[0].Fault != nil {
-		r.t.Fatal(res[0].Fault)
+		r.t.Fatalf("submitting job %s failed: %v", name, res[0].Fault)
 	}
 	r.place(res[0].JobId, "n-1")
 	return res[0].JobId
@@ -53,15 +53,16 @@ func TestCallsOnBehalfOfTaskAreLimitedToTaskPermissions(t *testing.T) {
 		t.Fatal(err)
 	}
 	if job := r.f.State().Job(first.JobId); job.User != "member" || job.Spec.Queue != "vision" || job.Spec.Roles[0].User != "nobody" {
-		t.Errorf("%s is of %s in queue %s and runs as %q, want member, vision and nobody", job.Id, job.User, job.Spec.Queue, job.Spec.Roles[0].User)
+		t.Errorf("job %s has owner %s, queue %s and account %q; want member, vision and nobody",
+			job.Id, job.User, job.Spec.Queue, job.Spec.Roles[0].User)
 	}
 	if again, err := submit(here, attempted(line, 1), "one", file); err != nil || again.JobId != first.JobId || !again.RepeatedRequest {
-		t.Errorf("the same request gives %v, %v; want %s once more", again, err, first.JobId)
+		t.Errorf("the task's repeated submission returned %v, %v; want the existing job %s", again, err, first.JobId)
 	}
 	refused := func(action, want string, err error) {
 		t.Helper()
 		if got := fault.From(err); got == nil || got.Error() != want {
-			t.Errorf("%s:\ngot  %v\nwant %s", action, got, want)
+			t.Errorf("%s returned the error\n%v, want\n%s", action, got, want)
 		}
 	}
 	try := func(action string, c pb.TaskServiceClient, of *pb.Attempted, file, want string) {
@@ -86,19 +87,19 @@ func TestCallsOnBehalfOfTaskAreLimitedToTaskPermissions(t *testing.T) {
 		return here.GetForTask(testContext(t), &pb.GetForTaskRequest{Task: of, JobId: job})
 	}
 	if step, err := get(attempted(line, 1), first.JobId); err != nil || step.State != pb.JobState_JOB_STATE_PENDING {
-		t.Errorf("%v, %v: want the job that it submitted, pending", step, err)
+		t.Errorf("the task's job lookup returned %v, %v; want its pending child job", step, err)
 	}
 	sweep, err := submit(here, attempted(line, 1), "", "name: sweep\ncommand: [\"true\"]\narray: 2\n")
 	if err != nil {
 		t.Fatal(err)
 	}
 	if copied, err := get(attempted(line, 1), sweep.JobId+"_1"); err != nil || copied.JobId != sweep.JobId+"_1" {
-		t.Errorf("%v, %v: want a copy of the array that it submitted", copied, err)
+		t.Errorf("the task's job lookup returned %v, %v; want job 1 of the array that the task submitted", copied, err)
 	}
 	own, err := get(attempted(plain, 1), "")
 	want := []*pb.TaskPeer{{Rank: 0, Role: "worker", Host: "127.0.0.1"}, {Rank: 1, Role: "worker", Index: 1, Host: "127.0.0.1"}}
 	if err != nil || own.JobId != plain || len(own.Peers) != 2 || !proto.Equal(own.Peers[0], want[0]) || !proto.Equal(own.Peers[1], want[1]) {
-		t.Errorf("%v, %v: want %s with %v", own, err, plain, want)
+		t.Errorf("the task's lookup of its own job returned %v, %v; want %s with the peers %v", own, err, plain, want)
 	}
 	for _, foreign := range []string{"vision-of-member-1", plain, "language-of-somebody-1", "nothing"} {
 		_, err := get(attempted(line, 1), foreign)
@@ -111,7 +112,7 @@ func TestCallsOnBehalfOfTaskAreLimitedToTaskPermissions(t *testing.T) {
 	r.place(line, "n-1")
 	try("an older epoch", here, attempted(line, 1), file, "attempt 1 of job line-1 has ended; the latest attempt is 2")
 	if again, err := submit(here, attempted(line, 2), "one", file); err != nil || again.JobId != first.JobId {
-		t.Errorf("the next attempt's request gives %v, %v; want %s once more", again, err, first.JobId)
+		t.Errorf("the next attempt's submission returned %v, %v; want the existing job %s", again, err, first.JobId)
 	}
 }
 
@@ -130,14 +131,14 @@ func TestTaskHasCurrentPermissionsOfJobOwner(t *testing.T) {
 		job := r.pipeline("of-"+owner.name, owner.name, "submit")
 		_, err := c.SubmitForTask(testContext(t), &pb.SubmitForTaskRequest{Task: attempted(job, 1), File: []byte("command: [\"true\"]")})
 		if denied := fault.Kind(err) == pb.ErrorKind_ERROR_KIND_DENIED; denied != (owner.refusal != "") || denied && !strings.Contains(err.Error(), owner.refusal) {
-			t.Errorf("%s: %v, want %q", owner.name, err, owner.refusal)
+			t.Errorf("submitting from a task of %s returned %v, want the denial %q", owner.name, err, owner.refusal)
 		}
 	}
 	job := r.pipeline("stopped", "member", "submit")
 	r.must(&pb.Command{Op: &pb.Command_StopJob{StopJob: &pb.StopJob{JobId: job}}})
 	_, err := c.SubmitForTask(testContext(t), &pb.SubmitForTaskRequest{Task: attempted(job, 1), File: []byte("command: [\"true\"]")})
 	if got, want := fault.From(err), "job stopped-1 is stopping and can no longer submit jobs"; got == nil || got.Error() != want {
-		t.Errorf("got %v, want %s", got, want)
+		t.Errorf("submitting from a stopping job returned %v, want %q", got, want)
 	}
 }
 
@@ -157,13 +158,14 @@ func TestTaskCallsClusterAPIAsJobOwner(t *testing.T) {
 		here := pb.NewClusterServiceClient(r.conn(server, roleAgent, "n-1"))
 		submitted, err := here.SubmitJob(as(own), &pb.SubmitJobRequest{RequestId: server.id, Spec: simpleSpec("step", 1)})
 		if err != nil {
-			t.Fatalf("by %s: %v", server.id, err)
+			t.Fatalf("SubmitJob() from a task through server %s failed: %v", server.id, err)
 		}
 		if job := r.f.State().Job(submitted.JobId); job.User != "member" || job.Spec.Queue != "vision" || !strings.HasPrefix(job.RequestId, "task/"+line+"/") {
-			t.Errorf("%s is of %s in queue %s, by request %s", job.Id, job.User, job.Spec.Queue, job.RequestId)
+			t.Errorf("job %s has owner %s, queue %s and request ID %s; want member, vision and the prefix task/%s/",
+				job.Id, job.User, job.Spec.Queue, job.RequestId, line)
 		}
 		if _, err := here.StopJob(as(own), &pb.StopJobRequest{JobId: submitted.JobId}); err != nil {
-			t.Errorf("its own job is not stopped: %v", err)
+			t.Errorf("StopJob() from a task for its child job returned %v, want success", err)
 		}
 	}
 	here := pb.NewClusterServiceClient(r.conn(leader, roleAgent, "n-1"))
@@ -173,10 +175,10 @@ func TestTaskCallsClusterAPIAsJobOwner(t *testing.T) {
 	_, elsewhere := pb.NewClusterServiceClient(r.conn(leader, roleAgent, "n-2")).ListJobs(as(own), &pb.ListJobsRequest{})
 	_, foreign := here.StopJob(as(own), &pb.StopJobRequest{JobId: plain})
 	if list, err := here.ListJobs(as(own), &pb.ListJobsRequest{All: true}); err != nil || len(list.Jobs) != 3 { // The task sees its own job and the jobs that it submitted.
-		t.Errorf("it sees %d jobs, %v", len(list.GetJobs()), err)
+		t.Errorf("ListJobs() from a task returned %d jobs, %v; want 3", len(list.GetJobs()), err)
 	}
 	if kind := fault.Kind(foreign); kind != pb.ErrorKind_ERROR_KIND_NOT_FOUND {
-		t.Errorf("another job of its owner: %v", foreign)
+		t.Errorf("a task's request for another job of its owner returned %v, want a not-found error", foreign)
 	}
 	_, person := pb.NewClusterServiceClient(r.conn(leader, roleUser, "u-viewer")).StopJob(as(own), &pb.StopJobRequest{JobId: line})
 	for entry, err := range map[string]error{
@@ -184,7 +186,7 @@ func TestTaskCallsClusterAPIAsJobOwner(t *testing.T) {
 		"is not assigned to node n-2": elsewhere, "viewer is not allowed to stop": person,
 	} {
 		if got := fault.From(err); got == nil || got.Fault.Kind != pb.ErrorKind_ERROR_KIND_DENIED || !strings.Contains(got.Fault.Message, entry) {
-			t.Errorf("got %v, want a refusal: %s", err, entry)
+			t.Errorf("the task's call returned %v, want a permission error that contains %q", err, entry)
 		}
 	}
 }

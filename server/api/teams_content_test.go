@@ -102,7 +102,7 @@ func (t *teams) upload(ctx context.Context, api pb.ClusterServiceClient, files *
 	var last clienttransfer.Progress
 	t.ok(clienttransfer.SendContent(ctx, stream, "n-2", files, func(p clienttransfer.Progress) { last = p }))
 	if last.Moved != want {
-		t.t.Errorf("uploaded %d bytes, want %d", last.Moved, want)
+		t.t.Errorf("SendContent() uploaded %d bytes, want %d", last.Moved, want)
 	}
 }
 
@@ -127,7 +127,7 @@ func TestKnowingDigestDoesNotGrantAccessToOtherTeamsData(t *testing.T) {
 		hidden, missing := c.publish(user, "copy", digest), c.publish(user, "copy", make([]byte, 32))
 		c.wantError(hidden, notFound, notUploaded)
 		if hidden == nil || missing == nil || hidden.Error() != missing.Error() {
-			t.Errorf("hidden content: %v; missing content: %v", hidden, missing)
+			t.Errorf("the error for hidden content is %v, want the same as for missing content: %v", hidden, missing)
 		}
 	}
 	for _, user := range []string{"rita", "oscar", "nina"} { // User nina comes last, because everyone can read the copy that nina publishes.
@@ -154,12 +154,12 @@ func TestUploadingOnlyManifestDoesNotGrantAccessToData(t *testing.T) {
 		c.ok(nil, stream.Send(&pb.SendContentInput{Input: &pb.SendContentInput_Start{Start: &pb.SendContentStart{NodeId: "n-2", ManifestSha256: digest,
 			ManifestBytes: int64(len(text)), Uploader: &pb.ContentUploader{Id: `"rita"`, ReadsAll: true, Readable: [][]byte{secret}}}}}))
 		if out, err := stream.Recv(); !out.GetManifestWanted() {
-			t.Fatalf("got %v, %v; want a request for the manifest", out, err)
+			t.Fatalf("the upload stream returned %v, %v; want a request for the manifest", out, err)
 		}
 		c.ok(nil, errors.Join(stream.Send(&pb.SendContentInput{Input: &pb.SendContentInput_Manifest{Manifest: text}}), stream.CloseSend()))
 		out, err := stream.Recv()
 		if r := out.GetChunksWanted().GetRanges(); len(r) != 1 || int(r[0].To-r[0].From) != len(letters) {
-			t.Errorf("got %v, %v; want a request for all chunks", out, err)
+			t.Errorf("the upload stream returned %v, %v; want a request for all chunks", out, err)
 		}
 		_, err = stream.Recv()
 		c.wantError(err, invalid, "the transfer ended")
@@ -178,7 +178,7 @@ func TestPushSendsOnlyChunksThatAreCorruptOrUnreadableByUser(t *testing.T) {
 
 	stored, _ := filepath.Glob(filepath.Join(agent.dir, "objects", chunk.Digest(digest).String(), "3"))
 	if len(stored) != 1 {
-		t.Fatalf("found the data files %v", stored)
+		t.Fatalf("the content store has the data files %v, want exactly 1", stored)
 	}
 	c.ok(nil, os.WriteFile(stored[0], make([]byte, 100), 0o600))
 	c.pushModel("olga", "red-model", "abc", 100)

@@ -56,7 +56,7 @@ func TestArtifactOwnerLosesAccessWhenRoleIsRemoved(t *testing.T) {
 
 	bea := c.cluster("bea")
 	if list, err := bea.ListArtifacts(c.ctx, &pb.ListArtifactsRequest{}); err != nil || len(list.Artifacts) != 0 {
-		t.Errorf("the former owner lists %v (%v)", list, err)
+		t.Errorf("ListArtifacts() as the former owner = %v, %v; want no artifacts", list, err)
 	}
 	_, err := c.submitAs("bea", withInput(teamJob("read", "red"), "corpus"))
 	c.wantError(err, notFound, "corpus")
@@ -65,7 +65,7 @@ func TestArtifactOwnerLosesAccessWhenRoleIsRemoved(t *testing.T) {
 	c.wantError(readArtifact(c, bea, "corpus"), notFound, "corpus")
 	c.must(&pb.Command{Op: &pb.Command_FireCron{FireCron: &pb.FireCron{JobId: cron.Id, DueMs: c.backend.Now().UnixMilli()}}})
 	if runs := c.f.State().Job(cron.Id).Copies; runs != 0 {
-		t.Errorf("the cron job started %d runs with the former team's input", runs)
+		t.Errorf("the cron job started %d runs with the former team's input, want 0", runs)
 	}
 }
 

@@ -30,7 +30,8 @@ func TestDependencyNameResolvesToUsersOwnJobFirst(t *testing.T) {
 			c.wantError(err, notFound, "there is no job")
 			c.wantError(planErr, notFound, "there is no job")
 		} else if err != nil || planErr != nil || job.Spec.After[0].Job != test.want {
-			t.Errorf("%+v: the job waits for %v (%v, %v)", test, job.GetBlockedBy(), err, planErr)
+			t.Errorf("case %+v: the job depends on %v (submit error %v, dry run error %v), want %s",
+				test, job.GetBlockedBy(), err, planErr, test.want)
 		}
 	}
 	resume := teamJob("resume", "red")
@@ -47,7 +48,8 @@ func TestIdempotencyKeysAreScopedPerUser(t *testing.T) {
 			for _, who := range [][2]string{{"bea", "blue"}, {"rita", "red"}} {
 				resp, err := c.cluster(who[0]).SubmitJob(c.ctx, &pb.SubmitJobRequest{RequestId: key, Spec: teamJob(fmt.Sprint(who[1], i), who[1])})
 				if err != nil || resp.RepeatedRequest != repeated || repeated && resp.JobId != ids[who[0]] {
-					t.Fatalf("key %s of %s, repeated %v: %v, %v", key, who[0], repeated, resp, err)
+					t.Fatalf("SubmitJob(key %s) as %s = %v, %v; want RepeatedRequest = %v, and the same job if repeated",
+						key, who[0], resp, err, repeated)
 				}
 				ids[who[0]] = resp.JobId
 			}
@@ -55,7 +57,7 @@ func TestIdempotencyKeysAreScopedPerUser(t *testing.T) {
 	}
 	for job := range c.f.State().UnfinishedJobs() {
 		if strings.HasPrefix(job.RequestId, "task/") {
-			t.Errorf("job %s has the key %s, which belongs to a task", job.Id, job.RequestId)
+			t.Errorf("job %s has the idempotency key %s, want no user's key to have the prefix task/", job.Id, job.RequestId)
 		}
 	}
 }
@@ -71,14 +73,14 @@ func TestOlderServiceKeepsModelNameWhenTwoServicesUseIt(t *testing.T) {
 	want := func(job *pb.Job, names ...string) {
 		t.Helper()
 		if got := conflicts(job); !slices.Equal(got, names) {
-			t.Errorf("service %s yields %q, want %q", job.Id, got, names)
+			t.Errorf("service %s has the model name conflicts %q, want %q", job.Id, got, names)
 		}
 	}
 	older := c.mustSubmit("rita", teamService("old", "red", "other"))
 	blue := c.mustSubmit("bea", teamService("chat", "blue", "assistant"))
 	resp, err := c.cluster("rita").SubmitJob(c.ctx, &pb.SubmitJobRequest{Spec: teamService("old", "red", "other", "assistant"), Update: true})
 	if err != nil || len(resp.Warnings) != 1 || !strings.Contains(resp.Warnings[0], "model name assistant") {
-		t.Errorf("the update returns %v, %v", resp, err)
+		t.Errorf("updating the service returned %v, %v; want 1 warning about the model name assistant", resp, err)
 	}
 	want(older, "assistant of blue")
 	want(blue)
@@ -100,7 +102,7 @@ func TestServiceRollbackDoesNotTakeModelNameFromOtherService(t *testing.T) {
 	c.mustSubmit("bea", teamService("chat", "blue", "assistant"))
 	c.must(&pb.Command{Op: &pb.Command_ChangeReplicas{ChangeReplicas: &pb.ChangeReplicas{JobId: red.Id, Revision: 2, Replicas: -1, Back: true}}})
 	if got := c.f.State().Job(red.Id).Serving.Conflicts; len(got) != 1 || got[0].Queue != "blue" {
-		t.Errorf("after the rollback, the conflicts are %v", got)
+		t.Errorf("the model name conflicts after the rollback are %v, want 1 with queue blue", got)
 	}
 }
 
@@ -131,16 +133,16 @@ func TestResponsesHideOtherTeamsJobs(t *testing.T) {
 			"watch": func() (proto.Message, error) { return watch.Recv() },
 		} {
 			if resp, err := call(); err != nil || strings.Contains(fmt.Sprint(resp), "merger") != seesBlue {
-				t.Errorf("%s by %s: %v, %v", name, user, resp, err)
+				t.Errorf("%s as %s = %v, %v; want the job merger to be visible: %v", name, user, resp, err, seesBlue)
 			}
 		}
 	}
 	why, err := c.cluster("vera").ExplainJob(c.ctx, &pb.ExplainJobRequest{JobId: "next"})
 	if want := "(hidden job), (hidden job) and mate-1 use gpu-1"; err != nil || why.Reason != want {
-		t.Errorf("the reason is %q (%v), want %q", why.GetReason(), err, want)
+		t.Errorf("ExplainJob() returned the reason %q, %v; want %q", why.GetReason(), err, want)
 	}
 	if cause := c.f.State().Attempt(victim.Id, 1).Cause; !strings.Contains(cause, secret.Id) {
-		t.Errorf("hiding changed the stored cause to %q", cause)
+		t.Errorf("the stored cause is %q after a redacted response, want it to still name %s", cause, secret.Id)
 	}
 }
 
@@ -158,12 +160,12 @@ func TestReferencesToOtherTeamsJobsAreHidden(t *testing.T) {
 	job, jobErr := rita.GetJob(c.ctx, &pb.GetJobRequest{JobId: "waiting"})
 	artifact, err := rita.ListArtifacts(c.ctx, &pb.ListArtifactsRequest{Name: "shared"})
 	if text := fmt.Sprint(job, artifact); jobErr != nil || err != nil || strings.Contains(text, "merger") {
-		t.Errorf("got %s (%v, %v)", text, jobErr, err)
+		t.Errorf("the job and artifact responses are %s (errors %v, %v), want no mention of the hidden job merger", text, jobErr, err)
 	}
 	// The error must not reveal whether a guessed job ID exists.
 	waiting.Name = "guess"
 	resp, err := rita.SubmitJobs(c.ctx, &pb.SubmitJobsRequest{Jobs: []*pb.SubmitJobRequest{{Spec: waiting}}})
 	if err != nil || resp.Jobs[0].Refused.GetMessage() != `there is no job "merger-1" to wait for` {
-		t.Errorf("got %v, %v", resp, err)
+		t.Errorf("SubmitJobs() with a hidden dependency = %v, %v; want an error that there is no job merger-1", resp, err)
 	}
 }

@@ -114,7 +114,7 @@ func (m *rightsModel) call(t *rapid.T, method string, do func(ctx context.Contex
 	do(ctx, caller, before[caller])
 	for _, login := range m.logins {
 		if gained := m.loginRights(login).beyond(before[login], before[caller]); len(gained) > 0 {
-			t.Fatalf("%s by %s gave %s the rights %q", method, caller, login, gained)
+			t.Fatalf("%s by %s gave %s the rights %q, want only rights that the caller has", method, caller, login, gained)
 		}
 	}
 }
@@ -164,7 +164,7 @@ func (m *rightsModel) serve(t *rapid.T) {
 		}
 		job := m.f.State().Job(resp.JobId)
 		if account := job.Spec.Roles[0].User; account != "" && !held["account "+account] && !m.queueRights()[account+" in "+spec.Queue] {
-			t.Fatalf("%s runs a service as %s", caller, account)
+			t.Fatalf("%s runs a service as the account %s, want only an account of the user or the queue", caller, account)
 		}
 		if user, _ := m.table().Authenticate("u-"+caller, 0); job.User != user.ID {
 			m.addJobLoan(job.Id, "the service of "+job.User+" that "+caller+" updated", maps.Clone(held))
@@ -215,7 +215,7 @@ func (m *rightsModel) changeQueue(t *rapid.T) {
 			granted[account+" in "+q.Name] = rules.Account == "" && rules.AdmitsAccount(account) && !m.table().IsPersonalAccount(account)
 		}
 		if gained := m.queueRights().beyond(before, granted); len(gained) > 0 {
-			t.Fatalf("%s gave the queues the rights %q", caller, gained)
+			t.Fatalf("%s gave the queues the rights %q, want only rights that the caller may grant", caller, gained)
 		}
 	})
 }
@@ -238,7 +238,7 @@ func TestRandomAccessChangesNeverEscalatePrivileges(t *testing.T) {
 			"": func(t *rapid.T) {
 				for _, l := range m.loans {
 					if gained := l.current().beyond(l.ceiling); len(gained) > 0 {
-						t.Fatalf("%s has gained the rights %q", l.description, gained)
+						t.Fatalf("%s gained the rights %q, want none beyond its creator's", l.description, gained)
 					}
 				}
 			},
@@ -246,6 +246,6 @@ func TestRandomAccessChangesNeverEscalatePrivileges(t *testing.T) {
 		loans += len(m.loans)
 	})
 	if loans == 0 {
-		t.Error("no token or job was ever delegated")
+		t.Error("the property test delegated no token or job, want at least 1")
 	}
 }

@@ -35,13 +35,13 @@ func TestTeamOperatorCannotWidenChildQueueLimits(t *testing.T) {
 		c.wantError(err, denied, cause)
 	}
 	if c.f.State().Queue("red/lab") != nil {
-		t.Fatal("a denied change created the queue")
+		t.Fatal("queue red/lab exists after a denied change, want no such queue")
 	}
 	narrower := &pb.Queue{Name: "red/lab", RunAs: []string{"train"}, Account: "train", Network: pb.NetworkReach_NETWORK_REACH_NONE, PriorityMax: 40, Limits: gpus(2), Isolated: true}
 	c.ok(c.setQueues("olga", narrower))
 	if rules := state.RulesForQueue(c.f.State(), "red/lab"); rules.Account != "train" || rules.PriorityMax != 40 || rules.Isolated != "red/lab" ||
 		rules.Network != pb.NetworkReach_NETWORK_REACH_NONE {
-		t.Errorf("the rules of red/lab are %+v", rules)
+		t.Errorf("RulesForQueue(red/lab) = %+v, want account train, maximum priority 40, isolation and no network", rules)
 	}
 }
 
@@ -51,7 +51,7 @@ func TestParentQueueLimitsApplyToChildQueues(t *testing.T) {
 		&pb.Queue{Name: "red/a", RunAs: []string{"eval", "root"}}, &pb.Queue{Name: "red/b"})
 	c.ok(nil, err)
 	if want := []string{"root in run_as of queue red/a has no effect, because run_as of queue red does not allow that account"}; !slices.Equal(resp.Warnings, want) {
-		t.Errorf("warnings: %q, want %q", resp.Warnings, want)
+		t.Errorf("SetQueues() returned the warnings %q, want %q", resp.Warnings, want)
 	}
 	asRoot, urgent := teamJob("as-root", "red/a"), teamJob("urgent", "red/b")
 	asRoot.Roles[0].User, urgent.Priority = "root", 90
@@ -89,7 +89,7 @@ func TestJobRunsAsUnixAccountOfUserOrQueue(t *testing.T) {
 		if test.denial != "" {
 			c.wantError(err, denied, test.denial)
 		} else if err != nil || job.Spec.Roles[0].User != test.want {
-			t.Errorf("%+v: the job runs as %v (%v)", test, job.GetSpec().GetRoles(), err)
+			t.Errorf("case %+v: the job has the roles %v (error %v), want the account %q", test, job.GetSpec().GetRoles(), err, test.want)
 		}
 	}
 	_, err = c.access("rita").GiveJob(c.ctx, &pb.GiveJobRequest{JobId: "joba", Person: "ralf"})
@@ -106,7 +106,7 @@ func TestJobRunsAsUnixAccountOfUserOrQueue(t *testing.T) {
 	_, err = c.submitAs("olga", changed)
 	c.wantError(err, denied, "belongs to another user")
 	if job := c.mustSubmit("nina", changed); job.Spec.Roles[0].User != "rita" {
-		t.Errorf("after an update by a cluster operator, the service runs as %q", job.Spec.Roles[0].User)
+		t.Errorf("the service runs as %q after an update by a cluster operator, want rita", job.Spec.Roles[0].User)
 	}
 }
 
@@ -135,6 +135,6 @@ func TestOperatorMovesJobBetweenChildQueues(t *testing.T) {
 	job, to := c.mustSubmit("rita", teamJob("train", "red/a")), "red/b"
 	c.ok(c.cluster("olga").UpdateJobs(c.ctx, &pb.UpdateJobsRequest{JobIds: []string{job.Id}, Change: &pb.JobChange{Queue: &to}}))
 	if spec := c.f.State().Job(job.Id).Spec; spec.Queue != to || spec.Roles[0].User != "rita" {
-		t.Errorf("the moved job is %v", spec)
+		t.Errorf("the moved job has the spec %v, want queue %s and account rita", spec, to)
 	}
 }

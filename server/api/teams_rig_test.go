@@ -81,7 +81,7 @@ func (t *teams) ok(_ any, err error) {
 func (t *teams) wantError(err error, kind pb.ErrorKind, text string) {
 	t.t.Helper()
 	if fault.Kind(err) != kind || !strings.Contains(err.Error(), text) {
-		t.t.Errorf("got %v, want an error of kind %v that contains %q", err, kind, text)
+		t.t.Errorf("the call returned %v, want an error of kind %v that contains %q", err, kind, text)
 	}
 }
 

@@ -35,14 +35,14 @@ func TestJobGivenToNewOwnerKeepsSubmittersPermissionLimits(t *testing.T) {
 	for _, id := range []string{"gift-1", child.JobId} {
 		st := c.f.State()
 		if job := st.Job(id); job.User != "nina" || !policy.TaskPrivileges(st, job, job.Spec.Roles[0], st.Node("n-1")).Confined {
-			t.Errorf("job %s of %s is not confined", id, job.User)
+			t.Errorf("job %s has the owner %s, want nina and confined tasks", id, job.User)
 		}
 	}
 
 	c.mustSubmit("nina", teamJob("own", "red"))
 	c.ok(c.access("nina").GiveJob(c.ctx, &pb.GiveJobRequest{JobId: "own", Person: "admin"}))
 	if limit := c.f.State().Job("own-1").Limit; limit != nil {
-		t.Errorf("a cluster operator's job got the limit %v", limit)
+		t.Errorf("a cluster operator's job has the rights limit %v, want none", limit)
 	}
 }
 
@@ -53,7 +53,7 @@ func TestUpdatedServiceGetsNoMorePermissionsThanItsUpdater(t *testing.T) {
 	changed.Roles[0].Env = map[string]string{"A": "1"}
 	actor := c.table().JobActor(c.mustSubmit("olga", changed))
 	if actor.CanManageNodes() || access.Allow(actor, access.UseData, "blue", "") || !access.Allow(actor, access.UseData, "red", "") {
-		t.Errorf("the service has the roles %v", actor.Roles())
+		t.Errorf("the updated service has the roles %v, want data access only in queue red and no node management", actor.Roles())
 	}
 }
 
@@ -81,7 +81,7 @@ func TestExecIntoTaskDoesNotGrantJobOwnersPermissions(t *testing.T) {
 	}{{"olga", "of-rita", true}, {"olga", "plain", true}, {"olga", "of-ralf", false}, {"ralf", "of-ralf", true}, {"nina", "of-ralf", true}} {
 		ctx, _ := c.authorize(test.user, pb.ClusterService_Exec_FullMethodName)
 		if _, _, err := findRunningTask(ctx, c.f.State(), test.job, 0); (err == nil) != test.allowed {
-			t.Errorf("exec by %s in %s: %v", test.user, test.job, err)
+			t.Errorf("findRunningTask() as %s for job %s returned %v, want allowed = %v", test.user, test.job, err, test.allowed)
 		}
 	}
 }
@@ -91,7 +91,7 @@ func TestPromotingUserDoesNotElevateTokenIssuedByOperator(t *testing.T) {
 	c.mustSubmit("bea", teamJob("work", "blue"))
 	kept := c.login(c.createToken("olga", &pb.CreateJoinTokenRequest{Person: "ralf"}))
 	if changes := c.setRole("ralf", operatorRole, "/"); len(changes.Doubts) != 1 || !strings.Contains(changes.Doubts[0], "llmos token create --for ralf") {
-		t.Errorf("the promotion warns %q", changes.Doubts)
+		t.Errorf("promoting ralf returned the warnings %q, want one that suggests a new token", changes.Doubts)
 	}
 	c.setAccount("ralf", "ralf")
 	c.ok(c.cluster("ralf").GetJob(c.ctx, &pb.GetJobRequest{JobId: "work"}))
@@ -100,7 +100,7 @@ func TestPromotingUserDoesNotElevateTokenIssuedByOperator(t *testing.T) {
 	_, err = c.cluster(kept).DrainNode(c.ctx, &pb.DrainNodeRequest{NodeId: "n-1"})
 	c.wantError(err, denied, "limited to the member role in: red")
 	if job := c.mustSubmit(kept, teamJob("limited", "red")); job.User != "ralf" || job.Spec.Roles[0].User != "" || c.table().JobActor(job).CanManageNodes() {
-		t.Errorf("the job has ralf's account or rights: %v", job)
+		t.Errorf("the job from the earlier token is %v, want owner ralf without his account or node management", job)
 	}
 }
 
@@ -117,11 +117,11 @@ func TestLoginExpiresOnlyIfTokenRequestsExpiry(t *testing.T) {
 			return err != nil
 		})
 		if !slices.Equal(valid, want) {
-			t.Errorf("after %d hours, %q are valid, want %q", hours, valid, want)
+			t.Errorf("the valid logins after %d hours are %q, want %q", hours, valid, want)
 		}
 	}
 	if got := access.CertificateLifetime(c.f.State(), "u-"+link, 365*24*time.Hour, time.Now()); got > 12*time.Hour {
-		t.Errorf("the certificate of the link lasts %v", got)
+		t.Errorf("CertificateLifetime() for a login link = %v, want at most 12h", got)
 	}
 }
 
@@ -138,7 +138,7 @@ func TestCredentialsAreListedAndRevoked(t *testing.T) {
 			got = append(got, k.Person)
 		}
 		if strings.Join(got, " ") != want || resp.Current != "u-"+user {
-			t.Errorf("%s sees the credentials of %q, want %q", user, got, want)
+			t.Errorf("the credential list for %s has the users %q, want %q", user, got, want)
 		}
 	}
 	for _, user := range []string{"oscar", "rita", kept} {
@@ -167,14 +167,14 @@ func TestRevokingUserListsCredentialsTheyCreated(t *testing.T) {
 	}{{false, 2, 1}, {true, 2, 1}, {false, 0, 0}} {
 		resp, err := c.access("admin").RevokeAccess(c.ctx, &pb.RevokeAccessRequest{Person: "olga", RevokeCreated: step.revoke})
 		if err != nil || len(resp.CreatedCredentials) != step.logins || len(resp.CreatedKeys) != step.key {
-			t.Fatalf("%+v: %v, %v", step, resp, err)
+			t.Fatalf("RevokeAccess() = %v, %v; want the numbers of created logins and keys in %+v", resp, err, step)
 		}
 	}
 	_, err := c.cluster(kept).ListJobs(c.ctx, &pb.ListJobsRequest{})
 	c.wantError(err, denied, "of user ralf was revoked")
 	c.ok(c.cluster("ralf").ListJobs(c.ctx, &pb.ListJobsRequest{}))
 	if keys := slices.Collect(c.f.State().AccessKeys()); len(keys) != 1 || keys[0].Queue != "blue" {
-		t.Errorf("the remaining keys are %v", keys)
+		t.Errorf("the API keys after the revocation are %v, want only the key of queue blue", keys)
 	}
 }
 
@@ -182,7 +182,7 @@ func TestCreatingUnnamedUserTokenWarnsThatItGrantsAdmin(t *testing.T) {
 	r := newRig(t)
 	resp, err := pb.NewClusterServiceClient(r.conn(r.server("s-000000000001"), roleUser, "u-first")).CreateJoinToken(testContext(t), &pb.CreateJoinTokenRequest{Role: roleUser})
 	if err != nil || len(resp.Warnings) != 1 || !strings.Contains(resp.Warnings[0], "grants the administrator role") {
-		t.Errorf("got %v, %v", resp, err)
+		t.Errorf("CreateJoinToken() = %v, %v; want a warning that the token grants the administrator role", resp, err)
 	}
 }
 
@@ -197,7 +197,7 @@ func TestExecDoesNotExposeOwnerArtifactsOrMounts(t *testing.T) {
 		for user, allowed := range map[string]bool{"olga": false, owner: true, "admin": true} {
 			ctx, _ := c.authorize(user, pb.ClusterService_Exec_FullMethodName)
 			if err := authorizeExec(ctx, c.f.State(), job, &pb.Task{Role: spec.Roles[0].Name, NodeId: "n-1"}); (err == nil) != allowed {
-				t.Errorf("exec by %s in %s: %v", user, job.Id, err)
+				t.Errorf("authorizeExec() as %s for job %s returned %v, want allowed = %v", user, job.Id, err, allowed)
 			}
 		}
 	}

@@ -22,11 +22,11 @@ func TestExplainDescribesServiceAndReplicas(t *testing.T) {
 	r.say("0 of 1 replica ready")
 	x, err := api.ExplainJob(testContext(t), &pb.ExplainJobRequest{JobId: "chat"})
 	if err != nil || x.Reason != "0 of 1 replica ready" {
-		t.Errorf("the service: %v, %v", x, err)
+		t.Errorf("ExplainJob() for the service = %v, %v; want the reason \"0 of 1 replica ready\"", x, err)
 	}
 	v, err := api.GetJob(testContext(t), &pb.GetJobRequest{JobId: "chat"})
 	if err != nil || v.Service.GetNext() != "of chat-1" {
-		t.Errorf("its view: %v, %v", v.GetService(), err)
+		t.Errorf("GetJob() returned the service view %v, %v; want Next = \"of chat-1\"", v.GetService(), err)
 	}
 	r.must(&pb.Command{Op: &pb.Command_ApplyPlan{ApplyPlan: &pb.ApplyPlan{Gangs: []*pb.GangPlacement{{JobId: "chat-1_0", Epoch: 1,
 		Tasks: []*pb.TaskPlacement{{NodeId: node, Ports: []int32{20000}}}}}}}})
@@ -34,7 +34,7 @@ func TestExplainDescribesServiceAndReplicas(t *testing.T) {
 	r.say("")
 	x, err = api.ExplainJob(testContext(t), &pb.ExplainJobRequest{JobId: "chat-1_0"})
 	if err != nil || !strings.Contains(x.Reason, "the replica is not ready yet") {
-		t.Errorf("its replica: %v, %v", x, err)
+		t.Errorf("ExplainJob() for the replica = %v, %v; want a reason that it is not ready yet", x, err)
 	}
 
 	task := taskID("chat-1_0", 1, 0)
@@ -47,7 +47,7 @@ func TestExplainDescribesServiceAndReplicas(t *testing.T) {
 		r.say("", &pb.Progress{TaskId: task, Unready: lastProbe})
 		x, err := api.ExplainJob(testContext(t), &pb.ExplainJobRequest{JobId: "chat-1_0"})
 		if _, got, _ := strings.Cut(x.GetReason(), "; "); err != nil || got != want {
-			t.Errorf("got %q, %v; want %q", got, err, want)
+			t.Errorf("ExplainJob() returned a reason that ends in %q, %v; want %q", got, err, want)
 		}
 	}
 	expectReadiness("status 404", "the replica is not ready: status 404")
@@ -63,7 +63,7 @@ func TestGatewayTrafficReportsAreValidated(t *testing.T) {
 	r := newRig(t)
 	api := pb.NewClusterServiceClient(r.conn(r.server("s-000000000001"), roleUser, "jane"))
 	if got, err := api.ReportTraffic(testContext(t), &pb.ReportTrafficRequest{GatewayId: "abc"}); err != nil || got.Gateways != 3 {
-		t.Errorf("got %v, %v", got, err)
+		t.Errorf("ReportTraffic() = %v, %v; want Gateways = 3", got, err)
 	}
 	for field, req := range map[string]*pb.ReportTrafficRequest{
 		"gateway_id":      {},
@@ -74,7 +74,7 @@ func TestGatewayTrafficReportsAreValidated(t *testing.T) {
 			req.Charges[i] = &pb.TokenCharge{}
 		}
 		if _, err := api.ReportTraffic(testContext(t), req); err == nil || fault.From(err).Fault.Field != field {
-			t.Errorf("%s: %v", field, err)
+			t.Errorf("ReportTraffic() with an invalid %s returned %v, want an error for that field", field, err)
 		}
 	}
 }

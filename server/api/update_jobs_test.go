@@ -33,7 +33,7 @@ func TestUpdateJobsIsAtomicAndSupportsDryRun(t *testing.T) {
 	want := func(action string, first, second, other int32) {
 		t.Helper()
 		if got := priorities(); got[0] != first || got[1] != second || got[2] != other {
-			t.Errorf("%s: the priorities are %v", action, got)
+			t.Errorf("%s: the job priorities are %v, want [%d %d %d]", action, got, first, second, other)
 		}
 	}
 	archived := priorities()[0]
@@ -48,17 +48,17 @@ func TestUpdateJobsIsAtomicAndSupportsDryRun(t *testing.T) {
 	dryRun.DryRun = true
 	entry, err := owner.UpdateJobs(testContext(t), dryRun)
 	if err != nil || len(entry.Jobs) != 2 || entry.Jobs[0].Job.Spec.Priority != 80 || !strings.Contains(entry.Effects[0], "first-1 is pending in queue vision with priority 80: planned first for member") {
-		t.Fatalf("the dry run says %v, %v", entry, err)
+		t.Fatalf("UpdateJobs() dry run = %v, %v; want 2 jobs with priority 80 and the effect on first-1", entry, err)
 	}
 	want("a dry run", archived, archived, archived)
 
 	done, err := owner.UpdateJobs(testContext(t), high("second", "first", "first"))
 	if err != nil || len(done.Jobs) != 2 || done.Jobs[0].Job.Id != "second-1" || done.Effects[1] != entry.Effects[0] {
-		t.Fatalf("the change says %v, %v", done, err)
+		t.Fatalf("UpdateJobs() = %v, %v; want 2 jobs, second-1 first, with the effects of the dry run", done, err)
 	}
 	want("changed", 80, 80, archived)
 	if _, err := operator.UpdateJobs(testContext(t), high("other")); err != nil {
-		t.Errorf("a change by the queue's operator: %v", err)
+		t.Errorf("UpdateJobs() as the queue's operator returned %v, want success", err)
 	}
 
 	move := &pb.UpdateJobsRequest{JobIds: []string{"first"}, Change: &pb.JobChange{Queue: proto.String("language")}}
@@ -66,7 +66,7 @@ func TestUpdateJobsIsAtomicAndSupportsDryRun(t *testing.T) {
 	wantKind(t, "a move to a queue where one may not submit", err, pb.ErrorKind_ERROR_KIND_DENIED)
 	move.JobIds = []string{"other"}
 	if _, err := pb.NewClusterServiceClient(r.conn(server, roleUser, "u-member-of-all")).UpdateJobs(testContext(t), move); err != nil || r.f.State().Job("other-1").Spec.Queue != "language" {
-		t.Errorf("a move by its owner: %v", err)
+		t.Errorf("UpdateJobs() as the owner returned %v, want the job moved to queue language", err)
 	}
 	_, err = owner.UpdateJobs(testContext(t), &pb.UpdateJobsRequest{Change: &pb.JobChange{First: true}})
 	wantKind(t, "a change of nothing", err, pb.ErrorKind_ERROR_KIND_INVALID)

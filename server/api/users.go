@@ -6,6 +6,7 @@ import (
 
 	"llmos/fsm/access"
 	"llmos/fsm/state"
+	"llmos/fsm/stateversion"
 	"llmos/proto/fault"
 	"llmos/proto/limits"
 	pb "llmos/proto/llmos/v1"
@@ -39,7 +40,7 @@ func createUserToken(ctx context.Context, b Backend, req *pb.CreateJoinTokenRequ
 	record.ExpiresMs = record.CreatedMs + ttl.Milliseconds()
 	record.ExpireLogin = req.ExpireLogin
 	// Console links set a login duration, and must keep working until an upgrade is finished.
-	if b.LocalState().Cluster().GetStateVersion() >= access.VersionLimits {
+	if b.LocalState().Supports(stateversion.Tenants) {
 		record.LoginTtlMs = req.LoginTtlMs
 	}
 	_, err = commitAccessCommands(ctx, b, accessChangeCommands(ctx, &pb.ChangeAccess{Change: &pb.ChangeAccess_Admit{Admit: &pb.AdmitPerson{

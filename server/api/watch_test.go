@@ -35,7 +35,7 @@ func until(t *testing.T, action string, views <-chan *pb.JobView, is func(*pb.Jo
 			return v
 		}
 	}
-	t.Fatalf("the watch ended before: %s", action)
+	t.Fatalf("the watch ended while waiting for the job view %q", action)
 	return nil
 }
 
@@ -56,14 +56,14 @@ func TestWatchJobSurvivesLeaderChange(t *testing.T) {
 
 	v := until(t, "pending", views, inState(pb.JobState_JOB_STATE_PENDING))
 	if v.WaitingReason != "all CPUs are taken" || len(v.Events) == 0 {
-		t.Errorf("the first view: %v", v)
+		t.Errorf("the first job view is %v, want the pending reason \"all CPUs are taken\" and events", v)
 	}
 	r.say("no node has answered")
 	until(t, "a new reason without a change of state", views, func(v *pb.JobView) bool { return v.WaitingReason == "no node has answered" })
 	r.place(id, node)
 	v = until(t, "running", views, inState(pb.JobState_JOB_STATE_RUNNING))
 	if v.Attempt.GetEpoch() != 1 || len(v.Tasks) != 2 || len(v.Allocations) != 2 {
-		t.Errorf("the running view: %v", v)
+		t.Errorf("the view of the running job is %v, want attempt 1 with 2 tasks and 2 allocations", v)
 	}
 	r.say("", &pb.Progress{TaskId: taskID(id, 1, 0), Step: 7, Steps: 10})
 	until(t, "progress", views, func(v *pb.JobView) bool { return len(v.Progress) == 1 && v.Progress[0].Step == 7 })
@@ -74,10 +74,10 @@ func TestWatchJobSurvivesLeaderChange(t *testing.T) {
 	r.reportAll(id, node, taskRunning)
 	r.reportAll(id, node, taskSucceeded)
 	if v := until(t, "the end", views, inState(pb.JobState_JOB_STATE_SUCCEEDED)); len(v.Progress) != 1 || v.Progress[0].Step != 8 {
-		t.Errorf("what the job said last is gone with its end: %v", v.Progress)
+		t.Errorf("the finished job has the progress %v, want the last report, step 8", v.Progress)
 	}
 	if v, open := <-views; open {
-		t.Errorf("a view after the last: %v", v)
+		t.Errorf("WatchJob() sent %v after the final view, want the stream to end", v)
 	}
 	if err := <-end; err != nil {
 		t.Error(err)
@@ -102,7 +102,7 @@ func TestWatchJobSendsOnlyUpdatesAfterGivenIndex(t *testing.T) {
 	r.reportAll(id, node, taskRunning)
 	v, err := stream.Recv()
 	if err != nil || v.Index <= seen.Index || v.Tasks[0].State != taskRunning {
-		t.Errorf("got %v, %v after index %d", v, err, seen.Index)
+		t.Errorf("WatchJob() sent %v, %v; want a running task at an index after %d", v, err, seen.Index)
 	}
 	r.reportAll(id, node, taskSucceeded)
 	for err == nil {
@@ -111,14 +111,14 @@ func TestWatchJobSendsOnlyUpdatesAfterGivenIndex(t *testing.T) {
 		}
 	}
 	if !errors.Is(err, io.EOF) || seen.Job.State != pb.JobState_JOB_STATE_SUCCEEDED {
-		t.Errorf("the watch ended with %v in state %v", err, seen.Job.State)
+		t.Errorf("WatchJob() ended with %v in state %v, want EOF in state SUCCEEDED", err, seen.Job.State)
 	}
 	again, err := api.WatchJob(testContext(t), &pb.WatchJobRequest{JobId: id, AfterIndex: seen.Index})
 	if err == nil {
 		_, err = again.Recv()
 	}
 	if !errors.Is(err, io.EOF) {
-		t.Errorf("a watch behind the end: %v", err)
+		t.Errorf("WatchJob() from after the job's end returned %v, want EOF", err)
 	}
 	missing, err := api.WatchJob(testContext(t), &pb.WatchJobRequest{JobId: "nope"})
 	if err == nil {
@@ -157,6 +157,6 @@ func TestSlowWatcherSkipsToLatestJobState(t *testing.T) {
 	close(release)
 	wantKind(t, "the watch", <-done, kindLimit)
 	if !slices.Equal(got, []string{"", "reason 100"}) {
-		t.Errorf("the reader got %q", got)
+		t.Errorf("the slow watcher received the reasons %q, want only the first and the latest, \"reason 100\"", got)
 	}
 }

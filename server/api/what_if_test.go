@@ -61,13 +61,13 @@ func TestDryRunSuggestsChangesThatWouldLetJobStart(t *testing.T) {
 			t.Fatal(err)
 		}
 		if got := strings.Join(resp.Explanation.WouldStart, "; "); got != c.want {
-			t.Errorf("%s: %s, want %s", c.name, got, c.want)
+			t.Errorf("%s: the dry run suggests %q, want %q", c.name, got, c.want)
 		}
 		if resp.Explanation.Remedy != "wait" {
-			t.Errorf("%s: the remedy is %q", c.name, resp.Explanation.Remedy)
+			t.Errorf("%s: the dry run returned the remedy %q, want \"wait\"", c.name, resp.Explanation.Remedy)
 		}
 		if tries > maxWhatIfPlans+1 {
-			t.Errorf("%s: %d passes of the scheduler", c.name, tries)
+			t.Errorf("%s: the dry run took %d scheduler passes, want at most %d", c.name, tries, maxWhatIfPlans+1)
 		}
 	}
 }

@@ -9,6 +9,7 @@ import (
 	"google.golang.org/grpc/peer"
 
 	"llmos/fsm/state"
+	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
 	"llmos/transport"
 )
@@ -21,8 +22,7 @@ const (
 	// original caller's address.
 	CallerAddrMetadataKey = "llmos-caller-address"
 
-	callerFieldStateVersion = 6  // first state version whose commands can record the caller
-	maxAddrLen              = 64 // bytes; enough for an IPv6 address with a zone
+	maxAddrLen = 64 // bytes; enough for an IPv6 address with a zone
 )
 
 // PeerHost returns the peer's address without the port.
@@ -70,9 +70,9 @@ type ProposingServer interface {
 }
 
 // SetCommandCaller records the caller of the RPC in cmd. It does nothing below state version
-// callerFieldStateVersion, because some servers may not support the field.
+// stateversion.Access, because some servers may not support the field.
 func SetCommandCaller(ctx context.Context, cmd *pb.Command, who transport.Identity, at ProposingServer) {
-	if at.LocalState().Cluster().GetStateVersion() < callerFieldStateVersion {
+	if !at.LocalState().Supports(stateversion.Access) {
 		return
 	}
 	serverID := at.ServerID()

@@ -7,6 +7,7 @@ import (
 
 	"llmos/fsm/access"
 	"llmos/fsm/state"
+	"llmos/fsm/stateversion"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 )
@@ -43,9 +44,9 @@ func FindReferencedJob(ctx context.Context, st *state.State, idOrName, queue str
 
 // checkReferencedJobsVisible rejects a job that depends on or resumes from a job that the caller
 // may not see. The error matches the state machine's error for a missing job. From
-// access.VersionLimits, the state machine itself skips hidden jobs.
+// stateversion.Tenants, the state machine itself skips hidden jobs.
 func checkReferencedJobsVisible(ctx context.Context, st *state.State, spec *pb.JobSpec) error {
-	if st.Cluster().GetStateVersion() >= access.VersionLimits {
+	if st.Supports(stateversion.Tenants) {
 		return nil
 	}
 	isHidden := func(name string) bool {

@@ -4,16 +4,13 @@ import (
 	"fmt"
 	"time"
 
+	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
 )
 
 // This file decides when to raise the cluster's state version. The version is raised one day after
 // the last server was upgraded to a binary that supports the version. Until then, servers can be
 // rolled back.
-
-// BaselineStateVersion is the newest state version supported by binaries that do not report their
-// supported version.
-const BaselineStateVersion = 5
 
 // AutoUpgradeDelay is how long the cluster stays at its state version after all servers support a
 // newer version.
@@ -31,7 +28,7 @@ type ServerVersion struct {
 
 // effectiveMaxStateVersion returns the newest state version that the server's binary supports.
 func (s ServerVersion) effectiveMaxStateVersion() uint32 {
-	return max(s.MaxStateVersion, BaselineStateVersion)
+	return max(s.MaxStateVersion, stateversion.FirstRelease)
 }
 
 // PlanUpgrade returns the status of the upgrade. current is the cluster's state version, and newest

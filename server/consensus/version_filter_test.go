@@ -6,15 +6,15 @@ import (
 	"testing"
 
 	"llmos/fsm"
+	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
-	"llmos/server/autopilot"
 )
 
 // TestOldestStateVersionAcceptsCommandsOfItsRelease checks that a cluster at the baseline state version
 // accepts the commands of that release, and also RaiseVersion.
 func TestOldestStateVersionAcceptsCommandsOfItsRelease(t *testing.T) {
 	s, p := newScript(t)
-	s.version.Store(autopilot.BaselineStateVersion)
+	s.version.Store(stateversion.FirstRelease)
 	for _, command := range []*pb.Command{
 		stop("a-1"),
 		{Op: &pb.Command_SubmitJob{SubmitJob: &pb.SubmitJob{Spec: &pb.JobSpec{Name: "a"}}}},
@@ -37,7 +37,7 @@ func TestOldStateVersionRejectsNewArrayJobFields(t *testing.T) {
 		"after.each requires state version 6":    {Name: "a", After: []*pb.Dependency{{Job: "b", Each: true}}},
 	} {
 		s, p := newScript(t)
-		s.version.Store(autopilot.BaselineStateVersion)
+		s.version.Store(stateversion.FirstRelease)
 		_, err := p.Propose(context.Background(), &pb.Command{Op: &pb.Command_SubmitJob{SubmitJob: &pb.SubmitJob{Spec: spec}}})
 		if err == nil || !strings.HasPrefix(err.Error(), want) || len(s.entries) > 0 {
 			t.Errorf("%v, %d entries; want %s", err, len(s.entries), want)

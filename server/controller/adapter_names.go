@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"llmos/fsm/state"
+	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -20,7 +21,7 @@ const (
 
 // queueAdapterChanges keeps the latest change for each known service.
 func (c *Controller) queueAdapterChanges(changes []*pb.ChangeAdapterNames) {
-	if c.st.Cluster().GetStateVersion() < state.VersionAdapterNames {
+	if !c.st.Supports(stateversion.AdapterNames) {
 		return
 	}
 	for _, change := range changes {

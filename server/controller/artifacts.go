@@ -5,16 +5,11 @@ import (
 	"slices"
 
 	"llmos/fsm/state"
+	"llmos/fsm/stateversion"
 	"llmos/proto/compat"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/scheduler"
 )
-
-// stateVersionArtifacts is the state version that added artifacts.
-const stateVersionArtifacts = 4
-
-// stateVersionArrayOutputNames is the state version that added array indices to output names.
-const stateVersionArrayOutputNames = 6
 
 // artifactAsCheckpoint converts an artifact version to a pb.Checkpoint, which the agent protocol
 // uses for both kinds of content. Epoch holds the version number.
@@ -142,7 +137,7 @@ func (c *Controller) taskInputs(t *pb.Task, j *pb.Job, a *pb.Attempt) (out []*pb
 // the state machine expects.
 func (c *Controller) taskOutputs(t *pb.Task, job *pb.Job, role *pb.RoleSpec) (out []*pb.OutputSpec) {
 	index := int32(state.NoArrayIndex)
-	if c.st.Cluster().GetStateVersion() >= stateVersionArrayOutputNames {
+	if c.st.Supports(stateversion.ArrayIndices) {
 		index = job.GetArrayIndex()
 	}
 	for _, o := range role.GetOutputs() {

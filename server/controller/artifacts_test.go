@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"llmos/fsm/state"
+	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -21,7 +22,7 @@ func TestArtifactIsReplicatedWhenEveryNodeIsLimited(t *testing.T) {
 		{"", []string{"a", "c", "unlimited"}, []string{"a", "unlimited"}},
 	} {
 		x := state.Begin(state.New(), 1, dayMS)
-		x.PutCluster(&pb.ClusterMeta{ClusterId: "c", StateVersion: state.VersionNodeQueues})
+		x.PutCluster(&pb.ClusterMeta{ClusterId: "c", StateVersion: stateversion.NodeQueues})
 		nodes := replicationNodes{sources: c.nodes, targets: c.nodes, limited: map[string]*pb.Node{}}
 		for _, id := range c.nodes {
 			nodes.limited[id] = &pb.Node{Id: id, Name: id, State: pb.NodeState_NODE_STATE_READY, Queues: limits[id]}

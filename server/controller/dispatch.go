@@ -8,6 +8,7 @@ import (
 
 	"llmos/fsm/access"
 	"llmos/fsm/state"
+	"llmos/fsm/stateversion"
 	"llmos/proto/indices"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/liveness"
@@ -303,7 +304,7 @@ func (c *Controller) buildAssignment(s *session, t *pb.Task) *pb.Assignment {
 			a.CheckpointProof = c.prover.taskProof(t.JobId, t.Epoch, t.Rank, t.NodeId)
 		}
 		a.Resume, a.ResumeParts = c.resumeContent(t, j, a.Attempt)
-		a.CheckpointRevisions = a.Checkpoint != nil && c.st.Cluster().GetStateVersion() >= stateVersionRevisions
+		a.CheckpointRevisions = a.Checkpoint != nil && c.st.Supports(stateversion.Revisions)
 		a.Keep, a.Park = state.ParksProcesses(j), k.sentDesired == pb.TaskDesired_TASK_DESIRED_STOP && state.IsTaskLive(t.State) && state.ShouldParkTask(c.st.Job, t)
 		a.Inputs, a.Outputs = c.taskInputs(t, j, a.Attempt), c.taskOutputs(t, j, a.Role)
 		if a.SpareOf = j.GetStandby().GetOf(); a.SpareOf != "" {

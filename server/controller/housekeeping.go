@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"llmos/fsm/state"
+	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -25,10 +26,6 @@ type housekeeping struct {
 
 // usageRetentionDays is the number of days for which usage records are kept.
 const usageRetentionDays = 400
-
-// stateVersionArrayCollection is the state version from which Collect can delete specific array
-// jobs and limit the number of idempotency keys.
-const stateVersionArrayCollection = 6
 
 // maxIdempotencyKeys is the maximum number of idempotency keys kept for finished jobs, regardless
 // of age. Retries arrive within minutes, and this many keys cover half an hour at the peak
@@ -86,7 +83,7 @@ func (c *Controller) runHousekeeping() {
 // which runs at least once per VerifyInterval on an active log.
 func (c *Controller) findExpiredJobs() (beforeMS int64, old int, named []string) {
 	before := c.wallClockMS() - c.cfg.JobRetention.Milliseconds()
-	apart := c.st.Cluster().GetStateVersion() >= stateVersionArrayCollection
+	apart := c.st.Supports(stateversion.Archive)
 	capacity, arrayCapacity, newest := c.cfg.MaxRetainedJobs, c.cfg.MaxRetainedJobs, true
 	finished := slices.Collect(c.st.FinishedJobs())
 	var retained map[string]bool
@@ -151,7 +148,7 @@ func jobRecordCount(j *pb.Job) int { return int(j.Spec.GetArray().GetCount()) + 
 
 func (c *Controller) buildCollectCommand(beforeMS int64, named []string) *pb.Collect {
 	keys := int32(maxIdempotencyKeys)
-	if c.st.Cluster().GetStateVersion() < stateVersionArrayCollection {
+	if !c.st.Supports(stateversion.Archive) {
 		keys = 0
 	}
 	return &pb.Collect{RequestsMost: keys, JobsFinishedBeforeMs: beforeMS, JobIds: named, RequestsBeforeMs: c.wallClockMS() - c.cfg.RequestRetention.Milliseconds(),

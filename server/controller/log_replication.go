@@ -25,14 +25,13 @@ const (
 	logKeeperTimeout    = 30 * time.Second
 	logReplicaCount     = 2           // must match logReplicaCount in package fsm
 	maxKeepLogsCommands = 64          // attempts per proposal
-	stateVersionLogs    = 4           // matches versionLogs in fsm/version.go
 	firstLogCheckDelay  = time.Second // delay from the first running job to the first check
 )
 
 // reconcileLogReplicas proposes a KeepLogs command for each attempt that has too few log keepers.
 func (c *Controller) reconcileLogReplicas() {
 	k := &c.logs
-	if len(c.view.running) == 0 || c.st.Cluster().GetStateVersion() < stateVersionLogs {
+	if len(c.view.running) == 0 {
 		k.nextCheckAt = 0
 		return
 	}

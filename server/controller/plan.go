@@ -6,6 +6,7 @@ import (
 
 	"llmos/fsm/access"
 	"llmos/fsm/state"
+	"llmos/fsm/stateversion"
 	"llmos/proto/backoff"
 	"llmos/proto/compat"
 	pb "llmos/proto/llmos/v1"
@@ -210,7 +211,7 @@ func (c *Controller) schedulerSnapshot(pending []scheduler.Job) scheduler.Snapsh
 	s.Packing = c.learner.Prices(s.Nodes)
 	c.setPriorityIndexes(&s)
 	schedulerinput.ApplyMoveToFront(s.Pending)
-	if c.st.Cluster().GetStateVersion() < stateVersionModelSizes {
+	if !c.st.Supports(stateversion.ModelSizes) {
 		schedulerinput.RequireExactModels(&s)
 	}
 	return s

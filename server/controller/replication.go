@@ -7,6 +7,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"llmos/fsm/state"
+	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -49,32 +50,19 @@ func (l *replicationLoop) nextPlanTime() time.Duration {
 // supportedCheckpointReports returns the checkpoint and artifact reports that the cluster's state
 // version supports.
 func (c *Controller) supportedCheckpointReports(reports []*pb.CheckpointReport) []*pb.CheckpointReport {
-	if c.st.Cluster().GetStateVersion() < stateVersionCheckpoints {
-		return nil
-	}
 	reports = slices.Clone(reports)
 	for i, r := range reports {
-		if r.GetCheckpoint().GetProvenance() != nil && c.st.Cluster().GetStateVersion() < stateVersionDurableContent {
+		if r.GetCheckpoint().GetProvenance() != nil && !c.st.Supports(stateversion.DurableContent) {
 			reports[i] = proto.CloneOf(r)
 			reports[i].Checkpoint.Provenance = nil
 		}
-		if len(r.GetBuildInputs()) > 0 && c.st.Cluster().GetStateVersion() < state.VersionBuildInputs {
+		if len(r.GetBuildInputs()) > 0 && !c.st.Supports(stateversion.BuildInputs) {
 			reports[i] = proto.CloneOf(reports[i])
 			reports[i].BuildInputs = nil
 		}
 	}
-	return slices.DeleteFunc(reports, func(r *pb.CheckpointReport) bool {
-		return r.GetCheckpoint() == nil || r.Checkpoint.Artifact != "" && c.st.Cluster().GetStateVersion() < stateVersionArtifacts
-	})
+	return slices.DeleteFunc(reports, func(r *pb.CheckpointReport) bool { return r.GetCheckpoint() == nil })
 }
-
-// The state versions that added checkpoints, checkpoint revisions, and the retention and adoption
-// of content.
-const (
-	stateVersionCheckpoints    = 3
-	stateVersionRevisions      = 7
-	stateVersionDurableContent = 7
-)
 
 func checkpointReportCommand(node string, r *pb.CheckpointReport) *pb.Command {
 	if r.Checkpoint.Artifact != "" {
@@ -359,7 +347,7 @@ func (c *Controller) shouldPruneCheckpoints(jobID string, steps []state.SavedSte
 	j := c.st.Job(jobID)
 	over := state.PrunableSteps(j, c.st.Attempt(jobID, j.GetEpoch()), steps)
 	expendable := state.WithoutLastReplicatedStep(j, steps, over)
-	if c.st.Cluster().GetStateVersion() >= stateVersionDurableContent {
+	if c.st.Supports(stateversion.DurableContent) {
 		over = expendable // the state machine keeps the last replicated step
 	}
 	good := state.NewestUsableStep(steps)

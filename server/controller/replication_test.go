@@ -4,7 +4,6 @@ import (
 	"crypto/sha256"
 	"fmt"
 	"strings"
-	"testing"
 
 	"llmos/fsm/state"
 	pb "llmos/proto/llmos/v1"
@@ -62,18 +61,4 @@ func holdingText(h *pb.Holding) string {
 		text += map[bool]string{true: " at ", false: ","}[i == 0] + s.NodeId + "=" + s.Addr
 	}
 	return text
-}
-
-// TestCheckpointReportsAreIgnoredBeforeStateVersion3 checks that the controller acknowledges checkpoint
-// reports at state version 2, but proposes no command that an older server could not apply.
-func TestCheckpointReportsAreIgnoredBeforeStateVersion3(t *testing.T) {
-	r := newRigOf(t, 2)
-	r.do("hello n-a/1")
-	r.do("settle")
-	r.do("submit train")
-	r.do("settle")
-	r.do("save n-a/1 1 train-1.e1.r0@5")
-	if got := r.do("settle"); got != "send n-a/1: acknowledge 1\n" {
-		t.Errorf("answered: %s", got)
-	}
 }

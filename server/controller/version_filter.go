@@ -6,33 +6,21 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"llmos/fsm/stateversion"
 	"llmos/proto/compat"
 	pb "llmos/proto/llmos/v1"
 )
-
-// stateVersionDevices is the state version that added the BLOCKED device health; see
-// fsm/version.go.
-const stateVersionDevices = 3
-
-// stateVersionModelSizes is the state version since which a GPU model name without a memory size
-// matches every size.
-const stateVersionModelSizes = 7
-
-// stateVersionDeparture is the state version that added Node.departure.
-const stateVersionDeparture = 7
 
 // agentTooOldReason is the unfit reason for a node whose agent release is no longer supported. The
 // node gets no new tasks, but running tasks continue.
 const agentTooOldReason = "the agent is more than two releases older than the servers; upgrade llmos on this node"
 
 // filterNodeByVersion adapts a node report to the cluster's versions. A node with an unsupported
-// agent is marked as unfit. Before stateVersionDevices, a BLOCKED device is reported as FAILED,
-// which also keeps new tasks off the device. Before stateVersionDeparture, a departing node is marked
-// as unfit.
+// agent is marked as unfit. Before stateversion.Departure, a departing node is marked as unfit.
 func (c *Controller) filterNodeByVersion(agent uint32, n *pb.Node) *pb.Node {
-	served, blocked := compat.SupportsAgent(c.cfg.Protocol, agent), c.st.Cluster().GetStateVersion() >= stateVersionDevices
-	undrained := n.GetDeparture() != nil && c.st.Cluster().GetStateVersion() < stateVersionDeparture
-	if n == nil || served && blocked && !undrained {
+	served := compat.SupportsAgent(c.cfg.Protocol, agent)
+	undrained := n.GetDeparture() != nil && !c.st.Supports(stateversion.Departure)
+	if n == nil || served && !undrained {
 		return n
 	}
 	n = proto.CloneOf(n)
@@ -41,15 +29,6 @@ func (c *Controller) filterNodeByVersion(agent uint32, n *pb.Node) *pb.Node {
 	}
 	if !served && n.Unfit == "" {
 		n.Unfit = agentTooOldReason
-	}
-	if blocked {
-		return n
-	}
-	for _, d := range n.Devices {
-		d.PciePath, d.Nvlinks = "", 0
-		if d.Health == pb.DeviceHealth_DEVICE_HEALTH_BLOCKED {
-			d.Health = pb.DeviceHealth_DEVICE_HEALTH_FAILED
-		}
 	}
 	return n
 }

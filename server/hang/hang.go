@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"llmos/fsm/state"
+	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/taskconventions"
 )
@@ -34,7 +35,6 @@ const (
 	pauseReportSkew = 3 * time.Second // a pause report may arrive this much before the lead rank's last step
 
 	maxEventsPerAttempt = 8 // keeps the job's other events from being displaced
-	stateVersionRemarks = 6 // first state version that supports the Remark command
 )
 
 // Detector holds the leader's hang and straggler state for a job's latest attempt. The zero value
@@ -220,7 +220,7 @@ func (d *Detector) stallExemption(st *state.State, all []TaskObservation, stalle
 }
 
 func (d *Detector) queueEvent(st *state.State, task *pb.Task, kind, message string) {
-	if d.eventCount++; d.eventCount <= maxEventsPerAttempt && st.Cluster().GetStateVersion() >= stateVersionRemarks {
+	if d.eventCount++; d.eventCount <= maxEventsPerAttempt && st.Supports(stateversion.Remarks) {
 		d.pendingEvents = append(d.pendingEvents, &pb.Command{Op: &pb.Command_Remark{Remark: &pb.Remark{TaskId: task.Id, Kind: kind, Message: message}}})
 	}
 }

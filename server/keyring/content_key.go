@@ -9,6 +9,7 @@ import (
 	"fmt"
 
 	"llmos/fsm/state"
+	"llmos/fsm/stateversion"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 )
@@ -50,7 +51,7 @@ func (m *Manager) rotateContentKey(ctx context.Context, c RotationBackend, st *s
 	switch {
 	case req.Now || req.KeepMs != 0:
 		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "--now and --keep do not apply to the content key, because its rotation completes immediately").Hint("omit --now and --keep").At("now", 0)
-	case st.Cluster().GetStateVersion() < state.VersionContentKeyEpochs:
+	case !st.Supports(stateversion.ContentKeyEpochs):
 		return nil, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "cannot rotate the content key until the server upgrade is finished").Hint("to see the upgrade status, run: llmos upgrade")
 	}
 	if !req.DryRun {

@@ -10,13 +10,11 @@ import (
 
 	"llmos/fsm/access"
 	"llmos/fsm/state"
+	"llmos/fsm/stateversion"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/transport"
 )
-
-// minRotationStateVersion is the first state version that can store a key ring.
-const minRotationStateVersion = 6
 
 const (
 	proposeTimeout = 5 * time.Second     // for the proposal that starts a step
@@ -75,7 +73,7 @@ func (m *Manager) StartRotation(ctx context.Context, c RotationBackend, st *stat
 		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "--now and --keep do not apply to the gossip key, because the old gossip key is removed as soon as all members have the new key").Hint("omit --now and --keep").At("now", 0)
 	case req.KeepMs < 0 || req.KeepMs > maxCARetention.Milliseconds() || req.KeepMs > 0 && req.Now:
 		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "--keep must be from 0 to %d days, and cannot be used together with --now", maxCARetention/(24*time.Hour)).At("keep", 0)
-	case st.Cluster().GetStateVersion() < minRotationStateVersion:
+	case !st.Supports(stateversion.KeyRing):
 		return nil, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "cannot rotate keys until the server upgrade is finished").Hint("to see the upgrade status, run: llmos upgrade")
 	case r != nil && !restart:
 		return nil, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s is already being rotated; no new key was created", state.KeyKindText[r.Kind]).

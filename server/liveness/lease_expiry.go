@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"llmos/fsm/state"
+	"llmos/fsm/stateversion"
 	"llmos/proto/ganglease"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/taskconventions"
@@ -19,8 +20,7 @@ const (
 	witnessReportTTL       = 3 * ganglease.ReportInterval      // how long a witness's report stays valid
 	unreachableGangTimeout = 5 * time.Minute                   // replaces a shorter default lost_after if a rank's witnesses are unreachable too
 
-	maxEventsPerAttempt   = 8 // keeps lease events from displacing the job's other events
-	minRemarkStateVersion = 6 // first state version with the Remark command
+	maxEventsPerAttempt = 8 // keeps lease events from displacing the job's other events
 )
 
 // scheduleLeaseCheck schedules periodic checks of a gang, from time at until the gang has no
@@ -128,7 +128,7 @@ func (m *Monitor) markFencedRanksLost(st *state.State, unreachable []*rankLease,
 // again.
 func (m *Monitor) reportExpiryWithoutEnforcing(st *state.State, g *gangLeases, unreachable []*rankLease, now time.Duration) (commands []*pb.Command) {
 	emitEvent := func(r *rankLease, kind, format string, args ...any) {
-		if g.eventCount++; g.eventCount <= maxEventsPerAttempt && st.Cluster().GetStateVersion() >= minRemarkStateVersion {
+		if g.eventCount++; g.eventCount <= maxEventsPerAttempt && st.Supports(stateversion.Remarks) {
 			commands = append(commands, &pb.Command{Op: &pb.Command_Remark{Remark: &pb.Remark{TaskId: r.task, Kind: kind, Message: fmt.Sprintf(format, args...)}}})
 		}
 	}

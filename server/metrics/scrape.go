@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"llmos/fsm/state"
+	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/gateway"
 )
@@ -51,14 +52,10 @@ func (sc *scrape) collectServerStatus(s ServerStatus) {
 	}
 }
 
-// jobTotalsStateVersion is the first state version that stores the counts of finished jobs and the
-// time of the last backup.
-const jobTotalsStateVersion = 6
-
 // collectClusterTotals emits the counts of finished jobs and the time of the last manual backup.
 func (sc *scrape) collectClusterTotals() {
 	c := sc.st.Cluster()
-	if c.GetStateVersion() < jobTotalsStateVersion {
+	if c.GetStateVersion() < stateversion.JobTotals {
 		return
 	}
 	sc.emitGauge(manualBackupTimeDesc, float64(c.SavedMs)/1000)

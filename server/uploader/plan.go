@@ -7,6 +7,7 @@ import (
 
 	"llmos/fsm/access"
 	"llmos/fsm/state"
+	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -22,7 +23,7 @@ type upload struct {
 
 // dueUploads returns the uploads that can start. waiting is true if another upload lacks a reachable node.
 func dueUploads(st *state.State) (due []upload, waiting bool) {
-	if st.Cluster().GetStateVersion() < state.VersionStores {
+	if !st.Supports(stateversion.Stores) {
 		return nil, false
 	}
 	p := planner{st: st, queueStores: map[string]string{}}

@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"llmos/fsm/state"
+	"llmos/fsm/stateversion"
 	"llmos/proto/inference"
 	pb "llmos/proto/llmos/v1"
 )
@@ -41,7 +42,7 @@ func FromState(st *state.State) *pb.ServiceRoutes {
 		}
 	}
 	// Names conflict only between queues, so a cluster with one queue needs no adapter names.
-	r.RecordsAdapters = queues > 1 && st.Cluster().GetStateVersion() >= state.VersionAdapterNames
+	r.RecordsAdapters = queues > 1 && st.Supports(stateversion.AdapterNames)
 	return r
 }
 

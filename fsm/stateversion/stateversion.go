@@ -1,0 +1,85 @@
+// Package stateversion lists the state version that introduced each replicated behavior.
+//
+// Servers of different releases apply the same log during an upgrade, and must compute the same
+// state. Code therefore checks State.Supports or Txn.Supports before it uses a behavior that an
+// earlier release lacks. fsm.StateVersion is the newest version.
+package stateversion
+
+// FirstRelease is the state version of the first release. No release created a cluster with a
+// lower version. A binary that does not report its newest version supports this one.
+const FirstRelease = 5
+
+// Two logs that each release recorded in fsm/testdata start below FirstRelease, and contain
+// commands that must stay rejected.
+const (
+	Checkpoints = 3
+	Artifacts   = 4
+)
+
+// State version 6.
+const (
+	Access            = 6 // users, roles, and the caller of each command
+	Archive           = 6 // the job archive, deletion of unused job names, the limit on idempotency keys
+	ArrayIndices      = 6 // explicit array indices, and per-index dependencies and output names
+	GPUCharging       = 6 // tasks are charged for GPU capacity that they make unusable
+	JobChanges        = 6 // the ChangeJob command
+	JobTotals         = 6 // lifetime job totals and the time of the last backup
+	KeyRing           = 6 // the key ring and key rotation
+	LargeQueue        = 6 // a limit of more than a million unfinished jobs
+	MemoryCheckpoints = 6 // checkpoints that are kept in memory
+	NodeKeys          = 6 // agent key hashes in node records
+	OutputDisk        = 6 // disk space allocated for task outputs
+	Reachability      = 6 // node reports of reachability and mountable directories
+	Recovery          = 6 // cluster generations and the state after a restore
+	Remarks           = 6 // the Remark command
+	Results           = 6 // tasks succeed although an output was not stored; array results are retained separately
+	RetryBackoff      = 6 // retry backoff and blameless failures
+	Secrets           = 6 // secrets of queues
+	StopIsNotFailure  = 6 // a stopped job does not satisfy a "failed" dependency
+)
+
+// State version 7.
+const (
+	AttemptNumbers = 7 // jobs record earlier epochs, and stored text shows attempt numbers
+	AuxiliaryRoles = 7 // roles that do not train, and need not save checkpoints
+	// Departure drains a node that announces its departure. A task that its node has lost also
+	// overrides the earlier failure of another rank.
+	Departure = 7
+	// DurableContent requires a definite answer from every holder before a step is marked as broken,
+	// keeps the last replicated step, and adopts content after a restore.
+	DurableContent = 7
+	Enrollment     = 7 // reusable join tokens and ephemeral nodes
+	LastCopies     = 7 // RemoveNode.keep_last_copies and the count of lost checkpoints
+	ModelSizes     = 7 // a GPU model name without a memory size matches every size
+	// Pipelines binds inputs to the outputs of dependencies, adds skipped jobs, and makes a cron run
+	// wait for the run that it replaces.
+	Pipelines     = 7
+	PlainText     = 7 // reworded text in stored records, which names users by name instead of by ID
+	ProgramFailed = 7 // Task.program_failed
+	// Revisions adds checkpoint revisions and fallback levels. Jobs do not resume from a first step
+	// that may lack shards.
+	Revisions = 7
+	Stores    = 7 // stores outside the cluster
+	// Tenants adds rights limits, Unix accounts, expiring logins and the revocation of single
+	// credentials. It applies the limits of ancestor queues, and scopes job references, idempotency
+	// keys and model names.
+	Tenants = 7
+	// UnifiedMemory adds Device.unified_memory and Device.nvlink_domain. On a node with unified
+	// memory, a task's GPU memory is allocated from the host's memory.
+	UnifiedMemory = 7
+	UploadedCode  = 7 // temporary artifact versions and Node.task_platform
+)
+
+// State version 8, which is not released yet.
+const (
+	AdapterNames     = 8 // the adapter names of services, which conflict like model names
+	BuildInputs      = 8 // the build inputs of artifact versions
+	CheckpointTrees  = 8 // checkpoints that are whole directories
+	ContentKeyEpochs = 8 // rotation of the content key
+	ControlKeys      = 8 // AccessKey.control
+	MultiTeam        = 8 // the setting security.multi_team
+	NodeQueues       = 8 // join tokens that limit their nodes to queues
+	// Origins adds the origin of artifact versions and the nodes' sandbox reports. Each queue owns the
+	// artifact names below the queue's name.
+	Origins = 8
+)
