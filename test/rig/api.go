@@ -15,6 +15,7 @@ import (
 
 	"llmos/proto/client"
 	pb "llmos/proto/llmos/v1"
+	"llmos/test/wait"
 	"llmos/transport"
 )
 
@@ -130,7 +131,7 @@ func (c *Cluster) Term(ctx context.Context) (uint64, error) {
 
 // WaitLeader waits until the cluster has a leader.
 func (c *Cluster) WaitLeader(ctx context.Context) error {
-	return poll(ctx, func() error {
+	return wait.Poll(ctx, func() error {
 		if _, err := os.Stat(filepath.Join(c.ClientDir(), "client.json")); err != nil {
 			return err
 		}
@@ -147,13 +148,10 @@ func (c *Cluster) WaitLeader(ctx context.Context) error {
 // WaitReady waits until every server is a voter and every agent is ready. It returns an error as
 // soon as one of the processes exits.
 func (c *Cluster) WaitReady(ctx context.Context) error {
-	ctx, giveUp := context.WithCancel(ctx)
-	defer giveUp()
-	return poll(ctx, func() error {
+	return wait.Poll(ctx, func() error {
 		for _, p := range slices.Concat(c.Servers, c.Agents) {
 			if p.Pid() == 0 {
-				giveUp()
-				return fmt.Errorf("%s does not run; its log ends with:\n%s", p.Name, p.LogTail())
+				return wait.Permanent(fmt.Errorf("%s is not running; its log ends with:\n%s", p.Name, p.LogTail()))
 			}
 		}
 		callCtx, cancel := context.WithTimeout(ctx, 2*time.Second)

@@ -18,9 +18,9 @@ import (
 	"runtime"
 	"strings"
 	"syscall"
-	"time"
 
 	"llmos/agent/exec/procfs"
+	"llmos/test/wait"
 )
 
 // EngineImage is the base test image of an Engine. It is built from scratch with a static busybox,
@@ -137,20 +137,23 @@ func (e *Engine) Start(ctx context.Context) error {
 		return err
 	}
 	e.ended = ended
-	for {
+	err = wait.Poll(ctx, func() error {
 		answer, err := e.request(ctx, http.MethodGet, "/_ping", nil)
 		if err == nil {
 			return answer.Close()
 		}
 		select {
-		case <-ctx.Done():
 		case <-ended:
-		case <-time.After(pollInterval):
-			continue
+			return wait.Permanent(err)
+		default:
+			return err
 		}
-		said, _ := os.ReadFile(log.Name())
-		return fmt.Errorf("the engine does not answer: %w: %s", err, said)
+	})
+	if err != nil {
+		output, _ := os.ReadFile(log.Name())
+		return fmt.Errorf("the container runtime does not respond: %w: %s", err, output)
 	}
+	return nil
 }
 
 // podmanConf sets ulimits low enough for a root user that lacks CAP_SYS_RESOURCE.

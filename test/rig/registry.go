@@ -13,6 +13,8 @@ import (
 	"strings"
 	"syscall"
 	"time"
+
+	"llmos/test/wait"
 )
 
 // registryConf is a minimal registry configuration that allows deleting images.
@@ -59,7 +61,7 @@ func StartRegistry(ctx context.Context) (*Registry, error) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, startTimeout)
 	defer cancel()
-	err = poll(ctx, func() error {
+	err = wait.Poll(ctx, func() error {
 		answer, err := http.Get("http://" + r.Addr + "/v2/")
 		if err == nil {
 			err = answer.Body.Close()

@@ -17,11 +17,12 @@ import (
 	"sync"
 	"syscall"
 	"time"
+
+	"llmos/test/wait"
 )
 
 const (
 	startTimeout = time.Minute
-	pollInterval = 20 * time.Millisecond
 	logTailBytes = 4 << 10 // log bytes to include in an error; enough for a complete panic
 )
 
@@ -266,29 +267,12 @@ func (c *Cluster) Run(ctx context.Context, args ...string) (string, error) {
 // leader.
 func (c *Cluster) Token(ctx context.Context, role string) (string, error) {
 	var token string
-	err := poll(ctx, func() error {
+	err := wait.Poll(ctx, func() error {
 		out, err := c.Run(ctx, "token", "create", "--role", role, "--quiet")
 		token = strings.TrimSpace(out)
 		return err
 	})
 	return token, err
-}
-
-// poll calls f until f returns nil. If ctx is done first, poll returns the last error from f.
-func poll(ctx context.Context, f func() error) error {
-	tick := time.NewTicker(pollInterval)
-	defer tick.Stop()
-	for {
-		err := f()
-		if err == nil {
-			return nil
-		}
-		select {
-		case <-ctx.Done():
-			return fmt.Errorf("%w (gave up: %w)", err, ctx.Err())
-		case <-tick.C:
-		}
-	}
 }
 
 // Start starts the process. Bootstrap and join arguments are passed only while the data directory
@@ -370,14 +354,14 @@ func (p *Process) Stop(grace time.Duration) {
 }
 
 // WaitExit waits for the process to exit and returns the exit code. It returns false on timeout.
-func (p *Process) WaitExit(patience time.Duration) (code int, ended bool) {
+func (p *Process) WaitExit(timeout time.Duration) (code int, ended bool) {
 	p.mu.Lock()
 	cmd, done := p.cmd, p.done
 	p.mu.Unlock()
 	select {
 	case <-done:
 		return cmd.ProcessState.ExitCode(), true
-	case <-time.After(patience):
+	case <-time.After(timeout):
 		return 0, false
 	}
 }

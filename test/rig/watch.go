@@ -10,7 +10,7 @@ import (
 
 // AwaitChange waits until ok returns true. It calls ok once, and again after each change to the
 // files in dir. It returns false on timeout or if dir cannot be watched.
-func AwaitChange(dir string, patience time.Duration, ok func() bool) bool {
+func AwaitChange(dir string, timeout time.Duration, ok func() bool) bool {
 	fd, err := unix.InotifyInit1(unix.IN_CLOEXEC | unix.IN_NONBLOCK)
 	if err != nil {
 		return false
@@ -20,7 +20,7 @@ func AwaitChange(dir string, patience time.Duration, ok func() bool) bool {
 	if _, err := unix.InotifyAddWatch(fd, dir, unix.IN_CREATE|unix.IN_MOVED_TO|unix.IN_MODIFY|unix.IN_DELETE); err != nil {
 		return false
 	}
-	if err := changes.SetReadDeadline(time.Now().Add(patience)); err != nil {
+	if err := changes.SetReadDeadline(time.Now().Add(timeout)); err != nil {
 		return false
 	}
 	buf := make([]byte, 4096)
