@@ -27,26 +27,21 @@ import (
 
 	"llmos/proto/client"
 	"llmos/proto/fault"
+	"llmos/test/fixture"
 	"llmos/test/rig"
+	"llmos/test/wait"
 )
 
 // TestHTTPAPIReferenceExamplesRun runs the examples in docs/reference/http-api.md.
 func TestHTTPAPIReferenceExamplesRun(t *testing.T) {
-	slow(t)
+	skipIfShort(t)
 	bin, err := rig.BinDir()
 	if err != nil {
 		t.Fatal(err)
 	}
 	s := newShell(t)
 	examples := readExamples(t, "docs/reference/http-api.md", "api")
-	var addrs []any
-	for range 2 {
-		port, err := rig.FreePort()
-		if err != nil {
-			t.Fatal(err)
-		}
-		addrs = append(addrs, fmt.Sprintf("127.0.0.1:%d", port))
-	}
+	addrs := []any{fixture.FreeAddr(t), fixture.FreeAddr(t)}
 	dev := "/llmos dev --gateway none --listen %s --agent-listen %s"
 	if os.Geteuid() == 0 { // a member's tasks cannot run as root
 		dev += " --user nobody"
@@ -54,8 +49,8 @@ func TestHTTPAPIReferenceExamplesRun(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	s.background(bin+fmt.Sprintf(dev, addrs...), "dev")
-	s.until(bin+"/llmos nodes", "ready")
+	s.startBackground(bin+fmt.Sprintf(dev, addrs...), "dev")
+	s.waitForOutput(bin+"/llmos nodes", "ready")
 	s.root, s.env = t.TempDir(), append(s.env, "PATH="+bin+":"+os.Getenv("PATH"), "SERVER="+addrs[0].(string))
 	output := ""
 	for _, example := range examples {
@@ -68,23 +63,23 @@ func TestHTTPAPIReferenceExamplesRun(t *testing.T) {
 		t.Errorf("the page has %d examples, want 7", len(examples))
 	}
 	if strings.Contains(output, `{"error"`) {
-		t.Error("a request in the examples returned an error")
+		t.Errorf("the examples printed an API error, want none:\n%s", output)
 	}
 	for _, want := range []string{`"nodes_ready":1`, `"devices":[`, `"starts_now":true`, `"job_id":"hello-1"`, `"state":"JOB_STATE_SUCCEEDED"`, "step 1\nstep 2\nstep 3\n@llmos step=3 loss=0.25\nstep 2\n", `"name":"loss"`, `"value":[0.25]`, `"queues":true`, "submitted by ci with 1 task", `"job_id":"nap-1"`} {
 		if !strings.Contains(output, want) {
-			t.Errorf("the output of the examples does not contain %q", want)
+			t.Errorf("the examples printed %q, want text that contains %q", output, want)
 		}
 	}
 }
 
-// website is a client for the HTTP API of one server, with administrator credentials.
-type website struct {
+// httpAPIClient is a client for the HTTP API of one server, with administrator credentials.
+type httpAPIClient struct {
 	t      *testing.T
 	addr   string
 	client *http.Client
 }
 
-func newWebsite(t *testing.T, c *rig.Cluster, addr string) *website {
+func newHTTPAPIClient(t *testing.T, c *testCluster, addr string) *httpAPIClient {
 	t.Helper()
 	dir := filepath.Join(c.ClientDir(), "tls")
 	cert, err := tls.LoadX509KeyPair(filepath.Join(dir, "node.crt"), filepath.Join(dir, "node.key"))
@@ -97,11 +92,11 @@ func newWebsite(t *testing.T, c *rig.Cluster, addr string) *website {
 	}
 	roots := x509.NewCertPool()
 	roots.AppendCertsFromPEM(ca)
-	return &website{t: t, addr: addr, client: &http.Client{Timeout: patience,
+	return &httpAPIClient{t: t, addr: addr, client: &http.Client{Timeout: wait.Timeout,
 		Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots, Certificates: []tls.Certificate{cert}}, ForceAttemptHTTP2: true}}}
 }
 
-func (w *website) do(method, path, body string) (int, []byte) {
+func (w *httpAPIClient) do(method, path, body string) (int, []byte) {
 	w.t.Helper()
 	req, err := http.NewRequest(method, "https://"+w.addr+path, strings.NewReader(body))
 	if err != nil {
@@ -119,8 +114,8 @@ func (w *website) do(method, path, body string) (int, []byte) {
 	return resp.StatusCode, text
 }
 
-// first returns the status code and the first line of an endless streaming response.
-func (w *website) first(path string) (int, []byte) {
+// getFirstLine returns the status code and the first line of an endless streaming response.
+func (w *httpAPIClient) getFirstLine(path string) (int, []byte) {
 	w.t.Helper()
 	resp, err := w.client.Get("https://" + w.addr + path)
 	if err != nil {
@@ -134,8 +129,8 @@ func (w *website) first(path string) (int, []byte) {
 	return resp.StatusCode, line
 }
 
-// description is the part of the OpenAPI document that these tests read.
-type description struct {
+// openAPIDocument is the part of the OpenAPI document that these tests read.
+type openAPIDocument struct {
 	OpenAPI string `json:"openapi"`
 	Paths   map[string]map[string]struct {
 		OperationID string `json:"operationId"`
@@ -145,157 +140,157 @@ type description struct {
 	} `json:"components"`
 }
 
-// request describes one call of an API operation: the path parameter, the query string, the body
+// apiRequest describes one call of an API operation: the path parameter, the query string, the body
 // and the expected status code.
-type request struct {
-	at, query, body string
-	status          int
+type apiRequest struct {
+	pathParam, query, body string
+	status                 int
 }
 
-// agreeMost is the maximum number of retries when the HTTP and gRPC responses differ.
-const agreeMost = 100
+// maxCompareRetries is the maximum number of retries when the HTTP and gRPC responses differ.
+const maxCompareRetries = 100
 
-// requests lists the calls for every operation. The order matters, because later calls depend on
+// apiRequests lists the calls for every operation. The order matters, because later calls depend on
 // earlier ones.
-var requests = []struct {
+var apiRequests = []struct {
 	operation string
-	request
+	apiRequest
 }{
-	{"SubmitJob", request{"", "", `{"request_id": "seen", "spec": {"name": "seen", "roles": [{"name": "worker", "count": 2, "command": ["sh", "-c", "echo \"<b>$RANK</b>\"; echo @llmos step=1 loss=2.5"], "env": {"A": "\u202eb"}}]}}`, 200}},
-	{"SubmitJobs", request{"", "", `{"jobs": [{"request_id": "pair", "spec": {"name": "pair", "roles": [{"name": "worker", "count": 1, "command": ["true"]}]}}, {"request_id": "second", "spec": {"name": "second", "after": [{"job": "pair"}], "roles": [{"name": "worker", "count": 1, "command": ["true"]}]}}]}`, 200}},
-	{"WatchJob", request{"seen-1", "", "", 200}},
-	{"GetJob", request{"seen-1", "", "", 200}},
-	{"ReadLogs", request{"seen-1", "", "", 200}},
-	{"ListJobs", request{"", "?all", "", 200}},
-	{"ExplainJob", request{"seen-1", "", "", 200}},
-	{"GetForecast", request{"seen-1", "", "", 200}},
-	{"ListCheckpoints", request{"seen-1", "", "", 200}},
-	{"GetSeries", request{"seen-1", "", "", 200}},
-	{"GetReport", request{"seen-1", "", "", 200}},
-	{"WatchChanges", request{"", "", "", 200}},
-	{"UpdateJobs", request{"", "", `{"job_ids": ["seen-1"], "change": {"priority": 60}}`, 409}},
-	{"SignalJob", request{"seen-1", "", `{"signal": "USR1"}`, 409}},
-	{"StopJob", request{"seen-1", "", `{"reason": "it has ended"}`, 200}},
-	{"PlanJob", request{"", "", `{"spec": {"roles": [{"name": "worker", "count": 1, "command": ["true"], "resources": {"gpus": 64}}], "name": "large"}}`, 200}},
-	{"ScaleService", request{"seen-1", "", `{"replicas_min": 1, "replicas_max": 2}`, 400}},
-	{"SetQueues", request{"", "", `{"queues": [{"name": "vision", "weight": 1}]}`, 200}},
-	{"ListQueues", request{"", "", "", 200}},
-	{"ListUsage", request{"", "", "", 200}},
-	{"CreateReservation", request{"", "", `{"reservation": {"name": "r"}}`, 400}},
-	{"ListReservations", request{"", "", "", 200}},
-	{"RemoveReservation", request{"r", "", "", 404}},
-	{"GetSchedulerConfig", request{"", "", "", 200}},
-	{"SetSchedulerConfig", request{"", "", `{}`, 400}},
-	{"GetStatus", request{"", "?events", "", 200}},
-	{"ListNodes", request{"", "?detail", "", 200}},
-	{"DrainNode", request{"nowhere", "", `{}`, 404}},
-	{"RepairNode", request{"nowhere", "", `{}`, 404}},
-	{"TestNode", request{"nowhere", "", `{}`, 404}},
-	{"DivideGPU", request{"nowhere", "", `{}`, 404}},
-	{"RemoveNode", request{"nowhere", "", "", 404}},
-	{"CreateJoinToken", request{"", "", `{"role": "MEMBER_ROLE_USER"}`, 200}},
-	{"CreateAccessKey", request{"", "", `{"queue": "vision"}`, 200}},
-	{"ListAccessKeys", request{"", "", "", 200}},
-	{"RemoveAccessKey", request{"nothing", "", "", 404}},
-	{"ResolveInput", request{"", "", `{"artifact": {"name": "train", "version": 2}}`, 200}},
-	{"InspectWorkdir", request{"", "", `{"probe": {"path": "/nowhere"}}`, 200}},
-	{"CollectFiles", request{"nothing", "", `{}`, 404}},
-	{"PreparePush", request{"", "", `{"name": "weights"}`, 400}},
-	{"PublishArtifact", request{"", "", `{"name": "weights"}`, 404}},
-	{"ChangeArtifact", request{"", "", `{}`, 400}},
-	{"RemoveArtifact", request{"", "", `{"artifact": {"name": "weights"}}`, 404}},
-	{"ListArtifacts", request{"", "", "", 200}},
-	{"FetchContent", request{"", "", `{}`, 404}},
-	{"ListTransfers", request{"", "", "", 200}},
-	{"CheckSecurity", request{"", "", "", 200}},
-	{"HoldUpgrade", request{"", "", `{"release": true}`, 200}},
-	{"FinishUpgrade", request{"", "", `{}`, 200}},
-	{"RemoveServer", request{"nowhere", "", `{}`, 404}},
+	{"SubmitJob", apiRequest{"", "", `{"request_id": "seen", "spec": {"name": "seen", "roles": [{"name": "worker", "count": 2, "command": ["sh", "-c", "echo \"<b>$RANK</b>\"; echo @llmos step=1 loss=2.5"], "env": {"A": "\u202eb"}}]}}`, 200}},
+	{"SubmitJobs", apiRequest{"", "", `{"jobs": [{"request_id": "pair", "spec": {"name": "pair", "roles": [{"name": "worker", "count": 1, "command": ["true"]}]}}, {"request_id": "second", "spec": {"name": "second", "after": [{"job": "pair"}], "roles": [{"name": "worker", "count": 1, "command": ["true"]}]}}]}`, 200}},
+	{"WatchJob", apiRequest{"seen-1", "", "", 200}},
+	{"GetJob", apiRequest{"seen-1", "", "", 200}},
+	{"ReadLogs", apiRequest{"seen-1", "", "", 200}},
+	{"ListJobs", apiRequest{"", "?all", "", 200}},
+	{"ExplainJob", apiRequest{"seen-1", "", "", 200}},
+	{"GetForecast", apiRequest{"seen-1", "", "", 200}},
+	{"ListCheckpoints", apiRequest{"seen-1", "", "", 200}},
+	{"GetSeries", apiRequest{"seen-1", "", "", 200}},
+	{"GetReport", apiRequest{"seen-1", "", "", 200}},
+	{"WatchChanges", apiRequest{"", "", "", 200}},
+	{"UpdateJobs", apiRequest{"", "", `{"job_ids": ["seen-1"], "change": {"priority": 60}}`, 409}},
+	{"SignalJob", apiRequest{"seen-1", "", `{"signal": "USR1"}`, 409}},
+	{"StopJob", apiRequest{"seen-1", "", `{"reason": "it has ended"}`, 200}},
+	{"PlanJob", apiRequest{"", "", `{"spec": {"roles": [{"name": "worker", "count": 1, "command": ["true"], "resources": {"gpus": 64}}], "name": "large"}}`, 200}},
+	{"ScaleService", apiRequest{"seen-1", "", `{"replicas_min": 1, "replicas_max": 2}`, 400}},
+	{"SetQueues", apiRequest{"", "", `{"queues": [{"name": "vision", "weight": 1}]}`, 200}},
+	{"ListQueues", apiRequest{"", "", "", 200}},
+	{"ListUsage", apiRequest{"", "", "", 200}},
+	{"CreateReservation", apiRequest{"", "", `{"reservation": {"name": "r"}}`, 400}},
+	{"ListReservations", apiRequest{"", "", "", 200}},
+	{"RemoveReservation", apiRequest{"r", "", "", 404}},
+	{"GetSchedulerConfig", apiRequest{"", "", "", 200}},
+	{"SetSchedulerConfig", apiRequest{"", "", `{}`, 400}},
+	{"GetStatus", apiRequest{"", "?events", "", 200}},
+	{"ListNodes", apiRequest{"", "?detail", "", 200}},
+	{"DrainNode", apiRequest{"nowhere", "", `{}`, 404}},
+	{"RepairNode", apiRequest{"nowhere", "", `{}`, 404}},
+	{"TestNode", apiRequest{"nowhere", "", `{}`, 404}},
+	{"DivideGPU", apiRequest{"nowhere", "", `{}`, 404}},
+	{"RemoveNode", apiRequest{"nowhere", "", "", 404}},
+	{"CreateJoinToken", apiRequest{"", "", `{"role": "MEMBER_ROLE_USER"}`, 200}},
+	{"CreateAccessKey", apiRequest{"", "", `{"queue": "vision"}`, 200}},
+	{"ListAccessKeys", apiRequest{"", "", "", 200}},
+	{"RemoveAccessKey", apiRequest{"nothing", "", "", 404}},
+	{"ResolveInput", apiRequest{"", "", `{"artifact": {"name": "train", "version": 2}}`, 200}},
+	{"InspectWorkdir", apiRequest{"", "", `{"probe": {"path": "/nowhere"}}`, 200}},
+	{"CollectFiles", apiRequest{"nothing", "", `{}`, 404}},
+	{"PreparePush", apiRequest{"", "", `{"name": "weights"}`, 400}},
+	{"PublishArtifact", apiRequest{"", "", `{"name": "weights"}`, 404}},
+	{"ChangeArtifact", apiRequest{"", "", `{}`, 400}},
+	{"RemoveArtifact", apiRequest{"", "", `{"artifact": {"name": "weights"}}`, 404}},
+	{"ListArtifacts", apiRequest{"", "", "", 200}},
+	{"FetchContent", apiRequest{"", "", `{}`, 404}},
+	{"ListTransfers", apiRequest{"", "", "", 200}},
+	{"CheckSecurity", apiRequest{"", "", "", 200}},
+	{"HoldUpgrade", apiRequest{"", "", `{"release": true}`, 200}},
+	{"FinishUpgrade", apiRequest{"", "", `{}`, 200}},
+	{"RemoveServer", apiRequest{"nowhere", "", `{}`, 404}},
 }
 
 // TestHTTPAPIMatchesOpenAPIAndGRPC calls every operation in the OpenAPI document on a server that
 // may have to forward to the leader. Each response must match its schema, contain no undocumented
 // field, and equal the gRPC response.
 func TestHTTPAPIMatchesOpenAPIAndGRPC(t *testing.T) {
-	ctx, c := start(t, 2, 1, "2xA100-40GB")
+	c := startCluster(t, 2, 1, "2xA100-40GB")
 	direct, err := c.Client()
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer direct.Close()
-	w := newWebsite(t, c, c.Servers[1].Addr)
+	w := newHTTPAPIClient(t, c, c.Servers[1].Addr)
 	status, raw := w.do("GET", "/api/openapi.json", "")
-	var doc description
+	var doc openAPIDocument
 	if err := json.Unmarshal(raw, &doc); err != nil || status != 200 || doc.OpenAPI != "3.1.0" {
-		t.Fatalf("%d %v: %.200s", status, err, raw)
+		t.Fatalf("GET /api/openapi.json returned status %d (decoding error: %v), want 200 and an OpenAPI 3.1.0 document: %.200s", status, err, raw)
 	}
-	schemas := newSchemas(t, doc)
+	schemas := newSchemaValidator(t, doc)
 	where := map[string][2]string{} // method and path of each operation
 	for path, methods := range doc.Paths {
 		for method, o := range methods {
 			where[o.OperationID] = [2]string{strings.ToUpper(method), path}
 		}
 	}
-	for _, r := range requests {
+	for _, r := range apiRequests {
 		to, known := where[r.operation]
 		if !known {
-			t.Errorf("%s is not described", r.operation)
+			t.Errorf("the OpenAPI document lacks the operation %s", r.operation)
 			continue
 		}
 		delete(where, r.operation)
 		path := to[1]
 		if open := strings.IndexByte(path, '{'); open >= 0 {
-			path = path[:open] + r.at + path[strings.IndexByte(path, '}')+1:]
+			path = path[:open] + r.pathParam + path[strings.IndexByte(path, '}')+1:]
 		}
-		ask := func() (int, []byte) { return w.do(to[0], path+r.query, r.body) }
+		send := func() (int, []byte) { return w.do(to[0], path+r.query, r.body) }
 		if r.operation == "WatchChanges" {
-			ask = func() (int, []byte) { return w.first(path) }
+			send = func() (int, []byte) { return w.getFirstLine(path) }
 		}
-		status, body := ask()
+		status, body := send()
 		t.Logf("%s %s%s: %d %.300s", to[0], path, r.query, status, body)
 		if status != r.status {
-			t.Errorf("%s: %d, want %d: %s", r.operation, status, r.status, body)
+			t.Errorf("%s returned HTTP status %d, want %d: %s", r.operation, status, r.status, body)
 			continue
 		}
-		method := methodOf(t, r.operation)
+		method := findMethod(t, r.operation)
 		schema := string(method.Output().Name())
 		if status != 200 {
 			schema = "Error"
 		}
-		said := askGRPC(ctx, t, direct, method, r.request)
+		output := callGRPC(c.Ctx, t, direct, method, r.apiRequest)
 		if r.operation == "ReadLogs" {
 			for _, rank := range []string{"0", "1"} {
-				if text := "<b>" + rank + "</b>\n"; !strings.Contains(string(body), "["+rank+"] "+text) || !strings.Contains(said, base64.StdEncoding.EncodeToString([]byte(text))[:8]) {
-					t.Errorf("by HTTP the log is %q, by gRPC %s", body, said)
+				if text := "<b>" + rank + "</b>\n"; !strings.Contains(string(body), "["+rank+"] "+text) || !strings.Contains(output, base64.StdEncoding.EncodeToString([]byte(text))[:8]) {
+					t.Errorf("ReadLogs returned %q over HTTP and %s over gRPC, want the output of both ranks in each", body, output)
 				}
 			}
 			continue
 		}
-		for again := agreeMost; ; again-- {
+		for again := maxCompareRetries; ; again-- {
 			last := ""
 			for line := range bytes.Lines(body) {
-				schemas.hold(schema, line)
+				schemas.validate(schema, line)
 				last = string(line)
 			}
-			a, b := still(t, last), still(t, said)
+			a, b := stripVolatileFields(t, last), stripVolatileFields(t, output)
 			if reflect.DeepEqual(a, b) {
 				break
 			}
 			// PlanJob changes nothing, and omits suggestions when its search runs out of time.
 			if readOnly := to[0] == "GET" || r.operation == "PlanJob"; !readOnly || again == 0 {
-				t.Errorf("%s: by HTTP\n%v\nby gRPC\n%v", r.operation, a, b)
+				t.Errorf("%s returned different responses, want equal ones\nHTTP: %v\ngRPC: %v", r.operation, a, b)
 				break
 			}
-			_, body = ask() // the jobs may have progressed between the two calls
-			said = askGRPC(ctx, t, direct, method, r.request)
+			_, body = send() // the jobs may have progressed between the two calls
+			output = callGRPC(c.Ctx, t, direct, method, r.apiRequest)
 		}
 	}
 	for operation := range where {
-		t.Errorf("%s is described, and nobody calls it here", operation)
+		t.Errorf("the OpenAPI operation %s has no entry in apiRequests, want one", operation)
 	}
 }
 
-func methodOf(t *testing.T, name string) protoreflect.MethodDescriptor {
+func findMethod(t *testing.T, name string) protoreflect.MethodDescriptor {
 	t.Helper()
 	d, err := protoregistry.GlobalFiles.FindDescriptorByName(protoreflect.FullName("llmos.v1.ClusterService." + name))
 	if err != nil {
@@ -304,14 +299,14 @@ func methodOf(t *testing.T, name string) protoreflect.MethodDescriptor {
 	return d.(protoreflect.MethodDescriptor)
 }
 
-// schemas validates responses against strict versions of the OpenAPI schemas, which reject
+// schemaValidator validates responses against strict versions of the OpenAPI schemas, which reject
 // undocumented fields.
-type schemas struct {
+type schemaValidator struct {
 	t        *testing.T
 	compiler *jsonschema.Compiler
 }
 
-func newSchemas(t *testing.T, doc description) *schemas {
+func newSchemaValidator(t *testing.T, doc openAPIDocument) *schemaValidator {
 	t.Helper()
 	for _, s := range doc.Components.Schemas {
 		if s["properties"] != nil {
@@ -330,10 +325,10 @@ func newSchemas(t *testing.T, doc description) *schemas {
 	if err := c.AddResource("openapi.json", parsed); err != nil {
 		t.Fatal(err)
 	}
-	return &schemas{t, c}
+	return &schemaValidator{t, c}
 }
 
-func (s *schemas) hold(name string, body []byte) {
+func (s *schemaValidator) validate(name string, body []byte) {
 	s.t.Helper()
 	schema, err := s.compiler.Compile("openapi.json#/components/schemas/" + name)
 	if err != nil {
@@ -344,19 +339,20 @@ func (s *schemas) hold(name string, body []byte) {
 		err = schema.Validate(value)
 	}
 	if err != nil {
-		s.t.Errorf("this is no %s: %v\n%.500s", name, err, body)
+		s.t.Errorf("the response does not match the OpenAPI schema %s: %v\n%.500s", name, err, body)
 	}
 }
 
-// moving lists the response fields whose values change between calls. Comparisons ignore them.
-var moving = map[string]bool{"index": true, "clock_ms": true, "clock_ahead_ms": true, "commit_index": true, "applied_index": true, "state_hash": true, "state_index": true,
+// volatileFields lists the response fields whose values change between calls. Comparisons ignore
+// them.
+var volatileFields = map[string]bool{"index": true, "clock_ms": true, "clock_ahead_ms": true, "commit_index": true, "applied_index": true, "state_hash": true, "state_index": true,
 	"last_log_index": true, "state_version_known_for_ms": true, "sample": true, "raise_in_ms": true, "server_id": true, "server_name": true, "last_seen_ms": true, "upgrade": true,
 	"past_usage": true, "modify_index": true, "days": true, "events": true,
 	"repeated_request": true, "token": true, "expires_ms": true, "key": true, "created_ms": true} // The fields on this line differ when a write is repeated.
 
-// askGRPC sends request r over gRPC. It returns the last response as JSON, or the error in the
+// callGRPC sends request r over gRPC. It returns the last response as JSON, or the error in the
 // format of the HTTP API.
-func askGRPC(ctx context.Context, t *testing.T, c *client.Client, m protoreflect.MethodDescriptor, r request) string {
+func callGRPC(ctx context.Context, t *testing.T, c *client.Client, m protoreflect.MethodDescriptor, r apiRequest) string {
 	t.Helper()
 	in, errIn := protoregistry.GlobalTypes.FindMessageByName(m.Input().FullName())
 	out, errOut := protoregistry.GlobalTypes.FindMessageByName(m.Output().FullName())
@@ -373,26 +369,26 @@ func askGRPC(ctx context.Context, t *testing.T, c *client.Client, m protoreflect
 	if m.Name() == "ReadLogs" {
 		req.Set(m.Input().Fields().ByName("rank"), protoreflect.ValueOfInt32(-1))
 	}
-	if r.at != "" { // the path parameter is the request's first field
-		req.Set(m.Input().Fields().ByNumber(1), protoreflect.ValueOfString(r.at))
+	if r.pathParam != "" { // the path parameter is the request's first field
+		req.Set(m.Input().Fields().ByNumber(1), protoreflect.ValueOfString(r.pathParam))
 	}
-	name, said := fmt.Sprintf("/%s/%s", m.Parent().FullName(), m.Name()), ""
+	name, output := fmt.Sprintf("/%s/%s", m.Parent().FullName(), m.Name()), ""
 	show := func() {
 		text, err := protojson.MarshalOptions{UseProtoNames: true, EmitUnpopulated: true}.Marshal(resp.Interface())
 		if err != nil {
 			t.Fatal(err)
 		}
 		if m.Name() != "ReadLogs" {
-			said = ""
+			output = ""
 		}
-		said += string(text)
+		output += string(text)
 	}
 	if !m.IsStreamingServer() {
 		err := c.Invoke(ctx, name, req.Interface(), resp.Interface())
 		if show(); err != nil {
-			return faultText(t, err)
+			return formatHTTPError(t, err)
 		}
-		return said
+		return output
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -403,17 +399,17 @@ func askGRPC(ctx context.Context, t *testing.T, c *client.Client, m protoreflect
 	for err == nil {
 		if err = stream.RecvMsg(resp.Interface()); err == nil {
 			if show(); m.Name() == "WatchChanges" { // this stream never ends
-				return said
+				return output
 			}
 		}
 	}
 	if !errors.Is(err, io.EOF) {
-		return faultText(t, err)
+		return formatHTTPError(t, err)
 	}
-	return said
+	return output
 }
 
-func faultText(t *testing.T, err error) string {
+func formatHTTPError(t *testing.T, err error) string {
 	t.Helper()
 	text, err := protojson.MarshalOptions{UseProtoNames: true, EmitUnpopulated: true}.Marshal(fault.From(err).Fault)
 	if err != nil {
@@ -422,19 +418,19 @@ func faultText(t *testing.T, err error) string {
 	return `{"error":` + string(text) + "}"
 }
 
-// still parses a JSON response and removes the fields listed in moving.
-func still(t *testing.T, body string) any {
+// stripVolatileFields parses a JSON response and removes the fields listed in volatileFields.
+func stripVolatileFields(t *testing.T, body string) any {
 	t.Helper()
 	var v any
 	if err := json.Unmarshal([]byte(body), &v); err != nil {
-		t.Fatalf("%v: %.200s", err, body)
+		t.Fatalf("cannot decode the response as JSON: %v: %.200s", err, body)
 	}
 	var strip func(v any)
 	strip = func(v any) {
 		switch v := v.(type) {
 		case map[string]any:
 			for key, of := range v {
-				if moving[key] || key == "id" && v["secret_sha256"] != nil { // each call creates an API key with a new ID
+				if volatileFields[key] || key == "id" && v["secret_sha256"] != nil { // each call creates an API key with a new ID
 					delete(v, key)
 				}
 				strip(of)
@@ -452,8 +448,8 @@ func still(t *testing.T, body string) any {
 // TestWatchOverHTTPSurvivesLeaderFailover watches a job through a follower's HTTP API while the
 // leader is killed.
 func TestWatchOverHTTPSurvivesLeaderFailover(t *testing.T) {
-	ctx, c := start(t, 3, 1, "none")
-	leader, err := c.Leader(ctx)
+	c := startCluster(t, 3, 1, "none")
+	leader, err := c.Leader(c.Ctx)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -461,12 +457,12 @@ func TestWatchOverHTTPSurvivesLeaderFailover(t *testing.T) {
 	if other == leader {
 		other = c.Servers[1]
 	}
-	w := newWebsite(t, c, other.Addr)
+	w := newHTTPAPIClient(t, c, other.Addr)
 	stop := filepath.Join(t.TempDir(), "stop")
 	if status, body := w.do("POST", "/api/v1/jobs", fmt.Sprintf(`{"spec": {"name": "long", "roles": [{"name": "worker", "count": 1, "command": ["sh", "-c", "until [ -e %s ]; do sleep 0.1; done"]}]}}`, stop)); status != 200 {
-		t.Fatalf("%d %s", status, body)
+		t.Fatalf("POST /api/v1/jobs returned %d %s, want 200", status, body)
 	}
-	req, err := http.NewRequestWithContext(ctx, "GET", "https://"+w.addr+"/api/v1/jobs/long:watch", nil)
+	req, err := http.NewRequestWithContext(c.Ctx, "GET", "https://"+w.addr+"/api/v1/jobs/long:watch", nil)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -488,6 +484,6 @@ func TestWatchOverHTTPSurvivesLeaderFailover(t *testing.T) {
 		}
 	}
 	if err := lines.Err(); err != nil || !strings.Contains(last, `"state":"JOB_STATE_SUCCEEDED"`) {
-		t.Errorf("%v; the watch ended with %.300s", err, last)
+		t.Errorf("the watch ended with error %v and the line %.300s, want no error and the state JOB_STATE_SUCCEEDED", err, last)
 	}
 }

@@ -8,9 +8,9 @@ import (
 	"llmos/test/rig"
 )
 
-// saveTree is a task that prints the files that it finds, and adds its shard to a new save. Rank 0 also
-// writes a pointer file.
-const saveTree = `mkdir -p out && cd out
+// saveTreeScript is a task that prints the files that it finds, and adds its shard to a new save.
+// Rank 0 also writes a pointer file.
+const saveTreeScript = `mkdir -p out && cd out
 echo "rank $RANK finds" $(find . -type f | sort) "end"
 step=$((${LLMOS_RESUME_STEP:-0} + 1))
 mkdir .tmp && echo "shard $RANK of step $step" > .tmp/shard$RANK.dat && mv .tmp step-$step
@@ -19,33 +19,33 @@ mkdir .tmp && echo "shard $RANK of step $step" > .tmp/shard$RANK.dat && mv .tmp 
 
 func writeTreeJob(t *testing.T, fields string) string {
 	t.Helper()
-	return writeTempFile(t, "train.yaml", "name: train\n"+fields+"\ncommand: |\n  "+strings.ReplaceAll(saveTree, "\n", "\n  "))
+	return writeTempFile(t, "train.yaml", "name: train\n"+fields+"\ncommand: |\n  "+strings.ReplaceAll(saveTreeScript, "\n", "\n  "))
 }
 
 func requireLines(t *testing.T, output string, lines ...string) {
 	t.Helper()
 	for _, line := range lines {
 		if !strings.Contains(output, line) {
-			t.Errorf("the output lacks %q:\n%s", line, output)
+			t.Errorf("the command printed %q, want text that contains %q", output, line)
 		}
 	}
 }
 
 func TestGangResumesFromWholeDirectory(t *testing.T) {
-	slow(t)
+	skipIfShort(t)
 	const all = "./latest ./step-1/shard0.dat ./step-1/shard1.dat end"
 	store := t.TempDir()
-	_, c := startWith(t, rig.Config{Servers: 1, Agents: 2, NoSharedDir: true})
+	c := startClusterWith(t, rig.Config{Servers: 1, Agents: 2, NoSharedDir: true}, testTimeout)
 	job := writeTreeJob(t, "count: 2\nstore: "+store+"\ncheckpoint: {path: out, ranks: each}")
-	succeeds(t, c, "run", "--follow", job)
-	waitForOutput(t, c, "has step 1 of job train-1", "checkpoints", "train-1")
+	mustRunCombined(t, c, "run", "--follow", job)
+	c.WaitForOutput("has step 1 of job train-1", "checkpoints", "train-1")
 
 	t.Run("pull", func(t *testing.T) {
 		for _, source := range [][]string{{"train-1"}, {"--store", store, "train-1"}} {
 			save, tree := t.TempDir(), t.TempDir()
-			succeeds(t, c, append(append([]string{"checkpoints", "pull"}, source...), save)...)
+			mustRunCombined(t, c, append(append([]string{"checkpoints", "pull"}, source...), save)...)
 			requireFile(t, filepath.Join(save, "rank-1", "step-1", "shard1.dat"), "shard 1 of step 1\n")
-			succeeds(t, c, append(append([]string{"checkpoints", "pull", "--tree"}, source...), tree)...)
+			mustRunCombined(t, c, append(append([]string{"checkpoints", "pull", "--tree"}, source...), tree)...)
 			requireFile(t, filepath.Join(tree, "out", "latest"), "step-1\n")
 			requireFile(t, filepath.Join(tree, "out", "step-1", "shard1.dat"), "shard 1 of step 1\n")
 		}
@@ -53,15 +53,15 @@ func TestGangResumesFromWholeDirectory(t *testing.T) {
 	t.Run("pull joins shards", func(t *testing.T) {
 		sharded := writeTempFile(t, "dcp.yaml", "name: dcp\ncount: 2\ncheckpoint: {path: out}\ncommand: |\n"+
 			"  mkdir -p out/step-5 && cd out/step-5 && echo $RANK > __${RANK}_0.distcp\n  [ $RANK = 1 ] || echo index > .metadata\n")
-		succeeds(t, c, "run", "--follow", sharded)
+		mustRunCombined(t, c, "run", "--follow", sharded)
 		dest := t.TempDir()
-		succeeds(t, c, "checkpoints", "pull", "dcp@5", dest)
+		mustRunCombined(t, c, "checkpoints", "pull", "dcp@5", dest)
 		requireFile(t, filepath.Join(dest, "step-5", ".metadata"), "index\n")
 		requireFile(t, filepath.Join(dest, "step-5", "__1_0.distcp"), "1\n")
 	})
 	t.Run("input", func(t *testing.T) {
 		reader := writeTempFile(t, "read.yaml", "inputs: [train-1@1]\ncommand: find -L \"$LLMOS_INPUTS\" -name '*.dat' -exec cat {} +\n")
-		requireLines(t, succeeds(t, c, "run", "--follow", reader), "shard 0 of step 1", "shard 1 of step 1")
+		requireLines(t, mustRunCombined(t, c, "run", "--follow", reader), "shard 0 of step 1", "shard 1 of step 1")
 	})
 	for _, test := range []struct {
 		name, fields, source string
@@ -76,32 +76,32 @@ func TestGangResumesFromWholeDirectory(t *testing.T) {
 		{"store", "count: 3\nstore: " + store + "\ncheckpoint: {path: out}", "store:train-1", []string{"rank 0 finds " + all, "rank 2 finds " + all}},
 	} {
 		t.Run(test.name, func(t *testing.T) {
-			requireLines(t, succeeds(t, c, "run", "--follow", "--resume", test.source, writeTreeJob(t, test.fields)), test.want...)
+			requireLines(t, mustRunCombined(t, c, "run", "--follow", "--resume", test.source, writeTreeJob(t, test.fields)), test.want...)
 		})
 	}
 }
 
 func TestUnstorableDirectoryIsReportedWhileTheJobRuns(t *testing.T) {
-	slow(t)
-	_, c := start(t, 1, 1, "")
+	skipIfShort(t)
+	c := startCluster(t, 1, 1, "")
 	job := writeTempFile(t, "train.yaml", "name: train\ncheckpoint: {path: out}\ncommand: |\n"+
 		"  echo weights > other.pt && echo '@llmos checkpoint step=1 path=other.pt'\n  exec sleep 600\n")
-	succeeds(t, c, "run", job)
-	waitForOutput(t, c, "good", "checkpoints", "train")
-	requireLines(t, succeeds(t, c, "why", "train"), "stores only single checkpoints")
-	requireLines(t, succeeds(t, c, "checkpoints", "train"), "other.pt, which is not a file or directory in checkpoint.path")
+	mustRunCombined(t, c, "run", job)
+	c.WaitForOutput("good", "checkpoints", "train")
+	requireLines(t, mustRunCombined(t, c, "why", "train"), "stores only single checkpoints")
+	requireLines(t, mustRunCombined(t, c, "checkpoints", "train"), "other.pt, which is not a file or directory in checkpoint.path")
 }
 
 func TestResumeLeavesLaterSavesOfAnotherJobAlone(t *testing.T) {
-	slow(t)
-	_, c := start(t, 1, 1, "")
+	skipIfShort(t)
+	c := startCluster(t, 1, 1, "")
 	dir := t.TempDir()
 	job := writeTreeJob(t, "workdir: "+dir+"\nretries: 1\ncheckpoint: {path: out}")
-	succeeds(t, c, "run", "--follow", job)
-	succeeds(t, c, "run", "--follow", "--resume", "train-1", job)
+	mustRunCombined(t, c, "run", "--follow", job)
+	mustRunCombined(t, c, "run", "--follow", "--resume", "train-1", job)
 	for range 2 { // a failed restore must not change what the next attempt or job does
-		if s := llmos(t, c, "run", "--follow", "--resume", "train-1", job); s.code == 0 || !strings.Contains(s.err, "later checkpoints of another job") {
-			t.Errorf("exit code %d, want a failure that names the later save: %s%s", s.code, s.out, s.err)
+		if s := runCLI(t, c, "run", "--follow", "--resume", "train-1", job); s.code == 0 || !strings.Contains(s.stderr, "later checkpoints of another job") {
+			t.Errorf("llmos run --resume returned %v, want a failure that names the later checkpoints of another job", s)
 		}
 	}
 	requireFile(t, filepath.Join(dir, "out", "step-2", "shard0.dat"), "shard 0 of step 2\n")

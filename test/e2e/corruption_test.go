@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"llmos/test/rig"
+	"llmos/test/wait"
 )
 
 // storedFile returns the path of the only data file in an agent's store, or "" if the store has no
@@ -39,14 +40,14 @@ func corruptStoredFile(t *testing.T, a *rig.Process, offset int) {
 // TestCorruptArtifactIsRepaired corrupts copies of an artifact and checks that a task, a pull and a
 // second push each lead to two intact copies.
 func TestCorruptArtifactIsRepaired(t *testing.T) {
-	slow(t)
-	_, c := start(t, 1, 2, "1xH100-80GB")
-	dir, files := dataSet(t, "weights", 6_000_000)
+	skipIfShort(t)
+	c := startCluster(t, 1, 2, "1xH100-80GB")
+	dir, files := writeDataSet(t, "weights", 6_000_000)
 	source, want := filepath.Join(dir, "part-0", "00.bin"), files["part-0/00.bin"]
 	waitForIntactCopies := func() {
 		t.Helper()
-		waitFor(t, "both nodes have recorded intact copies", func() bool {
-			listed := []byte(must(t, c, "data", "ls", "weights"))
+		wait.For(t, "intact copies on both nodes", func() bool {
+			listed := []byte(mustRun(t, c, "data", "ls", "weights"))
 			for _, a := range c.Agents {
 				if got, _ := os.ReadFile(storedFile(a)); !bytes.Equal(got, want) || !bytes.Contains(listed, []byte(a.Name)) {
 					return false
@@ -55,18 +56,18 @@ func TestCorruptArtifactIsRepaired(t *testing.T) {
 			return true
 		})
 	}
-	must(t, c, "data", "push", source, "weights")
+	mustRun(t, c, "data", "push", source, "weights")
 	waitForIntactCopies()
 
 	corruptStoredFile(t, c.Agents[0], 10)
 	corruptStoredFile(t, c.Agents[0], 5_000_000)
-	must(t, c, "run", "--wait", jobFile(t, "name: read\nwhere: node = "+c.Agents[0].Name+"\ninputs: [weights]\ncommand: cmp $LLMOS_INPUTS/weights/00.bin "+source+"\n"))
+	mustRun(t, c, "run", "--wait", writeJobFile(t, "name: read\nwhere: node = "+c.Agents[0].Name+"\ninputs: [weights]\ncommand: cmp $LLMOS_INPUTS/weights/00.bin "+source+"\n"))
 	waitForIntactCopies()
 
 	corruptStoredFile(t, c.Agents[0], 3_000_000)
 	corruptStoredFile(t, c.Agents[1], 3_000_000)
-	if got := must(t, c, "data", "push", source, "weights"); got != "weights@1\n" {
-		t.Errorf("the second push printed %q", got)
+	if got := mustRun(t, c, "data", "push", source, "weights"); got != "weights@1\n" {
+		t.Errorf("the second llmos data push printed %q, want weights@1", got)
 	}
 	waitForIntactCopies()
 
@@ -74,10 +75,10 @@ func TestCorruptArtifactIsRepaired(t *testing.T) {
 	corruptStoredFile(t, c.Agents[0], 2_000_000)
 	corruptStoredFile(t, c.Agents[1], 4_000_000)
 	dest := t.TempDir()
-	must(t, c, "data", "pull", "weights", dest)
+	mustRun(t, c, "data", "pull", "weights", dest)
 	if got, err := os.ReadFile(filepath.Join(dest, "00.bin")); !bytes.Equal(got, want) {
-		t.Errorf("the pulled file differs from the pushed file: %v", err)
+		t.Errorf("the pulled file differs from the pushed file (read error: %v), want equal content", err)
 	}
-	must(t, c, "data", "push", source, "weights")
+	mustRun(t, c, "data", "push", source, "weights")
 	waitForIntactCopies()
 }

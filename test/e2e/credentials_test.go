@@ -12,32 +12,34 @@ import (
 // TestCredentialsCanBeListedAndRevoked lists and revokes tokens and logins, logs out, and maps a
 // Unix account.
 func TestCredentialsCanBeListedAndRevoked(t *testing.T) {
-	slow(t)
-	_, c := start(t, 1, 0, "none")
+	skipIfShort(t)
+	c := startCluster(t, 1, 0, "none")
 	dir := filepath.Join(t.TempDir(), "client")
-	asAnn := func(args ...string) said { return call(t, []string{"LLMOS_CLIENT_DIR=" + dir}, c.LLMOS(), args...) }
-	want := func(s said, code int, text string) {
+	asAnn := func(args ...string) commandResult {
+		return runProgram(t, []string{"LLMOS_CLIENT_DIR=" + dir}, c.LLMOS(), args...)
+	}
+	want := func(s commandResult, code int, text string) {
 		t.Helper()
-		if s.code != code || !strings.Contains(s.out+s.err, text) {
-			t.Fatalf("got %+v, want exit code %d and %q", s, code, text)
+		if s.code != code || !strings.Contains(s.stdout+s.stderr, text) {
+			t.Fatalf("the command returned %v, want exit code %d and output that contains %q", s, code, text)
 		}
 	}
 	newToken := func(args ...string) string {
-		return strings.TrimSpace(must(t, c, append([]string{"token", "create", "--quiet"}, args...)...))
+		return strings.TrimSpace(mustRun(t, c, append([]string{"token", "create", "--quiet"}, args...)...))
 	}
-	want(llmos(t, c, "token", "create", "--role", "user"), 0, "warning: this token grants the administrator role")
-	want(llmos(t, c, "token", "create", "--expire-login"), 2, "--for NAME")
+	want(runCLI(t, c, "token", "create", "--role", "user"), 0, "warning: this token grants the administrator role")
+	want(runCLI(t, c, "token", "create", "--expire-login"), 2, "--for NAME")
 
 	login := newToken("--for", "ann", "--role", "operator", "--queue", "default", "--ttl", "2h", "--expire-login")
 	want(asAnn("login", login, "--server", c.ServerAddrs()), 0, "cluster")
 	creds, err := transport.LoadCredentials(filepath.Join(dir, "tls"))
 	if err != nil || creds.NotAfter().Sub(creds.NotBefore()).Hours() > 4 {
-		t.Fatalf("the login does not end with its token (%v)", err)
+		t.Fatalf("the login certificate is valid for more than 4 hours or cannot be loaded (error: %v), want it to expire with its 2-hour token", err)
 	}
 	want(asAnn("token", "ls"), 0, "login (current)")
-	ci := strings.TrimSpace(asAnn("token", "create", "--quiet", "--for", "ci", "--role", "member", "--queue", "default").out)
-	withToken := func() said {
-		return call(t, []string{"LLMOS_TOKEN=" + ci, "LLMOS_SERVER=" + c.ServerAddrs()}, c.LLMOS(), "ps")
+	ci := strings.TrimSpace(asAnn("token", "create", "--quiet", "--for", "ci", "--role", "member", "--queue", "default").stdout)
+	withToken := func() commandResult {
+		return runProgram(t, []string{"LLMOS_TOKEN=" + ci, "LLMOS_SERVER=" + c.ServerAddrs()}, c.LLMOS(), "ps")
 	}
 	want(withToken(), 0, "")
 	want(asAnn("token", "revoke", ci), 0, "Revoked token")
@@ -45,9 +47,9 @@ func TestCredentialsCanBeListedAndRevoked(t *testing.T) {
 
 	want(asAnn("key", "create", "--queue", "default"), 0, "")
 	want(asAnn("user", "account", "ann", "ann"), 4, "admin")
-	want(llmos(t, c, "user", "account", "ann", "ann"), 0, "ann has the Unix account ann")
-	want(llmos(t, c, "user", "ls"), 0, "Unix account ann")
-	want(llmos(t, c, "user", "account", "ann", "--remove"), 0, "ann has no Unix account")
+	want(runCLI(t, c, "user", "account", "ann", "ann"), 0, "ann has the Unix account ann")
+	want(runCLI(t, c, "user", "ls"), 0, "Unix account ann")
+	want(runCLI(t, c, "user", "account", "ann", "--remove"), 0, "ann has no Unix account")
 
 	stolen := filepath.Join(t.TempDir(), "copy")
 	if err := os.CopyFS(stolen, os.DirFS(dir)); err != nil {
@@ -58,9 +60,9 @@ func TestCredentialsCanBeListedAndRevoked(t *testing.T) {
 	}
 	want(asAnn("logout"), 0, "Logged out")
 	want(asAnn("ps"), 5, "you are not logged in to a cluster")
-	want(call(t, []string{"LLMOS_CLIENT_DIR=" + stolen}, c.LLMOS(), "ps"), 4, "certificate")
-	want(llmos(t, c, "logout"), 6, "You are still logged in")
+	want(runProgram(t, []string{"LLMOS_CLIENT_DIR=" + stolen}, c.LLMOS(), "ps"), 4, "certificate")
+	want(runCLI(t, c, "logout"), 6, "You are still logged in")
 
-	want(llmos(t, c, "user", "revoke", "ann"), 0, "--revoke-created")
-	want(llmos(t, c, "user", "revoke", "ann", "--revoke-created"), 0, "Also revoked")
+	want(runCLI(t, c, "user", "revoke", "ann"), 0, "--revoke-created")
+	want(runCLI(t, c, "user", "revoke", "ann", "--revoke-created"), 0, "Also revoked")
 }

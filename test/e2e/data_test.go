@@ -15,12 +15,12 @@ import (
 	"testing"
 
 	pb "llmos/proto/llmos/v1"
-	"llmos/test/rig"
+	"llmos/test/wait"
 )
 
-// dataSet creates a directory of random files with the given sizes. It returns the directory and
-// the contents of the files by path.
-func dataSet(t *testing.T, name string, sizes ...int) (string, map[string][]byte) {
+// writeDataSet creates a directory of random files with the given sizes. It returns the directory
+// and the contents of the files by path.
+func writeDataSet(t *testing.T, name string, sizes ...int) (string, map[string][]byte) {
 	t.Helper()
 	dir, files := filepath.Join(t.TempDir(), name), map[string][]byte{}
 	random := rand.NewChaCha8([32]byte{byte(len(sizes))})
@@ -36,38 +36,24 @@ func dataSet(t *testing.T, name string, sizes ...int) (string, map[string][]byte
 	return dir, files
 }
 
-// must runs an llmos command, fails the test if the command fails, and returns its output.
-func must(t *testing.T, c *rig.Cluster, args ...string) string {
+func writeJobFile(t *testing.T, text string) string {
 	t.Helper()
-	s := llmos(t, c, args...)
-	if s.code != 0 {
-		t.Fatalf("llmos %s: %d %s%s", strings.Join(args, " "), s.code, s.out, s.err)
-	}
-	return s.out
+	return writeTempFile(t, "job.yaml", text)
 }
 
-func jobFile(t *testing.T, text string) string {
-	t.Helper()
-	path := filepath.Join(t.TempDir(), "job.yaml")
-	if err := os.WriteFile(path, []byte(text), 0o644); err != nil {
-		t.Fatal(err)
-	}
-	return path
-}
-
-// TestArtifactCanBePushedShardedAndPulled pushes a data set and runs three ranks on three nodes, which
-// read it both whole and in shards. It then pulls the job's outputs.
+// TestArtifactCanBePushedShardedAndPulled pushes a data set and runs three ranks on three nodes,
+// which read it both whole and in shards. It then pulls the job's outputs.
 func TestArtifactCanBePushedShardedAndPulled(t *testing.T) {
-	slow(t)
-	_, c := start(t, 1, 3, "1xH100-80GB")
-	dir, files := dataSet(t, "corpus", 3_000_000, 10, 2_000_000, 1_000_000, 0, 700_000, 1_500_000)
-	if got := must(t, c, "data", "push", dir, "corpus:v1"); got != "corpus@1\n" {
-		t.Errorf("pushed as %q", got)
+	skipIfShort(t)
+	c := startCluster(t, 1, 3, "1xH100-80GB")
+	dir, files := writeDataSet(t, "corpus", 3_000_000, 10, 2_000_000, 1_000_000, 0, 700_000, 1_500_000)
+	if got := mustRun(t, c, "data", "push", dir, "corpus:v1"); got != "corpus@1\n" {
+		t.Errorf("llmos data push printed %q, want corpus@1", got)
 	}
-	if got := must(t, c, "data", "push", dir, "corpus"); got != "corpus@1\n" {
-		t.Errorf("the same files pushed again are %q", got)
+	if got := mustRun(t, c, "data", "push", dir, "corpus"); got != "corpus@1\n" {
+		t.Errorf("llmos data push of the same files printed %q, want corpus@1", got)
 	}
-	job := jobFile(t, `
+	job := writeJobFile(t, `
 name: train
 count: 3
 resources: {gpus: 1}
@@ -78,7 +64,7 @@ command: |
   cd $LLMOS_INPUTS/corpus && find . -type f | sort | xargs cat | sha256sum
   mkdir ~/out && cp -r $LLMOS_INPUTS/corpus ~/out/copy
 `)
-	must(t, c, "run", "--wait", job)
+	mustRun(t, c, "run", "--wait", job)
 	var paths []string
 	all := sha256.New()
 	for path := range files { // unordered: sorted below
@@ -88,130 +74,132 @@ command: |
 	for _, path := range paths {
 		all.Write(files[path])
 	}
-	log := must(t, c, "logs", "train")
+	log := mustRun(t, c, "logs", "train")
 	if n := strings.Count(log, fmt.Sprintf("%x", all.Sum(nil))); n != 3 {
-		t.Errorf("%d of 3 ranks read the right bytes:\n%s", n, log)
+		t.Errorf("%d ranks printed the artifact's checksum, want 3:\n%s", n, log)
 	}
 	for _, path := range paths {
 		if n := strings.Count(log, "got ./"+path+"\n"); n != 1 {
-			t.Errorf("%d ranks got %s:\n%s", n, path, log)
+			t.Errorf("%d ranks received the file %s in their shard, want 1:\n%s", n, path, log)
 		}
 	}
 	out := t.TempDir()
-	must(t, c, "data", "pull", "model:best", out)
+	mustRun(t, c, "data", "pull", "model:best", out)
 	for _, path := range paths {
 		if got, err := os.ReadFile(filepath.Join(out, "out/copy", path)); err != nil || !bytes.Equal(got, files[path]) {
-			t.Errorf("%s came back with %d bytes: %v", path, len(got), err)
+			t.Errorf("the pulled file %s has %d bytes (error: %v), want the pushed content", path, len(got), err)
 		}
 	}
-	for line := range strings.Lines(must(t, c, "data", "du")) {
+	for line := range strings.Lines(mustRun(t, c, "data", "du")) {
 		if f := strings.Fields(line); len(f) == 5 && (f[0] == "corpus" || f[0] == "model") && (f[2] != "0" || f[3] == "0") {
-			t.Errorf("all files of two artifacts are the same, and not shared: %s", line)
+			t.Errorf("llmos data du printed %q, want only shared bytes for two artifacts with the same files", line)
 		}
 	}
 	if err := os.WriteFile(filepath.Join(out, "out/copy", paths[0]), []byte("other"), 0o644); err != nil {
 		t.Fatal(err)
 	}
-	if s := llmos(t, c, "data", "pull", "model:best", out); s.code != 6 || !strings.Contains(s.err, "add --force to update the local copy") {
-		t.Errorf("over what is there: %d %s", s.code, s.err)
+	if s := runCLI(t, c, "data", "pull", "model:best", out); s.code != 6 || !strings.Contains(s.stderr, "add --force to update the local copy") {
+		t.Errorf("llmos data pull over a changed file returned %v, want exit code 6 and a hint about --force", s)
 	}
-	must(t, c, "data", "pull", "--force", "model:best", out)
+	mustRun(t, c, "data", "pull", "--force", "model:best", out)
 	if got, err := os.ReadFile(filepath.Join(out, "out/copy", paths[0])); err != nil || !bytes.Equal(got, files[paths[0]]) {
-		t.Errorf("%s was not brought up to date: %v", paths[0], err)
+		t.Errorf("%s differs from the artifact after llmos data pull --force (error: %v), want equal content", paths[0], err)
 	}
-	if s := llmos(t, c, "data", "rm", "corpus@7"); s.code != 3 || !strings.Contains(s.err, "artifact corpus has no version 7") {
-		t.Errorf("a version that never was: %d %s", s.code, s.err)
+	if s := runCLI(t, c, "data", "rm", "corpus@7"); s.code != 3 || !strings.Contains(s.stderr, "artifact corpus has no version 7") {
+		t.Errorf("llmos data rm of a missing version returned %v, want exit code 3 and \"has no version 7\"", s)
 	}
-	must(t, c, "data", "rm", "--all", "corpus")
-	if s := llmos(t, c, "run", job); s.code != 3 || !strings.Contains(s.err, `there is no artifact "corpus"`) {
-		t.Errorf("a job with an input that is gone: %d %s", s.code, s.err)
+	mustRun(t, c, "data", "rm", "--all", "corpus")
+	if s := runCLI(t, c, "run", job); s.code != 3 || !strings.Contains(s.stderr, `there is no artifact "corpus"`) {
+		t.Errorf("llmos run with a removed input returned %v, want exit code 3 and \"there is no artifact\"", s)
 	}
 }
 
 // TestLostArtifactBlocksJobUntilRepushed loses the node with the only copy of an artifact. A job
 // that reads the artifact must be pending with a reason, and run once the files are pushed again.
 func TestLostArtifactBlocksJobUntilRepushed(t *testing.T) {
-	slow(t)
-	d := sit(t, 3, "1xH100-80GB")
-	dir, _ := dataSet(t, "data", 100_000)
-	must(t, d.c, "data", "push", "--copies", "1", dir, "data")
-	list, err := d.api().ListArtifacts(d.ctx, &pb.ListArtifactsRequest{Name: "data"})
+	skipIfShort(t)
+	c := startCluster(t, 1, 3, "1xH100-80GB")
+	dir, _ := writeDataSet(t, "data", 100_000)
+	mustRun(t, c, "data", "push", "--copies", "1", dir, "data")
+	list, err := c.api().ListArtifacts(c.Ctx, &pb.ListArtifactsRequest{Name: "data"})
 	if err != nil {
 		t.Fatal(err)
 	}
 	holder := list.Artifacts[0].Versions[0].NodeIds[0]
-	agentOf(d.c, holder).KillHost()
-	waitFor(t, "a silent node", func() bool { return strings.Contains(must(t, d.c, "nodes"), "silent") })
-	job := jobFile(t, "name: read\ninputs: data\ncommand: ls $LLMOS_INPUTS/data\n")
-	must(t, d.c, "run", job)
-	waitFor(t, "the reason", func() bool {
-		return strings.Contains(must(t, d.c, "why", "read"), "no reachable node has version 1 of artifact data, which is an input of job read-1")
+	agentOf(c, holder).KillHost()
+	wait.For(t, "a silent node", func() bool { return strings.Contains(mustRun(t, c, "nodes"), "silent") })
+	job := writeJobFile(t, "name: read\ninputs: data\ncommand: ls $LLMOS_INPUTS/data\n")
+	mustRun(t, c, "run", job)
+	wait.For(t, "the reason", func() bool {
+		return strings.Contains(mustRun(t, c, "why", "read"), "no reachable node has version 1 of artifact data, which is an input of job read-1")
 	})
-	must(t, d.c, "data", "push", dir, "data")
-	must(t, d.c, "wait", "read")
+	mustRun(t, c, "data", "push", dir, "data")
+	mustRun(t, c, "wait", "read")
 }
 
 // TestArtifactIsPrivateToItsQueue checks that jobs in another queue can neither read nor write a
 // queue's artifact.
 func TestArtifactIsPrivateToItsQueue(t *testing.T) {
-	ctx, c := start(t, 1, 1, "none")
+	c := startCluster(t, 1, 1, "none")
 	queues := filepath.Join(t.TempDir(), "queues.yaml")
 	if err := os.WriteFile(queues, []byte("queues: [{name: vision}, {name: text}]\n"), 0o644); err != nil {
 		t.Fatal(err)
 	}
-	must(t, c, "queue", "apply", queues)
-	token, err := c.Token(ctx, "user")
+	mustRun(t, c, "queue", "apply", queues)
+	token, err := c.Token(c.Ctx, "user")
 	if err != nil {
 		t.Fatal(err)
 	}
 	other := filepath.Join(t.TempDir(), "client")
-	if s := call(t, []string{"LLMOS_CLIENT_DIR=" + other}, c.LLMOS(), "login", token, "--server", c.Servers[0].Addr); s.code != 0 {
-		t.Fatal(s.err)
+	if s := runProgram(t, []string{"LLMOS_CLIENT_DIR=" + other}, c.LLMOS(), "login", token, "--server", c.Servers[0].Addr); s.code != 0 {
+		t.Fatalf("llmos returned %v, want exit code 0", s)
 	}
-	dir, _ := dataSet(t, "data", 1000)
-	must(t, c, "data", "push", "--queue", "vision", dir, "yolo")
-	job := jobFile(t, "name: read\ninputs: yolo\ncommand: ls $LLMOS_INPUTS/yolo\n")
-	as := func(args ...string) said { return call(t, []string{"LLMOS_CLIENT_DIR=" + other}, c.LLMOS(), args...) }
-	if s := as("run", "--queue", "text", job); s.code != 4 || !strings.Contains(s.err, "artifact yolo belongs to queue vision and is not shared with queue text") {
-		t.Errorf("from another queue: %d %s", s.code, s.err)
+	dir, _ := writeDataSet(t, "data", 1000)
+	mustRun(t, c, "data", "push", "--queue", "vision", dir, "yolo")
+	job := writeJobFile(t, "name: read\ninputs: yolo\ncommand: ls $LLMOS_INPUTS/yolo\n")
+	as := func(args ...string) commandResult {
+		return runProgram(t, []string{"LLMOS_CLIENT_DIR=" + other}, c.LLMOS(), args...)
+	}
+	if s := as("run", "--queue", "text", job); s.code != 4 || !strings.Contains(s.stderr, "artifact yolo belongs to queue vision and is not shared with queue text") {
+		t.Errorf("llmos run with another queue's artifact returned %v, want exit code 4 and \"is not shared\"", s)
 	}
 	if s := as("data", "pull", "yolo", t.TempDir()); s.code != 4 {
-		t.Errorf("pulled by another: %d %s", s.code, s.err)
+		t.Errorf("llmos data pull by another user returned %v, want exit code 4", s)
 	}
 	if s := as("run", "--queue", "vision", "--wait", job); s.code != 0 {
-		t.Errorf("from its own queue: %d %s", s.code, s.err)
+		t.Errorf("llmos run in the artifact's queue returned %v, want exit code 0", s)
 	}
 }
 
 // TestPushFromURLVerifiesChecksum makes a node download a file over HTTP. It also checks that llmos
 // data push rejects a wrong checksum, dangling symbolic links and invalid names.
 func TestPushFromURLVerifiesChecksum(t *testing.T) {
-	slow(t)
-	_, c := start(t, 1, 1, "none")
+	skipIfShort(t)
+	c := startCluster(t, 1, 1, "none")
 	data := bytes.Repeat([]byte("llmos "), 100_000)
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { _, _ = w.Write(data) }))
 	defer server.Close()
 	address := server.URL + "/words.txt?secret=1"
-	must(t, c, "data", "push", "--from", address, "--sha256", fmt.Sprintf("%x", sha256.Sum256(data)), "words")
-	if list := must(t, c, "data", "ls", "words"); strings.Contains(list, "secret") || !strings.Contains(list, "/words.txt") {
-		t.Errorf("listed as %s", list)
+	mustRun(t, c, "data", "push", "--from", address, "--sha256", fmt.Sprintf("%x", sha256.Sum256(data)), "words")
+	if list := mustRun(t, c, "data", "ls", "words"); strings.Contains(list, "secret") || !strings.Contains(list, "/words.txt") {
+		t.Errorf("llmos data ls printed %q, want the URL without its query", list)
 	}
 	out := t.TempDir()
-	must(t, c, "data", "pull", "words", out)
+	mustRun(t, c, "data", "pull", "words", out)
 	if got, err := os.ReadFile(filepath.Join(out, "words.txt")); err != nil || !bytes.Equal(got, data) {
-		t.Errorf("%d bytes came: %v", len(got), err)
+		t.Errorf("the pulled file has %d bytes (error: %v), want the downloaded content", len(got), err)
 	}
 	model := filepath.Join(t.TempDir(), "models--org--tiny")
 	if err := errors.Join(os.MkdirAll(filepath.Join(model, "blobs"), 0o755), os.MkdirAll(filepath.Join(model, "snapshots/0123abcd"), 0o755),
 		os.WriteFile(filepath.Join(model, "blobs/aa11"), data, 0o644), os.Symlink("../../blobs/aa11", filepath.Join(model, "snapshots/0123abcd/model.safetensors"))); err != nil {
 		t.Fatal(err)
 	}
-	must(t, c, "data", "push", filepath.Join(model, "snapshots/0123abcd"), "tiny")
-	must(t, c, "data", "pull", "tiny", out)
+	mustRun(t, c, "data", "push", filepath.Join(model, "snapshots/0123abcd"), "tiny")
+	mustRun(t, c, "data", "pull", "tiny", out)
 	if got, err := os.ReadFile(filepath.Join(out, "tiny/model.safetensors")); err != nil || !bytes.Equal(got, data) {
-		t.Errorf("of a snapshot that consists of links %d bytes came: %v", len(got), err)
+		t.Errorf("the file pulled from a snapshot of symbolic links has %d bytes (error: %v), want the content of the link's target", len(got), err)
 	}
-	dir, _ := dataSet(t, "data", 10)
+	dir, _ := writeDataSet(t, "data", 10)
 	if err := os.Symlink("/nowhere", filepath.Join(dir, "link")); err != nil {
 		t.Fatal(err)
 	}
@@ -225,20 +213,20 @@ func TestPushFromURLVerifiesChecksum(t *testing.T) {
 		{[]string{dir, "da ta"}, 2, "invalid artifact name"},
 		{[]string{dir + "/nothing", "data"}, 2, "/nothing does not exist"},
 	} {
-		if s := llmos(t, c, append([]string{"data", "push"}, bad.args...)...); s.code != bad.code || !strings.Contains(s.err, bad.says) {
-			t.Errorf("push %v: %d %s", bad.args, s.code, s.err)
+		if s := runCLI(t, c, append([]string{"data", "push"}, bad.args...)...); s.code != bad.code || !strings.Contains(s.stderr, bad.says) {
+			t.Errorf("llmos data push %v returned %v, want exit code %d and %q", bad.args, s, bad.code, bad.says)
 		}
 	}
-	if s := llmos(t, c, "data", "ls", "data"); s.code != 3 {
-		t.Errorf("something half there: %d %s", s.code, s.out)
+	if s := runCLI(t, c, "data", "ls", "data"); s.code != 3 {
+		t.Errorf("llmos data ls after failed pushes returned %v, want exit code 3 for a missing artifact", s)
 	}
 }
 
 // TestLinksCommandShowsNodeBandwidth checks that two agents measure the bandwidth between them in
 // both directions, and that llmos links prints it.
 func TestLinksCommandShowsNodeBandwidth(t *testing.T) {
-	slow(t)
-	_, c := start(t, 1, 2, "none")
-	waitFor(t, "both directions", func() bool { return strings.Count(must(t, c, "links"), "i") >= 2 })
-	t.Log(must(t, c, "links"))
+	skipIfShort(t)
+	c := startCluster(t, 1, 2, "none")
+	wait.For(t, "bandwidth measurements in both directions", func() bool { return strings.Count(mustRun(t, c, "links"), "i") >= 2 })
+	t.Log(mustRun(t, c, "links"))
 }

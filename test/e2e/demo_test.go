@@ -8,12 +8,13 @@ import (
 	"testing"
 	"time"
 
+	"llmos/test/raftlock"
 	"llmos/test/rig"
 )
 
 // TestDemoRunsToCompletion runs the program behind `make demo` and checks its output.
 func TestDemoRunsToCompletion(t *testing.T) {
-	slow(t)
+	skipIfShort(t)
 	bin, err := rig.BinDir()
 	if err != nil {
 		t.Fatal(err)
@@ -27,6 +28,7 @@ func TestDemoRunsToCompletion(t *testing.T) {
 	if _, err := os.Stat(filepath.Join(root, "bin", "charlm")); err != nil {
 		t.Skip("bin/charlm is not built; make test builds it first")
 	}
+	raftlock.Acquire(t)
 	began := time.Now()
 	cmd := exec.Command(filepath.Join(bin, "demo"), "-bin", bin)
 	cmd.Dir = root
@@ -38,7 +40,7 @@ func TestDemoRunsToCompletion(t *testing.T) {
 	for _, word := range []string{"Killing the leader", "became the new leader after", "training was not interrupted",
 		"sample text from the trained model", "consistency checks passed", "stopped all of its processes"} {
 		if !strings.Contains(string(out), word) {
-			t.Errorf("the demo does not tell of %q", word)
+			t.Errorf("the demo's output does not contain %q", word)
 		}
 	}
 }

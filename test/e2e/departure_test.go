@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"llmos/test/manual"
+	"llmos/test/wait"
 )
 
 func documentedLeaveCommand(t *testing.T) string {
@@ -22,39 +23,39 @@ func documentedLeaveCommand(t *testing.T) string {
 }
 
 // TestDepartingNodeHandsOverCheckpointsAndArtifacts announces the departure of a node that has the
-// only copies of an artifact, a checkpoint on disk and a checkpoint in memory. The jobs cannot restart
-// before the host is gone, so they can resume only from copies.
+// only copies of an artifact, a checkpoint on disk and a checkpoint in memory. The jobs cannot
+// restart before the host is gone, so they can resume only from copies.
 func TestDepartingNodeHandsOverCheckpointsAndArtifacts(t *testing.T) {
-	slow(t)
-	ctx, c := start(t, 1, 1, "1xH100-80GB")
+	skipIfShort(t)
+	c := startCluster(t, 1, 1, "1xH100-80GB")
 	host := c.Agents[0]
-	leave := func(args ...string) said {
-		return call(t, nil, c.LLMOS(), append([]string{"agent", "leave", "--data-dir", host.DataDir}, args...)...)
+	leave := func(args ...string) commandResult {
+		return runProgram(t, nil, c.LLMOS(), append([]string{"agent", "leave", "--data-dir", host.DataDir}, args...)...)
 	}
-	dir, _ := dataSet(t, "weights", 100)
-	must(t, c, "data", "push", dir, "weights", "--copies", "1")
+	dir, _ := writeDataSet(t, "weights", 100)
+	mustRun(t, c, "data", "push", dir, "weights", "--copies", "1")
 
 	for args, want := range map[string]string{
 		"":                       "--deadline is required",
 		"--deadline 25h":         "invalid deadline 25h: must be from 1s to 24h",
 		"--cancel --deadline 1m": "--deadline cannot be used with --cancel",
 	} {
-		if s := leave(strings.Fields(args)...); s.code != 2 || !strings.Contains(s.err, want) {
-			t.Errorf("llmos agent leave %s: exit code %d and %q, want 2 and %q", args, s.code, s.err, want)
+		if s := leave(strings.Fields(args)...); s.code != 2 || !strings.Contains(s.stderr, want) {
+			t.Errorf("llmos agent leave %s: exit code %d and %q, want 2 and %q", args, s.code, s.stderr, want)
 		}
 	}
 	const alone = "the drain is incomplete: no other node has a copy of 1 artifact version (100 bytes): artifact weights@1"
-	if s := leave("--deadline", "1h"); s.code != 5 || !strings.Contains(s.err, alone) {
-		t.Errorf("the only node left with exit code %d and %q, want 5 and %q", s.code, s.err, alone)
+	if s := leave("--deadline", "1h"); s.code != 5 || !strings.Contains(s.stderr, alone) {
+		t.Errorf("the only node left with exit code %d and %q, want 5 and %q", s.code, s.stderr, alone)
 	}
 	if s := leave("--cancel"); s.code != 0 {
-		t.Fatalf("cannot cancel the departure: %s", s.err)
+		t.Fatalf("llmos agent leave --cancel returned %v, want exit code 0", s)
 	}
-	waitFor(t, "the drain to end", func() bool { return !strings.Contains(must(t, c, "nodes"), "drain") })
+	wait.For(t, "the drain to end", func() bool { return !strings.Contains(mustRun(t, c, "nodes"), "drain") })
 
 	jobs := map[string]string{"disk": "copies: 1", "memory": "copies: 1, memory: 1h"}
 	for name, checkpoint := range jobs {
-		must(t, c, "run", jobFile(t, "name: "+name+"\ncheckpoint: {"+checkpoint+`}
+		mustRun(t, c, "run", writeJobFile(t, "name: "+name+"\ncheckpoint: {"+checkpoint+`}
 resources: {gpu_share: 0.5, cpu: 100m}
 grace: 1h
 command:
@@ -68,33 +69,33 @@ command:
 `))
 	}
 	for name := range jobs {
-		waitForLog(t, c, name, "ready")
+		c.WaitUntilReady(name)
 	}
 	c.Devices = "none" // the second node can store data, but cannot run the jobs
 	addAgent := func() {
-		p, err := c.AddAgent(ctx, len(c.Agents))
+		p, err := c.AddAgent(c.Ctx, len(c.Agents))
 		if err != nil {
 			t.Fatal(err)
 		}
 		c.Agents = append(c.Agents, p)
 	}
 	addAgent()
-	if err := c.WaitReady(ctx); err != nil {
+	if err := c.WaitReady(c.Ctx); err != nil {
 		t.Fatal(err)
 	}
 
 	script := documentedLeaveCommand(t) + ` --data-dir "$1"`
-	if s := call(t, nil, "sh", "-c", strings.Replace(script, "sudo llmos", `"$0"`, 1), c.LLMOS(), host.DataDir); s.code != 0 {
-		t.Fatalf("llmos agent leave: exit code %d: %s%s", s.code, s.out, s.err)
+	if s := runProgram(t, nil, "sh", "-c", strings.Replace(script, "sudo llmos", `"$0"`, 1), c.LLMOS(), host.DataDir); s.code != 0 {
+		t.Fatalf("llmos agent leave returned %v, want exit code 0", s)
 	}
 	host.KillHost()
 	c.Devices = "1xH100-80GB"
 	addAgent()
 	for name := range jobs {
-		must(t, c, "wait", name)
-		if log := must(t, c, "logs", name); !strings.Contains(log, "resumed saved") {
-			t.Errorf("job %s did not resume from its checkpoint: %q", name, log)
+		mustRun(t, c, "wait", name)
+		if log := mustRun(t, c, "logs", name); !strings.Contains(log, "resumed saved") {
+			t.Errorf("job %s printed %q, want \"resumed saved\"", name, log)
 		}
 	}
-	must(t, c, "data", "pull", "weights", t.TempDir()+"/weights")
+	mustRun(t, c, "data", "pull", "weights", t.TempDir()+"/weights")
 }

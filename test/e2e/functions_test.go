@@ -8,15 +8,16 @@ import (
 	"testing"
 
 	"llmos/cmd/llmos/credentials"
+	"llmos/test/wait"
 )
 
-// withCloudpickle returns the path of a Python interpreter that can import cloudpickle. It skips
-// the test if there is none.
-func withCloudpickle(t *testing.T) string {
+// pythonWithCloudpickle returns the path of a Python interpreter that can import cloudpickle. It
+// skips the test if there is none.
+func pythonWithCloudpickle(t *testing.T) string {
 	t.Helper()
 	python, err := exec.LookPath("python3")
 	if err != nil {
-		t.Skip("there is no python3")
+		t.Skip("python3 is not installed")
 	}
 	t.Setenv("PYTHONPATH", os.Getenv("LLMOS_TEST_CLOUDPICKLE"))
 	if err := exec.Command(python, "-c", "import cloudpickle").Run(); err != nil {
@@ -28,9 +29,9 @@ func withCloudpickle(t *testing.T) string {
 // TestDocumentedPythonFunctionExamplesRun runs the examples in docs/jobs/python-functions.md as one
 // program on a real cluster. Each example must print the text of its comment.
 func TestDocumentedPythonFunctionExamplesRun(t *testing.T) {
-	slow(t)
-	python := withCloudpickle(t)
-	ctx, c := start(t, 1, 1, "")
+	skipIfShort(t)
+	python := pythonWithCloudpickle(t)
+	c := startCluster(t, 1, 1, "")
 	notebook, want := "", ""
 	for _, block := range readBlocks(t, "docs/jobs/python-functions.md") {
 		if block.Language != "python" {
@@ -38,20 +39,20 @@ func TestDocumentedPythonFunctionExamplesRun(t *testing.T) {
 		}
 		notebook += block.Text
 		for line := range strings.Lines(block.Text) {
-			if _, said, found := strings.Cut(line, "  # "); found {
-				want += said
+			if _, output, found := strings.Cut(line, "  # "); found {
+				want += output
 			}
 		}
 	}
-	out, err := submits(ctx, t, c, python, notebook)
+	out, err := runPythonClient(c.Ctx, t, c, python, notebook)
 	if err != nil || out != want || want == "" {
-		t.Fatalf("%v: got\n%s\nwant\n%s", err, out, want)
+		t.Fatalf("the Python program returned error %v and printed\n%s\nwant\n%s", err, out, want)
 	}
 }
 
-// outliver is a Python program that submits a function, prints a line once it is submitted, and
-// waits for the result. The function returns when a given file exists.
-const outliver = `
+// waitForResultProgram is a Python program that submits a function, prints a line once it is
+// submitted, and waits for the result. The function returns when a given file exists.
+const waitForResultProgram = `
 import os, sys, time, llmos
 
 def patient(path):
@@ -70,14 +71,14 @@ print(job.result())
 // configuration, while a function runs. The client must still get the result. The test then kills
 // the node that stores the result, and checks the error.
 func TestPythonResultSurvivesLeaderFailover(t *testing.T) {
-	slow(t)
-	python := withCloudpickle(t)
-	ctx, c := start(t, 3, 1, "none")
-	leader, err := c.Leader(ctx)
+	skipIfShort(t)
+	python := pythonWithCloudpickle(t)
+	c := startCluster(t, 3, 1, "none")
+	leader, err := c.Leader(c.Ctx)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := knowsAlone(c.ClientDir(), leader.Addr); err != nil {
+	if err := setOnlyServer(c.ClientDir(), leader.Addr); err != nil {
 		t.Fatal(err)
 	}
 	dir := t.TempDir()
@@ -88,29 +89,30 @@ func TestPythonResultSurvivesLeaderFailover(t *testing.T) {
 	}
 	done := make(chan result, 1)
 	go func() {
-		out, err := submits(ctx, t, c, python, outliver, end, runs)
+		out, err := runPythonClient(c.Ctx, t, c, python, waitForResultProgram, end, runs)
 		done <- result{out, err}
 	}()
-	if !eventually(func() bool { _, err := os.Stat(runs); return err == nil }) {
-		t.Fatal("the function never ran")
-	}
+	wait.For(t, "the function to start", func() bool {
+		_, err := os.Stat(runs)
+		return err == nil
+	})
 	leader.Kill()
 	if err := os.WriteFile(end, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
 	if r := <-done; r.err != nil || r.out != "there\n" {
-		t.Fatalf("%v: %s", r.err, r.out)
+		t.Fatalf("the Python program returned error %v and printed %q, want the function's result \"there\"", r.err, r.out)
 	}
 	for _, other := range c.Servers {
 		if other != leader {
-			err = knowsAlone(c.ClientDir(), other.Addr)
+			err = setOnlyServer(c.ClientDir(), other.Addr)
 		}
 	}
 	if err != nil {
 		t.Fatal(err)
 	}
 	c.Agents[0].Kill() // Killing the agent also loses the only copy of the result.
-	out, _ := submits(ctx, t, c, python, `
+	out, _ := runPythonClient(c.Ctx, t, c, python, `
 import llmos
 try:
     llmos.Job("patient-1_0").result()
@@ -119,12 +121,12 @@ except llmos.LlmosError as e:
 `)
 	t.Log(out)
 	if !strings.HasPrefix(out, "5 ") || strings.Contains(out, "Traceback") || !strings.Contains(out, "node") {
-		t.Errorf("of a value whose node is gone it says %s", out)
+		t.Errorf("result() for a value on a lost node printed %q, want an LlmosError with code 5 that mentions the node", out)
 	}
 }
 
-// knowsAlone rewrites a client directory so that it lists only the server at addr.
-func knowsAlone(dir, addr string) error {
+// setOnlyServer rewrites a client directory so that it lists only the server at addr.
+func setOnlyServer(dir, addr string) error {
 	file, err := credentials.ReadClientConfig(dir)
 	if err != nil {
 		return err
@@ -136,30 +138,30 @@ func knowsAlone(dir, addr string) error {
 // TestClientSDKAuthenticatesWithTokenOnly uses the Python SDK with only a token, without a client
 // directory or the llmos binary.
 func TestClientSDKAuthenticatesWithTokenOnly(t *testing.T) {
-	slow(t)
+	skipIfShort(t)
 	python, err := exec.LookPath("python3")
 	if err != nil || exec.Command(python, "-c", "import sys; sys.exit(sys.version_info < (3, 10))").Run() != nil {
-		t.Skip("there is no Python of 3.10 or later, which shows the certificates of a server")
+		t.Skip("reading a server's certificates requires Python 3.10 or later")
 	}
-	_, c := start(t, 1, 1, "none")
-	source, err := sdk()
+	c := startCluster(t, 1, 1, "none")
+	source, err := sdkSourceDir()
 	if err != nil {
 		t.Fatal(err)
 	}
-	if ran := llmos(t, c, "run", "--wait", "--", "true"); ran.code != 0 {
-		t.Fatal(ran.err)
+	if ran := runCLI(t, c, "run", "--wait", "--", "true"); ran.code != 0 {
+		t.Fatalf("llmos returned %v, want exit code 0", ran)
 	}
-	token := llmos(t, c, "token", "create", "--for", "ci", "--role", "viewer", "--queue", "default", "--quiet")
-	env := []string{"LLMOS_TOKEN=" + strings.TrimSpace(token.out), "LLMOS_SERVER=" + c.Servers[0].Addr, "LLMOS_CLIENT_DIR=" + t.TempDir(), "LLMOS_PROGRAM=/nowhere", "PYTHONPATH=" + source}
-	if asked := call(t, env, python, "-c", `import llmos; print(llmos.Job("true-1").wait(0))`); !strings.Contains(asked.out, "state='succeeded'") {
-		t.Errorf("it said %s%s", asked.out, asked.err)
+	token := runCLI(t, c, "token", "create", "--for", "ci", "--role", "viewer", "--queue", "default", "--quiet")
+	env := []string{"LLMOS_TOKEN=" + strings.TrimSpace(token.stdout), "LLMOS_SERVER=" + c.Servers[0].Addr, "LLMOS_CLIENT_DIR=" + t.TempDir(), "LLMOS_PROGRAM=/nowhere", "PYTHONPATH=" + source}
+	if asked := runProgram(t, env, python, "-c", `import llmos; print(llmos.Job("true-1").wait(0))`); !strings.Contains(asked.stdout, "state='succeeded'") {
+		t.Errorf("Job.wait() with only a token returned %v, want state='succeeded'", asked)
 	}
 }
 
-// within is a Python program whose remote function submits more work: a function that returns, a
-// function that raises, a function too large to fit in a job spec, and a command whose log it
-// reads.
-const within = `
+// nestedSubmitProgram is a Python program whose remote function submits more work: a function that
+// returns, a function that raises, a function too large to fit in a job spec, and a command whose
+// log it reads.
+const nestedSubmitProgram = `
 import llmos
 
 def outer():
@@ -174,9 +176,9 @@ def outer():
 print(llmos.submit(outer).result())
 `
 
-// futures is a Python program that uses jobs as concurrent.futures futures and reads a log with
-// binary data.
-const futures = `
+// futuresProgram is a Python program that uses jobs as concurrent.futures futures and reads a log
+// with binary data.
+const futuresProgram = `
 import concurrent.futures, queue, time, llmos
 
 def work():
@@ -199,24 +201,24 @@ except concurrent.futures.CancelledError as e:
 // TestFunctionJobCanSubmitNestedFunctions checks that a function running on a node can submit other
 // functions without a login. It also checks that jobs work with concurrent.futures on the client.
 func TestFunctionJobCanSubmitNestedFunctions(t *testing.T) {
-	slow(t)
-	python := withCloudpickle(t)
-	ctx, c := start(t, 1, 1, "")
-	out, err := submits(ctx, t, c, python, within)
+	skipIfShort(t)
+	python := pythonWithCloudpickle(t)
+	c := startCluster(t, 1, 1, "")
+	out, err := runPythonClient(c.Ctx, t, c, python, nestedSubmitProgram)
 	const want = "(4, \"ZeroDivisionError('integer division or modulo by zero')\", 512000, 'from the command\\n')\n"
 	if err != nil || out != want {
-		t.Fatalf("%v: got\n%s\nwant\n%s", err, out, want)
+		t.Fatalf("the Python program returned error %v and printed\n%s\nwant\n%s", err, out, want)
 	}
-	out, err = submits(ctx, t, c, python, futures)
-	const said = "32 False False None 'caf\\ufffd\\n' ['caf\\ufffd']\nTrue True True True\njob sleep-1_0 was cancelled\n"
-	if err != nil || out != said {
-		t.Fatalf("%v: got\n%s\nwant\n%s", err, out, said)
+	out, err = runPythonClient(c.Ctx, t, c, python, futuresProgram)
+	const output = "32 False False None 'caf\\ufffd\\n' ['caf\\ufffd']\nTrue True True True\njob sleep-1_0 was cancelled\n"
+	if err != nil || out != output {
+		t.Fatalf("the Python program returned error %v and printed\n%s\nwant\n%s", err, out, output)
 	}
 }
 
-// failures is a Python program that checks the results of functions that raise an exception or
-// crash, and follows their logs.
-const failures = `
+// failingFunctionsProgram is a Python program that checks the results of functions that raise an
+// exception or crash, and follows their logs.
+const failingFunctionsProgram = `
 import atexit, os, sys, llmos
 
 class Diverged(Exception):
@@ -239,12 +241,12 @@ except llmos.LlmosError as e:
 `
 
 func TestFunctionJobExceptionOrCrashIsReported(t *testing.T) {
-	slow(t)
-	python := withCloudpickle(t)
-	ctx, c := start(t, 1, 1, "")
-	out, err := submits(ctx, t, c, python, failures)
+	skipIfShort(t)
+	python := pythonWithCloudpickle(t)
+	c := startCluster(t, 1, 1, "")
+	out, err := runPythonClient(c.Ctx, t, c, python, failingFunctionsProgram)
 	const want = "True diverged at step 7 7 OverflowError('loss') failed 100\nLlmosError 9 False\n3\n"
 	if err != nil || out != want {
-		t.Fatalf("%v: got\n%s\nwant\n%s", err, out, want)
+		t.Fatalf("the Python program returned error %v and printed\n%s\nwant\n%s", err, out, want)
 	}
 }

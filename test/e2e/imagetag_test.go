@@ -13,7 +13,7 @@ import (
 // must run the image that the tag points to now, even if the registry has deleted the image that a
 // node has cached. For an image that was never pushed, each node uses its local version.
 func TestRanksUseSameImageAfterTagMoves(t *testing.T) {
-	slow(t)
+	skipIfShort(t)
 	if why := rig.RegistrySkipReason(); why != "" {
 		t.Skip(why)
 	}
@@ -38,41 +38,41 @@ func TestRanksUseSameImageAfterTagMoves(t *testing.T) {
 		})
 		engines = append(engines, e)
 	}
-	d := sitWith(t, rig.Config{Servers: 1, Agents: len(engines), Devices: "1xH100-80GB",
-		AgentArgs: func(i int) []string { return []string{"--engine", engines[i].Socket} }})
+	c := startClusterWith(t, rig.Config{Servers: 1, Agents: len(engines), Devices: "1xH100-80GB",
+		AgentArgs: func(i int) []string { return []string{"--engine", engines[i].Socket} }}, testTimeout)
 	image := registry.Addr + "/team/train:1"
 	publish := func(by *rig.Engine, release string) {
-		if err := by.Publish(d.ctx, image, "ENV RELEASE="+release); err != nil {
+		if err := by.Publish(c.Ctx, image, "ENV RELEASE="+release); err != nil {
 			t.Fatal(err)
 		}
 	}
 	run := func(name, image string) (releases []string) {
-		spec := d.job(name, int32(len(engines)), 1)
+		spec := c.newJobSpec(name, int32(len(engines)), 1)
 		spec.Roles[0].Image, spec.Roles[0].Command = image, []string{"sh", "-c", `echo "runs $RELEASE."`}
-		id := d.submit(spec)
-		d.seeDone(id)
+		id := c.submit(spec)
+		c.waitForSuccess(id)
 		for rank := range engines {
-			s := llmos(t, d.c, "logs", "--rank", fmt.Sprint(rank), id)
-			_, release, _ := strings.Cut(s.out, "runs ")
+			s := runCLI(t, c, "logs", "--rank", fmt.Sprint(rank), id)
+			_, release, _ := strings.Cut(s.stdout, "runs ")
 			releases = append(releases, strings.TrimSpace(release))
 		}
 		return releases
 	}
 	publish(engines[0], "one")
-	if err := engines[0].Pull(d.ctx, image); err != nil {
+	if err := engines[0].Pull(c.Ctx, image); err != nil {
 		t.Fatal(err)
 	}
 	publish(engines[1], "two")
 	if got := fmt.Sprint(run("moved", image)); got != "[two. two.]" {
-		t.Errorf("the ranks run %s", got)
+		t.Errorf("the ranks run the releases %s, want [two. two.]", got)
 	}
 	for i, e := range engines {
-		if err := e.BuildImage(d.ctx, registry.Addr+"/not/pushed:1", fmt.Sprintf("ENV RELEASE=node%d", i)); err != nil {
+		if err := e.BuildImage(c.Ctx, registry.Addr+"/not/pushed:1", fmt.Sprintf("ENV RELEASE=node%d", i)); err != nil {
 			t.Fatal(err)
 		}
 	}
 	got := run("own", registry.Addr+"/not/pushed:1")
 	if got[0] == got[1] || !strings.HasPrefix(got[0], "node") || !strings.HasPrefix(got[1], "node") {
-		t.Errorf("without a registry the ranks run %q", got)
+		t.Errorf("with an image that was never pushed, the ranks run the releases %q, want each node's local release", got)
 	}
 }

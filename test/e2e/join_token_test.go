@@ -11,10 +11,11 @@ import (
 
 	pb "llmos/proto/llmos/v1"
 	"llmos/test/rig"
+	"llmos/test/wait"
 )
 
-// tokenFile writes text to a new private file and returns the file's path.
-func tokenFile(t *testing.T, text string) string {
+// writeTokenFile writes text to a new private file and returns the file's path.
+func writeTokenFile(t *testing.T, text string) string {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "token")
 	if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
@@ -24,7 +25,7 @@ func tokenFile(t *testing.T, text string) string {
 }
 
 // joinAgent starts another agent with extra arguments, and waits until its node is ready.
-func joinAgent(t *testing.T, c *rig.Cluster, args ...string) *rig.Process {
+func joinAgent(t *testing.T, c *testCluster, args ...string) *rig.Process {
 	t.Helper()
 	p, err := c.NewAgent(len(c.Agents))
 	if err != nil {
@@ -35,17 +36,17 @@ func joinAgent(t *testing.T, c *rig.Cluster, args ...string) *rig.Process {
 	return p
 }
 
-func startAgent(t *testing.T, c *rig.Cluster, p *rig.Process, args ...string) {
+func startAgent(t *testing.T, c *testCluster, p *rig.Process, args ...string) {
 	t.Helper()
 	if err := p.StartWith(append(args, "--join", c.ServerAddrs())...); err != nil {
 		t.Fatal(err)
 	}
-	waitFor(t, p.Name+" to be ready", func() bool { return strings.Contains(llmos(t, c, "nodes", p.Name).out, " ready") })
+	c.WaitForStdout(" ready", "nodes", p.Name)
 }
 
 func TestJoinTokenIsNotVisibleInProcessList(t *testing.T) {
-	_, c := start(t, 1, 0, "1xH100-80GB")
-	token := strings.TrimSpace(did(t, c, "token", "create", "--reusable", "--quiet"))
+	c := startCluster(t, 1, 0, "1xH100-80GB")
+	token := strings.TrimSpace(mustRun(t, c, "token", "create", "--reusable", "--quiet"))
 	secret := token[strings.LastIndexByte(token, '.')+1:]
 	for _, form := range []struct {
 		name, variable, value string
@@ -65,9 +66,9 @@ func TestJoinTokenIsNotVisibleInProcessList(t *testing.T) {
 			t.Fatal(err)
 		}
 		t.Setenv(form.variable, "")
-		waitFor(t, p.Name+" to join", func() bool { return strings.Contains(llmos(t, c, "nodes", p.Name).out, " ready") })
-		did(t, c, "run", "--name", p.Name, "--where", "node = "+p.Name, "--", "sh", "-c", "env; echo started; sleep 600")
-		waitFor(t, "the task to start", func() bool { return strings.Contains(llmos(t, c, "logs", p.Name).out, "started") })
+		c.WaitForStdout(" ready", "nodes", p.Name)
+		mustRun(t, c, "run", "--name", p.Name, "--where", "node = "+p.Name, "--", "sh", "-c", "env; echo started; sleep 600")
+		c.WaitForLog(p.Name, "started")
 		files := []string{p.LogFile, filepath.Join(p.DataDir, "config.yaml")}
 		for _, pid := range append(p.Children(), p.Pid()) {
 			files = append(files, fmt.Sprintf("/proc/%d/cmdline", pid), fmt.Sprintf("/proc/%d/environ", pid))
@@ -77,39 +78,39 @@ func TestJoinTokenIsNotVisibleInProcessList(t *testing.T) {
 				t.Errorf("%s: %s contains the token, want no token", form.name, file)
 			}
 		}
-		if strings.Contains(did(t, c, "logs", p.Name), secret) {
+		if strings.Contains(mustRun(t, c, "logs", p.Name), secret) {
 			t.Errorf("%s: the task's environment contains the token, want no token", form.name)
 		}
 	}
 }
 
 func TestTokenFileIsNeededOnlyToJoin(t *testing.T) {
-	_, c := start(t, 1, 0, "1xH100-80GB")
+	c := startCluster(t, 1, 0, "1xH100-80GB")
 	missing := filepath.Join(t.TempDir(), "missing")
 	for _, daemon := range []string{"agent", "server"} {
-		refuses(t, c, "cannot read the token file "+missing+": no such file or directory", daemon, "--data-dir", t.TempDir(), "--join", c.ServerAddrs(), "--token-file", missing)
-		refuses(t, c, "--token and --token-file cannot be used together", daemon, "--data-dir", t.TempDir(), "--token", "x", "--token-file", missing)
+		checkRejected(t, c, "cannot read the token file "+missing+": no such file or directory", daemon, "--data-dir", t.TempDir(), "--join", c.ServerAddrs(), "--token-file", missing)
+		checkRejected(t, c, "--token and --token-file cannot be used together", daemon, "--data-dir", t.TempDir(), "--token", "x", "--token-file", missing)
 	}
-	file := tokenFile(t, "\ufeff"+strings.TrimSpace(did(t, c, "token", "create", "--quiet"))+"\r\n")
+	file := writeTokenFile(t, "\ufeff"+strings.TrimSpace(mustRun(t, c, "token", "create", "--quiet"))+"\r\n")
 	p := joinAgent(t, c, "--token-file", file)
 	p.Kill()
 	if err := os.Remove(file); err != nil {
 		t.Fatal(err)
 	}
 	startAgent(t, c, p, "--token-file", file)
-	runsNext(t, c, "restarted")
+	checkJobRuns(t, c, "restarted")
 }
 
 func TestLimitedNodeServesOnlyItsQueues(t *testing.T) {
-	ctx, c := start(t, 1, 0, "1xH100-80GB")
-	did(t, c, "queue", "apply", jobFile(t, "queues: [{name: red}, {name: red/small}, {name: redder}, {name: green}]\n"))
-	refuses(t, c, `invalid queue name ""`, "token", "create", "--queue", "")
-	refuses(t, c, `invalid queue name "/"`, "token", "create", "--queue", "/")
-	token := did(t, c, "token", "create", "--reusable", "--queue", "red", "--queue", "green", "--quiet")
-	if out := did(t, c, "token", "ls"); !strings.Contains(out, "green,red") {
+	c := startCluster(t, 1, 0, "1xH100-80GB")
+	mustRun(t, c, "queue", "apply", writeJobFile(t, "queues: [{name: red}, {name: red/small}, {name: redder}, {name: green}]\n"))
+	checkRejected(t, c, `invalid queue name ""`, "token", "create", "--queue", "")
+	checkRejected(t, c, `invalid queue name "/"`, "token", "create", "--queue", "/")
+	token := mustRun(t, c, "token", "create", "--reusable", "--queue", "red", "--queue", "green", "--quiet")
+	if out := mustRun(t, c, "token", "ls"); !strings.Contains(out, "green,red") {
 		t.Errorf("llmos token ls printed %q, want the limit green,red", out)
 	}
-	limited := joinAgent(t, c, "--token-file", tokenFile(t, token))
+	limited := joinAgent(t, c, "--token-file", writeTokenFile(t, token))
 	var listed struct {
 		Nodes []struct {
 			Node struct {
@@ -118,43 +119,43 @@ func TestLimitedNodeServesOnlyItsQueues(t *testing.T) {
 			}
 		}
 	}
-	if err := json.Unmarshal([]byte(did(t, c, "nodes", "-o", "json")), &listed); err != nil {
+	if err := json.Unmarshal([]byte(mustRun(t, c, "nodes", "-o", "json")), &listed); err != nil {
 		t.Fatal(err)
 	}
 	node := listed.Nodes[0].Node
 	if !slices.Equal(node.Queues, []string{"green", "red"}) {
 		t.Errorf("llmos nodes -o json has the queues %q, want green and red", node.Queues)
 	}
-	if out, want := did(t, c, "nodes", limited.Name), "their child queues: green, red"; !strings.Contains(out, want) {
+	if out, want := mustRun(t, c, "nodes", limited.Name), "their child queues: green, red"; !strings.Contains(out, want) {
 		t.Errorf("llmos nodes printed %q, want %q", out, want)
 	}
 
-	did(t, c, "run", "--name", "other", "--queue", "redder", "--", "true")
-	did(t, c, "run", "--wait", "--queue", "red/small", "--", "true")
-	if out, want := did(t, c, "why", "other"), "the join token allows queue redder (node "+limited.Name+" is limited to green, red)"; !strings.Contains(strings.Join(strings.Fields(out), " "), want) {
+	mustRun(t, c, "run", "--name", "other", "--queue", "redder", "--", "true")
+	mustRun(t, c, "run", "--wait", "--queue", "red/small", "--", "true")
+	if out, want := mustRun(t, c, "why", "other"), "the join token allows queue redder (node "+limited.Name+" is limited to green, red)"; !strings.Contains(strings.Join(strings.Fields(out), " "), want) {
 		t.Errorf("llmos why printed %q, want %q", out, want)
 	}
-	refuses(t, c, "every available node is limited to other queues", "data", "push", "--as-queue", "red", "--queue", "redder", tokenFile(t, "early"), "early")
+	checkRejected(t, c, "every available node is limited to other queues", "data", "push", "--as-queue", "red", "--queue", "redder", writeTokenFile(t, "early"), "early")
 
-	joinAgent(t, c, "--token", strings.TrimSpace(did(t, c, "token", "create", "--queue", "redder", "--quiet")))
-	did(t, c, "wait", "other")
-	did(t, c, "data", "push", "--queue", "redder", tokenFile(t, "theirs"), "theirs")
-	joinAgent(t, c, "--token", strings.TrimSpace(did(t, c, "token", "create", "--quiet")))
-	did(t, c, "data", "push", "--queue", "redder", "--copies", "3", tokenFile(t, "more"), "more")
-	did(t, c, "data", "push", "--queue", "red", tokenFile(t, "ours"), "ours")
+	joinAgent(t, c, "--token", strings.TrimSpace(mustRun(t, c, "token", "create", "--queue", "redder", "--quiet")))
+	mustRun(t, c, "wait", "other")
+	mustRun(t, c, "data", "push", "--queue", "redder", writeTokenFile(t, "theirs"), "theirs")
+	joinAgent(t, c, "--token", strings.TrimSpace(mustRun(t, c, "token", "create", "--quiet")))
+	mustRun(t, c, "data", "push", "--queue", "redder", "--copies", "3", writeTokenFile(t, "more"), "more")
+	mustRun(t, c, "data", "push", "--queue", "red", writeTokenFile(t, "ours"), "ours")
 	api, err := c.Client()
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer api.Close()
 	holders := func(name, queue string) []string {
-		resp, err := api.ListArtifacts(ctx, &pb.ListArtifactsRequest{Name: name, AsQueue: queue})
+		resp, err := api.ListArtifacts(c.Ctx, &pb.ListArtifactsRequest{Name: name, AsQueue: queue})
 		if err != nil {
 			t.Fatal(err)
 		}
 		return resp.Artifacts[0].Versions[0].NodeIds
 	}
-	waitFor(t, "two copies of each artifact", func() bool {
+	wait.For(t, "two copies of each artifact", func() bool {
 		return len(holders("theirs", "redder")) >= 2 && len(holders("more", "redder")) >= 2 && len(holders("ours", "red")) >= 2
 	})
 	for _, name := range []string{"theirs", "more"} {
@@ -162,10 +163,10 @@ func TestLimitedNodeServesOnlyItsQueues(t *testing.T) {
 			t.Errorf("artifact %s is on the nodes %q, want no copy on the limited node %s", name, got, node.ID)
 		}
 	}
-	did(t, c, "run", "--name", "saver", "--queue", "redder", "--workdir", t.TempDir(), "--checkpoint-path", "saves", "--", "sh", "-c", "mkdir -p saves/step-1 && echo weights > saves/step-1/model && echo step-1 > saves/latest; sleep 600")
+	mustRun(t, c, "run", "--name", "saver", "--queue", "redder", "--workdir", t.TempDir(), "--checkpoint-path", "saves", "--", "sh", "-c", "mkdir -p saves/step-1 && echo weights > saves/step-1/model && echo step-1 > saves/latest; sleep 600")
 	var copies []string
-	waitFor(t, "two copies of the checkpoint", func() bool {
-		resp, err := api.ListCheckpoints(ctx, &pb.ListCheckpointsRequest{JobId: "saver"})
+	wait.For(t, "two copies of the checkpoint", func() bool {
+		resp, err := api.ListCheckpoints(c.Ctx, &pb.ListCheckpointsRequest{JobId: "saver"})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -177,7 +178,7 @@ func TestLimitedNodeServesOnlyItsQueues(t *testing.T) {
 	if slices.Contains(copies, node.ID) {
 		t.Errorf("the checkpoint is on the nodes %q, want no copy on the limited node %s", copies, node.ID)
 	}
-	if out := did(t, c, "status"); strings.Contains(out, "under-replicated") {
+	if out := mustRun(t, c, "status"); strings.Contains(out, "under-replicated") {
 		t.Errorf("llmos status printed %q, want no under-replicated data", out)
 	}
 }

@@ -3,6 +3,7 @@ package e2e
 import (
 	"bytes"
 	"encoding/hex"
+	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -11,24 +12,22 @@ import (
 	"testing"
 
 	"llmos/test/rig"
+	"llmos/test/wait"
 )
 
-// noDelay ends the output of a dry run if all servers and agents are reachable.
-const noDelay = "no server or agent would delay the rotation\ndry run: no changes were applied"
+// dryRunSuffix ends the output of a dry run if all servers and agents are reachable.
+const dryRunSuffix = "no server or agent would delay the rotation\ndry run: no changes were applied"
 
-// rotated waits until no key rotation is in progress.
-func rotated(t *testing.T, c *rig.Cluster) {
+// waitForKeyRotation waits until no key rotation is in progress.
+func waitForKeyRotation(t *testing.T, c *testCluster) {
 	t.Helper()
-	ended := func() bool {
-		s := llmos(t, c, "keys")
-		return s.code == 0 && !strings.Contains(s.out, "rotating the ")
-	}
-	for range 2 { // wait twice as long, because members restart during the rotation
-		if eventually(ended) {
-			return
+	// Members restart during a rotation, so the rotation can take longer than wait.Timeout.
+	c.Must(wait.Poll(c.Ctx, func() error {
+		if s := runCLI(t, c, "keys"); s.code != 0 || strings.Contains(s.stdout, "rotating the ") {
+			return fmt.Errorf("llmos keys returned %v, want no rotation in progress", s)
 		}
-	}
-	t.Fatalf("the rotation does not end: %s", llmos(t, c, "keys").out)
+		return nil
+	}))
 }
 
 // gossipKey returns the gossip key stored in the data directory of a server or agent.
@@ -44,61 +43,59 @@ func gossipKey(t *testing.T, p *rig.Process) string {
 // TestGossipKeyRotationSurvivesOutages rotates the gossip key while a server is killed and an agent
 // is down.
 func TestGossipKeyRotationSurvivesOutages(t *testing.T) {
-	_, c := start(t, 3, 2, "1xH100-80GB")
+	c := startCluster(t, 3, 2, "1xH100-80GB")
 	old := gossipKey(t, c.Servers[0])
-	if plan := did(t, c, "keys", "rotate", "gossip", "--dry-run"); !strings.Contains(plan, noDelay) || strings.Contains(did(t, c, "keys"), "rotating the ") {
-		t.Errorf("a dry run said %q", plan)
+	if plan := mustRun(t, c, "keys", "rotate", "gossip", "--dry-run"); !strings.Contains(plan, dryRunSuffix) || strings.Contains(mustRun(t, c, "keys"), "rotating the ") {
+		t.Errorf("llmos keys rotate --dry-run printed %q, want %q and no rotation", plan, dryRunSuffix)
 	}
-	refuses(t, c, `unknown cluster key "raft"`, "keys", "rotate", "raft")
+	checkRejected(t, c, `unknown cluster key "raft"`, "keys", "rotate", "raft")
 
-	killed, away := c.Servers[2], c.Agents[1]
-	away.Kill()
+	killed, offline := c.Servers[2], c.Agents[1]
+	offline.Kill()
 	killed.Kill()
-	waitFor(t, "a rotation to begin", func() bool { return llmos(t, c, "keys", "rotate", "gossip").code == 0 })
-	waitFor(t, "the killed server to be waited for", func() bool {
-		return strings.Contains(llmos(t, c, "keys").out, "at "+killed.Addr+": the server is unreachable")
-	})
-	refuses(t, c, "the gossip key is already being rotated", "keys", "rotate", "gossip")
+	wait.For(t, "a rotation to begin", func() bool { return runCLI(t, c, "keys", "rotate", "gossip").code == 0 })
+	c.WaitForStdout("at "+killed.Addr+": the server is unreachable", "keys")
+	checkRejected(t, c, "the gossip key is already being rotated", "keys", "rotate", "gossip")
 	if err := killed.Start(); err != nil {
 		t.Fatal(err)
 	}
-	rotated(t, c)
+	waitForKeyRotation(t, c)
 	now := gossipKey(t, c.Servers[0])
 	if now == old {
-		t.Error("the key is the old one")
+		t.Error("the gossip key is unchanged after the rotation, want a new key")
 	}
 	for _, p := range append(c.Servers, c.Agents[0]) {
 		if got := gossipKey(t, p); got != now {
-			t.Errorf("%s has key %.8s, the first server %.8s", p.Name, got, now)
+			t.Errorf("%s has the gossip key %.8s, want the first server's key %.8s", p.Name, got, now)
 		}
 	}
-	if err := away.Start(); err != nil {
+	if err := offline.Start(); err != nil {
 		t.Fatal(err)
 	}
-	waitFor(t, "the agent that was away to get the key", func() bool { return gossipKey(t, away) == now })
-	runsNext(t, c, "after-rotation")
+	wait.For(t, "the restarted agent to receive the gossip key", func() bool { return gossipKey(t, offline) == now })
+	checkJobRuns(t, c, "after-rotation")
 	for _, key := range []string{old, now} {
-		notInClear(t, filepath.Join(c.Servers[0].DataDir, "raft"), key)
+		checkKeyEncrypted(t, filepath.Join(c.Servers[0].DataDir, "raft"), key)
 	}
 }
 
 // TestContentKeyRotation rotates the content key and then reads an artifact on both nodes. A CA
 // rotation must not block the next rotation.
 func TestContentKeyRotation(t *testing.T) {
-	_, c := start(t, 1, 2, "none")
+	c := startCluster(t, 1, 2, "none")
 	fingerprint := func() string {
-		_, row, _ := strings.Cut(did(t, c, "keys"), "\ncontent ")
+		_, row, _ := strings.Cut(mustRun(t, c, "keys"), "\ncontent ")
 		return strings.Fields(row)[1]
 	}
 	rotate := func(want string, flags ...string) {
 		t.Helper()
-		if got := did(t, c, append([]string{"keys", "rotate", "content"}, flags...)...); got != want {
+		if got := mustRun(t, c, append([]string{"keys", "rotate", "content"}, flags...)...); got != want {
 			t.Errorf("llmos keys rotate content %v printed %q, want %q", flags, got, want)
 		}
 	}
 	first := fingerprint()
 	rotate("the content key would be rotated to epoch 1\ndry run: no changes were applied\n", "--dry-run")
-	refuses(t, c, "--now and --keep do not apply to the content key, because its rotation completes immediately", "keys", "rotate", "content", "--now")
+	checkRejected(t, c, "--now and --keep do not apply to the content key, because its rotation completes immediately", "keys", "rotate", "content", "--now")
 	if got := fingerprint(); got != first {
 		t.Errorf("llmos keys shows the fingerprint %s before a rotation, want %s", got, first)
 	}
@@ -106,17 +103,17 @@ func TestContentKeyRotation(t *testing.T) {
 	if got := fingerprint(); got == first {
 		t.Errorf("llmos keys shows the fingerprint %s after a rotation, want another fingerprint", got)
 	}
-	dir, _ := dataSet(t, "data", 100_000)
-	did(t, c, "data", "push", "--copies", "1", dir, "data")
+	dir, _ := writeDataSet(t, "data", 100_000)
+	mustRun(t, c, "data", "push", "--copies", "1", dir, "data")
 	for _, agent := range c.Agents {
-		did(t, c, "run", "--wait", "--where", "node = "+agent.Name, "--input", "data", "--", "sh", "-c", "ls $LLMOS_INPUTS/data")
+		mustRun(t, c, "run", "--wait", "--where", "node = "+agent.Name, "--input", "data", "--", "sh", "-c", "ls $LLMOS_INPUTS/data")
 	}
-	did(t, c, "keys", "rotate", "ca")
+	mustRun(t, c, "keys", "rotate", "ca")
 	rotate("rotated the content key to epoch 2; new transfers use new keys\n")
 }
 
-// notInClear checks that the key does not appear unencrypted in a server's replicated data.
-func notInClear(t *testing.T, dir, key string) {
+// checkKeyEncrypted checks that the key does not appear unencrypted in a server's replicated data.
+func checkKeyEncrypted(t *testing.T, dir, key string) {
 	t.Helper()
 	secret, err := hex.DecodeString(key)
 	if err != nil {
@@ -128,7 +125,7 @@ func notInClear(t *testing.T, dir, key string) {
 		}
 		content, err := os.ReadFile(path)
 		if bytes.Contains(content, secret) {
-			t.Errorf("%s holds a key in clear", path)
+			t.Errorf("%s contains the unencrypted gossip key, want only an encrypted key", path)
 		}
 		return err
 	}); err != nil {
@@ -136,25 +133,25 @@ func notInClear(t *testing.T, dir, key string) {
 	}
 }
 
-// asking runs an llmos command in a loop in the background. The returned function stops the loop
-// and returns the errors.
-func asking(t *testing.T, c *rig.Cluster) func() []string {
+// startRequestLoop runs an llmos command in a loop in the background. The returned function stops
+// the loop and returns the errors.
+func startRequestLoop(t *testing.T, c *testCluster) func() []string {
 	t.Helper()
 	stop, failed := make(chan struct{}), make(chan []string)
 	go func() {
-		var wrong []string
+		var failures []string
 		for n := 0; ; n++ {
 			select {
 			case <-stop:
 				if n == 0 {
-					wrong = append(wrong, "nothing was asked")
+					failures = append(failures, "the loop sent no request")
 				}
-				failed <- wrong
+				failed <- failures
 				return
 			default:
 			}
 			if out, err := c.Run(t.Context(), "ps"); err != nil {
-				wrong = append(wrong, out+err.Error())
+				failures = append(failures, out+err.Error())
 			}
 		}
 	}()
@@ -164,43 +161,43 @@ func asking(t *testing.T, c *rig.Cluster) func() []string {
 // TestCARotationKeepsClusterAvailable rotates the certificate authority while a gang runs, users
 // send requests and a server is killed.
 func TestCARotationKeepsClusterAvailable(t *testing.T) {
-	slow(t)
-	ctx, c := start(t, 3, 2, "2xH100-80GB")
-	did(t, c, "run", "--name", "gang", "--tasks", "2", "--gpus", "1", "--", "sleep", "1000")
-	waitFor(t, "the gang to run", func() bool { return len(c.TaskProcesses()) == 2 })
+	skipIfShort(t)
+	c := startCluster(t, 3, 2, "2xH100-80GB")
+	mustRun(t, c, "run", "--name", "gang", "--tasks", "2", "--gpus", "1", "--", "sleep", "1000")
+	wait.For(t, "the gang to run", func() bool { return len(c.TaskProcesses()) == 2 })
 	tasks := c.TaskProcesses()
 	idle, late := filepath.Join(t.TempDir(), "idle"), filepath.Join(t.TempDir(), "late")
 	if err := os.CopyFS(idle, os.DirFS(c.ClientDir())); err != nil {
 		t.Fatal(err)
 	}
-	before, err := c.Token(ctx, "user")
+	before, err := c.Token(c.Ctx, "user")
 	if err != nil {
 		t.Fatal(err)
 	}
-	if plan := did(t, c, "keys", "rotate", "ca", "--dry-run"); !strings.Contains(plan, noDelay) {
-		t.Errorf("a dry run said %q", plan)
+	if plan := mustRun(t, c, "keys", "rotate", "ca", "--dry-run"); !strings.Contains(plan, dryRunSuffix) {
+		t.Errorf("llmos keys rotate --dry-run printed %q, want %q and no rotation", plan, dryRunSuffix)
 	}
-	answers := asking(t, c)
-	did(t, c, "keys", "rotate", "ca", "--keep", "0s")
-	did(t, c, "login", before, "--server", c.Servers[0].Addr, "--client-dir", late)
-	did(t, c, "ps", "--client-dir", late)
+	stopRequests := startRequestLoop(t, c)
+	mustRun(t, c, "keys", "rotate", "ca", "--keep", "0s")
+	mustRun(t, c, "login", before, "--server", c.Servers[0].Addr, "--client-dir", late)
+	mustRun(t, c, "ps", "--client-dir", late)
 	c.Servers[1].Kill()
 	if err := c.Servers[1].Start(); err != nil {
 		t.Fatal(err)
 	}
-	rotated(t, c)
-	for _, wrong := range answers() {
-		t.Errorf("a request failed: %s", wrong)
+	waitForKeyRotation(t, c)
+	for _, failures := range stopRequests() {
+		t.Errorf("llmos ps failed during the CA rotation: %s", failures)
 	}
-	same(t, c, tasks)
-	did(t, c, "ps")
-	if s := llmos(t, c, "ps", "--client-dir", idle, "--timeout", "5s"); s.code == 0 {
-		t.Error("a certificate of the old authority is still taken")
+	checkTasksSurvived(t, c, tasks)
+	mustRun(t, c, "ps")
+	if s := runCLI(t, c, "ps", "--client-dir", idle, "--timeout", "5s"); s.code == 0 {
+		t.Error("llmos ps with a certificate of the old CA succeeded, want a failure")
 	}
-	if s := llmos(t, c, "login", before, "--server", c.Servers[0].Addr, "--client-dir", filepath.Join(t.TempDir(), "never")); s.code == 0 {
-		t.Error("a token of the old authority still admits")
+	if s := runCLI(t, c, "login", before, "--server", c.Servers[0].Addr, "--client-dir", filepath.Join(t.TempDir(), "never")); s.code == 0 {
+		t.Error("llmos login with a token of the old CA succeeded, want a failure")
 	}
-	next, err := c.AddAgent(ctx, 2)
+	next, err := c.AddAgent(c.Ctx, 2)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -211,11 +208,11 @@ func TestCARotationKeepsClusterAvailable(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if err := c.WaitReady(ctx); err != nil {
+	if err := c.WaitReady(c.Ctx); err != nil {
 		t.Fatal(err)
 	}
-	runsNext(t, c, "after-rotation")
-	same(t, c, tasks)
+	checkJobRuns(t, c, "after-rotation")
+	checkTasksSurvived(t, c, tasks)
 }
 
 // TestAgentRejoinsAfterForcedCARotation replaces a leaked certificate authority immediately while
@@ -223,48 +220,48 @@ func TestCARotationKeepsClusterAvailable(t *testing.T) {
 // still be running. The forced rotation interrupts an ordinary rotation, whose CA must be replaced
 // too.
 func TestAgentRejoinsAfterForcedCARotation(t *testing.T) {
-	slow(t)
-	ctx, c := start(t, 1, 2, "1xH100-80GB")
-	did(t, c, "run", "--name", "lasting", "--gpus", "1", "--", "sleep", "1000")
-	waitFor(t, "the job to run", func() bool { return len(c.TaskProcesses()) == 1 })
-	tasks, away := c.TaskProcesses(), c.Agents[0]
-	did(t, c, "keys", "rotate", "ca")
+	skipIfShort(t)
+	c := startCluster(t, 1, 2, "1xH100-80GB")
+	mustRun(t, c, "run", "--name", "lasting", "--gpus", "1", "--", "sleep", "1000")
+	wait.For(t, "the job to run", func() bool { return len(c.TaskProcesses()) == 1 })
+	tasks, offline := c.TaskProcesses(), c.Agents[0]
+	mustRun(t, c, "keys", "rotate", "ca")
 	var leaked []string
-	waitFor(t, "the agents to have certificates from both CAs", func() bool {
-		out := did(t, c, "keys")
+	wait.For(t, "the agents to have certificates from both CAs", func() bool {
+		out := mustRun(t, c, "keys")
 		leaked = caFingerprints(out)
 		return strings.Contains(out, "step 2 of 3") && !strings.Contains(out, "waiting for node")
 	})
-	away.Kill()
-	asker := filepath.Join(t.TempDir(), "asker") // This client directory is not used again until the old CA is removed.
-	if err := os.CopyFS(asker, os.DirFS(c.ClientDir())); err != nil {
+	offline.Kill()
+	idleClientDir := filepath.Join(t.TempDir(), "asker") // This client directory is not used again until the old CA is removed.
+	if err := os.CopyFS(idleClientDir, os.DirFS(c.ClientDir())); err != nil {
 		t.Fatal(err)
 	}
-	did(t, c, "keys", "rotate", "ca", "--now", "--keep", "0s", "--client-dir", asker)
-	rotated(t, c)
-	if now := caFingerprints(did(t, c, "keys", "--client-dir", asker)); len(leaked) != 2 || len(now) != 1 || slices.Contains(leaked, now[0]) {
+	mustRun(t, c, "keys", "rotate", "ca", "--now", "--keep", "0s", "--client-dir", idleClientDir)
+	waitForKeyRotation(t, c)
+	if now := caFingerprints(mustRun(t, c, "keys", "--client-dir", idleClientDir)); len(leaked) != 2 || len(now) != 1 || slices.Contains(leaked, now[0]) {
 		t.Fatalf("the CAs are %v, want one CA that is not among %v", now, leaked)
 	}
-	if err := away.Start(); err != nil {
+	if err := offline.Start(); err != nil {
 		t.Fatal(err)
 	}
-	waitFor(t, "the agent to say what helps", func() bool {
-		log, err := os.ReadFile(away.LogFile)
+	wait.For(t, "the agent to log a hint about a new token", func() bool {
+		log, err := os.ReadFile(offline.LogFile)
 		return err == nil && strings.Contains(string(log), "llmos token create --role agent")
 	})
-	away.Stop(patience)
-	token, err := c.Token(ctx, "agent")
+	offline.Stop(wait.Timeout)
+	token, err := c.Token(c.Ctx, "agent")
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := away.StartWith("--token", token); err != nil {
+	if err := offline.StartWith("--token", token); err != nil {
 		t.Fatal(err)
 	}
-	if err := c.WaitReady(ctx); err != nil {
+	if err := c.WaitReady(c.Ctx); err != nil {
 		t.Fatal(err)
 	}
-	waitFor(t, "the job to be known to run", func() bool { return shown(t, c, "lasting", "running") })
-	same(t, c, tasks)
+	wait.For(t, "llmos ps to list the job as running", func() bool { return isListedInState(t, c, "lasting", "running") })
+	checkTasksSurvived(t, c, tasks)
 }
 
 // caFingerprints returns the fingerprints of the CAs in the output of llmos keys.

@@ -16,6 +16,7 @@ import (
 
 	pb "llmos/proto/llmos/v1"
 	"llmos/test/rig"
+	"llmos/test/wait"
 )
 
 const trainSteps = 160
@@ -28,16 +29,16 @@ func trainArgs(root string) []string {
 	return []string{"-steps", fmt.Sprint(trainSteps), "-batch", "512", "-corpus", strings.Join(corpus, ","), "-checkpoint-every", "10", "-sample", "0"}
 }
 
-// result is the summary that the charlm example writes when it finishes.
-type result struct {
+// trainingResult is the summary that the charlm example writes when it finishes.
+type trainingResult struct {
 	Loss        float64 `json:"held_out_loss"` // The loss depends only on the model's final parameters.
 	Steps       int     `json:"steps"`
 	ResumedFrom int     `json:"resumed_from"`
 	Epoch       uint64  `json:"epoch"`
 }
 
-func readResult(path string) (result, error) {
-	var r result
+func readResult(path string) (trainingResult, error) {
+	var r trainingResult
 	b, err := os.ReadFile(path)
 	if err == nil {
 		err = json.Unmarshal(b, &r)
@@ -45,8 +46,8 @@ func readResult(path string) (result, error) {
 	return r, err
 }
 
-// reference returns the loss of the same training run in a single process, without llmos.
-var reference = sync.OnceValues(func() (float64, error) {
+// referenceLoss returns the loss of the same training run in a single process, without llmos.
+var referenceLoss = sync.OnceValues(func() (float64, error) {
 	bin, err := rig.BinDir()
 	if err != nil {
 		return 0, err
@@ -71,24 +72,24 @@ var reference = sync.OnceValues(func() (float64, error) {
 // TestTrainingLossIsUnchangedByCrashes kills a different component in each subtest during a
 // four-rank training job. The final loss must equal that of an undisturbed run.
 func TestTrainingLossIsUnchangedByCrashes(t *testing.T) {
-	slow(t)
-	want, err := reference()
+	skipIfShort(t)
+	want, err := referenceLoss()
 	if err != nil {
 		t.Fatal(err)
 	}
 	cases := []struct {
 		name    string
 		restart bool // whether the gang restarts from its checkpoint in a new epoch
-		brk     func(ctx context.Context, c *rig.Cluster, victim *rig.Process) error
+		brk     func(ctx context.Context, c *testCluster, victim *rig.Process) error
 	}{
-		{"leader killed", false, func(ctx context.Context, c *rig.Cluster, _ *rig.Process) error {
+		{"leader killed", false, func(ctx context.Context, c *testCluster, _ *rig.Process) error {
 			p, err := c.Leader(ctx)
 			if err == nil {
 				p.Kill()
 			}
 			return err
 		}},
-		{"every server killed and started", false, func(_ context.Context, c *rig.Cluster, _ *rig.Process) error {
+		{"every server killed and started", false, func(_ context.Context, c *testCluster, _ *rig.Process) error {
 			for _, s := range c.Servers {
 				s.Kill()
 			}
@@ -99,64 +100,59 @@ func TestTrainingLossIsUnchangedByCrashes(t *testing.T) {
 			}
 			return nil
 		}},
-		{"agent killed and started", false, func(_ context.Context, _ *rig.Cluster, victim *rig.Process) error {
+		{"agent killed and started", false, func(_ context.Context, _ *testCluster, victim *rig.Process) error {
 			victim.Kill()
 			return victim.Start()
 		}},
-		{"agent killed for good", true, func(_ context.Context, _ *rig.Cluster, victim *rig.Process) error {
+		{"agent killed for good", true, func(_ context.Context, _ *testCluster, victim *rig.Process) error {
 			victim.Kill()
 			return nil
 		}},
-		{"host lost", true, func(_ context.Context, _ *rig.Cluster, victim *rig.Process) error {
+		{"host lost", true, func(_ context.Context, _ *testCluster, victim *rig.Process) error {
 			victim.KillHost()
 			return nil
 		}},
 	}
 	for _, tc := range cases {
 		t.Run(tc.name, func(t *testing.T) {
-			ctx, c := start(t, 3, 3, "2xH100-80GB")
+			c := startCluster(t, 3, 3, "2xH100-80GB")
 			at := 0.1 + 0.5*rand.Float64() // the fraction of the training steps after which the failure is injected
-			t.Logf("breaking at %.2f of the steps", at)
-			view := train(ctx, t, c, at, tc.restart, tc.brk)
+			t.Logf("injecting the fault after %.2f of the steps", at)
+			view := trainWithFault(c.Ctx, t, c, at, tc.restart, tc.brk)
 			if view.Job.State != pb.JobState_JOB_STATE_SUCCEEDED {
-				t.Fatalf("the job ended as %v: %s", view.Job.State, view.Job.Reason)
+				t.Fatalf("the job ended in the state %v (%s), want JOB_STATE_SUCCEEDED", view.Job.State, view.Job.Reason)
 			}
 			got, err := readResult(filepath.Join(c.SharedDir(), view.Job.Id, "result.json"))
 			if err != nil {
 				t.Fatal(err)
 			}
 			if math.Abs(got.Loss-want) > 1e-4*want {
-				t.Errorf("loss %v, undisturbed %v", got.Loss, want)
+				t.Errorf("the final loss is %v, want %v as in a run without failures", got.Loss, want)
 			}
 			if restarted := view.Job.Epoch > 1; restarted != tc.restart {
-				t.Errorf("epoch %d, restart wanted: %v", view.Job.Epoch, tc.restart)
+				t.Errorf("the job ended in attempt %d; want a restart: %v", view.Job.Epoch, tc.restart)
 			}
 			if tc.restart && got.ResumedFrom == 0 {
-				t.Error("the restarted gang did not resume from its checkpoint")
+				t.Error("the restarted job began at step 0, want a resume from its checkpoint")
 			}
 		})
 	}
 }
 
-// train submits the training job, calls brk when the fraction at of the steps is done, and returns
-// the job's final view. If givenUp is true, the job uses a short lost_after. Otherwise the node has
-// ample time to return, even on a busy machine.
-func train(ctx context.Context, t *testing.T, c *rig.Cluster, at float64, givenUp bool, brk func(context.Context, *rig.Cluster, *rig.Process) error) *pb.JobView {
+// trainWithFault submits the training job, calls injectFault when the fraction at of the steps is
+// done, and returns the job's final view. If nodeIsLost is true, the job uses a short lost_after.
+// Otherwise the node has ample time to return, even on a busy machine.
+func trainWithFault(ctx context.Context, t *testing.T, c *testCluster, at float64, nodeIsLost bool, injectFault func(context.Context, *testCluster, *rig.Process) error) *pb.JobView {
 	t.Helper()
-	cl, err := c.Client()
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer cl.Close()
 	root, err := rig.Root()
 	if err != nil {
 		t.Fatal(err)
 	}
 	lostAfter := time.Minute
-	if givenUp {
+	if nodeIsLost {
 		lostAfter = shortLostAfterMs * time.Millisecond
 	}
-	answer, err := cl.SubmitJob(ctx, &pb.SubmitJobRequest{RequestId: t.Name(), Spec: &pb.JobSpec{Name: "train", Kind: pb.JobKind_JOB_KIND_BATCH,
+	response, err := c.API.SubmitJob(ctx, &pb.SubmitJobRequest{RequestId: t.Name(), Spec: &pb.JobSpec{Name: "train", Kind: pb.JobKind_JOB_KIND_BATCH,
 		Priority: 50, LostAfterMs: lostAfter.Milliseconds(), Roles: []*pb.RoleSpec{{Name: "worker", Count: 4,
 			Command: append([]string{filepath.Join(c.Bin, "charlm")}, trainArgs(root)...), Workdir: root,
 			Resources: &pb.Resources{CpuMilli: 100, MemoryBytes: 64 << 20, Gpus: 1}}}}})
@@ -165,14 +161,14 @@ func train(ctx context.Context, t *testing.T, c *rig.Cluster, at float64, givenU
 	}
 	var last *pb.JobView
 	broken := false
-	err = cl.WatchJob(ctx, answer.JobId, func(v *pb.JobView) error {
+	err = c.API.WatchJob(ctx, response.JobId, func(v *pb.JobView) error {
 		last = v
 		for _, p := range v.Progress {
 			if broken || p.Rank != 0 || float64(p.Step) < at*trainSteps {
 				continue
 			}
 			broken = true
-			return brk(ctx, c, agentOf(c, v.Tasks[1].NodeId))
+			return injectFault(ctx, c, agentOf(c, v.Tasks[1].NodeId))
 		}
 		return nil
 	})
@@ -180,13 +176,13 @@ func train(ctx context.Context, t *testing.T, c *rig.Cluster, at float64, givenU
 		t.Fatal(err)
 	}
 	if !broken {
-		t.Fatal("the job ended before anything was broken")
+		t.Fatal("the job ended before the fault was injected, want a fault during training")
 	}
 	return last
 }
 
 // agentOf returns the agent process of a node.
-func agentOf(c *rig.Cluster, nodeID string) *rig.Process {
+func agentOf(c *testCluster, nodeID string) *rig.Process {
 	for _, a := range c.Agents {
 		b, err := os.ReadFile(filepath.Join(a.DataDir, "identity.json"))
 		if err == nil && strings.Contains(string(b), nodeID) {
@@ -199,42 +195,34 @@ func agentOf(c *rig.Cluster, nodeID string) *rig.Process {
 // TestTaskSurvivesAgentAndServerCrash checks that a task keeps running while its agent and the
 // servers are dead, and that the restarted agent adopts it.
 func TestTaskSurvivesAgentAndServerCrash(t *testing.T) {
-	ctx, c := start(t, 1, 1, "")
+	c := startCluster(t, 1, 1, "")
 	end := filepath.Join(t.TempDir(), "end")
 	script := fmt.Sprintf("until [ -e %s ]; do sleep 0.05; done; echo done; exit 7", end)
-	if s := llmos(t, c, "run", "--name", "steady", "--", "sh", "-c", script); s.code != 0 {
-		t.Fatal(s.err)
+	if s := runCLI(t, c, "run", "--name", "steady", "--", "sh", "-c", script); s.code != 0 {
+		t.Fatalf("llmos returned %v, want exit code 0", s)
 	}
-	waitFor(t, "the task to run", func() bool { return len(c.TaskProcesses()) > 0 })
+	wait.For(t, "the task to run", func() bool { return len(c.TaskProcesses()) > 0 })
 	c.Agents[0].Kill()
 	c.Servers[0].Kill()
 	if len(c.TaskProcesses()) == 0 {
-		t.Fatal("the task died with its agent")
+		t.Fatal("no task process is left after the agent was killed, want a running task")
 	}
 	for _, p := range []*rig.Process{c.Servers[0], c.Agents[0]} {
 		if err := p.Start(); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if err := c.WaitReady(ctx); err != nil {
+	if err := c.WaitReady(c.Ctx); err != nil {
 		t.Fatal(err)
 	}
 	if err := os.WriteFile(end, nil, 0o644); err != nil {
 		t.Fatal(err)
 	}
-	waitFor(t, "the job's own exit code", func() bool {
-		s := llmos(t, c, "ps", "-a", "-o", "json")
-		return strings.Contains(s.out, "JOB_STATE_FAILED")
+	wait.For(t, "the job's own exit code", func() bool {
+		s := runCLI(t, c, "ps", "-a", "-o", "json")
+		return strings.Contains(s.stdout, "JOB_STATE_FAILED")
 	})
-	if s := llmos(t, c, "logs", "steady"); !strings.Contains(s.out, "done") {
-		t.Errorf("the log of the adopted task is %q %s", s.out, s.err)
-	}
-}
-
-// waitFor polls ok and fails the test if it is still false after the timeout patience.
-func waitFor(t *testing.T, what string, ok func() bool) {
-	t.Helper()
-	if !eventually(ok) {
-		t.Fatalf("waited %s for %s", patience, what)
+	if s := runCLI(t, c, "logs", "steady"); !strings.Contains(s.stdout, "done") {
+		t.Errorf("llmos logs of the adopted task returned %v, want \"done\"", s)
 	}
 }

@@ -13,16 +13,16 @@ import (
 	"time"
 
 	"llmos/cmd/llmos/credentials"
-	"llmos/test/rig"
 	"llmos/test/rig/sso"
+	"llmos/test/wait"
 	"llmos/transport"
 )
 
-var asksForCode = regexp.MustCompile(`open (\S+) in any browser and enter this code`)
+var deviceCodePrompt = regexp.MustCompile(`open (\S+) in any browser and enter this code`)
 
-// browse runs llmos login and acts as the user, who opens the printed URL and enters the device
-// code.
-func browse(t *testing.T, c *rig.Cluster, args ...string) said {
+// loginWithBrowser runs llmos login and acts as the user, who opens the printed URL and enters the
+// device code.
+func loginWithBrowser(t *testing.T, c *testCluster, args ...string) commandResult {
 	t.Helper()
 	cmd := c.Command(t.Context(), append([]string{"login"}, args...)...)
 	var out strings.Builder
@@ -38,12 +38,12 @@ func browse(t *testing.T, c *rig.Cluster, args ...string) said {
 	page := ""
 	for lines := bufio.NewScanner(io.TeeReader(pipe, &errs)); lines.Scan(); {
 		line := strings.TrimSpace(lines.Text())
-		if found := asksForCode.FindStringSubmatch(line); found != nil {
+		if found := deviceCodePrompt.FindStringSubmatch(line); found != nil {
 			page = found[1]
 		} else if page != "" && line != "" {
 			resp, err := http.PostForm(page, url.Values{"code": {line}})
 			if err != nil || resp.StatusCode != http.StatusOK {
-				t.Errorf("the page does not take the code %q: %v", line, err)
+				t.Errorf("the provider's page did not accept the device code %q (error: %v), want status 200", line, err)
 			} else {
 				resp.Body.Close()
 			}
@@ -51,11 +51,11 @@ func browse(t *testing.T, c *rig.Cluster, args ...string) said {
 		}
 	}
 	_ = cmd.Wait() // the exit code is returned to the caller
-	return said{out: out.String(), err: errs.String(), code: cmd.ProcessState.ExitCode()}
+	return commandResult{stdout: out.String(), stderr: errs.String(), code: cmd.ProcessState.ExitCode()}
 }
 
-// provided starts a fake OIDC provider and configures the cluster to accept its logins.
-func provided(t *testing.T, c *rig.Cluster) *sso.Provider {
+// startOIDCProvider starts a fake OIDC provider and configures the cluster to accept its logins.
+func startOIDCProvider(t *testing.T, c *testCluster) *sso.Provider {
 	t.Helper()
 	p, err := sso.Start()
 	if err != nil {
@@ -71,28 +71,28 @@ func provided(t *testing.T, c *rig.Cluster) *sso.Provider {
 	if err := os.WriteFile(queues, []byte("queues:\n- name: vision\n- name: language\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	did(t, c, "queue", "apply", queues)
-	me, _, _ := strings.Cut(strings.Split(did(t, c, "user", "ls"), "\n")[1], " ")
-	did(t, c, "user", "role", me, "--name", "ann")
-	if dry := llmos(t, c, "access", "apply", file, "--dry-run"); !strings.Contains(dry.err, `warning: no member of group "vision" has logged in yet`) {
-		t.Errorf("a dry run says nothing of a group that nobody has seen: %s%s", dry.out, dry.err)
+	mustRun(t, c, "queue", "apply", queues)
+	me, _, _ := strings.Cut(strings.Split(mustRun(t, c, "user", "ls"), "\n")[1], " ")
+	mustRun(t, c, "user", "role", me, "--name", "ann")
+	if dry := runCLI(t, c, "access", "apply", file, "--dry-run"); !strings.Contains(dry.stderr, `warning: no member of group "vision" has logged in yet`) {
+		t.Errorf("llmos access apply --dry-run returned %v, want a warning about a group without known members", dry)
 	}
-	if out := did(t, c, "access", "apply", file); !strings.Contains(out, "users log in through "+p.URL) {
-		t.Errorf("the policy was applied with %q", out)
+	if out := mustRun(t, c, "access", "apply", file); !strings.Contains(out, "users log in through "+p.URL) {
+		t.Errorf("llmos access apply printed %q, want the provider's URL", out)
 	}
-	changed := jobFile(t, strings.Replace(policy, "client_id: llmos", "client_id: other", 1))
-	if out, want := did(t, c, "access", "apply", changed, "--dry-run"), "provider.client_id changes from llmos to other\n"; out != want {
+	changed := writeJobFile(t, strings.Replace(policy, "client_id: llmos", "client_id: other", 1))
+	if out, want := mustRun(t, c, "access", "apply", changed, "--dry-run"), "provider.client_id changes from llmos to other\n"; out != want {
 		t.Errorf("llmos access apply --dry-run printed %q, want %q", out, want)
 	}
 	return p
 }
 
-// entrance returns the login address that llmos status prints.
-func entrance(t *testing.T, c *rig.Cluster) string {
+// loginAddress returns the login address that llmos status prints.
+func loginAddress(t *testing.T, c *testCluster) string {
 	t.Helper()
-	_, address, found := strings.Cut(did(t, c, "status"), "if the cluster uses single sign-on, log in with: llmos login ")
+	_, address, found := strings.Cut(mustRun(t, c, "status"), "if the cluster uses single sign-on, log in with: llmos login ")
 	if !found {
-		t.Fatal("the status does not say how people enter")
+		t.Fatal("llmos status printed no login address, want one")
 	}
 	return strings.TrimSpace(address)
 }
@@ -100,9 +100,9 @@ func entrance(t *testing.T, c *rig.Cluster) string {
 // TestOIDCLoginGrantsRolesFromGroups checks that a user who logs in through the OIDC provider has
 // the roles of their groups until their access is revoked.
 func TestOIDCLoginGrantsRolesFromGroups(t *testing.T) {
-	ctx, c := start(t, 3, 1, "1xH100-80GB")
-	address := entrance(t, c)
-	leader, err := c.Leader(ctx)
+	c := startCluster(t, 3, 1, "1xH100-80GB")
+	address := loginAddress(t, c)
+	leader, err := c.Leader(c.Ctx)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -111,50 +111,51 @@ func TestOIDCLoginGrantsRolesFromGroups(t *testing.T) {
 			address = s.Addr + address[strings.IndexByte(address, '#'):]
 		}
 	}
-	if s := browse(t, c, address, "--client-dir", filepath.Join(t.TempDir(), "early")); !strings.Contains(s.err, "this cluster has no identity provider configured, so login requires a token") {
-		t.Errorf("without a provider: %s", s.err)
+	if s := loginWithBrowser(t, c, address, "--client-dir", filepath.Join(t.TempDir(), "early")); !strings.Contains(s.stderr, "this cluster has no identity provider configured, so login requires a token") {
+		t.Errorf("llmos login without a provider returned %v, want \"no identity provider configured\"", s)
 	}
-	p := provided(t, c)
+	p := startOIDCProvider(t, c)
 	p.Set(sso.Behavior{UserInfo: map[string]any{"groups": []string{"vision"}}}) // the ID token has no groups
 	carol := filepath.Join(t.TempDir(), "carol")
-	if s := browse(t, c, address, "--client-dir", carol); s.code != 0 || !strings.Contains(s.out, "logged in as carol to cluster ") || !strings.Contains(s.out, "; roles: member in vision\n") {
-		t.Fatalf("logged in: %s%s", s.out, s.err)
+	if s := loginWithBrowser(t, c, address, "--client-dir", carol); s.code != 0 || !strings.Contains(s.stdout, "logged in as carol to cluster ") || !strings.Contains(s.stdout, "; roles: member in vision\n") {
+		t.Fatalf("llmos login returned %v, want a login as carol with the role member in vision", s)
 	}
-	did(t, c, "run", "--queue", "vision", "--client-dir", carol, "--", "true")
-	refuses(t, c, "carol is not allowed to submit jobs: this requires the role member in queue language", "run", "--queue", "language", "--client-dir", carol, "--", "true")
-	refuses(t, c, "cannot create a token for carol, who logs in through the identity provider", "token", "create", "--for", "carol")
-	lasts(t, c, carol)
+	mustRun(t, c, "run", "--queue", "vision", "--client-dir", carol, "--", "true")
+	checkRejected(t, c, "carol is not allowed to submit jobs: this requires the role member in queue language", "run", "--queue", "language", "--client-dir", carol, "--", "true")
+	checkRejected(t, c, "cannot create a token for carol, who logs in through the identity provider", "token", "create", "--for", "carol")
+	checkLoginLifetime(t, c, carol)
 	audited := regexp.MustCompile(`(?s) ann .* SetAccess .* carol .* Login .*done`)
-	waitFor(t, "the audit log to tell of the policy and the login", func() bool { return audited.MatchString(llmos(t, c, "audit").out) })
+	wait.For(t, "audit entries for the policy and the login", func() bool { return audited.MatchString(runCLI(t, c, "audit").stdout) })
 
 	// A second login maps to the same user, with the roles from the provider's current groups.
 	p.Set(sso.Behavior{Claims: map[string]any{"preferred_username": "caroline\x1b[31m"}})
-	if s := browse(t, c, "--client-dir", carol); s.code != 0 || !strings.Contains(s.out, "logged in as carol to cluster ") || !strings.Contains(s.out, "; roles: none\n") {
-		t.Fatalf("logged in again: %s%s", s.out, s.err)
+	if s := loginWithBrowser(t, c, "--client-dir", carol); s.code != 0 || !strings.Contains(s.stdout, "logged in as carol to cluster ") || !strings.Contains(s.stdout, "; roles: none\n") {
+		t.Fatalf("the second llmos login returned %v, want a login as carol without roles", s)
 	}
-	if out := did(t, c, "whoami", "--client-dir", carol); !strings.Contains(out, "user:     carol\n") || !strings.Contains(out, "roles:    none\n") {
+	if out := mustRun(t, c, "whoami", "--client-dir", carol); !strings.Contains(out, "user:     carol\n") || !strings.Contains(out, "roles:    none\n") {
 		t.Errorf("llmos whoami printed %q, want the user carol without roles", out)
 	}
-	refuses(t, c, "carol is not allowed to submit jobs", "run", "--queue", "vision", "--client-dir", carol, "--", "true")
-	refuses(t, c, "contains long-lived credentials from a token", "login", address)
+	checkRejected(t, c, "carol is not allowed to submit jobs", "run", "--queue", "vision", "--client-dir", carol, "--", "true")
+	checkRejected(t, c, "contains long-lived credentials from a token", "login", address)
 
-	did(t, c, "user", "revoke", "carol")
-	refuses(t, c, "the access of carol was revoked", "ps", "--client-dir", carol)
-	if s := browse(t, c, address, "--client-dir", carol); s.code != 4 || !strings.Contains(s.err, "the access of carol was revoked") {
-		t.Errorf("who was shut out logs in: %s%s", s.out, s.err)
+	mustRun(t, c, "user", "revoke", "carol")
+	checkRejected(t, c, "the access of carol was revoked", "ps", "--client-dir", carol)
+	if s := loginWithBrowser(t, c, address, "--client-dir", carol); s.code != 4 || !strings.Contains(s.stderr, "the access of carol was revoked") {
+		t.Errorf("llmos login of a revoked user returned %v, want exit code 4 and \"was revoked\"", s)
 	}
 }
 
-// lasts checks that a login certificate expires after twelve hours, even if it is renewed.
-func lasts(t *testing.T, c *rig.Cluster, folder string) {
+// checkLoginLifetime checks that a login certificate expires after twelve hours, even if it is
+// renewed.
+func checkLoginLifetime(t *testing.T, c *testCluster, clientDir string) {
 	t.Helper()
-	creds, err := transport.LoadCredentials(filepath.Join(folder, "tls"))
+	creds, err := transport.LoadCredentials(filepath.Join(clientDir, "tls"))
 	if err != nil {
 		t.Fatal(err)
 	}
 	ends := creds.NotAfter()
 	if left := time.Until(ends); left > 12*time.Hour || left < 11*time.Hour {
-		t.Errorf("the certificate lives for %s", left)
+		t.Errorf("the login certificate expires in %s, want 11 to 12 hours", left)
 	}
 	csr, err := creds.CSR()
 	if err != nil {
@@ -165,18 +166,18 @@ func lasts(t *testing.T, c *rig.Cluster, folder string) {
 		err = creds.ReplaceCertificates(der)
 	}
 	if err != nil || creds.NotAfter().After(ends.Add(time.Second)) {
-		t.Errorf("renewed it lives until %s and not %s: %v", creds.NotAfter(), ends, err)
+		t.Errorf("the renewed certificate expires at %s, want %s as before (error: %v)", creds.NotAfter(), ends, err)
 	}
 }
 
 // TestOIDCLoginFailureReportsCause checks that each kind of failed login prints a clear error and
 // does not create a client directory.
 func TestOIDCLoginFailureReportsCause(t *testing.T) {
-	slow(t)
-	_, c := start(t, 1, 0, "")
-	p := provided(t, c)
-	address := entrance(t, c)
-	folder := filepath.Join(t.TempDir(), "carol")
+	skipIfShort(t)
+	c := startCluster(t, 1, 0, "")
+	p := startOIDCProvider(t, c)
+	address := loginAddress(t, c)
+	clientDir := filepath.Join(t.TempDir(), "carol")
 	for _, r := range []struct {
 		answer sso.Behavior
 		want   string
@@ -188,32 +189,32 @@ func TestOIDCLoginFailureReportsCause(t *testing.T) {
 		{sso.Behavior{Denied: true}, "llmos: the login was denied on the identity provider's page\nhint: to try again, run: llmos login"},
 	} {
 		p.Set(r.answer)
-		if s := browse(t, c, address, "--client-dir", folder); s.code == 0 || !strings.Contains(s.err, r.want) {
-			t.Errorf("exit %d, said\n%swant\n%s", s.code, s.err, r.want)
+		if s := loginWithBrowser(t, c, address, "--client-dir", clientDir); s.code == 0 || !strings.Contains(s.stderr, r.want) {
+			t.Errorf("llmos login returned %v, want a failure with %q", s, r.want)
 		}
 	}
 	other := address[:len(address)-4] + "aaaa"
-	if s := browse(t, c, other, "--client-dir", folder); s.code != 4 || !strings.Contains(s.err, "does not match the fingerprint in the address") {
-		t.Errorf("another cluster: exit %d, %s", s.code, s.err)
+	if s := loginWithBrowser(t, c, other, "--client-dir", clientDir); s.code != 4 || !strings.Contains(s.stderr, "does not match the fingerprint in the address") {
+		t.Errorf("llmos login with a wrong fingerprint returned %v, want exit code 4 and \"does not match the fingerprint\"", s)
 	}
-	refuses(t, c, "invalid cluster fingerprint", "login", "127.0.0.1:1#short", "--client-dir", folder)
+	checkRejected(t, c, "invalid cluster fingerprint", "login", "127.0.0.1:1#short", "--client-dir", clientDir)
 	p.Close()
-	if s := browse(t, c, address, "--client-dir", folder); s.code != 5 || !strings.Contains(s.err, "llmos: cannot reach the identity provider at "+p.URL) {
-		t.Errorf("without the provider: exit %d, %s", s.code, s.err)
+	if s := loginWithBrowser(t, c, address, "--client-dir", clientDir); s.code != 5 || !strings.Contains(s.stderr, "llmos: cannot reach the identity provider at "+p.URL) {
+		t.Errorf("llmos login with a stopped provider returned %v, want exit code 5 and \"cannot reach the identity provider\"", s)
 	}
-	if _, err := os.Stat(folder); err == nil {
-		t.Error("a refused login has left a folder")
+	if _, err := os.Stat(clientDir); err == nil {
+		t.Error("the client directory exists after only failed logins, want no directory")
 	}
-	did(t, c, "ps") // users with token credentials do not need the provider
+	mustRun(t, c, "ps") // users with token credentials do not need the provider
 }
 
 // TestOIDCLoginWorksWithoutPKCE checks that the CLI sends no PKCE parameters to a provider that
 // does not support PKCE. In the other tests, the provider requires PKCE.
 func TestOIDCLoginWorksWithoutPKCE(t *testing.T) {
-	slow(t)
-	_, c := start(t, 1, 1, "none")
-	provided(t, c).Set(sso.Behavior{NoPKCE: true, Claims: map[string]any{"groups": []string{"vision"}}})
-	if s := browse(t, c, entrance(t, c), "--client-dir", filepath.Join(t.TempDir(), "carol")); s.code != 0 {
-		t.Fatalf("login failed: %s%s", s.out, s.err)
+	skipIfShort(t)
+	c := startCluster(t, 1, 1, "none")
+	startOIDCProvider(t, c).Set(sso.Behavior{NoPKCE: true, Claims: map[string]any{"groups": []string{"vision"}}})
+	if s := loginWithBrowser(t, c, loginAddress(t, c), "--client-dir", filepath.Join(t.TempDir(), "carol")); s.code != 0 {
+		t.Fatalf("llmos login returned %v, want exit code 0", s)
 	}
 }

@@ -2,21 +2,22 @@ package e2e
 
 import (
 	"errors"
-	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
 
+	"llmos/test/fixture"
 	"llmos/test/manual"
 	"llmos/test/rig"
 )
 
-// TestUserManualExamplesRunSuccessfully runs the blocks of the manual that are marked with "run". Each page gets its own
-// llmos dev cluster and working directory. LLMOS_TEST_PAGES selects pages by a prefix of their path.
+// TestUserManualExamplesRunSuccessfully runs the blocks of the manual that are marked with "run".
+// Each page gets its own llmos dev cluster and working directory. LLMOS_TEST_PAGES selects pages by
+// a prefix of their path.
 func TestUserManualExamplesRunSuccessfully(t *testing.T) {
-	slow(t)
+	skipIfShort(t)
 	pages, err := manual.ReadAll()
 	if err != nil {
 		t.Fatal(err)
@@ -31,9 +32,9 @@ func TestUserManualExamplesRunSuccessfully(t *testing.T) {
 	for _, page := range pages {
 		t.Run(page.Path, func(t *testing.T) {
 			t.Parallel()
-			s, gateway := newExampleShell(t), freeAddress(t)
-			s.background("llmos dev --console none --gateway "+gateway+" --listen "+freeAddress(t)+" --agent-listen "+freeAddress(t), "dev")
-			s.until("llmos nodes", "ready")
+			s, gateway := newExampleShell(t), fixture.FreeAddr(t)
+			s.startBackground("llmos dev --console none --gateway "+gateway+" --listen "+fixture.FreeAddr(t)+" --agent-listen "+fixture.FreeAddr(t), "dev")
+			s.waitForOutput("llmos nodes", "ready")
 			for _, block := range page.Blocks {
 				block.Text = strings.ReplaceAll(block.Text, "127.0.0.1:7380", gateway)
 				if name := block.Attributes["file"]; name != "" {
@@ -69,15 +70,6 @@ func newExampleShell(t *testing.T) *shell {
 	s.env = append(s.env, "PATH="+bin+":"+os.Getenv("PATH"),
 		"PYTHONPATH="+filepath.Join(repository, "agent/sdk/python/src")+":"+os.Getenv("LLMOS_TEST_CLOUDPICKLE"))
 	return s
-}
-
-func freeAddress(t *testing.T) string {
-	t.Helper()
-	port, err := rig.FreePort()
-	if err != nil {
-		t.Fatal(err)
-	}
-	return fmt.Sprintf("127.0.0.1:%d", port)
 }
 
 func (s *shell) writeFile(path, text string) {

@@ -2,6 +2,7 @@ package e2e
 
 import (
 	"context"
+	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -12,6 +13,7 @@ import (
 
 	"llmos/test/manual"
 	"llmos/test/rig"
+	"llmos/test/wait"
 )
 
 // shell runs commands from the documentation with a temporary home directory and the built llmos
@@ -37,7 +39,7 @@ type progressWriter struct {
 }
 
 func (w *progressWriter) Write(p []byte) (int, error) {
-	w.timer.Reset(patience)
+	w.timer.Reset(wait.Timeout)
 	return w.text.Write(p)
 }
 
@@ -47,20 +49,20 @@ func (s *shell) run(line string) string {
 	s.t.Helper()
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
-	out := &progressWriter{timer: time.AfterFunc(patience, cancel)}
+	out := &progressWriter{timer: time.AfterFunc(wait.Timeout, cancel)}
 	defer out.timer.Stop()
 	cmd := s.command(ctx, line)
 	cmd.Stdout, cmd.Stderr = out, out
 	err := cmd.Run()
 	s.t.Logf("$ %s\n%s", line, &out.text)
 	if err != nil {
-		s.t.Fatalf("README: %s: %v", line, err)
+		s.t.Fatalf("the documented command %s failed: %v", line, err)
 	}
 	return out.text.String()
 }
 
-// background starts a long-running command, such as a server, and stops it when the test ends.
-func (s *shell) background(line, name string) {
+// startBackground starts a long-running command, such as a server, and stops it when the test ends.
+func (s *shell) startBackground(line, name string) {
 	s.t.Helper()
 	log, err := os.Create(filepath.Join(s.t.TempDir(), name+".log"))
 	if err != nil {
@@ -80,26 +82,27 @@ func (s *shell) background(line, name string) {
 		case <-done:
 		case <-time.After(time.Minute):
 			_ = cmd.Process.Kill()
-			s.t.Errorf("%s did not end on SIGTERM", line)
+			s.t.Errorf("%s is still running a minute after SIGTERM, want an exit", line)
 		}
 		text, _ := os.ReadFile(log.Name())
-		s.t.Logf("%s said:\n%s", line, text)
+		s.t.Logf("output of %s:\n%s", line, text)
 		_ = log.Close()
 	})
 }
 
-// until repeats a command until its output contains word.
-func (s *shell) until(line, word string) string {
+// waitForOutput repeats a command until its output contains word.
+func (s *shell) waitForOutput(line, word string) string {
 	s.t.Helper()
 	var out []byte
-	if !eventually(func() bool {
+	wait.NoError(s.t, func() error {
 		ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 		defer cancel()
 		out, _ = s.command(ctx, line).CombinedOutput()
-		return strings.Contains(string(out), word)
-	}) {
-		s.t.Fatalf("README: %s never said %q:\n%s", line, word, out)
-	}
+		if !strings.Contains(string(out), word) {
+			return fmt.Errorf("%s printed %q, want text that contains %q", line, out, word)
+		}
+		return nil
+	})
 	return string(out)
 }
 
@@ -116,7 +119,7 @@ func newShell(t *testing.T) *shell {
 // marked with test=readme. The commands run in the repository, where the example job finds its
 // training text.
 func TestReadmeAndQuickstartCommandsRun(t *testing.T) {
-	slow(t)
+	skipIfShort(t)
 	bin, err := rig.BinDir()
 	if err != nil {
 		t.Fatal(err)
@@ -138,10 +141,10 @@ func TestReadmeAndQuickstartCommandsRun(t *testing.T) {
 				case line == "make build":
 					s.run("make -n build")
 				case line == "llmos dev":
-					s.background(line, "dev")
-					s.until("llmos nodes", "ready")
+					s.startBackground(line, "dev")
+					s.waitForOutput("llmos nodes", "ready")
 				case strings.HasPrefix(line, "llmos why "):
-					output += s.until(line, "GPU")
+					output += s.waitForOutput(line, "GPU")
 				default:
 					output += s.run(line)
 				}
@@ -150,7 +153,7 @@ func TestReadmeAndQuickstartCommandsRun(t *testing.T) {
 	}
 	for _, want := range []string{"charlm-1 succeeded", "rank 0 has GPU 0", "second-1 is pending"} {
 		if !strings.Contains(output, want) {
-			t.Errorf("the output lacks %q", want)
+			t.Errorf("the documented commands printed no %q", want)
 		}
 	}
 }

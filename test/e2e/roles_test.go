@@ -8,33 +8,32 @@ import (
 
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/jobspec"
+	"llmos/test/wait"
 )
 
-// environments submits a job file whose roles run $SHOW, and returns the environment of each task
-// by its name, such as trainer.1.
-func (d *desk) environments(name, file string) map[string]map[string]string {
-	d.t.Helper()
+// taskEnvironments submits a job file whose roles run $SHOW, and returns the environment of each
+// task by its name, such as trainer.1.
+func (c *testCluster) taskEnvironments(name, file string) map[string]map[string]string {
+	c.T.Helper()
 	spec, err := jobspec.Parse(name+".yaml", []byte(strings.ReplaceAll(file, "$SHOW", "env; echo END=1; sleep 600")))
 	if err != nil {
-		d.t.Fatal(err)
+		c.T.Fatal(err)
 	}
-	id := d.submit(spec)
+	id := c.submit(spec)
 	if spec.Service != nil {
-		id = d.see(id, "running a replica", func(v *pb.JobView) bool { return len(v.Replicas) > 0 }).Replicas[0].JobId
+		id = c.WaitForJob(id, "a replica", func(v *pb.JobView) bool { return len(v.Replicas) > 0 }).Replicas[0].JobId
 	}
 	all := map[string]map[string]string{}
-	for _, task := range d.seeRunning(id).Tasks {
+	for _, task := range c.waitForRunning(id).Tasks {
 		env := map[string]string{}
-		if !eventually(func() bool {
-			out, _ := d.c.Run(d.ctx, "logs", "--rank", fmt.Sprint(task.Rank), id)
+		wait.For(c.T, "task "+task.Id+" to print its environment", func() bool {
+			out, _ := c.Run(c.Ctx, "logs", "--rank", fmt.Sprint(task.Rank), id)
 			for line := range strings.SplitSeq(out, "\n") {
 				name, value, _ := strings.Cut(line, "=")
 				env[name] = value
 			}
 			return env["END"] != ""
-		}) {
-			d.t.Fatalf("task %s did not print its environment", task.Id)
-		}
+		})
 		all[fmt.Sprint(task.Role, ".", task.Index)] = env
 	}
 	return all
@@ -43,10 +42,10 @@ func (d *desk) environments(name, file string) map[string]map[string]string {
 // TestFrameworkVariablesCountOnlyTrainingRoles lists the trainer last. Each trainer task has a
 // node's two GPUs, and the engine's tasks run on the third node.
 func TestFrameworkVariablesCountOnlyTrainingRoles(t *testing.T) {
-	slow(t)
+	skipIfShort(t)
 	for name, top := range map[string]string{"batch": "", "service": "service: 1"} {
 		t.Run(name, func(t *testing.T) {
-			tasks := sit(t, 3, "2xH100-80GB").environments(name, top+`
+			tasks := startCluster(t, 1, 3, "2xH100-80GB").taskEnvironments(name, top+`
 roles:
   - {name: engine, count: 2, command: $SHOW, ports: [http], resources: {gpus: 1}}
   - {name: trainer, count: 2, command: $SHOW, framework: pytorch, ports: [debug], resources: {gpus: 2}}
@@ -70,7 +69,7 @@ roles:
 				check(engine, "$LLMOS_PEER_HOST_TRAINER $LLMOS_PEER_PORT_TRAINER_DEBUG", first["MASTER_ADDR"]+" "+first["LLMOS_PORT_DEBUG"])
 				port := tasks[engine]["MASTER_PORT"]
 				if ports[port] {
-					t.Errorf("%s has no MASTER_PORT of its own: %q", engine, port)
+					t.Errorf("task %s has the MASTER_PORT %q, want a unique port", engine, port)
 				}
 				ports[port] = true
 			}
@@ -85,8 +84,8 @@ roles:
 }
 
 func TestTFConfigListsOnlyTrainingRoles(t *testing.T) {
-	slow(t)
-	tasks := sit(t, 1, "2xH100-80GB").environments("tf", `
+	skipIfShort(t)
+	tasks := startCluster(t, 1, 1, "2xH100-80GB").taskEnvironments("tf", `
 roles:
   - {name: board, command: $SHOW}
   - {name: worker, command: $SHOW, framework: tensorflow}
@@ -94,6 +93,6 @@ roles:
 	worker := tasks["worker.0"]
 	want := fmt.Sprintf(`{"cluster":{"worker":["%s:%s"]},"task":{"type":"worker","index":0}}`, worker["MASTER_ADDR"], worker["LLMOS_PORT_TENSORFLOW"])
 	if worker["TF_CONFIG"] != want || tasks["board.0"]["TF_CONFIG"] != "" {
-		t.Errorf("the worker has %s, want %s; the board has %q, want none", worker["TF_CONFIG"], want, tasks["board.0"]["TF_CONFIG"])
+		t.Errorf("TF_CONFIG of the worker is %s, want %s; TF_CONFIG of the role board is %q, want none", worker["TF_CONFIG"], want, tasks["board.0"]["TF_CONFIG"])
 	}
 }

@@ -12,9 +12,9 @@ import (
 	"llmos/test/rig"
 )
 
-// submitter is a Python client program. It submits a two-rank job, reads the job's logs and result,
-// and then submits a job that is rejected.
-const submitter = `
+// submitterProgram is a Python client program. It submits a two-rank job, reads the job's logs and
+// result, and then submits a job that is rejected.
+const submitterProgram = `
 import sys
 import llmos
 
@@ -33,9 +33,10 @@ except llmos.LlmosError as e:
     print(e.code, str(e).splitlines()[0])
 `
 
-// rank is the program of each task. Rank 1 fails once, after rank 0 has saved and the submitter has
-// received a log line. A submitter that starts to follow later would see only the second attempt.
-const rank = `
+// rankProgram is the program of each task. Rank 1 fails once, after rank 0 has saved and the
+// submitter has received a log line. A submitter that starts to follow later would see only the
+// second attempt.
+const rankProgram = `
 import os, time
 import llmos
 llmos.init()
@@ -58,27 +59,27 @@ raise SystemExit(3)
 // progress and save a checkpoint. When one rank fails, the other is stopped, and both resume from
 // the checkpoint.
 func TestSDKJobResumesAfterRankFailure(t *testing.T) {
-	slow(t)
+	skipIfShort(t)
 	python, err := exec.LookPath("python3")
 	if err != nil {
-		t.Skip("there is no python3")
+		t.Skip("python3 is not installed")
 	}
-	ctx, c := start(t, 1, 1, "")
-	source, err := sdk()
+	c := startCluster(t, 1, 1, "")
+	source, err := sdkSourceDir()
 	if err != nil {
 		t.Fatal(err)
 	}
-	out, err := submits(ctx, t, c, python, submitter, rank, source, filepath.Join(t.TempDir(), "following"))
+	out, err := runPythonClient(c.Ctx, t, c, python, submitterProgram, rankProgram, source, filepath.Join(t.TempDir(), "following"))
 	want := fmt.Sprintf("True succeeded 2 2 True\nFalse 7 rank 0 exited with code 7\n2 --framework: unknown framework %q; did you mean pytorch?\n", "torch")
 	if err != nil || out != want {
-		logs, _ := c.Command(ctx, "why", "-v", "sdk").CombinedOutput()
-		t.Fatalf("%v: got\n%s\nwant\n%s\n%s", err, strings.TrimSpace(out), want, logs)
+		logs, _ := c.Command(c.Ctx, "why", "-v", "sdk").CombinedOutput()
+		t.Fatalf("the Python program returned error %v and printed\n%s\nwant\n%s\n%s", err, strings.TrimSpace(out), want, logs)
 	}
 }
 
-// sweeper is a Python program that submits an array job in which one index fails, and a job with
-// per-index dependencies on it. It then reruns the failed index.
-const sweeper = `
+// arrayJobProgram is a Python program that submits an array job in which one index fails, and a job
+// with per-index dependencies on it. It then reruns the failed index.
+const arrayJobProgram = `
 import llmos
 
 script = 'echo "copy $LLMOS_ARRAY_INDEX of $LLMOS_ARRAY_COUNT"; test "$LLMOS_ARRAY_INDEX" != 7 || test -n "$REPAIRED"'
@@ -93,29 +94,29 @@ print(alone.wait(60).state, alone.failed_indices())
 `
 
 func TestSDKSubmitsAndRerunsArrayJobs(t *testing.T) {
-	slow(t)
+	skipIfShort(t)
 	python, err := exec.LookPath("python3")
 	if err != nil {
-		t.Skip("there is no python3")
+		t.Skip("python3 is not installed")
 	}
-	ctx, c := start(t, 1, 1, "")
-	out, err := submits(ctx, t, c, python, sweeper)
+	c := startCluster(t, 1, 1, "")
+	out, err := runPythonClient(c.Ctx, t, c, python, arrayJobProgram)
 	const want = "failed [7] 1\nfailed [7]\nsucceeded [] 1\nfailed [7]\n"
 	if err != nil || out != want {
-		t.Fatalf("%v: got\n%s\nwant\n%s", err, out, want)
+		t.Fatalf("the Python program returned error %v and printed\n%s\nwant\n%s", err, out, want)
 	}
 }
 
-// sdk returns the source directory of the Python SDK.
-func sdk() (string, error) {
+// sdkSourceDir returns the source directory of the Python SDK.
+func sdkSourceDir() (string, error) {
 	root, err := rig.Root()
 	return filepath.Join(root, "agent", "sdk", "python", "src"), err
 }
 
-// submits runs a Python client program against the cluster and returns its output.
-func submits(ctx context.Context, t *testing.T, c *rig.Cluster, python, program string, args ...string) (string, error) {
+// runPythonClient runs a Python client program against the cluster and returns its output.
+func runPythonClient(ctx context.Context, t *testing.T, c *testCluster, python, program string, args ...string) (string, error) {
 	t.Helper()
-	source, err := sdk()
+	source, err := sdkSourceDir()
 	if err != nil {
 		return "", err
 	}

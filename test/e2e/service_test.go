@@ -16,12 +16,14 @@ import (
 	"syscall"
 	"testing"
 
+	"llmos/test/fixture"
 	"llmos/test/rig"
+	"llmos/test/wait"
 )
 
-// echo is a fake model server that responds to every chat request with $WORD after a short delay.
-// It exits immediately if $WORD is "broken".
-const echo = `import http.server, json, os, sys, time
+// echoServerProgram is a fake model server that responds to every chat request with $WORD after a
+// short delay. It exits immediately if $WORD is "broken".
+const echoServerProgram = `import http.server, json, os, sys, time
 word = os.environ["WORD"]
 if word == "broken": sys.exit("there is no model")
 class H(http.server.BaseHTTPRequestHandler):
@@ -41,33 +43,34 @@ class H(http.server.BaseHTTPRequestHandler):
     def log_message(self, *a): pass
 http.server.ThreadingHTTPServer(("", int(os.environ["LLMOS_PORT_HTTP"])), H).serve_forever()`
 
-// callers sends a continuous stream of requests to a service through every gateway, and counts the
-// responses.
-type callers struct {
-	doors []string
-	key   string
-	ended sync.WaitGroup
+// serviceLoad sends a continuous stream of requests to a service through every gateway, and counts
+// the responses.
+type serviceLoad struct {
+	gateways []string
+	key      string
+	workers  sync.WaitGroup
 
-	mu      sync.Mutex
-	answers map[string]int
+	mu        sync.Mutex
+	responses map[string]int
 }
 
-func (c *callers) run(ctx context.Context, n int) {
+func (c *serviceLoad) run(ctx context.Context, n int) {
 	for i := range n {
-		c.ended.Go(func() {
+		c.workers.Go(func() {
 			for ctx.Err() == nil {
-				got := c.ask(c.doors[i%len(c.doors)])
+				got := c.sendRequest(c.gateways[i%len(c.gateways)])
 				c.mu.Lock()
-				c.answers[got]++
+				c.responses[got]++
 				c.mu.Unlock()
 			}
 		})
 	}
 }
 
-// ask sends one chat request through a gateway, and returns the response word or the error text.
-func (c *callers) ask(door string) string {
-	req, err := http.NewRequest("POST", "http://"+door+"/v1/chat/completions", strings.NewReader(`{"model":"echo","messages":[{"role":"user","content":"hello"}]}`))
+// sendRequest sends one chat request through a gateway, and returns the response word or the error
+// text.
+func (c *serviceLoad) sendRequest(gateway string) string {
+	req, err := http.NewRequest("POST", "http://"+gateway+"/v1/chat/completions", strings.NewReader(`{"model":"echo","messages":[{"role":"user","content":"hello"}]}`))
 	if err != nil {
 		return err.Error()
 	}
@@ -86,17 +89,17 @@ func (c *callers) ask(door string) string {
 	return fmt.Sprintf("%s: %v: %s", resp.Status, err, body)
 }
 
-// take returns the response counts since the previous call.
-func (c *callers) take() map[string]int {
+// takeResponses returns the response counts since the previous call.
+func (c *serviceLoad) takeResponses() map[string]int {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	got := c.answers
-	c.answers = map[string]int{}
+	got := c.responses
+	c.responses = map[string]int{}
 	return got
 }
 
 // killReplica kills the process of one replica and returns the replica's name.
-func killReplica(t *testing.T, c *rig.Cluster) string {
+func killReplica(t *testing.T, c *testCluster) string {
 	t.Helper()
 	for _, p := range c.TaskProcesses() {
 		_, number, _ := strings.Cut(p, ":")
@@ -112,57 +115,43 @@ func killReplica(t *testing.T, c *rig.Cluster) string {
 			}
 		}
 	}
-	t.Fatalf("no replica runs among %v", c.TaskProcesses())
+	t.Fatalf("the task processes %v include no replica, want one", c.TaskProcesses())
 	return ""
 }
 
 // TestServiceRolloutDropsNoRequests sends requests while a service loses a replica, rolls out a new
 // revision, rolls back a broken revision and is scaled. No request may fail.
 func TestServiceRolloutDropsNoRequests(t *testing.T) {
-	slow(t)
+	skipIfShort(t)
 	if _, err := exec.LookPath("python3"); err != nil {
-		t.Skip("the test's model is written in Python, and there is none")
+		t.Skip("the test's server requires python3")
 	}
-	bin, err := rig.BinDir()
-	if err != nil {
-		t.Fatal(err)
-	}
-	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
-	defer cancel()
-	var doors []string
+	var gateways []string
 	for range 3 {
-		port, err := rig.FreePort()
-		if err != nil {
-			t.Fatal(err)
-		}
-		doors = append(doors, "127.0.0.1:"+strconv.Itoa(port))
+		gateways = append(gateways, fixture.FreeAddr(t))
 	}
-	c, err := rig.Start(ctx, rig.Config{Bin: bin, Dir: t.TempDir(), Servers: 3, Agents: 2, Devices: "none", Timing: "fast",
-		ServerArgs: func(i int) []string { return []string{"--gateway", doors[i]} }})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer c.Close()
-	serve := func(word string) said {
-		return llmos(t, c, "serve", "--name", "echo", "--replicas", "2", "--env", "WORD="+word, "--cpu", "100m", "--workdir", "/", "--", "python3", "-c", echo)
+	c := startClusterWith(t, rig.Config{Servers: 3, Agents: 2, Devices: "none",
+		ServerArgs: func(i int) []string { return []string{"--gateway", gateways[i]} }}, testTimeout)
+	serve := func(word string) commandResult {
+		return runCLI(t, c, "serve", "--name", "echo", "--replicas", "2", "--env", "WORD="+word, "--cpu", "100m", "--workdir", "/", "--", "python3", "-c", echoServerProgram)
 	}
 	why := func(wants string) {
 		t.Helper()
-		waitFor(t, wants, func() bool { return strings.Contains(llmos(t, c, "why", "-v", "echo").out, wants) })
+		c.WaitForStdout(wants, "why", "-v", "echo")
 	}
 	if s := serve("one"); s.code != 0 {
-		t.Fatal(s.out, s.err)
+		t.Fatalf("llmos returned %v, want exit code 0", s)
 	}
-	load := &callers{doors: doors, answers: map[string]int{}, key: strings.TrimSpace(llmos(t, c, "key", "create", "--name", "test", "--quiet").out)}
-	asking, stop := context.WithCancel(ctx)
-	defer load.ended.Wait()
+	load := &serviceLoad{gateways: gateways, responses: map[string]int{}, key: strings.TrimSpace(runCLI(t, c, "key", "create", "--name", "test", "--quiet").stdout)}
+	loadCtx, stop := context.WithCancel(c.Ctx)
+	defer load.workers.Wait()
 	defer stop()
-	load.run(asking, 8)
-	sees := func(words ...string) {
+	load.run(loadCtx, 8)
+	waitForResponses := func(words ...string) {
 		t.Helper()
-		got := load.take()
-		waitFor(t, fmt.Sprint("answers ", words), func() bool { // a new replica may not have received a request yet
-			for word, n := range load.take() {
+		got := load.takeResponses()
+		wait.For(t, fmt.Sprint("the responses ", words), func() bool { // a new replica may not have received a request yet
+			for word, n := range load.takeResponses() {
 				got[word] += n
 			}
 			return !slices.ContainsFunc(words, func(word string) bool { return got[word] == 0 })
@@ -170,33 +159,33 @@ func TestServiceRolloutDropsNoRequests(t *testing.T) {
 		delete(got, "one") // a draining replica may still return the old word
 		delete(got, "two")
 		if len(got) > 0 {
-			t.Errorf("requests failed: %v", got)
+			t.Errorf("the service returned the errors %v, want none", got)
 		}
-		t.Logf("%v answered", words)
+		t.Logf("received the responses %v", words)
 	}
 
 	killed := killReplica(t, c)
 	why("replica " + killed + " exited")
 	why("2 of 2 replicas ready")
-	sees("one")
+	waitForResponses("one")
 
 	if s := serve("two"); s.code != 0 {
-		t.Fatal(s.out, s.err)
+		t.Fatalf("llmos returned %v, want exit code 0", s)
 	}
-	sees("one", "two")
+	waitForResponses("one", "two")
 
 	serve("broken")
 	why("revision 3 was rolled back")
 	why("2 of 2 replicas ready")
-	sees("two")
+	waitForResponses("two")
 
-	if s := llmos(t, c, "scale", "echo", "3"); s.code != 0 {
-		t.Fatal(s.out, s.err)
+	if s := runCLI(t, c, "scale", "echo", "3"); s.code != 0 {
+		t.Fatalf("llmos returned %v, want exit code 0", s)
 	}
 	why("3 of 3 replicas ready")
-	if s := llmos(t, c, "scale", "echo", "1"); s.code != 0 {
-		t.Fatal(s.out, s.err)
+	if s := runCLI(t, c, "scale", "echo", "1"); s.code != 0 {
+		t.Fatalf("llmos returned %v, want exit code 0", s)
 	}
 	why("1 of 1 replica ready")
-	sees("two")
+	waitForResponses("two")
 }

@@ -2,15 +2,16 @@ package e2e
 
 import (
 	"context"
+	"fmt"
 	"io"
 	"net/http"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
-	"time"
 
 	pb "llmos/proto/llmos/v1"
+	"llmos/test/wait"
 )
 
 // helloService is the spec file of a service whose replicas run helloProgram.
@@ -38,74 +39,69 @@ http.server.ThreadingHTTPServer(("127.0.0.1", int(os.environ["LLMOS_PORT_HTTP"])
 // TestReplicaServesThroughAgentRestart kills the agent with SIGKILL and restarts it. A response in
 // flight must complete, and the replica must stay ready throughout.
 func TestReplicaServesThroughAgentRestart(t *testing.T) {
-	slow(t)
-	ctx, c := start(t, 1, 1, "none")
-	cl, err := c.Client()
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer cl.Close()
-	api := pb.NewClusterServiceClient(cl)
+	skipIfShort(t)
+	c := startCluster(t, 1, 1, "none")
+	api := c.api()
 	gate := filepath.Join(t.TempDir(), "gate")
 	file := filepath.Join(t.TempDir(), "hello.yaml")
 	program := strings.NewReplacer("GATE", gate, "\n", `\n`, `"`, `\"`).Replace(helloProgram)
 	if err := os.WriteFile(file, []byte(strings.Replace(helloService, "%s", `"`+program+`"`, 1)), 0o644); err != nil {
 		t.Fatal(err)
 	}
-	if s := llmos(t, c, "serve", file); s.code != 0 {
-		t.Fatalf("serve: %+v", s)
+	if s := runCLI(t, c, "serve", file); s.code != 0 {
+		t.Fatalf("llmos serve returned %v, want exit code 0", s)
 	}
-	replica := awaitReplica(ctx, t, api, func(j *pb.Job) bool { return j.GetReplica().GetReady() })
+	replica := waitForReplica(c.Ctx, t, api, func(j *pb.Job) bool { return j.GetReplica().GetReady() })
 
-	addr := addrOf(ctx, t, api, replica.Id)
-	answer, err := http.Get("http://" + addr + "/hold")
+	addr := replicaAddr(c.Ctx, t, api, replica.Id)
+	response, err := http.Get("http://" + addr + "/hold")
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer answer.Body.Close()
+	defer response.Body.Close()
 	agent := c.Agents[0]
 	agent.Kill()
 	if err := agent.Start(); err != nil {
 		t.Fatal(err)
 	}
-	if err := c.WaitReady(ctx); err != nil {
+	if err := c.WaitReady(c.Ctx); err != nil {
 		t.Fatal(err)
 	}
 	// The restarted agent probes readiness again, so any change from here on comes from that agent.
 	if err := os.WriteFile(gate, nil, 0o644); err != nil {
 		t.Fatal(err)
 	}
-	if text, err := io.ReadAll(answer.Body); string(text) != "begun ended" || err != nil {
-		t.Errorf("the answer under way is %q (%v)", text, err)
+	if text, err := io.ReadAll(response.Body); string(text) != "begun ended" || err != nil {
+		t.Errorf("the in-flight response is %q (error: %v), want \"begun ended\"", text, err)
 	}
-	after := awaitReplica(ctx, t, api, func(j *pb.Job) bool { return j.Id == replica.Id })
+	after := waitForReplica(c.Ctx, t, api, func(j *pb.Job) bool { return j.Id == replica.Id })
 	if was, is := replica.Replica, after.Replica; !is.Ready || is.ReadyMs != was.ReadyMs || after.Epoch != replica.Epoch {
-		t.Errorf("it was ready since %d, and is %v since %d in attempt %d", was.ReadyMs, is.Ready, is.ReadyMs, after.Epoch)
+		t.Errorf("after the agent restarted, the replica has ready=%v since %d in attempt %d, want ready since %d in the same attempt", is.Ready, is.ReadyMs, after.Epoch, was.ReadyMs)
 	}
 }
 
-// awaitReplica waits for a replica that satisfies ok, and returns it.
-func awaitReplica(ctx context.Context, t *testing.T, api pb.ClusterServiceClient, ok func(*pb.Job) bool) *pb.Job {
+// waitForReplica waits for a replica that satisfies ok, and returns it.
+func waitForReplica(ctx context.Context, t *testing.T, api pb.ClusterServiceClient, ok func(*pb.Job) bool) *pb.Job {
 	t.Helper()
-	tick := time.NewTicker(50 * time.Millisecond)
-	defer tick.Stop()
-	for {
+	var replica *pb.Job
+	wait.NoError(t, func() error {
 		list, err := api.ListJobs(ctx, &pb.ListJobsRequest{})
+		if err != nil {
+			return err
+		}
 		for _, v := range list.GetJobs() {
 			if v.Job.GetReplica() != nil && ok(v.Job) {
-				return v.Job
+				replica = v.Job
+				return nil
 			}
 		}
-		select {
-		case <-tick.C:
-		case <-ctx.Done():
-			t.Fatalf("no replica came to be as wanted (%v): %v", err, list.GetJobs())
-		}
-	}
+		return fmt.Errorf("ListJobs() returned %v, want a matching replica", list.GetJobs())
+	})
+	return replica
 }
 
-// addrOf returns the address at which a job's only task serves requests.
-func addrOf(ctx context.Context, t *testing.T, api pb.ClusterServiceClient, job string) string {
+// replicaAddr returns the address at which a job's only task serves requests.
+func replicaAddr(ctx context.Context, t *testing.T, api pb.ClusterServiceClient, job string) string {
 	t.Helper()
 	stream, err := api.WatchRoutes(ctx, &pb.WatchRoutesRequest{})
 	if err != nil {

@@ -16,9 +16,9 @@ func TestTaskEscapeCodesAreFilteredOnlyOnTTY(t *testing.T) {
 		written  = "\x1b[32mgreen\x1b[0m\x1b]52;c;aGk=\a\x1b[6n\rbar\n"
 		filtered = "\x1b[32mgreen\x1b[0m\rbar"
 	)
-	ctx, c := start(t, 1, 1, "none")
+	c := startCluster(t, 1, 1, "none")
 	onTerminal := func(args ...string) string {
-		cmd := c.Command(ctx, args...)
+		cmd := c.Command(c.Ctx, args...)
 		tty, err := pty.Start(cmd)
 		if err != nil {
 			t.Fatal(err)
@@ -26,7 +26,7 @@ func TestTaskEscapeCodesAreFilteredOnlyOnTTY(t *testing.T) {
 		defer tty.Close()
 		shown, _ := io.ReadAll(tty) // The read ends with EIO when the command exits.
 		if err := cmd.Wait(); err != nil {
-			t.Fatalf("llmos %v: %v: %q", args, err, shown)
+			t.Fatalf("llmos %v on a terminal failed: %v: %q", args, err, shown)
 		}
 		return string(shown)
 	}
@@ -35,24 +35,24 @@ func TestTaskEscapeCodesAreFilteredOnlyOnTTY(t *testing.T) {
 			t.Errorf("llmos %v showed %q, want %q", args, got, filtered)
 		}
 	}
-	if got := did(t, c, "logs", "-f", "loud"); got != written {
-		t.Errorf("a pipe received %q, want %q", got, written)
+	if got := mustRun(t, c, "logs", "-f", "loud"); got != written {
+		t.Errorf("llmos logs -f wrote %q to a pipe, want %q", got, written)
 	}
 	if got := onTerminal("shell", "--", "sh", "-c", printf); !strings.Contains(got, "\x1b]52;c;aGk=\a") {
-		t.Errorf("an interactive session was filtered: %q", got)
+		t.Errorf("llmos shell printed %q, want the unfiltered escape sequences", got)
 	}
 }
 
 func TestMetricWithInvalidUTF8NameIsReadable(t *testing.T) {
-	ctx, c := start(t, 1, 1, "none")
-	did(t, c, "run", "--wait", "--name", "train", "--", "printf", `@llmos step=1 loss=2 b\377d=3\n`)
+	c := startCluster(t, 1, 1, "none")
+	mustRun(t, c, "run", "--wait", "--name", "train", "--", "printf", `@llmos step=1 loss=2 b\377d=3\n`)
 	api, err := c.Client()
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer api.Close()
-	resp, err := pb.NewClusterServiceClient(api).GetSeries(ctx, &pb.GetSeriesRequest{JobId: "train", Names: []string{"loss", "b\ufffdd"}})
+	resp, err := pb.NewClusterServiceClient(api).GetSeries(c.Ctx, &pb.GetSeriesRequest{JobId: "train", Names: []string{"loss", "b\ufffdd"}})
 	if err != nil || len(resp.Series) != 2 {
-		t.Errorf("got %v, %v; want both series", resp, err)
+		t.Errorf("GetSeries() returned %v, %v; want 2 series", resp, err)
 	}
 }

@@ -14,27 +14,27 @@ import (
 
 // curl sends a request to a Unix socket from inside a task, and returns the decoded JSON response.
 // The task's shell expands variables in the socket path.
-func (d *desk) curl(task, socket, path string, args ...string) (answer map[string]any) {
-	d.t.Helper()
+func (c *testCluster) curl(task, socket, path string, args ...string) (response map[string]any) {
+	c.T.Helper()
 	line := append([]string{"exec", task, "--", "sh", "-c", `s=$1; shift; exec curl -sS --unix-socket "$(eval echo "$s")" "$@"`, "sh", socket, "http://llmos" + path}, args...)
-	s := llmos(d.t, d.c, line...)
+	s := runCLI(c.T, c, line...)
 	if s.code != 0 {
-		d.t.Fatalf("%s: %+v", path, s)
+		c.T.Fatalf("curl %s returned %v, want exit code 0", path, s)
 	}
-	if s.out != "" {
-		if err := json.Unmarshal([]byte(s.out), &answer); err != nil {
-			d.t.Fatalf("%s: %v: %s", path, err, s.out)
+	if s.stdout != "" {
+		if err := json.Unmarshal([]byte(s.stdout), &response); err != nil {
+			c.T.Fatalf("cannot decode the response to %s as JSON: %v: %s", path, err, s.stdout)
 		}
 	}
-	return answer
+	return response
 }
 
 const ownSocket = "$LLMOS_API"
 
-// refusal returns the error message in a task API response.
-func refusal(answer map[string]any) string {
-	said, _ := answer["error"].(map[string]any)
-	text, _ := said["message"].(string)
+// errorMessage returns the error message in a task API response.
+func errorMessage(response map[string]any) string {
+	output, _ := response["error"].(map[string]any)
+	text, _ := output["message"].(string)
 	return text
 }
 
@@ -42,108 +42,108 @@ func refusal(answer map[string]any) string {
 // progress and submit jobs through its socket, also after an agent restart. The socket must reject
 // other processes.
 func TestTaskAPISocketServesOnlyOwnTask(t *testing.T) {
-	slow(t)
+	skipIfShort(t)
 	if _, err := exec.LookPath("curl"); err != nil {
-		t.Skip("tasks speak by curl here, and there is none")
+		t.Skip("curl is not installed")
 	}
-	d := sit(t, 1, "none")
-	spec := d.job("line", 2, 0)
+	c := startCluster(t, 1, 1, "none")
+	spec := c.newJobSpec("line", 2, 0)
 	spec.May = []string{"submit"}
-	line, plain := d.submit(spec), d.submit(d.job("plain", 1, 0))
-	d.seeRunning(line)
-	d.seeRunning(plain)
+	line, plain := c.submit(spec), c.submit(c.newJobSpec("plain", 1, 0))
+	c.waitForRunning(line)
+	c.waitForRunning(plain)
 	rank := line + ".1"
-	own := d.curl(rank, ownSocket, "/v1/task")
+	own := c.curl(rank, ownSocket, "/v1/task")
 	if peers, _ := own["peers"].([]any); own["job_id"] != line || own["rank"] != 1.0 || len(peers) != 2 {
-		t.Errorf("rank 1 reads %v", own)
+		t.Errorf("GET /v1/task in rank 1 returned %v, want the job's ID, rank 1 and 2 peers", own)
 	}
-	d.curl(rank, ownSocket, "/v1/progress", "-d", `{"step": 3, "steps": 9, "loss": 0.5}`)
-	d.see(line, "at step 3", func(v *pb.JobView) bool {
+	c.curl(rank, ownSocket, "/v1/progress", "-d", `{"step": 3, "steps": 9, "loss": 0.5}`)
+	c.WaitForJob(line, "step 3", func(v *pb.JobView) bool {
 		return len(v.Progress) > 0 && v.Progress[len(v.Progress)-1].Step == 3 && v.Progress[len(v.Progress)-1].Values["loss"] == 0.5
 	})
 	const step = "name: step\ncommand: [sh, -c, exit 3]\n"
-	submitted, _ := d.curl(rank, ownSocket, "/v1/jobs", "--data-binary", step, "-H", "Idempotency-Key: one")["job_id"].(string)
-	if v := d.view(submitted); v.Job.User != d.view(line).Job.User {
-		t.Errorf("%s belongs to %s", submitted, v.Job.User)
+	submitted, _ := c.curl(rank, ownSocket, "/v1/jobs", "--data-binary", step, "-H", "Idempotency-Key: one")["job_id"].(string)
+	if v := c.getJob(submitted); v.Job.User != c.getJob(line).Job.User {
+		t.Errorf("the submitted job %s belongs to %s, want the owner of the submitting job", submitted, v.Job.User)
 	}
-	d.see(submitted, "failed", func(v *pb.JobView) bool { return v.Job.State == pb.JobState_JOB_STATE_FAILED })
+	c.WaitForJob(submitted, "the failure", func(v *pb.JobView) bool { return v.Job.State == pb.JobState_JOB_STATE_FAILED })
 
 	const again = `"$LLMOS_PROGRAM" run --wait -- sh -c 'exit 4'`
-	if s := llmos(t, d.c, "exec", rank, "--", "sh", "-c", again); s.code != 4 || !strings.HasPrefix(s.out, "sh-") {
-		t.Errorf("llmos run in the task: %+v", s)
+	if s := runCLI(t, c, "exec", rank, "--", "sh", "-c", again); s.code != 4 || !strings.HasPrefix(s.stdout, "sh-") {
+		t.Errorf("llmos run inside the task returned %v, want the inner job's ID and its exit code 4", s)
 	}
-	if said := refusal(d.curl(plain, ownSocket, "/v1/jobs", "--data-binary", step)); said != "the tasks of plain-1 are not allowed to submit jobs" {
-		t.Errorf("without the right: %q", said)
+	if output := errorMessage(c.curl(plain, ownSocket, "/v1/jobs", "--data-binary", step)); output != "the tasks of plain-1 are not allowed to submit jobs" {
+		t.Errorf("POST /v1/jobs without the submit permission returned the error %q, want \"not allowed to submit jobs\"", output)
 	}
-	if said := refusal(d.curl(rank, ownSocket, "/v1/jobs", "--data-binary", step+"queue: elsewhere\n")); !strings.Contains(said, "not to elsewhere") {
-		t.Errorf("to another queue: %q", said)
+	if output := errorMessage(c.curl(rank, ownSocket, "/v1/jobs", "--data-binary", step+"queue: elsewhere\n")); !strings.Contains(output, "not to elsewhere") {
+		t.Errorf("POST /v1/jobs to another queue returned the error %q, want \"not to elsewhere\"", output)
 	}
-	if said := refusal(d.curl(rank, ownSocket, "/v1/jobs/"+plain)); said != `job line-1 did not submit a job with ID "plain-1"` {
-		t.Errorf("about another job: %q", said)
+	if output := errorMessage(c.curl(rank, ownSocket, "/v1/jobs/"+plain)); output != `job line-1 did not submit a job with ID "plain-1"` {
+		t.Errorf("GET of an unrelated job returned the error %q, want \"did not submit a job\"", output)
 	}
-	of := d.ask(line+".0", "LLMOS_API")
-	if said := refusal(d.curl(plain, of, "/v1/task")); !strings.HasPrefix(said, "this socket belongs to task line-1.e1.r0,") {
-		t.Errorf("another task's socket: %q", said)
+	of := c.taskEnv(line+".0", "LLMOS_API")
+	if output := errorMessage(c.curl(plain, of, "/v1/task")); !strings.HasPrefix(output, "this socket belongs to task line-1.e1.r0,") {
+		t.Errorf("GET /v1/task on another task's socket returned the error %q, want \"this socket belongs to task\"", output)
 	}
 
-	agent := d.c.Agents[0]
+	agent := c.Agents[0]
 	agent.Kill()
 	if err := agent.Start(); err != nil {
 		t.Fatal(err)
 	}
-	if err := d.c.WaitReady(d.ctx); err != nil {
+	if err := c.WaitReady(c.Ctx); err != nil {
 		t.Fatal(err)
 	}
-	d.seeRunning(line)
+	c.waitForRunning(line)
 	// The client retries until the restarted agent listens again.
-	patiently := []string{"--retry", "100", "--retry-connrefused", "--retry-delay", "1"}
-	if again := d.curl(rank, ownSocket, "/v1/jobs", append(patiently, "--data-binary", step, "-H", "Idempotency-Key: one")...); again["job_id"] != submitted || again["repeated_request"] != true {
+	retryFlags := []string{"--retry", "100", "--retry-connrefused", "--retry-delay", "1"}
+	if again := c.curl(rank, ownSocket, "/v1/jobs", append(retryFlags, "--data-binary", step, "-H", "Idempotency-Key: one")...); again["job_id"] != submitted || again["repeated_request"] != true {
 		t.Errorf("after the agent's restart the same request gives %v, want %s", again, submitted)
 	}
-	if ended := d.curl(rank, ownSocket, "/v1/jobs/"+submitted); ended["state"] != "JOB_STATE_FAILED" || ended["exit_code"] != 3.0 {
-		t.Errorf("the job that it submitted: %v", ended)
+	if ended := c.curl(rank, ownSocket, "/v1/jobs/"+submitted); ended["state"] != "JOB_STATE_FAILED" || ended["exit_code"] != 3.0 {
+		t.Errorf("GET of the submitted job returned %v, want JOB_STATE_FAILED with exit code 3", ended)
 	}
-	d.end("line")
-	d.seeDone(line)
+	c.finishJob("line")
+	c.waitForSuccess(line)
 }
 
 // TestDocumentedTaskAPIExamplesRun runs the manual's examples of the task API inside a task.
 func TestDocumentedTaskAPIExamplesRun(t *testing.T) {
-	slow(t)
+	skipIfShort(t)
 	if _, err := exec.LookPath("curl"); err != nil {
-		t.Skip("tasks speak by curl here, and there is none")
+		t.Skip("curl is not installed")
 	}
 	examples := readExamples(t, "docs/jobs/task-api.md", "task")
-	d := sit(t, 1, "none")
-	spec := d.job("pipeline", 1, 0)
+	c := startCluster(t, 1, 1, "none")
+	spec := c.newJobSpec("pipeline", 1, 0)
 	spec.May = []string{"submit"}
 	if os.Geteuid() == 0 { // use another user than the agent's, to check file permissions
-		if err := errors.Join(os.Chmod(filepath.Dir(d.dir), 0o711), os.Chmod(d.c.Bin, 0o755)); err != nil {
+		if err := errors.Join(os.Chmod(filepath.Dir(c.markerDir), 0o711), os.Chmod(c.Bin, 0o755)); err != nil {
 			t.Fatal(err)
 		}
 		spec.Roles[0].User = "nobody"
 	}
-	id := d.submit(spec)
-	d.seeRunning(id)
-	within := func(line string) string {
+	id := c.submit(spec)
+	c.waitForRunning(id)
+	runInTask := func(line string) string {
 		t.Helper()
-		s := llmos(t, d.c, "exec", id, "--", "sh", "-ec", line)
-		if s.code != 0 || strings.Contains(s.out, `"error"`) {
-			t.Errorf("%s\n%+v", line, s)
+		s := runCLI(t, c, "exec", id, "--", "sh", "-ec", line)
+		if s.code != 0 || strings.Contains(s.stdout, `"error"`) {
+			t.Errorf("the example %q returned %v, want exit code 0 and no API error", line, s)
 		}
-		return s.out
+		return s.stdout
 	}
-	within(`for name in step evaluate; do printf 'name: %s\ncommand: ["true"]\n' $name > $name.yaml; done`)
-	said := ""
+	runInTask(`for name in step evaluate; do printf 'name: %s\ncommand: ["true"]\n' $name > $name.yaml; done`)
+	output := ""
 	for _, block := range examples {
 		for line := range strings.Lines(block.Text) {
-			said += within(line)
+			output += runInTask(line)
 		}
 	}
 	for _, want := range []string{`"job_name":"pipeline"`, `"job_id":"step-1"`, `"state":`, "evaluate-1"} {
-		if !strings.Contains(strings.ReplaceAll(said, `": `, `":`), want) {
-			t.Errorf("the answers lack %s:\n%s", want, said)
+		if !strings.Contains(strings.ReplaceAll(output, `": `, `":`), want) {
+			t.Errorf("the examples printed %q, want text that contains %s", output, want)
 		}
 	}
-	d.see(id, "at step 120", func(v *pb.JobView) bool { return len(v.Progress) > 0 && v.Progress[0].Step == 120 })
+	c.WaitForJob(id, "step 120", func(v *pb.JobView) bool { return len(v.Progress) > 0 && v.Progress[0].Step == 120 })
 }

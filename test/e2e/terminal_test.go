@@ -12,33 +12,35 @@ import (
 	"testing"
 
 	"github.com/creack/pty"
+
+	"llmos/test/wait"
 )
 
-// wire is a TCP proxy that a test can cut to simulate a network failure.
-type wire struct {
+// tcpProxy is a TCP proxy that a test can cut to simulate a network failure.
+type tcpProxy struct {
 	t  *testing.T
 	to string
 	l  net.Listener
 
-	mu   sync.Mutex
-	ends []net.Conn
+	mu    sync.Mutex
+	conns []net.Conn
 }
 
-// lay starts a wire that listens at the address at and forwards to the address to. Reusing the
-// address of a cut wire restores the connection.
-func lay(t *testing.T, at, to string) *wire {
+// startProxy starts a tcpProxy that listens at the address at and forwards to the address to.
+// Reusing the address of a cut proxy restores the connection.
+func startProxy(t *testing.T, at, to string) *tcpProxy {
 	t.Helper()
 	l, err := net.Listen("tcp", at)
 	if err != nil {
 		t.Fatal(err)
 	}
-	w := &wire{t: t, to: to, l: l}
+	w := &tcpProxy{t: t, to: to, l: l}
 	t.Cleanup(w.cut)
-	go w.carry()
+	go w.serve()
 	return w
 }
 
-func (w *wire) carry() {
+func (w *tcpProxy) serve() {
 	for {
 		in, err := w.l.Accept()
 		if err != nil {
@@ -50,57 +52,57 @@ func (w *wire) carry() {
 			continue
 		}
 		w.mu.Lock()
-		w.ends = append(w.ends, in, out)
+		w.conns = append(w.conns, in, out)
 		w.mu.Unlock()
 		go func() { _, _ = io.Copy(in, out) }()
 		go func() { _, _ = io.Copy(out, in) }()
 	}
 }
 
-func (w *wire) cut() {
+func (w *tcpProxy) cut() {
 	w.l.Close()
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	for _, c := range w.ends {
+	for _, c := range w.conns {
 		c.Close()
 	}
 }
 
-// window is a command running on a pseudo-terminal, with the output that it has printed so far.
-type window struct {
-	t    *testing.T
-	cmd  *exec.Cmd
-	tty  *os.File
-	seen string
+// terminal is a command running on a pseudo-terminal, with the output that it has printed so far.
+type terminal struct {
+	t      testing.TB
+	cmd    *exec.Cmd
+	tty    *os.File
+	output string
 }
 
-func (d *desk) open(args ...string) *window {
-	d.t.Helper()
-	w := &window{t: d.t, cmd: d.c.Command(d.ctx, args...)}
+func (c *testCluster) startOnTerminal(args ...string) *terminal {
+	c.T.Helper()
+	w := &terminal{t: c.T, cmd: c.Command(c.Ctx, args...)}
 	var err error
 	if w.tty, err = pty.StartWithSize(w.cmd, &pty.Winsize{Rows: 24, Cols: 80}); err != nil {
-		d.t.Fatal(err)
+		c.T.Fatal(err)
 	}
-	d.t.Cleanup(func() { w.tty.Close(); _ = w.cmd.Process.Kill(); _ = w.cmd.Wait() })
+	c.T.Cleanup(func() { w.tty.Close(); _ = w.cmd.Process.Kill(); _ = w.cmd.Wait() })
 	return w
 }
 
-func (w *window) write(text string) {
+func (w *terminal) write(text string) {
 	w.t.Helper()
 	if _, err := io.WriteString(w.tty, text); err != nil {
 		w.t.Fatal(err)
 	}
 }
 
-// until reads from the terminal until text appears in the new output.
-func (w *window) until(text string) {
+// waitForOutput reads from the terminal until text appears in the new output.
+func (w *terminal) waitForOutput(text string) {
 	w.t.Helper()
-	from := len(w.seen)
-	for buf := make([]byte, 4096); !strings.Contains(w.seen[from:], text); {
+	from := len(w.output)
+	for buf := make([]byte, 4096); !strings.Contains(w.output[from:], text); {
 		n, err := w.tty.Read(buf)
-		w.seen += string(buf[:n])
+		w.output += string(buf[:n])
 		if err != nil {
-			w.t.Fatalf("it has ended without showing %q:\n%s", text, w.seen)
+			w.t.Fatalf("the command exited after printing %q, want text that contains %q", w.output, text)
 		}
 	}
 }
@@ -109,107 +111,107 @@ func (w *window) until(text string) {
 // connection drops. The CLI must reconnect without losing keystrokes. A second CLI then takes over
 // the session and receives the command's exit code.
 func TestTerminalSessionSurvivesDisconnect(t *testing.T) {
-	slow(t)
-	d := sit(t, 1, "none")
-	id := d.submit(d.job("held", 1, 0))
-	d.seeRunning(id)
-	w := lay(t, "127.0.0.1:0", d.c.ServerAddrs())
-	first := d.open("exec", id, "--server", w.l.Addr().String(), "--", "sh", "-c",
+	skipIfShort(t)
+	c := startCluster(t, 1, 1, "none")
+	id := c.submit(c.newJobSpec("held", 1, 0))
+	c.waitForRunning(id)
+	w := startProxy(t, "127.0.0.1:0", c.ServerAddrs())
+	first := c.startOnTerminal("exec", id, "--server", w.l.Addr().String(), "--", "sh", "-c",
 		`trap 'echo hung up' HUP; stty -echo; echo "shell of $$"; while read -r line; do echo "got $line"; [ "$line" != end ] || exit 7; done`)
-	first.until("shell of ")
+	first.waitForOutput("shell of ")
 	first.write("one\n")
-	first.until("got one")
+	first.waitForOutput("got one")
 	w.cut()
 	first.write("two\n") // The user types this line while disconnected.
-	first.until("connection lost, reconnecting")
-	lay(t, w.l.Addr().String(), d.c.ServerAddrs())
-	first.until("got two")
+	first.waitForOutput("connection lost, reconnecting")
+	startProxy(t, w.l.Addr().String(), c.ServerAddrs())
+	first.waitForOutput("got two")
 	first.write("three\n")
-	first.until("got three")
-	if strings.Count(first.seen, "got two") != 1 || strings.Contains(first.seen, "hung up") {
-		t.Errorf("it has shown:\n%s", first.seen)
+	first.waitForOutput("got three")
+	if strings.Count(first.output, "got two") != 1 || strings.Contains(first.output, "hung up") {
+		t.Errorf("the terminal shows %q, want \"got two\" once and no SIGHUP", first.output)
 	}
-	second := d.open("attach", id)
-	second.until("got three") // the earlier output is replayed
-	first.until("another client has taken over this terminal session")
+	second := c.startOnTerminal("attach", id)
+	second.waitForOutput("got three") // the earlier output is replayed
+	first.waitForOutput("another client has taken over this terminal session")
 	second.write("end\n")
-	second.until("got end")
+	second.waitForOutput("got end")
 	_, _ = io.Copy(io.Discard, second.tty)
 	if _ = second.cmd.Wait(); second.cmd.ProcessState.ExitCode() != 7 {
-		t.Errorf("the second ended with %v", second.cmd.ProcessState)
+		t.Errorf("llmos attach ended with %v, want exit code 7", second.cmd.ProcessState)
 	}
 }
 
-// TestSignalReachesProcessUnderWrapperShell sends a signal to one rank and to all ranks. It must reach
-// the process that handles it without killing the parent shell. A signal that no process handles is
-// not sent.
+// TestSignalReachesProcessUnderWrapperShell sends a signal to one rank and to all ranks. It must
+// reach the process that handles it without killing the parent shell. A signal that no process
+// handles is not sent.
 func TestSignalReachesProcessUnderWrapperShell(t *testing.T) {
-	slow(t)
-	d := sit(t, 1, "none")
-	job := d.job("saving", 2, 0)
+	skipIfShort(t)
+	c := startCluster(t, 1, 1, "none")
+	job := c.newJobSpec("saving", 2, 0)
 	job.Roles[0].Command = []string{"sh", "-c", `sh -c 'trap "echo saved" USR1; echo up; while [ ! -e "$END" ]; do sleep 0.05; done'; echo over`}
-	id := d.submit(job)
-	d.seeRunning(id)
-	says := func(rank, text string, times int) {
+	id := c.submit(job)
+	c.waitForRunning(id)
+	waitForCount := func(rank, text string, times int) {
 		t.Helper()
-		waitFor(t, "rank "+rank+" to say "+text, func() bool { return strings.Count(llmos(t, d.c, "logs", "--rank", rank, id).out, text) == times })
+		wait.For(t, "rank "+rank+" to print "+text, func() bool { return strings.Count(runCLI(t, c, "logs", "--rank", rank, id).stdout, text) == times })
 	}
-	says("0", "up", 1)
-	says("1", "up", 1)
-	if sent := llmos(t, d.c, "signal", id+".1", "USR1"); sent.code != 0 || sent.out != id+": sent SIGUSR1 to 1 process in 1 of 1 running rank\n" {
-		t.Errorf("%+v", sent)
+	waitForCount("0", "up", 1)
+	waitForCount("1", "up", 1)
+	if sent := runCLI(t, c, "signal", id+".1", "USR1"); sent.code != 0 || sent.stdout != id+": sent SIGUSR1 to 1 process in 1 of 1 running rank\n" {
+		t.Errorf("llmos signal to rank 1 returned %v, want exit code 0 and a report of 1 signaled process", sent)
 	}
-	says("1", "saved", 1)
-	if sent := llmos(t, d.c, "signal", "--signal", "10", id); sent.code != 0 {
-		t.Errorf("%+v", sent)
+	waitForCount("1", "saved", 1)
+	if sent := runCLI(t, c, "signal", "--signal", "10", id); sent.code != 0 {
+		t.Errorf("llmos signal to all ranks returned %v, want exit code 0", sent)
 	}
-	says("1", "saved", 2)
-	says("0", "saved", 1)
-	refused(t, llmos(t, d.c, "signal", id, "SIGUSR2"), "no process of the task handles SIGUSR2", "--force")
-	refused(t, llmos(t, d.c, "signal", id, "USR9"), `unknown signal "USR9"`)
-	d.end("saving")
-	d.seeDone(id)
-	refused(t, llmos(t, d.c, "signal", id, "USR1"), "has no running task")
+	waitForCount("1", "saved", 2)
+	waitForCount("0", "saved", 1)
+	checkError(t, runCLI(t, c, "signal", id, "SIGUSR2"), "no process of the task handles SIGUSR2", "--force")
+	checkError(t, runCLI(t, c, "signal", id, "USR9"), `unknown signal "USR9"`)
+	c.finishJob("saving")
+	c.waitForSuccess(id)
+	checkError(t, runCLI(t, c, "signal", id, "USR1"), "has no running task")
 }
 
-// TestForwardedPortSurvivesLoadAndDisconnect checks that llmos forward serves 100 concurrent connections,
-// accepts new ones after the cluster is reachable again, and exits when the job ends.
+// TestForwardedPortSurvivesLoadAndDisconnect checks that llmos forward serves 100 concurrent
+// connections, accepts new ones after the cluster is reachable again, and exits when the job ends.
 func TestForwardedPortSurvivesLoadAndDisconnect(t *testing.T) {
-	slow(t)
+	skipIfShort(t)
 	if _, err := exec.LookPath("python3"); err != nil {
-		t.Skip("the test's server is written in Python, and there is none")
+		t.Skip("the test's server requires python3")
 	}
-	d := sit(t, 1, "none")
-	job := d.job("served", 1, 0)
-	job.Roles[0].Command, job.Roles[0].Ports = []string{"python3", "-c", server}, []string{"http"}
-	id := d.submit(job)
-	d.seeRunning(id)
-	w := lay(t, "127.0.0.1:0", d.c.ServerAddrs())
-	f := d.open("forward", id, "0:"+d.ask(id, "LLMOS_PORT_HTTP"), "--server", w.l.Addr().String())
-	f.until(" to port ")
-	address := regexp.MustCompile(`http://([0-9.:]+)`).FindStringSubmatch(f.seen)[1]
-	waitFor(t, "the task to listen", func() bool { return answers(address, 1) })
-	if !answers(address, 100) {
-		t.Error("of 100 connections at a time not all were answered")
+	c := startCluster(t, 1, 1, "none")
+	job := c.newJobSpec("served", 1, 0)
+	job.Roles[0].Command, job.Roles[0].Ports = []string{"python3", "-c", httpServerProgram}, []string{"http"}
+	id := c.submit(job)
+	c.WaitUntilReady(id)
+	w := startProxy(t, "127.0.0.1:0", c.ServerAddrs())
+	f := c.startOnTerminal("forward", id, "0:"+c.taskEnv(id, "LLMOS_PORT_HTTP"), "--server", w.l.Addr().String())
+	f.waitForOutput(" to port ")
+	address := regexp.MustCompile(`http://([0-9.:]+)`).FindStringSubmatch(f.output)[1]
+	if !allConnectionsRespond(address, 100) {
+		t.Error("some of 100 concurrent connections got no response, want a response on each")
 	}
 	w.cut()
-	go answers(address, 1) // a request arrives during the outage
-	f.until("lost the connection to the cluster")
-	lay(t, w.l.Addr().String(), d.c.ServerAddrs())
-	f.until("reconnected to the cluster")
-	if !answers(address, 1) {
-		t.Error("a connection after the cut was not answered")
+	go allConnectionsRespond(address, 1) // a request arrives during the outage
+	f.waitForOutput("lost the connection to the cluster")
+	startProxy(t, w.l.Addr().String(), c.ServerAddrs())
+	f.waitForOutput("reconnected to the cluster")
+	if !allConnectionsRespond(address, 1) {
+		t.Error("a connection after the reconnect got no response, want one")
 	}
-	llmos(t, d.c, "stop", id)
-	f.until(id + " has finished")
+	runCLI(t, c, "stop", id)
+	f.waitForOutput(id + " has finished")
 	_, _ = io.Copy(io.Discard, f.tty)
 	if _ = f.cmd.Wait(); f.cmd.ProcessState.ExitCode() != 1 {
-		t.Errorf("it ended with %v", f.cmd.ProcessState)
+		t.Errorf("llmos forward ended with %v, want exit code 1", f.cmd.ProcessState)
 	}
 }
 
-// answers opens n connections at the same time, and reports whether each one gets a response.
-func answers(address string, n int) bool {
+// allConnectionsRespond opens n connections at the same time, and reports whether each one gets a
+// response.
+func allConnectionsRespond(address string, n int) bool {
 	var open []net.Conn
 	for range n {
 		c, err := net.Dial("tcp", address)
@@ -221,7 +223,7 @@ func answers(address string, n int) bool {
 	}
 	for _, c := range open {
 		_, _ = io.WriteString(c, "GET / HTTP/1.0\r\n\r\n")
-		if said, _ := io.ReadAll(c); !strings.Contains(string(said), "hello from rank 0") {
+		if output, _ := io.ReadAll(c); !strings.Contains(string(output), "hello from rank 0") {
 			return false
 		}
 	}
@@ -231,46 +233,46 @@ func answers(address string, n int) bool {
 // TestSSHAndSCPReachTask uses the OpenSSH clients to run commands in a task and to copy files in
 // both directions.
 func TestSSHAndSCPReachTask(t *testing.T) {
-	slow(t)
+	skipIfShort(t)
 	for _, client := range []string{"ssh", "scp"} {
 		if _, err := exec.LookPath(client); err != nil {
 			t.Skip(err)
 		}
 	}
-	d := sit(t, 1, "none")
-	id := d.submit(d.job("entered", 1, 0))
-	d.seeRunning(id)
-	config := filepath.Join(d.dir, "config")
-	if err := os.WriteFile(config, []byte(llmos(t, d.c, "ssh-config", "--client-dir", d.c.ClientDir()).out), 0o600); err != nil {
+	c := startCluster(t, 1, 1, "none")
+	id := c.submit(c.newJobSpec("entered", 1, 0))
+	c.waitForRunning(id)
+	config := filepath.Join(c.markerDir, "config")
+	if err := os.WriteFile(config, []byte(runCLI(t, c, "ssh-config", "--client-dir", c.ClientDir()).stdout), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	host := id + ".0.llmos"
-	cmd := exec.CommandContext(d.ctx, "ssh", "-F", config, host, `cat; echo "rank $RANK" >&2; exit 5`)
+	cmd := exec.CommandContext(c.Ctx, "ssh", "-F", config, host, `cat; echo "rank $RANK" >&2; exit 5`)
 	cmd.Stdin = strings.NewReader("typed")
 	var stderr strings.Builder // SSH does not preserve the order between the two streams
 	cmd.Stderr = &stderr
 	if out, _ := cmd.Output(); cmd.ProcessState.ExitCode() != 5 || string(out) != "typed" || stderr.String() != "rank 0\n" {
-		t.Errorf("%v: stdout %q, stderr %q", cmd.ProcessState, out, stderr.String())
+		t.Errorf("ssh ended with %v, stdout %q and stderr %q; want exit code 5, the input and \"rank 0\"", cmd.ProcessState, out, stderr.String())
 	}
-	cmd = exec.CommandContext(d.ctx, "ssh", "-F", config, host, `set -o pipefail; [[ $# = 0 ]] && echo rank{0,1} 'a  "b"'`)
+	cmd = exec.CommandContext(c.Ctx, "ssh", "-F", config, host, `set -o pipefail; [[ $# = 0 ]] && echo rank{0,1} 'a  "b"'`)
 	if out, err := cmd.CombinedOutput(); err != nil || string(out) != "rank0 rank1 a  \"b\"\n" {
-		t.Errorf("bash command: %v: %s", err, out)
+		t.Errorf("ssh with bash syntax returned error %v and printed %q, want the expanded words", err, out)
 	}
-	for _, way := range [][2]string{{config, host + ":copied"}, {host + ":copied", config + ".back"}} {
-		if said, err := exec.CommandContext(d.ctx, "scp", "-q", "-F", config, way[0], way[1]).CombinedOutput(); err != nil {
-			t.Fatalf("%s: %v: %s", way, err, said)
+	for _, paths := range [][2]string{{config, host + ":copied"}, {host + ":copied", config + ".back"}} {
+		if output, err := exec.CommandContext(c.Ctx, "scp", "-q", "-F", config, paths[0], paths[1]).CombinedOutput(); err != nil {
+			t.Fatalf("scp %s failed: %v: %s", paths, err, output)
 		}
 	}
-	// The manual states that scp resolves ~/ to the working directory. -s selects SFTP, which is the
-	// default since OpenSSH 9.0.
-	if out, err := exec.CommandContext(d.ctx, "scp", "-q", "-s", "-F", config, config, host+":~/tilde").CombinedOutput(); err != nil {
-		t.Errorf("scp to ~/: %v: %s", err, out)
+	// The manual states that scp resolves ~/ to the working directory. -s selects SFTP, which is
+	// the default since OpenSSH 9.0.
+	if out, err := exec.CommandContext(c.Ctx, "scp", "-q", "-s", "-F", config, config, host+":~/tilde").CombinedOutput(); err != nil {
+		t.Errorf("scp to ~/ failed: %v: %s", err, out)
 	}
-	if out, err := exec.CommandContext(d.ctx, "ssh", "-F", config, host, "cmp copied tilde").CombinedOutput(); err != nil {
+	if out, err := exec.CommandContext(c.Ctx, "ssh", "-F", config, host, "cmp copied tilde").CombinedOutput(); err != nil {
 		t.Errorf("scp to ~/ did not write to the working directory: %v: %s", err, out)
 	}
 	sent, _ := os.ReadFile(config)
 	if back, err := os.ReadFile(config + ".back"); err != nil || string(back) != string(sent) {
-		t.Errorf("what came back is another file: %v", err)
+		t.Errorf("the file copied back with scp differs from the original (read error: %v), want equal content", err)
 	}
 }

@@ -16,34 +16,34 @@ import (
 )
 
 const (
-	requestsFor  = 5 * time.Second // default duration; LLMOS_TEST_REQUESTS overrides it
-	requestSeed  = 5384
-	requestsEach = 2 * time.Second // per-request timeout, because some calls stream or wait for a node
-	requesters   = 4
+	defaultFuzzDuration = 5 * time.Second // default duration; LLMOS_TEST_REQUESTS overrides it
+	requestSeed         = 5384
+	fuzzRequestTimeout  = 2 * time.Second // per-request timeout, because some calls stream or wait for a node
+	fuzzClients         = 4
 )
 
 // TestFuzzedAPIRequestsCauseNoServerError sends random valid and invalid requests generated from
 // the OpenAPI document. None may cause an internal error. The agent is stopped first, so that no
 // submitted job runs.
 func TestFuzzedAPIRequestsCauseNoServerError(t *testing.T) {
-	slow(t)
-	patience, err := time.ParseDuration(os.Getenv("LLMOS_TEST_REQUESTS"))
+	skipIfShort(t)
+	duration, err := time.ParseDuration(os.Getenv("LLMOS_TEST_REQUESTS"))
 	if err != nil {
-		patience = requestsFor
+		duration = defaultFuzzDuration
 	}
-	ctx, c := start(t, 2, 1, "2xA100-40GB")
-	if _, err := c.Run(ctx, "run", "--wait", "--name", "seen", "--", "echo", "@llmos step=1 loss=2"); err != nil {
+	c := startCluster(t, 2, 1, "2xA100-40GB")
+	if _, err := c.Run(c.Ctx, "run", "--wait", "--name", "seen", "--", "echo", "@llmos step=1 loss=2"); err != nil {
 		t.Fatal(err)
 	}
 	c.Agents[0].Stop(time.Minute)
-	w := newWebsite(t, c, c.Servers[1].Addr)
+	w := newHTTPAPIClient(t, c, c.Servers[1].Addr)
 	_, document := w.do("GET", "/api/openapi.json", "")
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), duration)
 	defer cancel()
 	var mu sync.Mutex
 	statuses := map[int]int{}
 	var all sync.WaitGroup
-	for i := range requesters {
+	for i := range fuzzClients {
 		from, err := drawn.New(document, requestSeed+uint64(i), "seen", "seen-1", "agent1", "vision", "default")
 		if err != nil {
 			t.Fatal(err)
@@ -51,31 +51,31 @@ func TestFuzzedAPIRequestsCauseNoServerError(t *testing.T) {
 		all.Go(func() {
 			for ctx.Err() == nil {
 				r := from.Next()
-				status, said, err := w.send(ctx, r)
+				status, output, err := w.send(ctx, r)
 				if err != nil {
-					t.Errorf("%s %s: %v", r.Method, r.Path, err)
+					t.Errorf("%s %s failed: %v", r.Method, r.Path, err)
 					return
 				}
 				mu.Lock()
 				statuses[status]++
 				mu.Unlock()
 				if status == http.StatusInternalServerError {
-					t.Errorf("%s %s %v\n%s\n%s", r.Method, r.Path, r.Header, r.Body, said)
+					t.Errorf("%s %s returned status 500, want no internal error\nheader: %v\nbody: %s\nresponse: %s", r.Method, r.Path, r.Header, r.Body, output)
 				}
 			}
 		})
 	}
 	all.Wait()
-	t.Logf("answers by their status: %v", statuses)
-	if status, said := w.do("GET", "/api/v1/status", ""); status != 200 {
-		t.Errorf("after all of them the cluster says %d %s", status, said)
+	t.Logf("responses by status: %v", statuses)
+	if status, output := w.do("GET", "/api/v1/status", ""); status != 200 {
+		t.Errorf("GET /api/v1/status after the random requests returned %d %s, want 200", status, output)
 	}
 }
 
 // send returns the status code and the start of the response body. The status is 0 if the request
 // timed out.
-func (w *website) send(ctx context.Context, r drawn.Request) (status int, said string, err error) {
-	ctx, cancel := context.WithTimeout(ctx, requestsEach)
+func (w *httpAPIClient) send(ctx context.Context, r drawn.Request) (status int, output string, err error) {
+	ctx, cancel := context.WithTimeout(ctx, fuzzRequestTimeout)
 	defer cancel()
 	req, err := http.NewRequestWithContext(ctx, r.Method, "https://"+w.addr+r.Path, strings.NewReader(r.Body))
 	if err != nil {

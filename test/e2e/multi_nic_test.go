@@ -9,65 +9,63 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-	"time"
 
 	"llmos/test/rig"
 	"llmos/test/rig/wires"
+	"llmos/test/wait"
 )
 
-// card is a simulated host with two network interfaces. The first has the same address on every
-// host and is not connected. The second connects the hosts.
-type card struct {
+// dualNICHost is a simulated host with two network interfaces. The first has the same address on
+// every host and is not connected. The second connects the hosts.
+type dualNICHost struct {
 	t    *testing.T
 	name string // name of the host's network namespace
 	bin  string
 	dir  string
 }
 
-func (c card) command(args ...string) *exec.Cmd {
-	cmd := exec.CommandContext(c.t.Context(), "ip", append([]string{"netns", "exec", c.name, filepath.Join(c.bin, "llmos")}, args...)...)
-	cmd.Env = append(os.Environ(), "LLMOS_CLIENT_DIR="+filepath.Join(c.dir, "client"))
+func (h dualNICHost) command(args ...string) *exec.Cmd {
+	cmd := exec.CommandContext(h.t.Context(), "ip", append([]string{"netns", "exec", h.name, filepath.Join(h.bin, "llmos")}, args...)...)
+	cmd.Env = append(os.Environ(), "LLMOS_CLIENT_DIR="+filepath.Join(h.dir, "client"))
 	return cmd
 }
 
 // start runs a process on the host until the test ends, and returns the buffer that receives its
 // log.
-func (c card) start(args ...string) *bytes.Buffer {
-	c.t.Helper()
-	log, cmd := &bytes.Buffer{}, c.command(args...)
+func (h dualNICHost) start(args ...string) *bytes.Buffer {
+	h.t.Helper()
+	log, cmd := &bytes.Buffer{}, h.command(args...)
 	cmd.Stderr = log
 	if err := cmd.Start(); err != nil {
-		c.t.Fatal(err)
+		h.t.Fatal(err)
 	}
-	c.t.Cleanup(func() {
+	h.t.Cleanup(func() {
 		_ = cmd.Process.Kill()
 		_ = cmd.Wait()
 	})
 	return log
 }
 
-// until repeats a command on the host until its output satisfies ok.
-func (c card) until(ok func(answer []byte) bool, args ...string) []byte {
-	c.t.Helper()
-	tick := time.NewTicker(50 * time.Millisecond)
-	defer tick.Stop()
-	for end := time.Now().Add(patience); ; <-tick.C {
-		answer, err := c.command(args...).Output()
-		if err == nil && ok(answer) {
-			return answer
+// waitForOutput repeats a command on the host until its output satisfies ok.
+func (h dualNICHost) waitForOutput(ok func(response []byte) bool, args ...string) []byte {
+	h.t.Helper()
+	var output []byte
+	wait.NoError(h.t, func() (err error) {
+		output, err = h.command(args...).Output()
+		if err != nil || !ok(output) {
+			return fmt.Errorf("llmos %s printed %q with error %v, want matching output", strings.Join(args, " "), output, err)
 		}
-		if time.Now().After(end) {
-			c.t.Fatalf("llmos %s: %s (%v)", strings.Join(args, " "), answer, err)
-		}
-	}
+		return nil
+	})
+	return output
 }
 
 // TestMultiNICAgentAdvertisesRoutableIP checks that an agent started with only --join advertises
 // the address of the interface that reaches its servers.
 func TestMultiNICAgentAdvertisesRoutableIP(t *testing.T) {
-	slow(t)
+	skipIfShort(t)
 	if err := wires.CheckSupport(); err != nil {
-		t.Skip("hosts with two cards cannot be made: ", err)
+		t.Skip("cannot simulate hosts with two network interfaces: ", err)
 	}
 	bin, err := rig.BinDir()
 	if err != nil {
@@ -79,9 +77,9 @@ func TestMultiNICAgentAdvertisesRoutableIP(t *testing.T) {
 			t.Fatalf("ip %s: %v: %s", args, err, out)
 		}
 	}
-	var hosts []card
+	var hosts []dualNICHost
 	for i := range 2 {
-		h := card{t: t, name: fmt.Sprintf("llmos-%d-%d", os.Getpid(), i), bin: bin, dir: t.TempDir()}
+		h := dualNICHost{t: t, name: fmt.Sprintf("llmos-%d-%d", os.Getpid(), i), bin: bin, dir: t.TempDir()}
 		ip("netns add " + h.name)
 		t.Cleanup(func() { _ = exec.Command("ip", "netns", "del", h.name).Run() })
 		hosts = append(hosts, h)
@@ -99,19 +97,19 @@ func TestMultiNICAgentAdvertisesRoutableIP(t *testing.T) {
 	}
 	hosts[0].start("server", "--bootstrap", "--listen", "192.168.56.11:7300", "--gateway", "none", "--timing", "fast",
 		"--data-dir", filepath.Join(hosts[0].dir, "server"), "--client-dir", filepath.Join(hosts[0].dir, "client"))
-	token := hosts[0].until(func(a []byte) bool { return len(a) > 0 }, "token", "create", "--role", "agent", "--quiet")
+	token := hosts[0].waitForOutput(func(a []byte) bool { return len(a) > 0 }, "token", "create", "--role", "agent", "--quiet")
 	log := hosts[1].start("agent", "--join", "192.168.56.11:7300", "--token", strings.TrimSpace(string(token)), "--name", "gpu-2",
 		"--devices", "none", "--timing", "fast", "--data-dir", filepath.Join(hosts[1].dir, "agent"))
-	answer := hosts[0].until(func(a []byte) bool { return bytes.Contains(a, []byte("gpu-2")) }, "nodes", "-o", "json")
+	response := hosts[0].waitForOutput(func(a []byte) bool { return bytes.Contains(a, []byte("gpu-2")) }, "nodes", "-o", "json")
 	var nodes struct {
 		Nodes []struct {
 			Node struct{ Addr, Unreached string }
 		}
 	}
-	if err := json.Unmarshal(answer, &nodes); err != nil {
+	if err := json.Unmarshal(response, &nodes); err != nil {
 		t.Fatal(err)
 	}
 	if n := nodes.Nodes[0].Node; n.Addr != "192.168.56.12:7301" || n.Unreached != "" {
-		t.Errorf("the node is known at %s (%s); its agent says: %s", n.Addr, n.Unreached, log)
+		t.Errorf("the node has the address %s (reachability error: %q), want the reachable address 192.168.56.12:7301; agent log: %s", n.Addr, n.Unreached, log)
 	}
 }

@@ -10,26 +10,27 @@ import (
 
 	pb "llmos/proto/llmos/v1"
 	"llmos/test/rig"
+	"llmos/test/wait"
 )
 
-const agentMemoryMax = 40 << 20
+const maxAgentMemory = 40 << 20
 
 // TestHostileTasksHitResourceLimits runs tasks that exhaust memory, processes or disk, log 1 GB, or
 // ignore the stop signal. Each task must be confined to its request, report the limit that it hit,
 // and leave nothing behind. The agent's own memory must stay under 40 MiB.
 func TestHostileTasksHitResourceLimits(t *testing.T) {
-	slow(t)
+	skipIfShort(t)
 	if os.Geteuid() != 0 {
-		t.Skip("only root's agent can hold tasks by cgroups")
+		t.Skip("enforcing limits with cgroups requires root")
 	}
-	d := sit(t, 1, "none")
-	agent := d.c.Agents[0]
+	c := startCluster(t, 1, 1, "none")
+	agent := c.Agents[0]
 	hostile := func(name, script string, change func(*pb.RoleSpec)) string {
-		spec := d.job(name, 1, 0)
+		spec := c.newJobSpec(name, 1, 0)
 		spec.Roles[0].Command[2] = script
 		spec.Roles[0].Resources.MemoryBytes = 64 << 20
 		change(spec.Roles[0])
-		return d.submit(spec)
+		return c.submit(spec)
 	}
 	keep := func(*pb.RoleSpec) {}
 	ends := map[string]string{ // job ID to the platform-independent part of the failure reason
@@ -39,26 +40,26 @@ func TestHostileTasksHitResourceLimits(t *testing.T) {
 	}
 	loud := hostile("loud", "head -c 1000000000 /dev/zero; echo done", func(r *pb.RoleSpec) { r.LogMaxBytes = 1 << 20 })
 	const deaf = `trap "" TERM HUP; `
-	stubborn := hostile("stubborn", deaf+`(setsid sh -c '`+deaf+`while :; do sleep 600; done' &); while :; do sleep 600; done`, func(r *pb.RoleSpec) { r.GraceMs = 100 })
+	stubborn := hostile("stubborn", deaf+`(setsid sh -c '`+deaf+`echo ready; while :; do sleep 600; done' &); while :; do sleep 600; done`, func(r *pb.RoleSpec) { r.GraceMs = 100 })
 	for id, why := range ends {
-		v := d.see(id, "failed", func(v *pb.JobView) bool { return v.Job.State == pb.JobState_JOB_STATE_FAILED })
+		v := c.WaitForJob(id, "the failure", func(v *pb.JobView) bool { return v.Job.State == pb.JobState_JOB_STATE_FAILED })
 		if task := v.Tasks[0]; !strings.HasPrefix(task.Reason, why) || !strings.Contains(v.Job.Reason, why) {
-			t.Errorf("%s: task %q, job %q, want %q", id, task.Reason, v.Job.Reason, why)
+			t.Errorf("job %s: the task's reason is %q and the job's reason is %q, want %q in both", id, task.Reason, v.Job.Reason, why)
 		}
 	}
-	d.seeRunning(stubborn)
-	if s := llmos(t, d.c, "stop", stubborn); s.code != 0 {
-		t.Errorf("stop: %+v", s)
+	c.WaitUntilReady(stubborn)
+	if s := runCLI(t, c, "stop", stubborn); s.code != 0 {
+		t.Errorf("llmos stop returned %v, want exit code 0", s)
 	}
-	d.see(stubborn, "cancelled", func(v *pb.JobView) bool { return v.Job.State == pb.JobState_JOB_STATE_CANCELLED })
-	d.see(loud, "done", func(v *pb.JobView) bool { return v.Job.State == pb.JobState_JOB_STATE_SUCCEEDED })
+	c.WaitForJob(stubborn, "the cancellation", func(v *pb.JobView) bool { return v.Job.State == pb.JobState_JOB_STATE_CANCELLED })
+	c.WaitForJob(loud, "success", func(v *pb.JobView) bool { return v.Job.State == pb.JobState_JOB_STATE_SUCCEEDED })
 	// Exclude the pages of the llmos binary. The kernel can drop them, and every shim shares them.
-	peak, program := memoryOf(t, agent, "VmHWM:"), memoryOf(t, agent, "RssFile:")
-	t.Logf("the agent took at most %.1f MiB, %.1f of them pages of the program's file", float64(peak)/(1<<20), float64(program)/(1<<20))
-	if peak-program > agentMemoryMax {
-		t.Errorf("the agent took %d MiB of its own", (peak-program)>>20)
+	peak, program := readMemoryField(t, agent, "VmHWM:"), readMemoryField(t, agent, "RssFile:")
+	t.Logf("the agent's peak memory was %.1f MiB, including %.1f MiB for its binary", float64(peak)/(1<<20), float64(program)/(1<<20))
+	if peak-program > maxAgentMemory {
+		t.Errorf("the agent's peak memory is %d MiB without its binary, want at most %d MiB", (peak-program)>>20, maxAgentMemory>>20)
 	}
-	seeAlone(t, agent)
+	waitForTaskCleanup(t, agent)
 	logs := int64(0)
 	files, err := filepath.Glob(filepath.Join(agent.DataDir, "tasks", loud+".*", "log", "*"))
 	for _, f := range files {
@@ -67,20 +68,19 @@ func TestHostileTasksHitResourceLimits(t *testing.T) {
 		}
 	}
 	if err != nil || logs == 0 || logs > 2<<20 {
-		t.Errorf("the log of 1 GB takes %d bytes in %d files, 1 MiB was granted (%v)", logs, len(files), err)
+		t.Errorf("a log of 1 GB with a limit of 1 MiB uses %d bytes in %d files (error: %v), want 1 byte to 2 MiB", logs, len(files), err)
 	}
 }
 
-// seeAlone waits until no task process is left on the agent's host.
-func seeAlone(t *testing.T, agent *rig.Process) {
+// waitForTaskCleanup waits until no task process is left on the agent's host.
+func waitForTaskCleanup(t *testing.T, agent *rig.Process) {
 	t.Helper()
-	var left []string
-	if !eventually(func() bool {
-		left = taskProcesses(agent)
-		return len(left) == 0
-	}) {
-		t.Errorf("processes are left of ended tasks: %v", left)
-	}
+	wait.NoError(t, func() error {
+		if left := taskProcesses(agent); len(left) > 0 {
+			return fmt.Errorf("agent %s has the task processes %v after its tasks ended, want none", agent.Name, left)
+		}
+		return nil
+	})
 }
 
 // taskProcesses lists the agent's child processes whose working directory is in a task directory.
@@ -94,8 +94,8 @@ func taskProcesses(agent *rig.Process) (left []string) {
 	return left
 }
 
-// memoryOf returns the value of a memory field in /proc/PID/status, in bytes.
-func memoryOf(t *testing.T, p *rig.Process, key string) int64 {
+// readMemoryField returns the value of a memory field in /proc/PID/status, in bytes.
+func readMemoryField(t *testing.T, p *rig.Process, key string) int64 {
 	t.Helper()
 	data, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", p.Pid()))
 	if err != nil {
@@ -110,6 +110,6 @@ func memoryOf(t *testing.T, p *rig.Process, key string) int64 {
 			return kib << 10
 		}
 	}
-	t.Fatalf("no %s in %s", key, data)
+	t.Fatalf("the process status has no field %s: %s", key, data)
 	return 0
 }

@@ -11,10 +11,11 @@ import (
 	"llmos/test/rig"
 )
 
-// TestUserRolesLimitPermissionsAsDocumented runs the commands of docs/admin/users.md, and then checks that
-// each user has only the permissions of their role. The user dave is logged in on the host laptop.
+// TestUserRolesLimitPermissionsAsDocumented runs the commands of docs/admin/users.md, and then
+// checks that each user has only the permissions of their role. The user dave is logged in on the
+// host laptop.
 func TestUserRolesLimitPermissionsAsDocumented(t *testing.T) {
-	slow(t)
+	skipIfShort(t)
 	bin, err := rig.BinDir()
 	if err != nil {
 		t.Fatal(err)
@@ -24,9 +25,9 @@ func TestUserRolesLimitPermissionsAsDocumented(t *testing.T) {
 	if os.Geteuid() == 0 { // members' tasks do not run as root
 		dev += " --user nobody"
 	}
-	s.background(bin+dev, "dev")
-	s.until(bin+"/llmos nodes", "ready")
-	blocks := testBlocks(t, "docs/admin/users.md", "teams")
+	s.startBackground(bin+dev, "dev")
+	s.waitForOutput(bin+"/llmos nodes", "ready")
+	blocks := readExamples(t, "docs/admin/users.md", "teams")
 	work := t.TempDir()
 	if err := os.Chmod(filepath.Dir(work), 0o755); err != nil { // tasks use this directory as the user nobody
 		t.Fatal(err)
@@ -38,7 +39,7 @@ func TestUserRolesLimitPermissionsAsDocumented(t *testing.T) {
 	}
 	var file credentials.ClientConfig
 	if err := json.Unmarshal(raw, &file); err != nil || len(file.Servers) == 0 {
-		t.Fatalf("%v: %s", err, raw)
+		t.Fatalf("cannot read a server address from client.json (error: %v): %s", err, raw)
 	}
 	s.root, s.env = work, append(s.env, "PATH="+bin+":"+os.Getenv("PATH"), "SERVER="+file.Servers[0])
 	script := func(text string) string {
@@ -67,14 +68,14 @@ func TestUserRolesLimitPermissionsAsDocumented(t *testing.T) {
 `)
 	for _, want := range []string{"dave is not allowed to submit jobs: this requires the role member in queue language", "dave is not allowed to manage nodes", "is not allowed to run as \"root\": choosing a Unix account requires the cluster operator role", "ci is not allowed to administer the cluster"} {
 		if !strings.Contains(refused, want) {
-			t.Errorf("nobody said %q", want)
+			t.Errorf("the forbidden commands printed %q, want text that contains %q", refused, want)
 		}
 	}
 	if out := script(`
 LLMOS_CLIENT_DIR=laptop llmos run --queue vision/detection --follow -- grep Seccomp: /proc/self/status
 llmos run --queue vision/detection --follow -- grep Seccomp: /proc/self/status
 `); !strings.Contains(out, "Seccomp:\t2") || !strings.Contains(out, "Seccomp:\t0") {
-		t.Errorf("a member's task is not confined, or an administrator's is: %s", out)
+		t.Errorf("the jobs printed %q, want seccomp mode 2 for the member and mode 0 for the administrator", out)
 	}
 	out := script(`
 llmos user revoke ci
@@ -86,7 +87,7 @@ LLMOS_CLIENT_DIR=frank llmos access show
 `)
 	for _, want := range []string{"revoked all access for ci", "this change would remove your own admin role", "- frank\n", "role: operator"} {
 		if !strings.Contains(strings.ReplaceAll(out, "to: [frank]", "- frank\n"), want) {
-			t.Errorf("nobody said %q", want)
+			t.Errorf("the commands printed %q, want text that contains %q", out, want)
 		}
 	}
 }

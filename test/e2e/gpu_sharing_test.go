@@ -10,12 +10,13 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// shared returns the spec of a job that requests a quarter of a GPU and the given GPU memory. The
-// task starts a child process, which writes its PID to pidFile, and runs until the test ends it.
-func (d *desk) shared(name, pidFile string, memory int64) *pb.JobSpec {
-	spec := d.job(name, 1, 1)
+// newSharedGPUSpec returns the spec of a job that requests a quarter of a GPU and the given GPU
+// memory. The task starts a child process, which writes its PID to pidFile, and runs until the test
+// ends it.
+func (c *testCluster) newSharedGPUSpec(name, pidFile string, memory int64) *pb.JobSpec {
+	spec := c.newJobSpec(name, 1, 1)
 	role := spec.Roles[0]
-	role.Command[2] = `sh -c 'echo $$ > "$PID_FILE.new"; mv "$PID_FILE.new" "$PID_FILE"; exec sleep 600' & ` + untilTold
+	role.Command[2] = `sh -c 'echo $$ > "$PID_FILE.new"; mv "$PID_FILE.new" "$PID_FILE"; exec sleep 600' & ` + runUntilEndFile
 	role.Env["PID_FILE"] = pidFile
 	role.Resources.GpuShareMilli, role.Resources.GpuMemoryBytes = 250, memory
 	return spec
@@ -24,7 +25,7 @@ func (d *desk) shared(name, pidFile string, memory int64) *pb.JobSpec {
 // TestFractionalGPUMemoryLimitIsEnforced runs two tasks on one GPU. The task that exceeds its GPU
 // memory must fail with that reason, and the other task must keep running.
 func TestFractionalGPUMemoryLimitIsEnforced(t *testing.T) {
-	slow(t)
+	skipIfShort(t)
 	dir := t.TempDir()
 	greedyPID, modestPID := filepath.Join(dir, "greedy.pid"), filepath.Join(dir, "modest.pid")
 	devices := filepath.Join(dir, "devices.yaml")
@@ -33,27 +34,27 @@ func TestFractionalGPUMemoryLimitIsEnforced(t *testing.T) {
 	if err := os.WriteFile(devices, []byte(text), 0o644); err != nil {
 		t.Fatal(err)
 	}
-	d := sit(t, 1, devices)
-	modest := d.submit(d.shared("modest", modestPID, 10<<30))
-	d.seeRunning(modest)
-	greedy := d.submit(d.shared("greedy", greedyPID, 10<<30))
-	v := d.see(greedy, "failed", func(v *pb.JobView) bool { return v.Job.State == pb.JobState_JOB_STATE_FAILED })
+	c := startCluster(t, 1, 1, devices)
+	modest := c.submit(c.newSharedGPUSpec("modest", modestPID, 10<<30))
+	c.waitForRunning(modest)
+	greedy := c.submit(c.newSharedGPUSpec("greedy", greedyPID, 10<<30))
+	v := c.WaitForJob(greedy, "the failure", func(v *pb.JobView) bool { return v.Job.State == pb.JobState_JOB_STATE_FAILED })
 	const why = "used 12.3 GiB of memory on device gpu-shared, but only 10 GiB was allocated"
 	task := v.Tasks[0]
 	if task.State != pb.TaskState_TASK_STATE_FAILED || task.Reason != why || !strings.Contains(v.Job.Reason, why) {
-		t.Errorf("job %v, task %v, want failed: %s", v.Job, task, why)
+		t.Errorf("the job is %v and its task is %v, want both failed with the reason %q", v.Job, task, why)
 	}
-	if pid, err := os.ReadFile(greedyPID); err != nil || alive(strings.TrimSpace(string(pid))) {
-		t.Errorf("process %s of the ended task is still there (%v)", pid, err)
+	if pid, err := os.ReadFile(greedyPID); err != nil || processExists(strings.TrimSpace(string(pid))) {
+		t.Errorf("process %s of the failed task still exists (read error: %v), want no process", pid, err)
 	}
-	if v := d.view(modest); !running(v) || v.Job.Epoch != 1 {
-		t.Errorf("the neighbour: %v", v.Job)
+	if v := c.getJob(modest); !isRunning(v) || v.Job.Epoch != 1 {
+		t.Errorf("the other job on the GPU is %v, want it running in attempt 1", v.Job)
 	}
-	d.end("modest")
-	d.seeDone(modest)
+	c.finishJob("modest")
+	c.waitForSuccess(modest)
 }
 
-func alive(pid string) bool {
+func processExists(pid string) bool {
 	_, err := os.Stat("/proc/" + pid)
 	return err == nil
 }
@@ -64,12 +65,12 @@ func TestTaskSeesOnlyRequestedMIGSlice(t *testing.T) {
 	if err := os.WriteFile(devices, []byte("devices:\n  - {model: A100-80GB, id: gpu-0}\n  - {model: A100-80GB, id: mig-1, mig: 1g.10gb, parent: gpu-1}\n"), 0o644); err != nil {
 		t.Fatal(err)
 	}
-	d := sit(t, 1, devices)
-	spec := d.job("sliced", 1, 1)
+	c := startCluster(t, 1, 1, devices)
+	spec := c.newJobSpec("sliced", 1, 1)
 	spec.Roles[0].Resources.MigProfile = "1g.10gb"
-	spec.Roles[0].Command[2] = `test "$CUDA_VISIBLE_DEVICES" = mig-1 && ` + untilTold
-	id := d.submit(spec)
-	d.seeRunning(id)
-	d.end("sliced")
-	d.seeDone(id)
+	spec.Roles[0].Command[2] = `test "$CUDA_VISIBLE_DEVICES" = mig-1 && ` + runUntilEndFile
+	id := c.submit(spec)
+	c.waitForRunning(id)
+	c.finishJob("sliced")
+	c.waitForSuccess(id)
 }
