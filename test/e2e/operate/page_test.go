@@ -2,9 +2,9 @@
 // agents that are real processes. It runs every block that has a host attribute and no test
 // attribute.
 //
-// Each host is a loopback address and a directory. Fake commands on the PATH (standin_test.go)
-// replace systemctl and the package manager. The type room (room_test.go) starts and stops the
-// services.
+// Each host is a loopback address and a directory. Fake commands on the PATH
+// (fake_commands_test.go) replace systemctl and the package manager. The type testbed
+// (testbed_test.go) starts and stops the services.
 package operate
 
 import (
@@ -28,22 +28,22 @@ const (
 // step is a section of a page whose blocks the test runs.
 type step struct {
 	page, section string
-	before        func(*room) // prepares the hosts; may be nil
-	output        string      // regular expression that the output of the blocks must match
+	before        func(*testbed) // prepares the hosts; may be nil
+	output        string         // regular expression that the output of the blocks must match
 }
 
 // steps lists the sections in the order in which they run, all on the same cluster.
 var steps = []step{
-	{page: setupPage, section: "Set up the cluster", before: func(r *room) { r.install("workstation") },
+	{page: setupPage, section: "Set up the cluster", before: func(tb *testbed) { tb.install("workstation") },
 		output: `(?s)10\.0\.0\.1:7300.*10\.0\.0\.2:7300.*10\.0\.0\.3:7300.*gpu-1 +ready .*gpu-2 +ready `},
 	{page: recoveryPage, section: "Upgrade the cluster", output: `state version \d`},
 	{page: recoveryPage, section: "Back up the cluster"},
 	{page: monitoringPage, section: "Prometheus metrics", output: `(?m)^llmos_server_applied_index [1-9]`},
-	{page: setupPage, section: "Replace a failed server", before: func(r *room) { r.allVote(); r.lose("10.0.0.3") }},
+	{page: setupPage, section: "Replace a failed server", before: func(tb *testbed) { tb.waitForVoters(); tb.destroyHost("10.0.0.3") }},
 	{page: auditPage, section: "Search the audit log", output: `SubmitJob`},
 	{page: auditPage, section: "Rotate the cluster's keys", output: `(?s)the ca key would be rotated.*rotating the gossip key.*FINGERPRINT`},
-	{page: recoveryPage, section: "Recover from quorum loss", before: func(r *room) { r.lose("10.0.0.1"); r.lose("10.0.0.4") }, output: `is now the cluster's only server`},
-	{page: recoveryPage, section: "Restore from a backup", before: func(r *room) { r.lose("10.0.0.2") }, output: `(?s)restored cluster .*scheduling has resumed`},
+	{page: recoveryPage, section: "Recover from quorum loss", before: func(tb *testbed) { tb.destroyHost("10.0.0.1"); tb.destroyHost("10.0.0.4") }, output: `is now the cluster's only server`},
+	{page: recoveryPage, section: "Restore from a backup", before: func(tb *testbed) { tb.destroyHost("10.0.0.2") }, output: `(?s)restored cluster .*scheduling has resumed`},
 }
 
 func (s step) contains(b manual.Block) bool { return b.Page == s.page && b.Section == s.section }
@@ -63,10 +63,10 @@ func checkBlocks(all []manual.Block) error {
 		if !slices.ContainsFunc(steps, func(s step) bool { return s.contains(b) }) {
 			return fmt.Errorf("%s: no step runs the section %q. Add the section to steps in test/e2e/operate/page_test.go", b.Position(), b.Section)
 		}
-		for _, m := range path.FindAllStringSubmatch(b.Text, -1) {
+		for _, m := range pathPattern.FindAllStringSubmatch(b.Text, -1) {
 			known := func(p string) bool { return strings.HasPrefix(m[1], p) }
-			if !slices.ContainsFunc(places, known) && !slices.ContainsFunc(shared, known) {
-				return fmt.Errorf("%s: the test hosts have no path %s. Add its directory to places in test/e2e/operate/room_test.go, or to shared if all hosts mount it", b.Position(), m[1])
+			if !slices.ContainsFunc(hostPaths, known) && !slices.ContainsFunc(sharedPaths, known) {
+				return fmt.Errorf("%s: the test hosts have no path %s. Add its directory to hostPaths in test/e2e/operate/testbed_test.go, or to sharedPaths if all hosts mount it", b.Position(), m[1])
 			}
 		}
 	}
@@ -89,7 +89,7 @@ func TestUnrunnableDocBlockErrorExplainsFix(t *testing.T) {
 	} {
 		err := checkBlocks(hostBlocks(manual.Parse(setupPage, []byte(text))))
 		if err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("%q gives %v, want %s", text, err, want)
+			t.Errorf("checkBlocks() of %q returned %v, want %s", text, err, want)
 		}
 	}
 }
@@ -116,10 +116,10 @@ func TestAdminGuideCommandsRunOnRealCluster(t *testing.T) {
 	if err := checkBlocks(all); err != nil {
 		t.Fatal(err)
 	}
-	r := newRoom(t, root)
+	tb := newTestbed(t, root)
 	for _, s := range steps {
 		if s.before != nil {
-			s.before(r)
+			s.before(tb)
 		}
 		output, last := "", ""
 		for _, b := range all {
@@ -127,12 +127,12 @@ func TestAdminGuideCommandsRunOnRealCluster(t *testing.T) {
 				continue
 			}
 			for _, last = range strings.Split(b.Attributes["host"], ",") {
-				output += r.host(last).types(b)
+				output += tb.host(last).runBlock(b)
 			}
 		}
 		if !regexp.MustCompile(s.output).MatchString(output) {
 			t.Errorf("%s: the output of the section %q does not match %s:\n%s", s.page, s.section, s.output, output)
 		}
-		r.host(last).works(s.section)
+		tb.host(last).checkJobsRun(s.section)
 	}
 }

@@ -23,22 +23,22 @@ import (
 // The fake commands are the test binary invoked under other names. These environment variables
 // identify the simulated host that they run on.
 const (
-	hostVariable = "OPERATE_HOST" // the host's address in the manual
-	dirVariable  = "OPERATE_DIR"  // the host's directory
-	roomVariable = "OPERATE_ROOM" // the socket on which room.listen serves systemctl requests
-	pathVariable = "OPERATE_PATH" // the real machine's PATH
+	hostVariable   = "OPERATE_HOST" // the host's address in the manual
+	dirVariable    = "OPERATE_DIR"  // the host's directory
+	socketVariable = "OPERATE_ROOM" // the socket on which serveSystemctl serves systemctl requests
+	pathVariable   = "OPERATE_PATH" // the real machine's PATH
 )
 
-// standIns maps each command that the test replaces to its fake implementation.
-var standIns = map[string]func([]string) error{"dpkg": dpkg, "systemctl": systemctl, "llmos": llmos, "curl": curl, "useradd": useradd}
+// fakeCommands maps each command that the test replaces to its fake implementation.
+var fakeCommands = map[string]func([]string) error{"dpkg": dpkg, "systemctl": systemctl, "llmos": llmos, "curl": curl, "useradd": useradd}
 
 // tools lists the real commands that are also available on the simulated hosts.
 var tools = []string{"cat", "cp", "date", "grep", "mkdir"}
 
 // TestMain runs a fake command instead of the tests if the binary is invoked under a name in
-// standIns.
+// fakeCommands.
 func TestMain(m *testing.M) {
-	if do := standIns[filepath.Base(os.Args[0])]; do != nil && os.Getenv(hostVariable) != "" {
+	if do := fakeCommands[filepath.Base(os.Args[0])]; do != nil && os.Getenv(hostVariable) != "" {
 		if err := do(os.Args[1:]); err != nil {
 			fmt.Fprintln(os.Stderr, err)
 			os.Exit(1)
@@ -48,16 +48,16 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// furnish creates a host's directory, with the fake commands on its PATH and the marker that shows
-// that the host was booted with systemd.
-func (h *host) furnish() error {
+// createFiles creates a host's directory, with the fake commands on its PATH and the marker that
+// shows that the host was booted with systemd.
+func (h *host) createFiles() error {
 	for _, dir := range []string{"path", "root", "run/systemd/system", "usr/bin"} {
 		if err := os.MkdirAll(filepath.Join(h.dir, dir), 0o700); err != nil {
 			return err
 		}
 	}
 	self, err := os.Executable()
-	for name := range standIns {
+	for name := range fakeCommands {
 		if name != "llmos" { // the fake dpkg installs llmos later
 			err = errors.Join(err, os.Symlink(self, filepath.Join(h.dir, "path", name)))
 		}
@@ -66,7 +66,7 @@ func (h *host) furnish() error {
 		there, missing := exec.LookPath(name)
 		err = errors.Join(err, missing, os.Symlink(there, filepath.Join(h.dir, "path", name)))
 	}
-	return errors.Join(err, os.Symlink(h.room.bin, filepath.Join(h.dir, "built")))
+	return errors.Join(err, os.Symlink(h.testbed.bin, filepath.Join(h.dir, "built")))
 }
 
 func program() string { return filepath.Join(os.Getenv(dirVariable), "usr/bin/llmos") }
@@ -107,7 +107,7 @@ func useradd(args []string) error {
 // systemctl forwards its arguments to the test process, so that started services outlive the shell.
 func systemctl(args []string) error {
 	dial := func(ctx context.Context, _, _ string) (net.Conn, error) {
-		return (&net.Dialer{}).DialContext(ctx, "unix", os.Getenv(roomVariable))
+		return (&net.Dialer{}).DialContext(ctx, "unix", os.Getenv(socketVariable))
 	}
 	body, err := json.Marshal(args)
 	if err != nil {
