@@ -14,6 +14,7 @@ import (
 
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
+	"llmos/test/wait"
 	"llmos/transport"
 )
 
@@ -63,7 +64,7 @@ func (c *Cluster) Agent(name string, cpus int64, gpus int) *Agent {
 	joined, err := transport.Join(c.Context(), transport.JoinRequest{Addrs: c.Addrs(), Token: token,
 		Role: pb.MemberRole_MEMBER_ROLE_AGENT, MemberID: id, Hosts: []string{"127.0.0.1"}})
 	if err != nil {
-		c.t.Fatalf("join agent %s: %v", name, err)
+		c.t.Fatalf("agent %s cannot join: %v", name, err)
 	}
 	node := &pb.Node{Id: id, Name: name, Addr: "127.0.0.1:1", BootId: "boot-" + name, CpuMilli: cpus * 1000,
 		MemoryBytes: 64 << 30, PortMin: 20000, PortMax: 29999, NumaNodes: 1}
@@ -82,7 +83,7 @@ func (a *Agent) Credentials() *transport.Credentials { return a.creds }
 func (a *Agent) Connect(tasks ...*pb.TaskReport) *Session {
 	a.c.t.Helper()
 	var s *Session
-	Wait(a.c.t, "a session of "+a.Node.Name, func() bool {
+	wait.For(a.c.t, "a session of "+a.Node.Name, func() bool {
 		s = a.dial(a.c.Leader().Addr(), tasks)
 		return s.waitForFullSet()
 	})
@@ -134,8 +135,8 @@ func (s *Session) receive() {
 			go s.sendHeartbeats(time.Duration(w.HeartbeatMs) * time.Millisecond)
 		} else if d := m.GetDesired(); d != nil {
 			s.applyDesired(d)
-		} else if told := m.GetShut(); told != nil {
-			s.revoked = told.Nodes
+		} else if revoked := m.GetShut(); revoked != nil {
+			s.revoked = revoked.Nodes
 		} else if ack := m.GetAcknowledge(); ack != nil {
 			s.acked = max(s.acked, ack.Seq)
 		}
@@ -189,7 +190,7 @@ func (s *Session) sendMessage(m *pb.AgentMessage) error {
 // s.mu held.
 func (s *Session) await(what string, condition func() bool) {
 	s.t.Helper()
-	deadline := time.NewTimer(WaitTimeout)
+	deadline := time.NewTimer(wait.Timeout)
 	defer deadline.Stop()
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -201,7 +202,7 @@ func (s *Session) await(what string, condition func() bool) {
 			s.mu.Lock()
 		case <-deadline.C:
 			s.mu.Lock()
-			s.t.Fatalf("waited %s for %s; the session's end: %v", WaitTimeout, what, s.ended)
+			s.t.Fatalf("timed out after %s waiting for %s; session error: %v", wait.Timeout, what, s.ended)
 		}
 	}
 }
@@ -220,7 +221,7 @@ func (s *Session) AwaitAssignment(jobID string, desired pb.TaskDesired) *pb.Assi
 		return s.ended != nil
 	})
 	if found == nil {
-		s.t.Fatalf("the session ended before an order for job %s: %v", jobID, s.Err())
+		s.t.Fatalf("the session ended before an assignment for job %s: %v", jobID, s.Err())
 	}
 	return found
 }

@@ -11,11 +11,12 @@ import (
 	pb "llmos/proto/llmos/v1"
 	"llmos/server"
 	"llmos/test/cluster"
+	"llmos/test/wait"
 )
 
-// TestJobArchiveIsTransferredWithRaftSnapshot archives jobs while one server is down for so long that it
-// needs a snapshot. Another server joins later. Every server must find every job, and replaying the
-// log after a restart must not archive a job twice.
+// TestJobArchiveIsTransferredWithRaftSnapshot archives jobs while one server is down for so long
+// that it needs a snapshot. Another server joins later. Every server must find every job, and
+// replaying the log after a restart must not archive a job twice.
 func TestJobArchiveIsTransferredWithRaftSnapshot(t *testing.T) {
 	t.Parallel()
 	timing := server.FastTiming()
@@ -23,7 +24,7 @@ func TestJobArchiveIsTransferredWithRaftSnapshot(t *testing.T) {
 	c := cluster.Start(t, 3, cluster.WithTiming(timing))
 	end := func(name string) {
 		t.Helper()
-		id := submit(t, c, job(name, 1, 1, 0), "r-"+name)
+		id := submit(t, c, newJobSpec(name, 1, 1, 0), "r-"+name)
 		if _, err := c.Client().StopJob(c.Context(), &pb.StopJobRequest{JobId: id, Reason: "enough of " + name}); err != nil {
 			t.Fatal(err)
 		}
@@ -39,8 +40,8 @@ func TestJobArchiveIsTransferredWithRaftSnapshot(t *testing.T) {
 	for i := range 30 {
 		end(fmt.Sprintf("job%d", i))
 	}
-	cluster.Wait(t, "a snapshot that ends the follower's log", func() bool {
-		newest, _ := snapshots(t, c.Leader())
+	wait.For(t, "a snapshot beyond the follower's log", func() bool {
+		newest, _ := listSnapshots(t, c.Leader())
 		return newest > last+2*timing.TrailingLogs+timing.SnapshotThreshold
 	})
 	lagging.Start()
@@ -55,18 +56,18 @@ func TestJobArchiveIsTransferredWithRaftSnapshot(t *testing.T) {
 		for _, s := range c.Servers {
 			got, err := s.Archive().Header()
 			if err != nil || got.Jobs != want.Jobs || got.RawBytes != want.RawBytes || got.Index != want.Index {
-				t.Errorf("round %d: the archive of %s is %v (%v), and the leader's %v", again, s.ServerID(), got, err, want)
+				t.Errorf("round %d: the archive header of %s is %v (error: %v), want the leader's %v", again, s.ServerID(), got, err, want)
 			}
 			if s.LocalState().Job("job7-1") != nil {
-				t.Error("the state has kept what was to go")
+				t.Error("the state still contains the archived job job7-1, want it removed")
 			}
 		}
 		if e, err := joined.Archive().FindJob("first"); err != nil || e == nil || e.Job.Reason != "stopped by "+e.Job.User+": enough of first" || len(e.Events) == 0 {
-			t.Errorf("the server that joined has %v (%v)", e, err)
+			t.Errorf("FindJob(first) on the new server returned %v, %v; want the stopped job with its events", e, err)
 		}
 		view, err := c.Client().GetJob(c.Context(), &pb.GetJobRequest{JobId: "job7"})
 		if err != nil || view.Job.Id != "job7-1" || view.Job.State != pb.JobState_JOB_STATE_CANCELLED {
-			t.Errorf("job7 is %v (%v)", view, err)
+			t.Errorf("GetJob(job7) returned %v, %v; want the cancelled job job7-1", view, err)
 		}
 		for _, s := range c.Servers {
 			_ = s.Stop()
@@ -75,7 +76,7 @@ func TestJobArchiveIsTransferredWithRaftSnapshot(t *testing.T) {
 			s.Start()
 		}
 		if now := c.WaitSameState(); proto.Size(now.Cluster()) == 0 {
-			t.Error("the state is empty")
+			t.Error("the cluster record is empty after the restart, want the stored record")
 		}
 	}
 }

@@ -12,12 +12,13 @@ import (
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/audit"
 	"llmos/test/cluster"
+	"llmos/test/wait"
 	"llmos/transport"
 )
 
-// auditOf fetches the cluster-wide audit log through one server. It omits the join entries from the
-// cluster's setup.
-func auditOf(t *testing.T, c *cluster.Cluster, at *cluster.Server) (lines []audit.Line, servers map[string]*pb.AuditStanding) {
+// readAuditLog fetches the cluster-wide audit log through one server. It omits the join entries
+// from the cluster's setup.
+func readAuditLog(t *testing.T, c *cluster.Cluster, at *cluster.Server) (lines []audit.Line, servers map[string]*pb.AuditStanding) {
 	t.Helper()
 	stream, err := pb.NewAuditServiceClient(c.Conn(at)).ListAudit(c.Context(), &pb.ListAuditRequest{})
 	servers = map[string]*pb.AuditStanding{}
@@ -47,14 +48,14 @@ func auditOf(t *testing.T, c *cluster.Cluster, at *cluster.Server) (lines []audi
 // audit log. One server is restarted during the test, and one is down at the end.
 func TestAuditLogMergesEntriesFromAllServers(t *testing.T) {
 	t.Parallel()
-	c := cluster.Start(t, 3, cluster.WithTiming(steady()))
+	c := cluster.Start(t, 3, cluster.WithTiming(stableLeaderTiming()))
 	leader := c.Leader()
 	others := followers(c, leader)
 	submit := func(at *cluster.Server, name string) {
 		t.Helper()
-		spec := job(name, 1, 1, 0)
+		spec := newJobSpec(name, 1, 1, 0)
 		spec.Roles[0].Env = map[string]string{"HF_TOKEN": "hunter2"}
-		if _, err := c.API(at).SubmitJob(c.Context(), request("r-"+name, spec)); err != nil {
+		if _, err := c.API(at).SubmitJob(c.Context(), newSubmitRequest("r-"+name, spec)); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -66,7 +67,7 @@ func TestAuditLogMergesEntriesFromAllServers(t *testing.T) {
 	}
 	_, err = c.API(others[1]).SetQueues(c.Context(), &pb.SetQueuesRequest{Remove: []string{"nothing"}})
 	if err == nil {
-		t.Fatal("a queue that does not exist was removed")
+		t.Fatal("SetQueues() removed a nonexistent queue, want an error")
 	}
 	if _, err := pb.NewAccessServiceClient(c.Conn(leader)).RevokeAccess(c.Context(), &pb.RevokeAccessRequest{Person: "u-000000000009"}); err != nil {
 		t.Fatal(err)
@@ -77,7 +78,7 @@ func TestAuditLogMergesEntriesFromAllServers(t *testing.T) {
 	}
 	submit(leader, "three")
 	others[0].Start()
-	cluster.Wait(t, "the restarted server to catch up", func() bool { return others[0].LocalState().Index() >= leader.LocalState().Index() })
+	wait.For(t, "the restarted server to catch up", func() bool { return others[0].LocalState().Index() >= leader.LocalState().Index() })
 
 	type row struct{ method, job, server string }
 	want := []row{{"SubmitJob", "one-1", leader.ServerID()}, {"SubmitJob", "two-1", restarted}, {"StopJob", "one-1", others[1].ServerID()},
@@ -87,36 +88,36 @@ func TestAuditLogMergesEntriesFromAllServers(t *testing.T) {
 		var got []row
 		var lines []audit.Line
 		var servers map[string]*pb.AuditStanding
-		cluster.Wait(t, "the others to reach the restarted server", func() bool {
-			lines, servers = auditOf(t, c, at)
+		wait.For(t, "the others to reach the restarted server", func() bool {
+			lines, servers = readAuditLog(t, c, at)
 			return servers[restarted].GetUnreached() == ""
 		})
 		for _, l := range lines {
 			if l.Actor == "" || l.Role != "user" || l.Address != "127.0.0.1" || strings.Contains(string(l.Request), "hunter2") {
-				t.Errorf("a line is %+v", l)
+				t.Errorf("an audit entry is %+v, want an actor, the role user, the address 127.0.0.1 and no environment values", l)
 			}
 			if l.Outcome == "done" {
 				got = append(got, row{l.Method, l.Job, l.Server})
 			}
 		}
 		if !slices.Equal(got, want) {
-			t.Errorf("by way of %s the lines are %v, want %v", at.Config.Name, got, want)
+			t.Errorf("ListAudit() through %s returned %v, want %v", at.Config.Name, got, want)
 		}
 		for id, s := range servers {
 			if s.Unreached != "" || len(s.Differs) > 0 || s.Lost > 0 {
-				t.Errorf("server %s: %v", id, s)
+				t.Errorf("the audit status of server %s is %v, want a reachable server without different or lost entries", id, s)
 			}
 		}
 		if len(servers) != 3 {
-			t.Errorf("%d servers were asked, want 3", len(servers))
+			t.Errorf("ListAudit() returned the status of %d servers, want 3", len(servers))
 		}
 	}
 	gone := others[1].ServerID()
 	if err := others[1].Stop(); err != nil {
 		t.Fatal(err)
 	}
-	if lines, servers := auditOf(t, c, leader); servers[gone].GetUnreached() == "" || len(lines) < len(want) {
-		t.Errorf("%d lines, and of the server that is off: %v", len(lines), servers[gone])
+	if lines, servers := readAuditLog(t, c, leader); servers[gone].GetUnreached() == "" || len(lines) < len(want) {
+		t.Errorf("ListAudit() returned %d entries and the status %v for the stopped server, want at least %d entries and an unreachable server", len(lines), servers[gone], len(want))
 	}
 }
 
@@ -134,15 +135,15 @@ func TestRepeatedDenialsProduceOneAuditEntry(t *testing.T) {
 	defer conn.Close()
 	for range 5 {
 		if _, err := pb.NewClusterServiceClient(conn).ListJobs(c.Context(), &pb.ListJobsRequest{}); fault.Kind(err) != pb.ErrorKind_ERROR_KIND_DENIED {
-			t.Fatalf("an agent lists the jobs: %v", err)
+			t.Fatalf("ListJobs() with an agent's credentials returned %v, want a denial", err)
 		}
 	}
 	if err := server.Stop(); err != nil { // stopping flushes the counted denials
 		t.Fatal(err)
 	}
 	server.Start()
-	lines, _ := auditOf(t, c, server)
+	lines, _ := readAuditLog(t, c, server)
 	if len(lines) != 1 || lines[0].Actor != agent.Node.Id || lines[0].Count != 5 || lines[0].Outcome != "denied" {
-		t.Errorf("the lines are %+v", lines)
+		t.Errorf("ListAudit() returned %+v, want one entry for the agent's 5 denied calls", lines)
 	}
 }

@@ -10,7 +10,6 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
-	"time"
 
 	"google.golang.org/grpc"
 
@@ -19,15 +18,10 @@ import (
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server"
+	"llmos/test/raftlock"
 	"llmos/test/rig"
+	"llmos/test/wait"
 	"llmos/transport"
-)
-
-const (
-	// WaitTimeout limits every wait in this package. The limit is generous because test machines
-	// are shared.
-	WaitTimeout  = time.Minute
-	pollInterval = 10 * time.Millisecond
 )
 
 // Cluster is a running cluster. It is closed when the test ends.
@@ -60,9 +54,12 @@ type Option func(*Cluster)
 func WithTiming(t server.Timing) Option { return func(c *Cluster) { c.timing = t } }
 
 // Start starts a cluster of n servers and waits until all are voters. Set LLMOS_TEST_LOG=1 to print
-// the server logs.
+// the server logs. A cluster of several servers holds the lock of package raftlock.
 func Start(t testing.TB, n int, opts ...Option) *Cluster {
 	t.Helper()
+	if n > 1 {
+		raftlock.Acquire(t)
+	}
 	c := &Cluster{t: t, dir: t.TempDir(), timing: server.FastTiming(), Network: newNetwork(), log: slog.New(slog.DiscardHandler)}
 	if os.Getenv("LLMOS_TEST_LOG") != "" {
 		c.log = slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelDebug}))
@@ -110,7 +107,7 @@ func (c *Cluster) AddServer() *Server {
 		c.client = nil
 	}
 	s.Start()
-	Wait(c.t, "the server to know a leader", func() bool { return isClosed(s.Ready()) })
+	wait.For(c.t, "the server to know a leader", func() bool { return isClosed(s.Ready()) })
 	return s
 }
 
@@ -128,13 +125,13 @@ func freeAddr(t testing.TB) string {
 func (s *Server) Start() {
 	s.t.Helper()
 	if err := s.TryStart(); err != nil {
-		s.t.Fatalf("start %s: %v", s.Config.Name, err)
+		s.t.Fatalf("cannot start %s: %v", s.Config.Name, err)
 	}
 }
 
 // TryStart is like Start but returns the error.
 func (s *Server) TryStart() error {
-	ctx, cancel := context.WithTimeout(context.Background(), WaitTimeout)
+	ctx, cancel := context.WithTimeout(context.Background(), wait.Timeout)
 	defer cancel()
 	started, err := server.New(ctx, s.Config)
 	if err != nil {
@@ -188,9 +185,9 @@ func (c *Cluster) Client() *client.Client {
 	return c.client
 }
 
-// Context returns a context that expires after WaitTimeout.
+// Context returns a context that expires after wait.Timeout.
 func (c *Cluster) Context() context.Context {
-	ctx, cancel := context.WithTimeout(context.Background(), WaitTimeout)
+	ctx, cancel := context.WithTimeout(context.Background(), wait.Timeout)
 	c.t.Cleanup(cancel)
 	return ctx
 }
@@ -200,10 +197,10 @@ func (c *Cluster) Context() context.Context {
 func (c *Cluster) Token(role pb.MemberRole) string {
 	c.t.Helper()
 	token := ""
-	Wait(c.t, "a join token", func() bool {
+	wait.For(c.t, "a join token", func() bool {
 		resp, err := c.Client().CreateJoinToken(c.Context(), &pb.CreateJoinTokenRequest{Role: role})
 		if err != nil && fault.Kind(err) != pb.ErrorKind_ERROR_KIND_UNKNOWN {
-			c.t.Fatalf("make a join token: %v", err)
+			c.t.Fatalf("CreateJoinToken() failed: %v", err)
 		}
 		token = resp.GetToken()
 		return err == nil
@@ -216,7 +213,7 @@ func (c *Cluster) Token(role pb.MemberRole) string {
 func (c *Cluster) Leader() *Server {
 	c.t.Helper()
 	var leader *Server
-	Wait(c.t, "a leader", func() bool {
+	wait.For(c.t, "a leader", func() bool {
 		for _, s := range c.Servers {
 			if s.Server == nil || c.Network.IsCut(s.Config.Listen) {
 				continue
@@ -234,7 +231,7 @@ func (c *Cluster) Leader() *Server {
 // WaitVoters waits until the leader reports n voters.
 func (c *Cluster) WaitVoters(n int) {
 	c.t.Helper()
-	Wait(c.t, fmt.Sprintf("%d voters", n), func() bool {
+	wait.For(c.t, fmt.Sprintf("%d voters", n), func() bool {
 		voters := 0
 		for _, v := range c.Leader().ClusterStatus(context.Background(), true).Servers {
 			if v.Voter {
@@ -250,7 +247,7 @@ func (c *Cluster) WaitVoters(n int) {
 func (c *Cluster) WaitSameState() *state.State {
 	c.t.Helper()
 	var same *state.State
-	Wait(c.t, "equal states on all servers", func() bool {
+	wait.For(c.t, "equal states on all servers", func() bool {
 		same = nil
 		for _, s := range c.Servers {
 			if s.Server == nil {
@@ -265,7 +262,7 @@ func (c *Cluster) WaitSameState() *state.State {
 		return same != nil
 	})
 	if err := state.CheckInvariants(same); err != nil {
-		c.t.Errorf("the state at index %d: %v", same.Index(), err)
+		c.t.Errorf("the state at index %d violates an invariant: %v", same.Index(), err)
 	}
 	return same
 }
@@ -319,20 +316,10 @@ func (c *Cluster) newClient(addrs ...string) *client.Client {
 	return out
 }
 
-// Wait polls until condition returns true. It fails the test after WaitTimeout.
+// Wait calls wait.For.
 func Wait(t testing.TB, what string, condition func() bool) {
 	t.Helper()
-	deadline := time.NewTimer(WaitTimeout)
-	defer deadline.Stop()
-	look := time.NewTicker(pollInterval)
-	defer look.Stop()
-	for !condition() {
-		select {
-		case <-look.C:
-		case <-deadline.C:
-			t.Fatalf("waited %s for %s", WaitTimeout, what)
-		}
-	}
+	wait.For(t, what, condition)
 }
 
 func isClosed(ch <-chan struct{}) bool {

@@ -8,7 +8,7 @@ import (
 	"llmos/test/cluster"
 )
 
-func request(id string, spec *pb.JobSpec) *pb.SubmitJobRequest {
+func newSubmitRequest(id string, spec *pb.JobSpec) *pb.SubmitJobRequest {
 	return &pb.SubmitJobRequest{RequestId: id, Spec: spec}
 }
 
@@ -25,9 +25,9 @@ func TestConcurrentDuplicateSubmitsCreateOneJob(t *testing.T) {
 		api := c.ClientOf(c.Servers[i%len(c.Servers)])
 		calls.Go(func() {
 			<-begin
-			resp, err := api.SubmitJob(ctx, request("r-same", job("same", 1, 1, 0)))
+			resp, err := api.SubmitJob(ctx, newSubmitRequest("r-same", newJobSpec("same", 1, 1, 0)))
 			if err != nil {
-				t.Errorf("submit over connection %d: %v", i, err)
+				t.Errorf("SubmitJob() on connection %d failed: %v", i, err)
 			}
 			answers[i] = resp
 		})
@@ -37,20 +37,20 @@ func TestConcurrentDuplicateSubmitsCreateOneJob(t *testing.T) {
 	fresh := 0
 	for i, a := range answers {
 		if a.GetJobId() != answers[0].GetJobId() {
-			t.Errorf("connection %d was given job %q, connection 0 job %q", i, a.GetJobId(), answers[0].GetJobId())
+			t.Errorf("SubmitJob() on connection %d returned job %q, want %q as on connection 0", i, a.GetJobId(), answers[0].GetJobId())
 		}
 		if !a.GetRepeatedRequest() {
 			fresh++
 		}
 	}
 	if fresh != 1 {
-		t.Errorf("%d answers say that they made the job, want 1", fresh)
+		t.Errorf("%d responses report a newly created job, want 1", fresh)
 	}
 	jobs := 0
 	for range c.WaitSameState().Jobs() {
 		jobs++
 	}
 	if jobs != 1 {
-		t.Errorf("%d jobs, want 1", jobs)
+		t.Errorf("the state has %d jobs, want 1", jobs)
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"llmos/test/cluster"
+	"llmos/test/wait"
 )
 
 // TestNewLeaderIsElectedAfterStopOrCrash first stops a leader gracefully and then kills the next
@@ -17,17 +18,17 @@ func TestNewLeaderIsElectedAfterStopOrCrash(t *testing.T) {
 	term := uint64(0)
 	for i, end := range []func(*cluster.Server){func(s *cluster.Server) { _ = s.Stop() }, c.Kill} {
 		old := c.Leader()
-		before := submit(t, c, job(fmt.Sprintf("before%d", i), 1, 1, 0), "")
+		before := submit(t, c, newJobSpec(fmt.Sprintf("before%d", i), 1, 1, 0), "")
 		term = max(term, termOf(old))
 		end(old)
-		after := submit(t, c, job(fmt.Sprintf("after%d", i), 1, 1, 0), "")
+		after := submit(t, c, newJobSpec(fmt.Sprintf("after%d", i), 1, 1, 0), "")
 		next := c.Leader()
 		if now := termOf(next); next == old || now <= term {
-			t.Errorf("the next leader leads in term %d, the last one did in %d", now, term)
+			t.Errorf("the new leader has term %d, want another server with a term after %d", now, term)
 		}
-		s := read(t, c)
+		s := readState(t, c)
 		if s.Job(before) == nil || s.Job(after) == nil {
-			t.Errorf("after the loss: job %s is %v, job %s is %v", before, s.Job(before), after, s.Job(after))
+			t.Errorf("after the leader change, job %s is %v and job %s is %v; want both jobs", before, s.Job(before), after, s.Job(after))
 		}
 		old.Start()
 		c.WaitSameState()
@@ -41,31 +42,31 @@ func TestReconnectedFollowerDoesNotForceElection(t *testing.T) {
 		t.Skip("slow test; run make test-all")
 	}
 	t.Parallel()
-	timing := steady()
+	timing := stableLeaderTiming()
 	c := cluster.Start(t, 3, cluster.WithTiming(timing))
-	away := followers(c, c.Leader())[0]
-	term := termOf(away)
-	c.Network.Cut(away.Config.Listen)
-	cluster.Wait(t, "the follower to miss its leader", func() bool {
-		id, _, _ := away.Leader()
+	partitioned := followers(c, c.Leader())[0]
+	term := termOf(partitioned)
+	c.Network.Cut(partitioned.Config.Listen)
+	wait.For(t, "the follower to lose contact with the leader", func() bool {
+		id, _, _ := partitioned.Leader()
 		return id == ""
 	})
 	<-time.After(3 * timing.ElectionTimeout) // the follower needs real time to attempt elections
-	id := submit(t, c, job("meanwhile", 1, 1, 0), "")
-	if now := termOf(away); now > term {
-		t.Errorf("the server that was cut off raised its term from %d to %d", term, now)
+	id := submit(t, c, newJobSpec("meanwhile", 1, 1, 0), "")
+	if now := termOf(partitioned); now > term {
+		t.Errorf("the partitioned follower raised its term from %d to %d, want no change", term, now)
 	}
 	leader := c.Leader()
 	term = termOf(leader)
-	c.Network.Heal(away.Config.Listen)
-	cluster.Wait(t, "the follower to hear the leader", func() bool {
-		id, _, _ := away.Leader()
+	c.Network.Heal(partitioned.Config.Listen)
+	wait.For(t, "the follower to reconnect to the leader", func() bool {
+		id, _, _ := partitioned.Leader()
 		return id != ""
 	})
-	if now, next := termOf(away), c.Leader(); now != term || next != leader {
-		t.Errorf("%s leads in term %d after the return, before it %s led in term %d", next.Config.Name, now, leader.Config.Name, term)
+	if now, next := termOf(partitioned), c.Leader(); now != term || next != leader {
+		t.Errorf("after the partition healed, the leader is %s in term %d, want %s in term %d", next.Config.Name, now, leader.Config.Name, term)
 	}
-	cluster.Wait(t, "the follower to catch up", func() bool { return away.LocalState().Job(id) != nil })
+	wait.For(t, "the follower to catch up", func() bool { return partitioned.LocalState().Job(id) != nil })
 	c.WaitSameState()
 }
 

@@ -11,7 +11,7 @@ import (
 // TestFollowerServesEveryRequestType sends each type of request to a follower, without retries.
 func TestFollowerServesEveryRequestType(t *testing.T) {
 	t.Parallel()
-	c := cluster.Start(t, 3, cluster.WithTiming(steady()))
+	c := cluster.Start(t, 3, cluster.WithTiming(stableLeaderTiming()))
 	agent := c.Agent("node", 4, 0).Connect()
 	leader := c.Leader()
 	follower := followers(c, leader)[0]
@@ -19,17 +19,17 @@ func TestFollowerServesEveryRequestType(t *testing.T) {
 	must := func(what string, err error) {
 		t.Helper()
 		if err != nil {
-			t.Fatalf("%s by way of a follower: %v", what, err)
+			t.Fatalf("%s through a follower failed: %v", what, err)
 		}
 	}
-	made, err := api.SubmitJob(ctx, request("r-1", job("one", 1, 1, 0)))
+	made, err := api.SubmitJob(ctx, newSubmitRequest("r-1", newJobSpec("one", 1, 1, 0)))
 	must("submit", err)
 	// The follower forwards the read to the leader, so the client sees its own write even if the
 	// follower lags.
 	got, err := api.GetJob(ctx, &pb.GetJobRequest{JobId: "one"})
 	must("get", err)
 	if got.Job.Id != made.JobId || got.Job.User == "" {
-		t.Errorf("the job is %v", got.Job)
+		t.Errorf("GetJob() returned %v, want the submitted job with its user", got.Job)
 	}
 	watch, err := api.WatchJob(ctx, &pb.WatchJobRequest{JobId: made.JobId})
 	must("watch", err)
@@ -45,31 +45,31 @@ func TestFollowerServesEveryRequestType(t *testing.T) {
 	nodes, err := api.ListNodes(ctx, &pb.ListNodesRequest{})
 	must("list nodes", err)
 	if len(list.Jobs) != 1 || len(nodes.Nodes) != 1 {
-		t.Errorf("%d jobs and %d nodes, want 1 and 1", len(list.Jobs), len(nodes.Nodes))
+		t.Errorf("the follower listed %d jobs and %d nodes, want 1 and 1", len(list.Jobs), len(nodes.Nodes))
 	}
-	big, err := api.SubmitJob(ctx, request("r-2", job("big", 5, 1, 0)))
+	big, err := api.SubmitJob(ctx, newSubmitRequest("r-2", newJobSpec("big", 5, 1, 0)))
 	must("submit", err)
 	why, err := api.ExplainJob(ctx, &pb.ExplainJobRequest{JobId: big.JobId})
 	must("explain", err)
 	if why.Reason == "" {
-		t.Error("the follower knows no reason why the job waits")
+		t.Error("ExplainJob() through a follower returned no pending reason, want one")
 	}
 	_, err = api.StopJob(ctx, &pb.StopJobRequest{JobId: big.JobId})
 	must("stop", err)
 	status, err := api.GetStatus(ctx, &pb.GetStatusRequest{})
 	must("status", err)
 	if status.ServerId != leader.ServerID() || status.LeaderId != leader.ServerID() || status.InvariantFault != "" {
-		t.Errorf("the cluster's status is %v", status)
+		t.Errorf("GetStatus() through a follower returned %v, want the leader's status without an invariant violation", status)
 	}
 	local, err := api.GetStatus(ctx, &pb.GetStatusRequest{Local: true})
 	must("local status", err)
 	if local.ServerId != follower.ServerID() {
-		t.Errorf("the follower's own status is of %s", local.ServerId)
+		t.Errorf("GetStatus(Local) returned the status of server %s, want the follower's own status", local.ServerId)
 	}
 	_, err = api.CreateJoinToken(ctx, &pb.CreateJoinTokenRequest{Role: pb.MemberRole_MEMBER_ROLE_AGENT})
 	must("make a token", err)
 	_, err = api.GetJob(ctx, &pb.GetJobRequest{JobId: "nobody"})
 	if fault.Kind(err) != pb.ErrorKind_ERROR_KIND_NOT_FOUND {
-		t.Errorf("a fault of the leader arrives as %v", err)
+		t.Errorf("GetJob() of an unknown job through a follower returned %v, want ERROR_KIND_NOT_FOUND", err)
 	}
 }

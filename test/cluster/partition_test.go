@@ -9,6 +9,7 @@ import (
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/test/cluster"
+	"llmos/test/wait"
 )
 
 // TestPartitionedLeaderRejectsReadsAndWrites cuts the leader's Raft, gossip and RPC traffic to the
@@ -18,7 +19,7 @@ import (
 func TestPartitionedLeaderRejectsReadsAndWrites(t *testing.T) {
 	t.Parallel()
 	c := cluster.Start(t, 3)
-	before := submit(t, c, job("before", 1, 1, 0), "r-before")
+	before := submit(t, c, newJobSpec("before", 1, 1, 0), "r-before")
 	c.WaitSameState()
 	old := c.Leader()
 	c.Network.Cut(old.Config.Listen)
@@ -31,22 +32,22 @@ func TestPartitionedLeaderRejectsReadsAndWrites(t *testing.T) {
 		wrote <- err
 	}()
 	_, err := old.ConsistentState(ctx)
-	wantKind(t, "a read of the minority's leader", err, notLeader, unavailable)
+	checkErrorKind(t, "a read of the minority's leader", err, notLeader, unavailable)
 	err = <-wrote
-	wantKind(t, "a write to the minority's leader", err, notLeader, unavailable, pb.ErrorKind_ERROR_KIND_UNKNOWN)
+	checkErrorKind(t, "a write to the minority's leader", err, notLeader, unavailable, pb.ErrorKind_ERROR_KIND_UNKNOWN)
 	maybe := fault.Kind(err) == pb.ErrorKind_ERROR_KIND_UNKNOWN
 
 	// Send more requests to the old leader's API while the majority accepts writes.
 	var minority sync.WaitGroup
-	minority.Go(func() { wantMinority(t, ctx, c.API(old), before) })
+	minority.Go(func() { checkOnlyStaleReadsWork(t, ctx, c.API(old), before) })
 	var meanwhile []string
 	for i := range 5 {
-		meanwhile = append(meanwhile, submit(t, c, job(fmt.Sprintf("meanwhile%d", i), 1, 1, 0), ""))
+		meanwhile = append(meanwhile, submit(t, c, newJobSpec(fmt.Sprintf("meanwhile%d", i), 1, 1, 0), ""))
 	}
 	if old.LocalState().Job(meanwhile[0]) != nil {
-		t.Fatal("the cut does not cut: the minority knows the majority's jobs")
+		t.Fatal("the partitioned leader has a job that the majority accepted, want no replication across the partition")
 	}
-	cluster.Wait(t, "the leader to miss the server that is cut off", func() bool {
+	wait.For(t, "the leader to mark the partitioned server unreachable", func() bool {
 		for _, s := range c.Leader().ClusterStatus(ctx, true).Servers {
 			if s.Id == old.ServerID() {
 				return !s.Reachable
@@ -57,38 +58,39 @@ func TestPartitionedLeaderRejectsReadsAndWrites(t *testing.T) {
 	minority.Wait()
 
 	c.Network.Heal(old.Config.Listen)
-	cluster.Wait(t, "the healed server to catch up", func() bool { return old.LocalState().Job(meanwhile[4]) != nil })
+	wait.For(t, "the healed server to catch up", func() bool { return old.LocalState().Job(meanwhile[4]) != nil })
 	s := c.WaitSameState()
 	for _, id := range append(meanwhile, before) {
 		if s.Job(id) == nil {
-			t.Errorf("job %s was acknowledged and is lost", id)
+			t.Errorf("the state lacks the acknowledged job %s", id)
 		}
 	}
 	if done := s.RequestRecord("r-lonely"); done != nil && !maybe {
-		t.Errorf("the refused write was done: %v", done)
+		t.Errorf("the state has the record %v of a rejected proposal, want none", done)
 	}
 	if done := s.RequestRecord("r-cut"); done != nil {
-		t.Errorf("the write that the minority refused was done: %v", done)
+		t.Errorf("the state has the record %v of a submit that the partitioned leader rejected, want none", done)
 	}
 }
 
-// wantMinority checks that a server without a quorum rejects everything except stale reads.
-func wantMinority(t *testing.T, ctx context.Context, api pb.ClusterServiceClient, known string) {
+// checkOnlyStaleReadsWork checks that a server without a quorum rejects everything except stale
+// reads.
+func checkOnlyStaleReadsWork(t *testing.T, ctx context.Context, api pb.ClusterServiceClient, known string) {
 	var calls sync.WaitGroup
 	calls.Go(func() {
-		_, err := api.SubmitJob(ctx, request("r-cut", job("cut", 1, 1, 0)))
-		wantKind(t, "a submit to the minority", err, notLeader, unavailable)
+		_, err := api.SubmitJob(ctx, newSubmitRequest("r-cut", newJobSpec("cut", 1, 1, 0)))
+		checkErrorKind(t, "a submit to the minority", err, notLeader, unavailable)
 	})
 	calls.Go(func() {
 		_, err := api.GetJob(ctx, &pb.GetJobRequest{JobId: known})
-		wantKind(t, "a read of the minority", err, notLeader, unavailable)
+		checkErrorKind(t, "a read of the minority", err, notLeader, unavailable)
 	})
 	if v, err := api.GetJob(ctx, &pb.GetJobRequest{JobId: known, Stale: true}); err != nil || v.Job.Id != known {
-		t.Errorf("a stale read of the minority: %v, %v", v, err)
+		t.Errorf("a stale GetJob() on the partitioned leader returned %v, %v; want the job", v, err)
 	}
 	calls.Wait()
 }
 
 func submitCommand(request, name string) *pb.Command {
-	return &pb.Command{Op: &pb.Command_SubmitJob{SubmitJob: &pb.SubmitJob{RequestId: request, Spec: job(name, 1, 1, 0)}}}
+	return &pb.Command{Op: &pb.Command_SubmitJob{SubmitJob: &pb.SubmitJob{RequestId: request, Spec: newJobSpec(name, 1, 1, 0)}}}
 }

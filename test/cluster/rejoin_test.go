@@ -9,6 +9,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 	"llmos/server"
 	"llmos/test/cluster"
+	"llmos/test/wait"
 )
 
 // TestWipedServerRejoinsWithNewID erases a server's data directory. The server rejoins as a
@@ -30,7 +31,7 @@ func TestWipedServerRejoinsWithNewID(t *testing.T) {
 			timing := server.FastTiming()
 			timing.DeadAfter, timing.StableAfter = time.Second, 1500*time.Millisecond
 			c := cluster.Start(t, 3, cluster.WithTiming(timing))
-			id := submit(t, c, job("kept", 1, 1, 0), "r-kept")
+			id := submit(t, c, newJobSpec("kept", 1, 1, 0), "r-kept")
 			wiped := followers(c, c.Leader())[0]
 			oldID := wiped.ServerID()
 			_ = wiped.Stop()
@@ -41,17 +42,17 @@ func TestWipedServerRejoinsWithNewID(t *testing.T) {
 			newcomer := move(c, wiped)
 			newID := newcomer.ServerID()
 			if newID == oldID {
-				t.Fatalf("the wiped server came back as %s", oldID)
+				t.Fatalf("the wiped server rejoined with its old ID %s, want a new ID", oldID)
 			}
 			watchReplacement(t, c, oldID, newID)
 			if took := time.Since(begun); took < timing.StableAfter {
-				t.Errorf("the newcomer votes %s after its start; it had to prove itself for %s", took, timing.StableAfter)
+				t.Errorf("the new server became a voter %s after its start, want at least StableAfter (%s)", took, timing.StableAfter)
 			}
-			if again := submit(t, c, job("kept", 1, 1, 0), "r-kept"); again != id {
-				t.Errorf("the repeated request gave %s, want %s", again, id)
+			if again := submit(t, c, newJobSpec("kept", 1, 1, 0), "r-kept"); again != id {
+				t.Errorf("the repeated SubmitJob() returned %s, want %s", again, id)
 			}
 			if c.WaitSameState(); newcomer.LocalState().Job(id) == nil {
-				t.Error("the newcomer does not hold the job from before")
+				t.Error("the new server lacks the job that was submitted before it joined")
 			}
 		})
 	}
@@ -62,7 +63,7 @@ func TestWipedServerRejoinsWithNewID(t *testing.T) {
 func watchReplacement(t *testing.T, c *cluster.Cluster, oldID, newID string) {
 	t.Helper()
 	seenWithout := false
-	cluster.Wait(t, "the newcomer to vote in the lost server's place", func() bool {
+	wait.For(t, "the new server to replace the lost server as a voter", func() bool {
 		voters, living, newVotes, old := 0, 0, false, false
 		for _, s := range c.Leader().ClusterStatus(context.Background(), true).Servers {
 			if s.Id == newID {
@@ -78,11 +79,11 @@ func watchReplacement(t *testing.T, c *cluster.Cluster, oldID, newID string) {
 			}
 		}
 		if living < voters/2+1 {
-			t.Errorf("%d of %d voters live: no quorum", living, voters)
+			t.Errorf("%d of %d voters are alive, want a quorum", living, voters)
 		}
 		return newVotes && !old && voters == 3
 	})
 	if !seenWithout {
-		t.Error("the newcomer voted at once")
+		t.Error("the new server was a voter immediately, want a period as a non-voter")
 	}
 }

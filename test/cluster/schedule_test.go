@@ -14,35 +14,36 @@ import (
 	"llmos/test/cluster"
 )
 
-// hasty configures the scheduler so that a job can be preempted as soon as it starts.
-func hasty(t *testing.T, c *cluster.Cluster) *pb.SchedulerConfig {
+// allowImmediatePreemption configures the scheduler so that a job can be preempted as soon as it
+// starts.
+func allowImmediatePreemption(t *testing.T, c *cluster.Cluster) *pb.SchedulerConfig {
 	t.Helper()
 	config := &pb.SchedulerConfig{MinRunMs: 1, UsageHalfLifeMs: -1}
 	if _, err := c.API(c.Leader()).SetSchedulerConfig(c.Context(), &pb.SetSchedulerConfigRequest{Config: config}); err != nil {
-		t.Fatalf("set the policy: %v", err)
+		t.Fatalf("SetSchedulerConfig() failed: %v", err)
 	}
 	return config
 }
 
-// replace kills the leader, waits for a new leader, and restarts the killed server.
-func replace(c *cluster.Cluster) {
+// failOverLeader kills the leader, waits for a new leader, and restarts the killed server.
+func failOverLeader(c *cluster.Cluster) {
 	killed := c.Leader()
 	c.Kill(killed)
 	c.Leader()
 	killed.Start()
 }
 
-// snapshotting returns steady timing with a snapshot every few entries, so that a restarted server
-// restores from a snapshot.
-func snapshotting() server.Timing {
-	t := steady()
+// frequentSnapshotTiming returns stableLeaderTiming with a snapshot every few entries, so that a
+// restarted server restores from a snapshot.
+func frequentSnapshotTiming() server.Timing {
+	t := stableLeaderTiming()
 	t.SnapshotThreshold, t.SnapshotInterval, t.TrailingLogs = 20, 50*time.Millisecond, 5
 	t.UnreachableAfter = time.Hour // a reconnecting agent must not be marked unreachable
 	return t
 }
 
-// ran returns the messages of a job's events of the given kind.
-func ran(s *state.State, job, kind string) (out []string) {
+// eventMessages returns the messages of a job's events of the given kind.
+func eventMessages(s *state.State, job, kind string) (out []string) {
 	for _, e := range s.JobEvents(job) {
 		if e.Kind == kind {
 			out = append(out, e.Message)
@@ -56,92 +57,92 @@ func ran(s *state.State, job, kind string) (out []string) {
 // capacity, and the preempted job restarts after it.
 func TestPreemptionSurvivesLeaderFailover(t *testing.T) {
 	t.Parallel()
-	c := cluster.Start(t, 3, cluster.WithTiming(snapshotting()))
-	hasty(t, c)
+	c := cluster.Start(t, 3, cluster.WithTiming(frequentSnapshotTiming()))
+	allowImmediatePreemption(t, c)
 	agent := c.Agent("node", 16, 4)
 	session := agent.Connect()
 	var low []string
 	for _, name := range []string{"low1", "low2"} {
-		spec := job(name, 1, 1, 2)
+		spec := newJobSpec(name, 1, 1, 2)
 		spec.Priority = 25
 		id := submit(t, c, spec, "")
 		session.Report(cluster.NewReport(session.AwaitAssignment(id, toRun).Task, running))
 		low = append(low, id)
 	}
-	urgent := job("urgent", 1, 1, 2)
+	urgent := newJobSpec("urgent", 1, 1, 2)
 	urgent.Priority = 75
 	high := submit(t, c, urgent, "")
-	s := awaitState(t, c, "a victim", func(s *state.State) bool {
-		return slices.ContainsFunc(low, func(id string) bool { return len(ran(s, id, "job.preempted")) > 0 })
+	s := waitForState(t, c, "a victim", func(s *state.State) bool {
+		return slices.ContainsFunc(low, func(id string) bool { return len(eventMessages(s, id, "job.preempted")) > 0 })
 	})
 	victim, spared := low[0], low[1]
-	if len(ran(s, spared, "job.preempted")) > 0 {
+	if len(eventMessages(s, spared, "job.preempted")) > 0 {
 		victim, spared = spared, victim
 	}
 	if claim := s.Job(high).Claim; claim.GetKind() != pb.ClaimKind_CLAIM_KIND_PREEMPT {
-		t.Errorf("the room for the urgent job is not kept: %v", claim)
+		t.Errorf("the urgent job has the claim %v, want CLAIM_KIND_PREEMPT", claim)
 	}
-	room := s.Job(high).Claim
+	firstClaim := s.Job(high).Claim
 
-	replace(c)
-	session = agent.Connect(append(reports(s, victim, 1, running), reports(s, spared, 1, running)...)...)
-	order := session.AwaitAssignment(victim, toStop)
-	if claim := read(t, c).Job(high).Claim; !proto.Equal(claim, room) {
-		t.Errorf("the next leader keeps %v, the first kept %v", claim, room)
+	failOverLeader(c)
+	session = agent.Connect(append(taskReports(s, victim, 1, running), taskReports(s, spared, 1, running)...)...)
+	assignment := session.AwaitAssignment(victim, toStop)
+	if claim := readState(t, c).Job(high).Claim; !proto.Equal(claim, firstClaim) {
+		t.Errorf("the urgent job has the claim %v under the new leader, want %v as before", claim, firstClaim)
 	}
-	session.Report(cluster.NewReport(order.Task, stopped))
-	order = session.AwaitAssignment(high, toRun)
-	if got := order.Allocation.Devices; !proto.Equal(got[0], room.Slots[0].Devices[0]) || !proto.Equal(got[1], room.Slots[0].Devices[1]) {
-		t.Errorf("the urgent job holds %v, %v was kept for it", got, room.Slots[0].Devices)
+	session.Report(cluster.NewReport(assignment.Task, stopped))
+	assignment = session.AwaitAssignment(high, toRun)
+	if got := assignment.Allocation.Devices; !proto.Equal(got[0], firstClaim.Slots[0].Devices[0]) || !proto.Equal(got[1], firstClaim.Slots[0].Devices[1]) {
+		t.Errorf("the urgent job has the devices %v, want the claimed devices %v", got, firstClaim.Slots[0].Devices)
 	}
-	session.Report(cluster.NewReport(order.Task, running))
-	session.Report(cluster.NewReport(order.Task, succeeded))
-	order = session.AwaitAssignment(victim, toRun)
-	session.Report(cluster.NewReport(order.Task, running))
+	session.Report(cluster.NewReport(assignment.Task, running))
+	session.Report(cluster.NewReport(assignment.Task, succeeded))
+	assignment = session.AwaitAssignment(victim, toRun)
+	session.Report(cluster.NewReport(assignment.Task, running))
 	s = c.WaitSameState()
-	if n, m := len(ran(s, victim, "job.preempted")), len(ran(s, spared, "job.preempted")); n != 1 || m != 0 {
-		t.Errorf("the victim was stopped %d times and the other job %d times", n, m)
+	if n, m := len(eventMessages(s, victim, "job.preempted")), len(eventMessages(s, spared, "job.preempted")); n != 1 || m != 0 {
+		t.Errorf("the victim was preempted %d times and the other job %d times, want 1 and 0", n, m)
 	}
 	if j := s.Job(victim); j.Preemptions != 1 || j.Epoch != 2 {
-		t.Errorf("the victim is %v", j)
+		t.Errorf("the victim is %v, want 1 preemption and attempt 2", j)
 	}
 	if j := s.Job(spared); j.Preemptions != 0 || j.Epoch != 1 {
-		t.Errorf("the other job is %v", j)
+		t.Errorf("the other job is %v, want no preemption and attempt 1", j)
 	}
-	session.Report(cluster.NewReport(order.Task, succeeded))
-	session.Report(reports(read(t, c), spared, 1, succeeded)...)
-	for range read(t, c).ClaimedJobs() {
-		t.Error("room is still kept though every job has ended")
+	session.Report(cluster.NewReport(assignment.Task, succeeded))
+	session.Report(taskReports(readState(t, c), spared, 1, succeeded)...)
+	for range readState(t, c).ClaimedJobs() {
+		t.Error("ClaimedJobs() returned a job after all jobs ended, want none")
 	}
-	wantEmptyLedger(t, c.WaitSameState())
+	checkLedgerEmpty(t, c.WaitSameState())
 }
 
-// schedule is the scheduling configuration and the recorded usage in a state.
-type schedule struct {
+// schedulingState is the scheduling configuration and the recorded usage in a state.
+type schedulingState struct {
 	config       *pb.SchedulerConfig
 	queues       []*pb.Queue
 	reservations []*pb.Reservation
 	usage        []*pb.UsageDay
 }
 
-func scheduleOf(s *state.State) schedule {
-	return schedule{s.SchedulerConfig(), slices.Collect(s.Queues()), slices.Collect(s.Reservations()), slices.Collect(s.UsageDays(0))}
+func schedulingStateOf(s *state.State) schedulingState {
+	return schedulingState{s.SchedulerConfig(), slices.Collect(s.Queues()), slices.Collect(s.Reservations()), slices.Collect(s.UsageDays(0))}
 }
 
-func wantSchedule(t *testing.T, got, want schedule) {
+func checkSchedulingState(t *testing.T, got, want schedulingState) {
 	t.Helper()
 	if !proto.Equal(got.config, want.config) {
-		t.Errorf("the policy is %v, was %v", got.config, want.config)
+		t.Errorf("the scheduler configuration is %v after the restart, want %v", got.config, want.config)
 	}
-	equal(t, "queues", got.queues, want.queues)
-	equal(t, "reservations", got.reservations, want.reservations)
-	equal(t, "usage", got.usage, want.usage)
+	checkMessagesEqual(t, "queues", got.queues, want.queues)
+	checkMessagesEqual(t, "reservations", got.reservations, want.reservations)
+	checkMessagesEqual(t, "usage", got.usage, want.usage)
 }
 
-func equal[M proto.Message](t *testing.T, what string, got, want []M) {
+func checkMessagesEqual[M proto.Message](t *testing.T, what string, got, want []M) {
 	t.Helper()
 	if !slices.EqualFunc(got, want, func(a, b M) bool { return proto.Equal(a, b) }) {
-		t.Errorf("%s are %v, were %v", what, got, want)
+		t.Errorf("the %s records are %v after the restart, want %v", what, got, want)
 	}
 }
 
@@ -150,8 +151,8 @@ func equal[M proto.Message](t *testing.T, what string, got, want []M) {
 // job and the chain must continue and run each job exactly once.
 func TestSchedulingStateSurvivesRestart(t *testing.T) {
 	t.Parallel()
-	c := cluster.Start(t, 3, cluster.WithTiming(snapshotting()))
-	hasty(t, c)
+	c := cluster.Start(t, 3, cluster.WithTiming(frequentSnapshotTiming()))
+	allowImmediatePreemption(t, c)
 	api, ctx := c.API(c.Leader()), c.Context()
 	queue := &pb.Queue{Name: "team", Weight: 3, Limits: []*pb.QuotaLimit{{Resource: "gpu", Nominal: 2000, Borrow: 1000, Lend: -1}}}
 	if _, err := api.SetQueues(ctx, &pb.SetQueuesRequest{Queues: []*pb.Queue{queue}}); err != nil {
@@ -164,12 +165,12 @@ func TestSchedulingStateSurvivesRestart(t *testing.T) {
 		Kind: pb.ReservationKind_RESERVATION_KIND_USE, StartMs: start, EndMs: start + 3_600_000, Gpus: 1}}); err != nil {
 		t.Fatal(err)
 	}
-	sweep := job("sweep", 1, 1, 1)
+	sweep := newJobSpec("sweep", 1, 1, 1)
 	sweep.Queue, sweep.Array = "team", &pb.ArraySpec{Count: 3, Parallel: 1}
 	array := submit(t, c, sweep, "")
-	first := submit(t, c, job("first", 1, 1, 1), "")
+	first := submit(t, c, newJobSpec("first", 1, 1, 1), "")
 	chained := func(name, on string) string {
-		spec := job(name, 1, 1, 1)
+		spec := newJobSpec(name, 1, 1, 1)
 		spec.After = []*pb.Dependency{{Job: on}}
 		return submit(t, c, spec, "")
 	}
@@ -193,30 +194,30 @@ func TestSchedulingStateSurvivesRestart(t *testing.T) {
 	for _, s := range c.Servers {
 		s.Start()
 	}
-	after := read(t, c)
-	wantSchedule(t, scheduleOf(after), scheduleOf(before))
+	after := readState(t, c)
+	checkSchedulingState(t, schedulingStateOf(after), schedulingStateOf(before))
 	if a := after.Job(array); a.CopiesUnfinished != 2 || after.Job(array+"_2").State != pb.JobState_JOB_STATE_PENDING {
-		t.Errorf("the array after the restart: %v", a)
+		t.Errorf("the array job is %v after the restart, want 2 unfinished indices with the last one pending", a)
 	}
 	if j := after.Job(third); !slices.Equal(j.BlockedBy, []string{second}) || j.Epoch != 0 {
-		t.Errorf("the end of the chain after the restart: %v", j)
+		t.Errorf("the last job of the chain is %v after the restart, want it unstarted and blocked by the second job", j)
 	}
 
-	going := append(reports(after, array+"_1", 1, running), reports(after, second, 1, running)...)
-	session = agent.Connect(going...)
-	for _, r := range going {
+	runningReports := append(taskReports(after, array+"_1", 1, running), taskReports(after, second, 1, running)...)
+	session = agent.Connect(runningReports...)
+	for _, r := range runningReports {
 		r.State = succeeded
 		session.Report(r)
 	}
 	finish(array + "_2")
 	finish(third)
-	s := awaitState(t, c, "the array's end", func(s *state.State) bool { return s.Job(array).FinishedMs != 0 })
+	s := waitForState(t, c, "the array's end", func(s *state.State) bool { return s.Job(array).FinishedMs != 0 })
 	for _, id := range []string{array, array + "_0", array + "_1", array + "_2", first, second, third} {
 		if j := s.Job(id); j.State != pb.JobState_JOB_STATE_SUCCEEDED || j.Epoch > 1 {
-			t.Errorf("job %s is %v in epoch %d", id, j.State, j.Epoch)
+			t.Errorf("job %s is %v in attempt %d, want success without a second attempt", id, j.State, j.Epoch)
 		}
 	}
-	wantEmptyLedger(t, c.WaitSameState())
+	checkLedgerEmpty(t, c.WaitSameState())
 }
 
 // TestUsageAccountingIsExactAcrossFailovers kills three leaders while jobs run and finish, and then
@@ -227,26 +228,26 @@ func TestUsageAccountingIsExactAcrossFailovers(t *testing.T) {
 		t.Skip("slow test; run make test-all")
 	}
 	t.Parallel()
-	c := cluster.Start(t, 3, cluster.WithTiming(snapshotting()))
+	c := cluster.Start(t, 3, cluster.WithTiming(frequentSnapshotTiming()))
 	agent := c.Agent("node", 16, 4)
 	session := agent.Connect()
-	long := submit(t, c, job("long", 1, 2, 2), "")
+	long := submit(t, c, newJobSpec("long", 1, 2, 2), "")
 	session.Report(cluster.NewReport(session.AwaitAssignment(long, toRun).Task, running))
 	ids := []string{long}
 	for _, name := range []string{"one", "two", "three"} {
-		id := submit(t, c, job(name, 1, 1, 1), "")
+		id := submit(t, c, newJobSpec(name, 1, 1, 1), "")
 		ids = append(ids, id)
 		session.Report(cluster.NewReport(session.AwaitAssignment(id, toRun).Task, running))
-		s := read(t, c)
-		replace(c)
-		session = agent.Connect(append(reports(s, long, 1, running), reports(s, id, 1, running)...)...)
-		session.Report(reports(s, id, 1, succeeded)...)
-		session.Report(reports(s, id, 1, succeeded)...) // a duplicate report must not be charged twice
+		s := readState(t, c)
+		failOverLeader(c)
+		session = agent.Connect(append(taskReports(s, long, 1, running), taskReports(s, id, 1, running)...)...)
+		session.Report(taskReports(s, id, 1, succeeded)...)
+		session.Report(taskReports(s, id, 1, succeeded)...) // a duplicate report must not be charged twice
 	}
-	session.Report(reports(read(t, c), long, 1, succeeded)...)
+	session.Report(taskReports(readState(t, c), long, 1, succeeded)...)
 	s := c.WaitSameState()
-	wantUsage(t, s, ids)
-	wantEmptyLedger(t, s)
+	checkUsage(t, s, ids)
+	checkLedgerEmpty(t, s)
 	session.Drop()
 	for _, s := range c.Servers {
 		_ = s.Stop()
@@ -256,22 +257,22 @@ func TestUsageAccountingIsExactAcrossFailovers(t *testing.T) {
 	}
 	c.Leader()
 	after := c.WaitSameState()
-	wantSchedule(t, scheduleOf(after), scheduleOf(s))
+	checkSchedulingState(t, schedulingStateOf(after), schedulingStateOf(s))
 }
 
-// wantUsage compares the daily usage records with the attempts of the given single-task jobs.
-func wantUsage(t *testing.T, s *state.State, ids []string) {
+// checkUsage compares the daily usage records with the attempts of the given single-task jobs.
+func checkUsage(t *testing.T, s *state.State, ids []string) {
 	t.Helper()
 	var gpu, cpu, jobs int64
 	for _, id := range ids {
 		j, a := s.Job(id), s.Attempt(id, 1)
 		if j.State != pb.JobState_JOB_STATE_SUCCEEDED || a.EndedMs <= a.PlacedMs {
-			t.Errorf("job %s is %v, its attempt %v", id, j.State, a)
+			t.Errorf("job %s is %v with the attempt %v, want success and a positive duration", id, j.State, a)
 		}
 		r := j.Spec.Roles[0].Resources
 		held := a.EndedMs - a.PlacedMs
 		if want := held * 1000 * int64(r.Gpus); j.GpuMilliMs != want {
-			t.Errorf("job %s is charged %d, it held %d", id, j.GpuMilliMs, want)
+			t.Errorf("job %s was charged %d milli-GPU-milliseconds, want %d", id, j.GpuMilliMs, want)
 		}
 		gpu, cpu, jobs = gpu+held*1000*int64(r.Gpus), cpu+held*r.CpuMilli, jobs+1
 	}
@@ -279,7 +280,7 @@ func wantUsage(t *testing.T, s *state.State, ids []string) {
 		gpu, cpu, jobs = gpu-u.GpuMilliMs, cpu-u.CpuMilliMs, jobs-u.Jobs
 	}
 	if gpu != 0 || cpu != 0 || jobs != 0 {
-		t.Errorf("the days' accounts lack %d thousandths of a device x ms, %d millicores x ms and %d jobs", gpu, cpu, jobs)
+		t.Errorf("the daily usage differs from the attempts by %d milli-GPU-milliseconds, %d millicore-milliseconds and %d jobs, want 0", gpu, cpu, jobs)
 	}
 }
 
@@ -290,35 +291,35 @@ func TestCronFiresOncePerDueTimeAcrossFailovers(t *testing.T) {
 		t.Skip("slow test; run make test-all")
 	}
 	t.Parallel()
-	c := cluster.Start(t, 3, cluster.WithTiming(steady()))
-	spec := job("tick", 1, 1, 0)
+	c := cluster.Start(t, 3, cluster.WithTiming(stableLeaderTiming()))
+	spec := newJobSpec("tick", 1, 1, 0)
 	spec.Cron = &pb.CronSpec{Schedule: "@every 1s", Overlap: pb.CronOverlap_CRON_OVERLAP_ALLOW}
 	id := submit(t, c, spec, "")
 	fired := func(n int) *state.State {
-		return awaitState(t, c, "the cron job's copies", func(s *state.State) bool { return len(ran(s, id, "cron.fired")) >= n })
+		return waitForState(t, c, "the cron job's runs", func(s *state.State) bool { return len(eventMessages(s, id, "cron.fired")) >= n })
 	}
 	fired(2)
-	replace(c)
+	failOverLeader(c)
 	fired(4)
-	replace(c)
+	failOverLeader(c)
 	s := fired(6)
 	dues := map[string]bool{}
-	for _, text := range ran(s, id, "cron.fired") {
+	for _, text := range eventMessages(s, id, "cron.fired") {
 		_, due, found := strings.Cut(text, ", scheduled for ")
 		if !found || dues[due] {
-			t.Errorf("two copies for one due time, or none said: %s", text)
+			t.Errorf("the cron event is %q, want a due time that no other run has", text)
 		}
 		dues[due] = true
 	}
 	if copies := int(s.Job(id).Copies); copies != len(dues) {
-		t.Errorf("%d copies for %d due times", copies, len(dues))
+		t.Errorf("the cron job counts %d runs, want one for each of the %d due times", copies, len(dues))
 	}
 	made := 0
 	for range s.Children(id) {
 		made++
 	}
 	if made != len(dues) {
-		t.Errorf("%d copies are there for %d due times", made, len(dues))
+		t.Errorf("the cron job has %d child jobs, want one for each of the %d due times", made, len(dues))
 	}
 	if _, err := c.Client().StopJob(c.Context(), &pb.StopJobRequest{JobId: id}); err != nil {
 		t.Fatal(err)

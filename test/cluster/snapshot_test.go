@@ -12,12 +12,13 @@ import (
 
 	"llmos/server"
 	"llmos/test/cluster"
+	"llmos/test/wait"
 )
 
-// snapshots returns the highest snapshot index in a server's data directory, and the snapshot names
-// in the form <term>-<index>. That part of a name stays the same when the snapshot is sent to
+// listSnapshots returns the highest snapshot index in a server's data directory, and the snapshot
+// names in the form <term>-<index>. That part of a name stays the same when the snapshot is sent to
 // another server.
-func snapshots(t *testing.T, s *cluster.Server) (newest uint64, names map[string]bool) {
+func listSnapshots(t *testing.T, s *cluster.Server) (newest uint64, names map[string]bool) {
 	t.Helper()
 	names = map[string]bool{}
 	entries, err := os.ReadDir(filepath.Join(s.Config.DataDir, "raft", "snapshots"))
@@ -31,7 +32,7 @@ func snapshots(t *testing.T, s *cluster.Server) (newest uint64, names map[string
 		}
 		index, err := strconv.ParseUint(parts[1], 10, 64)
 		if err != nil {
-			t.Fatalf("snapshot %s: %v", e.Name(), err)
+			t.Fatalf("cannot parse the index of snapshot %s: %v", e.Name(), err)
 		}
 		newest = max(newest, index)
 		names[parts[0]+"-"+parts[1]] = true
@@ -50,30 +51,30 @@ func TestLaggingFollowerCatchesUpFromSnapshot(t *testing.T) {
 	timing := server.FastTiming()
 	timing.SnapshotThreshold, timing.SnapshotInterval, timing.TrailingLogs = 20, 50*time.Millisecond, 5
 	c := cluster.Start(t, 3, cluster.WithTiming(timing))
-	first := submit(t, c, job("first", 1, 1, 0), "r-first")
+	first := submit(t, c, newJobSpec("first", 1, 1, 0), "r-first")
 	lagging := followers(c, c.Leader())[0]
 	last := c.WaitSameState().Index()
 	_ = lagging.Stop()
 	for i := range 60 {
-		submit(t, c, job(fmt.Sprintf("job%d", i), 1, 1, 0), fmt.Sprintf("r-%d", i))
+		submit(t, c, newJobSpec(fmt.Sprintf("job%d", i), 1, 1, 0), fmt.Sprintf("r-%d", i))
 	}
 	leader := c.Leader()
 	var offered map[string]bool
-	cluster.Wait(t, "a snapshot that ends the follower's log", func() bool {
-		newest, names := snapshots(t, leader)
+	wait.For(t, "a snapshot beyond the follower's log", func() bool {
+		newest, names := listSnapshots(t, leader)
 		offered = names
 		return newest > last+2*timing.TrailingLogs+timing.SnapshotThreshold
 	})
 	lagging.Start()
 	c.WaitSameState()
-	_, taken := snapshots(t, lagging)
-	_, newer := snapshots(t, leader) // the leader may have taken a newer snapshot before sending one
+	_, taken := listSnapshots(t, lagging)
+	_, newer := listSnapshots(t, leader) // the leader may have taken a newer snapshot before sending one
 	maps.Copy(offered, newer)
 	if !overlap(offered, taken) {
-		t.Errorf("the follower has snapshots %v and the leader offered %v: none was installed", taken, offered)
+		t.Errorf("the follower has the snapshots %v, want one of the leader's snapshots %v", taken, offered)
 	}
 	if r := lagging.LocalState().RequestRecord("r-30"); r == nil || lagging.LocalState().RequestRecord("r-first").GetJobId() != first {
-		t.Errorf("the restored server does not know the keys: %v, %v", r, lagging.LocalState().RequestRecord("r-first"))
+		t.Errorf("the restored server has the request records %v and %v, want records for r-30 and r-first", r, lagging.LocalState().RequestRecord("r-first"))
 	}
 
 	for _, s := range c.Servers {
@@ -84,14 +85,14 @@ func TestLaggingFollowerCatchesUpFromSnapshot(t *testing.T) {
 	}
 	c.Leader()
 	hash := c.WaitSameState().Hash()
-	resp, err := c.Client().SubmitJob(c.Context(), request("r-first", job("first", 1, 1, 0)))
+	resp, err := c.Client().SubmitJob(c.Context(), newSubmitRequest("r-first", newJobSpec("first", 1, 1, 0)))
 	if err != nil || resp.JobId != first || !resp.RepeatedRequest {
-		t.Errorf("the repeated request gave %v, %v, want %s", resp, err, first)
+		t.Errorf("the repeated SubmitJob() returned %v, %v, want %s", resp, err, first)
 	}
-	_, err = c.Client().SubmitJob(c.Context(), request("r-first", job("other", 1, 1, 0)))
-	wantKind(t, "the key with another job", err, conflict)
+	_, err = c.Client().SubmitJob(c.Context(), newSubmitRequest("r-first", newJobSpec("other", 1, 1, 0)))
+	checkErrorKind(t, "the key with another job", err, conflict)
 	if again := c.WaitSameState(); again.Hash() != hash {
-		t.Error("repeated requests changed the state")
+		t.Error("the state hash changed after repeated requests, want no change")
 	}
 }
 

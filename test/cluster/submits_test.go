@@ -9,15 +9,16 @@ import (
 	"llmos/fsm/state"
 	"llmos/proto/client"
 	"llmos/test/cluster"
+	"llmos/test/wait"
 )
 
 // These constants size the submit load. The submits arrive in equal waves, and the leader is killed
 // in the middle of every wave except the last.
 const (
-	stormSubmits = 500
-	stormClients = 8
-	stormKills   = 4
-	wave         = stormSubmits / (stormKills + 1)
+	totalSubmits   = 500
+	submitClients  = 8
+	leaderKills    = 4
+	submitsPerWave = totalSubmits / (leaderKills + 1)
 )
 
 // TestAcknowledgedSubmitsSurviveLeaderKills repeatedly kills the leader while eight clients submit
@@ -29,51 +30,51 @@ func TestAcknowledgedSubmitsSurviveLeaderKills(t *testing.T) {
 	}
 	t.Parallel()
 	c := cluster.Start(t, 3)
-	storm := &storm{t: t, jobs: map[string]string{}, ended: make(chan struct{}, stormSubmits)}
-	permits := make(chan struct{}, stormSubmits)
+	load := &submitLoad{t: t, jobs: map[string]string{}, ended: make(chan struct{}, totalSubmits)}
+	permits := make(chan struct{}, totalSubmits)
 	var clients sync.WaitGroup
-	for i := range stormClients {
+	for i := range submitClients {
 		api := c.NewClient()
 		clients.Go(func() {
-			for n := i; n < stormSubmits; n += stormClients {
+			for n := i; n < totalSubmits; n += submitClients {
 				<-permits
-				storm.submit(api, n)
+				load.submit(api, n)
 			}
 		})
 	}
 	terms := map[uint64]bool{}
-	for range stormKills {
-		for range wave {
+	for range leaderKills {
+		for range submitsPerWave {
 			permits <- struct{}{}
 		}
-		for range wave / 2 {
-			<-storm.ended
+		for range submitsPerWave / 2 {
+			<-load.ended
 		}
 		leader := c.Leader()
 		terms[termOf(leader)] = true
 		c.Kill(leader)
 		c.Leader() // wait for the two remaining servers to elect a leader
 		leader.Start()
-		for range wave - wave/2 {
-			<-storm.ended
+		for range submitsPerWave - submitsPerWave/2 {
+			<-load.ended
 		}
 	}
-	for range stormSubmits - stormKills*wave {
+	for range totalSubmits - leaderKills*submitsPerWave {
 		permits <- struct{}{}
 	}
 	clients.Wait()
-	if len(terms) != stormKills {
-		t.Errorf("%d leaders were killed in %d terms", stormKills, len(terms))
+	if len(terms) != leaderKills {
+		t.Errorf("the %d killed leaders had %d different terms, want one term each", leaderKills, len(terms))
 	}
 	s := c.WaitSameState()
-	storm.judge(s)
-	storm.repeat(c.NewClient(), c)
+	load.checkJobs(s)
+	load.repeatRequests(c.NewClient(), c)
 	if again := c.WaitSameState(); again.Hash() != s.Hash() {
-		t.Error("repeated requests changed the state")
+		t.Error("the state hash changed after repeated requests, want no change")
 	}
 }
 
-type storm struct {
+type submitLoad struct {
 	t     *testing.T
 	ended chan struct{} // receives one value per completed submit
 
@@ -82,13 +83,13 @@ type storm struct {
 }
 
 // submit sends request number n until it is acknowledged.
-func (s *storm) submit(api *client.Client, n int) {
-	ctx, cancel := context.WithTimeout(context.Background(), cluster.WaitTimeout)
+func (s *submitLoad) submit(api *client.Client, n int) {
+	ctx, cancel := context.WithTimeout(context.Background(), wait.Timeout)
 	defer cancel()
 	key := fmt.Sprintf("r-%d", n)
-	resp, err := api.SubmitJob(ctx, request(key, job(fmt.Sprintf("job%d", n), 1, 1, 0)))
+	resp, err := api.SubmitJob(ctx, newSubmitRequest(key, newJobSpec(fmt.Sprintf("job%d", n), 1, 1, 0)))
 	if err != nil {
-		s.t.Errorf("submit %s: %v", key, err)
+		s.t.Errorf("SubmitJob(%s) failed: %v", key, err)
 	}
 	s.mu.Lock()
 	s.jobs[key] = resp.GetJobId()
@@ -96,34 +97,34 @@ func (s *storm) submit(api *client.Client, n int) {
 	s.ended <- struct{}{}
 }
 
-// judge checks that the jobs in the state match the acknowledged submits.
-func (s *storm) judge(st *state.State) {
+// checkJobs checks that the jobs in the state match the acknowledged submits.
+func (s *submitLoad) checkJobs(st *state.State) {
 	s.t.Helper()
 	keys := map[string]string{}
 	for j := range st.Jobs() {
 		if other, ok := keys[j.RequestId]; ok {
-			s.t.Errorf("request %s made two jobs, %s and %s", j.RequestId, other, j.Id)
+			s.t.Errorf("request %s created the jobs %s and %s, want one job", j.RequestId, other, j.Id)
 		}
 		keys[j.RequestId] = j.Id
 	}
 	for key, id := range s.jobs {
 		if keys[key] != id {
-			s.t.Errorf("request %s was acknowledged as job %s, and is job %q", key, id, keys[key])
+			s.t.Errorf("request %s created job %q, want the acknowledged job %s", key, keys[key], id)
 		}
 	}
 	if len(keys) != len(s.jobs) {
-		s.t.Errorf("%d jobs are there, %d were acknowledged", len(keys), len(s.jobs))
+		s.t.Errorf("the state has %d jobs, want the %d acknowledged jobs", len(keys), len(s.jobs))
 	}
 }
 
-// repeat sends every 25th request again with its original idempotency key.
-func (s *storm) repeat(api *client.Client, c *cluster.Cluster) {
+// repeatRequests sends every 25th request again with its original idempotency key.
+func (s *submitLoad) repeatRequests(api *client.Client, c *cluster.Cluster) {
 	s.t.Helper()
-	for n := 0; n < stormSubmits; n += 25 {
+	for n := 0; n < totalSubmits; n += 25 {
 		key := fmt.Sprintf("r-%d", n)
-		resp, err := api.SubmitJob(c.Context(), request(key, job(fmt.Sprintf("job%d", n), 1, 1, 0)))
+		resp, err := api.SubmitJob(c.Context(), newSubmitRequest(key, newJobSpec(fmt.Sprintf("job%d", n), 1, 1, 0)))
 		if err != nil || resp.JobId != s.jobs[key] || !resp.RepeatedRequest {
-			s.t.Errorf("request %s again: %v, %v, want job %s", key, resp, err, s.jobs[key])
+			s.t.Errorf("the repeated request %s returned %v, %v, want job %s", key, resp, err, s.jobs[key])
 		}
 	}
 }
