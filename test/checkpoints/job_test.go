@@ -7,10 +7,11 @@ import (
 	"slices"
 	"strconv"
 	"syscall"
-	"time"
 
+	"llmos/proto/client"
 	pb "llmos/proto/llmos/v1"
 	"llmos/test/rig"
+	"llmos/test/wait"
 )
 
 const jobFile = `name: %s
@@ -42,72 +43,64 @@ type job struct {
 }
 
 func (c *cluster) newJob(name string, s saver) *job {
-	return &job{cluster: c, saver: s, name: name, controlDir: c.t.TempDir(), pauses: map[int]*os.File{}}
+	return &job{cluster: c, saver: s, name: name, controlDir: c.T.TempDir(), pauses: map[int]*os.File{}}
 }
 
 // submit submits the job with additional job-file fields and flags of `llmos run`.
 func (j *job) submit(fields string, flags ...string) {
-	j.t.Helper()
+	j.T.Helper()
 	script, err := filepath.Abs(filepath.Join("testdata", j.script))
-	must(j.t, err)
+	j.Must(err)
 	path := filepath.Join(j.controlDir, "job.yaml")
 	text := fmt.Sprintf(jobFile, j.name, os.Getenv(pythonEnv), script, j.ranks, j.controlDir, j.kill, fields)
-	must(j.t, os.WriteFile(path, []byte(text), 0o644))
-	_, err = j.Run(j.ctx, slices.Concat([]string{"run"}, flags, []string{path})...)
-	must(j.t, err)
-	j.t.Cleanup(j.logDiagnostics)
+	j.Must(os.WriteFile(path, []byte(text), 0o644))
+	_, err = j.Run(j.Ctx, slices.Concat([]string{"run"}, flags, []string{path})...)
+	j.Must(err)
+	j.T.Cleanup(j.logDiagnostics)
 }
 
 // logDiagnostics logs the job's state and output if the test has failed.
 func (j *job) logDiagnostics() {
-	if !j.t.Failed() {
+	if !j.T.Failed() {
 		return
 	}
 	for _, args := range [][]string{{"why", j.name}, {"checkpoints", j.name}, {"logs", "--tail", "30", j.name}} {
-		out, _ := j.Command(j.ctx, args...).CombinedOutput() // the output includes any error
-		j.t.Logf("llmos %v:\n%s", args, out)
+		out, _ := j.Command(j.Ctx, args...).CombinedOutput() // the output includes any error
+		j.T.Logf("llmos %v:\n%s", args, out)
 	}
 }
 
 // pauseAt makes every rank block after the given step until continueFrom is called.
 func (j *job) pauseAt(step int) {
 	lock, err := os.Create(filepath.Join(j.controlDir, fmt.Sprintf("pause-%d", step)))
-	must(j.t, err)
-	j.t.Cleanup(func() { lock.Close() })
-	must(j.t, syscall.Flock(int(lock.Fd()), syscall.LOCK_EX))
+	j.Must(err)
+	j.T.Cleanup(func() { lock.Close() })
+	j.Must(syscall.Flock(int(lock.Fd()), syscall.LOCK_EX))
 	j.pauses[step] = lock
 }
 
 func (j *job) continueFrom(step int) {
-	must(j.t, syscall.Flock(int(j.pauses[step].Fd()), syscall.LOCK_UN))
+	j.Must(syscall.Flock(int(j.pauses[step].Fd()), syscall.LOCK_UN))
 }
 
 // waitFor polls the job until check returns nil. It fails the test if the job ends first.
 func (j *job) waitFor(check func(*pb.JobView) error) {
-	j.t.Helper()
-	tick := time.NewTicker(pollInterval)
-	defer tick.Stop()
-	deadline := time.After(waitTimeout)
-	for {
-		view, err := j.api.GetJob(j.ctx, &pb.GetJobRequest{JobId: j.name})
-		must(j.t, err)
+	j.T.Helper()
+	wait.NoError(j.T, func() error {
+		view, err := j.API.GetJob(j.Ctx, &pb.GetJobRequest{JobId: j.name})
+		if err != nil {
+			return wait.Permanent(err)
+		}
 		err = check(view)
-		if err == nil {
-			return
+		if err != nil && client.Finished(view.Job.State) {
+			return wait.Permanent(fmt.Errorf("job %s ended: %w", j.name, err))
 		}
-		if view.Job.State == pb.JobState_JOB_STATE_FAILED || view.Job.State == pb.JobState_JOB_STATE_SUCCEEDED {
-			j.t.Fatalf("job %s ended: %v", j.name, err)
-		}
-		select {
-		case <-tick.C:
-		case <-deadline:
-			j.t.Fatalf("job %s timed out: %v", j.name, err)
-		}
-	}
+		return err
+	})
 }
 
 func (j *job) waitForSuccess() {
-	j.t.Helper()
+	j.T.Helper()
 	j.waitFor(func(view *pb.JobView) error {
 		if view.Job.State != pb.JobState_JOB_STATE_SUCCEEDED {
 			return fmt.Errorf("GetJob() returned state %v, want %v", view.Job.State, pb.JobState_JOB_STATE_SUCCEEDED)
@@ -119,7 +112,7 @@ func (j *job) waitForSuccess() {
 // waitForSave waits until all ranks of an attempt have paused after the save of a step, and llmos
 // has that save on two nodes.
 func (j *job) waitForSave(attempt uint64, step int) {
-	j.t.Helper()
+	j.T.Helper()
 	j.waitFor(func(*pb.JobView) error {
 		records := j.records()
 		for rank := range j.ranks {
@@ -139,7 +132,7 @@ func (j *job) checkReplicated(attempt uint64, step int) error {
 	if j.label != nil {
 		label = j.label(step)
 	}
-	list, err := j.api.ListCheckpoints(j.ctx, &pb.ListCheckpointsRequest{JobId: j.name})
+	list, err := j.API.ListCheckpoints(j.Ctx, &pb.ListCheckpointsRequest{JobId: j.name})
 	if err != nil {
 		return err
 	}
@@ -161,13 +154,13 @@ func (j *job) checkReplicated(attempt uint64, step int) error {
 
 // agentOf returns the agent that runs a rank of the current attempt.
 func (j *job) agentOf(rank int) *rig.Process {
-	j.t.Helper()
-	view, err := j.api.GetJob(j.ctx, &pb.GetJobRequest{JobId: j.name})
-	must(j.t, err)
+	j.T.Helper()
+	view, err := j.API.GetJob(j.Ctx, &pb.GetJobRequest{JobId: j.name})
+	j.Must(err)
 	task := view.Tasks[rank]
 	i := slices.IndexFunc(j.Agents, func(agent *rig.Process) bool { return agent.HasTask(task.Id) })
 	if i < 0 {
-		j.t.Fatalf("HasTask(%s) returned false on all agents, want true on one", task.Id)
+		j.T.Fatalf("HasTask(%s) returned false on all agents, want true on one", task.Id)
 	}
 	return j.Agents[i]
 }

@@ -30,14 +30,14 @@ func (j *job) records() []record {
 	if os.IsNotExist(err) {
 		return nil
 	}
-	must(j.t, err)
+	j.Must(err)
 	var records []record
 	for line := range strings.Lines(string(text)) {
 		if !strings.HasSuffix(line, "\n") { // a rank is still writing the line
 			break
 		}
 		var r record
-		must(j.t, json.Unmarshal([]byte(line), &r))
+		j.Must(json.Unmarshal([]byte(line), &r))
 		records = append(records, r)
 	}
 	return records
@@ -59,27 +59,27 @@ func (j *job) results() []record {
 
 // result returns the value that a rank last reported under name.
 func (j *job) result(rank int, name string) string {
-	j.t.Helper()
+	j.T.Helper()
 	for _, r := range slices.Backward(j.results()) {
 		if r.Rank == rank && r.Name == name {
 			return r.Value
 		}
 	}
-	j.t.Fatalf("rank %d of job %s reported no %s, want a value", rank, j.name, name)
+	j.T.Fatalf("rank %d of job %s reported no %s, want a value", rank, j.name, name)
 	return ""
 }
 
 func (j *job) checkResult(rank int, name, want string) {
-	j.t.Helper()
+	j.T.Helper()
 	if got := j.result(rank, name); got != want {
-		j.t.Errorf("rank %d of job %s reported %s = %s, want %s", rank, j.name, name, got, want)
+		j.T.Errorf("rank %d of job %s reported %s = %s, want %s", rank, j.name, name, got, want)
 	}
 }
 
 // checkStarts checks that the job had one attempt for each of the steps, and that all ranks of the
 // attempt started from that step.
 func (j *job) checkStarts(steps ...int) {
-	j.t.Helper()
+	j.T.Helper()
 	var want []record
 	for i, step := range steps {
 		for rank := range j.ranks {
@@ -87,25 +87,25 @@ func (j *job) checkStarts(steps ...int) {
 		}
 	}
 	if got := j.starts(); !slices.Equal(got, want) {
-		j.t.Errorf("job %s reported the starts %+v, want %+v", j.name, got, want)
+		j.T.Errorf("job %s reported the starts %+v, want %+v", j.name, got, want)
 	}
 }
 
 // checkLastSteps checks the last step that the victim took in each attempt, which shows where the
 // faults struck.
 func (j *job) checkLastSteps(want ...int) {
-	j.t.Helper()
+	j.T.Helper()
 	last := map[uint64]int{}
 	for _, r := range j.records() {
 		if r.Rank == j.victim && r.Name == stepRecord {
 			step, err := strconv.Atoi(r.Value)
-			must(j.t, err)
+			j.Must(err)
 			last[r.Attempt] = step
 		}
 	}
 	for i, step := range want {
 		if got := last[uint64(i+1)]; got != step {
-			j.t.Errorf("rank %d of attempt %d reported the last step %d, want %d", j.victim, i+1, got, step)
+			j.T.Errorf("rank %d of attempt %d reported the last step %d, want %d", j.victim, i+1, got, step)
 		}
 	}
 }
@@ -113,10 +113,10 @@ func (j *job) checkLastSteps(want ...int) {
 // checkSameResults checks that the job reported every result of the reference job, and that no
 // attempt reported a different value. It stops at the first difference, which causes the others.
 func (j *job) checkSameResults(reference *job) {
-	j.t.Helper()
+	j.T.Helper()
 	for _, got := range j.results() {
 		if want := reference.result(got.Rank, got.Name); got.Value != want {
-			j.t.Fatalf("rank %d of attempt %d reported %s = %s, want %s as in job %s", got.Rank, got.Attempt, got.Name, got.Value, want, reference.name)
+			j.T.Fatalf("rank %d of attempt %d reported %s = %s, want %s as in job %s", got.Rank, got.Attempt, got.Name, got.Value, want, reference.name)
 		}
 	}
 	for _, want := range reference.results() {

@@ -58,10 +58,11 @@ func TestDistributedCheckpointResumesWithAnyRankCount(t *testing.T) {
 }
 
 // compareWithUninterruptedRun runs the script once in a shared directory, and once with faults on
-// nodes that share no files. It checks that both jobs report the same results, and returns the jobs.
+// nodes that share no files. It checks that both jobs report the same results, and returns the
+// jobs.
 func (c *cluster) compareWithUninterruptedRun(s saver) (uninterrupted, interrupted *job) {
 	uninterrupted = c.newJob("uninterrupted", s)
-	uninterrupted.submit("workdir: " + c.t.TempDir())
+	uninterrupted.submit("workdir: " + c.T.TempDir())
 	uninterrupted.waitForSuccess()
 	uninterrupted.checkStarts(0)
 
