@@ -1,8 +1,6 @@
 package drills
 
 import (
-	"context"
-	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -10,15 +8,13 @@ import (
 	"strings"
 	"syscall"
 	"testing"
-	"time"
 
+	"llmos/test/fixture"
 	"llmos/test/rig"
 )
 
 // programsEnv names the directory with the outside programs.
 const programsEnv = "LLMOS_TEST_DRILL_PROGRAMS"
-
-const timeout = 10 * time.Minute
 
 // program returns the path of an outside program, or skips the test.
 func program(t *testing.T, name string) string {
@@ -55,55 +51,20 @@ func background(t *testing.T, name string, args ...string) {
 	})
 }
 
-// waitFor polls check until it returns nil.
-func waitFor(t *testing.T, check func() error) {
-	t.Helper()
-	tick := time.NewTicker(200 * time.Millisecond)
-	defer tick.Stop()
-	for deadline := time.Now().Add(timeout / 3); ; <-tick.C {
-		if err := check(); err == nil {
-			return
-		} else if time.Now().After(deadline) {
-			t.Fatal(err)
-		}
-	}
-}
-
 type cluster struct {
-	*rig.Cluster
-	t   *testing.T
-	ctx context.Context
+	*fixture.Cluster
 }
 
 func startCluster(t *testing.T, cfg rig.Config) *cluster {
-	ctx, cancel := context.WithTimeout(t.Context(), timeout)
-	t.Cleanup(cancel)
-	var err error
-	cfg.Bin, err = rig.BinDir()
-	must(t, err)
-	cfg.Dir = t.TempDir()
-	c, err := rig.Start(ctx, cfg)
-	must(t, err)
-	t.Cleanup(c.Close)
-	return &cluster{c, t, ctx}
+	t.Helper()
+	return &cluster{fixture.Start(t, cfg)}
 }
 
 func (c *cluster) run(args ...string) string {
-	c.t.Helper()
-	out, err := c.Command(c.ctx, args...).CombinedOutput()
+	c.T.Helper()
+	out, err := c.Command(c.Ctx, args...).CombinedOutput()
 	if err != nil {
-		c.t.Fatalf("llmos %s: %v: %s", strings.Join(args, " "), err, out)
+		c.T.Fatalf("llmos %s: %v: %s", strings.Join(args, " "), err, out)
 	}
 	return string(out)
-}
-
-// waitForOutput repeats an llmos command until its output contains want.
-func (c *cluster) waitForOutput(want string, args ...string) {
-	c.t.Helper()
-	waitFor(c.t, func() error {
-		if out, _ := c.Command(c.ctx, args...).CombinedOutput(); !strings.Contains(string(out), want) {
-			return fmt.Errorf("llmos %s did not print %q: %s", strings.Join(args, " "), want, out)
-		}
-		return nil
-	})
 }

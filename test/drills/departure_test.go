@@ -14,14 +14,16 @@ import (
 	"llmos/proto/ctxtime"
 	pb "llmos/proto/llmos/v1"
 	"llmos/test/rig"
+	"llmos/test/wait"
 )
 
-// preemptionPeriodEnv overrides the time between preemptions, such as 9s. The notice is a third of it.
+// preemptionPeriodEnv overrides the time between preemptions, such as 9s. The notice is a third of
+// it.
 const preemptionPeriodEnv = "LLMOS_TEST_DRILL_PERIOD"
 
-// trainScript is one rank of a training job. The ranks advance in lockstep and save a shard of 8 MiB
-// every 20 steps. If any rank has received SIGTERM, all ranks save the current step and exit with code
-// 0. Files in the shared directory take the place of a collective operation.
+// trainScript is one rank of a training job. The ranks advance in lockstep and save a shard of 8
+// MiB every 20 steps. If any rank has received SIGTERM, all ranks save the current step and exit
+// with code 0. Files in the shared directory take the place of a collective operation.
 const trainScript = `
 import hashlib, os, pathlib, signal, time
 
@@ -93,9 +95,10 @@ func readHistory(t *testing.T, dir string) map[[2]int]rankHistory {
 	return all
 }
 
-// TestTrainingSurvivesSpotPreemptions runs a job of three ranks on four nodes for five minutes. Every
-// minute, one of the job's nodes gets a notice of 20 seconds, is killed at the deadline and reboots.
-// The job keeps one copy of each checkpoint in memory, so a shard that does not leave its node is lost.
+// TestTrainingSurvivesSpotPreemptions runs a job of three ranks on four nodes for five minutes.
+// Every minute, one of the job's nodes gets a notice of 20 seconds, is killed at the deadline and
+// reboots. The job keeps one copy of each checkpoint in memory, so a shard that does not leave its
+// node is lost.
 func TestTrainingSurvivesSpotPreemptions(t *testing.T) {
 	if os.Getenv(programsEnv) == "" || !rig.CanReboot() {
 		t.Skip("make e2e-drills runs this test as root")
@@ -124,8 +127,8 @@ checkpoint: {ranks: each, copies: 1, memory: 30s, every: 1h}
 
 	// runningJob waits until every rank of the latest attempt has loaded its checkpoint.
 	runningJob := func() (view *pb.JobView) {
-		waitFor(t, func() (err error) {
-			if view, err = api.GetJob(c.ctx, &pb.GetJobRequest{JobId: "train"}); err != nil {
+		wait.NoError(t, func() (err error) {
+			if view, err = api.GetJob(c.Ctx, &pb.GetJobRequest{JobId: "train"}); err != nil {
 				return err
 			}
 			history := readHistory(t, dir)
@@ -141,23 +144,23 @@ checkpoint: {ranks: each, copies: 1, memory: 30s, every: 1h}
 	runningJob()
 	start := time.Now()
 	for i := range preemptions {
-		must(t, ctxtime.Sleep(c.ctx, time.Until(start.Add(time.Duration(i)*period+period/2))))
+		must(t, ctxtime.Sleep(c.Ctx, time.Until(start.Add(time.Duration(i)*period+period/2))))
 		job := runningJob().Job
 		task := fmt.Sprintf("%s.e%d.r%d", job.Id, job.Epoch, rand.N(ranks))
 		host := c.Agents[slices.IndexFunc(c.Agents, func(p *rig.Process) bool { return p.HasTask(task) })]
 		announced := time.Now()
 		c.run("agent", "leave", "--data-dir", host.DataDir, "--deadline", notice.String())
 		t.Logf("%s, which ran %s, handed over its data in %s", host.Name, task, time.Since(announced).Round(10*time.Millisecond))
-		must(t, ctxtime.Sleep(c.ctx, time.Until(announced.Add(notice))))
+		must(t, ctxtime.Sleep(c.Ctx, time.Until(announced.Add(notice))))
 		host.KillHost()
 		must(t, host.StartAfterReboot())
 	}
-	must(t, ctxtime.Sleep(c.ctx, time.Until(start.Add(preemptions*period))))
+	must(t, ctxtime.Sleep(c.Ctx, time.Until(start.Add(preemptions*period))))
 	runningJob()
 	must(t, os.WriteFile(filepath.Join(dir, "finish"), nil, 0o644))
 	c.run("wait", "train")
 
-	view, err := api.GetJob(c.ctx, &pb.GetJobRequest{JobId: "train"})
+	view, err := api.GetJob(c.Ctx, &pb.GetJobRequest{JobId: "train"})
 	must(t, err)
 	job, history := view.Job, readHistory(t, dir)
 	if job.RetriesLeft != retries || job.Epoch != preemptions+1 {

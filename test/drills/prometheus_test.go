@@ -13,12 +13,14 @@ import (
 
 	"llmos/test/manual"
 	"llmos/test/rig"
+	"llmos/test/wait"
 )
 
 // prometheus is the URL of a Prometheus server.
 type prometheus string
 
-// startPrometheus uses the manual's configuration with the given targets. Alerts fire without delay.
+// startPrometheus uses the manual's configuration with the given targets. Alerts fire without
+// delay.
 func startPrometheus(t *testing.T, root string, targets []string) prometheus {
 	page, err := manual.Read("docs/admin/monitoring.md")
 	must(t, err)
@@ -64,7 +66,7 @@ func (p prometheus) query(expr string) (labels []map[string]string, err error) {
 // waitForSeries waits until expr has a result, or until it has none if present is false.
 func (p prometheus) waitForSeries(t *testing.T, expr string, present bool) {
 	t.Helper()
-	waitFor(t, func() error {
+	wait.NoError(t, func() error {
 		series, err := p.query(expr)
 		if err == nil && len(series) > 0 != present {
 			err = fmt.Errorf("%s returns %v", expr, series)
@@ -90,8 +92,9 @@ func dashboardQueries(t *testing.T, root string) (queries []string) {
 	return queries
 }
 
-// TestPrometheusShowsDashboardAndDrillAlerts loads a cluster until every panel has data. It then stops a
-// server during a key rotation, and restores the cluster from the store of its automatic backups.
+// TestPrometheusShowsDashboardAndDrillAlerts loads a cluster until every panel has data. It then
+// stops a server during a key rotation, and restores the cluster from the store of its automatic
+// backups.
 func TestPrometheusShowsDashboardAndDrillAlerts(t *testing.T) {
 	program(t, "prometheus")
 	root, err := rig.Root()
@@ -129,12 +132,12 @@ func TestPrometheusShowsDashboardAndDrillAlerts(t *testing.T) {
 	p.waitForSeries(t, firing("LlmosTooFewVoters|LlmosClusterPaused|LlmosKeyRotationStuck|LlmosBackupStoreFails"), false)
 
 	c.Servers[0].Kill()
-	must(t, c.WaitLeader(c.ctx))
+	must(t, c.WaitLeader(c.Ctx))
 	c.run("keys", "rotate", "gossip")
 	p.waitForSeries(t, firing("LlmosKeyRotationStuck"), true)
 	must(t, c.Servers[0].Start()) // uploads its backups
 	p.waitForSeries(t, firing("LlmosKeyRotationStuck"), false)
-	waitFor(t, func() error {
+	wait.NoError(t, func() error {
 		if stored, _ := filepath.Glob(store + "/@backups/*/*/at-*"); len(stored) == 0 {
 			return fmt.Errorf("%s has no backup", store)
 		}
@@ -144,7 +147,7 @@ func TestPrometheusShowsDashboardAndDrillAlerts(t *testing.T) {
 	for _, s := range c.Servers {
 		s.Kill()
 	}
-	_, said, err := c.Restore(c.ctx, store, "--key", c.Servers[1].DataDir)
+	_, said, err := c.Restore(c.Ctx, store, "--key", c.Servers[1].DataDir)
 	if err != nil {
 		t.Fatalf("%v: %s", err, said)
 	}

@@ -13,6 +13,7 @@ import (
 	"github.com/minio/minio-go/v7/pkg/credentials"
 
 	"llmos/test/rig"
+	"llmos/test/wait"
 )
 
 // startSeaweedFS starts an S3 server on loopback, and returns the location of an empty bucket.
@@ -28,7 +29,7 @@ func startSeaweedFS(t *testing.T) string {
 	background(t, weed, args...)
 	client, err := minio.New("127.0.0.1:"+port, &minio.Options{Creds: credentials.NewStaticV4("key", "secret", ""), MaxRetries: 1})
 	must(t, err)
-	waitFor(t, func() error { return client.MakeBucket(t.Context(), "runs", minio.MakeBucketOptions{}) })
+	wait.NoError(t, func() error { return client.MakeBucket(t.Context(), "runs", minio.MakeBucketOptions{}) })
 	t.Setenv("AWS_EC2_METADATA_DISABLED", "true")
 	t.Setenv("AWS_ACCESS_KEY_ID", "key")
 	return "s3://runs/llmos?endpoint=http://127.0.0.1:" + port
@@ -39,8 +40,8 @@ func lossLines(log string) []string {
 	return slices.Sorted(slices.Values(regexp.MustCompile(`loss of rank \d+ at step \d+: [0-9.e-]+`).FindAllString(log, -1)))
 }
 
-// TestPyTorchJobSurvivesDeletionOfCluster compares an uninterrupted run with a run whose cluster is deleted
-// at step 25. The first run has the wrong credentials for the store.
+// TestPyTorchJobSurvivesDeletionOfCluster compares an uninterrupted run with a run whose cluster is
+// deleted at step 25. The first run has the wrong credentials for the store.
 func TestPyTorchJobSurvivesDeletionOfCluster(t *testing.T) {
 	store := startSeaweedFS(t)
 	script, err := filepath.Abs("testdata/train.py")
@@ -56,16 +57,16 @@ func TestPyTorchJobSurvivesDeletionOfCluster(t *testing.T) {
 	t.Setenv("AWS_SECRET_ACCESS_KEY", "wrong")
 	reference := startCluster(t, rig.Config{Servers: 1, Agents: 2})
 	want := lossLines(reference.run("run", "--follow", job))
-	reference.waitForOutput("access denied", "checkpoints", "train")
+	reference.WaitForOutput("access denied", "checkpoints", "train")
 	t.Logf("with the wrong credentials:\n%s%s", reference.run("why", "train"), reference.run("checkpoints", "train"))
 	reference.Close()
 
 	t.Setenv("AWS_SECRET_ACCESS_KEY", "secret")
 	first := startCluster(t, rig.Config{Servers: 1, Agents: 2})
 	first.run("run", writeJob(25))
-	first.waitForOutput("loss of rank 0 at step 25", "logs", "train")
-	first.waitForOutput("loss of rank 1 at step 25", "logs", "train")
-	first.waitForOutput("has step 20", "checkpoints", "train")
+	first.WaitForOutput("loss of rank 0 at step 25", "logs", "train")
+	first.WaitForOutput("loss of rank 1 at step 25", "logs", "train")
+	first.WaitForOutput("has step 20", "checkpoints", "train")
 	before := first.run("logs", "train")
 	for _, p := range slices.Concat(first.Servers, first.Agents) {
 		p.KillHost()
@@ -80,6 +81,6 @@ func TestPyTorchJobSurvivesDeletionOfCluster(t *testing.T) {
 	if got := slices.Compact(lossLines(before + after)); len(want) != 80 || !slices.Equal(got, want) {
 		t.Errorf("the losses are\n%s\nwant\n%s", strings.Join(got, "\n"), strings.Join(want, "\n"))
 	}
-	second.waitForOutput("has step 40", "checkpoints", "train")
+	second.WaitForOutput("has step 40", "checkpoints", "train")
 	t.Logf("the store has:\n%s", second.run("checkpoints", "--store", store, "train"))
 }
