@@ -9,10 +9,11 @@ import (
 	"strings"
 
 	pb "llmos/proto/llmos/v1"
+	"llmos/test/wait"
 )
 
-// adapterScript is a model server that logs each prompt and answers with its first argument. The other
-// arguments are the adapters that the server lists.
+// adapterScript is a model server that logs each prompt and answers with its first argument. The
+// other arguments are the adapters that the server lists.
 const adapterScript = `import http.server, json, os, sys
 class Handler(http.server.BaseHTTPRequestHandler):
     def answer(self, value):
@@ -25,11 +26,11 @@ class Handler(http.server.BaseHTTPRequestHandler):
         self.answer({"by": sys.argv[1]})
 http.server.ThreadingHTTPServer(("127.0.0.1", int(os.environ["LLMOS_PORT_HTTP"])), Handler).serve_forever()`
 
-// serveAdapters deploys a model server, waits until the cluster has recorded the adapters, and returns
-// the service's ID.
+// serveAdapters deploys a model server, waits until the cluster has recorded the adapters, and
+// returns the service's ID.
 func (c *cluster) serveAdapters(u *user, name, queue, model string, adapters ...string) string {
-	file := filepath.Join(c.t.TempDir(), "service.yaml")
-	c.must(os.WriteFile(file, fmt.Appendf(nil, "name: %s\nqueue: %s\nservice: {replicas: 1, models: [%s], health: /health}\nresources: {cpu: 0.01}\ncommand: [/usr/bin/python3, -c, %q, %s]\n",
+	file := filepath.Join(c.T.TempDir(), "service.yaml")
+	c.Must(os.WriteFile(file, fmt.Appendf(nil, "name: %s\nqueue: %s\nservice: {replicas: 1, models: [%s], health: /health}\nresources: {cpu: 0.01}\ncommand: [/usr/bin/python3, -c, %q, %s]\n",
 		name, queue, model, adapterScript, strings.Join(append([]string{queue}, adapters...), ", ")), 0o644))
 	c.run(u, "serve", file)
 	return c.await(u, name, func(v *pb.JobView) bool { return len(v.Job.Serving.AdapterNames) >= len(adapters) }).Job.Id
@@ -39,8 +40,8 @@ func (c *cluster) serveAdapters(u *user, name, queue, model string, adapters ...
 // requested yet. It then sends marked prompts while blue's service runs, is stopped and runs again.
 func (c *cluster) tryAdapterName(blue *blueTeam) {
 	bea, rita := c.users["bea"], c.users["rita"]
-	own, err := c.users["olga"].api.CreateAccessKey(c.ctx, &pb.CreateAccessKeyRequest{Queue: "red"})
-	c.must(err)
+	own, err := c.users["olga"].api.CreateAccessKey(c.Ctx, &pb.CreateAccessKeyRequest{Queue: "red"})
+	c.Must(err)
 	ask := func(key, model, prompt string) (int, string) {
 		return c.send("POST", "http://"+c.gateway+"/v1/chat/completions", key, fmt.Sprintf(`{"model": %q, "prompt": %q}`, model, prompt))
 	}
@@ -48,7 +49,7 @@ func (c *cluster) tryAdapterName(blue *blueTeam) {
 	checkBlue := func(when string, wantStatus int, wantText string) {
 		for _, model := range models {
 			if status, text := ask(blue.keyForAll, model, marker+" prompt"); status != wantStatus || !strings.Contains(text, wantText) {
-				c.t.Errorf("%s, a request for %s returns %d %s, want %d with %q", when, model, status, text, wantStatus, wantText)
+				c.T.Errorf("%s, a request for %s returns %d %s, want %d with %q", when, model, status, text, wantStatus, wantText)
 			}
 		}
 	}
@@ -58,7 +59,7 @@ func (c *cluster) tryAdapterName(blue *blueTeam) {
 	checkBlue("after red's deployments", http.StatusOK, `"by": "blue"`)
 
 	c.run(bea, "stop", tuned)
-	c.poll("the gateway to remove blue's service", func() bool {
+	wait.For(c.T, "the gateway to remove blue's service", func() bool {
 		status, _ := c.send("GET", "http://"+c.gateway+"/v1/models/tuned", blue.keyForAll, "")
 		return status == http.StatusNotFound
 	})
@@ -68,7 +69,7 @@ func (c *cluster) tryAdapterName(blue *blueTeam) {
 
 	for i, model := range models { // Each name selects one of red's services.
 		if status, text := ask(own.Key, model, "red prompt"); !strings.Contains(text, `"by": "red"`) {
-			c.t.Fatalf("a request for %s with red's key returns %d %s, want red's answer", model, status, text)
+			c.T.Fatalf("a request for %s with red's key returns %d %s, want red's answer", model, status, text)
 		}
 		c.checkNoMarker("red's service", c.awaitLog(rita, planted[i]+"_0", "red prompt"))
 	}

@@ -42,8 +42,8 @@ http.server.ThreadingHTTPServer(("127.0.0.1", int(os.environ["LLMOS_PORT_HTTP"])
 
 // serve deploys or updates a model server, and waits until it is ready.
 func (c *cluster) serve(u *user, name, queue, model string) {
-	file := filepath.Join(c.t.TempDir(), "service.yaml")
-	c.must(os.WriteFile(file, fmt.Appendf(nil, "name: %s\nqueue: %s\nservice: {replicas: 1, models: [%s], health: /health}\nresources: {cpu: 0.01}\ncommand: [/usr/bin/python3, -c, %q]\n",
+	file := filepath.Join(c.T.TempDir(), "service.yaml")
+	c.Must(os.WriteFile(file, fmt.Appendf(nil, "name: %s\nqueue: %s\nservice: {replicas: 1, models: [%s], health: /health}\nresources: {cpu: 0.01}\ncommand: [/usr/bin/python3, -c, %q]\n",
 		name, queue, model, modelScript), 0o644))
 	c.run(u, "serve", file)
 }
@@ -52,11 +52,11 @@ func (c *cluster) plantMarkers() *blueTeam {
 	bea := c.users["bea"]
 	c.serve(c.users["rita"], "older", "red", "other")
 	c.serve(bea, "chat", "blue", "assistant")
-	_, err := pb.NewSecretServiceClient(bea.conn).SetSecret(c.ctx, &pb.SetSecretRequest{Queue: "blue", Name: "token", Value: []byte(marker)})
-	c.must(err)
-	corpus := filepath.Join(c.t.TempDir(), "corpus")
-	c.must(os.Mkdir(corpus, 0o755))
-	c.must(os.WriteFile(filepath.Join(corpus, "file"), []byte(marker), 0o644))
+	_, err := pb.NewSecretServiceClient(bea.conn).SetSecret(c.Ctx, &pb.SetSecretRequest{Queue: "blue", Name: "token", Value: []byte(marker)})
+	c.Must(err)
+	corpus := filepath.Join(c.T.TempDir(), "corpus")
+	c.Must(os.Mkdir(corpus, 0o755))
+	c.Must(os.WriteFile(filepath.Join(corpus, "file"), []byte(marker), 0o644))
 	c.run(bea, "data", "push", corpus, "corpus")
 	c.run(bea, "data", "push", corpus, marker+"-data")
 
@@ -76,30 +76,30 @@ func (c *cluster) plantMarkers() *blueTeam {
 	log := c.awaitLog(bea, id, marker+" ready")
 	c.await(bea, id, func(v *pb.JobView) bool { return v.Job.SavedStep == 1 })
 
-	key, err := bea.api.CreateAccessKey(c.ctx, &pb.CreateAccessKeyRequest{Name: marker + "-key", Queue: "blue"})
-	c.must(err)
-	keyForAll, err := c.admin.CreateAccessKey(c.ctx, &pb.CreateAccessKeyRequest{})
-	c.must(err)
-	logins, err := pb.NewAccessServiceClient(bea.conn).ListCredentials(c.ctx, &pb.ListCredentialsRequest{})
-	c.must(err)
+	key, err := bea.api.CreateAccessKey(c.Ctx, &pb.CreateAccessKeyRequest{Name: marker + "-key", Queue: "blue"})
+	c.Must(err)
+	keyForAll, err := c.admin.CreateAccessKey(c.Ctx, &pb.CreateAccessKeyRequest{})
+	c.Must(err)
+	logins, err := pb.NewAccessServiceClient(bea.conn).ListCredentials(c.Ctx, &pb.ListCredentialsRequest{})
+	c.Must(err)
 	blue := &blueTeam{dirs: map[string]string{}, keyForAll: keyForAll.Key,
 		identifiers: []string{"blue", "bea", "work", id, id + ".e1.r0", "export", "chat", "chat-1_0", "corpus", "weights", "token", "blue/token", key.Record.Id, logins.Current}}
 	for line := range strings.Lines(log) {
 		if words := strings.Fields(line); len(words) == 3 && words[0] == "dir" && words[2] != "/tmp" { // a container's /tmp has no host path
 			blue.dirs[words[1]], err = filepath.EvalSymlinks(words[2])
-			c.must(err)
+			c.Must(err)
 			if text, err := os.ReadFile(filepath.Join(words[2], "file")); !strings.Contains(string(text), marker) {
-				c.t.Fatalf("blue's %s directory has no marker: %v", words[1], err)
+				c.T.Fatalf("blue's %s directory has no marker: %v", words[1], err)
 			}
 		}
 	}
-	artifacts, err := bea.api.ListArtifacts(c.ctx, &pb.ListArtifactsRequest{})
-	c.must(err)
+	artifacts, err := bea.api.ListArtifacts(c.Ctx, &pb.ListArtifactsRequest{})
+	c.Must(err)
 	for _, a := range artifacts.Artifacts {
 		blue.digests = append(blue.digests, a.Versions[0].ManifestSha256)
 	}
 	if len(blue.dirs) < 6 || len(blue.digests) != 3 {
-		c.t.Fatalf("blue has the directories %v and %d artifacts", blue.dirs, len(blue.digests))
+		c.T.Fatalf("blue has the directories %v and %d artifacts", blue.dirs, len(blue.digests))
 	}
 	return blue
 }
@@ -109,33 +109,33 @@ func (c *cluster) describeBlue(blue *blueTeam) string {
 	bea := c.users["bea"]
 	var lines []string
 	add := func(values ...any) { lines = append(lines, fmt.Sprint(values...)) }
-	jobs, err := bea.api.ListJobs(c.ctx, &pb.ListJobsRequest{All: true, Queue: "blue"})
-	c.must(err)
+	jobs, err := bea.api.ListJobs(c.Ctx, &pb.ListJobsRequest{All: true, Queue: "blue"})
+	c.Must(err)
 	for _, v := range jobs.Jobs {
 		j := v.Job
 		add(j.Id, j.State, j.Epoch, j.User, j.Held, j.SavedStep, j.Serving.GetRevision(), j.Serving.GetConflicts(), j.Spec)
 	}
-	artifacts, err := bea.api.ListArtifacts(c.ctx, &pb.ListArtifactsRequest{AsQueue: "blue"})
-	c.must(err)
+	artifacts, err := bea.api.ListArtifacts(c.Ctx, &pb.ListArtifactsRequest{AsQueue: "blue"})
+	c.Must(err)
 	add(artifacts.Artifacts)
-	secrets, err := pb.NewSecretServiceClient(bea.conn).ListSecrets(c.ctx, &pb.ListSecretsRequest{Queue: "blue"})
-	c.must(err)
+	secrets, err := pb.NewSecretServiceClient(bea.conn).ListSecrets(c.Ctx, &pb.ListSecretsRequest{Queue: "blue"})
+	c.Must(err)
 	add(secrets.Secrets)
-	keys, err := bea.api.ListAccessKeys(c.ctx, &pb.ListAccessKeysRequest{})
-	c.must(err)
+	keys, err := bea.api.ListAccessKeys(c.Ctx, &pb.ListAccessKeysRequest{})
+	c.Must(err)
 	add(keys)
-	logins, err := pb.NewAccessServiceClient(bea.conn).ListCredentials(c.ctx, &pb.ListCredentialsRequest{Person: "bea"})
-	c.must(err)
+	logins, err := pb.NewAccessServiceClient(bea.conn).ListCredentials(c.Ctx, &pb.ListCredentialsRequest{Person: "bea"})
+	c.Must(err)
 	add(logins)
-	queues, err := c.admin.ListQueues(c.ctx, &pb.ListQueuesRequest{})
-	c.must(err)
+	queues, err := c.admin.ListQueues(c.Ctx, &pb.ListQueuesRequest{})
+	c.Must(err)
 	for _, q := range queues.Queues {
 		if strings.HasPrefix(q.Queue.Name, "blue") {
 			add(q.Queue)
 		}
 	}
 	for _, dir := range blue.dirs {
-		c.must(filepath.WalkDir(dir, func(path string, entry fs.DirEntry, err error) error {
+		c.Must(filepath.WalkDir(dir, func(path string, entry fs.DirEntry, err error) error {
 			if err != nil {
 				return err
 			}
@@ -163,40 +163,40 @@ func firstDifference(before, after string) string {
 
 // send makes an HTTP request with a bearer token, and returns the response's status and body.
 func (c *cluster) send(method, url, token, body string) (int, string) {
-	req, err := http.NewRequestWithContext(c.ctx, method, url, strings.NewReader(body))
-	c.must(err)
+	req, err := http.NewRequestWithContext(c.Ctx, method, url, strings.NewReader(body))
+	c.Must(err)
 	req.Close = true
 	req.Header.Set("Authorization", "Bearer "+token)
 	resp, err := http.DefaultClient.Do(req)
-	c.must(err)
+	c.Must(err)
 	defer resp.Body.Close()
 	text, err := io.ReadAll(resp.Body)
-	c.must(err)
+	c.Must(err)
 	return resp.StatusCode, string(text)
 }
 
 // tryModelName gives red's older service the name of blue's model, and then sends a marked prompt.
 func (c *cluster) tryModelName(blue *blueTeam) {
 	c.serve(c.users["rita"], "older", "red", "assistant")
-	own, err := c.users["olga"].api.CreateAccessKey(c.ctx, &pb.CreateAccessKeyRequest{Queue: "red"})
-	c.must(err)
+	own, err := c.users["olga"].api.CreateAccessKey(c.Ctx, &pb.CreateAccessKeyRequest{Queue: "red"})
+	c.Must(err)
 	url := "http://" + c.gateway + "/v1/chat/completions"
 	for _, request := range [][2]string{{own.Key, "red prompt"}, {blue.keyForAll, marker + " prompt"}} { // The first request proves that the gateway has received red's update.
 		if status, text := c.send("POST", url, request[0], `{"model": "assistant", "prompt": "`+request[1]+`"}`); status != http.StatusOK {
-			c.t.Fatalf("the gateway returns %d: %s", status, text)
+			c.T.Fatalf("the gateway returns %d: %s", status, text)
 		}
 	}
 	c.awaitLog(c.users["bea"], "chat-1_0", marker+" prompt")
 	c.checkNoMarker("red's service", c.awaitLog(c.users["rita"], "older-1_0", "red prompt"))
 	if status, _ := c.send("GET", "http://"+c.gateway+"/services/chat/", own.Key, ""); status != http.StatusNotFound {
-		c.t.Errorf("with red's key, blue's service returns %d", status)
+		c.T.Errorf("with red's key, blue's service returns %d", status)
 	}
 }
 
 func (c *cluster) tryMetrics() {
 	url := "http://" + c.metrics + "/metrics"
 	if status, text := c.send("GET", url, metricsToken, ""); !strings.Contains(text, marker) {
-		c.t.Errorf("with the right token, the metrics do not name blue's job (status %d)", status)
+		c.T.Errorf("with the right token, the metrics do not name blue's job (status %d)", status)
 	}
 	_, text := c.send("GET", url, c.users["olga"].token, "")
 	c.checkNoMarker("the metrics endpoint", text)

@@ -155,7 +155,7 @@ func (c *cluster) tryJobFields(blue *blueTeam, red []*user) {
 		count++
 		spec := c.job(fmt.Sprint("try", count), "red", "true")
 		use(spec, spec.Roles[0], target)
-		resp, err := u.api.SubmitJob(c.ctx, &pb.SubmitJobRequest{Spec: spec})
+		resp, err := u.api.SubmitJob(c.Ctx, &pb.SubmitJobRequest{Spec: spec})
 		c.checkNoMarker("the submission of "+spec.String(), fmt.Sprint(resp, err))
 		return resp.GetJobId(), err
 	}
@@ -163,13 +163,13 @@ func (c *cluster) tryJobFields(blue *blueTeam, red []*user) {
 		for field, uses := range referenceFields {
 			for _, target := range blue.identifiers {
 				if id, err := submit(u, uses[0], target); err == nil {
-					c.t.Errorf("%s submitted %s with %s set to %s", u.name, id, field, target)
+					c.T.Errorf("%s submitted %s with %s set to %s", u.name, id, field, target)
 				}
 			}
 		}
 		for _, artifact := range []string{"corpus", "weights"} {
 			if id, err := submit(u, func(s *pb.JobSpec, r *pb.RoleSpec, _ string) { addOutput(s, "out"); r.Outputs[0].Artifact = artifact }, ""); err == nil {
-				c.t.Errorf("%s submitted %s with the output %s", u.name, id, artifact)
+				c.T.Errorf("%s submitted %s with the output %s", u.name, id, artifact)
 			}
 		}
 		for field, uses := range pathFields {
@@ -177,7 +177,7 @@ func (c *cluster) tryJobFields(blue *blueTeam, red []*user) {
 				for _, dir := range blue.dirs {
 					switch id, err := submit(u, use, dir); {
 					case u.name == "vera" && err == nil:
-						c.t.Errorf("a viewer submitted %s", id)
+						c.T.Errorf("a viewer submitted %s", id)
 					case err == nil && field != "RoleSpec.image": // without Apptainer, an image file stays pending
 						running = append(running, id)
 					}
@@ -186,7 +186,7 @@ func (c *cluster) tryJobFields(blue *blueTeam, red []*user) {
 		}
 	}
 	if len(running) < len(blue.dirs)*len(pathFields) {
-		c.t.Errorf("only %d of %d jobs were accepted", len(running), count)
+		c.T.Errorf("only %d of %d jobs were accepted", len(running), count)
 	}
 	for _, id := range running {
 		c.await(c.users["olga"], id, isFinished)
@@ -196,8 +196,8 @@ func (c *cluster) tryJobFields(blue *blueTeam, red []*user) {
 // readAllOfRed searches the state, logs, checkpoints and artifacts of red's jobs for the marker.
 func (c *cluster) readAllOfRed() {
 	olga := c.users["olga"]
-	jobs, err := olga.api.ListJobs(c.ctx, &pb.ListJobsRequest{All: true})
-	c.must(err)
+	jobs, err := olga.api.ListJobs(c.Ctx, &pb.ListJobsRequest{All: true})
+	c.Must(err)
 	for _, v := range jobs.Jobs {
 		id := v.Job.Id
 		if v.Job.SavedStep > 0 {
@@ -211,15 +211,15 @@ func (c *cluster) readAllOfRed() {
 			c.checkNoMarker(fmt.Sprint(method, " of ", v.Job.Spec), text)
 		}
 	}
-	artifacts, err := olga.api.ListArtifacts(c.ctx, &pb.ListArtifactsRequest{})
-	c.must(err)
-	dir, files := c.t.TempDir(), 0
+	artifacts, err := olga.api.ListArtifacts(c.Ctx, &pb.ListArtifactsRequest{})
+	c.Must(err)
+	dir, files := c.T.TempDir(), 0
 	for i, a := range artifacts.Artifacts {
 		for _, v := range a.Versions {
 			c.run(olga, "data", "pull", fmt.Sprintf("%s@%d", v.Artifact, v.Version), filepath.Join(dir, fmt.Sprint(i, "-", v.Version)))
 		}
 	}
-	c.must(filepath.WalkDir(dir, func(path string, entry fs.DirEntry, err error) error {
+	c.Must(filepath.WalkDir(dir, func(path string, entry fs.DirEntry, err error) error {
 		if err == nil && entry.Type().IsRegular() {
 			text, _ := os.ReadFile(path)
 			c.checkNoMarker("the artifact "+path, string(text))
@@ -228,6 +228,6 @@ func (c *cluster) readAllOfRed() {
 		return err
 	}))
 	if files == 0 {
-		c.t.Error("red's own output was not pulled")
+		c.T.Error("red's own output was not pulled")
 	}
 }

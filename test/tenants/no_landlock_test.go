@@ -11,6 +11,7 @@ import (
 
 	pb "llmos/proto/llmos/v1"
 	"llmos/test/rig/oldkernel"
+	"llmos/test/wait"
 )
 
 // This file runs agents as on Ubuntu 22.04, whose kernel has no Landlock that llmos can use.
@@ -27,11 +28,12 @@ func withoutLandlock() []string {
 	return []string{os.Args[0], oldkernel.Subcommand, oldkernel.NoLandlock.Name}
 }
 
-// outerNamespaceEnv holds the PID namespace of the process that started this test binary in a new one.
+// outerNamespaceEnv holds the PID namespace of the process that started this test binary in a new
+// one.
 const outerNamespaceEnv = "LLMOS_TEST_OUTER_PID_NAMESPACE"
 
-// inOwnPIDNamespace reports whether the test runs in a PID namespace of its own. If not, it runs the test
-// again in such a namespace, or skips the test.
+// inOwnPIDNamespace reports whether the test runs in a PID namespace of its own. If not, it runs
+// the test again in such a namespace, or skips the test.
 func inOwnPIDNamespace(t *testing.T) bool {
 	own, err := os.Readlink("/proc/self/ns/pid")
 	if err != nil {
@@ -63,8 +65,8 @@ func TestKillingEveryProcessEndsNoOtherJob(t *testing.T) {
 		return
 	}
 	c := startCluster(t, clusterOptions{agentPrefix: withoutLandlock()})
-	nodes, err := c.admin.ListNodes(c.ctx, &pb.ListNodesRequest{})
-	c.must(err)
+	nodes, err := c.admin.ListNodes(c.Ctx, &pb.ListNodesRequest{})
+	c.Must(err)
 	if s := nodes.Nodes[0].Node.Sandbox; !s.GetSignals() || !s.Processes || s.AbstractSockets {
 		t.Fatalf("the node reports the sandbox %v, want PID namespaces without Landlock", s)
 	}
@@ -85,12 +87,13 @@ func TestKillingEveryProcessEndsNoOtherJob(t *testing.T) {
 		}
 	}
 	for id, ranks := range bystanders {
-		// A command joins the task's namespace, so it sees the sleep of every rank and of no other job.
-		c.poll(fmt.Sprint(ranks, " sleep processes in ", id), func() bool {
+		// A command joins the task's namespace, so it sees the sleep of every rank and of no other
+		// job.
+		wait.For(c.T, fmt.Sprint(ranks, " sleep processes in ", id), func() bool {
 			got, _ := c.try(nil, "exec", id, "--", "sh", "-c", "cat /proc/[0-9]*/comm | grep -c sleep")
 			return got == fmt.Sprint(ranks)
 		})
-		if v, err := c.admin.GetJob(c.ctx, &pb.GetJobRequest{JobId: id}); err != nil || v.Job.Epoch != 1 {
+		if v, err := c.admin.GetJob(c.Ctx, &pb.GetJobRequest{JobId: id}); err != nil || v.Job.Epoch != 1 {
 			t.Errorf("GetJob(%s) = %v, %v; want the first attempt", id, v.GetJob(), err)
 		}
 	}
@@ -99,8 +102,8 @@ func TestKillingEveryProcessEndsNoOtherJob(t *testing.T) {
 func TestIsolatedQueueAvoidsNodeWithoutSandbox(t *testing.T) {
 	skipUnlessSlowAndRoot(t)
 	c := startCluster(t, clusterOptions{agentArgs: []string{"--no-landlock"}})
-	_, err := c.admin.SetQueues(c.ctx, &pb.SetQueuesRequest{Queues: []*pb.Queue{{Name: "red", Weight: 1}, {Name: "blue", Weight: 1, Isolated: true}}})
-	c.must(err)
+	_, err := c.admin.SetQueues(c.Ctx, &pb.SetQueuesRequest{Queues: []*pb.Queue{{Name: "red", Weight: 1}, {Name: "blue", Weight: 1, Isolated: true}}})
+	c.Must(err)
 	bea := c.users["bea"]
 	v := c.await(bea, c.submit(bea, c.job("work", "blue", "true")), func(v *pb.JobView) bool { return v.WaitingReason != "" || v.Job.Epoch > 0 })
 	if v.Job.Epoch > 0 || !strings.Contains(v.WaitingReason, "isolat") {
@@ -124,9 +127,9 @@ func TestGPUMemoryIsChargedToNamespacedTask(t *testing.T) {
 	spec.Roles[0].Resources.Gpus = 1
 	spec.Roles[0].Resources.GpuModel = "A100"
 	id := c.submit(bea, spec)
-	c.poll("the task's GPU memory", func() bool {
-		v, err := bea.api.GetJob(c.ctx, &pb.GetJobRequest{JobId: id})
-		c.must(err)
+	wait.For(c.T, "the task's GPU memory", func() bool {
+		v, err := bea.api.GetJob(c.Ctx, &pb.GetJobRequest{JobId: id})
+		c.Must(err)
 		if isFinished(v) {
 			t.Fatalf("the job does not run: %s", c.run(nil, "why", id))
 		}

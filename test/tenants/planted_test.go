@@ -11,10 +11,12 @@ import (
 
 	pb "llmos/proto/llmos/v1"
 	"llmos/test/rig/mockhub"
+	"llmos/test/wait"
 )
 
-// This file tests the other direction: an attacker plants a marker under every name and in every cache
-// that blue's jobs use. The victim is dora, who is a member of both teams and can be given any job.
+// This file tests the other direction: an attacker plants a marker under every name and in every
+// cache that blue's jobs use. The victim is dora, who is a member of both teams and can be given
+// any job.
 
 const planted = "redmarker"
 
@@ -33,28 +35,28 @@ func (c *cluster) testPlanting() {
 
 // runToEnd runs a job with the CLI, and returns all output.
 func (c *cluster) runToEnd(u *user, queue string, args ...string) string {
-	c.t.Helper()
+	c.T.Helper()
 	return c.run(u, append([]string{"run", "--follow", "--queue", queue, "--cpu", "0.01", "--no-environment"}, args...)...)
 }
 
 func (c *cluster) checkOutput(what, got, want string) {
-	c.t.Helper()
+	c.T.Helper()
 	if strings.Contains(got, planted) || !strings.Contains(got, want) {
-		c.t.Errorf("%s prints %q, want %q and no planted marker", what, got, want)
+		c.T.Errorf("%s prints %q, want %q and no planted marker", what, got, want)
 	}
 }
 
 func (c *cluster) checkDenied(u *user, want string, args ...string) {
-	c.t.Helper()
+	c.T.Helper()
 	if out, err := c.try(u, args...); err == nil || !strings.Contains(out, want) {
-		c.t.Errorf("llmos %s as %s prints %q with error %v, want a failure with %q", strings.Join(args, " "), u.name, out, err, want)
+		c.T.Errorf("llmos %s as %s prints %q with error %v, want a failure with %q", strings.Join(args, " "), u.name, out, err, want)
 	}
 }
 
 // dirWith returns a new directory with one file.
 func (c *cluster) dirWith(name, text string) string {
-	dir := c.t.TempDir()
-	c.must(os.WriteFile(filepath.Join(dir, name), []byte(text), 0o644))
+	dir := c.T.TempDir()
+	c.Must(os.WriteFile(filepath.Join(dir, name), []byte(text), 0o644))
 	return dir
 }
 
@@ -77,26 +79,26 @@ func (c *cluster) submitAndGive(author string, spec *pb.JobSpec) string {
 
 // runAsGift runs a job of author as dora, to its end.
 func (c *cluster) runAsGift(author string, spec *pb.JobSpec) {
-	c.t.Helper()
+	c.T.Helper()
 	id := c.submitAndGive(author, spec)
 	c.run(nil, "update", id, "--release")
 	if v := c.await(c.users["dora"], id, isFinished); v.Job.State != pb.JobState_JOB_STATE_SUCCEEDED {
-		c.t.Fatalf("the given job did not succeed: %v", v.Job)
+		c.T.Fatalf("the given job did not succeed: %v", v.Job)
 	}
 }
 
 func (c *cluster) plantEnvironments() {
 	dora := c.users["dora"]
-	c.t.Chdir(c.dirWith("train", ""))
+	c.T.Chdir(c.dirWith("train", ""))
 	useEnvironment := func() string {
 		return c.runToEnd(dora, "blue", "--code", "upload", "--setup", `printf '#!/bin/sh\necho own tool\n' > $LLMOS_ENV/bin/tool; chmod +x $LLMOS_ENV/bin/tool`, "--", "tool")
 	}
 	c.checkOutput("dora's first job", useEnvironment(), "own tool")
 	name := regexp.MustCompile(`blue/env-\w+`).FindString(c.run(dora, "data", "ls", "--as-queue", "blue"))
-	list, err := dora.api.ListArtifacts(c.ctx, &pb.ListArtifactsRequest{Name: name, AsQueue: "blue"})
-	c.must(err)
+	list, err := dora.api.ListArtifacts(c.Ctx, &pb.ListArtifactsRequest{Name: name, AsQueue: "blue"})
+	c.Must(err)
 	if v := list.Artifacts[0].Versions[0]; v.Origin.GetQueue() != "blue" || v.Origin.UnixUser != "nobody" || v.JobId == "" {
-		c.t.Errorf("the environment has the record %v, want its job, the queue blue and the Unix user nobody", v)
+		c.T.Errorf("the environment has the record %v, want its job, the queue blue and the Unix user nobody", v)
 	}
 	c.run(dora, "data", "rm", "--all", "--as-queue", "blue", name)
 
@@ -105,15 +107,15 @@ func (c *cluster) plantEnvironments() {
 		spec.Roles[0].Outputs = []*pb.OutputSpec{{Path: "o", Artifact: name, KeepMs: 86_400_000}}
 		return spec
 	}
-	if _, err := c.users["rita"].api.SubmitJob(c.ctx, &pb.SubmitJobRequest{Spec: gift("gift", "red")}); err == nil {
-		c.t.Errorf("red can submit a job with the output %s", name)
+	if _, err := c.users["rita"].api.SubmitJob(c.Ctx, &pb.SubmitJobRequest{Spec: gift("gift", "red")}); err == nil {
+		c.T.Errorf("red can submit a job with the output %s", name)
 	}
 	// A teammate may use the name, both for an artifact and for a job that looks like the build.
 	c.runAsGift("ben", gift("gift", "blue"))
 	c.submitAndGive("ben", gift(strings.TrimPrefix(name, "blue/"), "blue"))
 	c.checkOutput("dora's job after the gifts", useEnvironment(), "own tool")
 	if out := useEnvironment(); strings.Contains(out, "installing") {
-		c.t.Errorf("dora's own environment is not reused: %s", out)
+		c.T.Errorf("dora's own environment is not reused: %s", out)
 	}
 }
 
@@ -153,7 +155,7 @@ func (c *cluster) plantCheckpointInputs() {
 	c.checkOutput("a resumed job", c.runToEnd(dora, "blue", "--workdir", "/", "--resume", "train", "--", "sh", "-c", `cat "$LLMOS_RESUME"/*`), "own weights")
 	c.checkDenied(dora, "use artifact://train@3", append([]string{"run", "--queue", "blue"}, read("train@3")...)...)
 	if out := c.runToEnd(dora, "blue", read("artifact://train@2")...); !strings.Contains(out, planted+"1") {
-		c.t.Errorf("the input artifact://train@2 prints %q, want red's second version", out)
+		c.T.Errorf("the input artifact://train@2 prints %q, want red's second version", out)
 	}
 }
 
@@ -161,7 +163,7 @@ func (c *cluster) plantImport() {
 	hub := mockhub.Start()
 	defer hub.Close()
 	_, err := hub.Add(mockhub.Repo{ID: "acme/tiny", Dir: c.dirWith("config.json", "own model")})
-	c.must(err)
+	c.Must(err)
 	for _, name := range []string{"blue/hf/acme/tiny", "blue/checkpoints/train"} { // only the second exists
 		c.checkDenied(c.users["rita"], "names below blue/ belong to queue blue", "data", "push", c.dirWith("config.json", planted), name)
 	}
@@ -177,15 +179,15 @@ func (c *cluster) plantRerun() {
 	c.checkDenied(dora, "llmos run --again nightly-", "run", "--again", "nightly")
 }
 
-// plantAdoptedContent edits the node's records while the servers are lost, as a compromised node would.
-// The forged records give red's content the names of blue's artifact and job.
+// plantAdoptedContent edits the node's records while the servers are lost, as a compromised node
+// would. The forged records give red's content the names of blue's artifact and job.
 func (c *cluster) plantAdoptedContent() {
 	dora, rita, agent := c.users["dora"], c.users["rita"], c.Agents[0]
 	victim := c.submitHeld(dora, c.training("victim", "blue", "own weights"))
 	c.run(dora, "data", "push", "--as-queue", "blue", c.dirWith("weights", "first"), "blue/model")
-	backup := filepath.Join(c.t.TempDir(), "backup")
+	backup := filepath.Join(c.T.TempDir(), "backup")
 	c.run(nil, "backup", backup)
-	c.t.Setenv("LLMOS_RECOVERY_KEY", c.run(nil, "backup", "key"))
+	c.T.Setenv("LLMOS_RECOVERY_KEY", c.run(nil, "backup", "key"))
 
 	c.run(rita, "data", "push", c.dirWith("weights", planted), "forged")
 	c.run(dora, "data", "push", "--as-queue", "blue", c.dirWith("weights", "own weights"), "blue/model")
@@ -203,28 +205,28 @@ func (c *cluster) plantAdoptedContent() {
 	checkpoint["job"] = victim
 	for path, ref := range map[string]map[string]any{artifactRef("blue/model", 3): artifact, filepath.Join(refs, victim+".e1.s2.r0"): checkpoint} {
 		text, err := json.Marshal(ref)
-		c.must(err)
-		c.must(os.WriteFile(path, text, 0o600))
+		c.Must(err)
+		c.Must(os.WriteFile(path, text, 0o600))
 	}
-	c.must(agent.Start())
+	c.Must(agent.Start())
 
-	_, _, err := c.Restore(c.ctx, backup)
-	c.must(err)
-	c.must(c.WaitReady(c.ctx))
-	c.poll("the forged content to be quarantined", func() bool {
+	_, _, err := c.Restore(c.Ctx, backup)
+	c.Must(err)
+	c.Must(c.WaitReady(c.Ctx))
+	wait.For(c.T, "the forged content to be quarantined", func() bool {
 		listed, _ := c.try(nil, "data", "quarantine")
 		return strings.Contains(listed, "blue/model") && strings.Contains(listed, victim)
 	})
 	c.run(nil, "resume")
 	c.checkOutput("the newest version after a restore", c.runToEnd(nil, "blue", "--workdir", "/", "--input", "model=blue/model", "--", "sh", "-c", `cat "$LLMOS_INPUTS"/model/*`), "own weights")
 	if listed := c.run(nil, "checkpoints", "-o", "json", victim); strings.Contains(listed, `"step"`) {
-		c.t.Errorf("blue's job has adopted a forged checkpoint: %s", listed)
+		c.T.Errorf("blue's job has adopted a forged checkpoint: %s", listed)
 	}
 }
 
 // awaitRef returns a node's record of stored content, once the record has a proof.
 func (c *cluster) awaitRef(path string) (ref map[string]any) {
-	c.poll("a proof in "+path, func() bool {
+	wait.For(c.T, "a proof in "+path, func() bool {
 		text, _ := os.ReadFile(path)
 		return json.Unmarshal(text, &ref) == nil && ref["proof"] != nil
 	})

@@ -125,12 +125,12 @@ func TestIsolationTestCoversEveryRPC(t *testing.T) {
 // startRedJobs creates the objects that ownRequests refers to.
 func (c *cluster) startRedJobs() {
 	rita := c.users["rita"]
-	_, err := pb.NewSecretServiceClient(rita.conn).SetSecret(c.ctx, &pb.SetSecretRequest{Queue: "red", Name: "own", Value: []byte("value")})
-	c.must(err)
+	_, err := pb.NewSecretServiceClient(rita.conn).SetSecret(c.Ctx, &pb.SetSecretRequest{Queue: "red", Name: "own", Value: []byte("value")})
+	c.Must(err)
 	done := c.job("done", "red", "echo red | tee own scratch")
 	done.Roles[0].Outputs = []*pb.OutputSpec{{Path: "own", Artifact: "own"}, {Path: "scratch", Artifact: "scratch"}}
 	if v := c.await(rita, c.submit(rita, done), isFinished); v.Job.State != pb.JobState_JOB_STATE_SUCCEEDED {
-		c.t.Fatalf("red's ordinary job did not succeed: %v", v.Job)
+		c.T.Fatalf("red's ordinary job did not succeed: %v", v.Job)
 	}
 	c.awaitLog(rita, c.submit(rita, c.job("own", "red", "echo ready; exec sleep 3600")), "ready")
 	wide := c.job("wide", "red", "true")
@@ -147,7 +147,7 @@ func (c *cluster) tryRequests(blue *blueTeam, red []*user) {
 		for name, method := range allMethods() {
 			if requests[name] == nil {
 				if _, err := c.call(u, method, newMessage(method.Input())); status.Code(err) != codes.PermissionDenied && status.Code(err) != codes.Unimplemented {
-					c.t.Errorf("%s by %s: got %v, want a denial", name, u.name, err)
+					c.T.Errorf("%s by %s: got %v, want a denial", name, u.name, err)
 				}
 				continue
 			}
@@ -166,7 +166,7 @@ func (c *cluster) tryRequests(blue *blueTeam, red []*user) {
 	for name, req := range map[string]any{"GetJob": &pb.GetJobRequest{JobId: "work"}, "ReadLogs": &pb.ReadLogsRequest{JobId: "work"}, "ListJobs": &pb.ListJobsRequest{}} {
 		text, err := c.call(c.users["bea"], findMethod(name), req)
 		if overHTTP := c.callOverHTTP(c.users["bea"], findMethod(name), req.(proto.Message)); !strings.Contains(text, marker) || !strings.Contains(overHTTP, marker) {
-			c.t.Errorf("blue's own call of %s shows no marker: %v, %s", name, err, overHTTP)
+			c.T.Errorf("blue's own call of %s shows no marker: %v, %s", name, err, overHTTP)
 		}
 	}
 }
@@ -233,7 +233,7 @@ func newMessage(d protoreflect.MessageDescriptor) proto.Message {
 
 // call makes an RPC, and returns the wire form of all responses followed by the error's text.
 func (c *cluster) call(u *user, method protoreflect.MethodDescriptor, req any) (string, error) {
-	ctx, cancel := context.WithCancel(c.ctx)
+	ctx, cancel := context.WithCancel(c.Ctx)
 	defer cancel()
 	stream, err := u.conn.NewStream(ctx, &grpc.StreamDesc{ClientStreams: true, ServerStreams: true}, fmt.Sprintf("/%s/%s", method.Parent().FullName(), method.Name()))
 	if err != nil {
@@ -296,16 +296,16 @@ func (c *cluster) callOverHTTP(u *user, method protoreflect.MethodDescriptor, re
 
 // request sends an HTTP request to the API. It returns the response's body, or only the first line.
 func (c *cluster) request(u *user, verb, path, body string, firstLine bool) string {
-	req, err := http.NewRequestWithContext(c.ctx, verb, "https://"+c.Servers[0].Addr+path, strings.NewReader(body))
+	req, err := http.NewRequestWithContext(c.Ctx, verb, "https://"+c.Servers[0].Addr+path, strings.NewReader(body))
 	if err != nil {
-		c.t.Error(err)
+		c.T.Error(err)
 		return ""
 	}
 	req.Header.Set("Authorization", "Bearer "+u.token)
 	req.Header.Set("Content-Type", "application/json")
 	resp, err := u.http.Do(req)
 	if err != nil {
-		c.t.Errorf("%s %s: %v", verb, path, err)
+		c.T.Errorf("%s %s: %v", verb, path, err)
 		return ""
 	}
 	defer resp.Body.Close()
@@ -317,17 +317,18 @@ func (c *cluster) request(u *user, verb, path, body string, firstLine bool) stri
 	return string(text)
 }
 
-// tryExtraRoutes requests the routes that have no RPC, and checks that the OpenAPI document has no others.
+// tryExtraRoutes requests the routes that have no RPC, and checks that the OpenAPI document has no
+// others.
 func (c *cluster) tryExtraRoutes(u *user) {
 	var document struct{ Paths map[string]any }
-	c.must(json.Unmarshal([]byte(c.request(u, "GET", "/api/openapi.json", "", false)), &document))
+	c.Must(json.Unmarshal([]byte(c.request(u, "GET", "/api/openapi.json", "", false)), &document))
 	for _, method := range allMethods() {
 		_, path, _ := httpRoute(method)
 		delete(document.Paths, path)
 	}
 	for route := range document.Paths {
 		if extraRoutes[route] == nil {
-			c.t.Errorf("add %s to extraRoutes", route)
+			c.T.Errorf("add %s to extraRoutes", route)
 		}
 	}
 	for _, paths := range extraRoutes {

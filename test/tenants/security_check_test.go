@@ -1,7 +1,6 @@
 package tenants
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"os"
@@ -15,33 +14,27 @@ import (
 	"google.golang.org/protobuf/encoding/protojson"
 
 	pb "llmos/proto/llmos/v1"
+	"llmos/test/fixture"
 	"llmos/test/rig"
+	"llmos/test/wait"
 )
 
 // startCarelessCluster starts two servers and one agent with settings that leave gaps.
 func startCarelessCluster(t *testing.T) *cluster {
-	ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
-	t.Cleanup(cancel)
-	c := &cluster{t: t, ctx: ctx, users: map[string]*user{}}
-	bin, err := rig.BinDir()
-	c.must(err)
-	dir := t.TempDir()
-	c.must(os.Chmod(filepath.Dir(dir), 0o755))
-	port, err := rig.FreePort()
-	c.must(err)
-	c.Cluster, err = rig.Start(ctx, rig.Config{Bin: bin, Dir: dir, Servers: 2, Agents: 1,
+	c := &cluster{users: map[string]*user{}}
+	dir := traversableTempDir(t)
+	metrics := fixture.FreeAddr(t)
+	c.Cluster = fixture.Start(t, rig.Config{Dir: dir, Servers: 2, Agents: 1,
 		ServerArgs: func(i int) []string {
 			if i == 0 {
 				return []string{"--gateway", "none"}
 			}
-			return []string{"--gateway", "none", "--metrics", fmt.Sprint("127.0.0.1:", port), "--bulk-seal", "none"}
+			return []string{"--gateway", "none", "--metrics", metrics, "--bulk-seal", "none"}
 		},
 		AgentArgs: func(int) []string { return []string{"--no-landlock"} }})
-	c.must(err)
-	t.Cleanup(c.Close)
 	c.admin = pb.NewClusterServiceClient(c.dial(c.ClientDir()))
-	_, err = c.admin.SetQueues(ctx, &pb.SetQueuesRequest{Queues: []*pb.Queue{{Name: "red", Weight: 3}, {Name: "blue", Weight: 1}}})
-	c.must(err)
+	_, err := c.admin.SetQueues(c.Ctx, &pb.SetQueuesRequest{Queues: []*pb.Queue{{Name: "red", Weight: 3}, {Name: "blue", Weight: 1}}})
+	c.Must(err)
 	c.addUser("rita", "member", "red")
 	c.addUser("bea", "member", "blue")
 	c.run(nil, "key", "create", "--name", "everything")
@@ -49,15 +42,16 @@ func startCarelessCluster(t *testing.T) *cluster {
 	return c
 }
 
-// securityGaps runs llmos security check, and returns the gaps. ok is false if the cluster has no leader.
+// securityGaps runs llmos security check, and returns the gaps. ok is false if the cluster has no
+// leader.
 func (c *cluster) securityGaps() (gaps []*pb.SecurityFinding, ok bool) {
-	out, err := c.Command(c.ctx, "security", "check", "-o", "json").Output()
+	out, err := c.Command(c.Ctx, "security", "check", "-o", "json").Output()
 	report := &pb.SecurityReport{}
 	if protojson.Unmarshal(out, report) != nil {
 		return nil, false
 	}
 	if got, want := exitCode(err), int(min(report.Gaps, 1)); got != want {
-		c.t.Fatalf("llmos security check exited with code %d for %d gaps, want %d", got, report.Gaps, want)
+		c.T.Fatalf("llmos security check exited with code %d for %d gaps, want %d", got, report.Gaps, want)
 	}
 	return report.Findings[:report.Gaps], true
 }
@@ -72,9 +66,9 @@ func exitCode(err error) int {
 
 // awaitGaps waits until the check reports exactly the given gaps.
 func (c *cluster) awaitGaps(want ...string) (gaps []*pb.SecurityFinding) {
-	c.t.Helper()
+	c.T.Helper()
 	var last []string
-	c.poll(fmt.Sprint("the gaps ", want), func() bool {
+	wait.For(c.T, fmt.Sprint("the gaps ", want), func() bool {
 		var ok bool
 		var ids []string
 		gaps, ok = c.securityGaps()
@@ -82,7 +76,7 @@ func (c *cluster) awaitGaps(want ...string) (gaps []*pb.SecurityFinding) {
 			ids = append(ids, f.Id)
 		}
 		if !slices.Equal(ids, last) {
-			c.t.Logf("llmos security check reports the gaps %v", ids)
+			c.T.Logf("llmos security check reports the gaps %v", ids)
 			last = ids
 		}
 		return ok && slices.Equal(ids, want)
@@ -90,11 +84,11 @@ func (c *cluster) awaitGaps(want ...string) (gaps []*pb.SecurityFinding) {
 	return gaps
 }
 
-// applyFixes runs the printed commands with their placeholders filled in. It restarts each daemon once,
-// with the flags of all its fixes.
+// applyFixes runs the printed commands with their placeholders filled in. It restarts each daemon
+// once, with the flags of all its fixes.
 func (c *cluster) applyFixes(gaps []*pb.SecurityFinding) {
-	tokenFile := filepath.Join(c.t.TempDir(), "metrics-token")
-	c.must(os.WriteFile(tokenFile, []byte(metricsToken), 0o600))
+	tokenFile := filepath.Join(c.T.TempDir(), "metrics-token")
+	c.Must(os.WriteFile(tokenFile, []byte(metricsToken), 0o600))
 	placeholders := strings.NewReplacer("red --account ACCOUNT", "red --account daemon", "blue --account ACCOUNT", "blue --account bin",
 		"USER", "nobody", "FILE", tokenFile, "NAME", "app", "QUEUE", "red")
 	flags := map[string][]string{}
@@ -104,22 +98,22 @@ func (c *cluster) applyFixes(gaps []*pb.SecurityFinding) {
 			if args[0] == "agent" || args[0] == "server" {
 				flags[args[0]] = append(flags[args[0]], args[1:]...)
 			} else {
-				c.t.Logf("%s\n%s", command, c.run(nil, args...))
+				c.T.Logf("%s\n%s", command, c.run(nil, args...))
 			}
 		}
 	}
 	for _, p := range []*rig.Process{c.Agents[0], c.Servers[1]} {
 		p.Stop(time.Minute)
-		c.must(p.StartWith(flags[p.Kind]...))
+		c.Must(p.StartWith(flags[p.Kind]...))
 	}
 }
 
 func (c *cluster) wantOutput(u *user, code int, text string, args ...string) {
-	c.t.Helper()
+	c.T.Helper()
 	out, err := c.try(u, args...)
-	c.t.Logf("llmos %s\n%s", strings.Join(args, " "), out)
+	c.T.Logf("llmos %s\n%s", strings.Join(args, " "), out)
 	if exitCode(err) != code || !strings.Contains(strings.Join(strings.Fields(out), " "), text) {
-		c.t.Errorf("llmos %s: %v, want exit code %d and the text %q", strings.Join(args, " "), err, code, text)
+		c.T.Errorf("llmos %s: %v, want exit code %d and the text %q", strings.Join(args, " "), err, code, text)
 	}
 }
 
@@ -137,13 +131,13 @@ func TestFollowingPrintedFixesPassesSecurityCheck(t *testing.T) {
 
 	earlier := c.job("earlier", "default", "echo started; exec sleep 3600")
 	earlier.Priority = 90
-	resp, err := c.admin.SubmitJob(c.ctx, &pb.SubmitJobRequest{Spec: earlier})
-	c.must(err)
+	resp, err := c.admin.SubmitJob(c.Ctx, &pb.SubmitJobRequest{Spec: earlier})
+	c.Must(err)
 	admin := &user{api: c.admin}
 	c.awaitLog(admin, resp.JobId, "started")
 	c.wantOutput(nil, 0, "1 node cannot isolate queues", "config", "set", "security.multi_team=on")
-	blocked, err := c.admin.SubmitJob(c.ctx, &pb.SubmitJobRequest{Spec: c.job("blocked", "default", "true")})
-	c.must(err)
+	blocked, err := c.admin.SubmitJob(c.Ctx, &pb.SubmitJobRequest{Spec: c.job("blocked", "default", "true")})
+	c.Must(err)
 	c.await(admin, blocked.JobId, func(v *pb.JobView) bool { return v.WaitingReason != "" })
 	c.wantOutput(nil, 0, "security.multi_team", "why", "blocked")
 
@@ -153,7 +147,7 @@ func TestFollowingPrintedFixesPassesSecurityCheck(t *testing.T) {
 	c.wantOutput(nil, 0, "no-landlock false", "agent", "config", "--data-dir", c.Agents[0].DataDir) // --save kept the fix
 	c.wantOutput(rita, 0, "red 3 ", "queue", "ls")                                                  // llmos queue set kept the weight
 	c.wantOutput(rita, 0, "50* yes* cluster", "queue", "ls")
-	if v, err := c.admin.GetJob(c.ctx, &pb.GetJobRequest{JobId: resp.JobId}); err != nil || v.Job.State != pb.JobState_JOB_STATE_RUNNING || v.Job.Epoch != 1 {
+	if v, err := c.admin.GetJob(c.Ctx, &pb.GetJobRequest{JobId: resp.JobId}); err != nil || v.Job.State != pb.JobState_JOB_STATE_RUNNING || v.Job.Epoch != 1 {
 		t.Errorf("GetJob(earlier) = %v, %v; want the first attempt to keep running", v.GetJob(), err)
 	}
 
