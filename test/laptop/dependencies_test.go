@@ -13,8 +13,8 @@ import (
 	"testing"
 )
 
-// TestJobHasThePackagesOfAFreshInstall applies random edits to a project, and compares each job's packages
-// with those that uv installs from a copy of the project.
+// TestJobHasThePackagesOfAFreshInstall applies random edits to a project, and compares each job's
+// packages with those that uv installs from a copy of the project.
 func TestJobHasThePackagesOfAFreshInstall(t *testing.T) {
 	seed, _ := strconv.ParseUint(os.Getenv("RAPID_SEED"), 10, 64)
 	edits, _ := strconv.Atoi(os.Getenv("LLMOS_TEST_EDITS"))
@@ -130,7 +130,7 @@ func TestRealBuildBackends(t *testing.T) {
 		t.Fatal(err)
 	}
 	t.Run("a node without uv", func(t *testing.T) {
-		l.t = t
+		l.T = t
 		l.write("requirements.txt", "a")
 		flags := []string{"run", "--follow", "-e", "PIP_INDEX_URL=" + l.index, "-e", "PIP_FIND_LINKS=" + wheels, "--"}
 		l.llmos(append(flags, "python", "-c", listPackages)...).expect(0, "a==3")
@@ -149,7 +149,7 @@ func TestRealBuildBackends(t *testing.T) {
 		"setup.py":                {},
 	} {
 		t.Run(name, func(t *testing.T) {
-			l.t, l.dir = t, filepath.Join(publicDir(t), "app")
+			l.T, l.dir = t, filepath.Join(publicDir(t), "app")
 			if l.write("README.md", "", "app/__init__.py", "VALUE = 'first'", "scripts/main.py", "import a, app\nprint(app.VALUE)\n"+listPackages); c.backend == "" {
 				l.write("setup.py", "from setuptools import setup\nsetup(name='app', version='1.2.3', packages=['app'], install_requires=['a'])")
 			} else {

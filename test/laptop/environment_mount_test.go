@@ -13,8 +13,8 @@ import (
 	"llmos/test/rig/oldkernel"
 )
 
-// onOverlay is a script that runs an agent whose data directory is on an overlay, as in a container. Such a
-// file system cannot hold another overlay.
+// onOverlay is a script that runs an agent whose data directory is on an overlay, as in a
+// container. Such a file system cannot hold another overlay.
 const onOverlay = `set -e; mkdir -p "$4.lower" "$4.upper" "$4.work" "$4"
 mount -t overlay overlay -o "lowerdir=$4.lower,upperdir=$4.upper,workdir=$4.work" "$4"; exec "$@"`
 
@@ -35,7 +35,8 @@ func TestTasksChangeOnlyTheirOwnEnvironment(t *testing.T) {
 			l := startPython(t, c.prefix...)
 			l.writePackage(".", "app", "a==1")
 			l.write("src/app_built.py", "raise SystemExit('built on the laptop')", "show.py", "import a, app, app_built, sys\nprint('a is', a.VERSION, app.VALUE, 'in', sys.prefix)\n")
-			// The NUL byte makes the file binary, like a compiled program that contains its own path.
+			// The NUL byte makes the file binary, like a compiled program that contains its own
+			// path.
 			l.flags = append(l.flags, "--setup", `printf '%s\0' "$LLMOS_ENV" > "$LLMOS_ENV/compiled"`)
 			out := l.submit("-n", "2", "--", "sh", "-ec", `[ $RANK = 0 ] || pip install -q a==2; python show.py; test -d "$(tr -d '\0' < "$LLMOS_ENV/compiled")" && echo path is valid || true`).
 				expect(0, "[0] a is 1 first", "[1] a is 2 first").stdout
@@ -46,7 +47,7 @@ func TestTasksChangeOnlyTheirOwnEnvironment(t *testing.T) {
 			l.submit("--", "python", "show.py").expect(0, "a is 1 second", "!installing")
 			l.submit("--", "python", "-v", "-c", "import a").expect(0, "/a.cpython-", "!# created")
 			l.submit("--", "no-such-program").expect(127, "was not found")
-			if copies, _ := filepath.Glob(l.cluster.Agents[0].DataDir + "/environments/*/root"); (len(copies) == 1) != c.overlay {
+			if copies, _ := filepath.Glob(l.Agents[0].DataDir + "/environments/*/root"); (len(copies) == 1) != c.overlay {
 				t.Errorf("the node has the shared copies %v, want one: %v", copies, c.overlay)
 			}
 		})
@@ -57,7 +58,7 @@ func TestEnvironmentSurvivesAgentRestartAndCountsTowardDiskLimit(t *testing.T) {
 	l := startPython(t)
 	l.write("requirements.txt", "a==1")
 	l.flags = append(l.flags, "--code", "upload")
-	long := l.cluster.Command(l.ctx, append(slices.Clone(l.flags), "--name", "long", "--", "sh", "-c", "echo started; sleep 600")...)
+	long := l.Command(l.Ctx, append(slices.Clone(l.flags), "--name", "long", "--", "sh", "-c", "echo started; sleep 600")...)
 	long.Dir = l.dir
 	out, err := long.StdoutPipe()
 	if err = errors.Join(err, long.Start()); err != nil {
@@ -67,7 +68,7 @@ func TestEnvironmentSurvivesAgentRestartAndCountsTowardDiskLimit(t *testing.T) {
 	if _, err := bufio.NewReader(out).ReadString('\n'); err != nil {
 		t.Fatalf("the job printed nothing: %v", err)
 	}
-	agent := l.cluster.Agents[0]
+	agent := l.Agents[0]
 	if agent.Kill(); agent.Start() != nil {
 		t.Fatal("cannot restart the agent")
 	}

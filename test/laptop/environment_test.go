@@ -15,7 +15,8 @@ import (
 	"llmos/test/rig"
 )
 
-// agentCount returns the size of the cluster that shares one build. `make e2e-laptop` uses 16 agents.
+// agentCount returns the size of the cluster that shares one build. `make e2e-laptop` uses 16
+// agents.
 func agentCount() int {
 	n, _ := strconv.Atoi(os.Getenv("LLMOS_TEST_AGENTS"))
 	return cmp.Or(n, 3)
@@ -69,11 +70,11 @@ func TestBuildMovesToAnotherNodeIfItsNodeFails(t *testing.T) {
 	build = strings.Fields(build)[0]
 	select {
 	case <-started:
-	case <-l.ctx.Done():
+	case <-l.Ctx.Done():
 		t.Fatal("the build downloaded nothing")
 	}
 	l.llmos("ps").expect(0, "building the environment in job "+build)
-	for _, agent := range l.cluster.Agents {
+	for _, agent := range l.Agents {
 		if agent.HasTask(build + ".e1.r0") {
 			agent.KillHost()
 		}
@@ -97,7 +98,7 @@ func TestSubmissionWaitsForABuildOfOtherFiles(t *testing.T) {
 	l.llmos(slices.Concat(flags, []string{"-e", "SEED=2"}, command)...).expect(0, "installing", "!waiting")
 
 	l.write("value", "second")
-	cmd := l.cluster.Command(l.ctx, slices.Concat(flags, []string{"--follow"}, command)...)
+	cmd := l.Command(l.Ctx, slices.Concat(flags, []string{"--follow"}, command)...)
 	cmd.Dir, cmd.Env = l.dir, append(cmd.Env, l.env...)
 	out, err := cmd.StdoutPipe()
 	if cmd.Stderr = cmd.Stdout; errors.Join(err, cmd.Start()) != nil {

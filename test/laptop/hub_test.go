@@ -25,7 +25,8 @@ var modelFiles = []string{"config.json", "{}", "model.safetensors", "first weigh
 // oneDownloadEach is the result of Hub.Downloads after one import of modelFiles.
 var oneDownloadEach = map[string]int{"config.json": 1, "model.safetensors": 1, "tokenizer/vocab #1.txt": 1}
 
-// startWithHub starts a cluster whose agents are configured with a hub that has the model acme/tiny.
+// startWithHub starts a cluster whose agents are configured with a hub that has the model
+// acme/tiny.
 func startWithHub(t *testing.T, agents int) (l *laptop, hub *mockhub.Hub, commit string) {
 	t.Helper()
 	hub = mockhub.Start()
@@ -40,7 +41,7 @@ func startWithHub(t *testing.T, agents int) (l *laptop, hub *mockhub.Hub, commit
 func addRepo(t *testing.T, hub *mockhub.Hub, repo mockhub.Repo, pairs ...string) (commit string) {
 	t.Helper()
 	repo.Dir = t.TempDir()
-	(&laptop{t: t, dir: repo.Dir}).write(pairs...)
+	writeFiles(t, repo.Dir, pairs...)
 	commit, err := hub.Add(repo)
 	if err != nil {
 		t.Fatal(err)
@@ -57,11 +58,11 @@ func expectDownloads(t *testing.T, hub *mockhub.Hub, want map[string]int) {
 
 // as returns the laptop of a new member of queue.
 func (l *laptop) as(user, queue string) *laptop {
-	l.t.Helper()
+	l.T.Helper()
 	token := l.llmos("token", "create", "--quiet", "--for", user, "--role", "member", "--queue", queue).expect(0).stdout
 	other := *l
-	other.env = append(slices.Clone(l.env), "LLMOS_CLIENT_DIR="+filepath.Join(l.t.TempDir(), user))
-	other.llmos("login", strings.TrimSpace(token), "--server", l.cluster.Servers[0].Addr).expect(0)
+	other.env = append(slices.Clone(l.env), "LLMOS_CLIENT_DIR="+filepath.Join(l.T.TempDir(), user))
+	other.llmos("login", strings.TrimSpace(token), "--server", l.Servers[0].Addr).expect(0)
 	return &other
 }
 
@@ -80,7 +81,7 @@ func TestHubModelIsDownloadedOnceForAllNodesAndUsers(t *testing.T) {
 	}
 	submissions.Wait()
 	for _, r := range results {
-		for _, agent := range l.cluster.Agents {
+		for _, agent := range l.Agents {
 			r.expect(0, "first weights", agent.DataDir+"/")
 		}
 	}
@@ -96,18 +97,18 @@ func TestHubModelIsDownloadedOnceForAllNodesAndUsers(t *testing.T) {
 		l.llmos("run", "--follow", "--again", "old").expect(0, "first weights")
 	})
 	t.Run("a push cannot imitate an import", func(t *testing.T) {
-		c, err := l.cluster.Client()
+		c, err := l.Client()
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer c.Close()
-		list, err := c.ListArtifacts(l.ctx, &pb.ListArtifactsRequest{Name: "default/hf/acme/tiny"})
+		list, err := c.ListArtifacts(l.Ctx, &pb.ListArtifactsRequest{Name: "default/hf/acme/tiny"})
 		if err != nil {
 			t.Fatal(err)
 		}
 		versions := list.Artifacts[0].Versions
 		newest, oldest := versions[0], versions[len(versions)-1]
-		_, err = c.PublishArtifact(l.ctx, &pb.PublishArtifactRequest{Name: newest.Artifact, Queue: "default", KeepMs: newest.KeepMs,
+		_, err = c.PublishArtifact(l.Ctx, &pb.PublishArtifactRequest{Name: newest.Artifact, Queue: "default", KeepMs: newest.KeepMs,
 			NodeId: newest.NodeIds[0], ManifestSha256: newest.ManifestSha256, Source: oldest.Source})
 		if !strings.Contains(fmt.Sprint(err), "the node did not import this content from the given source") {
 			t.Errorf("publishing other content with the source %q: %v", oldest.Source, err)
@@ -173,20 +174,20 @@ func TestImportMovesToAnotherNodeIfItsNodeFails(t *testing.T) {
 		t.Fatalf("the command ended before the download: %s", r.stderr)
 	}
 	// Choose the node before the kill, because the download then moves to the other node.
-	downloading := slices.IndexFunc(l.cluster.Agents, func(agent *rig.Process) bool {
+	downloading := slices.IndexFunc(l.Agents, func(agent *rig.Process) bool {
 		return l.run("", "find", agent.DataDir, "-name", ".download-*").stdout != ""
 	})
 	if downloading < 0 {
 		t.Fatal("no node has a download directory")
 	}
-	l.cluster.Agents[downloading].KillHost()
+	l.Agents[downloading].KillHost()
 	(<-done).expect(0, "the import failed on node", "first weights")
 }
 
 func TestHubErrorsSubmitNoJob(t *testing.T) {
 	l, hub, _ := startWithHub(t, 1)
 	addRepo(t, hub, mockhub.Repo{ID: "acme/gated", Token: hubToken}, modelFiles...)
-	l.run("hf_other", l.cluster.LLMOS(), "secret", "set", "default/wrong").expect(0)
+	l.run("hf_other", l.LLMOS(), "secret", "set", "default/wrong").expect(0)
 	run := func(l *laptop, flags ...string) result {
 		return l.llmos(slices.Concat([]string{"run", "--follow", "--name", "reader"}, flags, []string{"--", "sh", "-c", "cat $LLMOS_INPUTS/*/model.safetensors"})...)
 	}
@@ -201,7 +202,7 @@ func TestHubErrorsSubmitNoJob(t *testing.T) {
 	run(l.as("ann", "default"), "--input", "hf://acme/tiny", "-e", "HF_ENDPOINT="+other.URL).expect(4, "is an address of the node itself")
 	l.llmos("ps", "-a").expect(0, "!reader")
 
-	l.run(hubToken+"\n", l.cluster.LLMOS(), "secret", "set", "default/hf-token").expect(0)
+	l.run(hubToken+"\n", l.LLMOS(), "secret", "set", "default/hf-token").expect(0)
 	run(l, "--input", "hf://acme/gated", "--secret", "HF_TOKEN=hf-token").expect(0, "first weights")
 	l.llmos("data", "push", "--from", "hf://acme/gated", "--secret", "hf-token", "gated").expect(0, "gated@1")
 	l.llmos("data", "pull", "gated").expect(0)
@@ -218,7 +219,7 @@ func TestHubErrorsSubmitNoJob(t *testing.T) {
 		run(bob, "--queue", "vision", "--input", "hf://acme/gated").expect(4, "the repository is gated")
 	})
 	// The pattern matches the token, and the start of its Base64 encoding in an audit record.
-	l.run("", "grep", "-rlE", "-D", "skip", hubToken+"|aGZfY29ycmVjdGhvcnNl", l.cluster.Dir).expect(1)
+	l.run("", "grep", "-rlE", "-D", "skip", hubToken+"|aGZfY29ycmVjdGhvcnNl", l.Dir).expect(1)
 }
 
 func TestS3InputIsImportedOnce(t *testing.T) {

@@ -2,7 +2,6 @@ package laptop
 
 import (
 	"bytes"
-	"context"
 	"errors"
 	"fmt"
 	"net/http"
@@ -15,16 +14,15 @@ import (
 	"testing"
 	"time"
 
+	"llmos/test/fixture"
 	"llmos/test/rig"
 )
 
 // laptop is a project directory and a cluster that cannot see it.
 type laptop struct {
-	t       *testing.T
-	ctx     context.Context
-	cluster *rig.Cluster
-	dir     string
-	env     []string // additional variables of the CLI
+	*fixture.Cluster
+	dir string
+	env []string // additional variables of the CLI
 }
 
 // start starts a cluster. If the test runs as root, tasks run as nobody.
@@ -36,25 +34,15 @@ func start(t *testing.T, agents int, agentArgs ...string) *laptop {
 // startWithPrefix is like start, and runs each agent with the command prefix.
 func startWithPrefix(t *testing.T, prefix []string, agents int, agentArgs ...string) *laptop {
 	t.Helper()
-	bin, err := rig.BinDir()
-	if err != nil {
-		t.Fatal(err)
-	}
-	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Minute)
-	t.Cleanup(cancel)
-	cfg := rig.Config{Bin: bin, Dir: publicDir(t), Servers: 1, Agents: agents, Timing: "fast", NoSharedDir: true, CopyBinaries: os.Geteuid() == 0, AgentPrefix: prefix}
+	cfg := rig.Config{Dir: publicDir(t), Servers: 1, Agents: agents, Timing: "fast", NoSharedDir: true, CopyBinaries: os.Geteuid() == 0, AgentPrefix: prefix}
 	if os.Geteuid() == 0 {
 		agentArgs = append(agentArgs, "--user", "nobody")
 	}
 	cfg.AgentArgs = func(int) []string { return agentArgs }
-	c, err := rig.Start(ctx, cfg)
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { c.Close() })
-	// The CLI takes the path of its working directory from PWD. For an agent, this path exists too, but
-	// has other content.
-	return &laptop{t: t, ctx: ctx, cluster: c, dir: publicDir(t), env: []string{"PWD=/proc/self/cwd"}}
+	c := fixture.Start(t, cfg)
+	// The CLI takes the path of its working directory from PWD. For an agent, this path exists too,
+	// but has other content.
+	return &laptop{Cluster: c, dir: publicDir(t), env: []string{"PWD=/proc/self/cwd"}}
 }
 
 // publicDir returns a temporary directory that every user can read.
@@ -70,17 +58,23 @@ func publicDir(t *testing.T) string {
 
 // write creates files in the project from pairs of a name and a content.
 func (l *laptop) write(pairs ...string) {
-	l.t.Helper()
+	l.T.Helper()
+	writeFiles(l.T, l.dir, pairs...)
+}
+
+// writeFiles creates files in dir from pairs of a name and a content.
+func writeFiles(t testing.TB, dir string, pairs ...string) {
+	t.Helper()
 	for i := 0; i < len(pairs); i += 2 {
-		path := filepath.Join(l.dir, pairs[i])
+		path := filepath.Join(dir, pairs[i])
 		if err := errors.Join(os.MkdirAll(filepath.Dir(path), 0o755), os.WriteFile(path, []byte(pairs[i+1]), 0o755)); err != nil {
-			l.t.Fatal(err)
+			t.Fatal(err)
 		}
 	}
 }
 
 type result struct {
-	t              *testing.T
+	t              testing.TB
 	command        string
 	stdout, stderr string
 	code           int
@@ -88,24 +82,24 @@ type result struct {
 
 // run runs a program in the project directory.
 func (l *laptop) run(stdin, program string, args ...string) result {
-	l.t.Helper()
-	cmd := exec.CommandContext(l.ctx, program, args...)
+	l.T.Helper()
+	cmd := exec.CommandContext(l.Ctx, program, args...)
 	var stdout, stderr bytes.Buffer
 	cmd.Dir, cmd.Stdin, cmd.Stdout, cmd.Stderr = l.dir, strings.NewReader(stdin), &stdout, &stderr
-	cmd.Env = append(append(os.Environ(), "LLMOS_CLIENT_DIR="+l.cluster.ClientDir(), "LLMOS_PROGRAM="+l.cluster.LLMOS()), l.env...)
+	cmd.Env = append(append(os.Environ(), "LLMOS_CLIENT_DIR="+l.ClientDir(), "LLMOS_PROGRAM="+l.LLMOS()), l.env...)
 	if err := cmd.Run(); cmd.ProcessState == nil {
-		l.t.Fatal(err)
+		l.T.Fatal(err)
 	}
-	return result{l.t, filepath.Base(program) + " " + strings.Join(args, " "), stdout.String(), stderr.String(), cmd.ProcessState.ExitCode()}
+	return result{l.T, filepath.Base(program) + " " + strings.Join(args, " "), stdout.String(), stderr.String(), cmd.ProcessState.ExitCode()}
 }
 
 func (l *laptop) llmos(args ...string) result {
-	l.t.Helper()
-	return l.run("", l.cluster.LLMOS(), args...)
+	l.T.Helper()
+	return l.run("", l.LLMOS(), args...)
 }
 
-// expect checks the exit code, and that the output contains each text. A text that starts with "!" must
-// be absent.
+// expect checks the exit code, and that the output contains each text. A text that starts with "!"
+// must be absent.
 func (r result) expect(code int, texts ...string) result {
 	r.t.Helper()
 	if r.code != code {
@@ -167,9 +161,10 @@ func startIndex(t *testing.T, beforeDownload func(int32, *http.Request)) *packag
 	return x
 }
 
-// useIndex stores the index's URL as a secret, and returns the flag that passes the secret to a job.
+// useIndex stores the index's URL as a secret, and returns the flag that passes the secret to a
+// job.
 func (l *laptop) useIndex(x *packageIndex) string {
-	l.t.Helper()
-	l.run(x.url, l.cluster.LLMOS(), "secret", "set", "default/index").expect(0)
+	l.T.Helper()
+	l.run(x.url, l.LLMOS(), "secret", "set", "default/index").expect(0)
 	return "--secret=PIP_INDEX_URL=index:env"
 }

@@ -15,7 +15,8 @@ import (
 	"llmos/test/rig/oldkernel"
 )
 
-// This file has a package index and a build backend for the tests that use real uv and pip without a network.
+// This file has a package index and a build backend for the tests that use real uv and pip without
+// a network.
 
 func TestMain(m *testing.M) {
 	if len(os.Args) > 1 && os.Args[1] == oldkernel.Subcommand {
@@ -49,15 +50,16 @@ func installUV(t *testing.T) string {
 		t.Skip("uv is not installed; make test-all installs it")
 	}
 	tools := publicDir(t)
-	// Another process copies the file, so that no child of this process inherits it while it is open for writing.
+	// Another process copies the file, so that no child of this process inherits it while it is
+	// open for writing.
 	if out, err := exec.Command("install", "-m", "755", uv, tools).CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}
 	return tools
 }
 
-// pythonLaptop is a laptop whose jobs install packages from a local index. The index has the packages a, b, c
-// and d in the versions 1, 2 and 3. a also has the version 4rc1.
+// pythonLaptop is a laptop whose jobs install packages from a local index. The index has the
+// packages a, b, c and d in the versions 1, 2 and 3. a also has the version 4rc1.
 type pythonLaptop struct {
 	*laptop
 	tools string   // directory with uv
@@ -70,34 +72,34 @@ func startPython(t *testing.T, agentPrefix ...string) *pythonLaptop {
 	startIndex(t, nil) // skips the test if Python is unusable
 	p := &pythonLaptop{tools: installUV(t)}
 	p.laptop = startWithPrefix(t, agentPrefix, 1)
-	index := &laptop{t: t, dir: publicDir(t)}
+	indexDir := publicDir(t)
 	for name, versions := range map[string]string{"a": "1 2 3 4rc1", "b": "1 2 3", "c": "1 2 3", "d": "1 2 3"} {
 		page := "<!DOCTYPE html>"
 		for version := range strings.FieldsSeq(versions) {
 			file, info := fmt.Sprintf("%s-%s-py3-none-any.whl", name, version), fmt.Sprintf("%s-%s.dist-info/", name, version)
-			index.write(name+"/"+file, string(zipFiles(t, name+".py", "VERSION = '"+version+"'\n", info+"WHEEL", wheelMetadata,
+			writeFiles(t, indexDir, name+"/"+file, string(zipFiles(t, name+".py", "VERSION = '"+version+"'\n", info+"WHEEL", wheelMetadata,
 				info+"METADATA", fmt.Sprintf("Metadata-Version: 2.1\nName: %s\nVersion: %s\n", name, version),
 				info+"RECORD", name+".py,,\n"+info+"WHEEL,,\n"+info+"METADATA,,\n"+info+"RECORD,,\n")))
 			page += fmt.Sprintf(`<a href="%s">%[1]s</a>`, file)
 		}
-		index.write(name+"/index.html", page)
+		writeFiles(t, indexDir, name+"/index.html", page)
 	}
-	p.index = "file://" + index.dir
+	p.index = "file://" + indexDir
 	p.flags = []string{"run", "--follow", "-e", "PATH=" + p.tools + ":${PATH}", "-e", "PIP_INDEX_URL=" + p.index, "-e", "UV_PYTHON_DOWNLOADS=never"}
 	return p
 }
 
 // submit runs a job and returns its output.
 func (p *pythonLaptop) submit(args ...string) result {
-	p.t.Helper()
+	p.T.Helper()
 	return p.llmos(slices.Concat(p.flags, args)...)
 }
 
 // listPackages is a Python program that prints the installed packages.
 const listPackages = `import importlib.metadata as m; print("installed:", *sorted({d.name + "==" + d.version for d in m.distributions()}), end=";\n")`
 
-// backend is a build backend. The package's dependencies are in deps.list, and its module is in src. A build
-// adds the module _built to the sources, as a compiled extension would.
+// backend is a build backend. The package's dependencies are in deps.list, and its module is in
+// src. A build adds the module _built to the sources, as a compiled extension would.
 const backend = `import os, tomllib, zipfile
 def build(directory, editable):
     name = tomllib.load(open("pyproject.toml", "rb"))["project"]["name"]
@@ -119,9 +121,9 @@ def build_editable(directory, *_, **__): return build(directory, True)
 
 // writePackage creates a package that uses backend in the directory dir.
 func (p *pythonLaptop) writePackage(dir, name, dependencies string) {
-	p.t.Helper()
+	p.T.Helper()
 	if exec.Command("/usr/bin/python3", "-c", "import tomllib").Run() != nil {
-		p.t.Skip("the test's build backend needs Python 3.11")
+		p.T.Skip("the test's build backend needs Python 3.11")
 	}
 	p.write(dir+"/pyproject.toml", "[build-system]\nrequires = []\nbuild-backend = 'backend'\nbackend-path = ['.']\n[project]\nname = '"+name+"'\nversion = '1'\ndynamic = ['dependencies']\n",
 		dir+"/backend.py", backend, dir+"/deps.list", dependencies, dir+"/src/"+name+".py", "VALUE = 'first'\n")

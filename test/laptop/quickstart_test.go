@@ -1,7 +1,6 @@
 package laptop
 
 import (
-	"context"
 	"fmt"
 	"net"
 	"net/http"
@@ -15,6 +14,7 @@ import (
 	"testing"
 	"time"
 
+	"llmos/test/fixture"
 	"llmos/test/manual"
 	"llmos/test/rig"
 	"llmos/test/rig/mockhub"
@@ -23,8 +23,8 @@ import (
 
 const bridgeIP = "10.77.0.1"
 
-// hideOtherHosts is a shell script that replaces the directory $1 with an empty one that contains only
-// the program and the data directory of host $2. It then runs the remaining arguments.
+// hideOtherHosts is a shell script that replaces the directory $1 with an empty one that contains
+// only the program and the data directory of host $2. It then runs the remaining arguments.
 const hideOtherHosts = `set -e; dir=$1 name=$2; shift 2
 mkdir -p "$dir/$name"; cd "$dir"
 mount -t tmpfs -o mode=755 tmpfs "$dir"
@@ -32,8 +32,8 @@ mkdir "$dir/$name"; mount -c --bind "$name" "$dir/$name"
 touch "$dir/$name.llmos"; mount -c --bind "$name.llmos" "$dir/$name.llmos"
 cd /; exec "$@"`
 
-// TestLaptopQuickstartFineTunesModel runs the commands of the laptop quickstart. The laptop, the server
-// and two agents each have their own network and mount namespaces.
+// TestLaptopQuickstartFineTunesModel runs the commands of the laptop quickstart. The laptop, the
+// server and two agents each have their own network and mount namespaces.
 func TestLaptopQuickstartFineTunesModel(t *testing.T) {
 	prefilled := os.Getenv("LLMOS_TEST_PREFILLED")
 	if prefilled == "" {
@@ -65,14 +65,12 @@ func TestLaptopQuickstartFineTunesModel(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), 30*time.Minute)
-	defer cancel()
 	dir := publicDir(t)
 	onHost := func(name string) []string {
 		return append(wires.CommandPrefix(name), "unshare", "--mount", "sh", "-c", hideOtherHosts, "sh", dir, name)
 	}
-	c, err := rig.Start(ctx, rig.Config{
-		Bin: bin, Dir: dir, Servers: 1, Agents: 2, Devices: "1xH100-80GB", NoSharedDir: true, CopyBinaries: true,
+	c := fixture.StartWithTimeout(t, rig.Config{
+		Dir: dir, Servers: 1, Agents: 2, Devices: "1xH100-80GB", NoSharedDir: true, CopyBinaries: true,
 		AgentArgs: func(int) []string { return []string{"--user", "nobody"} },
 		Host: func(kind string, i int) ([]string, string) {
 			name := kind + strconv.Itoa(i+1)
@@ -81,18 +79,14 @@ func TestLaptopQuickstartFineTunesModel(t *testing.T) {
 			}
 			return append(onHost(name), "env", "HF_ENDPOINT="+hub.URL), ips[name]
 		},
-	})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer c.Close()
-	token, err := c.Run(ctx, "token", "create", "--for", "me", "--role", "member", "--queue", "default", "--quiet")
+	}, 30*time.Minute)
+	token, err := c.Run(c.Ctx, "token", "create", "--for", "me", "--role", "member", "--queue", "default", "--quiet")
 	if err != nil {
 		t.Fatal(err)
 	}
 
 	home := filepath.Join(dir, "laptop")
-	l := &laptop{t: t, ctx: ctx, cluster: c, dir: dir}
+	l := &laptop{Cluster: c, dir: dir}
 	l.write("laptop/me.token", token, "laptop.llmos", "")
 	script := strings.ReplaceAll(quickstartScript(t), "10.0.0.1", ips["server1"])
 	argv := append(onHost("laptop"), "env", "-i", "HOME="+home, "PATH="+bin+":/usr/bin:/bin", "bash", "-ec", "cd\n"+script)
@@ -135,8 +129,8 @@ func quickstartScript(t *testing.T) string {
 	return script.String()
 }
 
-// startMirrors serves the prefilled model and wheels on the bridge. It configures the package index and
-// installs uv as the manual describes for nodes without internet access.
+// startMirrors serves the prefilled model and wheels on the bridge. It configures the package index
+// and installs uv as the manual describes for nodes without internet access.
 func startMirrors(t *testing.T, prefilled string) *mockhub.Hub {
 	t.Helper()
 	hub := mockhub.StartOn(bridgeIP)

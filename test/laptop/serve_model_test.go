@@ -29,14 +29,14 @@ func TestServeStartsTheInstalledEngineOnAHubModel(t *testing.T) {
 	l, hub, _ := startWithHub(t, 1)
 	addRepo(t, hub, mockhub.Repo{ID: "acme/Small-GGUF"}, "small-Q4_K_M.gguf", "four bits", "small-Q8_0.gguf", "eight bits")
 	l.write("requirements.txt", "no-such-package\n")
-	tools := &laptop{t: t, dir: publicDir(t)}
-	path := "--env=PATH=" + tools.dir
+	toolsDir := publicDir(t)
+	path := "--env=PATH=" + toolsDir
 
 	l.llmos("serve", path, "hf://acme/tiny").expect(3, "the nodes have no inference engine for hf://acme/tiny, which needs vllm or sglang", "--image")
 	l.llmos("ps").expect(0, "!tiny")
 	expectDownloads(t, hub, nil)
 
-	tools.write("vllm", fakeEngine, "llama-server", fakeEngine)
+	writeFiles(t, toolsDir, "vllm", fakeEngine, "llama-server", fakeEngine)
 	l.llmos("serve", path, "hf://acme/tiny", "--", "--max-model-len", "64").expect(0, "acme/tiny", "!uploaded", "!installing")
 	l.llmos("logs", "tiny").expect(0, "vllm serve /", "--served-model-name acme/tiny", "--max-model-len 64", "first weights")
 	l.llmos("devices").expect(0, "tiny")

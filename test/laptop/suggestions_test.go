@@ -9,7 +9,7 @@ import (
 
 func TestSuggestedCommandsSelectTheSameCluster(t *testing.T) {
 	l := start(t, 1)
-	addr, dir := l.cluster.Servers[0].Addr, filepath.Join(t.TempDir(), "ann's logins")
+	addr, dir := l.Servers[0].Addr, filepath.Join(t.TempDir(), "ann's logins")
 	token := l.llmos("token", "create", "--quiet", "--for", "ann", "--role", "member", "--queue", "default").expect(0).stdout
 	l.llmos("login", strings.TrimSpace(token), "--server", addr, "--context", "prod", "--client-dir", dir).expect(0, " --context prod\n", "!--server")
 	llmos := func(command string, args ...string) result {
@@ -23,7 +23,7 @@ func TestSuggestedCommandsSelectTheSameCluster(t *testing.T) {
 	if suggested == nil {
 		t.Fatalf("llmos run printed %q, want a suggestion of llmos why", submitted.stderr)
 	}
-	l.run("", "sh", "-c", `"$0"`+suggested[1], l.cluster.LLMOS()).expect(0, "train-1 failed", "run: llmos stop mine", "llmos why"+flags+" -v train-1")
+	l.run("", "sh", "-c", `"$0"`+suggested[1], l.LLMOS()).expect(0, "train-1 failed", "run: llmos stop mine", "llmos why"+flags+" -v train-1")
 	llmos("logs", "train-1").expect(0, "run: llmos stop mine")
 	llmos("why", "-o", "json", "train-1").expect(0, "!--context")
 	llmos("why", "missing").expect(3, "llmos ps"+flags)
