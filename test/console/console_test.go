@@ -16,21 +16,22 @@ import (
 	"testing"
 	"time"
 
+	"llmos/test/fixture"
 	"llmos/test/rig"
 )
 
-const patience = 8 * time.Minute // timeout for all browser actions in one test
+const browserTimeout = 8 * time.Minute // timeout for all browser actions in one test
 
-var linkForm = regexp.MustCompile(`http://llmos\.localhost:\d+/#[A-Z0-9]+`)
+var linkPattern = regexp.MustCompile(`http://llmos\.localhost:\d+/#[A-Z0-9]+`)
 
 // tools has the paths of the binaries, browser, scripts and screenshot directory that make
 // test-console prepares.
-type tools struct{ root, bin, chromium, scripts, pictures string }
+type tools struct{ root, bin, chromium, scripts, screenshotDir string }
 
-func find(t *testing.T) tools {
+func findTools(t *testing.T) tools {
 	pictures := os.Getenv("LLMOS_TEST_CONSOLE")
 	if pictures == "" {
-		t.Skip("make test-console runs this, and names a folder for pictures in LLMOS_TEST_CONSOLE")
+		t.Skip("make test-console sets LLMOS_TEST_CONSOLE to a screenshot directory and runs this test")
 	}
 	root, err := rig.Root()
 	if err != nil {
@@ -53,23 +54,23 @@ func find(t *testing.T) tools {
 	return tools{root, bin, chromium, filepath.Join(root, "server/web/console/node_modules/.cache/llmos-test"), pictures}
 }
 
-// browse runs a browser script against the console at link.
-func (tl tools) browse(t *testing.T, script, link string, env ...string) {
+// runBrowserScript runs a browser script against the console at link.
+func (tl tools) runBrowserScript(t *testing.T, script, link string, env ...string) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), browserTimeout)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, "node", filepath.Join(tl.scripts, script+".mjs"))
-	cmd.Env = append(append(os.Environ(), env...), "LINK="+link, "CHROMIUM="+tl.chromium, "PICTURES="+tl.pictures)
+	cmd.Env = append(append(os.Environ(), env...), "LINK="+link, "CHROMIUM="+tl.chromium, "PICTURES="+tl.screenshotDir)
 	out, err := cmd.CombinedOutput()
 	if err != nil {
-		t.Fatalf("%v\n%s", err, out)
+		t.Fatalf("the browser script failed: %v\n%s", err, out)
 	}
 	t.Logf("%s", out)
 }
 
-// open starts a command that prints a console link, and returns the link. The command runs until
-// the test ends.
-func open(t *testing.T, cmd *exec.Cmd) (link string) {
+// startForLink starts a command that prints a console link, and returns the link. The command runs
+// until the test ends.
+func startForLink(t *testing.T, cmd *exec.Cmd) (link string) {
 	t.Helper()
 	cmd.Stderr = os.Stderr
 	out, err := cmd.StdoutPipe()
@@ -81,14 +82,14 @@ func open(t *testing.T, cmd *exec.Cmd) (link string) {
 	}
 	t.Cleanup(func() {
 		_ = cmd.Process.Signal(syscall.SIGTERM)
-		var ended *exec.ExitError
-		if err := cmd.Wait(); err != nil && !errors.As(err, &ended) {
+		var exitErr *exec.ExitError
+		if err := cmd.Wait(); err != nil && !errors.As(err, &exitErr) {
 			t.Error(err)
 		}
 	})
-	var said strings.Builder
-	for lines := bufio.NewScanner(out); lines.Scan(); fmt.Fprintln(&said, lines.Text()) {
-		if link = linkForm.FindString(lines.Text()); link != "" {
+	var output strings.Builder
+	for lines := bufio.NewScanner(out); lines.Scan(); fmt.Fprintln(&output, lines.Text()) {
+		if link = linkPattern.FindString(lines.Text()); link != "" {
 			go func() {
 				for lines.Scan() { // drain the remaining output
 				}
@@ -96,26 +97,18 @@ func open(t *testing.T, cmd *exec.Cmd) (link string) {
 			return link
 		}
 	}
-	t.Fatalf("no link was printed: %s", said.String())
+	t.Fatalf("the command printed %q, want a console link", output.String())
 	return ""
 }
 
-func freeAddr(t *testing.T) string {
-	port, err := rig.FreePort()
-	if err != nil {
-		t.Fatal(err)
-	}
-	return fmt.Sprintf("127.0.0.1:%d", port)
-}
-
 func TestWebConsoleWorksInBrowserOnDevCluster(t *testing.T) {
-	f := find(t)
+	f := findTools(t)
 	t.Parallel()
 	dir := t.TempDir()
-	binary, server := filepath.Join(f.bin, "llmos"), freeAddr(t)
+	binary, server := filepath.Join(f.bin, "llmos"), fixture.FreeAddr(t)
 	adminDir, userDir := filepath.Join(dir, "admin"), filepath.Join(dir, "alice")
-	devLink := open(t, exec.Command(binary, "dev", "--data-dir", filepath.Join(dir, "dev"), "--client-dir", adminDir, "--devices", "8xH100-80GB",
-		"--listen", server, "--agent-listen", freeAddr(t), "--gateway", freeAddr(t), "--console", freeAddr(t)))
+	devLink := startForLink(t, exec.Command(binary, "dev", "--data-dir", filepath.Join(dir, "dev"), "--client-dir", adminDir, "--devices", "8xH100-80GB",
+		"--listen", server, "--agent-listen", fixture.FreeAddr(t), "--gateway", fixture.FreeAddr(t), "--console", fixture.FreeAddr(t)))
 
 	// Most of the test runs as a user whose name differs from the generated user ID.
 	llmos := func(clientDir string, args ...string) string {
@@ -130,27 +123,21 @@ func TestWebConsoleWorksInBrowserOnDevCluster(t *testing.T) {
 	llmos(userDir, "login", llmos(adminDir, "token", "create", "--role", "user", "--quiet"), "--server", server)
 	userID := regexp.MustCompile(`u-[0-9a-f]{12}`).FindString(llmos(userDir, "user", "ls", "--output", "json"))
 	llmos(adminDir, "user", "role", userID, "admin", "--name", "alice")
-	link := open(t, exec.Command(binary, "console", "--listen", freeAddr(t), "--client-dir", userDir))
-	f.browse(t, "dev", link, "DEV_LINK="+devLink, "LLMOS_CLIENT_DIR="+userDir, "PATH="+f.bin+string(os.PathListSeparator)+os.Getenv("PATH"))
+	link := startForLink(t, exec.Command(binary, "console", "--listen", fixture.FreeAddr(t), "--client-dir", userDir))
+	f.runBrowserScript(t, "dev", link, "DEV_LINK="+devLink, "LLMOS_CLIENT_DIR="+userDir, "PATH="+f.bin+string(os.PathListSeparator)+os.Getenv("PATH"))
 }
 
 func TestWebConsoleWorksInBrowserOnThreeServers(t *testing.T) {
-	f := find(t)
+	f := findTools(t)
 	t.Parallel()
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
-	defer cancel()
-	c, err := rig.Start(ctx, rig.Config{Bin: f.bin, Dir: t.TempDir(), Servers: 3, Agents: 2, Devices: "8xH100-80GB"})
+	c := fixture.Start(t, rig.Config{Servers: 3, Agents: 2, Devices: "8xH100-80GB"})
+	if _, err := c.Run(c.Ctx, "run", "--name", "steps", "--", "sh", "-c", "i=0; while sleep 0.1; do i=$((i+1)); echo @llmos step=$i steps=100000; done"); err != nil {
+		t.Fatal(err)
+	}
+	leader, err := c.Leader(c.Ctx)
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(c.Close)
-	if _, err := c.Run(ctx, "run", "--name", "steps", "--", "sh", "-c", "i=0; while sleep 0.1; do i=$((i+1)); echo @llmos step=$i steps=100000; done"); err != nil {
-		t.Fatal(err)
-	}
-	leader, err := c.Leader(ctx)
-	if err != nil {
-		t.Fatal(err)
-	}
-	link := open(t, c.Command(context.Background(), "console", "--listen", freeAddr(t)))
-	f.browse(t, "servers", link, fmt.Sprintf("LEADER=%d", leader.Pid()), "STEPS=10")
+	link := startForLink(t, c.Command(context.Background(), "console", "--listen", fixture.FreeAddr(t)))
+	f.runBrowserScript(t, "servers", link, fmt.Sprintf("LEADER=%d", leader.Pid()), "STEPS=10")
 }
