@@ -4,7 +4,6 @@ package notebook
 
 import (
 	"bufio"
-	"context"
 	"io"
 	"net/url"
 	"os"
@@ -15,13 +14,13 @@ import (
 	"testing"
 	"time"
 
+	"llmos/test/fixture"
 	"llmos/test/rig"
 )
 
 const (
-	installed = "LLMOS_TEST_NOTEBOOK" // names the virtual environment in which Jupyter is installed
-	silence   = 2 * time.Minute       // default length of the outage; LLMOS_TEST_CUT overrides it
-	patience  = time.Minute
+	venvEnv       = "LLMOS_TEST_NOTEBOOK" // names the virtual environment in which Jupyter is installed
+	defaultOutage = 2 * time.Minute       // default length of the outage; LLMOS_TEST_CUT overrides it
 )
 
 // cell is notebook code that runs a function on the cluster and starts a background thread that
@@ -45,42 +44,33 @@ threading.Thread(target=on, daemon=True).start()
 // a two-minute network outage, the kernel must be reachable at the same address and still have its
 // variables.
 func TestJupyterKernelSurvivesNetworkOutage(t *testing.T) {
-	venv := os.Getenv(installed)
+	venv := os.Getenv(venvEnv)
 	if venv == "" {
-		t.Skip("make test-notebook installs Jupyter and runs this")
+		t.Skip("make test-notebook installs Jupyter and runs this test")
 	}
-	cut := silence
+	outage := defaultOutage
 	if asked, err := time.ParseDuration(os.Getenv("LLMOS_TEST_CUT")); err == nil {
-		cut = asked
+		outage = asked
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), cut+4*patience)
-	defer cancel()
-	bin, err := rig.BinDir()
+	c := fixture.StartWithTimeout(t, rig.Config{Servers: 1, Agents: 2, Devices: "1xH100-80GB"}, outage+fixture.DefaultTimeout)
+	ctx := c.Ctx
+	proxy, err := startOutageProxy(c.Servers[0].Addr)
 	if err != nil {
 		t.Fatal(err)
 	}
-	c, err := rig.Start(ctx, rig.Config{Bin: bin, Dir: t.TempDir(), Servers: 1, Agents: 2, Devices: "1xH100-80GB"})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer c.Close()
-	way, err := listen(c.Servers[0].Addr)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer way.close()
+	defer proxy.close()
 	root, err := rig.Root()
 	if err != nil {
 		t.Fatal(err)
 	}
 
-	verb := c.Command(ctx, "notebook", "--no-browser", "--gpus", "1", "--cpu", "500m", "-e", "PYTHONPATH="+filepath.Join(root, "agent/sdk/python/src"), "--server", way.addr())
-	verb.Env = append(verb.Env, "VIRTUAL_ENV="+venv, "PATH="+filepath.Join(venv, "bin")+":"+os.Getenv("PATH")) // the same variables that the activate script sets
-	verb.Dir, verb.Stderr = t.TempDir(), t.Output()
-	verb.Cancel = func() error { return verb.Process.Signal(os.Interrupt) }
-	out, err := verb.StdoutPipe()
+	cmd := c.Command(ctx, "notebook", "--no-browser", "--gpus", "1", "--cpu", "500m", "-e", "PYTHONPATH="+filepath.Join(root, "agent/sdk/python/src"), "--server", proxy.addr())
+	cmd.Env = append(cmd.Env, "VIRTUAL_ENV="+venv, "PATH="+filepath.Join(venv, "bin")+":"+os.Getenv("PATH")) // the same variables that the activate script sets
+	cmd.Dir, cmd.Stderr = t.TempDir(), t.Output()
+	cmd.Cancel = func() error { return cmd.Process.Signal(os.Interrupt) }
+	out, err := cmd.StdoutPipe()
 	if err == nil {
-		err = verb.Start()
+		err = cmd.Start()
 	}
 	if err != nil {
 		t.Fatal(err)
@@ -89,47 +79,47 @@ func TestJupyterKernelSurvivesNetworkOutage(t *testing.T) {
 	line, err := bufio.NewReader(out).ReadString('\n')
 	at, bad := url.Parse(strings.TrimSpace(line))
 	if err != nil || bad != nil || at.Query().Get("token") == "" {
-		t.Fatalf("it printed %q: %v, %v", line, err, bad)
+		t.Fatalf("llmos notebook printed %q (errors: %v, %v), want a URL with a token", line, err, bad)
 	}
 	t.Logf("Jupyter answers after %.1f s", time.Since(began).Seconds())
-	drive := func(kernel, code string) (string, string) {
+	runCell := func(kernel, code string) (string, string) {
 		t.Helper()
-		said, err := exec.CommandContext(ctx, filepath.Join(venv, "bin/python"), "drive.py", "http://"+at.Host, at.Query().Get("token"), kernel, code).CombinedOutput()
-		id, rest, _ := strings.Cut(string(said), "\n")
+		output, err := exec.CommandContext(ctx, filepath.Join(venv, "bin/python"), "drive.py", "http://"+at.Host, at.Query().Get("token"), kernel, code).CombinedOutput()
+		id, rest, _ := strings.Cut(string(output), "\n")
 		if err != nil {
-			t.Fatalf("%v: %s", err, said)
+			t.Fatalf("drive.py failed: %v: %s", err, output)
 		}
 		return id, strings.TrimSpace(rest)
 	}
-	kernel, value := drive("new", cell)
+	kernel, value := runCell("new", cell)
 	if value != "42" {
-		t.Errorf("the function gave %s, want 42", value)
+		t.Errorf("the submitted function returned %s, want 42", value)
 	}
 
-	way.silence(true)
-	t.Logf("there is no network for %s", cut)
+	proxy.setOutage(true)
+	t.Logf("there is no network for %s", outage)
 	select {
-	case <-time.After(cut): // the length of the outage is part of the test
+	case <-time.After(outage): // the length of the outage is part of the test
 	case <-ctx.Done():
 		t.Fatal(ctx.Err())
 	}
-	way.silence(false)
+	proxy.setOutage(false)
 	back := time.Now()
-	_, said := drive(kernel, `print(times(1), count)`)
-	factor, counted, _ := strings.Cut(said, " ")
-	if n, _ := strconv.Atoi(counted); factor != "7" || n < int(cut.Seconds()/2) {
-		t.Errorf("after %s the kernel says %q, want 7 and how many seconds it has counted", cut, said)
+	_, output := runCell(kernel, `print(times(1), count)`)
+	factor, counted, _ := strings.Cut(output, " ")
+	if n, _ := strconv.Atoi(counted); factor != "7" || n < int(outage.Seconds()/2) {
+		t.Errorf("after an outage of %s, the kernel printed %q, want 7 and the seconds that its thread counted", outage, output)
 	}
 	t.Logf("the kernel answers %.1f s after the network is back", time.Since(back).Seconds())
 
-	if err := verb.Process.Signal(os.Interrupt); err != nil {
+	if err := cmd.Process.Signal(os.Interrupt); err != nil {
 		t.Fatal(err)
 	}
 	_, _ = io.Copy(io.Discard, out)
-	if err := verb.Wait(); err != nil {
-		t.Errorf("Ctrl-C ends it with %v", err)
+	if err := cmd.Wait(); err != nil {
+		t.Errorf("llmos notebook exited with %v after Ctrl-C, want exit code 0", err)
 	}
 	if jobs, err := c.Run(ctx, "ps"); err != nil || !strings.Contains(jobs, "notebook-1  running") {
-		t.Errorf("%v: after Ctrl-C the notebook is gone:\n%s", err, jobs)
+		t.Errorf("llmos ps after Ctrl-C returned error %v and printed %q, want a running notebook", err, jobs)
 	}
 }
