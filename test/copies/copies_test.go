@@ -15,31 +15,26 @@ import (
 	"time"
 
 	pb "llmos/proto/llmos/v1"
+	"llmos/test/fixture"
 	"llmos/test/rig"
 )
 
 const (
-	runEnv    = "RUNS"
-	runWithin = 4 * time.Minute
-	rounds    = 3
+	runEnv = "RUNS"
+	rounds = 3
 )
 
 // history is one test run: a cluster and the jobs that it has acknowledged.
 type history struct {
 	*testing.T
 	*rand.Rand
-	ctx   context.Context
-	c     *rig.Cluster
+	c     *fixture.Cluster
 	acked map[string]string // job ID by name
 }
 
 func TestAcknowledgedJobsSurviveDataDirRollback(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow test; run make test-all")
-	}
-	bin, err := rig.BinDir()
-	if err != nil {
-		t.Fatal(err)
 	}
 	runs, seed := 1, uint64(time.Now().UnixNano())
 	if n, err := strconv.Atoi(os.Getenv(runEnv)); err == nil {
@@ -50,14 +45,8 @@ func TestAcknowledgedJobsSurviveDataDirRollback(t *testing.T) {
 	}
 	for i := range uint64(runs) {
 		t.Run(fmt.Sprint("seed ", seed+i), func(t *testing.T) {
-			ctx, cancel := context.WithTimeout(context.Background(), runWithin)
-			defer cancel()
-			c, err := rig.Start(ctx, rig.Config{Bin: bin, Dir: t.TempDir(), Servers: 3, Timing: "fast"})
-			if err != nil {
-				t.Fatal(err)
-			}
-			defer c.Close()
-			h := &history{T: t, Rand: rand.New(rand.NewPCG(seed+i, 2)), ctx: ctx, c: c, acked: map[string]string{}}
+			c := fixture.Start(t, rig.Config{Servers: 3, Timing: "fast"})
+			h := &history{T: t, Rand: rand.New(rand.NewPCG(seed+i, 2)), c: c, acked: map[string]string{}}
 			h.submit()
 			for range rounds {
 				h.round()
@@ -78,7 +67,7 @@ func (h *history) submit() {
 	defer cl.Close()
 	for range 3 + h.IntN(10) {
 		name := fmt.Sprintf("j%d", len(h.acked))
-		resp, err := cl.SubmitJob(h.ctx, &pb.SubmitJobRequest{RequestId: name, Spec: &pb.JobSpec{Name: name, Kind: pb.JobKind_JOB_KIND_BATCH, Priority: 50,
+		resp, err := cl.SubmitJob(h.c.Ctx, &pb.SubmitJobRequest{RequestId: name, Spec: &pb.JobSpec{Name: name, Kind: pb.JobKind_JOB_KIND_BATCH, Priority: 50,
 			Roles: []*pb.RoleSpec{{Name: "worker", Count: 1, Command: []string{"true"}, Resources: &pb.Resources{CpuMilli: 100, MemoryBytes: 1 << 20}}}}})
 		if err != nil {
 			h.Fatalf("submit %s: %v", name, err)
@@ -91,46 +80,46 @@ func (h *history) submit() {
 // a copy of it.
 func (h *history) round() {
 	order := h.Perm(3)
-	old, lagging, knows := h.c.Servers[order[0]], h.c.Servers[order[1]], h.c.Servers[order[2]]
+	old, lagging, current := h.c.Servers[order[0]], h.c.Servers[order[1]], h.c.Servers[order[2]]
 	old.Kill()
-	past := filepath.Join(h.c.Dir, "past")
-	h.must(rig.CopyDir(old.DataDir, past))
-	h.must(old.Start())
-	h.must(h.c.WaitReady(h.ctx))
+	oldCopy := filepath.Join(h.c.Dir, "past")
+	h.c.Must(rig.CopyDir(old.DataDir, oldCopy))
+	h.c.Must(old.Start())
+	h.c.Must(h.c.WaitReady(h.c.Ctx))
 	lagging.Kill()
 	h.submit() // The other two servers commit these jobs, and one of those servers is rolled back later.
 	old.Kill()
 	switch what := h.IntN(3); what {
 	case 0, 1:
-		h.Logf("power cut; %s is put back (%s)", old.Name, []string{"anew", "in place"}[what])
-		knows.Kill()
-		h.must([]func(string, string) error{rig.CopyDir, rig.OverwriteDir}[what](past, old.DataDir))
+		h.Logf("power cut; %s is rolled back (%s)", old.Name, []string{"with new files", "in place"}[what])
+		current.Kill()
+		h.c.Must([]func(string, string) error{rig.CopyDir, rig.OverwriteDir}[what](oldCopy, old.DataDir))
 		for _, i := range h.Perm(3) {
-			h.must(h.c.Servers[i].Start())
+			h.c.Must(h.c.Servers[i].Start())
 		}
 	case 2:
-		h.Logf("%s and a copy of %s, then all", lagging.Name, old.Name)
+		h.Logf("starting %s and a copy of %s, and then all servers", lagging.Name, old.Name)
 		twin, err := old.Clone(fmt.Sprintf("twin%d", len(h.acked)))
-		h.must(err)
-		h.must(rig.CopyDir(past, twin.DataDir))
-		knows.Kill()
-		h.must(lagging.Start())
-		h.must(twin.Start())
+		h.c.Must(err)
+		h.c.Must(rig.CopyDir(oldCopy, twin.DataDir))
+		current.Kill()
+		h.c.Must(lagging.Start())
+		h.c.Must(twin.Start())
 		defer twin.Kill()
 		// A restarted server restricts its votes for 12 election timeouts (8.4 s). The wait must
 		// end before that restriction expires.
 		rig.AwaitChange(h.c.Dir, 7*time.Second, func() bool { return h.leader() != "" })
 		if id := h.leader(); id != "" {
-			h.Errorf("%s leads with one who has forgotten", id)
+			h.Errorf("server %s was elected with the vote of a rolled-back server, want no leader", id)
 		}
-		h.must(knows.Start())
-		h.must(old.Start())
+		h.c.Must(current.Start())
+		h.c.Must(old.Start())
 	}
 }
 
 // leader returns the ID of the current leader, or "" if no server reports one.
 func (h *history) leader() string {
-	ctx, cancel := context.WithTimeout(h.ctx, time.Second)
+	ctx, cancel := context.WithTimeout(h.c.Ctx, time.Second)
 	defer cancel()
 	status, err := h.c.Status(ctx)
 	if err != nil {
@@ -143,14 +132,14 @@ func (h *history) leader() string {
 // acknowledged job exists.
 func (h *history) check() {
 	h.Helper()
-	if err := h.c.WaitReady(h.ctx); err != nil {
+	if err := h.c.WaitReady(h.c.Ctx); err != nil {
 		h.Fatal(err)
 	}
 	cl, err := h.c.Client()
-	h.must(err)
+	h.c.Must(err)
 	defer cl.Close()
-	jobs, err := cl.ListJobs(h.ctx, &pb.ListJobsRequest{All: true})
-	h.must(err)
+	jobs, err := cl.ListJobs(h.c.Ctx, &pb.ListJobsRequest{All: true})
+	h.c.Must(err)
 	known := map[string]bool{}
 	for _, j := range jobs.Jobs {
 		known[j.Job.Id] = true
@@ -162,13 +151,6 @@ func (h *history) check() {
 		}
 	}
 	if len(lost) > 0 {
-		h.Fatalf("lost of %d acknowledged jobs: %s", len(h.acked), strings.Join(lost, " "))
-	}
-}
-
-func (h *history) must(err error) {
-	h.Helper()
-	if err != nil {
-		h.Fatal(err)
+		h.Fatalf("ListJobs() lacks some of the %d acknowledged jobs: %s; want all", len(h.acked), strings.Join(lost, " "))
 	}
 }
