@@ -1,13 +1,13 @@
 package frameworks
 
 import (
-	"context"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
 	"time"
 
+	"llmos/test/fixture"
 	"llmos/test/rig"
 )
 
@@ -27,8 +27,8 @@ type script struct {
 // TestUnmodifiedFrameworkScriptsRun runs programs that were not written for llmos on two nodes with
 // two devices each. The jobs use no framework-specific setting, environment variable or flag.
 func TestUnmodifiedFrameworkScriptsRun(t *testing.T) {
-	if os.Getenv(installed) == "" {
-		t.Skip("make e2e-frameworks installs the frameworks and runs this")
+	if os.Getenv(frameworksEnv) == "" {
+		t.Skip("make e2e-frameworks installs the frameworks and runs this test")
 	}
 	run(t, []script{
 		{"Accelerate", "-n 2", []string{"torch/bin/accelerate", "launch", "accelerated.py"},
@@ -46,7 +46,7 @@ func TestUnmodifiedFrameworkScriptsRun(t *testing.T) {
 // device of a task.
 func TestLightningLaunchesOneProcessPerDevice(t *testing.T) {
 	if os.Getenv(withLightning) == "" {
-		t.Skip("make e2e-lightning installs Lightning and runs this")
+		t.Skip("make e2e-lightning installs Lightning and runs this test")
 	}
 	run(t, []script{
 		{"one node", "--gpus 2", []string{"lightning/bin/python", "lightning_ddp.py", "2", "1"},
@@ -63,21 +63,11 @@ func TestLightningLaunchesOneProcessPerDevice(t *testing.T) {
 }
 
 func run(t *testing.T, scripts []script) {
-	bin, err := rig.BinDir()
-	if err != nil {
-		t.Fatal(err)
-	}
 	root, err := rig.Root()
 	if err != nil {
 		t.Fatal(err)
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), clusterTimeout)
-	defer cancel()
-	c, err := rig.Start(ctx, rig.Config{Bin: bin, Dir: t.TempDir(), Servers: 1, Agents: 2, Devices: "2xH100-80GB"})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer c.Close()
+	c := fixture.StartWithTimeout(t, rig.Config{Servers: 1, Agents: 2, Devices: "2xH100-80GB"}, clusterTimeout)
 	for _, s := range scripts {
 		t.Run(s.name, func(t *testing.T) {
 			began := time.Now()
@@ -86,15 +76,15 @@ func run(t *testing.T, scripts []script) {
 				t.Fatal(err)
 			}
 			args := append(append([]string{"run", "--follow"}, strings.Fields(s.flags)...), "--", filepath.Join(root, "bin", "frameworks", s.command[0]))
-			cmd := c.Command(ctx, append(args, s.command[1:]...)...)
+			cmd := c.Command(c.Ctx, append(args, s.command[1:]...)...)
 			cmd.Dir = work
 			out, err := cmd.CombinedOutput()
 			if err != nil {
-				t.Fatalf("%v\n%s", err, out)
+				t.Fatalf("llmos run failed: %v\n%s", err, out)
 			}
 			for _, line := range s.want {
 				if strings.Count(string(out), line+"\n") != 1 {
-					t.Errorf("it does not print %q once:\n%s", line, out)
+					t.Errorf("the job did not print %q exactly once:\n%s", line, out)
 				}
 			}
 			t.Logf("%.0f s", time.Since(began).Seconds())

@@ -33,17 +33,17 @@ func main() {
 	only := flag.String("only", "", "only scripts whose address or command has one of these words, comma-separated")
 	shaped := flag.String("shapes", "", "only these shapes, such as 1x4,4x1")
 	logs := flag.String("logs", "", "folder for what each script prints (default: not kept)")
-	patience := flag.Duration("patience", 10*time.Minute, "how long a script may take to its first step")
+	timeout := flag.Duration("patience", 10*time.Minute, "how long a script may take to its first step")
 	flag.Parse()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
-	if err := run(ctx, *bin, *from, *only, *shaped, *logs, *patience); err != nil {
+	if err := run(ctx, *bin, *from, *only, *shaped, *logs, *timeout); err != nil {
 		fmt.Fprintln(os.Stderr, "examples:", err)
 		os.Exit(1)
 	}
 }
 
-func run(ctx context.Context, bin, from, only, shaped, logs string, patience time.Duration) error {
+func run(ctx context.Context, bin, from, only, shaped, logs string, timeout time.Duration) error {
 	all, err := parseScripts()
 	if err != nil {
 		return err
@@ -73,7 +73,7 @@ func run(ctx context.Context, bin, from, only, shaped, logs string, patience tim
 				continue
 			}
 			name := fmt.Sprintf("script-%d-%s", i+1, short)
-			became, err := c.runScript(ctx, name, filepath.Join(from, s.repository, s.dir), s, shape.flags, logs, patience)
+			became, err := c.runScript(ctx, name, filepath.Join(from, s.repository, s.dir), s, shape.flags, logs, timeout)
 			if err != nil {
 				return err
 			}

@@ -87,8 +87,8 @@ func (c *cluster) llmos(ctx context.Context, args ...string) *exec.Cmd {
 }
 
 // runScript runs a script until its first training step and returns a description of the outcome.
-func (c *cluster) runScript(ctx context.Context, name, workdir string, s script, flags []string, logs string, patience time.Duration) (string, error) {
-	short, cancel := context.WithTimeout(ctx, patience)
+func (c *cluster) runScript(ctx context.Context, name, workdir string, s script, flags []string, logs string, timeout time.Duration) (string, error) {
+	short, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	args := slices.Concat([]string{"run", "--follow", "--name", name, "--workdir", workdir}, flags, []string{"--"}, strings.Fields(s.command))
 	cmd := c.llmos(short, args...)
@@ -120,7 +120,7 @@ func (c *cluster) runScript(ctx context.Context, name, workdir string, s script,
 	}
 	if short.Err() != nil && !stepped {
 		stop()
-		return "no step in " + patience.String(), nil
+		return "no step in " + timeout.String(), nil
 	}
 	return outcome(last, stepped), nil
 }
