@@ -13,25 +13,25 @@ import (
 // server/controller/testdata/chain.txt covers the same case for the current code.
 const releasedCrash = "llmos/server/controller.(*Controller).bases("
 
-// ready waits until the whole cluster is ready. A server that hit releasedCrash is restarted, as
-// systemd would do, and the upgrade must tolerate that. Any other exit is an error.
-func (r *rolling) ready() error {
+// waitReady waits until the whole cluster is ready. A server that hit releasedCrash is restarted,
+// as systemd would do, and the upgrade must tolerate that. Any other exit is an error.
+func (r *rollingUpgrade) waitReady() error {
 	for {
 		err := r.c.WaitReady(r.ctx)
-		crashed := r.crashed()
+		crashed := r.findCrashedServer()
 		if err == nil || crashed == nil {
 			return err
 		}
-		r.t.Logf("%s has ended by the first release's own crash, and is started again", crashed.Name)
+		r.t.Logf("restarting %s, which exited with the first release's known crash", crashed.Name)
 		if err := crashed.Start(); err != nil {
 			return err
 		}
 	}
 }
 
-// crashed returns a server of the first release that exited with releasedCrash, or nil if there is
-// none.
-func (r *rolling) crashed() *rig.Process {
+// findCrashedServer returns a server of the first release that exited with releasedCrash, or nil if
+// there is none.
+func (r *rollingUpgrade) findCrashedServer() *rig.Process {
 	for _, p := range r.c.Servers {
 		if r.base == firstRelease && p.Pid() == 0 && !r.upgraded[p] && endsInReleasedCrash(p.LogTail()) {
 			return p
@@ -66,7 +66,7 @@ func TestOnlyKnownPanicOfFirstReleaseIsIgnored(t *testing.T) {
 		"a later start's end": {begins + known + "time=now level=ERROR msg=\"the disk is full\"\n", false},
 	} {
 		if got := endsInReleasedCrash(c.log); got != c.want {
-			t.Errorf("%s: %t, want %t", name, got, c.want)
+			t.Errorf("%s: endsInReleasedCrash() returned %t, want %t", name, got, c.want)
 		}
 	}
 }

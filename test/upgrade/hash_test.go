@@ -9,59 +9,62 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"llmos/test/wait"
 )
 
 // compareHashes replays every server's Raft log with the current and the released state machine,
 // and compares the state hashes. The released state machine replays only the entries that it
 // supports.
-func (r *rolling) compareHashes(oldReplay string) {
+func (r *rollingUpgrade) compareHashes(oldReplay string) {
 	r.t.Helper()
 	for _, s := range r.c.Servers {
-		s.Stop(patience)
+		s.Stop(wait.Timeout)
 	}
 	newReplay := filepath.Join(r.t.TempDir(), "replay")
 	if out, err := exec.Command("go", "build", "-o", newReplay, "./replay").CombinedOutput(); err != nil {
-		r.t.Fatalf("%v: %s", err, out)
+		r.t.Fatalf("cannot build the replay program: %v: %s", err, out)
 	}
 	var all []string
 	var entries []int // the number of entries in each server's log
 	for _, s := range r.c.Servers {
 		log := filepath.Join(s.DataDir, "raft", "raft.db")
-		hashes := replayed(r.t, newReplay, log)
+		hashes := replayLog(r.t, newReplay, log)
 		entries = append(entries, len(hashes))
 		common := min(len(all), len(hashes))
-		if i := differs(all[:common], hashes[:common]); i >= 0 {
-			r.t.Errorf("%s differs from server1: %s and %s", s.Name, hashes[i], all[i])
+		if i := firstDifference(all[:common], hashes[:common]); i >= 0 {
+			r.t.Errorf("the log of %s replays to the state hash %s, want %s as on the other servers", s.Name, hashes[i], all[i])
 		}
 		if len(hashes) > len(all) {
 			all = hashes
 		}
 	}
-	old := replayed(r.t, oldReplay, filepath.Join(r.c.Servers[0].DataDir, "raft", "raft.db"))
+	old := replayLog(r.t, oldReplay, filepath.Join(r.c.Servers[0].DataDir, "raft", "raft.db"))
 	// The released state machine stops at the log entry that raises the state version. If the
 	// upgrade does not raise the version, the released state machine must apply the whole log.
 	stoppedEarly := len(old) < entries[0]
-	if i := differs(old, all); i >= 0 || len(old) < 100 || len(old) > entries[0] || stoppedEarly != r.base.needsRaise() {
-		r.t.Errorf("the released program comes to %d hashes of %d, the first other one at %d", len(old), entries[0], i)
+	if i := firstDifference(old, all); i >= 0 || len(old) < 100 || len(old) > entries[0] || stoppedEarly != r.base.needsRaise() {
+		r.t.Errorf("the released state machine replayed %d of %d entries with the first different hash at %d, want equal hashes up to the version raise", len(old), entries[0], i)
 	}
 	r.t.Logf("%d states, equal at every index on all servers; the first %d also by the released program", len(all), len(old))
 }
 
-// replayed runs a replay program on a Raft log, and returns one line of output per log index.
-func replayed(t *testing.T, program, log string) []string {
+// replayLog runs a replay program on a Raft log, and returns one line of output per log index.
+func replayLog(t *testing.T, program, log string) []string {
 	t.Helper()
 	cmd := exec.Command(program, log)
-	var said strings.Builder
-	cmd.Stderr = &said
+	var stderr strings.Builder
+	cmd.Stderr = &stderr
 	out, err := cmd.Output()
 	if err != nil {
-		t.Fatalf("%s: %v: %s", program, err, said.String())
+		t.Fatalf("%s failed: %v: %s", program, err, stderr.String())
 	}
 	return strings.Split(strings.TrimSpace(string(out)), "\n")
 }
 
-// differs returns the first index at which two lists differ, or -1 if one is a prefix of the other.
-func differs(a, b []string) int {
+// firstDifference returns the first index at which two lists differ, or -1 if one is a prefix of
+// the other.
+func firstDifference(a, b []string) int {
 	for i := range min(len(a), len(b)) {
 		if a[i] != b[i] {
 			return i
@@ -70,13 +73,13 @@ func differs(a, b []string) int {
 	return -1
 }
 
-// contentOf returns a hash of the names and contents of the files in dir, except for the file named
-// but.
-func contentOf(t *testing.T, dir, but string) string {
+// hashDir returns a hash of the names and contents of the files in dir, except for the file named
+// except.
+func hashDir(t *testing.T, dir, except string) string {
 	t.Helper()
 	sum := sha256.New()
 	err := filepath.WalkDir(dir, func(path string, d fs.DirEntry, err error) error {
-		if err != nil || d.IsDir() || d.Name() == but {
+		if err != nil || d.IsDir() || d.Name() == except {
 			return err
 		}
 		b, err := os.ReadFile(path)

@@ -19,7 +19,7 @@ import (
 // a long task on each node, a cron job that fires every minute, and a steady stream of short jobs.
 // No task may be started twice.
 type load struct {
-	r        *rolling
+	r        *rollingUpgrade
 	client   *client.Client
 	cancel   context.CancelFunc
 	ended    sync.WaitGroup
@@ -31,7 +31,7 @@ type load struct {
 	err  error
 }
 
-func startLoad(r *rolling) *load {
+func startLoad(r *rollingUpgrade) *load {
 	r.t.Helper()
 	root, err := rig.Root()
 	if err != nil {
@@ -44,22 +44,23 @@ func startLoad(r *rolling) *load {
 	ctx, cancel := context.WithCancel(r.ctx)
 	l := &load{r: r, client: cl, cancel: cancel, started: time.Now(), ran: filepath.Join(r.c.SharedDir(), "ran")}
 	corpus := strings.Join([]string{filepath.Join(root, "README.md"), filepath.Join(root, "proto"), filepath.Join(root, "docs")}, ",")
-	must(r.t, r.c, "run", "--name", "train", "-n", "4", "--gpus", "1", "--cpu", "100m", "--workdir", root, "--",
+	r.c.MustRun("run", "--name", "train", "-n", "4", "--gpus", "1", "--cpu", "100m", "--workdir", root, "--",
 		filepath.Join(r.c.Bin, "charlm"), "-steps", fmt.Sprint(trainSteps), "-batch", "256", "-corpus", corpus, "-sample", "0", "-checkpoint", r.c.SharedDir())
-	must(r.t, r.c, "run", "--name", "minutely", "--cron", "* * * * *", "--workdir", "/", "--", "true")
-	// These tasks must survive the restart of each agent. They also work around a fault of the first release: its leader
-	// retires the replica that leaves a node empty, even if that replica has come back and its replacement could go instead.
+	r.c.MustRun("run", "--name", "minutely", "--cron", "* * * * *", "--workdir", "/", "--", "true")
+	// These tasks must survive the restart of each agent. They also work around a fault of the
+	// first release: its leader retires the replica that leaves a node empty, even if that replica
+	// has come back and its replacement could go instead.
 	for _, agent := range r.c.Agents {
-		must(r.t, r.c, "run", "--name", "stays-"+agent.Name, "--cpu", "10m", "--where", "node = "+agent.Name, "--workdir", "/", "--", "sleep", "100000")
+		r.c.MustRun("run", "--name", "stays-"+agent.Name, "--cpu", "10m", "--where", "node = "+agent.Name, "--workdir", "/", "--", "sleep", "100000")
 	}
-	must(r.t, r.c, "serve", "--name", "files", "--replicas", "2", "--gpus", "0", "--workdir", "/", "--", "sh", "-c", "exec python3 -m http.server $LLMOS_PORT_HTTP")
-	l.replicas = l.running("files")
+	r.c.MustRun("serve", "--name", "files", "--replicas", "2", "--gpus", "0", "--workdir", "/", "--", "sh", "-c", "exec python3 -m http.server $LLMOS_PORT_HTTP")
+	l.replicas = l.runningReplicas("files")
 	l.ended.Go(func() { l.submit(ctx) })
 	return l
 }
 
-// running returns the job IDs of a service's replicas.
-func (l *load) running(service string) (out []string) {
+// runningReplicas returns the job IDs of a service's replicas.
+func (l *load) runningReplicas(service string) (out []string) {
 	l.r.t.Helper()
 	v, err := l.client.GetJob(l.r.ctx, &pb.GetJobRequest{JobId: service})
 	if err != nil {
@@ -89,8 +90,8 @@ func (l *load) submit(ctx context.Context) {
 	}
 }
 
-// end waits for the workload to finish, and checks that no job was restarted.
-func (l *load) end() {
+// stopAndCheck waits for the workload to finish, and checks that no job was restarted.
+func (l *load) stopAndCheck() {
 	l.r.t.Helper()
 	l.cancel()
 	l.ended.Wait()
@@ -100,15 +101,15 @@ func (l *load) end() {
 	}
 	// The original replicas must remain. Temporary extra replicas are allowed, because a replica is
 	// replaced if its agent is down for too long.
-	now := l.running("files")
+	now := l.runningReplicas("files")
 	for _, replica := range l.replicas {
 		if !slices.Contains(now, replica) {
-			l.r.t.Errorf("the service's replicas are %v, and were %v", now, l.replicas)
-			l.r.t.Log(must(l.r.t, l.r.c, "why", "-v", "files"))
+			l.r.t.Errorf("the service's replicas are %v, want all of the original replicas %v", now, l.replicas)
+			l.r.t.Log(l.r.c.MustRun("why", "-v", "files"))
 			break
 		}
 	}
-	must(l.r.t, l.r.c, "wait", "train", "--timeout", "5m")
+	l.r.c.MustRun("wait", "train", "--timeout", "5m")
 	resp, err := l.client.ListJobs(l.r.ctx, &pb.ListJobsRequest{All: true, Limit: 10000})
 	if err != nil {
 		l.r.t.Fatal(err)
@@ -118,7 +119,7 @@ func (l *load) end() {
 		succeeded[v.Job.Id] = v.Job.State == pb.JobState_JOB_STATE_SUCCEEDED
 		// A short job may need a second attempt if its agent was killed before starting the task.
 		if j := v.Job; j.State == pb.JobState_JOB_STATE_FAILED || j.Epoch > 1 && !strings.HasPrefix(j.Id, "short-") {
-			l.r.t.Errorf("%s is %s in attempt %d: %s", j.Id, j.State, j.Epoch, j.Reason)
+			l.r.t.Errorf("job %s is %s in attempt %d (%s), want no failure or restart", j.Id, j.State, j.Epoch, j.Reason)
 		}
 		if v.Job.Parent == "minutely-1" {
 			fired++
@@ -130,17 +131,17 @@ func (l *load) end() {
 	}
 	for _, id := range l.jobs {
 		if n := strings.Count(string(text), id+"\n"); n != 1 || !succeeded[id] {
-			l.r.t.Errorf("job %s, which was acknowledged, ran %d times and succeeded: %t", id, n, succeeded[id])
+			l.r.t.Errorf("the acknowledged job %s ran %d times (succeeded: %t), want one successful run", id, n, succeeded[id])
 		}
 	}
 	if !succeeded["train-1"] {
-		l.r.t.Error("the training has not succeeded")
+		l.r.t.Error("job train-1 did not succeed, want success")
 	}
 	if minutes := int(time.Since(l.started).Minutes()); fired < minutes || fired > minutes+1 {
-		l.r.t.Errorf("the cron job fired %d times in %d whole minutes", fired, minutes)
+		l.r.t.Errorf("the cron job ran %d times in %d whole minutes, want one run per minute", fired, minutes)
 	}
 	l.r.t.Logf("%d short jobs and %d of the cron job, each ran once", len(l.jobs), fired)
 	if _, err := os.Stat(filepath.Join(l.r.c.SharedDir(), "result.json")); err != nil {
-		l.r.t.Errorf("the training has left no result: %v", err)
+		l.r.t.Errorf("the training job wrote no result file: %v", err)
 	}
 }

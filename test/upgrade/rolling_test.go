@@ -11,26 +11,28 @@ import (
 	"time"
 
 	"llmos/fsm"
+	"llmos/test/fixture"
 	"llmos/test/rig"
+	"llmos/test/wait"
 )
 
 const (
 	// upgradeEnv is the environment variable that enables the tests that build released binaries.
 	// make e2e-upgrade sets it.
-	upgradeEnv    = "LLMOS_TEST_UPGRADE"
-	rollingWithin = 12 * time.Minute
-	trainSteps    = 1500
+	upgradeEnv     = "LLMOS_TEST_UPGRADE"
+	upgradeTimeout = 12 * time.Minute
+	trainSteps     = 1500
 )
 
-// rolling is a cluster that is being upgraded from a released binary to the current one.
-type rolling struct {
-	t        *testing.T
-	ctx      context.Context
-	c        *rig.Cluster
-	base     release
-	old, now string // paths of the released and the current binary
-	upgraded map[*rig.Process]bool
-	load     *load
+// rollingUpgrade is a cluster that is being upgraded from a released binary to the current one.
+type rollingUpgrade struct {
+	t            *testing.T
+	ctx          context.Context
+	c            *fixture.Cluster
+	base         release
+	old, current string // paths of the released and the current binary
+	upgraded     map[*rig.Process]bool
+	load         *load
 }
 
 // TestRollingUpgradeKeepsWorkloadsRunning upgrades the servers and agents of a released cluster one
@@ -38,122 +40,117 @@ type rolling struct {
 // run throughout.
 func TestRollingUpgradeKeepsWorkloadsRunning(t *testing.T) {
 	if os.Getenv(upgradeEnv) == "" {
-		t.Skip("make e2e-upgrade runs this: it builds the released program first")
+		t.Skip("make e2e-upgrade builds the released binary and runs this test")
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), rollingWithin)
-	defer cancel()
 	bin, err := rig.BinDir()
 	if err != nil {
 		t.Fatal(err)
 	}
 	base := baseRelease(t)
 	t.Logf("upgrading from %s, state version %d", base.commit, base.stateVersion)
-	old := base.build(ctx, t)
+	old := base.build(t.Context(), t)
 	// Disable Raft snapshots, so that the released and the current binary can both replay the
 	// complete log at the end.
-	c, err := rig.Start(ctx, rig.Config{Bin: old, Dir: t.TempDir(), Servers: 3, Agents: 3, Devices: "4xH100-80GB", Timing: "fast",
-		CopyBinaries: true, NoSharedDir: true, ExtraServerArgs: []string{"--snapshot-threshold", "1000000"}})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer c.Close()
-	r := &rolling{t: t, ctx: ctx, c: c, base: base, old: filepath.Join(old, "llmos"), now: filepath.Join(bin, "llmos"), upgraded: map[*rig.Process]bool{}}
+	c := fixture.StartWithTimeout(t, rig.Config{Bin: old, Servers: 3, Agents: 3, Devices: "4xH100-80GB", Timing: "fast",
+		CopyBinaries: true, NoSharedDir: true, ExtraServerArgs: []string{"--snapshot-threshold", "1000000"}}, upgradeTimeout)
+	r := &rollingUpgrade{t: t, ctx: c.Ctx, c: c, base: base, old: filepath.Join(old, "llmos"), current: filepath.Join(bin, "llmos"), upgraded: map[*rig.Process]bool{}}
 	c.Bin = bin // upgrade the CLI first
 	r.load = startLoad(r)
 	r.replaceAll()
 	r.finish()
-	r.load.end()
+	r.load.stopAndCheck()
 	if base.needsRaise() {
-		r.refuseOldProgram()
+		r.checkOldBinaryExits()
 	} else {
 		r.rollBack()
 	}
 	r.compareHashes(filepath.Join(old, "replay"))
-	r.refuseNewerFolder()
+	r.checkNewerDataDirRejected()
 }
 
-// replaceAll upgrades every process. After each step it uses a feature of state version 6. If the upgrade raises the
-// state version, the cluster must reject llmos upgrade finish until all servers are upgraded.
-func (r *rolling) replaceAll() {
+// replaceAll upgrades every process. After each step it uses a feature of state version 6. If the
+// upgrade raises the state version, the cluster must reject llmos upgrade finish until all servers
+// are upgraded.
+func (r *rollingUpgrade) replaceAll() {
 	steps := append(append([]*rig.Process{}, r.c.Servers...), r.c.Agents...)
 	rand.Shuffle(len(steps), func(i, j int) { steps[i], steps[j] = steps[j], steps[i] })
 	back := r.c.Servers[rand.IntN(len(r.c.Servers))]
 	left := len(r.c.Servers)
 	for _, p := range steps {
-		r.replace(p, r.now)
+		r.replace(p, r.current)
 		if p == back {
-			r.t.Logf("%s goes back to the released program and forth again", p.Name)
+			r.t.Logf("%s is downgraded to the release and upgraded again", p.Name)
 			r.replace(p, r.old)
-			r.replace(p, r.now)
+			r.replace(p, r.current)
 		}
 		if p.Kind == "server" {
 			left--
 			r.killLeader()
 		}
-		must(r.t, r.c, "key", "create", "--quiet", "--name", fmt.Sprintf("after-%s", p.Name))
-		r.sweep(p.Name)
+		r.c.MustRun("key", "create", "--quiet", "--name", fmt.Sprintf("after-%s", p.Name))
+		r.submitArrayJob(p.Name)
 		if left > 0 && r.base.needsRaise() {
-			r.refusedFinish("upgrade") // the error names every server, or just one if the leader is upgraded
+			r.checkFinishRejected("upgrade") // the error names every server, or just one if the leader is upgraded
 		}
-		r.atVersion(r.base.stateVersion)
+		r.checkStateVersion(r.base.stateVersion)
 	}
 }
 
 // replace installs another binary for a process and restarts it, sometimes with SIGKILL.
-func (r *rolling) replace(p *rig.Process, program string) {
+func (r *rollingUpgrade) replace(p *rig.Process, program string) {
 	r.t.Helper()
 	if err := p.ReplaceBinary(program); err != nil {
 		r.t.Fatal(err)
 	}
-	r.upgraded[p] = program == r.now
+	r.upgraded[p] = program == r.current
 	how := "stopped"
 	if rand.IntN(2) == 0 {
 		how = "killed"
 		p.Kill()
 	} else {
-		p.Stop(patience)
+		p.Stop(wait.Timeout)
 	}
 	r.t.Logf("%s %s and started as %s", p.Name, how, filepath.Base(filepath.Dir(program)))
 	r.start(p)
 }
 
-func (r *rolling) start(p *rig.Process) {
+func (r *rollingUpgrade) start(p *rig.Process) {
 	r.t.Helper()
 	if err := p.Start(); err != nil {
 		r.t.Fatal(err)
 	}
-	if err := r.ready(); err != nil {
-		r.t.Fatalf("after %s: %v", p.Name, err)
+	if err := r.waitReady(); err != nil {
+		r.t.Fatalf("the cluster is not ready after the restart of %s: %v", p.Name, err)
 	}
 }
 
-func (r *rolling) killLeader() {
+func (r *rollingUpgrade) killLeader() {
 	r.t.Helper()
 	leader, err := r.c.Leader(r.ctx)
 	if err != nil {
 		r.t.Fatal(err)
 	}
-	r.t.Logf("%s leads and is killed", leader.Name)
+	r.t.Logf("killing the leader %s", leader.Name)
 	leader.Kill()
 	r.start(leader)
 }
 
-// refusedFinish checks that llmos upgrade finish is rejected with a hint, and that the state
+// checkFinishRejected checks that llmos upgrade finish is rejected with a hint, and that the state
 // version is unchanged.
-func (r *rolling) refusedFinish(says string) {
+func (r *rollingUpgrade) checkFinishRejected(want string) {
 	r.t.Helper()
 	out, err := r.c.Run(r.ctx, "upgrade", "finish", "--timeout", "30s")
 	// A leader of the old release knows no newer version, so it has nothing to finish.
 	oldLeader := err == nil && strings.Contains(out, fmt.Sprintf("state version %d, the newest version that the servers support", r.base.stateVersion))
-	if !oldLeader && (err == nil || !strings.Contains(err.Error(), says) || !strings.Contains(err.Error(), "hint: ")) {
-		r.t.Errorf("llmos upgrade finish: %s%v, want %q and a hint", out, err, says)
+	if !oldLeader && (err == nil || !strings.Contains(err.Error(), want) || !strings.Contains(err.Error(), "hint: ")) {
+		r.t.Errorf("llmos upgrade finish: %s%v, want %q and a hint", out, err, want)
 	}
-	r.atVersion(r.base.stateVersion)
+	r.checkStateVersion(r.base.stateVersion)
 }
 
-// sweep submits an array job with per-index outputs, a feature of state version 6. Before the
-// version is raised, an upgraded leader rejects the job, and an old leader ignores the field.
-func (r *rolling) sweep(name string) {
+// submitArrayJob submits an array job with per-index outputs, a feature of state version 6. Before
+// the version is raised, an upgraded leader rejects the job, and an old leader ignores the field.
+func (r *rollingUpgrade) submitArrayJob(name string) {
 	r.t.Helper()
 	file := filepath.Join(r.t.TempDir(), "sweep.yaml")
 	text := fmt.Sprintf("name: sweep-%s\narray: 2\ncommand: [sh, -c, 'mkdir out && echo $LLMOS_ARRAY_INDEX > out/index']\n"+
@@ -171,12 +168,12 @@ func (r *rolling) sweep(name string) {
 		return // the leader changed, so the expected result is unknown
 	}
 	refused := before.StateVersion == 5 // an old server reports no state version
-	if said := err != nil && strings.Contains(err.Error(), "by_copy requires state version 6, but this cluster is at state version 5"); said != refused || err != nil && !said {
-		r.t.Errorf("with state version %d told by the leader: %v", before.StateVersion, err)
+	if rejected := err != nil && strings.Contains(err.Error(), "by_copy requires state version 6, but this cluster is at state version 5"); rejected != refused || err != nil && !rejected {
+		r.t.Errorf("llmos run of an array job at state version %d returned %v, want a rejection only at state version 5", before.StateVersion, err)
 	}
 }
 
-func (r *rolling) atVersion(want uint32) {
+func (r *rollingUpgrade) checkStateVersion(want uint32) {
 	r.t.Helper()
 	status, err := r.c.Status(r.ctx)
 	if err != nil {
@@ -187,61 +184,61 @@ func (r *rolling) atVersion(want uint32) {
 	}
 }
 
-// finish runs llmos upgrade finish, which must also succeed if there is no state version to raise. A raise must be
-// rejected while a server is unreachable.
-func (r *rolling) finish() {
+// finish runs llmos upgrade finish, which must also succeed if there is no state version to raise.
+// A raise must be rejected while a server is unreachable.
+func (r *rollingUpgrade) finish() {
 	r.t.Helper()
 	away := r.c.Servers[rand.IntN(len(r.c.Servers))]
-	away.Stop(patience)
+	away.Stop(wait.Timeout)
 	if r.base.needsRaise() {
-		untilSays(r.t, r.c, "is unreachable", "upgrade")
-		r.refusedFinish("is unreachable")
+		r.c.WaitForStdout("is unreachable", "upgrade")
+		r.checkFinishRejected("is unreachable")
 	}
 	r.start(away)
 	if r.base.needsRaise() {
-		untilSays(r.t, r.c, "all servers support version", "upgrade")
-		must(r.t, r.c, "upgrade", "hold")
-		untilSays(r.t, r.c, "the upgrade is on hold", "upgrade")
+		r.c.WaitForStdout("all servers support version", "upgrade")
+		r.c.MustRun("upgrade", "hold")
+		r.c.WaitForStdout("the upgrade is on hold", "upgrade")
 	}
-	must(r.t, r.c, "upgrade", "finish")
-	r.atVersion(fsm.StateVersion)
-	r.sweep("raised")
-	must(r.t, r.c, "wait", "sweep-raised")
-	untilSays(r.t, r.c, "found-raised-1", "data", "ls")
-	must(r.t, r.c, "upgrade", "hold", "--release")
+	r.c.MustRun("upgrade", "finish")
+	r.checkStateVersion(fsm.StateVersion)
+	r.submitArrayJob("raised")
+	r.c.MustRun("wait", "sweep-raised")
+	r.c.WaitForStdout("found-raised-1", "data", "ls")
+	r.c.MustRun("upgrade", "hold", "--release")
 	r.killLeader()
 }
 
 // rollBack runs the release on a data directory that the current binary has written, and then
 // upgrades the server again. That must work as long as both have the same state version.
-func (r *rolling) rollBack() {
+func (r *rollingUpgrade) rollBack() {
 	p := r.c.Servers[0]
 	r.replace(p, r.old)
-	r.replace(p, r.now)
+	r.replace(p, r.current)
 }
 
-// refuseOldProgram starts the released binary on a data directory with the new state version. It
+// checkOldBinaryExits starts the released binary on a data directory with the new state version. It
 // must exit with an error and change nothing. The current binary must then start normally.
-func (r *rolling) refuseOldProgram() {
+func (r *rollingUpgrade) checkOldBinaryExits() {
 	p := r.c.Servers[0]
-	p.Stop(patience)
+	p.Stop(wait.Timeout)
 	if err := p.ReplaceBinary(r.old); err != nil {
 		r.t.Fatal(err)
 	}
 	switch r.base {
 	case firstRelease:
-		r.refused(p, "belongs to a newer version of llmos, so upgrade this program", 6, "lock")
+		r.checkStartFails(p, "belongs to a newer version of llmos, so upgrade this program", 6, "lock")
 	case secondRelease, thirdRelease:
-		r.refused(p, fmt.Sprintf("has version %d, and this llmos knows up to %d; nothing was changed", fsm.StateVersion, r.base.stateVersion), 78, "")
+		r.checkStartFails(p, fmt.Sprintf("has version %d, and this llmos knows up to %d; nothing was changed", fsm.StateVersion, r.base.stateVersion), 78, "")
 	default:
-		r.refused(p, fmt.Sprintf("has state version %d, but this llmos binary supports only versions up to %d; nothing was changed", fsm.StateVersion, r.base.stateVersion), 78, "")
+		r.checkStartFails(p, fmt.Sprintf("has state version %d, but this llmos binary supports only versions up to %d; nothing was changed", fsm.StateVersion, r.base.stateVersion), 78, "")
 	}
-	r.replace(p, r.now)
+	r.replace(p, r.current)
 }
 
-// refuseNewerFolder checks that the current binary rejects a data directory written by a future
-// release.
-func (r *rolling) refuseNewerFolder() {
+// checkNewerDataDirRejected checks that the current binary rejects a data directory written by a
+// future release.
+func (r *rollingUpgrade) checkNewerDataDirRejected() {
 	p := r.c.Servers[0]
 	identity := filepath.Join(p.DataDir, "identity.json")
 	text, err := os.ReadFile(identity)
@@ -250,27 +247,27 @@ func (r *rolling) refuseNewerFolder() {
 	}
 	later := strings.Replace(string(text), fmt.Sprintf(`"state_version": %d`, fsm.StateVersion), `"state_version": 99`, 1)
 	if err := os.WriteFile(identity, []byte(later), 0o600); err != nil || later == string(text) {
-		r.t.Fatalf("%s: %v", text, err)
+		r.t.Fatalf("cannot change the state version in identity.json %s (error: %v)", text, err)
 	}
-	r.refused(p, fmt.Sprintf("has state version 99, but this llmos binary supports only versions up to %d; nothing was changed", fsm.StateVersion), 78, "")
+	r.checkStartFails(p, fmt.Sprintf("has state version 99, but this llmos binary supports only versions up to %d; nothing was changed", fsm.StateVersion), 78, "")
 }
 
-// refused starts a process that must exit with the given message and exit code. Its data directory
-// must be unchanged, except for the file named but.
-func (r *rolling) refused(p *rig.Process, says string, code int, but string) {
+// checkStartFails starts a process that must exit with the given message and exit code. Its data
+// directory must be unchanged, except for the file named except.
+func (r *rollingUpgrade) checkStartFails(p *rig.Process, want string, code int, except string) {
 	r.t.Helper()
-	before := contentOf(r.t, p.DataDir, but)
+	before := hashDir(r.t, p.DataDir, except)
 	if err := p.Start(); err != nil {
 		r.t.Fatal(err)
 	}
-	got, ended := p.WaitExit(patience)
+	got, ended := p.WaitExit(wait.Timeout)
 	log, err := os.ReadFile(p.LogFile)
 	lines := strings.Split(strings.TrimSpace(string(log)), "\n")
 	last := strings.Join(lines[max(0, len(lines)-2):], "\n")
-	if err != nil || !ended || got != code || !strings.Contains(last, says) {
-		r.t.Errorf("%s ended: %t, with code %d, want %d and %q; it said: %s", p.Name, ended, got, code, says, last)
+	if err != nil || !ended || got != code || !strings.Contains(last, want) {
+		r.t.Errorf("%s exited: %t, with code %d, want code %d and %q; end of its log: %s", p.Name, ended, got, code, want, last)
 	}
-	if contentOf(r.t, p.DataDir, but) != before {
-		r.t.Errorf("%s has changed its folder", p.Name)
+	if hashDir(r.t, p.DataDir, except) != before {
+		r.t.Errorf("%s changed its data directory during a rejected start, want no change", p.Name)
 	}
 }

@@ -1,7 +1,6 @@
 package upgrade
 
 import (
-	"context"
 	"encoding/pem"
 	"errors"
 	"fmt"
@@ -9,56 +8,30 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
-	"slices"
 	"strings"
 	"testing"
 	"time"
 
 	"llmos/fsm"
 	"llmos/server/keyring"
+	"llmos/test/fixture"
 	"llmos/test/rig"
+	"llmos/test/wait"
 	"llmos/transport"
 )
 
 const (
-	// storeEnv is the environment variable that names the archive that TestGenerateDataDirFixtureForRelease writes.
+	// storeEnv is the environment variable that names the archive that
+	// TestGenerateDataDirFixtureForRelease writes.
 	storeEnv = "LLMOS_TEST_STORE"
-	// patience is the timeout for an expected event.
-	patience = 2 * time.Minute
 )
 
-// must retries an llmos command until it succeeds or times out, because a server may still be
-// starting.
-func must(t *testing.T, c *rig.Cluster, args ...string) string {
-	t.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
-	defer cancel()
-	out, err := c.Run(ctx, args...)
-	if err != nil {
-		t.Fatal(err)
-	}
-	return out
-}
+// saveAndSleepScript is a task script that saves one checkpoint and then runs until it is stopped.
+const saveAndSleepScript = `mkdir $LLMOS_CHECKPOINT_DIR/.new && echo weights > $LLMOS_CHECKPOINT_DIR/.new/model && mv $LLMOS_CHECKPOINT_DIR/.new $LLMOS_CHECKPOINT_DIR/step-7; exec sleep 100000`
 
-// untilSays repeats an llmos command until its output contains text.
-func untilSays(t *testing.T, c *rig.Cluster, text string, args ...string) {
-	t.Helper()
-	tick := time.NewTicker(100 * time.Millisecond)
-	defer tick.Stop()
-	out := ""
-	for deadline := time.Now().Add(patience); time.Now().Before(deadline); <-tick.C {
-		if out = must(t, c, args...); strings.Contains(out, text) {
-			return
-		}
-	}
-	t.Fatalf("llmos %s does not say %q:\n%s", strings.Join(args, " "), text, out)
-}
-
-// keepsSaving is a task script that saves one checkpoint and then runs until it is stopped.
-const keepsSaving = `mkdir $LLMOS_CHECKPOINT_DIR/.new && echo weights > $LLMOS_CHECKPOINT_DIR/.new/model && mv $LLMOS_CHECKPOINT_DIR/.new $LLMOS_CHECKPOINT_DIR/step-7; exec sleep 100000`
-
-// writeJobFile writes a job file for a shell script, with a short lost_after. From state version 6 on, the server
-// treats an unpacked agent directory as a copy, and admits that agent only after the node's tasks are lost.
+// writeJobFile writes a job file for a shell script, with a short lost_after. From state version 6
+// on, the server treats an unpacked agent directory as a copy, and admits that agent only after the
+// node's tasks are lost.
 func writeJobFile(t *testing.T, script, fields string) string {
 	t.Helper()
 	file := filepath.Join(t.TempDir(), "job.yaml")
@@ -68,14 +41,15 @@ func writeJobFile(t *testing.T, script, fields string) string {
 	return file
 }
 
-// TestGenerateDataDirFixtureForRelease runs a cluster of a release, creates one object of each kind, and archives the data directories. To
-// regenerate an archive in testdata, run this in test/upgrade:
+// TestGenerateDataDirFixtureForRelease runs a cluster of a release, creates one object of each
+// kind, and archives the data directories. To regenerate an archive in testdata, run this in
+// test/upgrade:
 //
 //	LLMOS_TEST_BASE=0242e3b9 LLMOS_TEST_STORE=testdata/0242e3b9.tar.gz go test -run 'TestGenerateDataDirFixtureForRelease$'
 func TestGenerateDataDirFixtureForRelease(t *testing.T) {
 	file := os.Getenv(storeEnv)
 	if file == "" {
-		t.Skip("the folders are stored already; this test made them")
+		t.Skip("set LLMOS_TEST_STORE to regenerate an archive in testdata")
 	}
 	file, err := filepath.Abs(file)
 	if err != nil {
@@ -83,14 +57,8 @@ func TestGenerateDataDirFixtureForRelease(t *testing.T) {
 	}
 	base := baseRelease(t)
 	bin := base.build(t.Context(), t)
-	ctx, cancel := context.WithTimeout(context.Background(), 2*patience)
-	defer cancel()
-	c, err := rig.Start(ctx, rig.Config{Bin: bin, Dir: t.TempDir(), Servers: 1, Agents: 1, Devices: "2xH100-80GB", Timing: "fast",
+	c := fixture.Start(t, rig.Config{Bin: bin, Servers: 1, Agents: 1, Devices: "2xH100-80GB", Timing: "fast",
 		NoSharedDir: true, CopyBinaries: true, ExtraServerArgs: []string{"--snapshot-threshold", "1"}})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer c.Close()
 	root, err := rig.Root()
 	if err != nil {
 		t.Fatal(err)
@@ -107,36 +75,36 @@ func TestGenerateDataDirFixtureForRelease(t *testing.T) {
 		{"reserve", "cooling", "--start", "2031-11-28T06:00", "--for", "1h", "--nodes", "1"},
 		{"data", "push", model, "tiny:v1"},
 		{"run", "--name", "nightly", "--cron", "0 3 * * *", "--", "echo", "night"},
-		{"run", writeJobFile(t, keepsSaving, "name: saves\nresources: {gpus: 1}\nretries: 3\ncheckpoint: {every: 1h}")},
+		{"run", writeJobFile(t, saveAndSleepScript, "name: saves\nresources: {gpus: 1}\nretries: 3\ncheckpoint: {every: 1h}")},
 		{"run", "--name", "waits", "--gpus", "2", "--", "true"},
 		{"run", "--name", "sweep", "--array", "3", "--after", "saves:any", "--", "true"},
 		{"serve", "--no-wait", writeJobFile(t, "exec python3 -m http.server $LLMOS_PORT_HTTP", "name: chat\nresources: {gpus: 0}\nservice: {replicas: 2}")},
 	} {
-		must(t, c, args...)
+		c.MustRun(args...)
 	}
-	untilSays(t, c, "2/2", "ps")
-	untilSays(t, c, "7", "checkpoints", "saves")
+	c.WaitForStdout("2/2", "ps")
+	c.WaitForStdout("7", "checkpoints", "saves")
 	contents := []string{"server1", "agent1", "client"}
 	// storeVersion6 takes the snapshot and the backup, so the newer objects must exist first.
 	if base.stateVersion >= 7 {
 		contents = append(contents, storeVersion7(t, c)...)
 	}
 	if base.stateVersion >= 6 {
-		contents = append(contents, storeVersion6(ctx, t, c)...)
+		contents = append(contents, storeVersion6(c.Ctx, t, c)...)
 	}
 	for _, a := range c.Agents {
 		a.KillHost()
 	}
-	c.Servers[0].Stop(patience)
+	c.Servers[0].Stop(wait.Timeout)
 	// The agent's copy of the shim binary is large, and the agent writes it again when it starts.
 	pack := exec.Command("tar", append([]string{"-czf", file, "-C", c.Dir, "--exclude=lock", "--exclude=llmos-shim-*"}, contents...)...)
 	if out, err := pack.CombinedOutput(); err != nil {
-		t.Fatalf("%v: %s", err, out)
+		t.Fatalf("tar failed: %v: %s", err, out)
 	}
 }
 
-// certify reissues the server and agent certificates, because the stored ones expire.
-func certify(t *testing.T, dir string) {
+// reissueCertificates reissues the server and agent certificates, because the stored ones expire.
+func reissueCertificates(t *testing.T, dir string) {
 	t.Helper()
 	pemKey, err := os.ReadFile(filepath.Join(dir, "server1", "ca.key"))
 	if err != nil {
@@ -144,8 +112,8 @@ func certify(t *testing.T, dir string) {
 	}
 	block, _ := pem.Decode(pemKey)
 	for _, member := range []string{"agent1", "client"} {
-		folder := filepath.Join(dir, member, "tls")
-		creds, err := transport.LoadCredentials(folder)
+		tlsDir := filepath.Join(dir, member, "tls")
+		creds, err := transport.LoadCredentials(tlsDir)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -158,7 +126,7 @@ func certify(t *testing.T, dir string) {
 			t.Fatal(err)
 		}
 		certificate, err := authority.IssueCertificate(request, creds.Identity(), []string{"127.0.0.1"}, 24*time.Hour, time.Now())
-		if err := errors.Join(err, creds.ReplaceCertificates(certificate), creds.Save(folder)); err != nil {
+		if err := errors.Join(err, creds.ReplaceCertificates(certificate), creds.Save(tlsDir)); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -168,7 +136,7 @@ func certify(t *testing.T, dir string) {
 // release. Every object must be present, and the jobs must continue.
 func TestDataDirsOfOldReleasesLoadCompletely(t *testing.T) {
 	for _, r := range releases {
-		t.Run(r.commit, func(t *testing.T) { openStored(t, r) })
+		t.Run(r.commit, func(t *testing.T) { checkStoredCluster(t, r) })
 	}
 }
 
@@ -177,53 +145,26 @@ func TestDataDirsOfOldReleasesLoadCompletely(t *testing.T) {
 func unpackFixture(t *testing.T, r release, members ...string) string {
 	t.Helper()
 	dir := t.TempDir()
-	// With -m, the files get the current time. The server would delete audit files that are older than 90 days.
+	// With -m, the files get the current time. The server would delete audit files that are older
+	// than 90 days.
 	args := append([]string{"-xzmf", filepath.Join("testdata", r.commit+".tar.gz"), "-C", dir}, members...)
 	if out, err := exec.Command("tar", args...).CombinedOutput(); err != nil {
-		t.Fatalf("%v: %s", err, out)
+		t.Fatalf("tar failed: %v: %s", err, out)
 	}
 	return dir
 }
 
-// startCluster starts a cluster of the current binary. The cluster stops when the test ends, and a
-// failed test prints the logs of the servers and agents.
-func startCluster(t *testing.T, cfg rig.Config) *rig.Cluster {
-	t.Helper()
-	bin, err := rig.BinDir()
-	if err != nil {
-		t.Fatal(err)
-	}
-	cfg.Bin = bin
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
-	defer cancel()
-	c, err := rig.Start(ctx, cfg)
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() {
-		if t.Failed() {
-			for _, p := range slices.Concat(c.Servers, c.Agents) {
-				log, _ := os.ReadFile(p.LogFile)
-				t.Logf("%s:\n%s", p.Name, log)
-			}
-		}
-		c.Close()
-	})
-	return c
-}
-
 // startFromFixture starts the current binary on the stored data directories of a release.
-func startFromFixture(t *testing.T, r release) *rig.Cluster {
+func startFromFixture(t *testing.T, r release) *fixture.Cluster {
 	t.Helper()
 	dir := unpackFixture(t, r)
-	certify(t, dir)
+	reissueCertificates(t, dir)
 	// An agent rejects a data directory of another host until this file is deleted.
 	if err := os.RemoveAll(filepath.Join(dir, "agent1", "place.json")); err != nil {
 		t.Fatal(err)
 	}
-	c := startCluster(t, rig.Config{Dir: dir, Servers: 1, Devices: "2xH100-80GB", Timing: "fast", NoSharedDir: true})
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
-	defer cancel()
+	c := fixture.Start(t, rig.Config{Dir: dir, Servers: 1, Devices: "2xH100-80GB", Timing: "fast", NoSharedDir: true})
+	ctx := c.Ctx
 	if err := os.WriteFile(filepath.Join(c.ClientDir(), "client.json"), fmt.Appendf(nil, `{"servers":[%q]}`, c.Servers[0].Addr), 0o600); err != nil {
 		t.Fatal(err)
 	}
@@ -232,17 +173,16 @@ func startFromFixture(t *testing.T, r release) *rig.Cluster {
 		t.Fatal(err)
 	}
 	c.Agents = append(c.Agents, agent)
-	untilSays(t, c, agent.Addr, "nodes") // the stored state has the agent's former address
+	c.WaitForStdout(agent.Addr, "nodes") // the stored state has the agent's former address
 	return c
 }
 
-func openStored(t *testing.T, r release) {
+func checkStoredCluster(t *testing.T, r release) {
 	c := startFromFixture(t, r)
-	ctx, cancel := context.WithTimeout(context.Background(), 2*patience)
-	defer cancel()
+	ctx := c.Ctx
 	status, err := c.Status(ctx)
 	if err != nil || status.StateVersion != fsm.StateVersion || status.InvariantFault != "" {
-		t.Errorf("state version %d, %q, %v: a single server has the newest at once", status.GetStateVersion(), status.GetInvariantFault(), err)
+		t.Errorf("Status() returned state version %d, invariant violation %q and error %v; want version %d and no error", status.GetStateVersion(), status.GetInvariantFault(), err, fsm.StateVersion)
 	}
 	for _, row := range []struct {
 		verb, has string
@@ -256,20 +196,20 @@ func openStored(t *testing.T, r release) {
 		{"reserve ls", `cooling`},
 		{"config get", `conservative`},
 	} {
-		if out := must(t, c, strings.Fields(row.verb)...); !regexp.MustCompile(row.has).MatchString(out) {
-			t.Errorf("llmos %s has no %s:\n%s", row.verb, row.has, out)
+		if out := c.MustRun(strings.Fields(row.verb)...); !regexp.MustCompile(row.has).MatchString(out) {
+			t.Errorf("llmos %s printed text without a match for %s:\n%s", row.verb, row.has, out)
 		}
 	}
 	copied := filepath.Join(c.Dir, "pulled")
-	must(t, c, "data", "pull", "tiny:v1", copied)
+	c.MustRun("data", "pull", "tiny:v1", copied)
 	if b, err := os.ReadFile(filepath.Join(copied, "model", "weights")); string(b) != "0123456789" {
-		t.Errorf("the artifact holds %q: %v", b, err)
+		t.Errorf("the pulled artifact contains %q (error: %v), want \"0123456789\"", b, err)
 	}
-	untilSays(t, c, "2/2", "ps")
-	untilSays(t, c, "running", "why", "saves")
-	must(t, c, "stop", "saves")
-	must(t, c, "wait", "waits")
-	must(t, c, "wait", "sweep")
+	c.WaitForStdout("2/2", "ps")
+	c.WaitForStdout("running", "why", "saves")
+	c.MustRun("stop", "saves")
+	c.MustRun("wait", "waits")
+	c.MustRun("wait", "sweep")
 	if r.stateVersion >= 6 {
 		checkVersion6(ctx, t, c)
 	}

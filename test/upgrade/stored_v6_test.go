@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -11,11 +12,11 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"llmos/fsm"
 	pb "llmos/proto/llmos/v1"
-	"llmos/test/rig"
+	"llmos/test/fixture"
+	"llmos/test/wait"
 )
 
 const (
@@ -24,7 +25,8 @@ const (
 	recoveryKeyFile = "recovery.key"
 )
 
-// heldArray uses job fields that state version 6 added. It succeeds only if its tasks receive the secret.
+// heldArray uses job fields that state version 6 added. It succeeds only if its tasks receive the
+// secret.
 const heldArray = `name: indexed
 array: "1,4-5"
 after: [{job: saves, on: any}]
@@ -36,9 +38,9 @@ command: [sh, -c, 'grep -qx ` + secretValue + ` $LLMOS_SECRETS/TOKEN && mkdir ou
 outputs: [{path: out, artifact: found, copies: each}]
 `
 
-// storeVersion6 adds the objects and files that came with state version 6. It returns the names of the files that it
-// wrote to c.Dir.
-func storeVersion6(ctx context.Context, t *testing.T, c *rig.Cluster) []string {
+// storeVersion6 adds the objects and files that came with state version 6. It returns the names of
+// the files that it wrote to c.Dir.
+func storeVersion6(ctx context.Context, t *testing.T, c *fixture.Cluster) []string {
 	t.Helper()
 	setSecret := c.Command(ctx, "secret", "set", "default/hf-token")
 	setSecret.Stdin = strings.NewReader(secretValue)
@@ -49,43 +51,42 @@ func storeVersion6(ctx context.Context, t *testing.T, c *rig.Cluster) []string {
 	if err := os.WriteFile(jobFile, []byte(heldArray), 0o644); err != nil {
 		t.Fatal(err)
 	}
-	must(t, c, "run", jobFile)
-	must(t, c, "update", "indexed", "--hold")
-	must(t, c, "run", "--wait", "--name", "finished", "--", "true")
-	// The state keeps 10,000 finished array jobs. When a newer array finishes, the large one moves to the archive.
+	c.MustRun("run", jobFile)
+	c.MustRun("update", "indexed", "--hold")
+	c.MustRun("run", "--wait", "--name", "finished", "--", "true")
+	// The state keeps 10,000 finished array jobs. When a newer array finishes, the large one moves
+	// to the archive.
 	for _, array := range [][2]string{{"archived", "10000"}, {"newer", "2"}} {
-		must(t, c, "run", "--name", array[0], "--array", array[1], "--after", "saves:any", "--", "true")
-		must(t, c, "stop", array[0])
+		c.MustRun("run", "--name", array[0], "--array", array[1], "--after", "saves:any", "--", "true")
+		c.MustRun("stop", array[0])
 	}
-	must(t, c, "user", "add", "ann", "--role", "member", "--queue", "default")
-	must(t, c, "give", "nightly", "ann")
-	must(t, c, "keys", "rotate", "gossip")
+	c.MustRun("user", "add", "ann", "--role", "member", "--queue", "default")
+	c.MustRun("give", "nightly", "ann")
+	c.MustRun("keys", "rotate", "gossip")
 	// An earlier snapshot can contain the large array. Deleting it keeps the test data small.
 	for _, file := range waitForSnapshot(ctx, t, c, "archived") {
 		if err := os.RemoveAll(filepath.Dir(file)); err != nil {
 			t.Fatal(err)
 		}
 	}
-	must(t, c, "backup", filepath.Join(c.Dir, backupFile))
-	if err := os.WriteFile(filepath.Join(c.Dir, recoveryKeyFile), []byte(must(t, c, "backup", "key")), 0o600); err != nil {
+	c.MustRun("backup", filepath.Join(c.Dir, backupFile))
+	if err := os.WriteFile(filepath.Join(c.Dir, recoveryKeyFile), []byte(c.MustRun("backup", "key")), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	// This entry is in the Raft log but not in the snapshot.
-	must(t, c, "user", "add", "bob", "--role", "operator", "--queue", "vision")
+	c.MustRun("user", "add", "bob", "--role", "operator", "--queue", "vision")
 	return []string{backupFile, recoveryKeyFile}
 }
 
-// waitForSnapshot waits for a Raft snapshot that contains every write so far and no longer contains archivedJob.
-// It returns the paths of the state files of all other snapshots.
-func waitForSnapshot(ctx context.Context, t *testing.T, c *rig.Cluster, archivedJob string) (others []string) {
+// waitForSnapshot waits for a Raft snapshot that contains every write so far and no longer contains
+// archivedJob. It returns the paths of the state files of all other snapshots.
+func waitForSnapshot(ctx context.Context, t *testing.T, c *fixture.Cluster, archivedJob string) (others []string) {
 	t.Helper()
 	status, err := c.Status(ctx)
 	if err != nil {
 		t.Fatal(err)
 	}
-	tick := time.NewTicker(500 * time.Millisecond)
-	defer tick.Stop()
-	for {
+	wait.NoError(t, func() error {
 		// The name of an incomplete snapshot's directory ends in .tmp.
 		files, err := filepath.Glob(filepath.Join(c.Servers[0].DataDir, "raft", "snapshots", "*[0-9]", "state.bin"))
 		if err != nil {
@@ -103,23 +104,21 @@ func waitForSnapshot(ctx context.Context, t *testing.T, c *rig.Cluster, archived
 				t.Fatal(err)
 			}
 			if s.Index() >= status.StateIndex && s.FindJob(archivedJob) == nil {
-				return slices.Delete(files, i, i+1)
+				others = slices.Delete(files, i, i+1)
+				return nil
 			}
 		}
-		select {
-		case <-tick.C:
-		case <-ctx.Done():
-			t.Fatalf("the server took no snapshot after index %d without job %s", status.StateIndex, archivedJob)
-		}
-	}
+		return fmt.Errorf("the server has no snapshot after index %d without job %s, want one", status.StateIndex, archivedJob)
+	})
+	return others
 }
 
 // checkVersion6 checks the objects and files of storeVersion6.
-func checkVersion6(ctx context.Context, t *testing.T, c *rig.Cluster) {
+func checkVersion6(ctx context.Context, t *testing.T, c *fixture.Cluster) {
 	t.Helper()
 	expect := func(command, pattern string) {
 		t.Helper()
-		if out := must(t, c, strings.Fields(command)...); !regexp.MustCompile(pattern).MatchString(out) {
+		if out := c.MustRun(strings.Fields(command)...); !regexp.MustCompile(pattern).MatchString(out) {
 			t.Errorf("llmos %s does not match %s:\n%s", command, pattern, out)
 		}
 	}
@@ -132,10 +131,10 @@ func checkVersion6(ctx context.Context, t *testing.T, c *rig.Cluster) {
 	expect("why archived", `archived-1 .*(cancelled|stopped)`)
 	expect("audit --method GiveJob", `nightly`)
 
-	must(t, c, "update", "indexed", "--release")
-	must(t, c, "wait", "indexed")
+	c.MustRun("update", "indexed", "--release")
+	c.MustRun("wait", "indexed")
 	for _, artifact := range []string{"found-1", "found-4", "found-5"} {
-		untilSays(t, c, artifact, "data", "ls")
+		c.WaitForStdout(artifact, "data", "ls")
 	}
 
 	key, err := os.ReadFile(filepath.Join(c.Dir, recoveryKeyFile))
@@ -165,6 +164,6 @@ func checkVersion6(ctx context.Context, t *testing.T, c *rig.Cluster) {
 	}
 	defer client.Close()
 	if view, err := client.GetJob(ctx, &pb.GetJobRequest{JobId: "indexed-1_4"}); err != nil || !view.GetJob().GetHeld() {
-		t.Errorf("the restored job is not held: %v, %v", view.GetJob(), err)
+		t.Errorf("GetJob() of the restored job returned %v, %v; want a held job", view.GetJob(), err)
 	}
 }

@@ -7,15 +7,18 @@ import (
 	"strings"
 	"testing"
 
+	"llmos/test/fixture"
 	"llmos/test/rig"
+	"llmos/test/wait"
 )
 
 // storeDir is the name of the directory store in a release's archive.
 const storeDir = "store"
 
 // trainerScript is a task script that uses the checkpoint layout of the Hugging Face Trainer.
-// Without a checkpoint, the script saves out/checkpoint-10 and runs the command in $AFTER_SAVE. With
-// a checkpoint, the script compares $LLMOS_RESUME and the copy in out with the files that it saves.
+// Without a checkpoint, the script saves out/checkpoint-10 and runs the command in $AFTER_SAVE.
+// With a checkpoint, the script compares $LLMOS_RESUME and the copy in out with the files that it
+// saves.
 //
 // The archives in testdata contain this script and its files, so the files must not change.
 const trainerScript = `set -eu
@@ -74,17 +77,17 @@ command: |
 
 // storeVersion7 saves a Trainer checkpoint in the cluster and another in a directory store. It
 // returns the names of the files that it wrote to c.Dir.
-func storeVersion7(t *testing.T, c *rig.Cluster) []string {
+func storeVersion7(t *testing.T, c *fixture.Cluster) []string {
 	t.Helper()
 	// This job keeps running, because the checkpoints of a finished job expire.
-	must(t, c, "run", writeTrainerJob(t, "trainer", "sleep 100000"))
+	c.MustRun("run", writeTrainerJob(t, "trainer", "sleep 100000"))
 	store := filepath.Join(c.Dir, storeDir)
 	if err := os.Mkdir(store, 0o700); err != nil {
 		t.Fatal(err)
 	}
-	must(t, c, "run", "--wait", "--store", store, writeTrainerJob(t, "exported", "true"))
-	untilSays(t, c, "has step 10", "checkpoints", "exported")
-	untilSays(t, c, "good", "checkpoints", "trainer")
+	c.MustRun("run", "--wait", "--store", store, writeTrainerJob(t, "exported", "true"))
+	c.WaitForStdout("has step 10", "checkpoints", "exported")
+	c.WaitForStdout("good", "checkpoints", "trainer")
 	return []string{storeDir}
 }
 
@@ -102,14 +105,14 @@ func forEachReleaseWithTrainerCheckpoints(t *testing.T, test func(*testing.T, re
 }
 
 // checkTrainerResumed waits for a job that runs trainerScript, and checks that the job resumed.
-func checkTrainerResumed(t *testing.T, c *rig.Cluster, job string) {
+func checkTrainerResumed(t *testing.T, c *fixture.Cluster, job string) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), wait.Timeout)
 	defer cancel()
 	if _, err := c.Run(ctx, "wait", job); err != nil {
-		t.Errorf("llmos wait %s returned %v, want success\n%s", job, err, must(t, c, "why", "-v", job))
+		t.Errorf("llmos wait %s returned %v, want success\n%s", job, err, c.MustRun("why", "-v", job))
 	}
-	if got := must(t, c, "logs", job); !strings.Contains(got, trainerResumedLog) {
+	if got := c.MustRun("logs", job); !strings.Contains(got, trainerResumedLog) {
 		t.Errorf("llmos logs %s printed:\n%s\nwant:\n%s", job, got, trainerResumedLog)
 	}
 }
@@ -128,8 +131,8 @@ func TestJobResumesFromClusterCheckpointOfOldRelease(t *testing.T) {
 func TestJobResumesFromDirectoryStoreOfOldRelease(t *testing.T) {
 	forEachReleaseWithTrainerCheckpoints(t, func(t *testing.T, r release) {
 		store := filepath.Join(unpackFixture(t, r, storeDir), storeDir)
-		c := startCluster(t, rig.Config{Dir: t.TempDir(), Servers: 1, Agents: 1, Timing: "fast", NoSharedDir: true})
-		must(t, c, "run", "--store", store, "--resume", "store:exported", writeTrainerJob(t, "imported", "false"))
+		c := fixture.Start(t, rig.Config{Dir: t.TempDir(), Servers: 1, Agents: 1, Timing: "fast", NoSharedDir: true})
+		c.MustRun("run", "--store", store, "--resume", "store:exported", writeTrainerJob(t, "imported", "false"))
 		checkTrainerResumed(t, c, "imported")
 	})
 }

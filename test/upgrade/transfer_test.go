@@ -1,22 +1,22 @@
 package upgrade
 
 import (
-	"context"
 	"fmt"
 	"os"
 	"path/filepath"
 	"testing"
 
 	"llmos/fsm"
+	"llmos/test/fixture"
 	"llmos/test/rig"
 )
 
-// TestReleasedAndCurrentAgentsExchangeData transfers artifacts in both directions between a released
-// agent and a current agent. The tickets come from a released server, and then from a current server
-// that has rotated the content key.
+// TestReleasedAndCurrentAgentsExchangeData transfers artifacts in both directions between a
+// released agent and a current agent. The tickets come from a released server, and then from a
+// current server that has rotated the content key.
 func TestReleasedAndCurrentAgentsExchangeData(t *testing.T) {
 	if os.Getenv(upgradeEnv) == "" {
-		t.Skip("make e2e-upgrade runs this: it builds the released program first")
+		t.Skip("make e2e-upgrade builds the released binary and runs this test")
 	}
 	bin, err := rig.BinDir()
 	if err != nil {
@@ -26,33 +26,27 @@ func TestReleasedAndCurrentAgentsExchangeData(t *testing.T) {
 	old := base.build(t.Context(), t)
 	for _, mode := range []string{"aes", "none"} {
 		t.Run(mode, func(t *testing.T) {
-			ctx, cancel := context.WithTimeout(context.Background(), rollingWithin)
-			defer cancel()
-			c, err := rig.Start(ctx, rig.Config{Bin: old, Dir: t.TempDir(), Servers: 1, Agents: 2, Devices: "none", Timing: "fast",
-				CopyBinaries: true, NoSharedDir: true, ExtraServerArgs: []string{"--bulk-seal", mode}})
-			if err != nil {
-				t.Fatal(err)
-			}
-			defer c.Close()
+			c := fixture.StartWithTimeout(t, rig.Config{Bin: old, Servers: 1, Agents: 2, Devices: "none", Timing: "fast",
+				CopyBinaries: true, NoSharedDir: true, ExtraServerArgs: []string{"--bulk-seal", mode}}, upgradeTimeout)
 			c.Bin = bin
-			r := &rolling{t: t, ctx: ctx, c: c, base: base, now: filepath.Join(bin, "llmos"), upgraded: map[*rig.Process]bool{}}
+			r := &rollingUpgrade{t: t, ctx: c.Ctx, c: c, base: base, current: filepath.Join(bin, "llmos"), upgraded: map[*rig.Process]bool{}}
 			released, current := c.Agents[0], c.Agents[1]
-			r.replace(current, r.now)
+			r.replace(current, r.current)
 			r.transfer("old-to-new", released, current)
 			r.transfer("new-to-old", current, released)
 
-			r.replace(c.Servers[0], r.now)
-			untilSays(t, c, fmt.Sprintf("state version %d, the newest", fsm.StateVersion), "upgrade")
-			must(t, c, "keys", "rotate", "content")
+			r.replace(c.Servers[0], r.current)
+			c.WaitForStdout(fmt.Sprintf("state version %d, the newest", fsm.StateVersion), "upgrade")
+			c.MustRun("keys", "rotate", "content")
 			r.transfer("rotated-old-to-new", released, current)
 			r.transfer("rotated-new-to-old", current, released)
 		})
 	}
 }
 
-// transfer creates an artifact on one agent and verifies it in a task on another agent. The artifact
-// has random data, which is sent uncompressed, and text.
-func (r *rolling) transfer(name string, from, to *rig.Process) {
+// transfer creates an artifact on one agent and verifies it in a task on another agent. The
+// artifact has random data, which is sent uncompressed, and text.
+func (r *rollingUpgrade) transfer(name string, from, to *rig.Process) {
 	r.t.Helper()
 	run := func(job string, on *rig.Process, spec string) {
 		r.t.Helper()
@@ -60,8 +54,8 @@ func (r *rolling) transfer(name string, from, to *rig.Process) {
 		if err := os.WriteFile(file, fmt.Appendf(nil, "name: %s\nwhere: node = %s\n%s", job, on.Name, spec), 0o644); err != nil {
 			r.t.Fatal(err)
 		}
-		must(r.t, r.c, "run", file)
-		must(r.t, r.c, "wait", job)
+		r.c.MustRun("run", file)
+		r.c.MustRun("wait", job)
 	}
 	run("write-"+name, from, "command: [sh, -c, 'mkdir out && cd out && head -c 8000000 /dev/urandom > random && seq 500000 > text && sha256sum random text > sums']\n"+
 		"outputs: [{path: out, artifact: "+name+"}]\n")
