@@ -8,6 +8,7 @@ import (
 	"strings"
 	"testing"
 
+	"llmos/test/raftlock"
 	"llmos/test/rig"
 )
 
@@ -16,6 +17,7 @@ func TestShortChaosRunFindsNoViolations(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow test; run make test-all")
 	}
+	raftlock.Acquire(t)
 	bin, err := rig.BinDir()
 	if err != nil {
 		t.Fatal(err)
@@ -34,10 +36,10 @@ func TestShortChaosRunFindsNoViolations(t *testing.T) {
 	lines := strings.Split(strings.TrimSpace(string(out)), "\n")
 	var r report
 	if err := json.Unmarshal([]byte(lines[len(lines)-1]), &r); err != nil {
-		t.Fatalf("the last line is no report: %v", err)
+		t.Fatalf("cannot decode the last line of the chaos run as a report: %v", err)
 	}
 	if r.AckedOps == 0 || r.TasksStarted == 0 || len(r.Violations) != 0 {
-		t.Errorf("the report of a good run is %+v", r)
+		t.Errorf("the chaos run reported %+v, want acknowledged operations, started tasks and no violations", r)
 	}
 }
 
@@ -54,7 +56,7 @@ func TestChaosRunWithTooFewFaultsFails(t *testing.T) {
 		return r
 	}
 	if got := checkCoverage(full(), o); len(got) != 0 {
-		t.Errorf("a full run is refused: %v", got)
+		t.Errorf("checkCoverage() of a full run returned %v, want no findings", got)
 	}
 	for name, spoil := range map[string]func(*report){
 		"acknowledged":   func(r *report) { r.AckedOps = 499 },
@@ -71,7 +73,7 @@ func TestChaosRunWithTooFewFaultsFails(t *testing.T) {
 		r := full()
 		spoil(r)
 		if got := checkCoverage(r, o); len(got) != 1 || !strings.Contains(got[0], name) {
-			t.Errorf("%s: got %v", name, got)
+			t.Errorf("checkCoverage() of a run with too few %q returned %v, want one finding that names them", name, got)
 		}
 	}
 }
@@ -106,10 +108,10 @@ func TestCheckerDetectsTaskJournalViolations(t *testing.T) {
 		"a task ran for the unknown job ghost-1",
 	} {
 		if !strings.Contains(got, want) {
-			t.Errorf("not seen: %s\nin:\n%s", want, got)
+			t.Errorf("the checker did not report %q; it reported:\n%s", want, got)
 		}
 	}
 	if strings.Contains(got, "a-1") {
-		t.Errorf("the good job is accused:\n%s", got)
+		t.Errorf("the checker reported the correct job a-1, want no violation for it:\n%s", got)
 	}
 }

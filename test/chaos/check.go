@@ -3,16 +3,14 @@ package main
 import (
 	"bytes"
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"sort"
-	"time"
 
 	"llmos/proto/client"
-	"llmos/proto/ctxtime"
 	pb "llmos/proto/llmos/v1"
 	"llmos/test/rig"
+	"llmos/test/wait"
 )
 
 // settle waits until the cluster is ready, undrains all nodes, and waits until all jobs have
@@ -24,24 +22,14 @@ func settle(ctx context.Context, c *rig.Cluster, cl *client.Client, undrain func
 	if err := undrain(ctx); err != nil {
 		return err
 	}
-	last := errors.New("nothing was seen")
-	for ctx.Err() == nil {
-		var pending []string
+	return wait.Poll(ctx, func() error {
 		jobs, err := cl.ListJobs(ctx, &pb.ListJobsRequest{})
-		if err != nil {
-			last = err
-		} else {
-			for _, j := range jobs.Jobs {
-				pending = append(pending, fmt.Sprintf("%s %s (%s)", j.Job.Id, j.Job.State, j.WaitingReason))
-			}
-			if len(pending) == 0 {
-				return nil
-			}
-			last = fmt.Errorf("%d jobs are unfinished, such as %s", len(pending), pending[0])
+		if err != nil || len(jobs.Jobs) == 0 {
+			return err
 		}
-		_ = ctxtime.Sleep(ctx, 200*time.Millisecond)
-	}
-	return last
+		first := jobs.Jobs[0]
+		return fmt.Errorf("%d jobs are unfinished, such as %s %s (%s)", len(jobs.Jobs), first.Job.Id, first.Job.State, first.WaitingReason)
+	})
 }
 
 // checker verifies the cluster's guarantees after the cluster has settled.
@@ -234,46 +222,46 @@ func (c *checker) checkAllocations(ctx context.Context) []string {
 // checkStateHashes verifies that all servers have the same state at the same index and report no
 // invariant violation.
 func (c *checker) checkStateHashes(ctx context.Context) []string {
-	last := "the servers never stood at one index"
-	for ctx.Err() == nil {
-		statuses, err := c.cluster.LocalStatuses(ctx)
+	var statuses []*pb.ClusterStatus
+	err := wait.Poll(ctx, func() (err error) {
+		statuses, err = c.cluster.LocalStatuses(ctx)
 		if err != nil {
-			last = err.Error()
-			_ = ctxtime.Sleep(ctx, 100*time.Millisecond)
-			continue
+			return err
 		}
-		same := true
 		for _, s := range statuses {
 			if s.InvariantFault != "" {
-				return []string{fmt.Sprintf("server %s: %s", s.ServerId, s.InvariantFault)}
+				return wait.Permanent(fmt.Errorf("server %s: %s", s.ServerId, s.InvariantFault))
 			}
-			same = same && s.StateIndex == statuses[0].StateIndex
-		}
-		if !same {
-			_ = ctxtime.Sleep(ctx, 50*time.Millisecond)
-			continue
 		}
 		for _, s := range statuses {
-			if !bytes.Equal(s.StateHash, statuses[0].StateHash) {
-				return []string{fmt.Sprintf("at index %d server %s has state %x, server %s has %x", s.StateIndex,
-					s.ServerId, s.StateHash, statuses[0].ServerId, statuses[0].StateHash)}
+			if s.StateIndex != statuses[0].StateIndex {
+				return fmt.Errorf("the servers are at the indexes %d and %d, want the same index", s.StateIndex, statuses[0].StateIndex)
 			}
 		}
 		return nil
+	})
+	if err != nil {
+		return []string{"compare state hashes: " + err.Error()}
 	}
-	return []string{"compare state hashes: " + last}
+	for _, s := range statuses {
+		if !bytes.Equal(s.StateHash, statuses[0].StateHash) {
+			return []string{fmt.Sprintf("at index %d server %s has state %x, server %s has %x", s.StateIndex,
+				s.ServerId, s.StateHash, statuses[0].ServerId, statuses[0].StateHash)}
+		}
+	}
+	return nil
 }
 
 // checkOrphans verifies that no task process is left. The agents' own helper processes may remain.
 func (c *checker) checkOrphans(ctx context.Context) []string {
-	for {
-		left := c.cluster.TaskProcesses()
-		if len(left) == 0 {
-			return nil
+	err := wait.Poll(ctx, func() error {
+		if left := c.cluster.TaskProcesses(); len(left) > 0 {
+			return fmt.Errorf("task processes are left: %v", left)
 		}
-		if ctx.Err() != nil {
-			return []string{fmt.Sprintf("task processes are left: %v", left)}
-		}
-		_ = ctxtime.Sleep(ctx, 100*time.Millisecond)
+		return nil
+	})
+	if err != nil {
+		return []string{err.Error()}
 	}
+	return nil
 }

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"llmos/proto/ctxtime"
+	"llmos/test/wait"
 )
 
 // rotateKeys starts a rotation of the gossip key or the CA. The rotation continues during the
@@ -33,16 +34,15 @@ func (in *injector) rotateKeys() (func() error, error) {
 
 // checkKeyRotation verifies that any key rotation completes once all members are running.
 func (c *checker) checkKeyRotation(ctx context.Context) []string {
-	last := errors.New("nobody was asked")
-	for ctx.Err() == nil {
+	err := wait.Poll(ctx, func() error {
 		out, err := c.cluster.Run(ctx, "keys")
-		if err == nil && !strings.Contains(out, "rotating the ") {
-			return nil
+		if err == nil && strings.Contains(out, "rotating the ") {
+			return errors.New(out)
 		}
-		if last = err; err == nil {
-			last = errors.New(out)
-		}
-		_ = ctxtime.Sleep(ctx, maxPause)
+		return err
+	})
+	if err != nil {
+		return []string{fmt.Sprintf("the key rotation did not complete: %v", err)}
 	}
-	return []string{fmt.Sprintf("the rotation of a key does not end: %v", last)}
+	return nil
 }

@@ -13,11 +13,11 @@ func wantSeen(t *testing.T, got []string, wants ...string) {
 	all := strings.Join(got, "\n")
 	for _, want := range wants {
 		if !strings.Contains(all, want) {
-			t.Errorf("not seen: %s\nin:\n%s", want, all)
+			t.Errorf("the checker did not report %q; it reported:\n%s", want, all)
 		}
 	}
 	if len(got) != len(wants) {
-		t.Errorf("%d violations seen, want %d:\n%s", len(got), len(wants), all)
+		t.Errorf("the checker reported %d violations, want %d:\n%s", len(got), len(wants), all)
 	}
 }
 
@@ -61,8 +61,8 @@ func TestCheckerDetectsSchedulingViolations(t *testing.T) {
 	wantSeen(t, checkNoPreempt("firm", firm), "firm must not be stopped for another job: attempt 2")
 }
 
-// TestObserverDetectsExceededQuotaAndParallelismLimits checks that the observer reports forbidden states, such as an
-// array job above its parallelism limit or a queue above its quota.
+// TestObserverDetectsExceededQuotaAndParallelismLimits checks that the observer reports forbidden
+// states, such as an array job above its parallelism limit or a queue above its quota.
 func TestObserverDetectsExceededQuotaAndParallelismLimits(t *testing.T) {
 	array := &pb.JobView{Job: &pb.Job{Id: "a", Spec: &pb.JobSpec{Array: &pb.ArraySpec{Count: 9, Parallel: 1}}}}
 	copied := &pb.JobView{Job: &pb.Job{Parent: "a", State: pb.JobState_JOB_STATE_RUNNING}}

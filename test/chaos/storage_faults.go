@@ -2,6 +2,7 @@ package main
 
 import (
 	"bytes"
+	"context"
 	"errors"
 	"fmt"
 	"os"
@@ -11,6 +12,7 @@ import (
 
 	"llmos/server/archive"
 	"llmos/test/rig"
+	"llmos/test/wait"
 	"llmos/transport"
 )
 
@@ -37,11 +39,9 @@ func (in *injector) cutPower(hosts ...*rig.Process) (func() error, error) {
 
 // retryBriefly calls f until f succeeds, for at most nodeReadyTimeout.
 func retryBriefly(f func() error) error {
-	for deadline := time.Now().Add(nodeReadyTimeout); ; time.Sleep(20 * time.Millisecond) {
-		if err := f(); err == nil || time.Now().After(deadline) {
-			return err
-		}
-	}
+	ctx, cancel := context.WithTimeout(context.Background(), nodeReadyTimeout)
+	defer cancel()
+	return wait.Poll(ctx, f)
 }
 
 // flipBitInArchive kills a server and flips one bit of its archive. The server must start again.
