@@ -11,10 +11,10 @@ import (
 	"time"
 
 	"llmos/proto/client"
-	"llmos/proto/ctxtime"
 	pb "llmos/proto/llmos/v1"
 	"llmos/test/rig"
 	"llmos/test/rig/wires"
+	"llmos/test/wait"
 )
 
 const (
@@ -22,7 +22,6 @@ const (
 	warmupSteps   = 16 // steps after which all ranks hold leases
 	recoverySteps = 28 // steps to watch for a late false detection; longer than the sampling interval
 	waitTimeout   = 3 * time.Minute
-	pollInterval  = 50 * time.Millisecond
 )
 
 // testbed holds the cluster and the gangs that are currently running.
@@ -167,13 +166,12 @@ func (ts *testbed) logHas(t *pb.Task, text string) bool {
 func (ts *testbed) suspended(t *pb.Task) bool { return ts.logHas(t, "this rank is suspended") }
 
 func await(ctx context.Context, what string, done func() bool) error {
-	for began := time.Now(); !done(); {
-		if time.Since(began) > waitTimeout {
-			return fmt.Errorf("waited %s for %s", waitTimeout, what)
+	ctx, cancel := context.WithTimeout(ctx, waitTimeout)
+	defer cancel()
+	return wait.Poll(ctx, func() error {
+		if !done() {
+			return fmt.Errorf("waiting for %s", what)
 		}
-		if err := ctxtime.Sleep(ctx, pollInterval); err != nil {
-			return err
-		}
-	}
-	return nil
+		return nil
+	})
 }
