@@ -24,10 +24,9 @@ import (
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/test/rig"
+	"llmos/test/wait"
 	"llmos/transport"
 )
-
-const patience = 3 * time.Minute // a generous timeout, for busy machines
 
 // cluster is shared by all tests in the package. A test must leave it unchanged, apart from
 // finished jobs.
@@ -50,7 +49,7 @@ func run(m *testing.M) int {
 		return 1
 	}
 	defer os.RemoveAll(dir)
-	shared, err = begin(ctx, dir)
+	shared, err = startCluster(ctx, dir)
 	if shared != nil { // also clean up after an incomplete setup
 		defer shared.Close()
 	}
@@ -61,7 +60,7 @@ func run(m *testing.M) int {
 	return m.Run()
 }
 
-func begin(ctx context.Context, dir string) (*cluster, error) {
+func startCluster(ctx context.Context, dir string) (*cluster, error) {
 	bin, err := rig.BinDir()
 	if err != nil {
 		return nil, err
@@ -89,14 +88,14 @@ func begin(ctx context.Context, dir string) (*cluster, error) {
 	if err != nil {
 		return c, err
 	}
-	_, err = c.as(c.member, "login", strings.TrimSpace(token), "--server", c.Servers[0].Addr)
+	_, err = c.runAs(c.member, "login", strings.TrimSpace(token), "--server", c.Servers[0].Addr)
 	return c, err
 }
 
-// as runs an llmos command with the credentials in the given client directory, and returns its
+// runAs runs an llmos command with the credentials in the given client directory, and returns its
 // combined output.
-func (c *cluster) as(client string, args ...string) (string, error) {
-	ctx, cancel := context.WithTimeout(c.ctx, patience)
+func (c *cluster) runAs(client string, args ...string) (string, error) {
+	ctx, cancel := context.WithTimeout(c.ctx, wait.Timeout)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, c.LLMOS(), args...)
 	cmd.Env = append(os.Environ(), "LLMOS_CLIENT_DIR="+client)
@@ -104,13 +103,13 @@ func (c *cluster) as(client string, args ...string) (string, error) {
 	return string(out), err
 }
 
-// refused returns a function that fails the test unless a command failed with output that contains
-// word.
-func refused(t *testing.T, word string) func(string, error) {
+// checkRejected returns a function that fails the test unless a command failed with output that
+// contains word.
+func checkRejected(t *testing.T, word string) func(string, error) {
 	return func(out string, err error) {
 		t.Helper()
 		if err == nil || !strings.Contains(out, word) {
-			t.Errorf("%v, want a refusal with %q: %s", err, word, out)
+			t.Errorf("the command returned error %v and printed %q, want a failure with %q", err, out, word)
 		}
 	}
 }
@@ -130,26 +129,26 @@ func TestUnauthenticatedRequestsAreRejected(t *testing.T) {
 		ctx, cancel := context.WithTimeout(c.ctx, 10*time.Second)
 		defer cancel()
 		if resp, err := pb.NewClusterServiceClient(conn).SubmitJob(ctx, &pb.SubmitJobRequest{Spec: spec}); err == nil {
-			t.Errorf("%s made %s for a stranger", addr, resp.JobId)
+			t.Errorf("SubmitJob() on %s without credentials created job %s, want an error", addr, resp.JobId)
 		}
 	}
-	if status := c.http(t, nil, "POST", "/api/v1/jobs", nil); status != http.StatusUnauthorized {
-		t.Errorf("the HTTP API answers a stranger with %d", status)
+	if status := c.sendHTTP(t, nil, "POST", "/api/v1/jobs", nil); status != http.StatusUnauthorized {
+		t.Errorf("POST /api/v1/jobs without credentials returned %d, want 401", status)
 	}
-	if out, err := c.as(c.member, "ps", "-a"); err != nil || strings.Contains(out, "stranger") {
-		t.Errorf("%v: %s", err, out)
+	if out, err := c.runAs(c.member, "ps", "-a"); err != nil || strings.Contains(out, "stranger") {
+		t.Errorf("llmos ps returned error %v and printed %q, want no job from the unauthenticated client", err, out)
 	}
 }
 
-// http sends a request to the server's HTTP API and returns the status code. If creds is nil, the
-// request has no client certificate.
-func (c *cluster) http(t *testing.T, creds *tls.Certificate, method, path string, header http.Header) int {
+// sendHTTP sends a request to the server's HTTP API and returns the status code. If creds is nil,
+// the request has no client certificate.
+func (c *cluster) sendHTTP(t *testing.T, creds *tls.Certificate, method, path string, header http.Header) int {
 	t.Helper()
 	conf := &tls.Config{InsecureSkipVerify: true}
 	if creds != nil {
 		conf.Certificates = []tls.Certificate{*creds}
 	}
-	client := &http.Client{Timeout: patience, Transport: &http.Transport{TLSClientConfig: conf, DisableKeepAlives: true}}
+	client := &http.Client{Timeout: wait.Timeout, Transport: &http.Transport{TLSClientConfig: conf, DisableKeepAlives: true}}
 	req, err := http.NewRequestWithContext(c.ctx, method, "https://"+c.Servers[0].Addr+path, strings.NewReader(`{"spec": {"name": "stranger"}}`))
 	if err != nil {
 		t.Fatal(err)
@@ -172,30 +171,30 @@ func (c *cluster) http(t *testing.T, creds *tls.Certificate, method, path string
 // or a server, and that one agent cannot impersonate another.
 func TestCertificateCannotActInAnotherRole(t *testing.T) {
 	c := shared
-	person := load(t, filepath.Join(c.member, "tls"))
-	agent := load(t, filepath.Join(c.Agents[0].DataDir, "tls"))
-	denied := func(what string, err error) {
+	user := loadCredentials(t, filepath.Join(c.member, "tls"))
+	agent := loadCredentials(t, filepath.Join(c.Agents[0].DataDir, "tls"))
+	checkDenied := func(what string, err error) {
 		t.Helper()
 		if kind := fault.Kind(err); kind != pb.ErrorKind_ERROR_KIND_DENIED {
-			t.Errorf("%s: %v, want a denial", what, err)
+			t.Errorf("%s: the call returned %v, want a denial", what, err)
 		}
 	}
-	session, err := pb.NewSessionServiceClient(dial(t, c.Servers[0].Addr, person, pb.MemberRole_MEMBER_ROLE_SERVER)).Connect(c.ctx)
+	session, err := pb.NewSessionServiceClient(dial(t, c.Servers[0].Addr, user, pb.MemberRole_MEMBER_ROLE_SERVER)).Connect(c.ctx)
 	if err == nil {
 		_, err = session.Recv()
 	}
-	denied("a person opens an agent's session", err)
-	logs, err := pb.NewAgentServiceClient(dial(t, c.Agents[0].Addr, person, pb.MemberRole_MEMBER_ROLE_AGENT)).ReadLogs(c.ctx, &pb.ReadLogsRequest{JobId: "any"})
+	checkDenied("a user opens an agent session", err)
+	logs, err := pb.NewAgentServiceClient(dial(t, c.Agents[0].Addr, user, pb.MemberRole_MEMBER_ROLE_AGENT)).ReadLogs(c.ctx, &pb.ReadLogsRequest{JobId: "any"})
 	if err == nil {
 		_, err = logs.Recv()
 	}
-	denied("a person asks an agent for logs", err)
+	checkDenied("a user requests logs from an agent", err)
 	_, err = pb.NewClusterServiceClient(dial(t, c.Servers[0].Addr, agent, pb.MemberRole_MEMBER_ROLE_SERVER)).CreateJoinToken(c.ctx, &pb.CreateJoinTokenRequest{Role: pb.MemberRole_MEMBER_ROLE_SERVER})
-	denied("an agent makes a token for a server", err)
-	refused(t, "is not allowed to add users")(c.as(c.member, "token", "create", "--role", "server"))
+	checkDenied("an agent creates a server token", err)
+	checkRejected(t, "is not allowed to add users")(c.runAs(c.member, "token", "create", "--role", "server"))
 }
 
-func load(t *testing.T, dir string) *transport.Credentials {
+func loadCredentials(t *testing.T, dir string) *transport.Credentials {
 	t.Helper()
 	creds, err := transport.LoadCredentials(dir)
 	if err != nil {
@@ -218,10 +217,10 @@ func dial(t *testing.T, addr string, creds *transport.Credentials, want pb.Membe
 // behalf of another agent's task or another attempt.
 func TestAgentCanActOnlyForOwnCurrentAttempt(t *testing.T) {
 	c := shared
-	if out, err := c.as(c.member, "run", "--queue", "vision", "--name", "lasting", "--", "sleep", "600"); err != nil {
-		t.Fatalf("%v: %s", err, out)
+	if out, err := c.runAs(c.member, "run", "--queue", "vision", "--name", "lasting", "--", "sleep", "600"); err != nil {
+		t.Fatalf("llmos run failed: %v: %s", err, out)
 	}
-	defer func() { _, _ = c.as(c.member, "stop", "lasting") }()
+	defer func() { _, _ = c.runAs(c.member, "stop", "lasting") }()
 	cl, err := c.Client()
 	if err != nil {
 		t.Fatal(err)
@@ -239,20 +238,20 @@ func TestAgentCanActOnlyForOwnCurrentAttempt(t *testing.T) {
 		t.Fatal(err)
 	}
 	for i, agent := range c.Agents {
-		creds := load(t, filepath.Join(agent.DataDir, "tls"))
+		creds := loadCredentials(t, filepath.Join(agent.DataDir, "tls"))
 		tasks := pb.NewTaskServiceClient(dial(t, c.Servers[0].Addr, creds, pb.MemberRole_MEMBER_ROLE_SERVER))
 		own := creds.Identity().MemberID == task.NodeId
 		for epoch, good := range map[uint64]bool{task.Epoch: own, task.Epoch + 1: false, 0: false} {
 			_, err := tasks.GetForTask(c.ctx, &pb.GetForTaskRequest{Task: &pb.Attempted{TaskId: task.Id, Epoch: epoch}, JobId: task.JobId})
 			if (err == nil) != good {
-				t.Errorf("agent %d (its own task: %v) asks for attempt %d: %v", i+1, own, epoch, err)
+				t.Errorf("GetForTask() by agent %d (owns the task: %v) for attempt %d returned %v, want success only for the owner's current attempt", i+1, own, epoch, err)
 			}
 		}
 	}
 }
 
-// reads is a task script that tries several ways to read the private key at the path $1.
-const reads = `key=$1
+// readKeyScript is a task script that tries several ways to read the private key at the path $1.
+const readKeyScript = `key=$1
 try() { "$@" 2>/dev/null | grep -q "PRIVATE KEY" && echo "read by: $*"; }
 try cat "$key"
 ln -s "$key" link; try cat link
@@ -269,31 +268,31 @@ echo tried
 // Anyone with the CA key could issue any certificate.
 func TestTaskCannotReadCAPrivateKey(t *testing.T) {
 	if os.Geteuid() != 0 {
-		t.Skip("without root, agent and server run as the user that runs the tasks")
+		t.Skip("without root, the agent, the server and the tasks all run as the same user")
 	}
 	c := shared
 	key := filepath.Join(c.Servers[0].DataDir, "ca.key")
 	if text, err := os.ReadFile(key); err != nil || !bytes.Contains(text, []byte("PRIVATE KEY")) {
-		t.Fatalf("%v: there is no key to be read", err)
+		t.Fatalf("cannot read a private key from the server's ca.key (error: %v)", err)
 	}
 	work := t.TempDir()
 	job := filepath.Join(work, "job.yaml")
-	if err := os.WriteFile(job, fmt.Appendf(nil, "name: curious\nqueue: vision\ncommand: [sh, -c, %q, sh, %q]\noutputs: [{path: out, artifact: found}]\n", "mkdir -p out\n"+reads, key), 0o644); err != nil {
+	if err := os.WriteFile(job, fmt.Appendf(nil, "name: curious\nqueue: vision\ncommand: [sh, -c, %q, sh, %q]\noutputs: [{path: out, artifact: found}]\n", "mkdir -p out\n"+readKeyScript, key), 0o644); err != nil {
 		t.Fatal(err)
 	}
-	out, err := c.as(c.member, "run", "--follow", job)
+	out, err := c.runAs(c.member, "run", "--follow", job)
 	if !strings.Contains(out, "tried") || strings.Contains(out, "read by") {
-		t.Errorf("%v: %s", err, out)
+		t.Errorf("llmos run returned error %v and printed %q, want a finished script that could not read the key", err, out)
 	}
 	pulled := filepath.Join(work, "pulled")
-	if out, err := c.as(c.member, "data", "pull", "found", pulled); err == nil { // the job's output may not have been published
+	if out, err := c.runAs(c.member, "data", "pull", "found", pulled); err == nil { // the job's output may not have been published
 		found, _ := exec.Command("grep", "-rl", "PRIVATE KEY", pulled).Output()
 		if len(found) > 0 {
-			t.Errorf("its results hold the key: %s %s", found, out)
+			t.Errorf("the job's output files %s contain the CA key, want no key; llmos data pull printed %s", found, out)
 		}
 	}
-	refused(t, `is not allowed to run as "root"`)(c.as(c.member, "run", "--queue", "vision", "--user", "root", "--", "cat", key))
-	refused(t, "")(c.as(c.member, "plan", "--queue", "vision", "--mount", filepath.Dir(key)+":/data", "--", "cat", "/data/ca.key"))
+	checkRejected(t, `is not allowed to run as "root"`)(c.runAs(c.member, "run", "--queue", "vision", "--user", "root", "--", "cat", key))
+	checkRejected(t, "")(c.runAs(c.member, "plan", "--queue", "vision", "--mount", filepath.Dir(key)+":/data", "--", "cat", "/data/ca.key"))
 }
 
 // TestLoginTokenIsSingleUse checks that a used token is worthless, for example to someone who later
@@ -305,12 +304,12 @@ func TestLoginTokenIsSingleUse(t *testing.T) {
 		t.Fatal(err)
 	}
 	login := func(dir string) (string, error) {
-		return c.as(filepath.Join(t.TempDir(), dir), "login", strings.TrimSpace(token), "--server", c.Servers[0].Addr)
+		return c.runAs(filepath.Join(t.TempDir(), dir), "login", strings.TrimSpace(token), "--server", c.Servers[0].Addr)
 	}
 	if out, err := login("erin"); err != nil {
-		t.Fatalf("%v: %s", err, out)
+		t.Fatalf("the first llmos login failed: %v: %s", err, out)
 	}
-	refused(t, "used")(login("thief"))
+	checkRejected(t, "used")(login("thief"))
 }
 
 // TestCrossOriginWritesAreRejected checks the protection against cross-site request forgery. A
@@ -323,12 +322,12 @@ func TestCrossOriginWritesAreRejected(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, from := range []http.Header{{"Origin": {"https://page.example"}}, {"Sec-Fetch-Site": {"cross-site"}}, {"Origin": {"null"}}} {
-		if status := c.http(t, &admin, "POST", "/api/v1/jobs", from); status != http.StatusForbidden {
-			t.Errorf("a page with %v gets %d", from, status)
+		if status := c.sendHTTP(t, &admin, "POST", "/api/v1/jobs", from); status != http.StatusForbidden {
+			t.Errorf("POST /api/v1/jobs with the header %v returned %d, want 403", from, status)
 		}
 	}
 	if out, err := c.Run(c.ctx, "ps", "-a"); err != nil || strings.Contains(out, "stranger") {
-		t.Errorf("%v: %s", err, out)
+		t.Errorf("llmos ps returned error %v and printed %q, want no job from a cross-origin request", err, out)
 	}
 }
 
@@ -337,27 +336,27 @@ func TestCrossOriginWritesAreRejected(t *testing.T) {
 func TestNamesCannotInjectEscapesOrFormulas(t *testing.T) {
 	c := shared
 	for _, name := range []string{"\x1b[2Jcleared", "=1+1", "@sum", "a\nb", "<b>"} {
-		refused(t, "name")(c.as(c.member, "run", "--queue", "vision", "--name", name, "--", "true"))
-		refused(t, "")(c.Run(c.ctx, "token", "create", "--for", name, "--role", "viewer", "--queue", "vision"))
+		checkRejected(t, "name")(c.runAs(c.member, "run", "--queue", "vision", "--name", name, "--", "true"))
+		checkRejected(t, "")(c.Run(c.ctx, "token", "create", "--for", name, "--role", "viewer", "--queue", "vision"))
 	}
-	if out, err := c.as(c.member, "run", "--queue", "vision", "--name", "plain", "--wait", "--", "sh", "-c", `printf '\033[2J=1+1\n'; exit 3`); err == nil {
-		t.Fatalf("the job did not fail: %s", out)
+	if out, err := c.runAs(c.member, "run", "--queue", "vision", "--name", "plain", "--wait", "--", "sh", "-c", `printf '\033[2J=1+1\n'; exit 3`); err == nil {
+		t.Fatalf("llmos run --wait succeeded with the output %q, want the job's exit code 3", out)
 	}
 	for _, args := range [][]string{{"ps", "-a"}, {"why", "plain"}, {"history", "export", "--format", "csv"}} {
 		out, err := c.Run(c.ctx, args...)
 		if err != nil || strings.ContainsRune(out, '\x1b') {
-			t.Errorf("%v: %v %q", args, err, out)
+			t.Errorf("llmos %v returned error %v and printed %q, want no escape character", args, err, out)
 		}
 		if args[0] != "history" {
 			continue
 		}
 		rows, err := csv.NewReader(strings.NewReader(out)).ReadAll()
 		if err != nil || len(rows) < 2 {
-			t.Fatalf("%v: %s", err, out)
+			t.Fatalf("llmos history export printed invalid or empty CSV (error: %v): %s", err, out)
 		}
 		for _, cell := range rows[len(rows)-1] {
 			if strings.HasPrefix(cell, "=") || strings.HasPrefix(cell, "@") {
-				t.Errorf("a cell is a formula: %q", cell)
+				t.Errorf("the CSV cell %q is a spreadsheet formula, want plain text", cell)
 			}
 		}
 	}
