@@ -23,12 +23,12 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// made returns the path of the newest built package that matches pattern.
-func made(t *testing.T, pattern string) string {
+// findPackage returns the path of the newest built package that matches pattern.
+func findPackage(t *testing.T, pattern string) string {
 	t.Helper()
 	dir := os.Getenv("LLMOS_TEST_PACKAGES")
 	if dir == "" {
-		t.Skip("make e2e-packages makes the packages first")
+		t.Skip("make e2e-packages builds the packages and runs this test")
 	}
 	found, err := filepath.Glob(filepath.Join(dir, pattern))
 	if err != nil || len(found) != 1 {
@@ -37,8 +37,8 @@ func made(t *testing.T, pattern string) string {
 	return found[0]
 }
 
-// run runs a command and returns its output.
-func run(t *testing.T, name string, args ...string) string {
+// mustRun runs a command and returns its output.
+func mustRun(t *testing.T, name string, args ...string) string {
 	t.Helper()
 	out, err := exec.Command(name, args...).CombinedOutput()
 	if err != nil {
@@ -47,9 +47,9 @@ func run(t *testing.T, name string, args ...string) string {
 	return string(out)
 }
 
-// rootOf unpacks Debian packages and their dependencies into an empty directory, and registers them
-// in that directory's dpkg database.
-func rootOf(t *testing.T, names ...string) string {
+// unpackRootFS unpacks Debian packages and their dependencies into an empty directory, and
+// registers them in that directory's dpkg database.
+func unpackRootFS(t *testing.T, names ...string) string {
 	t.Helper()
 	root, debs := t.TempDir(), t.TempDir()
 	for _, dir := range []string{"etc", "root", "tmp", "proc", "sys", "dev", "var/lib/dpkg/info", "var/lib/dpkg/updates"} {
@@ -60,14 +60,14 @@ func rootOf(t *testing.T, names ...string) string {
 	download := append([]string{"-qq", "-y", "-o", "Dir::State::status=/dev/null", "-o", "Dir::Cache::archives=" + debs, "-o", "Acquire::Retries=5",
 		"--no-install-recommends", "--download-only", "install"}, names...)
 	if exec.Command("apt-get", download...).Run() != nil {
-		run(t, "apt-get", "update", "-qq")
-		run(t, "apt-get", download...)
+		mustRun(t, "apt-get", "update", "-qq")
+		mustRun(t, "apt-get", download...)
 	}
 	found, _ := filepath.Glob(filepath.Join(debs, "*.deb"))
 	var status bytes.Buffer
 	for _, deb := range found {
-		run(t, "dpkg-deb", "-x", deb, root)
-		status.WriteString("Status: install ok installed\n" + run(t, "dpkg-deb", "-f", deb) + "\n")
+		mustRun(t, "dpkg-deb", "-x", deb, root)
+		status.WriteString("Status: install ok installed\n" + mustRun(t, "dpkg-deb", "-f", deb) + "\n")
 	}
 	if err := os.WriteFile(filepath.Join(root, "var/lib/dpkg/status"), status.Bytes(), 0o644); err != nil {
 		t.Fatal(err)
@@ -78,18 +78,18 @@ func rootOf(t *testing.T, names ...string) string {
 	return root
 }
 
-// scriptLimit is the timeout for a script, in seconds.
-const scriptLimit = "400"
+// scriptTimeout is the timeout for a script, in seconds.
+const scriptTimeout = "400"
 
-// apart runs a script from testdata in new PID, mount and network namespaces, so that it is
+// runIsolated runs a script from testdata in new PID, mount and network namespaces, so that it is
 // isolated and leaves nothing behind. System calls newer than era are blocked.
-func apart(t *testing.T, era, script string, args ...string) {
+func runIsolated(t *testing.T, era, script string, args ...string) {
 	t.Helper()
-	command := []string{oldkernel.Subcommand, era, "unshare", "--mount", "--net", "--pid", "--fork", "--kill-child", "timeout", scriptLimit,
+	command := []string{oldkernel.Subcommand, era, "unshare", "--mount", "--net", "--pid", "--fork", "--kill-child", "timeout", scriptTimeout,
 		"sh", "-eu", filepath.Join("testdata", script)}
-	out := run(t, os.Args[0], append(command, args...)...)
+	out := mustRun(t, os.Args[0], append(command, args...)...)
 	if !strings.HasSuffix(out, "all done\n") {
-		t.Errorf("%s did not come to its end:\n%s", script, out)
+		t.Errorf("%s did not run to completion:\n%s", script, out)
 	}
 	t.Logf("%s", out)
 }
@@ -98,29 +98,29 @@ func apart(t *testing.T, era, script string, args ...string) {
 // and starts the server and agent as the systemd units do. Unknown system calls are blocked, as in
 // an old container runtime.
 func TestDebPackageUpgradeKeepsJobRunning(t *testing.T) {
-	deb := made(t, "llmos_*_amd64.deb")
-	root, parts := rootOf(t, "dash"), t.TempDir()
-	run(t, "dpkg-deb", "-R", deb, parts)
+	deb := findPackage(t, "llmos_*_amd64.deb")
+	root, parts := unpackRootFS(t, "dash"), t.TempDir()
+	mustRun(t, "dpkg-deb", "-R", deb, parts)
 	control := filepath.Join(parts, "DEBIAN/control")
 	text, err := os.ReadFile(control)
 	if err != nil {
 		t.Fatal(err)
 	}
-	version := strings.TrimSpace(run(t, "dpkg-deb", "-f", deb, "Version"))
+	version := strings.TrimSpace(mustRun(t, "dpkg-deb", "-f", deb, "Version"))
 	older := bytes.Replace(text, []byte("Version: "+version), []byte("Version: 0.1.1+g0123456"), 1)
 	if err := os.WriteFile(control, older, 0o644); err != nil {
 		t.Fatal(err)
 	}
 	before := filepath.Join(t.TempDir(), "before.deb")
-	run(t, "dpkg-deb", "-Znone", "-b", parts, before)
-	apart(t, "old-runtime", "deb.sh", root, before, deb)
+	mustRun(t, "dpkg-deb", "-Znone", "-b", parts, before)
+	runIsolated(t, "old-runtime", "deb.sh", root, before, deb)
 }
 
 // TestWheelInstallsAndRunsJobOnOldKernel installs the wheel with a minimal Python, and runs the
 // first job in README.md with only the system calls of Linux 3.10.
 func TestWheelInstallsAndRunsJobOnOldKernel(t *testing.T) {
-	wheel := made(t, "llmos-*x86_64.whl")
-	root := rootOf(t, "dash", "python3-minimal", "libpython3-stdlib", "python3-pip-whl")
-	run(t, "cp", wheel, filepath.Join(root, "tmp"))
-	apart(t, "linux-3.10", "wheel.sh", root, filepath.Base(wheel))
+	wheel := findPackage(t, "llmos-*x86_64.whl")
+	root := unpackRootFS(t, "dash", "python3-minimal", "libpython3-stdlib", "python3-pip-whl")
+	mustRun(t, "cp", wheel, filepath.Join(root, "tmp"))
+	runIsolated(t, "linux-3.10", "wheel.sh", root, filepath.Base(wheel))
 }
