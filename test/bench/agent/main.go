@@ -19,6 +19,7 @@ import (
 	"llmos/proto/ctxtime"
 	pb "llmos/proto/llmos/v1"
 	"llmos/test/rig"
+	"llmos/test/wait"
 )
 
 // clockTick is the unit of CPU time in /proc.
@@ -126,10 +127,10 @@ func startTasks(ctx context.Context, cluster *rig.Cluster, o options) error {
 		return err
 	}
 	api := pb.NewClusterServiceClient(c)
-	for {
+	return wait.Poll(ctx, func() error {
 		v, err := api.GetJob(ctx, &pb.GetJobRequest{JobId: answer.JobId})
 		if err != nil {
-			return err
+			return wait.Permanent(err)
 		}
 		running := int(v.Service.GetReady())
 		for _, t := range v.Tasks {
@@ -141,12 +142,10 @@ func startTasks(ctx context.Context, cluster *rig.Cluster, o options) error {
 			return nil
 		}
 		if s := v.Job.GetState(); s != pb.JobState_JOB_STATE_PENDING && s != pb.JobState_JOB_STATE_RUNNING {
-			return fmt.Errorf("the job is %s: %s", s, v.Job.GetReason())
+			return wait.Permanent(fmt.Errorf("the job is %s: %s", s, v.Job.GetReason()))
 		}
-		if err := ctxtime.Sleep(ctx, 100*time.Millisecond); err != nil {
-			return err
-		}
-	}
+		return fmt.Errorf("%d tasks are running, want %d", running, o.tasks)
+	})
 }
 
 // shimsOf returns the PIDs of the agent's shims that have a task.

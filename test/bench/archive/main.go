@@ -27,6 +27,7 @@ import (
 	"llmos/proto/ctxtime"
 	pb "llmos/proto/llmos/v1"
 	"llmos/test/rig"
+	"llmos/test/wait"
 )
 
 const (
@@ -131,15 +132,16 @@ func submitAndStopArray(ctx context.Context, cl *client.Client, name string) err
 	if _, err := cl.StopJob(ctx, &pb.StopJobRequest{JobId: made.JobId, Reason: "measured"}); err != nil {
 		return err
 	}
-	for {
+	return wait.Poll(ctx, func() error {
 		v, err := cl.GetJob(ctx, &pb.GetJobRequest{JobId: made.JobId})
-		if err != nil || client.Finished(v.Job.State) {
-			return err
+		if err != nil {
+			return wait.Permanent(err)
 		}
-		if err := ctxtime.Sleep(ctx, 20*time.Millisecond); err != nil {
-			return err
+		if !client.Finished(v.Job.State) {
+			return fmt.Errorf("the stopped job is %s, want a finished job", v.Job.State)
 		}
-	}
+		return nil
+	})
 }
 
 // measureQueries measures the median latency of several queries.

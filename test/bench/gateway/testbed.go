@@ -1,6 +1,7 @@
 package main
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"net"
@@ -12,6 +13,7 @@ import (
 	"time"
 
 	"llmos/test/rig"
+	"llmos/test/wait"
 )
 
 // startTimeout limits how long a process may take to start listening.
@@ -69,15 +71,18 @@ func (t *testbed) startTarget(name string, command func(listen string) *exec.Cmd
 	t.running = append(t.running, cmd)
 	w := &target{name: name, addr: listen, pid: cmd.Process.Pid}
 	t.targets = append(t.targets, w)
-	for until := time.Now().Add(startTimeout); ; time.Sleep(10 * time.Millisecond) {
-		nc, err := net.Dial("tcp", listen)
-		if err == nil {
-			return w, nc.Close()
+	ctx, cancel := context.WithTimeout(context.Background(), startTimeout)
+	defer cancel()
+	if err := wait.Poll(ctx, func() error {
+		conn, err := net.Dial("tcp", listen)
+		if err != nil {
+			return err
 		}
-		if time.Now().After(until) {
-			return nil, fmt.Errorf("%s does not listen: %w", name, err)
-		}
+		return conn.Close()
+	}); err != nil {
+		return nil, fmt.Errorf("%s is not listening: %w", name, err)
 	}
+	return w, nil
 }
 
 func (t *testbed) stop() {

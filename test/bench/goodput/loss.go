@@ -12,11 +12,11 @@ import (
 	"strings"
 	"time"
 
-	"llmos/proto/ctxtime"
 	pb "llmos/proto/llmos/v1"
 	"llmos/test/bench/goodput/model"
 	"llmos/test/bench/training"
 	"llmos/test/rig"
+	"llmos/test/wait"
 )
 
 const (
@@ -179,14 +179,14 @@ func (r *lossRun) injectFailure(ctx context.Context, c *cluster, f failure) erro
 func (r *lossRun) waitFor(ctx context.Context, ok func() bool) error {
 	ctx, cancel := context.WithTimeout(ctx, lossTimeout)
 	defer cancel()
-	for {
+	return wait.Poll(ctx, func() error {
 		view, err := r.run.Job(ctx)
 		if err != nil {
-			return err
+			return wait.Permanent(err)
 		}
 		r.job = view.Job
 		if r.losses, err = readLosses(r.log); err != nil {
-			return err
+			return wait.Permanent(err)
 		}
 		for _, l := range r.losses {
 			r.maxStep = max(r.maxStep, l.step)
@@ -195,12 +195,10 @@ func (r *lossRun) waitFor(ctx context.Context, ok func() bool) error {
 			return nil
 		}
 		if r.job.FinishedMs > 0 {
-			return fmt.Errorf("the training has ended at step %d: %s", r.maxStep, r.job.Reason)
+			return wait.Permanent(fmt.Errorf("the training job ended at step %d: %s", r.maxStep, r.job.Reason))
 		}
-		if err := ctxtime.Sleep(ctx, 200*time.Millisecond); err != nil {
-			return err
-		}
-	}
+		return fmt.Errorf("the training job is at step %d", r.maxStep)
+	})
 }
 
 type loss struct {

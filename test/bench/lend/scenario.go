@@ -2,16 +2,17 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
 	"time"
 
-	"llmos/proto/ctxtime"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/plot"
 	"llmos/test/rig"
+	"llmos/test/wait"
 )
 
 const (
@@ -62,10 +63,10 @@ func (s *scenario) start(ctx context.Context) error {
 			return fmt.Errorf("submit %s: %w", spec.Name, err)
 		}
 	}
-	for {
+	return wait.Poll(ctx, func() error {
 		tales, err := readActivityLogs(s.activityDir)
 		if err != nil {
-			return err
+			return wait.Permanent(err)
 		}
 		trains, answers := false, false
 		for _, t := range tales {
@@ -75,10 +76,8 @@ func (s *scenario) start(ctx context.Context) error {
 		if trains && answers {
 			return nil
 		}
-		if err := ctxtime.Sleep(ctx, 100*time.Millisecond); err != nil {
-			return err
-		}
-	}
+		return errors.New("the training job and the service are not both active")
+	})
 }
 
 func (s *scenario) role(name string, command ...string) *pb.RoleSpec {

@@ -21,6 +21,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 	"llmos/test/bench/training"
 	"llmos/test/rig"
+	"llmos/test/wait"
 )
 
 const (
@@ -182,12 +183,16 @@ func (ts *testbed) waitReplicated(ctx context.Context, step int) error {
 	defer c.Close()
 	ctx, cancel := context.WithTimeout(ctx, waitTimeout)
 	defer cancel()
-	for ; ; time.Sleep(100 * time.Millisecond) {
+	return wait.Poll(ctx, func() error {
 		list, err := pb.NewClusterServiceClient(c).ListCheckpoints(ctx, &pb.ListCheckpointsRequest{JobId: "training"})
-		if err != nil || slices.ContainsFunc(list.Checkpoints, func(v *pb.CheckpointView) bool { return v.Step == int64(step) && len(v.NodeNames) > 1 }) {
-			return err
+		if err != nil {
+			return wait.Permanent(err)
 		}
-	}
+		if !slices.ContainsFunc(list.Checkpoints, func(v *pb.CheckpointView) bool { return v.Step == int64(step) && len(v.NodeNames) > 1 }) {
+			return fmt.Errorf("the checkpoint at step %d has fewer than 2 copies", step)
+		}
+		return nil
+	})
 }
 
 func (ts *testbed) killHost(ctx context.Context) error {

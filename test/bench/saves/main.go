@@ -1,6 +1,6 @@
 // Command saves measures what one checkpoint costs in a directory that holds many older saves. It
-// reports the bytes that the agents read and the bytes that cross the loopback interface, so it needs a
-// network namespace of its own. Run it with `make bench-saves`.
+// reports the bytes that the agents read and the bytes that cross the loopback interface, so it
+// needs a network namespace of its own. Run it with `make bench-saves`.
 package main
 
 import (
@@ -18,17 +18,16 @@ import (
 	"time"
 
 	"llmos/proto/client"
-	"llmos/proto/ctxtime"
 	pb "llmos/proto/llmos/v1"
 	"llmos/test/rig"
+	"llmos/test/wait"
 )
 
 const (
-	olderSaves   = 20
-	saveBytes    = 32 << 20
-	pollInterval = 200 * time.Millisecond
-	saveTimeout  = time.Minute
-	jobName      = "saves"
+	olderSaves  = 20
+	saveBytes   = 32 << 20
+	saveTimeout = time.Minute
+	jobName     = "saves"
 )
 
 // script writes a save of random data for each step that it reads from a named pipe.
@@ -111,18 +110,16 @@ func measure(ctx context.Context, bin string, copies int) (cost counters, err er
 func waitForCopies(ctx context.Context, api *client.Client, step int64, copies int) error {
 	ctx, cancel := context.WithTimeout(ctx, saveTimeout)
 	defer cancel()
-	for {
+	return wait.Poll(ctx, func() error {
 		list, err := api.ListCheckpoints(ctx, &pb.ListCheckpointsRequest{JobId: jobName})
 		if err != nil {
-			return err
+			return wait.Permanent(err)
 		}
-		if slices.ContainsFunc(list.Checkpoints, func(v *pb.CheckpointView) bool { return v.Step == step && len(v.NodeNames) >= copies }) {
-			return nil
+		if !slices.ContainsFunc(list.Checkpoints, func(v *pb.CheckpointView) bool { return v.Step == step && len(v.NodeNames) >= copies }) {
+			return fmt.Errorf("the checkpoint has fewer than %d copies", copies)
 		}
-		if err := ctxtime.Sleep(ctx, pollInterval); err != nil {
-			return err
-		}
-	}
+		return nil
+	})
 }
 
 // readCounters reads the kernel's counters. Reads from files and from sockets both count.

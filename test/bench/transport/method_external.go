@@ -9,6 +9,8 @@ import (
 	"os/exec"
 	"path/filepath"
 	"time"
+
+	"llmos/test/wait"
 )
 
 // externalMethods returns the methods that use rsync and scp, omitting programs that are not
@@ -74,16 +76,17 @@ func startDaemon(source, port int, cmd *exec.Cmd) (func(), error) {
 		return nil, err
 	}
 	stop := func() { _ = cmd.Process.Kill(); _ = cmd.Wait() }
-	deadline := time.Now().Add(10 * time.Second)
-	for {
-		c, err := net.DialTimeout("tcp", net.JoinHostPort(hostIP(source), fmt.Sprint(port)), time.Second)
-		if err == nil {
-			return stop, c.Close()
+	ctx, cancel := context.WithTimeout(context.Background(), wait.Timeout)
+	defer cancel()
+	if err := wait.Poll(ctx, func() error {
+		conn, err := net.DialTimeout("tcp", net.JoinHostPort(hostIP(source), fmt.Sprint(port)), time.Second)
+		if err != nil {
+			return err
 		}
-		if time.Now().After(deadline) {
-			stop()
-			return nil, fmt.Errorf("%s does not listen: %w", cmd, err)
-		}
-		time.Sleep(20 * time.Millisecond)
+		return conn.Close()
+	}); err != nil {
+		stop()
+		return nil, fmt.Errorf("%s is not listening: %w", cmd, err)
 	}
+	return stop, nil
 }

@@ -10,18 +10,16 @@ import (
 	"os"
 	"strings"
 	"sync"
-	"time"
 
-	"llmos/proto/ctxtime"
 	pb "llmos/proto/llmos/v1"
 	"llmos/test/rig"
+	"llmos/test/wait"
 )
 
 const (
-	replicaArg        = "replica" // argument that makes the calling program run as a service replica
-	modelName         = "null"
-	readyPollInterval = 100 * time.Millisecond
-	maxIdleConns      = 64 // idle connections kept per gateway
+	replicaArg   = "replica" // argument that makes the calling program run as a service replica
+	modelName    = "null"
+	maxIdleConns = 64 // idle connections kept per gateway
 )
 
 // requestBody is a chat completion request with a prompt of about 1 kB.
@@ -51,10 +49,8 @@ func StartService(ctx context.Context, c *rig.Cluster, gateways ...string) (*Ser
 	}
 	s := &Service{gateways: gateways, key: strings.TrimSpace(key), client: &http.Client{Transport: &http.Transport{MaxIdleConnsPerHost: maxIdleConns}}}
 	for _, gateway := range gateways {
-		for err := s.sendRequest(ctx, gateway); err != nil; err = s.sendRequest(ctx, gateway) {
-			if ctxtime.Sleep(ctx, readyPollInterval) != nil {
-				return nil, fmt.Errorf("the service does not answer: %w", err)
-			}
+		if err := wait.Poll(ctx, func() error { return s.sendRequest(ctx, gateway) }); err != nil {
+			return nil, fmt.Errorf("the service does not respond: %w", err)
 		}
 	}
 	return s, nil
