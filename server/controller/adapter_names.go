@@ -8,8 +8,16 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// This file proposes the changes to adapter names that gateways report. A gateway repeats a change
-// until the change is recorded, so the leader can drop any change and retries nothing.
+// adapterNameLoop proposes the changes to adapter names that gateways report. A gateway repeats a
+// change until the change is recorded, so the leader can drop any change and retries nothing.
+type adapterNameLoop struct {
+	proposalSlot
+	changes map[string]*pb.ChangeAdapterNames // latest reported change that is not proposed yet, by service ID
+}
+
+func newAdapterNameLoop() adapterNameLoop {
+	return adapterNameLoop{changes: map[string]*pb.ChangeAdapterNames{}}
+}
 
 const (
 	// A service's engine decides how often the adapters change. Each service can therefore cause only
@@ -26,21 +34,20 @@ func (c *Controller) queueAdapterChanges(changes []*pb.ChangeAdapterNames) {
 	}
 	for _, change := range changes {
 		if c.services.byID[change.JobId] != nil {
-			c.services.adapterChanges[change.JobId] = change
+			c.adapterNames.changes[change.JobId] = change
 		}
 	}
 }
 
-// proposeAdapterChanges proposes the queued changes that have an effect. If several services add a
+// run proposes the queued changes that have an effect. If several services add a
 // name at the same time, the oldest service gets the name.
-func (c *Controller) proposeAdapterChanges() {
-	v := &c.services
-	if len(v.adapterChanges) == 0 || !v.adapters.canPropose(c, true) {
+func (l *adapterNameLoop) run(c *Controller) {
+	if len(l.changes) == 0 || !l.canPropose(c, true) {
 		return
 	}
 	var commands []*pb.Command
 	for job := range c.st.Services() {
-		change, k := v.adapterChanges[job.Id], v.byID[job.Id]
+		change, k := l.changes[job.Id], c.services.byID[job.Id]
 		if change == nil || k == nil || k.adapterBudgetFullAt-c.now > (adapterChangeBurst-1)*adapterChangeInterval {
 			continue
 		}
@@ -48,15 +55,20 @@ func (c *Controller) proposeAdapterChanges() {
 			continue
 		}
 		k.adapterBudgetFullAt = max(k.adapterBudgetFullAt, c.now) + adapterChangeInterval
-		delete(v.adapterChanges, job.Id)
-		if commands = append(commands, &pb.Command{Op: &pb.Command_ChangeAdapterNames{ChangeAdapterNames: change}}); len(commands) == maxAdapterChanges {
+		delete(l.changes, job.Id)
+		commands = append(commands, &pb.Command{Op: &pb.Command_ChangeAdapterNames{ChangeAdapterNames: change}})
+		if len(commands) == maxAdapterChanges {
 			break
 		}
 	}
 	if len(commands) < maxAdapterChanges { // otherwise, the remaining changes go into the next proposal
-		clear(v.adapterChanges)
+		clear(l.changes)
 	}
 	if len(commands) > 0 {
-		c.propose(&v.adapters, commands)
+		c.propose(l, commands)
 	}
 }
+
+func (l *adapterNameLoop) nextWakeup(*Controller) time.Duration { return 0 }
+
+func (l *adapterNameLoop) proposalDone(*Controller, ProposalDone, bool) {}

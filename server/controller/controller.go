@@ -12,8 +12,9 @@
 // concurrent use and lives for one leader term. Everything durable is in the replicated state; the
 // next leader rebuilds the rest.
 //
-// Each subsystem has at most one proposal in flight (see proposalSlot). A failed proposal is
-// rebuilt from the current state after a delay, so it does not matter whether it was applied.
+// The work is divided into loops (see loop.go). Each loop has at most one proposal in flight.
+// A failed proposal is rebuilt from the current state after a delay, so it does not matter whether
+// it was applied.
 package controller
 
 import (
@@ -21,7 +22,6 @@ import (
 	"time"
 
 	"llmos/fsm/state"
-	"llmos/proto/backoff"
 	"llmos/proto/compat"
 	pb "llmos/proto/llmos/v1"
 
@@ -110,16 +110,19 @@ type Controller struct {
 	nodesWithOrphans map[string]bool     // IDs of nodes running tasks that are missing from the state
 	openingSessions  []string            // node IDs of sessions that are not live yet, in arrival order
 	dirtySessions    []string            // node IDs of sessions whose assignments may have changed
+	gangsToCheck     map[string]bool     // IDs of jobs with newly ready tasks
 
-	planning          schedulingLoop
-	reports           reportQueue
-	liveness          livenessLoop
-	housekeeping      housekeeping
-	timers            timerLoop
-	replication       replicationLoop
-	gangsToCheck      map[string]bool // IDs of jobs with newly ready tasks
-	logs              logReplicationLoop
-	services          serviceLoop
+	loops []loop
+	// A loop has a field here only if events or other loops change its state.
+	planning     schedulingLoop
+	reports      reportQueue
+	liveness     livenessLoop
+	timers       timerLoop
+	replication  replicationLoop
+	logs         logReplicationLoop
+	adapterNames adapterNameLoop
+	services     serviceLoop
+
 	draining          drainTracker // replica tasks finishing their requests before a stop
 	transfers         transferState
 	pastUsageCache    decayedUsageCache
@@ -138,10 +141,7 @@ func New(cfg Config, st *state.State, now time.Duration) *Controller {
 		view: newSchedulerView(), sessions: map[string]*session{}, nodesWithOrphans: map[string]bool{}, gangsToCheck: map[string]bool{}, history: &predict.RuntimeHistory{}}
 	c.prover = newContentProver(cfg.ProofKey)
 	c.loadRuntimeHistory(st)
-	c.planning.backoffs = map[string]*placementBackoff{}
-	c.liveness = newLivenessLoop(c.cfg, st, now)
-	c.services = newServiceLoop(now)
-	c.housekeeping = housekeeping{verifiedAt: now, verifiedIndex: st.Index(), quietIndex: st.Index(), collectAt: now + c.cfg.CollectInterval}
+	c.initLoops()
 	return c
 }
 
@@ -152,7 +152,9 @@ func (c *Controller) Step(ev Event, now time.Duration) {
 	case StateChanged:
 		if ev.State.Index() >= c.st.Index() && ev.State != c.st {
 			upgraded := ev.State.Cluster().GetStateVersion() > c.st.Cluster().GetStateVersion()
-			c.st, c.stateReceivedAt, c.needsSync = ev.State, now, true
+			c.st = ev.State
+			c.stateReceivedAt = now
+			c.needsSync = true
 			if upgraded {
 				c.reportInventoriesAgain()
 			}
@@ -200,18 +202,9 @@ func (c *Controller) Tick(now time.Duration) {
 // caller owns the slice. Records inside the messages belong to the state and must not be modified.
 func (c *Controller) Ready() []Effect {
 	c.syncView()
-	c.broadcastLogRules()
-	c.advanceSessions()
-	c.releaseReadyGangs()
-	c.syncDirtySessions()
-	c.reconcileReplication()
-	c.reconcileLogReplicas()
-	c.runSchedulingPass()
-	c.proposeReports()
-	c.checkLiveness()
-	c.fireTimers()
-	c.reconcileServices()
-	c.runHousekeeping()
+	for _, l := range c.loops {
+		l.run(c)
+	}
 	effects := c.effects
 	c.effects = nil
 	return effects
@@ -232,19 +225,13 @@ func (c *Controller) syncView() {
 // ignored, because such work is waiting for an in-flight proposal, whose result arrives as an
 // event.
 func (c *Controller) NextTick() (at time.Duration, ok bool) {
-	due := []time.Duration{c.liveness.nextScanTime(), c.liveness.disconnectCheckAt, c.liveness.NextLeaseCheck(), c.housekeeping.collectAt, c.planning.nextBackoffExpiry(), c.planning.nextPassAt,
-		c.timers.nextDueAt, c.replication.nextPlanTime(), c.logs.nextCheckAt, c.logs.proposal.retryAt, c.draining.nextPollTime(),
-		c.planning.proposal.retryAt, c.reports.proposal.retryAt, c.liveness.proposal.retryAt, c.housekeeping.proposal.retryAt, c.timers.proposal.retryAt, c.replication.proposal.retryAt}
-	if c.planning.passNeeded {
-		due = append(due, c.planning.notBefore)
-	}
-	due = append(due, c.services.wakeupTimes()...)
-	for _, t := range due {
-		if t > c.now && (!ok || t < at) {
-			at, ok = t, true
+	for _, l := range c.loops {
+		at = earlierNonZero(at, l.nextWakeup(c))
+		if p, proposes := l.(proposingLoop); proposes {
+			at = earliestAfter(c.now, at, p.slot().retryAt)
 		}
 	}
-	return at, ok
+	return at, at != 0
 }
 
 // applyStateChanges flags the sessions and subsystems that are affected by the changes found in a
@@ -297,79 +284,4 @@ func totalTaskCount(spec *pb.JobSpec) int {
 
 func (c *Controller) sendToAgent(s *session, m *pb.ServerMessage) {
 	c.effects = append(c.effects, SendMessage{NodeID: s.node, Session: s.id, Message: m})
-}
-
-// propose emits a proposal for commands and marks the slot l as in flight.
-func (c *Controller) propose(l *proposalSlot, commands []*pb.Command) {
-	c.lastProposalID++
-	l.inflightID = c.lastProposalID
-	c.effects = append(c.effects, ProposeCommands{ID: l.inflightID, Commands: commands})
-}
-
-func (c *Controller) handleProposalDone(ev ProposalDone) {
-	switch ev.ID {
-	case c.planning.proposal.inflightID:
-		if c.planning.proposal.finish(ev, c.now) {
-			c.handlePlanResults(ev.Results)
-			return
-		}
-		c.planning.passNeeded = true
-	case c.reports.proposal.inflightID:
-		c.handleReportsCommitted(ev, c.reports.proposal.finish(ev, c.now) && len(ev.Results) == c.reports.inflightCommands)
-	case c.liveness.proposal.inflightID:
-		c.liveness.proposal.finish(ev, c.now)
-		c.liveness.scanAt = c.now
-	case c.timers.proposal.inflightID:
-		c.timers.handleResults(c.timers.proposal.finish(ev, c.now), ev.Results, c.now)
-	case c.replication.proposal.inflightID:
-		c.replication.proposal.finish(ev, c.now)
-		c.replication.stale = true
-	case c.services.proposal.inflightID:
-		c.handleServiceResults(ev)
-	case c.services.billing.inflightID:
-		c.handleChargeResult(ev)
-	case c.services.adapters.inflightID:
-		c.services.adapters.finish(ev, c.now)
-	case c.logs.proposal.inflightID:
-		c.logs.proposal.finish(ev, c.now)
-	case c.housekeeping.proposal.inflightID:
-		c.housekeeping.proposal.finish(ev, c.now)
-		c.housekeeping.quietIndex = max(c.housekeeping.quietIndex, c.housekeeping.proposal.appliedIndex)
-	}
-}
-
-// proposalSlot limits a subsystem to one in-flight Raft proposal, and tracks the backoff after
-// failures.
-type proposalSlot struct {
-	inflightID   uint64        // ID of the in-flight proposal; 0 if there is none
-	appliedIndex uint64        // log index of the last applied proposal
-	retryAt      time.Duration // earliest time for the next proposal
-	failures     int           // consecutive failed proposals
-}
-
-// Bounds of the exponential backoff after a failed proposal.
-const (
-	minRetryDelay = 50 * time.Millisecond
-	maxRetryDelay = 2 * time.Second
-)
-
-// finish frees the slot and reports whether the proposal is known to have been applied.
-func (s *proposalSlot) finish(ev ProposalDone, now time.Duration) bool {
-	s.inflightID = 0
-	if ev.Err != nil {
-		s.retryAt = now + backoff.Delay(minRetryDelay, maxRetryDelay, s.failures)
-		s.failures++
-		return false
-	}
-	s.failures, s.retryAt = 0, 0
-	for _, r := range ev.Results {
-		s.appliedIndex = max(s.appliedIndex, r.GetIndex())
-	}
-	return true
-}
-
-// canPropose reports whether the slot is free and not in backoff. If seen is true, the state must
-// also include the slot's last proposal, which prevents making the same decision twice.
-func (s *proposalSlot) canPropose(c *Controller, seen bool) bool {
-	return s.inflightID == 0 && c.now >= s.retryAt && (!seen || c.st.Index() >= s.appliedIndex)
 }

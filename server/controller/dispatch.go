@@ -3,6 +3,7 @@ package controller
 import (
 	"maps"
 	"slices"
+	"time"
 
 	"google.golang.org/protobuf/proto"
 
@@ -212,6 +213,20 @@ func (c *Controller) markSessionDirty(s *session) {
 		s.dirty = true
 		c.dirtySessions = append(c.dirtySessions, s.node)
 	}
+}
+
+// dispatchLoop brings the agents' sessions up to date with the state.
+type dispatchLoop struct{}
+
+func (dispatchLoop) run(c *Controller) {
+	c.broadcastLogRules()
+	c.advanceSessions()
+	c.releaseReadyGangs()
+	c.syncDirtySessions()
+}
+
+func (dispatchLoop) nextWakeup(c *Controller) time.Duration {
+	return earliestAfter(c.now, c.draining.nextPollTime())
 }
 
 // syncDirtySessions sends changed assignments to every dirty session, once the state includes that

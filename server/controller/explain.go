@@ -53,7 +53,7 @@ func (c *Controller) Explain(jobID string) *pb.Explanation {
 	}
 	if c.syncView(); c.planning.blockedKinds.skipped[jobID] {
 		c.planning.passNeeded = true
-		c.runSchedulingPass()
+		c.planning.run(c)
 	}
 	if c.planning.lastPlan != nil {
 		id, more := c.view.backlog.queuePosition(c.planning.cutoffs, c.planning.lastPlan, j)

@@ -10,11 +10,11 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// housekeeping proposes periodic maintenance commands. Collect deletes old records to bound the
+// housekeepingLoop proposes periodic maintenance commands. Collect deletes old records to bound the
 // state size, and VerifyHash makes every server compare its state hash with the leader's. An idle
 // cluster gets no housekeeping entries unless jobs or ephemeral nodes expire.
-type housekeeping struct {
-	proposal      proposalSlot
+type housekeepingLoop struct {
+	proposalSlot
 	collectAt     time.Duration
 	lastCollectAt time.Duration // time of the last Collect proposal
 	verifiedAt    time.Duration
@@ -37,32 +37,36 @@ const maxIdempotencyKeys = 100_000
 // entry causes no noticeable delay.
 const maxRecordsPerCollect = 2048
 
-func (c *Controller) runHousekeeping() {
-	h := &c.housekeeping
+func newHousekeepingLoop(c *Controller) *housekeepingLoop {
+	index := c.st.Index()
+	return &housekeepingLoop{verifiedAt: c.now, verifiedIndex: index, quietIndex: index, collectAt: c.now + c.cfg.CollectInterval}
+}
+
+func (l *housekeepingLoop) run(c *Controller) {
 	index := c.st.Index()
 	// A large array can finish thousands of jobs per second, so collecting only on a timer would
 	// let finished jobs accumulate in memory.
 	finished := c.st.FinishedCount()
-	due := c.now >= h.collectAt || finished > h.finishedJobs+maxRecordsPerCollect || h.moreToCollect && finished != h.finishedJobs
-	many := index >= h.verifiedIndex+c.cfg.VerifyEntries
-	if (!due && !many) || !h.proposal.canPropose(c, true) {
+	due := c.now >= l.collectAt || finished > l.finishedJobs+maxRecordsPerCollect || l.moreToCollect && finished != l.finishedJobs
+	many := index >= l.verifiedIndex+c.cfg.VerifyEntries
+	if (!due && !many) || !l.canPropose(c, true) {
 		return
 	}
-	verify := index > h.quietIndex && (many || c.now-h.verifiedAt >= c.cfg.VerifyInterval)
+	verify := index > l.quietIndex && (many || c.now-l.verifiedAt >= c.cfg.VerifyInterval)
 	var commands []*pb.Command
 	if verify {
 		hash := c.st.Hash()
 		commands = append(commands, &pb.Command{Op: &pb.Command_VerifyHash{VerifyHash: &pb.VerifyHash{Index: index, Hash: hash[:]}}})
-		h.verifiedIndex, h.verifiedAt, h.quietIndex = index, c.now, index
+		l.verifiedIndex, l.verifiedAt, l.quietIndex = index, c.now, index
 	}
 	if due {
-		h.collectAt = c.now + c.cfg.CollectInterval
+		l.collectAt = c.now + c.cfg.CollectInterval
 		before, old, named := c.findExpiredJobs()
-		h.finishedJobs, h.moreToCollect = finished, old > maxRecordsPerCollect
-		overdue := index > h.quietIndex && c.now-h.lastCollectAt >= c.cfg.VerifyInterval
+		l.finishedJobs, l.moreToCollect = finished, old > maxRecordsPerCollect
+		overdue := index > l.quietIndex && c.now-l.lastCollectAt >= c.cfg.VerifyInterval
 		versions := c.findExpiredVersions()
 		if old > 0 || len(versions) > 0 || verify || overdue {
-			h.lastCollectAt = c.now
+			l.lastCollectAt = c.now
 			collect := c.buildCollectCommand(before, named)
 			collect.ExpiredVersions = versions
 			commands = append(commands, &pb.Command{Op: &pb.Command_Collect{Collect: collect}})
@@ -70,8 +74,16 @@ func (c *Controller) runHousekeeping() {
 		commands = append(commands, c.removeExpiredNodes()...)
 	}
 	if len(commands) > 0 {
-		c.propose(&h.proposal, commands)
+		c.propose(l, commands)
 	}
+}
+
+func (l *housekeepingLoop) nextWakeup(c *Controller) time.Duration {
+	return earliestAfter(c.now, l.collectAt)
+}
+
+func (l *housekeepingLoop) proposalDone(*Controller, ProposalDone, bool) {
+	l.quietIndex = max(l.quietIndex, l.appliedIndex)
 }
 
 // findExpiredJobs applies the age and count limits to finished jobs. It returns the finish-time

@@ -13,8 +13,8 @@ import (
 // tasks.
 type livenessLoop struct {
 	*liveness.Monitor
-	proposal proposalSlot
-	scanAt   time.Duration // time at which the next scan of all nodes is due
+	proposalSlot
+	scanAt time.Duration // time at which the next scan of all nodes is due
 	// scanNotBefore rate-limits full scans. Otherwise each of thousands of reconnecting nodes would
 	// trigger a scan.
 	scanNotBefore time.Duration
@@ -67,28 +67,27 @@ func (c *Controller) recordHeartbeat(node string, ago time.Duration) {
 	}
 }
 
-// checkLiveness runs the lease checks and node scans that are due, and proposes the resulting
+// run runs the lease checks and node scans that are due, and proposes the resulting
 // commands.
-func (c *Controller) checkLiveness() {
-	l := &c.liveness
+func (l *livenessLoop) run(c *Controller) {
 	if paused := c.st.Cluster().GetPaused(); paused || l.paused {
 		l.paused, l.scanAt, l.graceStart = paused, c.now+c.cfg.UnreachableAfter, c.now
 		l.ResetTimeouts(c.now)
 		return
 	}
-	if at := l.NextLeaseCheck(); at > 0 && c.now >= at && l.proposal.canPropose(c, true) {
+	if at := l.NextLeaseCheck(); at > 0 && c.now >= at && l.canPropose(c, true) {
 		if commands := l.ExpireLeases(c.st, c.now); len(commands) > 0 {
-			c.propose(&l.proposal, commands)
+			c.propose(l, commands)
 		}
 	}
 	cut := l.disconnectCheckAt > 0 && c.now >= l.disconnectCheckAt
-	if !cut && c.now < l.nextScanTime() || !l.proposal.canPropose(c, true) {
+	if !cut && c.now < l.nextScanTime() || !l.canPropose(c, true) {
 		return
 	}
 	if cut {
 		var commands []*pb.Command
 		if commands, l.disconnectCheckAt = l.AbandonDisconnectedTasks(c.st, c.now); len(commands) > 0 {
-			c.propose(&l.proposal, commands)
+			c.propose(l, commands)
 			return
 		}
 	}
@@ -111,6 +110,14 @@ func (c *Controller) checkLiveness() {
 	}
 	l.scanAt, l.scanNotBefore = next, c.now+time.Duration(len(c.view.sortedNodes)/1000)*scanDelayPerThousandNodes
 	if len(commands) > 0 {
-		c.propose(&l.proposal, commands)
+		c.propose(l, commands)
 	}
+}
+
+func (l *livenessLoop) nextWakeup(c *Controller) time.Duration {
+	return earliestAfter(c.now, l.nextScanTime(), l.disconnectCheckAt, l.NextLeaseCheck())
+}
+
+func (l *livenessLoop) proposalDone(c *Controller, _ ProposalDone, _ bool) {
+	l.scanAt = c.now
 }

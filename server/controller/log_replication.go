@@ -13,7 +13,7 @@ import (
 // their logs. It also distributes the log retention rules to agents. The state machine chooses the
 // keepers; this loop only detects that a keeper has failed or that more nodes became available.
 type logReplicationLoop struct {
-	proposal    proposalSlot
+	proposalSlot
 	nextCheckAt time.Duration // time of the next check; 0 if no job is running
 	rulesState  *state.State  // state from which rules was computed
 	rules       *pb.LogRules
@@ -28,20 +28,19 @@ const (
 	firstLogCheckDelay  = time.Second // delay from the first running job to the first check
 )
 
-// reconcileLogReplicas proposes a KeepLogs command for each attempt that has too few log keepers.
-func (c *Controller) reconcileLogReplicas() {
-	k := &c.logs
+// run proposes a KeepLogs command for each attempt that has too few log keepers.
+func (l *logReplicationLoop) run(c *Controller) {
 	if len(c.view.running) == 0 {
-		k.nextCheckAt = 0
+		l.nextCheckAt = 0
 		return
 	}
-	if k.nextCheckAt == 0 {
-		k.nextCheckAt = c.now + firstLogCheckDelay
+	if l.nextCheckAt == 0 {
+		l.nextCheckAt = c.now + firstLogCheckDelay
 	}
-	if c.now < k.nextCheckAt || !k.proposal.canPropose(c, true) {
+	if c.now < l.nextCheckAt || !l.canPropose(c, true) {
 		return
 	}
-	k.nextCheckAt = c.now + logKeeperCheckInterval
+	l.nextCheckAt = c.now + logKeeperCheckInterval
 	eligible := map[string]bool{} // IDs of the nodes that count as working log keepers
 	ready := 0
 	var limited []*pb.Node // the ready nodes that are limited to queues
@@ -59,7 +58,7 @@ func (c *Controller) reconcileLogReplicas() {
 	var commands []*pb.Command
 	for _, e := range c.view.running {
 		if len(commands) == maxKeepLogsCommands {
-			k.nextCheckAt = c.now
+			l.nextCheckAt = c.now
 			break
 		}
 		candidates := ready - 1 - state.CountNodesExcluding(limited, state.JobQueue(e.job.Spec))
@@ -68,9 +67,16 @@ func (c *Controller) reconcileLogReplicas() {
 		}
 	}
 	if len(commands) > 0 {
-		c.propose(&k.proposal, commands)
+		c.propose(l, commands)
 	}
 }
+
+func (l *logReplicationLoop) nextWakeup(c *Controller) time.Duration {
+	return earliestAfter(c.now, l.nextCheckAt)
+}
+
+// proposalDone does nothing, because the next periodic check repeats a failed change.
+func (l *logReplicationLoop) proposalDone(*Controller, ProposalDone, bool) {}
 
 // needsLogKeepers reports whether any live task of a job has fewer than wanted eligible log
 // keepers.

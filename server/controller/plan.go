@@ -18,7 +18,7 @@ import (
 // schedulingLoop decides when to run a scheduling pass. At most one plan is in flight, and the next
 // pass waits until the state includes that plan.
 type schedulingLoop struct {
-	proposal           proposalSlot
+	proposalSlot
 	passNeeded         bool          // a relevant change occurred since the last pass
 	nextPassAt         time.Duration // time of the next timed pass; 0 if none is scheduled
 	cache              scheduler.PassCache
@@ -47,6 +47,10 @@ const (
 	minGangsPerPlan = 256
 )
 
+func newSchedulingLoop() schedulingLoop {
+	return schedulingLoop{backoffs: map[string]*placementBackoff{}}
+}
+
 // placementBackoff delays a job whose placements the state machine repeatedly rejects, so that the
 // job does not displace other jobs in every pass.
 type placementBackoff struct {
@@ -63,24 +67,23 @@ const (
 	maxPlacementBackoff     = time.Minute
 )
 
-// runSchedulingPass runs a scheduling pass if a pass is needed and allowed now, and proposes the
+// run runs a scheduling pass if a pass is needed and allowed now, and proposes the
 // resulting plan.
-func (c *Controller) runSchedulingPass() {
-	p := &c.planning
-	if wake := p.nextBackoffExpiry(); wake > 0 && wake <= c.now {
-		p.passNeeded = true
+func (l *schedulingLoop) run(c *Controller) {
+	if wake := l.nextBackoffExpiry(); wake > 0 && wake <= c.now {
+		l.passNeeded = true
 	}
-	if p.nextPassAt > 0 && p.nextPassAt <= c.now {
-		p.passNeeded = true
+	if l.nextPassAt > 0 && l.nextPassAt <= c.now {
+		l.passNeeded = true
 	}
-	if !p.passNeeded || c.now < p.notBefore || !p.proposal.canPropose(c, true) || c.st.Cluster().GetPaused() {
+	if !l.passNeeded || c.now < l.notBefore || !l.canPropose(c, true) || c.st.Cluster().GetPaused() {
 		return
 	}
-	p.passNeeded, p.blockedKinds = false, blockedKindCache{}
-	p.pruneBackoffs(c.view, c.now)
+	l.passNeeded, l.blockedKinds = false, blockedKindCache{}
+	l.pruneBackoffs(c.view, c.now)
 	pending, cutoffs, resumes := c.schedulableJobs()
-	p.cutoffs = cutoffs
-	p.nextPassAt = earlierNonZero(resumes, c.nextTimedPass(len(pending) > 0))
+	l.cutoffs = cutoffs
+	l.nextPassAt = earlierNonZero(resumes, c.nextTimedPass(len(pending) > 0))
 	if len(pending) == 0 && !c.needsPassWithoutPending() {
 		c.setLastPlan(nil)
 		return
@@ -88,18 +91,34 @@ func (c *Controller) runSchedulingPass() {
 	s := c.schedulerSnapshot(pending)
 	s.Sizes = c.desiredElasticSizes(s.Nodes, pending)
 	s.Turnover = c.replicaTurnover()
-	if p.lastPlan != nil {
-		s.History = p.lastPlan.History
+	if l.lastPlan != nil {
+		s.History = l.lastPlan.History
 	}
-	plan := p.cache.Schedule(s, c.schedulerPolicy())
-	p.passRan = true
+	plan := l.cache.Schedule(s, c.schedulerPolicy())
+	l.passRan = true
 	c.setLastPlan(plan)
-	p.blockedKinds = blockedKindsAfterPass(plan, pending, c.hasRunningElasticJob())
-	p.gangsPlaced += len(plan.Placements)
-	p.passNeeded = plan.Truncated || (plan.PreemptionLimited && plan.HasChanges())
+	l.blockedKinds = blockedKindsAfterPass(plan, pending, c.hasRunningElasticJob())
+	l.gangsPlaced += len(plan.Placements)
+	l.passNeeded = plan.Truncated || (plan.PreemptionLimited && plan.HasChanges())
 	if apply := c.buildApplyPlan(plan); apply != nil {
-		c.propose(&p.proposal, c.appendYieldCommands([]*pb.Command{{Op: &pb.Command_ApplyPlan{ApplyPlan: apply}}}, plan))
+		c.propose(l, c.appendYieldCommands([]*pb.Command{{Op: &pb.Command_ApplyPlan{ApplyPlan: apply}}}, plan))
 	}
+}
+
+func (l *schedulingLoop) nextWakeup(c *Controller) time.Duration {
+	at := earliestAfter(c.now, l.nextBackoffExpiry(), l.nextPassAt)
+	if l.passNeeded {
+		at = earliestAfter(c.now, at, l.notBefore)
+	}
+	return at
+}
+
+func (l *schedulingLoop) proposalDone(c *Controller, ev ProposalDone, applied bool) {
+	if !applied {
+		l.passNeeded = true
+		return
+	}
+	c.handlePlanResults(ev.Results)
 }
 
 // setLastPlan stores the result of a pass, and schedules the evaluation of the services whose
@@ -156,14 +175,6 @@ func (c *Controller) nextTimedPass(waiting bool) (at time.Duration) {
 		}
 	}
 	return at
-}
-
-// earlierNonZero returns the earlier of two times, where 0 means never.
-func earlierNonZero(a, b time.Duration) time.Duration {
-	if a == 0 || (b != 0 && b < a) {
-		return b
-	}
-	return a
 }
 
 // TakePassStats returns the number of gangs placed and whether a scheduling pass ran since the
@@ -379,7 +390,7 @@ func (c *Controller) handlePlanResults(results []*pb.Result) {
 		}
 		if r.GetFault() != nil {
 			c.planning.passNeeded = true
-			c.planning.proposal.retryAt = c.now + maxRetryDelay
+			c.planning.retryAt = c.now + maxRetryDelay
 		}
 		for _, f := range r.GetEvictions() {
 			if f.GetKind() != pb.ErrorKind_ERROR_KIND_UNSPECIFIED {

@@ -19,7 +19,7 @@ import (
 // must therefore be computed from a state that includes the agent's reports. After checkpoint
 // reports are acknowledged, the holdings are sent again even if unchanged.
 type replicationLoop struct {
-	proposal        proposalSlot
+	proposalSlot
 	stale           bool          // the plan may be out of date
 	notBefore       time.Duration // earliest time of the next recomputation
 	replanAt        time.Duration // time at which the plan expires; 0 means never
@@ -98,29 +98,36 @@ func (c *Controller) readySources(nodes []string, except string) (out []*pb.Chec
 	return out
 }
 
-// reconcileReplication recomputes the content that each node should hold, sends changed holdings to
+// run recomputes the content that each node should hold, sends changed holdings to
 // agents, and proposes pruning old checkpoints.
-func (c *Controller) reconcileReplication() {
-	k := &c.replication
+func (l *replicationLoop) run(c *Controller) {
 	c.sendDepartureProgress()
-	if k.stale && !c.st.HasCheckpoints() && !c.st.HasArtifacts() && len(k.holdingsByNode) == 0 {
-		k.stale, k.computedFrom = false, c.st
+	if l.stale && !c.st.HasCheckpoints() && !c.st.HasArtifacts() && len(l.holdingsByNode) == 0 {
+		l.stale, l.computedFrom = false, c.st
 	}
-	if k.computedFrom == nil || !k.computedFrom.SameCheckpoints(c.st) || !k.computedFrom.SameArtifacts(c.st) || k.replanAt > 0 && c.now >= k.replanAt {
-		k.stale = true
+	if l.computedFrom == nil || !l.computedFrom.SameCheckpoints(c.st) || !l.computedFrom.SameArtifacts(c.st) || l.replanAt > 0 && c.now >= l.replanAt {
+		l.stale = true
 	}
-	if k.stale && c.now >= k.notBefore {
+	if l.stale && c.now >= l.notBefore {
 		c.planReplication()
 	}
-	if !k.sendPending {
+	if !l.sendPending {
 		return
 	}
-	k.sendPending = false
+	l.sendPending = false
 	for _, e := range c.view.sortedNodes {
 		if s := c.sessions[e.id]; s != nil && s.phase == phaseLive {
 			c.sendHoldings(s)
 		}
 	}
+}
+
+func (l *replicationLoop) nextWakeup(c *Controller) time.Duration {
+	return earliestAfter(c.now, l.nextPlanTime())
+}
+
+func (l *replicationLoop) proposalDone(*Controller, ProposalDone, bool) {
+	l.stale = true
 }
 
 // currentHoldings returns the content that the state records for a node, without any new replicas
@@ -191,8 +198,8 @@ func (c *Controller) planReplication() {
 			prunes = append(prunes, &pb.Command{Op: &pb.Command_PruneCheckpoints{PruneCheckpoints: prune}})
 		}
 	}
-	if len(prunes) > 0 && k.proposal.canPropose(c, true) {
-		c.propose(&k.proposal, prunes)
+	if len(prunes) > 0 && k.canPropose(c, true) {
+		c.propose(k, prunes)
 	}
 }
 

@@ -2,6 +2,7 @@ package controller
 
 import (
 	"slices"
+	"time"
 
 	"llmos/fsm/state"
 	pb "llmos/proto/llmos/v1"
@@ -11,7 +12,7 @@ import (
 // time, so the reports of a node are committed in arrival order. Reports that arrive during a
 // proposal are batched into the next proposal.
 type reportQueue struct {
-	proposal         proposalSlot
+	proposalSlot
 	queue            []*queuedReport
 	inflight         []*queuedReport
 	inflightCommands int // number of commands in the in-flight proposal
@@ -81,26 +82,27 @@ func (c *Controller) ackReports(s *session) {
 	s.unknownContent = nil
 }
 
-// proposeReports batches the queued reports into one proposal.
-func (c *Controller) proposeReports() {
-	r := &c.reports
-	if len(r.queue) == 0 || !r.proposal.canPropose(c, false) {
+// run batches the queued reports into one proposal.
+func (l *reportQueue) run(c *Controller) {
+	if len(l.queue) == 0 || !l.canPropose(c, false) {
 		return
 	}
 	n, reports := 0, 0
-	for n < len(r.queue) && n < maxEntriesPerProposal && (n == 0 || reports+r.queue[n].size() <= maxReportsPerProposal) {
-		reports += r.queue[n].size()
+	for n < len(l.queue) && n < maxEntriesPerProposal && (n == 0 || reports+l.queue[n].size() <= maxReportsPerProposal) {
+		reports += l.queue[n].size()
 		n++
 	}
-	r.inflight = append([]*queuedReport(nil), r.queue[:n]...)
-	r.queue = append([]*queuedReport(nil), r.queue[n:]...)
+	l.inflight = append([]*queuedReport(nil), l.queue[:n]...)
+	l.queue = append([]*queuedReport(nil), l.queue[n:]...)
 	var commands []*pb.Command
-	for _, e := range r.inflight {
+	for _, e := range l.inflight {
 		commands = append(commands, e.toCommands()...)
 	}
-	r.inflightCommands = len(commands)
-	c.propose(&r.proposal, commands)
+	l.inflightCommands = len(commands)
+	c.propose(l, commands)
 }
+
+func (l *reportQueue) nextWakeup(*Controller) time.Duration { return 0 }
 
 // size returns the number of task and checkpoint reports in q.
 func (q *queuedReport) size() int { return len(q.reports) + len(q.checkpoints) + len(q.unproven) }
@@ -121,15 +123,14 @@ func (q *queuedReport) toCommands() []*pb.Command {
 	return commands
 }
 
-// handleReportsCommitted updates and acknowledges the sessions whose reports were committed. If the
+// proposalDone updates and acknowledges the sessions whose reports were committed. If the
 // proposal failed, the reports return to the head of the queue. The retry is safe because the state
 // machine ignores duplicate reports.
-func (c *Controller) handleReportsCommitted(ev ProposalDone, applied bool) {
-	r := &c.reports
-	inflight := r.inflight
-	r.inflight = nil
-	if !applied {
-		r.queue = append(inflight, r.queue...)
+func (l *reportQueue) proposalDone(c *Controller, ev ProposalDone, applied bool) {
+	inflight := l.inflight
+	l.inflight = nil
+	if !applied || len(ev.Results) != l.inflightCommands {
+		l.queue = append(inflight, l.queue...)
 		return
 	}
 	results := ev.Results
@@ -143,7 +144,7 @@ func (c *Controller) handleReportsCommitted(ev ProposalDone, applied bool) {
 			continue
 		}
 		c.markSessionDirty(s)
-		s.minStateIndex = max(s.minStateIndex, r.proposal.appliedIndex)
+		s.minStateIndex = max(s.minStateIndex, l.appliedIndex)
 		for _, t := range e.reports {
 			s.recordTaskEnd(t)
 		}

@@ -14,19 +14,12 @@ import (
 // serviceLoop evaluates each service with package serving when the service changes or its timer
 // expires, and proposes the resulting decisions. It also holds the traffic reports from gateways.
 type serviceLoop struct {
-	proposal   proposalSlot
+	proposalSlot
 	traffic    *serving.TrafficTable
 	byID       map[string]*serviceEntry // unfinished services by job ID
 	dirty      bool                     // at least one service is dirty
 	nextEvalAt time.Duration            // earliest scheduled evaluation of any service; 0 if there is none
 	inflight   []string                 // IDs of the services in the in-flight proposal
-
-	billing         proposalSlot
-	billAt          time.Duration     // earliest time of the next ChargeTokens proposal
-	inflightCharges []*pb.TokenCharge // charges in the in-flight billing proposal
-
-	adapters       proposalSlot
-	adapterChanges map[string]*pb.ChangeAdapterNames // latest reported change that is not proposed yet, by service ID
 }
 
 // serviceEntry is the leader's in-memory state for one service.
@@ -46,23 +39,11 @@ const (
 	// Delay before a service is reevaluated after a rejected decision.
 	serviceRetryDelay = time.Second
 	// Minimum interval between evaluations triggered by gateway reports.
-	trafficEvalInterval  = time.Second
-	billingInterval      = time.Minute
-	maxChargesPerCommand = 4096
+	trafficEvalInterval = time.Second
 )
 
 func newServiceLoop(now time.Duration) serviceLoop {
-	return serviceLoop{traffic: serving.NewTrafficTable(now), byID: map[string]*serviceEntry{}, billAt: now + billingInterval,
-		adapterChanges: map[string]*pb.ChangeAdapterNames{}}
-}
-
-// wakeupTimes returns the times at which the service loop has work to do.
-func (l *serviceLoop) wakeupTimes() []time.Duration {
-	due := []time.Duration{l.nextEvalAt, l.proposal.retryAt, l.billing.retryAt, l.adapters.retryAt}
-	if l.traffic.HasPendingCharges() {
-		due = append(due, l.billAt)
-	}
-	return due
+	return serviceLoop{traffic: serving.NewTrafficTable(now), byID: map[string]*serviceEntry{}}
 }
 
 // markDirty schedules a service for evaluation.
@@ -101,23 +82,20 @@ func owningServiceID(j *pb.Job) string {
 	return ""
 }
 
-// reconcileServices evaluates the services that are dirty or due, and proposes the resulting
+// run evaluates the services that are dirty or due, and proposes the resulting
 // replica changes.
-func (c *Controller) reconcileServices() {
-	v := &c.services
-	c.proposeTokenCharges()
-	c.proposeAdapterChanges()
-	if !v.dirty && (v.nextEvalAt == 0 || c.now < v.nextEvalAt) || !v.proposal.canPropose(c, true) || c.st.Cluster().GetPaused() {
+func (l *serviceLoop) run(c *Controller) {
+	if !l.dirty && (l.nextEvalAt == 0 || c.now < l.nextEvalAt) || !l.canPropose(c, true) || c.st.Cluster().GetPaused() {
 		return
 	}
-	v.dirty, v.nextEvalAt = false, 0
+	l.dirty, l.nextEvalAt = false, 0
 	var commands []*pb.Command
-	for _, id := range slices.Sorted(maps.Keys(v.byID)) {
-		k := v.byID[id]
+	for _, id := range slices.Sorted(maps.Keys(l.byID)) {
+		k := l.byID[id]
 		job := c.st.Job(id)
 		if job == nil || state.IsJobFinished(job.State) {
-			delete(v.byID, id)
-			v.traffic.RemoveService(id)
+			delete(l.byID, id)
+			l.traffic.RemoveService(id)
 			continue
 		}
 		if job.State != pb.JobState_JOB_STATE_RUNNING {
@@ -126,15 +104,19 @@ func (c *Controller) reconcileServices() {
 		if (k.dirty || (k.nextEvalAt > 0 && k.nextEvalAt <= c.now)) && len(commands) < maxServiceDecisions {
 			if change := c.evaluateService(k, job); change != nil {
 				commands = append(commands, &pb.Command{Op: &pb.Command_ChangeReplicas{ChangeReplicas: change}})
-				v.inflight = append(v.inflight, id)
+				l.inflight = append(l.inflight, id)
 			}
 		}
-		v.dirty = v.dirty || k.dirty
-		v.nextEvalAt = earlierNonZero(v.nextEvalAt, k.nextEvalAt)
+		l.dirty = l.dirty || k.dirty
+		l.nextEvalAt = earlierNonZero(l.nextEvalAt, k.nextEvalAt)
 	}
 	if len(commands) > 0 {
-		c.propose(&v.proposal, commands)
+		c.propose(l, commands)
 	}
+}
+
+func (l *serviceLoop) nextWakeup(c *Controller) time.Duration {
+	return earliestAfter(c.now, l.nextEvalAt)
 }
 
 func (c *Controller) evaluateService(k *serviceEntry, job *pb.Job) *pb.ChangeReplicas {
@@ -150,27 +132,25 @@ func (c *Controller) evaluateService(k *serviceEntry, job *pb.Job) *pb.ChangeRep
 	return change
 }
 
-// handleServiceResults schedules reevaluation of the services whose decisions failed to commit or
+// proposalDone schedules reevaluation of the services whose decisions failed to commit or
 // were rejected.
-func (c *Controller) handleServiceResults(ev ProposalDone) {
-	v := &c.services
-	applied := v.proposal.finish(ev, c.now)
-	for i, id := range v.inflight {
-		k := v.byID[id]
+func (l *serviceLoop) proposalDone(c *Controller, ev ProposalDone, applied bool) {
+	for i, id := range l.inflight {
+		k := l.byID[id]
 		if k == nil {
 			continue
 		}
 		k.rejectReason = ""
 		switch {
 		case !applied:
-			k.dirty, v.dirty = true, true
+			k.dirty, l.dirty = true, true
 		case i < len(ev.Results) && ev.Results[i].GetFault() != nil:
 			k.rejectReason = ev.Results[i].Fault.Message
 			k.nextEvalAt = c.now + serviceRetryDelay
-			v.nextEvalAt = earlierNonZero(v.nextEvalAt, k.nextEvalAt)
+			l.nextEvalAt = earlierNonZero(l.nextEvalAt, k.nextEvalAt)
 		}
 	}
-	v.inflight = nil
+	l.inflight = nil
 }
 
 // serviceSnapshot collects the inputs for a decision about a service.
@@ -221,35 +201,6 @@ func (c *Controller) ReportTraffic(r *pb.ReportTrafficRequest) *pb.ReportTraffic
 
 // GatewayURLs returns the base URLs of the gateways that have reported recently.
 func (c *Controller) GatewayURLs() []string { return c.services.traffic.GatewayURLs(c.now) }
-
-// proposeTokenCharges proposes the accumulated request and token usage of services every
-// billingInterval.
-func (c *Controller) proposeTokenCharges() {
-	v := &c.services
-	if c.now < v.billAt || !v.billing.canPropose(c, false) {
-		return
-	}
-	v.billAt = c.now + billingInterval
-	if v.inflightCharges = v.traffic.TakeCharges(maxChargesPerCommand); len(v.inflightCharges) > 0 {
-		c.propose(&v.billing, []*pb.Command{{Op: &pb.Command_ChargeTokens{ChargeTokens: &pb.ChargeTokens{Charges: v.inflightCharges}}}})
-	}
-}
-
-// handleChargeResult requeues the charges of a proposal that definitely failed. If the outcome is
-// unknown, the charges are dropped to avoid double billing.
-func (c *Controller) handleChargeResult(ev ProposalDone) {
-	v := &c.services
-	if !v.billing.finish(ev, c.now) && !ev.Unknown {
-		v.traffic.AddCharges(v.inflightCharges)
-	}
-	v.inflightCharges = nil
-}
-
-// TakeUnbilledCharges removes and returns the service usage that has not been proposed yet. Call it
-// before a planned leadership transfer.
-func (c *Controller) TakeUnbilledCharges() []*pb.TokenCharge {
-	return c.services.traffic.TakeCharges(maxChargesPerCommand)
-}
 
 // ServiceView returns the traffic and autoscaling status of a service, or nil if jobID is not an
 // unfinished service.

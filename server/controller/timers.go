@@ -11,27 +11,27 @@ import (
 // from drained nodes. Due work is derived from the state and the current time, so no timers need to
 // be persisted.
 type timerLoop struct {
-	proposal     proposalSlot
+	proposalSlot
 	nextDueAt    time.Duration // time at which the next item is due; 0 if there is none
 	scannedIndex uint64        // log index of the state from which nextDueAt was computed
 }
 
-// handleResults forces a rescan after a proposal. If a command was rejected, handleResults delays
+// proposalDone forces a rescan after a proposal. If a command was rejected, proposalDone delays
 // the next proposal, which would otherwise repeat that command immediately.
-func (l *timerLoop) handleResults(applied bool, results []*pb.Result, now time.Duration) {
+func (l *timerLoop) proposalDone(c *Controller, ev ProposalDone, applied bool) {
 	l.scannedIndex = 0
 	if !applied {
 		return
 	}
 	rejected := false
-	for _, r := range results {
+	for _, r := range ev.Results {
 		rejected = rejected || r.GetFault() != nil
 		for _, f := range r.GetEvictions() {
 			rejected = rejected || f.GetKind() != pb.ErrorKind_ERROR_KIND_UNSPECIFIED
 		}
 	}
 	if rejected {
-		l.proposal.retryAt = now + maxRetryDelay
+		l.retryAt = c.now + maxRetryDelay
 	}
 }
 
@@ -39,24 +39,27 @@ func (l *timerLoop) handleResults(applied bool, results []*pb.Result, now time.D
 // the next proposal.
 const maxTimerCommands = 256
 
-// fireTimers proposes the commands that are due now.
-func (c *Controller) fireTimers() {
-	k := &c.timers
-	changed := k.scannedIndex != c.st.Index()
-	if (!changed && (k.nextDueAt == 0 || c.now < k.nextDueAt)) || !k.proposal.canPropose(c, true) {
+// run proposes the commands that are due now.
+func (l *timerLoop) run(c *Controller) {
+	changed := l.scannedIndex != c.st.Index()
+	if (!changed && (l.nextDueAt == 0 || c.now < l.nextDueAt)) || !l.canPropose(c, true) {
 		return
 	}
-	k.scannedIndex, k.nextDueAt = c.st.Index(), 0
+	l.scannedIndex, l.nextDueAt = c.st.Index(), 0
 	d := timerScan{c: c, nowMS: c.wallClockMS(), evicted: map[string]bool{}}
 	d.expireClaims()
 	d.checkTimedJobs()
 	d.collectEvictions()
 	if d.nextDueMS > 0 {
-		k.nextDueAt = c.stateReceivedAt + time.Duration(d.nextDueMS-c.st.TimeMS())*time.Millisecond
+		l.nextDueAt = c.stateReceivedAt + time.Duration(d.nextDueMS-c.st.TimeMS())*time.Millisecond
 	}
 	if len(d.commands) > 0 {
-		c.propose(&k.proposal, d.commands)
+		c.propose(l, d.commands)
 	}
+}
+
+func (l *timerLoop) nextWakeup(c *Controller) time.Duration {
+	return earliestAfter(c.now, l.nextDueAt)
 }
 
 // timerScan collects the commands that are due at nowMS, and finds the next due time.
