@@ -4,8 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
-	"slices"
 	"strings"
 	"time"
 
@@ -15,12 +13,10 @@ import (
 	"llmos/agent/exec/starterror"
 	"llmos/agent/nodestatus"
 	"llmos/agent/reconcile"
-	"llmos/agent/resourcepolicy"
 	"llmos/agent/taskapi"
 	"llmos/agent/taskenv"
 	"llmos/proto/ctxtime"
 	pb "llmos/proto/llmos/v1"
-	"llmos/proto/taskconventions"
 )
 
 // adoptRetryDelay is the delay between attempts to adopt a task.
@@ -48,68 +44,19 @@ type taskRunner struct {
 	renames *checkpoint.RenameWatcher // watches the checkpoint directory since before the task started; may be nil
 }
 
-// startTask prepares a journaled task, passes it to a shim and monitors it. No other function
+// startTask runs the start stages for a journaled task, and then monitors it. No other function
 // starts a task in a shim. limits are the memory limits of the node's other tasks. stagingCtx
 // derives from ctx and is canceled if the task is stopped before it has a shim.
 func (r taskRunner) startTask(ctx, stagingCtx context.Context, a *pb.Assignment, localWorld int, limits []int64) {
-	id := a.GetTask().GetId()
-	spec, err := r.site.Prepare(a, localWorld)
-	if err == nil {
-		err = r.devices.AwaitSelfTests(stagingCtx, a, func(reason string) { r.post(taskWarningEvent{id, reason}) })
-	}
-	if err == nil {
-		err = r.stageContent(stagingCtx, a, &spec)
-	}
-	if err == nil {
-		err = r.secrets.injectSecrets(stagingCtx, a, &spec, func(reason string) { r.post(taskWarningEvent{id, reason}) })
-	}
-	if err == nil {
-		err = taskenv.CheckAllocatedPorts(a)
-	}
-	var h *exec.Handle
-	var socket *taskapi.TaskSocket
-	if err == nil {
-		taskenv.ExpandEnvReferences(&spec)
-		socket = r.taskAPI.OpenSocket(a)
-		defer socket.Close()
-		if r.devices != nil {
-			spec.NodeMemory = r.devices.AllocatableMemory()
-			spec.FallbackMemoryLimit = resourcepolicy.DefaultMemoryLimit(spec.NodeMemory, limits)
-		}
-		spec.MemoryBytes = resourcepolicy.MemoryLimit(spec.MemoryBytes, a.GetRole().GetResources().GetMemoryBytes(), a.GetRole().GetResources().GetGpuMemoryBytes())
-		r.renames = r.content.WatchCheckpointDir(a)
-		defer r.renames.Close()
-		h, err = r.driver.StartTask(r.site.TaskDir(id), spec)
-		if err = starterror.Wrap(starterror.Node, false, err); err != nil { // no shim could be started
-			spec.Secrets.Remove()
+	s := &taskStart{taskRunner: r, assignment: a, localWorld: localWorld, otherLimits: limits}
+	defer s.close()
+	for _, stage := range startStages {
+		if err := stage(s, stagingCtx); err != nil {
+			r.reportStartFailure(ctx, stagingCtx, s.taskID(), err)
+			return
 		}
 	}
-	if err != nil {
-		r.reportStartFailure(ctx, stagingCtx, id, err)
-		return
-	}
-	r.monitorTask(ctx, a, h, socket, false)
-}
-
-// unpackNoticeDelay is how long staging can take before users see that an environment is being unpacked.
-const unpackNoticeDelay = 3 * time.Second
-
-// stageContent stages a task's inputs and checkpoint, and reports a long wait for an environment.
-func (r taskRunner) stageContent(ctx context.Context, a *pb.Assignment, spec *exec.Spec) error {
-	if slices.ContainsFunc(a.GetInputs(), func(in *pb.AssignedInput) bool { return in.GetUse() == pb.InputUse_INPUT_USE_ENVIRONMENT }) {
-		id, posted := a.GetTask().GetId(), make(chan struct{})
-		notice := time.AfterFunc(unpackNoticeDelay, func() {
-			r.post(taskWarningEvent{id, "preparing the environment and the inputs on node " + r.site.NodeName})
-			close(posted)
-		})
-		defer func() {
-			if !notice.Stop() {
-				<-posted
-				r.post(taskWarningEvent{id: id})
-			}
-		}()
-	}
-	return r.content.StageTaskContent(ctx, a, spec)
+	s.monitorTask(ctx, a, s.handle, s.socket, false)
 }
 
 // reportStartFailure records the exit of a task that err prevented from starting.
@@ -260,7 +207,8 @@ func (r taskRunner) monitorTask(ctx context.Context, a *pb.Assignment, h *exec.H
 				}
 				return
 			}
-			if status = r.translateShimStatus(a, h, status); status.Identity != nil {
+			status = r.translateShimStatus(a, h, status)
+			if status.Identity != nil {
 				socket.MarkTaskStarted()
 				startLease()
 			}
@@ -276,7 +224,7 @@ func (r taskRunner) monitorTask(ctx context.Context, a *pb.Assignment, h *exec.H
 				return
 			}
 			if status.Exit != nil {
-				end := r.saveOutputs(ctx, a, r.addFirewallDiagnosis(ctx, a, r.excuseDiskFull(id, saver.ExcuseMemoryExhaustion(*status.Exit))))
+				end := r.runExitStages(ctx, a, saver, *status.Exit)
 				status.Exit = r.recordExitIfParkable(id, end)
 			}
 			if ctx.Err() != nil || !r.post(shimStatusEvent{id, status}) || status.Exit != nil {
@@ -293,54 +241,6 @@ func (r taskRunner) ensureCheckpointSaver(ctx context.Context, a *pb.Assignment,
 		return existing
 	}
 	return r.content.StartCheckpointSaver(ctx, a, r.renames)
-}
-
-// saveOutputs stores the declared outputs of a successful task, and the exception of a failed
-// Python function. It returns the task's exit. The exit of a successful task changes if the outputs
-// cannot be stored.
-func (r taskRunner) saveOutputs(ctx context.Context, a *pb.Assignment, end exec.Exit) exec.Exit {
-	raised := end.State == exec.Failed && end.StartedMS > 0 && taskconventions.IsPythonFunction(a.GetRole().GetCommand())
-	if end.State != exec.Succeeded && !raised || len(a.GetOutputs()) == 0 {
-		return end
-	}
-	id := a.GetTask().GetId()
-	r.post(taskSavingEvent{id})
-	stored := r.content.StoreOutputs(ctx, a, end, func(reason string) { r.post(taskWarningEvent{id, reason}) })
-	if raised {
-		return end // a function that crashed has no output, and keeps its exit code and reason
-	}
-	return stored
-}
-
-// addFirewallDiagnosis appends a hint to a task's failure reason if a firewall appears to block the
-// connection to rank 0.
-func (r taskRunner) addFirewallDiagnosis(ctx context.Context, a *pb.Assignment, end exec.Exit) exec.Exit {
-	if end.State != exec.Failed || end.Blameless || r.devices == nil {
-		return end
-	}
-	if reason := diagnoseFirewall(ctx, (&net.Dialer{}).DialContext, a, r.devices.Record.Current()); reason != "" {
-		end.Reason += "; " + reason
-	}
-	return end
-}
-
-// diskBlameDivisor sets when a task is responsible for a full disk: if it uses more than
-// 1/diskBlameDivisor of the disk.
-const diskBlameDivisor = 10
-
-// excuseDiskFull marks a failure as the node's fault if the disk was full and this task did not
-// fill it.
-func (r taskRunner) excuseDiskFull(id string, end exec.Exit) exec.Exit {
-	if end.State != exec.Failed || end.Blameless || r.devices == nil {
-		return end
-	}
-	size, full := r.devices.CheckDiskFull()
-	if !full || exec.DiskUsage(r.site.TaskDir(id)) > size/diskBlameDivisor {
-		return end
-	}
-	end.Blameless = true
-	end.Reason = fmt.Sprintf("the disk of node %s was full, and the task failed (%s)", r.site.NodeName, end.Reason)
-	return end
 }
 
 // saveFinalCheckpoint stores any checkpoint that the task saved before it ended.

@@ -1,0 +1,92 @@
+package agent
+
+import (
+	"context"
+	"fmt"
+	"net"
+
+	"llmos/agent/content"
+	"llmos/agent/exec"
+	pb "llmos/proto/llmos/v1"
+	"llmos/proto/taskconventions"
+)
+
+// exitStages lists, in order, what the agent does after a task has exited and its final checkpoint
+// is stored. Each stage can amend the exit, which the agent reports after the last stage. The context
+// is canceled if the agent stops. The next agent process then runs all stages again.
+var exitStages = []func(*taskExit, context.Context){
+	(*taskExit).excuseMemoryExhaustion,
+	(*taskExit).excuseDiskFull,
+	(*taskExit).addFirewallDiagnosis,
+	(*taskExit).saveOutputs,
+}
+
+// taskExit is the state that the exit stages of one task share.
+type taskExit struct {
+	taskRunner
+	assignment *pb.Assignment
+	saver      *content.CheckpointSaver // nil if the job does not use checkpoints
+	exit       exec.Exit
+}
+
+// runExitStages returns the exit to report for a task.
+func (r taskRunner) runExitStages(ctx context.Context, a *pb.Assignment, saver *content.CheckpointSaver, exit exec.Exit) exec.Exit {
+	e := &taskExit{taskRunner: r, assignment: a, saver: saver, exit: exit}
+	for _, stage := range exitStages {
+		stage(e, ctx)
+	}
+	return e.exit
+}
+
+func (e *taskExit) taskID() string { return e.assignment.GetTask().GetId() }
+
+// isBlamed reports whether the task failed, and the failure so far counts against the job.
+func (e *taskExit) isBlamed() bool { return e.exit.State == exec.Failed && !e.exit.Blameless }
+
+func (e *taskExit) excuseMemoryExhaustion(context.Context) {
+	e.exit = e.saver.ExcuseMemoryExhaustion(e.exit)
+}
+
+// diskBlameDivisor sets when a task is responsible for a full disk: if it uses more than
+// 1/diskBlameDivisor of the disk.
+const diskBlameDivisor = 10
+
+// excuseDiskFull marks a failure as the node's fault if the disk was full and this task did not
+// fill it.
+func (e *taskExit) excuseDiskFull(context.Context) {
+	if !e.isBlamed() || e.devices == nil {
+		return
+	}
+	size, full := e.devices.CheckDiskFull()
+	if !full || exec.DiskUsage(e.site.TaskDir(e.taskID())) > size/diskBlameDivisor {
+		return
+	}
+	e.exit.Blameless = true
+	e.exit.Reason = fmt.Sprintf("the disk of node %s was full, and the task failed (%s)", e.site.NodeName, e.exit.Reason)
+}
+
+// addFirewallDiagnosis appends a hint to a task's failure reason if a firewall appears to block the
+// connection to rank 0.
+func (e *taskExit) addFirewallDiagnosis(ctx context.Context) {
+	if !e.isBlamed() || e.devices == nil {
+		return
+	}
+	if reason := diagnoseFirewall(ctx, (&net.Dialer{}).DialContext, e.assignment, e.devices.Record.Current()); reason != "" {
+		e.exit.Reason += "; " + reason
+	}
+}
+
+// saveOutputs stores the declared outputs of a successful task, and the exception of a failed
+// Python function. The exit of a successful task changes if the outputs cannot be stored.
+func (e *taskExit) saveOutputs(ctx context.Context) {
+	a := e.assignment
+	raised := e.exit.State == exec.Failed && e.exit.StartedMS > 0 && taskconventions.IsPythonFunction(a.GetRole().GetCommand())
+	if e.exit.State != exec.Succeeded && !raised || len(a.GetOutputs()) == 0 {
+		return
+	}
+	e.post(taskSavingEvent{e.taskID()})
+	stored := e.content.StoreOutputs(ctx, a, e.exit, func(reason string) { e.post(taskWarningEvent{e.taskID(), reason}) })
+	if !raised { // a function that crashed has no output, and keeps its exit code and reason
+		e.exit = stored
+	}
+}

@@ -1,0 +1,128 @@
+package agent
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"llmos/agent/exec"
+	"llmos/agent/exec/starterror"
+	"llmos/agent/resourcepolicy"
+	"llmos/agent/taskapi"
+	"llmos/agent/taskenv"
+	pb "llmos/proto/llmos/v1"
+)
+
+// startStages lists, in order, what the agent does to start a task. The first error ends the task,
+// and starterror.Classify decides whether the error counts against the job. The context is canceled
+// if the task is stopped.
+var startStages = []func(*taskStart, context.Context) error{
+	(*taskStart).prepareSpec,
+	(*taskStart).waitForSelfTests,
+	(*taskStart).stageContent,
+	(*taskStart).injectSecrets,
+	(*taskStart).checkPorts,
+	(*taskStart).expandEnvReferences,
+	(*taskStart).openSocket,
+	(*taskStart).setMemoryLimits,
+	(*taskStart).watchCheckpointDir,
+	(*taskStart).startShim,
+}
+
+// taskStart is the state that the start stages of one task share.
+type taskStart struct {
+	taskRunner
+	assignment  *pb.Assignment
+	localWorld  int     // number of the job's tasks on this node
+	otherLimits []int64 // memory limits of the node's other tasks
+
+	spec   exec.Spec
+	socket *taskapi.TaskSocket
+	handle *exec.Handle
+}
+
+func (s *taskStart) taskID() string { return s.assignment.GetTask().GetId() }
+
+// reportWaiting shows users why the task has not started yet. An empty reason clears the message.
+func (s *taskStart) reportWaiting(reason string) { s.post(taskWarningEvent{s.taskID(), reason}) }
+
+// close releases what the stages opened.
+func (s *taskStart) close() {
+	s.renames.Close()
+	s.socket.Close()
+}
+
+func (s *taskStart) prepareSpec(context.Context) (err error) {
+	s.spec, err = s.site.Prepare(s.assignment, s.localWorld)
+	return err
+}
+
+func (s *taskStart) waitForSelfTests(ctx context.Context) error {
+	return s.devices.AwaitSelfTests(ctx, s.assignment, s.reportWaiting)
+}
+
+// unpackNoticeDelay is how long staging can take before users see that an environment is being unpacked.
+const unpackNoticeDelay = 3 * time.Second
+
+// stageContent stages a task's inputs and checkpoint, and reports a long wait for an environment.
+func (s *taskStart) stageContent(ctx context.Context) error {
+	isEnvironment := func(in *pb.AssignedInput) bool { return in.GetUse() == pb.InputUse_INPUT_USE_ENVIRONMENT }
+	if slices.ContainsFunc(s.assignment.GetInputs(), isEnvironment) {
+		posted := make(chan struct{})
+		notice := time.AfterFunc(unpackNoticeDelay, func() {
+			s.reportWaiting("preparing the environment and the inputs on node " + s.site.NodeName)
+			close(posted)
+		})
+		defer func() {
+			if !notice.Stop() {
+				<-posted
+				s.reportWaiting("")
+			}
+		}()
+	}
+	return s.content.StageTaskContent(ctx, s.assignment, &s.spec)
+}
+
+func (s *taskStart) injectSecrets(ctx context.Context) error {
+	return s.secrets.injectSecrets(ctx, s.assignment, &s.spec, s.reportWaiting)
+}
+
+func (s *taskStart) checkPorts(context.Context) error {
+	return taskenv.CheckAllocatedPorts(s.assignment)
+}
+
+// expandEnvReferences must follow every stage that adds environment variables.
+func (s *taskStart) expandEnvReferences(context.Context) error {
+	taskenv.ExpandEnvReferences(&s.spec)
+	return nil
+}
+
+func (s *taskStart) openSocket(context.Context) error {
+	s.socket = s.taskAPI.OpenSocket(s.assignment)
+	return nil
+}
+
+func (s *taskStart) setMemoryLimits(context.Context) error {
+	if s.devices != nil {
+		s.spec.NodeMemory = s.devices.AllocatableMemory()
+		s.spec.FallbackMemoryLimit = resourcepolicy.DefaultMemoryLimit(s.spec.NodeMemory, s.otherLimits)
+	}
+	requested := s.assignment.GetRole().GetResources()
+	s.spec.MemoryBytes = resourcepolicy.MemoryLimit(s.spec.MemoryBytes, requested.GetMemoryBytes(), requested.GetGpuMemoryBytes())
+	return nil
+}
+
+func (s *taskStart) watchCheckpointDir(context.Context) error {
+	s.renames = s.content.WatchCheckpointDir(s.assignment)
+	return nil
+}
+
+func (s *taskStart) startShim(context.Context) error {
+	handle, err := s.driver.StartTask(s.site.TaskDir(s.taskID()), s.spec)
+	if err != nil {
+		s.spec.Secrets.Remove()
+		return starterror.Wrap(starterror.Node, false, err)
+	}
+	s.handle = handle
+	return nil
+}
