@@ -90,9 +90,10 @@ func (a *applier) submitJob(c *pb.SubmitJob, r *pb.Result) *pb.Fault {
 
 // submitRequest describes the request behind a SubmitJob command.
 type submitRequest struct {
-	by     actor
-	key    string // idempotency key as stored; empty if the request has none
-	digest []byte // of the submitted spec
+	by      actor
+	key     string      // idempotency key as stored; empty if the request has none
+	digest  []byte      // of the submitted spec
+	standby *pb.Standby // set only for a warm spare
 }
 
 // findRequest returns the stored form of a command's idempotency key, and the key's record if the
@@ -133,7 +134,7 @@ func (a *applier) createJob(request submitRequest, spec *pb.JobSpec, blocked []s
 	name := state.JobName(spec)
 	job := &pb.Job{Id: state.JobID(name, a.txn.NextJobNumber(name)), Spec: spec, State: pb.JobState_JOB_STATE_PENDING,
 		SubmitIndex: a.txn.Index(), SubmitOrdinal: a.txn.NextSubmitOrdinal(), User: request.by.user, SubmittedMs: a.txn.TimeMS(),
-		Reason: a.pendingReason(nil), RetriesLeft: spec.Retries, RequestId: request.key, Limit: request.by.limit}
+		Reason: a.pendingReason(nil), RetriesLeft: spec.Retries, RequestId: request.key, Limit: request.by.limit, Standby: request.standby}
 	with := formatTaskCount(state.WorldSize(spec))
 	switch {
 	case spec.Array != nil:
@@ -237,24 +238,29 @@ func finalStateAfterStop(job *pb.Job) (pb.JobState, int32) {
 	return pb.JobState_JOB_STATE_CANCELLED, 0
 }
 
-// finishJob stores a job's final state and updates its parent and spares. job must be a mutable
-// copy.
+// finishJob stores a job's final state and updates its owner and the jobs that it owns. job must be
+// a mutable copy.
 func (a *applier) finishJob(job *pb.Job, final pb.JobState, exitCode int32, reason string) *pb.Fault {
-	job.State, job.ExitCode, job.Reason, job.FinishedMs = final, exitCode, truncateText(reason), a.txn.TimeMS()
-	job.Claim, job.BlockedBy = nil, nil
+	job.State = final
+	job.ExitCode = exitCode
+	job.Reason = truncateText(reason)
+	job.FinishedMs = a.txn.TimeMS()
+	job.Claim = nil
+	job.BlockedBy = nil
 	a.countFinishedJob(job)
 	if f := a.txn.PutJob(job); f != nil {
 		return f
 	}
 	a.addEvent(finalStateEventKinds[final], job.Id, "", "", "%s", job.Reason)
 	a.recordInputUse(job)
-	if job.Standby != nil {
-		if f := a.handleStandbyEnd(job); f != nil {
-			return f
-		}
+	if f := a.stopSpares(job); f != nil {
+		return f
 	}
-	if job.Parent != "" {
+	switch owner := state.JobOwner(job); owner.Relation {
+	case state.Child:
 		return a.handleChildEnd(job)
+	case state.Spare:
+		return a.handleSpareEnd(a.txn.Job(owner.JobID))
 	}
 	return nil
 }

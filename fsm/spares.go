@@ -14,13 +14,11 @@ import (
 const spareHandoverTimeoutMS = 35_000
 
 // unfinishedSpares returns the warm spare jobs of a gang that have not finished.
-func (a *applier) unfinishedSpares(gang *pb.Job) (spares []*pb.Job) {
-	for _, id := range gang.GetStandby().GetSpares() {
-		if spare := a.txn.Job(id); spare != nil && !state.IsJobFinished(spare.State) {
-			spares = append(spares, spare)
-		}
+func (a *applier) unfinishedSpares(gang *pb.Job) []*pb.Job {
+	if gang.Standby == nil { // saves an index lookup for most jobs
+		return nil
 	}
-	return spares
+	return a.txn.UnfinishedOwnedJobs(state.OwnerLink{JobID: gang.Id, Relation: state.Spare})
 }
 
 // createMissingSpares creates spare jobs until a gang has the number that its spec requests. Call
@@ -37,13 +35,13 @@ func (a *applier) createMissingSpares(gang *pb.Job) *pb.Fault {
 			a.addEvent("job.no_spare", gang.Id, "", "", "cannot create a spare for this attempt: %s", f.Message)
 			return nil
 		}
-		if f := a.createJob(submitRequest{by: jobActor(gang)}, spec, nil, created); f != nil {
+		if f := a.createJob(submitRequest{by: jobActor(gang), standby: &pb.Standby{Of: gang.Id}}, spec, nil, created); f != nil {
 			return f
 		}
-		ids, gang = append(ids, created.JobId), state.CopyJob(gang)
-		spare := state.CopyJob(a.txn.Job(created.JobId))
-		gang.Standby, spare.Standby = &pb.Standby{Spares: slices.Clone(ids)}, &pb.Standby{Of: gang.Id}
-		if f := cmp.Or(a.txn.PutJob(gang), a.txn.PutJob(spare)); f != nil {
+		ids = append(ids, created.JobId)
+		gang = state.CopyJob(gang)
+		gang.Standby = &pb.Standby{Spares: slices.Clone(ids)}
+		if f := a.txn.PutJob(gang); f != nil {
 			return f
 		}
 	}
@@ -66,8 +64,11 @@ func (a *applier) promoteSpares(gang *pb.Job, ended *pb.Attempt) (f *pb.Fault) {
 		}
 		if claim := state.AssignSpareToClaim(gang.Claim, places[0], a.txn.Allocation(tasks[0].Id)); claim != nil {
 			a.addEvent("job.spare_called", gang.Id, "", tasks[0].NodeId, "spare %s replaces rank %d", spare.Id, places[0]-1)
-			gang, places, slotless = state.CopyJob(gang), places[1:], slotless-1
-			gang.Claim, gang.RetryMs = claim, a.txn.TimeMS()+spareHandoverTimeoutMS
+			places = places[1:]
+			slotless--
+			gang = state.CopyJob(gang)
+			gang.Claim = claim
+			gang.RetryMs = a.txn.TimeMS() + spareHandoverTimeoutMS
 			f = cmp.Or(f, a.txn.PutJob(gang), a.requestStop(spare, a.txn.Textf("the spare replaced a rank of job %s", gang.Id), false))
 		}
 	}
@@ -85,13 +86,17 @@ func (a *applier) stopSpares(gang *pb.Job) (f *pb.Fault) {
 	return f
 }
 
-// handleStandbyEnd handles the end of a spare, or of a gang that has spares. A finished gang stops
-// its spares. When the last promoted spare finishes, the gang that was waiting for the spare's
-// resources becomes schedulable immediately.
-func (a *applier) handleStandbyEnd(job *pb.Job) *pb.Fault {
-	gang := a.txn.Job(job.Standby.Of)
-	if gang.GetClaim() == nil || gang.RetryMs == 0 || gang.Fruitless > 1 || slices.ContainsFunc(a.unfinishedSpares(gang), (*pb.Job).GetStopRequested) {
-		return a.stopSpares(job)
+// handleSpareEnd makes a gang that waits for the resources of its promoted spares schedulable when
+// the last of those spares finishes. gang is nil if the gang was archived.
+func (a *applier) handleSpareEnd(gang *pb.Job) *pb.Fault {
+	if gang.GetClaim() == nil || gang.RetryMs == 0 || gang.Fruitless > 1 {
+		return nil
+	}
+	for _, spare := range a.unfinishedSpares(gang) {
+		// The gang does not wait for a spare that was already replaced.
+		if spare.StopRequested && slices.Contains(gang.Standby.GetSpares(), spare.Id) {
+			return nil
+		}
 	}
 	gang = state.CopyJob(gang)
 	gang.RetryMs = 0

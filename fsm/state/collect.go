@@ -21,7 +21,7 @@ func (t *Txn) JobsFinishedBefore(ms int64, limit int) (ids []string) {
 // to a total of limit IDs. It applies the same conditions as JobsFinishedBefore, except for the
 // age.
 func (t *Txn) AppendDeletableJobs(ids []string, id string, limit int) []string {
-	for copyID := range valuesWithPrefix(t.children.Root(), nulTerminatedKey(id)) {
+	for copyID := range valuesWithPrefix(t.owned.Root(), OwnerLink{id, Child}.keyPrefix()) {
 		if len(ids) == limit || !t.isArrayTask(t.Job(copyID)) || !t.canDeleteJob(copyID) {
 			return ids
 		}
@@ -73,8 +73,10 @@ func (t *Txn) DeleteJob(id string) {
 	t.finishedByTime.Remove(timeKey(j.FinishedMs, id))
 	t.jobs.removeRecord([]byte(id))
 	t.finishedByOrder.Remove(submitOrderKey(j))
+	if key := ownedKey(j); key != nil {
+		t.owned.Remove(key)
+	}
 	if j.Parent != "" {
-		t.children.Remove(childKey(j))
 		t.finishedReplicas.Remove(finishedReplicaKey(j))
 	} else {
 		t.jobNames.Remove(jobNameKey(JobName(j.Spec), j))

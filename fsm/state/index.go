@@ -52,11 +52,6 @@ func (s *State) JobsFrom(at *pb.Job, reverse bool) iter.Seq[*pb.Job] {
 	return btree.MergeValues(s.unfinished, s.finishedByOrder, from, reverse)
 }
 
-// Children iterates over the child jobs of a parent in creation order.
-func (s *State) Children(parentID string) iter.Seq[*pb.Job] {
-	return s.jobsFromIndex(s.children, nulTerminatedKey(parentID))
-}
-
 // ActiveJobs iterates over the jobs that are neither pending nor finished, ordered by parent and
 // then by submission. It uses an index and does not scan other jobs.
 func (s *State) ActiveJobs() iter.Seq[*pb.Job] { return valuesWithPrefix(s.active.Root(), nil) }
@@ -120,6 +115,9 @@ func (t *Txn) indexJob(old, j *pb.Job) {
 	order := submitOrderKey(j)
 	if old == nil {
 		t.indexJobName(j)
+		if key := ownedKey(j); key != nil {
+			t.owned.Put(key, j.Id)
+		}
 	}
 	if !IsJobFinished(j.State) {
 		t.unfinished.Put(order, j)
@@ -146,10 +144,9 @@ func (t *Txn) indexJob(old, j *pb.Job) {
 	t.indexPropagation(j)
 }
 
-// indexJobName indexes a new job by name. A child job is indexed under its parent instead.
+// indexJobName indexes a new job by name. A child job has no name of its own.
 func (t *Txn) indexJobName(j *pb.Job) {
 	if j.Parent != "" {
-		t.children.Put(childKey(j), j.Id)
 		return
 	}
 	name := JobName(j.Spec)

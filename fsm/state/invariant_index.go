@@ -39,7 +39,7 @@ func checkIndexes(c *invariantChecker) {
 	checkIndexEqual(c, "queueCounts", c.s.queueCounts, want.queueCounts)
 	checkIndexEqual(c, "claims", c.s.claims, want.claims)
 	checkIndexEqual(c, "cronJobs", c.s.cronJobs, want.cronJobs)
-	checkIndexEqual(c, "children", c.s.children, want.children)
+	checkIndexEqual(c, "owned", c.s.owned, want.owned)
 	checkIndexEqual(c, "openCopies", c.s.openChildren, want.openChildren)
 	checkIndexEqual(c, "dependents", c.s.dependents, want.dependents)
 	checkIndexEqual(c, "unsettled", c.s.propagations, want.propagations)

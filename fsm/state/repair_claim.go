@@ -21,8 +21,8 @@ func ParksProcesses(job *pb.Job) bool {
 // gang that the spare is joining. jobs looks up a job by ID.
 func ShouldParkTask(jobs func(id string) *pb.Job, task *pb.Task) bool {
 	job := jobs(task.JobId)
-	if of := job.GetStandby().GetOf(); of != "" && job.StopRequested {
-		claim := jobs(of).GetClaim()
+	if owner := JobOwner(job); owner.Relation == Spare && job.StopRequested {
+		claim := jobs(owner.JobID).GetClaim()
 		return claim.GetKind() == pb.ClaimKind_CLAIM_KIND_REPAIR && slices.ContainsFunc(claim.Slots, func(s *pb.ClaimSlot) bool { return s.NodeId == task.NodeId })
 	}
 	return ParksProcesses(job) && job.Epoch == task.Epoch && !job.StopRequested && job.Claim.GetKind() == pb.ClaimKind_CLAIM_KIND_REPAIR

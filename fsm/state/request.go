@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"hash/fnv"
 	"math"
-	"strings"
 
 	"llmos/proto/compat"
 	pb "llmos/proto/llmos/v1"
@@ -22,10 +21,6 @@ func (s *State) RequestRecord(id string) *pb.RequestRecord {
 // RequestRecord returns the record for an idempotency key, or nil.
 func (t *Txn) RequestRecord(id string) *pb.RequestRecord { return t.requests.Record([]byte(id)) }
 
-// TaskRequestPrefix starts the idempotency key of every job that a task submits. The rest of the
-// key contains the ID of the task's job, so the key is unique regardless of the job's owner.
-const TaskRequestPrefix = "task/"
-
 // RequestReader looks up idempotency keys and jobs. State and Txn both implement RequestReader.
 type RequestReader interface {
 	RequestRecord(id string) *pb.RequestRecord
@@ -36,7 +31,7 @@ type RequestReader interface {
 // there is one. The stored key is the user's key, unless another user used the same key first.
 func FindUserRequest(r RequestReader, user, key string) (storedKey string, seen *pb.RequestRecord) {
 	seen = r.RequestRecord(key)
-	if strings.HasPrefix(key, TaskRequestPrefix) {
+	if IsTaskRequestID(key) {
 		return key, seen
 	}
 	// Records of earlier state versions name no user.

@@ -74,8 +74,8 @@ type indexes struct {
 	queueCounts  *btree.Tree[QueueCount] // queue name -> counts of unfinished jobs
 	claims       *btree.Tree[string]     // set of IDs of jobs that have a claim
 	cronJobs     *btree.Tree[string]     // set of IDs of unfinished cron jobs
-	children     *btree.Tree[string]     // parent job ID, submission order -> child job ID
-	openChildren *btree.Tree[string]     // subset of children: unfinished and without a stop request
+	owned        *btree.Tree[string]     // owner job ID, relation, submission order -> owned job ID
+	openChildren *btree.Tree[string]     // parent job ID, submission order -> unfinished child job without a stop request
 	dependents   *btree.Tree[string]     // job ID, dependent job ID -> dependent job ID
 	// Completions and stop requests to propagate; see propagation.go.
 	propagations *btree.Tree[string]
@@ -112,7 +112,7 @@ func New() *State {
 			jobNames: btree.New[string](), takenNames: btree.New[string](), taskCounts: btree.New[taskCounts](),
 			nodeTasks: btree.New[*pb.Task](), nodeNames: btree.New[string](), requestTimes: btree.New[string](),
 			queueCounts: btree.New[QueueCount](), claims: btree.New[string](),
-			cronJobs: btree.New[string](), children: btree.New[string](), openChildren: btree.New[string](),
+			cronJobs: btree.New[string](), owned: btree.New[string](), openChildren: btree.New[string](),
 			dependents: btree.New[string](), propagations: btree.New[string](), nodeCheckpoints: btree.New[*pb.Checkpoint](),
 			nodeArtifacts: btree.New[*pb.ArtifactVersion](), inputJobs: btree.New[string](),
 			services: btree.New[*pb.Job](), replicas: btree.New[*pb.Job](), finishedReplicas: btree.New[string](), nodeAddrs: btree.New[string](),

@@ -64,7 +64,7 @@ type Txn struct {
 	queueCounts  btree.Editor[QueueCount]
 	claims       btree.Editor[string]
 	cronJobs     btree.Editor[string]
-	children     btree.Editor[string]
+	owned        btree.Editor[string]
 	openChildren btree.Editor[string]
 	dependents   btree.Editor[string]
 	propagations btree.Editor[string]
@@ -117,7 +117,7 @@ func (t *Txn) openTables(s *State, j *btree.Journal) {
 	t.active, t.nodeTasks, t.nodeNames = btree.NewEditor(s.active, j), btree.NewEditor(s.nodeTasks, j), btree.NewEditor(s.nodeNames, j)
 	t.requestTimes, t.watches = btree.NewEditor(s.requestTimes, j), s.watches
 	t.queueCounts, t.claims, t.cronJobs = btree.NewEditor(s.queueCounts, j), btree.NewEditor(s.claims, j), btree.NewEditor(s.cronJobs, j)
-	t.children, t.openChildren = btree.NewEditor(s.children, j), btree.NewEditor(s.openChildren, j)
+	t.owned, t.openChildren = btree.NewEditor(s.owned, j), btree.NewEditor(s.openChildren, j)
 	t.dependents, t.propagations = btree.NewEditor(s.dependents, j), btree.NewEditor(s.propagations, j)
 	t.nodeCheckpoints, t.nodeArtifacts, t.inputJobs = btree.NewEditor(s.nodeCheckpoints, j), btree.NewEditor(s.nodeArtifacts, j), btree.NewEditor(s.inputJobs, j)
 	t.services, t.replicas, t.finishedReplicas, t.nodeAddrs = btree.NewEditor(s.services, j), btree.NewEditor(s.replicas, j), btree.NewEditor(s.finishedReplicas, j), btree.NewEditor(s.nodeAddrs, j)
@@ -182,7 +182,7 @@ func (t *Txn) Commit() *State {
 		jobNames: t.jobNames.Commit(), takenNames: t.takenNames.Commit(), taskCounts: t.taskCounts.Commit(),
 		nodeTasks: t.nodeTasks.Commit(), nodeNames: t.nodeNames.Commit(), requestTimes: t.requestTimes.Commit(),
 		queueCounts: t.queueCounts.Commit(), claims: t.claims.Commit(),
-		cronJobs: t.cronJobs.Commit(), children: t.children.Commit(), openChildren: t.openChildren.Commit(),
+		cronJobs: t.cronJobs.Commit(), owned: t.owned.Commit(), openChildren: t.openChildren.Commit(),
 		dependents: t.dependents.Commit(), propagations: t.propagations.Commit(), nodeCheckpoints: t.nodeCheckpoints.Commit(),
 		nodeArtifacts: t.nodeArtifacts.Commit(), inputJobs: t.inputJobs.Commit(),
 		services: t.services.Commit(), replicas: t.replicas.Commit(), finishedReplicas: t.finishedReplicas.Commit(), nodeAddrs: t.nodeAddrs.Commit(),

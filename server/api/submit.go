@@ -76,7 +76,7 @@ func buildSubmitCommand(ctx context.Context, st *state.State, now int64, req *pb
 		return nil, err
 	}
 	p := auth.FromContext(ctx)
-	if !p.ActsForJob() && (strings.HasPrefix(key, state.TaskRequestPrefix) || strings.HasPrefix(key, state.UserRequestPrefix)) {
+	if !p.ActsForJob() && (state.IsTaskRequestID(key) || strings.HasPrefix(key, state.UserRequestPrefix)) {
 		key = state.UserScopedRequestID(p.UserID(), key) // keys with these prefixes may belong to others
 	}
 	// Skip these checks for a repeated request, which must return the original job ID even if the

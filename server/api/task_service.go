@@ -6,7 +6,6 @@ import (
 	"encoding/hex"
 	"fmt"
 	"slices"
-	"strings"
 
 	"google.golang.org/protobuf/proto"
 
@@ -133,8 +132,10 @@ func (c callingTask) checkSubmitPermission() error {
 		return nil
 	}
 	f := fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "the tasks of %s are not allowed to submit jobs", c.job.Id)
-	if strings.HasPrefix(c.job.RequestId, auth.TaskRequestIDPrefix("")) || strings.HasPrefix(c.st.Job(c.job.Parent).GetRequestId(), auth.TaskRequestIDPrefix("")) {
-		return f.Hint("a job that was submitted by a task cannot submit jobs; submit all jobs from the original task")
+	for owner := range c.st.Owners(c.job) {
+		if owner.Relation == state.Submitted {
+			return f.Hint("a job that was submitted by a task cannot submit jobs; submit all jobs from the original task")
+		}
 	}
 	return f.Hint("add may: [submit] to the job file, or pass --may submit to llmos run")
 }
@@ -209,7 +210,7 @@ func (c callingTask) runAsUser() string {
 // IDs of other jobs' tasks.
 func taskScopedRequestID(job, key string) string {
 	sum := sha256.Sum256([]byte(key))
-	return auth.TaskRequestIDPrefix(job) + hex.EncodeToString(sum[:requestIDHashBytes])
+	return state.TaskRequestID(job, hex.EncodeToString(sum[:requestIDHashBytes]))
 }
 
 // GetForTask returns the status of the calling task's job, or of a job that this job submitted. Any
@@ -227,11 +228,7 @@ func (s *taskService) GetForTask(ctx context.Context, req *pb.GetForTaskRequest)
 		return nil, err
 	}
 	job := view.GetJob()
-	submitted := job
-	if job.GetParent() != "" { // an array job
-		submitted = a.st.Job(job.Parent)
-	}
-	if !strings.HasPrefix(submitted.GetRequestId(), auth.TaskRequestIDPrefix(a.job.Id)) {
+	if !a.st.IsOwnedBy(job, a.job.Id) {
 		return nil, fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "job %s did not submit a job with ID %s", a.job.Id, fault.Quoted(req.JobId)).
 			Hint("a task can access only the jobs that its own job submitted; use the job ID that the submission returned")
 	}

@@ -2,33 +2,19 @@ package auth
 
 import (
 	"context"
-	"strings"
 
 	"llmos/fsm/access"
-	"llmos/fsm/state"
 	pb "llmos/proto/llmos/v1"
 )
 
-// TaskRequestIDPrefix returns the request ID prefix of jobs submitted by the tasks of job. If job
-// is empty, it returns the prefix common to all jobs. Each job of an array has a separate prefix.
-func TaskRequestIDPrefix(job string) string {
-	if job == "" {
-		return state.TaskRequestPrefix
-	}
-	return state.TaskRequestPrefix + job + "/"
-}
-
 // inTaskScope reports whether job is within the caller's scope. A task is limited to its own job
-// and the jobs that its job submitted, so permission to submit does not let a task stop the owner's
+// and the jobs that its job owns, so permission to submit does not let a task stop the owner's
 // other jobs or read their logs. Other callers have no such limit.
 func (p *Principal) inTaskScope(job *pb.Job) bool {
 	if p.TaskID() == "" || job.GetId() == p.job {
 		return true
 	}
-	if job.GetParent() != "" { // a child job is in scope if its parent is
-		job = p.authorizer.src.LocalState().Job(job.Parent)
-	}
-	return strings.HasPrefix(job.GetRequestId(), TaskRequestIDPrefix(p.job))
+	return p.authorizer.src.LocalState().IsOwnedBy(job, p.job)
 }
 
 // MemberID returns the member ID in the caller's certificate.

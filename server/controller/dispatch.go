@@ -322,7 +322,8 @@ func (c *Controller) buildAssignment(s *session, t *pb.Task) *pb.Assignment {
 		a.CheckpointRevisions = a.Checkpoint != nil && c.st.Supports(stateversion.Revisions)
 		a.Keep, a.Park = state.ParksProcesses(j), k.sentDesired == pb.TaskDesired_TASK_DESIRED_STOP && state.IsTaskLive(t.State) && state.ShouldParkTask(c.st.Job, t)
 		a.Inputs, a.Outputs = c.taskInputs(t, j, a.Attempt), c.taskOutputs(t, j, a.Role)
-		if a.SpareOf = j.GetStandby().GetOf(); a.SpareOf != "" {
+		if owner := state.JobOwner(j); owner.Relation == state.Spare {
+			a.SpareOf = owner.JobID
 			a.Outputs = nil // a spare never publishes the gang's outputs
 		}
 	}
