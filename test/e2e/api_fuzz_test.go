@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"llmos/test/e2e/drawn"
+	"llmos/test/e2e/apifuzz"
 )
 
 const (
@@ -44,7 +44,7 @@ func TestFuzzedAPIRequestsCauseNoServerError(t *testing.T) {
 	statuses := map[int]int{}
 	var all sync.WaitGroup
 	for i := range fuzzClients {
-		from, err := drawn.New(document, requestSeed+uint64(i), "seen", "seen-1", "agent1", "vision", "default")
+		from, err := apifuzz.New(document, requestSeed+uint64(i), "seen", "seen-1", "agent1", "vision", "default")
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -74,7 +74,7 @@ func TestFuzzedAPIRequestsCauseNoServerError(t *testing.T) {
 
 // send returns the status code and the start of the response body. The status is 0 if the request
 // timed out.
-func (w *httpAPIClient) send(ctx context.Context, r drawn.Request) (status int, output string, err error) {
+func (w *httpAPIClient) send(ctx context.Context, r apifuzz.Request) (status int, output string, err error) {
 	ctx, cancel := context.WithTimeout(ctx, fuzzRequestTimeout)
 	defer cancel()
 	req, err := http.NewRequestWithContext(ctx, r.Method, "https://"+w.addr+r.Path, strings.NewReader(r.Body))

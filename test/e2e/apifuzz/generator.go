@@ -1,7 +1,7 @@
-// Package drawn generates random HTTP requests from an OpenAPI document. The requests are a mix of
-// valid requests and typical client mistakes. All randomness comes from one seed, so a run is
+// Package apifuzz generates random HTTP requests from an OpenAPI document. The requests are a mix
+// of valid requests and typical client mistakes. All randomness comes from one seed, so a run is
 // reproducible.
-package drawn
+package apifuzz
 
 import (
 	"encoding/json"
