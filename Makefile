@@ -359,7 +359,7 @@ e2e-sglang: programs ## test every route of SGLang on CPUs through a gateway (7 
 	test/serve/engines/install.sh sglang $(ENGINE_CACHE)/sglang
 	LLMOS_TEST_SGLANG=$(ENGINE_CACHE)/sglang $(REAL_ENGINE_TEST) -run TestRealSGLang
 
-e2e-serve: programs ## test services and SmolLM2-135M with clients, a browser and nginx, then inject faults during streams (SEQUENCES=n)
+e2e-serve: programs ## test SmolLM2-135M and services with real clients, a browser and nginx, and run the fault tests of test-all at full length (SEQUENCES=n)
 	@deploy/jobs/engines.sh --clients
 	LLMOS_TEST_BIN=$(CURDIR)/$(BIN) LLMOS_TEST_ENGINES=1 go test -count=1 -v -timeout $(if $(SEQUENCES),2h,15m) ./test/serve
 

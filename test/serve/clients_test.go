@@ -13,9 +13,9 @@ import (
 	"testing"
 )
 
-// calls has the results that the OpenAI clients for Python and Node must get from the echo engine.
-// The keys are the call names in clients/every.py.
-var calls = map[string]any{
+// wantCallResults has the results that the OpenAI clients for Python and Node must get from the
+// echo engine. The keys are the call names in clients/every.py.
+var wantCallResults = map[string]any{
 	"chat":                         "You said: hello",
 	"chat, streamed":               []any{"You ", "said: ", "hello"},
 	"chat, usage of a stream":      []any{5.0},
@@ -71,16 +71,18 @@ var calls = map[string]any{
 // failure is an error that a client must raise: its type and a substring of its message.
 type failure struct{ kind, text string }
 
-// chained has the results that the LangChain clients must get.
-var chained = map[string]any{
+// wantLangChainResults has the results that the LangChain clients must get.
+var wantLangChainResults = map[string]any{
 	"invoke": "You said: hello", "stream": "You said: hello", "usage": 5.0, "batch": []any{"You said: a", "You said: b"},
 	"tools": []any{[]any{"weather", object{"city": "Paris"}}}, "responses": "You said:", "embeddings": []any{[]any{1.0, 0.5}, []any{3.0, 0.5}},
 }
 
-// newScribes returns a site on which two replicas of the echo engine serve the model org/scribe.
-func newScribes(t *testing.T) *site {
+// startEchoService returns a cluster on which two replicas of the echo engine serve the model
+// org/scribe.
+func startEchoService(t *testing.T) *servingCluster {
 	t.Helper()
-	s := newSite(t)
+	requireEngines(t)
+	s := startCluster(t)
 	exe, err := os.Executable()
 	if err != nil {
 		t.Fatal(err)
@@ -90,18 +92,18 @@ func newScribes(t *testing.T) *site {
 	if err := os.WriteFile(path, []byte(text), 0o644); err != nil {
 		t.Fatal(err)
 	}
-	s.run("serve", path)
-	s.until("scribe", "replicas", ready(2))
+	s.mustRun("serve", path)
+	s.WaitForJob("scribe", "ready replicas", hasReadyReplicas(2))
 	return s
 }
 
 // TestOpenAICompatibleClientsWorkThroughGateway runs every supported call of several popular
 // clients. The clients use different gateways.
 func TestOpenAICompatibleClientsWorkThroughGateway(t *testing.T) {
-	s := newScribes(t)
-	alone, stop := s.alone(t)
+	s := startEchoService(t)
+	alone, stop := s.startStandaloneGateway(t)
 	defer stop()
-	others := []string{s.doors[2], alone, ""} // These gateways do not store the files that the client uploads.
+	others := []string{s.gateways[2], alone, ""} // These gateways do not store the files that the client uploads.
 	engines := filepath.Join(s.root, "bin", "engines")
 	python := filepath.Join(engines, "python/bin/python")
 	for i, c := range []struct {
@@ -109,45 +111,45 @@ func TestOpenAICompatibleClientsWorkThroughGateway(t *testing.T) {
 		command     []string
 		want        map[string]any
 	}{
-		{"Python", "python-client", []string{python, "test/serve/clients/every.py", "Python"}, calls},
-		{"Node", "node-client", []string{"node", "test/serve/clients/every.mjs", "Node"}, calls},
-		{"LangChain", "langchain", []string{python, "test/serve/clients/chain.py"}, chained},
+		{"Python", "python-client", []string{python, "test/serve/clients/every.py", "Python"}, wantCallResults},
+		{"Node", "node-client", []string{"node", "test/serve/clients/every.mjs", "Node"}, wantCallResults},
+		{"LangChain", "langchain", []string{python, "test/serve/clients/chain.py"}, wantLangChainResults},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			if _, err := os.Stat(filepath.Join(engines, "."+c.needs)); err != nil {
 				t.Skipf("%s could not be installed", c.needs)
 			}
-			cmd := exec.CommandContext(s.ctx, c.command[0], c.command[1:]...)
+			cmd := exec.CommandContext(s.Ctx, c.command[0], c.command[1:]...)
 			cmd.Dir, cmd.Stderr = s.root, os.Stderr
-			cmd.Env = append(os.Environ(), "OPENAI_BASE_URL="+s.doors[i]+"/v1", "OPENAI_API_KEY="+s.key, "LLMOS_OTHER_DOOR="+others[i]+"/v1", "LLMOS_OPENAI="+filepath.Join(engines, "node"))
+			cmd.Env = append(os.Environ(), "OPENAI_BASE_URL="+s.gateways[i]+"/v1", "OPENAI_API_KEY="+s.key, "LLMOS_OTHER_DOOR="+others[i]+"/v1", "LLMOS_OPENAI="+filepath.Join(engines, "node"))
 			out, err := cmd.Output()
 			if err != nil {
-				t.Fatalf("%v: %s", err, out)
+				t.Fatalf("the client failed: %v: %s", err, out)
 			}
-			compare(t, out, c.want)
+			checkClientResults(t, out, c.want)
 		})
 	}
-	t.Run("a page in a browser", s.page)
-	t.Run("behind nginx", s.nginx)
+	t.Run("a page in a browser", s.checkBrowserPage)
+	t.Run("behind nginx", s.checkNginx)
 }
 
-// compare checks a client's JSON output against the expected results.
-func compare(t *testing.T, out []byte, want map[string]any) {
+// checkClientResults checks a client's JSON output against the expected results.
+func checkClientResults(t *testing.T, out []byte, want map[string]any) {
 	t.Helper()
 	var got map[string]any
 	if err := json.Unmarshal(out, &got); err != nil {
-		t.Fatalf("%v: %s", err, out)
+		t.Fatalf("cannot decode the client's results: %v: %s", err, out)
 	}
 	for _, name := range slices.Sorted(maps.Keys(want)) {
 		if f, ok := want[name].(failure); ok {
 			if text, _ := got[name].(string); !strings.HasPrefix(text, f.kind) || !strings.Contains(text, f.text) {
-				t.Errorf("%s: got %v, want a %s with %q", name, got[name], f.kind, f.text)
+				t.Errorf("the client's call %q returned %v, want a %s with %q", name, got[name], f.kind, f.text)
 			}
 		} else if !reflect.DeepEqual(got[name], want[name]) {
-			t.Errorf("%s: got %v, want %v", name, got[name], want[name])
+			t.Errorf("the client's call %q returned %v, want %v", name, got[name], want[name])
 		}
 	}
 	if len(got) != len(want) {
-		t.Errorf("%d calls were made, want %d", len(got), len(want))
+		t.Errorf("the client reported %d calls, want %d", len(got), len(want))
 	}
 }

@@ -44,7 +44,7 @@ func TestLoadGeneratorDetectsMalformedStreams(t *testing.T) {
 		res := &http.Response{StatusCode: http.StatusOK, Body: io.NopCloser(strings.NewReader(c.stream))}
 		a := verifyStream(res, 2)
 		if got := fmt.Sprint(a.err); c.want == "" && a.err != nil || !strings.Contains(got, c.want) {
-			t.Errorf("%s: got %v, want %q", c.name, a.err, c.want)
+			t.Errorf("%s: verifyStream() returned the error %v, want %q", c.name, a.err, c.want)
 		}
 	}
 }
@@ -67,6 +67,6 @@ func TestLoadGeneratorSkipsUnreachableGateway(t *testing.T) {
 	<-ended
 	got := l.takeStats()
 	if got.completed < 50 || got.aborted+got.disconnected+len(got.failures) > 0 || got.failovers == 0 || got.byReplica["a"] != got.completed {
-		t.Errorf("%s; %v", &got, got.failures)
+		t.Errorf("the load generator reported %s with the failures %v, want at least 50 complete responses, a failover and no failure", &got, got.failures)
 	}
 }

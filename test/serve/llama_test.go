@@ -16,31 +16,32 @@ import (
 // llamaEnv names the directory that install_llama.sh has filled.
 const llamaEnv = "LLMOS_TEST_LLAMA"
 
-// TestLlamaServerWorksWithOfficialClients serves SmolLM2-135M with conda-forge's llama-server, which
-// requires an API key of its own.
+// TestLlamaServerWorksWithOfficialClients serves SmolLM2-135M with conda-forge's llama-server,
+// which requires an API key of its own.
 func TestLlamaServerWorksWithOfficialClients(t *testing.T) {
 	dir := os.Getenv(llamaEnv)
 	if dir == "" {
 		t.Skip("make e2e-llama installs llama.cpp and runs this test")
 	}
-	s := newSite(t)
+	requireEngines(t)
+	s := startCluster(t)
 	var err error
 	if s.program, err = filepath.EvalSymlinks(filepath.Join(dir, "engine/bin/llama-server")); err != nil {
 		t.Fatal(err)
 	}
 	deploy := func(flags ...string) {
-		s.run(append([]string{"serve", "--name", "smollm2", "--memory", "2Gi", "--workdir", t.TempDir(), "--", s.program, "--api-key", "engine-key", "--threads", "1", "--ctx-size", "8192",
+		s.mustRun(append([]string{"serve", "--name", "smollm2", "--memory", "2Gi", "--workdir", t.TempDir(), "--", s.program, "--api-key", "engine-key", "--threads", "1", "--ctx-size", "8192",
 			"--model", filepath.Join(s.root, "bin/engines/smollm2/model.gguf")}, flags...)...)
-		s.until("smollm2", "a replica", ready(1))
+		s.WaitForJob("smollm2", "a replica", hasReadyReplicas(1))
 	}
 	deploy()
 	t.Run("lm-eval", func(t *testing.T) { evaluateCapitals(t, s, filepath.Join(dir, "clients/bin/lm-eval")) })
 
 	deploy("--ignore-eos") // a stream then lasts until the test kills the engine
 	for _, client := range []string{"openai", "anthropic"} {
-		replica := s.replica("smollm2").GetJob()
-		cmd := exec.CommandContext(s.ctx, filepath.Join(dir, "clients/bin/python"), "test/serve/clients/streams.py", client)
-		cmd.Dir, cmd.Stderr, cmd.Env = s.root, os.Stderr, append(os.Environ(), "GATEWAY="+s.doors[0], "API_KEY="+s.key)
+		replica := s.readyReplica("smollm2").GetJob()
+		cmd := exec.CommandContext(s.Ctx, filepath.Join(dir, "clients/bin/python"), "test/serve/clients/streams.py", client)
+		cmd.Dir, cmd.Stderr, cmd.Env = s.root, os.Stderr, append(os.Environ(), "GATEWAY="+s.gateways[0], "API_KEY="+s.key)
 		out, err := cmd.StdoutPipe()
 		if err == nil {
 			err = cmd.Start()
@@ -51,7 +52,7 @@ func TestLlamaServerWorksWithOfficialClients(t *testing.T) {
 		var lines []string
 		for in := bufio.NewScanner(out); in.Scan(); {
 			if lines = append(lines, in.Text()); in.Text() == "streaming" {
-				s.kill(replica.GetId())
+				s.killProgram(replica.GetId())
 			}
 		}
 		if err := cmd.Wait(); err != nil || len(lines) != 4 {
@@ -64,13 +65,13 @@ func TestLlamaServerWorksWithOfficialClients(t *testing.T) {
 		if !strings.HasPrefix(lines[3], "raised") || !strings.Contains(lines[3], "the replica closed the connection in the middle of the response") {
 			t.Errorf("%s: the client did not raise the gateway's error", client)
 		}
-		s.until(replica.GetId(), "an end", func(v *pb.JobView) bool { return v.GetJob().GetFinishedMs() > 0 })
-		s.until("smollm2", "a new replica", ready(1))
+		s.WaitForJob(replica.GetId(), "an end", func(v *pb.JobView) bool { return v.GetJob().GetFinishedMs() > 0 })
+		s.WaitForJob("smollm2", "a new replica", hasReadyReplicas(1))
 	}
 }
 
 // evaluateCapitals runs lm-eval with a local task file through both forms of the gateway's URL.
-func evaluateCapitals(t *testing.T, s *site, lmEval string) {
+func evaluateCapitals(t *testing.T, s *servingCluster, lmEval string) {
 	dir := t.TempDir()
 	for name, text := range map[string]string{
 		"capitals.jsonl": `{"country":"Japan","capital":"Tokyo"}` + "\n" + `{"country":"France","capital":"Paris"}` + "\n",
@@ -94,8 +95,8 @@ metric_list: [{metric: exact_match}]
 	}
 	for _, prefix := range []string{"", "/services/smollm2"} {
 		output := t.TempDir()
-		cmd := exec.CommandContext(s.ctx, lmEval, "--model", "local-chat-completions", "--apply_chat_template", "--include_path", ".", "--tasks", "capitals", "--output_path", output,
-			"--model_args", fmt.Sprintf("model=smollm2,num_concurrent=2,base_url=%s%s/v1/chat/completions", s.doors[0], prefix))
+		cmd := exec.CommandContext(s.Ctx, lmEval, "--model", "local-chat-completions", "--apply_chat_template", "--include_path", ".", "--tasks", "capitals", "--output_path", output,
+			"--model_args", fmt.Sprintf("model=smollm2,num_concurrent=2,base_url=%s%s/v1/chat/completions", s.gateways[0], prefix))
 		cmd.Dir, cmd.Env = dir, append(os.Environ(), "OPENAI_API_KEY="+s.key, "HF_HOME="+t.TempDir(), "HF_HUB_OFFLINE=1")
 		if out, err := cmd.CombinedOutput(); err != nil {
 			t.Fatalf("%v: %s", err, out)

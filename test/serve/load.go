@@ -32,8 +32,8 @@ type loadGenerator struct {
 	progress chan struct{} // closed and replaced whenever a request finishes
 }
 
-func newLoadGenerator(model, key string, doors ...string) *loadGenerator {
-	return &loadGenerator{model: model, key: key, gateways: doors, progress: make(chan struct{})}
+func newLoadGenerator(model, key string, gateways ...string) *loadGenerator {
+	return &loadGenerator{model: model, key: key, gateways: gateways, progress: make(chan struct{})}
 }
 
 // loadStats summarizes the outcomes of requests.
@@ -55,7 +55,7 @@ func (s *loadStats) String() string {
 		}
 		return s.firstToken[int(part*float64(len(s.firstToken)-1))].Round(100 * time.Microsecond)
 	}
-	return fmt.Sprintf("%d requests: %d whole, %d cut with an error event, %d lost with their gateway, %d refused or wrong; %d tries at a dead door; first number after %v (p50), %v (p99); by %d replicas",
+	return fmt.Sprintf("%d requests: %d whole, %d cut with an error event, %d lost with their gateway, %d refused or wrong; %d failovers from an unreachable gateway; first number after %v (p50), %v (p99); by %d replicas",
 		s.completed+s.aborted+s.disconnected+len(s.failures), s.completed, s.aborted, s.disconnected, len(s.failures), s.failovers, at(0.5), at(0.99), len(s.byReplica))
 }
 
@@ -132,7 +132,7 @@ func (l *loadGenerator) doRequest(client *http.Client, at, numbers int) int {
 		at++
 	}
 	if err != nil {
-		l.record(func(t *loadStats) { t.failures = append(t.failures, "no door answers: "+err.Error()) })
+		l.record(func(t *loadStats) { t.failures = append(t.failures, "no gateway is reachable: "+err.Error()) })
 		return at
 	}
 	defer res.Body.Close()
@@ -162,8 +162,8 @@ func (l *loadGenerator) doRequest(client *http.Client, at, numbers int) int {
 	return at
 }
 
-func (l *loadGenerator) send(client *http.Client, door string, body []byte) (*http.Response, error) {
-	req, err := http.NewRequest(http.MethodPost, door+"/v1/chat/completions", bytes.NewReader(body))
+func (l *loadGenerator) send(client *http.Client, gateway string, body []byte) (*http.Response, error) {
+	req, err := http.NewRequest(http.MethodPost, gateway+"/v1/chat/completions", bytes.NewReader(body))
 	if err != nil {
 		return nil, err
 	}

@@ -15,6 +15,7 @@ import (
 
 	"llmos/proto/inference"
 	pb "llmos/proto/llmos/v1"
+	"llmos/test/fixture"
 )
 
 const (
@@ -41,7 +42,7 @@ var commonGenerations = []generation{
 
 // realEngine is a service named m with two replicas of an engine and the adapter "tuned".
 type realEngine struct {
-	*site
+	*servingCluster
 	name, dir  string
 	controlKey string
 	sent       int64 // number of requests
@@ -54,7 +55,7 @@ func TestRealVLLM(t *testing.T) {
 		e.dir+"/model", "--enforce-eager", "--max-model-len=1024", "--max-num-batched-tokens=64", "--kv-cache-memory-bytes=200000000",
 		"--enable-tokenizer-info-endpoint", "--enable-scale-out", "--enable-lora", "--lora-modules", "tuned="+e.dir+"/adapter")
 	routes := e.documentedRoutes()
-	for _, m := range regexp.MustCompile(`Route: (/\S*), Methods: ([A-Z, ]+)`).FindAllStringSubmatch(e.run("logs", e.replica("m").GetJob().GetId()), -1) {
+	for _, m := range regexp.MustCompile(`Route: (/\S*), Methods: ([A-Z, ]+)`).FindAllStringSubmatch(e.mustRun("logs", e.readyReplica("m").GetJob().GetId()), -1) {
 		for method := range strings.SplitSeq(m[2], ", ") {
 			routes = append(routes, method+" "+m[1])
 		}
@@ -111,38 +112,39 @@ func newRealEngine(t *testing.T, name, variable string) *realEngine {
 	if dir == "" {
 		t.Skipf("make e2e-%s installs the engine and runs this test", name)
 	}
-	s := newSiteWithTimeout(t, 2*patience)
-	return &realEngine{site: s, name: name, dir: dir, controlKey: strings.TrimSpace(s.run("key", "create", "--name", "trainer", "--control"))}
+	requireEngines(t)
+	s := startClusterWithTimeout(t, 2*fixture.DefaultTimeout)
+	return &realEngine{servingCluster: s, name: name, dir: dir, controlKey: strings.TrimSpace(s.mustRun("key", "create", "--name", "trainer", "--control"))}
 }
 
 func (e *realEngine) deploy(env []string, engineArgs ...string) {
-	args := []string{"serve", "--name", "m", "--replicas", "2", "--gpus", "1", "--cpu", "500m", "--workdir", e.t.TempDir()}
+	args := []string{"serve", "--name", "m", "--replicas", "2", "--gpus", "1", "--cpu", "500m", "--workdir", e.T.TempDir()}
 	for _, v := range append(env, "DO_NOT_TRACK=1", "HF_HUB_OFFLINE=1", "GLOO_SOCKET_IFNAME=lo", "OMP_NUM_THREADS=1") {
 		args = append(args, "-e", v)
 	}
-	e.run(slices.Concat(args, []string{"--", filepath.Join(e.dir, "bin", e.name), "serve"}, engineArgs, []string{"--dtype=float32"})...)
-	e.until("m", "two replicas", ready(2))
+	e.mustRun(slices.Concat(args, []string{"--", filepath.Join(e.dir, "bin", e.name), "serve"}, engineArgs, []string{"--dtype=float32"})...)
+	e.WaitForJob("m", "two replicas", hasReadyReplicas(2))
 }
 
 func (e *realEngine) readFile(name string) []byte {
 	text, err := os.ReadFile(filepath.Join(e.dir, name))
 	if err != nil {
-		e.t.Fatal(err)
+		e.T.Fatal(err)
 	}
 	return text
 }
 
 func (e *realEngine) decode(text []byte, into any) {
 	if err := json.Unmarshal(text, into); err != nil {
-		e.t.Fatalf("%v: %.300s", err, text)
+		e.T.Fatalf("%v: %.300s", err, text)
 	}
 }
 
 // send sends a request through the first gateway.
 func (e *realEngine) send(key, method, path, body string) (int, string) {
-	req, err := http.NewRequestWithContext(e.ctx, method, e.doors[0]+path, strings.NewReader(body))
+	req, err := http.NewRequestWithContext(e.Ctx, method, e.gateways[0]+path, strings.NewReader(body))
 	if err != nil {
-		e.t.Fatal(err)
+		e.T.Fatal(err)
 	}
 	e.sent++
 	req.Header.Set("Content-Type", "application/json")
@@ -152,15 +154,15 @@ func (e *realEngine) send(key, method, path, body string) (int, string) {
 	}
 	resp, err := http.DefaultClient.Do(req)
 	if err != nil {
-		e.t.Fatal(err)
+		e.T.Fatal(err)
 	}
 	defer resp.Body.Close()
 	answer, err := io.ReadAll(resp.Body)
 	if err != nil {
-		e.t.Fatal(err)
+		e.T.Fatal(err)
 	}
 	if key == e.key && strings.Contains(string(answer), e.dir) {
-		e.t.Errorf("%s %s shows a node path: %.500s", method, path, answer)
+		e.T.Errorf("%s %s shows a node path: %.500s", method, path, answer)
 	}
 	return resp.StatusCode, string(answer)
 }
@@ -195,43 +197,44 @@ func (e *realEngine) checkRoutes(routes []string, generations []generation) {
 		url := "/services/m" + strings.NewReplacer("{", "", "}", "").Replace(path)
 		switch e.classify(route) {
 		case inference.Unclassified:
-			e.t.Errorf("llmos does not classify the route %s", route)
+			e.T.Errorf("llmos does not classify the route %s", route)
 		case inference.Control:
 			if status, answer := e.send(e.key, method, url, "{}"); status != http.StatusForbidden {
-				e.t.Errorf("%s: got %d %s, want status 403", route, status, answer)
+				e.T.Errorf("%s: got %d %s, want status 403", route, status, answer)
 			}
 		case inference.Harmless:
 			if status, answer := e.send(e.key, method, url, ""); status == http.StatusForbidden || status >= 500 {
-				e.t.Errorf("%s: got %d %s", route, status, answer)
+				e.T.Errorf("%s: got %d %s", route, status, answer)
 			}
 		case inference.Inference:
 			if status, answer := e.send(e.key, method, url, `{"model":"typo"}`); status != http.StatusNotFound {
-				e.t.Errorf("%s with an unknown model: got %d %s, want status 404", route, status, answer)
+				e.T.Errorf("%s with an unknown model: got %d %s, want status 404", route, status, answer)
 			}
 			if usesOnlyTokenizer.MatchString(path) || slices.ContainsFunc(generations, func(g generation) bool { return g.path == path }) {
 				continue
 			}
 			for _, model := range []string{"m", "tuned"} { // the route needs another kind of model
 				if status, answer := e.send(e.key, method, url, `{"model":"`+model+`","input":"Hi","text":"Hi","texts":["Hi"],"query":"Hi","documents":["a"]}`); status < 400 {
-					e.t.Errorf("%s answers for %s, but the test does not check the answer: %.300s", route, model, answer)
+					e.T.Errorf("%s answers for %s, but the test does not check the answer: %.300s", route, model, answer)
 				}
 			}
 		}
 	}
-	e.t.Logf("checked %d routes", len(routes))
+	e.T.Logf("checked %d routes", len(routes))
 }
 
-// checkGenerations compares the answers with the reference, and the usage records with the engine's counts.
+// checkGenerations compares the answers with the reference, and the usage records with the engine's
+// counts.
 func (e *realEngine) checkGenerations(generations []generation) {
 	var reference map[string]map[string]string
 	e.decode(e.readFile("reference.json"), &reference)
 	if reference["m"]["chat"] == reference["tuned"]["chat"] || reference["m"]["text"] == reference["tuned"]["text"] {
-		e.t.Fatalf("the adapter does not change the reference: %v", reference)
+		e.T.Fatalf("the adapter does not change the reference: %v", reference)
 	}
 	count := func(answer, names string) int64 {
 		m := regexp.MustCompile(`"(?:` + names + `)": ?(\d+)`).FindStringSubmatch(answer)
 		if m == nil {
-			e.t.Fatalf("the answer has none of %s: %s", names, answer)
+			e.T.Fatalf("the answer has none of %s: %s", names, answer)
 		}
 		n, _ := strconv.ParseInt(m[1], 10, 64)
 		return n
@@ -246,20 +249,20 @@ func (e *realEngine) checkGenerations(generations []generation) {
 			}
 			status, answer := e.send(e.key, "POST", "/services/m"+g.path, `{"model":"`+model+`",`+g.members+`}`)
 			if status != http.StatusOK || !strings.Contains(answer, reference[model][g.reference]) {
-				e.t.Fatalf("%s for %s: got %d %s, want %s", g.path, model, status, answer, reference[model][g.reference])
+				e.T.Fatalf("%s for %s: got %d %s, want %s", g.path, model, status, answer, reference[model][g.reference])
 			}
 			contents[model] = strings.Join(content.FindAllString(answer, -1), "")
 			want.PromptTokens += count(answer, "prompt_tokens|input_tokens|prompt_eval_count")
 			want.CompletionTokens += count(answer, "completion_tokens|output_tokens|eval_count")
 		}
 		if g.reference == "" && !g.noAdapter && contents["m"] == contents["tuned"] {
-			e.t.Errorf("%s: the base model and the adapter both answer %s", g.path, contents["m"])
+			e.T.Errorf("%s: the base model and the adapter both answer %s", g.path, contents["m"])
 		}
 	}
 	want.Requests = e.sent
 	var got pb.UsageDay
-	e.until("m", "usage records", func(*pb.JobView) bool {
-		usage, _ := e.cl.ListUsage(e.ctx, &pb.ListUsageRequest{})
+	e.WaitForJob("m", "usage records", func(*pb.JobView) bool {
+		usage, _ := e.api.ListUsage(e.Ctx, &pb.ListUsageRequest{})
 		got.Reset()
 		for _, day := range usage.GetDays() {
 			got.Requests, got.PromptTokens, got.CompletionTokens = got.Requests+day.Requests, got.PromptTokens+day.PromptTokens, got.CompletionTokens+day.CompletionTokens
@@ -267,15 +270,15 @@ func (e *realEngine) checkGenerations(generations []generation) {
 		return got.Requests >= want.Requests
 	})
 	if got.String() != want.String() {
-		e.t.Errorf("the usage records have %v, but the engine reported %v", &got, &want)
+		e.T.Errorf("the usage records have %v, but the engine reported %v", &got, &want)
 	}
-	e.t.Logf("usage: %v", &got)
+	e.T.Logf("usage: %v", &got)
 	for _, g := range generations {
 		if !g.noAdapter {
 			continue
 		}
 		if status, answer := e.send(e.key, "POST", "/services/m"+g.path, `{"model":"tuned",`+g.members+`}`); status != http.StatusBadRequest {
-			e.t.Errorf("%s for the adapter: got %d %s, want status 400", g.path, status, answer)
+			e.T.Errorf("%s for the adapter: got %d %s, want status 400", g.path, status, answer)
 		}
 	}
 }
@@ -285,26 +288,26 @@ func (e *realEngine) checkControl(load, pause, resume string) {
 	control := func(method, path, body string) string {
 		status, answer := e.send(e.controlKey, method, "/services/m"+path, body)
 		if status != http.StatusOK {
-			e.t.Fatalf("%s: %d %s", path, status, answer)
+			e.T.Fatalf("%s: %d %s", path, status, answer)
 		}
 		return answer
 	}
 	control("POST", load, fmt.Sprintf(`{"lora_name":"late","lora_path":%q}`, e.dir+"/adapter"))
 	for _, id := range []string{"m-1_0", "m-1_1"} {
 		if list := control("GET", "/replicas/"+id+"/v1/models", ""); !strings.Contains(list, `"late"`) {
-			e.t.Errorf("%s lacks the new adapter: %s", id, list)
+			e.T.Errorf("%s lacks the new adapter: %s", id, list)
 		}
 	}
 	control("POST", "/replicas/m-1_1"+pause, "{}")
-	e.until("m", "one ready replica", ready(1))
-	if why := e.run("why", "m-1_1"); !strings.Contains(why, "the engine is paused") {
-		e.t.Errorf("llmos why does not mention the pause: %s", why)
+	e.WaitForJob("m", "one ready replica", hasReadyReplicas(1))
+	if why := e.mustRun("why", "m-1_1"); !strings.Contains(why, "the engine is paused") {
+		e.T.Errorf("llmos why does not mention the pause: %s", why)
 	}
 	control("POST", pause, "{}")
-	e.until("m", "no ready replica", ready(0))
+	e.WaitForJob("m", "no ready replica", hasReadyReplicas(0))
 	control("POST", resume, "{}")
-	e.until("m", "two ready replicas", ready(2))
+	e.WaitForJob("m", "two ready replicas", hasReadyReplicas(2))
 	if status, answer := e.send(e.key, "POST", "/v1/chat/completions", `{"model":"late",`+chatBody+`}`); status != http.StatusOK {
-		e.t.Errorf("after the pause: %d %s", status, answer)
+		e.T.Errorf("after the pause: %d %s", status, answer)
 	}
 }

@@ -12,9 +12,9 @@ import (
 	"strings"
 	"syscall"
 	"testing"
-	"time"
 
 	"llmos/test/rig"
+	"llmos/test/wait"
 )
 
 // pageText is a web page that calls the gateway with the unmodified OpenAI client from npm, and
@@ -37,38 +37,39 @@ try {
 await fetch("/said", { method: "POST", body: JSON.stringify(said) });
 </script>`
 
-// page checks that a page from another origin can call the gateway in a browser.
-func (s *site) page(t *testing.T) {
+// checkBrowserPage checks that a page from another origin can call the gateway in a browser.
+func (s *servingCluster) checkBrowserPage(t *testing.T) {
 	chromium, err := exec.LookPath("chromium")
 	if err != nil {
 		t.Skip("chromium is not installed")
 	}
-	said := make(chan []byte, 1)
+	results := make(chan []byte, 1)
 	mux := http.NewServeMux()
 	mux.Handle("/openai/", http.StripPrefix("/openai/", http.FileServer(http.Dir(filepath.Join(s.root, "bin/engines/node/node_modules/openai")))))
 	mux.HandleFunc("/{$}", func(w http.ResponseWriter, _ *http.Request) {
-		_, _ = io.WriteString(w, strings.NewReplacer("DOOR", s.doors[0], "KEY", s.key).Replace(pageText))
+		_, _ = io.WriteString(w, strings.NewReplacer("DOOR", s.gateways[0], "KEY", s.key).Replace(pageText))
 	})
 	mux.HandleFunc("/said", func(_ http.ResponseWriter, r *http.Request) {
 		b, _ := io.ReadAll(r.Body)
-		said <- b
+		results <- b
 	})
 	server := httptest.NewServer(mux)
 	defer server.Close()
-	cmd := exec.CommandContext(s.ctx, chromium, "--headless=new", "--no-sandbox", "--disable-gpu", "--disable-dev-shm-usage", "--no-first-run", "--disable-background-networking",
+	cmd := exec.CommandContext(s.Ctx, chromium, "--headless=new", "--no-sandbox", "--disable-gpu", "--disable-dev-shm-usage", "--no-first-run", "--disable-background-networking",
 		"--disable-component-update", "--disable-sync", "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1", "--user-data-dir="+t.TempDir(), server.URL)
-	stop := begin(t, cmd)
+	stop := startProcessGroup(t, cmd)
 	defer stop()
 	select {
-	case out := <-said:
-		compare(t, out, map[string]any{"chat": "You said: hello", "stream": "You said: hello", "id": "req_", "file": "{}", "deleted": true, "unknown": failure{"NotFoundError", "available models: org/scribe"}})
-	case <-s.ctx.Done():
-		t.Error("the page said nothing")
+	case out := <-results:
+		checkClientResults(t, out, map[string]any{"chat": "You said: hello", "stream": "You said: hello", "id": "req_", "file": "{}", "deleted": true, "unknown": failure{"NotFoundError", "available models: org/scribe"}})
+	case <-s.Ctx.Done():
+		t.Error("the page posted no results before the timeout")
 	}
 }
 
-// begin starts a program and returns a function that kills the program and its children.
-func begin(t *testing.T, cmd *exec.Cmd) (stop func()) {
+// startProcessGroup starts a program and returns a function that kills the program and its
+// children.
+func startProcessGroup(t *testing.T, cmd *exec.Cmd) (stop func()) {
 	t.Helper()
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	if err := cmd.Start(); err != nil {
@@ -80,10 +81,10 @@ func begin(t *testing.T, cmd *exec.Cmd) (stop func()) {
 	}
 }
 
-// nginx checks streaming through nginx with Debian's default configuration, in which only the paths
-// are changed. The first word of a stream must arrive while the engine is still blocked before the
-// second.
-func (s *site) nginx(t *testing.T) {
+// checkNginx checks streaming through nginx with Debian's default configuration, in which only the
+// paths are changed. The first word of a stream must arrive while the engine is still blocked
+// before the second.
+func (s *servingCluster) checkNginx(t *testing.T) {
 	installed := filepath.Join(s.root, "bin/engines/nginx")
 	conf, err := os.ReadFile(filepath.Join(installed, "etc/nginx/nginx.conf"))
 	if err != nil {
@@ -94,7 +95,7 @@ func (s *site) nginx(t *testing.T) {
 		t.Fatal(err)
 	}
 	dir := t.TempDir()
-	site := "server { listen 127.0.0.1:" + strconv.Itoa(port) + "; location / { proxy_pass " + s.doors[0] + "; } }\n"
+	site := "server { listen 127.0.0.1:" + strconv.Itoa(port) + "; location / { proxy_pass " + s.gateways[0] + "; } }\n"
 	for _, name := range []string{"client_body", "proxy", "fastcgi", "uwsgi", "scgi"} {
 		site += name + "_temp_path " + filepath.Join(dir, name) + ";\n"
 	}
@@ -108,56 +109,50 @@ func (s *site) nginx(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	cmd := exec.CommandContext(s.ctx, filepath.Join(installed, "usr/sbin/nginx"), "-e", dir+"/error.log", "-c", dir+"/nginx.conf", "-g", "daemon off;")
+	cmd := exec.CommandContext(s.Ctx, filepath.Join(installed, "usr/sbin/nginx"), "-e", dir+"/error.log", "-c", dir+"/nginx.conf", "-g", "daemon off;")
 	cmd.Stderr = os.Stderr
-	defer begin(t, cmd)()
-	resp := s.through(t, "http://127.0.0.1:"+strconv.Itoa(port), `{"model": "org/scribe", "stream": true, "messages": [{"role": "user", "content": "wait `+pipe+`"}]}`)
+	defer startProcessGroup(t, cmd)()
+	resp := s.postWhenListening(t, "http://127.0.0.1:"+strconv.Itoa(port), `{"model": "org/scribe", "stream": true, "messages": [{"role": "user", "content": "wait `+pipe+`"}]}`)
 	defer resp.Body.Close()
 	lines := bufio.NewReader(resp.Body)
 	first, err := lines.ReadString('\n')
 	if err != nil || !strings.Contains(first, `"You "`) {
-		t.Fatalf("the first event is %q (%v)", first, err)
+		t.Fatalf("the first event through nginx is %q (error: %v), want the first word of the response", first, err)
 	}
 	if err := os.WriteFile(pipe, []byte("go on"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	if rest, err := io.ReadAll(lines); err != nil || !strings.HasSuffix(string(rest), "data: [DONE]\n\n") {
-		t.Errorf("it ends with %q (%v)", rest, err)
+		t.Errorf("the rest of the stream is %q (error: %v), want a final [DONE] event", rest, err)
 	}
 }
 
-// through sends a chat completion request to url, and retries until the proxy accepts connections.
-func (s *site) through(t *testing.T, url, body string) *http.Response {
+// postWhenListening sends a chat completion request to url, and retries until the proxy accepts
+// connections.
+func (s *servingCluster) postWhenListening(t *testing.T, url, body string) *http.Response {
 	t.Helper()
-	tick := time.NewTicker(20 * time.Millisecond)
-	defer tick.Stop()
-	for {
-		req, err := http.NewRequestWithContext(s.ctx, http.MethodPost, url+"/v1/chat/completions", strings.NewReader(body))
+	var resp *http.Response
+	wait.NoError(t, func() error {
+		req, err := http.NewRequestWithContext(s.Ctx, http.MethodPost, url+"/v1/chat/completions", strings.NewReader(body))
 		if err != nil {
-			t.Fatal(err)
+			return wait.Permanent(err)
 		}
 		req.Header.Set("Authorization", "Bearer "+s.key)
-		resp, err := http.DefaultClient.Do(req)
-		if err == nil {
-			return resp
-		}
-		select {
-		case <-tick.C:
-		case <-s.ctx.Done():
-			t.Fatalf("nobody listens: %v", err)
-		}
-	}
+		resp, err = http.DefaultClient.Do(req)
+		return err
+	})
+	return resp
 }
 
-// alone starts a standalone gateway, and returns its URL once it responds.
-func (s *site) alone(t *testing.T) (url string, stop func()) {
+// startStandaloneGateway starts a standalone gateway, and returns its URL once it responds.
+func (s *servingCluster) startStandaloneGateway(t *testing.T) (url string, stop func()) {
 	t.Helper()
 	port, err := rig.FreePort()
 	if err != nil {
 		t.Fatal(err)
 	}
 	addr := "127.0.0.1:" + strconv.Itoa(port)
-	stop = begin(t, s.c.Command(s.ctx, "gateway", "--listen", addr))
-	_ = s.through(t, "http://"+addr, "{}").Body.Close()
+	stop = startProcessGroup(t, s.Command(s.Ctx, "gateway", "--listen", addr))
+	_ = s.postWhenListening(t, "http://"+addr, "{}").Body.Close()
 	return "http://" + addr, stop
 }
