@@ -136,7 +136,7 @@ func (a *applier) storeCheckpoint(job *pb.Job, nodeID string, input *pb.Checkpoi
 	next.SavedMs = min(max(next.SavedMs, 0), maxTimeMS)
 	if next.Tree != nil {
 		next.FirstOfJob = false
-		next.Tree = state.CopyTree(next.Tree)
+		next.Tree = state.CopyCheckpointTree(next.Tree)
 		next.Tree.Members = nil
 		next.Tree.SourceFinishedMs = 0
 	}

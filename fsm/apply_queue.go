@@ -203,10 +203,10 @@ func (t *queueTree) setQueue(i int, q *pb.Queue) *pb.Fault {
 		return invalidFieldError(field+".name", "duplicate queue %s", q.Name)
 	}
 	t.commandPosition[q.Name] = i + 1
-	parent := cmp.Or(q.Parent, state.QueueParent(q.Name))
-	t.queues[q.Name] = &pb.Queue{Name: q.Name, Parent: parent, Weight: q.Weight, Limits: q.Limits, RunningMax: q.RunningMax, PendingMax: q.PendingMax,
-		UserRunningMax: q.UserRunningMax, UserGpuMilliMax: q.UserGpuMilliMax, PriorityMax: q.PriorityMax, Logs: q.Logs, Requests: q.Requests, RunAs: q.RunAs, Network: q.Network, Held: q.Held,
-		Isolated: q.Isolated, Account: q.Account, Store: q.Store}
+	next := state.CopyQueue(q)
+	next.Parent = cmp.Or(q.Parent, state.QueueParent(q.Name))
+	next.ModifyIndex = 0
+	t.queues[q.Name] = next
 	return nil
 }
 

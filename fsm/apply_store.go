@@ -60,7 +60,7 @@ func (a *applier) changeStoreStatus(jobID string, change func(*pb.JobStoreStatus
 		return nil
 	}
 	next := state.CopyJob(job)
-	next.Store = &pb.JobStoreStatus{Newest: job.Store.GetNewest(), Resume: job.Store.GetResume(), Error: job.Store.GetError()}
+	next.Store = state.CopyJobStoreStatus(job.Store)
 	change(next.Store)
 	return a.txn.PutJob(next)
 }

@@ -97,7 +97,7 @@ func (a *applier) linkTreePart(job *pb.Job, added *pb.Checkpoint) (savingRanks [
 		}
 		if !slices.EqualFunc(members, c.Tree.Members, isSameMember) {
 			c = state.CopyCheckpoint(c)
-			c.Tree = state.CopyTree(c.Tree)
+			c.Tree = state.CopyCheckpointTree(c.Tree)
 			c.Tree.Members = members
 			a.txn.PutCheckpoint(c)
 		}

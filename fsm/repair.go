@@ -115,8 +115,8 @@ func (a *applier) removeNodeFromClaims(nodeID string) *pb.Fault {
 		if !slices.ContainsFunc(job.Claim.Slots, onNode) {
 			continue
 		}
-		c := job.Claim
-		kept := &pb.Claim{Kind: c.Kind, UntilMs: c.UntilMs, Slots: slices.DeleteFunc(slices.Clone(c.Slots), onNode), Counts: c.Counts, Reason: c.Reason}
+		kept := state.CopyClaim(job.Claim)
+		kept.Slots = slices.DeleteFunc(slices.Clone(kept.Slots), onNode)
 		if len(kept.Slots) == 0 {
 			kept = nil
 		}

@@ -176,7 +176,7 @@ func (a *applier) inheritCheckpoint(job *pb.Job, parts []*pb.Checkpoint) *pb.Fau
 		next.JobId, next.Epoch = job.Id, 0
 		next.Origin = fmt.Sprintf("%s@%d", c.JobId, c.Step)
 		if c.Tree != nil {
-			next.Tree = state.CopyTree(c.Tree)
+			next.Tree = state.CopyCheckpointTree(c.Tree)
 			next.Tree.SourceFinishedMs = a.txn.Job(c.JobId).GetFinishedMs()
 			next.RegisteredMs = a.txn.TimeMS() // the job's files are newer
 		} else {

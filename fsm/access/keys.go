@@ -39,8 +39,10 @@ func CreateKey(txn *state.Txn, k *pb.AccessKey, queues string) *pb.Fault {
 			return fieldError(pb.ErrorKind_ERROR_KIND_CONFLICT, "key.name", "choose another name, or remove the existing key first", "API key %s in this queue already has the name %q", other.Id, k.Name)
 		}
 	}
-	txn.PutAccessKey(&pb.AccessKey{Id: k.Id, SecretSha256: k.SecretSha256, Name: k.Name, Queue: k.Queue, User: k.User, CreatedMs: txn.TimeMS(),
-		ExpiresMs: k.ExpiresMs, Limit: k.Limit, Control: k.Control && txn.Supports(stateversion.ControlKeys)})
+	stored := state.CopyAccessKey(k)
+	stored.CreatedMs = txn.TimeMS()
+	stored.Control = k.Control && txn.Supports(stateversion.ControlKeys)
+	txn.PutAccessKey(stored)
 	addEvent(txn, "key.created", "API key %s was created%s for %s", formatKey(k), txn.ByUserSuffix(k.User), formatKeyScope(k))
 	return nil
 }

@@ -116,7 +116,10 @@ func ChangeSecret(txn *state.Txn, c *pb.ChangeSecrets) *pb.Fault {
 	if f := checkSecretLimits(txn, now, set); f != nil {
 		return f
 	}
-	txn.PutSecret(&pb.Secret{Queue: set.Queue, Name: set.Name, Version: set.Version, Sealed: set.Sealed, User: c.User, SetMs: txn.TimeMS()})
+	stored := state.CopySecret(set)
+	stored.User = c.User
+	stored.SetMs = txn.TimeMS()
+	txn.PutSecret(stored)
 	addEvent(txn, "secret.set", "secret %s was set%s", SecretPath(set.Queue, set.Name), byUserNameSuffix(txn, c.User))
 	return nil
 }

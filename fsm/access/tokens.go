@@ -111,8 +111,10 @@ func ConsumeToken(txn *state.Txn, c *pb.ConsumeToken, records bool) *pb.Fault {
 	}
 	if k.Reusable == nil {
 		readmitNode(txn, c.MemberId, c.KeySha256)
-		txn.PutToken(&pb.JoinToken{Id: k.Id, SecretSha256: k.SecretSha256, Role: k.Role, CreatedMs: k.CreatedMs, ExpiresMs: k.ExpiresMs,
-			UsedBy: c.MemberId, UsedMs: txn.TimeMS(), Person: k.Person, Creator: k.Creator, LoginTtlMs: k.LoginTtlMs, ExpireLogin: k.ExpireLogin, NodeQueues: k.NodeQueues})
+		used := state.CopyJoinToken(k)
+		used.UsedBy = c.MemberId
+		used.UsedMs = txn.TimeMS()
+		txn.PutToken(used)
 	}
 	addEvent(txn, "member.joined", "%s joined as %s with token %s", c.MemberId, memberRoleText[k.Role], k.Id)
 	return nil

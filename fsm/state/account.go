@@ -29,11 +29,14 @@ func (t *Txn) Account(nodeID string) *pb.NodeAccount { return t.accounts.record(
 // allocations are preserved: capacity never drops below the allocated amount, and a missing device
 // stays in the account until the device is released.
 func reconcileAccount(n *pb.Node, old *pb.NodeAccount) *pb.NodeAccount {
-	a := &pb.NodeAccount{NodeId: n.Id, Available: n.State == pb.NodeState_NODE_STATE_READY,
-		CpuCapacity: max(n.CpuMilli, old.GetCpuAllocated()), CpuAllocated: old.GetCpuAllocated(),
-		MemoryCapacity: max(n.MemoryBytes, old.GetMemoryAllocated()), MemoryAllocated: old.GetMemoryAllocated(),
-		DiskCapacity: max(n.TaskDiskBytes, old.GetDiskAllocated()), DiskAllocated: old.GetDiskAllocated(),
-		PortMin: n.PortMin, PortMax: n.PortMax, PortsAllocated: old.GetPortsAllocated(), GpusBlockedMilli: old.GetGpusBlockedMilli()}
+	a := CopyNodeAccount(old)
+	a.NodeId = n.Id
+	a.Available = n.State == pb.NodeState_NODE_STATE_READY
+	a.CpuCapacity = max(n.CpuMilli, a.CpuAllocated)
+	a.MemoryCapacity = max(n.MemoryBytes, a.MemoryAllocated)
+	a.DiskCapacity = max(n.TaskDiskBytes, a.DiskAllocated)
+	a.PortMin, a.PortMax = n.PortMin, n.PortMax
+	a.Devices = nil
 	for _, d := range n.Devices {
 		page := &pb.DeviceAccount{DeviceId: d.Id, Model: d.Model, MemoryCapacity: d.MemoryBytes, Available: isDeviceHealthy(d)}
 		if before := DeviceAccount(old, d.Id); before != nil {
@@ -46,7 +49,7 @@ func reconcileAccount(n *pb.Node, old *pb.NodeAccount) *pb.NodeAccount {
 	}
 	for _, before := range old.GetDevices() {
 		if before.ShareAllocated > 0 && !slices.ContainsFunc(n.Devices, func(d *pb.Device) bool { return d.Id == before.DeviceId }) {
-			gone := copyDeviceAccount(before)
+			gone := CopyDeviceAccount(before)
 			gone.Available = false
 			a.Devices = append(a.Devices, gone)
 		}
@@ -77,10 +80,10 @@ func (t *Txn) withMissingDevices(n, old *pb.Node, a *pb.NodeAccount) *pb.Node {
 }
 
 func markDeviceGone(d *pb.Device, reason string) *pb.Device {
-	return &pb.Device{Id: d.Id, Kind: d.Kind, Vendor: d.Vendor, Model: d.Model, MemoryBytes: d.MemoryBytes,
-		Health: pb.DeviceHealth_DEVICE_HEALTH_GONE, Reason: reason, Index: d.Index,
-		NumaNode: d.NumaNode, BusId: d.BusId, Path: d.Path, Island: d.Island, MigProfile: d.MigProfile, Parent: d.Parent,
-		PciePath: d.PciePath, Nvlinks: d.Nvlinks, UnifiedMemory: d.UnifiedMemory, NvlinkDomain: d.NvlinkDomain}
+	gone := CopyDevice(d)
+	gone.Health = pb.DeviceHealth_DEVICE_HEALTH_GONE
+	gone.Reason = reason
+	return gone
 }
 
 func isDeviceHealthy(d *pb.Device) bool { return d.Health == pb.DeviceHealth_DEVICE_HEALTH_OK }
@@ -102,16 +105,9 @@ func DeviceAccount(a *pb.NodeAccount, deviceID string) *pb.DeviceAccount {
 	return p
 }
 
-func copyDeviceAccount(p *pb.DeviceAccount) *pb.DeviceAccount {
-	return &pb.DeviceAccount{DeviceId: p.DeviceId, Model: p.Model, MemoryCapacity: p.MemoryCapacity, Available: p.Available,
-		ShareAllocated: p.ShareAllocated, MemoryAllocated: p.MemoryAllocated}
-}
-
-// copyAccount returns a shallow copy of an account. The device accounts and the port list are
-// shared, and must be replaced rather than modified.
+// copyAccount returns a shallow copy of an account that has its own list of devices.
 func copyAccount(a *pb.NodeAccount) *pb.NodeAccount {
-	return &pb.NodeAccount{NodeId: a.NodeId, Available: a.Available, CpuCapacity: a.CpuCapacity, CpuAllocated: a.CpuAllocated,
-		MemoryCapacity: a.MemoryCapacity, MemoryAllocated: a.MemoryAllocated,
-		DiskCapacity: a.DiskCapacity, DiskAllocated: a.DiskAllocated, PortMin: a.PortMin, PortMax: a.PortMax,
-		PortsAllocated: a.PortsAllocated, Devices: slices.Clone(a.Devices), GpusBlockedMilli: a.GpusBlockedMilli}
+	next := CopyNodeAccount(a)
+	next.Devices = slices.Clone(a.Devices)
+	return next
 }

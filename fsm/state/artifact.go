@@ -213,22 +213,6 @@ func (t *Txn) PutArtifact(a *pb.Artifact) {
 // DeleteArtifact deletes an artifact, which must have no versions.
 func (t *Txn) DeleteArtifact(name string) { t.artifacts.removeRecord([]byte(name)) }
 
-// CopyArtifact returns a shallow copy of an artifact. The tag list is shared, and must be replaced
-// rather than modified.
-func CopyArtifact(a *pb.Artifact) *pb.Artifact {
-	return &pb.Artifact{Name: a.Name, Owner: a.Owner, Queue: a.Queue, Newest: a.Newest, Tags: a.Tags, CreatedMs: a.CreatedMs, ModifyIndex: a.ModifyIndex,
-		Made: a.Made}
-}
-
-// CopyArtifactVersion returns a shallow copy of a version. The node list and the pin are shared,
-// and must be replaced rather than modified.
-func CopyArtifactVersion(v *pb.ArtifactVersion) *pb.ArtifactVersion {
-	return &pb.ArtifactVersion{Artifact: v.Artifact, Version: v.Version, ManifestSha256: v.ManifestSha256, ContentName: v.ContentName,
-		SizeBytes: v.SizeBytes, Files: v.Files, Source: v.Source, User: v.User, CreatedMs: v.CreatedMs, NodeIds: v.NodeIds, Copies: v.Copies,
-		Pin: v.Pin, JobId: v.JobId, Epoch: v.Epoch, Rank: v.Rank, Array: v.Array, Adopted: v.Adopted,
-		KeepMs: v.KeepMs, UsedMs: v.UsedMs, Store: v.Store, Origin: v.Origin, BuildInputs: v.BuildInputs}
-}
-
 // PutArtifactVersion creates or updates an artifact version.
 func (t *Txn) PutArtifactVersion(v *pb.ArtifactVersion) {
 	key := artifactVersionKey(v.Artifact, v.Version)

@@ -88,15 +88,6 @@ func (t *Txn) AttemptTaskCounts(jobID string, epoch uint64) (live, running, succ
 	return n.live, n.running, n.succeeded
 }
 
-// CopyAttempt returns a shallow copy of an attempt for modification.
-func CopyAttempt(a *pb.Attempt) *pb.Attempt {
-	return &pb.Attempt{JobId: a.JobId, Epoch: a.Epoch, State: a.State, PlacedMs: a.PlacedMs, EndedMs: a.EndedMs,
-		Cause: a.Cause, ExitCode: a.ExitCode, Lost: a.Lost, WorldSize: a.WorldSize, RendezvousHost: a.RendezvousHost,
-		RendezvousPort: a.RendezvousPort, CauseTask: a.CauseTask, Preempted: a.Preempted,
-		Eviction: a.Eviction, EvictedFor: a.EvictedFor, Counts: a.Counts, RunningMs: a.RunningMs,
-		Resume: a.Resume, Blameless: a.Blameless, CheckpointTrees: a.CheckpointTrees}
-}
-
 // PutAttempt creates or updates an attempt. It rejects an illegal state transition.
 func (t *Txn) PutAttempt(a *pb.Attempt) *pb.Fault {
 	key := attemptKey(a.JobId, a.Epoch)

@@ -293,15 +293,6 @@ func (t *Txn) NodeCheckpoints(nodeID string) []*pb.Checkpoint {
 	return t.nodeCheckpoints.ValuesWithPrefix(nulTerminatedKey(nodeID), -1)
 }
 
-// CopyCheckpoint returns a shallow copy of a checkpoint. The node lists are shared, and must be
-// replaced rather than modified.
-func CopyCheckpoint(c *pb.Checkpoint) *pb.Checkpoint {
-	return &pb.Checkpoint{JobId: c.JobId, Epoch: c.Epoch, Step: c.Step, Rank: c.Rank, Name: c.Name, ManifestSha256: c.ManifestSha256,
-		SizeBytes: c.SizeBytes, Files: c.Files, SavedMs: c.SavedMs, RegisteredMs: c.RegisteredMs, WorldSize: c.WorldSize, TrainingTasks: c.TrainingTasks,
-		NodeIds: c.NodeIds, MemoryNodeIds: c.MemoryNodeIds, Fault: c.Fault, Origin: c.Origin, Artifact: c.Artifact,
-		Revision: c.Revision, FallbackLevel: c.FallbackLevel, FirstOfJob: c.FirstOfJob, PeakCopies: c.PeakCopies, Provenance: c.Provenance, Tree: c.Tree, Proof: c.Proof}
-}
-
 // PutCheckpoint creates or updates a checkpoint record.
 func (t *Txn) PutCheckpoint(c *pb.Checkpoint) {
 	key := checkpointKey(c)

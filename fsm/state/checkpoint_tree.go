@@ -232,10 +232,3 @@ func (t *Txn) TreeParts(jobID string, epoch uint64) (parts []*pb.Checkpoint) {
 	}
 	return parts
 }
-
-// CopyTree returns a shallow copy of a tree's description. The lists are shared, and must be replaced
-// rather than modified.
-func CopyTree(t *pb.CheckpointTree) *pb.CheckpointTree {
-	return &pb.CheckpointTree{EntryPath: t.EntryPath, OtherContent: t.OtherContent, State: t.State, Saves: t.Saves, CoveredRanks: t.CoveredRanks,
-		KeptSteps: t.KeptSteps, First: t.First, Explicit: t.Explicit, Notice: t.Notice, Members: t.Members, SourceFinishedMs: t.SourceFinishedMs}
-}

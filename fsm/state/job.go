@@ -190,21 +190,6 @@ func (t *Txn) NextSubmitOrdinal() uint32 {
 	return t.submitCount - 1
 }
 
-// CopyJob returns a shallow copy of a job. The spec, the claim, other nested messages and all lists
-// are shared, and must be replaced rather than modified.
-func CopyJob(j *pb.Job) *pb.Job {
-	return &pb.Job{Id: j.Id, Spec: j.Spec, State: j.State, SubmitIndex: j.SubmitIndex, SubmitOrdinal: j.SubmitOrdinal,
-		User: j.User, SubmittedMs: j.SubmittedMs, StartedMs: j.StartedMs, FinishedMs: j.FinishedMs, ExitCode: j.ExitCode,
-		Reason: j.Reason, Epoch: j.Epoch, RetriesLeft: j.RetriesLeft, StopRequested: j.StopRequested,
-		ModifyIndex: j.ModifyIndex, RequestId: j.RequestId, Parent: j.Parent, ArrayIndex: j.ArrayIndex,
-		Copies: j.Copies, CopiesUnfinished: j.CopiesUnfinished, CopiesFailed: j.CopiesFailed, BlockedBy: j.BlockedBy,
-		FiredMs: j.FiredMs, Preemptions: j.Preemptions, Resizes: j.Resizes, GpuMilliMs: j.GpuMilliMs, ReadyMs: j.ReadyMs,
-		RunMs: j.RunMs, Claim: j.Claim, Avoid: j.Avoid, SavedMs: j.SavedMs, SavedStep: j.SavedStep, SavingRanks: j.SavingRanks,
-		Serving: j.Serving, Replica: j.Replica, Fruitless: j.Fruitless, RetryMs: j.RetryMs, Unkept: j.Unkept,
-		Held: j.Held, FirstIndex: j.FirstIndex, Standby: j.Standby, Limit: j.Limit, Skipped: j.Skipped, CopiesSkipped: j.CopiesSkipped,
-		Store: j.Store, EarlierEpochs: j.EarlierEpochs}
-}
-
 // PutJob creates or updates a job and its index entries. It rejects an illegal state transition.
 func (t *Txn) PutJob(j *pb.Job) *pb.Fault {
 	key := []byte(j.Id)

@@ -109,7 +109,7 @@ func debitDevice(next *pb.NodeAccount, g *pb.DeviceGrant) *pb.Fault {
 		return noCapacityError("device %s of node %s has %d bytes free, but the task requests %d", g.DeviceId, next.NodeId,
 			p.MemoryCapacity-p.MemoryAllocated, g.MemoryBytes)
 	}
-	p = copyDeviceAccount(p)
+	p = CopyDeviceAccount(p)
 	p.ShareAllocated += g.ShareMilli
 	p.MemoryAllocated += g.MemoryBytes
 	next.Devices[at] = p
@@ -144,7 +144,7 @@ func (t *Txn) ReleaseAllocation(task *pb.Task) *pb.Allocation {
 	trim := false
 	for _, g := range a.Devices {
 		p, at := findDeviceAccount(next, g.DeviceId)
-		p = copyDeviceAccount(p)
+		p = CopyDeviceAccount(p)
 		p.ShareAllocated -= g.ShareMilli
 		p.MemoryAllocated -= g.MemoryBytes
 		next.Devices[at] = p

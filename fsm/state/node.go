@@ -2,7 +2,6 @@ package state
 
 import (
 	"iter"
-	"slices"
 
 	pb "llmos/proto/llmos/v1"
 )
@@ -75,20 +74,6 @@ func (t *Txn) NodeUsingName(name, exceptID string) *pb.Node {
 		}
 	}
 	return nil
-}
-
-// CopyNode returns a shallow copy of a node. Devices, labels and other lists are shared, and must
-// be replaced rather than modified.
-func CopyNode(n *pb.Node) *pb.Node {
-	return &pb.Node{Id: n.Id, Name: n.Name, Addr: n.Addr, State: n.State, BootId: n.BootId, Version: n.Version,
-		CpuMilli: n.CpuMilli, MemoryBytes: n.MemoryBytes, PortMin: n.PortMin, PortMax: n.PortMax,
-		Devices: slices.Clip(n.Devices), Labels: n.Labels, RegisteredMs: n.RegisteredMs, StateSinceMs: n.StateSinceMs,
-		ModifyIndex: n.ModifyIndex, NumaNodes: n.NumaNodes, Os: n.Os, CpuModel: n.CpuModel, Drain: n.Drain,
-		Unfit: n.Unfit, Interfaces: n.Interfaces, HugePages: n.HugePages, DiskBytes: n.DiskBytes, Engine: n.Engine,
-		TaskDiskBytes: n.TaskDiskBytes, LogStore: n.LogStore, Folders: n.Folders, NoSharedFolder: n.NoSharedFolder, Unreached: n.Unreached, RanksHost: n.RanksHost, PortsTaken: n.PortsTaken,
-		KeySha256: n.KeySha256, Strays: n.Strays, DiskTakenBytes: n.DiskTakenBytes, MemoryKeptBytes: n.MemoryKeptBytes, Unheld: n.Unheld, Host: n.Host, Folder: n.Folder, TaskUser: n.TaskUser, KeysRevision: n.KeysRevision, BoundsNetwork: n.BoundsNetwork,
-		IsolatesQueues: n.IsolatesQueues, TaskPlatform: n.TaskPlatform, Departure: n.Departure, CheckpointTrees: n.CheckpointTrees,
-		Queues: n.Queues, Sandbox: n.Sandbox}
 }
 
 // PutNode creates or updates a node, and updates the capacity, devices and availability in the

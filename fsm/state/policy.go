@@ -68,13 +68,6 @@ func (t *Txn) Reservations() []*pb.Reservation {
 // ReservationCount returns the number of reservations.
 func (t *Txn) ReservationCount() int { return t.reservations.Len() }
 
-// CopyReservation returns a shallow copy of a reservation. The node list is shared, and must be
-// replaced rather than modified.
-func CopyReservation(r *pb.Reservation) *pb.Reservation {
-	return &pb.Reservation{Name: r.Name, Kind: r.Kind, StartMs: r.StartMs, EndMs: r.EndMs, NodeIds: r.NodeIds, Nodes: r.Nodes,
-		Gpus: r.Gpus, Where: r.Where, Queue: r.Queue, User: r.User, Reason: r.Reason, CreatedMs: r.CreatedMs, ModifyIndex: r.ModifyIndex}
-}
-
 // PutReservation stores a reservation and sets its ModifyIndex.
 func (t *Txn) PutReservation(r *pb.Reservation) {
 	r.ModifyIndex = t.index

@@ -45,19 +45,6 @@ func (t *Txn) Replicas(serviceID string) []*pb.Job {
 	return t.replicas.ValuesWithPrefix(nulTerminatedKey(serviceID), -1)
 }
 
-// CopyServiceStatus returns a shallow copy of a service status for modification. The spec of the
-// previous revision is shared.
-func CopyServiceStatus(s *pb.ServiceStatus) *pb.ServiceStatus {
-	return &pb.ServiceStatus{Replicas: s.Replicas, Revision: s.Revision, Previous: s.Previous, PreviousRevision: s.PreviousRevision,
-		Rollout: s.Rollout, RolloutSinceMs: s.RolloutSinceMs, Reason: s.Reason, ScaledMs: s.ScaledMs, FailedRevision: s.FailedRevision, Conflicts: s.Conflicts,
-		AdapterNames: s.AdapterNames}
-}
-
-// CopyReplicaStatus returns a copy of a replica status for modification.
-func CopyReplicaStatus(r *pb.ReplicaStatus) *pb.ReplicaStatus {
-	return &pb.ReplicaStatus{Revision: r.Revision, Ready: r.Ready, ReadyMs: r.ReadyMs, RetireMs: r.RetireMs, RetireIndex: r.RetireIndex, Reason: r.Reason}
-}
-
 // finishedReplicaKey returns a key that sorts the finished replicas of a service by finish time and
 // then by creation order.
 func finishedReplicaKey(j *pb.Job) []byte {

@@ -64,5 +64,7 @@ func AssignSpareToClaim(claim *pb.Claim, place int32, held *pb.Allocation) *pb.C
 		return nil
 	}
 	slots := slices.DeleteFunc(slices.Clone(claim.Slots), func(s *pb.ClaimSlot) bool { return s.Place == place })
-	return &pb.Claim{Kind: claim.Kind, UntilMs: claim.UntilMs, Counts: claim.Counts, Reason: claim.Reason, Slots: append(slots, claimSlotFromAllocation(held, place))}
+	next := CopyClaim(claim)
+	next.Slots = append(slots, claimSlotFromAllocation(held, place))
+	return next
 }

@@ -48,14 +48,6 @@ func (t *Txn) NodeTasks(nodeID string) []*pb.Task {
 	return t.nodeTasks.ValuesWithPrefix(nulTerminatedKey(nodeID), -1)
 }
 
-// CopyTask returns a shallow copy of a task for modification.
-func CopyTask(k *pb.Task) *pb.Task {
-	return &pb.Task{Id: k.Id, JobId: k.JobId, Epoch: k.Epoch, Role: k.Role, Index: k.Index, Rank: k.Rank, NodeId: k.NodeId,
-		Desired: k.Desired, State: k.State, ExitCode: k.ExitCode, Signal: k.Signal, Reason: k.Reason,
-		AssignedMs: k.AssignedMs, StartedMs: k.StartedMs, EndedMs: k.EndedMs, LocalRank: k.LocalRank, ModifyIndex: k.ModifyIndex,
-		LogKeepers: k.LogKeepers, Ready: k.Ready, Unkept: k.Unkept, ProgramFailed: k.ProgramFailed}
-}
-
 // PutTask creates or updates a task. It rejects an illegal state transition. The attempt of a new
 // task must already be stored.
 func (t *Txn) PutTask(k *pb.Task) *pb.Fault {

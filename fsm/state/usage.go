@@ -34,9 +34,14 @@ func (s *State) UsageDays(fromDay int64) iter.Seq[*pb.UsageDay] {
 func (t *Txn) AddUsage(more *pb.UsageDay) {
 	key := usageKey(more.Day, more.Queue, more.User)
 	old := t.usage.record(key)
-	t.usage.putRecord(key, &pb.UsageDay{Queue: more.Queue, User: more.User, Day: more.Day, GpuMilliMs: SaturatingAdd(old.GetGpuMilliMs(), more.GpuMilliMs),
-		CpuMilliMs: SaturatingAdd(old.GetCpuMilliMs(), more.CpuMilliMs), Jobs: SaturatingAdd(old.GetJobs(), more.Jobs), Requests: SaturatingAdd(old.GetRequests(), more.Requests),
-		PromptTokens: SaturatingAdd(old.GetPromptTokens(), more.PromptTokens), CompletionTokens: SaturatingAdd(old.GetCompletionTokens(), more.CompletionTokens)})
+	sum := CopyUsageDay(more)
+	sum.GpuMilliMs = SaturatingAdd(old.GetGpuMilliMs(), more.GpuMilliMs)
+	sum.CpuMilliMs = SaturatingAdd(old.GetCpuMilliMs(), more.CpuMilliMs)
+	sum.Jobs = SaturatingAdd(old.GetJobs(), more.Jobs)
+	sum.Requests = SaturatingAdd(old.GetRequests(), more.Requests)
+	sum.PromptTokens = SaturatingAdd(old.GetPromptTokens(), more.PromptTokens)
+	sum.CompletionTokens = SaturatingAdd(old.GetCompletionTokens(), more.CompletionTokens)
+	t.usage.putRecord(key, sum)
 }
 
 // HasUsage reports whether a usage record exists for the day, queue and user.

@@ -1,7 +1,7 @@
 // Command generate regenerates the Go code in proto/llmos/v1. It compiles the .proto files with
 // protocompile, so protoc is not needed, and runs the two plugins that go.mod pins as tools. It
-// also extracts the comments for the OpenAPI document. Run it with `make proto` from the repository
-// root.
+// also extracts the comments for the OpenAPI document, and writes the functions that copy the
+// state's records. Run it with `make proto` from the repository root.
 package main
 
 import (
@@ -62,7 +62,7 @@ func run() error {
 			return err
 		}
 	}
-	return nil
+	return writeCopies(request)
 }
 
 // listProtoFiles returns the sorted paths of the .proto files, relative to protoRoot.

@@ -47,7 +47,7 @@ func (p *contentProver) contentProof(k *pb.Checkpoint) []byte {
 		ManifestSha256: k.ManifestSha256, SizeBytes: k.SizeBytes, Files: k.Files, SavedMs: k.SavedMs, FallbackLevel: k.FallbackLevel,
 		WorldSize: k.WorldSize, Provenance: k.Provenance}
 	if k.Tree != nil {
-		covered.Tree = state.CopyTree(k.Tree)
+		covered.Tree = state.CopyCheckpointTree(k.Tree)
 		covered.Tree.Members = nil
 	}
 	// The message has been encoded or decoded before, so it is valid.

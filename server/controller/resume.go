@@ -41,7 +41,7 @@ func withoutMembers(part *pb.Checkpoint) *pb.Checkpoint {
 		return part
 	}
 	part = state.CopyCheckpoint(part)
-	part.Tree = state.CopyTree(part.Tree)
+	part.Tree = state.CopyCheckpointTree(part.Tree)
 	part.Tree.Members = nil
 	return part
 }
