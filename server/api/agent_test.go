@@ -18,15 +18,15 @@ type fakeAgent struct {
 	addr string
 	stop func()
 
-	mu      sync.Mutex
-	changed chan struct{}
-	output  map[string]*taskOutput
-	hung    bool // if true, the agent never responds
-	cuts    int  // number of streams to break after their next chunk
-	streams int
-	asked   string                 // the last operator request that the agent received
-	timed   bool                   // if true, each line is one chunk, and its leading number is the timestamp
-	copies  map[string]*taskOutput // log replicas of tasks that ran on other nodes
+	mu          sync.Mutex
+	changed     chan struct{}
+	output      map[string]*taskOutput
+	hung        bool // if true, the agent never responds
+	cuts        int  // number of streams to break after their next chunk
+	streams     int
+	lastRequest string                 // the last operator request that the agent received
+	timed       bool                   // if true, each line is one chunk, and its leading number is the timestamp
+	copies      map[string]*taskOutput // log replicas of tasks that ran on other nodes
 }
 
 type taskOutput struct {
@@ -36,10 +36,10 @@ type taskOutput struct {
 	note  string // a note that the agent sends with the log's last chunk
 }
 
-func (r *rig) agent(id string) *fakeAgent {
+func (r *fakeCluster) startFakeAgent(id string) *fakeAgent {
 	r.t.Helper()
 	a := &fakeAgent{changed: make(chan struct{}), output: make(map[string]*taskOutput), copies: make(map[string]*taskOutput)}
-	port, err := transport.Listen("127.0.0.1:0", r.credentials(roleAgent, id), r.log)
+	port, err := transport.Listen("127.0.0.1:0", r.issueCredentials(roleAgent, id), r.log)
 	if err != nil {
 		r.t.Fatal(err)
 	}
@@ -53,8 +53,8 @@ func (r *rig) agent(id string) *fakeAgent {
 	return a
 }
 
-// update runs change under the agent's lock and wakes the streams that follow a log.
-func (a *fakeAgent) update(change func()) {
+// updateAndNotify runs change under the agent's lock and wakes the streams that follow a log.
+func (a *fakeAgent) updateAndNotify(change func()) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	change()
@@ -62,9 +62,9 @@ func (a *fakeAgent) update(change func()) {
 	a.changed = make(chan struct{})
 }
 
-// write appends text to a task's log, and creates the log if necessary.
-func (a *fakeAgent) write(task, text string) {
-	a.update(func() {
+// appendLog appends text to a task's log, and creates the log if necessary.
+func (a *fakeAgent) appendLog(task, text string) {
+	a.updateAndNotify(func() {
 		if a.output[task] == nil {
 			a.output[task] = &taskOutput{}
 		}
@@ -72,9 +72,9 @@ func (a *fakeAgent) write(task, text string) {
 	})
 }
 
-func (a *fakeAgent) end(task string) {
-	a.write(task, "")
-	a.update(func() { a.output[task].ended = true })
+func (a *fakeAgent) endLog(task string) {
+	a.appendLog(task, "")
+	a.updateAndNotify(func() { a.output[task].ended = true })
 }
 
 func (a *fakeAgent) ReadLogs(req *pb.ReadLogsRequest, s grpc.ServerStreamingServer[pb.LogChunk]) error {

@@ -10,32 +10,32 @@ import (
 // TestArtifactRPCsRespectCallerPermissions lists, updates and removes artifacts as different users.
 // It also checks that the server selects a node for a push.
 func TestArtifactRPCsRespectCallerPermissions(t *testing.T) {
-	r := newRig(t)
-	server := r.server("s-000000000001")
-	jane := pb.NewClusterServiceClient(r.conn(server, roleUser, "jane"))
-	john := pb.NewClusterServiceClient(r.conn(server, roleUser, "john"))
+	r := newFakeCluster(t)
+	server := r.startServer("s-000000000001")
+	jane := pb.NewClusterServiceClient(r.dialAs(server, roleUser, "jane"))
+	john := pb.NewClusterServiceClient(r.dialAs(server, roleUser, "john"))
 	ctx := testContext(t)
 	digest := bytes.Repeat([]byte{7}, 32)
 
 	_, err := jane.PreparePush(ctx, &pb.PreparePushRequest{Name: "llama", ManifestSha256: digest, SizeBytes: 1})
-	wantKind(t, "a push without nodes", err, pb.ErrorKind_ERROR_KIND_NO_CAPACITY)
-	r.node("n-000000000001", "a", "127.0.0.1:1", 8)
-	r.node("n-000000000002", "b", "127.0.0.1:1", 8)
+	checkErrorKind(t, "a push without nodes", err, pb.ErrorKind_ERROR_KIND_NO_CAPACITY)
+	r.registerNode("n-000000000001", "a", "127.0.0.1:1", 8)
+	r.registerNode("n-000000000002", "b", "127.0.0.1:1", 8)
 	_, err = jane.PreparePush(ctx, &pb.PreparePushRequest{Name: "llama", ManifestSha256: digest, SizeBytes: 1 << 40})
-	wantKind(t, "a push for which no disk has the room", err, pb.ErrorKind_ERROR_KIND_NO_CAPACITY)
+	checkErrorKind(t, "a push that fits on no disk", err, pb.ErrorKind_ERROR_KIND_NO_CAPACITY)
 	first, err := jane.PreparePush(ctx, &pb.PreparePushRequest{Name: "llama", ManifestSha256: digest, SizeBytes: 1})
 	if err != nil || first.Held {
 		t.Fatalf("first PreparePush() = %v, %v; want Held = false", first, err)
 	}
-	r.must(&pb.Command{Op: &pb.Command_SetQueues{SetQueues: &pb.SetQueues{Queues: []*pb.Queue{{Name: "vision", Weight: 1}, {Name: "text", Weight: 1}}}}})
-	r.must(&pb.Command{Op: &pb.Command_PublishArtifact{PublishArtifact: &pb.PublishArtifact{NodeId: first.NodeId, User: "jane", Queue: "vision", Tag: "v1",
+	r.mustApply(&pb.Command{Op: &pb.Command_SetQueues{SetQueues: &pb.SetQueues{Queues: []*pb.Queue{{Name: "vision", Weight: 1}, {Name: "text", Weight: 1}}}}})
+	r.mustApply(&pb.Command{Op: &pb.Command_PublishArtifact{PublishArtifact: &pb.PublishArtifact{NodeId: first.NodeId, User: "jane", Queue: "vision", Tag: "v1",
 		Version: &pb.ArtifactVersion{Artifact: "llama", ManifestSha256: digest, ContentName: "llama", SizeBytes: 5, Files: 1}}}})
 	again, err := jane.PreparePush(ctx, &pb.PreparePushRequest{Name: "llama", ManifestSha256: digest, SizeBytes: 1})
 	if err != nil || !again.Held || again.NodeId != first.NodeId {
 		t.Errorf("second PreparePush() = %v, %v; want Held = true on node %s", again, err, first.NodeId)
 	}
 	_, err = john.PreparePush(ctx, &pb.PreparePushRequest{Name: "llama", ManifestSha256: digest})
-	wantKind(t, "a push into another's queue", err, pb.ErrorKind_ERROR_KIND_DENIED)
+	checkErrorKind(t, "a push into another team's queue", err, pb.ErrorKind_ERROR_KIND_DENIED)
 
 	for _, who := range []struct {
 		name  string
@@ -49,9 +49,9 @@ func TestArtifactRPCsRespectCallerPermissions(t *testing.T) {
 		}
 	}
 	_, err = john.ListArtifacts(ctx, &pb.ListArtifactsRequest{Name: "llama"})
-	wantKind(t, "a look at another queue's artifact", err, pb.ErrorKind_ERROR_KIND_DENIED)
+	checkErrorKind(t, "reading another queue's artifact", err, pb.ErrorKind_ERROR_KIND_DENIED)
 	_, err = john.ListArtifacts(ctx, &pb.ListArtifactsRequest{Name: "nobody"})
-	wantKind(t, "an unknown artifact", err, kindNotFound)
+	checkErrorKind(t, "an unknown artifact", err, kindNotFound)
 
 	ref := &pb.ArtifactRef{Name: "llama", Tag: "v1"}
 	changed, err := jane.ChangeArtifact(ctx, &pb.ChangeArtifactRequest{Change: &pb.ChangeArtifact{Artifact: ref, User: "john", Tags: []string{"best"}, Pin: &pb.ArtifactPin{}}})
@@ -62,7 +62,7 @@ func TestArtifactRPCsRespectCallerPermissions(t *testing.T) {
 		t.Errorf("the artifact's pin is %v, want a pin by the caller jane", pin)
 	}
 	_, err = jane.RemoveArtifact(ctx, &pb.RemoveArtifactRequest{Artifact: ref})
-	wantKind(t, "a pinned version", err, pb.ErrorKind_ERROR_KIND_CONFLICT)
+	checkErrorKind(t, "a pinned version", err, pb.ErrorKind_ERROR_KIND_CONFLICT)
 	_, err = john.RemoveArtifact(ctx, &pb.RemoveArtifactRequest{Artifact: ref})
-	wantKind(t, "another's version", err, pb.ErrorKind_ERROR_KIND_DENIED)
+	checkErrorKind(t, "another user's version", err, pb.ErrorKind_ERROR_KIND_DENIED)
 }

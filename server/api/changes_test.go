@@ -11,13 +11,13 @@ import (
 // that marks everything as changed, and then only actual changes. Jobs that the watcher may not
 // view are omitted.
 func TestWatcherReceivesOnlyChangesItMayView(t *testing.T) {
-	r := newRig(t)
-	leader, follower := r.server("s-000000000001"), r.server("s-000000000002")
+	r := newFakeCluster(t)
+	leader, follower := r.startServer("s-000000000001"), r.startServer("s-000000000002")
 	r.setLeader(leader.id)
-	r.populate()
+	r.createQueuesUsersAndJobs()
 	index := r.f.State().Index()
 	watch := func(who string, after uint64) func() *pb.Changes {
-		stream, err := pb.NewClusterServiceClient(r.conn(follower, roleUser, "u-"+who)).WatchChanges(testContext(t), &pb.WatchChangesRequest{AfterIndex: after})
+		stream, err := pb.NewClusterServiceClient(r.dialAs(follower, roleUser, "u-"+who)).WatchChanges(testContext(t), &pb.WatchChangesRequest{AfterIndex: after})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -45,7 +45,7 @@ func TestWatcherReceivesOnlyChangesItMayView(t *testing.T) {
 			spec.Queue = queue
 			cmds = append(cmds, &pb.Command{Op: &pb.Command_SubmitJob{SubmitJob: &pb.SubmitJob{RequestId: spec.Name, Spec: spec, User: "somebody"}}})
 		}
-		for _, res := range r.apply(cmds...) {
+		for _, res := range r.applyCommands(cmds...) {
 			ids = append(ids, res.JobId)
 		}
 		return ids
@@ -54,7 +54,7 @@ func TestWatcherReceivesOnlyChangesItMayView(t *testing.T) {
 	if c := all(); fmt.Sprint(c.JobIds) != fmt.Sprint(other) || c.Jobs || c.Nodes || c.Queues {
 		t.Errorf("change notice for another team's job = %v, want only the job IDs %v", c, other)
 	}
-	r.must(&pb.Command{Op: &pb.Command_SetQueues{SetQueues: &pb.SetQueues{Queues: []*pb.Queue{{Name: "speech", Weight: 1}}}}})
+	r.mustApply(&pb.Command{Op: &pb.Command_SetQueues{SetQueues: &pb.SetQueues{Queues: []*pb.Queue{{Name: "speech", Weight: 1}}}}})
 	if c := some(); !c.Queues || c.Jobs || len(c.JobIds) > 0 {
 		t.Errorf("change notice for a queue and a hidden job = %v, want Queues set and no jobs", c)
 	}
@@ -65,7 +65,7 @@ func TestWatcherReceivesOnlyChangesItMayView(t *testing.T) {
 	if c := some(); !c.Jobs || len(c.JobIds) > 0 || c.Index != r.f.State().Index() {
 		t.Errorf("change notice for %d jobs = %v, want Jobs set, no job IDs and the current index", len(mine), c)
 	}
-	r.node("n-2", "gpu-2", "127.0.0.1:2", 1)
+	r.registerNode("n-2", "gpu-2", "127.0.0.1:2", 1)
 	if c := some(); !c.Nodes || c.Jobs || c.Queues {
 		t.Errorf("change notice for a node = %v, want only Nodes set", c)
 	}

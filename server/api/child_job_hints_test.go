@@ -48,16 +48,16 @@ func TestErrorHintsSuggestOnlyChildJobsThatExist(t *testing.T) {
 }
 
 func TestSignalErrorSuggestsChildJobOnlyForParentJob(t *testing.T) {
-	c := newTeams(t)
-	sweep := teamJob("sweep", "red")
+	c := newTeamCluster(t)
+	sweep := teamJobSpec("sweep", "red")
 	sweep.Array = &pb.ArraySpec{Count: 2, Indices: "3,7"}
-	array, single := c.mustSubmit("rita", sweep), c.mustSubmit("rita", teamJob("train", "red"))
-	c.start(c.f.State().Job(array.Id + "_7"))
+	array, single := c.mustSubmit("rita", sweep), c.mustSubmit("rita", teamJobSpec("train", "red"))
+	c.startJob(c.f.State().Job(array.Id + "_7"))
 	for id, hint := range map[string]string{
 		array.Id:  "(hint: specify a running child job, such as " + array.Id + "_7)",
 		single.Id: "(hint: to see the job's state, run: llmos ps " + single.Id + ")",
 	} {
-		_, err := c.cluster("rita").SignalJob(c.ctx, &pb.SignalJobRequest{JobId: id, Signal: "USR1"})
+		_, err := c.clusterClient("rita").SignalJob(c.ctx, &pb.SignalJobRequest{JobId: id, Signal: "USR1"})
 		c.wantError(err, conflict, hint)
 	}
 }

@@ -13,7 +13,7 @@ import (
 // DivideGPU records the request in a.asked. It fails with a conflict if the request has no
 // profiles.
 func (a *fakeAgent) DivideGPU(_ context.Context, req *pb.DivideGPURequest) (*pb.DivideGPUResponse, error) {
-	a.asked = "divide " + req.DeviceId + " " + strings.Join(req.Profiles, ",")
+	a.lastRequest = "divide " + req.DeviceId + " " + strings.Join(req.Profiles, ",")
 	if len(req.Profiles) == 0 {
 		return nil, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "a task holds it")
 	}
@@ -21,22 +21,22 @@ func (a *fakeAgent) DivideGPU(_ context.Context, req *pb.DivideGPURequest) (*pb.
 }
 
 func (a *fakeAgent) RepairNode(_ context.Context, req *pb.RepairNodeRequest) (*pb.RepairNodeResponse, error) {
-	a.asked = "repair " + req.DeviceId
+	a.lastRequest = "repair " + req.DeviceId
 	return &pb.RepairNodeResponse{Cleared: []string{"XID 79"}}, nil
 }
 
 func TestGPUPartitionAndNodeRepairRequestsReachAgent(t *testing.T) {
-	r := newRig(t)
-	srv := r.server("s-1")
+	r := newFakeCluster(t)
+	srv := r.startServer("s-1")
 	r.setLeader("s-1")
-	agent := r.agent("n-a")
-	r.node("n-a", "gpu-1", agent.addr, 2)
+	agent := r.startFakeAgent("n-a")
+	r.registerNode("n-a", "gpu-1", agent.addr, 2)
 	n := state.CopyNode(r.f.State().Node("n-a"))
 	for _, id := range []string{"m-1", "m-2"} {
 		n.Devices = append(n.Devices, &pb.Device{Id: id, Parent: "g-whole", Index: 7, Health: pb.DeviceHealth_DEVICE_HEALTH_OK, MemoryBytes: 1 << 30})
 	}
-	r.must(&pb.Command{Op: &pb.Command_RegisterNode{RegisterNode: &pb.RegisterNode{Node: n}}})
-	cl := r.client("jane", srv)
+	r.mustApply(&pb.Command{Op: &pb.Command_RegisterNode{RegisterNode: &pb.RegisterNode{Node: n}}})
+	cl := r.newClient("jane", srv)
 	c, ctx := pb.NewClusterServiceClient(cl), context.Background()
 	first := n.Devices[0].Id
 	for _, x := range []struct {
@@ -51,20 +51,20 @@ func TestGPUPartitionAndNodeRepairRequestsReachAgent(t *testing.T) {
 		{"9", "", `device_id: node gpu-1 has no device "9" (hint: to list the devices, run: llmos devices gpu-1)`, []string{"1g.10gb"}},
 		{"0", "", `profiles: invalid MIG profile "" (hint: use a profile such as 1g.10gb)`, []string{""}},
 	} {
-		agent.asked = ""
+		agent.lastRequest = ""
 		resp, err := c.DivideGPU(ctx, &pb.DivideGPURequest{NodeId: "gpu-1", DeviceId: x.gpu, Profiles: x.profiles})
-		if agent.asked != x.asked || (err == nil) != (x.fails == "") || err == nil && len(resp.Devices) != 1 {
+		if agent.lastRequest != x.asked || (err == nil) != (x.fails == "") || err == nil && len(resp.Devices) != 1 {
 			t.Errorf("DivideGPU(%s) sent %q to the agent and returned %v, %v; want %q sent and the error %q",
-				x.gpu, agent.asked, resp, err, x.asked, x.fails)
+				x.gpu, agent.lastRequest, resp, err, x.asked, x.fails)
 		}
 		if err != nil && fault.From(err).Error() != x.fails {
 			t.Errorf("DivideGPU(%s) returned the error %q, want %q", x.gpu, fault.From(err), x.fails)
 		}
 	}
 	for device, want := range map[string]string{"": "repair ", "1": "repair " + n.Devices[1].Id, "m-1": "repair m-1"} {
-		if resp, err := c.RepairNode(ctx, &pb.RepairNodeRequest{NodeId: "n-a", DeviceId: device}); err != nil || agent.asked != want || len(resp.Cleared) != 1 {
+		if resp, err := c.RepairNode(ctx, &pb.RepairNodeRequest{NodeId: "n-a", DeviceId: device}); err != nil || agent.lastRequest != want || len(resp.Cleared) != 1 {
 			t.Errorf("RepairNode(%q) sent %q to the agent and returned %v, %v; want %q sent and 1 cleared fault",
-				device, agent.asked, resp, err, want)
+				device, agent.lastRequest, resp, err, want)
 		}
 	}
 	if _, err := c.RepairNode(ctx, &pb.RepairNodeRequest{NodeId: "n-a", DeviceId: "7"}); err == nil || !strings.Contains(fault.From(err).Error(), "several devices of node gpu-1 have the index 7") {

@@ -8,21 +8,21 @@ import (
 )
 
 func TestListJobsFiltersLiveAndArchivedJobs(t *testing.T) {
-	r := newRig(t)
-	r.archived()
-	api := pb.NewClusterServiceClient(r.conn(r.server("s-000000000001"), roleUser, "jane"))
-	old := r.stopped("train-old")
-	r.forget()
+	r := newFakeCluster(t)
+	r.attachArchive()
+	api := pb.NewClusterServiceClient(r.dialAs(r.startServer("s-000000000001"), roleUser, "jane"))
+	old := r.submitAndStopJob("train-old")
+	r.collectFinishedJobs()
 	submit := func(name, queue, user string) string {
 		spec := simpleSpec(name, 2)
 		spec.Queue = queue
-		res := r.apply(&pb.Command{Op: &pb.Command_SubmitJob{SubmitJob: &pb.SubmitJob{Spec: spec, User: user}}})
+		res := r.applyCommands(&pb.Command{Op: &pb.Command_SubmitJob{SubmitJob: &pb.SubmitJob{Spec: spec, User: user}}})
 		if res[0].Fault != nil {
 			t.Fatalf("submitting a job failed: %v", res[0].Fault)
 		}
 		return res[0].JobId
 	}
-	r.must(&pb.Command{Op: &pb.Command_SetQueues{SetQueues: &pb.SetQueues{Queues: []*pb.Queue{{Name: "vision", Weight: 1}, {Name: "vision/near", Weight: 1, Parent: "vision"}, {Name: "vision/far", Weight: 1, Parent: "vision"}}}}})
+	r.mustApply(&pb.Command{Op: &pb.Command_SetQueues{SetQueues: &pb.SetQueues{Queues: []*pb.Queue{{Name: "vision", Weight: 1}, {Name: "vision/near", Weight: 1, Parent: "vision"}, {Name: "vision/far", Weight: 1, Parent: "vision"}}}}})
 	near, far, mine := submit("train-near", "vision/near", "bob"), submit("serve", "vision/far", "bob"), submit("train-mine", "", "jane")
 	for _, c := range []struct {
 		what string

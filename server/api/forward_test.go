@@ -23,10 +23,10 @@ func simpleSpec(name string, count int32) *pb.JobSpec {
 // TestFollowerForwardsCallsWithCallerIdentity sends reads and writes to a follower. The leader must
 // handle them as the original caller.
 func TestFollowerForwardsCallsWithCallerIdentity(t *testing.T) {
-	r := newRig(t)
-	r.server("s-000000000001")
-	follower := r.server("s-000000000002")
-	api := pb.NewClusterServiceClient(r.conn(follower, roleUser, "jane"))
+	r := newFakeCluster(t)
+	r.startServer("s-000000000001")
+	follower := r.startServer("s-000000000002")
+	api := pb.NewClusterServiceClient(r.dialAs(follower, roleUser, "jane"))
 	ctx := testContext(t)
 	submitted, err := api.SubmitJob(ctx, &pb.SubmitJobRequest{Spec: simpleSpec("x", 1), RequestId: "k"})
 	if err != nil {
@@ -54,40 +54,40 @@ func TestFollowerForwardsCallsWithCallerIdentity(t *testing.T) {
 // TestForwardingPreservesErrorDetails raises every kind of error on the leader and checks that a
 // client of the follower receives the error unchanged.
 func TestForwardingPreservesErrorDetails(t *testing.T) {
-	r := newRig(t)
-	r.server("s-000000000001")
-	follower := r.server("s-000000000002")
-	api := pb.NewClusterServiceClient(r.conn(follower, roleUser, "jane"))
+	r := newFakeCluster(t)
+	r.startServer("s-000000000001")
+	follower := r.startServer("s-000000000002")
+	api := pb.NewClusterServiceClient(r.dialAs(follower, roleUser, "jane"))
 	for number := range pb.ErrorKind_name {
 		kind := pb.ErrorKind(number)
 		switch kind {
 		case pb.ErrorKind_ERROR_KIND_UNSPECIFIED, pb.ErrorKind_ERROR_KIND_NOT_LEADER:
 			continue // UNSPECIFIED means success. NOT_LEADER triggers a wait for the leader, which another test covers.
 		}
-		want := kinded(kind)
-		r.script(func(context.Context, func() []*pb.Result) ([]*pb.Result, error) { return nil, want })
+		want := newErrorOfKind(kind)
+		r.overridePropose(func(context.Context, func() []*pb.Result) ([]*pb.Result, error) { return nil, want })
 		_, err := api.SubmitJob(testContext(t), &pb.SubmitJobRequest{Spec: simpleSpec("x", 1)})
 		if got := fault.From(err); got == nil || !proto.Equal(got.Fault, want.Fault) {
 			t.Errorf("the forwarded %v error is %v, want %v", kind, err, want)
 		}
 	}
-	r.script(func(context.Context, func() []*pb.Result) ([]*pb.Result, error) {
+	r.overridePropose(func(context.Context, func() []*pb.Result) ([]*pb.Result, error) {
 		return nil, errors.New("disk on fire")
 	})
 	_, err := api.SubmitJob(testContext(t), &pb.SubmitJobRequest{Spec: simpleSpec("x", 1)})
-	wantKind(t, "an error that is no fault", err, pb.ErrorKind_ERROR_KIND_INTERNAL)
+	checkErrorKind(t, "a plain Go error", err, pb.ErrorKind_ERROR_KIND_INTERNAL)
 }
 
 // TestRequestForwardingBetweenServersDoesNotLoop uses two servers that each consider the other the leader.
 func TestRequestForwardingBetweenServersDoesNotLoop(t *testing.T) {
-	r := newRig(t)
-	a, b := r.server("s-000000000001"), r.server("s-000000000002")
+	r := newFakeCluster(t)
+	a, b := r.startServer("s-000000000001"), r.startServer("s-000000000002")
 	a.thinks, b.thinks = b.id, a.id
-	_, err := pb.NewClusterServiceClient(r.conn(a, roleUser, "jane")).ListNodes(testContext(t), &pb.ListNodesRequest{})
-	wantKind(t, "two servers that disagree", err, pb.ErrorKind_ERROR_KIND_UNAVAILABLE)
+	_, err := pb.NewClusterServiceClient(r.dialAs(a, roleUser, "jane")).ListNodes(testContext(t), &pb.ListNodesRequest{})
+	checkErrorKind(t, "two servers that each name the other as leader", err, pb.ErrorKind_ERROR_KIND_UNAVAILABLE)
 	ctx := metadata.AppendToOutgoingContext(testContext(t), callerMetadataKey, "user/jane")
-	_, err = pb.NewClusterServiceClient(r.conn(b, roleServer, a.id)).ListNodes(ctx, &pb.ListNodesRequest{})
-	wantKind(t, "a forwarded call at a server that does not lead", err, pb.ErrorKind_ERROR_KIND_NOT_LEADER)
+	_, err = pb.NewClusterServiceClient(r.dialAs(b, roleServer, a.id)).ListNodes(ctx, &pb.ListNodesRequest{})
+	checkErrorKind(t, "a call forwarded to a follower", err, pb.ErrorKind_ERROR_KIND_NOT_LEADER)
 	if got := fault.From(err).Fault.LeaderAddr; got != a.addr {
 		t.Errorf("the error has the leader address %q, want %q", got, a.addr)
 	}
@@ -96,12 +96,12 @@ func TestRequestForwardingBetweenServersDoesNotLoop(t *testing.T) {
 // TestCallWaitsForLeaderElection checks that a call fails as UNAVAILABLE if no leader appears, and
 // succeeds if a leader is elected during the wait.
 func TestCallWaitsForLeaderElection(t *testing.T) {
-	r := newRig(t)
-	leader, follower := r.server("s-000000000001"), r.server("s-000000000002")
-	api := pb.NewClusterServiceClient(r.conn(follower, roleUser, "jane"))
+	r := newFakeCluster(t)
+	leader, follower := r.startServer("s-000000000001"), r.startServer("s-000000000002")
+	api := pb.NewClusterServiceClient(r.dialAs(follower, roleUser, "jane"))
 	r.setLeader("")
 	_, err := api.ListNodes(testContext(t), &pb.ListNodesRequest{})
-	wantKind(t, "nobody leads", err, pb.ErrorKind_ERROR_KIND_UNAVAILABLE)
+	checkErrorKind(t, "a call without a leader", err, pb.ErrorKind_ERROR_KIND_UNAVAILABLE)
 	if fault.From(err).Fault.Hint == "" {
 		t.Error("the error for a cluster without a leader has no hint, want one")
 	}
@@ -122,35 +122,35 @@ func TestCallWaitsForLeaderElection(t *testing.T) {
 // TestInterruptedForwardedWriteReportsUnknownOutcome stops the leader while it handles a write that a
 // follower forwarded.
 func TestInterruptedForwardedWriteReportsUnknownOutcome(t *testing.T) {
-	r := newRig(t)
-	leader, follower := r.server("s-000000000001"), r.server("s-000000000002")
-	r.script(func(ctx context.Context, apply func() []*pb.Result) ([]*pb.Result, error) {
+	r := newFakeCluster(t)
+	leader, follower := r.startServer("s-000000000001"), r.startServer("s-000000000002")
+	r.overridePropose(func(ctx context.Context, apply func() []*pb.Result) ([]*pb.Result, error) {
 		results := apply()
 		go leader.grpc.Stop()
 		<-ctx.Done() // Wait until the connection is closed.
 		return results, nil
 	})
-	_, err := pb.NewClusterServiceClient(r.conn(follower, roleUser, "jane")).
+	_, err := pb.NewClusterServiceClient(r.dialAs(follower, roleUser, "jane")).
 		CreateJoinToken(testContext(t), &pb.CreateJoinTokenRequest{Role: roleAgent})
-	wantKind(t, "a write whose answer was lost", err, pb.ErrorKind_ERROR_KIND_UNKNOWN)
+	checkErrorKind(t, "a write whose response was lost", err, pb.ErrorKind_ERROR_KIND_UNKNOWN)
 }
 
 // TestRetriedSubmitCreatesOneJob injects errors before and after a submit is applied, and changes
 // the leader. The client retries automatically, and no job may be created twice.
 func TestRetriedSubmitCreatesOneJob(t *testing.T) {
-	r := newRig(t)
-	a, b := r.server("s-000000000001"), r.server("s-000000000002")
-	c := r.client("jane", a, b)
+	r := newFakeCluster(t)
+	a, b := r.startServer("s-000000000001"), r.startServer("s-000000000002")
+	c := r.newClient("jane", a, b)
 	for i := range 8 {
 		tries := 0
-		r.script(func(_ context.Context, apply func() []*pb.Result) ([]*pb.Result, error) {
+		r.overridePropose(func(_ context.Context, apply func() []*pb.Result) ([]*pb.Result, error) {
 			tries++
 			switch {
 			case tries == 1 && i%2 == 0:
 				apply()
-				return nil, kinded(pb.ErrorKind_ERROR_KIND_UNKNOWN)
+				return nil, newErrorOfKind(pb.ErrorKind_ERROR_KIND_UNKNOWN)
 			case tries == 1:
-				return nil, kinded(pb.ErrorKind_ERROR_KIND_UNKNOWN)
+				return nil, newErrorOfKind(pb.ErrorKind_ERROR_KIND_UNKNOWN)
 			case tries == 2 && i%4 < 2:
 				r.setLeader([]string{b.id, a.id}[i/4])
 				return nil, notLeaderError("s-0", "")
@@ -176,13 +176,13 @@ func TestRetriedSubmitCreatesOneJob(t *testing.T) {
 // elects another server. A pending read must be retried on the new leader, and a pending write must
 // fail as UNKNOWN.
 func TestForwardedCallsDoNotWaitForDeposedLeader(t *testing.T) {
-	r := newRig(t)
-	old, next, follower := r.server("s-000000000001"), r.server("s-000000000002"), r.server("s-000000000003")
+	r := newFakeCluster(t)
+	old, next, follower := r.startServer("s-000000000001"), r.startServer("s-000000000002"), r.startServer("s-000000000003")
 	old.thinks = old.id
 	follower.gate.leaderTimeout = time.Hour // the read must be retried however slow the machine is
-	api := pb.NewClusterServiceClient(r.conn(follower, roleUser, "jane"))
+	api := pb.NewClusterServiceClient(r.dialAs(follower, roleUser, "jane"))
 	requested := make(chan struct{}, 2)
-	r.script(func(ctx context.Context, apply func() []*pb.Result) ([]*pb.Result, error) {
+	r.overridePropose(func(ctx context.Context, apply func() []*pb.Result) ([]*pb.Result, error) {
 		requested <- struct{}{}
 		<-ctx.Done()
 		return nil, ctx.Err()
@@ -200,7 +200,7 @@ func TestForwardedCallsDoNotWaitForDeposedLeader(t *testing.T) {
 	<-requested
 	<-requested
 	r.setLeader(next.id)
-	wantKind(t, "a write", <-wrote, pb.ErrorKind_ERROR_KIND_UNKNOWN)
+	checkErrorKind(t, "a write", <-wrote, pb.ErrorKind_ERROR_KIND_UNKNOWN)
 	if err := <-read; err != nil {
 		t.Errorf("a read that was forwarded to the deposed leader returned %v, want success", err)
 	}

@@ -22,24 +22,24 @@ const (
 // TestSubmitRejectsJobThatCanNeverRun submits invalid and infeasible jobs, and checks that each
 // error names the offending field.
 func TestSubmitRejectsJobThatCanNeverRun(t *testing.T) {
-	r := newRig(t)
-	api := pb.NewClusterServiceClient(r.conn(r.server("s-000000000001"), roleUser, "jane"))
-	ask := func(name string, gpus int32) *pb.JobSpec {
+	r := newFakeCluster(t)
+	api := pb.NewClusterServiceClient(r.dialAs(r.startServer("s-000000000001"), roleUser, "jane"))
+	specWithGPUs := func(name string, gpus int32) *pb.JobSpec {
 		s := simpleSpec(name, 1)
 		s.Roles[0].Resources.Gpus = gpus
 		return s
 	}
-	if _, err := api.SubmitJob(testContext(t), &pb.SubmitJobRequest{Spec: ask("early", 16)}); err != nil {
+	if _, err := api.SubmitJob(testContext(t), &pb.SubmitJobRequest{Spec: specWithGPUs("early", 16)}); err != nil {
 		t.Errorf("SubmitJob() in a cluster without nodes returned %v, want success", err)
 	}
-	r.node("n-000000000001", "a", "127.0.0.1:1", 8)
-	r.node("n-000000000002", "b", "127.0.0.1:2", 8)
-	r.node("n-000000000003", "c", "127.0.0.1:3", 8)
+	r.registerNode("n-000000000001", "a", "127.0.0.1:1", 8)
+	r.registerNode("n-000000000002", "b", "127.0.0.1:2", 8)
+	r.registerNode("n-000000000003", "c", "127.0.0.1:3", 8)
 	long := simpleSpec("long", 1)
 	long.Roles[0].Env = map[string]string{"A": strings.Repeat("x", limits.SpecBytes)}
 	both := simpleSpec("both", 1)
 	both.Roles[0].Resources = &pb.Resources{CpuMilli: 9000, MemoryBytes: 1 << 20}
-	model := ask("model", 1)
+	model := specWithGPUs("model", 1)
 	model.Roles[0].Resources.GpuModel = "B200"
 	for _, c := range []struct {
 		name  string
@@ -47,7 +47,7 @@ func TestSubmitRejectsJobThatCanNeverRun(t *testing.T) {
 		kind  pb.ErrorKind
 		words string
 	}{
-		{"16 GPUs", &pb.SubmitJobRequest{Spec: ask("x", 16)}, kindNoCapacity, "the task needs 16 GPUs, but the largest node has 8 (24 in the whole cluster)"},
+		{"16 GPUs", &pb.SubmitJobRequest{Spec: specWithGPUs("x", 16)}, kindNoCapacity, "the task needs 16 GPUs, but the largest node has 8 (24 in the whole cluster)"},
 		{"9 CPUs", &pb.SubmitJobRequest{Spec: both}, kindNoCapacity, "the task needs 9 CPUs, but the largest node has 8 CPUs (24 CPUs in the whole cluster)"},
 		{"a model that is not there", &pb.SubmitJobRequest{Spec: model}, kindNoCapacity, "no node has that model"},
 		{"no job", &pb.SubmitJobRequest{}, kindInvalid, "spec"},
@@ -58,21 +58,21 @@ func TestSubmitRejectsJobThatCanNeverRun(t *testing.T) {
 	} {
 		c.req.RequestId += "k"
 		_, err := api.SubmitJob(testContext(t), c.req)
-		wantKind(t, c.name, err, c.kind)
+		checkErrorKind(t, c.name, err, c.kind)
 		if err != nil && !strings.Contains(fault.From(err).Error(), c.words) {
 			t.Errorf("%s: SubmitJob() returned the error %q, want it to contain %q", c.name, fault.From(err).Error(), c.words)
 		}
 	}
-	_, err := api.SubmitJob(testContext(t), &pb.SubmitJobRequest{Spec: ask("x", 16)})
-	wantKind(t, "16 GPUs without a request ID", err, kindNoCapacity)
+	_, err := api.SubmitJob(testContext(t), &pb.SubmitJobRequest{Spec: specWithGPUs("x", 16)})
+	checkErrorKind(t, "16 GPUs without a request ID", err, kindNoCapacity)
 	if n := len(slices.Collect(r.f.State().Jobs())); n != 1 {
 		t.Errorf("the state has %d jobs, want only the 1 accepted job", n)
 	}
 }
 
 func TestSubmitGeneratesMissingRequestID(t *testing.T) {
-	r := newRig(t)
-	api := pb.NewClusterServiceClient(r.conn(r.server("s-000000000001"), roleUser, "jane"))
+	r := newFakeCluster(t)
+	api := pb.NewClusterServiceClient(r.dialAs(r.startServer("s-000000000001"), roleUser, "jane"))
 	resp, err := api.SubmitJob(testContext(t), &pb.SubmitJobRequest{Spec: simpleSpec("x", 1)})
 	if err != nil {
 		t.Fatal(err)
@@ -83,11 +83,11 @@ func TestSubmitGeneratesMissingRequestID(t *testing.T) {
 }
 
 func TestJobListPaginationStaysCorrectWhileJobsFinish(t *testing.T) {
-	r := newRig(t)
-	api := pb.NewClusterServiceClient(r.conn(r.server("s-000000000001"), roleUser, "jane"))
+	r := newFakeCluster(t)
+	api := pb.NewClusterServiceClient(r.dialAs(r.startServer("s-000000000001"), roleUser, "jane"))
 	var want []string
 	for i := range 7 {
-		want = append(want, r.submit(fmt.Sprintf("job%d", i), 1))
+		want = append(want, r.submitJob(fmt.Sprintf("job%d", i), 1))
 	}
 	stop := func(id string) {
 		if _, err := api.StopJob(testContext(t), &pb.StopJobRequest{JobId: id}); err != nil {
@@ -121,17 +121,17 @@ func TestJobListPaginationStaysCorrectWhileJobsFinish(t *testing.T) {
 		t.Errorf("ListJobs(All) returned %d jobs, More = %v, error %v; want 7 jobs on one page", len(all.GetJobs()), all.GetMore(), err)
 	}
 	_, err = api.ListJobs(testContext(t), &pb.ListJobsRequest{Limit: -1})
-	wantKind(t, "a negative limit", err, kindInvalid)
+	checkErrorKind(t, "a negative limit", err, kindInvalid)
 	_, err = api.ListJobs(testContext(t), &pb.ListJobsRequest{After: "gone-1"})
-	wantKind(t, "a forgotten mark", err, kindNotFound)
+	checkErrorKind(t, "an unknown page cursor", err, kindNotFound)
 }
 
 // TestStopJobAcceptsNameOrIDAndIsIdempotent stops a job by name and then again by ID. Stopping a
 // job that does not exist must fail.
 func TestStopJobAcceptsNameOrIDAndIsIdempotent(t *testing.T) {
-	r := newRig(t)
-	api := pb.NewClusterServiceClient(r.conn(r.server("s-000000000001"), roleUser, "jane"))
-	id := r.submit("x", 1)
+	r := newFakeCluster(t)
+	api := pb.NewClusterServiceClient(r.dialAs(r.startServer("s-000000000001"), roleUser, "jane"))
+	id := r.submitJob("x", 1)
 	for _, name := range []string{"x", id} {
 		resp, err := api.StopJob(testContext(t), &pb.StopJobRequest{JobId: name, Reason: "enough"})
 		if err != nil || resp.JobId != id {
@@ -139,19 +139,19 @@ func TestStopJobAcceptsNameOrIDAndIsIdempotent(t *testing.T) {
 		}
 	}
 	_, err := api.StopJob(testContext(t), &pb.StopJobRequest{JobId: "y"})
-	wantKind(t, "a job that is not there", err, kindNotFound)
+	checkErrorKind(t, "a missing job", err, kindNotFound)
 	_, err = api.StopJob(testContext(t), &pb.StopJobRequest{})
-	wantKind(t, "no job", err, kindInvalid)
+	checkErrorKind(t, "a request without a job", err, kindInvalid)
 	_, err = api.GetJob(testContext(t), &pb.GetJobRequest{JobId: strings.Repeat("x", 300)})
-	wantKind(t, "a very long name", err, kindLimit)
+	checkErrorKind(t, "a very long name", err, kindLimit)
 }
 
 func TestExplainDescribesEachJobState(t *testing.T) {
-	r := newRig(t)
-	api := pb.NewClusterServiceClient(r.conn(r.server("s-000000000001"), roleUser, "jane"))
+	r := newFakeCluster(t)
+	api := pb.NewClusterServiceClient(r.dialAs(r.startServer("s-000000000001"), roleUser, "jane"))
 	const node = "n-000000000001"
-	r.node(node, "a", "127.0.0.1:1", 0)
-	id := r.submit("x", 2)
+	r.registerNode(node, "a", "127.0.0.1:1", 0)
+	id := r.submitJob("x", 2)
 	explain := func(stage string, s pb.JobState, reason string, detail string) {
 		t.Helper()
 		x, err := api.ExplainJob(testContext(t), &pb.ExplainJobRequest{JobId: "x"})
@@ -166,16 +166,16 @@ func TestExplainDescribesEachJobState(t *testing.T) {
 		}
 	}
 	explain("at once", pb.JobState_JOB_STATE_PENDING, "has not evaluated the job", "")
-	r.say("all CPUs are taken")
+	r.setReasonAndProgress("all CPUs are taken")
 	explain("waiting", pb.JobState_JOB_STATE_PENDING, "all CPUs are taken", "")
-	r.place(id, node)
+	r.placeJob(id, node)
 	explain("placed", pb.JobState_JOB_STATE_RUNNING, "", "")
-	r.say("", &pb.Progress{Rank: 1, Warning: "waiting for registry r.example, which is unreachable"})
+	r.setReasonAndProgress("", &pb.Progress{Rank: 1, Warning: "waiting for registry r.example, which is unreachable"})
 	explain("not yet ready", pb.JobState_JOB_STATE_RUNNING, "; rank 1: waiting for registry r.example, which is unreachable", "")
-	r.say("all CPUs are taken")
-	r.report(id, node, 0, taskRunning, 0)
-	r.report(id, node, 0, taskFailed, 3)
-	r.report(id, node, 1, taskStopped, 0)
+	r.setReasonAndProgress("all CPUs are taken")
+	r.reportTaskState(id, node, 0, taskRunning, 0)
+	r.reportTaskState(id, node, 0, taskFailed, 3)
+	r.reportTaskState(id, node, 1, taskStopped, 0)
 	explain("again", pb.JobState_JOB_STATE_PENDING, "all CPUs", "attempt 1 ended: rank 0")
 	if _, err := api.StopJob(testContext(t), &pb.StopJobRequest{JobId: "x"}); err != nil {
 		t.Fatal(err)
@@ -184,14 +184,14 @@ func TestExplainDescribesEachJobState(t *testing.T) {
 }
 
 func TestNodeListAndClusterStatusReportResourceCounts(t *testing.T) {
-	r := newRig(t)
-	api := pb.NewClusterServiceClient(r.conn(r.server("s-000000000001"), roleUser, "jane"))
+	r := newFakeCluster(t)
+	api := pb.NewClusterServiceClient(r.dialAs(r.startServer("s-000000000001"), roleUser, "jane"))
 	const node = "n-000000000001"
-	r.node(node, "a", "127.0.0.1:1", 2)
-	r.node("n-000000000002", "b", "127.0.0.1:2", 1)
-	id := r.submit("x", 1)
-	r.submit("y", 1)
-	r.place(id, node)
+	r.registerNode(node, "a", "127.0.0.1:1", 2)
+	r.registerNode("n-000000000002", "b", "127.0.0.1:2", 1)
+	id := r.submitJob("x", 1)
+	r.submitJob("y", 1)
+	r.placeJob(id, node)
 	nodes, err := api.ListNodes(testContext(t), &pb.ListNodesRequest{})
 	if err != nil || len(nodes.Nodes) != 2 || nodes.Nodes[0].Tasks+nodes.Nodes[1].Tasks != 1 || nodes.Nodes[0].Account == nil {
 		t.Errorf("ListNodes() = %v, %v; want 2 nodes with resource accounts and 1 task in total", nodes, err)
@@ -209,13 +209,13 @@ func TestNodeListAndClusterStatusReportResourceCounts(t *testing.T) {
 		t.Errorf("GetStatus() returned state hash %x at index %d, want %x at %d", s.StateHash, s.StateIndex, hash, r.f.State().Index())
 	}
 	_, err = api.RemoveNode(testContext(t), &pb.RemoveNodeRequest{NodeId: "b"})
-	wantKind(t, "a node that is connected", err, pb.ErrorKind_ERROR_KIND_CONFLICT)
-	r.must(&pb.Command{Op: &pb.Command_SetNodeState{SetNodeState: &pb.SetNodeState{NodeId: "n-000000000002", State: pb.NodeState_NODE_STATE_SILENT}}})
+	checkErrorKind(t, "a node that is connected", err, pb.ErrorKind_ERROR_KIND_CONFLICT)
+	r.mustApply(&pb.Command{Op: &pb.Command_SetNodeState{SetNodeState: &pb.SetNodeState{NodeId: "n-000000000002", State: pb.NodeState_NODE_STATE_SILENT}}})
 	if _, err := api.RemoveNode(testContext(t), &pb.RemoveNodeRequest{NodeId: "b"}); err != nil {
 		t.Error(err)
 	}
 	_, err = api.RemoveNode(testContext(t), &pb.RemoveNodeRequest{NodeId: "b"})
-	wantKind(t, "a node that is gone", err, kindNotFound)
+	checkErrorKind(t, "a removed node", err, kindNotFound)
 	if _, err = api.RemoveNode(testContext(t), &pb.RemoveNodeRequest{NodeId: node}); err == nil {
 		t.Error("RemoveNode() succeeded for a node with a running task, want an error")
 	}
@@ -225,9 +225,9 @@ func TestNodeListAndClusterStatusReportResourceCounts(t *testing.T) {
 // job can depend on an earlier one. If any job is invalid, no job is stored. A valid job can still
 // be rejected individually because of state that an earlier job changed.
 func TestSubmitJobsValidatesBatchAndKeepsOrder(t *testing.T) {
-	r := newRig(t)
-	api := pb.NewClusterServiceClient(r.conn(r.server("s-000000000001"), roleUser, "jane"))
-	r.must(&pb.Command{Op: &pb.Command_SetQueues{SetQueues: &pb.SetQueues{Queues: []*pb.Queue{{Name: "vision", Weight: 1}}}}})
+	r := newFakeCluster(t)
+	api := pb.NewClusterServiceClient(r.dialAs(r.startServer("s-000000000001"), roleUser, "jane"))
+	r.mustApply(&pb.Command{Op: &pb.Command_SetQueues{SetQueues: &pb.SetQueues{Queues: []*pb.Queue{{Name: "vision", Weight: 1}}}}})
 	jobs := func(names ...string) (req *pb.SubmitJobsRequest) {
 		for _, name := range names {
 			req = cmp.Or(req, &pb.SubmitJobsRequest{})

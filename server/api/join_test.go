@@ -15,10 +15,10 @@ import (
 // TestClusterJoinAcceptsOnlyValidTokens creates join tokens through the API and uses them to join through
 // a follower. It then tries each kind of join that the server must reject.
 func TestClusterJoinAcceptsOnlyValidTokens(t *testing.T) {
-	r := newRig(t)
-	r.server("s-000000000001")
-	follower := r.server("s-000000000002")
-	api := pb.NewClusterServiceClient(r.conn(follower, roleUser, "jane"))
+	r := newFakeCluster(t)
+	r.startServer("s-000000000001")
+	follower := r.startServer("s-000000000002")
+	api := pb.NewClusterServiceClient(r.dialAs(follower, roleUser, "jane"))
 	token := func(role pb.MemberRole) transport.Token {
 		t.Helper()
 		made, err := api.CreateJoinToken(testContext(t), &pb.CreateJoinTokenRequest{Role: role})
@@ -51,12 +51,12 @@ func TestClusterJoinAcceptsOnlyValidTokens(t *testing.T) {
 		t.Errorf("repeating the agent's join with the same token returned %v, want credentials", err)
 	}
 	for _, unreachable := range []time.Duration{2 * joinRetryWindow, -2 * joinRetryWindow} { // The negative offset simulates a token that was used while the clock was ahead.
-		r.forward(unreachable)
+		r.setClockOffset(unreachable)
 		if _, err := join(agentToken, roleAgent, "n-000000000001"); err == nil {
 			t.Errorf("the agent joined again with its used token %s later, want an error", unreachable)
 		}
 	}
-	r.forward(0)
+	r.setClockOffset(0)
 	if j, err := join(token(roleServer), roleServer, "s-000000000003"); err != nil || len(j.CAKeyDER) == 0 || len(j.TaskSecret) == 0 {
 		t.Errorf("joining as a server returned the error %v, want a response with the CA key and the task secret", err)
 	}
@@ -65,7 +65,7 @@ func TestClusterJoinAcceptsOnlyValidTokens(t *testing.T) {
 	}
 	forged := token(roleAgent)
 	forged.Secret = bytes.Repeat([]byte{7}, len(forged.Secret))
-	r.node("n-000000000007", "alive", "127.0.0.1:1", 0)
+	r.registerNode("n-000000000007", "alive", "127.0.0.1:1", 0)
 	denied := pb.ErrorKind_ERROR_KIND_DENIED
 	for _, c := range []struct {
 		name string
@@ -82,22 +82,22 @@ func TestClusterJoinAcceptsOnlyValidTokens(t *testing.T) {
 		{"a present server's ID", token(roleServer), roleServer, "s-000000000001", pb.ErrorKind_ERROR_KIND_CONFLICT},
 	} {
 		_, err := join(c.tok, c.role, c.id)
-		wantKind(t, c.name, err, c.want)
+		checkErrorKind(t, c.name, err, c.want)
 	}
 }
 
 func TestJoinTokenRequestsAreValidatedAndJoinsAreRateLimited(t *testing.T) {
-	r := newRig(t)
-	server := r.server("s-000000000001")
-	api := pb.NewClusterServiceClient(r.conn(server, roleUser, "jane"))
+	r := newFakeCluster(t)
+	server := r.startServer("s-000000000001")
+	api := pb.NewClusterServiceClient(r.dialAs(server, roleUser, "jane"))
 	_, err := api.CreateJoinToken(testContext(t), &pb.CreateJoinTokenRequest{Role: roleAgent, TtlMs: -1})
-	wantKind(t, "a negative life", err, kindInvalid)
+	checkErrorKind(t, "a negative token TTL", err, kindInvalid)
 	_, err = api.CreateJoinToken(testContext(t), &pb.CreateJoinTokenRequest{})
-	wantKind(t, "no role", err, kindInvalid)
-	joins := pb.NewJoinServiceClient(r.conn(server, roleNone, ""))
+	checkErrorKind(t, "a token without a role", err, kindInvalid)
+	joins := pb.NewJoinServiceClient(r.dialAs(server, roleNone, ""))
 	cond := &pb.JoinRequest{TokenId: "t-1", Secret: []byte("secret"), Role: roleAgent, MemberId: "n-000000000001"}
 	_, err = joins.Join(testContext(t), cond)
-	wantKind(t, "no certificate request", err, kindInvalid)
+	checkErrorKind(t, "no certificate request", err, kindInvalid)
 	refused := 0
 	for range int(2 * auth.AddrJoinBurst) {
 		if _, err := joins.Join(testContext(t), cond); fault.Kind(err) == kindLimit {
@@ -115,11 +115,11 @@ func TestJoinTokenRequestsAreValidatedAndJoinsAreRateLimited(t *testing.T) {
 // TestCertificateRenewalWorksWithoutLeader checks that any server can renew a certificate, and
 // that the new certificate has the caller's identity.
 func TestCertificateRenewalWorksWithoutLeader(t *testing.T) {
-	r := newRig(t)
-	r.server("s-000000000001")
-	follower := r.server("s-000000000002")
+	r := newFakeCluster(t)
+	r.startServer("s-000000000001")
+	follower := r.startServer("s-000000000002")
 	r.setLeader("")
-	creds := r.credentials(roleAgent, "n-000000000001")
+	creds := r.issueCredentials(roleAgent, "n-000000000001")
 	conn, err := transport.NewGRPCClient(follower.addr, creds, roleServer)
 	if err != nil {
 		t.Fatal(err)
@@ -138,20 +138,20 @@ func TestCertificateRenewalWorksWithoutLeader(t *testing.T) {
 		t.Errorf("ReplaceCertificates() left the identity %v (error %v), want %v", creds.Identity(), err, before)
 	}
 	_, err = pb.NewJoinServiceClient(conn).Renew(testContext(t), &pb.RenewRequest{CsrDer: []byte("junk")})
-	wantKind(t, "junk", err, kindInvalid)
+	checkErrorKind(t, "a malformed certificate request", err, kindInvalid)
 }
 
 // TestExpiredCertificateRenewalRequiresRegisteredNodeKey checks that any server renews an expired agent
 // certificate if the node is registered with the same key. The expired certificate grants no other
 // access.
 func TestExpiredCertificateRenewalRequiresRegisteredNodeKey(t *testing.T) {
-	r := newRig(t)
-	r.server("s-000000000001")
-	follower := r.server("s-000000000002")
+	r := newFakeCluster(t)
+	r.startServer("s-000000000001")
+	follower := r.startServer("s-000000000002")
 	denied := pb.ErrorKind_ERROR_KIND_DENIED
 	expired := func(id string) *transport.Credentials {
 		t.Helper()
-		creds := r.credentials(roleAgent, id)
+		creds := r.issueCredentials(roleAgent, id)
 		csr, err := creds.CSR()
 		if err != nil {
 			t.Fatal(err)
@@ -170,7 +170,7 @@ func TestExpiredCertificateRenewalRequiresRegisteredNodeKey(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		r.must(&pb.Command{Op: &pb.Command_RegisterNode{RegisterNode: &pb.RegisterNode{Node: &pb.Node{
+		r.mustApply(&pb.Command{Op: &pb.Command_RegisterNode{RegisterNode: &pb.RegisterNode{Node: &pb.Node{
 			Id: id, Name: id, Addr: "127.0.0.1:1", CpuMilli: 1000, MemoryBytes: 1 << 30, PortMin: 20000, PortMax: 20099, KeySha256: transport.CertificateKeyHash(leaf)}}}})
 	}
 	renew := func(creds *transport.Credentials) error {
@@ -187,8 +187,8 @@ func TestExpiredCertificateRenewalRequiresRegisteredNodeKey(t *testing.T) {
 	known, stranger, renamed := expired("n-000000000001"), expired("n-000000000002"), expired("n-000000000003")
 	register("n-000000000001", known)
 	register("n-000000000003", known)
-	wantKind(t, "a node that is not on record", renew(stranger), denied)
-	wantKind(t, "a node with another key", renew(renamed), denied)
+	checkErrorKind(t, "an unregistered node", renew(stranger), denied)
+	checkErrorKind(t, "a node with another key", renew(renamed), denied)
 	conn, err := transport.NewGRPCClient(follower.addr, known, roleServer)
 	if err != nil {
 		t.Fatal(err)
@@ -200,7 +200,7 @@ func TestExpiredCertificateRenewalRequiresRegisteredNodeKey(t *testing.T) {
 	if err := renew(known); err != nil || !known.NotAfter().After(time.Now()) {
 		t.Errorf("renewal for a registered node returned %v and the expiry %s, want an expiry in the future", err, known.NotAfter())
 	}
-	r.must(&pb.Command{Op: &pb.Command_SetNodeState{SetNodeState: &pb.SetNodeState{NodeId: "n-000000000001", State: pb.NodeState_NODE_STATE_SILENT}}})
-	r.must(&pb.Command{Op: &pb.Command_RemoveNode{RemoveNode: &pb.RemoveNode{NodeId: "n-000000000001"}}})
-	wantKind(t, "a node that was removed", renew(known), denied)
+	r.mustApply(&pb.Command{Op: &pb.Command_SetNodeState{SetNodeState: &pb.SetNodeState{NodeId: "n-000000000001", State: pb.NodeState_NODE_STATE_SILENT}}})
+	r.mustApply(&pb.Command{Op: &pb.Command_RemoveNode{RemoveNode: &pb.RemoveNode{NodeId: "n-000000000001"}}})
+	checkErrorKind(t, "a node that was removed", renew(known), denied)
 }

@@ -13,8 +13,8 @@ import (
 )
 
 func TestReusableTokenRequestsAreValidated(t *testing.T) {
-	r := newRig(t)
-	api := pb.NewClusterServiceClient(r.conn(r.server("s-000000000001"), roleUser, "jane"))
+	r := newFakeCluster(t)
+	api := pb.NewClusterServiceClient(r.dialAs(r.startServer("s-000000000001"), roleUser, "jane"))
 	for name, req := range map[string]*pb.CreateJoinTokenRequest{
 		"a server token":      {Role: roleServer, Reusable: &pb.NodePresets{}},
 		"a user token":        {Role: roleUser, Person: "jane", Reusable: &pb.NodePresets{}},
@@ -22,14 +22,14 @@ func TestReusableTokenRequestsAreValidated(t *testing.T) {
 		"an empty label name": {Role: roleAgent, Reusable: &pb.NodePresets{Labels: map[string]string{"": "x"}}},
 	} {
 		_, err := api.CreateJoinToken(testContext(t), req)
-		wantKind(t, name, err, kindInvalid)
+		checkErrorKind(t, name, err, kindInvalid)
 	}
 }
 
 func TestEphemeralNodeViewExplainsWhyNodeIsKept(t *testing.T) {
-	r, ctx := newRig(t), testContext(t)
-	server := r.server("s-000000000001")
-	conn := r.conn(server, roleUser, "jane")
+	r, ctx := newFakeCluster(t), testContext(t)
+	server := r.startServer("s-000000000001")
+	conn := r.dialAs(server, roleUser, "jane")
 	api, presets := pb.NewClusterServiceClient(conn), &pb.NodePresets{Labels: map[string]string{"pool": "spot"}, Ephemeral: true}
 	created, err := api.CreateJoinToken(ctx, &pb.CreateJoinTokenRequest{Role: roleAgent, Reusable: presets})
 	if err != nil {
@@ -43,7 +43,7 @@ func TestEphemeralNodeViewExplainsWhyNodeIsKept(t *testing.T) {
 		if _, err := transport.Join(ctx, transport.JoinRequest{Addrs: []string{server.addr}, Token: token, Role: roleAgent, MemberID: id}); err != nil {
 			t.Fatal(err)
 		}
-		r.must(&pb.Command{Op: &pb.Command_RegisterNode{RegisterNode: &pb.RegisterNode{Node: &pb.Node{Id: id, Name: id, KeySha256: r.f.State().Enrollment(id).GetKeySha256()}}}})
+		r.mustApply(&pb.Command{Op: &pb.Command_RegisterNode{RegisterNode: &pb.RegisterNode{Node: &pb.Node{Id: id, Name: id, KeySha256: r.f.State().Enrollment(id).GetKeySha256()}}}})
 	}
 	listed, err := pb.NewAccessServiceClient(conn).ListCredentials(ctx, &pb.ListCredentialsRequest{})
 	if err != nil {
@@ -54,7 +54,7 @@ func TestEphemeralNodeViewExplainsWhyNodeIsKept(t *testing.T) {
 	}
 
 	r.storeWeights(nodeA)
-	r.disconnect(nodeA)
+	r.disconnectNode(nodeA)
 	for _, want := range []string{"no ready node has a copy of " + weightsSummary, ""} {
 		nodes, err := api.ListNodes(ctx, &pb.ListNodesRequest{Node: nodeA})
 		if err != nil {
@@ -72,9 +72,9 @@ func TestCertificateOfRemovedNodeExpiresBeforeItsEnrollment(t *testing.T) {
 		t.Errorf("EnrollmentRetentionMS = %d, want more than the node certificate lifetime %v",
 			access.EnrollmentRetentionMS, transport.NodeCertificateLifetime)
 	}
-	r, ctx := newRig(t), testContext(t)
-	server := r.server("s-000000000001")
-	created, err := pb.NewClusterServiceClient(r.conn(server, roleUser, "jane")).CreateJoinToken(ctx, &pb.CreateJoinTokenRequest{Role: roleAgent, Reusable: &pb.NodePresets{}})
+	r, ctx := newFakeCluster(t), testContext(t)
+	server := r.startServer("s-000000000001")
+	created, err := pb.NewClusterServiceClient(r.dialAs(server, roleUser, "jane")).CreateJoinToken(ctx, &pb.CreateJoinTokenRequest{Role: roleAgent, Reusable: &pb.NodePresets{}})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -90,21 +90,21 @@ func TestCertificateOfRemovedNodeExpiresBeforeItsEnrollment(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	joins := pb.NewJoinServiceClient(r.conn(server, roleAgent, nodeA))
+	joins := pb.NewJoinServiceClient(r.dialAs(server, roleAgent, nodeA))
 	_, err = joins.Renew(ctx, &pb.RenewRequest{CsrDer: csr})
-	wantKind(t, "renewal for an unregistered node", err, pb.ErrorKind_ERROR_KIND_DENIED)
-	r.must(&pb.Command{Op: &pb.Command_RegisterNode{RegisterNode: &pb.RegisterNode{Node: &pb.Node{Id: nodeA, Name: "a", KeySha256: r.f.State().Enrollment(nodeA).GetKeySha256()}}}})
+	checkErrorKind(t, "renewal for an unregistered node", err, pb.ErrorKind_ERROR_KIND_DENIED)
+	r.mustApply(&pb.Command{Op: &pb.Command_RegisterNode{RegisterNode: &pb.RegisterNode{Node: &pb.Node{Id: nodeA, Name: "a", KeySha256: r.f.State().Enrollment(nodeA).GetKeySha256()}}}})
 	if _, err = joins.Renew(ctx, &pb.RenewRequest{CsrDer: csr}); err != nil {
 		t.Errorf("Renew() for a registered node returned %v, want success", err)
 	}
 }
 
 func TestFindServersRequiresProofForCallingAgent(t *testing.T) {
-	r, ctx := newRig(t), testContext(t)
-	r.server("s-000000000001")
-	follower := r.server("s-000000000002")
+	r, ctx := newFakeCluster(t), testContext(t)
+	r.startServer("s-000000000001")
+	follower := r.startServer("s-000000000002")
 	proofOf := func(role pb.MemberRole, agent string) *pb.FindServersRequest {
-		created, err := pb.NewClusterServiceClient(r.conn(follower, roleUser, "jane")).CreateJoinToken(ctx, &pb.CreateJoinTokenRequest{Role: role})
+		created, err := pb.NewClusterServiceClient(r.dialAs(follower, roleUser, "jane")).CreateJoinToken(ctx, &pb.CreateJoinTokenRequest{Role: role})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -115,7 +115,7 @@ func TestFindServersRequiresProofForCallingAgent(t *testing.T) {
 		sum := sha256.Sum256(token.Secret)
 		return &pb.FindServersRequest{TokenId: token.ID, Proof: transport.TokenProof(sum[:], agent)}
 	}
-	joins := pb.NewJoinServiceClient(r.conn(follower, roleAgent, nodeA))
+	joins := pb.NewJoinServiceClient(r.dialAs(follower, roleAgent, nodeA))
 	check := func(name string, req *pb.FindServersRequest, want bool) {
 		if resp, err := joins.FindServers(ctx, req); err != nil || (len(resp.ServerAddrs) > 0) != want {
 			t.Errorf("%s: FindServers() = %v, %v; want addresses: %v", name, resp, err, want)
@@ -127,6 +127,6 @@ func TestFindServersRequiresProofForCallingAgent(t *testing.T) {
 	check("a proof for another agent", proofOf(roleAgent, nodeB), false)
 	check("a user token", proofOf(roleUser, nodeA), false)
 	check("an unknown token", &pb.FindServersRequest{TokenId: "t-0", Proof: transport.TokenProof(nil, nodeA)}, false)
-	r.forward(2 * defaultJoinTokenTTL)
+	r.setClockOffset(2 * defaultJoinTokenTTL)
 	check("an expired token", valid, false)
 }

@@ -11,11 +11,11 @@ import (
 )
 
 func TestListPeopleResolvesUserIDsToNames(t *testing.T) {
-	c := newTeams(t)
+	c := newTeamCluster(t)
 	// User rita is a member of queue red, and user bea is a member of queue blue.
-	bea := c.mustSubmit("bea", teamJob("train", "blue")).User
+	bea := c.mustSubmit("bea", teamJobSpec("train", "blue")).User
 	lookUp := func(ids ...string) (*pb.ListPeopleResponse, error) {
-		return c.access("rita").ListPeople(c.ctx, &pb.ListPeopleRequest{NameIds: ids})
+		return c.accessClient("rita").ListPeople(c.ctx, &pb.ListPeopleRequest{NameIds: ids})
 	}
 	want := map[string]string{bea: "bea"}
 	for name, ids := range map[string][]string{
@@ -33,15 +33,15 @@ func TestListPeopleResolvesUserIDsToNames(t *testing.T) {
 }
 
 func TestUserWithoutRoleListsOnlyThemselves(t *testing.T) {
-	c := newTeams(t)
-	if _, err := c.access("olga").SetRole(c.ctx, &pb.SetRoleRequest{Change: &pb.SetRole{Person: "rita", Queue: "red"}}); err != nil {
+	c := newTeamCluster(t)
+	if _, err := c.accessClient("olga").SetRole(c.ctx, &pb.SetRoleRequest{Change: &pb.SetRole{Person: "rita", Queue: "red"}}); err != nil {
 		t.Fatal(err)
 	}
-	resp, err := c.access("rita").ListPeople(c.ctx, &pb.ListPeopleRequest{})
+	resp, err := c.accessClient("rita").ListPeople(c.ctx, &pb.ListPeopleRequest{})
 	if err != nil || len(resp.People) != 1 || resp.People[0].Person.Name != "rita" || len(resp.People[0].Roles) != 0 {
 		t.Fatalf("ListPeople() = %v, %v; want only rita, without roles", resp, err)
 	}
-	if _, err := c.access("rita").ListPeople(c.ctx, &pb.ListPeopleRequest{NameIds: []string{resp.Caller}}); fault.Kind(err) != pb.ErrorKind_ERROR_KIND_DENIED {
+	if _, err := c.accessClient("rita").ListPeople(c.ctx, &pb.ListPeopleRequest{NameIds: []string{resp.Caller}}); fault.Kind(err) != pb.ErrorKind_ERROR_KIND_DENIED {
 		t.Errorf("ListPeople(name_ids) returned the error %v, want a denial", err)
 	}
 }

@@ -13,8 +13,8 @@ import (
 // cannot reach the identity provider. The error names the server, and nothing is written to the
 // Raft log.
 func TestLoginReportsUnreachableOIDCProvider(t *testing.T) {
-	r := newRig(t)
-	server := r.server("s-000000000001")
+	r := newFakeCluster(t)
+	server := r.startServer("s-000000000001")
 	p, err := sso.Start()
 	if err != nil {
 		t.Fatal(err)
@@ -22,8 +22,8 @@ func TestLoginReportsUnreachableOIDCProvider(t *testing.T) {
 	defer p.Close()
 	policy := &pb.AccessPolicy{Provider: &pb.IdentityProvider{Issuer: p.URL, ClientId: sso.ClientID},
 		Grants: []*pb.AccessGrant{{To: []string{"group:vision"}, Role: pb.AccessRole_ACCESS_ROLE_VIEWER, Queue: "/"}}}
-	r.must(changeAccess(&pb.ChangeAccess{Change: &pb.ChangeAccess_Policy{Policy: policy}}))
-	cluster := pb.NewLoginServiceClient(r.conn(server, roleNone, ""))
+	r.mustApply(newAccessCommand(&pb.ChangeAccess{Change: &pb.ChangeAccess_Policy{Policy: policy}}))
+	cluster := pb.NewLoginServiceClient(r.dialAs(server, roleNone, ""))
 	where, err := cluster.GetProvider(testContext(t), &pb.GetProviderRequest{})
 	if err != nil || where.Issuer != p.URL {
 		t.Fatalf("GetProvider() = %v, %v; want the issuer %s", where, err, p.URL)

@@ -1,7 +1,7 @@
 package api
 
 import (
-	"context"
+	"errors"
 	"fmt"
 	"strings"
 	"sync"
@@ -10,22 +10,22 @@ import (
 	"llmos/proto/client"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
+	"llmos/test/wait"
 )
 
 const testNode = "n-000000000001"
 
-// transcript collects the output of a ReadLogs stream by task.
-type transcript struct {
-	mu      sync.Mutex
-	text    map[string]string
-	order   []string // task IDs, in the order of their first chunk
-	notes   []string
-	changed chan struct{}
-	done    chan error
+// logCollector collects the output of a ReadLogs stream by task.
+type logCollector struct {
+	mu    sync.Mutex
+	text  map[string]string
+	order []string // task IDs, in the order of their first chunk
+	notes []string
+	done  chan error
 }
 
-func (r *rig) read(c *client.Client, req *pb.ReadLogsRequest) *transcript {
-	tr := &transcript{text: make(map[string]string), changed: make(chan struct{}), done: make(chan error, 1)}
+func (r *fakeCluster) startReadingLogs(c *client.Client, req *pb.ReadLogsRequest) *logCollector {
+	tr := &logCollector{text: make(map[string]string), done: make(chan error, 1)}
 	ctx := testContext(r.t)
 	go func() {
 		tr.done <- c.ReadLogs(ctx, req, func(chunk *pb.LogChunk) error {
@@ -42,64 +42,64 @@ func (r *rig) read(c *client.Client, req *pb.ReadLogsRequest) *transcript {
 				tr.order = append(tr.order, chunk.TaskId)
 			}
 			tr.text[chunk.TaskId] += string(chunk.Data)
-			close(tr.changed)
-			tr.changed = make(chan struct{})
 			return nil
 		})
 	}()
 	return tr
 }
 
-// await blocks until the task's collected output equals want.
-func (tr *transcript) await(t *testing.T, ctx context.Context, task, want string) {
+// waitForOutput blocks until the task's collected output equals want.
+func (tr *logCollector) waitForOutput(t *testing.T, task, want string) {
 	t.Helper()
-	for {
+	wait.NoError(t, func() error {
+		// Check for the end first, so that the output of an ended stream is complete.
+		var streamErr error
+		ended := false
+		select {
+		case streamErr = <-tr.done:
+			tr.done <- streamErr
+			ended = true
+		default:
+		}
 		tr.mu.Lock()
-		got, changed := tr.text[task], tr.changed
+		got := tr.text[task]
 		tr.mu.Unlock()
 		if got == want {
-			return
+			return nil
 		}
-		select {
-		case <-changed:
-		case err := <-tr.done:
-			tr.done <- err
-			tr.mu.Lock()
-			got = tr.text[task]
-			tr.mu.Unlock()
-			if got != want {
-				t.Fatalf("ReadLogs(%s) ended with error %v after the output %q, want %q", task, err, got, want)
-			}
-		case <-ctx.Done():
-			t.Fatalf("timed out reading the log of %s: got %q, want %q", task, got, want)
+		err := fmt.Errorf("ReadLogs() returned %q for task %s, want %q", got, task, want)
+		if ended {
+			return wait.Permanent(errors.Join(err, streamErr))
 		}
-	}
+		return err
+	})
 }
 
-// running returns a rig in which one job with two ranks runs on a fake agent.
-func running(t *testing.T) (r *rig, a *fakeAgent, c *client.Client, id string) {
-	r = newRig(t)
-	leader, follower := r.server("s-000000000001"), r.server("s-000000000002")
-	a = r.agent(testNode)
-	r.node(testNode, "a", a.addr, 0)
-	id = r.submit("x", 2)
-	r.place(id, testNode)
-	r.reportAll(id, testNode, taskRunning)
-	return r, a, r.client("jane", follower, leader), id
+// newClusterWithRunningJob returns a fake cluster in which one job with two ranks runs on a fake
+// agent.
+func newClusterWithRunningJob(t *testing.T) (r *fakeCluster, a *fakeAgent, c *client.Client, id string) {
+	r = newFakeCluster(t)
+	leader, follower := r.startServer("s-000000000001"), r.startServer("s-000000000002")
+	a = r.startFakeAgent(testNode)
+	r.registerNode(testNode, "a", a.addr, 0)
+	id = r.submitJob("x", 2)
+	r.placeJob(id, testNode)
+	r.reportAllTaskStates(id, testNode, taskRunning)
+	return r, a, r.newClient("jane", follower, leader), id
 }
 
 func TestReadLogsReturnsRanksInOrder(t *testing.T) {
-	r, a, c, id := running(t)
-	a.write(taskID(id, 1, 1), "one\n")
-	a.write(taskID(id, 1, 0), "zero\n")
-	tr := r.read(c, &pb.ReadLogsRequest{JobId: "x", Rank: allRanks})
+	r, a, c, id := newClusterWithRunningJob(t)
+	a.appendLog(taskID(id, 1, 1), "one\n")
+	a.appendLog(taskID(id, 1, 0), "zero\n")
+	tr := r.startReadingLogs(c, &pb.ReadLogsRequest{JobId: "x", Rank: allRanks})
 	if err := <-tr.done; err != nil {
 		t.Fatal(err)
 	}
 	if got := fmt.Sprint(tr.order, tr.text); got != fmt.Sprintf("[%s %[2]s] map[%[1]s:zero\n %[2]s:one\n]", taskID(id, 1, 0), taskID(id, 1, 1)) {
 		t.Errorf("ReadLogs() returned the task order and output %s, want rank 0 with \"zero\", then rank 1 with \"one\"", got)
 	}
-	one := r.read(c, &pb.ReadLogsRequest{JobId: id, Rank: 1, Offset: 2})
+	one := r.startReadingLogs(c, &pb.ReadLogsRequest{JobId: id, Rank: 1, Offset: 2})
 	if err := <-one.done; err != nil || one.text[taskID(id, 1, 1)] != "e\n" {
 		t.Errorf("ReadLogs() for rank 1 = %q, %v; want \"e\n\"", one.text, err)
 	}
@@ -108,12 +108,12 @@ func TestReadLogsReturnsRanksInOrder(t *testing.T) {
 // TestReadLogsReportsTruncationUnlessOnlyTailIsRequested checks that a note reports the truncated start of a log,
 // unless the client requested only the last lines.
 func TestReadLogsReportsTruncationUnlessOnlyTailIsRequested(t *testing.T) {
-	r, a, c, id := running(t)
+	r, a, c, id := newClusterWithRunningJob(t)
 	task := taskID(id, 1, 0)
-	a.write(task, "first\nlast\n")
-	a.update(func() { a.output[task].gone = 2 })
+	a.appendLog(task, "first\nlast\n")
+	a.updateAndNotify(func() { a.output[task].gone = 2 })
 	for tail, want := range map[int64]string{0: "[6 earlier bytes of output from rank 0 are no longer stored; to store more, increase log_max in the job file] last\n", 9: "[] rst\nlast\n"} {
-		tr := r.read(c, &pb.ReadLogsRequest{JobId: id, Rank: 0, TailLines: tail})
+		tr := r.startReadingLogs(c, &pb.ReadLogsRequest{JobId: id, Rank: 0, TailLines: tail})
 		if err := <-tr.done; err != nil || fmt.Sprint(tr.notes)+" "+tr.text[task] != want {
 			t.Errorf("ReadLogs(tail %d) returned the output %q, notes %v and error %v; want %q", tail, tr.text, tr.notes, err, want)
 		}
@@ -122,13 +122,13 @@ func TestReadLogsReportsTruncationUnlessOnlyTailIsRequested(t *testing.T) {
 
 // TestReadLogsMergesRanksByTimestamp checks the merged order with and without follow.
 func TestReadLogsMergesRanksByTimestamp(t *testing.T) {
-	r, a, c, id := running(t)
-	a.update(func() { a.timed = true })
-	a.write(taskID(id, 1, 0), "1 zero\n4 zero\n5 zero\n")
-	a.write(taskID(id, 1, 1), "2 one\n3 one\n6 one\n")
-	a.end(taskID(id, 1, 0))
-	a.end(taskID(id, 1, 1))
-	r.reportAll(id, testNode, taskSucceeded)
+	r, a, c, id := newClusterWithRunningJob(t)
+	a.updateAndNotify(func() { a.timed = true })
+	a.appendLog(taskID(id, 1, 0), "1 zero\n4 zero\n5 zero\n")
+	a.appendLog(taskID(id, 1, 1), "2 one\n3 one\n6 one\n")
+	a.endLog(taskID(id, 1, 0))
+	a.endLog(taskID(id, 1, 1))
+	r.reportAllTaskStates(id, testNode, taskSucceeded)
 	for _, follow := range []bool{false, true} {
 		var got []string
 		err := c.ReadLogs(testContext(t), &pb.ReadLogsRequest{JobId: id, Rank: allRanks, Follow: follow}, func(c *pb.LogChunk) error {
@@ -139,7 +139,7 @@ func TestReadLogsMergesRanksByTimestamp(t *testing.T) {
 			t.Errorf("ReadLogs(follow %v) = %q, %v; want lines 1 to 6 in timestamp order", follow, text, err)
 		}
 	}
-	tr := r.read(c, &pb.ReadLogsRequest{JobId: id, Rank: allRanks, Epoch: 1, Offsets: []int64{14, 6}})
+	tr := r.startReadingLogs(c, &pb.ReadLogsRequest{JobId: id, Rank: allRanks, Epoch: 1, Offsets: []int64{14, 6}})
 	if err := <-tr.done; err != nil || tr.text[taskID(id, 1, 0)] != "5 zero\n" || tr.text[taskID(id, 1, 1)] != "3 one\n6 one\n" {
 		t.Errorf("ReadLogs() from offsets = %q, %v; want line 5 from rank 0 and lines 3 and 6 from rank 1", tr.text, err)
 	}
@@ -148,31 +148,30 @@ func TestReadLogsMergesRanksByTimestamp(t *testing.T) {
 // TestReadLogsUsesLogReplicasWhenNodeIsLost reads the log of a lost node from two replicas of different
 // lengths. Any server must be able to do so, even without a leader.
 func TestReadLogsUsesLogReplicasWhenNodeIsLost(t *testing.T) {
-	r := newRig(t)
-	leader, follower := r.server("s-000000000001"), r.server("s-000000000002")
+	r := newFakeCluster(t)
+	leader, follower := r.startServer("s-000000000001"), r.startServer("s-000000000002")
 	hosts := map[string]*fakeAgent{}
 	for _, id := range []string{testNode, "n-000000000002", "n-000000000003"} {
-		hosts[id] = r.agent(id)
-		r.node(id, id, hosts[id].addr, 0)
+		hosts[id] = r.startFakeAgent(id)
+		r.registerNode(id, id, hosts[id].addr, 0)
 	}
-	id := r.submit("x", 1)
-	r.place(id, testNode)
-	r.reportAll(id, testNode, taskRunning)
+	id := r.submitJob("x", 1)
+	r.placeJob(id, testNode)
+	r.reportAllTaskStates(id, testNode, taskRunning)
 	task := taskID(id, 1, 0)
 	if kept := r.f.State().Task(task).LogKeepers; len(kept) != 2 {
 		t.Fatalf("the task's log replicas are on %v, want 2 nodes", kept)
 	}
-	hosts[testNode].write(task, "one\n")
-	c := r.client("jane", follower, leader)
-	tr := r.read(c, &pb.ReadLogsRequest{JobId: id, Rank: allRanks, Follow: true})
-	ctx := testContext(t)
-	tr.await(t, ctx, task, "one\n")
-	hosts["n-000000000002"].update(func() { hosts["n-000000000002"].copies[task] = &taskOutput{text: "one\ntwo\n"} })
-	hosts["n-000000000003"].update(func() { hosts["n-000000000003"].copies[task] = &taskOutput{text: "one\ntwo\nthree\n"} })
+	hosts[testNode].appendLog(task, "one\n")
+	c := r.newClient("jane", follower, leader)
+	tr := r.startReadingLogs(c, &pb.ReadLogsRequest{JobId: id, Rank: allRanks, Follow: true})
+	tr.waitForOutput(t, task, "one\n")
+	hosts["n-000000000002"].updateAndNotify(func() { hosts["n-000000000002"].copies[task] = &taskOutput{text: "one\ntwo\n"} })
+	hosts["n-000000000003"].updateAndNotify(func() { hosts["n-000000000003"].copies[task] = &taskOutput{text: "one\ntwo\nthree\n"} })
 	hosts[testNode].stop()
-	tr.await(t, ctx, task, "one\ntwo\nthree\n")
+	tr.waitForOutput(t, task, "one\ntwo\nthree\n")
 	r.setLeader("")
-	last := r.read(c, &pb.ReadLogsRequest{JobId: id, Rank: 0, Offset: 4})
+	last := r.startReadingLogs(c, &pb.ReadLogsRequest{JobId: id, Rank: 0, Offset: 4})
 	if err := <-last.done; err != nil || last.text[task] != "two\nthree\n" {
 		t.Errorf("ReadLogs() without a leader = %q, %v; want \"two\nthree\n\"", last.text, err)
 	}
@@ -184,44 +183,43 @@ func TestReadLogsUsesLogReplicasWhenNodeIsLost(t *testing.T) {
 // TestFollowLogsSurvivesFailoverAndJobRestart follows a job's logs from before placement until the
 // job finishes. Meanwhile the agent breaks its streams, the leader changes and the gang restarts.
 func TestFollowLogsSurvivesFailoverAndJobRestart(t *testing.T) {
-	r := newRig(t)
-	leader, other := r.server("s-000000000001"), r.server("s-000000000002")
-	a := r.agent(testNode)
-	r.node(testNode, "a", a.addr, 0)
-	id := r.submit("x", 2)
-	tr := r.read(r.client("jane", other, leader), &pb.ReadLogsRequest{JobId: "x", Rank: allRanks, Follow: true})
-	ctx := testContext(t)
+	r := newFakeCluster(t)
+	leader, other := r.startServer("s-000000000001"), r.startServer("s-000000000002")
+	a := r.startFakeAgent(testNode)
+	r.registerNode(testNode, "a", a.addr, 0)
+	id := r.submitJob("x", 2)
+	tr := r.startReadingLogs(r.newClient("jane", other, leader), &pb.ReadLogsRequest{JobId: "x", Rank: allRanks, Follow: true})
 	first := taskID(id, 1, 0)
-	r.place(id, testNode)
-	a.write(first, "step 1\n")
-	tr.await(t, ctx, first, "step 1\n")
-	r.reportAll(id, testNode, taskRunning)
-	a.update(func() { a.cuts = 1 })
-	a.write(first, "step 2\n")
-	tr.await(t, ctx, first, "step 1\nstep 2\n")
-	a.write(first, "step 3\n")
-	tr.await(t, ctx, first, "step 1\nstep 2\nstep 3\n")
+	r.placeJob(id, testNode)
+	a.appendLog(first, "step 1\n")
+	tr.waitForOutput(t, first, "step 1\n")
+	r.reportAllTaskStates(id, testNode, taskRunning)
+	a.updateAndNotify(func() { a.cuts = 1 })
+	a.appendLog(first, "step 2\n")
+	tr.waitForOutput(t, first, "step 1\nstep 2\n")
+	a.appendLog(first, "step 3\n")
+	tr.waitForOutput(t, first, "step 1\nstep 2\nstep 3\n")
 
 	r.setLeader(other.id)
-	a.write(first, "step 4\n")
-	tr.await(t, ctx, first, "step 1\nstep 2\nstep 3\nstep 4\n")
+	a.appendLog(first, "step 4\n")
+	tr.waitForOutput(t, first, "step 1\nstep 2\nstep 3\nstep 4\n")
 
 	// Rank 1 fails; the gang is placed again.
-	a.end(first)
-	a.write(taskID(id, 1, 1), "out of memory\n")
-	a.end(taskID(id, 1, 1))
-	r.report(id, testNode, 1, taskFailed, 1)
-	r.report(id, testNode, 0, taskStopped, 0)
-	tr.await(t, ctx, taskID(id, 1, 1), "out of memory\n")
-	r.place(id, testNode)
+	a.endLog(first)
+	a.appendLog(taskID(id, 1, 1), "out of memory\n")
+	a.endLog(taskID(id, 1, 1))
+	r.reportTaskState(id, testNode, 1, taskFailed, 1)
+	r.reportTaskState(id, testNode, 0, taskStopped, 0)
+	tr.waitForOutput(t, taskID(id, 1, 1), "out of memory\n")
+	r.placeJob(id, testNode)
 	for rank := range 2 {
 		task := taskID(id, 2, rank)
-		a.write(task, "again\n")
-		tr.await(t, ctx, task, "again\n")
-		a.end(task)
+		a.appendLog(task, "again\n")
+		tr.waitForOutput(t, task, "again\n")
+		a.endLog(task)
 	}
-	r.reportAll(id, testNode, taskRunning)
-	r.reportAll(id, testNode, taskSucceeded)
+	r.reportAllTaskStates(id, testNode, taskRunning)
+	r.reportAllTaskStates(id, testNode, taskSucceeded)
 	if err := <-tr.done; err != nil {
 		t.Error(err)
 	}
@@ -234,26 +232,26 @@ func TestFollowLogsSurvivesFailoverAndJobRestart(t *testing.T) {
 // ranks, and then an error that names the missing logs.
 func TestReadLogsReportsMissingLogsOfRanksOnDeadNode(t *testing.T) {
 	for _, follow := range []bool{false, true} {
-		r, a, c, id := running(t)
-		b := r.agent("n-000000000002")
-		r.node("n-000000000002", "b", b.addr, 0)
-		two := r.submit("two", 2)
+		r, a, c, id := newClusterWithRunningJob(t)
+		b := r.startFakeAgent("n-000000000002")
+		r.registerNode("n-000000000002", "b", b.addr, 0)
+		two := r.submitJob("two", 2)
 		rec := r.f.State().Job(two)
-		r.must(&pb.Command{Op: &pb.Command_ApplyPlan{ApplyPlan: &pb.ApplyPlan{Gangs: []*pb.GangPlacement{{
+		r.mustApply(&pb.Command{Op: &pb.Command_ApplyPlan{ApplyPlan: &pb.ApplyPlan{Gangs: []*pb.GangPlacement{{
 			JobId: two, Epoch: rec.Epoch + 1, Tasks: []*pb.TaskPlacement{
 				{NodeId: "n-000000000002", Ports: []int32{20001}}, {NodeId: testNode}},
 		}}}}})
-		a.write(taskID(two, 1, 1), "alive\n")
-		a.end(taskID(two, 1, 1))
+		a.appendLog(taskID(two, 1, 1), "alive\n")
+		a.endLog(taskID(two, 1, 1))
 		b.stop()
 		now := int64(1)
 		for rank, node := range []string{"n-000000000002", testNode} {
-			r.must(&pb.Command{Op: &pb.Command_ReportTasks{ReportTasks: &pb.ReportTasks{NodeId: node, Reports: []*pb.TaskReport{
+			r.mustApply(&pb.Command{Op: &pb.Command_ReportTasks{ReportTasks: &pb.ReportTasks{NodeId: node, Reports: []*pb.TaskReport{
 				{TaskId: taskID(two, 1, rank), Epoch: 1, State: taskSucceeded, StartedMs: now, EndedMs: now}}}}})
 		}
-		tr := r.read(c, &pb.ReadLogsRequest{JobId: "two", Rank: allRanks, Follow: follow})
+		tr := r.startReadingLogs(c, &pb.ReadLogsRequest{JobId: "two", Rank: allRanks, Follow: follow})
 		err := <-tr.done
-		wantKind(t, "a dead node", err, kindNotFound)
+		checkErrorKind(t, "a dead node", err, kindNotFound)
 		if words := fault.From(err).Error(); !strings.Contains(words, "rank 0") || !strings.Contains(words, "node b") || !strings.Contains(words, "is unreachable") {
 			t.Errorf("ReadLogs(follow %v) returned the error %q, want it to name rank 0 and the unreachable node b", follow, words)
 		}
@@ -269,34 +267,34 @@ func TestReadLogsTimesOutOnHungAgent(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow test; run make test-all")
 	}
-	r, a, c, id := running(t)
-	a.update(func() { a.hung = true })
-	tr := r.read(c, &pb.ReadLogsRequest{JobId: id, Rank: 0})
-	wantKind(t, "a hung agent", <-tr.done, kindNotFound)
+	r, a, c, id := newClusterWithRunningJob(t)
+	a.updateAndNotify(func() { a.hung = true })
+	tr := r.startReadingLogs(c, &pb.ReadLogsRequest{JobId: id, Rank: 0})
+	checkErrorKind(t, "a hung agent", <-tr.done, kindNotFound)
 }
 
 func TestReadLogsSucceedsForTaskThatNeverRan(t *testing.T) {
-	r := newRig(t)
-	server := r.server("s-000000000001")
-	a := r.agent(testNode)
-	r.node(testNode, "a", a.addr, 0)
-	id := r.submit("x", 1)
-	c := r.client("jane", server)
+	r := newFakeCluster(t)
+	server := r.startServer("s-000000000001")
+	a := r.startFakeAgent(testNode)
+	r.registerNode(testNode, "a", a.addr, 0)
+	id := r.submitJob("x", 1)
+	c := r.newClient("jane", server)
 	for _, follow := range []bool{false, true} {
 		if follow {
-			r.place(id, testNode)
-			r.report(id, testNode, 0, pb.TaskState_TASK_STATE_RUNNING, 0)
-			a.end(taskID(id, 1, 0))
-			r.report(id, testNode, 0, taskSucceeded, 0)
+			r.placeJob(id, testNode)
+			r.reportTaskState(id, testNode, 0, pb.TaskState_TASK_STATE_RUNNING, 0)
+			a.endLog(taskID(id, 1, 0))
+			r.reportTaskState(id, testNode, 0, taskSucceeded, 0)
 		}
-		if err := <-r.read(c, &pb.ReadLogsRequest{JobId: id, Rank: allRanks, Follow: follow}).done; err != nil {
+		if err := <-r.startReadingLogs(c, &pb.ReadLogsRequest{JobId: id, Rank: allRanks, Follow: follow}).done; err != nil {
 			t.Errorf("ReadLogs(follow %v) for a task that never ran returned %v, want success", follow, err)
 		}
 	}
 }
 
 func TestReadLogsRejectsInvalidRequests(t *testing.T) {
-	r, _, c, id := running(t)
+	r, _, c, id := newClusterWithRunningJob(t)
 	for name, x := range map[string]struct {
 		req  *pb.ReadLogsRequest
 		kind pb.ErrorKind
@@ -308,27 +306,27 @@ func TestReadLogsRejectsInvalidRequests(t *testing.T) {
 		"an attempt to come":  {&pb.ReadLogsRequest{JobId: id, Epoch: 9}, kindNotFound},
 		"a job that is not":   {&pb.ReadLogsRequest{JobId: "y"}, kindNotFound},
 		"a job without a ID":  {&pb.ReadLogsRequest{}, kindInvalid},
-		"more than one reads": {&pb.ReadLogsRequest{JobId: r.submit("wide", maxFollowedTasks+1), Rank: allRanks, Follow: true}, kindLimit},
+		"more than one reads": {&pb.ReadLogsRequest{JobId: r.submitJob("wide", maxFollowedTasks+1), Rank: allRanks, Follow: true}, kindLimit},
 	} {
-		wantKind(t, name, <-r.read(c, x.req).done, x.kind)
+		checkErrorKind(t, name, <-r.startReadingLogs(c, x.req).done, x.kind)
 	}
 }
 
 func TestReadLogsWarnsOfIncompleteLogAfterPowerLoss(t *testing.T) {
 	const keeper, note = "n-000000000002", "the log of rank 0 is incomplete"
-	r := newRig(t)
-	leader := r.server("s-000000000001")
-	own, other := r.agent(testNode), r.agent(keeper)
-	r.node(testNode, "a", own.addr, 0)
-	r.node(keeper, "b", other.addr, 0)
-	id := r.submit("x", 1)
-	r.place(id, testNode)
-	r.reportAll(id, testNode, taskRunning)
-	task, c := taskID(id, 1, 0), r.client("jane", leader)
-	own.update(func() { own.output[task] = &taskOutput{text: "one\n", ended: true, note: note} })
+	r := newFakeCluster(t)
+	leader := r.startServer("s-000000000001")
+	own, other := r.startFakeAgent(testNode), r.startFakeAgent(keeper)
+	r.registerNode(testNode, "a", own.addr, 0)
+	r.registerNode(keeper, "b", other.addr, 0)
+	id := r.submitJob("x", 1)
+	r.placeJob(id, testNode)
+	r.reportAllTaskStates(id, testNode, taskRunning)
+	task, c := taskID(id, 1, 0), r.newClient("jane", leader)
+	own.updateAndNotify(func() { own.output[task] = &taskOutput{text: "one\n", ended: true, note: note} })
 	for _, replica := range []*taskOutput{{text: "one\ntwo\n"}, {text: "one\ntwo\nthree\n", ended: true}} {
-		other.update(func() { other.copies[task] = replica })
-		tr, want := r.read(c, &pb.ReadLogsRequest{JobId: id, Rank: allRanks}), note
+		other.updateAndNotify(func() { other.copies[task] = replica })
+		tr, want := r.startReadingLogs(c, &pb.ReadLogsRequest{JobId: id, Rank: allRanks}), note
 		if replica.ended {
 			want = ""
 		}

@@ -17,10 +17,11 @@ import (
 	"llmos/server/auth"
 )
 
-// rights is a hand-written copy of the access policy. It maps each RPC to the minimum role and the
-// scope in which the caller needs that role. With the scope "own", the caller needs the role in the
-// object's queue for another user's object, but only the member role for their own object.
-var rights = map[string][2]string{
+// requiredRights is a hand-written copy of the access policy. It maps each RPC to the minimum role
+// and the scope in which the caller needs that role. With the scope "own", the caller needs the
+// role in the object's queue for another user's object, but only the member role for their own
+// object.
+var requiredRights = map[string][2]string{
 	"GetStatus": {"any", "anywhere"}, "ListPeople": {"none", "anywhere"},
 	"ListCredentials": {"none", "anywhere"}, "RevokeCredential": {"none", "anywhere"}, // The handlers check these permissions; see TestCredentialsAreListedAndRevoked.
 	"WatchChanges": {"viewer", "anywhere"}, "ListNodes": {"viewer", "anywhere"}, "ListQueues": {"viewer", "anywhere"}, "ListReservations": {"viewer", "anywhere"}, "GetSchedulerConfig": {"viewer", "anywhere"},
@@ -48,15 +49,16 @@ var rights = map[string][2]string{
 
 var roleRanks = map[string]int{"": 0, "any": 1, "viewer": 1, "member": 2, "operator": 3, "admin": 4}
 
-// caller is a user in the permission matrix. The user has a role in a queue; out means that the
+// testUser is a user in the permission matrix. The user has a role in a queue; out means that the
 // user's access is revoked or expired.
-type caller struct {
+type testUser struct {
 	name, role, queue string
 	out               bool
 }
 
-// may reports whether c should be allowed to make a call that requires the given entry of rights.
-func (c caller) may(right [2]string, queue string, mine bool) bool {
+// isAllowed reports whether c should be allowed to make a call that requires the given entry of
+// rights.
+func (c testUser) isAllowed(right [2]string, queue string, mine bool) bool {
 	least, where := right[0], right[1]
 	switch {
 	case !c.out && least == "none":
@@ -72,9 +74,9 @@ func (c caller) may(right [2]string, queue string, mine bool) bool {
 	return at && roleRanks[c.role] >= roleRanks[least]
 }
 
-// about returns requests, keyed by RPC name, that refer to the given queue and to a job in that
-// queue.
-func about(queue, job, caller string) map[string]proto.Message {
+// requestsForJob returns requests, keyed by RPC name, that refer to the given queue and to a job in
+// that queue.
+func requestsForJob(queue, job, caller string) map[string]proto.Message {
 	spec := func() *pb.JobSpec { s := simpleSpec("new", 1); s.Queue = queue; return s }
 	data := &pb.ArtifactRef{Name: "data-" + queue}
 	return map[string]proto.Message{
@@ -91,7 +93,7 @@ func about(queue, job, caller string) map[string]proto.Message {
 		"PublishArtifact": &pb.PublishArtifactRequest{Name: data.Name, AsQueue: queue}, "ChangeArtifact": &pb.ChangeArtifactRequest{Change: &pb.ChangeArtifact{Artifact: data, AsQueue: queue}},
 		"RemoveArtifact": &pb.RemoveArtifactRequest{Artifact: &pb.ArtifactRef{Name: data.Name, Version: 9}, AsQueue: queue},
 		"SetQueues":      &pb.SetQueuesRequest{Remove: []string{queue + "/none"}}, "CreateAccessKey": &pb.CreateAccessKeyRequest{Queue: queue},
-		"RemoveAccessKey": &pb.RemoveAccessKeyRequest{Id: keyAbout(job, caller)}, "SetRole": &pb.SetRoleRequest{Change: &pb.SetRole{Person: "somebody", Role: pb.AccessRole_ACCESS_ROLE_VIEWER, Queue: queue}},
+		"RemoveAccessKey": &pb.RemoveAccessKeyRequest{Id: apiKeyIDFor(job, caller)}, "SetRole": &pb.SetRoleRequest{Change: &pb.SetRole{Person: "somebody", Role: pb.AccessRole_ACCESS_ROLE_VIEWER, Queue: queue}},
 		"CreateJoinToken":  &pb.CreateJoinTokenRequest{Role: roleUser, Person: "by-" + caller + "-" + job, AccessRole: pb.AccessRole_ACCESS_ROLE_VIEWER, Queue: queue},
 		"RevokeCredential": &pb.RevokeCredentialRequest{Id: "t-unknown"},
 		"CloseAccess":      &pb.CloseAccessRequest{DryRun: true}, "RevokeAccess": &pb.RevokeAccessRequest{Person: "nobody"},
@@ -105,19 +107,19 @@ func TestEveryRPCEnforcesPermissionMatrix(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow test; run make test-all")
 	}
-	r := newRig(t)
-	server := r.server("s-000000000001")
-	callers := r.populate()
+	r := newFakeCluster(t)
+	server := r.startServer("s-000000000001")
+	callers := r.createQueuesUsersAndJobs()
 	conns := map[string]*grpc.ClientConn{}
 	for _, c := range callers {
-		conns[c.name] = r.conn(server, roleUser, "u-"+c.name)
+		conns[c.name] = r.dialAs(server, roleUser, "u-"+c.name)
 	}
 	forEachRPCMethod(func(full string, m protoreflect.MethodDescriptor) {
 		name := auth.ShortMethodName(full)
 		if r := methodPolicies[full]; r.public || !strings.Contains(fmt.Sprint(r.roles), "USER") || name == "Renew" {
 			return
 		}
-		right, ok := rights[name]
+		right, ok := requiredRights[name]
 		if !ok {
 			t.Errorf("RPC %s has no entry in requiredRights; add the role and scope that it requires", name)
 			return
@@ -125,17 +127,17 @@ func TestEveryRPCEnforcesPermissionMatrix(t *testing.T) {
 		for _, c := range callers {
 			for _, queue := range []string{"vision", "language"} {
 				for _, owner := range []string{c.name, "somebody"} {
-					req := about(queue, queue+"-of-"+owner, c.name)[name]
+					req := requestsForJob(queue, queue+"-of-"+owner, c.name)[name]
 					if req == nil {
 						req = buildMethodTypes()[full].in.New().Interface()
 					}
-					err := callWith(t, conns[c.name], full, m, req)
-					absent := notThere(err, queue+"-of-"+owner, "data-"+queue, keyAbout(queue+"-of-"+owner, c.name)) // A hidden object is reported as not found.
-					if canSee := c.may([2]string{"viewer", "queue"}, queue, false); absent && canSee {
+					err := callWithRequest(t, conns[c.name], full, m, req)
+					absent := isNotFoundFor(err, queue+"-of-"+owner, "data-"+queue, apiKeyIDFor(queue+"-of-"+owner, c.name)) // A hidden object is reported as not found.
+					if canSee := c.isAllowed([2]string{"viewer", "queue"}, queue, false); absent && canSee {
 						t.Errorf("%s by %s returned %v, want the object to be visible to that user", name, c.name, err)
 					}
 					refused := absent || fault.Kind(err) == pb.ErrorKind_ERROR_KIND_DENIED
-					if want := !c.may(right, queue, owner == c.name); refused != want {
+					if want := !c.isAllowed(right, queue, owner == c.name); refused != want {
 						t.Errorf("%s by %s (%s in %q) on an object of %s in queue %s: denied = %v, want %v",
 							name, c.name, c.role, c.queue, owner, queue, refused, want)
 					}
@@ -145,12 +147,12 @@ func TestEveryRPCEnforcesPermissionMatrix(t *testing.T) {
 	})
 }
 
-// keyAbout returns the ID of the API key that a caller removes. Each job and caller has a separate
-// key, because a key can be removed only once.
-func keyAbout(job, caller string) string { return "key-" + job + "-by-" + caller }
+// apiKeyIDFor returns the ID of the API key that a caller removes. Each job and caller has a
+// separate key, because a key can be removed only once.
+func apiKeyIDFor(job, caller string) string { return "key-" + job + "-by-" + caller }
 
-// notThere reports whether err is a not-found error for one of the names.
-func notThere(err error, names ...string) bool {
+// isNotFoundFor reports whether err is a not-found error for one of the names.
+func isNotFoundFor(err error, names ...string) bool {
 	return err != nil && slices.ContainsFunc(names, func(name string) bool {
 		return slices.ContainsFunc([]string{"job", "artifact", "API key"}, func(kind string) bool {
 			return strings.Contains(err.Error(), fmt.Sprintf("there is no %s %q", kind, name))
@@ -158,47 +160,47 @@ func notThere(err error, names ...string) bool {
 	})
 }
 
-// populate creates two queues, a user for each role in one queue and in the root queue, and a job
-// for each user in both queues.
-func (r *rig) populate() []caller {
-	callers := []caller{{name: "revoked", role: "operator", queue: "vision", out: true}, {name: "expired", role: "operator", queue: "vision", out: true},
+// createQueuesUsersAndJobs creates two queues, a user for each role in one queue and in the root
+// queue, and a job for each user in both queues.
+func (r *fakeCluster) createQueuesUsersAndJobs() []testUser {
+	callers := []testUser{{name: "revoked", role: "operator", queue: "vision", out: true}, {name: "expired", role: "operator", queue: "vision", out: true},
 		{name: "roleless"}, {name: "gateway", role: "gateway", queue: "/"}, {name: "admin", role: "admin", queue: "/"}}
 	for _, role := range []string{"viewer", "member", "operator"} {
-		callers = append(callers, caller{name: role, role: role, queue: "vision"}, caller{name: role + "-of-all", role: role, queue: "/"})
+		callers = append(callers, testUser{name: role, role: role, queue: "vision"}, testUser{name: role + "-of-all", role: role, queue: "/"})
 	}
-	r.must(&pb.Command{Op: &pb.Command_SetQueues{SetQueues: &pb.SetQueues{Queues: []*pb.Queue{{Name: "vision", Weight: 1}, {Name: "language", Weight: 1}}}}})
-	r.node("n-1", "gpu-1", "127.0.0.1:1", 0)
+	r.mustApply(&pb.Command{Op: &pb.Command_SetQueues{SetQueues: &pb.SetQueues{Queues: []*pb.Queue{{Name: "vision", Weight: 1}, {Name: "language", Weight: 1}}}}})
+	r.registerNode("n-1", "gpu-1", "127.0.0.1:1", 0)
 	for _, queue := range []string{"vision", "language"} {
 		digest := sha256.Sum256([]byte(queue))
-		r.must(&pb.Command{Op: &pb.Command_PublishArtifact{PublishArtifact: &pb.PublishArtifact{NodeId: "n-1", User: "root", AsQueue: queue, Queue: queue,
+		r.mustApply(&pb.Command{Op: &pb.Command_PublishArtifact{PublishArtifact: &pb.PublishArtifact{NodeId: "n-1", User: "root", AsQueue: queue, Queue: queue,
 			Version: &pb.ArtifactVersion{Artifact: "data-" + queue, ManifestSha256: digest[:], ContentName: "x", SizeBytes: 1, Files: 1}}}})
 	}
-	for _, c := range append(callers, caller{name: "somebody"}) {
-		r.admit(c)
+	for _, c := range append(callers, testUser{name: "somebody"}) {
+		r.registerUser(c)
 		for _, queue := range []string{"vision", "language"} {
 			spec := simpleSpec(queue+"-of-"+c.name, 1)
 			spec.Queue = queue
-			res := r.apply(&pb.Command{Op: &pb.Command_SubmitJob{SubmitJob: &pb.SubmitJob{RequestId: spec.Name, Spec: spec, User: c.name}}})
+			res := r.applyCommands(&pb.Command{Op: &pb.Command_SubmitJob{SubmitJob: &pb.SubmitJob{RequestId: spec.Name, Spec: spec, User: c.name}}})
 			secret := sha256.Sum256([]byte(queue))
-			r.must(&pb.Command{Op: &pb.Command_StopJob{StopJob: &pb.StopJob{JobId: res[0].JobId}}})
+			r.mustApply(&pb.Command{Op: &pb.Command_StopJob{StopJob: &pb.StopJob{JobId: res[0].JobId}}})
 			for _, owner := range slices.Compact([]string{c.name, "somebody"}) {
-				key := &pb.AccessKey{Id: keyAbout(queue+"-of-"+owner, c.name), SecretSha256: secret[:], Queue: queue}
-				r.must(&pb.Command{Op: &pb.Command_CreateAccessKey{CreateAccessKey: &pb.CreateAccessKey{Key: key}}})
+				key := &pb.AccessKey{Id: apiKeyIDFor(queue+"-of-"+owner, c.name), SecretSha256: secret[:], Queue: queue}
+				r.mustApply(&pb.Command{Op: &pb.Command_CreateAccessKey{CreateAccessKey: &pb.CreateAccessKey{Key: key}}})
 			}
 		}
 	}
-	r.must(changeAccess(&pb.ChangeAccess{Change: &pb.ChangeAccess_Revoke{Revoke: "revoked"}}), changeAccess(&pb.ChangeAccess{Change: &pb.ChangeAccess_Close{Close: true}}))
-	r.forward(2 * time.Hour)
+	r.mustApply(newAccessCommand(&pb.ChangeAccess{Change: &pb.ChangeAccess_Revoke{Revoke: "revoked"}}), newAccessCommand(&pb.ChangeAccess{Change: &pb.ChangeAccess_Close{Close: true}}))
+	r.setClockOffset(2 * time.Hour)
 	return callers
 }
 
-func changeAccess(c *pb.ChangeAccess) *pb.Command {
+func newAccessCommand(c *pb.ChangeAccess) *pb.Command {
 	return &pb.Command{Op: &pb.Command_ChangeAccess{ChangeAccess: c}}
 }
 
-// admit registers c as a user with a role and a certificate for the member ID u-NAME. The user
-// named "expired" gets a short-lived credential.
-func (r *rig) admit(c caller) {
+// registerUser registers c as a user with a role and a certificate for the member ID u-NAME. The
+// user named "expired" gets a short-lived credential.
+func (r *fakeCluster) registerUser(c testUser) {
 	r.t.Helper()
 	role, queue := pb.AccessRole(pb.AccessRole_value["ACCESS_ROLE_"+strings.ToUpper(c.role)]), c.queue
 	if c.role == "" {
@@ -209,23 +211,23 @@ func (r *rig) admit(c caller) {
 	if c.name == "expired" { // The credential expires when populate advances the servers' clock.
 		token.Id = member
 	}
-	r.must(changeAccess(&pb.ChangeAccess{Change: &pb.ChangeAccess_Admit{Admit: &pb.AdmitPerson{Name: c.name, Role: role, Queue: queue, Token: token}}}))
+	r.mustApply(newAccessCommand(&pb.ChangeAccess{Change: &pb.ChangeAccess_Admit{Admit: &pb.AdmitPerson{Name: c.name, Role: role, Queue: queue, Token: token}}}))
 	if c.name != "expired" {
-		r.must(&pb.Command{Op: &pb.Command_ConsumeToken{ConsumeToken: &pb.ConsumeToken{Id: token.Id, SecretSha256: secret[:], Role: roleUser, MemberId: member}}})
+		r.mustApply(&pb.Command{Op: &pb.Command_ConsumeToken{ConsumeToken: &pb.ConsumeToken{Id: token.Id, SecretSha256: secret[:], Role: roleUser, MemberId: member}}})
 	}
 	if c.role == "" {
-		r.must(changeAccess(&pb.ChangeAccess{Change: &pb.ChangeAccess_Role{Role: &pb.SetRole{Person: c.name, Queue: queue}}}))
+		r.mustApply(newAccessCommand(&pb.ChangeAccess{Change: &pb.ChangeAccess_Role{Role: &pb.SetRole{Person: c.name, Queue: queue}}}))
 	}
 }
 
 // TestListRPCsOmitObjectsThatCallerMayNotView checks that a list contains only objects that the caller may view,
 // and that filtering does not shorten its pages.
 func TestListRPCsOmitObjectsThatCallerMayNotView(t *testing.T) {
-	r := newRig(t)
-	server := r.server("s-000000000001")
-	r.populate()
+	r := newFakeCluster(t)
+	server := r.startServer("s-000000000001")
+	r.createQueuesUsersAndJobs()
 	ctx := testContext(t)
-	viewer := pb.NewClusterServiceClient(r.conn(server, roleUser, "u-viewer"))
+	viewer := pb.NewClusterServiceClient(r.dialAs(server, roleUser, "u-viewer"))
 	all, err := viewer.ListJobs(ctx, &pb.ListJobsRequest{All: true})
 	if err != nil || len(all.Jobs) != 12 {
 		t.Fatalf("ListJobs() as a viewer returned error %v and %d jobs, want the 12 jobs of queue vision", err, len(all.Jobs))
@@ -252,7 +254,7 @@ func TestListRPCsOmitObjectsThatCallerMayNotView(t *testing.T) {
 	if data, err := viewer.ListArtifacts(ctx, &pb.ListArtifactsRequest{}); err != nil || len(data.Artifacts) != 1 || data.Artifacts[0].Artifact.Name != "data-vision" {
 		t.Errorf("ListArtifacts() as a viewer = %v, %v; want only data-vision", data, err)
 	}
-	operator := pb.NewClusterServiceClient(r.conn(server, roleUser, "u-operator"))
+	operator := pb.NewClusterServiceClient(r.dialAs(server, roleUser, "u-operator"))
 	if keys, err := operator.ListAccessKeys(ctx, &pb.ListAccessKeysRequest{}); err != nil || len(keys.Keys) != 23 || keys.Keys[0].Queue != "vision" {
 		t.Errorf("ListAccessKeys() as an operator = %v, %v; want the 23 keys of queue vision", keys, err)
 	}

@@ -42,9 +42,9 @@ func TestEveryRPCHasAccessPolicy(t *testing.T) {
 	}
 }
 
-// allowed is a hand-written copy of methodPolicies. It lists the member roles that may call each
-// RPC.
-var allowed = map[string][]pb.MemberRole{
+// allowedRolesByRPC is a hand-written copy of methodPolicies. It lists the member roles that may
+// call each RPC.
+var allowedRolesByRPC = map[string][]pb.MemberRole{
 	"ClusterService": {roleUser, roleServer},
 	"Join":           {roleNone, roleUser, roleServer, roleAgent},
 	"Login":          {roleNone, roleUser, roleServer, roleAgent},
@@ -60,17 +60,17 @@ var allowed = map[string][]pb.MemberRole{
 
 // TestEveryRPCEnforcesCertificateRole calls every RPC with every member role over real connections.
 func TestEveryRPCEnforcesCertificateRole(t *testing.T) {
-	r := newRig(t)
-	server := r.server("s-000000000001")
+	r := newFakeCluster(t)
+	server := r.startServer("s-000000000001")
 	members := map[pb.MemberRole]string{roleNone: "", roleServer: "s-000000000009", roleAgent: "n-000000000009", roleUser: "jane"}
 	for role, id := range members {
-		conn := r.conn(server, role, id)
+		conn := r.dialAs(server, role, id)
 		forEachRPCMethod(func(full string, m protoreflect.MethodDescriptor) {
-			roles := allowed[auth.ShortMethodName(full)]
+			roles := allowedRolesByRPC[auth.ShortMethodName(full)]
 			if strings.Contains(full, ".ClusterService/") || strings.Contains(full, ".RecoveryService/") || strings.Contains(full, ".AuditService/") || strings.Contains(full, ".ProfileService/") || strings.Contains(full, ".KeyService/") || strings.Contains(full, ".AccessService/") || strings.Contains(full, ".SecretService/") {
-				roles = allowed["ClusterService"]
+				roles = allowedRolesByRPC["ClusterService"]
 			}
-			refused := fault.Kind(callEmpty(t, conn, full, m)) == pb.ErrorKind_ERROR_KIND_DENIED
+			refused := fault.Kind(callWithEmptyRequest(t, conn, full, m)) == pb.ErrorKind_ERROR_KIND_DENIED
 			if want := !slices.Contains(roles, role); refused != want {
 				t.Errorf("calling %s with certificate role %v: denied = %v, want %v", full, role, refused, want)
 			}
@@ -78,12 +78,12 @@ func TestEveryRPCEnforcesCertificateRole(t *testing.T) {
 	}
 }
 
-// callEmpty calls an RPC with an empty request and returns the first error.
-func callEmpty(t *testing.T, conn *grpc.ClientConn, full string, m protoreflect.MethodDescriptor) error {
-	return callWith(t, conn, full, m, buildMethodTypes()[full].in.New().Interface())
+// callWithEmptyRequest calls an RPC with an empty request and returns the first error.
+func callWithEmptyRequest(t *testing.T, conn *grpc.ClientConn, full string, m protoreflect.MethodDescriptor) error {
+	return callWithRequest(t, conn, full, m, buildMethodTypes()[full].in.New().Interface())
 }
 
-func callWith(t *testing.T, conn *grpc.ClientConn, full string, m protoreflect.MethodDescriptor, req proto.Message) error {
+func callWithRequest(t *testing.T, conn *grpc.ClientConn, full string, m protoreflect.MethodDescriptor, req proto.Message) error {
 	reply := buildMethodTypes()[full].out.New().Interface()
 	if !m.IsStreamingServer() {
 		return conn.Invoke(testContext(t), full, req, reply)
@@ -101,15 +101,15 @@ func callWith(t *testing.T, conn *grpc.ClientConn, full string, m protoreflect.M
 func TestRPCWithoutPolicyIsDenied(t *testing.T) {
 	c := callInfo{authenticated: true}
 	c.caller.Role = roleServer
-	wantKind(t, "unlisted", authorizeMethod("/llmos.v1.ClusterService/DropEverything", c), pb.ErrorKind_ERROR_KIND_DENIED)
+	checkErrorKind(t, "an RPC without a policy", authorizeMethod("/llmos.v1.ClusterService/DropEverything", c), pb.ErrorKind_ERROR_KIND_DENIED)
 }
 
 // TestForwardedCallerIdentityIsTrustedOnlyFromServers sends the metadata that identifies the caller of a
 // forwarded call from every member role. The metadata is accepted only from a server, and only if
 // it names a valid caller.
 func TestForwardedCallerIdentityIsTrustedOnlyFromServers(t *testing.T) {
-	r := newRig(t)
-	server := r.server("s-000000000001")
+	r := newFakeCluster(t)
+	server := r.startServer("s-000000000001")
 	for _, c := range []struct {
 		name   string
 		role   pb.MemberRole
@@ -131,25 +131,25 @@ func TestForwardedCallerIdentityIsTrustedOnlyFromServers(t *testing.T) {
 		for _, reported := range c.told {
 			ctx = metadata.AppendToOutgoingContext(ctx, callerMetadataKey, reported)
 		}
-		_, err := pb.NewClusterServiceClient(r.conn(server, c.role, c.member)).ListNodes(ctx, &pb.ListNodesRequest{})
-		wantKind(t, c.name, err, c.want)
+		_, err := pb.NewClusterServiceClient(r.dialAs(server, c.role, c.member)).ListNodes(ctx, &pb.ListNodesRequest{})
+		checkErrorKind(t, c.name, err, c.want)
 	}
 }
 
 // TestHandlerPanicReturnsInternalError checks that a panic in a unary or streaming handler fails
 // the call without crashing the server.
 func TestHandlerPanicReturnsInternalError(t *testing.T) {
-	r := newRig(t)
-	server := r.server("s-000000000001")
-	api := pb.NewClusterServiceClient(r.conn(server, roleUser, "jane"))
+	r := newFakeCluster(t)
+	server := r.startServer("s-000000000001")
+	api := pb.NewClusterServiceClient(r.dialAs(server, roleUser, "jane"))
 	server.panics = true
 	_, err := api.ListNodes(testContext(t), &pb.ListNodesRequest{})
-	wantKind(t, "unary", err, pb.ErrorKind_ERROR_KIND_INTERNAL)
+	checkErrorKind(t, "a unary RPC", err, pb.ErrorKind_ERROR_KIND_INTERNAL)
 	stream, err := api.WatchJob(testContext(t), &pb.WatchJobRequest{JobId: "x"})
 	if err == nil {
 		_, err = stream.Recv()
 	}
-	wantKind(t, "stream", err, pb.ErrorKind_ERROR_KIND_INTERNAL)
+	checkErrorKind(t, "a streaming RPC", err, pb.ErrorKind_ERROR_KIND_INTERNAL)
 	server.panics = false
 	if _, err := api.ListNodes(testContext(t), &pb.ListNodesRequest{}); err != nil {
 		t.Error(err)

@@ -13,12 +13,12 @@ import (
 // TestDeniedErrorRecommendsRoleInOneQueue checks the errors for users who have the required role in
 // no queue. The errors must not depend on whether the requested queue or job exists.
 func TestDeniedErrorRecommendsRoleInOneQueue(t *testing.T) {
-	c := newTeams(t)
-	job := c.mustSubmit("rita", teamJob("train", "red"))
+	c := newTeamCluster(t)
+	job := c.mustSubmit("rita", teamJobSpec("train", "red"))
 	c.setRole("bea", pb.AccessRole_ACCESS_ROLE_UNSPECIFIED, "blue")
-	bea := c.cluster("bea")
+	bea := c.clusterClient("bea")
 	errOf := func(_ any, err error) error { return err }
-	submit := func(user, queue string) error { return errOf(c.submitAs(user, teamJob("new", queue))) }
+	submit := func(user, queue string) error { return errOf(c.submitAs(user, teamJobSpec("new", queue))) }
 	const anyQueue = "in at least one queue"
 	for i, test := range []struct {
 		err                              error
@@ -30,7 +30,7 @@ func TestDeniedErrorRecommendsRoleInOneQueue(t *testing.T) {
 		{submit("bea", "/"), "bea", "submit jobs", "member", anyQueue, "QUEUE"},
 		{submit("bea", "blue --queue /"), "bea", "submit jobs", "member", anyQueue, "QUEUE"},
 		{submit("vera", "blue"), "vera", "submit jobs", "member", "in queue blue", "blue"},
-		{errOf(bea.SubmitJobs(c.ctx, &pb.SubmitJobsRequest{Jobs: []*pb.SubmitJobRequest{{Spec: teamJob("new", "blue")}}})), "bea", "submit jobs", "member", "in queue blue", "blue"},
+		{errOf(bea.SubmitJobs(c.ctx, &pb.SubmitJobsRequest{Jobs: []*pb.SubmitJobRequest{{Spec: teamJobSpec("new", "blue")}}})), "bea", "submit jobs", "member", "in queue blue", "blue"},
 		{errOf(bea.InspectWorkdir(c.ctx, &pb.InspectWorkdirRequest{Queue: "blue"})), "bea", "submit jobs", "member", "in queue blue", "blue"},
 		{errOf(bea.ListArtifacts(c.ctx, &pb.ListArtifactsRequest{AsQueue: "blue"})), "bea", "view artifacts", "viewer", "in queue blue", "blue"},
 		{errOf(bea.ListJobs(c.ctx, &pb.ListJobsRequest{})), "bea", "view jobs", "viewer", anyQueue, "QUEUE"},

@@ -12,21 +12,21 @@ import (
 	"llmos/server/securitycheck"
 )
 
-func (t *teams) setConfig(user string, config *pb.SchedulerConfig) (*pb.SetSchedulerConfigResponse, error) {
-	return t.cluster(user).SetSchedulerConfig(t.ctx, &pb.SetSchedulerConfigRequest{Config: config})
+func (t *teamCluster) setSchedulerConfig(user string, config *pb.SchedulerConfig) (*pb.SetSchedulerConfigResponse, error) {
+	return t.clusterClient(user).SetSchedulerConfig(t.ctx, &pb.SetSchedulerConfigRequest{Config: config})
 }
 
 func TestOnlyAdministratorChangesMultiTeam(t *testing.T) {
-	c := newTeams(t)
-	_, err := c.setConfig("nina", &pb.SchedulerConfig{MultiTeam: true})
+	c := newTeamCluster(t)
+	_, err := c.setSchedulerConfig("nina", &pb.SchedulerConfig{MultiTeam: true})
 	c.wantError(err, denied, "would change the setting security.multi_team")
-	c.ok(c.setConfig("admin", &pb.SchedulerConfig{MultiTeam: true}))
-	_, err = c.setConfig("nina", &pb.SchedulerConfig{Order: "fifo"}) // omitting the field would reset the setting
+	c.mustSucceed(c.setSchedulerConfig("admin", &pb.SchedulerConfig{MultiTeam: true}))
+	_, err = c.setSchedulerConfig("nina", &pb.SchedulerConfig{Order: "fifo"}) // omitting the field would reset the setting
 	c.wantError(err, denied, "requires the role admin")
 	if got := c.f.State().SchedulerConfig(); !got.MultiTeam || got.Order != "" {
 		t.Errorf("the configuration after a denied request is %v, want only multi_team", got)
 	}
-	c.ok(c.setConfig("nina", &pb.SchedulerConfig{Order: "fifo", MultiTeam: true}))
+	c.mustSucceed(c.setSchedulerConfig("nina", &pb.SchedulerConfig{Order: "fifo", MultiTeam: true}))
 
 	// This command was authorized before the setting was turned on.
 	results, err := c.backend.Propose(c.ctx, &pb.Command{Op: &pb.Command_SetSchedulerConfig{SetSchedulerConfig: &pb.SetSchedulerConfig{Config: &pb.SchedulerConfig{}}}})
@@ -37,10 +37,10 @@ func TestOnlyAdministratorChangesMultiTeam(t *testing.T) {
 
 func TestMultiTeamLimitsPriorityOnEveryPath(t *testing.T) {
 	const cause = "which is 50 because the setting security.multi_team is on"
-	c := newTeams(t)
+	c := newTeamCluster(t)
 	urgent := func(spec *pb.JobSpec) *pb.JobSpec { spec.Priority = 90; return spec }
-	earlier := c.mustSubmit("rita", urgent(teamJob("earlier", "red")))
-	resp, err := c.setConfig("admin", &pb.SchedulerConfig{MultiTeam: true})
+	earlier := c.mustSubmit("rita", urgent(teamJobSpec("earlier", "red")))
+	resp, err := c.setSchedulerConfig("admin", &pb.SchedulerConfig{MultiTeam: true})
 	if err != nil || len(resp.Warnings) != 2 {
 		t.Fatalf("SetSchedulerConfig() = %v, %v; want warnings about the node and the earlier job", resp, err)
 	}
@@ -49,32 +49,32 @@ func TestMultiTeamLimitsPriorityOnEveryPath(t *testing.T) {
 		t.Errorf("ConstrainJob(earlier) has priority %d, want 50", got)
 	}
 
-	cron := teamJob("cron", "red")
+	cron := teamJobSpec("cron", "red")
 	cron.Cron = &pb.CronSpec{Schedule: "@daily"}
-	for _, spec := range []*pb.JobSpec{teamJob("job", "red"), teamService("service", "red"), cron, teamJob("unnamed-queue", "")} {
+	for _, spec := range []*pb.JobSpec{teamJobSpec("job", "red"), teamServiceSpec("service", "red"), cron, teamJobSpec("unnamed-queue", "")} {
 		_, err = c.submitAs("admin", urgent(spec))
 		c.wantError(err, pb.ErrorKind_ERROR_KIND_INVALID, cause)
-		_, err = c.cluster("admin").PlanJob(c.ctx, &pb.PlanJobRequest{Spec: spec})
+		_, err = c.clusterClient("admin").PlanJob(c.ctx, &pb.PlanJobRequest{Spec: spec})
 		c.wantError(err, denied, cause)
 	}
-	c.mustSubmit("rita", teamService("web", "red"))
-	_, err = c.cluster("rita").SubmitJob(c.ctx, &pb.SubmitJobRequest{Spec: urgent(teamService("web", "red")), Update: true})
+	c.mustSubmit("rita", teamServiceSpec("web", "red"))
+	_, err = c.clusterClient("rita").SubmitJob(c.ctx, &pb.SubmitJobRequest{Spec: urgent(teamServiceSpec("web", "red")), Update: true})
 	c.wantError(err, pb.ErrorKind_ERROR_KIND_INVALID, cause)
-	_, err = c.cluster("rita").UpdateJobs(c.ctx, &pb.UpdateJobsRequest{JobIds: []string{earlier.Id}, Change: &pb.JobChange{Priority: proto.Int32(80)}})
+	_, err = c.clusterClient("rita").UpdateJobs(c.ctx, &pb.UpdateJobsRequest{JobIds: []string{earlier.Id}, Change: &pb.JobChange{Priority: proto.Int32(80)}})
 	c.wantError(err, pb.ErrorKind_ERROR_KIND_INVALID, cause)
 	_, err = c.setQueues("olga", &pb.Queue{Name: "red/lab", PriorityMax: 90})
 	c.wantError(err, denied, "the setting security.multi_team limits queue red to priority 50")
 
-	c.ok(c.setQueues("nina", &pb.Queue{Name: "red", PriorityMax: 90}))
-	c.mustSubmit("rita", urgent(teamJob("allowed", "red")))
+	c.mustSucceed(c.setQueues("nina", &pb.Queue{Name: "red", PriorityMax: 90}))
+	c.mustSubmit("rita", urgent(teamJobSpec("allowed", "red")))
 }
 
 func TestMultiTeamAppliesToLaterQueues(t *testing.T) {
-	c := newTeams(t)
-	c.ok(c.setConfig("admin", &pb.SchedulerConfig{MultiTeam: true}))
-	c.ok(c.setQueues("admin", &pb.Queue{Name: "green"}, &pb.Queue{Name: "green/a"}, &pb.Queue{Name: "green/b", PriorityMax: 25, Isolated: true}))
-	resp, err := c.cluster("rita").ListQueues(c.ctx, &pb.ListQueuesRequest{Stale: true})
-	c.ok(nil, err)
+	c := newTeamCluster(t)
+	c.mustSucceed(c.setSchedulerConfig("admin", &pb.SchedulerConfig{MultiTeam: true}))
+	c.mustSucceed(c.setQueues("admin", &pb.Queue{Name: "green"}, &pb.Queue{Name: "green/a"}, &pb.Queue{Name: "green/b", PriorityMax: 25, Isolated: true}))
+	resp, err := c.clusterClient("rita").ListQueues(c.ctx, &pb.ListQueuesRequest{Stale: true})
+	c.mustSucceed(nil, err)
 	const all = pb.NetworkReach_NETWORK_REACH_ALL
 	for _, v := range resp.Queues {
 		want := &pb.EffectiveQueueRules{PriorityMax: 50, Isolated: true, Network: all}
@@ -91,10 +91,10 @@ func TestMultiTeamAppliesToLaterQueues(t *testing.T) {
 }
 
 func TestSecurityCheckFindsArtifactThatPredatesQueue(t *testing.T) {
-	c := newTeams(t)
-	c.push("rita", "green/model", "red")
-	c.push("rita", "red/model", "red")
-	c.ok(c.setQueues("admin", &pb.Queue{Name: "green"}))
+	c := newTeamCluster(t)
+	c.pushArtifact("rita", "green/model", "red")
+	c.pushArtifact("rita", "red/model", "red")
+	c.mustSucceed(c.setQueues("admin", &pb.Queue{Name: "green"}))
 	if got, want := securitycheck.Gather(c.f.State(), nil, 0).MisplacedArtifacts, []string{"green/model"}; !slices.Equal(got, want) {
 		t.Errorf("Gather() has the misplaced artifacts %q, want %q", got, want)
 	}

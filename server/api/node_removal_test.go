@@ -13,28 +13,29 @@ import (
 
 const nodeA, nodeB, nodeC = "n-00000000000a", "n-00000000000b", "n-00000000000c"
 
-// newLastCopyRig returns a rig with three nodes, of which a and b store the artifact weights@1.
-func newLastCopyRig(t *testing.T) (*rig, pb.ClusterServiceClient) {
-	r := newRig(t)
-	api := pb.NewClusterServiceClient(r.conn(r.server("s-000000000001"), roleUser, "jane"))
+// newClusterWithArtifactCopies returns a fake cluster with three nodes, of which a and b store the
+// artifact weights@1.
+func newClusterWithArtifactCopies(t *testing.T) (*fakeCluster, pb.ClusterServiceClient) {
+	r := newFakeCluster(t)
+	api := pb.NewClusterServiceClient(r.dialAs(r.startServer("s-000000000001"), roleUser, "jane"))
 	for _, id := range []string{nodeA, nodeB, nodeC} {
-		r.node(id, id[len(id)-1:], "127.0.0.1:1", 8)
+		r.registerNode(id, id[len(id)-1:], "127.0.0.1:1", 8)
 	}
 	r.storeWeights(nodeA)
 	r.storeWeights(nodeB)
 	return r, api
 }
 
-func (r *rig) storeWeights(node string) {
-	r.must(&pb.Command{Op: &pb.Command_PublishArtifact{PublishArtifact: &pb.PublishArtifact{NodeId: node, User: "jane",
+func (r *fakeCluster) storeWeights(node string) {
+	r.mustApply(&pb.Command{Op: &pb.Command_PublishArtifact{PublishArtifact: &pb.PublishArtifact{NodeId: node, User: "jane",
 		Version: &pb.ArtifactVersion{Artifact: "weights", ManifestSha256: bytes.Repeat([]byte{7}, 32), ContentName: "w", SizeBytes: 5, Files: 1}}}})
 }
 
-func (r *rig) disconnect(node string) {
-	r.must(&pb.Command{Op: &pb.Command_SetNodeState{SetNodeState: &pb.SetNodeState{NodeId: node, State: pb.NodeState_NODE_STATE_SILENT}}})
+func (r *fakeCluster) disconnectNode(node string) {
+	r.mustApply(&pb.Command{Op: &pb.Command_SetNodeState{SetNodeState: &pb.SetNodeState{NodeId: node, State: pb.NodeState_NODE_STATE_SILENT}}})
 }
 
-func wantContent(t *testing.T, what string, got *pb.ContentSummary, want string) {
+func checkContentSummary(t *testing.T, what string, got *pb.ContentSummary, want string) {
 	t.Helper()
 	text := ""
 	if got != nil {
@@ -48,26 +49,26 @@ func wantContent(t *testing.T, what string, got *pb.ContentSummary, want string)
 const weightsSummary = "1 artifact version (5 bytes): artifact weights@1"
 
 func TestNodeDrainReportsDataThatMustBeCopiedOffNode(t *testing.T) {
-	r, api := newLastCopyRig(t)
+	r, api := newClusterWithArtifactCopies(t)
 	for _, c := range []struct{ node, want string }{{"a", ""}, {"b", weightsSummary}} {
 		resp, err := api.DrainNode(testContext(t), &pb.DrainNodeRequest{NodeId: c.node})
 		if err != nil {
 			t.Fatal(err)
 		}
-		wantContent(t, "drain of "+c.node, resp.ToCopy, c.want)
+		checkContentSummary(t, "drain of "+c.node, resp.ToCopy, c.want)
 	}
 	for _, want := range []string{weightsSummary, ""} {
 		nodes, err := api.ListNodes(testContext(t), &pb.ListNodesRequest{Node: "a"})
 		if err != nil {
 			t.Fatal(err)
 		}
-		wantContent(t, "node a", nodes.Nodes[0].ToCopy, want)
+		checkContentSummary(t, "node a", nodes.Nodes[0].ToCopy, want)
 		r.storeWeights(nodeC)
 	}
 }
 
 func TestRemovingNodeWithLastCopyOfDataRequiresForce(t *testing.T) {
-	r, api := newLastCopyRig(t)
+	r, api := newClusterWithArtifactCopies(t)
 	ctx := testContext(t)
 	health := func() *pb.ContentHealth {
 		status, err := api.GetStatus(ctx, &pb.GetStatusRequest{})
@@ -76,16 +77,16 @@ func TestRemovingNodeWithLastCopyOfDataRequiresForce(t *testing.T) {
 		}
 		return status.Content
 	}
-	wantContent(t, "under-replicated with two copies", health().UnderReplicated, "")
-	r.disconnect(nodeA)
-	wantContent(t, "under-replicated", health().UnderReplicated, weightsSummary)
+	checkContentSummary(t, "under-replicated with two copies", health().UnderReplicated, "")
+	r.disconnectNode(nodeA)
+	checkContentSummary(t, "under-replicated", health().UnderReplicated, weightsSummary)
 	if _, err := api.RemoveNode(ctx, &pb.RemoveNodeRequest{NodeId: "a"}); err != nil {
 		t.Fatal(err)
 	}
 
-	job := r.submit("train", 1)
-	r.place(job, nodeB)
-	r.must(&pb.Command{Op: &pb.Command_RegisterCheckpoint{RegisterCheckpoint: &pb.RegisterCheckpoint{NodeId: nodeB, Checkpoint: &pb.Checkpoint{
+	job := r.submitJob("train", 1)
+	r.placeJob(job, nodeB)
+	r.mustApply(&pb.Command{Op: &pb.Command_RegisterCheckpoint{RegisterCheckpoint: &pb.RegisterCheckpoint{NodeId: nodeB, Checkpoint: &pb.Checkpoint{
 		JobId: job, Epoch: 1, Step: 10, Name: "s", SizeBytes: 50, Files: 1, SavedMs: 100, ManifestSha256: bytes.Repeat([]byte{1}, 32)}}}})
 	both := "1 artifact version and 1 checkpoint (55 bytes): artifact weights@1, checkpoint " + job + "@10 rank 0"
 	_, err := api.RemoveNode(ctx, &pb.RemoveNodeRequest{NodeId: "b", Revoke: true})
@@ -97,16 +98,16 @@ func TestRemovingNodeWithLastCopyOfDataRequiresForce(t *testing.T) {
 	if st := r.f.State(); access.CheckNodeRevoked(st.AccessPolicy(), nodeB, nil) == nil || st.Node(nodeB).GetState() != pb.NodeState_NODE_STATE_SILENT {
 		t.Errorf("node b after revocation is %v, want it revoked and in state SILENT", st.Node(nodeB))
 	}
-	wantContent(t, "unavailable", health().Unavailable, both)
+	checkContentSummary(t, "unavailable", health().Unavailable, both)
 	_, err = api.RemoveNode(ctx, &pb.RemoveNodeRequest{NodeId: "b"})
-	wantKind(t, "removal without force", err, pb.ErrorKind_ERROR_KIND_CONFLICT)
+	checkErrorKind(t, "removal without force", err, pb.ErrorKind_ERROR_KIND_CONFLICT)
 
 	resp, err := api.RemoveNode(ctx, &pb.RemoveNodeRequest{NodeId: "b", Force: true})
 	if err != nil {
 		t.Fatal(err)
 	}
-	wantContent(t, "forced removal", resp.LastCopies, both)
-	wantContent(t, "lost", health().Lost, weightsSummary)
+	checkContentSummary(t, "forced removal", resp.LastCopies, both)
+	checkContentSummary(t, "lost", health().Lost, weightsSummary)
 	if got := health().CheckpointsLost; got != 1 {
 		t.Errorf("cluster health reports CheckpointsLost = %d, want 1", got)
 	}
@@ -114,26 +115,26 @@ func TestRemovingNodeWithLastCopyOfDataRequiresForce(t *testing.T) {
 
 // The other copy is lost after the server's check and before the removal is applied.
 func TestNodeRemovalFailsIfOtherDataCopyIsLostMeanwhile(t *testing.T) {
-	r, api := newLastCopyRig(t)
-	r.disconnect(nodeA)
-	r.script(func(_ context.Context, apply func() []*pb.Result) ([]*pb.Result, error) {
-		r.apply(&pb.Command{Op: &pb.Command_HoldArtifact{HoldArtifact: &pb.HoldArtifact{NodeId: nodeB, Artifact: "weights", Version: 1,
+	r, api := newClusterWithArtifactCopies(t)
+	r.disconnectNode(nodeA)
+	r.overridePropose(func(_ context.Context, apply func() []*pb.Result) ([]*pb.Result, error) {
+		r.applyCommands(&pb.Command{Op: &pb.Command_HoldArtifact{HoldArtifact: &pb.HoldArtifact{NodeId: nodeB, Artifact: "weights", Version: 1,
 			ManifestSha256: bytes.Repeat([]byte{7}, 32), Lost: true}}})
 		return apply(), nil
 	})
 	_, err := api.RemoveNode(testContext(t), &pb.RemoveNodeRequest{NodeId: "a"})
-	wantKind(t, "removal", err, pb.ErrorKind_ERROR_KIND_CONFLICT)
+	checkErrorKind(t, "removal", err, pb.ErrorKind_ERROR_KIND_CONFLICT)
 	if r.f.State().Node(nodeA) == nil {
 		t.Error("RemoveNode() removed the node with the last copy of an artifact, want the node kept")
 	}
 }
 
 func TestReusedNodeNameNeverSelectsWrongNode(t *testing.T) {
-	r, api := newLastCopyRig(t)
+	r, api := newClusterWithArtifactCopies(t)
 	ctx := testContext(t)
 	const reinstalled = "n-000000000000"
-	r.disconnect(nodeA)
-	r.node(reinstalled, "a", "127.0.0.1:9", 1)
+	r.disconnectNode(nodeA)
+	r.registerNode(reinstalled, "a", "127.0.0.1:9", 1)
 	if _, err := api.DrainNode(ctx, &pb.DrainNodeRequest{NodeId: "a"}); err != nil || r.f.State().Node(reinstalled).Drain == nil {
 		t.Errorf("DrainNode(a) returned %v, want it to drain the ready node of that name", err)
 	}

@@ -11,11 +11,11 @@ import (
 )
 
 func TestNodeAndClusterEventsAreReturnedOnRequest(t *testing.T) {
-	r := newRig(t)
-	api := pb.NewClusterServiceClient(r.conn(r.server("s-000000000001"), roleUser, "jane"))
-	r.node("n-000000000001", "a", "127.0.0.1:1", 8)
-	r.node("n-000000000002", "b", "127.0.0.1:2", 2)
-	r.must(&pb.Command{Op: &pb.Command_SetNodeState{SetNodeState: &pb.SetNodeState{NodeId: "n-000000000001", State: pb.NodeState_NODE_STATE_SILENT}}})
+	r := newFakeCluster(t)
+	api := pb.NewClusterServiceClient(r.dialAs(r.startServer("s-000000000001"), roleUser, "jane"))
+	r.registerNode("n-000000000001", "a", "127.0.0.1:1", 8)
+	r.registerNode("n-000000000002", "b", "127.0.0.1:2", 2)
+	r.mustApply(&pb.Command{Op: &pb.Command_SetNodeState{SetNodeState: &pb.SetNodeState{NodeId: "n-000000000001", State: pb.NodeState_NODE_STATE_SILENT}}})
 
 	kinds := func(events []*pb.Event) (out []string) {
 		for _, e := range events {
@@ -51,16 +51,16 @@ func TestNodeAndClusterEventsAreReturnedOnRequest(t *testing.T) {
 
 // TestListNodesAndListArtifactsPaginate requests each list in full and page by page.
 func TestListNodesAndListArtifactsPaginate(t *testing.T) {
-	r := newRig(t)
-	r.populate()
-	r.node("n-2", "gpu-2", "127.0.0.1:2", 0)
-	r.node("n-3", "gpu-3", "127.0.0.1:3", 0)
+	r := newFakeCluster(t)
+	r.createQueuesUsersAndJobs()
+	r.registerNode("n-2", "gpu-2", "127.0.0.1:2", 0)
+	r.registerNode("n-3", "gpu-3", "127.0.0.1:3", 0)
 	for _, name := range []string{"a", "b"} {
 		digest := sha256.Sum256([]byte(name))
-		r.must(&pb.Command{Op: &pb.Command_PublishArtifact{PublishArtifact: &pb.PublishArtifact{NodeId: "n-1", User: "root",
+		r.mustApply(&pb.Command{Op: &pb.Command_PublishArtifact{PublishArtifact: &pb.PublishArtifact{NodeId: "n-1", User: "root",
 			Version: &pb.ArtifactVersion{Artifact: name, ManifestSha256: digest[:], ContentName: "x", SizeBytes: 1, Files: 1}}}})
 	}
-	api, ctx := pb.NewClusterServiceClient(r.conn(r.server("s-000000000001"), roleUser, "u-admin")), testContext(t)
+	api, ctx := pb.NewClusterServiceClient(r.dialAs(r.startServer("s-000000000001"), roleUser, "u-admin")), testContext(t)
 	var got []string
 	for _, limit := range []int32{0, 2} {
 		nodes := &pb.ListNodesRequest{Limit: limit}
@@ -90,5 +90,5 @@ func TestListNodesAndListArtifactsPaginate(t *testing.T) {
 		t.Errorf("the pages of nodes and artifacts are %q, want \"n-1 n-2 n-3 | a b | n-1 n-2 | n-3 | a | b |\"", text)
 	}
 	_, err := api.ListNodes(ctx, &pb.ListNodesRequest{Limit: -1})
-	wantKind(t, "a negative limit", err, pb.ErrorKind_ERROR_KIND_INVALID)
+	checkErrorKind(t, "a negative limit", err, pb.ErrorKind_ERROR_KIND_INVALID)
 }

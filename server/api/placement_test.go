@@ -10,8 +10,8 @@ import (
 // TestSubmitRejectsUnsatisfiablePlacement checks that a placement constraint is rejected, with the
 // field name, only if no registered node satisfies it.
 func TestSubmitRejectsUnsatisfiablePlacement(t *testing.T) {
-	r := newRig(t)
-	api := pb.NewClusterServiceClient(r.conn(r.server("s-000000000001"), roleUser, "jane"))
+	r := newFakeCluster(t)
+	api := pb.NewClusterServiceClient(r.dialAs(r.startServer("s-000000000001"), roleUser, "jane"))
 	match := func(key string, values ...string) *pb.Expr {
 		return &pb.Expr{Expr: &pb.Expr_Match{Match: &pb.ExprMatch{Key: key, Values: values}}}
 	}
@@ -26,8 +26,8 @@ func TestSubmitRejectsUnsatisfiablePlacement(t *testing.T) {
 	if err := submit("early", 0, &pb.PlacementSpec{Where: match("rack", "r7")}); err != nil {
 		t.Errorf("SubmitJob() in a cluster without nodes returned %v, want success", err)
 	}
-	r.node("n-000000000001", "a", "127.0.0.1:1", 8)
-	r.node("n-000000000002", "b", "127.0.0.1:2", 2)
+	r.registerNode("n-000000000001", "a", "127.0.0.1:1", 8)
+	r.registerNode("n-000000000002", "b", "127.0.0.1:2", 2)
 	for _, c := range []struct {
 		name  string
 		gpus  int32
@@ -50,7 +50,7 @@ func TestSubmitRejectsUnsatisfiablePlacement(t *testing.T) {
 			}
 			continue
 		}
-		wantKind(t, c.name, err, kindNoCapacity)
+		checkErrorKind(t, c.name, err, kindNoCapacity)
 		if f := fault.From(err).Fault; f.Field != c.field || f.Message != c.words {
 			t.Errorf("%s: SubmitJob() rejected field %q with %q, want field %q with %q", c.name, f.Field, f.Message, c.field, c.words)
 		}

@@ -25,8 +25,9 @@ func newCA(t *testing.T, cluster string) *keyring.CA {
 	return a
 }
 
-// member returns credentials for member n-1 that are valid for one hour, starting at from.
-func member(t *testing.T, a *keyring.CA, role pb.MemberRole, from time.Time) *transport.Credentials {
+// issueMemberCredentials returns credentials for member n-1 that are valid for one hour, starting
+// at from.
+func issueMemberCredentials(t *testing.T, a *keyring.CA, role pb.MemberRole, from time.Time) *transport.Credentials {
 	t.Helper()
 	key, err := transport.GenerateKey()
 	if err != nil {
@@ -53,7 +54,7 @@ func TestExpiredCertRenewalRequiresAgentKeySignature(t *testing.T) {
 	authority := newCA(t, "c-1")
 	past := time.Now().Add(-40 * 24 * time.Hour)
 	request := func(a *keyring.CA, role pb.MemberRole, signer *transport.Credentials) *pb.RenewLapsedRequest {
-		old := member(t, a, role, past)
+		old := issueMemberCredentials(t, a, role, past)
 		if signer == nil {
 			signer = old
 		}
@@ -73,7 +74,7 @@ func TestExpiredCertRenewalRequiresAgentKeySignature(t *testing.T) {
 		"a server's":               {request(authority, server, nil), "only agent certificates"},
 		"another cluster's":        {request(newCA(t, "c-other"), agent, nil), "did not issue"},
 		"a forged authority's":     {request(newCA(t, "c-1"), agent, nil), "did not issue"},
-		"with another key":         {request(authority, agent, member(t, authority, agent, past)), "not signed with the key"},
+		"with another key":         {request(authority, agent, issueMemberCredentials(t, authority, agent, past)), "not signed with the key"},
 		"without a certificate":    {&pb.RenewLapsedRequest{CsrDer: cond.CsrDer}, "parse the expired certificate"},
 		"without a request":        {&pb.RenewLapsedRequest{CertificateDer: cond.CertificateDer}, "invalid certificate signing request"},
 		"with more than any needs": {&pb.RenewLapsedRequest{CsrDer: make([]byte, 1<<20)}, "the limit is 16384"},

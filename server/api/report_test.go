@@ -11,23 +11,23 @@ import (
 // TestJobReportCountsTrainingStepsRepeatedAfterFailure uses a job that repeats two training steps
 // after a rank fails.
 func TestJobReportCountsTrainingStepsRepeatedAfterFailure(t *testing.T) {
-	r := newRig(t)
-	leader, host := r.server("s-000000000001"), r.agent(testNode)
-	r.node(testNode, testNode, host.addr, 0)
-	id := r.submit("x", 2)
+	r := newFakeCluster(t)
+	leader, host := r.startServer("s-000000000001"), r.startFakeAgent(testNode)
+	r.registerNode(testNode, testNode, host.addr, 0)
+	id := r.submitJob("x", 2)
 	for epoch, steps := range []string{"1 2 3 4", "3 4 5"} {
-		r.place(id, testNode)
-		r.reportAll(id, testNode, taskRunning)
+		r.placeJob(id, testNode)
+		r.reportAllTaskStates(id, testNode, taskRunning)
 		for step := range strings.FieldsSeq(steps) {
-			host.write(taskID(id, uint64(epoch+1), 1), fmt.Sprintf("@llmos step=%s\n", step))
+			host.appendLog(taskID(id, uint64(epoch+1), 1), fmt.Sprintf("@llmos step=%s\n", step))
 		}
-		host.write(taskID(id, uint64(epoch+1), 0), "no steps\n")
+		host.appendLog(taskID(id, uint64(epoch+1), 0), "no steps\n")
 		if epoch == 0 {
-			r.report(id, testNode, 1, taskFailed, 1)
-			r.report(id, testNode, 0, pb.TaskState_TASK_STATE_STOPPED, 143)
+			r.reportTaskState(id, testNode, 1, taskFailed, 1)
+			r.reportTaskState(id, testNode, 0, pb.TaskState_TASK_STATE_STOPPED, 143)
 		}
 	}
-	resp, err := r.client("jane", leader).GetReport(testContext(t), &pb.GetReportRequest{JobId: "x"})
+	resp, err := r.newClient("jane", leader).GetReport(testContext(t), &pb.GetReportRequest{JobId: "x"})
 	if err != nil {
 		t.Fatal(err)
 	}

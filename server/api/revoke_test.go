@@ -12,6 +12,7 @@ import (
 
 	"llmos/fsm/state"
 	pb "llmos/proto/llmos/v1"
+	"llmos/test/wait"
 	"llmos/transport"
 )
 
@@ -19,13 +20,13 @@ import (
 // or loses permission to view the data, also on a follower that only forwards the stream. The
 // streams of other users stay open.
 func TestRevokingUserClosesTheirOpenStreams(t *testing.T) {
-	r := newRig(t)
-	leader, follower := r.server("s-000000000001"), r.server("s-000000000002")
-	r.populate()
-	id := r.submit("long", 1) // The job is in the default queue.
-	watch := func(at *backend, member string) grpc.ServerStreamingClient[pb.JobView] {
+	r := newFakeCluster(t)
+	leader, follower := r.startServer("s-000000000001"), r.startServer("s-000000000002")
+	r.createQueuesUsersAndJobs()
+	id := r.submitJob("long", 1) // The job is in the default queue.
+	watch := func(at *fakeBackend, member string) grpc.ServerStreamingClient[pb.JobView] {
 		t.Helper()
-		stream, err := pb.NewClusterServiceClient(r.conn(at, roleUser, member)).WatchJob(testContext(t), &pb.WatchJobRequest{JobId: id})
+		stream, err := pb.NewClusterServiceClient(r.dialAs(at, roleUser, member)).WatchJob(testContext(t), &pb.WatchJobRequest{JobId: id})
 		if err == nil {
 			_, err = stream.Recv()
 		}
@@ -40,16 +41,16 @@ func TestRevokingUserClosesTheirOpenStreams(t *testing.T) {
 		for err == nil {
 			_, err = s.Recv()
 		}
-		wantKind(t, action, err, pb.ErrorKind_ERROR_KIND_DENIED)
+		checkErrorKind(t, action, err, pb.ErrorKind_ERROR_KIND_DENIED)
 	}
 	here, passed := watch(leader, "u-operator-of-all"), watch(follower, "u-operator-of-all")
 	narrowed, other := watch(leader, "u-member-of-all"), watch(follower, "u-admin")
-	r.must(changeAccess(&pb.ChangeAccess{Change: &pb.ChangeAccess_Revoke{Revoke: "operator-of-all"}}))
+	r.mustApply(newAccessCommand(&pb.ChangeAccess{Change: &pb.ChangeAccess_Revoke{Revoke: "operator-of-all"}}))
 	ended("a watch of somebody who was shut out", here)
 	ended("the same through another server", passed)
-	r.must(changeAccess(&pb.ChangeAccess{Change: &pb.ChangeAccess_Role{Role: &pb.SetRole{Person: "member-of-all", Queue: "/"}}}))
+	r.mustApply(newAccessCommand(&pb.ChangeAccess{Change: &pb.ChangeAccess_Role{Role: &pb.SetRole{Person: "member-of-all", Queue: "/"}}}))
 	ended("a watch of somebody who lost their role", narrowed)
-	r.must(&pb.Command{Op: &pb.Command_StopJob{StopJob: &pb.StopJob{JobId: id}}})
+	r.mustApply(&pb.Command{Op: &pb.Command_StopJob{StopJob: &pb.StopJob{JobId: id}}})
 	for {
 		v, err := other.Recv()
 		if err != nil {
@@ -62,10 +63,10 @@ func TestRevokingUserClosesTheirOpenStreams(t *testing.T) {
 }
 
 func TestNamedLoginTokenIsReusableUntilExpiredOrRevoked(t *testing.T) {
-	r := newRig(t)
-	server := r.server("s-000000000001")
+	r := newFakeCluster(t)
+	server := r.startServer("s-000000000001")
 	ctx := testContext(t)
-	admin := r.conn(server, roleUser, "jane")
+	admin := r.dialAs(server, roleUser, "jane")
 	token := func(name string) transport.Token {
 		t.Helper()
 		made, err := pb.NewClusterServiceClient(admin).CreateJoinToken(ctx, &pb.CreateJoinTokenRequest{Role: roleUser, Person: name,
@@ -88,12 +89,12 @@ func TestNamedLoginTokenIsReusableUntilExpiredOrRevoked(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		api := r.as(server, joined.Credentials)
+		api := r.clientWithCredentials(server, joined.Credentials)
 		if _, err := api.SubmitJob(ctx, &pb.SubmitJobRequest{Spec: simpleSpec(job, 1)}); err != nil {
 			t.Errorf("SubmitJob() with the token's login returned %v, want success", err)
 		}
 		_, err = api.DrainNode(ctx, &pb.DrainNodeRequest{NodeId: "n-1"})
-		if wantKind(t, "drain", err, pb.ErrorKind_ERROR_KIND_DENIED); !strings.Contains(err.Error(), "ci is not allowed to manage nodes: this requires the role operator in the whole cluster (hint: ask jane to grant the role") {
+		if checkErrorKind(t, "drain", err, pb.ErrorKind_ERROR_KIND_DENIED); !strings.Contains(err.Error(), "ci is not allowed to manage nodes: this requires the role operator in the whole cluster (hint: ask jane to grant the role") {
 			t.Errorf("DrainNode() as ci returned %v, want an error that names the required role operator", err)
 		}
 	}
@@ -108,7 +109,7 @@ func TestNamedLoginTokenIsReusableUntilExpiredOrRevoked(t *testing.T) {
 		t.Fatal(err)
 	}
 	_, err = login(person, person.ID)
-	wantKind(t, "a token that was used to log in", err, pb.ErrorKind_ERROR_KIND_DENIED)
+	checkErrorKind(t, "a token that was used to log in", err, pb.ErrorKind_ERROR_KIND_DENIED)
 
 	for _, name := range []string{"ci", "bob"} {
 		resp, err := pb.NewAccessServiceClient(admin).RevokeAccess(ctx, &pb.RevokeAccessRequest{Person: name, StopJobs: true})
@@ -117,7 +118,7 @@ func TestNamedLoginTokenIsReusableUntilExpiredOrRevoked(t *testing.T) {
 		}
 	}
 	_, err = login(ci, ci.ID)
-	wantKind(t, "a token of somebody who was shut out", err, pb.ErrorKind_ERROR_KIND_DENIED)
+	checkErrorKind(t, "a token of a revoked user", err, pb.ErrorKind_ERROR_KIND_DENIED)
 	csr, err := joined.Credentials.CSR()
 	if err != nil {
 		t.Fatal(err)
@@ -128,10 +129,10 @@ func TestNamedLoginTokenIsReusableUntilExpiredOrRevoked(t *testing.T) {
 	}
 	defer conn.Close()
 	_, err = pb.NewJoinServiceClient(conn).Renew(ctx, &pb.RenewRequest{CsrDer: csr})
-	wantKind(t, "a renewal of theirs", err, pb.ErrorKind_ERROR_KIND_DENIED)
+	checkErrorKind(t, "a renewal by a revoked user", err, pb.ErrorKind_ERROR_KIND_DENIED)
 }
 
-func (r *rig) as(to *backend, creds *transport.Credentials) pb.ClusterServiceClient {
+func (r *fakeCluster) clientWithCredentials(to *fakeBackend, creds *transport.Credentials) pb.ClusterServiceClient {
 	conn, err := transport.NewGRPCClient(to.addr, creds, roleServer)
 	if err != nil {
 		r.t.Fatal(err)
@@ -144,28 +145,18 @@ func (r *rig) as(to *backend, creds *transport.Credentials) pb.ClusterServiceCli
 // records existed. The first call with such a certificate creates the record, on the leader or on a
 // follower.
 func TestLegacyCertificateGetsUserRecordOnFirstCall(t *testing.T) {
-	r := newRig(t)
-	leader, follower := r.server("s-000000000001"), r.server("s-000000000002")
-	for _, s := range []*backend{leader, follower} {
+	r := newFakeCluster(t)
+	leader, follower := r.startServer("s-000000000001"), r.startServer("s-000000000002")
+	for _, s := range []*fakeBackend{leader, follower} {
 		s.gate.onUnregisteredUser = s.gate.backfillUser
 	}
-	for member, at := range map[string]*backend{"u-1": leader, "u-2": follower} {
-		if _, err := pb.NewClusterServiceClient(r.conn(at, roleUser, member)).ListJobs(testContext(t), &pb.ListJobsRequest{Stale: true}); err != nil {
+	for member, at := range map[string]*fakeBackend{"u-1": leader, "u-2": follower} {
+		if _, err := pb.NewClusterServiceClient(r.dialAs(at, roleUser, member)).ListJobs(testContext(t), &pb.ListJobsRequest{Stale: true}); err != nil {
 			t.Fatal(err)
 		}
-		for ctx := testContext(t); ; {
-			changed := r.f.StateChanged()
-			if p := r.f.State().User(member); p != nil {
-				if !p.Inherited {
-					t.Errorf("the user record of %s has Inherited = false, want true", member)
-				}
-				break
-			}
-			select {
-			case <-changed:
-			case <-ctx.Done():
-				t.Fatalf("timed out waiting for a user record for %s", member)
-			}
+		wait.For(t, "a user record for "+member, func() bool { return r.f.State().User(member) != nil })
+		if !r.f.State().User(member).Inherited {
+			t.Errorf("the user record of %s has Inherited = false, want true", member)
 		}
 	}
 }
@@ -174,18 +165,18 @@ func TestLegacyCertificateGetsUserRecordOnFirstCall(t *testing.T) {
 // which often contain secrets. Only users who may exec into the tasks can: the owner, operators
 // and, for a shared job, the members of its queue.
 func TestJobEnvIsHiddenFromUsersWithoutExecAccess(t *testing.T) {
-	r := newRig(t)
-	server := r.server("s-000000000001")
-	r.populate()
+	r := newFakeCluster(t)
+	server := r.startServer("s-000000000001")
+	r.createQueuesUsersAndJobs()
 	for name, canSee := range map[string]map[string]bool{
 		"secretive": {"member": true, "operator": true, "admin": true, "viewer": false, "member-of-all": false},
 		"common":    {"member": true, "operator": true, "admin": true, "viewer": false, "member-of-all": true},
 	} {
 		spec := simpleSpec(name, 1)
 		spec.Queue, spec.Roles[0].Env, spec.Shared = "vision", map[string]string{"TOKEN": "secret"}, name == "common"
-		r.must(&pb.Command{Op: &pb.Command_SubmitJob{SubmitJob: &pb.SubmitJob{RequestId: name, Spec: spec, User: "member"}}})
+		r.mustApply(&pb.Command{Op: &pb.Command_SubmitJob{SubmitJob: &pb.SubmitJob{RequestId: name, Spec: spec, User: "member"}}})
 		for who, canSee := range canSee {
-			api := pb.NewClusterServiceClient(r.conn(server, roleUser, "u-"+who))
+			api := pb.NewClusterServiceClient(r.dialAs(server, roleUser, "u-"+who))
 			one, err := api.GetJob(testContext(t), &pb.GetJobRequest{JobId: name})
 			if err != nil {
 				t.Fatal(err)
@@ -204,12 +195,12 @@ func TestJobEnvIsHiddenFromUsersWithoutExecAccess(t *testing.T) {
 		}
 	}
 	// Queue members may exec into a shared job, but may not stop it.
-	member := r.conn(server, roleUser, "u-member-of-all")
+	member := r.dialAs(server, roleUser, "u-member-of-all")
 	_, err := pb.NewClusterServiceClient(member).StopJob(testContext(t), &pb.StopJobRequest{JobId: "common"})
-	wantKind(t, "a stop of a shared job", err, pb.ErrorKind_ERROR_KIND_DENIED)
+	checkErrorKind(t, "a stop of a shared job", err, pb.ErrorKind_ERROR_KIND_DENIED)
 	for job, want := range map[string]pb.ErrorKind{"common": pb.ErrorKind_ERROR_KIND_CONFLICT, "secretive": pb.ErrorKind_ERROR_KIND_DENIED} {
 		// CONFLICT means that access is granted but the job is not running.
-		wantKind(t, "exec in "+job, startExec(t, pb.NewClusterServiceClient(member), job), want)
+		checkErrorKind(t, "exec in "+job, startExec(t, pb.NewClusterServiceClient(member), job), want)
 	}
 }
 
@@ -231,23 +222,23 @@ func startExec(t *testing.T, api pb.ClusterServiceClient, job string) error {
 // roles is not affected.
 func TestPartitionedServerDeniesExecIfAccessControlIsEnabled(t *testing.T) {
 	for _, divided := range []bool{true, false} {
-		r := newRig(t)
-		server := r.server("s-000000000001")
+		r := newFakeCluster(t)
+		server := r.startServer("s-000000000001")
 		if divided {
-			r.populate()
+			r.createQueuesUsersAndJobs()
 		}
-		id := r.submit("x", 1)
-		r.must(&pb.Command{Op: &pb.Command_StopJob{StopJob: &pb.StopJob{JobId: id}}})
-		api := pb.NewClusterServiceClient(r.conn(server, roleUser, "u-admin"))
+		id := r.submitJob("x", 1)
+		r.mustApply(&pb.Command{Op: &pb.Command_StopJob{StopJob: &pb.StopJob{JobId: id}}})
+		api := pb.NewClusterServiceClient(r.dialAs(server, roleUser, "u-admin"))
 		exec := func() error { return startExec(t, api, id) }
-		wantKind(t, "exec of an ended job", exec(), pb.ErrorKind_ERROR_KIND_CONFLICT)
+		checkErrorKind(t, "exec of an ended job", exec(), pb.ErrorKind_ERROR_KIND_CONFLICT)
 		r.setLeader("")
-		r.forward(3 * time.Hour)
+		r.setClockOffset(3 * time.Hour)
 		if !divided {
-			wantKind(t, "exec where nobody has a role", exec(), pb.ErrorKind_ERROR_KIND_CONFLICT)
+			checkErrorKind(t, "exec without access control", exec(), pb.ErrorKind_ERROR_KIND_CONFLICT)
 			continue
 		}
-		wantKind(t, "exec without a leader", exec(), pb.ErrorKind_ERROR_KIND_UNAVAILABLE)
+		checkErrorKind(t, "exec without a leader", exec(), pb.ErrorKind_ERROR_KIND_UNAVAILABLE)
 		if _, err := api.ListJobs(testContext(t), &pb.ListJobsRequest{Stale: true}); err != nil {
 			t.Errorf("ListJobs(Stale) on a partitioned server returned %v, want success", err)
 		}
@@ -257,15 +248,15 @@ func TestPartitionedServerDeniesExecIfAccessControlIsEnabled(t *testing.T) {
 // TestRoleChangeAppliesOnLaggingFollower checks that a granted or revoked role takes effect
 // immediately, even on a server that has not applied the change yet.
 func TestRoleChangeAppliesOnLaggingFollower(t *testing.T) {
-	r := newRig(t)
-	r.server("s-000000000001")
-	follower := r.server("s-000000000002")
-	r.populate()
+	r := newFakeCluster(t)
+	r.startServer("s-000000000001")
+	follower := r.startServer("s-000000000002")
+	r.createQueuesUsersAndJobs()
 	role := func(to pb.AccessRole) {
 		t.Helper()
-		r.must(changeAccess(&pb.ChangeAccess{Change: &pb.ChangeAccess_Role{Role: &pb.SetRole{Person: "member-of-all", Queue: "/", Role: to}}}))
+		r.mustApply(newAccessCommand(&pb.ChangeAccess{Change: &pb.ChangeAccess_Role{Role: &pb.SetRole{Person: "member-of-all", Queue: "/", Role: to}}}))
 	}
-	api := pb.NewClusterServiceClient(r.conn(follower, roleUser, "u-member-of-all"))
+	api := pb.NewClusterServiceClient(r.dialAs(follower, roleUser, "u-member-of-all"))
 	role(pb.AccessRole_ACCESS_ROLE_UNSPECIFIED)
 	follower.behind.Store(r.f.State())
 	role(pb.AccessRole_ACCESS_ROLE_MEMBER)
@@ -273,7 +264,7 @@ func TestRoleChangeAppliesOnLaggingFollower(t *testing.T) {
 		t.Errorf("ListJobs(Stale) right after the role was granted returned %v, want success", err)
 	}
 	follower.behind.Store(r.f.State())
-	r.must(changeAccess(&pb.ChangeAccess{Change: &pb.ChangeAccess_Revoke{Revoke: "member-of-all"}}))
+	r.mustApply(newAccessCommand(&pb.ChangeAccess{Change: &pb.ChangeAccess_Revoke{Revoke: "member-of-all"}}))
 	_, err := api.ListJobs(testContext(t), &pb.ListJobsRequest{})
-	wantKind(t, "who was just shut out", err, pb.ErrorKind_ERROR_KIND_DENIED)
+	checkErrorKind(t, "a call by a just-revoked user", err, pb.ErrorKind_ERROR_KIND_DENIED)
 }

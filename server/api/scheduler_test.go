@@ -14,28 +14,29 @@ const (
 	kindDenied   = pb.ErrorKind_ERROR_KIND_DENIED
 )
 
-// says fails the test unless err has the given kind and contains words. Kind 0 expects no error.
-func says(t *testing.T, action string, err error, kind pb.ErrorKind, words string) {
+// checkError fails the test unless err has the given kind and contains words. Kind 0 expects no
+// error.
+func checkError(t *testing.T, action string, err error, kind pb.ErrorKind, words string) {
 	t.Helper()
 	if kind == 0 {
 		if err != nil {
-			t.Errorf("%s returned %v, want success", action, err)
+			t.Errorf("%s: the RPC returned %v, want success", action, err)
 		}
 		return
 	}
-	wantKind(t, action, err, kind)
+	checkErrorKind(t, action, err, kind)
 	if err != nil && !strings.Contains(fault.From(err).Error(), words) {
-		t.Errorf("%s returned the error %q, want it to contain %q", action, fault.From(err).Error(), words)
+		t.Errorf("%s: the RPC returned the error %q, want it to contain %q", action, fault.From(err).Error(), words)
 	}
 }
 
 func TestSetQueuesBuildsTreeAndRejectsInvalidChanges(t *testing.T) {
-	r := newRig(t)
-	api := pb.NewClusterServiceClient(r.conn(r.server("s-000000000001"), roleUser, "jane"))
+	r := newFakeCluster(t)
+	api := pb.NewClusterServiceClient(r.dialAs(r.startServer("s-000000000001"), roleUser, "jane"))
 	set := func(action string, kind pb.ErrorKind, words string, remove []string, queues ...*pb.Queue) {
 		t.Helper()
 		_, err := api.SetQueues(testContext(t), &pb.SetQueuesRequest{Queues: queues, Remove: remove})
-		says(t, action, err, kind, words)
+		checkError(t, action, err, kind, words)
 	}
 	a, ab := &pb.Queue{Name: "a", Weight: 2}, &pb.Queue{Name: "a/b", Parent: "a", Weight: 1}
 	set("nothing", kindInvalid, "contains no queue changes", nil)
@@ -44,7 +45,7 @@ func TestSetQueuesBuildsTreeAndRejectsInvalidChanges(t *testing.T) {
 	set("a tree", 0, "", nil, a, ab, &pb.Queue{Name: "a-c", Weight: 1})
 	set("what is not there", kindNotFound, "gone", []string{"gone"})
 	set("a long name", kindLimit, "remove", []string{strings.Repeat("x", 300)})
-	r.must(&pb.Command{Op: &pb.Command_SubmitJob{SubmitJob: &pb.SubmitJob{RequestId: "k", User: "jane", Spec: func() *pb.JobSpec {
+	r.mustApply(&pb.Command{Op: &pb.Command_SubmitJob{SubmitJob: &pb.SubmitJob{RequestId: "k", User: "jane", Spec: func() *pb.JobSpec {
 		s := simpleSpec("x", 1)
 		s.Queue = "a/b"
 		return s
@@ -71,10 +72,10 @@ func TestSetQueuesBuildsTreeAndRejectsInvalidChanges(t *testing.T) {
 }
 
 func TestReservationsCanBeCreatedListedAndRemoved(t *testing.T) {
-	r := newRig(t)
-	api := pb.NewClusterServiceClient(r.conn(r.server("s-000000000001"), roleUser, "jane"))
-	r.node("n-000000000001", "gpu-1", "127.0.0.1:1", 4)
-	r.node("n-000000000002", "gpu-2", "127.0.0.1:2", 4)
+	r := newFakeCluster(t)
+	api := pb.NewClusterServiceClient(r.dialAs(r.startServer("s-000000000001"), roleUser, "jane"))
+	r.registerNode("n-000000000001", "gpu-1", "127.0.0.1:1", 4)
+	r.registerNode("n-000000000002", "gpu-2", "127.0.0.1:2", 4)
 	now := time.Now().UnixMilli()
 	const hour = 3_600_000
 	span := func(name string, change func(*pb.Reservation)) *pb.Reservation {
@@ -103,7 +104,7 @@ func TestReservationsCanBeCreatedListedAndRemoved(t *testing.T) {
 		{"the reservation is missing", kindInvalid, nil},
 	} {
 		_, err := api.CreateReservation(testContext(t), &pb.CreateReservationRequest{Reservation: c.r})
-		says(t, c.r.GetName(), err, c.kind, c.words)
+		checkError(t, c.r.GetName(), err, c.kind, c.words)
 	}
 	list := func() string {
 		resp, err := api.ListReservations(testContext(t), &pb.ListReservationsRequest{})
@@ -126,7 +127,7 @@ func TestReservationsCanBeCreatedListedAndRemoved(t *testing.T) {
 		t.Error(err)
 	}
 	_, err := api.RemoveReservation(testContext(t), &pb.RemoveReservationRequest{Name: "soon"})
-	says(t, "what is gone", err, kindNotFound, "llmos reserve ls")
+	checkError(t, "removing a reservation twice", err, kindNotFound, "llmos reserve ls")
 	if got := list(); got != "now later" {
 		t.Errorf("the reservations after a removal are %q, want \"now later\"", got)
 	}
@@ -135,8 +136,8 @@ func TestReservationsCanBeCreatedListedAndRemoved(t *testing.T) {
 // TestSchedulerConfigRejectsConflictingUpdate simulates two users who change the scheduler
 // configuration at the same time.
 func TestSchedulerConfigRejectsConflictingUpdate(t *testing.T) {
-	r := newRig(t)
-	api := pb.NewClusterServiceClient(r.conn(r.server("s-000000000001"), roleUser, "jane"))
+	r := newFakeCluster(t)
+	api := pb.NewClusterServiceClient(r.dialAs(r.startServer("s-000000000001"), roleUser, "jane"))
 	get := func() *pb.SchedulerConfig {
 		t.Helper()
 		c, err := api.GetSchedulerConfig(testContext(t), &pb.GetSchedulerConfigRequest{})
@@ -149,23 +150,23 @@ func TestSchedulerConfigRejectsConflictingUpdate(t *testing.T) {
 		_, err := api.SetSchedulerConfig(testContext(t), &pb.SetSchedulerConfigRequest{Config: c})
 		return err
 	}
-	says(t, "the first", set(&pb.SchedulerConfig{Backfill: "conservative", HoldAfterMs: 1000}), 0, "")
+	checkError(t, "the first update", set(&pb.SchedulerConfig{Backfill: "conservative", HoldAfterMs: 1000}), 0, "")
 	mine, theirs := get(), get()
 	mine.Order = "fifo"
 	theirs.MinRunMs = 5000
-	says(t, "mine", set(mine), 0, "")
-	says(t, "theirs, read before", set(theirs), kindConflict, "changed by another request")
+	checkError(t, "an update with the current index", set(mine), 0, "")
+	checkError(t, "an update with a stale index", set(theirs), kindConflict, "changed by another request")
 	if c := get(); c.Order != "fifo" || c.Backfill != "conservative" || c.MinRunMs != 0 {
 		t.Errorf("the scheduler configuration is %v, want order fifo, conservative backfill and no minimum run time", c)
 	}
-	says(t, "no such word", set(&pb.SchedulerConfig{Order: "random"}), kindInvalid, "scheduler.order")
-	says(t, "none", set(nil), kindInvalid, "the scheduler configuration is missing")
+	checkError(t, "an unknown setting value", set(&pb.SchedulerConfig{Order: "random"}), kindInvalid, "scheduler.order")
+	checkError(t, "a request without a configuration", set(nil), kindInvalid, "the scheduler configuration is missing")
 }
 
 func TestNodeCanBeDrainedAndUndrainedUsingItsName(t *testing.T) {
-	r := newRig(t)
-	api := pb.NewClusterServiceClient(r.conn(r.server("s-000000000001"), roleUser, "jane"))
-	r.node("n-000000000001", "gpu-1", "127.0.0.1:1", 1)
+	r := newFakeCluster(t)
+	api := pb.NewClusterServiceClient(r.dialAs(r.startServer("s-000000000001"), roleUser, "jane"))
+	r.registerNode("n-000000000001", "gpu-1", "127.0.0.1:1", 1)
 	drain := func(req *pb.DrainNodeRequest) error {
 		_, err := api.DrainNode(testContext(t), req)
 		return err
@@ -173,28 +174,28 @@ func TestNodeCanBeDrainedAndUndrainedUsingItsName(t *testing.T) {
 	for _, c := range []struct {
 		after, least, limit int64
 	}{{0, 0, 0}, {60_000, 60_000, 60_000}, {-1, 0, 0}} {
-		says(t, "drain", drain(&pb.DrainNodeRequest{NodeId: "gpu-1", Reason: "fan", StopAfterMs: c.after}), 0, "")
+		checkError(t, "drain", drain(&pb.DrainNodeRequest{NodeId: "gpu-1", Reason: "fan", StopAfterMs: c.after}), 0, "")
 		d := r.f.State().Node("n-000000000001").GetDrain()
 		if d.GetReason() != "fan" || d.GetUser() != "jane" || (d.GetStopAtMs() == 0) != (c.after == 0) {
 			t.Errorf("DrainNode() with a deadline of %d ms stored %v, want reason fan, user jane and a stop time only with a deadline",
 				c.after, d)
 		}
 	}
-	says(t, "undo", drain(&pb.DrainNodeRequest{NodeId: "gpu-1", Undo: true}), 0, "")
+	checkError(t, "undrain", drain(&pb.DrainNodeRequest{NodeId: "gpu-1", Undo: true}), 0, "")
 	if r.f.State().Node("n-000000000001").GetDrain() != nil {
 		t.Error("the node is still drained after DrainNode(Undo), want no drain")
 	}
-	says(t, "nobody", drain(&pb.DrainNodeRequest{NodeId: "gpu-9"}), kindNotFound, "llmos nodes")
-	says(t, "for ever", drain(&pb.DrainNodeRequest{NodeId: "gpu-1", StopAfterMs: 1 << 60}), kindInvalid, "stop_after_ms")
-	says(t, "a long reason", drain(&pb.DrainNodeRequest{NodeId: "gpu-1", Reason: strings.Repeat("x", 2000)}), kindLimit, "reason")
+	checkError(t, "draining an unknown node", drain(&pb.DrainNodeRequest{NodeId: "gpu-9"}), kindNotFound, "llmos nodes")
+	checkError(t, "an excessive drain deadline", drain(&pb.DrainNodeRequest{NodeId: "gpu-1", StopAfterMs: 1 << 60}), kindInvalid, "stop_after_ms")
+	checkError(t, "a long reason", drain(&pb.DrainNodeRequest{NodeId: "gpu-1", Reason: strings.Repeat("x", 2000)}), kindLimit, "reason")
 }
 
 // TestDryRunRejectsSameJobsAsSubmit checks that a dry run returns the leader's plan, and rejects the
 // same jobs as SubmitJob.
 func TestDryRunRejectsSameJobsAsSubmit(t *testing.T) {
-	r := newRig(t)
-	api := pb.NewClusterServiceClient(r.conn(r.server("s-000000000001"), roleUser, "jane"))
-	r.must(&pb.Command{Op: &pb.Command_SetQueues{SetQueues: &pb.SetQueues{Queues: []*pb.Queue{
+	r := newFakeCluster(t)
+	api := pb.NewClusterServiceClient(r.dialAs(r.startServer("s-000000000001"), roleUser, "jane"))
+	r.mustApply(&pb.Command{Op: &pb.Command_SetQueues{SetQueues: &pb.SetQueues{Queues: []*pb.Queue{
 		{Name: "a", Weight: 1}, {Name: "a/b", Parent: "a", Weight: 1, PriorityMax: 60}}}}})
 	for _, c := range []struct {
 		words  string
@@ -213,7 +214,7 @@ func TestDryRunRejectsSameJobsAsSubmit(t *testing.T) {
 		spec := simpleSpec("x", 1)
 		c.change(spec)
 		resp, err := api.PlanJob(testContext(t), &pb.PlanJobRequest{Spec: spec})
-		says(t, "plan", err, c.kind, c.words)
+		checkError(t, "a dry run", err, c.kind, c.words)
 		if err == nil && resp.Explanation.GetReason() != "planned x for jane" {
 			t.Errorf("the dry run returned %v, want the reason \"planned x for jane\"", resp)
 		}
@@ -221,38 +222,38 @@ func TestDryRunRejectsSameJobsAsSubmit(t *testing.T) {
 	late := simpleSpec("late", 1)
 	late.DeadlineMs = 5
 	_, err := api.SubmitJob(testContext(t), &pb.SubmitJobRequest{Spec: late})
-	says(t, "a submit past its deadline", err, kindInvalid, "deadline")
+	checkError(t, "a submit past its deadline", err, kindInvalid, "deadline")
 }
 
 func TestForecastAndUsageRPCsReturnBackendResults(t *testing.T) {
-	r := newRig(t)
-	api := pb.NewClusterServiceClient(r.conn(r.server("s-000000000001"), roleUser, "jane"))
-	r.node("n-000000000001", "gpu-1", "127.0.0.1:1", 1)
-	id := r.submit("x", 1)
+	r := newFakeCluster(t)
+	api := pb.NewClusterServiceClient(r.dialAs(r.startServer("s-000000000001"), roleUser, "jane"))
+	r.registerNode("n-000000000001", "gpu-1", "127.0.0.1:1", 1)
+	id := r.submitJob("x", 1)
 	got, err := api.GetForecast(testContext(t), &pb.GetForecastRequest{JobId: "x"})
 	if err != nil || got.JobId != id+" for 3600000" {
 		t.Errorf("GetForecast() = %v, %v; want the backend's forecast for job %s over 3600000 ms", got, err, id)
 	}
 	_, err = api.GetForecast(testContext(t), &pb.GetForecastRequest{JobId: "x", HorizonMs: -1})
-	says(t, "backwards", err, kindInvalid, "horizon_ms")
+	checkError(t, "an invalid forecast horizon", err, kindInvalid, "horizon_ms")
 	_, err = api.GetForecast(testContext(t), &pb.GetForecastRequest{JobId: "y"})
-	says(t, "nobody's", err, kindNotFound, "y")
-	r.place(id, "n-000000000001")
-	r.report(id, "n-000000000001", 0, taskRunning, 0)
-	r.report(id, "n-000000000001", 0, taskSucceeded, 0)
+	checkError(t, "a forecast for an unknown job", err, kindNotFound, "y")
+	r.placeJob(id, "n-000000000001")
+	r.reportTaskState(id, "n-000000000001", 0, taskRunning, 0)
+	r.reportTaskState(id, "n-000000000001", 0, taskSucceeded, 0)
 	used, err := api.ListUsage(testContext(t), &pb.ListUsageRequest{})
 	if err != nil || len(used.Days) != 1 || used.Days[0].User != "jane" || used.Days[0].Queue != "default" || used.Days[0].Jobs != 1 {
 		t.Errorf("ListUsage() = %v, %v; want 1 day with 1 job of jane in queue default", used, err)
 	}
 	_, err = api.ListUsage(testContext(t), &pb.ListUsageRequest{FromDay: 9, ToDay: 8})
-	says(t, "backwards", err, kindInvalid, "from_day")
+	checkError(t, "an invalid time range", err, kindInvalid, "from_day")
 	_, err = api.ListUsage(testContext(t), &pb.ListUsageRequest{FromDay: -1})
-	says(t, "before 1970", err, kindInvalid, "1970")
+	checkError(t, "before 1970", err, kindInvalid, "1970")
 }
 
 func TestExplainCoversArrayCronAndDependentJobs(t *testing.T) {
-	r := newRig(t)
-	api := pb.NewClusterServiceClient(r.conn(r.server("s-000000000001"), roleUser, "jane"))
+	r := newFakeCluster(t)
+	api := pb.NewClusterServiceClient(r.dialAs(r.startServer("s-000000000001"), roleUser, "jane"))
 	submit := func(name string, change func(*pb.JobSpec)) string {
 		t.Helper()
 		spec := simpleSpec(name, 1)
@@ -284,5 +285,5 @@ func TestExplainCoversArrayCronAndDependentJobs(t *testing.T) {
 	if err == nil {
 		_, err = stream.Recv()
 	}
-	says(t, "the output of an array", err, kindInvalid, "llmos logs "+array+"_0")
+	checkError(t, "the output of an array", err, kindInvalid, "llmos logs "+array+"_0")
 }

@@ -28,29 +28,29 @@ type fakeSecretsBackend struct {
 	book *auth.Authorizer
 }
 
-func newCluster(t *testing.T) *fakeSecretsBackend {
+func newFakeSecretsBackend(t *testing.T) *fakeSecretsBackend {
 	keys, err := keyring.GenerateClusterKeys("c-0123456789ab", bytes.Repeat([]byte{7}, 32))
 	if err != nil {
 		t.Fatal(err)
 	}
 	c := &fakeSecretsBackend{t: t, f: fsm.New(), keys: keys}
-	c.must(&pb.Command{Op: &pb.Command_InitCluster{InitCluster: &pb.InitCluster{Meta: &pb.ClusterMeta{ClusterId: "c-1", StateVersion: fsm.StateVersion}}}},
+	c.mustApply(&pb.Command{Op: &pb.Command_InitCluster{InitCluster: &pb.InitCluster{Meta: &pb.ClusterMeta{ClusterId: "c-1", StateVersion: fsm.StateVersion}}}},
 		&pb.Command{Op: &pb.Command_SetQueues{SetQueues: &pb.SetQueues{Queues: []*pb.Queue{{Name: "vision", Weight: 1}, {Name: "language", Weight: 1}}}}})
 	c.book = auth.NewAuthorizer(c)
 	for _, change := range []*pb.ChangeAccess{
 		{Change: &pb.ChangeAccess_Meet{Meet: "u-root"}},
-		{User: "u-root", Change: &pb.ChangeAccess_Admit{Admit: &pb.AdmitPerson{Name: "ann", Role: pb.AccessRole_ACCESS_ROLE_MEMBER, Queue: "vision", Token: token("t-ann")}}},
-		{User: "u-root", Change: &pb.ChangeAccess_Admit{Admit: &pb.AdmitPerson{Name: "eve", Role: pb.AccessRole_ACCESS_ROLE_VIEWER, Queue: "vision", Token: token("t-eve")}}},
+		{User: "u-root", Change: &pb.ChangeAccess_Admit{Admit: &pb.AdmitPerson{Name: "ann", Role: pb.AccessRole_ACCESS_ROLE_MEMBER, Queue: "vision", Token: newUserJoinToken("t-ann")}}},
+		{User: "u-root", Change: &pb.ChangeAccess_Admit{Admit: &pb.AdmitPerson{Name: "eve", Role: pb.AccessRole_ACCESS_ROLE_VIEWER, Queue: "vision", Token: newUserJoinToken("t-eve")}}},
 	} {
-		c.must(&pb.Command{Op: &pb.Command_ChangeAccess{ChangeAccess: change}})
+		c.mustApply(&pb.Command{Op: &pb.Command_ChangeAccess{ChangeAccess: change}})
 	}
 	for _, name := range []string{"ann", "eve"} {
-		c.must(&pb.Command{Op: &pb.Command_ConsumeToken{ConsumeToken: &pb.ConsumeToken{Id: "t-" + name, SecretSha256: make([]byte, 32), Role: pb.MemberRole_MEMBER_ROLE_USER, MemberId: "u-" + name}}})
+		c.mustApply(&pb.Command{Op: &pb.Command_ConsumeToken{ConsumeToken: &pb.ConsumeToken{Id: "t-" + name, SecretSha256: make([]byte, 32), Role: pb.MemberRole_MEMBER_ROLE_USER, MemberId: "u-" + name}}})
 	}
 	return c
 }
 
-func token(id string) *pb.JoinToken {
+func newUserJoinToken(id string) *pb.JoinToken {
 	return &pb.JoinToken{Id: id, SecretSha256: make([]byte, 32), Role: pb.MemberRole_MEMBER_ROLE_USER, ExpiresMs: 1 << 50}
 }
 
@@ -73,7 +73,7 @@ func (b *fakeSecretsBackend) Propose(_ context.Context, cmds ...*pb.Command) ([]
 	return b.f.Apply(b.f.State().Index()+1, entry), nil
 }
 
-func (b *fakeSecretsBackend) must(cmds ...*pb.Command) {
+func (b *fakeSecretsBackend) mustApply(cmds ...*pb.Command) {
 	b.t.Helper()
 	results, _ := b.Propose(context.Background(), cmds...)
 	for _, r := range results {
@@ -83,8 +83,8 @@ func (b *fakeSecretsBackend) must(cmds ...*pb.Command) {
 	}
 }
 
-// as returns the context of a call that is authenticated as the given member.
-func (b *fakeSecretsBackend) as(member string) context.Context {
+// contextAs returns the context of a call that is authenticated as the given member.
+func (b *fakeSecretsBackend) contextAs(member string) context.Context {
 	principal, err := b.book.Authenticate(transport.Identity{ClusterID: "c-1", Role: pb.MemberRole_MEMBER_ROLE_USER, MemberID: member}, nil)
 	if err != nil {
 		b.t.Fatal(err)
@@ -92,37 +92,37 @@ func (b *fakeSecretsBackend) as(member string) context.Context {
 	return auth.NewContext(context.Background(), principal)
 }
 
-const value = "hf_0123456789abcdef"
+const secretValue = "hf_0123456789abcdef"
 
 // TestSecretAccessFollowsQueueRoles checks that members can set the secrets of their queue, that
 // viewers see only the names, and that other users see nothing.
 func TestSecretAccessFollowsQueueRoles(t *testing.T) {
-	c := newCluster(t)
+	c := newFakeSecretsBackend(t)
 	s := &secretService{server: c}
 	for _, try := range []struct{ who, queue, name, value, want string }{
-		{"u-ann", "vision", "hf-token", value, ""},
-		{"u-ann", "", "wandb", value, ""}, // The queue defaults to the user's own queue.
-		{"u-root", "language", "hf-token", value, ""},
-		{"u-root", "/", "hf-token", value, ""},
-		{"u-ann", "language", "hf-token", value, "ann is not allowed to set secrets: this requires the role member in queue language"},
-		{"u-ann", "/", "hf-token", value, "ann is not allowed to set secrets: this requires the role member in the whole cluster"},
-		{"u-eve", "vision", "hf-token", value, "eve is not allowed to set secrets: this requires the role member in queue vision"},
-		{"u-ann", "vision", "hf token", value, `invalid secret name "vision/hf token"`},
+		{"u-ann", "vision", "hf-token", secretValue, ""},
+		{"u-ann", "", "wandb", secretValue, ""}, // The queue defaults to the user's own queue.
+		{"u-root", "language", "hf-token", secretValue, ""},
+		{"u-root", "/", "hf-token", secretValue, ""},
+		{"u-ann", "language", "hf-token", secretValue, "ann is not allowed to set secrets: this requires the role member in queue language"},
+		{"u-ann", "/", "hf-token", secretValue, "ann is not allowed to set secrets: this requires the role member in the whole cluster"},
+		{"u-eve", "vision", "hf-token", secretValue, "eve is not allowed to set secrets: this requires the role member in queue vision"},
+		{"u-ann", "vision", "hf token", secretValue, `invalid secret name "vision/hf token"`},
 		{"u-ann", "vision", "hf-token", "", "the secret's value is empty"},
 		{"u-ann", "vision", "hf-token", strings.Repeat("x", limits.SecretBytes), ""},
 		{"u-ann", "vision", "hf-token", strings.Repeat("x", limits.SecretBytes+1), "the secret's value is 65537 bytes long; the limit is 65536 bytes"},
-		{"u-root", "nowhere", "hf-token", value, `there is no queue "nowhere"`},
+		{"u-root", "nowhere", "hf-token", secretValue, `there is no queue "nowhere"`},
 	} {
-		_, err := s.SetSecret(c.as(try.who), &pb.SetSecretRequest{Queue: try.queue, Name: try.name, Value: []byte(try.value)})
+		_, err := s.SetSecret(c.contextAs(try.who), &pb.SetSecretRequest{Queue: try.queue, Name: try.name, Value: []byte(try.value)})
 		if got := fault.From(err); err != nil && got.Fault.Message != try.want || (err == nil) != (try.want == "") {
 			t.Errorf("SetSecret() by %s for %s/%s returned %v, want the error %q", try.who, try.queue, try.name, err, try.want)
 		}
 	}
-	if strings.Contains(c.log.String(), value) {
+	if strings.Contains(c.log.String(), secretValue) {
 		t.Error("the server log contains the secret's value, want it left out")
 	}
 	for who, want := range map[string]string{"u-root": "/hf-token.1 language/hf-token.1 vision/hf-token.2 vision/wandb.1", "u-eve": "vision/hf-token.2 vision/wandb.1"} {
-		resp, err := s.ListSecrets(c.as(who), &pb.ListSecretsRequest{})
+		resp, err := s.ListSecrets(c.contextAs(who), &pb.ListSecretsRequest{})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -134,10 +134,10 @@ func TestSecretAccessFollowsQueueRoles(t *testing.T) {
 			t.Errorf("ListSecrets() as %s = %v, want %s", who, got, want)
 		}
 	}
-	if _, err := s.RemoveSecret(c.as("u-eve"), &pb.RemoveSecretRequest{Queue: "vision", Name: "wandb"}); fault.Kind(err) != pb.ErrorKind_ERROR_KIND_DENIED {
+	if _, err := s.RemoveSecret(c.contextAs("u-eve"), &pb.RemoveSecretRequest{Queue: "vision", Name: "wandb"}); fault.Kind(err) != pb.ErrorKind_ERROR_KIND_DENIED {
 		t.Errorf("RemoveSecret() as a viewer returned %v, want a permission error", err)
 	}
-	if _, err := s.RemoveSecret(c.as("u-ann"), &pb.RemoveSecretRequest{Queue: "vision", Name: "wandb"}); err != nil || c.LocalState().Secret("vision", "wandb") != nil {
+	if _, err := s.RemoveSecret(c.contextAs("u-ann"), &pb.RemoveSecretRequest{Queue: "vision", Name: "wandb"}); err != nil || c.LocalState().Secret("vision", "wandb") != nil {
 		t.Errorf("RemoveSecret() as a member returned %v, want the secret removed", err)
 	}
 }
@@ -145,10 +145,10 @@ func TestSecretAccessFollowsQueueRoles(t *testing.T) {
 // TestConcurrentSecretWriteRetriesWithNextVersion checks that the call that loses the race encrypts
 // its value again under the next version.
 func TestConcurrentSecretWriteRetriesWithNextVersion(t *testing.T) {
-	c := newCluster(t)
+	c := newFakeSecretsBackend(t)
 	s := &secretService{server: c}
 	set := func(value string) *pb.SetSecretResponse {
-		resp, err := s.SetSecret(c.as("u-ann"), &pb.SetSecretRequest{Queue: "vision", Name: "hf-token", Value: []byte(value)})
+		resp, err := s.SetSecret(c.contextAs("u-ann"), &pb.SetSecretRequest{Queue: "vision", Name: "hf-token", Value: []byte(value)})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -167,16 +167,16 @@ func TestConcurrentSecretWriteRetriesWithNextVersion(t *testing.T) {
 // right task ID and epoch, and only while the task should run. It also checks that an encrypted
 // value cannot be decrypted as a secret of another queue.
 func TestSecretsAreSentOnlyToNodeRunningTask(t *testing.T) {
-	c := newCluster(t)
+	c := newFakeSecretsBackend(t)
 	s := &secretService{server: c}
 	for _, queue := range []string{"vision", "/"} {
-		if _, err := s.SetSecret(c.as("u-root"), &pb.SetSecretRequest{Queue: queue, Name: "token-" + strings.Trim(queue, "/"), Value: []byte(value + queue)}); err != nil {
+		if _, err := s.SetSecret(c.contextAs("u-root"), &pb.SetSecretRequest{Queue: queue, Name: "token-" + strings.Trim(queue, "/"), Value: []byte(secretValue + queue)}); err != nil {
 			t.Fatal(err)
 		}
 	}
 	uses := []*pb.SecretUse{{Name: "A", Secret: "token-vision", Env: true}, {Name: "B", Secret: "token-"}}
 	spec := &pb.JobSpec{Name: "train", Queue: "vision", Kind: pb.JobKind_JOB_KIND_BATCH, Roles: []*pb.RoleSpec{{Name: "other", Count: 1, Command: []string{"x"}}, {Name: "worker", Count: 1, Command: []string{"x"}, Secrets: uses}}}
-	c.must(&pb.Command{Op: &pb.Command_RegisterNode{RegisterNode: &pb.RegisterNode{Node: &pb.Node{Id: "n-1", Name: "n-1", Addr: "n-1:1", CpuMilli: 4000, MemoryBytes: 1 << 30, PortMin: 20000, PortMax: 20009}}}},
+	c.mustApply(&pb.Command{Op: &pb.Command_RegisterNode{RegisterNode: &pb.RegisterNode{Node: &pb.Node{Id: "n-1", Name: "n-1", Addr: "n-1:1", CpuMilli: 4000, MemoryBytes: 1 << 30, PortMin: 20000, PortMax: 20009}}}},
 		&pb.Command{Op: &pb.Command_SubmitJob{SubmitJob: &pb.SubmitJob{Spec: spec, User: "u-ann"}}},
 		&pb.Command{Op: &pb.Command_ApplyPlan{ApplyPlan: &pb.ApplyPlan{Gangs: []*pb.GangPlacement{{JobId: "train-1", Epoch: 1, Tasks: []*pb.TaskPlacement{{NodeId: "n-1", Ports: []int32{20000}}, {NodeId: "n-1"}}}}}}})
 	for _, ask := range []struct {
@@ -184,7 +184,7 @@ func TestSecretsAreSentOnlyToNodeRunningTask(t *testing.T) {
 		epoch      uint64
 		want       string
 	}{
-		{"n-1", "train-1.e1.r1", 1, "A=" + value + "vision true, B=" + value + "/ false"},
+		{"n-1", "train-1.e1.r1", 1, "A=" + secretValue + "vision true, B=" + secretValue + "/ false"},
 		{"n-1", "train-1.e1.r0", 1, ""},
 		{"n-2", "train-1.e1.r1", 1, "node n-2 is not assigned to run task \"train-1.e1.r1\" in attempt 1"},
 		{"n-1", "train-1.e1.r1", 2, "node n-1 is not assigned to run task \"train-1.e1.r1\" in attempt 2"},
@@ -203,7 +203,7 @@ func TestSecretsAreSentOnlyToNodeRunningTask(t *testing.T) {
 			t.Errorf("request %+v returned the secrets %q, want %q", ask, got, ask.want)
 		}
 	}
-	if list, err := s.ListSecrets(c.as("u-ann"), &pb.ListSecretsRequest{}); err != nil || len(list.Secrets) != 1 || strings.Join(list.Secrets[0].UsedBy, " ") != "train-1" {
+	if list, err := s.ListSecrets(c.contextAs("u-ann"), &pb.ListSecretsRequest{}); err != nil || len(list.Secrets) != 1 || strings.Join(list.Secrets[0].UsedBy, " ") != "train-1" {
 		t.Errorf("ListSecrets() as ann = %v, %v; want 1 secret that train-1 uses", list, err)
 	}
 	sealed := c.LocalState().Secret("vision", "token-vision")
@@ -211,7 +211,7 @@ func TestSecretsAreSentOnlyToNodeRunningTask(t *testing.T) {
 	if _, err := c.keys.DecryptSecret(sealed.Sealed, secretAssociatedData(moved)); err == nil {
 		t.Error("DecryptSecret() succeeded for a secret moved to another queue, want an error")
 	}
-	c.must(&pb.Command{Op: &pb.Command_StopJob{StopJob: &pb.StopJob{JobId: "train-1"}}})
+	c.mustApply(&pb.Command{Op: &pb.Command_StopJob{StopJob: &pb.StopJob{JobId: "train-1"}}})
 	if _, err := s.decryptTaskSecrets(c.LocalState(), "n-1", &pb.GetSecretsRequest{TaskId: "train-1.e1.r1", Epoch: 1}); fault.Kind(err) != pb.ErrorKind_ERROR_KIND_DENIED {
 		t.Errorf("decryptTaskSecrets() for a stopping task returned %v, want a permission error", err)
 	}

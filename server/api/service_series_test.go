@@ -8,16 +8,16 @@ import (
 )
 
 // ServiceSeries returns empty series whose unit is the ID of the responding server.
-func (b *backend) ServiceSeries(string) (*pb.GetSeriesResponse, error) {
+func (b *fakeBackend) ServiceSeries(string) (*pb.GetSeriesResponse, error) {
 	return &pb.GetSeriesResponse{Series: []*pb.Series{{Name: serving.FirstByteSeries, Unit: b.id}, {Name: serving.RequestRateSeries, Unit: b.id}}}, nil
 }
 
 func TestServiceTrafficMetricsAreReadFromLeader(t *testing.T) {
-	r := newRig(t)
-	leader, follower := r.server("s-000000000001"), r.server("s-000000000002")
+	r := newFakeCluster(t)
+	leader, follower := r.startServer("s-000000000001"), r.startServer("s-000000000002")
 	r.setLeader(leader.id)
-	r.node("n-000000000001", "gpu-1", "127.0.0.1:1", 1)
-	api := pb.NewClusterServiceClient(r.conn(follower, roleUser, "jane"))
+	r.registerNode("n-000000000001", "gpu-1", "127.0.0.1:1", 1)
+	api := pb.NewClusterServiceClient(r.dialAs(follower, roleUser, "jane"))
 	spec := &pb.JobSpec{Name: "web", Kind: pb.JobKind_JOB_KIND_SERVICE, Roles: []*pb.RoleSpec{{Name: "worker", Count: 1, Command: []string{"serve"}}}}
 	if _, err := api.SubmitJob(testContext(t), &pb.SubmitJobRequest{Spec: spec}); err != nil {
 		t.Fatal(err)

@@ -19,8 +19,8 @@ func serviceSpec(name string) *pb.JobSpec {
 // TestServiceCanBeSubmittedUpdatedAndScaled submits a service, adds a revision, scales the service and lists
 // its replicas.
 func TestServiceCanBeSubmittedUpdatedAndScaled(t *testing.T) {
-	r := newRig(t)
-	api := pb.NewClusterServiceClient(r.conn(r.server("s-000000000001"), roleUser, "jane"))
+	r := newFakeCluster(t)
+	api := pb.NewClusterServiceClient(r.dialAs(r.startServer("s-000000000001"), roleUser, "jane"))
 	ctx := testContext(t)
 	submit := func(spec *pb.JobSpec) *pb.SubmitJobResponse {
 		t.Helper()
@@ -39,7 +39,7 @@ func TestServiceCanBeSubmittedUpdatedAndScaled(t *testing.T) {
 	if _, err := api.ScaleService(ctx, &pb.ScaleServiceRequest{JobId: "chat", ReplicasMin: 2, ReplicasMax: 3}); err != nil {
 		t.Fatal(err)
 	}
-	r.must(&pb.Command{Op: &pb.Command_ChangeReplicas{ChangeReplicas: &pb.ChangeReplicas{JobId: first.JobId, Revision: 2, Replicas: -1, Start: 2}}})
+	r.mustApply(&pb.Command{Op: &pb.Command_ChangeReplicas{ChangeReplicas: &pb.ChangeReplicas{JobId: first.JobId, Revision: 2, Replicas: -1, Start: 2}}})
 	r.mu.Lock()
 	r.reason = "no node is free"
 	r.mu.Unlock()
@@ -81,7 +81,7 @@ func TestServiceCanBeSubmittedUpdatedAndScaled(t *testing.T) {
 		}, kindInvalid, "invalid replica range 0..0"},
 	} {
 		err := c.call()
-		wantKind(t, c.name, err, c.kind)
+		checkErrorKind(t, c.name, err, c.kind)
 		if err != nil && !strings.Contains(fault.From(err).Error(), c.words) {
 			t.Errorf("%s returned the error %q, want it to contain %q", c.name, fault.From(err).Error(), c.words)
 		}
@@ -91,8 +91,8 @@ func TestServiceCanBeSubmittedUpdatedAndScaled(t *testing.T) {
 // TestServiceRollbackRestoresPreviousRevision returns a service to its previous spec during a
 // rollout. The replicas of the previous revision must be kept.
 func TestServiceRollbackRestoresPreviousRevision(t *testing.T) {
-	r := newRig(t)
-	api := pb.NewClusterServiceClient(r.conn(r.server("s-000000000001"), roleUser, "jane"))
+	r := newFakeCluster(t)
+	api := pb.NewClusterServiceClient(r.dialAs(r.startServer("s-000000000001"), roleUser, "jane"))
 	ctx := testContext(t)
 	submit := func(command string, replicas int32) *pb.SubmitJobResponse {
 		t.Helper()
@@ -106,7 +106,7 @@ func TestServiceRollbackRestoresPreviousRevision(t *testing.T) {
 	}
 	decide := func(c *pb.ChangeReplicas) {
 		t.Helper()
-		r.must(&pb.Command{Op: &pb.Command_ChangeReplicas{ChangeReplicas: c}})
+		r.mustApply(&pb.Command{Op: &pb.Command_ChangeReplicas{ChangeReplicas: c}})
 	}
 	id := submit("old", 2).JobId
 	decide(&pb.ChangeReplicas{JobId: id, Revision: 1, Replicas: -1, Start: 2})
@@ -142,8 +142,8 @@ func TestServiceRollbackRestoresPreviousRevision(t *testing.T) {
 }
 
 func TestWatchJobReportsServiceReplicaChanges(t *testing.T) {
-	r := newRig(t)
-	c := r.client("jane", r.server("s-000000000001"))
+	r := newFakeCluster(t)
+	c := r.newClient("jane", r.startServer("s-000000000001"))
 	ctx := testContext(t)
 	service, err := c.SubmitJob(ctx, &pb.SubmitJobRequest{Spec: serviceSpec("chat")})
 	if err != nil {
@@ -156,17 +156,17 @@ func TestWatchJobReportsServiceReplicaChanges(t *testing.T) {
 		}
 		if !started {
 			started = true
-			r.must(&pb.Command{Op: &pb.Command_ChangeReplicas{ChangeReplicas: &pb.ChangeReplicas{JobId: service.JobId, Revision: 1, Replicas: -1, Start: 1}}})
+			r.mustApply(&pb.Command{Op: &pb.Command_ChangeReplicas{ChangeReplicas: &pb.ChangeReplicas{JobId: service.JobId, Revision: 1, Replicas: -1, Start: 1}}})
 		}
 		return nil
 	})
-	wantKind(t, "the watch", err, kindLimit)
+	checkErrorKind(t, "the watch", err, kindLimit)
 }
 
 // TestAPIKeyRPCsNeverExposeKeyHashes creates, lists and removes API keys.
 func TestAPIKeyRPCsNeverExposeKeyHashes(t *testing.T) {
-	r := newRig(t)
-	api := pb.NewClusterServiceClient(r.conn(r.server("s-000000000001"), roleUser, "jane"))
+	r := newFakeCluster(t)
+	api := pb.NewClusterServiceClient(r.dialAs(r.startServer("s-000000000001"), roleUser, "jane"))
 	ctx := testContext(t)
 	made, err := api.CreateAccessKey(ctx, &pb.CreateAccessKeyRequest{Name: "web", TtlMs: time.Hour.Milliseconds(), Limit: &pb.RateLimit{TokensPerMin: 5}})
 	if err != nil {
@@ -185,22 +185,22 @@ func TestAPIKeyRPCsNeverExposeKeyHashes(t *testing.T) {
 		"a name of two lines": {Name: "a\nb"}, "a negative bound": {Limit: &pb.RateLimit{RequestsPerMin: -1}}, "a negative time": {TtlMs: -1},
 	} {
 		_, err := api.CreateAccessKey(ctx, req)
-		wantKind(t, name, err, kindInvalid)
+		checkErrorKind(t, name, err, kindInvalid)
 	}
 	_, err = api.CreateAccessKey(ctx, &pb.CreateAccessKeyRequest{Queue: "nowhere"})
-	wantKind(t, "a queue that is not there", err, kindNotFound)
+	checkErrorKind(t, "a missing queue", err, kindNotFound)
 	if _, err := api.RemoveAccessKey(ctx, &pb.RemoveAccessKeyRequest{Id: made.Key}); err != nil {
 		t.Errorf("RemoveAccessKey() with the full key as the ID returned %v, want success", err)
 	}
 	_, err = api.RemoveAccessKey(ctx, &pb.RemoveAccessKeyRequest{Id: "web"})
-	wantKind(t, "removing it again", err, kindNotFound)
+	checkErrorKind(t, "removing it again", err, kindNotFound)
 }
 
 // TestServiceUpdateKeepsManualReplicaCount checks that an update without a replica count keeps the
 // count that a user set by scaling the service.
 func TestServiceUpdateKeepsManualReplicaCount(t *testing.T) {
-	r := newRig(t)
-	api := pb.NewClusterServiceClient(r.conn(r.server("s-000000000001"), roleUser, "jane"))
+	r := newFakeCluster(t)
+	api := pb.NewClusterServiceClient(r.dialAs(r.startServer("s-000000000001"), roleUser, "jane"))
 	ctx := testContext(t)
 	for _, step := range []struct {
 		command      string

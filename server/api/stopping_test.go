@@ -13,18 +13,18 @@ import (
 // change, more log output and a forwarded read. Each call must fail as UNAVAILABLE, and no call may
 // delay the shutdown.
 func TestShutdownCancelsBlockedCalls(t *testing.T) {
-	r := newRig(t)
-	leader, follower := r.server("s-000000000001"), r.server("s-000000000002")
+	r := newFakeCluster(t)
+	leader, follower := r.startServer("s-000000000001"), r.startServer("s-000000000002")
 	follower.gate.leaderTimeout = time.Hour
-	id := r.submit("x", 1)
+	id := r.submitJob("x", 1)
 	reported := func(action string, err error) {
 		t.Helper()
-		wantKind(t, action, err, pb.ErrorKind_ERROR_KIND_UNAVAILABLE)
+		checkErrorKind(t, action, err, pb.ErrorKind_ERROR_KIND_UNAVAILABLE)
 		if !strings.Contains(fault.From(err).Fault.Message, "stopping") {
 			t.Errorf("%s returned %v, want an error that the server is stopping", action, err)
 		}
 	}
-	api := pb.NewClusterServiceClient(r.conn(leader, roleUser, "jane"))
+	api := pb.NewClusterServiceClient(r.dialAs(leader, roleUser, "jane"))
 	watch, err := api.WatchJob(testContext(t), &pb.WatchJobRequest{JobId: id})
 	if err != nil {
 		t.Fatal(err)
@@ -46,7 +46,7 @@ func TestShutdownCancelsBlockedCalls(t *testing.T) {
 	leader.hang = requested
 	ended := make(chan error, 1)
 	list := func() {
-		_, err := pb.NewClusterServiceClient(r.conn(follower, roleUser, "jane")).ListNodes(testContext(t), &pb.ListNodesRequest{})
+		_, err := pb.NewClusterServiceClient(r.dialAs(follower, roleUser, "jane")).ListNodes(testContext(t), &pb.ListNodesRequest{})
 		ended <- err
 	}
 	go list()

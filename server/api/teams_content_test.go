@@ -21,9 +21,9 @@ import (
 	"llmos/transport/clienttransfer"
 )
 
-const notUploaded = "node gpu-2 has no recent upload of this content from you"
+const notUploadedMessage = "node gpu-2 has no recent upload of this content from you"
 
-// contentAgent serves a real content store as the node n-2.
+// startContentAgent serves a real content store as the node n-2.
 type contentAgent struct {
 	pb.UnimplementedAgentServiceServer
 	service             *content.Service
@@ -31,20 +31,20 @@ type contentAgent struct {
 	oldAgent, oldServer atomic.Bool // if set, drop the fields that an earlier release does not have
 }
 
-func (t *teams) contentAgent() *contentAgent {
+func (t *teamCluster) startContentAgent() *contentAgent {
 	a := &contentAgent{dir: t.t.TempDir()}
 	manager, err := content.NewManager(content.ManagerOptions{Dir: a.dir, Site: taskenv.Site{NodeName: "gpu-2", TasksDir: t.t.TempDir()}, Log: t.log,
 		Report: func(*pb.CheckpointReport) {}})
-	t.ok(nil, err)
+	t.mustSucceed(nil, err)
 	manager.Store.Reserve, a.service = 0, content.NewService(manager)
-	port, err := transport.Listen("127.0.0.1:0", t.credentials(roleAgent, "n-2"), t.log)
-	t.ok(nil, err)
+	port, err := transport.Listen("127.0.0.1:0", t.issueCredentials(roleAgent, "n-2"), t.log)
+	t.mustSucceed(nil, err)
 	s := grpc.NewServer(append(transport.GRPCServerOptions(), grpc.WaitForHandlers(true))...)
 	pb.RegisterAgentServiceServer(s, a)
 	go s.Serve(port.Listener(transport.ProtoGRPC))
 	go port.Serve()
 	t.t.Cleanup(func() { s.Stop(); port.Close() })
-	t.must(&pb.Command{Op: &pb.Command_RegisterNode{RegisterNode: &pb.RegisterNode{Node: &pb.Node{Id: "n-2", Name: "gpu-2", Addr: port.Addr().String(), BootId: "boot",
+	t.mustApply(&pb.Command{Op: &pb.Command_RegisterNode{RegisterNode: &pb.RegisterNode{Node: &pb.Node{Id: "n-2", Name: "gpu-2", Addr: port.Addr().String(), BootId: "boot",
 		CpuMilli: 1000, MemoryBytes: 1 << 30, PortMin: 20000, PortMax: 20099, TaskUser: "train"}}}})
 	return a
 }
@@ -80,96 +80,96 @@ func (a *contentAgent) FetchContent(req *pb.FetchContentRequest, stream grpc.Ser
 	return a.service.FetchContent(req, stream)
 }
 
-// localModel returns a directory with one file of 100 bytes for each letter.
-func (t *teams) localModel(letters string) (*chunk.LocalFiles, []byte) {
+// writeLocalModel returns a directory with one file of 100 bytes for each letter.
+func (t *teamCluster) writeLocalModel(letters string) (*chunk.LocalFiles, []byte) {
 	dir := t.t.TempDir()
 	for _, letter := range []byte(letters) {
-		t.ok(nil, os.WriteFile(filepath.Join(dir, string(letter)), bytes.Repeat([]byte{letter}, 100), 0o644))
+		t.mustSucceed(nil, os.WriteFile(filepath.Join(dir, string(letter)), bytes.Repeat([]byte{letter}, 100), 0o644))
 	}
 	list, err := chunk.ListTree(t.ctx, dir, "model", nil)
-	t.ok(nil, err)
+	t.mustSucceed(nil, err)
 	files, err := chunk.HashListing(t.ctx, list, nil)
-	t.ok(nil, err)
+	t.mustSucceed(nil, err)
 	d := files.Manifest().Digest()
 	return files, d[:]
 }
 
-// upload sends files to n-2 and checks the number of bytes that the node requested.
-func (t *teams) upload(ctx context.Context, api pb.ClusterServiceClient, files *chunk.LocalFiles, want int64) {
+// uploadFiles sends files to n-2 and checks the number of bytes that the node requested.
+func (t *teamCluster) uploadFiles(ctx context.Context, api pb.ClusterServiceClient, files *chunk.LocalFiles, want int64) {
 	t.t.Helper()
 	stream, err := api.SendContent(ctx)
-	t.ok(nil, err)
+	t.mustSucceed(nil, err)
 	var last clienttransfer.Progress
-	t.ok(clienttransfer.SendContent(ctx, stream, "n-2", files, func(p clienttransfer.Progress) { last = p }))
+	t.mustSucceed(clienttransfer.SendContent(ctx, stream, "n-2", files, func(p clienttransfer.Progress) { last = p }))
 	if last.Moved != want {
 		t.t.Errorf("SendContent() uploaded %d bytes, want %d", last.Moved, want)
 	}
 }
 
-func (t *teams) publish(user, name string, digest []byte) error {
-	_, err := t.cluster(user).PublishArtifact(t.ctx, &pb.PublishArtifactRequest{Name: name, NodeId: "n-2", ManifestSha256: digest})
+func (t *teamCluster) publishArtifact(user, name string, digest []byte) error {
+	_, err := t.clusterClient(user).PublishArtifact(t.ctx, &pb.PublishArtifactRequest{Name: name, NodeId: "n-2", ManifestSha256: digest})
 	return err
 }
 
-func (t *teams) pushModel(user, name, letters string, wantBytes int64) []byte {
+func (t *teamCluster) pushModel(user, name, letters string, wantBytes int64) []byte {
 	t.t.Helper()
-	files, digest := t.localModel(letters)
-	t.upload(t.ctx, t.cluster(user), files, wantBytes)
-	t.ok(nil, t.publish(user, name, digest))
+	files, digest := t.writeLocalModel(letters)
+	t.uploadFiles(t.ctx, t.clusterClient(user), files, wantBytes)
+	t.mustSucceed(nil, t.publishArtifact(user, name, digest))
 	return digest
 }
 
 func TestKnowingDigestDoesNotGrantAccessToOtherTeamsData(t *testing.T) {
-	c := newTeams(t)
-	c.contentAgent()
+	c := newTeamCluster(t)
+	c.startContentAgent()
 	digest := c.pushModel("bea", "secret", "ab", 200)
 	for _, user := range []string{"rita", "olga"} {
-		hidden, missing := c.publish(user, "copy", digest), c.publish(user, "copy", make([]byte, 32))
-		c.wantError(hidden, notFound, notUploaded)
+		hidden, missing := c.publishArtifact(user, "copy", digest), c.publishArtifact(user, "copy", make([]byte, 32))
+		c.wantError(hidden, notFound, notUploadedMessage)
 		if hidden == nil || missing == nil || hidden.Error() != missing.Error() {
 			t.Errorf("the error for hidden content is %v, want the same as for missing content: %v", hidden, missing)
 		}
 	}
 	for _, user := range []string{"rita", "oscar", "nina"} { // User nina comes last, because everyone can read the copy that nina publishes.
 		want := user != "rita"
-		to, err := c.cluster(user).PreparePush(c.ctx, &pb.PreparePushRequest{Name: "copy-" + user, ManifestSha256: digest})
+		to, err := c.clusterClient(user).PreparePush(c.ctx, &pb.PreparePushRequest{Name: "copy-" + user, ManifestSha256: digest})
 		if err != nil || to.Held != want {
 			t.Errorf("PreparePush by %s: %v, %v; want held = %v", user, to, err, want)
 		}
 		if want {
-			c.ok(nil, c.publish(user, "copy-"+user, digest))
+			c.mustSucceed(nil, c.publishArtifact(user, "copy-"+user, digest))
 		}
 	}
 }
 
 func TestUploadingOnlyManifestDoesNotGrantAccessToData(t *testing.T) {
-	c := newTeams(t)
-	c.contentAgent()
+	c := newTeamCluster(t)
+	c.startContentAgent()
 	secret := c.pushModel("bea", "secret", "ab", 200)
 	for _, letters := range []string{"ab", "a"} { // "ab" is the stored manifest; "a" is a new manifest that lists a stored file.
-		files, digest := c.localModel(letters)
+		files, digest := c.writeLocalModel(letters)
 		text := files.Manifest().Encode()
-		stream, err := c.cluster("rita").SendContent(c.ctx)
-		c.ok(nil, err)
-		c.ok(nil, stream.Send(&pb.SendContentInput{Input: &pb.SendContentInput_Start{Start: &pb.SendContentStart{NodeId: "n-2", ManifestSha256: digest,
+		stream, err := c.clusterClient("rita").SendContent(c.ctx)
+		c.mustSucceed(nil, err)
+		c.mustSucceed(nil, stream.Send(&pb.SendContentInput{Input: &pb.SendContentInput_Start{Start: &pb.SendContentStart{NodeId: "n-2", ManifestSha256: digest,
 			ManifestBytes: int64(len(text)), Uploader: &pb.ContentUploader{Id: `"rita"`, ReadsAll: true, Readable: [][]byte{secret}}}}}))
 		if out, err := stream.Recv(); !out.GetManifestWanted() {
 			t.Fatalf("the upload stream returned %v, %v; want a request for the manifest", out, err)
 		}
-		c.ok(nil, errors.Join(stream.Send(&pb.SendContentInput{Input: &pb.SendContentInput_Manifest{Manifest: text}}), stream.CloseSend()))
+		c.mustSucceed(nil, errors.Join(stream.Send(&pb.SendContentInput{Input: &pb.SendContentInput_Manifest{Manifest: text}}), stream.CloseSend()))
 		out, err := stream.Recv()
 		if r := out.GetChunksWanted().GetRanges(); len(r) != 1 || int(r[0].To-r[0].From) != len(letters) {
 			t.Errorf("the upload stream returned %v, %v; want a request for all chunks", out, err)
 		}
 		_, err = stream.Recv()
 		c.wantError(err, invalid, "the transfer ended")
-		c.wantError(c.publish("rita", "copy", digest), notFound, notUploaded)
+		c.wantError(c.publishArtifact("rita", "copy", digest), notFound, notUploadedMessage)
 	}
 }
 
 func TestPushSendsOnlyChunksThatAreCorruptOrUnreadableByUser(t *testing.T) {
-	c := newTeams(t)
-	agent := c.contentAgent()
+	c := newTeamCluster(t)
+	agent := c.startContentAgent()
 	digest := c.pushModel("bea", "blue-model", "abc", 300)
 	c.pushModel("rita", "red-model", "abc", 300)
 	c.pushModel("ralf", "red-model", "abc", 0)
@@ -180,68 +180,68 @@ func TestPushSendsOnlyChunksThatAreCorruptOrUnreadableByUser(t *testing.T) {
 	if len(stored) != 1 {
 		t.Fatalf("the content store has the data files %v, want exactly 1", stored)
 	}
-	c.ok(nil, os.WriteFile(stored[0], make([]byte, 100), 0o600))
+	c.mustSucceed(nil, os.WriteFile(stored[0], make([]byte, 100), 0o600))
 	c.pushModel("olga", "red-model", "abc", 100)
 }
 
 func TestPublishingArtifactRequiresUploadWithSameIdentity(t *testing.T) {
-	c := newTeams(t)
-	c.contentAgent()
-	files, digest := c.localModel("a")
-	c.upload(c.ctx, c.cluster("rita"), files, 100)
-	limited := c.login(c.createToken("olga", &pb.CreateJoinTokenRequest{Person: "rita"}))
-	c.wantError(c.publish("ralf", "model", digest), notFound, notUploaded)
-	c.wantError(c.publish(limited, "model", digest), notFound, notUploaded)
+	c := newTeamCluster(t)
+	c.startContentAgent()
+	files, digest := c.writeLocalModel("a")
+	c.uploadFiles(c.ctx, c.clusterClient("rita"), files, 100)
+	limited := c.redeemToken(c.createToken("olga", &pb.CreateJoinTokenRequest{Person: "rita"}))
+	c.wantError(c.publishArtifact("ralf", "model", digest), notFound, notUploadedMessage)
+	c.wantError(c.publishArtifact(limited, "model", digest), notFound, notUploadedMessage)
 	c.pushModel(limited, "model", "a", 100)
 }
 
 func TestTaskCanPushArtifactContent(t *testing.T) {
-	c := newTeams(t)
-	c.contentAgent()
+	c := newTeamCluster(t)
+	c.startContentAgent()
 	secret := c.pushModel("bea", "secret", "a", 100)
-	task, ctx := c.start(c.mustSubmit("rita", pipeline("driver", "red")))
+	task, ctx := c.startJob(c.mustSubmit("rita", jobWithSubmitPermission("driver", "red")))
 	req := &pb.PublishArtifactRequest{Name: "model", NodeId: "n-2", ManifestSha256: secret}
 	_, err := task.PublishArtifact(ctx, req)
-	c.wantError(err, notFound, notUploaded)
-	files, _ := c.localModel("a")
-	c.upload(ctx, task, files, 100)
-	c.ok(task.PublishArtifact(ctx, req))
+	c.wantError(err, notFound, notUploadedMessage)
+	files, _ := c.writeLocalModel("a")
+	c.uploadFiles(ctx, task, files, 100)
+	c.mustSucceed(task.PublishArtifact(ctx, req))
 }
 
 func TestOnlyImporterCanPublishImportedContent(t *testing.T) {
-	c := newTeams(t)
-	c.contentAgent()
+	c := newTeamCluster(t)
+	c.startContentAgent()
 	web := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.Write([]byte("weights")) }))
 	defer web.Close()
-	stream, err := c.cluster("bea").FetchContent(c.ctx, &pb.FetchContentRequest{NodeId: "n-2", Url: web.URL + "/model", UploaderId: `"rita"`})
+	stream, err := c.clusterClient("bea").FetchContent(c.ctx, &pb.FetchContentRequest{NodeId: "n-2", Url: web.URL + "/model", UploaderId: `"rita"`})
 	var last *pb.FetchProgress
 	for err == nil && last.GetWhole() == nil {
 		last, err = stream.Recv()
 	}
-	c.ok(nil, err)
-	c.wantError(c.publish("rita", "copy", last.ManifestSha256), notFound, notUploaded)
-	c.ok(nil, c.publish("bea", "model", last.ManifestSha256))
+	c.mustSucceed(nil, err)
+	c.wantError(c.publishArtifact("rita", "copy", last.ManifestSha256), notFound, notUploadedMessage)
+	c.mustSucceed(nil, c.publishArtifact("bea", "model", last.ManifestSha256))
 }
 
 func TestArtifactCanBePublishedWithOlderAgentOrServer(t *testing.T) {
 	for _, old := range []string{"agent", "server"} {
 		t.Run(old, func(t *testing.T) {
-			c := newTeams(t)
-			agent := c.contentAgent()
+			c := newTeamCluster(t)
+			agent := c.startContentAgent()
 			agent.oldAgent.Store(old == "agent")
 			agent.oldServer.Store(old == "server")
 			digest := c.pushModel("bea", "secret", "a", 100)
-			c.wantError(c.publish("rita", "copy", digest), denied, "node gpu-2 cannot confirm that you uploaded this content")
-			c.ok(nil, c.publish("oscar", "copy", digest))
+			c.wantError(c.publishArtifact("rita", "copy", digest), denied, "node gpu-2 cannot confirm that you uploaded this content")
+			c.mustSucceed(nil, c.publishArtifact("oscar", "copy", digest))
 
-			files, digest := c.localModel("b")
-			c.upload(c.ctx, c.cluster("bea"), files, 100)
-			job := c.mustSubmit("bea", teamJob("train", "blue"))
-			c.start(job)
-			c.must(&pb.Command{Op: &pb.Command_RegisterCheckpoint{RegisterCheckpoint: &pb.RegisterCheckpoint{NodeId: "n-1",
+			files, digest := c.writeLocalModel("b")
+			c.uploadFiles(c.ctx, c.clusterClient("bea"), files, 100)
+			job := c.mustSubmit("bea", teamJobSpec("train", "blue"))
+			c.startJob(job)
+			c.mustApply(&pb.Command{Op: &pb.Command_RegisterCheckpoint{RegisterCheckpoint: &pb.RegisterCheckpoint{NodeId: "n-1",
 				Checkpoint: &pb.Checkpoint{JobId: job.Id, Epoch: 1, Step: 1, Name: "model", ManifestSha256: digest, SizeBytes: 100}}}})
-			c.wantError(c.publish("rita", "stolen", digest), denied, "cannot confirm")
-			c.ok(nil, c.publish("bea", "saved", digest))
+			c.wantError(c.publishArtifact("rita", "stolen", digest), denied, "cannot confirm")
+			c.mustSucceed(nil, c.publishArtifact("bea", "saved", digest))
 		})
 	}
 }

@@ -19,57 +19,57 @@ func withInput(spec *pb.JobSpec, artifact string) *pb.JobSpec {
 }
 
 // publishOutput reports an output of a running job, as the job's agent would.
-func (t *teams) publishOutput(job *pb.Job, artifact string) error {
+func (t *teamCluster) publishOutput(job *pb.Job, artifact string) error {
 	digest := sha256.Sum256([]byte(job.Id))
-	return fault.Of(t.apply(&pb.Command{Op: &pb.Command_PublishArtifact{PublishArtifact: &pb.PublishArtifact{NodeId: "n-1",
+	return fault.Of(t.applyCommands(&pb.Command{Op: &pb.Command_PublishArtifact{PublishArtifact: &pb.PublishArtifact{NodeId: "n-1",
 		Version: &pb.ArtifactVersion{Artifact: artifact, JobId: job.Id, Epoch: 1, ManifestSha256: digest[:], ContentName: "out", SizeBytes: 1, Files: 1}}}})[0].Fault)
 }
 
 func TestJobOutputRequiresArtifactPushPermission(t *testing.T) {
-	c := newTeams(t)
-	c.push("nina", "base", "")
-	_, err := c.submitAs("rita", withOutput(teamJob("replace", "red"), "base"))
+	c := newTeamCluster(t)
+	c.pushArtifact("nina", "base", "")
+	_, err := c.submitAs("rita", withOutput(teamJobSpec("replace", "red"), "base"))
 	c.wantError(err, denied, "member in the whole cluster")
 
-	early := c.mustSubmit("rita", withOutput(teamJob("early", "red"), "later"))
-	c.start(early)
-	c.push("nina", "later", "")
+	early := c.mustSubmit("rita", withOutput(teamJobSpec("early", "red"), "later"))
+	c.startJob(early)
+	c.pushArtifact("nina", "later", "")
 	c.wantError(c.publishOutput(early, "later"), denied, "member in the whole cluster")
 
-	c.push("ralf", "team", "red")
-	c.push("rita", "shared-by-rita", "")
+	c.pushArtifact("ralf", "team", "red")
+	c.pushArtifact("rita", "shared-by-rita", "")
 	for _, test := range [][2]string{{"rita", "team"}, {"rita", "shared-by-rita"}, {"nina", "base"}} {
-		job := c.mustSubmit(test[0], withOutput(teamJob("to-"+test[1], "red"), test[1]))
-		c.start(job)
-		c.ok(nil, c.publishOutput(job, test[1]))
+		job := c.mustSubmit(test[0], withOutput(teamJobSpec("to-"+test[1], "red"), test[1]))
+		c.startJob(job)
+		c.mustSucceed(nil, c.publishOutput(job, test[1]))
 	}
 }
 
 func TestArtifactOwnerLosesAccessWhenRoleIsRemoved(t *testing.T) {
-	c := newTeams(t)
-	c.push("bea", "corpus", "blue")
+	c := newTeamCluster(t)
+	c.pushArtifact("bea", "corpus", "blue")
 	c.setRole("bea", memberRole, "red")
-	nightly := withInput(teamJob("nightly", "red"), "corpus")
+	nightly := withInput(teamJobSpec("nightly", "red"), "corpus")
 	nightly.Cron = &pb.CronSpec{Schedule: "0 0 * * *"}
 	cron := c.mustSubmit("bea", nightly)
 	c.setRole("bea", 0, "blue")
 
-	bea := c.cluster("bea")
+	bea := c.clusterClient("bea")
 	if list, err := bea.ListArtifacts(c.ctx, &pb.ListArtifactsRequest{}); err != nil || len(list.Artifacts) != 0 {
 		t.Errorf("ListArtifacts() as the former owner = %v, %v; want no artifacts", list, err)
 	}
-	_, err := c.submitAs("bea", withInput(teamJob("read", "red"), "corpus"))
+	_, err := c.submitAs("bea", withInput(teamJobSpec("read", "red"), "corpus"))
 	c.wantError(err, notFound, "corpus")
 	_, err = bea.RemoveArtifact(c.ctx, &pb.RemoveArtifactRequest{Artifact: &pb.ArtifactRef{Name: "corpus"}})
 	c.wantError(err, notFound, "corpus")
 	c.wantError(readArtifact(c, bea, "corpus"), notFound, "corpus")
-	c.must(&pb.Command{Op: &pb.Command_FireCron{FireCron: &pb.FireCron{JobId: cron.Id, DueMs: c.backend.Now().UnixMilli()}}})
+	c.mustApply(&pb.Command{Op: &pb.Command_FireCron{FireCron: &pb.FireCron{JobId: cron.Id, DueMs: c.backend.Now().UnixMilli()}}})
 	if runs := c.f.State().Job(cron.Id).Copies; runs != 0 {
 		t.Errorf("the cron job started %d runs with the former team's input, want 0", runs)
 	}
 }
 
-func readArtifact(c *teams, api pb.ClusterServiceClient, name string) error {
+func readArtifact(c *teamCluster, api pb.ClusterServiceClient, name string) error {
 	stream, err := api.ReadContent(c.ctx, &pb.ReadContentRequest{Artifact: &pb.ArtifactRef{Name: name}, Manifest: true})
 	if err == nil {
 		_, err = stream.Recv()
@@ -78,18 +78,18 @@ func readArtifact(c *teams, api pb.ClusterServiceClient, name string) error {
 }
 
 func TestViewerCanListButNotPullArtifacts(t *testing.T) {
-	c := newTeams(t)
-	c.push("rita", "corpus", "red")
+	c := newTeamCluster(t)
+	c.pushArtifact("rita", "corpus", "red")
 	c.setRole("vera", memberRole, "blue")
-	vera := c.cluster("vera")
-	c.ok(vera.ListArtifacts(c.ctx, &pb.ListArtifactsRequest{Name: "corpus", AsQueue: "red"}))
+	vera := c.clusterClient("vera")
+	c.mustSucceed(vera.ListArtifacts(c.ctx, &pb.ListArtifactsRequest{Name: "corpus", AsQueue: "red"}))
 	c.wantError(readArtifact(c, vera, "corpus"), denied, "red")
 }
 
 func TestArtifactCannotBePlacedInOtherTeamsQueue(t *testing.T) {
-	c := newTeams(t)
-	c.push("rita", "corpus", "red")
-	rita := c.cluster("rita")
+	c := newTeamCluster(t)
+	c.pushArtifact("rita", "corpus", "red")
+	rita := c.clusterClient("rita")
 	_, err := rita.PublishArtifact(c.ctx, &pb.PublishArtifactRequest{Name: "planted", Queue: "blue", NodeId: "n-1"})
 	c.wantError(err, denied, "member in queue blue")
 	move := func(queue string) error {
@@ -97,18 +97,18 @@ func TestArtifactCannotBePlacedInOtherTeamsQueue(t *testing.T) {
 		return err
 	}
 	c.wantError(move("blue"), denied, "member in queue blue")
-	c.ok(nil, move(""))
+	c.mustSucceed(nil, move(""))
 }
 
 func TestJobCanPublishOutputsAfterOwnershipTransfer(t *testing.T) {
-	c := newTeams(t)
-	c.push("rita", "model", "")
-	spec := withOutput(teamJob("train", "red"), "model")
+	c := newTeamCluster(t)
+	c.pushArtifact("rita", "model", "")
+	spec := withOutput(teamJobSpec("train", "red"), "model")
 	spec.Roles[0].Outputs = append(spec.Roles[0].Outputs, &pb.OutputSpec{Path: "more", Artifact: "base"})
 	job := c.mustSubmit("rita", spec)
-	c.start(job)
-	c.push("nina", "base", "")
-	c.ok(c.access("rita").GiveJob(c.ctx, &pb.GiveJobRequest{JobId: "train", Person: "nina"}))
-	c.ok(nil, c.publishOutput(job, "model"))
+	c.startJob(job)
+	c.pushArtifact("nina", "base", "")
+	c.mustSucceed(c.accessClient("rita").GiveJob(c.ctx, &pb.GiveJobRequest{JobId: "train", Person: "nina"}))
+	c.mustSucceed(nil, c.publishOutput(job, "model"))
 	c.wantError(c.publishOutput(job, "base"), denied, "limited to the member role")
 }

@@ -9,7 +9,7 @@ import (
 )
 
 func TestTeamOperatorCannotWidenChildQueueLimits(t *testing.T) {
-	c := newTeams(t)
+	c := newTeamCluster(t)
 	gpus := func(n int64) []*pb.QuotaLimit {
 		return []*pb.QuotaLimit{{Resource: "gpu", Nominal: n * 1000, Borrow: -1, Lend: -1}}
 	}
@@ -19,7 +19,7 @@ func TestTeamOperatorCannotWidenChildQueueLimits(t *testing.T) {
 		c.wantError(err, denied, "because no parent queue")
 	}
 	c.setAccount("rita", "rita")
-	c.ok(c.setQueues("nina", &pb.Queue{Name: "red", RunAs: []string{"train", "eval", "rita"}, Network: pb.NetworkReach_NETWORK_REACH_CLUSTER, PriorityMax: 50,
+	c.mustSucceed(c.setQueues("nina", &pb.Queue{Name: "red", RunAs: []string{"train", "eval", "rita"}, Network: pb.NetworkReach_NETWORK_REACH_CLUSTER, PriorityMax: 50,
 		Limits: gpus(4), Logs: &pb.LogBounds{SizeBytes: 1 << 30}}))
 	for cause, q := range map[string]*pb.Queue{
 		"run_as of queue red":                 {RunAs: []string{"train", "0"}},
@@ -38,7 +38,7 @@ func TestTeamOperatorCannotWidenChildQueueLimits(t *testing.T) {
 		t.Fatal("queue red/lab exists after a denied change, want no such queue")
 	}
 	narrower := &pb.Queue{Name: "red/lab", RunAs: []string{"train"}, Account: "train", Network: pb.NetworkReach_NETWORK_REACH_NONE, PriorityMax: 40, Limits: gpus(2), Isolated: true}
-	c.ok(c.setQueues("olga", narrower))
+	c.mustSucceed(c.setQueues("olga", narrower))
 	if rules := state.RulesForQueue(c.f.State(), "red/lab"); rules.Account != "train" || rules.PriorityMax != 40 || rules.Isolated != "red/lab" ||
 		rules.Network != pb.NetworkReach_NETWORK_REACH_NONE {
 		t.Errorf("RulesForQueue(red/lab) = %+v, want account train, maximum priority 40, isolation and no network", rules)
@@ -46,32 +46,32 @@ func TestTeamOperatorCannotWidenChildQueueLimits(t *testing.T) {
 }
 
 func TestParentQueueLimitsApplyToChildQueues(t *testing.T) {
-	c := newTeams(t)
+	c := newTeamCluster(t)
 	resp, err := c.setQueues("admin", &pb.Queue{Name: "red", RunAs: []string{"eval"}, PriorityMax: 50, PendingMax: 2},
 		&pb.Queue{Name: "red/a", RunAs: []string{"eval", "root"}}, &pb.Queue{Name: "red/b"})
-	c.ok(nil, err)
+	c.mustSucceed(nil, err)
 	if want := []string{"root in run_as of queue red/a has no effect, because run_as of queue red does not allow that account"}; !slices.Equal(resp.Warnings, want) {
 		t.Errorf("SetQueues() returned the warnings %q, want %q", resp.Warnings, want)
 	}
-	asRoot, urgent := teamJob("as-root", "red/a"), teamJob("urgent", "red/b")
+	asRoot, urgent := teamJobSpec("as-root", "red/a"), teamJobSpec("urgent", "red/b")
 	asRoot.Roles[0].User, urgent.Priority = "root", 90
 	_, err = c.submitAs("olga", asRoot)
 	c.wantError(err, denied, `is not allowed to run as "root"`)
 	_, err = c.submitAs("olga", urgent)
 	c.wantError(err, invalid, "exceeds the maximum priority of queue red")
-	c.mustSubmit("rita", teamJob("one", "red/a"))
-	c.mustSubmit("rita", teamJob("two", "red/b"))
-	_, err = c.submitAs("rita", teamJob("three", "red/b"))
+	c.mustSubmit("rita", teamJobSpec("one", "red/a"))
+	c.mustSubmit("rita", teamJobSpec("two", "red/b"))
+	_, err = c.submitAs("rita", teamJobSpec("three", "red/b"))
 	c.wantError(err, pb.ErrorKind_ERROR_KIND_LIMIT, "queue red allows 2 pending jobs")
 }
 
 func TestJobRunsAsUnixAccountOfUserOrQueue(t *testing.T) {
-	c := newTeams(t)
+	c := newTeamCluster(t)
 	account := "rita"
-	_, err := c.access("olga").SetRole(c.ctx, &pb.SetRoleRequest{Change: &pb.SetRole{Person: "rita", Account: &account}})
+	_, err := c.accessClient("olga").SetRole(c.ctx, &pb.SetRoleRequest{Change: &pb.SetRole{Person: "rita", Account: &account}})
 	c.wantError(err, denied, "admin")
 	c.setAccount("rita", "rita")
-	c.ok(c.setQueues("admin", &pb.Queue{Name: "red", RunAs: []string{"shared", "rita"}}, &pb.Queue{Name: "blue", Account: "blue"}))
+	c.mustSucceed(c.setQueues("admin", &pb.Queue{Name: "red", RunAs: []string{"shared", "rita"}}, &pb.Queue{Name: "blue", Account: "blue"}))
 	c.setAccount("bea", "bea")
 	for i, test := range []struct{ user, queue, named, want, denial string }{
 		{user: "rita", queue: "red", want: "rita"},
@@ -83,7 +83,7 @@ func TestJobRunsAsUnixAccountOfUserOrQueue(t *testing.T) {
 		{user: "bea", queue: "blue", named: "bea", denial: "queue blue runs all tasks as blue"},
 		{user: "admin", queue: "blue", named: "root", denial: "queue blue runs all tasks as blue"},
 	} {
-		spec := teamJob("job"+string(rune('a'+i)), test.queue)
+		spec := teamJobSpec("job"+string(rune('a'+i)), test.queue)
 		spec.Roles[0].User = test.named
 		job, err := c.submitAs(test.user, spec)
 		if test.denial != "" {
@@ -92,16 +92,16 @@ func TestJobRunsAsUnixAccountOfUserOrQueue(t *testing.T) {
 			t.Errorf("case %+v: the job has the roles %v (error %v), want the account %q", test, job.GetSpec().GetRoles(), err, test.want)
 		}
 	}
-	_, err = c.access("rita").GiveJob(c.ctx, &pb.GiveJobRequest{JobId: "joba", Person: "ralf"})
+	_, err = c.accessClient("rita").GiveJob(c.ctx, &pb.GiveJobRequest{JobId: "joba", Person: "ralf"})
 	c.wantError(err, conflict, "runs as the current owner's Unix account rita")
 
-	c.start(c.f.State().Job("joba-1"))
-	ctx, _ := c.authorize("olga", pb.ClusterService_Exec_FullMethodName)
+	c.startJob(c.f.State().Job("joba-1"))
+	ctx, _ := c.authorizedContext("olga", pb.ClusterService_Exec_FullMethodName)
 	_, _, err = findRunningTask(ctx, c.f.State(), "joba", 0)
 	c.wantError(err, denied, "belongs to another user")
 
-	c.mustSubmit("rita", teamService("chat", "red"))
-	changed := teamService("chat", "red")
+	c.mustSubmit("rita", teamServiceSpec("chat", "red"))
+	changed := teamServiceSpec("chat", "red")
 	changed.Roles[0].Env = map[string]string{"A": "1"}
 	_, err = c.submitAs("olga", changed)
 	c.wantError(err, denied, "belongs to another user")
@@ -111,13 +111,13 @@ func TestJobRunsAsUnixAccountOfUserOrQueue(t *testing.T) {
 }
 
 func TestReservationIsRestrictedToOwningQueue(t *testing.T) {
-	c := newTeams(t)
+	c := newTeamCluster(t)
 	now := c.backend.Now().UnixMilli()
 	for name, queue := range map[string]string{"for-blue": "blue", "for-all": ""} {
-		c.ok(c.cluster("nina").CreateReservation(c.ctx, &pb.CreateReservationRequest{Reservation: &pb.Reservation{Name: name, Queue: queue, Nodes: 1, StartMs: now, EndMs: now + 3_600_000}}))
+		c.mustSucceed(c.clusterClient("nina").CreateReservation(c.ctx, &pb.CreateReservationRequest{Reservation: &pb.Reservation{Name: name, Queue: queue, Nodes: 1, StartMs: now, EndMs: now + 3_600_000}}))
 	}
 	in := func(name, queue, reservation string) *pb.JobSpec {
-		spec := teamJob(name, queue)
+		spec := teamJobSpec(name, queue)
 		spec.Reservation = reservation
 		return spec
 	}
@@ -129,11 +129,11 @@ func TestReservationIsRestrictedToOwningQueue(t *testing.T) {
 }
 
 func TestOperatorMovesJobBetweenChildQueues(t *testing.T) {
-	c := newTeams(t)
-	c.ok(c.setQueues("admin", &pb.Queue{Name: "red", PendingMax: 1}, &pb.Queue{Name: "red/a"}, &pb.Queue{Name: "red/b"}))
+	c := newTeamCluster(t)
+	c.mustSucceed(c.setQueues("admin", &pb.Queue{Name: "red", PendingMax: 1}, &pb.Queue{Name: "red/a"}, &pb.Queue{Name: "red/b"}))
 	c.setAccount("rita", "rita")
-	job, to := c.mustSubmit("rita", teamJob("train", "red/a")), "red/b"
-	c.ok(c.cluster("olga").UpdateJobs(c.ctx, &pb.UpdateJobsRequest{JobIds: []string{job.Id}, Change: &pb.JobChange{Queue: &to}}))
+	job, to := c.mustSubmit("rita", teamJobSpec("train", "red/a")), "red/b"
+	c.mustSucceed(c.clusterClient("olga").UpdateJobs(c.ctx, &pb.UpdateJobsRequest{JobIds: []string{job.Id}, Change: &pb.JobChange{Queue: &to}}))
 	if spec := c.f.State().Job(job.Id).Spec; spec.Queue != to || spec.Roles[0].User != "rita" {
 		t.Errorf("the moved job has the spec %v, want queue %s and account rita", spec, to)
 	}

@@ -12,25 +12,25 @@ import (
 	"llmos/server/schedulerinput"
 )
 
-func pipeline(name, queue string) *pb.JobSpec {
-	spec := teamJob(name, queue)
+func jobWithSubmitPermission(name, queue string) *pb.JobSpec {
+	spec := teamJobSpec(name, queue)
 	spec.May = []string{jobspec.PermissionSubmit}
 	return spec
 }
 
 func TestJobGivenToNewOwnerKeepsSubmittersPermissionLimits(t *testing.T) {
-	c := newTeams(t)
-	c.push("bea", "corpus", "blue")
-	c.push("nina", "base", "")
-	task, ctx := c.start(c.mustSubmit("rita", pipeline("gift", "red")))
-	c.ok(c.access("rita").GiveJob(c.ctx, &pb.GiveJobRequest{JobId: "gift", Person: "nina"}))
+	c := newTeamCluster(t)
+	c.pushArtifact("bea", "corpus", "blue")
+	c.pushArtifact("nina", "base", "")
+	task, ctx := c.startJob(c.mustSubmit("rita", jobWithSubmitPermission("gift", "red")))
+	c.mustSucceed(c.accessClient("rita").GiveJob(c.ctx, &pb.GiveJobRequest{JobId: "gift", Person: "nina"}))
 
 	_, err := task.ListArtifacts(ctx, &pb.ListArtifactsRequest{Name: "corpus", AsQueue: "blue"})
 	c.wantError(err, notFound, "corpus")
 	_, err = task.PreparePush(ctx, &pb.PreparePushRequest{Name: "base", ManifestSha256: make([]byte, 32)})
 	c.wantError(err, denied, "limited to the member role in: red")
-	child, err := task.SubmitJob(ctx, &pb.SubmitJobRequest{Spec: teamJob("child", "red")})
-	c.ok(nil, err)
+	child, err := task.SubmitJob(ctx, &pb.SubmitJobRequest{Spec: teamJobSpec("child", "red")})
+	c.mustSucceed(nil, err)
 	var policy schedulerinput.PolicyEnforcer
 	for _, id := range []string{"gift-1", child.JobId} {
 		st := c.f.State()
@@ -39,47 +39,47 @@ func TestJobGivenToNewOwnerKeepsSubmittersPermissionLimits(t *testing.T) {
 		}
 	}
 
-	c.mustSubmit("nina", teamJob("own", "red"))
-	c.ok(c.access("nina").GiveJob(c.ctx, &pb.GiveJobRequest{JobId: "own", Person: "admin"}))
+	c.mustSubmit("nina", teamJobSpec("own", "red"))
+	c.mustSucceed(c.accessClient("nina").GiveJob(c.ctx, &pb.GiveJobRequest{JobId: "own", Person: "admin"}))
 	if limit := c.f.State().Job("own-1").Limit; limit != nil {
 		t.Errorf("a cluster operator's job has the rights limit %v, want none", limit)
 	}
 }
 
 func TestUpdatedServiceGetsNoMorePermissionsThanItsUpdater(t *testing.T) {
-	c := newTeams(t)
-	c.mustSubmit("nina", teamService("chat", "red"))
-	changed := teamService("chat", "red")
+	c := newTeamCluster(t)
+	c.mustSubmit("nina", teamServiceSpec("chat", "red"))
+	changed := teamServiceSpec("chat", "red")
 	changed.Roles[0].Env = map[string]string{"A": "1"}
-	actor := c.table().JobActor(c.mustSubmit("olga", changed))
+	actor := c.accessTable().JobActor(c.mustSubmit("olga", changed))
 	if actor.CanManageNodes() || access.Allow(actor, access.UseData, "blue", "") || !access.Allow(actor, access.UseData, "red", "") {
 		t.Errorf("the updated service has the roles %v, want data access only in queue red and no node management", actor.Roles())
 	}
 }
 
 func TestTaskCanUpdateOnlyServicesThatItsJobSubmitted(t *testing.T) {
-	c := newTeams(t)
-	c.mustSubmit("rita", teamService("chat", "red"))
-	task, ctx := c.start(c.mustSubmit("rita", pipeline("driver", "red")))
-	_, err := task.SubmitJob(ctx, &pb.SubmitJobRequest{Spec: teamService("chat", "red", "other"), Update: true})
+	c := newTeamCluster(t)
+	c.mustSubmit("rita", teamServiceSpec("chat", "red"))
+	task, ctx := c.startJob(c.mustSubmit("rita", jobWithSubmitPermission("driver", "red")))
+	_, err := task.SubmitJob(ctx, &pb.SubmitJobRequest{Spec: teamServiceSpec("chat", "red", "other"), Update: true})
 	c.wantError(err, denied, "only the services that its own job submitted")
 	for _, model := range []string{"first", "second"} {
-		c.ok(task.SubmitJob(ctx, &pb.SubmitJobRequest{Spec: teamService("own", "red", model), Update: true, RequestId: model}))
+		c.mustSucceed(task.SubmitJob(ctx, &pb.SubmitJobRequest{Spec: teamServiceSpec("own", "red", model), Update: true, RequestId: model}))
 	}
 }
 
 func TestExecIntoTaskDoesNotGrantJobOwnersPermissions(t *testing.T) {
-	c := newTeams(t)
+	c := newTeamCluster(t)
 	c.setRole("ralf", memberRole, "blue")
 	for _, owner := range []string{"rita", "ralf"} {
-		c.start(c.mustSubmit(owner, pipeline("of-"+owner, "red")))
+		c.startJob(c.mustSubmit(owner, jobWithSubmitPermission("of-"+owner, "red")))
 	}
-	c.start(c.mustSubmit("ralf", teamJob("plain", "red")))
+	c.startJob(c.mustSubmit("ralf", teamJobSpec("plain", "red")))
 	for _, test := range []struct {
 		user, job string
 		allowed   bool
 	}{{"olga", "of-rita", true}, {"olga", "plain", true}, {"olga", "of-ralf", false}, {"ralf", "of-ralf", true}, {"nina", "of-ralf", true}} {
-		ctx, _ := c.authorize(test.user, pb.ClusterService_Exec_FullMethodName)
+		ctx, _ := c.authorizedContext(test.user, pb.ClusterService_Exec_FullMethodName)
 		if _, _, err := findRunningTask(ctx, c.f.State(), test.job, 0); (err == nil) != test.allowed {
 			t.Errorf("findRunningTask() as %s for job %s returned %v, want allowed = %v", test.user, test.job, err, test.allowed)
 		}
@@ -87,33 +87,33 @@ func TestExecIntoTaskDoesNotGrantJobOwnersPermissions(t *testing.T) {
 }
 
 func TestPromotingUserDoesNotElevateTokenIssuedByOperator(t *testing.T) {
-	c := newTeams(t)
-	c.mustSubmit("bea", teamJob("work", "blue"))
-	kept := c.login(c.createToken("olga", &pb.CreateJoinTokenRequest{Person: "ralf"}))
+	c := newTeamCluster(t)
+	c.mustSubmit("bea", teamJobSpec("work", "blue"))
+	kept := c.redeemToken(c.createToken("olga", &pb.CreateJoinTokenRequest{Person: "ralf"}))
 	if changes := c.setRole("ralf", operatorRole, "/"); len(changes.Doubts) != 1 || !strings.Contains(changes.Doubts[0], "llmos token create --for ralf") {
 		t.Errorf("promoting ralf returned the warnings %q, want one that suggests a new token", changes.Doubts)
 	}
 	c.setAccount("ralf", "ralf")
-	c.ok(c.cluster("ralf").GetJob(c.ctx, &pb.GetJobRequest{JobId: "work"}))
-	_, err := c.cluster(kept).GetJob(c.ctx, &pb.GetJobRequest{JobId: "work"})
+	c.mustSucceed(c.clusterClient("ralf").GetJob(c.ctx, &pb.GetJobRequest{JobId: "work"}))
+	_, err := c.clusterClient(kept).GetJob(c.ctx, &pb.GetJobRequest{JobId: "work"})
 	c.wantError(err, notFound, "work")
-	_, err = c.cluster(kept).DrainNode(c.ctx, &pb.DrainNodeRequest{NodeId: "n-1"})
+	_, err = c.clusterClient(kept).DrainNode(c.ctx, &pb.DrainNodeRequest{NodeId: "n-1"})
 	c.wantError(err, denied, "limited to the member role in: red")
-	if job := c.mustSubmit(kept, teamJob("limited", "red")); job.User != "ralf" || job.Spec.Roles[0].User != "" || c.table().JobActor(job).CanManageNodes() {
+	if job := c.mustSubmit(kept, teamJobSpec("limited", "red")); job.User != "ralf" || job.Spec.Roles[0].User != "" || c.accessTable().JobActor(job).CanManageNodes() {
 		t.Errorf("the job from the earlier token is %v, want owner ralf without his account or node management", job)
 	}
 }
 
 func TestLoginExpiresOnlyIfTokenRequestsExpiry(t *testing.T) {
-	c := newTeams(t)
+	c := newTeamCluster(t)
 	const hourMS = 3_600_000
-	lasting := c.login(c.createToken("admin", &pb.CreateJoinTokenRequest{Person: "rita", TtlMs: hourMS}))
-	withToken := c.login(c.createToken("admin", &pb.CreateJoinTokenRequest{Person: "rita", TtlMs: 3 * hourMS, ExpireLogin: true}))
-	link := c.login(c.createToken("admin", &pb.CreateJoinTokenRequest{Person: "rita", TtlMs: hourMS, LoginTtlMs: 12 * hourMS}))
+	lasting := c.redeemToken(c.createToken("admin", &pb.CreateJoinTokenRequest{Person: "rita", TtlMs: hourMS}))
+	withToken := c.redeemToken(c.createToken("admin", &pb.CreateJoinTokenRequest{Person: "rita", TtlMs: 3 * hourMS, ExpireLogin: true}))
+	link := c.redeemToken(c.createToken("admin", &pb.CreateJoinTokenRequest{Person: "rita", TtlMs: hourMS, LoginTtlMs: 12 * hourMS}))
 	for hours, want := range map[time.Duration][]string{2: {lasting, withToken, link}, 4: {lasting, link}, 13: {lasting}} {
-		c.forward(hours * time.Hour)
+		c.setClockOffset(hours * time.Hour)
 		valid := slices.DeleteFunc([]string{lasting, withToken, link}, func(login string) bool {
-			_, err := c.authorize(login, pb.ClusterService_ListJobs_FullMethodName)
+			_, err := c.authorizedContext(login, pb.ClusterService_ListJobs_FullMethodName)
 			return err != nil
 		})
 		if !slices.Equal(valid, want) {
@@ -126,13 +126,13 @@ func TestLoginExpiresOnlyIfTokenRequestsExpiry(t *testing.T) {
 }
 
 func TestCredentialsAreListedAndRevoked(t *testing.T) {
-	c := newTeams(t)
-	kept := c.login(c.createToken("olga", &pb.CreateJoinTokenRequest{Person: "ralf"}))
-	c.ok(c.cluster("nina").CreateJoinToken(c.ctx, &pb.CreateJoinTokenRequest{Role: roleAgent}))
+	c := newTeamCluster(t)
+	kept := c.redeemToken(c.createToken("olga", &pb.CreateJoinTokenRequest{Person: "ralf"}))
+	c.mustSucceed(c.clusterClient("nina").CreateJoinToken(c.ctx, &pb.CreateJoinTokenRequest{Role: roleAgent}))
 	for user, want := range map[string]string{"rita": "rita", "ralf": "ralf ralf", kept: "ralf", "olga": "olga ralf ralf rita vera", "oscar": "bea oscar",
 		"nina": " bea nina ralf ralf rita vera"} {
-		resp, err := c.access(user).ListCredentials(c.ctx, &pb.ListCredentialsRequest{})
-		c.ok(nil, err)
+		resp, err := c.accessClient(user).ListCredentials(c.ctx, &pb.ListCredentialsRequest{})
+		c.mustSucceed(nil, err)
 		var got []string
 		for _, k := range resp.Credentials {
 			got = append(got, k.Person)
@@ -142,60 +142,60 @@ func TestCredentialsAreListedAndRevoked(t *testing.T) {
 		}
 	}
 	for _, user := range []string{"oscar", "rita", kept} {
-		_, err := c.access(user).RevokeCredential(c.ctx, &pb.RevokeCredentialRequest{Id: "u-ralf"})
+		_, err := c.accessClient(user).RevokeCredential(c.ctx, &pb.RevokeCredentialRequest{Id: "u-ralf"})
 		c.wantError(err, notFound, "no valid token or login")
 	}
-	c.ok(c.access("ralf").RevokeCredential(c.ctx, &pb.RevokeCredentialRequest{Id: "u-" + kept}))
-	_, err := c.cluster(kept).ListJobs(c.ctx, &pb.ListJobsRequest{})
+	c.mustSucceed(c.accessClient("ralf").RevokeCredential(c.ctx, &pb.RevokeCredentialRequest{Id: "u-" + kept}))
+	_, err := c.clusterClient(kept).ListJobs(c.ctx, &pb.ListJobsRequest{})
 	c.wantError(err, denied, "of user ralf was revoked")
-	c.ok(c.access("ralf").RevokeCredential(c.ctx, &pb.RevokeCredentialRequest{}))
-	_, err = c.cluster("ralf").ListJobs(c.ctx, &pb.ListJobsRequest{})
+	c.mustSucceed(c.accessClient("ralf").RevokeCredential(c.ctx, &pb.RevokeCredentialRequest{}))
+	_, err = c.clusterClient("ralf").ListJobs(c.ctx, &pb.ListJobsRequest{})
 	c.wantError(err, denied, "of user ralf was revoked")
-	_, err = c.access("admin").RevokeCredential(c.ctx, &pb.RevokeCredentialRequest{})
+	_, err = c.accessClient("admin").RevokeCredential(c.ctx, &pb.RevokeCredentialRequest{})
 	c.wantError(err, conflict, "would leave the cluster without an administrator")
 }
 
 func TestRevokingUserListsCredentialsTheyCreated(t *testing.T) {
-	c := newTeams(t)
-	kept := c.login(c.createToken("olga", &pb.CreateJoinTokenRequest{Person: "ralf"}))
+	c := newTeamCluster(t)
+	kept := c.redeemToken(c.createToken("olga", &pb.CreateJoinTokenRequest{Person: "ralf"}))
 	c.createToken("olga", &pb.CreateJoinTokenRequest{Person: "rita"})
-	c.ok(c.cluster("olga").CreateAccessKey(c.ctx, &pb.CreateAccessKeyRequest{Queue: "red"}))
-	c.ok(c.cluster("oscar").CreateAccessKey(c.ctx, &pb.CreateAccessKeyRequest{Queue: "blue"}))
+	c.mustSucceed(c.clusterClient("olga").CreateAccessKey(c.ctx, &pb.CreateAccessKeyRequest{Queue: "red"}))
+	c.mustSucceed(c.clusterClient("oscar").CreateAccessKey(c.ctx, &pb.CreateAccessKeyRequest{Queue: "blue"}))
 	for _, step := range []struct {
 		revoke      bool
 		logins, key int
 	}{{false, 2, 1}, {true, 2, 1}, {false, 0, 0}} {
-		resp, err := c.access("admin").RevokeAccess(c.ctx, &pb.RevokeAccessRequest{Person: "olga", RevokeCreated: step.revoke})
+		resp, err := c.accessClient("admin").RevokeAccess(c.ctx, &pb.RevokeAccessRequest{Person: "olga", RevokeCreated: step.revoke})
 		if err != nil || len(resp.CreatedCredentials) != step.logins || len(resp.CreatedKeys) != step.key {
 			t.Fatalf("RevokeAccess() = %v, %v; want the numbers of created logins and keys in %+v", resp, err, step)
 		}
 	}
-	_, err := c.cluster(kept).ListJobs(c.ctx, &pb.ListJobsRequest{})
+	_, err := c.clusterClient(kept).ListJobs(c.ctx, &pb.ListJobsRequest{})
 	c.wantError(err, denied, "of user ralf was revoked")
-	c.ok(c.cluster("ralf").ListJobs(c.ctx, &pb.ListJobsRequest{}))
+	c.mustSucceed(c.clusterClient("ralf").ListJobs(c.ctx, &pb.ListJobsRequest{}))
 	if keys := slices.Collect(c.f.State().AccessKeys()); len(keys) != 1 || keys[0].Queue != "blue" {
 		t.Errorf("the API keys after the revocation are %v, want only the key of queue blue", keys)
 	}
 }
 
 func TestCreatingUnnamedUserTokenWarnsThatItGrantsAdmin(t *testing.T) {
-	r := newRig(t)
-	resp, err := pb.NewClusterServiceClient(r.conn(r.server("s-000000000001"), roleUser, "u-first")).CreateJoinToken(testContext(t), &pb.CreateJoinTokenRequest{Role: roleUser})
+	r := newFakeCluster(t)
+	resp, err := pb.NewClusterServiceClient(r.dialAs(r.startServer("s-000000000001"), roleUser, "u-first")).CreateJoinToken(testContext(t), &pb.CreateJoinTokenRequest{Role: roleUser})
 	if err != nil || len(resp.Warnings) != 1 || !strings.Contains(resp.Warnings[0], "grants the administrator role") {
 		t.Errorf("CreateJoinToken() = %v, %v; want a warning that the token grants the administrator role", resp, err)
 	}
 }
 
 func TestExecDoesNotExposeOwnerArtifactsOrMounts(t *testing.T) {
-	c := newTeams(t)
-	c.push("rita", "model", "")
+	c := newTeamCluster(t)
+	c.pushArtifact("rita", "model", "")
 	c.setRole("ralf", viewerRole, "blue")
-	mounting := teamJob("mounting", "red")
+	mounting := teamJobSpec("mounting", "red")
 	mounting.Roles[0].Image, mounting.Roles[0].Mounts = "python", []*pb.MountSpec{{Source: "/nfs"}}
-	for owner, spec := range map[string]*pb.JobSpec{"rita": pipeline("owns-model", "red"), "ralf": pipeline("views-blue", "red"), "nina": mounting} {
+	for owner, spec := range map[string]*pb.JobSpec{"rita": jobWithSubmitPermission("owns-model", "red"), "ralf": jobWithSubmitPermission("views-blue", "red"), "nina": mounting} {
 		job := &pb.Job{Id: spec.Name + "-1", User: owner, Spec: spec}
 		for user, allowed := range map[string]bool{"olga": false, owner: true, "admin": true} {
-			ctx, _ := c.authorize(user, pb.ClusterService_Exec_FullMethodName)
+			ctx, _ := c.authorizedContext(user, pb.ClusterService_Exec_FullMethodName)
 			if err := authorizeExec(ctx, c.f.State(), job, &pb.Task{Role: spec.Roles[0].Name, NodeId: "n-1"}); (err == nil) != allowed {
 				t.Errorf("authorizeExec() as %s for job %s returned %v, want allowed = %v", user, job.Id, err, allowed)
 			}

@@ -8,18 +8,18 @@ import (
 )
 
 func TestListUsageIncludesRunningJobsOnce(t *testing.T) {
-	r := newRig(t)
-	api := pb.NewClusterServiceClient(r.conn(r.server("s-000000000001"), roleUser, "jane"))
-	r.node("n-000000000001", "gpu-1", "127.0.0.1:1", 1)
+	r := newFakeCluster(t)
+	api := pb.NewClusterServiceClient(r.dialAs(r.startServer("s-000000000001"), roleUser, "jane"))
+	r.registerNode("n-000000000001", "gpu-1", "127.0.0.1:1", 1)
 	spec := &pb.JobSpec{GenerateName: "train", Roles: []*pb.RoleSpec{{Name: "worker", Count: 1, Command: []string{"train"}, Resources: &pb.Resources{Gpus: 1}}}}
 	job, err := api.SubmitJob(testContext(t), &pb.SubmitJobRequest{Spec: spec})
 	if err != nil {
 		t.Fatal(err)
 	}
 	task := &pb.TaskPlacement{NodeId: "n-000000000001", Devices: []*pb.DeviceGrant{{DeviceId: "n-000000000001-gpu0", ShareMilli: 1000}}}
-	r.must(&pb.Command{Op: &pb.Command_ApplyPlan{ApplyPlan: &pb.ApplyPlan{Gangs: []*pb.GangPlacement{{JobId: job.JobId, Epoch: 1, Tasks: []*pb.TaskPlacement{task}}}}}})
-	r.report(job.JobId, "n-000000000001", 0, taskRunning, 0)
-	r.forward(30 * time.Hour)
+	r.mustApply(&pb.Command{Op: &pb.Command_ApplyPlan{ApplyPlan: &pb.ApplyPlan{Gangs: []*pb.GangPlacement{{JobId: job.JobId, Epoch: 1, Tasks: []*pb.TaskPlacement{task}}}}}})
+	r.reportTaskState(job.JobId, "n-000000000001", 0, taskRunning, 0)
+	r.setClockOffset(30 * time.Hour)
 	usage := func() (days int, gpuMilliMS int64) {
 		used, err := api.ListUsage(testContext(t), &pb.ListUsageRequest{})
 		if err != nil {
@@ -33,7 +33,7 @@ func TestListUsageIncludesRunningJobsOnce(t *testing.T) {
 	if days, got := usage(); days < 2 || (time.Duration(got/1000)*time.Millisecond).Round(time.Hour) != 30*time.Hour {
 		t.Errorf("the running job used %d milli-GPU ms on %d days; want 30 GPU hours on several days", got, days)
 	}
-	r.report(job.JobId, "n-000000000001", 0, taskSucceeded, 0)
+	r.reportTaskState(job.JobId, "n-000000000001", 0, taskSucceeded, 0)
 	charged := r.f.State().Job(job.JobId).GpuMilliMs
 	if _, got := usage(); got != charged {
 		t.Errorf("the finished job used %d milli-GPU ms; want the %d that the job was charged", got, charged)

@@ -12,9 +12,9 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// views watches a job in the background and sends each view to the first channel. When the watch
-// ends, views closes that channel and sends the watch's error to the second.
-func (r *rig) views(c interface {
+// watchJobViews watches a job in the background and sends each view to the first channel. When the
+// watch ends, views closes that channel and sends the watch's error to the second.
+func (r *fakeCluster) watchJobViews(c interface {
 	WatchJob(context.Context, string, func(*pb.JobView) error) error
 }, job string) (<-chan *pb.JobView, <-chan error) {
 	out, end := make(chan *pb.JobView, 1024), make(chan error, 1)
@@ -27,8 +27,8 @@ func (r *rig) views(c interface {
 	return out, end
 }
 
-// until returns the first view for which is returns true.
-func until(t *testing.T, action string, views <-chan *pb.JobView, is func(*pb.JobView) bool) *pb.JobView {
+// waitForView returns the first view for which is returns true.
+func waitForView(t *testing.T, action string, views <-chan *pb.JobView, is func(*pb.JobView) bool) *pb.JobView {
 	t.Helper()
 	for v := range views {
 		if is(v) {
@@ -39,41 +39,41 @@ func until(t *testing.T, action string, views <-chan *pb.JobView, is func(*pb.Jo
 	return nil
 }
 
-func inState(s pb.JobState) func(*pb.JobView) bool {
+func hasJobState(s pb.JobState) func(*pb.JobView) bool {
 	return func(v *pb.JobView) bool { return v.Job.State == s }
 }
 
 // TestWatchJobSurvivesLeaderChange watches a job from submission to completion while the leader
 // changes.
 func TestWatchJobSurvivesLeaderChange(t *testing.T) {
-	r := newRig(t)
-	a, b := r.server("s-000000000001"), r.server("s-000000000002")
+	r := newFakeCluster(t)
+	a, b := r.startServer("s-000000000001"), r.startServer("s-000000000002")
 	const node = "n-000000000001"
-	r.node(node, "a", "127.0.0.1:1", 0)
-	r.say("all CPUs are taken")
-	id := r.submit("x", 2)
-	views, end := r.views(r.client("jane", b, a), "x")
+	r.registerNode(node, "a", "127.0.0.1:1", 0)
+	r.setReasonAndProgress("all CPUs are taken")
+	id := r.submitJob("x", 2)
+	views, end := r.watchJobViews(r.newClient("jane", b, a), "x")
 
-	v := until(t, "pending", views, inState(pb.JobState_JOB_STATE_PENDING))
+	v := waitForView(t, "pending", views, hasJobState(pb.JobState_JOB_STATE_PENDING))
 	if v.WaitingReason != "all CPUs are taken" || len(v.Events) == 0 {
 		t.Errorf("the first job view is %v, want the pending reason \"all CPUs are taken\" and events", v)
 	}
-	r.say("no node has answered")
-	until(t, "a new reason without a change of state", views, func(v *pb.JobView) bool { return v.WaitingReason == "no node has answered" })
-	r.place(id, node)
-	v = until(t, "running", views, inState(pb.JobState_JOB_STATE_RUNNING))
+	r.setReasonAndProgress("no node has answered")
+	waitForView(t, "a new reason without a change of state", views, func(v *pb.JobView) bool { return v.WaitingReason == "no node has answered" })
+	r.placeJob(id, node)
+	v = waitForView(t, "running", views, hasJobState(pb.JobState_JOB_STATE_RUNNING))
 	if v.Attempt.GetEpoch() != 1 || len(v.Tasks) != 2 || len(v.Allocations) != 2 {
 		t.Errorf("the view of the running job is %v, want attempt 1 with 2 tasks and 2 allocations", v)
 	}
-	r.say("", &pb.Progress{TaskId: taskID(id, 1, 0), Step: 7, Steps: 10})
-	until(t, "progress", views, func(v *pb.JobView) bool { return len(v.Progress) == 1 && v.Progress[0].Step == 7 })
+	r.setReasonAndProgress("", &pb.Progress{TaskId: taskID(id, 1, 0), Step: 7, Steps: 10})
+	waitForView(t, "progress", views, func(v *pb.JobView) bool { return len(v.Progress) == 1 && v.Progress[0].Step == 7 })
 
 	r.setLeader(b.id) // The stream from server a breaks, and the client resumes it on server b.
-	r.say("", &pb.Progress{TaskId: taskID(id, 1, 0), Step: 8, Steps: 10})
-	until(t, "progress after the leader change", views, func(v *pb.JobView) bool { return len(v.Progress) == 1 && v.Progress[0].Step == 8 })
-	r.reportAll(id, node, taskRunning)
-	r.reportAll(id, node, taskSucceeded)
-	if v := until(t, "the end", views, inState(pb.JobState_JOB_STATE_SUCCEEDED)); len(v.Progress) != 1 || v.Progress[0].Step != 8 {
+	r.setReasonAndProgress("", &pb.Progress{TaskId: taskID(id, 1, 0), Step: 8, Steps: 10})
+	waitForView(t, "progress after the leader change", views, func(v *pb.JobView) bool { return len(v.Progress) == 1 && v.Progress[0].Step == 8 })
+	r.reportAllTaskStates(id, node, taskRunning)
+	r.reportAllTaskStates(id, node, taskSucceeded)
+	if v := waitForView(t, "the end", views, hasJobState(pb.JobState_JOB_STATE_SUCCEEDED)); len(v.Progress) != 1 || v.Progress[0].Step != 8 {
 		t.Errorf("the finished job has the progress %v, want the last report, step 8", v.Progress)
 	}
 	if v, open := <-views; open {
@@ -85,12 +85,12 @@ func TestWatchJobSurvivesLeaderChange(t *testing.T) {
 }
 
 func TestWatchJobSendsOnlyUpdatesAfterGivenIndex(t *testing.T) {
-	r := newRig(t)
-	api := pb.NewClusterServiceClient(r.conn(r.server("s-000000000001"), roleUser, "jane"))
+	r := newFakeCluster(t)
+	api := pb.NewClusterServiceClient(r.dialAs(r.startServer("s-000000000001"), roleUser, "jane"))
 	const node = "n-000000000001"
-	r.node(node, "a", "127.0.0.1:1", 0)
-	id := r.submit("x", 1)
-	r.place(id, node)
+	r.registerNode(node, "a", "127.0.0.1:1", 0)
+	id := r.submitJob("x", 1)
+	r.placeJob(id, node)
 	seen, err := api.GetJob(testContext(t), &pb.GetJobRequest{JobId: id})
 	if err != nil {
 		t.Fatal(err)
@@ -99,12 +99,12 @@ func TestWatchJobSendsOnlyUpdatesAfterGivenIndex(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	r.reportAll(id, node, taskRunning)
+	r.reportAllTaskStates(id, node, taskRunning)
 	v, err := stream.Recv()
 	if err != nil || v.Index <= seen.Index || v.Tasks[0].State != taskRunning {
 		t.Errorf("WatchJob() sent %v, %v; want a running task at an index after %d", v, err, seen.Index)
 	}
-	r.reportAll(id, node, taskSucceeded)
+	r.reportAllTaskStates(id, node, taskSucceeded)
 	for err == nil {
 		if v, err = stream.Recv(); err == nil {
 			seen = v
@@ -124,16 +124,16 @@ func TestWatchJobSendsOnlyUpdatesAfterGivenIndex(t *testing.T) {
 	if err == nil {
 		_, err = missing.Recv()
 	}
-	wantKind(t, "a job that is not there", err, kindNotFound)
+	checkErrorKind(t, "a missing job", err, kindNotFound)
 }
 
 // TestSlowWatcherSkipsToLatestJobState blocks a watcher while a job changes 100 times. The missed views
 // must not be queued for the watcher.
 func TestSlowWatcherSkipsToLatestJobState(t *testing.T) {
-	r := newRig(t)
-	server := r.server("s-000000000001")
+	r := newFakeCluster(t)
+	server := r.startServer("s-000000000001")
 	s := &clusterService{b: server, log: r.log}
-	id := r.submit("x", 1)
+	id := r.submitJob("x", 1)
 	release, shown := make(chan struct{}), make(chan struct{}, 1)
 	var got []string
 	w := &jobWatcher{s: s, id: id, send: func(v *pb.JobView) error {
@@ -148,14 +148,14 @@ func TestSlowWatcherSkipsToLatestJobState(t *testing.T) {
 		return nil
 	}}
 	done := make(chan error, 1)
-	go func() { done <- w.run(server.asServer(testContext(t)), r.f.State()) }()
+	go func() { done <- w.run(server.serverAuthContext(testContext(t)), r.f.State()) }()
 	<-shown
 	for i := range 101 {
-		r.say(fmt.Sprintf("reason %d", i))
-		r.must(&pb.Command{Op: &pb.Command_SubmitJob{SubmitJob: &pb.SubmitJob{RequestId: fmt.Sprint(i), Spec: simpleSpec(fmt.Sprintf("y%d", i), 1)}}})
+		r.setReasonAndProgress(fmt.Sprintf("reason %d", i))
+		r.mustApply(&pb.Command{Op: &pb.Command_SubmitJob{SubmitJob: &pb.SubmitJob{RequestId: fmt.Sprint(i), Spec: simpleSpec(fmt.Sprintf("y%d", i), 1)}}})
 	}
 	close(release)
-	wantKind(t, "the watch", <-done, kindLimit)
+	checkErrorKind(t, "the watch", <-done, kindLimit)
 	if !slices.Equal(got, []string{"", "reason 100"}) {
 		t.Errorf("the slow watcher received the reasons %q, want only the first and the latest, \"reason 100\"", got)
 	}

@@ -10,8 +10,8 @@ import (
 // TestDryRunSuggestsChangesThatWouldLetJobStart uses a fake scheduler that decides which job specs would
 // start, and checks the alternatives that PlanJob suggests.
 func TestDryRunSuggestsChangesThatWouldLetJobStart(t *testing.T) {
-	r := newRig(t)
-	api := pb.NewClusterServiceClient(r.conn(r.server("s-000000000001"), roleUser, "jane"))
+	r := newFakeCluster(t)
+	api := pb.NewClusterServiceClient(r.dialAs(r.startServer("s-000000000001"), roleUser, "jane"))
 	tries, remedy := 0, ""
 	free := func(gpus int32, also func(*pb.JobSpec) bool) func(*pb.JobSpec) *pb.PlanJobResponse {
 		return func(s *pb.JobSpec) *pb.PlanJobResponse {

@@ -17,21 +17,21 @@ func TestJobThatCallerMayNotViewLooksNonexistent(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow test; run make test-all")
 	}
-	r := newRig(t)
-	server := r.server("s-000000000001")
-	r.populate()
+	r := newFakeCluster(t)
+	server := r.startServer("s-000000000001")
+	r.createQueuesUsersAndJobs()
 	foreign, none := "language-of-somebody", "language-of-nobodyyy"
 	for _, who := range []string{"viewer", "member", "operator"} {
-		conn := r.conn(server, roleUser, "u-"+who)
+		conn := r.dialAs(server, roleUser, "u-"+who)
 		requested := 0
 		forEachRPCMethod(func(full string, m protoreflect.MethodDescriptor) {
 			name := auth.ShortMethodName(full)
-			seen, absent := about("vision", foreign, who)[name], about("vision", none, who)[name]
+			seen, absent := requestsForJob("vision", foreign, who)[name], requestsForJob("vision", none, who)[name]
 			if seen == nil || seen.ProtoReflect().Descriptor().Fields().ByName("job_id") == nil && name != "Exec" && name != "Forward" {
 				return
 			}
 			requested++
-			got, want := callWith(t, conn, full, m, seen), callWith(t, conn, full, m, absent)
+			got, want := callWithRequest(t, conn, full, m, seen), callWithRequest(t, conn, full, m, absent)
 			if got == nil || strings.ReplaceAll(got.Error(), foreign, none) != want.Error() {
 				t.Errorf("%s by %s on a hidden job returned %v, want the same error as for a missing job: %v", name, who, got, want)
 			}
@@ -40,18 +40,18 @@ func TestJobThatCallerMayNotViewLooksNonexistent(t *testing.T) {
 			t.Errorf("the test called %d RPCs that take a job, want at least 8", requested)
 		}
 	}
-	api := pb.NewClusterServiceClient(r.conn(server, roleUser, "u-member"))
+	api := pb.NewClusterServiceClient(r.dialAs(server, roleUser, "u-member"))
 	for _, job := range []string{foreign, none} {
 		spec := simpleSpec("next", 1)
 		spec.Queue, spec.After = "vision", []*pb.Dependency{{Job: job}}
 		_, err := api.SubmitJob(testContext(t), &pb.SubmitJobRequest{Spec: spec})
-		wantKind(t, "wait for "+job, err, pb.ErrorKind_ERROR_KIND_NOT_FOUND)
+		checkErrorKind(t, "a dependency on "+job, err, pb.ErrorKind_ERROR_KIND_NOT_FOUND)
 		if f := fault.From(err).Fault; f.Message != `there is no job "`+job+`" to wait for` || f.Field != "after[0].job" || f.Hint != "submit that job first; to list the jobs, run: llmos ps --all" {
 			t.Errorf("the error for a dependency on job %q is %v, want \"there is no job\" for after[0].job with a hint", job, f)
 		}
 	}
 	for who, all := range map[string]bool{"viewer": false, "viewer-of-all": true} {
-		status, err := pb.NewClusterServiceClient(r.conn(server, roleUser, "u-"+who)).GetStatus(testContext(t), &pb.GetStatusRequest{Events: true})
+		status, err := pb.NewClusterServiceClient(r.dialAs(server, roleUser, "u-"+who)).GetStatus(testContext(t), &pb.GetStatusRequest{Events: true})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -68,11 +68,11 @@ func TestJobThatCallerMayNotViewLooksNonexistent(t *testing.T) {
 // TestArtifactsAndAPIKeysThatCallerMayNotViewLookNonexistent checks that an artifact or API key that the caller may
 // not view produces the same error as one that does not exist.
 func TestArtifactsAndAPIKeysThatCallerMayNotViewLookNonexistent(t *testing.T) {
-	r := newRig(t)
-	server := r.server("s-000000000001")
-	r.populate()
+	r := newFakeCluster(t)
+	server := r.startServer("s-000000000001")
+	r.createQueuesUsersAndJobs()
 	ctx := testContext(t)
-	api := pb.NewClusterServiceClient(r.conn(server, roleUser, "u-operator"))
+	api := pb.NewClusterServiceClient(r.dialAs(server, roleUser, "u-operator"))
 	taking := func(name string) error {
 		spec := simpleSpec("next", 1)
 		spec.Queue, spec.Roles[0].Inputs = "vision", []*pb.InputSpec{{Artifact: &pb.ArtifactRef{Name: name}}}
@@ -105,17 +105,17 @@ func TestArtifactsAndAPIKeysThatCallerMayNotViewLookNonexistent(t *testing.T) {
 			return err
 		},
 		"end a key": func(name string) error {
-			_, err := api.RemoveAccessKey(ctx, &pb.RemoveAccessKeyRequest{Id: strings.Replace(name, "data-language", keyAbout("language-of-somebody", "viewer"), 1)})
+			_, err := api.RemoveAccessKey(ctx, &pb.RemoveAccessKeyRequest{Id: strings.Replace(name, "data-language", apiKeyIDFor("language-of-somebody", "viewer"), 1)})
 			return err
 		},
 	} {
 		got, want := ask("data-language"), ask("data-languagE")
-		if want == nil || got == nil || !strings.EqualFold(strings.ReplaceAll(got.Error(), keyAbout("language-of-somebody", "viewer"), "data-language"), want.Error()) {
+		if want == nil || got == nil || !strings.EqualFold(strings.ReplaceAll(got.Error(), apiKeyIDFor("language-of-somebody", "viewer"), "data-language"), want.Error()) {
 			t.Errorf("%s on a hidden object returned %v, want the same error as for a missing object: %v", action, got, want)
 		}
 	}
 	_, err := api.PublishArtifact(ctx, &pb.PublishArtifactRequest{Name: "data-language"})
-	wantKind(t, "push under a name that others have", err, pb.ErrorKind_ERROR_KIND_CONFLICT)
+	checkErrorKind(t, "a push with another team's artifact name", err, pb.ErrorKind_ERROR_KIND_CONFLICT)
 	if err != nil && strings.Contains(err.Error(), "queue language") {
 		t.Errorf("the name conflict error is %q, want it not to reveal the queue language", err)
 	}

@@ -25,16 +25,16 @@ import (
 
 const (
 	testCluster = "c-0123456789ab"
-	testTime    = time.Minute // timeout for every wait in a test
+	testTimeout = time.Minute // timeout for every wait in a test
 	roleServer  = pb.MemberRole_MEMBER_ROLE_SERVER
 	roleAgent   = pb.MemberRole_MEMBER_ROLE_AGENT
 	roleUser    = pb.MemberRole_MEMBER_ROLE_USER
 )
 
-// rig is an in-process test cluster. Its servers use real certificates and loopback ports. They
-// share one real state machine and a fake Raft layer, whose behavior a test can override with
+// fakeCluster is an in-process test cluster. Its servers use real certificates and loopback ports.
+// They share one real state machine and a fake Raft layer, whose behavior a test can override with
 // script.
-type rig struct {
+type fakeCluster struct {
 	t   *testing.T
 	ca  *keyring.CA
 	log *slog.Logger
@@ -44,7 +44,7 @@ type rig struct {
 	archive  *archive.Archive // if nil, jobs that leave the state are discarded
 	index    uint64
 	leader   string
-	servers  map[string]*backend
+	servers  map[string]*fakeBackend
 	propose  func(ctx context.Context, apply func() []*pb.Result) ([]*pb.Result, error) // if nil, proposals are applied normally
 	reason   string                                                                     // the pending reason that Explain returns
 	progress []*pb.Progress
@@ -52,9 +52,9 @@ type rig struct {
 	plan     func(spec *pb.JobSpec) *pb.PlanJobResponse // if nil, a planned job is reported as pending
 }
 
-// backend is one server of the rig. It implements Backend.
-type backend struct {
-	r     *rig
+// fakeBackend is one server of the fake cluster. It implements Backend.
+type fakeBackend struct {
+	r     *fakeCluster
 	id    string
 	addr  string
 	creds *transport.Credentials
@@ -68,20 +68,20 @@ type backend struct {
 	stop   chan struct{}               // closed when the server starts to shut down
 }
 
-func newRig(t *testing.T) *rig {
+func newFakeCluster(t *testing.T) *fakeCluster {
 	authority, err := keyring.NewCA(testCluster, time.Now())
 	if err != nil {
 		t.Fatal(err)
 	}
-	r := &rig{t: t, ca: authority, log: slog.New(slog.NewTextHandler(io.Discard, nil)), f: fsm.New(), servers: make(map[string]*backend)}
-	r.must(&pb.Command{Op: &pb.Command_InitCluster{InitCluster: &pb.InitCluster{Meta: &pb.ClusterMeta{
+	r := &fakeCluster{t: t, ca: authority, log: slog.New(slog.NewTextHandler(io.Discard, nil)), f: fsm.New(), servers: make(map[string]*fakeBackend)}
+	r.mustApply(&pb.Command{Op: &pb.Command_InitCluster{InitCluster: &pb.InitCluster{Meta: &pb.ClusterMeta{
 		ClusterId: testCluster, Name: "test", StateVersion: fsm.StateVersion,
 	}}}})
 	return r
 }
 
-// credentials issues a certificate for a cluster member.
-func (r *rig) credentials(role pb.MemberRole, id string) *transport.Credentials {
+// issueCredentials issues a certificate for a cluster member.
+func (r *fakeCluster) issueCredentials(role pb.MemberRole, id string) *transport.Credentials {
 	r.t.Helper()
 	key, err := transport.GenerateKey()
 	if err != nil {
@@ -102,10 +102,11 @@ func (r *rig) credentials(role pb.MemberRole, id string) *transport.Credentials 
 	return creds
 }
 
-// server starts a server with the given ID. The first server of a rig becomes the leader.
-func (r *rig) server(id string) *backend {
+// startServer starts a server with the given ID. The first server of a fake cluster becomes the
+// leader.
+func (r *fakeCluster) startServer(id string) *fakeBackend {
 	r.t.Helper()
-	b := &backend{r: r, id: id, stop: make(chan struct{}), creds: r.credentials(roleServer, id)}
+	b := &fakeBackend{r: r, id: id, stop: make(chan struct{}), creds: r.issueCredentials(roleServer, id)}
 	port, err := transport.Listen("127.0.0.1:0", b.creds, r.log)
 	if err != nil {
 		r.t.Fatal(err)
@@ -115,7 +116,7 @@ func (r *rig) server(id string) *backend {
 	b.gate.leaderTimeout, b.gate.onUnregisteredUser = 500*time.Millisecond, nil
 	opts := append(transport.GRPCServerOptions(), grpc.ChainUnaryInterceptor(b.gate.interceptUnary), grpc.ChainStreamInterceptor(b.gate.interceptStream))
 	b.grpc = grpc.NewServer(opts...)
-	registerServices(b.grpc, &clusterService{b: b, log: r.log, whatIfTimeout: testTime})
+	registerServices(b.grpc, &clusterService{b: b, log: r.log, whatIfTimeout: testTimeout})
 	pb.RegisterSessionServiceServer(b.grpc, pb.UnimplementedSessionServiceServer{})
 	pb.RegisterRecoveryServiceServer(b.grpc, pb.UnimplementedRecoveryServiceServer{})
 	pb.RegisterAuditServiceServer(b.grpc, pb.UnimplementedAuditServiceServer{})
@@ -136,22 +137,22 @@ func (r *rig) server(id string) *backend {
 	return b
 }
 
-func (r *rig) setLeader(id string) {
+func (r *fakeCluster) setLeader(id string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.leader = id
 }
 
-// conn connects to a server as the given member. With the role UNSPECIFIED, the connection has no
+// dialAs connects to a server as the given member. With the role UNSPECIFIED, the connection has no
 // client certificate.
-func (r *rig) conn(to *backend, role pb.MemberRole, id string) *grpc.ClientConn {
+func (r *fakeCluster) dialAs(to *fakeBackend, role pb.MemberRole, id string) *grpc.ClientConn {
 	r.t.Helper()
 	var conn *grpc.ClientConn
 	var err error
 	if role == pb.MemberRole_MEMBER_ROLE_UNSPECIFIED {
 		conn, err = dialAnonymous(to.addr)
 	} else {
-		conn, err = transport.NewGRPCClient(to.addr, r.credentials(role, id), roleServer)
+		conn, err = transport.NewGRPCClient(to.addr, r.issueCredentials(role, id), roleServer)
 	}
 	if err != nil {
 		r.t.Fatal(err)
@@ -160,9 +161,9 @@ func (r *rig) conn(to *backend, role pb.MemberRole, id string) *grpc.ClientConn 
 	return conn
 }
 
-// client returns a client that connects to the given servers as user.
-func (r *rig) client(user string, servers ...*backend) *client.Client {
-	creds := r.credentials(roleUser, user)
+// newClient returns a client that connects to the given servers as user.
+func (r *fakeCluster) newClient(user string, servers ...*fakeBackend) *client.Client {
+	creds := r.issueCredentials(roleUser, user)
 	var addrs []string
 	for _, s := range servers {
 		addrs = append(addrs, s.addr)
@@ -174,17 +175,17 @@ func (r *rig) client(user string, servers ...*backend) *client.Client {
 	return c
 }
 
-// apply commits commands directly to the state machine, bypassing any script.
-func (r *rig) apply(cmds ...*pb.Command) []*pb.Result {
+// applyCommands commits commands directly to the state machine, bypassing any script.
+func (r *fakeCluster) applyCommands(cmds ...*pb.Command) []*pb.Result {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.index++
 	return r.f.Apply(r.index, &pb.Entry{TimeMs: time.Now().UnixMilli(), Proposer: r.leader, Commands: cmds})
 }
 
-func (r *rig) must(cmds ...*pb.Command) {
+func (r *fakeCluster) mustApply(cmds ...*pb.Command) {
 	r.t.Helper()
-	for _, res := range r.apply(cmds...) {
+	for _, res := range r.applyCommands(cmds...) {
 		if res.Fault != nil {
 			r.t.Fatalf("the state machine rejected a setup command: %v", res.Fault)
 		}
@@ -196,34 +197,34 @@ func (r *rig) must(cmds ...*pb.Command) {
 	}
 }
 
-// forward sets the servers' clock ahead of real time by the given duration.
-func (r *rig) forward(by time.Duration) {
+// setClockOffset sets the servers' clock ahead of real time by the given duration.
+func (r *fakeCluster) setClockOffset(by time.Duration) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.ahead = by
 }
 
-func (r *rig) script(propose func(ctx context.Context, apply func() []*pb.Result) ([]*pb.Result, error)) {
+func (r *fakeCluster) overridePropose(propose func(ctx context.Context, apply func() []*pb.Result) ([]*pb.Result, error)) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.propose = propose
 }
 
-func (b *backend) Propose(ctx context.Context, cmds ...*pb.Command) ([]*pb.Result, error) {
+func (b *fakeBackend) Propose(ctx context.Context, cmds ...*pb.Command) ([]*pb.Result, error) {
 	if _, addr, isSelf := b.Leader(); !isSelf {
 		return nil, notLeaderError(b.id, addr)
 	}
 	b.r.mu.Lock()
 	script := b.r.propose
 	b.r.mu.Unlock()
-	apply := func() []*pb.Result { return b.r.apply(cmds...) }
+	apply := func() []*pb.Result { return b.r.applyCommands(cmds...) }
 	if script != nil {
 		return script(ctx, apply)
 	}
 	return apply(), nil
 }
 
-func (b *backend) ConsistentState(ctx context.Context) (*state.State, error) {
+func (b *fakeBackend) ConsistentState(ctx context.Context) (*state.State, error) {
 	if b.hang != nil {
 		b.hang <- struct{}{}
 		<-ctx.Done()
@@ -238,7 +239,7 @@ func (b *backend) ConsistentState(ctx context.Context) (*state.State, error) {
 	return b.LocalState(), nil
 }
 
-func (b *backend) Leader() (id, addr string, isSelf bool) {
+func (b *fakeBackend) Leader() (id, addr string, isSelf bool) {
 	b.r.mu.Lock()
 	defer b.r.mu.Unlock()
 	id = b.r.leader
@@ -251,7 +252,7 @@ func (b *backend) Leader() (id, addr string, isSelf bool) {
 	return id, addr, id == b.id
 }
 
-func (b *backend) LeaderConn(context.Context) (*grpc.ClientConn, error) {
+func (b *fakeBackend) LeaderConn(context.Context) (*grpc.ClientConn, error) {
 	_, addr, _ := b.Leader()
 	conn, err := transport.NewGRPCClient(addr, b.creds, roleServer)
 	if err == nil {
@@ -260,7 +261,7 @@ func (b *backend) LeaderConn(context.Context) (*grpc.ClientConn, error) {
 	return conn, err
 }
 
-func (b *backend) AgentConn(n *pb.Node) (*grpc.ClientConn, error) {
+func (b *fakeBackend) AgentConn(n *pb.Node) (*grpc.ClientConn, error) {
 	conn, err := transport.NewGRPCClient(n.GetAddr(), b.creds, roleAgent)
 	if err == nil {
 		b.r.t.Cleanup(func() { conn.Close() })
@@ -268,7 +269,7 @@ func (b *backend) AgentConn(n *pb.Node) (*grpc.ClientConn, error) {
 	return conn, err
 }
 
-func (b *backend) ExplainPending(string) *pb.Explanation {
+func (b *fakeBackend) ExplainPending(string) *pb.Explanation {
 	b.r.mu.Lock()
 	defer b.r.mu.Unlock()
 	if b.r.reason == "" {
@@ -277,9 +278,9 @@ func (b *backend) ExplainPending(string) *pb.Explanation {
 	return &pb.Explanation{Reason: b.r.reason, Remedy: "wait", ExpectedStartMs: 1234}
 }
 
-func (b *backend) ExpectedEndMS(string) int64 { return 5678 }
+func (b *fakeBackend) ExpectedEndMS(string) int64 { return 5678 }
 
-func (b *backend) DryRunJob(_ context.Context, spec *pb.JobSpec, user, _ string) (*pb.PlanJobResponse, error) {
+func (b *fakeBackend) DryRunJob(_ context.Context, spec *pb.JobSpec, user, _ string) (*pb.PlanJobResponse, error) {
 	b.r.mu.Lock()
 	defer b.r.mu.Unlock()
 	if b.r.plan != nil {
@@ -288,7 +289,7 @@ func (b *backend) DryRunJob(_ context.Context, spec *pb.JobSpec, user, _ string)
 	return &pb.PlanJobResponse{Explanation: &pb.Explanation{Reason: "planned " + spec.GetName() + " for " + user}}, nil
 }
 
-func (b *backend) QueueViews(context.Context) ([]*pb.QueueView, error) {
+func (b *fakeBackend) QueueViews(context.Context) ([]*pb.QueueView, error) {
 	var out []*pb.QueueView
 	for q := range b.LocalState().Queues() {
 		out = append(out, &pb.QueueView{Queue: q, Share: 0.5})
@@ -296,47 +297,47 @@ func (b *backend) QueueViews(context.Context) ([]*pb.QueueView, error) {
 	return out, nil
 }
 
-func (b *backend) ActiveTransfers(context.Context) ([]*pb.TransferView, error) {
+func (b *fakeBackend) ActiveTransfers(context.Context) ([]*pb.TransferView, error) {
 	return []*pb.TransferView{{NodeId: b.id}}, nil
 }
 
-func (b *backend) ForecastDemand(_ context.Context, jobID string, horizonMS int64) (*pb.Forecast, error) {
+func (b *fakeBackend) ForecastDemand(_ context.Context, jobID string, horizonMS int64) (*pb.Forecast, error) {
 	return &pb.Forecast{JobId: fmt.Sprint(jobID, " for ", horizonMS)}, nil
 }
 
-func (b *backend) ServiceView(jobID string) *pb.ServiceView {
+func (b *fakeBackend) ServiceView(jobID string) *pb.ServiceView {
 	return &pb.ServiceView{Next: "of " + jobID}
 }
 
-func (b *backend) ReportTraffic(_ context.Context, req *pb.ReportTrafficRequest) (*pb.ReportTrafficResponse, error) {
+func (b *fakeBackend) ReportTraffic(_ context.Context, req *pb.ReportTrafficRequest) (*pb.ReportTrafficResponse, error) {
 	return &pb.ReportTrafficResponse{Gateways: int32(len(req.GatewayId))}, nil
 }
 
-func (b *backend) StalledRanks(string) []*pb.Stall { return nil }
+func (b *fakeBackend) StalledRanks(string) []*pb.Stall { return nil }
 
-func (b *backend) JobProgress(string) []*pb.Progress {
+func (b *fakeBackend) JobProgress(string) []*pb.Progress {
 	b.r.mu.Lock()
 	defer b.r.mu.Unlock()
 	return b.r.progress
 }
 
-func (b *backend) NodeSample(id string) *pb.NodeSample {
+func (b *fakeBackend) NodeSample(id string) *pb.NodeSample {
 	return &pb.NodeSample{TimeMs: 7, DiskFreeBytes: int64(len(id))}
 }
 
-func (b *backend) FinishUpgrade(_ context.Context, user string) (*pb.Upgrade, error) {
+func (b *fakeBackend) FinishUpgrade(_ context.Context, user string) (*pb.Upgrade, error) {
 	return &pb.Upgrade{StateVersion: fsm.StateVersion, WaitsFor: user}, nil
 }
 
-func (b *backend) HoldUpgrade(_ context.Context, release, local bool) (*pb.Upgrade, error) {
+func (b *fakeBackend) HoldUpgrade(_ context.Context, release, local bool) (*pb.Upgrade, error) {
 	return &pb.Upgrade{Held: !release, WaitsFor: map[bool]string{true: b.id}[local]}, nil
 }
 
-func (b *backend) RemoveServer(_ context.Context, req *pb.RemoveServerRequest) (*pb.RemoveServerResponse, error) {
+func (b *fakeBackend) RemoveServer(_ context.Context, req *pb.RemoveServerRequest) (*pb.RemoveServerResponse, error) {
 	return &pb.RemoveServerResponse{ServerId: req.Server, WaitsFor: map[bool]string{true: b.id}[req.Local]}, nil
 }
 
-func (b *backend) ClusterStatus(context.Context, bool) *pb.ClusterStatus {
+func (b *fakeBackend) ClusterStatus(context.Context, bool) *pb.ClusterStatus {
 	id, addr, _ := b.Leader()
 	hash := b.LocalState().Hash()
 	status := &pb.ClusterStatus{LeaderId: id, LeaderAddr: addr, ServerId: b.id, Name: "test", StateHash: hash[:], StateIndex: b.LocalState().Index()}
@@ -346,12 +347,12 @@ func (b *backend) ClusterStatus(context.Context, bool) *pb.ClusterStatus {
 	return status
 }
 
-func (b *backend) NewJoinToken(role pb.MemberRole, ttl time.Duration) (string, *pb.JoinToken, error) {
+func (b *fakeBackend) NewJoinToken(role pb.MemberRole, ttl time.Duration) (string, *pb.JoinToken, error) {
 	token, record, err := b.r.ca.NewJoinToken(role, ttl, time.Now())
 	return token.String(), record, err
 }
 
-func (b *backend) NewJoinResponse(role pb.MemberRole) *pb.JoinResponse {
+func (b *fakeBackend) NewJoinResponse(role pb.MemberRole) *pb.JoinResponse {
 	m := &pb.JoinResponse{CaCertificateDer: b.r.ca.CertificateDER(), GossipKey: make([]byte, 32), ServerAddrs: []string{b.addr}}
 	if role == roleServer {
 		m.CaKeyDer, m.TaskSecret = []byte("ca key"), []byte("task secret")
@@ -359,12 +360,12 @@ func (b *backend) NewJoinResponse(role pb.MemberRole) *pb.JoinResponse {
 	return m
 }
 
-func (b *backend) IssueCertificate(csr []byte, id transport.Identity, hosts []string) (*pb.RenewResponse, error) {
+func (b *fakeBackend) IssueCertificate(csr []byte, id transport.Identity, hosts []string) (*pb.RenewResponse, error) {
 	der, err := b.r.ca.IssueCertificate(csr, id, hosts, time.Hour, time.Now())
 	return &pb.RenewResponse{CertificateDer: der}, err
 }
 
-func (b *backend) LocalState() *state.State {
+func (b *fakeBackend) LocalState() *state.State {
 	if old := b.behind.Load(); old != nil {
 		return old
 	}
@@ -373,30 +374,30 @@ func (b *backend) LocalState() *state.State {
 
 // StateChanged returns a channel that signals the next state change. The call also makes a lagging
 // server catch up, because its caller is waiting for newer state.
-func (b *backend) StateChanged() <-chan struct{} {
+func (b *fakeBackend) StateChanged() <-chan struct{} {
 	b.behind.Store(nil)
 	return b.r.f.StateChanged()
 }
 
-func (b *backend) Archive() *archive.Archive { return b.r.archive }
-func (b *backend) Stopping() <-chan struct{} { return b.stop }
+func (b *fakeBackend) Archive() *archive.Archive { return b.r.archive }
+func (b *fakeBackend) Stopping() <-chan struct{} { return b.stop }
 
-func (b *backend) ServerID() string  { return b.id }
-func (b *backend) ClusterID() string { return testCluster }
-func (b *backend) Now() time.Time {
+func (b *fakeBackend) ServerID() string  { return b.id }
+func (b *fakeBackend) ClusterID() string { return testCluster }
+func (b *fakeBackend) Now() time.Time {
 	b.r.mu.Lock()
 	defer b.r.mu.Unlock()
 	return time.Now().Add(b.r.ahead)
 }
-func (b *backend) NewRequestID() string {
+func (b *fakeBackend) NewRequestID() string {
 	b.r.mu.Lock()
 	defer b.r.mu.Unlock()
 	return fmt.Sprintf("made-%d", b.r.index)
 }
 
-// asServer returns a context that is authenticated as this server, so that a test can call a
-// handler without the interceptor.
-func (b *backend) asServer(ctx context.Context) context.Context {
+// serverAuthContext returns a context that is authenticated as this server, so that a test can call
+// a handler without the interceptor.
+func (b *fakeBackend) serverAuthContext(ctx context.Context) context.Context {
 	principal, err := b.gate.authorizer.Authenticate(transport.Identity{ClusterID: testCluster, Role: roleServer, MemberID: b.id}, nil)
 	if err != nil {
 		b.r.t.Error(err)
@@ -405,19 +406,19 @@ func (b *backend) asServer(ctx context.Context) context.Context {
 }
 
 func testContext(t *testing.T) context.Context {
-	ctx, cancel := context.WithTimeout(context.Background(), testTime)
+	ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
 	t.Cleanup(cancel)
 	return ctx
 }
 
-func kinded(kind pb.ErrorKind) *fault.Error {
+func newErrorOfKind(kind pb.ErrorKind) *fault.Error {
 	return fault.New(kind, "scripted %v", kind).Hint("a hint").At("a.field", 3)
 }
 
-// wantKind fails the test unless err has the given error kind.
-func wantKind(t *testing.T, action string, err error, kind pb.ErrorKind) {
+// checkErrorKind fails the test unless err has the given error kind.
+func checkErrorKind(t *testing.T, action string, err error, kind pb.ErrorKind) {
 	t.Helper()
 	if fault.Kind(err) != kind {
-		t.Errorf("%s returned %v, want an error of kind %v", action, err, kind)
+		t.Errorf("%s: the RPC returned %v, want an error of kind %v", action, err, kind)
 	}
 }

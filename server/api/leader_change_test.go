@@ -12,17 +12,18 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// bereft is a Backend whose leader has died. It reports the new leader after the delay in known.
-type bereft struct {
+// leaderlessBackend is a Backend whose leader has died. It reports the new leader after the delay
+// in known.
+type leaderlessBackend struct {
 	Backend
 	begun time.Time
 	known time.Duration
 }
 
-func (b bereft) ServerID() string                                     { return "s-2" }
-func (b bereft) Stopping() <-chan struct{}                            { return nil }
-func (b bereft) LeaderConn(context.Context) (*grpc.ClientConn, error) { return nil, nil }
-func (b bereft) Leader() (id, addr string, isSelf bool) {
+func (b leaderlessBackend) ServerID() string                                     { return "s-2" }
+func (b leaderlessBackend) Stopping() <-chan struct{}                            { return nil }
+func (b leaderlessBackend) LeaderConn(context.Context) (*grpc.ClientConn, error) { return nil, nil }
+func (b leaderlessBackend) Leader() (id, addr string, isSelf bool) {
 	if time.Since(b.begun) < b.known {
 		return "s-1", "old:7300", false
 	}
@@ -33,7 +34,7 @@ func (b bereft) Leader() (id, addr string, isSelf bool) {
 // which exists only to protect an overloaded leader.
 func TestCallRetriesImmediatelyOnNewLeader(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		b := bereft{begun: time.Now(), known: 1300 * time.Millisecond}
+		b := leaderlessBackend{begun: time.Now(), known: 1300 * time.Millisecond}
 		g := &authInterceptor{b: b, leaderTimeout: leaderWaitTimeout}
 		requested := 0
 		err := g.runOnLeader(t.Context(), callInfo{}, false, leaderCall{remote: func(context.Context, *grpc.ClientConn) (bool, error) {

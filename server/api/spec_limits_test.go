@@ -60,8 +60,8 @@ func TestSubmitAcceptsSpecAtSizeLimitButNotAbove(t *testing.T) {
 		}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			r := newRig(t)
-			api := pb.NewClusterServiceClient(r.conn(r.server("s-000000000001"), roleUser, "jane"))
+			r := newFakeCluster(t)
+			api := pb.NewClusterServiceClient(r.dialAs(r.startServer("s-000000000001"), roleUser, "jane"))
 			spec := simpleSpec("most", 1)
 			c.set(spec, c.limit)
 			if _, err := api.SubmitJob(testContext(t), &pb.SubmitJobRequest{Spec: spec}); err != nil {

@@ -12,8 +12,8 @@ import (
 	"llmos/server/archive"
 )
 
-// archived attaches a job archive to the rig.
-func (r *rig) archived() {
+// attachArchive attaches a job archive to the fake cluster.
+func (r *fakeCluster) attachArchive() {
 	r.t.Helper()
 	a, err := archive.Open(filepath.Join(r.t.TempDir(), "archive.db"), archive.DefaultRetention, func(damage error) { r.t.Error(damage) })
 	if err != nil {
@@ -24,32 +24,32 @@ func (r *rig) archived() {
 	r.f.SetArchiver(a.AddFinishedJobs)
 }
 
-func (r *rig) forget() {
+func (r *fakeCluster) collectFinishedJobs() {
 	r.t.Helper()
-	r.must(&pb.Command{Op: &pb.Command_Collect{Collect: &pb.Collect{JobsFinishedBeforeMs: math.MaxInt64}}})
+	r.mustApply(&pb.Command{Op: &pb.Command_Collect{Collect: &pb.Collect{JobsFinishedBeforeMs: math.MaxInt64}}})
 }
 
-func (r *rig) stopped(name string) string {
+func (r *fakeCluster) submitAndStopJob(name string) string {
 	r.t.Helper()
-	id := r.submit(name, 1)
-	r.must(&pb.Command{Op: &pb.Command_StopJob{StopJob: &pb.StopJob{JobId: id, Reason: "enough"}}})
+	id := r.submitJob(name, 1)
+	r.mustApply(&pb.Command{Op: &pb.Command_StopJob{StopJob: &pb.StopJob{JobId: id, Reason: "enough"}}})
 	return id
 }
 
 // TestJobRPCsReturnSameResultsAfterArchiving queries a job before and after it moves from the
 // replicated state to the archive.
 func TestJobRPCsReturnSameResultsAfterArchiving(t *testing.T) {
-	r := newRig(t)
-	r.archived()
-	api := pb.NewClusterServiceClient(r.conn(r.server("s-000000000001"), roleUser, "jane"))
+	r := newFakeCluster(t)
+	r.attachArchive()
+	api := pb.NewClusterServiceClient(r.dialAs(r.startServer("s-000000000001"), roleUser, "jane"))
 	ctx := testContext(t)
-	r.node(testNode, "a", "127.0.0.1:1", 0)
-	id := r.submit("mine", 1)
-	r.place(id, testNode)
-	r.report(id, testNode, 0, taskRunning, 0)
-	r.must(&pb.Command{Op: &pb.Command_StopJob{StopJob: &pb.StopJob{JobId: id, Reason: "enough"}}})
-	r.report(id, testNode, 0, taskStopped, 143)
-	ask := func() (out []string) {
+	r.registerNode(testNode, "a", "127.0.0.1:1", 0)
+	id := r.submitJob("mine", 1)
+	r.placeJob(id, testNode)
+	r.reportTaskState(id, testNode, 0, taskRunning, 0)
+	r.mustApply(&pb.Command{Op: &pb.Command_StopJob{StopJob: &pb.StopJob{JobId: id, Reason: "enough"}}})
+	r.reportTaskState(id, testNode, 0, taskStopped, 143)
+	callJobRPCs := func() (out []string) {
 		t.Helper()
 		why, err := api.ExplainJob(ctx, &pb.ExplainJobRequest{JobId: "mine"})
 		if err != nil {
@@ -73,12 +73,12 @@ func TestJobRPCsReturnSameResultsAfterArchiving(t *testing.T) {
 		return []string{why.Reason, strings.Join(why.Details, "; "), fmt.Sprint(len(why.Events)), view.Job.String(), view.Attempt.String(),
 			fmt.Sprint(view.Tasks), fmt.Sprint(len(last.Events)), last.Job.Reason}
 	}
-	before := ask()
-	r.forget()
+	before := callJobRPCs()
+	r.collectFinishedJobs()
 	if r.f.State().Job(id) != nil {
 		t.Fatalf("job %s is still in the state after archiving, want it removed", id)
 	}
-	if after := ask(); !slices.Equal(before, after) {
+	if after := callJobRPCs(); !slices.Equal(before, after) {
 		t.Errorf("the job RPCs returned %q after archiving, want the same results as before: %q", after, before)
 	}
 }
@@ -86,21 +86,21 @@ func TestJobRPCsReturnSameResultsAfterArchiving(t *testing.T) {
 // TestListJobsMergesLiveAndArchivedJobs pages in both directions through a list in which every
 // second job is archived.
 func TestListJobsMergesLiveAndArchivedJobs(t *testing.T) {
-	r := newRig(t)
-	r.archived()
-	api := pb.NewClusterServiceClient(r.conn(r.server("s-000000000001"), roleUser, "jane"))
+	r := newFakeCluster(t)
+	r.attachArchive()
+	api := pb.NewClusterServiceClient(r.dialAs(r.startServer("s-000000000001"), roleUser, "jane"))
 	var all []string
 	for i := range 11 {
 		if i%2 == 0 {
-			all = append(all, r.stopped(fmt.Sprintf("old%d", i)))
-			r.forget()
+			all = append(all, r.submitAndStopJob(fmt.Sprintf("old%d", i)))
+			r.collectFinishedJobs()
 		} else {
-			all = append(all, r.submit(fmt.Sprintf("new%d", i), 1))
+			all = append(all, r.submitJob(fmt.Sprintf("new%d", i), 1))
 		}
 		if i%4 == 1 {
 			array := simpleSpec(fmt.Sprintf("sweep%d", i), 1)
 			array.Array = &pb.ArraySpec{Count: 4}
-			r.must(&pb.Command{Op: &pb.Command_SubmitJob{SubmitJob: &pb.SubmitJob{Spec: array}}})
+			r.mustApply(&pb.Command{Op: &pb.Command_SubmitJob{SubmitJob: &pb.SubmitJob{Spec: array}}})
 			all = append(all, array.Name+"-1")
 		}
 	}

@@ -8,15 +8,15 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// accelerators registers a node with count devices that are modeled on like.
-func (r *rig) accelerators(id, name string, count int, like *pb.Device) {
+// registerAcceleratorNode registers a node with count devices that are modeled on like.
+func (r *fakeCluster) registerAcceleratorNode(id, name string, count int, like *pb.Device) {
 	r.t.Helper()
 	n := &pb.Node{Id: id, Name: name, Addr: "127.0.0.1:1", BootId: "boot", CpuMilli: 8000, MemoryBytes: 16 << 30, PortMin: 20000, PortMax: 20099}
 	for i := range count {
 		n.Devices = append(n.Devices, &pb.Device{Id: fmt.Sprintf("%s-%d", id, i), Index: int32(i), Kind: like.Kind, Model: like.Model,
 			MigProfile: like.MigProfile, MemoryBytes: like.MemoryBytes, Health: pb.DeviceHealth_DEVICE_HEALTH_OK})
 	}
-	r.must(&pb.Command{Op: &pb.Command_RegisterNode{RegisterNode: &pb.RegisterNode{Node: n}}})
+	r.mustApply(&pb.Command{Op: &pb.Command_RegisterNode{RegisterNode: &pb.RegisterNode{Node: n}}})
 }
 
 // TestSubmitDistinguishesGPUsFromTPUsAndMIGSlices checks that TPUs and MIG slices do not count as
@@ -45,9 +45,9 @@ func TestSubmitDistinguishesGPUsFromTPUsAndMIGSlices(t *testing.T) {
 		{"a slice", slice, &pb.Resources{Gpus: 1, MigProfile: "1g.10gb"}, ""},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			r := newRig(t)
-			api := pb.NewClusterServiceClient(r.conn(r.server("s-000000000001"), roleUser, "jane"))
-			r.accelerators("n-000000000001", "a", 4, c.has)
+			r := newFakeCluster(t)
+			api := pb.NewClusterServiceClient(r.dialAs(r.startServer("s-000000000001"), roleUser, "jane"))
+			r.registerAcceleratorNode("n-000000000001", "a", 4, c.has)
 			spec := simpleSpec("x", 1)
 			spec.Roles[0].Resources = c.asks
 			_, err := api.SubmitJob(testContext(t), &pb.SubmitJobRequest{Spec: spec})
