@@ -14,15 +14,15 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// desk is a fake server that records the jobs in each request, in the form NAME<DEPENDENCY. It
-// rejects jobs named "full" or "wrong".
-type desk struct {
+// fakeSubmitClient is a fake server that records the jobs in each request, in the form
+// NAME<DEPENDENCY. It rejects jobs named "full" or "wrong".
+type fakeSubmitClient struct {
 	old   bool // if true, the server does not support SubmitJobs
 	taken []string
 	keys  map[string]bool
 }
 
-func (d *desk) take(req *pb.SubmitJobRequest) string {
+func (d *fakeSubmitClient) recordRequest(req *pb.SubmitJobRequest) string {
 	if d.keys[req.RequestId] {
 		panic("the key " + req.RequestId + " came twice")
 	}
@@ -34,12 +34,12 @@ func (d *desk) take(req *pb.SubmitJobRequest) string {
 	return word
 }
 
-func (d *desk) SubmitJob(_ context.Context, req *pb.SubmitJobRequest, _ ...grpc.CallOption) (*pb.SubmitJobResponse, error) {
-	d.taken = append(d.taken, d.take(req))
+func (d *fakeSubmitClient) SubmitJob(_ context.Context, req *pb.SubmitJobRequest, _ ...grpc.CallOption) (*pb.SubmitJobResponse, error) {
+	d.taken = append(d.taken, d.recordRequest(req))
 	return &pb.SubmitJobResponse{JobId: req.Spec.Name + "-1"}, nil
 }
 
-func (d *desk) SubmitJobs(_ context.Context, req *pb.SubmitJobsRequest, _ ...grpc.CallOption) (*pb.SubmitJobsResponse, error) {
+func (d *fakeSubmitClient) SubmitJobs(_ context.Context, req *pb.SubmitJobsRequest, _ ...grpc.CallOption) (*pb.SubmitJobsResponse, error) {
 	if d.old {
 		return nil, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "the llmos that was asked does not know the call")
 	}
@@ -49,7 +49,7 @@ func (d *desk) SubmitJobs(_ context.Context, req *pb.SubmitJobsRequest, _ ...grp
 		if one.Spec.Name == "wrong" {
 			return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "there is no such queue").At(fmt.Sprintf("jobs[%d].queue", i), 0)
 		}
-		words = append(words, d.take(one))
+		words = append(words, d.recordRequest(one))
 		answer := &pb.SubmittedJob{Job: &pb.SubmitJobResponse{JobId: one.Spec.Name + "-1"}}
 		if one.Spec.Name == "full" {
 			answer = &pb.SubmittedJob{Refused: &pb.Fault{Message: "the queue is full"}}
@@ -84,7 +84,7 @@ func TestJobBatchesAreSplitAtDependencies(t *testing.T) {
 			}
 			j.Specs, j.Dependencies = append(j.Specs, spec), append(j.Dependencies, needs)
 		}
-		d := &desk{old: c.old, keys: map[string]bool{}}
+		d := &fakeSubmitClient{old: c.old, keys: map[string]bool{}}
 		var ids []string
 		for len(ids) < len(j.Specs) {
 			answers, failedIndex, err := j.SubmitNextBatch(t.Context(), d, ids)
@@ -97,7 +97,7 @@ func TestJobBatchesAreSplitAtDependencies(t *testing.T) {
 			}
 		}
 		if got := strings.Join(d.taken, "|"); got != c.want {
-			t.Errorf("%s: sent %s, want %s", c.jobs, got, c.want)
+			t.Errorf("the jobs %s were sent in the batches %s, want %s", c.jobs, got, c.want)
 		}
 	}
 }
@@ -117,7 +117,7 @@ func TestBatcherLimitsJobsAndBytesPerRequest(t *testing.T) {
 	} {
 		j := &Batcher{Specs: c.specs, Dependencies: make([][]int, len(c.specs))}
 		if got := j.nextBatchSize(0); got != c.want {
-			t.Errorf("%d jobs go together, want %d", got, c.want)
+			t.Errorf("nextBatchSize() = %d, want %d", got, c.want)
 		}
 	}
 }
@@ -126,19 +126,19 @@ func TestBatcherLimitsJobsAndBytesPerRequest(t *testing.T) {
 // fails with an unknown outcome. Idempotency keys make it safe to send the request again.
 func TestBatcherReturnsErrorOfFailedRequest(t *testing.T) {
 	j := &Batcher{Specs: []*pb.JobSpec{{Name: "a"}, {Name: "b"}}, Dependencies: make([][]int, 2), RequestID: "k"}
-	_, failedIndex, err := j.SubmitNextBatch(t.Context(), broken{}, nil)
+	_, failedIndex, err := j.SubmitNextBatch(t.Context(), failingSubmitClient{}, nil)
 	if failedIndex != 0 || !errors.Is(err, errBroken) {
-		t.Errorf("%d, %v", failedIndex, err)
+		t.Errorf("SubmitNextBatch() returned the failed index %d and %v, want 0 and %v", failedIndex, err, errBroken)
 	}
 }
 
 var errBroken = errors.New("the connection broke")
 
-type broken struct{}
+type failingSubmitClient struct{}
 
-func (broken) SubmitJobs(context.Context, *pb.SubmitJobsRequest, ...grpc.CallOption) (*pb.SubmitJobsResponse, error) {
+func (failingSubmitClient) SubmitJobs(context.Context, *pb.SubmitJobsRequest, ...grpc.CallOption) (*pb.SubmitJobsResponse, error) {
 	return nil, errBroken
 }
-func (broken) SubmitJob(context.Context, *pb.SubmitJobRequest, ...grpc.CallOption) (*pb.SubmitJobResponse, error) {
+func (failingSubmitClient) SubmitJob(context.Context, *pb.SubmitJobRequest, ...grpc.CallOption) (*pb.SubmitJobResponse, error) {
 	return nil, errBroken
 }

@@ -56,11 +56,12 @@ func TestJobInheritsActiveVenvOrCondaEnvironment(t *testing.T) {
 		}
 		text := strings.NewReplacer(conda, "C", taskconventions.DefaultPath, "*").Replace(strings.Join(got, " "))
 		if text != c.want || (said != "") != (len(c.role.Env) > before) {
-			t.Errorf("%s: got %s (%s)\nwant %s", c.name, text, said, c.want)
+			t.Errorf("%s: the inherited environment is %s with the notice %q, want %s and a notice only if it changed",
+				c.name, text, said, c.want)
 		}
 	}
 	said := DetectPythonEnv(func(name string) (string, bool) { v, set := both[name]; return v, set }).ApplyToSpec(&pb.JobSpec{Roles: []*pb.RoleSpec{{}}})
 	if want := fmt.Sprintf("the tasks use your active virtual environment /v and conda environment %s", conda); said != want {
-		t.Errorf("people are told %q, want %q", said, want)
+		t.Errorf("the notice about inherited environments is %q, want %q", said, want)
 	}
 }

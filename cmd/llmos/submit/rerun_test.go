@@ -12,13 +12,13 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// known is a fake cluster that returns jobs by ID and the failed indices of array jobs.
-type known struct {
+// fakeJobQuerier is a fake cluster that returns jobs by ID and the failed indices of array jobs.
+type fakeJobQuerier struct {
 	jobs   map[string]*pb.Job
 	failed map[string]string
 }
 
-func (k known) GetJob(_ context.Context, req *pb.GetJobRequest, _ ...grpc.CallOption) (*pb.JobView, error) {
+func (k fakeJobQuerier) GetJob(_ context.Context, req *pb.GetJobRequest, _ ...grpc.CallOption) (*pb.JobView, error) {
 	job := k.jobs[req.JobId]
 	if job == nil {
 		return nil, fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "there is no job %q", req.JobId)
@@ -27,14 +27,14 @@ func (k known) GetJob(_ context.Context, req *pb.GetJobRequest, _ ...grpc.CallOp
 	return &pb.JobView{Job: job}, nil
 }
 
-func (k known) ExplainJob(_ context.Context, req *pb.ExplainJobRequest, _ ...grpc.CallOption) (*pb.Explanation, error) {
+func (k fakeJobQuerier) ExplainJob(_ context.Context, req *pb.ExplainJobRequest, _ ...grpc.CallOption) (*pb.Explanation, error) {
 	return &pb.Explanation{FailedIndices: k.failed[req.JobId]}, nil
 }
 
 func TestRerunSpecIsBuiltFromOriginalJob(t *testing.T) {
 	const ended = pb.JobState_JOB_STATE_FAILED
 	array := func(a *pb.ArraySpec) *pb.JobSpec { return &pb.JobSpec{Name: "sweep", Array: a} }
-	k := known{failed: map[string]string{"sweep-1": "3,7", "part-1": "7", "all-1": "0-1"}, jobs: map[string]*pb.Job{
+	k := fakeJobQuerier{failed: map[string]string{"sweep-1": "3,7", "part-1": "7", "all-1": "0-1"}, jobs: map[string]*pb.Job{
 		"sweep-1":   {State: ended, Spec: array(&pb.ArraySpec{Count: 12, Parallel: 2})},
 		"part-1":    {State: ended, Spec: array(&pb.ArraySpec{Count: 2, Indices: "3,7", Whole: "0-11"})},
 		"all-1":     {State: ended, Spec: array(&pb.ArraySpec{Count: 2})},
@@ -69,7 +69,7 @@ func TestRerunSpecIsBuiltFromOriginalJob(t *testing.T) {
 			got = strings.Join(strings.Fields(spec.Array.String()), " ")
 		}
 		if got != want {
-			t.Errorf("%s runs again as %s, want %s", id, got, want)
+			t.Errorf("the rerun of %s has the array spec %s, want %s", id, got, want)
 		}
 	}
 }
@@ -82,11 +82,11 @@ func TestFlagsOverrideResourcesAndEnvOfJobRole(t *testing.T) {
 		t.Fatal(err)
 	}
 	if r := spec.Roles[0]; r.Count != 4 || r.Resources.MemoryBytes != 32 || r.Resources.Gpus != 2 || r.Env["A"] != "1" || r.Env["B"] != "2" {
-		t.Errorf("memory and a variable were given, and the role is %v", r)
+		t.Errorf("ApplyRoleOverrides() left the role %v, want only its memory and variable B changed", r)
 	}
 	spec.Roles = append(spec.Roles, &pb.RoleSpec{Name: "ps"})
 	if err := ApplyRoleOverrides(spec, given, changed); err == nil || !strings.Contains(err.Error(), "the job has several roles (w, ps), so --memory is ambiguous") {
-		t.Errorf("two roles: %v", err)
+		t.Errorf("ApplyRoleOverrides() for two roles returned %v, want an error that --memory is ambiguous", err)
 	}
 }
 
@@ -106,7 +106,7 @@ func TestRerunReadsOutputsOfNewDependencies(t *testing.T) {
 		in := &pb.InputSpec{Artifact: &pb.ArtifactRef{Name: name, Version: 7}}
 		spec := &pb.JobSpec{After: []*pb.Dependency{{Job: "clean-2"}}, Roles: []*pb.RoleSpec{{Inputs: []*pb.InputSpec{in}}}}
 		if err := UnpinUpstreamInputs(t.Context(), producer, spec); err != nil || in.Artifact.Version != want {
-			t.Errorf("input %s has version %d, want %d; error: %v", name, in.Artifact.Version, want, err)
+			t.Errorf("UnpinUpstreamInputs() left input %s at version %d, want %d (error: %v)", name, in.Artifact.Version, want, err)
 		}
 	}
 }
