@@ -31,12 +31,12 @@ type treeGenerator struct {
 	log   strings.Builder
 }
 
-func pick(g *treeGenerator, options ...string) string { return options[g.IntN(len(options))] }
+func pickRandom(g *treeGenerator, options ...string) string { return options[g.IntN(len(options))] }
 
 func (g *treeGenerator) addEntries(dir string, depth int) {
 	g.dirs = append(g.dirs, dir)
 	for range 2 + g.IntN(4) {
-		name := path.Join(dir, pick(g, generatedNames[:8+g.IntN(len(generatedNames)-7)]...))
+		name := path.Join(dir, pickRandom(g, generatedNames[:8+g.IntN(len(generatedNames)-7)]...))
 		if _, err := os.Lstat(filepath.Join(g.dir, name)); err == nil {
 			continue
 		}
@@ -49,32 +49,33 @@ func (g *treeGenerator) addEntries(dir string, depth int) {
 	}
 }
 
-// pattern returns a line that is derived from a path below dir, so that the line often matches.
-func (g *treeGenerator) pattern(dir string) string {
+// randomIgnorePattern returns a line that is derived from a path below dir, so that the line often
+// matches.
+func (g *treeGenerator) randomIgnorePattern(dir string) string {
 	below := slices.DeleteFunc(slices.Clone(g.paths), func(name string) bool { return dir != "." && !strings.HasPrefix(name, dir+"/") })
-	elements := strings.Split(strings.TrimPrefix(pick(g, below...), dir+"/"), "/")
+	elements := strings.Split(strings.TrimPrefix(pickRandom(g, below...), dir+"/"), "/")
 	if g.IntN(2) == 0 {
 		elements = elements[g.IntN(len(elements)):]
 	}
 	for i, element := range elements {
 		switch n := g.IntN(10); {
 		case n < 4:
-			elements[i] = pick(g, generatedGlobs...)
+			elements[i] = pickRandom(g, generatedGlobs...)
 		case n < 8:
 			elements[i] = escapePattern(element)
 		}
 	}
-	return pick(g, "", "", "", "", "", "!", "!", "!", "#", `\`, " ") + pick(g, "", "", "", "/", "**/") + strings.Join(elements, "/") +
-		pick(g, "", "", "", "", "/", "/", "/*", "/**", "/**/", "/**/a") + pick(g, "", "", "", "", "", "", " ", "  ", `\ `, "\t")
+	return pickRandom(g, "", "", "", "", "", "!", "!", "!", "#", `\`, " ") + pickRandom(g, "", "", "", "/", "**/") + strings.Join(elements, "/") +
+		pickRandom(g, "", "", "", "", "/", "/", "/*", "/**", "/**/", "/**/a") + pickRandom(g, "", "", "", "", "", "", " ", "  ", `\ `, "\t")
 }
 
 func (g *treeGenerator) writeIgnoreFile(file, dir string) {
 	var lines []string
 	for range 1 + g.IntN(5) {
-		lines = append(lines, g.pattern(dir))
+		lines = append(lines, g.randomIgnorePattern(dir))
 	}
-	newline := pick(g, "\n", "\n", "\r\n")
-	text := pick(g, "", "", "", "\ufeff") + strings.Join(lines, newline) + pick(g, "", newline)
+	newline := pickRandom(g, "\n", "\n", "\r\n")
+	text := pickRandom(g, "", "", "", "\ufeff") + strings.Join(lines, newline) + pickRandom(g, "", newline)
 	writeTree(g.t, filepath.Dir(file), filepath.Base(file), text)
 	fmt.Fprintf(&g.log, "%q: %q\n", file, text)
 }
@@ -130,7 +131,7 @@ func TestSnapshotEqualsGitListOnGeneratedTrees(t *testing.T) {
 				writeTree(t, home, ".gitconfig", "[core]\n\texcludesFile = ~/excludes\n")
 			}
 			// A directory that its repository ignores is uploaded, although git lists nothing in it.
-			start := filepath.Join(g.dir, pick(g, ".", pick(g, g.dirs...)))
+			start := filepath.Join(g.dir, pickRandom(g, ".", pickRandom(g, g.dirs...)))
 			want := filesListedByGit(t, start)
 			if len(want) == 0 {
 				start = g.dir
@@ -148,7 +149,7 @@ func TestSnapshotEqualsGitListOnGeneratedTrees(t *testing.T) {
 			compare("without git")
 			t.Setenv("PATH", searchPath)
 
-			tracked := []string{pick(g, g.paths...), pick(g, g.paths...), pick(g, g.paths...)}
+			tracked := []string{pickRandom(g, g.paths...), pickRandom(g, g.paths...), pickRandom(g, g.paths...)}
 			runGit(t, g.dir, append([]string{"--literal-pathspecs", "add", "--force", "--"}, tracked...)...)
 			if g.IntN(3) == 0 && !slices.Contains(g.dirs, tracked[0]) {
 				if err := os.Remove(filepath.Join(g.dir, tracked[0])); err != nil {

@@ -114,7 +114,7 @@ func TestSnapshotUsesPatternsIfGitFails(t *testing.T) {
 	writeTree(t, dir, ".git/index", "corrupt")
 	_, cause := Git(t.Context(), dir, "ls-files")
 	if cause == nil {
-		t.Fatal("git accepted a corrupt index")
+		t.Fatal("git ls-files succeeded with a corrupt index, want an error")
 	}
 	checkSnapshot(t, dir, "main.py", "git cannot list the files in "+dir+": "+cause.Error()+
 		"; llmos applies the .gitignore files itself, also to tracked files; to see git's advice, run git status in that directory")
@@ -123,7 +123,7 @@ func TestSnapshotUsesPatternsIfGitFails(t *testing.T) {
 func TestSnapshotReportsIgnoreFilesThatGitCannotRead(t *testing.T) {
 	requireGit(t)
 	dir := realPath(commitTree(t, "", ".gitignore", "\xff\xfea\x00\n\x00", "old/.gitignore", "a\rb\r", "sub/a", ""))
-	symlink(t, dir, "sub/.gitignore", "a")
+	createSymlinks(t, dir, "sub/.gitignore", "a")
 	checkSnapshot(t, dir, "sub/a", dir+"/.gitignore has no effect, because git cannot read UTF-16; save the file as UTF-8",
 		dir+"/old/.gitignore has no effect, because git does not accept CR as a line ending; save the file with LF line endings",
 		dir+"/sub/.gitignore has no effect, because git does not read a .gitignore that is a symbolic link; replace the link with a copy of its target")
@@ -190,6 +190,6 @@ func TestGitConfigIsReadAsGitReadsIt(t *testing.T) {
 func TestPatternWithManyWildcardsDoesNotBacktrackExponentially(t *testing.T) {
 	patterns := parsePatterns(strings.Repeat("**/", 50)+strings.Repeat("*a", 50)+"b*", 0, false)
 	if excludes(patterns, slices.Repeat([]string{strings.Repeat("a", 200)}, 100), false) {
-		t.Error("the pattern matches a path without a b")
+		t.Error("excludes() = true for a path without the pattern's letter b, want false")
 	}
 }

@@ -102,7 +102,7 @@ func TestKeyChangesOnlyWithKnownInputs(t *testing.T) {
 		before, _ := openProject(t, r).Key()
 		writeTree(t, dir, file, "changed")
 		if after, err := openProject(t, r).Key(); (before != after) != want || err != nil {
-			t.Errorf("an edit of %s changes the key: %v, want %v (error: %v)", file, !want, want, err)
+			t.Errorf("after an edit of %s, Key() changed = %v, want %v (error: %v)", file, !want, want, err)
 		}
 	}
 }

@@ -28,8 +28,8 @@ func writeTree(t *testing.T, dir string, pairs ...string) string {
 	return dir
 }
 
-// symlink creates links in dir from pairs of a name and a target.
-func symlink(t *testing.T, dir string, pairs ...string) {
+// createSymlinks creates links in dir from pairs of a name and a target.
+func createSymlinks(t *testing.T, dir string, pairs ...string) {
 	t.Helper()
 	for i := 0; i < len(pairs); i += 2 {
 		if err := os.Symlink(pairs[i+1], filepath.Join(dir, pairs[i])); err != nil {
@@ -119,7 +119,8 @@ func TestSnapshotFollowsLinksAndOmitsBrokenOnes(t *testing.T) {
 		t.Fatal(err)
 	}
 	if files, s := listFiles(t, dir); files != "a linked/b" || s.Bytes != 3 || !slices.Equal(s.Unsupported, []string{"broken"}) {
-		t.Errorf("the snapshot has %q with %d bytes, and omits %v", files, s.Bytes, s.Unsupported)
+		t.Errorf("the snapshot has %q with %d bytes and omits %v, want \"a linked/b\" with 3 bytes and only the broken link omitted",
+			files, s.Bytes, s.Unsupported)
 	}
 }
 
@@ -170,7 +171,7 @@ func TestSnapshotReportsLFSPointers(t *testing.T) {
 func TestSnapshotOmitsLinksToExcludedTargets(t *testing.T) {
 	isolateGitConfig(t)
 	dir := writeTree(t, "", ".gitignore", "runs/\n", "runs/7/vocab.txt", "", "runs/8/model", "", "src/a.py", "")
-	symlink(t, dir, "best", "runs/7", "alias", "best", "model", "runs/8/model", "lib", "src", "main.py", "src/a.py")
+	createSymlinks(t, dir, "best", "runs/7", "alias", "best", "model", "runs/8/model", "lib", "src", "main.py", "src/a.py")
 	checkSnapshot(t, dir, "lib main.py src/a.py", "not uploading links whose targets are excluded: alias, best, model; to upload alias, add the line !/runs/7 to .llmosignore")
 	writeTree(t, dir, IgnoreFile, "!/runs/7\n")
 	checkSnapshot(t, dir, "alias best lib main.py runs/7/vocab.txt src/a.py", "not uploading links whose targets are excluded: model; to upload model, add the line !/model to .llmosignore")
@@ -181,14 +182,14 @@ func TestSnapshotOmitsLinksToExcludedTargets(t *testing.T) {
 func TestSnapshotOmitsLinkThatResolvesThroughAnExcludedLink(t *testing.T) {
 	isolateGitConfig(t)
 	dir := writeTree(t, "", ".gitignore", "latest\n", "v1/a", "")
-	symlink(t, dir, "latest", "v1", "best", "latest")
+	createSymlinks(t, dir, "latest", "v1", "best", "latest")
 	checkSnapshot(t, dir, "v1/a", "not uploading links whose targets are excluded: best; to upload best, add the line !/latest to .llmosignore")
 }
 
 func TestLinksDoNotExposeCredentialsOrGitData(t *testing.T) {
 	requireGit(t)
 	dir, outside := commitTree(t, "", ".git/annex/objects/a", "content", "main.py", ""), writeTree(t, "", ".aws/credentials", "", ".netrc", "")
-	symlink(t, dir, "aws", filepath.Join(outside, ".aws/credentials"), "settings", filepath.Join(outside, ".netrc"), "config", ".git/config", "annexed", ".git/annex/objects/a")
+	createSymlinks(t, dir, "aws", filepath.Join(outside, ".aws/credentials"), "settings", filepath.Join(outside, ".netrc"), "config", ".git/config", "annexed", ".git/annex/objects/a")
 	checkSnapshot(t, dir, "annexed main.py", credentialsNotice("aws, settings", "aws"))
 }
 
@@ -196,10 +197,10 @@ func TestSnapshotFollowsLinksOutOfTheDirectory(t *testing.T) {
 	requireGit(t)
 	repository := writeTree(t, "", ".gitignore", "*.log\ndata/\ntracked/\n/shared/private\n/runs\n", "app/main.py", "", "shared/a.py", "")
 	dir, outside := filepath.Join(repository, "app"), writeTree(t, "", "b.py", "", "b.log", "")
-	symlink(t, dir, "tracked", outside, "shared", "../shared", "results", "../runs")
+	createSymlinks(t, dir, "tracked", outside, "shared", "../shared", "results", "../runs")
 	commitTree(t, repository)
 	writeTree(t, repository, "shared/private", "", "runs/a", "")
-	symlink(t, dir, "data", outside, "untracked", outside)
+	createSymlinks(t, dir, "data", outside, "untracked", outside)
 	checkSnapshot(t, dir, "main.py shared/a.py tracked/b.py untracked/b.py",
 		"not uploading links whose targets are excluded: results; to upload results, add the line !/results to .llmosignore")
 	writeTree(t, dir, IgnoreFile, "!/results\n")
