@@ -7,8 +7,9 @@ import (
 	"testing"
 )
 
-// collect runs garbage collections until a cleanup registered before the first collection has run.
-func collect() {
+// runGCUntilCleanup runs garbage collections until a cleanup registered before the first collection
+// has run.
+func runGCUntilCleanup() {
 	cleaned := make(chan struct{})
 	runtime.AddCleanup(new([64]byte), func(struct{}) { close(cleaned) }, struct{}{})
 	for {
@@ -21,8 +22,8 @@ func collect() {
 	}
 }
 
-// growth returns the current GOGC percentage.
-func growth() uint64 {
+// currentGCPercent returns the current GOGC percentage.
+func currentGCPercent() uint64 {
 	set := []metrics.Sample{{Name: "/gc/gogc:percent"}}
 	metrics.Read(set)
 	return set[0].Value.Uint64()
@@ -35,11 +36,11 @@ func TestGOGCIsRestoredAfterDelayedFirstCollection(t *testing.T) {
 	defaultPercent := debug.SetGCPercent(70)
 	defer debug.SetGCPercent(defaultPercent)
 	DelayFirstGC()
-	if set := growth(); set != initialGCPercent {
-		t.Fatalf("the first collection comes at %d%%", set)
+	if set := currentGCPercent(); set != initialGCPercent {
+		t.Fatalf("GOGC before the first collection = %d, want %d", set, initialGCPercent)
 	}
-	for growth() != 70 { // the test timeout bounds this loop
-		collect()
+	for currentGCPercent() != 70 { // the test timeout bounds this loop
+		runGCUntilCleanup()
 	}
 }
 
@@ -52,9 +53,9 @@ func TestDelayedFirstCollectionKeepsExplicitlySetGOGC(t *testing.T) {
 	DelayFirstGC()
 	SetGCPercent(initialGCPercent)
 	for range 3 {
-		collect()
+		runGCUntilCleanup()
 	}
-	if set := growth(); set != initialGCPercent {
-		t.Errorf("%d%% is set", set)
+	if set := currentGCPercent(); set != initialGCPercent {
+		t.Errorf("GOGC after the first collection = %d, want the explicitly set %d", set, initialGCPercent)
 	}
 }

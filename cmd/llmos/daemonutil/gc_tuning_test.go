@@ -21,7 +21,7 @@ func TestMemoryIsReleasedOnceAfterAllocationBurst(t *testing.T) {
 	} {
 		allocated += look.more * mib
 		if got := w.hasBurstEnded(look.live*mib, allocated); got != look.want {
-			t.Errorf("look %d: gives back %v, want %v", i, got, look.want)
+			t.Errorf("sample %d: hasBurstEnded() = %v, want %v", i, got, look.want)
 		}
 	}
 }
@@ -29,7 +29,7 @@ func TestMemoryIsReleasedOnceAfterAllocationBurst(t *testing.T) {
 func TestGCPercentDecreasesForLargeHeaps(t *testing.T) {
 	for live, want := range map[uint64]int{0: 100, 384 * mib: 100, 768 * mib: 50, 8192 * mib: 30} {
 		if got := gcPercentForHeap(live); got != want {
-			t.Errorf("%d MiB grow by %d%%, want %d", live/mib, got, want)
+			t.Errorf("gcPercentForHeap(%d MiB) = %d, want %d", live/mib, got, want)
 		}
 	}
 }

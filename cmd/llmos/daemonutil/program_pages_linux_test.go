@@ -23,9 +23,9 @@ func TestOnlyUnmodifiedPagesOfTheProgramAreUnmapped(t *testing.T) {
 		smaps += fmt.Sprintf("%s\nRss: 4 kB\nAnonymous: %d kB\nSwap: %d kB\nVmFlags: rd ex mr mw me\n", m.header, m.anonymous, m.swap)
 	}
 	if got, want := cleanProgramMappings(smaps, 0x1800), []mapping{{0x1000, 0x2000}, {0x2000, 0x3000}}; !slices.Equal(got, want) {
-		t.Errorf("got the mappings %x, want %x", got, want)
+		t.Errorf("cleanProgramMappings() = %x, want %x", got, want)
 	}
 	if got := cleanProgramMappings(smaps, 0x7800); got != nil {
-		t.Errorf("got the mappings %x for code in anonymous memory, want none", got)
+		t.Errorf("cleanProgramMappings() for code in anonymous memory = %x, want none", got)
 	}
 }

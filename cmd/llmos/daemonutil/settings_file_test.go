@@ -13,9 +13,9 @@ import (
 	"llmos/cmd/llmos/daemonconfig"
 )
 
-// start simulates one start of an agent whose data directory is under root. It returns the
-// effective --name setting and the log output or error message.
-func start(t *testing.T, root string, args ...string) (name, said string) {
+// simulateAgentStart simulates one start of an agent whose data directory is under root. It returns
+// the effective --name setting and the log output or error message.
+func simulateAgentStart(t *testing.T, root string, args ...string) (name, said string) {
 	t.Helper()
 	f := pflag.NewFlagSet("agent", pflag.ContinueOnError)
 	f.String("name", "host", "")
@@ -75,9 +75,9 @@ func TestSettingsPersistAcrossDaemonRestarts(t *testing.T) {
 		if c.do != nil {
 			c.do()
 		}
-		name, said := start(t, root, c.args...)
+		name, said := simulateAgentStart(t, root, c.args...)
 		if name != c.name || !strings.Contains(said, c.said) || c.said == "" && said != "" {
-			t.Errorf("start with %v: %q, %s\nwant %q, %s", c.args, name, said, c.name, c.said)
+			t.Errorf("starting with %v used the name %q and printed %q, want %q and %q", c.args, name, said, c.name, c.said)
 		}
 	}
 }

@@ -16,12 +16,12 @@ import (
 	"llmos/transport/datadir"
 )
 
-// pretendVariable is the environment variable that makes the test binary act as a server or an
+// fakeDaemonEnvVar is the environment variable that makes the test binary act as a server or an
 // agent. The binary prints its arguments, then becomes ready or fails.
-const pretendVariable = "LLMOS_TEST_UNIT"
+const fakeDaemonEnvVar = "LLMOS_TEST_UNIT"
 
 func TestMain(m *testing.M) {
-	switch os.Getenv(pretendVariable) {
+	switch os.Getenv(fakeDaemonEnvVar) {
 	case "joins":
 		stop := make(chan os.Signal, 1)
 		signal.Notify(stop, syscall.SIGINT)
@@ -52,7 +52,7 @@ func TestInstallWritesAndEnablesSystemdUnit(t *testing.T) {
 		{name: "no systemd", what: "agent", start: "joins", said: "this host does not run systemd"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			t.Setenv(pretendVariable, c.start)
+			t.Setenv(fakeDaemonEnvVar, c.start)
 			root, said, asked := t.TempDir(), &bytes.Buffer{}, []string{}
 			for path, there := range map[string]bool{"/run/systemd/system": c.booted, packagedUnitDir + "/llmos-" + c.what + ".service": c.packaged} {
 				if there {
@@ -73,14 +73,14 @@ func TestInstallWritesAndEnablesSystemdUnit(t *testing.T) {
 				fmt.Fprintln(said, "!", err)
 			}
 			if got := strings.Join(asked, "; "); got != c.asked {
-				t.Errorf("systemctl was asked %q, want %q", got, c.asked)
+				t.Errorf("the installation ran the systemctl commands %q, want %q", got, c.asked)
 			}
 			if !strings.Contains(said.String(), c.said) {
-				t.Errorf("it said %q, want %q", said, c.said)
+				t.Errorf("the installation printed %q, want it to contain %q", said, c.said)
 			}
 			unit, _ := os.ReadFile(filepath.Join(root+localUnitDir, s.unitName()))
 			if (len(unit) > 0) != (c.unit != "") || !strings.Contains(string(unit), c.unit) {
-				t.Errorf("the unit is %q, want %q in it", unit, c.unit)
+				t.Errorf("the unit file is %q, want it to contain %q", unit, c.unit)
 			}
 		})
 	}
@@ -112,7 +112,7 @@ func TestUninstallDeletesOnlyLocalUnitFile(t *testing.T) {
 				return nil
 			}}
 			if err := s.Uninstall(t.Context()); (err != nil) != c.disableFails {
-				t.Errorf("Uninstall returned %v", err)
+				t.Errorf("Uninstall() returned %v, want an error: %v", err, c.disableFails)
 			}
 			if got := strings.Join(calls, "; "); got != c.wantCalls {
 				t.Errorf("systemctl calls = %q, want %q", got, c.wantCalls)
@@ -139,7 +139,7 @@ func TestInstallRestartsRunningUnitOnlyForNewSettings(t *testing.T) {
 		{name: "another data directory", start: "fails", emptyDir: true, wantCalls: "is-active", wantOutput: "is already running, and does not use the data directory"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			t.Setenv(pretendVariable, c.start)
+			t.Setenv(fakeDaemonEnvVar, c.start)
 			s, calls := newRunningService(t)
 			s.Changes, s.ManagedSettings = c.changes, c.managed
 			if c.emptyDir {
@@ -152,7 +152,7 @@ func TestInstallRestartsRunningUnitOnlyForNewSettings(t *testing.T) {
 				t.Errorf("systemctl calls = %q, want %q", got, c.wantCalls)
 			}
 			if got := fmt.Sprint(s.Out); !strings.Contains(got, c.wantOutput) {
-				t.Errorf("output = %q, want it to contain %q", got, c.wantOutput)
+				t.Errorf("the installation printed %q, want it to contain %q", got, c.wantOutput)
 			}
 		})
 	}
@@ -193,7 +193,7 @@ func newRunningService(t *testing.T) (*SystemdService, *[]string) {
 }
 
 func TestAgentInstallAndUninstallIncludeLeaveUnit(t *testing.T) {
-	t.Setenv(pretendVariable, "joins")
+	t.Setenv(fakeDaemonEnvVar, "joins")
 	root := t.TempDir()
 	if err := os.MkdirAll(root+"/run/systemd/system", 0o755); err != nil {
 		t.Fatal(err)
@@ -210,12 +210,12 @@ func TestAgentInstallAndUninstallIncludeLeaveUnit(t *testing.T) {
 	}
 	path, want := filepath.Join(root+localUnitDir, leaveUnitName), os.Args[0]+" agent leave --data-dir /srv/agent "
 	if unit, _ := os.ReadFile(path); !strings.Contains(string(unit), want) {
-		t.Errorf("the unit is %q, want %q in it", unit, want)
+		t.Errorf("the unit file is %q, want it to contain %q", unit, want)
 	}
 	if err := s.Uninstall(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := os.Stat(path); err == nil {
-		t.Errorf("%s was not deleted", leaveUnitName)
+		t.Errorf("%s still exists after Uninstall(), want it deleted", leaveUnitName)
 	}
 }

@@ -8,12 +8,12 @@ import (
 	"testing"
 )
 
-// pretended is a fake daemon that is ready immediately and runs until its context is canceled.
-type pretended struct{ ready chan struct{} }
+// fakeDaemon is a fake daemon that is ready immediately and runs until its context is canceled.
+type fakeDaemon struct{ ready chan struct{} }
 
-func (p pretended) Ready() <-chan struct{} { return p.ready }
+func (p fakeDaemon) Ready() <-chan struct{} { return p.ready }
 
-func (p pretended) Run(ctx context.Context) error {
+func (p fakeDaemon) Run(ctx context.Context) error {
 	<-ctx.Done()
 	return nil
 }
@@ -27,7 +27,7 @@ func TestServeSendsSystemdNotifications(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer socket.Close()
-	p := pretended{ready: make(chan struct{})}
+	p := fakeDaemon{ready: make(chan struct{})}
 	close(p.ready)
 	buf := make([]byte, 64)
 	for range 100 { // repeat, because the goroutines race to see the shutdown
@@ -39,7 +39,7 @@ func TestServeSendsSystemdNotifications(t *testing.T) {
 		for _, want := range []string{"READY=1", "STOPPING=1", "nothing more"} {
 			n, err := socket.Read(buf)
 			if err != nil || string(buf[:n]) != want {
-				t.Fatalf("told %q (%v), want %q", buf[:n], err, want)
+				t.Fatalf("the systemd socket received %q, %v; want %q", buf[:n], err, want)
 			}
 		}
 	}
