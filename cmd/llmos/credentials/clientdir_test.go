@@ -13,10 +13,10 @@ func TestCredentialBackupGetsUnusedName(t *testing.T) {
 		}
 		backupDir, err := RenameToBackup(dir)
 		if err != nil || backupDir != dir+want {
-			t.Fatalf("kept in %s (%v), want %s", backupDir, err, dir+want)
+			t.Fatalf("RenameToBackup() = %s, %v; want %s", backupDir, err, dir+want)
 		}
 		if f, err := ReadClientConfig(backupDir); err != nil || f.ClusterID != "c-1" {
-			t.Fatalf("the copy holds %v (%v)", f, err)
+			t.Fatalf("ReadClientConfig() of the backup = %v, %v; want cluster c-1", f, err)
 		}
 	}
 }
