@@ -9,13 +9,14 @@ import (
 	"time"
 )
 
-// newDoor returns a Proxy for a cluster without servers. The proxy reads the current time from now.
-func newDoor(now *time.Time) *Proxy {
+// newTestProxy returns a Proxy for a cluster without servers. The proxy reads the current time from
+// now.
+func newTestProxy(now *time.Time) *Proxy {
 	return New(Config{Servers: func() []string { return nil }, Now: func() time.Time { return *now }})
 }
 
-// ask sends a browser-like request to the proxy. Each header has the form "NAME: VALUE".
-func ask(d *Proxy, method, target, body string, headers ...string) *httptest.ResponseRecorder {
+// sendRequest sends a browser-like request to the proxy. Each header has the form "NAME: VALUE".
+func sendRequest(d *Proxy, method, target, body string, headers ...string) *httptest.ResponseRecorder {
 	r := httptest.NewRequest(method, target, strings.NewReader(body))
 	for _, h := range headers {
 		name, value, _ := strings.Cut(h, ": ")
@@ -26,50 +27,51 @@ func ask(d *Proxy, method, target, body string, headers ...string) *httptest.Res
 	return w
 }
 
-const home = "http://llmos.localhost:7382"
+const consoleURL = "http://llmos.localhost:7382"
 
-// enter redeems a new login link and returns the Cookie header for the resulting session.
-func enter(t *testing.T, d *Proxy) string {
+// logIn redeems a new login link and returns the Cookie header for the resulting session.
+func logIn(t *testing.T, d *Proxy) string {
 	t.Helper()
 	link := d.NewLoginURL(&net.TCPAddr{Port: 7382})
-	code, found := strings.CutPrefix(link, home+"/#")
+	code, found := strings.CutPrefix(link, consoleURL+"/#")
 	if !found || len(code) < 26 {
-		t.Fatalf("the link is %s", link)
+		t.Fatalf("the login link is %s, want %s/# and a code of at least 26 characters", link, consoleURL)
 	}
-	w := ask(d, "POST", home+"/session", `{"code":"`+code+`"}`, "Origin: "+home)
+	w := sendRequest(d, "POST", consoleURL+"/session", `{"code":"`+code+`"}`, "Origin: "+consoleURL)
 	cookies := w.Result().Cookies()
 	if w.Code != http.StatusNoContent || len(cookies) != 1 || !cookies[0].HttpOnly || !cookies[0].Secure || cookies[0].SameSite != http.SameSiteStrictMode {
-		t.Fatalf("%d %s %v", w.Code, w.Body, cookies)
+		t.Fatalf("POST /session returned %d %s with the cookies %v, want 204 with one HttpOnly, Secure, SameSite=Strict cookie",
+			w.Code, w.Body, cookies)
 	}
-	if again := ask(d, "POST", home+"/session", `{"code":"`+code+`"}`); again.Code != http.StatusForbidden || !strings.Contains(again.Body.String(), "was already used") {
-		t.Errorf("the link works twice: %d %s", again.Code, again.Body)
+	if again := sendRequest(d, "POST", consoleURL+"/session", `{"code":"`+code+`"}`); again.Code != http.StatusForbidden || !strings.Contains(again.Body.String(), "was already used") {
+		t.Errorf("POST /session with a used code returned %d %s, want 403 \"was already used\"", again.Code, again.Body)
 	}
 	return "Cookie: " + cookies[0].Name + "=" + cookies[0].Value
 }
 
 func TestProxyRequiresValidLoginCode(t *testing.T) {
 	now := time.UnixMilli(0)
-	d := newDoor(&now)
-	if w := ask(d, "GET", home+"/api/v1/jobs", ""); w.Code != http.StatusUnauthorized || !strings.Contains(w.Body.String(), "run llmos console") {
-		t.Errorf("a stranger gets %d %s", w.Code, w.Body)
+	d := newTestProxy(&now)
+	if w := sendRequest(d, "GET", consoleURL+"/api/v1/jobs", ""); w.Code != http.StatusUnauthorized || !strings.Contains(w.Body.String(), "run llmos console") {
+		t.Errorf("GET without a session returned %d %s, want 401 with a hint to run llmos console", w.Code, w.Body)
 	}
-	cookie := enter(t, d)
+	cookie := logIn(t, d)
 	// The proxy accepts the request. It returns 503 only because the cluster has no reachable
 	// server.
-	if w := ask(d, "GET", home+"/api/v1/jobs", "", cookie); w.Code != http.StatusServiceUnavailable || w.Result().Header.Get("Retry-After") == "" {
-		t.Errorf("a guest gets %d %s", w.Code, w.Body)
+	if w := sendRequest(d, "GET", consoleURL+"/api/v1/jobs", "", cookie); w.Code != http.StatusServiceUnavailable || w.Result().Header.Get("Retry-After") == "" {
+		t.Errorf("GET with a session but no server returned %d %s, want 503 with Retry-After", w.Code, w.Body)
 	}
 	now = now.Add(sessionTTL)
-	if w := ask(d, "GET", home+"/api/v1/jobs", "", cookie); w.Code != http.StatusUnauthorized {
-		t.Errorf("12 hours later a guest gets %d", w.Code)
+	if w := sendRequest(d, "GET", consoleURL+"/api/v1/jobs", "", cookie); w.Code != http.StatusUnauthorized {
+		t.Errorf("GET with a 12-hour-old session returned %d, want 401", w.Code)
 	}
 	code := d.sessions.newLoginCode()
 	now = now.Add(loginCodeTTL)
-	if w := ask(d, "POST", home+"/session", `{"code":"`+code+`"}`); w.Code != http.StatusForbidden {
-		t.Errorf("a link of 10 minutes ago gives %d", w.Code)
+	if w := sendRequest(d, "POST", consoleURL+"/session", `{"code":"`+code+`"}`); w.Code != http.StatusForbidden {
+		t.Errorf("POST /session with a 10-minute-old code returned %d, want 403", w.Code)
 	}
-	if w := ask(d, "POST", home+"/session", strings.Repeat("x", maxLoginBodyBytes+1)); w.Code != http.StatusBadRequest {
-		t.Errorf("a long code gives %d", w.Code)
+	if w := sendRequest(d, "POST", consoleURL+"/session", strings.Repeat("x", maxLoginBodyBytes+1)); w.Code != http.StatusBadRequest {
+		t.Errorf("POST /session with an oversized body returned %d, want 400", w.Code)
 	}
 }
 
@@ -77,8 +79,8 @@ func TestProxyRequiresValidLoginCode(t *testing.T) {
 // origins to make.
 func TestProxyRejectsCrossOriginRequests(t *testing.T) {
 	now := time.UnixMilli(0)
-	d := newDoor(&now)
-	cookie := enter(t, d)
+	d := newTestProxy(&now)
+	cookie := logIn(t, d)
 	for _, c := range []struct {
 		why, method, target string
 		headers             []string
@@ -86,23 +88,23 @@ func TestProxyRejectsCrossOriginRequests(t *testing.T) {
 	}{
 		{"another name that leads here", "GET", "http://other.example:7382/api/v1/jobs", nil, http.StatusMisdirectedRequest},
 		{"an address, whose cookies other ports share", "GET", "http://127.0.0.1:7382/", nil, http.StatusMisdirectedRequest},
-		{"a form of another page", "POST", home + "/api/v1/jobs/train-1:stop", []string{"Origin: http://other.example"}, http.StatusForbidden},
-		{"a page of another port", "POST", home + "/api/v1/jobs/train-1:stop", []string{"Origin: http://llmos.localhost:9000"}, http.StatusForbidden},
-		{"a WebSocket of another page", "GET", home + "/api/v1/jobs/train-1/ranks/0:exec", []string{"Origin: http://other.example", "Upgrade: websocket"}, http.StatusForbidden},
-		{"its own page", "POST", home + "/api/v1/jobs/train-1:stop", []string{"Origin: " + home, "Sec-Fetch-Site: same-origin"}, http.StatusServiceUnavailable},
-		{"its own WebSocket", "GET", home + "/api/v1/jobs/train-1/ranks/0:exec", []string{"Origin: " + home, "Upgrade: websocket", "Connection: Upgrade"}, http.StatusServiceUnavailable},
+		{"a form of another page", "POST", consoleURL + "/api/v1/jobs/train-1:stop", []string{"Origin: http://other.example"}, http.StatusForbidden},
+		{"a page of another port", "POST", consoleURL + "/api/v1/jobs/train-1:stop", []string{"Origin: http://llmos.localhost:9000"}, http.StatusForbidden},
+		{"a WebSocket of another page", "GET", consoleURL + "/api/v1/jobs/train-1/ranks/0:exec", []string{"Origin: http://other.example", "Upgrade: websocket"}, http.StatusForbidden},
+		{"its own page", "POST", consoleURL + "/api/v1/jobs/train-1:stop", []string{"Origin: " + consoleURL, "Sec-Fetch-Site: same-origin"}, http.StatusServiceUnavailable},
+		{"its own WebSocket", "GET", consoleURL + "/api/v1/jobs/train-1/ranks/0:exec", []string{"Origin: " + consoleURL, "Upgrade: websocket", "Connection: Upgrade"}, http.StatusServiceUnavailable},
 	} {
-		if w := ask(d, c.method, c.target, "", append(c.headers, cookie)...); w.Code != c.status {
-			t.Errorf("%s: %d %s, want %d", c.why, w.Code, w.Body, c.status)
+		if w := sendRequest(d, c.method, c.target, "", append(c.headers, cookie)...); w.Code != c.status {
+			t.Errorf("%s: the proxy returned %d %s, want %d", c.why, w.Code, w.Body, c.status)
 		}
 	}
 }
 
 func TestReadOnlyProxyRejectsWrites(t *testing.T) {
 	now := time.UnixMilli(0)
-	d := newDoor(&now)
+	d := newTestProxy(&now)
 	d.ReadOnly = true
-	cookie := enter(t, d)
+	cookie := logIn(t, d)
 	for target, status := range map[string]int{
 		"GET /api/v1/jobs":                      http.StatusServiceUnavailable, // 503 means that the proxy tried to forward it
 		"POST /api/v1/jobs:plan":                http.StatusServiceUnavailable,
@@ -111,8 +113,8 @@ func TestReadOnlyProxyRejectsWrites(t *testing.T) {
 		"GET /api/v1/jobs/train-1/ranks/0:exec": http.StatusForbidden,
 	} {
 		method, path, _ := strings.Cut(target, " ")
-		if w := ask(d, method, home+path, "", cookie); w.Code != status {
-			t.Errorf("%s gives %d, want %d", target, w.Code, status)
+		if w := sendRequest(d, method, consoleURL+path, "", cookie); w.Code != status {
+			t.Errorf("%s on the read-only proxy returned %d, want %d", target, w.Code, status)
 		}
 	}
 }
@@ -121,7 +123,7 @@ func TestConsoleProxyRefusesToListenOnPublicOrBusyAddress(t *testing.T) {
 	for _, addr := range []string{"0.0.0.0:7382", "10.0.0.1:7382", ":7382", "7382"} {
 		if l, err := ListenLoopback(addr); err == nil {
 			l.Close()
-			t.Errorf("the console listens at %s, where others reach it", addr)
+			t.Errorf("ListenLoopback(%s) succeeded, want an error for an address that is not loopback", addr)
 		}
 	}
 	l, err := ListenLoopback("127.0.0.1:0")
@@ -131,6 +133,6 @@ func TestConsoleProxyRefusesToListenOnPublicOrBusyAddress(t *testing.T) {
 	defer l.Close()
 	if again, err := ListenLoopback(l.Addr().String()); err == nil {
 		again.Close()
-		t.Error("a port that was asked for and is taken is another one's")
+		t.Error("ListenLoopback() succeeded on a port that is in use, want an error")
 	}
 }
