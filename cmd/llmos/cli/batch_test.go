@@ -40,7 +40,7 @@ func TestBatchCommandUsesTemporaryAPIKey(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	ask := func(id, prompt string) string {
+	requestLine := func(id, prompt string) string {
 		return fmt.Sprintf(`{"custom_id": %q, "method": "POST", "url": "/v1/completions", "body": {"model": "gpt", "prompt": %q}}`, id, prompt)
 	}
 	for _, c := range []struct {
@@ -50,37 +50,38 @@ func TestBatchCommandUsesTemporaryAPIKey(t *testing.T) {
 		out   string
 		err   string
 	}{
-		{[]string{ask("1", "x"), ask("2", "x")}, "batch FILE", exitNotFound, "", "no service serves the model gpt\nhint: the available models are smollm2"},
-		{[]string{ask("1", "x"), ask("2", "x")}, "batch FILE --model smollm2", exitOK, "2 of 2 requests succeeded in 0s, using 3k prompt tokens and 40 completion tokens\n", ""},
-		{[]string{ask("1", "x"), ask("2", "x")}, "batch FILE --model smollm2", exitOK, "2 of 2 requests succeeded (all results are from an earlier run)\n", ""},
-		{[]string{ask("1", "x"), ask("2", "x"), ask("3", "bad")}, "batch FILE --model smollm2 -o json", exitFailed, `{"requests":3,"answered":2,"failed":1,`, ""},
-		{[]string{ask("1", "x"), "", "hello", ask("1", "x")}, "batch FILE", exitInvalid, "", "ask.jsonl:4: duplicate custom_id \"1\": already used on line 1\nllmos: no requests were sent: the file has 2 errors"},
-		{[]string{ask("1", "x")}, "batch missing.jsonl", exitInvalid, "", "no such file"},
+		{[]string{requestLine("1", "x"), requestLine("2", "x")}, "batch FILE", exitNotFound, "", "no service serves the model gpt\nhint: the available models are smollm2"},
+		{[]string{requestLine("1", "x"), requestLine("2", "x")}, "batch FILE --model smollm2", exitOK, "2 of 2 requests succeeded in 0s, using 3k prompt tokens and 40 completion tokens\n", ""},
+		{[]string{requestLine("1", "x"), requestLine("2", "x")}, "batch FILE --model smollm2", exitOK, "2 of 2 requests succeeded (all results are from an earlier run)\n", ""},
+		{[]string{requestLine("1", "x"), requestLine("2", "x"), requestLine("3", "bad")}, "batch FILE --model smollm2 -o json", exitFailed, `{"requests":3,"answered":2,"failed":1,`, ""},
+		{[]string{requestLine("1", "x"), "", "hello", requestLine("1", "x")}, "batch FILE", exitInvalid, "", "ask.jsonl:4: duplicate custom_id \"1\": already used on line 1\nllmos: no requests were sent: the file has 2 errors"},
+		{[]string{requestLine("1", "x")}, "batch missing.jsonl", exitInvalid, "", "no such file"},
 	} {
 		write(c.lines...)
 		out.Reset()
 		errOut.Reset()
 		code := a.run(t.Context(), strings.Fields(strings.Replace(c.line, "FILE", file, 1)))
 		if code != c.code || !strings.Contains(out.String(), c.out) || !strings.Contains(errOut.String(), c.err) {
-			t.Errorf("llmos %s: exit code %d, want %d\nout: %s\nerr: %s", c.line, code, c.code, out, errOut)
+			t.Errorf("llmos %s: exit code %d, stdout %q, stderr %q; want code %d, stdout with %q and stderr with %q",
+				c.line, code, out, errOut, c.code, c.out, c.err)
 		}
 	}
 	if len(s.keys) > 0 {
-		t.Errorf("keys stay behind: %v", s.keys)
+		t.Errorf("the API keys %v remain after the batch command, want none", s.keys)
 	}
 }
 
 func TestBatchCommandFormatsProgressAndSummary(t *testing.T) {
-	n := &batchProgress{name: "ask.jsonl", startTime: noon}
+	n := &batchProgress{name: "ask.jsonl", startTime: fixedNow}
 	at := batch.Progress{Requests: 1000, Resumed: 100, Succeeded: 398, Failed: 2, InFlight: 16}
-	later := noon.Add(10 * time.Second)
+	later := fixedNow.Add(10 * time.Second)
 	for want, got := range map[string]string{
 		"ask.jsonl: 400/1000, 30/s, eta 20s, 16 in flight, 2 failed":                          n.statusLine(at, later, 0),
 		"ask.jsonl  40%  ━━━━━━━━━───────────────  400/1000  30/s  eta 20s  16 in flight  2…": n.statusLine(at, later, 84),
 		"398 of 1000 requests succeeded, 2 failed in 10s":                                     n.summaryLine(at, later),
 	} {
 		if got != want {
-			t.Errorf("got  %s\nwant %s", got, want)
+			t.Errorf("the formatted batch status is\n%s, want\n%s", got, want)
 		}
 	}
 }

@@ -10,8 +10,8 @@ import (
 // TestCheckpointsCommandPrintsTable checks the output of llmos checkpoints when it is not a
 // terminal.
 func TestCheckpointsCommandPrintsTable(t *testing.T) {
-	a, out, _ := testApp()
-	at := func(seconds int64) int64 { return noon.UnixMilli() - 1000*seconds }
+	a, out, _ := newTestApp()
+	at := func(seconds int64) int64 { return fixedNow.UnixMilli() - 1000*seconds }
 	a.showCheckpoints(nil, &pb.ListCheckpointsResponse{JobId: "train-1", Checkpoints: []*pb.CheckpointView{
 		{Epoch: 2, Step: 1300, SavedMs: at(5), SizeBytes: 3 << 30, State: pb.CheckpointState_CHECKPOINT_STATE_PARTIAL, RanksNeeded: 4, RanksSaved: 3,
 			NodeNames: []string{"gpu-1"}, Reason: "only 3 of the 4 required ranks have saved this checkpoint"},
@@ -21,27 +21,27 @@ func TestCheckpointsCommandPrintsTable(t *testing.T) {
 		{Step: 900, SavedMs: at(90_000), SizeBytes: 4 << 30, State: pb.CheckpointState_CHECKPOINT_STATE_UNREACHABLE, RanksNeeded: 4, RanksSaved: 4,
 			NodeNames: []string{"gpu-4"}, Origin: "base-7@900", Reason: "for at least one rank, no node that stores this checkpoint is reachable"},
 	}})
-	golden(t, "checkpoints.golden", out.String())
+	checkGolden(t, "checkpoints.golden", out.String())
 }
 
 // TestRejectedCheckpointIsReported checks that llmos checkpoints and llmos why report a rejected
 // checkpoint. llmos why stops reporting it once a newer checkpoint is accepted.
 func TestRejectedCheckpointIsReported(t *testing.T) {
-	a, out, note := testApp()
+	a, out, note := newTestApp()
 	const why = "checkpoint checkpoint-30 of rank 0 was rejected: it is not whole: the file trainer_state.json, which Trainer writes last, is missing"
-	refused := &pb.Event{TimeMs: noon.UnixMilli() - 5000, Kind: "checkpoint.refused", Message: why}
+	refused := &pb.Event{TimeMs: fixedNow.UnixMilli() - 5000, Kind: "checkpoint.refused", Message: why}
 	a.showCheckpoints(nil, &pb.ListCheckpointsResponse{JobId: "train-1", Refused: []*pb.Event{refused}})
 	if want := "5s ago: " + why + "\n"; !strings.HasSuffix(note.String(), want) {
-		t.Errorf("llmos checkpoints says %q, not %q", note, want)
+		t.Errorf("llmos checkpoints printed %q, want the suffix %q", note, want)
 	}
 	runs := &pb.Explanation{JobId: "train-1", State: pb.JobState_JOB_STATE_RUNNING, Events: []*pb.Event{refused}}
 	a.showExplanation(runs, false)
 	if want := "train-1 is running\n" + why + "\n"; out.String() != want {
-		t.Errorf("llmos why says %q, not %q", out, want)
+		t.Errorf("llmos why printed %q, want %q", out, want)
 	}
 	out.Reset()
 	runs.Events = append(runs.Events, &pb.Event{Kind: "checkpoint.saved", Message: "step 40 is saved"})
 	if a.showExplanation(runs, false); strings.Contains(out.String(), "refused") {
-		t.Errorf("llmos why names one that does not matter any more: %q", out)
+		t.Errorf("llmos why printed %q, want no mention of the rejected checkpoint after a later save", out)
 	}
 }

@@ -103,7 +103,7 @@ func (s *fakeServer) ListJobs(context.Context, *pb.ListJobsRequest) (*pb.ListJob
 }
 
 func (s *fakeServer) ListNodes(context.Context, *pb.ListNodesRequest) (*pb.ListNodesResponse, error) {
-	return someNodes(), nil
+	return exampleNodes(), nil
 }
 
 func (s *fakeServer) RemoveNode(_ context.Context, r *pb.RemoveNodeRequest) (*pb.RemoveNodeResponse, error) {
@@ -121,12 +121,12 @@ func (s *fakeServer) CreateJoinToken(_ context.Context, r *pb.CreateJoinTokenReq
 	if r.Role == pb.MemberRole_MEMBER_ROLE_SERVER {
 		return nil, fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "you may not admit servers")
 	}
-	return &pb.CreateJoinTokenResponse{Token: "llmos1.c-1.pin.t-1.secret", ExpiresMs: noon.UnixMilli() + r.TtlMs}, nil
+	return &pb.CreateJoinTokenResponse{Token: "llmos1.c-1.pin.t-1.secret", ExpiresMs: fixedNow.UnixMilli() + r.TtlMs}, nil
 }
 
 // startFakeServer serves s over mutual TLS on loopback. It returns an app whose client directory
 // has the address of s and credentials for it.
-func startFakeServer(t *testing.T, s *fakeServer) (a *app, out, errOut *stream, dir string) {
+func startFakeServer(t *testing.T, s *fakeServer) (a *app, out, errOut *lockedBuffer, dir string) {
 	t.Helper()
 	server := grpc.NewServer(transport.GRPCServerOptions()...)
 	pb.RegisterClusterServiceServer(server, s)
@@ -139,7 +139,7 @@ func startFakeServer(t *testing.T, s *fakeServer) (a *app, out, errOut *stream, 
 
 // serveOverTLS starts server on loopback, and returns an app that has the credentials of member in
 // dir. It passes the server's address to setAddr.
-func serveOverTLS(t *testing.T, server *grpc.Server, member string, setAddr func(string)) (a *app, out, errOut *stream, dir string) {
+func serveOverTLS(t *testing.T, server *grpc.Server, member string, setAddr func(string)) (a *app, out, errOut *lockedBuffer, dir string) {
 	t.Helper()
 	now := time.Now()
 	authority, err := keyring.NewCA("c-1", now)
@@ -178,7 +178,7 @@ func serveOverTLS(t *testing.T, server *grpc.Server, member string, setAddr func
 	if err := credentials.Save(dir, &credentials.ClientConfig{ClusterID: "c-1", Servers: []string{port.Addr().String()}}, issue(pb.MemberRole_MEMBER_ROLE_USER, member)); err != nil {
 		t.Fatal(err)
 	}
-	a, out, errOut = testApp()
+	a, out, errOut = newTestApp()
 	a.now = time.Now
 	a.lookupEnv = func(name string) (string, bool) { return dir, name == "LLMOS_CLIENT_DIR" }
 	return a, out, errOut, dir
@@ -220,49 +220,52 @@ func TestCommandsGiveExpectedOutputAndExitCode(t *testing.T) {
 		code := a.run(t.Context(), strings.Fields(c.line))
 		if code != c.code || !strings.Contains(strip.Replace(out.String()), strip.Replace(c.out)) || !strings.Contains(errOut.String(), c.err) ||
 			c.err == "" && errOut.Len() > 0 {
-			t.Errorf("llmos %s: exit code %d, want %d\nout: %s\nerr: %s", c.line, code, c.code, out, errOut)
+			t.Errorf("llmos %s: exit code %d, stdout %q, stderr %q; want code %d, stdout with %q and stderr with %q",
+				c.line, code, out, errOut, c.code, c.out, c.err)
 		}
 	}
 	if got := s.stopped; len(got) != 1 || got[0] != "train-1: enough" {
-		t.Errorf("stopped %v", got)
+		t.Errorf("the server received the stop requests %q, want only \"train-1: enough\"", got)
 	}
 	first, second := s.submitted[0], s.submitted[1]
 	role := first.Spec.Roles[0]
 	if first.Spec.Name != "train" || role.Workdir != "/here" || strings.Join(role.Command, " ") != "python train.py" || second.Spec.GenerateName != "true" {
-		t.Errorf("submitted %v and %v", first, second)
+		t.Errorf("the CLI submitted %v and %v, want train running python train.py in /here, then the generated name \"true\"",
+			first, second)
 	}
 	if len(first.RequestId) != 2*requestIDBytes || first.RequestId == second.RequestId {
-		t.Errorf("request IDs %q and %q", first.RequestId, second.RequestId)
+		t.Errorf("the request IDs are %q and %q, want two different IDs of %d characters",
+			first.RequestId, second.RequestId, 2*requestIDBytes)
 	}
 }
 
 func TestRunFollowPrintsLogsAndReturnsJobExitCode(t *testing.T) {
-	failed := story()
+	failed := jobLifecycleViews()
 	end := failed[len(failed)-1]
 	end.Job.State, end.Job.ExitCode, end.Job.Reason = pb.JobState_JOB_STATE_FAILED, 42, "rank 0: exit 42"
 	end.Attempt.Cause, end.Attempt.CauseTask, end.Attempt.ExitCode = end.Job.Reason, "train-1.e2.r0", 42
 	s := &fakeServer{views: failed, logs: []*pb.LogChunk{{Data: []byte("out\n")}, {Offset: 4, Data: []byte("err\n"), Stderr: true, End: true}}}
 	a, out, errOut, _ := startFakeServer(t, s)
 	if code := a.run(t.Context(), []string{"run", "--follow", "--", "x"}); code != 42 {
-		t.Errorf("exit code %d, want the job's, 42", code)
+		t.Errorf("llmos run --follow exited with code %d, want the job's exit code 42", code)
 	}
 	if out.String() != "out\n" {
-		t.Errorf("standard output %q", out)
+		t.Errorf("llmos run --follow printed %q to stdout, want \"out\n\"", out)
 	}
 	for _, want := range []string{"train-1 is running: 2 tasks", "err\n", "attempt 1 ended: rank 1: exit 3", "train-1 failed after 1m15s: rank 0: exit 42; the other ranks were stopped (2 attempts)"} {
 		if !strings.Contains(errOut.String(), want) {
-			t.Errorf("standard error lacks %q:\n%s", want, errOut)
+			t.Errorf("llmos run --follow printed to stderr:\n%s\nwant it to contain %q", errOut, want)
 		}
 	}
 	out.Reset()
 	if code := a.run(t.Context(), []string{"run", "-w", "-o", "json", "--", "x"}); code != 42 || !strings.HasPrefix(out.String(), "{") || strings.Count(out.String(), "\n") != 1 {
-		t.Errorf("exit code %d, standard output is not one object: %q", code, out)
+		t.Errorf("llmos run -w -o json exited with code %d and printed %q, want code 42 and one JSON object", code, out)
 	}
 }
 
 func TestInterruptDetachesWithoutStoppingJob(t *testing.T) {
 	for _, follow := range []string{"--wait", "--follow"} {
-		s := &fakeServer{views: story()[:3], hang: true, watching: make(chan struct{})}
+		s := &fakeServer{views: jobLifecycleViews()[:3], hang: true, watching: make(chan struct{})}
 		a, _, errOut, _ := startFakeServer(t, s)
 		ctx, cancel := context.WithCancelCause(t.Context())
 		go func() {
@@ -270,10 +273,11 @@ func TestInterruptDetachesWithoutStoppingJob(t *testing.T) {
 			cancel(signalError{})
 		}()
 		if code := a.run(ctx, []string{"run", follow, "--", "x"}); code != exitInterrupted {
-			t.Errorf("%s: exit code %d", follow, code)
+			t.Errorf("llmos run %s exited with code %d after an interrupt, want %d", follow, code, exitInterrupted)
 		}
 		if len(s.stopped) > 0 || !strings.Contains(errOut.String(), "llmos stop train-1") {
-			t.Errorf("%s: stopped %v, printed %s", follow, s.stopped, errOut)
+			t.Errorf("llmos run %s stopped the jobs %v and printed %q, want no stopped job and a hint to run llmos stop",
+				follow, s.stopped, errOut)
 		}
 	}
 }
@@ -282,10 +286,10 @@ func TestRejectedSubmitPrintsErrorAndHint(t *testing.T) {
 	s := &fakeServer{refuse: fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, `a job named "x" is still running as x-3`).Hint("stop it with llmos stop x-3")}
 	a, out, errOut, _ := startFakeServer(t, s)
 	if code := a.run(t.Context(), []string{"run", "--wait", "--", "x"}); code != exitConflict || out.Len() > 0 {
-		t.Errorf("exit code %d, out %q", code, out)
+		t.Errorf("llmos run exited with code %d and printed %q for a rejected job, want code %d and no stdout", code, out, exitConflict)
 	}
 	if want := "llmos: a job named \"x\" is still running as x-3\nhint: stop it with llmos stop x-3\n"; errOut.String() != want {
-		t.Errorf("printed %q, want %q", errOut, want)
+		t.Errorf("llmos run printed %q to stderr, want %q", errOut, want)
 	}
 }
 
@@ -301,12 +305,12 @@ func TestClientDiscoversAndSavesServerAddresses(t *testing.T) {
 	named := <-session.discoveredServers
 	session.discoveredServers <- named
 	if got := strings.Join(session.Servers(), " "); got != s.addr+" 127.0.0.1:9" {
-		t.Errorf("the verb itself knows %s", got)
+		t.Errorf("session.Servers() = %q, want %s and the discovered address 127.0.0.1:9", got, s.addr)
 	}
 	session.close()
 	f, err := credentials.ReadClientConfig(dir)
 	if err != nil || strings.Join(f.Servers, " ") != s.addr+" 127.0.0.1:9" {
-		t.Errorf("servers %v (%v)", f, err)
+		t.Errorf("ReadClientConfig() = %v, %v; want the servers %s and 127.0.0.1:9", f, err, s.addr)
 	}
 }
 
@@ -316,17 +320,17 @@ func TestUnreachableClusterExitsAsUnavailable(t *testing.T) {
 		t.Fatal(err)
 	}
 	if code := a.run(t.Context(), []string{"ps", "--timeout", "300ms"}); code != exitUnavailable {
-		t.Errorf("exit code %d", code)
+		t.Errorf("llmos ps exited with code %d for an unreachable cluster, want %d", code, exitUnavailable)
 	}
 	if got := errOut.String(); !strings.Contains(got, "127.0.0.1:1") || !strings.Contains(got, "hint: start llmos server") {
-		t.Errorf("printed %s", got)
+		t.Errorf("llmos ps printed %q, want the address 127.0.0.1:1 and a hint to start llmos server", got)
 	}
 	errOut.Reset()
 	if err := (&credentials.ClientConfig{ClusterID: "c-2", Servers: []string{"127.0.0.1:1"}}).Write(dir); err != nil {
 		t.Fatal(err)
 	}
 	if code := a.run(t.Context(), []string{"ps"}); code != exitInvalid || !strings.Contains(errOut.String(), "is for cluster c-2, but the saved certificate is for cluster c-1") {
-		t.Errorf("exit code %d, printed %s", code, errOut)
+		t.Errorf("llmos ps exited with code %d and printed %q, want code %d and a cluster mismatch error", code, errOut, exitInvalid)
 	}
 }
 
@@ -338,7 +342,7 @@ func TestExpiredCertificateErrorExplainsRenewal(t *testing.T) {
 		a, _, errOut, _ := startFakeServer(t, &fakeServer{member: member})
 		a.now = func() time.Time { return time.Now().Add(1000 * time.Hour) }
 		if code := a.run(t.Context(), []string{"ps"}); code != exitDenied || !regexp.MustCompile("^"+want).MatchString(errOut.String()) {
-			t.Errorf("%s: exit code %d, printed %s", member, code, errOut)
+			t.Errorf("llmos ps as %s exited with code %d and printed %q, want code %d and %q", member, code, errOut, exitDenied, want)
 		}
 	}
 }

@@ -13,13 +13,13 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// cluster is a fake API client that lists one job in each state, oldest first.
-type cluster struct {
+// fakeCompletionClient is a fake API client that lists one job in each state, oldest first.
+type fakeCompletionClient struct {
 	pb.ClusterServiceClient
 	hangs bool
 }
 
-func (c cluster) ListJobs(ctx context.Context, r *pb.ListJobsRequest, _ ...grpc.CallOption) (*pb.ListJobsResponse, error) {
+func (c fakeCompletionClient) ListJobs(ctx context.Context, r *pb.ListJobsRequest, _ ...grpc.CallOption) (*pb.ListJobsResponse, error) {
 	if c.hangs {
 		<-make(chan struct{}) // blocks forever, even after the caller's deadline
 	}
@@ -35,7 +35,7 @@ func (c cluster) ListJobs(ctx context.Context, r *pb.ListJobsRequest, _ ...grpc.
 	return resp, nil
 }
 
-func (cluster) ListQueues(context.Context, *pb.ListQueuesRequest, ...grpc.CallOption) (*pb.ListQueuesResponse, error) {
+func (fakeCompletionClient) ListQueues(context.Context, *pb.ListQueuesRequest, ...grpc.CallOption) (*pb.ListQueuesResponse, error) {
 	return &pb.ListQueuesResponse{Queues: []*pb.QueueView{{Queue: &pb.Queue{Name: "vision"}}}}, nil
 }
 
@@ -61,7 +61,9 @@ func TestShellCompletionSuggestsArgumentNames(t *testing.T) {
 		}
 		return out.String()
 	}
-	present := func(*cobra.Command) (pb.ClusterServiceClient, func(), error) { return cluster{}, func() {}, nil }
+	present := func(*cobra.Command) (pb.ClusterServiceClient, func(), error) {
+		return fakeCompletionClient{}, func() {}, nil
+	}
 	for line, want := range map[string]string{
 		"logs ":                "train-1\trunning\ntrain-2\tpending\nold-1\tfailed\n:36\n",
 		"logs tra":             "train-1\trunning\ntrain-2\tpending\n:36\n",
@@ -74,18 +76,18 @@ func TestShellCompletionSuggestsArgumentNames(t *testing.T) {
 		"plan --queue nothing": ":36\n",
 	} {
 		if got := complete(present, line); got != want {
-			t.Errorf("llmos %s\ngot  %q\nwant %q", line, got, want)
+			t.Errorf("the completions for llmos %s are %q, want %q", line, got, want)
 		}
 	}
 	for what, ask := range map[string]completionDialer{
 		"no credentials": func(*cobra.Command) (pb.ClusterServiceClient, func(), error) { return nil, nil, errors.New("none") },
 		"a cluster that is silent": func(*cobra.Command) (pb.ClusterServiceClient, func(), error) {
-			return cluster{hangs: true}, func() {}, nil
+			return fakeCompletionClient{hangs: true}, func() {}, nil
 		},
 		"credentials on a dead disk": func(*cobra.Command) (pb.ClusterServiceClient, func(), error) { select {} },
 	} {
 		if got := complete(ask, "logs "); got != ":36\n" {
-			t.Errorf("%s: %q", what, got)
+			t.Errorf("%s: the completions for llmos logs are %q, want no suggestions (\":36\n\")", what, got)
 		}
 	}
 }

@@ -14,7 +14,7 @@ func TestTransferProgressIsFormatted(t *testing.T) {
 		"0": {},
 	} {
 		if got := formatTransferProgress(p, 4*time.Second); got != want {
-			t.Errorf("%q, want %q", got, want)
+			t.Errorf("formatTransferProgress() = %q, want %q", got, want)
 		}
 	}
 }
@@ -24,10 +24,10 @@ func TestArtifactVersionIsFoundByReference(t *testing.T) {
 		{Version: 2, ManifestSha256: []byte{2, 9}}, {Version: 1, ManifestSha256: []byte{1, 9}}}}
 	for want, ref := range map[uint64]*pb.ArtifactRef{2: {}, 1: {Tag: "v1"}, 0: {Tag: "v2"}} {
 		if got := findArtifactVersion(v, ref).GetVersion(); got != want {
-			t.Errorf("%v is version %d, want %d", ref, got, want)
+			t.Errorf("findArtifactVersion(%v) returned version %d, want %d", ref, got, want)
 		}
 	}
 	if got := findArtifactVersion(v, &pb.ArtifactRef{ManifestSha256: []byte{1}}).GetVersion(); got != 1 {
-		t.Errorf("by digest: %d", got)
+		t.Errorf("findArtifactVersion() by digest returned version %d, want 1", got)
 	}
 }

@@ -10,23 +10,23 @@ import (
 // TestNodeAndClusterOutputListsEvents checks how the CLI prints the events of one node and of the
 // cluster.
 func TestNodeAndClusterOutputListsEvents(t *testing.T) {
-	a, out, _ := testApp()
-	nodes := someNodes()
+	a, out, _ := newTestApp()
+	nodes := exampleNodes()
 	if err := filterToNode(nodes, "gpu-1"); err != nil {
 		t.Fatal(err)
 	}
 	nodes.Nodes[0].Events = []*pb.Event{
-		{TimeMs: noon.AddDate(0, 0, -3).UnixMilli(), Kind: "node.registered", Message: "node gpu-1 joined with 4 devices"},
-		{TimeMs: noon.UnixMilli(), Kind: "node.silent", Message: "node gpu-1 does not answer"}}
+		{TimeMs: fixedNow.AddDate(0, 0, -3).UnixMilli(), Kind: "node.registered", Message: "node gpu-1 joined with 4 devices"},
+		{TimeMs: fixedNow.UnixMilli(), Kind: "node.silent", Message: "node gpu-1 does not answer"}}
 	a.showNodes(nodes)
 	a.printf("\n")
-	status := someStatus()
-	status.Events = []*pb.Event{{TimeMs: noon.UnixMilli(), Kind: "queue.changed", Message: "queue vision was changed by u-1"}}
+	status := exampleClusterStatus()
+	status.Events = []*pb.Event{{TimeMs: fixedNow.UnixMilli(), Kind: "queue.changed", Message: "queue vision was changed by u-1"}}
 	a.showStatus(status)
-	golden(t, "events.golden", out.String())
+	checkGolden(t, "events.golden", out.String())
 
 	const want = `there is no node "gpu-9" (hint: to list the nodes, run: llmos nodes)`
 	if err := filterToNode(nodes, "gpu-9"); err == nil || fault.From(err).Error() != want {
-		t.Errorf("got %v, want %s", err, want)
+		t.Errorf("filterToNode(gpu-9) returned %v, want %q", err, want)
 	}
 }

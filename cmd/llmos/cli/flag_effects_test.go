@@ -103,8 +103,8 @@ var flagTestFiles = map[string]string{
 const stubFinishedJob = `job {id: "done-1" state: JOB_STATE_FAILED spec {name: "done" kind: JOB_KIND_BATCH priority: 50
 	roles {name: "main" count: 1 command: "true" env {key: "A" value: "old"} secrets {name: "TOKEN" secret: "old"} secrets {name: "KEPT" secret: "kept"}}}}`
 
-// observation is the result of one command line.
-type observation struct {
+// commandResult is the result of one command line.
+type commandResult struct {
 	code     int
 	requests []string // one "METHOD.FIELD=VALUE" for each field of each request
 	output   string
@@ -113,16 +113,16 @@ type observation struct {
 
 var randomTextPattern = regexp.MustCompile(`\b[0-9a-f]{32}\b|\b\d+-[0-9a-f]{8}\b`) // request IDs and snapshot names
 
-// flagRig runs command lines against one stubServer.
-type flagRig struct {
+// commandRunner runs command lines against one stubServer.
+type commandRunner struct {
 	server      *stubServer
 	app         *app
-	out, errOut *stream
+	out, errOut *lockedBuffer
 	clientDir   string
 }
 
-// newFlagRig starts a stubServer with the responses that the named command needs.
-func newFlagRig(t *testing.T, command string) *flagRig {
+// newCommandRunner starts a stubServer with the responses that the named command needs.
+func newCommandRunner(t *testing.T, command string) *commandRunner {
 	s := &stubServer{responses: map[string]string{
 		"GetJob": stubFinishedJob, "WatchJob": stubFinishedJob, "SubmitJob": `job_id: "new-1"`, "Resume": stubQuarantine,
 		"RevokeCredential": `credential {id: "t-1"}`, "FetchContent": `whole {}`, "SendContent": `whole {}`,
@@ -136,13 +136,13 @@ func newFlagRig(t *testing.T, command string) *flagRig {
 		s.responses["WatchJob"], s.responses["Exec"] = `job {state: JOB_STATE_RUNNING started_ms: 1}`, `end {}`
 		s.responses["ResolveInput"] = `artifact {version: 1}` // a build job would never finish
 	}
-	r := &flagRig{server: s}
+	r := &commandRunner{server: s}
 	r.app, r.out, r.errOut, r.clientDir = s.start(t)
 	return r
 }
 
-// observe runs a command line in a new working directory.
-func (r *flagRig) observe(t *testing.T, args []string) (o observation) {
+// runCommand runs a command line in a new working directory.
+func (r *commandRunner) runCommand(t *testing.T, args []string) (o commandResult) {
 	s, a, out, errOut, clientDir := r.server, r.app, r.out, r.errOut, r.clientDir
 	out.Reset()
 	errOut.Reset()
@@ -221,7 +221,7 @@ func flattenMessage(path string, m protoreflect.Message) (fields []string) {
 }
 
 // describeEffect describes how a flag changed the result. It returns "" if the flag had no effect.
-func describeEffect(flag string, without, with observation) string {
+func describeEffect(flag string, without, with commandResult) string {
 	message, _, _ := strings.Cut(with.errors, "\n")
 	missing := func(sign string, from, in []string) (diff []string) {
 		for _, field := range from {
@@ -263,14 +263,14 @@ func TestEveryFlagHasEffectOrIsRejected(t *testing.T) {
 			t.Fatal(err)
 		}
 		t.Run(mode, func(t *testing.T) {
-			var rig *flagRig
+			var rig *commandRunner
 			// run adds flags after those of the mode, so that the added flags override them.
-			run := func(t *testing.T, flags ...string) observation {
+			run := func(t *testing.T, flags ...string) commandResult {
 				if rig == nil || mode == "logout" { // logout deletes the credentials
-					rig = newFlagRig(t, args[0])
+					rig = newCommandRunner(t, args[0])
 				}
 				end := slices.Index(append(slices.Clone(args), "--"), "--")
-				return rig.observe(t, slices.Concat(args[:end], flags, args[end:]))
+				return rig.runCommand(t, slices.Concat(args[:end], flags, args[end:]))
 			}
 			plain := run(t)
 			fmt.Fprintf(&report, "llmos %s: exit code %d\n", mode, plain.code)
@@ -281,7 +281,7 @@ func TestEveryFlagHasEffectOrIsRejected(t *testing.T) {
 				} else if value, known := flagValues[f.Name]; known && f.NoOptDefVal == "" {
 					arg += "=" + value
 				} else if f.NoOptDefVal == "" {
-					t.Errorf("--%s has no entry in flagValues", f.Name)
+					t.Errorf("flag --%s takes a value but has no entry in flagValues; add one", f.Name)
 					return
 				} else if slices.Contains(args, arg) {
 					arg += "=false"
@@ -297,13 +297,13 @@ func TestEveryFlagHasEffectOrIsRejected(t *testing.T) {
 					effect = "not checked: " + reason
 				}
 				if effect == "" {
-					t.Errorf("%s has no effect and is not rejected by name", arg)
+					t.Errorf("flag %s was silently ignored, want an effect or an error that names the flag", arg)
 				}
 				fmt.Fprintf(&report, "  %s: %s\n", strings.Join(flags, " "), effect)
 			})
 		})
 	}
-	golden(t, "flag_effects.golden", report.String())
+	checkGolden(t, "flag_effects.golden", report.String())
 }
 
 func TestFlagEffectTestCoversEveryCommand(t *testing.T) {
@@ -322,7 +322,7 @@ func TestFlagEffectTestCoversEveryCommand(t *testing.T) {
 // TestDependentFlagsTakeEffectWhenCombined checks flags whose effect depends on another flag or on existing data.
 func TestDependentFlagsTakeEffectWhenCombined(t *testing.T) {
 	const checksum = "982d9e3eb996f559e633f4d194def3761d909f5a3b647d1a851fead67c32c9d1" // of run.log
-	rig := newFlagRig(t, "")
+	rig := newCommandRunner(t, "")
 	rig.server.responses["ListArtifacts"] = `artifacts {artifact {name: "file" queue: "vision"}}`
 	for line, want := range map[string]string{ // a request field, or the error message
 		"data push run.log file --sha256 " + checksum: "PublishArtifact",
@@ -334,8 +334,8 @@ func TestDependentFlagsTakeEffectWhenCombined(t *testing.T) {
 		"server recover --data-dir none --look --seen 7/12": "llmos: --seen cannot be used with --look, which prints only this server's position\nhint: omit one of the flags\n",
 		"server restore none --as-new --key k":              "llmos: --key cannot be used with --as-new, which creates a separate cluster with new keys\nhint: omit one of the flags\n",
 	} {
-		if o := rig.observe(t, strings.Fields(line)); o.errors != want && !slices.Contains(o.requests, want) {
-			t.Errorf("llmos %s: got %+v, want %q", line, o, want)
+		if o := rig.runCommand(t, strings.Fields(line)); o.errors != want && !slices.Contains(o.requests, want) {
+			t.Errorf("llmos %s resulted in %+v, want the error or request field %q", line, o, want)
 		}
 	}
 }

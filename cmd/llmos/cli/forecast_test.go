@@ -13,9 +13,9 @@ import (
 	"llmos/server/usageforecast"
 )
 
-// usage returns resource samples for one job with four demand patterns: flat, growing, growing to a
-// plateau, and stepped.
-func usage(samples int) []usageSample {
+// exampleUsageSamples returns resource samples for one job with four demand patterns: flat,
+// growing, growing to a plateau, and stepped.
+func exampleUsageSamples(samples int) []usageSample {
 	var out []usageSample
 	wobble := func(i int) float64 { return math.Sin(float64(i * i)) }
 	for i := range samples {
@@ -30,22 +30,22 @@ func usage(samples int) []usageSample {
 }
 
 func TestUsageForecastOutputMatchesGoldenFile(t *testing.T) {
-	a, out, _ := testApp()
-	a.showForecast("train-1", fitResourceForecasts(usage(361), 0))
-	golden(t, "forecast.golden", out.String())
+	a, out, _ := newTestApp()
+	a.showForecast("train-1", fitResourceForecasts(exampleUsageSamples(361), 0))
+	checkGolden(t, "forecast.golden", out.String())
 }
 
 func TestForecastChartFitsTerminalWidth(t *testing.T) {
 	for _, width := range []int{minTerminalWidth, 60, 200} {
-		a, out, _ := testApp()
+		a, out, _ := newTestApp()
 		a.outTTY, a.terminalWidth = true, func() int { return width }
 		a.lookupEnv = func(name string) (string, bool) { return "1", name == "NO_COLOR" }
-		for _, o := range fitResourceForecasts(usage(200), 0) {
+		for _, o := range fitResourceForecasts(exampleUsageSamples(200), 0) {
 			out.Reset()
 			a.printf("%s", o.renderTextChart(width))
 			for _, line := range strings.Split(out.String(), "\n") {
 				if n := utf8.RuneCountInString(line); n > width {
-					t.Errorf("%d columns on a terminal of %d: %s", n, width, line)
+					t.Errorf("a chart line has %d columns, want at most %d: %s", n, width, line)
 				}
 			}
 		}
@@ -62,10 +62,10 @@ func TestForecastChartRendersArbitrarySamples(t *testing.T) {
 			at += rapid.Float64Range(1e-3, 1e6).Draw(t, "gap")
 			samples = append(samples, usageSample{usageforecast.Disk, at, rapid.OneOf(rapid.Just(0.0), rapid.Float64Range(0, 1e18)).Draw(t, "value")})
 		}
-		a, out, _ := testApp()
+		a, out, _ := newTestApp()
 		a.showForecast("any", fitResourceForecasts(samples, 0))
 		if strings.Contains(out.String(), "NaN") || strings.Count(out.String(), "\n") < display.ChartHeight+6 {
-			t.Fatalf("got\n%s", out.String())
+			t.Fatalf("showForecast() printed\n%s\nwant a complete chart without NaN", out.String())
 		}
 	})
 }
@@ -81,25 +81,26 @@ func TestUsageSamplesAreParsedFromCSV(t *testing.T) {
 		}
 		got, err := readSamplesCSV("f", strings.NewReader(text.String()))
 		if err != nil || len(got) != lines {
-			t.Fatalf("%d samples of %d, %v", len(got), lines, err)
+			t.Fatalf("readSamplesCSV() returned %d samples, %v; want %d", len(got), err, lines)
 		}
 		bad := rapid.IntRange(1, lines).Draw(t, "faulty line")
 		all := strings.Split(text.String(), "\n")
 		all[bad-1] = rapid.SampledFrom([]string{"x,cpu,1", "1,cpu,NaN", "1,cpu,1e999", "1,CPU,1", "1,cpu", "1,cpu,1,1", "-1,cpu,1"}).Draw(t, "fault")
 		if _, err = readSamplesCSV("f", strings.NewReader(strings.Join(all, "\n"))); err == nil || !strings.Contains(err.Error(), fmt.Sprintf("f:%d:", bad)) {
-			t.Fatalf("line %d is %q: got %v", bad, all[bad-1], err)
+			t.Fatalf("readSamplesCSV() with the invalid line %d (%q) returned %v, want an error with that line number",
+				bad, all[bad-1], err)
 		}
 	})
 }
 
 func TestForecastExampleUsesFittedValues(t *testing.T) {
-	a, out, _ := testApp()
+	a, out, _ := newTestApp()
 	if err := a.runForecastExample(&forecastFlags{}); err != nil {
 		t.Fatal(err)
 	}
 	for _, want := range []string{"C = C0 + a*T = 10 + 1*100 = 110 cores", "D = D0 + b*T = 10 + 1*100 = 110 GB", "R = R0 + g*T = 10 + 0.05*100 = 15 units"} {
 		if !strings.Contains(out.String(), want) {
-			t.Errorf("%q is not in\n%s", want, out)
+			t.Errorf("runForecastExample() printed\n%s\nwant it to contain %q", out, want)
 		}
 	}
 	before := exampleDemandCurves[0].slope
@@ -107,6 +108,6 @@ func TestForecastExampleUsesFittedValues(t *testing.T) {
 	defer func() { exampleDemandCurves[0].slope = before }()
 	out.Reset()
 	if err := a.runForecastExample(&forecastFlags{}); err != nil || !strings.Contains(out.String(), "10 + 2*100 = 210 cores") {
-		t.Errorf("another slope changes nothing: %v\n%s", err, out)
+		t.Errorf("runForecastExample() with slope 2 returned %v and printed\n%s\nwant a forecast of 210 cores", err, out)
 	}
 }

@@ -18,7 +18,7 @@ func TestImageFlagMakesFilePathAbsolute(t *testing.T) {
 		f := pflag.NewFlagSet("", pflag.ContinueOnError)
 		addImageFlag(f, &image, "an image")
 		if err := f.Parse([]string{"--image", given}); err != nil || image != want {
-			t.Errorf("%s is %q, %v", given, image, err)
+			t.Errorf("--image %s was parsed as %q, %v; want %q", given, image, err, want)
 		}
 	}
 }

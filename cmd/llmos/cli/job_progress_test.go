@@ -10,9 +10,9 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// story returns the views that WatchJob sends for a job that is pending, runs, fails, runs again
-// and finishes.
-func story() []*pb.JobView {
+// jobLifecycleViews returns the views that WatchJob sends for a job that is pending, runs, fails,
+// runs again and finishes.
+func jobLifecycleViews() []*pb.JobView {
 	step := func(epoch uint64, at int64) *pb.JobView {
 		v := jobView("train-1", pb.JobState_JOB_STATE_RUNNING, 2, 0)
 		v.Job.Epoch = epoch
@@ -40,8 +40,8 @@ func TestJobStatusIsFormattedForPipeAndTerminal(t *testing.T) {
 	for _, tty := range []bool{false, true} {
 		n := &jobStatusFormatter{tty: tty}
 		fmt.Fprintf(&b, "--- terminal: %v\n", tty)
-		now := noon
-		for _, v := range story() {
+		now := fixedNow
+		for _, v := range jobLifecycleViews() {
 			for _, line := range n.observe(v, now) {
 				fmt.Fprintln(&b, line)
 			}
@@ -52,7 +52,7 @@ func TestJobStatusIsFormattedForPipeAndTerminal(t *testing.T) {
 		}
 		fmt.Fprintln(&b, n.summaryLine())
 	}
-	golden(t, "narration.golden", b.String())
+	checkGolden(t, "narration.golden", b.String())
 }
 
 // TestJobStatusIgnoresRanksWithoutProgress checks that a rank that reports resource usage but no
@@ -71,11 +71,11 @@ func TestJobStatusIgnoresRanksWithoutProgress(t *testing.T) {
 		{one, "train-1 is running: 2 tasks\ntrain-1 step 7", "⠋ train-1  step 7"},
 	} {
 		n := &jobStatusFormatter{}
-		if got := strings.Join(n.observe(c.v, noon), "\n"); got != c.plain {
-			t.Errorf("it says %q, want %q", got, c.plain)
+		if got := strings.Join(n.observe(c.v, fixedNow), "\n"); got != c.plain {
+			t.Errorf("observe() returned the status messages %q, want %q", got, c.plain)
 		}
-		if got := n.statusLine(noon, 100); got != c.live {
-			t.Errorf("the line is %q, want %q", got, c.live)
+		if got := n.statusLine(fixedNow, 100); got != c.live {
+			t.Errorf("statusLine() = %q, want %q", got, c.live)
 		}
 	}
 }
@@ -87,12 +87,12 @@ func TestPendingReasonUpdatesAreRateLimited(t *testing.T) {
 	for second := range 25 {
 		v := jobView("train-1", pb.JobState_JOB_STATE_RUNNING, 0, 1)
 		v.WaitingReason = fmt.Sprintf("fetches an image: %d of 20 MiB", second/3)
-		for _, line := range n.observe(v, noon.Add(time.Duration(second)*time.Second)) {
+		for _, line := range n.observe(v, fixedNow.Add(time.Duration(second)*time.Second)) {
 			reported += fmt.Sprintf("%d %s\n", second, line)
 		}
 	}
 	if strings.Count(reported, "fetches an image") != 3 {
-		t.Errorf("it said\n%s", reported)
+		t.Errorf("the status messages are\n%s\nwant the pending reason \"fetches an image\" 3 times", reported)
 	}
 }
 
@@ -100,14 +100,14 @@ func TestJobStatusLineFitsTerminalWidth(t *testing.T) {
 	for _, tinted := range []colorizer{false, true} {
 		for width := 20; width < 120; width++ {
 			n := &jobStatusFormatter{tty: true, colors: tinted}
-			for _, v := range story() {
-				n.observe(v, noon)
-				line := n.statusLine(noon, width)
+			for _, v := range jobLifecycleViews() {
+				n.observe(v, fixedNow)
+				line := n.statusLine(fixedNow, width)
 				for _, code := range []string{"\x1b[" + colorGreen + "m", "\x1b[" + styleFaint + "m", "\x1b[0m"} {
 					line = strings.ReplaceAll(line, code, "")
 				}
 				if got := utf8.RuneCountInString(line); got > max(width, 40) || strings.Contains(line, "\n") {
-					t.Fatalf("%d columns of %d: %q", got, width, line)
+					t.Fatalf("the status line has %d columns, want one line for a terminal of width %d: %q", got, width, line)
 				}
 			}
 		}
@@ -133,12 +133,12 @@ func TestFinishedJobGivesSummaryAndExitCode(t *testing.T) {
 		{ok, "a-1 succeeded in 0s", exitOK},
 	} {
 		n := &jobStatusFormatter{}
-		n.observe(c.view, noon)
+		n.observe(c.view, fixedNow)
 		if got := n.summaryLine(); got != c.want {
-			t.Errorf("got %q, want %q", got, c.want)
+			t.Errorf("summaryLine() = %q, want %q", got, c.want)
 		}
 		if got := jobExitCode(c.view.Job); got != c.code {
-			t.Errorf("%q: exit code %d, want %d", c.want, got, c.code)
+			t.Errorf("jobExitCode() for %q = %d, want %d", c.want, got, c.code)
 		}
 	}
 }

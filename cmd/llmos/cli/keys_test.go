@@ -8,15 +8,15 @@ import (
 )
 
 func TestKeyColumnsAreTwoSpacesApart(t *testing.T) {
-	created := noon.Add(-5 * time.Minute).UnixMilli()
+	created := fixedNow.Add(-5 * time.Minute).UnixMilli()
 	got := formatClusterKeys(&pb.Keys{Keys: []*pb.KeyView{
 		{Kind: pb.KeyKind_KEY_KIND_AUTHORITY, CreatedMs: created, Fingerprint: "aa"},
 		{Kind: pb.KeyKind_KEY_KIND_CONTENT, CreatedMs: created, Fingerprint: "bb"},
-	}}, noon)
+	}}, fixedNow)
 	const want = "KEY      AGE     FINGERPRINT\n" +
 		"ca       5m      aa\n" +
 		"content  5m      bb\n"
 	if got != want {
-		t.Errorf("got:\n%swant:\n%s", got, want)
+		t.Errorf("the key table is\n%swant\n%s", got, want)
 	}
 }

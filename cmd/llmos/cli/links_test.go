@@ -19,6 +19,6 @@ gpu-2      1.0Gi      ·      -
 gpu-3      ~12Mi      -      ·
 `
 	if got != want {
-		t.Errorf("drawn:\n%s", got)
+		t.Errorf("the bandwidth matrix is\n%swant\n%s", got, want)
 	}
 }

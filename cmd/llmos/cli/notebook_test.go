@@ -33,7 +33,8 @@ func TestJupyterExampleMatchesNotebookCommand(t *testing.T) {
 	}
 	role := spec.Roles[0]
 	if !slices.Equal(role.Command, []string{"/bin/sh", "-c", jupyterStartScript}) || !slices.Equal(role.Ports, []string{notebookPortName}) || !slices.Equal(spec.May, []string{"submit"}) {
-		t.Errorf("the job file has ports %v, may %v and the command\n%s", role.Ports, spec.May, strings.Join(role.Command, " "))
+		t.Errorf("the example has the ports %v, permissions %v and command\n%s\nwant those of llmos notebook",
+			role.Ports, spec.May, strings.Join(role.Command, " "))
 	}
 }
 
@@ -65,7 +66,7 @@ func TestNotebookScriptPassesTokenInEnvironment(t *testing.T) {
 		return string(out)
 	}
 	if got, want := run(jupyterStartScript), "JupyterLab is not installed on node gpu-1; run pip install jupyterlab on that node, or use --image with an image that includes JupyterLab\n"; got != want {
-		t.Errorf("without Jupyter: %q, want %q", got, want)
+		t.Errorf("the start script printed %q without JupyterLab installed, want %q", got, want)
 	}
 	if err := os.WriteFile(filepath.Join(programs, "jupyter-lab"), []byte("#!/bin/sh\necho \"$@\"\nenv\n"), 0o755); err != nil {
 		t.Fatal(err)
@@ -74,7 +75,8 @@ func TestNotebookScriptPassesTokenInEnvironment(t *testing.T) {
 	arguments, environment, _ := strings.Cut(run(jupyterStartScript), "\n")
 	if port != "7" || len(token) != 48 || !strings.Contains(environment, "JUPYTER_TOKEN="+token+"\n") || strings.Contains(arguments, token) ||
 		!strings.Contains(arguments, "--ip=127.0.0.1 --port=7 ") {
-		t.Errorf("port %q, token %q, started with %s", port, token, arguments)
+		t.Errorf("Jupyter got port %q, token %q and the arguments %s; want port 7 and a 48-character token only in the environment",
+			port, token, arguments)
 	}
 }
 
@@ -97,9 +99,9 @@ func TestBrowserReceivesURLThroughPrivateFile(t *testing.T) {
 	}
 	lines := strings.SplitN(string(reported), "\n", 3)
 	if lines[0] != "600" || strings.Contains(lines[1], "secret") || !strings.Contains(lines[2], "url=http://127.0.0.1:8888/lab?token=secret") {
-		t.Errorf("the browser is given %s", reported)
+		t.Errorf("the browser received %q, want a file with mode 600 that has the token only in its content", reported)
 	}
 	if _, err := os.Stat(lines[1]); !errors.Is(err, fs.ErrNotExist) {
-		t.Errorf("the page stays: %v", err)
+		t.Errorf("Stat() of the redirect page returned %v, want the file deleted", err)
 	}
 }

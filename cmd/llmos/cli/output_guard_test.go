@@ -18,6 +18,8 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
+
+	"llmos/test/wait"
 )
 
 // fullDiskScript runs every command with /dev/full as its standard output, in this order, on one
@@ -240,17 +242,18 @@ func TestCLIHandlesFullDiskClosedPipeAndInterrupt(t *testing.T) {
 	}
 	checkFullDisk := func(t *testing.T, line string, cmd *exec.Cmd, stderr *bytes.Buffer) {
 		if cmd.ProcessState.ExitCode() != exitFailed || !strings.HasSuffix(stderr.String(), fullDiskMessage) {
-			t.Errorf("llmos %s: %v, printed:\n%s", line, cmd.ProcessState, stderr)
+			t.Errorf("llmos %s on a full disk ended with %v and printed\n%s\nwant exit code %d and %q",
+				line, cmd.ProcessState, stderr, exitFailed, fullDiskMessage)
 		}
 	}
-	until := func(t *testing.T, line string) {
-		for tick := time.Tick(eventuallyEvery); ; <-tick {
-			if cmd, stderr := shell(line); cmd.Run() == nil {
-				return
-			} else if ctx.Err() != nil {
-				t.Fatalf("%s never succeeded: %s", line, stderr)
+	retryUntilSuccess := func(t *testing.T, line string) {
+		wait.NoError(t, func() error {
+			cmd, stderr := shell(line)
+			if err := cmd.Run(); err != nil {
+				return fmt.Errorf("the command %q failed: %w; stderr: %s", line, err, stderr)
 			}
-		}
+			return nil
+		})
 	}
 
 	dev, devErr := shell("exec llmos dev --data-dir $HOME/dev --listen 127.0.0.1:0 --agent-listen 127.0.0.1:0 --gateway none --console none --devices 2xH100-80GB >/dev/full")
@@ -262,7 +265,7 @@ func TestCLIHandlesFullDiskClosedPipeAndInterrupt(t *testing.T) {
 		_ = dev.Wait()
 		checkFullDisk(t, "dev", dev, devErr)
 	}()
-	until(t, "llmos nodes | grep ready")
+	retryUntilSuccess(t, "llmos nodes | grep ready")
 
 	// start runs a command that is idle after it has printed one line to the pipe that pick selects.
 	start := func(t *testing.T, line string, pick func(*exec.Cmd) (io.ReadCloser, error)) (*exec.Cmd, io.Closer) {
@@ -273,13 +276,13 @@ func TestCLIHandlesFullDiskClosedPipeAndInterrupt(t *testing.T) {
 			_, err = bufio.NewReader(pipe).ReadString('\n')
 		}
 		if err != nil {
-			t.Fatalf("llmos %s: %v", line, err)
+			t.Fatalf("reading the first output line of llmos %s failed: %v", line, err)
 		}
 		return cmd, pipe
 	}
 	checkSignal := func(t *testing.T, cmd *exec.Cmd, want syscall.Signal) {
 		if _ = cmd.Wait(); cmd.ProcessState.Sys().(syscall.WaitStatus).Signal() != want {
-			t.Errorf("%s: %v, want the signal %q", cmd, cmd.ProcessState, want)
+			t.Errorf("%s ended with %v, want the signal %q", cmd, cmd.ProcessState, want)
 		}
 	}
 	t.Run("closed pipe", func(t *testing.T) {
@@ -298,14 +301,14 @@ func TestCLIHandlesFullDiskClosedPipeAndInterrupt(t *testing.T) {
 		cmd, _ := start(t, "wait idle", (*exec.Cmd).StderrPipe)
 		_ = cmd.Process.Signal(syscall.SIGTERM)
 		if _ = cmd.Wait(); cmd.ProcessState.ExitCode() != exitInterrupted {
-			t.Errorf("after SIGTERM: %v, want exit code %d", cmd.ProcessState, exitInterrupted)
+			t.Errorf("the CLI ended with %v after SIGTERM, want exit code %d", cmd.ProcessState, exitInterrupted)
 		}
 	})
 	t.Run("full disk", func(t *testing.T) {
 		for line := range strings.Lines(strings.TrimSpace(fullDiskScript)) {
 			line = strings.TrimSpace(line)
 			if rest, ok := strings.CutPrefix(line, "until: "); ok {
-				until(t, rest)
+				retryUntilSuccess(t, rest)
 				continue
 			}
 			if rest, ok := strings.CutPrefix(line, "stub: "); ok {

@@ -26,7 +26,7 @@ func newStubPreparer(t *testing.T, responses map[string]string, failures map[str
 		if err := failures[path.Base(name)]; err != nil {
 			return err
 		}
-		return stub.handle(srv, stream)
+		return stub.handleRPC(srv, stream)
 	}))...)
 	a, _, _, dir := serveOverTLS(t, server, "u-1", func(addr string) { stub.addr = addr })
 	s, err := a.openSession(t.Context(), &connectionFlags{clientDir: dir, servers: []string{stub.addr}})

@@ -46,7 +46,7 @@ To report training steps, print lines such as "@llmos step=120" from the task.
 			var out strings.Builder
 			writeJobReport(&out, nil, c.report)
 			if got := "\n" + out.String(); got != c.want {
-				t.Errorf("got%s\nwant%s", got, c.want)
+				t.Errorf("the job report is%s\nwant%s", got, c.want)
 			}
 		})
 	}

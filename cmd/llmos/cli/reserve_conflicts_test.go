@@ -33,7 +33,7 @@ func TestConflictingReservationsAreFound(t *testing.T) {
 	} {
 		found, known := findReservationConflicts(c.r, running, nodes)
 		if got := fmt.Sprint(found, known); got != c.want {
-			t.Errorf("%v: %s, want %s", c.r, got, c.want)
+			t.Errorf("the conflict check for reservation %v returned %s, want %s", c.r, got, c.want)
 		}
 	}
 }

@@ -20,11 +20,11 @@ func (s *fakeServer) SetQueues(_ context.Context, r *pb.SetQueuesRequest) (*pb.S
 }
 
 func (s *fakeServer) ListQueues(context.Context, *pb.ListQueuesRequest) (*pb.ListQueuesResponse, error) {
-	return &pb.ListQueuesResponse{Queues: someQueues()}, nil
+	return &pb.ListQueuesResponse{Queues: exampleQueues()}, nil
 }
 
 func (s *fakeServer) ListUsage(context.Context, *pb.ListUsageRequest) (*pb.ListUsageResponse, error) {
-	return &pb.ListUsageResponse{Days: someUsage()}, nil
+	return &pb.ListUsageResponse{Days: exampleUsageDays()}, nil
 }
 
 func (s *fakeServer) DrainNode(_ context.Context, r *pb.DrainNodeRequest) (*pb.DrainNodeResponse, error) {
@@ -53,7 +53,7 @@ func (s *fakeServer) CreateReservation(_ context.Context, r *pb.CreateReservatio
 }
 
 func (s *fakeServer) ListReservations(context.Context, *pb.ListReservationsRequest) (*pb.ListReservationsResponse, error) {
-	return &pb.ListReservationsResponse{Reservations: someReservations()}, nil
+	return &pb.ListReservationsResponse{Reservations: exampleReservations()}, nil
 }
 
 func (s *fakeServer) RemoveReservation(_ context.Context, r *pb.RemoveReservationRequest) (*pb.RemoveReservationResponse, error) {
@@ -64,10 +64,10 @@ func (s *fakeServer) PlanJob(_ context.Context, r *pb.PlanJobRequest) (*pb.PlanJ
 	if r.Spec.Queue == "gone" {
 		return nil, fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "there is no queue gone").At("queue", 0)
 	}
-	return somePlan(), nil
+	return examplePlan(), nil
 }
 
-func someQueues() []*pb.QueueView {
+func exampleQueues() []*pb.QueueView {
 	gpu := func(nominal, borrow int64) []*pb.QuotaLimit {
 		return []*pb.QuotaLimit{{Resource: "gpu", Nominal: nominal, Borrow: borrow, Lend: -1}}
 	}
@@ -81,7 +81,7 @@ func someQueues() []*pb.QueueView {
 	}
 }
 
-func someUsage() []*pb.UsageDay {
+func exampleUsageDays() []*pb.UsageDay {
 	const hour = int64(1000 * 3_600_000)
 	return []*pb.UsageDay{
 		{Day: 20_000, Queue: "a/b", User: "ann", GpuMilliMs: 12 * hour, CpuMilliMs: 30 * hour, Jobs: 3},
@@ -90,8 +90,8 @@ func someUsage() []*pb.UsageDay {
 	}
 }
 
-func someReservations() []*pb.Reservation {
-	at := func(d time.Duration) int64 { return noon.Add(d).UnixMilli() }
+func exampleReservations() []*pb.Reservation {
+	at := func(d time.Duration) int64 { return fixedNow.Add(d).UnixMilli() }
 	return []*pb.Reservation{
 		{Name: "done", StartMs: at(-3 * time.Hour), EndMs: at(-time.Hour), Gpus: 1},
 		{Name: "demo", StartMs: at(-time.Hour), EndMs: at(time.Hour), Gpus: 32, Queue: "vision", Reason: "the board comes",
@@ -101,7 +101,7 @@ func someReservations() []*pb.Reservation {
 	}
 }
 
-func somePlan() *pb.PlanJobResponse {
+func examplePlan() *pb.PlanJobResponse {
 	p := &pb.PlanJobResponse{StartsNow: true, Evicts: []string{"low-1", "low-2"}}
 	for _, at := range []struct{ node, role, devices string }{{"gpu-1", "ps", ""}, {"gpu-1", "worker", "GPU-1"}, {"gpu-1", "worker", "GPU-2"}, {"gpu-2", "worker", "GPU-3 GPU-4"}, {"gpu-1", "worker", "GPU-5"}} {
 		p.Tasks = append(p.Tasks, &pb.PlannedTask{NodeId: "n-" + at.node, NodeName: at.node, Role: at.role, DeviceIds: strings.Fields(at.devices)})
@@ -109,8 +109,8 @@ func somePlan() *pb.PlanJobResponse {
 	return p
 }
 
-// manyJobs returns a job list that includes array jobs, cron jobs and elastic jobs.
-func manyJobs() *pb.ListJobsResponse {
+// exampleJobsOfAllKinds returns a job list that includes array jobs, cron jobs and elastic jobs.
+func exampleJobsOfAllKinds() *pb.ListJobsResponse {
 	array := jobView("sweep-1", pb.JobState_JOB_STATE_RUNNING, 0, 60)
 	array.Job.Spec = &pb.JobSpec{Queue: "a/b", Array: &pb.ArraySpec{Count: 100, Parallel: 2}, Roles: array.Job.Spec.Roles}
 	array.Job.Spec.Roles[0].Count = 1
@@ -123,47 +123,47 @@ func manyJobs() *pb.ListJobsResponse {
 	}
 	cron := jobView("nightly-1", pb.JobState_JOB_STATE_SCHEDULED, 1, 90_000)
 	cron.Job.Spec = &pb.JobSpec{Cron: &pb.CronSpec{Schedule: "0 3 * * *", TimeZone: "Europe/Berlin"}, Roles: cron.Job.Spec.Roles}
-	cron.Job.Copies, cron.Job.CopiesUnfinished, cron.ExpectedStartMs = 7, 1, noon.Add(14*time.Hour).UnixMilli()
+	cron.Job.Copies, cron.Job.CopiesUnfinished, cron.ExpectedStartMs = 7, 1, fixedNow.Add(14*time.Hour).UnixMilli()
 	made := jobView("nightly-1_6", pb.JobState_JOB_STATE_RUNNING, 1, 30)
-	made.Job.Parent, made.ExpectedEndMs = "nightly-1", noon.Add(40*time.Minute).UnixMilli()
+	made.Job.Parent, made.ExpectedEndMs = "nightly-1", fixedNow.Add(40*time.Minute).UnixMilli()
 	small := jobView("elastic-1", pb.JobState_JOB_STATE_RUNNING, 4, 20)
 	small.Job.Spec.Roles[0].Count, small.Job.Spec.Roles[0].CountMin, small.Attempt = 8, 2, &pb.Attempt{Counts: []int32{4}}
 	pending := jobView("elastic-2", pb.JobState_JOB_STATE_PENDING, 0, 10)
 	pending.Job.Spec.Roles[0].Count, pending.Job.Spec.Roles[0].CountMin = 8, 2
-	pending.WaitingReason, pending.ExpectedStartMs = "needs 2 GPUs; none is free", noon.Add(90*time.Minute).UnixMilli()
+	pending.WaitingReason, pending.ExpectedStartMs = "needs 2 GPUs; none is free", fixedNow.Add(90*time.Minute).UnixMilli()
 	return &pb.ListJobsResponse{Jobs: append(jobs, cron, made, small, pending)}
 }
 
 // TestSchedulingTablesMatchGoldenFile checks the output for queues, usage, reservations, plans and
 // jobs.
 func TestSchedulingTablesMatchGoldenFile(t *testing.T) {
-	a, out, _ := testApp()
+	a, out, _ := newTestApp()
 	part := func(name string, show func()) {
 		a.printf("--- %s\n", name)
 		show()
 	}
-	part("queue ls", func() { a.printTable(queueTable(someQueues(), false)) })
-	part("queue ls --stale", func() { a.printTable(queueTable(someQueues(), true)) })
-	part("queue usage", func() { a.showQueueUsage(someUsage()) })
-	part("reserve ls", func() { a.showReservations(someReservations(), map[string]string{"n-a": "gpu-1"}) })
+	part("queue ls", func() { a.printTable(queueTable(exampleQueues(), false)) })
+	part("queue ls --stale", func() { a.printTable(queueTable(exampleQueues(), true)) })
+	part("queue usage", func() { a.showQueueUsage(exampleUsageDays()) })
+	part("reserve ls", func() { a.showReservations(exampleReservations(), map[string]string{"n-a": "gpu-1"}) })
 	part("config get", func() {
 		a.showSchedulerSettings(&pb.SchedulerConfig{Backfill: "none", HoldAfterMs: 90_000, ElasticEveryMs: -1, NoPreempt: true}, nil)
 	})
 	part("plan", func() {
-		a.showPlan(&pb.JobSpec{Name: "train"}, somePlan(), "the virtual environment /home/me/venv, active here, goes along")
+		a.showPlan(&pb.JobSpec{Name: "train"}, examplePlan(), "the virtual environment /home/me/venv, active here, goes along")
 	})
 	part("plan, waits", func() {
 		a.showPlan(&pb.JobSpec{GenerateName: "train", Array: &pb.ArraySpec{Count: 3}}, &pb.PlanJobResponse{Explanation: &pb.Explanation{Reason: "needs 8 GPUs at once; 6 are free",
-			Remedy: "it starts when first-1 ends", WouldStart: []string{"with 6 GPUs"}, ExpectedStartMs: noon.Add(140 * time.Minute).UnixMilli(), Details: []string{"gpu-1: 6 of 8 free"}}}, "")
+			Remedy: "it starts when first-1 ends", WouldStart: []string{"with 6 GPUs"}, ExpectedStartMs: fixedNow.Add(140 * time.Minute).UnixMilli(), Details: []string{"gpu-1: 6 of 8 free"}}}, "")
 	})
-	part("ps", func() { a.showJobs(manyJobs(), nil, false, false) })
-	part("ps --copies", func() { a.showJobs(manyJobs(), nil, false, true) })
-	nodes := someNodes()
-	nodes.Nodes[0].Node.Drain = &pb.Drain{SinceMs: noon.UnixMilli(), StopAtMs: noon.Add(time.Hour).UnixMilli(), Reason: "new fan", User: "ann"}
-	nodes.Nodes[1].Node.Drain = &pb.Drain{SinceMs: noon.Add(-48 * time.Hour).UnixMilli()}
+	part("ps", func() { a.showJobs(exampleJobsOfAllKinds(), nil, false, false) })
+	part("ps --copies", func() { a.showJobs(exampleJobsOfAllKinds(), nil, false, true) })
+	nodes := exampleNodes()
+	nodes.Nodes[0].Node.Drain = &pb.Drain{SinceMs: fixedNow.UnixMilli(), StopAtMs: fixedNow.Add(time.Hour).UnixMilli(), Reason: "new fan", User: "ann"}
+	nodes.Nodes[1].Node.Drain = &pb.Drain{SinceMs: fixedNow.Add(-48 * time.Hour).UnixMilli()}
 	nodes.Nodes[0].Node.Labels = map[string]string{"zone": "a", "rack": "r7"}
 	part("nodes", func() { a.showNodes(nodes) })
-	golden(t, "schedule.golden", out.String())
+	checkGolden(t, "schedule.golden", out.String())
 }
 
 // TestSchedulingCommandsSendExpectedRequests runs the scheduling commands against a fakeServer and
@@ -202,28 +202,29 @@ func TestSchedulingCommandsSendExpectedRequests(t *testing.T) {
 		strip := strings.NewReplacer(": ", ":", " ,", ",")
 		code := a.run(t.Context(), strings.Fields(c.line))
 		if code != c.code || !strings.Contains(strip.Replace(out.String()), strip.Replace(c.out)) || !strings.Contains(errOut.String(), c.err) || c.err == "" && errOut.Len() > 0 {
-			t.Errorf("llmos %s: exit code %d, want %d\nout: %s\nerr: %s", c.line, code, c.code, out, errOut)
+			t.Errorf("llmos %s: exit code %d, stdout %q, stderr %q; want code %d, stdout with %q and stderr with %q",
+				c.line, code, out, errOut, c.code, c.out, c.err)
 		}
 	}
 	if got := s.queues[0]; len(got.Queues) != 2 || got.Queues[1].Name != "a/b" || strings.Join(got.Remove, " ") != "a-team" {
-		t.Errorf("set %v", got)
+		t.Errorf("the SetQueues request is %v, want 2 queues that end with a/b, and the removal of a-team", got)
 	}
 	if s.drained[0].StopAfterMs != 600_000 || s.drained[0].Reason != "fan" || s.drained[1].StopAfterMs != -1 || !s.drained[2].Undo {
-		t.Errorf("drained %v", s.drained)
+		t.Errorf("the DrainNode requests are %v, want a 10m drain for \"fan\", a drain without a deadline and an undo", s.drained)
 	}
 	if s.config.ElasticEveryMs != -1 || s.config.Backfill != "" || s.config.ModifyIndex != 5 {
-		t.Errorf("the policy is %v", s.config)
+		t.Errorf("the saved scheduler config is %v, want ElasticEveryMs -1, the default backfill and ModifyIndex 5", s.config)
 	}
 	if r := s.reserved[0]; r.EndMs-r.StartMs != 7_200_000 || len(r.NodeIds) != 2 || r.Kind != pb.ReservationKind_RESERVATION_KIND_MAINTENANCE {
-		t.Errorf("reserved %v", r)
+		t.Errorf("the requested reservation is %v, want 2 hours of maintenance on 2 nodes", r)
 	}
 }
 
 func TestTimesAreFormattedInLocalZone(t *testing.T) {
-	a, _, _ := testApp()
-	for want, at := range map[string]time.Time{"13:30": noon.Add(90 * time.Minute), "Mar 2 12:00": noon.Add(24 * time.Hour), "2027-03-01 12:00": noon.AddDate(1, 0, 0)} {
+	a, _, _ := newTestApp()
+	for want, at := range map[string]time.Time{"13:30": fixedNow.Add(90 * time.Minute), "Mar 2 12:00": fixedNow.Add(24 * time.Hour), "2027-03-01 12:00": fixedNow.AddDate(1, 0, 0)} {
 		if got := a.formatLocalTime(at.UnixMilli()); got != want {
-			t.Errorf("%v is %s, want %s", at, got, want)
+			t.Errorf("formatLocalTime(%v) = %s, want %s", at, got, want)
 		}
 	}
 }

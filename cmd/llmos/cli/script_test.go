@@ -1,17 +1,20 @@
 package cli
 
 import (
+	"context"
 	"flag"
+	"fmt"
 	"os"
 	"path/filepath"
 	"regexp"
 	"testing"
-	"time"
 
 	"github.com/rogpeppe/go-internal/testscript"
+
+	"llmos/test/wait"
 )
 
-var rewrite = flag.Bool("rewrite", false, "write what the program says into testdata")
+var rewrite = flag.Bool("rewrite", false, "update the expected output in testdata")
 
 func TestMain(m *testing.M) {
 	testscript.Main(m, map[string]func(){"llmos": func() { Main("") }, "jupyter-lab": fakeJupyterMain})
@@ -29,20 +32,15 @@ func TestCLIBehaviorMatchesTestScripts(t *testing.T) {
 			env.Setenv("NO_COLOR", "1")
 			return os.MkdirAll(filepath.Join(env.WorkDir, "home"), 0o700)
 		},
-		Cmds:                map[string]func(ts *testscript.TestScript, neg bool, args []string){"eventually": eventually},
+		Cmds:                map[string]func(ts *testscript.TestScript, neg bool, args []string){"eventually": retryScriptCommand},
 		UpdateScripts:       *rewrite,
 		RequireExplicitExec: true,
 	})
 }
 
-const (
-	eventuallyMost  = time.Minute
-	eventuallyEvery = 50 * time.Millisecond
-)
-
-// eventually is a script command that repeats a command until it succeeds. With `eventually grep
-// PATTERN COMMAND...`, the output must also match PATTERN.
-func eventually(ts *testscript.TestScript, neg bool, args []string) {
+// retryScriptCommand implements the script command `eventually`, which repeats a command until it
+// succeeds. With `eventually grep PATTERN COMMAND...`, the output must also match PATTERN.
+func retryScriptCommand(ts *testscript.TestScript, neg bool, args []string) {
 	pattern := regexp.MustCompile("")
 	if len(args) > 2 && args[0] == "grep" {
 		pattern, args = regexp.MustCompile(args[1]), args[2:]
@@ -50,15 +48,15 @@ func eventually(ts *testscript.TestScript, neg bool, args []string) {
 	if neg || len(args) == 0 {
 		ts.Fatalf("usage: eventually [grep PATTERN] COMMAND [ARGUMENT...]")
 	}
-	tick := time.NewTicker(eventuallyEvery)
-	defer tick.Stop()
-	for deadline := time.Now().Add(eventuallyMost); ; <-tick.C {
-		err := ts.Exec(args[0], args[1:]...)
-		if err == nil && pattern.MatchString(ts.ReadFile("stdout")) {
-			return
+	ctx, cancel := context.WithTimeout(context.Background(), wait.Timeout)
+	defer cancel()
+	ts.Check(wait.Poll(ctx, func() error {
+		if err := ts.Exec(args[0], args[1:]...); err != nil {
+			return fmt.Errorf("the command %q failed: %w", args, err)
 		}
-		if time.Now().After(deadline) {
-			ts.Fatalf("%q did not come true: %v", args, err)
+		if stdout := ts.ReadFile("stdout"); !pattern.MatchString(stdout) {
+			return fmt.Errorf("the command %q printed %q, want a match for %q", args, stdout, pattern)
 		}
-	}
+		return nil
+	}))
 }

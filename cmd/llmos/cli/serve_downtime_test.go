@@ -32,14 +32,15 @@ func (q fakeServiceQuerier) PlanJob(context.Context, *pb.PlanJobRequest, ...grpc
 	return &pb.PlanJobResponse{StartsNow: q.room, BlockedAfterStop: q.blocked}, nil
 }
 
-func spec(version string) *pb.JobSpec {
+func chatServiceSpec(version string) *pb.JobSpec {
 	return &pb.JobSpec{Name: "chat", Kind: pb.JobKind_JOB_KIND_SERVICE, Service: &pb.ServiceSpec{ReplicasMin: 1, ReplicasMax: 1},
 		Roles: []*pb.RoleSpec{{Name: "replica", Count: 1, Command: []string{"serve", version}, Inputs: []*pb.InputSpec{{Artifact: &pb.ArtifactRef{Name: "weights"}}}}}}
 }
 
-// running returns a fake cluster with a one-replica service that took 40 s to start.
-func running() fakeServiceQuerier {
-	has := spec("1")
+// querierWithRunningService returns a fake cluster with a one-replica service that took 40 s to
+// start.
+func querierWithRunningService() fakeServiceQuerier {
+	has := chatServiceSpec("1")
 	has.Roles[0].Inputs[0] = &pb.InputSpec{Path: "weights", Artifact: &pb.ArtifactRef{Name: "weights", Version: 3, ManifestSha256: []byte("sum")}}
 	has.Service.Port, has.Roles[0].Ports = "http", []string{"http"}
 	return fakeServiceQuerier{jobs: map[string]*pb.JobView{
@@ -50,9 +51,9 @@ func running() fakeServiceQuerier {
 }
 
 func TestServiceUpdateDowntimeIsPredicted(t *testing.T) {
-	many := spec("1")
+	many := chatServiceSpec("1")
 	many.Service = &pb.ServiceSpec{ReplicasMin: 2, ReplicasMax: 4, Models: []string{"other"}}
-	elsewhere := spec("2")
+	elsewhere := chatServiceSpec("2")
 	elsewhere.Queue = "vision"
 	for _, c := range []struct {
 		name   string
@@ -60,33 +61,33 @@ func TestServiceUpdateDowntimeIsPredicted(t *testing.T) {
 		change func(*fakeServiceQuerier)
 		gap    bool
 	}{
-		{"another version", spec("2"), nil, true},
-		{"the same version", spec("1"), nil, false},
+		{"another version", chatServiceSpec("2"), nil, true},
+		{"the same version", chatServiceSpec("1"), nil, false},
 		{"the same replicas", many, nil, false},
 		{"another queue's service", elsewhere, nil, false},
-		{"a new service", spec("2"), func(c *fakeServiceQuerier) { c.jobs = nil }, false},
-		{"a service that has ended", spec("2"), func(c *fakeServiceQuerier) { c.jobs["chat"].Job.State = pb.JobState_JOB_STATE_CANCELLED }, false},
-		{"room for a second one", spec("2"), func(c *fakeServiceQuerier) { c.room = true }, false},
-		{"nobody answers anyway", spec("2"), func(c *fakeServiceQuerier) { c.jobs["chat"].Replicas[0].Status.Ready = false }, false},
-		{"the same version, which waits for a place", spec("1"), func(c *fakeServiceQuerier) {
+		{"a new service", chatServiceSpec("2"), func(c *fakeServiceQuerier) { c.jobs = nil }, false},
+		{"a service that has ended", chatServiceSpec("2"), func(c *fakeServiceQuerier) { c.jobs["chat"].Job.State = pb.JobState_JOB_STATE_CANCELLED }, false},
+		{"room for a second one", chatServiceSpec("2"), func(c *fakeServiceQuerier) { c.room = true }, false},
+		{"nobody answers anyway", chatServiceSpec("2"), func(c *fakeServiceQuerier) { c.jobs["chat"].Replicas[0].Status.Ready = false }, false},
+		{"the same version, which waits for a place", chatServiceSpec("1"), func(c *fakeServiceQuerier) {
 			c.jobs["chat"].Job.Serving.Revision = 5
 			c.jobs["chat"].Replicas = append(c.jobs["chat"].Replicas, &pb.ReplicaView{State: pb.JobState_JOB_STATE_PENDING})
 		}, true},
-		{"the new one has a place", spec("2"), func(c *fakeServiceQuerier) {
+		{"the new one has a place", chatServiceSpec("2"), func(c *fakeServiceQuerier) {
 			c.jobs["chat"].Replicas = append(c.jobs["chat"].Replicas, &pb.ReplicaView{State: pb.JobState_JOB_STATE_RUNNING})
 		}, false},
-		{"two replicas", spec("2"), func(c *fakeServiceQuerier) { c.jobs["chat"].Job.Serving.Replicas = 2 }, false},
+		{"two replicas", chatServiceSpec("2"), func(c *fakeServiceQuerier) { c.jobs["chat"].Job.Serving.Replicas = 2 }, false},
 	} {
-		k := running()
+		k := querierWithRunningService()
 		if c.change != nil {
 			c.change(&k)
 		}
 		gap, err := predictUpdateDowntime(t.Context(), k, c.spec, time.Minute)
 		if err != nil || (gap != nil) != c.gap {
-			t.Errorf("%s: %v, %v", c.name, gap, err)
+			t.Errorf("%s: predictUpdateDowntime() = %v, %v; want downtime: %v", c.name, gap, err, c.gap)
 		}
 		if gap != nil && (gap.Replica != "chat-1_7" || gap.Revision != 4 || gap.Duration != 40*time.Second) {
-			t.Errorf("%s: %+v", c.name, gap)
+			t.Errorf("%s: predictUpdateDowntime() = %+v, want 40s for replica chat-1_7 of revision 4", c.name, gap)
 		}
 	}
 }
@@ -96,23 +97,23 @@ func TestUpdateWithDowntimeRequiresConfirmation(t *testing.T) {
 	const cost = "the cluster has no capacity for a second replica of chat-1, so the only replica must stop first, and the service will be unavailable until the new replica is ready (about 40s)"
 	var out strings.Builder
 	if err := g.confirmWithUser(strings.NewReader("Yes\n"), &out, true); err != nil || out.String() != cost+".\nContinue? [y/N] " {
-		t.Errorf("%v: %q", err, out.String())
+		t.Errorf("confirmWithUser(\"Yes\") returned %v and printed %q, want success after the downtime prompt", err, out.String())
 	}
 	for reported, want := range map[string]string{"n\n": "the update was cancelled; chat-1 stays at revision 4", "": "the update was cancelled; chat-1 stays at revision 4"} {
 		if err := g.confirmWithUser(strings.NewReader(reported), &out, true); err == nil || !strings.HasPrefix(err.Error(), want) {
-			t.Errorf("%q: %v", reported, err)
+			t.Errorf("confirmWithUser(%q) returned %v, want the error %q", reported, err, want)
 		}
 	}
 	err := fault.From(g.confirmWithUser(strings.NewReader("y\n"), &out, false))
 	if !strings.HasPrefix(err.Error(), cost) || err.Fault.Hint != "no changes were made; to accept the downtime, add --stop-first" {
-		t.Errorf("without a terminal: %v", err.Fault)
+		t.Errorf("confirmWithUser() without a terminal returned %v, want the downtime and a hint to add --stop-first", err.Fault)
 	}
 }
 
 func TestUpdateThatFitsNowhereDoesNotSuggestStopFirst(t *testing.T) {
-	cluster := running()
+	cluster := querierWithRunningService()
 	cluster.blocked = &pb.Explanation{Reason: "no node has 9 GPUs", Remedy: "request at most 8 GPUs"}
-	gap, err := predictUpdateDowntime(t.Context(), cluster, spec("2"), time.Minute)
+	gap, err := predictUpdateDowntime(t.Context(), cluster, chatServiceSpec("2"), time.Minute)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -120,34 +121,34 @@ func TestUpdateThatFitsNowhereDoesNotSuggestStopFirst(t *testing.T) {
 	f := fault.From(gap.confirmWithUser(strings.NewReader("y\n"), &prompt, true)).Fault
 	if f.Message != "the new replica of chat-1 cannot start, even if the current replica stops first: no node has 9 GPUs" ||
 		f.Hint != "no changes were made; request at most 8 GPUs" || prompt.Len() > 0 {
-		t.Errorf("error %v, prompt %q", f, prompt.String())
+		t.Errorf("confirmWithUser() returned %v and printed %q, want an error that no node has 9 GPUs and no prompt", f, prompt.String())
 	}
 }
 
 func TestPreviousServiceSpecIsFetched(t *testing.T) {
-	k := running()
+	k := querierWithRunningService()
 	v := k.jobs["chat"]
-	says := func(want string) {
+	checkError := func(want string) {
 		t.Helper()
 		if _, err := fetchPreviousServiceSpec(t.Context(), k, "chat"); err == nil || !strings.HasPrefix(err.Error(), want) {
-			t.Errorf("%v, not %q", err, want)
+			t.Errorf("fetchPreviousServiceSpec() returned %v, want the error %q", err, want)
 		}
 	}
-	says("cannot roll back service chat-1: the service has had only one revision")
+	checkError("cannot roll back service chat-1: the service has had only one revision")
 	v.Job.Serving.FailedRevision = 3
-	says("service chat-1 has no revision to roll back to: revision 3 was already rolled back, and the previous revision is serving requests")
-	v.Job.Serving.Previous, v.EnvHidden = spec("0"), true
-	says("cannot roll back service chat-1: its environment variables are visible only to its owner and to operators")
+	checkError("service chat-1 has no revision to roll back to: revision 3 was already rolled back, and the previous revision is serving requests")
+	v.Job.Serving.Previous, v.EnvHidden = chatServiceSpec("0"), true
+	checkError("cannot roll back service chat-1: its environment variables are visible only to its owner and to operators")
 	v.EnvHidden = false
-	want := spec("0")
+	want := chatServiceSpec("0")
 	want.Service.ReplicasMin, want.Service.ReplicasMax = 0, 0
 	if got, err := fetchPreviousServiceSpec(t.Context(), k, "chat"); err != nil || !proto.Equal(got, want) {
-		t.Errorf("%v, %v", got, err)
+		t.Errorf("fetchPreviousServiceSpec() = %v, %v; want %v", got, err, want)
 	}
 	v.Job.State = pb.JobState_JOB_STATE_CANCELLED
-	says("service chat-1 is no longer running")
+	checkError("service chat-1 is no longer running")
 	k.jobs["chat"] = &pb.JobView{Job: &pb.Job{Id: "train-1", Spec: &pb.JobSpec{}}}
-	says("train-1 is not a service, so there is no revision to roll back to")
+	checkError("train-1 is not a service, so there is no revision to roll back to")
 	k.jobs = nil
-	says(`there is no job "chat"`)
+	checkError(`there is no job "chat"`)
 }

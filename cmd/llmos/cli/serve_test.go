@@ -50,16 +50,16 @@ func replicaView(n int, state pb.JobState, ready bool, reason string) *pb.Replic
 }
 
 const (
-	jobWaits = pb.JobState_JOB_STATE_PENDING
-	jobRuns  = pb.JobState_JOB_STATE_RUNNING
+	jobPending = pb.JobState_JOB_STATE_PENDING
+	jobRunning = pb.JobState_JOB_STATE_RUNNING
 )
 
 // TestServiceRolloutPrintsProgress checks the progress messages for services that become ready and
 // for services that do not.
 func TestServiceRolloutPrintsProgress(t *testing.T) {
-	back := serviceView(1, replicaView(1, jobRuns, false, ""))
+	back := serviceView(1, replicaView(1, jobRunning, false, ""))
 	back.Job.Serving.FailedRevision, back.Job.Serving.Revision, back.Job.Serving.Reason = 1, 2, "31 % of its requests failed"
-	canary := serviceView(2, replicaView(0, jobRuns, true, ""))
+	canary := serviceView(2, replicaView(0, jobRunning, true, ""))
 	canary.Job.Serving.Rollout = pb.RolloutState_ROLLOUT_STATE_CANARY
 	var b strings.Builder
 	for _, story := range []struct {
@@ -68,22 +68,22 @@ func TestServiceRolloutPrintsProgress(t *testing.T) {
 	}{
 		{"two replicas, one of which waits", []*pb.JobView{
 			serviceView(2),
-			serviceView(2, replicaView(0, jobWaits, false, ""), replicaView(1, jobWaits, false, "no node has a free device")),
-			serviceView(2, replicaView(0, jobRuns, false, ""), replicaView(1, jobWaits, false, "no node has a free device")),
-			serviceView(2, replicaView(0, jobRuns, true, ""), replicaView(1, jobRuns, false, "its probes fail")),
-			serviceView(2, replicaView(0, jobRuns, true, ""), replicaView(1, jobRuns, true, "")),
+			serviceView(2, replicaView(0, jobPending, false, ""), replicaView(1, jobPending, false, "no node has a free device")),
+			serviceView(2, replicaView(0, jobRunning, false, ""), replicaView(1, jobPending, false, "no node has a free device")),
+			serviceView(2, replicaView(0, jobRunning, true, ""), replicaView(1, jobRunning, false, "its probes fail")),
+			serviceView(2, replicaView(0, jobRunning, true, ""), replicaView(1, jobRunning, true, "")),
 		}},
 		{"it sleeps", []*pb.JobView{serviceView(0)}},
 		{"a canary, then a revision that is taken back", []*pb.JobView{canary, back}},
 		{"it ends again and again", []*pb.JobView{
-			serviceView(1, replicaView(0, jobRuns, false, "")), serviceView(1, replicaView(1, jobRuns, false, "")),
-			serviceView(1, replicaView(2, jobRuns, false, "")), serviceView(1),
+			serviceView(1, replicaView(0, jobRunning, false, "")), serviceView(1, replicaView(1, jobRunning, false, "")),
+			serviceView(1, replicaView(2, jobRunning, false, "")), serviceView(1),
 		}},
 	} {
 		fmt.Fprintf(&b, "# %s\n", story.name)
 		plain, drawn := &rolloutStatusFormatter{}, &rolloutStatusFormatter{tty: true}
 		for i, v := range story.views {
-			now := noon.Add(time.Duration(2*i) * time.Second)
+			now := fixedNow.Add(time.Duration(2*i) * time.Second)
 			for _, line := range plain.observe(v, now) {
 				fmt.Fprintf(&b, "%s\n", line)
 			}
@@ -101,13 +101,13 @@ func TestServiceRolloutPrintsProgress(t *testing.T) {
 			fmt.Fprintf(&b, "done: %v\n", plain.done)
 		}
 	}
-	golden(t, "unfolding.golden", b.String())
+	checkGolden(t, "unfolding.golden", b.String())
 }
 
 // TestServiceCommandsSendExpectedRequests runs llmos serve and the related commands against a
 // fakeServer.
 func TestServiceCommandsSendExpectedRequests(t *testing.T) {
-	s := &fakeServer{views: []*pb.JobView{serviceView(1), serviceView(1, replicaView(0, jobRuns, true, ""))},
+	s := &fakeServer{views: []*pb.JobView{serviceView(1), serviceView(1, replicaView(0, jobRunning, true, ""))},
 		status: &pb.ClusterStatus{Gateways: []string{"http://10.0.0.1:7380", "http://127.0.0.1:7380"}}}
 	a, out, errOut, _ := startFakeServer(t, s)
 	var b strings.Builder
@@ -139,17 +139,17 @@ func TestServiceCommandsSendExpectedRequests(t *testing.T) {
 			fmt.Fprintf(&b, "exit code %d\n", code)
 		}
 	}
-	golden(t, "serve.golden", b.String())
+	checkGolden(t, "serve.golden", b.String())
 	for _, r := range s.submitted {
 		if !r.Update || r.Spec.Kind != pb.JobKind_JOB_KIND_SERVICE || r.Spec.Service.GetPort() != "http" {
-			t.Errorf("submitted %v", r)
+			t.Errorf("the CLI submitted %v, want a service update with the port http", r)
 		}
 	}
 }
 
 func TestPSShowsServicesAndReplicas(t *testing.T) {
-	of := func(service string, replicas int32, status *pb.ServiceStatus) *pb.JobView {
-		v := jobView(service, jobRuns, 1, 7200)
+	newServiceView := func(service string, replicas int32, status *pb.ServiceStatus) *pb.JobView {
+		v := jobView(service, jobRunning, 1, 7200)
 		v.Tasks, v.Job.Serving, v.Job.Spec.Kind = nil, status, pb.JobKind_JOB_KIND_SERVICE
 		v.Job.Serving.Replicas = replicas
 		return v
@@ -157,22 +157,22 @@ func TestPSShowsServicesAndReplicas(t *testing.T) {
 	copyOf := func(service string, n int, state pb.JobState, status *pb.ReplicaStatus) *pb.JobView {
 		v := jobView(fmt.Sprintf("%s_%d", service, n), state, 1, 60)
 		v.Job.Parent, v.Job.Replica = service, status
-		if state == jobRuns {
+		if state == jobRunning {
 			v.Allocations = []*pb.Allocation{{Devices: []*pb.DeviceGrant{{ShareMilli: 1000}}}}
 		} else {
 			v.Tasks, v.WaitingReason = nil, "no node has a free device"
 		}
 		return v
 	}
-	busy := of("chat-1", 3, &pb.ServiceStatus{Revision: 4, Rollout: pb.RolloutState_ROLLOUT_STATE_ROLLING})
+	busy := newServiceView("chat-1", 3, &pb.ServiceStatus{Revision: 4, Rollout: pb.RolloutState_ROLLOUT_STATE_ROLLING})
 	busy.Service = &pb.ServiceView{RequestsPerS: 12.44}
 	jobs := &pb.ListJobsResponse{Jobs: []*pb.JobView{
-		busy, copyOf("chat-1", 4, jobRuns, &pb.ReplicaStatus{Ready: true}), copyOf("chat-1", 5, jobRuns, &pb.ReplicaStatus{Reason: "its probes fail"}),
-		copyOf("chat-1", 2, jobRuns, &pb.ReplicaStatus{Ready: true, RetireMs: 1}), copyOf("chat-1", 6, jobWaits, &pb.ReplicaStatus{}),
-		of("idle-1", 0, &pb.ServiceStatus{Revision: 1}),
-		of("embed-2", 1, &pb.ServiceStatus{Revision: 1}), copyOf("embed-2", 0, jobRuns, &pb.ReplicaStatus{Ready: true}),
+		busy, copyOf("chat-1", 4, jobRunning, &pb.ReplicaStatus{Ready: true}), copyOf("chat-1", 5, jobRunning, &pb.ReplicaStatus{Reason: "its probes fail"}),
+		copyOf("chat-1", 2, jobRunning, &pb.ReplicaStatus{Ready: true, RetireMs: 1}), copyOf("chat-1", 6, jobPending, &pb.ReplicaStatus{}),
+		newServiceView("idle-1", 0, &pb.ServiceStatus{Revision: 1}),
+		newServiceView("embed-2", 1, &pb.ServiceStatus{Revision: 1}), copyOf("embed-2", 0, jobRunning, &pb.ReplicaStatus{Ready: true}),
 	}}
-	a, out, _ := testApp()
+	a, out, _ := newTestApp()
 	a.showJobs(jobs, map[string]string{"n-a": "gpu-1"}, false, false)
 	out.WriteString("\n")
 	a.showJobs(jobs, map[string]string{"n-a": "gpu-1"}, false, true)
@@ -183,8 +183,8 @@ func TestPSShowsServicesAndReplicas(t *testing.T) {
 		}
 	}
 	b := newTopDashboard(a)
-	b.applySnapshot(topSnapshot{nodes: someNodes().Nodes, jobs: jobs.Jobs})
+	b.applySnapshot(topSnapshot{nodes: exampleNodes().Nodes, jobs: jobs.Jobs})
 	b.showRanks = true
 	out.WriteString(b.render(0, 0))
-	golden(t, "services.golden", out.String())
+	checkGolden(t, "services.golden", out.String())
 }

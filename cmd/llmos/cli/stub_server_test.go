@@ -42,12 +42,12 @@ type stubCall struct {
 }
 
 // start serves s on loopback, and returns an app that has credentials for s in dir.
-func (s *stubServer) start(t *testing.T) (a *app, out, errOut *stream, dir string) {
-	server := grpc.NewServer(append(transport.GRPCServerOptions(), grpc.UnknownServiceHandler(s.handle))...)
+func (s *stubServer) start(t *testing.T) (a *app, out, errOut *lockedBuffer, dir string) {
+	server := grpc.NewServer(append(transport.GRPCServerOptions(), grpc.UnknownServiceHandler(s.handleRPC))...)
 	return serveOverTLS(t, server, "u-1", func(addr string) { s.addr = addr })
 }
 
-func (s *stubServer) handle(_ any, stream grpc.ServerStream) error {
+func (s *stubServer) handleRPC(_ any, stream grpc.ServerStream) error {
 	name, _ := grpc.MethodFromServerStream(stream)
 	found, err := protoregistry.GlobalFiles.FindDescriptorByName(protoreflect.FullName(strings.ReplaceAll(name[1:], "/", ".")))
 	if err != nil {

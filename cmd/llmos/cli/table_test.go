@@ -12,7 +12,7 @@ import (
 // jobView returns a view of a job with the given number of tasks, submitted secondsAgo seconds
 // before noon.
 func jobView(id string, state pb.JobState, tasks int, secondsAgo int64) *pb.JobView {
-	v := &pb.JobView{Job: &pb.Job{Id: id, State: state, SubmittedMs: noon.UnixMilli() - secondsAgo*1000, Epoch: 1,
+	v := &pb.JobView{Job: &pb.Job{Id: id, State: state, SubmittedMs: fixedNow.UnixMilli() - secondsAgo*1000, Epoch: 1,
 		Spec: &pb.JobSpec{Roles: []*pb.RoleSpec{{Name: "worker", Count: int32(tasks), Resources: &pb.Resources{Gpus: 1}}}}}}
 	for rank := range tasks {
 		t := &pb.Task{JobId: id, Rank: int32(rank), NodeId: "n-" + string(rune('a'+rank))}
@@ -24,7 +24,7 @@ func jobView(id string, state pb.JobState, tasks int, secondsAgo int64) *pb.JobV
 	return v
 }
 
-func someJobs() *pb.ListJobsResponse {
+func exampleJobs() *pb.ListJobsResponse {
 	running := jobView("train-1", pb.JobState_JOB_STATE_RUNNING, 2, 95)
 	running.Progress = []*pb.Progress{{Rank: 1, Step: 1}, {Rank: 0, Step: 120, Steps: 400, Values: map[string]float64{"loss": 1.8312, "tokens_per_s": 5400}}}
 	wide := jobView("a-rather-long-name-for-a-job-17", pb.JobState_JOB_STATE_RUNNING, 3, 7200)
@@ -39,7 +39,7 @@ func someJobs() *pb.ListJobsResponse {
 	return &pb.ListJobsResponse{Jobs: []*pb.JobView{running, wide, pending, failed, done}}
 }
 
-func someNodes() *pb.ListNodesResponse {
+func exampleNodes() *pb.ListNodesResponse {
 	device := func(id, model string, index int32, health pb.DeviceHealth) *pb.Device {
 		return &pb.Device{Id: id, Kind: "gpu", Model: model, Index: index, Health: health}
 	}
@@ -58,7 +58,7 @@ func someNodes() *pb.ListNodesResponse {
 	}}
 }
 
-func someStatus() *pb.ClusterStatus {
+func exampleClusterStatus() *pb.ClusterStatus {
 	return &pb.ClusterStatus{ClusterId: "c-1", Name: "lab", LeaderId: "s-1", LeaderAddr: "10.0.0.1:7300", Term: 4, AppliedIndex: 120,
 		NodesReady: 2, NodesTotal: 3, DevicesFree: 3, DevicesTotal: 4, JobsRunning: 2, JobsPending: 1,
 		Servers: []*pb.ServerStatus{
@@ -71,34 +71,34 @@ func someStatus() *pb.ClusterStatus {
 // TestPSNodesStatusAndWhyMatchGoldenFiles checks the output of ps, nodes, status and why when it is
 // not a terminal.
 func TestPSNodesStatusAndWhyMatchGoldenFiles(t *testing.T) {
-	a, out, _ := testApp()
+	a, out, _ := newTestApp()
 	names := map[string]string{"n-a": "gpu-1", "n-b": "gpu-2"}
-	a.showJobs(someJobs(), names, true, false)
-	golden(t, "ps.golden", out.String())
+	a.showJobs(exampleJobs(), names, true, false)
+	checkGolden(t, "ps.golden", out.String())
 	out.Reset()
-	a.showNodes(someNodes())
-	golden(t, "nodes.golden", out.String())
+	a.showNodes(exampleNodes())
+	checkGolden(t, "nodes.golden", out.String())
 	out.Reset()
-	a.showStatus(someStatus())
+	a.showStatus(exampleClusterStatus())
 	a.printf("\n")
 	a.showStatus(&pb.ClusterStatus{ClusterId: "c-1", ClockAheadMs: -86_400_000, InvariantFault: "I2: device d of node n is held twice"})
-	golden(t, "status.golden", out.String())
+	checkGolden(t, "status.golden", out.String())
 	out.Reset()
 	isPending := &pb.Explanation{JobId: "second-1", State: pb.JobState_JOB_STATE_PENDING, Reason: "needs 3 devices at once; the freest node has 1",
 		Remedy: "it starts when first-1 ends", Details: []string{"gpu-1: 1 of 4 devices are free", "gpu-2: is silent"},
-		WouldStart: []string{"with 1 GPU", "in queue language"}, Position: 3, ExpectedStartMs: noon.Add(72 * time.Minute).UnixMilli(),
-		Events: []*pb.Event{{TimeMs: noon.UnixMilli(), Kind: "job.submitted", Message: "submitted by u-1"}, {TimeMs: noon.UnixMilli() + 1000, Kind: "job.waits"}}}
+		WouldStart: []string{"with 1 GPU", "in queue language"}, Position: 3, ExpectedStartMs: fixedNow.Add(72 * time.Minute).UnixMilli(),
+		Events: []*pb.Event{{TimeMs: fixedNow.UnixMilli(), Kind: "job.submitted", Message: "submitted by u-1"}, {TimeMs: fixedNow.UnixMilli() + 1000, Kind: "job.waits"}}}
 	a.showExplanation(isPending, false)
 	a.printf("\n")
 	a.showExplanation(isPending, true)
-	golden(t, "why.golden", out.String())
+	checkGolden(t, "why.golden", out.String())
 }
 
 // TestDeviceTablesShowDevicesAndErrors checks the tables of devices and device errors when the
 // output is not a terminal.
 func TestDeviceTablesShowDevicesAndErrors(t *testing.T) {
-	a, out, _ := testApp()
-	nodes := someNodes()
+	a, out, _ := newTestApp()
+	nodes := exampleNodes()
 	nodes.Nodes[0].Node.Unfit = "device GPU-1: XID 79 (the GPU has fallen off the bus)"
 	for _, d := range nodes.Nodes[0].Node.Devices {
 		d.Reason = "persistence mode is off: nvidia-smi -pm 1"
@@ -114,11 +114,11 @@ func TestDeviceTablesShowDevicesAndErrors(t *testing.T) {
 	a.showNodes(nodes)
 	a.printf("\n")
 	a.showXIDActions(&pb.XIDActions{Unknown: "drain device", Xids: []*pb.XIDAction{{Code: 31, Action: "ignore", Meaning: "a page fault"}, {Code: 79, Action: "needs reset", Meaning: "fallen off", Changed: true}}}, true)
-	golden(t, "devices.golden", out.String())
+	checkGolden(t, "devices.golden", out.String())
 	out.Reset()
 	a.showDevices(&pb.ListNodesResponse{})
 	if out.Len() > 0 {
-		t.Errorf("%s", out)
+		t.Errorf("showDevices() printed %q for a cluster without nodes, want nothing", out)
 	}
 }
 
@@ -126,43 +126,44 @@ func TestDeviceTablesShowDevicesAndErrors(t *testing.T) {
 // that tables use color unless NO_COLOR is set.
 func TestTablesFitTerminalAndRespectNoColor(t *testing.T) {
 	for _, width := range []int{minTerminalWidth, 60, maxOutputWidth, 200} {
-		a, out, _ := testApp()
-		jobs := someJobs()
+		a, out, _ := newTestApp()
+		jobs := exampleJobs()
 		jobs.Jobs[0].Job.Id = "a-sweep-over-learning-rates-and-batch-sizes-of-the-large-model-17"
 		a.outTTY, a.terminalWidth = true, func() int { return width }
 		a.showJobs(jobs, nil, true, false)
 		if !strings.Contains(out.String(), "\x1b["+colorGreen+"mrunning\x1b[0m") {
-			t.Errorf("no colour on a terminal:\n%q", out)
+			t.Errorf("showJobs() printed %q on a terminal, want \"running\" in green", out)
 		}
 		a.lookupEnv = func(name string) (string, bool) { return "1", name == "NO_COLOR" }
 		out.Reset()
 		a.showJobs(jobs, nil, true, false)
 		if shown := out.String(); !strings.Contains(shown, "a-sweep") || !strings.Contains(shown, "del-17 ") || strings.Contains(shown, "…del-17") != (width < 200) {
-			t.Errorf("a long name on a terminal of %d columns:\n%s", width, shown)
+			t.Errorf("showJobs() at width %d printed\n%s\nwant both ends of the long job name, shortened only below width 200",
+				width, shown)
 		}
 		for _, line := range strings.Split(strings.TrimSuffix(out.String(), "\n"), "\n") {
 			if n := utf8.RuneCountInString(line); n > width {
-				t.Errorf("%d columns on a terminal of %d: %s", n, width, line)
+				t.Errorf("a table line has %d columns, want at most %d: %s", n, width, line)
 			}
 		}
 		if strings.Contains(out.String(), "\x1b") {
-			t.Errorf("colours in spite of NO_COLOR:\n%q", out)
+			t.Errorf("the table is %q with NO_COLOR set, want no escape sequences", out)
 		}
 	}
 }
 
 func TestEmptyListsSuggestNextCommand(t *testing.T) {
-	a, out, errOut := testApp()
+	a, out, errOut := newTestApp()
 	a.showJobs(&pb.ListJobsResponse{}, nil, false, false)
 	a.showJobs(&pb.ListJobsResponse{}, nil, true, false)
 	a.showNodes(&pb.ListNodesResponse{})
 	if out.Len() > 0 || strings.Count(errOut.String(), "llmos ") < 3 {
-		t.Errorf("out %q, err %q", out, errOut)
+		t.Errorf("the empty lists printed stdout %q and stderr %q, want no stdout and 3 suggested commands", out, errOut)
 	}
 }
 
 func TestSanitizeLineRemovesControlCharacters(t *testing.T) {
 	if got := sanitizeLine("a\x1b[31mb\nc\td\x07"); got != "a[31mb c d" {
-		t.Errorf("got %q", got)
+		t.Errorf("sanitizeLine() = %q, want \"a[31mb c d\"", got)
 	}
 }

@@ -18,33 +18,34 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// noon is the fixed current time in these tests.
-var noon = time.Date(2026, 3, 1, 12, 0, 0, 0, time.UTC)
+// fixedNow is the fixed current time in these tests.
+var fixedNow = time.Date(2026, 3, 1, 12, 0, 0, 0, time.UTC)
 
-// stream is a buffer that is safe for concurrent writes, as a file is.
-type stream struct {
+// lockedBuffer is a buffer that is safe for concurrent writes, as a file is.
+type lockedBuffer struct {
 	mu sync.Mutex
 	bytes.Buffer
 }
 
-func (s *stream) Write(b []byte) (int, error) {
+func (s *lockedBuffer) Write(b []byte) (int, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.Buffer.Write(b)
 }
 
-// testApp returns an app that has no terminal and writes its output to buffers.
-func testApp() (a *app, out, errOut *stream) {
-	out, errOut = &stream{}, &stream{}
+// newTestApp returns an app that has no terminal and writes its output to buffers.
+func newTestApp() (a *app, out, errOut *lockedBuffer) {
+	out, errOut = &lockedBuffer{}, &lockedBuffer{}
 	return &app{
 		in: strings.NewReader(""), out: out, errOut: errOut, terminalWidth: func() int { return defaultTerminalWidth },
 		lookupEnv: func(string) (string, bool) { return "", false }, getwd: func() (string, error) { return "/here", nil },
-		now: func() time.Time { return noon }, location: time.UTC,
+		now: func() time.Time { return fixedNow }, location: time.UTC,
 	}, out, errOut
 }
 
-// golden compares got with the named file in testdata. With -rewrite, it updates the file instead.
-func golden(t *testing.T, name, got string) {
+// checkGolden compares got with the named file in testdata. With -rewrite, it updates the file
+// instead.
+func checkGolden(t *testing.T, name, got string) {
 	t.Helper()
 	path := filepath.Join("testdata", name)
 	if *rewrite {
@@ -57,7 +58,7 @@ func golden(t *testing.T, name, got string) {
 		t.Fatal(err)
 	}
 	if got != string(want) {
-		t.Errorf("%s:\ngot:\n%s\nwant:\n%s", path, got, want)
+		t.Errorf("the output differs from the golden file %s\ngot:\n%s\nwant:\n%s", path, got, want)
 	}
 }
 
@@ -66,52 +67,55 @@ func TestEveryErrorKindHasExitCode(t *testing.T) {
 		kind := pb.ErrorKind(number)
 		code, known := exitCodeByKind[kind]
 		if !known {
-			t.Errorf("%s has no exit code", name)
+			t.Errorf("error kind %s has no entry in exitCodeByKind", name)
 		}
-		a, _, errOut := testApp()
+		a, _, errOut := newTestApp()
 		if kind == pb.ErrorKind_ERROR_KIND_UNSPECIFIED {
 			continue
 		}
 		if got := a.reportError(context.Background(), fault.New(kind, "a sentence").Hint("a way out")); got != code || got == exitOK {
-			t.Errorf("%s: exit code %d, the table says %d", name, got, code)
+			t.Errorf("reportError(%s) = %d, want the nonzero exit code %d", name, got, code)
 		}
 		if want := "llmos: a sentence\nhint: a way out\n"; errOut.String() != want {
-			t.Errorf("%s: printed %q, want %q", name, errOut, want)
+			t.Errorf("reportError(%s) printed %q, want %q", name, errOut, want)
 		}
 	}
-	a, _, errOut := testApp()
+	a, _, errOut := newTestApp()
 	if got := a.reportError(context.Background(), nil); got != exitOK {
-		t.Errorf("no error: exit code %d", got)
+		t.Errorf("reportError(nil) = %d, want 0", got)
 	}
 	if got := a.reportError(context.Background(), exitStatus(42)); got != 42 || errOut.Len() > 0 {
-		t.Errorf("a job's own code: %d, printed %q", got, errOut)
+		t.Errorf("reportError(exitStatus(42)) returned %d and printed %q, want 42 and no output", got, errOut)
 	}
 	ctx, cancel := context.WithCancelCause(context.Background())
 	cancel(signalError{Signal: os.Interrupt})
 	if got := a.reportError(ctx, context.Canceled); got != exitInterrupted || errOut.String() != "llmos: stopped by signal: interrupt\n" {
-		t.Errorf("an interrupt: %d, printed %q", got, errOut)
+		t.Errorf("reportError() after an interrupt returned %d and printed %q, want %d and \"stopped by signal\"",
+			got, errOut, exitInterrupted)
 	}
 	errOut.Reset()
 	if got := a.reportError(ctx, errors.New("the disk is full")); got != exitFailed || !strings.Contains(errOut.String(), "disk") {
-		t.Errorf("a failure while being interrupted: %d, printed %q", got, errOut)
+		t.Errorf("reportError() for a disk error during an interrupt returned %d and printed %q, want %d and that error",
+			got, errOut, exitFailed)
 	}
 }
 
 // TestEveryCommandHasHelpExampleAndArgCheck checks that every command has a summary, an example and
 // argument validation, and that no help line is too long.
 func TestEveryCommandHasHelpExampleAndArgCheck(t *testing.T) {
-	a, _, _ := testApp()
+	a, _, _ := newTestApp()
 	var walk func(c *cobra.Command)
 	walk = func(c *cobra.Command) {
 		if c.Short == "" || !strings.Contains(c.Example, "llmos "+strings.TrimPrefix(c.CommandPath(), "llmos ")) && c.Name() != "llmos" {
-			t.Errorf("%s: short %q, example %q", c.CommandPath(), c.Short, c.Example)
+			t.Errorf("%s has the summary %q and the example %q, want a summary and an example of the command",
+				c.CommandPath(), c.Short, c.Example)
 		}
 		if c.Args == nil {
-			t.Errorf("%s does not check its arguments", c.CommandPath())
+			t.Errorf("%s has no Args validator, want one on every command", c.CommandPath())
 		}
 		for _, line := range strings.Split(c.Long+"\n"+c.Example, "\n") {
 			if len([]rune(line)) > 120 {
-				t.Errorf("%s: a line of its help is %d characters long: %s", c.CommandPath(), len([]rune(line)), line)
+				t.Errorf("the help of %s has a line of %d characters, want at most 120: %s", c.CommandPath(), len([]rune(line)), line)
 			}
 		}
 		for _, sub := range c.Commands() {
@@ -125,7 +129,7 @@ func TestDurationsAreFormattedCompactly(t *testing.T) {
 	for want, d := range map[string]time.Duration{"0s": -time.Second, "12s": 12 * time.Second, "3m": 3 * time.Minute, "3m5s": 185 * time.Second,
 		"45m": 45*time.Minute + 9*time.Second, "2h5m": 125 * time.Minute, "30h": 30 * time.Hour, "4d": 100 * time.Hour} {
 		if got := formatDuration(d); got != want {
-			t.Errorf("age(%v) = %s, want %s", d, got, want)
+			t.Errorf("formatDuration(%v) = %s, want %s", d, got, want)
 		}
 	}
 }
@@ -133,7 +137,7 @@ func TestDurationsAreFormattedCompactly(t *testing.T) {
 func TestMetricValuesAreFormattedForDisplay(t *testing.T) {
 	for want, v := range map[string]float64{"1.831": 1.83112, "5400": 5400.4, "54.0k": 54000, "0.0003": 0.0003, "0": 0, "-12.5": -12.5} {
 		if got := formatMetricValue(v); got != want {
-			t.Errorf("valueText(%v) = %s, want %s", v, got, want)
+			t.Errorf("formatMetricValue(%v) = %s, want %s", v, got, want)
 		}
 	}
 }
@@ -143,27 +147,27 @@ func TestServerAddressListsAreMerged(t *testing.T) {
 		{"a b", "", "a b"}, {"a", "b c a", "a b c"}, {"a b", "b c", "b c"}, {"", "x", "x"},
 	} {
 		if got := strings.Join(credentials.MergeServerAddrs(strings.Fields(c.known), strings.Fields(c.named)), " "); got != c.want {
-			t.Errorf("%q and %q give %q, want %q", c.known, c.named, got, c.want)
+			t.Errorf("MergeServerAddrs(%q, %q) = %q, want %q", c.known, c.named, got, c.want)
 		}
 	}
 }
 
 func TestClientDirSourcesFollowPrecedenceOrder(t *testing.T) {
-	a, _, _ := testApp()
+	a, _, _ := newTestApp()
 	vars := map[string]string{}
 	a.lookupEnv = func(name string) (string, bool) { v, ok := vars[name]; return v, ok }
 	if _, err := credentials.ResolveClientDir(a.getenv, ""); err == nil {
-		t.Error("without HOME there is a folder")
+		t.Error("ResolveClientDir() succeeded without HOME, want an error")
 	}
 	for _, step := range []struct{ name, value, want string }{
 		{"HOME", "/h", "/h/.config/llmos"}, {"XDG_CONFIG_HOME", "/x", "/x/llmos"}, {"LLMOS_CLIENT_DIR", "/l", "/l"},
 	} {
 		vars[step.name] = step.value
 		if got, err := credentials.ResolveClientDir(a.getenv, ""); err != nil || got != step.want {
-			t.Errorf("with %s: %s (%v), want %s", step.name, got, err, step.want)
+			t.Errorf("ResolveClientDir() with %s = %s, %v; want %s", step.name, got, err, step.want)
 		}
 	}
 	if got, _ := credentials.ResolveClientDir(a.getenv, "/flag"); got != "/flag" {
-		t.Errorf("with the flag: %s", got)
+		t.Errorf("ResolveClientDir(/flag) = %s, want /flag", got)
 	}
 }

@@ -9,40 +9,40 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// someUse returns a snapshot of someJobs and someNodes that includes the resource usage of their
-// tasks.
-func someUse() topSnapshot {
-	jobs := someJobs().Jobs[:3]
+// exampleTopSnapshot returns a snapshot of exampleJobs and exampleNodes that includes the resource
+// usage of their tasks.
+func exampleTopSnapshot() topSnapshot {
+	jobs := exampleJobs().Jobs[:3]
 	sample := func(cpu, mem, gpuMem int64, percent int32) *pb.Sample {
 		return &pb.Sample{CpuMilli: cpu, MemoryBytes: mem << 20, GpuMemoryBytes: gpuMem << 30, GpuPercent: percent}
 	}
 	train := jobs[0]
-	train.Progress[0].Sample, train.Progress[0].TimeMs = sample(3900, 9000, 61, 80), noon.UnixMilli()-40_000
-	train.Progress[1].Sample, train.Progress[1].TimeMs = sample(4000, 9100, 62, 96), noon.UnixMilli()-1000
-	train.Stalls = []*pb.Stall{{Rank: 1, Step: 1, FrontStep: 120, SinceMs: noon.UnixMilli() - 95_000}}
+	train.Progress[0].Sample, train.Progress[0].TimeMs = sample(3900, 9000, 61, 80), fixedNow.UnixMilli()-40_000
+	train.Progress[1].Sample, train.Progress[1].TimeMs = sample(4000, 9100, 62, 96), fixedNow.UnixMilli()-1000
+	train.Stalls = []*pb.Stall{{Rank: 1, Step: 1, FrontStep: 120, SinceMs: fixedNow.UnixMilli() - 95_000}}
 	train.Progress[0].Sample.Disk, train.Progress[0].Sample.Network = &pb.Rate{InBytesPerS: 310 << 20, OutBytesPerS: 700}, &pb.Rate{InBytesPerS: 2 << 30, OutBytesPerS: 2 << 30}
 	train.Progress[1].Sample.Disk = &pb.Rate{}
 	jobs[1].Progress = []*pb.Progress{{Rank: 0, Sample: sample(200, 64, 0, -1)}}
-	return topSnapshot{nodes: someNodes().Nodes, jobs: jobs}
+	return topSnapshot{nodes: exampleNodes().Nodes, jobs: jobs}
 }
 
 // TestTopCommandRendersJobsAndRanks checks the job list and the per-rank view of llmos top without a
 // terminal.
 func TestTopCommandRendersJobsAndRanks(t *testing.T) {
-	a, _, _ := testApp()
+	a, _, _ := newTestApp()
 	b := newTopDashboard(a)
 	for range 3 {
-		b.applySnapshot(someUse())
+		b.applySnapshot(exampleTopSnapshot())
 	}
 	text := b.render(0, 0)
 	b.handleKey("enter")
-	golden(t, "top.golden", text+"\nwith the ranks of the first job:\n"+b.render(0, 0))
+	checkGolden(t, "top.golden", text+"\nwith the ranks of the first job:\n"+b.render(0, 0))
 }
 
 func TestTopCommandRespondsToNavigationKeys(t *testing.T) {
-	a, _, _ := testApp()
+	a, _, _ := newTestApp()
 	b := newTopDashboard(a)
-	b.applySnapshot(someUse())
+	b.applySnapshot(exampleTopSnapshot())
 	chosen := func() string {
 		for _, line := range strings.Split(b.render(120, 40), "\n") {
 			if id, marked := strings.CutPrefix(line, "▸"); marked {
@@ -55,27 +55,27 @@ func TestTopCommandRespondsToNavigationKeys(t *testing.T) {
 		{"", "train-1"}, {"up", "train-1"}, {"down", "a-rather-long-name-for-a-job-17"}, {"down", "second-1"}, {"down", "second-1"}, {"k", "a-rather-long-name-for-a-job-17"},
 	} {
 		if b.handleKey(step.key); chosen() != step.want {
-			t.Errorf("after %q %s is chosen, want %s", step.key, chosen(), step.want)
+			t.Errorf("handleKey(%q) selected %s, want %s", step.key, chosen(), step.want)
 		}
 	}
 	for range topSortOrders {
 		b.handleKey("s")
 	}
 	if b.sortOrder != 0 {
-		t.Errorf("the orders do not come round")
+		t.Errorf("sortOrder = %d after a full cycle of sort orders, want 0", b.sortOrder)
 	}
 	if b.handleKey("enter"); !b.showRanks {
-		t.Errorf("enter does not show the ranks")
+		t.Error("showRanks = false after the enter key, want true")
 	}
 	if !b.handleKey("esc") || b.showRanks || b.handleKey("q") || b.handleKey("ctrl+c") {
-		t.Errorf("esc leaves the ranks, q and ctrl+c the program")
+		t.Error("handleKey() mishandled an exit key: want esc to close the rank view, and q and ctrl+c to quit")
 	}
 }
 
 func TestTerminalInputIsDecodedIntoKeys(t *testing.T) {
 	for typed, want := range map[string]string{"q": "q", "\x1b[A\x1b[Bs": "up down s", "\x1bOB": "down", "\x1b": "esc", "\r": "enter", "\x03": "ctrl+c", "\x1b[15~": "", "j\x1b[A": "j up"} {
 		if got := strings.Join(decodeKeystrokes([]byte(typed)), " "); got != want {
-			t.Errorf("%q is %q, want %q", typed, got, want)
+			t.Errorf("decodeKeystrokes(%q) = %q, want %q", typed, got, want)
 		}
 	}
 }
@@ -83,23 +83,23 @@ func TestTerminalInputIsDecodedIntoKeys(t *testing.T) {
 // TestTopCommandFitsTerminalSize checks that the dashboard fits the terminal's width and
 // height, and that a failed poll leaves the previous data on the screen.
 func TestTopCommandFitsTerminalSize(t *testing.T) {
-	a, _, _ := testApp()
+	a, _, _ := newTestApp()
 	b := newTopDashboard(a)
-	b.applySnapshot(someUse())
+	b.applySnapshot(exampleTopSnapshot())
 	b.applySnapshot(topSnapshot{err: errors.New("nobody answers")})
 	for _, size := range [][2]int{{100, 30}, {120, 8}, {160, 40}} {
 		text := b.render(size[0], size[1])
 		lines := strings.Split(text, "\n")
 		if len(lines) > size[1] {
-			t.Errorf("%d lines on %d", len(lines), size[1])
+			t.Errorf("llmos top rendered %d lines, want at most %d", len(lines), size[1])
 		}
 		for _, line := range lines {
 			if n := utf8.RuneCountInString(line); n > size[0] {
-				t.Errorf("%d columns on %d: %s", n, size[0], line)
+				t.Errorf("llmos top rendered a line of %d columns, want at most %d: %s", n, size[0], line)
 			}
 		}
 		if !strings.Contains(text, "nobody answers") || !strings.Contains(text, "gpu-1") {
-			t.Errorf("a failed look is not told, or wiped the screen:\n%s", text)
+			t.Errorf("llmos top rendered this after a failed refresh:\n%s\nwant the error and the previous data", text)
 		}
 	}
 }

@@ -34,7 +34,7 @@ func TestUpdateFlagsBuildJobUpdateRequest(t *testing.T) {
 			reported, _, _ = strings.Cut(err.Error(), " (hint")
 		}
 		if reported != c.wrong || !proto.Equal(got, c.want) {
-			t.Errorf("%+v: %v, %q, want %v, %q", c.terms, got, reported, c.want, c.wrong)
+			t.Errorf("the update flags %+v built %v with the error %q, want %v with %q", c.terms, got, reported, c.want, c.wrong)
 		}
 	}
 }

@@ -21,7 +21,7 @@ func TestUpgradeStatusDescribesStateVersion(t *testing.T) {
 			"state version 5 until all servers are upgraded: server b is away"},
 	} {
 		if got := formatUpgradeStatus(c.u); got != c.want {
-			t.Errorf("got %q, want %q", got, c.want)
+			t.Errorf("formatUpgradeStatus() = %q, want %q", got, c.want)
 		}
 	}
 }
