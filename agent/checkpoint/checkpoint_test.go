@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"io/fs"
+	"llmos/test/wait"
 	"llmos/transport/savetree"
 	"os"
 	"path/filepath"
@@ -70,38 +71,38 @@ func TestFinishedCheckpointsAreRecognizedByFilesAndNames(t *testing.T) {
 			c.evidence.IsOpenForWriting = func() bool { return false }
 		}
 		if got := IsFinished(c.seen, c.evidence); got != c.want {
-			t.Errorf("%s: %v, want %v", c.name, got, c.want)
+			t.Errorf("%s: IsFinished() = %v, want %v", c.name, got, c.want)
 		}
 	}
 	for name, want := range map[string]uint32{"step-1.pt": LevelNumbered, "best-5.pt": LevelNumbered, "5.bin": LevelNumbered, "step-5.json": LevelNumbered,
 		"last.pt": LevelLatest, "model.safetensors": LevelLatest, "metrics-5.json": LevelNumberedText, "best.pt": LevelOther, "metrics.json": LevelOther} {
 		if got := (Entry{Name: name}).FallbackLevel(); got != want {
-			t.Errorf("%s has fallback level %d, want %d", name, got, want)
+			t.Errorf("FallbackLevel(%s) = %d, want %d", name, got, want)
 		}
 	}
 	for name, want := range map[string]bool{"step-1.pt": false, "step-1.pt.tmp": true, "step-1.tmp.x8f2": true, ".step-1": true, "tmpabc": true,
 		"step-1~": true, "step-1_partial": true, "model.part": true, "model-part-1.bin": false, "temperature-5": false, "---": false, "": false} {
 		if got := savetree.IsTemporaryName(name); got != want {
-			t.Errorf("%q is temporary: %v, want %v", name, got, want)
+			t.Errorf("IsTemporaryName(%q) = %v, want %v", name, got, want)
 		}
 	}
 	for name, want := range map[string]int64{"step-1200": 1200, "step-000400.e2.ckpt": 400, "epoch=3-step=500.ckpt": 500, "500.tar.gz": 500, "7": 7,
 		"best": 42, "llama-7b": 42, "v2-final.pt": 42, "1234567890123456789012": 42} {
 		if got := StepFromName(name, time.Unix(42, 0)); got != want {
-			t.Errorf("the step of %q is %d, want %d", name, got, want)
+			t.Errorf("StepFromName(%q) = %d, want %d", name, got, want)
 		}
 	}
 }
 
-// task is a test fixture with a task's working directory and a checkpoint store.
-type task struct {
+// taskFixture is a test fixture with a task's working directory and a checkpoint store.
+type taskFixture struct {
 	t     testing.TB
 	dir   string
 	root  *os.Root
 	store *Store
 }
 
-func newTask(t testing.TB) *task {
+func newTaskFixture(t testing.TB) *taskFixture {
 	t.Helper()
 	dir := t.TempDir()
 	root, err := os.OpenRoot(dir)
@@ -109,7 +110,7 @@ func newTask(t testing.TB) *task {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { root.Close() })
-	return &task{t: t, dir: dir, root: root, store: newStore(t, t.TempDir())}
+	return &taskFixture{t: t, dir: dir, root: root, store: newStore(t, t.TempDir())}
 }
 
 func newStore(t testing.TB, dir string) *Store {
@@ -122,7 +123,7 @@ func newStore(t testing.TB, dir string) *Store {
 	return s
 }
 
-func (t *task) write(name, content string) {
+func (t *taskFixture) writeFile(name, content string) {
 	t.t.Helper()
 	path := filepath.Join(t.dir, name)
 	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
@@ -133,24 +134,24 @@ func (t *task) write(name, content string) {
 	}
 }
 
-func (t *task) take(path string) (Ref, error) {
+func (t *taskFixture) storeCheckpoint(path string) (Ref, error) {
 	return t.store.AddCheckpoint(context.Background(), Source{Root: t.root, Path: path, Owner: -1}, Key{Job: "train-1", Epoch: 1, Step: 5}, 77)
 }
 
-func (t *task) mustTake(path string) Ref {
+func (t *taskFixture) mustStoreCheckpoint(path string) Ref {
 	t.t.Helper()
-	ref, err := t.take(path)
+	ref, err := t.storeCheckpoint(path)
 	if err != nil {
 		t.t.Fatal(err)
 	}
 	return ref
 }
 
-// object returns the directory in which the store keeps the content with digest d.
-func (s *Store) object(d Digest) string { return filepath.Join(s.dir, "objects", d.String()) }
+// testObjectDir returns the directory in which the store keeps the content with digest d.
+func (s *Store) testObjectDir(d Digest) string { return filepath.Join(s.dir, "objects", d.String()) }
 
-// carry copies content to another store, one chunk at a time.
-func carry(t *testing.T, from, to *Store, d Digest) {
+// copyContent copies content to another store, one chunk at a time.
+func copyContent(t *testing.T, from, to *Store, d Digest) {
 	t.Helper()
 	source, err := from.Open(d)
 	if err != nil {
@@ -173,8 +174,8 @@ func carry(t *testing.T, from, to *Store, d Digest) {
 	}
 }
 
-// tree returns the mode and content of every entry under dir, keyed by path.
-func tree(t *testing.T, dir string) map[string]string {
+// readTree returns the mode and content of every entry under dir, keyed by path.
+func readTree(t *testing.T, dir string) map[string]string {
 	t.Helper()
 	out := map[string]string{}
 	err := filepath.WalkDir(dir, func(path string, d fs.DirEntry, err error) error {
@@ -205,13 +206,13 @@ func tree(t *testing.T, dir string) map[string]string {
 // TestCheckpointIsUnchangedAfterCopyToAnotherStore stores checkpoints, copies them to a second store,
 // stages them from that store and compares the result with the original files.
 func TestCheckpointIsUnchangedAfterCopyToAnotherStore(t *testing.T) {
-	k := newTask(t)
-	k.write("ckpt/step-5/model.bin", "weights")
-	k.write("ckpt/step-5/opt/state", strings.Repeat("m", 3<<20))
-	k.write("ckpt/step-5/opt/empty", "")
-	k.write("ckpt/step-5/.done", "")
-	k.write("ckpt/step-5/odd \"name\"\n", "x")
-	k.write("ckpt/six.pt", "file")
+	k := newTaskFixture(t)
+	k.writeFile("ckpt/step-5/model.bin", "weights")
+	k.writeFile("ckpt/step-5/opt/state", strings.Repeat("m", 3<<20))
+	k.writeFile("ckpt/step-5/opt/empty", "")
+	k.writeFile("ckpt/step-5/.done", "")
+	k.writeFile("ckpt/step-5/odd \"name\"\n", "x")
+	k.writeFile("ckpt/six.pt", "file")
 	if err := os.Symlink("model.bin", filepath.Join(k.dir, "ckpt/step-5/link")); err != nil {
 		t.Fatal(err)
 	}
@@ -220,24 +221,24 @@ func TestCheckpointIsUnchangedAfterCopyToAnotherStore(t *testing.T) {
 			"step-5/opt/state": "-rw-r----- " + strings.Repeat("m", 3<<20), "step-5/opt/empty": "-rw-r----- ", "step-5/odd \"name\"\n": "-rw-r----- x"},
 		"ckpt/six.pt": {"six.pt": "-rw-r----- file"},
 	} {
-		ref := k.mustTake(path)
+		ref := k.mustStoreCheckpoint(path)
 		far := newStore(t, t.TempDir())
-		carry(t, k.store, far, ref.Digest)
+		copyContent(t, k.store, far, ref.Digest)
 		destDir := filepath.Join(t.TempDir(), "resume")
 		for range 2 { // The second staging replaces the first.
 			got, err := far.Stage(context.Background(), ref.Digest, destDir, -1, -1)
 			if err != nil || got != filepath.Join(destDir, filepath.Base(path)) {
-				t.Fatalf("staged at %s: %v", got, err)
+				t.Fatalf("Stage() = %s, %v; want %s", got, err, filepath.Join(destDir, filepath.Base(path)))
 			}
 		}
-		got := tree(t, destDir)
+		got := readTree(t, destDir)
 		for name, content := range want {
 			if got[name] != content {
-				t.Errorf("%s: %s came back as %.80q, was %.80q", path, name, got[name], content)
+				t.Errorf("checkpoint %s: the staged entry %s is %.80q, want %.80q", path, name, got[name], content)
 			}
 		}
 		if len(got) != len(want) {
-			t.Errorf("%s: %d entries came back of %d", path, len(got), len(want))
+			t.Errorf("checkpoint %s: the staged copy has %d entries, want %d", path, len(got), len(want))
 		}
 	}
 }
@@ -245,7 +246,7 @@ func TestCheckpointIsUnchangedAfterCopyToAnotherStore(t *testing.T) {
 // TestInvalidCheckpointPathsAreRejected checks that the store rejects each path that cannot be a
 // checkpoint with a clear error, and leaves no partial content behind.
 func TestInvalidCheckpointPathsAreRejected(t *testing.T) {
-	k := newTask(t)
+	k := newTaskFixture(t)
 	outside := filepath.Join(t.TempDir(), "secret")
 	if err := os.WriteFile(outside, []byte("secret"), 0o644); err != nil {
 		t.Fatal(err)
@@ -258,7 +259,7 @@ func TestInvalidCheckpointPathsAreRejected(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	k.write("ckpt/a/good", "x")
+	k.writeFile("ckpt/a/good", "x")
 	link(outside, "ckpt/a/passwd")
 	link(outside, "ckpt/b")
 	link("..", "ckpt/c/up")
@@ -271,24 +272,24 @@ func TestInvalidCheckpointPathsAreRejected(t *testing.T) {
 		"out/secret": "secret is a symbolic link that points outside the working directory",
 		"ckpt/none":  "ckpt/none does not exist in the working directory",
 	} {
-		if _, err := k.take(path); !errors.Is(err, ErrRejected) || err.Error() != ErrRejected.Error()+": "+want {
-			t.Errorf("%s: %v, want %s", path, err, want)
+		if _, err := k.storeCheckpoint(path); !errors.Is(err, ErrRejected) || err.Error() != ErrRejected.Error()+": "+want {
+			t.Errorf("storing the checkpoint %s returned %v, want the rejection %q", path, err, want)
 		}
 	}
-	if _, err := k.take("ckpt/d"); !errors.Is(err, ErrChanged) {
-		t.Errorf("a link to nothing: %v", err)
+	if _, err := k.storeCheckpoint("ckpt/d"); !errors.Is(err, ErrChanged) {
+		t.Errorf("storing a checkpoint with a dangling symlink returned %v, want ErrChanged", err)
 	}
 	if _, err := ScanDir(k.root, "out", nil); !errors.Is(err, ErrRejected) {
-		t.Errorf("the folder leads out: %v", err)
+		t.Errorf("ScanDir() through a symlink out of the working directory returned %v, want ErrRejected", err)
 	}
 	if _, err := ScanDir(k.root, "ckpt/a/good", nil); !errors.Is(err, ErrRejected) || !strings.Contains(err.Error(), "ckpt/a/good is not a directory; set checkpoint.path to") {
-		t.Errorf("a file in place of the folder: %v", err)
+		t.Errorf("ScanDir() on a regular file returned %v, want the rejection \"is not a directory\"", err)
 	}
 	if err := os.Mkdir(filepath.Join(k.dir, "shut"), 0); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := ScanDir(k.root, "shut", nil); os.Getuid() > 0 && (!errors.Is(err, ErrRejected) || !strings.Contains(err.Error(), "no permission to read the directory shut; grant access with chmod u+rwx")) {
-		t.Errorf("a folder that may not be read: %v", err)
+		t.Errorf("ScanDir() on an unreadable directory returned %v, want the rejection \"no permission to read\"", err)
 	}
 	for _, pipe := range []string{"ckpt/step-7", "ckpt/commands"} { // Only one pipe is named like a checkpoint.
 		if err := syscall.Mkfifo(filepath.Join(k.dir, pipe), 0o600); err != nil {
@@ -299,7 +300,7 @@ func TestInvalidCheckpointPathsAreRejected(t *testing.T) {
 		w.Close()
 	}
 	if _, err := ScanDir(k.root, "ckpt/step-7", nil); !errors.Is(err, ErrRejected) {
-		t.Errorf("a pipe in place of the folder: %v", err)
+		t.Errorf("ScanDir() on a named pipe returned %v, want ErrRejected", err)
 	}
 	seen, err := ScanDir(k.root, "ckpt", nil)
 	if err != nil {
@@ -308,23 +309,23 @@ func TestInvalidCheckpointPathsAreRejected(t *testing.T) {
 	if !slices.ContainsFunc(seen, func(s Entry) bool {
 		return s.Name == "step-7" && s.RejectReason == "the checkpoint is not a regular file or a directory"
 	}) {
-		t.Errorf("a pipe is not refused: %+v", seen)
+		t.Errorf("ScanDir() = %+v, want the named pipe step-7 rejected", seen)
 	}
 	for _, s := range seen {
 		if (s.RejectReason != "") != (s.Name == "b" || s.Name == "step-7") {
-			t.Errorf("%s has fault %q", s.Name, s.RejectReason)
+			t.Errorf("entry %s has RejectReason %q, want a reason only for b and step-7", s.Name, s.RejectReason)
 		}
 	}
-	if refs, remaining := k.store.Refs(), tree(t, filepath.Join(k.store.dir)); len(refs) != 0 || len(remaining) != 3 {
-		t.Errorf("left behind: %v %v", refs, remaining)
+	if refs, remaining := k.store.Refs(), readTree(t, filepath.Join(k.store.dir)); len(refs) != 0 || len(remaining) != 3 {
+		t.Errorf("the store has the references %v and files %v after rejections, want only its 3 empty directories", refs, remaining)
 	}
 	source := Source{Root: k.root, Path: "ckpt/a/good", Owner: os.Getuid() + 1}
 	if _, err := k.store.AddCheckpoint(context.Background(), source, Key{}, 1); !errors.Is(err, ErrRejected) {
-		t.Errorf("another user's file: %v", err)
+		t.Errorf("AddCheckpoint() with another user's file returned %v, want ErrRejected", err)
 	}
 	k.store.Reserve = 1 << 60
-	if _, err := k.take("ckpt/a/good"); !errors.Is(err, ErrNoSpace) {
-		t.Errorf("a full disk: %v", err)
+	if _, err := k.storeCheckpoint("ckpt/a/good"); !errors.Is(err, ErrNoSpace) {
+		t.Errorf("storing a checkpoint on a full disk returned %v, want ErrNoSpace", err)
 	}
 }
 
@@ -341,22 +342,22 @@ func TestCorruptContentIsDetectedAndNotStaged(t *testing.T) {
 		{"longer", func(p string) error { return os.WriteFile(p, []byte("weights and more"), 0o600) }},
 		{"gone", os.Remove},
 	} {
-		k := newTask(t)
-		k.write("ckpt/step-5/a", "first")
-		k.write("ckpt/step-5/b", "weights")
-		ref := k.mustTake("ckpt/step-5")
-		if err := damage.do(filepath.Join(k.store.object(ref.Digest), "2")); err != nil {
+		k := newTaskFixture(t)
+		k.writeFile("ckpt/step-5/a", "first")
+		k.writeFile("ckpt/step-5/b", "weights")
+		ref := k.mustStoreCheckpoint("ckpt/step-5")
+		if err := damage.do(filepath.Join(k.store.testObjectDir(ref.Digest), "2")); err != nil {
 			t.Fatal(err)
 		}
 		destDir := filepath.Join(t.TempDir(), "resume")
 		if _, err := k.store.Stage(ctx, ref.Digest, destDir, -1, -1); !errors.Is(err, ErrCorrupt) {
-			t.Errorf("%s: staged: %v", damage.name, err)
+			t.Errorf("%s: Stage() returned %v, want ErrCorrupt", damage.name, err)
 		}
-		if remaining := tree(t, filepath.Dir(destDir)); len(remaining) != 0 {
-			t.Errorf("%s: left behind: %v", damage.name, remaining)
+		if remaining := readTree(t, filepath.Dir(destDir)); len(remaining) != 0 {
+			t.Errorf("%s: the failed Stage() left the files %v, want none", damage.name, remaining)
 		}
 		if lost := k.store.RemoveRefsTo(ref.Digest); len(lost) != 1 || lost[0] != ref || k.store.Has(ref.Digest) || len(k.store.Refs()) != 0 {
-			t.Errorf("%s: lost %v", damage.name, lost)
+			t.Errorf("%s: RemoveRefsTo() = %v, want [%v] and an empty store", damage.name, lost, ref)
 		}
 	}
 }
@@ -364,10 +365,10 @@ func TestCorruptContentIsDetectedAndNotStaged(t *testing.T) {
 // TestCheckpointStoreRecoversAfterCrash reopens a store whose directory is in a state that a crash can leave
 // behind.
 func TestCheckpointStoreRecoversAfterCrash(t *testing.T) {
-	k := newTask(t)
-	k.write("s-1", "one")
-	k.write("s-2", "two")
-	one := k.mustTake("s-1")
+	k := newTaskFixture(t)
+	k.writeFile("s-1", "one")
+	k.writeFile("s-2", "two")
+	one := k.mustStoreCheckpoint("s-1")
 	same := one
 	same.Job = "heir-1"
 	if err := k.store.PutRef(same); err != nil {
@@ -377,11 +378,11 @@ func TestCheckpointStoreRecoversAfterCrash(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := os.RemoveAll(k.store.object(two.Digest)); err != nil { // The store's reference to this checkpoint now points to missing content.
+	if err := os.RemoveAll(k.store.testObjectDir(two.Digest)); err != nil { // The store's reference to this checkpoint now points to missing content.
 		t.Fatal(err)
 	}
 	stray := Digest{1}
-	for _, name := range []string{k.store.object(stray), filepath.Join(k.store.dir, "partial", "take-x")} {
+	for _, name := range []string{k.store.testObjectDir(stray), filepath.Join(k.store.dir, "partial", "take-x")} {
 		if err := os.MkdirAll(name, 0o700); err != nil {
 			t.Fatal(err)
 		}
@@ -391,29 +392,29 @@ func TestCheckpointStoreRecoversAfterCrash(t *testing.T) {
 	}
 	s := newStore(t, k.store.dir)
 	if got := s.Refs(); len(got) != 2 || got[0] != same || got[1] != one {
-		t.Errorf("the store holds %v", got)
+		t.Errorf("Refs() after the crash = %v, want [%v %v]", got, same, one)
 	}
-	if remaining := tree(t, s.dir); len(remaining) != 3+2+1+2 { // The store keeps three directories, two references, and one object with two files.
-		t.Errorf("left: %v", remaining)
+	if remaining := readTree(t, s.dir); len(remaining) != 3+2+1+2 { // The store keeps three directories, two references, and one object with two files.
+		t.Errorf("the store has the entries %v after crash recovery, want 8", remaining)
 	}
 	s.DropRef(one.Key)
 	if !s.Has(one.Digest) {
-		t.Error("content went that another key names")
+		t.Error("DropRef() deleted content that another key references, want it kept")
 	}
 	s.DropRef(same.Key)
 	if s.Has(one.Digest) || len(s.Refs()) != 0 {
-		t.Error("content stayed that no key names")
+		t.Error("DropRef() kept content after its last reference was dropped, want it deleted")
 	}
 	if err := s.PutRef(one); !errors.Is(err, ErrNotFound) {
-		t.Errorf("named what is not there: %v", err)
+		t.Errorf("PutRef() for missing content returned %v, want ErrNotFound", err)
 	}
 }
 
 // TestDirectoryWatcherReportsRenamedEntries checks that the watcher reports a rename immediately, and
 // forgets an entry that is then removed or replaced.
 func TestDirectoryWatcherReportsRenamedEntries(t *testing.T) {
-	k := newTask(t)
-	k.write("ckpt/x.tmp", "x")
+	k := newTaskFixture(t)
+	k.writeFile("ckpt/x.tmp", "x")
 	w, err := WatchRenames(k.root, "ckpt")
 	if err != nil {
 		t.Fatal(err)
@@ -425,30 +426,26 @@ func TestDirectoryWatcherReportsRenamedEntries(t *testing.T) {
 			t.Fatal(err)
 		}
 		if w.Renames()["step-1"].IsZero() {
-			t.Fatal("what was renamed is not among what was")
+			t.Fatal("Renames() lacks step-1 after a rename, want its rename time")
 		}
 		if err := os.Rename(finished, temporary); err != nil {
 			t.Fatal(err)
 		}
 		if moved := w.Renames(); !moved["step-1"].IsZero() {
-			t.Fatalf("renamed are %v", moved)
+			t.Fatalf("Renames() = %v, want no entry for step-1", moved)
 		}
 	}
 	if err := os.Rename(temporary, finished); err != nil || w.Renames()["step-1"].IsZero() {
-		t.Fatal(err, w.Renames())
+		t.Fatalf("Rename() returned %v and Renames() = %v, want a rename time for step-1", err, w.Renames())
 	}
 	if err := os.Remove(finished); err != nil {
 		t.Fatal(err)
 	}
 	if moved := w.Renames(); !moved["step-1"].IsZero() {
-		t.Errorf("renamed are %v, and it was removed", moved)
+		t.Errorf("Renames() = %v after step-1 was removed, want no entry for it", moved)
 	}
-	select {
-	case <-w.Changed():
-	case <-time.After(time.Minute):
-		t.Error("nobody is told of it")
-	}
+	wait.Receive(t, "the rename watcher's change notification", w.Changed(), nil)
 	if _, err := WatchRenames(k.root, "../.."); err == nil {
-		t.Error("a folder above the working directory is watched")
+		t.Error("WatchRenames() accepted a path above the working directory, want an error")
 	}
 }

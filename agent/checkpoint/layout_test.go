@@ -9,8 +9,9 @@ import (
 	"time"
 )
 
-// tensors returns a file in the format of torch.save: a zip archive whose first entry is a pickle.
-func tensors(t testing.TB, pickle string) string {
+// torchSaveFile returns a file in the format of torch.save: a zip archive whose first entry is a
+// pickle.
+func torchSaveFile(t testing.TB, pickle string) string {
 	t.Helper()
 	var buf bytes.Buffer
 	w := zip.NewWriter(&buf)
@@ -29,18 +30,19 @@ func tensors(t testing.TB, pickle string) string {
 	return buf.String()
 }
 
-// one scans dir and returns its only entry.
-func (t *task) one(dir string) Entry {
+// scanOnlyEntry scans dir and returns its only entry.
+func (t *taskFixture) scanOnlyEntry(dir string) Entry {
 	t.t.Helper()
 	seen, err := ScanDir(t.root, dir, nil)
 	if err != nil || len(seen) != 1 {
-		t.t.Fatalf("%s has %v: %v", dir, seen, err)
+		t.t.Fatalf("ScanDir(%s) = %v, %v; want 1 entry", dir, seen, err)
 	}
 	return seen[0]
 }
 
-// killedAfter returns the evidence for a task that was killed a given time after the entry's last change.
-func killedAfter(s Entry, d time.Duration) Evidence {
+// evidenceOfKillAfter returns the evidence for a task that was killed a given time after the
+// entry's last change.
+func evidenceOfKillAfter(s Entry, d time.Duration) Evidence {
 	return Evidence{Task: TaskInterrupted, Now: s.LastChange().Add(d)}
 }
 
@@ -48,7 +50,7 @@ func killedAfter(s Entry, d time.Duration) Evidence {
 // framework's layout, and simulates a kill during and after each file. The checkpoint must count as
 // finished only once its last required file is complete.
 func TestFrameworkCheckpointIsStoredOnlyWhenComplete(t *testing.T) {
-	torch, state := tensors(t, "weights"), "{\n  \"best_metric\": null,\n  \"log_history\": [\n    {\n      \"step\": 10\n    }\n  ],\n  \"global_step\": 10\n}\n"
+	torch, state := torchSaveFile(t, "weights"), "{\n  \"best_metric\": null,\n  \"log_history\": [\n    {\n      \"step\": 10\n    }\n  ],\n  \"global_step\": 10\n}\n"
 	for _, c := range []struct {
 		name   string
 		folder string
@@ -65,7 +67,7 @@ func TestFrameworkCheckpointIsStoredOnlyWhenComplete(t *testing.T) {
 		{"PyTorch, in shards", "checkpoint-7", 7, []string{"__0_0.distcp", "__1_0.distcp", ".metadata"}, shortSettleDelay},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			k := newTask(t)
+			k := newTaskFixture(t)
 			for i, name := range c.files {
 				content := torch
 				if strings.HasSuffix(name, ".json") {
@@ -73,18 +75,20 @@ func TestFrameworkCheckpointIsStoredOnlyWhenComplete(t *testing.T) {
 				}
 				path := fmt.Sprintf("ckpt/%s/%s", c.folder, name)
 				for _, size := range []int{0, 1, len(content) / 2, len(content) - 2} {
-					k.write(path, content[:size])
-					if s := k.one("ckpt"); IsFinished(s, killedAfter(s, 0)) || IsPartiallyWritten(s) != (c.folder[0] == 'c' || s.IncompleteReason != "") {
-						t.Errorf("killed after %d bytes of %s: taken, or left for a framework to find: %+v", size, name, s)
+					k.writeFile(path, content[:size])
+					if s := k.scanOnlyEntry("ckpt"); IsFinished(s, evidenceOfKillAfter(s, 0)) || IsPartiallyWritten(s) != (c.folder[0] == 'c' || s.IncompleteReason != "") {
+						t.Errorf("the entry after a kill at byte %d of %s is %+v, want it unfinished and recognized as partially written",
+							size, name, s)
 					}
 				}
-				k.write(path, content)
-				s, last := k.one("ckpt"), i == len(c.files)-1
-				if IsFinished(s, killedAfter(s, 0)) != (last && c.after == 0) {
-					t.Errorf("killed behind %s: taken is %v, lacks %q", name, !last, s.IncompleteReason)
+				k.writeFile(path, content)
+				s, last := k.scanOnlyEntry("ckpt"), i == len(c.files)-1
+				if IsFinished(s, evidenceOfKillAfter(s, 0)) != (last && c.after == 0) {
+					t.Errorf("IsFinished() after a kill following %s = %v, want the opposite (IncompleteReason %q)",
+						name, IsFinished(s, evidenceOfKillAfter(s, 0)), s.IncompleteReason)
 				}
-				if last && (!IsFinished(s, killedAfter(s, c.after)) || IsPartiallyWritten(s) != (c.after > 0) || s.StepOrTime(time.Time{}) != c.step) {
-					t.Errorf("the whole checkpoint is not taken: %+v", s)
+				if last && (!IsFinished(s, evidenceOfKillAfter(s, c.after)) || IsPartiallyWritten(s) != (c.after > 0) || s.StepOrTime(time.Time{}) != c.step) {
+					t.Errorf("the complete checkpoint is %+v, want it finished with step %d", s, c.step)
 				}
 			}
 		})
@@ -95,29 +99,30 @@ func TestFrameworkCheckpointIsStoredOnlyWhenComplete(t *testing.T) {
 // not count as finished, and that the training step is read from a Lightning checkpoint's content.
 func TestCompletenessAndTrainingStepAreReadFromPyTorchFile(t *testing.T) {
 	lightning := func(step string) string {
-		return tensors(t, "\x80\x02}q\x00(X\x05\x00\x00\x00epochq\x01K\x03X\x0b\x00\x00\x00global_stepq\x02"+step+"X\x19\x00\x00\x00pytorch-lightning_versionq\x03")
+		return torchSaveFile(t, "\x80\x02}q\x00(X\x05\x00\x00\x00epochq\x01K\x03X\x0b\x00\x00\x00global_stepq\x02"+step+"X\x19\x00\x00\x00pytorch-lightning_versionq\x03")
 	}
 	for _, c := range []struct {
 		name, content string
 		step          int64
 	}{
-		{"model-5.pt", tensors(t, "weights"), 5},
+		{"model-5.pt", torchSaveFile(t, "weights"), 5},
 		{"last.ckpt", lightning("K\x28"), 40},
 		{"last-v1.ckpt", lightning("M\xe8\x03"), 1000},
 		{"epoch=3-val_loss=0.25.ckpt", lightning("J\xa0\x86\x01\x00"), 100_000},
-		{"last.ckpt", tensors(t, "another's"), 77},
+		{"last.ckpt", torchSaveFile(t, "another's"), 77},
 	} {
-		k := newTask(t)
+		k := newTaskFixture(t)
 		for _, size := range []int{0, 3, len(c.content) / 2, len(c.content) - 1} {
-			k.write("ckpt/"+c.name, c.content[:size])
-			if s := k.one("ckpt"); IsFinished(s, killedAfter(s, time.Hour)) || s.IncompleteReason == "" {
-				t.Errorf("%s is taken with %d bytes of %d", c.name, size, len(c.content))
+			k.writeFile("ckpt/"+c.name, c.content[:size])
+			if s := k.scanOnlyEntry("ckpt"); IsFinished(s, evidenceOfKillAfter(s, time.Hour)) || s.IncompleteReason == "" {
+				t.Errorf("%s truncated to %d of %d bytes counts as complete, want it unfinished with a reason",
+					c.name, size, len(c.content))
 			}
 		}
-		k.write("ckpt/"+c.name, c.content)
-		s := k.one("ckpt")
-		if step := s.StepOrTime(time.Unix(77, 0)); !IsFinished(s, killedAfter(s, 0)) || step != c.step {
-			t.Errorf("%s is not taken, or as step %d and not %d: %+v", c.name, step, c.step, s)
+		k.writeFile("ckpt/"+c.name, c.content)
+		s := k.scanOnlyEntry("ckpt")
+		if step := s.StepOrTime(time.Unix(77, 0)); !IsFinished(s, evidenceOfKillAfter(s, 0)) || step != c.step {
+			t.Errorf("%s has step %d, want a finished checkpoint with step %d: %+v", c.name, step, c.step, s)
 		}
 	}
 }

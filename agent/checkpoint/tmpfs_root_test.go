@@ -36,7 +36,7 @@ func TestOrphanedTmpfsDirIsRemovedOnlyIfDataDirIsGone(t *testing.T) {
 			}
 			removeOrphanedRoots(tmpfsDir)
 			if _, err := os.Stat(dir); (err == nil) != c.stays {
-				t.Errorf("it should stay: %t; a look at it says %v", c.stays, err)
+				t.Errorf("Stat() of the tmpfs directory returned %v, want the directory kept: %t", err, c.stays)
 			}
 		})
 	}

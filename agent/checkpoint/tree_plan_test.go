@@ -12,8 +12,8 @@ import (
 	"llmos/transport/savetree"
 )
 
-// wholeArchive is the smallest file that looks like a complete PyTorch file.
-var wholeArchive = "PK\x03\x04PK\x05\x06" + strings.Repeat("\x00", 18)
+// minimalTorchFile is the smallest file that looks like a complete PyTorch file.
+var minimalTorchFile = "PK\x03\x04PK\x05\x06" + strings.Repeat("\x00", 18)
 
 // trackedDir is a checkpoint directory with a tracker that stores nothing.
 type trackedDir struct {
@@ -31,23 +31,23 @@ func newTrackedDir(t *testing.T) *trackedDir {
 	return &trackedDir{NewTreeTracker(TreeOptions{Keep: 3}, "out", time.Now()), t, root}
 }
 
-func (d *trackedDir) check(err error) {
+func (d *trackedDir) failOnError(err error) {
 	d.t.Helper()
 	if err != nil {
 		d.t.Fatal(err)
 	}
 }
 
-func (d *trackedDir) write(name, content string) {
-	d.check(d.root.MkdirAll(filepath.Join("out", filepath.Dir(name)), 0o755))
-	d.check(d.root.WriteFile("out/"+name, []byte(content), 0o644))
+func (d *trackedDir) writeFile(name, content string) {
+	d.failOnError(d.root.MkdirAll(filepath.Join("out", filepath.Dir(name)), 0o755))
+	d.failOnError(d.root.WriteFile("out/"+name, []byte(content), 0o644))
 }
 
 // scanAfter commits the trees that are due if the task runs for the delay, and returns the stored files.
 func (d *trackedDir) scanAfter(delay time.Duration) (files []string) {
 	for {
 		scan, err := d.Scan(TreeDir{Root: d.root, Path: "out"}, &Observation{Task: TaskRunning, Now: time.Now().Add(delay)})
-		d.check(err)
+		d.failOnError(err)
 		plan := d.Plan(scan).Tree
 		if plan == nil {
 			break
@@ -65,23 +65,25 @@ func (d *trackedDir) scanAfter(delay time.Duration) (files []string) {
 	return files
 }
 
-func (d *trackedDir) requireAfter(delay time.Duration, want ...string) {
+func (d *trackedDir) checkStoredFilesAfter(delay time.Duration, want ...string) {
 	d.t.Helper()
 	if got := d.scanAfter(delay); !slices.Equal(got, want) {
-		d.t.Fatalf("the tree has %q, want %q", got, want)
+		d.t.Fatalf("the stored tree has the files %q, want %q", got, want)
 	}
 }
 
-// resume replaces the tracker with that of a next attempt, which resumes from the stored tree.
-func (d *trackedDir) resume() {
+// startNextAttempt replaces the tracker with that of a next attempt, which resumes from the stored
+// tree.
+func (d *trackedDir) startNextAttempt() {
 	own := d.Index
 	restored := Restored{Tree: savetree.Merge([]*savetree.Index{&own}, 0, 0), Parts: []Digest{{}}, Own: &own, SameRanks: true}
 	d.TreeTracker = NewTreeTracker(d.TreeOptions, "out", time.Now())
-	d.check(d.SetBaseline(TreeDir{Root: d.root, Path: "out"}, restored))
+	d.failOnError(d.SetBaseline(TreeDir{Root: d.root, Path: "out"}, restored))
 }
 
-// shardedSaves returns the sorted files of saves that consist of a model and three optimizer shards.
-func shardedSaves(steps ...string) (files []string) {
+// shardedSaveFiles returns the sorted files of saves that consist of a model and three optimizer
+// shards.
+func shardedSaveFiles(steps ...string) (files []string) {
 	for _, step := range steps {
 		files = append(files, "model_"+step+".pt", "optim_"+step+"_rank0.pt", "optim_"+step+"_rank1.pt", "optim_"+step+"_rank2.pt")
 	}
@@ -95,17 +97,17 @@ func TestSaveWaitsForAsManyShardsAsPreviousSave(t *testing.T) {
 			d := newTrackedDir(t)
 			var stored []string
 			for _, step := range []string{"100", "200", "300"} {
-				files := shardedSaves(step)
+				files := shardedSaveFiles(step)
 				for _, file := range files {
 					if len(stored) > 0 { // no earlier save predicts the files of the first save
-						d.requireAfter(SettleDelay, stored...)
+						d.checkStoredFilesAfter(SettleDelay, stored...)
 					}
-					d.write(file, wholeArchive)
+					d.writeFile(file, minimalTorchFile)
 				}
 				stored = slices.Sorted(slices.Values(append(stored, files...)))
-				d.requireAfter(SettleDelay, stored...)
+				d.checkStoredFilesAfter(SettleDelay, stored...)
 				if resumes {
-					d.resume()
+					d.startNextAttempt()
 				}
 			}
 		})
@@ -115,37 +117,37 @@ func TestSaveWaitsForAsManyShardsAsPreviousSave(t *testing.T) {
 func TestSaveWaitsForCompanionsAfterOmittedSaveReturns(t *testing.T) {
 	d := newTrackedDir(t)
 	for _, step := range []string{"100", "200", "300", "400"} {
-		for _, file := range shardedSaves(step) {
-			d.write(file, wholeArchive)
+		for _, file := range shardedSaveFiles(step) {
+			d.writeFile(file, minimalTorchFile)
 		}
 		d.scanAfter(SettleDelay)
 	}
-	d.requireAfter(SettleDelay, shardedSaves("200", "300", "400")...)
+	d.checkStoredFilesAfter(SettleDelay, shardedSaveFiles("200", "300", "400")...)
 
 	// The script begins to rotate the omitted save, so the last file of that save returns to the tree.
-	for _, file := range shardedSaves("100")[:3] {
-		d.check(d.root.Remove("out/" + file))
+	for _, file := range shardedSaveFiles("100")[:3] {
+		d.failOnError(d.root.Remove("out/" + file))
 	}
 	d.scanAfter(SettleDelay) // detects the deletions; the next scan lists the file
-	stored := append(shardedSaves("200", "300", "400"), "optim_100_rank2.pt")
+	stored := append(shardedSaveFiles("200", "300", "400"), "optim_100_rank2.pt")
 	slices.Sort(stored)
-	for _, file := range shardedSaves("500") {
-		d.requireAfter(SettleDelay, stored...)
-		d.write(file, wholeArchive)
+	for _, file := range shardedSaveFiles("500") {
+		d.checkStoredFilesAfter(SettleDelay, stored...)
+		d.writeFile(file, minimalTorchFile)
 	}
-	d.check(d.root.Remove("out/optim_100_rank2.pt"))
-	d.requireAfter(SettleDelay, shardedSaves("200", "300", "400", "500")...)
+	d.failOnError(d.root.Remove("out/optim_100_rank2.pt"))
+	d.checkStoredFilesAfter(SettleDelay, shardedSaveFiles("200", "300", "400", "500")...)
 }
 
 func TestLinkFollowsSavesWithoutSteps(t *testing.T) {
 	d := newTrackedDir(t)
 	for _, name := range []string{"a1b.pt", "a22b.pt"} {
-		d.write(name, wholeArchive)
-		d.check(d.root.RemoveAll("out/current"))
-		d.check(d.root.Symlink(name, "out/current"))
+		d.writeFile(name, minimalTorchFile)
+		d.failOnError(d.root.RemoveAll("out/current"))
+		d.failOnError(d.root.Symlink(name, "out/current"))
 		d.scanAfter(SettleDelay)
 	}
-	d.requireAfter(SettleDelay, "a1b.pt", "a22b.pt", "current->a22b.pt")
+	d.checkStoredFilesAfter(SettleDelay, "a1b.pt", "a22b.pt", "current->a22b.pt")
 }
 
 func TestDeletionWithinOlderSaveIsRecorded(t *testing.T) {
@@ -156,34 +158,34 @@ func TestDeletionWithinOlderSaveIsRecorded(t *testing.T) {
 				if dir == "step-2" {
 					d.scanAfter(SettleDelay)
 				}
-				d.write(dir+"/actor/model.pt", wholeArchive)
-				d.write(dir+"/data.pt", wholeArchive)
-				d.write("latest", dir)
+				d.writeFile(dir+"/actor/model.pt", minimalTorchFile)
+				d.writeFile(dir+"/data.pt", minimalTorchFile)
+				d.writeFile("latest", dir)
 			}
 			if scansBetween {
 				d.scanAfter(SettleDelay)
 			}
-			d.check(d.root.RemoveAll("out/step-1/actor"))
-			d.requireAfter(SettleDelay, "latest", "step-1/data.pt", "step-2/actor/model.pt", "step-2/data.pt")
+			d.failOnError(d.root.RemoveAll("out/step-1/actor"))
+			d.checkStoredFilesAfter(SettleDelay, "latest", "step-1/data.pt", "step-2/actor/model.pt", "step-2/data.pt")
 		})
 	}
 }
 
 func TestFileThatNeverSettlesIsStoredWhenWhole(t *testing.T) {
 	d := newTrackedDir(t)
-	d.write("last.ckpt", wholeArchive[:6])
+	d.writeFile("last.ckpt", minimalTorchFile[:6])
 	longAgo := time.Now().Add(-2 * SettleDelay)
-	d.requireAfter(0)
+	d.checkStoredFilesAfter(0)
 	d.pending["last.ckpt"].began = longAgo.UnixNano()
-	d.requireAfter(0)
-	d.write("last.ckpt", wholeArchive)
-	d.requireAfter(0, "last.ckpt")
+	d.checkStoredFilesAfter(0)
+	d.writeFile("last.ckpt", minimalTorchFile)
+	d.checkStoredFilesAfter(0, "last.ckpt")
 }
 
 func TestTrainerStateMayBeOneLine(t *testing.T) {
 	d := newTrackedDir(t)
 	for content, want := range map[string]bool{`{"global_step": 20}`: false, `{"log": {"loss": 1}`: true, "{\n  \"log\": {\n  }": true, "{\n  \"a\": 1\n}\n": false} {
-		d.write(trainerStateFile, content)
+		d.writeFile(trainerStateFile, content)
 		if got := isTruncatedFile(d.root, "out/"+trainerStateFile); got != want {
 			t.Errorf("isTruncatedFile(%q) = %v, want %v", content, got, want)
 		}
