@@ -7,13 +7,13 @@ import (
 )
 
 func TestContentIsKeptUntilServersAcknowledgeIt(t *testing.T) {
-	v, c := aVault(t, oneKey, "mine")
+	v, c := newPeerWithCheckpoint(t, testCheckpointKey, "mine")
 	v.reportStored(v.Store.Refs()[0])
 	if v.SetWantedHoldings(&pb.Holdings{}); len(v.Store.Refs()) != 1 {
-		t.Fatal("a holdings list removed content before the acknowledgment")
+		t.Fatal("SetWantedHoldings() removed content before the servers acknowledged it, want it kept")
 	}
 	v.MarkAcked([]*pb.CheckpointReport{{Checkpoint: c}})
 	if v.SetWantedHoldings(&pb.Holdings{}); len(v.Store.Refs()) != 0 {
-		t.Error("a holdings list did not remove unlisted content after the acknowledgment")
+		t.Error("SetWantedHoldings() kept unlisted content after the acknowledgment, want it removed")
 	}
 }

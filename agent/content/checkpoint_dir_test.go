@@ -46,7 +46,7 @@ func TestRetryMovesAsideOnlySavesThatFollowResumeCheckpoint(t *testing.T) {
 			workdir := t.TempDir()
 			written := writeUnfinishedDir(t, workdir, "out/"+c.entry)
 			resume := &pb.Checkpoint{JobId: "j-1", Epoch: 1, Name: "checkpoint-10", Step: 10, SavedMs: written.UnixMilli() - c.lagMS}
-			newRig(t).vault.prepareCheckpointDir(t.Context(), &pb.Assignment{Task: &pb.Task{Id: "j-1.e2.r0", JobId: "j-1", Epoch: 2},
+			newManagerHarness(t).manager.prepareCheckpointDir(t.Context(), &pb.Assignment{Task: &pb.Task{Id: "j-1.e2.r0", JobId: "j-1", Epoch: 2},
 				Role: &pb.RoleSpec{Workdir: workdir}, Checkpoint: &pb.CheckpointSpec{Path: "out"}, Resume: &pb.Holding{Checkpoint: resume}})
 			if _, err := os.Stat(filepath.Join(workdir, "out", c.entry)); (err != nil) != c.wantMoved {
 				t.Errorf("stat %s: got error %v; want the entry moved: %v", c.entry, err, c.wantMoved)
@@ -57,7 +57,7 @@ func TestRetryMovesAsideOnlySavesThatFollowResumeCheckpoint(t *testing.T) {
 
 // The shim records the start time after the process has started, so a save can precede that time.
 func TestRetryMovesAsideSaveThatPrecedesRecordedStartTime(t *testing.T) {
-	manager, workdir := newRig(t).vault, t.TempDir()
+	manager, workdir := newManagerHarness(t).manager, t.TempDir()
 	const previousID = "j-1.e1.r0"
 	if err := errors.Join(manager.site.RecordExit(previousID, exec.Exit{StartedMS: time.Now().Add(time.Hour).UnixMilli()}),
 		os.WriteFile(filepath.Join(manager.site.TaskDir(previousID), "attempt.key"), nil, 0o400)); err != nil {
@@ -67,6 +67,6 @@ func TestRetryMovesAsideSaveThatPrecedesRecordedStartTime(t *testing.T) {
 	manager.prepareCheckpointDir(t.Context(), &pb.Assignment{Task: &pb.Task{Id: "j-1.e2.r0", JobId: "j-1", Epoch: 2},
 		Role: &pb.RoleSpec{Workdir: workdir}, Checkpoint: &pb.CheckpointSpec{Path: "out"}})
 	if _, err := os.Stat(filepath.Join(workdir, "out", ".checkpoint-10.incomplete")); err != nil {
-		t.Errorf("the partial checkpoint was not moved aside: %v", err)
+		t.Errorf("Stat() of .checkpoint-10.incomplete returned %v, want the partial checkpoint moved there", err)
 	}
 }

@@ -41,8 +41,8 @@ func useMockS3(t *testing.T) {
 	t.Cleanup(func() { minio.DefaultRetryUnit = unit })
 }
 
-// misbehavior describes how a faultySource handles one request.
-type misbehavior struct {
+// injectedFault describes how a faultySource handles one request.
+type injectedFault struct {
 	Status int    // respond with this error status
 	Range  string // "ignored", "capped", "capped without size", "early", "late", "invalid" or "as 200"
 	Body   string // "broken" or "stalled" halfway, "no response", "stalled header" or "chunked"
@@ -57,12 +57,12 @@ type faultySource struct {
 	mu       sync.Mutex
 	objects  map[string]string
 	versions []map[string]string // every state of objects
-	script   []misbehavior       // one element per request
-	then     misbehavior         // for all requests after the script
+	script   []injectedFault     // one element per request
+	then     injectedFault       // for all requests after the script
 	requests int
 }
 
-func newFaultySource(objects map[string]string, then misbehavior, script ...misbehavior) *faultySource {
+func newFaultySource(objects map[string]string, then injectedFault, script ...injectedFault) *faultySource {
 	s := &faultySource{objects: objects, versions: []map[string]string{objects}, script: script, then: then}
 	s.Server = httptest.NewServer(s)
 	return s
@@ -72,8 +72,8 @@ func (s *faultySource) s3Address(key string) string {
 	return "s3://bucket/" + key + "?region=us-east-1&endpoint=" + s.URL
 }
 
-// next returns the misbehavior and the objects for a request.
-func (s *faultySource) next() (misbehavior, map[string]string) {
+// nextMisbehavior returns the misbehavior and the objects for a request.
+func (s *faultySource) nextMisbehavior() (injectedFault, map[string]string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	m := s.then
@@ -101,7 +101,7 @@ func (s *faultySource) next() (misbehavior, map[string]string) {
 func etagOf(data string) string { return fmt.Sprintf(`"%.8x"`, sha256.Sum256([]byte(data))) }
 
 func (s *faultySource) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	m, objects := s.next()
+	m, objects := s.nextMisbehavior()
 	status, body := m.Status, "<Error><Code>Failed</Code></Error>"
 	if key := strings.TrimPrefix(r.URL.Path, "/bucket/"); status == 0 && key == "" {
 		status, body = http.StatusOK, listingPage(objects, r.URL.Query())
@@ -146,7 +146,7 @@ func listingPage(objects map[string]string, query url.Values) string {
 	return page + "</ListBucketResult>"
 }
 
-func objectResponse(out, in http.Header, objects map[string]string, key string, m misbehavior) (status int, body string) {
+func objectResponse(out, in http.Header, objects map[string]string, key string, m injectedFault) (status int, body string) {
 	data, found := objects[key]
 	if !found {
 		return http.StatusNotFound, "<Error><Code>NoSuchKey</Code></Error>"
@@ -205,10 +205,10 @@ func importFiles(parent, address string, retrier *retrier) (map[string]string, e
 	})
 }
 
-const alphabet = "ABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789"
+const testFileContent = "ABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789"
 
 func modelObjects() map[string]string {
-	return map[string]string{"model/a": alphabet, "model/b": alphabet[5:], "model/c/d": alphabet[10:]}
+	return map[string]string{"model/a": testFileContent, "model/b": testFileContent[5:], "model/c/d": testFileContent[10:]}
 }
 
 // TestImportFromFlakySourceNeverMixesFileVersions checks that an import yields one complete version of the source. An
@@ -220,8 +220,8 @@ func TestImportFromFlakySourceNeverMixesFileVersions(t *testing.T) {
 	useMockS3(t)
 	parent := t.TempDir()
 	ranges := rapid.SampledFrom([]string{"", "capped", "capped without size", "ignored", "early", "late", "invalid"})
-	misbehaviors := rapid.Custom(func(t *rapid.T) misbehavior {
-		return misbehavior{
+	misbehaviors := rapid.Custom(func(t *rapid.T) injectedFault {
+		return injectedFault{
 			Status:        rapid.SampledFrom([]int{0, 0, 0, 0, 0, 0, 0, 0, 408, 429, 500, 503}).Draw(t, "status"),
 			Range:         ranges.Draw(t, "range"),
 			Body:          rapid.SampledFrom([]string{"broken", "", "broken", "chunked", "no response"}).Draw(t, "body"),
@@ -231,7 +231,7 @@ func TestImportFromFlakySourceNeverMixesFileVersions(t *testing.T) {
 	})
 	for _, kind := range []string{"HTTP", "S3 object", "S3 prefix"} {
 		t.Run(kind, rapid.MakeCheck(func(t *rapid.T) {
-			s := newFaultySource(modelObjects(), misbehavior{Range: ranges.Draw(t, "later ranges")}, rapid.SliceOfN(misbehaviors, 0, 12).Draw(t, "script")...)
+			s := newFaultySource(modelObjects(), injectedFault{Range: ranges.Draw(t, "later ranges")}, rapid.SliceOfN(misbehaviors, 0, 12).Draw(t, "script")...)
 			address := map[string]string{"HTTP": s.URL + "/bucket/model/a", "S3 object": s.s3Address("model/a"), "S3 prefix": s.s3Address("model")}[kind]
 			got, err := importFiles(parent, address, instantRetrier())
 			s.Close()
@@ -244,7 +244,7 @@ func TestImportFromFlakySourceNeverMixesFileVersions(t *testing.T) {
 				}
 				return maps.Equal(got, version)
 			}) {
-				t.Fatalf("got %v, %v; the versions are %v", got, err, s.versions)
+				t.Fatalf("importFiles() = %v, %v; want exactly one of the versions %v", got, err, s.versions)
 			}
 		}))
 	}
@@ -254,17 +254,17 @@ func TestInterruptedImportResumesUntilFileIsComplete(t *testing.T) {
 	useMockS3(t)
 	for _, ranges := range []string{"ignored", "capped", "capped without size", "early", "late", "invalid", "as 200"} {
 		for _, isS3 := range []bool{false, true} {
-			script := []misbehavior{{Body: "broken"}}
+			script := []injectedFault{{Body: "broken"}}
 			if isS3 {
-				script = []misbehavior{{}, script[0]} // The first request is a listing.
+				script = []injectedFault{{}, script[0]} // The first request is a listing.
 			}
-			s := newFaultySource(modelObjects(), misbehavior{Range: ranges}, script...)
+			s := newFaultySource(modelObjects(), injectedFault{Range: ranges}, script...)
 			address := s.URL + "/bucket/model/a"
 			if isS3 {
 				address = s.s3Address("model/a")
 			}
-			if got, err := importFiles(t.TempDir(), address, instantRetrier()); err != nil || got["a"] != alphabet {
-				t.Errorf("%s, ranges %s: got %v, %v", address, ranges, got, err)
+			if got, err := importFiles(t.TempDir(), address, instantRetrier()); err != nil || got["a"] != testFileContent {
+				t.Errorf("importFiles(%s) with range mode %s = %v, %v; want the whole file a", address, ranges, got, err)
 			}
 			s.Close()
 		}
@@ -274,28 +274,28 @@ func TestInterruptedImportResumesUntilFileIsComplete(t *testing.T) {
 func TestImportErrorNamesObjectThatChangedDuringDownload(t *testing.T) {
 	useMockS3(t)
 	// The requests are a listing, the only object and the second listing.
-	for want, script := range map[string][]misbehavior{
+	for want, script := range map[string][]injectedFault{
 		`object "model/b" was replaced`:  {{}, {Change: "replace", Unconditional: true}},
 		`object "model/b" was replaced `: {{}, {}, {Change: "replace"}},
 		`object "model/b" was deleted`:   {{}, {Change: "delete"}},
 		`object "model/b" was deleted `:  {{}, {}, {Change: "delete"}},
 		`object "model/added" was added`: {{}, {}, {Change: "add"}},
 	} {
-		s := newFaultySource(map[string]string{"model/b": alphabet}, misbehavior{}, script...)
+		s := newFaultySource(map[string]string{"model/b": testFileContent}, injectedFault{}, script...)
 		_, err := importFiles(t.TempDir(), s.s3Address("model/"), instantRetrier())
 		s.Close()
 		want = "cannot download s3://bucket/model/: " + strings.TrimSpace(want) + " during the import"
 		if fault.Kind(err) != pb.ErrorKind_ERROR_KIND_CONFLICT || !strings.HasPrefix(err.Error(), want) {
-			t.Errorf("got %v, want %s", err, want)
+			t.Errorf("importFiles() returned %v, want the conflict error %q", err, want)
 		}
 	}
 }
 
 func TestImportAbandonsStalledResponses(t *testing.T) {
 	useMockS3(t)
-	for _, stall := range []misbehavior{{Body: "stalled"}, {Body: "stalled header"}, {Body: "stalled", Status: 503}} {
+	for _, stall := range []injectedFault{{Body: "stalled"}, {Body: "stalled header"}, {Body: "stalled", Status: 503}} {
 		for _, isS3 := range []bool{false, true} {
-			s := newFaultySource(map[string]string{"model/a": alphabet}, misbehavior{}, stall, misbehavior{}, stall)
+			s := newFaultySource(map[string]string{"model/a": testFileContent}, injectedFault{}, stall, injectedFault{}, stall)
 			address, path := s.URL+"/bucket/model/a", "a"
 			if isS3 {
 				address, path = s.s3Address("model/"), "model/a"
@@ -303,8 +303,8 @@ func TestImportAbandonsStalledResponses(t *testing.T) {
 			r := instantRetrier()
 			r.stallTimeout = 50 * time.Millisecond // A timeout of a healthy response only adds a retry.
 			r.responded.Store(true)
-			if got, err := importFiles(t.TempDir(), address, r); err != nil || got[path] != alphabet {
-				t.Errorf("%s with %+v: got %v, %v", address, stall, got, err)
+			if got, err := importFiles(t.TempDir(), address, r); err != nil || got[path] != testFileContent {
+				t.Errorf("importFiles(%s) with the stall %+v = %v, %v; want the whole file", address, stall, got, err)
 			}
 			s.Close()
 		}
@@ -314,15 +314,15 @@ func TestImportAbandonsStalledResponses(t *testing.T) {
 func TestImportGivesUpAfterRetryLimit(t *testing.T) {
 	useMockS3(t)
 	for name, c := range map[string]struct {
-		then     misbehavior
+		then     injectedFault
 		attempts int
 	}{
-		"throttled":    {misbehavior{Status: 503}, maxDownloadAttempts},
-		"rate limited": {misbehavior{Status: 429}, maxDownloadAttempts},
-		"timed out":    {misbehavior{Status: 408}, maxDownloadAttempts},
-		"no progress":  {misbehavior{Body: "broken", Range: "ignored"}, maxDownloadAttempts},
-		"unreachable":  {misbehavior{Body: "no response"}, maxConnectAttempts},
-		"forbidden":    {misbehavior{Status: 403}, 1},
+		"throttled":    {injectedFault{Status: 503}, maxDownloadAttempts},
+		"rate limited": {injectedFault{Status: 429}, maxDownloadAttempts},
+		"timed out":    {injectedFault{Status: 408}, maxDownloadAttempts},
+		"no progress":  {injectedFault{Body: "broken", Range: "ignored"}, maxDownloadAttempts},
+		"unreachable":  {injectedFault{Body: "no response"}, maxConnectAttempts},
+		"forbidden":    {injectedFault{Status: 403}, 1},
 	} {
 		s := newFaultySource(modelObjects(), c.then)
 		for _, address := range []string{s.URL + "/bucket/model/a", s.s3Address("model/")} {
@@ -331,7 +331,8 @@ func TestImportGivesUpAfterRetryLimit(t *testing.T) {
 			r.sleep = func(_ context.Context, d time.Duration) error { attempts, total = attempts+1, total+d; return nil }
 			_, err := importFiles(t.TempDir(), address, r)
 			if err == nil || attempts != c.attempts || attempts == maxDownloadAttempts && total < 3*time.Minute {
-				t.Errorf("%s, %s: got %v after %d attempts and %s of backoff, want an error after %d attempts", name, address, err, attempts, total, c.attempts)
+				t.Errorf("%s: importFiles(%s) returned %v after %d attempts and %s of backoff, want an error after %d attempts",
+					name, address, err, attempts, total, c.attempts)
 			}
 		}
 		s.Close()
@@ -339,11 +340,11 @@ func TestImportGivesUpAfterRetryLimit(t *testing.T) {
 }
 
 func TestImportKeepsRetryingWhileMakingProgress(t *testing.T) {
-	data := strings.Repeat(alphabet, 2)
-	s := newFaultySource(map[string]string{"a": data}, misbehavior{}, slices.Repeat([]misbehavior{{Body: "broken", Range: "capped"}}, 2*maxDownloadAttempts)...)
+	data := strings.Repeat(testFileContent, 2)
+	s := newFaultySource(map[string]string{"a": data}, injectedFault{}, slices.Repeat([]injectedFault{{Body: "broken", Range: "capped"}}, 2*maxDownloadAttempts)...)
 	defer s.Close()
 	if got, err := importFiles(t.TempDir(), s.URL+"/bucket/a", instantRetrier()); err != nil || got["a"] != data {
-		t.Errorf("got %v, %v", got, err)
+		t.Errorf("importFiles() = %v, %v; want the whole file a", got, err)
 	}
 }
 
@@ -363,21 +364,21 @@ func TestImportHonorsRetryAfter(t *testing.T) {
 	r := instantRetrier()
 	r.sleep = func(_ context.Context, d time.Duration) error { delays = append(delays, d); return nil }
 	if _, err := importFiles(t.TempDir(), server.URL, r); err != nil || !slices.Equal(delays, []time.Duration{45 * time.Second, maxRetryAfter}) {
-		t.Errorf("got delays %v, %v", delays, err)
+		t.Errorf("importFiles() waited %v and returned %v, want success after the delays 45s and %v", delays, err, maxRetryAfter)
 	}
 }
 
 func TestS3ImportHandlesSpecialCharactersInObjectKeys(t *testing.T) {
 	useMockS3(t)
 	s := newFaultySource(map[string]string{"t=10%3A00/a": "literal", "t=10:00/a": "decoded", "run#1/a": "hash", "100%/a": "percent", "why?/a": "question",
-		"two words/a": "space", "one file": "file", "up/../a": "dots"}, misbehavior{})
+		"two words/a": "space", "one file": "file", "up/../a": "dots"}, injectedFault{})
 	defer s.Close()
 	for key, want := range map[string]map[string]string{
 		"t=10%3A00/": {"t=10%3A00/a": "literal"}, "run#1": {"run#1/a": "hash"}, "100%": {"100%/a": "percent"}, "why?": {"why?/a": "question"},
 		"two%20words": {"two words/a": "space"}, "one%20file": {"one file": "file"}, "up/..": {"bucket/a": "dots"},
 	} {
 		if got, err := importFiles(t.TempDir(), s.s3Address(key), instantRetrier()); err != nil || !maps.Equal(got, want) {
-			t.Errorf("%s: got %v, %v, want %v", key, got, err, want)
+			t.Errorf("importFiles(%s) = %v, %v; want %v", key, got, err, want)
 		}
 	}
 }

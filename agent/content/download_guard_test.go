@@ -82,7 +82,7 @@ func TestImportViaProxyRejectsForbiddenHostBeforeConnecting(t *testing.T) {
 	} {
 		for _, scheme := range []string{"http://", "https://"} {
 			if got := blockedReason(t, client, scheme+host+"/file"); got != want {
-				t.Errorf("%s%s: got %q, want %q", scheme, host, got, want)
+				t.Errorf("the request for %s%s was blocked with the reason %q, want %q", scheme, host, got, want)
 			}
 		}
 	}
@@ -95,14 +95,14 @@ func TestImportViaProxyRejectsRedirectToForbiddenHost(t *testing.T) {
 	client, proxy := newProxiedClient(t, rejectLinkLocalAddr)
 	got := blockedReason(t, client, "http://files.test/?redirect=http://169.254.0.9/")
 	if n := proxy.requests.Load(); got != "169.254.0.9 is a link-local address" || n != 1 {
-		t.Errorf("got %q after %d requests, want a rejection after 1", got, n)
+		t.Errorf("the redirect was blocked with the reason %q after %d requests, want a link-local rejection after 1", got, n)
 	}
 }
 
 func TestImportMayUseLocalProxyButNotDownloadFromItsAddress(t *testing.T) {
 	client, proxy := newProxiedClient(t, rejectOwnHostAddr)
 	if got := blockedReason(t, client, "http://files.test/file"); got != "" {
-		t.Errorf("a request through the proxy was rejected: %s", got)
+		t.Errorf("a request through the proxy was blocked with the reason %q, want it allowed", got)
 	}
 	if got := blockedReason(t, client, proxy.url.String()); got == "" || proxy.requests.Load() != 1 {
 		t.Errorf("a request for the proxy's own address was not rejected; the proxy received %d requests", proxy.requests.Load())

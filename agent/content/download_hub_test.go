@@ -103,7 +103,7 @@ func TestHubImportHandlesFaults(t *testing.T) {
 	expectError := func(want string) {
 		t.Helper()
 		if err := fetch(); err == nil || !strings.Contains(fault.From(err).Fault.Message, want) {
-			t.Errorf("got %v, want an error with %q", err, want)
+			t.Errorf("the Hugging Face import returned %v, want an error that contains %q", err, want)
 		}
 	}
 
@@ -120,7 +120,7 @@ func TestHubImportHandlesFaults(t *testing.T) {
 		return limited
 	})
 	if err := fetch(); err != nil || !slices.Equal(delays, []time.Duration{70 * time.Second, 55 * time.Second}) {
-		t.Errorf("a rate-limited import returned %v after the delays %v", err, delays)
+		t.Errorf("a rate-limited import returned %v after the delays %v, want success after 70s and 55s", err, delays)
 	}
 	for _, name := range []string{"notes.txt", "rows.parquet"} {
 		write(name, "evil")

@@ -41,40 +41,40 @@ func denyBucketRequests(w http.ResponseWriter, r *http.Request) bool {
 }
 
 func TestSingleS3ObjectNeedsNoListPermission(t *testing.T) {
-	source := newFaultySource(modelObjects(), misbehavior{})
+	source := newFaultySource(modelObjects(), injectedFault{})
 	address := bucketWithFilter(t, source, denyBucketRequests)
 	resolve := func(key string) (*remoteContent, error) {
 		return downloadRequest{URL: address(key), maxBytes: 1 << 20, retrier: instantRetrier()}.resolveS3(t.Context())
 	}
-	if got, err := importFiles(t.TempDir(), address("model/a"), instantRetrier()); err != nil || got["a"] != alphabet {
-		t.Errorf("import: got %v, %v", got, err)
+	if got, err := importFiles(t.TempDir(), address("model/a"), instantRetrier()); err != nil || got["a"] != testFileContent {
+		t.Errorf("importFiles() without list permission = %v, %v; want the whole file a", got, err)
 	}
 	input, err := resolve("model/a")
-	if err != nil || input.bytes != int64(len(alphabet)) {
-		t.Fatalf("job input: got %+v, %v", input, err)
+	if err != nil || input.bytes != int64(len(testFileContent)) {
+		t.Fatalf("resolving the S3 job input returned %+v, %v; want %d bytes", input, err, len(testFileContent))
 	}
 	dir := t.TempDir()
 	name, err := input.download(t.Context(), dir)
-	if got, _ := os.ReadFile(filepath.Join(dir, name)); err != nil || string(got) != alphabet {
-		t.Errorf("job input: got %q, %v", got, err)
+	if got, _ := os.ReadFile(filepath.Join(dir, name)); err != nil || string(got) != testFileContent {
+		t.Errorf("the downloaded S3 job input is %q (error %v), want %q", got, err, testFileContent)
 	}
 	for _, key := range []string{"model", "model/"} {
 		want := "cannot download s3://bucket/" + key + ": list objects in bucket bucket: access denied: Access Denied."
 		_, importErr := importFiles(t.TempDir(), address(key), instantRetrier())
 		if _, err := resolve(key); fmt.Sprint(importErr) != want || fmt.Sprint(err) != want {
-			t.Errorf("got %v and %v, want %s", importErr, err, want)
+			t.Errorf("the import returned %v and resolving the input returned %v, want %q from both", importErr, err, want)
 		}
 	}
 	source.mu.Lock()
 	source.then.Change = "replace"
 	source.mu.Unlock()
 	if changed, err := resolve("model/a"); err != nil || changed.source == input.source {
-		t.Errorf("replaced object: got %+v, %v, want a new source", changed, err)
+		t.Errorf("resolving a replaced object returned %+v, %v; want a new source", changed, err)
 	}
 }
 
 func TestS3ImportReportsMissingCredentials(t *testing.T) {
-	address := bucketWithFilter(t, newFaultySource(nil, misbehavior{}), denyBucketRequests)
+	address := bucketWithFilter(t, newFaultySource(nil, injectedFault{}), denyBucketRequests)
 	for _, name := range strings.Fields(`AWS_ACCESS_KEY_ID AWS_ACCESS_KEY AWS_SECRET_ACCESS_KEY AWS_SECRET_KEY MINIO_ROOT_USER MINIO_ROOT_PASSWORD
 		MINIO_ACCESS_KEY MINIO_SECRET_KEY AWS_SHARED_CREDENTIALS_FILE AWS_CONFIG_FILE AWS_WEB_IDENTITY_TOKEN_FILE
 		AWS_CONTAINER_CREDENTIALS_RELATIVE_URI AWS_CONTAINER_CREDENTIALS_FULL_URI`) {
@@ -84,7 +84,7 @@ func TestS3ImportReportsMissingCredentials(t *testing.T) {
 	const want = "cannot download s3://bucket/model: list objects in bucket bucket: access denied: the node has no S3 credentials in the agent's environment, " +
 		"in ~/.aws or from an IAM role (hint: add credentials to ~/.aws/credentials of the agent's Unix user on every node, or use a presigned https:// URL)"
 	if _, err := importFiles(t.TempDir(), address("model"), instantRetrier()); fmt.Sprint(err) != want {
-		t.Errorf("got %v, want %s", err, want)
+		t.Errorf("importFiles() without credentials returned %v, want %q", err, want)
 	}
 }
 
@@ -94,7 +94,7 @@ func TestS3ImportHonorsRetryAfter(t *testing.T) {
 		statuses <- status
 	}
 	close(statuses)
-	address := bucketWithFilter(t, newFaultySource(modelObjects(), misbehavior{}), func(w http.ResponseWriter, _ *http.Request) bool {
+	address := bucketWithFilter(t, newFaultySource(modelObjects(), injectedFault{}), func(w http.ResponseWriter, _ *http.Request) bool {
 		status, ok := <-statuses
 		if ok {
 			w.Header().Set("Retry-After", map[int]string{429: "45", 408: "60", 503: "9999"}[status])
@@ -111,8 +111,8 @@ func TestS3ImportHonorsRetryAfter(t *testing.T) {
 		return nil
 	}
 	got, err := importFiles(t.TempDir(), address("model/a")+"&region=us-east-1", r)
-	if err != nil || got["a"] != alphabet || !slices.Equal(delays, []time.Duration{45 * time.Second, time.Minute, maxRetryAfter}) {
-		t.Errorf("got %v, %v after the delays %v", got, err, delays)
+	if err != nil || got["a"] != testFileContent || !slices.Equal(delays, []time.Duration{45 * time.Second, time.Minute, maxRetryAfter}) {
+		t.Errorf("importFiles() = %v, %v after the delays %v; want the whole file after 45s, 1m and %v", got, err, delays, maxRetryAfter)
 	}
 }
 
@@ -129,7 +129,7 @@ func serveUnsortedListing(w http.ResponseWriter, query url.Values, objects map[s
 func TestS3ImportAcceptsUnsortedListing(t *testing.T) {
 	objects := map[string]string{"model/a": "1", "model/b": "2", "model/c": "3", "both": "4", "both/a": "5"}
 	var pages atomic.Int32
-	address := bucketWithFilter(t, newFaultySource(objects, misbehavior{}), func(w http.ResponseWriter, r *http.Request) bool {
+	address := bucketWithFilter(t, newFaultySource(objects, injectedFault{}), func(w http.ResponseWriter, r *http.Request) bool {
 		if !r.URL.Query().Has("list-type") {
 			return false
 		}

@@ -49,10 +49,10 @@ func TestHTTPImportResumesAndEnforcesChecksumAndLimits(t *testing.T) {
 	last := int64(0)
 	name, err := download(t.Context(), downloadRequest{retrier: instantRetrier(), URL: server.URL + "/file.bin", SHA256: sum[:], maxBytes: 1 << 20, onProgress: func(n, _ int64) { last = n }}, dir)
 	if err != nil || name != "file.bin" || last != int64(len(data)) {
-		t.Fatal(name, last, err)
+		t.Fatalf("download() = %q after %d bytes of progress, %v; want file.bin after %d bytes", name, last, err, len(data))
 	}
 	if got, err := os.ReadFile(filepath.Join(dir, name)); err != nil || string(got) != data {
-		t.Errorf("%d bytes came: %v", len(got), err)
+		t.Errorf("the downloaded file has %d bytes (error %v), want the server's %d bytes", len(got), err, len(data))
 	}
 	for _, bad := range []struct {
 		request downloadRequest
@@ -68,7 +68,7 @@ func TestHTTPImportResumesAndEnforcesChecksumAndLimits(t *testing.T) {
 	} {
 		_, err := download(t.Context(), bad.request, t.TempDir())
 		if fault.Kind(err) != bad.kind || !strings.Contains(err.Error(), bad.says) {
-			t.Errorf("%s: %v", bad.request.URL, err)
+			t.Errorf("download(%s) returned %v, want an error of kind %v that contains %q", bad.request.URL, err, bad.kind, bad.says)
 		}
 	}
 }
@@ -76,14 +76,14 @@ func TestHTTPImportResumesAndEnforcesChecksumAndLimits(t *testing.T) {
 func TestLinkLocalAddressesAreRejected(t *testing.T) {
 	for address, refused := range map[string]bool{"169.254.169.254:80": true, "[fe80::1]:80": true, "127.0.0.1:80": false, "10.0.0.1:443": false} {
 		if err := rejectLinkLocalAddr(netip.MustParseAddrPort(address).Addr()); (err != nil) != refused {
-			t.Errorf("%s: %v", address, err)
+			t.Errorf("rejectLinkLocalAddr(%s) = %v, want an error: %v", address, err, refused)
 		}
 	}
 }
 
 func TestRedactURLRemovesCredentialsAndQuery(t *testing.T) {
 	if got := redactURL("https://user:secret@host/a/b?signature=secret"); got != "https://host/a/b" {
-		t.Error(got)
+		t.Errorf("redactURL() = %q, want https://host/a/b", got)
 	}
 }
 
@@ -108,19 +108,19 @@ func TestS3ImportFetchesPrefixOrSingleObject(t *testing.T) {
 		dir := t.TempDir()
 		name, err := download(t.Context(), downloadRequest{URL: at(path), maxBytes: 100}, dir)
 		if err != nil || name != path {
-			t.Errorf("%s: %q, %v", path, name, err)
+			t.Errorf("download(%s) = %q, %v; want the same name", path, name, err)
 		}
 		for file, text := range want {
 			if got, err := os.ReadFile(filepath.Join(dir, file)); err != nil || string(got) != text {
-				t.Errorf("%s holds %q: %v", file, got, err)
+				t.Errorf("the downloaded %s contains %q (error %v), want %q", file, got, err, text)
 			}
 		}
 	}
 	if _, err := download(t.Context(), downloadRequest{URL: at("nothing"), maxBytes: 100}, t.TempDir()); fault.Kind(err) != pb.ErrorKind_ERROR_KIND_INVALID {
-		t.Errorf("nothing: %v", err)
+		t.Errorf("download() of a missing prefix returned %v, want an invalid-input error", err)
 	}
 	if _, err := download(t.Context(), downloadRequest{URL: at("model"), maxBytes: 4}, t.TempDir()); fault.Kind(err) != pb.ErrorKind_ERROR_KIND_NO_CAPACITY {
-		t.Errorf("too large: %v", err)
+		t.Errorf("download() above the size limit returned %v, want a no-capacity error", err)
 	}
 }
 
@@ -140,15 +140,15 @@ func TestS3ImportHandlesUnusualObjectKeys(t *testing.T) {
 	dir := t.TempDir()
 	name, err := download(t.Context(), downloadRequest{URL: at(location, "set%20one"), maxBytes: 100}, dir)
 	if err != nil || name != "set one" {
-		t.Fatal(name, err)
+		t.Fatalf("download() = %q, %v; want \"set one\"", name, err)
 	}
 	for key, text := range all {
 		if key == "folder/" {
 			if info, err := os.Stat(filepath.Join(dir, name, key)); err != nil || !info.IsDir() {
-				t.Errorf("an empty folder is %v, %v", info, err)
+				t.Errorf("Stat() of the imported empty directory = %v, %v; want a directory", info, err)
 			}
 		} else if got, err := os.ReadFile(filepath.Join(dir, name, key)); err != nil || string(got) != text {
-			t.Errorf("%s holds %q: %v", key, got, err)
+			t.Errorf("the downloaded %s contains %q (error %v), want %q", key, got, err, text)
 		}
 	}
 	for key, says := range map[string]string{"a//b": `cannot import object "set/a//b"`, "../b": `cannot import object "set/../b"`, "file/below": `cannot import object "set/file" as a file, because other objects have the prefix`,
@@ -156,10 +156,10 @@ func TestS3ImportHandlesUnusualObjectKeys(t *testing.T) {
 		dir := t.TempDir()
 		_, err := download(t.Context(), downloadRequest{URL: at(fakes3.NewBucketWithObjects(t, map[string]string{"set/file": "x", "set/" + key: "y"}), "set"), maxBytes: 100}, dir)
 		if fault.Kind(err) != pb.ErrorKind_ERROR_KIND_INVALID || !strings.Contains(err.Error(), says) {
-			t.Errorf("%s: %v", key, err)
+			t.Errorf("download() with the object key %q returned %v, want an invalid-input error that contains %q", key, err, says)
 		}
 		if left, _ := os.ReadDir(dir); len(left) > 0 {
-			t.Errorf("%s: something was fetched", key)
+			t.Errorf("the rejected download with the object key %q created %v, want no files", key, left)
 		}
 	}
 }
@@ -186,7 +186,7 @@ func TestDownloadResumesOnlyIfFileIsUnchanged(t *testing.T) {
 				tries++
 				if tries == 2 {
 					if asked = r.Header.Get("Range"); asked != "" && r.Header.Get("If-Range") != c.etag+c.changed {
-						t.Errorf("%s: If-Range is %q", c.name, r.Header.Get("If-Range"))
+						t.Errorf("%s: the resumed request has If-Range %q, want %q", c.name, r.Header.Get("If-Range"), c.etag+c.changed)
 					}
 					if c.replaced {
 						text, tag = texts[1], strings.ReplaceAll(tag, "1", "2")
@@ -210,7 +210,8 @@ func TestDownloadResumesOnlyIfFileIsUnchanged(t *testing.T) {
 			_, err := download(t.Context(), downloadRequest{retrier: instantRetrier(), URL: server.URL + "/f", maxBytes: 1 << 20}, dir)
 			server.Close()
 			if got, rerr := os.ReadFile(filepath.Join(dir, "f")); err != nil || rerr != nil || string(got) != text || asked != c.from {
-				t.Errorf("%s: %d of %d bytes, asked for %q: %v", c.name, len(got), len(text), asked, err)
+				t.Errorf("%s: download() wrote %d of %d bytes with Range %q (error %v), want all bytes with Range %q",
+					c.name, len(got), len(text), asked, err, c.from)
 			}
 		})
 	}

@@ -11,8 +11,8 @@ import (
 	"llmos/agent/checkpoint"
 )
 
-// copyUser creates the layers directory of a new task.
-func copyUser(t *testing.T) string {
+// newTaskLayersDir creates the layers directory of a new task.
+func newTaskLayersDir(t *testing.T) string {
 	t.Helper()
 	dir := filepath.Join(t.TempDir(), "env")
 	if err := os.Mkdir(dir, 0o700); err != nil {
@@ -26,7 +26,7 @@ func TestConcurrentTasksUnpackAnEnvironmentOnce(t *testing.T) {
 	var attempts, failures atomic.Int32
 	var tasks sync.WaitGroup
 	for range 8 {
-		user := copyUser(t)
+		user := newTaskLayersDir(t)
 		tasks.Go(func() {
 			_, err := copies.acquire(t.Context(), "a", user, func(root string) (copyRecord, error) {
 				if err := os.Mkdir(root, 0o700); err != nil || attempts.Add(1) > 1 {
@@ -40,12 +40,13 @@ func TestConcurrentTasksUnpackAnEnvironmentOnce(t *testing.T) {
 		})
 	}
 	if tasks.Wait(); attempts.Load() != 2 || failures.Load() != 1 {
-		t.Errorf("%d attempts and %d failures, want one failed and one successful attempt", attempts.Load(), failures.Load())
+		t.Errorf("unpacking the environment took %d attempts with %d failures, want 2 attempts with 1 failure",
+			attempts.Load(), failures.Load())
 	}
 }
 
 func TestOnlyUnusedEnvironmentsAreEvicted(t *testing.T) {
-	dir, user := t.TempDir(), copyUser(t)
+	dir, user := t.TempDir(), newTaskLayersDir(t)
 	root, err := newEnvironmentCopies(dir).acquire(t.Context(), "a", user, func(root string) (copyRecord, error) { return copyRecord{Bytes: 10}, os.Mkdir(root, 0o700) })
 	if err != nil {
 		t.Fatal(err)
@@ -67,6 +68,6 @@ func TestOnlyUnusedEnvironmentsAreEvicted(t *testing.T) {
 	}
 	check("unused and over the budget", 9, true, false)
 	if entries, _ := os.ReadDir(dir); len(entries) > 0 {
-		t.Errorf("eviction left %v", entries)
+		t.Errorf("the environments directory contains %v after eviction, want it empty", entries)
 	}
 }

@@ -19,11 +19,11 @@ func TestJobIsNotBlamedWhenNodesStoringItsInputAreUnreachable(t *testing.T) {
 		from []*pb.CheckpointSource
 		want starterror.FaultSource
 	}{
-		{"its node is silent", sources("n-b"), starterror.ContentPeers},
+		{"its node is silent", checkpointSources("n-b"), starterror.ContentPeers},
 		{"nobody has it", nil, starterror.Job},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			v := newRig(t).vault
+			v := newManagerHarness(t).manager
 			at := time.Now()
 			v.now = func() time.Time { at = at.Add(inputFetchTimeout + 1); return at }
 			a := &pb.Assignment{Task: &pb.Task{Id: "t-1.e1.r0"}, Role: &pb.RoleSpec{}, Inputs: []*pb.AssignedInput{{Name: "data", Path: "data",
@@ -33,7 +33,8 @@ func TestJobIsNotBlamedWhenNodesStoringItsInputAreUnreachable(t *testing.T) {
 			}
 			_, err := v.stageInputs(context.Background(), a)
 			if err == nil || starterror.Classify(err).Source != c.want {
-				t.Errorf("got %v, the fault of %d, want %d", err, starterror.Classify(err).Source, c.want)
+				t.Errorf("stageInputs() returned %v with the error source %d, want source %d",
+					err, starterror.Classify(err).Source, c.want)
 			}
 		})
 	}

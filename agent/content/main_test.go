@@ -13,43 +13,44 @@ import (
 	"llmos/transport/chunk"
 )
 
-var quiet = slog.New(slog.DiscardHandler)
+var discardLogger = slog.New(slog.DiscardHandler)
 
-// rig is a test harness for one Manager. The Manager fetches content directly from other Managers
-// in the test, and the rig records the reports that it sends to the servers.
-type rig struct {
-	vault  *Manager
-	others map[string]*Manager // by node ID
-	sent   []*pb.CheckpointReport
+// managerHarness is a test harness for one Manager. The Manager fetches content directly from other
+// Managers in the test, and the harness records the reports that it sends to the servers.
+type managerHarness struct {
+	manager *Manager
+	others  map[string]*Manager // by node ID
+	sent    []*pb.CheckpointReport
 }
 
-func newRig(t *testing.T) *rig {
+func newManagerHarness(t *testing.T) *managerHarness {
 	t.Helper()
-	r := &rig{others: map[string]*Manager{}}
-	v, err := NewManager(ManagerOptions{Dir: t.TempDir(), Site: taskenv.Site{TasksDir: t.TempDir()}, Log: quiet,
+	r := &managerHarness{others: map[string]*Manager{}}
+	v, err := NewManager(ManagerOptions{Dir: t.TempDir(), Site: taskenv.Site{TasksDir: t.TempDir()}, Log: discardLogger,
 		Report: func(c *pb.CheckpointReport) { r.sent = append(r.sent, c) },
-		Fetch:  func(ctx context.Context, p FetchRequest) error { return r.fetch(ctx, t.TempDir(), p) }})
+		Fetch:  func(ctx context.Context, p FetchRequest) error { return r.fetchFromPeers(ctx, t.TempDir(), p) }})
 	if err != nil {
 		t.Fatal(err)
 	}
-	v.Store.Reserve, r.vault = 0, v
+	v.Store.Reserve, r.manager = 0, v
 	return r
 }
 
-// said returns the reports sent since the last call, and acknowledges them as the servers would.
-func (r *rig) said() []*pb.CheckpointReport {
+// takeReports returns the reports sent since the last call, and acknowledges them as the servers
+// would.
+func (r *managerHarness) takeReports() []*pb.CheckpointReport {
 	sent := r.sent
 	r.sent = nil
-	r.vault.MarkAcked(sent)
+	r.manager.MarkAcked(sent)
 	return sent
 }
 
-// fetch copies content from the first of the other nodes' Managers that has it.
-func (r *rig) fetch(ctx context.Context, through string, p FetchRequest) error {
+// fetchFromPeers copies content from the first of the other nodes' Managers that has it.
+func (r *managerHarness) fetchFromPeers(ctx context.Context, through string, p FetchRequest) error {
 	err := error(fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "no node answers"))
 	for _, from := range p.FallbackSources {
 		if v := r.others[from.GetNodeId()]; v != nil {
-			if err = v.copyTo(ctx, r.vault, through, p.Digest); err == nil {
+			if err = v.copyTo(ctx, r.manager, through, p.Digest); err == nil {
 				return nil
 			}
 		}

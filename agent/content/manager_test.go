@@ -14,23 +14,24 @@ import (
 	"llmos/transport/swarm"
 )
 
-// aVault returns a Manager that represents another node and stores one checkpoint under key.
-func aVault(t *testing.T, key checkpoint.Key, content string) (*Manager, *pb.Checkpoint) {
+// newPeerWithCheckpoint returns a Manager that represents another node and stores one checkpoint
+// under key.
+func newPeerWithCheckpoint(t *testing.T, key checkpoint.Key, content string) (*Manager, *pb.Checkpoint) {
 	t.Helper()
-	v, err := NewManager(ManagerOptions{Dir: t.TempDir(), Report: func(*pb.CheckpointReport) {}, Log: quiet})
+	v, err := NewManager(ManagerOptions{Dir: t.TempDir(), Report: func(*pb.CheckpointReport) {}, Log: discardLogger})
 	if err != nil {
 		t.Fatal(err)
 	}
 	v.Store.Reserve = 0
-	return v, saveIn(t, v, key, content)
+	return v, addCheckpointToManager(t, v, key, content)
 }
 
-func saveIn(t *testing.T, v *Manager, key checkpoint.Key, content string) *pb.Checkpoint {
+func addCheckpointToManager(t *testing.T, v *Manager, key checkpoint.Key, content string) *pb.Checkpoint {
 	t.Helper()
-	return refToProto(takeInto(t, v.Store, key, content))
+	return refToProto(addCheckpointToStore(t, v.Store, key, content))
 }
 
-func takeInto(t *testing.T, store *checkpoint.Store, key checkpoint.Key, content string) checkpoint.Ref {
+func addCheckpointToStore(t *testing.T, store *checkpoint.Store, key checkpoint.Key, content string) checkpoint.Ref {
 	t.Helper()
 	dir := t.TempDir()
 	if err := os.WriteFile(filepath.Join(dir, "s.pt"), []byte(content), 0o644); err != nil {
@@ -48,67 +49,67 @@ func takeInto(t *testing.T, store *checkpoint.Store, key checkpoint.Key, content
 	return ref
 }
 
-func sources(ids ...string) (out []*pb.CheckpointSource) {
+func checkpointSources(ids ...string) (out []*pb.CheckpointSource) {
 	for _, id := range ids {
 		out = append(out, &pb.CheckpointSource{NodeId: id})
 	}
 	return out
 }
 
-var oneKey = checkpoint.Key{Job: "j-1", Epoch: 1, Step: 5}
+var testCheckpointKey = checkpoint.Key{Job: "j-1", Epoch: 1, Step: 5}
 
 // TestNodeStoresExactlyTheReplicasThatServersRequest checks that the Manager fetches and reports the
 // replicas that the servers request, deletes acknowledged content that is no longer listed, and
 // keeps unacknowledged content.
 func TestNodeStoresExactlyTheReplicasThatServersRequest(t *testing.T) {
-	r := newRig(t)
-	v := r.vault
-	other, far := aVault(t, checkpoint.Key{Job: "far-1", Epoch: 2, Step: 9}, "far")
+	r := newManagerHarness(t)
+	v := r.manager
+	other, far := newPeerWithCheckpoint(t, checkpoint.Key{Job: "far-1", Epoch: 2, Step: 9}, "far")
 	r.others["n-other"] = other
-	mine := saveIn(t, v, oneKey, "mine")
-	v.reportStored(checkpoint.Ref{Key: oneKey, Name: "s.pt", Digest: checkpoint.Digest(mine.ManifestSha256)})
-	v.SetWantedHoldings(&pb.Holdings{Holdings: []*pb.Holding{{Checkpoint: far, Sources: sources("n-gone", "n-other")}}})
+	mine := addCheckpointToManager(t, v, testCheckpointKey, "mine")
+	v.reportStored(checkpoint.Ref{Key: testCheckpointKey, Name: "s.pt", Digest: checkpoint.Digest(mine.ManifestSha256)})
+	v.SetWantedHoldings(&pb.Holdings{Holdings: []*pb.Holding{{Checkpoint: far, Sources: checkpointSources("n-gone", "n-other")}}})
 	if next := v.fetchMissingHoldings(context.Background()); !next.IsZero() {
-		t.Fatalf("it is to be tried again at %s", next)
+		t.Fatalf("fetchMissingHoldings() scheduled a retry at %s, want none", next)
 	}
-	if got := r.said(); len(got) != 2 || got[0].Checkpoint.JobId != "j-1" || got[1].Checkpoint.JobId != "far-1" {
-		t.Fatalf("reported: %v", got)
+	if got := r.takeReports(); len(got) != 2 || got[0].Checkpoint.JobId != "j-1" || got[1].Checkpoint.JobId != "far-1" {
+		t.Fatalf("the node reported %v, want the checkpoints of j-1 and far-1", got)
 	}
 	if len(v.Store.Refs()) != 2 {
-		t.Fatalf("held: %v", v.Store.Refs())
+		t.Fatalf("the store has the references %v, want 2", v.Store.Refs())
 	}
 	held := &pb.Holding{Checkpoint: far, Held: true}
 	release := v.pinDigest(checkpoint.Digest(mine.ManifestSha256))
 	v.SetWantedHoldings(&pb.Holdings{Holdings: []*pb.Holding{held}})
 	if len(v.Store.Refs()) != 2 {
-		t.Errorf("what is being staged went: %v", v.Store.Refs())
+		t.Errorf("the store has the references %v, want 2 because one is being staged", v.Store.Refs())
 	}
 	release()
 	v.SetWantedHoldings(&pb.Holdings{Holdings: []*pb.Holding{held}})
 	if refs := v.Store.Refs(); len(refs) != 1 || refs[0].Job != "far-1" {
-		t.Errorf("held: %v", refs)
+		t.Errorf("the store has the references %v, want only the one of job far-1", refs)
 	}
 	// If the servers list content that this node lacks, the node reports the loss and tries to
 	// fetch the content.
 	v.Store.DropRef(checkpoint.Key{Job: "far-1", Epoch: 2, Step: 9})
 	v.fetchMissingHoldings(context.Background())
-	if got := r.said(); len(got) != 1 || !got[0].Lost {
-		t.Errorf("reported: %v", got)
+	if got := r.takeReports(); len(got) != 1 || !got[0].Lost {
+		t.Errorf("the node reported %v, want 1 lost checkpoint", got)
 	}
-	v.SetWantedHoldings(&pb.Holdings{Holdings: []*pb.Holding{{Checkpoint: far, Sources: sources("n-gone")}}})
+	v.SetWantedHoldings(&pb.Holdings{Holdings: []*pb.Holding{{Checkpoint: far, Sources: checkpointSources("n-gone")}}})
 	if next := v.fetchMissingHoldings(context.Background()); next.IsZero() || v.fetchMissingHoldings(context.Background()) != next {
-		t.Errorf("tried again at %s", next)
+		t.Errorf("fetchMissingHoldings() after a failed fetch returned the retry time %s, want a nonzero time that stays the same", next)
 	}
 }
 
 // TestReplicaIsNotFetchedOnceServersStopRequestingIt changes the holdings list during a fetch. The Manager
 // must neither fetch the removed replicas nor keep retry state for them.
 func TestReplicaIsNotFetchedOnceServersStopRequestingIt(t *testing.T) {
-	v := newRig(t).vault
-	_, older := aVault(t, oneKey, "older")
-	_, newer := aVault(t, checkpoint.Key{Job: "j-1", Epoch: 1, Step: 6}, "newer")
+	v := newManagerHarness(t).manager
+	_, older := newPeerWithCheckpoint(t, testCheckpointKey, "older")
+	_, newer := newPeerWithCheckpoint(t, checkpoint.Key{Job: "j-1", Epoch: 1, Step: 6}, "newer")
 	newer.SavedMs = older.SavedMs + 1
-	both := []*pb.Holding{{Checkpoint: newer, Sources: sources("n-gone")}, {Checkpoint: older, Sources: sources("n-gone")}}
+	both := []*pb.Holding{{Checkpoint: newer, Sources: checkpointSources("n-gone")}, {Checkpoint: older, Sources: checkpointSources("n-gone")}}
 	fetches := 0
 	v.fetchContent = func(context.Context, FetchRequest) error {
 		fetches++
@@ -117,10 +118,10 @@ func TestReplicaIsNotFetchedOnceServersStopRequestingIt(t *testing.T) {
 	}
 	v.SetWantedHoldings(&pb.Holdings{Holdings: both})
 	if v.fetchMissingHoldings(t.Context()); fetches != 1 || len(v.retry) != 1 {
-		t.Errorf("%d fetches, of which %d are to be tried again", fetches, len(v.retry))
+		t.Errorf("fetchMissingHoldings() made %d fetches and scheduled %d retries, want 1 and 1", fetches, len(v.retry))
 	}
 	if v.SetWantedHoldings(&pb.Holdings{}); len(v.retry) != 0 {
-		t.Errorf("it remembers %v", v.retry)
+		t.Errorf("the retries %v remain after the servers withdrew the request, want none", v.retry)
 	}
 }
 
@@ -128,23 +129,23 @@ func TestReplicaIsNotFetchedOnceServersStopRequestingIt(t *testing.T) {
 // cleanup can run after the servers acknowledge a save but before a holdings list includes that
 // save.
 func TestCleanupWithStaleReplicaListKeepsNewInMemoryCheckpoint(t *testing.T) {
-	r := newRig(t)
-	v := r.vault
+	r := newManagerHarness(t)
+	v := r.manager
 	v.SetWantedHoldings(&pb.Holdings{})
-	store, release, err := v.memory.AcquireStore(oneKey.Job)
+	store, release, err := v.memory.AcquireStore(testCheckpointKey.Job)
 	if err != nil {
 		t.Skip("nothing can be kept in memory here: ", err)
 	}
 	store.Reserve = 0
-	v.reportStored(takeInto(t, store, oneKey, "mine"))
+	v.reportStored(addCheckpointToStore(t, store, testCheckpointKey, "mine"))
 	release()
-	r.said()
+	r.takeReports()
 	if v.collectMemoryGarbage(t.Context()); len(v.memory.Refs()) != 1 {
-		t.Error("it went by a list that could not know of it")
+		t.Error("collectMemoryGarbage() deleted a checkpoint that is newer than the holdings list, want it kept")
 	}
 	v.SetWantedHoldings(&pb.Holdings{})
 	if v.collectMemoryGarbage(t.Context()); len(v.memory.Refs()) != 0 {
-		t.Error("it stays, though it is not wanted")
+		t.Error("collectMemoryGarbage() kept a checkpoint that the holdings list omits, want it deleted")
 	}
 	v.memory.CollectGarbage()
 }
@@ -161,7 +162,7 @@ func TestFetchErrorsAreClassifiedAsPermanentOrTransient(t *testing.T) {
 		{fmt.Errorf("fetch it: %w", errors.Join(swarm.ErrAllSourcesRejected, away)), true}, {fmt.Errorf("fetch it: %w", errors.Join(swarm.ErrStalled, checkpoint.ErrCorrupt)), false},
 	} {
 		if got := isPermanentFetchError(c.err); got != c.want {
-			t.Errorf("%v is hopeless: %v", c.err, got)
+			t.Errorf("isPermanentFetchError(%v) = %v, want %v", c.err, got, c.want)
 		}
 	}
 }

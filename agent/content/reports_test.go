@@ -24,23 +24,23 @@ func TestLostReplicaReportDescribesCorruption(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			r := newRig(t)
-			v := r.vault
-			c := saveIn(t, v, oneKey, "ten bytes.")
+			r := newManagerHarness(t)
+			v := r.manager
+			c := addCheckpointToManager(t, v, testCheckpointKey, "ten bytes.")
 			d := checkpoint.Digest(c.ManifestSha256)
 			files, _ := filepath.Glob(filepath.Join(v.dir, "objects", "*", "[0-9]*"))
 			if len(files) != 1 {
-				t.Fatalf("the store has the data files %v", files)
+				t.Fatalf("the store has the data files %v, want exactly 1", files)
 			}
 			if err := errors.Join(os.Chmod(files[0], 0o600), os.Truncate(files[0], 7)); err != nil {
 				t.Fatal(err)
 			}
 			if err := v.Store.Verify(context.Background(), d); !errors.Is(err, checkpoint.ErrCorrupt) {
-				t.Fatalf("Verify returned %v", err)
+				t.Fatalf("Verify() returned %v, want ErrCorrupt", err)
 			}
 			report(v, c)
 			const want = "the copy is corrupt: integrity check failed: a data file is 7 bytes long, expected 10"
-			if got := r.said(); len(got) != 1 || !got[0].Lost || got[0].Reason != want {
+			if got := r.takeReports(); len(got) != 1 || !got[0].Lost || got[0].Reason != want {
 				t.Errorf("the reports are %v; want one loss with the reason %q", got, want)
 			}
 		})

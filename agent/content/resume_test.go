@@ -30,17 +30,18 @@ func TestCheckpointRestoreFailsOnlyOnPermanentFetchErrors(t *testing.T) {
 		"local disk error":      {syscall.EIO, false},
 	} {
 		t.Run(name, func(t *testing.T) {
-			v, now := newRig(t).vault, time.Now()
+			v, now := newManagerHarness(t).manager, time.Now()
 			v.now = func() time.Time { return now }
 			v.fetchContent = func(context.Context, FetchRequest) error {
 				now = now.Add(2 * resumeFetchTimeout)
 				return c.err
 			}
-			_, saved := aVault(t, oneKey, "weights")
-			_, _, err := v.stageResumeCheckpoint(t.Context(), &pb.Assignment{Resume: &pb.Holding{Checkpoint: saved, Sources: sources("n-a")}})
+			_, saved := newPeerWithCheckpoint(t, testCheckpointKey, "weights")
+			_, _, err := v.stageResumeCheckpoint(t.Context(), &pb.Assignment{Resume: &pb.Holding{Checkpoint: saved, Sources: checkpointSources("n-a")}})
 			_, definite := errors.AsType[*NoIntactCopyError](err)
 			if definite != c.definite || !definite && starterror.Classify(err).Source != starterror.Node {
-				t.Errorf("definite is %v for the error %v", definite, err)
+				t.Errorf("the restore error is a NoIntactCopyError: %v, want %v, and a node error otherwise (error: %v)",
+					definite, c.definite, err)
 			}
 		})
 	}

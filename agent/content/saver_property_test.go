@@ -22,11 +22,11 @@ import (
 
 // These constants name the ways in which a training script signals that a save is finished.
 const (
-	byRename   = "rename"
-	byMarker   = "marker"
-	byLine     = "line"
-	byLayout   = "layout" // the files of Accelerate's save_state
-	byNoSignal = "no signal"
+	finishedByRename      = "rename"
+	finishedByMarker      = "marker"
+	finishedByLogLine     = "line"
+	finishedByLayout      = "layout" // the files of Accelerate's save_state
+	finishedWithoutSignal = "no signal"
 )
 
 // saveStyle describes how a simulated training script writes its checkpoints.
@@ -61,16 +61,16 @@ type savingScript struct {
 	killIn   int // number of file operations until the script is killed
 }
 
-type killed struct{}
+type scriptKilled struct{}
 
-func must(t *rapid.T, err error) {
+func failOnError(t *rapid.T, err error) {
 	if err != nil {
 		t.Fatal(err)
 	}
 }
 
-// awaitNextTick returns when the clock for file timestamps has passed the current time.
-func awaitNextTick() {
+// waitForFileClockTick returns when the clock for file timestamps has passed the current time.
+func waitForFileClockTick() {
 	now := time.Now().UnixNano()
 	for coarse := (unix.Timespec{}); coarse.Nano() <= now; {
 		_ = unix.ClockGettime(unix.CLOCK_REALTIME_COARSE, &coarse)
@@ -83,24 +83,24 @@ func (s *savingScript) startSaver() {
 	s.saver.restoreFromStoredRefs()
 }
 
-// scan runs the saver as if the script had paused for the given time.
-func (s *savingScript) scan(pause time.Duration, ended bool) {
+// scanAfterPause runs the saver as if the script had paused for the given time.
+func (s *savingScript) scanAfterPause(pause time.Duration, ended bool) {
 	s.elapsed = pause
 	s.saver.applyAnnouncements(s.notices)
 	s.saver.scanAndStore(ended)
 }
 
-// interleave runs after each file operation and draws a random event. The script may be killed or
-// pause, and the agent may scan or restart.
-func (s *savingScript) interleave() {
+// injectRandomEvent runs after each file operation and draws a random event. The script may be
+// killed or pause, and the agent may scan or restart.
+func (s *savingScript) injectRandomEvent() {
 	if s.killIn--; s.killIn == 0 {
-		panic(killed{})
+		panic(scriptKilled{})
 	}
 	switch rapid.IntRange(0, 7).Draw(s.t, "event") {
 	case 0, 1:
-		s.scan(0, false)
+		s.scanAfterPause(0, false)
 	case 2, 3:
-		s.scan(time.Hour, false)
+		s.scanAfterPause(time.Hour, false)
 	case 4:
 		s.saver.close()
 		s.startSaver()
@@ -111,25 +111,25 @@ func (s *savingScript) interleave() {
 func (s *savingScript) writeFile(path, content string) {
 	var err error
 	s.open, err = os.Create(path)
-	must(s.t, err)
-	s.interleave()
+	failOnError(s.t, err)
+	s.injectRandomEvent()
 	_, err = s.open.WriteString(content[:len(content)/3])
-	must(s.t, err)
-	s.interleave()
+	failOnError(s.t, err)
+	s.injectRandomEvent()
 	_, err = s.open.WriteString(content[len(content)/3:])
-	must(s.t, err)
-	must(s.t, s.open.Close())
+	failOnError(s.t, err)
+	failOnError(s.t, s.open.Close())
 }
 
-// save writes the n-th save of the script.
-func (s *savingScript) save(n int, step int64) {
+// writeSave writes the n-th save of the script.
+func (s *savingScript) writeSave(n int, step int64) {
 	name := "last"
 	if s.style.numbered {
 		name = fmt.Sprintf("step-%d", step)
 	}
 	order := []string{""}
 	switch {
-	case s.style.signal == byLayout:
+	case s.style.signal == finishedByLayout:
 		order = []string{"model.safetensors", "optimizer.bin", "random_states_0.pkl"}
 	case s.style.isDir:
 		order = []string{"a.dat", "b.dat"}
@@ -138,61 +138,61 @@ func (s *savingScript) save(n int, step int64) {
 	}
 	target := filepath.Join(s.dir, name)
 	written := target
-	if s.style.signal == byRename {
+	if s.style.signal == finishedByRename {
 		written = filepath.Join(s.dir, ".new")
 	}
 	if s.style.isDir {
-		must(s.t, os.MkdirAll(written, 0o755))
+		failOnError(s.t, os.MkdirAll(written, 0o755))
 	}
 	save := finishedSave{step: step, files: map[string]string{}}
 	for i, file := range order {
 		if i > 0 {
-			s.interleave()
+			s.injectRandomEvent()
 		}
 		// Accelerate's files are zip archives, so truncation is detectable.
 		content := strings.Repeat(fmt.Sprintf("%s of save %d\n", file, n), 20)
-		if s.style.signal == byLayout {
+		if s.style.signal == finishedByLayout {
 			content = "PK\x03\x04" + content + "PK\x05\x06" + strings.Repeat("\x00", 18)
 		}
 		save.files[file] = content
 		s.writeFile(filepath.Join(written, file), content)
-		if s.style.signal == byLayout {
-			awaitNextTick()
+		if s.style.signal == finishedByLayout {
+			waitForFileClockTick()
 		}
 	}
 	s.finished = append(s.finished, save)
-	s.interleave()
+	s.injectRandomEvent()
 	switch s.style.signal {
-	case byRename:
+	case finishedByRename:
 		if s.style.isDir {
-			must(s.t, os.RemoveAll(target))
+			failOnError(s.t, os.RemoveAll(target))
 		}
-		awaitNextTick() // a restarted agent infers the rename from the timestamps
-		must(s.t, os.Rename(written, target))
+		waitForFileClockTick() // a restarted agent infers the rename from the timestamps
+		failOnError(s.t, os.Rename(written, target))
 		if s.saver.watcher != nil {
 			s.saver.watcher.Renames()
 		}
-	case byMarker:
-		must(s.t, os.WriteFile(filepath.Join(target, ".done"), nil, 0o644))
-	case byLine:
+	case finishedByMarker:
+		failOnError(s.t, os.WriteFile(filepath.Join(target, ".done"), nil, 0o644))
+	case finishedByLogLine:
 		s.notices = append(s.notices, exec.CheckpointNotice{Number: int64(n), Step: step, Path: "out/" + name, TimeNS: time.Now().UnixNano()})
 	}
-	awaitNextTick()
-	s.interleave()
+	waitForFileClockTick()
+	s.injectRandomEvent()
 }
 
-// saveByProduct writes a file that scripts commonly keep next to their checkpoints.
-func (s *savingScript) saveByProduct(step int64) {
+// writeAuxiliaryFile writes a file that scripts commonly keep next to their checkpoints.
+func (s *savingScript) writeAuxiliaryFile(step int64) {
 	name := rapid.SampledFrom([]string{"best.pt", "metrics.json", fmt.Sprintf("sample_%d.png", step+1)}).Draw(s.t, "by-product")
-	must(s.t, os.WriteFile(filepath.Join(s.dir, ".other"), []byte("by-product"), 0o644))
-	must(s.t, os.Rename(filepath.Join(s.dir, ".other"), filepath.Join(s.dir, name)))
-	s.interleave()
+	failOnError(s.t, os.WriteFile(filepath.Join(s.dir, ".other"), []byte("by-product"), 0o644))
+	failOnError(s.t, os.Rename(filepath.Join(s.dir, ".other"), filepath.Join(s.dir, name)))
+	s.injectRandomEvent()
 }
 
-// run performs the saves, and reports whether the script was killed first.
-func (s *savingScript) run() (wasKilled bool) {
+// runUntilKilled performs the saves, and reports whether the script was killed first.
+func (s *savingScript) runUntilKilled() (wasKilled bool) {
 	defer func() {
-		if r := recover(); r == (killed{}) {
+		if r := recover(); r == (scriptKilled{}) {
 			wasKilled = true
 			if s.open != nil {
 				s.open.Close()
@@ -204,29 +204,29 @@ func (s *savingScript) run() (wasKilled bool) {
 	step := int64(100)
 	for n := range rapid.IntRange(1, 4).Draw(s.t, "saves") {
 		// A directory without any signal cannot be overwritten safely: DESIGN.md states the limit.
-		if mayRepeat := !s.style.isDir || s.style.signal != byNoSignal; n > 0 && !(mayRepeat && rapid.Bool().Draw(s.t, "same step")) {
+		if mayRepeat := !s.style.isDir || s.style.signal != finishedWithoutSignal; n > 0 && !(mayRepeat && rapid.Bool().Draw(s.t, "same step")) {
 			step += 100
 		}
 		if rapid.IntRange(0, 3).Draw(s.t, "has by-product") == 0 {
-			s.saveByProduct(step)
+			s.writeAuxiliaryFile(step)
 		}
-		s.save(n+1, step)
+		s.writeSave(n+1, step)
 		if rapid.Bool().Draw(s.t, "trains on") {
-			s.scan(time.Hour, false)
-			s.requireNewest(len(s.finished) - 1)
+			s.scanAfterPause(time.Hour, false)
+			s.checkNewestSaveIsStored(len(s.finished) - 1)
 		}
 	}
 	return false
 }
 
-// staged returns the files that a rank would receive for a checkpoint.
-func (s *savingScript) staged(c *pb.Checkpoint) map[string]string {
+// stagedFiles returns the files that a rank would receive for a checkpoint.
+func (s *savingScript) stagedFiles(c *pb.Checkpoint) map[string]string {
 	dest, err := os.MkdirTemp(s.manager.site.TasksDir, "resume")
-	must(s.t, err)
+	failOnError(s.t, err)
 	top, err := s.manager.Store.Stage(s.t.Context(), checkpoint.Digest(c.ManifestSha256), filepath.Join(dest, "to"), -1, -1)
-	must(s.t, err)
+	failOnError(s.t, err)
 	files := map[string]string{}
-	must(s.t, filepath.WalkDir(top, func(path string, entry fs.DirEntry, err error) error {
+	failOnError(s.t, filepath.WalkDir(top, func(path string, entry fs.DirEntry, err error) error {
 		if err != nil || entry.IsDir() {
 			return err
 		}
@@ -240,16 +240,16 @@ func (s *savingScript) staged(c *pb.Checkpoint) map[string]string {
 // saveIndex returns the index of the finished save that a checkpoint contains, or -1 for a
 // by-product. It fails the test for any other content, and for a wrong step.
 func (s *savingScript) saveIndex(c *pb.Checkpoint) int {
-	files := s.staged(c)
+	files := s.stagedFiles(c)
 	if files[""] == "by-product" && c.FallbackLevel > checkpoint.LevelLatest {
 		return -1
 	}
 	i := slices.IndexFunc(s.finished, func(save finishedSave) bool { return maps.Equal(save.files, files) })
 	if i < 0 {
-		s.t.Fatalf("step %d, %s, is not one finished save: %q", c.Step, c.Name, files)
+		s.t.Fatalf("the checkpoint of step %d (%s) has the files %q, want those of one finished save", c.Step, c.Name, files)
 	}
 	if c.FallbackLevel == checkpoint.LevelNumbered && c.Step != s.finished[i].step {
-		s.t.Fatalf("the save of step %d is stored as step %d", s.finished[i].step, c.Step)
+		s.t.Fatalf("the save of step %d is stored as step %d, want the same step", s.finished[i].step, c.Step)
 	}
 	return i
 }
@@ -273,10 +273,10 @@ func (s *savingScript) resumeIndex() (index int) {
 	return index
 }
 
-// requireNewest checks that a finished save is stored, unless the saver cannot know that the save is
-// finished and has reported that.
-func (s *savingScript) requireNewest(want int) {
-	isFirstSilentDir := s.style.isDir && s.style.signal == byNoSignal && want == 0
+// checkNewestSaveIsStored checks that a finished save is stored, unless the saver cannot know that
+// the save is finished and has reported that.
+func (s *savingScript) checkNewestSaveIsStored(want int) {
+	isFirstSilentDir := s.style.isDir && s.style.signal == finishedWithoutSignal && want == 0
 	if got := s.resumeIndex(); got != want && !(isFirstSilentDir && s.rejected > 0) {
 		s.t.Fatalf("the job would resume from save %d, want save %d", got+1, want+1)
 	}
@@ -289,37 +289,37 @@ func TestStoredCheckpointNeverMixesFilesOfDifferentSaves(t *testing.T) {
 	base := t.TempDir()
 	rapid.Check(t, func(t *rapid.T) {
 		dir, err := os.MkdirTemp(base, "")
-		must(t, err)
+		failOnError(t, err)
 		s := &savingScript{t: t, dir: filepath.Join(dir, "work", "out"), killIn: rapid.IntRange(1, 40).Draw(t, "killed after")}
-		s.style.signal = rapid.SampledFrom([]string{byRename, byMarker, byLine, byLayout, byNoSignal}).Draw(t, "signal")
-		s.style.isDir = s.style.signal == byMarker || s.style.signal == byLayout || rapid.Bool().Draw(t, "directory")
-		s.style.numbered = s.style.isDir && s.style.signal == byNoSignal || rapid.Bool().Draw(t, "numbered")
-		s.manager, err = NewManager(ManagerOptions{Dir: filepath.Join(dir, "store"), Site: taskenv.Site{TasksDir: dir}, Log: quiet, Report: func(r *pb.CheckpointReport) {
+		s.style.signal = rapid.SampledFrom([]string{finishedByRename, finishedByMarker, finishedByLogLine, finishedByLayout, finishedWithoutSignal}).Draw(t, "signal")
+		s.style.isDir = s.style.signal == finishedByMarker || s.style.signal == finishedByLayout || rapid.Bool().Draw(t, "directory")
+		s.style.numbered = s.style.isDir && s.style.signal == finishedWithoutSignal || rapid.Bool().Draw(t, "numbered")
+		s.manager, err = NewManager(ManagerOptions{Dir: filepath.Join(dir, "store"), Site: taskenv.Site{TasksDir: dir}, Log: discardLogger, Report: func(r *pb.CheckpointReport) {
 			if r.Checkpoint.Fault != "" {
 				s.rejected++
 			} else {
 				s.reports = append(s.reports, r.Checkpoint)
 			}
 		}})
-		must(t, err)
+		failOnError(t, err)
 		s.manager.Store.Reserve, s.manager.now = 0, func() time.Time { return time.Now().Add(s.elapsed) }
 		s.assignment = &pb.Assignment{Task: &pb.Task{Id: "j-1.e1.r0", JobId: "j-1", Epoch: 1}, Role: &pb.RoleSpec{Workdir: filepath.Dir(s.dir)},
 			Checkpoint: &pb.CheckpointSpec{Path: "out"}, CheckpointRevisions: true}
-		must(t, os.MkdirAll(s.dir, 0o755))
-		must(t, os.MkdirAll(exec.HomeDir(s.manager.site.TaskDir("j-1.e1.r0")), 0o755))
+		failOnError(t, os.MkdirAll(s.dir, 0o755))
+		failOnError(t, os.MkdirAll(exec.HomeDir(s.manager.site.TaskDir("j-1.e1.r0")), 0o755))
 		s.startSaver()
 		defer func() { s.saver.close() }()
 
 		exit := exec.Exit{State: exec.Succeeded}
-		wasKilled := s.run()
+		wasKilled := s.runUntilKilled()
 		if wasKilled {
 			exit = exec.Exit{State: exec.Failed, Code: 137, Signal: 9}
 		}
 		exit.EndedMS = time.Now().Add(rapid.SampledFrom([]time.Duration{0, time.Hour}).Draw(t, "pause before the end")).UnixMilli()
-		must(t, exec.WriteExit(s.manager.site.TaskDir("j-1.e1.r0"), exit))
-		s.scan(2*time.Hour, true)
+		failOnError(t, exec.WriteExit(s.manager.site.TaskDir("j-1.e1.r0"), exit))
+		s.scanAfterPause(2*time.Hour, true)
 		if s.resumeIndex(); !wasKilled {
-			s.requireNewest(len(s.finished) - 1)
+			s.checkNewestSaveIsStored(len(s.finished) - 1)
 		}
 	})
 }

@@ -32,7 +32,7 @@ func TestCheckpointScanStoresOnlyMostPreferredKindOfFinishedSave(t *testing.T) {
 			t.Run(fmt.Sprintf("%v last=%t", c.files, lastScan), func(t *testing.T) {
 				var stored []string
 				site, workdir := taskenv.Site{TasksDir: t.TempDir()}, t.TempDir()
-				manager, err := NewManager(ManagerOptions{Dir: t.TempDir(), Site: site, Log: quiet, Report: func(r *pb.CheckpointReport) {
+				manager, err := NewManager(ManagerOptions{Dir: t.TempDir(), Site: site, Log: discardLogger, Report: func(r *pb.CheckpointReport) {
 					if r.Checkpoint.Fault == "" {
 						stored = append(stored, r.Checkpoint.Name)
 					}
@@ -48,7 +48,7 @@ func TestCheckpointScanStoresOnlyMostPreferredKindOfFinishedSave(t *testing.T) {
 					&pb.Assignment{Task: task, Role: &pb.RoleSpec{Workdir: workdir}, Checkpoint: &pb.CheckpointSpec{Path: "out"}}, nil)
 				defer saver.close()
 				for _, name := range c.files {
-					awaitNextTick()
+					waitForFileClockTick()
 					file := filepath.Join(workdir, "out", name)
 					dir := filepath.Dir(file)
 					err = errors.Join(err, os.MkdirAll(dir, 0o755),
@@ -60,7 +60,7 @@ func TestCheckpointScanStoresOnlyMostPreferredKindOfFinishedSave(t *testing.T) {
 
 				saver.scanAndStore(lastScan)
 				if !slices.Equal(stored, []string{c.want}) {
-					t.Errorf("stored %v, want only %s", stored, c.want)
+					t.Errorf("scanAndStore() stored %v, want only %s", stored, c.want)
 				}
 			})
 		}

@@ -25,17 +25,18 @@ func TestFilesAreAssignedToBalancedShardsInOrder(t *testing.T) {
 		sums, counts := make([]int64, parts), make([]int, parts)
 		for i, part := range of {
 			if part < 0 || part >= parts || i > 0 && part < of[i-1] {
-				t.Fatalf("file %d of %v is in part %d: %v", i, sizes, part, of)
+				t.Fatalf("file %d of the sizes %v is in shard %d, want valid shards in ascending order: %v", i, sizes, part, of)
 			}
 			sums[part] += files[i].Size
 			counts[part]++
 		}
 		for part := range parts {
 			if counts[part] == 0 && len(files) >= parts {
-				t.Errorf("part %d of %d is empty: %v are in %v", part, parts, sizes, of)
+				t.Errorf("shard %d of %d is empty, want at least 1 file (sizes %v, shards %v)", part, parts, sizes, of)
 			}
 			if sums[part] > total/int64(parts)+2*largest {
-				t.Errorf("part %d of %d has %d of %d bytes: %v are in %v", part, parts, sums[part], total, sizes, of)
+				t.Errorf("shard %d of %d has %d of %d bytes, want a balanced share (sizes %v, shards %v)",
+					part, parts, sums[part], total, sizes, of)
 			}
 		}
 	})
@@ -48,7 +49,7 @@ func TestEqualSizedFilesAreShardedEvenly(t *testing.T) {
 	}
 	for parts, want := range map[int][]int{1: {0, 0, 0, 0, 0, 0, 0, 0}, 3: {0, 0, 0, 1, 1, 1, 2, 2}, 4: {0, 0, 1, 1, 2, 2, 3, 3}, 8: {0, 1, 2, 3, 4, 5, 6, 7}} {
 		if got := assignFilesToShards(files, nil, parts); !slices.Equal(got, want) {
-			t.Errorf("%d parts: %v, want %v", parts, got, want)
+			t.Errorf("assignFilesToShards() for %d shards = %v, want %v", parts, got, want)
 		}
 	}
 }
@@ -61,11 +62,11 @@ func TestShardingSplitsOnlyIndexedSafetensorsFiles(t *testing.T) {
 	index := []byte(`{"metadata": {}, "weight_map": {"a": "model-1.safetensors", "b": "model-2.safetensors", "c": "model-2.safetensors",
 		"d": "model-3.safetensors", "e": "model-4.safetensors", "f": "../../etc/passwd"}}`)
 	if got, want := assignFilesToShards(files, index, 2), []int{-1, 0, 0, 1, 1, -1, -1}; !slices.Equal(got, want) {
-		t.Errorf("divided as %v, want %v", got, want)
+		t.Errorf("assignFilesToShards() = %v, want %v", got, want)
 	}
 	for name, bad := range map[string]string{"no JSON": "x", "nothing that is there": `{"weight_map": {"a": "other"}}`} {
 		if got := assignFilesToShards(files, []byte(bad), 2); slices.Contains(got, -1) {
-			t.Errorf("%s: divided as %v", name, got)
+			t.Errorf("assignFilesToShards() with the invalid index %q = %v, want every file in a shard", name, got)
 		}
 	}
 }

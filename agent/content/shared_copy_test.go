@@ -24,7 +24,7 @@ func TestSharedCopyIsCreatedOnceAndDeletedLast(t *testing.T) {
 	}
 	releaseFirst()
 	if _, err := os.Stat(dir); err != nil {
-		t.Fatalf("the copy was deleted while a task was using it: %v", err)
+		t.Fatalf("Stat() of the shared copy returned %v while a task uses it, want the copy kept", err)
 	}
 	releaseSecond()
 	if _, err := os.Stat(dir); !errors.Is(err, fs.ErrNotExist) {

@@ -19,20 +19,20 @@ import (
 // faultKind is one kind of fault. inject returns a function that heals the fault, or nil.
 type faultKind struct {
 	name   string
-	inject func(w *world, n *node) (heal func())
+	inject func(w *simulation, n *simNode) (heal func())
 }
 
 var faultKinds = []faultKind{
-	{"fail-task", (*world).failTask},
-	{"restart-agent", func(_ *world, n *node) func() { n.stopAgent(); return n.startAgent }},
-	{"reboot-host", (*world).rebootHost},
-	{"destroy-host", (*world).destroyHost},
-	{"partition-node", (*world).partitionNode},
-	{"cut-links", (*world).cutLinks},
-	{"lose-leader", (*world).loseLeader},
-	{"flip-bit", (*world).flipBit},
-	{"drain-node", (*world).drainNode},
-	{"restore-backup", (*world).restoreBackup},
+	{"fail-task", (*simulation).failTask},
+	{"restart-agent", func(_ *simulation, n *simNode) func() { n.stopAgent(); return n.startAgent }},
+	{"reboot-host", (*simulation).rebootHost},
+	{"destroy-host", (*simulation).destroyHost},
+	{"partition-node", (*simulation).partitionNode},
+	{"cut-links", (*simulation).cutLinks},
+	{"lose-leader", (*simulation).loseLeader},
+	{"flip-bit", (*simulation).flipBit},
+	{"drain-node", (*simulation).drainNode},
+	{"restore-backup", (*simulation).restoreBackup},
 }
 
 func faultNames() (names []string) {
@@ -59,12 +59,12 @@ type activeFault struct {
 }
 
 // chooseFaults enables a random subset of the faults, so that no kind always hides another.
-func (w *world) chooseFaults() {
-	w.faults = faultState{interval: pick(w, 5*time.Second, 15*time.Second, 40*time.Second), cutLinks: map[string]int{}, drains: map[string]int{}}
+func (w *simulation) chooseFaults() {
+	w.faults = faultState{interval: pickRandom(w, 5*time.Second, 15*time.Second, 40*time.Second), cutLinks: map[string]int{}, drains: map[string]int{}}
 	w.faults.kinds = slices.DeleteFunc(slices.Clone(faultKinds), func(kind faultKind) bool { return kind.name != "fail-task" && w.oneIn(3) })
 }
 
-func (w *world) injectFaults() {
+func (w *simulation) injectFaults() {
 	f := &w.faults
 	f.active = slices.DeleteFunc(f.active, func(a activeFault) bool {
 		if w.now() >= a.until {
@@ -73,68 +73,68 @@ func (w *world) injectFaults() {
 		}
 		return w.now() >= a.until
 	})
-	if w.every(time.Minute) {
+	if w.happensAboutEvery(time.Minute) {
 		f.backups = append(f.backups, w.servers.state())
 	}
-	w.operate()
+	w.runAdminActions()
 	// Faults come in bursts, such as a host and the leader together.
-	for burst := w.every(f.interval); burst; burst = w.oneIn(3) {
-		kind, n := pick(w, f.kinds...), pick(w, w.nodes...)
+	for burst := w.happensAboutEvery(f.interval); burst; burst = w.oneIn(3) {
+		kind, n := pickRandom(w, f.kinds...), pickRandom(w, w.nodes...)
 		if n.destroyed {
 			continue
 		}
 		w.logf("%s %s", kind.name, n.id)
 		if heal := kind.inject(w, n); heal != nil {
-			duration := time.Duration(w.rng.Int64N(int64(pick(w, 3*time.Second, 20*time.Second, 2*time.Minute))))
+			duration := time.Duration(w.rng.Int64N(int64(pickRandom(w, 3*time.Second, 20*time.Second, 2*time.Minute))))
 			f.active = append(f.active, activeFault{kind.name + " " + n.id, w.now() + duration, heal})
 		}
 	}
 }
 
-func (w *world) healAll() {
+func (w *simulation) healAllFaults() {
 	w.logf("heal all")
 	for _, a := range w.faults.active {
 		a.heal()
 	}
 }
 
-func (w *world) failTask(n *node) func() {
-	if running := slices.DeleteFunc(n.sortedTasks(), func(t *task) bool { return t.Phase != reconcile.Running }); len(running) > 0 {
-		pick(w, running...).end(&pb.TaskReport{State: pb.TaskState_TASK_STATE_FAILED, ExitCode: 1})
+func (w *simulation) failTask(n *simNode) func() {
+	if running := slices.DeleteFunc(n.sortedTasks(), func(t *simTask) bool { return t.Phase != reconcile.Running }); len(running) > 0 {
+		pickRandom(w, running...).endWithReport(&pb.TaskReport{State: pb.TaskState_TASK_STATE_FAILED, ExitCode: 1})
 	}
 	return nil
 }
 
 // rebootHost ends the node's tasks and erases its memory.
-func (w *world) rebootHost(n *node) func() {
+func (w *simulation) rebootHost(n *simNode) func() {
 	n.stopAgent()
 	for _, t := range n.sortedTasks() {
 		if t.Phase != reconcile.Ended {
-			t.end(&pb.TaskReport{State: pb.TaskState_TASK_STATE_LOST})
+			t.endWithReport(&pb.TaskReport{State: pb.TaskState_TASK_STATE_LOST})
 		}
 	}
 	tmpfs := filepath.Join(n.dir, "tmpfs")
-	w.oracle.destroy(func() { w.must(errors.Join(os.RemoveAll(tmpfs), os.Mkdir(tmpfs, 0o755))) })
+	w.oracle.runDestructiveFault(func() { w.failOnError(errors.Join(os.RemoveAll(tmpfs), os.Mkdir(tmpfs, 0o755))) })
 	return n.startAgent
 }
 
 // destroyHost erases the node's disk. An empty node replaces the node later.
-func (w *world) destroyHost(n *node) func() {
+func (w *simulation) destroyHost(n *simNode) func() {
 	w.rebootHost(n)
 	n.destroyed = true
 	clear(n.tasks)
-	w.oracle.destroy(func() { w.must(os.RemoveAll(n.dir)) })
+	w.oracle.runDestructiveFault(func() { w.failOnError(os.RemoveAll(n.dir)) })
 	return w.addNode
 }
 
-func (w *world) partitionNode(n *node) func() {
+func (w *simulation) partitionNode(n *simNode) func() {
 	n.cutOff++
 	n.closeSession()
 	return func() { n.cutOff-- }
 }
 
 // cutLinks separates a node from some other nodes, but not from the servers.
-func (w *world) cutLinks(n *node) func() {
+func (w *simulation) cutLinks(n *simNode) func() {
 	var links []string
 	for _, other := range w.nodes {
 		if !w.oneIn(4) {
@@ -149,7 +149,7 @@ func (w *world) cutLinks(n *node) func() {
 	}
 }
 
-func (w *world) loseLeader(*node) func() {
+func (w *simulation) loseLeader(*simNode) func() {
 	if w.servers.leader == nil {
 		return nil
 	}
@@ -160,7 +160,7 @@ func (w *world) loseLeader(*node) func() {
 	return nil
 }
 
-func (w *world) flipBit(n *node) func() {
+func (w *simulation) flipBit(n *simNode) func() {
 	files := n.contentFiles("*")
 	if len(files) == 0 {
 		return nil
@@ -169,16 +169,16 @@ func (w *world) flipBit(n *node) func() {
 	slices.SortStableFunc(files, func(a, b string) int {
 		return slices.Compare([]byte(filepath.Base(filepath.Dir(a))), []byte(filepath.Base(filepath.Dir(b))))
 	})
-	file := pick(w, files...)
+	file := pickRandom(w, files...)
 	info, err := os.Stat(file)
-	w.must(err)
+	w.failOnError(err)
 	data, err := os.ReadFile(file)
-	w.must(err)
+	w.failOnError(err)
 	w.logf("damage %s %q", n.id, data)
 	data[0] |= damagedBit
 	// The task directories can contain hard links to the file. The new inode leaves those intact.
-	w.oracle.destroy(func() {
-		w.must(errors.Join(os.Remove(file), os.WriteFile(file, data, info.Mode()), os.Chtimes(file, time.Time{}, info.ModTime())))
+	w.oracle.runDestructiveFault(func() {
+		w.failOnError(errors.Join(os.Remove(file), os.WriteFile(file, data, info.Mode()), os.Chtimes(file, time.Time{}, info.ModTime())))
 	})
 	return nil
 }
@@ -187,29 +187,29 @@ func (w *world) flipBit(n *node) func() {
 const damagedBit = 0x80
 
 // contentFiles returns the node's data files of the content whose digest matches the pattern.
-func (n *node) contentFiles(pattern string) []string {
+func (n *simNode) contentFiles(pattern string) []string {
 	onDisk, _ := filepath.Glob(filepath.Join(n.dir, "store", "objects", pattern, "0"))
 	inMemory, _ := filepath.Glob(filepath.Join(n.dir, "store", "memory", "*", "store", "objects", pattern, "0"))
 	return append(onDisk, inMemory...)
 }
 
-func (w *world) drainNode(n *node) func() {
+func (w *simulation) drainNode(n *simNode) func() {
 	w.faults.drains[n.id]++
 	return func() { w.faults.drains[n.id]-- }
 }
 
-func (w *world) restoreBackup(*node) func() {
+func (w *simulation) restoreBackup(*simNode) func() {
 	backups := w.faults.backups
 	if len(backups) == 0 || w.servers.leader == nil || w.oneIn(2) {
 		return nil
 	}
 	backup := backups[len(backups)-1-w.rng.IntN(min(len(backups), 3))]
 	w.logf("restored from %.2f", time.UnixMilli(backup.TimeMS()).Sub(w.start).Seconds())
-	w.servers.restore(backup)
-	w.oracle.noteRestore()
+	w.servers.restoreBackup(backup)
+	w.oracle.recordRestore()
 	w.servers.electLeader()
 	for _, n := range w.nodes {
-		if n.agent != nil { // an agent restarts when it sees a new generation
+		if n.simAgent != nil { // an agent restarts when it sees a new generation
 			n.stopAgent()
 			n.startAgent()
 		}
@@ -217,15 +217,15 @@ func (w *world) restoreBackup(*node) func() {
 	return nil
 }
 
-// operate does the administrator's work: it drains nodes, removes destroyed nodes, and resumes a
-// restored cluster once the nodes have reconnected.
-func (w *world) operate() {
+// runAdminActions does the administrator's work: it drains nodes, removes destroyed nodes, and
+// resumes a restored cluster once the nodes have reconnected.
+func (w *simulation) runAdminActions() {
 	st := w.servers.state()
 	for _, n := range w.nodes {
 		record := st.Node(n.id)
 		switch drain := w.faults.drains[n.id] > 0; {
-		case n.destroyed && record != nil && w.every(30*time.Second):
-			w.servers.request(&pb.Command{Op: &pb.Command_RemoveNode{RemoveNode: &pb.RemoveNode{NodeId: n.id}}})
+		case n.destroyed && record != nil && w.happensAboutEvery(30*time.Second):
+			w.servers.commitClientCommand(&pb.Command{Op: &pb.Command_RemoveNode{RemoveNode: &pb.RemoveNode{NodeId: n.id}}})
 		case n.destroyed:
 		case n.session == nil:
 			w.faults.connectedAt = w.now()
@@ -234,50 +234,50 @@ func (w *world) operate() {
 			if drain {
 				command.Drain = &pb.Drain{StopAtMs: time.Now().UnixMilli()}
 			}
-			w.servers.request(&pb.Command{Op: &pb.Command_DrainNode{DrainNode: command}})
+			w.servers.commitClientCommand(&pb.Command{Op: &pb.Command_DrainNode{DrainNode: command}})
 		}
 	}
 	if st.Cluster().Paused && w.now()-w.faults.connectedAt > 10*time.Second {
-		w.servers.request(&pb.Command{Op: &pb.Command_ChangeCluster{ChangeCluster: &pb.ChangeCluster{Resume: true, StopStrays: true, User: "admin"}}})
+		w.servers.commitClientCommand(&pb.Command{Op: &pb.Command_ChangeCluster{ChangeCluster: &pb.ChangeCluster{Resume: true, StopStrays: true, User: "admin"}}})
 	}
 }
 
-func (w *world) hasUnfinishedWork() bool {
+func (w *simulation) hasUnfinishedWork() bool {
 	for range w.servers.state().UnfinishedJobs() {
 		return true
 	}
-	return w.servers.state().Cluster().Paused || slices.ContainsFunc(w.nodes, func(n *node) bool {
+	return w.servers.state().Cluster().Paused || slices.ContainsFunc(w.nodes, func(n *simNode) bool {
 		return len(n.tasks) > 0 || n.destroyed && w.servers.state().Node(n.id) != nil
 	})
 }
 
 // generateLoad submits training jobs and short jobs, and pushes artifacts.
-func (w *world) generateLoad() {
+func (w *simulation) generateLoad() {
 	role := &pb.RoleSpec{Name: "worker", Count: 1, Command: []string{"true"}, Resources: &pb.Resources{CpuMilli: 1000, MemoryBytes: 1 << 30}}
 	spec := &pb.JobSpec{Name: "short", Kind: pb.JobKind_JOB_KIND_BATCH, Priority: 50, Retries: 1000, LostAfterMs: 10_000, Roles: []*pb.RoleSpec{role}}
 	switch {
-	case w.jobs == 0 || w.every(150*time.Second):
-		spec.Name, role.Count, role.Resources.Gpus = "train", pick[int32](w, 1, 2, 3), 1
-		spec.Checkpoint = &pb.CheckpointSpec{Keep: pick[int32](w, 1, 1, 3), Ranks: pick(w, pb.CheckpointRanks_CHECKPOINT_RANKS_FIRST, pb.CheckpointRanks_CHECKPOINT_RANKS_EACH)}
+	case w.jobs == 0 || w.happensAboutEvery(150*time.Second):
+		spec.Name, role.Count, role.Resources.Gpus = "train", pickRandom[int32](w, 1, 2, 3), 1
+		spec.Checkpoint = &pb.CheckpointSpec{Keep: pickRandom[int32](w, 1, 1, 3), Ranks: pickRandom(w, pb.CheckpointRanks_CHECKPOINT_RANKS_FIRST, pb.CheckpointRanks_CHECKPOINT_RANKS_EACH)}
 		if w.oneIn(2) {
 			spec.Checkpoint.MemoryEveryMs, spec.CheckpointEveryMs = saveInterval.Milliseconds(), 40_000
 		}
-	case w.every(time.Minute):
-		w.pushArtifact(pick(w, w.nodes...))
+	case w.happensAboutEvery(time.Minute):
+		w.pushArtifact(pickRandom(w, w.nodes...))
 		return
-	case !w.every(30 * time.Second):
+	case !w.happensAboutEvery(30 * time.Second):
 		return
 	}
 	w.jobs++
 	spec.Name, spec.GenerateName = "", spec.Name
-	result := w.servers.request(&pb.Command{Op: &pb.Command_SubmitJob{SubmitJob: &pb.SubmitJob{RequestId: fmt.Sprint("request-", w.jobs), Spec: spec, User: "ada"}}})
+	result := w.servers.commitClientCommand(&pb.Command{Op: &pb.Command_SubmitJob{SubmitJob: &pb.SubmitJob{RequestId: fmt.Sprint("request-", w.jobs), Spec: spec, User: "ada"}}})
 	if result != nil {
 		w.oracle.checkSubmit(result)
 	}
 }
 
 // pushArtifact uploads content to a node and publishes the content, as `llmos data push` does.
-func (w *world) pushArtifact(n *node) {
+func (w *simulation) pushArtifact(n *simNode) {
 	if n.session == nil || w.servers.state().Node(n.id) == nil {
 		return
 	}
@@ -285,9 +285,9 @@ func (w *world) pushArtifact(n *node) {
 	defer root.Close()
 	store := n.manager.Store
 	m, err := store.Add(n.ctx, chunk.Source{Root: root, Path: sourceName, OwnerUID: -1, Quiescent: true})
-	w.must(err)
-	d, name := m.Digest(), pick(w, "model", "dataset")
-	result := w.servers.request(&pb.Command{Op: &pb.Command_PublishArtifact{PublishArtifact: &pb.PublishArtifact{NodeId: n.id, User: "ada",
+	w.failOnError(err)
+	d, name := m.Digest(), pickRandom(w, "model", "dataset")
+	result := w.servers.commitClientCommand(&pb.Command{Op: &pb.Command_PublishArtifact{PublishArtifact: &pb.PublishArtifact{NodeId: n.id, User: "ada",
 		Version: &pb.ArtifactVersion{Artifact: name, ManifestSha256: d[:], ContentName: m.Name(), SizeBytes: m.TotalSize(), Files: 1}}}})
 	if result.GetFault() == nil {
 		w.oracle.checkPublish(name, d)

@@ -16,16 +16,17 @@ import (
 
 const fetchStallTimeout = 20 * time.Second
 
-// fetch is a transfer between nodes whose caller is blocked until the simulation decides the result.
-type fetch struct {
+// pendingFetch is a transfer between nodes whose caller is blocked until the simulation decides the
+// result.
+type pendingFetch struct {
 	content.FetchRequest
 	ctx    context.Context
 	since  time.Time
 	result chan error
 }
 
-func (a *agent) queueFetch(ctx context.Context, request content.FetchRequest) error {
-	f := &fetch{FetchRequest: request, ctx: ctx, since: time.Now(), result: make(chan error, 1)}
+func (a *simAgent) queueFetch(ctx context.Context, request content.FetchRequest) error {
+	f := &pendingFetch{FetchRequest: request, ctx: ctx, since: time.Now(), result: make(chan error, 1)}
 	a.fetches = append(a.fetches, f)
 	select {
 	case err := <-f.result:
@@ -36,10 +37,10 @@ func (a *agent) queueFetch(ctx context.Context, request content.FetchRequest) er
 }
 
 // advanceFetches ends some of the node's transfers, with the errors that package swarm returns.
-func (n *node) advanceFetches() {
+func (n *simNode) advanceFetches() {
 	for _, f := range slices.Clone(n.fetches) {
 		if f.ctx.Err() == nil {
-			if !n.w.every(time.Second) {
+			if !n.w.happensAboutEvery(time.Second) {
 				continue
 			}
 			err := n.tryFetch(f)
@@ -47,17 +48,17 @@ func (n *node) advanceFetches() {
 				continue
 			}
 			f.result <- err
-			settle()
+			runUntilBlocked()
 		}
-		n.fetches = slices.DeleteFunc(n.fetches, func(other *fetch) bool { return other == f })
+		n.fetches = slices.DeleteFunc(n.fetches, func(other *pendingFetch) bool { return other == f })
 	}
 }
 
-func (n *node) tryFetch(f *fetch) error {
+func (n *simNode) tryFetch(f *pendingFetch) error {
 	errs := []error{swarm.ErrAllSourcesRejected}
 	for _, source := range f.FallbackSources {
-		from := n.w.node(source.NodeId)
-		if from.agent == nil || n.w.faults.cutLinks[linkName(n, from)] > 0 {
+		from := n.w.nodeByID(source.NodeId)
+		if from.simAgent == nil || n.w.faults.cutLinks[linkName(n, from)] > 0 {
 			errs[0] = swarm.ErrStalled
 			continue
 		}
@@ -76,7 +77,7 @@ func (n *node) tryFetch(f *fetch) error {
 	return fmt.Errorf("fetch: %w", errors.Join(errs...))
 }
 
-func (n *node) copyFrom(from *node, d chunk.Digest) error {
+func (n *simNode) copyFrom(from *simNode, d chunk.Digest) error {
 	source, err := from.manager.Tiers().Open(d)
 	if err != nil {
 		return err
@@ -96,4 +97,4 @@ func (n *node) copyFrom(from *node, d chunk.Digest) error {
 	return errors.Join(err, target.Close())
 }
 
-func linkName(a, b *node) string { return min(a.id, b.id) + "|" + max(a.id, b.id) }
+func linkName(a, b *simNode) string { return min(a.id, b.id) + "|" + max(a.id, b.id) }

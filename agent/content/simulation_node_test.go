@@ -22,21 +22,21 @@ import (
 	"llmos/server/controller"
 )
 
-// node simulates a host. The tasks and the directory survive a restart of the agent.
-type node struct {
-	w         *world
+// simNode simulates a host. The tasks and the directory survive a restart of the agent.
+type simNode struct {
+	w         *simulation
 	id, dir   string
-	tasks     map[string]*task
+	tasks     map[string]*simTask
 	seenIndex uint64
 	destroyed bool
 	cutOff    int // number of faults that separate the node from the servers
 
-	*agent  // nil while the agent is down
-	session *session
+	*simAgent // nil while the agent is down
+	session   *simSession
 }
 
-// agent is the state of one agent process.
-type agent struct {
+// simAgent is the state of one agent process.
+type simAgent struct {
 	ctx      context.Context
 	cancel   context.CancelFunc
 	manager  *content.Manager
@@ -44,45 +44,45 @@ type agent struct {
 	desired  reconcile.DesiredState
 	assigned map[string]*pb.Assignment
 	strays   []*pb.Stray
-	fetches  []*fetch
+	fetches  []*pendingFetch
 	fetching bool // a fetch pass is in progress
 }
 
-// session holds the messages that are in flight between an agent and the leader.
-type session struct {
+// simSession holds the messages that are in flight between an agent and the leader.
+type simSession struct {
 	id       uint64
 	toAgent  []*pb.ServerMessage
 	toLeader []controller.Event
 }
 
-func (w *world) addNode() {
+func (w *simulation) addNode() {
 	id := fmt.Sprint("n-", len(w.nodes))
-	n := &node{w: w, id: id, dir: filepath.Join(w.dir, id), tasks: map[string]*task{}}
-	w.must(os.MkdirAll(filepath.Join(n.dir, "tmpfs"), 0o755))
+	n := &simNode{w: w, id: id, dir: filepath.Join(w.dir, id), tasks: map[string]*simTask{}}
+	w.failOnError(os.MkdirAll(filepath.Join(n.dir, "tmpfs"), 0o755))
 	w.nodes = append(w.nodes, n)
 	n.startAgent()
 }
 
-func (w *world) node(id string) *node {
-	return w.nodes[slices.IndexFunc(w.nodes, func(n *node) bool { return n.id == id })]
+func (w *simulation) nodeByID(id string) *simNode {
+	return w.nodes[slices.IndexFunc(w.nodes, func(n *simNode) bool { return n.id == id })]
 }
 
-func (w *world) withoutTempDir(text string) string { return strings.ReplaceAll(text, w.dir, "") }
+func (w *simulation) withoutTempDir(text string) string { return strings.ReplaceAll(text, w.dir, "") }
 
-func (n *node) startAgent() {
-	if n.agent != nil || n.destroyed {
+func (n *simNode) startAgent() {
+	if n.simAgent != nil || n.destroyed {
 		return
 	}
-	a := &agent{outbox: serverconn.NewOutbox(), assigned: map[string]*pb.Assignment{},
+	a := &simAgent{outbox: serverconn.NewOutbox(), assigned: map[string]*pb.Assignment{},
 		desired: reconcile.DesiredState{Forget: map[string]bool{}, LastServerContact: time.Now()}}
 	a.ctx, a.cancel = context.WithCancel(context.Background())
 	var err error
 	a.manager, err = content.NewManager(content.ManagerOptions{Dir: filepath.Join(n.dir, "store"), MemoryDir: filepath.Join(n.dir, "tmpfs"),
 		Site: taskenv.Site{NodeName: n.id, TasksDir: filepath.Join(n.dir, "tasks")}, Log: slog.New(slog.DiscardHandler),
 		Report: a.outbox.PutCheckpointReport, Fetch: a.queueFetch})
-	n.w.must(err)
+	n.w.failOnError(err)
 	a.manager.Store.Reserve = 0
-	n.agent = a
+	n.simAgent = a
 	for id, t := range n.tasks {
 		if t.Unreported, t.Acknowledged = true, false; t.Phase == reconcile.Starting {
 			delete(n.tasks, id) // the agent starts the task again
@@ -90,44 +90,44 @@ func (n *node) startAgent() {
 	}
 }
 
-func (n *node) stopAgent() {
-	if n.agent == nil {
+func (n *simNode) stopAgent() {
+	if n.simAgent == nil {
 		return
 	}
 	n.cancel()
-	settle()
+	runUntilBlocked()
 	n.manager.Close()
-	n.agent = nil
+	n.simAgent = nil
 	n.closeSession()
 }
 
 // closeSession drops the messages in flight. The leader notices only sometimes.
-func (n *node) closeSession() {
+func (n *simNode) closeSession() {
 	s := n.session
 	if n.session = nil; s != nil && n.w.oneIn(2) {
-		n.w.servers.step(controller.SessionClosed{NodeID: n.id, Session: s.id})
+		n.w.servers.stepController(controller.SessionClosed{NodeID: n.id, Session: s.id})
 	}
 }
 
-func (n *node) tick() {
+func (n *simNode) tick() {
 	n.runTasks()
-	if n.agent == nil {
+	if n.simAgent == nil {
 		return
 	}
-	if n.session == nil && n.cutOff == 0 && n.w.servers.leader != nil && n.w.every(time.Second) {
+	if n.session == nil && n.cutOff == 0 && n.w.servers.leader != nil && n.w.happensAboutEvery(time.Second) {
 		n.connect()
 	}
 	for n.session != nil && len(n.session.toAgent) > 0 && !n.w.oneIn(4) {
 		m := n.session.toAgent[0]
 		n.session.toAgent = n.session.toAgent[1:]
-		n.receive(m)
+		n.handleServerMessage(m)
 	}
 	n.reconcileTasks()
 	n.runContentPasses()
-	n.send()
+	n.sendMessages()
 }
 
-func (n *node) describe() *pb.Node {
+func (n *simNode) nodeProto() *pb.Node {
 	d := &pb.Node{Id: n.id, Name: n.id, Addr: n.id + ":7300", BootId: "boot", CpuMilli: 8000, MemoryBytes: 64 << 30, PortMin: 20000, PortMax: 20099, Strays: n.strays}
 	for i := range int32(2) {
 		d.Devices = append(d.Devices, &pb.Device{Id: fmt.Sprintf("%s.%d", n.id, i), Kind: "gpu", Vendor: "scripted", Model: "H100-80GB",
@@ -136,20 +136,20 @@ func (n *node) describe() *pb.Node {
 	return d
 }
 
-func (n *node) connect() {
+func (n *simNode) connect() {
 	n.w.servers.sessions++
 	n.outbox.ResetForNewSession()
 	cluster := n.w.servers.state().Cluster()
-	hello := &pb.Hello{Node: n.describe(), ClusterId: simulatedClusterID, Protocol: compat.ProtocolVersion, SeenIndex: n.seenIndex,
+	hello := &pb.Hello{Node: n.nodeProto(), ClusterId: simulatedClusterID, Protocol: compat.ProtocolVersion, SeenIndex: n.seenIndex,
 		Generation: cluster.Generation, GenerationTag: cluster.GenerationTag}
 	for _, t := range n.sortedTasks() {
-		hello.Tasks = append(hello.Tasks, t.report())
+		hello.Tasks = append(hello.Tasks, t.statusReport())
 	}
-	n.session = &session{id: n.w.servers.sessions}
+	n.session = &simSession{id: n.w.servers.sessions}
 	n.session.toLeader = []controller.Event{controller.SessionOpened{NodeID: n.id, Session: n.session.id, Hello: hello}}
 }
 
-func (n *node) send() {
+func (n *simNode) sendMessages() {
 	s := n.session
 	if s == nil {
 		return
@@ -162,18 +162,18 @@ func (n *node) send() {
 	for n.session == s && len(s.toLeader) > 0 && !n.w.oneIn(4) {
 		event := s.toLeader[0]
 		s.toLeader = s.toLeader[1:]
-		n.w.servers.step(event)
+		n.w.servers.stepController(event)
 	}
 }
 
-// receive handles a message as the agent's session does.
-func (n *node) receive(m *pb.ServerMessage) {
+// handleServerMessage handles a message as the agent's session does.
+func (n *simNode) handleServerMessage(m *pb.ServerMessage) {
 	n.desired.LastServerContact = time.Now()
 	if ack := m.GetAcknowledge(); ack != nil {
 		tasks, saved := n.outbox.Acknowledge(ack.Seq)
 		n.manager.MarkAcked(saved, ack.Unknown...)
 		for _, r := range tasks {
-			if t := n.tasks[r.TaskId]; t != nil && !t.Unreported && t.report().State == r.State {
+			if t := n.tasks[r.TaskId]; t != nil && !t.Unreported && t.statusReport().State == r.State {
 				t.Acknowledged = true
 			}
 		}
@@ -203,11 +203,11 @@ func (n *node) receive(m *pb.ServerMessage) {
 			n.manager.ReportUnlisted(d.Holdings)
 		}
 		n.manager.SetWantedHoldings(d.Holdings)
-		n.w.oracle.noteHoldings(n, d.Holdings)
+		n.w.oracle.recordHoldings(n, d.Holdings)
 	}
 }
 
-func (n *node) sortedTasks() (tasks []*task) {
+func (n *simNode) sortedTasks() (tasks []*simTask) {
 	for _, id := range slices.Sorted(maps.Keys(n.tasks)) {
 		tasks = append(tasks, n.tasks[id])
 	}
@@ -215,7 +215,7 @@ func (n *node) sortedTasks() (tasks []*task) {
 }
 
 // reconcileTasks executes the actions of reconcile.Plan, as the agent's supervisor does.
-func (n *node) reconcileTasks() {
+func (n *simNode) reconcileTasks() {
 	n.desired.Assignments = nil
 	for _, id := range slices.Sorted(maps.Keys(n.assigned)) {
 		n.desired.Assignments = append(n.desired.Assignments, n.assigned[id])
@@ -229,29 +229,29 @@ func (n *node) reconcileTasks() {
 		case reconcile.Start:
 			n.stageTask(n.addTask(action.Assignment))
 		case reconcile.SkipStart:
-			n.addTask(action.Assignment).end(&pb.TaskReport{State: pb.TaskState_TASK_STATE_STOPPED})
+			n.addTask(action.Assignment).endWithReport(&pb.TaskReport{State: pb.TaskState_TASK_STATE_STOPPED})
 		case reconcile.Release:
 			t.Released = true
 			n.startProgram(t)
 		case reconcile.Stop:
-			t.end(&pb.TaskReport{State: pb.TaskState_TASK_STATE_STOPPED})
+			t.endWithReport(&pb.TaskReport{State: pb.TaskState_TASK_STATE_STOPPED})
 		case reconcile.Report:
 			t.Unreported = false
-			n.outbox.PutTaskReport(t.report())
+			n.outbox.PutTaskReport(t.statusReport())
 		case reconcile.Clean:
 			delete(n.tasks, action.TaskID)
 			delete(n.desired.Forget, action.TaskID)
 			n.outbox.RemoveTask(action.TaskID)
-			n.w.must(os.RemoveAll(n.taskDir(t)))
+			n.w.failOnError(os.RemoveAll(n.taskDir(t)))
 		default:
 			n.w.failf("the simulation does not implement the action %s", action.Kind)
 		}
 	}
-	n.reportStrays()
+	n.reportOrphanTasks()
 }
 
-// reportStrays tells the leader about running tasks that a restored state does not contain.
-func (n *node) reportStrays() {
+// reportOrphanTasks tells the leader about running tasks that a restored state does not contain.
+func (n *simNode) reportOrphanTasks() {
 	var strays []*pb.Stray
 	for _, t := range n.sortedTasks() {
 		if n.desired.Orphans[t.id()] && t.Phase != reconcile.Ended {
@@ -260,20 +260,20 @@ func (n *node) reportStrays() {
 	}
 	if n.session != nil && !slices.EqualFunc(strays, n.strays, func(a, b *pb.Stray) bool { return a.TaskId == b.TaskId }) {
 		n.strays = strays
-		n.session.toLeader = append(n.session.toLeader, controller.InventoryChanged{NodeID: n.id, Node: n.describe()})
+		n.session.toLeader = append(n.session.toLeader, controller.InventoryChanged{NodeID: n.id, Node: n.nodeProto()})
 	}
 }
 
-func (n *node) runContentPasses() {
-	if a := n.agent; !a.fetching && n.w.every(time.Second) {
+func (n *simNode) runContentPasses() {
+	if a := n.simAgent; !a.fetching && n.w.happensAboutEvery(time.Second) {
 		a.fetching = true
 		go func() {
 			a.manager.FetchPass(a.ctx)
 			a.fetching = false
 		}()
-		settle()
+		runUntilBlocked()
 	}
-	if n.w.every(2 * time.Second) {
+	if n.w.happensAboutEvery(2 * time.Second) {
 		n.manager.MaintenancePass(n.ctx)
 	}
 	n.advanceFetches()

@@ -18,11 +18,11 @@ import (
 	"llmos/transport/chunk"
 )
 
-// oracle checks the durability guarantees against the files on the nodes. The cluster must keep
-// each job's last replicated step and every published artifact, unless injected faults destroy all
-// copies.
-type oracle struct {
-	w          *world
+// durabilityOracle checks the durability guarantees against the files on the nodes. The cluster
+// must keep each job's last replicated step and every published artifact, unless injected faults
+// destroy all copies.
+type durabilityOracle struct {
+	w          *simulation
 	replicated map[string]*state.SavedStep // last replicated step, by job ID
 	artifacts  map[string]chunk.Digest     // by NAME@VERSION
 	versions   map[string]bool             // every NAME@VERSION that was published
@@ -36,8 +36,8 @@ type oracle struct {
 	unlisted   map[string]bool   // IDs of the jobs whose last replicated step a restore removed from the state
 }
 
-func newOracle(w *world) *oracle {
-	return &oracle{w: w, replicated: map[string]*state.SavedStep{}, artifacts: map[string]chunk.Digest{}, versions: map[string]bool{},
+func newDurabilityOracle(w *simulation) *durabilityOracle {
+	return &durabilityOracle{w: w, replicated: map[string]*state.SavedStep{}, artifacts: map[string]chunk.Digest{}, versions: map[string]bool{},
 		announced: map[string]bool{}, surplus: map[[2]string]bool{}, lastSeenAt: map[chunk.Digest]string{},
 		saves:  map[string][]checkpoint.Key{},
 		jobIDs: map[string]bool{}, started: map[string]bool{}, resumed: map[string]string{}, unlisted: map[string]bool{}}
@@ -51,18 +51,18 @@ func stepName(p *pb.ResumePoint) string {
 	return fmt.Sprintf("step %d.%d of attempt %d", p.GetStep(), p.GetRevision(), p.GetEpoch())
 }
 
-func (o *oracle) checkSubmit(result *pb.Result) {
+func (o *durabilityOracle) checkSubmit(result *pb.Result) {
 	if result.Fault == nil && o.jobIDs[result.JobId] {
-		o.w.failf("the job ID %s is used twice", result.JobId)
+		o.w.failf("the servers assigned the job ID %s twice, want unique IDs", result.JobId)
 	}
 	o.jobIDs[result.JobId] = true
 }
 
-func (o *oracle) checkPublish(name string, d chunk.Digest) {
+func (o *durabilityOracle) checkPublish(name string, d chunk.Digest) {
 	for v := range o.w.servers.state().ArtifactVersions(name) {
 		if id := fmt.Sprint(name, "@", v.Version); bytes.Equal(v.ManifestSha256, d[:]) {
 			if o.versions[id] {
-				o.w.failf("%s is used for different content", id)
+				o.w.failf("artifact version %s was published with two different digests, want one", id)
 			}
 			o.w.logf("publish %s", id)
 			o.versions[id], o.artifacts[id] = true, d
@@ -71,20 +71,20 @@ func (o *oracle) checkPublish(name string, d chunk.Digest) {
 }
 
 // checkStart checks a task whose program starts, and returns the step that the task resumes from.
-func (o *oracle) checkStart(n *node, t *task) int64 {
+func (o *durabilityOracle) checkStart(n *simNode, t *simTask) int64 {
 	if o.started[t.id()] {
-		o.w.failf("task %s starts twice", t.id())
+		o.w.failf("task %s started twice, want at most once", t.id())
 	}
 	o.started[t.id()] = true
 	for _, other := range n.tasks {
 		if other.Phase == reconcile.Running && slices.ContainsFunc(t.devices(), func(id string) bool { return slices.Contains(other.devices(), id) }) {
-			o.w.failf("tasks %s and %s use the same device", t.id(), other.id())
+			o.w.failf("tasks %s and %s use the same device, want exclusive devices", t.id(), other.id())
 		}
 	}
 	c := t.Assignment.GetResume().GetCheckpoint()
 	name := stepName(&pb.ResumePoint{Epoch: c.GetEpoch(), Step: c.GetStep(), Revision: c.GetRevision()})
 	if first, ok := o.resumed[t.attempt()]; ok && first != name {
-		o.w.failf("%s resumes from %s, and another rank from %s", t.id(), name, first)
+		o.w.failf("task %s resumes from %s and another rank from %s, want the same step", t.id(), name, first)
 	}
 	if o.resumed[t.attempt()] = name; c == nil {
 		return 0
@@ -92,15 +92,15 @@ func (o *oracle) checkStart(n *node, t *task) int64 {
 	o.w.logf("resume %s from %s", t.id(), name)
 	got, err := os.ReadFile(t.env["LLMOS_RESUME"])
 	if want := o.w.checkpointData(content.KeyFromProto(c)); string(got) != want || t.env["LLMOS_RESUME_STEP"] != fmt.Sprint(c.Step) {
-		o.w.failf("%s reads %q (%v) as step %s, want %q", t.id(), got, err, t.env["LLMOS_RESUME_STEP"], want)
+		o.w.failf("task %s restored %q (error %v) as step %s, want %q", t.id(), got, err, t.env["LLMOS_RESUME_STEP"], want)
 	}
 	return c.Step
 }
 
 // checkTransition checks the effect of one log entry.
-func (o *oracle) checkTransition(before, after *state.State) {
+func (o *durabilityOracle) checkTransition(before, after *state.State) {
 	if o.w.oneIn(20) {
-		o.w.must(state.CheckInvariants(after))
+		o.w.failOnError(state.CheckInvariants(after))
 	}
 	for job := range after.Jobs() {
 		steps := after.SavedSteps(job.Id)
@@ -127,25 +127,25 @@ func (o *oracle) checkTransition(before, after *state.State) {
 			delete(o.replicated, id)
 			continue
 		case !o.unlisted[id]:
-			o.w.failf("the servers gave up %s of %s, its last replicated step, although intact copies exist", stepName(point), id)
+			o.w.failf("the servers dropped %s, the last replicated step of job %s, want it kept while intact copies exist", stepName(point), id)
 		}
 		// A job may skip a step whose holders are all unreachable, after the documented wait.
 		if job := after.Job(id); job.GetEpoch() > before.Job(id).GetEpoch() && (listed == nil && o.unlisted[id] || listed != nil && listed.IsReachable(after.Node)) {
 			if resume := after.Attempt(id, job.Epoch).GetResume(); compareSteps(resume, point) < 0 {
-				o.w.failf("attempt %d of %s falls back to %s, although %s was replicated", job.Epoch, id, stepName(resume), stepName(point))
+				o.w.failf("attempt %d of %s resumes from %s, want the replicated %s or later", job.Epoch, id, stepName(resume), stepName(point))
 			}
 		}
 	}
 }
 
 // isReplicated reports whether the state lists two holders for each shard, and the shards exist.
-func (o *oracle) isReplicated(s *state.SavedStep) bool {
+func (o *durabilityOracle) isReplicated(s *state.SavedStep) bool {
 	return !slices.ContainsFunc(s.RequiredCheckpoints(), func(c *pb.Checkpoint) bool { return len(c.NodeIds) < 2 }) && o.hasIntactRecordedShards(s)
 }
 
 // hasRecordedSuccessor reports whether the state lists a newer step that had the given number of
 // holders. The servers cannot know if a fault has just destroyed that step.
-func (o *oracle) hasRecordedSuccessor(st *state.State, job string, holders int) bool {
+func (o *durabilityOracle) hasRecordedSuccessor(st *state.State, job string, holders int) bool {
 	for _, s := range st.SavedSteps(job) {
 		if s.Usable && compareSteps(s.ResumePoint(), o.replicated[job].ResumePoint()) > 0 && s.PeakReplicas(holders) == holders {
 			return true
@@ -154,7 +154,7 @@ func (o *oracle) hasRecordedSuccessor(st *state.State, job string, holders int) 
 	return false
 }
 
-func (o *oracle) noteRestore() {
+func (o *durabilityOracle) recordRestore() {
 	clear(o.started) // a task that had not started at the time of the backup runs again
 	for id := range o.replicated {
 		o.unlisted[id] = true
@@ -163,7 +163,7 @@ func (o *oracle) noteRestore() {
 	maps.DeleteFunc(o.artifacts, func(id string, _ chunk.Digest) bool { return !o.announced[id] })
 }
 
-func (o *oracle) noteHoldings(n *node, h *pb.Holdings) {
+func (o *durabilityOracle) recordHoldings(n *simNode, h *pb.Holdings) {
 	for _, holding := range h.Holdings {
 		if c := holding.Checkpoint; c.Artifact != "" && holding.Held {
 			id := fmt.Sprint(c.Artifact, "@", c.Epoch)
@@ -172,24 +172,24 @@ func (o *oracle) noteHoldings(n *node, h *pb.Holdings) {
 	}
 }
 
-func (o *oracle) hasIntactShards(s *state.SavedStep) bool {
+func (o *durabilityOracle) hasIntactShards(s *state.SavedStep) bool {
 	return !slices.ContainsFunc(s.RequiredCheckpoints(), func(c *pb.Checkpoint) bool { return !o.hasIntactCopy(chunk.Digest(c.ManifestSha256)) })
 }
 
-func (o *oracle) hasIntactRecordedShards(s *state.SavedStep) bool {
+func (o *durabilityOracle) hasIntactRecordedShards(s *state.SavedStep) bool {
 	return !slices.ContainsFunc(s.RequiredCheckpoints(), func(c *pb.Checkpoint) bool {
-		return !slices.ContainsFunc(c.NodeIds, func(id string) bool { return o.findIntactCopy(o.w.node(id), chunk.Digest(c.ManifestSha256)) })
+		return !slices.ContainsFunc(c.NodeIds, func(id string) bool { return o.findIntactCopy(o.w.nodeByID(id), chunk.Digest(c.ManifestSha256)) })
 	})
 }
 
-func (o *oracle) hasIntactCopy(d chunk.Digest) bool {
+func (o *durabilityOracle) hasIntactCopy(d chunk.Digest) bool {
 	_, err := os.Stat(o.lastSeenAt[d])
-	return err == nil || slices.ContainsFunc(o.w.nodes, func(n *node) bool { return o.findIntactCopy(n, d) })
+	return err == nil || slices.ContainsFunc(o.w.nodes, func(n *simNode) bool { return o.findIntactCopy(n, d) })
 }
 
 // findIntactCopy reports whether a node has the content without damage. The node's files in memory and
 // on disk count as one copy, because the node deletes the file in memory after writing the other.
-func (o *oracle) findIntactCopy(n *node, d chunk.Digest) bool {
+func (o *durabilityOracle) findIntactCopy(n *simNode, d chunk.Digest) bool {
 	files := n.contentFiles(d.String())
 	for _, file := range files {
 		if data, err := os.ReadFile(file); err != nil || data[0]&damagedBit != 0 {
@@ -204,29 +204,29 @@ func (o *oracle) findIntactCopy(n *node, d chunk.Digest) bool {
 
 // checkContent checks that the cluster has not deleted the last intact copy of any content that it
 // must keep.
-func (o *oracle) checkContent() {
+func (o *durabilityOracle) checkContent() {
 	if !o.w.oneIn(8) {
 		return
 	}
 	o.requireContent()
 }
 
-func (o *oracle) requireContent() {
+func (o *durabilityOracle) requireContent() {
 	for id, s := range o.replicated {
 		if !o.hasIntactShards(s) && !o.exceedsQuarantine(id) {
-			o.w.failf("the nodes deleted %s of %s, its last replicated step", stepName(s.ResumePoint()), id)
+			o.w.failf("the nodes deleted %s, the last replicated step of job %s, want an intact copy kept", stepName(s.ResumePoint()), id)
 		}
 	}
 	for id, d := range o.artifacts {
 		if !o.hasIntactCopy(d) {
-			o.w.failf("the nodes deleted %s", id)
+			o.w.failf("the nodes deleted artifact %s, want an intact copy kept", id)
 		}
 	}
 }
 
 // exceedsQuarantine reports whether the quarantine may have replaced a job's last replicated step with
 // later saves. The quarantine keeps a limited number of steps, and does not replicate them.
-func (o *oracle) exceedsQuarantine(job string) bool {
+func (o *durabilityOracle) exceedsQuarantine(job string) bool {
 	later := map[int32]int{}
 	for _, key := range o.saves[job] {
 		if compareSteps(&pb.ResumePoint{Epoch: key.Epoch, Step: key.Step, Revision: key.Revision}, o.replicated[job].ResumePoint()) > 0 {
@@ -236,9 +236,9 @@ func (o *oracle) exceedsQuarantine(job string) bool {
 	return o.unlisted[job] && slices.ContainsFunc(slices.Collect(maps.Values(later)), func(n int) bool { return n >= content.MaxQuarantinedSteps })
 }
 
-// destroy runs a fault that destroys files. Afterwards the oracle no longer requires an artifact
-// without an intact copy, or a step whose holders have no intact copy.
-func (o *oracle) destroy(fault func()) {
+// runDestructiveFault runs a fault that destroys files. Afterwards the oracle no longer requires an
+// artifact without an intact copy, or a step whose holders have no intact copy.
+func (o *durabilityOracle) runDestructiveFault(fault func()) {
 	o.requireContent()
 	fault()
 	clear(o.lastSeenAt)
@@ -247,16 +247,16 @@ func (o *oracle) destroy(fault func()) {
 }
 
 // checkFinalState checks a cluster that has been idle and free of faults.
-func (o *oracle) checkFinalState() {
+func (o *durabilityOracle) checkFinalState() {
 	st := o.w.servers.state()
-	o.w.must(state.CheckInvariants(st))
+	o.w.failOnError(state.CheckInvariants(st))
 	o.requireContent()
 	for a := range st.Allocations() {
-		o.w.failf("the ledger still has the allocation %v", a)
+		o.w.failf("the idle cluster still has the allocation %v, want none", a)
 	}
 	for job := range st.Jobs() {
 		if job.State != pb.JobState_JOB_STATE_SUCCEEDED {
-			o.w.failf("job %s is %s: %s", job.Id, job.State, job.Reason)
+			o.w.failf("job %s is %s (%s), want SUCCEEDED", job.Id, job.State, job.Reason)
 		}
 	}
 	listed := map[string]*pb.ArtifactVersion{}
@@ -267,15 +267,15 @@ func (o *oracle) checkFinalState() {
 	}
 	for id, d := range o.artifacts {
 		// A surplus copy is only a cache, so a restored cluster does not learn of that copy.
-		isStored := slices.ContainsFunc(o.w.nodes, func(n *node) bool { return !o.surplus[[2]string{n.id, id}] && o.findIntactCopy(n, d) })
+		isStored := slices.ContainsFunc(o.w.nodes, func(n *simNode) bool { return !o.surplus[[2]string{n.id, id}] && o.findIntactCopy(n, d) })
 		if v := listed[id]; isStored && (!bytes.Equal(v.GetManifestSha256(), d[:]) || len(v.NodeIds) < 2) {
-			o.w.failf("%s has an intact copy, but the state does not list two holders: %v", id, v)
+			o.w.failf("artifact %s has an intact copy but is recorded as %v, want two holders", id, v)
 		}
 	}
 }
 
 // traceCopies adds the recorded steps and the real copies of the last replicated steps to the trace.
-func (o *oracle) traceCopies() {
+func (o *durabilityOracle) traceCopies() {
 	for _, id := range slices.Sorted(maps.Keys(o.replicated)) {
 		for _, s := range o.w.servers.state().SavedSteps(id) {
 			var holders [][]string

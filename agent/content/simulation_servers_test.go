@@ -18,35 +18,35 @@ import (
 
 const simulatedClusterID = "c-000000000001"
 
-// servers simulates the servers as one state machine and the controller of the current leader.
-type servers struct {
-	w         *world
+// simServers simulates the servers as one state machine and the controller of the current leader.
+type simServers struct {
+	w         *simulation
 	machine   *fsm.FSM
 	leader    *controller.Controller // nil during an election
 	proposals []controller.ProposeCommands
 	sessions  uint64
 }
 
-func newServers(w *world) *servers {
-	s := &servers{w: w, machine: fsm.New()}
-	s.apply(&pb.Command{Op: &pb.Command_InitCluster{InitCluster: &pb.InitCluster{
+func newSimServers(w *simulation) *simServers {
+	s := &simServers{w: w, machine: fsm.New()}
+	s.commitEntry(&pb.Command{Op: &pb.Command_InitCluster{InitCluster: &pb.InitCluster{
 		Meta: &pb.ClusterMeta{ClusterId: simulatedClusterID, Name: "simulation", StateVersion: fsm.StateVersion, CreatedMs: time.Now().UnixMilli()}}}})
 	s.electLeader()
 	return s
 }
 
-func (s *servers) state() *state.State { return s.machine.State() }
+func (s *simServers) state() *state.State { return s.machine.State() }
 
-func (s *servers) electLeader() {
+func (s *simServers) electLeader() {
 	// The low limit on finished jobs makes the short jobs compete with the training jobs.
 	s.leader = controller.New(controller.Config{LeaderID: "s-1", MaxRetainedJobs: 3}, s.state(), s.w.now())
 }
 
 // loseLeader ends all sessions. Each proposal in flight may still be committed.
-func (s *servers) loseLeader() {
+func (s *simServers) loseLeader() {
 	s.leader = nil
 	for _, p := range s.proposals[:s.w.rng.IntN(len(s.proposals)+1)] {
-		s.apply(p.Commands...)
+		s.commitEntry(p.Commands...)
 	}
 	s.proposals = nil
 	for _, n := range s.w.nodes {
@@ -54,11 +54,11 @@ func (s *servers) loseLeader() {
 	}
 }
 
-// restore replaces the state with a backup, as `llmos server restore` does.
-func (s *servers) restore(backup *state.State) {
+// restoreBackup replaces the state with a backup, as `llmos server restore` does.
+func (s *simServers) restoreBackup(backup *state.State) {
 	s.loseLeader()
 	next, err := raftrecovery.NextGenerationState(backup, []byte("secret"), true, s.state().Cluster().GetGeneration(), time.Now())
-	s.w.must(err)
+	s.w.failOnError(err)
 	txn := state.Begin(next, next.Index()+1, next.TimeMS())
 	cluster := proto.CloneOf(next.Cluster())
 	cluster.GenerationTag = fmt.Sprint("tag-", cluster.Generation) // replaces a random tag
@@ -66,18 +66,18 @@ func (s *servers) restore(backup *state.State) {
 	s.machine.Restore(txn.Commit())
 }
 
-// apply commits one log entry.
-func (s *servers) apply(commands ...*pb.Command) []*pb.Result {
+// commitEntry commits one log entry.
+func (s *simServers) commitEntry(commands ...*pb.Command) []*pb.Result {
 	before := s.state()
 	results := s.machine.Apply(before.Index()+1, &pb.Entry{TimeMs: time.Now().UnixMilli(), Proposer: "s-1", Commands: commands})
-	s.w.must(s.machine.Diverged())
+	s.w.failOnError(s.machine.Diverged())
 	s.traceEvents()
 	s.w.oracle.checkTransition(before, s.state())
 	return results
 }
 
 // traceEvents adds the events of the latest log entry to the trace.
-func (s *servers) traceEvents() {
+func (s *simServers) traceEvents() {
 	st := s.state()
 	events := st.ClusterEvents()
 	for job := range st.Jobs() {
@@ -90,17 +90,17 @@ func (s *servers) traceEvents() {
 	}
 }
 
-// request commits a client's command, and returns nil if there is no leader.
-func (s *servers) request(command *pb.Command) *pb.Result {
+// commitClientCommand commits a client's command, and returns nil if there is no leader.
+func (s *simServers) commitClientCommand(command *pb.Command) *pb.Result {
 	if s.leader == nil {
 		return nil
 	}
-	result := s.apply(command)[0]
-	s.step(controller.StateChanged{State: s.state()})
+	result := s.commitEntry(command)[0]
+	s.stepController(controller.StateChanged{State: s.state()})
 	return result
 }
 
-func (s *servers) tick() {
+func (s *simServers) tick() {
 	if s.leader == nil {
 		return
 	}
@@ -113,39 +113,39 @@ func (s *servers) tick() {
 
 // commitProposal decides the oldest proposal. During faults, the leader sometimes does not learn the
 // outcome.
-func (s *servers) commitProposal() {
+func (s *simServers) commitProposal() {
 	p := s.proposals[0]
 	s.proposals = s.proposals[1:]
 	done := controller.ProposalDone{ID: p.ID}
-	timesOut := s.w.now() < faultPhase && s.w.oneIn(40)
+	timesOut := s.w.now() < faultPhaseDuration && s.w.oneIn(40)
 	if !timesOut || s.w.oneIn(2) {
-		done.Results = s.apply(p.Commands...)
+		done.Results = s.commitEntry(p.Commands...)
 	}
 	if timesOut {
 		done.Results, done.Err, done.Unknown = nil, errors.New("timeout"), true
 	}
 	events := []controller.Event{done, controller.StateChanged{State: s.state()}}
 	first := s.w.rng.IntN(2)
-	s.step(events[first])
-	s.step(events[1-first])
+	s.stepController(events[first])
+	s.stepController(events[1-first])
 }
 
-func (s *servers) step(event controller.Event) {
+func (s *simServers) stepController(event controller.Event) {
 	s.leader.Step(event, s.w.now())
 	s.executeEffects()
 }
 
-func (s *servers) executeEffects() {
+func (s *simServers) executeEffects() {
 	for _, effect := range s.leader.Ready() {
 		switch e := effect.(type) {
 		case controller.ProposeCommands:
 			s.proposals = append(s.proposals, e)
 		case controller.SendMessage:
-			if session := s.w.node(e.NodeID).session; session != nil && session.id == e.Session {
+			if session := s.w.nodeByID(e.NodeID).session; session != nil && session.id == e.Session {
 				session.toAgent = append(session.toAgent, proto.CloneOf(e.Message))
 			}
 		case controller.CloseSession:
-			if n := s.w.node(e.NodeID); n.session != nil && n.session.id == e.Session {
+			if n := s.w.nodeByID(e.NodeID); n.session != nil && n.session.id == e.Session {
 				s.w.logf("refused %s: %s", e.NodeID, e.Fault.GetMessage())
 				n.session = nil
 			}
@@ -153,7 +153,7 @@ func (s *servers) executeEffects() {
 	}
 }
 
-func (s *servers) describeJobs() (text string) {
+func (s *simServers) describeJobs() (text string) {
 	for j := range s.state().UnfinishedJobs() {
 		text += fmt.Sprintf("%s %s attempt %d: %s\n", j.Id, j.State, j.Epoch, j.Reason)
 	}

@@ -24,8 +24,8 @@ const (
 	saveInterval = 5 * time.Second
 )
 
-// task simulates the process of one rank. A task of a job without checkpoints exits at once.
-type task struct {
+// simTask simulates the process of one rank. A task of a job without checkpoints exits at once.
+type simTask struct {
 	reconcile.ObservedTask
 	exit          *pb.TaskReport
 	cancelStaging context.CancelFunc
@@ -34,33 +34,33 @@ type task struct {
 	revision      uint32
 }
 
-func (t *task) id() string { return t.Assignment.Task.Id }
+func (t *simTask) id() string { return t.Assignment.Task.Id }
 
-func (t *task) attempt() string {
+func (t *simTask) attempt() string {
 	return fmt.Sprint(t.Assignment.Task.JobId, "/", t.Assignment.Task.Epoch)
 }
 
-func (t *task) devices() (ids []string) {
+func (t *simTask) devices() (ids []string) {
 	for _, grant := range t.Assignment.Allocation.Devices {
 		ids = append(ids, grant.DeviceId)
 	}
 	return ids
 }
 
-func (t *task) setPhase(phase reconcile.Phase) {
+func (t *simTask) setPhase(phase reconcile.Phase) {
 	t.Phase, t.Unreported, t.Acknowledged = phase, true, false
 }
 
-func (t *task) end(exit *pb.TaskReport) {
+func (t *simTask) endWithReport(exit *pb.TaskReport) {
 	exit.TaskId, exit.Epoch, t.exit = t.id(), t.Assignment.Task.Epoch, exit
 	t.setPhase(reconcile.Ended)
 	if t.cancelStaging != nil {
 		t.cancelStaging()
-		settle()
+		runUntilBlocked()
 	}
 }
 
-func (t *task) report() *pb.TaskReport {
+func (t *simTask) statusReport() *pb.TaskReport {
 	r := &pb.TaskReport{TaskId: t.id(), Epoch: t.Assignment.Task.Epoch, State: pb.TaskState_TASK_STATE_RUNNING}
 	switch {
 	case t.exit != nil:
@@ -71,17 +71,17 @@ func (t *task) report() *pb.TaskReport {
 	return r
 }
 
-func (n *node) taskDir(t *task) string { return filepath.Join(n.dir, "tasks", t.id()) }
+func (n *simNode) taskDir(t *simTask) string { return filepath.Join(n.dir, "tasks", t.id()) }
 
-func (n *node) addTask(a *pb.Assignment) *task {
-	t := &task{ObservedTask: reconcile.ObservedTask{Assignment: a, Phase: reconcile.Starting}}
+func (n *simNode) addTask(a *pb.Assignment) *simTask {
+	t := &simTask{ObservedTask: reconcile.ObservedTask{Assignment: a, Phase: reconcile.Starting}}
 	n.tasks[t.id()] = t
 	return t
 }
 
 // stageTask stages the task's checkpoint in the background, as the agent's task runner does.
-func (n *node) stageTask(t *task) {
-	n.w.must(errors.Join(os.RemoveAll(n.taskDir(t)), os.MkdirAll(n.taskDir(t), 0o755)))
+func (n *simNode) stageTask(t *simTask) {
+	n.w.failOnError(errors.Join(os.RemoveAll(n.taskDir(t)), os.MkdirAll(n.taskDir(t), 0o755)))
 	ctx, cancel := context.WithCancel(n.ctx)
 	t.cancelStaging = cancel
 	go func(manager *content.Manager) {
@@ -92,9 +92,9 @@ func (n *node) stageTask(t *task) {
 		}
 		defer cancel()
 		if noCopy, ok := errors.AsType[*content.NoIntactCopyError](err); ok {
-			t.end(&pb.TaskReport{State: pb.TaskState_TASK_STATE_STOPPED, ResumeFailed: true, BadCopyNodeIds: append(noCopy.SourceIDs, n.id)})
+			t.endWithReport(&pb.TaskReport{State: pb.TaskState_TASK_STATE_STOPPED, ResumeFailed: true, BadCopyNodeIds: append(noCopy.SourceIDs, n.id)})
 		} else if err != nil {
-			t.end(&pb.TaskReport{State: pb.TaskState_TASK_STATE_FAILED, ExitCode: exec.ExitCannotStart, Blameless: true, Reason: "staging failed"})
+			t.endWithReport(&pb.TaskReport{State: pb.TaskState_TASK_STATE_FAILED, ExitCode: exec.ExitCannotStart, Blameless: true, Reason: "staging failed"})
 		} else {
 			t.env = map[string]string{}
 			for _, variable := range spec.Env {
@@ -103,10 +103,10 @@ func (n *node) stageTask(t *task) {
 			}
 		}
 	}(n.manager)
-	settle()
+	runUntilBlocked()
 }
 
-func (n *node) startProgram(t *task) {
+func (n *simNode) startProgram(t *simTask) {
 	t.step = n.w.oracle.checkStart(n, t)
 	t.setPhase(reconcile.Running)
 	if n.w.saves[t.attempt()] == nil {
@@ -114,18 +114,18 @@ func (n *node) startProgram(t *task) {
 	}
 }
 
-func (n *node) runTasks() {
+func (n *simNode) runTasks() {
 	for _, t := range n.sortedTasks() {
 		switch {
-		case n.agent == nil: // a save waits in the task's directory until the agent is back
+		case n.simAgent == nil: // a save waits in the task's directory until the agent is back
 		case t.Phase == reconcile.Starting && t.env != nil && t.Assignment.Hold:
 			t.setPhase(reconcile.Ready)
 		case t.Phase == reconcile.Starting && t.env != nil:
 			n.startProgram(t)
 		case t.Phase != reconcile.Running:
 		case t.Assignment.Checkpoint == nil || t.step >= lastStep:
-			t.end(&pb.TaskReport{State: pb.TaskState_TASK_STATE_SUCCEEDED})
-		case n.w.every(saveInterval):
+			t.endWithReport(&pb.TaskReport{State: pb.TaskState_TASK_STATE_SUCCEEDED})
+		case n.w.happensAboutEvery(saveInterval):
 			n.saveNextStep(t)
 		}
 	}
@@ -133,7 +133,7 @@ func (n *node) runTasks() {
 
 // saveNextStep saves the next step unless the rank is ahead of another rank. Every seventh step is
 // saved twice.
-func (n *node) saveNextStep(t *task) {
+func (n *simNode) saveNextStep(t *simTask) {
 	saves, rank := n.w.saves[t.attempt()], t.Assignment.Task.Rank
 	if saves[rank] > slices.Min(saves) {
 		return
@@ -152,23 +152,23 @@ func (n *node) saveNextStep(t *task) {
 	root := n.writeSource(n.w.checkpointData(key))
 	defer root.Close()
 	_, err := n.manager.AddFinishedSave(n.ctx, checkpoint.Source{Root: root, Path: sourceName, Owner: -1, TaskExited: true, WorldSize: int32(len(saves))}, key, spec.MemoryEveryMs > 0)
-	n.w.must(err)
+	n.w.failOnError(err)
 	n.w.oracle.saves[key.Job] = append(n.w.oracle.saves[key.Job], key)
 	n.w.logf("save %s, attempt %d, on %s", key, key.Epoch, n.id)
 }
 
 // checkpointData returns the content of a save. With half of the seeds, a repeated step has the same
 // content in every attempt.
-func (w *world) checkpointData(key checkpoint.Key) string {
+func (w *simulation) checkpointData(key checkpoint.Key) string {
 	return fmt.Sprintf("%s, attempt %d", key, key.Epoch*uint64(w.seed%2))
 }
 
 const sourceName = "data"
 
 // writeSource returns a directory that contains the file sourceName with the given data.
-func (n *node) writeSource(data string) *os.Root {
+func (n *simNode) writeSource(data string) *os.Root {
 	root, err := os.OpenRoot(n.dir)
-	n.w.must(err)
-	n.w.must(errors.Join(root.RemoveAll(sourceName), root.WriteFile(sourceName, []byte(data), 0o644)))
+	n.w.failOnError(err)
+	n.w.failOnError(errors.Join(root.RemoveAll(sourceName), root.WriteFile(sourceName, []byte(data), 0o644)))
 	return root
 }

@@ -25,19 +25,19 @@ var (
 )
 
 const (
-	tickInterval   = 250 * time.Millisecond
-	faultPhase     = 8 * time.Minute
-	calmLimit      = 2 * time.Hour // the cluster must finish all jobs within this time after the faults
-	fixedSeeds     = 16
-	shortSeeds     = 2
-	reproduceEvery = 8 // every eighth seed runs twice
+	tickInterval       = 250 * time.Millisecond
+	faultPhaseDuration = 8 * time.Minute
+	recoveryTimeout    = 2 * time.Hour // the cluster must finish all jobs within this time after the faults
+	fixedSeeds         = 16
+	shortSeeds         = 2
+	reproduceEvery     = 8 // every eighth seed runs twice
 )
 
 func TestContentSurvivesSimulatedClusterFaults(t *testing.T) {
 	totals, seeds := map[string]int{}, 0
 	run := func(seed int64) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
-			trace := simulate(t, seed)
+			trace := runSimulation(t, seed)
 			for _, line := range trace {
 				totals[strings.Fields(line)[1]]++
 			}
@@ -49,7 +49,7 @@ func TestContentSurvivesSimulatedClusterFaults(t *testing.T) {
 	}
 	switch {
 	case *simulationSeed >= 0:
-		t.Log("\n" + strings.Join(simulate(t, *simulationSeed), "\n"))
+		t.Log("\n" + strings.Join(runSimulation(t, *simulationSeed), "\n"))
 		return
 	case *simulationDuration > 0:
 		for start, seed := time.Now(), rand.Int64N(1e9); time.Since(start) < *simulationDuration; seed++ {
@@ -68,14 +68,14 @@ func TestContentSurvivesSimulatedClusterFaults(t *testing.T) {
 	t.Logf("%d seeds: %d resumes, %d restores, %d destroyed hosts", seeds, totals["resume"], totals["restored"], totals["destroy-host"])
 	for _, kind := range append(faultNames(), "resume", "replicated", "publish") {
 		if totals[kind] == 0 {
-			t.Errorf("no seed has an event of kind %s", kind)
+			t.Errorf("no simulation seed produced an event of kind %s, want at least 1", kind)
 		}
 	}
 }
 
 // checkReproducible runs a seed again and compares the trace.
 func checkReproducible(t *testing.T, seed int64, first []string) {
-	if second := simulate(t, seed); !slices.Equal(first, second) {
+	if second := runSimulation(t, seed); !slices.Equal(first, second) {
 		i := 0
 		for i < min(len(first), len(second))-1 && first[i] == second[i] {
 			i++
@@ -84,8 +84,8 @@ func checkReproducible(t *testing.T, seed int64, first []string) {
 	}
 }
 
-// world is one run of the simulation. Only one of its goroutines runs at a time.
-type world struct {
+// simulation is one run of the simulation. Only one of its goroutines runs at a time.
+type simulation struct {
 	t     *testing.T
 	seed  int64
 	rng   *rand.Rand
@@ -93,26 +93,26 @@ type world struct {
 	start time.Time
 	trace []string
 
-	servers *servers
-	nodes   []*node
-	oracle  *oracle
+	servers *simServers
+	nodes   []*simNode
+	oracle  *durabilityOracle
 	faults  faultState
 	jobs    int              // number of submitted jobs
 	saves   map[string][]int // number of saves of each rank, by attempt
 }
 
-// simulate runs one seed and returns its trace.
-func simulate(t *testing.T, seed int64) []string {
+// runSimulation runs one seed and returns its trace.
+func runSimulation(t *testing.T, seed int64) []string {
 	dir, err := os.MkdirTemp("/dev/shm", "llmos-simulation-") // syncs are free on a tmpfs
 	if err != nil {
 		dir = t.TempDir()
 	}
 	defer os.RemoveAll(dir)
-	w := &world{seed: seed, rng: rand.New(rand.NewPCG(uint64(seed), 0)), dir: dir, saves: map[string][]int{}}
+	w := &simulation{seed: seed, rng: rand.New(rand.NewPCG(uint64(seed), 0)), dir: dir, saves: map[string][]int{}}
 	synctest.Test(t, func(t *testing.T) {
 		w.t, w.start = t, time.Now()
-		w.oracle = newOracle(w)
-		w.servers = newServers(w)
+		w.oracle = newDurabilityOracle(w)
+		w.servers = newSimServers(w)
 		defer func() {
 			for _, n := range w.nodes {
 				n.stopAgent()
@@ -126,20 +126,20 @@ func simulate(t *testing.T, seed int64) []string {
 	return w.trace
 }
 
-func (w *world) run() {
+func (w *simulation) run() {
 	w.chooseFaults()
-	for w.now() < faultPhase {
+	for w.now() < faultPhaseDuration {
 		w.generateLoad()
 		w.injectFaults()
 		w.tick()
 	}
-	w.healAll()
+	w.healAllFaults()
 	for idleSince := w.now(); w.now()-idleSince < 2*time.Minute; w.tick() { // replication retries every minute
-		if w.operate(); w.hasUnfinishedWork() {
+		if w.runAdminActions(); w.hasUnfinishedWork() {
 			idleSince = w.now()
 		}
-		if w.now() > faultPhase+calmLimit {
-			w.failf("the cluster does not finish its jobs:\n%s", w.servers.describeJobs())
+		if w.now() > faultPhaseDuration+recoveryTimeout {
+			w.failf("the cluster has unfinished jobs after the recovery timeout, want none:\n%s", w.servers.describeJobs())
 		}
 	}
 	before := w.servers.state().Index()
@@ -147,13 +147,13 @@ func (w *world) run() {
 		w.tick()
 	}
 	if entries := w.servers.state().Index() - before; entries > 2 { // housekeeping
-		w.failf("the idle cluster wrote %d log entries in 10 seconds", entries)
+		w.failf("the idle cluster wrote %d log entries in 10 seconds, want at most 2", entries)
 	}
 	w.oracle.checkFinalState()
 }
 
 // tick advances the clock and lets each component act.
-func (w *world) tick() {
+func (w *simulation) tick() {
 	time.Sleep(tickInterval)
 	synctest.Wait()
 	w.servers.tick()
@@ -163,29 +163,31 @@ func (w *world) tick() {
 	w.oracle.checkContent()
 }
 
-// settle runs a goroutine that was just started or woken until the goroutine blocks. It also
-// advances the clock slightly, so that the timers of two goroutines never expire together.
-func settle() {
+// runUntilBlocked runs a goroutine that was just started or woken until the goroutine blocks. It
+// also advances the clock slightly, so that the timers of two goroutines never expire together.
+func runUntilBlocked() {
 	time.Sleep(time.Microsecond)
 	synctest.Wait()
 }
 
-func (w *world) now() time.Duration { return time.Since(w.start) }
+func (w *simulation) now() time.Duration { return time.Since(w.start) }
 
 // oneIn returns true with a probability of 1/n.
-func (w *world) oneIn(n int) bool { return w.rng.IntN(n) == 0 }
+func (w *simulation) oneIn(n int) bool { return w.rng.IntN(n) == 0 }
 
-// every returns true at random, on average once per mean interval of simulated time.
-func (w *world) every(mean time.Duration) bool { return w.oneIn(int(mean / tickInterval)) }
+// happensAboutEvery returns true at random, on average once per mean interval of simulated time.
+func (w *simulation) happensAboutEvery(mean time.Duration) bool {
+	return w.oneIn(int(mean / tickInterval))
+}
 
-func pick[T any](w *world, choices ...T) T { return choices[w.rng.IntN(len(choices))] }
+func pickRandom[T any](w *simulation, choices ...T) T { return choices[w.rng.IntN(len(choices))] }
 
 // logf appends a line to the trace. The first word of the line is the kind of the event.
-func (w *world) logf(format string, args ...any) {
+func (w *simulation) logf(format string, args ...any) {
 	w.trace = append(w.trace, fmt.Sprintf("%.2f ", w.now().Seconds())+fmt.Sprintf(format, args...))
 }
 
-func (w *world) failf(format string, args ...any) {
+func (w *simulation) failf(format string, args ...any) {
 	w.t.Helper()
 	w.oracle.traceCopies()
 	lines := w.trace
@@ -195,9 +197,9 @@ func (w *world) failf(format string, args ...any) {
 	w.t.Fatalf("%s\nviolation at %.2f: %s\nreproduce with: make simulate ONLY=%d", strings.Join(lines, "\n"), w.now().Seconds(), fmt.Sprintf(format, args...), w.seed)
 }
 
-func (w *world) must(err error) {
+func (w *simulation) failOnError(err error) {
 	w.t.Helper()
 	if err != nil {
-		w.failf("%v", err)
+		w.failf("a simulation setup step failed: %v", err)
 	}
 }

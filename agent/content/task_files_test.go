@@ -29,7 +29,7 @@ func newSharedHost(t *testing.T) *sharedHost {
 	h.assignment = &pb.Assignment{Task: &pb.Task{Id: "red-2.e1.r0", JobId: "red-2", Epoch: 1}, Role: &pb.RoleSpec{Workdir: h.dir}}
 	site := taskenv.Site{TasksDir: h.dir + "/data/tasks", PrivatePaths: []string{h.dir + "/data"}}
 	var err error
-	h.manager, err = NewManager(ManagerOptions{Dir: t.TempDir(), Site: site, Log: quiet, Report: func(r *pb.CheckpointReport) {
+	h.manager, err = NewManager(ManagerOptions{Dir: t.TempDir(), Site: site, Log: discardLogger, Report: func(r *pb.CheckpointReport) {
 		if r.Checkpoint.Fault != "" {
 			h.rejections = append(h.rejections, r.Checkpoint.Fault)
 		} else {
@@ -70,7 +70,7 @@ func TestTaskOutputCannotIncludeOtherTasksFiles(t *testing.T) {
 			h.assignment.Role.Workdir = filepath.Join(h.dir, c.workdir)
 			_, err := h.manager.storeOutput(t.Context(), h.assignment, &pb.OutputSpec{Path: c.output, Artifact: "out"}, nil)
 			if (err == nil) != c.wantStored || (len(h.stored) > 0) != c.wantStored {
-				t.Errorf("stored %v with the error %v", h.stored, err)
+				t.Errorf("storeOutput() stored %v and returned %v, want the output stored: %v", h.stored, err, c.wantStored)
 			}
 		})
 	}
@@ -92,7 +92,8 @@ func TestCheckpointCannotIncludeOtherTasksFiles(t *testing.T) {
 			}
 			saver.scanAndStore(true)
 			if len(h.stored) > 0 || len(h.rejections) != 1 || !strings.Contains(h.rejections[0], "files of the agent or of other tasks") {
-				t.Errorf("stored %v and reported %q", h.stored, h.rejections)
+				t.Errorf("scanAndStore() stored %v and reported %q, want nothing stored and 1 rejection for other tasks' files",
+					h.stored, h.rejections)
 			}
 		})
 	}
@@ -129,7 +130,7 @@ func TestTaskOutputMustBeReadableByTaskUser(t *testing.T) {
 			t.Fatal(err)
 		}
 		if _, err := h.manager.storeOutput(t.Context(), a, out, nil); (err == nil) != wantStored {
-			t.Errorf("below a directory of root with mode %o, the error is %v", mode, err)
+			t.Errorf("storeOutput() below a root-owned directory with mode %o returned %v, want success: %v", mode, err, wantStored)
 		}
 	}
 }

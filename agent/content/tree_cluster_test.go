@@ -53,10 +53,14 @@ type clockedRoot struct {
 	clock *fakeClock
 }
 
-func (r clockedRoot) Lstat(name string) (fs.FileInfo, error) { return r.convert(r.Root.Lstat(name)) }
-func (r clockedRoot) Stat(name string) (fs.FileInfo, error)  { return r.convert(r.Root.Stat(name)) }
+func (r clockedRoot) Lstat(name string) (fs.FileInfo, error) {
+	return r.withFakeTimes(r.Root.Lstat(name))
+}
+func (r clockedRoot) Stat(name string) (fs.FileInfo, error) {
+	return r.withFakeTimes(r.Root.Stat(name))
+}
 
-func (r clockedRoot) convert(info fs.FileInfo, err error) (fs.FileInfo, error) {
+func (r clockedRoot) withFakeTimes(info fs.FileInfo, err error) (fs.FileInfo, error) {
 	if err != nil {
 		return nil, err
 	}
@@ -96,11 +100,11 @@ type treeTask struct {
 func newTreeCluster(t *rapid.T, dir string) *treeCluster {
 	c := &treeCluster{t: t, dir: dir, machine: fsm.New(), nodes: map[string]*Manager{},
 		clock: &fakeClock{now: time.Date(2020, 1, 1, 0, 0, 0, 0, time.UTC), renamed: map[uint64]time.Time{}}}
-	c.apply(&pb.Command{Op: &pb.Command_InitCluster{InitCluster: &pb.InitCluster{Meta: &pb.ClusterMeta{ClusterId: "c-000000000001", Name: "test", StateVersion: fsm.StateVersion}}}})
+	c.mustApply(&pb.Command{Op: &pb.Command_InitCluster{InitCluster: &pb.InitCluster{Meta: &pb.ClusterMeta{ClusterId: "c-000000000001", Name: "test", StateVersion: fsm.StateVersion}}}})
 	return c
 }
 
-func (c *treeCluster) apply(command *pb.Command) *pb.Result {
+func (c *treeCluster) mustApply(command *pb.Command) *pb.Result {
 	result := c.machine.Apply(c.machine.State().Index()+1, &pb.Entry{TimeMs: c.clock.now.UnixMilli(), Proposer: "s-1", Commands: []*pb.Command{command}})[0]
 	if result.GetFault() != nil {
 		c.t.Fatalf("Apply(%v) failed: %v", command, result.Fault)
@@ -108,37 +112,38 @@ func (c *treeCluster) apply(command *pb.Command) *pb.Result {
 	return result
 }
 
-func (c *treeCluster) submit(ranks int, spec *pb.CheckpointSpec, resume *pb.ResumeSpec) {
+func (c *treeCluster) submitJob(ranks int, spec *pb.CheckpointSpec, resume *pb.ResumeSpec) {
 	role := &pb.RoleSpec{Name: "worker", Count: int32(ranks), Command: []string{"train"}, Workdir: c.workdir, Resources: &pb.Resources{CpuMilli: 1}}
 	job := &pb.JobSpec{GenerateName: "train", Kind: pb.JobKind_JOB_KIND_BATCH, Roles: []*pb.RoleSpec{role}, Retries: 9, Checkpoint: spec, Resume: resume}
-	c.job = c.apply(&pb.Command{Op: &pb.Command_SubmitJob{SubmitJob: &pb.SubmitJob{Spec: job, User: "ada"}}}).GetJobId()
+	c.job = c.mustApply(&pb.Command{Op: &pb.Command_SubmitJob{SubmitJob: &pb.SubmitJob{Spec: job, User: "ada"}}}).GetJobId()
 }
 
 func (c *treeCluster) addNode() string {
 	id := fmt.Sprint("n-", len(c.nodes))
 	dir := filepath.Join(c.dir, id)
-	must(c.t, os.MkdirAll(filepath.Join(dir, "tasks"), 0o755))
-	manager, err := NewManager(ManagerOptions{Dir: filepath.Join(dir, "store"), MemoryDir: dir, Site: taskenv.Site{NodeName: id, TasksDir: filepath.Join(dir, "tasks")}, Log: quiet,
-		Report: func(r *pb.CheckpointReport) { c.register(id, r) },
-		Fetch:  func(ctx context.Context, p FetchRequest) error { return c.fetch(ctx, c.nodes[id], p) }})
-	must(c.t, err)
+	failOnError(c.t, os.MkdirAll(filepath.Join(dir, "tasks"), 0o755))
+	manager, err := NewManager(ManagerOptions{Dir: filepath.Join(dir, "store"), MemoryDir: dir, Site: taskenv.Site{NodeName: id, TasksDir: filepath.Join(dir, "tasks")}, Log: discardLogger,
+		Report: func(r *pb.CheckpointReport) { c.recordReport(id, r) },
+		Fetch:  func(ctx context.Context, p FetchRequest) error { return c.fetchFromPeers(ctx, c.nodes[id], p) }})
+	failOnError(c.t, err)
 	manager.Store.Reserve = 0
 	manager.now = func() time.Time { return c.clock.now }
 	manager.viewFiles = func(root chunk.Root) chunk.Root { return clockedRoot{root, c.clock} }
 	c.nodes[id] = manager
-	c.apply(&pb.Command{Op: &pb.Command_RegisterNode{RegisterNode: &pb.RegisterNode{Node: &pb.Node{Id: id, Name: id, Addr: id + ":7300", BootId: "boot",
+	c.mustApply(&pb.Command{Op: &pb.Command_RegisterNode{RegisterNode: &pb.RegisterNode{Node: &pb.Node{Id: id, Name: id, Addr: id + ":7300", BootId: "boot",
 		CpuMilli: 8000, MemoryBytes: 1 << 30, PortMin: 20000, PortMax: 20099, CheckpointTrees: true}}}})
 	return id
 }
 
-// register records a node's report, prunes, and passes the leading rank's steps on, as the leader does.
-func (c *treeCluster) register(node string, r *pb.CheckpointReport) {
+// recordReport records a node's report, prunes, and passes the leading rank's steps on, as the
+// leader does.
+func (c *treeCluster) recordReport(node string, r *pb.CheckpointReport) {
 	if r.Checkpoint.Fault != "" {
 		c.skipped = append(c.skipped, r.Checkpoint.Name+": "+r.Checkpoint.Fault)
 		return
 	}
-	c.apply(&pb.Command{Op: &pb.Command_RegisterCheckpoint{RegisterCheckpoint: &pb.RegisterCheckpoint{NodeId: node, Checkpoint: r.Checkpoint}}})
-	c.apply(&pb.Command{Op: &pb.Command_PruneCheckpoints{PruneCheckpoints: &pb.PruneCheckpoints{JobId: c.job}}})
+	c.mustApply(&pb.Command{Op: &pb.Command_RegisterCheckpoint{RegisterCheckpoint: &pb.RegisterCheckpoint{NodeId: node, Checkpoint: r.Checkpoint}}})
+	c.mustApply(&pb.Command{Op: &pb.Command_PruneCheckpoints{PruneCheckpoints: &pb.PruneCheckpoints{JobId: c.job}}})
 	st := c.machine.State()
 	if retention := state.TreeRetention(st.Job(c.job), st.SavedSteps(c.job)); retention != nil {
 		for _, task := range c.tasks {
@@ -147,7 +152,7 @@ func (c *treeCluster) register(node string, r *pb.CheckpointReport) {
 	}
 }
 
-func (c *treeCluster) fetch(ctx context.Context, to *Manager, p FetchRequest) error {
+func (c *treeCluster) fetchFromPeers(ctx context.Context, to *Manager, p FetchRequest) error {
 	from, err := c.nodes[p.FallbackSources[0].NodeId].Store.Open(p.Digest)
 	if err != nil {
 		return err
@@ -181,7 +186,7 @@ func (c *treeCluster) startAttempt() {
 	if len(gang.Tasks) > 1 {
 		gang.Tasks[0].Ports = []int32{20000}
 	}
-	c.apply(&pb.Command{Op: &pb.Command_ApplyPlan{ApplyPlan: &pb.ApplyPlan{Gangs: []*pb.GangPlacement{gang}}}})
+	c.mustApply(&pb.Command{Op: &pb.Command_ApplyPlan{ApplyPlan: &pb.ApplyPlan{Gangs: []*pb.GangPlacement{gang}}}})
 	st := c.machine.State()
 	c.tasks = nil
 	for task := range st.JobTasks(c.job, gang.Epoch) {
@@ -206,12 +211,12 @@ func (c *treeCluster) stageTask(st *state.State, task *pb.Task) *treeTask {
 		}
 	}
 	manager := c.nodes[task.NodeId]
-	must(c.t, manager.site.MakeTaskDir(task.Id))
+	failOnError(c.t, manager.site.MakeTaskDir(task.Id))
 	var spec exec.Spec
-	must(c.t, manager.StageTaskContent(c.t.Context(), a, &spec))
+	failOnError(c.t, manager.StageTaskContent(c.t.Context(), a, &spec))
 	dir := filepath.Join(manager.site.Workdir(a), "out")
-	must(c.t, os.MkdirAll(exec.HomeDir(manager.site.TaskDir(task.Id)), 0o755))
-	must(c.t, os.MkdirAll(dir, 0o755))
+	failOnError(c.t, os.MkdirAll(exec.HomeDir(manager.site.TaskDir(task.Id)), 0o755))
+	failOnError(c.t, os.MkdirAll(dir, 0o755))
 	return &treeTask{manager: manager, assignment: a, env: spec.Env, files: &clockedDir{t: c.t, clock: c.clock, dir: dir, open: map[string]*os.File{}}}
 }
 
@@ -221,7 +226,7 @@ func (task *treeTask) startSaver(t *rapid.T) {
 	task.saver.restoreFromStoredRefs()
 }
 
-func (task *treeTask) scan(ended bool) {
+func (task *treeTask) scanCheckpointDir(ended bool) {
 	task.saver.applyAnnouncements(task.files.notices)
 	if task.saver.tree != nil {
 		task.saver.tree.nextScan = time.Time{} // the pause depends on the real duration of a scan
@@ -242,12 +247,12 @@ func (task *treeTask) getenv(name string) string {
 func (c *treeCluster) endAttempt(exit exec.Exit, lost ...int) {
 	exit.EndedMS = c.clock.now.UnixMilli()
 	for _, task := range c.tasks {
-		task.files.kill()
+		task.files.closeOpenFiles()
 	}
 	for rank, task := range c.tasks {
-		must(c.t, exec.WriteExit(task.manager.site.TaskDir(task.assignment.Task.Id), exit))
+		failOnError(c.t, exec.WriteExit(task.manager.site.TaskDir(task.assignment.Task.Id), exit))
 		if !slices.Contains(lost, rank) {
-			task.scan(true)
+			task.scanCheckpointDir(true)
 		}
 		if task.saver.shared != nil {
 			task.saver.shared.leave(time.Now())
@@ -259,7 +264,7 @@ func (c *treeCluster) endAttempt(exit exec.Exit, lost ...int) {
 		if exit.State != exec.Succeeded {
 			report.State, report.ExitCode, report.Signal = pb.TaskState_TASK_STATE_FAILED, 137, 9
 		}
-		c.apply(&pb.Command{Op: &pb.Command_ReportTasks{ReportTasks: &pb.ReportTasks{NodeId: task.assignment.Task.NodeId, Reports: []*pb.TaskReport{report}}}})
+		c.mustApply(&pb.Command{Op: &pb.Command_ReportTasks{ReportTasks: &pb.ReportTasks{NodeId: task.assignment.Task.NodeId, Reports: []*pb.TaskReport{report}}}})
 	}
 	c.tasks = nil
 	if violations := state.CheckInvariants(c.machine.State()); violations != nil {
@@ -269,15 +274,15 @@ func (c *treeCluster) endAttempt(exit exec.Exit, lost ...int) {
 
 func (c *treeCluster) close() {
 	for _, task := range c.tasks {
-		task.files.kill()
+		task.files.closeOpenFiles()
 		if task.saver != nil {
 			task.saver.close()
 		}
 	}
 }
 
-// describe lists the job's steps and the skipped saves, for a failure message.
-func (c *treeCluster) describe() (text string) {
+// describeSteps lists the job's steps and the skipped saves, for a failure message.
+func (c *treeCluster) describeSteps() (text string) {
 	for _, step := range c.machine.State().SavedSteps(c.job) {
 		text += fmt.Sprintf("step %d of attempt %d: usable %v, %s, members %v\n", step.Step, step.Epoch, step.Usable, step.FailureReason(), step.Leader.GetTree().GetMembers())
 	}

@@ -47,25 +47,26 @@ type oracleRun struct {
 func (r *oracleRun) scanAll() {
 	order := rapid.Permutation(r.tasks).Draw(r.t, "scan order")
 	for _, task := range append(order, order...) {
-		task.scan(false)
+		task.scanCheckpointDir(false)
 	}
 }
 
-// interleave draws what happens after an operation. The script may pause, and an agent may scan or restart.
-func (r *oracleRun) interleave() {
-	r.clock.now = r.clock.now.Add(tick)
+// injectRandomEvent draws what happens after an operation. The script may pause, and an agent may
+// scan or restart.
+func (r *oracleRun) injectRandomEvent() {
+	r.clock.now = r.clock.now.Add(fileOpDuration)
 	if r.killIn--; r.killIn == 0 {
-		panic(killed{})
+		panic(scriptKilled{})
 	}
 	switch event := rapid.IntRange(0, 11).Draw(r.t, "event"); event {
 	case 8, 9:
 		pause := min(rapid.SampledFrom([]time.Duration{0, time.Second, 4 * time.Second, 15 * time.Second}).Draw(r.t, "pause"), r.pausable)
 		r.pausable -= pause
-		r.tasks[rapid.IntRange(0, len(r.tasks)-1).Draw(r.t, "scanning rank")].scan(false)
+		r.tasks[rapid.IntRange(0, len(r.tasks)-1).Draw(r.t, "scanning rank")].scanCheckpointDir(false)
 		r.clock.now = r.clock.now.Add(pause)
 		r.scanAll()
 	case 10:
-		r.tasks[rapid.IntRange(0, len(r.tasks)-1).Draw(r.t, "scanning rank")].scan(false)
+		r.tasks[rapid.IntRange(0, len(r.tasks)-1).Draw(r.t, "scanning rank")].scanCheckpointDir(false)
 	case 11:
 		task := r.tasks[rapid.IntRange(0, len(r.tasks)-1).Draw(r.t, "restarting rank")]
 		task.saver.close()
@@ -74,7 +75,7 @@ func (r *oracleRun) interleave() {
 }
 
 // runPhase interleaves the ranks' operations at random.
-func (r *oracleRun) runPhase(p phase, afterLast func()) {
+func (r *oracleRun) runPhase(p barrierPhase, afterLast func()) {
 	for {
 		var busy []int
 		left := 0
@@ -92,12 +93,12 @@ func (r *oracleRun) runPhase(p phase, afterLast func()) {
 		if p[rank] = p[rank][1:]; afterLast != nil {
 			afterLast()
 		}
-		r.interleave()
+		r.injectRandomEvent()
 	}
 }
 
-// save writes save n.
-func (r *oracleRun) save(n int) {
+// writeSave writes save n.
+func (r *oracleRun) writeSave(n int) {
 	// Until a job has saved once, the agents cannot know which files and ranks belong to a save. The
 	// manual states that limit, so the first save is quick, and a save of several entries is not killed.
 	r.pausable = maxPausesInSave
@@ -141,8 +142,8 @@ func (r *oracleRun) save(n int) {
 	}
 }
 
-// train lets time pass between two saves.
-func (r *oracleRun) train(n int) {
+// advanceToNextSave lets time pass between two saves.
+func (r *oracleRun) advanceToNextSave(n int) {
 	if r.style.Log {
 		r.tasks[0].files.appendLine("train.log")
 	}
@@ -162,15 +163,15 @@ func (r *oracleRun) train(n int) {
 // runAttempt saves from number first on, and reports whether the script was killed.
 func (r *oracleRun) runAttempt(first, count int) (wasKilled bool) {
 	defer func() {
-		if p := recover(); p == (killed{}) {
+		if p := recover(); p == (scriptKilled{}) {
 			wasKilled = true
 		} else if p != nil {
 			panic(p)
 		}
 	}()
 	for n := first; n < first+count; n++ {
-		r.save(n)
-		r.train(n)
+		r.writeSave(n)
+		r.advanceToNextSave(n)
 	}
 	return false
 }
@@ -190,9 +191,9 @@ func (r *oracleRun) entryFiles(files map[string]string, n int) map[string]string
 	return own
 }
 
-// mismatch returns why got is not the shared directory at the end of save n, or "". final is the shared
-// directory at the end of the attempt.
-func (r *oracleRun) mismatch(got map[string]string, n int, final map[string]string) string {
+// describeMismatch returns why got is not the shared directory at the end of save n, or "". final
+// is the shared directory at the end of the attempt.
+func (r *oracleRun) describeMismatch(got map[string]string, n int, final map[string]string) string {
 	save, rest := r.saves[n], maps.Clone(got)
 	for k := n; k >= 1 && (k == n || r.style.isNumbered()); k-- {
 		have, want := r.entryFiles(got, k), r.entryFiles(r.saves[k].whole, k)
@@ -208,7 +209,7 @@ func (r *oracleRun) mismatch(got map[string]string, n int, final map[string]stri
 			return fmt.Sprintf("save %d is there, although the job keeps only %d", k, r.keep)
 		case maps.Equal(have, want), k < n && isDeleted, k < n && len(have) == 0 && !isRetained:
 		default:
-			return fmt.Sprintf("save %d has the files %q, want %q", k, summarize(have), summarize(want))
+			return fmt.Sprintf("save %d has the files %q, want %q", k, summarizeFiles(have), summarizeFiles(want))
 		}
 	}
 	// Only the pointer and the side file are left. They may still be those of an earlier save, unless the
@@ -236,8 +237,8 @@ func (r *oracleRun) mismatch(got map[string]string, n int, final map[string]stri
 	return ""
 }
 
-// summarize lists files with the saves that wrote them.
-func summarize(files map[string]string) (list []string) {
+// summarizeFiles lists files with the saves that wrote them.
+func summarizeFiles(files map[string]string) (list []string) {
 	for _, name := range slices.Sorted(maps.Keys(files)) {
 		list = append(list, name+":"+strings.Trim(files[name], "PK\x00\x03\x04\x05\x06"))
 	}
@@ -249,11 +250,11 @@ func (r *oracleRun) checkRestore(final map[string]string) (restored int) {
 	got := readTree(r.t, r.tasks[0].files.dir)
 	for rank, task := range r.tasks {
 		if own := readTree(r.t, task.files.dir); !maps.Equal(own, got) {
-			r.t.Fatalf("rank %d has the files %q, but rank 0 has %q", rank, summarize(own), summarize(got))
+			r.t.Fatalf("rank %d has the files %q, want the same as rank 0: %q", rank, summarizeFiles(own), summarizeFiles(got))
 		}
 		if resume := task.getenv("LLMOS_RESUME"); resume != "" {
 			_, err := os.Stat(resume)
-			must(r.t, err)
+			failOnError(r.t, err)
 		}
 	}
 	if r.tasks[0].assignment.Resume == nil && r.settled == 0 {
@@ -264,7 +265,7 @@ func (r *oracleRun) checkRestore(final map[string]string) (restored int) {
 		if n < r.settled {
 			break
 		}
-		reason := r.mismatch(got, n, final)
+		reason := r.describeMismatch(got, n, final)
 		if step := r.tasks[0].getenv("LLMOS_RESUME_STEP"); reason == "" && r.style.isNumbered() && step != fmt.Sprint(n*50) {
 			reason = "LLMOS_RESUME_STEP is " + step
 		}
@@ -273,15 +274,15 @@ func (r *oracleRun) checkRestore(final map[string]string) (restored int) {
 		}
 		reasons = append(reasons, fmt.Sprintf("not save %d: %s\n", n, reason))
 	}
-	r.t.Fatalf("the restored directory has %q, want save %d or a later one\n%s\n%s", slices.Sorted(maps.Keys(got)), r.settled, reasons, r.describe())
+	r.t.Fatalf("the restored directory has %q, want save %d or a later one\n%s\n%s", slices.Sorted(maps.Keys(got)), r.settled, reasons, r.describeSteps())
 	return 0
 }
 
 // resetOracle makes the shared directory equal to the restored one, as the start of the next attempt.
 func (r *oracleRun) resetOracle(restored int) {
-	r.oracle.kill()
-	must(r.t, os.RemoveAll(r.oracle.dir))
-	must(r.t, os.CopyFS(r.oracle.dir, os.DirFS(r.tasks[0].files.dir)))
+	r.oracle.closeOpenFiles()
+	failOnError(r.t, os.RemoveAll(r.oracle.dir))
+	failOnError(r.t, os.CopyFS(r.oracle.dir, os.DirFS(r.tasks[0].files.dir)))
 	maps.DeleteFunc(r.saves, func(n int, _ *oracleSave) bool { return n > restored })
 	if r.settled = restored; restored > 0 {
 		r.saves[restored].ended = readTree(r.t, r.oracle.dir)
@@ -296,18 +297,18 @@ func TestRestoredDirectoryEqualsSharedDirectory(t *testing.T) {
 	base := fastTempDir(t)
 	rapid.Check(t, func(t *rapid.T) {
 		dir, err := os.MkdirTemp(base, "")
-		must(t, err)
+		failOnError(t, err)
 		defer os.RemoveAll(dir)
 		r := &oracleRun{treeCluster: newTreeCluster(t, dir), style: drawSaverStyle(t), keep: rapid.IntRange(1, 3).Draw(t, "keep"), saves: map[int]*oracleSave{}}
 		defer r.close()
 		r.oracle = &clockedDir{t: t, clock: r.clock, dir: filepath.Join(dir, "oracle"), open: map[string]*os.File{}}
-		defer r.oracle.kill()
+		defer r.oracle.closeOpenFiles()
 		if rapid.IntRange(0, 3).Draw(t, "shared workdir") == 0 {
 			r.workdir = filepath.Join(dir, "workdir")
-			must(t, os.Mkdir(r.workdir, 0o755))
+			failOnError(t, os.Mkdir(r.workdir, 0o755))
 		}
 		spec := &pb.CheckpointSpec{Path: "out", Keep: int32(r.keep)}
-		r.submit(r.style.Ranks, spec, nil)
+		r.submitJob(r.style.Ranks, spec, nil)
 		r.startAttempt()
 		restored := 0
 		for r.attempt = 1; r.attempt <= 2; r.attempt++ {
@@ -319,7 +320,7 @@ func TestRestoredDirectoryEqualsSharedDirectory(t *testing.T) {
 			r.endAttempt(exec.Exit{State: exec.Failed, Code: 137, Signal: 9}, lost...)
 			final := readTree(t, r.oracle.dir)
 			if r.attempt == 2 && r.settled > 0 {
-				r.submit(rapid.IntRange(1, 4).Draw(t, "ranks of the new job"), spec, &pb.ResumeSpec{Job: r.job})
+				r.submitJob(rapid.IntRange(1, 4).Draw(t, "ranks of the new job"), spec, &pb.ResumeSpec{Job: r.job})
 			}
 			r.startAttempt()
 			if restored = r.checkRestore(final); restored == 0 && r.workdir != "" {

@@ -103,8 +103,8 @@ func (s saverStyle) entries(rank, n int) (names []string) {
 // fileOp is one operation of one rank. It runs once for each directory.
 type fileOp func(d *clockedDir)
 
-// phase holds each rank's operations between two barriers.
-type phase [][]fileOp
+// barrierPhase holds each rank's operations between two barriers.
+type barrierPhase [][]fileOp
 
 // fileContent returns the content of a file of save n. PyTorch files are zip archives.
 func fileContent(name string, n, attempt int) string {
@@ -118,16 +118,16 @@ func fileContent(name string, n, attempt int) string {
 // writeOps writes a file in place, in two steps.
 func writeOps(name, content string) []fileOp {
 	return []fileOp{
-		func(d *clockedDir) { d.create(name, content[:len(content)/3]) },
-		func(d *clockedDir) { d.finish(name, content[len(content)/3:]) },
+		func(d *clockedDir) { d.beginFile(name, content[:len(content)/3]) },
+		func(d *clockedDir) { d.finishFile(name, content[len(content)/3:]) },
 	}
 }
 
 func renameOp(from, to string) fileOp { return func(d *clockedDir) { d.rename(from, to) } }
 
 // dataPhases returns the operations that write the training state of save n.
-func (s saverStyle) dataPhases(n, attempt int) []phase {
-	shards, finish := make(phase, s.Ranks), make(phase, s.Ranks)
+func (s saverStyle) dataPhases(n, attempt int) []barrierPhase {
+	shards, finish := make(barrierPhase, s.Ranks), make(barrierPhase, s.Ranks)
 	top := s.entries(0, n)[0]
 	write := func(name string) []fileOp { return writeOps(name, fileContent(name, n, attempt)) }
 	for rank := range s.Ranks {
@@ -163,7 +163,7 @@ func (s saverStyle) dataPhases(n, attempt int) []phase {
 		}
 		shards[rank] = ops
 	}
-	return []phase{shards, finish}
+	return []barrierPhase{shards, finish}
 }
 
 func (s saverStyle) trainerState(n int) string {
@@ -174,11 +174,11 @@ func (s saverStyle) trainerState(n int) string {
 }
 
 // tailPhase returns the operations that follow the training state of save n.
-func (s saverStyle) tailPhase(n int) phase {
-	tail, top := make(phase, s.Ranks), s.entries(0, n)[0]
+func (s saverStyle) tailPhase(n int) barrierPhase {
+	tail, top := make(barrierPhase, s.Ranks), s.entries(0, n)[0]
 	for rank := range s.Ranks {
 		if s.Layout == layoutAnnounced {
-			tail[rank] = append(tail[rank], func(d *clockedDir) { d.announce(s.entries(rank, n)[0], int64(n*50)) })
+			tail[rank] = append(tail[rank], func(d *clockedDir) { d.announceCheckpoint(s.entries(rank, n)[0], int64(n*50)) })
 		}
 	}
 	switch s.Pointer {
@@ -194,8 +194,8 @@ func (s saverStyle) tailPhase(n int) phase {
 }
 
 // deletePhase returns the operations that rotate an old save away for save n.
-func (s saverStyle) deletePhase(n int) phase {
-	deletes, old := make(phase, s.Ranks), n-s.Rotation
+func (s saverStyle) deletePhase(n int) barrierPhase {
+	deletes, old := make(barrierPhase, s.Ranks), n-s.Rotation
 	if s.Rotation == 0 || old < 1 || old == 1 && s.KeepsBest {
 		return deletes
 	}
@@ -216,9 +216,9 @@ type clockedDir struct {
 	notices []exec.CheckpointNotice
 }
 
-// stamp sets the time of a file that has changed.
-func (d *clockedDir) stamp(name string) {
-	must(d.t, setModified(filepath.Join(d.dir, name), d.clock.now))
+// setModTime sets the time of a file that has changed.
+func (d *clockedDir) setModTime(name string) {
+	failOnError(d.t, setModified(filepath.Join(d.dir, name), d.clock.now))
 	d.clock.forgetRename(filepath.Join(d.dir, name))
 }
 
@@ -231,17 +231,17 @@ func (d *clockedDir) withParents(name string, change func(full string)) {
 			break
 		}
 	}
-	must(d.t, os.MkdirAll(filepath.Join(d.dir, path.Dir(name)), 0o755))
+	failOnError(d.t, os.MkdirAll(filepath.Join(d.dir, path.Dir(name)), 0o755))
 	change(filepath.Join(d.dir, name))
 	for _, dir := range changed {
-		d.stamp(dir)
+		d.setModTime(dir)
 	}
 }
 
-func (d *clockedDir) create(name, content string) {
+func (d *clockedDir) beginFile(name, content string) {
 	open := func(full string) {
 		f, err := os.Create(full)
-		must(d.t, err)
+		failOnError(d.t, err)
 		d.open[name] = f
 	}
 	if _, err := os.Stat(filepath.Join(d.dir, name)); err == nil {
@@ -250,21 +250,21 @@ func (d *clockedDir) create(name, content string) {
 		d.withParents(name, open)
 	}
 	_, err := d.open[name].WriteString(content)
-	must(d.t, err)
-	d.stamp(name)
+	failOnError(d.t, err)
+	d.setModTime(name)
 }
 
-func (d *clockedDir) finish(name, content string) {
+func (d *clockedDir) finishFile(name, content string) {
 	_, err := d.open[name].WriteString(content)
-	must(d.t, err)
-	must(d.t, d.open[name].Close())
+	failOnError(d.t, err)
+	failOnError(d.t, d.open[name].Close())
 	delete(d.open, name)
-	d.stamp(name)
+	d.setModTime(name)
 }
 
 func (d *clockedDir) writeWhole(name, content string) {
-	d.create(name, content)
-	d.finish(name, "")
+	d.beginFile(name, content)
+	d.finishFile(name, "")
 }
 
 func (d *clockedDir) appendLine(name string) {
@@ -273,28 +273,28 @@ func (d *clockedDir) appendLine(name string) {
 }
 
 func (d *clockedDir) rename(from, to string) {
-	d.withParents(to, func(full string) { must(d.t, os.Rename(filepath.Join(d.dir, from), full)) })
+	d.withParents(to, func(full string) { failOnError(d.t, os.Rename(filepath.Join(d.dir, from), full)) })
 	d.clock.noteRename(filepath.Join(d.dir, to))
 }
 
 func (d *clockedDir) link(target, name string) {
 	d.withParents(name, func(full string) {
-		must(d.t, os.RemoveAll(full))
-		must(d.t, os.Symlink(target, full))
+		failOnError(d.t, os.RemoveAll(full))
+		failOnError(d.t, os.Symlink(target, full))
 	})
-	d.stamp(name)
+	d.setModTime(name)
 }
 
 func (d *clockedDir) remove(name string) {
-	d.withParents(name, func(full string) { must(d.t, os.RemoveAll(full)) })
+	d.withParents(name, func(full string) { failOnError(d.t, os.RemoveAll(full)) })
 }
 
-func (d *clockedDir) announce(name string, step int64) {
+func (d *clockedDir) announceCheckpoint(name string, step int64) {
 	d.notices = append(d.notices, exec.CheckpointNotice{Number: int64(len(d.notices) + 1), Step: step, Path: "out/" + name, TimeNS: d.clock.now.UnixNano()})
 }
 
-// kill closes the files that the rank was writing.
-func (d *clockedDir) kill() {
+// closeOpenFiles closes the files that the rank was writing.
+func (d *clockedDir) closeOpenFiles() {
 	for name, f := range d.open {
 		f.Close()
 		delete(d.open, name)
@@ -304,7 +304,7 @@ func (d *clockedDir) kill() {
 // readTree returns the content of each file and the target of each link below dir, without logs.
 func readTree(t *rapid.T, dir string) map[string]string {
 	files := map[string]string{}
-	must(t, fs.WalkDir(os.DirFS(dir), ".", func(name string, entry fs.DirEntry, err error) error {
+	failOnError(t, fs.WalkDir(os.DirFS(dir), ".", func(name string, entry fs.DirEntry, err error) error {
 		switch {
 		case err != nil && name == ".":
 			return nil
@@ -321,5 +321,5 @@ func readTree(t *rapid.T, dir string) map[string]string {
 	return files
 }
 
-// tick is the time that one file operation takes.
-const tick = 5 * time.Millisecond
+// fileOpDuration is the time that one file operation takes.
+const fileOpDuration = 5 * time.Millisecond

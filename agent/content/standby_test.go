@@ -12,7 +12,7 @@ import (
 // working directory neither stores checkpoints nor cleans up a checkpoint that is still being
 // written.
 func TestStandbyTaskIgnoresCheckpointsInSharedWorkdir(t *testing.T) {
-	v, _ := aVault(t, oneKey, "x")
+	v, _ := newPeerWithCheckpoint(t, testCheckpointKey, "x")
 	v.site.TasksDir = t.TempDir()
 	for spareOf, stays := range map[string]bool{"gang-1": true, "": false} {
 		shared := t.TempDir()
@@ -27,11 +27,11 @@ func TestStandbyTaskIgnoresCheckpointsInSharedWorkdir(t *testing.T) {
 			Checkpoint: &pb.CheckpointSpec{Path: "out"}, Resume: &pb.Holding{Checkpoint: &pb.Checkpoint{JobId: "j-1", Epoch: 1, SavedMs: 1}}}
 		v.prepareCheckpointDir(t.Context(), a)
 		if _, err := os.Stat(writing); (err == nil) != stays {
-			t.Errorf("spare of %q: what is being written stays: %v", spareOf, err == nil)
+			t.Errorf("with SpareOf = %q, the partial checkpoint was kept: %v, want %v", spareOf, err == nil, stays)
 		}
 		saver := v.StartCheckpointSaver(t.Context(), a, nil)
 		if saver.Stop(); (saver == nil) != stays {
-			t.Errorf("spare of %q: it takes checkpoints: %v", spareOf, saver != nil)
+			t.Errorf("with SpareOf = %q, StartCheckpointSaver() returned a saver: %v, want %v", spareOf, saver != nil, !stays)
 		}
 	}
 }
