@@ -11,9 +11,11 @@ import (
 	"time"
 
 	pb "llmos/proto/llmos/v1"
+
+	"llmos/test/wait"
 )
 
-func probe(t *testing.T, p Prober) []*pb.Device {
+func mustProbe(t *testing.T, p Prober) []*pb.Device {
 	t.Helper()
 	devices, err := p.Probe(context.Background())
 	if err != nil {
@@ -27,24 +29,24 @@ func TestSimulatedProberCreatesDevicesFromSpec(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	devices := probe(t, p)
+	devices := mustProbe(t, p)
 	var got []string
 	for _, d := range devices {
 		got = append(got, d.Id+" "+d.Model)
 		if d.Health != pb.DeviceHealth_DEVICE_HEALTH_OK || d.Vendor != "scripted" || d.Kind != "gpu" || d.NumaNode != -1 {
-			t.Errorf("%v", d)
+			t.Errorf("the simulated device is %v, want a healthy GPU of vendor \"scripted\" without a NUMA node", d)
 		}
 	}
 	want := "n-0123456789ab-g0 A100-40GB; n-0123456789ab-g1 A100-40GB; n-0123456789ab-g2 L4-24GB"
 	if s := strings.Join(got, "; "); s != want {
-		t.Errorf("%s, want %s", s, want)
+		t.Errorf("Probe() returned the devices %s, want %s", s, want)
 	}
 	if devices[2].MemoryBytes != 24<<30 {
-		t.Errorf("memory %d", devices[2].MemoryBytes)
+		t.Errorf("device 2 has %d bytes of memory, want 24 GiB", devices[2].MemoryBytes)
 	}
 	devices[0].Health = pb.DeviceHealth_DEVICE_HEALTH_FAILED
-	if probe(t, p)[0].Health != pb.DeviceHealth_DEVICE_HEALTH_OK {
-		t.Error("what a caller does to a device shows in the next probe")
+	if mustProbe(t, p)[0].Health != pb.DeviceHealth_DEVICE_HEALTH_OK {
+		t.Error("Probe() returned a device that the caller had modified, want a fresh copy")
 	}
 }
 
@@ -71,7 +73,7 @@ func TestSimulatedProberRejectsInvalidSpecs(t *testing.T) {
 	} {
 		_, err := NewSimulatedProber(c.spec, "n-1")
 		if err == nil || !strings.Contains(err.Error(), c.want) {
-			t.Errorf("%q: %v, want %q", c.spec, err, c.want)
+			t.Errorf("NewSimulatedProber(%q) returned %v, want an error that contains %q", c.spec, err, c.want)
 		}
 	}
 }
@@ -100,54 +102,48 @@ func TestSimulatedDeviceFileIsReloadedOnEdit(t *testing.T) {
 	defer cancel()
 	first, changes, err := Watch(ctx, "n-1", []Prober{p}, minWatchInterval, slog.New(slog.DiscardHandler))
 	if err != nil || len(first.Devices) != 2 || first.Host.CPUMilli < 1 || first.Host.MemoryBytes < minHostMemoryBytes {
-		t.Fatalf("%+v, %v", first, err)
+		t.Fatalf("Watch() returned the inventory %+v, %v; want 2 devices and the host's CPU and memory", first, err)
 	}
-	next := func() Inventory {
+	nextInventory := func() Inventory {
 		t.Helper()
-		select {
-		case inv := <-changes:
-			return inv
-		case <-time.After(time.Minute):
-			t.Fatal("no change arrives")
-		}
-		return Inventory{}
+		return wait.Receive(t, "a changed device inventory", changes, nil)
 	}
 	write("devices: [{model: H100-80GB}, {model: H100-80GB, health: failed, reason: XID 79}]")
-	if d := next().Devices[1]; d.Health != pb.DeviceHealth_DEVICE_HEALTH_FAILED || d.Reason != "XID 79" {
-		t.Errorf("%v", d)
+	if d := nextInventory().Devices[1]; d.Health != pb.DeviceHealth_DEVICE_HEALTH_FAILED || d.Reason != "XID 79" {
+		t.Errorf("device 1 after the edit is %v, want it failed with the reason \"XID 79\"", d)
 	}
 	write("error: the script says so")
-	inv := next()
+	inv := nextInventory()
 	if len(inv.Devices) != 2 || inv.Devices[0].Health != pb.DeviceHealth_DEVICE_HEALTH_STALE ||
 		inv.Devices[0].Reason != "scripted device discovery is failing: the script says so" || inv.Devices[1].Health != pb.DeviceHealth_DEVICE_HEALTH_FAILED {
-		t.Errorf("%v", inv.Devices)
+		t.Errorf("the devices while discovery fails are %v, want the first stale and the second still failed", inv.Devices)
 	}
 	write("devices: [{model: H100-80GB, count: 3}]")
-	if inv := next(); len(inv.Devices) != 3 || inv.Devices[0].Health != pb.DeviceHealth_DEVICE_HEALTH_OK {
-		t.Errorf("%v", inv.Devices)
+	if inv := nextInventory(); len(inv.Devices) != 3 || inv.Devices[0].Health != pb.DeviceHealth_DEVICE_HEALTH_OK {
+		t.Errorf("the devices after recovery are %v, want 3, the first one healthy", inv.Devices)
 	}
 	cancel()
 	if _, open := <-changes; open {
-		t.Error("a change arrives after the end")
+		t.Error("Watch() sent an inventory after its context was canceled, want a closed channel")
 	}
 }
 
-// listed is a Prober that returns a fixed list of devices.
-type listed []*pb.Device
+// staticProber is a Prober that returns a fixed list of devices.
+type staticProber []*pb.Device
 
-func (l listed) Name() string                                { return "listed" }
-func (l listed) Probe(context.Context) ([]*pb.Device, error) { return l, nil }
+func (l staticProber) Name() string                                { return "listed" }
+func (l staticProber) Probe(context.Context) ([]*pb.Device, error) { return l, nil }
 
 func TestMergingDeviceListsRemovesDuplicateIDs(t *testing.T) {
-	a := listed{{Id: "x", Vendor: "nvidia", Index: 1}, {Id: "y", Vendor: "nvidia"}}
-	b := listed{{Id: "x", Vendor: "other"}, {Id: "a", Vendor: "amd", Index: 7}}
+	a := staticProber{{Id: "x", Vendor: "nvidia", Index: 1}, {Id: "y", Vendor: "nvidia"}}
+	b := staticProber{{Id: "x", Vendor: "other"}, {Id: "a", Vendor: "amd", Index: 7}}
 	w := &Poller{probers: []*proberState{{prober: a}, {prober: b}}, log: slog.New(slog.DiscardHandler)}
 	var got []string
 	for _, d := range w.Poll(context.Background()).Devices {
 		got = append(got, d.Vendor+"/"+d.Id)
 	}
 	if s := strings.Join(got, " "); s != "amd/a nvidia/y nvidia/x" {
-		t.Errorf("%s", s)
+		t.Errorf("the merged devices are %q, want \"amd/a nvidia/y nvidia/x\"", s)
 	}
 }
 
@@ -155,13 +151,13 @@ func TestMergingDeviceListsRemovesDuplicateIDs(t *testing.T) {
 // agent. Until the probe returns, the GPUs are reported under their IDs as initializing.
 func TestSlowFirstProbeReportsDevicesAsInitializing(t *testing.T) {
 	gate := make(chan struct{})
-	w := &Poller{probers: []*proberState{{prober: gated{gate}}}, log: slog.New(slog.DiscardHandler), timeout: time.Millisecond}
+	w := &Poller{probers: []*proberState{{prober: blockingProber{gate}}}, log: slog.New(slog.DiscardHandler), timeout: time.Millisecond}
 	health := func() string {
 		d := w.Poll(context.Background()).Devices[0]
 		return d.Id + " " + d.Health.String() + " " + d.Reason
 	}
 	if got := health(); got != "GPU-1 DEVICE_HEALTH_STALE "+reasonInitializing {
-		t.Error(got)
+		t.Errorf("the device during the first probe is %q, want GPU-1 stale with the reason %q", got, reasonInitializing)
 	}
 	w.timeout = time.Minute
 	changes := make(chan Inventory, 1)
@@ -170,18 +166,18 @@ func TestSlowFirstProbeReportsDevicesAsInitializing(t *testing.T) {
 	go w.run(ctx, Inventory{}, time.Hour, changes) // The result must arrive before the next poll.
 	close(gate)
 	if d := (<-changes).Devices[0]; d.Health != pb.DeviceHealth_DEVICE_HEALTH_OK || d.Reason != "" {
-		t.Error(d)
+		t.Errorf("the device after the first probe is %v, want it healthy without a reason", d)
 	}
 }
 
-// gated is a Prober whose Probe method blocks until the test opens gate.
-type gated struct{ gate chan struct{} }
+// blockingProber is a Prober whose Probe method blocks until the test opens gate.
+type blockingProber struct{ gate chan struct{} }
 
-func (gated) Name() string { return "gated" }
+func (blockingProber) Name() string { return "gated" }
 
-func (gated) ExpectedDevices() []*pb.Device { return []*pb.Device{{Id: "GPU-1"}} }
+func (blockingProber) ExpectedDevices() []*pb.Device { return []*pb.Device{{Id: "GPU-1"}} }
 
-func (g gated) Probe(context.Context) ([]*pb.Device, error) {
+func (g blockingProber) Probe(context.Context) ([]*pb.Device, error) {
 	<-g.gate
 	return []*pb.Device{{Id: "GPU-1", Health: pb.DeviceHealth_DEVICE_HEALTH_OK}}, nil
 }
@@ -189,12 +185,12 @@ func (g gated) Probe(context.Context) ([]*pb.Device, error) {
 func TestMIGProfileListIsParsed(t *testing.T) {
 	for spec, want := range map[string]string{"1g.10gb": "[1g.10gb]", "2x1g.5gb, 3G.20GB": "[1g.5gb 1g.5gb 3g.20gb]", "1g.10gb+me": "[1g.10gb+me]"} {
 		if got, err := ParseMIGProfiles(spec); err != nil || fmt.Sprint(got) != want {
-			t.Errorf("%s: %v, %v", spec, got, err)
+			t.Errorf("ParseMIGProfiles(%q) = %v, %v; want %s", spec, got, err, want)
 		}
 	}
 	for _, spec := range []string{"", "1g", "0x1g.5gb", "1g.5gb,", "ag.5gb"} {
 		if got, err := ParseMIGProfiles(spec); err == nil {
-			t.Errorf("%q gives %v", spec, got)
+			t.Errorf("ParseMIGProfiles(%q) = %v, want an error", spec, got)
 		}
 	}
 }

@@ -9,9 +9,9 @@ import (
 	"time"
 )
 
-// fakeRoot writes the given files under a temporary directory that stands in for the root file
+// newFakeRootFS writes the given files under a temporary directory that stands in for the root file
 // system.
-func fakeRoot(t *testing.T, files map[string]string) string {
+func newFakeRootFS(t *testing.T, files map[string]string) string {
 	t.Helper()
 	root := t.TempDir()
 	for path, text := range files {
@@ -57,22 +57,23 @@ func TestProbeHostReadsCPUMemoryAndOS(t *testing.T) {
 			"sys/devices/system/node/nodes_online": "0-1"}), 16000, 65536000 << 10, 2},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			h, err := probeHost(fakeRoot(t, c.files), 16)
+			h, err := probeHost(newFakeRootFS(t, c.files), 16)
 			if err != nil {
 				t.Fatal(err)
 			}
 			if h.CPUMilli != c.milli || h.MemoryBytes != c.memory || h.NUMANodes != c.numa || h.CPUModel != "EPYC 9654" || !strings.HasPrefix(h.OS, "Debian 12 ") {
-				t.Errorf("%+v", h)
+				t.Errorf("probeHost() = %+v, want %d milli-CPUs, %d bytes, %d NUMA nodes, an EPYC 9654 and Debian 12",
+					h, c.milli, c.memory, c.numa)
 			}
 		})
 	}
-	if _, err := probeHost(fakeRoot(t, map[string]string{"proc/meminfo": "MemTotal: lots\n"}), 1); err == nil || !strings.Contains(err.Error(), `invalid MemTotal "lots"`) {
-		t.Errorf("a host without memory gives %v", err)
+	if _, err := probeHost(newFakeRootFS(t, map[string]string{"proc/meminfo": "MemTotal: lots\n"}), 1); err == nil || !strings.Contains(err.Error(), `invalid MemTotal "lots"`) {
+		t.Errorf("probeHost() with a malformed meminfo returned %v, want \"invalid MemTotal\"", err)
 	}
 }
 
 func TestHostReportsHugePagesAndNetworkRates(t *testing.T) {
-	root := fakeRoot(t, map[string]string{
+	root := newFakeRootFS(t, map[string]string{
 		"proc/meminfo": "MemTotal: 65536000 kB\nMemAvailable: 1024 kB\n",
 		"sys/kernel/mm/hugepages/hugepages-2048kB/nr_hugepages": "512\n", "sys/kernel/mm/hugepages/hugepages-2048kB/free_hugepages": "100\n",
 		"sys/kernel/mm/hugepages/hugepages-1048576kB/nr_hugepages": "0\n",
@@ -91,15 +92,15 @@ func TestHostReportsHugePagesAndNetworkRates(t *testing.T) {
 	wantPages := []HugePagePool{{PageBytes: 2 << 20, Pages: 512}}
 	want := []NetInterface{{Name: "down0", NUMANode: -1}, {Name: "eth0", SpeedMbit: 25000, NUMANode: 1}, {Name: "ib0", SpeedMbit: 400_000, NUMANode: -1}}
 	if !slices.Equal(h.HugePages, wantPages) || !slices.Equal(h.Interfaces, want) {
-		t.Errorf("%+v and %+v", h.HugePages, h.Interfaces)
+		t.Errorf("probeHost() found the huge pages %+v and interfaces %+v, want %+v and %+v", h.HugePages, h.Interfaces, wantPages, want)
 	}
 	if free := probeHugePages(root); free[0].Free != 100 || memoryAvailable(root) != 1<<20 {
-		t.Errorf("free %+v, memory %d", free, memoryAvailable(root))
+		t.Errorf("probeHugePages() = %+v and memoryAvailable() = %d, want 100 free pages and 1 MiB", free, memoryAvailable(root))
 	}
 	w := NetRateMeter{root: root}
 	at := time.Unix(1000, 0)
 	if r := w.Rates(h.Interfaces, at); len(r) != 0 {
-		t.Errorf("rates of one look: %v", r)
+		t.Errorf("Rates() after one sample = %v, want none", r)
 	}
 	for name, text := range map[string]string{"rx_bytes": "21000\n", "tx_bytes": "4000\n"} { // The tx_bytes counter has been reset.
 		if err := os.WriteFile(filepath.Join(root, "sys/class/net/eth0/statistics", name), []byte(text), 0o600); err != nil {
@@ -107,26 +108,26 @@ func TestHostReportsHugePagesAndNetworkRates(t *testing.T) {
 		}
 	}
 	if r := w.Rates(h.Interfaces, at.Add(10*time.Second)); len(r) != 0 {
-		t.Errorf("rates over a counter that began anew: %v", r)
+		t.Errorf("Rates() after a counter reset = %v, want none", r)
 	}
 	if err := os.WriteFile(filepath.Join(root, "sys/class/net/eth0/statistics/tx_bytes"), []byte("5000\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	if r := w.Rates(h.Interfaces, at.Add(20*time.Second)); len(r) != 1 || r[0] != (InterfaceRate{Name: "eth0", SendBytesPerS: 100}) {
-		t.Errorf("rates %v", r)
+		t.Errorf("Rates() = %v, want eth0 sending 100 bytes per second", r)
 	}
 	other, err := probeHost(root, 4)
 	if err != nil || !h.equal(other) {
-		t.Errorf("the same host is another: %+v", other)
+		t.Errorf("a second probeHost() = %+v, %v; want the same as the first, %+v", other, err, h)
 	}
 	if other.Interfaces[1].SpeedMbit = 10; h.equal(other) {
-		t.Error("a slower link is no news")
+		t.Error("equal() = true for hosts with different link speeds, want false")
 	}
-	container := fakeRoot(t, map[string]string{"sys/class/net/lo/flags": "0x9\n", "sys/class/net/eth0/flags": "0x1003\n"})
+	container := newFakeRootFS(t, map[string]string{"sys/class/net/lo/flags": "0x9\n", "sys/class/net/eth0/flags": "0x1003\n"})
 	if got := probeInterfaces(container); len(got) != 1 || got[0].Name != "eth0" {
-		t.Errorf("of a container: %v", got)
+		t.Errorf("probeInterfaces() in a container = %v, want only eth0", got)
 	}
 	if d := StatDisk(root); d.Bytes <= 0 || d.FreeBytes < 0 || d.FreeBytes > d.Bytes || StatDisk("/no/such/place") != (DiskStats{}) {
-		t.Errorf("disk %+v", d)
+		t.Errorf("StatDisk() = %+v, want a positive size with valid free space, and zero values for a missing path", d)
 	}
 }

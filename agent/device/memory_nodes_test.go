@@ -17,7 +17,7 @@ func (p memoryNodeProber) MemoryNodes() []int                        { return p 
 
 func TestHostMemoryExcludesNUMANodesOfGPUs(t *testing.T) {
 	const nodes = "sys/devices/system/node/"
-	root := fakeRoot(t, map[string]string{
+	root := newFakeRootFS(t, map[string]string{
 		"proc/meminfo":          "MemTotal:       10485760 kB\n",
 		nodes + "node0/cpulist": "0-71\n", nodes + "node0/meminfo": "Node 0 MemTotal:       6291456 kB\n",
 		nodes + "node2/cpulist": "\n", nodes + "node2/meminfo": "Node 2 MemTotal:       2097152 kB\n",

@@ -24,31 +24,31 @@ func TestSimulatedProberReportsConfiguredUsage(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	devices := probe(t, p)
+	devices := mustProbe(t, p)
 	if d := devices[1]; d.Island != "left" || d.NumaNode != 1 || d.MemoryBytes != 80<<30 {
-		t.Errorf("%v", d)
+		t.Errorf("device 1 is %v, want island left, NUMA node 1 and 80 GiB", d)
 	}
 	if d := devices[2]; d.MigProfile != "1g.10gb" || d.Parent != "g" || d.MemoryBytes != 10<<30 || d.Model != "A100-80GB" {
-		t.Errorf("%v", d)
+		t.Errorf("device 2 is %v, want a 1g.10gb MIG slice of the A100-80GB g", d)
 	}
-	look := func() Usage {
+	readUsage := func() Usage {
 		t.Helper()
-		u, err := CollectUsage(context.Background(), []Prober{listed{}, p})
+		u, err := CollectUsage(context.Background(), []Prober{staticProber{}, p})
 		if err != nil {
 			t.Fatal(err)
 		}
 		return u
 	}
-	if u := look(); len(u.Processes) != 1 || u.Processes[0] != (ProcessUsage{"s", 7, 100 << 20}) || len(u.Metrics) != 1 || u.Metrics["s"].UtilizationPercent != 30 {
-		t.Errorf("%v", u)
+	if u := readUsage(); len(u.Processes) != 1 || u.Processes[0] != (ProcessUsage{"s", 7, 100 << 20}) || len(u.Metrics) != 1 || u.Metrics["s"].UtilizationPercent != 30 {
+		t.Errorf("the simulated usage is %v, want process 7 with 100 MiB and utilization 30 on device s", u)
 	}
 	write(pid, strconv.Itoa(os.Getpid())+"\n")
-	if u := look(); len(u.Processes) != 2 || u.Processes[1] != (ProcessUsage{"n-1-g0", os.Getpid(), 2 << 30}) {
-		t.Errorf("%v", u)
+	if u := readUsage(); len(u.Processes) != 2 || u.Processes[1] != (ProcessUsage{"n-1-g0", os.Getpid(), 2 << 30}) {
+		t.Errorf("the simulated usage is %v, want the test process as a second user, with 2 GiB on n-1-g0", u)
 	}
 	write(pid, "many\n")
 	if u, err := CollectUsage(context.Background(), []Prober{p}); err == nil || u.Processes != nil {
-		t.Errorf("a file without a number gives %v", u)
+		t.Errorf("CollectUsage() with a malformed PID file = %v, %v; want an error and no processes", u, err)
 	}
 }
 
@@ -68,7 +68,7 @@ func TestSimulatedProberRejectsInvalidUsageConfig(t *testing.T) {
 			t.Fatal(err)
 		}
 		if _, err := NewSimulatedProber(path, "n-1"); err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("%q: %v, want %q", text, err, want)
+			t.Errorf("NewSimulatedProber() for the file %q returned %v, want an error that contains %q", text, err, want)
 		}
 	}
 }
