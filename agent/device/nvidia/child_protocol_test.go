@@ -29,7 +29,7 @@ func FuzzFrame(f *testing.F) {
 			var a childResponse
 			if err := readFrame(r, &a); err != nil {
 				if errors.Is(err, io.EOF) && r.Len() > 0 {
-					t.Fatalf("the end is seen with %d bytes left", r.Len())
+					t.Fatalf("readFrame() returned EOF with %d bytes unread, want EOF only at the end of the input", r.Len())
 				}
 				return
 			}
@@ -39,19 +39,19 @@ func FuzzFrame(f *testing.F) {
 			seen := map[string]bool{}
 			for _, d := range a.toDevices() {
 				if d.Id == "" || d.Model == "" || d.MemoryBytes < 0 || seen[d.Id] {
-					t.Fatalf("device %v passes", d)
+					t.Fatalf("toDevices() returned %v, want a unique ID, a model and a nonnegative memory size", d)
 				}
 				seen[d.Id] = true
 			}
 			u := a.toUsage()
 			for _, p := range u.Processes {
 				if p.DeviceID == "" || p.PID < 1 || p.MemoryBytes < 0 {
-					t.Fatalf("use %v passes", p)
+					t.Fatalf("the decoded process usage is %v, want a device ID, a positive PID and nonnegative memory", p)
 				}
 			}
 			for id, f := range u.Metrics {
 				if f.UtilizationPercent < device.Unknown || f.UtilizationPercent > 100 || f.UsedBytes < device.Unknown {
-					t.Fatalf("device %q is %+v", id, f)
+					t.Fatalf("the decoded metrics of device %q are %+v, want values within their valid ranges", id, f)
 				}
 			}
 		}

@@ -26,7 +26,7 @@ func installLibrary(t *testing.T, dir string, options ...string) {
 	library := filepath.Join(dir, "libnvidia-ml.so.1")
 	next := library + ".new"
 	if out, err := exec.Command(compiler, append(options, "-shared", "-fPIC", "-o", next, "testdata/nvml.c")...).CombinedOutput(); err != nil {
-		t.Fatalf("%v: %s", err, out)
+		t.Fatalf("compiling the stub NVML library failed: %v: %s", err, out)
 	}
 	if err := os.Rename(next, library); err != nil {
 		t.Fatal(err)
@@ -41,7 +41,7 @@ func TestNVMLHelperDetectsDriverLibraryUpdate(t *testing.T) {
 	n := newNVMLProber([]string{os.Args[0]}, []string{childModeVar + "=nvml", "LD_LIBRARY_PATH=" + dir}, slog.New(slog.DiscardHandler))
 	defer n.stopChild()
 	w := device.NewPoller("n-1", []device.Prober{n}, slog.New(slog.DiscardHandler))
-	look := func() string {
+	pollAndFormat := func() string {
 		var out []string
 		for _, d := range w.Poll(context.Background()).Devices {
 			reason, _, _ := strings.Cut(d.Reason, ",")
@@ -50,17 +50,17 @@ func TestNVMLHelperDetectsDriverLibraryUpdate(t *testing.T) {
 		return strings.Join(out, "\n")
 	}
 	const remark = "persistence mode is off"
-	if got, want := look(), "GPU-stub-0 A100-40GB OK "+remark+"\nGPU-stub-1 V100-32GB OK "+remark; got != want {
-		t.Fatalf("%s\nwant\n%s", got, want)
+	if got, want := pollAndFormat(), "GPU-stub-0 A100-40GB OK "+remark+"\nGPU-stub-1 V100-32GB OK "+remark; got != want {
+		t.Fatalf("the stub library's devices are\n%s\nwant\n%s", got, want)
 	}
 	n.inPIDNamespace = func() bool { return false }
 	if use, err := n.Usage(context.Background()); err != nil || use.Metrics["GPU-stub-1"].Celsius != 41 || use.Metrics["GPU-stub-1"].UsedBytes != device.Unknown {
-		t.Errorf("%+v, %v", use, err)
+		t.Errorf("Usage() = %+v, %v; want GPU-stub-1 at 41 degrees with unknown memory use", use, err)
 	}
 	installLibrary(t, dir, "-DUPDATED")
 	for _, d := range w.Poll(context.Background()).Devices {
 		if d.Health != pb.DeviceHealth_DEVICE_HEALTH_STALE || d.Reason != reasonVersionMismatch {
-			t.Errorf("after an update: %v", d)
+			t.Errorf("the GPU after a library update is %v, want it stale with the reason %q", d, reasonVersionMismatch)
 		}
 	}
 }

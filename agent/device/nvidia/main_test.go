@@ -12,37 +12,37 @@ import (
 // Its value selects the child's behavior.
 const childModeVar = "LLMOS_DEVICE_TEST_CHILD"
 
-// flagVar is the environment variable that names a flag file. Some child modes behave differently
-// while that file exists.
-const flagVar = "LLMOS_DEVICE_TEST_FLAG"
+// flagFileEnvVar is the environment variable that names a flag file. Some child modes behave
+// differently while that file exists.
+const flagFileEnvVar = "LLMOS_DEVICE_TEST_FLAG"
 
 func TestMain(m *testing.M) {
 	if mode := os.Getenv(childModeVar); mode != "" {
-		os.Exit(playChild(mode))
+		os.Exit(runFakeNVMLChild(mode))
 	}
 	os.Exit(m.Run())
 }
 
-func flagSet() bool {
-	_, err := os.Stat(os.Getenv(flagVar))
+func flagFileExists() bool {
+	_, err := os.Stat(os.Getenv(flagFileEnvVar))
 	return err == nil
 }
 
-func playChild(mode string) int {
+func runFakeNVMLChild(mode string) int {
 	one := childResponse{Driver: "550.1", Devices: []childDevice{{UUID: "GPU-1", Name: "NVIDIA H100 80GB HBM3", MemoryBytes: 80 << 30, NUMANode: -1, Minor: -1}}}
 	switch mode {
 	case "sim":
-		return playSimulation()
+		return runSimulatedNVMLChild()
 	case "nvml": // The child uses the NVML library that the dynamic loader finds.
 		return NVMLMain(os.Stdin, os.Stdout)
 	case "profile": // Like "nvml", but the child reads /proc and /sys under the flag directory.
-		return serveProfile(os.Getenv(flagVar))
+		return serveProfile(os.Getenv(flagFileEnvVar))
 	case "used":
 		return serveChild(os.Stdin, os.Stdout, func(q childRequest) childResponse {
 			switch {
 			case !q.Usage:
 				return one
-			case flagSet():
+			case flagFileExists():
 				return childResponse{Error: "the driver is busy"}
 			}
 			return childResponse{Processes: []childProcessUsage{{UUID: "GPU-1", PID: 42, Bytes: 5 << 30}}, Metrics: []childMetrics{{UUID: "GPU-1", Percent: 70}}}
@@ -65,14 +65,14 @@ func playChild(mode string) int {
 		return serveChild(os.Stdin, os.Stdout, func(childRequest) childResponse { return one })
 	case "late": // The child reports no driver until the flag file exists.
 		return serveChild(os.Stdin, os.Stdout, func(childRequest) childResponse {
-			if flagSet() {
+			if flagFileExists() {
 				return one
 			}
 			return childResponse{NoDriver: true}
 		})
 	case "crash": // The child exits with a missing-symbol error while the flag file exists.
 		return serveChild(os.Stdin, os.Stdout, func(childRequest) childResponse {
-			if flagSet() {
+			if flagFileExists() {
 				fmt.Fprintln(os.Stderr, "llmos: symbol lookup error: undefined symbol: nvmlDeviceGetCount_v2")
 				os.Exit(127)
 			}
@@ -80,14 +80,14 @@ func playChild(mode string) int {
 		})
 	case "hang": // The child hangs while the flag file exists.
 		return serveChild(os.Stdin, os.Stdout, func(childRequest) childResponse {
-			if flagSet() {
+			if flagFileExists() {
 				time.Sleep(time.Hour)
 			}
 			return one
 		})
 	case "error":
 		return serveChild(os.Stdin, os.Stdout, func(childRequest) childResponse {
-			if flagSet() {
+			if flagFileExists() {
 				return childResponse{Error: "cannot count the GPUs: Unknown Error"}
 			}
 			return one
@@ -105,5 +105,7 @@ func playChild(mode string) int {
 	return 99
 }
 
-// within sets the timeout for every response from the NVML child to d.
-func (n *nvmlProber) within(d time.Duration) { n.responseTimeout, n.firstResponseTimeout = d, d }
+// setResponseTimeouts sets the timeout for every response from the NVML child to d.
+func (n *nvmlProber) setResponseTimeouts(d time.Duration) {
+	n.responseTimeout, n.firstResponseTimeout = d, d
+}

@@ -17,13 +17,13 @@ import (
 func TestMIGSliceHasItsOwnCapabilityFiles(t *testing.T) {
 	const name = "NVIDIA H100 80GB HBM3 MIG 1g.10gb"
 	instance := func(uuid string, gi, ci int) *mock.Device {
-		d := slice(uuid, name, 9728)
+		d := newMockMIGSlice(uuid, name, 9728)
 		d.GetGpuInstanceIdFunc = func() (int, nvml.Return) { return gi, nvml.SUCCESS }
 		d.GetComputeInstanceIdFunc = func() (int, nvml.Return) { return ci, nvml.SUCCESS }
 		return d
 	}
 	lib, root := dgxh100.New(), t.TempDir()
-	divide(t, lib, 1, instance("MIG-a", 7, 0), instance("MIG-b", 8, 1), instance("MIG-c", 9, 0), slice("MIG-d", name, 9728))
+	enableMIG(t, lib, 1, instance("MIG-a", 7, 0), instance("MIG-b", 8, 1), instance("MIG-c", 9, 0), newMockMIGSlice("MIG-d", name, 9728))
 	for dir, minor := range map[string]int{"gi7": 201, "gi7/ci0": 202, "gi8": 210, "gi8/ci1": 212} {
 		dir = filepath.Join(root, capsProcDir, "gpu1/mig", dir)
 		text := fmt.Appendf(nil, "DeviceFileMinor: %d\nDeviceFileMode: 292\n", minor)
@@ -32,7 +32,7 @@ func TestMIGSliceHasItsOwnCapabilityFiles(t *testing.T) {
 		}
 	}
 	var m migSlices
-	m.update(askNVML(t, lib, t.TempDir(), 1)[0].Devices)
+	m.update(requestDevices(t, lib, t.TempDir(), 1)[0].Devices)
 	for uuid, want := range map[string]string{
 		"MIG-a": "[/dev/nvidia-caps/nvidia-cap201 /dev/nvidia-caps/nvidia-cap202] <nil>",
 		"MIG-b": "[/dev/nvidia-caps/nvidia-cap210 /dev/nvidia-caps/nvidia-cap212] <nil>",
@@ -40,7 +40,7 @@ func TestMIGSliceHasItsOwnCapabilityFiles(t *testing.T) {
 		"MIG-d": "[] NVML reports no instance IDs for MIG slice MIG-d",
 	} {
 		if got := fmt.Sprint(m.capabilityFiles(root, uuid)); got != want {
-			t.Errorf("%s: got %s, want %s", uuid, got, want)
+			t.Errorf("capabilityFiles(%s) = %s, want %s", uuid, got, want)
 		}
 	}
 }

@@ -15,7 +15,7 @@ func TestGPUProductNamesMapToShortModelNames(t *testing.T) {
 		{"Tesla V100-SXM2-32GB", 32510, "V100-32GB"}, {"NVIDIA B200", 183359, "B200-180GB"}, {"", 1024, "GPU-2GB"}, {"NVIDIA X9", 0, "X9"},
 	} {
 		if got := normalizeModelName(c.name, c.mib<<20); got != c.want {
-			t.Errorf("%q with %d MiB is %q, want %q", c.name, c.mib, got, c.want)
+			t.Errorf("normalizeModelName(%q, %d MiB) = %q, want %q", c.name, c.mib, got, c.want)
 		}
 	}
 }

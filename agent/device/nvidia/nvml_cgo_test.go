@@ -19,15 +19,16 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// askNVML sends the given number of device requests to serveNVML, as the agent would, and returns
-// the responses.
-func askNVML(t *testing.T, lib nvml.Interface, sysfs string, questions int) []childResponse {
+// requestDevices sends the given number of device requests to serveNVML, as the agent would, and
+// returns the responses.
+func requestDevices(t *testing.T, lib nvml.Interface, sysfs string, questions int) []childResponse {
 	t.Helper()
-	return askNVMLFor(t, lib, sysfs, questions, false)
+	return sendNVMLRequests(t, lib, sysfs, questions, false)
 }
 
-// askNVMLFor is like askNVML, but requests device usage instead of the device list if use is true.
-func askNVMLFor(t *testing.T, lib nvml.Interface, sysfs string, questions int, use bool) []childResponse {
+// sendNVMLRequests is like requestDevices, but requests device usage instead of the device list if
+// use is true.
+func sendNVMLRequests(t *testing.T, lib nvml.Interface, sysfs string, questions int, use bool) []childResponse {
 	t.Helper()
 	var in, out bytes.Buffer
 	for i := range questions {
@@ -36,7 +37,7 @@ func askNVMLFor(t *testing.T, lib nvml.Interface, sysfs string, questions int, u
 		}
 	}
 	if code := serveNVML(&in, &out, lib, sysfs); code != 0 {
-		t.Fatalf("exit code %d", code)
+		t.Fatalf("serveNVML() returned the exit code %d, want 0", code)
 	}
 	answers := make([]childResponse, questions)
 	for i := range answers {
@@ -52,28 +53,28 @@ func askNVMLFor(t *testing.T, lib nvml.Interface, sysfs string, questions int, u
 
 func TestNVMLHelperListsAllEightGPUsOfMockDGX(t *testing.T) {
 	for model, lib := range map[string]nvml.Interface{"Mock-A100-40GB": dgxa100.New(), "H100-80GB": dgxh100.New()} {
-		a := askNVML(t, lib, t.TempDir(), 1)[0]
+		a := requestDevices(t, lib, t.TempDir(), 1)[0]
 		devices := a.toDevices()
 		if len(devices) != 8 || a.Driver == "" {
-			t.Fatalf("%s: %d devices, driver %q, want 8 and a version", model, len(devices), a.Driver)
+			t.Fatalf("%s: the NVML helper listed %d devices and driver %q, want 8 and a version", model, len(devices), a.Driver)
 		}
 		for i, d := range devices {
 			if d.Model != model || d.Id == "" || d.MemoryBytes < 40<<30 || d.Index != int32(i) || d.Vendor != "nvidia" ||
 				d.Kind != "gpu" || d.NumaNode != -1 || d.Health != pb.DeviceHealth_DEVICE_HEALTH_OK {
-				t.Errorf("%s: device %d is %v", model, i, d)
+				t.Errorf("%s: device %d is %v, want a healthy NVIDIA GPU of that model and index with at least 40 GiB", model, i, d)
 			}
 			if d.Path != fmt.Sprintf("/dev/nvidia%d", i) {
-				t.Errorf("%s: path of device %d is %q", model, i, d.Path)
+				t.Errorf("%s: device %d has the path %q, want /dev/nvidia%[2]d", model, i, d.Path)
 			}
 		}
 	}
 }
 
-func gpu(t *testing.T, lib *server.Server, i int) *mock.Device {
+func mockGPU(t *testing.T, lib *server.Server, i int) *mock.Device {
 	t.Helper()
 	d, ok := lib.Devices[i].(*server.Device)
 	if !ok {
-		t.Fatalf("device %d of the mock is a %T", i, lib.Devices[i])
+		t.Fatalf("device %d of the mock library is a %T, want *server.Device", i, lib.Devices[i])
 	}
 	return &d.Device
 }
@@ -81,42 +82,42 @@ func gpu(t *testing.T, lib *server.Server, i int) *mock.Device {
 func TestNVMLHelperReportsOnlyLostGPUAsFailed(t *testing.T) {
 	lib := dgxh100.New()
 	calls := 0
-	gpu(t, lib, 3).GetMemoryInfoFunc = func() (nvml.Memory, nvml.Return) {
+	mockGPU(t, lib, 3).GetMemoryInfoFunc = func() (nvml.Memory, nvml.Return) {
 		if calls++; calls > 1 {
 			return nvml.Memory{}, nvml.ERROR_GPU_IS_LOST
 		}
 		return nvml.Memory{Total: 80 << 30}, nvml.SUCCESS
 	}
-	answers := askNVML(t, lib, t.TempDir(), 2)
+	answers := requestDevices(t, lib, t.TempDir(), 2)
 	first, second := answers[0].toDevices(), answers[1].toDevices()
 	if len(second) != 8 || second[3].Health != pb.DeviceHealth_DEVICE_HEALTH_FAILED || second[3].Id != first[3].Id {
-		t.Fatalf("device 3 is %v, want the same one, failed", second[3])
+		t.Fatalf("the lost device 3 is %v, want it failed with its earlier ID", second[3])
 	}
 	if want := "cannot read the memory size of device 3: "; !strings.HasPrefix(second[3].Reason, want) {
-		t.Errorf("reason %q, want one that begins with %q", second[3].Reason, want)
+		t.Errorf("the lost device has the reason %q, want the prefix %q", second[3].Reason, want)
 	}
 	if second[4].Health != pb.DeviceHealth_DEVICE_HEALTH_OK {
-		t.Errorf("device 4 is %v", second[4])
+		t.Errorf("device 4 is %v, want it healthy", second[4])
 	}
 }
 
 func TestNVMLHelperToleratesMissingLibraryFunctions(t *testing.T) {
 	lib := dgxh100.New()
-	gpu(t, lib, 0).GetMinorNumberFunc = nil // The mock panics when a nil function is called.
-	gpu(t, lib, 0).GetPciInfoFunc = nil
-	gpu(t, lib, 1).GetMigModeFunc = func() (int, int, nvml.Return) {
+	mockGPU(t, lib, 0).GetMinorNumberFunc = nil // The mock panics when a nil function is called.
+	mockGPU(t, lib, 0).GetPciInfoFunc = nil
+	mockGPU(t, lib, 1).GetMigModeFunc = func() (int, int, nvml.Return) {
 		return nvml.DEVICE_MIG_ENABLE, nvml.DEVICE_MIG_ENABLE, nvml.SUCCESS
 	}
-	a := askNVML(t, lib, t.TempDir(), 1)[0]
+	a := requestDevices(t, lib, t.TempDir(), 1)[0]
 	if len(a.Devices) != 8 || a.Devices[0].Minor != -1 || a.Devices[0].Failed != "" {
-		t.Errorf("device 0 is %+v of %d", a.Devices[0], len(a.Devices))
+		t.Errorf("device 0 is %+v among %d devices, want it healthy with minor -1 among 8", a.Devices[0], len(a.Devices))
 	}
 	if a.Devices[1].Failed == "" {
-		t.Error("a GPU with MIG enabled whose slices cannot be counted is handed out as a whole one")
+		t.Error("a MIG-enabled GPU whose slices cannot be counted is listed as usable, want it failed")
 	}
 	lib.DeviceGetCountFunc = nil
-	if a := askNVML(t, lib, t.TempDir(), 1)[0]; a.Error == "" || a.NoDriver {
-		t.Errorf("without a count the answer is %+v, want an error", a)
+	if a := requestDevices(t, lib, t.TempDir(), 1)[0]; a.Error == "" || a.NoDriver {
+		t.Errorf("the NVML response without a device count function is %+v, want an error", a)
 	}
 }
 
@@ -126,11 +127,17 @@ func TestNVMLHelperDoesNotCallLibraryAfterFailedInit(t *testing.T) {
 		absent bool
 	}{{nvml.ERROR_LIBRARY_NOT_FOUND, true}, {nvml.ERROR_DRIVER_NOT_LOADED, true}, {nvml.ERROR_UNKNOWN, false}} {
 		lib := &mock.Interface{InitFunc: func() nvml.Return { return c.ret }} // The mock panics on any call that the test does not define.
-		lib.DeviceGetCountFunc = func() (int, nvml.Return) { t.Error("called before Init"); return 0, nvml.SUCCESS }
-		lib.ShutdownFunc = func() nvml.Return { t.Error("Shutdown without Init"); return nvml.SUCCESS }
-		a := askNVML(t, lib, t.TempDir(), 1)[0]
+		lib.DeviceGetCountFunc = func() (int, nvml.Return) {
+			t.Error("the NVML helper called DeviceGetCount after Init failed, want no call")
+			return 0, nvml.SUCCESS
+		}
+		lib.ShutdownFunc = func() nvml.Return {
+			t.Error("the NVML helper called Shutdown after Init failed, want no call")
+			return nvml.SUCCESS
+		}
+		a := requestDevices(t, lib, t.TempDir(), 1)[0]
 		if a.NoDriver != c.absent || (a.Error == "") != c.absent {
-			t.Errorf("Init gives %v: answer %+v", c.ret, a)
+			t.Errorf("the NVML response after Init returned %v is %+v, want NoDriver = %v and an error otherwise", c.ret, a, c.absent)
 		}
 	}
 }
@@ -145,29 +152,29 @@ func TestGPUNUMANodeIsReadFromSysfsByBusID(t *testing.T) {
 		t.Fatal(err)
 	}
 	lib := dgxh100.New()
-	gpu(t, lib, 0).GetPciInfoFunc = func() (nvml.PciInfo, nvml.Return) {
+	mockGPU(t, lib, 0).GetPciInfoFunc = func() (nvml.PciInfo, nvml.Return) {
 		var pci nvml.PciInfo
 		for i, c := range "00000000:17:00.0" {
 			pci.BusId[i] = int8(c)
 		}
 		return pci, nvml.SUCCESS
 	}
-	d := askNVML(t, lib, sysfs, 1)[0].toDevices()[0]
+	d := requestDevices(t, lib, sysfs, 1)[0].toDevices()[0]
 	if d.BusId != "0000:17:00.0" || d.NumaNode != 1 {
-		t.Errorf("bus %q, NUMA node %d", d.BusId, d.NumaNode)
+		t.Errorf("the GPU has bus ID %q and NUMA node %d, want 0000:17:00.0 and 1", d.BusId, d.NumaNode)
 	}
 }
 
 // TestRealNVMLReturnsDataOrReportsMissingDriver queries this host's real NVML library, if there is one. The
 // query must return data or report that there is no driver, and must never crash the process.
 func TestRealNVMLReturnsDataOrReportsMissingDriver(t *testing.T) {
-	a := askNVML(t, nvml.New(), "/sys", 1)[0]
+	a := requestDevices(t, nvml.New(), "/sys", 1)[0]
 	if a.NoDriver && (a.Error != "" || len(a.Devices) > 0) {
-		t.Errorf("%+v is absent and more", a)
+		t.Errorf("the NVML response is %+v, want no error and no devices together with NoDriver", a)
 	}
-	u := askNVMLFor(t, nvml.New(), "/sys", 1, true)[0]
+	u := sendNVMLRequests(t, nvml.New(), "/sys", 1, true)[0]
 	if u.NoDriver != a.NoDriver {
-		t.Errorf("NVML is absent for the devices: %v, for their use: %v", a.NoDriver, u.NoDriver)
+		t.Errorf("NoDriver is %v in the device response and %v in the usage response, want them equal", a.NoDriver, u.NoDriver)
 	}
 	t.Logf("NVML of this host: absent=%v error=%q driver=%q devices=%d", a.NoDriver, a.Error, a.Driver, len(a.Devices))
 }

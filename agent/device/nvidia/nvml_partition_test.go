@@ -14,23 +14,23 @@ import (
 	"github.com/NVIDIA/go-nvml/pkg/nvml/mock/server"
 )
 
-// shapes is a mock GPU server whose GPU 0 the test partitions into MIG slices.
-type shapes struct {
+// mockMIGServer is a mock GPU server whose GPU 0 the test partitions into MIG slices.
+type mockMIGServer struct {
 	t   *testing.T
 	lib *server.Server
 	gpu *server.Device
 }
 
-func newShapes(t *testing.T) *shapes {
+func newMockMIGServer(t *testing.T) *mockMIGServer {
 	t.Helper()
-	s := &shapes{t: t, lib: dgxa100.New()}
+	s := &mockMIGServer{t: t, lib: dgxa100.New()}
 	s.gpu = s.lib.Devices[0].(*server.Device)
 	return s
 }
 
-// order sends a partition request through the NVML child protocol, and returns the error text from
-// the response.
-func (s *shapes) order(profiles ...string) string {
+// requestPartition sends a partition request through the NVML child protocol, and returns the error
+// text from the response.
+func (s *mockMIGServer) requestPartition(profiles ...string) string {
 	s.t.Helper()
 	uuid, _ := s.gpu.GetUUID()
 	var in, out bytes.Buffer
@@ -38,7 +38,7 @@ func (s *shapes) order(profiles ...string) string {
 		s.t.Fatal(err)
 	}
 	if code := serveNVML(&in, &out, s.lib, s.t.TempDir()); code != 0 {
-		s.t.Fatalf("exit code %d", code)
+		s.t.Fatalf("serveNVML() returned the exit code %d, want 0", code)
 	}
 	var a childResponse
 	if err := readFrame(&out, &a); err != nil {
@@ -47,8 +47,9 @@ func (s *shapes) order(profiles ...string) string {
 	return a.Error
 }
 
-// shape describes the GPU's current MIG slices, each by the number of GPU parts that it occupies.
-func (s *shapes) shape() string {
+// describeLayout describes the GPU's current MIG slices, each by the number of GPU parts that it
+// occupies.
+func (s *mockMIGServer) describeLayout() string {
 	var out []string
 	for gi := range s.gpu.GpuInstances {
 		computes := len(gi.ComputeInstances)
@@ -59,7 +60,7 @@ func (s *shapes) shape() string {
 }
 
 func TestPartitioningGPUCreatesRequestedMIGSlices(t *testing.T) {
-	s := newShapes(t)
+	s := newMockMIGServer(t)
 	for _, c := range []struct {
 		profiles []string
 		fault    string
@@ -76,30 +77,33 @@ func TestPartitioningGPUCreatesRequestedMIGSlices(t *testing.T) {
 		{[]string{"3g.20gb", "3g.20gb", "1g.5gb"}, "do not fit on the GPU together", "mig=0 "},
 		{nil, "", "mig=0 "},
 	} {
-		failure := s.order(c.profiles...)
-		if (failure == "") != (c.fault == "") || !strings.Contains(failure, c.fault) || s.shape() != c.shape {
-			t.Errorf("%v: %q and %s, want %q and %s", c.profiles, failure, s.shape(), c.fault, c.shape)
+		failure := s.requestPartition(c.profiles...)
+		if (failure == "") != (c.fault == "") || !strings.Contains(failure, c.fault) || s.describeLayout() != c.shape {
+			t.Errorf("partitioning into %v returned the error %q and the layout %q, want %q and %q",
+				c.profiles, failure, s.describeLayout(), c.fault, c.shape)
 		}
 	}
 }
 
 func TestPartitioningGPUReportsMIGFailures(t *testing.T) {
-	s := newShapes(t)
+	s := newMockMIGServer(t)
 	s.gpu.SetMigModeFunc = func(int) (nvml.Return, nvml.Return) { return nvml.ERROR_RESET_REQUIRED, nvml.SUCCESS }
-	if failure := s.order("7g.40gb"); !strings.Contains(failure, "takes effect only after a GPU reset") || s.shape() != "mig=0 " {
-		t.Errorf("%q, %s", failure, s.shape())
+	if failure := s.requestPartition("7g.40gb"); !strings.Contains(failure, "takes effect only after a GPU reset") || s.describeLayout() != "mig=0 " {
+		t.Errorf("partitioning returned the error %q and the layout %q, want an error about a GPU reset and MIG still off",
+			failure, s.describeLayout())
 	}
-	s = newShapes(t)
-	if failure := s.order("3g.20gb"); failure != "" {
-		t.Fatal(failure)
+	s = newMockMIGServer(t)
+	if failure := s.requestPartition("3g.20gb"); failure != "" {
+		t.Fatalf("partitioning into 3g.20gb returned the error %q, want success", failure)
 	}
 	for gi := range s.gpu.GpuInstances {
 		for ci := range gi.ComputeInstances {
 			ci.DestroyFunc = func() nvml.Return { return nvml.ERROR_IN_USE }
 		}
 	}
-	if failure := s.order("7g.40gb"); !strings.Contains(failure, "cannot destroy a compute instance in a MIG slice of profile 3g.20gb: ") || s.shape() != "mig=1 3:1" {
-		t.Errorf("%q, %s", failure, s.shape())
+	if failure := s.requestPartition("7g.40gb"); !strings.Contains(failure, "cannot destroy a compute instance in a MIG slice of profile 3g.20gb: ") || s.describeLayout() != "mig=1 3:1" {
+		t.Errorf("partitioning a busy GPU returned the error %q and the layout %q, want \"cannot destroy a compute instance\" and no change",
+			failure, s.describeLayout())
 	}
 	var in, out bytes.Buffer
 	if err := writeFrame(&in, childRequest{ID: 1, Partition: &partitionRequest{UUID: "GPU-none"}}); err != nil {
@@ -108,6 +112,6 @@ func TestPartitioningGPUReportsMIGFailures(t *testing.T) {
 	serveNVML(&in, &out, s.lib, t.TempDir())
 	var a childResponse
 	if err := readFrame(&out, &a); err != nil || !strings.Contains(a.Error, "find GPU GPU-none") {
-		t.Errorf("%+v, %v", a, err)
+		t.Errorf("the response for an unknown GPU is %+v, %v; want the error \"find GPU GPU-none\"", a, err)
 	}
 }

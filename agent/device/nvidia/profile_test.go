@@ -49,16 +49,17 @@ func newProfileHost(t *testing.T) profileHost {
 	return profileHost(root)
 }
 
-// probe starts an NVML child with a profile and settings of testdata/nvml.c, and probes once.
-func (h profileHost) probe(t *testing.T, profile string, settings ...string) (*nvmlProber, []*pb.Device) {
+// probeWithProfile starts an NVML child with a profile and settings of testdata/nvml.c, and probes
+// once.
+func (h profileHost) probeWithProfile(t *testing.T, profile string, settings ...string) (*nvmlProber, []*pb.Device) {
 	t.Helper()
-	env := append(settings, childModeVar+"=profile", flagVar+"="+string(h), "LD_LIBRARY_PATH="+string(h), "NVML_PROFILE="+profile)
+	env := append(settings, childModeVar+"=profile", flagFileEnvVar+"="+string(h), "LD_LIBRARY_PATH="+string(h), "NVML_PROFILE="+profile)
 	n := newNVMLProber([]string{os.Args[0]}, env, slog.New(slog.DiscardHandler))
 	n.inPIDNamespace = func() bool { return false }
 	t.Cleanup(n.stopChild)
 	devices, err := n.Probe(t.Context())
 	if err != nil || len(devices) == 0 {
-		t.Fatalf("%s: found %d devices: %v", profile, len(devices), err)
+		t.Fatalf("profile %s: Probe() returned %d devices, %v; want at least 1", profile, len(devices), err)
 	}
 	return n, devices
 }
@@ -82,14 +83,15 @@ func TestGPUProfilesAreDetected(t *testing.T) {
 		"GB10": {count: 1, model: "GB10-128GB", mib: profileHostMiB, unified: true},
 	} {
 		t.Run(profile, func(t *testing.T) {
-			n, devices := host.probe(t, profile)
+			n, devices := host.probeWithProfile(t, profile)
 			if len(devices) != want.count || device.NVLinkDomain(devices) != want.domain || !slices.Equal(n.MemoryNodes(), want.memoryNodes) {
-				t.Errorf("got %d GPUs, NVLink domain %q and memory nodes %v, want %+v", len(devices), device.NVLinkDomain(devices), n.MemoryNodes(), want)
+				t.Errorf("Probe() found %d GPUs, NVLink domain %q and memory nodes %v, want %+v",
+					len(devices), device.NVLinkDomain(devices), n.MemoryNodes(), want)
 			}
 			for _, d := range devices {
 				if d.Health != pb.DeviceHealth_DEVICE_HEALTH_OK || d.Reason != "" || d.Model != want.model || d.MemoryBytes != want.mib<<20 ||
 					d.Nvlinks != want.nvlinks || d.Island != want.island || d.UnifiedMemory != want.unified {
-					t.Errorf("got %v, want a healthy GPU with %+v", d, want)
+					t.Errorf("Probe() returned %v, want a healthy GPU with %+v", d, want)
 				}
 			}
 		})
@@ -102,15 +104,15 @@ func TestPageCacheInGPUMemoryIsNotForeignUsage(t *testing.T) {
 		profile             string
 		usedGiB, foreignGiB int64
 	}{{"GB200", 3, 0}, {"GB200", 2, 0}, {"GB200", 8, 5}, {"H100", 3, 3}, {"GB10", 3, 0}} {
-		n, devices := host.probe(t, c.profile, fmt.Sprint("NVML_USED_MIB=", c.usedGiB<<10))
+		n, devices := host.probeWithProfile(t, c.profile, fmt.Sprint("NVML_USED_MIB=", c.usedGiB<<10))
 		usage, err := n.Usage(t.Context())
 		if err != nil || len(usage.Metrics) != len(devices) {
-			t.Fatalf("%+v: usage %+v, error %v", c, usage, err)
+			t.Fatalf("case %+v: Usage() = %+v, %v; want metrics for every device", c, usage, err)
 		}
 		foreign := health.ForeignUsageByDevice(usage, func(int) bool { return false })
 		for _, d := range devices {
 			if got := foreign[d.Id].Bytes; got != c.foreignGiB<<30 {
-				t.Errorf("%+v: %s has %d bytes of foreign usage", c, d.Id, got)
+				t.Errorf("case %+v: device %s has %d bytes of foreign usage, want %d GiB", c, d.Id, got, c.foreignGiB)
 			}
 		}
 	}
@@ -122,7 +124,7 @@ func TestGPUWithFailedOrPendingRowRemappingIsFailed(t *testing.T) {
 		reasonRemapPending: {"NVML_REMAP_PENDING=1"},
 		reasonRemapFailed:  {"NVML_REMAP_PENDING=1", "NVML_REMAP_FAILED=1"},
 	} {
-		_, devices := host.probe(t, "H100", settings...)
+		_, devices := host.probeWithProfile(t, "H100", settings...)
 		if d := devices[0]; d.Health != pb.DeviceHealth_DEVICE_HEALTH_FAILED || d.Reason != want {
 			t.Errorf("%v: GPU 0 is %v, want it failed with reason %q", settings, d, want)
 		}
@@ -145,16 +147,16 @@ func TestXIDEventsCarryGPURecoveryAction(t *testing.T) {
 		{154, fmt.Sprintf("NVML_RECOVERY=%d", nvml.GPU_RECOVERY_ACTION_SYSTEM_REBOOT), xid.RecoverySystemReboot},
 		{145, "NVML_USED_MIB=0", xid.RecoveryUnknown},
 	} {
-		n, devices := host.probe(t, "B200", fmt.Sprint("NVML_XID=", c.code), c.setting)
+		n, devices := host.probeWithProfile(t, "B200", fmt.Sprint("NVML_XID=", c.code), c.setting)
 		var events []device.XIDEvent
 		for len(events) == 0 {
 			var err error
 			if events, err = n.Events(t.Context()); err != nil || n.child == nil {
-				t.Fatalf("%+v: the NVML child stopped: %v", c, err)
+				t.Fatalf("case %+v: Events() returned %v, want success with the NVML helper still running", c, err)
 			}
 		}
 		if e := events[0]; e.DeviceID != devices[0].Id || e.XID != c.code || e.Recovery != c.want {
-			t.Errorf("%+v: got event %+v", c, e)
+			t.Errorf("case %+v: Events() returned %+v, want the case's XID and recovery action for GPU 0", c, e)
 		}
 	}
 }

@@ -2,6 +2,6 @@
 
 package nvidia
 
-func playSimulation() int { return 1 }
+func runSimulatedNVMLChild() int { return 1 }
 
-func serveProfile(string) int { return playSimulation() }
+func serveProfile(string) int { return runSimulatedNVMLChild() }
