@@ -11,9 +11,9 @@ import (
 	"llmos/agent/device"
 )
 
-// host builds a fake root file system from a fixture. A fixture line is either `path = text` for a
-// file or `path -> target` for a symlink.
-func host(t *testing.T, fixture string) string {
+// newFakeRootFS builds a fake root file system from a fixture. A fixture line is either `path =
+// text` for a file or `path -> target` for a symlink.
+func newFakeRootFS(t *testing.T, fixture string) string {
 	t.Helper()
 	root := t.TempDir()
 	if fixture == "" {
@@ -47,8 +47,8 @@ func host(t *testing.T, fixture string) string {
 	return root
 }
 
-// listed probes p and formats the devices as text, one per line.
-func listed(t *testing.T, p device.Prober) string {
+// probeAndFormat probes p and formats the devices as text, one per line.
+func probeAndFormat(t *testing.T, p device.Prober) string {
 	t.Helper()
 	devices, err := p.Probe(context.Background())
 	if err != nil {
@@ -92,15 +92,15 @@ func TestSysfsProbersFindOnlyOwnVendorDevices(t *testing.T) {
 				"3 tpu-0000:00:07.0 tpu TPU-v6e-32GB numa=-1  below pci0000:00 FAILED\n" +
 				"4 tpu-0000:00:09.0 tpu TPU-v5e-16GB numa=-1 /dev/vfio/noiommu-0 below pci0000:00"},
 	} {
-		if got := listed(t, c.make(host(t, c.fixture))); got != c.want {
-			t.Errorf("%s:\n%s\nwant\n%s", c.fixture, got, c.want)
+		if got := probeAndFormat(t, c.make(newFakeRootFS(t, c.fixture))); got != c.want {
+			t.Errorf("the prober for fixture %s found\n%s\nwant\n%s", c.fixture, got, c.want)
 		}
 		// The prober must find nothing on another vendor's host, or on a host without sysfs such as
 		// a Mac.
 		for _, other := range []string{"", "intel", "amd-mi300x", "tpu"} {
 			if other != c.fixture && !(other == "intel" && strings.HasPrefix(c.fixture, "intel")) {
-				if got := listed(t, c.make(host(t, other))); got != "" {
-					t.Errorf("the prober of %s finds on the host %q:\n%s", c.fixture, other, got)
+				if got := probeAndFormat(t, c.make(newFakeRootFS(t, other))); got != "" {
+					t.Errorf("the prober for %s found devices on host %q, want none:\n%s", c.fixture, other, got)
 				}
 			}
 		}
@@ -110,10 +110,10 @@ func TestSysfsProbersFindOnlyOwnVendorDevices(t *testing.T) {
 // TestAMDPartitionsAreListedAsSeparateDevices checks that each partition of an AMD GPU has its own
 // ID, device file and share of the memory.
 func TestAMDPartitionsAreListedAsSeparateDevices(t *testing.T) {
-	a := NewAMDProber(host(t, "amd-mi300x-cpx"))
-	lines := strings.Split(listed(t, a), "\n")
+	a := NewAMDProber(newFakeRootFS(t, "amd-mi300x-cpx"))
+	lines := strings.Split(probeAndFormat(t, a), "\n")
 	if len(lines) != 16 {
-		t.Fatalf("%d devices, want 16: %v", len(lines), lines)
+		t.Fatalf("the AMD prober found %d devices, want 16: %v", len(lines), lines)
 	}
 	for i, want := range map[int]string{
 		0:  "0 amd-e3aa140f9a5f9e31-0 gpu MI300X-24GB numa=0 /dev/dri/renderD128 below pci0000:00/0000:00:01.1",
@@ -121,45 +121,45 @@ func TestAMDPartitionsAreListedAsSeparateDevices(t *testing.T) {
 		15: "15 amd-2250f807caf2231a-7 gpu MI300X-24GB numa=1 /dev/dri/renderD143 below pci0000:20/0000:20:01.1",
 	} {
 		if lines[i] != want {
-			t.Errorf("%s\nwant %s", lines[i], want)
+			t.Errorf("the AMD partition is\n%s, want\n%s", lines[i], want)
 		}
 	}
 	use, err := a.Usage(context.Background())
 	if err != nil || len(use.Processes) != 1 || use.Processes[0].DeviceID != strings.Fields(lines[1])[1] {
-		t.Errorf("%v, %v", use.Processes, err)
+		t.Errorf("Usage() returned the processes %v, %v; want 1 process on the second partition", use.Processes, err)
 	}
 	if f := use.Metrics[strings.Fields(lines[0])[1]]; f.UsedBytes != -1 || f.UtilizationPercent != -1 {
-		t.Errorf("a part is said to use what the whole GPU does: %+v", f)
+		t.Errorf("the partition has the metrics %+v, want unknown memory use and utilization", f)
 	}
 }
 
 func TestAMDUsageReportsProcessesAndMetrics(t *testing.T) {
-	use, err := NewAMDProber(host(t, "amd-mi300x")).Usage(context.Background())
+	use, err := NewAMDProber(newFakeRootFS(t, "amd-mi300x")).Usage(context.Background())
 	if err != nil {
 		t.Fatal(err)
 	}
 	a, b := "GPU-123456789abcdef0", "GPU-00000000000000ff"
 	if want := []device.ProcessUsage{{DeviceID: a, PID: 4711, MemoryBytes: 2 << 30}, {DeviceID: b, PID: 4712, MemoryBytes: 1 << 30}}; fmt.Sprint(use.Processes) != fmt.Sprint(want) {
-		t.Errorf("%v, want %v", use.Processes, want)
+		t.Errorf("Usage() returned the processes %v, want %v", use.Processes, want)
 	}
 	if want := (device.Metrics{UtilizationPercent: 37, UsedBytes: 3 << 30, Celsius: 45, Milliwatt: 135_000, ECCCorrected: 2}); use.Metrics[a] != want {
-		t.Errorf("%+v, want %+v", use.Metrics[a], want)
+		t.Errorf("Usage() returned the metrics %+v, want %+v", use.Metrics[a], want)
 	}
 	if use.Metrics[b] != device.UnknownMetrics {
-		t.Errorf("%+v of a GPU that says nothing", use.Metrics[b])
+		t.Errorf("Usage() returned %+v for a GPU without sysfs metrics, want UnknownMetrics", use.Metrics[b])
 	}
-	intel, err := NewIntelProber(host(t, "intel")).Usage(context.Background())
+	intel, err := NewIntelProber(newFakeRootFS(t, "intel")).Usage(context.Background())
 	if err != nil || intel.Metrics["intel-0000:1a:00.0"].Celsius != 51 {
-		t.Errorf("%+v, %v", intel, err)
+		t.Errorf("the Intel prober's Usage() = %+v, %v; want 51 degrees", intel, err)
 	}
 }
 
 func TestAMDProbeFailsWithoutKFDProperties(t *testing.T) {
-	root := host(t, "amd-mi300x")
+	root := newFakeRootFS(t, "amd-mi300x")
 	if err := os.Remove(filepath.Join(root, kfdNodes, "1/properties")); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := NewAMDProber(root).Probe(context.Background()); err == nil || !strings.Contains(err.Error(), "cannot read the KFD properties of AMD GPU 28851") {
-		t.Errorf("%v", err)
+		t.Errorf("Probe() returned %v, want \"cannot read the KFD properties of AMD GPU 28851\"", err)
 	}
 }
