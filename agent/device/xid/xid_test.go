@@ -8,9 +8,9 @@ import (
 	"testing"
 )
 
-// usualActions maps each of NVIDIA's recommendations to the default llmos action, as xids.txt
-// documents.
-var usualActions = map[string]Action{"restart app": ActionStopTask, "ignore": ActionIgnore, "reset": ActionNeedsReset, "reboot": ActionDrainNode,
+// defaultActionByAdvice maps each of NVIDIA's recommendations to the default llmos action, as
+// xids.txt documents.
+var defaultActionByAdvice = map[string]Action{"restart app": ActionStopTask, "ignore": ActionIgnore, "reset": ActionNeedsReset, "reboot": ActionDrainNode,
 	"support": ActionDrainDevice, "workflow": ActionDrainDevice, "none": ActionIgnore, "check": ActionDrainDevice, "update": ActionDrainDevice}
 
 // TestXIDTableCoversEveryXIDThatNVIDIALists checks that the table has a row for every XID that
@@ -18,28 +18,29 @@ var usualActions = map[string]Action{"restart app": ActionStopTask, "ignore": Ac
 func TestXIDTableCoversEveryXIDThatNVIDIALists(t *testing.T) {
 	const listed = 176 // Driver 595 defines this many XID codes.
 	if len(builtinEntries()) != listed {
-		t.Errorf("%d codes, want %d", len(builtinEntries()), listed)
+		t.Errorf("builtinEntries() has %d XID codes, want %d", len(builtinEntries()), listed)
 	}
 	for i, x := range builtinEntries() {
-		usual, known := usualActions[x.Advice]
+		usual, known := defaultActionByAdvice[x.Advice]
 		switch {
 		case x.Code != uint32(i+1):
-			t.Fatalf("row %d is of code %d", i+1, x.Code)
+			t.Fatalf("row %d of the XID table has code %d, want the row number", i+1, x.Code)
 		case x.Meaning == "" || x.Overridden || !known:
-			t.Errorf("row %+v", x)
+			t.Errorf("the XID table has the row %+v, want a meaning, known advice and no override", x)
 		case (x.Action == usual) != (x.Rationale == ""):
-			t.Errorf("XID %d: NVIDIA says %q, llmos does %q, because %q", x.Code, x.Advice, x.Action, x.Rationale)
+			t.Errorf("XID %d has NVIDIA's advice %q, the action %q and the rationale %q; want a rationale exactly if they differ",
+				x.Code, x.Advice, x.Action, x.Rationale)
 		}
 	}
 	var none Table
 	for code, want := range map[uint32]Action{13: ActionIgnore, 31: ActionIgnore, 48: ActionNeedsReset, 74: ActionDrainDevice, 79: ActionDrainNode,
 		94: ActionRestartTask, 173: ActionDrainNode, 174: ActionIgnore, 175: ActionNeedsReset, 176: ActionIgnore, 999: ActionDrainDevice} {
 		if got := none.Lookup(code); got.Action != want || got.Overridden {
-			t.Errorf("XID %d: %v, want %v", code, got.Action, want)
+			t.Errorf("Lookup(%d) has the action %v, want the default %v", code, got.Action, want)
 		}
 	}
 	if got := none.Lookup(79).String(); got != "XID 79 (GPU has fallen off the bus)" {
-		t.Error(got)
+		t.Errorf("Lookup(79).String() = %q, want \"XID 79 (GPU has fallen off the bus)\"", got)
 	}
 }
 
@@ -61,7 +62,7 @@ func TestXIDAdviceMatchesNVSentinel(t *testing.T) {
 			}
 		}
 		if !slices.Equal(ours, codes) {
-			t.Errorf("%s: %v, the other source has %v", advice, ours, codes)
+			t.Errorf("the XID table gives the advice %q for %v, want NVSentinel's codes %v", advice, ours, codes)
 		}
 	}
 }
@@ -69,7 +70,7 @@ func TestXIDAdviceMatchesNVSentinel(t *testing.T) {
 func TestMalformedXIDTableRowsAreRejected(t *testing.T) {
 	for _, line := range []string{"1 | reset | needs reset | a", "2-1 | reset | needs reset | a |", "x | reset | needs reset | a |", "1 | reset | explode | a |"} {
 		if _, _, _, err := parseBuiltinLine(line); err == nil {
-			t.Errorf("%q is read", line)
+			t.Errorf("parseBuiltinLine(%q) succeeded, want an error", line)
 		}
 	}
 }
@@ -86,16 +87,17 @@ func TestConfiguredOverridesReplaceDefaultXIDActions(t *testing.T) {
 		}
 		for code, want := range map[uint32]Action{79: ActionNeedsReset, 31: ActionRestartTask, 777: ActionIgnore, 999: ActionIgnore, 48: ActionNeedsReset} {
 			if x := table.Lookup(code); x.Action != want || x.Overridden != (code != 48) {
-				t.Errorf("%s: %+v, want %v", spec, x, want)
+				t.Errorf("Lookup() with the overrides %q = %+v, want the action %v", spec, x, want)
 			}
 		}
 		rows := table.Entries()
 		if len(rows) != len(builtinEntries())+1 || rows[len(rows)-1].Code != 777 || table.DefaultAction() != ActionIgnore {
-			t.Errorf("%d rows, the last %+v", len(rows), rows[len(rows)-1])
+			t.Errorf("Entries() has %d rows that end with %+v, want the built-in rows plus XID 777, and the default action ignore",
+				len(rows), rows[len(rows)-1])
 		}
 	}
 	if table, err := ParseOverrides(t.Context(), "  "); err != nil || len(table.Entries()) != len(builtinEntries()) || table.DefaultAction() != ActionDrainDevice {
-		t.Errorf("no words: %v", err)
+		t.Errorf("ParseOverrides() of blank text returned the error %v, want the unchanged built-in table", err)
 	}
 	bad := filepath.Join(t.TempDir(), "bad")
 	if err := os.WriteFile(bad, []byte("79=drain node\n48=explode\n"), 0o600); err != nil {
@@ -111,7 +113,7 @@ func TestConfiguredOverridesReplaceDefaultXIDActions(t *testing.T) {
 		"5=ignore,5=ignore": "XID 5 is listed twice",
 	} {
 		if _, err := ParseOverrides(t.Context(), spec); err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("%s: %v, want %s", spec, err, want)
+			t.Errorf("ParseOverrides(%q) returned %v, want an error that contains %q", spec, err, want)
 		}
 	}
 }
