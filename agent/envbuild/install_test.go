@@ -17,7 +17,7 @@ func TestConnectGivesCodeTheGeneratedFiles(t *testing.T) {
 	}
 	for name, want := range map[string]string{"apps/a/pkg/ext.so": "built", "apps/a/version.py": "built", "libs/b/ext.so": "built", "libs/b/b.py": "uploaded"} {
 		if got, err := os.ReadFile(filepath.Join(task.Writable, "src-1", name)); string(got) != want {
-			t.Errorf("%s = %q, %v; want %q", name, got, err, want)
+			t.Errorf("the generated file %s contains %q (error %v), want %q", name, got, err, want)
 		}
 	}
 }
@@ -38,7 +38,8 @@ func TestConnectStaysInsideItsDirectories(t *testing.T) {
 		err := Connect(Task{Base: at("base"), Writable: at("upper"), Code: at("code"), Workspace: at("workspace"), Workdir: at("code"), Owner: Owner{-1, -1}})
 		copied, _ := os.Lstat(at("code/read"))
 		if entries, _ := os.ReadDir(at("outside")); len(entries) != 1 || copied != nil && copied.IsDir() {
-			t.Errorf("%s: Connect returned %v, the other directory has %v, and its copy is %v", name, err, entries, copied)
+			t.Errorf("%s: Connect() returned %v, the outside directory has %v and its copy is %v; want it unchanged and not copied",
+				name, err, entries, copied)
 		}
 	}
 }

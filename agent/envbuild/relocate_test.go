@@ -21,7 +21,7 @@ func TestRelocateRewritesPathsWithoutChangingStoredFiles(t *testing.T) {
 	}
 	for file, want := range map[string]string{moved + "/link": "#!" + moved + "/python\nimport " + moved + "/workdir/src\n", moved + "/binary": "\x00" + built, stored: script} {
 		if got, err := os.ReadFile(file); string(got) != want {
-			t.Errorf("%s = %q, %v; want %q", file, got, err, want)
+			t.Errorf("file %s after Relocate() contains %q (error %v), want %q", file, got, err, want)
 		}
 	}
 }
@@ -43,7 +43,8 @@ func TestRelocateNeverWritesOutsideTheEnvironment(t *testing.T) {
 		err := Relocate(dir, dir, Owner{-1, -1})
 		entries, _ := os.ReadDir(parent)
 		if got, _ := os.ReadFile(parent + "/outside"); err == nil || string(got) != text || len(entries) != 2 {
-			t.Errorf("%s: Relocate returned %v, and the parent has %v with the content %q", name, err, entries, got)
+			t.Errorf("%s: Relocate() returned %v and the parent directory has %v with the content %q; want an error and no change",
+				name, err, entries, got)
 		}
 	}
 }

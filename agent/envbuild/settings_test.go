@@ -40,7 +40,7 @@ func TestInstallersGetEachOthersSettings(t *testing.T) {
 		dir := writeFiles(t, c.files...)
 		s := readInstallerSettings(strings.Fields(c.env), dir, dir)
 		if got := fmt.Sprint(s.mirrored, s.uvFlags, s.pipOnly, s.configuresUV); got != c.want {
-			t.Errorf("%s: got %s, want %s", c.name, got, c.want)
+			t.Errorf("%s: the installer settings are %s, want %s", c.name, got, c.want)
 		}
 	}
 }
