@@ -31,7 +31,7 @@ func newTree(t *testing.T, entries ...string) Tree {
 	return tree
 }
 
-func opened(names ...string) Accesses {
+func newAccesses(names ...string) Accesses {
 	a := Accesses{Opened: map[string]bool{}}
 	for _, name := range names {
 		a.Opened[name] = true
@@ -54,13 +54,14 @@ func TestOnlyRelevantEditsChangeInputs(t *testing.T) {
 		{"link", "v1/r.txt v2/r.txt current->v1 other->v2", "v1/r.txt", "current->v2", "v2/r.txt=x other->v3"},
 	} {
 		files := strings.Fields(c.files)
-		names := opened(strings.Fields(c.opened)...).InputNames(newTree(t, files...))
+		names := newAccesses(strings.Fields(c.opened)...).InputNames(newTree(t, files...))
 		before, err := Measure(newTree(t, files...), Options{}, names)
 		for want, edits := range map[bool]string{true: c.changes, false: c.keeps} {
 			for edit := range strings.FieldsSeq(edits) {
 				after, afterErr := Measure(newTree(t, append(slices.Clone(files), edit)...), Options{}, names)
 				if got := !maps.Equal(before, after); got != want || errors.Join(err, afterErr) != nil {
-					t.Errorf("%s: the edit %s changes the inputs %v: %v, want %v (error: %v)", c.name, edit, names, got, want, errors.Join(err, afterErr))
+					t.Errorf("%s: after the edit %s, the inputs %v changed = %v, want %v (error: %v)",
+						c.name, edit, names, got, want, errors.Join(err, afterErr))
 				}
 			}
 		}
@@ -73,15 +74,15 @@ func TestInputsStayWithinLimitsAndCoverEveryOpenedFile(t *testing.T) {
 		read = append(read, fmt.Sprintf("lib/package%d/module%d.py", i%80, i))
 	}
 	files := append(slices.Clone(read), "train.py")
-	names := opened(read...).InputNames(newTree(t, files...))
+	names := newAccesses(read...).InputNames(newTree(t, files...))
 	if len(names) > limits.BuildInputs || slices.ContainsFunc(names, func(name string) bool { return len(name) > limits.BuildInputNameBytes }) {
-		t.Errorf("the inputs exceed the limits: %q", names)
+		t.Errorf("InputNames() = %q, want at most %d names of at most %d bytes", names, limits.BuildInputs, limits.BuildInputNameBytes)
 	}
 	before, _ := Measure(newTree(t, files...), Options{}, names)
 	for _, name := range []string{read[0], read[1], read[2], read[200], "train.py"} {
 		after, _ := Measure(newTree(t, append(slices.Clone(files), name+"=x")...), Options{}, names)
 		if got, want := !maps.Equal(before, after), name != "train.py"; got != want {
-			t.Errorf("an edit of %q changes the inputs %q: %v, want %v", name, names, got, want)
+			t.Errorf("after an edit of %q, the inputs %q changed = %v, want %v", name, names, got, want)
 		}
 	}
 }
@@ -94,12 +95,12 @@ func TestUnobservedBuildDependsOnEverything(t *testing.T) {
 
 func TestOnlyMentionedVariablesAreInputs(t *testing.T) {
 	tree := newTree(t, "requirements.txt=${INDEX_HOST}/x", "run.sh=$SEED", "lib/a.py=LR")
-	names := opened("requirements.txt", "lib/a.py").InputNames(tree)
+	names := newAccesses("requirements.txt", "lib/a.py").InputNames(tree)
 	before, _ := Measure(tree, Options{}, names)
 	for variable, want := range map[string]bool{"INDEX_HOST": true, "INDEX": false, "SEED": false, "LR": false} {
 		after, _ := Measure(tree, Options{Variables: map[string]string{variable: "1"}}, names)
 		if got := !maps.Equal(before, after); got != want {
-			t.Errorf("setting %s changes the inputs: %v, want %v", variable, got, want)
+			t.Errorf("after setting %s, the build inputs changed = %v, want %v", variable, got, want)
 		}
 	}
 }
