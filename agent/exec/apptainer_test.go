@@ -12,15 +12,15 @@ import (
 	"llmos/test/rig/apptainer"
 )
 
-// imageFile returns an Apptainer binary and an image file. By default both are fakes. To test a
-// real Apptainer, set LLMOS_TEST_APPTAINER to its binary and LLMOS_TEST_SIF to an image that
-// contains the files of apptainer.Image.
-func imageFile(t *testing.T) (runner, image string) {
+// apptainerBinaryAndImage returns an Apptainer binary and an image file. By default both are fakes.
+// To test a real Apptainer, set LLMOS_TEST_APPTAINER to its binary and LLMOS_TEST_SIF to an image
+// that contains the files of apptainer.Image.
+func apptainerBinaryAndImage(t *testing.T) (runner, image string) {
 	t.Helper()
 	if runner, image = os.Getenv("LLMOS_TEST_APPTAINER"), os.Getenv("LLMOS_TEST_SIF"); runner != "" {
 		return runner, image
 	}
-	dir := openFolder(t)
+	dir := worldReadableTempDir(t)
 	image = filepath.Join(dir, "train.sif")
 	if err := apptainer.WriteImage(image); err != nil {
 		t.Skip(err)
@@ -32,8 +32,8 @@ func imageFile(t *testing.T) (runner, image string) {
 	return runner, image
 }
 
-// openFolder returns a temporary directory that every user can read.
-func openFolder(t *testing.T) string {
+// worldReadableTempDir returns a temporary directory that every user can read.
+func worldReadableTempDir(t *testing.T) string {
 	t.Helper()
 	dir := t.TempDir()
 	for _, d := range []string{dir, filepath.Dir(dir)} {
@@ -44,17 +44,17 @@ func openFolder(t *testing.T) string {
 	return dir
 }
 
-func inFile(t *testing.T, dir, script string) Spec {
+func apptainerSpec(t *testing.T, dir, script string) Spec {
 	t.Helper()
-	spec := shell(dir, script)
-	spec.ApptainerPath, spec.Image = imageFile(t)
+	spec := shellSpec(dir, script)
+	spec.ApptainerPath, spec.Image = apptainerBinaryAndImage(t)
 	spec.Env = append(spec.Env, "HOME="+HomeDir(dir), "TMPDIR=/tmp")
 	return spec
 }
 
-// outsideOfTemp returns a task directory outside /tmp, as on a real node. A program in an image has
-// a private /tmp, which would hide the directory.
-func outsideOfTemp(t *testing.T, d *Driver) string {
+// taskDirOutsideTmp returns a task directory outside /tmp, as on a real node. A program in an image
+// has a private /tmp, which would hide the directory.
+func taskDirOutsideTmp(t *testing.T, d *Driver) string {
 	t.Helper()
 	if os.Geteuid() != 0 {
 		t.Skip("root alone may write in /run")
@@ -79,20 +79,20 @@ func outsideOfTemp(t *testing.T, d *Driver) string {
 func TestApptainerTaskSeesMountsAndEnv(t *testing.T) {
 	for _, user := range []string{"", "nobody"} {
 		t.Run("user "+user, func(t *testing.T) {
-			d := testDriver(t)
-			dir := outsideOfTemp(t, d)
-			data := openFolder(t)
+			d := newTestDriver(t)
+			dir := taskDirOutsideTmp(t, d)
+			data := worldReadableTempDir(t)
 			if err := os.WriteFile(filepath.Join(data, "a, b"), []byte("read me\n"), 0o644); err != nil {
 				t.Fatal(err)
 			}
-			spec := inFile(t, dir, `cat "/data/a, b"; touch /data/x /x 2>/dev/null || echo read-only; pwd; echo $HOME; echo $FROM $BOTH "$TEXT"; echo ${PATH%%:*}
+			spec := apptainerSpec(t, dir, `cat "/data/a, b"; touch /data/x /x 2>/dev/null || echo read-only; pwd; echo $HOME; echo $FROM $BOTH "$TEXT"; echo ${PATH%%:*}
 				touch "$HOME/kept" /tmp/temporary && ls /bin/busybox; test -e `+data+` || echo hidden; exit 3`)
 			spec.User, spec.Mounts = user, []Mount{{Source: data, Target: "/data", ReadOnly: true}}
 			spec.Env = append(spec.Env[1:], "BOTH=job", `TEXT=$(id) "${HOME}" 'a' \ `, "PATH=/opt/bin:${PATH}")
-			e := awaitExit(t, start(t, d, dir, spec))
+			e := waitForTaskExit(t, mustStartTask(t, d, dir, spec))
 			want := strings.Join([]string{"read me", "read-only", HomeDir(dir), HomeDir(dir), `image job $(id) "${HOME}" 'a' \ `, "/opt/bin", "/bin/busybox", "hidden", ""}, "\n")
-			if got := output(t, dir); got != want || e.Code != 3 {
-				t.Errorf("exit %d (%s), and it says\n%s\nwant\n%s", e.Code, e.Reason, got, want)
+			if got := readTaskLog(t, dir); got != want || e.Code != 3 {
+				t.Errorf("the Apptainer task exited with code %d (%s) and printed\n%s\nwant code 3 and\n%s", e.Code, e.Reason, got, want)
 			}
 			for _, path := range []string{filepath.Join(HomeDir(dir), "kept"), filepath.Join(TempDir(dir), "temporary")} {
 				if _, err := os.Stat(path); err != nil {
@@ -107,12 +107,13 @@ func TestApptainerTaskSeesMountsAndEnv(t *testing.T) {
 // command or only arguments.
 func TestApptainerRunsImageEntrypoint(t *testing.T) {
 	for arguments, want := range map[string]string{"": "entry point:\n", "--model '$x'": "entry point: --model '$x'\n"} {
-		d := testDriver(t)
-		dir := taskDir(t, d)
-		spec := inFile(t, dir, "")
+		d := newTestDriver(t)
+		dir := newTaskDir(t, d)
+		spec := apptainerSpec(t, dir, "")
 		spec.Command, spec.UseEntrypoint = strings.Fields(arguments), arguments != ""
-		if e := awaitExit(t, start(t, d, dir, spec)); e.Code != 0 || output(t, dir) != want {
-			t.Errorf("%q: %+v, %q", arguments, e, output(t, dir))
+		if e := waitForTaskExit(t, mustStartTask(t, d, dir, spec)); e.Code != 0 || readTaskLog(t, dir) != want {
+			t.Errorf("the entrypoint with the arguments %q ended with %+v and printed %q, want code 0 and %q",
+				arguments, e, readTaskLog(t, dir), want)
 		}
 	}
 }
@@ -121,30 +122,30 @@ func TestApptainerRunsImageEntrypoint(t *testing.T) {
 // and files, and that a child process in the image gets time to save its state when the task is
 // stopped.
 func TestApptainerSupportsExecAndGracefulStop(t *testing.T) {
-	d := testDriver(t)
-	dir := taskDir(t, d)
-	spec := inFile(t, dir, `sh -c 'trap "sleep 0.3; echo saved; exit 0" TERM; echo up; while :; do sleep 0.05; done'; echo not reached`)
+	d := newTestDriver(t)
+	dir := newTaskDir(t, d)
+	spec := apptainerSpec(t, dir, `sh -c 'trap "sleep 0.3; echo saved; exit 0" TERM; echo up; while :; do sleep 0.05; done'; echo not reached`)
 	spec.GraceMS = 60_000
-	h := start(t, d, dir, spec)
-	waitOutput(t, dir, "up")
-	s := enter(t, dir, ExecRequest{Command: []string{"sh", "-c", "echo $FROM; pwd"}})
+	h := mustStartTask(t, d, dir, spec)
+	waitForLog(t, dir, "up")
+	s := startExec(t, dir, ExecRequest{Command: []string{"sh", "-c", "echo $FROM; pwd"}})
 	if out, err := io.ReadAll(s.Stdout); err != nil || string(out) != "image\n"+HomeDir(dir)+"\n" {
-		t.Errorf("beside it: %q, %v", out, err)
+		t.Errorf("exec in the Apptainer task printed %q, %v; want \"image\" and the task's home directory", out, err)
 	}
 	h.Stop()
-	if e := awaitExit(t, h); e.State != Stopped || !strings.HasPrefix(output(t, dir), "up\nsaved\n") || strings.Contains(output(t, dir), "not reached") {
-		t.Errorf("%+v, %q", e, output(t, dir))
+	if e := waitForTaskExit(t, h); e.State != Stopped || !strings.HasPrefix(readTaskLog(t, dir), "up\nsaved\n") || strings.Contains(readTaskLog(t, dir), "not reached") {
+		t.Errorf("the stopped Apptainer task ended with %+v and printed %q, want state Stopped right after \"saved\"", e, readTaskLog(t, dir))
 	}
 }
 
 // TestApptainerTaskDiesWithShim checks that killing the shim leaves none of the task's processes
 // running.
 func TestApptainerTaskDiesWithShim(t *testing.T) {
-	d := testDriver(t)
-	dir := taskDir(t, d)
-	h := start(t, d, dir, inFile(t, dir, "echo up; sleep 600"))
-	id := awaitStart(t, h)
-	waitOutput(t, dir, "up")
+	d := newTestDriver(t)
+	dir := newTaskDir(t, d)
+	h := mustStartTask(t, d, dir, apptainerSpec(t, dir, "echo up; sleep 600"))
+	id := waitForTaskStart(t, h)
+	waitForLog(t, dir, "up")
 	var c shimClaim
 	if _, err := readJSON(dir, claimFile, &c); err != nil {
 		t.Fatal(err)
@@ -153,11 +154,11 @@ func TestApptainerTaskDiesWithShim(t *testing.T) {
 	procfs.WaitForExit(id.PID) // The kernel kills the task when the thread that forked it exits.
 	procfs.WaitForExit(c.PID)  // The shim keeps the task's claim file locked until its last thread exits.
 	if _, err := d.AdoptTask(t.Context(), dir); !errors.Is(err, ErrShimDied) {
-		t.Errorf("adopted: %v", err)
+		t.Errorf("AdoptTask() returned %v, want ErrShimDied", err)
 	}
 	for _, pid := range procfs.ListPIDs() {
 		if hasTaskDirEnv(pid, dir) {
-			t.Errorf("process %d is left", pid)
+			t.Errorf("task process %d still runs after its shim died, want it killed", pid)
 		}
 	}
 }
@@ -165,7 +166,7 @@ func TestApptainerTaskDiesWithShim(t *testing.T) {
 // TestApptainerReportsUnusableImageFile checks that the exit reason names the image file and its
 // problem.
 func TestApptainerReportsUnusableImageFile(t *testing.T) {
-	dir := openFolder(t)
+	dir := worldReadableTempDir(t)
 	text, secret := filepath.Join(dir, "notes.sif"), filepath.Join(dir, "secret.sif")
 	for path, mode := range map[string]os.FileMode{text: 0o644, secret: 0o600} {
 		if err := os.WriteFile(path, []byte("notes"), mode); err != nil {
@@ -181,12 +182,12 @@ func TestApptainerReportsUnusableImageFile(t *testing.T) {
 		if c.user != "" && os.Geteuid() != 0 {
 			continue
 		}
-		d := testDriver(t)
-		task := taskDir(t, d)
-		spec := inFile(t, task, "true")
+		d := newTestDriver(t)
+		task := newTaskDir(t, d)
+		spec := apptainerSpec(t, task, "true")
 		spec.Image, spec.User = c.image, c.user
-		if e := awaitExit(t, start(t, d, task, spec)); e.Reason != c.want || e.Code != ExitCannotStart {
-			t.Errorf("exit %d: %s, want %s", e.Code, e.Reason, c.want)
+		if e := waitForTaskExit(t, mustStartTask(t, d, task, spec)); e.Reason != c.want || e.Code != ExitCannotStart {
+			t.Errorf("the task exited with code %d and the reason %q, want ExitCannotStart and %q", e.Code, e.Reason, c.want)
 		}
 	}
 }
@@ -198,13 +199,13 @@ func TestApptainerPullsRegistryImageOnce(t *testing.T) {
 	if os.Getenv("LLMOS_TEST_APPTAINER") != "" {
 		t.Skip("there is no registry for a real one")
 	}
-	d, cache := testDriver(t), openFolder(t)
+	d, cache := newTestDriver(t), worldReadableTempDir(t)
 	if err := os.Chmod(cache, 0o777); err != nil {
 		t.Fatal(err)
 	}
 	run := func(image string, held func()) (Exit, string) {
-		dir := taskDir(t, d)
-		spec := inFile(t, dir, "echo $FROM")
+		dir := newTaskDir(t, d)
+		spec := apptainerSpec(t, dir, "echo $FROM")
 		if err := os.Rename(spec.Image, apptainer.RegistryPath(filepath.Dir(spec.Image), "team/train:1.2")); err != nil {
 			t.Fatal(err)
 		}
@@ -212,38 +213,38 @@ func TestApptainerPullsRegistryImageOnce(t *testing.T) {
 		if os.Geteuid() == 0 {
 			spec.User = "nobody"
 		}
-		h := start(t, d, dir, spec)
-		if s := await(t, h, "ready or its end", func(s Status) bool { return s.Ready || s.Exit != nil }); s.Exit != nil {
-			return *s.Exit, output(t, dir)
+		h := mustStartTask(t, d, dir, spec)
+		if s := waitForStatus(t, h, "Ready set or an exit", func(s Status) bool { return s.Ready || s.Exit != nil }); s.Exit != nil {
+			return *s.Exit, readTaskLog(t, dir)
 		}
 		held()
 		h.Release()
-		return awaitExit(t, h), output(t, dir)
+		return waitForTaskExit(t, h), readTaskLog(t, dir)
 	}
 	for _, want := range []string{"image\nllmos: pulling image team/train:1.2\n", "image\n"} {
 		e, out := run("team/train:1.2", func() {
 			if files, err := filepath.Glob(cache + "/images/*.sif"); len(files) != 1 {
-				t.Errorf("when it is held there are %v, %v", files, err)
+				t.Errorf("the image cache has the files %v (error %v) while the task waits to start, want 1 image", files, err)
 			}
 		})
 		if e.Code != 0 || out != want {
-			t.Errorf("%+v, %q, want %q", e, out, want)
+			t.Errorf("the task from a pulled image ended with %+v and printed %q, want code 0 and %q", e, out, want)
 		}
 	}
 	const want = "image team/other:1 is not on node n1 and could not be pulled: while making image from oci registry: reading manifest team/other:1: manifest unknown"
 	if e, _ := run("team/other:1", func() {}); e.Reason != want || e.Blameless {
-		t.Errorf("%+v, want %s", e, want)
+		t.Errorf("the task with a missing image ended with %+v, want a job failure with the reason %q", e, want)
 	}
 }
 
 // TestApptainerReportsMissingCommand checks that Apptainer's error message becomes the exit reason
 // if the image lacks the task's command.
 func TestApptainerReportsMissingCommand(t *testing.T) {
-	d := testDriver(t)
-	dir := taskDir(t, d)
-	spec := inFile(t, dir, "")
+	d := newTestDriver(t)
+	dir := newTaskDir(t, d)
+	spec := apptainerSpec(t, dir, "")
 	spec.Command = []string{"no-such-program"}
-	if e := awaitExit(t, start(t, d, dir, spec)); e.Reason != `exit 255: "no-such-program": executable file not found in $PATH` {
-		t.Errorf("%+v", e)
+	if e := waitForTaskExit(t, mustStartTask(t, d, dir, spec)); e.Reason != `exit 255: "no-such-program": executable file not found in $PATH` {
+		t.Errorf("the task with a missing command ended with %+v, want the reason \"executable file not found in $PATH\"", e)
 	}
 }

@@ -23,13 +23,13 @@ func newNamespaceHost(t *testing.T) sandboxHost {
 	return h
 }
 
-// startReady starts a task and waits until it prints "ready".
-func (h sandboxHost) startReady(dir string, spec Spec) (*Handle, TaskIdentity) {
+// startAndWaitForReady starts a task and waits until it prints "ready".
+func (h sandboxHost) startAndWaitForReady(dir string, spec Spec) (*Handle, TaskIdentity) {
 	h.t.Helper()
-	task := start(h.t, h.driver, dir, spec)
-	id := awaitStart(h.t, task)
+	task := mustStartTask(h.t, h.driver, dir, spec)
+	id := waitForTaskStart(h.t, task)
 	h.t.Cleanup(func() { procfs.KillIf(id.PID, func() bool { return isProcessAlive(&id) }) })
-	waitOutput(h.t, dir, "ready\n")
+	waitForLog(h.t, dir, "ready\n")
 	return task, id
 }
 
@@ -59,9 +59,9 @@ signal.pause()`
 func TestAgentSeesHostPIDsOfNamespacedTask(t *testing.T) {
 	for _, hasPeers := range []bool{false, true} {
 		h := newNamespaceHost(t)
-		dir, spec := h.spec("train-1", "r0", hasPeers, pauseProgram)
-		task, id := h.startReady(dir, spec)
-		inner, _, _ := strings.Cut(output(t, dir), " ")
+		dir, spec := h.pythonTaskSpec("train-1", "r0", hasPeers, pauseProgram)
+		task, id := h.startAndWaitForReady(dir, spec)
+		inner, _, _ := strings.Cut(readTaskLog(t, dir), " ")
 		status, _ := os.ReadFile(procfs.Dir(id.PID) + "/status")
 		if !strings.Contains(string(status), fmt.Sprintf("\t%d\t%s\n", id.PID, inner)) || !isProcessAlive(&id) {
 			t.Errorf("the identity %+v does not describe process %s of the namespace:\n%s", id, inner, status)
@@ -70,72 +70,73 @@ func TestAgentSeesHostPIDsOfNamespacedTask(t *testing.T) {
 			t.Errorf("TaskDir(%d) = %q, want %q", id.PID, got, dir)
 		}
 		task.Kill()
-		awaitExit(t, task)
+		waitForTaskExit(t, task)
 	}
 }
 
 func TestStopReachesOnlyOwnOrphansInSharedNamespace(t *testing.T) {
 	h := newNamespaceHost(t)
-	dir, spec := h.spec("train-1", "r0", true, orphanProgram)
-	first, _ := h.startReady(dir, spec)
-	otherDir, spec := h.spec("train-1", "r1", true, orphanProgram)
-	second, _ := h.startReady(otherDir, spec)
+	dir, spec := h.pythonTaskSpec("train-1", "r0", true, orphanProgram)
+	first, _ := h.startAndWaitForReady(dir, spec)
+	otherDir, spec := h.pythonTaskSpec("train-1", "r1", true, orphanProgram)
+	second, _ := h.startAndWaitForReady(otherDir, spec)
 
 	first.Stop()
-	if e := awaitExit(t, first); e.State != Stopped || !strings.Contains(output(t, dir), "saved") {
-		t.Errorf("the stopped rank ended with %+v and printed %q, want its orphan to save", e, output(t, dir))
+	if e := waitForTaskExit(t, first); e.State != Stopped || !strings.Contains(readTaskLog(t, dir), "saved") {
+		t.Errorf("the stopped rank ended with %+v and printed %q, want its orphan to save", e, readTaskLog(t, dir))
 	}
-	if got := h.exec(otherDir, "sh", "-c", "cat /proc/[0-9]*/comm | grep -c python"); got != "2\n" {
+	if got := h.execInTask(otherDir, "sh", "-c", "cat /proc/[0-9]*/comm | grep -c python"); got != "2\n" {
 		t.Errorf("the other rank sees %q Python processes, want its own 2", got)
 	}
 	second.Kill()
-	awaitExit(t, second)
+	waitForTaskExit(t, second)
 }
 
 func TestAttemptNamespaceOutlivesDeadShimAndEndsWithLastRank(t *testing.T) {
 	h := newNamespaceHost(t)
-	dir, spec := h.spec("train-1", "r0", true, pauseProgram)
-	_, firstID := h.startReady(dir, spec)
-	otherDir, spec := h.spec("train-1", "r1", true, pauseProgram)
-	second, secondID := h.startReady(otherDir, spec)
+	dir, spec := h.pythonTaskSpec("train-1", "r0", true, pauseProgram)
+	_, firstID := h.startAndWaitForReady(dir, spec)
+	otherDir, spec := h.pythonTaskSpec("train-1", "r1", true, pauseProgram)
+	second, secondID := h.startAndWaitForReady(otherDir, spec)
 	record, _ := os.ReadFile(filepath.Join(spec.AttemptDir, namespaceLockFile))
 	initPID, _ := strconv.Atoi(strings.Fields(string(record))[0])
 
 	if err := unix.Kill(shimPID(t, dir), unix.SIGKILL); err != nil {
 		t.Fatal(err)
 	}
-	waitGone(t, firstID.PID)
-	if got := h.exec(otherDir, "echo", "alive"); got != "alive\n" || !isProcessAlive(&secondID) {
-		t.Errorf("after the death of another rank's shim, a command prints %q", got)
+	waitForProcessExit(t, firstID.PID)
+	if got := h.execInTask(otherDir, "echo", "alive"); got != "alive\n" || !isProcessAlive(&secondID) {
+		t.Errorf("exec printed %q after another rank's shim died, want \"alive\n\" from a running task", got)
 	}
 	second.Kill()
-	awaitExit(t, second)
-	waitGone(t, initPID)
+	waitForTaskExit(t, second)
+	waitForProcessExit(t, initPID)
 
-	lateDir, spec := h.spec("train-1", "r2", true, `print("done")`)
-	if e := awaitExit(t, start(t, h.driver, lateDir, spec)); e.State != Succeeded {
-		t.Errorf("a rank that starts after the namespace has ended exits with %+v", e)
+	lateDir, spec := h.pythonTaskSpec("train-1", "r2", true, `print("done")`)
+	if e := waitForTaskExit(t, mustStartTask(t, h.driver, lateDir, spec)); e.State != Succeeded {
+		t.Errorf("a rank that started after the namespace ended exited with %+v, want success", e)
 	}
 }
 
 func TestNamespacedShimIsReusedOnlyForSandboxedTasks(t *testing.T) {
 	h := newNamespaceHost(t)
 	run := func(job, user string) (namespace string) {
-		dir, spec := h.spec(job, "r0", false, `import os; print(os.readlink("/proc/self/ns/pid"), end="")`)
+		dir, spec := h.pythonTaskSpec(job, "r0", false, `import os; print(os.readlink("/proc/self/ns/pid"), end="")`)
 		spec.User = user
-		task := start(t, h.driver, dir, spec)
-		if e := awaitExit(t, task); e.State != Succeeded {
-			t.Fatalf("job %s ended with %+v: %s", job, e, output(t, dir))
+		task := mustStartTask(t, h.driver, dir, spec)
+		if e := waitForTaskExit(t, task); e.State != Succeeded {
+			t.Fatalf("job %s ended with %+v, want success; output: %s", job, e, readTaskLog(t, dir))
 		}
 		// The handle reports the exit before it returns the shim to the pool.
 		<-task.done
 		h.driver.ownerPool.wg.Wait() // the shim is idle again
-		return output(t, dir)
+		return readTaskLog(t, dir)
 	}
 	host := pidNamespace("self")
 	first, asRoot, second := run("a-1", "nobody"), run("b-2", ""), run("c-3", "nobody")
 	if first == host || second != first || asRoot != host {
-		t.Errorf("the tasks of nobody, root and nobody ran in %s, %s and %s; the host has %s", first, asRoot, second, host)
+		t.Errorf("the tasks of nobody, root and nobody ran in the namespaces %s, %s and %s; want only root's in the host's, %s",
+			first, asRoot, second, host)
 	}
 }
 
@@ -146,8 +147,8 @@ func TestNamespacedTaskSeesNoOtherProcFileSystem(t *testing.T) {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = unix.Unmount(other, unix.MNT_DETACH) })
-	dir, spec := h.spec("train-1", "r0", false, `import os, sys; print(len(os.listdir(sys.argv[1])), end="")`, other)
-	if awaitExit(t, start(t, h.driver, dir, spec)); output(t, dir) != "0" {
-		t.Errorf("the task lists %s entries in the host's second proc file system, want 0", output(t, dir))
+	dir, spec := h.pythonTaskSpec("train-1", "r0", false, `import os, sys; print(len(os.listdir(sys.argv[1])), end="")`, other)
+	if waitForTaskExit(t, mustStartTask(t, h.driver, dir, spec)); readTaskLog(t, dir) != "0" {
+		t.Errorf("the task lists %s entries in the host's second proc file system, want 0", readTaskLog(t, dir))
 	}
 }

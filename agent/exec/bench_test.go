@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"llmos/agent/exec/tasklog"
+	"llmos/test/wait"
 )
 
 // BenchmarkStart measures two latencies: from handing a task to a warm shim until the task's
@@ -18,13 +19,13 @@ func BenchmarkStart(b *testing.B) { benchmarkStart(b, b.TempDir(), Spec{}) }
 
 // BenchmarkStartFenced is like BenchmarkStart for a task that runs as another user and is isolated
 // from that user's other tasks.
-func BenchmarkStartFenced(b *testing.B) { benchmarkFenced(b, false) }
+func BenchmarkStartFenced(b *testing.B) { benchmarkSandboxedStart(b, false) }
 
 // BenchmarkStartConfined is like BenchmarkStartFenced for a confined task, whose submitter is not a
 // node operator.
-func BenchmarkStartConfined(b *testing.B) { benchmarkFenced(b, true) }
+func BenchmarkStartConfined(b *testing.B) { benchmarkSandboxedStart(b, true) }
 
-func benchmarkFenced(b *testing.B, confined bool) {
+func benchmarkSandboxedStart(b *testing.B, confined bool) {
 	if os.Geteuid() != 0 {
 		b.Skip("only root can run tasks as another user")
 	}
@@ -50,9 +51,7 @@ func benchmarkStart(b *testing.B, home string, spec Spec) {
 	var start, ended []time.Duration
 	for b.Loop() {
 		b.StopTimer()
-		for d.pool.IdleCount() < 2 {
-			time.Sleep(5 * time.Millisecond)
-		}
+		wait.For(b, "two idle shims", func() bool { return d.pool.IdleCount() >= 2 })
 		time.Sleep(60 * time.Millisecond) // Let the shims warm up.
 		dir, err := os.MkdirTemp(home, "")
 		if err == nil {

@@ -24,10 +24,10 @@ func TestCheckpointNoticeLinesAreParsed(t *testing.T) {
 		s := &progressScanner{onProgress: func(Progress) { progress = true }, onCheckpoint: func(t CheckpointNotice) { got = fmt.Sprintf("%d %s", t.Step, t.Path) }}
 		s.handleLine(c.line)
 		if got != c.want {
-			t.Errorf("%q: %q, want %q", c.line, got, c.want)
+			t.Errorf("handleLine(%q) reported the checkpoint notice %q, want %q", c.line, got, c.want)
 		}
 		if is := strings.HasPrefix(c.line, "@llmos step") || strings.HasPrefix(c.line, "@llmos checkpoints"); progress != is {
-			t.Errorf("%q is progress: %v", c.line, progress)
+			t.Errorf("handleLine(%q) reported progress = %v, want %v", c.line, progress, is)
 		}
 	}
 }
@@ -35,18 +35,18 @@ func TestCheckpointNoticeLinesAreParsed(t *testing.T) {
 // TestCheckpointNoticesAppearInTaskStatus checks that a task's final status contains its most
 // recent checkpoint notices, with sequence numbers.
 func TestCheckpointNoticesAppearInTaskStatus(t *testing.T) {
-	d := testDriver(t)
-	dir := taskDir(t, d)
-	h := start(t, d, dir, shell(dir, "echo @llmos step=4 steps=9; for i in 1 2 3 4 5 6 7 8 9 10; do echo @llmos checkpoint step=$i path=ckpt/$i; done"))
+	d := newTestDriver(t)
+	dir := newTaskDir(t, d)
+	h := mustStartTask(t, d, dir, shellSpec(dir, "echo @llmos step=4 steps=9; for i in 1 2 3 4 5 6 7 8 9 10; do echo @llmos checkpoint step=$i path=ckpt/$i; done"))
 	var last Status
 	for s := range h.Updates() {
 		last = s
 	}
 	if n := len(last.Checkpoints); n != maxCheckpointNotices || last.Checkpoints[0].Number != 3 || last.Checkpoints[n-1].TimeNS == 0 ||
 		last.Checkpoints[n-1] != (CheckpointNotice{Number: 10, Step: 10, Path: "ckpt/10", TimeNS: last.Checkpoints[n-1].TimeNS}) {
-		t.Errorf("told: %+v", last.Checkpoints)
+		t.Errorf("the task status has the checkpoint notices %+v, want notices 3 to 10 with timestamps", last.Checkpoints)
 	}
 	if last.Progress == nil || last.Progress.Steps != 9 {
-		t.Errorf("the progress is %+v", last.Progress)
+		t.Errorf("the task status has the progress %+v, want Steps = 9", last.Progress)
 	}
 }

@@ -13,9 +13,9 @@ import (
 	"llmos/agent/exec/sandbox"
 )
 
-// confinedWork is a Python program to run as a confined task. Each line of its output reports one
-// operation that must either succeed or be denied.
-const confinedWork = `import ctypes, mmap, multiprocessing, os, socket, subprocess, threading, time
+// confinementCheckProgram is a Python program to run as a confined task. Each line of its output
+// reports one operation that must either succeed or be denied.
+const confinementCheckProgram = `import ctypes, mmap, multiprocessing, os, socket, subprocess, threading, time
 libc = ctypes.CDLL(None, use_errno=True)
 PTRACE_ATTACH, PTRACE_DETACH, CLONE_NEWUSER = 16, 17, 0x10000000
 def tell(what, ok): print(what, "works" if ok else os.strerror(ctypes.get_errno()), flush=True)
@@ -50,32 +50,32 @@ func TestSandboxBlocksOnlyRiskySyscalls(t *testing.T) {
 	if !sandbox.SeccompSupported() {
 		t.Skip("this machine filters no system calls")
 	}
-	d := testDriver(t)
-	dir := taskDir(t, d)
+	d := newTestDriver(t)
+	dir := newTaskDir(t, d)
 	script := filepath.Join(dir, "work.py")
-	if err := os.WriteFile(script, []byte(confinedWork), 0o644); err != nil {
+	if err := os.WriteFile(script, []byte(confinementCheckProgram), 0o644); err != nil {
 		t.Fatal(err)
 	}
-	spec := shell(dir, "cat /proc/self/cgroup; grep Seccomp: /proc/self/status; python3 "+script+"")
+	spec := shellSpec(dir, "cat /proc/self/cgroup; grep Seccomp: /proc/self/status; python3 "+script+"")
 	spec.Env = append(spec.Env, "PATH="+os.Getenv("PATH"), "HOME="+HomeDir(dir))
 	spec.Confined, spec.HiddenDir = true, "/nowhere"
-	h := start(t, d, dir, spec)
-	awaitExit(t, h)
-	out := output(t, dir)
+	h := mustStartTask(t, d, dir, spec)
+	waitForTaskExit(t, h)
+	out := readTaskLog(t, dir)
 	for _, want := range []string{"Seccomp:\t2\n", "threads works\nanother's memory works\nanother's file works\na debugger works\na pool works\na program works\nshared memory works\na namespace Operation not permitted\n"} {
 		if !strings.Contains(out, want) {
-			t.Errorf("%q is missing in\n%s", want, out)
+			t.Errorf("the confined task printed\n%s\nwant it to contain %q", out, want)
 		}
 	}
 	if g := cgroup.Create(d.hierarchies, "llmos/"+testNodeID+"/probe"); g.Dir != "" {
 		defer g.Remove()
 		if !strings.Contains(out, "0::/llmos/"+testNodeID+"/") {
-			t.Errorf("it began outside its group, in\n%s", out)
+			t.Errorf("the confined task printed\n%s\nwant its cgroup to be below /llmos/%s", out, testNodeID)
 		}
 	}
 }
 
-const makesSpace = "unshare --user --map-root-user --mount true 2>/dev/null"
+const unshareCommand = "unshare --user --map-root-user --mount true 2>/dev/null"
 
 // TestExecInheritsTaskConfinement checks that an exec command has the same restrictions as its
 // task. Tasks of node operators and tasks that may mount file systems have fewer restrictions.
@@ -83,7 +83,7 @@ func TestExecInheritsTaskConfinement(t *testing.T) {
 	if !sandbox.SeccompSupported() {
 		t.Skip("this machine filters no system calls")
 	}
-	if osexec.Command("sh", "-c", makesSpace).Run() != nil {
+	if osexec.Command("sh", "-c", unshareCommand).Run() != nil {
 		t.Skip("nobody makes namespaces on this host")
 	}
 	for _, c := range []struct {
@@ -94,41 +94,41 @@ func TestExecInheritsTaskConfinement(t *testing.T) {
 		{"a member's where tasks may mount", "", "2", "mounts", true},
 		{"an operator's", "/nowhere", "0", "mounts", false},
 	} {
-		d := testDriver(t)
-		dir := taskDir(t, d)
-		spec := shell(dir, "sleep 600")
+		d := newTestDriver(t)
+		dir := newTaskDir(t, d)
+		spec := shellSpec(dir, "sleep 600")
 		spec.HiddenDir, spec.Confined = c.hidden, c.confined
-		h := start(t, d, dir, spec)
-		awaitStart(t, h)
-		s := enter(t, dir, ExecRequest{Command: []string{"sh", "-c", "grep Seccomp: /proc/self/status; " + makesSpace + " && echo mounts || echo refused"}})
+		h := mustStartTask(t, d, dir, spec)
+		waitForTaskStart(t, h)
+		s := startExec(t, dir, ExecRequest{Command: []string{"sh", "-c", "grep Seccomp: /proc/self/status; " + unshareCommand + " && echo mounts || echo refused"}})
 		out, err := io.ReadAll(s.Stdout)
 		if want := "Seccomp:\t" + c.mode + "\n" + c.mounts + "\n"; err != nil || string(out) != want {
-			t.Errorf("%s: beside it stands %q (%v), want %q", c.what, out, err, want)
+			t.Errorf("%s: exec in the task printed %q, %v; want %q", c.what, out, err, want)
 		}
 		h.Kill()
-		awaitExit(t, h)
+		waitForTaskExit(t, h)
 	}
 }
 
 // TestEgressLimitAppliesToTaskAndExec checks that neither a task with an egress allowlist nor its
 // exec commands can connect to other hosts. Connecting a UDP socket sends no packets.
 func TestEgressLimitAppliesToTaskAndExec(t *testing.T) {
-	d := testDriver(t)
+	d := newTestDriver(t)
 	if !d.CanRestrictEgress() {
 		t.Skip("this host cannot keep tasks to some hosts")
 	}
-	dir := taskDir(t, d)
+	dir := newTaskDir(t, d)
 	const try = `for host in 127.0.0.1 192.0.2.1 192.0.2.2; do (exec 3<>/dev/udp/$host/9) 2>&1 | grep -q "not permitted" && echo "$host refused"; done; true`
-	spec := shell(dir, "")
+	spec := shellSpec(dir, "")
 	spec.Command = []string{"bash", "-c", try + "; sleep 600"}
 	spec.AllowedHosts = []netip.AddrPort{netip.MustParseAddrPort("192.0.2.2:0")}
-	h := start(t, d, dir, spec)
-	waitOutput(t, dir, "192.0.2.1 refused\n")
-	s := enter(t, dir, ExecRequest{Command: []string{"bash", "-c", try}})
+	h := mustStartTask(t, d, dir, spec)
+	waitForLog(t, dir, "192.0.2.1 refused\n")
+	s := startExec(t, dir, ExecRequest{Command: []string{"bash", "-c", try}})
 	exec, err := io.ReadAll(s.Stdout)
 	h.Kill()
-	awaitExit(t, h)
-	if out := output(t, dir); out != "192.0.2.1 refused\n" || string(exec) != out || err != nil {
-		t.Errorf("the task says %q, and beside it stands %q (%v)", out, exec, err)
+	waitForTaskExit(t, h)
+	if out := readTaskLog(t, dir); out != "192.0.2.1 refused\n" || string(exec) != out || err != nil {
+		t.Errorf("the task printed %q and exec printed %q (error %v), want \"192.0.2.1 refused\" from both", out, exec, err)
 	}
 }

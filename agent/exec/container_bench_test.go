@@ -10,6 +10,7 @@ import (
 
 	"llmos/agent/exec/tasklog"
 	"llmos/test/rig"
+	"llmos/test/wait"
 )
 
 // BenchmarkContainer compares a container task with the runtime's own `run --rm` of the same image
@@ -21,7 +22,7 @@ func BenchmarkContainer(b *testing.B) {
 			if reason := rig.EngineSkipReason(kind); reason != "" {
 				b.Skip(reason)
 			}
-			e, err := engineOf(kind)
+			e, err := getOrStartRuntime(kind)
 			if err != nil {
 				b.Fatal(err)
 			}
@@ -34,13 +35,11 @@ func BenchmarkContainer(b *testing.B) {
 			defer d.Close()
 			var task, own [2][]time.Duration // time to first output, and time to exit
 			for b.Loop() {
-				for d.pool.IdleCount() < 1 {
-					time.Sleep(5 * time.Millisecond)
-				}
+				wait.For(b, "an idle shim", func() bool { return d.pool.IdleCount() >= 1 })
 				time.Sleep(60 * time.Millisecond) // Let the shim warm up.
-				message, ended := taskCost(b, d, e)
+				message, ended := timeContainerTask(b, d, e)
 				task[0], task[1] = append(task[0], message), append(task[1], ended)
-				message, ended = runCost(b, e)
+				message, ended = timeRuntimeCLIRun(b, e)
 				own[0], own[1] = append(own[0], message), append(own[1], ended)
 			}
 			b.ReportMetric(0, "ns/op") // Hide ns/op, which would add up the times of the llmos task and the runtime's own CLI.
@@ -56,9 +55,9 @@ func BenchmarkContainer(b *testing.B) {
 	}
 }
 
-// taskCost runs one task in a container, and returns the times until its first output and until its
-// exit.
-func taskCost(b *testing.B, d *Driver, e *testEngine) (message, ended time.Duration) {
+// timeContainerTask runs one task in a container, and returns the times until its first output and
+// until its exit.
+func timeContainerTask(b *testing.B, d *Driver, e *testRuntime) (message, ended time.Duration) {
 	dir := b.TempDir()
 	spec := Spec{TaskID: "bench", NodeName: "n1", NodeID: testNodeID, Command: []string{"echo", "up"}, CPUMilli: 1000, Image: rig.EngineImage, RuntimeSocket: e.Socket,
 		Env: []string{"HOME=" + HomeDir(dir), "TMPDIR=/tmp"}}
@@ -73,13 +72,14 @@ func taskCost(b *testing.B, d *Driver, e *testEngine) (message, ended time.Durat
 	ended = time.Since(before)
 	c, _, err := tasklog.NewReader(dir, 0).Next()
 	if err != nil || string(c.Data) != "up\n" || last.Exit == nil || last.Exit.Code != 0 {
-		b.Fatalf("it said %q (%v), and ended with %+v", c.Data, err, last.Exit)
+		b.Fatalf("the container task printed %q (error %v) and ended with %+v, want \"up\" and code 0", c.Data, err, last.Exit)
 	}
 	return time.UnixMilli(c.TimeMS).Sub(before), ended
 }
 
-// runCost is like taskCost, but runs the command with the container runtime's own CLI.
-func runCost(b *testing.B, e *testEngine) (message, ended time.Duration) {
+// timeRuntimeCLIRun is like timeContainerTask, but runs the command with the container runtime's
+// own CLI.
+func timeRuntimeCLIRun(b *testing.B, e *testRuntime) (message, ended time.Duration) {
 	cmd := e.Command("run", "--rm", "--network", "host", rig.EngineImage, "echo", "up")
 	out, err := cmd.StdoutPipe()
 	if err != nil {
@@ -93,7 +93,7 @@ func runCost(b *testing.B, e *testEngine) (message, ended time.Duration) {
 	n, _ := out.Read(word[:])
 	message = time.Since(before)
 	if err := cmd.Wait(); err != nil || string(word[:n]) != "up\n" {
-		b.Fatalf("the engine's own run said %q: %v", word[:n], err)
+		b.Fatalf("the container runtime's run command printed %q, %v; want \"up\"", word[:n], err)
 	}
 	return message, time.Since(before)
 }

@@ -18,18 +18,18 @@ import (
 // the user as one clear sentence. The runtimes' wording changes between releases.
 func TestRealRuntimeErrorsAreExplained(t *testing.T) {
 	registry := startRegistry(t)
-	eachEngine(t, func(t *testing.T, e *testEngine) { checkEngineIsUnderstood(t, e, registry) })
+	forEachRuntime(t, func(t *testing.T, e *testRuntime) { checkRuntimeErrorsAreExplained(t, e, registry) })
 }
 
-func checkEngineIsUnderstood(t *testing.T, e *testEngine, registry *rig.Registry) {
+func checkRuntimeErrorsAreExplained(t *testing.T, e *testRuntime, registry *rig.Registry) {
 	if err := e.Publish(t.Context(), registry.Addr+"/team/train:1"); err != nil {
 		t.Fatal(err)
 	}
 	behind := httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "http", Host: registry.Addr})
-	damaged := host(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		behind.ServeHTTP(&damager{ResponseWriter: w, on: strings.Contains(r.URL.Path, "/blobs/")}, r)
+	damaged := startHTTPServer(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		behind.ServeHTTP(&corruptingResponseWriter{ResponseWriter: w, on: strings.Contains(r.URL.Path, "/blobs/")}, r)
 	}))
-	locked := host(t, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+	locked := startHTTPServer(t, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("WWW-Authenticate", `Basic realm="lab"`)
 		w.Header().Set("Content-Type", "application/json")
 		w.WriteHeader(http.StatusUnauthorized)
@@ -61,29 +61,29 @@ func checkEngineIsUnderstood(t *testing.T, e *testEngine, registry *rig.Registry
 		t.Run(c.name, func(t *testing.T) {
 			t.Setenv("HOME", t.TempDir())
 			t.Setenv("DOCKER_CONFIG", c.logins)
-			d := containerDriver(t, e)
-			end := awaitExit(t, contain(t, d, e, taskDir(t, d), "true", func(s *Spec) { s.RetryTimeoutMS = 1; c.change(s) }))
+			d := newContainerDriver(t, e)
+			end := waitForTaskExit(t, startContainerTask(t, d, e, newTaskDir(t, d), "true", func(s *Spec) { s.RetryTimeoutMS = 1; c.change(s) }))
 			if end.State != Failed || !strings.HasPrefix(end.Reason, c.reason) {
-				t.Errorf("got  %s\nwant %s", end.Reason, c.reason)
+				t.Errorf("the container task failed with the reason\n%s\nwant the prefix\n%s", end.Reason, c.reason)
 			}
 		})
 	}
 }
 
-// host serves h on a loopback port and returns the address.
-func host(t *testing.T, h http.Handler) string {
+// startHTTPServer serves h on a loopback port and returns the address.
+func startHTTPServer(t *testing.T, h http.Handler) string {
 	s := httptest.NewServer(h)
 	t.Cleanup(s.Close)
 	return s.Listener.Addr().String()
 }
 
-// damager is an http.ResponseWriter that corrupts the last byte of each write.
-type damager struct {
+// corruptingResponseWriter is an http.ResponseWriter that corrupts the last byte of each write.
+type corruptingResponseWriter struct {
 	http.ResponseWriter
 	on bool
 }
 
-func (d *damager) Write(b []byte) (int, error) {
+func (d *corruptingResponseWriter) Write(b []byte) (int, error) {
 	if d.on && len(b) > 0 {
 		b = slices.Clone(b)
 		b[len(b)-1] ^= 1

@@ -44,16 +44,16 @@ func TestBindMountKeepsValidatedSource(t *testing.T) {
 	pin := spec.withPinnedMounts(dir).Mounts[0].Source
 	err := errors.Join(os.Rename(allowed+"/mine", allowed+"/moved"), os.Symlink("/", allowed+"/mine"))
 	if _, statErr := os.Stat(pin + "/sub/file"); err != nil || statErr != nil {
-		t.Errorf("the pin does not show the source: %v", errors.Join(err, statErr))
+		t.Errorf("reading the source through the pinned mount failed: %v", errors.Join(err, statErr))
 	}
 	if err := errors.Join(unpinMounts(dir), unpinMounts(dir), procfs.CheckNoMountsUnder(dir)); err != nil {
 		t.Fatal(err)
 	}
 	if entries, err := os.ReadDir(pin); err != nil || len(entries) > 0 {
-		t.Errorf("the released pin contains %v (%v)", entries, err)
+		t.Errorf("the released mount point contains %v (error %v), want it empty", entries, err)
 	}
 	if _, err := os.Stat(allowed + "/moved/sub/file"); err != nil {
-		t.Errorf("the host lost its submount: %v", err)
+		t.Errorf("Stat() in the host's submount returned %v after unpinning, want the submount kept", err)
 	}
 }
 
@@ -73,22 +73,22 @@ func TestBindMountRejectsUnsafeSource(t *testing.T) {
 
 // The runtime copies results as root, so it must not be used for files of the host.
 func TestTaskResultsExcludeRootOnlyHostFiles(t *testing.T) {
-	eachEngine(t, func(t *testing.T, e *testEngine) {
-		allowed, d := newAllowedDir(t), containerDriver(t, e)
-		dir := taskDir(t, d)
-		h := contain(t, d, e, dir, "mkdir /m/out && cat /m/data /single > /m/out/copy && ln -s /m /tmp/link && echo image > /tmp/result", func(s *Spec) {
+	forEachRuntime(t, func(t *testing.T, e *testRuntime) {
+		allowed, d := newAllowedDir(t), newContainerDriver(t, e)
+		dir := newTaskDir(t, d)
+		h := startContainerTask(t, d, e, dir, "mkdir /m/out && cat /m/data /single > /m/out/copy && ln -s /m /tmp/link && echo image > /tmp/result", func(s *Spec) {
 			s.Confined, s.User, s.Workdir = true, "nobody", "/"
 			s.JobDir = allowed + "/mine"
 			s.Results = []string{"m/out", "tmp/result", "m/root", "tmp/link/root", "m/missing"}
 			s.Mounts = []Mount{{Source: allowed + "/mine", Target: "/m", AllowedDir: allowed}, {Source: allowed + "/mine/data", Target: "/single", AllowedDir: allowed},
 				{Source: s.JobDir, Target: s.JobDir, AllowedDir: allowed}}
 		})
-		if end := awaitExit(t, h); end.State != Succeeded {
-			t.Fatalf("got %+v with the output %s", end, output(t, dir))
+		if end := waitForTaskExit(t, h); end.State != Succeeded {
+			t.Fatalf("the task ended with %+v, want success; output: %s", end, readTaskLog(t, dir))
 		}
 		for name, want := range map[string]string{"m/out/copy": "data\ndata\n", "tmp/result": "image\n", "m/root": "", "tmp/link/root": ""} {
 			if got, _ := os.ReadFile(filepath.Join(HomeDir(dir), name)); string(got) != want {
-				t.Errorf("%s contains %q, want %q; the log is %s", name, got, want, output(t, dir))
+				t.Errorf("%s contains %q, want %q; the log is %s", name, got, want, readTaskLog(t, dir))
 			}
 		}
 		if err := procfs.CheckNoMountsUnder(dir); err != nil {

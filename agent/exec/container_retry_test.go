@@ -23,11 +23,11 @@ func TestDockerShutdownIsNotBlamedOnJob(t *testing.T) {
 	if reason := rig.EngineSkipReason("docker"); reason != "" {
 		t.Skip(reason)
 	}
-	e, err := engineOf("docker")
+	e, err := getOrStartRuntime("docker")
 	if err != nil {
 		t.Fatal(err)
 	}
-	again := func(ends bool) {
+	restartRuntime := func(ends bool) {
 		t.Helper()
 		e.Stop()
 		e.StopsContainers = ends
@@ -35,9 +35,9 @@ func TestDockerShutdownIsNotBlamedOnJob(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	again(true)
-	defer again(false)
-	d := containerDriver(t, e)
+	restartRuntime(true)
+	defer restartRuntime(false)
+	d := newContainerDriver(t, e)
 	const taken = "the task was terminated because the container runtime on node n1 was stopped or restarted"
 	for _, c := range []struct {
 		name, script, reason string
@@ -53,61 +53,61 @@ func TestDockerShutdownIsNotBlamedOnJob(t *testing.T) {
 		}, false},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			dir := taskDir(t, d)
-			h := contain(t, d, e, dir, c.script, nil)
-			id := awaitStart(t, h)
-			waitOutput(t, dir, "up")
+			dir := newTaskDir(t, d)
+			h := startContainerTask(t, d, e, dir, c.script, nil)
+			id := waitForTaskStart(t, h)
+			waitForLog(t, dir, "up")
 			c.meet(id)
-			end := awaitExit(t, h)
+			end := waitForTaskExit(t, h)
 			if end.State != Failed || end.Blameless != c.blameless || end.Reason != c.reason || end.Code == 0 {
-				t.Errorf("got %+v", end)
+				t.Errorf("the task ended with %+v, want a failure with Blameless = %v and the reason %q", end, c.blameless, c.reason)
 			}
-			again(true)
+			restartRuntime(true)
 			d.RemoveStaleResources() // The agent runs this cleanup when the container runtime is reachable again.
 			d.wg.Wait()
 		})
 	}
 }
 
-// playedEngine starts a fake container runtime that has no images and handles pull requests with
-// pull.
-func playedEngine(t *testing.T, pull http.HandlerFunc) (socket string) {
+// startFakeRuntime starts a fake container runtime that has no images and handles pull requests
+// with pull.
+func startFakeRuntime(t *testing.T, pull http.HandlerFunc) (socket string) {
 	t.Helper()
 	socket = filepath.Join(t.TempDir(), "sock")
 	l, err := net.Listen("unix", socket)
 	if err != nil {
 		t.Fatal(err)
 	}
-	says := func(status int, body string) http.HandlerFunc {
+	respondWith := func(status int, body string) http.HandlerFunc {
 		return func(w http.ResponseWriter, _ *http.Request) {
 			w.WriteHeader(status)
 			_, _ = io.WriteString(w, body)
 		}
 	}
 	mux := http.NewServeMux()
-	mux.HandleFunc("/version", says(200, `{"ApiVersion": "1.41", "MinAPIVersion": "1.12"}`))
-	mux.HandleFunc("/v1.41/images/", says(404, `{"message": "no such image"}`))
+	mux.HandleFunc("/version", respondWith(200, `{"ApiVersion": "1.41", "MinAPIVersion": "1.12"}`))
+	mux.HandleFunc("/v1.41/images/", respondWith(404, `{"message": "no such image"}`))
 	mux.HandleFunc("/v1.41/images/create", pull)
-	mux.HandleFunc("/v1.41/containers/json", says(200, `[]`))
+	mux.HandleFunc("/v1.41/containers/json", respondWith(200, `[]`))
 	server := &http.Server{Handler: mux}
 	go func() { _ = server.Serve(l) }()
 	t.Cleanup(func() { server.Close() })
 	return socket
 }
 
-// fetching starts a task whose image the runtime has to pull.
-func fetching(t *testing.T, socket string, patienceMS int64) *Handle {
-	d := testDriver(t)
-	dir := taskDir(t, d)
-	spec := shell(dir, "true")
+// startTaskThatPullsImage starts a task whose image the runtime has to pull.
+func startTaskThatPullsImage(t *testing.T, socket string, patienceMS int64) *Handle {
+	d := newTestDriver(t)
+	dir := newTaskDir(t, d)
+	spec := shellSpec(dir, "true")
 	spec.Image, spec.RuntimeSocket, spec.RetryTimeoutMS = "r.example/a:1", socket, patienceMS
-	return start(t, d, dir, spec)
+	return mustStartTask(t, d, dir, spec)
 }
 
 func TestPullRetriesWhileRegistryIsDown(t *testing.T) {
 	var asked atomic.Int32
 	received := make(chan struct{})
-	socket := playedEngine(t, func(w http.ResponseWriter, _ *http.Request) {
+	socket := startFakeRuntime(t, func(w http.ResponseWriter, _ *http.Request) {
 		if asked.Add(1) == 1 {
 			w.WriteHeader(http.StatusInternalServerError)
 			_, _ = io.WriteString(w, `{"message": "received unexpected HTTP status: 503 Service Unavailable"}`)
@@ -117,26 +117,27 @@ func TestPullRetriesWhileRegistryIsDown(t *testing.T) {
 		w.WriteHeader(http.StatusNotFound)
 		_, _ = io.WriteString(w, `{"message": "manifest for r.example/a:1 not found: manifest unknown"}`)
 	})
-	h := fetching(t, socket, 0)
-	if s := await(t, h, "waiting", func(s Status) bool { return strings.HasPrefix(s.WaitReason, "waiting") }); s.WaitReason != "waiting for registry r.example, which is not responding" {
-		t.Errorf("it says %q", s.WaitReason)
+	h := startTaskThatPullsImage(t, socket, 0)
+	if s := waitForStatus(t, h, "a wait reason for the registry", func(s Status) bool { return strings.HasPrefix(s.WaitReason, "waiting") }); s.WaitReason != "waiting for registry r.example, which is not responding" {
+		t.Errorf("WaitReason = %q, want \"waiting for registry r.example, which is not responding\"", s.WaitReason)
 	}
 	close(received)
-	s := await(t, h, "exit", func(s Status) bool { return s.Exit != nil })
+	s := waitForStatus(t, h, "an exit", func(s Status) bool { return s.Exit != nil })
 	want := "image r.example/a:1 was not found in registry r.example (check the image name and tag)"
 	if s.Exit.Reason != want || s.Exit.Blameless || s.WaitReason != "" || asked.Load() != 2 {
-		t.Errorf("an image that does not exist is the job's own fault, at once: %+v after %d tries, waits %q", s.Exit, asked.Load(), s.WaitReason)
+		t.Errorf("the task ended with %+v after %d pulls with WaitReason %q, want a job failure %q after 2 pulls",
+			s.Exit, asked.Load(), s.WaitReason, want)
 	}
 }
 
 func TestPullRetriesStopAtTimeout(t *testing.T) {
-	socket := playedEngine(t, func(w http.ResponseWriter, _ *http.Request) {
+	socket := startFakeRuntime(t, func(w http.ResponseWriter, _ *http.Request) {
 		w.WriteHeader(http.StatusInternalServerError)
 		_, _ = io.WriteString(w, `{"message": "dial tcp 192.0.2.1:443: connect: connection refused"}`)
 	})
-	end := awaitExit(t, fetching(t, socket, 1))
+	end := waitForTaskExit(t, startTaskThatPullsImage(t, socket, 1))
 	if !end.Blameless || !strings.HasPrefix(end.Reason, "registry r.example is unreachable, and image r.example/a:1 is not on node n1: ") {
-		t.Errorf("got %+v", end)
+		t.Errorf("the task ended with %+v, want a blameless failure because the registry is unreachable", end)
 	}
 }
 
@@ -144,19 +145,19 @@ func TestHangingPullIsReportedAndEndsOnStop(t *testing.T) {
 	for name, end := range map[string]func(*Handle){"stop": (*Handle).Stop, "kill": (*Handle).Kill} {
 		t.Run(name, func(t *testing.T) {
 			started, canceled := make(chan struct{}), make(chan struct{})
-			h := fetching(t, playedEngine(t, func(_ http.ResponseWriter, r *http.Request) {
+			h := startTaskThatPullsImage(t, startFakeRuntime(t, func(_ http.ResponseWriter, r *http.Request) {
 				close(started)
 				<-r.Context().Done()
 				close(canceled)
 			}), 0)
-			if s := await(t, h, "wait reason", func(s Status) bool { return s.WaitReason != "" }); s.WaitReason != "pulling image r.example/a:1" {
-				t.Errorf("got wait reason %q", s.WaitReason)
+			if s := waitForStatus(t, h, "a wait reason", func(s Status) bool { return s.WaitReason != "" }); s.WaitReason != "pulling image r.example/a:1" {
+				t.Errorf("WaitReason = %q, want \"pulling image r.example/a:1\"", s.WaitReason)
 			}
 			<-started
 			end(h)
 			<-canceled
-			if s := await(t, h, "exit", func(s Status) bool { return s.Exit != nil }); s.Exit.State != Stopped || s.WaitReason != "" {
-				t.Errorf("got %+v with wait reason %q", s.Exit, s.WaitReason)
+			if s := waitForStatus(t, h, "an exit", func(s Status) bool { return s.Exit != nil }); s.Exit.State != Stopped || s.WaitReason != "" {
+				t.Errorf("the task ended with %+v and WaitReason %q, want state Stopped and no wait reason", s.Exit, s.WaitReason)
 			}
 		})
 	}

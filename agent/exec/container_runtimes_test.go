@@ -17,27 +17,27 @@ import (
 	"llmos/test/rig"
 )
 
-// testEngine is a real container runtime and a client that is connected to it.
-type testEngine struct {
+// testRuntime is a real container runtime and a client that is connected to it.
+type testRuntime struct {
 	*rig.Engine
 	client *docker.Client
 }
 
-// testEngines holds the running container runtimes by kind. It needs no lock, because the tests in
+// testRuntimes holds the running container runtimes by kind. It needs no lock, because the tests in
 // this package do not run in parallel.
-var testEngines = map[string]*testEngine{}
+var testRuntimes = map[string]*testRuntime{}
 
-// stopEngines stops and removes the runtimes in testEngines.
-func stopEngines() {
-	for _, e := range testEngines {
+// stopRuntimes stops and removes the runtimes in testRuntimes.
+func stopRuntimes() {
+	for _, e := range testRuntimes {
 		if err := e.Remove(); err != nil {
 			fmt.Fprintln(os.Stderr, "the tests' engine has left something:", err)
 		}
 	}
 }
 
-// eachEngine runs f as a subtest for each installed container runtime.
-func eachEngine(t *testing.T, f func(t *testing.T, e *testEngine)) {
+// forEachRuntime runs f as a subtest for each installed container runtime.
+func forEachRuntime(t *testing.T, f func(t *testing.T, e *testRuntime)) {
 	if testing.Short() {
 		t.Skip("slow test; run make test-all")
 	}
@@ -46,7 +46,7 @@ func eachEngine(t *testing.T, f func(t *testing.T, e *testEngine)) {
 			if reason := rig.EngineSkipReason(kind); reason != "" {
 				t.Skip(reason)
 			}
-			e, err := engineOf(kind)
+			e, err := getOrStartRuntime(kind)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -55,25 +55,25 @@ func eachEngine(t *testing.T, f func(t *testing.T, e *testEngine)) {
 	}
 }
 
-func engineOf(kind string) (*testEngine, error) {
-	if e := testEngines[kind]; e != nil {
+func getOrStartRuntime(kind string) (*testRuntime, error) {
+	if e := testRuntimes[kind]; e != nil {
 		return e, nil
 	}
 	r, err := rig.StartEngine(context.Background(), kind)
 	if err != nil {
 		return nil, err
 	}
-	e := &testEngine{Engine: r}
+	e := &testRuntime{Engine: r}
 	if e.client, err = docker.Dial(context.Background(), r.Socket); err != nil {
 		return nil, errors.Join(err, r.Remove())
 	}
-	testEngines[kind] = e
+	testRuntimes[kind] = e
 	return e, nil
 }
 
-// ordinaryUser is the environment variable that is set when the test reruns itself without root.
-// Its value is "true" if the user has subordinate user IDs.
-const ordinaryUser = "LLMOS_TEST_ORDINARY_USER"
+// unprivilegedUserEnvVar is the environment variable that is set when the test reruns itself
+// without root. Its value is "true" if the user has subordinate user IDs.
+const unprivilegedUserEnvVar = "LLMOS_TEST_ORDINARY_USER"
 
 // TestRootlessPodmanFilesBelongToAgentUser runs the driver and Podman as an unprivileged user. The
 // files that a task writes must belong to that user.
@@ -81,14 +81,14 @@ func TestRootlessPodmanFilesBelongToAgentUser(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow test; run make test-all")
 	}
-	if has := os.Getenv(ordinaryUser); has != "" {
-		checkOrdinaryUser(t, has == "true")
+	if has := os.Getenv(unprivilegedUserEnvVar); has != "" {
+		checkRootlessFileOwnership(t, has == "true")
 		return
 	}
 	if reason := rig.EngineSkipReason("podman"); reason != "" {
 		t.Skip(reason)
 	}
-	user, has := findOrdinaryUser(t)
+	user, has := findUnprivilegedUser(t)
 	dir, err := os.MkdirTemp("", "u") // Podman rejects long paths.
 	if err != nil {
 		t.Fatal(err)
@@ -100,7 +100,7 @@ func TestRootlessPodmanFilesBelongToAgentUser(t *testing.T) {
 	}
 	program := filepath.Join(dir, "exec.test") // The test binary is copied here, so that the unprivileged user can read it.
 	if out, err := exec.Command("sh", "-c", `cp "$1" "$2" && chown -R "$3" "$4"`, "sh", self, program, user.Uid, dir).CombinedOutput(); err != nil {
-		t.Fatalf("%v: %s", err, out)
+		t.Fatalf("copying the test binary for the unprivileged user failed: %v: %s", err, out)
 	}
 	// Use a PID namespace, so that Podman's leftover processes are killed when the command exits.
 	as := func(command ...string) *exec.Cmd {
@@ -112,16 +112,16 @@ func TestRootlessPodmanFilesBelongToAgentUser(t *testing.T) {
 	}
 	cmd := as(program, "-test.run=^"+t.Name()+"$", "-test.v")
 	cmd.Dir = dir
-	cmd.Env = []string{"PATH=" + os.Getenv("PATH"), "HOME=" + dir, "TMPDIR=" + dir, "XDG_RUNTIME_DIR=" + dir, fmt.Sprintf("%s=%t", ordinaryUser, has)}
+	cmd.Env = []string{"PATH=" + os.Getenv("PATH"), "HOME=" + dir, "TMPDIR=" + dir, "XDG_RUNTIME_DIR=" + dir, fmt.Sprintf("%s=%t", unprivilegedUserEnvVar, has)}
 	out, err := cmd.CombinedOutput()
 	if err != nil || !strings.Contains(string(out), "--- PASS") {
-		t.Errorf("%v: %s", err, out)
+		t.Errorf("rerunning the test as an unprivileged user returned %v, want a pass; output: %s", err, out)
 	}
 }
 
-// findOrdinaryUser returns a user who has subordinate user IDs, or the user nobody if there is
+// findUnprivilegedUser returns a user who has subordinate user IDs, or the user nobody if there is
 // none.
-func findOrdinaryUser(t *testing.T) (who *user.User, has bool) {
+func findUnprivilegedUser(t *testing.T) (who *user.User, has bool) {
 	var table []byte
 	if _, err := exec.LookPath("newuidmap"); err == nil {
 		table, _ = os.ReadFile("/etc/subuid")
@@ -139,28 +139,29 @@ func findOrdinaryUser(t *testing.T) (who *user.User, has bool) {
 	return who, false
 }
 
-func checkOrdinaryUser(t *testing.T, hasOthers bool) {
+func checkRootlessFileOwnership(t *testing.T, hasOthers bool) {
 	r, err := rig.StartEngine(t.Context(), "podman")
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(r.Stop)
-	e := &testEngine{Engine: r}
+	e := &testRuntime{Engine: r}
 	if e.client, err = docker.Dial(t.Context(), r.Socket); err != nil {
 		t.Fatal(err)
 	}
-	d := containerDriver(t, e)
+	d := newContainerDriver(t, e)
 	for image, want := range map[string]string{rig.EngineImage: "0\n", rig.EngineCustomImage: "54321\n"} {
 		if image == rig.EngineCustomImage && !hasOthers {
 			t.Log("an image with a user needs numbers for others: newuidmap (Debian: uidmap), and a user in /etc/subuid")
 			continue
 		}
-		dir := taskDir(t, d)
-		end := awaitExit(t, contain(t, d, e, dir, `id -u; echo mine > `+HomeDir(dir)+`/f`, func(s *Spec) { s.Image = image }))
+		dir := newTaskDir(t, d)
+		end := waitForTaskExit(t, startContainerTask(t, d, e, dir, `id -u; echo mine > `+HomeDir(dir)+`/f`, func(s *Spec) { s.Image = image }))
 		var file unix.Stat_t
 		err := unix.Stat(filepath.Join(HomeDir(dir), "f"), &file)
-		if out := output(t, dir); end.State != Succeeded || out != want || err != nil || int(file.Uid) != os.Geteuid() {
-			t.Errorf("%s: got %+v, said %s; its file is of user %d (%v)", image, end, out, file.Uid, err)
+		if out := readTaskLog(t, dir); end.State != Succeeded || out != want || err != nil || int(file.Uid) != os.Geteuid() {
+			t.Errorf("image %s: the task ended with %+v and printed %q, and UID %d owns its file (error %v); want success, %q and UID %d",
+				image, end, out, file.Uid, err, want, os.Geteuid())
 		}
 	}
 }

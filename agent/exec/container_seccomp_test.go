@@ -20,7 +20,7 @@ func TestContainerRanksMayUseRankSyscalls(t *testing.T) {
 	if scope, _ := os.ReadFile("/proc/sys/kernel/yama/ptrace_scope"); len(scope) > 0 && scope[0] != '0' {
 		t.Skip("Yama restricts access between processes")
 	}
-	eachEngine(t, func(t *testing.T, e *testEngine) {
+	forEachRuntime(t, func(t *testing.T, e *testRuntime) {
 		tools := t.TempDir()
 		if out, err := exec.Command("gcc", "-static", "-o", filepath.Join(tools, "syscalls"), "testdata/syscalls.c").CombinedOutput(); err != nil {
 			t.Skipf("cannot build a static program: %v: %s", err, out)
@@ -30,14 +30,14 @@ func TestContainerRanksMayUseRankSyscalls(t *testing.T) {
 				s.TaskID, s.Gang, s.Mounts = id, "seccomp.e1", []Mount{{Source: tools, Target: "/tools", ReadOnly: true}}
 			}
 		}
-		d := containerDriver(t, e)
-		first, second := taskDir(t, d), taskDir(t, d)
-		h := contain(t, d, e, first, `echo $$ up; exec sleep 600`, rank("t-1.e1.r0"))
-		defer func() { h.Kill(); awaitExit(t, h) }()
-		pid := strings.Fields(waitOutput(t, first, "up\n"))[0]
-		end := awaitExit(t, contain(t, d, e, second, "/tools/syscalls "+pid, rank("t-1.e1.r1")))
-		if got, want := output(t, second), "io_uring_setup add_key blocked\n"; end.State != Succeeded || got != want {
-			t.Errorf("got %+v with output %q, want %q", end, got, want)
+		d := newContainerDriver(t, e)
+		first, second := newTaskDir(t, d), newTaskDir(t, d)
+		h := startContainerTask(t, d, e, first, `echo $$ up; exec sleep 600`, rank("t-1.e1.r0"))
+		defer func() { h.Kill(); waitForTaskExit(t, h) }()
+		pid := strings.Fields(waitForLog(t, first, "up\n"))[0]
+		end := waitForTaskExit(t, startContainerTask(t, d, e, second, "/tools/syscalls "+pid, rank("t-1.e1.r1")))
+		if got, want := readTaskLog(t, second), "io_uring_setup add_key blocked\n"; end.State != Succeeded || got != want {
+			t.Errorf("the rank ended with %+v and printed %q, want success and %q", end, got, want)
 		}
 	})
 }
@@ -52,14 +52,14 @@ func TestOnlyBuiltinSeccompProfileIsReplaced(t *testing.T) {
 	} {
 		k := &containerTask{info: &docker.Info{SecurityOptions: []string{option}}}
 		var err error
-		if k.client, err = docker.Dial(t.Context(), playedEngine(t, http.NotFound)); err != nil {
+		if k.client, err = docker.Dial(t.Context(), startFakeRuntime(t, http.NotFound)); err != nil {
 			t.Fatal(err)
 		}
 		var h docker.HostConfig
 		k.allowRankSyscalls(t.Context(), &h)
 		k.client.Close()
 		if got := len(h.SecurityOpt) > 0; got != want {
-			t.Errorf("%s: replaced = %t, want %t", option, got, want)
+			t.Errorf("security option %s: seccomp profile replaced = %t, want %t", option, got, want)
 		}
 	}
 }

@@ -16,32 +16,32 @@ import (
 	"llmos/test/rig"
 )
 
-// contain starts a task that runs a shell script in a container of the test image.
-func contain(t *testing.T, d *Driver, e *testEngine, dir, script string, change func(*Spec)) *Handle {
+// startContainerTask starts a task that runs a shell script in a container of the test image.
+func startContainerTask(t *testing.T, d *Driver, e *testRuntime, dir, script string, change func(*Spec)) *Handle {
 	t.Helper()
-	spec := shell(dir, script)
+	spec := shellSpec(dir, script)
 	spec.Image, spec.RuntimeSocket, spec.NodeID = rig.EngineImage, e.Socket, testNodeID
 	spec.Env = []string{taskDirEnvPrefix + dir, "HOME=" + HomeDir(dir), "TMPDIR=/tmp"}
 	if change != nil {
 		change(&spec)
 	}
-	t.Cleanup(func() { e.clear(t, dir) })
-	return start(t, d, dir, spec)
+	t.Cleanup(func() { e.removeLeftoverContainers(t, dir) })
+	return mustStartTask(t, d, dir, spec)
 }
 
-// clear removes the task's leftover containers. Leftovers are an error unless the test has already
-// failed.
-func (e *testEngine) clear(t *testing.T, dir string) {
+// removeLeftoverContainers removes the task's leftover containers. Leftovers are an error unless
+// the test has already failed.
+func (e *testRuntime) removeLeftoverContainers(t *testing.T, dir string) {
 	ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
 	defer cancel()
 	if n, err := removeContainersByLabel(ctx, e.client, taskDirLabel, dir, nil); err != nil || n > 0 && !t.Failed() {
-		t.Errorf("%d containers were left of the task (%v)", n, err)
+		t.Errorf("the task left %d containers behind (error %v), want 0", n, err)
 	}
 }
 
-func containerDriver(t *testing.T, e *testEngine) *Driver {
+func newContainerDriver(t *testing.T, e *testRuntime) *Driver {
 	t.Helper()
-	d := testDriver(t)
+	d := newTestDriver(t)
 	d.cfg.RuntimeSocket = e.Socket
 	return d
 }
@@ -54,18 +54,18 @@ func TestExitedContainerIsNotReattached(t *testing.T) {
 	close(ended)
 	for _, k := range []*containerTask{{initExited: ended}, {exited: ended}} {
 		if output := k.reattach(); output != nil {
-			t.Error("it is attached to again")
+			t.Error("reattach() returned a stream for an exited container, want nil")
 		}
 	}
 }
 
 func TestContainerTaskGetsUserEnvAndDirectories(t *testing.T) {
-	eachEngine(t, checkContainerRunsTheTask)
+	forEachRuntime(t, checkContainerRunsTask)
 }
 
-func checkContainerRunsTheTask(t *testing.T, e *testEngine) {
-	d := containerDriver(t, e)
-	dir := taskDir(t, d)
+func checkContainerRunsTask(t *testing.T, e *testRuntime) {
+	d := newContainerDriver(t, e)
+	dir := newTaskDir(t, d)
 	key, jobDir := filepath.Join(dir, "key"), t.TempDir()
 	if err := os.WriteFile(key, []byte("secret\n"), 0o400); err != nil {
 		t.Fatal(err)
@@ -73,38 +73,38 @@ func checkContainerRunsTheTask(t *testing.T, e *testEngine) {
 	if err := os.WriteFile(filepath.Join(jobDir, "llmos"), []byte("#!/bin/sh\necho the program\n"), 0o755); err != nil {
 		t.Fatal(err)
 	}
-	h := contain(t, d, e, dir, `echo "$COLOUR"; sh "$LLMOS_PROGRAM"; id -u; pwd; cat `+key+`; echo mine > "$HOME/f"; echo temp > /tmp/t; cat "$TMPDIR/t"; echo shared > `+jobDir+`/s
+	h := startContainerTask(t, d, e, dir, `echo "$COLOUR"; sh "$LLMOS_PROGRAM"; id -u; pwd; cat `+key+`; echo mine > "$HOME/f"; echo temp > /tmp/t; cat "$TMPDIR/t"; echo shared > `+jobDir+`/s
 		ls /proc/1/root/work 2>/dev/null; ls / | grep -c work; grep NoNewPrivs /proc/self/status; df /dev/shm | tail -n 1 | cut -c 1-50; echo oops >&2; echo "@llmos step=3 steps=4"; exit 3`, func(s *Spec) {
 		s.Env, s.User, s.OwnedPaths, s.JobDir = append(s.Env, "COLOUR=blue", "LLMOS_PROGRAM="+jobDir+"/llmos"), "nobody", []string{key, jobDir}, jobDir
 		s.MemoryBytes, s.CheckpointDir = 64<<20, "a/ckpt"
 	})
-	end := awaitExit(t, h)
-	out := output(t, dir)
+	end := waitForTaskExit(t, h)
+	out := readTaskLog(t, dir)
 	if end.State != Failed || end.Code != 3 || end.Reason != "exit 3" || end.StartedMS == 0 {
-		t.Errorf("got %+v, said %s", end, out)
+		t.Errorf("the container task ended with %+v, want a failure with exit code 3 and a start time; output: %s", end, out)
 	}
 	for _, want := range []string{"blue\nthe program\n65534\n" + HomeDir(dir) + "\n", "oops\n", "secret\ntemp\n0\nNoNewPrivs:\t1\n", "65536"} {
 		if !strings.Contains(out, want) {
-			t.Errorf("%q is missing in\n%s", want, out)
+			t.Errorf("the container task printed\n%s\nwant it to contain %q", out, want)
 		}
 	}
 	if data, err := os.ReadFile(filepath.Join(HomeDir(dir), "f")); string(data) != "mine\n" {
-		t.Errorf("the private folder holds %q (%v)", data, err)
+		t.Errorf("file f in the task's home directory contains %q (error %v), want \"mine\n\"", data, err)
 	}
 	if info, err := os.Stat(filepath.Join(HomeDir(dir), "a/ckpt")); err != nil || !info.IsDir() {
-		t.Errorf("the folder of checkpoints: %v", err)
+		t.Errorf("Stat() of the checkpoint directory = %v, %v; want a directory", info, err)
 	}
 	if data, err := os.ReadFile(filepath.Join(jobDir, "s")); string(data) != "shared\n" {
-		t.Errorf("the job's folder holds %q (%v)", data, err)
+		t.Errorf("file s in the job directory contains %q (error %v), want \"shared\n\"", data, err)
 	}
 }
 
 func TestContainerEnforcesMemoryPIDAndDiskLimits(t *testing.T) {
-	eachEngine(t, checkContainerIsHeldToItsLimits)
+	forEachRuntime(t, checkContainerLimitsAreEnforced)
 }
 
-func checkContainerIsHeldToItsLimits(t *testing.T, e *testEngine) {
-	d := containerDriver(t, e)
+func checkContainerLimitsAreEnforced(t *testing.T, e *testRuntime) {
+	d := newContainerDriver(t, e)
 	for _, c := range []struct {
 		name, script, reason string
 		change               func(*Spec)
@@ -115,57 +115,58 @@ func checkContainerIsHeldToItsLimits(t *testing.T, e *testEngine) {
 		{"disk of the image", `head -c 30000000 /dev/zero > /f; sleep 600`, "exceeded its disk limit of 20 MiB", func(s *Spec) { s.DiskBytes = 20 << 20 }},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			dir := taskDir(t, d)
-			if end := awaitExit(t, contain(t, d, e, dir, c.script, c.change)); end.State != Failed || end.Reason != c.reason {
-				t.Errorf("got %+v, want %q; said %s", end, c.reason, output(t, dir))
+			dir := newTaskDir(t, d)
+			if end := waitForTaskExit(t, startContainerTask(t, d, e, dir, c.script, c.change)); end.State != Failed || end.Reason != c.reason {
+				t.Errorf("the container task ended with %+v, want a failure with the reason %q; output: %s", end, c.reason, readTaskLog(t, dir))
 			}
 		})
 	}
 }
 
-func TestStopEndsContainerTask(t *testing.T) { eachEngine(t, checkContainerIsStopped) }
+func TestStopEndsContainerTask(t *testing.T) { forEachRuntime(t, checkContainerIsStopped) }
 
-func checkContainerIsStopped(t *testing.T, e *testEngine) {
-	d := containerDriver(t, e)
+func checkContainerIsStopped(t *testing.T, e *testRuntime) {
+	d := newContainerDriver(t, e)
 	t.Run("by its signal", func(t *testing.T) {
-		dir := taskDir(t, d)
-		h := contain(t, d, e, dir, `trap 'echo saved; exit 0' TERM; echo up; while :; do sleep 0.1; done`, nil)
-		awaitStart(t, h)
-		waitOutput(t, dir, "up")
+		dir := newTaskDir(t, d)
+		h := startContainerTask(t, d, e, dir, `trap 'echo saved; exit 0' TERM; echo up; while :; do sleep 0.1; done`, nil)
+		waitForTaskStart(t, h)
+		waitForLog(t, dir, "up")
 		h.Stop()
-		if end := awaitExit(t, h); end.State != Stopped || end.Code != 0 || !strings.Contains(output(t, dir), "saved") {
-			t.Errorf("got %+v, said %s", end, output(t, dir))
+		if end := waitForTaskExit(t, h); end.State != Stopped || end.Code != 0 || !strings.Contains(readTaskLog(t, dir), "saved") {
+			t.Errorf("the stopped container ended with %+v and printed %q, want state Stopped, code 0 and \"saved\"", end, readTaskLog(t, dir))
 		}
 	})
 	t.Run("as a failure", func(t *testing.T) {
-		dir := taskDir(t, d)
-		h := contain(t, d, e, dir, `trap 'echo saved; exit 0' TERM; echo up; while :; do sleep 0.1; done`, nil)
-		awaitStart(t, h)
-		waitOutput(t, dir, "up")
+		dir := newTaskDir(t, d)
+		h := startContainerTask(t, d, e, dir, `trap 'echo saved; exit 0' TERM; echo up; while :; do sleep 0.1; done`, nil)
+		waitForTaskStart(t, h)
+		waitForLog(t, dir, "up")
 		h.StopAndFail("it does not answer")
-		if end := awaitExit(t, h); end.State != Failed || end.Code != 1 || end.Reason != "it does not answer" || !strings.Contains(output(t, dir), "saved") {
-			t.Errorf("got %+v, said %s", end, output(t, dir))
+		if end := waitForTaskExit(t, h); end.State != Failed || end.Code != 1 || end.Reason != "it does not answer" || !strings.Contains(readTaskLog(t, dir), "saved") {
+			t.Errorf("the failed container ended with %+v and printed %q, want code 1, the given reason and \"saved\"",
+				end, readTaskLog(t, dir))
 		}
 	})
 	t.Run("by force", func(t *testing.T) {
-		dir := taskDir(t, d)
-		h := contain(t, d, e, dir, `trap "" TERM; (while :; do sleep 1; done) & echo up; while :; do sleep 1; done`, func(s *Spec) { s.GraceMS = 50 })
-		awaitStart(t, h)
-		waitOutput(t, dir, "up")
+		dir := newTaskDir(t, d)
+		h := startContainerTask(t, d, e, dir, `trap "" TERM; (while :; do sleep 1; done) & echo up; while :; do sleep 1; done`, func(s *Spec) { s.GraceMS = 50 })
+		waitForTaskStart(t, h)
+		waitForLog(t, dir, "up")
 		h.Stop()
-		if end := awaitExit(t, h); end.State != Stopped || end.Code != 137 {
-			t.Errorf("got %+v", end)
+		if end := waitForTaskExit(t, h); end.State != Stopped || end.Code != 137 {
+			t.Errorf("the container ended with %+v, want state Stopped with code 137", end)
 		}
-		gone(t, d, dir)
+		checkNoProcessesLeft(t, d, dir)
 	})
 }
 
 func TestContainerStartFailureReportsCodeAndReason(t *testing.T) {
-	eachEngine(t, checkContainerCannotStart)
+	forEachRuntime(t, checkContainerCannotStart)
 }
 
-func checkContainerCannotStart(t *testing.T, e *testEngine) {
-	d := containerDriver(t, e)
+func checkContainerCannotStart(t *testing.T, e *testRuntime) {
+	d := newContainerDriver(t, e)
 	foreign := filepath.Join(t.TempDir(), "llmos") // This file simulates a binary built for another C library.
 	if program, err := os.ReadFile("/bin/sh"); err != nil {
 		t.Fatal(err)
@@ -192,16 +193,16 @@ func checkContainerCannotStart(t *testing.T, e *testEngine) {
 		{"device", func(s *Spec) { s.Devices, s.DeviceIDs = []string{"/dev/nvidia0"}, []string{"GPU-1"} }, 125, "node n1 cannot attach device GPU-1 to a container: "},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			dir := taskDir(t, d)
-			end := awaitExit(t, contain(t, d, e, dir, "true", func(s *Spec) { s.RetryTimeoutMS = 1; c.change(s) }))
+			dir := newTaskDir(t, d)
+			end := waitForTaskExit(t, startContainerTask(t, d, e, dir, "true", func(s *Spec) { s.RetryTimeoutMS = 1; c.change(s) }))
 			if end.State != Failed || end.Code != c.code || !strings.HasPrefix(end.Reason, c.reason) || end.StartedMS != 0 {
-				t.Errorf("got %+v, want code %d and %q", end, c.code, c.reason)
+				t.Errorf("the container task ended with %+v, want a start failure with code %d and the reason %q", end, c.code, c.reason)
 			}
 			if away := c.name == "no engine" || c.name == "no image"; end.Blameless != away {
-				t.Errorf("blameless %v, want %v", end.Blameless, away)
+				t.Errorf("the start failure has Blameless = %v, want %v", end.Blameless, away)
 			}
-			if out := output(t, dir); !strings.Contains(out, end.Reason) {
-				t.Errorf("the log says %q and not why", out)
+			if out := readTaskLog(t, dir); !strings.Contains(out, end.Reason) {
+				t.Errorf("the task log is %q, want it to contain the failure reason %q", out, end.Reason)
 			}
 		})
 	}
@@ -209,22 +210,22 @@ func checkContainerCannotStart(t *testing.T, e *testEngine) {
 
 // A container task must survive a restart of the agent and a restart of the container runtime.
 func TestContainerSurvivesAgentAndRuntimeRestart(t *testing.T) {
-	eachEngine(t, checkContainerOutlivesItsDriverAndItsEngine)
+	forEachRuntime(t, checkContainerSurvivesRestarts)
 }
 
-func checkContainerOutlivesItsDriverAndItsEngine(t *testing.T, e *testEngine) {
-	first := containerDriver(t, e)
-	dir := taskDir(t, first)
-	h := contain(t, first, e, dir, `echo up; until [ -e "$HOME/go" ]; do sleep 0.05; done; echo gone on; exit 5`, nil)
-	id := awaitStart(t, h)
-	waitOutput(t, dir, "up")
+func checkContainerSurvivesRestarts(t *testing.T, e *testRuntime) {
+	first := newContainerDriver(t, e)
+	dir := newTaskDir(t, first)
+	h := startContainerTask(t, first, e, dir, `echo up; until [ -e "$HOME/go" ]; do sleep 0.05; done; echo gone on; exit 5`, nil)
+	id := waitForTaskStart(t, h)
+	waitForLog(t, dir, "up")
 	h.Detach()
 	first.Close()
 	e.Stop()
 	if err := e.Start(context.Background()); err != nil {
 		t.Fatal(err)
 	}
-	d := containerDriver(t, e)
+	d := newContainerDriver(t, e)
 	ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
 	defer cancel()
 	again, err := d.AdoptTask(ctx, dir)
@@ -232,36 +233,36 @@ func checkContainerOutlivesItsDriverAndItsEngine(t *testing.T, e *testEngine) {
 		t.Fatal(err)
 	}
 	defer again.Detach()
-	if now := awaitStart(t, again); now != id {
-		t.Errorf("adopted %+v, started %+v", now, id)
+	if now := waitForTaskStart(t, again); now != id {
+		t.Errorf("the adopted container has the identity %+v, want the original %+v", now, id)
 	}
 	if usage, ok := d.NewUsageMeter().Read(dir, id.Cgroup); !ok || usage.MemoryBytes == 0 || !usage.Disk.Known || !usage.Network.Known {
-		t.Errorf("usage %+v, known %v", usage, ok)
+		t.Errorf("UsageMeter.Read() = %+v, %v; want memory, disk and network usage", usage, ok)
 	}
 	if owner, ok := LoadProcessOwners([]string{dir}).TaskDir(id.PID); !ok || owner != dir {
-		t.Errorf("process %d of the container belongs to %q", id.PID, owner)
+		t.Errorf("TaskDir(%d) for the container's process = %q, want %q", id.PID, owner, dir)
 	}
-	waitOutput(t, dir, "closed the task's output stream")
+	waitForLog(t, dir, "closed the task's output stream")
 	if err := os.WriteFile(filepath.Join(HomeDir(dir), "go"), nil, 0o644); err != nil {
 		t.Fatal(err)
 	}
-	if end := awaitExit(t, again); end.Code != 5 || !strings.Contains(output(t, dir), "gone on") {
-		t.Errorf("got %+v, said %s", end, output(t, dir))
+	if end := waitForTaskExit(t, again); end.Code != 5 || !strings.Contains(readTaskLog(t, dir), "gone on") {
+		t.Errorf("the adopted container ended with %+v and printed %q, want code 5 and \"gone on\"", end, readTaskLog(t, dir))
 	}
 }
 
 // A dead shim's container is removed when the agent adopts the task or when the agent starts.
 func TestContainerOfDeadShimIsRemoved(t *testing.T) {
-	eachEngine(t, checkContainerOfADeadShimIsRemoved)
+	forEachRuntime(t, checkContainerIsRemovedAfterShimDies)
 }
 
-func checkContainerOfADeadShimIsRemoved(t *testing.T, e *testEngine) {
+func checkContainerIsRemovedAfterShimDies(t *testing.T, e *testRuntime) {
 	for _, way := range []string{"adopt", "sweep"} {
 		t.Run(way, func(t *testing.T) {
-			d := containerDriver(t, e)
-			dir := taskDir(t, d)
-			h := contain(t, d, e, dir, `sleep 600`, nil)
-			id := awaitStart(t, h)
+			d := newContainerDriver(t, e)
+			dir := newTaskDir(t, d)
+			h := startContainerTask(t, d, e, dir, `sleep 600`, nil)
+			id := waitForTaskStart(t, h)
 			h.Detach()
 			var c shimClaim
 			if _, err := readJSON(dir, claimFile, &c); err != nil {
@@ -270,54 +271,54 @@ func checkContainerOfADeadShimIsRemoved(t *testing.T, e *testEngine) {
 			if err := unix.Kill(c.PID, unix.SIGKILL); err != nil {
 				t.Fatal(err)
 			}
-			waitGone(t, c.PID)
+			waitForProcessExit(t, c.PID)
 			ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
 			defer cancel()
 			if way == "adopt" {
 				if _, err := d.AdoptTask(ctx, dir); !errors.Is(err, ErrShimDied) {
-					t.Errorf("adopt: %v", err)
+					t.Errorf("AdoptTask() returned %v, want ErrShimDied", err)
 				}
 			} else {
 				d.RemoveStaleResources()
 				d.Close() // Close waits for the cleanup.
 			}
-			waitGone(t, id.PID)
+			waitForProcessExit(t, id.PID)
 			if _, err := e.client.Inspect(ctx, id.Container); !docker.IsNotFound(err) {
-				t.Errorf("the container is still there (%v)", err)
+				t.Errorf("Inspect() of the dead shim's container returned %v, want a not-found error", err)
 			}
 		})
 	}
 }
 
-func TestExecRunsInsideTaskContainer(t *testing.T) { eachEngine(t, checkCommandBesideAContainer) }
+func TestExecRunsInsideTaskContainer(t *testing.T) { forEachRuntime(t, checkExecInContainer) }
 
-func checkCommandBesideAContainer(t *testing.T, e *testEngine) {
-	d := containerDriver(t, e)
-	dir := taskDir(t, d)
-	h := contain(t, d, e, dir, `echo up; sleep 600`, func(s *Spec) { s.User = "nobody" })
-	awaitStart(t, h)
-	s := enter(t, dir, ExecRequest{Command: []string{"sh", "-c", `read word; echo "$word $HOME $MORE"; id -u; echo oops >&2; exit 7`}, Env: []string{"MORE=x"}})
+func checkExecInContainer(t *testing.T, e *testRuntime) {
+	d := newContainerDriver(t, e)
+	dir := newTaskDir(t, d)
+	h := startContainerTask(t, d, e, dir, `echo up; sleep 600`, func(s *Spec) { s.User = "nobody" })
+	waitForTaskStart(t, h)
+	s := startExec(t, dir, ExecRequest{Command: []string{"sh", "-c", `read word; echo "$word $HOME $MORE"; id -u; echo oops >&2; exit 7`}, Env: []string{"MORE=x"}})
 	if _, err := io.WriteString(s.Stdin, "hello\n"); err != nil {
 		t.Fatal(err)
 	}
 	out, _ := io.ReadAll(s.Stdout)
 	errs, _ := io.ReadAll(s.Stderr)
 	if want := "hello " + HomeDir(dir) + " x\n65534\n"; string(out) != want || string(errs) != "oops\n" {
-		t.Errorf("said %q and %q, want %q", out, errs, want)
+		t.Errorf("exec in the container printed stdout %q and stderr %q, want %q and \"oops\n\"", out, errs, want)
 	}
 	if code, err := s.Wait(); code != 7 || err != nil {
-		t.Errorf("exit code %d, error %v", code, err)
+		t.Errorf("ExecSession.Wait() = %d, %v; want exit code 7", code, err)
 	}
-	s = enter(t, dir, ExecRequest{Command: []string{"sh", "-c", `tty; until [ "$(stty size)" = "30 100" ]; do sleep 0.05; done; echo as large; sleep 600`}, Terminal: true, Rows: 30, Cols: 100})
+	s = startExec(t, dir, ExecRequest{Command: []string{"sh", "-c", `tty; until [ "$(stty size)" = "30 100" ]; do sleep 0.05; done; echo as large; sleep 600`}, Terminal: true, Rows: 30, Cols: 100})
 	if message := readUntil(t, s.Stdout, "as large"); !strings.Contains(message, "/dev/pts/") {
-		t.Errorf("the terminal said %q", message)
+		t.Errorf("exec with a terminal printed %q, want a /dev/pts/ path", message)
 	}
 	s.Close()
 	h.Stop()
-	if end := awaitExit(t, h); end.State != Stopped {
-		t.Errorf("got %+v", end)
+	if end := waitForTaskExit(t, h); end.State != Stopped {
+		t.Errorf("the container task ended with %+v, want state Stopped", end)
 	}
-	gone(t, d, dir)
+	checkNoProcessesLeft(t, d, dir)
 }
 
 // readUntil reads from r until the output contains text.
@@ -328,7 +329,7 @@ func readUntil(t *testing.T, r io.Reader, text string) string {
 		n, err := r.Read(buf)
 		message.Write(buf[:n])
 		if err != nil {
-			t.Fatalf("said %q, then %v", message.String(), err)
+			t.Fatalf("reading the output returned %q and then %v, want it to contain %q", message.String(), err, text)
 		}
 	}
 	return message.String()

@@ -8,17 +8,17 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-	"time"
 
 	"golang.org/x/sys/unix"
 
 	"llmos/agent/exec/procfs"
+	"llmos/test/wait"
 )
 
 // After a power loss shortly after a task starts, the task's unsynced files may be empty or contain
 // only zeros. The agent must detect that such a task is not running.
 func TestCorruptTaskFilesCountAsDeadShim(t *testing.T) {
-	d := testDriver(t)
+	d := newTestDriver(t)
 	for _, damage := range []struct {
 		name    string
 		content []byte
@@ -26,7 +26,7 @@ func TestCorruptTaskFilesCountAsDeadShim(t *testing.T) {
 		for _, file := range []string{claimFile, specFile, identityFile, exitFile} {
 			t.Run(damage.name+" "+file, func(t *testing.T) {
 				dir := t.TempDir()
-				for name, v := range map[string]any{specFile: shell(dir, "true"), claimFile: shimClaim{BootID: "earlier", PID: 1 << 21},
+				for name, v := range map[string]any{specFile: shellSpec(dir, "true"), claimFile: shimClaim{BootID: "earlier", PID: 1 << 21},
 					identityFile: TaskIdentity{BootID: "earlier", PID: 1 << 21}} {
 					if err := writeJSON(dir, name, v, syncNone); err != nil {
 						t.Fatal(err)
@@ -36,15 +36,15 @@ func TestCorruptTaskFilesCountAsDeadShim(t *testing.T) {
 					t.Fatal(err)
 				}
 				if _, err := d.AdoptTask(context.Background(), dir); !errors.Is(err, ErrShimDied) {
-					t.Fatalf("got %v, want %v", err, ErrShimDied)
+					t.Fatalf("AdoptTask() returned %v, want %v", err, ErrShimDied)
 				}
 			})
 		}
 	}
 }
 
-// suspend suspends the shim of the task in dir and returns the shim's PID.
-func suspend(t *testing.T, dir string) int {
+// suspendShim suspends the shim of the task in dir and returns the shim's PID.
+func suspendShim(t *testing.T, dir string) int {
 	t.Helper()
 	var c shimClaim
 	if _, err := readJSON(dir, claimFile, &c); err != nil {
@@ -53,23 +53,20 @@ func suspend(t *testing.T, dir string) int {
 	if err := unix.Kill(c.PID, unix.SIGSTOP); err != nil {
 		t.Fatal(err)
 	}
-	tick := time.NewTicker(time.Millisecond)
-	defer tick.Stop()
-	for {
-		if stat, err := procfs.ReadStat(c.PID); err != nil || stat.State == 'T' {
-			return c.PID
-		}
-		<-tick.C
-	}
+	wait.For(t, "the shim to be suspended", func() bool {
+		stat, err := procfs.ReadStat(c.PID)
+		return err != nil || stat.State == 'T'
+	})
+	return c.PID
 }
 
 func TestStopWorksOnSuspendedShim(t *testing.T) {
-	d := testDriver(t)
+	d := newTestDriver(t)
 	for _, adopt := range []bool{false, true} {
-		dir := taskDir(t, d)
-		h := start(t, d, dir, shell(dir, "echo up; sleep 1000"))
-		awaitStart(t, h)
-		suspend(t, dir)
+		dir := newTaskDir(t, d)
+		h := mustStartTask(t, d, dir, shellSpec(dir, "echo up; sleep 1000"))
+		waitForTaskStart(t, h)
+		suspendShim(t, dir)
 		if adopt {
 			h.Detach()
 			var err error
@@ -79,8 +76,8 @@ func TestStopWorksOnSuspendedShim(t *testing.T) {
 			t.Cleanup(h.Detach)
 		}
 		h.Stop()
-		if e := awaitExit(t, h); e.State != Stopped {
-			t.Fatalf("adopted %v: got %+v", adopt, e)
+		if e := waitForTaskExit(t, h); e.State != Stopped {
+			t.Fatalf("the task (adopted: %v) ended with %+v, want state Stopped", adopt, e)
 		}
 	}
 }
@@ -103,10 +100,10 @@ func TestTaskCleanupKeepsMountedData(t *testing.T) {
 	t.Cleanup(func() { _ = unix.Unmount(at, unix.MNT_DETACH) })
 	for name, remove := range map[string]func(string) error{"shrink": PruneTaskDir, "remove": RemoveTaskDir} {
 		if err := remove(dir); err == nil || !strings.Contains(err.Error(), at) {
-			t.Errorf("%s: %v, want an error that names %s", name, err, at)
+			t.Errorf("%s returned %v for a directory with a mount, want an error that names %s", name, err, at)
 		}
 		if _, err := os.Stat(kept); err != nil {
-			t.Fatalf("%s: %v", name, err)
+			t.Fatalf("Stat() of the mounted data after %s returned %v, want the data kept", name, err)
 		}
 	}
 	if err := unix.Unmount(at, unix.MNT_DETACH); err != nil {
@@ -116,6 +113,6 @@ func TestTaskCleanupKeepsMountedData(t *testing.T) {
 		t.Error(err)
 	}
 	if _, err := os.Stat(dir); !errors.Is(err, os.ErrNotExist) {
-		t.Errorf("the directory is still there: %v", err)
+		t.Errorf("Stat() of the task directory returned %v after cleanup, want it deleted", err)
 	}
 }

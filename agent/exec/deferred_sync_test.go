@@ -15,13 +15,13 @@ func TestTaskExitRecordsAreSyncedOnceOnTime(t *testing.T) {
 		l.add("first")
 		l.add("second")
 		if got := []string{<-settled, <-settled}; !slices.Equal(got, []string{"first", "second"}) || time.Since(start) != shortTaskDuration {
-			t.Errorf("%v after %v", got, time.Since(start))
+			t.Errorf("the exit records %v were synced after %v, want [first second] after %v", got, time.Since(start), shortTaskDuration)
 		}
 		l.add("last")
 		l.flush()
 		l.flush()
 		if len(settled) != 1 || <-settled != "last" {
-			t.Error("the end of a shim does not settle its last task, once")
+			t.Error("flush() did not sync exactly the last task's exit record")
 		}
 	})
 }

@@ -10,8 +10,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// fill writes to a small file system until it is full.
-func fill(t *testing.T, dir string) {
+// fillFileSystem writes to a small file system until it is full.
+func fillFileSystem(t *testing.T, dir string) {
 	t.Helper()
 	f, err := os.Create(filepath.Join(dir, "fill"))
 	if err != nil {
@@ -35,10 +35,10 @@ func TestExitRecordIsWrittenOnFullDisk(t *testing.T) {
 	if err := reserveExitSpace(dir); err != nil {
 		t.Fatal(err)
 	}
-	fill(t, dir)
+	fillFileSystem(t, dir)
 	if err := os.Mkdir(filepath.Join(dir, "late"), 0o700); err == nil {
 		if err := reserveExitSpace(filepath.Join(dir, "late")); !errors.Is(err, unix.ENOSPC) {
-			t.Errorf("room is reserved on a full disk: %v", err)
+			t.Errorf("reserveExitSpace() on a full disk returned %v, want ENOSPC", err)
 		}
 	}
 	record := bytes.Repeat([]byte("x"), exitReserveBytes)
@@ -46,25 +46,25 @@ func TestExitRecordIsWrittenOnFullDisk(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got, err := os.ReadFile(filepath.Join(dir, "exit.json")); err != nil || !bytes.Equal(got, record) {
-		t.Errorf("%d bytes, %v", len(got), err)
+		t.Errorf("exit.json has %d bytes (error %v), want the whole record of %d bytes", len(got), err, len(record))
 	}
 }
 
 func TestExitRecordMustFitReservedDiskSpace(t *testing.T) {
 	dir := t.TempDir()
 	if err := writeToReservedSpace(dir, "exit.json", []byte("{}")); !errors.Is(err, os.ErrNotExist) {
-		t.Errorf("without room: %v", err)
+		t.Errorf("writeToReservedSpace() without a reservation returned %v, want ErrNotExist", err)
 	}
 	if err := reserveExitSpace(dir); err != nil {
 		t.Fatal(err)
 	}
 	if err := writeToReservedSpace(dir, "exit.json", make([]byte, exitReserveBytes+1)); !errors.Is(err, os.ErrNotExist) {
-		t.Errorf("a record that is too long: %v", err)
+		t.Errorf("writeToReservedSpace() with an oversized record returned %v, want ErrNotExist", err)
 	}
 	if err := writeToReservedSpace(dir, "exit.json", []byte("{}")); err != nil {
 		t.Fatal(err)
 	}
 	if got, err := os.ReadFile(filepath.Join(dir, "exit.json")); string(got) != "{}" {
-		t.Errorf("%q, %v", got, err)
+		t.Errorf("exit.json contains %q (error %v), want \"{}\"", got, err)
 	}
 }

@@ -6,7 +6,7 @@ import "testing"
 // gracefully and counts as failed, whatever its exit code. A later kill cuts the grace period
 // short.
 func TestFailCommandStopsTaskGracefully(t *testing.T) {
-	d := testDriver(t)
+	d := newTestDriver(t)
 	const reason = "liveness: GET /health answered 500 three times"
 	for _, c := range []struct {
 		name, trap string
@@ -18,14 +18,14 @@ func TestFailCommandStopsTaskGracefully(t *testing.T) {
 		{"has to be killed", "", (*Handle).Kill, 137},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			dir := taskDir(t, d)
-			h := start(t, d, dir, shell(dir, "trap '"+c.trap+"' TERM; echo up; while :; do sleep 0.05; done"))
-			awaitStart(t, h)
-			waitOutput(t, dir, "up")
+			dir := newTaskDir(t, d)
+			h := mustStartTask(t, d, dir, shellSpec(dir, "trap '"+c.trap+"' TERM; echo up; while :; do sleep 0.05; done"))
+			waitForTaskStart(t, h)
+			waitForLog(t, dir, "up")
 			h.StopAndFail(reason)
 			c.then(h)
-			if e := awaitExit(t, h); e.State != Failed || e.Reason != reason || e.Code != c.code {
-				t.Errorf("%+v, want failed with %d: %s", e, c.code, reason)
+			if e := waitForTaskExit(t, h); e.State != Failed || e.Reason != reason || e.Code != c.code {
+				t.Errorf("the task ended with %+v, want a failure with code %d and the reason %q", e, c.code, reason)
 			}
 		})
 	}

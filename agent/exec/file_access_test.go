@@ -38,11 +38,11 @@ func TestStartDoesNotRevealPrivateNames(t *testing.T) {
 		for name, use := range uses {
 			result := func(entry string) string {
 				tasks++
-				dir, spec := h.spec(fmt.Sprint("job-", tasks), "r0", false, "")
+				dir, spec := h.pythonTaskSpec(fmt.Sprint("job-", tasks), "r0", false, "")
 				spec.Command = []string{"true"}
 				use(&spec, parent+"/"+entry)
-				exit := awaitExit(t, start(t, h.driver, dir, spec))
-				return strings.ReplaceAll(fmt.Sprint(exit.Code, " ", exit.Reason, "; log: ", output(t, dir)), entry, "NAME")
+				exit := waitForTaskExit(t, mustStartTask(t, h.driver, dir, spec))
+				return strings.ReplaceAll(fmt.Sprint(exit.Code, " ", exit.Reason, "; log: ", readTaskLog(t, dir)), entry, "NAME")
 			}
 			if found, missing := result("name-1"), result("name-2"); found != missing {
 				t.Errorf("%s in %s: an existing name gives %q and a missing name gives %q, want the same result", name, parent, found, missing)
@@ -53,37 +53,37 @@ func TestStartDoesNotRevealPrivateNames(t *testing.T) {
 
 func TestTaskRunsOwnProgramBelowUnsearchableDataDir(t *testing.T) {
 	h := newSandboxHost(t)
-	dir, spec := h.spec("job-1", "r0", false, "")
+	dir, spec := h.pythonTaskSpec("job-1", "r0", false, "")
 	spec.Command = []string{"./tool"}
 	if err := errors.Join(os.WriteFile(h.mkdir(HomeDir(dir))+"/tool", []byte("#!/bin/sh\n"), 0o755), os.Chmod(h.data, 0o700)); err != nil {
 		t.Fatal(err)
 	}
-	if exit := awaitExit(t, start(t, h.driver, dir, spec)); exit.State != Succeeded {
+	if exit := waitForTaskExit(t, mustStartTask(t, h.driver, dir, spec)); exit.State != Succeeded {
 		t.Errorf("the task ended with %+v, want success", exit)
 	}
 }
 
 func TestNamedPipeAsCheckpointDirDoesNotBlockStop(t *testing.T) {
-	d := testDriver(t)
-	dir := taskDir(t, d)
-	spec := shell(dir, `trap "" TERM; mkfifo "$LLMOS_CHECKPOINT_DIR"; echo ready; sleep 600`)
+	d := newTestDriver(t)
+	dir := newTaskDir(t, d)
+	spec := shellSpec(dir, `trap "" TERM; mkfifo "$LLMOS_CHECKPOINT_DIR"; echo ready; sleep 600`)
 	spec.Env, spec.GraceMS = append(spec.Env, checkpointDirEnvVar+"="+DefaultCheckpointDir(dir)), 100
-	task := start(t, d, dir, spec)
-	awaitStart(t, task)
-	waitOutput(t, dir, "ready")
+	task := mustStartTask(t, d, dir, spec)
+	waitForTaskStart(t, task)
+	waitForLog(t, dir, "ready")
 	task.StopAfterPeerFailure()
-	if exit := awaitExit(t, task); exit.State != Stopped || exit.Signal != int(unix.SIGKILL) {
+	if exit := waitForTaskExit(t, task); exit.State != Stopped || exit.Signal != int(unix.SIGKILL) {
 		t.Errorf("the task ended with %+v, want a stop by SIGKILL", exit)
 	}
 }
 
 func TestKillProcessesDoesNotNeedTheShim(t *testing.T) {
-	d := testDriver(t)
-	dir := taskDir(t, d)
-	task := start(t, d, dir, shell(dir, "exec sleep 600"))
-	awaitStart(t, task)
+	d := newTestDriver(t)
+	dir := newTaskDir(t, d)
+	task := mustStartTask(t, d, dir, shellSpec(dir, "exec sleep 600"))
+	waitForTaskStart(t, task)
 	d.KillProcesses(dir)
-	if exit := awaitExit(t, task); exit.Signal != int(unix.SIGKILL) {
+	if exit := waitForTaskExit(t, task); exit.Signal != int(unix.SIGKILL) {
 		t.Errorf("after KillProcesses, the task ended with %+v, want SIGKILL", exit)
 	}
 }

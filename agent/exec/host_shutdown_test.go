@@ -30,10 +30,10 @@ func TestExitIsExcusedOnlyAfterSIGTERMAndReboot(t *testing.T) {
 			got := excuseHostShutdown(dir, c.exit)
 			if c.excused && boot != procfs.BootID() {
 				if got.State != Failed || !got.Blameless || got.Code == 0 {
-					t.Errorf("%s: got %+v after a reboot, want a blameless failure", c.name, got)
+					t.Errorf("%s: the exit after a reboot is %+v, want a blameless failure", c.name, got)
 				}
 			} else if got != c.exit {
-				t.Errorf("%s, boot %q: got %+v, want the exit unchanged", c.name, boot, got)
+				t.Errorf("%s: the exit for boot ID %q is %+v, want it unchanged", c.name, boot, got)
 			}
 		}
 	}

@@ -18,27 +18,27 @@ func TestHungTaskDumpsKernelAndPythonStacks(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	d := testDriver(t)
-	dir := taskDir(t, d)
+	d := newTestDriver(t)
+	dir := newTaskDir(t, d)
 	// The task ignores the stop signal and has an unlimited grace period. It exits once it has
 	// written its stacks, however long that takes.
-	spec := shell(dir, "PYTHONPATH="+site+" exec "+strings.TrimSpace(string(python))+` -B -u -c '
+	spec := shellSpec(dir, "PYTHONPATH="+site+" exec "+strings.TrimSpace(string(python))+` -B -u -c '
 import signal, time
 signal.signal(signal.SIGTERM, signal.SIG_IGN)
 def all_reduce():
     print("up")
     time.sleep(1000)
 all_reduce()'`)
-	spec.GraceMS = noEnd
-	h := start(t, d, dir, spec)
-	waitOutput(t, dir, "up")
+	spec.GraceMS = endlessGraceMS
+	h := mustStartTask(t, d, dir, spec)
+	waitForLog(t, dir, "up")
 	h.StopHung()
 	for _, text := range []string{"stack traces of this task's processes (1):", " (python", "  1 x ", "all_reduce"} {
-		waitOutput(t, dir, text)
+		waitForLog(t, dir, text)
 	}
 	h.Kill()
-	if exit := awaitExit(t, h); exit.State != Stopped {
-		t.Errorf("%+v", exit)
+	if exit := waitForTaskExit(t, h); exit.State != Stopped {
+		t.Errorf("the hung task ended with %+v, want state Stopped", exit)
 	}
 }
 
@@ -56,7 +56,7 @@ func TestReportedPauseEndsAtNextTrainingStep(t *testing.T) {
 		{"@llmos step=5", "", 5},
 	} {
 		if s.handleLine(c.line); now.Pause != c.pause || now.Step != c.step {
-			t.Errorf("after %q: %+v", c.line, now)
+			t.Errorf("the progress after handleLine(%q) is %+v, want pause %v at step %v", c.line, now, c.pause, c.step)
 		}
 	}
 }

@@ -16,13 +16,13 @@ import (
 // container uses, must stay.
 func TestUnusedImagesArePrunedInLRUOrder(t *testing.T) {
 	registry := startRegistry(t)
-	eachEngine(t, func(t *testing.T, e *testEngine) { checkUnusedImagesMakeRoom(t, e, registry) })
+	forEachRuntime(t, func(t *testing.T, e *testRuntime) { checkUnusedImagesArePruned(t, e, registry) })
 }
 
-func checkUnusedImagesMakeRoom(t *testing.T, e *testEngine, registry *rig.Registry) {
+func checkUnusedImagesArePruned(t *testing.T, e *testRuntime, registry *rig.Registry) {
 	ctx, cancel := context.WithTimeout(context.Background(), 4*testTimeout)
 	defer cancel()
-	d := containerDriver(t, e)
+	d := newContainerDriver(t, e)
 	d.cfg.ImageStoreDir = t.TempDir()
 	name := func(what string) string { return registry.Addr + "/room/" + what + ":1" }
 	all := []string{"first", "second", "tagged", "used", "pulled"}
@@ -35,26 +35,26 @@ func checkUnusedImagesMakeRoom(t *testing.T, e *testEngine, registry *rig.Regist
 		t.Fatal(err)
 	}
 	run := func(what, script string) *Handle {
-		return contain(t, d, e, taskDir(t, d), script, func(s *Spec) { s.Image, s.TaskID = name(what), "t-"+what+".e1.r0" })
+		return startContainerTask(t, d, e, newTaskDir(t, d), script, func(s *Spec) { s.Image, s.TaskID = name(what), "t-"+what+".e1.r0" })
 	}
 	// If the host's real disk is nearly full, each pull prunes unused images. Keep every image in
 	// use until all of them have been pulled.
 	held := map[string]*Handle{}
 	for _, what := range []string{"second", "first", "tagged", "pulled", "used"} {
 		held[what] = run(what, "sleep 600")
-		awaitStart(t, held[what])
+		waitForTaskStart(t, held[what])
 	}
 	for _, what := range []string{"second", "first", "tagged", "pulled"} {
 		held[what].Kill()
-		awaitExit(t, held[what])
+		waitForTaskExit(t, held[what])
 	}
-	if end := awaitExit(t, run("second", "true")); end.State != Succeeded { // "first" is now the least recently used image.
-		t.Fatalf("second: %+v", end)
+	if end := waitForTaskExit(t, run("second", "true")); end.State != Succeeded { // "first" is now the least recently used image.
+		t.Fatalf("the task from image \"second\" ended with %+v, want success", end)
 	}
 	if _, err := e.Do(ctx, http.MethodPost, "/images/"+name("tagged")+"/tag?repo=mine&tag=1"); err != nil {
 		t.Fatal(err)
 	}
-	left := func() (present []string) {
+	remainingImages := func() (present []string) {
 		for _, what := range all {
 			if _, err := e.client.InspectImage(ctx, name(what)); err == nil {
 				present = append(present, what)
@@ -65,26 +65,26 @@ func checkUnusedImagesMakeRoom(t *testing.T, e *testEngine, registry *rig.Regist
 		return present
 	}
 	buf, free := container.ImageStore{Dir: d.cfg.ImageStoreDir}.NewPruner(ctx, e.client), int64(500)
-	buf.DiskSpace = func() (int64, int64, error) { return free + int64(len(all)-len(left())), 1000, nil } // Each image counts as one byte.
-	see := func(when, want string) {
+	buf.DiskSpace = func() (int64, int64, error) { return free + int64(len(all)-len(remainingImages())), 1000, nil } // Each image counts as one byte.
+	checkRemainingImages := func(when, want string) {
 		t.Helper()
-		if got := strings.Join(left(), " "); got != want {
-			t.Errorf("%s there are left %s, want %s", when, got, want)
+		if got := strings.Join(remainingImages(), " "); got != want {
+			t.Errorf("%s: the runtime has the images %s, want %s", when, got, want)
 		}
 	}
 	if err := buf.PruneIfLow(ctx); err != nil {
 		t.Error(err)
 	}
-	see("with enough room", "first second tagged used pulled")
+	checkRemainingImages("with enough room", "first second tagged used pulled")
 	buf.PruneUntilFree(ctx, free+1)
-	see("without room for one", "second tagged used pulled")
+	checkRemainingImages("without room for one", "second tagged used pulled")
 	free = 0
 	if err := buf.PruneIfLow(ctx); err != nil {
 		t.Error(err)
 	}
-	see("on a full disk", "tagged used pulled")
+	checkRemainingImages("on a full disk", "tagged used pulled")
 	held["used"].Kill()
-	awaitExit(t, held["used"])
+	waitForTaskExit(t, held["used"])
 	buf.PruneUntilFree(ctx, container.PruneAll)
-	see("after the last task", "tagged pulled")
+	checkRemainingImages("after the last task", "tagged pulled")
 }

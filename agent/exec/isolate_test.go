@@ -14,7 +14,7 @@ import (
 	"llmos/agent/exec/sandbox"
 )
 
-func asRoot(t *testing.T) {
+func requireRoot(t *testing.T) {
 	t.Helper()
 	if os.Geteuid() != 0 {
 		t.Skip("only root can hold tasks to devices and run them as another user")
@@ -24,7 +24,7 @@ func asRoot(t *testing.T) {
 // The test covers both the cgroup v1 and the cgroup v2 device controls, whichever this machine
 // prefers.
 func TestCgroupRestrictsDeviceAccess(t *testing.T) {
-	asRoot(t)
+	requireRoot(t)
 	for _, way := range []string{"v2", "v1"} {
 		t.Run(way, func(t *testing.T) {
 			h := cgroup.DetectHierarchies()
@@ -45,18 +45,18 @@ func TestCgroupRestrictsDeviceAccess(t *testing.T) {
 			if err := g.LimitDevices(cgroup.BuildDeviceRules(nil, nil)); err != nil {
 				t.Fatal(err)
 			}
-			out := runIn(t, g, `echo x > /dev/null && head -c 1 /dev/zero >/dev/null && head -c 1 /dev/urandom > /dev/null && head -c 1 `+node+` >/dev/null && echo base
+			out := runScriptInCgroup(t, g, `echo x > /dev/null && head -c 1 /dev/zero >/dev/null && head -c 1 /dev/urandom > /dev/null && head -c 1 `+node+` >/dev/null && echo base
 				mknod `+node+`.k c 1 11 && echo made; head -c 1 `+node+`.k >/dev/null 2>&1 || echo kept from kmsg
 				mknod `+node+`.b b 254 0; head -c 1 `+node+`.b >/dev/null 2>`+node+`.err; grep -o "Operation not permitted" `+node+`.err`)
 			if want := "base\nmade\nkept from kmsg\nOperation not permitted\n"; out != want {
-				t.Errorf("said %q, want %q", out, want)
+				t.Errorf("the device access script printed %q, want %q", out, want)
 			}
 		})
 	}
 }
 
-// runIn runs a shell script in the cgroup g and returns its output.
-func runIn(t *testing.T, g *cgroup.Group, script string) string {
+// runScriptInCgroup runs a shell script in the cgroup g and returns its output.
+func runScriptInCgroup(t *testing.T, g *cgroup.Group, script string) string {
 	t.Helper()
 	r, w, err := os.Pipe()
 	if err != nil {
@@ -96,7 +96,7 @@ func runIn(t *testing.T, g *cgroup.Group, script string) string {
 // A task that runs as another user can access its own directory and the job's directory. It cannot
 // access the agent's files or another task's directory, even if that task runs as the same user.
 func TestLandlockHidesOtherTasksAndAgentFiles(t *testing.T) {
-	asRoot(t)
+	requireRoot(t)
 	if !sandbox.LandlockSupported() {
 		t.Skip("this kernel has no Landlock that lets files be moved")
 	}
@@ -124,14 +124,14 @@ func TestLandlockHidesOtherTasksAndAgentFiles(t *testing.T) {
 	if err := os.Chmod(home, 0o755); err != nil {
 		t.Fatal(err)
 	}
-	d := testDriver(t)
-	spec := shell(dir, `cat `+secret+` `+neighbour+`/model; rm -f `+neighbour+`/model; touch `+neighbour+`/new
+	d := newTestDriver(t)
+	spec := shellSpec(dir, `cat `+secret+` `+neighbour+`/model; rm -f `+neighbour+`/model; touch `+neighbour+`/new
 		mkdir -p x y && echo own > x/f && mv x/f y/g && cat y/g && echo job > `+jobDir+`/f && cat `+jobDir+`/f && ls / > /dev/null && echo tmp > /tmp/llmos-fence-$$ && mv /tmp/llmos-fence-$$ z && cat z
 		cat /proc/$PPID/environ > /dev/null 2>&1 || echo apart`)
 	spec.User, spec.HiddenDir, spec.JobDir = "nobody", home, jobDir
-	h := start(t, d, dir, spec)
-	awaitExit(t, h)
-	out := output(t, dir)
+	h := mustStartTask(t, d, dir, spec)
+	waitForTaskExit(t, h)
+	out := readTaskLog(t, dir)
 	denied := "Permission denied"
 	if sandbox.MountNamespacesSupported() {
 		denied = "No such file or directory"
@@ -141,29 +141,29 @@ func TestLandlockHidesOtherTasksAndAgentFiles(t *testing.T) {
 	}
 	for _, want := range []string{secret + ": " + denied, neighbour + "/model: " + denied, neighbour + "/new': " + denied, "own\njob\ntmp\napart\n"} {
 		if !strings.Contains(out, want) {
-			t.Errorf("%q is missing in\n%s", want, out)
+			t.Errorf("the sandboxed task printed\n%s\nwant it to contain %q", out, want)
 		}
 	}
 }
 
 func TestLandlockIsSkippedForTaskDirUnderTmp(t *testing.T) {
-	asRoot(t)
-	d := testDriver(t)
-	dir := taskDir(t, d) // The task directory is under /tmp, and the task must still be able to read its own files.
+	requireRoot(t)
+	d := newTestDriver(t)
+	dir := newTaskDir(t, d) // The task directory is under /tmp, and the task must still be able to read its own files.
 	for p := dir; p != "/tmp" && p != "/"; p = filepath.Dir(p) {
 		if err := os.Chmod(p, 0o711); err != nil {
 			t.Fatal(err)
 		}
 	}
-	spec := shell(dir, "f=$(mktemp /tmp/llmos-XXXXXX) && echo mine > $f && cat $f && rm $f")
+	spec := shellSpec(dir, "f=$(mktemp /tmp/llmos-XXXXXX) && echo mine > $f && cat $f && rm $f")
 	spec.User, spec.HiddenDir = "nobody", filepath.Dir(dir)
-	if e := awaitExit(t, start(t, d, dir, spec)); e.State != Succeeded || output(t, dir) != "mine\n" {
-		t.Errorf("got %+v, %q", e, output(t, dir))
+	if e := waitForTaskExit(t, mustStartTask(t, d, dir, spec)); e.State != Succeeded || readTaskLog(t, dir) != "mine\n" {
+		t.Errorf("the task under /tmp ended with %+v and printed %q, want success and \"mine\n\"", e, readTaskLog(t, dir))
 	}
 }
 
 func TestWorkdirSymlinkIntoDataDirIsRejected(t *testing.T) {
-	d := testDriver(t)
+	d := newTestDriver(t)
 	home := t.TempDir()
 	dir, other := filepath.Join(home, "tasks/a"), filepath.Join(home, "tasks/b/work")
 	for _, p := range []string{dir, other} {
@@ -175,18 +175,18 @@ func TestWorkdirSymlinkIntoDataDirIsRejected(t *testing.T) {
 	if err := os.Symlink(other, link); err != nil {
 		t.Fatal(err)
 	}
-	spec := shell(dir, "true")
+	spec := shellSpec(dir, "true")
 	spec.Workdir, spec.HiddenDir = link, home
 	want := "working directory " + link + " resolves to " + other + " on node n1, which is private to the agent"
-	if e := awaitExit(t, start(t, d, dir, spec)); e.Code != ExitCannotStart || e.Reason != want {
-		t.Errorf("got %+v, want %q", e, want)
+	if e := waitForTaskExit(t, mustStartTask(t, d, dir, spec)); e.Code != ExitCannotStart || e.Reason != want {
+		t.Errorf("the task ended with %+v, want a start failure with the reason %q", e, want)
 	}
 	if err := os.Symlink("/etc", filepath.Join(home, "tasks/work")); err != nil {
 		t.Fatal(err)
 	}
 	dir2 := filepath.Join(home, "tasks")
-	if e := awaitExit(t, start(t, d, dir2, shell(dir2, "true"))); e.Code != ExitCannotStart || !strings.Contains(e.Reason, "is not a private directory of the task") {
-		t.Errorf("a link in the place of the private folder: %+v", e)
+	if e := waitForTaskExit(t, mustStartTask(t, d, dir2, shellSpec(dir2, "true"))); e.Code != ExitCannotStart || !strings.Contains(e.Reason, "is not a private directory of the task") {
+		t.Errorf("the task whose home is a symlink ended with %+v, want a start failure \"is not a private directory\"", e)
 	}
 }
 
@@ -194,7 +194,7 @@ func TestWorkdirSymlinkIntoDataDirIsRejected(t *testing.T) {
 // see only that task's processes. The environment and arguments of the same user's other tasks may
 // contain secrets.
 func TestIsolatedTaskCannotSeeOtherTasksProcesses(t *testing.T) {
-	asRoot(t)
+	requireRoot(t)
 	if !sandbox.LandlockSupported() {
 		t.Skip("this kernel has no Landlock that lets files be moved")
 	}
@@ -206,7 +206,7 @@ func TestIsolatedTaskCannotSeeOtherTasksProcesses(t *testing.T) {
 	if err := os.Chmod(home, 0o755); err != nil {
 		t.Fatal(err)
 	}
-	d := testDriver(t)
+	d := newTestDriver(t)
 	var pids []string
 	var dirs []string
 	for _, name := range []string{"a", "b"} {
@@ -214,17 +214,17 @@ func TestIsolatedTaskCannotSeeOtherTasksProcesses(t *testing.T) {
 		if err := os.Mkdir(dir, 0o711); err != nil {
 			t.Fatal(err)
 		}
-		spec := shell(dir, "sleep 600 & wait")
+		spec := shellSpec(dir, "sleep 600 & wait")
 		spec.User, spec.HiddenDir = "nobody", home
-		h := start(t, d, dir, spec)
-		pids, dirs = append(pids, strconv.Itoa(awaitStart(t, h).PID)), append(dirs, dir)
-		defer func() { h.Kill(); awaitExit(t, h) }()
+		h := mustStartTask(t, d, dir, spec)
+		pids, dirs = append(pids, strconv.Itoa(waitForTaskStart(t, h).PID)), append(dirs, dir)
+		defer func() { h.Kill(); waitForTaskExit(t, h) }()
 	}
 	list := `for pid in ` + strings.Join(pids, " ") + `; do tr '\0' ' ' < /proc/$pid/cmdline && tr '\0' '\n' < /proc/$pid/environ | grep -c LLMOS_TASK_DIR; done 2>/dev/null
 		set -- /proc/[0-9]*; while [ $# -lt 3 ]; do set -- /proc/[0-9]*; done; echo $#`
-	s := enter(t, dirs[0], ExecRequest{Command: []string{"sh", "-c", list}})
+	s := startExec(t, dirs[0], ExecRequest{Command: []string{"sh", "-c", list}})
 	out, err := io.ReadAll(s.Stdout)
 	if want := "/bin/sh -c sleep 600 & wait 1\n3\n"; err != nil || string(out) != want { // The three processes are the script, its child and the exec command.
-		t.Errorf("beside the first of two it says %q (%v), want %q", out, err, want)
+		t.Errorf("exec in the first of two tasks listed the processes %q (error %v), want %q", out, err, want)
 	}
 }

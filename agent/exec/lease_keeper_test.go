@@ -16,10 +16,10 @@ import (
 	"llmos/proto/ganglease"
 )
 
-// rank is a test harness for one leaseKeeper, the part of a shim that renews a rank's permission to
-// run (its lease). The harness has a fake clock, a real process to suspend, and the agent's end of
-// the lease socket.
-type rank struct {
+// leaseHarness is a test harness for one leaseKeeper, the part of a shim that renews a rank's
+// permission to run (its lease). The harness has a fake clock, a real process to suspend, and the
+// agent's end of the lease socket.
+type leaseHarness struct {
 	*leaseKeeper
 	t     *testing.T
 	clock atomic.Int64
@@ -29,7 +29,7 @@ type rank struct {
 	addr  netip.AddrPort
 }
 
-func newRank(t *testing.T, number int32, acts bool) *rank {
+func newLeaseHarness(t *testing.T, number int32, acts bool) *leaseHarness {
 	cmd := exec.Command("sleep", "1000")
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
@@ -39,7 +39,7 @@ func newRank(t *testing.T, number int32, acts bool) *rank {
 	if err != nil {
 		t.Fatal(err)
 	}
-	r := &rank{t: t, pid: cmd.Process.Pid}
+	r := &leaseHarness{t: t, pid: cmd.Process.Pid}
 	r.clock.Store(int64(time.Hour))
 	r.leaseKeeper = &leaseKeeper{listener: l, now: func() time.Duration { return time.Duration(r.clock.Add(int64(time.Microsecond))) }, task: leasedTask{LogNotice: func(string) {}, Freezer: stop.Freezer{
 		List:   func(sig unix.Signal) []*stop.Process { return stop.ListProcessTrees(r.pid, true, nil, sig) },
@@ -52,18 +52,18 @@ func newRank(t *testing.T, number int32, acts bool) *rank {
 	}
 	t.Cleanup(func() { c.Close() })
 	r.out, r.in = json.NewEncoder(c), json.NewDecoder(c)
-	r.say(LeaseRequest{Terms: &LeaseTerms{Epoch: 1, Rank: number, Key: []byte("key"), Host: "127.0.0.1", Enforced: acts}})
-	r.addr = netip.AddrPortFrom(netip.MustParseAddr("127.0.0.1"), uint16(r.await(func(LeaseReport) bool { return true }).Port))
+	r.sendLeaseRequest(LeaseRequest{Terms: &LeaseTerms{Epoch: 1, Rank: number, Key: []byte("key"), Host: "127.0.0.1", Enforced: acts}})
+	r.addr = netip.AddrPortFrom(netip.MustParseAddr("127.0.0.1"), uint16(r.waitForLeaseReport(func(LeaseReport) bool { return true }).Port))
 	return r
 }
 
-func (r *rank) say(l LeaseRequest) {
+func (r *leaseHarness) sendLeaseRequest(l LeaseRequest) {
 	if err := r.out.Encode(l); err != nil {
 		r.t.Fatal(err)
 	}
 }
 
-func (r *rank) await(wanted func(LeaseReport) bool) LeaseReport {
+func (r *leaseHarness) waitForLeaseReport(wanted func(LeaseReport) bool) LeaseReport {
 	for {
 		var message LeaseReport
 		if err := r.in.Decode(&message); err != nil {
@@ -75,56 +75,58 @@ func (r *rank) await(wanted func(LeaseReport) bool) LeaseReport {
 	}
 }
 
-// awaitProcess waits until the rank's process is suspended (WUNTRACED) or resumed (WCONTINUED).
-func (r *rank) awaitProcess(change int) {
+// waitForProcessStateChange waits until the rank's process is suspended (WUNTRACED) or resumed
+// (WCONTINUED).
+func (r *leaseHarness) waitForProcessStateChange(change int) {
 	for err := error(unix.EINTR); err == unix.EINTR; {
 		_, err = unix.Wait4(r.pid, nil, change, nil)
 	}
 }
 
-// orphan returns a rank whose lease has expired because its only witness, the peer rank that renews
-// the lease, has disappeared. It also returns the time at which the rank requested a renewal from
-// the leader.
-func orphan(t *testing.T, acts bool) (*rank, time.Duration) {
-	ward, witness := newRank(t, 0, acts), newRank(t, 1, acts)
-	ward.say(LeaseRequest{Order: &ganglease.LeaderOrder{Witnesses: []int32{1}}, Addrs: []netip.AddrPort{witness.addr}})
-	ward.await(func(r LeaseReport) bool { return r.Bound })
-	witness.await(func(r LeaseReport) bool { return len(r.Wards) == 1 })
+// newRankWithExpiredLease returns a rank whose lease has expired because its only witness, the peer
+// rank that renews the lease, has disappeared. It also returns the time at which the rank requested
+// a renewal from the leader.
+func newRankWithExpiredLease(t *testing.T, acts bool) (*leaseHarness, time.Duration) {
+	ward, witness := newLeaseHarness(t, 0, acts), newLeaseHarness(t, 1, acts)
+	ward.sendLeaseRequest(LeaseRequest{Order: &ganglease.LeaderOrder{Witnesses: []int32{1}}, Addrs: []netip.AddrPort{witness.addr}})
+	ward.waitForLeaseReport(func(r LeaseReport) bool { return r.Bound })
+	witness.waitForLeaseReport(func(r LeaseReport) bool { return len(r.Wards) == 1 })
 	if witness.Close(false); ward.Expired() {
-		t.Fatal("the lease has lapsed at once")
+		t.Fatal("Expired() = true right after the witness closed, want a lease that is still valid")
 	}
 	ward.clock.Add(int64(ganglease.Duration))
-	return ward, ward.await(func(r LeaseReport) bool { return r.RequestedAt > 0 }).RequestedAt
+	return ward, ward.waitForLeaseReport(func(r LeaseReport) bool { return r.RequestedAt > 0 }).RequestedAt
 }
 
 func TestTaskIsSuspendedWhileGangLeaseIsExpired(t *testing.T) {
 	t.Parallel()
-	ward, asks := orphan(t, true)
-	if ward.awaitProcess(unix.WUNTRACED); !ward.Expired() {
-		t.Error("it is suspended with a lease")
+	ward, asks := newRankWithExpiredLease(t, true)
+	if ward.waitForProcessStateChange(unix.WUNTRACED); !ward.Expired() {
+		t.Error("Expired() = false for a suspended task, want true")
 	}
-	ward.say(LeaseRequest{Order: &ganglease.LeaderOrder{Renews: asks}})
-	if ward.awaitProcess(unix.WCONTINUED); ward.Expired() {
-		t.Error("it goes on without a lease")
+	ward.sendLeaseRequest(LeaseRequest{Order: &ganglease.LeaderOrder{Renews: asks}})
+	if ward.waitForProcessStateChange(unix.WCONTINUED); ward.Expired() {
+		t.Error("Expired() = true for a resumed task, want false")
 	}
 }
 
 func TestReportOnlyGangLeaseDoesNotSuspendTask(t *testing.T) {
 	t.Parallel()
-	ward, _ := orphan(t, false)
+	ward, _ := newRankWithExpiredLease(t, false)
 	if stat, err := procfs.ReadStat(ward.pid); err != nil || stat.State == 'T' || ward.Expired() {
-		t.Errorf("state %c, %v", stat.State, err)
+		t.Errorf("the task process is in state %c (error %v), want it running with an unexpired lease in report-only mode",
+			stat.State, err)
 	}
 }
 
 func TestNewAttemptResumesSuspendedTask(t *testing.T) {
 	t.Parallel()
-	ward, _ := orphan(t, true)
-	ward.awaitProcess(unix.WUNTRACED)
-	ward.say(LeaseRequest{EndedEpoch: 1})
-	ward.awaitProcess(unix.WCONTINUED)
-	ward.say(LeaseRequest{Terms: &LeaseTerms{Epoch: 2, Key: []byte("next"), Enforced: true}})
-	if r := ward.await(func(r LeaseReport) bool { return r.Epoch == 2 }); r.HasWitnesses || r.Bound || ward.Expired() {
-		t.Errorf("%+v", r)
+	ward, _ := newRankWithExpiredLease(t, true)
+	ward.waitForProcessStateChange(unix.WUNTRACED)
+	ward.sendLeaseRequest(LeaseRequest{EndedEpoch: 1})
+	ward.waitForProcessStateChange(unix.WCONTINUED)
+	ward.sendLeaseRequest(LeaseRequest{Terms: &LeaseTerms{Epoch: 2, Key: []byte("next"), Enforced: true}})
+	if r := ward.waitForLeaseReport(func(r LeaseReport) bool { return r.Epoch == 2 }); r.HasWitnesses || r.Bound || ward.Expired() {
+		t.Errorf("the lease report for attempt 2 is %+v, want an unexpired lease that is unbound and has no witnesses", r)
 	}
 }

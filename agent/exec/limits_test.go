@@ -1,6 +1,7 @@
 package exec
 
 import (
+	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
@@ -8,7 +9,7 @@ import (
 	"time"
 
 	"llmos/agent/exec/cgroup"
-	"llmos/test/rig"
+	"llmos/test/wait"
 )
 
 func testDeadline() time.Time { return time.Now().Add(testTimeout) }
@@ -17,8 +18,8 @@ func TestTaskRunsAsConfiguredUser(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("only root can run tasks as another user")
 	}
-	d := testDriver(t)
-	dir := taskDir(t, d)
+	d := newTestDriver(t)
+	dir := newTaskDir(t, d)
 	for _, p := range []string{dir, filepath.Dir(dir)} {
 		if err := os.Chmod(p, 0o711); err != nil {
 			t.Fatal(err)
@@ -28,50 +29,53 @@ func TestTaskRunsAsConfiguredUser(t *testing.T) {
 	if err := os.WriteFile(key, []byte("secret"), 0o400); err != nil {
 		t.Fatal(err)
 	}
-	spec := shell(dir, "id -un; cat "+key+"; echo; touch here && ls; grep NoNewPrivs /proc/self/status; cat "+filepath.Join(dir, specFile)+" 2>&1")
+	spec := shellSpec(dir, "id -un; cat "+key+"; echo; touch here && ls; grep NoNewPrivs /proc/self/status; cat "+filepath.Join(dir, specFile)+" 2>&1")
 	spec.User, spec.OwnedPaths = "nobody", []string{key}
-	e := awaitExit(t, start(t, d, dir, spec))
-	out := output(t, dir)
+	e := waitForTaskExit(t, mustStartTask(t, d, dir, spec))
+	out := readTaskLog(t, dir)
 	if !strings.Contains(out, "nobody\nsecret\nhere\nNoNewPrivs:\t1\n") {
-		t.Errorf("output %q", out)
+		t.Errorf("the task printed %q, want the user nobody, its own files and NoNewPrivs set", out)
 	}
 	if e.State != Failed {
-		t.Errorf("the task's user can read what is the agent's: %+v", e)
+		t.Errorf("the task ended with %+v, want a failure to read the agent's files", e)
 	}
 }
 
 func TestOOMExitReasonStatesMemoryLimit(t *testing.T) {
-	limited(t, "memory", "memory.max")
-	d := testDriver(t)
-	dir := taskDir(t, d)
-	spec := shell(dir, "")
+	requireCgroupController(t, "memory", "memory.max")
+	d := newTestDriver(t)
+	dir := newTaskDir(t, d)
+	spec := shellSpec(dir, "")
 	spec.Command, spec.MemoryBytes = []string{"tail", "/dev/zero"}, 32<<20
-	e := awaitExit(t, start(t, d, dir, spec))
+	e := waitForTaskExit(t, mustStartTask(t, d, dir, spec))
 	if e.State != Failed || e.Signal != 9 || e.Reason != "OOM killed: 32 MiB limit" {
-		t.Fatalf("got %+v", e)
+		t.Fatalf("the task ended with %+v, want SIGKILL with the reason \"OOM killed: 32 MiB limit\"", e)
 	}
 }
 
 func TestClosingDriverRemovesIdleShimCgroups(t *testing.T) {
-	d := testDriver(t)
-	dir := taskDir(t, d)
-	awaitExit(t, start(t, d, dir, shell(dir, "true")))
+	d := newTestDriver(t)
+	dir := newTaskDir(t, d)
+	waitForTaskExit(t, mustStartTask(t, d, dir, shellSpec(dir, "true")))
 	d.Close()
 	for _, mount := range append([]string{d.hierarchies.Unified}, d.hierarchies.V1["memory"], d.hierarchies.V1["cpu"]) {
 		if mount == "" {
 			continue
 		}
 		node := filepath.Join(mount, cgroup.RootName, d.cfg.NodeID)
-		left := func() []string {
+		remainingCgroups := func() []string {
 			found, err := filepath.Glob(filepath.Join(node, d.runID+"-*"))
 			if err != nil {
 				t.Fatal(err)
 			}
 			return found
 		}
-		if !rig.AwaitChange(node, testTimeout, func() bool { return len(left()) == 0 }) && len(left()) > 0 {
-			t.Fatalf("left: %v", left())
-		}
+		wait.NoError(t, func() error {
+			if groups := remainingCgroups(); len(groups) > 0 {
+				return fmt.Errorf("the cgroups %v remain after the driver closed, want none", groups)
+			}
+			return nil
+		})
 	}
 }
 
@@ -83,7 +87,7 @@ func TestProcessDeviceRulesIncludeCapabilityFiles(t *testing.T) {
 	for _, files := range [][]string{nil, {capability}} {
 		rules := cgroupLimits(Spec{Devices: []string{"/dev/full"}, CapabilityFiles: files}).Devices
 		if got := cgroup.AllowsDevice(rules, capability); got != (files != nil) {
-			t.Errorf("capability files %v: allowed = %t", files, got)
+			t.Errorf("AllowsDevice() with the capability files %v = %t, want %t", files, got, files != nil)
 		}
 	}
 }

@@ -1,7 +1,6 @@
 package exec
 
 import (
-	"context"
 	"fmt"
 	"log/slog"
 	"math/rand/v2"
@@ -15,6 +14,7 @@ import (
 	"llmos/agent/exec/tasklog"
 	"llmos/test/rig/apptainer"
 	"llmos/test/rig/oldkernel"
+	"llmos/test/wait"
 )
 
 // TestMain lets the test binary also act as the shim, as the llmos binary does.
@@ -29,7 +29,7 @@ func TestMain(m *testing.M) {
 		os.Exit(apptainer.Main())
 	}
 	code := m.Run()
-	stopEngines()
+	stopRuntimes()
 	os.Exit(code)
 }
 
@@ -39,7 +39,7 @@ const testTimeout = time.Minute
 // empty cgroups of its node that other drivers created.
 var testNodeID = fmt.Sprintf("n-test%08x", rand.Uint32())
 
-func testDriver(t *testing.T) *Driver {
+func newTestDriver(t *testing.T) *Driver {
 	t.Helper()
 	self, err := os.Executable()
 	if err != nil {
@@ -50,8 +50,8 @@ func testDriver(t *testing.T) *Driver {
 	return d
 }
 
-// taskDir creates a task directory. The task's processes are killed when the test ends.
-func taskDir(t *testing.T, d *Driver) string {
+// newTaskDir creates a task directory. The task's processes are killed when the test ends.
+func newTaskDir(t *testing.T, d *Driver) string {
 	t.Helper()
 	dir := t.TempDir()
 	t.Cleanup(func() {
@@ -71,12 +71,12 @@ func taskDir(t *testing.T, d *Driver) string {
 	return dir
 }
 
-func shell(dir, script string) Spec {
+func shellSpec(dir, script string) Spec {
 	return Spec{TaskID: "t-1.e1.r0", NodeName: "n1", Command: []string{"/bin/sh", "-c", script},
 		Env: []string{"PATH=/usr/bin:/bin", taskDirEnvPrefix + dir}, GraceMS: 5000}
 }
 
-func start(t *testing.T, d *Driver, dir string, spec Spec) *Handle {
+func mustStartTask(t *testing.T, d *Driver, dir string, spec Spec) *Handle {
 	t.Helper()
 	h, err := d.StartTask(dir, spec)
 	if err != nil {
@@ -86,40 +86,25 @@ func start(t *testing.T, d *Driver, dir string, spec Spec) *Handle {
 	return h
 }
 
-// await reads statuses until one satisfies ok.
-func await(t *testing.T, h *Handle, what string, ok func(Status) bool) Status {
+// waitForStatus reads statuses until one satisfies ok.
+func waitForStatus(t *testing.T, h *Handle, what string, ok func(Status) bool) Status {
 	t.Helper()
-	timeout := time.After(testTimeout)
-	var last Status
-	for {
-		select {
-		case s, open := <-h.Updates():
-			if !open {
-				t.Fatalf("%s: the task is over (last %+v, error %v)", what, last, h.Err())
-			}
-			last = s
-			if ok(s) {
-				return s
-			}
-		case <-timeout:
-			t.Fatalf("%s: not within %s (last %+v)", what, testTimeout, last)
-		}
-	}
+	return wait.Receive(t, "the task status with "+what, h.Updates(), ok)
 }
 
-func awaitStart(t *testing.T, h *Handle) TaskIdentity {
+func waitForTaskStart(t *testing.T, h *Handle) TaskIdentity {
 	t.Helper()
-	return *await(t, h, "start", func(s Status) bool { return s.Identity != nil || s.Exit != nil }).Identity
+	return *waitForStatus(t, h, "a started process", func(s Status) bool { return s.Identity != nil || s.Exit != nil }).Identity
 }
 
-func awaitExit(t *testing.T, h *Handle) Exit {
+func waitForTaskExit(t *testing.T, h *Handle) Exit {
 	t.Helper()
-	return *await(t, h, "exit", func(s Status) bool { return s.Exit != nil }).Exit
+	return *waitForStatus(t, h, "an exit", func(s Status) bool { return s.Exit != nil }).Exit
 }
 
-// output returns a task's whole log: first standard output, then standard error. The order between
-// the two streams is not defined.
-func output(t *testing.T, dir string) string {
+// readTaskLog returns a task's whole log: first standard output, then standard error. The order
+// between the two streams is not defined.
+func readTaskLog(t *testing.T, dir string) string {
 	t.Helper()
 	r := tasklog.NewReader(dir, 0)
 	defer r.Close()
@@ -140,42 +125,32 @@ func output(t *testing.T, dir string) string {
 	}
 }
 
-// waitOutput follows a task's log until the log contains text.
-func waitOutput(t *testing.T, dir, text string) string {
+// waitForLog waits until a task's log contains text, and returns the log.
+func waitForLog(t *testing.T, dir, text string) string {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
-	defer cancel()
-	for {
-		out := output(t, dir)
-		if strings.Contains(out, text) {
-			return out
+	var out string
+	wait.NoError(t, func() error {
+		out = readTaskLog(t, dir)
+		if !strings.Contains(out, text) {
+			return fmt.Errorf("the task log is %q, want it to contain %q", out, text)
 		}
-		w := tasklog.NewWatcher(dir, tasklog.Dir(dir))
-		if out = output(t, dir); strings.Contains(out, text) {
-			w.Close()
-			return out
-		}
-		err := w.Wait(ctx)
-		w.Close()
-		if err != nil {
-			t.Fatalf("output %q never held %q", out, text)
-		}
-	}
+		return nil
+	})
+	return out
 }
 
-func waitGone(t *testing.T, pid int) {
+func waitForProcessExit(t *testing.T, pid int) {
 	t.Helper()
-	gone := make(chan struct{})
-	go func() { procfs.WaitForExit(pid); close(gone) }()
-	select {
-	case <-gone:
-	case <-time.After(testTimeout):
-		t.Fatalf("process %d still runs", pid)
-	}
+	exited := make(chan bool, 1)
+	go func() {
+		procfs.WaitForExit(pid)
+		exited <- true
+	}()
+	wait.Receive(t, fmt.Sprintf("the exit of process %d", pid), exited, nil)
 }
 
 func TestTaskExitStateAndOutputAreRecorded(t *testing.T) {
-	d := testDriver(t)
+	d := newTestDriver(t)
 	for _, c := range []struct {
 		name, script string
 		state        ExitState
@@ -187,17 +162,18 @@ func TestTaskExitStateAndOutputAreRecorded(t *testing.T) {
 		{"signal", "kill -KILL $$", Failed, 137, 9, ""},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			dir := taskDir(t, d)
-			e := awaitExit(t, start(t, d, dir, shell(dir, c.script)))
+			dir := newTaskDir(t, d)
+			e := waitForTaskExit(t, mustStartTask(t, d, dir, shellSpec(dir, c.script)))
 			if e.State != c.state || e.Code != c.code || e.Signal != c.signal || e.StartedMS == 0 || e.EndedMS < e.StartedMS {
-				t.Fatalf("got %+v", e)
+				t.Fatalf("the task ended with %+v, want state %v, code %d, signal %d and start and end times",
+					e, c.state, c.code, c.signal)
 			}
-			if out := output(t, dir); out != c.out {
-				t.Fatalf("output %q, want %q", out, c.out)
+			if out := readTaskLog(t, dir); out != c.out {
+				t.Fatalf("the task printed %q, want %q", out, c.out)
 			}
 			recorded, err := ReadExit(dir)
 			if err != nil || *recorded != e {
-				t.Fatalf("recorded %+v (%v), reported %+v", recorded, err, e)
+				t.Fatalf("ReadExit() = %+v, %v; want the reported exit %+v", recorded, err, e)
 			}
 		})
 	}
@@ -205,20 +181,20 @@ func TestTaskExitStateAndOutputAreRecorded(t *testing.T) {
 
 func TestTaskDoesNotInheritAgentEnvironment(t *testing.T) {
 	t.Setenv("AGENT_SECRET", "hidden")
-	d := testDriver(t)
-	dir := taskDir(t, d)
-	spec := shell(dir, "")
+	d := newTestDriver(t)
+	dir := newTaskDir(t, d)
+	spec := shellSpec(dir, "")
 	spec.Command = []string{"env"}
 	spec.Env = append(spec.Env, "A=1", "B=x y")
-	awaitExit(t, start(t, d, dir, spec))
+	waitForTaskExit(t, mustStartTask(t, d, dir, spec))
 	want := strings.Join(spec.Env, "\n") + "\n"
-	if got := output(t, dir); got != want {
-		t.Fatalf("environment\n%s\nwant\n%s", got, want)
+	if got := readTaskLog(t, dir); got != want {
+		t.Fatalf("the task's environment is\n%s\nwant\n%s", got, want)
 	}
 }
 
 func TestStartFailureReportsExitCodeAndReason(t *testing.T) {
-	d := testDriver(t)
+	d := newTestDriver(t)
 	plain := filepath.Join(t.TempDir(), "plain")
 	if err := os.WriteFile(plain, []byte("x"), 0o644); err != nil {
 		t.Fatal(err)
@@ -249,15 +225,15 @@ func TestStartFailureReportsExitCodeAndReason(t *testing.T) {
 		{"no command", func(s *Spec) { s.Command = nil }, 125, "the task has no command"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			dir := taskDir(t, d)
-			spec := shell(dir, "true")
+			dir := newTaskDir(t, d)
+			spec := shellSpec(dir, "true")
 			c.change(&spec)
-			e := awaitExit(t, start(t, d, dir, spec))
+			e := waitForTaskExit(t, mustStartTask(t, d, dir, spec))
 			if e.State != Failed || e.Code != c.code || e.Reason != c.reason || e.StartedMS != 0 {
-				t.Fatalf("got %+v, want code %d and %q", e, c.code, c.reason)
+				t.Fatalf("the task ended with %+v, want a start failure with code %d and the reason %q", e, c.code, c.reason)
 			}
-			if out := output(t, dir); !strings.Contains(out, e.Reason) {
-				t.Errorf("the log says %q and not why", out)
+			if out := readTaskLog(t, dir); !strings.Contains(out, e.Reason) {
+				t.Errorf("the task log is %q, want it to contain the failure reason %q", out, e.Reason)
 			}
 		})
 	}

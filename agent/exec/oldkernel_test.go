@@ -17,23 +17,23 @@ import (
 	"llmos/test/rig/oldkernel"
 )
 
-// onOldKernels lists the tests that must pass on every supported kernel. They check that a task
-// starts in its cgroup and is stopped or killed completely, even after an agent restart or the
+// oldKernelTestNames lists the tests that must pass on every supported kernel. They check that a
+// task starts in its cgroup and is stopped or killed completely, even after an agent restart or the
 // death of its shim.
-var onOldKernels = []string{"TestTaskExitStateAndOutputAreRecorded", "TestStopKillsWholeProcessTree", "TestLeftoverProcessesAreKilledAfterMainExits", "TestTaskIsKilledAfterGracePeriod",
+var oldKernelTestNames = []string{"TestTaskExitStateAndOutputAreRecorded", "TestStopKillsWholeProcessTree", "TestLeftoverProcessesAreKilledAfterMainExits", "TestTaskIsKilledAfterGracePeriod",
 	"TestKillSkipsGracePeriod", "TestTaskSurvivesExecDriverRestart", "TestShimCompletesStopWithoutAgent", "TestShimDeathKillsTask",
 	"TestStopWorksOnSuspendedShim", "TestReapCollectsChildExitStatus", "TestExecHasTaskEnvStdioAndExitCode", "TestDaemonizedChildrenIgnoringSignalsAreKilled",
 	"TestOOMExitReasonStatesMemoryLimit", "TestTaskStartsInsideCgroup", "TestAgentSeesHostPIDsOfNamespacedTask"}
 
-// TestTaskLifecycleWorksOnOldKernels reruns the tests in onOldKernels under filters that block
-// newer system calls.
+// TestTaskLifecycleWorksOnOldKernels reruns the tests in oldKernelTestNames under filters that
+// block newer system calls.
 func TestTaskLifecycleWorksOnOldKernels(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow test; run make test-all")
 	}
 	for _, era := range oldkernel.Profiles {
 		t.Run(era.Name, func(t *testing.T) {
-			rerunTests(t, era, append(onOldKernels, "TestOldKernelFilterBlocksPidfdOpen"))
+			rerunTests(t, era, append(oldKernelTestNames, "TestOldKernelFilterBlocksPidfdOpen"))
 		})
 	}
 }
@@ -52,11 +52,11 @@ func rerunTests(t *testing.T, profile oldkernel.Profile, names []string) {
 	out, err := osexec.Command(os.Args[0], oldkernel.Subcommand, profile.Name, os.Args[0], "-test.v", "-test.timeout=5m",
 		"-test.run=^("+strings.Join(names, "|")+")$").CombinedOutput()
 	if err != nil {
-		t.Errorf("%v\n%s", err, out)
+		t.Errorf("rerunning the tests under the old-kernel filter failed: %v\n%s", err, out)
 	}
 	for _, name := range names {
 		if !regexp.MustCompile(`(?m)^--- (PASS|SKIP): ` + name + ` `).Match(out) {
-			t.Errorf("%s did not run to its end", name)
+			t.Errorf("the rerun printed no PASS or SKIP for %s, want the test to finish", name)
 		}
 	}
 }
@@ -70,21 +70,21 @@ func TestOldKernelFilterBlocksPidfdOpen(t *testing.T) {
 		t.Skip("this kernel has pidfds")
 	}
 	if err != unix.ENOSYS && err != unix.EPERM {
-		t.Errorf("pidfd_open: %v", err)
+		t.Errorf("pidfd_open under the old-kernel filter returned %v, want ENOSYS or EPERM", err)
 	}
 }
 
 // TestTaskStartsInsideCgroup checks that a task is in its cgroup from its first instruction.
 func TestTaskStartsInsideCgroup(t *testing.T) {
-	d := testDriver(t)
-	dir := taskDir(t, d)
-	awaitExit(t, start(t, d, dir, shell(dir, "cat /proc/self/cgroup")))
-	out := output(t, dir)
+	d := newTestDriver(t)
+	dir := newTaskDir(t, d)
+	waitForTaskExit(t, mustStartTask(t, d, dir, shellSpec(dir, "cat /proc/self/cgroup")))
+	out := readTaskLog(t, dir)
 	g := cgroup.Create(d.hierarchies, "llmos/"+testNodeID+"/probe")
 	defer g.Remove()
 	for c, present := range map[string]bool{"0::": g.Dir != "", ":pids:": g.V1["pids"] != "", ":memory:": g.V1["memory"] != ""} {
 		if present && !strings.Contains(out, c+"/llmos/"+testNodeID+"/") {
-			t.Errorf("it began outside its group of %q, in\n%s", c, out)
+			t.Errorf("the task started outside its cgroup in hierarchy %q; its cgroups are\n%s", c, out)
 		}
 	}
 }

@@ -17,11 +17,11 @@ func TestTaskDirSetupDoesNotFollowSymlinks(t *testing.T) {
 	}
 	user := &syscall.Credential{Uid: uint32(os.Geteuid()), Gid: uint32(os.Getegid())}
 	if createPrivateDirs([]string{home, home + "/out/new"}, Spec{}, user) == nil {
-		t.Error("a directory was created through a link")
+		t.Error("createPrivateDirs() succeeded through a symlink, want an error")
 	}
 	for _, path := range []string{home + "/out/dir", home + "/file"} {
 		if chownPrivate([]string{home}, path, user) == nil {
-			t.Errorf("the owner of %s was changed", path)
+			t.Errorf("chownPrivate(%s) succeeded through a link, want an error", path)
 		}
 	}
 }

@@ -26,7 +26,7 @@ func TestProgressLinesAreParsed(t *testing.T) {
 			got = fmt.Sprintf("%d/%d %v", p.Step, p.Steps, p.Values)
 		}
 		if got != c.want {
-			t.Errorf("%q: %q, want %q", c.line, got, c.want)
+			t.Errorf("the line %q was parsed as the progress %q, want %q", c.line, got, c.want)
 		}
 	}
 }
@@ -43,20 +43,20 @@ func TestProgressScannerHandlesSplitWrites(t *testing.T) {
 			rest = rest[n:]
 		}
 		if fmt.Sprint(got) != "[1 9 2]" {
-			t.Fatalf("saw %v", got)
+			t.Fatalf("the scanner reported the steps %v, want [1 9 2]", got)
 		}
 	})
 }
 
 func TestProgressAppearsInTaskStatus(t *testing.T) {
-	d := testDriver(t)
-	dir := taskDir(t, d)
-	gate := fifo(t)
-	h := start(t, d, dir, shell(dir, "for i in 1 2 3 4 5; do echo @llmos step=$i steps=5; done; read x < "+gate))
-	p := await(t, h, "progress", func(s Status) bool { return s.Progress != nil && s.Progress.Step == 5 }).Progress
+	d := newTestDriver(t)
+	dir := newTaskDir(t, d)
+	gate := makeFIFO(t)
+	h := mustStartTask(t, d, dir, shellSpec(dir, "for i in 1 2 3 4 5; do echo @llmos step=$i steps=5; done; read x < "+gate))
+	p := waitForStatus(t, h, "the expected progress", func(s Status) bool { return s.Progress != nil && s.Progress.Step == 5 }).Progress
 	if p.Steps != 5 || p.TimeMS == 0 {
-		t.Errorf("got %+v", p)
+		t.Errorf("the task status has the progress %+v, want Steps = 5 and a timestamp", p)
 	}
-	open(t, gate)
-	awaitExit(t, h)
+	unblockFIFO(t, gate)
+	waitForTaskExit(t, h)
 }

@@ -16,7 +16,7 @@ func (h sandboxHost) isolatedSpec(job, rank string, tag cgroup.QueueTag, program
 	if !h.driver.CanIsolateQueues() {
 		h.t.Skip("this host cannot isolate queues")
 	}
-	dir, spec := h.spec(job, rank, true, program)
+	dir, spec := h.pythonTaskSpec(job, rank, true, program)
 	if tag != 0 {
 		spec.Isolation = QueueIsolation{Tag: tag, SharedMemDir: h.mkdir(spec.AttemptDir, "shm")}
 	}
@@ -60,7 +60,7 @@ func TestTasksOfIsolatedQueuesCannotInterconnect(t *testing.T) {
 	tasks := []task{{name: "open-1"}, {name: "red-2", tag: 1 << 63}, {name: "red-3", tag: 1 << 63}, {name: "blue-4", tag: 1 << 62}}
 	for i, k := range tasks {
 		dir, spec := h.isolatedSpec(k.name, "r0", k.tag, echoProgram)
-		tasks[i].dir, tasks[i].port = dir, strings.TrimSpace(h.start(dir, spec))
+		tasks[i].dir, tasks[i].port = dir, strings.TrimSpace(h.startTask(dir, spec))
 	}
 	host, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -74,7 +74,7 @@ func TestTasksOfIsolatedQueuesCannotInterconnect(t *testing.T) {
 			if from.tag == to.tag {
 				access, want = "allowed", "tcp udp tcp udp "
 			}
-			if got := h.exec(from.dir, "python3", "-c", dialProgram, to.port, access, access); got != want {
+			if got := h.execInTask(from.dir, "python3", "-c", dialProgram, to.port, access, access); got != want {
 				t.Errorf("%s reaches %s by %q, want %q", from.name, to.name, got, want)
 			}
 		}
@@ -88,11 +88,11 @@ func TestTasksOfIsolatedQueuesCannotInterconnect(t *testing.T) {
 				t.Fatalf("the host cannot connect to %s: %v", to.name, err)
 			}
 		}
-		if out := waitOutput(t, to.dir, "host"); strings.Contains(out, "blocked") {
-			t.Errorf("%s received a datagram from another queue:\n%s", to.name, out)
+		if out := waitForLog(t, to.dir, "host"); strings.Contains(out, "blocked") {
+			t.Errorf("%s received a datagram from another queue, want it blocked; output:\n%s", to.name, out)
 		}
-		if got := h.exec(to.dir, "python3", "-c", `import socket; socket.create_connection(("127.0.0.1", `+hostPort+`), 60); print("ok")`); got != "ok\n" {
-			t.Errorf("%s cannot connect to the host", to.name)
+		if got := h.execInTask(to.dir, "python3", "-c", `import socket; socket.create_connection(("127.0.0.1", `+hostPort+`), 60); print("ok")`); got != "ok\n" {
+			t.Errorf("connecting from %s to the host printed %q, want \"ok\n\"", to.name, got)
 		}
 	}
 }
@@ -108,36 +108,36 @@ func TestIsolatedAttemptHasPrivateDirectories(t *testing.T) {
 	for _, id := range [][2]string{{"red-1", "r0"}, {"red-1", "r1"}, {"red-2", "r0"}} {
 		dir, spec := h.isolatedSpec(id[0], id[1], 1, idle)
 		spec.HasLocalPeers, spec.VisiblePaths = id[0] == "red-1", []string{kept}
-		h.start(dir, spec)
+		h.startTask(dir, spec)
 		dirs = append(dirs, dir)
 	}
 	name := filepath.Base(filepath.Dir(h.data))
 	script, memory := "/tmp/"+name, "/dev/shm/"+name
-	h.exec(dirs[0], "sh", "-c", "echo shared >"+memory+"; printf '#!/bin/sh\ncat "+memory+"' >"+script+"; chmod +x "+script)
-	if got := h.exec(dirs[1], script); got != "shared\n" {
-		t.Errorf("another rank reads %q", got)
+	h.execInTask(dirs[0], "sh", "-c", "echo shared >"+memory+"; printf '#!/bin/sh\ncat "+memory+"' >"+script+"; chmod +x "+script)
+	if got := h.execInTask(dirs[1], script); got != "shared\n" {
+		t.Errorf("another rank of the attempt read %q from the shared file, want \"shared\n\"", got)
 	}
-	if got := h.exec(dirs[2], "cat", script, memory, kept); got != "kept\n" && strings.HasPrefix(kept, "/tmp/") {
-		t.Errorf("another attempt reads %q", got)
+	if got := h.execInTask(dirs[2], "cat", script, memory, kept); got != "kept\n" && strings.HasPrefix(kept, "/tmp/") {
+		t.Errorf("another attempt read %q, want only \"kept\n\"", got)
 	}
 	for _, path := range []string{script, memory} {
 		if os.Remove(path) == nil {
-			t.Errorf("the task wrote the host's %s", path)
+			t.Errorf("the task created %s on the host, want the file only in its private directory", path)
 		}
 	}
 }
 
 func TestIsolatedTaskFailsWithoutNetworkFilter(t *testing.T) {
-	d := testDriver(t)
+	d := newTestDriver(t)
 	withoutCgroups := d.cfg
 	withoutCgroups.NodeID = ""
 	d = NewDriver(withoutCgroups)
 	defer d.Close()
-	dir := taskDir(t, d)
-	spec := shell(dir, "true")
+	dir := newTaskDir(t, d)
+	spec := shellSpec(dir, "true")
 	spec.Isolation.Tag = 1
 	const want = "the task was not started, because node n1 cannot block connections to other queues: the task has no cgroup v2"
-	if e := awaitExit(t, start(t, d, dir, spec)); e.Code != ExitCannotStart || e.Reason != want || !e.Blameless {
-		t.Errorf("got %+v, want %q", e, want)
+	if e := waitForTaskExit(t, mustStartTask(t, d, dir, spec)); e.Code != ExitCannotStart || e.Reason != want || !e.Blameless {
+		t.Errorf("the task ended with %+v, want a blameless start failure with the reason %q", e, want)
 	}
 }

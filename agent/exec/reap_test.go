@@ -20,12 +20,12 @@ func TestReapCollectsChildExitStatus(t *testing.T) {
 	go func() { reapChild(cmd); close(reaped) }()
 	select {
 	case <-reaped:
-		t.Fatal("it did not wait")
+		t.Fatal("the reaper returned while the child still ran, want it to wait")
 	default:
 	}
 	in.Close()
 	<-reaped
 	if cmd.ProcessState == nil || !cmd.ProcessState.Success() {
-		t.Errorf("its status is %v", cmd.ProcessState)
+		t.Errorf("the reaped child has the status %v, want success", cmd.ProcessState)
 	}
 }

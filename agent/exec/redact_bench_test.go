@@ -36,8 +36,8 @@ func BenchmarkLog(b *testing.B) {
 	for name, hide := range map[string]func(io.Reader) io.Reader{"plain": func(r io.Reader) io.Reader { return r }, "hiding": opened.redactReader} {
 		b.Run(name, func(b *testing.B) {
 			b.SetBytes(int64(text.Len()))
-			start := processorTime()
-			defer func() { b.ReportMetric(float64((processorTime()-start).Microseconds())/float64(b.N), "cpu_us/op") }()
+			start := processCPUTime()
+			defer func() { b.ReportMetric(float64((processCPUTime()-start).Microseconds())/float64(b.N), "cpu_us/op") }()
 			for b.Loop() {
 				w, err := tasklog.NewWriter(filepath.Join(b.TempDir(), tasklog.DirName), 0, time.Now)
 				if err != nil {
@@ -61,9 +61,9 @@ func BenchmarkLog(b *testing.B) {
 	}
 }
 
-// processorTime returns the CPU time that this process has used. CPU time is more reliable than
+// processCPUTime returns the CPU time that this process has used. CPU time is more reliable than
 // wall time on a busy host.
-func processorTime() time.Duration {
+func processCPUTime() time.Duration {
 	var u unix.Rusage
 	_ = unix.Getrusage(unix.RUSAGE_SELF, &u)
 	return time.Duration(u.Utime.Nano() + u.Stime.Nano())

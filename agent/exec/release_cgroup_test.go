@@ -10,12 +10,12 @@ import (
 // A task that is waiting at its gang's start barrier must keep its cgroup across an agent restart,
 // even though the cgroup is still empty.
 func TestWaitingTaskKeepsCgroupOnAgentRestart(t *testing.T) {
-	d := testDriver(t)
-	dir := taskDir(t, d)
-	spec := shell(dir, "cat /proc/self/cgroup")
+	d := newTestDriver(t)
+	dir := newTaskDir(t, d)
+	spec := shellSpec(dir, "cat /proc/self/cgroup")
 	spec.WaitForRelease = true
-	h := start(t, d, dir, spec)
-	await(t, h, "ready", func(s Status) bool { return s.Ready })
+	h := mustStartTask(t, d, dir, spec)
+	waitForStatus(t, h, "Ready set", func(s Status) bool { return s.Ready })
 	if err := readSpec(dir, &spec); err != nil {
 		t.Fatal(err)
 	}
@@ -26,11 +26,11 @@ func TestWaitingTaskKeepsCgroupOnAgentRestart(t *testing.T) {
 	defer next.Close()
 	next.RemoveStaleResources()
 	h.Release()
-	if e := awaitExit(t, h); e.State != Succeeded {
-		t.Fatalf("got %+v", e)
+	if e := waitForTaskExit(t, h); e.State != Succeeded {
+		t.Fatalf("the released task ended with %+v, want success", e)
 	}
-	if out := output(t, dir); !strings.Contains(out, "0::/"+spec.Cgroup+"\n") {
-		t.Errorf("it ran outside %s, in\n%s", spec.Cgroup, out)
+	if out := readTaskLog(t, dir); !strings.Contains(out, "0::/"+spec.Cgroup+"\n") {
+		t.Errorf("the task ran outside its cgroup %s; its cgroups are\n%s", spec.Cgroup, out)
 	}
 }
 

@@ -5,48 +5,48 @@ import (
 	"testing"
 )
 
-func heldTask(dir, script string) Spec {
-	s := shell(dir, script)
+func specWithStartBarrier(dir, script string) Spec {
+	s := shellSpec(dir, script)
 	s.WaitForRelease = true
 	return s
 }
 
-func awaitReady(t *testing.T, h *Handle) {
+func waitForStartBarrier(t *testing.T, h *Handle) {
 	t.Helper()
-	if s := await(t, h, "ready", func(s Status) bool { return s.Ready || s.Exit != nil }); s.Exit != nil || s.Identity != nil {
-		t.Fatalf("got %+v, want a task that is ready and has not run", s)
+	if s := waitForStatus(t, h, "Ready set", func(s Status) bool { return s.Ready || s.Exit != nil }); s.Exit != nil || s.Identity != nil {
+		t.Fatalf("the task status is %+v, want a task that is ready and has not run", s)
 	}
 }
 
 // TestTaskRunsOnceAfterGangStartBarrier checks that a task with WaitForRelease keeps waiting across an
 // agent restart, and runs exactly once when it is released.
 func TestTaskRunsOnceAfterGangStartBarrier(t *testing.T) {
-	d := testDriver(t)
-	dir := taskDir(t, d)
-	h := start(t, d, dir, heldTask(dir, "echo ran"))
-	awaitReady(t, h)
+	d := newTestDriver(t)
+	dir := newTaskDir(t, d)
+	h := mustStartTask(t, d, dir, specWithStartBarrier(dir, "echo ran"))
+	waitForStartBarrier(t, h)
 	h.Detach()
 	h, err := d.AdoptTask(context.Background(), dir)
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(h.Detach)
-	awaitReady(t, h)
-	if out := output(t, dir); out != "" {
-		t.Errorf("it says %q before it was told to begin", out)
+	waitForStartBarrier(t, h)
+	if out := readTaskLog(t, dir); out != "" {
+		t.Errorf("the task printed %q before its release, want no output", out)
 	}
 	h.Release()
 	h.Release()
-	if e := awaitExit(t, h); e.State != Succeeded || e.StartedMS == 0 {
-		t.Errorf("got %+v", e)
+	if e := waitForTaskExit(t, h); e.State != Succeeded || e.StartedMS == 0 {
+		t.Errorf("the released task ended with %+v, want success with a start time", e)
 	}
-	if out := output(t, dir); out != "ran\n" {
-		t.Errorf("it says %q", out)
+	if out := readTaskLog(t, dir); out != "ran\n" {
+		t.Errorf("the released task printed %q, want \"ran\n\" once", out)
 	}
 }
 
 func TestTaskCanBeStoppedAtGangStartBarrier(t *testing.T) {
-	d := testDriver(t)
+	d := newTestDriver(t)
 	for _, c := range []struct {
 		name   string
 		end    func(*Handle)
@@ -59,36 +59,38 @@ func TestTaskCanBeStoppedAtGangStartBarrier(t *testing.T) {
 		{"stopped, and a late word to begin", func(h *Handle) { h.Stop(); h.Release() }, Stopped, "stopped before it was started"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			dir := taskDir(t, d)
-			h := start(t, d, dir, heldTask(dir, "echo ran"))
-			awaitReady(t, h)
+			dir := newTaskDir(t, d)
+			h := mustStartTask(t, d, dir, specWithStartBarrier(dir, "echo ran"))
+			waitForStartBarrier(t, h)
 			c.end(h)
-			if e := awaitExit(t, h); e.State != c.state || e.Reason != c.reason || e.StartedMS != 0 {
-				t.Errorf("got %+v", e)
+			if e := waitForTaskExit(t, h); e.State != c.state || e.Reason != c.reason || e.StartedMS != 0 {
+				t.Errorf("the waiting task ended with %+v, want state %v, the reason %q and no start time", e, c.state, c.reason)
 			}
-			if out := output(t, dir); out != "llmos: the task was stopped before it started\n" {
-				t.Errorf("it says %q", out)
+			if out := readTaskLog(t, dir); out != "llmos: the task was stopped before it started\n" {
+				t.Errorf("the task log is %q, want only the note that the task was stopped before it started", out)
 			}
 		})
 	}
 }
 
 func TestSetupFailureEndsTaskBeforeGangStarts(t *testing.T) {
-	d := testDriver(t)
-	dir := taskDir(t, d)
-	spec := heldTask(dir, "true")
+	d := newTestDriver(t)
+	dir := newTaskDir(t, d)
+	spec := specWithStartBarrier(dir, "true")
 	spec.Command = []string{"pyhton", "train.py"}
-	if e := awaitExit(t, start(t, d, dir, spec)); e.State != Failed || e.Code != exitNotFound {
-		t.Errorf("got %+v", e)
+	if e := waitForTaskExit(t, mustStartTask(t, d, dir, spec)); e.State != Failed || e.Code != exitNotFound {
+		t.Errorf("the task ended with %+v, want a failure with code %d", e, exitNotFound)
 	}
 }
 
 // TestContainerWaitsForGangStartBarrier checks that the shim creates a task's container and looks
 // up the command in it, but runs nothing until the task is released from the gang's start barrier.
-func TestContainerWaitsForGangStartBarrier(t *testing.T) { eachEngine(t, checkContainerIsHeld) }
+func TestContainerWaitsForGangStartBarrier(t *testing.T) {
+	forEachRuntime(t, checkContainerWaitsAtStartBarrier)
+}
 
-func checkContainerIsHeld(t *testing.T, e *testEngine) {
-	d := containerDriver(t, e)
+func checkContainerWaitsAtStartBarrier(t *testing.T, e *testRuntime) {
+	d := newContainerDriver(t, e)
 	hold := func(s *Spec) { s.WaitForRelease = true }
 	for _, c := range []struct {
 		name  string
@@ -100,15 +102,15 @@ func checkContainerIsHeld(t *testing.T, e *testEngine) {
 		{"is stopped", (*Handle).Stop, Stopped, "llmos: the task was stopped before it started\n"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			dir := taskDir(t, d)
-			h := contain(t, d, e, dir, "echo ran", hold)
-			awaitReady(t, h)
-			if out := output(t, dir); out != "" {
-				t.Errorf("it says %q before it was told to begin", out)
+			dir := newTaskDir(t, d)
+			h := startContainerTask(t, d, e, dir, "echo ran", hold)
+			waitForStartBarrier(t, h)
+			if out := readTaskLog(t, dir); out != "" {
+				t.Errorf("the container task printed %q before its release, want no output", out)
 			}
 			c.end(h)
-			if end := awaitExit(t, h); end.State != c.state || output(t, dir) != c.out {
-				t.Errorf("got %+v, said %q", end, output(t, dir))
+			if end := waitForTaskExit(t, h); end.State != c.state || readTaskLog(t, dir) != c.out {
+				t.Errorf("the container task ended with %+v and printed %q, want state %v and %q", end, readTaskLog(t, dir), c.state, c.out)
 			}
 		})
 	}

@@ -13,13 +13,13 @@ import (
 	"pgregory.net/rapid"
 )
 
-// pieces is a reader that returns text in reads of randomly drawn lengths.
-type pieces struct {
+// randomChunkReader is a reader that returns text in reads of randomly drawn lengths.
+type randomChunkReader struct {
 	text []byte
 	cut  func() int
 }
 
-func (p *pieces) Read(b []byte) (int, error) {
+func (p *randomChunkReader) Read(b []byte) (int, error) {
 	if len(p.text) == 0 {
 		return 0, io.EOF
 	}
@@ -28,13 +28,14 @@ func (p *pieces) Read(b []byte) (int, error) {
 	return n, nil
 }
 
-// pieceReader reads into a small buffer and checks that nothing is written past the buffer's end.
-type pieceReader struct {
+// smallBufferReader reads into a small buffer and checks that nothing is written past the buffer's
+// end.
+type smallBufferReader struct {
 	from io.Reader
 	room int
 }
 
-func (p *pieceReader) Read(b []byte) (int, error) {
+func (p *smallBufferReader) Read(b []byte) (int, error) {
 	buf := bytes.Repeat([]byte{'#'}, p.room+4)
 	n, err := p.from.Read(buf[:min(p.room, len(b))])
 	if string(buf[p.room:]) != "####" {
@@ -54,8 +55,8 @@ func TestRedactionHandlesSecretsSplitAcrossReads(t *testing.T) {
 			o.redactions = append(o.redactions, redaction{v, []byte("[" + strings.ToUpper(string(v)) + "]")})
 		}
 		text := rapid.SliceOfN(letters, 0, 60).Draw(r, "text")
-		veiled := sortRedactions(o).redactReader(&pieces{bytes.Clone(text), func() int { return rapid.IntRange(1, 9).Draw(r, "cut") }})
-		got, err := io.ReadAll(&pieceReader{veiled, rapid.IntRange(1, 12).Draw(r, "room")})
+		veiled := sortRedactions(o).redactReader(&randomChunkReader{bytes.Clone(text), func() int { return rapid.IntRange(1, 9).Draw(r, "cut") }})
+		got, err := io.ReadAll(&smallBufferReader{veiled, rapid.IntRange(1, 12).Draw(r, "room")})
 		if err != nil {
 			r.Fatal(err)
 		}
@@ -86,33 +87,33 @@ func TestTaskSecretsAreStoredThenRemoved(t *testing.T) {
 		t.Fatal(err)
 	}
 	if dirs, _ := os.ReadDir(memory); len(dirs) != 2 {
-		t.Errorf("there are %d folders of 2 tasks", len(dirs))
+		t.Errorf("the secrets root has %d directories, want 1 for each of 2 tasks", len(dirs))
 	}
 	info, err := os.Stat(filepath.Join(g.Dir, "TOKEN"))
 	if err != nil || info.Mode() != 0o400 || len(g.Paths()) != 5 || !g.Contains(g.Paths()[0]) || g.Contains(g.Dir) {
-		t.Errorf("%v, %v of %v", info, err, g.Paths())
+		t.Errorf("Stat(TOKEN) = %v, %v and Paths() = %v; want mode 0400 and 5 paths that Contains() accepts", info, err, g.Paths())
 	}
 	o, err := g.load()
 	if err != nil || strings.Join(o.env, " ") != "PIN=1234 TOKEN=hf_0123456789\n" {
-		t.Errorf("%q, %v", o.env, err)
+		t.Errorf("load() returned the environment %q, %v; want PIN and TOKEN with their values", o.env, err)
 	}
 	message, err := io.ReadAll(o.redactReader(iotest.OneByteReader(strings.NewReader("using hf_0123456789, 1234, a value that is shown\n-----BEGIN\nKEY"))))
 	if err != nil || string(message) != "using [secret TOKEN], 1234, a value that is shown\n[secret KEY]" {
-		t.Errorf("%q, %v", message, err)
+		t.Errorf("redactReader() returned %q, %v; want only TOKEN and KEY replaced by placeholders", message, err)
 	}
 	RemoveUnusedSecrets(memory, "n-1", func(task string) bool { return task == "a-1.e1.r0" })
 	RemoveUnusedSecrets(memory, "n-2", func(string) bool { return false })
 	if dirs, _ := os.ReadDir(memory); len(dirs) != 1 {
-		t.Errorf("%d folders are left of 1 task", len(dirs))
+		t.Errorf("the secrets root has %d directories after one was removed, want 1", len(dirs))
 	}
 	g.Remove()
 	if _, err := g.load(); err == nil {
-		t.Error("what was removed opens")
+		t.Error("load() succeeded after the secrets were removed, want an error")
 	}
 	if _, err := WriteSecrets(memory, "n-1", "a-1.e1.r0", []Secret{{Name: "../x", Value: []byte("x")}}); err == nil {
-		t.Error("a file lies outside its folder")
+		t.Error("WriteSecrets() accepted the name ../x, want an error")
 	}
 	if _, err := EnsureSecretsRoot("/proc", "", "/nowhere"); err == nil {
-		t.Error("/proc is memory for files")
+		t.Error("EnsureSecretsRoot(/proc) succeeded, want an error because /proc is not a tmpfs")
 	}
 }

@@ -12,9 +12,9 @@ import (
 	"time"
 )
 
-// house creates fake shims that consist only of a socket connection. The test acts as the shim on
-// the other end of each connection.
-type house struct {
+// fakeShimFactory creates fake shims that consist only of a socket connection. The test acts as the
+// shim on the other end of each connection.
+type fakeShimFactory struct {
 	t     *testing.T
 	l     *net.UnixListener
 	count int
@@ -22,16 +22,16 @@ type house struct {
 	fault error
 }
 
-func newHouse(t *testing.T) *house {
+func newFakeShimFactory(t *testing.T) *fakeShimFactory {
 	l, err := net.ListenUnix("unix", &net.UnixAddr{Name: filepath.Join(t.TempDir(), "sock"), Net: "unix"})
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { l.Close() })
-	return &house{t: t, l: l}
+	return &fakeShimFactory{t: t, l: l}
 }
 
-func (h *house) start() (*shimConn, error) {
+func (h *fakeShimFactory) startShim() (*shimConn, error) {
 	if h.fault != nil {
 		return nil, h.fault
 	}
@@ -48,18 +48,20 @@ func (h *house) start() (*shimConn, error) {
 	return &shimConn{conn: conn, cgroup: "g-" + strconv.Itoa(h.count)}, nil
 }
 
-// letGo blocks on the shim's end of a connection, and reports whether the pool has closed the
-// connection.
-func letGo(end *net.UnixConn) bool {
+// isClosedByPool blocks on the shim's end of a connection, and reports whether the pool has closed
+// the connection.
+func isClosedByPool(end *net.UnixConn) bool {
 	_, err := end.Read(make([]byte, 1))
 	return errors.Is(err, io.EOF)
 }
 
-func (h *house) shims() *shimPool { return newShimPool(0, h.start, slog.New(slog.DiscardHandler)) }
+func (h *fakeShimFactory) newPool() *shimPool {
+	return newShimPool(0, h.startShim, slog.New(slog.DiscardHandler))
+}
 
-// back returns a shim to the pool after its task has exited, and waits until the pool has processed
-// the shim.
-func back(s *shimPool, w *shimConn, group string) {
+// recycleShim returns a shim to the pool after its task has exited, and waits until the pool has
+// processed the shim.
+func recycleShim(s *shimPool, w *shimConn, group string) {
 	s.Recycle(w, bufio.NewScanner(w.conn), group)
 	s.wg.Wait()
 }
@@ -67,8 +69,8 @@ func back(s *shimPool, w *shimConn, group string) {
 // TestShimPoolReusesIdleShim checks that a recycled shim is reused with its next cgroup, and that
 // pending messages about its previous task are discarded.
 func TestShimPoolReusesIdleShim(t *testing.T) {
-	h := newHouse(t)
-	s := h.shims()
+	h := newFakeShimFactory(t)
+	s := h.newPool()
 	w, err := s.Get()
 	if err != nil {
 		t.Fatal(err)
@@ -79,27 +81,27 @@ func TestShimPoolReusesIdleShim(t *testing.T) {
 	if err := w.conn.SetWriteDeadline(time.Unix(1, 0)); err != nil { // Simulate an expired write deadline that the previous task left behind.
 		t.Fatal(err)
 	}
-	back(s, w, "g-1.1")
+	recycleShim(s, w, "g-1.1")
 	again, err := s.Get()
 	if err != nil || again.conn != w.conn || again.cgroup != "g-1.1" || again.pool != s || h.count != 1 {
-		t.Errorf("got %+v (%v) after %d starts", again, err, h.count)
+		t.Errorf("Get() = %+v, %v after %d shim starts; want the recycled shim and 1 start", again, err, h.count)
 	}
 	if _, err := again.conn.Write([]byte("/next\n")); err != nil {
-		t.Errorf("it cannot be told of a task: %v", err)
+		t.Errorf("writing the next task to the recycled shim failed: %v", err)
 	}
 	s.Close()
 }
 
 func TestShimPoolDropsExitedShim(t *testing.T) {
-	h := newHouse(t)
-	s := h.shims()
+	h := newFakeShimFactory(t)
+	s := h.newPool()
 	defer s.Close()
 	w, err := s.Get()
 	if err != nil {
 		t.Fatal(err)
 	}
 	h.ends[0].Close()
-	back(s, w, "next")
+	recycleShim(s, w, "next")
 	if got := s.IdleCount(); got != 0 {
 		t.Errorf("IdleCount() = %d after the shim exited, want 0", got)
 	}
@@ -108,8 +110,8 @@ func TestShimPoolDropsExitedShim(t *testing.T) {
 // TestShimPoolWaitsForShimBeingRecycled checks that a task waits for a shim that is about to become
 // idle, and gets a new shim if that one exits instead.
 func TestShimPoolWaitsForShimBeingRecycled(t *testing.T) {
-	h := newHouse(t)
-	s := h.shims()
+	h := newFakeShimFactory(t)
+	s := h.newPool()
 	defer s.Close()
 	for _, comes := range []bool{true, false} {
 		w, err := s.Get()
@@ -131,11 +133,12 @@ func TestShimPoolWaitsForShimBeingRecycled(t *testing.T) {
 			t.Fatal(err)
 		}
 		if got := <-next; comes && (got == nil || got.conn != w.conn) || !comes && got != nil {
-			t.Errorf("comes=%t: got %+v", comes, got)
+			t.Errorf("shim becomes idle = %t: Get() = %+v, want the recycled shim only if it becomes idle", comes, got)
 		}
 		s.wg.Wait()
 		if s.IdleCount() != 0 || h.count != starts {
-			t.Errorf("comes=%t: %d wait, %d were started", comes, s.IdleCount(), h.count-starts)
+			t.Errorf("shim becomes idle = %t: the pool has %d idle shims and started %d, want 0 and 0",
+				comes, s.IdleCount(), h.count-starts)
 		}
 	}
 }
@@ -143,11 +146,11 @@ func TestShimPoolWaitsForShimBeingRecycled(t *testing.T) {
 // TestShimPoolCapsAndExpiresIdleShims checks that the pool keeps at most maxIdleShims, releases the
 // idle shims above its minimum one at a time, and releases all shims on Close.
 func TestShimPoolCapsAndExpiresIdleShims(t *testing.T) {
-	h := newHouse(t)
-	s := h.shims()
+	h := newFakeShimFactory(t)
+	s := h.newPool()
 	var made []*shimConn
 	for range maxIdleShims + 1 {
-		w, err := h.start()
+		w, err := h.startShim()
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -156,39 +159,39 @@ func TestShimPoolCapsAndExpiresIdleShims(t *testing.T) {
 		s.addIdleLocked(w, len(s.idle))
 		s.mu.Unlock()
 	}
-	if s.IdleCount() != maxIdleShims || !letGo(h.ends[maxIdleShims]) {
-		t.Errorf("%d wait, want %d", s.IdleCount(), maxIdleShims)
+	if s.IdleCount() != maxIdleShims || !isClosedByPool(h.ends[maxIdleShims]) {
+		t.Errorf("IdleCount() = %d, want %d and the extra shim closed", s.IdleCount(), maxIdleShims)
 	}
 	s.closeIfSurplus(made[0])
-	if s.IdleCount() != maxIdleShims-1 || !letGo(h.ends[0]) {
-		t.Errorf("%d wait after one has waited long enough", s.IdleCount())
+	if s.IdleCount() != maxIdleShims-1 || !isClosedByPool(h.ends[0]) {
+		t.Errorf("IdleCount() = %d after closeIfSurplus(), want %d and the oldest shim closed", s.IdleCount(), maxIdleShims-1)
 	}
 	w, err := s.Get()
 	if err != nil || w != made[maxIdleShims-1] {
-		t.Fatalf("got %+v, %v; want the one that has come last", w, err)
+		t.Fatalf("Get() = %+v, %v; want the most recently recycled shim", w, err)
 	}
 	if s.closeIfSurplus(w); s.IdleCount() != maxIdleShims-2 {
-		t.Errorf("%d wait: another was let go in place of one that has a task", s.IdleCount())
+		t.Errorf("IdleCount() = %d after closeIfSurplus() on a busy shim, want it to stay %d", s.IdleCount(), maxIdleShims-2)
 	}
 	s.Close()
-	if !letGo(h.ends[1]) {
-		t.Error("one that waits does not hear of the end")
+	if !isClosedByPool(h.ends[1]) {
+		t.Error("an idle shim is still connected after Close(), want it closed")
 	}
 	s.Recycle(w, bufio.NewScanner(w.conn), "late")
-	if !letGo(h.ends[maxIdleShims-1]) {
-		t.Error("one that comes back later does not hear of the end")
+	if !isClosedByPool(h.ends[maxIdleShims-1]) {
+		t.Error("a shim that was recycled after Close() is still connected, want it closed")
 	}
 }
 
 // TestShimPoolPrestartsMinimumIdleShims checks that the pool starts its minimum number of shims in
 // advance, and reports a start error only to a caller that needs a shim.
 func TestShimPoolPrestartsMinimumIdleShims(t *testing.T) {
-	h := newHouse(t)
-	s := newShimPool(1, h.start, slog.New(slog.DiscardHandler))
+	h := newFakeShimFactory(t)
+	s := newShimPool(1, h.startShim, slog.New(slog.DiscardHandler))
 	s.Fill()
 	s.wg.Wait()
 	if s.IdleCount() != 1 {
-		t.Errorf("%d wait, want 1", s.IdleCount())
+		t.Errorf("IdleCount() = %d, want 1 prestarted shim", s.IdleCount())
 	}
 	h.fault = errors.New("no room")
 	if _, err := s.Get(); err != nil {
@@ -197,7 +200,7 @@ func TestShimPoolPrestartsMinimumIdleShims(t *testing.T) {
 	s.Fill()
 	s.wg.Wait()
 	if _, err := s.Get(); !errors.Is(err, h.fault) {
-		t.Errorf("got %v, want %v", err, h.fault)
+		t.Errorf("Get() returned %v, want the start error %v", err, h.fault)
 	}
 	s.Close()
 }

@@ -16,7 +16,7 @@ import (
 // requireStableWorkdir skips the test unless tasks without a container can get StableWorkdir.
 func requireStableWorkdir(t *testing.T) {
 	t.Helper()
-	asRoot(t)
+	requireRoot(t)
 	if !sandbox.MountNamespacesSupported() {
 		t.Skip("the test needs mount namespaces")
 	}
@@ -67,28 +67,28 @@ func TestConcurrentTasksHaveOwnStableWorkdirs(t *testing.T) {
 				if c.tag != 0 {
 					dir, spec = h.isolatedSpec("job", rank, c.tag, stableProgram)
 				} else {
-					dir, spec = h.spec("job", rank, c.peers, stableProgram)
+					dir, spec = h.pythonTaskSpec("job", rank, c.peers, stableProgram)
 				}
 				spec.HasStableWorkdir, spec.CheckpointDir, spec.User = true, "out", c.user
 				if c.noSandbox {
 					spec.HiddenDir = ""
 				}
-				if got, want := h.start(dir, spec), StableWorkdir+" "+StableWorkdir+"/out True "; got != want {
+				if got, want := h.startTask(dir, spec), StableWorkdir+" "+StableWorkdir+"/out True "; got != want {
 					t.Errorf("the output of %s is %q, want %q", rank, got, want)
 				}
 				dirs = append(dirs, dir)
 			}
 			for _, dir := range dirs {
 				checkFileContent(t, filepath.Join(HomeDir(dir), "out/owner"), dir)
-				h.exec(dir, "sh", "-c", `cp /bin/cat copy && ln -s "$PWD/copy" link`)
-				if got := h.exec(dir, "./link", StableWorkdir+"/out/owner", "out/owner"); got != dir+dir {
+				h.execInTask(dir, "sh", "-c", `cp /bin/cat copy && ln -s "$PWD/copy" link`)
+				if got := h.execInTask(dir, "./link", StableWorkdir+"/out/owner", "out/owner"); got != dir+dir {
 					t.Errorf("exec of a link to the stable path printed %q, want %q", got, dir+dir)
 				}
 			}
 			if entries, err := os.ReadDir(StableTaskDir); err != nil || len(entries) > 0 {
 				t.Errorf("ReadDir(%s) on the host = %v, %v, want an empty directory", StableTaskDir, entries, err)
 			}
-			got := h.exec(dirs[0], "sh", "-c", "test -e "+dirs[1]+" && echo visible")
+			got := h.execInTask(dirs[0], "sh", "-c", "test -e "+dirs[1]+" && echo visible")
 			if sandboxed := c.user != "" && !c.noSandbox; (got == "") != sandboxed {
 				t.Errorf("the check for the other task's directory printed %q, want hidden = %v", got, sandboxed)
 			}
@@ -100,16 +100,16 @@ func TestConcurrentTasksHaveOwnStableWorkdirs(t *testing.T) {
 // starts, as with uploaded code.
 func TestScriptInStableWorkdirGetsStableName(t *testing.T) {
 	requireStableWorkdir(t)
-	d := testDriver(t)
+	d := newTestDriver(t)
 	for _, command := range []string{"./train", StableWorkdir + "/train", "train"} {
-		dir := taskDir(t, d)
+		dir := newTaskDir(t, d)
 		if err := errors.Join(os.Mkdir(HomeDir(dir), 0o700), os.WriteFile(HomeDir(dir)+"/train", []byte("#!/bin/sh\necho $0\n"), 0o755)); err != nil {
 			t.Fatal(err)
 		}
-		spec := shell(dir, "")
+		spec := shellSpec(dir, "")
 		spec.HasStableWorkdir, spec.Command, spec.Env[0] = true, []string{command}, "PATH="+StableWorkdir+":/bin"
-		awaitExit(t, start(t, d, dir, spec))
-		if got, want := output(t, dir), StableWorkdir+"/train\n"; got != want {
+		waitForTaskExit(t, mustStartTask(t, d, dir, spec))
+		if got, want := readTaskLog(t, dir), StableWorkdir+"/train\n"; got != want {
 			t.Errorf("command %s printed %q, want %q", command, got, want)
 		}
 	}
@@ -117,15 +117,15 @@ func TestScriptInStableWorkdirGetsStableName(t *testing.T) {
 
 func TestReusedShimDoesNotKeepStableWorkdir(t *testing.T) {
 	requireStableWorkdir(t)
-	d := testDriver(t)
-	shim := newLone(t, d)
+	d := newTestDriver(t)
+	shim := newShimHarness(t, d)
 	for _, stable := range []bool{true, false, true} {
-		dir := taskDir(t, d)
-		spec := shell(dir, "pwd -P; test $(pwd -P) = "+StableWorkdir+" || ls "+StableTaskDir+"; touch file")
+		dir := newTaskDir(t, d)
+		spec := shellSpec(dir, "pwd -P; test $(pwd -P) = "+StableWorkdir+" || ls "+StableTaskDir+"; touch file")
 		spec.HasStableWorkdir = stable
-		shim.give(dir, spec)
-		shim.free()
-		if got, want := output(t, dir), spec.defaultWorkdir(dir)+"\n"; got != want {
+		shim.runTask(dir, spec)
+		shim.waitUntilIdle()
+		if got, want := readTaskLog(t, dir), spec.defaultWorkdir(dir)+"\n"; got != want {
 			t.Errorf("the task with HasStableWorkdir = %v printed %q, want %q", stable, got, want)
 		}
 	}
@@ -133,12 +133,12 @@ func TestReusedShimDoesNotKeepStableWorkdir(t *testing.T) {
 
 func TestApptainerTaskHasStableWorkdir(t *testing.T) {
 	for _, user := range []string{"", "nobody"} {
-		d := testDriver(t)
-		dir := outsideOfTemp(t, d)
-		spec := inFile(t, dir, "pwd -P; echo saved > out/file; cat "+HomeDir(dir)+"/out/file")
+		d := newTestDriver(t)
+		dir := taskDirOutsideTmp(t, d)
+		spec := apptainerSpec(t, dir, "pwd -P; echo saved > out/file; cat "+HomeDir(dir)+"/out/file")
 		spec.HasStableWorkdir, spec.CheckpointDir, spec.User, spec.Env = true, "out", user, append(spec.Env, "HOME="+StableWorkdir)
-		awaitExit(t, start(t, d, dir, spec))
-		if got, want := output(t, dir), StableWorkdir+"\nsaved\n"; got != want {
+		waitForTaskExit(t, mustStartTask(t, d, dir, spec))
+		if got, want := readTaskLog(t, dir), StableWorkdir+"\nsaved\n"; got != want {
 			t.Errorf("the task of user %q printed %q, want %q", user, got, want)
 		}
 		checkFileContent(t, HomeDir(dir)+"/out/file", "saved\n")
@@ -146,34 +146,34 @@ func TestApptainerTaskHasStableWorkdir(t *testing.T) {
 }
 
 func TestContainerHasStableWorkdir(t *testing.T) {
-	eachEngine(t, func(t *testing.T, e *testEngine) {
-		d := containerDriver(t, e)
-		dir := taskDir(t, d)
-		h := contain(t, d, e, dir, "pwd -P; echo saved > out/file; cat "+HomeDir(dir)+"/out/file; echo ready; exec tail -f /dev/null", func(s *Spec) {
+	forEachRuntime(t, func(t *testing.T, e *testRuntime) {
+		d := newContainerDriver(t, e)
+		dir := newTaskDir(t, d)
+		h := startContainerTask(t, d, e, dir, "pwd -P; echo saved > out/file; cat "+HomeDir(dir)+"/out/file; echo ready; exec tail -f /dev/null", func(s *Spec) {
 			s.HasStableWorkdir, s.CheckpointDir = true, "out"
 		})
-		awaitStart(t, h)
-		if got, want := waitOutput(t, dir, "ready\n"), StableWorkdir+"\nsaved\nready\n"; got != want {
+		waitForTaskStart(t, h)
+		if got, want := waitForLog(t, dir, "ready\n"), StableWorkdir+"\nsaved\nready\n"; got != want {
 			t.Errorf("the task printed %q, want %q", got, want)
 		}
-		env, err := io.ReadAll(enter(t, dir, ExecRequest{Command: []string{"env"}}).Stdout)
+		env, err := io.ReadAll(startExec(t, dir, ExecRequest{Command: []string{"env"}}).Stdout)
 		if want := "PWD=" + StableWorkdir + "\n"; !strings.Contains(string(env), want) {
 			t.Errorf("exec env = %q, %v, want the line %q", env, err, want)
 		}
 		h.Kill()
-		awaitExit(t, h)
+		waitForTaskExit(t, h)
 		checkFileContent(t, HomeDir(dir)+"/out/file", "saved\n")
 	})
 }
 
 func TestContainerWithStableWorkdirKeepsImageDefaults(t *testing.T) {
-	eachEngine(t, func(t *testing.T, e *testEngine) {
-		d := containerDriver(t, e)
-		dir := taskDir(t, d)
-		awaitExit(t, contain(t, d, e, dir, "pwd -P; echo $HOME; echo saved > out/file; cat "+StableWorkdir+"/out/file", func(s *Spec) {
+	forEachRuntime(t, func(t *testing.T, e *testRuntime) {
+		d := newContainerDriver(t, e)
+		dir := newTaskDir(t, d)
+		waitForTaskExit(t, startContainerTask(t, d, e, dir, "pwd -P; echo $HOME; echo saved > out/file; cat "+StableWorkdir+"/out/file", func(s *Spec) {
 			s.Image, s.HasStableWorkdir, s.CheckpointDir, s.Env[1] = rig.EngineCustomImage, true, "out", "HOME="+StableWorkdir
 		}))
-		if got, want := output(t, dir), "/workspace\n/home/app\nsaved\n"; got != want {
+		if got, want := readTaskLog(t, dir), "/workspace\n/home/app\nsaved\n"; got != want {
 			t.Errorf("the task printed %q, want %q", got, want)
 		}
 	})

@@ -17,17 +17,17 @@ func TestStartLimiterBoundsConcurrentStarts(t *testing.T) {
 		for range 4 {
 			go func() { turns.Acquire(); taken.Add(1) }()
 		}
-		see := func(want int32, when string) {
+		checkAdmitted := func(want int32, when string) {
 			synctest.Wait()
 			if got := taken.Load(); got != want {
-				t.Errorf("%s: %d have had a turn, not %d", when, got, want)
+				t.Errorf("%s: the limiter admitted %d starts, want %d", when, got, want)
 			}
 		}
-		see(1, "at first")
+		checkAdmitted(1, "at first")
 		first()
 		first()
-		see(2, "after one has ended twice")
+		checkAdmitted(2, "after one has ended twice")
 		<-time.After(startSlotTimeout)
-		see(4, "after silence")
+		checkAdmitted(4, "after silence")
 	})
 }

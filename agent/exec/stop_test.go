@@ -14,16 +14,16 @@ import (
 	"llmos/proto/taskconventions"
 )
 
-// noEnd is a grace period, in milliseconds, that is longer than any test. A task that exits during
-// a test was therefore not killed by the timeout.
-const noEnd = 24 * 3600 * 1000
+// endlessGraceMS is a grace period, in milliseconds, that is longer than any test. A task that
+// exits during a test was therefore not killed by the timeout.
+const endlessGraceMS = 24 * 3600 * 1000
 
-// wholeSave is the content of a complete save by testdata/train.py.
-const wholeSave = "part 0\npart 1\npart 2\nwhole\n"
+// completeCheckpoint is the content of a complete save by testdata/train.py.
+const completeCheckpoint = "part 0\npart 1\npart 2\nwhole\n"
 
-// savingStarts lists ways to start a training program. In each script, $train is the training
+// launchScripts lists ways to start a training program. In each script, $train is the training
 // program and $launch is a launcher.
-var savingStarts = []struct{ name, script string }{
+var launchScripts = []struct{ name, script string }{
 	{"itself", `exec $train alone`},
 	{"sh -c of several commands", `cd /; $train alone; echo went on`},
 	{"a shell script", `printf 'set -e\n$train alone\necho went on\n' > "$HOME/start.sh"; exec bash "$HOME/start.sh"`},
@@ -71,32 +71,33 @@ func TestStopLetsTaskSaveUnderAnyLauncher(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	d := testDriver(t)
-	for _, c := range savingStarts {
+	d := newTestDriver(t)
+	for _, c := range launchScripts {
 		t.Run(c.name, func(t *testing.T) {
-			dir := taskDir(t, d)
+			dir := newTaskDir(t, d)
 			run := strings.TrimSpace(string(python)) + " " + scripts
-			spec, word := saving(t, dir, c.script, dir)
+			spec, word := checkpointingTaskSpec(t, dir, c.script, dir)
 			spec.Env = append(spec.Env, "HOME="+HomeDir(dir), "train="+run+"/train.py", "launch="+run+"/launch.py")
-			h := start(t, d, dir, spec)
-			waitOutput(t, dir, "up\n")
+			h := mustStartTask(t, d, dir, spec)
+			waitForLog(t, dir, "up\n")
 			h.Stop()
-			saves(t, dir, word)
-			if e := awaitExit(t, h); e.State != Stopped || e.LeftoverTree {
-				t.Errorf("got %+v", e)
+			releaseCheckpointParts(t, dir, word)
+			if e := waitForTaskExit(t, h); e.State != Stopped || e.LeftoverTree {
+				t.Errorf("the task ended with %+v, want state Stopped and no leftover processes", e)
 			}
-			out := output(t, dir)
+			out := readTaskLog(t, dir)
 			if c.name == "timeout" { // timeout signals its child by PID and again by process group, so the child may get two signals.
 				out = strings.ReplaceAll(out, "told twice\n", "")
 			}
-			checkSave(t, dir, out)
+			checkCheckpointIsComplete(t, dir, out)
 		})
 	}
 }
 
-// saving returns the spec of a task that saves its checkpoint in parts, and a FIFO through which
-// the test releases each part. The FIFO and the saved file are in folder.
-func saving(t *testing.T, dir, script, folder string) (Spec, *os.File) {
+// checkpointingTaskSpec returns the spec of a task that saves its checkpoint in parts, and a FIFO
+// through which the test releases each part. The FIFO and the saved file are in the given
+// directory.
+func checkpointingTaskSpec(t *testing.T, dir, script, folder string) (Spec, *os.File) {
 	t.Helper()
 	path := filepath.Join(folder, "gate")
 	if err := unix.Mkfifo(path, 0o666); err != nil {
@@ -107,28 +108,28 @@ func saving(t *testing.T, dir, script, folder string) (Spec, *os.File) {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { gate.Close() })
-	spec := shell(dir, script)
-	spec.GraceMS = noEnd
+	spec := shellSpec(dir, script)
+	spec.GraceMS = endlessGraceMS
 	spec.Env = append(spec.Env, "GATE="+path, "SAVED="+filepath.Join(folder, "saved"))
 	return spec, gate
 }
 
-// saves releases each part of the task's save once the task has reached that part.
-func saves(t *testing.T, dir string, gate *os.File) {
+// releaseCheckpointParts releases each part of the task's save once the task has reached that part.
+func releaseCheckpointParts(t *testing.T, dir string, gate *os.File) {
 	t.Helper()
 	for _, part := range []string{"saving 0\n", "saving 1\n", "saving 2\n"} {
-		waitOutput(t, dir, part)
+		waitForLog(t, dir, part)
 		if _, err := gate.WriteString("go\n"); err != nil {
 			t.Fatal(err)
 		}
 	}
 }
 
-func checkSave(t *testing.T, dir, out string) {
+func checkCheckpointIsComplete(t *testing.T, dir, out string) {
 	t.Helper()
 	for _, bad := range []string{"told twice", "went on"} {
 		if strings.Contains(out, bad) {
-			t.Errorf("it said %q: %s", bad, out)
+			t.Errorf("the task printed %q during its save, want no such line; output: %s", bad, out)
 		}
 	}
 	f, err := os.Open(filepath.Join(dir, "saved"))
@@ -142,15 +143,15 @@ func checkSave(t *testing.T, dir, out string) {
 	} else if _, err = f.Seek(0, io.SeekStart); err == nil {
 		saved, err = io.ReadAll(f)
 	}
-	if string(saved) != wholeSave || err != nil {
-		t.Errorf("it saved %q (%v); it said %s", saved, err, out)
+	if string(saved) != completeCheckpoint || err != nil {
+		t.Errorf("the checkpoint file contains %q (error %v), want the complete save; output: %s", saved, err, out)
 	}
 }
 
 // TestStopEndsTaskWithoutSignalHandlerImmediately checks that a task that saves nothing on stop
 // exits without waiting for the grace period.
 func TestStopEndsTaskWithoutSignalHandlerImmediately(t *testing.T) {
-	d := testDriver(t)
+	d := newTestDriver(t)
 	for _, c := range []struct{ name, script string }{
 		{"a program", `echo up; exec sleep 1000`},
 		{"behind a shell", `echo up; sleep 1000; echo went on`},
@@ -166,16 +167,16 @@ func TestStopEndsTaskWithoutSignalHandlerImmediately(t *testing.T) {
 		{"suspended", `echo up; kill -STOP $$`},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			dir := taskDir(t, d)
-			spec := shell(dir, c.script)
-			spec.GraceMS = noEnd
-			h := start(t, d, dir, spec)
-			waitOutput(t, dir, "up\n")
+			dir := newTaskDir(t, d)
+			spec := shellSpec(dir, c.script)
+			spec.GraceMS = endlessGraceMS
+			h := mustStartTask(t, d, dir, spec)
+			waitForLog(t, dir, "up\n")
 			h.Stop()
-			if e := awaitExit(t, h); e.State != Stopped || e.LeftoverTree || strings.Contains(output(t, dir), "went on") {
-				t.Errorf("got %+v, said %s", e, output(t, dir))
+			if e := waitForTaskExit(t, h); e.State != Stopped || e.LeftoverTree || strings.Contains(readTaskLog(t, dir), "went on") {
+				t.Errorf("the task ended with %+v and printed %q, want an immediate stop without leftover processes", e, readTaskLog(t, dir))
 			}
-			gone(t, d, dir)
+			checkNoProcessesLeft(t, d, dir)
 		})
 	}
 }
@@ -186,7 +187,7 @@ func TestStopSignalNamesMapToSignals(t *testing.T) {
 		"SIGUSR2": unix.SIGUSR2, "SIGABRT": unix.SIGABRT, "SIGALRM": unix.SIGALRM, "SIGKILL": unix.SIGKILL, "TERM": unix.SIGTERM, "USR1": unix.SIGUSR1,
 	} {
 		if got := taskconventions.StopSignal(name); got != want {
-			t.Errorf("%q is sent as %s, want %s", name, unix.SignalName(got), unix.SignalName(want))
+			t.Errorf("StopSignal(%q) = %s, want %s", name, unix.SignalName(got), unix.SignalName(want))
 		}
 	}
 }
@@ -194,16 +195,16 @@ func TestStopSignalNamesMapToSignals(t *testing.T) {
 // TestHungTaskIsKilledEarlyAfterGangLosesRank checks that a task that hangs because its gang
 // has lost a member does not use its whole grace period.
 func TestHungTaskIsKilledEarlyAfterGangLosesRank(t *testing.T) {
-	d := testDriver(t)
-	dir := taskDir(t, d)
-	spec := shell(dir, `trap "" TERM; echo up; while :; do sleep 1; done`)
-	spec.GraceMS = noEnd
+	d := newTestDriver(t)
+	dir := newTaskDir(t, d)
+	spec := shellSpec(dir, `trap "" TERM; echo up; while :; do sleep 1; done`)
+	spec.GraceMS = endlessGraceMS
 	spec.Env = append(spec.Env, checkpointDirEnvVar+"="+DefaultCheckpointDir(dir))
-	h := start(t, d, dir, spec)
-	waitOutput(t, dir, "up\n")
+	h := mustStartTask(t, d, dir, spec)
+	waitForLog(t, dir, "up\n")
 	h.StopAfterPeerFailure()
-	if e := awaitExit(t, h); e.State != Stopped {
-		t.Errorf("got %+v", e)
+	if e := waitForTaskExit(t, h); e.State != Stopped {
+		t.Errorf("the hung task ended with %+v, want state Stopped", e)
 	}
-	gone(t, d, dir)
+	checkNoProcessesLeft(t, d, dir)
 }

@@ -24,8 +24,8 @@ type sandboxHost struct {
 
 func newSandboxHost(t *testing.T) sandboxHost {
 	t.Helper()
-	asRoot(t)
-	driver := testDriver(t)
+	requireRoot(t)
+	driver := newTestDriver(t)
 	if !driver.SandboxFeatures().SeparatesAttempts() {
 		t.Skip("the test needs mount namespaces, and PID namespaces or Linux 6.12")
 	}
@@ -58,11 +58,11 @@ func (h sandboxHost) mkdir(parts ...string) string {
 	return dir
 }
 
-// spec returns the directory and the spec of a task that runs a Python program.
-func (h sandboxHost) spec(job, rank string, hasPeers bool, program string, args ...string) (string, Spec) {
+// pythonTaskSpec returns the directory and the spec of a task that runs a Python program.
+func (h sandboxHost) pythonTaskSpec(job, rank string, hasPeers bool, program string, args ...string) (string, Spec) {
 	h.t.Helper()
 	dir := h.mkdir(h.data, "tasks", job+"."+rank)
-	spec := shell(dir, "")
+	spec := shellSpec(dir, "")
 	spec.Command, spec.Env = append([]string{"python3", "-uc", program}, args...), append(spec.Env, "TMPDIR="+TempDir(dir))
 	spec.User, spec.Confined, spec.HiddenDir, spec.OtherHiddenDirs, spec.JobDir = "nobody", true, h.data, []string{h.shared}, h.mkdir(h.shared, job)
 	if hasPeers {
@@ -75,21 +75,21 @@ func (h sandboxHost) spec(job, rank string, hasPeers bool, program string, args 
 	return dir, spec
 }
 
-// start starts a task and waits until the task prints "ready". It returns the task's output.
-func (h sandboxHost) start(dir string, spec Spec) string {
+// startTask starts a task and waits until the task prints "ready". It returns the task's output.
+func (h sandboxHost) startTask(dir string, spec Spec) string {
 	h.t.Helper()
-	task := start(h.t, h.driver, dir, spec)
-	if s := await(h.t, task, "start", func(s Status) bool { return s.Identity != nil || s.Exit != nil }); s.Exit != nil {
-		h.t.Fatalf("the task ended with %+v: %s", s.Exit, output(h.t, dir))
+	task := mustStartTask(h.t, h.driver, dir, spec)
+	if s := waitForStatus(h.t, task, "a started process", func(s Status) bool { return s.Identity != nil || s.Exit != nil }); s.Exit != nil {
+		h.t.Fatalf("the task ended with %+v, want it to start; output: %s", s.Exit, readTaskLog(h.t, dir))
 	}
-	h.t.Cleanup(func() { task.Kill(); awaitExit(h.t, task) })
-	return strings.TrimSuffix(waitOutput(h.t, dir, "ready\n"), "ready\n")
+	h.t.Cleanup(func() { task.Kill(); waitForTaskExit(h.t, task) })
+	return strings.TrimSuffix(waitForLog(h.t, dir, "ready\n"), "ready\n")
 }
 
-// exec runs a command in the task in dir and returns the command's output.
-func (h sandboxHost) exec(dir string, command ...string) string {
+// execInTask runs a command in the task in dir and returns the command's output.
+func (h sandboxHost) execInTask(dir string, command ...string) string {
 	h.t.Helper()
-	out, err := io.ReadAll(enter(h.t, dir, ExecRequest{Command: command}).Stdout)
+	out, err := io.ReadAll(startExec(h.t, dir, ExecRequest{Command: command}).Stdout)
 	if err != nil {
 		h.t.Fatal(err)
 	}
@@ -144,35 +144,35 @@ func TestSandboxIsolatesAttemptsFromEachOther(t *testing.T) {
 		t.Run("local peers "+strconv.FormatBool(hasPeers), func(t *testing.T) {
 			h := newSandboxHost(t)
 			// This task starts before the target's directories exist.
-			earlier, spec := h.spec("earlier-1", "r0", hasPeers, `import signal; print("ready"); signal.pause()`)
-			h.start(earlier, spec)
-			target, spec := h.spec("target-2", "r0", hasPeers, targetProgram, filepath.Join(h.shared, "target-2"))
-			args := strings.Fields(h.start(target, spec))
+			earlier, spec := h.pythonTaskSpec("earlier-1", "r0", hasPeers, `import signal; print("ready"); signal.pause()`)
+			h.startTask(earlier, spec)
+			target, spec := h.pythonTaskSpec("target-2", "r0", hasPeers, targetProgram, filepath.Join(h.shared, "target-2"))
+			args := strings.Fields(h.startTask(target, spec))
 			command := append(append([]string{"python3", "-c", accessProgram}, args...), "exit")
 
-			if got := h.exec(target, command...); got != everything+"ready\n" {
+			if got := h.execInTask(target, command...); got != everything+"ready\n" {
 				t.Errorf("a command in the task has access by %q, want %q", got, everything)
 			}
-			if got := h.exec(earlier, "sh", "-c", "ulimit -n 99 && ulimit -n; prlimit --pid "+args[0]+" --cpu=1 || echo denied"); got != "99\ndenied\n" {
-				t.Errorf("setting its own limit and another job's limit prints %q", got)
+			if got := h.execInTask(earlier, "sh", "-c", "ulimit -n 99 && ulimit -n; prlimit --pid "+args[0]+" --cpu=1 || echo denied"); got != "99\ndenied\n" {
+				t.Errorf("setting the task's own limit and then another job's printed %q, want \"99\ndenied\n\"", got)
 			}
-			if got := h.exec(earlier, command...); got != unconfined+"ready\n" {
-				t.Errorf("a command in another job has access by %q", got)
+			if got := h.execInTask(earlier, command...); got != unconfined+"ready\n" {
+				t.Errorf("exec in another job has access by %q, want %q", got, unconfined)
 			}
-			if got := h.start(h.spec("later-3", "r0", hasPeers, accessProgram, args...)); got != unconfined {
-				t.Errorf("another job has access by %q", got)
+			if got := h.startTask(h.pythonTaskSpec("later-3", "r0", hasPeers, accessProgram, args...)); got != unconfined {
+				t.Errorf("another job has access by %q, want %q", got, unconfined)
 			}
-			if got := h.exec(target, "ls", "-l", "/proc/self/fd"); strings.Contains(got, "mnt:") || strings.Contains(got, "-> /\n") {
-				t.Errorf("a command inherits the sandbox's file descriptors:\n%s", got)
+			if got := h.execInTask(target, "ls", "-l", "/proc/self/fd"); strings.Contains(got, "mnt:") || strings.Contains(got, "-> /\n") {
+				t.Errorf("the exec command has the file descriptors\n%s\nwant none of the sandbox's", got)
 			}
 			if !hasPeers {
 				return
 			}
-			if got := h.start(h.spec("target-2", "r1", true, accessProgram, args...)); got != everything {
+			if got := h.startTask(h.pythonTaskSpec("target-2", "r1", true, accessProgram, args...)); got != everything {
 				t.Errorf("another rank has access by %q, want %q", got, everything)
 			}
-			h.driver = testDriver(t)
-			if got := h.start(h.spec("target-2", "r2", true, accessProgram, args...)); got != everything {
+			h.driver = newTestDriver(t)
+			if got := h.startTask(h.pythonTaskSpec("target-2", "r2", true, accessProgram, args...)); got != everything {
 				t.Errorf("a rank that starts after an agent restart has access by %q, want %q", got, everything)
 			}
 		})
@@ -197,19 +197,19 @@ func TestHostMountsReachRunningTasks(t *testing.T) {
 	if err := os.Symlink("datasets/nfs", link); err != nil {
 		t.Fatal(err)
 	}
-	dir, spec := h.spec("train-1", "r0", true, `import signal; print("ready"); signal.pause()`)
+	dir, spec := h.pythonTaskSpec("train-1", "r0", true, `import signal; print("ready"); signal.pause()`)
 	spec.VisiblePaths = []string{filepath.Dir(point), link}
-	h.start(dir, spec)
+	h.startTask(dir, spec)
 	mount(point)
 	h.mkdir(point, "images")
-	if got := h.exec(dir, "ls", link+"/"); got != "images\n" {
-		t.Errorf("the task lists %q in the new mount", got)
+	if got := h.execInTask(dir, "ls", link+"/"); got != "images\n" {
+		t.Errorf("the task lists %q in a new host mount, want \"images\n\"", got)
 	}
 }
 
 func TestSharedTempDirCountsTowardDiskLimits(t *testing.T) {
 	h := newSandboxHost(t)
-	dir, spec := h.spec("train-1", "r0", true, "")
+	dir, spec := h.pythonTaskSpec("train-1", "r0", true, "")
 	s := &shim{dir: dir, spec: spec, tree: &processTree{group: &cgroup.Group{}}}
 	if err := os.WriteFile(filepath.Join(spec.AttemptTempDir, "file"), make([]byte, 3<<20), 0o600); err != nil {
 		t.Fatal(err)
@@ -219,33 +219,33 @@ func TestSharedTempDirCountsTowardDiskLimits(t *testing.T) {
 			t.Fatal(err)
 		}
 		if got, err := s.sharedTempCharge(); got>>20 != wantMiB || err != nil {
-			t.Errorf("with a limit of %d on the other rank, the charge is %d (%v), want %d MiB", otherLimit, got, err, wantMiB)
+			t.Errorf("sharedTempCharge() with a limit of %d on the other rank = %d, %v; want %d MiB", otherLimit, got, err, wantMiB)
 		}
 	}
 }
 
 func TestWorkdirOfAnotherJobIsRejected(t *testing.T) {
 	h := newSandboxHost(t)
-	dir, spec := h.spec("train-1", "r0", false, "")
+	dir, spec := h.pythonTaskSpec("train-1", "r0", false, "")
 	spec.Workdir = h.mkdir(h.shared, "other-2")
 	want := "working directory " + spec.Workdir + " is not available on node n1, because the task sandbox hides that part of " + h.shared + "; choose another working directory"
-	if e := awaitExit(t, start(t, h.driver, dir, spec)); e.Code != ExitCannotStart || e.Reason != want {
-		t.Errorf("got %+v, want %q", e, want)
+	if e := waitForTaskExit(t, mustStartTask(t, h.driver, dir, spec)); e.Code != ExitCannotStart || e.Reason != want {
+		t.Errorf("the task ended with %+v, want a start failure with the reason %q", e, want)
 	}
 }
 
 // Shell scripts write to /dev/stderr, and an MPI rank opens its task's output through /proc.
 func TestUnprivilegedTaskCanReopenItsOutput(t *testing.T) {
 	h := newSandboxHost(t)
-	dir, spec := h.spec("job", "0", false, `import signal
+	dir, spec := h.pythonTaskSpec("job", "0", false, `import signal
 print("reopened", file=open("/dev/stdout", "w"), flush=True)
 open("/dev/stderr", "w").close()
 print("ready")
 signal.pause()`)
-	if got := h.start(dir, spec); got != "reopened\n" {
+	if got := h.startTask(dir, spec); got != "reopened\n" {
 		t.Errorf("the task printed %q, want %q", got, "reopened\n")
 	}
-	if got := h.exec(dir, "sh", "-c", "true </dev/stdin >/dev/stderr && echo reopened >/dev/stdout"); got != "reopened\n" {
+	if got := h.execInTask(dir, "sh", "-c", "true </dev/stdin >/dev/stderr && echo reopened >/dev/stdout"); got != "reopened\n" {
 		t.Errorf("the exec command printed %q, want %q", got, "reopened\n")
 	}
 }

@@ -8,7 +8,7 @@ import (
 func TestSandboxWarningsNameMissingFeatures(t *testing.T) {
 	all := SandboxFeatures{Files: true, Processes: true, Signals: true, AbstractSockets: true, SystemCalls: true, Devices: true}
 	if got := all.warnings(); len(got) > 0 {
-		t.Errorf("a host with all features has the warnings %q", got)
+		t.Errorf("warnings() for a host with all features = %q, want none", got)
 	}
 	for want, remove := range map[string]func(*SandboxFeatures){
 		"cannot create mount namespaces": func(f *SandboxFeatures) { f.Files = false },

@@ -17,8 +17,9 @@ import (
 	"llmos/agent/exec/tasklog"
 )
 
-// limited skips the test if this process cannot create a cgroup with the given controller.
-func limited(t *testing.T, controller, v2File string) {
+// requireCgroupController skips the test if this process cannot create a cgroup with the given
+// controller.
+func requireCgroupController(t *testing.T, controller, v2File string) {
 	t.Helper()
 	h := cgroup.DetectHierarchies()
 	g := cgroup.Create(h, cgroup.RootName+"/"+testNodeID+"/probe")
@@ -30,12 +31,12 @@ func limited(t *testing.T, controller, v2File string) {
 	}
 }
 
-// gone checks that a finished task has left no process and no cgroup behind.
-func gone(t *testing.T, d *Driver, dir string) {
+// checkNoProcessesLeft checks that a finished task has left no process and no cgroup behind.
+func checkNoProcessesLeft(t *testing.T, d *Driver, dir string) {
 	t.Helper()
 	for _, pid := range procfs.ListPIDs() {
 		if hasTaskDirEnv(pid, dir) {
-			t.Errorf("process %d is left of the task", pid)
+			t.Errorf("process %d still runs after its task ended, want it killed", pid)
 		}
 	}
 	var spec Spec
@@ -43,70 +44,70 @@ func gone(t *testing.T, d *Driver, dir string) {
 		t.Fatal(err)
 	}
 	if spec.Cgroup != "" && len(cgroup.Open(d.hierarchies, spec.Cgroup).PIDs()) > 0 {
-		t.Error("the task's cgroup has processes")
+		t.Error("the task's cgroup still has processes after the task ended, want none")
 	}
 }
 
 func TestChildOOMKillAppearsInExitReason(t *testing.T) {
-	limited(t, "memory", "memory.max")
-	d := testDriver(t)
-	dir := taskDir(t, d)
-	spec := shell(dir, "tail /dev/zero; exit 1")
+	requireCgroupController(t, "memory", "memory.max")
+	d := newTestDriver(t)
+	dir := newTaskDir(t, d)
+	spec := shellSpec(dir, "tail /dev/zero; exit 1")
 	spec.MemoryBytes = 64 << 20
-	if e := awaitExit(t, start(t, d, dir, spec)); e.State != Failed || e.Reason != "OOM killed: 64 MiB limit" {
-		t.Errorf("got %+v", e)
+	if e := waitForTaskExit(t, mustStartTask(t, d, dir, spec)); e.State != Failed || e.Reason != "OOM killed: 64 MiB limit" {
+		t.Errorf("the task ended with %+v, want the failure \"OOM killed: 64 MiB limit\"", e)
 	}
-	gone(t, d, dir)
+	checkNoProcessesLeft(t, d, dir)
 }
 
 func TestForkBombIsContained(t *testing.T) {
-	limited(t, "pids", "pids.max")
-	d := testDriver(t)
-	dir := taskDir(t, d)
-	spec := shell(dir, "bomb() { bomb | bomb & bomb; }; bomb")
+	requireCgroupController(t, "pids", "pids.max")
+	d := newTestDriver(t)
+	dir := newTaskDir(t, d)
+	spec := shellSpec(dir, "bomb() { bomb | bomb & bomb; }; bomb")
 	spec.PIDLimit = 64
-	e := awaitExit(t, start(t, d, dir, spec))
+	e := waitForTaskExit(t, mustStartTask(t, d, dir, spec))
 	if e.State != Failed || !strings.HasPrefix(e.Reason, "reached its limit of 64 processes and threads (") {
-		t.Errorf("got %+v", e)
+		t.Errorf("the fork bomb ended with %+v, want a failure for reaching the limit of 64 processes", e)
 	}
-	gone(t, d, dir)
+	checkNoProcessesLeft(t, d, dir)
 }
 
 func TestDaemonizedChildrenIgnoringSignalsAreKilled(t *testing.T) {
-	d := testDriver(t)
-	dir := taskDir(t, d)
+	d := newTestDriver(t)
+	dir := newTaskDir(t, d)
 	const deaf = `trap "" TERM HUP INT; `
-	spec := shell(dir, deaf+`(setsid sh -c '`+deaf+`(setsid sh -c "`+`trap \"\" TERM; echo \$\$; while :; do sleep 600; done" &) ; sleep 600' &); while :; do sleep 600; done`)
+	spec := shellSpec(dir, deaf+`(setsid sh -c '`+deaf+`(setsid sh -c "`+`trap \"\" TERM; echo \$\$; while :; do sleep 600; done" &) ; sleep 600' &); while :; do sleep 600; done`)
 	spec.GraceMS = 50
-	h := start(t, d, dir, spec)
-	awaitStart(t, h)
-	waitOutput(t, dir, "\n")
+	h := mustStartTask(t, d, dir, spec)
+	waitForTaskStart(t, h)
+	waitForLog(t, dir, "\n")
 	h.Stop()
-	if e := awaitExit(t, h); e.State != Stopped {
-		t.Errorf("got %+v", e)
+	if e := waitForTaskExit(t, h); e.State != Stopped {
+		t.Errorf("the task with daemonized children ended with %+v, want state Stopped", e)
 	}
-	gone(t, d, dir)
+	checkNoProcessesLeft(t, d, dir)
 }
 
 func TestTaskOverDiskLimitFails(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow test; run make test-all")
 	}
-	d := testDriver(t)
+	d := newTestDriver(t)
 	for _, c := range []struct{ name, script string }{
 		{"a file", `head -c 30000000 /dev/urandom > big; sleep 600`},
 		{"many files in tmp", `mkdir -p "$TMPDIR/a/b"; for i in $(seq 300); do head -c 100000 /dev/urandom > "$TMPDIR/a/b/$i"; done; sleep 600`},
 		{"a deleted file", `exec 3>big; rm big; head -c 30000000 /dev/urandom >&3; sleep 600`},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			dir := taskDir(t, d)
-			spec := shell(dir, c.script)
+			dir := newTaskDir(t, d)
+			spec := shellSpec(dir, c.script)
 			spec.Env = append(spec.Env, "TMPDIR="+TempDir(dir))
 			spec.DiskBytes = 20 << 20
-			if e := awaitExit(t, start(t, d, dir, spec)); e.State != Failed || e.Reason != "exceeded its disk limit of 20 MiB" {
-				t.Errorf("got %+v", e)
+			if e := waitForTaskExit(t, mustStartTask(t, d, dir, spec)); e.State != Failed || e.Reason != "exceeded its disk limit of 20 MiB" {
+				t.Errorf("the task ended with %+v, want the failure \"exceeded its disk limit of 20 MiB\"", e)
 			}
-			gone(t, d, dir)
+			checkNoProcessesLeft(t, d, dir)
 		})
 	}
 }
@@ -131,7 +132,7 @@ func TestDiskUsageIgnoresLinksAndHoles(t *testing.T) {
 	write("a", 1<<20)
 	one := count() - empty
 	if one < 1<<20 || one > 1<<20+64<<10 {
-		t.Fatalf("a file of 1 MiB counts as %d bytes", one)
+		t.Fatalf("AllocatedBytes() counted %d bytes for one file, want about 1 MiB", one)
 	}
 	if err := os.Link(filepath.Join(dir, "a"), filepath.Join(dir, "b")); err != nil {
 		t.Fatal(err)
@@ -143,7 +144,7 @@ func TestDiskUsageIgnoresLinksAndHoles(t *testing.T) {
 		t.Fatal(err)
 	}
 	if n := count() - empty; n > one+64<<10 {
-		t.Errorf("a second name, a link to /usr and a hole add %d bytes", n-one)
+		t.Errorf("AllocatedBytes() grew by %d bytes for a hard link, a symlink and a sparse file, want at most 64 KiB", n-one)
 	}
 	fd, err := unix.Open(dir, unix.O_DIRECTORY|unix.O_RDONLY, 0)
 	if err != nil {
@@ -162,7 +163,7 @@ func TestDiskUsageIgnoresLinksAndHoles(t *testing.T) {
 	}
 	unix.Close(fd)
 	if _, err := diskusage.AllocatedBytes([]string{dir}, nil); err != diskusage.ErrTooDeep {
-		t.Errorf("a nest that is too deep: %v", err)
+		t.Errorf("AllocatedBytes() for deeply nested directories returned %v, want ErrTooDeep", err)
 	}
 }
 
@@ -176,7 +177,7 @@ func TestDiskScanIntervalAdaptsToHeadroomAndCost(t *testing.T) {
 		{1 << 40, 0, 10 * time.Second}, {0, time.Second, 20 * time.Second},
 	} {
 		if got := diskScanInterval(c.left, c.took).Round(100 * time.Millisecond); got != c.want {
-			t.Errorf("%d bytes left, a look of %s: pause %s, want %s", c.left, c.took, got, c.want)
+			t.Errorf("diskScanInterval(%d, %s) = %s, want %s", c.left, c.took, got, c.want)
 		}
 	}
 }
@@ -187,26 +188,26 @@ func TestHugeLogUsesBoundedDiskAndMemory(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow test; run make test-all")
 	}
-	d := testDriver(t)
-	dir := taskDir(t, d)
-	spec := shell(dir, "head -c 200000000 /dev/zero; echo done >&2")
+	d := newTestDriver(t)
+	dir := newTaskDir(t, d)
+	spec := shellSpec(dir, "head -c 200000000 /dev/zero; echo done >&2")
 	spec.LogMaxBytes = 1 << 20
-	h := start(t, d, dir, spec)
-	awaitStart(t, h)
+	h := mustStartTask(t, d, dir, spec)
+	waitForTaskStart(t, h)
 	var c shimClaim
 	if _, err := readJSON(dir, claimFile, &c); err != nil {
 		t.Fatal(err)
 	}
 	peak := int64(0)
-	e := *await(t, h, "exit", func(s Status) bool {
+	e := *waitForStatus(t, h, "an exit", func(s Status) bool {
 		peak = max(peak, peakMemory(c.PID))
 		return s.Exit != nil
 	}).Exit
 	if e.State != Succeeded {
-		t.Errorf("got %+v", e)
+		t.Errorf("the task with a huge log ended with %+v, want success", e)
 	}
-	if peak > shimPeakMax {
-		t.Errorf("the shim took %d MiB", peak>>20)
+	if peak > maxShimPeakBytes {
+		t.Errorf("the shim's peak memory was %d MiB, want at most %d MiB", peak>>20, maxShimPeakBytes>>20)
 	}
 	size := int64(0)
 	err := filepath.WalkDir(filepath.Join(dir, tasklog.DirName), func(_ string, entry fs.DirEntry, err error) error {
@@ -216,18 +217,18 @@ func TestHugeLogUsesBoundedDiskAndMemory(t *testing.T) {
 		return err
 	})
 	if err != nil || size > spec.LogMaxBytes+tasklog.ReadBufferBytes {
-		t.Errorf("the log takes %d bytes, limit %d (%v)", size, spec.LogMaxBytes, err)
+		t.Errorf("the log uses %d bytes on disk, want at most about %d (error %v)", size, spec.LogMaxBytes, err)
 	}
 }
 
 // peakMemory returns a process's peak resident memory in bytes.
 func peakMemory(pid int) int64 {
-	text, _ := keyedText("/proc/"+strconv.Itoa(pid)+"/status", "VmHWM:")
+	text, _ := readProcField("/proc/"+strconv.Itoa(pid)+"/status", "VmHWM:")
 	kib, _ := strconv.ParseInt(strings.TrimSuffix(text, " kB"), 10, 64)
 	return kib << 10
 }
 
-func keyedText(path, key string) (string, bool) {
+func readProcField(path, key string) (string, bool) {
 	data, err := os.ReadFile(path)
 	if err != nil {
 		return "", false
