@@ -25,7 +25,7 @@ func TestBaseCgroupDependsOnSystemdDelegation(t *testing.T) {
 	} {
 		base, moves := chooseBaseGroup(c.own, func(group string) bool { return slices.Contains(c.delegated, group) })
 		if base != c.want || moves != c.moves {
-			t.Errorf("in %s: %s, moves %v; want %s, %v", c.own, base, moves, c.want, c.moves)
+			t.Errorf("chooseBaseGroup(%s) = %s, %v; want %s, %v", c.own, base, moves, c.want, c.moves)
 		}
 	}
 }
@@ -59,7 +59,7 @@ func TestCPUWeightIsRaisedOnlyForAgentCgroups(t *testing.T) {
 			}
 		}
 		if got := strings.Join(raised, " "); got != c.raised {
-			t.Errorf("%s: raised %s, want %s", c.name, got, c.raised)
+			t.Errorf("%s: the CPU weight was raised for %q, want %q", c.name, got, c.raised)
 		}
 	}
 }

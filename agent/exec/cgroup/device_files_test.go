@@ -9,8 +9,8 @@ import (
 	"testing"
 )
 
-// fakeDevices returns a root directory whose /dev has the given device files.
-func fakeDevices(t *testing.T, names string) (root string) {
+// createFakeDeviceFiles returns a root directory whose /dev has the given device files.
+func createFakeDeviceFiles(t *testing.T, names string) (root string) {
 	t.Helper()
 	root = t.TempDir()
 	for name := range strings.FieldsSeq(names) {
@@ -27,7 +27,7 @@ func TestDeviceFilesDependOnGrantedAndAllowedDevices(t *testing.T) {
 		network = "cxi0 cxi1 infiniband/uverbs0 knem "
 		control = "dxg gdrdrv kfd nvidia-caps-imex-channels/channel0 nvidia-fs0 nvidia-fs1 nvidia-uvm nvidiactl "
 	)
-	root := fakeDevices(t, network+control+"cxi_sbl fuse nvidia0 nvidia1 nvidia-caps/nvidia-cap2 nvidia-caps/nvidia-cap12 nvidia-caps/nvidia-cap21")
+	root := createFakeDeviceFiles(t, network+control+"cxi_sbl fuse nvidia0 nvidia1 nvidia-caps/nvidia-cap2 nvidia-caps/nvidia-cap12 nvidia-caps/nvidia-cap21")
 	for _, c := range []struct{ name, granted, allowed, want string }{
 		{"no GPU", "", "", network},
 		{"allowed devices", "", "/dev/fu* /dev/missing /dev/infiniband /dev/knem /dev/[", network + "fuse"},
@@ -39,7 +39,7 @@ func TestDeviceFilesDependOnGrantedAndAllowedDevices(t *testing.T) {
 			got[i] = strings.TrimPrefix(got[i], root+"/dev/")
 		}
 		if want := slices.Sorted(strings.FieldsSeq(c.want)); !slices.Equal(got, want) {
-			t.Errorf("%s: got %v, want %v", c.name, got, want)
+			t.Errorf("%s: the task gets the device files %v, want %v", c.name, got, want)
 		}
 	}
 }

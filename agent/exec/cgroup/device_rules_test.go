@@ -15,11 +15,11 @@ func TestCgroupDeviceRulesCoverDriverFilesAndGrantedDevices(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got := fmt.Sprint(deviceRulesForDrivers(table, controlDriverNames)); got != "[c 511:* rw]" {
-		t.Errorf("rules of the drivers: %s", got)
+		t.Errorf("deviceRulesForDrivers() = %s, want [c 511:* rw]", got)
 	}
 	without, with := BuildDeviceRules(nil, nil), BuildDeviceRules([]string{"/dev/full"}, []string{"/dev/tty"})
 	if got := fmt.Sprint(with[len(without):]); !strings.Contains(got, "c 1:7 rw") || !strings.Contains(got, "c 5:0 rw") {
-		t.Errorf("rules for what is granted and allowed: %s", got)
+		t.Errorf("the rules for granted and allowed devices are %s, want c 1:7 rw and c 5:0 rw", got)
 	}
 }
 
@@ -38,7 +38,7 @@ func TestCgroupDeviceRulesControlAccessToDeviceFiles(t *testing.T) {
 		{[]DeviceRule{{'b', 1, anyDeviceNumber, "rw"}, {'c', 1, 11, "r"}}, "/dev/kmsg", false},
 	} {
 		if got := AllowsDevice(c.rules, c.file); got != c.want {
-			t.Errorf("%s by %v: %v, want %v", c.file, c.rules, got, c.want)
+			t.Errorf("AllowsDevice(%s) with the rules %v = %v, want %v", c.file, c.rules, got, c.want)
 		}
 	}
 }

@@ -20,10 +20,10 @@ func TestEgressFilterAllowsOnlyLocalAndListedHosts(t *testing.T) {
 		t.Skip("slow test; run make test-all")
 	}
 	if tries := os.Getenv("LLMOS_TEST_REACH"); tries != "" {
-		reach(tries)
+		dialAndPrintResult(tries)
 		return
 	}
-	dir := group(t)
+	dir := createUnifiedCgroup(t)
 	if !canLoadEgressFilter() {
 		t.Skip("this process may not bound the hosts of a group")
 	}
@@ -59,15 +59,15 @@ func TestEgressFilterAllowsOnlyLocalAndListedHosts(t *testing.T) {
 				t.Fatal(err)
 			}
 			if refused := strings.HasPrefix(string(out), "refused"); refused == c.reached {
-				t.Errorf("%s to %s: %s", network, c.addr, out)
+				t.Errorf("dialing %s %s under the egress filter printed %q, want allowed = %v", network, c.addr, out, c.reached)
 			}
 		}
 	}
 }
 
-// reach tries to contact one address in an empty network namespace, and prints whether the filter
-// denied the attempt.
-func reach(try string) {
+// dialAndPrintResult tries to contact one address in an empty network namespace, and prints whether
+// the filter denied the attempt.
+func dialAndPrintResult(try string) {
 	network, addr, _ := strings.Cut(try, " ")
 	to := netip.MustParseAddrPort(addr)
 	family, kind := unix.AF_INET6, unix.SOCK_DGRAM

@@ -19,9 +19,9 @@ func TestDisabledControllersAreReenabledForNewCgroup(t *testing.T) {
 	}
 	next := first.ReplaceWithSibling(NextGroupName(first.name))
 	if isDir(first.Dir) || !isDir(next.Dir) || filepath.Dir(next.Dir) != node {
-		t.Errorf("after %s comes %s", first.Dir, next.Dir)
+		t.Errorf("ReplaceWithSibling() went from %s to %s, want the old cgroup removed and a new sibling", first.Dir, next.Dir)
 	}
 	if told, err := os.ReadFile(filepath.Join(node, "cgroup.subtree_control")); string(told) != "+memory" {
-		t.Errorf("the node's group was told %q: %v", told, err)
+		t.Errorf("the node's cgroup.subtree_control is %q (error %v), want \"+memory\"", told, err)
 	}
 }

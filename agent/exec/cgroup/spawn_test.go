@@ -14,8 +14,8 @@ import (
 	"llmos/test/rig/oldkernel"
 )
 
-// makeGroup creates a cgroup in the unified (v2) hierarchy.
-func makeGroup(t *testing.T) string {
+// createCgroup creates a cgroup in the unified (v2) hierarchy.
+func createCgroup(t *testing.T) string {
 	t.Helper()
 	for _, mount := range []string{"/sys/fs/cgroup/unified", "/sys/fs/cgroup"} {
 		if _, err := os.Stat(filepath.Join(mount, "cgroup.procs")); err != nil {
@@ -39,7 +39,7 @@ func TestEverySpawnMethodPlacesProcessInCgroup(t *testing.T) {
 		lacks uint32 // the system call to block, or 0 for none
 	}{{"as the kernel can", ForkExecInGroup, 0}, {"traced", forkExecWithPtrace, 0}, {"moved", forkExecWithPtrace, unix.SYS_PTRACE}} {
 		t.Run(way.name, func(t *testing.T) {
-			group := makeGroup(t)
+			group := createCgroup(t)
 			runtime.LockOSThread() // Never unlocked, so the thread and its seccomp filter end with the test.
 			if way.lacks != 0 {
 				if err := oldkernel.DenySyscall(way.lacks); err != nil {
@@ -52,22 +52,22 @@ func TestEverySpawnMethodPlacesProcessInCgroup(t *testing.T) {
 			}
 			in, err := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/cgroup")
 			if err != nil || !strings.Contains(string(in), "0::/"+filepath.Base(group)+"\n") {
-				t.Errorf("it is in %s (%v), want %s", in, err, group)
+				t.Errorf("the process is in the cgroups %s (error %v), want %s", in, err, group)
 			}
 			var status unix.WaitStatus
 			_ = unix.Kill(pid, unix.SIGTERM)
 			if _, err := unix.Wait4(pid, &status, 0, nil); err != nil || status.Signal() != unix.SIGTERM {
-				t.Errorf("it ended as %v (%v): it was not let go", status, err)
+				t.Errorf("the process ended with status %v (error %v), want it detached and killed by SIGTERM", status, err)
 			}
 		})
 	}
 }
 
 func TestSpawningMissingProgramViaPtraceReturnsENOENT(t *testing.T) {
-	group := makeGroup(t)
+	group := createCgroup(t)
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 	if _, err := forkExecWithPtrace(group, "/no/such", []string{"such"}, &syscall.ProcAttr{Sys: &syscall.SysProcAttr{}}); err != unix.ENOENT {
-		t.Errorf("got %v", err)
+		t.Errorf("forkExecWithPtrace() for a missing program returned %v, want ENOENT", err)
 	}
 }

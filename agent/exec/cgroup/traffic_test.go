@@ -13,8 +13,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// group creates a cgroup in this host's unified (v2) hierarchy.
-func group(t *testing.T) string {
+// createUnifiedCgroup creates a cgroup in this host's unified (v2) hierarchy.
+func createUnifiedCgroup(t *testing.T) string {
 	t.Helper()
 	for _, mount := range []string{"/sys/fs/cgroup/unified", "/sys/fs/cgroup"} {
 		var fs unix.Statfs_t
@@ -36,10 +36,10 @@ func group(t *testing.T) string {
 // own cgroup and not for a sibling cgroup.
 func TestTrafficCounterCountsBytesPerCgroup(t *testing.T) {
 	if os.Getenv("LLMOS_TEST_SEND") != "" {
-		send(t, os.Getenv("LLMOS_TEST_SEND"))
+		sendTrafficTo(t, os.Getenv("LLMOS_TEST_SEND"))
 		return
 	}
-	dir, other := group(t), group(t)
+	dir, other := createUnifiedCgroup(t), createUnifiedCgroup(t)
 	counts, err := NewTrafficCounter()
 	if errors.Is(err, unix.EPERM) || errors.Is(err, unix.ENOSYS) {
 		t.Skip(err)
@@ -49,7 +49,7 @@ func TestTrafficCounterCountsBytesPerCgroup(t *testing.T) {
 	}
 	defer counts.Close()
 	if in, out, err := counts.ReadBytes(dir); in != 0 || out != 0 || err != nil {
-		t.Fatalf("before: %d, %d, %v", in, out, err)
+		t.Fatalf("ReadBytes() before any traffic = %d, %d, %v; want 0, 0, nil", in, out, err)
 	}
 	if _, _, err := counts.ReadBytes(other); err != nil {
 		t.Fatal(err)
@@ -74,42 +74,42 @@ func TestTrafficCounterCountsBytesPerCgroup(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := c.Write(make([]byte, answerBytes)); err != nil {
+	if _, err := c.Write(make([]byte, responseBytes)); err != nil {
 		t.Fatal(err)
 	}
 	if n, err := io.Copy(io.Discard, c); n != sendBytes || err != nil {
-		t.Errorf("%d bytes came; %v", n, err)
+		t.Errorf("the test server received %d bytes, %v; want %d", n, err, sendBytes)
 	}
 	c.Close()
 	if err := sender.Wait(); err != nil {
 		t.Fatal(err)
 	}
 	in, out, err := counts.ReadBytes(dir)
-	if err != nil || in < answerBytes || in > 2*answerBytes || out < sendBytes || out > sendBytes*5/4 {
-		t.Errorf("%d bytes received and %d sent; %v", in, out, err)
+	if err != nil || in < responseBytes || in > 2*responseBytes || out < sendBytes || out > sendBytes*5/4 {
+		t.Errorf("ReadBytes() = %d in, %d out, %v; want about %d in and %d out", in, out, err, responseBytes, sendBytes)
 	}
 	if in, out, err := counts.ReadBytes(other); in != 0 || out != 0 || err != nil {
-		t.Errorf("the neighbour's: %d, %d, %v", in, out, err)
+		t.Errorf("ReadBytes() for another cgroup = %d, %d, %v; want 0, 0, nil", in, out, err)
 	}
 	counts.Detach(dir)
 	if len(counts.groups) != 1 {
-		t.Errorf("%d groups are counted", len(counts.groups))
+		t.Errorf("the counter tracks %d cgroups after Detach(), want 1", len(counts.groups))
 	}
 	if _, _, err := counts.ReadBytes(filepath.Join(dir, "gone")); err == nil {
-		t.Error("a group that is not there is counted")
+		t.Error("ReadBytes() succeeded for a missing cgroup, want an error")
 	}
 }
 
-const sendBytes, answerBytes = 5 << 20, 1 << 20
+const sendBytes, responseBytes = 5 << 20, 1 << 20
 
-// send runs in the child process inside the cgroup, and sends data to addr.
-func send(t *testing.T, addr string) {
+// sendTrafficTo runs in the child process inside the cgroup, and sends data to addr.
+func sendTrafficTo(t *testing.T, addr string) {
 	c, err := net.Dial("tcp", addr)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer c.Close()
-	if _, err := io.ReadFull(c, make([]byte, answerBytes)); err != nil {
+	if _, err := io.ReadFull(c, make([]byte, responseBytes)); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := c.Write(make([]byte, sendBytes)); err != nil {
