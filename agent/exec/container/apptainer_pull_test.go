@@ -19,12 +19,12 @@ func TestStalledApptainerPullIsKilled(t *testing.T) {
 	if err := os.WriteFile(p.Binary, []byte("#!/bin/sh\nsleep 1000\n"), 0o755); err != nil {
 		t.Fatal(err)
 	}
-	if got, want := fmt.Sprint(p.Run(t.Context(), rootDir(t))), "the image pull has made no progress for 50ms"; got != want {
-		t.Errorf("got %s, want %s", got, want)
+	if got, want := fmt.Sprint(p.Run(t.Context(), openRootDir(t))), "the image pull has made no progress for 50ms"; got != want {
+		t.Errorf("Run() for a stalled pull returned %q, want %q", got, want)
 	}
 }
 
-func rootDir(t *testing.T) *taskfs.Dir {
+func openRootDir(t *testing.T) *taskfs.Dir {
 	t.Helper()
 	root, err := taskfs.NewAccess(nil, nil, nil).Root()
 	if err != nil {

@@ -28,10 +28,12 @@ func TestApptainerOrSingularityIsFoundWithItsVersion(t *testing.T) {
 		}
 		got, err := DetectApptainer(context.Background())
 		if got.Kind != c.kind || got.Version != c.version || (err == nil) != (c.fault == "") || err != nil && !strings.Contains(err.Error(), c.fault) {
-			t.Errorf("%s, %s: %+v, %v", c.programs, c.says, got, err)
+			t.Errorf("DetectApptainer() with %q printing %q = %+v, %v; want %s %s and the error %q",
+				c.programs, c.says, got, err, c.kind, c.version, c.fault)
 		}
 		if (ApptainerFingerprint() == "") != (c.programs == "") {
-			t.Errorf("%q is at %q", c.programs, ApptainerFingerprint())
+			t.Errorf("ApptainerFingerprint() with the programs %q = %q, want it empty only without programs",
+				c.programs, ApptainerFingerprint())
 		}
 	}
 }
@@ -44,7 +46,7 @@ func TestApptainerCommandHasExpectedArguments(t *testing.T) {
 		`--mount|type=bind,source=/data/tmp,destination=/tmp|--mount|type=bind,source=/data/tmp,destination=/var/tmp|` +
 		`--mount|type=bind,"source=/mnt/a ""b"", c",destination=/data,ro|/shared/train.sif|python|train.py`
 	if got := strings.Join(c.Argv(), "|"); got != want {
-		t.Errorf("got  %s\nwant %s", got, want)
+		t.Errorf("Argv() =\n%s, want\n%s", got, want)
 	}
 }
 
@@ -61,7 +63,7 @@ func TestContainerEnvVarsGetApptainerPrefix(t *testing.T) {
 		c := ApptainerCommand{Binary: runner, Temp: "/t", DefaultEnv: []string{"HF_HOME=/cache/hf"},
 			Env: []string{"RANK=1", "HOME=/work", "PATH=/opt/bin:${PATH}:/last", "APPTAINER_BIND=/etc"}}
 		if got := strings.Join(c.Environment([]string{"PATH=/bin"}), "|"); got != want {
-			t.Errorf("got  %s\nwant %s", got, want)
+			t.Errorf("Environment() =\n%s, want\n%s", got, want)
 		}
 	}
 }

@@ -13,9 +13,9 @@ import (
 	"llmos/agent/exec/docker"
 )
 
-// cdi writes a CDI spec in the format of nvidia-ctk. The spec names one GPU by index, two by UUID,
-// and the device "all".
-func cdi(t *testing.T, file func(name string) string) (dir string) {
+// writeCDISpec writes a CDI spec in the format of nvidia-ctk. The spec names one GPU by index, two
+// by UUID, and the device "all".
+func writeCDISpec(t *testing.T, file func(name string) string) (dir string) {
 	t.Helper()
 	dir = t.TempDir()
 	node := func(name string) string { return "{path: " + file(name) + "}" }
@@ -33,7 +33,7 @@ func cdi(t *testing.T, file func(name string) string) (dir string) {
 }
 
 func TestGPUsResolveToCDIDeviceNames(t *testing.T) {
-	known := loadCDIDevices([]string{cdi(t, func(name string) string { return "/dev/" + name }), "/no/such"})
+	known := loadCDIDevices([]string{writeCDISpec(t, func(name string) string { return "/dev/" + name }), "/no/such"})
 	for _, c := range []struct{ files, ids, want, missing string }{
 		{"/dev/nvidia1 /dev/nvidia0", "GPU-a GPU-b", "nvidia.com/gpu=0 nvidia.com/gpu=GPU-b", ""},
 		{"/dev/nvidia0", "GPU-x", "nvidia.com/gpu=GPU-b", ""}, // The ID GPU-x is unknown, so the GPU is matched by its device file.
@@ -43,7 +43,7 @@ func TestGPUsResolveToCDIDeviceNames(t *testing.T) {
 	} {
 		names, missing := resolveCDINames(known, strings.Fields(c.files), strings.Fields(c.ids))
 		if strings.Join(names, " ") != c.want || missing != c.missing {
-			t.Errorf("%s: names %v, missing %q", c.ids, names, missing)
+			t.Errorf("resolveCDINames(%s) = %v, %q; want %s, %q", c.ids, names, missing, c.want, c.missing)
 		}
 	}
 }
@@ -67,11 +67,11 @@ func TestEveryGPUPassthroughModeListsDeviceFiles(t *testing.T) {
 		files     string
 		isMissing bool
 	}{
-		{"CDI", RuntimeInfo{dockerRuntime, docker.Info{CDISpecDirs: []string{cdi(t, file)}}}, file("nvidia3"), "MIG-c", "[{cdi [nvidia.com/gpu=MIG-c] []}]", "channel0 nvidia-cap12 nvidia3 nvidiactl", false},
+		{"CDI", RuntimeInfo{dockerRuntime, docker.Info{CDISpecDirs: []string{writeCDISpec(t, file)}}}, file("nvidia3"), "MIG-c", "[{cdi [nvidia.com/gpu=MIG-c] []}]", "channel0 nvidia-cap12 nvidia3 nvidiactl", false},
 		{"NVIDIA's runtime", RuntimeInfo{dockerRuntime, docker.Info{Runtimes: map[string]json.RawMessage{"nvidia": nil}}}, file("nvidia1"), "GPU-9", "[{nvidia [GPU-9] [[gpu]]}]", "channel0 nvidia1", false},
 		{"docker run --gpus", RuntimeInfo{dockerRuntime, docker.Info{}}, file("nvidia1"), "GPU-9", "[{ [GPU-9] [[gpu]]}]", "channel0 nvidia1", false},
 		{"WSL 2", RuntimeInfo{dockerRuntime, docker.Info{}}, "/dev/dxg", "GPU-9", "[{ [GPU-9] [[gpu]]}]", "channel0", false},
-		{"Podman with CDI", RuntimeInfo{podman, docker.Info{CDISpecDirs: []string{cdi(t, file)}}}, file("nvidia1"), "GPU-a", "[{cdi [nvidia.com/gpu=0] []}]", "channel0 nvidia1 nvidiactl", false},
+		{"Podman with CDI", RuntimeInfo{podman, docker.Info{CDISpecDirs: []string{writeCDISpec(t, file)}}}, file("nvidia1"), "GPU-a", "[{cdi [nvidia.com/gpu=0] []}]", "channel0 nvidia1 nvidiactl", false},
 		{"Podman with NVIDIA's runtime", RuntimeInfo{podman, docker.Info{Runtimes: map[string]json.RawMessage{"nvidia": nil}}}, file("nvidia1"), "GPU-9", "[]", "channel0 nvidia1", true},
 		{"AMD", RuntimeInfo{podman, docker.Info{}}, file("renderD128"), "amd-0", "[]", "channel0 renderD128", false},
 		{"nothing", RuntimeInfo{podman, docker.Info{}}, file("nvidia1"), "GPU-9", "[]", "channel0 nvidia1", true},
@@ -85,7 +85,8 @@ func TestEveryGPUPassthroughModeListsDeviceFiles(t *testing.T) {
 			}
 		}
 		if got := fmt.Sprint(config.HostConfig.DeviceRequests); got != c.requests || strings.Join(named, " ") != c.files || (missing != "") != c.isMissing {
-			t.Errorf("%s: requests %s, files %v, missing %q", c.name, got, named, missing)
+			t.Errorf("%s: the container has the device requests %s, files %v and missing %q; want %s, %s and missing: %v",
+				c.name, got, named, missing, c.requests, c.files, c.isMissing)
 		}
 	}
 }
@@ -97,9 +98,9 @@ func TestDevCharSymlinksAreCreatedOnlyForCharDevices(t *testing.T) {
 	}
 	names, err := os.ReadDir(dir)
 	if err != nil || len(names) != 1 || names[0].Name() != "1:3" {
-		t.Errorf("names %v (%v), want 1:3 alone", names, err)
+		t.Errorf("the symlink directory contains %v (error %v), want only 1:3", names, err)
 	}
 	if to, err := os.Readlink(filepath.Join(dir, "1:3")); to != "/dev/null" {
-		t.Errorf("it leads to %q (%v)", to, err)
+		t.Errorf("Readlink(1:3) = %q, %v; want /dev/null", to, err)
 	}
 }

@@ -57,7 +57,7 @@ func TestImagePullErrorsAreExplained(t *testing.T) {
 			asked := ErrorContext{Image: "r.example/trian:1", Registry: "r.example", Node: "n1", HasAuth: c.name == "an old login"}
 			got, _, ok := asked.ExplainPullError(errors.New(c.answer))
 			if got != c.want || ok != (c.want != "") {
-				t.Errorf("got  %s\nwant %s", got, c.want)
+				t.Errorf("ExplainPullError() =\n%s, want\n%s", got, c.want)
 			}
 		})
 	}
@@ -80,7 +80,7 @@ func TestContainerMountErrorsAreExplained(t *testing.T) {
 			want = "directory " + c.source + " on node n1 cannot be mounted at " + c.target + " in image py: " + c.reason
 		}
 		if got, ok := (ErrorContext{Image: "py", Node: "n1"}).ExplainMountError(errors.New(c.answer), c.source, c.target); got != want || ok != (want != "") {
-			t.Errorf("%s\ngot  %s\nwant %s", c.answer, got, want)
+			t.Errorf("ExplainMountError(%q) =\n%s, want\n%s", c.answer, got, want)
 		}
 	}
 }
@@ -90,11 +90,13 @@ func TestContainerMountErrorsAreExplained(t *testing.T) {
 func TestPullErrorPatternsCannotMatchImageNames(t *testing.T) {
 	for _, row := range pullErrorPatterns {
 		if !strings.ContainsAny(row.substring, " :") || row.substring != strings.ToLower(row.substring) {
-			t.Errorf("%q could be a part of a name, or is never found", row.substring)
+			t.Errorf("pullErrorPatterns has %q, want a lowercase pattern with a space or colon so that no image name matches",
+				row.substring)
 		}
 		of := errors.New(row.substring + " ")
 		if err := rewordError("in other words", of); starterror.Classify(err) != starterror.Classify(of) || err.Error() != "in other words" {
-			t.Errorf("%q: %+v, in other words %+v", row.substring, starterror.Classify(of), starterror.Classify(err))
+			t.Errorf("pattern %q: the error's class changed from %+v to %+v in rewordError(), want only the text to change",
+				row.substring, starterror.Classify(of), starterror.Classify(err))
 		}
 	}
 }

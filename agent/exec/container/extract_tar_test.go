@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-func archive(t *testing.T, headers ...tar.Header) *bytes.Buffer {
+func buildTarArchive(t *testing.T, headers ...tar.Header) *bytes.Buffer {
 	t.Helper()
 	var b bytes.Buffer
 	w := tar.NewWriter(&b)
@@ -29,7 +29,7 @@ func archive(t *testing.T, headers ...tar.Header) *bytes.Buffer {
 	return &b
 }
 
-func file(name, text string) tar.Header {
+func tarFileHeader(name, text string) tar.Header {
 	return tar.Header{Name: name, Typeflag: tar.TypeReg, Mode: 0o640, PAXRecords: map[string]string{"LLMOS.text": text}}
 }
 
@@ -42,7 +42,7 @@ func TestTarExtractionPreservesFilesAndMetadata(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer root.Close()
-	b := archive(t, tar.Header{Name: "out/", Typeflag: tar.TypeDir, Mode: 0o755}, file("out/model.bin", "weights"),
+	b := buildTarArchive(t, tar.Header{Name: "out/", Typeflag: tar.TypeDir, Mode: 0o755}, tarFileHeader("out/model.bin", "weights"),
 		tar.Header{Name: "out/best.bin", Typeflag: tar.TypeLink, Linkname: "out/model.bin"}, tar.Header{Name: "out/last", Typeflag: tar.TypeSymlink, Linkname: "model.bin"},
 		tar.Header{Name: "out/pipe", Typeflag: tar.TypeFifo})
 	if err := ExtractTar(b, root, "runs/out", -1, -1); err != nil {
@@ -50,18 +50,18 @@ func TestTarExtractionPreservesFilesAndMetadata(t *testing.T) {
 	}
 	for _, name := range []string{"model.bin", "best.bin", "last"} {
 		if data, err := os.ReadFile(filepath.Join(dir, "runs/out", name)); string(data) != "weights" {
-			t.Errorf("%s holds %q (%v)", name, data, err)
+			t.Errorf("the extracted %s contains %q (error %v), want \"weights\"", name, data, err)
 		}
 	}
 	info, err := os.Stat(filepath.Join(dir, "runs/out/model.bin"))
 	if err != nil || info.Mode() != 0o640 || !info.ModTime().Equal(time.Unix(1000, 0)) {
-		t.Errorf("%v, %v", info, err)
+		t.Errorf("Stat() of the extracted model.bin = %v, %v; want mode 0640 and the archive's modification time", info, err)
 	}
-	if err := ExtractTar(archive(t, file("one.txt", "x")), root, "one.txt", -1, -1); err != nil {
+	if err := ExtractTar(buildTarArchive(t, tarFileHeader("one.txt", "x")), root, "one.txt", -1, -1); err != nil {
 		t.Error(err)
 	}
 	if data, err := os.ReadFile(filepath.Join(dir, "one.txt")); string(data) != "x" {
-		t.Errorf("a single file holds %q (%v)", data, err)
+		t.Errorf("the extracted one.txt contains %q (error %v), want \"x\"", data, err)
 	}
 }
 
@@ -70,20 +70,20 @@ func TestTarExtractionPreservesFilesAndMetadata(t *testing.T) {
 func TestTarExtractionCannotEscapeDestination(t *testing.T) {
 	outside := t.TempDir()
 	for _, b := range []*bytes.Buffer{
-		archive(t, tar.Header{Name: "out/", Typeflag: tar.TypeDir, Mode: 0o755}, tar.Header{Name: "out/a", Typeflag: tar.TypeSymlink, Linkname: outside}, file("out/a/x", "bad")),
-		archive(t, tar.Header{Name: "out", Typeflag: tar.TypeSymlink, Linkname: outside}, file("out/x", "bad")),
-		archive(t, file("out", "fine"), file("../../x", "bad")),
+		buildTarArchive(t, tar.Header{Name: "out/", Typeflag: tar.TypeDir, Mode: 0o755}, tar.Header{Name: "out/a", Typeflag: tar.TypeSymlink, Linkname: outside}, tarFileHeader("out/a/x", "bad")),
+		buildTarArchive(t, tar.Header{Name: "out", Typeflag: tar.TypeSymlink, Linkname: outside}, tarFileHeader("out/x", "bad")),
+		buildTarArchive(t, tarFileHeader("out", "fine"), tarFileHeader("../../x", "bad")),
 	} {
 		root, err := os.OpenRoot(t.TempDir())
 		if err != nil {
 			t.Fatal(err)
 		}
 		if err := ExtractTar(b, root, "out", -1, -1); err == nil {
-			t.Error("it was unpacked")
+			t.Error("ExtractTar() accepted an entry outside the destination, want an error")
 		}
 		root.Close()
 		if left, _ := os.ReadDir(outside); len(left) > 0 {
-			t.Fatalf("outside lies %v", left)
+			t.Fatalf("ExtractTar() created %v outside the destination, want nothing", left)
 		}
 	}
 }

@@ -16,15 +16,15 @@ import (
 	"llmos/agent/exec/docker"
 )
 
-// played is a fake container runtime with a set of local images and a set of images in its
+// fakeRuntime is a fake container runtime with a set of local images and a set of images in its
 // registry.
-type played struct {
+type fakeRuntime struct {
 	here, there map[string]string // local and registry images: ID by reference
 	room        int               // maximum number of local images, or 0 for no limit
 }
 
-// serve responds to API requests as Docker 20.10 does.
-func (p *played) serve(w http.ResponseWriter, r *http.Request) {
+// handleRequest responds to API requests as Docker 20.10 does.
+func (p *fakeRuntime) handleRequest(w http.ResponseWriter, r *http.Request) {
 	refuse := func(status int, message string) {
 		w.WriteHeader(status)
 		_, _ = fmt.Fprintf(w, `{"message": %q}`, message)
@@ -56,11 +56,11 @@ func (p *played) serve(w http.ResponseWriter, r *http.Request) {
 	case r.Method == http.MethodDelete:
 		maps.DeleteFunc(p.here, func(name, id string) bool { return name == reference || id == reference })
 	default:
-		p.inspect(w, refuse, reference)
+		p.handleImageInspect(w, refuse, reference)
 	}
 }
 
-func (p *played) inspect(w io.Writer, refuse func(int, string), reference string) {
+func (p *fakeRuntime) handleImageInspect(w io.Writer, refuse func(int, string), reference string) {
 	for name, id := range p.here {
 		if name == reference || id == reference {
 			image := docker.Image{ID: id}
@@ -79,15 +79,16 @@ func (p *played) inspect(w io.Writer, refuse func(int, string), reference string
 	refuse(http.StatusNotFound, "No such image: "+reference)
 }
 
-// finderAt returns an ImageResolver for team/train:1 that is connected to the fake runtime p.
-func finderAt(t *testing.T, p *played) *ImageResolver {
+// newTestImageResolver returns an ImageResolver for team/train:1 that is connected to the fake
+// runtime p.
+func newTestImageResolver(t *testing.T, p *fakeRuntime) *ImageResolver {
 	t.Helper()
 	socket := filepath.Join(t.TempDir(), "sock")
 	l, err := net.Listen("unix", socket)
 	if err != nil {
 		t.Fatal(err)
 	}
-	server := &http.Server{Handler: http.HandlerFunc(p.serve)}
+	server := &http.Server{Handler: http.HandlerFunc(p.handleRequest)}
 	go func() { _ = server.Serve(l) }()
 	t.Cleanup(func() { server.Close() })
 	e, err := docker.Dial(t.Context(), socket)
@@ -117,14 +118,14 @@ func TestNodeUsesImageDigestPinnedByAnotherRank(t *testing.T) {
 		{"it was dropped, and the tag with it", nil, 1, "image team/train:1 was not found in registry docker.io (check the image name and tag)"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			f := finderAt(t, &played{here: map[string]string{"team/train:1": "one"}, there: c.there})
+			f := newTestImageResolver(t, &fakeRuntime{here: map[string]string{"team/train:1": "one"}, there: c.there})
 			_, found, err := f.ResolvePeerImage(t.Context(), ResolvedImage{ID: "two", Reference: "team/train@two", Lookups: c.lookups})
 			got := fmt.Sprint(found)
 			if err != nil {
 				got = err.Error()
 			}
 			if got != c.want {
-				t.Errorf("got %s, want %s", got, c.want)
+				t.Errorf("Resolve() = %s, want %s", got, c.want)
 			}
 		})
 	}
@@ -133,24 +134,24 @@ func TestNodeUsesImageDigestPinnedByAnotherRank(t *testing.T) {
 // TestFullDiskEvictsOnlyImagesPulledByLlmos checks that a pull on a full disk removes an unused
 // image that llmos pulled, and never an image that a user pulled.
 func TestFullDiskEvictsOnlyImagesPulledByLlmos(t *testing.T) {
-	p := &played{here: map[string]string{"mine:1": "mine"}, there: map[string]string{"team/train:1": "one", "team/train:2": "two"}, room: 2}
-	f := finderAt(t, p)
+	p := &fakeRuntime{here: map[string]string{"mine:1": "mine"}, there: map[string]string{"team/train:1": "one", "team/train:2": "two"}, room: 2}
+	f := newTestImageResolver(t, p)
 	if _, found, err := f.Resolve(t.Context()); err != nil || found.ID != "one" || found.Lookups != 1 {
-		t.Fatalf("found %v, %v", found, err)
+		t.Fatalf("Resolve() = %v, %v; want image \"one\" after 1 lookup", found, err)
 	}
 	next := *f
 	next.Name, next.pin = "team/train:2", nil
 	defer next.Close()
 	want := "node n1 does not have enough disk space for image team/train:2 (free space on the node; llmos removes only unused images that it pulled itself)"
 	if _, _, err := next.Resolve(t.Context()); err == nil || err.Error() != want {
-		t.Errorf("while a task is about to use the other image: %v", err)
+		t.Errorf("Resolve() returned %v while the other image is reserved for a task, want %q", err, want)
 	}
 	f.Close()
 	f.pin = nil
 	if _, found, err := next.Resolve(t.Context()); err != nil || found.ID != "two" {
-		t.Errorf("found %v, %v", found, err)
+		t.Errorf("Resolve() = %v, %v; want image \"two\"", found, err)
 	}
 	if got := fmt.Sprint(p.here); got != "map[mine:1:mine team/train:2:two]" {
-		t.Errorf("the engine has %s", got)
+		t.Errorf("the runtime has the images %s, want only mine:1 and team/train:2", got)
 	}
 }

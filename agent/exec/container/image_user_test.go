@@ -8,9 +8,9 @@ import (
 	"testing"
 )
 
-// image returns an OpenArchiveFunc that serves the given files, as a container runtime serves the
-// files of an image.
-func image(t *testing.T, files map[string]string) OpenArchiveFunc {
+// fakeImageArchive returns an OpenArchiveFunc that serves the given files, as a container runtime
+// serves the files of an image.
+func fakeImageArchive(t *testing.T, files map[string]string) OpenArchiveFunc {
 	return func(_ context.Context, path string) (io.ReadCloser, error) {
 		text, found := files[path]
 		if !found {
@@ -29,8 +29,8 @@ func image(t *testing.T, files map[string]string) OpenArchiveFunc {
 }
 
 func TestImageUserLookupDetectsRoot(t *testing.T) {
-	full := image(t, map[string]string{"/etc/passwd": "root:x:0:0::/root:/bin/sh\napp:x:1001:50::/home/app:/bin/sh\n", "/etc/group": "staff:x:50:\nvideo:x:44:app\n"})
-	bare := image(t, nil)
+	full := fakeImageArchive(t, map[string]string{"/etc/passwd": "root:x:0:0::/root:/bin/sh\napp:x:1001:50::/home/app:/bin/sh\n", "/etc/group": "staff:x:50:\nvideo:x:44:app\n"})
+	bare := fakeImageArchive(t, nil)
 	for _, c := range []struct {
 		name string
 		open OpenArchiveFunc
@@ -47,12 +47,12 @@ func TestImageUserLookupDetectsRoot(t *testing.T) {
 	} {
 		got, err := LookupImageUser(t.Context(), c.name, c.open)
 		if got != c.want || (err != nil) != c.bad {
-			t.Errorf("%s: %+v, %v", c.name, got, err)
+			t.Errorf("LookupImageUser(%s) = %+v, %v; want %+v and an error: %v", c.name, got, err, c.want, c.bad)
 		}
 	}
 	for name, want := range map[string]bool{"": true, "root": true, "0:0": true, "root:video": true, "app": false, "1000": false} {
 		if IsRootUser(name) != want {
-			t.Errorf("%q is root: %v", name, !want)
+			t.Errorf("IsRootUser(%q) = %v, want %v", name, !want, want)
 		}
 	}
 }

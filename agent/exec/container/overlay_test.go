@@ -40,7 +40,7 @@ func TestDirModeComesFromTopmostImageLayer(t *testing.T) {
 		{"not told", "", "", 0, false},
 	} {
 		if mode, known := (OverlayLayers{c.upper, c.lower}).TopLevelDirMode("tmp"); mode.Perm() != c.mode || known != c.known {
-			t.Errorf("%s: %v, known %v", c.name, mode, known)
+			t.Errorf("%s: TopLevelDirMode() = %v, %v; want %v, %v", c.name, mode, known, c.mode, c.known)
 		}
 	}
 }
@@ -71,11 +71,11 @@ func TestExecutableLookupUsesTopmostImageLayer(t *testing.T) {
 	for path, want := range map[string]bool{"/usr/bin/python": true, "/usr/bin/sh": true, "/bin/sh": true, "/opt/x": true, "/usr/bin/gone": false, "/etc/passwd": false,
 		"/opt": false, "/usr/bin/none": false, "/sbin/sh": false, "/../lower/usr/bin/python": false} {
 		if got := (OverlayLayers{upper, lower}).HasExecutable(path); got != want {
-			t.Errorf("%s: %v", path, got)
+			t.Errorf("HasExecutable(%s) = %v, want %v", path, got, want)
 		}
 	}
 	if (OverlayLayers{}).HasExecutable("/bin/sh") || (OverlayLayers{filepath.Join(root, "away"), lower}).HasExecutable("/usr/bin/python") {
-		t.Error("found where layers are not known")
+		t.Error("HasExecutable() = true with unknown or missing layers, want false")
 	}
 }
 
@@ -88,9 +88,9 @@ func TestOverlayUpperDirIsParsedFromMountTable(t *testing.T) {
 81 79 0:43 / /data rw - overlay overlay rw,lowerdir=/l,upperdir=/other,workdir=/w
 `
 	if got := parseOverlayUpperDir(mounts); got != "/c/snapshots/2/fs" {
-		t.Errorf("got %q", got)
+		t.Errorf("parseOverlayUpperDir() = %q, want /c/snapshots/2/fs", got)
 	}
 	if got := parseOverlayUpperDir("79 52 8:1 / / rw - ext4 /dev/sda1 rw\n"); got != "" {
-		t.Errorf("a root that is no overlay: %q", got)
+		t.Errorf("parseOverlayUpperDir() for an ext4 root = %q, want \"\"", got)
 	}
 }

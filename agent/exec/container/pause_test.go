@@ -8,9 +8,10 @@ import (
 	"strconv"
 	"strings"
 	"testing"
-	"time"
 
 	"golang.org/x/sys/unix"
+
+	"llmos/test/wait"
 )
 
 // TestPauseBinaryKeepsRunningAndReapsChildren checks that the pause binary runs without any
@@ -33,9 +34,7 @@ func TestPauseBinaryKeepsRunningAndReapsChildren(t *testing.T) {
 		_ = cmd.Wait()
 	}()
 	path = filepath.Join("/proc", strconv.Itoa(cmd.Process.Pid), "status")
-	tick, late := time.NewTicker(5*time.Millisecond), time.After(time.Minute)
-	defer tick.Stop()
-	for {
+	wait.For(t, "the pause binary to ignore SIGCHLD", func() bool {
 		status, err := os.ReadFile(path)
 		if err != nil {
 			t.Fatal(err)
@@ -43,31 +42,26 @@ func TestPauseBinaryKeepsRunningAndReapsChildren(t *testing.T) {
 		_, mask, _ := strings.Cut(string(status), "SigIgn:\t")
 		ignored, err := strconv.ParseUint(mask[:min(len(mask), 16)], 16, 64)
 		if err != nil || strings.Contains(string(status), "State:\tZ") {
-			t.Fatalf("it has ended: %s", status)
+			t.Fatalf("the pause binary exited, want it to keep running; status: %s", status)
 		}
-		if ignored>>(uint(unix.SIGCHLD)-1)&1 == 1 { // Other ignored signals may be inherited from the test runner.
-			return
-		}
-		select {
-		case <-tick.C:
-		case <-late:
-			t.Fatalf("it does not reap: %s", status)
-		}
-	}
+		// Other ignored signals may be inherited from the test runner.
+		return ignored>>(uint(unix.SIGCHLD)-1)&1 == 1
+	})
 }
 
 func TestPauseBinaryIsValidELFForEachArch(t *testing.T) {
 	for arch := range pauseMachineCode {
 		f, err := elf.NewFile(strings.NewReader(string(buildPauseBinary(arch))))
 		if err != nil {
-			t.Errorf("%s: %v", arch, err)
+			t.Errorf("parsing the %s pause binary as ELF failed: %v", arch, err)
 			continue
 		}
 		if part := f.Progs[0]; f.Machine != pauseMachineCode[arch].machine || f.Entry != part.Vaddr+64+56 || part.Filesz != uint64(len(buildPauseBinary(arch))) {
-			t.Errorf("%s: %+v, %+v", arch, f.FileHeader, part.ProgHeader)
+			t.Errorf("the %s pause binary has the headers %+v and %+v, want a matching machine, entry point and file size",
+				arch, f.FileHeader, part.ProgHeader)
 		}
 	}
 	if buildPauseBinary("wasm") != nil {
-		t.Error("a machine that is not known has a program")
+		t.Error("buildPauseBinary(wasm) returned a program, want nil for an unknown architecture")
 	}
 }
