@@ -33,13 +33,13 @@ func TestDiskUsageScanCoversNestedDirsUpToEntryLimit(t *testing.T) {
 	}
 	whole := Summarize(dir, 10_000)
 	if whole.Files != files+1 || whole.Bytes != 3*files+1 || !whole.Newest.Equal(newest) || whole.Truncated {
-		t.Errorf("got %+v", whole)
+		t.Errorf("Summarize() = %+v, want %d files, %d bytes, the newest time and no truncation", whole, files+1, 3*files+1)
 	}
 	if part := Summarize(dir, 100); !part.Truncated || part.Files > 100 || part.Files == 0 {
-		t.Errorf("of at most 100 entries: %+v", part)
+		t.Errorf("Summarize() with a limit of 100 entries = %+v, want a truncated summary of 1 to 100 files", part)
 	}
 	if none := Summarize(filepath.Join(dir, "gone"), 100); none != (Summary{}) {
-		t.Errorf("of a folder that is not there: %+v", none)
+		t.Errorf("Summarize() for a missing directory = %+v, want an empty summary", none)
 	}
 }
 
