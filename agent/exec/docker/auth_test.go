@@ -8,9 +8,9 @@ import (
 	"testing"
 )
 
-// home creates a home directory with the given files, and returns an environment lookup function
-// that points to it.
-func home(t *testing.T, files map[string]string) func(string) string {
+// newHomeWithFiles creates a home directory with the given files, and returns an environment lookup
+// function that points to it.
+func newHomeWithFiles(t *testing.T, files map[string]string) func(string) string {
 	t.Helper()
 	dir := t.TempDir()
 	for name, text := range files {
@@ -25,17 +25,17 @@ func home(t *testing.T, files map[string]string) func(string) string {
 	return func(name string) string { return map[string]string{"HOME": dir}[name] }
 }
 
-func packed(user, password string) string {
+func encodeBasicAuth(user, password string) string {
 	return `{"auth":"` + base64.StdEncoding.EncodeToString([]byte(user+":"+password)) + `"}`
 }
 
 // TestRegistryAuthHeaderFindsStoredCredentials covers Docker's and Podman's auth files, a
 // credential helper, and the legacy address under which Docker Hub credentials are stored.
 func TestRegistryAuthHeaderFindsStoredCredentials(t *testing.T) {
-	env := home(t, map[string]string{
-		".docker/config.json": `{"auths":{"127.0.0.1:5056":` + packed("ann", "one") + `,"https://index.docker.io/v1/":` + packed("ben", "two") +
+	env := newHomeWithFiles(t, map[string]string{
+		".docker/config.json": `{"auths":{"127.0.0.1:5056":` + encodeBasicAuth("ann", "one") + `,"https://index.docker.io/v1/":` + encodeBasicAuth("ben", "two") +
 			`},"credHelpers":{"helped.example":"llmos-test"}}`,
-		".config/containers/auth.json":     `{"auths":{"quay.example":` + packed("cat", "three") + `}}`,
+		".config/containers/auth.json":     `{"auths":{"quay.example":` + encodeBasicAuth("cat", "three") + `}}`,
 		"bin/docker-credential-llmos-test": "#!/bin/sh\nread at; echo '{\"ServerURL\":\"'$at'\",\"Username\":\"dan\",\"Secret\":\"four\"}'\n",
 	})
 	t.Setenv("PATH", filepath.Join(env("HOME"), "bin")+":"+os.Getenv("PATH"))
@@ -49,14 +49,14 @@ func TestRegistryAuthHeaderFindsStoredCredentials(t *testing.T) {
 		got, err := RegistryAuthHeader(t.Context(), registry, AuthFilePaths(env, 54321))
 		text, derr := base64.URLEncoding.DecodeString(got)
 		if err != nil || derr != nil || !strings.Contains(string(text), want) || want == "" && got != "" {
-			t.Errorf("%s: %s (%v, %v)", registry, text, err, derr)
+			t.Errorf("RegistryAuthHeader(%s) decodes to %s (errors %v, %v), want it to contain %q", registry, text, err, derr, want)
 		}
 	}
 }
 
 func TestMalformedAuthFileIsNamedInError(t *testing.T) {
-	env := home(t, map[string]string{".docker/config.json": `{"auths":`})
+	env := newHomeWithFiles(t, map[string]string{".docker/config.json": `{"auths":`})
 	if _, err := RegistryAuthHeader(t.Context(), "docker.io", AuthFilePaths(env, 54321)); err == nil || !strings.Contains(err.Error(), ".docker/config.json") {
-		t.Errorf("got %v", err)
+		t.Errorf("RegistryAuthHeader() returned %v, want an error that names .docker/config.json", err)
 	}
 }

@@ -13,9 +13,9 @@ import (
 	"testing"
 )
 
-// fake starts a fake container runtime with one handler per API path, and returns a client that is
-// connected to it.
-func fake(t *testing.T, says map[string]http.HandlerFunc) *Client {
+// newClientWithFakeRuntime starts a fake container runtime with one handler per API path, and
+// returns a client that is connected to it.
+func newClientWithFakeRuntime(t *testing.T, says map[string]http.HandlerFunc) *Client {
 	t.Helper()
 	socket := filepath.Join(t.TempDir(), "sock")
 	l, err := net.Listen("unix", socket)
@@ -40,7 +40,7 @@ func fake(t *testing.T, says map[string]http.HandlerFunc) *Client {
 	return c
 }
 
-func text(status int, body string) http.HandlerFunc {
+func textResponseHandler(status int, body string) http.HandlerFunc {
 	return func(w http.ResponseWriter, _ *http.Request) {
 		w.WriteHeader(status)
 		_, _ = io.WriteString(w, body)
@@ -58,50 +58,50 @@ func TestClientNegotiatesAPIVersion(t *testing.T) {
 	} {
 		got, err := negotiateAPIVersion(c.newest, c.oldest)
 		if got != c.want || (err == nil) != (c.wrong == "") || err != nil && err.Error() != c.wrong {
-			t.Errorf("%s to %s: %d, %v; want %d, %q", c.oldest, c.newest, got, err, c.want, c.wrong)
+			t.Errorf("negotiateAPIVersion() for the range %s to %s = %d, %v; want %d, %q", c.oldest, c.newest, got, err, c.want, c.wrong)
 		}
 	}
 }
 
 func TestClientReportsDaemonErrors(t *testing.T) {
-	c := fake(t, map[string]http.HandlerFunc{
-		"/images/absent/json":  text(404, `{"message": "no such image: absent"}`),
-		"/containers/c/start":  text(500, "plain words"),
-		"/containers/c/kill":   text(409, ""),
-		"/containers/gone":     text(404, `{"message": "no such container"}`),
-		"/containers/c/attach": text(404, `{"message": "no such container"}`),
-		"/images/create":       text(200, `{"status": "Pulling"}`+"\n"+`{"error": "no basic auth credentials"}`),
+	c := newClientWithFakeRuntime(t, map[string]http.HandlerFunc{
+		"/images/absent/json":  textResponseHandler(404, `{"message": "no such image: absent"}`),
+		"/containers/c/start":  textResponseHandler(500, "plain words"),
+		"/containers/c/kill":   textResponseHandler(409, ""),
+		"/containers/gone":     textResponseHandler(404, `{"message": "no such container"}`),
+		"/containers/c/attach": textResponseHandler(404, `{"message": "no such container"}`),
+		"/images/create":       textResponseHandler(200, `{"status": "Pulling"}`+"\n"+`{"error": "no basic auth credentials"}`),
 	})
 	ctx := context.Background()
 	if !c.HasInit() {
-		t.Error("the engine's init is not seen")
+		t.Error("HasInit() = false for a runtime with an init binary, want true")
 	}
 	if _, err := c.InspectImage(ctx, "absent"); !IsNotFound(err) || err.Error() != "no such image: absent" {
-		t.Errorf("image: %v", err)
+		t.Errorf("InspectImage() returned %v, want the not-found error \"no such image: absent\"", err)
 	}
 	if err := c.Start(ctx, "c"); err == nil || err.Error() != "plain words" {
-		t.Errorf("start: %v", err)
+		t.Errorf("Start() returned %v, want the runtime's message \"plain words\"", err)
 	}
 	if err := c.Kill(ctx, "c", "SIGTERM"); !IsConflict(err) || IsNotFound(err) {
-		t.Errorf("kill: %v", err)
+		t.Errorf("Kill() returned %v, want a conflict error", err)
 	}
 	if err := c.Remove(ctx, "gone"); err != nil {
-		t.Errorf("remove what is not there: %v", err)
+		t.Errorf("Remove() for a missing container returned %v, want success", err)
 	}
 	if _, err := c.Attach(ctx, "c"); !IsNotFound(err) {
-		t.Errorf("attach: %v", err)
+		t.Errorf("Attach() returned %v, want a not-found error", err)
 	}
 	if err := c.Pull(ctx, "private/image", "", func(PullProgress) {}); err == nil || err.Error() != "no basic auth credentials" {
-		t.Errorf("pull: %v", err)
+		t.Errorf("Pull() returned %v, want \"no basic auth credentials\"", err)
 	}
 	if _, err := Dial(ctx, "/no/such.sock"); err == nil || !strings.HasPrefix(err.Error(), "the container runtime at /no/such.sock is not responding: ") {
-		t.Errorf("dial: %v", err)
+		t.Errorf("Dial() for a missing socket returned %v, want an error that the runtime is not responding", err)
 	}
 }
 
 func TestPullDefaultsToLatestTag(t *testing.T) {
 	asked := make(chan string, 8)
-	c := fake(t, map[string]http.HandlerFunc{"/images/create": func(_ http.ResponseWriter, r *http.Request) { asked <- r.URL.Query().Encode() }})
+	c := newClientWithFakeRuntime(t, map[string]http.HandlerFunc{"/images/create": func(_ http.ResponseWriter, r *http.Request) { asked <- r.URL.Query().Encode() }})
 	for reference, want := range map[string]string{
 		"busybox": "fromImage=busybox&tag=latest", "host:5000/busybox": "fromImage=host%3A5000%2Fbusybox&tag=latest",
 		"busybox:1": "fromImage=busybox%3A1", "a/b@sha256:00": "fromImage=a%2Fb%40sha256%3A00",
@@ -110,12 +110,12 @@ func TestPullDefaultsToLatestTag(t *testing.T) {
 			t.Fatal(err)
 		}
 		if got := <-asked; got != want {
-			t.Errorf("%s: asked %s, want %s", reference, got, want)
+			t.Errorf("Pull(%s) requested %s, want %s", reference, got, want)
 		}
 	}
 }
 
-func frame(kind byte, data string) []byte {
+func attachStreamFrame(kind byte, data string) []byte {
 	header := make([]byte, frameHeaderBytes)
 	header[0] = kind
 	binary.BigEndian.PutUint32(header[4:], uint32(len(data)))
@@ -123,8 +123,8 @@ func frame(kind byte, data string) []byte {
 }
 
 func TestAttachSplitsStdoutAndStderr(t *testing.T) {
-	sent := bytes.Join([][]byte{frame(1, "one "), frame(2, "oops"), frame(1, ""), frame(1, "two")}, nil)
-	c := fake(t, map[string]http.HandlerFunc{"/containers/c/attach": func(w http.ResponseWriter, _ *http.Request) {
+	sent := bytes.Join([][]byte{attachStreamFrame(1, "one "), attachStreamFrame(2, "oops"), attachStreamFrame(1, ""), attachStreamFrame(1, "two")}, nil)
+	c := newClientWithFakeRuntime(t, map[string]http.HandlerFunc{"/containers/c/attach": func(w http.ResponseWriter, _ *http.Request) {
 		conn, _, err := w.(http.Hijacker).Hijack()
 		if err != nil {
 			return
@@ -139,12 +139,12 @@ func TestAttachSplitsStdoutAndStderr(t *testing.T) {
 	defer s.Close()
 	var out, errs strings.Builder
 	if err := s.Demux(&out, &errs); err != nil || out.String() != "one two" || errs.String() != "oops" {
-		t.Errorf("%q and %q, %v", out.String(), errs.String(), err)
+		t.Errorf("Demux() wrote stdout %q and stderr %q (error %v), want \"one two\" and \"oops\"", out.String(), errs.String(), err)
 	}
-	for name, cut := range map[string][]byte{"header": sent[:3], "frame": sent[:10], "kind": frame(9, "x")} {
+	for name, cut := range map[string][]byte{"header": sent[:3], "frame": sent[:10], "kind": attachStreamFrame(9, "x")} {
 		s := &Stream{r: bufio.NewReader(bytes.NewReader(cut))}
 		if err := s.Demux(io.Discard, io.Discard); err == nil {
-			t.Errorf("a stream with a bad %s is taken", name)
+			t.Errorf("Demux() accepted a stream with a bad %s, want an error", name)
 		}
 	}
 }
@@ -153,7 +153,7 @@ func TestRegistryHostIsParsedFromImage(t *testing.T) {
 	for image, want := range map[string]string{"busybox": "docker.io", "a/b:1": "docker.io", "localhost/a": "localhost",
 		"127.0.0.1:5000/a:1": "127.0.0.1:5000", "ghcr.io/a/b@sha256:00": "ghcr.io"} {
 		if got := RegistryHost(image); got != want {
-			t.Errorf("%s: %s, want %s", image, got, want)
+			t.Errorf("RegistryHost(%s) = %s, want %s", image, got, want)
 		}
 	}
 }

@@ -12,25 +12,25 @@ import (
 	"llmos/agent/exec/starterror"
 )
 
-// leaving is a fake runtime that can shut down as Docker does: it first stops accepting
+// stoppableRuntime is a fake runtime that can shut down as Docker does: it first stops accepting
 // connections, and closes the existing connections only when it exits.
-type leaving struct {
+type stoppableRuntime struct {
 	listener net.Listener
 	server   *http.Server
 	client   *Client
 }
 
-func engineThatLeaves(t *testing.T, info string) *leaving {
+func startStoppableRuntime(t *testing.T, info string) *stoppableRuntime {
 	t.Helper()
 	l, err := net.Listen("unix", filepath.Join(t.TempDir(), "sock"))
 	if err != nil {
 		t.Fatal(err)
 	}
 	mux := http.NewServeMux()
-	mux.HandleFunc("/version", text(200, `{"ApiVersion": "1.41", "MinAPIVersion": "1.12"}`))
-	mux.HandleFunc("/v1.41/_ping", text(200, "OK"))
-	mux.HandleFunc("/v1.41/info", text(200, info))
-	e := &leaving{listener: l, server: &http.Server{Handler: mux}}
+	mux.HandleFunc("/version", textResponseHandler(200, `{"ApiVersion": "1.41", "MinAPIVersion": "1.12"}`))
+	mux.HandleFunc("/v1.41/_ping", textResponseHandler(200, "OK"))
+	mux.HandleFunc("/v1.41/info", textResponseHandler(200, info))
+	e := &stoppableRuntime{listener: l, server: &http.Server{Handler: mux}}
 	go func() { _ = e.server.Serve(l) }()
 	t.Cleanup(func() { e.server.Close() })
 	if e.client, err = Dial(context.Background(), l.Addr().String()); err != nil {
@@ -44,60 +44,61 @@ func TestMonitorDetectsDaemonState(t *testing.T) {
 	const timeout = time.Minute
 	for _, c := range []struct {
 		name, info string
-		leave      func(*leaving)
+		leave      func(*stoppableRuntime)
 		want       DaemonState
 	}{
-		{"it is there", `{}`, func(*leaving) {}, DaemonRunning},
-		{"it takes no new connection", `{}`, func(e *leaving) { e.listener.Close() }, DaemonStopping},
-		{"it has gone", `{}`, func(e *leaving) { e.server.Close() }, DaemonStopping},
-		{"its containers run on", `{"LiveRestoreEnabled": true}`, func(e *leaving) { e.server.Close() }, DaemonUnreachable},
+		{"it is there", `{}`, func(*stoppableRuntime) {}, DaemonRunning},
+		{"it takes no new connection", `{}`, func(e *stoppableRuntime) { e.listener.Close() }, DaemonStopping},
+		{"it has gone", `{}`, func(e *stoppableRuntime) { e.server.Close() }, DaemonStopping},
+		{"its containers run on", `{"LiveRestoreEnabled": true}`, func(e *stoppableRuntime) { e.server.Close() }, DaemonUnreachable},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			e := engineThatLeaves(t, c.info)
+			e := startStoppableRuntime(t, c.info)
 			p := e.client.MonitorDaemon()
 			defer p.Close()
 			p.checkLiveRestore()
 			c.leave(e)
 			if got := p.State(timeout); got != c.want {
-				t.Errorf("standing %d, want %d", got, c.want)
+				t.Errorf("DaemonMonitor.State() = %d, want %d", got, c.want)
 			}
 		})
 	}
 	if (*DaemonMonitor)(nil).State(timeout) != DaemonRunning {
-		t.Error("an engine without which containers run has ended one")
+		t.Errorf("State() of a nil DaemonMonitor = %d, want DaemonRunning", (*DaemonMonitor)(nil).State(timeout))
 	}
 	long := &DaemonMonitor{downSince: time.Now().Add(-time.Hour)}
 	if got := long.State(timeout); got != DaemonUnreachable {
-		t.Errorf("gone for an hour: standing %d", got)
+		t.Errorf("State() for a runtime that was down for an hour = %d, want DaemonUnreachable", got)
 	}
 }
 
 func TestWatcherDetectsDockerDaemonExit(t *testing.T) {
-	e := engineThatLeaves(t, `{}`)
+	e := startStoppableRuntime(t, `{}`)
 	gone, err := e.client.WatchDisconnect(context.Background())
 	if err != nil {
 		t.Fatal(err)
 	}
 	select {
 	case <-gone:
-		t.Fatal("it is gone while it answers")
+		t.Fatal("WatchDisconnect() fired while the runtime was up, want no signal")
 	default:
 	}
 	e.server.Close()
 	<-gone
 	if _, err := e.client.WatchDisconnect(context.Background()); starterror.Classify(err) != (starterror.Class{Source: starterror.Runtime, Transient: true}) {
-		t.Errorf("an engine that is away: %v, %+v", err, starterror.Classify(err))
+		t.Errorf("WatchDisconnect() for a stopped runtime returned %v with the class %+v, want a transient runtime error",
+			err, starterror.Classify(err))
 	}
 }
 
 // If the runtime dies during an image pull, the failure is not the registry's fault.
 func TestInterruptedPullIsBlamedOnRuntime(t *testing.T) {
-	c := fake(t, map[string]http.HandlerFunc{"/images/create": func(w http.ResponseWriter, _ *http.Request) {
+	c := newClientWithFakeRuntime(t, map[string]http.HandlerFunc{"/images/create": func(w http.ResponseWriter, _ *http.Request) {
 		_, _ = io.WriteString(w, `{"status": "Pulling"}`+"\n")
 		_ = http.NewResponseController(w).Flush()
 		panic(http.ErrAbortHandler)
 	}})
 	if err := c.Pull(context.Background(), "busybox", "", func(PullProgress) {}); starterror.Classify(err).Source != starterror.Runtime {
-		t.Errorf("a pull that was cut: %v, %+v", err, starterror.Classify(err))
+		t.Errorf("an interrupted Pull() returned %v with the class %+v, want a runtime error", err, starterror.Classify(err))
 	}
 }

@@ -23,10 +23,12 @@ func TestPodmanIsDetectedFromPing(t *testing.T) {
 		w.Header().Set("Libpod-API-Version", "4.3.1")
 		_, _ = w.Write([]byte("OK"))
 	})
-	mux.HandleFunc("/version", func(http.ResponseWriter, *http.Request) { t.Error("it is asked for its version") })
+	mux.HandleFunc("/version", func(http.ResponseWriter, *http.Request) {
+		t.Error("the client requested /version, want Podman detected from /_ping")
+	})
 	mux.HandleFunc("POST /v1.41/libpod/containers/c/wait", func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Query().Get("interval") == "" {
-			t.Error("it looks without a pause")
+			t.Error("the client's wait request has no interval parameter, want one")
 		}
 		_, _ = w.Write([]byte("3\n"))
 	})
@@ -39,15 +41,15 @@ func TestPodmanIsDetectedFromPing(t *testing.T) {
 	}
 	defer c.Close()
 	if want := (RuntimeVersion{Kind: "podman", Version: "4.3.1", API: "1.41"}); c.Version() != want {
-		t.Errorf("it is %+v, want %+v", c.Version(), want)
+		t.Errorf("Version() = %+v, want %+v", c.Version(), want)
 	}
 	if code, err := c.Wait(context.Background(), "c"); code != 3 || err != nil {
-		t.Errorf("it ended with %d, %v", code, err)
+		t.Errorf("Wait() = %d, %v; want exit code 3", code, err)
 	}
 }
 
 func TestPodmanUsesDefaultCDIDirectoriesSinceVersion54(t *testing.T) {
-	c := fake(t, map[string]http.HandlerFunc{"/info": text(http.StatusOK, `{}`)})
+	c := newClientWithFakeRuntime(t, map[string]http.HandlerFunc{"/info": textResponseHandler(http.StatusOK, `{}`)})
 	const dirs = "/etc/cdi /var/run/cdi"
 	for _, v := range []struct{ kind, version, want string }{
 		{"podman", "4.9.3", ""}, {"podman", "5.3.2", ""}, {"podman", "", ""}, {"docker", "20.10.24", ""},
@@ -56,7 +58,7 @@ func TestPodmanUsesDefaultCDIDirectoriesSinceVersion54(t *testing.T) {
 		c.version = RuntimeVersion{Kind: v.kind, Version: v.version}
 		info, err := c.Info(t.Context())
 		if got := strings.Join(info.CDISpecDirs, " "); got != v.want || err != nil {
-			t.Errorf("%s %s: got %q (%v), want %q", v.kind, v.version, got, err, v.want)
+			t.Errorf("%s %s: CDISpecDirs = %q (error %v), want %q", v.kind, v.version, got, err, v.want)
 		}
 	}
 }

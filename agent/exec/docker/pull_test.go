@@ -8,7 +8,7 @@ import (
 
 // TestPullReportsProgress replays the progress messages of Docker 20.10.
 func TestPullReportsProgress(t *testing.T) {
-	c := fake(t, map[string]http.HandlerFunc{"/images/create": func(w http.ResponseWriter, r *http.Request) {
+	c := newClientWithFakeRuntime(t, map[string]http.HandlerFunc{"/images/create": func(w http.ResponseWriter, r *http.Request) {
 		if r.Header.Get("X-Registry-Auth") != "login" {
 			w.WriteHeader(http.StatusUnauthorized)
 			return
@@ -29,15 +29,15 @@ func TestPullReportsProgress(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got := strings.Join(told, ", "); got != "1 of 4 MiB, 2 of 6 MiB, 2 of 6 MiB, 5 of 6 MiB, 5 of 6 MiB" {
-		t.Errorf("told %s", got)
+		t.Errorf("Pull() reported the progress %q, want 1 of 4 MiB, then 2 and 5 of 6 MiB twice each", got)
 	}
 	if err := c.Pull(t.Context(), "lab/py:1", "", nil); err == nil {
-		t.Error("without a login the image comes too")
+		t.Error("Pull() succeeded without credentials, want an error")
 	}
 }
 
 func TestLocalDigestIsComparedWithRegistry(t *testing.T) {
-	c := fake(t, map[string]http.HandlerFunc{
+	c := newClientWithFakeRuntime(t, map[string]http.HandlerFunc{
 		"/distribution/lab/py/json": func(w http.ResponseWriter, _ *http.Request) {
 			_, _ = w.Write([]byte(`{"Descriptor":{"mediaType":"x","digest":"sha256:2","size":1},"Platforms":[]}`))
 		},
@@ -53,15 +53,15 @@ func TestLocalDigestIsComparedWithRegistry(t *testing.T) {
 	})
 	for reference, want := range map[string]bool{"lab/py": false, "lab/own:latest": true} {
 		if newest, err := c.IsImageUpToDate(t.Context(), reference, ""); newest != want || err != nil {
-			t.Errorf("%s is the newest: %v, %v", reference, newest, err)
+			t.Errorf("IsImageUpToDate(%s) = %v, %v; want %v", reference, newest, err, want)
 		}
 	}
 	if _, err := c.IsImageUpToDate(t.Context(), "elsewhere", ""); err == nil {
-		t.Error("a registry without the image has a newest one")
+		t.Error("IsImageUpToDate() succeeded for an image that the registry lacks, want an error")
 	}
 	for reference, want := range map[string]bool{"py": true, "host:5000/py": true, "py:latest": true, "py:3.12": false, "py@sha256:1": false, "py:latest@sha256:1": false} {
 		if IsMutableTag(reference) != want {
-			t.Errorf("%s moves: %v", reference, !want)
+			t.Errorf("IsMutableTag(%s) = %v, want %v", reference, !want, want)
 		}
 	}
 }

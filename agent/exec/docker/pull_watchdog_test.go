@@ -12,11 +12,11 @@ import (
 	"llmos/agent/exec/starterror"
 )
 
-// slowPull is a runtime that sends one message of a pull each minute of simulated time, and then
-// hangs. Without messages, the runtime does not even send the response header.
-type slowPull []string
+// slowPullTransport is a runtime that sends one message of a pull each minute of simulated time,
+// and then hangs. Without messages, the runtime does not even send the response header.
+type slowPullTransport []string
 
-func (messages slowPull) RoundTrip(r *http.Request) (*http.Response, error) {
+func (messages slowPullTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	ctx := r.Context()
 	if len(messages) == 0 {
 		<-ctx.Done()
@@ -39,7 +39,7 @@ func (messages slowPull) RoundTrip(r *http.Request) (*http.Response, error) {
 
 func TestPullWithoutProgressIsBounded(t *testing.T) {
 	status := func(s string) string { return fmt.Sprintf(`{"id":"a","status":%q}`, s) }
-	download := func(counts ...int) (messages slowPull) {
+	download := func(counts ...int) (messages slowPullTransport) {
 		for _, n := range counts {
 			messages = append(messages, fmt.Sprintf(`{"id":"a","status":"Downloading","progressDetail":{"current":%d,"total":9}}`, n))
 		}
@@ -47,16 +47,16 @@ func TestPullWithoutProgressIsBounded(t *testing.T) {
 	}
 	for _, c := range []struct {
 		name, kind string
-		runtime    slowPull
+		runtime    slowPullTransport
 		progress   time.Duration // simulated time of the last progress
 		timeout    time.Duration
 	}{
 		{"no response", "docker", nil, 0, PullStallTimeout},
-		{"no manifest", "docker", slowPull{status("Pulling from lab/py")}, 0, PullStallTimeout},
-		{"no first byte", "docker", slowPull{status("Pulling fs layer")}, 0, PullStallTimeout},
+		{"no manifest", "docker", slowPullTransport{status("Pulling from lab/py")}, 0, PullStallTimeout},
+		{"no first byte", "docker", slowPullTransport{status("Pulling fs layer")}, 0, PullStallTimeout},
 		{"slow download", "docker", download(1, 2, 3, 4, 5, 6), 5 * time.Minute, PullStallTimeout},
 		{"repeated byte count", "docker", download(1, 1, 1, 1, 1, 1), 0, PullStallTimeout},
-		{"queued behind other pulls", "docker", slowPull{status("Pulling fs layer"), status("Waiting")}, time.Minute, PullSilenceTimeout},
+		{"queued behind other pulls", "docker", slowPullTransport{status("Pulling fs layer"), status("Waiting")}, time.Minute, PullSilenceTimeout},
 		{"silent extraction", "podman", append(download(9), status("Download complete")), time.Minute, PullSilenceTimeout},
 		{"Podman without progress reports", "podman", nil, 0, PullSilenceTimeout},
 	} {
@@ -66,10 +66,10 @@ func TestPullWithoutProgressIsBounded(t *testing.T) {
 				start := time.Now()
 				err := client.Pull(t.Context(), "lab/py:1", "", func(PullProgress) {})
 				if want := "the image pull has made no progress for " + c.timeout.String(); fmt.Sprint(err) != want {
-					t.Errorf("got error %v, want %s", err, want)
+					t.Errorf("Pull() returned %v, want %q", err, want)
 				}
 				if got := starterror.Classify(err); got != (starterror.Class{Source: starterror.Registry, Transient: true}) {
-					t.Errorf("got class %+v, want a transient registry error", got)
+					t.Errorf("the stalled pull's error has the class %+v, want a transient registry error", got)
 				}
 				if got, want := time.Since(start), c.progress+c.timeout; got != want {
 					t.Errorf("the pull ended after %s of simulated time, want %s", got, want)

@@ -12,7 +12,7 @@ func TestRootlessUserMapNeedsPodman4_3(t *testing.T) {
 		{Kind: "docker", Version: "27.1.0"}:    false,
 	} {
 		if got := (&Client{version: about}).SupportsKeepID(); got != want {
-			t.Errorf("%+v: %v", about, got)
+			t.Errorf("SupportsKeepID() for %+v = %v, want %v", about, got, want)
 		}
 	}
 }

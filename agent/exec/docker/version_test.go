@@ -44,7 +44,8 @@ func TestDaemonVersionIsCachedAcrossDials(t *testing.T) {
 		}
 		c.Close()
 		if want := (RuntimeVersion{Kind: "docker", Version: step.version, API: "1.41"}); asked != step.asked || c.Version() != want || !c.HasInit() {
-			t.Errorf("%s: asked %d times, want %d; it is %+v, init %v", step.name, asked, step.asked, c.Version(), c.HasInit())
+			t.Errorf("%s: the client sent %d version requests, want %d; Version() = %+v and HasInit() = %v, want %+v and true",
+				step.name, asked, step.asked, c.Version(), c.HasInit(), want)
 		}
 	}
 }
