@@ -29,7 +29,7 @@ func TestJobEnvOverridesDefaultCacheVariables(t *testing.T) {
 		}
 		got := CacheEnv("/c", "/h", "/t", func(name string) bool { return name == c.set })
 		if !slices.Equal(got, want) {
-			t.Errorf("with %q set: got %q, want %q", c.set, got, want)
+			t.Errorf("CacheEnv() with %q set by the job = %q, want %q", c.set, got, want)
 		}
 	}
 }

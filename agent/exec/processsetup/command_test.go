@@ -63,7 +63,7 @@ func TestCommandLookupFindsProgramOrExplainsFailure(t *testing.T) {
 			got = map[int]string{ExitNotFound: "127 ", ExitNotExecutable: "126 "}[fault.Code] + fault.Reason
 		}
 		if want := here.Replace(c.want); got != want {
-			t.Errorf("%s in %s:\n got %s\nwant %s", c.name, c.path, got, want)
+			t.Errorf("looking up the command %s in PATH %s returned\n%s, want\n%s", c.name, c.path, got, want)
 		}
 	}
 }

@@ -31,11 +31,11 @@ func TestGPUIndicesCountOnlyAccessibleDevices(t *testing.T) {
 		command := []string{"serve", "--gpus=" + GPUPlaceholder(s.Name) + "."}
 		ResolveGPUIndices([]GPUVariable{s}, func(file string) bool { return slices.Contains(files(c.open), file) }, env, command)
 		if got, want := strings.Join(append(env, command...), " "), "A=1 CUDA_VISIBLE_DEVICES="+c.want+" MINE="+c.want+" serve --gpus="+c.want+"."; got != want {
-			t.Errorf("%s: got %s, want %s", c.name, got, want)
+			t.Errorf("%s: the environment and command with GPU indices are %s, want %s", c.name, got, want)
 		}
 	}
 	taskDir := []string{"CUDA_VISIBLE_DEVICES=7"}
 	if ResolveGPUIndices([]GPUVariable{{Name: "CUDA_VISIBLE_DEVICES", Value: "GPU-x", DeviceFiles: host[:1], HostDeviceFiles: host}}, func(string) bool { return true }, taskDir); taskDir[0] != "CUDA_VISIBLE_DEVICES=7" {
-		t.Errorf("the job's own value became %s", taskDir[0])
+		t.Errorf("ResolveGPUIndices() changed the job's own variable to %s, want it unchanged", taskDir[0])
 	}
 }
