@@ -26,6 +26,6 @@ func TestGroupBytesWrittenIncludesRunningChildren(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got, ok := GroupBytesWritten(cmd.Process.Pid); !ok || got/1000 != 100 {
-		t.Errorf("got %d, %t; want about 100000", got, ok)
+		t.Errorf("GroupBytesWritten() = %d, %t; want about 100000", got, ok)
 	}
 }

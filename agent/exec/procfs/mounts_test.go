@@ -19,7 +19,7 @@ func TestMountPointIsFoundBelowDirectory(t *testing.T) {
 	for dir, want := range map[string]string{"/data/tasks/a": "/data/tasks/a/work/my set", "/data/tasks/ab": "/data/tasks/ab",
 		"/data/tasks/b": "", "/data/tasks/a/work/my": "", "/data/tasks/a/work/my set": "/data/tasks/a/work/my set"} {
 		if got := findMountUnder(table, dir); got != want {
-			t.Errorf("below %s: %q, want %q", dir, got, want)
+			t.Errorf("findMountUnder(%s) = %q, want %q", dir, got, want)
 		}
 	}
 }
@@ -41,7 +41,7 @@ func TestMountTableCacheTracksMountsAndUnmounts(t *testing.T) {
 		}
 		for range 2 {
 			if CheckNoMountsUnder(dir) == nil {
-				t.Error("a mount is not seen")
+				t.Error("CheckNoMountsUnder() = nil for a directory with a mount, want an error")
 			}
 		}
 		if err := unix.Unmount(at, 0); err != nil {
@@ -72,7 +72,7 @@ func TestMountTableIsParsedIntoMountPoints(t *testing.T) {
 			got = append(got, m.Mountpoint)
 		}
 		if !slices.Equal(got, tt.want) {
-			t.Errorf("%s: got mount points %q, want %q", tt.name, got, tt.want)
+			t.Errorf("%s: parsing the mount table returned %q, want %q", tt.name, got, tt.want)
 		}
 	}
 }

@@ -37,16 +37,16 @@ func TestSockDiagReportsTCPByteCounts(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if got := all[inode(t, far)]; got.Received != 50_000 || got.Sent > 1 {
-			t.Errorf("%s: the far end has %+v", addr, got)
+		if got := all[socketInode(t, far)]; got.Received != 50_000 || got.Sent > 1 {
+			t.Errorf("%s: the receiving socket has the counters %+v, want 50000 bytes received and at most 1 sent", addr, got)
 		}
-		if got := all[inode(t, near)]; got.Received != 0 || got.Sent < 1 || got.Sent > 50_001 {
-			t.Errorf("%s: the near end has %+v", addr, got) // An ACK may still be in flight.
+		if got := all[socketInode(t, near)]; got.Received != 0 || got.Sent < 1 || got.Sent > 50_001 {
+			t.Errorf("%s: the sending socket has the counters %+v, want 0 bytes received and 1 to 50001 sent", addr, got) // An ACK may still be in flight.
 		}
 	}
 }
 
-func inode(t *testing.T, c net.Conn) uint64 {
+func socketInode(t *testing.T, c net.Conn) uint64 {
 	t.Helper()
 	raw, err := c.(*net.TCPConn).SyscallConn()
 	if err != nil {
@@ -54,7 +54,7 @@ func inode(t *testing.T, c net.Conn) uint64 {
 	}
 	var st syscall.Stat_t
 	if cerr := raw.Control(func(fd uintptr) { err = syscall.Fstat(int(fd), &st) }); cerr != nil || err != nil {
-		t.Fatal(cerr, err)
+		t.Fatalf("Fstat() of the socket failed: %v, %v", cerr, err)
 	}
 	return st.Ino
 }

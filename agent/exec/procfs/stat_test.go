@@ -26,13 +26,13 @@ func TestSignalRequiresMatchingProcessStartTime(t *testing.T) {
 	pid := cmd.Process.Pid
 	stat, err := ReadStat(pid)
 	if err != nil || !slices.Contains(ListPIDs(), pid) {
-		t.Fatalf("process %d is not seen: %v", pid, err)
+		t.Fatalf("ReadStat(%d) returned %v, want a process that ListPIDs() also lists", pid, err)
 	}
 	if err := SignalIfSameProcess(pid, stat.StartTicks+1, unix.SIGKILL); err != nil {
-		t.Errorf("a process of another time: %v", err)
+		t.Errorf("SignalIfSameProcess() with another start time returned %v, want nil", err)
 	}
 	if now, err := ReadStat(pid); err != nil || now.StartTicks != stat.StartTicks || now.HasExited() {
-		t.Fatalf("it was hit in another's place: %+v, %v", now, err)
+		t.Fatalf("ReadStat() = %+v, %v after a signal for another start time; want the process still running", now, err)
 	}
 	if err := SignalIfSameProcess(pid, stat.StartTicks, unix.SIGTERM); err != nil {
 		t.Error(err)
@@ -40,35 +40,35 @@ func TestSignalRequiresMatchingProcessStartTime(t *testing.T) {
 	WaitForExit(pid)
 	_ = cmd.Wait()
 	if cmd.ProcessState.Sys().(interface{ Signal() unix.Signal }).Signal() != unix.SIGTERM {
-		t.Errorf("it ended as %v", cmd.ProcessState)
+		t.Errorf("the process ended with %v, want SIGTERM", cmd.ProcessState)
 	}
 	if _, err := ReadStat(pid); err == nil {
-		t.Error("it is still there")
+		t.Error("ReadStat() succeeded for a reaped process, want an error")
 	}
 }
 
-// runApart reruns the calling test as PID 1 of a new PID namespace with its own /proc.
-func runApart(t *testing.T) {
+// rerunInPIDNamespace reruns the calling test as PID 1 of a new PID namespace with its own /proc.
+func rerunInPIDNamespace(t *testing.T) {
 	t.Helper()
 	cmd := osexec.Command("unshare", "--pid", "--fork", "--mount-proc", os.Args[0], "-test.v", "-test.run", "^"+t.Name()+"$")
-	cmd.Env = append(os.Environ(), apart+"=1")
+	cmd.Env = append(os.Environ(), pidNamespaceEnvVar+"=1")
 	out, err := cmd.CombinedOutput()
 	if said := string(out); !strings.Contains(said, "=== RUN") || strings.Contains(said, "--- SKIP") {
 		t.Skipf("%v: %s", err, out)
 	}
 	if err != nil {
-		t.Fatalf("%v: %s", err, out)
+		t.Fatalf("rerunning the test in a new PID namespace failed: %v: %s", err, out)
 	}
 }
 
-const apart = "LLMOS_TEST_APART"
+const pidNamespaceEnvVar = "LLMOS_TEST_APART"
 
 // TestSignalWithoutPidfdSkipsProcessThatReusedPID checks that, without pidfds, a process that reuses a PID
 // between the check and the signal is not signaled. A reuse within the same clock tick cannot be
 // detected, so the test runs in its own PID namespace, away from other tests' processes.
 func TestSignalWithoutPidfdSkipsProcessThatReusedPID(t *testing.T) {
-	if os.Getenv(apart) == "" {
-		runApart(t)
+	if os.Getenv(pidNamespaceEnvVar) == "" {
+		rerunInPIDNamespace(t)
 		return
 	}
 	const last, tries = "/proc/sys/kernel/ns_last_pid", 200
@@ -99,7 +99,7 @@ func TestSignalWithoutPidfdSkipsProcessThatReusedPID(t *testing.T) {
 		_ = next.Process.Signal(unix.SIGTERM) // An earlier SIGKILL would show in the exit status.
 		_ = next.Wait()
 		if ended := next.ProcessState.Sys().(interface{ Signal() unix.Signal }).Signal(); err != nil || again && ended != unix.SIGTERM {
-			t.Fatalf("the next process of number %d was hit: %v, %v", pid, ended, err)
+			t.Fatalf("the process that reused PID %d ended with signal %v (error %v), want only the test's SIGTERM", pid, ended, err)
 		}
 		if again {
 			return
