@@ -20,7 +20,7 @@ func TestDockerProfileAddsOnlyRankSyscalls(t *testing.T) {
 		t.Fatal(err)
 	}
 	if profile.DefaultAction != "SCMP_ACT_ERRNO" {
-		t.Errorf("the default action is %s", profile.DefaultAction)
+		t.Errorf("DockerProfile has the default action %s, want SCMP_ACT_ERRNO", profile.DefaultAction)
 	}
 	sections, title := map[string][]string{}, ""
 	for line := range strings.Lines(syscallList) {
@@ -37,7 +37,7 @@ func TestDockerProfileAddsOnlyRankSyscalls(t *testing.T) {
 	for _, rule := range profile.Syscalls[:last] {
 		for _, name := range rule.Names {
 			if rule.Action == "SCMP_ACT_ALLOW" && rule.Includes.Caps == nil && slices.Contains(sections["[spaces]"], name) && !slices.Contains(sections["[docker]"], name) {
-				t.Errorf("%s is allowed without a capability", name)
+				t.Errorf("DockerProfile allows %s without a capability, want it to require one", name)
 			}
 		}
 	}

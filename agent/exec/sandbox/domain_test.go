@@ -29,7 +29,7 @@ func TestLandlockHidesOtherProcessesOnOldKernels(t *testing.T) {
 			return
 		}
 		if _, err := os.Readlink("/proc/" + strconv.Itoa(outside.Process.Pid) + "/root"); err == nil {
-			t.Error("the root directory of a process outside the domain is accessible")
+			t.Error("Readlink(/proc/PID/root) succeeded for a process outside the Landlock domain, want an error")
 		}
 		if err := os.WriteFile(from, nil, 0o600); err != nil {
 			t.Error(err)

@@ -51,15 +51,15 @@ func TestSeccompFilterDeniesUnlistedSyscalls(t *testing.T) {
 				got <- errno
 			}()
 			if errno := <-got; errno != want {
-				t.Errorf("%s, with namespaces %t: %v, want %v", c.what, allowNamespaces, errno, want)
+				t.Errorf("system call %s with allowNamespaces = %t returned %v, want %v", c.what, allowNamespaces, errno, want)
 			}
 		}
 	}
 }
 
-// run interprets a BPF filter program for one system call, as the kernel would. It supports only
-// the instructions that these filters use.
-func run(t *testing.T, program []unix.SockFilter, number, argument uint32) uint32 {
+// interpretBPF interprets a BPF filter program for one system call, as the kernel would. It
+// supports only the instructions that these filters use.
+func interpretBPF(t *testing.T, program []unix.SockFilter, number, argument uint32) uint32 {
 	t.Helper()
 	a := number
 	for at := 0; at < len(program); at++ {
@@ -81,7 +81,7 @@ func run(t *testing.T, program []unix.SockFilter, number, argument uint32) uint3
 		case unix.BPF_JMP | unix.BPF_JSET | unix.BPF_K:
 			holds = a&i.K != 0
 		default:
-			t.Fatalf("unknown instruction %+v", i)
+			t.Fatalf("the BPF interpreter does not support the instruction %+v", i)
 		}
 		if holds {
 			at += int(i.Jt)
@@ -89,7 +89,7 @@ func run(t *testing.T, program []unix.SockFilter, number, argument uint32) uint3
 			at += int(i.Jf)
 		}
 	}
-	t.Fatal("the program ends without an answer")
+	t.Fatal("the BPF program ended without a return instruction")
 	return 0
 }
 
@@ -102,7 +102,7 @@ func TestSeccompProgramMatchesSyscallListOnEveryArch(t *testing.T) {
 		for column, table := range tables {
 			program, counts := table.appendFilter(nil), map[uint32]int{}
 			for number := range uint32(2000) {
-				got, want := run(t, program, number, 0), actionENOSYS
+				got, want := interpretBPF(t, program, number, 0), actionENOSYS
 				if int(number) < len(table.actions) {
 					want = table.actions[number]
 				}
@@ -110,15 +110,17 @@ func TestSeccompProgramMatchesSyscallListOnEveryArch(t *testing.T) {
 					want = actionAllow // Every conditional call allows the argument 0.
 				}
 				if got != want {
-					t.Errorf("column %d, call %d: %x, want %x", column, number, got, want)
+					t.Errorf("the filter for architecture column %d handles system call %d with action %x, want %x",
+						column, number, got, want)
 				}
 				counts[got]++
 			}
 			if counts[actionAllow] < 250 || counts[actionEPERM] < 20 {
-				t.Errorf("column %d: %d calls are allowed and %d refused", column, counts[actionAllow], counts[actionEPERM])
+				t.Errorf("the filter for architecture column %d allows %d system calls and denies %d, want at least 250 and 20",
+					column, counts[actionAllow], counts[actionEPERM])
 			}
 			if len(program) > 1000 {
-				t.Errorf("column %d: %d instructions, and a filter has at most 4096", column, len(program))
+				t.Errorf("the filter for architecture column %d has %d instructions, want at most 1000", column, len(program))
 			}
 		}
 	}
@@ -129,7 +131,7 @@ func TestSeccompProgramMatchesSyscallListOnEveryArch(t *testing.T) {
 func TestParseSyscallListRejectsMalformedLines(t *testing.T) {
 	for text, want := range map[string]string{"read 0": `"read" needs a number for every architecture`, "read 0 3 63 x": "read: invalid argument condition \"x\"", "read 0 3 63 0=zz": "read: strconv"} {
 		if _, err := parseSyscallList(text, false); err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("%q: %v", text, err)
+			t.Errorf("parseSyscallList(%q) returned %v, want an error that contains %q", text, err, want)
 		}
 	}
 }
