@@ -35,17 +35,17 @@ func TestStartErrorsAreClassifiedByWhoIsAtFault(t *testing.T) {
 		"OCI runtime create failed: exec: \"pyhton\": executable file not found in $PATH":                                                  {},
 	} {
 		if got := Classify(errors.New(text)); got != want {
-			t.Errorf("%s: %+v, want %+v", text, got, want)
+			t.Errorf("Classify(%q) = %+v, want %+v", text, got, want)
 		}
 	}
 	if got := Classify(fmt.Errorf("make the folder: %w", syscall.ENOSPC)); got != (Class{Node, false}) {
-		t.Errorf("a full disk: %+v", got)
+		t.Errorf("Classify(ENOSPC) = %+v, want a permanent node error", got)
 	}
 	if err := Wrap(Runtime, true, io.EOF); Classify(fmt.Errorf("ask: %w", err)) != (Class{Runtime, true}) || !errors.Is(err, io.EOF) || err.Error() != "EOF" {
-		t.Errorf("an error whose party is known: %v, %+v", err, Classify(err))
+		t.Errorf("Wrap(Runtime, true, io.EOF) = %v with the class %+v, want EOF as a transient runtime error", err, Classify(err))
 	}
 	if Classify(nil) != (Class{}) || Wrap(Node, false, nil) != nil {
-		t.Error("no error is somebody's fault")
+		t.Error("Classify(nil) or Wrap(nil) returned a nonzero value, want zero values")
 	}
 }
 
@@ -54,7 +54,7 @@ func TestStartErrorsAreClassifiedByWhoIsAtFault(t *testing.T) {
 func TestErrorPatternsCannotMatchImageNames(t *testing.T) {
 	for _, row := range errorPatterns {
 		if !strings.ContainsAny(row.substring, " :") || row.substring != strings.ToLower(row.substring) {
-			t.Errorf("%q could be a part of a name, or is never found", row.substring)
+			t.Errorf("errorPatterns has %q, want a lowercase pattern with a space or colon so that no image name matches", row.substring)
 		}
 	}
 }
@@ -62,7 +62,7 @@ func TestErrorPatternsCannotMatchImageNames(t *testing.T) {
 func TestOnlyTransientErrorsHaveRetryTimeout(t *testing.T) {
 	for _, row := range errorPatterns {
 		if onWait := row.RetryTimeout() > 0; onWait != row.Transient {
-			t.Errorf("%q: waits %s", row.substring, row.RetryTimeout())
+			t.Errorf("RetryTimeout() for pattern %q = %s, want a timeout only for transient errors", row.substring, row.RetryTimeout())
 		}
 	}
 }
@@ -86,11 +86,12 @@ func TestRetryRepeatsTransientErrorsUntilTimeout(t *testing.T) {
 			return c.says[min(asked, len(c.says))-1]
 		})
 		if last := c.says[len(c.says)-1]; err != last || asked != len(c.says) || told != c.told {
-			t.Errorf("%s: %v after %d tries, told %d times", c.name, err, asked, told)
+			t.Errorf("%s: Retry() returned %v after %d calls and %d notifications, want %v, %d and %d",
+				c.name, err, asked, told, last, len(c.says), c.told)
 		}
 	}
 	ctx, cancel := context.WithCancel(context.Background())
 	if err := Retry(ctx, 0, func(Class, time.Duration) { cancel() }, func() error { return away }); err != away {
-		t.Errorf("cancelled: %v", err)
+		t.Errorf("a canceled Retry() returned %v, want the last error %v", err, away)
 	}
 }
