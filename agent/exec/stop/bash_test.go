@@ -11,8 +11,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// forwardedTo returns the PIDs that ForwardSignal selects. It sends no signal.
-func forwardedTo(roots []*Process, sig unix.Signal, force bool) (pids []int) {
+// signalTargetPIDs returns the PIDs that ForwardSignal selects. It sends no signal.
+func signalTargetPIDs(roots []*Process, sig unix.Signal, force bool) (pids []int) {
 	ForwardSignal(roots, sig, force, func(p *Process, _ unix.Signal) { pids = append(pids, p.PID) })
 	return pids
 }
@@ -58,8 +58,8 @@ func TestForwardedSignalReachesBashOnlyWithTrapForThatSignal(t *testing.T) {
 				t.Skip("this build of bash does not export " + bashTrapTable)
 			}
 			want := map[string][]int{outer: {root}, inner: {printed}}[c.want]
-			if got := forwardedTo(ListProcessTrees(root, true, nil, c.sig), c.sig, false); !slices.Equal(got, want) {
-				t.Errorf("the signal went to %v, want %v (%s)", got, want, c.want)
+			if got := signalTargetPIDs(ListProcessTrees(root, true, nil, c.sig), c.sig, false); !slices.Equal(got, want) {
+				t.Errorf("ForwardSignal() selected the PIDs %v, want %v (%s)", got, want, c.want)
 			}
 		})
 	}
@@ -92,7 +92,7 @@ func TestBashWithUnreadableTrapsIsSignaledOnlyWithoutExitTrap(t *testing.T) {
 		{"Go program", "fffffffd7fc1feff", false, true},
 	} {
 		roots := ParseContainerProcesses(fmt.Sprintf("Name:\ttrain\nPid:\t1\nPPid:\t0\nSigCgt:\t%s\n", c.caught), unix.SIGUSR1)
-		if got := forwardedTo(roots, unix.SIGUSR1, c.force) != nil; got != c.want {
+		if got := signalTargetPIDs(roots, unix.SIGUSR1, c.force) != nil; got != c.want {
 			t.Errorf("%s: signaled = %t, want %t", c.name, got, c.want)
 		}
 	}
@@ -109,7 +109,7 @@ func TestTruncatedExecutableHasNoSymbols(t *testing.T) {
 	}
 	for size := len(image) / 2; size > 0; size /= 2 {
 		if _, found := symbolOffset(image[:size], bashTrapTable); found {
-			t.Errorf("found the symbol in the first %d bytes", size)
+			t.Errorf("symbolOffset() found the symbol in an executable truncated to %d bytes, want no match", size)
 		}
 	}
 }

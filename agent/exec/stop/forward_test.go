@@ -28,7 +28,7 @@ func TestForwardedSignalSkipsCommandThatShellIsStarting(t *testing.T) {
 						got = append(got, p.PID)
 					})
 					if !slices.Equal(got, []int{want}) {
-						t.Fatalf("signal %d went to %v, want only %d", i, got, want)
+						t.Fatalf("forwarded signal %d went to the PIDs %v, want only %d", i, got, want)
 					}
 				}
 			})

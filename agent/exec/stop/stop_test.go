@@ -8,6 +8,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"llmos/agent/taskfs"
+	"llmos/test/wait"
 )
 
 func TestGracePeriodEndsWhileFileOperationsBlock(t *testing.T) {
@@ -17,9 +18,12 @@ func TestGracePeriodEndsWhileFileOperationsBlock(t *testing.T) {
 		List:              func(unix.Signal) []*Process { <-done; return nil },
 		OpenCheckpointDir: func() (*taskfs.Dir, error) { <-done; return nil, fs.ErrNotExist },
 	}, done)
-	select {
-	case <-over:
-	case <-time.After(time.Minute):
-		t.Fatal("the channel from Start is still open, want it closed after the grace period")
-	}
+	wait.For(t, "the channel from Start to close after the grace period", func() bool {
+		select {
+		case <-over:
+			return true
+		default:
+			return false
+		}
+	})
 }

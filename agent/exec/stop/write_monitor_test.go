@@ -15,7 +15,7 @@ func TestWriteMonitorResetsIdleTimeOnWrite(t *testing.T) {
 	now := w.lastChange
 	idle := func(after time.Duration) time.Duration { now = now.Add(after); return w.idleDuration(now) }
 	if got := idle(time.Minute); got != time.Minute {
-		t.Errorf("an empty folder is idle for %s", got)
+		t.Errorf("the idle time of an empty directory is %s, want 1m", got)
 	}
 	path := filepath.Join(dir, "step-1", "state")
 	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
@@ -26,10 +26,10 @@ func TestWriteMonitorResetsIdleTimeOnWrite(t *testing.T) {
 			t.Fatal(err)
 		}
 		if got := idle(time.Minute); got != 0 {
-			t.Errorf("after %q was written it is idle for %s", text, got)
+			t.Errorf("the idle time after writing %q is %s, want 0", text, got)
 		}
 	}
 	if got := idle(time.Second); got != time.Second {
-		t.Errorf("a second after the last write it is idle for %s", got)
+		t.Errorf("the idle time a second after the last write is %s, want 1s", got)
 	}
 }
