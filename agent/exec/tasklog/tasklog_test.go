@@ -15,10 +15,10 @@ import (
 
 const testTimeout = time.Minute
 
-var fixed = func() time.Time { return time.UnixMilli(1_700_000_000_000) }
+var fixedClock = func() time.Time { return time.UnixMilli(1_700_000_000_000) }
 
-// readAll reads a log from offset to its end, and checks that the chunks are contiguous.
-func readAll(t interface {
+// readLogFrom reads a log from offset to its end, and checks that the chunks are contiguous.
+func readLogFrom(t interface {
 	Helper()
 	Fatalf(string, ...any)
 }, dir string, offset int64) (data []byte, first int64) {
@@ -29,7 +29,7 @@ func readAll(t interface {
 	for {
 		c, ok, err := r.Next()
 		if err != nil {
-			t.Fatalf("%v", err)
+			t.Fatalf("Reader.Next() failed: %v", err)
 		}
 		if !ok {
 			return data, first
@@ -37,10 +37,11 @@ func readAll(t interface {
 		if first < 0 {
 			first = c.Offset
 		} else if c.Offset != first+int64(len(data)) {
-			t.Fatalf("a chunk at %d follows %d bytes from %d", c.Offset, len(data), first)
+			t.Fatalf("Reader.Next() returned a chunk at offset %d after %d bytes from offset %d, want contiguous chunks",
+				c.Offset, len(data), first)
 		}
 		if len(c.Data) == 0 || len(c.Data) > maxChunkBytes {
-			t.Fatalf("a chunk of %d bytes", len(c.Data))
+			t.Fatalf("Reader.Next() returned a chunk of %d bytes, want 1 to %d", len(c.Data), maxChunkBytes)
 		}
 		data = append(data, c.Data...)
 	}
@@ -48,7 +49,7 @@ func readAll(t interface {
 
 func TestLogRotationPreservesByteOffsets(t *testing.T) {
 	dir := t.TempDir()
-	w, err := NewWriter(filepath.Join(dir, DirName), 0, fixed)
+	w, err := NewWriter(filepath.Join(dir, DirName), 0, fixedClock)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -62,7 +63,7 @@ func TestLogRotationPreservesByteOffsets(t *testing.T) {
 	var size int64
 	offsets, err := listSegmentOffsets(filepath.Join(dir, DirName))
 	if err != nil || len(offsets) < 2 || offsets[0] == 0 {
-		t.Fatalf("segments %v (%v)", offsets, err)
+		t.Fatalf("listSegmentOffsets() = %v, %v; want at least 2 segments, with the first one rotated out", offsets, err)
 	}
 	for _, o := range offsets {
 		info, err := os.Stat(segmentPath(filepath.Join(dir, DirName), o))
@@ -72,15 +73,15 @@ func TestLogRotationPreservesByteOffsets(t *testing.T) {
 		size += info.Size()
 	}
 	if size > w.store.maxBytes+ReadBufferBytes {
-		t.Errorf("%d bytes on the disk, limit %d", size, w.store.maxBytes)
+		t.Errorf("the log uses %d bytes on disk, want at most about %d", size, w.store.maxBytes)
 	}
-	kept, first := readAll(t, dir, 0)
+	kept, first := readLogFrom(t, dir, 0)
 	if first != offsets[0] || !bytes.Equal(kept, all.Bytes()[first:]) {
-		t.Errorf("kept %d bytes from %d; the log holds other bytes than were written", len(kept), first)
+		t.Errorf("the rotated log has %d bytes from offset %d, want the written bytes from offset %d", len(kept), first, offsets[0])
 	}
 	middle := first + int64(len(kept))/2
-	if rest, at := readAll(t, dir, middle); at != middle || !bytes.Equal(rest, all.Bytes()[middle:]) {
-		t.Errorf("from %d: %d bytes at %d", middle, len(rest), at)
+	if rest, at := readLogFrom(t, dir, middle); at != middle || !bytes.Equal(rest, all.Bytes()[middle:]) {
+		t.Errorf("reading from offset %d returned %d bytes at offset %d, want the rest of the written bytes", middle, len(rest), at)
 	}
 }
 
@@ -113,9 +114,9 @@ func TestLogTailReturnsLastLines(t *testing.T) {
 		if err := r.SeekTail(c.lines); err != nil {
 			t.Fatal(err)
 		}
-		got, _ := readAll(t, dir, r.Offset())
+		got, _ := readLogFrom(t, dir, r.Offset())
 		if string(got) != c.want {
-			t.Errorf("last %d lines: %q, want %q", c.lines, got, c.want)
+			t.Errorf("the last %d lines of the log are %q, want %q", c.lines, got, c.want)
 		}
 		r.Close()
 	}
@@ -148,7 +149,7 @@ func TestLogReaderFollowsAcrossSegments(t *testing.T) {
 					return
 				}
 				if c.Offset != int64(len(read)) {
-					rt.Fatalf("chunk at %d after %d bytes", c.Offset, len(read))
+					rt.Fatalf("Reader.Next() returned a chunk at offset %d, want %d", c.Offset, len(read))
 				}
 				read = append(read, c.Data...)
 			}
@@ -163,7 +164,7 @@ func TestLogReaderFollowsAcrossSegments(t *testing.T) {
 		}
 		drain()
 		if !bytes.Equal(wrote, read) {
-			rt.Fatalf("wrote %d bytes, read %d", len(wrote), len(read))
+			rt.Fatalf("the reader's output differs from the input: wrote %d bytes, read %d", len(wrote), len(read))
 		}
 	})
 }
@@ -186,8 +187,8 @@ func TestTruncatedLogReadsAsPrefix(t *testing.T) {
 		if err := os.Truncate(path, int64(closePipes)); err != nil {
 			t.Fatal(err)
 		}
-		if got, _ := readAll(t, dir, 0); !strings.HasPrefix("one\ntwo\nthree\n", string(got)) {
-			t.Fatalf("cut at %d: %q", closePipes, got)
+		if got, _ := readLogFrom(t, dir, 0); !strings.HasPrefix("one\ntwo\nthree\n", string(got)) {
+			t.Fatalf("the log truncated at %d reads as %q, want a prefix of the written lines", closePipes, got)
 		}
 	}
 }
@@ -199,7 +200,7 @@ func TestSlowDiskDropsOutputAndCountsLostBytes(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	w := &Writer{queue: make(chan record, 2), done: make(chan struct{}), store: store, now: fixed}
+	w := &Writer{queue: make(chan record, 2), done: make(chan struct{}), store: store, now: fixedClock}
 	reader, pipe := io.Pipe()
 	w.CopyFrom(reader, false, nil)
 	piece := bytes.Repeat([]byte("x"), 1000)
@@ -213,13 +214,13 @@ func TestSlowDiskDropsOutputAndCountsLostBytes(t *testing.T) {
 	w.pipes.Wait()
 	lost := w.dropped.Load()
 	if lost != (pieces-2)*1000 {
-		t.Errorf("%d bytes counted as dropped", lost)
+		t.Errorf("the writer counted %d dropped bytes, want %d", lost, (pieces-2)*1000)
 	}
 	go w.writeLoop()
 	w.Finish(testTimeout, func() {})
-	got, _ := readAll(t, dir, 0)
+	got, _ := readLogFrom(t, dir, 0)
 	if !strings.Contains(string(got), fmt.Sprintf("%d bytes of output were dropped", lost)) {
-		t.Errorf("the log does not say what is missing: %q", got[max(0, len(got)-200):])
+		t.Errorf("the log ends with %q, want a note that %d bytes were dropped", got[max(0, len(got)-200):], lost)
 	}
 }
 
@@ -233,7 +234,7 @@ func TestFullDiskDropsOutputAndCountsLostBytes(t *testing.T) {
 		t.Skip("there is no /dev/full")
 	}
 	if lost := s.appendRecords([]record{{data: []byte("hello")}}); lost != 5 || s.offset != 0 {
-		t.Errorf("%d bytes counted as lost, offset %d", lost, s.offset)
+		t.Errorf("appendRecords() on a full disk lost %d bytes and left the offset at %d, want 5 and 0", lost, s.offset)
 	}
 }
 
@@ -246,13 +247,13 @@ func FuzzRecord(f *testing.F) {
 			return
 		}
 		if n <= 0 || n > maxRecordBytes {
-			t.Fatalf("length %d", n)
+			t.Fatalf("decodeRecordHeader() returned the length %d, want 1 to %d", n, maxRecordBytes)
 		}
 		if len(data) >= recordHeaderBytes+n {
 			r.data = data[recordHeaderBytes : recordHeaderBytes+n]
 			again, m, err := decodeRecordHeader(appendRecord(nil, r))
 			if err != nil || m != n || again.stderr != r.stderr || again.timeMS != r.timeMS {
-				t.Fatalf("not the same: %v", err)
+				t.Fatalf("decoding the re-encoded record returned %+v, %v; want %+v", again, err, r)
 			}
 		}
 	})
