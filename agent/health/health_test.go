@@ -11,19 +11,19 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-var noon = time.Date(2026, 11, 29, 12, 0, 0, 0, time.UTC)
+var fixedNow = time.Date(2026, 11, 29, 12, 0, 0, 0, time.UTC)
 
-func node() []*pb.Device {
+func testDevices() []*pb.Device {
 	ok := pb.DeviceHealth_DEVICE_HEALTH_OK
 	return []*pb.Device{{Id: "g0", Health: ok}, {Id: "g1", Health: ok}, {Id: "m1", Parent: "g2", Health: ok}, {Id: "m2", Parent: "g2", Health: ok}}
 }
 
-// told formats stop orders as text, with the devices and the reason of each order.
-func told(orders []StopOrder) string {
+// formatStopOrders formats stop orders as text, with the devices and the reason of each order.
+func formatStopOrders(orders []StopOrder) string {
 	var out []string
 	for _, o := range orders {
 		ids := ""
-		for _, d := range node() {
+		for _, d := range testDevices() {
 			if o.Devices[d.Id] {
 				ids += d.Id + " "
 			}
@@ -33,8 +33,8 @@ func told(orders []StopOrder) string {
 	return strings.Join(out, "; ")
 }
 
-func shown(b *FaultTracker, blocked map[string]string) string {
-	devices, unfit := b.ApplyHealth(node(), blocked)
+func formatDeviceHealth(b *FaultTracker, blocked map[string]string) string {
+	devices, unfit := b.ApplyHealth(testDevices(), blocked)
 	out := ""
 	for _, d := range devices {
 		out += strings.ToLower(strings.TrimPrefix(d.Health.String(), "DEVICE_HEALTH_")) + " "
@@ -69,46 +69,48 @@ func TestXIDErrorTriggersConfiguredActionOnTasksGPUAndNode(t *testing.T) {
 		{"gone", 79, "for XID 79 (GPU has fallen off the bus) on device gone", none + " unfit"},
 	} {
 		b := &FaultTracker{}
-		orders, log := b.RecordEvents([]device.XIDEvent{{DeviceID: c.id, XID: c.xid, At: noon}}, node())
-		if got := told(orders); got != c.orders || len(log) != 1 {
-			t.Errorf("XID %d on %s stops %q, want %q (%v)", c.xid, c.id, got, c.orders, log)
+		orders, log := b.RecordEvents([]device.XIDEvent{{DeviceID: c.id, XID: c.xid, At: fixedNow}}, testDevices())
+		if got := formatStopOrders(orders); got != c.orders || len(log) != 1 {
+			t.Errorf("XID %d on %s caused the stop orders %q, want %q with 1 log line (log: %v)", c.xid, c.id, got, c.orders, log)
 		}
-		if got := shown(b, nil); got != c.shown {
-			t.Errorf("XID %d on %s: %s, want %s", c.xid, c.id, got, c.shown)
+		if got := formatDeviceHealth(b, nil); got != c.shown {
+			t.Errorf("the device health after XID %d on %s is %q, want %q", c.xid, c.id, got, c.shown)
 		}
 	}
 	b := &FaultTracker{}
-	if orders, log := b.RecordEvents([]device.XIDEvent{{XID: 48, At: noon}}, node()); len(orders) != 3 || len(log) != 3 || shown(b, nil) != "failed failed failed failed" {
-		t.Errorf("an error of nobody knows which device: %v, %s", log, shown(b, nil))
+	if orders, log := b.RecordEvents([]device.XIDEvent{{XID: 48, At: fixedNow}}, testDevices()); len(orders) != 3 || len(log) != 3 || formatDeviceHealth(b, nil) != "failed failed failed failed" {
+		t.Errorf("an XID without a device caused the log %v and the health %q, want 3 stop orders and every device failed",
+			log, formatDeviceHealth(b, nil))
 	}
 }
 
 func TestDeviceFaultsPersistUntilRepaired(t *testing.T) {
 	b := &FaultTracker{}
-	b.RecordEvents([]device.XIDEvent{{DeviceID: "g0", XID: 74, At: noon}, {DeviceID: "g0", XID: 74, At: noon.Add(time.Hour)}, {DeviceID: "g0", XID: 79, At: noon},
-		{DeviceID: "m2", XID: 48, At: noon}}, node())
-	if f := b.Faults(); len(f) != 3 || f[0].Count != 2 || !f[0].At.Equal(noon) {
-		t.Fatalf("%+v", f)
+	b.RecordEvents([]device.XIDEvent{{DeviceID: "g0", XID: 74, At: fixedNow}, {DeviceID: "g0", XID: 74, At: fixedNow.Add(time.Hour)}, {DeviceID: "g0", XID: 79, At: fixedNow},
+		{DeviceID: "m2", XID: 48, At: fixedNow}}, testDevices())
+	if f := b.Faults(); len(f) != 3 || f[0].Count != 2 || !f[0].At.Equal(fixedNow) {
+		t.Fatalf("Faults() = %+v, want 3 faults, the first with count 2 and its original time", f)
 	}
-	devices, unfit := b.ApplyHealth(node(), nil)
+	devices, unfit := b.ApplyHealth(testDevices(), nil)
 	want := "XID 79 (GPU has fallen off the bus) at 2026-11-29T12:00:00Z; reboot the host, or run llmos repair"
 	if devices[0].Reason != want || unfit != "device g0: "+want {
-		t.Errorf("%q, unfit %q", devices[0].Reason, unfit)
+		t.Errorf("the device reason is %q and the node's unfit reason is %q, want both to contain %q", devices[0].Reason, unfit, want)
 	}
 	xid48 := xid.Table{}.Lookup(48).String()
 	next := &FaultTracker{} // A new tracker simulates an agent restart.
 	next.RestoreFaults(b.Faults())
-	if got := shown(next, nil); got != "failed ok failed failed unfit" {
-		t.Error(got)
+	if got := formatDeviceHealth(next, nil); got != "failed ok failed failed unfit" {
+		t.Errorf("the device health after reloading the faults is %q, want \"failed ok failed failed unfit\"", got)
 	}
-	if got := fmt.Sprint(next.ClearFaults("m1", node())); got != "[device g2: "+xid48+"]" || shown(next, nil) != "failed ok ok ok unfit" {
-		t.Errorf("%s, %s", got, shown(next, nil))
+	if got := fmt.Sprint(next.ClearFaults("m1", testDevices())); got != "[device g2: "+xid48+"]" || formatDeviceHealth(next, nil) != "failed ok ok ok unfit" {
+		t.Errorf("ClearFaults(m1) = %s and left the health %q, want g2 cleared and \"failed ok ok ok unfit\"", got, formatDeviceHealth(next, nil))
 	}
-	if got := next.ClearFaults("", node()); len(got) != 2 || shown(next, nil) != "ok ok ok ok" {
-		t.Errorf("%v, %s", got, shown(next, nil))
+	if got := next.ClearFaults("", testDevices()); len(got) != 2 || formatDeviceHealth(next, nil) != "ok ok ok ok" {
+		t.Errorf("ClearFaults() for all devices = %v and left the health %q, want 2 faults cleared and every device ok",
+			got, formatDeviceHealth(next, nil))
 	}
-	if got := next.ClearFaults("g0", node()); got != nil {
-		t.Errorf("there was nothing to repair: %v", got)
+	if got := next.ClearFaults("g0", testDevices()); got != nil {
+		t.Errorf("ClearFaults() on a healthy device = %v, want nil", got)
 	}
 }
 
@@ -116,8 +118,8 @@ func TestDeviceFaultsPersistUntilRepaired(t *testing.T) {
 // follows a hardware error on its device.
 func TestTaskIsNotBlamedForFailureSoonAfterXIDError(t *testing.T) {
 	b := &FaultTracker{}
-	at := func(s int) time.Time { return noon.Add(time.Duration(s) * time.Second) }
-	b.RecordEvents([]device.XIDEvent{{DeviceID: "g0", XID: 74, At: at(100)}, {DeviceID: "m1", XID: 94, At: at(100)}, {DeviceID: "g1", XID: 31, At: at(100)}}, node())
+	at := func(s int) time.Time { return fixedNow.Add(time.Duration(s) * time.Second) }
+	b.RecordEvents([]device.XIDEvent{{DeviceID: "g0", XID: 74, At: at(100)}, {DeviceID: "m1", XID: 94, At: at(100)}, {DeviceID: "g1", XID: 31, At: at(100)}}, testDevices())
 	for _, c := range []struct {
 		held         string
 		began, ended int
@@ -126,25 +128,25 @@ func TestTaskIsNotBlamedForFailureSoonAfterXIDError(t *testing.T) {
 		{"g0", 0, 101, true}, {"g0", 0, 98, true}, {"g0", 0, 90, false}, {"g0", 0, 159, true}, {"g0", 0, 161, false}, {"g0", 101, 102, false},
 		{"g1", 0, 101, false}, {"m1", 0, 101, true}, {"m2", 0, 101, false},
 	} {
-		reason, blamed := b.FindFailureCause([]string{"other", c.held}, node(), at(c.began), at(c.ended))
+		reason, blamed := b.FindFailureCause([]string{"other", c.held}, testDevices(), at(c.began), at(c.ended))
 		if blamed != c.blamed || blamed != (reason != "") {
-			t.Errorf("%+v: %q", c, reason)
+			t.Errorf("case %+v: FindFailureCause() = %q, %v; want a cause: %v", c, reason, blamed, c.blamed)
 		}
 	}
 	b.ExpireRecentErrors(at(100 + 601))
-	if _, blamed := b.FindFailureCause([]string{"g0"}, node(), at(0), at(101)); blamed {
-		t.Error("an error is remembered for ever")
+	if _, blamed := b.FindFailureCause([]string{"g0"}, testDevices(), at(0), at(101)); blamed {
+		t.Error("FindFailureCause() blamed an expired XID error, want no cause")
 	}
-	b.RecordEvents([]device.XIDEvent{{DeviceID: "g0", XID: 39, At: at(1000)}}, node())
-	if reason, blamed := b.FindFailureCause([]string{"g0"}, node(), at(0), at(1001)); blamed {
-		t.Errorf("what a program did itself excuses it: %s", reason)
+	b.RecordEvents([]device.XIDEvent{{DeviceID: "g0", XID: 39, At: at(1000)}}, testDevices())
+	if reason, blamed := b.FindFailureCause([]string{"g0"}, testDevices(), at(0), at(1001)); blamed {
+		t.Errorf("FindFailureCause() = %q for an XID that the program caused, want no cause", reason)
 	}
 }
 
 func TestGPUUsedByUnmanagedProcessIsUnavailable(t *testing.T) {
 	b, blocks := &FaultTracker{}, &DeviceBlocker{}
-	look := func(use device.Usage) string {
-		return shown(b, blocks.UpdateBlocked(ForeignUsageByDevice(use, func(pid int) bool { return pid < 100 })))
+	healthAfterSample := func(use device.Usage) string {
+		return formatDeviceHealth(b, blocks.UpdateBlocked(ForeignUsageByDevice(use, func(pid int) bool { return pid < 100 })))
 	}
 	process := func(pid int, gib int64) device.Usage {
 		return device.Usage{Processes: []device.ProcessUsage{{DeviceID: "g0", PID: pid, MemoryBytes: gib << 30}, {DeviceID: "g1", PID: 7, MemoryBytes: 70 << 30}}}
@@ -161,8 +163,8 @@ func TestGPUUsedByUnmanagedProcessIsUnavailable(t *testing.T) {
 		{device.Usage{Metrics: map[string]device.Metrics{"g0": {UsedBytes: 1 << 30}}}, free}, {device.Usage{Metrics: map[string]device.Metrics{"g0": {UsedBytes: 1 << 30}}}, free},
 		{device.Usage{Metrics: map[string]device.Metrics{"g0": {UsedBytes: 9 << 30}}}, free}, {device.Usage{Metrics: map[string]device.Metrics{"g0": {UsedBytes: 9 << 30}}}, blocked},
 	} {
-		if got := look(step.use); got != step.want {
-			t.Errorf("step %d: %s, want %s", i, got, step.want)
+		if got := healthAfterSample(step.use); got != step.want {
+			t.Errorf("step %d: the device health is %q, want %q", i, got, step.want)
 		}
 	}
 	blocks = &DeviceBlocker{}
@@ -170,19 +172,19 @@ func TestGPUUsedByUnmanagedProcessIsUnavailable(t *testing.T) {
 	for pid := range 4 {
 		four.Processes = append(four.Processes, device.ProcessUsage{DeviceID: "g0", PID: 504 - pid, MemoryBytes: 1 << 30})
 	}
-	look(four)
+	healthAfterSample(four)
 	blocked2 := blocks.UpdateBlocked(ForeignUsageByDevice(four, func(int) bool { return false }))
 	if want := "4.0 GiB of GPU memory is in use by processes 501, 502, 503 and 1 more, outside this node's tasks"; blocked2["g0"] != want {
-		t.Errorf("%q", blocked2["g0"])
+		t.Errorf("the reason for blocking g0 is %q, want %q", blocked2["g0"], want)
 	}
-	b.RecordEvents([]device.XIDEvent{{DeviceID: "g0", XID: 79, At: noon}}, node())
-	if got := shown(b, blocked2); got != "failed ok ok ok unfit" {
-		t.Errorf("the graver news is not shown: %s", got)
+	b.RecordEvents([]device.XIDEvent{{DeviceID: "g0", XID: 79, At: fixedNow}}, testDevices())
+	if got := formatDeviceHealth(b, blocked2); got != "failed ok ok ok unfit" {
+		t.Errorf("the health of a failed and blocked GPU is %q, want \"failed ok ok ok unfit\"", got)
 	}
 	never := &DeviceBlocker{ThresholdBytes: -1}
 	for range 3 {
 		if reason := never.UpdateBlocked(ForeignUsageByDevice(four, func(int) bool { return false })); len(reason) > 0 {
-			t.Errorf("%v", reason)
+			t.Errorf("UpdateBlocked() with blocking disabled = %v, want no blocked devices", reason)
 		}
 	}
 }
@@ -193,7 +195,7 @@ func TestDeviceProblemsHaveReadableDescriptions(t *testing.T) {
 		{Id: "d", Index: 3, Health: pb.DeviceHealth_DEVICE_HEALTH_GONE}, {Id: "e", Kind: "gpu", Index: 4, Health: ok, Reason: "slow"}}}
 	want := "n1: gpu 0, 2 are stale: updated\nn1: device 3 (d) is gone\nn1: gpu 4 (e): slow"
 	if got := strings.Join(DescribeDeviceProblems(n), "\n"); got != want {
-		t.Errorf("%s\nwant\n%s", got, want)
+		t.Errorf("DescribeDeviceProblems() =\n%s\nwant\n%s", got, want)
 	}
 }
 
@@ -223,9 +225,9 @@ func TestNVLinkErrorsFollowGPURecoveryAction(t *testing.T) {
 			t.Fatal(err)
 		}
 		tracker := &FaultTracker{Table: table}
-		orders, _ := tracker.RecordEvents([]device.XIDEvent{{DeviceID: "g0", XID: c.code, Recovery: c.recovery, At: noon}}, node())
-		if got := shown(tracker, nil); got != c.want || (len(orders) > 0) != c.stops {
-			t.Errorf("%+v: got %q and %d stop orders", c, got, len(orders))
+		orders, _ := tracker.RecordEvents([]device.XIDEvent{{DeviceID: "g0", XID: c.code, Recovery: c.recovery, At: fixedNow}}, testDevices())
+		if got := formatDeviceHealth(tracker, nil); got != c.want || (len(orders) > 0) != c.stops {
+			t.Errorf("case %+v: the device health is %q with %d stop orders, want %q and a stop: %v", c, got, len(orders), c.want, c.stops)
 		}
 	}
 }
@@ -233,9 +235,9 @@ func TestNVLinkErrorsFollowGPURecoveryAction(t *testing.T) {
 func TestRepeatedXIDKeepsMostSevereRecoveryAction(t *testing.T) {
 	tracker := &FaultTracker{}
 	for _, recovery := range []xid.Recovery{xid.RecoveryDrainAndReset, xid.RecoveryReboot, xid.RecoveryReset} {
-		tracker.RecordEvents([]device.XIDEvent{{DeviceID: "g0", XID: 154, Recovery: recovery, At: noon}}, node())
+		tracker.RecordEvents([]device.XIDEvent{{DeviceID: "g0", XID: 154, Recovery: recovery, At: fixedNow}}, testDevices())
 	}
-	if got, want := shown(tracker, nil), "failed ok ok ok unfit"; got != want {
-		t.Errorf("got %q, want %q", got, want)
+	if got, want := formatDeviceHealth(tracker, nil), "failed ok ok ok unfit"; got != want {
+		t.Errorf("the device health after a repeated XID is %q, want %q", got, want)
 	}
 }
