@@ -17,11 +17,12 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-var rewrite = flag.Bool("rewrite", false, "write what is said of the recorded hosts into testdata")
+var rewrite = flag.Bool("rewrite", false, "update the recorded hosts' reports in testdata")
 
-// record unpacks the recorded host testdata/NAME.txtar into a directory. The archive's `calls` file
-// holds the facts that do not come from file contents: file owners, disk sizes and users.
-func record(t *testing.T, name string, change ...string) Host {
+// loadRecordedHost unpacks the recorded host testdata/NAME.txtar into a directory. The archive's
+// `calls` file holds the facts that do not come from file contents: file owners, disk sizes and
+// users.
+func loadRecordedHost(t *testing.T, name string, change ...string) Host {
 	t.Helper()
 	archive, err := txtar.ParseFile(filepath.Join("testdata", name+".txtar"))
 	if err != nil {
@@ -39,16 +40,16 @@ func record(t *testing.T, name string, change ...string) Host {
 			calls = string(f.Data)
 			continue
 		}
-		write(t, h, f.Name, string(f.Data))
+		writeHostFile(t, h, f.Name, string(f.Data))
 	}
 	for i := 0; i+1 < len(change); i += 2 { // change holds pairs of a path and its new text; the text "-" deletes matching files.
 		if change[i+1] != "-" {
-			write(t, h, change[i], change[i+1])
+			writeHostFile(t, h, change[i], change[i+1])
 			continue
 		}
 		found := h.glob(change[i])
 		if len(found) == 0 {
-			t.Fatalf("%s: %s matches nothing", name, change[i])
+			t.Fatalf("recorded host %s has no file that matches %s", name, change[i])
 		}
 		for _, f := range found {
 			if err := os.RemoveAll(h.rootedPath(f)); err != nil {
@@ -60,19 +61,19 @@ func record(t *testing.T, name string, change ...string) Host {
 	h.ProbeNVIDIA = func(context.Context) ([]*pb.Device, error) {
 		return []*pb.Device{{NvlinkDomain: h.readText("nvlink-domain")}}, nil
 	}
-	answer(t, &h, calls)
+	stubHostLookups(t, &h, calls)
 	return h
 }
 
-func write(t *testing.T, h Host, path, text string) {
+func writeHostFile(t *testing.T, h Host, path, text string) {
 	t.Helper()
 	if err := errors.Join(os.MkdirAll(filepath.Dir(h.rootedPath(path)), 0o755), os.WriteFile(h.rootedPath(path), []byte(text), 0o644)); err != nil {
 		t.Fatal(err)
 	}
 }
 
-// answer makes the host's lookup functions return the facts in the `calls` file.
-func answer(t *testing.T, h *Host, calls string) {
+// stubHostLookups makes the host's lookup functions return the facts in the `calls` file.
+func stubHostLookups(t *testing.T, h *Host, calls string) {
 	t.Helper()
 	files, users, disks := map[string]FilePermissions{}, map[string]User{}, map[string][2]int64{}
 	for line := range strings.Lines(calls) {
@@ -111,10 +112,10 @@ func answer(t *testing.T, h *Host, calls string) {
 				h.CurrentUser = u
 			}
 		default:
-			t.Fatalf("calls: %s", line)
+			t.Fatalf("the recorded host's calls file has the unknown line %q", line)
 		}
 		if err != nil {
-			t.Fatalf("calls: %s: %v", line, err)
+			t.Fatalf("parsing the line %q of the recorded host's calls file failed: %v", line, err)
 		}
 	}
 	h.Stat = func(path string) FilePermissions { return files[path] }
@@ -122,46 +123,47 @@ func answer(t *testing.T, h *Host, calls string) {
 	h.LookupUser = func(name string) (User, bool) { u, ok := users[name]; return u, ok }
 }
 
-// settings returns the default agent settings, with user as the task user.
-func settings(user string) AgentSettings {
+// defaultAgentSettings returns the default agent settings, with user as the task user.
+func defaultAgentSettings(user string) AgentSettings {
 	return AgentSettings{DataDir: "/var/lib/llmos/agent", Listen: ":7301", PortMin: 20000, PortMax: 29999, User: user}
 }
 
 // TestRecordedHostReportsMatchGoldenFiles checks each recorded host's full report and whether the
 // host is ready for jobs. To update the golden files, run `go test ./agent/hostcheck -rewrite`.
 func TestRecordedHostReportsMatchGoldenFiles(t *testing.T) {
-	laptop := settings("")
+	laptop := defaultAgentSettings("")
 	laptop.DataDir = "/home/ann/.local/share/llmos/agent"
 	for _, c := range []struct {
 		host  string
 		s     AgentSettings
 		ready bool
-	}{{"h100", settings("train"), true}, {"neglected", settings("train"), false}, {"amd", settings("train"), false}, {"laptop", laptop, true}} {
-		list := Evaluate(c.s, record(t, c.host).CollectFacts(context.Background(), c.s))
+	}{{"h100", defaultAgentSettings("train"), true}, {"neglected", defaultAgentSettings("train"), false}, {"amd", defaultAgentSettings("train"), false}, {"laptop", laptop, true}} {
+		list := Evaluate(c.s, loadRecordedHost(t, c.host).CollectFacts(context.Background(), c.s))
 		if IsReady(list) != c.ready {
-			t.Errorf("%s: ready is %t", c.host, !c.ready)
+			t.Errorf("IsReady() for host %s = %t, want %t", c.host, !c.ready, c.ready)
 		}
 		golden := filepath.Join("testdata", c.host+".golden")
 		got := formatFindings(list, 100, false)
 		if *rewrite {
-			replace(t, golden, got)
+			rewriteGoldenAndGuide(t, golden, got)
 		}
 		want, err := os.ReadFile(golden)
 		if err != nil || got != string(want) {
-			t.Errorf("%s: %v\n%s\nwant (go test ./agent/hostcheck -rewrite, and look at it)\n%s", c.host, err, got, want)
+			t.Errorf("the report for host %s differs from its golden file (error %v)\ngot:\n%s\nwant (update with go test ./agent/hostcheck -rewrite):\n%s",
+				c.host, err, got, want)
 		}
 	}
 }
 
-const guide = "../../docs/admin/nodes.md"
+const adminGuidePath = "../../docs/admin/nodes.md"
 
-// replace rewrites a golden file, and replaces the copy of its old text in the guide.
-func replace(t *testing.T, golden, text string) {
+// rewriteGoldenAndGuide rewrites a golden file, and replaces the copy of its old text in the guide.
+func rewriteGoldenAndGuide(t *testing.T, golden, text string) {
 	t.Helper()
-	page, err := os.ReadFile(guide)
+	page, err := os.ReadFile(adminGuidePath)
 	old, errOld := os.ReadFile(golden)
 	if errOld == nil && len(old) > 0 {
-		err = errors.Join(err, os.WriteFile(guide, []byte(strings.Replace(string(page), string(old), text, 1)), 0o644))
+		err = errors.Join(err, os.WriteFile(adminGuidePath, []byte(strings.Replace(string(page), string(old), text, 1)), 0o644))
 	}
 	if err := errors.Join(err, os.WriteFile(golden, []byte(text), 0o644)); err != nil {
 		t.Fatal(err)
@@ -169,20 +171,20 @@ func replace(t *testing.T, golden, text string) {
 }
 
 func TestHostCheckExamplesInDocsMatchGoldenFiles(t *testing.T) {
-	page, err := os.ReadFile(guide)
+	page, err := os.ReadFile(adminGuidePath)
 	if err != nil {
 		t.Fatal(err)
 	}
 	for _, host := range []string{"h100", "neglected"} {
 		printed, err := os.ReadFile(filepath.Join("testdata", host+".golden"))
 		if err != nil || !strings.Contains(string(page), "\n```text\n"+string(printed)+"```\n") {
-			t.Errorf("the page does not show what is said of the host %s (%v):\n%s", host, err, printed)
+			t.Errorf("the admin guide lacks the report for host %s (error %v), want it to contain:\n%s", host, err, printed)
 		}
 	}
 }
 
-// said returns the findings of the named check, each as its severity and message.
-func said(list []Finding, name string) (out []string) {
+// formatFindingsOfCheck returns the findings of the named check, each as its severity and message.
+func formatFindingsOfCheck(list []Finding, name string) (out []string) {
 	for _, f := range list {
 		if f.Name == name {
 			out = append(out, string(f.Severity)+" "+f.Message)
@@ -255,10 +257,10 @@ func TestEachHostMisconfigurationIsReported(t *testing.T) {
 		{"port 7301", []string{"proc/net/tcp6", " 0: 00000000000000000000000000000000:1C85 0:0 0A\n"}, "warning the port is in use, possibly by an agent that is already running on this host"},
 		{"task ports", []string{"proc/sys/net/ipv4/ip_local_port_range", "1024 65535"}, "warning the task port range 20000-29999 overlaps the kernel's ephemeral port range (1024-65535)"},
 	} {
-		s := settings("train")
-		got := strings.Join(said(Evaluate(s, record(t, "h100", c.change...).CollectFacts(context.Background(), s)), c.name), "\n")
+		s := defaultAgentSettings("train")
+		got := strings.Join(formatFindingsOfCheck(Evaluate(s, loadRecordedHost(t, "h100", c.change...).CollectFacts(context.Background(), s)), c.name), "\n")
 		if got != c.want {
-			t.Errorf("%s after %q:\n got %s\nwant %s", c.name, c.change, got, c.want)
+			t.Errorf("the findings of check %s after the change %q are\n%s, want\n%s", c.name, c.change, got, c.want)
 		}
 	}
 }
@@ -269,9 +271,9 @@ func TestApptainerCheckRequiresUserNamespaces(t *testing.T) {
 	for count, want := range map[string]string{"63000": "ok no Docker or Podman is running; images run with /usr/bin/apptainer",
 		"0": "warning unprivileged user namespaces are disabled, so /usr/bin/apptainer cannot run images"} {
 		s := AgentSettings{NoDevices: true}
-		h := record(t, "laptop", "usr/bin/apptainer", "", "proc/sys/user/max_user_namespaces", count+"\n")
-		if got := strings.Join(said(Evaluate(s, h.CollectFacts(context.Background(), s)), "containers"), "\n"); got != want {
-			t.Errorf("%s namespaces: %s, want %s", count, got, want)
+		h := loadRecordedHost(t, "laptop", "usr/bin/apptainer", "", "proc/sys/user/max_user_namespaces", count+"\n")
+		if got := strings.Join(formatFindingsOfCheck(Evaluate(s, h.CollectFacts(context.Background(), s)), "containers"), "\n"); got != want {
+			t.Errorf("the containers findings with %s user namespaces are %q, want %q", count, got, want)
 		}
 	}
 }
@@ -300,22 +302,22 @@ func TestHostCheckFindingsDependOnAgentSettings(t *testing.T) {
 		{"data folder", func(*AgentSettings) {}, "me ann 1001 1001\nfile / 0755 0 0\nfile /var 0755 0 0", "fault cannot create /var/lib/llmos/agent: this user has no permission to write to /var"},
 		{"data folder", func(*AgentSettings) {}, "file / 0755 0 0\ndisk / 1000000 9000000000", "fault /var/lib/llmos/agent has only 976 KiB free"},
 	} {
-		h, s := record(t, "h100"), settings("train")
+		h, s := loadRecordedHost(t, "h100"), defaultAgentSettings("train")
 		if c.name == "device files" {
-			h = record(t, "h100", "dev/nvidia-uvm", "-")
+			h = loadRecordedHost(t, "h100", "dev/nvidia-uvm", "-")
 		}
 		c.change(&s)
 		if c.calls != "" {
-			answer(t, &h, "me root 0 0\nuser train 1000 1000\n"+c.calls)
+			stubHostLookups(t, &h, "me root 0 0\nuser train 1000 1000\n"+c.calls)
 		}
-		if got := strings.Join(said(Evaluate(s, h.CollectFacts(context.Background(), s)), c.name), "\n"); got != c.want {
-			t.Errorf("%s: got %s, want %s", c.name, got, c.want)
+		if got := strings.Join(formatFindingsOfCheck(Evaluate(s, h.CollectFacts(context.Background(), s)), c.name), "\n"); got != c.want {
+			t.Errorf("the findings of check %s are %q, want %q", c.name, got, c.want)
 		}
 	}
 }
 
 func TestHostCheckModifiesNoFiles(t *testing.T) {
-	h := record(t, "h100")
+	h := loadRecordedHost(t, "h100")
 	files := func() (out []string) {
 		err := filepath.WalkDir(h.Root, func(path string, d fs.DirEntry, err error) error {
 			if err != nil {
@@ -331,8 +333,8 @@ func TestHostCheckModifiesNoFiles(t *testing.T) {
 		return out
 	}
 	before := files()
-	h.CollectFacts(context.Background(), settings("train"))
+	h.CollectFacts(context.Background(), defaultAgentSettings("train"))
 	if !slices.Equal(before, files()) {
-		t.Error("files were made, changed or removed")
+		t.Error("CollectFacts() created, changed or removed files, want the host unchanged")
 	}
 }

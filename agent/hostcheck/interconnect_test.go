@@ -16,9 +16,9 @@ import (
 // expectFindings checks the findings with the given name for a host whose tasks run as train.
 func expectFindings(t *testing.T, h Host, name, want string) {
 	t.Helper()
-	s := settings("train")
-	if got := strings.Join(said(Evaluate(s, h.CollectFacts(t.Context(), s)), name), "\n"); got != want {
-		t.Errorf("%s:\n got %s\nwant %s", name, got, want)
+	s := defaultAgentSettings("train")
+	if got := strings.Join(formatFindingsOfCheck(Evaluate(s, h.CollectFacts(t.Context(), s)), name), "\n"); got != want {
+		t.Errorf("the findings of check %s are\n%s, want\n%s", name, got, want)
 	}
 }
 
@@ -32,12 +32,12 @@ func TestInfiniBandRequiresLibraryProviderAndDeviceFile(t *testing.T) {
 		{[]string{adapter + "device/uevent", "DRIVER=efa"}, "warning libibverbs has no provider for mlx5_3, so ranks outside containers cannot use that adapter"},
 		{[]string{"sys/class/infiniband_verbs/uverbs3", "-"}, "warning /dev/infiniband has no uverbs file for mlx5_3, so ranks cannot use that adapter"},
 	} {
-		h := record(t, "h100", c.change...)
+		h := loadRecordedHost(t, "h100", c.change...)
 		expectFindings(t, h, "InfiniBand", c.want)
 		expectFindings(t, h, "GPUDirect", "")
 	}
 
-	h := record(t, "h100")
+	h := loadRecordedHost(t, "h100")
 	stat := h.Stat
 	h.Stat = func(path string) FilePermissions {
 		if path == "/dev/infiniband/uverbs3" {
@@ -48,7 +48,7 @@ func TestInfiniBandRequiresLibraryProviderAndDeviceFile(t *testing.T) {
 	expectFindings(t, h, "InfiniBand", "warning tasks run as user train, which has no permission to open /dev/infiniband/uverbs3")
 
 	// An adapter without an active port needs no provider.
-	expectFindings(t, record(t, "h100", adapter+"device/uevent", "DRIVER=ice", adapter+"ports/1/state", "1: DOWN"),
+	expectFindings(t, loadRecordedHost(t, "h100", adapter+"device/uevent", "DRIVER=ice", adapter+"ports/1/state", "1: DOWN"),
 		"InfiniBand", "ok 8 adapters, 7 ports active, usable by user train")
 }
 
@@ -57,13 +57,13 @@ func TestFabricStatusIsChecked(t *testing.T) {
 		"Success":                "ok running for 4 NVSwitches",
 		"Insufficient Resources": "fault the NVLink fabric of 1 GPU failed to initialize (Insufficient Resources), so the agent does not offer that GPU",
 	} {
-		expectFindings(t, record(t, "h100", "nvidia-smi.xml", "<l><gpu><fabric><state>Completed</state><status>"+status+"</status></fabric></gpu></l>"), "fabric manager", want)
+		expectFindings(t, loadRecordedHost(t, "h100", "nvidia-smi.xml", "<l><gpu><fabric><state>Completed</state><status>"+status+"</status></fabric></gpu></l>"), "fabric manager", want)
 	}
 }
 
 func TestNVLink5BoardNeedsSubnetManager(t *testing.T) {
 	b200 := func(change ...string) Host {
-		return record(t, "h100", slices.Concat([]string{"sys/bus/pci/devices/0000:0*", "-", "proc/900/comm", "nvlsm", "sys/class/infiniband_mad/abi_version", "5",
+		return loadRecordedHost(t, "h100", slices.Concat([]string{"sys/bus/pci/devices/0000:0*", "-", "proc/900/comm", "nvlsm", "sys/class/infiniband_mad/abi_version", "5",
 			"sys/bus/pci/devices/0000:e0:00.0/uevent", "PCI_CLASS=20700\nPCI_ID=15B3:1021", "sys/bus/pci/devices/0000:e0:00.0/vpd", "\x82\x00VA\x0bSMDL=SW_MNG\x78"}, change)...)
 	}
 	const effect = ", so CUDA fails with error 802 (system not yet initialized)"
@@ -79,14 +79,14 @@ func TestNVLink5BoardNeedsSubnetManager(t *testing.T) {
 
 func TestNVLinkDomainNeedsIMEX(t *testing.T) {
 	gb200 := func(change ...string) Host {
-		return record(t, "h100", slices.Concat([]string{"nvlink-domain", "0011.7", "proc/900/comm", "nvidia-imex", "dev/nvidia-caps-imex-channels/channel0", ""}, change)...)
+		return loadRecordedHost(t, "h100", slices.Concat([]string{"nvlink-domain", "0011.7", "proc/900/comm", "nvidia-imex", "dev/nvidia-caps-imex-channels/channel0", ""}, change)...)
 	}
 	const effect = ", so NCCL fails in jobs that span hosts of the NVLink domain"
 	expectFindings(t, gb200(), "NVLink domain", "ok the GPUs are in the multi-node NVLink domain 0011.7")
 	expectFindings(t, gb200(), "IMEX", "ok the nvidia-imex service is running, and a channel exists")
 	expectFindings(t, gb200("proc/900/comm", "nvidia-imex-ctl"), "IMEX", "warning the nvidia-imex service is not running"+effect)
 	expectFindings(t, gb200("dev/nvidia-caps-imex-channels/*", "-"), "IMEX", "warning /dev/nvidia-caps-imex-channels has no channel"+effect)
-	expectFindings(t, record(t, "h100"), "IMEX", "")
+	expectFindings(t, loadRecordedHost(t, "h100"), "IMEX", "")
 
 	h := gb200()
 	h.ProbeNVIDIA = func(context.Context) ([]*pb.Device, error) { return nil, errors.New("NVML did not respond") }
@@ -114,7 +114,7 @@ func TestACSIsCheckedOnSwitchPortsAboveGPUs(t *testing.T) {
 		pciConfig(enabled)[:64]: "warning Access Control Services (ACS) were not checked, because the configuration of 1 PCI switch port is not readable",
 	} {
 		// ACS is also enabled on the root port 15:01.0 and on the unrelated port 70:00.0.
-		h := record(t, "h100", bus+"0000:15:01.0/config", pciConfig(enabled), bus+"0000:70:00.0/config", pciConfig(enabled),
+		h := loadRecordedHost(t, "h100", bus+"0000:15:01.0/config", pciConfig(enabled), bus+"0000:70:00.0/config", pciConfig(enabled),
 			bus+"0000:16:00.0/config", pciConfig(0), bus+"0000:17:00.0/config", config)
 		link, target := h.rootedPath(bus+"0000:19:00.0"), h.rootedPath("sys/devices/pci0000:15/0000:15:01.0/0000:16:00.0/0000:17:00.0/0000:19:00.0")
 		if err := errors.Join(os.MkdirAll(filepath.Dir(target), 0o755), os.Rename(link, target), os.Symlink(target, link)); err != nil {
@@ -141,9 +141,9 @@ func TestRemoveIPCFollowsLogindConfiguration(t *testing.T) {
 		{"lingering user", []string{dropIn, "-", "var/lib/systemd/linger/train", ""}, ""},
 		{"no logind", []string{dropIn, "-", "proc/801", "-"}, ""},
 	} {
-		t.Run(c.name, func(t *testing.T) { expectFindings(t, record(t, "h100", c.change...), "RemoveIPC", c.want) })
+		t.Run(c.name, func(t *testing.T) { expectFindings(t, loadRecordedHost(t, "h100", c.change...), "RemoveIPC", c.want) })
 	}
-	h := record(t, "h100", dropIn, "-")
-	answer(t, &h, "me root 0 0\nuser train 998 998")
+	h := loadRecordedHost(t, "h100", dropIn, "-")
+	stubHostLookups(t, &h, "me root 0 0\nuser train 998 998")
 	expectFindings(t, h, "RemoveIPC", "")
 }
