@@ -77,7 +77,7 @@ func TestTerminalDeliversOutputToSlowClient(t *testing.T) {
 			out, _ = v.nextOutput()
 		}
 		if got != size {
-			t.Errorf("the client received %d of %d bytes", got, size)
+			t.Errorf("the terminal client received %d bytes, want all %d", got, size)
 		}
 	})
 }

@@ -24,10 +24,10 @@ func TestIdleTrackerWarnsOnceBeforeTimeout(t *testing.T) {
 			v.MarkActive("a")
 		}
 		if expired := fmt.Sprint(v.CheckIdleTimeouts(limits)); expired != step.over {
-			t.Errorf("%s later: %s", step.after, expired)
+			t.Errorf("CheckIdleTimeouts() after %s = %s, want %s", step.after, expired, step.over)
 		}
 	}
 	if said != "a: llmos: this session has been idle for 28m and will be stopped in 2m. Press any key to keep it running.\n" {
-		t.Errorf("it has said:\n%s", said)
+		t.Errorf("the idle tracker printed %q, want one warning that the session stops in 2m", said)
 	}
 }

@@ -26,25 +26,26 @@ func TestReattachRedrawsScreenWithoutResendingTerminalQueries(t *testing.T) {
 			parts.write([]byte(written[i : i+1]))
 		}
 		if got, other := string(complete.redrawSequence()), string(parts.redrawSequence()); got != want || other != want {
-			t.Errorf("of %q:\n%q, written byte by byte\n%q, want\n%q", written, got, other, want)
+			t.Errorf("redrawSequence() after %q =\n%q, and after writing byte by byte\n%q; want\n%q", written, got, other, want)
 		}
 	}
 	var long screenBuffer
 	long.write([]byte(strings.Repeat(strings.Repeat("x", 99)+"\n", 3*scrollbackBytes/100)))
 	if rest, known := long.outputSince(long.endOffset - 7); !known || string(rest) != "xxxxxx\n" {
-		t.Errorf("the last bytes are %q, %v", rest, known)
+		t.Errorf("outputSince() for the last 7 bytes = %q, %v; want \"xxxxxx\n\", true", rest, known)
 	}
 	if _, known := long.outputSince(5); known || len(long.tail) > 2*scrollbackBytes || len(long.redrawSequence()) > maxRedrawBytes+len(first) {
-		t.Error("too much is remembered, or shown")
+		t.Errorf("the terminal keeps %d bytes and redraws %d bytes, want both bounded and the old output dropped",
+			len(long.tail), len(long.redrawSequence()))
 	}
 }
 
-// command is a fake command that exits when its terminal hangs up.
-type command struct{ hungUp chan struct{} }
+// fakeCommand is a fake command that exits when its terminal hangs up.
+type fakeCommand struct{ hungUp chan struct{} }
 
-func (c command) Resize(uint16, uint16) error { return nil }
-func (c command) Wait() (int, error)          { <-c.hungUp; return 0, nil }
-func (c command) Close() {
+func (c fakeCommand) Resize(uint16, uint16) error { return nil }
+func (c fakeCommand) Wait() (int, error)          { <-c.hungUp; return 0, nil }
+func (c fakeCommand) Close() {
 	select {
 	case <-c.hungUp:
 	default:
@@ -56,8 +57,8 @@ func (c command) Close() {
 // client disconnects, and that a terminal with an ID keeps running. A client that another client
 // has replaced cannot reattach automatically.
 func TestOnlyNamedTerminalSurvivesClientDisconnect(t *testing.T) {
-	begin := func(id string) (*terminal, *attachment, command) {
-		c := command{make(chan struct{})}
+	begin := func(id string) (*terminal, *attachment, fakeCommand) {
+		c := fakeCommand{make(chan struct{})}
 		term := startTerminal(id, false, c, io.Discard, strings.NewReader("hello"))
 		v, _, err := term.attach(&pb.ExecStart{TerminalId: id, Visitor: "first"})
 		if err != nil {
@@ -70,7 +71,7 @@ func TestOnlyNamedTerminalSurvivesClientDisconnect(t *testing.T) {
 	<-c.hungUp
 	term, v, c := begin("kept")
 	if !v.writeInput([]byte("abc")) {
-		t.Error("what was typed was not taken")
+		t.Error("writeInput() = false for the attached client, want true")
 	}
 	for written := false; !written; { // Wait until the command has printed "hello".
 		_, written = v.nextOutput()
@@ -78,17 +79,17 @@ func TestOnlyNamedTerminalSurvivesClientDisconnect(t *testing.T) {
 	v.detach()
 	_, started, err := term.attach(&pb.ExecStart{Visitor: "first", Return: &pb.ExecReturn{Shown: 2}})
 	if err != nil || started.Typed != 3 || started.Shown != 2 {
-		t.Errorf("back again: %v, %v", started, err)
+		t.Errorf("attach() for a returning client = %v, %v; want Typed = 3 and Shown = 2", started, err)
 	}
 	if _, _, err = term.attach(&pb.ExecStart{Visitor: "second", Return: &pb.ExecReturn{Take: true}}); err != nil {
 		t.Error(err)
 	}
 	if _, _, err = term.attach(&pb.ExecStart{Visitor: "first", Return: &pb.ExecReturn{Shown: 2}}); err == nil {
-		t.Error("the first has taken the terminal back by itself")
+		t.Error("attach() let a displaced client reconnect automatically, want an error")
 	}
 	select {
 	case <-c.hungUp:
-		t.Error("the command was hung up")
+		t.Error("the named terminal's command got a hangup when its client left, want it to keep running")
 	default:
 		c.Close()
 	}
