@@ -26,13 +26,13 @@ func withoutFrames(data []byte) (out []byte) {
 }
 
 func TestJournalRejectsEveryBitFlip(t *testing.T) {
-	framed, _ := written(t)
+	framed, _ := writeSampleJournal(t)
 	for _, data := range [][]byte{framed, withoutFrames(framed)} {
 		for bit := range 8 * len(data) {
 			damaged := bytes.Clone(data)
 			damaged[bit/8] ^= 1 << (bit % 8)
 			if _, err := (&Journal{tasks: map[string]*pb.Assignment{}}).replay(damaged); err == nil {
-				t.Errorf("bit %d of byte %d of %d was not detected", bit%8, bit/8, len(data))
+				t.Errorf("replay() accepted a flip of bit %d in byte %d of %d, want an error", bit%8, bit/8, len(data))
 			}
 		}
 	}
@@ -46,7 +46,7 @@ func largeJournal(t *testing.T) (data []byte, synced int) {
 		t.Fatal(err)
 	}
 	large := func(n int) []*pb.Assignment {
-		a := numbered(n)
+		a := newAssignment(n)
 		a.JobName = strings.Repeat("x", 1100)
 		return []*pb.Assignment{a}
 	}
@@ -55,7 +55,7 @@ func largeJournal(t *testing.T) (data []byte, synced int) {
 	err = errors.Join(err, j.RemoveTasks([]string{strings.Repeat("y", 600)}), j.RecordAssignments(7, append(large(3), large(4)...)), j.Close())
 	data, readErr := os.ReadFile(j.path)
 	if err != nil || readErr != nil {
-		t.Fatal(err, readErr)
+		t.Fatalf("writing and reading the journal returned the errors %v and %v", err, readErr)
 	}
 	return data, synced
 }
@@ -72,8 +72,8 @@ func TestUnwrittenSectorsCountAsTornWrite(t *testing.T) {
 			}
 		}
 		j := &Journal{tasks: map[string]*pb.Assignment{}}
-		if _, err := j.replay(torn); err != nil || names(j) != "j-1 j-2 @6" {
-			t.Errorf("lost sectors %b: %s (%v)", lost, names(j), err)
+		if _, err := j.replay(torn); err != nil || formatTasks(j) != "j-1 j-2 @6" {
+			t.Errorf("replay() with the lost sectors %b returned the tasks %q, %v; want \"j-1 j-2 @6\"", lost, formatTasks(j), err)
 		}
 	}
 }
@@ -83,41 +83,42 @@ func TestJournalRejectsZerosInSyncedData(t *testing.T) {
 	for start := 0; start < synced; start += sectorBytes {
 		damaged := bytes.Clone(data)
 		clear(damaged[start : start+sectorBytes])
-		if _, err := reopen(t, damaged); err == nil {
-			t.Errorf("the zeros at byte %d were not detected", start)
+		if _, err := openJournalFromBytes(t, damaged); err == nil {
+			t.Errorf("the journal opened with zeros at the synced byte %d, want an error", start)
 		}
 	}
 }
 
 func TestJournalRejectedAsCorruptIsNotModified(t *testing.T) {
-	data, _ := written(t)
+	data, _ := writeSampleJournal(t)
 	data, path := data[:len(data)-3], filepath.Join(t.TempDir(), journalFile)
 	if err := os.WriteFile(path, data, 0o600); err != nil {
 		t.Fatal(err)
 	}
 	_, err := OpenChecked(filepath.Dir(path), func([]*pb.Assignment) error { return errors.New("a task is running") })
 	if after, _ := os.ReadFile(path); err == nil || !bytes.Equal(after, data) {
-		t.Errorf("got %v, and %d of %d bytes remain", err, len(after), len(data))
+		t.Errorf("opening a corrupt journal returned %v and left %d of %d bytes, want an error and an unchanged file",
+			err, len(after), len(data))
 	}
 }
 
 // A release without frames accepts only the three kinds of records, and reads a uvarint at the start
 // of an index record.
 func TestJournalFormatIsCompatibleWithOlderReleases(t *testing.T) {
-	data, _ := written(t)
+	data, _ := writeSampleJournal(t)
 	for rest := data; len(rest) > 0; {
 		n, record, ok := parseRecord(rest)
 		if !ok || record[0] < 1 || record[0] > 3 {
-			t.Fatalf("an earlier release rejects the record %x", record)
+			t.Fatalf("the journal has the record %x, want only record kinds 1 to 3, which earlier releases accept", record)
 		}
 		if index, size := binary.Uvarint(record[1:]); record[0] == 3 && (size <= 0 || index > 9) {
-			t.Fatalf("an earlier release misreads the index record %x", record)
+			t.Fatalf("the journal has the index record %x, want an index that earlier releases read as at most 9", record)
 		}
 		rest = rest[n:]
 	}
 	for _, mixed := range [][]byte{withoutFrames(data), slices.Concat(data, withoutFrames(data)), slices.Concat(withoutFrames(data), data)} {
-		j, err := reopen(t, mixed)
-		if err != nil || names(j) != "j-2 j-3 j-4 @9" {
+		j, err := openJournalFromBytes(t, mixed)
+		if err != nil || formatTasks(j) != "j-2 j-3 j-4 @9" {
 			t.Fatal(err)
 		}
 		j.Close()

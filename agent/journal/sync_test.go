@@ -19,21 +19,21 @@ func TestTaskAssignmentsAreSyncedToDiskBeforeCallReturns(t *testing.T) {
 	}
 	defer j.Close()
 	record := func(n int) func() error {
-		return func() error { return j.RecordAssignments(uint64(n), []*pb.Assignment{numbered(n)}) }
+		return func() error { return j.RecordAssignments(uint64(n), []*pb.Assignment{newAssignment(n)}) }
 	}
 	var durable []byte
 	if err := synctrace.Run(t, record(1), func(path string) unix.Errno { durable, _ = os.ReadFile(path); return 0 }); err != nil {
 		t.Fatal(err)
 	}
-	afterPowerLoss, err := reopen(t, durable)
+	afterPowerLoss, err := openJournalFromBytes(t, durable)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer afterPowerLoss.Close()
-	if got := names(afterPowerLoss); got != "j-1 @1" {
-		t.Errorf("the synced data holds %q", got)
+	if got := formatTasks(afterPowerLoss); got != "j-1 @1" {
+		t.Errorf("the journal after a power loss has the tasks %q, want \"j-1 @1\"", got)
 	}
-	if err := synctrace.Run(t, record(2), func(string) unix.Errno { return unix.EIO }); !errors.Is(err, unix.EIO) || names(j) != "j-1 @1" {
-		t.Errorf("after a failed sync, the journal holds %q (%v)", names(j), err)
+	if err := synctrace.Run(t, record(2), func(string) unix.Errno { return unix.EIO }); !errors.Is(err, unix.EIO) || formatTasks(j) != "j-1 @1" {
+		t.Errorf("the journal after a failed sync has the tasks %q (error %v), want \"j-1 @1\" and EIO", formatTasks(j), err)
 	}
 }
