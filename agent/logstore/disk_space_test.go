@@ -47,11 +47,13 @@ func TestFinishedTaskDirsAreDeletedWhenDiskIsFull(t *testing.T) {
 			}
 			for short() > 0 {
 				if l.pruneLocalLogs(t.Context(), &pb.LogRules{}) {
-					t.Fatalf("nothing is freed, with %d of %d tasks left", len(folders.retained), ran)
+					t.Fatalf("pruneLocalLogs() could free no more space with %d of %d tasks left, want it to clear the disk pressure",
+						len(folders.retained), ran)
 				}
 			}
 			if why := watch.Evaluate(device.StatDisk(dir)); why != "" || len(folders.retained) < ran*4/5 {
-				t.Errorf("%d of %d tasks are kept, and of the node it is said: %q", len(folders.retained), ran, why)
+				t.Errorf("pruning kept %d of %d tasks and left the disk pressure %q, want at least four fifths kept and no pressure",
+					len(folders.retained), ran, why)
 			}
 		})
 	}

@@ -42,16 +42,16 @@ func TestLostTaskOutputIsReportedToLogReaders(t *testing.T) {
 			if err := errors.Join(exec.WriteExit(dir, exit), c.damage(segments[0])); err != nil {
 				t.Fatal(err)
 			}
-			got := &chunks{}
+			got := &fakeLogStream{}
 			s := &logStreamer{dir: dir, send: got.Send, stream: got, reader: tasklog.NewReader(dir, 0), reportLoss: true}
 			defer s.reader.Close()
 			if err := s.run(false); err != nil || got.note != c.note {
-				t.Errorf("the note is %q (%v), want %q", got.note, err, c.note)
+				t.Errorf("the log stream has the note %q (error %v), want %q", got.note, err, c.note)
 			}
 			cursor := &logCursor{log: taskLog{Dir: dir}}
 			defer cursor.close()
 			if p, _, err := cursor.readNextPiece(); p.GetEnd() != (c.note == "") || errors.Is(err, errOutputLost) != (c.note != "") {
-				t.Errorf("a replica receives %v (%v)", p, err)
+				t.Errorf("readNextPiece() = %v, %v; want errOutputLost: %v, and the end marker otherwise", p, err, c.note != "")
 			}
 		})
 	}

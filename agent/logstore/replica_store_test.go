@@ -18,9 +18,9 @@ import (
 	"llmos/transport/objstore/objstoretest"
 )
 
-// keepers returns two stores for log replicas: "disk" uses the local disk, and "store" uses an
-// object store. A second call with the same dir simulates a restart.
-func keepers(t interface{ Fatal(...any) }, dir string) map[string]*replicaStore {
+// newReplicaStores returns two stores for log replicas: "disk" uses the local disk, and "store"
+// uses an object store. A second call with the same dir simulates a restart.
+func newReplicaStores(t interface{ Fatal(...any) }, dir string) map[string]*replicaStore {
 	disk, err := newDiskReplicaStore(filepath.Join(dir, "disk"))
 	if err != nil {
 		t.Fatal(err)
@@ -32,9 +32,9 @@ func keepers(t interface{ Fatal(...any) }, dir string) map[string]*replicaStore 
 	return map[string]*replicaStore{"disk": disk, "store": newExternalReplicaStore(store)}
 }
 
-// pieceOf returns a LogPiece that contains text, split into small chunks, and starts at the offset
-// after.
-func pieceOf(t interface{ Fatal(...any) }, after int64, text string, end bool) *pb.LogPiece {
+// newLogPiece returns a LogPiece that contains text, split into small chunks, and starts at the
+// offset after.
+func newLogPiece(t interface{ Fatal(...any) }, after int64, text string, end bool) *pb.LogPiece {
 	var chunks []*pb.LogChunk
 	at := after
 	for part := range strings.SplitAfterSeq(text, "\n") {
@@ -50,7 +50,7 @@ func pieceOf(t interface{ Fatal(...any) }, after int64, text string, end bool) *
 	return &pb.LogPiece{TaskId: "j-1.e1.r0", Queue: "a/b", After: after, Next: at, Chunks: packed, End: end}
 }
 
-func readAll(k *replicaStore, from readPosition) (text string, ended bool, err error) {
+func readReplica(k *replicaStore, from readPosition) (text string, ended bool, err error) {
 	from.Node, from.Queue, from.Task = "n-1", "a/b", "j-1.e1.r0"
 	next := int64(-1)
 	_, ended, err = k.readLog(context.Background(), from, func(c *pb.LogChunk) error {
@@ -74,8 +74,8 @@ func TestLogReplicaStoresEveryByteExactlyOnce(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer os.RemoveAll(dir)
-		for kind := range keepers(t, dir) {
-			k, text := keepers(t, dir)[kind], ""
+		for kind := range newReplicaStores(t, dir) {
+			k, text := newReplicaStores(t, dir)[kind], ""
 			for range rapid.IntRange(1, 12).Draw(t, "pieces") {
 				add := rapid.StringMatching(`([a-c]{0,3}\n?){0,6}`).Draw(t, "text")
 				after := int64(len(text))
@@ -83,24 +83,26 @@ func TestLogReplicaStoresEveryByteExactlyOnce(t *testing.T) {
 				case 0: // A duplicate or premature piece is ignored.
 					wrong := after + int64(rapid.SampledFrom([]int{-1, 1, 3}).Draw(t, "off"))
 					if wrong >= 0 && after > 0 {
-						if kept, err := k.appendPiece(context.Background(), "n-1", pieceOf(t, wrong, "x"+add, false)); err != nil || kept != after {
-							t.Fatalf("%s: a piece at %d after %d: %d, %v", kind, wrong, after, kept, err)
+						if kept, err := k.appendPiece(context.Background(), "n-1", newLogPiece(t, wrong, "x"+add, false)); err != nil || kept != after {
+							t.Fatalf("%s: appendPiece() at offset %d of a log with %d bytes = %d, %v; want the unchanged length",
+								kind, wrong, after, kept, err)
 						}
 					}
 				case 1:
-					k = keepers(t, dir)[kind]
+					k = newReplicaStores(t, dir)[kind]
 				}
-				kept, err := k.appendPiece(context.Background(), "n-1", pieceOf(t, after, add, false))
+				kept, err := k.appendPiece(context.Background(), "n-1", newLogPiece(t, after, add, false))
 				if text += add; err != nil || kept != int64(len(text)) {
-					t.Fatalf("%s: %d bytes of %d are kept: %v", kind, kept, len(text), err)
+					t.Fatalf("%s: appendPiece() returned the length %d, want %d (error %v)", kind, kept, len(text), err)
 				}
 			}
-			if kept, err := k.appendPiece(context.Background(), "n-1", pieceOf(t, int64(len(text)), "", true)); err != nil || kept != int64(len(text)) {
-				t.Fatalf("%s: the end: %d, %v", kind, kept, err)
+			if kept, err := k.appendPiece(context.Background(), "n-1", newLogPiece(t, int64(len(text)), "", true)); err != nil || kept != int64(len(text)) {
+				t.Fatalf("%s: appendPiece() with the end marker = %d, %v; want %d", kind, kept, err, len(text))
 			}
 			from := rapid.IntRange(0, len(text)).Draw(t, "from")
-			if got, ended, err := readAll(k, readPosition{Offset: int64(from)}); got != text[from:] || !ended || err != nil {
-				t.Fatalf("%s: from %d of %q: %q, %v, %v", kind, from, text, got, ended, err)
+			if got, ended, err := readReplica(k, readPosition{Offset: int64(from)}); got != text[from:] || !ended || err != nil {
+				t.Fatalf("%s: reading from offset %d of %q returned %q, ended %v, error %v; want the rest of an ended log",
+					kind, from, text, got, ended, err)
 			}
 			lines := strings.SplitAfter(text, "\n")
 			if lines[len(lines)-1] == "" {
@@ -108,27 +110,27 @@ func TestLogReplicaStoresEveryByteExactlyOnce(t *testing.T) {
 			}
 			n := rapid.IntRange(1, 5).Draw(t, "lines")
 			want := strings.Join(lines[max(0, len(lines)-n):], "")
-			if got, _, err := readAll(k, readPosition{TailLines: int64(n)}); got != want || err != nil {
-				t.Fatalf("%s: the last %d lines of %q: %q, %v", kind, n, text, got, err)
+			if got, _, err := readReplica(k, readPosition{TailLines: int64(n)}); got != want || err != nil {
+				t.Fatalf("%s: reading the last %d lines of %q returned %q, %v; want %q", kind, n, text, got, err, want)
 			}
 		}
 	})
 }
 
 func TestLogReplicaKeepsNewestBytesWithinSizeLimit(t *testing.T) {
-	for kind, k := range keepers(t, t.TempDir()) {
+	for kind, k := range newReplicaStores(t, t.TempDir()) {
 		line := strings.Repeat("0123456789abcdef", 4096) + "\n" // Each line is 64 KiB long.
 		at := int64(0)
 		for range 200 { // The 200 lines total 12.5 MiB.
-			p := pieceOf(t, at, line, false)
+			p := newLogPiece(t, at, line, false)
 			if _, err := k.appendPiece(t.Context(), "n-1", p); err != nil {
 				t.Fatal(err)
 			}
 			at = p.Next
 		}
-		text, _, err := readAll(k, readPosition{})
+		text, _, err := readReplica(k, readPosition{})
 		if n := len(text); err != nil || n < minRetainedBytes || n > minRetainedBytes*3/2 {
-			t.Errorf("%s: %d bytes are kept of %d, %v", kind, n, at, err)
+			t.Errorf("%s: the replica keeps %d of %d bytes (error %v), want 1 to 1.5 times %d", kind, n, at, err, minRetainedBytes)
 		}
 	}
 }
@@ -136,17 +138,17 @@ func TestLogReplicaKeepsNewestBytesWithinSizeLimit(t *testing.T) {
 // TestLogTailSkipsSegmentThatHasOnlyEndMarker covers a log whose end marker is alone in a new segment
 // because the previous segment was full. A tail read must return the lines of the previous segment.
 func TestLogTailSkipsSegmentThatHasOnlyEndMarker(t *testing.T) {
-	for kind, k := range keepers(t, t.TempDir()) {
-		p := pieceOf(t, 0, "one\ntwo\n", false)
+	for kind, k := range newReplicaStores(t, t.TempDir()) {
+		p := newLogPiece(t, 0, "one\ntwo\n", false)
 		if _, err := k.appendPiece(t.Context(), "n-1", p); err != nil {
 			t.Fatal(err)
 		}
 		k.getOrCreateLog(logKeyPrefix("n-1", "a/b", p.TaskId)).segmentBytes = maxSegmentBytes
-		if _, err := k.appendPiece(t.Context(), "n-1", pieceOf(t, p.Next, "", true)); err != nil {
+		if _, err := k.appendPiece(t.Context(), "n-1", newLogPiece(t, p.Next, "", true)); err != nil {
 			t.Fatal(err)
 		}
-		if got, ended, err := readAll(k, readPosition{TailLines: 1}); got != "two\n" || !ended || err != nil {
-			t.Errorf("%s: the last line is %q, ended %v, %v", kind, got, ended, err)
+		if got, ended, err := readReplica(k, readPosition{TailLines: 1}); got != "two\n" || !ended || err != nil {
+			t.Errorf("%s: reading the last line returned %q, ended %v, error %v; want \"two\n\" from an ended log", kind, got, ended, err)
 		}
 	}
 }
@@ -155,8 +157,8 @@ func TestLogTailSkipsSegmentThatHasOnlyEndMarker(t *testing.T) {
 // lost data again and remains readable.
 func TestTruncatedLogReplicaIsRepairedByResendingData(t *testing.T) {
 	dir := t.TempDir()
-	k := keepers(t, dir)["disk"]
-	for _, p := range []*pb.LogPiece{pieceOf(t, 0, "one\n", false), pieceOf(t, 4, "two\n", false)} {
+	k := newReplicaStores(t, dir)["disk"]
+	for _, p := range []*pb.LogPiece{newLogPiece(t, 0, "one\n", false), newLogPiece(t, 4, "two\n", false)} {
 		if _, err := k.appendPiece(t.Context(), "n-1", p); err != nil {
 			t.Fatal(err)
 		}
@@ -169,15 +171,15 @@ func TestTruncatedLogReplicaIsRepairedByResendingData(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	k = keepers(t, dir)["disk"]
-	if kept, err := k.appendPiece(t.Context(), "n-1", pieceOf(t, 8, "three\n", false)); kept != 4 || err != nil {
-		t.Fatalf("%d bytes are kept of a cut copy, %v", kept, err)
+	k = newReplicaStores(t, dir)["disk"]
+	if kept, err := k.appendPiece(t.Context(), "n-1", newLogPiece(t, 8, "three\n", false)); kept != 4 || err != nil {
+		t.Fatalf("appendPiece() on a truncated replica = %d, %v; want the length 4", kept, err)
 	}
-	if _, err := k.appendPiece(t.Context(), "n-1", pieceOf(t, 4, "two\nthree\n", false)); err != nil {
+	if _, err := k.appendPiece(t.Context(), "n-1", newLogPiece(t, 4, "two\nthree\n", false)); err != nil {
 		t.Fatal(err)
 	}
-	if text, _, err := readAll(k, readPosition{}); text != "one\ntwo\nthree\n" || err != nil {
-		t.Errorf("%q, %v", text, err)
+	if text, _, err := readReplica(k, readPosition{}); text != "one\ntwo\nthree\n" || err != nil {
+		t.Errorf("the repaired replica contains %q (error %v), want \"one\ntwo\nthree\n\"", text, err)
 	}
 }
 
@@ -217,7 +219,7 @@ func TestOldestLogsArePrunedFirstToMeetRetentionLimits(t *testing.T) {
 			left = append(left, parts[1]+"/"+parts[2])
 		}
 		if got := strings.Join(left, " "); got != c.want {
-			t.Errorf("needing %d bytes there are left %q, want %q", c.need, got, c.want)
+			t.Errorf("pruning to free %d bytes left the logs %q, want %q", c.need, got, c.want)
 		}
 	}
 }
@@ -228,24 +230,24 @@ func TestCompleteLogIsStoredAsSingleFile(t *testing.T) {
 	dir, ctx := t.TempDir(), context.Background()
 	const text = "one\ntwo\n"
 	for range 2 {
-		if next, err := keepers(t, dir)["disk"].appendPiece(ctx, "n-1", pieceOf(t, 0, text, true)); err != nil || next != int64(len(text)) {
-			t.Fatalf("kept up to %d: %v", next, err)
+		if next, err := newReplicaStores(t, dir)["disk"].appendPiece(ctx, "n-1", newLogPiece(t, 0, text, true)); err != nil || next != int64(len(text)) {
+			t.Fatalf("appendPiece() with a whole log = %d, %v; want %d", next, err, len(text))
 		}
 	}
 	if files, err := os.ReadDir(filepath.Join(dir, "disk", "n-1", "a+b")); err != nil || len(files) != 1 || files[0].IsDir() {
-		t.Errorf("the queue's folder holds %v: %v", files, err)
+		t.Errorf("the queue's log directory contains %v (error %v), want a single file", files, err)
 	}
-	k := keepers(t, dir)["disk"]
+	k := newReplicaStores(t, dir)["disk"]
 	for from, want := range map[readPosition]string{{}: text, {TailLines: 1}: "two\n", {Offset: 2}: text[2:]} {
-		if got, ended, err := readAll(k, from); got != want || !ended || err != nil {
-			t.Errorf("from %+v: %q, ended %t: %v", from, got, ended, err)
+		if got, ended, err := readReplica(k, from); got != want || !ended || err != nil {
+			t.Errorf("reading from %+v returned %q, ended %t, error %v; want %q from an ended log", from, got, ended, err, want)
 		}
 	}
 	if deleted, err := k.prune(ctx, &pb.LogRules{}, time.Now().Add(2*defaultRetention), 0); deleted != 1 || err != nil {
-		t.Errorf("%d went: %v", deleted, err)
+		t.Errorf("prune() = %d, %v; want 1 deleted log", deleted, err)
 	}
-	if _, _, err := readAll(k, readPosition{}); !errors.Is(err, objstore.ErrNotFound) {
-		t.Errorf("after its time: %v", err)
+	if _, _, err := readReplica(k, readPosition{}); !errors.Is(err, objstore.ErrNotFound) {
+		t.Errorf("reading an expired log returned %v, want ErrNotFound", err)
 	}
 }
 

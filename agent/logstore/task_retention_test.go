@@ -28,15 +28,16 @@ func TestRetentionKeepsOnlyNewestFinishedTasks(t *testing.T) {
 	}
 	entries, err := os.ReadDir(s.TasksDir)
 	if err != nil || len(entries) != limit {
-		t.Fatalf("%d kept (%v), want %d", len(entries), err, limit)
+		t.Fatalf("the node keeps %d task directories (error %v), want %d", len(entries), err, limit)
 	}
 	if _, err := os.Stat(s.TaskDir(name(2))); !os.IsNotExist(err) {
-		t.Errorf("the oldest are still there: %v", err)
+		t.Errorf("Stat() of the oldest task directory returned %v, want it deleted", err)
 	}
 	again := NewTaskDirRetention(s, slog.New(slog.DiscardHandler))
 	again.maxTasks = limit
 	if orphans := again.LoadEndedTasks(nil); len(orphans) != 0 || len(again.retained) != limit || again.retained[0] != name(3) {
-		t.Errorf("after a restart: strays %v, %d kept, first %q", orphans, len(again.retained), again.retained[0])
+		t.Errorf("LoadEndedTasks() returned the orphans %v and retained %d tasks from %q, want no orphans and %d from %q",
+			orphans, len(again.retained), again.retained[0], limit, name(3))
 	}
 }
 
@@ -70,7 +71,8 @@ func TestRetentionFollowsQueueLogLimits(t *testing.T) {
 		clean.Prune(rules, c.need)
 		entries, err := os.ReadDir(s.TasksDir)
 		if err != nil || len(entries) != c.left || len(clean.retained) != c.left || clean.retained[0] != c.want {
-			t.Errorf("needing %d bytes %d are left (%v), the oldest %s; want %s of %d: %v", c.need, len(entries), err, clean.retained[0], c.want, c.left, clean.retained)
+			t.Errorf("pruning to free %d bytes left %d tasks (error %v) from %s, want %s as the oldest of %d: %v",
+				c.need, len(entries), err, clean.retained[0], c.want, c.left, clean.retained)
 		}
 	}
 }
@@ -98,10 +100,10 @@ func TestTaskResultsThatFailedToUploadAreKeptUntilExpiry(t *testing.T) {
 	}
 	clean.Prune(&pb.LogRules{}, 1<<40)
 	if _, err := os.Stat(old); err == nil {
-		t.Error("the old result is there still")
+		t.Error("the expired task result still exists, want it deleted")
 	}
 	if _, err := os.Stat(young); err != nil {
-		t.Error("the young result is gone:", err)
+		t.Errorf("Stat() of the recent task result returned %v, want it kept", err)
 	}
 	young = filepath.Dir(filepath.Dir(young))
 	if err := os.WriteFile(filepath.Join(young, "exit.json"), []byte(`{"state":"succeeded","ended_ms":1}`), 0o600); err != nil {
@@ -109,6 +111,6 @@ func TestTaskResultsThatFailedToUploadAreKeptUntilExpiry(t *testing.T) {
 	}
 	clean.Prune(&pb.LogRules{}, 0)
 	if _, err := os.Stat(exec.HomeDir(young)); err == nil {
-		t.Error("the result has outlived its time")
+		t.Error("the task result still exists after its retention period, want it deleted")
 	}
 }

@@ -17,17 +17,17 @@ import (
 	"llmos/transport/objstore"
 )
 
-// chunks is a fake gRPC stream that collects the log chunks that an agent sends.
-type chunks struct {
+// fakeLogStream is a fake gRPC stream that collects the log chunks that an agent sends.
+type fakeLogStream struct {
 	grpc.ServerStreamingServer[pb.LogChunk]
 	text string
 	next int64
 	note string
 }
 
-func (c *chunks) Context() context.Context { return context.Background() }
+func (c *fakeLogStream) Context() context.Context { return context.Background() }
 
-func (c *chunks) Send(chunk *pb.LogChunk) error {
+func (c *fakeLogStream) Send(chunk *pb.LogChunk) error {
 	c.text += string(chunk.Data)
 	c.note += chunk.Note
 	c.next = chunk.Offset + int64(len(chunk.Data))
@@ -57,10 +57,10 @@ func TestResourceUsageLogIsReplicatedWithTaskLog(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	own := &chunks{}
+	own := &fakeLogStream{}
 	tail := &logStreamer{dir: dir, taskID: id, send: own.Send, stream: own, reader: tasklog.NewReader(tasklog.UsageDir(dir), 0)}
 	if err := tail.run(false); err != nil || own.text != "@llmos cpu=1\n@llmos cpu=2\n" {
-		t.Fatalf("its node has %q, %v", own.text, err)
+		t.Fatalf("the usage log on the task's node is %q (error %v), want the records cpu=1 and cpu=2", own.text, err)
 	}
 	if err := site.RecordExit(id, exec.Exit{State: exec.Succeeded}); err != nil {
 		t.Fatal(err)
@@ -72,12 +72,12 @@ func TestResourceUsageLogIsReplicatedWithTaskLog(t *testing.T) {
 	defer stop()
 	go l.shipper.run(ctx)
 	if a, b := <-isSingleSegment, <-isSingleSegment; a == b {
-		t.Fatalf("%s has gone twice", a)
+		t.Fatalf("the log %s was replicated twice, want the task log and the usage log once each", a)
 	}
-	kept := &chunks{}
+	kept := &fakeLogStream{}
 	service := NewService(site, l)
 	if err := service.streamReplica(&pb.ReadLogsRequest{TaskId: id + taskconventions.UsageLogSuffix, CopyOf: "n-1", Queue: "q"}, kept); err != nil || kept.text != own.text {
-		t.Errorf("the store has %q, %v", kept.text, err)
+		t.Errorf("streamReplica() returned the usage log %q, %v; want %q", kept.text, err, own.text)
 	}
 }
 
@@ -86,10 +86,11 @@ func TestResourceUsageLogIsReplicatedWithTaskLog(t *testing.T) {
 func TestProgressFilterSendsOnlyProgressLines(t *testing.T) {
 	const text = "noise\n@llmos step=1\nmore @llmos step=2\n@llmos step=3\r\nend\n"
 	for size := 1; size <= len(text); size++ {
-		var got chunks
+		var got fakeLogStream
 		send := withProgressFilter(&pb.ReadLogsRequest{Progress: true}, func(c *pb.LogChunk) error {
 			if c.Offset < got.next {
-				t.Fatalf("in pieces of %d: %d comes after %d", size, c.Offset, got.next)
+				t.Fatalf("with chunks of %d bytes, the filter sent offset %d after offset %d; want ascending offsets",
+					size, c.Offset, got.next)
 			}
 			return got.Send(c)
 		})
@@ -99,10 +100,11 @@ func TestProgressFilterSendsOnlyProgressLines(t *testing.T) {
 			}
 		}
 		if got.text != "@llmos step=1\n@llmos step=2\n@llmos step=3\n" || got.next != int64(len(text)-len("\nend\n")) {
-			t.Errorf("in pieces of %d: %q up to %d", size, got.text, got.next)
+			t.Errorf("with chunks of %d bytes, the filter sent %q up to offset %d; want only the progress lines of steps 1 to 3",
+				size, got.text, got.next)
 		}
 	}
 	if err := withProgressFilter(&pb.ReadLogsRequest{}, func(*pb.LogChunk) error { return io.EOF })(&pb.LogChunk{}); err != io.EOF {
-		t.Error("without it all is sent")
+		t.Errorf("withProgressFilter() without Progress returned %v, want the chunk passed on and io.EOF", err)
 	}
 }
