@@ -13,9 +13,9 @@ import (
 	"strings"
 	"syscall"
 	"testing"
-	"time"
 
 	"llmos/test/rig"
+	"llmos/test/wait"
 )
 
 // TestMain lets the test binary run the hidden MPI subcommands of the llmos binary.
@@ -29,16 +29,16 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// gang is an MPI job attempt whose tasks run as child processes of the test.
-type gang struct {
+// testGang is an MPI job attempt whose tasks run as child processes of the test.
+type testGang struct {
 	tasks  []*exec.Cmd
 	dirs   []string
 	hungUp chan struct{} // signaled when a task with a different key closes a connection
 }
 
-// through starts a TCP proxy to the task at the address to, and returns the proxy's address. The
-// proxy signals hungUp when the task closes a connection.
-func (g *gang) through(t *testing.T, to string) string {
+// startProxyTo starts a TCP proxy to the task at the address to, and returns the proxy's address.
+// The proxy signals hungUp when the task closes a connection.
+func (g *testGang) startProxyTo(t *testing.T, to string) string {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -71,7 +71,7 @@ func (g *gang) through(t *testing.T, to string) string {
 	return l.Addr().String()
 }
 
-func start(t *testing.T, world int, otherKey int, command ...string) *gang {
+func startGang(t *testing.T, world int, otherKey int, command ...string) *testGang {
 	t.Helper()
 	root := t.TempDir()
 	if err := os.WriteFile(filepath.Join(root, "mpirun"), []byte(rig.MPIRun), 0o755); err != nil {
@@ -89,9 +89,9 @@ func start(t *testing.T, world int, otherKey int, command ...string) *gang {
 	for i := range peers {
 		peers[i] = "127.0.0.1:" + ports[i]
 	}
-	g := &gang{hungUp: make(chan struct{}, 1)}
+	g := &testGang{hungUp: make(chan struct{}, 1)}
 	if otherKey >= 0 {
-		peers[otherKey] = g.through(t, peers[otherKey])
+		peers[otherKey] = g.startProxyTo(t, peers[otherKey])
 	}
 	for rank := range world {
 		dir := filepath.Join(root, "task"+strconv.Itoa(rank))
@@ -125,29 +125,32 @@ func start(t *testing.T, world int, otherKey int, command ...string) *gang {
 	return g
 }
 
-// end waits for a rank's task to exit and returns its exit code.
-func (g *gang) end(rank int) int {
+// waitForExitCode waits for a rank's task to exit and returns its exit code.
+func (g *testGang) waitForExitCode(rank int) int {
 	_ = g.tasks[rank].Wait()
 	return shellExitCode(g.tasks[rank].ProcessState)
 }
 
-func (g *gang) log(rank int) string {
+func (g *testGang) readLog(rank int) string {
 	b, _ := os.ReadFile(filepath.Join(g.dirs[rank], "log"))
 	return string(b)
 }
 
-// await waits until every rank's log contains line.
-func (g *gang) await(t *testing.T, line string) {
+// waitForLogLine waits until every rank's log contains line.
+func (g *testGang) waitForLogLine(t *testing.T, line string) {
 	t.Helper()
-	for rank, dir := range g.dirs {
-		if !rig.AwaitChange(dir, 30*time.Second, func() bool { return strings.Contains(g.log(rank), line) }) {
-			t.Fatalf("rank %d does not say %q: %s", rank, line, g.log(rank))
-		}
+	for rank := range g.dirs {
+		wait.NoError(t, func() error {
+			if log := g.readLog(rank); !strings.Contains(log, line) {
+				return fmt.Errorf("rank %d printed %q, want it to contain %q", rank, log, line)
+			}
+			return nil
+		})
 	}
 }
 
-// program writes a shell script to a file and returns the file's path.
-func program(t *testing.T, text string) string {
+// writeScript writes a shell script to a file and returns the file's path.
+func writeScript(t *testing.T, text string) string {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "program")
 	if err := os.WriteFile(path, []byte("#!/bin/sh\n"+text), 0o755); err != nil {
@@ -157,11 +160,11 @@ func program(t *testing.T, text string) string {
 }
 
 func TestEachMPIRankRunsInOwnTask(t *testing.T) {
-	g := start(t, 3, -1, program(t, "echo rank $RANK of $WORLD_SIZE in $TMPDIR: $1\n"), "word")
+	g := startGang(t, 3, -1, writeScript(t, "echo rank $RANK of $WORLD_SIZE in $TMPDIR: $1\n"), "word")
 	for rank := range g.tasks {
-		code := g.end(rank)
-		if want := fmt.Sprintf("rank %d of 3 in %s: word\n", rank, g.dirs[rank]); code != 0 || g.log(rank) != want {
-			t.Errorf("rank %d: exit %d, says %q, want %q", rank, code, g.log(rank), want)
+		code := g.waitForExitCode(rank)
+		if want := fmt.Sprintf("rank %d of 3 in %s: word\n", rank, g.dirs[rank]); code != 0 || g.readLog(rank) != want {
+			t.Errorf("rank %d exited with code %d and printed %q, want code 0 and %q", rank, code, g.readLog(rank), want)
 		}
 	}
 }
@@ -169,46 +172,47 @@ func TestEachMPIRankRunsInOwnTask(t *testing.T) {
 // TestExplicitMPIRunLogsEachRankToOwnTask covers a job whose command is mpirun. Each rank must
 // still write to its own task's log, unless a shell redirects mpirun's output.
 func TestExplicitMPIRunLogsEachRankToOwnTask(t *testing.T) {
-	say := program(t, "echo rank $RANK, bound to $OMPI_MCA_hwloc_base_binding_policy and $PRTE_MCA_hwloc_default_binding_policy\n")
-	g := start(t, 3, -1, "mpirun", "-np", "3", say)
+	say := writeScript(t, "echo rank $RANK, bound to $OMPI_MCA_hwloc_base_binding_policy and $PRTE_MCA_hwloc_default_binding_policy\n")
+	g := startGang(t, 3, -1, "mpirun", "-np", "3", say)
 	for rank := range g.tasks {
-		code := g.end(rank)
+		code := g.waitForExitCode(rank)
 		want := fmt.Sprintf("rank %d, bound to ", rank)
-		if code != 0 || !strings.HasPrefix(g.log(rank), want) || strings.Count(g.log(rank), "\n") != 1 {
-			t.Errorf("rank %d: exit %d, says %q, want %q", rank, code, g.log(rank), want)
+		if code != 0 || !strings.HasPrefix(g.readLog(rank), want) || strings.Count(g.readLog(rank), "\n") != 1 {
+			t.Errorf("rank %d exited with code %d and printed %q, want code 0 and one line that starts with %q",
+				rank, code, g.readLog(rank), want)
 		}
 	}
-	if want := "rank 0, bound to none and none\n"; g.log(0) != want {
-		t.Errorf("rank 0 says %q, want %q", g.log(0), want)
+	if want := "rank 0, bound to none and none\n"; g.readLog(0) != want {
+		t.Errorf("rank 0 printed %q, want %q", g.readLog(0), want)
 	}
-	g = start(t, 1, -1, "/bin/sh", "-c", "mpirun -np 1 "+say+" | cut -c 1-6")
-	if code := g.end(0); code != 0 || g.log(0) != "rank 0\n" {
-		t.Errorf("through a pipe: exit %d, says %q", code, g.log(0))
+	g = startGang(t, 1, -1, "/bin/sh", "-c", "mpirun -np 1 "+say+" | cut -c 1-6")
+	if code := g.waitForExitCode(0); code != 0 || g.readLog(0) != "rank 0\n" {
+		t.Errorf("mpirun in a pipeline exited with code %d and printed %q, want code 0 and \"rank 0\n\"", code, g.readLog(0))
 	}
 }
 
 // TestTasksUnusedByMPIRunExitSuccessfully runs mpirun from a shell, with fewer ranks than the job
 // has tasks. The unused tasks must exit too.
 func TestTasksUnusedByMPIRunExitSuccessfully(t *testing.T) {
-	g := start(t, 3, -1, "/bin/sh", "-c", "exec mpirun -np 1 true")
+	g := startGang(t, 3, -1, "/bin/sh", "-c", "exec mpirun -np 1 true")
 	for rank := range g.tasks {
-		if code := g.end(rank); code != 0 || g.log(rank) != "" {
-			t.Errorf("rank %d: exit %d, says %q", rank, code, g.log(rank))
+		if code := g.waitForExitCode(rank); code != 0 || g.readLog(rank) != "" {
+			t.Errorf("the unused rank %d exited with code %d and printed %q, want code 0 and no output", rank, code, g.readLog(rank))
 		}
 	}
 }
 
-// sleepers starts a gang whose ranks print "here" and then wait. Each rank exits with code 3 on
-// SIGTERM.
-func sleepers(t *testing.T) *gang {
+// startSleepingGang starts a gang whose ranks print "here" and then wait. Each rank exits with code
+// 3 on SIGTERM.
+func startSleepingGang(t *testing.T) *testGang {
 	t.Helper()
-	g := start(t, 3, -1, program(t, "trap 'exit 3' TERM\necho $$ > $TMPDIR/pid\necho here\nwhile :; do sleep 0.05; done\n"))
-	g.await(t, "here")
+	g := startGang(t, 3, -1, writeScript(t, "trap 'exit 3' TERM\necho $$ > $TMPDIR/pid\necho here\nwhile :; do sleep 0.05; done\n"))
+	g.waitForLogLine(t, "here")
 	return g
 }
 
 func TestFailedRankExitsBeforeOtherRanks(t *testing.T) {
-	g := sleepers(t)
+	g := startSleepingGang(t)
 	b, err := os.ReadFile(filepath.Join(g.dirs[1], "pid"))
 	if err != nil {
 		t.Fatal(err)
@@ -220,16 +224,16 @@ func TestFailedRankExitsBeforeOtherRanks(t *testing.T) {
 	if err := syscall.Kill(pid, syscall.SIGKILL); err != nil {
 		t.Fatal(err)
 	}
-	if code := g.end(1); code != exitKilled {
-		t.Errorf("rank 1: exit %d, want %d: %s", code, exitKilled, g.log(1))
+	if code := g.waitForExitCode(1); code != exitKilled {
+		t.Errorf("rank 1 exited with code %d, want %d; output: %s", code, exitKilled, g.readLog(1))
 	}
 	for _, rank := range []int{0, 2} { // Stop the other ranks, as llmos would.
 		if err := g.tasks[rank].Process.Signal(syscall.SIGTERM); err != nil {
-			t.Errorf("rank %d has ended before it was stopped: %s", rank, g.log(rank))
+			t.Errorf("rank %d exited before it was stopped, want it still running; output: %s", rank, g.readLog(rank))
 		}
 	}
 	for _, rank := range []int{0, 2} {
-		g.end(rank)
+		g.waitForExitCode(rank)
 	}
 }
 
@@ -243,15 +247,15 @@ func TestTaskRunningFailedMPIRunExitsFirst(t *testing.T) {
 	if err := os.WriteFile(mpirun, []byte(text), 0o755); err != nil {
 		t.Fatal(err)
 	}
-	g := start(t, 2, -1, mpirun)
+	g := startGang(t, 2, -1, mpirun)
 	other := make(chan int, 1)
-	go func() { other <- g.end(1) }()
-	if code := g.end(0); code != 5 {
-		t.Errorf("rank 0: exit %d, want mpirun's 5: %s", code, g.log(0))
+	go func() { other <- g.waitForExitCode(1) }()
+	if code := g.waitForExitCode(0); code != 5 {
+		t.Errorf("rank 0 exited with code %d, want mpirun's code 5; output: %s", code, g.readLog(0))
 	}
 	select {
 	case code := <-other:
-		t.Errorf("rank 1 has ended first, with %d: %s", code, g.log(1))
+		t.Errorf("rank 1 exited first with code %d, want rank 0 to exit first; output: %s", code, g.readLog(1))
 	default:
 		_ = g.tasks[1].Process.Signal(syscall.SIGTERM)
 		<-other
@@ -259,48 +263,48 @@ func TestTaskRunningFailedMPIRunExitsFirst(t *testing.T) {
 }
 
 func TestSIGTERMIsForwardedToEveryRank(t *testing.T) {
-	g := sleepers(t)
+	g := startSleepingGang(t)
 	for _, task := range g.tasks {
 		if err := task.Process.Signal(syscall.SIGTERM); err != nil {
 			t.Fatal(err)
 		}
 	}
 	for rank := range g.tasks {
-		if code := g.end(rank); code != 3 {
-			t.Errorf("rank %d: exit %d, want the program's own: %s", rank, code, g.log(rank))
+		if code := g.waitForExitCode(rank); code != 3 {
+			t.Errorf("rank %d exited with code %d, want the program's code 3; output: %s", rank, code, g.readLog(rank))
 		}
 	}
 }
 
 func TestMPILaunchWithWrongAuthKeyIsRejected(t *testing.T) {
-	g := start(t, 2, 1, "true")
+	g := startGang(t, 2, 1, "true")
 	<-g.hungUp
 	_ = g.tasks[0].Process.Signal(syscall.SIGTERM)
-	if code := g.end(0); code == 0 {
-		t.Errorf("mpirun started a rank in a task of another key: %s", g.log(0))
+	if code := g.waitForExitCode(0); code == 0 {
+		t.Errorf("mpirun succeeded with a task that has another key, want a failure; output: %s", g.readLog(0))
 	}
 	_ = g.tasks[1].Process.Signal(syscall.SIGTERM)
-	if code := g.end(1); code != 128+int(syscall.SIGTERM) {
-		t.Errorf("the task ended with %d: %s", code, g.log(1))
+	if code := g.waitForExitCode(1); code != 128+int(syscall.SIGTERM) {
+		t.Errorf("the task with another key exited with code %d, want 143 from SIGTERM; output: %s", code, g.readLog(1))
 	}
 }
 
 func TestHostFileNamesMapToRanks(t *testing.T) {
 	if got := formatHostFile(3); got != "localhost slots=1\nrank1 slots=1\nrank2 slots=1\n" {
-		t.Errorf("the host file is %q", got)
+		t.Errorf("formatHostFile(3) = %q, want one slot each for localhost, rank1 and rank2", got)
 	}
 	for host, want := range map[string]int{"rank1": 1, "rank2": 2} {
 		if got, err := rankFromHostname(host, 3); err != nil || got != want {
-			t.Errorf("%s: %d, %v", host, got, err)
+			t.Errorf("rankFromHostname(%s) = %d, %v; want %d", host, got, err, want)
 		}
 	}
 	for _, host := range []string{"localhost", "rank0", "rank3", "rank", "rank-1", "gpu-1"} {
 		if _, err := rankFromHostname(host, 3); err == nil {
-			t.Errorf("%s is taken for a rank", host)
+			t.Errorf("rankFromHostname(%s) succeeded, want an error", host)
 		}
 	}
 	_, err := rankFromHostname("gpu-1", 3)
 	if want := `mpirun requested host "gpu-1", but the hosts of this job are rank1 to rank2; do not override the host file that llmos provides`; err.Error() != want {
-		t.Errorf("got %q, want %q", err, want)
+		t.Errorf("rankFromHostname() returned the error %q, want %q", err, want)
 	}
 }
