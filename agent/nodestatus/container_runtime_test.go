@@ -2,6 +2,7 @@ package nodestatus
 
 import (
 	"context"
+	"fmt"
 	"io"
 	"log/slog"
 	"net"
@@ -14,10 +15,12 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	pb "llmos/proto/llmos/v1"
+
+	"llmos/test/wait"
 )
 
-// play starts a fake container runtime on socket that responds to version requests.
-func play(t *testing.T, socket string) (stop func()) {
+// startFakeRuntime starts a fake container runtime on socket that responds to version requests.
+func startFakeRuntime(t *testing.T, socket string) (stop func()) {
 	t.Helper()
 	l, err := net.Listen("unix", socket)
 	if err != nil {
@@ -36,30 +39,28 @@ func play(t *testing.T, socket string) (stop func()) {
 // return.
 func TestContainerRuntimeOutageIsReported(t *testing.T) {
 	socket := filepath.Join(t.TempDir(), "sock")
-	stop := play(t, socket)
+	stop := startFakeRuntime(t, socket)
 	node := NewNodeRecord(&pb.Node{})
 	w := NewRuntimeMonitor(context.Background(), socket, node, slog.New(slog.DiscardHandler))
-	see := func(what string, ok func(*pb.Node) bool) {
+	waitForRuntime := func(what string, ok func(*pb.Node) bool) {
 		t.Helper()
-		timeout := time.After(time.Minute)
-		for n, changed := node.Watch(); !ok(n); n, changed = node.Watch() {
-			select {
-			case <-changed:
-			case <-timeout:
-				t.Fatalf("%s: the node says %v", what, n.Engine)
+		wait.NoError(t, func() error {
+			if n := node.Current(); !ok(n) {
+				return fmt.Errorf("the node reports the container runtime %v, want %s", n.Engine, what)
 			}
-		}
+			return nil
+		})
 	}
-	total := func(n *pb.Node) bool { return n.Engine.GetKind() == "docker" && !isRuntimeDown(n) }
-	see("first", total)
+	isDockerUp := func(n *pb.Node) bool { return n.Engine.GetKind() == "docker" && !isRuntimeDown(n) }
+	waitForRuntime("a running Docker", isDockerUp)
 	ctx, cancel := context.WithCancel(context.Background())
 	ended, onRecovered := make(chan struct{}), make(chan struct{}, 1)
 	go func() { defer close(ended); w.Run(ctx, time.Hour, func() { onRecovered <- struct{}{} }) }()
 	defer func() { cancel(); <-ended }()
 	stop()
-	see("gone", isRuntimeDown)
-	play(t, socket)
-	see("back", total)
+	waitForRuntime("a runtime that is down", isRuntimeDown)
+	startFakeRuntime(t, socket)
+	waitForRuntime("a recovered Docker", isDockerUp)
 	<-onRecovered
 }
 
@@ -76,17 +77,17 @@ func TestApptainerIsFallbackRuntime(t *testing.T) {
 	socket := filepath.Join(t.TempDir(), "sock")
 	node := NewNodeRecord(&pb.Node{})
 	w := NewRuntimeMonitor(t.Context(), socket, node, slog.New(slog.DiscardHandler))
-	see := func(want *pb.ContainerEngine) {
+	checkRuntime := func(want *pb.ContainerEngine) {
 		t.Helper()
 		if n, _ := node.Watch(); !proto.Equal(n.Engine, want) {
-			t.Errorf("got %v, want %v", n.Engine, want)
+			t.Errorf("the node advertises the container runtime %v, want %v", n.Engine, want)
 		}
 	}
-	see(&pb.ContainerEngine{Kind: "apptainer", Version: "1.4.5", FileRunner: program})
-	stop := play(t, socket)
+	checkRuntime(&pb.ContainerEngine{Kind: "apptainer", Version: "1.4.5", FileRunner: program})
+	stop := startFakeRuntime(t, socket)
 	w.refreshRuntimeStatus(t.Context(), time.Minute, false)
-	see(&pb.ContainerEngine{Kind: "docker", Version: "27.1", Api: "1.41", Socket: socket, FileRunner: program})
+	checkRuntime(&pb.ContainerEngine{Kind: "docker", Version: "27.1", Api: "1.41", Socket: socket, FileRunner: program})
 	stop()
 	w.refreshRuntimeStatus(t.Context(), time.Minute, true)
-	see(&pb.ContainerEngine{Socket: socket, FileRunner: program})
+	checkRuntime(&pb.ContainerEngine{Socket: socket, FileRunner: program})
 }

@@ -12,7 +12,7 @@ import (
 
 var discardLogger = slog.New(slog.DiscardHandler)
 
-func open(t *testing.T, path string) *datadir.Dir {
+func mustOpenDataDir(t *testing.T, path string) *datadir.Dir {
 	t.Helper()
 	d, err := datadir.Open(path, 0o700)
 	if err != nil {
@@ -26,13 +26,13 @@ func open(t *testing.T, path string) *datadir.Dir {
 // while the original is in use.
 func TestCopiedDataDirIsRejectedWhileOriginalIsInUse(t *testing.T) {
 	dir := t.TempDir()
-	d := open(t, filepath.Join(dir, "a"))
+	d := mustOpenDataDir(t, filepath.Join(dir, "a"))
 	for range 2 {
 		if p, err := ClaimDataDir(d, d.Path("tasks"), discardLogger); err != nil || p.FileID == "" || p.BootID == "" || p.Host == "" {
-			t.Fatalf("%+v, %v", p, err)
+			t.Fatalf("ClaimDataDir() = %+v, %v; want a file ID, a boot ID and a host", p, err)
 		}
 	}
-	copied := open(t, filepath.Join(dir, "b"))
+	copied := mustOpenDataDir(t, filepath.Join(dir, "b"))
 	written, err := os.ReadFile(d.Path(locationFile))
 	if err != nil {
 		t.Fatal(err)
@@ -41,33 +41,33 @@ func TestCopiedDataDirIsRejectedWhileOriginalIsInUse(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := ClaimDataDir(copied, copied.Path("tasks"), discardLogger); err == nil || !strings.Contains(err.Error(), "is a copy of "+d.Path()) {
-		t.Errorf("beside its original: %v", err)
+		t.Errorf("ClaimDataDir() on a copy returned %v while the original is in use, want \"is a copy of\"", err)
 	}
 	if err := d.Close(); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := ClaimDataDir(copied, copied.Path("tasks"), discardLogger); err != nil {
-		t.Errorf("after its original: %v", err)
+		t.Errorf("ClaimDataDir() on a copy returned %v after the original was released, want success", err)
 	}
 }
 
 func TestDataDirLockErrorNamesOtherHost(t *testing.T) {
 	dir := t.TempDir()
-	d := open(t, dir)
+	d := mustOpenDataDir(t, dir)
 	_, locked := datadir.Open(dir, 0o700)
 	if locked == nil {
-		t.Fatal("two have the directory")
+		t.Fatal("datadir.Open() succeeded on a locked directory, want an error")
 	}
 	if err := d.WriteJSON(locationFile, DataDirLocation{Host: "h1", BootID: "another"}); err != nil {
 		t.Fatal(err)
 	}
 	if err := ExplainDataDirConflict(dir, locked); !strings.Contains(err.Error(), "belongs to host h1, but this host is ") {
-		t.Errorf("%v", err)
+		t.Errorf("ExplainDataDirConflict() = %v, want an error that names the other host h1", err)
 	}
 	if err := d.WriteJSON(locationFile, datadir.CurrentLocation(dir)); err != nil {
 		t.Fatal(err)
 	}
 	if err := ExplainDataDirConflict(dir, locked); err != locked {
-		t.Errorf("used by this host: %v", err)
+		t.Errorf("ExplainDataDirConflict() for this host = %v, want the lock error unchanged", err)
 	}
 }

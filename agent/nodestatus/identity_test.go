@@ -40,7 +40,7 @@ func TestDataDirFromOtherHostIsDetected(t *testing.T) {
 	} {
 		got := checkDataDirOwner(c.was, c.now, c.seen)
 		if (got == nil) != (c.want == "") || got != nil && !strings.Contains(got.Error(), c.want) {
-			t.Errorf("%s: %v, want %q", c.what, got, c.want)
+			t.Errorf("%s: checkDataDirOwner() = %v, want the error %q", c.what, got, c.want)
 		}
 	}
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"log/slog"
 	"slices"
 	"strings"
 	"sync"
@@ -18,8 +17,8 @@ import (
 	"llmos/transport/datadir"
 )
 
-// driver is a fake Prober whose devices, XID errors and MIG partitioning the test controls.
-type driver struct {
+// fakeGPUDriver is a fake Prober whose devices, XID errors and MIG partitioning the test controls.
+type fakeGPUDriver struct {
 	mu      sync.Mutex
 	devices []*pb.Device
 	events  []device.XIDEvent
@@ -27,15 +26,15 @@ type driver struct {
 	divided []string
 }
 
-func (d *driver) Name() string { return "driver" }
+func (d *fakeGPUDriver) Name() string { return "driver" }
 
-func (d *driver) Probe(context.Context) ([]*pb.Device, error) {
+func (d *fakeGPUDriver) Probe(context.Context) ([]*pb.Device, error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return slices.Clone(d.devices), d.fails
 }
 
-func (d *driver) Events(context.Context) ([]device.XIDEvent, error) {
+func (d *fakeGPUDriver) Events(context.Context) ([]device.XIDEvent, error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	out := d.events
@@ -43,55 +42,44 @@ func (d *driver) Events(context.Context) ([]device.XIDEvent, error) {
 	return out, d.fails
 }
 
-func (d *driver) PartitionMIG(_ context.Context, gpu string, profiles []string) error {
+func (d *fakeGPUDriver) PartitionMIG(_ context.Context, gpu string, profiles []string) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.divided = append(d.divided, gpu+" "+strings.Join(profiles, ","))
 	if d.fails == nil {
-		d.devices = []*pb.Device{gpuNamed("m1", gpu), gpuNamed("g1", "")}
+		d.devices = []*pb.Device{newTestGPU("m1", gpu), newTestGPU("g1", "")}
 	}
 	return d.fails
 }
 
-// occur queues an XID error, which the driver reports at the next poll.
-func (d *driver) occur(id string, xid uint32, at time.Time) {
+// queueXIDError queues an XID error, which the driver reports at the next poll.
+func (d *fakeGPUDriver) queueXIDError(id string, xid uint32, at time.Time) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.events = append(d.events, device.XIDEvent{DeviceID: id, XID: xid, At: at})
 }
 
-func gpuNamed(id, parent string) *pb.Device {
+func newTestGPU(id, parent string) *pb.Device {
 	return &pb.Device{Id: id, Parent: parent, Health: pb.DeviceHealth_DEVICE_HEALTH_OK, MemoryBytes: 80 << 30}
 }
 
-var quiet = slog.New(slog.DiscardHandler)
-
-// kept is a test harness that consists of a Monitor and its fake GPU driver.
-type kept struct {
+// monitorHarness is a test harness that consists of a Monitor and its fake GPU driver.
+type monitorHarness struct {
 	*Monitor
-	driver *driver
+	driver *fakeGPUDriver
 }
 
-func openDir(t *testing.T, path string) *datadir.Dir {
+func newMonitorHarness(t *testing.T, o MonitorOptions) *monitorHarness {
 	t.Helper()
-	d, err := datadir.Open(path, 0o700)
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { d.Close() })
-	return d
-}
-
-func newKept(t *testing.T, o MonitorOptions) *kept {
-	t.Helper()
-	d := &driver{devices: []*pb.Device{gpuNamed("g0", ""), gpuNamed("g1", "")}}
+	d := &fakeGPUDriver{devices: []*pb.Device{newTestGPU("g0", ""), newTestGPU("g1", "")}}
 	o.Node, o.InitialInventory, o.Probers = &pb.Node{Id: "n-1", Name: "n1"}, device.Inventory{Devices: slices.Clone(d.devices)}, []device.Prober{d}
-	o.Dir, o.Log, o.OnDevicesFailed = openDir(t, t.TempDir()), quiet, func([]health.StopOrder) {}
-	return &kept{Monitor: NewMonitor(o), driver: d}
+	o.Dir, o.Log, o.OnDevicesFailed = mustOpenDataDir(t, t.TempDir()), discardLogger, func([]health.StopOrder) {}
+	return &monitorHarness{Monitor: NewMonitor(o), driver: d}
 }
 
-// stored returns the device faults that are saved on disk, which a restarted agent would load.
-func (k *kept) stored(t *testing.T) (s storedFaults) {
+// readStoredFaults returns the device faults that are saved on disk, which a restarted agent would
+// load.
+func (k *monitorHarness) readStoredFaults(t *testing.T) (s storedFaults) {
 	t.Helper()
 	if _, err := datadir.ReadJSON(k.Dir.Path(faultsFile), &s); err != nil {
 		t.Fatal(err)
@@ -99,7 +87,7 @@ func (k *kept) stored(t *testing.T) (s storedFaults) {
 	return s
 }
 
-func (k *kept) shown() string {
+func (k *monitorHarness) formatDeviceHealth() string {
 	n, _ := k.Record.Watch()
 	var out []string
 	for _, d := range n.Devices {
@@ -112,121 +100,123 @@ func (k *kept) shown() string {
 }
 
 func TestDeviceFaultsSurviveAgentRestart(t *testing.T) {
-	k := newKept(t, MonitorOptions{})
-	k.driver.occur("g1", 79, time.Now())
+	k := newMonitorHarness(t, MonitorOptions{})
+	k.driver.queueXIDError("g1", 79, time.Now())
 	k.PollDeviceErrors(context.Background(), time.Second)
-	stored := k.stored(t)
-	if got := k.shown(); got != "g0 ok, g1 failed, unfit" || len(stored.Faults) != 1 || stored.BootID != procfs.BootID() {
-		t.Fatalf("%s, stored %+v", got, stored)
+	stored := k.readStoredFaults(t)
+	if got := k.formatDeviceHealth(); got != "g0 ok, g1 failed, unfit" || len(stored.Faults) != 1 || stored.BootID != procfs.BootID() {
+		t.Fatalf("the device health is %q and the stored faults are %+v, want g1 failed and 1 fault for this boot", got, stored)
 	}
-	again := func() string {
+	flagsAfterRestart := func() string {
 		n, _ := NewMonitor(k.MonitorOptions).Record.Watch()
 		return fmt.Sprint(n.Devices[1].Health == pb.DeviceHealth_DEVICE_HEALTH_FAILED, n.Unfit != "")
 	}
-	if got := again(); got != "true true" {
-		t.Errorf("after a restart of the agent: %s", got)
+	if got := flagsAfterRestart(); got != "true true" {
+		t.Errorf("the GPU-failed and node-unfit flags after an agent restart are %q, want \"true true\"", got)
 	}
 	stored.BootID = "another"
 	if err := k.Dir.WriteJSON(faultsFile, stored); err != nil {
 		t.Fatal(err)
 	}
-	if got := again(); got != "false false" {
-		t.Errorf("after a restart of the host: %s", got)
+	if got := flagsAfterRestart(); got != "false false" {
+		t.Errorf("the GPU-failed and node-unfit flags after a host reboot are %q, want \"false false\"", got)
 	}
-	if got := k.clearFaults("g1"); len(got) != 1 || k.shown() != "g0 ok, g1 ok" || len(k.stored(t).Faults) != 0 {
-		t.Errorf("repaired %v, %s, stored %+v", got, k.shown(), k.stored(t))
+	if got := k.clearFaults("g1"); len(got) != 1 || k.formatDeviceHealth() != "g0 ok, g1 ok" || len(k.readStoredFaults(t).Faults) != 0 {
+		t.Errorf("clearFaults(g1) = %v and left the health %q and the stored faults %+v, want 1 fault cleared and none left",
+			got, k.formatDeviceHealth(), k.readStoredFaults(t))
 	}
 }
 
 func TestGPUUsedByUnmanagedProcessIsUnavailable(t *testing.T) {
-	k := newKept(t, MonitorOptions{})
+	k := newMonitorHarness(t, MonitorOptions{})
 	use := device.Usage{Processes: []device.ProcessUsage{{DeviceID: "g0", PID: 7, MemoryBytes: 9 << 30}, {DeviceID: "g1", PID: 8, MemoryBytes: 9 << 30}}}
 	ours := func(pid int) bool { return pid == 8 }
 	now := time.Now()
 	k.ObserveDeviceUsage(use, ours, now)
-	if got := k.shown(); got != "g0 ok, g1 ok" {
-		t.Errorf("after one look: %s", got)
+	if got := k.formatDeviceHealth(); got != "g0 ok, g1 ok" {
+		t.Errorf("the device health after one sample is %q, want \"g0 ok, g1 ok\"", got)
 	}
 	k.ObserveDeviceUsage(use, ours, now)
-	if got := k.shown(); got != "g0 blocked, g1 ok" {
-		t.Errorf("after two looks: %s", got)
+	if got := k.formatDeviceHealth(); got != "g0 blocked, g1 ok" {
+		t.Errorf("the device health after two samples is %q, want \"g0 blocked, g1 ok\"", got)
 	}
 	s := k.buildNodeSample(now)
 	if len(s.Devices) != 2 || s.Devices[0].StrangerBytes != 9<<30 || s.Devices[1].StrangerBytes != 0 || s.Devices[1].MemoryUsedBytes != 9<<30 || s.Devices[0].Percent != -1 ||
 		s.DiskFreeBytes <= 0 || s.MemoryAvailableBytes <= 0 {
-		t.Errorf("%v", s)
+		t.Errorf("buildNodeSample() = %v, want 9 GiB of foreign usage on g0, 9 GiB of task usage on g1, and free disk and memory", s)
 	}
-	k.SetInventory(device.Inventory{Devices: []*pb.Device{gpuNamed("g0", ""), gpuNamed("g1", "")}})
-	if got := k.shown(); got != "g0 blocked, g1 ok" {
-		t.Errorf("after another probe: %s", got)
+	k.SetInventory(device.Inventory{Devices: []*pb.Device{newTestGPU("g0", ""), newTestGPU("g1", "")}})
+	if got := k.formatDeviceHealth(); got != "g0 blocked, g1 ok" {
+		t.Errorf("the device health after another probe is %q, want \"g0 blocked, g1 ok\"", got)
 	}
 	k.ObserveDeviceUsage(device.Usage{}, ours, now)
 	k.ObserveDeviceUsage(device.Usage{}, ours, now)
-	if got := k.shown(); got != "g0 ok, g1 ok" {
-		t.Errorf("when they have gone: %s", got)
+	if got := k.formatDeviceHealth(); got != "g0 ok, g1 ok" {
+		t.Errorf("the device health after the foreign processes exited is %q, want \"g0 ok, g1 ok\"", got)
 	}
 	if s := k.buildNodeSample(now.Add(time.Hour)); len(s.Devices) != 0 {
-		t.Errorf("a look of an hour ago is told: %v", s)
+		t.Errorf("buildNodeSample() with hour-old usage = %v, want no device samples", s)
 	}
 }
 
 func TestMIGPartitioningRequiresOptInAndIdleGPU(t *testing.T) {
 	nobody := func(context.Context, map[string]bool) (string, error) { return "", nil }
-	k := newKept(t, MonitorOptions{})
+	k := newMonitorHarness(t, MonitorOptions{})
 	_, err := k.partitionGPU(context.Background(), "g0", []string{"1g.10gb"}, nobody)
 	if err == nil || err.Error() != "MIG partitioning is disabled on node n1 (hint: start the node's agent with --allow-mig)" {
-		t.Errorf("%v", err)
+		t.Errorf("partitionGPU() without --allow-mig returned %v, want \"MIG partitioning is disabled\" with a hint", err)
 	}
-	k = newKept(t, MonitorOptions{AllowMIG: true})
+	k = newMonitorHarness(t, MonitorOptions{AllowMIG: true})
 	for _, c := range []struct{ gpu, profile, want string }{
 		{"g0", "1g", `profiles: "1g" is not a MIG profile such as 1g.10gb`}, {"g9", "1g.10gb", `device_id: node n1 has no GPU "g9"`},
 	} {
 		if _, err := k.partitionGPU(context.Background(), c.gpu, []string{c.profile}, nobody); err == nil || !strings.Contains(err.Error(), c.want) {
-			t.Errorf("%v, want %s", err, c.want)
+			t.Errorf("partitionGPU() returned %v, want an error that contains %q", err, c.want)
 		}
 	}
 	during := ""
 	held := func(_ context.Context, parts map[string]bool) (string, error) {
-		during = k.shown() + ": " + k.RejectionReason(granted("g0"))
+		during = k.formatDeviceHealth() + ": " + k.RejectionReason(assignmentWithDevice("g0"))
 		return "j-1.e1.r0", nil
 	}
 	if _, err := k.partitionGPU(context.Background(), "g0", nil, held); err == nil || !strings.Contains(err.Error(), "task j-1.e1.r0 is using GPU g0 of node n1") {
-		t.Errorf("%v", err)
+		t.Errorf("partitionGPU() on a busy GPU returned %v, want an error that names task j-1.e1.r0", err)
 	}
-	if during != "g0 blocked, g1 ok: device g0 of node n1 is being partitioned" || k.shown() != "g0 ok, g1 ok" || len(k.driver.divided) != 0 {
-		t.Errorf("during: %s, afterwards: %s, %v", during, k.shown(), k.driver.divided)
+	if during != "g0 blocked, g1 ok: device g0 of node n1 is being partitioned" || k.formatDeviceHealth() != "g0 ok, g1 ok" || len(k.driver.divided) != 0 {
+		t.Errorf("the health is %q during and %q after a rejected partitioning (driver calls: %v), want g0 blocked only during it and no calls",
+			during, k.formatDeviceHealth(), k.driver.divided)
 	}
 	devices, err := k.partitionGPU(context.Background(), "g0", []string{"1g.10gb"}, nobody)
-	if err != nil || len(devices) != 1 || devices[0].Id != "m1" || k.shown() != "g1 ok, m1 ok" {
-		t.Errorf("%v, %v, %s", devices, err, k.shown())
+	if err != nil || len(devices) != 1 || devices[0].Id != "m1" || k.formatDeviceHealth() != "g1 ok, m1 ok" {
+		t.Errorf("partitionGPU() = %v, %v and left the health %q; want g0 replaced by the healthy slice m1", devices, err, k.formatDeviceHealth())
 	}
-	if got := k.RejectionReason(granted("g0")); got != "node n1 no longer has device g0" || k.RejectionReason(granted("m1")) != "" {
-		t.Errorf("%q", got)
+	if got := k.RejectionReason(assignmentWithDevice("g0")); got != "node n1 no longer has device g0" || k.RejectionReason(assignmentWithDevice("m1")) != "" {
+		t.Errorf("RejectionReason() for the partitioned GPU = %q, want \"node n1 no longer has device g0\", and none for its slice", got)
 	}
 	k.driver.fails = errors.New("in use")
 	if _, err := k.partitionGPU(context.Background(), "g0", nil, nobody); err == nil {
-		t.Error("a driver that is silent divides")
+		t.Error("partitionGPU() succeeded with an unresponsive driver, want an error")
 	}
 }
 
-func granted(id string) *pb.Assignment {
+func assignmentWithDevice(id string) *pb.Assignment {
 	return &pb.Assignment{Allocation: &pb.Allocation{Devices: []*pb.DeviceGrant{{DeviceId: id}}}}
 }
 
 // A node with a full disk reports itself as unfit and starts no tasks. It accepts tasks again once
 // there is free space.
 func TestNodeRejectsTasksWhileDiskIsFull(t *testing.T) {
-	k := newKept(t, MonitorOptions{})
+	k := newMonitorHarness(t, MonitorOptions{})
 	k.updateDiskStatus(device.DiskStats{Bytes: 100 << 30})
-	if got := k.shown(); got != "g0 ok, g1 ok, unfit" {
-		t.Errorf("with a full disk: %s", got)
+	if got := k.formatDeviceHealth(); got != "g0 ok, g1 ok, unfit" {
+		t.Errorf("the node status with a full disk is %q, want \"g0 ok, g1 ok, unfit\"", got)
 	}
 	want := "node n1 accepts no new tasks: the disk is full: 0 MiB of 102400 MiB are free, but 256 MiB are required; free space in the agent's data directory"
-	if got := k.RejectionReason(granted("g0")); got != want {
-		t.Errorf("a task is refused with %q, want %q", got, want)
+	if got := k.RejectionReason(assignmentWithDevice("g0")); got != want {
+		t.Errorf("RejectionReason() with a full disk = %q, want %q", got, want)
 	}
 	k.updateDiskStatus(device.DiskStats{Bytes: 100 << 30, FreeBytes: 50 << 30})
-	if got := k.shown() + k.RejectionReason(granted("g0")); got != "g0 ok, g1 ok" {
-		t.Errorf("with room again: %s", got)
+	if got := k.formatDeviceHealth() + k.RejectionReason(assignmentWithDevice("g0")); got != "g0 ok, g1 ok" {
+		t.Errorf("the node status after space was freed is %q, want \"g0 ok, g1 ok\" and no rejection", got)
 	}
 }

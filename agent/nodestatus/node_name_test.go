@@ -19,12 +19,12 @@ func TestNodeNameIsDerivedFromHostname(t *testing.T) {
 	} {
 		name := NodeNameFromHostname(c.host)
 		if other := DisambiguateNodeName(name, "n-0669ee659e4f"); name != c.name || other != c.other || !IsValidNodeName(name) || !IsValidNodeName(other) {
-			t.Errorf("%q: %q and %q, want %q and %q", c.host, name, other, c.name, c.other)
+			t.Errorf("hostname %q gives the node names %q and %q, want the valid names %q and %q", c.host, name, other, c.name, c.other)
 		}
 	}
 	for _, wrong := range []string{"", "-a", "a-", "a b", "ü", long} {
 		if IsValidNodeName(wrong) {
-			t.Errorf("%q is valid", wrong)
+			t.Errorf("IsValidNodeName(%q) = true, want false", wrong)
 		}
 	}
 }

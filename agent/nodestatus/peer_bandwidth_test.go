@@ -35,7 +35,7 @@ func TestSlowNetworkLinkIsConfirmedAgainstSecondPeer(t *testing.T) {
 			return now[m.ID], nil
 		})
 		if got := fmt.Sprintf("%v of %v, %v", rate, expected, err); got != c.want {
-			t.Errorf("%v: %s", c.rates, got)
+			t.Errorf("the bandwidth check with the peer rates %v returned %q, want %q", c.rates, got, c.want)
 		}
 	}
 }

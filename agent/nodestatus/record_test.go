@@ -10,7 +10,7 @@ import (
 
 func TestNVLinkDomainLabelFollowsDevices(t *testing.T) {
 	monitor := func(labels map[string]string) *Monitor {
-		return NewMonitor(MonitorOptions{Node: &pb.Node{Id: "n-1", Labels: labels}, Dir: openDir(t, t.TempDir()), Log: quiet})
+		return NewMonitor(MonitorOptions{Node: &pb.Node{Id: "n-1", Labels: labels}, Dir: mustOpenDataDir(t, t.TempDir()), Log: discardLogger})
 	}
 	check := func(m *Monitor, want string, domains ...string) {
 		t.Helper()
