@@ -19,27 +19,27 @@ import (
 
 var rewrite = flag.Bool("rewrite", false, "rewrite the expected parts of testdata")
 
-var dawn = time.Unix(1_000_000, 0)
+var startTime = time.Unix(1_000_000, 0)
 
-// ports returns the number of a named port. All tasks in these tests use the same ports.
-func ports(name string) int { return map[string]int{"http": 8000, "admin": 8001}[name] }
+// portByName returns the number of a named port. All tasks in these tests use the same ports.
+func portByName(name string) int { return map[string]int{"http": 8000, "admin": 8001}[name] }
 
-// scene runs a scenario against the probe tracker of one task. Its fake clock advances only when a
-// probe is due or answered.
-type scene struct {
+// scenarioRunner runs a scenario against the probe tracker of one task. Its fake clock advances
+// only when a probe is due or answered.
+type scenarioRunner struct {
 	t     *testing.T
 	spec  *pb.ServiceSpec
 	watch *probe.Tracker
 	now   time.Time
 }
 
-// do runs one scenario command and returns its result. The commands are:
+// runCommand runs one scenario command and returns its result. The commands are:
 //
 //	service SPEC             probe a task of this service, given as prototext
 //	begin [started] [ready]  start tracking, with the status known to an earlier agent
 //	answer [N times] good | void TEXT | TEXT
 //	                         answer the next probe with success, no result or failure
-func (s *scene) do(line string) string {
+func (s *scenarioRunner) runCommand(line string) string {
 	verb, rest, _ := strings.Cut(line, " ")
 	switch verb {
 	case "service":
@@ -49,10 +49,10 @@ func (s *scene) do(line string) string {
 		}
 		return ""
 	case "begin":
-		s.now = dawn
+		s.now = startTime
 		known := probe.Status{Started: strings.Contains(rest, "started"), Ready: strings.Contains(rest, "ready")}
-		s.watch = probe.NewTracker(probe.NewPlan(s.spec, nil, ports), known, 0.5, dawn)
-		return s.standing()
+		s.watch = probe.NewTracker(probe.NewPlan(s.spec, nil, portByName), known, 0.5, startTime)
+		return s.formatStatus()
 	case "answer":
 		times := 1
 		if n, after, found := strings.Cut(rest, " times "); found {
@@ -61,7 +61,7 @@ func (s *scene) do(line string) string {
 		}
 		out := ""
 		for i := range times {
-			if message := s.answer(rest); i == 0 || i == times-1 {
+			if message := s.answerNextProbe(rest); i == 0 || i == times-1 {
 				out += message
 			} else if i == 1 {
 				out += "...\n"
@@ -69,15 +69,15 @@ func (s *scene) do(line string) string {
 		}
 		return out
 	}
-	s.t.Fatalf("no such command: %s", line)
+	s.t.Fatalf("the scenario file has the unknown command %q", line)
 	return ""
 }
 
-// answer takes the next probe from the tracker and records its result 10 ms later.
-func (s *scene) answer(text string) string {
+// answerNextProbe takes the next probe from the tracker and records its result 10 ms later.
+func (s *scenarioRunner) answerNextProbe(text string) string {
 	q, at, ok := s.watch.NextProbe()
 	if !ok {
-		return "nothing is asked any more: " + s.standing()
+		return "nothing is asked any more: " + s.formatStatus()
 	}
 	if at.After(s.now) {
 		s.now = at
@@ -90,10 +90,10 @@ func (s *scene) answer(text string) string {
 	}
 	a.Addr = fmt.Sprintf("10.0.0.7:%d", q.Port)
 	s.watch.RecordResult(q.Kind, a, probedAt, s.now)
-	return fmt.Sprintf("%s %s: %s", probedAt.Sub(dawn), q.Kind, s.standing())
+	return fmt.Sprintf("%s %s: %s", probedAt.Sub(startTime), q.Kind, s.formatStatus())
 }
 
-func (s *scene) standing() string {
+func (s *scenarioRunner) formatStatus() string {
 	is := s.watch.Status()
 	word := "starting"
 	switch {
@@ -110,30 +110,31 @@ func (s *scene) standing() string {
 	return word + "\n"
 }
 
-// TestHealthProbeTrackerMatchesScenarioFiles runs the scenarios in testdata/*.txt. Each block consists of commands,
-// a line "----", and the expected output up to an empty line. See scene.do for the commands.
+// TestHealthProbeTrackerMatchesScenarioFiles runs the scenarios in testdata/*.txt. Each block
+// consists of commands, a line "----", and the expected output up to an empty line. See
+// scenarioRunner.runCommand for the commands.
 func TestHealthProbeTrackerMatchesScenarioFiles(t *testing.T) {
 	files, err := filepath.Glob("testdata/*.txt")
 	if err != nil || len(files) == 0 {
-		t.Fatalf("no conversations: %v", err)
+		t.Fatalf("Glob(testdata/*.txt) returned no scenario files (error %v), want at least 1", err)
 	}
 	for _, file := range files {
 		source, err := os.ReadFile(file)
 		if err != nil {
 			t.Fatal(err)
 		}
-		s := &scene{t: t}
+		s := &scenarioRunner{t: t}
 		var out strings.Builder
 		for block := range strings.SplitSeq(strings.TrimRight(string(source), "\n"), "\n\n") {
 			commands, want, _ := strings.Cut(block+"\n", "----\n")
 			got := ""
 			for line := range strings.Lines(commands) {
 				if !strings.HasPrefix(line, "#") {
-					got += s.do(strings.TrimSpace(line))
+					got += s.runCommand(strings.TrimSpace(line))
 				}
 			}
 			if got != want && !*rewrite {
-				t.Errorf("%s:\n%sgot:\n%swant:\n%s", file, commands, got, want)
+				t.Errorf("scenario %s differs after the commands\n%sgot:\n%swant:\n%s", file, commands, got, want)
 			}
 			out.WriteString(commands + "----\n" + got + "\n")
 		}
@@ -156,8 +157,8 @@ func TestReadinessHonorsFailureThresholdAndPeriod(t *testing.T) {
 			spec.Liveness = &pb.Probe{Tcp: true, Failures: 5}
 		}
 		known := probe.Status{Started: rapid.Bool().Draw(t, "started"), Ready: rapid.Bool().Draw(t, "ready")}
-		now := dawn
-		w := probe.NewTracker(probe.NewPlan(spec, nil, ports), known, rapid.Float64Range(0, 1).Draw(t, "spread"), now)
+		now := startTime
+		w := probe.NewTracker(probe.NewPlan(spec, nil, portByName), known, rapid.Float64Range(0, 1).Draw(t, "spread"), now)
 		bad, last := map[probe.Kind]int32{}, map[probe.Kind]time.Time{}
 		for range rapid.IntRange(1, 60).Draw(t, "answers") {
 			q, at, ok := w.NextProbe()
@@ -166,10 +167,11 @@ func TestReadinessHonorsFailureThresholdAndPeriod(t *testing.T) {
 			}
 			before := w.Status()
 			if (q.Kind == probe.Startup) == before.Started {
-				t.Fatalf("%s is asked of a task that is %+v", q.Kind, before)
+				t.Fatalf("the tracker issued a %s probe in status %+v, want startup probes exactly until the task has started",
+					q.Kind, before)
 			}
 			if gap := at.Sub(last[q.Kind]); gap < 50*time.Millisecond {
-				t.Fatalf("%s is asked again after %s", q.Kind, gap)
+				t.Fatalf("the tracker repeated the %s probe after %s, want at least 50ms", q.Kind, gap)
 			}
 			if at.After(now) {
 				now = at
@@ -187,13 +189,14 @@ func TestReadinessHonorsFailureThresholdAndPeriod(t *testing.T) {
 			}
 			after := w.Status()
 			if before.Ready && !after.Ready && after.FailureReason == "" && bad[probe.Readiness] < failures {
-				t.Fatalf("unready after %d bad answers, %d are needed", bad[probe.Readiness], failures)
+				t.Fatalf("the task became unready after %d failed probes, want the threshold of %d", bad[probe.Readiness], failures)
 			}
 			if after.FailureReason != "" && (after.Ready || q.Kind == probe.Readiness) {
-				t.Fatalf("%+v after a question for %s", after, q.Kind)
+				t.Fatalf("the status is %+v after a %s probe, want a failed task to be unready and not failed by a readiness probe",
+					after, q.Kind)
 			}
 			if a.Inconclusive && (after.Ready != before.Ready || after.Started != before.Started || after.FailureReason != before.FailureReason) {
-				t.Fatalf("%+v became %+v by no answer", before, after)
+				t.Fatalf("an inconclusive probe changed the status from %+v to %+v, want no change", before, after)
 			}
 		}
 	})
@@ -203,9 +206,10 @@ func TestReadinessHonorsFailureThresholdAndPeriod(t *testing.T) {
 // and therefore queues behind running requests.
 func TestSGLangProbesGetLongerDefaultTimeout(t *testing.T) {
 	for timeout, want := range map[int64]time.Duration{0: 20 * time.Second, 3000: 3 * time.Second} {
-		p := probe.NewPlan(&pb.ServiceSpec{Engine: "sglang", Readiness: &pb.Probe{HttpPath: "/health", TimeoutMs: timeout}}, nil, ports)
+		p := probe.NewPlan(&pb.ServiceSpec{Engine: "sglang", Readiness: &pb.Probe{HttpPath: "/health", TimeoutMs: timeout}}, nil, portByName)
 		if p.Readiness.Timeout != want || p.Startup.Timeout != want {
-			t.Errorf("with %d ms: %s and %s, want %s", timeout, p.Readiness.Timeout, p.Startup.Timeout, want)
+			t.Errorf("NewPlan() with timeout_ms %d has the readiness and startup timeouts %s and %s, want %s",
+				timeout, p.Readiness.Timeout, p.Startup.Timeout, want)
 		}
 	}
 }
@@ -214,7 +218,7 @@ func TestSGLangProbesGetLongerDefaultTimeout(t *testing.T) {
 // until its first failure.
 func TestReadyTaskMayAnswerReadinessProbeLate(t *testing.T) {
 	for timeoutMs, want := range map[int64]string{0: "[2s 30s 30s 2s 2s 2s 30s]", 1000: "[1s 1s 1s 1s 1s 1s 1s]"} {
-		w := probe.NewTracker(probe.NewPlan(&pb.ServiceSpec{Readiness: &pb.Probe{HttpPath: "/health", TimeoutMs: timeoutMs}}, nil, ports), probe.Status{}, 0.5, dawn)
+		w := probe.NewTracker(probe.NewPlan(&pb.ServiceSpec{Readiness: &pb.Probe{HttpPath: "/health", TimeoutMs: timeoutMs}}, nil, portByName), probe.Status{}, 0.5, startTime)
 		var timeouts []time.Duration
 		for _, ok := range []bool{true, true, false, false, false, true, true} {
 			q, at, _ := w.NextProbe()
@@ -229,10 +233,10 @@ func TestReadyTaskMayAnswerReadinessProbeLate(t *testing.T) {
 
 // TestUnreadyReasonIsShortAndPrintable covers a result that quotes the task's output.
 func TestUnreadyReasonIsShortAndPrintable(t *testing.T) {
-	w := probe.NewTracker(probe.NewPlan(&pb.ServiceSpec{Readiness: &pb.Probe{Command: []string{"sh", "-c", "a\nb"}}}, nil, ports), probe.Status{}, 0, dawn)
-	w.RecordResult(probe.Startup, probe.Result{Message: "\x1b[2J\r\u009b\u202e\xff" + strings.Repeat("x", 64<<10)}, dawn, dawn)
+	w := probe.NewTracker(probe.NewPlan(&pb.ServiceSpec{Readiness: &pb.Probe{Command: []string{"sh", "-c", "a\nb"}}}, nil, portByName), probe.Status{}, 0, startTime)
+	w.RecordResult(probe.Startup, probe.Result{Message: "\x1b[2J\r\u009b\u202e\xff" + strings.Repeat("x", 64<<10)}, startTime, startTime)
 	want := "startup probe: command `sh -c a b`  [2J   \ufffd" + strings.Repeat("x", 291) + "…"
 	if got := w.Status().UnreadyReason; got != want {
-		t.Errorf("got %q, want %q", got, want)
+		t.Errorf("UnreadyReason = %q, want %q", got, want)
 	}
 }
