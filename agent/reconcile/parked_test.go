@@ -8,7 +8,7 @@ import (
 
 func TestPlanKeepsProcessesForReuseByNextAttempt(t *testing.T) {
 	listens := func(o *ObservedTask) { o.Parkable = true }
-	called := func(o *ObservedTask) { o.ParkRequestedAt = epoch0 }
+	called := func(o *ObservedTask) { o.ParkRequestedAt = startTime }
 	parked := func(o *ObservedTask) { o.Parked = true }
 	spareOf := func(job string) func(*ObservedTask) {
 		return func(o *ObservedTask) { o.Parked, o.Assignment.SpareOf = true, job }
@@ -53,23 +53,23 @@ func TestPlanKeepsProcessesForReuseByNextAttempt(t *testing.T) {
 			get: "dismiss a.e1.r0\nwait b.e1.r0: task a.e1.r0 is still using device g1"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			desired := DesiredState{Complete: true, Forget: map[string]bool{c.forget: true}, LastServerContact: epoch0}
+			desired := DesiredState{Complete: true, Forget: map[string]bool{c.forget: true}, LastServerContact: startTime}
 			for _, text := range c.want {
-				desired.Assignments = append(desired.Assignments, want(text))
+				desired.Assignments = append(desired.Assignments, parseAssignment(text))
 			}
 			var seen []ObservedTask
 			for _, text := range c.seen {
-				o := sees(text)
+				o := parseObservedTask(text)
 				c.as(&o)
 				seen = append(seen, o)
 			}
-			result := Plan(desired, seen, epoch0.Add(c.at))
+			result := Plan(desired, seen, startTime.Add(c.at))
 			var from []string
 			for _, a := range result.Actions {
 				from = append(from, a.ReuseFrom)
 			}
-			if got := describe(result); got != c.get || strings.Join(from, "") != c.from {
-				t.Errorf("got\n%s\nfrom %q, want\n%s\nfrom %q", got, from, c.get, c.from)
+			if got := formatPlan(result); got != c.get || strings.Join(from, "") != c.from {
+				t.Errorf("Plan() returned\n%s\nreusing %q, want\n%s\nreusing %q", got, from, c.get, c.from)
 			}
 		})
 	}

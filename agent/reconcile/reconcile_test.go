@@ -13,10 +13,11 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-var epoch0 = time.Unix(1_700_000_000, 0)
+var startTime = time.Unix(1_700_000_000, 0)
 
-// want builds an assignment from a description such as "a.e1.r0 stop hold dev=g1:500 port=20001".
-func want(text string) *pb.Assignment {
+// parseAssignment builds an assignment from a description such as "a.e1.r0 stop hold dev=g1:500
+// port=20001".
+func parseAssignment(text string) *pb.Assignment {
 	words := strings.Fields(text)
 	a := &pb.Assignment{Task: &pb.Task{Id: words[0], Desired: pb.TaskDesired_TASK_DESIRED_RUN},
 		Role: &pb.RoleSpec{GraceMs: 1000}, Allocation: &pb.Allocation{}}
@@ -58,17 +59,17 @@ func want(text string) *pb.Assignment {
 	return a
 }
 
-// sees builds an observed task from a description such as "running! a.e1.r0 dev=g1". A "!" after
-// the phase marks the task as unreported. Without it, the task's report is acknowledged.
-func sees(text string) ObservedTask {
+// parseObservedTask builds an observed task from a description such as "running! a.e1.r0 dev=g1". A
+// "!" after the phase marks the task as unreported. Without it, the task's report is acknowledged.
+func parseObservedTask(text string) ObservedTask {
 	phase, rest, _ := strings.Cut(text, " ")
-	o := ObservedTask{Assignment: want(rest), Unreported: strings.HasSuffix(phase, "!")}
+	o := ObservedTask{Assignment: parseAssignment(rest), Unreported: strings.HasSuffix(phase, "!")}
 	o.Acknowledged = !o.Unreported
 	for p := Adopting; p <= Ended; p++ {
 		if p.String() == strings.TrimSuffix(phase, "!") {
 			o.Phase = p
 			if p == Stopping {
-				o.StopAt = epoch0
+				o.StopAt = startTime
 			}
 			return o
 		}
@@ -76,7 +77,7 @@ func sees(text string) ObservedTask {
 	panic(phase)
 }
 
-func describe(r PlanResult) string {
+func formatPlan(r PlanResult) string {
 	var out []string
 	for _, a := range r.Actions {
 		out = append(out, a.Kind.String()+" "+a.TaskID)
@@ -152,50 +153,50 @@ func TestPlanChoosesActionsThatReachDesiredState(t *testing.T) {
 			get: "stop a.e1.r0\nwait b.e1.r0: task a.e1.r0 is still using port 7"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			w := DesiredState{Complete: !c.unknown, LastServerContact: epoch0, Forget: map[string]bool{c.forget: c.forget != ""}, Orphans: map[string]bool{c.strays: c.strays != ""}}
+			w := DesiredState{Complete: !c.unknown, LastServerContact: startTime, Forget: map[string]bool{c.forget: c.forget != ""}, Orphans: map[string]bool{c.strays: c.strays != ""}}
 			for _, text := range c.want {
-				w.Assignments = append(w.Assignments, want(text))
+				w.Assignments = append(w.Assignments, parseAssignment(text))
 			}
 			var seen []ObservedTask
 			for _, text := range c.seen {
-				seen = append(seen, sees(text))
+				seen = append(seen, parseObservedTask(text))
 			}
-			if got := describe(Plan(w, seen, epoch0.Add(c.at))); got != c.get {
-				t.Errorf("got\n%s\nwant\n%s", got, c.get)
+			if got := formatPlan(Plan(w, seen, startTime.Add(c.at))); got != c.get {
+				t.Errorf("Plan() returned\n%s\nwant\n%s", got, c.get)
 			}
 		})
 	}
 }
 
 func TestNextReconcileIsDueWhenGracePeriodEnds(t *testing.T) {
-	r := Plan(DesiredState{Complete: true}, []ObservedTask{sees("stopping a.e1.r0")}, epoch0)
-	if want := epoch0.Add(time.Second + KillMargin); !r.NextDeadline.Equal(want) {
-		t.Errorf("next %v, want %v", r.NextDeadline, want)
+	r := Plan(DesiredState{Complete: true}, []ObservedTask{parseObservedTask("stopping a.e1.r0")}, startTime)
+	if want := startTime.Add(time.Second + KillMargin); !r.NextDeadline.Equal(want) {
+		t.Errorf("Plan() returned NextDeadline = %v, want %v", r.NextDeadline, want)
 	}
 }
 
 func TestStopSchedulesFallbackKill(t *testing.T) {
 	for name, desired := range map[string]DesiredState{
 		"unassigned task": {Complete: true},
-		"departing host":  {Departure: Departure{StopAt: epoch0, KillAt: epoch0.Add(time.Hour)}},
+		"departing host":  {Departure: Departure{StopAt: startTime, KillAt: startTime.Add(time.Hour)}},
 	} {
-		r := Plan(desired, []ObservedTask{sees("running a.e1.r0")}, epoch0)
-		if want := epoch0.Add(time.Second + KillMargin); !r.NextDeadline.Equal(want) {
+		r := Plan(desired, []ObservedTask{parseObservedTask("running a.e1.r0")}, startTime)
+		if want := startTime.Add(time.Second + KillMargin); !r.NextDeadline.Equal(want) {
 			t.Errorf("%s: Plan returned the deadline %v, want %v", name, r.NextDeadline, want)
 		}
 	}
 }
 
 func TestNextReconcileIsDueWhenGangStartWaitTimesOut(t *testing.T) {
-	held := DesiredState{Complete: true, LastServerContact: epoch0, Assignments: []*pb.Assignment{want("a.e1.r0 hold")}}
-	if r := Plan(held, []ObservedTask{sees("ready a.e1.r0")}, epoch0.Add(time.Second)); !r.NextDeadline.Equal(epoch0.Add(GangHoldTimeout)) {
-		t.Errorf("next %v, want %v", r.NextDeadline, epoch0.Add(GangHoldTimeout))
+	held := DesiredState{Complete: true, LastServerContact: startTime, Assignments: []*pb.Assignment{parseAssignment("a.e1.r0 hold")}}
+	if r := Plan(held, []ObservedTask{parseObservedTask("ready a.e1.r0")}, startTime.Add(time.Second)); !r.NextDeadline.Equal(startTime.Add(GangHoldTimeout)) {
+		t.Errorf("Plan() returned NextDeadline = %v, want %v", r.NextDeadline, startTime.Add(GangHoldTimeout))
 	}
 }
 
-// model simulates a node whose agent executes the actions of Plan, and the servers that send it
+// nodeModel simulates a node whose agent executes the actions of Plan, and the servers that send it
 // assignments.
-type model struct {
+type nodeModel struct {
 	now     time.Time
 	known   bool
 	wanted  map[string]*pb.Assignment
@@ -206,9 +207,9 @@ type model struct {
 	newest  map[string]uint64
 }
 
-var devices = []string{"g0", "g1"}
+var testDeviceIDs = []string{"g0", "g1"}
 
-func (m *model) plan() PlanResult {
+func (m *nodeModel) plan() PlanResult {
 	w := DesiredState{Complete: m.known, Forget: m.forget, LastServerContact: m.now}
 	for _, id := range sortedKeys(m.wanted) {
 		w.Assignments = append(w.Assignments, m.wanted[id])
@@ -229,51 +230,52 @@ func sortedKeys[V any](m map[string]V) []string {
 	return keys
 }
 
-// obey executes the planned actions, and fails the test if an action violates an invariant.
-func (m *model) obey(t *rapid.T, r PlanResult) {
+// executePlan executes the planned actions, and fails the test if an action violates an invariant.
+func (m *nodeModel) executePlan(t *rapid.T, r PlanResult) {
 	for _, a := range r.Actions {
 		o := m.seen[a.TaskID]
 		switch a.Kind {
 		case Start:
 			m.starts[a.TaskID]++
 			if m.starts[a.TaskID] > 1 {
-				t.Fatalf("task %s was started twice", a.TaskID)
+				t.Fatalf("Plan() started task %s twice, want at most once", a.TaskID)
 			}
-			m.mayRun(t, a.Assignment)
+			m.checkTaskMayStart(t, a.Assignment)
 			m.seen[a.TaskID] = &ObservedTask{Assignment: a.Assignment, Phase: Starting}
 			m.running[a.TaskID] = a.Assignment
 		case SkipStart:
 			if m.running[a.TaskID] != nil {
-				t.Fatalf("running task %s was voided", a.TaskID)
+				t.Fatalf("Plan() returned SkipStart for the running task %s, want it only for tasks that never started", a.TaskID)
 			}
 			m.seen[a.TaskID] = &ObservedTask{Assignment: a.Assignment, Phase: Ended, Unreported: true}
 		case Release:
 			if m.wanted[a.TaskID].GetHold() || o.Phase != Ready || o.Released || m.running[a.TaskID] == nil {
-				t.Fatalf("%s begins, which is held, or not ready", a.TaskID)
+				t.Fatalf("Plan() released task %s, want a release only for a ready task that is no longer held", a.TaskID)
 			}
 			o.Released = true
 		case Stop:
 			o.Phase, o.StopAt = Stopping, m.now
 		case Kill:
 			o.Killed = true
-			m.end(a.TaskID)
+			m.endTask(a.TaskID)
 		case Report:
 			o.Unreported, o.Acknowledged = false, true
 		case Clean:
 			if m.running[a.TaskID] != nil {
-				t.Fatalf("running task %s was forgotten", a.TaskID)
+				t.Fatalf("Plan() returned Clean for the running task %s, want it only for ended tasks", a.TaskID)
 			}
 			delete(m.seen, a.TaskID)
 		}
 	}
 }
 
-// mayRun checks that starting a task violates neither attempt fencing nor the device allocations.
-func (m *model) mayRun(t *rapid.T, a *pb.Assignment) {
+// checkTaskMayStart checks that starting a task violates neither attempt fencing nor the device
+// allocations.
+func (m *nodeModel) checkTaskMayStart(t *rapid.T, a *pb.Assignment) {
 	held := map[string]int32{}
 	for id, other := range m.running {
 		if other.Task.JobId == a.Task.JobId && other.Task.Epoch != a.Task.Epoch {
-			t.Fatalf("%s starts while %s of another attempt runs", a.Task.Id, id)
+			t.Fatalf("Plan() started task %s while %s of another attempt runs, want it to wait", a.Task.Id, id)
 		}
 		for _, g := range other.Allocation.Devices {
 			held[g.DeviceId] += g.ShareMilli
@@ -281,42 +283,43 @@ func (m *model) mayRun(t *rapid.T, a *pb.Assignment) {
 	}
 	for _, g := range a.Allocation.Devices {
 		if held[g.DeviceId]+g.ShareMilli > WholeDeviceMilli {
-			t.Fatalf("%s starts on device %s of which %d is held", a.Task.Id, g.DeviceId, held[g.DeviceId])
+			t.Fatalf("Plan() started task %s on device %s with %d thousandths already allocated, want no oversubscription",
+				a.Task.Id, g.DeviceId, held[g.DeviceId])
 		}
 	}
 }
 
-func (m *model) end(id string) {
+func (m *nodeModel) endTask(id string) {
 	delete(m.running, id)
 	if o := m.seen[id]; o != nil {
 		o.Phase, o.Unreported, o.Acknowledged = Ended, true, false
 	}
 }
 
-// disturb applies one random event to the node.
-func (m *model) disturb(t *rapid.T) {
+// applyRandomEvent applies one random event to the node.
+func (m *nodeModel) applyRandomEvent(t *rapid.T) {
 	job := rapid.SampledFrom([]string{"a", "b", "c"}).Draw(t, "job")
 	switch rapid.IntRange(0, 7).Draw(t, "what") {
 	case 0: // a new attempt is assigned
 		m.newest[job]++
-		dev := rapid.SampledFrom(devices).Draw(t, "device")
+		dev := rapid.SampledFrom(testDeviceIDs).Draw(t, "device")
 		share := rapid.SampledFrom([]string{"", ":400", ":600"}).Draw(t, "share")
 		hold := rapid.SampledFrom([]string{"", " hold"}).Draw(t, "hold")
 		for rank := range rapid.IntRange(1, 2).Draw(t, "ranks") {
 			id := fmt.Sprintf("%s.e%d.r%d", job, m.newest[job], rank)
-			m.wanted[id] = want(id + " dev=" + dev + share + hold)
+			m.wanted[id] = parseAssignment(id + " dev=" + dev + share + hold)
 		}
 	case 1: // all of the job's tasks are ordered to stop
 		for id, a := range m.wanted {
 			if a.Task.JobId == job {
-				m.wanted[id] = want(id + " stop")
+				m.wanted[id] = parseAssignment(id + " stop")
 				m.wanted[id].Allocation = a.Allocation
 			}
 		}
 	case 2: // a task exits by itself
 		for _, id := range sortedKeys(m.running) {
 			if rapid.Bool().Draw(t, "ends") {
-				m.end(id)
+				m.endTask(id)
 			}
 		}
 	case 3: // the servers acknowledge task exits
@@ -337,7 +340,7 @@ func (m *model) disturb(t *rapid.T) {
 		}
 	case 5: // tasks of unknown state are found or confirmed gone
 		for _, id := range sortedKeys(m.seen) {
-			m.prove(id, rapid.Bool().Draw(t, "alive"))
+			m.resolveTaskLiveness(id, rapid.Bool().Draw(t, "alive"))
 		}
 	case 6: // the session reconnects
 		m.known = true
@@ -351,12 +354,12 @@ func (m *model) disturb(t *rapid.T) {
 	}
 }
 
-func (m *model) prove(id string, alive bool) {
+func (m *nodeModel) resolveTaskLiveness(id string, alive bool) {
 	o := m.seen[id]
 	switch held := o.Assignment.GetHold() && !o.Released; {
 	case o.Phase > Ready || o.Phase == Ready && held:
 	case !alive || m.running[id] == nil:
-		m.end(id)
+		m.endTask(id)
 	case held:
 		o.Phase, o.Unreported = Ready, true
 	default:
@@ -369,20 +372,20 @@ func (m *model) prove(id string, alive bool) {
 // is empty.
 func TestPlanKeepsInvariantsInRandomHistories(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		m := &model{now: epoch0, wanted: map[string]*pb.Assignment{}, forget: map[string]bool{}, seen: map[string]*ObservedTask{},
+		m := &nodeModel{now: startTime, wanted: map[string]*pb.Assignment{}, forget: map[string]bool{}, seen: map[string]*ObservedTask{},
 			starts: map[string]int{}, running: map[string]*pb.Assignment{}, newest: map[string]uint64{}}
 		for range rapid.IntRange(1, 40).Draw(t, "steps") {
-			m.disturb(t)
-			m.obey(t, m.plan())
+			m.applyRandomEvent(t)
+			m.executePlan(t, m.plan())
 			m.now = m.now.Add(time.Second)
 		}
 		m.known = true
 		m.wanted = map[string]*pb.Assignment{}
 		for range 4 {
 			for id := range m.seen {
-				m.prove(id, true)
+				m.resolveTaskLiveness(id, true)
 			}
-			m.obey(t, m.plan())
+			m.executePlan(t, m.plan())
 			m.now = m.now.Add(time.Minute)
 			for id, o := range m.seen {
 				if o.Phase == Ended && !o.Unreported {
@@ -391,27 +394,27 @@ func TestPlanKeepsInvariantsInRandomHistories(t *testing.T) {
 			}
 		}
 		if len(m.seen) > 0 || len(m.running) > 0 {
-			t.Fatalf("the node is not empty: %d seen, %d running", len(m.seen), len(m.running))
+			t.Fatalf("the drained node has %d observed and %d running tasks, want 0 and 0", len(m.seen), len(m.running))
 		}
 	})
 }
 
 func TestPlanIsDeterministic(t *testing.T) {
-	w := DesiredState{Complete: true, Assignments: []*pb.Assignment{want("a.e2.r0 dev=g"), want("b.e1.r0 stop")}}
-	seen := []ObservedTask{sees("running! a.e1.r0 dev=g"), sees("ended! c.e1.r0")}
-	first := describe(Plan(w, seen, epoch0))
+	w := DesiredState{Complete: true, Assignments: []*pb.Assignment{parseAssignment("a.e2.r0 dev=g"), parseAssignment("b.e1.r0 stop")}}
+	seen := []ObservedTask{parseObservedTask("running! a.e1.r0 dev=g"), parseObservedTask("ended! c.e1.r0")}
+	first := formatPlan(Plan(w, seen, startTime))
 	for range 10 {
-		if again := describe(Plan(w, seen, epoch0)); again != first {
-			t.Fatalf("first\n%s\nthen\n%s", first, again)
+		if again := formatPlan(Plan(w, seen, startTime)); again != first {
+			t.Fatalf("Plan() returned different results for the same input:\n%s\nand\n%s", first, again)
 		}
 	}
 }
 
 func TestTaskMissingFromJournalDelaysTasksThatMayConflict(t *testing.T) {
 	for text, starts := range map[string]bool{"b.e1.r0 dev=g1:500": false, "b.e1.r0 port=20001": false, "a.e2.r0": false, "ab.e1.r0": true} {
-		desired := DesiredState{Complete: true, Assignments: []*pb.Assignment{want(text)}, Unjournaled: []string{"a.e1.r0"}}
-		if got := Plan(desired, nil, epoch0); (len(got.Actions) == 1) != starts {
-			t.Errorf("%s: the plan is %+v", text, got)
+		desired := DesiredState{Complete: true, Assignments: []*pb.Assignment{parseAssignment(text)}, Unjournaled: []string{"a.e1.r0"}}
+		if got := Plan(desired, nil, startTime); (len(got.Actions) == 1) != starts {
+			t.Errorf("Plan() for %q = %+v, want the task started: %v", text, got, starts)
 		}
 	}
 }
