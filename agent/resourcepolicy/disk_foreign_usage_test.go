@@ -23,10 +23,10 @@ func TestDiskUsageOfOtherProgramsIsEstimatedFromFreeSpace(t *testing.T) {
 	} {
 		previous = ForeignDiskUsage(DiskStats{Bytes: 1000 * gib, FreeBytes: c.free * gib}, 800*gib, c.held*gib, previous)
 		if previous != c.want*gib {
-			t.Errorf("%s: %d GiB are taken, want %d", c.what, previous/gib, c.want)
+			t.Errorf("%s: ForeignDiskUsage() = %d GiB, want %d GiB", c.what, previous/gib, c.want)
 		}
 	}
 	if got := ForeignDiskUsage(DiskStats{}, 800*gib, 0, 0); got != 0 {
-		t.Errorf("of a disk of which nothing is known %d bytes are taken", got)
+		t.Errorf("ForeignDiskUsage() for unknown disk statistics = %d, want 0", got)
 	}
 }

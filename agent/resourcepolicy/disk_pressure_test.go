@@ -27,7 +27,7 @@ func TestDiskPressureIsSetWhenFullAndClearedOnRecovery(t *testing.T) {
 		{"read-only", DiskStats{Bytes: gib, FreeBytes: gib, ReadOnly: true}, "the disk is read-only; check the kernel log, repair the file system and remount it"},
 	} {
 		if got := w.Evaluate(c.disk); got != c.want {
-			t.Errorf("%s: %q, want %q", c.what, got, c.want)
+			t.Errorf("%s: DiskPressure.Evaluate() = %q, want %q", c.what, got, c.want)
 		}
 	}
 }
@@ -40,11 +40,12 @@ func TestFreeingRequestedBytesClearsDiskPressure(t *testing.T) {
 			d := DiskStats{Bytes: size, FreeBytes: free}
 			d.FreeBytes += DiskBytesToFree(d)
 			if w := (DiskPressure{full: true}); w.Evaluate(d) != "" || DiskBytesToFree(d) != 0 {
-				t.Fatalf("of %d bytes %d were free, and %d after the logs have gone: %s", size, free, d.FreeBytes, w.Evaluate(d))
+				t.Fatalf("a disk of %d bytes went from %d to %d free bytes and reports the pressure %q, want none and nothing more to free",
+					size, free, d.FreeBytes, w.Evaluate(d))
 			}
 		}
 	}
 	if got := DiskBytesToFree(DiskStats{}); got != 0 {
-		t.Errorf("a disk of which nothing is known is short of %d bytes", got)
+		t.Errorf("DiskBytesToFree() for unknown disk statistics = %d, want 0", got)
 	}
 }

@@ -55,7 +55,7 @@ func TestGPUMemoryOveruseCountsOnlyAfterConsecutiveSamples(t *testing.T) {
 				got = append(got, strings.Join(words, ", "))
 			}
 			if s := strings.Join(got, "; "); s != c.want {
-				t.Errorf("%q, want %q", s, c.want)
+				t.Errorf("TrackOveruse() stopped the tasks %q, want %q", s, c.want)
 			}
 		})
 	}
@@ -64,7 +64,7 @@ func TestGPUMemoryOveruseCountsOnlyAfterConsecutiveSamples(t *testing.T) {
 func TestGPUMemoryOveruseMessageShowsFractionalSizes(t *testing.T) {
 	e := Overuse{TaskDevice: TaskDevice{"t", "d"}, Used: 1288490188, Granted: 256<<20 + 1<<19}
 	if got, want := e.Reason(), "used 1.2 GiB of memory on device d, but only 256.5 MiB was allocated"; got != want {
-		t.Errorf("%q, want %q", got, want)
+		t.Errorf("Reason() = %q, want %q", got, want)
 	}
 }
 
@@ -101,18 +101,19 @@ func TestTaskWithinGPUMemoryGrantIsNeverStopped(t *testing.T) {
 			var end []Overuse
 			counted, end = TrackOveruse(counted, grants, look)
 			if fmt.Sprint(end) != fmt.Sprint(again) {
-				t.Fatalf("%v, in another order %v", end, again)
+				t.Fatalf("TrackOveruse() = %v, but %v with the input reordered; want the same result", end, again)
 			}
 			ended := map[string]bool{}
 			for _, e := range end {
 				if beyond[e.TaskDevice] < MinConsecutiveOveruses || ended[e.TaskID] {
-					t.Fatalf("%v is ended after %d looks beyond its grant", e, beyond[e.TaskDevice])
+					t.Fatalf("TrackOveruse() stopped %v after %d samples above its grant, want one stop after at least %d",
+						e, beyond[e.TaskDevice], MinConsecutiveOveruses)
 				}
 				ended[e.TaskID] = true
 			}
 			for k, n := range beyond {
 				if n >= MinConsecutiveOveruses && !ended[k.TaskID] {
-					t.Fatalf("%v is not ended", k)
+					t.Fatalf("TrackOveruse() did not stop %v after %d samples above its grant, want it stopped", k, n)
 				}
 			}
 		}
