@@ -23,7 +23,7 @@ func TestGPUCheckDetectsComputeAndMemoryFaults(t *testing.T) {
 	} {
 		library := filepath.Join(t.TempDir(), "libcuda.so")
 		if out, err := exec.Command("gcc", "-O3", "-shared", "-fPIC", "-o", library, `-DFAULT="`+fault+`"`, "testdata/libcuda.c").CombinedOutput(); err != nil {
-			t.Fatalf("%v\n%s", err, out)
+			t.Fatalf("compiling the stub CUDA library failed: %v\n%s", err, out)
 		}
 		timeout := time.Hour
 		if want.Stuck != "" {
@@ -31,10 +31,10 @@ func TestGPUCheckDetectsComputeAndMemoryFaults(t *testing.T) {
 		}
 		got := testGPU(library, 0, timeout)
 		if want.Speed = got.Speed; got != want || (got.Speed > 0) != (fault == "none") {
-			t.Errorf("%s: %+v", fault, got)
+			t.Errorf("testGPU() with the fault %s = %+v, want %+v and a speed only without a fault", fault, got, want)
 		}
 	}
 	if got := testGPU("/nowhere/libcuda.so.1", 0, time.Hour); got.SkipReason != "cannot load /nowhere/libcuda.so.1" {
-		t.Errorf("%+v", got)
+		t.Errorf("testGPU() with a missing library = %+v, want the check skipped with \"cannot load\"", got)
 	}
 }

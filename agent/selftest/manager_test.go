@@ -16,13 +16,13 @@ import (
 	"llmos/transport/datadir"
 )
 
-// partTakes is the duration of each check on the fake host. A self-test runs three checks in
+// checkDuration is the duration of each check on the fake host. A self-test runs three checks in
 // sequence.
-const partTakes = time.Second
+const checkDuration = time.Second
 
-// scene is a test harness for a Manager on a fake host with the GPUs g0 and g1. It runs on the
-// simulated clock of testing/synctest.
-type scene struct {
+// managerHarness is a test harness for a Manager on a fake host with the GPUs g0 and g1. It runs on
+// the simulated clock of testing/synctest.
+type managerHarness struct {
 	*Manager
 	t    *testing.T
 	stop func()
@@ -33,26 +33,26 @@ type scene struct {
 	why      string
 }
 
-func play(t *testing.T, story func(*scene)) {
+func runWithFakeHost(t *testing.T, story func(*managerHarness)) {
 	dir, err := datadir.Open(t.TempDir(), 0o700)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer dir.Close()
 	synctest.Test(t, func(t *testing.T) {
-		s := &scene{t: t, outcomes: map[string]CheckResult{}}
-		s.start(dir)
+		s := &managerHarness{t: t, outcomes: map[string]CheckResult{}}
+		s.startManager(dir)
 		defer func() { s.stop() }()
 		story(s)
 	})
 }
 
-func (s *scene) start(dir *datadir.Dir) {
+func (s *managerHarness) startManager(dir *datadir.Dir) {
 	node := &pb.Node{Name: "gpu-1", MemoryBytes: 4 << 30}
 	for _, id := range []string{"g0", "g1"} {
 		node.Devices = append(node.Devices, &pb.Device{Id: id, Vendor: "nvidia", Model: "H100", Health: pb.DeviceHealth_DEVICE_HEALTH_OK})
 	}
-	host := Checkers{RunCheck: s.work, CheckLink: func(ctx context.Context) CheckResult { return s.work(ctx, "link", "", 0, false) },
+	host := Checkers{RunCheck: s.runFakeCheck, CheckLink: func(ctx context.Context) CheckResult { return s.runFakeCheck(ctx, "link", "", 0, false) },
 		Simulated: func(context.Context, string) (CheckResult, bool) { return CheckResult{}, false }}
 	s.Manager = NewManager(Options{Checkers: host, Node: func() *pb.Node { return node }, Dir: dir, Log: slog.New(slog.DiscardHandler), SetUnfit: func(reason string) {
 		s.lock.Lock()
@@ -65,12 +65,12 @@ func (s *scene) start(dir *datadir.Dir) {
 	s.stop = func() { cancel(); running.Wait() }
 }
 
-func (s *scene) work(ctx context.Context, part, gpu string, bytes int64, lowPriority bool) CheckResult {
+func (s *managerHarness) runFakeCheck(ctx context.Context, part, gpu string, bytes int64, lowPriority bool) CheckResult {
 	s.lock.Lock()
 	s.did = append(s.did, fmt.Sprint(part, gpu, " ", bytes>>20, " ", lowPriority))
 	o, scripted := s.outcomes[part+gpu]
 	s.lock.Unlock()
-	takes := partTakes
+	takes := checkDuration
 	if o.SkipReason == "never ends" {
 		takes = time.Hour
 	}
@@ -85,63 +85,63 @@ func (s *scene) work(ctx context.Context, part, gpu string, bytes int64, lowPrio
 	return o
 }
 
-func (s *scene) shows(part string, o CheckResult) {
+func (s *managerHarness) setCheckResult(part string, o CheckResult) {
 	s.lock.Lock()
 	defer s.lock.Unlock()
 	s.outcomes[part] = o
 }
 
-// after advances the clock by duration. It then checks the total number of self-tests that have
-// started, and the reason why the node is unfit.
-func (s *scene) after(duration time.Duration, tests int, unfit string) {
+// advanceAndCheck advances the clock by duration. It then checks the total number of self-tests
+// that have started, and the reason why the node is unfit.
+func (s *managerHarness) advanceAndCheck(duration time.Duration, tests int, unfit string) {
 	s.t.Helper()
 	<-time.After(duration)
 	synctest.Wait()
 	s.lock.Lock()
 	defer s.lock.Unlock()
 	if got := strings.Count(strings.Join(s.did, " "), componentCPU); got != tests || s.why != unfit {
-		s.t.Fatalf("%d tests, want %d; unfit: %q, want %q", got, tests, s.why, unfit)
+		s.t.Fatalf("the manager ran %d self-tests, want %d; the node's unfit reason is %q, want %q", got, tests, s.why, unfit)
 	}
 }
 
-func task(job string, epoch uint64, gpu string) *pb.Assignment {
+func newAssignment(job string, epoch uint64, gpu string) *pb.Assignment {
 	return &pb.Assignment{Task: &pb.Task{Id: fmt.Sprintf("%s.e%d", job, epoch), JobId: job, Epoch: epoch},
 		Allocation: &pb.Allocation{Devices: []*pb.DeviceGrant{{DeviceId: gpu}}}}
 }
 
-// admit calls AdmitTask, and returns the wait time and the error as text.
-func (s *scene) admit(a *pb.Assignment) string {
+// admitAndFormat calls AdmitTask, and returns the wait time and the error as text.
+func (s *managerHarness) admitAndFormat(a *pb.Assignment) string {
 	start := time.Now()
 	err := s.AdmitTask(s.t.Context(), a, func(string) {})
 	return fmt.Sprint(time.Since(start), " ", err)
 }
 
-func (s *scene) admits(a *pb.Assignment, want string) {
+func (s *managerHarness) checkAdmission(a *pb.Assignment, want string) {
 	s.t.Helper()
-	if got := s.admit(a); got != want {
-		s.t.Fatalf("task %s: %s, want %s", a.Task.Id, got, want)
+	if got := s.admitAndFormat(a); got != want {
+		s.t.Fatalf("AdmitTask(%s) = %q, want %q", a.Task.Id, got, want)
 	}
 }
 
-func crashAfter(duration time.Duration) exec.Exit {
+func crashExitAfter(duration time.Duration) exec.Exit {
 	return exec.Exit{State: exec.Failed, Code: 139, Signal: 11, StartedMS: time.Now().Add(-duration).UnixMilli()}
 }
 
 func TestExitsThatSuggestHardwareFaultsAreRecognized(t *testing.T) {
 	now := time.Now()
 	duration := now.Add(-time.Hour).UnixMilli()
-	a, replaced := task("j", 1, "g0"), task("j", 1, "g0")
+	a, replaced := newAssignment("j", 1, "g0"), newAssignment("j", 1, "g0")
 	a.Attempt, replaced.Task.State = &pb.Attempt{PlacedMs: duration}, pb.TaskState_TASK_STATE_LOST
 	for i, c := range []struct {
 		a    *pb.Assignment
 		e    exec.Exit
 		want string
 	}{
-		{a, crashAfter(time.Hour), "task j.e1 crashed with SIGSEGV"},
+		{a, crashExitAfter(time.Hour), "task j.e1 crashed with SIGSEGV"},
 		{a, exec.Exit{State: exec.Failed, Code: 135, StartedMS: duration}, "task j.e1 crashed with SIGBUS"},
 		{a, exec.Exit{State: exec.Lost}, "task j.e1 was lost when the host went down"},
 		{replaced, exec.Exit{State: exec.Stopped, StartedMS: duration}, "the host was unreachable while task j.e1 was running"},
-		{a, crashAfter(time.Minute), ""},
+		{a, crashExitAfter(time.Minute), ""},
 		{a, exec.Exit{State: exec.Failed, Code: 1, StartedMS: duration}, ""},
 		{a, exec.Exit{State: exec.Failed, Code: 134, Signal: 6, StartedMS: duration}, ""},
 		{a, exec.Exit{State: exec.Failed, Code: 137, Signal: 9, StartedMS: duration}, ""},
@@ -150,68 +150,68 @@ func TestExitsThatSuggestHardwareFaultsAreRecognized(t *testing.T) {
 		{a, exec.Exit{State: exec.Failed, Code: 139}, ""},
 	} {
 		if got := suspiciousExitReason(c.a, c.e, now); got != c.want {
-			t.Errorf("case %d: %q, want %q", i, got, c.want)
+			t.Errorf("case %d: suspiciousExitReason() = %q, want %q", i, got, c.want)
 		}
 	}
 }
 
 func TestNewTasksStartOnlyIfNodeSelfTestPasses(t *testing.T) {
-	play(t, func(s *scene) {
+	runWithFakeHost(t, func(s *managerHarness) {
 		const reason = "failed a hardware test, and stays unschedulable until you run llmos repair (device g0: 2 x 2 = 5)"
-		s.shows("gpug0", CheckResult{Mismatch: "2 x 2 = 5"})
-		s.RecordTaskExit(task("train", 1, "g0"), crashAfter(time.Hour))
-		other := task("other", 1, "g0")
-		s.admits(other, "3s "+reason)
+		s.setCheckResult("gpug0", CheckResult{Mismatch: "2 x 2 = 5"})
+		s.RecordTaskExit(newAssignment("train", 1, "g0"), crashExitAfter(time.Hour))
+		other := newAssignment("other", 1, "g0")
+		s.checkAdmission(other, "3s "+reason)
 		s.RecordTaskExit(other, exec.Exit{State: exec.Failed})
 		// A wrong result keeps the node unfit despite a later passing test, the passage of time or
 		// a restart.
-		s.shows("gpug0", CheckResult{Summary: "right", Speed: 10e9})
+		s.setCheckResult("gpug0", CheckResult{Summary: "right", Speed: 10e9})
 		if r, err := s.RunTest(s.t.Context()); err != nil || r.Unfit != reason {
-			t.Fatal(r, err)
+			t.Fatalf("RunTest() = %v, %v; want the unfit reason %q", r, err, reason)
 		}
 		s.stop()
-		s.start(s.Dir)
-		s.after(24*time.Hour, 2, reason)
+		s.startManager(s.Dir)
+		s.advanceAndCheck(24*time.Hour, 2, reason)
 		if cleared := s.ClearFailures(); len(cleared) != 1 {
-			t.Error(cleared)
+			t.Errorf("ClearFailures() = %v, want 1 cleared failure", cleared)
 		}
-		s.admits(other, "0s <nil>")
-		s.after(0, 2, "")
+		s.checkAdmission(other, "0s <nil>")
+		s.advanceAndCheck(0, 2, "")
 	})
 }
 
 func TestRetryOfCrashedJobPreemptsSelfTest(t *testing.T) {
-	play(t, func(s *scene) {
-		s.RecordTaskExit(task("train", 1, "g0"), crashAfter(time.Hour))
-		s.after(postFailureDelay-time.Second, 0, "")
-		s.after(time.Second, 1, "")
-		again := task("train", 2, "g0")
-		s.admits(again, "0s <nil>") // The self-test is canceled.
-		s.after(24*time.Hour, 1, "")
+	runWithFakeHost(t, func(s *managerHarness) {
+		s.RecordTaskExit(newAssignment("train", 1, "g0"), crashExitAfter(time.Hour))
+		s.advanceAndCheck(postFailureDelay-time.Second, 0, "")
+		s.advanceAndCheck(time.Second, 1, "")
+		again := newAssignment("train", 2, "g0")
+		s.checkAdmission(again, "0s <nil>") // The self-test is canceled.
+		s.advanceAndCheck(24*time.Hour, 1, "")
 		s.RecordTaskExit(again, exec.Exit{State: exec.Succeeded})
-		s.admits(task("other", 1, "g0"), "3s <nil>")
-		s.after(0, 2, "")
+		s.checkAdmission(newAssignment("other", 1, "g0"), "3s <nil>")
+		s.advanceAndCheck(0, 2, "")
 	})
 }
 
 // TestRepeatedTaskCrashesTriggerOnlyFewSelfTests simulates a sweep in which a task crashes every ten
 // minutes for a day.
 func TestRepeatedTaskCrashesTriggerOnlyFewSelfTests(t *testing.T) {
-	play(t, func(s *scene) {
+	runWithFakeHost(t, func(s *managerHarness) {
 		for i := range 144 {
-			a := task(fmt.Sprint("sweep-", i), 1, "g0")
-			s.admit(a)
+			a := newAssignment(fmt.Sprint("sweep-", i), 1, "g0")
+			s.admitAndFormat(a)
 			<-time.After(10 * time.Minute)
-			s.RecordTaskExit(a, crashAfter(10*time.Minute))
+			s.RecordTaskExit(a, crashExitAfter(10*time.Minute))
 		}
-		s.after(0, 4, "")
+		s.advanceAndCheck(0, 4, "")
 	})
 }
 
 func TestSelfTestSkipsResourcesUsedByTasks(t *testing.T) {
-	play(t, func(s *scene) {
-		s.AdoptTask(task("busy", 1, "g0"))
-		s.shows("processors", CheckResult{Summary: "right", Speed: 1, ExpectedSpeed: 100})
+	runWithFakeHost(t, func(s *managerHarness) {
+		s.AdoptTask(newAssignment("busy", 1, "g0"))
+		s.setCheckResult("processors", CheckResult{Summary: "right", Speed: 1, ExpectedSpeed: 100})
 		r, err := s.RunTest(s.t.Context())
 		var result []string
 		for _, p := range r.GetParts() {
@@ -219,38 +219,38 @@ func TestSelfTestSkipsResourcesUsedByTasks(t *testing.T) {
 		}
 		const unjudged = "right; speed not evaluated"
 		if want := fmt.Sprint([]string{unjudged, unjudged, "running tasks may be using the network", "in use by task busy.e1", unjudged}); err != nil || fmt.Sprint(result) != want {
-			t.Error(result, err)
+			t.Errorf("RunTest() returned the check results %v, %v; want %s", result, err, want)
 		}
 		if did := strings.Join(s.did, ", "); len(s.did) != 3 || strings.Contains(did, "false") || !strings.Contains(did, "memory 64 true") {
-			t.Error(did)
+			t.Errorf("the self-test ran the checks %q, want 3 low-priority checks, including one of 64 MiB of memory", did)
 		}
 	})
 }
 
 func TestSlowNodeRecoversAfterPassingRetest(t *testing.T) {
-	play(t, func(s *scene) {
+	runWithFakeHost(t, func(s *managerHarness) {
 		const reason = "failed a hardware test, and stays unschedulable until a test passes (device g1: too slow: measured 4 GFLOP/s, expected 10 GFLOP/s)"
-		s.shows("gpug1", CheckResult{Speed: 4e9})
+		s.setCheckResult("gpug1", CheckResult{Speed: 4e9})
 		if r, err := s.RunTest(s.t.Context()); err != nil || r.Unfit != reason {
-			t.Fatal(r, err)
+			t.Fatalf("RunTest() = %v, %v; want the unfit reason %q", r, err, reason)
 		}
-		s.after(11*time.Minute, 2, reason)
-		s.shows("gpug1", CheckResult{Speed: 6e9})
-		s.after(10*time.Minute, 3, "")
-		s.after(time.Hour, 3, "")
-		s.shows("memory", CheckResult{Speed: 1e9}) // The memory check is now much slower than its earlier result.
+		s.advanceAndCheck(11*time.Minute, 2, reason)
+		s.setCheckResult("gpug1", CheckResult{Speed: 6e9})
+		s.advanceAndCheck(10*time.Minute, 3, "")
+		s.advanceAndCheck(time.Hour, 3, "")
+		s.setCheckResult("memory", CheckResult{Speed: 1e9}) // The memory check is now much slower than its earlier result.
 		if r, err := s.RunTest(s.t.Context()); err != nil || !strings.Contains(r.Unfit, "(memory: too slow: measured 1 GB/s, expected 10 GB/s)") {
-			t.Fatal(r, err)
+			t.Fatalf("RunTest() = %v, %v; want the node unfit because its memory is too slow", r, err)
 		}
 	})
 }
 
 func TestHungSelfTestDelaysTasksUnderOneMinute(t *testing.T) {
-	play(t, func(s *scene) {
-		s.shows("gpug1", CheckResult{SkipReason: "never ends"})
-		s.RecordTaskExit(task("train", 1, "g0"), crashAfter(time.Hour))
-		s.admits(task("other", 1, "g0"), "55s <nil>")
-		s.after(time.Hour, 1, "")
+	runWithFakeHost(t, func(s *managerHarness) {
+		s.setCheckResult("gpug1", CheckResult{SkipReason: "never ends"})
+		s.RecordTaskExit(newAssignment("train", 1, "g0"), crashExitAfter(time.Hour))
+		s.checkAdmission(newAssignment("other", 1, "g0"), "55s <nil>")
+		s.advanceAndCheck(time.Hour, 1, "")
 	})
 }
 
@@ -260,12 +260,12 @@ func TestSelfTestSubprocessHangOrCrashIsReported(t *testing.T) {
 		`exit 2`: {SkipReason: "the test process exited without a result: exit status 2"},
 	} {
 		if got := runCheckProcess(t.Context(), osexec.Command("sh", "-c", script)); got != want {
-			t.Errorf("%s: %+v", script, got)
+			t.Errorf("runCheckProcess(%q) = %+v, want %+v", script, got, want)
 		}
 	}
 	ended, cancel := context.WithCancel(t.Context())
 	cancel()
 	if got := runCheckProcess(ended, osexec.Command("sleep", "1000")); got.SkipReason != "the test timed out" {
-		t.Errorf("%+v", got)
+		t.Errorf("runCheckProcess() with a canceled context = %+v, want the skip reason \"the test timed out\"", got)
 	}
 }
