@@ -19,19 +19,19 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// scene is a test harness with an agent's ConnPool and the in-memory servers a, b and c. Server a
-// is the leader, and a fourth server, d, is unreachable.
-type scene struct {
+// poolHarness is a test harness with an agent's ConnPool and the in-memory servers a, b and c.
+// Server a is the leader, and a fourth server, d, is unreachable.
+type poolHarness struct {
 	*ConnPool
 	servers map[string]*grpc.Server
 	dialled atomic.Int64
 	shown   atomic.Value
 }
 
-const round = 3 * minWarmDelay // One round is long enough for at least one pass of KeepWarm.
+const keepWarmRound = 3 * minWarmDelay // One round is long enough for at least one pass of KeepWarm.
 
-func newScene(t *testing.T, nodes uint32) *scene {
-	s, ports := &scene{servers: map[string]*grpc.Server{}}, map[string]*bufconn.Listener{}
+func newPoolHarness(t *testing.T, nodes uint32) *poolHarness {
+	s, ports := &poolHarness{servers: map[string]*grpc.Server{}}, map[string]*bufconn.Listener{}
 	for _, addr := range []string{"a", "b", "c"} {
 		server, port := grpc.NewServer(), bufconn.Listen(1<<16)
 		s.servers[addr], ports[addr] = server, port
@@ -53,18 +53,18 @@ func newScene(t *testing.T, nodes uint32) *scene {
 	return s
 }
 
-// after advances the simulated clock by d, and checks that the pool then has connections to exactly
-// the servers in want.
-func (s *scene) after(t *testing.T, d time.Duration, want ...string) {
+// advanceAndCheckConns advances the simulated clock by d, and checks that the pool then has
+// connections to exactly the servers in want.
+func (s *poolHarness) advanceAndCheckConns(t *testing.T, d time.Duration, want ...string) {
 	t.Helper()
 	<-time.After(d)
 	synctest.Wait()
 	if got := slices.Sorted(slices.Values(s.ConnectedAddrs())); !slices.Equal(got, want) {
-		t.Fatalf("connections stand to %v, want %v", got, want)
+		t.Fatalf("ConnectedAddrs() = %v, want %v", got, want)
 	}
 }
 
-func (s *scene) stands(t *testing.T, addr string) bool {
+func (s *poolHarness) reusesWarmConn(t *testing.T, addr string) bool {
 	t.Helper()
 	conn, err := s.Acquire(addr)
 	if err != nil {
@@ -76,42 +76,42 @@ func (s *scene) stands(t *testing.T, addr string) bool {
 
 func TestPoolKeepsWarmConnectionsToFollowers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := newScene(t, MinNodesForWarmConns)
-		s.after(t, minWarmDelay-time.Millisecond) // Other agents may still be reconnecting.
-		s.after(t, round, "b", "c")
+		s := newPoolHarness(t, MinNodesForWarmConns)
+		s.advanceAndCheckConns(t, minWarmDelay-time.Millisecond) // Other agents may still be reconnecting.
+		s.advanceAndCheckConns(t, keepWarmRound, "b", "c")
 		if got := s.SortConnectedFirst([]string{"a", "name-of-b", "c", "d", "b"}); !slices.Equal(got, []string{"a", "c", "b", "name-of-b", "d"}) {
-			t.Errorf("servers are asked in the order %v", got)
+			t.Errorf("SortConnectedFirst() = %v, want [a c b name-of-b d]", got)
 		}
-		if !s.stands(t, "b") || s.stands(t, "b") || s.stands(t, "a") {
-			t.Error("want the connection to b as it stands, once, and a new one to a")
+		if !s.reusesWarmConn(t, "b") || s.reusesWarmConn(t, "b") || s.reusesWarmConn(t, "a") {
+			t.Error("the pool reused the wrong connections, want b's warm connection reused once and a new one to a")
 		}
-		s.after(t, round, "b", "c")
+		s.advanceAndCheckConns(t, keepWarmRound, "b", "c")
 	})
 }
 
 func TestPoolDropsBrokenOrOldCertificateConnections(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := newScene(t, MinNodesForWarmConns)
-		s.after(t, round, "b", "c")
+		s := newPoolHarness(t, MinNodesForWarmConns)
+		s.advanceAndCheckConns(t, keepWarmRound, "b", "c")
 		s.shown.Store([]byte("new"))
-		if s.stands(t, "b") {
-			t.Error("a session would show the old certificate")
+		if s.reusesWarmConn(t, "b") {
+			t.Error("the pool reused a connection with the old certificate, want a new connection")
 		}
-		s.after(t, round, "b", "c")
+		s.advanceAndCheckConns(t, keepWarmRound, "b", "c")
 		s.servers["c"].Stop()
-		s.after(t, 0, "b")
+		s.advanceAndCheckConns(t, 0, "b")
 		before := s.dialled.Load()
-		s.after(t, 10*minWarmDelay, "b")
+		s.advanceAndCheckConns(t, 10*minWarmDelay, "b")
 		if tries := s.dialled.Load() - before; tries > 2*11 {
-			t.Errorf("two servers that are away were tried %d times in ten pauses", tries)
+			t.Errorf("the pool dialed two unreachable servers %d times in ten intervals, want at most 22", tries)
 		}
 	})
 }
 
 func TestTimeoutOnPooledConnectionClosesAllPooledConnections(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := newScene(t, MinNodesForWarmConns)
-		s.after(t, round, "b", "c")
+		s := newPoolHarness(t, MinNodesForWarmConns)
+		s.advanceAndCheckConns(t, keepWarmRound, "b", "c")
 		for _, c := range []struct {
 			silent string
 			left   []string
@@ -122,15 +122,15 @@ func TestTimeoutOnPooledConnectionClosesAllPooledConnections(t *testing.T) {
 			}
 			s.ReportTimeout(conn)
 			s.Release(conn, context.Canceled)
-			s.after(t, 0, c.left...)
+			s.advanceAndCheckConns(t, 0, c.left...)
 		}
 	})
 }
 
 func TestConnectionIsReusedAfterNotLeaderError(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := newScene(t, MinNodesForWarmConns)
-		s.after(t, round, "b", "c")
+		s := newPoolHarness(t, MinNodesForWarmConns)
+		s.advanceAndCheckConns(t, keepWarmRound, "b", "c")
 		for addr, kind := range map[string]pb.ErrorKind{"b": pb.ErrorKind_ERROR_KIND_NOT_LEADER, "c": pb.ErrorKind_ERROR_KIND_DENIED} {
 			conn, err := s.Acquire(addr)
 			if err != nil {
@@ -138,10 +138,10 @@ func TestConnectionIsReusedAfterNotLeaderError(t *testing.T) {
 			}
 			s.Release(conn, fault.New(kind, "no session"))
 		}
-		s.after(t, 0, "b")
+		s.advanceAndCheckConns(t, 0, "b")
 	})
 }
 
 func TestAgentKeepsNoStandbyConnectionsInSmallCluster(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) { newScene(t, MinNodesForWarmConns-1).after(t, round) })
+	synctest.Test(t, func(t *testing.T) { newPoolHarness(t, MinNodesForWarmConns-1).advanceAndCheckConns(t, keepWarmRound) })
 }

@@ -41,7 +41,7 @@ func TestAgentRejectsServersFromOlderOrForkedClusterGeneration(t *testing.T) {
 			message = "later"
 		}
 		if message != row.says {
-			t.Errorf("generation %d (%s) is %s, want %s", row.number, row.tag, message, row.says)
+			t.Errorf("the fence classified generation %d (%s) as %q, want %q", row.number, row.tag, message, row.says)
 		}
 		dir.Close()
 	}

@@ -41,7 +41,7 @@ func TestLeaderSearchFollowsRedirectsAndSkipsUnreachableServers(t *testing.T) {
 			r.RecordFailure(addr[:1], err)
 		}
 		if strings.Join(got, " ") != c.want {
-			t.Errorf("%s: asked %q, want %q", c.what, strings.Join(got, " "), c.want)
+			t.Errorf("%s: the leader search tried the servers %q, want %q", c.what, strings.Join(got, " "), c.want)
 		}
 	}
 }

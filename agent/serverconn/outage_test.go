@@ -21,7 +21,7 @@ func TestTroubleshootingHintDependsOnConnectionError(t *testing.T) {
 		{nil, "--join HOST:PORT"},
 	} {
 		if message := (&OutageTracker{err: c.err}).recoveryHint(); !strings.Contains(message, c.want) {
-			t.Errorf("after %v: %q does not name %q", c.err, message, c.want)
+			t.Errorf("recoveryHint() after %v = %q, want it to contain %q", c.err, message, c.want)
 		}
 	}
 }

@@ -7,13 +7,13 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-const running, failed = pb.TaskState_TASK_STATE_RUNNING, pb.TaskState_TASK_STATE_FAILED
+const taskRunning, taskFailed = pb.TaskState_TASK_STATE_RUNNING, pb.TaskState_TASK_STATE_FAILED
 
-func reported(id string, state pb.TaskState) *pb.TaskReport {
+func newTaskReport(id string, state pb.TaskState) *pb.TaskReport {
 	return &pb.TaskReport{TaskId: id, State: state}
 }
 
-func shown(m *pb.Reports) string {
+func formatReports(m *pb.Reports) string {
 	if m == nil {
 		return "none"
 	}
@@ -26,52 +26,52 @@ func shown(m *pb.Reports) string {
 
 func TestOutboxKeepsReportsUntilAcknowledged(t *testing.T) {
 	o := NewOutbox()
-	expect := func(what, want string) {
+	checkNextMessage := func(what, want string) {
 		t.Helper()
-		if got := shown(o.TakeReports()); got != want {
-			t.Fatalf("%s: %s, want %s", what, got, want)
+		if got := formatReports(o.TakeReports()); got != want {
+			t.Fatalf("%s: TakeReports() = %q, want %q", what, got, want)
 		}
 	}
-	expect("empty", "none")
-	o.PutTaskReport(reported("b", running))
-	o.PutTaskReport(reported("a", running))
-	expect("both at once", "1 a:2 b:2")
-	expect("sent once", "none")
-	o.PutTaskReport(reported("a", failed))
-	expect("newer", "2 a:4")
+	checkNextMessage("empty", "none")
+	o.PutTaskReport(newTaskReport("b", taskRunning))
+	o.PutTaskReport(newTaskReport("a", taskRunning))
+	checkNextMessage("both at once", "1 a:2 b:2")
+	checkNextMessage("sent once", "none")
+	o.PutTaskReport(newTaskReport("a", taskFailed))
+	checkNextMessage("newer", "2 a:4")
 	if done, _ := o.Acknowledge(1); len(done) != 1 || done[0].GetTaskId() != "b" {
-		t.Fatalf("acknowledged %v: an old sequence must not confirm the newer report", done)
+		t.Fatalf("Acknowledge(1) = %v, want only task b, because the other task has a newer report", done)
 	}
 	o.ResetForNewSession()
-	expect("again after a reconnect, counted from 1", "1 a:4")
-	if done, _ := o.Acknowledge(1); len(done) != 1 || done[0].GetState() != failed {
-		t.Fatalf("acknowledged %v", done)
+	checkNextMessage("again after a reconnect, counted from 1", "1 a:4")
+	if done, _ := o.Acknowledge(1); len(done) != 1 || done[0].GetState() != taskFailed {
+		t.Fatalf("Acknowledge(1) = %v, want only the report of the failed task", done)
 	}
 	o.ResetForNewSession()
-	expect("nothing left", "none")
+	checkNextMessage("nothing left", "none")
 	for i := range maxReportsPerMessage + 1 {
-		o.PutTaskReport(reported(fmt.Sprintf("t%05d", i), running))
+		o.PutTaskReport(newTaskReport(fmt.Sprintf("t%05d", i), taskRunning))
 	}
 	if n := len(o.TakeReports().GetReports()); n != maxReportsPerMessage {
-		t.Fatalf("%d reports in one message", n)
+		t.Fatalf("the first message has %d reports, want %d", n, maxReportsPerMessage)
 	}
 	<-o.ready
 	if n := len(o.TakeReports().GetReports()); n != 1 {
-		t.Fatalf("%d reports in the second message", n)
+		t.Fatalf("the second message has %d reports, want 1", n)
 	}
 }
 
 func TestOutboxLimitsUnacknowledgedMessages(t *testing.T) {
 	o := NewOutbox()
 	for i := range maxUnackedMessages {
-		o.PutTaskReport(reported(fmt.Sprint("t", i), running))
+		o.PutTaskReport(newTaskReport(fmt.Sprint("t", i), taskRunning))
 		if o.TakeReports() == nil {
-			t.Fatalf("message %d was held back", i)
+			t.Fatalf("TakeReports() = nil for message %d, want a message below the limit of unacknowledged messages", i)
 		}
 	}
-	o.PutTaskReport(reported("late", running))
+	o.PutTaskReport(newTaskReport("late", taskRunning))
 	if m := o.TakeReports(); m != nil {
-		t.Fatalf("%d messages are on their way", maxUnackedMessages+1)
+		t.Fatalf("TakeReports() returned message %d, want nil at the limit of unacknowledged messages", maxUnackedMessages+1)
 	}
 	select {
 	case <-o.ready:
@@ -81,16 +81,16 @@ func TestOutboxLimitsUnacknowledgedMessages(t *testing.T) {
 	select {
 	case <-o.ready:
 	default:
-		t.Fatal("an acknowledgement makes room and wakes nobody")
+		t.Fatal("the outbox did not signal ready after an acknowledgment, want a signal")
 	}
-	if got := shown(o.TakeReports()); got != fmt.Sprintf("%d late:2", maxUnackedMessages+1) {
-		t.Fatalf("then %s", got)
+	if got := formatReports(o.TakeReports()); got != fmt.Sprintf("%d late:2", maxUnackedMessages+1) {
+		t.Fatalf("TakeReports() after an acknowledgment = %q, want the delayed report with sequence number %d", got, maxUnackedMessages+1)
 	}
 	// An acknowledgment of a sequence number that was never sent must not confirm later reports.
 	o.Acknowledge(1 << 40)
-	o.PutTaskReport(reported("later", running))
+	o.PutTaskReport(newTaskReport("later", taskRunning))
 	if o.TakeReports() == nil || o.UnackedCount() != 1 {
-		t.Fatal("the sequence has been upset")
+		t.Fatalf("the outbox has %d unacknowledged messages after a new report, want that report sent as the only one", o.UnackedCount())
 	}
 }
 
@@ -100,7 +100,7 @@ func TestOutboxReportsSameCheckpointStepOncePerAttempt(t *testing.T) {
 		o.PutCheckpointReport(&pb.CheckpointReport{Checkpoint: &pb.Checkpoint{JobId: "train-1", Epoch: epoch + 1, Step: 100, ManifestSha256: []byte{1}}})
 	}
 	if got := o.TakeReports().GetCheckpoints(); len(got) != 2 {
-		t.Errorf("got the reports %v, want one for each attempt", got)
+		t.Errorf("TakeReports() returned the checkpoints %v, want one for each of 2 attempts", got)
 	}
 }
 
