@@ -11,7 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-func packed(binary string) []byte {
+func compressBinary(binary string) []byte {
 	var b bytes.Buffer
 	w := gzip.NewWriter(&b)
 	_, _ = w.Write([]byte(binary))
@@ -23,24 +23,24 @@ func packed(binary string) []byte {
 // if it is damaged, and replaces other versions. A binary that does not start is an error.
 func TestInstallReplacesDamagedOrOutdatedShim(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "shim")
-	first, err := installCompressed(t.Context(), dir, packed("#!/bin/sh\nexit 0\n"))
+	first, err := installCompressed(t.Context(), dir, compressBinary("#!/bin/sh\nexit 0\n"))
 	if err != nil {
 		t.Fatal(err)
 	}
 	if err := os.WriteFile(first, []byte("#!/bin/sh\nexit 1\n"), 0o700); err != nil {
 		t.Fatal(err)
 	}
-	if again, err := installCompressed(t.Context(), dir, packed("#!/bin/sh\nexit 0\n")); err != nil || again != first || checkExecutable(t.Context(), first) != nil {
-		t.Errorf("a damaged one: %s, %v", again, err)
+	if again, err := installCompressed(t.Context(), dir, compressBinary("#!/bin/sh\nexit 0\n")); err != nil || again != first || checkExecutable(t.Context(), first) != nil {
+		t.Errorf("installCompressed() over a damaged shim = %s, %v; want a working shim at %s", again, err, first)
 	}
-	second, err := installCompressed(t.Context(), dir, packed("#!/bin/sh\n: of another version\n"))
+	second, err := installCompressed(t.Context(), dir, compressBinary("#!/bin/sh\n: of another version\n"))
 	entries, _ := os.ReadDir(dir)
 	if err != nil || second == first || len(entries) != 1 {
-		t.Errorf("another version: %v in %v, %v", second, entries, err)
+		t.Errorf("installCompressed() of a new version returned %v and left %v (error %v), want only the new file", second, entries, err)
 	}
-	for what, b := range map[string][]byte{"one for another machine": packed("\x7fELF"), "one that is cut off": packed("#!/bin/sh\n")[:20]} {
+	for what, b := range map[string][]byte{"one for another machine": compressBinary("\x7fELF"), "one that is cut off": compressBinary("#!/bin/sh\n")[:20]} {
 		if _, err := installCompressed(t.Context(), dir, b); err == nil {
-			t.Errorf("%s is no error", what)
+			t.Errorf("installCompressed() accepted %s, want an error", what)
 		}
 	}
 }
@@ -68,6 +68,6 @@ func TestEmbeddedShimStartsAndExitsWithoutTask(t *testing.T) {
 	}
 	agent.Close()
 	if err := cmd.Wait(); err != nil {
-		t.Errorf("without a task: %v", err)
+		t.Errorf("the shim without a task exited with %v, want success", err)
 	}
 }
