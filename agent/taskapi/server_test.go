@@ -35,52 +35,52 @@ import (
 	"llmos/transport"
 )
 
-// leader is a fake cluster leader that records the requests that it receives.
-type leader struct {
+// fakeLeader is a fake cluster leader that records the requests that it receives.
+type fakeLeader struct {
 	pb.UnimplementedTaskServiceServer
 	mu    sync.Mutex
 	asked []proto.Message
 }
 
-func (l *leader) note(m proto.Message) {
+func (l *fakeLeader) recordRequest(m proto.Message) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.asked = append(l.asked, m)
 }
 
-func (l *leader) last() proto.Message {
+func (l *fakeLeader) lastRequest() proto.Message {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.asked[len(l.asked)-1]
 }
 
-func (l *leader) SubmitForTask(_ context.Context, req *pb.SubmitForTaskRequest) (*pb.SubmitForTaskResponse, error) {
-	l.note(req)
+func (l *fakeLeader) SubmitForTask(_ context.Context, req *pb.SubmitForTaskRequest) (*pb.SubmitForTaskResponse, error) {
+	l.recordRequest(req)
 	if string(req.File) == "bad" {
 		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "this is no job").Hint("write one").At("roles", 3)
 	}
 	return &pb.SubmitForTaskResponse{JobId: "step-1"}, nil
 }
 
-func (l *leader) GetForTask(_ context.Context, req *pb.GetForTaskRequest) (*pb.GetForTaskResponse, error) {
-	l.note(req)
+func (l *fakeLeader) GetForTask(_ context.Context, req *pb.GetForTaskRequest) (*pb.GetForTaskResponse, error) {
+	l.recordRequest(req)
 	if req.JobId == "" {
 		return &pb.GetForTaskResponse{JobId: "train-1", Peers: []*pb.TaskPeer{{Role: "worker", Host: "a"}, {Rank: 1, Role: "worker", Index: 1, Host: "b"}}}, nil
 	}
 	return &pb.GetForTaskResponse{JobId: req.JobId, State: pb.JobState_JOB_STATE_FAILED, Reason: "exit 3", ExitCode: 3}, nil
 }
 
-// node is a test harness for a task API Server and its fake leader. If a task's shim is the test
-// process, the server treats the test's requests as coming from that task.
-type node struct {
+// serverHarness is a test harness for a task API Server and its fake leader. If a task's shim is
+// the test process, the server treats the test's requests as coming from that task.
+type serverHarness struct {
 	t        *testing.T
 	sockets  *Server
-	leader   *leader
+	leader   *fakeLeader
 	reported chan exec.Progress
 }
 
-func newNode(t *testing.T) *node {
-	n := &node{t: t, leader: &leader{}, reported: make(chan exec.Progress, 1)}
+func newServerHarness(t *testing.T) *serverHarness {
+	n := &serverHarness{t: t, leader: &fakeLeader{}, reported: make(chan exec.Progress, 1)}
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -98,9 +98,9 @@ func newNode(t *testing.T) *node {
 	return n
 }
 
-// run creates a task of a job with the given world size, records the PID shim as the task's shim,
-// and opens the task's socket.
-func (n *node) run(id string, world int32, shim int) *TaskSocket {
+// openTaskSocket creates a task of a job with the given world size, records the PID shim as the
+// task's shim, and opens the task's socket.
+func (n *serverHarness) openTaskSocket(id string, world int32, shim int) *TaskSocket {
 	n.t.Helper()
 	dir := n.sockets.Site.TaskDir(id)
 	stat, err := procfs.ReadStat(shim)
@@ -117,15 +117,15 @@ func (n *node) run(id string, world int32, shim int) *TaskSocket {
 	s := n.sockets.OpenSocket(&pb.Assignment{Task: &pb.Task{Id: id, JobId: "train-1", Epoch: 2, Role: "worker"}, JobName: "train", Attempt: &pb.Attempt{WorldSize: world},
 		Inputs: []*pb.AssignedInput{{Name: "corpus@7", Path: "corpus"}}})
 	if s == nil {
-		n.t.Fatal("the task has no socket")
+		n.t.Fatalf("opening the API socket of task %s returned nil, want a socket", id)
 	}
 	s.MarkTaskStarted()
 	n.t.Cleanup(s.Close)
 	return s
 }
 
-// client returns an HTTP client that connects to the socket of the task id.
-func (n *node) client(id string) *http.Client {
+// newTaskClient returns an HTTP client that connects to the socket of the task id.
+func (n *serverHarness) newTaskClient(id string) *http.Client {
 	transport := &http.Transport{DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
 		dir, err := os.Open(filepath.Dir(n.sockets.Site.APISocketPath(id)))
 		if err != nil {
@@ -138,9 +138,9 @@ func (n *node) client(id string) *http.Client {
 	return &http.Client{Transport: transport}
 }
 
-// say sends a request, and returns the status code and the response body with its whitespace
-// removed.
-func say(t *testing.T, c *http.Client, method, path, body string, header ...string) string {
+// sendRequest sends a request, and returns the status code and the response body with its
+// whitespace removed.
+func sendRequest(t *testing.T, c *http.Client, method, path, body string, header ...string) string {
 	t.Helper()
 	req, err := http.NewRequest(method, "http://llmos"+path, strings.NewReader(body))
 	if err != nil {
@@ -161,7 +161,7 @@ func say(t *testing.T, c *http.Client, method, path, body string, header ...stri
 	var text bytes.Buffer
 	if len(raw) > 0 {
 		if err := json.Compact(&text, raw); err != nil {
-			t.Fatalf("%s: %s", err, raw)
+			t.Fatalf("the response body is not valid JSON: %s: %s", err, raw)
 		}
 	}
 	return strings.TrimSpace(fmt.Sprintf("%d %s", resp.StatusCode, text.String()))
@@ -170,11 +170,11 @@ func say(t *testing.T, c *http.Client, method, path, body string, header ...stri
 // TestTaskAPIReturnsExpectedResponses sends a series of valid and invalid requests, and compares
 // each complete response.
 func TestTaskAPIReturnsExpectedResponses(t *testing.T) {
-	n := newNode(t)
-	n.run("train-1.e2.r0", 2, os.Getpid())
-	c := n.client("train-1.e2.r0")
+	n := newServerHarness(t)
+	n.openTaskSocket("train-1.e2.r0", 2, os.Getpid())
+	c := n.newTaskClient("train-1.e2.r0")
 	refused := func(status int, kind, message, hint, field string, line int) string {
-		return fmt.Sprintf(`%d {"error":{"kind":"ERROR_KIND_%s","message":%s,"hint":%s,"field":%q,"line":%d,"leader_addr":""}}`, status, kind, quote(message), quote(hint), field, line)
+		return fmt.Sprintf(`%d {"error":{"kind":"ERROR_KIND_%s","message":%s,"hint":%s,"field":%q,"line":%d,"leader_addr":""}}`, status, kind, quoteJSON(message), quoteJSON(hint), field, line)
 	}
 	const others = `the task API has no endpoint %s "%s"`
 	for _, x := range []struct{ method, path, body, want string }{
@@ -191,19 +191,19 @@ func TestTaskAPIReturnsExpectedResponses(t *testing.T) {
 		{"POST", "/v1/progress", `{"a b": 1}`, refused(400, "INVALID", "a metric name must be 1 to 64 bytes long and must not contain whitespace or =", "", "a b", 0)},
 		{"POST", "/v1/progress", `step=1`, refused(400, "INVALID", "a progress report must be a non-empty JSON object with numeric values", `for example, send {"step": 120, "steps": 400, "loss": 1.83}`, "", 0)},
 	} {
-		if got := say(t, c, x.method, x.path, x.body); got != x.want {
-			t.Errorf("%s %s %.40s\ngot  %s\nwant %s", x.method, x.path, x.body, got, x.want)
+		if got := sendRequest(t, c, x.method, x.path, x.body); got != x.want {
+			t.Errorf("%s %s with the body %.40q returned\n%s, want\n%s", x.method, x.path, x.body, got, x.want)
 		}
 	}
-	if got := say(t, c, "POST", "/v1/progress", `{"step": 120, "steps": 400, "loss": 1.83}`); got != "204" {
-		t.Error(got)
+	if got := sendRequest(t, c, "POST", "/v1/progress", `{"step": 120, "steps": 400, "loss": 1.83}`); got != "204" {
+		t.Errorf("POST /v1/progress returned %s, want 204", got)
 	}
 	if p := <-n.reported; p.Step != 120 || p.Steps != 400 || !maps.Equal(p.Values, map[string]float64{"loss": 1.83}) || p.TimeMS == 0 {
-		t.Errorf("reported %+v", p)
+		t.Errorf("the server reported the progress %+v, want step 120 of 400 with loss 1.83 and a timestamp", p)
 	}
 }
 
-func quote(text string) string {
+func quoteJSON(text string) string {
 	raw, _ := json.Marshal(text) // Marshaling a string cannot fail.
 	return string(raw)
 }
@@ -211,25 +211,25 @@ func quote(text string) string {
 // TestForwardedRequestHasAttemptAndRequestID checks that a request to the leader identifies the
 // task's attempt and has an ID that makes it idempotent.
 func TestForwardedRequestHasAttemptAndRequestID(t *testing.T) {
-	n := newNode(t)
-	n.run("train-1.e2.r0", 1, os.Getpid())
-	c := n.client("train-1.e2.r0")
+	n := newServerHarness(t)
+	n.openTaskSocket("train-1.e2.r0", 1, os.Getpid())
+	c := n.newTaskClient("train-1.e2.r0")
 	of := &pb.Attempted{TaskId: "train-1.e2.r0", Epoch: 2}
-	say(t, c, "POST", "/v1/jobs", "command: x", "Idempotency-Key", "one")
-	if want := (&pb.SubmitForTaskRequest{Task: of, RequestId: "one", File: []byte("command: x")}); !proto.Equal(n.leader.last(), want) {
-		t.Errorf("got %v, want %v", n.leader.last(), want)
+	sendRequest(t, c, "POST", "/v1/jobs", "command: x", "Idempotency-Key", "one")
+	if want := (&pb.SubmitForTaskRequest{Task: of, RequestId: "one", File: []byte("command: x")}); !proto.Equal(n.leader.lastRequest(), want) {
+		t.Errorf("the leader received %v, want %v", n.leader.lastRequest(), want)
 	}
 	spec := &pb.JobSpec{Name: "step"}
 	raw, err := proto.Marshal(spec)
 	if err != nil {
 		t.Fatal(err)
 	}
-	say(t, c, "POST", "/v1/jobs", string(raw), "Content-Type", protobufContentType)
-	if got := n.leader.last().(*pb.SubmitForTaskRequest); !proto.Equal(got.Spec, spec) || got.RequestId == "" || len(got.File) > 0 {
-		t.Errorf("got %v, want the spec alone and a request ID", got)
+	sendRequest(t, c, "POST", "/v1/jobs", string(raw), "Content-Type", protobufContentType)
+	if got := n.leader.lastRequest().(*pb.SubmitForTaskRequest); !proto.Equal(got.Spec, spec) || got.RequestId == "" || len(got.File) > 0 {
+		t.Errorf("the leader received %v, want the spec and a request ID, without a file", got)
 	}
-	if got := say(t, c, "GET", "/v1/task", ""); !strings.Contains(got, `"peers":[{"rank":0,"role":"worker","index":0,"host":"10.0.0.1"}]`) {
-		t.Errorf("a task alone: %s", got)
+	if got := sendRequest(t, c, "GET", "/v1/task", ""); !strings.Contains(got, `"peers":[{"rank":0,"role":"worker","index":0,"host":"10.0.0.1"}]`) {
+		t.Errorf("GET /v1/task for a single-task job returned %s, want the task as its only peer", got)
 	}
 }
 
@@ -237,18 +237,18 @@ func TestForwardedRequestHasAttemptAndRequestID(t *testing.T) {
 // task, even of the same user, and that the rejected requests do not count toward the task's
 // limits.
 func TestSocketRejectsProcessOfOtherTask(t *testing.T) {
-	n := newNode(t)
+	n := newServerHarness(t)
 	shim := osexec.Command("sleep", "600")
 	if err := shim.Start(); err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = shim.Process.Kill(); _ = shim.Wait() })
-	n.run("other-1.e1.r0", 1, shim.Process.Pid)
+	n.openTaskSocket("other-1.e1.r0", 1, shim.Process.Pid)
 	want := `403 {"error":{"kind":"ERROR_KIND_DENIED","message":"this socket belongs to task other-1.e1.r0, and the calling process is not part of that task",` +
 		`"hint":"use your own task's socket, whose path is in $LLMOS_API","field":"","line":0,"leader_addr":""}}`
 	for range 2 * maxForeignConns {
-		if got := say(t, n.client("other-1.e1.r0"), "GET", "/v1/task", ""); got != want {
-			t.Fatalf("got  %s\nwant %s", got, want)
+		if got := sendRequest(t, n.newTaskClient("other-1.e1.r0"), "GET", "/v1/task", ""); got != want {
+			t.Fatalf("a request on another task's socket returned\n%s, want\n%s", got, want)
 		}
 	}
 }
@@ -256,36 +256,36 @@ func TestSocketRejectsProcessOfOtherTask(t *testing.T) {
 // TestClientReconnectsAfterAgentRestart checks that a restarted agent replaces the old socket, and
 // that an existing client keeps working.
 func TestClientReconnectsAfterAgentRestart(t *testing.T) {
-	n := newNode(t)
-	first := n.run("train-1.e2.r0", 1, os.Getpid())
-	c := n.client("train-1.e2.r0")
-	before := say(t, c, "GET", "/v1/task", "")
+	n := newServerHarness(t)
+	first := n.openTaskSocket("train-1.e2.r0", 1, os.Getpid())
+	c := n.newTaskClient("train-1.e2.r0")
+	before := sendRequest(t, c, "GET", "/v1/task", "")
 	first.Close()
 	if _, err := c.Get("http://llmos/v1/task"); err == nil {
-		t.Error("a closed socket answers")
+		t.Error("a request on a closed socket succeeded, want an error")
 	}
-	n.run("train-1.e2.r0", 1, os.Getpid())
-	if after := say(t, c, "GET", "/v1/task", ""); after != before {
-		t.Errorf("got %s, want %s", after, before)
+	n.openTaskSocket("train-1.e2.r0", 1, os.Getpid())
+	if after := sendRequest(t, c, "GET", "/v1/task", ""); after != before {
+		t.Errorf("GET /v1/task after an agent restart returned %s, want %s", after, before)
 	}
 }
 
 func TestTaskAPIRateLimitsRequests(t *testing.T) {
-	n := newNode(t)
-	n.run("train-1.e2.r0", 1, os.Getpid())
-	c := n.client("train-1.e2.r0")
+	n := newServerHarness(t)
+	n.openTaskSocket("train-1.e2.r0", 1, os.Getpid())
+	c := n.newTaskClient("train-1.e2.r0")
 	for i := range 10 * leaderRequestsBurst {
-		if got := say(t, c, "GET", "/v1/jobs/step-1", ""); strings.HasPrefix(got, "429 ") {
+		if got := sendRequest(t, c, "GET", "/v1/jobs/step-1", ""); strings.HasPrefix(got, "429 ") {
 			if i < leaderRequestsBurst {
-				t.Errorf("refused after %d requests", i)
+				t.Errorf("the task API returned 429 after %d requests, want a burst of %d allowed", i, leaderRequestsBurst)
 			}
 			return
 		}
 	}
-	t.Error("nobody is refused")
+	t.Error("the task API never returned 429, want requests rate limited")
 }
 
-func processorTime(b *testing.B) int64 {
+func processCPUTime(b *testing.B) int64 {
 	var used unix.Rusage
 	if err := unix.Getrusage(unix.RUSAGE_SELF, &used); err != nil {
 		b.Fatal(err)
@@ -309,13 +309,13 @@ func BenchmarkOpen(b *testing.B) {
 	var before, after runtime.MemStats
 	runtime.GC()
 	runtime.ReadMemStats(&before)
-	began := processorTime(b)
+	began := processCPUTime(b)
 	b.ResetTimer()
 	for i, a := range tasks {
 		open[i] = sockets.OpenSocket(a)
 	}
 	b.StopTimer()
-	b.ReportMetric(float64(processorTime(b)-began)/float64(b.N), "cpu-ns/op")
+	b.ReportMetric(float64(processCPUTime(b)-began)/float64(b.N), "cpu-ns/op")
 	runtime.GC()
 	runtime.ReadMemStats(&after)
 	b.ReportMetric(float64(after.HeapAlloc+after.StackInuse-before.HeapAlloc-before.StackInuse)/float64(b.N), "held-B/op")
@@ -327,7 +327,7 @@ func BenchmarkOpen(b *testing.B) {
 // TestProxyForwardsRequestsWithTaskIdentity checks that the proxy forwards a task's cluster requests
 // under that task's identity, whatever identity the request claims.
 func TestProxyForwardsRequestsWithTaskIdentity(t *testing.T) {
-	n := newNode(t)
+	n := newServerHarness(t)
 	asked := make(chan *http.Request, 1)
 	server := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) { asked <- r }))
 	t.Cleanup(server.Close)
@@ -337,19 +337,19 @@ func TestProxyForwardsRequestsWithTaskIdentity(t *testing.T) {
 		}
 		return (&net.Dialer{}).DialContext(ctx, "tcp", server.Listener.Addr().String())
 	}
-	n.run("train-1.e2.r0", 1, os.Getpid())
-	c := n.client("train-1.e2.r0")
-	if got := say(t, c, "GET", "/api/v1/jobs?all", "", "Llmos-Task", "other-1.e1.r0", "Llmos-Caller", "server/s-1", "Authorization", "Bearer x", "Cookie", "a=b"); got != "200" {
-		t.Fatal(got)
+	n.openTaskSocket("train-1.e2.r0", 1, os.Getpid())
+	c := n.newTaskClient("train-1.e2.r0")
+	if got := sendRequest(t, c, "GET", "/api/v1/jobs?all", "", "Llmos-Task", "other-1.e1.r0", "Llmos-Caller", "server/s-1", "Authorization", "Bearer x", "Cookie", "a=b"); got != "200" {
+		t.Fatalf("GET /api/v1/jobs through the proxy returned %s, want 200", got)
 	}
 	r := <-asked
 	if h := r.Header; r.URL.String() != "/api/v1/jobs?all" || !slices.Equal(h.Values("Llmos-Task"), []string{"train-1.e2.r0"}) ||
 		h.Get("Llmos-Caller")+h.Get("Authorization")+h.Get("Cookie") != "" {
-		t.Errorf("the server is asked %s with %v", r.URL, h)
+		t.Errorf("the proxy forwarded %s with the headers %v, want only the task's own identity and no credentials", r.URL, h)
 	}
 	secrets := httptest.NewRecorder()
 	n.sockets.getOrStartProxy().serveGRPC(secrets, httptest.NewRequest("POST", pb.SecretKeeper_GetSecrets_FullMethodName, nil))
 	if secrets.Code != http.StatusForbidden {
-		t.Errorf("a call that agents alone make is answered with %d", secrets.Code)
+		t.Errorf("the proxy returned %d for an agent-only RPC, want 403", secrets.Code)
 	}
 }
