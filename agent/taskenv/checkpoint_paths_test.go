@@ -21,7 +21,7 @@ func TestContainerCheckpointPathMapsToHostPath(t *testing.T) {
 	} {
 		a := &pb.Assignment{Task: &pb.Task{Id: "t"}, Role: &pb.RoleSpec{Image: c.image, Workdir: c.workdir}, Checkpoint: &pb.CheckpointSpec{Path: c.path}}
 		if got := s.CheckpointHostPath(a, c.named); got != c.want {
-			t.Errorf("%+v is %s", c, got)
+			t.Errorf("CheckpointHostPath() for %+v = %s, want %s", c, got, c.want)
 		}
 	}
 }

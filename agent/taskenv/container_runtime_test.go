@@ -17,66 +17,66 @@ import (
 	"llmos/agent/exec/docker"
 )
 
-// playedEngine is a fake container runtime with CDI support. It runs each container's command as a
+// fakeRuntime is a fake container runtime with CDI support. It runs each container's command as a
 // host process, with the container's environment and list of device files. A real runtime cannot
 // pass a GPU into a container on a host without GPUs.
-type playedEngine struct {
+type fakeRuntime struct {
 	socket string
 	cdi    map[string][]string // device files, by CDI device name
 
 	mu   sync.Mutex
-	made map[string]*played
+	made map[string]*fakeContainer
 }
 
-type played struct {
+type fakeContainer struct {
 	config docker.ContainerConfig
 	output chan net.Conn // holds the attached connection
 	ended  chan struct{}
 	code   int
 }
 
-func playEngine(t *testing.T, gpus []hostGPU) *playedEngine {
+func startFakeRuntime(t *testing.T, gpus []hostGPU) *fakeRuntime {
 	t.Helper()
 	dir := t.TempDir()
-	e := &playedEngine{socket: filepath.Join(dir, "sock"), cdi: map[string][]string{}, made: map[string]*played{}}
+	e := &fakeRuntime{socket: filepath.Join(dir, "sock"), cdi: map[string][]string{}, made: map[string]*fakeContainer{}}
 	var devices []string
 	for _, g := range gpus {
 		e.cdi["nvidia.com/gpu="+g.ID] = []string{g.File}
 		devices = append(devices, fmt.Sprintf(`{"name": %q, "containerEdits": {"deviceNodes": [{"path": %q}]}}`, g.ID, g.File))
 	}
-	write(t, filepath.Join(dir, "cdi", "nvidia.json"), `{"kind": "nvidia.com/gpu", "devices": [`+strings.Join(devices, ", ")+`]}`)
+	mustWriteFile(t, filepath.Join(dir, "cdi", "nvidia.json"), `{"kind": "nvidia.com/gpu", "devices": [`+strings.Join(devices, ", ")+`]}`)
 	l, err := net.Listen("unix", e.socket)
 	if err != nil {
 		t.Fatal(err)
 	}
 	mux := http.NewServeMux()
-	say := func(pattern, text string) {
+	respondWith := func(pattern, text string) {
 		mux.HandleFunc(pattern, func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, text) })
 	}
-	say("GET /version", `{"ApiVersion": "1.41", "MinAPIVersion": "1.24", "Components": [{"Name": "Podman Engine"}]}`)
-	say("GET /v1.41/info", fmt.Sprintf(`{"CDISpecDirs": [%q]}`, filepath.Join(dir, "cdi")))
-	say("GET /v1.41/images/{name}/json", `{"Id": "image", "Config": {"Env": ["PATH=/opt/bin:/bin"]}}`)
-	say("GET /v1.41/containers/json", `[]`)
-	say("DELETE /v1.41/containers/{id}", ``)
-	mux.HandleFunc("POST /v1.41/containers/create", e.create)
-	mux.HandleFunc("GET /v1.41/containers/{id}/json", e.inspect)
-	mux.HandleFunc("POST /v1.41/containers/{id}/attach", e.attach)
-	mux.HandleFunc("POST /v1.41/containers/{id}/start", e.start)
-	mux.HandleFunc("POST /v1.41/libpod/containers/{id}/wait", e.wait)
+	respondWith("GET /version", `{"ApiVersion": "1.41", "MinAPIVersion": "1.24", "Components": [{"Name": "Podman Engine"}]}`)
+	respondWith("GET /v1.41/info", fmt.Sprintf(`{"CDISpecDirs": [%q]}`, filepath.Join(dir, "cdi")))
+	respondWith("GET /v1.41/images/{name}/json", `{"Id": "image", "Config": {"Env": ["PATH=/opt/bin:/bin"]}}`)
+	respondWith("GET /v1.41/containers/json", `[]`)
+	respondWith("DELETE /v1.41/containers/{id}", ``)
+	mux.HandleFunc("POST /v1.41/containers/create", e.handleCreate)
+	mux.HandleFunc("GET /v1.41/containers/{id}/json", e.handleInspect)
+	mux.HandleFunc("POST /v1.41/containers/{id}/attach", e.handleAttach)
+	mux.HandleFunc("POST /v1.41/containers/{id}/start", e.handleStart)
+	mux.HandleFunc("POST /v1.41/libpod/containers/{id}/wait", e.handleWait)
 	server := &http.Server{Handler: mux}
 	go func() { _ = server.Serve(l) }()
 	t.Cleanup(func() { server.Close() })
 	return e
 }
 
-func (e *playedEngine) of(r *http.Request) *played {
+func (e *fakeRuntime) containerForRequest(r *http.Request) *fakeContainer {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	return e.made[r.PathValue("id")]
 }
 
-func (e *playedEngine) create(w http.ResponseWriter, r *http.Request) {
-	p, name := &played{output: make(chan net.Conn, 1), ended: make(chan struct{})}, r.URL.Query().Get("name")
+func (e *fakeRuntime) handleCreate(w http.ResponseWriter, r *http.Request) {
+	p, name := &fakeContainer{output: make(chan net.Conn, 1), ended: make(chan struct{})}, r.URL.Query().Get("name")
 	if err := json.NewDecoder(r.Body).Decode(&p.config); err != nil {
 		http.Error(w, err.Error(), http.StatusBadRequest)
 		return
@@ -91,29 +91,29 @@ func (e *playedEngine) create(w http.ResponseWriter, r *http.Request) {
 	fmt.Fprintf(w, `{"Id": %q}`, name)
 }
 
-func (e *playedEngine) inspect(w http.ResponseWriter, r *http.Request) {
+func (e *fakeRuntime) handleInspect(w http.ResponseWriter, r *http.Request) {
 	running := true
 	select {
-	case <-e.of(r).ended:
+	case <-e.containerForRequest(r).ended:
 		running = false
 	default:
 	}
 	fmt.Fprintf(w, `{"Id": %q, "State": {"Running": %t}}`, r.PathValue("id"), running)
 }
 
-func (e *playedEngine) attach(w http.ResponseWriter, r *http.Request) {
+func (e *fakeRuntime) handleAttach(w http.ResponseWriter, r *http.Request) {
 	conn, _, err := w.(http.Hijacker).Hijack()
 	if err != nil {
 		return
 	}
-	e.of(r).output <- conn // Store the connection first, because the response lets the shim start the container.
+	e.containerForRequest(r).output <- conn // Store the connection first, because the response lets the shim start the container.
 	_, _ = io.WriteString(conn, "HTTP/1.1 101 UPGRADED\r\nConnection: Upgrade\r\nUpgrade: tcp\r\n\r\n")
 }
 
-// start runs the container's program until it exits. The container that only holds a gang's shared
-// namespaces runs nothing in this fake.
-func (e *playedEngine) start(w http.ResponseWriter, r *http.Request) {
-	p := e.of(r)
+// handleStart runs the container's program until it exits. The container that only holds a gang's
+// shared namespaces runs nothing in this fake.
+func (e *fakeRuntime) handleStart(w http.ResponseWriter, r *http.Request) {
+	p := e.containerForRequest(r)
 	var output net.Conn
 	select {
 	case output = <-p.output:
@@ -129,7 +129,7 @@ func (e *playedEngine) start(w http.ResponseWriter, r *http.Request) {
 			inside = append(inside, e.cdi[id]...)
 		}
 	}
-	var m machine
+	var m hostDescription
 	err := json.Unmarshal([]byte(p.config.Cmd[2]), &m)
 	m.Inside = inside
 	told, merr := json.Marshal(m)
@@ -151,8 +151,8 @@ func (e *playedEngine) start(w http.ResponseWriter, r *http.Request) {
 	}()
 }
 
-func (e *playedEngine) wait(w http.ResponseWriter, r *http.Request) {
-	p := e.of(r)
+func (e *fakeRuntime) handleWait(w http.ResponseWriter, r *http.Request) {
+	p := e.containerForRequest(r)
 	<-p.ended
 	fmt.Fprint(w, p.code)
 }

@@ -22,16 +22,16 @@ type hostGPU struct {
 	Slice         bool
 }
 
-// machine describes the host's GPUs to the task's program. A real driver would get this information
-// from the hardware.
-type machine struct {
+// hostDescription describes the host's GPUs to the task's program. A real driver would get this
+// information from the hardware.
+type hostDescription struct {
 	Vendor string
 	GPUs   []hostGPU // The order of the GPUs deliberately differs from every driver's order.
 	Inside []string  // device files in the container; nil for a process task, which sees all
 }
 
-// seen is the result that the task's program reports to the test.
-type seen struct {
+// gpuObservation is the result that the task's program reports to the test.
+type gpuObservation struct {
 	Opens   []string // device files that the program can open
 	Finds   []string // device IDs, in the order of the program's device indexes
 	Chooses map[string]string
@@ -40,7 +40,7 @@ type seen struct {
 
 // canOpen reports whether the task may open a device file. The test's device files have no driver,
 // but the kernel checks access before it looks for the driver.
-func (m machine) canOpen(file string) bool {
+func (m hostDescription) canOpen(file string) bool {
 	if m.Inside != nil && !slices.Contains(m.Inside, file) {
 		return false
 	}
@@ -51,14 +51,14 @@ func (m machine) canOpen(file string) bool {
 	return err == nil || err == unix.ENXIO || err == unix.ENODEV
 }
 
-// look is the main function of the task's program. Its argument is a machine in JSON.
-func look(argument string) int {
-	var m machine
+// gpuProbeMain is the main function of the task's program. Its argument is a machine in JSON.
+func gpuProbeMain(argument string) int {
+	var m hostDescription
 	if err := json.Unmarshal([]byte(argument), &m); err != nil {
 		fmt.Println(err)
 		return 1
 	}
-	s := seen{Env: os.Environ(), Chooses: map[string]string{}}
+	s := gpuObservation{Env: os.Environ(), Chooses: map[string]string{}}
 	var open []hostGPU
 	for _, g := range m.GPUs {
 		if m.canOpen(g.File) {
@@ -68,14 +68,14 @@ func look(argument string) int {
 	}
 	slices.Sort(s.Opens)
 	s.Opens = slices.Compact(s.Opens)
-	found := cuda(open)
+	found := gpusVisibleToCUDA(open)
 	if m.Vendor == vendorAMD {
-		found = rocm(open)
+		found = gpusVisibleToROCm(open)
 	}
 	for _, g := range found {
 		s.Finds = append(s.Finds, g.ID)
 	}
-	s.frameworks(m, open)
+	s.recordFrameworkChoices(m, open)
 	said, err := json.Marshal(s)
 	if err == nil {
 		err = os.WriteFile(filepath.Join(os.Getenv("HOME"), "seen"), said, 0o600)
@@ -87,11 +87,11 @@ func look(argument string) int {
 	return 0
 }
 
-// cuda returns the GPUs that a CUDA program would find, following "CUDA Environment Variables" in
-// the CUDA Programming Guide. An entry of CUDA_VISIBLE_DEVICES is an index in CUDA_DEVICE_ORDER or
-// a unique UUID prefix. An invalid entry hides all later entries. MIG slices have UUIDs but no
-// indexes.
-func cuda(open []hostGPU) (found []hostGPU) {
+// gpusVisibleToCUDA returns the GPUs that a CUDA program would find, following "CUDA Environment
+// Variables" in the CUDA Programming Guide. An entry of CUDA_VISIBLE_DEVICES is an index in
+// CUDA_DEVICE_ORDER or a unique UUID prefix. An invalid entry hides all later entries. MIG slices
+// have UUIDs but no indexes.
+func gpusVisibleToCUDA(open []hostGPU) (found []hostGPU) {
 	counted := slices.DeleteFunc(slices.Clone(open), func(g hostGPU) bool { return g.Slice })
 	slices.SortFunc(counted, func(a, b hostGPU) int { return strings.Compare(a.Bus, b.Bus) })
 	if os.Getenv("CUDA_DEVICE_ORDER") != "PCI_BUS_ID" {
@@ -120,10 +120,10 @@ func cuda(open []hostGPU) (found []hostGPU) {
 	return found
 }
 
-// rocm returns the GPUs that a ROCm program would find, following ROCm's "GPU isolation
-// techniques". ROCR_VISIBLE_DEVICES selects GPUs by index or UUID. HIP_VISIBLE_DEVICES, or else
-// CUDA_VISIBLE_DEVICES, then selects among those by index.
-func rocm(open []hostGPU) []hostGPU {
+// gpusVisibleToROCm returns the GPUs that a ROCm program would find, following ROCm's "GPU
+// isolation techniques". ROCR_VISIBLE_DEVICES selects GPUs by index or UUID. HIP_VISIBLE_DEVICES,
+// or else CUDA_VISIBLE_DEVICES, then selects among those by index.
+func gpusVisibleToROCm(open []hostGPU) []hostGPU {
 	choose := func(among []hostGPU, names ...string) (found []hostGPU) {
 		for _, name := range names {
 			list, set := os.LookupEnv(name)
@@ -147,9 +147,9 @@ func rocm(open []hostGPU) []hostGPU {
 	return choose(choose(open, "ROCR_VISIBLE_DEVICES"), "HIP_VISIBLE_DEVICES", "CUDA_VISIBLE_DEVICES")
 }
 
-// frameworks records which device each framework would choose. The rules are reimplemented from the
-// frameworks' source code as of 2026.
-func (s *seen) frameworks(m machine, open []hostGPU) {
+// recordFrameworkChoices records which device each framework would choose. The rules are
+// reimplemented from the frameworks' source code as of 2026.
+func (s *gpuObservation) recordFrameworkChoices(m hostDescription, open []hostGPU) {
 	device := func(n int, err error) string {
 		if err != nil || n < 0 || n >= len(s.Finds) {
 			return "none"

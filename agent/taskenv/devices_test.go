@@ -15,8 +15,9 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// nodeOf returns a Site and its node. The node has two GPUs of each vendor, one per NUMA node.
-func nodeOf(t *testing.T) (Site, *pb.Node) {
+// newSiteWithGPUs returns a Site and its node. The node has two GPUs of each vendor, one per NUMA
+// node.
+func newSiteWithGPUs(t *testing.T) (Site, *pb.Node) {
 	node := &pb.Node{Addr: "127.0.0.1:7000"}
 	for i := range int32(2) {
 		node.Devices = append(node.Devices,
@@ -41,15 +42,15 @@ func TestVisibleDeviceIndexIsRelativeToTask(t *testing.T) {
 		{"intel-1", levelZeroMaskEnvVar, nil, "0"},
 		{"GPU-1", cudaVisibleEnvVar, func(_ *Site, a *pb.Assignment) { a.Role.Env = map[string]string{cudaOrderEnvVar: "FASTEST_FIRST"} }, "GPU-1"},
 		{"GPU-1", cudaVisibleEnvVar, func(s *Site, a *pb.Assignment) {
-			dir := control(t)
+			dir := newMPSPipeDir(t)
 			s.MPSPipeDir = func() string { return dir }
 			a.Allocation.Devices[0].ShareMilli = 500
 		}, "GPU-1"},
 	} {
-		s, _ := nodeOf(t)
-		a := shellTask(t, first, "")
+		s, _ := newSiteWithGPUs(t)
+		a := shellTask(t, firstAttemptTaskID, "")
 		a.Role.Command = []string{"serve", "--gpus=${CUDA_VISIBLE_DEVICES}"}
-		a.Allocation.Devices = []*pb.DeviceGrant{whole(c.device)}
+		a.Allocation.Devices = []*pb.DeviceGrant{wholeDeviceGrant(c.device)}
 		if c.change != nil {
 			c.change(&s, a)
 		}
@@ -60,10 +61,10 @@ func TestVisibleDeviceIndexIsRelativeToTask(t *testing.T) {
 		ExpandEnvReferences(&spec)
 		processsetup.ResolveGPUIndices(spec.GPUVariables, func(file string) bool { return slices.Contains(spec.Devices, file) }, spec.Env, spec.Command)
 		if got := processsetup.Getenv(spec.Env, c.name); got != c.want {
-			t.Errorf("%s finds %s=%s, want %s", c.device, c.name, got, c.want)
+			t.Errorf("the task on device %s has %s=%s, want %s", c.device, c.name, got, c.want)
 		}
 		if want := "--gpus=" + c.want; c.name == cudaVisibleEnvVar && spec.Command[1] != want {
-			t.Errorf("%s: the command gets %s, want %s", c.device, spec.Command[1], want)
+			t.Errorf("the task on device %s has the argument %s, want %s", c.device, spec.Command[1], want)
 		}
 	}
 }
@@ -71,10 +72,10 @@ func TestVisibleDeviceIndexIsRelativeToTask(t *testing.T) {
 // TestLocalPeerGPUsAreExposedOnlyIfServerListsThem checks that a rank gets the device files of its
 // local peers. An older server does not list those devices, and the rank then gets only its own.
 func TestLocalPeerGPUsAreExposedOnlyIfServerListsThem(t *testing.T) {
-	s, _ := nodeOf(t)
-	a := shellTask(t, first, "")
+	s, _ := newSiteWithGPUs(t)
+	a := shellTask(t, firstAttemptTaskID, "")
 	a.Role.Image, a.Attempt.WorldSize = "trainer", 2
-	a.Allocation.Devices = []*pb.DeviceGrant{whole("GPU-0")}
+	a.Allocation.Devices = []*pb.DeviceGrant{wholeDeviceGrant("GPU-0")}
 	for _, c := range []struct{ neighbours, files, gang string }{
 		{"", "/dev/nvidia0", ""},
 		{"GPU-1", "/dev/nvidia0 /dev/nvidia1", "j-1.e1"},
@@ -87,13 +88,14 @@ func TestLocalPeerGPUsAreExposedOnlyIfServerListsThem(t *testing.T) {
 			t.Fatal(err)
 		}
 		if strings.Join(spec.Devices, " ") != c.files || spec.Gang != c.gang || len(spec.DeviceIDs) != len(spec.Devices) {
-			t.Errorf("beside %q: %v (%v) of gang %q", c.neighbours, spec.Devices, spec.DeviceIDs, spec.Gang)
+			t.Errorf("with the local peers %q, the task has the devices %v (IDs %v) and gang %q; want %s and %q",
+				c.neighbours, spec.Devices, spec.DeviceIDs, spec.Gang, c.files, c.gang)
 		}
 	}
 }
 
 func TestTaskGetsCapabilityFilesOfOwnMIGSlicesOnly(t *testing.T) {
-	s, node := nodeOf(t)
+	s, node := newSiteWithGPUs(t)
 	for _, id := range []string{"MIG-a", "MIG-b", "MIG-unknown"} {
 		node.Devices = append(node.Devices, &pb.Device{Id: id, Vendor: vendorNVIDIA, Parent: "GPU-2", Path: "/dev/nvidia2"})
 	}
@@ -103,20 +105,20 @@ func TestTaskGetsCapabilityFilesOfOwnMIGSlicesOnly(t *testing.T) {
 		}
 		return []string{id + "/gi", id + "/ci"}, nil
 	}
-	a := shellTask(t, first, "")
+	a := shellTask(t, firstAttemptTaskID, "")
 	a.NeighbourDevices = []string{"MIG-b"}
 	for id, want := range map[string]string{
 		"GPU-0":       "[] <nil>",
 		"MIG-a":       "[MIG-a/gi MIG-a/ci] <nil>",
 		"MIG-unknown": "[] no instance IDs (to check the node's slices, run: nvidia-smi mig -lci)",
 	} {
-		a.Allocation.Devices = []*pb.DeviceGrant{whole(id)}
+		a.Allocation.Devices = []*pb.DeviceGrant{wholeDeviceGrant(id)}
 		spec, err := s.Prepare(a, 1)
 		if got := fmt.Sprint(spec.CapabilityFiles, err); got != want {
-			t.Errorf("%s: got %s, want %s", id, got, want)
+			t.Errorf("device %s: the capability files and error are %s, want %s", id, got, want)
 		}
 		if err != nil && starterror.Classify(err).Source != starterror.Node {
-			t.Errorf("%s: the error is not attributed to the node", id)
+			t.Errorf("device %s: the error %v is not attributed to the node, want source Node", id, err)
 		}
 	}
 }
@@ -124,14 +126,14 @@ func TestTaskGetsCapabilityFilesOfOwnMIGSlicesOnly(t *testing.T) {
 func TestGPUWithoutDeviceFileUsesWSLDevice(t *testing.T) {
 	defer func(path string) { wslDevice = path }(wslDevice)
 	wslDevice = filepath.Join(t.TempDir(), "dxg")
-	s, node := nodeOf(t)
+	s, node := newSiteWithGPUs(t)
 	node.Devices = []*pb.Device{{Id: "GPU-0", Vendor: vendorNVIDIA}, {Id: "simulated", Vendor: "scripted"}}
 	if got := s.deviceFiles([]string{"GPU-0"}); got != nil {
-		t.Errorf("without WSL: got %v, want no files", got)
+		t.Errorf("deviceFiles() without WSL = %v, want no files", got)
 	}
-	write(t, wslDevice, "")
+	mustWriteFile(t, wslDevice, "")
 	if got := s.deviceFiles([]string{"GPU-0", "simulated"}); !slices.Equal(got, []string{wslDevice}) {
-		t.Errorf("with WSL: got %v, want %s", got, wslDevice)
+		t.Errorf("deviceFiles() with WSL = %v, want %s", got, wslDevice)
 	}
 }
 
@@ -140,11 +142,11 @@ func TestTaskIsPinnedToCPUsNearGPUs(t *testing.T) {
 	if err := unix.SchedGetaffinity(0, &all); err != nil || !all.IsSet(0) {
 		t.Skip("processor 0 is not for this process")
 	}
-	s, node := nodeOf(t)
+	s, node := newSiteWithGPUs(t)
 	s.Sysfs = t.TempDir()
-	write(t, filepath.Join(s.Sysfs, "devices/system/node/node0/cpulist"), "0\n")
-	write(t, filepath.Join(s.Sysfs, "devices/system/node/node1/cpulist"), "1\n")
-	write(t, filepath.Join(s.Sysfs, "devices/system/cpu/cpu0/topology/thread_siblings_list"), "0\n")
+	mustWriteFile(t, filepath.Join(s.Sysfs, "devices/system/node/node0/cpulist"), "0\n")
+	mustWriteFile(t, filepath.Join(s.Sysfs, "devices/system/node/node1/cpulist"), "1\n")
+	mustWriteFile(t, filepath.Join(s.Sysfs, "devices/system/cpu/cpu0/topology/thread_siblings_list"), "0\n")
 	node.Devices = slices.DeleteFunc(node.Devices, func(d *pb.Device) bool { return d.Vendor != vendorNVIDIA })
 	for _, c := range []struct {
 		name   string
@@ -154,18 +156,18 @@ func TestTaskIsPinnedToCPUsNearGPUs(t *testing.T) {
 		{"whole", func(*pb.Assignment) {}, "[0]"},
 		{"more processors than there are", func(a *pb.Assignment) { a.Allocation.CpuMilli = 1001 }, "[]"},
 		{"the job binds its threads", func(a *pb.Assignment) { a.Role.Env = map[string]string{"OMP_PROC_BIND": "false"} }, "[]"},
-		{"a part of a GPU", func(a *pb.Assignment) { a.Allocation.Devices = []*pb.DeviceGrant{part("GPU-0", gib)} }, "[]"},
-		{"a GPU that is not known", func(a *pb.Assignment) { a.Allocation.Devices = []*pb.DeviceGrant{whole("GPU-9")} }, "[]"},
+		{"a part of a GPU", func(a *pb.Assignment) { a.Allocation.Devices = []*pb.DeviceGrant{fractionalGrant("GPU-0", gib)} }, "[]"},
+		{"a GPU that is not known", func(a *pb.Assignment) { a.Allocation.Devices = []*pb.DeviceGrant{wholeDeviceGrant("GPU-9")} }, "[]"},
 	} {
-		a := shellTask(t, first, "")
-		a.Allocation.CpuMilli, a.Allocation.Devices = 1000, []*pb.DeviceGrant{whole("GPU-0")}
+		a := shellTask(t, firstAttemptTaskID, "")
+		a.Allocation.CpuMilli, a.Allocation.Devices = 1000, []*pb.DeviceGrant{wholeDeviceGrant("GPU-0")}
 		c.change(a)
 		spec, err := s.Prepare(a, 1)
 		if err != nil {
 			t.Fatal(err)
 		}
 		if got := fmt.Sprint(spec.CPUs); got != c.want {
-			t.Errorf("%s: processors %s, want %s", c.name, got, c.want)
+			t.Errorf("%s: the task is pinned to the CPUs %s, want %s", c.name, got, c.want)
 		}
 	}
 }
@@ -173,26 +175,26 @@ func TestTaskIsPinnedToCPUsNearGPUs(t *testing.T) {
 // TestNCCLAndGlooInterfaceMatchesNodeAddress checks that ranks use the network interface that has
 // the node's address, unless the job or the node's environment specifies another interface.
 func TestNCCLAndGlooInterfaceMatchesNodeAddress(t *testing.T) {
-	s, node := nodeOf(t)
-	a := shellTask(t, first, "")
+	s, node := newSiteWithGPUs(t)
+	a := shellTask(t, firstAttemptTaskID, "")
 	names := func() string {
 		env := s.buildEnv(a, 1)
 		return processsetup.Getenv(env, "GLOO_SOCKET_IFNAME") + " " + processsetup.Getenv(env, "NCCL_SOCKET_IFNAME")
 	}
 	if got := names(); got != " " {
-		t.Errorf("a task alone: %q", got)
+		t.Errorf("the Gloo and NCCL interfaces of a single task are %q, want both unset", got)
 	}
 	a.Attempt.WorldSize = 2
 	if got := names(); got != "lo =lo" {
-		t.Errorf("a rank: %q", got)
+		t.Errorf("the Gloo and NCCL interfaces of a rank are %q, want \"lo =lo\"", got)
 	}
 	node.Addr = "192.0.2.1:7000" // No network interface of this host has this address.
 	if got := names(); got != " " {
-		t.Errorf("behind a NAT: %q", got)
+		t.Errorf("the Gloo and NCCL interfaces behind NAT are %q, want both unset", got)
 	}
 	t.Setenv("NCCL_SOCKET_IFNAME", "ib0")
 	a.Role.Env = map[string]string{"GLOO_SOCKET_IFNAME": "eth7"}
 	if got := names(); got != "eth7 ib0" {
-		t.Errorf("named by the job and by the node: %q", got)
+		t.Errorf("the Gloo and NCCL interfaces that the job and the node set are %q, want \"eth7 ib0\"", got)
 	}
 }

@@ -24,10 +24,10 @@ func TestEnvReferencesAreExpandedWithoutShell(t *testing.T) {
 		spec := exec.Spec{Command: c.command, Env: append([]string{}, env...)}
 		ExpandEnvReferences(&spec)
 		if got := strings.Join(spec.Command, "|"); got != c.want {
-			t.Errorf("got %s, want %s", got, c.want)
+			t.Errorf("the expanded command is %s, want %s", got, c.want)
 		}
 		if spec.Env[4] != env[4] || spec.Env[5] != "URL=http://127.0.0.1:20001/${HOME}" {
-			t.Errorf("variables %q", spec.Env)
+			t.Errorf("the expanded environment is %q, want entry 4 unchanged and URL=http://127.0.0.1:20001/${HOME}", spec.Env)
 		}
 	}
 }

@@ -30,7 +30,7 @@ func TestSandboxedTaskCannotMountAgentDirectories(t *testing.T) {
 			_, err := s.resolveMounts(&pb.Assignment{Task: &pb.Task{Id: "t-1.e1.r0"}, Standing: &pb.Standing{Confined: confined},
 				Role: &pb.RoleSpec{Image: "python", Mounts: []*pb.MountSpec{{Source: dir + source}}}})
 			if (err == nil) != (wantConfined || !confined) {
-				t.Errorf("mounting %q with confined=%t returned %v", source, confined, err)
+				t.Errorf("mounting %q with confined = %t returned %v, want success: %t", source, confined, err, wantConfined || !confined)
 			}
 		}
 	}
@@ -70,7 +70,7 @@ func TestContainerWorkdirCannotEscapeAllowedDirectory(t *testing.T) {
 			d.Close()
 		}
 		if (err == nil) != want {
-			t.Errorf("opening %s returned %v", workdir, err)
+			t.Errorf("opening the working directory %s returned %v, want success: %v", workdir, err, want)
 		}
 	}
 }
@@ -125,6 +125,6 @@ func TestCreatingJobDirDoesNotTakeOverExistingDirectory(t *testing.T) {
 		t.Fatal(err)
 	}
 	if ours, err := makeJobDir(dir); ours || err != nil {
-		t.Errorf("makeJobDir returned %t and %v", ours, err)
+		t.Errorf("makeJobDir() on an existing directory = %t, %v; want false, nil", ours, err)
 	}
 }

@@ -7,8 +7,9 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// ofFramework returns the assignment of rank 1 in a two-rank job that uses the framework f.
-func ofFramework(f pb.Framework) *pb.Assignment {
+// assignmentForFramework returns the assignment of rank 1 in a two-rank job that uses the framework
+// f.
+func assignmentForFramework(f pb.Framework) *pb.Assignment {
 	return &pb.Assignment{
 		Task:       &pb.Task{Id: "t-1.e2.r1", JobId: "t-1", Epoch: 2, Rank: 1, LocalRank: 1, Role: "worker", Index: 1},
 		Role:       &pb.RoleSpec{Name: "worker", Count: 2, Command: []string{"python", "train.py"}, Ports: []string{"http", "tensorflow"}},
@@ -23,7 +24,7 @@ func ofFramework(f pb.Framework) *pb.Assignment {
 func TestEachFrameworkGetsItsOwnEnvAndCommand(t *testing.T) {
 	s := Site{TasksDir: "/data/tasks", Executable: "/usr/bin/llmos"}
 	plain := map[string]bool{}
-	for _, v := range s.buildEnv(ofFramework(pb.Framework_FRAMEWORK_UNSPECIFIED), 2) {
+	for _, v := range s.buildEnv(assignmentForFramework(pb.Framework_FRAMEWORK_UNSPECIFIED), 2) {
 		plain[v] = true
 	}
 	for _, c := range []struct {
@@ -58,7 +59,7 @@ JAX_PROCESS_ID=1`, "python train.py"},
 		{pb.Framework_FRAMEWORK_MPI, `LLMOS_FRAMEWORK=mpi
 LLMOS_MPI_PEERS=[fd00::1]:20002,10.0.0.2:21001`, "/usr/bin/llmos mpi-task -- python train.py"},
 	} {
-		a := ofFramework(c.framework)
+		a := assignmentForFramework(c.framework)
 		var got []string
 		for _, v := range s.buildEnv(a, 2) {
 			if !plain[v] && !strings.HasPrefix(v, "LOCAL_") { // testdata/shapes.txt covers the LOCAL_ variables.
@@ -66,7 +67,7 @@ LLMOS_MPI_PEERS=[fd00::1]:20002,10.0.0.2:21001`, "/usr/bin/llmos mpi-task -- pyt
 			}
 		}
 		if text := strings.Join(got, "\n"); text != c.want {
-			t.Errorf("%v: got\n%s\nwant\n%s", c.framework, text, c.want)
+			t.Errorf("the environment for framework %v is\n%s\nwant\n%s", c.framework, text, c.want)
 		}
 		if command := strings.Join(s.buildCommand(a), " "); command != c.command {
 			t.Errorf("%v: the task runs %q, want %q", c.framework, command, c.command)
@@ -77,27 +78,27 @@ LLMOS_MPI_PEERS=[fd00::1]:20002,10.0.0.2:21001`, "/usr/bin/llmos mpi-task -- pyt
 // TestSingleTaskTorchrunUsesStandaloneMode checks that a job with one task needs no rendezvous, and
 // so does not occupy torchrun's fixed default port.
 func TestSingleTaskTorchrunUsesStandaloneMode(t *testing.T) {
-	a := ofFramework(pb.Framework_FRAMEWORK_PYTORCH)
+	a := assignmentForFramework(pb.Framework_FRAMEWORK_PYTORCH)
 	a.Task.Rank, a.Attempt = 0, &pb.Attempt{WorldSize: 1, RendezvousHost: "10.0.0.1"}
 	got := strings.Join(Site{}.buildEnv(a, 1), "\n")
 	if !strings.Contains(got, "\nPET_STANDALONE=1") || strings.Contains(got, "PET_RDZV_") {
-		t.Error(got)
+		t.Errorf("the environment of a single torchrun task is\n%s\nwant PET_STANDALONE=1 and no PET_RDZV_ variables", got)
 	}
 }
 
 // TestTFConfigOmitsEvaluatorFromCluster checks that an evaluator's TF_CONFIG describes the cluster
 // but does not list the evaluator in it.
 func TestTFConfigOmitsEvaluatorFromCluster(t *testing.T) {
-	a := ofFramework(pb.Framework_FRAMEWORK_TENSORFLOW)
+	a := assignmentForFramework(pb.Framework_FRAMEWORK_TENSORFLOW)
 	a.Task.Role, a.Task.Index = "evaluator", 0
 	a.Peers = []*pb.Peer{{Role: "chief", Host: "a", Port: 1}, {Role: "ps", Host: "b", Port: 2}, {Role: "worker", Host: "c", Port: 3},
 		{Role: "worker", Index: 1, Host: "d", Port: 4}, {Role: "evaluator", Host: "e", Port: 5}}
 	want := `{"cluster":{"chief":["a:1"],"ps":["b:2"],"worker":["c:3","d:4"]},"task":{"type":"evaluator","index":0}}`
 	if got := tensorflowConfig(a); got != want {
-		t.Errorf("got %s, want %s", got, want)
+		t.Errorf("tensorflowConfig() = %s, want %s", got, want)
 	}
 	a.Peers[1].Port = 0
 	if got := tensorflowConfig(a); got != "" {
-		t.Errorf("a task has no port, and TF_CONFIG is %s", got)
+		t.Errorf("tensorflowConfig() with a task that has no port = %s, want \"\"", got)
 	}
 }

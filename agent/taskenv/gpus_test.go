@@ -23,13 +23,13 @@ func TestMain(m *testing.M) {
 		os.Exit(exec.ShimMain(os.Args[2:]))
 	}
 	if len(os.Args) > 2 && os.Args[1] == "look" {
-		code := look(os.Args[2])
+		code := gpuProbeMain(os.Args[2])
 		os.Exit(code)
 	}
 	os.Exit(m.Run())
 }
 
-func write(t *testing.T, path, text string) {
+func mustWriteFile(t *testing.T, path, text string) {
 	t.Helper()
 	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
 		t.Fatal(err)
@@ -42,23 +42,23 @@ func write(t *testing.T, path, text string) {
 // gpuHost is a simulated host with ten GPUs, or with ten MIG slices on two GPUs.
 type gpuHost struct {
 	node    *pb.Node
-	machine machine
+	machine hostDescription
 	site    Site
 	driver  *exec.Driver
-	engine  *playedEngine
+	engine  *fakeRuntime
 	self    string
 }
 
-// hostOfGPUs creates a simulated host whose device files have the major numbers of NVIDIA or DRM
+// newGPUHost creates a simulated host whose device files have the major numbers of NVIDIA or DRM
 // devices. As on HGX boards, the NVIDIA files are not numbered in PCI bus order.
-func hostOfGPUs(t *testing.T, kind string) *gpuHost {
+func newGPUHost(t *testing.T, kind string) *gpuHost {
 	t.Helper()
 	self, err := os.Executable()
 	if err != nil {
 		t.Fatal(err)
 	}
 	dir := t.TempDir()
-	h := &gpuHost{self: self, node: &pb.Node{Addr: "127.0.0.1:7000"}, machine: machine{Vendor: vendorNVIDIA}}
+	h := &gpuHost{self: self, node: &pb.Node{Addr: "127.0.0.1:7000"}, machine: hostDescription{Vendor: vendorNVIDIA}}
 	for i := range 10 {
 		d := &pb.Device{Id: fmt.Sprintf("GPU-%d", i), Vendor: vendorNVIDIA, Index: int32(i), NumaNode: -1, BusId: fmt.Sprintf("0000:%02x:00.0", 16*i+0x1b), MemoryBytes: 80 * gib}
 		file, major, minor := fmt.Sprintf("nvidia%d", (i+5)%10), 195, (i+5)%10
@@ -77,9 +77,9 @@ func hostOfGPUs(t *testing.T, kind string) *gpuHost {
 		h.node.Devices = append(h.node.Devices, d)
 		h.machine.GPUs = append(h.machine.GPUs, hostGPU{ID: d.Id, File: d.Path, Bus: d.BusId, Slice: kind == "MIG"})
 	}
-	h.engine = playEngine(t, h.machine.GPUs)
+	h.engine = startFakeRuntime(t, h.machine.GPUs)
 	alone := NewSoloPortAllocator(filepath.Join(t.TempDir(), "ports"), t.TempDir(), 0, 0)
-	t.Cleanup(alone.close)
+	t.Cleanup(alone.releaseAllLocks)
 	h.site = Site{NodeID: "n-gputest", NodeName: "n1", TasksDir: t.TempDir(), Executable: "/usr/bin/llmos", SoloPorts: alone, RuntimeSocket: h.engine.socket, Host: "127.0.0.1",
 		Node: func() *pb.Node { return h.node }, HasVendor: func(v string) bool { return v == h.machine.Vendor },
 		Device: func(id string) *pb.Device { return append(findDevices(h.node, []string{id}), nil)[0] }}
@@ -88,9 +88,9 @@ func hostOfGPUs(t *testing.T, kind string) *gpuHost {
 	return h
 }
 
-// task returns the assignment of one rank of a job with the shape s. The task has 4 CPUs per GPU,
-// and other jobs have the remaining GPUs.
-func (h *gpuHost) task(s shape, rank int, image string) *pb.Assignment {
+// newAssignment returns the assignment of one rank of a job with the shape s. The task has 4 CPUs
+// per GPU, and other jobs have the remaining GPUs.
+func (h *gpuHost) newAssignment(s jobShape, rank int, image string) *pb.Assignment {
 	a := &pb.Assignment{Role: &pb.RoleSpec{Name: "worker", Count: int32(s.tasks)},
 		Attempt: &pb.Attempt{WorldSize: int32(s.tasks), RendezvousHost: "127.0.0.1", Counts: []int32{int32(s.tasks)}}}
 	if s.tasks > 1 {
@@ -110,7 +110,7 @@ func (h *gpuHost) task(s shape, rank int, image string) *pb.Assignment {
 	}
 	for i, d := range h.node.Devices {
 		if i >= first && i < first+s.devices {
-			a.Allocation.Devices = append(a.Allocation.Devices, whole(d.Id))
+			a.Allocation.Devices = append(a.Allocation.Devices, wholeDeviceGrant(d.Id))
 		} else if s.tasks > 1 && i > 0 && i <= all {
 			a.NeighbourDevices = append(a.NeighbourDevices, d.Id)
 		}
@@ -121,8 +121,8 @@ func (h *gpuHost) task(s shape, rank int, image string) *pb.Assignment {
 	return a
 }
 
-// run starts the task as an agent would, and returns what the task's program found.
-func (h *gpuHost) run(t *testing.T, a *pb.Assignment, localWorld int) (s seen) {
+// runTask starts the task as an agent would, and returns what the task's program found.
+func (h *gpuHost) runTask(t *testing.T, a *pb.Assignment, localWorld int) (s gpuObservation) {
 	t.Helper()
 	spec, err := h.site.Prepare(a, localWorld)
 	if err != nil {
@@ -142,7 +142,7 @@ func (h *gpuHost) run(t *testing.T, a *pb.Assignment, localWorld int) (s seen) {
 	}
 	text, err := os.ReadFile(filepath.Join(exec.HomeDir(h.site.TaskDir(a.Task.Id)), "seen"))
 	if err != nil || end == nil || end.State != exec.Succeeded || json.Unmarshal(text, &s) != nil {
-		t.Fatalf("task %s: %+v, %v, said %s", a.Task.Id, end, err, text)
+		t.Fatalf("task %s ended with %+v (read error %v) and wrote %q, want success and a JSON result", a.Task.Id, end, err, text)
 	}
 	return s
 }
@@ -157,30 +157,30 @@ func TestTasksSeeOnlyGrantedGPUs(t *testing.T) {
 	b.WriteString("What the tasks of a job find on a host with 10 GPUs, or 10 slices of 2. A job has tasks x GPUs, from GPU 1 on; one with a single GPU has GPU 5.\n\n")
 	w := tabwriter.NewWriter(&b, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(w, "host\tjob\tas a\trank\topens GPUs\tis told\tfinds\tPyTorch, Accelerate, SGLang and vLLM take at the last")
-	variables := table{}
+	variables := envTable{}
 	for _, kind := range []string{"NVIDIA", "AMD", "MIG"} {
-		h := hostOfGPUs(t, kind)
-		for _, job := range []shape{{1, 1}, {1, 8}, {8, 1}, {2, 4}} {
+		h := newGPUHost(t, kind)
+		for _, job := range []jobShape{{1, 1}, {1, 8}, {8, 1}, {2, 4}} {
 			for _, image := range []string{"", "trainer"} {
 				for rank := range job.tasks {
-					a := h.task(job, rank, image)
-					s := h.run(t, a, job.tasks)
-					h.check(t, kind, a, s)
+					a := h.newAssignment(job, rank, image)
+					s := h.runTask(t, a, job.tasks)
+					h.checkTaskSeesGrantedGPUs(t, kind, a, s)
 					way := map[string]string{"": "process", "trainer": "container"}[image]
-					fmt.Fprintf(w, "%s\t%d x %d\t%s\t%d\t%s\t%s\t%s\t%s %s %s %s\n", kind, job.tasks, job.devices, way, rank, h.opened(s.Opens), told(s.Env), strings.Join(s.Finds, ","),
+					fmt.Fprintf(w, "%s\t%d x %d\t%s\t%d\t%s\t%s\t%s\t%s %s %s %s\n", kind, job.tasks, job.devices, way, rank, h.formatOpenedGPUs(s.Opens), visibleDevicesEntry(s.Env), strings.Join(s.Finds, ","),
 						s.Chooses["PyTorch"], s.Chooses["Accelerate"], s.Chooses["SGLang"], s.Chooses["vLLM"])
-					variables.add(kind+", "+way, fmt.Sprintf("%d x %d", job.tasks, job.devices), s.Env, h.site.TasksDir) // The last rank's values overwrite the others.
+					variables.addTaskEnv(kind+", "+way, fmt.Sprintf("%d x %d", job.tasks, job.devices), s.Env, h.site.TasksDir) // The last rank's values overwrite the others.
 				}
 			}
 		}
 	}
 	w.Flush()
-	variables.write(t, &b)
-	golden(t, "gpus.txt", "GPUs", b.String())
+	variables.writeTable(t, &b)
+	checkGolden(t, "gpus.txt", "GPUs", b.String())
 }
 
-// opened returns the GPUs that have the given device files, as indexes in PCI bus order.
-func (h *gpuHost) opened(files []string) string {
+// formatOpenedGPUs returns the GPUs that have the given device files, as indexes in PCI bus order.
+func (h *gpuHost) formatOpenedGPUs(files []string) string {
 	var all []string
 	for _, g := range h.machine.GPUs {
 		if !slices.Contains(all, g.File) {
@@ -200,22 +200,22 @@ func (h *gpuHost) opened(files []string) string {
 // tasks' GPUs. Its tasks get host-wide indexes, or UUIDs if a failed GPU makes the indexes
 // unreliable.
 func TestTaskGetsHostGPUIndexesWithoutDeviceIsolation(t *testing.T) {
-	h := hostOfGPUs(t, "NVIDIA")
+	h := newGPUHost(t, "NVIDIA")
 	h.driver = exec.NewDriver(exec.DriverConfig{Self: h.self, Args: []string{"shim"}, WarmShims: 1, Log: slog.New(slog.DiscardHandler)})
 	t.Cleanup(h.driver.Close)
 	for _, want := range []string{"CUDA_VISIBLE_DEVICES=5", "CUDA_VISIBLE_DEVICES=GPU-5"} {
-		a := h.task(shape{1, 1}, 0, "")
+		a := h.newAssignment(jobShape{1, 1}, 0, "")
 		a.Task.Id = strings.ReplaceAll(want, "=", "-") + ".e1.r0"
-		s := h.run(t, a, 1)
-		if got := told(s.Env); got != want || !slices.Equal(s.Finds, []string{"GPU-5"}) || len(s.Opens) != 10 {
-			t.Errorf("it is told %s, want %s; opens %d GPUs and finds %v", got, want, len(s.Opens), s.Finds)
+		s := h.runTask(t, a, 1)
+		if got := visibleDevicesEntry(s.Env); got != want || !slices.Equal(s.Finds, []string{"GPU-5"}) || len(s.Opens) != 10 {
+			t.Errorf("the task has %s, want %s; it opens %d GPUs and finds %v, want 10 and [GPU-5]", got, want, len(s.Opens), s.Finds)
 		}
 		h.node.Devices[1].Health = pb.DeviceHealth_DEVICE_HEALTH_FAILED
 	}
 }
 
-// told returns the entry of env that selects the visible GPUs.
-func told(env []string) string {
+// visibleDevicesEntry returns the entry of env that selects the visible GPUs.
+func visibleDevicesEntry(env []string) string {
 	for _, v := range env {
 		if name, _, _ := strings.Cut(v, "="); name == cudaVisibleEnvVar || name == rocmVisibleEnvVar {
 			return v
@@ -224,16 +224,16 @@ func told(env []string) string {
 	return "-"
 }
 
-// check verifies that a task found exactly its granted devices, and that every framework chooses
-// one of them. vLLM does not support MIG slices (vllm-project/vllm#41848).
-func (h *gpuHost) check(t *testing.T, kind string, a *pb.Assignment, s seen) {
+// checkTaskSeesGrantedGPUs verifies that a task found exactly its granted devices, and that every
+// framework chooses one of them. vLLM does not support MIG slices (vllm-project/vllm#41848).
+func (h *gpuHost) checkTaskSeesGrantedGPUs(t *testing.T, kind string, a *pb.Assignment, s gpuObservation) {
 	t.Helper()
 	if want := DeviceIDs(a); !slices.Equal(s.Finds, want) {
-		t.Errorf("%s, task %s finds %v, was granted %v", kind, a.Task.Id, s.Finds, want)
+		t.Errorf("%s host: task %s finds the GPUs %v, want its granted %v", kind, a.Task.Id, s.Finds, want)
 	}
 	for _, framework := range []string{"PyTorch", "Accelerate", "SGLang", "vLLM"} {
 		if took := s.Chooses[framework]; !slices.Contains(s.Finds, took) && !(framework == "vLLM" && kind == "MIG") {
-			t.Errorf("%s, task %s: %s takes %q", kind, a.Task.Id, framework, took)
+			t.Errorf("%s host, task %s: %s chooses the device %q, want one of %v", kind, a.Task.Id, framework, took, s.Finds)
 		}
 	}
 }

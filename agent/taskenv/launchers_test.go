@@ -27,7 +27,7 @@ func TestLauncherCommandsGetRankAndAddressFlags(t *testing.T) {
 		{[]string{"python", "fabric", "run"}, "python fabric run"},
 		{shell("echo fabric run"), "/bin/sh -c echo fabric run"},
 	} {
-		a := ofFramework(pb.Framework_FRAMEWORK_UNSPECIFIED)
+		a := assignmentForFramework(pb.Framework_FRAMEWORK_UNSPECIFIED)
 		a.Role.Command = c.command
 		s := Site{}
 		spec := exec.Spec{Command: s.buildCommand(a), Env: s.buildEnv(a, 2)}
@@ -37,7 +37,7 @@ func TestLauncherCommandsGetRankAndAddressFlags(t *testing.T) {
 		}
 		a.Framework = pb.Framework_FRAMEWORK_NONE
 		if got := strings.Join(s.buildCommand(a), " "); got != strings.Join(c.command, " ") {
-			t.Errorf("of no framework it runs %q", got)
+			t.Errorf("buildCommand() without a framework = %q, want the unchanged %q", got, c.command)
 		}
 	}
 }

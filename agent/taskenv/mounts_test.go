@@ -21,11 +21,11 @@ func TestAllowedMountDirSettingIsParsed(t *testing.T) {
 			got += " ro"
 		}
 		if got != want || (err == nil) != (want != "") {
-			t.Errorf("%q is %q (%v), want %q", text, got, err, want)
+			t.Errorf("the mount setting %q was parsed as %q (error %v), want %q", text, got, err, want)
 		}
 	}
 	if err := CheckMountDirs([]*pb.HostFolder{{Path: "/no/such"}}); err == nil || !strings.Contains(err.Error(), "/no/such is not a directory on this node") {
-		t.Errorf("a folder that is not there: %v", err)
+		t.Errorf("CheckMountDirs(/no/such) returned %v, want \"is not a directory on this node\"", err)
 	}
 }
 
@@ -64,11 +64,11 @@ func TestMountsAreLimitedToAllowedDirectories(t *testing.T) {
 				got += " ro"
 			}
 			if m.Target != "/seen" {
-				t.Errorf("%s is seen at %s", c.source, m.Target)
+				t.Errorf("source %s is mounted at %s, want /seen", c.source, m.Target)
 			}
 		}
 		if got != c.want || c.says != "" && (err == nil || !strings.Contains(err.Error(), c.says)) || c.says == "" && err != nil {
-			t.Errorf("%s: %q (%v), want %q", c.source, got, err, c.want+c.says)
+			t.Errorf("mounting %s returned %q (error %v), want %q", c.source, got, err, c.want+c.says)
 		}
 	}
 	// The agent looks for a task's checkpoints in the mounted host directory, or else in the task's
@@ -76,7 +76,7 @@ func TestMountsAreLimitedToAllowedDirectories(t *testing.T) {
 	home := exec.HomeDir(s.TaskDir("t-1.e1.r0"))
 	for workdir, want := range map[string]string{"": home, "/workspace": home, "/seen/run": dir + "/data/imagenet/run"} {
 		if got := s.Workdir(task(workdir, "sets/imagenet", "/seen")); got != want {
-			t.Errorf("with workdir %q it works in %s, want %s", workdir, got, want)
+			t.Errorf("Workdir() with workdir %q = %s, want %s", workdir, got, want)
 		}
 	}
 }

@@ -19,9 +19,9 @@ func TestVLLMHostIPIsNodeAddressInJobWithSeveralTasks(t *testing.T) {
 		t.Setenv(vllmHostEnvVar, c.agentValue)
 		env := map[string]string{}
 		s := Site{Node: func() *pb.Node { return &pb.Node{Addr: c.addr} }}
-		s.setNetworkInterfaceEnv(shape{c.tasks, 1}.last(pb.Framework_FRAMEWORK_UNSPECIFIED), func(name, value string) { env[name] = value })
+		s.setNetworkInterfaceEnv(jobShape{c.tasks, 1}.lastTaskAssignment(pb.Framework_FRAMEWORK_UNSPECIFIED), func(name, value string) { env[name] = value })
 		if got := env[vllmHostEnvVar]; got != c.want {
-			t.Errorf("%s: got %q, want %q", c.name, got, c.want)
+			t.Errorf("%s: %s = %q, want %q", c.name, vllmHostEnvVar, got, c.want)
 		}
 	}
 }

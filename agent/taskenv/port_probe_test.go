@@ -10,7 +10,7 @@ import (
 )
 
 func TestAllocatedPortInUseIsBlamedOnNode(t *testing.T) {
-	free := freePorts(t, 1)
+	free := findFreePorts(t, 1)
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -23,14 +23,14 @@ func TestAllocatedPortInUseIsBlamedOnNode(t *testing.T) {
 	defer conn.Close()
 	a := &pb.Assignment{Allocation: &pb.Allocation{Ports: []int32{int32(free)}}}
 	if err := CheckAllocatedPorts(a); err != nil {
-		t.Errorf("free port: %v", err)
+		t.Errorf("CheckAllocatedPorts() for a free port returned %v, want nil", err)
 	}
 	for _, addr := range []net.Addr{l.Addr(), conn.LocalAddr()} {
 		port := addr.(*net.TCPAddr).Port
 		a.Allocation.Ports = []int32{int32(free), int32(port)}
 		err, want := CheckAllocatedPorts(a), fmt.Sprintf("another process uses port %d", port)
 		if err == nil || err.Error() != want || starterror.Classify(err).Source != starterror.Node {
-			t.Errorf("got %v, want the node error %q", err, want)
+			t.Errorf("CheckAllocatedPorts() returned %v, want the node error %q", err, want)
 		}
 	}
 }

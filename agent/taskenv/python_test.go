@@ -10,8 +10,8 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// clusters is a stub of JAX's cluster detection classes in jax/_src/clusters/cluster.py.
-const clusters = `class ClusterEnv:
+// jaxClusterStub is a stub of JAX's cluster detection classes in jax/_src/clusters/cluster.py.
+const jaxClusterStub = `class ClusterEnv:
     known = []
 
     def __init_subclass__(cls, **kwargs):
@@ -29,7 +29,7 @@ func TestJAXDiscoversRanksThroughClusterPlugin(t *testing.T) {
 		t.Skip("there is no python3")
 	}
 	own := t.TempDir()
-	for path, text := range map[string]string{"jax/__init__.py": "", "jax/_src/__init__.py": "", "jax/_src/clusters/__init__.py": clusters,
+	for path, text := range map[string]string{"jax/__init__.py": "", "jax/_src/__init__.py": "", "jax/_src/clusters/__init__.py": jaxClusterStub,
 		"sitecustomize.py": "import builtins; builtins.customized = 'by the job'"} {
 		path = filepath.Join(own, path)
 		if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
@@ -40,7 +40,7 @@ func TestJAXDiscoversRanksThroughClusterPlugin(t *testing.T) {
 		}
 	}
 	s := Site{TasksDir: t.TempDir(), NodeName: "n1"}
-	a := shape{4, 1}.last(pb.Framework_FRAMEWORK_UNSPECIFIED)
+	a := jobShape{4, 1}.lastTaskAssignment(pb.Framework_FRAMEWORK_UNSPECIFIED)
 	a.Attempt.RendezvousHost = "fd00::1"
 	a.Role.Env = map[string]string{pythonPathEnvVar: own}
 	spec, err := s.Prepare(a, 1)
@@ -66,7 +66,7 @@ print(env.get_coordinator_address(), env.get_coordinator_address(9, "7"), env.ge
 			cmd.Env = append(cmd.Env, pythonPathEnvVar+"="+c.path)
 		}
 		if out, err := cmd.CombinedOutput(); err != nil || string(out) != c.want {
-			t.Errorf("%v: got %q, want %q", err, out, c.want)
+			t.Errorf("the JAX script returned %v and printed %q, want %q", err, out, c.want)
 		}
 	}
 }
@@ -82,7 +82,7 @@ func TestImagePythonPathIsOverriddenOnlyForJAX(t *testing.T) {
 		{pb.Framework_FRAMEWORK_PYTORCH, "", ""},
 		{pb.Framework_FRAMEWORK_NONE, "", ""},
 	} {
-		a, got := shape{1, 1}.last(c.framework), ""
+		a, got := jobShape{1, 1}.lastTaskAssignment(c.framework), ""
 		a.Role.Image = c.image
 		for _, v := range (Site{TasksDir: "/tasks"}).buildEnv(a, 1) {
 			if strings.HasPrefix(v, pythonPathEnvVar) {
@@ -90,7 +90,7 @@ func TestImagePythonPathIsOverriddenOnlyForJAX(t *testing.T) {
 			}
 		}
 		if got != c.want {
-			t.Errorf("%v in image %q: %s, want %s", c.framework, c.image, got, c.want)
+			t.Errorf("framework %v in image %q gets the Python path %s, want %s", c.framework, c.image, got, c.want)
 		}
 	}
 }

@@ -15,11 +15,11 @@ import (
 
 var rewrite = flag.Bool("rewrite", false, "write the tables in testdata")
 
-// shape is a job's number of tasks and of devices per task. Each host has four devices.
-type shape struct{ tasks, devices int }
+// jobShape is a job's number of tasks and of devices per task. Each host has four devices.
+type jobShape struct{ tasks, devices int }
 
-// last returns the assignment of the last task of a job with this shape.
-func (s shape) last(f pb.Framework) *pb.Assignment {
+// lastTaskAssignment returns the assignment of the last task of a job with this shape.
+func (s jobShape) lastTaskAssignment(f pb.Framework) *pb.Assignment {
 	rank := int32(s.tasks - 1)
 	a := &pb.Assignment{Framework: f,
 		Task:       &pb.Task{Id: "j-1.e1.r" + fmt.Sprint(rank), JobId: "j-1", Epoch: 1, Rank: rank, LocalRank: rank % int32(4/s.devices), Role: "worker", Index: rank},
@@ -42,7 +42,7 @@ func (s shape) last(f pb.Framework) *pb.Assignment {
 // for every framework and job shape. Frameworks infer their role from whether each variable is set.
 // Use -rewrite to update testdata/shapes.txt.
 func TestRankEnvMatchesGoldenFileForEveryJobShape(t *testing.T) {
-	shapes := []shape{{1, 1}, {1, 4}, {4, 1}, {2, 4}}
+	shapes := []jobShape{{1, 1}, {1, 4}, {4, 1}, {2, 4}}
 	var b strings.Builder
 	b.WriteString("What the last task of a job finds, by the job's framework and its tasks x the devices of each.\n")
 	plain := map[string]bool{} // lines of the first table, which later tables omit
@@ -67,7 +67,7 @@ func TestRankEnvMatchesGoldenFileForEveryJobShape(t *testing.T) {
 		}
 		for i, of := range shapes {
 			rows[0] = append(rows[0], fmt.Sprintf("%d x %d", of.tasks, of.devices))
-			for name, value := range placeOf(t, of, f) {
+			for name, value := range rankEnvForLastTask(t, of, f) {
 				row(name)[i+1] = value
 			}
 		}
@@ -85,16 +85,16 @@ func TestRankEnvMatchesGoldenFileForEveryJobShape(t *testing.T) {
 		}
 		w.Flush()
 	}
-	golden(t, "shapes.txt", "EveryJobShape", b.String())
+	checkGolden(t, "shapes.txt", "EveryJobShape", b.String())
 }
 
-// placeOf returns the rank and launcher environment variables of a job's last task, formatted for
-// the golden file.
-func placeOf(t *testing.T, of shape, f pb.Framework) map[string]string {
+// rankEnvForLastTask returns the rank and launcher environment variables of a job's last task,
+// formatted for the golden file.
+func rankEnvForLastTask(t *testing.T, of jobShape, f pb.Framework) map[string]string {
 	alone := NewSoloPortAllocator(filepath.Join(t.TempDir(), "ports"), t.TempDir(), 0, 0)
-	defer alone.close()
+	defer alone.releaseAllLocks()
 	found, port := map[string]string{}, ""
-	for _, v := range (Site{TasksDir: "/tasks", SoloPorts: alone}).buildEnv(of.last(f), min(of.tasks, 4/of.devices)) {
+	for _, v := range (Site{TasksDir: "/tasks", SoloPorts: alone}).buildEnv(of.lastTaskAssignment(f), min(of.tasks, 4/of.devices)) {
 		name, value, _ := strings.Cut(v, "=")
 		own := strings.HasPrefix(name, "LLMOS_") && !strings.HasPrefix(name, "LLMOS_LOCAL_")
 		if own || slices.Contains([]string{"PATH", "HOME", "USER", "LANG", "TMPDIR", "CUDA_VISIBLE_DEVICES", "PYTHONUNBUFFERED"}, name) {
@@ -116,10 +116,10 @@ func placeOf(t *testing.T, of shape, f pb.Framework) map[string]string {
 }
 
 func TestLocalRankReferenceExpandsEvenIfVariableIsUnset(t *testing.T) {
-	a := shape{1, 4}.last(pb.Framework_FRAMEWORK_UNSPECIFIED)
+	a := jobShape{1, 4}.lastTaskAssignment(pb.Framework_FRAMEWORK_UNSPECIFIED)
 	spec := exec.Spec{Command: []string{"python", "train.py", "--local_rank=${LOCAL_RANK}/${LOCAL_WORLD_SIZE}"}, Env: Site{}.buildEnv(a, 1)}
 	ExpandEnvReferences(&spec)
 	if got := spec.Command[2]; got != "--local_rank=0/1" {
-		t.Errorf("the command gets %s", got)
+		t.Errorf("the expanded argument is %s, want --local_rank=0/1", got)
 	}
 }

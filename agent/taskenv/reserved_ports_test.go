@@ -36,7 +36,7 @@ func TestTaskPortsInEphemeralRangeAreReserved(t *testing.T) {
 			}
 			added, err := ReserveTaskPorts(20000, 29999)
 			if added != c.added || (err == nil) != (c.err == "") || err != nil && err.Error() != c.err {
-				t.Errorf("got %q, %v; want %q, %q", added, err, c.added, c.err)
+				t.Errorf("ReserveTaskPorts() = %q, %v; want %q, %q", added, err, c.added, c.err)
 			}
 			if after, err := os.ReadFile(reservedPortsFile); err != nil || strings.TrimSpace(string(after)) != c.after {
 				t.Errorf("the reserved ports are %q (%v), want %q", after, err, c.after)

@@ -32,7 +32,8 @@ func TestLocalRanksShareTempDir(t *testing.T) {
 	}
 	temp := prepare("j-1.e1.r0", 2)
 	if peer, next, solo := prepare("j-1.e1.r1", 2), prepare("j-1.e2.r0", 2), prepare("j-1.e3.r0", 1); temp == "" || peer != temp || next == temp || solo != "" {
-		t.Fatalf("rank 0 has %q, rank 1 has %q, the next attempt has %q and a single task has %q", temp, peer, next, solo)
+		t.Fatalf("the attempt temp directories are %q (rank 0), %q (rank 1), %q (next attempt) and %q (single task); want one shared only by the two ranks",
+			temp, peer, next, solo)
 	}
 	for i, id := range []string{"j-1.e1.r0", "j-1.e1.r1"} {
 		if err := s.RecordExit(id, exec.Exit{}); err != nil {
@@ -40,7 +41,8 @@ func TestLocalRanksShareTempDir(t *testing.T) {
 		}
 		s.ReleaseAttemptDir(id)
 		if _, err := os.Lstat(temp); (err == nil) != (i == 0) {
-			t.Errorf("after %d of 2 ranks ended: %v", i+1, err)
+			t.Errorf("Lstat() of the shared temp directory after %d of 2 ranks ended returned %v, want it deleted only after both",
+				i+1, err)
 		}
 	}
 	if err := exec.RemoveTaskDir(s.TaskDir("j-1.e2.r0")); err != nil {
@@ -48,7 +50,7 @@ func TestLocalRanksShareTempDir(t *testing.T) {
 	}
 	s.removeUnusedAttemptDirs()
 	if left, err := os.ReadDir(s.Attempts.Dir); len(left) > 0 || err != nil {
-		t.Errorf("attempt directories remain: %v (%v)", left, err)
+		t.Errorf("the attempt directories %v remain (error %v), want none", left, err)
 	}
 }
 
@@ -78,7 +80,7 @@ func TestTasksInIsolatedQueueGetPrivateDirsPerAttempt(t *testing.T) {
 		"debian": "queue red is isolated, and llmos cannot isolate Docker or Podman containers; run the image with Apptainer, or use another queue",
 	} {
 		if _, err := prepare("j-1.e1.r0", image); err == nil || err.Error() != want {
-			t.Errorf("got %v, want %s", err, want)
+			t.Errorf("preparing a container task in an isolated queue returned %v, want %q", err, want)
 		}
 	}
 	node.IsolatesQueues = true
@@ -91,7 +93,8 @@ func TestTasksInIsolatedQueueGetPrivateDirsPerAttempt(t *testing.T) {
 		specs = append(specs, spec)
 	}
 	if got := specs[0].Isolation; got.Tag == 0 || got.SharedMemDir == "" || got != specs[1].Isolation {
-		t.Errorf("the ranks have %+v and %+v", got, specs[1].Isolation)
+		t.Errorf("the two ranks have the isolation settings %+v and %+v, want the same nonzero tag and shared memory directory",
+			got, specs[1].Isolation)
 	}
 	for _, id := range ids {
 		if err := s.RecordExit(id, exec.Exit{}); err != nil {
@@ -100,6 +103,6 @@ func TestTasksInIsolatedQueueGetPrivateDirsPerAttempt(t *testing.T) {
 		s.ReleaseAttemptDir(id)
 	}
 	if _, err := os.Stat(filepath.Dir(specs[0].Isolation.SharedMemDir)); err == nil {
-		t.Error("the private /dev/shm remains after the attempt")
+		t.Error("the private /dev/shm remains after the attempt, want it deleted")
 	}
 }

@@ -39,6 +39,6 @@ func TestSharedDirMountHidesOtherJobs(t *testing.T) {
 		}
 	}
 	if target, err := os.Readlink(cover + "/latest"); target != "datasets" {
-		t.Errorf("the link in the cover leads to %q (%v)", target, err)
+		t.Errorf("Readlink(latest) in the covering directory = %q, %v; want \"datasets\"", target, err)
 	}
 }

@@ -12,9 +12,9 @@ import (
 	"llmos/agent/exec/processsetup"
 )
 
-// shortSite returns a node whose data directory has a 120-character path, so that its tasks need
-// short links.
-func shortSite(t *testing.T) Site {
+// newSiteWithLongPath returns a node whose data directory has a 120-character path, so that its
+// tasks need short links.
+func newSiteWithLongPath(t *testing.T) Site {
 	t.Helper()
 	dir := t.TempDir()
 	dir = filepath.Join(dir, strings.Repeat("d", 120-len(dir)-1))
@@ -33,12 +33,12 @@ func shortSite(t *testing.T) Site {
 // TestTaskDirPathsFitUnixSocketLengthLimit creates the longest socket paths that known programs use under
 // TMPDIR and HOME.
 func TestTaskDirPathsFitUnixSocketLengthLimit(t *testing.T) {
-	s := shortSite(t)
-	spec, err := s.Prepare(shellTask(t, first, "true"), 1)
+	s := newSiteWithLongPath(t)
+	spec, err := s.Prepare(shellTask(t, firstAttemptTaskID, "true"), 1)
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, dir := range []string{exec.TempDir(s.TaskDir(first)), exec.HomeDir(s.TaskDir(first))} {
+	for _, dir := range []string{exec.TempDir(s.TaskDir(firstAttemptTaskID)), exec.HomeDir(s.TaskDir(firstAttemptTaskID))} {
 		if err := os.Mkdir(dir, 0o700); err != nil { // In production, the shim creates these directories.
 			t.Fatal(err)
 		}
@@ -51,7 +51,7 @@ func TestTaskDirPathsFitUnixSocketLengthLimit(t *testing.T) {
 			}
 			l, err := net.Listen("unix", path)
 			if err != nil {
-				t.Errorf("%s, %d bytes: %v", path, len(path), err)
+				t.Errorf("listening on the Unix socket %s (%d bytes) failed: %v", path, len(path), err)
 				continue
 			}
 			l.Close()
@@ -63,25 +63,25 @@ func TestTaskDirPathsFitUnixSocketLengthLimit(t *testing.T) {
 // deletes it, and is removed when the task ends. A link that belongs to another task is left
 // unchanged.
 func TestTaskDirSymlinkExistsWhileTaskRuns(t *testing.T) {
-	s := shortSite(t)
-	dir := s.TaskDir(first)
-	if _, err := s.Prepare(shellTask(t, first, "true"), 1); err != nil {
+	s := newSiteWithLongPath(t)
+	dir := s.TaskDir(firstAttemptTaskID)
+	if _, err := s.Prepare(shellTask(t, firstAttemptTaskID, "true"), 1); err != nil {
 		t.Fatal(err)
 	}
 	link := s.shortPathIfLinked(dir)
 	if link == dir {
-		t.Fatal("the task has no short link")
+		t.Fatal("shortPathIfLinked() returned the long path, want a short link")
 	}
 	for path, want := range map[string]string{link + "/work/a": dir + "/work/a", dir + "/work/a": dir + "/work/a", link + "x/a": link + "x/a", "a": "a"} {
-		if got := s.ExpandShortPath(first, path); got != want {
-			t.Errorf("%s is %s, want %s", path, got, want)
+		if got := s.ExpandShortPath(firstAttemptTaskID, path); got != want {
+			t.Errorf("ExpandShortPath(%s) = %s, want %s", path, got, want)
 		}
 	}
 	if err := os.Remove(link); err != nil {
 		t.Fatal(err)
 	}
 	if got := s.shortPathIfLinked(dir); got != dir {
-		t.Errorf("without its link the task is named by %s", got)
+		t.Errorf("shortPathIfLinked() without a link = %s, want %s", got, dir)
 	}
 	stranger := filepath.Join(s.ShortLinkDir, "stranger")
 	if err := os.Symlink(t.TempDir(), stranger); err != nil {
@@ -89,38 +89,40 @@ func TestTaskDirSymlinkExistsWhileTaskRuns(t *testing.T) {
 	}
 	s.RefreshShortLinks()
 	if got := s.shortPathIfLinked(dir); got != link {
-		t.Errorf("a running task's link was not made again: %s", got)
+		t.Errorf("shortPathIfLinked() for a running task = %s, want the recreated link %s", got, link)
 	}
-	if err := s.RecordExit(first, exec.Exit{State: exec.Succeeded}); err != nil {
+	if err := s.RecordExit(firstAttemptTaskID, exec.Exit{State: exec.Succeeded}); err != nil {
 		t.Fatal(err)
 	}
 	s.RefreshShortLinks()
 	if entries, err := os.ReadDir(s.ShortLinkDir); err != nil || len(entries) != 2 || entries[0].Name() != sharedSiteCustomizeDirName || entries[1].Name() != "stranger" {
-		t.Errorf("after the end there are %v (%v), want Python's folder and the other agent's alone", entries, err)
+		t.Errorf("the short link directory has %v (error %v) after the task ended, want only the Python directory and the other agent's link",
+			entries, err)
 	}
 	if err := os.Symlink(s.TasksDir, link); err != nil {
 		t.Fatal(err)
 	}
 	if s.ensureShortLink(dir); s.shortPathIfLinked(dir) != dir {
-		t.Error("another task's link was taken")
+		t.Error("ensureShortLink() took over another task's link, want the long path used")
 	}
 }
 
 // TestSharedPythonDirIsRecreatedIfDeleted checks that all tasks share one directory for the agent's
 // Python module. The directory is recreated if it is deleted, and no task owns it.
 func TestSharedPythonDirIsRecreatedIfDeleted(t *testing.T) {
-	s := shortSite(t)
-	for _, id := range []string{first, "j-1.e1.r2"} {
+	s := newSiteWithLongPath(t)
+	for _, id := range []string{firstAttemptTaskID, "j-1.e1.r2"} {
 		spec, err := s.Prepare(shellTask(t, id, "true"), 1)
 		if err != nil {
 			t.Fatal(err)
 		}
 		dirPath := processsetup.Getenv(spec.Env, pythonPathEnvVar)
 		if text, err := os.ReadFile(filepath.Join(dirPath, siteCustomizeFile)); string(text) != string(siteCustomizeSource) || dirPath != s.sharedSiteCustomizeDir() {
-			t.Errorf("%s imports %d bytes from %s: %v", id, len(text), dirPath, err)
+			t.Errorf("task %s imports a sitecustomize file of %d bytes from %s (error %v), want the shared copy",
+				id, len(text), dirPath, err)
 		}
 		if slices.Contains(spec.OwnedPaths, dirPath) {
-			t.Errorf("%s could change what all import", id)
+			t.Errorf("task %s owns the shared Python directory, want it absent from OwnedPaths", id)
 		}
 		if err := os.RemoveAll(dirPath); err != nil {
 			t.Fatal(err)
@@ -129,6 +131,7 @@ func TestSharedPythonDirIsRecreatedIfDeleted(t *testing.T) {
 	s.ShortLinkDir = filepath.Join(s.ShortLinkDir, "gone")
 	spec, err := s.Prepare(shellTask(t, "j-1.e1.r3", "true"), 1)
 	if _, found := os.Stat(filepath.Join(processsetup.Getenv(spec.Env, pythonPathEnvVar), siteCustomizeFile)); err != nil || found != nil {
-		t.Errorf("where there can be no folder for all: %v, %v", err, found)
+		t.Errorf("without a shared Python directory, Prepare() returned %v and Stat(sitecustomize) returned %v; want a private copy",
+			err, found)
 	}
 }

@@ -58,7 +58,7 @@ A=1
 B=2
 PYTHONPATH=/data/tasks/t-1.e2.r3/python`
 	if got := strings.Join(s.buildEnv(a, 2), "\n"); got != want {
-		t.Errorf("got\n%s\nwant\n%s", got, want)
+		t.Errorf("buildEnv() =\n%s\nwant\n%s", got, want)
 	}
 	s.TasksDir, s.SharedDir = t.TempDir(), t.TempDir()
 	if _, err := s.Prepare(a, 2); err != nil {
@@ -68,10 +68,11 @@ PYTHONPATH=/data/tasks/t-1.e2.r3/python`
 	info, err := os.Stat(key)
 	text, rerr := os.ReadFile(key)
 	if err != nil || rerr != nil || info.Mode().Perm() != 0o400 || string(text) != hex.EncodeToString(a.AttemptKey) {
-		t.Errorf("the key's file: %v %v %v %q", err, rerr, info, text)
+		t.Errorf("the attempt key file has the errors %v and %v, info %v and content %q; want mode 0400 and the key in hex",
+			err, rerr, info, text)
 	}
 	if info, err := os.Stat(filepath.Join(s.SharedDir, "t-1")); err != nil || !info.IsDir() {
-		t.Errorf("the job's folder: %v", err)
+		t.Errorf("Stat() of the job directory = %v, %v; want a directory", info, err)
 	}
 }
 
@@ -87,7 +88,7 @@ func TestArrayJobEnvHasIndexAndRange(t *testing.T) {
 		var got []string
 		setArrayEnv(a, func(name, value string) { got = append(got, strings.TrimPrefix(name, "LLMOS_ARRAY_")+"="+value) })
 		if strings.Join(got, " ") != want {
-			t.Errorf("%v sets %v, want %s", a, got, want)
+			t.Errorf("setArrayEnv(%v) set %v, want %s", a, got, want)
 		}
 	}
 }
@@ -108,7 +109,7 @@ func TestShimSpecHasLimitsDevicesAndImage(t *testing.T) {
 	}
 	if spec.DiskBytes != 5 || spec.PIDLimit != 7 || spec.MemoryBytes != 1<<30 || spec.HiddenDir != "/data" || strings.Join(spec.Devices, " ") != "/dev/nvidia3" ||
 		strings.Join(spec.AllowedDevices, " ") != "/dev/fuse" || spec.Image != "" {
-		t.Errorf("a process: %+v", spec)
+		t.Errorf("Prepare() for a process task = %+v, want the assignment's limits and devices, and no image", spec)
 	}
 	a.Role.Image = "busybox"
 	if spec, err = s.Prepare(a, 1); err != nil {
@@ -116,11 +117,11 @@ func TestShimSpecHasLimitsDevicesAndImage(t *testing.T) {
 	}
 	if spec.Image != "busybox" || spec.RuntimeSocket != "/run/e.sock" || spec.NodeID != "n-1" || strings.Join(spec.DeviceIDs, " ") != "GPU-a" ||
 		!slices.Contains(spec.Env, "LLMOS_IMAGE="+a.Role.Image) || slices.ContainsFunc(spec.Env, func(v string) bool { return strings.HasPrefix(v, "PATH=") }) {
-		t.Errorf("in a container: %+v", spec)
+		t.Errorf("Prepare() for a container task = %+v, want image busybox, the runtime socket, device GPU-a and no PATH", spec)
 	}
 	a.Role.Env = map[string]string{"PATH": "/opt/bin"}
 	if spec, err = s.Prepare(a, 1); err != nil || !slices.Contains(spec.Env, "PATH=/opt/bin") {
-		t.Errorf("with a PATH of the role's: %+v (%v)", spec, err)
+		t.Errorf("Prepare() with a PATH in the role = %+v, %v; want PATH=/opt/bin", spec, err)
 	}
 }
 
@@ -142,7 +143,8 @@ func TestImageRunsWithApptainerOrContainerRuntime(t *testing.T) {
 		s := Site{NodeName: "host1", Node: func() *pb.Node { return &pb.Node{Engine: c.engine} }}
 		got, err := s.apptainerForImage(c.image)
 		if got != c.want || (err == nil) != (c.fault == "") || err != nil && err.Error() != c.fault {
-			t.Errorf("%s by %v: %q, %v", c.image, c.engine, got, err)
+			t.Errorf("apptainerForImage(%s) with the runtime %v = %q, %v; want %q and the error %q",
+				c.image, c.engine, got, err, c.want, c.fault)
 		}
 	}
 }
@@ -153,13 +155,13 @@ func TestImageRunsWithApptainerOrContainerRuntime(t *testing.T) {
 func TestJobDirOwnershipTransferIsRetried(t *testing.T) {
 	s := Site{TasksDir: t.TempDir(), NodeName: "n1", SharedDir: t.TempDir()}
 	dirPath := filepath.Join(s.SharedDir, "j-1")
-	for _, id := range []string{first, second} {
+	for _, id := range []string{firstAttemptTaskID, secondAttemptTaskID} {
 		spec, err := s.Prepare(shellTask(t, id, "true"), 1)
 		if err != nil {
 			t.Fatal(err)
 		}
 		if !slices.Contains(spec.OwnedPaths, dirPath) {
-			t.Errorf("task %s: given away are %v, want %s too", id, spec.OwnedPaths, dirPath)
+			t.Errorf("task %s has OwnedPaths = %v, want them to include %s", id, spec.OwnedPaths, dirPath)
 		}
 	}
 	if err := os.Remove(dirPath); err != nil {
@@ -169,6 +171,6 @@ func TestJobDirOwnershipTransferIsRetried(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := s.Prepare(shellTask(t, "j-1.e3.r0", "true"), 1); err == nil || !strings.Contains(err.Error(), "is not a directory") {
-		t.Errorf("a link in the folder's place gives %v", err)
+		t.Errorf("Prepare() with a symlink as the job directory returned %v, want \"is not a directory\"", err)
 	}
 }

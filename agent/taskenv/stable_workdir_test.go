@@ -10,7 +10,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-func treeTask(t *testing.T, id string) *pb.Assignment {
+func treeCheckpointAssignment(t *testing.T, id string) *pb.Assignment {
 	t.Helper()
 	a := shellTask(t, id, "true")
 	a.Attempt.CheckpointTrees, a.Checkpoint = true, &pb.CheckpointSpec{Path: "out"}
@@ -36,7 +36,7 @@ func TestStableWorkdirDependsOnJobAndNode(t *testing.T) {
 		{"path in container", false, func(a *pb.Assignment) { a.Role.Image, a.Checkpoint.Path = "py", "/ckpt" }, fixed + "/checkpoints", true},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			s, a := Site{TasksDir: t.TempDir(), CanMountWorkdir: c.canMount}, treeTask(t, first)
+			s, a := Site{TasksDir: t.TempDir(), CanMountWorkdir: c.canMount}, treeCheckpointAssignment(t, firstAttemptTaskID)
 			c.change(a)
 			want, wantHostPath := "", fixed+"/out/step-1"
 			if c.checkpointDir != "" {
@@ -67,15 +67,15 @@ func TestStableWorkdirDependsOnJobAndNode(t *testing.T) {
 func TestInheritedProcessesKeepTheirWorkdir(t *testing.T) {
 	for specJSON, want := range map[string]string{`{"stable_workdir":true}`: exec.StableWorkdir, `{}`: ""} {
 		s := Site{TasksDir: t.TempDir(), ProcessDirs: &ProcessDirIndex{}, CanMountWorkdir: want == ""}
-		old, next := treeTask(t, first), treeTask(t, second)
+		old, next := treeCheckpointAssignment(t, firstAttemptTaskID), treeCheckpointAssignment(t, secondAttemptTaskID)
 		old.Keep, next.Keep = true, true
 		if _, err := s.Prepare(old, 1); err != nil {
 			t.Fatal(err)
 		}
-		if err := os.WriteFile(filepath.Join(s.TaskDir(first), "spec.json"), []byte(specJSON), 0o600); err != nil {
+		if err := os.WriteFile(filepath.Join(s.TaskDir(firstAttemptTaskID), "spec.json"), []byte(specJSON), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		if err := s.TransferProcessDir(first, second); err != nil {
+		if err := s.TransferProcessDir(firstAttemptTaskID, secondAttemptTaskID); err != nil {
 			t.Fatal(err)
 		}
 		if got := s.StableWorkdir(next); got != want {

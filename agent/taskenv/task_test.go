@@ -8,9 +8,9 @@ import (
 )
 
 const (
-	gib    = 1 << 30
-	first  = "j-1.e1.r0"
-	second = "j-1.e2.r0"
+	gib                 = 1 << 30
+	firstAttemptTaskID  = "j-1.e1.r0"
+	secondAttemptTaskID = "j-1.e2.r0"
 )
 
 // shellTask returns an assignment that runs a shell script.
@@ -24,10 +24,10 @@ func shellTask(t *testing.T, id, script string) *pb.Assignment {
 		Allocation: &pb.Allocation{TaskId: id}, Attempt: &pb.Attempt{JobId: "j-1", Epoch: task.Epoch, WorldSize: 1}}
 }
 
-func part(id string, bytes int64) *pb.DeviceGrant {
+func fractionalGrant(id string, bytes int64) *pb.DeviceGrant {
 	return &pb.DeviceGrant{DeviceId: id, ShareMilli: 250, MemoryBytes: bytes}
 }
 
-func whole(id string) *pb.DeviceGrant {
+func wholeDeviceGrant(id string) *pb.DeviceGrant {
 	return &pb.DeviceGrant{DeviceId: id, ShareMilli: 1000, MemoryBytes: 80 * gib}
 }

@@ -11,8 +11,8 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// person returns a non-root account of this host that has its own home directory.
-func person(t *testing.T) (name, uid, home string) {
+// findNonRootAccount returns a non-root account of this host that has its own home directory.
+func findNonRootAccount(t *testing.T) (name, uid, home string) {
 	t.Helper()
 	table, err := os.ReadFile("/etc/passwd")
 	if err != nil {
@@ -34,7 +34,7 @@ func person(t *testing.T) (name, uid, home string) {
 // TestTaskGetsUnixHomeDirOnlyIfJobOwnerOwnsAccount checks that a task gets a Unix account's home directory
 // only if the job's owner owns that account. Every other task gets a private home directory.
 func TestTaskGetsUnixHomeDirOnlyIfJobOwnerOwnsAccount(t *testing.T) {
-	name, uid, home := person(t)
+	name, uid, home := findNonRootAccount(t)
 	s := Site{TasksDir: "/data/tasks"}
 	private := "/data/tasks/j-1.e1.r0/work"
 	for _, c := range []struct {
@@ -59,11 +59,11 @@ func TestTaskGetsUnixHomeDirOnlyIfJobOwnerOwnsAccount(t *testing.T) {
 			env[k] = value
 		}
 		if env["HOME"] != c.want || s.Workdir(a) != private {
-			t.Errorf("%s: HOME is %s and the working folder %s", c.what, env["HOME"], s.Workdir(a))
+			t.Errorf("%s: HOME is %s and the working directory is %s, want %s and %s", c.what, env["HOME"], s.Workdir(a), c.want, private)
 		}
 		a.Role.Env = map[string]string{"HOME": "/mine"}
 		if i := strings.Join(s.buildEnv(a, 1), "\n"); !strings.Contains(i, "HOME=/mine\n") {
-			t.Errorf("%s: the job's own HOME is lost: %s", c.what, i)
+			t.Errorf("%s: the environment is %q, want the job's own HOME=/mine", c.what, i)
 		}
 	}
 }
@@ -72,7 +72,7 @@ func TestTaskGetsUnixHomeDirOnlyIfJobOwnerOwnsAccount(t *testing.T) {
 // directory finds the user's Hugging Face token there. Files that a killed task could leave behind
 // stay in the task's directory.
 func TestHuggingFaceTokenIsReadFromAccountHome(t *testing.T) {
-	name, _, home := person(t)
+	name, _, home := findNonRootAccount(t)
 	s := Site{TasksDir: t.TempDir(), TaskUser: name}
 	a := &pb.Assignment{Task: &pb.Task{Id: "j-1.e1.r0"}, Role: &pb.RoleSpec{}, Standing: &pb.Standing{AtHome: true}}
 	dir := s.TaskDir("j-1.e1.r0")
@@ -85,7 +85,7 @@ func TestHuggingFaceTokenIsReadFromAccountHome(t *testing.T) {
 	env := strings.Join(s.buildEnv(a, 1), "\n")
 	for _, want := range []string{"HF_TOKEN_PATH=" + home + "/.cache/huggingface/token\n", "TORCH_EXTENSIONS_DIR=" + dir + "/work/.cache/torch_extensions\n"} {
 		if !strings.Contains(env, want) {
-			t.Errorf("%q is missing in\n%s", want, env)
+			t.Errorf("the task environment is\n%s\nwant it to contain %q", env, want)
 		}
 	}
 }

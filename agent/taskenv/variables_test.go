@@ -11,9 +11,9 @@ import (
 	"text/tabwriter"
 )
 
-// sources documents, for each environment variable of a GPU task, which software reads it and where
-// that is specified. A variable without an entry fails the test.
-var sources = map[string]string{
+// envVarSources documents, for each environment variable of a GPU task, which software reads it and
+// where that is specified. A variable without an entry fails the test.
+var envVarSources = map[string]string{
 	"PATH, HOME, USER, LANG, TMPDIR":             "POSIX.1-2017, Base Definitions, 8 Environment Variables",
 	"PYTHONUNBUFFERED, PYTHONPATH":               "Python, Command line and environment; agent/taskenv/DESIGN.md, JAX",
 	"RANK, WORLD_SIZE, MASTER_ADDR, MASTER_PORT": "PyTorch, torch.distributed, Environment variable initialization",
@@ -37,11 +37,11 @@ var sources = map[string]string{
 	"device 0 is the task's own, and the others are not visible": "NCCL, src/transport/p2p.cc: from CUDA 10.1 on peers need not be visible",
 }
 
-// table holds the environment of a job's last task. Its keys are the host kind with the run mode,
-// the job shape, and the variable name.
-type table map[string]map[string]map[string]string
+// envTable holds the environment of a job's last task. Its keys are the host kind with the run
+// mode, the job shape, and the variable name.
+type envTable map[string]map[string]map[string]string
 
-func (tb table) add(kind, job string, env []string, tasks string) {
+func (tb envTable) addTaskEnv(kind, job string, env []string, tasks string) {
 	found := map[string]string{}
 	for _, entry := range env {
 		name, value, _ := strings.Cut(entry, "=")
@@ -56,12 +56,12 @@ func (tb table) add(kind, job string, env []string, tasks string) {
 	tb[kind][job] = found
 }
 
-// write prints the full environment for the first host kind, and only the differences for the other
-// kinds. It includes the source of every variable.
-func (tb table) write(t *testing.T, b *strings.Builder) {
+// writeTable prints the full environment for the first host kind, and only the differences for the
+// other kinds. It includes the source of every variable.
+func (tb envTable) writeTable(t *testing.T, b *strings.Builder) {
 	t.Helper()
 	known := map[string]bool{}
-	for names := range sources {
+	for names := range envVarSources {
 		for name := range strings.SplitSeq(names, ", ") {
 			known[name] = true
 		}
@@ -86,7 +86,7 @@ func (tb table) write(t *testing.T, b *strings.Builder) {
 		fmt.Fprintf(w, "\n%s\t%s\n", title, strings.Join(jobs, "\t"))
 		for _, name := range slices.Sorted(maps.Keys(all)) {
 			if !known[name] && !strings.HasPrefix(name, "LLMOS_") {
-				t.Errorf("%s: no source says why a task gets %s", kind, name)
+				t.Errorf("%s: the task gets the environment variable %s, which has no entry in envVarSources", kind, name)
 			}
 			line := name
 			for _, job := range jobs {
@@ -107,14 +107,15 @@ func (tb table) write(t *testing.T, b *strings.Builder) {
 	}
 	w := tabwriter.NewWriter(b, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(w, "\nWhy\tsource")
-	for _, names := range slices.Sorted(maps.Keys(sources)) {
-		fmt.Fprintf(w, "%s\t%s\n", names, sources[names])
+	for _, names := range slices.Sorted(maps.Keys(envVarSources)) {
+		fmt.Fprintf(w, "%s\t%s\n", names, envVarSources[names])
 	}
 	w.Flush()
 }
 
-// golden compares got with a golden file in testdata. With the -rewrite flag, it updates the file.
-func golden(t *testing.T, file, test, got string) {
+// checkGolden compares got with a golden file in testdata. With the -rewrite flag, it updates the
+// file.
+func checkGolden(t *testing.T, file, test, got string) {
 	t.Helper()
 	path := filepath.Join("testdata", file)
 	if *rewrite {
@@ -127,6 +128,6 @@ func golden(t *testing.T, file, test, got string) {
 		t.Fatal(err)
 	}
 	if got != string(want) {
-		t.Errorf("this is not what %s has (go test ./agent/taskenv -run %s -rewrite):\n%s", path, test, got)
+		t.Errorf("the output differs from the golden file %s (update with go test ./agent/taskenv -run %s -rewrite):\n%s", path, test, got)
 	}
 }

@@ -14,7 +14,7 @@ func TestVisibleDevicesEnvDependsOnVendor(t *testing.T) {
 		"n-1-g2": {Vendor: "scripted", Index: 2}, "n-1-g3": {Vendor: "scripted", Index: 3}, "mig-1": {Vendor: "scripted", MigProfile: "1g.10gb"},
 	}
 	s := Site{Device: func(id string) *pb.Device { return devices[id] }}
-	of := func(ids ...string) string {
+	envForDevices := func(ids ...string) string {
 		var grants []*pb.DeviceGrant
 		for _, id := range ids {
 			grants = append(grants, &pb.DeviceGrant{DeviceId: id})
@@ -22,21 +22,21 @@ func TestVisibleDevicesEnvDependsOnVendor(t *testing.T) {
 		return fmt.Sprint(s.visibleDeviceEnv(grants).variables)
 	}
 	for _, c := range []struct{ got, want string }{
-		{of(), "[{CUDA_VISIBLE_DEVICES }]"},
-		{of("GPU-n", "unheard-of"), "[{CUDA_DEVICE_ORDER PCI_BUS_ID} {CUDA_VISIBLE_DEVICES GPU-n,unheard-of}]"},
-		{of("GPU-a", "amd-0000:05:00.0"), "[{ROCR_VISIBLE_DEVICES GPU-a,2} {HIP_VISIBLE_DEVICES 0,1}]"},
-		{of("intel-0000:1a:00.0"), "[{CUDA_VISIBLE_DEVICES } {ZE_AFFINITY_MASK 4}]"},
-		{of("n-1-g2", "n-1-g3"), "[{CUDA_VISIBLE_DEVICES 0,1}]"},
-		{of("mig-1"), "[{CUDA_VISIBLE_DEVICES mig-1}]"},
-		{of("tpu-0000:00:04.0"), "[{CUDA_VISIBLE_DEVICES } {TPU_VISIBLE_CHIPS 5}]"},
+		{envForDevices(), "[{CUDA_VISIBLE_DEVICES }]"},
+		{envForDevices("GPU-n", "unheard-of"), "[{CUDA_DEVICE_ORDER PCI_BUS_ID} {CUDA_VISIBLE_DEVICES GPU-n,unheard-of}]"},
+		{envForDevices("GPU-a", "amd-0000:05:00.0"), "[{ROCR_VISIBLE_DEVICES GPU-a,2} {HIP_VISIBLE_DEVICES 0,1}]"},
+		{envForDevices("intel-0000:1a:00.0"), "[{CUDA_VISIBLE_DEVICES } {ZE_AFFINITY_MASK 4}]"},
+		{envForDevices("n-1-g2", "n-1-g3"), "[{CUDA_VISIBLE_DEVICES 0,1}]"},
+		{envForDevices("mig-1"), "[{CUDA_VISIBLE_DEVICES mig-1}]"},
+		{envForDevices("tpu-0000:00:04.0"), "[{CUDA_VISIBLE_DEVICES } {TPU_VISIBLE_CHIPS 5}]"},
 	} {
 		if c.got != c.want {
-			t.Errorf("%s, want %s", c.got, c.want)
+			t.Errorf("visibleDeviceEnv() = %s, want %s", c.got, c.want)
 		}
 	}
 	s.HasVendor = func(vendor string) bool { return vendor == vendorAMD }
-	if got := of(); got != "[{CUDA_VISIBLE_DEVICES } {ROCR_VISIBLE_DEVICES }]" {
-		t.Errorf("a task without devices on a host of AMD's sees %s", got)
+	if got := envForDevices(); got != "[{CUDA_VISIBLE_DEVICES } {ROCR_VISIBLE_DEVICES }]" {
+		t.Errorf("a task without devices on an AMD host gets %s, want empty CUDA_VISIBLE_DEVICES and ROCR_VISIBLE_DEVICES", got)
 	}
 }
 
@@ -54,11 +54,11 @@ func TestPartOfTPUHostGetsTopologyBounds(t *testing.T) {
 		var grants []*pb.DeviceGrant
 		for i := range c.onHost {
 			d := &pb.Device{Id: fmt.Sprint("tpu-", i), Vendor: vendorGoogle, Index: int32(i)}
-			node.Devices, byID[d.Id], grants = append(node.Devices, d), d, append(grants, whole(d.Id))
+			node.Devices, byID[d.Id], grants = append(node.Devices, d), d, append(grants, wholeDeviceGrant(d.Id))
 		}
 		s := Site{Node: func() *pb.Node { return node }, Device: func(id string) *pb.Device { return byID[id] }}
 		if got := fmt.Sprint(s.visibleDeviceEnv(grants[:c.chips]).variables[1:]); got != c.want {
-			t.Errorf("%d of %d chips: got %s, want %s", c.chips, c.onHost, got, c.want)
+			t.Errorf("visibleDeviceEnv() for %d of %d TPU chips = %s, want %s", c.chips, c.onHost, got, c.want)
 		}
 	}
 }
