@@ -14,33 +14,33 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-const nobody = 65534
+const nobodyUID = 65534
 
-func must(t testing.TB, errs ...error) {
+func failOnError(t testing.TB, errs ...error) {
 	t.Helper()
 	if err := errors.Join(errs...); err != nil {
 		t.Fatal(err)
 	}
 }
 
-// newHost returns a directory with the files of two tasks, and the access of the task "own".
-func newHost(t *testing.T) (string, *Access) {
+// newTwoTaskHost returns a directory with the files of two tasks, and the access of the task "own".
+func newTwoTaskHost(t *testing.T) (string, *Access) {
 	host := t.TempDir()
 	for _, dir := range []string{"data/own", "data/other", "secrets-0/other", "project", "database"} {
-		must(t, os.MkdirAll(filepath.Join(host, dir), 0o755), os.WriteFile(filepath.Join(host, dir, "file"), []byte(dir), 0o644))
+		failOnError(t, os.MkdirAll(filepath.Join(host, dir), 0o755), os.WriteFile(filepath.Join(host, dir, "file"), []byte(dir), 0o644))
 	}
 	return host, NewAccess(nil, []string{host + "/data", host + "/secrets-*"}, []string{host + "/data/own"})
 }
 
-func open(t testing.TB, a *Access, path string) *Dir {
+func mustOpenDir(t testing.TB, a *Access, path string) *Dir {
 	t.Helper()
 	d, err := a.Open(path)
-	must(t, err)
+	failOnError(t, err)
 	t.Cleanup(func() { d.Close() })
 	return d
 }
 
-func read(d *Dir, name string) (string, error) {
+func readFileIn(d *Dir, name string) (string, error) {
 	f, err := d.OpenFile(name, os.O_RDONLY, 0)
 	if err != nil {
 		return "", err
@@ -51,78 +51,78 @@ func read(d *Dir, name string) (string, error) {
 }
 
 func TestReadingPathsHiddenFromTaskIsRejected(t *testing.T) {
-	host, access := newHost(t)
+	host, access := newTwoTaskHost(t)
 	for link, target := range map[string]string{"to-file": "../data/other/file", "to-dir": "../data/other", "to-own": "../data/own",
 		"absolute": host + "/project/file", "up": "../..", "loop": "loop"} {
-		must(t, os.Symlink(target, filepath.Join(host, "project", link)))
+		failOnError(t, os.Symlink(target, filepath.Join(host, "project", link)))
 	}
-	d := open(t, access, host)
+	d := mustOpenDir(t, access, host)
 	for name, want := range map[string]error{
 		"project/file": nil, "database/file": nil, "data/own/file": nil, "project/to-own/file": nil, "project/../project/file": nil,
 		"data": ErrHidden, "data/other/file": ErrHidden, "data/other/missing": ErrHidden, "data/own/../other/file": ErrHidden,
 		"data/own/..": ErrHidden, "secrets-0/other/file": ErrHidden, "project/to-file": ErrHidden, "project/to-dir/file": ErrHidden,
 		"project/absolute": ErrEscapes, "project/up/file": ErrEscapes, "..": ErrEscapes, "/etc/passwd": ErrEscapes, "project/loop": unix.ELOOP,
 	} {
-		if got, err := read(d, name); !errors.Is(err, want) {
+		if got, err := readFileIn(d, name); !errors.Is(err, want) {
 			t.Errorf("reading %s returned %q and %v, want %v", name, got, err, want)
 		}
 	}
 }
 
 func TestOpeningPathsUnderProcIsRejected(t *testing.T) {
-	host, access := newHost(t)
+	host, access := newTwoTaskHost(t)
 	other, err := os.Open(host + "/data/other")
-	must(t, err)
+	failOnError(t, err)
 	defer other.Close()
 	for _, path := range []string{"/proc/self", "/proc/self/root" + host + "/data/other", fmt.Sprintf("/proc/self/fd/%d", other.Fd())} {
 		if _, err := access.Open(path); !errors.Is(err, ErrHidden) {
-			t.Errorf("opening %s returned %v", path, err)
+			t.Errorf("Open(%s) returned %v, want ErrHidden", path, err)
 		}
 	}
-	if _, err := read(open(t, access, "/"), "proc/self/environ"); !errors.Is(err, ErrHidden) {
-		t.Errorf("reading the environment returned %v", err)
+	if _, err := readFileIn(mustOpenDir(t, access, "/"), "proc/self/environ"); !errors.Is(err, ErrHidden) {
+		t.Errorf("reading /proc/self/environ returned %v, want ErrHidden", err)
 	}
 }
 
 func TestWritingPathsHiddenFromTaskIsRejected(t *testing.T) {
-	host, access := newHost(t)
-	d := open(t, access, host)
+	host, access := newTwoTaskHost(t)
+	d := mustOpenDir(t, access, host)
 	_, createErr := d.OpenFile("data/other/new", os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o644)
 	for op, err := range map[string]error{
 		"create": createErr, "mkdir": d.MkdirAll("data/other/a/b", 0o755), "symlink": d.Symlink("file", "data/other/new"),
 		"link from": d.Link("data/other/file", "project/new"), "link to": d.Link("project/file", "data/other/new"),
 		"rename from": d.Rename("data/other", "project/new"), "rename to": d.Rename("project/file", "data/other/file"),
-		"remove": d.RemoveAll("data/other"), "remove an ancestor": open(t, access, filepath.Dir(host)).RemoveAll(filepath.Base(host)),
+		"remove": d.RemoveAll("data/other"), "remove an ancestor": mustOpenDir(t, access, filepath.Dir(host)).RemoveAll(filepath.Base(host)),
 	} {
 		if !errors.Is(err, ErrHidden) {
-			t.Errorf("%s returned %v", op, err)
+			t.Errorf("%s on a hidden path returned %v, want ErrHidden", op, err)
 		}
 	}
 	if entries, err := os.ReadDir(host + "/data/other"); err != nil || len(entries) != 1 {
-		t.Errorf("the other task's directory contains %v (%v)", entries, err)
+		t.Errorf("the other task's directory contains %v (error %v), want only its original file", entries, err)
 	}
 }
 
 func TestRemoveAllDeletesTreeWithoutFollowingLinks(t *testing.T) {
-	host, access := newHost(t)
-	d := open(t, access, host)
-	must(t, d.MkdirAll("project/a/b", 0o755), d.Symlink("../../database", "project/a/link"))
+	host, access := newTwoTaskHost(t)
+	d := mustOpenDir(t, access, host)
+	failOnError(t, d.MkdirAll("project/a/b", 0o755), d.Symlink("../../database", "project/a/link"))
 	for i := range removeBatchSize + 1 {
-		must(t, d.Link("project/file", fmt.Sprint("project/a/b/", i)))
+		failOnError(t, d.Link("project/file", fmt.Sprint("project/a/b/", i)))
 	}
-	must(t, d.RemoveAll("project"), d.RemoveAll("project/missing"))
+	failOnError(t, d.RemoveAll("project"), d.RemoveAll("project/missing"))
 	if _, err := d.Lstat("project"); !errors.Is(err, fs.ErrNotExist) {
-		t.Errorf("the directory remains: %v", err)
+		t.Errorf("Lstat() after RemoveAll() returned %v, want ErrNotExist", err)
 	}
 	if _, err := d.Stat("database/file"); err != nil {
-		t.Errorf("the target of a link was removed: %v", err)
+		t.Errorf("Stat() of a symlink's target after RemoveAll() returned %v, want the target kept", err)
 	}
 }
 
 func TestSymlinkSwapRaceCannotExposeHiddenFiles(t *testing.T) {
-	host, access := newHost(t)
-	must(t, os.Symlink("data/other", host+"/link"))
-	d := open(t, access, host)
+	host, access := newTwoTaskHost(t)
+	failOnError(t, os.Symlink("data/other", host+"/link"))
+	d := mustOpenDir(t, access, host)
 	stop := make(chan struct{})
 	var swapping sync.WaitGroup
 	defer swapping.Wait()
@@ -138,8 +138,8 @@ func TestSymlinkSwapRaceCannotExposeHiddenFiles(t *testing.T) {
 		}
 	})
 	for range 5000 {
-		if got, err := read(d, "project/file"); err == nil && got != "project" {
-			t.Fatalf("read %q", got)
+		if got, err := readFileIn(d, "project/file"); err == nil && got != "project" {
+			t.Fatalf("reading during a symlink swap returned %q, want \"project\" or an error", got)
 		}
 	}
 }
@@ -150,23 +150,23 @@ func TestFileOperationsUseTaskUserPermissions(t *testing.T) {
 	}
 	const group = 4242
 	dir := t.TempDir()
-	must(t, os.Chmod(dir, 0o777), os.WriteFile(dir+"/root", nil, 0o640), os.WriteFile(dir+"/group", nil, 0o640), os.Chown(dir+"/group", 0, group),
+	failOnError(t, os.Chmod(dir, 0o777), os.WriteFile(dir+"/root", nil, 0o640), os.WriteFile(dir+"/group", nil, 0o640), os.Chown(dir+"/group", 0, group),
 		os.Mkdir(dir+"/unlisted", 0o711), os.WriteFile(dir+"/unlisted/file", nil, 0o644))
-	d, err := NewAccess(&syscall.Credential{Uid: nobody, Gid: nobody, Groups: []uint32{group}}, nil, nil).OpenBeneath(dir, ".")
-	must(t, err)
+	d, err := NewAccess(&syscall.Credential{Uid: nobodyUID, Gid: nobodyUID, Groups: []uint32{group}}, nil, nil).OpenBeneath(dir, ".")
+	failOnError(t, err)
 	defer d.Close()
 	for name, want := range map[string]error{"root": fs.ErrPermission, "group": nil, "unlisted/file": nil} {
-		if _, err := read(d, name); !errors.Is(err, want) {
+		if _, err := readFileIn(d, name); !errors.Is(err, want) {
 			t.Errorf("reading %s returned %v, want %v", name, err, want)
 		}
 	}
 	if err := d.RemoveAll("unlisted/file"); !errors.Is(err, fs.ErrPermission) {
-		t.Errorf("removing a file of root returned %v", err)
+		t.Errorf("RemoveAll() of root's file returned %v, want ErrPermission", err)
 	}
-	must(t, d.MkdirAll("new", 0o700), os.Mkdir(dir+"/afterwards", 0o700))
-	for name, want := range map[string]uint32{"new": nobody, "afterwards": 0} {
+	failOnError(t, d.MkdirAll("new", 0o700), os.Mkdir(dir+"/afterwards", 0o700))
+	for name, want := range map[string]uint32{"new": nobodyUID, "afterwards": 0} {
 		info, err := d.Lstat(name)
-		must(t, err)
+		failOnError(t, err)
 		if stat := info.Sys().(*syscall.Stat_t); stat.Uid != want || stat.Gid != want {
 			t.Errorf("%s belongs to %d:%d, want %d", name, stat.Uid, stat.Gid, want)
 		}
@@ -175,10 +175,10 @@ func TestFileOperationsUseTaskUserPermissions(t *testing.T) {
 
 // BenchmarkLstat compares Dir with os.Root for the most frequent operation of a checkpoint scan.
 func TestLookupDoesNotRevealHiddenNames(t *testing.T) {
-	host, access := newHost(t)
-	must(t, os.Symlink(host+"/project", host+"/data/link"))
+	host, access := newTwoTaskHost(t)
+	failOnError(t, os.Symlink(host+"/project", host+"/data/link"))
 	root, err := access.Root()
-	must(t, err)
+	failOnError(t, err)
 	defer root.Close()
 	for _, name := range []string{"other", "link", "other/file", "missing"} {
 		for _, rest := range []string{"", "/file", "/a/b", "/../own/file", "/../../project/file"} {
@@ -194,19 +194,19 @@ func TestLookupDoesNotRevealHiddenNames(t *testing.T) {
 }
 
 func TestHiddenDirInsideOwnDirStaysHidden(t *testing.T) {
-	host, _ := newHost(t)
-	d := open(t, NewAccess(nil, []string{host + "/data"}, []string{host, host + "/data/own"}), host)
+	host, _ := newTwoTaskHost(t)
+	d := mustOpenDir(t, NewAccess(nil, []string{host + "/data"}, []string{host, host + "/data/own"}), host)
 	for name, want := range map[string]error{"project/file": nil, "data/own/file": nil, "data/other/file": ErrHidden} {
-		if _, err := read(d, name); !errors.Is(err, want) {
+		if _, err := readFileIn(d, name); !errors.Is(err, want) {
 			t.Errorf("reading %s returned %v, want %v", name, err, want)
 		}
 	}
 }
 
 func TestOpenFileRejectsSpecialFiles(t *testing.T) {
-	host, access := newHost(t)
-	must(t, unix.Mkfifo(host+"/pipe", 0o666), unix.Mknod(host+"/socket", unix.S_IFSOCK|0o666, 0))
-	d := open(t, access, "/")
+	host, access := newTwoTaskHost(t)
+	failOnError(t, unix.Mkfifo(host+"/pipe", 0o666), unix.Mknod(host+"/socket", unix.S_IFSOCK|0o666, 0))
+	d := mustOpenDir(t, access, "/")
 	for _, path := range []string{host + "/pipe", host + "/socket", "/dev/zero"} {
 		for _, flag := range []int{os.O_RDONLY, os.O_WRONLY, os.O_RDWR} {
 			if _, err := d.OpenFile(path[1:], flag, 0); !errors.Is(err, ErrSpecialFile) {
@@ -217,9 +217,9 @@ func TestOpenFileRejectsSpecialFiles(t *testing.T) {
 }
 
 func TestWalkOmitsHiddenAndReplacedDirs(t *testing.T) {
-	host, access := newHost(t)
+	host, access := newTwoTaskHost(t)
 	var files []string
-	must(t, open(t, access, host).Walk(func(e *Entry) error {
+	failOnError(t, mustOpenDir(t, access, host).Walk(func(e *Entry) error {
 		path := filepath.Join(host, e.Dir, e.Name)
 		switch {
 		case e.Name == "project":
@@ -241,9 +241,9 @@ func TestStatInOwnDirDoesNotEnterOtherUsersDir(t *testing.T) {
 		t.Skip("the test needs root")
 	}
 	own := t.TempDir()
-	must(t, os.MkdirAll(own+"/private/name", 0o700), os.Chown(own, nobody, nobody))
-	d, err := NewAccess(&syscall.Credential{Uid: nobody, Gid: nobody}, nil, []string{own}).OpenBeneath(own, ".")
-	must(t, err)
+	failOnError(t, os.MkdirAll(own+"/private/name", 0o700), os.Chown(own, nobodyUID, nobodyUID))
+	d, err := NewAccess(&syscall.Credential{Uid: nobodyUID, Gid: nobodyUID}, nil, []string{own}).OpenBeneath(own, ".")
+	failOnError(t, err)
 	defer d.Close()
 	for _, name := range []string{"private/name", "private/missing"} {
 		if _, err := d.Lstat(name); !errors.Is(err, unix.EACCES) {
@@ -255,7 +255,7 @@ func TestStatInOwnDirDoesNotEnterOtherUsersDir(t *testing.T) {
 func BenchmarkLstat(b *testing.B) {
 	const name = "checkpoints/step-1/weights"
 	dir := b.TempDir()
-	must(b, os.Chmod(dir, 0o755), os.MkdirAll(filepath.Join(dir, name), 0o755))
+	failOnError(b, os.Chmod(dir, 0o755), os.MkdirAll(filepath.Join(dir, name), 0o755))
 	run := func(kind string, lstat func(string) (fs.FileInfo, error)) {
 		b.Run(kind, func(b *testing.B) {
 			for b.Loop() {
@@ -266,16 +266,16 @@ func BenchmarkLstat(b *testing.B) {
 		})
 	}
 	root, err := os.OpenRoot(dir)
-	must(b, err)
+	failOnError(b, err)
 	defer root.Close()
 	run("os.Root", root.Lstat)
 	var user *syscall.Credential
 	if os.Geteuid() == 0 {
-		user = &syscall.Credential{Uid: nobody, Gid: nobody}
+		user = &syscall.Credential{Uid: nobodyUID, Gid: nobodyUID}
 	}
 	for kind, own := range map[string]string{"own": dir, "shared": ""} {
 		d, err := NewAccess(user, []string{"/hidden"}, []string{own}).OpenBeneath(dir, ".")
-		must(b, err)
+		failOnError(b, err)
 		run(kind, d.Lstat)
 		d.Close()
 	}
