@@ -4,25 +4,27 @@ import (
 	"context"
 	"testing"
 	"time"
+
+	"llmos/test/wait"
 )
 
-// TestServerWithSkewedClockUsesMajorityTime uses a server whose clock is a day behind two other members. The
-// server must timestamp entries with the majority's time and report the skew in its status.
+// TestServerWithSkewedClockUsesMajorityTime uses a server whose clock is a day behind two other
+// members. The server must timestamp entries with the majority's time and report the skew in its
+// status.
 func TestServerWithSkewedClockUsesMajorityTime(t *testing.T) {
-	s := alone(t)
+	s := startSingleServer(t)
 	const day = 24 * time.Hour
-	for start := time.Now(); s.fsm.State().TimeMS() < start.Add(day-time.Minute).UnixMilli(); {
+	start := time.Now()
+	wait.For(t, "an entry timestamped with the majority's time", func() bool {
 		for _, other := range []string{"s-2", "n-1"} {
 			s.clock.RecordPeerTime(other, time.Now().Add(day).UnixMilli())
 		}
-		if _, err := s.Propose(context.Background(), job("dated")); err != nil {
+		if _, err := s.Propose(context.Background(), submitJobCommand("dated")); err != nil {
 			t.Fatal(err)
 		}
-		if time.Since(start) > time.Minute {
-			t.Fatal("entries are still dated by this server's clock alone")
-		}
-	}
+		return s.fsm.State().TimeMS() >= start.Add(day-time.Minute).UnixMilli()
+	})
 	if off := time.Duration(s.ClusterStatus(context.Background(), false).ClockAheadMs) * time.Millisecond; off.Round(time.Minute) != -day {
-		t.Errorf("the status says that this server's clock is %s ahead", off)
+		t.Errorf("ClusterStatus() reports that the server's clock is %s ahead, want %s", off, -day)
 	}
 }

@@ -10,49 +10,50 @@ import (
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/test/cluster"
+	"llmos/test/wait"
 )
 
-func submit(t *testing.T, c *cluster.Cluster, name, request string) string {
+func submitJob(t *testing.T, c *cluster.Cluster, name, request string) string {
 	t.Helper()
-	resp, err := c.Client().SubmitJob(c.Context(), &pb.SubmitJobRequest{RequestId: request, Spec: spec(name)})
+	resp, err := c.Client().SubmitJob(c.Context(), &pb.SubmitJobRequest{RequestId: request, Spec: newJobSpec(name)})
 	if err != nil {
-		t.Fatalf("submit %s: %v", name, err)
+		t.Fatalf("SubmitJob(%s) failed: %v", name, err)
 	}
 	return resp.JobId
 }
 
-func spec(name string) *pb.JobSpec {
+func newJobSpec(name string) *pb.JobSpec {
 	return &pb.JobSpec{Name: name, Kind: pb.JobKind_JOB_KIND_BATCH, Priority: 50, Roles: []*pb.RoleSpec{{
 		Name: "worker", Count: 1, Command: []string{"true"}, Resources: &pb.Resources{CpuMilli: 100, MemoryBytes: 1 << 20}}}}
 }
 
 func TestSingleServerKeepsJobsAcrossRestart(t *testing.T) {
 	c := cluster.Start(t, 1)
-	id := submit(t, c, "alone", "r-1")
+	id := submitJob(t, c, "alone", "r-1")
 	s := c.Servers[0]
 	if err := s.Stop(); err != nil {
-		t.Fatalf("stop: %v", err)
+		t.Fatalf("Stop() failed: %v", err)
 	}
 	s.Start() // Bootstrap is still set, but is ignored when the data directory already contains a cluster.
-	if again := submit(t, c, "alone", "r-1"); again != id {
-		t.Fatalf("the retry after a restart gave job %s, the first submit %s", again, id)
+	if again := submitJob(t, c, "alone", "r-1"); again != id {
+		t.Fatalf("SubmitJob() retried after a restart returned job %s, want the original job %s", again, id)
 	}
 	view, err := c.Client().GetJob(c.Context(), &pb.GetJobRequest{JobId: id})
 	if err != nil || view.Job.State != pb.JobState_JOB_STATE_PENDING {
-		t.Fatalf("after the restart: %v, %v", view, err)
+		t.Fatalf("GetJob() after a restart = %v, %v, want a pending job", view, err)
 	}
 	status, err := c.Client().GetStatus(c.Context(), &pb.GetStatusRequest{})
 	if err != nil {
 		t.Fatal(err)
 	}
 	if status.InvariantFault != "" || status.LeaderId != s.ServerID() || status.ClusterId != s.ClusterID() || len(status.StateHash) != 32 {
-		t.Fatalf("status %v", status)
+		t.Fatalf("GetStatus() = %v, want no invariant fault, leader %s, cluster %s and a 32-byte state hash", status, s.ServerID(), s.ClusterID())
 	}
 }
 
 func TestNewClusterKeepsDefaultQueueOutputsPrivate(t *testing.T) {
 	s := cluster.Start(t, 1).Servers[0]
-	cluster.Wait(t, "the cluster record", func() bool { return s.LocalState().Cluster() != nil })
+	wait.For(t, "the cluster record", func() bool { return s.LocalState().Cluster() != nil })
 	if st := s.LocalState(); state.SharesDefaultOutputs(st, st.Cluster()) {
 		t.Errorf("SharesDefaultOutputs() = true for the new cluster %v, want false", st.Cluster())
 	}
@@ -63,7 +64,7 @@ func TestAcknowledgedSubmitsSurviveLeaderLoss(t *testing.T) {
 	acknowledged := map[string]string{}
 	for i := range 20 {
 		name := fmt.Sprintf("job%d", i)
-		acknowledged[name] = submit(t, c, name, "r-"+name)
+		acknowledged[name] = submitJob(t, c, name, "r-"+name)
 		if i == 10 {
 			_ = c.Leader().Stop()
 		}
@@ -75,7 +76,7 @@ func TestAcknowledgedSubmitsSurviveLeaderLoss(t *testing.T) {
 	}
 	for name, id := range acknowledged {
 		if job := s.Job(id); job == nil || job.Spec.Name != name {
-			t.Errorf("acknowledged job %s (%s) is %v", name, id, job)
+			t.Errorf("acknowledged job %s (%s) is %v on the new leader, want a job with that name", name, id, job)
 		}
 	}
 	for _, other := range c.Servers {
@@ -92,7 +93,7 @@ func TestAcknowledgedSubmitsSurviveLeaderLoss(t *testing.T) {
 		}
 		return true
 	}
-	cluster.Wait(t, "equal states on all servers", same)
+	wait.For(t, "equal states on all servers", same)
 }
 
 func TestFollowerErrorsIdentifyLeader(t *testing.T) {
@@ -102,12 +103,12 @@ func TestFollowerErrorsIdentifyLeader(t *testing.T) {
 		if s == leader {
 			continue
 		}
-		_, err := s.Propose(c.Context(), &pb.Command{Op: &pb.Command_SubmitJob{SubmitJob: &pb.SubmitJob{Spec: spec("x")}}})
+		_, err := s.Propose(c.Context(), &pb.Command{Op: &pb.Command_SubmitJob{SubmitJob: &pb.SubmitJob{Spec: newJobSpec("x")}}})
 		if f := fault.From(err); fault.Kind(err) != pb.ErrorKind_ERROR_KIND_NOT_LEADER || f.Fault.LeaderAddr != leader.Addr() {
-			t.Errorf("a follower's Propose: %v", err)
+			t.Errorf("Propose() on a follower returned %v, want a NOT_LEADER error with the leader's address", err)
 		}
 		if _, err := s.ConsistentState(c.Context()); fault.Kind(err) != pb.ErrorKind_ERROR_KIND_NOT_LEADER {
-			t.Errorf("a follower's Read: %v", err)
+			t.Errorf("ConsistentState() on a follower returned %v, want a NOT_LEADER error", err)
 		}
 	}
 }
@@ -132,10 +133,10 @@ func TestWipedServerReplacesOldMemberAtSameAddress(t *testing.T) {
 	lost.Config.Join = c.Addrs()
 	early, err := c.Client().RemoveServer(c.Context(), &pb.RemoveServerRequest{Server: lost.Config.Listen, Replace: true})
 	if err != nil || early.ServerId != oldID || early.WaitsFor == "" {
-		t.Fatalf("replace before the new server starts = %v, %v, want a wait for the replacement of %s", early, err, oldID)
+		t.Fatalf("RemoveServer(Replace) before the new server starts = %v, %v, want a pending replacement of %s", early, err, oldID)
 	}
 	lost.Start()
-	cluster.Wait(t, "the newcomer to vote in the lost server's place", func() bool {
+	wait.For(t, "the new server to replace the lost server as a voter", func() bool {
 		voters := map[string]bool{}
 		for _, v := range c.Leader().ClusterStatus(context.Background(), true).Servers {
 			voters[v.Id] = v.Voter
@@ -146,12 +147,12 @@ func TestWipedServerReplacesOldMemberAtSameAddress(t *testing.T) {
 	_, err = c.Client().RemoveServer(c.Context(), &pb.RemoveServerRequest{Server: lost.Addr()})
 	want := fmt.Sprintf("%q is ambiguous: server %s has already left the cluster, and the running server %s has replaced it; nothing was changed", lost.Addr(), oldID, lost.ServerID())
 	if err == nil || fault.From(err).Fault.Message != want || fault.From(err).Fault.Hint != "the old server needs no removal; to remove the running server, run: llmos server rm "+lost.ServerID() {
-		t.Fatalf("remove by address = %v, want %s", err, want)
+		t.Fatalf("RemoveServer() by address returned %v, want %q with a hint that names the running server", err, want)
 	}
 	for _, req := range []*pb.RemoveServerRequest{{Server: oldID, Voters: early.Voters}, {Server: lost.Addr()}, {Server: lost.Config.Name}} {
 		req.Replace = true
 		if resp, err := c.Client().RemoveServer(c.Context(), req); err != nil || resp.ServerId != oldID || resp.WaitsFor != "" {
-			t.Fatalf("replace %s = %v, %v, want server %s replaced", req.Server, resp, err, oldID)
+			t.Fatalf("RemoveServer(%s, Replace) = %v, %v, want server %s replaced", req.Server, resp, err, oldID)
 		}
 	}
 	c.WaitVoters(3)
@@ -164,10 +165,10 @@ func TestServerJoinRejectsAgentAndMalformedTokens(t *testing.T) {
 	cfg.Join, cfg.Token = c.Addrs(), c.Token(pb.MemberRole_MEMBER_ROLE_AGENT)
 	joiner := &cluster.Server{Config: cfg}
 	if err := joiner.TryStart(); err == nil {
-		t.Fatal("a server joined with an agent's token")
+		t.Fatal("TryStart() of a server with an agent's join token succeeded, want an error")
 	}
 	joiner.Config.Token = "llmos1.not.a.token.x"
 	if err := joiner.TryStart(); fault.Kind(err) != pb.ErrorKind_ERROR_KIND_INVALID || !strings.Contains(err.Error(), "token") {
-		t.Fatalf("a broken token: %v", err)
+		t.Fatalf("TryStart() with a malformed join token returned %v, want an INVALID error about the token", err)
 	}
 }

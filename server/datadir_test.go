@@ -12,15 +12,15 @@ import (
 	"llmos/transport/datadir"
 )
 
-func homeConfig(dir string) Config {
+func newTestConfig(dir string) Config {
 	cfg := DefaultConfig()
 	cfg.DataDir, cfg.Listen = dir, "127.0.0.1:0"
 	return cfg
 }
 
-func bootstrapped(t *testing.T) Config {
+func bootstrapDataDir(t *testing.T) Config {
 	t.Helper()
-	cfg := homeConfig(filepath.Join(t.TempDir(), "data"))
+	cfg := newTestConfig(filepath.Join(t.TempDir(), "data"))
 	cfg.Bootstrap = true
 	h, err := openDataDir(context.Background(), cfg)
 	if err != nil {
@@ -32,7 +32,7 @@ func bootstrapped(t *testing.T) Config {
 	return cfg
 }
 
-func write(t *testing.T, cfg Config, name, text string) {
+func writeDataFile(t *testing.T, cfg Config, name, text string) {
 	t.Helper()
 	if err := os.MkdirAll(cfg.DataDir, 0o700); err != nil {
 		t.Fatal(err)
@@ -44,23 +44,23 @@ func write(t *testing.T, cfg Config, name, text string) {
 
 func TestServerRejectsUnusableDataDirectories(t *testing.T) {
 	for _, row := range []struct {
-		name    string
-		prepare func(t *testing.T) Config
-		says    string
+		name      string
+		prepare   func(t *testing.T) Config
+		wantError string
 	}{
-		{"empty without a word", func(t *testing.T) Config { return homeConfig(t.TempDir()) }, "--bootstrap"},
+		{"empty without a word", func(t *testing.T) Config { return newTestConfig(t.TempDir()) }, "--bootstrap"},
 		{"an agent's", func(t *testing.T) Config {
-			cfg := homeConfig(t.TempDir())
-			write(t, cfg, datadir.IdentityFile, `{"cluster_id":"c-1","member_id":"n-1","role":"agent"}`)
+			cfg := newTestConfig(t.TempDir())
+			writeDataFile(t, cfg, datadir.IdentityFile, `{"cluster_id":"c-1","member_id":"n-1","role":"agent"}`)
 			return cfg
 		}, "belongs to agent n-1 of cluster c-1"},
 		{"broken identity", func(t *testing.T) Config {
-			cfg := homeConfig(t.TempDir())
-			write(t, cfg, datadir.IdentityFile, `{"cluster_id":`)
+			cfg := newTestConfig(t.TempDir())
+			writeDataFile(t, cfg, datadir.IdentityFile, `{"cluster_id":`)
 			return cfg
 		}, "identity.json"},
 		{"raft without an identity", func(t *testing.T) Config {
-			cfg := homeConfig(t.TempDir())
+			cfg := newTestConfig(t.TempDir())
 			cfg.Bootstrap = true
 			if err := os.Mkdir(filepath.Join(cfg.DataDir, "raft"), 0o700); err != nil {
 				t.Fatal(err)
@@ -68,7 +68,7 @@ func TestServerRejectsUnusableDataDirectories(t *testing.T) {
 			return cfg
 		}, "identity.json is missing"},
 		{"another cluster's", func(t *testing.T) Config {
-			cfg, other := bootstrapped(t), bootstrapped(t)
+			cfg, other := bootstrapDataDir(t), bootstrapDataDir(t)
 			h, err := openDataDir(context.Background(), other)
 			if err != nil {
 				t.Fatal(err)
@@ -86,20 +86,20 @@ func TestServerRejectsUnusableDataDirectories(t *testing.T) {
 			if err := os.WriteFile(path, nil, 0o600); err != nil {
 				t.Fatal(err)
 			}
-			return homeConfig(path)
+			return newTestConfig(path)
 		}, "is not a directory"},
 		{"a lost secret", func(t *testing.T) Config {
-			cfg := bootstrapped(t)
-			write(t, cfg, taskSecretFile, "short")
+			cfg := bootstrapDataDir(t)
+			writeDataFile(t, cfg, taskSecretFile, "short")
 			return cfg
 		}, "task.secret"},
 		{"another's certificate", func(t *testing.T) Config {
-			cfg, other := bootstrapped(t), bootstrapped(t)
+			cfg, other := bootstrapDataDir(t), bootstrapDataDir(t)
 			id, err := os.ReadFile(filepath.Join(other.DataDir, datadir.IdentityFile))
 			if err != nil {
 				t.Fatal(err)
 			}
-			write(t, cfg, datadir.IdentityFile, string(id))
+			writeDataFile(t, cfg, datadir.IdentityFile, string(id))
 			return cfg
 		}, "its certificate is for"},
 	} {
@@ -107,11 +107,11 @@ func TestServerRejectsUnusableDataDirectories(t *testing.T) {
 			h, err := openDataDir(context.Background(), row.prepare(t))
 			if err == nil {
 				h.Close()
-				t.Fatal("it was opened")
+				t.Fatal("openDataDir() succeeded on an unusable directory, want an error")
 			}
 			f := fault.From(err)
-			if !strings.Contains(f.Error(), row.says) || f.Fault.Hint == "" || strings.Contains(f.Error(), "\n") {
-				t.Errorf("told as %q", f.Error())
+			if !strings.Contains(f.Error(), row.wantError) || f.Fault.Hint == "" || strings.Contains(f.Error(), "\n") {
+				t.Errorf("openDataDir() returned %q, want a one-line error that contains %q and has a hint", f.Error(), row.wantError)
 			}
 		})
 	}
@@ -122,7 +122,7 @@ func TestUnwritableDataDirReturnsClearError(t *testing.T) {
 		// Root can write anywhere, so check only the wording of the error.
 		f := fault.From(datadir.UnusableError("/data", os.ErrPermission))
 		if !strings.Contains(f.Error(), "/data is not writable") || f.Fault.Hint == "" {
-			t.Errorf("told as %q", f.Error())
+			t.Errorf("UnusableError() = %q, want \"/data is not writable\" and a hint", f.Error())
 		}
 		return
 	}
@@ -130,19 +130,19 @@ func TestUnwritableDataDirReturnsClearError(t *testing.T) {
 	if err := os.Chmod(dir, 0o500); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := openDataDir(context.Background(), homeConfig(dir)); err == nil || !strings.Contains(err.Error(), "not writable") {
-		t.Errorf("told as %v", err)
+	if _, err := openDataDir(context.Background(), newTestConfig(dir)); err == nil || !strings.Contains(err.Error(), "not writable") {
+		t.Errorf("openDataDir() on a read-only directory returned %v, want a \"not writable\" error", err)
 	}
 }
 
 func TestDataDirIsLockedAgainstSecondServer(t *testing.T) {
-	cfg := bootstrapped(t)
+	cfg := bootstrapDataDir(t)
 	h, err := openDataDir(context.Background(), cfg)
 	if err != nil {
 		t.Fatal(err)
 	}
 	if _, err := openDataDir(context.Background(), cfg); fault.Kind(err) != pb.ErrorKind_ERROR_KIND_CONFLICT || !strings.Contains(err.Error(), "another llmos process is using data directory") {
-		t.Errorf("the second: %v", err)
+		t.Errorf("openDataDir() on a locked directory returned %v, want a CONFLICT error about another llmos process", err)
 	}
 	first := h.id
 	if err := h.Close(); err != nil {
@@ -154,12 +154,12 @@ func TestDataDirIsLockedAgainstSecondServer(t *testing.T) {
 	}
 	defer h.Close()
 	if h.id != first {
-		t.Errorf("bootstrapping again made %+v of %+v", h.id, first)
+		t.Errorf("identity after a second bootstrap = %+v, want the original %+v", h.id, first)
 	}
 }
 
 func TestClientCredentialsAreWrittenButNotOverwritten(t *testing.T) {
-	cfg, other := bootstrapped(t), bootstrapped(t)
+	cfg, other := bootstrapDataDir(t), bootstrapDataDir(t)
 	dir := filepath.Join(t.TempDir(), "client")
 	h, err := openDataDir(context.Background(), cfg)
 	if err != nil {
@@ -176,21 +176,21 @@ func TestClientCredentialsAreWrittenButNotOverwritten(t *testing.T) {
 		t.Fatal(err)
 	}
 	if existing.ClusterID != h.id.ClusterID || strings.Join(existing.Servers, " ") != "127.0.0.1:2 127.0.0.1:1" {
-		t.Errorf("client file %+v", existing)
+		t.Errorf("client configuration = %+v, want cluster %s and the servers 127.0.0.1:2 and 127.0.0.1:1", existing, h.id.ClusterID)
 	}
 	for name, secret := range map[string]bool{"tls/node.key": true, "client.json": true} {
 		info, err := os.Stat(filepath.Join(dir, name))
 		if err != nil || (secret && info.Mode().Perm()&0o077 != 0) {
-			t.Errorf("%s: %v, %v", name, info, err)
+			t.Errorf("Stat(%s) = %v, %v, want a file that only its owner can access", name, info, err)
 		}
 	}
-	stranger, err := openDataDir(context.Background(), other)
+	otherCluster, err := openDataDir(context.Background(), other)
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer stranger.Close()
-	if err := stranger.writeAdminClientConfig(dir, "127.0.0.1:3"); fault.Kind(err) != pb.ErrorKind_ERROR_KIND_CONFLICT {
-		t.Errorf("another cluster's credentials were overwritten: %v", err)
+	defer otherCluster.Close()
+	if err := otherCluster.writeAdminClientConfig(dir, "127.0.0.1:3"); fault.Kind(err) != pb.ErrorKind_ERROR_KIND_CONFLICT {
+		t.Errorf("writeAdminClientConfig() over another cluster's credentials returned %v, want a CONFLICT error", err)
 	}
 }
 
@@ -202,13 +202,13 @@ func TestInvalidConfigErrorNamesField(t *testing.T) {
 		"timing":   func(c *Config) { c.Timing.LeaderLease = c.Timing.HeartbeatTimeout * 2 },
 		"":         func(c *Config) { c.Bootstrap, c.Token = true, "t" },
 	} {
-		cfg := homeConfig(t.TempDir())
+		cfg := newTestConfig(t.TempDir())
 		if err := cfg.Validate(); err != nil {
 			t.Fatal(err)
 		}
 		change(&cfg)
 		if f := fault.From(cfg.Validate()); f == nil || f.Fault.Field != field {
-			t.Errorf("field %q: %v", field, f)
+			t.Errorf("Validate() = %v, want an error for field %q", f, field)
 		}
 	}
 	for _, timing := range []Timing{lanTiming(), FastTiming()} {

@@ -8,6 +8,8 @@ import (
 
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
+	"llmos/test/raftlock"
+	"llmos/test/wait"
 )
 
 func TestServerRejectsNewJobsWhenDiskSpaceIsLow(t *testing.T) {
@@ -26,20 +28,21 @@ func TestServerRejectsNewJobsWhenDiskSpaceIsLow(t *testing.T) {
 	} {
 		err := checkDiskSpaceForSubmit([]*pb.Command{stop, c.command}, "s-1", "/data", c.free, c.size)
 		if (err == nil) != (c.want == "") || err != nil && fault.From(err).Fault.Message != c.want {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: checkDiskSpaceForSubmit() = %v, want error message %q", name, err, c.want)
 		}
 	}
 }
 
 func TestLeaderWithFullDiskTransfersLeadership(t *testing.T) {
+	raftlock.Acquire(t)
 	var free [2]atomic.Int64
 	config := func(i int) Config {
-		cfg := homeConfig(filepath.Join(t.TempDir(), "data"))
+		cfg := newTestConfig(filepath.Join(t.TempDir(), "data"))
 		free[i].Store(1 << 30)
 		cfg.Timing, cfg.Bootstrap, cfg.diskSpace = FastTiming(), i == 0, func() (int64, int64) { return free[i].Load(), 1 << 40 }
 		return cfg
 	}
-	first := begin(t, config(0))
+	first := startServer(t, config(0))
 	token, record, err := first.NewJoinToken(pb.MemberRole_MEMBER_ROLE_SERVER, time.Hour)
 	if err != nil {
 		t.Fatal(err)
@@ -58,12 +61,12 @@ func TestLeaderWithFullDiskTransfersLeadership(t *testing.T) {
 	for full, next := range []*Server{second, first} {
 		free[full].Store(minFreeDiskBytes - 1)
 		free[1-full].Store(minSuccessorDiskBytes)
-		waitFor(t, func() bool {
-			_, err := next.Propose(t.Context(), job("train"))
+		wait.For(t, "the server with free disk space to accept a job", func() bool {
+			_, err := next.Propose(t.Context(), submitJobCommand("train"))
 			return err == nil
 		})
 	}
 	if first.usageFlushed.Load() {
-		t.Error("the first server rejects traffic reports after it became the leader again")
+		t.Error("usageFlushed is true after the first server became the leader again, want false so that it accepts traffic reports")
 	}
 }

@@ -15,54 +15,50 @@ import (
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/raftstore"
+	"llmos/test/wait"
 	"llmos/transport"
 )
 
-// alone starts a single-server cluster and returns its leader.
-func alone(t *testing.T) *Server {
+// startSingleServer starts a single-server cluster and returns its leader.
+func startSingleServer(t *testing.T) *Server {
 	t.Helper()
-	cfg := homeConfig(filepath.Join(t.TempDir(), "data"))
+	cfg := newTestConfig(filepath.Join(t.TempDir(), "data"))
 	cfg.Bootstrap, cfg.Timing, cfg.Log = true, FastTiming(), slog.New(slog.DiscardHandler)
-	return begin(t, cfg)
+	return startServer(t, cfg)
 }
 
-func begin(t *testing.T, cfg Config) *Server {
+func startServer(t *testing.T, cfg Config) *Server {
 	t.Helper()
 	s, err := New(context.Background(), cfg)
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = s.Close() })
-	waitFor(t, func() bool { return s.leaderTerm.Load() != nil })
+	wait.For(t, "the server to become the leader", func() bool { return s.leaderTerm.Load() != nil })
 	return s
 }
 
-// ended runs the server until it exits by itself, and returns its error.
-func ended(t *testing.T, s *Server) error {
+// runUntilFatalError runs the server until it exits by itself, and returns its error.
+func runUntilFatalError(t *testing.T, s *Server) error {
 	t.Helper()
 	done := make(chan error, 1)
 	go func() { done <- s.Run(context.Background()) }()
-	select {
-	case err := <-done:
-		if err == nil {
-			t.Fatal("the server ended without a word")
-		}
-		return err
-	case <-time.After(time.Minute):
-		t.Fatal("the server goes on")
-		return nil
+	err := wait.Receive(t, "Run() to return a fatal error", done, nil)
+	if err == nil {
+		t.Fatal("Run() returned nil, want a fatal error")
 	}
+	return err
 }
 
-func job(name string) *pb.Command {
+func submitJobCommand(name string) *pb.Command {
 	return &pb.Command{Op: &pb.Command_SubmitJob{SubmitJob: &pb.SubmitJob{Spec: &pb.JobSpec{Name: name,
 		Roles: []*pb.RoleSpec{{Name: "worker", Count: 1, Command: []string{"true"}}}}}}}
 }
 
 // TestServerExitsAfterRaftLogWriteFails closes the Raft database of a running leader.
 func TestServerExitsAfterRaftLogWriteFails(t *testing.T) {
-	s := alone(t)
-	if _, err := s.Propose(context.Background(), job("before")); err != nil {
+	s := startSingleServer(t)
+	if _, err := s.Propose(context.Background(), submitJobCommand("before")); err != nil {
 		t.Fatal(err)
 	}
 	if err := s.raft.DB.Close(); err != nil {
@@ -70,36 +66,36 @@ func TestServerExitsAfterRaftLogWriteFails(t *testing.T) {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
-	if _, err := s.Propose(ctx, job("after")); fault.Kind(err) != pb.ErrorKind_ERROR_KIND_UNKNOWN {
-		t.Errorf("a write that failed on disk: %v, want UNKNOWN", err)
+	if _, err := s.Propose(ctx, submitJobCommand("after")); fault.Kind(err) != pb.ErrorKind_ERROR_KIND_UNKNOWN {
+		t.Errorf("Propose() with a closed Raft database returned %v, want an UNKNOWN error", err)
 	}
-	err := ended(t, s)
+	err := runUntilFatalError(t, s)
 	f := fault.From(err)
 	if !strings.Contains(f.Error(), s.cfg.DataDir) || f.Fault.Hint == "" {
-		t.Errorf("told as %q", f.Error())
+		t.Errorf("Run() returned %q, want an error that names the data directory and has a hint", f.Error())
 	}
 }
 
 // TestServerExitsOnStateHashMismatch proposes a VerifyHash command with a wrong hash.
 func TestServerExitsOnStateHashMismatch(t *testing.T) {
-	s := alone(t)
-	if _, err := s.Propose(context.Background(), job("a")); err != nil {
+	s := startSingleServer(t)
+	if _, err := s.Propose(context.Background(), submitJobCommand("a")); err != nil {
 		t.Fatal(err)
 	}
 	wrong := &pb.Command{Op: &pb.Command_VerifyHash{VerifyHash: &pb.VerifyHash{Index: s.fsm.State().Index(), Hash: make([]byte, 32)}}}
 	if _, err := s.Propose(context.Background(), wrong); fault.Kind(err) != pb.ErrorKind_ERROR_KIND_UNKNOWN {
-		t.Errorf("the proposal: %v", err)
+		t.Errorf("Propose(VerifyHash) with a wrong hash returned %v, want an UNKNOWN error", err)
 	}
-	if err := ended(t, s); !strings.Contains(err.Error(), "differs from the leader's") {
-		t.Errorf("told as %q", err)
+	if err := runUntilFatalError(t, s); !strings.Contains(err.Error(), "differs from the leader's") {
+		t.Errorf("Run() returned %q, want an error that the state hash differs from the leader's", err)
 	}
 }
 
 // TestServerDoesNotStartWithCorruptDataDir corrupts the files of a stopped server.
 func TestServerDoesNotStartWithCorruptDataDir(t *testing.T) {
-	s := alone(t)
+	s := startSingleServer(t)
 	for range 3 {
-		if _, err := s.Propose(context.Background(), job("x"+randomID("", 4))); err != nil {
+		if _, err := s.Propose(context.Background(), submitJobCommand("x"+randomID("", 4))); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -111,7 +107,7 @@ func TestServerDoesNotStartWithCorruptDataDir(t *testing.T) {
 	}
 	state, err := filepath.Glob(filepath.Join(s.cfg.DataDir, "raft", raftstore.SnapshotsDir, "*", "state.bin"))
 	if err != nil || len(state) != 1 {
-		t.Fatal(state, err)
+		t.Fatalf("Glob() for the snapshot's state.bin = %q, %v, want one file", state, err)
 	}
 	for _, path := range []string{state[0], filepath.Join(s.cfg.DataDir, "raft", raftstore.DBFile)} {
 		whole, err := os.ReadFile(path)
@@ -124,61 +120,61 @@ func TestServerDoesNotStartWithCorruptDataDir(t *testing.T) {
 		opened, err := New(context.Background(), s.cfg)
 		if err == nil {
 			_ = opened.Close()
-			t.Fatalf("%s: it was opened", path)
+			t.Fatalf("New() succeeded with %s truncated, want an error", path)
 		}
 		if !strings.Contains(err.Error(), "corrupt") || fault.From(err).Fault.Hint == "" {
-			t.Errorf("%s: %v", path, err)
+			t.Errorf("New() with %s truncated returned %v, want a \"corrupt\" error with a hint", path, err)
 		}
 		if err := os.WriteFile(path, whole, 0o600); err != nil {
 			t.Fatal(err)
 		}
 	}
-	begin(t, s.cfg)
+	startServer(t, s.cfg)
 }
 
 // TestServerHandlesRapidLeadershipChanges sends leadership notifications faster than the server can
 // start and stop its leader terms.
 func TestServerHandlesRapidLeadershipChanges(t *testing.T) {
-	s := alone(t)
+	s := startSingleServer(t)
 	first := s.leaderTerm.Load()
 	for range 5 {
 		s.leaderCh <- false
 		s.leaderCh <- true
 	}
-	waitFor(t, func() bool { now := s.leaderTerm.Load(); return now != nil && now != first })
+	wait.For(t, "a new leader term", func() bool { now := s.leaderTerm.Load(); return now != nil && now != first })
 	if first.ctx.Err() == nil {
-		t.Error("the old tenure goes on")
+		t.Error("the context of the previous leader term is still active, want it canceled")
 	}
-	if _, err := s.Propose(context.Background(), job("still-here")); err != nil {
+	if _, err := s.Propose(context.Background(), submitJobCommand("still-here")); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := s.ConsistentState(context.Background()); err != nil {
 		t.Fatal(err)
 	}
 	s.leaderCh <- false
-	waitFor(t, func() bool { return s.leaderTerm.Load() == nil })
+	wait.For(t, "the leader term to end", func() bool { return s.leaderTerm.Load() == nil })
 	if _, err := s.reader.Read(context.Background()); fault.Kind(err) != pb.ErrorKind_ERROR_KIND_UNAVAILABLE {
-		t.Errorf("a read without a tenure: %v", err)
+		t.Errorf("Read() after losing leadership returned %v, want an UNAVAILABLE error", err)
 	}
 }
 
 func TestCloseIsIdempotentAndReleasesResources(t *testing.T) {
-	s := alone(t)
+	s := startSingleServer(t)
 	if err := errors.Join(s.Close(), s.Close()); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := s.Propose(context.Background(), job("late")); err == nil {
-		t.Error("a closed server took a write")
+	if _, err := s.Propose(context.Background(), submitJobCommand("late")); err == nil {
+		t.Error("Propose() after Close() succeeded, want an error")
 	}
-	begin(t, s.cfg) // The data directory and the port can be reused.
+	startServer(t, s.cfg) // The data directory and the port can be reused.
 }
 
 // TestCloseCancelsCallWaitingForLeader checks that the call fails with an error that gives the
 // reason. A call that is cut off after drainTimeout would get no reason.
 func TestCloseCancelsCallWaitingForLeader(t *testing.T) {
-	s := alone(t)
+	s := startSingleServer(t)
 	s.leaderCh <- false
-	waitFor(t, func() bool { return s.leaderTerm.Load() == nil })
+	wait.For(t, "the leader term to end", func() bool { return s.leaderTerm.Load() == nil })
 	admin := transport.Identity{ClusterID: s.ClusterID(), Role: pb.MemberRole_MEMBER_ROLE_USER, MemberID: "admin"}
 	creds, err := s.dir.keys.NewMemberCredentials(admin, nil, time.Hour, time.Now())
 	if err != nil {
@@ -198,7 +194,7 @@ func TestCloseCancelsCallWaitingForLeader(t *testing.T) {
 		done <- err
 	}()
 	go func() {
-		_, err := s.Propose(context.Background(), job("late"))
+		_, err := s.Propose(context.Background(), submitJobCommand("late"))
 		done <- err
 	}()
 	if err := s.Close(); err != nil {
@@ -206,7 +202,7 @@ func TestCloseCancelsCallWaitingForLeader(t *testing.T) {
 	}
 	for range 2 {
 		if err := <-done; fault.Kind(err) != pb.ErrorKind_ERROR_KIND_UNAVAILABLE {
-			t.Errorf("a call that waited: %v", err)
+			t.Errorf("a call that was waiting for a leader returned %v after Close(), want an UNAVAILABLE error", err)
 		}
 	}
 }
@@ -214,7 +210,7 @@ func TestCloseCancelsCallWaitingForLeader(t *testing.T) {
 // TestStuckBackgroundWorkDoesNotBlockFatalExit simulates background work that waits forever for
 // Raft after a failed write. The server must still exit with its error.
 func TestStuckBackgroundWorkDoesNotBlockFatalExit(t *testing.T) {
-	s := alone(t)
+	s := startSingleServer(t)
 	never := make(chan struct{})
 	defer close(never)
 	s.goBackground(func() { <-never })
@@ -223,19 +219,19 @@ func TestStuckBackgroundWorkDoesNotBlockFatalExit(t *testing.T) {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
-	if _, err := s.Propose(ctx, job("after")); err == nil {
-		t.Error("a write was taken without a disk")
+	if _, err := s.Propose(ctx, submitJobCommand("after")); err == nil {
+		t.Error("Propose() with a closed Raft database succeeded, want an error")
 	}
-	if err := ended(t, s); !strings.Contains(err.Error(), s.cfg.DataDir) {
-		t.Errorf("told as %q", err)
+	if err := runUntilFatalError(t, s); !strings.Contains(err.Error(), s.cfg.DataDir) {
+		t.Errorf("Run() returned %q, want an error that names the data directory", err)
 	}
 }
 
-// TestTokensCanBeCreatedAfterClusterClockJumpsAhead commits an entry whose timestamp is a year in the
-// future.
+// TestTokensCanBeCreatedAfterClusterClockJumpsAhead commits an entry whose timestamp is a year in
+// the future.
 func TestTokensCanBeCreatedAfterClusterClockJumpsAhead(t *testing.T) {
-	s := alone(t)
-	data, err := proto.Marshal(&pb.Entry{TimeMs: time.Now().AddDate(1, 0, 0).UnixMilli(), Commands: []*pb.Command{job("ahead")}})
+	s := startSingleServer(t)
+	data, err := proto.Marshal(&pb.Entry{TimeMs: time.Now().AddDate(1, 0, 0).UnixMilli(), Commands: []*pb.Command{submitJobCommand("ahead")}})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -248,21 +244,6 @@ func TestTokensCanBeCreatedAfterClusterClockJumpsAhead(t *testing.T) {
 	}
 	results, err := s.Propose(context.Background(), &pb.Command{Op: &pb.Command_CreateToken{CreateToken: &pb.CreateToken{Token: record}}})
 	if err != nil || results[0].Fault != nil {
-		t.Fatalf("no token can be made any more: %v, %v", results, err)
-	}
-}
-
-// waitFor polls until another goroutine makes condition true.
-func waitFor(t *testing.T, condition func() bool) {
-	t.Helper()
-	tick := time.NewTicker(time.Millisecond)
-	defer tick.Stop()
-	deadline := time.After(time.Minute)
-	for !condition() {
-		select {
-		case <-tick.C:
-		case <-deadline:
-			t.Fatal("waited too long")
-		}
+		t.Fatalf("Propose(CreateToken) after the cluster clock jumped ahead = %v, %v, want success", results, err)
 	}
 }

@@ -19,7 +19,7 @@ import (
 // vote, the server could vote twice in one term. If --bootstrap is still set, it would also create
 // a second cluster with the same name.
 func TestServerDoesNotStartAfterLosingRaftState(t *testing.T) {
-	s := alone(t)
+	s := startSingleServer(t)
 	if err := s.Close(); err != nil {
 		t.Fatal(err)
 	}
@@ -32,10 +32,10 @@ func TestServerDoesNotStartAfterLosingRaftState(t *testing.T) {
 		for _, cfg.Bootstrap = range []bool{true, false} {
 			again, err := New(context.Background(), cfg)
 			if err == nil {
-				t.Fatalf("it started without its Raft state: %v", again.Close())
+				t.Fatalf("New() succeeded without the Raft state, want an error (Close() returned %v)", again.Close())
 			}
 			if f := fault.From(err); !strings.Contains(f.Error(), "Raft state") || f.Fault.Hint == "" {
-				t.Errorf("told as %q", f.Error())
+				t.Errorf("New() returned %q, want an error about the Raft state with a hint", f.Error())
 			}
 		}
 	}
@@ -63,14 +63,14 @@ func TestInterruptedBootstrapCompletesOnRestart(t *testing.T) {
 		},
 	} {
 		for _, again := range []bool{true, false} {
-			cfg := bootstrapped(t)
+			cfg := bootstrapDataDir(t)
 			cfg.Timing, cfg.Bootstrap = FastTiming(), again
 			if err := leave(filepath.Join(cfg.DataDir, "raft")); err != nil {
-				t.Fatalf("%s: %v", name, err)
+				t.Fatalf("%s: simulating the interrupted bootstrap failed: %v", name, err)
 			}
-			s := begin(t, cfg)
+			s := startServer(t, cfg)
 			if _, err := os.Stat(filepath.Join(cfg.DataDir, firstStartFile)); err == nil {
-				t.Errorf("%s: %s is still there", name, firstStartFile)
+				t.Errorf("%s: %s still exists after the restart, want it removed", name, firstStartFile)
 			}
 			if err := s.Close(); err != nil {
 				t.Fatal(err)
@@ -81,14 +81,14 @@ func TestInterruptedBootstrapCompletesOnRestart(t *testing.T) {
 
 func TestOpenDataDirErrorNamesMissingFile(t *testing.T) {
 	for _, name := range []string{keyring.CAKeyFile, datadir.GossipKeyFile, taskSecretFile, datadir.TLSDir} {
-		cfg := bootstrapped(t)
+		cfg := bootstrapDataDir(t)
 		if err := os.RemoveAll(filepath.Join(cfg.DataDir, name)); err != nil {
 			t.Fatal(err)
 		}
 		_, err := openDataDir(context.Background(), cfg)
 		f := fault.From(err)
 		if err == nil || !strings.Contains(f.Error(), name) || !strings.Contains(f.Fault.Hint, "join the cluster again") {
-			t.Errorf("without %s: %q, hint %q", name, f.Error(), f.Fault.Hint)
+			t.Errorf("openDataDir() without %s returned %q with hint %q, want the file name and a hint to join the cluster again", name, f.Error(), f.Fault.Hint)
 		}
 	}
 }

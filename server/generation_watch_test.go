@@ -7,6 +7,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 	"llmos/server"
 	"llmos/test/cluster"
+	"llmos/test/wait"
 )
 
 // TestOldServerStopsAfterRecovery starts a server that missed a quorum recovery. The server has no
@@ -28,20 +29,13 @@ func TestOldServerStopsAfterRecovery(t *testing.T) {
 	}
 	old.Start() // before the recovered server, so that the first poll finds nothing
 	survivor.Start()
-	cluster.Wait(t, "the old server to stop", func() bool {
-		select {
-		case err = <-old.Ended():
-			return true
-		default:
-			return false
-		}
-	})
+	err = wait.Receive(t, "the old server to stop", old.Ended(), nil)
 	old.Server = nil
 	if fault.Kind(err) != pb.ErrorKind_ERROR_KIND_OUTDATED {
 		t.Fatalf("the old server stopped with %v, want an OUTDATED error", err)
 	}
 	if again := old.TryStart(); again == nil || again.Error() != err.Error() {
-		t.Fatalf("the next start returned %v, want %v", again, err)
+		t.Fatalf("TryStart() of the outdated server returned %v, want %v", again, err)
 	}
 	old.Config.Rejoin = true
 	old.Start()

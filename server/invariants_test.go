@@ -20,20 +20,20 @@ func TestSlowInvariantCheckDoesNotBlockStatus(t *testing.T) {
 			time.Sleep(5 * time.Second) // The sleep uses synctest's fake clock.
 			return errors.New("a device is held twice")
 		}}
-		ask := func(s *state.State) (said string, elapsed time.Duration) {
+		check := func(s *state.State) (violation string, elapsed time.Duration) {
 			asked := time.Now()
 			return c.Check(s), time.Since(asked)
 		}
 		first := &state.State{}
-		if said, elapsed := ask(first); said != "" || elapsed != firstInvariantCheckTimeout {
-			t.Errorf("before anything is known it says %q after %v", said, elapsed)
+		if violation, elapsed := check(first); violation != "" || elapsed != firstInvariantCheckTimeout {
+			t.Errorf("first Check() = %q after %v, want no result after %v", violation, elapsed, firstInvariantCheckTimeout)
 		}
-		if said, elapsed := ask(first); said != "a device is held twice" || elapsed > 5*time.Second-firstInvariantCheckTimeout {
-			t.Errorf("of the first state it says %q after %v", said, elapsed)
+		if violation, elapsed := check(first); violation != "a device is held twice" || elapsed > 5*time.Second-firstInvariantCheckTimeout {
+			t.Errorf("second Check() = %q after %v, want the violation as soon as the first check ends", violation, elapsed)
 		}
 		time.Sleep(invariantCheckBackoffFactor * 5 * time.Second)
-		if said, elapsed := ask(&state.State{}); said != "a device is held twice" || elapsed != invariantCheckTimeout || checks.Load() != 2 {
-			t.Errorf("while the second of %d checks goes on it says %q after %v", checks.Load(), said, elapsed)
+		if violation, elapsed := check(&state.State{}); violation != "a device is held twice" || elapsed != invariantCheckTimeout || checks.Load() != 2 {
+			t.Errorf("Check() of a new state = %q after %v with %d checks started, want the previous violation after %v with 2 checks", violation, elapsed, checks.Load(), invariantCheckTimeout)
 		}
 		time.Sleep(5 * time.Second)
 	})

@@ -10,19 +10,22 @@ import (
 	"llmos/proto/compat"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/raftrecovery"
+	"llmos/test/raftlock"
+	"llmos/test/wait"
 )
 
 // TestRecoveredClusterWorksAfterRaftIndexJump recovers a cluster from its last server and joins a
 // second server. Raft must accept a first entry after index 2^40, keep that entry across a restart,
 // and send the preceding snapshot to the new server.
 func TestRecoveredClusterWorksAfterRaftIndexJump(t *testing.T) {
-	s := alone(t)
-	if _, err := s.Propose(context.Background(), job("before")); err != nil {
+	raftlock.Acquire(t)
+	s := startSingleServer(t)
+	if _, err := s.Propose(context.Background(), submitJobCommand("before")); err != nil {
 		t.Fatal(err)
 	}
 	was := s.LocalState().Index()
 	if _, err := OpenOffline(s.cfg.DataDir); err == nil || !strings.Contains(err.Error(), "another llmos process is using") {
-		t.Errorf("a running server was opened: %v", err)
+		t.Errorf("OpenOffline() on a running server returned %v, want an error that another llmos process is using the directory", err)
 	}
 	if err := s.Close(); err != nil {
 		t.Fatal(err)
@@ -32,7 +35,7 @@ func TestRecoveredClusterWorksAfterRaftIndexJump(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := stopped.Recover(t.Context(), []raftrecovery.LastLogPosition{{Term: stopped.Last.Term, Index: stopped.Last.Index + 1}}); err == nil || !strings.Contains(err.Error(), "is ahead") {
-		t.Errorf("a server that is behind: %v", err)
+		t.Errorf("Recover() on a server with a shorter log returned %v, want an error that another server is ahead", err)
 	}
 	if _, err := stopped.Recover(t.Context(), nil); err != nil {
 		t.Fatal(err)
@@ -41,24 +44,24 @@ func TestRecoveredClusterWorksAfterRaftIndexJump(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	s = begin(t, s.cfg)
+	s = startServer(t, s.cfg)
 	if s.LocalState().Index() < was+compat.GenerationIndexGap || s.LocalState().Job("before-1") == nil {
-		t.Errorf("it goes on at index %d, and was at %d", s.LocalState().Index(), was)
+		t.Errorf("state index after recovery = %d, want at least %d and the job before-1 preserved", s.LocalState().Index(), was+compat.GenerationIndexGap)
 	}
 	submit := func(s *Server, name string) string {
-		results, err := s.Propose(context.Background(), job(name))
+		results, err := s.Propose(context.Background(), submitJobCommand(name))
 		if err != nil {
 			t.Fatal(err)
 		}
 		return results[0].JobId
 	}
 	if got := submit(s, "after"); got != "after-2000001" {
-		t.Errorf("the next job is %s", got)
+		t.Errorf("first job ID after recovery = %s, want after-2000001", got)
 	}
 	if err := s.Close(); err != nil {
 		t.Fatal(err)
 	}
-	s = begin(t, s.cfg)
+	s = startServer(t, s.cfg)
 
 	token, record, err := s.NewJoinToken(pb.MemberRole_MEMBER_ROLE_SERVER, time.Hour)
 	if err != nil {
@@ -67,7 +70,7 @@ func TestRecoveredClusterWorksAfterRaftIndexJump(t *testing.T) {
 	if _, err := s.Propose(context.Background(), &pb.Command{Op: &pb.Command_CreateToken{CreateToken: &pb.CreateToken{Token: record}}}); err != nil {
 		t.Fatal(err)
 	}
-	cfg := homeConfig(filepath.Join(t.TempDir(), "second"))
+	cfg := newTestConfig(filepath.Join(t.TempDir(), "second"))
 	cfg.Timing, cfg.Log, cfg.Token, cfg.Join = FastTiming(), s.cfg.Log, token, []string{s.Addr()}
 	second, err := New(context.Background(), cfg)
 	if err != nil {
@@ -75,5 +78,5 @@ func TestRecoveredClusterWorksAfterRaftIndexJump(t *testing.T) {
 	}
 	t.Cleanup(func() { _ = second.Close() })
 	last := submit(s, "last")
-	waitFor(t, func() bool { return second.LocalState().Job(last) != nil && second.LocalState().Job("before-1") != nil })
+	wait.For(t, "the new server to replicate the jobs", func() bool { return second.LocalState().Job(last) != nil && second.LocalState().Job("before-1") != nil })
 }

@@ -30,13 +30,13 @@ func TestFullMemberListKeepsMostRecentlyRemovedServers(t *testing.T) {
 		{"merge a newer list", ids[2:], ids[2:]},
 	} {
 		if err := roster.MarkRemoved(step.mark...); err != nil {
-			t.Fatalf("%s: %v", step.name, err)
+			t.Fatalf("%s: MarkRemoved() failed: %v", step.name, err)
 		}
 		if roster, err = loadRoster(dir); err != nil {
-			t.Fatalf("%s: %v", step.name, err)
+			t.Fatalf("%s: loadRoster() failed: %v", step.name, err)
 		}
 		if got := roster.RemovedIDs(); !slices.Equal(got, step.want) {
-			t.Fatalf("%s: saved IDs are %v, want %v", step.name, got, step.want)
+			t.Fatalf("%s: RemovedIDs() after a reload = %v, want %v", step.name, got, step.want)
 		}
 	}
 }
