@@ -8,11 +8,11 @@ import (
 	"time"
 )
 
-// world parses an Observation from text that has one word per server, such as "b:v+9@b1". After the
-// server ID, "v" means voter, "n" non-voter and "-" not a member. Next, "+" means healthy and "!"
-// unhealthy, followed by the number of seconds in that state. "@addr" is the server's gossip
-// address; a bare "@" means that it has none.
-func world(text string) Observation {
+// parseObservation parses an Observation from text that has one word per server, such as
+// "b:v+9@b1". After the server ID, "v" means voter, "n" non-voter and "-" not a member. Next, "+"
+// means healthy and "!" unhealthy, followed by the number of seconds in that state. "@addr" is the
+// server's gossip address; a bare "@" means that it has none.
+func parseObservation(text string) Observation {
 	s := Observation{Self: "a", GossipAddrs: map[string]string{}, Health: map[string]ServerHealth{}, LastIndex: 1000, StableAfter: 10 * time.Second, DeadAfter: 600 * time.Second}
 	for _, word := range strings.Fields(text) {
 		var id, kind, where string
@@ -38,7 +38,7 @@ func world(text string) Observation {
 }
 
 func TestAutopilotChoosesNextRaftMembershipChange(t *testing.T) {
-	for _, row := range []struct{ name, world, want string }{
+	for _, row := range []struct{ name, servers, want string }{
 		{"nothing to do", "a:v+0@a1 b:v+9@b1 c:v+9@c1", "nothing"},
 		{"a new server comes in without a vote", "a:v+0@a1 b:-+0@b1", "set b b1 nonvoter"},
 		{"gossip alone admits nobody", "a:v+0@a1 b:-!5@b1", "nothing"},
@@ -61,25 +61,25 @@ func TestAutopilotChoosesNextRaftMembershipChange(t *testing.T) {
 		{"not when it would break the quorum", "a:v+0@a1 b:v!3@ c:v!3@c1 B:-+0@b1", "nothing"},
 		{"the only other of two", "a:v+0@a1 b:v!3@ B:-+0@b1", "remove b"},
 	} {
-		if got := told(NextMembershipChange(world(row.world))); got != row.want {
-			t.Errorf("%s: %s: got %q, want %q", row.name, row.world, got, row.want)
+		if got := formatChange(NextMembershipChange(parseObservation(row.servers))); got != row.want {
+			t.Errorf("%s: NextMembershipChange(%s) = %q, want %q", row.name, row.servers, got, row.want)
 		}
 	}
 }
 
 func TestLaggingServerIsNotPromotedToVoter(t *testing.T) {
-	s := world("a:v+0@a1 b:n+60@b1")
+	s := parseObservation("a:v+0@a1 b:n+60@b1")
 	s.LastIndex = 990 + maxPromotionLag + 1
 	if c := NextMembershipChange(s); c != nil {
-		t.Errorf("a server %d entries behind: %+v", s.LastIndex-990, c)
+		t.Errorf("NextMembershipChange() with a server %d entries behind = %+v, want nil", s.LastIndex-990, c)
 	}
 	s.LastIndex--
 	if c := NextMembershipChange(s); c == nil {
-		t.Error("a server that has caught up is not promoted")
+		t.Error("NextMembershipChange() with a caught-up server = nil, want a promotion")
 	}
 }
 
-func told(c *MembershipChange) string {
+func formatChange(c *MembershipChange) string {
 	switch {
 	case c == nil:
 		return "nothing"
@@ -94,7 +94,7 @@ func told(c *MembershipChange) string {
 func TestPeerVoterListExcludesSelfAndNonVoters(t *testing.T) {
 	members := []Member{{ID: "leader", Voter: true}, {ID: "joins"}, {ID: "votes", Voter: true}}
 	if got := OtherVoters(members, "leader"); !slices.Equal(got, []string{"votes"}) {
-		t.Errorf("got %v, want the other voter alone", got)
+		t.Errorf("OtherVoters() = %v, want [votes]", got)
 	}
 }
 
@@ -116,7 +116,7 @@ func TestCheckReplacementRequiresAnotherNewVoter(t *testing.T) {
 			ob.Members, ob.Health[id] = append(ob.Members, Member{ID: id, Voter: true}), ServerHealth{OK: true}
 		}
 		if missing, _ := ob.CheckReplacement(c.id, c.successor, c.before); (missing == "") != c.done {
-			t.Errorf("%s: missing = %q, want done = %v", c.name, missing, c.done)
+			t.Errorf("%s: CheckReplacement() returned missing = %q, want done = %v", c.name, missing, c.done)
 		}
 	}
 }

@@ -43,13 +43,13 @@ func TestUpgradePlanWaitsUntilAllServersSupportNewVersion(t *testing.T) {
 			in = -1
 		}
 		if u.StateVersion != c.inForce || u.StateVersionNext != c.next || u.RaiseInMs != in || u.Held != c.held || u.WaitsFor != c.waits {
-			t.Errorf("%s: %v", c.name, u)
+			t.Errorf("%s: PlanUpgrade() = %v, want version %v, next version %v, raise in %d ms, held = %v and waiting for %q", c.name, u, c.inForce, c.next, in, c.held, c.waits)
 		}
 		if can := u.StateVersionNext > u.StateVersion; can == (c.waits != "" || c.newest == c.inForce) || (UpgradeHint(u) == "") != (c.newest == c.inForce) {
-			t.Errorf("%s: hint %q", c.name, UpgradeHint(u))
+			t.Errorf("%s: UpgradeHint() = %q and upgrade possible = %v, want a hint only below the newest version, and an upgrade only if no server blocks it", c.name, UpgradeHint(u), can)
 		}
 	}
 	if h := UpgradeHint(&pb.Upgrade{WaitsFor: "x"}); !strings.Contains(h, "llmos server rm") {
-		t.Error(h)
+		t.Errorf("UpgradeHint() = %q, want it to mention llmos server rm", h)
 	}
 }

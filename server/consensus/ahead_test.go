@@ -14,14 +14,14 @@ import (
 	"llmos/server/raftstore"
 )
 
-// disk is a Raft log store that blocks each write of a command until the test sends the result to
-// outcome.
-type disk struct {
+// blockingLogStore is a Raft log store that blocks each write of a command until the test sends the
+// result to outcome.
+type blockingLogStore struct {
 	*raft.InmemStore
 	outcome chan error
 }
 
-func (d *disk) StoreLogs(logs []*raft.Log) error {
+func (d *blockingLogStore) StoreLogs(logs []*raft.Log) error {
 	if logs[0].Type == raft.LogCommand {
 		if err := <-d.outcome; err != nil {
 			return err
@@ -30,10 +30,10 @@ func (d *disk) StoreLogs(logs []*raft.Log) error {
 	return d.InmemStore.StoreLogs(logs)
 }
 
-// obliging starts a fake follower that accepts every RPC and sends the index of each command that
-// it receives to commands.
-func obliging(t *testing.T) (addr raft.ServerAddress, commands <-chan uint64) {
-	follower, err := raft.NewTCPTransport("127.0.0.1:0", nil, 1, long, io.Discard)
+// startFakeFollower starts a fake follower that accepts every RPC and sends the index of each
+// command that it receives to commands.
+func startFakeFollower(t *testing.T) (addr raft.ServerAddress, commands <-chan uint64) {
+	follower, err := raft.NewTCPTransport("127.0.0.1:0", nil, 1, neverTimeout, io.Discard)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -65,18 +65,18 @@ func obliging(t *testing.T) (addr raft.ServerAddress, commands <-chan uint64) {
 	return follower.LocalAddr(), sent
 }
 
-// leader is a Raft leader with a blocking log store (disk) and one fake follower (obliging).
-type leader struct {
+// testLeader is a Raft leader with a blocking log store and one fake follower.
+type testLeader struct {
 	*raft.Raft
-	disk     *disk
+	disk     *blockingLogStore
 	commands <-chan uint64
 	held     chan uint64 // indexes whose responses the transport delays until the disk write ends
 }
 
-func newLeader(t *testing.T, follower raft.ServerSuffrage) *leader {
-	l := &leader{disk: &disk{raft.NewInmemStore(), make(chan error)}, held: make(chan uint64, 1024)}
+func startTestLeader(t *testing.T, follower raft.ServerSuffrage) *testLeader {
+	l := &testLeader{disk: &blockingLogStore{raft.NewInmemStore(), make(chan error)}, held: make(chan uint64, 1024)}
 	var other raft.ServerAddress
-	other, l.commands = obliging(t)
+	other, l.commands = startFakeFollower(t)
 	port, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -110,8 +110,9 @@ func newLeader(t *testing.T, follower raft.ServerSuffrage) *leader {
 	return l
 }
 
-// answered proposes a command, and returns once the follower has received and acknowledged it.
-func (l *leader) answered() (raft.ApplyFuture, uint64) {
+// proposeAndWaitForAck proposes a command, and returns once the follower has received and
+// acknowledged it.
+func (l *testLeader) proposeAndWaitForAck() (raft.ApplyFuture, uint64) {
 	future := l.Apply([]byte("command"), 0)
 	index := <-l.commands
 	for <-l.held != index {
@@ -120,11 +121,11 @@ func (l *leader) answered() (raft.ApplyFuture, uint64) {
 }
 
 func TestEntryReplicatesDuringLeaderDiskWriteButCommitsAfterIt(t *testing.T) {
-	l := newLeader(t, raft.Voter)
+	l := startTestLeader(t, raft.Voter)
 	for range 3 {
-		future, index := l.answered()
+		future, index := l.proposeAndWaitForAck()
 		if err := l.VerifyLeader().Error(); err != nil || l.CommitIndex() >= index {
-			t.Fatalf("entry %d is not on the leader's disk, and %d are committed: %v", index, l.CommitIndex(), err)
+			t.Fatalf("before the leader wrote entry %d to disk, CommitIndex() = %d and VerifyLeader() = %v, want a lower index and no error", index, l.CommitIndex(), err)
 		}
 		l.disk.outcome <- nil
 		if err := future.Error(); err != nil {
@@ -134,21 +135,21 @@ func TestEntryReplicatesDuringLeaderDiskWriteButCommitsAfterIt(t *testing.T) {
 }
 
 func TestEntryDoesNotCommitIfLeaderWriteFails(t *testing.T) {
-	l := newLeader(t, raft.Voter)
-	future, index := l.answered()
+	l := startTestLeader(t, raft.Voter)
+	future, index := l.proposeAndWaitForAck()
 	l.disk.outcome <- errors.New("the disk is full")
 	for <-l.held != index { // The pipeline has closed, so Raft resends the entry in a separate RPC.
 	}
 	if l.Apply([]byte("next"), 0).Error() == nil || future.Error() == nil || l.CommitIndex() >= index {
-		t.Errorf("%d entries are committed, and %d was not written", l.CommitIndex(), index)
+		t.Errorf("CommitIndex() = %d after the leader failed to write entry %d, want a lower index and failed Apply() calls", l.CommitIndex(), index)
 	}
 }
 
 func TestSoleVoterDoesNotCommitBeforeDiskWrite(t *testing.T) {
-	l := newLeader(t, raft.Nonvoter)
+	l := startTestLeader(t, raft.Nonvoter)
 	future := l.Apply([]byte("command"), 0)
 	l.disk.outcome <- errors.New("the disk is full")
 	if future.Error() == nil {
-		t.Error("an entry is committed that no voter has")
+		t.Error("Apply() succeeded although the only voter's disk write failed, want an error")
 	}
 }

@@ -22,7 +22,7 @@ func TestWriteBatchDelayDependsOnExpectedWriters(t *testing.T) {
 	} {
 		var w batchWindow
 		if got := w.remainingDelay(0, time.Time{}); got != 0 {
-			t.Errorf("the first entry waits for %v", got)
+			t.Errorf("remainingDelay() for the first entry = %v, want 0", got)
 		}
 		for range c.waited + 1 {
 			w.AddWaiter()
@@ -31,7 +31,7 @@ func TestWriteBatchDelayDependsOnExpectedWriters(t *testing.T) {
 		now := time.Unix(1, 0)
 		w.EntryCompleted(c.took, now)
 		if got := w.remainingDelay(c.has, now.Add(c.later)); got != c.want {
-			t.Errorf("%s: the entry waits for %v, want %v", c.why, got, c.want)
+			t.Errorf("%s: remainingDelay() = %v, want %v", c.why, got, c.want)
 		}
 	}
 }
@@ -46,14 +46,14 @@ func TestBatchWindowCollectsWritesUntilDeadline(t *testing.T) {
 		w.EntryCompleted(maxBatchDelay, start)
 		time.AfterFunc(maxBatchDelay/2, func() { queue <- write })
 		if got := nextInBatch(&w, 1, queue); got != write || time.Since(start) != maxBatchDelay/2 {
-			t.Errorf("the second writer: %v after %v", got, time.Since(start))
+			t.Errorf("nextInBatch() = %v after %v, want the second write after %v", got, time.Since(start), maxBatchDelay/2)
 		}
 		if got := nextInBatch(&w, 2, queue); got != nil || time.Since(start) != maxBatchDelay {
-			t.Errorf("the third, who stays away: %v after %v", got, time.Since(start))
+			t.Errorf("nextInBatch() without a third write = %v after %v, want nil after %v", got, time.Since(start), maxBatchDelay)
 		}
 		queue <- write
 		if nextInBatch(&w, 5, queue) != write {
-			t.Error("one that waits is left for the next entry")
+			t.Error("nextInBatch() after the deadline did not return the queued write, want it in this batch")
 		}
 	})
 }

@@ -13,29 +13,30 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// long is a Raft timeout that never fires during a test, so that only fast failover can trigger an
-// election.
-const long = time.Hour
+// neverTimeout is a Raft timeout that never fires during a test, so that only fast failover can
+// trigger an election.
+const neverTimeout = time.Hour
 
-// named is a connection whose first line identifies the dialer, in place of a TLS certificate.
-type named struct {
+// identifiedConn is a connection whose first line identifies the dialer, in place of a TLS
+// certificate.
+type identifiedConn struct {
 	net.Conn
 	in   *bufio.Reader
 	from string
 }
 
-func (n *named) Read(b []byte) (int, error) { return n.in.Read(b) }
+func (n *identifiedConn) Read(b []byte) (int, error) { return n.in.Read(b) }
 
-type naming struct{ net.Listener }
+type identifyingListener struct{ net.Listener }
 
-func (n naming) Accept() (net.Conn, error) {
+func (n identifyingListener) Accept() (net.Conn, error) {
 	conn, err := n.Listener.Accept()
 	if err != nil {
 		return nil, err
 	}
 	in := bufio.NewReader(conn)
 	from, _ := in.ReadString('\n')
-	return &named{Conn: conn, in: in, from: from[:max(0, len(from)-1)]}, nil
+	return &identifiedConn{Conn: conn, in: in, from: from[:max(0, len(from)-1)]}, nil
 }
 
 // signalingFSM is a state machine that signals each applied entry on its channel.
@@ -45,18 +46,18 @@ func (f signalingFSM) Apply(*raft.Log) any               { f <- struct{}{}; retu
 func (signalingFSM) Snapshot() (raft.FSMSnapshot, error) { return nil, raft.ErrNothingNewToSnapshot }
 func (signalingFSM) Restore(io.ReadCloser) error         { return nil }
 
-// peer is one server of a three-server Raft cluster.
-type peer struct {
-	id      string
-	l       net.Listener
-	wire    *Transport
-	raft    *raft.Raft
-	applied signalingFSM
+// testPeer is one server of a three-server Raft cluster.
+type testPeer struct {
+	id        string
+	l         net.Listener
+	transport *Transport
+	raft      *raft.Raft
+	applied   signalingFSM
 }
 
-func threePeers(t *testing.T) []*peer {
+func startThreePeers(t *testing.T) []*testPeer {
 	t.Helper()
-	peers := []*peer{{id: "s-1"}, {id: "s-2"}, {id: "s-3"}}
+	peers := []*testPeer{{id: "s-1"}, {id: "s-2"}, {id: "s-3"}}
 	addrs, all := map[string]string{}, raft.Configuration{}
 	for _, p := range peers {
 		l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -68,7 +69,7 @@ func threePeers(t *testing.T) []*peer {
 	}
 	for _, p := range peers {
 		logger := hclog.NewNullLogger()
-		p.wire = newTransport(transportConfig{WaitDurable: func(uint64) error { return nil }, ServerID: p.id, Listener: naming{p.l}, Advertise: addrs[p.id],
+		p.transport = newTransport(transportConfig{WaitDurable: func(uint64) error { return nil }, ServerID: p.id, Listener: identifyingListener{p.l}, Advertise: addrs[p.id],
 			Dial: func(ctx context.Context, addr, _ string) (net.Conn, error) {
 				conn, err := new(net.Dialer).DialContext(ctx, "tcp", addr)
 				if err == nil {
@@ -77,41 +78,41 @@ func threePeers(t *testing.T) []*peer {
 				return conn, err
 			},
 			Locate: func(id string) (string, bool) { addr, ok := addrs[id]; return addr, ok }}, logger, func(uint64) bool { return false })
-		p.wire.stream.peerID = func(c net.Conn) string { return c.(*named).from }
-		p.wire.Gate.AllowAll()
+		p.transport.stream.peerID = func(c net.Conn) string { return c.(*identifiedConn).from }
+		p.transport.Gate.AllowAll()
 		conf := raft.DefaultConfig()
 		conf.LocalID, conf.Logger = raft.ServerID(p.id), logger
-		conf.HeartbeatTimeout, conf.ElectionTimeout, conf.LeaderLeaseTimeout = long, long, long
+		conf.HeartbeatTimeout, conf.ElectionTimeout, conf.LeaderLeaseTimeout = neverTimeout, neverTimeout, neverTimeout
 		store := raft.NewInmemStore()
-		if err := raft.BootstrapCluster(conf, store, store, raft.NewInmemSnapshotStore(), p.wire, all); err != nil {
+		if err := raft.BootstrapCluster(conf, store, store, raft.NewInmemSnapshotStore(), p.transport, all); err != nil {
 			t.Fatal(err)
 		}
 		p.applied = make(signalingFSM, 1)
-		r, err := raft.NewRaft(conf, p.applied, store, store, raft.NewInmemSnapshotStore(), p.wire)
+		r, err := raft.NewRaft(conf, p.applied, store, store, raft.NewInmemSnapshotStore(), p.transport)
 		if err != nil {
 			t.Fatal(err)
 		}
 		p.raft = r
-		p.wire.enableFastFailover(r)
-		t.Cleanup(func() { p.end() })
+		p.transport.enableFastFailover(r)
+		t.Cleanup(func() { p.simulateExit() })
 	}
 	return peers
 }
 
-// end simulates the exit of the peer's process by closing its listener and connections.
-func (p *peer) end() {
+// simulateExit simulates the exit of the peer's process by closing its listener and connections.
+func (p *testPeer) simulateExit() {
 	_ = p.l.Close()
-	p.wire.abortCalls()
-	_ = p.wire.Close()
+	p.transport.abortCalls()
+	_ = p.transport.Close()
 	_ = p.raft.Shutdown().Error()
 }
 
 // TestClosedLeaderConnectionsTriggerFastFailover disables Raft's timeouts, so that only the closing
 // of the leader's connections can cause the next election.
 func TestClosedLeaderConnectionsTriggerFastFailover(t *testing.T) {
-	peers := threePeers(t)
+	peers := startThreePeers(t)
 	first, second, third := peers[0], peers[1], peers[2]
-	first.wire.Gate.Campaign()
+	first.transport.Gate.Campaign()
 	<-first.raft.LeaderCh()
 	if err := first.raft.Apply(nil, 0).Error(); err != nil {
 		t.Fatal(err)
@@ -119,22 +120,22 @@ func TestClosedLeaderConnectionsTriggerFastFailover(t *testing.T) {
 	<-second.applied
 	<-third.applied
 
-	failover := second.wire.stream.failover.Load()
+	failover := second.transport.stream.failover.Load()
 	if failover.refusesConnections(t.Context(), first.id) {
-		t.Error("a leader that listens is taken for one that has ended")
+		t.Error("refusesConnections() = true for a listening leader, want false")
 	}
 	for _, c := range []struct {
-		serverID *peer
+		serverID *testPeer
 		before   int
 	}{{second, 0}, {third, 1}} {
-		if before, isVoter := c.serverID.wire.stream.failover.Load().campaignOrder(first.id); before != c.before || !isVoter {
-			t.Errorf("%s stands behind %d others, and votes: %v; want %d", c.serverID.id, before, isVoter, c.before)
+		if before, isVoter := c.serverID.transport.stream.failover.Load().campaignOrder(first.id); before != c.before || !isVoter {
+			t.Errorf("campaignOrder() on %s = %d, %v, want %d, true", c.serverID.id, before, isVoter, c.before)
 		}
 	}
 
 	term := second.raft.CurrentTerm()
-	first.end()
+	first.simulateExit()
 	if isLeader := <-second.raft.LeaderCh(); !isLeader || second.raft.CurrentTerm() != term+1 {
-		t.Errorf("it leads: %v; the terms went from %d to %d, want one election", isLeader, term, second.raft.CurrentTerm())
+		t.Errorf("after the leader exited, isLeader = %v and the term went from %d to %d, want leadership after one election", isLeader, term, second.raft.CurrentTerm())
 	}
 }

@@ -12,9 +12,9 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// plainWire returns a Transport that listens on loopback without TLS and connects to its only peer
-// with dial.
-func plainWire(t *testing.T, isLeader *atomic.Bool, dial func(context.Context) (net.Conn, error)) *Transport {
+// newPlaintextTransport returns a Transport that listens on loopback without TLS and connects to
+// its only peer with dial.
+func newPlaintextTransport(t *testing.T, isLeader *atomic.Bool, dial func(context.Context) (net.Conn, error)) *Transport {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -28,8 +28,8 @@ func plainWire(t *testing.T, isLeader *atomic.Bool, dial func(context.Context) (
 }
 
 var (
-	beat    = &raft.AppendEntriesRequest{RPCHeader: raft.RPCHeader{Addr: []byte("a")}, Term: 7}
-	entries = &raft.AppendEntriesRequest{RPCHeader: raft.RPCHeader{Addr: []byte("a")}, Term: 7, PrevLogEntry: 3, PrevLogTerm: 7}
+	heartbeatRequest = &raft.AppendEntriesRequest{RPCHeader: raft.RPCHeader{Addr: []byte("a")}, Term: 7}
+	entriesRequest   = &raft.AppendEntriesRequest{RPCHeader: raft.RPCHeader{Addr: []byte("a")}, Term: 7, PrevLogEntry: 3, PrevLogTerm: 7}
 )
 
 // TestReplicationPausesUntilPeerAnswersHeartbeat checks that log entries for an unreachable server
@@ -50,7 +50,7 @@ func TestReplicationPausesUntilPeerAnswersHeartbeat(t *testing.T) {
 			rpc.Respond(&raft.AppendEntriesResponse{Term: 7, Success: true}, nil)
 		}
 	}()
-	w := plainWire(t, &isLeader, func(ctx context.Context) (net.Conn, error) {
+	w := newPlaintextTransport(t, &isLeader, func(ctx context.Context) (net.Conn, error) {
 		if !up.Load() {
 			return nil, errors.New("nobody is there")
 		}
@@ -58,50 +58,50 @@ func TestReplicationPausesUntilPeerAnswersHeartbeat(t *testing.T) {
 	})
 	send := func() chan error {
 		done := make(chan error, 1)
-		go func() { done <- w.AppendEntries("b", "b:1", entries, &raft.AppendEntriesResponse{}) }()
+		go func() { done <- w.AppendEntries("b", "b:1", entriesRequest, &raft.AppendEntriesResponse{}) }()
 		return done
 	}
-	miss := func() {
+	failHeartbeat := func() {
 		t.Helper()
-		if err := w.AppendEntries("b", "b:1", beat, &raft.AppendEntriesResponse{}); err == nil {
-			t.Fatal("a heartbeat was answered by nobody")
+		if err := w.AppendEntries("b", "b:1", heartbeatRequest, &raft.AppendEntriesResponse{}); err == nil {
+			t.Fatal("a heartbeat to an unreachable peer succeeded, want an error")
 		}
 	}
-	miss()
+	failHeartbeat()
 	held := send()
 	for range 3 {
-		miss()
+		failHeartbeat()
 		select {
 		case err := <-held:
-			t.Fatalf("log was sent to a server that does not answer: %v", err)
+			t.Fatalf("AppendEntries() to an unreachable peer returned %v, want it to block until a heartbeat succeeds", err)
 		case <-time.After(5 * time.Millisecond):
 		}
 	}
 	up.Store(true)
 	start := time.Now()
-	if err := w.AppendEntries("b", "b:1", beat, &raft.AppendEntriesResponse{}); err != nil {
+	if err := w.AppendEntries("b", "b:1", heartbeatRequest, &raft.AppendEntriesResponse{}); err != nil {
 		t.Fatal(err)
 	}
 	if err := <-held; err != nil {
-		t.Fatalf("the log that waited was not sent: %v", err)
+		t.Fatalf("the delayed AppendEntries() returned %v after a successful heartbeat, want nil", err)
 	}
 	if !w.heartbeats.ackedSince("b", start) || w.heartbeats.ackedSince("b", time.Now()) || w.heartbeats.ackedSince("c", start) {
-		t.Error("the time of the answered heartbeat is wrong")
+		t.Error("ackedSince() is wrong, want true only for peer b and a time before the heartbeat")
 	}
 	up.Store(false)
 	w.CloseStreams()
-	miss()
+	failHeartbeat()
 	held = send()
 	isLeader.Store(false) // The server is no longer the leader of this term.
-	miss()
+	failHeartbeat()
 	if err := <-held; err == nil {
-		t.Error("log was sent to nobody")
+		t.Error("the delayed AppendEntries() succeeded after leadership was lost, want an error")
 	}
 	isLeader.Store(true)
-	miss()
+	failHeartbeat()
 	held = send()
 	w.abortCalls()
 	<-held
-	miss()
+	failHeartbeat()
 	<-send() // A server that is shutting down does not delay entries.
 }

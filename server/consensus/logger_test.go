@@ -18,6 +18,6 @@ func TestRaftLoggerSuppressesRepeatedErrors(t *testing.T) {
 	}
 	log.Info("entering follower state", "follower", hclog.Fmt("%d", 3))
 	if n := strings.Count(out.String(), "\n"); n != 2 {
-		t.Errorf("%d lines, want one for each peer:\n%s", n, out.String())
+		t.Errorf("the logger wrote %d lines, want one for each of 2 peers:\n%s", n, out.String())
 	}
 }

@@ -10,11 +10,11 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// pipelineTo opens a pipeline to a fake follower that accepts the first AppendEntries call and
-// responds to all others with later.
-func pipelineTo(t *testing.T, later raft.AppendEntriesResponse) raft.AppendPipeline {
+// openPipelineToFakeFollower opens a pipeline to a fake follower that accepts the first
+// AppendEntries call and responds to all others with later.
+func openPipelineToFakeFollower(t *testing.T, later raft.AppendEntriesResponse) raft.AppendPipeline {
 	t.Helper()
-	follower, err := raft.NewTCPTransport("127.0.0.1:0", nil, 1, long, io.Discard)
+	follower, err := raft.NewTCPTransport("127.0.0.1:0", nil, 1, neverTimeout, io.Discard)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -48,12 +48,12 @@ func pipelineTo(t *testing.T, later raft.AppendEntriesResponse) raft.AppendPipel
 	return p
 }
 
-// TestReplicationPipelineClosesAfterRejectedAppend stops reading responses after a rejection, as Raft does.
-// Further sends must return an error instead of blocking forever.
+// TestReplicationPipelineClosesAfterRejectedAppend stops reading responses after a rejection, as
+// Raft does. Further sends must return an error instead of blocking forever.
 func TestReplicationPipelineClosesAfterRejectedAppend(t *testing.T) {
 	for name, refusal := range map[string]raft.AppendEntriesResponse{"another log": {Term: 1}, "a newer term": {Term: 2, Success: true}} {
 		t.Run(name, func(t *testing.T) {
-			p := pipelineTo(t, refusal)
+			p := openPipelineToFakeFollower(t, refusal)
 			send := func() error {
 				_, err := p.AppendEntries(&raft.AppendEntriesRequest{Term: 1, PrevLogEntry: 1}, &raft.AppendEntriesResponse{})
 				return err
@@ -63,12 +63,12 @@ func TestReplicationPipelineClosesAfterRejectedAppend(t *testing.T) {
 					t.Fatal(err)
 				}
 				if got := (<-p.Consumer()).Response(); got.Term != want.Term || got.Success != want.Success {
-					t.Fatalf("the answer is %+v, want %+v", got, want)
+					t.Fatalf("pipeline response = %+v, want %+v", got, want)
 				}
 			}
 			for sent := 0; send() == nil; sent++ {
 				if sent > 2 {
-					t.Fatal("calls are still taken whose answers nobody reads")
+					t.Fatal("the pipeline accepted more than 3 AppendEntries() calls after a rejection, want an error")
 				}
 			}
 		})

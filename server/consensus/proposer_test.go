@@ -16,10 +16,11 @@ import (
 	"llmos/fsm"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
+	"llmos/test/wait"
 )
 
-// script is a fake Raft whose responses the test controls.
-type script struct {
+// fakeProposerRaft is a fake Raft whose responses the test controls.
+type fakeProposerRaft struct {
 	leader  atomic.Bool
 	term    atomic.Uint64
 	index   atomic.Uint64
@@ -30,17 +31,17 @@ type script struct {
 	version atomic.Uint32           // the cluster's state version
 }
 
-type scripted struct {
-	s     *script
+type fakeApplyFuture struct {
+	s     *fakeProposerRaft
 	entry *pb.Entry
 	index uint64
 }
 
-func (s *script) IsLeader() bool { return s.leader.Load() }
+func (s *fakeProposerRaft) IsLeader() bool { return s.leader.Load() }
 
-func (s *script) Term() uint64 { return s.term.Load() }
+func (s *fakeProposerRaft) Term() uint64 { return s.term.Load() }
 
-func (s *script) Apply(data []byte) applyFuture {
+func (s *fakeProposerRaft) Apply(data []byte) applyFuture {
 	e := &pb.Entry{}
 	if err := proto.Unmarshal(data, e); err != nil {
 		panic(err)
@@ -48,10 +49,10 @@ func (s *script) Apply(data []byte) applyFuture {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.entries = append(s.entries, e)
-	return scripted{s, e, s.index.Add(1)}
+	return fakeApplyFuture{s, e, s.index.Add(1)}
 }
 
-func (s scripted) Wait() (applyResult, error) {
+func (s fakeApplyFuture) Wait() (applyResult, error) {
 	if s.s.hold != nil {
 		<-s.s.hold
 	}
@@ -67,12 +68,12 @@ func (s scripted) Wait() (applyResult, error) {
 	return out, nil
 }
 
-func stop(id string) *pb.Command {
+func stopJobCommand(id string) *pb.Command {
 	return &pb.Command{Op: &pb.Command_StopJob{StopJob: &pb.StopJob{JobId: id}}}
 }
 
-func newScript(t *testing.T) (*script, *Proposer) {
-	s := &script{}
+func newTestProposer(t *testing.T) (*fakeProposerRaft, *Proposer) {
+	s := &fakeProposerRaft{}
 	s.leader.Store(true)
 	s.version.Store(fsm.StateVersion)
 	p := NewProposer(s, "s-1", func() time.Time { return time.UnixMilli(1234) }, func() error {
@@ -103,17 +104,17 @@ func TestProposerMapsRaftErrorsToErrorKinds(t *testing.T) {
 		{errors.New("disk says no"), true, pb.ErrorKind_ERROR_KIND_UNKNOWN},
 	} {
 		t.Run(fmt.Sprintf("%v/leader=%v", row.err, row.leader), func(t *testing.T) {
-			s, p := newScript(t)
+			s, p := newTestProposer(t)
 			s.answer = func(*pb.Entry) error {
 				s.leader.Store(row.leader)
 				return row.err
 			}
-			results, err := p.Propose(context.Background(), stop("a"))
+			results, err := p.Propose(context.Background(), stopJobCommand("a"))
 			if fault.Kind(err) != row.want {
-				t.Fatalf("kind %v (%v), want %v", fault.Kind(err), err, row.want)
+				t.Fatalf("Propose() returned error kind %v (%v), want %v", fault.Kind(err), err, row.want)
 			}
 			if err == nil && (len(results) != 1 || results[0].JobId != "a") {
-				t.Fatalf("results %v", results)
+				t.Fatalf("Propose() = %v, want one result for job a", results)
 			}
 		})
 	}
@@ -121,7 +122,7 @@ func TestProposerMapsRaftErrorsToErrorKinds(t *testing.T) {
 
 func TestConcurrentProposalsAreBatched(t *testing.T) {
 	const callers = 400
-	s, p := newScript(t)
+	s, p := newTestProposer(t)
 	s.hold = make(chan struct{})
 	var wg sync.WaitGroup
 	var queued sync.WaitGroup
@@ -132,9 +133,9 @@ func TestConcurrentProposalsAreBatched(t *testing.T) {
 			defer wg.Done()
 			ids := []string{fmt.Sprintf("a%d", i), fmt.Sprintf("b%d", i)}
 			done := make(chan error, 1)
-			_, err := p.Enqueue([]*pb.Command{stop(ids[0]), stop(ids[1])}, func(r []*pb.Result, err error) {
+			_, err := p.Enqueue([]*pb.Command{stopJobCommand(ids[0]), stopJobCommand(ids[1])}, func(r []*pb.Result, err error) {
 				if err == nil && (len(r) != 2 || r[0].JobId != ids[0] || r[1].JobId != ids[1] || r[0].Index != r[1].Index) {
-					err = fmt.Errorf("results of %v are %v", ids, r)
+					err = fmt.Errorf("results for jobs %v = %v, want one result per job, in order and with the same index", ids, r)
 				}
 				done <- err
 			})
@@ -153,25 +154,25 @@ func TestConcurrentProposalsAreBatched(t *testing.T) {
 	// Proposals accumulate while the first entries are blocked, so there must be far fewer entries
 	// than callers.
 	if n := len(s.entries); n > maxInflightEntries+2*callers*2/maxEntryCommands+2 {
-		t.Errorf("%d proposals made %d entries", callers, n)
+		t.Errorf("%d concurrent proposals produced %d Raft entries, want at most %d", callers, n, maxInflightEntries+2*callers*2/maxEntryCommands+2)
 	}
 	total := 0
 	for _, e := range s.entries {
 		total += len(e.Commands)
 		if len(e.Commands) > maxEntryCommands {
-			t.Errorf("an entry has %d commands", len(e.Commands))
+			t.Errorf("a Raft entry has %d commands, want at most %d", len(e.Commands), maxEntryCommands)
 		}
 		if e.TimeMs != 1234 || e.Proposer != "s-1" {
-			t.Errorf("an entry is stamped %d by %q", e.TimeMs, e.Proposer)
+			t.Errorf("a Raft entry has time %d and proposer %q, want 1234 and s-1", e.TimeMs, e.Proposer)
 		}
 	}
 	if total != 2*callers {
-		t.Errorf("%d commands were proposed, want %d", total, 2*callers)
+		t.Errorf("the Raft entries contain %d commands, want %d", total, 2*callers)
 	}
 }
 
 func TestCanceledProposalIsDroppedOnlyWhileQueued(t *testing.T) {
-	s, p := newScript(t)
+	s, p := newTestProposer(t)
 	s.hold = make(chan struct{})
 	ctx, cancel := context.WithCancel(context.Background())
 	type outcome struct {
@@ -180,17 +181,17 @@ func TestCanceledProposalIsDroppedOnlyWhileQueued(t *testing.T) {
 	}
 	ch := make(chan outcome)
 	propose := func(i int) {
-		_, err := p.Propose(ctx, stop("x"))
+		_, err := p.Propose(ctx, stopJobCommand("x"))
 		ch <- outcome{i, err}
 	}
 	// These proposals fill every in-flight slot. Each gets its own entry, because the loop waits
 	// until Raft has received the previous one.
 	for i := range maxInflightEntries {
 		go propose(i)
-		waitFor(t, func() bool { s.mu.Lock(); defer s.mu.Unlock(); return len(s.entries) == i+1 })
+		wait.For(t, "Raft to receive the proposal", func() bool { s.mu.Lock(); defer s.mu.Unlock(); return len(s.entries) == i+1 })
 	}
 	go propose(100)
-	waitFor(t, func() bool { return len(p.queue) == 1 })
+	wait.For(t, "the proposal to be queued", func() bool { return len(p.queue) == 1 })
 	cancel()
 	for range maxInflightEntries + 1 {
 		o := <-ch
@@ -199,23 +200,23 @@ func TestCanceledProposalIsDroppedOnlyWhileQueued(t *testing.T) {
 			want = pb.ErrorKind_ERROR_KIND_UNAVAILABLE
 		}
 		if fault.Kind(o.err) != want {
-			t.Errorf("proposal %d: %v, want %v", o.i, o.err, want)
+			t.Errorf("canceled proposal %d returned %v, want error kind %v", o.i, o.err, want)
 		}
 	}
 	close(s.hold)
-	if _, err := p.Propose(context.Background(), stop("last")); err != nil {
+	if _, err := p.Propose(context.Background(), stopJobCommand("last")); err != nil {
 		t.Fatal(err)
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if n := len(s.entries); n != maxInflightEntries+1 {
-		t.Errorf("%d entries were proposed: the one given up in the queue must not be", n)
+		t.Errorf("Raft received %d entries, want %d without the proposal that was canceled in the queue", n, maxInflightEntries+1)
 	}
 }
 
 func TestProposerEnforcesSizeAndQueueLimits(t *testing.T) {
-	s, p := newScript(t)
-	big := stop(strings.Repeat("x", maxProposalBytes))
+	s, p := newTestProposer(t)
+	big := stopJobCommand(strings.Repeat("x", maxProposalBytes))
 	for name, row := range map[string]struct {
 		cmds []*pb.Command
 		want pb.ErrorKind
@@ -223,59 +224,44 @@ func TestProposerEnforcesSizeAndQueueLimits(t *testing.T) {
 		"none":      {nil, pb.ErrorKind_ERROR_KIND_LIMIT},
 		"too large": {[]*pb.Command{big}, pb.ErrorKind_ERROR_KIND_LIMIT},
 		"empty":     {[]*pb.Command{{}}, pb.ErrorKind_ERROR_KIND_INVALID},
-		"no text":   {[]*pb.Command{stop("\xff")}, pb.ErrorKind_ERROR_KIND_INVALID},
+		"no text":   {[]*pb.Command{stopJobCommand("\xff")}, pb.ErrorKind_ERROR_KIND_INVALID},
 	} {
 		if _, err := p.Propose(context.Background(), row.cmds...); fault.Kind(err) != row.want {
-			t.Errorf("%s: %v, want %v", name, err, row.want)
+			t.Errorf("%s: Propose() returned %v, want error kind %v", name, err, row.want)
 		}
 	}
 	s.hold = make(chan struct{})
 	refused := false
 	for range maxQueuedProposals + 2*maxEntryCommands*(maxInflightEntries+2) {
-		if _, err := p.Enqueue([]*pb.Command{stop("a")}, func([]*pb.Result, error) {}); err != nil {
+		if _, err := p.Enqueue([]*pb.Command{stopJobCommand("a")}, func([]*pb.Result, error) {}); err != nil {
 			refused = fault.Kind(err) == pb.ErrorKind_ERROR_KIND_LIMIT
 			break
 		}
 	}
 	if !refused {
-		t.Error("the queue has no end")
+		t.Error("Enqueue() never returned a LIMIT error, want one when the queue is full")
 	}
 	close(s.hold)
 	p.Stop()
-	if _, err := p.Propose(context.Background(), stop("a")); fault.Kind(err) != pb.ErrorKind_ERROR_KIND_UNAVAILABLE {
-		t.Errorf("after Stop: %v", err)
-	}
-}
-
-// waitFor polls until another goroutine makes condition true.
-func waitFor(t *testing.T, condition func() bool) {
-	t.Helper()
-	tick := time.NewTicker(time.Millisecond)
-	defer tick.Stop()
-	deadline := time.After(time.Minute)
-	for !condition() {
-		select {
-		case <-tick.C:
-		case <-deadline:
-			t.Fatal("waited too long")
-		}
+	if _, err := p.Propose(context.Background(), stopJobCommand("a")); fault.Kind(err) != pb.ErrorKind_ERROR_KIND_UNAVAILABLE {
+		t.Errorf("Propose() after Stop() returned %v, want an UNAVAILABLE error", err)
 	}
 }
 
 // TestProposalQueuedInEarlierTermIsRejected keeps a proposal queued while the server loses and
 // regains leadership. The proposal is based on stale state and must not reach the log.
 func TestProposalQueuedInEarlierTermIsRejected(t *testing.T) {
-	s, p := newScript(t)
+	s, p := newTestProposer(t)
 	s.hold = make(chan struct{})
 	first := make(chan error, maxInflightEntries)
 	for i := range maxInflightEntries {
-		if _, err := p.Enqueue([]*pb.Command{stop("a")}, func(_ []*pb.Result, err error) { first <- err }); err != nil {
+		if _, err := p.Enqueue([]*pb.Command{stopJobCommand("a")}, func(_ []*pb.Result, err error) { first <- err }); err != nil {
 			t.Fatal(err)
 		}
-		waitFor(t, func() bool { return s.index.Load() == uint64(i+1) })
+		wait.For(t, "Raft to receive the proposal", func() bool { return s.index.Load() == uint64(i+1) })
 	}
 	late := make(chan error, 1)
-	if _, err := p.Enqueue([]*pb.Command{stop("b")}, func(_ []*pb.Result, err error) { late <- err }); err != nil {
+	if _, err := p.Enqueue([]*pb.Command{stopJobCommand("b")}, func(_ []*pb.Result, err error) { late <- err }); err != nil {
 		t.Fatal(err)
 	}
 	s.term.Add(2) // The server loses leadership for one term and is reelected.
@@ -286,9 +272,9 @@ func TestProposalQueuedInEarlierTermIsRejected(t *testing.T) {
 		}
 	}
 	if err := <-late; fault.Kind(err) != pb.ErrorKind_ERROR_KIND_NOT_LEADER {
-		t.Errorf("a command of an earlier term: %v", err)
+		t.Errorf("a proposal queued in an earlier term returned %v, want a NOT_LEADER error", err)
 	}
-	if _, err := p.Propose(context.Background(), stop("c")); err != nil {
-		t.Errorf("a command of this term: %v", err)
+	if _, err := p.Propose(context.Background(), stopJobCommand("c")); err != nil {
+		t.Errorf("Propose() in the current term failed: %v", err)
 	}
 }

@@ -25,12 +25,12 @@ func TestTransportDisablesHeartbeatFastPath(t *testing.T) {
 		Locate: func(string) (string, bool) { return l.Addr().String(), true }}, hclog.NewNullLogger(), func(uint64) bool { return true })
 	defer w.Close()
 	var asRaftSeesIt raft.Transport = w
-	asRaftSeesIt.SetHeartbeatHandler(func(raft.RPC) { t.Error("the fast path was taken") })
+	asRaftSeesIt.SetHeartbeatHandler(func(raft.RPC) { t.Error("the transport called the heartbeat handler, want the fast path disabled") })
 	if f := reflect.ValueOf(w.NetworkTransport).Elem().FieldByName("heartbeatFn"); !f.IsValid() || !f.IsNil() {
-		t.Error("the network transport has a heartbeat handler")
+		t.Error("NetworkTransport.heartbeatFn is set or no longer exists, want a nil field")
 	}
 	if _, ok := asRaftSeesIt.(raft.WithPreVote); !ok {
-		t.Error("the transport has lost pre-vote")
+		t.Error("the transport does not implement raft.WithPreVote, want pre-vote support")
 	}
 	done := make(chan struct{})
 	go func() {
@@ -41,7 +41,7 @@ func TestTransportDisablesHeartbeatFastPath(t *testing.T) {
 	var resp raft.AppendEntriesResponse
 	heartbeat := &raft.AppendEntriesRequest{RPCHeader: raft.RPCHeader{Addr: []byte("x")}, Term: 7}
 	if err := w.AppendEntries("other", raft.ServerAddress(l.Addr().String()), heartbeat, &resp); err != nil || resp.Term != 7 {
-		t.Fatalf("a heartbeat was answered %+v, %v", resp, err)
+		t.Fatalf("AppendEntries() for a heartbeat = %+v, %v, want term 7", resp, err)
 	}
 	<-done
 }

@@ -10,22 +10,22 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestOldestStateVersionAcceptsCommandsOfItsRelease checks that a cluster at the baseline state version
-// accepts the commands of that release, and also RaiseVersion.
+// TestOldestStateVersionAcceptsCommandsOfItsRelease checks that a cluster at the baseline state
+// version accepts the commands of that release, and also RaiseVersion.
 func TestOldestStateVersionAcceptsCommandsOfItsRelease(t *testing.T) {
-	s, p := newScript(t)
+	s, p := newTestProposer(t)
 	s.version.Store(stateversion.FirstRelease)
 	for _, command := range []*pb.Command{
-		stop("a-1"),
+		stopJobCommand("a-1"),
 		{Op: &pb.Command_SubmitJob{SubmitJob: &pb.SubmitJob{Spec: &pb.JobSpec{Name: "a"}}}},
 		{Op: &pb.Command_RaiseVersion{RaiseVersion: &pb.RaiseVersion{Version: fsm.StateVersion}}},
 	} {
 		if _, err := p.Propose(context.Background(), command); err != nil {
-			t.Errorf("%T: %v", command.Op, err)
+			t.Errorf("Propose(%T) at the oldest state version failed: %v", command.Op, err)
 		}
 	}
 	if len(s.entries) != 3 {
-		t.Errorf("%d entries were proposed, want 3", len(s.entries))
+		t.Errorf("Raft received %d entries, want 3", len(s.entries))
 	}
 }
 
@@ -36,11 +36,11 @@ func TestOldStateVersionRejectsNewArrayJobFields(t *testing.T) {
 		"array.indices requires state version 6": {Name: "a", Array: &pb.ArraySpec{Count: 2, Indices: "3,7"}},
 		"after.each requires state version 6":    {Name: "a", After: []*pb.Dependency{{Job: "b", Each: true}}},
 	} {
-		s, p := newScript(t)
+		s, p := newTestProposer(t)
 		s.version.Store(stateversion.FirstRelease)
 		_, err := p.Propose(context.Background(), &pb.Command{Op: &pb.Command_SubmitJob{SubmitJob: &pb.SubmitJob{Spec: spec}}})
 		if err == nil || !strings.HasPrefix(err.Error(), want) || len(s.entries) > 0 {
-			t.Errorf("%v, %d entries; want %s", err, len(s.entries), want)
+			t.Errorf("Propose() returned %v and wrote %d entries, want no entries and an error that starts with %q", err, len(s.entries), want)
 		}
 	}
 }

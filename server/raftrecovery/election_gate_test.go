@@ -30,8 +30,8 @@ func (g restartedGate) sendEntries(term uint64, n int) <-chan raft.RPCResponse {
 	return response
 }
 
-// forwarded reports whether the gate has an RPC for Raft.
-func (g restartedGate) forwarded() bool {
+// hasForwardedRPC reports whether the gate has an RPC for Raft.
+func (g restartedGate) hasForwardedRPC() bool {
 	synctest.Wait()
 	select {
 	case <-g.out:
@@ -46,18 +46,18 @@ func TestRecoveringServerRejectsEntriesFromDeposedLeader(t *testing.T) {
 		g := newRestartedGate(t)
 		response := g.sendEntries(5, 1)
 		g.RecordPeerStatus("b", PeerStatus{Term: 5})
-		if g.forwarded() {
-			t.Fatal("the gate forwarded entries before all voters responded")
+		if g.hasForwardedRPC() {
+			t.Fatal("the election gate forwarded entries before all voters responded, want them held back")
 		}
-		if g.sendEntries(5, 0); !g.forwarded() {
-			t.Fatal("the gate did not forward a heartbeat")
+		if g.sendEntries(5, 0); !g.hasForwardedRPC() {
+			t.Fatal("the election gate held back a heartbeat, want it forwarded")
 		}
 		g.RecordPeerStatus("c", PeerStatus{Term: 6})
 		if got := (<-response).Response.(*raft.AppendEntriesResponse); got.Success || got.Term != 6 {
-			t.Errorf("got response %+v, want a rejection with term 6", got)
+			t.Errorf("response to the deposed leader's entries = %+v, want a rejection with term 6", got)
 		}
-		if g.sendEntries(6, 1); !g.forwarded() {
-			t.Error("the gate did not forward the current leader's entries")
+		if g.sendEntries(6, 1); !g.hasForwardedRPC() {
+			t.Error("the election gate held back the current leader's entries, want them forwarded")
 		}
 	})
 }
@@ -70,7 +70,7 @@ func TestRecoveringServerAcceptsEntriesAfterPeerTimeout(t *testing.T) {
 		select {
 		case <-g.out: // The fake clock advances to the timeout.
 		case r := <-response:
-			t.Fatalf("the gate rejected the entries: %+v", r.Response)
+			t.Fatalf("the election gate responded %+v, want the entries forwarded after the peer timeout", r.Response)
 		}
 	})
 }

@@ -9,8 +9,8 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestRestoredClusterGenerationExceedsHighestSeen checks the generation and index of a restored cluster.
-// Agents and clients reject values that are lower than those they have already seen.
+// TestRestoredClusterGenerationExceedsHighestSeen checks the generation and index of a restored
+// cluster. Agents and clients reject values that are lower than those they have already seen.
 func TestRestoredClusterGenerationExceedsHighestSeen(t *testing.T) {
 	txn := state.Begin(state.New(), 70, 1000)
 	txn.PutCluster(&pb.ClusterMeta{ClusterId: "c-1", Generation: 2, StateVersion: 6})
@@ -21,7 +21,7 @@ func TestRestoredClusterGenerationExceedsHighestSeen(t *testing.T) {
 			t.Fatal(err)
 		}
 		if got := compat.ClusterGeneration(next.Cluster()).Number; got != want || next.Index() != 70+(want-2)*compat.GenerationIndexGap || !next.Cluster().Paused {
-			t.Errorf("generation %d was met: generation %d begins at index %d, paused %v; want %d", highestSeen, got, next.Index(), next.Cluster().Paused, want)
+			t.Errorf("NextGenerationState() after seeing generation %d returned generation %d at index %d with paused = %v, want paused generation %d", highestSeen, got, next.Index(), next.Cluster().Paused, want)
 		}
 	}
 }

@@ -39,7 +39,7 @@ func TestRaftLibraryVersionMatchesReviewedVersion(t *testing.T) {
 	cmd.Stderr = &stderr
 	out, err := cmd.Output()
 	if err != nil {
-		t.Fatalf("go list: %v: %s", err, stderr.String())
+		t.Fatalf("go list failed: %v: %s", err, stderr.String())
 	}
 	if got, want := strings.TrimSpace(string(out)), "github.com/hashicorp/raft "+reviewedRaftVersion; got != want {
 		t.Fatalf("go.mod selects %s, but ahead.go was reviewed against %s.\n\n%s", got, reviewedRaftVersion, raftReviewSteps)

@@ -8,8 +8,8 @@ import (
 	"llmos/fsm/state"
 )
 
-// TestStateDecodedDuringSnapshotVerificationIsReusedOnce checks that the state that was decoded during verification
-// is returned only once, and only for the same snapshot.
+// TestStateDecodedDuringSnapshotVerificationIsReusedOnce checks that the state that was decoded
+// during verification is returned only once, and only for the same snapshot.
 func TestStateDecodedDuringSnapshotVerificationIsReusedOnce(t *testing.T) {
 	snapshot := func(index uint64) *bytes.Buffer {
 		var b bytes.Buffer
@@ -26,7 +26,7 @@ func TestStateDecodedDuringSnapshotVerificationIsReusedOnce(t *testing.T) {
 		checked := o.state
 		s, err := o.ReadState(snapshot(index))
 		if err != nil || s.Index() != index || (s == checked) != (index == 7) || o.state != nil {
-			t.Errorf("snapshot %d gives the checked state: %t; it is still kept: %t; %v", index, s == checked, o.state != nil, err)
+			t.Errorf("ReadState(snapshot %d) reused the verified state = %t and kept it cached = %t (error %v), want reuse only for snapshot 7 and an empty cache", index, s == checked, o.state != nil, err)
 		}
 	}
 }

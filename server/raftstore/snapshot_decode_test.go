@@ -7,19 +7,19 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-func numbered(n int) *pb.SnapshotRecord {
+func numberedRecord(n int) *pb.SnapshotRecord {
 	return &pb.SnapshotRecord{Record: &pb.SnapshotRecord_Job{Job: &pb.Job{SubmitIndex: uint64(n)}}}
 }
 
-// TestBackgroundDecodingPreservesRecordOrder checks that the records, and any error after them, arrive in
-// order for record counts around the batch size.
+// TestBackgroundDecodingPreservesRecordOrder checks that the records, and any error after them,
+// arrive in order for record counts around the batch size.
 func TestBackgroundDecodingPreservesRecordOrder(t *testing.T) {
 	broken := errors.New("the snapshot is truncated")
 	for _, count := range []int{0, 1, recordsPerBatch - 1, recordsPerBatch, recordsPerBatch + 1, 3 * maxBufferedBatches * recordsPerBatch} {
 		for _, end := range []error{nil, broken} {
 			records := func(yield func(*pb.SnapshotRecord, error) bool) {
 				for n := range count {
-					yield(numbered(n), nil)
+					yield(numberedRecord(n), nil)
 				}
 				if end != nil {
 					yield(nil, end)
@@ -32,12 +32,12 @@ func TestBackgroundDecodingPreservesRecordOrder(t *testing.T) {
 					continue
 				}
 				if at := record.GetJob().GetSubmitIndex(); at != uint64(got) {
-					t.Fatalf("record %d of %d comes in place %d", at, count, got)
+					t.Fatalf("decodeInBackground() yielded record %d of %d at position %d, want the records in order", at, count, got)
 				}
 				got++
 			}
 			if got != count || !errors.Is(last, end) {
-				t.Errorf("%d records and then %v came as %d and %v", count, end, got, last)
+				t.Errorf("decodeInBackground() yielded %d records and error %v, want %d records and error %v", got, last, count, end)
 			}
 		}
 	}
@@ -48,7 +48,7 @@ func TestBackgroundDecodingPreservesRecordOrder(t *testing.T) {
 func TestBackgroundDecodingStopsWhenCallerStops(t *testing.T) {
 	ended := false
 	endless := func(yield func(*pb.SnapshotRecord, error) bool) {
-		for yield(numbered(0), nil) {
+		for yield(numberedRecord(0), nil) {
 		}
 		ended = true
 	}
@@ -56,6 +56,6 @@ func TestBackgroundDecodingStopsWhenCallerStops(t *testing.T) {
 		break
 	}
 	if !ended {
-		t.Error("records are still read after the loop")
+		t.Error("decodeInBackground() is still reading after the caller left the loop, want it stopped")
 	}
 }

@@ -10,13 +10,13 @@ import (
 func TestLargeEntriesTriggerSnapshot(t *testing.T) {
 	const entry = 1 << 20
 	var d SnapshotTrigger
-	until := func() (n int) {
+	entriesUntilSnapshot := func() (n int) {
 		for n = 1; !d.RecordEntry(entry); n++ {
 		}
 		return n
 	}
-	if first, second := until(), until(); first != minReplayBytes/entry || second != first {
-		t.Errorf("due after %d and %d entries", first, second)
+	if first, second := entriesUntilSnapshot(), entriesUntilSnapshot(); first != minReplayBytes/entry || second != first {
+		t.Errorf("RecordEntry() triggered snapshots after %d and %d entries, want %d both times", first, second, minReplayBytes/entry)
 	}
 	d.RecordEntry(entry)
 	w, part := d.TrackSnapshot(io.Discard), make([]byte, entry)
@@ -25,7 +25,7 @@ func TestLargeEntriesTriggerSnapshot(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if n := until(); n != 100 {
-		t.Errorf("beside a large snapshot due after %d entries", n)
+	if n := entriesUntilSnapshot(); n != 100 {
+		t.Errorf("RecordEntry() after a large snapshot triggered the next after %d entries, want 100", n)
 	}
 }

@@ -18,14 +18,14 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// failing is a log store whose writes fail while err is set.
-type failing struct {
+// failingLogStore is a log store whose writes fail while err is set.
+type failingLogStore struct {
 	*raft.InmemStore
 	err    error
 	writes int
 }
 
-func (f *failing) StoreLogs(l []*raft.Log) error {
+func (f *failingLogStore) StoreLogs(l []*raft.Log) error {
 	f.writes++
 	if f.err != nil {
 		return f.err
@@ -33,14 +33,14 @@ func (f *failing) StoreLogs(l []*raft.Log) error {
 	return f.InmemStore.StoreLogs(l)
 }
 
-func testPoison(t *testing.T) (*WriteGuard, *[]error) {
-	var told []error
-	return &WriteGuard{dir: "/data", fatal: func(err error) { told = append(told, err) }}, &told
+func newTestWriteGuard(t *testing.T) (*WriteGuard, *[]error) {
+	var fatalErrors []error
+	return &WriteGuard{dir: "/data", fatal: func(err error) { fatalErrors = append(fatalErrors, err) }}, &fatalErrors
 }
 
 func TestLogStoreRejectsWritesAfterFirstFailure(t *testing.T) {
-	p, told := testPoison(t)
-	under := &failing{InmemStore: raft.NewInmemStore()}
+	p, fatalErrors := newTestWriteGuard(t)
+	under := &failingLogStore{InmemStore: raft.NewInmemStore()}
 	logs := &LogStore{LogStore: under, guard: p}
 	if err := logs.StoreLog(&raft.Log{Index: 1, Data: []byte("a")}); err != nil {
 		t.Fatal(err)
@@ -48,32 +48,32 @@ func TestLogStoreRejectsWritesAfterFirstFailure(t *testing.T) {
 	under.err = fmt.Errorf("write raft.db: %w", syscall.ENOSPC)
 	for range 2 {
 		if err := logs.StoreLog(&raft.Log{Index: 2}); err == nil {
-			t.Fatal("a failed write succeeded")
+			t.Fatal("StoreLog() on a full disk succeeded, want an error")
 		}
 		under.err = nil // The disk works again, but its content is unknown.
 	}
 	if under.writes != 2 {
-		t.Errorf("%d writes reached the store, want 2: none after the failure", under.writes)
+		t.Errorf("%d writes reached the underlying store, want 2 and none after the failure", under.writes)
 	}
 	if err := logs.DeleteRange(1, 1); err == nil {
-		t.Error("truncating went on after a failed write")
+		t.Error("DeleteRange() after a failed write succeeded, want an error")
 	}
-	if len(*told) != 1 {
-		t.Fatalf("told %d times, want once: %v", len(*told), *told)
+	if len(*fatalErrors) != 1 {
+		t.Fatalf("the write guard reported %d fatal errors, want 1: %v", len(*fatalErrors), *fatalErrors)
 	}
-	text := (*told)[0].Error()
+	text := (*fatalErrors)[0].Error()
 	for _, want := range []string{"/data", "disk is full", "free space"} {
 		if !strings.Contains(text, want) {
-			t.Errorf("%q does not say %q", text, want)
+			t.Errorf("fatal error = %q, want it to contain %q", text, want)
 		}
 	}
 	if strings.Contains(text, "\n") {
-		t.Errorf("%q is not one sentence", text)
+		t.Errorf("fatal error = %q, want a single line", text)
 	}
 }
 
 func TestLogStoreRejectsCorruptEntry(t *testing.T) {
-	p, told := testPoison(t)
+	p, fatalErrors := newTestWriteGuard(t)
 	under := raft.NewInmemStore()
 	logs := &LogStore{LogStore: under, guard: p}
 	want := &raft.Log{Index: 7, Term: 3, Type: raft.LogCommand, Data: []byte("payload")}
@@ -81,13 +81,13 @@ func TestLogStoreRejectsCorruptEntry(t *testing.T) {
 		t.Fatal(err)
 	}
 	if want.Extensions != nil {
-		t.Error("the caller's entry was changed")
+		t.Error("StoreLogs() set Extensions on the caller's entry, want the entry unchanged")
 	}
 	var got raft.Log
 	if err := logs.GetLog(7, &got); err != nil || string(got.Data) != "payload" || got.Extensions != nil {
-		t.Fatalf("read back %+v, %v", got, err)
+		t.Fatalf("GetLog() = %+v, %v, want the stored payload without extensions", got, err)
 	}
-	for name, rot := range map[string]func(*raft.Log){
+	for name, corrupt := range map[string]func(*raft.Log){
 		"data": func(l *raft.Log) { l.Data = []byte("Payload") },
 		"term": func(l *raft.Log) { l.Term++ },
 		"type": func(l *raft.Log) { l.Type = raft.LogNoop },
@@ -95,11 +95,11 @@ func TestLogStoreRejectsCorruptEntry(t *testing.T) {
 	} {
 		var l raft.Log
 		_ = under.GetLog(7, &l)
-		rot(&l)
+		corrupt(&l)
 		_ = under.StoreLog(&l)
-		before := len(*told)
-		if err := logs.GetLog(7, &got); err == nil || len(*told) != before+1 {
-			t.Errorf("%s: a rotten entry was read: %v", name, err)
+		before := len(*fatalErrors)
+		if err := logs.GetLog(7, &got); err == nil || len(*fatalErrors) != before+1 {
+			t.Errorf("%s: GetLog() of a corrupt entry returned %v, want an error and a fatal report", name, err)
 		}
 		_ = logs.StoreLogs([]*raft.Log{want})
 	}
@@ -108,7 +108,7 @@ func TestLogStoreRejectsCorruptEntry(t *testing.T) {
 // TestVoteIsStoredAtomically simulates a crash between Raft's writes of the vote's term and of its
 // candidate.
 func TestVoteIsStoredAtomically(t *testing.T) {
-	p, _ := testPoison(t)
+	p, _ := newTestWriteGuard(t)
 	under := raft.NewInmemStore()
 	open := func() *StableStore { return &StableStore{StableStore: under, guard: p} }
 	vote := func(s *StableStore) string {
@@ -116,7 +116,7 @@ func TestVoteIsStoredAtomically(t *testing.T) {
 		cand, err2 := s.Get([]byte(keyVoteCandidate))
 		if err != nil || err2 != nil {
 			if err.Error() != "not found" || err2.Error() != "not found" {
-				t.Fatal(err, err2)
+				t.Fatalf("reading the vote's term and candidate returned %v and %v, want both found or both \"not found\"", err, err2)
 			}
 			return "none"
 		}
@@ -124,41 +124,41 @@ func TestVoteIsStoredAtomically(t *testing.T) {
 	}
 	s := open()
 	if got := vote(s); got != "none" {
-		t.Fatalf("an empty store has vote %q", got)
+		t.Fatalf("vote in an empty store = %q, want none", got)
 	}
 	_ = s.SetUint64([]byte(keyVoteTerm), 4)
 	_ = s.Set([]byte(keyVoteCandidate), []byte("a"))
 	_ = s.SetUint64([]byte(keyVoteTerm), 5) // The process crashes after this write.
 	if got := vote(open()); got != "4 a" {
-		t.Fatalf("after the cut the vote is %q, want the whole older one", got)
+		t.Fatalf("vote after a crash between the two writes = %q, want the previous vote \"4 a\"", got)
 	}
 	s = open()
 	_ = s.SetUint64([]byte(keyVoteTerm), 5)
 	_ = s.Set([]byte(keyVoteCandidate), []byte("b"))
 	if got := vote(open()); got != "5 b" {
-		t.Fatalf("the vote is %q", got)
+		t.Fatalf("vote after both writes = %q, want \"5 b\"", got)
 	}
 	_ = s.SetUint64([]byte("CurrentTerm"), 9)
 	if term, err := open().GetUint64([]byte("CurrentTerm")); err != nil || term != 9 {
-		t.Fatalf("term %d, %v", term, err)
+		t.Fatalf("GetUint64(CurrentTerm) = %d, %v, want 9", term, err)
 	}
 }
 
 func TestBoltDBSyncsDataButNotFreelist(t *testing.T) {
-	p, _ := testPoison(t)
+	p, _ := newTestWriteGuard(t)
 	_, _, bolt, err := Open(t.TempDir(), p, 0)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer bolt.Close()
 	if o := boltOptions(false); !o.NoFreelistSync || o.FreelistType != bbolt.FreelistMapType || o.NoSync {
-		t.Errorf("options %+v", o)
+		t.Errorf("boltOptions() = %+v, want data synced and an unsynced map freelist", o)
 	}
 }
 
-func fillBolt(t *testing.T, dir string) {
+func writeSampleDatabase(t *testing.T, dir string) {
 	t.Helper()
-	p, _ := testPoison(t)
+	p, _ := newTestWriteGuard(t)
 	logs, stable, bolt, err := Open(dir, p, 0)
 	if err != nil {
 		t.Fatal(err)
@@ -202,7 +202,7 @@ func TestCorruptBoltFileReturnsErrorWithoutPanic(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			dir := t.TempDir()
-			fillBolt(t, dir)
+			writeSampleDatabase(t, dir)
 			path := filepath.Join(dir, DBFile)
 			content, err := os.ReadFile(path)
 			if err != nil {
@@ -211,14 +211,14 @@ func TestCorruptBoltFileReturnsErrorWithoutPanic(t *testing.T) {
 			if err := os.WriteFile(path, damage(content), 0o600); err != nil {
 				t.Fatal(err)
 			}
-			p, _ := testPoison(t)
+			p, _ := newTestWriteGuard(t)
 			_, _, bolt, err := Open(dir, p, 0)
 			if err == nil {
 				bolt.Close()
-				t.Fatal("a damaged file was opened")
+				t.Fatal("Open() of a corrupt database succeeded, want an error")
 			}
 			if f := fault.From(err); f.Fault.Hint == "" || !strings.Contains(f.Error(), "join the cluster again with a new token") || strings.Contains(f.Error(), "\n") {
-				t.Errorf("told as %q", f.Error())
+				t.Errorf("Open() of a corrupt database returned %q, want one line with a hint to join the cluster again", f.Error())
 			}
 		})
 	}
@@ -226,8 +226,8 @@ func TestCorruptBoltFileReturnsErrorWithoutPanic(t *testing.T) {
 
 func TestMissingLogEntriesAreReportedAsCorruption(t *testing.T) {
 	dir := t.TempDir()
-	fillBolt(t, dir)
-	p, _ := testPoison(t)
+	writeSampleDatabase(t, dir)
+	p, _ := newTestWriteGuard(t)
 	logs, _, bolt, err := Open(dir, p, 0)
 	if err != nil {
 		t.Fatal(err)
@@ -239,7 +239,7 @@ func TestMissingLogEntriesAreReportedAsCorruption(t *testing.T) {
 	for snapshot, ok := range map[uint64]bool{100: true, 150: true, 99: false, 0: false} {
 		_, _, bolt, err := Open(dir, p, snapshot)
 		if (err == nil) != ok {
-			t.Errorf("with a snapshot of %d: %v", snapshot, err)
+			t.Errorf("Open() with a snapshot at index %d and a log from 101 returned %v, want success = %v", snapshot, err, ok)
 		}
 		if err == nil {
 			bolt.Close()
@@ -249,7 +249,7 @@ func TestMissingLogEntriesAreReportedAsCorruption(t *testing.T) {
 
 func TestSnapshotStoreDetectsCorruptAndPartialFiles(t *testing.T) {
 	dir := t.TempDir()
-	p, told := testPoison(t)
+	p, fatalErrors := newTestWriteGuard(t)
 	good := func(io.Reader) error { return nil }
 	store, err := OpenSnapshots(dir, p, hclog.NewNullLogger(), good)
 	if err != nil {
@@ -273,20 +273,20 @@ func TestSnapshotStoreDetectsCorruptAndPartialFiles(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := os.Stat(left); !errors.Is(err, os.ErrNotExist) {
-		t.Error("an unfinished snapshot was left")
+		t.Error("OpenSnapshots() kept an unfinished snapshot, want it removed")
 	}
 	bad := func(io.Reader) error { panic("checksum") }
 	if _, err := OpenSnapshots(dir, p, hclog.NewNullLogger(), bad); fault.Kind(err) != pb.ErrorKind_ERROR_KIND_INTERNAL || !strings.Contains(err.Error(), "corrupt") {
-		t.Errorf("a bad snapshot: %v", err)
+		t.Errorf("OpenSnapshots() with a panicking verifier returned %v, want an INTERNAL \"corrupt\" error", err)
 	}
 	state := filepath.Join(dir, SnapshotsDir, sink.ID(), "state.bin")
 	if err := os.WriteFile(state, []byte("another state"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := OpenSnapshots(dir, p, hclog.NewNullLogger(), good); err == nil || !strings.Contains(err.Error(), "corrupt") {
-		t.Errorf("a changed snapshot: %v", err)
+		t.Errorf("OpenSnapshots() with a modified snapshot returned %v, want a \"corrupt\" error", err)
 	}
-	if len(*told) != 0 {
-		t.Errorf("reading told %v", *told)
+	if len(*fatalErrors) != 0 {
+		t.Errorf("OpenSnapshots() reported the fatal errors %v, want none", *fatalErrors)
 	}
 }
