@@ -18,7 +18,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-func open(t testing.TB, l RetentionLimits) *Archive {
+func openTestArchive(t testing.TB, l RetentionLimits) *Archive {
 	t.Helper()
 	a, err := Open(filepath.Join(t.TempDir(), "archive.db"), l, failOnDamage(t))
 	if err != nil {
@@ -32,8 +32,8 @@ func open(t testing.TB, l RetentionLimits) *Archive {
 	return a
 }
 
-// ended returns a failed job in the form in which the state machine archives it.
-func ended(id string, order uint64, ordinal uint32, endMS int64) state.ArchivedJob {
+// newFailedJob returns a failed job in the form in which the state machine archives it.
+func newFailedJob(id string, order uint64, ordinal uint32, endMS int64) state.ArchivedJob {
 	spec := &pb.JobSpec{Name: id[:len(id)-2], Roles: []*pb.RoleSpec{{Name: "worker", Count: 1, Command: []string{"train", id}}}}
 	return state.ArchivedJob{Job: &pb.Job{Id: id, Spec: spec, State: pb.JobState_JOB_STATE_FAILED, SubmitIndex: order, SubmitOrdinal: ordinal, Epoch: 1,
 		FinishedMs: endMS, Reason: "rank 0: exit 3"},
@@ -42,8 +42,8 @@ func ended(id string, order uint64, ordinal uint32, endMS int64) state.ArchivedJ
 		Events:   []*pb.Event{{JobId: id, Index: order, Kind: "job.failed", Message: "rank 0: exit 3"}}}
 }
 
-// array returns the members of an array job, followed by the array job itself.
-func array(id string, order uint64, copies int) (all []state.ArchivedJob) {
+// newArrayJobs returns the members of an array job, followed by the array job itself.
+func newArrayJobs(id string, order uint64, copies int) (all []state.ArchivedJob) {
 	spec := &pb.JobSpec{Name: id[:len(id)-2]}
 	for n := range copies {
 		all = append(all, state.ArchivedJob{Gathered: true, Job: &pb.Job{Id: state.ChildJobID(id, int32(2*n)), Parent: id, ArrayIndex: int32(2 * n), Spec: spec,
@@ -53,14 +53,14 @@ func array(id string, order uint64, copies int) (all []state.ArchivedJob) {
 	return append(all, state.ArchivedJob{Job: &pb.Job{Id: id, Spec: parent, State: pb.JobState_JOB_STATE_CANCELLED, SubmitIndex: order, FinishedMs: 6}})
 }
 
-func add(t testing.TB, a *Archive, index uint64, jobs ...state.ArchivedJob) {
+func addJobs(t testing.TB, a *Archive, index uint64, jobs ...state.ArchivedJob) {
 	t.Helper()
 	if err := a.AddFinishedJobs(index, jobs); err != nil {
 		t.Fatal(err)
 	}
 }
 
-func find(t testing.TB, a *Archive, name string) string {
+func findJobID(t testing.TB, a *Archive, name string) string {
 	t.Helper()
 	e, err := a.FindJob(name)
 	if err != nil {
@@ -75,47 +75,47 @@ func find(t testing.TB, a *Archive, name string) string {
 // TestArchiveFindsJobsByIDNameAndArrayIndex checks that the archive resolves the same job
 // references as the live state, including array members on both sides of a block boundary.
 func TestArchiveFindsJobsByIDNameAndArrayIndex(t *testing.T) {
-	a := open(t, DefaultRetention)
-	one := ended("mine-1", 3, 0, 7)
-	add(t, a, 10, one)
-	add(t, a, 11, ended("mine-2", 5, 0, 8), ended("other-1", 4, 0, 8))
-	add(t, a, 12, array("sweep-1", 6, 3000)...)
+	a := openTestArchive(t, DefaultRetention)
+	one := newFailedJob("mine-1", 3, 0, 7)
+	addJobs(t, a, 10, one)
+	addJobs(t, a, 11, newFailedJob("mine-2", 5, 0, 8), newFailedJob("other-1", 4, 0, 8))
+	addJobs(t, a, 12, newArrayJobs("sweep-1", 6, 3000)...)
 	for name, want := range map[string]string{"mine-1": "mine-1", "mine": "mine-2", "other": "other-1", "nobody": "", "mine-3": "", "min": "",
 		"sweep": "sweep-1", "sweep-1_0": "sweep-1_0", "sweep_5998": "sweep-1_5998", "sweep-1_2001": "", "sweep-1_2000": "sweep-1_2000",
 		"sweep-1_6000": "", "mine-1_0": "", "a_0": "", "zz_1": "", "sweep-1_01": ""} {
-		if got := find(t, a, name); got != want {
-			t.Errorf("%s is %q, want %q", name, got, want)
+		if got := findJobID(t, a, name); got != want {
+			t.Errorf("FindJob(%q) returned job %q, want %q", name, got, want)
 		}
 	}
 	got, err := a.FindJob("mine-1")
 	if err != nil || !proto.Equal(got.Job, one.Job) || !proto.Equal(boundedRecords(got), boundedRecords(&one)) {
-		t.Errorf("got %v %v, want %v", got, err, one)
+		t.Errorf("FindJob(mine-1) = %v, %v, want %v", got, err, one)
 	}
 	n := 0
 	if err := a.ForEachChildJob("sweep-1", func(c *pb.Job) bool { n++; return c.ArrayIndex == int32(2*n-2) }); err != nil || n != 3000 {
-		t.Errorf("%d copies in order, want 3000 (%v)", n, err)
+		t.Errorf("ForEachChildJob() visited %d jobs in order with error %v, want 3000", n, err)
 	}
 	h, err := a.Header()
 	if err != nil || h.Jobs != 3004 || h.Next < 4 || h.Index != 12 {
-		t.Errorf("the header is %v (%v)", h, err)
+		t.Errorf("Header() = %v, %v, want 3004 jobs, at least 4 blocks and index 12", h, err)
 	}
 }
 
 // TestFindJobFuncSkipsRejectedJobs checks that another team's newer job does not hide the caller's
 // job with the same name.
 func TestFindJobFuncSkipsRejectedJobs(t *testing.T) {
-	a := open(t, DefaultRetention)
+	a := openTestArchive(t, DefaultRetention)
 	inQueue := func(queue string, jobs ...state.ArchivedJob) []state.ArchivedJob {
 		for _, e := range jobs {
 			e.Job.Spec.Queue = queue
 		}
 		return jobs
 	}
-	add(t, a, 10, inQueue("red", ended("train-1", 1, 0, 7), ended("train-2", 2, 0, 7))...)
-	add(t, a, 11, inQueue("red", array("sweep-1", 3, 2)...)...)
-	add(t, a, 12, inQueue("red", ended("train-3-1", 4, 0, 7))...) // the name is the ID of a job in queue blue
-	add(t, a, 13, inQueue("blue", ended("train-3", 5, 0, 8))...)
-	add(t, a, 14, inQueue("blue", array("sweep-2", 6, 3)...)...)
+	addJobs(t, a, 10, inQueue("red", newFailedJob("train-1", 1, 0, 7), newFailedJob("train-2", 2, 0, 7))...)
+	addJobs(t, a, 11, inQueue("red", newArrayJobs("sweep-1", 3, 2)...)...)
+	addJobs(t, a, 12, inQueue("red", newFailedJob("train-3-1", 4, 0, 7))...) // the name is the ID of a job in queue blue
+	addJobs(t, a, 13, inQueue("blue", newFailedJob("train-3", 5, 0, 8))...)
+	addJobs(t, a, 14, inQueue("blue", newArrayJobs("sweep-2", 6, 3)...)...)
 	for _, c := range []struct{ queue, name, want string }{
 		{"red", "train", "train-2"},
 		{"blue", "train", "train-3"},
@@ -139,8 +139,8 @@ func TestFindJobFuncSkipsRejectedJobs(t *testing.T) {
 	}
 }
 
-// TestReplayedRaftEntriesDoNotDuplicateArchivedJobs adds the same Raft entries twice, as a server does
-// after a restart.
+// TestReplayedRaftEntriesDoNotDuplicateArchivedJobs adds the same Raft entries twice, as a server
+// does after a restart.
 func TestReplayedRaftEntriesDoNotDuplicateArchivedJobs(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "archive.db")
 	for range 2 {
@@ -149,10 +149,10 @@ func TestReplayedRaftEntriesDoNotDuplicateArchivedJobs(t *testing.T) {
 			t.Fatal(err)
 		}
 		for i := range uint64(5) {
-			add(t, a, 10+i, ended(fmt.Sprintf("mine-%d", i), i+1, 0, 7))
+			addJobs(t, a, 10+i, newFailedJob(fmt.Sprintf("mine-%d", i), i+1, 0, 7))
 		}
 		if h, err := a.Header(); err != nil || h.Jobs != 5 || h.Next != 5 {
-			t.Errorf("after a replay: %v (%v)", h, err)
+			t.Errorf("Header() after a replay = %v, %v, want 5 jobs in 5 blocks", h, err)
 		}
 		if err := a.Close(); err != nil {
 			t.Fatal(err)
@@ -164,7 +164,7 @@ func TestReplayedRaftEntriesDoNotDuplicateArchivedJobs(t *testing.T) {
 // and in both directions, while old jobs expire.
 func TestListJobsMatchesSortedSliceModel(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
-		a := open(t, RetentionLimits{MaxAge: 50 * time.Millisecond, MaxBytes: 1 << 30})
+		a := openTestArchive(t, RetentionLimits{MaxAge: 50 * time.Millisecond, MaxBytes: 1 << 30})
 		var all []*pb.Job
 		newest := int64(0)
 		oldest := map[string]int64{} // finish time of the last job in each job's block
@@ -172,9 +172,9 @@ func TestListJobsMatchesSortedSliceModel(t *testing.T) {
 			var jobs []state.ArchivedJob
 			end := int64(rapid.IntRange(1, 100).Draw(rt, "end"))
 			if rapid.Bool().Draw(rt, "array") {
-				jobs = array(fmt.Sprintf("sweep%d-1", i), 100-i, rapid.IntRange(1, 5).Draw(rt, "copies"))
+				jobs = newArrayJobs(fmt.Sprintf("sweep%d-1", i), 100-i, rapid.IntRange(1, 5).Draw(rt, "copies"))
 			} else {
-				jobs = []state.ArchivedJob{ended(fmt.Sprintf("mine%d-1", i), 100-i, 0, end)}
+				jobs = []state.ArchivedJob{newFailedJob(fmt.Sprintf("mine%d-1", i), 100-i, 0, end)}
 			}
 			last := int64(0)
 			for _, e := range jobs {
@@ -185,7 +185,7 @@ func TestListJobsMatchesSortedSliceModel(t *testing.T) {
 				oldest[e.Job.Id] = last
 			}
 			newest = max(newest, last)
-			add(t, a, i+1, jobs...)
+			addJobs(t, a, i+1, jobs...)
 			for drop := true; drop && len(all) > len(jobs); { // The oldest blocks expire, but the newest block is always kept.
 				if drop = oldest[all[0].Id] < newest-50; drop {
 					block := all[0].SubmitIndex
@@ -214,7 +214,7 @@ func TestListJobsMatchesSortedSliceModel(t *testing.T) {
 			got = append(got, e.Job.Id)
 		}
 		if err != nil || !slices.Equal(got, want) {
-			rt.Fatalf("%+v gives %v (%v), want %v", p, got, err, want)
+			rt.Fatalf("ListJobs(%+v) = %v, %v, want %v", p, got, err, want)
 		}
 	})
 }
@@ -222,46 +222,47 @@ func TestListJobsMatchesSortedSliceModel(t *testing.T) {
 // TestSizeLimitEvictsOldestJobs checks that the archive keeps the newest jobs, and that evicted
 // jobs also disappear from its indexes.
 func TestSizeLimitEvictsOldestJobs(t *testing.T) {
-	a := open(t, RetentionLimits{MaxAge: time.Hour, MaxBytes: 2000})
+	a := openTestArchive(t, RetentionLimits{MaxAge: time.Hour, MaxBytes: 2000})
 	for i := range uint64(50) {
-		add(t, a, i+1, ended(fmt.Sprintf("mine%d-1", i), i+1, 0, 7))
+		addJobs(t, a, i+1, newFailedJob(fmt.Sprintf("mine%d-1", i), i+1, 0, 7))
 	}
 	h, err := a.Header()
 	if err != nil || h.RawBytes > 2000 || h.Jobs < 2 || h.Jobs > 20 {
-		t.Fatalf("the header is %v (%v)", h, err)
+		t.Fatalf("Header() = %v, %v, want at most 2000 bytes and 2 to 20 jobs", h, err)
 	}
-	if find(t, a, "mine0-1") != "" || find(t, a, "mine0") != "" || find(t, a, "mine49") != "mine49-1" {
-		t.Error("the oldest are found, or the newest is not")
+	if findJobID(t, a, "mine0-1") != "" || findJobID(t, a, "mine0") != "" || findJobID(t, a, "mine49") != "mine49-1" {
+		t.Error("FindJob() finds the oldest job or misses the newest job, want only the oldest jobs evicted")
 	}
 	if jobs, err := a.ListJobs(ListOptions{Limit: 1000}); err != nil || int64(len(jobs)) != h.Jobs {
-		t.Errorf("%d jobs are listed, and the header says %d (%v)", len(jobs), h.Jobs, err)
+		t.Errorf("ListJobs() returned %d jobs and error %v, want the header's count %d", len(jobs), err, h.Jobs)
 	}
 }
 
-// TestArchiveExportStopsAtRaftIndexAndImportsAtomically copies the jobs up to a Raft index into another archive.
-// A truncated export must fail to import and leave the destination's jobs in place.
+// TestArchiveExportStopsAtRaftIndexAndImportsAtomically copies the jobs up to a Raft index into
+// another archive. A truncated export must fail to import and leave the destination's jobs in
+// place.
 func TestArchiveExportStopsAtRaftIndexAndImportsAtomically(t *testing.T) {
-	from, to := open(t, DefaultRetention), open(t, DefaultRetention)
-	add(t, from, 5, ended("old-1", 0, 0, 9))
-	add(t, from, 10, array("sweep-1", 1, 2000)...)
-	add(t, from, 11, ended("mine-1", 2, 0, 9))
-	add(t, from, 12, ended("later-1", 3, 0, 9))
-	add(t, to, 5, ended("old-1", 0, 0, 9))
+	from, to := openTestArchive(t, DefaultRetention), openTestArchive(t, DefaultRetention)
+	addJobs(t, from, 5, newFailedJob("old-1", 0, 0, 9))
+	addJobs(t, from, 10, newArrayJobs("sweep-1", 1, 2000)...)
+	addJobs(t, from, 11, newFailedJob("mine-1", 2, 0, 9))
+	addJobs(t, from, 12, newFailedJob("later-1", 3, 0, 9))
+	addJobs(t, to, 5, newFailedJob("old-1", 0, 0, 9))
 	var sent bytes.Buffer
 	if err := from.Export(&sent, 11); err != nil {
 		t.Fatal(err)
 	}
 	whole := sent.Bytes()
 	if string(whole[:len(magic)]) != magic {
-		t.Fatalf("it begins with %q", whole[:8])
+		t.Fatalf("Export() output starts with %q, want %q", whole[:8], magic)
 	}
 	rest := whole[len(magic):]
 	for name, bad := range map[string][]byte{"cut off": rest[:len(rest)-3], "empty": nil} {
 		if err := to.StageImport(bufio.NewReader(bytes.NewReader(bad))); err == nil {
-			t.Errorf("%s: it was taken", name)
+			t.Errorf("%s: StageImport() succeeded, want an error", name)
 		}
-		if find(t, to, "old") != "old-1" {
-			t.Errorf("%s: what was there has gone", name)
+		if findJobID(t, to, "old") != "old-1" {
+			t.Errorf("%s: job old-1 is missing after a failed import, want it kept", name)
 		}
 	}
 	behind := append(slices.Clone(rest), "the state"...)
@@ -270,44 +271,44 @@ func TestArchiveExportStopsAtRaftIndexAndImportsAtomically(t *testing.T) {
 		t.Fatal(err)
 	}
 	if left, _ := io.ReadAll(r); string(left) != "the state" {
-		t.Errorf("%q is left behind the archive", left)
+		t.Errorf("StageImport() left %q unread, want \"the state\"", left)
 	}
 	if err := to.CommitImport(); err != nil {
 		t.Fatal(err)
 	}
-	if find(t, to, "old") != "old-1" || find(t, to, "mine") != "mine-1" || find(t, to, "sweep_2000") != "sweep-1_2000" || find(t, to, "later") != "" {
-		t.Error("the other archive does not have what this one had at entry 11")
+	if findJobID(t, to, "old") != "old-1" || findJobID(t, to, "mine") != "mine-1" || findJobID(t, to, "sweep_2000") != "sweep-1_2000" || findJobID(t, to, "later") != "" {
+		t.Error("the archive has the wrong jobs after the import, want its own job plus the exported jobs up to index 11")
 	}
-	add(t, to, 11, ended("mine-1", 2, 0, 9))
-	add(t, to, 12, ended("later-1", 3, 0, 9))
+	addJobs(t, to, 11, newFailedJob("mine-1", 2, 0, 9))
+	addJobs(t, to, 12, newFailedJob("later-1", 3, 0, 9))
 	h1, err1 := from.Header()
 	h2, err2 := to.Header()
 	if err1 != nil || err2 != nil || !proto.Equal(h1, h2) {
-		t.Errorf("the archives differ: %v %v (%v %v)", h1, h2, err1, err2)
+		t.Errorf("source header = %v, destination header = %v (errors %v, %v), want equal headers", h1, h2, err1, err2)
 	}
 }
 
 // BenchmarkList reads a page of 1,000 array members, as a history export does.
 func BenchmarkList(b *testing.B) {
-	a := open(b, DefaultRetention)
-	all := array("sweep-1", 6, 10_000)
-	add(b, a, 12, all...)
+	a := openTestArchive(b, DefaultRetention)
+	all := newArrayJobs("sweep-1", 6, 10_000)
+	addJobs(b, a, 12, all...)
 	for b.Loop() {
 		if jobs, err := a.ListJobs(ListOptions{After: all[5000].Job, Limit: 1000}); err != nil || len(jobs) != 1000 {
-			b.Fatal(len(jobs), err)
+			b.Fatalf("ListJobs() returned %d jobs and error %v, want 1000 jobs", len(jobs), err)
 		}
 	}
 }
 
 // BenchmarkNewest lists the newest 50 of 100 array jobs with 1,000 members each, as llmos ps does.
 func BenchmarkNewest(b *testing.B) {
-	a := open(b, DefaultRetention)
+	a := openTestArchive(b, DefaultRetention)
 	for i := range uint64(100) {
-		add(b, a, i+1, array(fmt.Sprintf("sweep%d-1", i), i+1, 1000)...)
+		addJobs(b, a, i+1, newArrayJobs(fmt.Sprintf("sweep%d-1", i), i+1, 1000)...)
 	}
 	for b.Loop() {
 		if jobs, err := a.ListJobs(ListOptions{Reverse: true, OmitChildren: true, Limit: 50}); err != nil || len(jobs) != 50 {
-			b.Fatal(len(jobs), err)
+			b.Fatalf("ListJobs() returned %d jobs and error %v, want 50 jobs", len(jobs), err)
 		}
 	}
 }
@@ -316,20 +317,20 @@ func BenchmarkNewest(b *testing.B) {
 // whether array members share one spec in memory. They do not share it on a server that was
 // restored from a snapshot.
 func TestArchivedBytesDoNotDependOnSpecSharingInMemory(t *testing.T) {
-	written := func(jobs []state.ArchivedJob) string {
-		a := open(t, DefaultRetention)
-		add(t, a, 12, jobs...)
+	archivedBytes := func(jobs []state.ArchivedJob) string {
+		a := openTestArchive(t, DefaultRetention)
+		addJobs(t, a, 12, jobs...)
 		var out bytes.Buffer
 		if err := a.Export(&out, 12); err != nil {
 			t.Fatal(err)
 		}
 		return out.String()
 	}
-	shared, own := array("sweep-1", 6, 3000), array("sweep-1", 6, 3000)
+	shared, own := newArrayJobs("sweep-1", 6, 3000), newArrayJobs("sweep-1", 6, 3000)
 	for i := range own {
 		own[i].Job.Spec = proto.CloneOf(own[i].Job.Spec)
 	}
-	if written(shared) != written(own) {
-		t.Error("the archives differ")
+	if archivedBytes(shared) != archivedBytes(own) {
+		t.Error("the archived bytes differ between shared and cloned specs, want identical bytes")
 	}
 }

@@ -19,14 +19,14 @@ func addFinishedJob(t *testing.T, a *Archive, index uint64, name string) {
 	}
 }
 
-// TestRaftSnapshotTransferIncludesJobArchive sends a Raft snapshot in chunks of several sizes. A canceled
-// or truncated transfer must not change the receiver's archive.
+// TestRaftSnapshotTransferIncludesJobArchive sends a Raft snapshot in chunks of several sizes. A
+// canceled or truncated transfer must not change the receiver's archive.
 func TestRaftSnapshotTransferIncludesJobArchive(t *testing.T) {
 	const text = "llmos\x00s\nthe state"
 	for _, filled := range []bool{false, true} {
 		for _, piece := range []int{1, 7, 1000} {
 			for _, sent := range []string{"whole", "cut off", "given up"} {
-				from, to, dir := open(t, DefaultRetention), open(t, DefaultRetention), t.TempDir()
+				from, to, dir := openTestArchive(t, DefaultRetention), openTestArchive(t, DefaultRetention), t.TempDir()
 				if filled {
 					addFinishedJob(t, from, 5, "mine")
 					addFinishedJob(t, from, 9, "later")
@@ -38,7 +38,7 @@ func TestRaftSnapshotTransferIncludesJobArchive(t *testing.T) {
 				}
 				all, err := io.ReadAll(r)
 				if err != nil || int64(len(all)) != size {
-					t.Fatalf("%d bytes, and %d were told (%v)", len(all), size, err)
+					t.Fatalf("PrependToSnapshot() produced %d bytes with error %v, want the reported size %d", len(all), err, size)
 				}
 				if err := cleanup(); err != nil {
 					t.Fatal(err)
@@ -63,13 +63,13 @@ func TestRaftSnapshotTransferIncludesJobArchive(t *testing.T) {
 				}
 				name := fmt.Sprintf("filled %v, in pieces of %d, %s", filled, piece, sent)
 				if cut := sent == "cut off" && filled; (err != nil) != cut {
-					t.Errorf("%s: %v", name, err)
+					t.Errorf("%s: writing the snapshot returned %v, want failure = %v", name, err, cut)
 				}
 				old, _ := to.FindJob("old")
 				mine, _ := to.FindJob("mine")
 				later, _ := to.FindJob("later")
-				if came := filled && sent == "whole"; (mine != nil) != came || old == nil || later != nil {
-					t.Errorf("%s: old %v, mine %v, later %v", name, old, mine, later)
+				if imported := filled && sent == "whole"; (mine != nil) != imported || old == nil || later != nil {
+					t.Errorf("%s: FindJob() returned old = %v, mine = %v, later = %v, want old found, mine found = %v and later missing", name, old, mine, later, imported)
 				}
 				if sent != "whole" {
 					continue
@@ -79,7 +79,7 @@ func TestRaftSnapshotTransferIncludesJobArchive(t *testing.T) {
 					t.Fatal(err)
 				}
 				if got, err := io.ReadAll(stored); string(got) != text || err != nil {
-					t.Errorf("%s: the snapshot is %q (%v)", name, got, err)
+					t.Errorf("%s: stored snapshot = %q, %v, want %q", name, got, err, text)
 				}
 			}
 		}

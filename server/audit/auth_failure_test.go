@@ -29,8 +29,8 @@ func TestFailedRPCsAreLoggedWithFailureCategory(t *testing.T) {
 		{pb.ClusterService_GetJob_FullMethodName, &pb.GetJobRequest{JobId: "hunter2"}, pb.ErrorKind_ERROR_KIND_DENIED, "certificate"},
 		{pb.ClusterService_GetJob_FullMethodName, &pb.GetJobRequest{}, pb.ErrorKind_ERROR_KIND_NOT_FOUND, ""},
 	} {
-		l := open(t, t.TempDir())
-		unary, _ := Interceptors(l, server{})
+		l := openTestLog(t, t.TempDir())
+		unary, _ := Interceptors(l, fakeServer{})
 		_, _ = unary(t.Context(), c.req, &grpc.UnaryServerInfo{FullMethod: c.method}, func(context.Context, any) (any, error) { return nil, fault.New(c.kind, "hunter2") })
 		l.Close()
 		result, err := l.Search(Query{})
@@ -38,11 +38,11 @@ func TestFailedRPCsAreLoggedWithFailureCategory(t *testing.T) {
 		for _, call := range result.Calls {
 			got += call.Line.AuthFailure
 			if strings.Contains(string(call.Text), "hunter2") {
-				t.Errorf("the line contains the client's text: %s", call.Text)
+				t.Errorf("audit line = %s, want the client's secret text omitted", call.Text)
 			}
 		}
 		if err != nil || got != c.want {
-			t.Errorf("%s with %v: recorded %q, %v; want %q", c.method, c.kind, got, err, c.want)
+			t.Errorf("%s with %v: Search() returned AuthFailure %q and error %v, want %q", c.method, c.kind, got, err, c.want)
 		}
 	}
 }
@@ -52,10 +52,10 @@ func TestAuthFailureFloodDoesNotEvictOtherEntries(t *testing.T) {
 	dir := t.TempDir()
 	l := Open(Config{Dir: dir, Log: slog.New(slog.DiscardHandler), DenialFlushTick: make(chan time.Time)})
 	for i := range requests {
-		l.RecordAuthFailure(server{}, "10.0.0.1", fmt.Sprint("method", i), FailureToken, "")
+		l.RecordAuthFailure(fakeServer{}, "10.0.0.1", fmt.Sprint("method", i), FailureToken, "")
 	}
 	for i := range requests {
-		l.RecordAuthFailure(server{}, fmt.Sprint("address", i), "HTTP", FailureToken, "")
+		l.RecordAuthFailure(fakeServer{}, fmt.Sprint("address", i), "HTTP", FailureToken, "")
 	}
 	l.RecordDenied(&Line{Time: formatTimestamp(1), Actor: "u-bob", Method: "SetQueues"})
 	l.Close()
@@ -69,11 +69,11 @@ func TestAuthFailureFloodDoesNotEvictOtherEntries(t *testing.T) {
 		}
 	}
 	if err != nil || len(failures) != maxAuthFailureKeys+1 || ofOneAddress != maxAuthFailureKeysPerAddress+1 || counted != 2*requests {
-		t.Errorf("%d lines, %d of one address, count %d failures: %v", len(failures), ofOneAddress, counted, err)
+		t.Errorf("the audit log has %d failure lines, %d for one address, counting %d failures (error %v), want %d, %d and %d", len(failures), ofOneAddress, counted, err, maxAuthFailureKeys+1, maxAuthFailureKeysPerAddress+1, 2*requests)
 	}
 	result, err := l.Search(Query{Limit: 10})
 	lines, _, more := mergeReplies([]ServerReply{{Server: "s-1", Result: result}}, 10)
 	if err != nil || len(lines) != 10 || !more || !strings.Contains(string(lines[0]), "u-bob") {
-		t.Errorf("the listing lacks the user's older denial: %s, %v", lines, err)
+		t.Errorf("merged audit lines = %s, %v, want a full page of 10 that starts with u-bob's older denial", lines, err)
 	}
 }

@@ -14,11 +14,11 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestAuditLineEncoderMatchesStandardJSONEncoder compares the line encoder with encoding/json for every pair
-// of fields. The output must be identical, because servers of different releases compare their
-// lines byte by byte.
+// TestAuditLineEncoderMatchesStandardJSONEncoder compares the line encoder with encoding/json for
+// every pair of fields. The output must be identical, because servers of different releases compare
+// their lines byte by byte.
 func TestAuditLineEncoderMatchesStandardJSONEncoder(t *testing.T) {
-	request, _ := encodeRedactedRequest(submit(1))
+	request, _ := encodeRedactedRequest(submitJobCommand(1))
 	for _, text := range []string{"train-1", "<a> & \"b\"\\\n\x7f é \u2028 \xff"} {
 		values := map[reflect.Type]any{}
 		for _, v := range []any{text, uint64(math.MaxUint64), -7, int32(7), 0.25, new(int32), []string{text}, request, &Gap{From: 1, Reason: text}} {
@@ -34,14 +34,14 @@ func TestAuditLineEncoderMatchesStandardJSONEncoder(t *testing.T) {
 			want, _ := appendJSON([]byte("before\n"), &l)
 			got, err := l.appendJSONLine([]byte("before\n"))
 			if err != nil || string(got) != string(want) || !json.Valid(got[len("before\n"):]) {
-				t.Fatalf("got  %s, %v\nwant %s", got, err, want)
+				t.Fatalf("appendJSONLine() = %s, %v\nwant %s", got, err, want)
 			}
 		}
 	}
 }
 
-// TestAuditEncoderDetectsEveryPopulatedProtoField sets one field at a time in every llmos message, and
-// checks that the encoder finds exactly that field.
+// TestAuditEncoderDetectsEveryPopulatedProtoField sets one field at a time in every llmos message,
+// and checks that the encoder finds exactly that field.
 func TestAuditEncoderDetectsEveryPopulatedProtoField(t *testing.T) {
 	tried := 0
 	protoregistry.GlobalTypes.RangeMessages(func(kind protoreflect.MessageType) bool {
@@ -50,29 +50,29 @@ func TestAuditEncoderDetectsEveryPopulatedProtoField(t *testing.T) {
 		}
 		for i := range kind.Descriptor().Fields().Len() {
 			f, m := kind.Descriptor().Fields().Get(i), kind.New()
-			setAlone(m, f)
+			setOnlyField(m, f)
 			want := []protoreflect.FieldDescriptor{f}
 			if IsSensitiveField(f) {
 				want = nil
 			}
 			if got := slices.Collect(populatedFields(m)); !slices.Equal(got, want) {
-				t.Errorf("%s is set, and %d fields are found", f.FullName(), len(got))
+				t.Errorf("populatedFields() with only %s set returned %d fields, want %v", f.FullName(), len(got), want)
 			}
 			tried++
 		}
 		return true
 	})
 	if tried < 500 {
-		t.Errorf("only %d fields were tried", tried)
+		t.Errorf("the test checked %d protobuf fields, want at least 500", tried)
 	}
 	for _, empty := range []proto.Message{(*pb.JobSpec)(nil), &pb.RoleSpec{Command: []string{}}} {
 		if got := slices.Collect(populatedFields(empty.ProtoReflect())); len(got) > 0 {
-			t.Errorf("%s is found in an empty message", got[0].FullName())
+			t.Errorf("populatedFields() of an empty message returned %s, want no fields", got[0].FullName())
 		}
 	}
 }
 
-func setAlone(m protoreflect.Message, f protoreflect.FieldDescriptor) {
+func setOnlyField(m protoreflect.Message, f protoreflect.FieldDescriptor) {
 	switch {
 	case f.IsMap():
 		entries := m.Mutable(f).Map()
@@ -87,6 +87,6 @@ func setAlone(m protoreflect.Message, f protoreflect.FieldDescriptor) {
 	case f.Kind() == protoreflect.FloatKind:
 		m.Set(f, protoreflect.ValueOfFloat32(1))
 	default:
-		m.Set(f, value(f))
+		m.Set(f, sampleFieldValue(f))
 	}
 }

@@ -23,26 +23,26 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// open opens an audit log whose once-a-minute flush of denials never fires.
-func open(t *testing.T, dir string) *Log {
+// openTestLog opens an audit log whose once-a-minute flush of denials never fires.
+func openTestLog(t *testing.T, dir string) *Log {
 	t.Helper()
 	l := Open(Config{Dir: dir, Log: slog.New(slog.DiscardHandler), DenialFlushTick: make(chan time.Time)})
 	t.Cleanup(l.Close)
 	return l
 }
 
-// entry returns the test's Raft entry for an index. Most entries contain one job submission by bob.
-// Some contain an internal command of the leader, or two commands.
-func entry(index uint64) (*pb.Entry, []*pb.Result) {
+// newTestEntry returns the test's Raft entry for an index. Most entries contain one job submission
+// by bob. Some contain an internal command of the leader, or two commands.
+func newTestEntry(index uint64) (*pb.Entry, []*pb.Result) {
 	e := &pb.Entry{TimeMs: int64(index) * 1000}
 	if index%5 == 0 {
 		e.Commands = append(e.Commands, &pb.Command{Op: &pb.Command_Collect{Collect: &pb.Collect{}}})
 	}
 	if index%7 != 0 {
-		e.Commands = append(e.Commands, submit(index))
+		e.Commands = append(e.Commands, submitJobCommand(index))
 	}
 	if index%3 == 0 {
-		e.Commands = append(e.Commands, submit(index))
+		e.Commands = append(e.Commands, submitJobCommand(index))
 	}
 	results := make([]*pb.Result, len(e.Commands))
 	for i := range results {
@@ -51,21 +51,21 @@ func entry(index uint64) (*pb.Entry, []*pb.Result) {
 	return e, results
 }
 
-func submit(n uint64) *pb.Command {
+func submitJobCommand(n uint64) *pb.Command {
 	return &pb.Command{Caller: &pb.Caller{Member: "u-bob", Role: pb.MemberRole_MEMBER_ROLE_USER, Address: "10.0.0.7", Server: "s-1", Method: "SubmitJob"},
 		Op: &pb.Command_SubmitJob{SubmitJob: &pb.SubmitJob{User: "u-bob", Spec: &pb.JobSpec{Name: "train", Queue: "vision", Priority: int32(n % 100),
 			Roles: []*pb.RoleSpec{{Name: "worker", Command: []string{"python", "<train>.py"}, Env: map[string]string{"HF_TOKEN": "hunter2"}}}}}}}
 }
 
-func apply(l *Log, from, to uint64) {
+func recordEntries(l *Log, from, to uint64) {
 	for i := from; i <= to; i++ {
-		e, r := entry(i)
+		e, r := newTestEntry(i)
 		l.RecordApplied(i, e, r, 100)
 	}
 }
 
-// written returns all lines in the audit log's change files.
-func written(t *testing.T, dir string) (lines []string) {
+// readChangeLines returns all lines in the audit log's change files.
+func readChangeLines(t *testing.T, dir string) (lines []string) {
 	t.Helper()
 	names, err := listLogFiles(dir, kindChanges)
 	if err != nil {
@@ -84,9 +84,9 @@ func written(t *testing.T, dir string) (lines []string) {
 }
 
 func TestRequestEncodingMatchesProtojson(t *testing.T) {
-	c := submit(1)
+	c := submitJobCommand(1)
 	c.GetSubmitJob().Spec.Roles[0].Env = nil // Environment variables are sensitive and would be redacted.
-	fill(c.ProtoReflect(), 6)
+	fillMessage(c.ProtoReflect(), 6)
 	for _, m := range []proto.Message{c, &pb.SubmitJob{}, c.GetSubmitJob()} {
 		raw, err := protojson.MarshalOptions{UseProtoNames: true}.Marshal(m)
 		if err != nil {
@@ -97,13 +97,13 @@ func TestRequestEncodingMatchesProtojson(t *testing.T) {
 			t.Fatal(err)
 		}
 		if !reflect.DeepEqual(got, want) {
-			t.Errorf("got  %v\nwant %v", got, want)
+			t.Errorf("appendRedactedJSON() = %v\nwant the protojson result %v", got, want)
 		}
 	}
 }
 
-// fill sets every non-sensitive field of m, recursing up to depth messages deep.
-func fill(m protoreflect.Message, depth int) {
+// fillMessage sets every non-sensitive field of m, recursing up to depth messages deep.
+func fillMessage(m protoreflect.Message, depth int) {
 	for i := range m.Descriptor().Fields().Len() {
 		f := m.Descriptor().Fields().Get(i)
 		if IsSensitiveField(f) || f.ContainingOneof() != nil || m.Has(f) && f.Message() == nil {
@@ -118,22 +118,22 @@ func fill(m protoreflect.Message, depth int) {
 			}
 		case f.IsList() && f.Message() != nil:
 			if depth > 0 {
-				fill(m.Mutable(f).List().AppendMutable().Message(), depth-1)
+				fillMessage(m.Mutable(f).List().AppendMutable().Message(), depth-1)
 			}
 		case f.Message() != nil:
 			if depth > 0 {
-				fill(m.Mutable(f).Message(), depth-1)
+				fillMessage(m.Mutable(f).Message(), depth-1)
 			}
 		case f.IsList():
-			m.Mutable(f).List().Append(value(f))
-			m.Mutable(f).List().Append(value(f))
+			m.Mutable(f).List().Append(sampleFieldValue(f))
+			m.Mutable(f).List().Append(sampleFieldValue(f))
 		default:
-			m.Set(f, value(f))
+			m.Set(f, sampleFieldValue(f))
 		}
 	}
 }
 
-func value(f protoreflect.FieldDescriptor) protoreflect.Value {
+func sampleFieldValue(f protoreflect.FieldDescriptor) protoreflect.Value {
 	switch f.Kind() {
 	case protoreflect.StringKind:
 		return protoreflect.ValueOfString("tab\t, \"quotes\" and é")
@@ -157,14 +157,14 @@ func value(f protoreflect.FieldDescriptor) protoreflect.Value {
 
 func TestAppliedCommandProducesExpectedAuditLine(t *testing.T) {
 	dir := t.TempDir()
-	l := open(t, dir)
-	apply(l, 1, 1)
+	l := openTestLog(t, dir)
+	recordEntries(l, 1, 1)
 	l.Close()
 	want := `{"time":"1970-01-01T00:00:01.000Z","index":1,"who":"u-bob","role":"user","address":"10.0.0.7","server":"s-1","method":"SubmitJob",` +
 		`"job":"train-1","queue":"vision","outcome":"done","request":{"spec":{"name":"train","queue":"vision","priority":1,` +
 		`"roles":[{"name":"worker","command":["python","<train>.py"]}]},"user":"u-bob"}`
-	if got := written(t, dir); len(got) != 1 || got[0] != want {
-		t.Errorf("got  %s\nwant %s", got, want)
+	if got := readChangeLines(t, dir); len(got) != 1 || got[0] != want {
+		t.Errorf("audit lines = %s\nwant %s", got, want)
 	}
 }
 
@@ -174,42 +174,42 @@ func TestAppliedCommandProducesExpectedAuditLine(t *testing.T) {
 func TestCrashRecoveryWritesEachLineExactlyOnce(t *testing.T) {
 	const last = 60
 	whole := t.TempDir()
-	l := open(t, whole)
-	apply(l, 1, last)
+	l := openTestLog(t, whole)
+	recordEntries(l, 1, last)
 	l.Close()
-	want := written(t, whole)
+	want := readChangeLines(t, whole)
 	for seed := range uint64(20) {
-		dice := rand.New(rand.NewPCG(seed, 0))
+		rng := rand.New(rand.NewPCG(seed, 0))
 		dir, applied, snapshot := t.TempDir(), uint64(0), uint64(0)
 		for range 5 {
-			l := open(t, dir)
+			l := openTestLog(t, dir)
 			l.RecordSnapshotRestore(snapshot)
-			apply(l, snapshot+1, applied+dice.Uint64N(last-applied+1))
+			recordEntries(l, snapshot+1, applied+rng.Uint64N(last-applied+1))
 			applied = max(applied, l.CoveredIndex())
-			if dice.IntN(2) == 0 {
+			if rng.IntN(2) == 0 {
 				l.Flush()
 				snapshot = applied
 			}
-			size := fileSize(t, dir)
-			apply(l, applied+1, min(last, applied+5))
+			size := changeFileSize(t, dir)
+			recordEntries(l, applied+1, min(last, applied+5))
 			applied = max(applied, l.CoveredIndex())
 			l.Close()
-			cut(t, dir, size, dice)
+			truncateChangeFile(t, dir, size, rng)
 		}
-		l := open(t, dir)
+		l := openTestLog(t, dir)
 		l.RecordSnapshotRestore(snapshot)
-		apply(l, snapshot+1, last)
+		recordEntries(l, snapshot+1, last)
 		if a, err := l.Search(Query{}); err != nil || len(a.IntegrityErrors) > 0 {
-			t.Errorf("seed %d: the hashes do not fit: %v, %v", seed, a.IntegrityErrors, err)
+			t.Errorf("seed %d: Search() after crash recovery returned integrity errors %v and error %v, want none", seed, a.IntegrityErrors, err)
 		}
 		l.Close()
-		if got := written(t, dir); !slices.Equal(got, want) {
-			t.Fatalf("seed %d: %d lines, want %d:\n%s", seed, len(got), len(want), strings.Join(got, "\n"))
+		if got := readChangeLines(t, dir); !slices.Equal(got, want) {
+			t.Fatalf("seed %d: the audit log after crash recovery has %d lines, want the %d lines of an uninterrupted run:\n%s", seed, len(got), len(want), strings.Join(got, "\n"))
 		}
 	}
 }
 
-func fileSize(t *testing.T, dir string) int64 {
+func changeFileSize(t *testing.T, dir string) int64 {
 	t.Helper()
 	names, _ := listLogFiles(dir, kindChanges)
 	if len(names) == 0 {
@@ -222,19 +222,19 @@ func fileSize(t *testing.T, dir string) int64 {
 	return info.Size()
 }
 
-// cut truncates the change file at a random offset after from. It may leave trailing zeros, as file
-// systems do after a crash.
-func cut(t *testing.T, dir string, from int64, dice *rand.Rand) {
+// truncateChangeFile truncates the change file at a random offset after from. It may leave trailing
+// zeros, as file systems do after a crash.
+func truncateChangeFile(t *testing.T, dir string, from int64, rng *rand.Rand) {
 	t.Helper()
 	names, _ := listLogFiles(dir, kindChanges)
 	if len(names) == 0 {
 		return
 	}
 	name := names[len(names)-1]
-	size := fileSize(t, dir)
-	to := from + dice.Int64N(size-from+1)
+	size := changeFileSize(t, dir)
+	to := from + rng.Int64N(size-from+1)
 	err := os.Truncate(name, to)
-	if err == nil && dice.IntN(2) == 0 {
+	if err == nil && rng.IntN(2) == 0 {
 		err = os.Truncate(name, to+100)
 	}
 	if err != nil {
@@ -245,60 +245,60 @@ func cut(t *testing.T, dir string, from int64, dice *rand.Rand) {
 // TestSnapshotRestoreIsRecordedAsGap simulates a server that receives a snapshot instead of the
 // entries that it missed.
 func TestSnapshotRestoreIsRecordedAsGap(t *testing.T) {
-	l := open(t, t.TempDir())
-	apply(l, 1, 4)
+	l := openTestLog(t, t.TempDir())
+	recordEntries(l, 1, 4)
 	l.RecordSnapshotRestore(30)
-	apply(l, 31, 32)
+	recordEntries(l, 31, 32)
 	a, err := l.Search(Query{})
 	if err != nil || !slices.Equal(a.Gaps, []Gap{{From: 5, To: 30, Reason: gapReasonSnapshot}}) || a.Last != 32 || len(a.IntegrityErrors) > 0 {
-		t.Errorf("%+v, %v", a, err)
+		t.Errorf("Search() = %+v, %v, want a snapshot gap from 5 to 30, last index 32 and no integrity errors", a, err)
 	}
 }
 
-// TestLostAuditLinesAreCountedWhenDirectoryIsUnwritable checks that write errors do not block the caller, that
-// lost lines are counted, and that the gap is recorded once writing works again.
+// TestLostAuditLinesAreCountedWhenDirectoryIsUnwritable checks that write errors do not block the
+// caller, that lost lines are counted, and that the gap is recorded once writing works again.
 func TestLostAuditLinesAreCountedWhenDirectoryIsUnwritable(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "audit")
 	if err := os.WriteFile(dir, nil, 0o600); err != nil { // A file in place of the directory makes writes fail even for root.
 		t.Fatal(err)
 	}
-	l := open(t, dir)
-	apply(l, 1, 2)
+	l := openTestLog(t, dir)
+	recordEntries(l, 1, 2)
 	l.Flush()
 	if l.LostLines() != 2 {
-		t.Errorf("%d lines are lost, want 2", l.LostLines())
+		t.Errorf("LostLines() = %d, want 2", l.LostLines())
 	}
 	if err := os.Remove(dir); err != nil {
 		t.Fatal(err)
 	}
-	apply(l, 3, 4)
+	recordEntries(l, 3, 4)
 	a, err := l.Search(Query{})
 	if err != nil || !slices.Equal(a.Gaps, []Gap{{From: 1, To: 2, Lost: 2, Reason: gapReasonWriteFailed}}) || len(a.Changes) != 3 || l.LostLines() != 2 {
-		t.Errorf("%+v, %v", a, err)
+		t.Errorf("Search() = %+v, %v, want a write failure gap from 1 to 2 with 2 lost lines, and 3 changes", a, err)
 	}
 }
 
 func TestLinesAreFlushedUnderContinuousLoad(t *testing.T) {
-	l := open(t, t.TempDir())
-	for i, end := uint64(1), time.Now().Add(time.Minute); fileSize(t, l.cfg.Dir) == 0; i++ {
-		apply(l, i, i)
+	l := openTestLog(t, t.TempDir())
+	for i, end := uint64(1), time.Now().Add(time.Minute); changeFileSize(t, l.cfg.Dir) == 0; i++ {
+		recordEntries(l, i, i)
 		if time.Now().After(end) {
-			t.Fatalf("nothing is written after %d changes", i)
+			t.Fatalf("the audit file is empty after %d changes in one minute, want a flush", i)
 		}
 	}
 }
 
-// TestFullWriteQueueDropsAuditLinesWithoutBlocking records entries while no writer drains the queue. The
-// queue must stay bounded, and the dropped lines must be recorded as a gap.
+// TestFullWriteQueueDropsAuditLinesWithoutBlocking records entries while no writer drains the
+// queue. The queue must stay bounded, and the dropped lines must be recorded as a gap.
 func TestFullWriteQueueDropsAuditLinesWithoutBlocking(t *testing.T) {
 	l := &Log{queue: make(chan queueItem, 3)}
-	e := &pb.Entry{Commands: []*pb.Command{submit(1)}}
+	e := &pb.Entry{Commands: []*pb.Command{submitJobCommand(1)}}
 	for i := range uint64(10) {
 		l.RecordApplied(i+1, e, []*pb.Result{{}}, 100)
 	}
 	l.RecordApplied(11, e, []*pb.Result{{}}, maxQueuedBytes)
 	if want := (Gap{From: 4, To: 11, Lost: 8, Reason: gapReasonWriteFailed}); l.LostLines() != 8 || *l.queueGap != want || l.queuedBytes.Load() != 300 {
-		t.Errorf("%d lost, gap %+v, %d bytes wait", l.LostLines(), l.queueGap, l.queuedBytes.Load())
+		t.Errorf("LostLines() = %d with gap %+v and %d queued bytes, want 8 with gap %+v and 300 bytes", l.LostLines(), l.queueGap, l.queuedBytes.Load(), want)
 	}
 }
 
@@ -312,21 +312,21 @@ func TestRotationDeletesFilesByAgeAndSize(t *testing.T) {
 		now = now.Add(24 * time.Hour)
 	}
 	if names, _ := listLogFiles(s.dir, kindCalls); len(names) != 3 {
-		t.Errorf("%d files after three days, want one of each", len(names))
+		t.Errorf("listLogFiles() returned %d files after three days, want 3", len(names))
 	}
 	s.maxBytes = maxFileBytes + s.size*2 // The limit fits the next file and two of the existing files.
 	if _, err := s.appendLines([]*Line{{Actor: "bob"}}); err != nil {
 		t.Fatal(err)
 	}
 	if names, _ := listLogFiles(s.dir, kindCalls); len(names) != 3 || !strings.HasSuffix(names[0], "-000002.jsonl") {
-		t.Errorf("%q, want the oldest gone", names)
+		t.Errorf("listLogFiles() over the size limit = %q, want 3 files with the oldest deleted", names)
 	}
 	now = now.Add(retentionPeriod)
 	if _, err := s.appendLines([]*Line{{Actor: "bob"}}); err != nil {
 		t.Fatal(err)
 	}
 	if names, _ := listLogFiles(s.dir, kindCalls); len(names) != 1 {
-		t.Errorf("%q, want the newest alone after %s", names, retentionPeriod)
+		t.Errorf("listLogFiles() = %q, want only the newest file after %s", names, retentionPeriod)
 	}
 }
 
@@ -347,16 +347,16 @@ func TestRepeatedDenialsAreAggregated(t *testing.T) {
 	minute <- time.Time{}
 	a, err := l.Search(Query{})
 	if err != nil || len(a.Calls) != 1+maxDenialKeys+1 || a.Calls[0].Line.Count != 1_000_000 {
-		t.Fatalf("%d lines, %v", len(a.Calls), err)
+		t.Fatalf("Search() returned %d lines and error %v, want %d lines, the first with count 1000000", len(a.Calls), err, maxDenialKeys+2)
 	}
 	if i := slices.IndexFunc(a.Calls, func(f ParsedLine) bool { return f.Line.Object != "" }); i < 0 || a.Calls[i].Line.Count != maxDenialKeys {
-		t.Errorf("the line for all others is %d: %+v", i, a.Calls[max(i, 0)].Line)
+		t.Errorf("overflow denial line at index %d = %+v, want count %d", i, a.Calls[max(i, 0)].Line, maxDenialKeys)
 	}
 }
 
 func TestAuditSearchFiltersStateChangesAndRPCCalls(t *testing.T) {
-	l := open(t, t.TempDir())
-	apply(l, 1, 40)
+	l := openTestLog(t, t.TempDir())
+	recordEntries(l, 1, 40)
 	l.RecordCall(&Line{Time: formatTimestamp(50_000), Actor: "u-eve", Method: "Exec", Job: "train-3_7", Outcome: "begun"})
 	for _, c := range []struct {
 		q              Query
@@ -374,7 +374,7 @@ func TestAuditSearchFiltersStateChangesAndRPCCalls(t *testing.T) {
 	} {
 		a, err := l.Search(c.q)
 		if err != nil || len(a.Changes) != c.changes || len(a.Calls) != c.calls || a.More != c.more {
-			t.Errorf("%+v: %d changes, %d calls, more %v, %v", c.q, len(a.Changes), len(a.Calls), a.More, err)
+			t.Errorf("Search(%+v) returned %d changes, %d calls, more = %v and error %v, want %d changes, %d calls and more = %v", c.q, len(a.Changes), len(a.Calls), a.More, err, c.changes, c.calls, c.more)
 		}
 	}
 }
@@ -390,8 +390,8 @@ func TestSearchDetectsTamperedLines(t *testing.T) {
 		"a line less":     func(lines [][]byte) [][]byte { return slices.Delete(lines, 3, 4) },
 		"the first lines": func(lines [][]byte) [][]byte { return lines[2:] },
 	} {
-		l := open(t, t.TempDir())
-		apply(l, 1, 20)
+		l := openTestLog(t, t.TempDir())
+		recordEntries(l, 1, 20)
 		l.Flush()
 		file := filepath.Join(l.cfg.Dir, "changes-000001.jsonl")
 		data, err := os.ReadFile(file)
@@ -403,7 +403,7 @@ func TestSearchDetectsTamperedLines(t *testing.T) {
 			t.Fatal(err)
 		}
 		if a, err := l.Search(Query{}); err != nil || len(a.IntegrityErrors) != 1 {
-			t.Errorf("%s: %q, %v", name, a.IntegrityErrors, err)
+			t.Errorf("%s: Search() returned integrity errors %q and error %v, want 1 integrity error", name, a.IntegrityErrors, err)
 		}
 	}
 }
@@ -413,12 +413,12 @@ func TestSearchDetectsTamperedLines(t *testing.T) {
 func TestAuditLinesReachFileAndJournald(t *testing.T) {
 	dir := t.TempDir()
 	l := Open(Config{Dir: filepath.Join(dir, "audit"), ForwardTo: filepath.Join(dir, "copy"), Log: slog.New(slog.DiscardHandler)})
-	apply(l, 1, 6)
+	recordEntries(l, 1, 6)
 	l.RecordCall(&Line{Actor: "u-eve"})
 	l.Close()
 	copied, err := os.ReadFile(filepath.Join(dir, "copy"))
 	if err != nil || bytes.Count(copied, []byte("\n")) != 9 {
-		t.Errorf("%s, %v", copied, err)
+		t.Errorf("forwarded audit file = %s, %v, want 9 lines", copied, err)
 	}
 	socket := &net.UnixAddr{Name: filepath.Join(dir, "journal"), Net: "unixgram"}
 	conn, err := net.ListenUnixgram("unixgram", socket)
@@ -433,7 +433,7 @@ func TestAuditLinesReachFileAndJournald(t *testing.T) {
 		message := make([]byte, 1000)
 		n, err := conn.Read(message)
 		if err != nil || !strings.HasSuffix(string(message[:n]), "\nMESSAGE="+want+"\n") {
-			t.Errorf("%q, %v", message[:n], err)
+			t.Errorf("journald received %q, %v, want a message that ends with MESSAGE=%s", message[:n], err, want)
 		}
 	}
 }

@@ -22,7 +22,7 @@ func TestRelatedDownloadCallsAreAuditedAsOneArtifactPull(t *testing.T) {
 	} {
 		now = now.Add(c.after)
 		if got := pulls.startsPull(pullKey{actor: c.actor}, c.manifest, now); got != c.want {
-			t.Errorf("%s: starts a pull = %v, want %v", c.name, got, c.want)
+			t.Errorf("%s: startsPull() = %v, want %v", c.name, got, c.want)
 		}
 	}
 }

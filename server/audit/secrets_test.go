@@ -11,11 +11,12 @@ import (
 	"llmos/server/audit"
 )
 
-// suspicious lists substrings of field names that suggest a secret.
-var suspicious = []string{"key", "token", "secret", "env", "password", "passphrase", "credential", "login", "private", "sealed", "auth"}
+// secretLikeWords lists substrings of field names that suggest a secret.
+var secretLikeWords = []string{"key", "token", "secret", "env", "password", "passphrase", "credential", "login", "private", "sealed", "auth"}
 
-// harmless maps each field that looks like a secret but is not to the reason why it is safe to log.
-var harmless = map[string]string{
+// harmlessFields maps each field that looks like a secret but is not to the reason why it is safe
+// to log.
+var harmlessFields = map[string]string{
 	"llmos.v1.ClusterMeta.private_default_outputs": "a setting",
 	"llmos.v1.Checkpoint.proof":                    "the leader removes it before it proposes a command",
 	"llmos.v1.ArtifactRef.manifest_sha256":         "names content, which only those may read who may read its artifact",
@@ -52,7 +53,7 @@ var harmless = map[string]string{
 
 // TestSecretLikeFieldsAreMarkedSensitive walks every message that a command can contain. A field
 // that may be a secret must either be marked as sensitive in its proto file, which keeps it out of
-// the audit log, or be listed in harmless.
+// the audit log, or be listed in harmlessFields.
 func TestSecretLikeFieldsAreMarkedSensitive(t *testing.T) {
 	seen, listed, marked := map[protoreflect.FullName]bool{}, map[string]bool{}, 0
 	var walk func(m protoreflect.MessageDescriptor)
@@ -68,12 +69,12 @@ func TestSecretLikeFieldsAreMarkedSensitive(t *testing.T) {
 				continue
 			}
 			holds := f.Message() == nil || f.IsMap()
-			named := slices.ContainsFunc(suspicious, func(word string) bool { return strings.Contains(string(f.Name()), word) })
+			named := slices.ContainsFunc(secretLikeWords, func(word string) bool { return strings.Contains(string(f.Name()), word) })
 			name := string(m.FullName()) + "." + string(f.Name())
-			if _, known := harmless[name]; known {
+			if _, known := harmlessFields[name]; known {
 				listed[name] = true
 			} else if !m.IsMapEntry() && holds && (named || f.Kind() == protoreflect.BytesKind) {
-				t.Errorf("%s may be a secret: mark it with [(sensitive) = true] in its proto file, or list it here as harmless", name)
+				t.Errorf("%s may be a secret: mark it with [(sensitive) = true] in its proto file, or add it to harmlessFields", name)
 			}
 			if f.Message() != nil {
 				walk(f.Message())
@@ -82,11 +83,11 @@ func TestSecretLikeFieldsAreMarkedSensitive(t *testing.T) {
 	}
 	walk((&pb.Command{}).ProtoReflect().Descriptor())
 	if marked < 4 {
-		t.Errorf("%d fields are marked as sensitive; the walk is broken", marked)
+		t.Errorf("the walk found %d fields marked as sensitive, want at least 4", marked)
 	}
-	for name := range harmless {
+	for name := range harmlessFields {
 		if !listed[name] {
-			t.Errorf("%s is listed as harmless and does not exist, or is marked as sensitive", name)
+			t.Errorf("%s is listed as harmless, but does not exist or is marked as sensitive; remove it from the list", name)
 		}
 	}
 }

@@ -14,26 +14,27 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-type server struct{}
+type fakeServer struct{}
 
-func (server) ServerID() string         { return "s-1" }
-func (server) LocalState() *state.State { return state.New() }
+func (fakeServer) ServerID() string         { return "s-1" }
+func (fakeServer) LocalState() *state.State { return state.New() }
 
-// hasty is a server stream whose client disconnects as soon as it receives the exit code.
-type hasty struct {
+// disconnectingStream is a server stream whose client disconnects as soon as it receives the exit
+// code.
+type disconnectingStream struct {
 	grpc.ServerStream
 	ctx    context.Context
 	hangUp context.CancelFunc
 }
 
-func (h *hasty) Context() context.Context { return h.ctx }
+func (h *disconnectingStream) Context() context.Context { return h.ctx }
 
-func (h *hasty) RecvMsg(m any) error {
+func (h *disconnectingStream) RecvMsg(m any) error {
 	m.(*pb.ExecInput).Input = &pb.ExecInput_Start{Start: &pb.ExecStart{JobId: "train-1", Command: []string{"true"}}}
 	return nil
 }
 
-func (h *hasty) SendMsg(any) error {
+func (h *disconnectingStream) SendMsg(any) error {
 	h.hangUp()
 	return nil
 }
@@ -41,10 +42,10 @@ func (h *hasty) SendMsg(any) error {
 func TestFinishedExecIsLoggedAsDoneDespiteDisconnect(t *testing.T) {
 	dir := t.TempDir()
 	log := Open(Config{Dir: dir, Log: slog.New(slog.DiscardHandler)})
-	_, stream := Interceptors(log, server{})
+	_, stream := Interceptors(log, fakeServer{})
 	ctx, hangUp := context.WithCancel(t.Context())
 	defer hangUp()
-	err := stream(nil, &hasty{ctx: ctx, hangUp: hangUp}, &grpc.StreamServerInfo{FullMethod: pb.ClusterService_Exec_FullMethodName},
+	err := stream(nil, &disconnectingStream{ctx: ctx, hangUp: hangUp}, &grpc.StreamServerInfo{FullMethod: pb.ClusterService_Exec_FullMethodName},
 		func(_ any, ss grpc.ServerStream) error {
 			if err := ss.RecvMsg(&pb.ExecInput{}); err != nil {
 				return err
@@ -55,7 +56,7 @@ func TestFinishedExecIsLoggedAsDoneDespiteDisconnect(t *testing.T) {
 			return ss.Context().Err()
 		})
 	if err == nil {
-		t.Fatal("the call has not noticed that its caller hung up")
+		t.Fatal("the stream handler returned nil after the client disconnected, want a context error")
 	}
 	log.Close()
 	var text strings.Builder
@@ -65,6 +66,6 @@ func TestFinishedExecIsLoggedAsDoneDespiteDisconnect(t *testing.T) {
 		text.Write(b)
 	}
 	if got := text.String(); !strings.Contains(got, `"outcome":"done"`) || !strings.Contains(got, `"exit":3`) || strings.Contains(got, "timeout") {
-		t.Errorf("the log has\n%s", got)
+		t.Errorf("the audit log lacks outcome \"done\" with exit code 3, or reports a timeout:\n%s", got)
 	}
 }

@@ -12,7 +12,7 @@ import (
 )
 
 func TestFailedBackupIsNotRetriedImmediately(t *testing.T) {
-	s := source(t).State
+	s := newTestContents(t).State
 	synctest.Test(t, func(t *testing.T) {
 		ctx, attempts := t.Context(), make(chan struct{})
 		k := NewScheduler(t.TempDir(), func(*state.State) (Contents, error) {
@@ -32,7 +32,7 @@ func TestFailedBackupIsNotRetriedImmediately(t *testing.T) {
 		synctest.Wait()
 		select {
 		case <-attempts:
-			t.Fatal("Run retried the failed backup without a delay")
+			t.Fatal("Run() retried the failed backup immediately, want a delay")
 		default:
 		}
 		<-attempts // Run retries when the fake clock advances.

@@ -18,7 +18,7 @@ import (
 
 // TestBackupsReachStoreAfterItBecomesAvailable runs on a fake clock, so the waits take no time.
 func TestBackupsReachStoreAfterItBecomesAvailable(t *testing.T) {
-	contents := source(t)
+	contents := newTestContents(t)
 	synctest.Test(t, func(t *testing.T) {
 		store := filepath.Join(t.TempDir(), "store")
 		k := NewScheduler(t.TempDir(), func(*state.State) (Contents, error) { return contents, nil }, slog.New(slog.DiscardHandler))
@@ -28,31 +28,31 @@ func TestBackupsReachStoreAfterItBecomesAvailable(t *testing.T) {
 
 		advance(firstBackupDelay + time.Minute)
 		if !k.IsStoreFailing() || k.LastBackupTime().IsZero() {
-			t.Fatalf("without the store: failing is %v, and the last local backup is from %v", k.IsStoreFailing(), k.LastBackupTime())
+			t.Fatalf("without the store: IsStoreFailing() = %v and LastBackupTime() = %v, want true and a local backup", k.IsStoreFailing(), k.LastBackupTime())
 		}
 		if err := os.Mkdir(store, 0o700); err != nil {
 			t.Fatal(err)
 		}
 		advance(retryDelay)
 		if k.IsStoreFailing() {
-			t.Error("the upload was not retried")
+			t.Error("IsStoreFailing() = true after the store became available, want false after a retried upload")
 		}
 		advance((maxPeriodicBackups + 1) * periodicInterval)
 		if stored, _ := filepath.Glob(store + "/@backups/c-1/s-1/*"); len(stored) != maxPeriodicBackups {
-			t.Errorf("the store has %q", stored)
+			t.Errorf("the store has the backups %q, want %d files", stored, maxPeriodicBackups)
 		}
 		var got strings.Builder
 		name, err := DownloadNewest(t.Context(), store, &got)
 		want, _ := os.ReadFile(k.listBackups(periodicPrefix)[maxPeriodicBackups-1])
 		if err != nil || got.String() != string(want) || !strings.Contains(name, k.LastBackupTime().Format(timeLayout)) {
-			t.Errorf("downloaded %s (%v), which is not the newest backup", name, err)
+			t.Errorf("DownloadNewest() = %s, %v, want the name and content of the newest backup", name, err)
 		}
 
 		if err := (Store{store, "c-2", "s-2"}).upload(t.Context(), k.listBackups(periodicPrefix)[:1]); err != nil {
 			t.Fatal(err)
 		}
 		if _, err := DownloadNewest(t.Context(), store, &got); !strings.Contains(fmt.Sprint(err), "several clusters: c-1, c-2") {
-			t.Errorf("with two clusters: %v", err)
+			t.Errorf("DownloadNewest() from a store with two clusters returned %v, want an error that lists both clusters", err)
 		}
 	})
 }
