@@ -10,8 +10,8 @@ import (
 	"pgregory.net/rapid"
 )
 
-// fleet returns a balancer with n replicas that have each responded once.
-func fleet(n int, seed uint64) *Balancer {
+// newWarmBalancer returns a balancer with n replicas that have each responded once.
+func newWarmBalancer(n int, seed uint64) *Balancer {
 	g := New(Policy{PrefixAffinity: true, Seed: seed})
 	set := make([]Replica, n)
 	for i := range set {
@@ -24,24 +24,25 @@ func fleet(n int, seed uint64) *Balancer {
 	return g
 }
 
-// text returns a pseudorandom prompt of the given length that is unique to seed.
-func text(seed uint64, length int) []byte {
+// randomPrompt returns a pseudorandom prompt of the given length that is unique to seed.
+func randomPrompt(seed uint64, length int) []byte {
 	rng := rand.NewChaCha8([32]byte{byte(seed), byte(seed >> 8), 1})
 	out := make([]byte, length)
 	_, _ = rng.Read(out)
 	return out
 }
 
-func ask(now time.Time, prompt []byte) Request {
+func newRequest(now time.Time, prompt []byte) Request {
 	return Request{Now: now, Blocks: HashPromptBlocks(prompt), Tokens: len(prompt) / 4}
 }
 
-// answer picks a replica for r, completes the request immediately, and returns the replica's ID.
-func answer(t *testing.T, g *Balancer, r Request) string {
+// pickAndComplete picks a replica for r, completes the request immediately, and returns the
+// replica's ID.
+func pickAndComplete(t *testing.T, g *Balancer, r Request) string {
 	t.Helper()
 	chosen, ok := g.Pick(r)
 	if !ok {
-		t.Fatal("nobody has room")
+		t.Fatal("Pick() found no replica, want one with free capacity")
 	}
 	g.RecordFirstToken(chosen.ID, r, r.Now.Add(time.Second))
 	g.RecordOutcome(chosen.ID, r, Outcome{Elapsed: 2 * time.Second, Responded: true})
@@ -49,23 +50,23 @@ func answer(t *testing.T, g *Balancer, r Request) string {
 }
 
 func TestConversationStaysOnReplicaWithCachedPrefix(t *testing.T) {
-	g := fleet(8, 1)
-	talk := text(1, 8000)
-	first := answer(t, g, ask(t0, talk))
+	g := newWarmBalancer(8, 1)
+	conversation := randomPrompt(1, 8000)
+	first := pickAndComplete(t, g, newRequest(startTime, conversation))
 	for i := range 20 {
-		answer(t, g, ask(t0, text(uint64(100+i), 4000)))
+		pickAndComplete(t, g, newRequest(startTime, randomPrompt(uint64(100+i), 4000)))
 	}
-	talk = append(talk, text(2, 2000)...)
-	next := ask(t0, talk)
+	conversation = append(conversation, randomPrompt(2, 2000)...)
+	next := newRequest(startTime, conversation)
 	if r, _ := g.Pick(next); r.ID != first {
-		t.Errorf("the second turn went to %s, and %s holds the first", r.ID, first)
+		t.Errorf("Pick() for the second turn = %s, want %s, which cached the first turn", r.ID, first)
 	}
 }
 
 func TestReplicaWithCachedPrefixIsSkippedIfPrefillBacklogIsLong(t *testing.T) {
-	g := fleet(3, 1)
-	talk := text(1, 4000)
-	first := answer(t, g, ask(t0, talk))
+	g := newWarmBalancer(3, 1)
+	conversation := randomPrompt(1, 4000)
+	first := pickAndComplete(t, g, newRequest(startTime, conversation))
 	tried := []string{"r0", "r1", "r2"}
 	for i, id := range tried {
 		if id == first {
@@ -73,28 +74,28 @@ func TestReplicaWithCachedPrefixIsSkippedIfPrefillBacklogIsLong(t *testing.T) {
 		}
 	}
 	for i := range 5 { // Queue 50,000 tokens on the replica that caches the prompt, and none on the others.
-		if r, _ := g.Pick(ask(t0, text(uint64(10+i), 40000)), tried...); r.ID != first {
-			t.Fatalf("%s was tried before, and picked", r.ID)
+		if r, _ := g.Pick(newRequest(startTime, randomPrompt(uint64(10+i), 40000)), tried...); r.ID != first {
+			t.Fatalf("Pick() = %s, want the only replica that was not tried, %s", r.ID, first)
 		}
 	}
-	if r, _ := g.Pick(ask(t0, talk)); r.ID == first {
-		t.Error("1,000 cached tokens were worth waiting for 50,000")
+	if r, _ := g.Pick(newRequest(startTime, conversation)); r.ID == first {
+		t.Error("Pick() chose the replica with 1,000 cached tokens and a backlog of 50,000, want an idle replica")
 	}
 }
 
 // TestSharedSystemPromptDoesNotConcentrateLoad gives 60 conversations the same system prompt. They
 // must spread over all replicas, although one replica cached that prompt first.
 func TestSharedSystemPromptDoesNotConcentrateLoad(t *testing.T) {
-	g := fleet(6, 1)
-	system := text(1, 4096)
+	g := newWarmBalancer(6, 1)
+	system := randomPrompt(1, 4096)
 	counts := map[string]int{}
 	for i := range 60 {
-		r, _ := g.Pick(ask(t0, append(bytes.Clone(system), text(uint64(10+i), 4096)...)))
+		r, _ := g.Pick(newRequest(startTime, append(bytes.Clone(system), randomPrompt(uint64(10+i), 4096)...)))
 		counts[r.ID]++
 	}
 	for id, n := range counts {
 		if n < 4 || n > 16 {
-			t.Errorf("%s has %d of 60 requests on 6 replicas", id, n)
+			t.Errorf("replica %s received %d of 60 requests across 6 replicas, want 4 to 16", id, n)
 		}
 	}
 }
@@ -104,7 +105,7 @@ func TestSharedSystemPromptDoesNotConcentrateLoad(t *testing.T) {
 func TestIndependentGatewaysPickSameReplicaForPrefix(t *testing.T) {
 	var gateways []*Balancer
 	for seed := range uint64(4) {
-		g := fleet(8, seed+1)
+		g := newWarmBalancer(8, seed+1)
 		for range 200 {
 			for _, m := range g.members {
 				m.outstanding++ // This gateway sent one of the engine's four running requests.
@@ -116,20 +117,20 @@ func TestIndependentGatewaysPickSameReplicaForPrefix(t *testing.T) {
 	}
 	same := 0
 	for i := range 50 {
-		talk := text(uint64(1000+i), 6000)
-		first := answer(t, gateways[i%4], ask(t0, talk))
-		if answer(t, gateways[(i+1)%4], ask(t0, append(talk, text(uint64(2000+i), 1500)...))) == first {
+		conversation := randomPrompt(uint64(1000+i), 6000)
+		first := pickAndComplete(t, gateways[i%4], newRequest(startTime, conversation))
+		if pickAndComplete(t, gateways[(i+1)%4], newRequest(startTime, append(conversation, randomPrompt(uint64(2000+i), 1500)...))) == first {
 			same++
 		}
 	}
 	if same < 45 {
-		t.Errorf("%d of 50 conversations met their prompt again at another gateway, want nearly all", same)
+		t.Errorf("%d of 50 conversations reached the same replica through another gateway, want at least 45", same)
 	}
 }
 
 func TestSlowReplicaReceivesFewerRequests(t *testing.T) {
-	g := fleet(2, 1)
-	now := t0
+	g := newWarmBalancer(2, 1)
+	now := startTime
 	counts := map[string]int{}
 	type flight struct {
 		r    Request
@@ -167,15 +168,15 @@ func TestSlowReplicaReceivesFewerRequests(t *testing.T) {
 		}
 	}
 	if share := float64(counts["r1"]) / 1500; share < 0.1 || share > 0.35 {
-		t.Errorf("a replica that is three times slower got %.2f of the requests, want about a quarter", share)
+		t.Errorf("a replica that is three times slower received %.2f of the requests, want 0.1 to 0.35", share)
 	}
 }
 
 func TestPromptBlockHashesMatchOnlyInCommonPrefix(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		common := text(1, rapid.IntRange(0, 100_000).Draw(t, "common"))
-		a := append(bytes.Clone(common), text(2, rapid.IntRange(0, 50_000).Draw(t, "a"))...)
-		b := append(bytes.Clone(common), text(3, rapid.IntRange(0, 50_000).Draw(t, "b"))...)
+		common := randomPrompt(1, rapid.IntRange(0, 100_000).Draw(t, "common"))
+		a := append(bytes.Clone(common), randomPrompt(2, rapid.IntRange(0, 50_000).Draw(t, "a"))...)
+		b := append(bytes.Clone(common), randomPrompt(3, rapid.IntRange(0, 50_000).Draw(t, "b"))...)
 		x, y := HashPromptBlocks(a), HashPromptBlocks(b)
 		totalBytes := 0
 		for BytesInBlocks(totalBytes+1) <= len(common) {
@@ -183,18 +184,18 @@ func TestPromptBlockHashesMatchOnlyInCommonPrefix(t *testing.T) {
 		}
 		for i := range min(len(x), len(y)) {
 			if (x[i] == y[i]) != (i < totalBytes) {
-				t.Fatalf("block %d: equal is %v, and %d blocks are in common", i, x[i] == y[i], totalBytes)
+				t.Fatalf("hashes of block %d are equal = %v, want equal hashes only for the first %d blocks", i, x[i] == y[i], totalBytes)
 			}
 		}
 		if len(a) >= BytesInBlocks(len(x)+1) || len(x) > 0 && len(a) < BytesInBlocks(len(x)) {
-			t.Fatalf("%d bytes gave %d blocks", len(a), len(x))
+			t.Fatalf("HashPromptBlocks() of %d bytes returned %d blocks, want the number of complete blocks", len(a), len(x))
 		}
 	})
 }
 
 func TestHugePromptHashesToFewBlocks(t *testing.T) {
 	if n := len(HashPromptBlocks(make([]byte, 64<<20))); n < 250 || n > 320 {
-		t.Errorf("64 MiB have %d blocks, want about 300", n)
+		t.Errorf("HashPromptBlocks() of 64 MiB returned %d blocks, want 250 to 320", n)
 	}
 }
 
@@ -204,18 +205,18 @@ func TestPrefixIndexSizeIsBounded(t *testing.T) {
 		p.add([]uint64{i}, uint16(i%7+1))
 	}
 	if n := len(p.current) + len(p.previous); n > 200 {
-		t.Errorf("%d blocks are remembered, want at most 200", n)
+		t.Errorf("the prefix index has %d blocks, want at most 200", n)
 	}
 	if _, ok := p.lookup(9_999); !ok {
-		t.Error("the newest block is forgotten")
+		t.Error("lookup() did not find the newest block, want it in the prefix index")
 	}
 }
 
-// hasRoom reports whether a replica other than "0" can accept a request. A replica that is excluded
-// for failures counts only if all replicas are excluded.
-func hasRoom(g *Balancer, room, model map[string]int, now time.Time) bool {
+// hasFreeCapacity reports whether a replica other than "0" can accept a request. A replica that is
+// excluded for failures counts only if all replicas are excluded.
+func hasFreeCapacity(g *Balancer, capacity, model map[string]int, now time.Time) bool {
 	inUse, leftOut, works := false, false, false
-	for id, most := range room {
+	for id, most := range capacity {
 		if id == "0" {
 			continue
 		}
@@ -227,8 +228,8 @@ func hasRoom(g *Balancer, room, model map[string]int, now time.Time) bool {
 	return inUse || leftOut && !works
 }
 
-// TestBalancerRequestCountsMatchReferenceModel applies random operations to a Balancer and compares it with
-// a simple model.
+// TestBalancerRequestCountsMatchReferenceModel applies random operations to a Balancer and compares
+// it with a simple model.
 func TestBalancerRequestCountsMatchReferenceModel(t *testing.T) {
 	type given struct {
 		id string
@@ -236,34 +237,34 @@ func TestBalancerRequestCountsMatchReferenceModel(t *testing.T) {
 	}
 	rapid.Check(t, func(t *rapid.T) {
 		g := New(Policy{PrefixAffinity: rapid.Bool().Draw(t, "affinity"), Seed: rapid.Uint64().Draw(t, "seed")})
-		now, model, room := t0, map[string]int{}, map[string]int{}
+		now, model, capacity := startTime, map[string]int{}, map[string]int{}
 		var open []given
 		for range rapid.IntRange(1, 200).Draw(t, "steps") {
 			now = now.Add(time.Duration(rapid.IntRange(0, 5000).Draw(t, "ms")) * time.Millisecond)
 			switch rapid.IntRange(0, 9).Draw(t, "verb") {
 			case 0:
-				clear(room)
+				clear(capacity)
 				var set []Replica
 				for i := range rapid.IntRange(0, 6).Draw(t, "replicas") {
 					id := fmt.Sprint(i + rapid.IntRange(0, 2).Draw(t, "shift"))
-					if _, twice := room[id]; !twice {
-						room[id] = rapid.IntRange(0, 3).Draw(t, "concurrency")
-						set = append(set, Replica{ID: id, Concurrency: room[id]})
+					if _, twice := capacity[id]; !twice {
+						capacity[id] = rapid.IntRange(0, 3).Draw(t, "concurrency")
+						set = append(set, Replica{ID: id, Concurrency: capacity[id]})
 					}
 				}
 				g.SetReplicas(set)
 			case 1, 2, 3, 4, 5:
-				r := ask(now, text(uint64(rapid.IntRange(0, 3).Draw(t, "text")), rapid.IntRange(0, 3000).Draw(t, "length")))
-				free := hasRoom(g, room, model, now)
+				r := newRequest(now, randomPrompt(uint64(rapid.IntRange(0, 3).Draw(t, "text")), rapid.IntRange(0, 3000).Draw(t, "length")))
+				free := hasFreeCapacity(g, capacity, model, now)
 				chosen, ok := g.Pick(r, "0")
 				if ok != free {
-					t.Fatalf("picked: %v, and there was room: %v", ok, free)
+					t.Fatalf("Pick() returned ok = %v, want %v according to the model's free capacity", ok, free)
 				}
 				if !ok {
 					continue
 				}
-				if _, in := room[chosen.ID]; !in || chosen.ID == "0" {
-					t.Fatalf("picked %q, which takes no requests or was tried", chosen.ID)
+				if _, in := capacity[chosen.ID]; !in || chosen.ID == "0" {
+					t.Fatalf("Pick() = %q, want a current replica that was not tried", chosen.ID)
 				}
 				model[chosen.ID]++
 				open = append(open, given{chosen.ID, r})
@@ -282,7 +283,7 @@ func TestBalancerRequestCountsMatchReferenceModel(t *testing.T) {
 			}
 			for id, n := range model {
 				if g.OutstandingRequests(id) != n {
-					t.Fatalf("%s has %d requests, want %d", id, g.OutstandingRequests(id), n)
+					t.Fatalf("OutstandingRequests(%s) = %d, want %d", id, g.OutstandingRequests(id), n)
 				}
 			}
 		}

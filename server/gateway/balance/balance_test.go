@@ -5,9 +5,9 @@ import (
 	"time"
 )
 
-var t0 = time.Unix(1_800_000_000, 0)
+var startTime = time.Unix(1_800_000_000, 0)
 
-func group(ids ...string) *Balancer {
+func newTestBalancer(ids ...string) *Balancer {
 	g := New(Policy{PrefixAffinity: true})
 	set := make([]Replica, len(ids))
 	for i, id := range ids {
@@ -18,73 +18,73 @@ func group(ids ...string) *Balancer {
 }
 
 func TestBalancerSpreadsRequestsEvenlyUntilReplicasAreFull(t *testing.T) {
-	g := group("a", "b", "c")
+	g := newTestBalancer("a", "b", "c")
 	for i := range 6 {
-		if _, ok := g.Pick(Request{Now: t0}); !ok {
-			t.Fatalf("pick %d: nobody had room", i)
+		if _, ok := g.Pick(Request{Now: startTime}); !ok {
+			t.Fatalf("Pick() for request %d found no replica, want one with free capacity", i)
 		}
 	}
 	for _, id := range []string{"a", "b", "c"} {
 		if n := g.OutstandingRequests(id); n != 2 {
-			t.Errorf("%s has %d requests, want 2", id, n)
+			t.Errorf("OutstandingRequests(%s) = %d, want 2", id, n)
 		}
 	}
-	if r, ok := g.Pick(Request{Now: t0}); ok {
-		t.Errorf("all are full, and %s was picked", r.ID)
+	if r, ok := g.Pick(Request{Now: startTime}); ok {
+		t.Errorf("Pick() with all replicas full = %s, want no replica", r.ID)
 	}
-	g.RecordOutcome("b", Request{Now: t0}, Outcome{Elapsed: time.Second, Responded: true})
-	if r, ok := g.Pick(Request{Now: t0}); !ok || r.ID != "b" {
-		t.Errorf("picked %q, want b, which has room", r.ID)
+	g.RecordOutcome("b", Request{Now: startTime}, Outcome{Elapsed: time.Second, Responded: true})
+	if r, ok := g.Pick(Request{Now: startTime}); !ok || r.ID != "b" {
+		t.Errorf("Pick() = %q, want b, which has free capacity", r.ID)
 	}
 }
 
 func TestBalancerSkipsReplicasAlreadyTriedForRequest(t *testing.T) {
-	g := group("a", "b")
-	if r, ok := g.Pick(Request{Now: t0}, "a"); !ok || r.ID != "b" {
-		t.Errorf("picked %q, want b", r.ID)
+	g := newTestBalancer("a", "b")
+	if r, ok := g.Pick(Request{Now: startTime}, "a"); !ok || r.ID != "b" {
+		t.Errorf("Pick() after trying a = %q, want b", r.ID)
 	}
-	if r, ok := g.Pick(Request{Now: t0}, "a", "b"); ok {
-		t.Errorf("both were tried, and %s was picked", r.ID)
+	if r, ok := g.Pick(Request{Now: startTime}, "a", "b"); ok {
+		t.Errorf("Pick() after trying both replicas = %s, want no replica", r.ID)
 	}
 }
 
 func TestCircuitBreakerClosesAfterSuccessfulTrialRequest(t *testing.T) {
-	g := group("a", "b")
+	g := newTestBalancer("a", "b")
 	for range maxConsecutiveFailures {
-		if r, ok := g.Pick(Request{Now: t0}, "b"); !ok || r.ID != "a" {
-			t.Fatalf("picked %q, want a", r.ID)
+		if r, ok := g.Pick(Request{Now: startTime}, "b"); !ok || r.ID != "a" {
+			t.Fatalf("Pick() after trying b = %q, want a", r.ID)
 		}
-		g.RecordOutcome("a", Request{Now: t0}, Outcome{Failed: true})
+		g.RecordOutcome("a", Request{Now: startTime}, Outcome{Failed: true})
 	}
 	for range 2 {
-		if r, _ := g.Pick(Request{Now: t0}); r.ID != "b" {
-			t.Fatalf("picked %q while the circuit of a is open", r.ID)
+		if r, _ := g.Pick(Request{Now: startTime}); r.ID != "b" {
+			t.Fatalf("Pick() while the circuit of a is open = %q, want b", r.ID)
 		}
 	}
-	later := Request{Now: t0.Add(minOpenDuration)}
+	later := Request{Now: startTime.Add(minOpenDuration)}
 	if r, ok := g.Pick(later); !ok || r.ID != "a" {
-		t.Fatalf("picked %q, want a trial of a", r.ID)
+		t.Fatalf("Pick() after the open period = %q, want a trial request to a", r.ID)
 	}
 	g.RecordOutcome("a", later, Outcome{Elapsed: time.Millisecond, Responded: true})
 	for range 2 {
 		if r, ok := g.Pick(later); !ok || r.ID != "a" {
-			t.Fatalf("picked %q: the trial went well, and a has room", r.ID)
+			t.Fatalf("Pick() after a successful trial request = %q, want a", r.ID)
 		}
 	}
 }
 
 func TestRemovedReplicaIsDeletedAfterRequestsFinish(t *testing.T) {
-	g := group("a")
-	g.Pick(Request{Now: t0})
+	g := newTestBalancer("a")
+	g.Pick(Request{Now: startTime})
 	g.SetReplicas(nil)
-	if _, ok := g.Pick(Request{Now: t0}); ok {
-		t.Error("a took a request after it had left")
+	if _, ok := g.Pick(Request{Now: startTime}); ok {
+		t.Error("Pick() chose a removed replica, want no replica")
 	}
 	if n := g.OutstandingRequests("a"); n != 1 {
-		t.Errorf("a has %d requests, want 1", n)
+		t.Errorf("OutstandingRequests(a) after its removal = %d, want 1", n)
 	}
-	g.RecordOutcome("a", Request{Now: t0}, Outcome{})
+	g.RecordOutcome("a", Request{Now: startTime}, Outcome{})
 	if len(g.byID) != 0 {
-		t.Errorf("%d replicas are remembered, want none", len(g.byID))
+		t.Errorf("the balancer tracks %d replicas after the last request finished, want 0", len(g.byID))
 	}
 }

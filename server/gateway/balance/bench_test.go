@@ -8,10 +8,10 @@ import (
 // BenchmarkPick measures all balancer calls for one request, with prompts of 1,000 tokens and 500
 // replicas that each have 20 requests in flight.
 func BenchmarkPick(b *testing.B) {
-	g := fleet(500, 1)
+	g := newWarmBalancer(500, 1)
 	asks := make([]Request, 10_000)
 	for i := range asks {
-		asks[i] = ask(t0, text(uint64(i%3000), 4000))
+		asks[i] = newRequest(startTime, randomPrompt(uint64(i%3000), 4000))
 	}
 	given := make([]string, len(asks))
 	b.ReportAllocs()
@@ -21,7 +21,7 @@ func BenchmarkPick(b *testing.B) {
 		if given[k] != "" {
 			g.RecordOutcome(given[k], asks[k], Outcome{Elapsed: 10 * time.Second, Responded: true})
 		}
-		asks[k].Now = t0.Add(time.Duration(i) * time.Millisecond)
+		asks[k].Now = startTime.Add(time.Duration(i) * time.Millisecond)
 		r, _ := g.Pick(asks[k])
 		g.RecordFirstToken(r.ID, asks[k], asks[k].Now.Add(time.Second))
 		given[k] = r.ID
@@ -30,7 +30,7 @@ func BenchmarkPick(b *testing.B) {
 
 // BenchmarkBlocks hashes a prompt of 1,000 tokens.
 func BenchmarkBlocks(b *testing.B) {
-	prompt := text(1, 4000)
+	prompt := randomPrompt(1, 4000)
 	b.SetBytes(int64(len(prompt)))
 	for b.Loop() {
 		HashPromptBlocks(prompt)

@@ -13,12 +13,12 @@ func TestUnresponsiveReplicaIsExcluded(t *testing.T) {
 		g := New(Policy{PrefixAffinity: true})
 		g.SetReplicas([]Replica{{ID: "mute"}, {ID: "a"}, {ID: "b"}})
 		prompt := HashPromptBlocks(make([]byte, 40*blockBytes))
-		lost, now := 0, t0
+		lost, now := 0, startTime
 		for i := range 300 {
 			r := Request{Now: now, Blocks: prompt, Tokens: 2500}
 			to, ok := g.Pick(r)
 			if !ok {
-				t.Fatalf("request %d: nobody has room", i)
+				t.Fatalf("Pick() for request %d found no replica, want one with free capacity", i)
 			}
 			o := Outcome{Elapsed: 100 * time.Millisecond, FirstToken: 100 * time.Millisecond, Responded: true}
 			if to.ID == "mute" || duration > 0 && i%duration == 0 {
@@ -31,12 +31,12 @@ func TestUnresponsiveReplicaIsExcluded(t *testing.T) {
 			now = now.Add(o.Elapsed)
 			for _, id := range []string{"a", "b"} {
 				if g.IsUnresponsive(id) {
-					t.Fatalf("after request %d %s is left out, which works", i, id)
+					t.Fatalf("after request %d, IsUnresponsive(%s) = true for a healthy replica, want false", i, id)
 				}
 			}
 		}
 		if lost > 10 {
-			t.Errorf("%d of 300 requests went to the replica that never answers", lost)
+			t.Errorf("%d of 300 requests went to the hung replica, want at most 10", lost)
 		}
 	}
 }
@@ -46,8 +46,8 @@ func TestUnresponsiveReplicaIsExcluded(t *testing.T) {
 func TestRecoveredReplicaReceivesRequestsAgain(t *testing.T) {
 	g := New(Policy{})
 	g.SetReplicas([]Replica{{ID: "a", Concurrency: 1}, {ID: "b", Concurrency: 1}})
-	now, well := t0, false
-	round := func() (muteGot int) { // Each replica that accepts requests gets one.
+	now, recovered := startTime, false
+	round := func() (hungReplicaRequests int) { // Each replica that accepts requests gets one.
 		var given []Replica
 		r := Request{Now: now, Tokens: 10}
 		for range 2 {
@@ -58,28 +58,28 @@ func TestRecoveredReplicaReceivesRequestsAgain(t *testing.T) {
 		for _, to := range given {
 			o := Outcome{Elapsed: time.Second, FirstToken: time.Second, Responded: true}
 			if to.ID == "a" {
-				muteGot++
-				if !well {
+				hungReplicaRequests++
+				if !recovered {
 					o = Outcome{Elapsed: 2 * time.Second, Unresponsive: true}
 				}
 			}
 			g.RecordOutcome(to.ID, r, o)
 		}
 		now = now.Add(2 * time.Second)
-		return muteGot
+		return hungReplicaRequests
 	}
 	for range 20 {
 		round()
 	}
 	if !g.IsUnresponsive("a") || g.IsUnresponsive("b") {
-		t.Fatalf("a is left out: %v, b: %v", g.IsUnresponsive("a"), g.IsUnresponsive("b"))
+		t.Fatalf("IsUnresponsive() = %v for the hung replica a and %v for the healthy replica b, want true and false", g.IsUnresponsive("a"), g.IsUnresponsive("b"))
 	}
-	well = true
+	recovered = true
 	for range 2 * int(maxOpenDuration/time.Second) {
 		round()
 	}
 	if got := round(); g.IsUnresponsive("a") || got != 1 {
-		t.Errorf("a answers again, and is left out: %v", g.IsUnresponsive("a"))
+		t.Errorf("after replica a recovered, IsUnresponsive(a) = %v and it received %d requests, want false and 1", g.IsUnresponsive("a"), got)
 	}
 }
 
@@ -91,21 +91,21 @@ func TestHangDetectionTakesLongerWithFewRequests(t *testing.T) {
 	for waiting, helped := range map[int]time.Duration{1: 3 * usual, 2: 3 * usual / 2} {
 		g := New(Policy{})
 		g.SetReplicas([]Replica{{ID: "a"}, {ID: "b"}})
-		answer := func(id, other string, at time.Time) {
+		completeRequest := func(id, other string, at time.Time) {
 			g.Pick(Request{Now: at}, other)
 			g.RecordOutcome(id, Request{Now: at}, Outcome{Elapsed: usual, FirstToken: usual, Responded: true})
 		}
-		answer("a", "b", t0)
-		stuck := Request{Now: t0.Add(usual)}
+		completeRequest("a", "b", startTime)
+		stuck := Request{Now: startTime.Add(usual)}
 		for range waiting {
 			g.Pick(stuck, "b")
 		}
 		if g.IsRequestStalled("a", stuck, stuck.Now.Add(helped)) {
-			t.Errorf("%d wait: it is mute although no other one has answered since", waiting)
+			t.Errorf("%d pending requests: IsRequestStalled() = true although no other replica has responded since, want false", waiting)
 		}
-		answer("b", "a", stuck.Now.Add(1))
+		completeRequest("b", "a", stuck.Now.Add(1))
 		if early, then := g.IsRequestStalled("a", stuck, stuck.Now.Add(helped-1)), g.IsRequestStalled("a", stuck, stuck.Now.Add(helped)); early || !then {
-			t.Errorf("%d wait: mute before %v: %v, and then: %v", waiting, helped, early, then)
+			t.Errorf("%d pending requests: IsRequestStalled() just before %v = %v and at that time = %v, want false and true", waiting, helped, early, then)
 		}
 	}
 }

@@ -22,18 +22,18 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// door is a fake gateway whose behavior a test can override. By default it responds to the prompt N
-// with "answer N".
-type door struct {
-	mu     sync.Mutex
-	room   int // limit on concurrent requests, above which they are rejected; 0 means no limit
-	busy   int
-	asked  map[string]int                                             // number of requests for each prompt
-	answer func(w http.ResponseWriter, prompt string, times int) bool // returns true if it has written the response
-	key    string
+// fakeGateway is a fake gateway whose behavior a test can override. By default it responds to the
+// prompt N with "answer N".
+type fakeGateway struct {
+	mu            sync.Mutex
+	capacity      int // limit on concurrent requests, above which they are rejected; 0 means no limit
+	busy          int
+	requestCounts map[string]int                                             // number of requests for each prompt
+	answer        func(w http.ResponseWriter, prompt string, times int) bool // returns true if it has written the response
+	key           string
 }
 
-func (d *door) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+func (d *fakeGateway) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if d.key != "" && r.Header.Get("Authorization") != "Bearer "+d.key {
 		http.Error(w, `{"error": {"message": "no key"}}`, http.StatusUnauthorized)
 		return
@@ -48,15 +48,15 @@ func (d *door) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	d.mu.Lock()
-	if d.asked == nil {
-		d.asked = map[string]int{}
+	if d.requestCounts == nil {
+		d.requestCounts = map[string]int{}
 	}
-	full := d.room > 0 && d.busy >= d.room
+	full := d.capacity > 0 && d.busy >= d.capacity
 	if !full {
-		d.asked[body.Prompt]++
+		d.requestCounts[body.Prompt]++
 		d.busy++
 	}
-	times := d.asked[body.Prompt]
+	times := d.requestCounts[body.Prompt]
 	d.mu.Unlock()
 	if full {
 		http.Error(w, `{"error": {"message": "no room", "code": "no_room"}}`, http.StatusTooManyRequests)
@@ -70,8 +70,8 @@ func (d *door) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	fmt.Fprintf(w, `{"text": "answer %s <b>", "usage": {"prompt_tokens": 2, "completion_tokens": 3}}`, body.Prompt)
 }
 
-// asks writes an input file with n requests, and returns a Config that sends them to d.
-func asks(t testing.TB, d *door, n int) Config {
+// newBatchConfig writes an input file with n requests, and returns a Config that sends them to d.
+func newBatchConfig(t testing.TB, d *fakeGateway, n int) Config {
 	t.Helper()
 	server := httptest.NewServer(d)
 	t.Cleanup(server.Close)
@@ -87,32 +87,32 @@ func asks(t testing.TB, d *door, n int) Config {
 	return cfg
 }
 
-// answers returns the results in the output file by custom ID. It fails the test if an ID appears
-// twice.
-func answers(t interface{ Fatalf(string, ...any) }, path string) map[string]resultLine {
+// readResults returns the results in the output file by custom ID. It fails the test if an ID
+// appears twice.
+func readResults(t interface{ Fatalf(string, ...any) }, path string) map[string]resultLine {
 	f, err := os.Open(path)
 	if err != nil {
-		t.Fatalf("%v", err)
+		t.Fatalf("opening the output file failed: %v", err)
 	}
 	defer f.Close()
 	out := map[string]resultLine{}
 	for s := bufio.NewScanner(f); s.Scan(); {
 		var a resultLine
 		if err := json.Unmarshal(s.Bytes(), &a); err != nil {
-			t.Fatalf("line %q: %v", s.Text(), err)
+			t.Fatalf("output line %q is not a valid result: %v", s.Text(), err)
 		}
 		if _, twice := out[a.CustomID]; twice {
-			t.Fatalf("%s is answered twice", a.CustomID)
+			t.Fatalf("the output file has two results for %s, want one", a.CustomID)
 		}
 		out[a.CustomID] = a
 	}
 	return out
 }
 
-// TestBatchRetriesGatewayErrorsWithoutDuplicateResults checks that every request gets exactly one result,
-// although the gateway rejects requests, returns errors and drops connections.
+// TestBatchRetriesGatewayErrorsWithoutDuplicateResults checks that every request gets exactly one
+// result, although the gateway rejects requests, returns errors and drops connections.
 func TestBatchRetriesGatewayErrorsWithoutDuplicateResults(t *testing.T) {
-	d := &door{room: 8, answer: func(w http.ResponseWriter, prompt string, times int) bool {
+	d := &fakeGateway{capacity: 8, answer: func(w http.ResponseWriter, prompt string, times int) bool {
 		switch {
 		case strings.HasSuffix(prompt, "7") && times == 1:
 			http.Error(w, "broken", http.StatusBadGateway)
@@ -130,25 +130,25 @@ func TestBatchRetriesGatewayErrorsWithoutDuplicateResults(t *testing.T) {
 		}
 		return true
 	}}
-	cfg := asks(t, d, 100)
+	cfg := newBatchConfig(t, d, 100)
 	typedErr := 0
 	cfg.OnProgress = func(Progress) { typedErr++ }
 	at, err := Run(t.Context(), cfg)
 	if err != nil || at.Succeeded != 98 || at.Failed != 2 || at.Finished() != at.Requests || at.PromptTokens != 2*98 || typedErr < 100 {
-		t.Fatalf("%+v, told %d times (%v)", at, typedErr, err)
+		t.Fatalf("Run() = %+v with %d progress calls and error %v, want 98 succeeded, 2 failed, 196 prompt tokens and at least 100 calls", at, typedErr, err)
 	}
-	got := answers(t, cfg.Output)
+	got := readResults(t, cfg.Output)
 	if a := got["r7"]; len(got) != 100 || a.Response.Status != 200 || a.Response.RequestID != "r-7" || !strings.Contains(string(a.Response.Body), "answer 7 <b>") || a.ID != resultIDFor("r7") {
-		t.Errorf("%d answers; r7 is %+v", len(got), got["r7"])
+		t.Errorf("the output has %d results and r7 = %+v, want 100 results and a successful response for r7", len(got), got["r7"])
 	}
-	if got["r33"].Response.Status != 400 || got["r44"].Response.Status != 500 || d.asked["44"] != maxTries {
-		t.Errorf("r33 %+v, r44 %+v after %d tries", got["r33"].Response, got["r44"].Response, d.asked["44"])
+	if got["r33"].Response.Status != 400 || got["r44"].Response.Status != 500 || d.requestCounts["44"] != maxTries {
+		t.Errorf("result r33 = %+v and r44 = %+v after %d tries, want status 400, and status 500 after %d tries", got["r33"].Response, got["r44"].Response, d.requestCounts["44"], maxTries)
 	}
 	// A second run retries only the request that failed on the replica.
 	d.answer = nil
 	at, err = Run(t.Context(), cfg)
-	if err != nil || at.Resumed != 99 || at.Succeeded != 99 || d.asked["33"] != 1 || d.asked["7"] != 2 || len(answers(t, cfg.Output)) != 100 {
-		t.Errorf("the second start: %+v (%v)", at, err)
+	if err != nil || at.Resumed != 99 || at.Succeeded != 99 || d.requestCounts["33"] != 1 || d.requestCounts["7"] != 2 || len(readResults(t, cfg.Output)) != 100 {
+		t.Errorf("second Run() = %+v, %v, want 99 resumed, 99 succeeded and only r44 sent again", at, err)
 	}
 }
 
@@ -158,8 +158,8 @@ func TestBatchResumesFromTruncatedOutputFile(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow test; run make test-all")
 	}
-	d := &door{}
-	cfg := asks(t, d, 12)
+	d := &fakeGateway{}
+	cfg := newBatchConfig(t, d, 12)
 	if _, err := Run(t.Context(), cfg); err != nil {
 		t.Fatal(err)
 	}
@@ -172,14 +172,14 @@ func TestBatchResumesFromTruncatedOutputFile(t *testing.T) {
 		if err := os.WriteFile(cfg.Output, left, 0o600); err != nil {
 			rt.Fatal(err)
 		}
-		d.asked = nil
+		d.requestCounts = nil
 		if _, err := Run(t.Context(), cfg); err != nil {
 			rt.Fatal(err)
 		}
-		if got := answers(rt, cfg.Output); len(got) != 12 || len(d.asked) != 12-strings.Count(string(left), "\n") {
+		if got := readResults(rt, cfg.Output); len(got) != 12 || len(d.requestCounts) != 12-strings.Count(string(left), "\n") {
 			// A last line that lacks only its newline is complete and is kept.
-			if len(got) != 12 || len(d.asked) != 11-strings.Count(string(left), "\n") || !json.Valid(left[strings.LastIndexByte(string(left), '\n')+1:]) {
-				rt.Fatalf("%d answers, %d asked again", len(got), len(d.asked))
+			if len(got) != 12 || len(d.requestCounts) != 11-strings.Count(string(left), "\n") || !json.Valid(left[strings.LastIndexByte(string(left), '\n')+1:]) {
+				rt.Fatalf("the resumed batch has %d results after sending %d requests, want 12 results and only the missing requests sent", len(got), len(d.requestCounts))
 			}
 		}
 	})
@@ -188,65 +188,65 @@ func TestBatchResumesFromTruncatedOutputFile(t *testing.T) {
 func TestCanceledBatchKeepsInFlightResultsForResume(t *testing.T) {
 	ctx, cancel := context.WithCancelCause(t.Context())
 	stop := errors.New("enough")
-	d := &door{}
-	cfg := asks(t, d, 200)
+	d := &fakeGateway{}
+	cfg := newBatchConfig(t, d, 200)
 	cfg.OnProgress = func(p Progress) {
 		if p.Succeeded == 20 {
 			cancel(stop)
 		}
 	}
 	at, err := Run(ctx, cfg)
-	if !errors.Is(err, stop) || at.Succeeded < 20 || at.Succeeded >= 200 || len(answers(t, cfg.Output)) != at.Succeeded || len(d.asked) != at.Succeeded {
-		t.Fatalf("%+v, %d asked (%v)", at, len(d.asked), err)
+	if !errors.Is(err, stop) || at.Succeeded < 20 || at.Succeeded >= 200 || len(readResults(t, cfg.Output)) != at.Succeeded || len(d.requestCounts) != at.Succeeded {
+		t.Fatalf("canceled Run() = %+v after %d requests with error %v, want the cancellation cause and a saved result for each of 20 to 199 requests", at, len(d.requestCounts), err)
 	}
 	cfg.OnProgress = nil
-	if at, err = Run(t.Context(), cfg); err != nil || at.Succeeded != 200 || len(d.asked) != 200 {
-		t.Errorf("%+v, %d asked (%v)", at, len(d.asked), err)
+	if at, err = Run(t.Context(), cfg); err != nil || at.Succeeded != 200 || len(d.requestCounts) != 200 {
+		t.Errorf("resumed Run() = %+v after %d requests with error %v, want 200 requests that all succeeded", at, len(d.requestCounts), err)
 	}
 }
 
 // TestBatchStopsEarlyOnFatalErrors covers a missing model, an unreachable gateway, a concurrent run
 // and an unrelated output file. Each must stop the batch before any data is lost.
 func TestBatchStopsEarlyOnFatalErrors(t *testing.T) {
-	gone := &door{answer: func(w http.ResponseWriter, prompt string, _ int) bool {
+	gone := &fakeGateway{answer: func(w http.ResponseWriter, prompt string, _ int) bool {
 		http.Error(w, `{"error": {"message": "the model \"m\" does not exist", "code": "model_not_found"}}`, http.StatusNotFound)
 		return true
 	}}
-	cfg := asks(t, gone, 50)
+	cfg := newBatchConfig(t, gone, 50)
 	_, err := Run(t.Context(), cfg)
-	if fault.Kind(err) != pb.ErrorKind_ERROR_KIND_NOT_FOUND || len(answers(t, cfg.Output)) > 0 {
-		t.Errorf("a model that is gone: %v", err)
+	if fault.Kind(err) != pb.ErrorKind_ERROR_KIND_NOT_FOUND || len(readResults(t, cfg.Output)) > 0 {
+		t.Errorf("Run() with a removed model returned %v, want a NOT_FOUND error and no results", err)
 	}
 	cfg.Model = "other"
 	if _, err = Run(t.Context(), cfg); fault.Kind(err) != pb.ErrorKind_ERROR_KIND_NOT_FOUND || !strings.Contains(fault.From(err).Fault.Hint, "the available models are m") {
-		t.Errorf("a model that was never there: %v", err)
+		t.Errorf("Run() with an unknown model returned %v, want a NOT_FOUND error that lists the available models", err)
 	}
 	cfg.Model, cfg.Gateways, cfg.UnreachableTimeout = "", []string{"http://127.0.0.1:1"}, time.Millisecond
 	if _, err = Run(t.Context(), cfg); fault.Kind(err) != pb.ErrorKind_ERROR_KIND_UNAVAILABLE {
-		t.Errorf("no gateway: %v", err)
+		t.Errorf("Run() with an unreachable gateway returned %v, want an UNAVAILABLE error", err)
 	}
 	held, err := openOutput(cfg.Output, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
 	if _, err = Run(t.Context(), cfg); fault.Kind(err) != pb.ErrorKind_ERROR_KIND_CONFLICT {
-		t.Errorf("two at a time: %v", err)
+		t.Errorf("Run() with a locked output file returned %v, want a CONFLICT error", err)
 	}
 	held.close()
 	if err := os.WriteFile(cfg.Output, []byte("a diary\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	if _, err = Run(t.Context(), cfg); fault.Kind(err) != pb.ErrorKind_ERROR_KIND_INVALID {
-		t.Errorf("another file as the output: %v", err)
+		t.Errorf("Run() with an unrelated output file returned %v, want an INVALID error", err)
 	}
 	if kept, _ := os.ReadFile(cfg.Output); string(kept) != "a diary\n" {
-		t.Errorf("it was changed to %q", kept)
+		t.Errorf("the unrelated output file contains %q after Run(), want it unchanged", kept)
 	}
 }
 
 func TestBatchRefreshesRejectedAPIKeyOnce(t *testing.T) {
-	d := &door{key: "new"}
-	cfg := asks(t, d, 20)
+	d := &fakeGateway{key: "new"}
+	cfg := newBatchConfig(t, d, 20)
 	keys := []string{"old", "new"}
 	cfg.GetAPIKey = func(_ context.Context, rejected bool) (string, error) {
 		if rejected {
@@ -255,13 +255,13 @@ func TestBatchRefreshesRejectedAPIKeyOnce(t *testing.T) {
 		return keys[0], nil
 	}
 	if at, err := Run(t.Context(), cfg); err != nil || at.Succeeded != 20 || len(keys) != 1 {
-		t.Errorf("%+v, keys left %q (%v)", at, keys, err)
+		t.Errorf("Run() = %+v with API keys %q left and error %v, want 20 succeeded and 1 key left", at, keys, err)
 	}
 	d.key = "newest"
 	_ = os.Remove(cfg.Output)
 	cfg.GetAPIKey = func(context.Context, bool) (string, error) { return "new", nil }
 	if _, err := Run(t.Context(), cfg); fault.Kind(err) != pb.ErrorKind_ERROR_KIND_DENIED {
-		t.Errorf("a key that is refused: %v", err)
+		t.Errorf("Run() with a rejected API key returned %v, want a DENIED error", err)
 	}
 }
 
@@ -282,40 +282,40 @@ func TestInvalidInputLinesAreReportedWithLineNumber(t *testing.T) {
 		"": "the input file contains no requests",
 	} {
 		if _, err := scanInput(strings.NewReader(text), &Config{}); err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("%q: %v, want %q", text, err, want)
+			t.Errorf("scanInput(%q) returned %v, want an error that contains %q", text, err, want)
 		}
 	}
 	var count *InputErrors
 	if _, err := scanInput(strings.NewReader(strings.Repeat("x\n", 50)), &Config{}); !errors.As(err, &count) || len(count.Lines) != maxReportedErrors || count.Omitted != 30 {
-		t.Errorf("50 bad lines: %v", err)
+		t.Errorf("scanInput() of 50 invalid lines returned %v, want %d lines reported and 30 omitted", err, maxReportedErrors)
 	}
 	c, err := scanInput(strings.NewReader(strings.Replace(good, `"model": "m", `, "", 1)+"\n"+strings.Replace(good, `"a"`, `"b"`, 1)), &Config{Model: "other"})
 	if err != nil || len(c.ids) != 2 || len(c.models) != 1 || c.models[0] != "other" {
-		t.Errorf("another model: %+v (%v)", c, err)
+		t.Errorf("scanInput() with a model override = %+v, %v, want 2 requests for the model \"other\"", c, err)
 	}
 }
 
 // TestRequestThatCrashesReplicasIsNotRetried checks that such a request is sent only once, even if
 // the batch is resumed.
 func TestRequestThatCrashesReplicasIsNotRetried(t *testing.T) {
-	d := &door{answer: func(w http.ResponseWriter, prompt string, _ int) bool {
+	d := &fakeGateway{answer: func(w http.ResponseWriter, prompt string, _ int) bool {
 		if prompt == "1" {
 			w.Header().Set("X-Should-Retry", "false")
 			http.Error(w, `{"error": {"message": "2 replicas ended", "code": "request_ends_replicas"}}`, http.StatusBadGateway)
 		}
 		return prompt == "1"
 	}}
-	cfg := asks(t, d, 3)
+	cfg := newBatchConfig(t, d, 3)
 	for range 2 {
 		if _, err := Run(t.Context(), cfg); err != nil {
 			t.Fatal(err)
 		}
-		got := answers(t, cfg.Output)
+		got := readResults(t, cfg.Output)
 		if len(got) != 3 || got["r1"].Response.Status != http.StatusBadGateway || !strings.Contains(string(got["r1"].Response.Body), "2 replicas ended") || got["r2"].Response.Status != 200 {
-			t.Errorf("answers: %v", got)
+			t.Errorf("results = %v, want 3 results with status 502 for r1 and 200 for r2", got)
 		}
 	}
-	if n := d.asked["1"]; n != 1 {
-		t.Errorf("it was asked %d times", n)
+	if n := d.requestCounts["1"]; n != 1 {
+		t.Errorf("the request that crashes replicas was sent %d times, want 1", n)
 	}
 }

@@ -40,7 +40,7 @@ func BenchmarkLargeRequest(b *testing.B) {
 	run := func(b *testing.B, cfg Config) {
 		_ = os.Remove(cfg.Output)
 		if p, err := Run(b.Context(), cfg); err != nil || p.Succeeded != 1 || p.PromptTokens != 1 {
-			b.Fatalf("got %+v, %v", p, err)
+			b.Fatalf("Run() = %+v, %v, want 1 successful request with 1 prompt token", p, err)
 		}
 	}
 	for _, c := range []struct{ name, completion string }{{"SmallResponse", "ok"}, {"LargeResponse", text}} {
@@ -60,7 +60,7 @@ func BenchmarkLargeRequest(b *testing.B) {
 			}
 			run(b, cfg)
 			if p, err := splitOutput(cfg, io.Discard, io.Discard, requestError{}); err != nil || p.Succeeded != 1 {
-				b.Fatalf("got %+v, %v", p, err)
+				b.Fatalf("splitOutput() = %+v, %v, want 1 successful request", p, err)
 			}
 		}
 	})

@@ -8,14 +8,14 @@ import (
 	"pgregory.net/rapid"
 )
 
-// ends is a heap of in-flight requests, ordered by completion time.
-type ends []struct{ sent, at time.Duration }
+// inflightHeap is a heap of in-flight requests, ordered by completion time.
+type inflightHeap []struct{ sent, at time.Duration }
 
-func (e ends) Len() int           { return len(e) }
-func (e ends) Less(i, k int) bool { return e[i].at < e[k].at }
-func (e ends) Swap(i, k int)      { e[i], e[k] = e[k], e[i] }
-func (e *ends) Push(x any)        { *e = append(*e, x.(struct{ sent, at time.Duration })) }
-func (e *ends) Pop() any {
+func (e inflightHeap) Len() int           { return len(e) }
+func (e inflightHeap) Less(i, k int) bool { return e[i].at < e[k].at }
+func (e inflightHeap) Swap(i, k int)      { e[i], e[k] = e[k], e[i] }
+func (e *inflightHeap) Push(x any)        { *e = append(*e, x.(struct{ sent, at time.Duration })) }
+func (e *inflightHeap) Pop() any {
 	old := *e
 	last := old[len(old)-1]
 	*e = old[:len(old)-1]
@@ -29,11 +29,11 @@ func TestConcurrencyLimiterConvergesOnEngineCapacity(t *testing.T) {
 		slots := rapid.IntRange(1, 300).Draw(t, "slots")
 		refuses := rapid.Bool().Draw(t, "refuses")
 		const each = time.Second
-		p, way, now := newConcurrencyLimiter(DefaultMaxConcurrency), &ends{}, time.Duration(0)
+		p, inflight, now := newConcurrencyLimiter(DefaultMaxConcurrency), &inflightHeap{}, time.Duration(0)
 		free := make([]time.Duration, slots) // the time at which each slot becomes free
 		answered, from := 0, 60*each
 		for now < 120*each {
-			for way.Len() < p.currentLimit() {
+			for inflight.Len() < p.currentLimit() {
 				first := 0
 				for i, at := range free {
 					if at < free[first] {
@@ -42,13 +42,13 @@ func TestConcurrencyLimiterConvergesOnEngineCapacity(t *testing.T) {
 				}
 				if refuses && free[first] > now {
 					p.recordRejection(now, now)
-					heap.Push(way, struct{ sent, at time.Duration }{-1, now + each/4}) // The rejected request is retried after a delay.
+					heap.Push(inflight, struct{ sent, at time.Duration }{-1, now + each/4}) // The rejected request is retried after a delay.
 					continue
 				}
 				free[first] = max(free[first], now) + each
-				heap.Push(way, struct{ sent, at time.Duration }{now, free[first]})
+				heap.Push(inflight, struct{ sent, at time.Duration }{now, free[first]})
 			}
-			next := heap.Pop(way).(struct{ sent, at time.Duration })
+			next := heap.Pop(inflight).(struct{ sent, at time.Duration })
 			if now = next.at; next.sent >= 0 {
 				p.recordResponse(next.sent, now)
 				if now > from {
@@ -57,10 +57,10 @@ func TestConcurrencyLimiterConvergesOnEngineCapacity(t *testing.T) {
 			}
 		}
 		if could := slots * 60; float64(answered) < 0.7*float64(could) {
-			t.Fatalf("%d answers where %d were possible; %d at a time with %d slots", answered, could, p.currentLimit(), slots)
+			t.Fatalf("the engine completed %d requests, want at least 70%% of the possible %d (concurrency limit %d, %d slots)", answered, could, p.currentLimit(), slots)
 		}
 		if !refuses && p.currentLimit() > 4*slots+initialConcurrency {
-			t.Fatalf("%d at a time for %d slots", p.currentLimit(), slots)
+			t.Fatalf("currentLimit() = %d for %d slots, want at most %d", p.currentLimit(), slots, 4*slots+initialConcurrency)
 		}
 	})
 }
@@ -69,7 +69,7 @@ func TestConcurrencyLimiterConvergesOnEngineCapacity(t *testing.T) {
 // during a batch. Rejected requests are retried after a delay, as in a real run.
 func TestConcurrencyLimiterAdaptsToGrowingCapacity(t *testing.T) {
 	const each, again = time.Second, 2200 * time.Millisecond
-	p, way, busy, now, answered := newConcurrencyLimiter(DefaultMaxConcurrency), &ends{}, &ends{}, time.Duration(0), 0
+	p, inflight, busy, now, answered := newConcurrencyLimiter(DefaultMaxConcurrency), &inflightHeap{}, &inflightHeap{}, time.Duration(0), 0
 	try := func(first bool) {
 		slots := 4
 		if now > 20*each {
@@ -81,14 +81,14 @@ func TestConcurrencyLimiterAdaptsToGrowingCapacity(t *testing.T) {
 			if first {
 				p.recordRejection(now, now)
 			}
-			heap.Push(way, struct{ sent, at time.Duration }{now, now + again})
+			heap.Push(inflight, struct{ sent, at time.Duration }{now, now + again})
 		}
 	}
 	for now < 80*each {
-		for way.Len()+busy.Len() < p.currentLimit() {
+		for inflight.Len()+busy.Len() < p.currentLimit() {
 			try(true)
 		}
-		if way.Len() == 0 || busy.Len() > 0 && (*busy)[0].at <= (*way)[0].at {
+		if inflight.Len() == 0 || busy.Len() > 0 && (*busy)[0].at <= (*inflight)[0].at {
 			done := heap.Pop(busy).(struct{ sent, at time.Duration })
 			now = done.at
 			p.recordResponse(done.sent, now)
@@ -97,10 +97,10 @@ func TestConcurrencyLimiterAdaptsToGrowingCapacity(t *testing.T) {
 			}
 			continue
 		}
-		now = heap.Pop(way).(struct{ sent, at time.Duration }).at
+		now = heap.Pop(inflight).(struct{ sent, at time.Duration }).at
 		try(false)
 	}
 	if could := 16 * 30; answered < could*3/4 {
-		t.Errorf("%d are answered half a minute after there was room for %d; %d at a time", answered, could, p.currentLimit())
+		t.Errorf("the grown service completed %d requests, want at least 75%% of the possible %d (concurrency limit %d)", answered, could, p.currentLimit())
 	}
 }

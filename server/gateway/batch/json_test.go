@@ -29,7 +29,7 @@ func TestRequestBodyIsChangedOnlyIfNecessary(t *testing.T) {
 		}
 		req, bad := parseInputLine(line, c.model)
 		if got := string(req.encodeBody()); bad != nil || got != c.want {
-			t.Errorf("%.80s with model %q: got %.80s, %v, want %.80s", c.body, c.model, got, bad, c.want)
+			t.Errorf("encodeBody() of %.80s with model %q = %.80s, %v, want %.80s", c.body, c.model, got, bad, c.want)
 		}
 	}
 }
@@ -51,17 +51,17 @@ func TestResultLinesMatchEncodingJSON(t *testing.T) {
 		}
 		a := resultLine{ID: "id", CustomID: text.Draw(t, "id"), Response: &resultResponse{Status: 200, RequestID: text.Draw(t, "request"), Body: toJSONValue(bytes.Clone(body))}}
 		if compact := new(bytes.Buffer); json.Compact(compact, body) == nil && compact.String() != string(a.Response.Body) {
-			t.Fatalf("got body %s, want %s", a.Response.Body, compact)
+			t.Fatalf("toJSONValue() = %s, want %s", a.Response.Body, compact)
 		}
 		var want bytes.Buffer
 		e := json.NewEncoder(&want)
 		e.SetEscapeHTML(false)
 		line := a.encodeResponse()
 		if err := e.Encode(a); err != nil || string(line) != want.String() {
-			t.Fatalf("got line %s, want %s, %v", line, &want, err)
+			t.Fatalf("encodeResponse() = %s, want the encoding/json output %s (error %v)", line, &want, err)
 		}
 		if got, err := parseResultLine(line); err != nil || !reflect.DeepEqual(got, a) {
-			t.Fatalf("%s: got %+v, %v", line, got, err)
+			t.Fatalf("parseResultLine(%s) = %+v, %v, want %+v", line, got, err, a)
 		}
 	})
 }

@@ -38,8 +38,8 @@ var (
 	unicodeFolds = strings.NewReplacer("k", "\u212a", "s", "\u017f")
 )
 
-// mutate returns text with one random change.
-func mutate(random *rand.Rand, text string) string {
+// mutateRequest returns text with one random change.
+func mutateRequest(random *rand.Rand, text string) string {
 	at := random.IntN(len(text))
 	before, after := text[:at], text[at:]
 	switch random.IntN(5) {
@@ -59,21 +59,21 @@ func mutate(random *rand.Rand, text string) string {
 func TestParserAgreesWithNetHTTPOnMutatedRequests(t *testing.T) {
 	for _, text := range validRequests {
 		if !compareWithNetHTTP(t, []byte(text)) {
-			t.Errorf("the valid request %q was not compared", text)
+			t.Errorf("compareWithNetHTTP(%q) = false for a valid request, want true", text)
 		}
 	}
 	random, compared := rand.New(rand.NewPCG(9112, 1)), 0
 	for range differentialRuns {
 		text := validRequests[random.IntN(len(validRequests))]
 		for range 1 + random.IntN(3) {
-			text = mutate(random, text)
+			text = mutateRequest(random, text)
 		}
 		if compareWithNetHTTP(t, []byte(text)) {
 			compared++
 		}
 	}
 	if compared < differentialRuns/10 {
-		t.Errorf("only %d of %d requests were accepted and compared", compared, differentialRuns)
+		t.Errorf("%d of %d mutated requests were accepted and compared, want at least 10%%", compared, differentialRuns)
 	}
 }
 
@@ -87,7 +87,7 @@ func FuzzRequest(f *testing.F) {
 // compareWithNetHTTP fails the test if the parser accepts raw and net/http reads raw differently.
 // It reports whether the whole request was compared.
 func compareWithNetHTTP(t *testing.T, raw []byte) bool {
-	r, err := parse(string(raw))
+	r, err := parseRequest(string(raw))
 	if err != nil {
 		return false
 	}
@@ -97,15 +97,15 @@ func compareWithNetHTTP(t *testing.T, raw []byte) bool {
 		return false // The gateway forwards the target without decoding it, and drops the Trailer field.
 	}
 	if err != nil {
-		t.Fatalf("accepted %q, which net/http rejects: %v", raw, err)
+		t.Fatalf("Parse(%q) succeeded, want an error as from net/http: %v", raw, err)
 	}
 	if string(r.Method) != std.Method || !strings.HasSuffix(std.RequestURI, string(r.Target)) || r.IsHTTP10 != (std.ProtoMinor == 0) || r.Close != std.Close ||
 		r.Body.Chunked != (len(std.TransferEncoding) > 0) || !r.Body.Chunked && r.Body.Length != std.ContentLength {
-		t.Fatalf("%q is\n%+v\nand for net/http\n%+v", raw, r, std)
+		t.Fatalf("Parse(%q) =\n%+v\nwant the same request as net/http:\n%+v", raw, r, std)
 	}
 	// net/http decodes percent-encoded bytes in the host of an absolute target.
 	if !httpguts.ValidHostHeader(string(r.Host)) || string(r.Host) != std.Host && !slices.Contains(r.Host, '%') {
-		t.Fatalf("%q has the host %q, and %q for net/http", raw, r.Host, std.Host)
+		t.Fatalf("Parse(%q) returned host %q, want a valid host equal to net/http's %q", raw, r.Host, std.Host)
 	}
 	end, _, _ := FindHeadEnd(raw, 0)
 	body, rest, complete := splitBody(r.Body, bytes.Clone(raw[end:]))
@@ -118,7 +118,7 @@ func compareWithNetHTTP(t *testing.T, raw []byte) bool {
 	}
 	stdRest, _ := io.ReadAll(stdInput)
 	if err != nil || !bytes.Equal(body, stdBody) || !bytes.Equal(rest, stdRest) {
-		t.Fatalf("%q has the body %q before %q, and for net/http %q before %q (%v)", raw, body, rest, stdBody, stdRest, err)
+		t.Fatalf("request %q has body %q followed by %q, want net/http's body %q followed by %q (error %v)", raw, body, rest, stdBody, stdRest, err)
 	}
 	return true
 }

@@ -11,8 +11,8 @@ import (
 	"pgregory.net/rapid"
 )
 
-// parse parses a request head as the gateway does.
-func parse(text string) (*Request, error) {
+// parseRequest parses a request head as the gateway does.
+func parseRequest(text string) (*Request, error) {
 	b := []byte(text)
 	end, _, err := FindHeadEnd(b, 0)
 	if err != nil {
@@ -67,33 +67,33 @@ func TestParseRejectsMalformedRequests(t *testing.T) {
 		{"expects more", "POST / HTTP/1.1\r\nHost: a\r\nExpect: 200-ok\r\n\r\n", 417},
 		{"too many fields", "GET / HTTP/1.1\r\nHost: a\r\n" + strings.Repeat("X: b\r\n", maxHeaderFields) + "\r\n", 431},
 	} {
-		_, err := parse(c.text)
+		_, err := parseRequest(c.text)
 		var e *Error
 		if !errors.As(err, &e) || e.Status != c.status {
-			t.Errorf("%s: %v, want status %d", c.name, err, c.status)
+			t.Errorf("%s: Parse() returned %v, want status %d", c.name, err, c.status)
 		}
 	}
 }
 
 func TestParseAcceptsValidRequests(t *testing.T) {
-	r, err := parse("POST http://gate:80/v1/x?y=1 HTTP/1.1\r\nHost: other\r\nConnection: X-Secret, keep-alive, Host\r\nX-Secret: 1\r\ntransfer-encoding:  Chunked \r\nExpect: 100-continue\r\n\r\n")
+	r, err := parseRequest("POST http://gate:80/v1/x?y=1 HTTP/1.1\r\nHost: other\r\nConnection: X-Secret, keep-alive, Host\r\nX-Secret: 1\r\ntransfer-encoding:  Chunked \r\nExpect: 100-continue\r\n\r\n")
 	if err != nil {
 		t.Fatal(err)
 	}
 	if string(r.Target) != "/v1/x?y=1" || string(r.Host) != "gate:80" || !r.Body.Chunked || !r.ExpectsContinue || r.Close || r.IsIdempotent() {
-		t.Errorf("%+v", r)
+		t.Errorf("Parse() = %+v, want a chunked, non-idempotent keep-alive request for /v1/x?y=1 on gate:80 that expects 100-continue", r)
 	}
 	if r.Fields[2].Kind != FieldHopByHop || r.Fields[0].Kind != FieldHost {
-		t.Error("Connection removes what it names, but not what says where a request goes")
+		t.Errorf("Parse() returned fields %+v, want X-Secret marked as hop-by-hop and Host kept although Connection lists both", r.Fields)
 	}
-	if r, err := parse("GET / HTTP/1.0\r\n\r\n"); err != nil || !r.Close || !r.IsHTTP10 || !r.Body.IsEmpty() {
-		t.Errorf("%+v %v", r, err)
+	if r, err := parseRequest("GET / HTTP/1.0\r\n\r\n"); err != nil || !r.Close || !r.IsHTTP10 || !r.Body.IsEmpty() {
+		t.Errorf("Parse() of an HTTP/1.0 request = %+v, %v, want Close, IsHTTP10 and an empty body", r, err)
 	}
-	if r, err := parse("GET / HTTP/1.0\r\nConnection: Keep-Alive\r\n\r\n"); err != nil || r.Close {
-		t.Errorf("%+v %v", r, err)
+	if r, err := parseRequest("GET / HTTP/1.0\r\nConnection: Keep-Alive\r\n\r\n"); err != nil || r.Close {
+		t.Errorf("Parse() of an HTTP/1.0 keep-alive request = %+v, %v, want Close = false", r, err)
 	}
-	if r, err := parse("GET /ws HTTP/1.1\r\nHost: a\r\nConnection: keep-alive, Upgrade\r\nUpgrade: websocket\r\n\r\n"); err != nil || string(r.Upgrade) != "websocket" {
-		t.Errorf("%+v %v", r, err)
+	if r, err := parseRequest("GET /ws HTTP/1.1\r\nHost: a\r\nConnection: keep-alive, Upgrade\r\nUpgrade: websocket\r\n\r\n"); err != nil || string(r.Upgrade) != "websocket" {
+		t.Errorf("Parse() of an upgrade request = %+v, %v, want Upgrade = websocket", r, err)
 	}
 }
 
@@ -107,7 +107,7 @@ func TestEndOfHeadersIsFoundInByteByByteInput(t *testing.T) {
 		}
 		if want := strings.Index(text, "rest"); end > 0 || n >= want {
 			if end != want || n != want {
-				t.Fatalf("the head ends at %d after %d bytes, want %d", end, n, want)
+				t.Fatalf("FindHeadEnd() = %d after %d bytes, want %d as soon as the head is complete", end, n, want)
 			}
 			return
 		}
@@ -137,7 +137,7 @@ func TestResponseParserDeterminesBodyFraming(t *testing.T) {
 			got = fmt.Sprintf("%d %v close=%v", r.Status, r.Body, r.Close)
 		}
 		if got != c.want {
-			t.Errorf("%s %q: %s, want %s", c.method, c.text, got, c.want)
+			t.Errorf("Response.Parse() for method %s and text %q = %s, want %s", c.method, c.text, got, c.want)
 		}
 	}
 }
@@ -165,7 +165,7 @@ func TestChunkDecoderHandlesArbitrarySplits(t *testing.T) {
 			got, wire, done = append(got, piece[:n]...), wire[read:], end
 		}
 		if !bytes.Equal(got, content) || string(wire) != "GET" {
-			t.Fatalf("got %q and left %q, want %q", got, wire, content)
+			t.Fatalf("Decode() produced %q and left %q unread, want %q with \"GET\" unread", got, wire, content)
 		}
 	})
 }
@@ -176,7 +176,7 @@ func TestChunkDecoderRejectsMalformedChunks(t *testing.T) {
 		"1;" + strings.Repeat("a", maxChunkSizeLineBytes) + "\r\n", "0\r\n" + strings.Repeat("A: b\r\n", maxTrailerBytes)} {
 		var c ChunkDecoder
 		if _, _, _, err := c.Decode([]byte(text)); err == nil {
-			t.Errorf("%.20q is taken for a chunk", text)
+			t.Errorf("Decode(%.20q) succeeded, want an error for a malformed chunk", text)
 		}
 	}
 }
@@ -187,8 +187,8 @@ func TestParseValidatesHostHeader(t *testing.T) {
 		false: {`<a>"b:c`, "a:b", "a:1:2", ":80", "::1", "[::1", "[::1]x", "[]", "[a]", "[1.2.3.4]", "[::1%25lo]", "a,b", "a b", "u@a", "a%2", "a#", "é"},
 	} {
 		for _, host := range hosts {
-			if _, err := parse("GET / HTTP/1.1\r\nHost: " + host + "\r\n\r\n"); (err == nil) != want {
-				t.Errorf("Host %q: error %v, want valid = %v", host, err, want)
+			if _, err := parseRequest("GET / HTTP/1.1\r\nHost: " + host + "\r\n\r\n"); (err == nil) != want {
+				t.Errorf("Parse() with Host %q returned %v, want valid = %v", host, err, want)
 			}
 		}
 	}
@@ -200,7 +200,7 @@ func TestParseDoesNotAllocate(t *testing.T) {
 		var r Request
 		var err error
 		if n := testing.AllocsPerRun(100, func() { err = r.Parse(head) }); n != 0 || err != nil {
-			t.Errorf("Host %s: %v allocations, error %v", host, n, err)
+			t.Errorf("Parse() with Host %s made %v allocations and returned %v, want no allocations and no error", host, n, err)
 		}
 	}
 }

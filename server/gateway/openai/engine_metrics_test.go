@@ -20,7 +20,7 @@ func TestEngineLoadIsParsedFromPrometheusMetrics(t *testing.T) {
 		"triton":    {"nv_inference_pending_request_count{model=\"a\",version=\"1\"} 1\nnv_inference_pending_request_count{model=\"b\",version=\"1\"} 2\n", EngineLoad{0, 3, 0}},
 	} {
 		if got, ok := ParseEngineLoad(inference.ByName(name).Metrics, []byte(c.text)); !ok || got != c.want {
-			t.Errorf("%s: %+v %v, want %+v", name, got, ok, c.want)
+			t.Errorf("ParseEngineLoad() for %s = %+v, %v, want %+v", name, got, ok, c.want)
 		}
 	}
 	// SGLang reports a total and a per-priority value for each rank. Here, the two data-parallel
@@ -33,14 +33,14 @@ func TestEngineLoadIsParsedFromPrometheusMetrics(t *testing.T) {
 		}
 	}
 	if got, ok := ParseEngineLoad(inference.ByName("sglang").Metrics, []byte(text)); !ok || got.Waiting != 4 {
-		t.Errorf("%+v %v, want 4 that wait", got, ok)
+		t.Errorf("ParseEngineLoad() for SGLang with several ranks = %+v, %v, want 4 waiting requests", got, ok)
 	}
 	for _, text := range []string{"", "tgi_queue_size", "tgi_queue_size ", "tgi_queue_size{", "tgi_queue_size x\n", "tgi_queue_size NaN"} {
 		if got, ok := ParseEngineLoad(inference.ByName("tgi").Metrics, []byte(text)); ok {
-			t.Errorf("%q is read as %+v", text, got)
+			t.Errorf("ParseEngineLoad(%q) = %+v, true, want false", text, got)
 		}
 	}
 	if _, ok := ParseEngineLoad(inference.ByName("other").Metrics, []byte("a 1")); ok {
-		t.Error("an engine that nobody knows is read")
+		t.Error("ParseEngineLoad() for an unknown engine returned true, want false")
 	}
 }

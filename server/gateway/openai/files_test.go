@@ -6,8 +6,8 @@ import (
 	"testing"
 )
 
-// TestListPaginatesAcrossGatewaysEvenIfCursorObjectIsDeleted pages through objects from several gateways'
-// stores, and continues after a cursor whose object was deleted.
+// TestListPaginatesAcrossGatewaysEvenIfCursorObjectIsDeleted pages through objects from several
+// gateways' stores, and continues after a cursor whose object was deleted.
 func TestListPaginatesAcrossGatewaysEvenIfCursorObjectIsDeleted(t *testing.T) {
 	var all []ListItem
 	for i := range 7 {
@@ -33,12 +33,12 @@ func TestListPaginatesAcrossGatewaysEvenIfCursorObjectIsDeleted(t *testing.T) {
 			}
 		}
 		if want := map[string]string{"desc": "6543210", "asc": "0123456"}[order]; strings.Join(seen, "") != want {
-			t.Errorf("%s: %v, want %s", order, seen, want)
+			t.Errorf("Paginate() in %s order returned objects %v, want %s", order, seen, want)
 		}
 	}
 	a := ListQuery{After: NewObjectID(FileIDPrefix, 103, "aaaaaa", 0), Limit: 2}
 	if l := a.Paginate(all, true); len(l.Data) != 2 || l.Data[0].ID != NewObjectID(FileIDPrefix, 102, "aaaaaa", 2) || !l.HasMore {
-		t.Errorf("behind one that is gone: %+v", l)
+		t.Errorf("Paginate() after a deleted object = %+v, want the next 2 objects and HasMore", l)
 	}
 }
 
@@ -55,12 +55,12 @@ func TestInvalidBatchAndListParametersAreRejected(t *testing.T) {
 	} {
 		_, err := ParseCreateBatchRequest([]byte(body))
 		if want == "-" != (err == nil) || err != nil && err.(*Error).Param != want {
-			t.Errorf("%s: %v, want %q", body, err, want)
+			t.Errorf("ParseCreateBatchRequest(%s) returned %v, want an error for parameter %q (\"-\" means no error)", body, err, want)
 		}
 	}
 	for name, value := range map[string]string{"limit": "0", "order": "up"} {
 		if _, err := ParseListQuery(func(n string) string { return map[string]string{name: value}[n] }, 20, 100); err == nil {
-			t.Errorf("%s=%s is taken", name, value)
+			t.Errorf("ParseListQuery() with %s=%s succeeded, want an error", name, value)
 		}
 	}
 }
@@ -81,6 +81,6 @@ func TestCanceledOrFinalBatchStatusIsNeverOverwritten(t *testing.T) {
 		`"status":"cancelled","output_file_id":null,"error_file_id":null,"created_at":100,"in_progress_at":101,"expires_at":86500,"finalizing_at":null,"completed_at":null,` +
 		`"failed_at":null,"expired_at":null,"cancelling_at":102,"cancelled_at":104,"request_counts":{"total":0,"completed":0,"failed":0},"metadata":null}`
 	if string(text) != want {
-		t.Errorf("it is\n%s, want\n%s", text, want)
+		t.Errorf("JSON of the canceled batch =\n%s\nwant\n%s", text, want)
 	}
 }

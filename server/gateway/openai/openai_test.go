@@ -18,12 +18,12 @@ func TestParseJSONRequestFindsTopLevelModel(t *testing.T) {
 		`{"nested":{"model":"x"},"model":"m","n":-1.5e3}`: "m",
 	} {
 		if a, err := ParseJSONRequest([]byte(body)); err != nil || a.Model != want {
-			t.Errorf("%s: %q %v, want %q", body, a.Model, err, want)
+			t.Errorf("ParseJSONRequest(%s) returned model %q and error %v, want model %q", body, a.Model, err, want)
 		}
 	}
 	a, err := ParseJSONRequest([]byte(`{"messages":[{"content":"hi"}],"stream":true,"model":"m"}`))
 	if err != nil || !a.Stream || string(a.Prompt) != `[{"content":"hi"}]` {
-		t.Errorf("%+v %v", a, err)
+		t.Errorf("ParseJSONRequest() = %+v, %v, want a streaming request with the messages as its prompt", a, err)
 	}
 }
 
@@ -43,7 +43,7 @@ func TestParseJSONRequestRejectsInvalidBodies(t *testing.T) {
 	} {
 		_, err := ParseJSONRequest([]byte(body))
 		if err == nil || err.Error() != want {
-			t.Errorf("%.40s: %v, want %s", body, err, want)
+			t.Errorf("ParseJSONRequest(%.40s) returned %v, want %s", body, err, want)
 		}
 	}
 }
@@ -57,7 +57,7 @@ func FuzzRead(f *testing.F) {
 	f.Fuzz(func(t *testing.T, body []byte) {
 		if _, err := ParseJSONRequest(body); !utf8.Valid(body) {
 			if err == nil {
-				t.Fatalf("%q is not UTF-8, and is read", body)
+				t.Fatalf("ParseJSONRequest(%q) succeeded, want an error for invalid UTF-8", body)
 			}
 			return
 		}
@@ -72,11 +72,11 @@ func FuzzRead(f *testing.F) {
 		var there struct{ Model any }
 		valid := json.Valid(body) && json.Unmarshal(body, &map[string]json.RawMessage{}) == nil && strings.HasPrefix(strings.TrimLeft(string(body), " \t\r\n"), "{")
 		if valid != (err == nil) && !(err != nil && strings.Contains(err.Error(), "nesting exceeds")) {
-			t.Fatalf("%q: %v here, valid=%v there", body, err, valid)
+			t.Fatalf("scanning %q returned %v, want valid = %v as in encoding/json", body, err, valid)
 		}
 		var members map[string]json.RawMessage
 		if times == 1 && json.Unmarshal(body, &members) == nil && json.Unmarshal(members["model"], &there.Model) == nil && there.Model != model {
-			t.Fatalf("%q has the model %q here, and %q there", body, model, there.Model)
+			t.Fatalf("scanning %q found model %q, want %q as in encoding/json", body, model, there.Model)
 		}
 	})
 }
@@ -87,7 +87,7 @@ func TestParseMultipartRequestFindsModel(t *testing.T) {
 	model := "--x\r\nContent-Disposition: form-data; name=\"model\"\r\n\r\nwhisper\r\n"
 	for _, body := range []string{file + model + "--x--\r\n", model + file + "--x--"} {
 		if a, err := ParseMultipartRequest(kind, []byte(body)); err != nil || a.Model != "whisper" {
-			t.Errorf("%q: %+v %v", body, a, err)
+			t.Errorf("ParseMultipartRequest(%q) = %+v, %v, want model whisper", body, a, err)
 		}
 	}
 	for body, want := range map[string]string{
@@ -98,11 +98,11 @@ func TestParseMultipartRequestFindsModel(t *testing.T) {
 		"--x\r\nabc\r\n--x--":   "a part of the multipart form has no blank line after its headers",
 	} {
 		if _, err := ParseMultipartRequest(kind, []byte(body)); err == nil || err.Error() != want {
-			t.Errorf("%q: %v, want %s", body, err, want)
+			t.Errorf("ParseMultipartRequest(%q) returned %v, want %s", body, err, want)
 		}
 	}
 	if _, err := ParseMultipartRequest("multipart/form-data", nil); err == nil {
-		t.Error("a form without a boundary is read")
+		t.Error("ParseMultipartRequest() without a boundary succeeded, want an error")
 	}
 }
 
@@ -110,7 +110,7 @@ func FuzzForm(f *testing.F) {
 	f.Add("multipart/form-data; boundary=x", []byte("--x\r\nContent-Disposition: form-data; name=\"model\"\r\n\r\nm\r\n--x--"))
 	f.Fuzz(func(t *testing.T, kind string, body []byte) {
 		if a, err := ParseMultipartRequest(kind, body); err == nil && a.Model == "" {
-			t.Fatal("a form is read that names no model")
+			t.Fatal("ParseMultipartRequest() succeeded with an empty model, want an error")
 		}
 	})
 }
@@ -125,24 +125,24 @@ func TestTokenUsageIsReadFromSplitAndStreamedResponses(t *testing.T) {
 			rest = rest[n:]
 		}
 		if got := m.UsageOrEstimate(99); got != (TokenUsage{Prompt: 11, Completion: 22}) {
-			t.Errorf("in parts of %d: %+v", size, got)
+			t.Errorf("UsageOrEstimate() after %d-byte parts = %+v, want 11 prompt and 22 completion tokens", size, got)
 		}
 	}
 	var m UsageMeter
 	m.ScanEvents([]byte("data: {\"usage\":null}\n\ndata: {}\r\n\r\n: ping\n\n"))
 	if got := m.UsageOrEstimate(99); got != (TokenUsage{Prompt: 99, Completion: 2}) {
-		t.Errorf("a stream that tells no usage: %+v", got)
+		t.Errorf("UsageOrEstimate() for a stream without usage = %+v, want the estimate of 99 prompt and 2 completion tokens", got)
 	}
 	m.ScanEvents([]byte("data: {\"usage\":{\"input_tokens\":5,\"output_tokens\":6}}\n\ndata: [DONE]\n\n"))
 	if got := m.UsageOrEstimate(99); got != (TokenUsage{Prompt: 5, Completion: 6}) {
-		t.Errorf("a stream that tells its usage: %+v", got)
+		t.Errorf("UsageOrEstimate() for a stream with usage = %+v, want 5 prompt and 6 completion tokens", got)
 	}
 }
 
 func TestEndOfLastCompleteServerSentEventIsFound(t *testing.T) {
 	for text, want := range map[string]int{"": 0, "data: 1": 0, "data: 1\n": 0, "data: 1\n\n": 9, "data: 1\n\ndata: 2\n": 9, "data: 1\r\n\r\nx": 11, "a\r\rb": 3} {
 		if got := CompleteEventsLen([]byte(text)); got != want {
-			t.Errorf("%q: %d, want %d", text, got, want)
+			t.Errorf("CompleteEventsLen(%q) = %d, want %d", text, got, want)
 		}
 	}
 }
@@ -150,22 +150,22 @@ func TestEndOfLastCompleteServerSentEventIsFound(t *testing.T) {
 func TestErrorJSONMatchesOpenAIFormat(t *testing.T) {
 	e := &Error{Status: 429, Type: TypeRateLimit, Code: "c", Message: `a "b"`, RetryAfter: 1500 * time.Millisecond}
 	if got, want := string(e.JSON()), `{"error":{"message":"a \"b\"","type":"rate_limit_error","param":null,"code":"c"}}`; got != want {
-		t.Errorf("%s, want %s", got, want)
+		t.Errorf("Error.JSON() = %s, want %s", got, want)
 	}
 	if e.RetryAfterSeconds() != 2 {
-		t.Errorf("try again after %d s, want 2", e.RetryAfterSeconds())
+		t.Errorf("RetryAfterSeconds() = %d, want 2", e.RetryAfterSeconds())
 	}
 }
 
-// TestEightByteStringScanMatchesBytewiseScan compares hasNoSpecialBytes, which checks eight bytes at
-// once, with the lookup table for every pair of bytes at every position.
+// TestEightByteStringScanMatchesBytewiseScan compares hasNoSpecialBytes, which checks eight bytes
+// at once, with the lookup table for every pair of bytes at every position.
 func TestEightByteStringScanMatchesBytewiseScan(t *testing.T) {
 	for at := range 7 {
 		for two := range 1 << 16 {
 			b := []byte("abcdefgh")
 			b[at], b[at+1] = byte(two), byte(two>>8)
 			if got := hasNoSpecialBytes(binary.LittleEndian.Uint64(b)); got != (unescapedStringBytes[b[at]] && unescapedStringBytes[b[at+1]]) {
-				t.Fatalf("%q: plain is %t", b, got)
+				t.Fatalf("hasNoSpecialBytes(%q) = %t, want %t", b, got, !got)
 			}
 		}
 	}
@@ -176,12 +176,13 @@ func TestUnicodeEscapeAcceptsOnlyHexDigits(t *testing.T) {
 		body := append([]byte(`{"model":"m","x":"\u000`), byte(c), '"', '}')
 		want := strings.IndexByte("0123456789abcdefABCDEF", byte(c)) >= 0
 		if _, err := ParseJSONRequest(body); (err == nil) != want {
-			t.Errorf("byte %#02x: got error %v, want accepted = %t", c, err, want)
+			t.Errorf("ParseJSONRequest() with byte %#02x in a Unicode escape returned %v, want accepted = %t", c, err, want)
 		}
 	}
 }
 
-// FuzzLongRequest checks that a valid body has the same meaning with and without the checks of its strings.
+// FuzzLongRequest checks that a valid body has the same meaning with and without the checks of its
+// strings.
 func FuzzLongRequest(f *testing.F) {
 	for _, body := range []string{
 		`{"prompt":"a\\","model":"m"}`, `{"prompt":"a\\\",\"model\":\"x","model":"m","stream":true}`, `{"prompt":"","model":"\u006d"}`,
@@ -195,10 +196,10 @@ func FuzzLongRequest(f *testing.F) {
 		got, err := ParseJSONRequest(long)
 		if !json.Valid([]byte(body)) || !utf8.ValidString(body) {
 			if err == nil && (got.Model == "" || !utf8.ValidString(got.Model) || got.CheckSkippedStrings(long) == nil) {
-				t.Fatalf("an invalid body passed with the model %q", got.Model)
+				t.Fatalf("ParseJSONRequest() and CheckSkippedStrings() accepted an invalid body with model %q, want an error", got.Model)
 			}
 		} else if got.skippedStrings = false; (err == nil) != (wantErr == nil) || !reflect.DeepEqual(got, want) {
-			t.Fatalf("got %+v (%v), want %+v (%v)", got, err, want, wantErr)
+			t.Fatalf("ParseJSONRequest() of the padded body = %+v, %v, want %+v, %v", got, err, want, wantErr)
 		}
 	})
 }

@@ -22,7 +22,7 @@ func TestMessagesUsageIsMergedByField(t *testing.T) {
 		m.Reset(FormatMessages)
 		m.ScanEvents([]byte(c.stream))
 		if got := m.UsageOrEstimate(99); got != c.want {
-			t.Errorf("%s: got %+v, want %+v", name, got, c.want)
+			t.Errorf("%s: UsageOrEstimate() = %+v, want %+v", name, got, c.want)
 		}
 	}
 }
@@ -36,14 +36,14 @@ func TestNativeUsageIsReadFromSplitResponses(t *testing.T) {
 			m.ScanBody([]byte(list[at:min(at+size, len(list))]))
 		}
 		if got := m.UsageOrEstimate(99); got != (TokenUsage{111, 222}) {
-			t.Fatalf("in parts of %d: %+v", size, got)
+			t.Fatalf("UsageOrEstimate() after %d-byte parts = %+v, want 111 prompt and 222 completion tokens", size, got)
 		}
 	}
 	var m UsageMeter
 	m.Reset(FormatNative)
 	m.ScanEvents([]byte("data: {\"tokens_evaluated\":7,\"tokens_predicted\":1}\n\ndata: {\"tokens_evaluated\":7,\"tokens_predicted\":4}\n\n"))
 	if got := m.UsageOrEstimate(99); got != (TokenUsage{7, 4}) {
-		t.Errorf("a stream with running totals: %+v", got)
+		t.Errorf("UsageOrEstimate() for a stream with running totals = %+v, want 7 prompt and 4 completion tokens", got)
 	}
 }
 
@@ -54,7 +54,7 @@ func TestPromptEstimateCountsTokenIDsAndSystemPrompt(t *testing.T) {
 		`{"model":"m","system":"12345678901234","messages":[]}`: 5,
 	} {
 		if req, err := ParseJSONRequest([]byte(body)); err != nil || req.Prompt == nil || req.EstimatePromptTokens() != want {
-			t.Errorf("%s: %d tokens (%v), want %d", body, req.EstimatePromptTokens(), err, want)
+			t.Errorf("EstimatePromptTokens() for %s = %d (parse error %v), want %d", body, req.EstimatePromptTokens(), err, want)
 		}
 	}
 }
@@ -74,7 +74,7 @@ func TestUsageOfEngineSpecificEndpoints(t *testing.T) {
 		var m UsageMeter
 		m.Reset(FormatOf(c.endpoint))
 		if m.ScanBody([]byte(c.body)); m.UsageOrEstimate(7) != c.want {
-			t.Errorf("%s: got %+v, want %+v", c.endpoint, m.UsageOrEstimate(7), c.want)
+			t.Errorf("UsageOrEstimate() for %s = %+v, want %+v", c.endpoint, m.UsageOrEstimate(7), c.want)
 		}
 	}
 }
