@@ -7,16 +7,16 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-func read(t *testing.T, schedule, zone string) *Schedule {
+func mustParseSchedule(t *testing.T, schedule, zone string) *Schedule {
 	t.Helper()
 	s, err := ParseSchedule(&pb.CronSpec{Schedule: schedule, TimeZone: zone}, time.LoadLocation)
 	if err != nil {
-		t.Fatalf("%q in %s: %v", schedule, zone, err)
+		t.Fatalf("ParseSchedule(%q) in zone %q failed: %v", schedule, zone, err)
 	}
 	return s
 }
 
-func at(t *testing.T, text string) time.Time {
+func mustParseTime(t *testing.T, text string) time.Time {
 	t.Helper()
 	v, err := time.Parse(time.RFC3339, text)
 	if err != nil {
@@ -52,12 +52,12 @@ func TestScheduleHandlesDaylightSavingTransitions(t *testing.T) {
 		{"Pacific/Apia", "0 9 30 * *", "2011-12-29T08:00:00-10:00", []string{"2011-12-31T09:00:00+14:00", "2012-01-30T09:00:00+14:00"}},
 		{"", "@every 10m", "2026-11-01T00:03:00Z", []string{"2026-11-01T00:13:00Z", "2026-11-01T00:23:00Z"}},
 	} {
-		s := read(t, c.schedule, c.zone)
-		from := at(t, c.from)
+		s := mustParseSchedule(t, c.schedule, c.zone)
+		from := mustParseTime(t, c.from)
 		for _, want := range c.want {
 			next := s.Next(from)
-			if !next.Equal(at(t, want)) {
-				t.Errorf("%q after %s: %s, want %s", c.schedule, from.In(s.zone).Format(time.RFC3339), next.In(s.zone).Format(time.RFC3339), want)
+			if !next.Equal(mustParseTime(t, want)) {
+				t.Errorf("schedule %q: Next(%s) = %s, want %s", c.schedule, from.In(s.zone).Format(time.RFC3339), next.In(s.zone).Format(time.RFC3339), want)
 			}
 			from = next
 		}
@@ -77,11 +77,11 @@ func TestScheduleParsesNonPortableCronSyntax(t *testing.T) {
 		{"0 0 * * 5-7", []string{friday, saturday, sunday, "2026-12-04"}}, {"0 0 * * 5-7/2,mon", []string{friday, sunday, monday, "2026-12-04"}},
 		{"0 0 * * 1-7", []string{friday, saturday, sunday, monday}}, {"@weekly", []string{sunday, "2026-12-06"}}, {"@monthly", []string{"2026-12-01", "2027-01-01"}},
 	} {
-		s, from := read(t, c.schedule, ""), at(t, "2026-11-26T12:00:00Z")
+		s, from := mustParseSchedule(t, c.schedule, ""), mustParseTime(t, "2026-11-26T12:00:00Z")
 		for _, want := range c.want {
 			from = s.Next(from)
 			if got := from.Format(time.DateOnly); got != want {
-				t.Errorf("%q: %s, want %s", c.schedule, got, want)
+				t.Errorf("schedule %q: Next() = %s, want %s", c.schedule, got, want)
 			}
 		}
 	}
@@ -95,16 +95,16 @@ func TestLatestMissedRunMatchesBruteForce(t *testing.T) {
 	}
 	now := time.Date(2026, 11, 3, 10, 7, 30, 0, time.UTC).UnixMilli()
 	for _, text := range []string{"* * * * *", "30 1 * * *", "0 0 1 * *", "0 9 * * 1-5", "*/7 3 * * *", "@every 7m"} {
-		s := read(t, text, "America/New_York")
+		s := mustParseSchedule(t, text, "America/New_York")
 		for _, days := range []int64{0, 1, 3, 40} {
 			job := &pb.Job{SubmittedMs: now - days*24*time.Hour.Milliseconds() - time.Hour.Milliseconds()}
 			first, ok := s.NextDue(job)
 			if !ok {
-				t.Fatalf("%q is never due", text)
+				t.Fatalf("schedule %q: NextDue() found no run, want one", text)
 			}
 			if first > now {
 				if next := s.NextStart(job, now); next != first {
-					t.Errorf("%q is due at %s, and people are told %s", text, time.UnixMilli(first), time.UnixMilli(next))
+					t.Errorf("schedule %q: NextStart() = %s, want the due time %s", text, time.UnixMilli(next), time.UnixMilli(first))
 				}
 				continue
 			}
@@ -114,10 +114,10 @@ func TestLatestMissedRunMatchesBruteForce(t *testing.T) {
 				want = next
 			}
 			if got := s.LatestDue(first, now); got != want {
-				t.Errorf("%q, %d days: %s, want %s", text, days, time.UnixMilli(got), time.UnixMilli(want))
+				t.Errorf("schedule %q, submitted %d days ago: LatestDue() = %s, want %s", text, days, time.UnixMilli(got), time.UnixMilli(want))
 			}
 			if told := s.NextStart(job, now); told != next {
-				t.Errorf("%q, %d days: people are told %s, and it is %s", text, days, time.UnixMilli(told), time.UnixMilli(next))
+				t.Errorf("schedule %q, submitted %d days ago: NextStart() = %s, want %s", text, days, time.UnixMilli(told), time.UnixMilli(next))
 			}
 		}
 	}

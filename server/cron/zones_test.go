@@ -22,19 +22,19 @@ const (
 	day                 = 24 * time.Hour
 )
 
-// change is one transition of a time zone's UTC offset.
-type change struct {
+// zoneTransition is one transition of a time zone's UTC offset.
+type zoneTransition struct {
 	zone *time.Location
 	at   time.Time
 }
 
-// changes returns the zone's transitions from firstYear to lastYear.
-func changes(zone *time.Location) (all []change) {
+// zoneTransitions returns the zone's transitions from firstYear to lastYear.
+func zoneTransitions(zone *time.Location) (all []zoneTransition) {
 	until := time.Date(lastYear+1, 1, 1, 0, 0, 0, 0, time.UTC)
 	for at := time.Date(firstYear, 1, 1, 0, 0, 0, 0, time.UTC); at.Before(until); at = at.Add(day) {
 		_, offset := at.In(zone).Zone()
 		if _, then := at.Add(day).In(zone).Zone(); then != offset {
-			all = append(all, change{zone, at.Add(time.Duration(sort.Search(86400, func(seconds int) bool {
+			all = append(all, zoneTransition{zone, at.Add(time.Duration(sort.Search(86400, func(seconds int) bool {
 				_, now := at.Add(time.Duration(seconds) * time.Second).In(zone).Zone()
 				return now != offset
 			})) * time.Second).In(zone)})
@@ -43,14 +43,14 @@ func changes(zone *time.Location) (all []change) {
 	return all
 }
 
-// clock returns the wall-clock time of t as a UTC time.
-func clock(t time.Time) time.Time {
+// wallClock returns the wall-clock time of t as a UTC time.
+func wallClock(t time.Time) time.Time {
 	return time.Date(t.Year(), t.Month(), t.Day(), t.Hour(), t.Minute(), t.Second(), t.Nanosecond(), time.UTC)
 }
 
-// kind returns a key that is equal for transitions that differ only in their date.
-func (c change) kind() string {
-	before, after := clock(c.at.Add(-time.Second)).Add(time.Second), clock(c.at)
+// kindKey returns a key that is equal for transitions that differ only in their date.
+func (c zoneTransition) kindKey() string {
+	before, after := wallClock(c.at.Add(-time.Second)).Add(time.Second), wallClock(c.at)
 	return before.Format("15:04:05 ") + after.Sub(before).String()
 }
 
@@ -67,48 +67,50 @@ func TestCronRunsOncePerDayInEveryTimeZone(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		for _, c := range changes(zone) {
-			if seen[c.kind()] {
+		for _, c := range zoneTransitions(zone) {
+			if seen[c.kindKey()] {
 				continue
 			}
-			seen[c.kind()] = true
-			days := daysOf(c.at.Add(-3*day), c.at.Add(3*day))
-			before, after := clock(c.at.Add(-time.Second)).Add(time.Second), clock(c.at)
+			seen[c.kindKey()] = true
+			days := localDatesBetween(c.at.Add(-3*day), c.at.Add(3*day))
+			before, after := wallClock(c.at.Add(-time.Second)).Add(time.Second), wallClock(c.at)
 			for _, w := range []time.Time{before, after, before.Add(after.Sub(before) / 2), before.Add(-time.Minute), after.Add(time.Minute), before.Truncate(day), before.Truncate(day).Add(-time.Minute)} {
-				everyDay(t, c, days, w, "* * *", func(time.Time) bool { return true })
-				everyDay(t, c, days, w, fmt.Sprintf("* * %d", w.Weekday()), func(d time.Time) bool { return d.Weekday() == w.Weekday() })
-				everyDay(t, c, days, w, fmt.Sprintf("%d * *", w.Day()), func(d time.Time) bool { return d.Day() == w.Day() })
+				checkRunsOncePerDay(t, c, days, w, "* * *", func(time.Time) bool { return true })
+				checkRunsOncePerDay(t, c, days, w, fmt.Sprintf("* * %d", w.Weekday()), func(d time.Time) bool { return d.Weekday() == w.Weekday() })
+				checkRunsOncePerDay(t, c, days, w, fmt.Sprintf("%d * *", w.Day()), func(d time.Time) bool { return d.Day() == w.Day() })
 			}
 			for _, schedule := range []string{"*/15 * * * *", "0 * * * *", "0 */6 * * *", "30 1,2,23 * * *", "*/20 0-4 * * *"} {
-				everyTime(t, c, schedule)
+				checkRunsMinuteByMinute(t, c, schedule)
 			}
 		}
 		if allDays {
 			from, to := time.Date(firstYear, 1, 1, 0, 0, 0, 0, zone), time.Date(lastYear+1, 1, 1, 0, 0, 0, 0, zone)
-			days := daysOf(from, to)
+			days := localDatesBetween(from, to)
 			for _, w := range []time.Duration{0, 150 * time.Minute, 23*time.Hour + 30*time.Minute} {
-				everyDay(t, change{zone, from}, days, clock(from).Add(w), "* * *", func(time.Time) bool { return true })
+				checkRunsOncePerDay(t, zoneTransition{zone, from}, days, wallClock(from).Add(w), "* * *", func(time.Time) bool { return true })
 			}
 		}
 	}
 	if len(seen) < 20 {
-		t.Errorf("only %d kinds of changes were found: %v", len(seen), seen)
+		t.Errorf("the test found %d kinds of clock transitions, want at least 20: %v", len(seen), seen)
 	}
 }
 
-// daysOf returns the local dates between two times, without the partial first and last days.
-func daysOf(from, to time.Time) []time.Time {
+// localDatesBetween returns the local dates between two times, without the partial first and last
+// days.
+func localDatesBetween(from, to time.Time) []time.Time {
 	var days []time.Time
 	for at := from; at.Before(to); at = at.Add(15 * time.Minute) {
-		if d := clock(at).Truncate(day); !slices.Contains(days[max(0, len(days)-2):], d) {
+		if d := wallClock(at).Truncate(day); !slices.Contains(days[max(0, len(days)-2):], d) {
 			days = append(days, d)
 		}
 	}
 	return days[1 : len(days)-1]
 }
 
-// everyDay checks that a schedule for one time of day fires once on each matching day in days.
-func everyDay(t *testing.T, c change, days []time.Time, wall time.Time, rest string, named func(time.Time) bool) {
+// checkRunsOncePerDay checks that a schedule for one time of day fires once on each matching day in
+// days.
+func checkRunsOncePerDay(t *testing.T, c zoneTransition, days []time.Time, wall time.Time, rest string, named func(time.Time) bool) {
 	t.Helper()
 	var want, got []string
 	for d := days[0]; !d.After(days[len(days)-1]); d = d.Add(day) {
@@ -121,9 +123,9 @@ func everyDay(t *testing.T, c change, days []time.Time, wall time.Time, rest str
 		}
 	}
 	schedule := fmt.Sprintf("%d %d %s", wall.Minute(), wall.Hour(), rest)
-	s := read(t, schedule, c.zone.String())
+	s := mustParseSchedule(t, schedule, c.zone.String())
 	for at := s.Next(c.at.Add(-5 * day)); !at.IsZero(); at = s.Next(at) {
-		d := clock(at.In(c.zone)).Truncate(day)
+		d := wallClock(at.In(c.zone)).Truncate(day)
 		if d.After(days[len(days)-1]) {
 			break
 		}
@@ -132,27 +134,27 @@ func everyDay(t *testing.T, c change, days []time.Time, wall time.Time, rest str
 		}
 	}
 	if !slices.Equal(got, want) {
-		t.Errorf("%s, clock set at %s: %q runs on %v, want %v", c.zone, c.at, schedule, got, want)
+		t.Errorf("zone %s, transition at %s: schedule %q runs on %v, want %v", c.zone, c.at, schedule, got, want)
 	}
 }
 
-// everyTime checks a schedule minute by minute over two days. A run must start whenever the wall
-// clock matches the schedule. A repeated time fires twice only for an hourly schedule, and the only
-// extra runs replace times that the clock skipped.
-func everyTime(t *testing.T, c change, schedule string) {
+// checkRunsMinuteByMinute checks a schedule minute by minute over two days. A run must start
+// whenever the wall clock matches the schedule. A repeated time fires twice only for an hourly
+// schedule, and the only extra runs replace times that the clock skipped.
+func checkRunsMinuteByMinute(t *testing.T, c zoneTransition, schedule string) {
 	t.Helper()
-	s := read(t, schedule, c.zone.String())
+	s := mustParseSchedule(t, schedule, c.zone.String())
 	due := func(w time.Time) bool { return s.fields.Next(w.Add(-time.Second)).Equal(w) }
 	instants := map[time.Time]bool{}
-	before, after := clock(c.at.Add(-time.Second)).Add(time.Second), clock(c.at)
+	before, after := wallClock(c.at.Add(-time.Second)).Add(time.Second), wallClock(c.at)
 	next := s.Next(c.at.Add(-day - time.Second))
 	for at := c.at.Add(-day); at.Before(c.at.Add(day)); at = at.Add(time.Minute) {
-		w := clock(at)
+		w := wallClock(at)
 		want := due(w) && (s.hourly || !instants[w])
 		instants[w] = true
 		leaped := !at.Before(c.at) && w.Before(after.Add(after.Sub(before))) || at.Before(c.at) && !w.Before(before.Add(before.Sub(after)))
 		if runs := next.Equal(at); runs != want && !(runs && leaped) {
-			t.Errorf("%s, clock set at %s: %q at %s: runs %v, want %v", c.zone, c.at, schedule, at, runs, want)
+			t.Errorf("zone %s, transition at %s: schedule %q runs at %s = %v, want %v", c.zone, c.at, schedule, at, runs, want)
 			return
 		}
 		if !next.After(at) {
@@ -181,6 +183,6 @@ func TestTimeZoneNamesMatchGoDatabase(t *testing.T) {
 	}
 	slices.Sort(want)
 	if !slices.Equal(TimeZoneNames(), want) {
-		t.Errorf("zones.txt has %d names, and the database %d; write these into it:\n%s", len(TimeZoneNames()), len(want), strings.Join(want, "\n"))
+		t.Errorf("zones.txt (%d names) differs from Go's time zone database (%d names); replace its content with:\n%s", len(TimeZoneNames()), len(want), strings.Join(want, "\n"))
 	}
 }

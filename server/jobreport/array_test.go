@@ -7,8 +7,8 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestArrayJobExplanationSummarizesChildJobsByState uses an array job whose members are running, pending or
-// failed for different reasons.
+// TestArrayJobExplanationSummarizesChildJobsByState uses an array job whose members are running,
+// pending or failed for different reasons.
 func TestArrayJobExplanationSummarizesChildJobsByState(t *testing.T) {
 	x := state.Begin(state.New(), 1, 1)
 	put := func(j *pb.Job) {
@@ -18,11 +18,11 @@ func TestArrayJobExplanationSummarizesChildJobsByState(t *testing.T) {
 			j.State = pb.JobState_JOB_STATE_RUNNING
 		}
 		if f := x.PutJob(state.CopyJob(j)); f != nil {
-			t.Fatal(f)
+			t.Fatalf("PutJob() of a new job failed: %v", f)
 		}
 		if j.State = final; final != pb.JobState_JOB_STATE_PENDING {
 			if f := x.PutJob(j); f != nil {
-				t.Fatal(f)
+				t.Fatalf("PutJob() with the final state failed: %v", f)
 			}
 		}
 	}
@@ -47,6 +47,6 @@ func TestArrayJobExplanationSummarizesChildJobsByState(t *testing.T) {
 	const want = "4 of 7 array jobs are unfinished; 1 running; 3 pending: waiting for align-1 (same index) to finish; " +
 		"indices 4-5 cancelled: dependency not met: job align-1 (same index) failed; index 1 failed: rank 0: exit 1"
 	if reason.Reason != want || reason.FailedIndices != "1,4-5" || reason.Details[2] != "index 6 pending: needs 1 GPU" {
-		t.Errorf("got %q, failed %s, %q\nwant %q", reason.Reason, reason.FailedIndices, reason.Details, want)
+		t.Errorf("ExplainArray() returned reason %q, failed indices %s and details %q\nwant reason %q, failed indices 1,4-5 and a detail for index 6", reason.Reason, reason.FailedIndices, reason.Details, want)
 	}
 }

@@ -8,9 +8,9 @@ import (
 	"pgregory.net/rapid"
 )
 
-// story parses one attempt per line. Each line lists events with their times in seconds, such as
-// "placed 0, running 1, step 1 2.5, save 3, broken 4, ended 5".
-func story(t *testing.T, text string) (attempts []AttemptTimeline) {
+// parseTimelines parses one attempt per line. Each line lists events with their times in seconds,
+// such as "placed 0, running 1, step 1 2.5, save 3, broken 4, ended 5".
+func parseTimelines(t *testing.T, text string) (attempts []AttemptTimeline) {
 	t.Helper()
 	for line := range strings.SplitSeq(strings.TrimSpace(text), "\n") {
 		a := AttemptTimeline{Epoch: uint64(len(attempts) + 1), Width: 1}
@@ -25,7 +25,7 @@ func story(t *testing.T, text string) (attempts []AttemptTimeline) {
 				_, err = fmt.Sscan(rest, &seconds)
 			}
 			if err != nil {
-				t.Fatalf("%q: %v", moment, err)
+				t.Fatalf("timeline event %q is malformed: %v", moment, err)
 			}
 			at := int64(seconds * 1000)
 			switch word {
@@ -44,7 +44,7 @@ func story(t *testing.T, text string) (attempts []AttemptTimeline) {
 			case "step":
 				a.Steps = append(a.Steps, StepSample{At: at, Number: step})
 			default:
-				t.Fatalf("what is %q?", word)
+				t.Fatalf("timeline has the unknown event %q", word)
 			}
 		}
 		attempts = append(attempts, a)
@@ -64,7 +64,7 @@ func (a AttemptBreakdown) String() string {
 }
 
 func TestGoodputSplitsAttemptTimeIntoPhases(t *testing.T) {
-	for _, c := range []struct{ name, story, want string }{
+	for _, c := range []struct{ name, timeline, want string }{
 		{"one attempt", `placed 1, running 3, step 1 10, step 2 11, step 3 12, broken 13, ended 13.5`,
 			"preparing 2, starting 6, steps 3, noticing 1, stopping 0.5"},
 		{"two steps are done again", `placed 1, running 2, step 1 3, step 2 4, step 3 5, step 4 6, broken 6.5, ended 7
@@ -88,11 +88,11 @@ placed 21, running 22, resumed 15, step 20 27, step 30 37, step 40 47, broken 47
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			var got []string
-			for _, a := range BreakDownAttempts(story(t, c.story), 100_000) {
+			for _, a := range BreakDownAttempts(parseTimelines(t, c.timeline), 100_000) {
 				got = append(got, a.String())
 			}
 			if text := strings.Join(got, "\n"); text != c.want {
-				t.Errorf("got\n%s\nwant\n%s", text, c.want)
+				t.Errorf("BreakDownAttempts() =\n%s\nwant\n%s", text, c.want)
 			}
 		})
 	}
@@ -121,11 +121,11 @@ func TestGoodputPhasesSumToAllocatedTime(t *testing.T) {
 				a.Ended = now
 			}
 			if got, want := account.Sum(), max(0, a.Ended-a.Placed); got != want {
-				t.Fatalf("%v of attempt %+v, which held its devices for %d", account.PhaseDurations, a, want)
+				t.Fatalf("phase durations %v of attempt %+v do not sum to its allocated time %d", account.PhaseDurations, a, want)
 			}
 			for part, ms := range account.PhaseDurations {
 				if ms < 0 {
-					t.Fatalf("part %d of attempt %+v took %d", part, a, ms)
+					t.Fatalf("phase %d of attempt %+v lasted %d ms, want a non-negative duration", part, a, ms)
 				}
 			}
 		}

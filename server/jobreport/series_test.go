@@ -29,28 +29,28 @@ func TestDownsamplingPreservesRangeAndMean(t *testing.T) {
 		}
 		resp := c.Response()
 		if len(resp.Series) != 1 || resp.FromMs != 5000 {
-			t.Fatalf("%d series from %d", len(resp.Series), resp.FromMs)
+			t.Fatalf("Response() has %d series starting at %d ms, want 1 series starting at 5000 ms", len(resp.Series), resp.FromMs)
 		}
 		s := resp.Series[0]
 		n := len(s.AtS)
 		if s.Name != "loss" || s.Rank != 3 || n > limit || len(values) <= limit && n != len(values) || 2*n < min(limit, len(values)) {
-			t.Fatalf("%s of rank %d has %d points of %d values, at most %d", s.Name, s.Rank, n, len(values), limit)
+			t.Fatalf("series %s of rank %d has %d points for %d values, want loss of rank 3 with one point per value, or between half and all of the limit %d", s.Name, s.Rank, n, len(values), limit)
 		}
 		low, high := math.Inf(1), math.Inf(-1)
 		for i := range n {
 			low, high = min(low, s.Least[i]), max(high, s.Most[i])
 			if s.Value[i] < s.Least[i]-1e-9 || s.Value[i] > s.Most[i]+1e-9 || i > 0 && s.AtS[i] <= s.AtS[i-1] {
-				t.Fatalf("point %d: %g between %g and %g at %g", i, s.Value[i], s.Least[i], s.Most[i], s.AtS[i])
+				t.Fatalf("point %d has mean %g, minimum %g, maximum %g and time %g, want the mean within that range and increasing times", i, s.Value[i], s.Least[i], s.Most[i], s.AtS[i])
 			}
 		}
 		if low != least || high != highest || s.AtS[n-1] > float64(len(values)-1) {
-			t.Fatalf("between %g and %g, want %g and %g", low, high, least, highest)
+			t.Fatalf("the downsampled series ranges from %g to %g, want %g to %g and no point after the last value", low, high, least, highest)
 		}
 	})
 }
 
-// TestMetricsResponseSizeIsBoundedForManySeries checks that many long series stay within the limits of
-// one response, and that further metric names are dropped.
+// TestMetricsResponseSizeIsBoundedForManySeries checks that many long series stay within the limits
+// of one response, and that further metric names are dropped.
 func TestMetricsResponseSizeIsBoundedForManySeries(t *testing.T) {
 	c, err := NewSeriesCollector(&pb.GetSeriesRequest{Points: maxPointsPerSeries})
 	if err != nil {
@@ -72,7 +72,7 @@ func TestMetricsResponseSizeIsBoundedForManySeries(t *testing.T) {
 		points += len(s.Value)
 	}
 	if len(resp.Series) != maxSeries || points > maxTotalPoints || points != c.totalPoints {
-		t.Errorf("%d series with %d points, which were counted as %d", len(resp.Series), points, c.totalPoints)
+		t.Errorf("Response() has %d series with %d points (totalPoints = %d), want %d series and a matching total of at most %d", len(resp.Series), points, c.totalPoints, maxSeries, maxTotalPoints)
 	}
 }
 
@@ -89,7 +89,7 @@ func TestMeasuredUsageIsSeparateFromTaskMetrics(t *testing.T) {
 		got += fmt.Sprintf("%s %q %d %v %v; ", s.Name, s.Unit, s.Epoch, s.AtS, s.Value)
 	}
 	if want := `cpu "cores" 2 [0.01] [1.5]; memory "" 2 [0] [3]; memory "bytes" 2 [0.01] [9]; `; got != want {
-		t.Errorf("got  %s\nwant %s", got, want)
+		t.Errorf("Response() series = %s\nwant %s", got, want)
 	}
 }
 
@@ -102,7 +102,7 @@ func TestMetricsQueryRejectsInvalidPointCount(t *testing.T) {
 		{&pb.GetSeriesRequest{Points: -1}, "points: the number of points per series must be from 2 to 2000, not -1 (hint: omit the field to get 500 points)"},
 	} {
 		if _, err := NewSeriesCollector(c.req); err == nil || fault.Kind(err) != pb.ErrorKind_ERROR_KIND_INVALID || err.Error() != c.want {
-			t.Errorf("%v: %v", c.req, err)
+			t.Errorf("NewSeriesCollector(%v) returned %v, want the INVALID error %q", c.req, err, c.want)
 		}
 	}
 }

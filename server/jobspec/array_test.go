@@ -50,7 +50,7 @@ func TestArrayJobSyntaxAcceptsCountsRangesAndLimits(t *testing.T) {
 		if a, err := ParseArray(text); err != nil {
 			f := fault.From(err).Fault
 			if got = f.Message; f.Hint == "" {
-				t.Errorf("%q is refused without a hint", text)
+				t.Errorf("ParseArray(%q) returned an error without a hint, want a hint", text)
 			}
 		} else if a.Indices == "" {
 			got = fmt.Sprintf("%d copies, %d at a time", a.Count, a.Parallel)
@@ -58,7 +58,7 @@ func TestArrayJobSyntaxAcceptsCountsRangesAndLimits(t *testing.T) {
 			got = fmt.Sprintf("%s, %d at a time", a.Indices, a.Parallel)
 		}
 		if got != want {
-			t.Errorf("%q is read as %s, want %s", text, got, want)
+			t.Errorf("ParseArray(%q) = %s, want %s", text, got, want)
 		}
 	}
 }

@@ -37,8 +37,8 @@ type describedField struct {
 	file func(value string) string // returns a file in which the field has a YAML value
 }
 
-// describedFields returns the fields of a mapping and of all mappings within it. file returns a file
-// in which the mapping has the given entries.
+// describedFields returns the fields of a mapping and of all mappings within it. file returns a
+// file in which the mapping has the given entries.
 func describedFields(mapping []fields.Field, prefix string, file func(entries string) string) (all []describedField) {
 	for _, f := range mapping {
 		withValue := func(value string) string { return file(f.Name + ": " + value) }
@@ -79,7 +79,7 @@ func (k fileKind) acceptedKeys(t *testing.T, file, path string) (keys []string) 
 	}}
 	root := d.parseTree([]byte(file))
 	if root == nil {
-		t.Fatalf("%s: %v", file, d.sortedErrors())
+		t.Fatalf("parseTree(%s) failed: %v", file, d.sortedErrors())
 	}
 	k.decode(d, root)
 	// The rule for a queue's "parent" exists only to report an error.
@@ -104,7 +104,7 @@ func TestEveryJobFileFieldIsDocumented(t *testing.T) {
 		compare("{}", "", kind.root.Fields)
 		for _, f := range kind.fields() {
 			if f.Type.Name == "" || f.Default == "" || f.Example == "" || !strings.HasSuffix(f.Description, ".") {
-				t.Errorf("%s needs a type, a default, an example and a description that ends with a period", f.path)
+				t.Errorf("the documentation of field %s needs a type, a default, an example and a description that ends with a period", f.path)
 			}
 			step, nested := f.Type.Nested()
 			if f.path == "queues[].children" {
@@ -157,37 +157,37 @@ func exampleFile(t *testing.T, f describedField, value string) []byte {
 	var context, example, parsedValue any
 	for text, into := range map[string]*any{exampleContexts[longest]: &context, f.file("VALUE"): &example, value: &parsedValue} {
 		if err := yaml.Unmarshal([]byte(text), into); err != nil {
-			t.Fatalf("%s: %v", f.path, err)
+			t.Fatalf("Unmarshal() of the example for field %s failed: %v", f.path, err)
 		}
 	}
-	src, err := yaml.Marshal(merge(context, example, parsedValue))
+	src, err := yaml.Marshal(mergeExample(context, example, parsedValue))
 	if err != nil {
 		t.Fatal(err)
 	}
 	return src
 }
 
-// merge copies the single chain of mappings and lists in example into context, and sets the
+// mergeExample copies the single chain of mappings and lists in example into context, and sets the
 // innermost element to value.
-func merge(context, example, value any) any {
+func mergeExample(context, example, value any) any {
 	switch e := example.(type) {
 	case map[string]any:
 		merged := map[string]any{}
 		existing, _ := context.(map[string]any)
 		maps.Copy(merged, existing)
 		for key := range e {
-			merged[key] = merge(existing[key], e[key], value)
+			merged[key] = mergeExample(existing[key], e[key], value)
 		}
 		return merged
 	case []any:
 		existing, _ := context.([]any)
-		return []any{merge(append(existing, nil)[0], e[0], value)}
+		return []any{mergeExample(append(existing, nil)[0], e[0], value)}
 	}
 	return value
 }
 
-// isRepeated reports whether the field at path is also described at another path.
-func isRepeated(path string) bool {
+// isDescribedElsewhere reports whether the field at path is also described at another path.
+func isDescribedElsewhere(path string) bool {
 	return strings.HasPrefix(path, "roles[].") && path != "roles[].name" ||
 		strings.HasPrefix(path, "service.health.startup.") || strings.HasPrefix(path, "service.health.live.")
 }
@@ -232,7 +232,7 @@ func TestDocumentedFieldExamplesAreValid(t *testing.T) {
 	for _, kind := range fileKinds {
 		validate := compileSchema(t, kind.root)
 		for _, f := range kind.fields() {
-			if isRepeated(f.path) {
+			if isDescribedElsewhere(f.path) {
 				continue
 			}
 			for _, value := range append(enumValues(f.Type), f.Example) {
@@ -247,18 +247,18 @@ func TestDocumentedFieldExamplesAreValid(t *testing.T) {
 					src = bytes.Replace(src, []byte("checkpoint:\n"), []byte("checkpoint:\n  path: out\n"), 1)
 				}
 				if err := kind.parse(src); err != nil {
-					t.Errorf("the parser rejects %s: %s: %v\n%s", f.path, value, err, src)
+					t.Errorf("the parser rejects the documented example %s: %s, want it accepted: %v\n%s", f.path, value, err, src)
 				}
 				if err := validate(src); err != nil {
-					t.Errorf("the schema rejects %s: %s: %v", f.path, value, err)
+					t.Errorf("the JSON schema rejects the documented example %s: %s, want it accepted: %v", f.path, value, err)
 				}
 			}
 		}
 	}
 }
 
-// TestSchemaAcceptsValidFiles checks the schemas against the example jobs, and against every file in
-// testdata that the parser accepts.
+// TestSchemaAcceptsValidFiles checks the schemas against the example jobs, and against every file
+// in testdata that the parser accepts.
 func TestSchemaAcceptsValidFiles(t *testing.T) {
 	var files []txtar.File
 	for _, pattern := range []string{"testdata/*.txt", "testdata/*/*.txt", "../../deploy/jobs/*.yaml"} {
@@ -282,11 +282,11 @@ func TestSchemaAcceptsValidFiles(t *testing.T) {
 			}
 			checked++
 			if err := validate(file.Data); err != nil {
-				t.Errorf("%s: %v", file.Name, err)
+				t.Errorf("the JSON schema rejects %s, want it accepted as by the parser: %v", file.Name, err)
 			}
 		}
 		if checked < 2 {
-			t.Errorf("only %d %s files were checked", checked, kind.name)
+			t.Errorf("the test checked %d %s files, want at least 2", checked, kind.name)
 		}
 	}
 }
@@ -299,7 +299,7 @@ func TestSchemaAndParserRejectSameInvalidFiles(t *testing.T) {
 		"service: {health: {ready: {path: /health}}}",
 	} {
 		if src := []byte("command: ls\n" + mistake); validate(src) == nil || fileKinds[0].parse(src) == nil {
-			t.Errorf("%s: the schema and the parser must both reject the file", mistake)
+			t.Errorf("the JSON schema or the parser accepts %q, want both to reject the file", mistake)
 		}
 	}
 }

@@ -40,18 +40,18 @@ time_limit: 1h30m
 		t.Fatal(err)
 	}
 	if name, text, err := Format(spec); err != nil || name != "train.yaml" || string(text) != file {
-		t.Errorf("got %s, %v:\n%s\nwant:\n%s", name, err, text, file)
+		t.Errorf("Format() returned name %s, error %v and text:\n%s\nwant train.yaml with:\n%s", name, err, text, file)
 	}
 }
 
 func checkFormatRoundTrip(t interface{ Errorf(string, ...any) }, spec *pb.JobSpec) {
 	name, text, err := Format(spec)
 	if err != nil {
-		t.Errorf("cannot format %v: %v\n%s", spec, err, jobFields(canonicalSpec(spec)).marshal())
+		t.Errorf("Format(%v) failed: %v\n%s", spec, err, jobFields(canonicalSpec(spec)).marshal())
 		return
 	}
 	if got, err := Parse(name, text); err != nil || !proto.Equal(canonicalSpec(got), canonicalSpec(spec)) {
-		t.Errorf("%s\nparses as %v, %v; want %v", text, got, err, spec)
+		t.Errorf("Parse() of the formatted job file\n%s\nreturned %v, %v, want %v", text, got, err, spec)
 	}
 }
 
@@ -70,18 +70,18 @@ func TestFormatRoundTripsValidJobFiles(t *testing.T) {
 		}
 	}
 	if valid == 0 {
-		t.Error("testdata has no valid job file")
+		t.Error("testdata has no valid job file, want at least one")
 	}
 }
 
-// TestJobFileFormatterWritesEveryDocumentedField fails if a new field of job files is missing from Format. It
-// skips validation, because many fields are valid only together with other fields.
+// TestJobFileFormatterWritesEveryDocumentedField fails if a new field of job files is missing from
+// Format. It skips validation, because many fields are valid only together with other fields.
 func TestJobFileFormatterWritesEveryDocumentedField(t *testing.T) {
 	decode := func(text string) *pb.JobSpec {
 		d := &decoder{path: "/jobs/job.yaml", lines: map[string]int{}}
 		root := d.parseTree([]byte(text))
 		if root == nil {
-			t.Fatalf("%s: %v", text, d.sortedErrors())
+			t.Fatalf("parseTree(%s) failed: %v", text, d.sortedErrors())
 		}
 		return canonicalSpec(d.decodeJob(root))
 	}
@@ -112,7 +112,7 @@ func TestJobFileFormatterWritesEveryDocumentedField(t *testing.T) {
 		want = canonicalSpec(want)
 		text := jobFields(want).marshal()
 		if got := decode(string(text)); !proto.Equal(got, want) {
-			t.Errorf("%s:\n%s\nparses as %v; want %v", f.path, text, got, want)
+			t.Errorf("field %s: the formatted job file\n%s\nparses as %v, want %v", f.path, text, got, want)
 		}
 	}
 }
@@ -134,6 +134,6 @@ func TestJobFileFormatterPreservesArbitraryText(t *testing.T) {
 func TestJobFileFormatterRejectsSubsetOfJobArray(t *testing.T) {
 	spec := &pb.JobSpec{Name: "part", Array: &pb.ArraySpec{Indices: "3", Whole: "0-9"}, Roles: []*pb.RoleSpec{{Name: DefaultRoleName, Count: 1, Command: []string{"true"}}}}
 	if _, text, err := Format(spec); fault.Kind(err) != pb.ErrorKind_ERROR_KIND_CONFLICT {
-		t.Errorf("got %v:\n%s", err, text)
+		t.Errorf("Format() of a partial job array returned %v, want a CONFLICT error; output:\n%s", err, text)
 	}
 }

@@ -19,7 +19,7 @@ func TestURLInputGetsAnArtifactNameAndAPath(t *testing.T) {
 	}
 	for _, text := range []string{"hf://model", "hf://datasets/rows", "hf://a/b/../c", "hf://a/b@x/../y", "s3://", "https://example.com/a"} {
 		if _, _, err := ParseInput(text); err == nil {
-			t.Errorf("ParseInput(%q) succeeded", text)
+			t.Errorf("ParseInput(%q) succeeded, want an error", text)
 		}
 	}
 }
@@ -30,6 +30,6 @@ func TestURLInputIsRejectedWithoutTheCLI(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := f.RejectProjects(); err == nil || !strings.Contains(err.Error(), "only the llmos command can import") {
-		t.Errorf("RejectProjects() = %v", err)
+		t.Errorf("RejectProjects() = %v, want an error that only the llmos command can import", err)
 	}
 }

@@ -15,10 +15,10 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// conversation runs a txtar golden file. For each section that isWant selects, it passes the
+// checkGoldenFile runs a txtar golden file. For each section that isWant selects, it passes the
 // preceding input sections to answer and compares the result with that section. With -rewrite, it
 // updates the golden file instead.
-func conversation(t *testing.T, name string, isWant func(string) bool, answer func(files []txtar.File) string) {
+func checkGoldenFile(t *testing.T, name string, isWant func(string) bool, answer func(files []txtar.File) string) {
 	t.Helper()
 	archive, err := txtar.ParseFile(name)
 	if err != nil {
@@ -35,7 +35,7 @@ func conversation(t *testing.T, name string, isWant func(string) bool, answer fu
 		if *rewrite {
 			f.Data = []byte(got)
 		} else if got != string(f.Data) {
-			t.Errorf("%s: %s\n%s\ngot:\n%s\nwant:\n%s", name, present[0].Name, present[0].Data, got, f.Data)
+			t.Errorf("golden file %s: the output for %s does not match\ninput:\n%s\ngot:\n%s\nwant:\n%s", name, present[0].Name, present[0].Data, got, f.Data)
 		}
 		present = nil
 	}
@@ -47,12 +47,12 @@ func conversation(t *testing.T, name string, isWant func(string) bool, answer fu
 }
 
 func TestParsedSetsOfJobFilesMatchGoldenOutput(t *testing.T) {
-	conversation(t, "testdata/sets/all.txt", func(n string) bool { return n == "want" }, func(present []txtar.File) string {
+	checkGoldenFile(t, "testdata/sets/all.txt", func(n string) bool { return n == "want" }, func(present []txtar.File) string {
 		var files []*File
 		for _, g := range present {
 			f, err := ParseFile(g.Name, "/jobs/"+g.Name, g.Data)
 			if err != nil {
-				return show(nil, err)
+				return formatSpecOrErrors(nil, err)
 			}
 			files = append(files, f)
 		}
@@ -85,24 +85,24 @@ func TestJobFilesAreOrderedByDependencies(t *testing.T) {
 		}
 		sorted, needs, err := SortByDependencies(files)
 		if err != nil {
-			if acyclic(files) {
-				t.Fatalf("refused without a cycle: %v", err)
+			if isAcyclic(files) {
+				t.Fatalf("SortByDependencies() of files without a cycle returned %v, want no error", err)
 			}
 			return
 		}
 		for i, f := range sorted {
 			for k, dep := range f.Spec.After {
 				if needs[i][k] >= i || sorted[needs[i][k]].Spec.Name != dep.Job {
-					t.Fatalf("%s stands before %s", f.Name, dep.Job)
+					t.Fatalf("SortByDependencies() put %s before its dependency %s, want the dependency first", f.Name, dep.Job)
 				}
 			}
 		}
 	})
 }
 
-// acyclic reports whether the files' dependencies have no cycle. It repeatedly removes the files
+// isAcyclic reports whether the files' dependencies have no cycle. It repeatedly removes the files
 // that have no remaining dependencies.
-func acyclic(files []*File) bool {
+func isAcyclic(files []*File) bool {
 	left := map[string]*File{}
 	for _, f := range files {
 		left[f.Spec.Name] = f
@@ -125,9 +125,9 @@ func acyclic(files []*File) bool {
 	return true
 }
 
-func showQueues(queues []*pb.Queue, err error) string {
+func formatQueuesOrErrors(queues []*pb.Queue, err error) string {
 	if err != nil {
-		return show(nil, err)
+		return formatSpecOrErrors(nil, err)
 	}
 	var b strings.Builder
 	for _, q := range queues {
@@ -151,8 +151,8 @@ func showQueues(queues []*pb.Queue, err error) string {
 }
 
 func TestQueueFilesMatchGoldenOutput(t *testing.T) {
-	conversation(t, "testdata/queues/all.txt", func(n string) bool { return strings.HasSuffix(n, ".want") }, func(present []txtar.File) string {
-		return showQueues(ParseQueues("/q/"+present[0].Name, present[0].Data))
+	checkGoldenFile(t, "testdata/queues/all.txt", func(n string) bool { return strings.HasSuffix(n, ".want") }, func(present []txtar.File) string {
+		return formatQueuesOrErrors(ParseQueues("/q/"+present[0].Name, present[0].Data))
 	})
 }
 
@@ -170,7 +170,7 @@ func TestInvalidQueueDefinitionsAreRejected(t *testing.T) {
 	} {
 		err := ValidateQueues(queues)
 		if err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("got %v, want %q", err, want)
+			t.Errorf("ValidateQueues() = %v, want an error that contains %q", err, want)
 		}
 	}
 	if err := ValidateQueues([]*pb.Queue{{Name: "default", Weight: 1}}); err != nil {
@@ -194,17 +194,17 @@ func FuzzQueues(f *testing.F) {
 		queues, err := ParseQueues("/q/fuzz.yaml", src)
 		if err == nil {
 			if err := ValidateQueues(queues); err != nil {
-				t.Fatalf("parsed, and does not validate: %v", err)
+				t.Fatalf("ValidateQueues() of queues that ParseQueues() accepted = %v, want nil", err)
 			}
 			return
 		}
 		var errs ErrorList
 		if !errors.As(err, &errs) || len(errs) == 0 || queues != nil {
-			t.Fatalf("queues %v with error %v", queues, err)
+			t.Fatalf("ParseQueues() = %v, %v, want no queues and a non-empty ErrorList", queues, err)
 		}
 		for _, e := range errs {
 			if e.Fault.Kind != pb.ErrorKind_ERROR_KIND_INVALID || e.Fault.Message == "" || e.Fault.Line < 0 {
-				t.Fatalf("fault %s", prototext.Format(e.Fault))
+				t.Fatalf("ParseQueues() returned the error %s, want kind INVALID, a message and a non-negative line", prototext.Format(e.Fault))
 			}
 		}
 	})

@@ -17,10 +17,11 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-var rewrite = flag.Bool("rewrite", false, "write what Parse says into testdata")
+var rewrite = flag.Bool("rewrite", false, "update the golden files in testdata")
 
-// show formats a spec as text, or formats its errors one per line as the CLI prints them.
-func show(spec *pb.JobSpec, err error) string {
+// formatSpecOrErrors formats a spec as text, or formats its errors one per line as the CLI prints
+// them.
+func formatSpecOrErrors(spec *pb.JobSpec, err error) string {
 	var errs ErrorList
 	if errors.As(err, &errs) {
 		var b strings.Builder
@@ -51,7 +52,7 @@ func show(spec *pb.JobSpec, err error) string {
 func TestJobFilesMatchGoldenOutput(t *testing.T) {
 	files, err := filepath.Glob("testdata/*.txt")
 	if err != nil || len(files) == 0 {
-		t.Fatalf("no conversations: %v", err)
+		t.Fatalf("Glob(testdata/*.txt) found no golden files, want at least one (error %v)", err)
 	}
 	for _, name := range files {
 		archive, err := txtar.ParseFile(name)
@@ -60,11 +61,11 @@ func TestJobFilesMatchGoldenOutput(t *testing.T) {
 		}
 		for i := 0; i+1 < len(archive.Files); i += 2 {
 			in, want := archive.Files[i], &archive.Files[i+1]
-			got := show(Parse("/jobs/"+in.Name, in.Data))
+			got := formatSpecOrErrors(Parse("/jobs/"+in.Name, in.Data))
 			if *rewrite {
 				want.Data = []byte(got)
 			} else if got != string(want.Data) {
-				t.Errorf("%s: %s\n%s\ngot:\n%s\nwant:\n%s", name, in.Name, in.Data, got, want.Data)
+				t.Errorf("golden file %s: Parse(%s) does not match\ninput:\n%s\ngot:\n%s\nwant:\n%s", name, in.Name, in.Data, got, want.Data)
 			}
 		}
 		if *rewrite {
@@ -83,17 +84,17 @@ func TestParseEnforcesSizeAndNestingLimits(t *testing.T) {
 		"levels deep":                        strings.Repeat("- ", 5000) + "x",
 		"the limit is 50000":                 "command: [" + strings.Repeat("a,", 60_000) + "]",
 		"key is longer":                      strings.Repeat("k", 500) + ": 1",
-		"after YAML merge keys are expanded": "a: &a {" + keys(4000) + "}\n" + strings.Repeat("b: {<<: *a}\n", 100),
+		"after YAML merge keys are expanded": "a: &a {" + yamlMappingEntries(4000) + "}\n" + strings.Repeat("b: {<<: *a}\n", 100),
 	}
 	for want, src := range cases {
 		_, err := Parse("x.yaml", []byte(src))
 		if err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("want a fault that says %q, got %v", want, err)
+			t.Errorf("Parse() returned %v, want an error that contains %q", err, want)
 		}
 	}
 }
 
-func keys(n int) string {
+func yamlMappingEntries(n int) string {
 	var b strings.Builder
 	for i := range n {
 		fmt.Fprintf(&b, "k%d: 1,", i)
@@ -110,10 +111,10 @@ func TestParseLimitsNumberOfErrors(t *testing.T) {
 	_, err := Parse("x.yaml", []byte(src.String()))
 	var errs ErrorList
 	if !errors.As(err, &errs) || len(errs) != maxReportedErrors+1 {
-		t.Fatalf("got %d faults", len(errs))
+		t.Fatalf("Parse() of 500 unknown fields returned %d errors, want %d", len(errs), maxReportedErrors+1)
 	}
 	if last := errs[maxReportedErrors].Fault.Message; last != "400 more errors are not shown" {
-		t.Errorf("the last says %q", last)
+		t.Errorf("the last Parse() error is %q, want \"400 more errors are not shown\"", last)
 	}
 }
 
@@ -121,10 +122,10 @@ func TestParseErrorsCombineIntoOneAPIError(t *testing.T) {
 	_, err := Parse("x.yaml", []byte("command: x\ncount: -1\npriority: 101\n"))
 	one := fault.From(err).Fault
 	if one.Kind != pb.ErrorKind_ERROR_KIND_INVALID || one.Field != "count" || one.Line != 2 {
-		t.Errorf("got %s", prototext.Format(one))
+		t.Errorf("the combined Parse() error is %s, want kind INVALID for field count on line 2", prototext.Format(one))
 	}
 	if want := "invalid task count -1: must be at least 1; priority: 101 is out of range"; one.Message != want {
-		t.Errorf("got %q, want %q", one.Message, want)
+		t.Errorf("the combined Parse() error has the message %q, want %q", one.Message, want)
 	}
 }
 
@@ -145,17 +146,17 @@ func FuzzParse(f *testing.F) {
 		spec, err := Parse("/jobs/fuzz.yaml", src)
 		if err == nil {
 			if err := Validate(spec); err != nil {
-				t.Fatalf("parsed, and does not validate: %v", err)
+				t.Fatalf("Validate() of a spec that Parse() accepted = %v, want nil", err)
 			}
 			return
 		}
 		var errs ErrorList
 		if !errors.As(err, &errs) || len(errs) == 0 || spec != nil {
-			t.Fatalf("spec %v with error %v", spec, err)
+			t.Fatalf("Parse() = %v, %v, want no spec and a non-empty ErrorList", spec, err)
 		}
 		for _, e := range errs {
 			if e.Fault.Kind != pb.ErrorKind_ERROR_KIND_INVALID || e.Fault.Message == "" || e.Fault.Line < 0 {
-				t.Fatalf("fault %s", prototext.Format(e.Fault))
+				t.Fatalf("Parse() returned the error %s, want kind INVALID, a message and a non-negative line", prototext.Format(e.Fault))
 			}
 		}
 	})
@@ -175,7 +176,7 @@ func TestExampleJobFilesParse(t *testing.T) {
 			continue // This is not a job file. The tests in deploy/jobs cover it.
 		}
 		if _, err := Parse("/jobs/"+filepath.Base(name), src); err != nil {
-			t.Errorf("%s:\n%v", name, err)
+			t.Errorf("Parse() of the example %s failed:\n%v", name, err)
 		}
 	}
 }

@@ -11,7 +11,7 @@ func TestLocalDirIsResolvedWithTheClientsConventions(t *testing.T) {
 		{`C:\job.yaml`, `D:\src`, `D:\src`, "/"},
 	} {
 		if local := resolveLocalDir(c.file, c.dir); local != c.local || WorkdirFor(local) != c.workdir {
-			t.Errorf("%s in %s: got %s and workdir %s, want %s and %s", c.dir, c.file, local, WorkdirFor(local), c.local, c.workdir)
+			t.Errorf("resolveLocalDir() for %s in %s = %s with workdir %s, want %s and %s", c.dir, c.file, local, WorkdirFor(local), c.local, c.workdir)
 		}
 	}
 }

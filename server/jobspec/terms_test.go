@@ -31,7 +31,7 @@ func TestTimeExpressionsAreParsedIntoTimestamps(t *testing.T) {
 			got = err.Error()
 		}
 		if !strings.Contains(got, c.want) {
-			t.Errorf("%q: %s, want %s", c.text, got, c.want)
+			t.Errorf("ParseTime(%q) = %s, want %s", c.text, got, c.want)
 		}
 	}
 }
@@ -39,12 +39,12 @@ func TestTimeExpressionsAreParsedIntoTimestamps(t *testing.T) {
 func TestPriorityAndDependencyStringsAreParsed(t *testing.T) {
 	for text, want := range map[string]int32{"low": 25, "normal": 50, "high": 75, "urgent": 90, "LOW": 25, "0": 0, "100": 100, "7": 7} {
 		if got, err := ParsePriority(text); err != nil || got != want {
-			t.Errorf("priority %s is %d (%v), want %d", text, got, err, want)
+			t.Errorf("ParsePriority(%q) = %d, %v, want %d", text, got, err, want)
 		}
 	}
 	for text, want := range map[string]string{"hihg": "did you mean high?", "1..3": "invalid priority", "": "invalid priority", "top": "use low, normal"} {
 		if _, err := ParsePriority(text); err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("priority %q: %v, want %q", text, err, want)
+			t.Errorf("ParsePriority(%q) returned %v, want an error that contains %q", text, err, want)
 		}
 	}
 	for text, want := range map[string]string{"a": "OK", "a:ok": "OK", "a:any": "ANY", "a:failed": "FAILED", "a:never": "must be ok, any, failed"} {
@@ -54,7 +54,7 @@ func TestPriorityAndDependencyStringsAreParsed(t *testing.T) {
 			got = err.Error()
 		}
 		if !strings.Contains(got, want) {
-			t.Errorf("after %s: %s, want %s", text, got, want)
+			t.Errorf("ParseDependency(%q) = %s, want %s", text, got, want)
 		}
 	}
 }
@@ -66,7 +66,7 @@ func TestParseCronScheduleRejectsInvalidInput(t *testing.T) {
 		"* * * * 8": "is not a valid day of week", "* * * * 5-8": "is not a valid day of week", "* * * * fri-mon": "is not a valid day of week", "1-0 * * * *": "is not a valid minute", "*/0 * * * *": "is not a valid minute", "* 24 * * *": "is not a valid hour",
 		"0 0 31 4 *": "never matches a date", "0 0 31 2 *": "never matches a date", "@every 1ms": "must be a duration of at least 1s", strings.Repeat("1,", 300) + "1 * * * *": "bytes long"} {
 		if _, err := ParseCronSchedule(&pb.CronSpec{Schedule: schedule}); err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("%q: %v, want %q", schedule, err, want)
+			t.Errorf("ParseCronSchedule(%q) returned %v, want an error that contains %q", schedule, err, want)
 		}
 	}
 	for zone, suggestion := range map[string]string{"europe/berlin": "Europe/Berlin", "Berlin": "Europe/Berlin", "Europe/Berln": "Europe/Berlin", "new york": "America/New_York",
@@ -77,7 +77,7 @@ func TestParseCronScheduleRejectsInvalidInput(t *testing.T) {
 			hint = "did you mean " + suggestion + "? Omit the time zone to use UTC"
 		}
 		if err == nil || !strings.Contains(err.Error(), "unknown time zone") || fault.From(err).Fault.Field != "time_zone" || fault.From(err).Fault.Hint != hint {
-			t.Errorf("%q: %v, want the hint %q", zone, err, hint)
+			t.Errorf("ParseCronSchedule() with time zone %q returned %v, want an \"unknown time zone\" error with the hint %q", zone, err, hint)
 		}
 	}
 }

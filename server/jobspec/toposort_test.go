@@ -19,7 +19,7 @@ func TestTopologicalSortPutsDependenciesFirst(t *testing.T) {
 		{[][]int{{1}, {0}, {}, {1}, {4}}, []int{2}},
 	} {
 		if got := jobspec.TopologicalOrder(c.waits); !slices.Equal(got, c.want) {
-			t.Errorf("%v: %v, want %v", c.waits, got, c.want)
+			t.Errorf("TopologicalOrder(%v) = %v, want %v", c.waits, got, c.want)
 		}
 	}
 }
@@ -33,6 +33,6 @@ func TestTopologicalOrderScalesToLongChains(t *testing.T) {
 	}
 	got := jobspec.TopologicalOrder(deps)
 	if len(got) != len(deps) || got[0] != len(deps)-1 || got[len(got)-1] != 0 {
-		t.Errorf("%d are placed, from %d to %d", len(got), got[0], got[len(got)-1])
+		t.Errorf("TopologicalOrder() returned %d nodes from %d to %d, want 200000 nodes from 199999 to 0", len(got), got[0], got[len(got)-1])
 	}
 }

@@ -30,7 +30,7 @@ func TestOnlyRolesWithFrameworkOrLauncherTrain(t *testing.T) {
 		file := "name: j\nroles: [" + c.roles + "]\n" + c.top
 		spec, err := Parse("j.yaml", []byte(file))
 		if err != nil {
-			t.Errorf("%s: %v", file, err)
+			t.Errorf("Parse(%s) failed: %v", file, err)
 			continue
 		}
 		SeparateAuxiliaryRoles(spec)
@@ -43,18 +43,18 @@ func TestOnlyRolesWithFrameworkOrLauncherTrain(t *testing.T) {
 			got += " " + text
 		}
 		if got != c.want {
-			t.Errorf("%s\ngot %q, want %q", file, got, c.want)
+			t.Errorf("job file %s\nhas the framework and roles %q, want %q", file, got, c.want)
 		}
 		name, text, err := Format(spec)
 		if err != nil {
-			t.Fatalf("%s: %v", file, err)
+			t.Fatalf("Format() of the spec from %s failed: %v", file, err)
 		}
 		again, err := Parse(name, text)
 		if err != nil {
-			t.Fatalf("%s: %v", text, err)
+			t.Fatalf("Parse() of the formatted job file %s failed: %v", text, err)
 		}
 		if SeparateAuxiliaryRoles(again); !proto.Equal(again, spec) {
-			t.Errorf("%s\nresubmitting the stored spec gives %v, want %v", file, again, spec)
+			t.Errorf("job file %s\nresubmitting the stored spec produced %v, want %v", file, again, spec)
 		}
 	}
 }

@@ -27,13 +27,13 @@ func indentJSON(b *strings.Builder, raw []byte) {
 	b.WriteByte('\n')
 }
 
-func good() *pb.JobSpec {
+func newValidSpec() *pb.JobSpec {
 	return &pb.JobSpec{Name: "a", Roles: []*pb.RoleSpec{{Name: "worker", Count: 1, Command: []string{"true"}}}}
 }
 
 func TestValidateReportsOneErrorPerInvalidField(t *testing.T) {
-	if err := Validate(good()); err != nil {
-		t.Fatalf("a plain spec: %v", err)
+	if err := Validate(newValidSpec()); err != nil {
+		t.Fatalf("Validate() of a valid spec = %v, want nil", err)
 	}
 	role := func(change func(r *pb.RoleSpec)) func(*pb.JobSpec) {
 		return func(s *pb.JobSpec) { change(s.Roles[0]) }
@@ -85,18 +85,18 @@ func TestValidateReportsOneErrorPerInvalidField(t *testing.T) {
 		}},
 	}
 	for _, c := range cases {
-		spec := proto.Clone(good()).(*pb.JobSpec)
+		spec := proto.Clone(newValidSpec()).(*pb.JobSpec)
 		c.change(spec)
 		err := Validate(spec)
 		if err == nil || !strings.Contains(err.Error(), c.want) {
-			t.Errorf("got %v, want %q", err, c.want)
+			t.Errorf("Validate() = %v, want an error that contains %q", err, c.want)
 		}
 		if errs, ok := err.(ErrorList); ok && len(errs) != 1 {
-			t.Errorf("%q: %d faults, want one: %v", c.want, len(errs), err)
+			t.Errorf("case %q: Validate() returned %d errors, want 1: %v", c.want, len(errs), err)
 		}
 	}
 	if err := Validate(nil); err == nil {
-		t.Error("no spec validates")
+		t.Error("Validate(nil) succeeded, want an error")
 	}
 }
 
@@ -118,14 +118,14 @@ func TestGeneratedJobFilesParseAndValidate(t *testing.T) {
 		}
 		spec, err := Parse("/x.yaml", []byte(b.String()))
 		if err != nil {
-			t.Fatalf("%s\n%v", b.String(), err)
+			t.Fatalf("Parse() of the generated job file\n%s\nfailed: %v", b.String(), err)
 		}
 		if err := Validate(spec); err != nil {
-			t.Fatalf("%s\n%v", b.String(), err)
+			t.Fatalf("Validate() of the generated job file\n%s\nfailed: %v", b.String(), err)
 		}
 		for i, role := range spec.Roles {
 			if role.Name != roles[i] || int(role.Count) != counts[i] {
-				t.Fatalf("role %d is %v", i, role)
+				t.Fatalf("parsed role %d = %v, want name %s and count %d", i, role, roles[i], counts[i])
 			}
 		}
 	})
@@ -133,10 +133,10 @@ func TestGeneratedJobFilesParseAndValidate(t *testing.T) {
 
 func TestQuantitiesWithUnitsAreParsed(t *testing.T) {
 	cases := []struct {
-		read func(string) (int64, error)
-		text string
-		want int64
-		says string
+		read      func(string) (int64, error)
+		text      string
+		want      int64
+		wantError string
 	}{
 		{ParseCPU, "2", 2000, ""}, {ParseCPU, "0.5", 500, ""}, {ParseCPU, "500m", 500, ""}, {ParseCPU, ".25", 250, ""},
 		{ParseCPU, "0.0001", 0, "invalid CPU amount"}, {ParseCPU, "2 cores", 0, "invalid CPU amount"}, {ParseCPU, "-1", 0, "negative"},
@@ -154,8 +154,8 @@ func TestQuantitiesWithUnitsAreParsed(t *testing.T) {
 	}
 	for _, c := range cases {
 		got, err := c.read(c.text)
-		if got != c.want || (err == nil) != (c.says == "") || err != nil && !strings.Contains(err.Error(), c.says) {
-			t.Errorf("%q: got %d, %v; want %d, %q", c.text, got, err, c.want, c.says)
+		if got != c.want || (err == nil) != (c.wantError == "") || err != nil && !strings.Contains(err.Error(), c.wantError) {
+			t.Errorf("parsing the quantity %q returned %d, %v, want %d and error text %q", c.text, got, err, c.want, c.wantError)
 		}
 	}
 }
@@ -183,13 +183,13 @@ func TestJobNameIsDerivedFromCommand(t *testing.T) {
 		"charlm":    {"charlm"},
 	} {
 		if got := NameFromCommand(command); got != want {
-			t.Errorf("For(%q) = %q, want %q", command, got, want)
+			t.Errorf("NameFromCommand(%q) = %q, want %q", command, got, want)
 		}
 	}
 	rapid.Check(t, func(t *rapid.T) {
 		name := NameFromCommand(rapid.SliceOfN(rapid.String(), 0, 4).Draw(t, "command"))
 		if !isValidName(name) {
-			t.Fatalf("%q is not a name", name)
+			t.Fatalf("NameFromCommand() = %q, want a valid job name", name)
 		}
 	})
 }
@@ -203,7 +203,7 @@ func TestServiceNameIsDerivedFromModelOrCommand(t *testing.T) {
 		"my-api":                     {"python", "my_api.py"},
 	} {
 		if got := ServiceNameFromCommand(command); got != want {
-			t.Errorf("ServiceNameFor(%q) = %q, want %q", command, got, want)
+			t.Errorf("ServiceNameFromCommand(%q) = %q, want %q", command, got, want)
 		}
 	}
 }

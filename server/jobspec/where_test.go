@@ -27,15 +27,15 @@ func TestNodeConstraintExpressionsAreParsed(t *testing.T) {
 	} {
 		e, err := ParseWhere(text)
 		if err != nil {
-			t.Errorf("%s: %v", text, err)
+			t.Errorf("ParseWhere(%q) failed: %v", text, err)
 			continue
 		}
 		if got := FormatWhere(e); got != want {
-			t.Errorf("%s: shown as %s, want %s", text, got, want)
+			t.Errorf("FormatWhere(ParseWhere(%q)) = %s, want %s", text, got, want)
 		}
 		c := &validator{}
 		if c.checkWhere("where", e); len(c.errs) > 0 {
-			t.Errorf("%s: parsed, and does not validate: %v", text, c.errs)
+			t.Errorf("checkWhere() of the parsed condition %q reported %v, want no errors", text, c.errs)
 		}
 	}
 	for text, want := range map[string]string{
@@ -72,7 +72,7 @@ func TestNodeConstraintExpressionsAreParsed(t *testing.T) {
 	} {
 		_, err := ParseWhere(text)
 		if err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("%.40q: got %v, want %q", text, err, want)
+			t.Errorf("ParseWhere(%.40q) returned %v, want an error that contains %q", text, err, want)
 		}
 	}
 }
@@ -110,10 +110,10 @@ func TestNodeConstraintsSurviveFormatAndParse(t *testing.T) {
 		}
 		got, err := ParseWhere(text)
 		if err != nil {
-			t.Fatalf("%s: %v", text, err)
+			t.Fatalf("ParseWhere(%q) failed: %v", text, err)
 		}
 		if !proto.Equal(got, e) {
-			t.Fatalf("%s is read as %v, and was %v", text, got, e)
+			t.Fatalf("ParseWhere(%q) = %v, want the original expression %v", text, got, e)
 		}
 	})
 }
@@ -129,10 +129,10 @@ func FuzzWhere(f *testing.F) {
 		}
 		again, err := ParseWhere(FormatWhere(e))
 		if err != nil && len(FormatWhere(e)) <= maxWhereBytes {
-			t.Fatalf("%q is shown as %q, which is refused: %v", text, FormatWhere(e), err)
+			t.Fatalf("FormatWhere(ParseWhere(%q)) = %q, want text that parses; ParseWhere() returned %v", text, FormatWhere(e), err)
 		}
 		if err == nil && !proto.Equal(e, again) {
-			t.Fatalf("%q is shown as %q, which is another condition", text, FormatWhere(e))
+			t.Fatalf("FormatWhere(ParseWhere(%q)) = %q, want text that parses to the same condition", text, FormatWhere(e))
 		}
 	})
 }
@@ -153,16 +153,16 @@ func TestMalformedNodeConstraintsAreRejected(t *testing.T) {
 		"where: the condition has more than 256 comparisons":      match("a", make([]string, 300)...),
 		"where: the condition has an empty subexpression (hint: ": {Expr: &pb.Expr_All{All: &pb.ExprList{}}},
 	} {
-		spec := good()
+		spec := newValidSpec()
 		spec.Placement = &pb.PlacementSpec{Where: e}
 		if err := Validate(spec); err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("got %v, want %q", err, want)
+			t.Errorf("Validate() = %v, want an error that contains %q", err, want)
 		}
 	}
 	if got := FormatWhere(nil); got != "" {
-		t.Errorf("no condition is shown as %q", got)
+		t.Errorf("FormatWhere(nil) = %q, want an empty string", got)
 	}
 	if got := FormatWhere(deep); !strings.HasSuffix(got, "not exists a") {
-		t.Errorf("a deep condition is shown as %q", got)
+		t.Errorf("FormatWhere() of a deeply nested condition = %q, want it to end with \"not exists a\"", got)
 	}
 }
