@@ -7,8 +7,8 @@ import (
 	"llmos/server/scheduler"
 )
 
-// bigCluster returns a partly allocated cluster with five kinds of nodes.
-func bigCluster(nodes int) []scheduler.Node {
+// newMixedCluster returns a partly allocated cluster with five kinds of nodes.
+func newMixedCluster(nodes int) []scheduler.Node {
 	cluster := make([]scheduler.Node, nodes)
 	for i := range cluster {
 		n := &cluster[i]
@@ -35,8 +35,8 @@ func bigCluster(nodes int) []scheduler.Node {
 	return cluster
 }
 
-// mixedJobs returns count pending jobs with realistic resource requests, most of them small.
-func mixedJobs(count int) []scheduler.Job {
+// newMixedJobs returns count pending jobs with realistic resource requests, most of them small.
+func newMixedJobs(count int) []scheduler.Job {
 	shapes := []scheduler.Role{
 		{Count: 1, Task: scheduler.TaskRequest{CPU: 8000, Memory: 64 << 30, GPUs: 1}},
 		{Count: 1, Task: scheduler.TaskRequest{CPU: 4000, Memory: 16 << 30, GPUs: 1, Share: 250}},
@@ -55,7 +55,7 @@ func mixedJobs(count int) []scheduler.Job {
 	return jobs
 }
 
-func benchmark(b *testing.B, s scheduler.Snapshot, policy scheduler.Policy) {
+func benchmarkSchedule(b *testing.B, s scheduler.Snapshot, policy scheduler.Policy) {
 	tasks := 0
 	b.ReportAllocs()
 	for b.Loop() {
@@ -67,51 +67,51 @@ func benchmark(b *testing.B, s scheduler.Snapshot, policy scheduler.Policy) {
 	b.ReportMetric(float64(len(s.Pending))*float64(b.N)/b.Elapsed().Seconds(), "jobs/s")
 }
 
-var whole = scheduler.Policy{MaxGangs: 1 << 20, MaxTasks: 1 << 20}
+var unlimitedPolicy = scheduler.Policy{MaxGangs: 1 << 20, MaxTasks: 1 << 20}
 
 // BenchmarkMixed5000Nodes1000Jobs measures one scheduling pass over 1,000 mixed jobs on 5,000
 // nodes.
 func BenchmarkMixed5000Nodes1000Jobs(b *testing.B) {
-	benchmark(b, scheduler.Snapshot{Nodes: bigCluster(5000), Pending: mixedJobs(1000)}, whole)
+	benchmarkSchedule(b, scheduler.Snapshot{Nodes: newMixedCluster(5000), Pending: newMixedJobs(1000)}, unlimitedPolicy)
 }
 
 // BenchmarkEqual5000Nodes10000Jobs schedules 10,000 identical single-task jobs, to measure the cost
 // of placing a job whose resource request the scheduler has already seen.
 func BenchmarkEqual5000Nodes10000Jobs(b *testing.B) {
-	jobs := mixedJobs(10_000)
+	jobs := newMixedJobs(10_000)
 	for i := range jobs {
 		jobs[i].Roles = []scheduler.Role{{Count: 1, Task: scheduler.TaskRequest{CPU: 8000, Memory: 64 << 30, GPUs: 1}}}
 		jobs[i].Rendezvous = false
 	}
-	benchmark(b, scheduler.Snapshot{Nodes: bigCluster(5000), Pending: jobs}, whole)
+	benchmarkSchedule(b, scheduler.Snapshot{Nodes: newMixedCluster(5000), Pending: jobs}, unlimitedPolicy)
 }
 
 // BenchmarkOneJob5000Nodes measures the scheduling latency that a single submit sees on 5,000
 // nodes.
 func BenchmarkOneJob5000Nodes(b *testing.B) {
-	benchmark(b, scheduler.Snapshot{Nodes: bigCluster(5000), Pending: mixedJobs(1)}, whole)
+	benchmarkSchedule(b, scheduler.Snapshot{Nodes: newMixedCluster(5000), Pending: newMixedJobs(1)}, unlimitedPolicy)
 }
 
 // BenchmarkNothingFits5000Nodes1000Jobs measures a pass over a full cluster with 1,000 jobs that do
 // not fit. The first job reserves capacity.
 func BenchmarkNothingFits5000Nodes1000Jobs(b *testing.B) {
-	nodes := bigCluster(5000)
+	nodes := newMixedCluster(5000)
 	for i := range nodes {
 		nodes[i].CPUFree = 500
 	}
-	jobs := mixedJobs(1000)
+	jobs := newMixedJobs(1000)
 	for i := range jobs {
 		jobs[i].WaitedMS = 60_000
 	}
-	benchmark(b, scheduler.Snapshot{Nodes: nodes, Pending: jobs}, whole)
+	benchmarkSchedule(b, scheduler.Snapshot{Nodes: nodes, Pending: jobs}, unlimitedPolicy)
 }
 
 func BenchmarkExplain5000Nodes(b *testing.B) {
-	nodes := bigCluster(5000)
+	nodes := newMixedCluster(5000)
 	for i := range nodes {
 		nodes[i].CPUFree = 500
 	}
-	plan := scheduler.Schedule(scheduler.Snapshot{Nodes: nodes, Pending: mixedJobs(1000)}, whole)
+	plan := scheduler.Schedule(scheduler.Snapshot{Nodes: nodes, Pending: newMixedJobs(1000)}, unlimitedPolicy)
 	for b.Loop() {
 		plan.Explain(plan.Pending[len(plan.Pending)-1].JobID)
 	}

@@ -7,9 +7,9 @@ import (
 	"llmos/server/scheduler"
 )
 
-// busyCluster returns a cluster with only a few free devices. Every running attempt uses one or
+// newBusyCluster returns a cluster with only a few free devices. Every running attempt uses one or
 // eight devices and has a predicted end time.
-func busyCluster(nodes, pending int) scheduler.Snapshot {
+func newBusyCluster(nodes, pending int) scheduler.Snapshot {
 	s := scheduler.Snapshot{NowMS: 10_000_000}
 	for i := range nodes {
 		n := scheduler.Node{ID: fmt.Sprintf("node-%05d", i), CPU: 128_000, CPUFree: 128_000, Memory: 1 << 40, MemFree: 1 << 40, PortMin: 20000, PortMax: 29999}
@@ -44,7 +44,7 @@ func busyCluster(nodes, pending int) scheduler.Snapshot {
 // pending jobs. The first job needs 64 devices, so the scheduler searches 78,500 predicted end
 // times for its earliest start.
 func BenchmarkReservation10000Nodes(b *testing.B) {
-	s := busyCluster(10_000, 10_000)
+	s := newBusyCluster(10_000, 10_000)
 	var cache scheduler.PassCache
 	for b.Loop() {
 		cache.Schedule(s, scheduler.Policy{NoPreempt: true})
@@ -54,7 +54,7 @@ func BenchmarkReservation10000Nodes(b *testing.B) {
 // BenchmarkConservative10000Nodes measures a pass over a full cluster with conservative backfill,
 // which reserves capacity for each of the first 100 jobs.
 func BenchmarkConservative10000Nodes(b *testing.B) {
-	s := busyCluster(10_000, 1_000)
+	s := newBusyCluster(10_000, 1_000)
 	var cache scheduler.PassCache
 	for b.Loop() {
 		cache.Schedule(s, scheduler.Policy{NoPreempt: true, Backfill: scheduler.BackfillConservative})
@@ -64,14 +64,14 @@ func BenchmarkConservative10000Nodes(b *testing.B) {
 // BenchmarkPreemption10000Nodes measures a pass over a full cluster in which 8 high-priority jobs
 // search for jobs to preempt.
 func BenchmarkPreemption10000Nodes(b *testing.B) {
-	s := busyCluster(10_000, 8)
+	s := newBusyCluster(10_000, 8)
 	for i := range s.Pending {
 		s.Pending[i].Priority = 90
 	}
 	var cache scheduler.PassCache
 	for b.Loop() {
 		if plan := cache.Schedule(s, scheduler.Policy{}); len(plan.Evictions) == 0 {
-			b.Fatal("nobody is stopped")
+			b.Fatal("Schedule() returned no evictions, want at least one")
 		}
 	}
 }
@@ -79,7 +79,7 @@ func BenchmarkPreemption10000Nodes(b *testing.B) {
 // BenchmarkQueues10000Nodes measures a pass over a full cluster whose jobs are in 30 queues with
 // quotas.
 func BenchmarkQueues10000Nodes(b *testing.B) {
-	s := busyCluster(10_000, 10_000)
+	s := newBusyCluster(10_000, 10_000)
 	for q := range 30 {
 		s.Queues = append(s.Queues, scheduler.Queue{Name: fmt.Sprint("q", q), Weight: 1,
 			Limits: []scheduler.QuotaLimit{{Resource: "gpu", Nominal: 2_600_000, Borrow: -1, Lend: -1}}})

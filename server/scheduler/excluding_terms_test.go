@@ -23,12 +23,12 @@ func TestReasonNamesOnlyConditionsThatExcludeNodes(t *testing.T) {
 		job := Job{Where: &NodeExpr{All: test.where}, Roles: []Role{{Name: "main", Count: 1, Task: TaskRequest{CPU: 2000}}}}
 		got := CheckFeasible(job, nodes)
 		if got.Text != test.text || test.remedy != "" && got.Remedy != test.remedy {
-			t.Errorf("where %s:\ngot  %q, %q\nwant %q, %q", job.Where, got.Text, got.Remedy, test.text, test.remedy)
+			t.Errorf("CheckFeasible() with the condition %s returned\nreason %q and remedy %q\nwant %q and %q", job.Where, got.Text, got.Remedy, test.text, test.remedy)
 		}
 	}
 	for want, where := range map[string][]NodeExpr{"": {isolates}, "where node is n1": {isolates, n1}} {
 		if got := describeNodeConstraints(&Job{Where: &NodeExpr{All: where}}, nodes); got != want {
-			t.Errorf("describeNodeConstraints = %q, want %q", got, want)
+			t.Errorf("describeNodeConstraints() = %q, want %q", got, want)
 		}
 	}
 }

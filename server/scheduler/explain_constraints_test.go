@@ -10,12 +10,12 @@ import (
 	"llmos/server/scheduler"
 )
 
-// nodeWord parses one option of the node and set commands that describes a node's topology or
-// stored data:
+// parseNodeOption parses one option of the node and set commands that describes a node's topology
+// or stored data:
 //
 //	label=KEY:VALUE numa=0,0,1,1 island=x,x,y,y mig=3:1g.10gb (the last 3 devices are slices)
 //	drained=yes|no unified=yes|no holds=ARTIFACT:GIB link=GIB_PER_SECOND
-func nodeWord(t *testing.T, n *scheduler.Node, key, value string) bool {
+func parseNodeOption(t *testing.T, n *scheduler.Node, key, value string) bool {
 	t.Helper()
 	name, rest, _ := strings.Cut(value, ":")
 	switch key {
@@ -30,45 +30,45 @@ func nodeWord(t *testing.T, n *scheduler.Node, key, value string) bool {
 		}
 	case "numa":
 		for i, word := range strings.Split(value, ",") {
-			n.Devices[i].NUMA = int32(number(t, word))
+			n.Devices[i].NUMA = int32(mustParseInt(t, word))
 		}
 	case "island":
 		for i, word := range strings.Split(value, ",") {
 			n.Devices[i].Island = word
 		}
 	case "mig":
-		for i := len(n.Devices) - int(number(t, name)); i < len(n.Devices); i++ {
+		for i := len(n.Devices) - int(mustParseInt(t, name)); i < len(n.Devices); i++ {
 			n.Devices[i].Profile = rest
 			n.Devices[i].Memory, n.Devices[i].MemFree = 10<<30, 10<<30
 		}
 	case "drained":
 		n.Drained = value == "yes"
 	case "holds":
-		n.Artifacts = append(slices.Clone(n.Artifacts), scheduler.InputArtifact{ID: name, Bytes: number(t, rest) << 30})
+		n.Artifacts = append(slices.Clone(n.Artifacts), scheduler.InputArtifact{ID: name, Bytes: mustParseInt(t, rest) << 30})
 	case "disk":
-		n.Disk, n.DiskFree = number(t, value)<<30, number(t, value)<<30
+		n.Disk, n.DiskFree = mustParseInt(t, value)<<30, mustParseInt(t, value)<<30
 	case "kept": // The value is an amount of the node's memory.
-		n.MemReserved = number(t, value) << 30
+		n.MemReserved = mustParseInt(t, value) << 30
 	case "taken": // The value is an amount of the node's disk space.
-		n.DiskTaken = number(t, value) << 30
+		n.DiskTaken = mustParseInt(t, value) << 30
 		n.DiskFree -= n.DiskTaken
 	case "engine":
 		n.NoContainerRuntime = value != "yes"
 	case "link":
-		n.LinkRate = float64(number(t, value) << 30)
+		n.LinkRate = float64(mustParseInt(t, value) << 30)
 	default:
 		return false
 	}
 	return true
 }
 
-// placeWord parses one placement option of the job command:
+// parsePlacementOption parses one placement option of the job command:
 //
 //	where=EXPR within=L prefer=L spread=L skew=N near=JOB,.. apart=JOB,.. avoid=NODE,.. scatter=GROUP input=ARTIFACT:GIB,..
 //
 // EXPR consists of terms of the form key=a|b or key, joined by & (and) or ; (or). A ! negates a
 // term.
-func placeWord(t *testing.T, job *scheduler.Job, key, value string) bool {
+func parsePlacementOption(t *testing.T, job *scheduler.Job, key, value string) bool {
 	t.Helper()
 	switch key {
 	case "where":
@@ -80,7 +80,7 @@ func placeWord(t *testing.T, job *scheduler.Job, key, value string) bool {
 	case "spread":
 		job.Spread, job.Skew = value, max(1, job.Skew)
 	case "skew":
-		job.Skew = int32(number(t, value))
+		job.Skew = int32(mustParseInt(t, value))
 	case "near":
 		job.Near = strings.Split(value, ",")
 	case "apart":
@@ -92,11 +92,11 @@ func placeWord(t *testing.T, job *scheduler.Job, key, value string) bool {
 	case "input":
 		for _, word := range strings.Split(value, ",") {
 			name, size, _ := strings.Cut(word, ":")
-			job.Inputs = append(job.Inputs, scheduler.InputArtifact{ID: name, Bytes: number(t, size) << 30})
+			job.Inputs = append(job.Inputs, scheduler.InputArtifact{ID: name, Bytes: mustParseInt(t, size) << 30})
 		}
 	case "saved":
 		nodes, size, _ := strings.Cut(value, ":")
-		job.Checkpoint = scheduler.CheckpointLocation{Nodes: strings.Split(nodes, ","), Bytes: number(t, size) << 30}
+		job.Checkpoint = scheduler.CheckpointLocation{Nodes: strings.Split(nodes, ","), Bytes: mustParseInt(t, size) << 30}
 	default:
 		return false
 	}
@@ -129,8 +129,8 @@ func parseExpr(s string) *scheduler.NodeExpr {
 	return &scheduler.NodeExpr{Match: m}
 }
 
-// roleWord parses one device option of a role: models=A+B, profile=1g.10gb or numa=yes.
-func roleWord(role *scheduler.Role, key, value string) bool {
+// parseRoleOption parses one device option of a role: models=A+B, profile=1g.10gb or numa=yes.
+func parseRoleOption(role *scheduler.Role, key, value string) bool {
 	switch key {
 	case "models":
 		role.Task.Models = strings.Split(value, "+")
@@ -149,12 +149,12 @@ func roleWord(role *scheduler.Role, key, value string) bool {
 	return true
 }
 
-// rack runs the command "rack ZONE/RACK COUNT NODE-OPTIONS", which adds nodes named RACK-1, RACK-2
-// and so on.
-func (w *world) rack(t *testing.T, words []string) {
+// addRack runs the command "rack ZONE/RACK COUNT NODE-OPTIONS", which adds nodes named RACK-1,
+// RACK-2 and so on.
+func (w *simulatedCluster) addRack(t *testing.T, words []string) {
 	t.Helper()
 	zone, rack, _ := strings.Cut(words[0], "/")
-	for i := range number(t, words[1]) {
+	for i := range mustParseInt(t, words[1]) {
 		name := fmt.Sprintf("%s-%d", rack, i+1)
 		w.nodes = append(w.nodes, parseNode(t, append([]string{name, "label=zone:" + zone, "label=rack:" + rack}, words[2:]...)))
 	}

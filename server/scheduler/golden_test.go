@@ -15,24 +15,24 @@ import (
 
 var rewrite = flag.Bool("rewrite", false, "rewrite the expected parts of testdata")
 
-// TestSchedulerMatchesScenarioFiles runs the scenarios in testdata/*.txt. Each block has commands, a line
-// "----", and the expected output up to an empty line. See world.do for the commands.
+// TestSchedulerMatchesScenarioFiles runs the scenarios in testdata/*.txt. Each block has commands,
+// a line "----", and the expected output up to an empty line. See runCommand for the commands.
 func TestSchedulerMatchesScenarioFiles(t *testing.T) {
 	files, err := filepath.Glob("testdata/*.txt")
 	if err != nil || len(files) == 0 {
-		t.Fatalf("no conversations: %v", err)
+		t.Fatalf("Glob(testdata/*.txt) found no scenario files, want at least one (error %v)", err)
 	}
 	for _, file := range files {
-		t.Run(filepath.Base(file), func(t *testing.T) { converse(t, file) })
+		t.Run(filepath.Base(file), func(t *testing.T) { runScenarioFile(t, file) })
 	}
 }
 
-func converse(t *testing.T, file string) {
+func runScenarioFile(t *testing.T, file string) {
 	source, err := os.ReadFile(file)
 	if err != nil {
 		t.Fatal(err)
 	}
-	w := &world{}
+	w := &simulatedCluster{}
 	var out strings.Builder
 	lines := strings.Split(strings.TrimRight(string(source), "\n"), "\n")
 	for i := 0; i < len(lines); {
@@ -44,14 +44,14 @@ func converse(t *testing.T, file string) {
 		got := ""
 		for ; i < len(lines) && lines[i] != "----" && lines[i] != ""; i++ {
 			out.WriteString(lines[i] + "\n")
-			got += w.do(t, lines[i])
+			got += w.runCommand(t, lines[i])
 		}
 		want := ""
 		for i++; i < len(lines) && lines[i] != ""; i++ {
 			want += lines[i] + "\n"
 		}
 		if got != want && !*rewrite {
-			t.Errorf("%s, before line %d:\ngot:\n%swant:\n%s", file, i+1, got, want)
+			t.Errorf("the scenario output in %s before line %d does not match\ngot:\n%swant:\n%s", file, i+1, got, want)
 		}
 		out.WriteString("----\n" + got)
 	}
@@ -62,17 +62,17 @@ func converse(t *testing.T, file string) {
 	}
 }
 
-// world is the simulated cluster that a scenario's commands build and modify.
-type world struct {
+// simulatedCluster is the simulated cluster that a scenario's commands build and modify.
+type simulatedCluster struct {
 	nodes   []scheduler.Node
 	pending []scheduler.Job
-	running map[string]started
+	running map[string]startedAttempt
 	policy  scheduler.Policy
 	submits uint64
 	timeline
 }
 
-type started struct {
+type startedAttempt struct {
 	job       scheduler.Job
 	placement scheduler.Placement
 	atMS      int64
@@ -83,11 +83,11 @@ type started struct {
 	claim     *scheduler.Claim
 }
 
-// do runs one scenario command and returns its output. The commands are:
+// runCommand runs one scenario command and returns its output. The commands are:
 //
 //	node NAME cpu=4 mem=16 gpus=2xH100-80 [status=silent] [ports=20000-20003]
 //	job NAME [prio=50] [waited=60000] ROLE:COUNT,cpu=2,mem=1,gpus=1,share=250,gpumem=10,model=H100-80,ports=1 ...
-//	rack ZONE/RACK COUNT ...  add COUNT nodes to a rack, with the options of node; see nodeWord
+//	rack ZONE/RACK COUNT ...  add COUNT nodes to a rack, with the options of node; see parseNodeOption
 //	set NAME status=... | sick=DEVICE
 //	wait JOB MS     set how long the job has been pending
 //	schedule        run a pass, apply it, and print the placements and pending reasons
@@ -95,43 +95,43 @@ type started struct {
 //	feasible JOB    print whether the job could ever fit, and then remove the job
 //	details JOB     print the pending reason with its remedy and details
 //
-// See doInTime for the commands about time, queues and running jobs.
-func (w *world) do(t *testing.T, line string) string {
+// See runTimelineCommand for the commands about time, queues and running jobs.
+func (w *simulatedCluster) runCommand(t *testing.T, line string) string {
 	t.Helper()
 	words := strings.Fields(line)
 	switch words[0] {
 	case "node":
 		w.nodes = append(w.nodes, parseNode(t, words[1:]))
 	case "rack":
-		w.rack(t, words[1:])
+		w.addRack(t, words[1:])
 	case "job":
 		w.pending = append(w.pending, w.parseJob(t, words[1:]))
 	case "set":
-		w.set(t, words[1], words[2:])
+		w.setNodeOptions(t, words[1], words[2:])
 	case "wait":
 		i := slices.IndexFunc(w.pending, func(j scheduler.Job) bool { return j.ID == words[1] })
-		w.pending[i].WaitedMS = number(t, words[2])
+		w.pending[i].WaitedMS = mustParseInt(t, words[2])
 	case "schedule":
-		return w.schedule()
+		return w.runSchedulingPass()
 	case "finish":
-		w.finish(t, words[1])
+		w.finishJob(t, words[1])
 	case "feasible":
 		job := w.parseJob(t, words[1:])
-		return describe(job.ID, scheduler.CheckFeasible(job, w.nodes))
+		return formatPendingReason(job.ID, scheduler.CheckFeasible(job, w.nodes))
 	case "details":
 		plan := scheduler.Schedule(w.snapshot(), w.policy)
 		reason, ok := plan.Explain(words[1])
 		if !ok {
 			return words[1] + " does not wait\n"
 		}
-		return describe(words[1], reason)
+		return formatPendingReason(words[1], reason)
 	default:
-		return w.doInTime(t, words)
+		return w.runTimelineCommand(t, words)
 	}
 	return ""
 }
 
-func describe(id string, r scheduler.PendingReason) string {
+func formatPendingReason(id string, r scheduler.PendingReason) string {
 	if r.Cause == scheduler.CauseNone {
 		return id + ": feasible\n"
 	}
@@ -145,16 +145,16 @@ func describe(id string, r scheduler.PendingReason) string {
 	return s
 }
 
-func (w *world) snapshot() scheduler.Snapshot {
-	return w.inTime(scheduler.Snapshot{Nodes: slices.Clone(w.nodes), Pending: slices.Clone(w.pending)})
+func (w *simulatedCluster) snapshot() scheduler.Snapshot {
+	return w.addTimeline(scheduler.Snapshot{Nodes: slices.Clone(w.nodes), Pending: slices.Clone(w.pending)})
 }
 
-func (w *world) schedule() string {
+func (w *simulatedCluster) runSchedulingPass() string {
 	plan := scheduler.Schedule(w.snapshot(), w.policy)
 	w.history = plan.History
 	out := ""
 	for _, p := range plan.Placements {
-		out += p.JobID + w.whyPlaced(p) + ":"
+		out += p.JobID + w.formatPlacementReason(p) + ":"
 		for rank, task := range p.Tasks {
 			out += fmt.Sprintf(" %d@%s", rank, task.NodeID)
 			var grants []string
@@ -181,9 +181,9 @@ func (w *world) schedule() string {
 			out += "  held for it: " + strings.Join(waiting.Held, " ") + "\n"
 		}
 	}
-	out += w.evict(plan)
+	out += w.applyEvictions(plan)
 	for _, p := range plan.Placements {
-		w.commit(p)
+		w.startAttempt(p)
 	}
 	if out == "" {
 		out = "nothing is pending\n"
@@ -191,29 +191,29 @@ func (w *world) schedule() string {
 	return out
 }
 
-func (w *world) commit(p scheduler.Placement) {
+func (w *simulatedCluster) startAttempt(p scheduler.Placement) {
 	i := slices.IndexFunc(w.pending, func(j scheduler.Job) bool { return j.ID == p.JobID })
 	job := w.pending[i]
 	w.pending = slices.Delete(w.pending, i, i+1)
 	if w.running == nil {
-		w.running = map[string]started{}
+		w.running = map[string]startedAttempt{}
 	}
-	w.running[p.JobID] = started{job: job, placement: p, atMS: w.nowMS}
-	w.move(job, p, 1)
+	w.running[p.JobID] = startedAttempt{job: job, placement: p, atMS: w.nowMS}
+	w.adjustAllocation(job, p, 1)
 }
 
-func (w *world) finish(t *testing.T, id string) {
+func (w *simulatedCluster) finishJob(t *testing.T, id string) {
 	t.Helper()
 	run, ok := w.running[id]
 	if !ok {
-		t.Fatalf("job %s does not run", id)
+		t.Fatalf("the scenario finishes job %s, which is not running", id)
 	}
 	delete(w.running, id)
-	w.move(run.job, run.placement, -1)
+	w.adjustAllocation(run.job, run.placement, -1)
 }
 
-// move allocates (sign 1) or releases (sign -1) the resources of a placement.
-func (w *world) move(job scheduler.Job, p scheduler.Placement, sign int64) {
+// adjustAllocation allocates (sign 1) or releases (sign -1) the resources of a placement.
+func (w *simulatedCluster) adjustAllocation(job scheduler.Job, p scheduler.Placement, sign int64) {
 	requests := requestsByRank(job, p.Counts)
 	for rank, task := range p.Tasks {
 		n := &w.nodes[slices.IndexFunc(w.nodes, func(n scheduler.Node) bool { return n.ID == task.NodeID })]
@@ -262,27 +262,27 @@ func parseNode(t *testing.T, words []string) scheduler.Node {
 		key, value, _ := strings.Cut(word, "=")
 		switch key {
 		case "cpu":
-			n.CPU = number(t, value) * 1000
+			n.CPU = mustParseInt(t, value) * 1000
 		case "mem":
-			n.Memory = number(t, value) << 30
+			n.Memory = mustParseInt(t, value) << 30
 		case "gpus":
 			for _, part := range strings.Split(value, "+") {
 				count, model, _ := strings.Cut(part, "x")
 				_, size, _ := strings.Cut(model, "-")
-				for range number(t, count) {
-					memory := number(t, strings.TrimSuffix(size, "GB")) << 30
+				for range mustParseInt(t, count) {
+					memory := mustParseInt(t, strings.TrimSuffix(size, "GB")) << 30
 					n.Devices = append(n.Devices, scheduler.Device{ID: fmt.Sprintf("%s.%d", n.ID, len(n.Devices)), Model: model,
 						Memory: memory, MemFree: memory, ShareFree: 1000, Available: true})
 				}
 			}
 		case "ports":
 			low, high, _ := strings.Cut(value, "-")
-			n.PortMin, n.PortMax = int32(number(t, low)), int32(number(t, high))
+			n.PortMin, n.PortMax = int32(mustParseInt(t, low)), int32(mustParseInt(t, high))
 		case "status":
 			n.Status = parseStatus(t, value)
 		default:
-			if !nodeWord(t, &n, key, value) {
-				t.Fatalf("unknown word %q", word)
+			if !parseNodeOption(t, &n, key, value) {
+				t.Fatalf("the node command has the unknown option %q", word)
 			}
 		}
 	}
@@ -294,12 +294,12 @@ func parseStatus(t *testing.T, word string) scheduler.NodeStatus {
 	t.Helper()
 	i := slices.Index([]string{"ready", "silent", "lost"}, word)
 	if i < 0 {
-		t.Fatalf("unknown status %q", word)
+		t.Fatalf("the scenario has node status %q, want ready, silent or lost", word)
 	}
 	return scheduler.NodeStatus(i)
 }
 
-func (w *world) set(t *testing.T, name string, words []string) {
+func (w *simulatedCluster) setNodeOptions(t *testing.T, name string, words []string) {
 	t.Helper()
 	n := &w.nodes[slices.IndexFunc(w.nodes, func(n scheduler.Node) bool { return n.ID == name })]
 	for _, word := range words {
@@ -309,25 +309,25 @@ func (w *world) set(t *testing.T, name string, words []string) {
 			n.Status = parseStatus(t, value)
 		case "sick":
 			n.Devices = slices.Clone(n.Devices)
-			n.Devices[number(t, value)].Available = false
+			n.Devices[mustParseInt(t, value)].Available = false
 		default:
-			if !nodeWord(t, n, key, value) {
-				t.Fatalf("unknown word %q", word)
+			if !parseNodeOption(t, n, key, value) {
+				t.Fatalf("the set command has the unknown option %q", word)
 			}
 		}
 	}
 }
 
-func (w *world) parseJob(t *testing.T, words []string) scheduler.Job {
+func (w *simulatedCluster) parseJob(t *testing.T, words []string) scheduler.Job {
 	t.Helper()
 	w.submits++
 	job := scheduler.Job{ID: words[0], Priority: 50, Submit: w.submits, Attempt: 1}
 	for _, word := range words[1:] {
 		if key, value, _ := strings.Cut(word, "="); key == "prio" {
-			job.Priority = int32(number(t, value))
+			job.Priority = int32(mustParseInt(t, value))
 		} else if key == "waited" {
-			job.WaitedMS = number(t, value)
-		} else if w.jobWord(t, &job, key, value) || placeWord(t, &job, key, value) {
+			job.WaitedMS = mustParseInt(t, value)
+		} else if w.parseJobOption(t, &job, key, value) || parsePlacementOption(t, &job, key, value) {
 			continue
 		} else {
 			job.Roles = append(job.Roles, parseRole(t, word))
@@ -349,9 +349,9 @@ func parseRole(t *testing.T, word string) scheduler.Role {
 	if elastic {
 		count = highest
 	}
-	role := scheduler.Role{Name: name, Count: int32(number(t, count)), Task: scheduler.TaskRequest{CPU: 1000, Memory: 1 << 30}}
+	role := scheduler.Role{Name: name, Count: int32(mustParseInt(t, count)), Task: scheduler.TaskRequest{CPU: 1000, Memory: 1 << 30}}
 	if elastic {
-		role.Min = int32(number(t, lowest))
+		role.Min = int32(mustParseInt(t, lowest))
 	}
 	for _, part := range parts[1:] {
 		key, value, _ := strings.Cut(part, "=")
@@ -359,10 +359,10 @@ func parseRole(t *testing.T, word string) scheduler.Role {
 			role.Task.Model = value
 			continue
 		}
-		if roleWord(&role, key, value) {
+		if parseRoleOption(&role, key, value) {
 			continue
 		}
-		n := number(t, value)
+		n := mustParseInt(t, value)
 		switch key {
 		case "cpu":
 			role.Task.CPU = n * 1000
@@ -377,17 +377,17 @@ func parseRole(t *testing.T, word string) scheduler.Role {
 		case "ports":
 			role.Task.Ports = int32(n)
 		default:
-			t.Fatalf("unknown word %q", part)
+			t.Fatalf("the role has the unknown option %q", part)
 		}
 	}
 	return role
 }
 
-func number(t *testing.T, s string) int64 {
+func mustParseInt(t *testing.T, s string) int64 {
 	t.Helper()
 	n, err := strconv.ParseInt(s, 10, 64)
 	if err != nil {
-		t.Fatalf("not a number: %q", s)
+		t.Fatalf("the scenario has the value %q, want an integer", s)
 	}
 	return n
 }

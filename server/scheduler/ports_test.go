@@ -15,13 +15,13 @@ func TestPortsAfterRendezvousPortStayUnassigned(t *testing.T) {
 		given = pickFreePorts(n, 2, true, seed*7, given)
 		given = pickFreePorts(n, 30, false, seed*13, given)
 		if len(given) != 35 {
-			t.Fatalf("seed %d: got %d ports, want 35", seed, len(given))
+			t.Fatalf("seed %d: pickFreePorts() returned %d ports, want 35", seed, len(given))
 		}
 		all := append(given, assignedPort{20017, true}, assignedPort{20040, false})
 		for _, first := range all {
 			for _, other := range all {
 				if first.rendezvous && first.port < other.port && other.port <= first.port+taskconventions.PortsAfterRendezvous {
-					t.Fatalf("seed %d: port %d is in the block of rendezvous port %d", seed, other.port, first.port)
+					t.Fatalf("seed %d: pickFreePorts() assigned port %d, want the block after rendezvous port %d unassigned", seed, other.port, first.port)
 				}
 			}
 		}
@@ -47,7 +47,7 @@ func TestEveryCountedPortCanBeAssigned(t *testing.T) {
 			}
 			slices.Sort(got)
 			if free := countFreePorts(&c.node, modeFree); !slices.Equal(got, c.want) || int(free) != len(c.want) {
-				t.Errorf("range %d-%d: assigned %v and counted %d, want %v", c.node.PortMin, c.node.PortMax, got, free, c.want)
+				t.Errorf("range %d-%d: pickFreePorts() = %v and countFreePorts() = %d, want %v and their count", c.node.PortMin, c.node.PortMax, got, free, c.want)
 			}
 		}
 	}

@@ -21,16 +21,16 @@ func gpuNode(id, model string, cpu int64, free ...int32) scheduler.Node {
 	return n
 }
 
-func one(task scheduler.TaskRequest) scheduler.Job {
+func singleTaskJob(task scheduler.TaskRequest) scheduler.Job {
 	return scheduler.Job{ID: "job", Roles: []scheduler.Role{{Name: "task", Count: 1, Task: task}}}
 }
 
-// learned returns a snapshot whose prices were learned from the given number of arrivals of each
-// task.
-func learned(nodes []scheduler.Node, times int, tasks ...scheduler.TaskRequest) scheduler.Snapshot {
+// snapshotWithLearnedPrices returns a snapshot whose prices were learned from the given number of
+// arrivals of each task.
+func snapshotWithLearnedPrices(nodes []scheduler.Node, times int, tasks ...scheduler.TaskRequest) scheduler.Snapshot {
 	var l scheduler.PriceLearner
 	for _, task := range tasks {
-		job := one(task)
+		job := singleTaskJob(task)
 		job.Roles[0].Count = int32(times)
 		l.RecordArrival(&job)
 	}
@@ -50,22 +50,22 @@ func TestSchedulerChoosesGPUByLearnedScarcityPrices(t *testing.T) {
 		want string // ID of the expected device
 	}{
 		{"the model that others must have is spared, although it is first by ID",
-			learned([]scheduler.Node{gpuNode("a", "rare", 32_000, 1000, 1000), gpuNode("b", "plain", 32_000, 1000, 1000)}, 50, any, pinned), any, "b.0"},
+			snapshotWithLearnedPrices([]scheduler.Node{gpuNode("a", "rare", 32_000, 1000, 1000), gpuNode("b", "plain", 32_000, 1000, 1000)}, 50, any, pinned), any, "b.0"},
 		{"who must have it gets it",
-			learned([]scheduler.Node{gpuNode("a", "rare", 32_000, 1000, 1000), gpuNode("b", "plain", 32_000, 1000, 1000)}, 50, any, pinned), pinned, "a.0"},
+			snapshotWithLearnedPrices([]scheduler.Node{gpuNode("a", "rare", 32_000, 1000, 1000), gpuNode("b", "plain", 32_000, 1000, 1000)}, 50, any, pinned), pinned, "a.0"},
 		{"a share goes to the node where the rest fits what comes, not where least is left",
-			learned([]scheduler.Node{gpuNode("a", "plain", 64_000, 500, 0, 0, 0), gpuNode("b", "plain", 64_000, 600, 0, 0, 0)}, 50, part(300), part(300)), part(300), "b.0"},
+			snapshotWithLearnedPrices([]scheduler.Node{gpuNode("a", "plain", 64_000, 500, 0, 0, 0), gpuNode("b", "plain", 64_000, 600, 0, 0, 0)}, 50, part(300), part(300)), part(300), "b.0"},
 		{"and to the fullest of its devices",
-			learned([]scheduler.Node{gpuNode("a", "plain", 64_000, 600, 500, 0, 0)}, 50, part(300), part(300)), part(300), "a.1"},
+			snapshotWithLearnedPrices([]scheduler.Node{gpuNode("a", "plain", 64_000, 600, 500, 0, 0)}, 50, part(300), part(300)), part(300), "a.1"},
 		{"devices keep the CPU that they need",
-			learned([]scheduler.Node{gpuNode("a", "plain", 16_000, 1000, 1000), gpuNode("b", "plain", 40_000, 1000, 1000)}, 50, any),
+			snapshotWithLearnedPrices([]scheduler.Node{gpuNode("a", "plain", 16_000, 1000, 1000), gpuNode("b", "plain", 40_000, 1000, 1000)}, 50, any),
 			scheduler.TaskRequest{CPU: 12_000}, "b"},
-		{"of equal places the fuller node", learned([]scheduler.Node{gpuNode("a", "plain", 64_000, 1000, 1000), gpuNode("b", "plain", 64_000, 1000)}, 50, any),
+		{"of equal places the fuller node", snapshotWithLearnedPrices([]scheduler.Node{gpuNode("a", "plain", 64_000, 1000, 1000), gpuNode("b", "plain", 64_000, 1000)}, 50, any),
 			any, "b.0"},
-		{"of equal nodes the first by ID", learned([]scheduler.Node{gpuNode("b", "plain", 64_000, 1000), gpuNode("a", "plain", 64_000, 1000)}, 50, any),
+		{"of equal nodes the first by ID", snapshotWithLearnedPrices([]scheduler.Node{gpuNode("b", "plain", 64_000, 1000), gpuNode("a", "plain", 64_000, 1000)}, 50, any),
 			any, "a.0"},
 	} {
-		c.s.Pending = []scheduler.Job{one(c.task)}
+		c.s.Pending = []scheduler.Job{singleTaskJob(c.task)}
 		plan := scheduler.Schedule(c.s, scheduler.Policy{})
 		got := "nowhere"
 		if len(plan.Placements) == 1 {
@@ -75,13 +75,13 @@ func TestSchedulerChoosesGPUByLearnedScarcityPrices(t *testing.T) {
 			}
 		}
 		if got != c.want {
-			t.Errorf("%s: placed on %s, want %s", c.name, got, c.want)
+			t.Errorf("%s: Schedule() placed the task on %s, want %s", c.name, got, c.want)
 		}
 	}
 }
 
-// TestPlansUsingScarcityPricesAreValidAndDeterministic checks that with learned prices no resource is
-// allocated twice, gangs are placed completely, equal snapshots produce equal plans, and a cache
+// TestPlansUsingScarcityPricesAreValidAndDeterministic checks that with learned prices no resource
+// is allocated twice, gangs are placed completely, equal snapshots produce equal plans, and a cache
 // does not change the plan.
 func TestPlansUsingScarcityPricesAreValidAndDeterministic(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
@@ -93,10 +93,10 @@ func TestPlansUsingScarcityPricesAreValidAndDeterministic(t *testing.T) {
 		l.RecordDeparture(rapid.IntRange(0, 20).Draw(t, "ended"))
 		s.Packing = l.Prices(s.Nodes)
 		plan := scheduler.Schedule(s, scheduler.Policy{})
-		book := newBook(s)
+		ledger := newReferenceLedger(s)
 		for _, p := range plan.Placements {
-			if err := book.take(p); err != nil {
-				t.Fatalf("job %s: %v", p.JobID, err)
+			if err := ledger.recordPlacement(p); err != nil {
+				t.Fatalf("Schedule() returned an invalid placement for job %s: %v", p.JobID, err)
 			}
 		}
 		var cache scheduler.PassCache
@@ -105,7 +105,7 @@ func TestPlansUsingScarcityPricesAreValidAndDeterministic(t *testing.T) {
 		cache.Schedule(bare, scheduler.Policy{})
 		s.Nodes = slices.Clone(s.Nodes)
 		if again := cache.Schedule(s, scheduler.Policy{}); !reflect.DeepEqual(again.Placements, plan.Placements) {
-			t.Fatalf("with a cache that knew no prices:\n%+v\nwithout\n%+v", again.Placements, plan.Placements)
+			t.Fatalf("PassCache.Schedule() after a pass without prices placed\n%+v\nwant the result of Schedule():\n%+v", again.Placements, plan.Placements)
 		}
 	})
 }
@@ -117,23 +117,23 @@ func TestScarcityPricesTrackDemandAndClusterSize(t *testing.T) {
 		nodes[1].Devices[i].Memory = 16 << 30
 	}
 	if l.Prices(nodes) != nil {
-		t.Error("prices before anything arrived")
+		t.Error("Prices() before any arrival returned prices, want nil")
 	}
-	job := one(scheduler.TaskRequest{CPU: 1000, GPUs: 1})
+	job := singleTaskJob(scheduler.TaskRequest{CPU: 1000, GPUs: 1})
 	l.RecordArrival(&job)
 	first := l.Prices(nodes)
 	if first == nil || l.Prices(nodes) != first {
-		t.Fatal("prices are not kept until they are due")
+		t.Fatal("Prices() returned nil or recomputed the prices, want the same prices until a refresh is due")
 	}
 	if l.Prices(append(nodes, gpuNode("c", "large", 64_000, 1000))) == first {
-		t.Error("the same prices although the cluster grew by half")
+		t.Error("Prices() returned the cached prices after the cluster grew, want new prices")
 	}
-	big := one(scheduler.TaskRequest{CPU: 1000, GPUs: 1, GPUMemory: 40 << 30})
+	big := singleTaskJob(scheduler.TaskRequest{CPU: 1000, GPUs: 1, GPUMemory: 40 << 30})
 	big.Roles[0].Count = 1000
 	l.RecordArrival(&big)
 	p := l.Prices(nodes)
 	large, small := p.ModelIndex("large"), p.ModelIndex("small")
 	if large < 0 || small < 0 || p.Price[large] < 0.9 || p.Price[small] > 0.1 {
-		t.Errorf("prices %v of %v: tasks that need 40 GiB can only be on the large ones", p.Price, p.Models)
+		t.Errorf("Prices() = %v for models %v, want at least 0.9 for the large model and at most 0.1 for the small model", p.Price, p.Models)
 	}
 }

@@ -12,7 +12,7 @@ import (
 	"llmos/server/scheduler"
 )
 
-var someModels = []struct {
+var sampleGPUModels = []struct {
 	name   string
 	memory int64
 }{{"A100-40", 40 << 30}, {"H100-80", 80 << 30}}
@@ -22,7 +22,7 @@ func drawNode(t *rapid.T, i int) scheduler.Node {
 		CPU: 1000 * rapid.Int64Range(1, 16).Draw(t, "cpu"), Memory: rapid.Int64Range(1, 32).Draw(t, "mem") << 30,
 		PortMin: 20000, PortMax: 20000 + rapid.Int32Range(0, 6).Draw(t, "ports")}
 	for d := range rapid.IntRange(0, 4).Draw(t, "devices") {
-		m := rapid.SampledFrom(someModels).Draw(t, "model")
+		m := rapid.SampledFrom(sampleGPUModels).Draw(t, "model")
 		dev := scheduler.Device{ID: fmt.Sprintf("%s.%d", n.ID, d), Model: m.name, Memory: m.memory, MemFree: m.memory,
 			ShareFree: 1000, Available: rapid.IntRange(0, 9).Draw(t, "healthy") > 0}
 		if rapid.IntRange(0, 3).Draw(t, "used") == 0 {
@@ -78,29 +78,29 @@ func TestPlanIsValidAndCoversEveryJob(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		s := drawSnapshot(t)
 		plan := scheduler.Schedule(s, scheduler.Policy{})
-		book := newBook(s)
+		ledger := newReferenceLedger(s)
 		seen := map[string]bool{}
 		for _, p := range plan.Placements {
 			seen[p.JobID] = true
-			if err := book.take(p); err != nil {
-				t.Fatalf("job %s: %v", p.JobID, err)
+			if err := ledger.recordPlacement(p); err != nil {
+				t.Fatalf("Schedule() returned an invalid placement for job %s: %v", p.JobID, err)
 			}
 			if _, ok := plan.Explain(p.JobID); ok {
-				t.Fatalf("job %s is placed and explained", p.JobID)
+				t.Fatalf("Explain(%s) returned a pending reason for a placed job, want none", p.JobID)
 			}
 		}
 		for _, w := range plan.Pending {
 			if seen[w.JobID] {
-				t.Fatalf("job %s appears twice", w.JobID)
+				t.Fatalf("job %s appears twice in the plan, want once", w.JobID)
 			}
 			seen[w.JobID] = true
 			reason, ok := plan.Explain(w.JobID)
 			if !ok || reason.Cause == scheduler.CauseNone || reason.Text == "" || reason.Remedy == "" {
-				t.Fatalf("job %s waits with reason %+v", w.JobID, reason)
+				t.Fatalf("Explain(%s) = %+v, want a cause, a text and a remedy", w.JobID, reason)
 			}
 		}
 		if len(seen) != len(s.Pending) {
-			t.Fatalf("%d of %d jobs are accounted for", len(seen), len(s.Pending))
+			t.Fatalf("the plan covers %d jobs, want all %d", len(seen), len(s.Pending))
 		}
 	})
 }
@@ -118,10 +118,10 @@ func TestPlanIsDeterministic(t *testing.T) {
 		random.Shuffle(len(other.Pending), func(i, j int) { other.Pending[i], other.Pending[j] = other.Pending[j], other.Pending[i] })
 		second := scheduler.Schedule(other, scheduler.Policy{})
 		if !reflect.DeepEqual(first.Placements, second.Placements) || !reflect.DeepEqual(first.Pending, second.Pending) {
-			t.Fatalf("plans differ:\n%+v\n%+v", first.Placements, second.Placements)
+			t.Fatalf("Schedule() of the shuffled snapshot placed\n%+v\nwant the same plan:\n%+v", second.Placements, first.Placements)
 		}
 		if after := fmt.Sprintf("%+v", s); after != before {
-			t.Fatalf("the snapshot was modified")
+			t.Fatal("Schedule() modified the snapshot, want it unchanged")
 		}
 	})
 }
@@ -142,15 +142,15 @@ func TestIdenticalJobsArePlacedInQueueOrder(t *testing.T) {
 		for _, p := range plan.Placements {
 			for _, w := range plan.Pending {
 				if rank(w.JobID) < rank(p.JobID) {
-					t.Fatalf("%s waits while %s, behind it, is placed", w.JobID, p.JobID)
+					t.Fatalf("Schedule() left job %s pending and placed the later identical job %s, want queue order", w.JobID, p.JobID)
 				}
 			}
 		}
 	})
 }
 
-// TestSingleTaskJobStaysPendingOnlyIfItFitsNowhere checks that, if no capacity is reserved, a single-task
-// job stays pending only if it fits on no node after the plan is applied.
+// TestSingleTaskJobStaysPendingOnlyIfItFitsNowhere checks that, if no capacity is reserved, a
+// single-task job stays pending only if it fits on no node after the plan is applied.
 func TestSingleTaskJobStaysPendingOnlyIfItFitsNowhere(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		s := drawSnapshot(t)
@@ -160,25 +160,25 @@ func TestSingleTaskJobStaysPendingOnlyIfItFitsNowhere(t *testing.T) {
 			s.Pending[i].Rendezvous = false
 		}
 		plan := scheduler.Schedule(s, scheduler.Policy{MaxHolds: -1})
-		book := newBook(s)
+		ledger := newReferenceLedger(s)
 		for _, p := range plan.Placements {
-			if err := book.take(p); err != nil {
+			if err := ledger.recordPlacement(p); err != nil {
 				t.Fatal(err)
 			}
 		}
 		for _, w := range plan.Pending {
-			job := book.jobs[w.JobID]
-			for id, n := range book.nodes {
-				if n.admits(job.Roles[0].Task) {
-					t.Fatalf("%s waits, but fits on %s: %+v", w.JobID, id, job)
+			job := ledger.jobs[w.JobID]
+			for id, n := range ledger.nodes {
+				if n.fitsTask(job.Roles[0].Task) {
+					t.Fatalf("Schedule() left job %s pending, want it placed because it fits on node %s: %+v", w.JobID, id, job)
 				}
 			}
 		}
 	})
 }
 
-// TestFeasibilityCheckAgreesWithSchedulerOnEmptyCluster compares the feasibility check with the scheduler's
-// result on an empty cluster.
+// TestFeasibilityCheckAgreesWithSchedulerOnEmptyCluster compares the feasibility check with the
+// scheduler's result on an empty cluster.
 func TestFeasibilityCheckAgreesWithSchedulerOnEmptyCluster(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		s := drawSnapshot(t)
@@ -194,11 +194,11 @@ func TestFeasibilityCheckAgreesWithSchedulerOnEmptyCluster(t *testing.T) {
 			reason := scheduler.CheckFeasible(job, s.Nodes)
 			plan := scheduler.Schedule(scheduler.Snapshot{Nodes: s.Nodes, Pending: []scheduler.Job{job}}, scheduler.Policy{})
 			if placed := len(plan.Placements) > 0; placed && reason.Cause != scheduler.CauseNone {
-				t.Fatalf("%+v is placed although %s", job, reason.Text)
+				t.Fatalf("Schedule() placed job %+v, want it pending because CheckFeasible() reports %q", job, reason.Text)
 			}
 			if len(job.Roles) == 1 && job.Roles[0].Task.Ports == 0 && len(plan.Placements) == 0 && reason.Cause == scheduler.CauseNone &&
 				!(job.Roles[0].Task.Share > 0 && job.Roles[0].Task.GPUs > 1) && job.Roles[0].Count == 1 {
-				t.Fatalf("%+v is feasible and not placed", job)
+				t.Fatalf("Schedule() left the feasible job %+v pending on an empty cluster, want it placed", job)
 			}
 		}
 	})

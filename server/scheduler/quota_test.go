@@ -9,10 +9,10 @@ import (
 	"llmos/server/scheduler"
 )
 
-// twoModels returns an empty cluster with one H100 node and one A100 node.
-func twoModels(perTask int) []scheduler.Node {
+// nodesWithTwoModels returns an empty cluster with one H100 node and one A100 node.
+func nodesWithTwoModels(perTask int) []scheduler.Node {
 	var nodes []scheduler.Node
-	for i, m := range someModels {
+	for i, m := range sampleGPUModels {
 		n := scheduler.Node{ID: fmt.Sprintf("n%d", i), CPU: 64_000, CPUFree: 64_000, Memory: 512 << 30, MemFree: 512 << 30, PortMin: 20000, PortMax: 20100}
 		for d := range perTask {
 			n.Devices = append(n.Devices, scheduler.Device{ID: fmt.Sprintf("%s.%d", n.ID, d), Model: m.name, Memory: m.memory, MemFree: m.memory, ShareFree: 1000, Available: true})
@@ -25,20 +25,20 @@ func twoModels(perTask int) []scheduler.Node {
 // TestJobStartsOnGPUModelWithRemainingQuota checks that a job that accepts any GPU model starts on
 // a model for which its queue has quota. An elastic job gets as many tasks as that quota allows.
 func TestJobStartsOnGPUModelWithRemainingQuota(t *testing.T) {
-	for i := range someModels {
-		forbidden, other := someModels[i].name, someModels[1-i].name
+	for i := range sampleGPUModels {
+		forbidden, other := sampleGPUModels[i].name, sampleGPUModels[1-i].name
 		for _, min := range []int32{0, 1} {
-			s := scheduler.Snapshot{Nodes: twoModels(4),
+			s := scheduler.Snapshot{Nodes: nodesWithTwoModels(4),
 				Queues: []scheduler.Queue{{Name: "a", Weight: 1, Limits: []scheduler.QuotaLimit{
 					{Resource: "gpu:" + forbidden, Nominal: 0}, {Resource: "gpu:" + other, Nominal: 3000}}}},
 				Pending: []scheduler.Job{{ID: "j", Queue: "a", Roles: []scheduler.Role{{Name: "w", Count: 3 + min, Min: min, Task: scheduler.TaskRequest{GPUs: 1}}}}}}
 			plan := scheduler.Schedule(s, scheduler.Policy{})
 			if len(plan.Placements) != 1 {
 				reason, _ := plan.Explain("j")
-				t.Fatalf("not placed on %s: %s", other, reason.Text)
+				t.Fatalf("Schedule() did not place the job, want it on model %s; pending reason: %s", other, reason.Text)
 			}
 			if tasks := plan.Placements[0].Tasks; len(tasks) != 3 || tasks[0].Devices[0].Model != other {
-				t.Fatalf("placed on %+v", tasks)
+				t.Fatalf("Schedule() placed the tasks %+v, want 3 tasks on model %s", tasks, other)
 			}
 		}
 	}
@@ -49,16 +49,16 @@ func TestJobStartsOnGPUModelWithRemainingQuota(t *testing.T) {
 // GPUs, elastic sizes and lists of models.
 func TestPlansNeverExceedQuotaPerGPUModel(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		d := drawDice(t)
+		d := drawClusterGenerator(t)
 		var s scheduler.Snapshot
 		for i := range 1 + d.Intn(5) {
-			s.Nodes = append(s.Nodes, d.node(fmt.Sprintf("n%02d", i), false))
+			s.Nodes = append(s.Nodes, d.randomNode(fmt.Sprintf("n%02d", i), false))
 		}
 		limits := map[string]int64{}
 		for _, name := range []string{"a", "b"} {
 			q := scheduler.Queue{Name: name, Weight: 1}
 			for _, resource := range []string{"gpu", "gpu:A100-40", "gpu:H100-80"} {
-				if d.one(2) {
+				if d.oneIn(2) {
 					l := scheduler.QuotaLimit{Resource: resource, Nominal: 500 * d.Int63n(8)}
 					limits[name+" "+resource] = l.Nominal
 					q.Limits = append(q.Limits, l)
@@ -67,22 +67,22 @@ func TestPlansNeverExceedQuotaPerGPUModel(t *testing.T) {
 			s.Queues = append(s.Queues, q)
 		}
 		for i := range 1 + d.Intn(10) {
-			job := d.job(i)
-			job.Queue = of(d, "a", "b")
-			if r := &job.Roles[0]; d.one(3) {
+			job := d.randomJob(i)
+			job.Queue = pickOne(d, "a", "b")
+			if r := &job.Roles[0]; d.oneIn(3) {
 				r.Min = 1 + d.Int31n(r.Count)
 			}
-			if task := &job.Roles[0].Task; d.one(3) && task.GPUs > 0 {
+			if task := &job.Roles[0].Task; d.oneIn(3) && task.GPUs > 0 {
 				task.Model, task.Models = "", []string{"A100-40", "H100-80"}
 			}
-			if on := &s.Nodes[d.Intn(len(s.Nodes))]; d.one(3) { // This task takes nearly all of one node.
+			if on := &s.Nodes[d.Intn(len(s.Nodes))]; d.oneIn(3) { // This task takes nearly all of one node.
 				job.Roles[0].Count, job.Roles[0].Min = 1, 0
 				job.Roles[0].Task.CPU, job.Roles[0].Task.Memory = on.CPUFree-200*d.Int63n(8), 0
 			}
 			s.Pending = append(s.Pending, job)
 		}
 		plan := scheduler.Schedule(s, scheduler.Policy{})
-		book, holds, memory, nodes := newBook(s), map[string]int64{}, map[string]int64{}, map[string]*scheduler.Node{}
+		ledger, holds, memory, nodes := newReferenceLedger(s), map[string]int64{}, map[string]int64{}, map[string]*scheduler.Node{}
 		for i := range s.Nodes {
 			nodes[s.Nodes[i].ID] = &s.Nodes[i]
 			for _, dev := range s.Nodes[i].Devices {
@@ -90,12 +90,12 @@ func TestPlansNeverExceedQuotaPerGPUModel(t *testing.T) {
 			}
 		}
 		for _, p := range plan.Placements {
-			if err := book.take(p); err != nil {
-				t.Fatalf("job %s: %v", p.JobID, err)
+			if err := ledger.recordPlacement(p); err != nil {
+				t.Fatalf("Schedule() returned an invalid placement for job %s: %v", p.JobID, err)
 			}
-			queue := book.jobs[p.JobID].Queue
+			queue := ledger.jobs[p.JobID].Queue
 			for rank, task := range p.Tasks {
-				holds[queue+" gpu"] += 1000 * devicesWithoutCPU(nodes[task.NodeID], len(task.Devices), requestsByRank(book.jobs[p.JobID], p.Counts)[rank].CPU)
+				holds[queue+" gpu"] += 1000 * devicesWithoutCPU(nodes[task.NodeID], len(task.Devices), requestsByRank(ledger.jobs[p.JobID], p.Counts)[rank].CPU)
 				for _, g := range task.Devices {
 					taken := max(int64(g.Share), g.Memory*1000/memory[g.DeviceID]) // Count the share that no other task can use any more.
 					holds[queue+" gpu"] += taken
@@ -105,7 +105,7 @@ func TestPlansNeverExceedQuotaPerGPUModel(t *testing.T) {
 		}
 		for name, limit := range limits {
 			if holds[name] > limit {
-				t.Fatalf("%s: holds %d of %d", name, holds[name], limit)
+				t.Fatalf("usage of quota %q = %d, want at most %d", name, holds[name], limit)
 			}
 		}
 	})
@@ -130,23 +130,23 @@ func devicesWithoutCPU(n *scheduler.Node, devices int, cpu int64) (without int64
 	return without
 }
 
-// TestJobBlockedByGPUModelQuotaGetsQuotaAsPendingReason covers a job for which GPUs are free, but only of a model
-// whose quota is too small. The pending reason must be the quota, and no capacity may be reserved
-// for the job.
+// TestJobBlockedByGPUModelQuotaGetsQuotaAsPendingReason covers a job for which GPUs are free, but
+// only of a model whose quota is too small. The pending reason must be the quota, and no capacity
+// may be reserved for the job.
 func TestJobBlockedByGPUModelQuotaGetsQuotaAsPendingReason(t *testing.T) {
-	s := scheduler.Snapshot{Nodes: twoModels(2)[:1],
-		Queues: []scheduler.Queue{{Name: "a", Weight: 1, Limits: []scheduler.QuotaLimit{{Resource: "gpu:" + someModels[0].name, Nominal: 1000}}}},
+	s := scheduler.Snapshot{Nodes: nodesWithTwoModels(2)[:1],
+		Queues: []scheduler.Queue{{Name: "a", Weight: 1, Limits: []scheduler.QuotaLimit{{Resource: "gpu:" + sampleGPUModels[0].name, Nominal: 1000}}}},
 		Pending: []scheduler.Job{{ID: "j", Queue: "a", WaitedMS: 1_000_000,
 			Roles: []scheduler.Role{{Name: "w", Count: 2, Task: scheduler.TaskRequest{GPUs: 1}}}}}}
 	plan := scheduler.Schedule(s, scheduler.Policy{})
 	if reason, _ := plan.Explain("j"); reason.Cause != scheduler.CauseQuota || len(plan.Pending[0].Held) > 0 {
-		t.Fatalf("%+v, %+v", reason, plan.Pending)
+		t.Fatalf("Explain() = %+v with pending jobs %+v, want a quota cause and no reserved capacity", reason, plan.Pending)
 	}
 }
 
-// full fills each node with one running attempt of queue b. The attempt on the node with the GPU
-// model kept cannot be preempted.
-func full(nodes []scheduler.Node, kept string) []scheduler.RunningAttempt {
+// fillNodes fills each node with one running attempt of queue b. The attempt on the node with the
+// GPU model kept cannot be preempted.
+func fillNodes(nodes []scheduler.Node, kept string) []scheduler.RunningAttempt {
 	var running []scheduler.RunningAttempt
 	for i := range nodes {
 		n := &nodes[i]
@@ -162,14 +162,14 @@ func full(nodes []scheduler.Node, kept string) []scheduler.RunningAttempt {
 	return running
 }
 
-// TestPreemptionRespectsQuotaPerGPUModel checks that no job is preempted to free GPUs of a model for
-// which the pending job's queue has no quota.
+// TestPreemptionRespectsQuotaPerGPUModel checks that no job is preempted to free GPUs of a model
+// for which the pending job's queue has no quota.
 func TestPreemptionRespectsQuotaPerGPUModel(t *testing.T) {
-	for i := range someModels {
-		forbidden, other := someModels[i].name, someModels[1-i].name
+	for i := range sampleGPUModels {
+		forbidden, other := sampleGPUModels[i].name, sampleGPUModels[1-i].name
 		for _, kept := range []string{"", other} {
-			nodes := twoModels(2)
-			s := scheduler.Snapshot{NowMS: 1_000_000, Nodes: nodes, Running: full(nodes, kept),
+			nodes := nodesWithTwoModels(2)
+			s := scheduler.Snapshot{NowMS: 1_000_000, Nodes: nodes, Running: fillNodes(nodes, kept),
 				Queues: []scheduler.Queue{{Name: "a", Weight: 1, Limits: []scheduler.QuotaLimit{{Resource: "gpu:" + forbidden}}}, {Name: "b", Weight: 1}},
 				Pending: []scheduler.Job{{ID: "j", Queue: "a", Priority: 5, Submit: 9,
 					Roles: []scheduler.Role{{Name: "w", Count: 2, Task: scheduler.TaskRequest{GPUs: 1}}}}}}
@@ -183,14 +183,14 @@ func TestPreemptionRespectsQuotaPerGPUModel(t *testing.T) {
 				got += e.JobID
 			}
 			if got != want {
-				t.Fatalf("%s is forbidden, %q kept: stopped %q, want %q", forbidden, kept, got, want)
+				t.Fatalf("without quota for %s and with %q not preemptible, Schedule() evicts %q, want %q", forbidden, kept, got, want)
 			}
 		}
 	}
 }
 
 func TestQuotasAndConditionsMatchModelNamesWithoutSize(t *testing.T) {
-	nodes := twoModels(4)
+	nodes := nodesWithTwoModels(4)
 	for i, model := range []string{"A100-40GB", "A100-80GB"} {
 		for j := range nodes[i].Devices {
 			nodes[i].Devices[j].Model = model
@@ -215,7 +215,7 @@ func TestQuotasAndConditionsMatchModelNamesWithoutSize(t *testing.T) {
 				Roles: []scheduler.Role{{Name: "w", Count: 1, Task: scheduler.TaskRequest{GPUs: 1, Model: c.model}}}})
 		}
 		if got := len(scheduler.Schedule(s, scheduler.Policy{}).Placements); got != c.want {
-			t.Errorf("%+v: %d jobs start", c, got)
+			t.Errorf("case %+v: Schedule() placed %d jobs, want %d", c, got, c.want)
 		}
 	}
 }

@@ -20,8 +20,8 @@ type timeline struct {
 	reasons      bool // if true, placements are printed with their reasons
 }
 
-// doInTime runs one scenario command about time, queues or running jobs. A SPAN is a duration such
-// as 90s, 10m or 2h.
+// runTimelineCommand runs one scenario command about time, queues or running jobs. A SPAN is a
+// duration such as 90s, 10m or 2h.
 //
 //	now SPAN                         set the time, relative to 1970-01-01
 //	policy KEY=VALUE ...             backfill=easy|conservative|none order=fair|fifo|index holdafter=SPAN minrun=SPAN ...
@@ -34,11 +34,11 @@ type timeline struct {
 //	cancel JOB                       remove a pending job
 //	unsize                           clear the desired task counts of all jobs
 //	reasons                          print the reasons for all later placements
-func (w *world) doInTime(t *testing.T, words []string) string {
+func (w *simulatedCluster) runTimelineCommand(t *testing.T, words []string) string {
 	t.Helper()
 	switch words[0] {
 	case "now":
-		w.nowMS = span(t, words[1])
+		w.nowMS = parseDurationMS(t, words[1])
 	case "policy":
 		w.setPolicy(t, words[1:])
 	case "queue":
@@ -50,11 +50,11 @@ func (w *world) doInTime(t *testing.T, words []string) string {
 		run.saved = w.nowMS
 		w.running[words[1]] = run
 	case "stopped":
-		w.stopped(t, words[1])
+		w.finishStopping(t, words[1])
 	case "lost":
-		w.lost(t, words[1])
+		w.loseNode(t, words[1])
 	case "size":
-		w.sizes = append(w.sizes, scheduler.DesiredSize{JobID: words[1], Counts: []int32{int32(number(t, words[2]))}})
+		w.sizes = append(w.sizes, scheduler.DesiredSize{JobID: words[1], Counts: []int32{int32(mustParseInt(t, words[2]))}})
 	case "cancel":
 		w.pending = slices.DeleteFunc(w.pending, func(j scheduler.Job) bool { return j.ID == words[1] })
 	case "unsize":
@@ -62,21 +62,21 @@ func (w *world) doInTime(t *testing.T, words []string) string {
 	case "reasons":
 		w.reasons = true
 	default:
-		t.Fatalf("unknown command %q", words[0])
+		t.Fatalf("the scenario has the unknown command %q", words[0])
 	}
 	return ""
 }
 
-func span(t *testing.T, s string) int64 {
+func parseDurationMS(t *testing.T, s string) int64 {
 	t.Helper()
 	unit := map[byte]int64{'s': 1000, 'm': 60_000, 'h': 3_600_000}[s[len(s)-1]]
 	if unit == 0 {
-		return number(t, s)
+		return mustParseInt(t, s)
 	}
-	return number(t, s[:len(s)-1]) * unit
+	return mustParseInt(t, s[:len(s)-1]) * unit
 }
 
-func (w *world) setPolicy(t *testing.T, words []string) {
+func (w *simulatedCluster) setPolicy(t *testing.T, words []string) {
 	for _, word := range words {
 		key, value, _ := strings.Cut(word, "=")
 		switch key {
@@ -85,18 +85,18 @@ func (w *world) setPolicy(t *testing.T, words []string) {
 		case "order":
 			w.policy.Order = scheduler.OrderPolicy(slices.Index([]string{"fair", "fifo", "index"}, value))
 		case "holdafter":
-			w.policy.HoldAfterMS = span(t, value)
+			w.policy.HoldAfterMS = parseDurationMS(t, value)
 		case "minrun":
-			w.policy.MinRunMS = span(t, value)
+			w.policy.MinRunMS = parseDurationMS(t, value)
 		case "nopreempt":
 			w.policy.NoPreempt = true
 		default:
-			t.Fatalf("unknown word %q", word)
+			t.Fatalf("the policy command has the unknown option %q", word)
 		}
 	}
 }
 
-func (w *world) addQueue(t *testing.T, words []string) {
+func (w *simulatedCluster) addQueue(t *testing.T, words []string) {
 	q := scheduler.Queue{Name: words[0], Weight: 1}
 	for _, word := range words[1:] {
 		key, value, _ := strings.Cut(word, "=")
@@ -104,11 +104,11 @@ func (w *world) addQueue(t *testing.T, words []string) {
 		case "parent":
 			q.Parent = value
 		case "weight":
-			q.Weight = float64(number(t, value))
+			q.Weight = float64(mustParseInt(t, value))
 		case "gpu":
 			l := scheduler.QuotaLimit{Resource: "gpu", Borrow: -1, Lend: -1}
 			for i, part := range strings.Split(value, ",") {
-				n := number(t, part)
+				n := mustParseInt(t, part)
 				if n > 0 {
 					n *= 1000
 				}
@@ -116,61 +116,61 @@ func (w *world) addQueue(t *testing.T, words []string) {
 			}
 			q.Limits = append(q.Limits, l)
 		case "running":
-			q.MaxRunning = int32(number(t, value))
+			q.MaxRunning = int32(mustParseInt(t, value))
 		case "userrunning":
-			q.MaxUserRunning = int32(number(t, value))
+			q.MaxUserRunning = int32(mustParseInt(t, value))
 		case "usergpus":
-			q.MaxUserShare = number(t, value) * 1000
+			q.MaxUserShare = mustParseInt(t, value) * 1000
 		default:
-			t.Fatalf("unknown word %q", word)
+			t.Fatalf("the queue command has the unknown option %q", word)
 		}
 	}
 	w.queues = append(w.queues, q)
 }
 
-func (w *world) addReservation(t *testing.T, words []string) {
+func (w *simulatedCluster) addReservation(t *testing.T, words []string) {
 	r := scheduler.Reservation{Name: words[0]}
 	for _, word := range words[1:] {
 		key, value, _ := strings.Cut(word, "=")
 		switch key {
 		case "from":
-			r.StartMS = span(t, value)
+			r.StartMS = parseDurationMS(t, value)
 		case "to":
-			r.EndMS = span(t, value)
+			r.EndMS = parseDurationMS(t, value)
 		case "nodes":
 			r.NodeIDs = strings.Split(value, ",")
 		case "count":
-			r.Nodes = int32(number(t, value))
+			r.Nodes = int32(mustParseInt(t, value))
 		case "gpus":
-			r.GPUs = int32(number(t, value))
+			r.GPUs = int32(mustParseInt(t, value))
 		case "queue":
 			r.Queue = value
 		case "maintenance":
 			r.Maintenance = true
 		default:
-			t.Fatalf("unknown word %q", word)
+			t.Fatalf("the reserve command has the unknown option %q", word)
 		}
 	}
 	w.reservations = append(w.reservations, r)
 }
 
-// jobWord parses one option of the job command that concerns time, queues or preemption.
-func (w *world) jobWord(t *testing.T, job *scheduler.Job, key, value string) bool {
+// parseJobOption parses one option of the job command that concerns time, queues or preemption.
+func (w *simulatedCluster) parseJobOption(t *testing.T, job *scheduler.Job, key, value string) bool {
 	t.Helper()
 	switch key {
 	case "q90":
-		job.Q90, job.Q50 = span(t, value), span(t, value)
+		job.Q90, job.Q50 = parseDurationMS(t, value), parseDurationMS(t, value)
 	case "limit":
-		job.LimitMS = span(t, value)
+		job.LimitMS = parseDurationMS(t, value)
 	case "queue":
 		job.Queue = value
 	case "user":
 		job.User = value
 	case "group":
 		name, highest, _ := strings.Cut(value, ":")
-		job.Group, job.GroupMax = name, int32(number(t, highest))
+		job.Group, job.GroupMax = name, int32(mustParseInt(t, highest))
 	case "index":
-		job.Index = float64(number(t, value))
+		job.Index = float64(mustParseInt(t, value))
 	case "nopreempt":
 		job.NoPreempt = true
 	case "reservation":
@@ -183,8 +183,8 @@ func (w *world) jobWord(t *testing.T, job *scheduler.Job, key, value string) boo
 	return true
 }
 
-// inTime adds the timeline's clock, queues, reservations and running attempts to a snapshot.
-func (w *world) inTime(s scheduler.Snapshot) scheduler.Snapshot {
+// addTimeline adds the timeline's clock, queues, reservations and running attempts to a snapshot.
+func (w *simulatedCluster) addTimeline(s scheduler.Snapshot) scheduler.Snapshot {
 	s.NowMS, s.Queues, s.Reservations, s.Sizes = w.nowMS, w.queues, w.reservations, w.sizes
 	s.History = w.history
 	var ids []string
@@ -195,7 +195,7 @@ func (w *world) inTime(s scheduler.Snapshot) scheduler.Snapshot {
 	for _, id := range ids {
 		run := w.running[id]
 		r := scheduler.RunningAttempt{JobID: id, Name: strings.TrimRight(id, "-0123456789"), Queue: run.job.Queue, User: run.job.User, Group: run.job.Group, Priority: run.job.Priority,
-			Epoch: 1, Submit: run.job.Submit, Slots: slotsOf(run.job, run.placement), StartedMS: run.atMS, CheckpointMS: run.saved,
+			Epoch: 1, Submit: run.job.Submit, Slots: placementSlots(run.job, run.placement), StartedMS: run.atMS, CheckpointMS: run.saved,
 			Index: run.job.Index, Counts: run.placement.Counts, NoPreempt: run.job.NoPreempt, Ending: run.ending, Reservation: run.job.Reservation, Claim: run.claim, Unbounded: run.job.AntiAffinity}
 		for k := range r.Slots {
 			slot := &r.Slots[k]
@@ -216,8 +216,8 @@ func (w *world) inTime(s scheduler.Snapshot) scheduler.Snapshot {
 	return s
 }
 
-// slotsOf returns the resources that each task of a placement uses.
-func slotsOf(job scheduler.Job, p scheduler.Placement) []scheduler.Slot {
+// placementSlots returns the resources that each task of a placement uses.
+func placementSlots(job scheduler.Job, p scheduler.Placement) []scheduler.Slot {
 	var slots []scheduler.Slot
 	requests := requestsByRank(job, p.Counts)
 	for rank, task := range p.Tasks {
@@ -227,16 +227,16 @@ func slotsOf(job scheduler.Job, p scheduler.Placement) []scheduler.Slot {
 	return slots
 }
 
-func (w *world) whyPlaced(p scheduler.Placement) string {
+func (w *simulatedCluster) formatPlacementReason(p scheduler.Placement) string {
 	if !w.reasons {
 		return ""
 	}
 	return " (" + p.Reason + ")"
 }
 
-// evict applies a plan's evictions and its claims, which set capacity aside for pending jobs. It
-// returns both as text.
-func (w *world) evict(plan *scheduler.Plan) string {
+// applyEvictions applies a plan's evictions and its claims, which set capacity aside for pending
+// jobs. It returns both as text.
+func (w *simulatedCluster) applyEvictions(plan *scheduler.Plan) string {
 	out := ""
 	kinds := []string{"", "priority", "reclaim", "resize", "drain", "fair", "forecast"}
 	for _, e := range plan.Evictions {
@@ -246,7 +246,7 @@ func (w *world) evict(plan *scheduler.Plan) string {
 		w.running[e.JobID] = run
 	}
 	for _, c := range plan.Claims {
-		out += fmt.Sprintf("kept for %s: %s\n", c.JobID, claimWords(c.Claim))
+		out += fmt.Sprintf("kept for %s: %s\n", c.JobID, formatClaim(c.Claim))
 		if i := slices.IndexFunc(w.pending, func(j scheduler.Job) bool { return j.ID == c.JobID }); i >= 0 {
 			w.pending[i].Claim = c.Claim
 			continue
@@ -258,7 +258,7 @@ func (w *world) evict(plan *scheduler.Plan) string {
 	return out
 }
 
-func claimWords(c *scheduler.Claim) string {
+func formatClaim(c *scheduler.Claim) string {
 	if c == nil {
 		return "nothing"
 	}
@@ -277,22 +277,22 @@ func claimWords(c *scheduler.Claim) string {
 	return strings.Join(words, " ")
 }
 
-func (w *world) stopped(t *testing.T, id string) {
+func (w *simulatedCluster) finishStopping(t *testing.T, id string) {
 	run, ok := w.running[id]
 	if !ok || !run.ending {
-		t.Fatalf("job %s is not being stopped", id)
+		t.Fatalf("the scenario marks job %s as stopped, but the job was not evicted", id)
 	}
-	w.finish(t, id)
+	w.finishJob(t, id)
 	if run.again {
 		run.job.Claim = run.claim
 		w.pending = append(w.pending, run.job)
 	}
 }
 
-func (w *world) lost(t *testing.T, node string) {
-	w.set(t, node, []string{"status=lost"})
+func (w *simulatedCluster) loseNode(t *testing.T, node string) {
+	w.setNodeOptions(t, node, []string{"status=lost"})
 	for id, run := range w.running {
-		slots := slotsOf(run.job, run.placement)
+		slots := placementSlots(run.job, run.placement)
 		left := slices.DeleteFunc(slices.Clone(slots), func(s scheduler.Slot) bool { return s.NodeID == node })
 		if len(left) == len(slots) {
 			continue

@@ -12,7 +12,7 @@ func TestClusterWithoutNVLinkLabelComputesNoNVLinkDomains(t *testing.T) {
 		job.Roles = []Role{{Count: 2, Task: TaskRequest{GPUs: 1}}}
 		free := newFreeCapacity(nodes, ScoreWeights{}, 0, modeFree)
 		if _, ok := newGangPlacer(free).placeGang(&job); !ok {
-			t.Fatalf("job %+v was not placed", job)
+			t.Fatalf("placeGang(%+v) failed, want a placement", job)
 		}
 		if free.domainsByLabel["rack"] == nil || free.domainsByLabel[nvlinkLabel] != nil {
 			t.Errorf("job %+v: computed the domains %v, want racks and no NVLink domains", job, free.domainsByLabel)

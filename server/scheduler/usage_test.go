@@ -11,15 +11,15 @@ import (
 	"llmos/server/scheduler/fairshare"
 )
 
-// TestCachedResourceUsageMatchesFullRecount adds, removes, changes and reorders running attempts at random. The
-// cached sums must equal a full recount, and must lead to the same quota decisions.
+// TestCachedResourceUsageMatchesFullRecount adds, removes, changes and reorders running attempts at
+// random. The cached sums must equal a full recount, and must lead to the same quota decisions.
 func TestCachedResourceUsageMatchesFullRecount(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		random := rand.New(rand.NewSource(rapid.Int64().Draw(t, "seed")))
 		var u usageCache
 		var running []RunningAttempt
 		for range 6 {
-			running = runOn(random, running)
+			running = mutateAttempts(random, running)
 			u.update(running)
 			queues := []fairshare.Queue{{Name: "q0", Weight: 1, MaxRunning: 4, MaxUserShare: 3000, Limits: []fairshare.QuotaLimit{{Resource: "gpu", Nominal: 4000, Borrow: 2000, Lend: 1000}}},
 				{Name: "q1", Weight: 1, Limits: []fairshare.QuotaLimit{{Resource: "gpu:A", Nominal: 2000, Borrow: -1, Lend: -1}}}}
@@ -32,15 +32,15 @@ func TestCachedResourceUsageMatchesFullRecount(t *testing.T) {
 				queue, user, d := fmt.Sprint("q", random.Intn(3)), fmt.Sprint("u", random.Intn(3)), fairshare.Demand{Share: 500 * random.Int63n(12)}
 				a, b := perTask.CheckQuota(perTask.LeafIndex(queue), user, d, false), sums.CheckQuota(sums.LeafIndex(queue), user, d, false)
 				if !reflect.DeepEqual(a, b) {
-					t.Fatalf("one by one: %+v\nsums: %+v", a, b)
+					t.Fatalf("CheckQuota() with cached usage = %+v\nwant the result of a full recount: %+v", b, a)
 				}
 			}
 		}
 	})
 }
 
-// runOn returns a randomly modified copy of the running attempts.
-func runOn(random *rand.Rand, running []RunningAttempt) []RunningAttempt {
+// mutateAttempts returns a randomly modified copy of the running attempts.
+func mutateAttempts(random *rand.Rand, running []RunningAttempt) []RunningAttempt {
 	next := append([]RunningAttempt(nil), running...)
 	for range random.Intn(4) {
 		if len(next) > 0 {

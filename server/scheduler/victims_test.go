@@ -49,7 +49,7 @@ func TestPreemptionVictimChoiceMatchesBruteForce(t *testing.T) {
 		}
 		set, ok := scheduler.ChooseCheapestVictims(candidates, [][]int{order}, sufficient)
 		if ok != (best >= 0) {
-			t.Fatalf("found %v, but the cheapest set costs %v", ok, best)
+			t.Fatalf("ChooseCheapestVictims() found a set = %v, want the opposite; brute force found cost %v (negative means no set)", ok, best)
 		}
 		if !ok {
 			return
@@ -59,18 +59,18 @@ func TestPreemptionVictimChoiceMatchesBruteForce(t *testing.T) {
 			cost += candidates[i].Cost
 		}
 		if !sufficient(set) || cost != best {
-			t.Fatalf("%v costs %v, the cheapest %v", set, cost, best)
+			t.Fatalf("ChooseCheapestVictims() = %v with cost %v, want a sufficient set with cost %v", set, cost, best)
 		}
 	})
 }
 
-// TestPreemptionShrinksElasticJobsBeforeStoppingAnyJob checks that jobs that can shrink are chosen before
-// any job is stopped, even at a higher cost.
+// TestPreemptionShrinksElasticJobsBeforeStoppingAnyJob checks that jobs that can shrink are chosen
+// before any job is stopped, even at a higher cost.
 func TestPreemptionShrinksElasticJobsBeforeStoppingAnyJob(t *testing.T) {
 	candidates := []scheduler.VictimCandidate{{Cost: 1, Tier: 1}, {Cost: 5}, {Cost: 7}}
 	set, ok := scheduler.ChooseCheapestVictims(candidates, [][]int{{0, 1, 2}}, func(set []int) bool { return len(set) >= 2 })
 	if !ok || len(set) != 2 || set[0] != 1 || set[1] != 2 {
-		t.Fatalf("got %v", set)
+		t.Fatalf("ChooseCheapestVictims() = %v, want the shrinkable candidates [1 2]", set)
 	}
 }
 
@@ -85,6 +85,6 @@ func TestPreemptionVictimSearchIsBounded(t *testing.T) {
 	tests := 0
 	set, ok := scheduler.ChooseCheapestVictims(candidates, [][]int{order}, func(set []int) bool { tests++; return len(set) >= 2000 })
 	if !ok || len(set) < 2000 || tests > scheduler.MaxVictimSetTests {
-		t.Fatalf("%d members after %d tests", len(set), tests)
+		t.Fatalf("ChooseCheapestVictims() returned %d victims after %d evaluations, want at least 2000 after at most %d", len(set), tests, scheduler.MaxVictimSetTests)
 	}
 }

@@ -22,12 +22,12 @@ func TestJobGetsTPUOnlyIfItRequestsTPUModel(t *testing.T) {
 	} {
 		role := &pb.RoleSpec{Resources: &pb.Resources{Gpus: 1, GpuModel: c.model, GpuModels: c.models}}
 		if got := RequestFromRole(role).Profile; got != c.want {
-			t.Errorf("%+v asks for the profile %q", c, got)
+			t.Errorf("RequestFromRole(%+v).Profile = %q, want %q", c, got, c.want)
 		}
 	}
 	for kind, want := range map[string]string{"gpu": "", "tpu": scheduler.ProfileTPU} {
 		if got := DeviceFromProto(&pb.Device{Kind: kind}).Profile; got != want {
-			t.Errorf("a %s has the profile %q", kind, got)
+			t.Errorf("DeviceFromProto(%s).Profile = %q, want %q", kind, got, want)
 		}
 	}
 }
@@ -36,7 +36,7 @@ func TestNodeLabelsMergeCustomAndBuiltInLabels(t *testing.T) {
 	n := &pb.Node{Os: "linux", CpuModel: "EPYC", TaskUser: "train", BoundsNetwork: true, CheckpointTrees: true, Labels: map[string]string{"os": "mine", "rack": "r7"}}
 	got := NodeLabels(n)
 	if len(got) != 3 || got["os"] != "mine" || got["cpu_model"] != "EPYC" || got["rack"] != "r7" || len(n.Labels) != 2 {
-		t.Errorf("got %v of %v", got, n.Labels)
+		t.Errorf("NodeLabels() = %v for the custom labels %v, want both unchanged custom labels plus cpu_model", got, n.Labels)
 	}
 }
 
@@ -56,11 +56,11 @@ func TestImageFileRequiresNodeWithApptainer(t *testing.T) {
 			if reason.Cause == scheduler.CauseNone {
 				fits += " " + n.Id
 			} else if n.Id == "docker" && reason.Text != "no eligible nodes: the job requires nodes where Apptainer can run /shared/train.sif" {
-				t.Errorf("%s on %s: %s", image, n.Id, reason.Text)
+				t.Errorf("CheckFeasible() for image %s on node %s = %q, want a reason that names Apptainer", image, n.Id, reason.Text)
 			}
 		}
 		if strings.TrimSpace(fits) != want {
-			t.Errorf("%q runs on%s, want %s", image, fits, want)
+			t.Errorf("image %q fits on nodes%s, want %s", image, fits, want)
 		}
 	}
 }
@@ -85,11 +85,11 @@ func TestJobFitsOnlyNodesThatAllowMountedPaths(t *testing.T) {
 			if reason.Cause == scheduler.CauseNone {
 				fits += " " + n.Id
 			} else if reason.Text != "no eligible nodes: the job requires nodes where tasks are allowed to mount "+source {
-				t.Errorf("%s on %s: %s", source, n.Id, reason.Text)
+				t.Errorf("CheckFeasible() for mount %s on node %s = %q, want a reason that names the mount", source, n.Id, reason.Text)
 			}
 		}
 		if strings.TrimSpace(fits) != want {
-			t.Errorf("%q can be mounted on%s, want %s", source, fits, want)
+			t.Errorf("mount %q fits on nodes%s, want %s", source, fits, want)
 		}
 	}
 }

@@ -11,23 +11,23 @@ import (
 )
 
 const (
-	everybody = pb.NetworkReach_NETWORK_REACH_ALL
-	cluster   = pb.NetworkReach_NETWORK_REACH_CLUSTER
-	nobody    = pb.NetworkReach_NETWORK_REACH_NONE
+	reachAll     = pb.NetworkReach_NETWORK_REACH_ALL
+	reachCluster = pb.NetworkReach_NETWORK_REACH_CLUSTER
+	reachNone    = pb.NetworkReach_NETWORK_REACH_NONE
 )
 
-// TestQueueNetworkPolicyIsInheritedAndEnforced checks that a child queue cannot relax its parent's network policy or
-// isolation, and that jobs avoid the nodes that cannot enforce them.
+// TestQueueNetworkPolicyIsInheritedAndEnforced checks that a child queue cannot relax its parent's
+// network policy or isolation, and that jobs avoid the nodes that cannot enforce them.
 func TestQueueNetworkPolicyIsInheritedAndEnforced(t *testing.T) {
-	st := stateWith(t, &pb.Queue{Name: "vision", Weight: 1, Network: nobody}, &pb.Queue{Name: "vision/small", Parent: "vision", Weight: 1},
-		&pb.Queue{Name: "vision/web", Parent: "vision", Weight: 1, Network: everybody}, &pb.Queue{Name: "free", Weight: 1},
+	st := stateWithQueues(t, &pb.Queue{Name: "vision", Weight: 1, Network: reachNone}, &pb.Queue{Name: "vision/small", Parent: "vision", Weight: 1},
+		&pb.Queue{Name: "vision/web", Parent: "vision", Weight: 1, Network: reachAll}, &pb.Queue{Name: "free", Weight: 1},
 		&pb.Queue{Name: "private", Weight: 1, Isolated: true}, &pb.Queue{Name: "private/lab", Parent: "private", Weight: 1})
 	docker, apptainer := &pb.ContainerEngine{Kind: "docker", Socket: "/run/docker.sock"}, &pb.ContainerEngine{Kind: "apptainer", FileRunner: "/usr/bin/apptainer"}
 	guard := &PolicyEnforcer{}
 	for _, c := range []struct {
 		queue, image string
 		node         *pb.Node
-		waits        string
+		wantReason   string
 	}{
 		{"vision", "", &pb.Node{BoundsNetwork: true}, ""},
 		{"vision", "", &pb.Node{}, "the agent can enforce the network policy of queue vision (the agent must run as root, on Linux 4.18 or later)"},
@@ -46,8 +46,8 @@ func TestQueueNetworkPolicyIsInheritedAndEnforced(t *testing.T) {
 		spec := &pb.JobSpec{Queue: c.queue, Roles: []*pb.RoleSpec{{Count: 1, Image: c.image}}}
 		nodes := []scheduler.Node{{ID: "n", Name: "n", Labels: NodeLabels(c.node), CPU: 1, PortMin: 1, PortMax: 9}}
 		reason := scheduler.CheckFeasible(guard.ConstrainJob(st, JobFromSpec(spec), spec, nil), nodes).Text
-		if (reason != "") != (c.waits != "") || !strings.Contains(reason, c.waits) {
-			t.Errorf("%+v: waits for %q", c, reason)
+		if (reason != "") != (c.wantReason != "") || !strings.Contains(reason, c.wantReason) {
+			t.Errorf("case %+v: CheckFeasible() = %q, want %q", c, reason, c.wantReason)
 		}
 	}
 }
@@ -55,18 +55,18 @@ func TestQueueNetworkPolicyIsInheritedAndEnforced(t *testing.T) {
 // TestAllowedHostsFollowQueueNetworkPolicy checks that a task may reach the hosts of its attempt or
 // of the whole cluster, including their addresses on the network that ranks use.
 func TestAllowedHostsFollowQueueNetworkPolicy(t *testing.T) {
-	txn := state.Begin(stateWith(t, &pb.Queue{Name: "alone", Weight: 1, Network: nobody}, &pb.Queue{Name: "inside", Weight: 1, Network: cluster}, &pb.Queue{Name: "free", Weight: 1}), 2, 0)
+	txn := state.Begin(stateWithQueues(t, &pb.Queue{Name: "alone", Weight: 1, Network: reachNone}, &pb.Queue{Name: "inside", Weight: 1, Network: reachCluster}, &pb.Queue{Name: "free", Weight: 1}), 2, 0)
 	for _, n := range []*pb.Node{{Id: "n-1", Name: "a", Addr: "10.0.0.1:7301"}, {Id: "n-2", Name: "b", Addr: "10.0.0.2:7301", RanksHost: "10.9.0.2"}, {Id: "n-3", Name: "c", Addr: "gpu3:7301"}} {
 		n.State = pb.NodeState_NODE_STATE_READY
 		if f := txn.PutNode(n); f != nil {
-			t.Fatal(f)
+			t.Fatalf("PutNode() failed: %v", f)
 		}
 	}
 	tasks := []*pb.Task{{Id: "j.e1.r0", JobId: "j", Epoch: 1, NodeId: "n-1"}, {Id: "j.e1.r1", JobId: "j", Epoch: 1, Rank: 1, NodeId: "n-2"}, {Id: "k.e1.r0", JobId: "k", Epoch: 1, NodeId: "n-3"}}
 	for _, k := range tasks {
 		k.State = pb.TaskState_TASK_STATE_ASSIGNED
 		if f := txn.PutTask(k); f != nil {
-			t.Fatal(f)
+			t.Fatalf("PutTask() failed: %v", f)
 		}
 	}
 	st, guard := txn.Commit(), &PolicyEnforcer{}
@@ -74,11 +74,11 @@ func TestAllowedHostsFollowQueueNetworkPolicy(t *testing.T) {
 		queue string
 		reach pb.NetworkReach
 		hosts string
-	}{{"alone", nobody, "10.0.0.1 10.9.0.2"}, {"inside", cluster, "10.0.0.1 10.0.0.2 10.9.0.2 gpu3"}, {"free", everybody, ""}, {"inside", cluster, "10.0.0.1 10.0.0.2 10.9.0.2 gpu3"}} {
+	}{{"alone", reachNone, "10.0.0.1 10.9.0.2"}, {"inside", reachCluster, "10.0.0.1 10.0.0.2 10.9.0.2 gpu3"}, {"free", reachAll, ""}, {"inside", reachCluster, "10.0.0.1 10.0.0.2 10.9.0.2 gpu3"}} {
 		reach := state.RulesForQueue(st, c.queue).Network
 		hosts := guard.ReachableHosts(st, tasks[0], reach)
 		if reach != c.reach || !slices.Equal(hosts, strings.Fields(c.hosts)) {
-			t.Errorf("%s: %s %q", c.queue, reach, hosts)
+			t.Errorf("queue %s has network policy %s and ReachableHosts() = %q, want %s and %q", c.queue, reach, hosts, c.reach, c.hosts)
 		}
 	}
 }

@@ -12,7 +12,7 @@ func TestAgentLabelsDoNotLiftQueueLimit(t *testing.T) {
 	n := &pb.Node{Id: "n-a", Name: "a", State: pb.NodeState_NODE_STATE_READY, Queues: []string{"red/lab"}, Labels: map[string]string{allowedQueueLabel("blue"): ""}}
 	txn := state.Begin(state.New(), 1, 1)
 	if f := txn.PutNode(n); f != nil {
-		t.Fatal(f)
+		t.Fatalf("PutNode() failed: %v", f)
 	}
 	st, node := txn.Commit(), scheduler.Node{Labels: NodeLabels(n)}
 	var cache queueLimitCache

@@ -10,7 +10,7 @@ import (
 )
 
 func TestUnmetQueuePolicyConstraintsGetSpecificHints(t *testing.T) {
-	txn := state.Begin(stateWith(t, &pb.Queue{Name: "free", Weight: 1}, &pb.Queue{Name: "shared", Weight: 1, RunAs: []string{"train"}},
+	txn := state.Begin(stateWithQueues(t, &pb.Queue{Name: "free", Weight: 1}, &pb.Queue{Name: "shared", Weight: 1, RunAs: []string{"train"}},
 		&pb.Queue{Name: "offline", Weight: 1, Network: pb.NetworkReach_NETWORK_REACH_NONE}, &pb.Queue{Name: "private", Weight: 1, Isolated: true}), 2, 0)
 
 	txn.PutReservation(&pb.Reservation{Name: "demo", Queue: "private"})
@@ -52,7 +52,7 @@ func TestUnmetQueuePolicyConstraintsGetSpecificHints(t *testing.T) {
 		job.User = "u-bob"
 		reason := scheduler.CheckFeasible((&PolicyEnforcer{}).ConstrainJob(st, job, c.spec, nil), nodes)
 		if !strings.Contains(reason.Remedy, c.want) || strings.Contains(reason.Remedy, labels) != c.wantLabels {
-			t.Errorf("%s: %q has the remedy %q, want %q (with the label remedy: %v)", c.name, reason.Text, reason.Remedy, c.want, c.wantLabels)
+			t.Errorf("%s: the CheckFeasible() reason %q has the remedy %q, want %q (with the label remedy: %v)", c.name, reason.Text, reason.Remedy, c.want, c.wantLabels)
 		}
 	}
 }

@@ -8,8 +8,8 @@ import (
 	"llmos/server/scheduler"
 )
 
-// TestGangsAndServicesAvoidNodesWithoutInboundConnectivity checks that a job that needs inbound connections is
-// not placed on a node that cannot accept them.
+// TestGangsAndServicesAvoidNodesWithoutInboundConnectivity checks that a job that needs inbound
+// connections is not placed on a node that cannot accept them.
 func TestGangsAndServicesAvoidNodesWithoutInboundConnectivity(t *testing.T) {
 	gang, service := &pb.JobSpec{Roles: []*pb.RoleSpec{{Count: 2}}}, &pb.JobSpec{Service: &pb.ServiceSpec{}, Roles: []*pb.RoleSpec{{Count: 1}}}
 	single := &pb.JobSpec{Roles: []*pb.RoleSpec{{Count: 1}}}
@@ -35,7 +35,7 @@ func TestGangsAndServicesAvoidNodesWithoutInboundConnectivity(t *testing.T) {
 		nodes := []scheduler.Node{{ID: "n", Name: "n", Labels: NodeLabels(node), CPU: 1, PortMin: 1, PortMax: 9}}
 		reason := scheduler.CheckFeasible(WithReachabilityConstraints([]scheduler.Job{JobFromSpec(c.spec)}, nodes)[0], nodes).Text
 		if c.want == "" && reason != "" || !strings.HasPrefix(reason, c.want) {
-			t.Errorf("%s: %q, want %q", c.what, reason, c.want)
+			t.Errorf("%s: CheckFeasible() = %q, want %q", c.what, reason, c.want)
 		}
 	}
 }

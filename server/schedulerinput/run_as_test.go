@@ -10,8 +10,8 @@ import (
 	"llmos/server/scheduler"
 )
 
-// policyFor returns the policy for a cluster operator or for a user without roles.
-func policyFor(st *state.State, queue string, operator bool) RunAsPolicy {
+// runAsPolicyFor returns the policy for a cluster operator or for a user without roles.
+func runAsPolicyFor(st *state.State, queue string, operator bool) RunAsPolicy {
 	user := &access.User{}
 	if operator {
 		user = access.ServerUser("s-1")
@@ -19,17 +19,17 @@ func policyFor(st *state.State, queue string, operator bool) RunAsPolicy {
 	return RunAsPolicyFor(st, access.NewTable(st), user, queue)
 }
 
-// TestUnixAccountMustBeAllowedByAllParentQueues checks that an account must be in every run_as list from the queue up to the root, both
-// at submission and for pending jobs.
+// TestUnixAccountMustBeAllowedByAllParentQueues checks that an account must be in every run_as list
+// from the queue up to the root, both at submission and for pending jobs.
 func TestUnixAccountMustBeAllowedByAllParentQueues(t *testing.T) {
-	st := stateWith(t, &pb.Queue{Name: "vision", Weight: 1, RunAs: []string{"train", "1000"}}, &pb.Queue{Name: "vision/small", Parent: "vision", Weight: 1},
+	st := stateWithQueues(t, &pb.Queue{Name: "vision", Weight: 1, RunAs: []string{"train", "1000"}}, &pb.Queue{Name: "vision/small", Parent: "vision", Weight: 1},
 		&pb.Queue{Name: "vision/ops", Parent: "vision", Weight: 1, RunAs: []string{"root", "1000"}}, &pb.Queue{Name: "free", Weight: 1},
 		&pb.Queue{Name: "ops", Weight: 1, RunAs: []string{"root"}}, &pb.Queue{Name: "forced", Weight: 1, Account: "svc"})
 	guard := &PolicyEnforcer{}
 	nodes := func(taskUser string) []scheduler.Node {
 		return []scheduler.Node{{ID: "n", Name: "n", Labels: NodeLabels(&pb.Node{TaskUser: taskUser}), CPU: 1, PortMin: 1, PortMax: 9}}
 	}
-	for _, c := range []struct{ queue, user, taskUser, refused, waits string }{ // In these cases, the job's owner is a cluster operator.
+	for _, c := range []struct{ queue, user, taskUser, wantError, wantReason string }{ // In these cases, the job's owner is a cluster operator.
 		{"vision", "train", "root", "", ""},
 		{"vision", "1000", "root", "", ""},
 		{"vision", "", "train", "", ""},
@@ -50,13 +50,13 @@ func TestUnixAccountMustBeAllowedByAllParentQueues(t *testing.T) {
 		{"free", "", "", "", ""},
 	} {
 		spec := &pb.JobSpec{Queue: c.queue, Roles: []*pb.RoleSpec{{Count: 1, User: c.user}}}
-		err := policyFor(st, c.queue, true).CheckRoles(spec)
-		if (err != nil) != (c.refused != "") || err != nil && !strings.Contains(err.Error(), c.refused) {
-			t.Errorf("%+v: refused with %v", c, err)
+		err := runAsPolicyFor(st, c.queue, true).CheckRoles(spec)
+		if (err != nil) != (c.wantError != "") || err != nil && !strings.Contains(err.Error(), c.wantError) {
+			t.Errorf("case %+v: CheckRoles() = %v, want error text %q", c, err, c.wantError)
 		}
 		reason := scheduler.CheckFeasible(guard.ConstrainJob(st, JobFromSpec(spec), spec, nil), nodes(c.taskUser)).Text
-		if (reason != "") != (c.waits != "") || !strings.Contains(reason, c.waits) {
-			t.Errorf("%+v: waits for %q", c, reason)
+		if (reason != "") != (c.wantReason != "") || !strings.Contains(reason, c.wantReason) {
+			t.Errorf("case %+v: CheckFeasible() = %q, want %q", c, reason, c.wantReason)
 		}
 	}
 }
@@ -64,7 +64,7 @@ func TestUnixAccountMustBeAllowedByAllParentQueues(t *testing.T) {
 // TestNonOperatorsCannotRunTasksAsRoot checks that a user who is not a cluster operator can use
 // only the accounts in the queue's run_as list and a node's non-root task user.
 func TestNonOperatorsCannotRunTasksAsRoot(t *testing.T) {
-	txn := state.Begin(stateWith(t, &pb.Queue{Name: "vision", Weight: 1, RunAs: []string{"train"}}, &pb.Queue{Name: "free", Weight: 1}), 2, 0)
+	txn := state.Begin(stateWithQueues(t, &pb.Queue{Name: "vision", Weight: 1, RunAs: []string{"train"}}, &pb.Queue{Name: "free", Weight: 1}), 2, 0)
 	txn.PutUser(&pb.Person{Id: "u-ann", Name: "ann"})
 	txn.PutUser(&pb.Person{Id: "u-bob", Name: "bob"})
 	txn.PutAccessPolicy(&pb.AccessPolicy{Grants: []*pb.AccessGrant{{To: []string{"ann"}, Role: pb.AccessRole_ACCESS_ROLE_OPERATOR, Queue: "/"},
@@ -79,10 +79,10 @@ func TestNonOperatorsCannotRunTasksAsRoot(t *testing.T) {
 		job := JobFromSpec(spec)
 		job.User = c.who
 		if reason := scheduler.CheckFeasible(guard.ConstrainJob(st, job, spec, nil), asRoot).Text; (reason == "") != c.runs {
-			t.Errorf("%+v: waits for %q", c, reason)
+			t.Errorf("case %+v: CheckFeasible() = %q, want feasible = %v", c, reason, c.runs)
 		}
-		if err := policyFor(st, c.queue, c.who == "u-ann").CheckRoles(spec); c.user != "" && (err == nil) != c.runs {
-			t.Errorf("%+v: refused with %v", c, err)
+		if err := runAsPolicyFor(st, c.queue, c.who == "u-ann").CheckRoles(spec); c.user != "" && (err == nil) != c.runs {
+			t.Errorf("case %+v: CheckRoles() = %v, want allowed = %v", c, err, c.runs)
 		}
 	}
 }
@@ -91,7 +91,7 @@ func TestNonOperatorsCannotRunTasksAsRoot(t *testing.T) {
 // is a cluster operator. A task gets an account's home directory only if the account is the
 // owner's, or is one that the owner may select.
 func TestTaskConfinementAndHomeAccessDependOnOwner(t *testing.T) {
-	txn := state.Begin(stateWith(t, &pb.Queue{Name: "vision", Weight: 1, RunAs: []string{"bob", "eve"}}, &pb.Queue{Name: "free", Weight: 1}), 2, 0)
+	txn := state.Begin(stateWithQueues(t, &pb.Queue{Name: "vision", Weight: 1, RunAs: []string{"bob", "eve"}}, &pb.Queue{Name: "free", Weight: 1}), 2, 0)
 	txn.PutUser(&pb.Person{Id: "u-ann", Name: "ann"})
 	txn.PutUser(&pb.Person{Id: "u-bob", Name: "bob"})
 	txn.PutAccessPolicy(&pb.AccessPolicy{Grants: []*pb.AccessGrant{{To: []string{"ann"}, Role: pb.AccessRole_ACCESS_ROLE_OPERATOR, Queue: "/"},
@@ -113,12 +113,12 @@ func TestTaskConfinementAndHomeAccessDependOnOwner(t *testing.T) {
 	} {
 		got := guard.TaskPrivileges(st, &pb.Job{User: c.who, Spec: &pb.JobSpec{Queue: c.queue}}, &pb.RoleSpec{User: c.user}, &pb.Node{TaskUser: c.taskUser})
 		if got.Confined != c.confined || got.AtHome != c.atHome {
-			t.Errorf("%+v: got %v", c, got)
+			t.Errorf("case %+v: TaskPrivileges() = %v, want Confined = %v and AtHome = %v", c, got, c.confined, c.atHome)
 		}
 	}
 }
 
-func stateWith(t *testing.T, queues ...*pb.Queue) *state.State {
+func stateWithQueues(t *testing.T, queues ...*pb.Queue) *state.State {
 	t.Helper()
 	txn := state.Begin(state.New(), 1, 0)
 	for _, q := range queues {
@@ -127,19 +127,19 @@ func stateWith(t *testing.T, queues ...*pb.Queue) *state.State {
 	return txn.Commit()
 }
 
-// TestUserCannotExecIntoTaskWithForbiddenUnixAccount checks that a user cannot open a shell in a task whose
-// Unix account the user's own jobs may not use.
+// TestUserCannotExecIntoTaskWithForbiddenUnixAccount checks that a user cannot open a shell in a
+// task whose Unix account the user's own jobs may not use.
 func TestUserCannotExecIntoTaskWithForbiddenUnixAccount(t *testing.T) {
-	txn := state.Begin(stateWith(t, &pb.Queue{Name: "vision", Weight: 1, RunAs: []string{"train"}}, &pb.Queue{Name: "free", Weight: 1}), 2, 0)
+	txn := state.Begin(stateWithQueues(t, &pb.Queue{Name: "vision", Weight: 1, RunAs: []string{"train"}}, &pb.Queue{Name: "free", Weight: 1}), 2, 0)
 	for _, user := range []string{"root", "tasks"} {
 		if f := txn.PutNode(&pb.Node{Id: "n-" + user, Name: user, TaskUser: user, State: pb.NodeState_NODE_STATE_READY}); f != nil {
-			t.Fatal(f)
+			t.Fatalf("PutNode() failed: %v", f)
 		}
 	}
 	st := txn.Commit()
 	for _, c := range []struct {
 		queue, user, node string
-		refused           string
+		wantError         string
 	}{
 		{"free", "", "n-tasks", ""},
 		{"free", "", "n-root", `cannot access the task, because you are not allowed to use its Unix account "root": choosing a Unix account requires the cluster operator role`},
@@ -149,12 +149,12 @@ func TestUserCannotExecIntoTaskWithForbiddenUnixAccount(t *testing.T) {
 	} {
 		job := &pb.Job{Spec: &pb.JobSpec{Queue: c.queue, Roles: []*pb.RoleSpec{{Name: "worker", User: c.user}}}}
 		task := &pb.Task{Role: "worker", NodeId: c.node}
-		err := policyFor(st, c.queue, false).AuthorizeExec(st, job, task)
-		if (err == nil) != (c.refused == "") || err != nil && !strings.Contains(err.Error(), c.refused) {
-			t.Errorf("%+v: %v", c, err)
+		err := runAsPolicyFor(st, c.queue, false).AuthorizeExec(st, job, task)
+		if (err == nil) != (c.wantError == "") || err != nil && !strings.Contains(err.Error(), c.wantError) {
+			t.Errorf("case %+v: AuthorizeExec() = %v, want error text %q", c, err, c.wantError)
 		}
-		if err := policyFor(st, c.queue, true).AuthorizeExec(st, job, task); err != nil {
-			t.Errorf("%+v: who operates the nodes is refused: %v", c, err)
+		if err := runAsPolicyFor(st, c.queue, true).AuthorizeExec(st, job, task); err != nil {
+			t.Errorf("case %+v: AuthorizeExec() for a cluster operator = %v, want nil", c, err)
 		}
 	}
 }

@@ -22,7 +22,7 @@ func TestSpreadsheetFormulaEscapingIsReversible(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		text := rapid.StringOf(rapid.RuneFrom([]rune("a'=＋-; \"\n"))).Draw(t, "text")
 		if got := unescapeFormula(escapeFormula(text)); got != text {
-			t.Fatalf("%q is read back as %q", text, got)
+			t.Fatalf("unescapeFormula(escapeFormula(%q)) = %q, want the original text", text, got)
 		}
 	})
 }
@@ -31,13 +31,13 @@ func TestExportedCSVContainsNoSpreadsheetFormulas(t *testing.T) {
 	var out bytes.Buffer
 	err := NewHistoryWriter(&out, true).Write([]HistoryRecord{{ID: "-a", User: "@b", Queue: "+c", Model: "=1+1|H100", State: "=d", Submit: 1, Start: 2, End: 3, Tasks: 1, GPUs: 1}})
 	if want := "'-a,'@b,'+c,1.000,2.000,3.000,1,1,0.000,0,0,0,'=1+1|H100,'=d,0\n"; err != nil || !strings.HasSuffix(out.String(), want) {
-		t.Fatalf("exported %q, %v; want the row %q", &out, err, want)
+		t.Fatalf("HistoryWriter.Write() wrote %q with error %v, want the row %q", &out, err, want)
 	}
 	trace, err := ReadTrace("history.csv", &out)
 	if err != nil {
 		t.Fatal(err)
 	}
 	if j := trace.Jobs[0]; j.Name != "-a" || j.User != "@b" || j.Queue != "+c" || !slices.Contains(j.Models, "=1+1") {
-		t.Errorf("read back as %+v", j)
+		t.Errorf("ReadTrace() of the exported CSV returned %+v, want the original unescaped fields", j)
 	}
 }

@@ -11,12 +11,13 @@ import (
 	"llmos/server/simulate"
 )
 
-// readsOrRefuses checks that ReadTrace returns either valid jobs in submit order or a *fault.Error.
-func readsOrRefuses(t *testing.T, text string) {
+// checkReadTraceResult checks that ReadTrace returns either valid jobs in submit order or a
+// *fault.Error.
+func checkReadTraceResult(t *testing.T, text string) {
 	got, err := simulate.ReadTrace("f", strings.NewReader(text))
 	var f *fault.Error
 	if err != nil && !errors.As(err, &f) {
-		t.Fatalf("%v is no fault", err)
+		t.Fatalf("ReadTrace() returned %v, want a *fault.Error", err)
 	}
 	if err != nil {
 		return
@@ -26,14 +27,14 @@ func readsOrRefuses(t *testing.T, text string) {
 		switch {
 		case i > 0 && j.Submit < last, j.Submit < 0, j.Duration < 1, j.Tasks < 1, j.GPUs < 0, j.GPUMilli < 0, j.GPUMilli > 1000,
 			(j.GPUs == 0) != (j.GPUMilli == 0), j.GPUs > 1 && got.Format == simulate.FormatOpenb && j.GPUMilli < 1000, j.CPUMilli < 0, j.MemoryBytes < 0:
-			t.Fatalf("job %d is impossible: %+v", i, j)
+			t.Fatalf("ReadTrace() returned job %d = %+v, want valid values in submit order", i, j)
 		}
 		last = j.Submit
 	}
 }
 
-// sample seeds a fuzz target with a testdata file, and with only its header line.
-func sample(f *testing.F, name string) {
+// addSeedFile seeds a fuzz target with a testdata file, and with only its header line.
+func addSeedFile(f *testing.F, name string) {
 	text, err := os.ReadFile(filepath.Join("testdata", name))
 	if err != nil {
 		f.Fatal(err)
@@ -43,40 +44,40 @@ func sample(f *testing.F, name string) {
 }
 
 func FuzzPhilly(f *testing.F) {
-	sample(f, "philly.csv")
-	f.Fuzz(readsOrRefuses)
+	addSeedFile(f, "philly.csv")
+	f.Fuzz(checkReadTraceResult)
 }
 
 func FuzzOpenb(f *testing.F) {
-	sample(f, "openb.csv")
-	f.Fuzz(readsOrRefuses)
+	addSeedFile(f, "openb.csv")
+	f.Fuzz(checkReadTraceResult)
 }
 
 func FuzzPollux(f *testing.F) {
-	sample(f, "pollux.csv")
-	f.Fuzz(readsOrRefuses)
+	addSeedFile(f, "pollux.csv")
+	f.Fuzz(checkReadTraceResult)
 }
 
 func FuzzHistory(f *testing.F) {
-	sample(f, "history.csv")
+	addSeedFile(f, "history.csv")
 	f.Add(`{"id":"j-1","user":"a","submit":1700000000,"start":1700000001.5,"end":1700000002,"tasks":1,"gpus":1,"share":500}`)
-	f.Fuzz(readsOrRefuses)
+	f.Fuzz(checkReadTraceResult)
 }
 
 func FuzzNodes(f *testing.F) {
-	sample(f, "nodes.csv")
+	addSeedFile(f, "nodes.csv")
 	f.Fuzz(func(t *testing.T, text string) {
 		nodes, err := simulate.ReadNodes("f", strings.NewReader(text))
 		var fault *fault.Error
 		if err != nil && !errors.As(err, &fault) {
-			t.Fatalf("%v is no fault", err)
+			t.Fatalf("ReadNodes() returned %v, want a *fault.Error", err)
 		}
 		if err == nil && len(nodes) == 0 {
-			t.Fatal("a list without nodes is read")
+			t.Fatal("ReadNodes() succeeded with no nodes, want an error")
 		}
 		for _, n := range nodes {
 			if n.CPUMilli < 1 || n.MemoryBytes < 1 || n.GPUs < 0 {
-				t.Fatalf("an impossible node: %+v", n)
+				t.Fatalf("ReadNodes() returned the node %+v, want positive CPU and memory and a non-negative GPU count", n)
 			}
 		}
 	})

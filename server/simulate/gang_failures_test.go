@@ -23,7 +23,7 @@ func TestGangRestartsAfterEveryHostFailure(t *testing.T) {
 		}
 		r := g.sim.stats.liveAttempts[g.sim.jobs[0]]
 		if r.epoch != uint64(i+2) || g.sim.now-before > time.Second || slices.ContainsFunc(r.tasks, func(x placedTask) bool { return x.agent == g.failedAgent }) {
-			t.Fatalf("after failure %d attempt %d runs, %v later, on %v", i+1, r.epoch, g.sim.now-before, r.tasks)
+			t.Fatalf("after failure %d, attempt %d started %v later on %v, want the next attempt within a second and away from the failed host", i+1, r.epoch, g.sim.now-before, r.tasks)
 		}
 	}
 }

@@ -17,9 +17,9 @@ import (
 	"llmos/server/simulate"
 )
 
-// jobs parses a trace that has one job per line: submit time in seconds, duration in seconds, GPU
-// count and user.
-func jobs(t *testing.T, lines string) []simulate.TraceJob {
+// parseTraceJobs parses a trace that has one job per line: submit time in seconds, duration in
+// seconds, GPU count and user.
+func parseTraceJobs(t *testing.T, lines string) []simulate.TraceJob {
 	t.Helper()
 	var out []simulate.TraceJob
 	for line := range strings.Lines(strings.TrimSpace(lines)) {
@@ -27,7 +27,7 @@ func jobs(t *testing.T, lines string) []simulate.TraceJob {
 		var gpus int
 		var user string
 		if _, err := fmt.Sscan(line, &submit, &duration, &gpus, &user); err != nil {
-			t.Fatalf("%q: %v", line, err)
+			t.Fatalf("trace line %q is malformed: %v", line, err)
 		}
 		j := simulate.TraceJob{Name: fmt.Sprintf("j%d", len(out)), User: user, Submit: submit * 1000, Duration: duration * 1000, Tasks: 1, GPUs: gpus, GPUMilli: 1000}
 		if gpus > 8 {
@@ -38,7 +38,7 @@ func jobs(t *testing.T, lines string) []simulate.TraceJob {
 	return out
 }
 
-func attempt(t *testing.T, o simulate.Options) *simulate.Result {
+func mustRunSimulation(t *testing.T, o simulate.Options) *simulate.Result {
 	t.Helper()
 	r, err := simulate.Run(t.Context(), o)
 	if err != nil {
@@ -47,7 +47,7 @@ func attempt(t *testing.T, o simulate.Options) *simulate.Result {
 	return r
 }
 
-func nodes(t *testing.T, shape string) []simulate.Node {
+func mustParseNodes(t *testing.T, shape string) []simulate.Node {
 	t.Helper()
 	n, err := simulate.ParseClusterShape(shape)
 	if err != nil {
@@ -59,17 +59,17 @@ func nodes(t *testing.T, shape string) []simulate.Node {
 // TestTwoSequentialJobsProduceExpectedMetrics runs two jobs that each need the whole node, so that
 // the metrics can be calculated by hand.
 func TestTwoSequentialJobsProduceExpectedMetrics(t *testing.T) {
-	r := attempt(t, simulate.Options{Nodes: nodes(t, "1x8"), Policy: "fifo", Jobs: jobs(t, `
+	r := mustRunSimulation(t, simulate.Options{Nodes: mustParseNodes(t, "1x8"), Policy: "fifo", Jobs: parseTraceJobs(t, `
 		0 100 8 ann
 		50 100 8 bob`)})
 	if r.Jobs != 2 || r.Makespan != 200 || r.Utilisation != 1 || r.Goodput != 1 || r.Preemptions != 0 {
-		t.Errorf("got %+v", r)
+		t.Errorf("Run() = %+v, want 2 jobs, makespan 200, full utilization and goodput, and no preemptions", r)
 	}
 	if r.JCT.Mean != 125 || r.Queue.Mean != 25 || r.Slowdown.Mean != 1.25 {
-		t.Errorf("got JCT %v, queue %v, slowdown %v", r.JCT, r.Queue, r.Slowdown)
+		t.Errorf("Run() returned completion time %v, queue time %v and slowdown %v, want means of 125, 25 and 1.25", r.JCT, r.Queue, r.Slowdown)
 	}
 	if len(r.Bars) != 16 || len(r.Rows) != 8 {
-		t.Errorf("%d bars in %d rows", len(r.Bars), len(r.Rows))
+		t.Errorf("Run() returned %d Gantt bars in %d rows, want 16 in 8", len(r.Bars), len(r.Rows))
 	}
 }
 
@@ -84,36 +84,36 @@ func TestEveryPolicyCompletesTraceDeterministically(t *testing.T) {
 	for i := range 60 {
 		lines += fmt.Sprintf("%d %d %d user%d\n", 40*i, 30+(i*i*37)%2000, []int{1, 1, 1, 2, 4, 8, 16}[i%7], i%5)
 	}
-	avgJobs := jobs(t, lines)
+	avgJobs := parseTraceJobs(t, lines)
 	for _, p := range simulate.Policies() {
 		t.Run(p.Name, func(t *testing.T) {
-			o := simulate.Options{Nodes: nodes(t, "3x8"), Jobs: avgJobs, Policy: p.Name}
-			r := attempt(t, o)
+			o := simulate.Options{Nodes: mustParseNodes(t, "3x8"), Jobs: avgJobs, Policy: p.Name}
+			r := mustRunSimulation(t, o)
 			if r.Jobs != len(avgJobs) || len(r.Outcomes) != len(avgJobs) {
-				t.Fatalf("%d of %d jobs ended", r.Jobs, len(avgJobs))
+				t.Fatalf("Run() finished %d jobs, want all %d", r.Jobs, len(avgJobs))
 			}
 			if r.Utilisation <= 0 || r.Utilisation > 1 || r.Goodput <= 0 || r.Goodput > 1 || r.Jain <= 0 || r.Jain > 1.000001 {
-				t.Errorf("utilisation %v, goodput %v, Jain %v", r.Utilisation, r.Goodput, r.Jain)
+				t.Errorf("Run() returned utilization %v, goodput %v and Jain's index %v, want each above 0 and at most 1", r.Utilisation, r.Goodput, r.Jain)
 			}
 			for _, e := range r.Outcomes {
 				if e.Start < e.Submit || e.Finish < e.Start+e.Work || e.Runs < 1 {
-					t.Errorf("impossible: %+v", e)
+					t.Errorf("Run() returned the job outcome %+v, want a start after submission and enough run time for its work", e)
 				}
 			}
-			wantApart(t, r.Bars)
+			checkBarsDoNotOverlap(t, r.Bars)
 			if strings.HasPrefix(p.Name, "fifo") && r.Preemptions > 0 {
-				t.Errorf("%d preemptions", r.Preemptions)
+				t.Errorf("Run() with a FIFO policy made %d preemptions, want 0", r.Preemptions)
 			}
-			if again := attempt(t, o); fmt.Sprint(again.Outcomes) != fmt.Sprint(r.Outcomes) {
-				t.Error("the same input gave another result")
+			if again := mustRunSimulation(t, o); fmt.Sprint(again.Outcomes) != fmt.Sprint(r.Outcomes) {
+				t.Error("a second Run() with the same input returned different outcomes, want identical outcomes")
 			}
 		})
 	}
 }
 
-// wantApart fails the test if two Gantt bars in one row overlap, which means that a device was
-// allocated twice.
-func wantApart(t *testing.T, bars []simulate.GanttBar) {
+// checkBarsDoNotOverlap fails the test if two Gantt bars in one row overlap, which means that a
+// device was allocated twice.
+func checkBarsDoNotOverlap(t *testing.T, bars []simulate.GanttBar) {
 	t.Helper()
 	byRow := map[int][]simulate.GanttBar{}
 	for _, b := range bars {
@@ -123,7 +123,7 @@ func wantApart(t *testing.T, bars []simulate.GanttBar) {
 		slices.SortFunc(in, func(a, b simulate.GanttBar) int { return int(a.From - b.From) })
 		for i := 1; i < len(in); i++ {
 			if in[i].From < in[i-1].To {
-				t.Errorf("row %d: %+v and %+v", row, in[i-1], in[i])
+				t.Errorf("Gantt row %d has the overlapping bars %+v and %+v, want one job per device at a time", row, in[i-1], in[i])
 			}
 		}
 	}
@@ -137,36 +137,36 @@ func TestPreemptionCostsLostWorkAndRestartTime(t *testing.T) {
 		lines += fmt.Sprintf("%d 20 8 quick\n%d 3000 8 slow\n", 4000*i, 4000*i+30)
 	}
 	lines += "200000 9000 8 slow\n202000 20 8 quick\n"
-	r := attempt(t, simulate.Options{Nodes: nodes(t, "1x8"), Policy: "las", Jobs: jobs(t, lines), Checkpoint: 600 * time.Second, Restart: 30 * time.Second})
+	r := mustRunSimulation(t, simulate.Options{Nodes: mustParseNodes(t, "1x8"), Policy: "las", Jobs: parseTraceJobs(t, lines), Checkpoint: 600 * time.Second, Restart: 30 * time.Second})
 	last := r.Outcomes[len(r.Outcomes)-1]
 	if r.Preemptions != 1 || last.Runs != 2 || r.Outcomes[len(r.Outcomes)-2].User != "quick" {
-		t.Fatalf("%d preemptions; the last to end is %+v", r.Preemptions, last)
+		t.Fatalf("Run() made %d preemptions and finished last with %+v, want 1 preemption and a last job with 2 runs", r.Preemptions, last)
 	}
 	lost := r.LostWork / 8
 	if lost < 0 || lost >= 600 || r.Restarts != 8*30 {
-		t.Errorf("%v s of work lost, %v device seconds of restarts", lost, r.Restarts)
+		t.Errorf("Run() lost %v s of work and %v device seconds in restarts, want under 600 s and 240 device seconds", lost, r.Restarts)
 	}
 	if want := last.Work.Seconds() + lost + 30 + 20; last.Finish.Seconds()-last.Submit.Seconds() < want {
-		t.Errorf("the long job took %v, at least %v s are due", last.Finish-last.Submit, want)
+		t.Errorf("the preempted job took %v, want at least %v s", last.Finish-last.Submit, want)
 	}
 }
 
 // TestJobsThatNeverFitAreSkippedAndCounted checks that the simulation omits and counts a job that
 // fits on no node, and rejects a trace in which no job fits.
 func TestJobsThatNeverFitAreSkippedAndCounted(t *testing.T) {
-	r := attempt(t, simulate.Options{Nodes: nodes(t, "2x4"), Policy: "fair", Jobs: jobs(t, "0 10 8 ann\n5 10 4 bob")})
+	r := mustRunSimulation(t, simulate.Options{Nodes: mustParseNodes(t, "2x4"), Policy: "fair", Jobs: parseTraceJobs(t, "0 10 8 ann\n5 10 4 bob")})
 	if r.Impossible != 1 || r.Jobs != 1 {
-		t.Errorf("%d impossible, %d ended", r.Impossible, r.Jobs)
+		t.Errorf("Run() counted %d impossible and %d finished jobs, want 1 and 1", r.Impossible, r.Jobs)
 	}
 	for what, o := range map[string]simulate.Options{
-		"none fits":      {Nodes: nodes(t, "2x4"), Jobs: jobs(t, "0 10 8 ann")},
-		"no nodes":       {Jobs: jobs(t, "0 10 1 ann")},
-		"no jobs":        {Nodes: nodes(t, "2x4")},
-		"unknown policy": {Nodes: nodes(t, "2x4"), Jobs: jobs(t, "0 10 1 ann"), Policy: "magic"},
+		"none fits":      {Nodes: mustParseNodes(t, "2x4"), Jobs: parseTraceJobs(t, "0 10 8 ann")},
+		"no nodes":       {Jobs: parseTraceJobs(t, "0 10 1 ann")},
+		"no jobs":        {Nodes: mustParseNodes(t, "2x4")},
+		"unknown policy": {Nodes: mustParseNodes(t, "2x4"), Jobs: parseTraceJobs(t, "0 10 1 ann"), Policy: "magic"},
 	} {
 		_, err := simulate.Run(t.Context(), o)
 		if f := fault.From(err); err == nil || f.Fault.Kind != pb.ErrorKind_ERROR_KIND_INVALID || f.Fault.Hint == "" {
-			t.Errorf("%s: %v", what, err)
+			t.Errorf("%s: Run() returned %v, want an INVALID error with a hint", what, err)
 		}
 	}
 }
@@ -176,14 +176,14 @@ func TestJobsThatNeverFitAreSkippedAndCounted(t *testing.T) {
 func TestSimulationStopsWhenContextIsCanceled(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	last := 0
-	o := simulate.Options{Nodes: nodes(t, "1x8"), Jobs: jobs(t, "0 10 8 ann\n20 10 8 ann\n40 10 8 ann"), Progress: func(done, _ int) {
+	o := simulate.Options{Nodes: mustParseNodes(t, "1x8"), Jobs: parseTraceJobs(t, "0 10 8 ann\n20 10 8 ann\n40 10 8 ann"), Progress: func(done, _ int) {
 		if last = done; done == 1 {
 			cancel()
 		}
 	}}
 	for _, where := range []string{"behind the first job", "at the beginning"} {
 		if _, err := simulate.Run(ctx, o); !errors.Is(err, context.Canceled) || last != 1 {
-			t.Errorf("%s: %v, after %d jobs", where, err, last)
+			t.Errorf("canceled %s: Run() returned %v after %d jobs, want context.Canceled after 1 job", where, err, last)
 		}
 	}
 }
@@ -202,15 +202,15 @@ func TestSampleTraceOfEveryFormatRunsToCompletion(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		n := nodes(t, "8x8xH100-80GB")
+		n := mustParseNodes(t, "8x8xH100-80GB")
 		n[7].Model = "V100M16"
-		r := attempt(t, simulate.Options{Nodes: n, Jobs: tr.Jobs})
+		r := mustRunSimulation(t, simulate.Options{Nodes: n, Jobs: tr.Jobs})
 		if r.Jobs != len(tr.Jobs) {
-			t.Errorf("%s: %d of %d jobs ended, %d impossible", name, r.Jobs, len(tr.Jobs), r.Impossible)
+			t.Errorf("%s: Run() finished %d of %d jobs with %d impossible, want all finished", name, r.Jobs, len(tr.Jobs), r.Impossible)
 		}
 		files, err := simulate.WriteCharts(t.Context(), t.TempDir(), []*simulate.Result{r})
 		if err != nil || len(files) != 8 {
-			t.Errorf("%s: %d drawings, %v", name, len(files), err)
+			t.Errorf("%s: WriteCharts() wrote %d files with error %v, want 8 files", name, len(files), err)
 		}
 	}
 }

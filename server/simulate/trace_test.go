@@ -15,7 +15,7 @@ import (
 	"llmos/server/simulate"
 )
 
-func read(t *testing.T, name string) *simulate.Trace {
+func readTestTrace(t *testing.T, name string) *simulate.Trace {
 	t.Helper()
 	f, err := os.Open(filepath.Join("testdata", name))
 	if err != nil {
@@ -29,8 +29,8 @@ func read(t *testing.T, name string) *simulate.Trace {
 	return got
 }
 
-// show formats a trace with one job per line, so that differences are easy to read.
-func show(t *simulate.Trace) string {
+// formatTrace formats a trace with one job per line, so that differences are easy to read.
+func formatTrace(t *simulate.Trace) string {
 	out := fmt.Sprintln(t.Format)
 	for _, j := range t.Jobs {
 		out += fmt.Sprintf("%s user=%s queue=%s submit=%d run=%d tasks=%d gpus=%d/%d cpu=%d memory=%d %v %s\n", j.Name, j.User, j.Queue, j.Submit,
@@ -61,8 +61,8 @@ train-1 user=ann queue=vision submit=0 run=90000 tasks=4 gpus=8/1000 cpu=16000 m
 share-1 user=bob queue=default submit=30000 run=10000 tasks=1 gpus=1/250 cpu=1000 memory=1073741824 [] failed
 `,
 	} {
-		if got := show(read(t, name)); got != want {
-			t.Errorf("%s:\n%s\nwant\n%s", name, got, want)
+		if got := formatTrace(readTestTrace(t, name)); got != want {
+			t.Errorf("ReadTrace(%s) =\n%s\nwant\n%s", name, got, want)
 		}
 	}
 }
@@ -81,10 +81,10 @@ func TestJSONAndCSVExportsOfJobHistoryReadBackIdentically(t *testing.T) {
 	a, errA := simulate.ReadTrace("lines", &lines)
 	b, errB := simulate.ReadTrace("table", &table)
 	if errA != nil || errB != nil {
-		t.Fatal(errA, errB)
+		t.Fatalf("ReadTrace() returned %v for JSON and %v for CSV, want no errors", errA, errB)
 	}
-	if x, y := show(a), show(b); x != y || len(a.Jobs) != 2 {
-		t.Errorf("as JSON\n%sas CSV\n%s", x, y)
+	if x, y := formatTrace(a), formatTrace(b); x != y || len(a.Jobs) != 2 {
+		t.Errorf("ReadTrace() of the JSON export =\n%sand of the CSV export =\n%swant the same 2 jobs", x, y)
 	}
 }
 
@@ -98,8 +98,8 @@ func TestTraceReaderAcceptsCSVResavedByOtherTools(t *testing.T) {
 		"exported today\nid\tuser\tqueue\tsubmit\tstart\tend\ttasks\tgpus\tcpu-milli\tmemory-bytes\t\na-1\t\t\t5\t6.5\t9\t2\t1\t500\t1 024\t\n\t\t\t\t\t\t\t\t\t\t\n",
 	} {
 		got, err := simulate.ReadTrace("f", strings.NewReader(text))
-		if err != nil || show(got) != want {
-			t.Errorf("%s\n%v, want\n%s", text, err, want)
+		if err != nil || formatTrace(got) != want {
+			t.Errorf("ReadTrace() of\n%s\nreturned other jobs or the error %v, want\n%s", text, err, want)
 		}
 	}
 }
@@ -108,7 +108,7 @@ func TestReadTraceErrorsNameLineColumnAndFix(t *testing.T) {
 	for _, c := range []struct {
 		text, field string
 		line        int32
-		says        string
+		wantError   string
 	}{
 		{"", "", 1, "empty"},
 		{"a,b\n1,2\n", "", 1, "do not match any known trace format"},
@@ -146,14 +146,14 @@ func TestReadTraceErrorsNameLineColumnAndFix(t *testing.T) {
 		_, err := simulate.ReadTrace("file.csv", strings.NewReader(c.text))
 		var f *fault.Error
 		if !errors.As(err, &f) {
-			t.Errorf("%.60q: %v is no fault", c.text, err)
+			t.Errorf("ReadTrace(%.60q) returned %v, want a *fault.Error", c.text, err)
 			continue
 		}
-		if f.Fault.Field != c.field || f.Fault.Line != c.line || !strings.Contains(f.Fault.Message, c.says) || !strings.HasPrefix(f.Fault.Message, "file.csv") {
-			t.Errorf("%.60q: field %q line %d: %s", c.text, f.Fault.Field, f.Fault.Line, f.Fault.Message)
+		if f.Fault.Field != c.field || f.Fault.Line != c.line || !strings.Contains(f.Fault.Message, c.wantError) || !strings.HasPrefix(f.Fault.Message, "file.csv") {
+			t.Errorf("ReadTrace(%.60q) reported field %q, line %d and message %q, want field %q, line %d and a message with the file name and %q", c.text, f.Fault.Field, f.Fault.Line, f.Fault.Message, c.field, c.line, c.wantError)
 		}
 		if f.Fault.Hint == "" || (f.Fault.Kind != pb.ErrorKind_ERROR_KIND_INVALID && f.Fault.Kind != pb.ErrorKind_ERROR_KIND_LIMIT) {
-			t.Errorf("%.60q: kind %v, hint %q", c.text, f.Fault.Kind, f.Fault.Hint)
+			t.Errorf("ReadTrace(%.60q) reported kind %v and hint %q, want INVALID or LIMIT with a hint", c.text, f.Fault.Kind, f.Fault.Hint)
 		}
 	}
 }
@@ -166,10 +166,10 @@ func TestNodeListIsParsedAndScaled(t *testing.T) {
 	defer f.Close()
 	nodes, err := simulate.ReadNodes("nodes.csv", f)
 	if err != nil || len(nodes) != 3 {
-		t.Fatalf("%d nodes, %v", len(nodes), err)
+		t.Fatalf("ReadNodes() returned %d nodes and error %v, want 3 nodes", len(nodes), err)
 	}
 	if n := nodes[1]; n != (simulate.Node{Name: "node-1", CPUMilli: 96000, MemoryBytes: 393216 << 20, GPUs: 8, Model: "V100M16"}) {
-		t.Errorf("got %+v", n)
+		t.Errorf("ReadNodes()[1] = %+v, want node-1 with 96 CPUs, 384 GiB and 8 V100M16 GPUs", n)
 	}
 	for factor, want := range map[float64]string{
 		0.1: "[node-0]", 1: "[node-0 node-1 node-2]", 1.34: "[node-0 node-0+1 node-1 node-2]", 2: "[node-0 node-0+1 node-1 node-1+1 node-2 node-2+1]",
@@ -179,22 +179,22 @@ func TestNodeListIsParsedAndScaled(t *testing.T) {
 			names = append(names, n.Name)
 		}
 		if got := fmt.Sprint(names); got != want {
-			t.Errorf("%v times as large: %s, want %s", factor, got, want)
+			t.Errorf("ScaleCluster(%v) = %s, want %s", factor, got, want)
 		}
 	}
 	if _, err := simulate.ReadNodes("n", strings.NewReader("sn,cpu_milli,gpu,model\n")); err == nil || !strings.Contains(err.Error(), "memory_mib") {
-		t.Errorf("a list without memory: %v", err)
+		t.Errorf("ReadNodes() without a memory column returned %v, want an error that names memory_mib", err)
 	}
 }
 
 func TestClusterSizeDescriptionIsParsed(t *testing.T) {
 	nodes, err := simulate.ParseClusterShape("64x8xH100-80GB")
 	if err != nil || len(nodes) != 64 || nodes[63].GPUs != 8 || nodes[0].Model != "H100-80GB" {
-		t.Errorf("%d nodes, %v", len(nodes), err)
+		t.Errorf("ParseClusterShape() returned %d nodes and error %v, want 64 nodes with 8 H100-80GB GPUs", len(nodes), err)
 	}
 	for _, text := range []string{"", "64", "0x8", "64x8x", "64x2000", "999999x8", "-1x8", "8 x 8", "64x8xbad model"} {
 		if _, err := simulate.ParseClusterShape(text); err == nil || fault.From(err).Fault.Hint == "" {
-			t.Errorf("%q: %v", text, err)
+			t.Errorf("ParseClusterShape(%q) returned %v, want an error with a hint", text, err)
 		}
 	}
 }
@@ -203,17 +203,17 @@ func TestClusterSizeDescriptionIsParsed(t *testing.T) {
 // any row is loaded into memory.
 func TestTraceWithTooManyRowsIsRejected(t *testing.T) {
 	for rows, fits := range map[int64]bool{3: true, simulate.MaxTraceRows + 1: true, 2 * simulate.MaxTraceRows: false} {
-		err := simulate.CheckRowLimit("long.csv", io.LimitReader(emptyRows{}, rows))
+		err := simulate.CheckRowLimit("long.csv", io.LimitReader(emptyRowReader{}, rows))
 		if (err == nil) != fits || err != nil && !strings.Contains(err.Error(), "the file has more than 5000000 rows") {
-			t.Errorf("%d rows: %v", rows, err)
+			t.Errorf("CheckRowLimit() for %d rows = %v, want within the limit = %v", rows, err, fits)
 		}
 	}
 }
 
-// emptyRows is an endless reader of empty lines.
-type emptyRows struct{}
+// emptyRowReader is an endless reader of empty lines.
+type emptyRowReader struct{}
 
-func (emptyRows) Read(p []byte) (int, error) {
+func (emptyRowReader) Read(p []byte) (int, error) {
 	for i := range p {
 		p[i] = '\n'
 	}
@@ -231,7 +231,7 @@ func TestClusterSizeLimitAppliesAfterScaling(t *testing.T) {
 			t.Fatal(err)
 		}
 		if err := simulate.CheckClusterSize(nodes, c.factor); (err == nil) != c.ok {
-			t.Errorf("%s scaled by %v: got %v", c.shape, c.factor, err)
+			t.Errorf("CheckClusterSize(%s, %v) = %v, want accepted = %v", c.shape, c.factor, err, c.ok)
 		}
 	}
 }

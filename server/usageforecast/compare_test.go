@@ -15,83 +15,84 @@ import (
 	"llmos/server/usageforecast"
 )
 
-// track is one time series of resource usage, with the amount that its job requested.
-type track struct {
+// usageSeries is one time series of resource usage, with the amount that its job requested.
+type usageSeries struct {
 	group   string
 	request float64
 	t, v    []float64
 }
 
-// foresight is a method's forecast for a future time: a point estimate, and the amount that the
+// forecast is a method's forecast for a future time: a point estimate, and the amount that the
 // method would reserve.
-type foresight struct{ point, reserve float64 }
+type forecast struct{ point, reserve float64 }
 
-// method is a forecasting method. Given a track and the other tracks of its group, make returns a
-// function that forecasts from the first seen samples for ahead seconds into the future.
-type method struct {
+// forecastMethod is a forecasting method. Given a series and the other series of its group, make
+// returns a function that forecasts from the first seen samples for ahead seconds into the future.
+type forecastMethod struct {
 	name string
-	make func(tr track, others []track) func(seen int, ahead float64) foresight
+	make func(tr usageSeries, others []usageSeries) func(seen int, ahead float64) forecast
 }
 
-// methods returns the llmos forecaster and four baselines.
-func methods() []method {
-	return []method{
-		{"static request", func(tr track, _ []track) func(int, float64) foresight {
-			return func(int, float64) foresight { return foresight{tr.request, tr.request} }
+// forecastMethods returns the llmos forecaster and four baselines.
+func forecastMethods() []forecastMethod {
+	return []forecastMethod{
+		{"static request", func(tr usageSeries, _ []usageSeries) func(int, float64) forecast {
+			return func(int, float64) forecast { return forecast{tr.request, tr.request} }
 		}},
-		{"last + 20 %", func(tr track, _ []track) func(int, float64) foresight {
-			return func(seen int, _ float64) foresight {
-				return foresight{tr.v[seen-1], 1.2 * tr.v[seen-1]}
+		{"last + 20 %", func(tr usageSeries, _ []usageSeries) func(int, float64) forecast {
+			return func(seen int, _ float64) forecast {
+				return forecast{tr.v[seen-1], 1.2 * tr.v[seen-1]}
 			}
 		}},
-		{"max of last hour", func(tr track, _ []track) func(int, float64) foresight {
-			return func(seen int, _ float64) foresight {
+		{"max of last hour", func(tr usageSeries, _ []usageSeries) func(int, float64) forecast {
+			return func(seen int, _ float64) forecast {
 				limit := 0.0
 				for i := seen - 1; i >= 0 && tr.t[i] > tr.t[seen-1]-hour; i-- {
 					limit = max(limit, tr.v[i])
 				}
-				return foresight{limit, limit}
+				return forecast{limit, limit}
 			}
 		}},
-		{"group p95", func(_ track, others []track) func(int, float64) foresight {
+		{"group p95", func(_ usageSeries, others []usageSeries) func(int, float64) forecast {
 			var all []float64
 			for _, o := range others {
 				all = append(all, o.v...)
 			}
 			slices.Sort(all)
 			p := all[int(0.95*float64(len(all)-1))]
-			return func(int, float64) foresight { return foresight{p, p} }
+			return func(int, float64) forecast { return forecast{p, p} }
 		}},
-		{"llmos", func(tr track, _ []track) func(int, float64) foresight {
+		{"llmos", func(tr usageSeries, _ []usageSeries) func(int, float64) forecast {
 			s, fed := usageforecast.NewSeries(usageforecast.Prior{Request: tr.request}), 0
-			return func(seen int, ahead float64) foresight {
+			return func(seen int, ahead float64) forecast {
 				for ; fed < seen; fed++ {
 					s.Observe(tr.t[fed], tr.v[fed])
 				}
 				p := s.Predict(tr.t[seen-1] + ahead)
-				return foresight{p.Mean, p.Hi}
+				return forecast{p.Mean, p.Hi}
 			}
 		}},
 	}
 }
 
-// score accumulates a method's accuracy over many forecasts.
-type score struct {
+// accuracyScore accumulates a method's accuracy over many forecasts.
+type accuracyScore struct {
 	violations, checks       float64
 	reserved, unused         float64 // reserved and unused amounts, summed as fractions of the job's request
 	error5, error60, n5, n60 float64
 }
 
-func (s score) row(name string) string {
+func (s accuracyScore) formatRow(name string) string {
 	return fmt.Sprintf("%-18s violations %5.2f %%   reserved %5.1f %% of request   unused %5.1f %% of reserved   MAPE 5 min %6.2f %%, 1 h %6.2f %%",
 		name, 100*s.violations/s.checks, 100*s.reserved/s.checks, 100*s.unused/s.reserved, 100*s.error5/s.n5, 100*s.error60/s.n60)
 }
 
-// judge scores a method by requesting forecasts for 5 minutes and 1 hour ahead, every ten minutes.
-func judge(m method, tracks []track) score {
-	var s score
+// evaluateMethod scores a method by requesting forecasts for 5 minutes and 1 hour ahead, every ten
+// minutes.
+func evaluateMethod(m forecastMethod, tracks []usageSeries) accuracyScore {
+	var s accuracyScore
 	for i, tr := range tracks {
-		var others []track
+		var others []usageSeries
 		for j, o := range tracks {
 			if j != i && o.group == tr.group {
 				others = append(others, o)
@@ -109,14 +110,14 @@ func judge(m method, tracks []track) score {
 				if !found && (at >= len(tr.t) || tr.t[at] > t+ahead+2*minute) {
 					continue
 				}
-				s.add(ask(k+1, tr.t[at]-t), tr.v[at], tr.request, ahead)
+				s.addForecast(ask(k+1, tr.t[at]-t), tr.v[at], tr.request, ahead)
 			}
 		}
 	}
 	return s
 }
 
-func (s *score) add(f foresight, actual, request, ahead float64) {
+func (s *accuracyScore) addForecast(f forecast, actual, request, ahead float64) {
 	s.checks++
 	if actual > f.reserve*(1+1e-9) {
 		s.violations++
@@ -133,9 +134,9 @@ func (s *score) add(f foresight, actual, request, ahead float64) {
 	}
 }
 
-// shapes returns generators for typical usage patterns of training and serving jobs: flat after a
-// warm-up, growing, and only appearing to grow.
-func shapes() map[string]func(draw func() float64, level float64) func(t float64) float64 {
+// usagePatterns returns generators for typical usage patterns of training and serving jobs: flat
+// after a warm-up, growing, and only appearing to grow.
+func usagePatterns() map[string]func(draw func() float64, level float64) func(t float64) float64 {
 	return map[string]func(func() float64, float64) func(float64) float64{
 		"flat (cpu, device memory)": func(draw func() float64, level float64) func(float64) float64 {
 			x := 0.0
@@ -169,17 +170,17 @@ func shapes() map[string]func(draw func() float64, level float64) func(t float64
 }
 
 const (
-	jobsOfShape  = 12
-	hoursOfShape = 8
+	jobsPerPattern  = 12
+	hoursPerPattern = 8
 )
 
-func synthetic(shape string) []track {
-	out := make([]track, jobsOfShape)
+func generateSeries(shape string) []usageSeries {
+	out := make([]usageSeries, jobsPerPattern)
 	for job := range out {
-		draw := noise(uint64(1000 + job))
+		draw := newNoiseSource(uint64(1000 + job))
 		level := 64e9 * math.Exp(0.5*draw())
-		value, tr := shapes()[shape](draw, level), track{group: shape}
-		for t := 0.0; t < hoursOfShape*hour; t += every {
+		value, tr := usagePatterns()[shape](draw, level), usageSeries{group: shape}
+		for t := 0.0; t < hoursPerPattern*hour; t += sampleInterval {
 			tr.t, tr.v = append(tr.t, t), append(tr.v, max(value(t), 0))
 		}
 		tr.request = 1.3 * slices.Max(tr.v) // Users request their peak usage plus 30%.
@@ -193,16 +194,16 @@ func synthetic(shape string) []track {
 // forecast must beat the last observed value. Run it with -v to print the comparison table.
 func TestForecastOutperformsBaselines(t *testing.T) {
 	var names []string
-	for name := range shapes() {
+	for name := range usagePatterns() {
 		names = append(names, name)
 	}
 	slices.Sort(names)
 	for _, shape := range names {
 		t.Run(shape, func(t *testing.T) {
-			tracks, got := synthetic(shape), map[string]score{}
-			for _, m := range methods() {
-				got[m.name] = judge(m, tracks)
-				t.Log(got[m.name].row(m.name))
+			tracks, got := generateSeries(shape), map[string]accuracyScore{}
+			for _, m := range forecastMethods() {
+				got[m.name] = evaluateMethod(m, tracks)
+				t.Log(got[m.name].formatRow(m.name))
 			}
 			ours, static, last := got["llmos"], got["static request"], got["last + 20 %"]
 			limit := 0.04
@@ -210,37 +211,37 @@ func TestForecastOutperformsBaselines(t *testing.T) {
 				limit = 0.1
 			}
 			if share := ours.violations / ours.checks; share > limit {
-				t.Errorf("%.1f %% of values pass what llmos reserves", 100*share)
+				t.Errorf("%.1f%% of the values exceed the forecast reservation, want at most %.0f%%", 100*share, 100*limit)
 			}
 			if ours.reserved > 0.9*static.reserved {
-				t.Errorf("llmos reserves %.0f %% of the requests", 100*ours.reserved/static.reserved)
+				t.Errorf("the forecast reserves %.0f%% of the requests, want at most 90%%", 100*ours.reserved/static.reserved)
 			}
 			if grows := strings.HasPrefix(shape, "growth") || strings.HasPrefix(shape, "leak"); grows && ours.error60/ours.n60 > 0.5*last.error60/last.n60 {
-				t.Errorf("an hour ahead llmos errs by %.1f %%, the last value by %.1f %%", 100*ours.error60/ours.n60, 100*last.error60/last.n60)
+				t.Errorf("the one-hour forecast error is %.1f%%, want at most half of the last-value baseline's %.1f%%", 100*ours.error60/ours.n60, 100*last.error60/last.n60)
 			}
 		})
 	}
 }
 
-// realFiles lists the unpacked series of Alibaba's cluster-trace-v2026-GenAI, each with the value
+// traceFiles lists the unpacked series of Alibaba's cluster-trace-v2026-GenAI, each with the value
 // that serves as its request. The trace has 208 serving pods, sampled every 57 seconds for 22.8
 // hours.
-var realFiles = []struct {
+var traceFiles = []struct {
 	file    string
 	request float64
 }{{"pod_memory_util_anon.csv", 1}, {"pod_gpu_memory_used_bytes_anon.csv", 51_527_024_640}, {"pod_gpu_duty_cycle_anon.csv", 100}}
 
 // BenchmarkRealSeries compares the methods on real series. Set FORECAST_DIR to the directory that
-// contains realFiles. It prints the comparison table and reports how many series end with a
+// contains traceFiles. It prints the comparison table and reports how many series end with a
 // significant trend.
 func BenchmarkRealSeries(b *testing.B) {
 	dir := os.Getenv("FORECAST_DIR")
 	if dir == "" {
-		b.Skip("FORECAST_DIR names no folder with the series; they are not part of the repository")
+		b.Skip("set FORECAST_DIR to the directory with the trace, which is not part of the repository")
 	}
-	for _, f := range realFiles {
+	for _, f := range traceFiles {
 		b.Run(f.file, func(b *testing.B) {
-			tracks := readTracks(b, filepath.Join(dir, f.file), f.request)
+			tracks := readTraceSeries(b, filepath.Join(dir, f.file), f.request)
 			significant, turns := 0, 0
 			for _, tr := range tracks {
 				s := usageforecast.NewSeries(usageforecast.Prior{})
@@ -255,17 +256,17 @@ func BenchmarkRealSeries(b *testing.B) {
 			}
 			b.Logf("%d series, %d with a significant slope at the end, %.1f changes of phase each", len(tracks), significant, float64(turns)/float64(len(tracks)))
 			for b.Loop() {
-				for _, m := range methods() {
-					b.Log(judge(m, tracks).row(m.name))
+				for _, m := range forecastMethods() {
+					b.Log(evaluateMethod(m, tracks).formatRow(m.name))
 				}
 			}
 		})
 	}
 }
 
-const samplesLeast = 180 // minimum length of a real series, about three hours
+const minTraceSamples = 180 // minimum length of a real series, about three hours
 
-func readTracks(tb testing.TB, file string, request float64) []track {
+func readTraceSeries(tb testing.TB, file string, request float64) []usageSeries {
 	f, err := os.Open(file)
 	if err != nil {
 		tb.Fatal(err)
@@ -277,7 +278,7 @@ func readTracks(tb testing.TB, file string, request float64) []track {
 		tb.Fatal(err)
 	}
 	time, value, pod := slices.Index(head, "timestamp_anon"), slices.Index(head, "value"), slices.Index(head, "container_ip")
-	byPod, order := map[string]*track{}, []string{}
+	byPod, order := map[string]*usageSeries{}, []string{}
 	for {
 		row, err := r.Read()
 		if err == io.EOF {
@@ -288,21 +289,21 @@ func readTracks(tb testing.TB, file string, request float64) []track {
 		}
 		tr := byPod[row[pod]]
 		if tr == nil {
-			tr = &track{group: "pods", request: request}
+			tr = &usageSeries{group: "pods", request: request}
 			byPod[row[pod]], order = tr, append(order, row[pod])
 		}
 		t, err1 := strconv.ParseFloat(row[time], 64)
 		v, err2 := strconv.ParseFloat(row[value], 64)
 		if err1 != nil || err2 != nil {
-			tb.Fatalf("%s: row %q", file, row)
+			tb.Fatalf("%s has the malformed row %q, want a numeric time and value", file, row)
 		}
 		if n := len(tr.t); n == 0 || t > tr.t[n-1] {
 			tr.t, tr.v = append(tr.t, t), append(tr.v, max(v, 0))
 		}
 	}
-	var out []track
+	var out []usageSeries
 	for _, name := range order {
-		if len(byPod[name].t) >= samplesLeast {
+		if len(byPod[name].t) >= minTraceSamples {
 			out = append(out, *byPod[name])
 		}
 	}

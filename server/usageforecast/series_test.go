@@ -11,30 +11,30 @@ import (
 )
 
 const (
-	every  = 30.0 // seconds between samples
-	minute = 60.0
-	hour   = 3600.0
+	sampleInterval = 30.0 // seconds between samples
+	minute         = 60.0
+	hour           = 3600.0
 )
 
-// feed passes the given number of samples of value(t) to s, starting at time 0. It returns the time
-// of the last sample.
-func feed(s *usageforecast.Series, samples int, value func(t float64) float64) float64 {
+// observeSamples passes the given number of samples of value(t) to s, starting at time 0. It
+// returns the time of the last sample.
+func observeSamples(s *usageforecast.Series, samples int, value func(t float64) float64) float64 {
 	t := 0.0
 	for i := range samples {
-		t = float64(i) * every
+		t = float64(i) * sampleInterval
 		s.Observe(t, value(t))
 	}
 	return t
 }
 
-// noise returns a seeded generator of independent standard normal values.
-func noise(seed uint64) func() float64 {
+// newNoiseSource returns a seeded generator of independent standard normal values.
+func newNoiseSource(seed uint64) func() float64 {
 	r := rand.New(rand.NewPCG(seed, 1))
 	return r.NormFloat64
 }
 
-// TestForecastExtrapolatesNoiselessLinearTrend fits three exact lines, which must predict 110 cores, 110 GB
-// and 15 scheduling units at T = 100.
+// TestForecastExtrapolatesNoiselessLinearTrend fits three exact lines, which must predict 110
+// cores, 110 GB and 15 scheduling units at T = 100.
 func TestForecastExtrapolatesNoiselessLinearTrend(t *testing.T) {
 	for _, c := range []struct {
 		zero, slope, want float64
@@ -45,10 +45,10 @@ func TestForecastExtrapolatesNoiselessLinearTrend(t *testing.T) {
 		}
 		got := s.Predict(100)
 		if math.Abs(got.Mean-c.want) > 0.01*c.want || got.Lo > c.want || got.Hi < c.want {
-			t.Errorf("%g + %g T at 100: got %+v, want %g", c.zero, c.slope, got, c.want)
+			t.Errorf("Predict(100) for the line %g + %g T = %+v, want %g", c.zero, c.slope, got, c.want)
 		}
 		if !s.HasTrend() {
-			t.Errorf("%g + %g T: the slope is not significant: %+v", c.zero, c.slope, s.FittedLine())
+			t.Errorf("HasTrend() for the line %g + %g T = false, want true; fitted line %+v", c.zero, c.slope, s.FittedLine())
 		}
 	}
 }
@@ -58,17 +58,17 @@ func TestForecastRecoversLinearTrendFromNoise(t *testing.T) {
 		zero := rapid.Float64Range(1, 1e12).Draw(t, "zero")
 		growth := rapid.Float64Range(0.5, 50).Draw(t, "growth per hour, of zero")
 		share := rapid.Float64Range(0, 0.02).Draw(t, "noise, of zero")
-		draw := noise(rapid.Uint64().Draw(t, "seed"))
+		draw := newNoiseSource(rapid.Uint64().Draw(t, "seed"))
 		s := usageforecast.NewSeries(usageforecast.Prior{})
-		end := feed(&s, 240, func(x float64) float64 {
+		end := observeSamples(&s, 240, func(x float64) float64 {
 			return zero*(1+growth*x/hour) + zero*share*draw()
 		})
 		if !s.HasTrend() {
-			t.Fatalf("the slope is not significant: %+v", s.FittedLine())
+			t.Fatalf("HasTrend() for a noisy growing series = false, want true; fitted line %+v", s.FittedLine())
 		}
 		want := zero * (1 + growth*(end+30*minute)/hour)
 		if got := s.Predict(end + 30*minute); math.Abs(got.Mean-want) > 0.15*want {
-			t.Fatalf("in half an hour: got %+v, want %g", got, want)
+			t.Fatalf("Predict() 30 minutes ahead = %+v, want within 15%% of %g", got, want)
 		}
 	})
 }
@@ -80,7 +80,7 @@ func TestForecastFitsTrendAtAnySampleInterval(t *testing.T) {
 			s.Observe(float64(i)*gap, 10+float64(i))
 		}
 		if got := s.Predict(100 * gap); !s.HasTrend() || math.Abs(got.Mean-110) > 0.5 {
-			t.Errorf("one sample in %g s: significant %v, %+v, want 110; %+v", gap, s.HasTrend(), got, s.FittedLine())
+			t.Errorf("with one sample per %g s, HasTrend() = %v and Predict() = %+v, want true and a mean of 110; fitted line %+v", gap, s.HasTrend(), got, s.FittedLine())
 		}
 	}
 }
@@ -88,23 +88,23 @@ func TestForecastFitsTrendAtAnySampleInterval(t *testing.T) {
 // TestFlatNoisySeriesRarelyShowsTrend feeds a constant with independent noise for 200 seeds. The
 // slope must almost never be significant, and the prediction interval must cover future values.
 func TestFlatNoisySeriesRarelyShowsTrend(t *testing.T) {
-	false1, passed, trials := 0, 0, 200
+	falseTrends, passed, trials := 0, 0, 200
 	for seed := range trials {
-		draw := noise(uint64(seed))
+		draw := newNoiseSource(uint64(seed))
 		s := usageforecast.NewSeries(usageforecast.Prior{})
-		end := feed(&s, 300, func(float64) float64 { return 100 + 3*draw() })
+		end := observeSamples(&s, 300, func(float64) float64 { return 100 + 3*draw() })
 		if s.HasTrend() {
-			false1++
+			falseTrends++
 		}
 		if v := 100 + 3*draw(); v > s.Predict(end+hour).Hi {
 			passed++
 		}
 	}
-	if false1 > trials/20 {
-		t.Errorf("%d of %d flat series are said to have a slope", false1, trials)
+	if falseTrends > trials/20 {
+		t.Errorf("HasTrend() = true for %d of %d flat series, want at most 5%%", falseTrends, trials)
 	}
 	if passed > trials/20 {
-		t.Errorf("%d of %d values pass the upper bound of 99 %%", passed, trials)
+		t.Errorf("%d of %d values exceed the 99%% upper bound, want at most 5%%", passed, trials)
 	}
 }
 
@@ -113,9 +113,9 @@ func TestFlatNoisySeriesRarelyShowsTrend(t *testing.T) {
 func TestAutocorrelatedNoiseRarelyShowsTrend(t *testing.T) {
 	wrong, trials := 0, 200
 	for seed := range trials {
-		draw, x := noise(uint64(seed)), 0.0
+		draw, x := newNoiseSource(uint64(seed)), 0.0
 		s := usageforecast.NewSeries(usageforecast.Prior{})
-		feed(&s, 400, func(float64) float64 {
+		observeSamples(&s, 400, func(float64) float64 {
 			x = 0.8*x + draw()
 			return 100 + x
 		})
@@ -124,55 +124,55 @@ func TestAutocorrelatedNoiseRarelyShowsTrend(t *testing.T) {
 		}
 	}
 	if wrong > trials/8 {
-		t.Errorf("%d of %d drifting series are said to have a slope", wrong, trials)
+		t.Errorf("HasTrend() = true for %d of %d autocorrelated series, want at most 1 in 8", wrong, trials)
 	}
 }
 
 func TestSingleOutlierDoesNotChangeForecast(t *testing.T) {
-	draw := noise(7)
+	draw := newNoiseSource(7)
 	s := usageforecast.NewSeries(usageforecast.Prior{})
-	end := feed(&s, 200, func(x float64) float64 { return 100 + 10*x/hour + draw() })
+	end := observeSamples(&s, 200, func(x float64) float64 { return 100 + 10*x/hour + draw() })
 	before := s.Predict(end + hour)
-	s.Observe(end+every, 10_000)
-	s.Observe(end+2*every, 100+10*(end+2*every)/hour)
+	s.Observe(end+sampleInterval, 10_000)
+	s.Observe(end+2*sampleInterval, 100+10*(end+2*sampleInterval)/hour)
 	after := s.Predict(end + hour)
 	if changes, _, _ := s.CurrentPhase(); changes != 0 || math.Abs(after.Mean-before.Mean) > 2 {
-		t.Errorf("after one outlier: %d changes of phase, the mean went from %g to %g", changes, before.Mean, after.Mean)
+		t.Errorf("one outlier caused %d phase changes and moved the predicted mean from %g to %g, want no phase change and a move of at most 2", changes, before.Mean, after.Mean)
 	}
 }
 
 func TestForecastDetectsEndOfWarmUp(t *testing.T) {
-	draw := noise(3)
+	draw := newNoiseSource(3)
 	s := usageforecast.NewSeries(usageforecast.Prior{})
-	end := feed(&s, 400, func(x float64) float64 {
-		if x < 200*every { // Usage grows quickly during the warm-up.
+	end := observeSamples(&s, 400, func(x float64) float64 {
+		if x < 200*sampleInterval { // Usage grows quickly during the warm-up.
 			return 10 + 60*x/hour + 0.5*draw()
 		}
 		return 110 + 0.5*draw() // Usage is steady after the warm-up.
 	})
 	changes, start, _ := s.CurrentPhase()
-	if changes != 1 || math.Abs(start-200*every) > 5*every {
-		t.Errorf("got %d changes, the last at %g s, want one near %g s", changes, start, 200*every)
+	if changes != 1 || math.Abs(start-200*sampleInterval) > 5*sampleInterval {
+		t.Errorf("CurrentPhase() reports %d changes, the last at %g s, want one near %g s", changes, start, 200*sampleInterval)
 	}
 	if got := s.Predict(end + 10*hour); s.HasTrend() || math.Abs(got.Mean-110) > 1 {
-		t.Errorf("after the warm-up: significant %v, %+v, want a level of 110", s.HasTrend(), got)
+		t.Errorf("after the warm-up, HasTrend() = %v and Predict() = %+v, want false and a mean of 110", s.HasTrend(), got)
 	}
 }
 
 // TestForecastHandlesStepwiseGrowth models disk usage that grows by a checkpoint of size 20 every
 // ten minutes, and is flat in between.
 func TestForecastHandlesStepwiseGrowth(t *testing.T) {
-	draw := noise(5)
+	draw := newNoiseSource(5)
 	stairs := func(x float64) float64 { return 5 + 20*math.Floor(x/(10*minute)) }
 	s := usageforecast.NewSeries(usageforecast.Prior{})
-	end := feed(&s, 150, func(x float64) float64 { return stairs(x) + 0.05*draw() })
+	end := observeSamples(&s, 150, func(x float64) float64 { return stairs(x) + 0.05*draw() })
 	if !s.HasTrend() {
-		t.Fatal("a staircase is not significant")
+		t.Fatal("HasTrend() for stepwise growth = false, want true")
 	}
-	for ahead := every; ahead <= 2*hour; ahead += every {
+	for ahead := sampleInterval; ahead <= 2*hour; ahead += sampleInterval {
 		got, want := s.Predict(end+ahead), stairs(end+ahead)
 		if got.Hi < want || math.Abs(got.Mean-want) > 25 || got.Hi > want+70 {
-			t.Fatalf("%g s ahead: got %+v, want %g", ahead, got, want)
+			t.Fatalf("Predict() %g s ahead = %+v, want a mean near %g and an upper bound above it", ahead, got, want)
 		}
 	}
 }
@@ -180,20 +180,20 @@ func TestForecastHandlesStepwiseGrowth(t *testing.T) {
 func TestForecastUsesPriorWhenSamplesAreFew(t *testing.T) {
 	s := usageforecast.NewSeries(usageforecast.Prior{Level: 8, Slope: 2, Spread: 1, Jobs: 5, Request: 32})
 	if got := s.Predict(2 * hour); got.Mean != 12 || got.Hi != 32 {
-		t.Errorf("before any sample: %+v, want 8 + 2*2 under the request of 32", got)
+		t.Errorf("Predict() before any sample = %+v, want the prior's mean 12 and the request 32 as upper bound", got)
 	}
-	feed(&s, 10, func(float64) float64 { return 20 })
-	if got := s.Predict(9*every + hour); math.Abs(got.Mean-22) > 0.1 || got.Hi != 32 {
-		t.Errorf("after ten samples at 20: %+v, want 22 under 32", got)
+	observeSamples(&s, 10, func(float64) float64 { return 20 })
+	if got := s.Predict(9*sampleInterval + hour); math.Abs(got.Mean-22) > 0.1 || got.Hi != 32 {
+		t.Errorf("Predict() after ten samples of 20 = %+v, want mean 22 and upper bound 32", got)
 	}
 	s.Observe(300, 40)
 	if got := s.Predict(300); got.Hi < 40 {
-		t.Errorf("what was seen is above the request: %+v", got)
+		t.Errorf("Predict() after a sample above the request = %+v, want an upper bound of at least 40", got)
 	}
-	feed(&s, 100, func(float64) float64 { return 20 })
+	observeSamples(&s, 100, func(float64) float64 { return 20 })
 	none := usageforecast.NewSeries(usageforecast.Prior{})
 	if got := none.Predict(hour); got.Mean != 0 || got.Hi != 0 {
-		t.Errorf("nothing is known: %+v", got)
+		t.Errorf("Predict() without a prior or samples = %+v, want a zero mean and upper bound", got)
 	}
 }
 
@@ -211,11 +211,11 @@ func TestPredictionBoundsAreFiniteAndOrdered(t *testing.T) {
 		got := s.Predict(rapid.Float64Range(0, 1e7).Draw(t, "at"))
 		for _, v := range []float64{got.Mean, got.Lo, got.Hi, got.Sigma} {
 			if math.IsNaN(v) || math.IsInf(v, 0) || v < 0 {
-				t.Fatalf("got %+v", got)
+				t.Fatalf("Predict() = %+v, want finite, non-negative values", got)
 			}
 		}
 		if got.Lo > got.Mean || got.Mean > got.Hi {
-			t.Fatalf("out of order: %+v", got)
+			t.Fatalf("Predict() = %+v, want Lo <= Mean <= Hi", got)
 		}
 	})
 }
@@ -224,14 +224,14 @@ func TestForecastIsIndependentOfUnit(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		seed, slope := rapid.Uint64().Draw(t, "seed"), rapid.Float64Range(0, 20).Draw(t, "slope")
 		a, b := usageforecast.NewSeries(usageforecast.Prior{}), usageforecast.NewSeries(usageforecast.Prior{})
-		draw := noise(seed)
-		end := feed(&a, 200, func(x float64) float64 { return 50 + slope*x/hour + draw() })
-		draw = noise(seed)
+		draw := newNoiseSource(seed)
+		end := observeSamples(&a, 200, func(x float64) float64 { return 50 + slope*x/hour + draw() })
+		draw = newNoiseSource(seed)
 		const unit = 1 << 30
-		feed(&b, 200, func(x float64) float64 { return unit * (50 + slope*x/hour + draw()) })
+		observeSamples(&b, 200, func(x float64) float64 { return unit * (50 + slope*x/hour + draw()) })
 		p, q := a.Predict(end+hour), b.Predict(end+hour)
 		if a.HasTrend() != b.HasTrend() || math.Abs(q.Hi/unit-p.Hi) > 1e-6*p.Hi {
-			t.Fatalf("in cores %+v, in bytes %+v", p, q)
+			t.Fatalf("Predict() = %+v in small units and %+v in units of 2^30, want the same trend and scaled bound", p, q)
 		}
 	})
 }
@@ -239,27 +239,27 @@ func TestForecastIsIndependentOfUnit(t *testing.T) {
 // TestLongSeriesStaysNumericallyStable checks that rounding errors and covariance windup do not
 // degrade the fit over 200,000 samples.
 func TestLongSeriesStaysNumericallyStable(t *testing.T) {
-	draw := noise(11)
+	draw := newNoiseSource(11)
 	s := usageforecast.NewSeries(usageforecast.Prior{})
-	end := feed(&s, 200_000, func(x float64) float64 { return 50 + 0.5*x/hour + draw() })
+	end := observeSamples(&s, 200_000, func(x float64) float64 { return 50 + 0.5*x/hour + draw() })
 	want := 50 + 0.5*(end+hour)/hour
 	if got := s.Predict(end + hour); math.Abs(got.Mean-want) > 2 || got.Sigma > 6 {
-		t.Errorf("after 200,000 samples: %+v, want %g", got, want)
+		t.Errorf("Predict() after 200,000 samples = %+v, want a mean near %g and sigma at most 6", got, want)
 	}
 }
 
 func TestCopiedSeriesSharesNoState(t *testing.T) {
 	a := usageforecast.NewSeries(usageforecast.Prior{})
-	end := feed(&a, 50, func(float64) float64 { return 5 })
+	end := observeSamples(&a, 50, func(float64) float64 { return 5 })
 	b := a
 	b.Observe(end+1, 1000)
 	if a.Predict(end) == b.Predict(end) || a.SampleCount() != 50 {
-		t.Error("a copy shares state with its original")
+		t.Error("Observe() on a copied Series changed the original, want independent copies")
 	}
 }
 
 func BenchmarkObserve(b *testing.B) {
-	draw := noise(1)
+	draw := newNoiseSource(1)
 	values := make([]float64, 1024)
 	for i := range values {
 		values[i] = 100 + draw()
@@ -267,6 +267,6 @@ func BenchmarkObserve(b *testing.B) {
 	s := usageforecast.NewSeries(usageforecast.Prior{})
 	b.ReportAllocs()
 	for i := 0; b.Loop(); i++ {
-		s.Observe(float64(i)*every, values[i%len(values)])
+		s.Observe(float64(i)*sampleInterval, values[i%len(values)])
 	}
 }

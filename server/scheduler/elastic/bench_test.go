@@ -11,14 +11,14 @@ import (
 func BenchmarkDecide(b *testing.B) {
 	for _, n := range []int{16, 100, 1000} {
 		b.Run(fmt.Sprint(n), func(b *testing.B) {
-			nodes := uniform(n, 8)
-			p := profiled(typical)
+			nodes := uniformNodes(n, 8)
+			p := newFittedProfile(typicalModel)
 			jobs := make([]Job, n)
 			for i := range jobs {
-				c := NewSpeedCurve(&p, GradientNoise{Sqr: 1, Var: float64(i % 50)}, adaptive, 8, n)
+				c := NewSpeedCurve(&p, GradientNoise{Sqr: 1, Var: float64(i % 50)}, adaptiveLimits, 8, n)
 				jobs[i] = Job{ID: fmt.Sprintf("%05d", i), Curve: c, RemainingSteps: 1000 * math.Exp(float64(i%7)), PeakGPUs: 16, RestartS: 30}
 			}
-			jobs = hold(jobs, AllocateGPUs(jobs[:n/2], nodes, DefaultPolicy()), 0)
+			jobs = applyAllocations(jobs, AllocateGPUs(jobs[:n/2], nodes, DefaultPolicy()), 0)
 			for b.Loop() {
 				AllocateGPUs(jobs, nodes, DefaultPolicy())
 			}
@@ -28,16 +28,16 @@ func BenchmarkDecide(b *testing.B) {
 
 // BenchmarkObserve measures the cost to record a new configuration and refit the throughput model.
 func BenchmarkObserve(b *testing.B) {
-	p := profiled(typical)
+	p := newFittedProfile(typicalModel)
 	for b.Loop() {
-		p.Observe(measure(typical, 3, 12, 64))
+		p.Observe(exactObservation(typicalModel, 3, 12, 64))
 	}
 }
 
 // BenchmarkCurve measures NewSpeedCurve for all job sizes on 16 nodes with four GPUs each.
 func BenchmarkCurve(b *testing.B) {
-	p := profiled(typical)
+	p := newFittedProfile(typicalModel)
 	for b.Loop() {
-		NewSpeedCurve(&p, GradientNoise{Sqr: 1, Var: 10}, adaptive, 4, 16)
+		NewSpeedCurve(&p, GradientNoise{Sqr: 1, Var: 10}, adaptiveLimits, 4, 16)
 	}
 }

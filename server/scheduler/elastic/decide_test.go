@@ -10,7 +10,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-func uniform(nodes, gpus int) []Node {
+func uniformNodes(nodes, gpus int) []Node {
 	var out []Node
 	for n := range nodes {
 		out = append(out, Node{ID: fmt.Sprintf("n%02d", n), GPUs: gpus})
@@ -43,7 +43,7 @@ func drawJobs(t *rapid.T, nodes []Node, upper int) []Job {
 	return jobs
 }
 
-func hold(jobs []Job, allocations []Allocation, since float64) []Job {
+func applyAllocations(jobs []Job, allocations []Allocation, since float64) []Job {
 	out := slices.Clone(jobs)
 	for i, a := range allocations {
 		out[i].Held, out[i].Rescued = a.Parts, a.Rescued
@@ -54,8 +54,8 @@ func hold(jobs []Job, allocations []Allocation, since float64) []Job {
 	return out
 }
 
-// check returns an error if the allocations violate a constraint.
-func check(jobs []Job, nodes []Node, got []Allocation) error {
+// checkAllocations returns an error if the allocations violate a constraint.
+func checkAllocations(jobs []Job, nodes []Node, got []Allocation) error {
 	free, wide := map[string]int{}, map[string]int{}
 	for _, n := range nodes {
 		free[n.ID] = n.GPUs
@@ -65,22 +65,22 @@ func check(jobs []Job, nodes []Node, got []Allocation) error {
 		for _, p := range a.Parts {
 			sum += p.GPUs
 			if free[p.Node] -= p.GPUs; free[p.Node] < 0 || p.GPUs < 1 {
-				return fmt.Errorf("%s has %d GPUs of %s, which are not there", a.JobID, p.GPUs, p.Node)
+				return fmt.Errorf("job %s has %d GPUs on node %s, want a positive count within the node's free GPUs", a.JobID, p.GPUs, p.Node)
 			}
 			if len(a.Parts) > 1 {
 				wide[p.Node]++
 			}
 		}
 		if a.JobID != jobs[i].ID || sum > 0 && jobs[i].Curve.pointForGPUs(sum) == nil {
-			return fmt.Errorf("%s has %d GPUs, which is none of its sizes", a.JobID, sum)
+			return fmt.Errorf("job %s has %d GPUs, want one of its allowed sizes", a.JobID, sum)
 		}
 		if a.Changed != !slices.Equal(a.Parts, jobs[i].Held) {
-			return fmt.Errorf("%s: changed is %v", a.JobID, a.Changed)
+			return fmt.Errorf("job %s has Changed = %v, want true only if its GPUs changed", a.JobID, a.Changed)
 		}
 	}
 	for n, k := range wide {
 		if k > 1 {
-			return fmt.Errorf("%d jobs on several nodes share %s", k, n)
+			return fmt.Errorf("%d multi-node jobs share node %s, want at most 1", k, n)
 		}
 	}
 	return nil
@@ -91,11 +91,11 @@ func check(jobs []Job, nodes []Node, got []Allocation) error {
 // order of the inputs does not matter.
 func TestAllocateGPUsRespectsCapacityAndJobLimits(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		nodes := uniform(rapid.IntRange(1, 6).Draw(t, "nodes"), rapid.IntRange(1, 8).Draw(t, "per"))
+		nodes := uniformNodes(rapid.IntRange(1, 6).Draw(t, "nodes"), rapid.IntRange(1, 8).Draw(t, "per"))
 		jobs := drawJobs(t, nodes, 12)
 		for range 2 {
 			got := AllocateGPUs(jobs, nodes, DefaultPolicy())
-			if err := check(jobs, nodes, got); err != nil {
+			if err := checkAllocations(jobs, nodes, got); err != nil {
 				t.Fatal(err)
 			}
 			mixed, turned := slices.Clone(jobs), slices.Clone(nodes)
@@ -104,9 +104,9 @@ func TestAllocateGPUsRespectsCapacityAndJobLimits(t *testing.T) {
 			again := AllocateGPUs(mixed, turned, DefaultPolicy())
 			slices.Reverse(again)
 			if !reflect.DeepEqual(got, again) {
-				t.Fatalf("another order gives\n%+v, was\n%+v", again, got)
+				t.Fatalf("AllocateGPUs() with reversed inputs =\n%+v\nwant the same result:\n%+v", again, got)
 			}
-			jobs = hold(jobs, got, 0)
+			jobs = applyAllocations(jobs, got, 0)
 			for i := range jobs {
 				jobs[i].RemainingSteps *= rapid.Float64Range(0, 1).Draw(t, "done")
 			}
@@ -116,10 +116,10 @@ func TestAllocateGPUsRespectsCapacityAndJobLimits(t *testing.T) {
 
 func TestSoleElasticJobStartsAtAnySizeThatFits(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		nodes := uniform(rapid.IntRange(1, 4).Draw(t, "nodes"), rapid.IntRange(1, 8).Draw(t, "per"))
+		nodes := uniformNodes(rapid.IntRange(1, 4).Draw(t, "nodes"), rapid.IntRange(1, 8).Draw(t, "per"))
 		jobs := drawJobs(t, nodes, 1)
 		if got := AllocateGPUs(jobs, nodes, DefaultPolicy()); len(jobs[0].Curve.Sizes) > 0 && got[0].Parts == nil {
-			t.Fatalf("%+v does not run alone", jobs[0])
+			t.Fatalf("AllocateGPUs() allocated nothing to the only job %+v, want it running", jobs[0])
 		}
 	})
 }
@@ -128,18 +128,18 @@ func TestSoleElasticJobStartsAtAnySizeThatFits(t *testing.T) {
 // of GPUs, and that jobs leave a node that is removed.
 func TestAllocateGPUsHandlesUnequalAndRemovedNodes(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		nodes := uniform(5, 0)
+		nodes := uniformNodes(5, 0)
 		for i := range nodes {
 			nodes[i].GPUs = rapid.IntRange(0, 8).Draw(t, "gpus")
 		}
 		nodes[0].GPUs = 8
 		jobs := drawJobs(t, nodes, 10)
 		got := AllocateGPUs(jobs, nodes, DefaultPolicy())
-		if err := check(jobs, nodes, got); err != nil {
+		if err := checkAllocations(jobs, nodes, got); err != nil {
 			t.Fatal(err)
 		}
-		jobs = hold(jobs, got, 0)
-		if err := check(jobs, nodes[:4], AllocateGPUs(jobs, nodes[:4], DefaultPolicy())); err != nil {
+		jobs = applyAllocations(jobs, got, 0)
+		if err := checkAllocations(jobs, nodes[:4], AllocateGPUs(jobs, nodes[:4], DefaultPolicy())); err != nil {
 			t.Fatal(err)
 		}
 	})
@@ -149,7 +149,7 @@ func TestAllocateGPUsHandlesUnequalAndRemovedNodes(t *testing.T) {
 // stop changing.
 func TestRepeatedAllocationConverges(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		nodes := uniform(4, 4)
+		nodes := uniformNodes(4, 4)
 		jobs := drawJobs(t, nodes, 10)
 		for i := range jobs {
 			jobs[i].Curve.Unmeasured, jobs[i].PeakGPUs, jobs[i].SinceS = false, 64, 0
@@ -167,16 +167,16 @@ func TestRepeatedAllocationConverges(t *testing.T) {
 			if round > 0 && changed == 0 {
 				return
 			}
-			jobs = hold(jobs, got, 0)
+			jobs = applyAllocations(jobs, got, 0)
 		}
-		t.Fatalf("after 6 rounds %d jobs still change", changed)
+		t.Fatalf("AllocateGPUs() still changes %d jobs after 6 rounds, want 0", changed)
 	})
 }
 
 // TestShortJobsDoNotStarveLongJob keeps the cluster full of new short jobs while one long job is
 // pending.
 func TestShortJobsDoNotStarveLongJob(t *testing.T) {
-	nodes, policy := uniform(1, 4), DefaultPolicy()
+	nodes, policy := uniformNodes(1, 4), DefaultPolicy()
 	curve := func(lower int) *SpeedCurve {
 		return &SpeedCurve{Sizes: []CurvePoint{{GPUs: lower, Nodes: 1, Speed: float64(lower)}}}
 	}
@@ -200,14 +200,14 @@ func TestShortJobsDoNotStarveLongJob(t *testing.T) {
 		}
 	}
 	if longest > policy.StarvedS+60 || ran < 2*policy.TurnS-120 || ran > 2*3600 {
-		t.Errorf("the long job ran %.0f s of 6 h, waited up to %.0f s", ran, longest)
+		t.Errorf("the long job ran %.0f s in 6 h and was pending for up to %.0f s, want %.0f to 7200 s of run time and at most %.0f s pending", ran, longest, 2*policy.TurnS-120, policy.StarvedS+60)
 	}
 }
 
 // TestGPUsGoToJobsThatScaleBest simulates three jobs that accept 2 to 8 GPUs and report only their
 // step times.
 func TestGPUsGoToJobsThatScaleBest(t *testing.T) {
-	nodes, lim := uniform(2, 8), FixedBatchLimits(2, 8)
+	nodes, lim := uniformNodes(2, 8), FixedBatchLimits(2, 8)
 	truth := map[string]float64{"a": 0.9, "b": 0.9, "c": 0.2} // Each job's speed is its GPU count raised to this power.
 	profiles := map[string]ThroughputProfile{}
 	job := func(id string, left float64) Job {
@@ -237,17 +237,17 @@ func TestGPUsGoToJobsThatScaleBest(t *testing.T) {
 			j.Held, j.SinceS, j.PeakGPUs = a.Parts, j.SinceS+60, max(j.PeakGPUs, gpus)
 		}
 		if round == 9 && jobs[0].heldGPUs() != 8 {
-			t.Errorf("alone, a has %d GPUs, wants 8", jobs[0].heldGPUs())
+			t.Errorf("the only job has %d GPUs, want 8", jobs[0].heldGPUs())
 		}
 	}
 	a, b, c := jobs[0].heldGPUs(), jobs[1].heldGPUs(), jobs[2].heldGPUs()
 	if a < 4 || b < 4 || c < 2 || c > a || c > b {
-		t.Errorf("a has %d, b %d, and c, which hardly gains, %d", a, b, c)
+		t.Errorf("jobs a, b and the poorly scaling c have %d, %d and %d GPUs, want at least 4, 4 and 2, with the fewest for c", a, b, c)
 	}
 }
 
 func TestJobThatScalesWellGrowsToTheWholeCluster(t *testing.T) {
-	nodes, lim := uniform(256, 8), FixedBatchLimits(1, 2048)
+	nodes, lim := uniformNodes(256, 8), FixedBatchLimits(1, 2048)
 	var profile ThroughputProfile
 	j := Job{ID: "a", Limits: lim, RemainingSteps: 1e6, RestartS: 30, SinceS: 3600}
 	for range 30 {
@@ -257,6 +257,6 @@ func TestJobThatScalesWellGrowsToTheWholeCluster(t *testing.T) {
 		profile = profile.Observe(FixedBatchObservation(len(j.Held), j.heldGPUs(), 1000/float64(j.heldGPUs())))
 	}
 	if j.heldGPUs() != 2048 {
-		t.Errorf("the job has %d GPUs, want 2048", j.heldGPUs())
+		t.Errorf("AllocateGPUs() grew the job to %d GPUs, want all 2048", j.heldGPUs())
 	}
 }

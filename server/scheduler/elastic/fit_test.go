@@ -9,17 +9,18 @@ import (
 	"pgregory.net/rapid"
 )
 
-// measure returns the observation that a job would report if it followed the model exactly.
-func measure(t ThroughputModel, nodes, gpus, local int) Observation {
+// exactObservation returns the observation that a job would report if it followed the model
+// exactly.
+func exactObservation(t ThroughputModel, nodes, gpus, local int) Observation {
 	sync := t.syncTime(nodes, gpus)
 	grad := t.computeTime(float64(local))
 	step := t.stepTime(grad, sync)
 	return Observation{Nodes: nodes, GPUs: gpus, Local: local, StepS: step, SyncS: step - grad}
 }
 
-// ran lists the nodes, GPUs and local batch size of each configuration of a job that grew from one
-// GPU to four nodes.
-var ran = [][3]int{{1, 1, 16}, {1, 1, 32}, {1, 2, 32}, {1, 4, 32}, {1, 4, 64}, {2, 8, 32}, {2, 8, 64}, {4, 16, 32}, {4, 16, 128}}
+// measuredConfigurations lists the nodes, GPUs and local batch size of each configuration of a job
+// that grew from one GPU to four nodes.
+var measuredConfigurations = [][3]int{{1, 1, 16}, {1, 1, 32}, {1, 2, 32}, {1, 4, 32}, {1, 4, 64}, {2, 8, 32}, {2, 8, 64}, {4, 16, 32}, {4, 16, 128}}
 
 func TestFittingRecoversTrueThroughputModel(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
@@ -30,14 +31,14 @@ func TestFittingRecoversTrueThroughputModel(t *testing.T) {
 			SyncBase: within("sync", 0.01, 0.5), AcrossBase: within("across", 0.01, 1), Gamma: within("gamma", 1, 4)}
 		truth.SyncMore, truth.AcrossMore = truth.SyncBase*0.03, truth.AcrossBase*0.03
 		var p ThroughputProfile
-		for _, c := range ran {
-			p = p.Observe(measure(truth, c[0], c[1], c[2]))
+		for _, c := range measuredConfigurations {
+			p = p.Observe(exactObservation(truth, c[0], c[1], c[2]))
 		}
-		for _, c := range append([][3]int{{1, 3, 48}, {3, 12, 64}, {8, 32, 64}}, ran...) {
+		for _, c := range append([][3]int{{1, 3, 48}, {3, 12, 64}, {8, 32, 64}}, measuredConfigurations...) {
 			got := p.Fit.stepTime(p.Fit.computeTime(float64(c[2])), p.Fit.syncTime(c[0], c[1]))
-			want := measure(truth, c[0], c[1], c[2]).StepS
+			want := exactObservation(truth, c[0], c[1], c[2]).StepS
 			if math.Abs(math.Log(got/want)) > 0.1 {
-				t.Fatalf("%d GPUs on %d nodes with %d: predicted %.4f s, is %.4f s; fit %+v", c[1], c[0], c[2], got, want, p.Fit)
+				t.Fatalf("%d GPUs on %d nodes with local batch %d: predicted step time = %.4f s, want within 10%% of %.4f s; fit %+v", c[1], c[0], c[2], got, want, p.Fit)
 			}
 		}
 	})
@@ -47,11 +48,11 @@ func TestThroughputModelUsesPriorsForUnmeasuredConfigurations(t *testing.T) {
 	var p ThroughputProfile
 	p = p.Observe(Observation{Nodes: 1, GPUs: 1, Local: 32, StepS: 1, SyncS: 0})
 	if g := p.Fit.computeTime(64); g < 1.4 || g > 1.6 {
-		t.Errorf("one measurement: twice the batch takes %.2f, want half of it to be per sample", g)
+		t.Errorf("computeTime() for twice the only measured batch = %.2f, want 1.4 to 1.6", g)
 	}
 	p = p.Observe(Observation{Nodes: 1, GPUs: 4, Local: 32, StepS: 1.5, SyncS: 0.5})
 	if inside, across := p.Fit.syncTime(1, 4), p.Fit.syncTime(2, 4); across < inside {
-		t.Errorf("links between nodes are taken to be faster (%.3f s) than inside (%.3f s)", across, inside)
+		t.Errorf("syncTime() across nodes = %.3f s, want at least the %.3f s within a node", across, inside)
 	}
 }
 
@@ -61,23 +62,23 @@ func TestThroughputProfileAveragesRepeatedMeasurements(t *testing.T) {
 		p = p.Observe(Observation{Nodes: 1, GPUs: 2, Local: 8, StepS: s, SyncS: s / 2})
 	}
 	if len(p.Observations) != 1 || math.Abs(p.Observations[0].StepS-2) > 1e-12 || math.Abs(p.Observations[0].SyncS-1) > 1e-12 || p.Observations[0].Count != 3 {
-		t.Errorf("three measurements of one configuration: %+v", p.Observations)
+		t.Errorf("Observations after three measurements of one configuration = %+v, want one entry with count 3, step time 2 and sync time 1", p.Observations)
 	}
 	before := p
 	for local := 1; local <= 2*maxObservations; local++ {
 		p = p.Observe(Observation{Nodes: 1, GPUs: 1, Local: local, StepS: 1, SyncS: 0})
 	}
 	if len(p.Observations) != maxObservations {
-		t.Errorf("a profile keeps %d configurations, want %d", len(p.Observations), maxObservations)
+		t.Errorf("the profile keeps %d configurations, want %d", len(p.Observations), maxObservations)
 	}
 	if len(before.Observations) != 1 {
-		t.Errorf("a later measurement changed an earlier profile")
+		t.Errorf("Observe() modified an earlier profile, want it unchanged")
 	}
 }
 
 func TestThroughputProfileRoundTripsThroughJSON(t *testing.T) {
 	var p, q ThroughputProfile
-	for _, c := range ran {
+	for _, c := range measuredConfigurations {
 		p = p.Observe(Observation{Nodes: c[0], GPUs: c[1], Local: c[2], StepS: 1 / float64(c[1]), SyncS: -1})
 	}
 	text, err := json.Marshal(p)
@@ -85,7 +86,7 @@ func TestThroughputProfileRoundTripsThroughJSON(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := json.Unmarshal(text, &q); err != nil || !reflect.DeepEqual(p, q) {
-		t.Errorf("a stored profile comes back as %+v (%v), was %+v", q, err, p)
+		t.Errorf("profile after a JSON round trip = %+v, %v, want %+v", q, err, p)
 	}
 }
 
@@ -98,13 +99,13 @@ func TestInvalidObservationsNeverProduceNaNSpeed(t *testing.T) {
 				SyncS: rapid.Float64Range(-1, 1e9).Draw(t, "sync")})
 		}
 		noise := GradientNoise{Sqr: rapid.Float64().Draw(t, "sqr"), Var: rapid.Float64().Draw(t, "var")}
-		c := NewSpeedCurve(&p, noise, adaptive, 4, 4)
+		c := NewSpeedCurve(&p, noise, adaptiveLimits, 4, 4)
 		if len(c.Sizes) != 7 {
-			t.Fatalf("sizes %+v; profile %+v", c.Sizes, p)
+			t.Fatalf("NewSpeedCurve() returned sizes %+v, want 7 sizes; profile %+v", c.Sizes, p)
 		}
 		for _, s := range c.Sizes {
 			if !(s.Speed > 0) || math.IsInf(s.Speed, 0) {
-				t.Fatalf("%d GPUs: speed %v; profile %+v", s.GPUs, s.Speed, p)
+				t.Fatalf("speed at %d GPUs = %v, want a finite positive value; profile %+v", s.GPUs, s.Speed, p)
 			}
 		}
 	})

@@ -8,53 +8,53 @@ import (
 	"pgregory.net/rapid"
 )
 
-var adaptive = JobLimits{MinGPUs: 1, MinBatch: 128, MaxBatch: 4096, MinLocalBatch: 32, MaxLocalBatch: 1024}
+var adaptiveLimits = JobLimits{MinGPUs: 1, MinBatch: 128, MaxBatch: 4096, MinLocalBatch: 32, MaxLocalBatch: 1024}
 
-// typical models a job that scales well within a node and less well across nodes.
-var typical = ThroughputModel{GradBase: 0.02, GradSample: 0.0005, SyncBase: 0.02, SyncMore: 0.001, AcrossBase: 0.06, AcrossMore: 0.001, Gamma: 1.5}
+// typicalModel models a job that scales well within a node and less well across nodes.
+var typicalModel = ThroughputModel{GradBase: 0.02, GradSample: 0.0005, SyncBase: 0.02, SyncMore: 0.001, AcrossBase: 0.06, AcrossMore: 0.001, Gamma: 1.5}
 
-func profiled(t ThroughputModel) ThroughputProfile {
+func newFittedProfile(t ThroughputModel) ThroughputProfile {
 	var p ThroughputProfile
 	for _, c := range [][3]int{{1, 1, 64}, {1, 1, 128}, {1, 2, 64}, {1, 4, 64}, {1, 4, 128}, {2, 8, 64}, {4, 16, 64}, {4, 16, 128}} {
-		p = p.Observe(measure(t, c[0], c[1], c[2]))
+		p = p.Observe(exactObservation(t, c[0], c[1], c[2]))
 	}
 	return p
 }
 
-// TestChosenBatchSizeIsCloseToExhaustiveSearchOptimum compares BestBatchSplit with the best result over
-// every total batch size.
+// TestChosenBatchSizeIsCloseToExhaustiveSearchOptimum compares BestBatchSplit with the best result
+// over every total batch size.
 func TestChosenBatchSizeIsCloseToExhaustiveSearchOptimum(t *testing.T) {
-	p := profiled(typical)
+	p := newFittedProfile(typicalModel)
 	rapid.Check(t, func(t *rapid.T) {
 		noise := GradientNoise{Sqr: 1, Var: math.Exp(rapid.Float64Range(-2, 6).Draw(t, "log noise"))}
 		gpus := rapid.SampledFrom([]int{1, 2, 3, 4, 8, 12, 16}).Draw(t, "gpus")
 		nodes := (gpus + 3) / 4
-		s, rate, ok := BestBatchSplit(&p, noise, adaptive, nodes, gpus)
-		if !ok || s.Local < adaptive.MinLocalBatch || s.Local > adaptive.MaxLocalBatch || s.TotalBatch(gpus) > adaptive.MaxBatch {
-			t.Fatalf("split %+v on %d GPUs breaks the limits", s, gpus)
+		s, rate, ok := BestBatchSplit(&p, noise, adaptiveLimits, nodes, gpus)
+		if !ok || s.Local < adaptiveLimits.MinLocalBatch || s.Local > adaptiveLimits.MaxLocalBatch || s.TotalBatch(gpus) > adaptiveLimits.MaxBatch {
+			t.Fatalf("BestBatchSplit() = %+v on %d GPUs, want a split within the job's limits", s, gpus)
 		}
-		all := batchSearch{profile: &p, noise: noise, lim: adaptive, gpus: gpus, sync: p.Fit.syncTime(nodes, gpus), slowdown: p.measuredSlowdown(nodes, gpus)}
-		for total := max(adaptive.MinBatch, adaptive.MinLocalBatch*gpus); total <= adaptive.MaxBatch; total++ {
+		all := batchSearch{profile: &p, noise: noise, lim: adaptiveLimits, gpus: gpus, sync: p.Fit.syncTime(nodes, gpus), slowdown: p.measuredSlowdown(nodes, gpus)}
+		for total := max(adaptiveLimits.MinBatch, adaptiveLimits.MinLocalBatch*gpus); total <= adaptiveLimits.MaxBatch; total++ {
 			all.tryBatchSize(total)
 		}
 		if rate < 0.97*all.bestGoodput {
-			t.Fatalf("%d GPUs, noise %v: found %+v with %.3f, best is %+v with %.3f", gpus, noise, s, rate, all.best, all.bestGoodput)
+			t.Fatalf("BestBatchSplit() for %d GPUs and noise %v = %+v with goodput %.3f, want within 3%% of %+v with %.3f", gpus, noise, s, rate, all.best, all.bestGoodput)
 		}
 	})
 }
 
 func TestBatchSizeGrowsWithGradientNoise(t *testing.T) {
-	p := profiled(typical)
+	p := newFittedProfile(typicalModel)
 	last := 0
 	for _, v := range []float64{0.1, 1, 10, 100, 1000} {
-		s, _, _ := BestBatchSplit(&p, GradientNoise{Sqr: 1, Var: v}, adaptive, 4, 16)
+		s, _, _ := BestBatchSplit(&p, GradientNoise{Sqr: 1, Var: v}, adaptiveLimits, 4, 16)
 		if s.TotalBatch(16) < last {
-			t.Errorf("noise %v: batch %d, with less noise it was %d", v, s.TotalBatch(16), last)
+			t.Errorf("BestBatchSplit() with noise %v chose batch %d, want at least the %d chosen with less noise", v, s.TotalBatch(16), last)
 		}
 		last = s.TotalBatch(16)
 	}
-	if s, _, _ := BestBatchSplit(&p, GradientNoise{}, adaptive, 4, 16); s.TotalBatch(16) != 512 {
-		t.Errorf("without noise the batch is %d, want the smallest that 16 GPUs divide", s.TotalBatch(16))
+	if s, _, _ := BestBatchSplit(&p, GradientNoise{}, adaptiveLimits, 4, 16); s.TotalBatch(16) != 512 {
+		t.Errorf("BestBatchSplit() without noise chose batch %d, want 512, the smallest for 16 GPUs", s.TotalBatch(16))
 	}
 }
 
@@ -68,13 +68,13 @@ func TestTotalBatchIsSplitAcrossGPUsWithinLimits(t *testing.T) {
 		ok          bool
 	}{
 		{"accumulates and stays below the largest batch", bert, 384, 6, BatchSplit{10, 5}, true},
-		{"as it comes", adaptive, 2048, 6, BatchSplit{342, 0}, true},
-		{"one GPU accumulates above the initial batch", adaptive, 256, 1, BatchSplit{128, 1}, true},
-		{"one GPU at the initial batch", adaptive, 128, 1, BatchSplit{128, 0}, true},
+		{"as it comes", adaptiveLimits, 2048, 6, BatchSplit{342, 0}, true},
+		{"one GPU accumulates above the initial batch", adaptiveLimits, 256, 1, BatchSplit{128, 1}, true},
+		{"one GPU at the initial batch", adaptiveLimits, 128, 1, BatchSplit{128, 0}, true},
 		{"too many GPUs for the batch", bert, 12, 4, BatchSplit{3, 0}, false},
 	} {
 		if got, ok := splitBatch(c.total, c.gpus, c.lim); got != c.want || ok != c.ok {
-			t.Errorf("%s: %d on %d GPUs gives %+v, %v, want %+v, %v", c.name, c.total, c.gpus, got, ok, c.want, c.ok)
+			t.Errorf("%s: splitBatch(%d, %d GPUs) = %+v, %v, want %+v, %v", c.name, c.total, c.gpus, got, ok, c.want, c.ok)
 		}
 	}
 }
@@ -91,33 +91,33 @@ func TestCandidateGPUCountsRespectNodeSizesAndJobLimits(t *testing.T) {
 		{4, 1, JobLimits{MinGPUs: 6}, nil},
 	} {
 		if got := candidateGPUCounts(c.per, c.nodes, c.lim); !reflect.DeepEqual(got, c.want) {
-			t.Errorf("%d nodes of %d, %+v: sizes %v, want %v", c.nodes, c.per, c.lim, got, c.want)
+			t.Errorf("candidateGPUCounts() for %d nodes with %d GPUs and limits %+v = %v, want %v", c.nodes, c.per, c.lim, got, c.want)
 		}
 	}
 }
 
-// TestSpeedCurveOfFixedBatchJobFollowsMeasuredStepTimes builds the speed curve of a job that reports only its
-// step times.
+// TestSpeedCurveOfFixedBatchJobFollowsMeasuredStepTimes builds the speed curve of a job that
+// reports only its step times.
 func TestSpeedCurveOfFixedBatchJobFollowsMeasuredStepTimes(t *testing.T) {
 	lim := FixedBatchLimits(2, 8)
 	var p ThroughputProfile
 	p = p.Observe(FixedBatchObservation(1, 2, 1.0))
 	c := NewSpeedCurve(&p, GradientNoise{}, lim, 8, 1)
 	if len(c.Sizes) != 7 || c.Unmeasured {
-		t.Fatalf("sizes of a job of 2..8: %+v", c)
+		t.Fatalf("NewSpeedCurve() for 2 to 8 GPUs = %+v, want a measured curve with 7 sizes", c)
 	}
 	if two, eight := c.pointForGPUs(2).Speed, c.pointForGPUs(8).Speed; math.Abs(two-1) > 0.01 || eight < 1.2 || eight > 4 {
-		t.Errorf("after a step of 1 s on 2 GPUs: %.2f steps/s on 2, %.2f on 8", two, eight)
+		t.Errorf("after a 1 s step on 2 GPUs, the curve predicts %.2f steps/s on 2 GPUs and %.2f on 8, want 1 and 1.2 to 4", two, eight)
 	}
 	p = p.Observe(FixedBatchObservation(1, 4, 0.55)).Observe(FixedBatchObservation(1, 8, 0.5))
 	c = NewSpeedCurve(&p, GradientNoise{}, lim, 8, 1)
 	for gpus, want := range map[int]float64{2: 1, 4: 1 / 0.55, 8: 2} {
 		if got := c.pointForGPUs(gpus).Speed; math.Abs(got-want) > 0.01*want {
-			t.Errorf("%d GPUs were measured at %.3f steps/s, predicted %.3f", gpus, want, got)
+			t.Errorf("predicted speed at %d GPUs = %.3f steps/s, want the measured %.3f", gpus, got, want)
 		}
 	}
 	if c.pointForGPUs(6).Speed < c.pointForGPUs(4).Speed*0.95 || c.pointForGPUs(6).Speed > c.pointForGPUs(8).Speed*1.2 {
-		t.Errorf("6 GPUs are predicted at %.3f steps/s, between %.3f and %.3f", c.pointForGPUs(6).Speed, c.pointForGPUs(4).Speed, c.pointForGPUs(8).Speed)
+		t.Errorf("predicted speed at 6 GPUs = %.3f steps/s, want roughly between %.3f (4 GPUs) and %.3f (8 GPUs)", c.pointForGPUs(6).Speed, c.pointForGPUs(4).Speed, c.pointForGPUs(8).Speed)
 	}
 }
 
@@ -134,7 +134,7 @@ func TestRemainingStepsAreEstimatedFromProgress(t *testing.T) {
 		{5, 0, 0, 0, 0, -1},
 	} {
 		if got := EstimateRemainingSteps(c.done, c.total, c.began, c.epoch, c.epochs); got != c.want {
-			t.Errorf("%+v: %v steps left, want %v", c, got, c.want)
+			t.Errorf("EstimateRemainingSteps(%+v) = %v, want %v", c, got, c.want)
 		}
 	}
 }

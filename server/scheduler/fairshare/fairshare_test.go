@@ -10,25 +10,25 @@ import (
 	"llmos/server/scheduler/fairshare"
 )
 
-func gpus(n int64) fairshare.Demand { return fairshare.Demand{Share: n * 1000} }
+func gpuDemand(n int64) fairshare.Demand { return fairshare.Demand{Share: n * 1000} }
 
-func limit(nominal, borrow, lend int64) []fairshare.QuotaLimit {
+func gpuQuota(nominal, borrow, lend int64) []fairshare.QuotaLimit {
 	return []fairshare.QuotaLimit{{Resource: "gpu", Nominal: nominal * 1000, Borrow: borrow * 1000, Lend: lend * 1000}}
 }
 
-// cohort returns a queue tree for a cluster of 20 GPUs, in which two teams share their
+// newTwoTeamTree returns a queue tree for a cluster of 20 GPUs, in which two teams share their
 // organization's quota of 16.
-func cohort() *fairshare.QueueTree {
+func newTwoTeamTree() *fairshare.QueueTree {
 	return fairshare.NewQueueTree([]fairshare.Queue{
-		{Name: "org/a", Parent: "org", Weight: 1, Limits: limit(8, -1, -1)},
-		{Name: "org/b", Parent: "org", Weight: 1, Limits: limit(8, 4, 6)},
-		{Name: "org", Weight: 1, Limits: limit(16, 0, -1)},
+		{Name: "org/a", Parent: "org", Weight: 1, Limits: gpuQuota(8, -1, -1)},
+		{Name: "org/b", Parent: "org", Weight: 1, Limits: gpuQuota(8, 4, 6)},
+		{Name: "org", Weight: 1, Limits: gpuQuota(16, 0, -1)},
 		{Name: "free", Weight: 2},
-	}, nil, gpus(20))
+	}, nil, gpuDemand(20))
 }
 
 func TestCheckQuotaEnforcesBorrowAndLendLimits(t *testing.T) {
-	tree := cohort()
+	tree := newTwoTeamTree()
 	a, b, free := tree.LeafIndex("org/a"), tree.LeafIndex("org/b"), tree.LeafIndex("free")
 	for _, step := range []struct {
 		leaf      int
@@ -49,53 +49,53 @@ func TestCheckQuotaEnforcesBorrowAndLendLimits(t *testing.T) {
 		{leaf: free, gpus: 4, start: true},
 		{leaf: free, gpus: 1}, // The quota check does not consider free capacity.
 	} {
-		v := tree.CheckQuota(step.leaf, "u", gpus(step.gpus), step.noPreempt)
+		v := tree.CheckQuota(step.leaf, "u", gpuDemand(step.gpus), step.noPreempt)
 		if v.OK != (step.why == fairshare.CauseNone) || v.Cause != step.why || v.Queue != step.queue || v.WithinGuarantee != step.reclaim {
-			t.Errorf("%+v: got %+v", step, v)
+			t.Errorf("CheckQuota() = %+v, want the cause, queue and guarantee of step %+v", v, step)
 		}
 		if step.start {
-			tree.AddAttempt(step.leaf, "u", gpus(step.gpus))
+			tree.AddAttempt(step.leaf, "u", gpuDemand(step.gpus))
 		}
 	}
-	if !tree.CanReclaim(b, a, gpus(4)) {
-		t.Error("b may not take back what a borrows")
+	if !tree.CanReclaim(b, a, gpuDemand(4)) {
+		t.Error("CanReclaim(b, a) = false although a borrows from b, want true")
 	}
-	if tree.CanReclaim(a, b, gpus(1)) {
-		t.Error("a takes from b, which borrows nothing")
+	if tree.CanReclaim(a, b, gpuDemand(1)) {
+		t.Error("CanReclaim(a, b) = true although b borrows nothing, want false")
 	}
-	if tree.CanReclaim(b, free, gpus(1)) {
-		t.Error("b takes from outside its org, which has all that it is guaranteed")
+	if tree.CanReclaim(b, free, gpuDemand(1)) {
+		t.Error("CanReclaim(b, free) = true although b's organization has its full guarantee, want false")
 	}
-	if tree.CanReclaim(free, a, gpus(1)) {
-		t.Error("a queue without a guarantee takes something back")
+	if tree.CanReclaim(free, a, gpuDemand(1)) {
+		t.Error("CanReclaim() = true for a queue without a guarantee, want false")
 	}
 }
 
 func TestCheckQuotaEnforcesRunningAndPerUserLimits(t *testing.T) {
-	tree := fairshare.NewQueueTree([]fairshare.Queue{{Name: "q", Weight: 1, MaxRunning: 3, MaxUserRunning: 2, MaxUserShare: 3000}}, nil, gpus(100))
+	tree := fairshare.NewQueueTree([]fairshare.Queue{{Name: "q", Weight: 1, MaxRunning: 3, MaxUserRunning: 2, MaxUserShare: 3000}}, nil, gpuDemand(100))
 	q := tree.LeafIndex("q")
-	tree.AddAttempt(q, "ann", gpus(2))
-	if v := tree.CheckQuota(q, "ann", gpus(2), false); v.Cause != fairshare.CauseUserShare || v.Used != 2000 || v.Limit != 3000 {
-		t.Errorf("user share: %+v", v)
+	tree.AddAttempt(q, "ann", gpuDemand(2))
+	if v := tree.CheckQuota(q, "ann", gpuDemand(2), false); v.Cause != fairshare.CauseUserShare || v.Used != 2000 || v.Limit != 3000 {
+		t.Errorf("CheckQuota() over the user's GPU limit = %+v, want CauseUserShare with 2000 of 3000 used", v)
 	}
-	tree.AddAttempt(q, "ann", gpus(1))
+	tree.AddAttempt(q, "ann", gpuDemand(1))
 	if v := tree.CheckQuota(q, "ann", fairshare.Demand{CPU: 1}, false); v.Cause != fairshare.CauseUserRunning {
-		t.Errorf("user running: %+v", v)
+		t.Errorf("CheckQuota() over the user's job limit = %+v, want CauseUserRunning", v)
 	}
-	if v := tree.CheckQuota(q, "bob", gpus(3), false); !v.OK {
-		t.Errorf("another user: %+v", v)
+	if v := tree.CheckQuota(q, "bob", gpuDemand(3), false); !v.OK {
+		t.Errorf("CheckQuota() for another user = %+v, want OK", v)
 	}
-	tree.AddAttempt(q, "bob", gpus(1))
-	if v := tree.CheckQuota(q, "bob", gpus(1), false); v.Cause != fairshare.CauseRunning || v.Limit != 3 {
-		t.Errorf("running: %+v", v)
+	tree.AddAttempt(q, "bob", gpuDemand(1))
+	if v := tree.CheckQuota(q, "bob", gpuDemand(1), false); v.Cause != fairshare.CauseRunning || v.Limit != 3 {
+		t.Errorf("CheckQuota() over the queue's job limit = %+v, want CauseRunning with limit 3", v)
 	}
-	tree.RemoveAttempt(q, "ann", gpus(1))
-	if v := tree.CheckQuota(q, "bob", gpus(1), false); !v.OK {
-		t.Errorf("after an end: %+v", v)
+	tree.RemoveAttempt(q, "ann", gpuDemand(1))
+	if v := tree.CheckQuota(q, "bob", gpuDemand(1), false); !v.OK {
+		t.Errorf("CheckQuota() after an attempt ended = %+v, want OK", v)
 	}
 }
 
-func sequence(tree *fairshare.QueueTree, items []fairshare.PendingJob, place func(i int) bool) []int {
+func orderJobs(tree *fairshare.QueueTree, items []fairshare.PendingJob, place func(i int) bool) []int {
 	var got []int
 	o := tree.NewJobOrder(items)
 	for {
@@ -110,49 +110,49 @@ func sequence(tree *fairshare.QueueTree, items []fairshare.PendingJob, place fun
 	}
 }
 
-func always(int) bool { return true }
+func alwaysPlace(int) bool { return true }
 
 func TestJobsAreOrderedByPriorityThenFairShare(t *testing.T) {
-	tree := fairshare.NewQueueTree([]fairshare.Queue{{Name: "a", Weight: 1}, {Name: "b", Weight: 2}}, nil, gpus(60))
+	tree := fairshare.NewQueueTree([]fairshare.Queue{{Name: "a", Weight: 1}, {Name: "b", Weight: 2}}, nil, gpuDemand(60))
 	a, b := tree.LeafIndex("a"), tree.LeafIndex("b")
 	var items []fairshare.PendingJob
 	for range 4 {
-		items = append(items, fairshare.PendingJob{Leaf: a, User: "ann", Priority: 50, Demand: gpus(2)})
+		items = append(items, fairshare.PendingJob{Leaf: a, User: "ann", Priority: 50, Demand: gpuDemand(2)})
 	}
 	for range 6 {
-		items = append(items, fairshare.PendingJob{Leaf: b, User: "bob", Priority: 50, Demand: gpus(2)})
+		items = append(items, fairshare.PendingJob{Leaf: b, User: "bob", Priority: 50, Demand: gpuDemand(2)})
 	}
-	items = append(items, fairshare.PendingJob{Leaf: a, User: "zoe", Priority: 90, Demand: gpus(30)}) // This job has index 10 in items.
-	items = append(items, fairshare.PendingJob{Leaf: b, User: "eve", Priority: 50, Demand: gpus(1)})  // This job has index 11 in items.
-	got := sequence(tree, items, always)
+	items = append(items, fairshare.PendingJob{Leaf: a, User: "zoe", Priority: 90, Demand: gpuDemand(30)}) // This job has index 10 in items.
+	items = append(items, fairshare.PendingJob{Leaf: b, User: "eve", Priority: 50, Demand: gpuDemand(1)})  // This job has index 11 in items.
+	got := orderJobs(tree, items, alwaysPlace)
 	// The high-priority job goes first. Then only queue b runs, eve before bob, until its weighted
 	// share reaches queue a's 30 GPUs.
 	if want := []int{10, 11, 4, 5, 6, 7, 8, 9, 0, 1, 2, 3}; !slices.Equal(got, want) {
-		t.Errorf("got %v, want %v", got, want)
+		t.Errorf("job order by priority and fair share = %v, want %v", got, want)
 	}
 }
 
 func TestJobsWithinGuaranteedQuotaAreOrderedFirst(t *testing.T) {
-	tree := fairshare.NewQueueTree([]fairshare.Queue{{Name: "a", Weight: 100}, {Name: "b", Weight: 1, Limits: limit(8, -1, -1)}}, nil, gpus(16))
+	tree := fairshare.NewQueueTree([]fairshare.Queue{{Name: "a", Weight: 100}, {Name: "b", Weight: 1, Limits: gpuQuota(8, -1, -1)}}, nil, gpuDemand(16))
 	a, b := tree.LeafIndex("a"), tree.LeafIndex("b")
-	items := []fairshare.PendingJob{{Leaf: a, Demand: gpus(4)}, {Leaf: b, Demand: gpus(4)}, {Leaf: b, Demand: gpus(4)}, {Leaf: b, Demand: gpus(4)}}
-	if got, want := sequence(tree, items, always), []int{1, 2, 0, 3}; !slices.Equal(got, want) {
-		t.Errorf("got %v, want %v", got, want)
+	items := []fairshare.PendingJob{{Leaf: a, Demand: gpuDemand(4)}, {Leaf: b, Demand: gpuDemand(4)}, {Leaf: b, Demand: gpuDemand(4)}, {Leaf: b, Demand: gpuDemand(4)}}
+	if got, want := orderJobs(tree, items, alwaysPlace), []int{1, 2, 0, 3}; !slices.Equal(got, want) {
+		t.Errorf("job order with a guaranteed quota = %v, want %v", got, want)
 	}
 }
 
 func TestPastUsageMovesUsersJobsBackInQueue(t *testing.T) {
-	tree := fairshare.NewQueueTree([]fairshare.Queue{{Name: "q", Weight: 1}}, []fairshare.PastUsage{{Queue: "q", User: "ann", Fraction: 0.5}}, gpus(10))
+	tree := fairshare.NewQueueTree([]fairshare.Queue{{Name: "q", Weight: 1}}, []fairshare.PastUsage{{Queue: "q", User: "ann", Fraction: 0.5}}, gpuDemand(10))
 	q := tree.LeafIndex("q")
-	items := []fairshare.PendingJob{{Leaf: q, User: "ann", Demand: gpus(1)}, {Leaf: q, User: "bob", Demand: gpus(1)}, {Leaf: q, User: "bob", Demand: gpus(1)}}
-	if got, want := sequence(tree, items, always), []int{1, 2, 0}; !slices.Equal(got, want) {
-		t.Errorf("got %v, want %v", got, want)
+	items := []fairshare.PendingJob{{Leaf: q, User: "ann", Demand: gpuDemand(1)}, {Leaf: q, User: "bob", Demand: gpuDemand(1)}, {Leaf: q, User: "bob", Demand: gpuDemand(1)}}
+	if got, want := orderJobs(tree, items, alwaysPlace), []int{1, 2, 0}; !slices.Equal(got, want) {
+		t.Errorf("job order with past usage = %v, want %v", got, want)
 	}
 }
 
-// randomTree generates a two-level queue tree in which the children's guarantees sum to their
+// drawQueueTree generates a two-level queue tree in which the children's guarantees sum to their
 // parent's.
-func randomTree(t *rapid.T) ([]fairshare.Queue, []string) {
+func drawQueueTree(t *rapid.T) ([]fairshare.Queue, []string) {
 	var queues []fairshare.Queue
 	var leaves []string
 	for o := range rapid.IntRange(1, 3).Draw(t, "orgs") {
@@ -164,9 +164,9 @@ func randomTree(t *rapid.T) ([]fairshare.Queue, []string) {
 			name := fmt.Sprintf("%s/team%d", org, q)
 			leaves = append(leaves, name)
 			queues = append(queues, fairshare.Queue{Name: name, Parent: org, Weight: float64(rapid.IntRange(1, 3).Draw(t, "weight")),
-				Limits: limit(nominal, rapid.Int64Range(-1, 4).Draw(t, "borrow"), rapid.Int64Range(-1, 4).Draw(t, "lend"))})
+				Limits: gpuQuota(nominal, rapid.Int64Range(-1, 4).Draw(t, "borrow"), rapid.Int64Range(-1, 4).Draw(t, "lend"))})
 		}
-		queues = append(queues, fairshare.Queue{Name: org, Weight: 1, Limits: limit(sum, rapid.Int64Range(-1, 6).Draw(t, "org borrow"), -1)})
+		queues = append(queues, fairshare.Queue{Name: org, Weight: 1, Limits: gpuQuota(sum, rapid.Int64Range(-1, 6).Draw(t, "org borrow"), -1)})
 	}
 	return queues, leaves
 }
@@ -176,14 +176,14 @@ func randomTree(t *rapid.T) ([]fairshare.Queue, []string) {
 // guarantee.
 func TestAdmittedJobsNeverExceedQuotaPlusBorrowing(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		queues, leaves := randomTree(t)
-		tree := fairshare.NewQueueTree(queues, nil, gpus(1000))
+		queues, leaves := drawQueueTree(t)
+		tree := fairshare.NewQueueTree(queues, nil, gpuDemand(1000))
 		used := map[string]int64{}
 		for range rapid.IntRange(1, 40).Draw(t, "jobs") {
 			name := rapid.SampledFrom(leaves).Draw(t, "leaf")
 			d := rapid.Int64Range(1, 4).Draw(t, "gpus")
-			if tree.CheckQuota(tree.LeafIndex(name), "u", gpus(d), false).OK {
-				tree.AddAttempt(tree.LeafIndex(name), "u", gpus(d))
+			if tree.CheckQuota(tree.LeafIndex(name), "u", gpuDemand(d), false).OK {
+				tree.AddAttempt(tree.LeafIndex(name), "u", gpuDemand(d))
 				used[name] += d
 				used[name[:4]] += d
 			}
@@ -191,24 +191,24 @@ func TestAdmittedJobsNeverExceedQuotaPlusBorrowing(t *testing.T) {
 		for _, q := range queues {
 			l := q.Limits[0]
 			if held := used[q.Name] * 1000; l.Borrow >= 0 && held > l.Nominal+l.Borrow {
-				t.Fatalf("%s holds %d of %d and %d borrowed", q.Name, held, l.Nominal, l.Borrow)
+				t.Fatalf("queue %s uses %d, want at most its quota %d plus its borrowing limit %d", q.Name, held, l.Nominal, l.Borrow)
 			}
 			if l.Lend == 0 && q.Parent != "" && used[q.Name]*1000 < l.Nominal {
-				if v := tree.CheckQuota(tree.LeafIndex(q.Name), "u", gpus(1), false); !v.OK {
-					t.Fatalf("%s lends nothing and holds %d of %d, but is refused: %+v", q.Name, used[q.Name]*1000, l.Nominal, v)
+				if v := tree.CheckQuota(tree.LeafIndex(q.Name), "u", gpuDemand(1), false); !v.OK {
+					t.Fatalf("queue %s lends nothing and uses %d of %d, but CheckQuota() = %+v, want OK", q.Name, used[q.Name]*1000, l.Nominal, v)
 				}
 			}
 		}
 	})
 }
 
-// TestQueuesCannotPreemptEachOtherForever checks that queues cannot preempt each other forever. After
-// each reclaim the reclaiming queue is within its guarantee, so the total usage above guarantees
-// only falls.
+// TestQueuesCannotPreemptEachOtherForever checks that queues cannot preempt each other forever.
+// After each reclaim the reclaiming queue is within its guarantee, so the total usage above
+// guarantees only falls.
 func TestQueuesCannotPreemptEachOtherForever(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		queues, leaves := randomTree(t)
-		tree := fairshare.NewQueueTree(queues, nil, gpus(1000))
+		queues, leaves := drawQueueTree(t)
+		tree := fairshare.NewQueueTree(queues, nil, gpuDemand(1000))
 		type attempt struct {
 			leaf int
 			gpus int64
@@ -216,8 +216,8 @@ func TestQueuesCannotPreemptEachOtherForever(t *testing.T) {
 		var live []attempt
 		for range rapid.IntRange(1, 30).Draw(t, "jobs") {
 			leaf, d := tree.LeafIndex(rapid.SampledFrom(leaves).Draw(t, "leaf")), rapid.Int64Range(1, 4).Draw(t, "gpus")
-			if tree.CheckQuota(leaf, "u", gpus(d), false).OK {
-				tree.AddAttempt(leaf, "u", gpus(d))
+			if tree.CheckQuota(leaf, "u", gpuDemand(d), false).OK {
+				tree.AddAttempt(leaf, "u", gpuDemand(d))
 				live = append(live, attempt{leaf, d})
 			}
 		}
@@ -227,17 +227,17 @@ func TestQueuesCannotPreemptEachOtherForever(t *testing.T) {
 			again = false
 			for _, name := range leaves {
 				from := tree.LeafIndex(name)
-				i := slices.IndexFunc(live, func(a attempt) bool { return tree.CanReclaim(from, a.leaf, gpus(1)) })
+				i := slices.IndexFunc(live, func(a attempt) bool { return tree.CanReclaim(from, a.leaf, gpuDemand(1)) })
 				if i < 0 {
 					continue
 				}
-				tree.RemoveAttempt(live[i].leaf, "u", gpus(live[i].gpus))
+				tree.RemoveAttempt(live[i].leaf, "u", gpuDemand(live[i].gpus))
 				live = append(live[:i:i], live[i+1:]...)
-				tree.AddAttempt(from, "u", gpus(1))
+				tree.AddAttempt(from, "u", gpuDemand(1))
 				live = append(live, attempt{from, 1})
 				again = true
 				if steps++; steps > stepsMax {
-					t.Fatal("the queues reclaim from each other for ever")
+					t.Fatalf("the queues reclaimed from each other more than %d times, want the reclaims to end", stepsMax)
 				}
 			}
 		}
@@ -253,22 +253,22 @@ func TestQueueSharesAreProportionalToWeights(t *testing.T) {
 		for i := range n {
 			queues = append(queues, fairshare.Queue{Name: fmt.Sprint("q", i), Weight: float64(rapid.IntRange(1, 4).Draw(t, "weight"))})
 		}
-		tree := fairshare.NewQueueTree(queues, nil, gpus(100))
+		tree := fairshare.NewQueueTree(queues, nil, gpuDemand(100))
 		var items []fairshare.PendingJob
 		for _, q := range queues {
 			for range 100 {
-				items = append(items, fairshare.PendingJob{Leaf: tree.LeafIndex(q.Name), Demand: gpus(1)})
+				items = append(items, fairshare.PendingJob{Leaf: tree.LeafIndex(q.Name), Demand: gpuDemand(1)})
 			}
 		}
 		left := 100
-		sequence(tree, items, func(int) bool { left--; return left >= 0 })
+		orderJobs(tree, items, func(int) bool { left--; return left >= 0 })
 		low, high := 1e9, 0.0
 		for i, q := range queues {
 			now, _ := tree.CurrentAndPastShare(tree.LeafIndex(q.Name))
 			low, high = min(low, (now+0.01)/queues[i].Weight), max(high, now/queues[i].Weight)
 		}
 		if high > low+1e-9 {
-			t.Fatalf("a queue that could have had one more holds %.4f by weight while another holds %.4f", low, high)
+			t.Fatalf("one queue's weighted share with one more job = %.4f, want at least the highest weighted share %.4f", low, high)
 		}
 	})
 }
@@ -276,14 +276,14 @@ func TestQueueSharesAreProportionalToWeights(t *testing.T) {
 func BenchmarkOrder10000(b *testing.B) {
 	var queues []fairshare.Queue
 	for i := range 30 {
-		queues = append(queues, fairshare.Queue{Name: fmt.Sprint("q", i), Weight: 1, Limits: limit(20, 100, -1)})
+		queues = append(queues, fairshare.Queue{Name: fmt.Sprint("q", i), Weight: 1, Limits: gpuQuota(20, 100, -1)})
 	}
 	for b.Loop() {
-		tree := fairshare.NewQueueTree(queues, nil, gpus(600))
+		tree := fairshare.NewQueueTree(queues, nil, gpuDemand(600))
 		items := make([]fairshare.PendingJob, 10_000)
 		for i := range items {
-			items[i] = fairshare.PendingJob{Leaf: tree.LeafIndex(fmt.Sprint("q", i%30)), User: fmt.Sprint("u", i%500), Demand: gpus(1)}
+			items[i] = fairshare.PendingJob{Leaf: tree.LeafIndex(fmt.Sprint("q", i%30)), User: fmt.Sprint("u", i%500), Demand: gpuDemand(1)}
 		}
-		sequence(tree, items, func(i int) bool { return tree.CheckQuota(items[i].Leaf, items[i].User, items[i].Demand, false).OK })
+		orderJobs(tree, items, func(i int) bool { return tree.CheckQuota(items[i].Leaf, items[i].User, items[i].Demand, false).OK })
 	}
 }

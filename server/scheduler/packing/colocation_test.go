@@ -6,18 +6,18 @@ import (
 	"llmos/server/scheduler/packing"
 )
 
-// opening returns how much more it costs to take one GPU on an idle 8-GPU node than on a node that
-// is already in use.
-func opening(p *packing.Prices, model int) int64 {
+// idleNodeCost returns how much more it costs to take one GPU on an idle 8-GPU node than on a node
+// that is already in use.
+func idleNodeCost(p *packing.Prices, model int) int64 {
 	s := packing.TaskShape{CPU: 8000, GPUs: 1, Share: packing.WholeDeviceShare, Models: packing.AllModels}
 	part, _ := p.LossAndDevice(&s, &packing.Node{Model: model, CPU: 96_000, Free: []int32{0, 0, 0, 0, 1000, 1000, 1000, 1000}}, nil)
 	full, _ := p.LossAndDevice(&s, &packing.Node{Model: model, CPU: 96_000, Free: []int32{1000, 1000, 1000, 1000, 1000, 1000, 1000, 1000}}, nil)
 	return full - part
 }
 
-// TestUsingIdleNodeIsPenalizedAtLowUtilization checks that using an idle node has a small cost while
-// the cluster is mostly empty, even before any multi-GPU task has arrived. The cost is zero once
-// half of the GPUs are allocated, or if tasks request only GPU shares.
+// TestUsingIdleNodeIsPenalizedAtLowUtilization checks that using an idle node has a small cost
+// while the cluster is mostly empty, even before any multi-GPU task has arrived. The cost is zero
+// once half of the GPUs are allocated, or if tasks request only GPU shares.
 func TestUsingIdleNodeIsPenalizedAtLowUtilization(t *testing.T) {
 	one := packing.TaskShape{CPU: 8000, GPUs: 1, Share: packing.WholeDeviceShare, Models: packing.AllModels}
 	half := packing.TaskShape{CPU: 4000, GPUs: 1, Share: 500, Models: packing.AllModels}
@@ -38,8 +38,8 @@ func TestUsingIdleNodeIsPenalizedAtLowUtilization(t *testing.T) {
 		m.RecordArrivals(c.asked, c.tasks)
 		p := packing.ComputePrices(&m, packing.Fleet{{Name: "A", GPUs: 800, CPU: 9_600_000, Memory: 1, Free: (800 - c.taken) * packing.WholeDeviceShare,
 			NodeGPUs: 8, NodeCPU: 96_000}})
-		if got := opening(p, 0); (got > packing.DeviceValue/10) != c.costs || got > packing.DeviceValue {
-			t.Errorf("%s: an idle node costs %d billionths of a device to open", c.name, got)
+		if got := idleNodeCost(p, 0); (got > packing.DeviceValue/10) != c.costs || got > packing.DeviceValue {
+			t.Errorf("%s: the cost of using an idle node = %d billionths of a GPU, want significant = %v and at most one GPU", c.name, got, c.costs)
 		}
 	}
 }
@@ -58,8 +58,8 @@ func TestIdleNodeValueDependsOnMultiGPUTasksThatFit(t *testing.T) {
 		{Name: "rich", GPUs: 80, CPU: 1_280_000, Memory: 1, NodeGPUs: 8, NodeCPU: 128_000},
 		{Name: "poor", GPUs: 80, CPU: 640_000, Memory: 1, NodeGPUs: 8, NodeCPU: 64_000},
 	})
-	usual, rich, poor := opening(p, 0), opening(p, 1), opening(p, 2)
+	usual, rich, poor := idleNodeCost(p, 0), idleNodeCost(p, 1), idleNodeCost(p, 2)
 	if rich <= usual || usual <= packing.DeviceValue/2 || poor > packing.DeviceValue/10 {
-		t.Errorf("opening a node costs %d where more tasks fit, %d where some do, %d where none does", rich, usual, poor)
+		t.Errorf("the cost of using an idle node = %d where more tasks fit, %d where some fit and %d where none fits, want decreasing costs, over half a GPU and near 0 for the last two", rich, usual, poor)
 	}
 }

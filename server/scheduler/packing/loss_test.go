@@ -10,10 +10,10 @@ import (
 	"llmos/server/scheduler/packing"
 )
 
-const modelsDrawn = 3
+const generatedModelCount = 3
 
 func drawFleet(t *rapid.T) packing.Fleet {
-	f := make(packing.Fleet, modelsDrawn)
+	f := make(packing.Fleet, generatedModelCount)
 	for m := range f {
 		n := int64(rapid.IntRange(0, 200).Draw(t, "devices"))
 		f[m] = packing.ModelCapacity{Name: string(rune('A' + m)), GPUs: n, CPU: n * int64(rapid.IntRange(1, 16).Draw(t, "cores")) * 1000, Memory: n * 64}
@@ -24,7 +24,7 @@ func drawFleet(t *rapid.T) packing.Fleet {
 func drawMix(t *rapid.T) *packing.WorkloadMix {
 	m := &packing.WorkloadMix{}
 	for range rapid.IntRange(0, 12).Draw(t, "shapes") {
-		m.RecordArrivals(drawShape(t, modelsDrawn), rapid.IntRange(1, 50).Draw(t, "tasks"))
+		m.RecordArrivals(drawShape(t, generatedModelCount), rapid.IntRange(1, 50).Draw(t, "tasks"))
 	}
 	m.RecordDepartures(rapid.IntRange(0, 200).Draw(t, "departures"))
 	return m
@@ -32,12 +32,12 @@ func drawMix(t *rapid.T) *packing.WorkloadMix {
 
 // drawNode generates a random node and a task that fits on it.
 func drawNode(t *rapid.T) (packing.Node, packing.TaskShape) {
-	n := packing.Node{Model: rapid.IntRange(-1, modelsDrawn).Draw(t, "model")}
+	n := packing.Node{Model: rapid.IntRange(-1, generatedModelCount).Draw(t, "model")}
 	for range rapid.IntRange(1, 8).Draw(t, "node devices") {
 		free := rapid.SampledFrom([]int32{0, 40, 190, 250, 500, 540, 667, 1000, 1000, 1000}).Draw(t, "free")
 		n.Free = append(n.Free, free)
 	}
-	s := drawShape(t, modelsDrawn)
+	s := drawShape(t, generatedModelCount)
 	if s.Models = packing.AllModels; s.GPUs > 0 {
 		fits := int32(0)
 		for _, free := range n.Free {
@@ -64,20 +64,20 @@ func TestPackingCostIsFiniteAndDeterministic(t *testing.T) {
 			n, s := drawNode(t)
 			loss, at := prices.LossAndDevice(&s, &n, nil)
 			if l, a := again.LossAndDevice(&s, &n, nil); l != loss || a != at {
-				t.Fatalf("learned twice: loss %d on device %d, then %d on %d", loss, at, l, a)
+				t.Fatalf("LossAndDevice() = %d, %d, and with recomputed prices %d, %d, want equal results", loss, at, l, a)
 			}
 			if highest := int64(64 * packing.DeviceValue); loss > highest || loss < -highest {
-				t.Fatalf("loss of %d billionths of a device for %+v on %+v", loss, s, n)
+				t.Fatalf("LossAndDevice() = %d billionths of a GPU for %+v on %+v, want within 64 GPUs of 0", loss, s, n)
 			}
 			if got := prices.PlacementLoss(&s, &n, at); got != loss {
-				t.Fatalf("Loss %d, Best %d", got, loss)
+				t.Fatalf("PlacementLoss() = %d, want %d as from LossAndDevice()", got, loss)
 			}
 			if shared := s.GPUs > 0 && s.Share < packing.WholeDeviceShare; shared != (at >= 0) {
-				t.Fatalf("device %d for %+v", at, s)
+				t.Fatalf("LossAndDevice() chose device %d for %+v, want a device only for a fractional GPU request", at, s)
 			} else if shared {
 				for i, free := range n.Free {
 					if free >= s.Share && free < n.Free[at] {
-						t.Fatalf("device %d is fuller than %d", i, at)
+						t.Fatalf("LossAndDevice() chose device %d, want the fuller device %d", at, i)
 					}
 				}
 			}
@@ -85,16 +85,16 @@ func TestPackingCostIsFiniteAndDeterministic(t *testing.T) {
 			slices.Reverse(turned.Free)
 			l, a := prices.LossAndDevice(&s, &turned, nil)
 			if l != loss || (at >= 0 && turned.Free[a] != n.Free[at]) {
-				t.Fatalf("with the devices in another order %d instead of %d", l, loss)
+				t.Fatalf("LossAndDevice() with the devices reversed = %d, want %d and an equally full device", l, loss)
 			}
 		}
 		for m := range fleet {
 			if p := prices.Price[m]; p < 0 || p > 1 || math.IsNaN(p) || math.IsNaN(prices.CPUPerDevice[m]) || math.IsInf(prices.CPUPerDevice[m], 0) {
-				t.Fatalf("price %v, load %v", p, prices.CPUPerDevice[m])
+				t.Fatalf("ComputePrices() returned price %v and %v CPU per device, want a price from 0 to 1 and finite values", p, prices.CPUPerDevice[m])
 			}
 		}
 		if !prices.Converged {
-			t.Fatalf("the programme of %d pivots did not converge", prices.Pivots)
+			t.Fatalf("ComputePrices() did not converge after %d pivots, want convergence", prices.Pivots)
 		}
 	})
 }
@@ -106,15 +106,15 @@ func TestPackingSkipsDisallowedDevices(t *testing.T) {
 	prices := packing.ComputePrices(&mix, packing.Fleet{{Name: "A", GPUs: 8, CPU: 64_000, Memory: 1}})
 	n := packing.Node{CPU: 8000, Free: []int32{500, 500, 1000}}
 	if _, at := prices.LossAndDevice(&s, &n, []bool{false, true, true}); at != 1 {
-		t.Errorf("device %d, want the half that may be taken", at)
+		t.Errorf("LossAndDevice() chose device %d, want the allowed half-free device 1", at)
 	}
 	if _, at := prices.LossAndDevice(&s, &n, []bool{false, false, false}); at != -1 {
-		t.Errorf("device %d although none may be taken", at)
+		t.Errorf("LossAndDevice() with no allowed device chose device %d, want -1", at)
 	}
 }
 
-// TestFractionalGPUTaskGoesToFullestDeviceThatFits checks that the choice of device does not depend on the
-// value of the capacity that remains.
+// TestFractionalGPUTaskGoesToFullestDeviceThatFits checks that the choice of device does not depend
+// on the value of the capacity that remains.
 func TestFractionalGPUTaskGoesToFullestDeviceThatFits(t *testing.T) {
 	small, large := packing.TaskShape{CPU: 1000, GPUs: 1, Share: 300, Models: packing.AllModels}, packing.TaskShape{CPU: 1000, GPUs: 1, Share: 600, Models: packing.AllModels}
 	n := packing.Node{CPU: 64_000, Free: []int32{700, 600, 200, 1000}}
@@ -123,15 +123,15 @@ func TestFractionalGPUTaskGoesToFullestDeviceThatFits(t *testing.T) {
 	mix.RecordArrivals(large, 100)
 	prices := packing.ComputePrices(&mix, packing.Fleet{{Name: "A", GPUs: 80, CPU: 640_000, Memory: 1}})
 	if _, at := prices.LossAndDevice(&small, &n, nil); at != 1 {
-		t.Errorf("device %d, want the fullest that admits it", at)
+		t.Errorf("LossAndDevice() chose device %d, want 1, the fullest device that fits", at)
 	}
 	if _, at := prices.LossAndDevice(&small, &n, []bool{true, false, true, true}); at != 0 {
-		t.Errorf("device %d, want the fullest of those that may be taken", at)
+		t.Errorf("LossAndDevice() chose device %d, want 0, the fullest allowed device", at)
 	}
 }
 
-// TestAllNodesHaveEqualPackingCostWithoutHistory checks that all placements are equally good before any
-// task has arrived, also in a fleet without GPUs.
+// TestAllNodesHaveEqualPackingCostWithoutHistory checks that all placements are equally good before
+// any task has arrived, also in a fleet without GPUs.
 func TestAllNodesHaveEqualPackingCostWithoutHistory(t *testing.T) {
 	for _, fleet := range []packing.Fleet{nil, {{Name: "A", GPUs: 8, CPU: 64_000}}, {{Name: "A"}}} {
 		prices := packing.ComputePrices(&packing.WorkloadMix{}, fleet)
@@ -139,13 +139,13 @@ func TestAllNodesHaveEqualPackingCostWithoutHistory(t *testing.T) {
 		a, _ := prices.LossAndDevice(&s, &packing.Node{CPU: 2000, Free: []int32{1000}}, nil)
 		b, _ := prices.LossAndDevice(&s, &packing.Node{CPU: 64_000, Free: []int32{1000}}, nil)
 		if a != b {
-			t.Errorf("losses %d and %d by no knowledge", a, b)
+			t.Errorf("LossAndDevice() without workload history = %d and %d on two nodes, want equal losses", a, b)
 		}
 	}
 }
 
-// TestEachPackingCostTermPrefersIntendedNode has one case for each term of the loss function, in which
-// only that term decides between two nodes.
+// TestEachPackingCostTermPrefersIntendedNode has one case for each term of the loss function, in
+// which only that term decides between two nodes.
 func TestEachPackingCostTermPrefersIntendedNode(t *testing.T) {
 	fleet := packing.Fleet{{Name: "common", GPUs: 100, CPU: 800_000, Memory: 1}, {Name: "scarce", GPUs: 10, CPU: 80_000, Memory: 1}}
 	any := packing.TaskShape{CPU: 8000, GPUs: 1, Share: packing.WholeDeviceShare, Models: packing.AllModels}
@@ -182,17 +182,17 @@ func TestEachPackingCostTermPrefersIntendedNode(t *testing.T) {
 		good, _ := c.prices.LossAndDevice(c.task, c.better, nil)
 		bad, _ := c.prices.LossAndDevice(c.task, c.than, nil)
 		if good >= bad {
-			t.Errorf("%s: loses %d there and %d elsewhere", c.name, good, bad)
+			t.Errorf("%s: LossAndDevice() = %d on the intended node, want less than the %d on the other node", c.name, good, bad)
 		}
 	}
 	// The cost of using an idle node grows with task turnover.
-	opening := func(p *packing.Prices) int64 {
+	costOfIdleNode := func(p *packing.Prices) int64 {
 		part, _ := p.LossAndDevice(&any, node(0, 64_000, 0, 0, 0, 1000, 1000, 1000, 1000, 1000), nil)
 		full, _ := p.LossAndDevice(&any, node(0, 64_000, 1000, 1000, 1000, 1000, 1000, 1000, 1000, 1000), nil)
 		return full - part
 	}
-	if filling, churning := opening(learn(0, any, eight)), opening(learn(300, any, eight)); churning < filling+packing.DeviceValue/2 {
-		t.Errorf("opening a node costs %d while the cluster fills and %d where tasks come and go", filling, churning)
+	if filling, churning := costOfIdleNode(learn(0, any, eight)), costOfIdleNode(learn(300, any, eight)); churning < filling+packing.DeviceValue/2 {
+		t.Errorf("the cost of using an idle node = %d without turnover and %d with turnover, want at least half a GPU more with turnover", filling, churning)
 	}
 }
 
@@ -203,7 +203,7 @@ func TestPackingCostCalculationDoesNotAllocateMemory(t *testing.T) {
 	prices := packing.ComputePrices(&mix, packing.Fleet{{Name: "A", GPUs: 8, CPU: 64_000, Memory: 1}})
 	n := packing.Node{CPU: 64_000, Free: []int32{1000, 500, 300, 1000, 0, 0, 1000, 1000}}
 	if got := testing.AllocsPerRun(100, func() { prices.LossAndDevice(&s, &n, nil) }); got != 0 {
-		t.Errorf("%v allocations", got)
+		t.Errorf("LossAndDevice() made %v allocations, want 0", got)
 	}
 }
 

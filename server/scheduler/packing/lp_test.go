@@ -7,9 +7,9 @@ import (
 	"pgregory.net/rapid"
 )
 
-// optimum solves the linear program by brute force. It returns the highest value over all vertices,
-// which it finds by solving for every choice of n tight constraints.
-func optimum(columns []lpColumn, supply []float64) float64 {
+// bruteForceOptimum solves the linear program by brute force. It returns the highest value over all
+// vertices, which it finds by solving for every choice of n tight constraints.
+func bruteForceOptimum(columns []lpColumn, supply []float64) float64 {
 	n, rows := len(columns), len(supply)
 	// The constraints are the supply rows, followed by x_j >= 0.
 	coefficient := func(constraint, variable int) float64 {
@@ -40,7 +40,7 @@ func optimum(columns []lpColumn, supply []float64) float64 {
 					m[i][n] = supply[c]
 				}
 			}
-			if x, ok := gauss(m); ok && feasible(columns, supply, x) {
+			if x, ok := solveLinearSystem(m); ok && isFeasible(columns, supply, x) {
 				value := 0.0
 				for j := range x {
 					value += x[j] * columns[j].worth
@@ -57,7 +57,7 @@ func optimum(columns []lpColumn, supply []float64) float64 {
 	return best
 }
 
-func gauss(m [][]float64) ([]float64, bool) {
+func solveLinearSystem(m [][]float64) ([]float64, bool) {
 	n := len(m)
 	for c := range n {
 		p := c
@@ -86,7 +86,7 @@ func gauss(m [][]float64) ([]float64, bool) {
 	return x, true
 }
 
-func feasible(columns []lpColumn, supply, x []float64) bool {
+func isFeasible(columns []lpColumn, supply, x []float64) bool {
 	used := make([]float64, len(supply))
 	for j := range x {
 		if x[j] < -1e-9 {
@@ -127,34 +127,34 @@ func TestSimplexMatchesBruteForceOptimum(t *testing.T) {
 		}
 		for at := x.pickEnteringColumn(); at != -1; at = x.pickEnteringColumn() {
 			if !x.pivotOn(at) || x.pivots > 1000 {
-				t.Fatalf("no optimum after %d pivots", x.pivots)
+				t.Fatalf("the simplex solver stopped without an optimum after %d pivots, want an optimum within 1000", x.pivots)
 			}
 		}
-		if want := optimum(x.pool, supply); math.Abs(x.value-want) > 1e-6 {
-			t.Fatalf("value %v, want %v", x.value, want)
+		if want := bruteForceOptimum(x.pool, supply); math.Abs(x.value-want) > 1e-6 {
+			t.Fatalf("simplex value = %v, want the brute-force optimum %v", x.value, want)
 		}
 		// The dual solution proves optimality: it is feasible, and its price for the supplies
 		// equals the primal value.
 		priced := 0.0
 		for i := range supply {
 			if x.dual[i] < -1e-6 {
-				t.Fatalf("dual %v", x.dual)
+				t.Fatalf("dual solution = %v, want non-negative values", x.dual)
 			}
 			priced += x.dual[i] * supply[i]
 		}
 		for i := range x.pool {
 			if gain := x.reducedCost(&x.pool[i]); gain > 1e-6 {
-				t.Fatalf("column %d still gains %v", i, gain)
+				t.Fatalf("reducedCost() of column %d at the optimum = %v, want at most 0", i, gain)
 			}
 		}
 		if math.Abs(priced-x.value) > 1e-6 {
-			t.Fatalf("the duals price the supplies at %v, the value is %v", priced, x.value)
+			t.Fatalf("dual value = %v, want the primal value %v", priced, x.value)
 		}
 	})
 }
 
-// TestLinearProgramBoundIsAtLeastBestIntegerPacking checks that no packing of whole tasks on one node
-// allocates more than the LP bound. If all tasks fit, the bound must equal the demand.
+// TestLinearProgramBoundIsAtLeastBestIntegerPacking checks that no packing of whole tasks on one
+// node allocates more than the LP bound. If all tasks fit, the bound must equal the demand.
 func TestLinearProgramBoundIsAtLeastBestIntegerPacking(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		devices := rapid.IntRange(1, 3).Draw(t, "devices")
@@ -175,32 +175,32 @@ func TestLinearProgramBoundIsAtLeastBestIntegerPacking(t *testing.T) {
 		}
 		bound, ok := AllocationUpperBound(tasks, fleet)
 		if !ok {
-			t.Fatal("no optimum")
+			t.Fatal("AllocationUpperBound() found no optimum, want one")
 		}
 		free := make([]int32, devices)
 		for i := range free {
 			free[i] = WholeDeviceShare
 		}
-		highest := packed(each, free, cpu)
+		highest := bruteForceBestPacking(each, free, cpu)
 		if bound < highest-1e-6 || bound > min(demand, float64(devices))+1e-6 {
-			t.Fatalf("bound %v, but %v can be had of %v on %d devices", bound, highest, demand, devices)
+			t.Fatalf("AllocationUpperBound() = %v, want at least the best packing %v and at most the demand %v and the %d devices", bound, highest, demand, devices)
 		}
 	})
 }
 
-// packed returns the largest possible allocation, found by exhaustive search.
-func packed(tasks []TaskShape, free []int32, cpu int64) float64 {
+// bruteForceBestPacking returns the largest possible allocation, found by exhaustive search.
+func bruteForceBestPacking(tasks []TaskShape, free []int32, cpu int64) float64 {
 	if len(tasks) == 0 {
 		return 0
 	}
-	s, best := &tasks[0], packed(tasks[1:], free, cpu)
+	s, best := &tasks[0], bruteForceBestPacking(tasks[1:], free, cpu)
 	if s.CPU > cpu {
 		return best
 	}
 	var place func(from int, left int32)
 	place = func(from int, left int32) {
 		if left == 0 {
-			best = max(best, float64(s.TotalShare())/WholeDeviceShare+packed(tasks[1:], free, cpu-s.CPU))
+			best = max(best, float64(s.TotalShare())/WholeDeviceShare+bruteForceBestPacking(tasks[1:], free, cpu-s.CPU))
 			return
 		}
 		for i := from; i < len(free); i++ {
@@ -215,8 +215,8 @@ func packed(tasks []TaskShape, free []int32, cpu int64) float64 {
 	return best
 }
 
-// TestFreeGPUFractionIsWorthMoreWhenLargerOrCombined checks that a larger free share of a GPU is never
-// worth less, and that two free shares are never worth more apart than combined.
+// TestFreeGPUFractionIsWorthMoreWhenLargerOrCombined checks that a larger free share of a GPU is
+// never worth less, and that two free shares are never worth more apart than combined.
 func TestFreeGPUFractionIsWorthMoreWhenLargerOrCombined(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		var mix WorkloadMix
@@ -229,13 +229,13 @@ func TestFreeGPUFractionIsWorthMoreWhenLargerOrCombined(t *testing.T) {
 		a := rapid.IntRange(0, WholeDeviceShare).Draw(t, "a")
 		b := rapid.IntRange(0, WholeDeviceShare-a).Draw(t, "b")
 		if v[a] > v[a+b] || v[a]+v[b] > v[a+b]+2 || v[a] < 0 || v[WholeDeviceShare] > DeviceValue+1 {
-			t.Fatalf("rests of %d and %d are worth %d and %d, together %d; a device %d", a, b, v[a], v[b], v[a+b], v[WholeDeviceShare])
+			t.Fatalf("free shares %d and %d have values %d and %d, %d combined and %d for a whole GPU, want the combined value to be at least their sum and a GPU at most DeviceValue", a, b, v[a], v[b], v[a+b], v[WholeDeviceShare])
 		}
 	})
 }
 
-// TestScarcityPricesBalanceDemandAcrossGPUModels checks that demand for a set of GPU models is spread
-// so that no shift within the set would lower the highest load.
+// TestScarcityPricesBalanceDemandAcrossGPUModels checks that demand for a set of GPU models is
+// spread so that no shift within the set would lower the highest load.
 func TestScarcityPricesBalanceDemandAcrossGPUModels(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		fleet := Fleet{{GPUs: int64(rapid.IntRange(1, 50).Draw(t, "A"))}, {GPUs: int64(rapid.IntRange(1, 50).Draw(t, "B"))}, {GPUs: int64(rapid.IntRange(1, 50).Draw(t, "C"))}}
@@ -245,15 +245,15 @@ func TestScarcityPricesBalanceDemandAcrossGPUModels(t *testing.T) {
 		for m := range price {
 			sum += price[m] * float64(fleet[m].GPUs)
 			if price[m] < 0 || price[m] > 1 {
-				t.Fatalf("prices %v", price)
+				t.Fatalf("scarcityPrices() = %v, want prices from 0 to 1", price)
 			}
 		}
 		if want := 0.5 * fleet.totalDevices(); sum > want*1.0001+1e-3 {
-			t.Fatalf("prices %v put %v on the models, the demand is %v", price, sum, want)
+			t.Fatalf("scarcityPrices() = %v with a total load of %v, want at most the demand %v", price, sum, want)
 		}
 		// Both restricted shapes accept model B, so B cannot cost more than both A and C.
 		if price[1] > price[0]+1e-3 && price[1] > price[2]+1e-3 && price[1] > 1e-3 {
-			t.Fatalf("prices %v of fleet %v: demand stays where it is dearest", price, fleet)
+			t.Fatalf("scarcityPrices() = %v for fleet %v, want model B no more expensive than both A and C", price, fleet)
 		}
 	})
 }

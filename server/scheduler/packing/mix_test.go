@@ -30,7 +30,7 @@ func TestWorkloadStatisticsRefreshAtGrowingIntervals(t *testing.T) {
 	var m packing.WorkloadMix
 	s := packing.TaskShape{CPU: 1000, GPUs: 1, Share: packing.WholeDeviceShare, Models: packing.AllModels}
 	if m.NeedsRefresh() {
-		t.Error("an empty mix is due")
+		t.Error("NeedsRefresh() of an empty mix = true, want false")
 	}
 	fleet := packing.Fleet{{Name: "A", GPUs: 8, CPU: 64_000, Memory: 64}}
 	var dues []uint64
@@ -42,21 +42,21 @@ func TestWorkloadStatisticsRefreshAtGrowingIntervals(t *testing.T) {
 	}
 	want := []uint64{1, 11, 21, 31, 41, 51, 62, 75, 90, 108, 130, 156, 188}
 	if len(dues) != len(want) {
-		t.Fatalf("due at %v, want %v", dues, want)
+		t.Fatalf("NeedsRefresh() was true at arrival counts %v, want %v", dues, want)
 	}
 	for i := range want {
 		if dues[i] != want[i] {
-			t.Fatalf("due at %v, want %v", dues, want)
+			t.Fatalf("NeedsRefresh() was true at arrival counts %v, want %v", dues, want)
 		}
 	}
 	m.RecordArrivals(s, 1_000_000)
 	packing.ComputePrices(&m, fleet)
 	m.RecordArrivals(s, packing.MaxArrivalsPerRefresh-1)
 	if m.NeedsRefresh() {
-		t.Error("due before RefreshMax arrivals of a million")
+		t.Error("NeedsRefresh() before MaxArrivalsPerRefresh more arrivals = true, want false")
 	}
 	if m.RecordArrivals(s, 1); !m.NeedsRefresh() {
-		t.Error("not due after RefreshMax arrivals")
+		t.Error("NeedsRefresh() after MaxArrivalsPerRefresh more arrivals = false, want true")
 	}
 }
 
@@ -64,28 +64,28 @@ func TestTurnoverIsRatioOfTaskDeparturesToArrivals(t *testing.T) {
 	var m packing.WorkloadMix
 	s := packing.TaskShape{CPU: 1000}
 	if m.Turnover() != 0 {
-		t.Error("an empty mix turns over")
+		t.Errorf("Turnover() of an empty mix = %v, want 0", m.Turnover())
 	}
 	m.RecordArrivals(s, 100)
 	if m.Turnover() != 0 {
-		t.Errorf("turnover %v while nothing leaves", m.Turnover())
+		t.Errorf("Turnover() without departures = %v, want 0", m.Turnover())
 	}
 	for range 20_000 {
 		m.RecordArrivals(s, 1)
 		m.RecordDepartures(1)
 	}
 	if got := m.Turnover(); got < 0.95 || got > 1 {
-		t.Errorf("turnover %v when one leaves for each that comes, want about 1", got)
+		t.Errorf("Turnover() with one departure per arrival = %v, want about 1", got)
 	}
 	for range 20_000 {
 		m.RecordArrivals(s, 1)
 	}
 	if got := m.Turnover(); got > 0.01 {
-		t.Errorf("turnover %v long after the last departure", got)
+		t.Errorf("Turnover() long after the last departure = %v, want at most 0.01", got)
 	}
 	m.RecordDepartures(-5)
 	if m.Turnover() < 0 {
-		t.Error("a negative number of departures counts")
+		t.Errorf("Turnover() after a negative departure count = %v, want at least 0", m.Turnover())
 	}
 }
 
@@ -97,12 +97,12 @@ func TestWorkloadStatisticsDiscountOldDemand(t *testing.T) {
 	m.RecordArrivals(old, 10_000)
 	p := packing.ComputePrices(&m, fleet)
 	if p.Price[0] <= p.Price[1] {
-		t.Fatalf("prices %v: the model that is asked for is not the dearer one", p.Price)
+		t.Fatalf("ComputePrices() = %v, want a higher price for the requested model 0", p.Price)
 	}
 	m.RecordArrivals(young, 5*packing.HalfLifeArrivals)
 	p = packing.ComputePrices(&m, fleet)
 	if p.Price[1] <= 10*p.Price[0] {
-		t.Errorf("prices %v: demand of five half-lives ago still counts", p.Price)
+		t.Errorf("ComputePrices() five half-lives after demand moved = %v, want model 1 over 10 times as expensive as model 0", p.Price)
 	}
 }
 
@@ -118,6 +118,6 @@ func TestFullWorkloadHistoryKeepsFrequentTaskShapes(t *testing.T) {
 	}
 	p := packing.ComputePrices(&m, fleet)
 	if !p.Converged || p.Price[1] < 0.5 || p.Price[0] > 0.1 {
-		t.Errorf("prices %v, converged %v: the frequent shape was not kept", p.Price, p.Converged)
+		t.Errorf("ComputePrices() = %v with converged = %v, want converged prices that reflect the frequent shape on model 1", p.Price, p.Converged)
 	}
 }

@@ -12,20 +12,20 @@ import (
 	"llmos/server/scheduler/predict"
 )
 
-// done is a running job in a heap that is ordered by end time.
-type done struct {
+// runningJob is a running job in a heap that is ordered by end time.
+type runningJob struct {
 	at    int64
 	key   predict.JobKey
 	runMS int64
 }
 
-type running []done
+type runningJobHeap []runningJob
 
-func (r running) Len() int           { return len(r) }
-func (r running) Less(i, j int) bool { return r[i].at < r[j].at }
-func (r running) Swap(i, j int)      { r[i], r[j] = r[j], r[i] }
-func (r *running) Push(x any)        { *r = append(*r, x.(done)) }
-func (r *running) Pop() any {
+func (r runningJobHeap) Len() int           { return len(r) }
+func (r runningJobHeap) Less(i, j int) bool { return r[i].at < r[j].at }
+func (r runningJobHeap) Swap(i, j int)      { r[i], r[j] = r[j], r[i] }
+func (r *runningJobHeap) Push(x any)        { *r = append(*r, x.(runningJob)) }
+func (r *runningJobHeap) Pop() any {
 	last := (*r)[len(*r)-1]
 	*r = (*r)[:len(*r)-1]
 	return last
@@ -41,18 +41,18 @@ func (r *running) Pop() any {
 func BenchmarkPhilly(b *testing.B) {
 	file := os.Getenv("PHILLY")
 	if file == "" {
-		b.Skip("PHILLY names no file; the trace is not part of the repository")
+		b.Skip("set PHILLY to the path of the trace, which is not part of the repository")
 	}
-	jobs := readPhilly(b, file)
+	jobs := readPhillyTrace(b, file)
 	for b.Loop() {
 		var h predict.RuntimeHistory
-		var now running
+		var now runningJobHeap
 		var all []int64 // run times of ended jobs, ascending
 		var n, below50, below90, ours, plain float64
 		for _, j := range jobs {
 			start := j.at - j.runMS
 			for len(now) > 0 && now[0].at <= start {
-				d := heap.Pop(&now).(done)
+				d := heap.Pop(&now).(runningJob)
 				h.Observe(d.key, d.runMS)
 				i, _ := slices.BinarySearch(all, d.runMS)
 				all = slices.Insert(all, i, d.runMS)
@@ -61,7 +61,7 @@ func BenchmarkPhilly(b *testing.B) {
 			if len(all) < 100 {
 				continue
 			}
-			p := h.PredictRuntime(j.key, 0, nothing, 0)
+			p := h.PredictRuntime(j.key, 0, noProgress, 0)
 			n++
 			if j.runMS <= p.Q50 {
 				below50++
@@ -69,8 +69,8 @@ func BenchmarkPhilly(b *testing.B) {
 			if j.runMS <= p.Q90 {
 				below90++
 			}
-			ours += pinball(j.runMS, p.Q50, 0.5) + pinball(j.runMS, p.Q90, 0.9)
-			plain += pinball(j.runMS, all[len(all)/2], 0.5) + pinball(j.runMS, all[len(all)*9/10], 0.9)
+			ours += pinballLoss(j.runMS, p.Q50, 0.5) + pinballLoss(j.runMS, p.Q90, 0.9)
+			plain += pinballLoss(j.runMS, all[len(all)/2], 0.5) + pinballLoss(j.runMS, all[len(all)*9/10], 0.9)
 		}
 		b.ReportMetric(below50/n, "at-or-below-q50")
 		b.ReportMetric(below90/n, "at-or-below-q90")
@@ -78,13 +78,13 @@ func BenchmarkPhilly(b *testing.B) {
 	}
 }
 
-// pinball returns the loss that the quantile q minimizes (Koenker and Bassett 1978).
-func pinball(actual, predicted int64, q float64) float64 {
+// pinballLoss returns the loss that the quantile q minimizes (Koenker and Bassett 1978).
+func pinballLoss(actual, predicted int64, q float64) float64 {
 	d := float64(actual - predicted)
 	return max(q*d, (q-1)*d)
 }
 
-func readPhilly(tb testing.TB, file string) []done {
+func readPhillyTrace(tb testing.TB, file string) []runningJob {
 	f, err := os.Open(file)
 	if err != nil {
 		tb.Fatal(err)
@@ -94,17 +94,17 @@ func readPhilly(tb testing.TB, file string) []done {
 	if err != nil {
 		tb.Fatal(err)
 	}
-	var jobs []done
+	var jobs []runningJob
 	for _, row := range rows[1:] {
 		at, err1 := time.Parse(time.DateTime, row[0])
 		seconds, err2 := strconv.ParseFloat(row[1], 64)
 		gpus, err3 := strconv.Atoi(row[2])
 		if err1 != nil || err2 != nil || err3 != nil {
-			tb.Fatalf("%s: row %q", file, row)
+			tb.Fatalf("%s has the malformed row %q, want a time, a duration and a GPU count", file, row)
 		}
 		ran := int64(seconds * 1000)
-		jobs = append(jobs, done{at.UnixMilli() + ran, predict.NewJobKey(row[4], "", gpus), ran})
+		jobs = append(jobs, runningJob{at.UnixMilli() + ran, predict.NewJobKey(row[4], "", gpus), ran})
 	}
-	slices.SortStableFunc(jobs, func(a, b done) int { return int((a.at - a.runMS) - (b.at - b.runMS)) })
+	slices.SortStableFunc(jobs, func(a, b runningJob) int { return int((a.at - a.runMS) - (b.at - b.runMS)) })
 	return jobs
 }

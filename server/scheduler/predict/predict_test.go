@@ -11,28 +11,28 @@ import (
 
 const minute = int64(60_000)
 
-var nothing predict.Progress
+var noProgress predict.Progress
 
 func TestJobsDifferingOnlyInNumericSuffixShareRuntimeHistory(t *testing.T) {
 	for _, c := range []struct{ a, b string }{{"train-17", "train-18"}, {"sweep_003", "sweep_4"}, {"eval.1", "eval"}} {
 		if predict.NewJobKey("u", c.a, 8) != predict.NewJobKey("u", c.b, 8) {
-			t.Errorf("%s and %s are one job's runs", c.a, c.b)
+			t.Errorf("NewJobKey() differs for %s and %s, want the same key", c.a, c.b)
 		}
 	}
 	if predict.NewJobKey("u", "train-1", 8) == predict.NewJobKey("u", "train-1", 4) || predict.NewJobKey("u", "7b-train", 1) == predict.NewJobKey("u", "train", 1) {
-		t.Error("another size or another name is another job")
+		t.Error("NewJobKey() is equal for jobs of different sizes or names, want different keys")
 	}
 }
 
-// TestRuntimePredictionFallsBackToBroaderJobGroups has one case per fallback level, each with a job for
-// which the narrower groups have no history.
+// TestRuntimePredictionFallsBackToBroaderJobGroups has one case per fallback level, each with a job
+// for which the narrower groups have no history.
 func TestRuntimePredictionFallsBackToBroaderJobGroups(t *testing.T) {
 	var h predict.RuntimeHistory
-	if got := h.PredictRuntime(predict.NewJobKey("ann", "train", 8), 0, nothing, 0); got != (predict.Prediction{}) {
-		t.Fatalf("nothing is known: %+v", got)
+	if got := h.PredictRuntime(predict.NewJobKey("ann", "train", 8), 0, noProgress, 0); got != (predict.Prediction{}) {
+		t.Fatalf("PredictRuntime() without history = %+v, want the zero prediction", got)
 	}
-	if got := h.PredictRuntime(predict.NewJobKey("ann", "train", 8), 0, nothing, 5*minute); got.Q50 != 5*minute || got.Q90 != 5*minute {
-		t.Fatalf("only the limit is known: %+v", got)
+	if got := h.PredictRuntime(predict.NewJobKey("ann", "train", 8), 0, noProgress, 5*minute); got.Q50 != 5*minute || got.Q90 != 5*minute {
+		t.Fatalf("PredictRuntime() with only a time limit = %+v, want the limit as Q50 and Q90", got)
 	}
 	for i := range 20 {
 		h.Observe(predict.NewJobKey("ann", fmt.Sprintf("train-%d", i), 8), 60*minute)
@@ -52,9 +52,9 @@ func TestRuntimePredictionFallsBackToBroaderJobGroups(t *testing.T) {
 		{"eve", "new", 1, "jobs of this size", 10 * minute},
 		{"eve", "new", 64, "all jobs", 2 * minute},
 	} {
-		got := h.PredictRuntime(predict.NewJobKey(c.user, c.name, c.gpus), 0, nothing, 0)
+		got := h.PredictRuntime(predict.NewJobKey(c.user, c.name, c.gpus), 0, noProgress, 0)
 		if got.Source != c.from || got.Q50 != c.q50 {
-			t.Errorf("%s/%s on %d: %+v, want the median %d from %q", c.user, c.name, c.gpus, got, c.q50, c.from)
+			t.Errorf("PredictRuntime() for %s/%s on %d GPUs = %+v, want the median %d from %q", c.user, c.name, c.gpus, got, c.q50, c.from)
 		}
 	}
 }
@@ -66,16 +66,16 @@ func TestRuntimePredictionAccountsForElapsedTime(t *testing.T) {
 		h.Observe(k, minute)
 		h.Observe(k, 120*minute)
 	}
-	young, old := h.PredictRuntime(k, 0, nothing, 0), h.PredictRuntime(k, 2*minute, nothing, 0)
+	young, old := h.PredictRuntime(k, 0, noProgress, 0), h.PredictRuntime(k, 2*minute, noProgress, 0)
 	if young.Q50 != minute || old.Q50 != 120*minute || old.Mean < 119*minute {
-		t.Errorf("at the start %+v, after two minutes %+v", young, old)
+		t.Errorf("PredictRuntime() = %+v at the start and %+v after two minutes, want medians of 1 and 120 minutes", young, old)
 	}
-	beyond := h.PredictRuntime(k, 300*minute, nothing, 0)
+	beyond := h.PredictRuntime(k, 300*minute, noProgress, 0)
 	if beyond.Q50 < 450*minute || beyond.Q90 < beyond.Q50 {
-		t.Errorf("beyond all that is known: %+v, want about twice the age", beyond)
+		t.Errorf("PredictRuntime() for a job older than all past runs = %+v, want about twice its age", beyond)
 	}
-	if got := h.PredictRuntime(k, 300*minute, nothing, 310*minute); got.Q90 != 310*minute {
-		t.Errorf("the time limit is no cap: %+v", got)
+	if got := h.PredictRuntime(k, 300*minute, noProgress, 310*minute); got.Q90 != 310*minute {
+		t.Errorf("PredictRuntime() with a time limit = %+v, want Q90 capped at 310 minutes", got)
 	}
 }
 
@@ -86,20 +86,20 @@ func TestPredictRuntimeUsesReportedProgress(t *testing.T) {
 	p := predict.Progress{Done: 1000, Total: 4000, PerSecond: 10}
 	got := h.PredictRuntime(k, 2*minute, p, 0)
 	if want := 2*minute + 300_000; got.Q50 != want || got.Q90 <= want || got.Q90 > want+60_000 || got.Source != "the job's reported progress" {
-		t.Errorf("3,000 steps at 10 a second: %+v, want %d", got, want)
+		t.Errorf("PredictRuntime() with 3,000 steps left at 10 per second = %+v, want the median %d from the reported progress", got, want)
 	}
 	p.Error = 0.5
 	if wide := h.PredictRuntime(k, 2*minute, p, 0); wide.Q90 <= got.Q90 || wide.Q50 != got.Q50 {
-		t.Errorf("a rate less sure gives %+v, a surer one %+v", wide, got)
+		t.Errorf("PredictRuntime() with an uncertain rate = %+v, want the same Q50 and a higher Q90 than %+v", wide, got)
 	}
 	few := h.PredictRuntime(k, 0, predict.Progress{Done: 3, Total: 4000, PerSecond: 10}, 0)
 	if few.Source != "runs of this job" {
-		t.Errorf("three steps are believed: %+v", few)
+		t.Errorf("PredictRuntime() after only three steps = %+v, want a prediction from earlier runs of the job", few)
 	}
 }
 
-// history generates a random run time history, and a key that may appear in it.
-func history(t *rapid.T) (*predict.RuntimeHistory, predict.JobKey) {
+// drawRuntimeHistory generates a random run time history, and a key that may appear in it.
+func drawRuntimeHistory(t *rapid.T) (*predict.RuntimeHistory, predict.JobKey) {
 	h := &predict.RuntimeHistory{}
 	key := func(label string) predict.JobKey {
 		return predict.NewJobKey(rapid.SampledFrom([]string{"a", "b", "c"}).Draw(t, label+" user"),
@@ -113,44 +113,44 @@ func history(t *rapid.T) (*predict.RuntimeHistory, predict.JobKey) {
 
 func TestRuntimeQuantilesAreOrderedAndNotBelowElapsedTime(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		h, k := history(t)
+		h, k := drawRuntimeHistory(t)
 		age := rapid.Int64Range(0, 3e9).Draw(t, "age")
 		d := h.DistributionGivenAge(k, age)
 		before := float64(age)
 		for q := 0.0; q <= 1; q += 0.05 {
 			v := d.Quantile(q)
 			if v < before*(1-1e-12) {
-				t.Fatalf("quantile %.2f is %g, below %g", q, v, before)
+				t.Fatalf("Quantile(%.2f) = %g, want at least %g", q, v, before)
 			}
 			before = v
 		}
 		if m := d.Mean(); m < float64(age) || m > d.Quantile(1)*(1+1e-12) {
-			t.Fatalf("mean %g outside of %d..%g", m, age, d.Quantile(1))
+			t.Fatalf("Mean() = %g, want between %d and %g", m, age, d.Quantile(1))
 		}
 		limit := rapid.Int64Range(0, 2e9).Draw(t, "limit")
 		p := h.PredictRuntime(k, age, predict.Progress{Done: rapid.Float64Range(0, 100).Draw(t, "done"),
 			Total: rapid.Float64Range(0, 100).Draw(t, "total"), PerSecond: rapid.Float64Range(0, 5).Draw(t, "rate")}, limit)
 		if p.Q50 < age || p.Q90 < p.Q50 || p.Mean < age || limit > 0 && p.Q90 > max(limit, age) {
-			t.Fatalf("age %d, limit %d: %+v", age, limit, p)
+			t.Fatalf("PredictRuntime() at age %d with limit %d = %+v, want ordered quantiles between the age and the limit", age, limit, p)
 		}
 	})
 }
 
 func TestOlderJobIsNotPredictedToEndSooner(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		h, k := history(t)
+		h, k := drawRuntimeHistory(t)
 		age := rapid.Int64Range(0, 1e9).Draw(t, "age")
 		older := age + rapid.Int64Range(0, 1e9).Draw(t, "older by")
 		a, b := h.DistributionGivenAge(k, age), h.DistributionGivenAge(k, older)
 		if b.Quantile(0.5) < a.Quantile(0.5) && b.Quantile(0.5) < float64(older)*1.05 {
-			t.Fatalf("at %d the median is %g, at %d it is %g", age, a.Quantile(0.5), older, b.Quantile(0.5))
+			t.Fatalf("median run time = %g at age %d and %g at age %d, want no decrease", a.Quantile(0.5), age, b.Quantile(0.5), older)
 		}
 	})
 }
 
 func TestPredictionConvergesForConstantRuntime(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		h, k := history(t)
+		h, k := drawRuntimeHistory(t)
 		v := rapid.Int64Range(1, 1e9).Draw(t, "run time")
 		for range 40 {
 			h.Observe(k, v)
@@ -158,8 +158,8 @@ func TestPredictionConvergesForConstantRuntime(t *testing.T) {
 		for range 128 {
 			h.Observe(k, v)
 		}
-		if p := h.PredictRuntime(k, 0, nothing, 0); p.Q50 != v || p.Q90 != v {
-			t.Fatalf("after a hundred runs of %d: %+v", v, p)
+		if p := h.PredictRuntime(k, 0, noProgress, 0); p.Q50 != v || p.Q90 != v {
+			t.Fatalf("PredictRuntime() after 168 runs of %d ms = %+v, want that run time as Q50 and Q90", v, p)
 		}
 	})
 }
@@ -174,13 +174,13 @@ func TestRuntimeHistoryEvictsUnusedJobGroups(t *testing.T) {
 		}
 	}
 	if n := h.GroupCount(); n > 8192 {
-		t.Errorf("%d groups are remembered", n)
+		t.Errorf("GroupCount() = %d, want at most 8192", n)
 	}
-	if p := h.PredictRuntime(keep, 0, nothing, 0); p.Q50 != 77*minute {
-		t.Errorf("a key in use was forgotten: %+v", p)
+	if p := h.PredictRuntime(keep, 0, noProgress, 0); p.Q50 != 77*minute {
+		t.Errorf("PredictRuntime() for a frequently used key = %+v, want its median of 77 minutes", p)
 	}
-	if p := h.PredictRuntime(predict.NewJobKey("user1", "job", 1), 0, nothing, 0); p.Source == "runs of this job" {
-		t.Errorf("the oldest key is still known: %+v", p)
+	if p := h.PredictRuntime(predict.NewJobKey("user1", "job", 1), 0, noProgress, 0); p.Source == "runs of this job" {
+		t.Errorf("PredictRuntime() for the oldest key = %+v, want its own history evicted", p)
 	}
 }
 
@@ -192,7 +192,7 @@ func BenchmarkPredict(b *testing.B) {
 	k := predict.NewJobKey("u3", "jobd-9", 8)
 	b.ReportAllocs()
 	for b.Loop() {
-		h.PredictRuntime(k, 1000, nothing, 0)
+		h.PredictRuntime(k, 1000, noProgress, 0)
 	}
 }
 

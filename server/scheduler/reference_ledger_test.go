@@ -7,22 +7,23 @@ import (
 	"llmos/server/scheduler"
 )
 
-// book is a simple reference ledger that validates placements without using any scheduler code.
-type book struct {
-	nodes map[string]*page
+// referenceLedger is a simple reference ledger that validates placements without using any
+// scheduler code.
+type referenceLedger struct {
+	nodes map[string]*nodeLedger
 	jobs  map[string]scheduler.Job
 }
 
-type page struct {
+type nodeLedger struct {
 	node    scheduler.Node
 	devices map[string]*scheduler.Device
 	ports   map[int32]bool
 }
 
-func newBook(s scheduler.Snapshot) *book {
-	b := &book{nodes: map[string]*page{}, jobs: map[string]scheduler.Job{}}
+func newReferenceLedger(s scheduler.Snapshot) *referenceLedger {
+	b := &referenceLedger{nodes: map[string]*nodeLedger{}, jobs: map[string]scheduler.Job{}}
 	for _, n := range s.Nodes {
-		p := &page{node: n, devices: map[string]*scheduler.Device{}, ports: map[int32]bool{}}
+		p := &nodeLedger{node: n, devices: map[string]*scheduler.Device{}, ports: map[int32]bool{}}
 		for _, d := range n.Devices {
 			p.devices[d.ID] = &d
 		}
@@ -37,15 +38,15 @@ func newBook(s scheduler.Snapshot) *book {
 	return b
 }
 
-// take records a placement, and returns an error if the placement is invalid.
-func (b *book) take(p scheduler.Placement) error {
+// recordPlacement records a placement, and returns an error if the placement is invalid.
+func (b *referenceLedger) recordPlacement(p scheduler.Placement) error {
 	job, ok := b.jobs[p.JobID]
 	if !ok {
-		return fmt.Errorf("no such job")
+		return fmt.Errorf("the placement is for a job that is not pending")
 	}
 	requests := requestsByRank(job, p.Counts)
 	if len(requests) != len(p.Tasks) {
-		return fmt.Errorf("%d of %d tasks are placed", len(p.Tasks), len(requests))
+		return fmt.Errorf("the placement has %d tasks, want %d", len(p.Tasks), len(requests))
 	}
 	for rank, task := range p.Tasks {
 		want := requests[rank]
@@ -54,66 +55,66 @@ func (b *book) take(p scheduler.Placement) error {
 		}
 		n := b.nodes[task.NodeID]
 		if n == nil || n.node.Status != scheduler.NodeReady || n.node.Drained {
-			return fmt.Errorf("rank %d is on node %q, which is not ready", rank, task.NodeID)
+			return fmt.Errorf("rank %d is on node %q, want a ready node that is not drained", rank, task.NodeID)
 		}
-		if err := n.take(want, task); err != nil {
+		if err := n.recordTask(want, task); err != nil {
 			return fmt.Errorf("rank %d on %s: %w", rank, task.NodeID, err)
 		}
 	}
 	return nil
 }
 
-func (p *page) take(want scheduler.TaskRequest, task scheduler.TaskPlacement) error {
+func (p *nodeLedger) recordTask(want scheduler.TaskRequest, task scheduler.TaskPlacement) error {
 	p.node.CPUFree -= want.CPU
 	p.node.MemFree -= want.Memory
 	if p.node.CPUFree < 0 || p.node.MemFree < 0 {
-		return fmt.Errorf("CPU or memory is oversubscribed")
+		return fmt.Errorf("the task needs more CPU or memory than the node has free")
 	}
 	if len(task.Ports) != int(want.Ports) {
-		return fmt.Errorf("has %d ports, wants %d", len(task.Ports), want.Ports)
+		return fmt.Errorf("the task has %d ports, want %d", len(task.Ports), want.Ports)
 	}
 	for _, port := range task.Ports {
 		if p.ports[port] || port < p.node.PortMin || port > p.node.PortMax {
-			return fmt.Errorf("port %d is taken or out of range", port)
+			return fmt.Errorf("the task has port %d, want a free port in the node's range", port)
 		}
 		p.ports[port] = true
 	}
 	if len(task.Devices) != int(want.GPUs) {
-		return fmt.Errorf("has %d devices, wants %d", len(task.Devices), want.GPUs)
+		return fmt.Errorf("the task has %d devices, want %d", len(task.Devices), want.GPUs)
 	}
 	var mine []string
 	model, numa := "", int32(-2)
 	for _, g := range task.Devices {
 		d := p.devices[g.DeviceID]
 		if d == nil || !d.Available || slices.Contains(mine, g.DeviceID) {
-			return fmt.Errorf("device %q is unknown, unhealthy or given twice", g.DeviceID)
+			return fmt.Errorf("the task has device %q, want a known, healthy device that is granted once", g.DeviceID)
 		}
 		mine = append(mine, g.DeviceID)
-		if !suits(want, d) {
-			return fmt.Errorf("device %s does not suit", d.ID)
+		if !deviceMatchesRequest(want, d) {
+			return fmt.Errorf("the task has device %s, want a device that matches its request", d.ID)
 		}
 		if want.NUMA && numa != -2 && numa != d.NUMA {
-			return fmt.Errorf("devices of two NUMA nodes")
+			return fmt.Errorf("the task has devices on two NUMA nodes, want one NUMA node")
 		}
 		numa = d.NUMA
 		if want.Share == 0 && model != "" && model != d.Model {
-			return fmt.Errorf("devices of two models")
+			return fmt.Errorf("the task has devices of two models, want one model")
 		}
 		model = d.Model
-		if err := grantIsRight(want, g, d); err != nil {
+		if err := checkDeviceGrant(want, g, d); err != nil {
 			return err
 		}
 		d.ShareFree -= g.Share
 		d.MemFree -= g.Memory
 		if d.ShareFree < 0 || d.MemFree < 0 {
-			return fmt.Errorf("device %s is oversubscribed", d.ID)
+			return fmt.Errorf("the task needs a larger share or more memory than device %s has free", d.ID)
 		}
 	}
 	return nil
 }
 
-// suits reports whether device d satisfies the request.
-func suits(r scheduler.TaskRequest, d *scheduler.Device) bool {
+// deviceMatchesRequest reports whether device d satisfies the request.
+func deviceMatchesRequest(r scheduler.TaskRequest, d *scheduler.Device) bool {
 	ofModel := r.Model == "" || d.Model == r.Model
 	if r.Models != nil {
 		ofModel = slices.Contains(r.Models, d.Model)
@@ -121,7 +122,7 @@ func suits(r scheduler.TaskRequest, d *scheduler.Device) bool {
 	return ofModel && d.Profile == r.Profile && d.Memory >= r.GPUMemory
 }
 
-func grantIsRight(want scheduler.TaskRequest, g scheduler.DeviceGrant, d *scheduler.Device) error {
+func checkDeviceGrant(want scheduler.TaskRequest, g scheduler.DeviceGrant, d *scheduler.Device) error {
 	share, memory := int32(1000), d.Memory
 	if want.Share > 0 {
 		share, memory = want.Share, want.GPUMemory
@@ -131,13 +132,13 @@ func grantIsRight(want scheduler.TaskRequest, g scheduler.DeviceGrant, d *schedu
 		share = max(share, int32(memory*1000/d.Memory))
 	}
 	if g.Share != share || g.Memory != memory {
-		return fmt.Errorf("device %s: granted %d/%d, want %d/%d", d.ID, g.Share, g.Memory, share, memory)
+		return fmt.Errorf("device %s: granted share %d and memory %d, want %d and %d", d.ID, g.Share, g.Memory, share, memory)
 	}
 	return nil
 }
 
-// admits reports whether one task with request r fits on the node.
-func (p *page) admits(r scheduler.TaskRequest) bool {
+// fitsTask reports whether one task with request r fits on the node.
+func (p *nodeLedger) fitsTask(r scheduler.TaskRequest) bool {
 	free := p.node.PortMax - p.node.PortMin + 1 - int32(len(p.ports))
 	if p.node.Status != scheduler.NodeReady || p.node.CPUFree < r.CPU || p.node.MemFree < r.Memory || free < r.Ports {
 		return false
@@ -147,7 +148,7 @@ func (p *page) admits(r scheduler.TaskRequest) bool {
 	}
 	suiting := map[string]int32{}
 	for _, d := range p.devices {
-		if !d.Available || !suits(r, d) {
+		if !d.Available || !deviceMatchesRequest(r, d) {
 			continue
 		}
 		numa := ""

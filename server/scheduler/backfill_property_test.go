@@ -19,9 +19,9 @@ const minute = int64(60_000)
 // stopMS is the time that an attempt takes to stop, in milliseconds.
 const stopMS = 5_000
 
-// drawWorld generates a small cluster without fractional GPU use.
-func drawWorld(t *rapid.T) *world {
-	w := &world{running: map[string]started{}}
+// drawSimulatedCluster generates a small cluster without fractional GPU use.
+func drawSimulatedCluster(t *rapid.T) *simulatedCluster {
+	w := &simulatedCluster{running: map[string]startedAttempt{}}
 	w.nowMS = 100 * minute
 	w.policy.HoldAfterMS = -1
 	for i := range rapid.IntRange(1, 4).Draw(t, "nodes") {
@@ -42,7 +42,7 @@ func drawWholeNode(t *rapid.T, id string) scheduler.Node {
 
 // drawGang generates a job with one role and a random run time. If unknown is true, the job may run
 // forever.
-func (w *world) drawGang(t *rapid.T, unknown bool) scheduler.Job {
+func (w *simulatedCluster) drawGang(t *rapid.T, unknown bool) scheduler.Job {
 	w.submits++
 	j := scheduler.Job{ID: fmt.Sprintf("j%02d", w.submits), Priority: 50, Submit: w.submits, Attempt: 1}
 	j.Roles = []scheduler.Role{{Name: "w", Count: rapid.Int32Range(1, 3).Draw(t, "count"), Task: scheduler.TaskRequest{
@@ -53,30 +53,30 @@ func (w *world) drawGang(t *rapid.T, unknown bool) scheduler.Job {
 	return j
 }
 
-// plan runs the scheduler and checks the invariants that every plan must satisfy.
-func (w *world) plan(t *rapid.T) *scheduler.Plan {
+// scheduleAndCheck runs the scheduler and checks the invariants that every plan must satisfy.
+func (w *simulatedCluster) scheduleAndCheck(t *rapid.T) *scheduler.Plan {
 	s := w.snapshot()
 	plan := scheduler.Schedule(s, w.policy)
-	book := newBook(s)
+	ledger := newReferenceLedger(s)
 	for _, p := range plan.Placements {
-		if err := book.take(p); err != nil {
-			t.Fatalf("at %d job %s: %v", w.nowMS/minute, p.JobID, err)
+		if err := ledger.recordPlacement(p); err != nil {
+			t.Fatalf("at minute %d, Schedule() returned an invalid placement for job %s: %v", w.nowMS/minute, p.JobID, err)
 		}
 	}
 	w.checkClaims(t, plan)
 	return plan
 }
 
-// apply carries out the plan. Preempted attempts end stopMS later.
-func (w *world) apply(plan *scheduler.Plan) {
+// applyPlan carries out the plan. Preempted attempts end stopMS later.
+func (w *simulatedCluster) applyPlan(plan *scheduler.Plan) {
 	for _, p := range plan.Placements {
-		w.commit(p)
+		w.startAttempt(p)
 	}
-	w.evict(plan)
+	w.applyEvictions(plan)
 }
 
-// endOf returns the time at which an attempt ends, or 0 if it never ends.
-func (w *world) endOf(r started) int64 {
+// attemptEndTime returns the time at which an attempt ends, or 0 if it never ends.
+func (w *simulatedCluster) attemptEndTime(r startedAttempt) int64 {
 	switch {
 	case r.ending:
 		return r.stopAt
@@ -86,22 +86,22 @@ func (w *world) endOf(r started) int64 {
 	return 0
 }
 
-// advance moves the clock to the next end of an attempt, but not past limit, and finishes the
+// advanceClock moves the clock to the next end of an attempt, but not past limit, and finishes the
 // attempts that are due.
-func (w *world) advance(t *testing.T, limit int64) {
+func (w *simulatedCluster) advanceClock(t *testing.T, limit int64) {
 	next := limit
 	for _, r := range w.running {
-		if end := w.endOf(r); end > 0 {
+		if end := w.attemptEndTime(r); end > 0 {
 			next = min(next, end)
 		}
 	}
 	w.nowMS = next
 	for id, r := range w.running {
-		if end := w.endOf(r); end > 0 && end <= next {
+		if end := w.attemptEndTime(r); end > 0 && end <= next {
 			if r.ending {
-				w.stopped(t, id)
+				w.finishStopping(t, id)
 			} else {
-				w.finish(t, id)
+				w.finishJob(t, id)
 			}
 		}
 	}
@@ -109,7 +109,7 @@ func (w *world) advance(t *testing.T, limit int64) {
 
 // checkClaims checks the devices that are set aside for pending jobs (claims). No device may be set
 // aside twice, and no job may be placed on a device that is set aside for another job.
-func (w *world) checkClaims(t *rapid.T, plan *scheduler.Plan) {
+func (w *simulatedCluster) checkClaims(t *rapid.T, plan *scheduler.Plan) {
 	owners := map[string]string{}
 	claim := func(owner string, c *scheduler.Claim) {
 		if c == nil || c.UntilMS <= w.nowMS {
@@ -118,7 +118,7 @@ func (w *world) checkClaims(t *rapid.T, plan *scheduler.Plan) {
 		for _, s := range c.Slots {
 			for _, g := range s.Devices {
 				if other, taken := owners[g.DeviceID]; taken && other != owner {
-					t.Fatalf("at %d device %s is claimed for %s and %s", w.nowMS/minute, g.DeviceID, other, owner)
+					t.Fatalf("at minute %d, device %s is claimed for both %s and %s, want one job", w.nowMS/minute, g.DeviceID, other, owner)
 				}
 				owners[g.DeviceID] = owner
 			}
@@ -143,36 +143,36 @@ func (w *world) checkClaims(t *rapid.T, plan *scheduler.Plan) {
 		for _, task := range p.Tasks {
 			for _, g := range task.Devices {
 				if owner, taken := owners[g.DeviceID]; taken && owner != p.JobID {
-					t.Fatalf("at %d %s is placed on %s, which is claimed for %s", w.nowMS/minute, p.JobID, g.DeviceID, owner)
+					t.Fatalf("at minute %d, Schedule() placed job %s on device %s, want the device kept for its claimant %s", w.nowMS/minute, p.JobID, g.DeviceID, owner)
 				}
 			}
 		}
 	}
 }
 
-// startOf runs the cluster until the job starts, and returns the start time. It returns false if
-// the job never starts.
-func (w *world) startOf(t *testing.T, rt *rapid.T, id string) (int64, bool) {
+// runUntilJobStarts runs the cluster until the job starts, and returns the start time. It returns
+// false if the job never starts.
+func (w *simulatedCluster) runUntilJobStarts(t *testing.T, rt *rapid.T, id string) (int64, bool) {
 	for range 200 {
-		plan := w.plan(rt)
+		plan := w.scheduleAndCheck(rt)
 		for _, p := range plan.Placements {
 			if p.JobID == id {
 				return w.nowMS, true
 			}
 		}
-		w.apply(plan)
+		w.applyPlan(plan)
 		if len(w.running) == 0 {
 			return 0, false
 		}
-		w.advance(t, w.nowMS+1000*minute)
+		w.advanceClock(t, w.nowMS+1000*minute)
 	}
 	return 0, false
 }
 
-// copied returns a copy of the cluster with only the pending jobs that keep accepts.
-func (w *world) copied(keep func(scheduler.Job) bool) *world {
+// cloneWithPending returns a copy of the cluster with only the pending jobs that keep accepts.
+func (w *simulatedCluster) cloneWithPending(keep func(scheduler.Job) bool) *simulatedCluster {
 	c := *w
-	c.nodes, c.pending, c.running = slices.Clone(w.nodes), nil, map[string]started{}
+	c.nodes, c.pending, c.running = slices.Clone(w.nodes), nil, map[string]startedAttempt{}
 	for id, r := range w.running {
 		c.running[id] = r
 	}
@@ -184,12 +184,12 @@ func (w *world) copied(keep func(scheduler.Job) bool) *world {
 	return &c
 }
 
-// fill starts some random jobs, so that the test begins with a busy cluster.
-func (w *world) fill(t *rapid.T, unknown bool) {
+// startRandomJobs starts some random jobs, so that the test begins with a busy cluster.
+func (w *simulatedCluster) startRandomJobs(t *rapid.T, unknown bool) {
 	for range rapid.IntRange(0, 6).Draw(t, "running") {
 		w.pending = append(w.pending, w.drawGang(t, unknown))
 	}
-	w.apply(w.plan(t))
+	w.applyPlan(w.scheduleAndCheck(t))
 	w.pending = nil
 }
 
@@ -197,47 +197,47 @@ func (w *world) fill(t *rapid.T, unknown bool) {
 // starts as early as it would with no jobs behind it.
 func TestBackfillNeverDelaysFirstPendingJob(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
-		w := drawWorld(rt)
+		w := drawSimulatedCluster(rt)
 		w.policy.Backfill = scheduler.BackfillPolicy(rapid.IntRange(0, 1).Draw(rt, "backfill"))
-		w.fill(rt, false)
+		w.startRandomJobs(rt, false)
 		head := w.drawGang(rt, false)
 		w.pending = append(w.pending, head)
 		for range rapid.IntRange(1, 8).Draw(rt, "behind") {
 			w.pending = append(w.pending, w.drawGang(rt, true))
 		}
-		alone := w.copied(func(j scheduler.Job) bool { return j.ID == head.ID })
-		want, ok := alone.startOf(t, rt, head.ID)
+		alone := w.cloneWithPending(func(j scheduler.Job) bool { return j.ID == head.ID })
+		want, ok := alone.runUntilJobStarts(t, rt, head.ID)
 		if !ok {
 			return // The job can never fit.
 		}
-		if got, ok := w.startOf(t, rt, head.ID); !ok || got > want {
-			rt.Fatalf("the head starts at %d min (%v), alone at %d", got/minute, ok, want/minute)
+		if got, ok := w.runUntilJobStarts(t, rt, head.ID); !ok || got > want {
+			rt.Fatalf("the first pending job starts at minute %d (started = %v), want no later than minute %d as without backfill", got/minute, ok, want/minute)
 		}
 	})
 }
 
-// TestConservativeBackfillStartsJobsByPredictedTime checks that no job starts later than its expected
-// start time, provided that all predictions are exact and no job starts early. A job can start
-// early because the forecast counts an overlapping reservation in full, while the real placement
-// may fit beside it. The test uses one node, because with several nodes a job may start on an
-// unexpected node and delay the next job.
+// TestConservativeBackfillStartsJobsByPredictedTime checks that no job starts later than its
+// expected start time, provided that all predictions are exact and no job starts early. A job can
+// start early because the forecast counts an overlapping reservation in full, while the real
+// placement may fit beside it. The test uses one node, because with several nodes a job may start
+// on an unexpected node and delay the next job.
 func TestConservativeBackfillStartsJobsByPredictedTime(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
-		w := drawWorld(rt)
+		w := drawSimulatedCluster(rt)
 		w.nodes = w.nodes[:1]
 		w.policy.Backfill = scheduler.BackfillConservative
-		w.fill(rt, false)
+		w.startRandomJobs(rt, false)
 		for range rapid.IntRange(1, 6).Draw(rt, "pending") {
 			w.pending = append(w.pending, w.drawGang(rt, false))
 		}
 		promised := map[string]int64{}
-		for _, waiting := range w.plan(rt).Pending {
+		for _, waiting := range w.scheduleAndCheck(rt).Pending {
 			if waiting.StartMS > 0 {
 				promised[waiting.JobID] = waiting.StartMS
 			}
 		}
 		for len(promised) > 0 {
-			plan := w.plan(rt)
+			plan := w.scheduleAndCheck(rt)
 			early := false
 			for _, p := range plan.Placements {
 				early = early || w.nowMS < promised[p.JobID]
@@ -248,32 +248,32 @@ func TestConservativeBackfillStartsJobsByPredictedTime(t *testing.T) {
 			}
 			for id, at := range promised {
 				if at <= w.nowMS {
-					rt.Fatalf("%s does not start at %d min, as was expected", id, at/minute)
+					rt.Fatalf("job %s is still pending, want it started by its predicted minute %d", id, at/minute)
 				}
 			}
-			w.apply(plan)
-			w.advance(t, w.nowMS+1000*minute)
+			w.applyPlan(plan)
+			w.advanceClock(t, w.nowMS+1000*minute)
 		}
 	})
 }
 
 func TestAddingNodeNeverDelaysFirstPendingJob(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
-		w := drawWorld(rt)
-		w.fill(rt, false)
+		w := drawSimulatedCluster(rt)
+		w.startRandomJobs(rt, false)
 		head := w.drawGang(rt, false)
 		w.pending = append(w.pending, head)
 		for range rapid.IntRange(0, 4).Draw(rt, "behind") {
 			w.pending = append(w.pending, w.drawGang(rt, true))
 		}
-		more := w.copied(func(scheduler.Job) bool { return true })
+		more := w.cloneWithPending(func(scheduler.Job) bool { return true })
 		more.nodes = append(more.nodes, drawWholeNode(rt, rapid.SampledFrom([]string{"a", "z"}).Draw(rt, "id")))
-		want, ok := w.startOf(t, rt, head.ID)
+		want, ok := w.runUntilJobStarts(t, rt, head.ID)
 		if !ok {
 			return
 		}
-		if got, ok := more.startOf(t, rt, head.ID); !ok || got > want {
-			rt.Fatalf("the head starts at %d min (%v) with another node, at %d without", got/minute, ok, want/minute)
+		if got, ok := more.runUntilJobStarts(t, rt, head.ID); !ok || got > want {
+			rt.Fatalf("with an additional node, the first pending job starts at minute %d (started = %v), want no later than minute %d", got/minute, ok, want/minute)
 		}
 	})
 }

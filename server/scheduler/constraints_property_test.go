@@ -10,15 +10,16 @@ import (
 	"llmos/server/scheduler"
 )
 
-// meets is a simple reference implementation that reports whether node n satisfies expression e.
-func meets(e *scheduler.NodeExpr, n *scheduler.Node) bool {
+// nodeSatisfies is a simple reference implementation that reports whether node n satisfies
+// expression e.
+func nodeSatisfies(e *scheduler.NodeExpr, n *scheduler.Node) bool {
 	switch {
 	case e.All != nil:
-		return meets(&e.All[0], n) && meets(&e.All[1], n)
+		return nodeSatisfies(&e.All[0], n) && nodeSatisfies(&e.All[1], n)
 	case e.Any != nil:
-		return meets(&e.Any[0], n) || meets(&e.Any[1], n)
+		return nodeSatisfies(&e.Any[0], n) || nodeSatisfies(&e.Any[1], n)
 	case e.Not != nil:
-		return !meets(e.Not, n)
+		return !nodeSatisfies(e.Not, n)
 	}
 	var have []string
 	switch e.Match.Key {
@@ -36,7 +37,7 @@ func meets(e *scheduler.NodeExpr, n *scheduler.Node) bool {
 	return slices.ContainsFunc(have, func(v string) bool { return len(e.Match.Values) == 0 || slices.Contains(e.Match.Values, v) })
 }
 
-func domain(n *scheduler.Node, label string) (string, bool) {
+func nodeDomain(n *scheduler.Node, label string) (string, bool) {
 	if label == "node" {
 		return n.ID, true
 	}
@@ -44,9 +45,9 @@ func domain(n *scheduler.Node, label string) (string, bool) {
 	return v, ok
 }
 
-// stands returns the nodes that run a job with the given name, or on which the plan has already
-// placed such a job.
-func stands(s scheduler.Snapshot, before []scheduler.Placement, name string, ending bool) map[string]bool {
+// nodesRunningJob returns the nodes that run a job with the given name, or on which the plan has
+// already placed such a job.
+func nodesRunningJob(s scheduler.Snapshot, before []scheduler.Placement, name string, ending bool) map[string]bool {
 	on := map[string]bool{}
 	for _, run := range s.Running {
 		for _, slot := range run.Slots {
@@ -65,29 +66,29 @@ func stands(s scheduler.Snapshot, before []scheduler.Placement, name string, end
 	return on
 }
 
-// broken returns an error if placement p violates one of its job's constraints.
-func broken(s scheduler.Snapshot, book *book, before []scheduler.Placement, p scheduler.Placement) error {
-	job := book.jobs[p.JobID]
+// checkConstraints returns an error if placement p violates one of its job's constraints.
+func checkConstraints(s scheduler.Snapshot, ledger *referenceLedger, before []scheduler.Placement, p scheduler.Placement) error {
+	job := ledger.jobs[p.JobID]
 	domains := map[string]bool{}
 	for _, task := range p.Tasks {
-		n := &book.nodes[task.NodeID].node
-		if job.Where != nil && !meets(job.Where, n) {
-			return fmt.Errorf("%s does not meet where", n.ID)
+		n := &ledger.nodes[task.NodeID].node
+		if job.Where != nil && !nodeSatisfies(job.Where, n) {
+			return fmt.Errorf("a task is on node %s, want a node that satisfies the job's where condition", n.ID)
 		}
 		if job.Within != "" {
-			d, ok := domain(n, job.Within)
+			d, ok := nodeDomain(n, job.Within)
 			if domains[d] = true; !ok || len(domains) > 1 {
-				return fmt.Errorf("not within one %s", job.Within)
+				return fmt.Errorf("the tasks are not in a single %s, want one domain", job.Within)
 			}
 		}
 		for _, name := range job.Near {
-			if !stands(s, before, name, false)[n.ID] {
-				return fmt.Errorf("%s is not near %s", n.ID, name)
+			if !nodesRunningJob(s, before, name, false)[n.ID] {
+				return fmt.Errorf("a task is on node %s, want a node that runs job %s", n.ID, name)
 			}
 		}
 		for _, name := range job.Apart {
-			if stands(s, before, name, true)[n.ID] {
-				return fmt.Errorf("%s is not apart from %s", n.ID, name)
+			if nodesRunningJob(s, before, name, true)[n.ID] {
+				return fmt.Errorf("a task is on node %s, want a node that does not run job %s", n.ID, name)
 			}
 		}
 	}
@@ -98,9 +99,9 @@ func broken(s scheduler.Snapshot, book *book, before []scheduler.Placement, p sc
 			count = p.Counts[i]
 		}
 		if count > role.Count || (role.Min == 0 && count != role.Count) || count < min(role.Count, max(1, role.Min)) {
-			return fmt.Errorf("role %d has %d tasks", i, count)
+			return fmt.Errorf("role %d has %d tasks, want a count within the role's range", i, count)
 		}
-		if err := uneven(s, &job, &role, p.Tasks[rank:rank+int(count)]); err != nil {
+		if err := checkSpread(s, &job, &role, p.Tasks[rank:rank+int(count)]); err != nil {
 			return err
 		}
 		rank += int(count)
@@ -108,29 +109,30 @@ func broken(s scheduler.Snapshot, book *book, before []scheduler.Placement, p sc
 	return nil
 }
 
-// uneven returns an error if a role's tasks violate the spread constraint. A domain counts only if
-// it has an available node that matches the job's constraints and could fit a task when empty.
-func uneven(s scheduler.Snapshot, job *scheduler.Job, role *scheduler.Role, tasks []scheduler.TaskPlacement) error {
+// checkSpread returns an error if a role's tasks violate the spread constraint. A domain counts
+// only if it has an available node that matches the job's constraints and could fit a task when
+// empty.
+func checkSpread(s scheduler.Snapshot, job *scheduler.Job, role *scheduler.Role, tasks []scheduler.TaskPlacement) error {
 	if job.Spread == "" {
 		return nil
 	}
 	counts := map[string]int{}
 	for i := range s.Nodes {
 		n := &s.Nodes[i]
-		d, ok := domain(n, job.Spread)
+		d, ok := nodeDomain(n, job.Spread)
 		if !ok {
 			continue
 		}
 		matching := int32(0)
 		for j := range n.Devices {
-			if n.Devices[j].Available && suits(role.Task, &n.Devices[j]) {
+			if n.Devices[j].Available && deviceMatchesRequest(role.Task, &n.Devices[j]) {
 				matching++
 			}
 		}
-		inScope := job.Where == nil || meets(job.Where, n)
+		inScope := job.Where == nil || nodeSatisfies(job.Where, n)
 		if job.Within != "" {
-			mine, _ := domain(nodeCalled(s, tasks[0].NodeID), job.Within)
-			its, has := domain(n, job.Within)
+			mine, _ := nodeDomain(nodeByID(s, tasks[0].NodeID), job.Within)
+			its, has := nodeDomain(n, job.Within)
 			inScope = inScope && has && its == mine
 		}
 		for _, name := range append(slices.Clone(job.Near), job.Apart...) {
@@ -142,9 +144,9 @@ func uneven(s scheduler.Snapshot, job *scheduler.Job, role *scheduler.Role, task
 		}
 	}
 	for _, task := range tasks {
-		d, ok := domain(nodeCalled(s, task.NodeID), job.Spread)
+		d, ok := nodeDomain(nodeByID(s, task.NodeID), job.Spread)
 		if !ok {
-			return fmt.Errorf("%s is in no domain of %s", task.NodeID, job.Spread)
+			return fmt.Errorf("a task is on node %s, want a node with the spread label %s", task.NodeID, job.Spread)
 		}
 		counts[d]++
 	}
@@ -156,12 +158,12 @@ func uneven(s scheduler.Snapshot, job *scheduler.Job, role *scheduler.Role, task
 		low = max(low, high-int(job.Skew))
 	}
 	if high-low > int(job.Skew) {
-		return fmt.Errorf("spread %v over %s", counts, job.Spread)
+		return fmt.Errorf("the task counts are %v per %s, want a skew of at most %d", counts, job.Spread, job.Skew)
 	}
 	return nil
 }
 
-func nodeCalled(s scheduler.Snapshot, id string) *scheduler.Node {
+func nodeByID(s scheduler.Snapshot, id string) *scheduler.Node {
 	return &s.Nodes[slices.IndexFunc(s.Nodes, func(n scheduler.Node) bool { return n.ID == id })]
 }
 
@@ -170,21 +172,21 @@ func nodeCalled(s scheduler.Snapshot, id string) *scheduler.Node {
 // has a reason.
 func TestPlacementsSatisfyAllConstraints(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		s := drawDice(t).demanding()
+		s := drawClusterGenerator(t).constrainedSnapshot()
 		plan := scheduler.Schedule(s, scheduler.Policy{MaxHolds: -1, NoPreempt: true})
-		book := newBook(s)
+		ledger := newReferenceLedger(s)
 		for i, p := range plan.Placements {
-			if err := book.take(p); err != nil {
-				t.Fatalf("job %s: %v", p.JobID, err)
+			if err := ledger.recordPlacement(p); err != nil {
+				t.Fatalf("Schedule() returned an invalid placement for job %s: %v", p.JobID, err)
 			}
-			if err := broken(s, book, plan.Placements[:i], p); err != nil {
-				t.Fatalf("job %s: %v\n%+v\n%+v", p.JobID, err, book.jobs[p.JobID], p)
+			if err := checkConstraints(s, ledger, plan.Placements[:i], p); err != nil {
+				t.Fatalf("Schedule() violated a constraint of job %s: %v\n%+v\n%+v", p.JobID, err, ledger.jobs[p.JobID], p)
 			}
 		}
 		for _, w := range plan.Pending {
 			reason, ok := plan.Explain(w.JobID)
 			if !ok || reason.Cause == scheduler.CauseNone || reason.Text == "" || reason.Remedy == "" {
-				t.Fatalf("job %s waits with reason %+v", w.JobID, reason)
+				t.Fatalf("Explain(%s) = %+v, want a cause, a text and a remedy", w.JobID, reason)
 			}
 		}
 	})
@@ -194,7 +196,7 @@ func TestPlacementsSatisfyAllConstraints(t *testing.T) {
 // cannot be placed even if all nodes are empty and ready.
 func TestInfeasibleConstrainedJobIsNeverPlaced(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		s := drawDice(t).demanding()
+		s := drawClusterGenerator(t).constrainedSnapshot()
 		for i := range s.Nodes {
 			n := &s.Nodes[i]
 			n.Status, n.Drained, n.CPUFree, n.MemFree = scheduler.NodeReady, false, n.CPU, n.Memory
@@ -207,7 +209,7 @@ func TestInfeasibleConstrainedJobIsNeverPlaced(t *testing.T) {
 			reason := scheduler.CheckFeasible(job, s.Nodes)
 			plan := scheduler.Schedule(scheduler.Snapshot{Nodes: s.Nodes, Pending: []scheduler.Job{job}, Running: s.Running}, scheduler.Policy{})
 			if len(plan.Placements) > 0 && reason.Cause != scheduler.CauseNone {
-				t.Fatalf("%+v is placed although %s", job, reason.Text)
+				t.Fatalf("Schedule() placed job %+v, want it pending because CheckFeasible() reports %q", job, reason.Text)
 			}
 		}
 	})

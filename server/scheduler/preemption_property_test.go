@@ -13,7 +13,7 @@ import (
 )
 
 // drawQueues generates a two-level queue tree with GPU quotas, and returns the leaf queues.
-func (w *world) drawQueues(t *rapid.T) []string {
+func (w *simulatedCluster) drawQueues(t *rapid.T) []string {
 	var leaves []string
 	for o := range rapid.IntRange(1, 2).Draw(t, "orgs") {
 		org := scheduler.Queue{Name: fmt.Sprintf("org%d", o), Weight: 1}
@@ -38,7 +38,7 @@ func (w *world) drawQueues(t *rapid.T) []string {
 }
 
 // drawSubmission generates a job with a random queue, user and priority.
-func (w *world) drawSubmission(t *rapid.T, leaves []string) scheduler.Job {
+func (w *simulatedCluster) drawSubmission(t *rapid.T, leaves []string) scheduler.Job {
 	j := w.drawGang(t, true)
 	j.Queue = rapid.SampledFrom(leaves).Draw(t, "queue")
 	j.User = rapid.SampledFrom([]string{"ann", "bob"}).Draw(t, "user")
@@ -51,9 +51,9 @@ func (w *world) drawSubmission(t *rapid.T, leaves []string) scheduler.Job {
 	return j
 }
 
-// held returns the GPUs that running attempts use, in thousandths, for each queue including its
-// descendants.
-func (w *world) held() map[string]int64 {
+// gpuUsageByQueue returns the GPUs that running attempts use, in thousandths, for each queue
+// including its descendants.
+func (w *simulatedCluster) gpuUsageByQueue() map[string]int64 {
 	parents := map[string]string{}
 	for _, q := range w.queues {
 		parents[q.Name] = q.Parent
@@ -71,12 +71,12 @@ func (w *world) held() map[string]int64 {
 	return sums
 }
 
-func (w *world) checkQuotas(t *rapid.T) {
-	held := w.held()
+func (w *simulatedCluster) checkQuotas(t *rapid.T) {
+	held := w.gpuUsageByQueue()
 	for _, q := range w.queues {
 		for _, l := range q.Limits {
 			if l.Borrow >= 0 && held[q.Name] > l.Nominal+l.Borrow {
-				t.Fatalf("at %d queue %s holds %d, at most %d and %d borrowed", w.nowMS/minute, q.Name, held[q.Name], l.Nominal, l.Borrow)
+				t.Fatalf("at minute %d, queue %s uses %d, want at most its quota %d plus its borrowing limit %d", w.nowMS/minute, q.Name, held[q.Name], l.Nominal, l.Borrow)
 			}
 		}
 	}
@@ -86,25 +86,25 @@ func (w *world) checkQuotas(t *rapid.T) {
 // quota plus its borrowing limit, and no protected job may be preempted.
 func TestQueuesNeverExceedQuotaOverTime(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
-		w := drawWorld(rt)
+		w := drawSimulatedCluster(rt)
 		leaves := w.drawQueues(rt)
 		w.policy.Order = scheduler.OrderPolicy(rapid.IntRange(0, 2).Draw(rt, "order"))
 		for range rapid.IntRange(1, 12).Draw(rt, "steps") {
 			for range rapid.IntRange(0, 4).Draw(rt, "submitted") {
 				w.pending = append(w.pending, w.drawSubmission(rt, leaves))
 			}
-			plan := w.plan(rt)
+			plan := w.scheduleAndCheck(rt)
 			for _, e := range plan.Evictions {
 				if r := w.running[e.JobID]; r.job.NoPreempt || r.ending {
-					rt.Fatalf("%s is stopped", e.JobID)
+					rt.Fatalf("Schedule() evicts job %s, want no eviction of a non-preemptible or stopping job", e.JobID)
 				}
 				if w.nowMS-w.running[e.JobID].atMS < minute {
-					rt.Fatalf("%s is stopped right after its start", e.JobID)
+					rt.Fatalf("Schedule() evicts job %s within a minute of its start, want it to keep running", e.JobID)
 				}
 			}
-			w.apply(plan)
+			w.applyPlan(plan)
 			w.checkQuotas(rt)
-			w.advance(t, w.nowMS+rapid.Int64Range(1, 5).Draw(rt, "minutes")*minute)
+			w.advanceClock(t, w.nowMS+rapid.Int64Range(1, 5).Draw(rt, "minutes")*minute)
 		}
 	})
 }
@@ -117,11 +117,11 @@ const evictionsPerJob = 8
 // Jobs must not preempt each other in a cycle, whether by priority, quota or Gittins index.
 func TestPreemptionTerminates(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
-		w := drawWorld(rt)
+		w := drawSimulatedCluster(rt)
 		leaves := w.drawQueues(rt)
 		w.policy.Order = scheduler.OrderPolicy(rapid.IntRange(0, 2).Draw(rt, "order"))
 		jobs := rapid.IntRange(1, 14).Draw(rt, "jobs")
-		w.settle(t, rt, jobs, func() scheduler.Job { return w.drawSubmission(rt, leaves) })
+		w.runUntilStable(t, rt, jobs, func() scheduler.Job { return w.drawSubmission(rt, leaves) })
 	})
 }
 
@@ -134,32 +134,32 @@ func TestPreemptionTerminatesWithScarceGPUs(t *testing.T) {
 	}
 	const worlds = 10 // Try several clusters per draw, because few of them could produce a preemption cycle.
 	rapid.Check(t, func(rt *rapid.T) {
-		d := drawDice(rt)
+		d := drawClusterGenerator(rt)
 		for range worlds {
-			w := &world{running: map[string]started{}}
+			w := &simulatedCluster{running: map[string]startedAttempt{}}
 			w.nowMS, w.policy.HoldAfterMS, w.policy.Order = 100*minute, -1, scheduler.OrderPolicy(d.Intn(3))
 			for i := range 1 + d.Intn(5)/4 {
 				w.nodes = append(w.nodes, parseNode(t, []string{fmt.Sprint("n", i), fmt.Sprintf("gpus=%dxH100-80", 3+d.Intn(3))}))
 			}
-			leaves := d.scarceQueues(w)
-			w.settle(t, rt, 3+d.Intn(8), func() scheduler.Job { return d.scarceJob(w, of(d, leaves...)) })
+			leaves := d.addScarceQueues(w)
+			w.runUntilStable(t, rt, 3+d.Intn(8), func() scheduler.Job { return d.randomLargeJob(w, pickOne(d, leaves...)) })
 		}
 	})
 }
 
-// scarceQueues adds one or two levels of random queues to w, and returns the leaf queues.
-func (d dice) scarceQueues(w *world) []string {
+// addScarceQueues adds one or two levels of random queues to w, and returns the leaf queues.
+func (d clusterGenerator) addScarceQueues(w *simulatedCluster) []string {
 	limits := func() []scheduler.QuotaLimit {
-		if d.one(5) {
+		if d.oneIn(5) {
 			return nil
 		}
-		return []scheduler.QuotaLimit{{Resource: "gpu", Nominal: 1000 * d.Int63n(4), Borrow: of[int64](d, -1, -1, -1, 2000), Lend: of[int64](d, -1, -1, -1, 0)}}
+		return []scheduler.QuotaLimit{{Resource: "gpu", Nominal: 1000 * d.Int63n(4), Borrow: pickOne[int64](d, -1, -1, -1, 2000), Lend: pickOne[int64](d, -1, -1, -1, 0)}}
 	}
 	var leaves []string
 	for i := range 1 + d.Intn(3) {
 		top := scheduler.Queue{Name: fmt.Sprint("q", i), Weight: 1, Limits: limits()}
 		w.queues = append(w.queues, top)
-		if d.one(2) {
+		if d.oneIn(2) {
 			leaves = append(leaves, top.Name)
 			continue
 		}
@@ -172,24 +172,24 @@ func (d dice) scarceQueues(w *world) []string {
 	return leaves
 }
 
-func (d dice) scarceJob(w *world, queue string) scheduler.Job {
+func (d clusterGenerator) randomLargeJob(w *simulatedCluster, queue string) scheduler.Job {
 	w.submits++
 	j := scheduler.Job{ID: fmt.Sprintf("j%02d", w.submits), Submit: w.submits, Attempt: 1, Queue: queue, User: "ann",
-		Priority: of[int32](d, 10, 30, 50, 70, 90), Index: float64(1 + d.Intn(100)), NoPreempt: d.one(10)}
-	role := scheduler.Role{Name: "w", Count: 1 + d.Int31n(4)/3, Task: scheduler.TaskRequest{GPUs: 1 + d.Int31n(4), CPU: of[int64](d, 0, 0, 16_000)}}
-	if d.one(6) {
+		Priority: pickOne[int32](d, 10, 30, 50, 70, 90), Index: float64(1 + d.Intn(100)), NoPreempt: d.oneIn(10)}
+	role := scheduler.Role{Name: "w", Count: 1 + d.Int31n(4)/3, Task: scheduler.TaskRequest{GPUs: 1 + d.Int31n(4), CPU: pickOne[int64](d, 0, 0, 16_000)}}
+	if d.oneIn(6) {
 		role.Min, role.Count, role.Task.GPUs = 1, 4, 1
 	}
-	if d.one(10) {
+	if d.oneIn(10) {
 		role.Task.GPUs = 0
 	}
 	j.Roles = []scheduler.Role{role}
 	return j
 }
 
-// settle submits the given number of jobs one at a time, and runs the cluster until no job starts
-// or stops.
-func (w *world) settle(t *testing.T, rt *rapid.T, jobs int, next func() scheduler.Job) {
+// runUntilStable submits the given number of jobs one at a time, and runs the cluster until no job
+// starts or stops.
+func (w *simulatedCluster) runUntilStable(t *testing.T, rt *rapid.T, jobs int, next func() scheduler.Job) {
 	evictions, quiet := 0, 0
 	for n := 0; quiet < 4; n++ {
 		if n < jobs {
@@ -197,16 +197,16 @@ func (w *world) settle(t *testing.T, rt *rapid.T, jobs int, next func() schedule
 			j.Q90 = 0
 			w.pending = append(w.pending, j)
 		}
-		plan := w.plan(rt)
+		plan := w.scheduleAndCheck(rt)
 		evictions += len(plan.Evictions)
 		if quiet++; len(plan.Evictions)+len(plan.Placements) > 0 || n < jobs {
 			quiet = 0
 		}
-		w.apply(plan)
-		w.advance(t, w.nowMS+minute)
-		w.advance(t, w.nowMS+minute)
+		w.applyPlan(plan)
+		w.advanceClock(t, w.nowMS+minute)
+		w.advanceClock(t, w.nowMS+minute)
 		if evictions > evictionsPerJob*jobs {
-			rt.Fatalf("%d evictions among %d jobs, and no end", evictions, jobs)
+			rt.Fatalf("Schedule() made %d evictions among %d jobs, want at most %d per job", evictions, jobs, evictionsPerJob)
 		}
 	}
 }
@@ -216,7 +216,7 @@ func (w *world) settle(t *testing.T, rt *rapid.T, jobs int, next func() schedule
 // absent.
 func TestReservedNodesAreVacatedAtReservationStart(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
-		w := drawWorld(rt)
+		w := drawSimulatedCluster(rt)
 		r := scheduler.Reservation{Name: "r", StartMS: w.nowMS + rapid.Int64Range(3, 40).Draw(rt, "start")*minute, Maintenance: rapid.Bool().Draw(rt, "maintenance")}
 		r.EndMS = r.StartMS + 10*minute
 		for _, n := range w.nodes {
@@ -236,12 +236,12 @@ func TestReservedNodesAreVacatedAtReservationStart(t *testing.T) {
 				}
 				w.pending = append(w.pending, j)
 			}
-			w.apply(w.plan(rt))
+			w.applyPlan(w.scheduleAndCheck(rt))
 			if w.nowMS >= r.StartMS {
 				for id, run := range w.running {
 					for _, task := range run.placement.Tasks {
 						if slices.Contains(r.NodeIDs, task.NodeID) && (run.job.Reservation != "r" || r.Maintenance) {
-							rt.Fatalf("at %d, %d after the start, %s runs on %s", w.nowMS/minute, (w.nowMS-r.StartMS)/minute, id, task.NodeID)
+							rt.Fatalf("at minute %d, %d minutes into the reservation, job %s runs on the reserved node %s, want the node vacated", w.nowMS/minute, (w.nowMS-r.StartMS)/minute, id, task.NodeID)
 						}
 					}
 				}
@@ -250,17 +250,17 @@ func TestReservedNodesAreVacatedAtReservationStart(t *testing.T) {
 			if w.nowMS < r.StartMS {
 				limit = min(limit, r.StartMS)
 			}
-			w.advance(t, limit)
+			w.advanceClock(t, limit)
 		}
 	})
 }
 
-// TestOptimizedPreemptionSearchMatchesFullSearch checks that skipping a search for victims never changes
-// the evictions. The scheduler skips a search if an earlier one failed, or if all candidates
-// together use too few GPUs.
+// TestOptimizedPreemptionSearchMatchesFullSearch checks that skipping a search for victims never
+// changes the evictions. The scheduler skips a search if an earlier one failed, or if all
+// candidates together use too few GPUs.
 func TestOptimizedPreemptionSearchMatchesFullSearch(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
-		w := drawWorld(rt)
+		w := drawSimulatedCluster(rt)
 		var leaves []string
 		if leaves = []string{"a", "b"}; rapid.Bool().Draw(rt, "queues") {
 			leaves = w.drawQueues(rt)
@@ -270,13 +270,13 @@ func TestOptimizedPreemptionSearchMatchesFullSearch(t *testing.T) {
 			for range rapid.IntRange(0, 3).Draw(rt, "submitted") {
 				w.pending = append(w.pending, w.drawSubmission(rt, leaves))
 			}
-			plan := w.plan(rt)
-			thorough := scheduler.Schedule(w.snapshot(), scheduler.Thorough(w.policy))
+			plan := w.scheduleAndCheck(rt)
+			thorough := scheduler.Schedule(w.snapshot(), scheduler.WithFullVictimSearch(w.policy))
 			if !thorough.PreemptionLimited && !reflect.DeepEqual(plan.Evictions, thorough.Evictions) {
-				rt.Fatalf("stopped: %+v\nthoroughly: %+v", plan.Evictions, thorough.Evictions)
+				rt.Fatalf("Schedule() evicts %+v\nwant the result of the full search: %+v", plan.Evictions, thorough.Evictions)
 			}
-			w.apply(plan)
-			w.advance(t, w.nowMS+rapid.Int64Range(1, 5).Draw(rt, "minutes")*minute)
+			w.applyPlan(plan)
+			w.advanceClock(t, w.nowMS+rapid.Int64Range(1, 5).Draw(rt, "minutes")*minute)
 		}
 	})
 }
@@ -285,7 +285,7 @@ func TestOptimizedPreemptionSearchMatchesFullSearch(t *testing.T) {
 // affect the plan, and that Schedule does not modify the snapshot.
 func TestPlanWithRunningJobsIsDeterministic(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
-		w := drawWorld(rt)
+		w := drawSimulatedCluster(rt)
 		leaves := w.drawQueues(rt)
 		w.policy.Order = scheduler.OrderPolicy(rapid.IntRange(0, 2).Draw(rt, "order"))
 		w.policy.Backfill = scheduler.BackfillPolicy(rapid.IntRange(0, 2).Draw(rt, "backfill"))
@@ -293,8 +293,8 @@ func TestPlanWithRunningJobsIsDeterministic(t *testing.T) {
 			for range rapid.IntRange(0, 4).Draw(rt, "submitted") {
 				w.pending = append(w.pending, w.drawSubmission(rt, leaves))
 			}
-			w.apply(w.plan(rt))
-			w.advance(t, w.nowMS+2*minute)
+			w.applyPlan(w.scheduleAndCheck(rt))
+			w.advanceClock(t, w.nowMS+2*minute)
 		}
 		s := w.snapshot()
 		before := fmt.Sprintf("%+v", s)
@@ -311,11 +311,11 @@ func TestPlanWithRunningJobsIsDeterministic(t *testing.T) {
 		for _, part := range [][2]any{{first.Placements, second.Placements}, {first.Pending, second.Pending},
 			{first.Evictions, second.Evictions}, {first.Claims, second.Claims}} {
 			if !reflect.DeepEqual(part[0], part[1]) {
-				rt.Fatalf("plans differ:\n%+v\n%+v", part[0], part[1])
+				rt.Fatalf("Schedule() of the shuffled snapshot returned\n%+v\nwant the same plan:\n%+v", part[1], part[0])
 			}
 		}
 		if after := fmt.Sprintf("%+v", s); after != before {
-			rt.Fatalf("the snapshot was modified")
+			rt.Fatal("Schedule() modified the snapshot, want it unchanged")
 		}
 	})
 }

@@ -9,8 +9,9 @@ import (
 	"llmos/server/scheduler"
 )
 
-// begun applies placements to the snapshot's nodes and returns the resulting running attempts.
-func begun(s *scheduler.Snapshot, placements []scheduler.Placement) []scheduler.RunningAttempt {
+// startAttempts applies placements to the snapshot's nodes and returns the resulting running
+// attempts.
+func startAttempts(s *scheduler.Snapshot, placements []scheduler.Placement) []scheduler.RunningAttempt {
 	jobs := map[string]scheduler.Job{}
 	for _, j := range s.Pending {
 		jobs[j.ID] = j
@@ -24,8 +25,8 @@ func begun(s *scheduler.Snapshot, placements []scheduler.Placement) []scheduler.
 			run.Slots = append(run.Slots, scheduler.Slot{NodeID: task.NodeID, CPU: r.CPU, Memory: r.Memory, Ports: int32(len(task.Ports)), Devices: task.Devices})
 		}
 		for i := range run.Slots {
-			hold(s, &run.Slots[i], -1)
-			n := nodeCalled(*s, run.Slots[i].NodeID)
+			adjustSlotAllocation(s, &run.Slots[i], -1)
+			n := nodeByID(*s, run.Slots[i].NodeID)
 			for range p.Tasks[i].Ports {
 				n.PortMax-- // Shrinking the port range has the same effect as allocating a port.
 			}
@@ -35,9 +36,10 @@ func begun(s *scheduler.Snapshot, placements []scheduler.Placement) []scheduler.
 	return running
 }
 
-// hold allocates or releases a slot's CPU, memory and devices on its node, depending on sign.
-func hold(s *scheduler.Snapshot, slot *scheduler.Slot, sign int64) {
-	n := nodeCalled(*s, slot.NodeID)
+// adjustSlotAllocation allocates or releases a slot's CPU, memory and devices on its node,
+// depending on sign.
+func adjustSlotAllocation(s *scheduler.Snapshot, slot *scheduler.Slot, sign int64) {
+	n := nodeByID(*s, slot.NodeID)
 	n.CPUFree += sign * slot.CPU
 	n.MemFree += sign * slot.Memory
 	for _, g := range slot.Devices {
@@ -55,8 +57,8 @@ func hold(s *scheduler.Snapshot, slot *scheduler.Slot, sign int64) {
 // must be free, and that job must be placed.
 func TestPreemptionFreesUsableCapacityWithFractionalGPUs(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		d := drawDice(t)
-		s := d.demanding()
+		d := drawClusterGenerator(t)
+		s := d.constrainedSnapshot()
 		s.NowMS, s.Running = 1_000_000, nil
 		for i := range s.Pending {
 			s.Pending[i].Near, s.Pending[i].Rendezvous = nil, false
@@ -64,12 +66,12 @@ func TestPreemptionFreesUsableCapacityWithFractionalGPUs(t *testing.T) {
 				s.Pending[i].Roles[r].Task.Ports = 0
 			}
 		}
-		s.Running = begun(&s, scheduler.Schedule(s, scheduler.Policy{MaxHolds: -1}).Placements)
+		s.Running = startAttempts(&s, scheduler.Schedule(s, scheduler.Policy{MaxHolds: -1}).Placements)
 		s.Pending = nil
 		for i := range 1 + d.Intn(4) {
-			job := d.job(20 + i)
+			job := d.randomJob(20 + i)
 			for range d.Intn(2) {
-				d.demand(&job, s.Nodes)
+				d.addConstraints(&job, s.Nodes)
 			}
 			job.Priority, job.Near, job.Rendezvous = 3+d.Int31n(2), nil, false
 			for r := range job.Roles {
@@ -78,24 +80,24 @@ func TestPreemptionFreesUsableCapacityWithFractionalGPUs(t *testing.T) {
 			s.Pending = append(s.Pending, job)
 		}
 		plan := scheduler.Schedule(s, scheduler.Policy{})
-		book := newBook(s)
+		ledger := newReferenceLedger(s)
 		for _, p := range plan.Placements {
-			if err := book.take(p); err != nil {
-				t.Fatalf("%s: %v", p.JobID, err)
+			if err := ledger.recordPlacement(p); err != nil {
+				t.Fatalf("Schedule() returned an invalid placement for job %s: %v", p.JobID, err)
 			}
 		}
-		begun(&s, plan.Placements)
+		startAttempts(&s, plan.Placements)
 		stopped := map[string]bool{}
 		for _, e := range plan.Evictions {
 			if stopped[e.JobID] {
-				t.Fatalf("%s is stopped twice", e.JobID)
+				t.Fatalf("Schedule() evicts job %s twice, want at most once", e.JobID)
 			}
 			stopped[e.JobID] = true
 		}
 		for i := range s.Running {
 			for k := range s.Running[i].Slots {
 				if stopped[s.Running[i].JobID] {
-					hold(&s, &s.Running[i].Slots[k], 1)
+					adjustSlotAllocation(&s, &s.Running[i].Slots[k], 1)
 				}
 			}
 		}
@@ -110,14 +112,14 @@ func TestPreemptionFreesUsableCapacityWithFractionalGPUs(t *testing.T) {
 		}
 		s.Pending, s.Running = next, nil
 		second := scheduler.Schedule(s, scheduler.Policy{})
-		book = newBook(s)
+		ledger = newReferenceLedger(s)
 		for _, p := range second.Placements {
-			if err := book.take(p); err != nil {
-				t.Fatalf("%s, on its claim: %v", p.JobID, err)
+			if err := ledger.recordPlacement(p); err != nil {
+				t.Fatalf("Schedule() returned an invalid placement for job %s on its claimed capacity: %v", p.JobID, err)
 			}
 		}
 		if len(second.Placements) != len(next) {
-			t.Fatalf("%d of %d claims are used; %+v", len(second.Placements), len(next), next)
+			t.Fatalf("Schedule() placed %d of %d jobs after their victims stopped, want all: %+v", len(second.Placements), len(next), next)
 		}
 	})
 }
@@ -141,14 +143,14 @@ func TestJobNearDeadlineGoesFirstWithinPriority(t *testing.T) {
 		{"of lower priority", now + 20*minute, 15 * minute, -1, "a"},
 		{"of unknown length", now + 5*minute, 0, 0, "b"},
 	} {
-		role := []scheduler.Role{{Name: "w", Count: 1, Task: scheduler.TaskRequest{GPUs: 4, Model: someModels[0].name}}}
+		role := []scheduler.Role{{Name: "w", Count: 1, Task: scheduler.TaskRequest{GPUs: 4, Model: sampleGPUModels[0].name}}}
 		for _, queues := range [][]scheduler.Queue{nil, {{Name: "q", Weight: 1}}} {
-			s := scheduler.Snapshot{NowMS: now, Nodes: twoModels(4), Queues: queues, Pending: []scheduler.Job{
+			s := scheduler.Snapshot{NowMS: now, Nodes: nodesWithTwoModels(4), Queues: queues, Pending: []scheduler.Job{
 				{ID: "a", Queue: "q", Submit: 1, Roles: role},
 				{ID: "b", Queue: "q", Submit: 2, Roles: role, DeadlineMS: c.deadline, Q90: c.length, Priority: c.priority}}}
 			plan := scheduler.Schedule(s, scheduler.Policy{})
 			if len(plan.Placements) != 1 || plan.Placements[0].JobID != c.want {
-				t.Errorf("%s, with %d queues: placed %s, want %s", c.name, len(queues), fmt.Sprint(plan.Placements), c.want)
+				t.Errorf("%s, with %d queues: Schedule() placed %s, want job %s", c.name, len(queues), fmt.Sprint(plan.Placements), c.want)
 			}
 		}
 	}

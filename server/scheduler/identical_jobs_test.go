@@ -15,7 +15,7 @@ import (
 func TestJobIdenticalToBlockedJobAlsoStaysPending(t *testing.T) {
 	quiet := 0
 	rapid.Check(t, func(rt *rapid.T) {
-		w := drawWorld(rt)
+		w := drawSimulatedCluster(rt)
 		leaves := []string{"a", "b"}
 		if rapid.Bool().Draw(rt, "queues") {
 			leaves = w.drawQueues(rt)
@@ -26,7 +26,7 @@ func TestJobIdenticalToBlockedJobAlsoStaysPending(t *testing.T) {
 			for range rapid.IntRange(0, 4).Draw(rt, "submitted") {
 				w.pending = append(w.pending, w.drawSubmission(rt, leaves))
 			}
-			plan := w.plan(rt)
+			plan := w.scheduleAndCheck(rt)
 			if !plan.HasChanges() && !plan.PreemptionLimited && !plan.Truncated && len(plan.Pending) > 0 {
 				quiet++
 				s := w.snapshot()
@@ -38,34 +38,35 @@ func TestJobIdenticalToBlockedJobAlsoStaysPending(t *testing.T) {
 					twin.ID, twin.Submit, twin.Ordinal, twin.WaitedMS, twin.Attempt = "twin-"+twin.ID, 1<<40+uint64(i), 0, 0, 1
 					s.Pending = append(s.Pending, twin)
 				}
-				checkWait(rt, scheduler.Schedule(s, w.policy))
+				checkTwinsStayPending(rt, scheduler.Schedule(s, w.policy))
 			}
-			w.apply(plan)
-			w.advance(t, w.nowMS+rapid.Int64Range(1, 5).Draw(rt, "minutes")*minute)
+			w.applyPlan(plan)
+			w.advanceClock(t, w.nowMS+rapid.Int64Range(1, 5).Draw(rt, "minutes")*minute)
 		}
 	})
 	if quiet == 0 {
-		t.Error("no pass changed nothing")
+		t.Error("every scheduling pass changed something, want at least one idle pass to test")
 	}
 }
 
-// checkWait fails the test if the plan does anything for a job whose ID starts with "twin-". The
-// plan may act on other jobs, because the new jobs can change which jobs get reserved capacity.
-func checkWait(t *rapid.T, plan *scheduler.Plan) {
+// checkTwinsStayPending fails the test if the plan does anything for a job whose ID starts with
+// "twin-". The plan may act on other jobs, because the new jobs can change which jobs get reserved
+// capacity.
+func checkTwinsStayPending(t *rapid.T, plan *scheduler.Plan) {
 	twin := func(id string) bool { return strings.HasPrefix(id, "twin-") }
 	for _, p := range plan.Placements {
 		if twin(p.JobID) {
-			t.Fatalf("%s starts", p.JobID)
+			t.Fatalf("Schedule() placed job %s, want it pending like the identical blocked job", p.JobID)
 		}
 	}
 	for _, e := range plan.Evictions {
 		if twin(e.For) {
-			t.Fatalf("%s is stopped for %s", e.JobID, e.For)
+			t.Fatalf("Schedule() evicts job %s for job %s, want no eviction for a copy of a blocked job", e.JobID, e.For)
 		}
 	}
 	for _, n := range plan.Claims {
 		if twin(n.JobID) {
-			t.Fatalf("room is claimed for %s", n.JobID)
+			t.Fatalf("Schedule() claims capacity for job %s, want no claim for a copy of a blocked job", n.JobID)
 		}
 	}
 }
