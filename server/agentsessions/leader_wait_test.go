@@ -11,16 +11,16 @@ import (
 	"llmos/proto/compat"
 )
 
-// elected fakes server s-2 in a cluster that elects a new leader after a delay.
-type elected struct {
+// fakeElectingServer fakes server s-2 in a cluster that elects a new leader after a delay.
+type fakeElectingServer struct {
 	begun time.Time
 	after time.Duration
 	id    string
 }
 
-func (e elected) ServerID() string          { return "s-2" }
-func (e elected) Stopping() <-chan struct{} { return nil }
-func (e elected) Leader() (id, addr string, isSelf bool) {
+func (e fakeElectingServer) ServerID() string          { return "s-2" }
+func (e fakeElectingServer) Stopping() <-chan struct{} { return nil }
+func (e fakeElectingServer) Leader() (id, addr string, isSelf bool) {
 	switch since := time.Since(e.begun); {
 	case since < e.after/2:
 		return "s-1", "old:7300", false // The old leader's failure is not detected yet.
@@ -34,8 +34,8 @@ func (e elected) Leader() (id, addr string, isSelf bool) {
 
 func TestAwaitLeaderBlocksUntilNewLeaderIsReady(t *testing.T) {
 	for _, c := range []struct {
-		why, told, id string
-		after, least  time.Duration
+		why, unreachable, id string
+		after, least         time.Duration
 	}{
 		{"an agent that looks for any server", "", "s-3", time.Second, 0},
 		{"another server is elected", "old:7300", "s-3", time.Second, time.Second},
@@ -47,12 +47,12 @@ func TestAwaitLeaderBlocksUntilNewLeaderIsReady(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				begun := time.Now()
 				ctx := t.Context()
-				if c.told != "" {
-					ctx = metadata.NewIncomingContext(context.WithoutCancel(ctx), metadata.Pairs(compat.UnreachableMetadataKey, c.told))
+				if c.unreachable != "" {
+					ctx = metadata.NewIncomingContext(context.WithoutCancel(ctx), metadata.Pairs(compat.UnreachableMetadataKey, c.unreachable))
 				}
-				WaitForNewLeader(ctx, elected{begun: begun, after: c.after, id: c.id})
+				WaitForNewLeader(ctx, fakeElectingServer{begun: begun, after: c.after, id: c.id})
 				if took := time.Since(begun); took < c.least || took > c.least+2*minLeaderPollInterval+c.least/leaderPollBackoffDivisor {
-					t.Errorf("it was held for %v, want %v", took, c.least)
+					t.Errorf("WaitForNewLeader() blocked for %v, want about %v", took, c.least)
 				}
 			})
 		})

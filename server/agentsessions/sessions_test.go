@@ -2,18 +2,18 @@ package agentsessions
 
 import (
 	"context"
-	"runtime"
 	"strings"
 	"testing"
 
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
+	"llmos/test/wait"
 )
 
-// nobody is a node iterator for a cluster that has no nodes.
-func nobody(func(*pb.Node) bool) {}
+// noNodes is a node iterator for a cluster that has no nodes.
+func noNodes(func(*pb.Node) bool) {}
 
-func open(t *testing.T, h *Hub, node string, from AgentLocation) *Session {
+func mustOpenSession(t *testing.T, h *Hub, node string, from AgentLocation) *Session {
 	t.Helper()
 	s, err := h.OpenSession(context.Background(), &pb.Node{Id: node, Name: "gpu-1"}, from, LastKnownNode{})
 	if err != nil {
@@ -22,7 +22,7 @@ func open(t *testing.T, h *Hub, node string, from AgentLocation) *Session {
 	return s
 }
 
-func isCut(s *Session) bool {
+func isClosed(s *Session) bool {
 	select {
 	case <-s.Done:
 		return true
@@ -32,28 +32,28 @@ func isCut(s *Session) bool {
 }
 
 func TestNewAgentSessionClosesOldSession(t *testing.T) {
-	h := NewHub(nobody)
-	first, second := open(t, h, "n-1", AgentLocation{}), open(t, h, "n-1", AgentLocation{})
-	if !isCut(first) || fault.Kind(first.Err) != pb.ErrorKind_ERROR_KIND_CONFLICT {
-		t.Errorf("the older session: cut %v, because %v", isCut(first), first.Err)
+	h := NewHub(noNodes)
+	first, second := mustOpenSession(t, h, "n-1", AgentLocation{}), mustOpenSession(t, h, "n-1", AgentLocation{})
+	if !isClosed(first) || fault.Kind(first.Err) != pb.ErrorKind_ERROR_KIND_CONFLICT {
+		t.Errorf("older session: closed = %v with error %v, want closed with a CONFLICT error", isClosed(first), first.Err)
 	}
 	if first.DeliverEvent(func() bool { return true }) {
-		t.Error("a replaced session hands on what its agent said")
+		t.Error("DeliverEvent() on a replaced session = true, want false")
 	}
 	h.RemoveSession(first)
 	h.Send("n-1", first.Number, &pb.ServerMessage{})
 	if len(second.Out) != 0 {
-		t.Error("a message for the older session reached the newer")
+		t.Error("Send() to the older session queued a message on the newer session, want it dropped")
 	}
 	for range sendQueueSize {
 		h.Send("n-1", second.Number, &pb.ServerMessage{})
 	}
-	if isCut(second) {
-		t.Fatal("a session was cut before its queue was full")
+	if isClosed(second) {
+		t.Fatal("the session closed before its send queue overflowed, want it open")
 	}
 	h.Send("n-1", second.Number, &pb.ServerMessage{})
-	if !isCut(second) {
-		t.Fatal("an agent that does not read was not cut")
+	if !isClosed(second) {
+		t.Fatal("the session is still open after its send queue overflowed, want it closed")
 	}
 	h.Send("n-2", 1, &pb.ServerMessage{}) // Node n-2 has no session.
 }
@@ -65,7 +65,7 @@ func TestDuplicateAgentIsRejectedWhileOriginalIsAlive(t *testing.T) {
 	first := AgentLocation{Host: "h1", Addr: "10.0.0.1:7301", BootID: "b1", DataDirID: "f1"}
 	copied := AgentLocation{Host: "h2", Addr: "10.0.0.2:7301", BootID: "b2", DataDirID: "f2"}
 	rebooted := AgentLocation{Host: "h1", Addr: "10.0.0.1:7301", BootID: "b3", DataDirID: "f1"}
-	speaks := func(s *Session) { s.DeliverEvent(func() bool { return true }) }
+	deliverEvent := func(s *Session) { s.DeliverEvent(func() bool { return true }) }
 	for _, c := range []struct {
 		what   string
 		next   AgentLocation
@@ -76,46 +76,44 @@ func TestDuplicateAgentIsRejectedWhileOriginalIsAlive(t *testing.T) {
 		{"it moved to another address", AgentLocation{Host: "new-name", Addr: "10.9.9.9:1", BootID: "b1", DataDirID: "f1"}, nil, ""},
 		{"an older agent", AgentLocation{Addr: "10.0.0.2:7301"}, nil, ""},
 		{"the host was started again, and its old stream ends", rebooted, func(h *Hub, s *Session) { h.RemoveSession(s) }, ""},
-		{"a copy beside the first", copied, func(_ *Hub, s *Session) { speaks(s) },
+		{"a copy beside the first", copied, func(_ *Hub, s *Session) { deliverEvent(s) },
 			"data-dir: host h1 (10.0.0.1:7301) is already connected as node gpu-1, and host h2 (10.0.0.2:7301) is using a copy of the same node identity " +
 				"(hint: on h2 (10.0.0.2:7301), start the agent with a new --data-dir and a join token (llmos token create --role agent); if node gpu-1 has moved to that host, first stop the old agent on h1 (10.0.0.1:7301))"},
 	} {
-		h := NewHub(nobody)
-		s := open(t, h, "n-1", first)
+		h := NewHub(noNodes)
+		s := mustOpenSession(t, h, "n-1", first)
 		newcomer := make(chan error, 1)
 		go func() {
 			next, err := h.OpenSession(context.Background(), &pb.Node{Id: "n-1", Name: "gpu-1"}, c.next, LastKnownNode{})
 			if (next == nil) != (err != nil) {
-				t.Errorf("%s: session %v, error %v", c.what, next, err)
+				t.Errorf("%s: OpenSession() = %v, %v, want either a session or an error", c.what, next, err)
 			}
 			newcomer <- err
 		}()
 		if c.during != nil {
-			for !s.awaited() {
-				runtime.Gosched()
-			}
+			wait.For(t, "the second agent to wait for a message from the first", s.hasMessageWaiter)
 			c.during(h, s)
 		}
 		got := ""
 		if err := <-newcomer; err != nil {
 			got = err.Error()
 		}
-		if got != c.want || c.want != "" && isCut(s) {
-			t.Errorf("%s: %q, want %q; the first is cut: %v", c.what, got, c.want, isCut(s))
+		if got != c.want || c.want != "" && isClosed(s) {
+			t.Errorf("%s: OpenSession() error = %q, want %q; first session closed = %v, want it open after a rejection", c.what, got, c.want, isClosed(s))
 		}
 	}
 }
 
-// awaited reports whether a goroutine is waiting for the agent's next message.
-func (s *Session) awaited() bool {
+// hasMessageWaiter reports whether a goroutine is waiting for the agent's next message.
+func (s *Session) hasMessageWaiter() bool {
 	s.postMu.Lock()
 	defer s.postMu.Unlock()
 	return s.nextMessage != nil
 }
 
-// TestDuplicateAgentIsDetectedFromNodeRecordWithoutSession covers a node that has no session, as after a
-// leader change or a broken connection. The hub compares the connecting agent's location with the
-// node's record to detect a cloned identity.
+// TestDuplicateAgentIsDetectedFromNodeRecordWithoutSession covers a node that has no session, as
+// after a leader change or a broken connection. The hub compares the connecting agent's location
+// with the node's record to detect a cloned identity.
 func TestDuplicateAgentIsDetectedFromNodeRecordWithoutSession(t *testing.T) {
 	first := AgentLocation{Host: "h1", Addr: "10.0.0.1:7301", BootID: "b1", DataDirID: "f1"}
 	with := func(change func(*AgentLocation)) AgentLocation { p := first; change(&p); return p }
@@ -135,9 +133,9 @@ func TestDuplicateAgentIsDetectedFromNodeRecordWithoutSession(t *testing.T) {
 		{"an older agent", AgentLocation{Addr: "10.0.0.2:7301"}, [3]bool{true, true, true}},
 	} {
 		for when, want := range c.want {
-			_, err := NewHub(nobody).OpenSession(context.Background(), &pb.Node{Id: "n-1", Name: "gpu-1"}, c.next, LastKnownNode{AgentLocation: first, Ready: when == ready, HasLiveTasks: when != given})
+			_, err := NewHub(noNodes).OpenSession(context.Background(), &pb.Node{Id: "n-1", Name: "gpu-1"}, c.next, LastKnownNode{AgentLocation: first, Ready: when == ready, HasLiveTasks: when != given})
 			if (err == nil) != want || err != nil && (fault.Kind(err) != pb.ErrorKind_ERROR_KIND_UNAVAILABLE || !strings.Contains(err.Error(), waits)) {
-				t.Errorf("%s, %d: %v", c.what, when, err)
+				t.Errorf("%s, node state %d: OpenSession() returned %v, want accepted = %v (otherwise an UNAVAILABLE error)", c.what, when, err, want)
 			}
 		}
 	}

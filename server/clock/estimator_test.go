@@ -7,34 +7,34 @@ import (
 	"time"
 )
 
-const noon = 56 * 365 * 24 * time.Hour // the test's start time, relative to the Unix epoch
+const startTime = 56 * 365 * 24 * time.Hour // the test's start time, relative to the Unix epoch
 
-// room simulates a leader and other cluster members. Their clocks are correct unless wrong has an
-// offset for them.
-type room struct {
+// simulatedCluster simulates a leader and other cluster members. Their clocks are correct unless
+// wrong has an offset for them.
+type simulatedCluster struct {
 	t      *testing.T
 	a      timeEstimator
 	passed time.Duration
 	wrong  map[string]time.Duration // clock offset by member; the key "own" is the leader
 }
 
-func (r *room) now() clockReading {
-	return clockReading{wall: noon + r.passed + r.wrong["own"], mono: r.passed}
+func (r *simulatedCluster) leaderClock() clockReading {
+	return clockReading{wall: startTime + r.passed + r.wrong["own"], mono: r.passed}
 }
 
-func (r *room) hear() {
+func (r *simulatedCluster) recordPeerClocks() {
 	for who, by := range r.wrong {
 		if who != "own" {
-			r.a.recordReading(who, clockReading{wall: noon + r.passed + by, mono: r.passed})
+			r.a.recordReading(who, clockReading{wall: startTime + r.passed + by, mono: r.passed})
 		}
 	}
 }
 
-// play runs a script that has one command per line. "b is +24h" sets a member's clock offset,
+// runScript runs a script that has one command per line. "b is +24h" sets a member's clock offset,
 // "leads after -1m" starts a term after an entry with that time, and "1h passes" advances time.
 // "now 1h", "ahead 24h" and "skipped 24h" check the estimator's results to the second. The times in
-// "now" and "leads after" are relative to noon.
-func (r *room) play(script string) {
+// "now" and "leads after" are relative to startTime.
+func (r *simulatedCluster) runScript(script string) {
 	for _, line := range strings.Split(strings.TrimSpace(script), "\n") {
 		words := strings.Fields(line)
 		d, err := time.ParseDuration(words[len(words)-1])
@@ -42,33 +42,33 @@ func (r *room) play(script string) {
 			d, err = time.ParseDuration(words[0])
 		}
 		if err != nil {
-			r.t.Fatalf("%s: %v", line, err)
+			r.t.Fatalf("script line %q has an invalid duration: %v", line, err)
 		}
 		want := func(got time.Duration) {
 			if got.Round(time.Second) != d {
-				r.t.Errorf("%s: it is %s", strings.TrimSpace(line), got)
+				r.t.Errorf("script line %q: the estimator returned %s, want %s", strings.TrimSpace(line), got, d)
 			}
 		}
 		switch {
 		case words[len(words)-1] == "passes":
 			for end := r.passed + d; r.passed < end; { // The leader writes entries continuously.
 				r.passed = min(r.passed+10*time.Second, end)
-				r.hear()
-				r.a.clusterTime(r.now())
+				r.recordPeerClocks()
+				r.a.clusterTime(r.leaderClock())
 			}
 		case words[1] == "is":
 			r.wrong[words[0]] = d
-			r.hear()
+			r.recordPeerClocks()
 		case words[0] == "leads":
-			r.a.startTerm(noon+d, r.now())
+			r.a.startTerm(startTime+d, r.leaderClock())
 		case words[0] == "now":
-			want(r.a.clusterTime(r.now()) - noon)
+			want(r.a.clusterTime(r.leaderClock()) - startTime)
 		case words[0] == "ahead":
-			want(r.a.localSkew(r.now()))
+			want(r.a.localSkew(r.leaderClock()))
 		case words[0] == "skipped":
 			want(r.a.jumpedSince(0))
 		default:
-			r.t.Fatalf("%q is no line", line)
+			r.t.Fatalf("script line %q has an unknown command", line)
 		}
 	}
 }
@@ -147,7 +147,7 @@ func TestClusterTimeFollowsMajorityOfClocks(t *testing.T) {
 			skipped 3h
 			ahead 0s`,
 	} {
-		t.Run(name, func(t *testing.T) { (&room{t: t, wrong: map[string]time.Duration{}}).play(script) })
+		t.Run(name, func(t *testing.T) { (&simulatedCluster{t: t, wrong: map[string]time.Duration{}}).runScript(script) })
 	}
 }
 
@@ -156,9 +156,9 @@ func TestClusterTimeFollowsMajorityOfClocks(t *testing.T) {
 func TestClusterTimeIsMonotonicUnderClockJumps(t *testing.T) {
 	for seed := range uint64(200) {
 		rnd := rand.New(rand.NewPCG(seed, 1))
-		r := &room{t: t, wrong: map[string]time.Duration{"own": 0, "b": 0, "c": 0, "d": 0, "e": 0}}
-		r.hear()
-		r.a.startTerm(noon-time.Minute, r.now())
+		r := &simulatedCluster{t: t, wrong: map[string]time.Duration{"own": 0, "b": 0, "c": 0, "d": 0, "e": 0}}
+		r.recordPeerClocks()
+		r.a.startTerm(startTime-time.Minute, r.leaderClock())
 		last := time.Duration(0)
 		for range 200 {
 			r.passed += time.Duration(rnd.Int64N(int64(20 * time.Second)))
@@ -167,10 +167,10 @@ func TestClusterTimeIsMonotonicUnderClockJumps(t *testing.T) {
 					r.wrong[who] = time.Duration(rnd.Int64N(int64(96*time.Hour))) - 48*time.Hour
 				}
 			}
-			r.hear()
-			got := r.a.clusterTime(r.now())
-			if got < last || got > noon+r.passed+MaxSkew {
-				t.Fatalf("seed %d: after %s it is %s since noon, and was %s", seed, r.passed, got-noon, last-noon)
+			r.recordPeerClocks()
+			got := r.a.clusterTime(r.leaderClock())
+			if got < last || got > startTime+r.passed+MaxSkew {
+				t.Fatalf("seed %d: clusterTime() after %s = startTime + %s, want at least the previous %s and at most MaxSkew ahead", seed, r.passed, got-startTime, last-startTime)
 			}
 			last = got
 		}
