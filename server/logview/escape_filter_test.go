@@ -36,7 +36,7 @@ func TestEscapeFilterStripsUnsafeSequences(t *testing.T) {
 			w := &SafeTerminal{Raw: &out}
 			_, _ = w.Write([]byte(text[:split]))
 			if n, err := w.Write([]byte(text[split:])); n != len(text)-split || err != nil || out.String() != want {
-				t.Fatalf("%q split at %d: wrote %q (%d, %v), want %q", text, split, &out, n, err, want)
+				t.Fatalf("SafeTerminal.Write(%q) split at %d wrote %q and returned %d, %v, want %q", text, split, &out, n, err, want)
 			}
 		}
 	}
@@ -61,7 +61,7 @@ func TestTaskOutputCannotInjectTerminalControls(t *testing.T) {
 			t.Fatal(err)
 		}
 		if rest := allowed.ReplaceAllString(out.String(), " "); !utf8.ValidString(rest) || strings.ContainsFunc(rest, unicode.IsControl) {
-			t.Fatalf("the terminal received %q", &out)
+			t.Fatalf("the terminal received %q, want valid UTF-8 with only harmless escape sequences", &out)
 		}
 	})
 }
@@ -72,6 +72,6 @@ func TestEscapeFilterAppliesToTerminalsButNotPipes(t *testing.T) {
 	v := NewTextPrinter(Options{Out: &pipe, Err: &terminal, ErrTTY: true, Live: true})
 	err := firstError(v.Print("", &pb.LogChunk{Data: []byte(text)}), v.Print("", &pb.LogChunk{Data: []byte(text), Stderr: true}), v.Close())
 	if err != nil || pipe.String() != text || terminal.String() != "a\ufffd\n" {
-		t.Errorf("the pipe received %q and the terminal %q: %v", &pipe, &terminal, err)
+		t.Errorf("the pipe received %q and the terminal %q (error %v), want raw output in the pipe and filtered output on the terminal", &pipe, &terminal, err)
 	}
 }

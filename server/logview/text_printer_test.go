@@ -17,11 +17,11 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-var rewrite = flag.Bool("rewrite", false, "write what the program says into the files of expected texts")
+var rewrite = flag.Bool("rewrite", false, "update the golden files in testdata")
 
-// play feeds a scripted log to v. The script has one event per line, such as `0 err "50%\r"` for
-// output of rank 0, `beat` for a refresh, and `say text` for a message.
-func play(t *testing.T, v *TextPrinter, log string) {
+// printScriptedLog feeds a scripted log to v. The script has one event per line, such as `0 err
+// "50%\r"` for output of rank 0, `beat` for a refresh, and `say text` for a message.
+func printScriptedLog(t *testing.T, v *TextPrinter, log string) {
 	t.Helper()
 	for line := range strings.Lines(log) {
 		line = strings.TrimSpace(line)
@@ -35,7 +35,7 @@ func play(t *testing.T, v *TextPrinter, log string) {
 		} else {
 			var text string
 			if err := json.Unmarshal([]byte(line[len("0 out "):]), &text); err != nil {
-				t.Fatalf("%s: %v", line, err)
+				t.Fatalf("script line %q is malformed: %v", line, err)
 			}
 			err = v.Print("", &pb.LogChunk{Rank: int32(line[0] - '0'), Stderr: strings.HasPrefix(line[2:], "err"), Data: []byte(text)})
 		}
@@ -48,8 +48,8 @@ func play(t *testing.T, v *TextPrinter, log string) {
 	}
 }
 
-// onScreen returns the text that a terminal displays after it has received written.
-func onScreen(written string) string {
+// renderOnTerminal returns the text that a terminal displays after it has received written.
+func renderOnTerminal(written string) string {
 	terminal := &terminalBuffer{rows: []*terminalRow{{}}}
 	for data := []byte(written); len(data) > 0; {
 		data = data[terminal.consumeToken(data, 0):]
@@ -66,7 +66,7 @@ func onScreen(written string) string {
 func TestTextPrinterMatchesGoldenOutput(t *testing.T) {
 	files, err := filepath.Glob("testdata/*.txt")
 	if err != nil || len(files) == 0 {
-		t.Fatalf("no conversations: %v", err)
+		t.Fatalf("Glob(testdata/*.txt) found no golden files, want at least one (error %v)", err)
 	}
 	for _, file := range files {
 		t.Run(strings.TrimSuffix(filepath.Base(file), ".txt"), func(t *testing.T) {
@@ -79,7 +79,7 @@ func TestTextPrinterMatchesGoldenOutput(t *testing.T) {
 			add := func(name string, o Options, see func(string) string) {
 				var out bytes.Buffer
 				o.Out, o.Err, o.Columns = &out, &out, func() int { return 60 }
-				play(t, NewTextPrinter(o), log)
+				printScriptedLog(t, NewTextPrinter(o), log)
 				got.Files = append(got.Files, txtar.File{Name: name, Data: []byte(see(out.String()))})
 			}
 			same := func(s string) string { return s }
@@ -88,14 +88,14 @@ func TestTextPrinterMatchesGoldenOutput(t *testing.T) {
 			}
 			add("stored", Options{Labels: true}, same)
 			add("in a pipe", Options{Labels: true, Live: true}, same)
-			add("on a terminal", Options{Labels: true, Live: true, OutTTY: true, ErrTTY: true}, onScreen)
+			add("on a terminal", Options{Labels: true, Live: true, OutTTY: true, ErrTTY: true}, renderOnTerminal)
 			add("drawn", Options{Labels: true, Live: true, OutTTY: true, ErrTTY: true}, func(s string) string {
 				return strings.NewReplacer("\x1b", "^", "\r", "<").Replace(s)
 			})
 			if text := txtar.Format(got); *rewrite {
 				err = os.WriteFile(file, text, 0o600)
 			} else if want := txtar.Format(a); !bytes.Equal(text, want) {
-				t.Errorf("it shows\n%s\nand not\n%s", text, want)
+				t.Errorf("TextPrinter output =\n%s\nwant\n%s", text, want)
 			}
 			if err != nil {
 				t.Fatal(err)
@@ -132,13 +132,13 @@ func TestPipedOutputIsNeitherLostNorDuplicated(t *testing.T) {
 		}
 		for line := range strings.Lines(out.String()) {
 			if len(line) < 4 || line[0] != '[' || line[2:4] != "] " {
-				rt.Fatalf("a line without its rank: %q in %q", line, out.String())
+				rt.Fatalf("TextPrinter printed the line %q in %q, want a rank label on every line", line, out.String())
 			}
 			got[line[1]-'0'] += strings.TrimSuffix(line[4:], "\n")
 		}
 		for rank := range wrote {
 			if want := strings.ReplaceAll(wrote[rank], "\n", ""); got[rank] != want {
-				rt.Fatalf("rank %d wrote %q, and %q is shown in %q", rank, want, got[rank], out.String())
+				rt.Fatalf("TextPrinter output for rank %d = %q, want %q; full output: %q", rank, got[rank], want, out.String())
 			}
 		}
 	})
@@ -163,7 +163,7 @@ func TestProgressBarUpdatesAppearInPipe(t *testing.T) {
 			}
 		}
 		if n, least := strings.Count(out.String(), "step"), min(4, int(3000/every)); n < least {
-			t.Errorf("a bar that moves every %d ms was seen %d times in 4 s, want %d: %q", every, n, least, out.String())
+			t.Errorf("a progress bar that updates every %d ms was printed %d times in 4 s, want at least %d: %q", every, n, least, out.String())
 		}
 	}
 }
@@ -190,14 +190,14 @@ func TestSingleRankOutputIsPrintedVerbatim(t *testing.T) {
 			}
 		}
 		if err := v.Close(); err != nil || out.String() != c.want {
-			t.Errorf("%.60q shows %.60q, want %.60q (%v)", c.text, out.String(), c.want, err)
+			t.Errorf("TextPrinter output for %.60q = %.60q, want %.60q (error %v)", c.text, out.String(), c.want, err)
 		}
 	}
 }
 
-// TestLogLinesAreTimestampedAndFilteredByStartTime checks that a line's timestamp is the time at which the
-// line ended. Lines that ended before SinceMS are omitted, as are progress bars that last changed
-// before then.
+// TestLogLinesAreTimestampedAndFilteredByStartTime checks that a line's timestamp is the time at
+// which the line ended. Lines that ended before SinceMS are omitted, as are progress bars that last
+// changed before then.
 func TestLogLinesAreTimestampedAndFilteredByStartTime(t *testing.T) {
 	var out strings.Builder
 	v := NewTextPrinter(Options{Out: &out, Err: &out, Labels: true, Times: TimeOptions{SinceMS: 20, FormatTimestamp: func(ms int64) string { return strconv.FormatInt(ms, 10) }}})
@@ -213,6 +213,6 @@ func TestLogLinesAreTimestampedAndFilteredByStartTime(t *testing.T) {
 		t.Fatal(err)
 	}
 	if want := "20 [0] begun then\n20 [0] new\nllmos: this log was stored without timestamps\n30 [0] half a line\n"; out.String() != want {
-		t.Errorf("it shows\n%s\nand not\n%s", out.String(), want)
+		t.Errorf("TextPrinter output =\n%s\nwant\n%s", out.String(), want)
 	}
 }

@@ -19,34 +19,34 @@ import (
 
 var rewrite = flag.Bool("rewrite", false, "write testdata")
 
-// scripted is a fake metrics.Source for a cluster with two nodes, one running job and one pending
+// fakeSource is a fake metrics.Source for a cluster with two nodes, one running job and one pending
 // job.
-type scripted struct {
-	st    *state.State
-	leads bool
+type fakeSource struct {
+	st       *state.State
+	isLeader bool
 }
 
-func (s *scripted) LocalState() *state.State { return s.st }
-func (s *scripted) ServerStatus() metrics.ServerStatus {
-	return metrics.ServerStatus{ServerID: "s-1", Version: "test", IsLeader: s.leads, Term: 3, Commit: 12, Applied: 11, NowMS: 95_000,
+func (s *fakeSource) LocalState() *state.State { return s.st }
+func (s *fakeSource) ServerStatus() metrics.ServerStatus {
+	return metrics.ServerStatus{ServerID: "s-1", Version: "test", IsLeader: s.isLeader, Term: 3, Commit: 12, Applied: 11, NowMS: 95_000,
 		CertExpiry: time.Unix(2000, 0), CAExpiry: time.Unix(3000, 0), DiskFree: 1 << 30, DiskSize: 4 << 30, LastBackup: time.Unix(70, 0)}
 }
 
-func (s *scripted) NodeSample(node string) *pb.NodeSample {
+func (s *fakeSource) NodeSample(node string) *pb.NodeSample {
 	if node != "n-2" {
 		return nil
 	}
 	return &pb.NodeSample{DiskFreeBytes: 1 << 20}
 }
 
-func (s *scripted) GatewayStats() []gateway.ServiceStats {
+func (s *fakeSource) GatewayStats() []gateway.ServiceStats {
 	var t gateway.RequestStats
 	t.Record(200, 10*time.Millisecond, 2*time.Second)
 	t.Record(503, 0, time.Second)
 	return []gateway.ServiceStats{{ID: "chat-1", Queue: "default", StatsSnapshot: t.Snapshot()}}
 }
 
-func (s *scripted) JobProgress(job string) []*pb.Progress {
+func (s *fakeSource) JobProgress(job string) []*pb.Progress {
 	if job != "train-1" {
 		return nil
 	}
@@ -58,28 +58,28 @@ func (s *scripted) JobProgress(job string) []*pb.Progress {
 	}
 }
 
-func (s *scripted) StalledRanks(job string) []*pb.Stall {
+func (s *fakeSource) StalledRanks(job string) []*pb.Stall {
 	if job != "train-1" {
 		return nil
 	}
 	return []*pb.Stall{{Rank: 1}}
 }
 
-func (s *scripted) ServiceView(job string) *pb.ServiceView {
+func (s *fakeSource) ServiceView(job string) *pb.ServiceView {
 	if job != "chat-1" {
 		return nil
 	}
 	return &pb.ServiceView{Ready: 2, Outstanding: 5, Waiting: 1, RequestsPerS: 1.5, TokensPerS: 200, FailedShare: 0.25}
 }
 
-func serve(name string) *pb.Command {
-	c := submit(name, 1)
+func submitServiceCommand(name string) *pb.Command {
+	c := submitJobCommand(name, 1)
 	spec := c.GetSubmitJob().Spec
 	spec.Kind, spec.Roles[0].Ports, spec.Service = pb.JobKind_JOB_KIND_SERVICE, []string{"http"}, &pb.ServiceSpec{ReplicasMin: 3, ReplicasMax: 3}
 	return c
 }
 
-func node(id, name string) *pb.Command {
+func registerNodeCommand(id, name string) *pb.Command {
 	n := &pb.Node{Id: id, Name: name, Addr: name + ":7301", BootId: "b", CpuMilli: 8000, MemoryBytes: 16 << 30, PortMin: 20000, PortMax: 20100}
 	n.Devices = []*pb.Device{{Id: id + ".0", Kind: "gpu", Vendor: "scripted", Model: "H100-80GB", MemoryBytes: 80 << 30, Health: pb.DeviceHealth_DEVICE_HEALTH_OK, NumaNode: -1}}
 	if n.DiskBytes = 1 << 40; id == "n-3" {
@@ -88,14 +88,14 @@ func node(id, name string) *pb.Command {
 	return &pb.Command{Op: &pb.Command_RegisterNode{RegisterNode: &pb.RegisterNode{Node: n}}}
 }
 
-func submit(name string, count int32) *pb.Command {
+func submitJobCommand(name string, count int32) *pb.Command {
 	spec := &pb.JobSpec{Name: name, Kind: pb.JobKind_JOB_KIND_BATCH, Priority: 50, Roles: []*pb.RoleSpec{{Name: "worker", Count: count, Command: []string{"true"},
 		Resources: &pb.Resources{CpuMilli: 1000, MemoryBytes: 1 << 30, Gpus: 1}}}}
 	return &pb.Command{Op: &pb.Command_SubmitJob{SubmitJob: &pb.SubmitJob{Spec: spec, User: "u"}}}
 }
 
-// cluster builds the test cluster's state by applying a few commands.
-func cluster(t *testing.T, more ...*pb.Command) *state.State {
+// newClusterState builds the test cluster's state by applying a few commands.
+func newClusterState(t *testing.T, more ...*pb.Command) *state.State {
 	t.Helper()
 	f := fsm.New()
 	place := func(node, device string) *pb.TaskPlacement {
@@ -106,20 +106,20 @@ func cluster(t *testing.T, more ...*pb.Command) *state.State {
 	index := uint64(0)
 	for _, c := range append([]*pb.Command{
 		{Op: &pb.Command_InitCluster{InitCluster: &pb.InitCluster{Meta: &pb.ClusterMeta{ClusterId: "c-000000000001", Name: "test", StateVersion: fsm.StateVersion}}}},
-		node("n-1", "gpu-1"), node("n-2", "gpu-2"), node("n-3", "gpu-3"), submit("train", 2), submit("waits", 1), serve("chat"),
+		registerNodeCommand("n-1", "gpu-1"), registerNodeCommand("n-2", "gpu-2"), registerNodeCommand("n-3", "gpu-3"), submitJobCommand("train", 2), submitJobCommand("waits", 1), submitServiceCommand("chat"),
 		{Op: &pb.Command_ApplyPlan{ApplyPlan: &pb.ApplyPlan{Gangs: []*pb.GangPlacement{gang}}}},
-		submit("regretted", 1), {Op: &pb.Command_StopJob{StopJob: &pb.StopJob{JobId: "regretted-1"}}},
+		submitJobCommand("regretted", 1), {Op: &pb.Command_StopJob{StopJob: &pb.StopJob{JobId: "regretted-1"}}},
 		{Op: &pb.Command_Collect{Collect: &pb.Collect{JobsFinishedBeforeMs: 1 << 40, Limit: 10}}},
 		{Op: &pb.Command_ChangeCluster{ChangeCluster: &pb.ChangeCluster{Saved: true}}},
 	}, more...) {
 		index++
 		for _, r := range f.Apply(index, &pb.Entry{TimeMs: int64(index) * 1000, Commands: []*pb.Command{c}}) {
 			if r.Fault != nil {
-				t.Fatal(r.Fault)
+				t.Fatalf("Apply() of a setup command failed: %v", r.Fault)
 			}
 			for _, g := range r.Gangs {
 				if g.Fault != nil {
-					t.Fatal(g.Fault)
+					t.Fatalf("placing a gang in the test cluster failed: %v", g.Fault)
 				}
 			}
 		}
@@ -127,19 +127,19 @@ func cluster(t *testing.T, more ...*pb.Command) *state.State {
 	return f.State()
 }
 
-// ours matches the llmos metrics, which excludes the Go runtime and process metrics.
-var ours = regexp.MustCompile(`(?m)^llmos_.*$`)
+// llmosMetricLine matches the llmos metrics, which excludes the Go runtime and process metrics.
+var llmosMetricLine = regexp.MustCompile(`(?m)^llmos_.*$`)
 
-func scrape(src metrics.Source) string {
+func scrapeMetrics(src metrics.Source) string {
 	answer := httptest.NewRecorder()
 	metrics.Handler(src).ServeHTTP(answer, httptest.NewRequest("GET", "/metrics", nil))
-	return strings.Join(ours.FindAllString(answer.Body.String(), -1), "\n") + "\n"
+	return strings.Join(llmosMetricLine.FindAllString(answer.Body.String(), -1), "\n") + "\n"
 }
 
 // TestLeaderMetricsMatchGoldenFile compares all metrics of a small cluster with
 // testdata/figures.txt. Run it with -rewrite to update that file.
 func TestLeaderMetricsMatchGoldenFile(t *testing.T) {
-	got := scrape(&scripted{st: cluster(t), leads: true})
+	got := scrapeMetrics(&fakeSource{st: newClusterState(t), isLeader: true})
 	const path = "testdata/figures.txt"
 	if *rewrite {
 		if err := os.WriteFile(path, []byte(got), 0o644); err != nil {
@@ -151,25 +151,25 @@ func TestLeaderMetricsMatchGoldenFile(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got != string(want) {
-		t.Errorf("got:\n%s\nwant:\n%s", got, want)
+		t.Errorf("the leader's metrics do not match the golden file\ngot:\n%s\nwant:\n%s", got, want)
 	}
 }
 
 // TestFollowerExportsOnlyServerMetrics checks that a follower omits job and task metrics, so that a
 // sum over all servers counts each job once.
 func TestFollowerExportsOnlyServerMetrics(t *testing.T) {
-	got := scrape(&scripted{st: cluster(t)})
+	got := scrapeMetrics(&fakeSource{st: newClusterState(t)})
 	if strings.Contains(got, "llmos_jobs") || strings.Contains(got, "llmos_task") || !strings.Contains(got, "llmos_server_applied_index 11") {
-		t.Errorf("a follower shows:\n%s", got)
+		t.Errorf("the follower exports these metrics, want server metrics and no job or task metrics:\n%s", got)
 	}
 }
 
 func TestReinstalledHostHasSeparateSeries(t *testing.T) {
 	silent := &pb.Command{Op: &pb.Command_SetNodeState{SetNodeState: &pb.SetNodeState{NodeId: "n-3", State: pb.NodeState_NODE_STATE_SILENT}}}
-	again := node("n-0", "gpu-3")
+	again := registerNodeCommand("n-0", "gpu-3")
 	again.GetRegisterNode().Node.Unfit = "its disk is full"
-	got := scrape(&scripted{st: cluster(t, silent, again), leads: true})
+	got := scrapeMetrics(&fakeSource{st: newClusterState(t, silent, again), isLeader: true})
 	if !strings.Contains(got, `llmos_node_unfit{node="gpu-3"} 1`) || !strings.Contains(got, `llmos_node_unfit{node="n-3"} 1`) {
-		t.Errorf("want the new node by name and the old node by ID, got:\n%s", got)
+		t.Errorf("the metrics lack llmos_node_unfit series, want the new node by name and the old node by ID:\n%s", got)
 	}
 }

@@ -10,9 +10,9 @@ import (
 	"llmos/server/metrics"
 )
 
-// at returns the progress of a rank that last advanced secondsAgo before the evaluation time of
-// 1,000 seconds.
-func at(rank int32, step int64, secondsAgo int64) metrics.RankProgress {
+// newRankProgress returns the progress of a rank that last advanced secondsAgo before the
+// evaluation time of 1,000 seconds.
+func newRankProgress(rank int32, step int64, secondsAgo int64) metrics.RankProgress {
 	return metrics.RankProgress{Rank: rank, Step: step, Steps: 1000, LastAdvanceMS: (1000 - secondsAgo) * 1000, StepDurationMS: 1000}
 }
 
@@ -24,16 +24,16 @@ func TestStallDetectionReportsLaggingRanks(t *testing.T) {
 		want  string
 	}{
 		{"nobody tells", nil, ""},
-		{"all move", []metrics.RankProgress{at(0, 120, 1), at(1, 119, 2), at(2, 120, 0)}, ""},
-		{"one has fallen behind while the others move", []metrics.RankProgress{at(0, 200, 0), at(1, 120, 80), at(2, 201, 0)}, "1 at 120 of 201"},
-		{"one holds up all others, which wait for it", []metrics.RankProgress{at(0, 120, 45), at(1, 119, 46), at(2, 120, 45)}, "1 at 119 of 120"},
-		{"two do", []metrics.RankProgress{at(0, 120, 45), at(1, 119, 46), at(2, 119, 46)}, "1 at 119 of 120; 2 at 119 of 120"},
-		{"not for long yet", []metrics.RankProgress{at(0, 120, 20), at(1, 119, 21)}, ""},
-		{"long, but not for steps as slow as these", []metrics.RankProgress{slow(at(0, 120, 300)), slow(at(1, 119, 310))}, ""},
-		{"all at one step, for long", []metrics.RankProgress{at(0, 120, 200), at(1, 120, 201)}, "-1 at 120 of 120"},
-		{"all at one step, as when they save themselves", []metrics.RankProgress{at(0, 120, 90), at(1, 120, 90)}, ""},
-		{"one alone, for long", []metrics.RankProgress{at(0, 120, 200)}, "-1 at 120 of 120"},
-		{"done", []metrics.RankProgress{at(0, 1000, 500), at(1, 1000, 500)}, ""},
+		{"all move", []metrics.RankProgress{newRankProgress(0, 120, 1), newRankProgress(1, 119, 2), newRankProgress(2, 120, 0)}, ""},
+		{"one has fallen behind while the others move", []metrics.RankProgress{newRankProgress(0, 200, 0), newRankProgress(1, 120, 80), newRankProgress(2, 201, 0)}, "1 at 120 of 201"},
+		{"one holds up all others, which wait for it", []metrics.RankProgress{newRankProgress(0, 120, 45), newRankProgress(1, 119, 46), newRankProgress(2, 120, 45)}, "1 at 119 of 120"},
+		{"two do", []metrics.RankProgress{newRankProgress(0, 120, 45), newRankProgress(1, 119, 46), newRankProgress(2, 119, 46)}, "1 at 119 of 120; 2 at 119 of 120"},
+		{"not for long yet", []metrics.RankProgress{newRankProgress(0, 120, 20), newRankProgress(1, 119, 21)}, ""},
+		{"long, but not for steps as slow as these", []metrics.RankProgress{slow(newRankProgress(0, 120, 300)), slow(newRankProgress(1, 119, 310))}, ""},
+		{"all at one step, for long", []metrics.RankProgress{newRankProgress(0, 120, 200), newRankProgress(1, 120, 201)}, "-1 at 120 of 120"},
+		{"all at one step, as when they save themselves", []metrics.RankProgress{newRankProgress(0, 120, 90), newRankProgress(1, 120, 90)}, ""},
+		{"one alone, for long", []metrics.RankProgress{newRankProgress(0, 120, 200)}, "-1 at 120 of 120"},
+		{"done", []metrics.RankProgress{newRankProgress(0, 1000, 500), newRankProgress(1, 1000, 500)}, ""},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			var got []string
@@ -41,7 +41,7 @@ func TestStallDetectionReportsLaggingRanks(t *testing.T) {
 				got = append(got, fmt.Sprintf("%d at %d of %d", s.Rank, s.Step, s.FrontStep))
 			}
 			if text := strings.Join(got, "; "); text != c.want {
-				t.Errorf("got %q, want %q", text, c.want)
+				t.Errorf("DetectStalls() = %q, want %q", text, c.want)
 			}
 		})
 	}
@@ -54,13 +54,13 @@ func TestStallIsBlamedOnlyOnIdleLaggingRanks(t *testing.T) {
 		var ranks []metrics.RankProgress
 		maxStep := int64(0)
 		for i := range rapid.Int32Range(0, 6).Draw(t, "ranks") {
-			r := at(i, rapid.Int64Range(1, 5).Draw(t, "step"), rapid.Int64Range(0, 400).Draw(t, "ago"))
+			r := newRankProgress(i, rapid.Int64Range(1, 5).Draw(t, "step"), rapid.Int64Range(0, 400).Draw(t, "ago"))
 			maxStep = max(maxStep, r.Step)
 			ranks = append(ranks, r)
 		}
 		for _, s := range metrics.DetectStalls(ranks, 1_000_000) {
 			if s.Rank >= 0 && (s.Step == maxStep || s.SinceMs > 1_000_000-30_000) {
-				t.Fatalf("%v of %v", s, ranks)
+				t.Fatalf("DetectStalls() reported %v for ranks %v, want only lagging ranks that are idle for 30 s", s, ranks)
 			}
 		}
 	})

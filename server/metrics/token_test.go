@@ -32,7 +32,7 @@ func TestMetricsEndpointRequiresValidToken(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		go func() { _ = metrics.Serve(t.Context(), l, &scripted{st: state.New()}, c.token) }()
+		go func() { _ = metrics.Serve(t.Context(), l, &fakeSource{st: state.New()}, c.token) }()
 		req, _ := http.NewRequest(http.MethodGet, "http://"+l.Addr().String()+c.path, nil)
 		req.Header.Set("Authorization", c.header)
 		resp, err := http.DefaultClient.Do(req)
@@ -42,7 +42,7 @@ func TestMetricsEndpointRequiresValidToken(t *testing.T) {
 		body, _ := io.ReadAll(resp.Body)
 		resp.Body.Close()
 		if resp.StatusCode != c.want || strings.Contains(string(body), "llmos_") != (c.want == 200) {
-			t.Errorf("%+v: status %d, body %.80q", c, resp.StatusCode, body)
+			t.Errorf("case %+v: the metrics endpoint returned status %d and body %.80q, want status %d and metrics only with 200", c, resp.StatusCode, body, c.want)
 		}
 	}
 }
@@ -60,7 +60,7 @@ func TestMetricsTokenIsReadFromFile(t *testing.T) {
 			got = err.Error()
 		}
 		if got != want {
-			t.Errorf("%.40q: got %q, want %q", content, got, want)
+			t.Errorf("ReadTokenFile() with content %.40q = %q, want %q", content, got, want)
 		}
 	}
 }

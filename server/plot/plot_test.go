@@ -13,17 +13,17 @@ import (
 	"llmos/server/plot"
 )
 
-// outDir returns the directory for the charts that the tests draw. Set PLOT_OUT to keep the charts
-// for inspection.
-func outDir(t *testing.T) string {
+// chartOutputDir returns the directory for the charts that the tests draw. Set PLOT_OUT to keep the
+// charts for inspection.
+func chartOutputDir(t *testing.T) string {
 	if dir := os.Getenv("PLOT_OUT"); dir != "" {
 		return dir
 	}
 	return t.TempDir()
 }
 
-// wave returns a deterministic series of n points over the given number of hours.
-func wave(name string, n int, hours, level, swing float64) plot.Series {
+// waveSeries returns a deterministic series of n points over the given number of hours.
+func waveSeries(name string, n int, hours, level, swing float64) plot.Series {
 	s := plot.Series{Name: name}
 	for i := range n {
 		x := hours * float64(i) / float64(n)
@@ -33,7 +33,7 @@ func wave(name string, n int, hours, level, swing float64) plot.Series {
 	return s
 }
 
-func skewed(name string, n int, middle, sigma float64) plot.Series {
+func skewedSeries(name string, n int, middle, sigma float64) plot.Series {
 	s := plot.Series{Name: name}
 	for i := range n {
 		u := (float64(i) + 0.5) / float64(n)
@@ -42,7 +42,7 @@ func skewed(name string, n int, middle, sigma float64) plot.Series {
 	return s
 }
 
-func gantt(rows, perRow int) ([]string, []plot.GanttBar) {
+func newGanttRows(rows, perRow int) ([]string, []plot.GanttBar) {
 	names := make([]string, rows)
 	var bars []plot.GanttBar
 	for r := range rows {
@@ -58,8 +58,8 @@ func gantt(rows, perRow int) ([]string, []plot.GanttBar) {
 	return names, bars
 }
 
-// drawings returns functions that draw each kind of chart, in a simple and a crowded variant.
-func drawings() map[string]func(file string) error {
+// chartWriters returns functions that draw each kind of chart, in a simple and a crowded variant.
+func chartWriters() map[string]func(file string) error {
 	band := plot.Band{Name: "compute: 10.0 + 1.00 t cores", Observed: 60, Beyond: 100}
 	dots := plot.Series{Name: "samples"}
 	for x := 0.0; x <= 100; x++ {
@@ -73,26 +73,26 @@ func drawings() map[string]func(file string) error {
 	return map[string]func(string) error{
 		"steps": func(f string) error {
 			return plot.WriteStepChart("GPU utilisation by policy", "GPUs allocated (%)",
-				[]plot.Series{wave("fifo", 80, 48, 62, 9), wave("fifo + easy backfill", 80, 48, 74, 8), wave("llmos", 80, 48, 88, 5)}, f)
+				[]plot.Series{waveSeries("fifo", 80, 48, 62, 9), waveSeries("fifo + easy backfill", 80, 48, 74, 8), waveSeries("llmos", 80, 48, 88, 5)}, f)
 		},
 		"steps-dense": func(f string) error {
-			return plot.WriteStepChart("Queued jobs", "jobs", []plot.Series{wave("fifo", 9000, 1800, 14_000, 3000), wave("llmos", 9000, 1800, 6000, 2500)}, f)
+			return plot.WriteStepChart("Queued jobs", "jobs", []plot.Series{waveSeries("fifo", 9000, 1800, 14_000, 3000), waveSeries("llmos", 9000, 1800, 6000, 2500)}, f)
 		},
 		"steps-short": func(f string) error {
-			return plot.WriteStepChart("Queued jobs", "jobs", []plot.Series{wave("llmos", 30, 1.2, 3, 2)}, f)
+			return plot.WriteStepChart("Queued jobs", "jobs", []plot.Series{waveSeries("llmos", 30, 1.2, 3, 2)}, f)
 		},
 		"distribution": func(f string) error {
-			return plot.WriteCDFChart("Job completion time", "hours", []plot.Series{skewed("fifo", 9000, 4, 0.9), skewed("tiresias", 9000, 1.4, 0.8), skewed("llmos", 9000, 0.7, 0.7)}, f)
+			return plot.WriteCDFChart("Job completion time", "hours", []plot.Series{skewedSeries("fifo", 9000, 4, 0.9), skewedSeries("tiresias", 9000, 1.4, 0.8), skewedSeries("llmos", 9000, 0.7, 0.7)}, f)
 		},
 		"distribution-few": func(f string) error {
-			return plot.WriteCDFChart("Job completion time", "hours", []plot.Series{skewed("llmos", 12, 3, 0.2)}, f)
+			return plot.WriteCDFChart("Job completion time", "hours", []plot.Series{skewedSeries("llmos", 12, 3, 0.2)}, f)
 		},
 		"gantt": func(f string) error {
-			rows, bars := gantt(12, 9)
+			rows, bars := newGanttRows(12, 9)
 			return plot.WriteGanttChart("Cluster: llmos", rows, bars, f)
 		},
 		"gantt-dense": func(f string) error {
-			rows, bars := gantt(70, 60)
+			rows, bars := newGanttRows(70, 60)
 			return plot.WriteGanttChart("Cluster: llmos", rows, bars, f)
 		},
 		"bands": func(f string) error {
@@ -107,8 +107,8 @@ func drawings() map[string]func(file string) error {
 }
 
 func TestEveryChartKindRendersToSVGAndPNG(t *testing.T) {
-	dir := outDir(t)
-	for name, draw := range drawings() {
+	dir := chartOutputDir(t)
+	for name, draw := range chartWriters() {
 		t.Run(name, func(t *testing.T) {
 			svg, raster := filepath.Join(dir, name+".svg"), filepath.Join(dir, name+".png")
 			if err := draw(svg); err != nil {
@@ -118,24 +118,24 @@ func TestEveryChartKindRendersToSVGAndPNG(t *testing.T) {
 				if err := draw(raster); err != nil {
 					t.Fatal(err)
 				}
-				checkInked(t, raster)
+				checkImageNotBlank(t, raster)
 			}
 			text, err := os.ReadFile(svg)
 			if err != nil {
 				t.Fatal(err)
 			}
 			if bytes.Contains(text, []byte("NaN")) || bytes.Contains(text, []byte("Inf")) {
-				t.Errorf("%s holds coordinates that are no numbers", svg)
+				t.Errorf("%s contains NaN or Inf, want finite coordinates", svg)
 			}
 			if len(text) > 4<<20 {
-				t.Errorf("%s has %d bytes", svg, len(text))
+				t.Errorf("%s has %d bytes, want at most 4 MiB", svg, len(text))
 			}
 		})
 	}
 }
 
-// checkInked checks that the image has the expected size and is not mostly blank.
-func checkInked(t *testing.T, file string) {
+// checkImageNotBlank checks that the image has the expected size and is not mostly blank.
+func checkImageNotBlank(t *testing.T, file string) {
 	t.Helper()
 	f, err := os.Open(file)
 	if err != nil {
@@ -155,13 +155,13 @@ func checkInked(t *testing.T, file string) {
 		}
 	}
 	if share := float64(64*inked) / float64(b.Dx()*b.Dy()); b.Dx() != 1440 || share < 0.005 {
-		t.Errorf("%s: %v with %.2f %% inked", file, b, 100*share)
+		t.Errorf("%s has bounds %v and %.2f%% non-blank pixels, want width 1440 and at least 0.5%%", file, b, 100*share)
 	}
 }
 
 func TestChartRenderingIsDeterministic(t *testing.T) {
 	dir := t.TempDir()
-	for name, draw := range drawings() {
+	for name, draw := range chartWriters() {
 		a, b := filepath.Join(dir, "a.svg"), filepath.Join(dir, "b.svg")
 		if err := draw(a); err != nil {
 			t.Fatal(err)
@@ -172,7 +172,7 @@ func TestChartRenderingIsDeterministic(t *testing.T) {
 		x, _ := os.ReadFile(a)
 		y, _ := os.ReadFile(b)
 		if !bytes.Equal(x, y) {
-			t.Errorf("%s: two drawings of one input differ", name)
+			t.Errorf("%s: rendering the same input twice produced different files, want identical files", name)
 		}
 	}
 }
@@ -200,10 +200,10 @@ func TestInvalidChartInputIsRejectedWithoutOutput(t *testing.T) {
 		{"band", "unequal length", plot.WriteBandChart("t", "x", "y", []plot.Band{{X: []float64{1}}}, nil, file)},
 	} {
 		if c.err == nil || !strings.Contains(c.err.Error(), c.want) {
-			t.Errorf("%s: got %v, want %q in it", c.name, c.err, c.want)
+			t.Errorf("%s: writing the chart returned %v, want an error that contains %q", c.name, c.err, c.want)
 		}
 		if _, err := os.Stat(file); err == nil {
-			t.Fatalf("%s: a refused drawing left a file", c.name)
+			t.Fatalf("%s: the rejected chart left an output file, want none", c.name)
 		}
 	}
 }
@@ -229,10 +229,10 @@ func TestChartsRenderEdgeCaseInput(t *testing.T) {
 		"<markup> text": plot.WriteStepChart("a < b & c", "y", []plot.Series{{Name: "<script>", X: []float64{0, 1}, Y: []float64{1, 2}}}, file),
 	} {
 		if err != nil {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: writing the chart failed: %v", name, err)
 		}
 		if raw, _ := os.ReadFile(file); bytes.Contains(raw, []byte("<script>")) {
-			t.Errorf("%s: text reaches the SVG as markup", name)
+			t.Errorf("%s: the SVG contains <script> unescaped, want escaped text", name)
 		}
 	}
 }

@@ -13,24 +13,24 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// consoleBackend is a fake cluster with one job, which stores the last submitted spec.
-type consoleBackend struct {
+// fakeConsoleBackend is a fake cluster with one job, which stores the last submitted spec.
+type fakeConsoleBackend struct {
 	pb.UnimplementedClusterServiceServer
 	pb.UnimplementedAccessServiceServer
 	view      *pb.JobView
 	submitted *pb.JobSpec
 }
 
-func (b *consoleBackend) GetJob(context.Context, *pb.GetJobRequest) (*pb.JobView, error) {
+func (b *fakeConsoleBackend) GetJob(context.Context, *pb.GetJobRequest) (*pb.JobView, error) {
 	return b.view, nil
 }
 
-func (b *consoleBackend) SubmitJob(_ context.Context, req *pb.SubmitJobRequest) (*pb.SubmitJobResponse, error) {
+func (b *fakeConsoleBackend) SubmitJob(_ context.Context, req *pb.SubmitJobRequest) (*pb.SubmitJobResponse, error) {
 	b.submitted = req.Spec
 	return &pb.SubmitJobResponse{}, nil
 }
 
-func (b *consoleBackend) ListPeople(_ context.Context, req *pb.ListPeopleRequest) (*pb.ListPeopleResponse, error) {
+func (b *fakeConsoleBackend) ListPeople(_ context.Context, req *pb.ListPeopleRequest) (*pb.ListPeopleResponse, error) {
 	resp := &pb.ListPeopleResponse{Caller: "u-bob", Names: map[string]string{}, People: []*pb.PersonView{{}}}
 	for _, id := range req.NameIds {
 		resp.Names[id] = strings.TrimPrefix(id, "u-")
@@ -38,37 +38,37 @@ func (b *consoleBackend) ListPeople(_ context.Context, req *pb.ListPeopleRequest
 	return resp, nil
 }
 
-func (b *consoleBackend) handler() http.Handler {
+func (b *fakeConsoleBackend) handler() http.Handler {
 	services := &LocalInvoker{}
 	registrar := services.TeeRegistrar(grpc.NewServer())
 	pb.RegisterClusterServiceServer(registrar, b)
 	pb.RegisterAccessServiceServer(registrar, b)
-	return newHandler(services, source{fsm.New()})
+	return newHandler(services, fakeLeader{fsm.New()})
 }
 
 func TestDownloadedJobFileSubmitsSameJob(t *testing.T) {
 	spec := &pb.JobSpec{GenerateName: "echo", Kind: pb.JobKind_JOB_KIND_BATCH, Priority: 70, Roles: []*pb.RoleSpec{{Name: "worker", Count: 2, Command: []string{"echo", "a: b"}}}}
-	b := &consoleBackend{view: &pb.JobView{Job: &pb.Job{Spec: spec}, EnvHidden: true}}
-	site := b.handler()
-	file := answer(site, request("GET", "/api/v1/jobs/echo-1/file", ""))
+	b := &fakeConsoleBackend{view: &pb.JobView{Job: &pb.Job{Spec: spec}, EnvHidden: true}}
+	handler := b.handler()
+	file := serveRequest(handler, newUserRequest("GET", "/api/v1/jobs/echo-1/file", ""))
 	if file.Code != http.StatusOK || !strings.HasPrefix(file.Body.String(), hiddenEnvComment) {
-		t.Fatalf("got %d: %s", file.Code, file.Body)
+		t.Fatalf("GET of the job file returned status %d and %s, want 200 and a file that starts with the hidden-environment comment", file.Code, file.Body)
 	}
-	w := answer(site, request("POST", "/api/v1/jobs", file.Body.String(), "Content-Type: "+file.Header().Get("Content-Type"), "Content-Disposition: "+file.Header().Get("Content-Disposition")))
+	w := serveRequest(handler, newUserRequest("POST", "/api/v1/jobs", file.Body.String(), "Content-Type: "+file.Header().Get("Content-Type"), "Content-Disposition: "+file.Header().Get("Content-Disposition")))
 	if !proto.Equal(b.submitted, spec) {
-		t.Errorf("%s\nsubmitted %v (%s); want %v", file.Body, b.submitted, w.Body, spec)
+		t.Errorf("POST of the downloaded job file\n%s\nsubmitted %v (response %s), want %v", file.Body, b.submitted, w.Body, spec)
 	}
 }
 
 func TestUserNamesEndpointReturnsOnlyRequestedNames(t *testing.T) {
-	site := (&consoleBackend{}).handler()
-	w := answer(site, request("GET", "/api/v1/users:names?name_ids=u-ann&name_ids=u-joe", ""))
+	handler := (&fakeConsoleBackend{}).handler()
+	w := serveRequest(handler, newUserRequest("GET", "/api/v1/users:names?name_ids=u-ann&name_ids=u-joe", ""))
 	if want := `{"caller":"u-bob","names":{"u-ann":"ann","u-joe":"joe"}}` + "\n"; w.Body.String() != want {
-		t.Errorf("got %d %s; want %s", w.Code, w.Body, want)
+		t.Errorf("GET users:names returned status %d and %s, want %s", w.Code, w.Body, want)
 	}
 	for _, query := range []string{"", "?name_ids=%ff"} {
-		if w := answer(site, request("GET", "/api/v1/users:names"+query, "")); w.Code != http.StatusBadRequest {
-			t.Errorf("%q: got %d %s; want 400", query, w.Code, w.Body)
+		if w := serveRequest(handler, newUserRequest("GET", "/api/v1/users:names"+query, "")); w.Code != http.StatusBadRequest {
+			t.Errorf("GET users:names%s returned status %d and %s, want 400", query, w.Code, w.Body)
 		}
 	}
 }

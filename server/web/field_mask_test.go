@@ -11,7 +11,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-func nodes() *pb.ListNodesResponse {
+func sampleNodeList() *pb.ListNodesResponse {
 	return &pb.ListNodesResponse{Index: 1 << 60, Nodes: []*pb.NodeView{
 		{Tasks: 2, Node: &pb.Node{Name: `<b>"\ ` + "\u202e\n", State: 99, CpuMilli: 5, KeySha256: []byte{1, 255}, Labels: map[string]string{"b": "2", "a": "1"},
 			Devices: []*pb.Device{{Id: "d", Health: pb.DeviceHealth_DEVICE_HEALTH_OK, Index: -3}}}},
@@ -21,7 +21,7 @@ func nodes() *pb.ListNodesResponse {
 
 func TestResponseWithoutFieldMaskMatchesProtojson(t *testing.T) {
 	rank := int32(0)
-	for _, m := range []proto.Message{nodes(), &pb.GetSeriesRequest{}, &pb.GetSeriesRequest{Rank: &rank}, &pb.GetSeriesResponse{Series: []*pb.Series{{AtS: []float64{0.1, 1e300}}}},
+	for _, m := range []proto.Message{sampleNodeList(), &pb.GetSeriesRequest{}, &pb.GetSeriesRequest{Rank: &rank}, &pb.GetSeriesResponse{Series: []*pb.Series{{AtS: []float64{0.1, 1e300}}}},
 		&pb.ServerMessage{Message: &pb.ServerMessage_Welcome{}}, &pb.JobView{Job: &pb.Job{Spec: &pb.JobSpec{Roles: []*pb.RoleSpec{{Env: map[string]string{"A": "é"}}}}}}} {
 		want, err := protojson.MarshalOptions{UseProtoNames: true, EmitUnpopulated: true}.Marshal(m)
 		if err != nil {
@@ -30,13 +30,13 @@ func TestResponseWithoutFieldMaskMatchesProtojson(t *testing.T) {
 		got := fullFieldMask(m.ProtoReflect().Descriptor()).marshalMessage(m.ProtoReflect())
 		var a, b any
 		if err := json.Unmarshal(got, &a); err != nil {
-			t.Fatalf("%v: %s", err, got)
+			t.Fatalf("marshalMessage() returned invalid JSON: %v: %s", err, got)
 		}
 		if err := json.Unmarshal(want, &b); err != nil {
 			t.Fatal(err)
 		}
 		if !reflect.DeepEqual(a, b) {
-			t.Errorf("got  %s\nwant %s", got, want)
+			t.Errorf("marshalMessage() = %s\nwant the protojson result %s", got, want)
 		}
 	}
 }
@@ -56,10 +56,10 @@ func TestFieldMaskSelectsFieldsAndRejectsUnknown(t *testing.T) {
 		if err != nil {
 			got = err.Error()
 		} else {
-			got = string(f.marshalMessage(nodes().ProtoReflect()))
+			got = string(f.marshalMessage(sampleNodeList().ProtoReflect()))
 		}
 		if got != c.want && (len(c.want) > len(got) || got[:len(c.want)] != c.want) {
-			t.Errorf("%s:\n got %s\nwant %s", c.fields, got, c.want)
+			t.Errorf("the field mask %q produced\n%s\nwant %s", c.fields, got, c.want)
 		}
 	}
 }

@@ -12,11 +12,11 @@ import (
 )
 
 func TestInvalidSessionCookieGetsClearError(t *testing.T) {
-	s := &apiHandler{src: source{fsm.New()}}
+	s := &apiHandler{src: fakeLeader{fsm.New()}}
 	now := s.src.Now()
 	good := s.signSession(browserSession{"p-1", "web-1", now.Add(time.Hour)})
 	if g, ok := s.verifySession(good); !ok || g.userID != "p-1" || g.memberID != "web-1" || !g.expiresAt.Equal(now.Add(time.Hour)) {
-		t.Errorf("a cookie of ours is read as %v, %t", g, ok)
+		t.Errorf("verifySession() of a valid cookie = %v, %t, want the signed session and true", g, ok)
 	}
 	for _, c := range []struct{ why, cookie, want string }{
 		{"it is over", s.signSession(browserSession{"p-1", "web-1", now}), "your session has expired (hint: ask for a new login link, or run this command on a machine where you are logged in: llmos console)"},
@@ -27,8 +27,8 @@ func TestInvalidSessionCookieGetsClearError(t *testing.T) {
 		r := httptest.NewRequest("GET", "/api/v1/jobs", nil)
 		r.TLS = &tls.ConnectionState{}
 		r.Header.Set("Cookie", sessionCookieName+"="+c.cookie)
-		if w := answer(newSite(&cluster{}), r); w.Code != 401 || fault.Of(said(t, w)).Error() != c.want {
-			t.Errorf("%s: %d %s", c.why, w.Code, w.Body)
+		if w := serveRequest(newTestHandler(&fakeClusterService{}), r); w.Code != 401 || fault.Of(decodeErrorResponse(t, w)).Error() != c.want {
+			t.Errorf("%s: the API returned status %d and %s, want 401 and %q", c.why, w.Code, w.Body, c.want)
 		}
 	}
 }
@@ -41,13 +41,13 @@ func TestInvalidLoginLinkIsRejected(t *testing.T) {
 	}{
 		{"", 400, "code: cannot read the login code from the request: EOF"},
 		{`{"code": "ABC"}`, 403, "this login link is incomplete (hint: copy the entire link, including the part after the #)"},
-		{`{"code": "llmos1.` + testCluster + "." + strings.Repeat("a", 52) + ".t-1." + strings.Repeat("a", 32) + `"}`, 403, "this login link has expired or was already used (hint: ask the sender for a new link)"},
+		{`{"code": "llmos1.` + testClusterID + "." + strings.Repeat("a", 52) + ".t-1." + strings.Repeat("a", 32) + `"}`, 403, "this login link has expired or was already used (hint: ask the sender for a new link)"},
 		{`{"code": "` + strings.Repeat("a", maxLoginBodyBytes) + `"}`, 400, "code: cannot read the login code from the request: http: request body too large"},
 	} {
 		r := httptest.NewRequest("POST", "/session", strings.NewReader(c.body))
 		r.TLS = &tls.ConnectionState{}
-		if w := answer(newSite(&cluster{}), r); w.Code != c.status || fault.Of(said(t, w)).Error() != c.want {
-			t.Errorf("%.80s: %d %s", c.body, w.Code, w.Body)
+		if w := serveRequest(newTestHandler(&fakeClusterService{}), r); w.Code != c.status || fault.Of(decodeErrorResponse(t, w)).Error() != c.want {
+			t.Errorf("POST /session with %.80s returned status %d and %s, want %d and %q", c.body, w.Code, w.Body, c.status, c.want)
 		}
 	}
 }

@@ -25,67 +25,67 @@ import (
 	"llmos/transport"
 )
 
-const testCluster = "c-test"
+const testClusterID = "c-test"
 
-// cluster is a fake ClusterService that returns the responses that a test configures, and records
-// its calls.
-type cluster struct {
+// fakeClusterService is a fake ClusterService that returns the responses that a test configures,
+// and records its calls.
+type fakeClusterService struct {
 	pb.UnimplementedClusterServiceServer
-	fail  error
-	watch func(req *pb.WatchJobRequest, stream grpc.ServerStreamingServer[pb.JobView]) error
-	logs  []*pb.LogChunk
-	left  chan struct{} // closed when the client of an Exec call has disconnected
+	fail      error
+	watch     func(req *pb.WatchJobRequest, stream grpc.ServerStreamingServer[pb.JobView]) error
+	logs      []*pb.LogChunk
+	execEnded chan struct{} // closed when the client of an Exec call has disconnected
 
-	mu    sync.Mutex
-	calls []string
-	asked proto.Message
-	by    string
+	mu          sync.Mutex
+	calls       []string
+	lastRequest proto.Message
+	by          string
 }
 
-func (c *cluster) unary(ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
-	c.note(ctx, info.FullMethod, req.(proto.Message))
+func (c *fakeClusterService) interceptUnary(ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
+	c.recordCall(ctx, info.FullMethod, req.(proto.Message))
 	if c.fail != nil {
 		return nil, c.fail
 	}
 	return handler(ctx, req)
 }
 
-func (c *cluster) stream(srv any, ss grpc.ServerStream, info *grpc.StreamServerInfo, handler grpc.StreamHandler) error {
-	c.note(ss.Context(), info.FullMethod, nil)
+func (c *fakeClusterService) interceptStream(srv any, ss grpc.ServerStream, info *grpc.StreamServerInfo, handler grpc.StreamHandler) error {
+	c.recordCall(ss.Context(), info.FullMethod, nil)
 	if c.fail != nil {
 		return c.fail
 	}
 	return handler(srv, ss)
 }
 
-func (c *cluster) note(ctx context.Context, method string, req proto.Message) {
+func (c *fakeClusterService) recordCall(ctx context.Context, method string, req proto.Message) {
 	who, _ := transport.PeerIdentity(ctx)
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.calls, c.asked, c.by = append(c.calls, method), req, who.MemberID
+	c.calls, c.lastRequest, c.by = append(c.calls, method), req, who.MemberID
 }
 
-func (c *cluster) GetJob(_ context.Context, req *pb.GetJobRequest) (*pb.JobView, error) {
+func (c *fakeClusterService) GetJob(_ context.Context, req *pb.GetJobRequest) (*pb.JobView, error) {
 	if req.JobId == "nobody" {
 		return nil, fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "there is no job %q", req.JobId)
 	}
 	return &pb.JobView{Job: &pb.Job{Id: "train-1", Spec: &pb.JobSpec{Roles: []*pb.RoleSpec{{Count: 2}}}}}, nil
 }
 
-func (c *cluster) SubmitJob(_ context.Context, req *pb.SubmitJobRequest) (*pb.SubmitJobResponse, error) {
+func (c *fakeClusterService) SubmitJob(_ context.Context, req *pb.SubmitJobRequest) (*pb.SubmitJobResponse, error) {
 	if req.Spec.GetName() == "taken" {
 		return nil, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "the name is taken").At("name", 0)
 	}
 	return &pb.SubmitJobResponse{JobId: "train-1"}, nil
 }
 
-func (c *cluster) WatchJob(req *pb.WatchJobRequest, stream grpc.ServerStreamingServer[pb.JobView]) error {
+func (c *fakeClusterService) WatchJob(req *pb.WatchJobRequest, stream grpc.ServerStreamingServer[pb.JobView]) error {
 	return c.watch(req, stream)
 }
 
-func (c *cluster) ReadLogs(req *pb.ReadLogsRequest, stream grpc.ServerStreamingServer[pb.LogChunk]) error {
+func (c *fakeClusterService) ReadLogs(req *pb.ReadLogsRequest, stream grpc.ServerStreamingServer[pb.LogChunk]) error {
 	c.mu.Lock()
-	c.asked = proto.CloneOf(req)
+	c.lastRequest = proto.CloneOf(req)
 	c.mu.Unlock()
 	for _, chunk := range c.logs {
 		if err := stream.Send(chunk); err != nil {
@@ -95,29 +95,29 @@ func (c *cluster) ReadLogs(req *pb.ReadLogsRequest, stream grpc.ServerStreamingS
 	return nil
 }
 
-// source is a fake leader with an empty state.
-type source struct{ *fsm.FSM }
+// fakeLeader is a fake leader with an empty state.
+type fakeLeader struct{ *fsm.FSM }
 
-func (s source) LocalState() *state.State           { return s.State() }
-func (source) Leader() (id, addr string, isMe bool) { return "s-1", "", true }
-func (source) Stopping() <-chan struct{}            { return nil }
-func (source) ClusterID() string                    { return testCluster }
-func (source) Now() time.Time                       { return time.UnixMilli(0) }
-func (source) AuditHTTPAuthFailure(_, _, _ string)  {}
-func (source) SessionKey() []byte                   { return DeriveSessionKey([]byte("secret")) }
+func (s fakeLeader) LocalState() *state.State           { return s.State() }
+func (fakeLeader) Leader() (id, addr string, isMe bool) { return "s-1", "", true }
+func (fakeLeader) Stopping() <-chan struct{}            { return nil }
+func (fakeLeader) ClusterID() string                    { return testClusterID }
+func (fakeLeader) Now() time.Time                       { return time.UnixMilli(0) }
+func (fakeLeader) AuditHTTPAuthFailure(_, _, _ string)  {}
+func (fakeLeader) SessionKey() []byte                   { return DeriveSessionKey([]byte("secret")) }
 
-func newSite(c *cluster) http.Handler {
+func newTestHandler(c *fakeClusterService) http.Handler {
 	services := &LocalInvoker{}
-	services.AddInterceptors(c.unary, c.stream)
+	services.AddInterceptors(c.interceptUnary, c.interceptStream)
 	pb.RegisterClusterServiceServer(services.TeeRegistrar(grpc.NewServer()), c)
-	return newHandler(services, source{fsm.New()})
+	return newHandler(services, fakeLeader{fsm.New()})
 }
 
-// request returns an HTTP request with the client certificate of user bob. Each header has the form
-// "NAME: VALUE".
-func request(method, target, body string, headers ...string) *http.Request {
+// newUserRequest returns an HTTP request with the client certificate of user bob. Each header has
+// the form "NAME: VALUE".
+func newUserRequest(method, target, body string, headers ...string) *http.Request {
 	r := httptest.NewRequest(method, target, strings.NewReader(body))
-	who := transport.Identity{ClusterID: testCluster, Role: pb.MemberRole_MEMBER_ROLE_USER, MemberID: "u-bob"}
+	who := transport.Identity{ClusterID: testClusterID, Role: pb.MemberRole_MEMBER_ROLE_USER, MemberID: "u-bob"}
 	r.TLS = &tls.ConnectionState{PeerCertificates: []*x509.Certificate{{URIs: []*url.URL{who.URI()}}}}
 	for _, h := range headers {
 		name, value, _ := strings.Cut(h, ": ")
@@ -126,22 +126,22 @@ func request(method, target, body string, headers ...string) *http.Request {
 	return r
 }
 
-func answer(site http.Handler, r *http.Request) *httptest.ResponseRecorder {
+func serveRequest(handler http.Handler, r *http.Request) *httptest.ResponseRecorder {
 	w := httptest.NewRecorder()
-	site.ServeHTTP(w, r)
+	handler.ServeHTTP(w, r)
 	return w
 }
 
-// said decodes the error in a response body.
-func said(t *testing.T, w *httptest.ResponseRecorder) *pb.Fault {
+// decodeErrorResponse decodes the error in a response body.
+func decodeErrorResponse(t *testing.T, w *httptest.ResponseRecorder) *pb.Fault {
 	t.Helper()
 	var body struct{ Error json.RawMessage }
 	f := &pb.Fault{}
 	if err := json.Unmarshal(w.Body.Bytes(), &body); err != nil {
-		t.Fatalf("%v: %s", err, w.Body)
+		t.Fatalf("the response body is not valid JSON: %v: %s", err, w.Body)
 	}
 	if err := protojson.Unmarshal(body.Error, f); err != nil {
-		t.Fatalf("%v: %s", err, w.Body)
+		t.Fatalf("the response body has no valid error object: %v: %s", err, w.Body)
 	}
 	return f
 }
@@ -151,21 +151,21 @@ func said(t *testing.T, w *httptest.ResponseRecorder) *pb.Fault {
 func TestEveryHTTPRouteCallsMatchingRPCAsUser(t *testing.T) {
 	table := buildRouteTable()
 	if len(table) < 35 {
-		t.Fatalf("only %d methods are annotated", len(table))
+		t.Fatalf("buildRouteTable() returned %d routes, want at least 35", len(table))
 	}
 	for _, r := range table {
 		path := r.path
 		for _, name := range r.pathParams() {
 			path = strings.ReplaceAll(path, "{"+name+"}", "it-1")
 		}
-		c := &cluster{fail: fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "as asked")}
-		w := answer(newSite(c), request(r.method, path, ""))
+		c := &fakeClusterService{fail: fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "as asked")}
+		w := serveRequest(newTestHandler(c), newUserRequest(r.method, path, ""))
 		want := r.fullMethod
 		if want == pb.ClusterService_ReadLogs_FullMethodName { // The logs route looks up the job first.
 			want = pb.ClusterService_GetJob_FullMethodName
 		}
 		if w.Code != http.StatusConflict || !slices.Contains(c.calls, want) || c.by != "u-bob" {
-			t.Errorf("%s %s: %d %s, called %v by %q", r.method, path, w.Code, w.Body, c.calls, c.by)
+			t.Errorf("%s %s returned status %d and %s after calls %v by %q, want 409 from a call of %s by u-bob", r.method, path, w.Code, w.Body, c.calls, c.by, want)
 		}
 	}
 }
@@ -175,13 +175,13 @@ func TestEveryErrorKindMapsToHTTPStatus(t *testing.T) {
 		if kind == 0 {
 			continue
 		}
-		w := answer(newSite(&cluster{fail: fault.New(pb.ErrorKind(kind), "as asked").Hint("do it").At("roles[0].count", 3)}), request("GET", "/api/v1/nodes", ""))
-		f := said(t, w)
+		w := serveRequest(newTestHandler(&fakeClusterService{fail: fault.New(pb.ErrorKind(kind), "as asked").Hint("do it").At("roles[0].count", 3)}), newUserRequest("GET", "/api/v1/nodes", ""))
+		f := decodeErrorResponse(t, w)
 		if httpStatusByKind[pb.ErrorKind(kind)] == 0 || w.Code != httpStatusByKind[pb.ErrorKind(kind)] || f.Kind != pb.ErrorKind(kind) || f.Message != "as asked" || f.Hint != "do it" || f.Field != "roles[0].count" || f.Line != 3 {
-			t.Errorf("%s: %d %v", name, w.Code, f)
+			t.Errorf("error kind %s produced status %d and error %v, want the kind's HTTP status and all error fields unchanged", name, w.Code, f)
 		}
 		if again := w.Header().Get("Retry-After") != ""; again != (w.Code == http.StatusServiceUnavailable) {
-			t.Errorf("%s: Retry-After is %q", name, w.Header().Get("Retry-After"))
+			t.Errorf("error kind %s produced Retry-After %q, want the header only with status 503", name, w.Header().Get("Retry-After"))
 		}
 	}
 }
@@ -235,31 +235,31 @@ func TestHTTPRequestsAreDecodedIntoRPCMessages(t *testing.T) {
 		{"GET", "/api/v1/jobs/train-1/logs?cursor=x", "", nil, 400, `cursor: invalid log cursor "x" (hint: use a cursor from the output of llmos logs -o json, such as 1.5120)`},
 		{"GET", "/api/v1/jobs/train-1/logs?task_id=x", "", nil, 400, "rank: task_id, copy_of, queue and progress are not supported for this endpoint; select the task with rank"},
 	} {
-		service := &cluster{}
-		w := answer(newSite(service), request(c.method, c.target, c.body, c.headers...))
+		service := &fakeClusterService{}
+		w := serveRequest(newTestHandler(service), newUserRequest(c.method, c.target, c.body, c.headers...))
 		got := ""
 		if c.want[0] == '{' || c.want[0] == '"' {
-			text, err := protojson.MarshalOptions{UseProtoNames: true}.Marshal(service.asked)
+			text, err := protojson.MarshalOptions{UseProtoNames: true}.Marshal(service.lastRequest)
 			if err != nil {
 				t.Fatal(err)
 			}
 			got = strings.ReplaceAll(strings.ReplaceAll(string(text), ", ", ","), ": ", ":")
 		} else {
-			got = fault.Of(said(t, w)).Error()
+			got = fault.Of(decodeErrorResponse(t, w)).Error()
 		}
 		if w.Code != c.status || got != c.want && (c.want[0] != '"' || !strings.Contains(got, c.want)) {
-			t.Errorf("%s %s: %d %s\nwant %d %s", c.method, c.target, w.Code, got, c.status, c.want)
+			t.Errorf("%s %s returned status %d and %s\nwant %d and %s", c.method, c.target, w.Code, got, c.status, c.want)
 		}
 	}
 }
 
 func TestAPIRejectsAnonymousAndCrossOriginRequests(t *testing.T) {
-	site := newSite(&cluster{})
-	stranger := httptest.NewRequest("GET", "/api/v1/jobs", nil)
-	stranger.TLS = &tls.ConnectionState{}
-	w := answer(site, stranger)
+	handler := newTestHandler(&fakeClusterService{})
+	anonymous := httptest.NewRequest("GET", "/api/v1/jobs", nil)
+	anonymous.TLS = &tls.ConnectionState{}
+	w := serveRequest(handler, anonymous)
 	if w.Code != 401 || w.Header().Get("WWW-Authenticate") == "" || w.Header().Get("Connection") != "close" {
-		t.Errorf("a stranger got %d %v", w.Code, w.Header())
+		t.Errorf("an anonymous request returned status %d and headers %v, want 401 with WWW-Authenticate and Connection: close", w.Code, w.Header())
 	}
 	for _, c := range []struct {
 		headers []string
@@ -268,31 +268,31 @@ func TestAPIRejectsAnonymousAndCrossOriginRequests(t *testing.T) {
 		{[]string{"Authorization: Basic abc"}, 401},
 		{[]string{"Authorization: Bearer abc"}, 401},
 		{[]string{"Authorization: Bearer llmos1.c-other." + strings.Repeat("a", 52) + ".t-1." + strings.Repeat("a", 32)}, 401},
-		{[]string{"Authorization: Bearer llmos1." + testCluster + "." + strings.Repeat("a", 52) + ".t-1." + strings.Repeat("a", 32)}, 401},
+		{[]string{"Authorization: Bearer llmos1." + testClusterID + "." + strings.Repeat("a", 52) + ".t-1." + strings.Repeat("a", 32)}, 401},
 		{[]string{"Origin: https://evil.example"}, 403},
 		{[]string{"Sec-Fetch-Site: cross-site"}, 403},
 		{[]string{"Origin: https://example.com"}, 200},
 		{[]string{"Sec-Fetch-Site: same-origin", "Origin: https://example.com"}, 200},
 	} {
-		w := answer(site, request("POST", "/api/v1/jobs", `{"spec":{"name":"a"}}`, c.headers...))
+		w := serveRequest(handler, newUserRequest("POST", "/api/v1/jobs", `{"spec":{"name":"a"}}`, c.headers...))
 		if w.Code != c.status || w.Header().Get("Access-Control-Allow-Origin") != "" {
-			t.Errorf("%v: %d %s", c.headers, w.Code, w.Body)
+			t.Errorf("POST with headers %v returned status %d and %s, want status %d and no CORS header", c.headers, w.Code, w.Body, c.status)
 		}
 	}
 }
 
 func TestMatchingETagReturnsNotModified(t *testing.T) {
-	site := newSite(&cluster{})
-	first := answer(site, request("GET", "/api/v1/jobs/train-1", ""))
+	handler := newTestHandler(&fakeClusterService{})
+	first := serveRequest(handler, newUserRequest("GET", "/api/v1/jobs/train-1", ""))
 	tag := first.Header().Get("ETag")
 	if first.Code != 200 || tag == "" {
-		t.Fatalf("%d, ETag %q", first.Code, tag)
+		t.Fatalf("GET of a job returned status %d and ETag %q, want 200 and an ETag", first.Code, tag)
 	}
-	if again := answer(site, request("GET", "/api/v1/jobs/train-1", "", `If-None-Match: "old", W/`+tag)); again.Code != 304 || again.Body.Len() > 0 {
-		t.Errorf("the same answer came again: %d %s", again.Code, again.Body)
+	if again := serveRequest(handler, newUserRequest("GET", "/api/v1/jobs/train-1", "", `If-None-Match: "old", W/`+tag)); again.Code != 304 || again.Body.Len() > 0 {
+		t.Errorf("GET with a matching ETag returned status %d and %s, want 304 and an empty body", again.Code, again.Body)
 	}
-	if other := answer(site, request("GET", "/api/v1/jobs/train-1", "", `If-None-Match: "old"`)); other.Code != 200 {
-		t.Errorf("another answer: %d", other.Code)
+	if other := serveRequest(handler, newUserRequest("GET", "/api/v1/jobs/train-1", "", `If-None-Match: "old"`)); other.Code != 200 {
+		t.Errorf("GET with a stale ETag returned status %d, want 200", other.Code)
 	}
 }
 
@@ -305,16 +305,16 @@ func FuzzRequest(f *testing.F) {
 	f.Add("GET", "/api/v1/jobs/a%2Fb/logs?rank=-1&find=%00", "", "")
 	f.Add("GET", "/api/v1/jobs/a/series?names=loss,gpu&points=-1", "", "")
 	f.Add("GET", "/api/v1/jobs/a/ranks/0:exec?tty&rows=1", "", "")
-	site := newSite(&cluster{watch: func(*pb.WatchJobRequest, grpc.ServerStreamingServer[pb.JobView]) error { return nil }})
+	handler := newTestHandler(&fakeClusterService{watch: func(*pb.WatchJobRequest, grpc.ServerStreamingServer[pb.JobView]) error { return nil }})
 	f.Fuzz(func(t *testing.T, method, target, body, kind string) {
 		at, err := url.ParseRequestURI(target)
 		if err != nil || method == "" {
 			return
 		}
-		r := request("GET", "/", body, "Content-Type: "+kind)
+		r := newUserRequest("GET", "/", body, "Content-Type: "+kind)
 		r.Method, r.URL = method, at
-		if w := answer(site, r); w.Code >= 500 && w.Code != http.StatusNotImplemented {
-			t.Errorf("%s %s: %d %s", method, target, w.Code, w.Body)
+		if w := serveRequest(handler, r); w.Code >= 500 && w.Code != http.StatusNotImplemented {
+			t.Errorf("%s %s returned status %d and %s, want no server error", method, target, w.Code, w.Body)
 		}
 	})
 }

@@ -9,7 +9,7 @@ import (
 	"testing"
 )
 
-func get(at string, headers ...string) (*httptest.ResponseRecorder, bool) {
+func getPage(at string, headers ...string) (*httptest.ResponseRecorder, bool) {
 	r := httptest.NewRequest(http.MethodGet, at, nil)
 	for _, h := range headers {
 		name, value, _ := strings.Cut(h, ": ")
@@ -23,35 +23,35 @@ func get(at string, headers ...string) (*httptest.ResponseRecorder, bool) {
 // plain go build embeds only a page that explains how to build the console.
 func TestConsoleServesPageRoutesWithSecurityHeaders(t *testing.T) {
 	for _, at := range []string{"/", "/jobs/train-1", "/jobs/train-1/logs?rank=3", "/nodes", "/new", "/jobs/../nodes"} {
-		w, ours := get(at)
-		if h := w.Result().Header; !ours || w.Code != 200 || !strings.HasPrefix(h.Get("Content-Type"), "text/html") ||
+		w, handled := getPage(at)
+		if h := w.Result().Header; !handled || w.Code != 200 || !strings.HasPrefix(h.Get("Content-Type"), "text/html") ||
 			h.Get("Content-Security-Policy") != "default-src 'self'; frame-ancestors 'none'" || h.Get("X-Content-Type-Options") != "nosniff" {
-			t.Errorf("%s: %v %d %v", at, ours, w.Code, h)
+			t.Errorf("TryServe(%s) = %v with status %d and headers %v, want true, 200 and HTML with security headers", at, handled, w.Code, h)
 		}
 	}
 	for _, at := range []string{"/api/v1/jobs", "/v1/models", "/jobsx", "/metrics", "/index.html", "/dist/none.html", "/../console.go"} {
-		if w, ours := get(at); ours || w.Body.Len() > 0 {
-			t.Errorf("%s is answered by the console: %d %s", at, w.Code, w.Body)
+		if w, handled := getPage(at); handled || w.Body.Len() > 0 {
+			t.Errorf("TryServe(%s) responded with status %d and %s, want the request left unhandled", at, w.Code, w.Body)
 		}
 	}
 	if w := httptest.NewRecorder(); TryServe(w, httptest.NewRequest(http.MethodPost, "/", nil)) {
-		t.Error("a POST is answered by the console")
+		t.Error("TryServe() of a POST = true, want false")
 	}
 }
 
 func TestConsoleSupportsETagAndGzip(t *testing.T) {
-	plain, _ := get("/")
+	plain, _ := getPage("/")
 	tag := plain.Result().Header.Get("ETag")
-	if w, _ := get("/", "If-None-Match: "+tag); tag == "" || w.Code != http.StatusNotModified || w.Body.Len() > 0 {
-		t.Errorf("with the ETag %s: %d, %d bytes", tag, w.Code, w.Body.Len())
+	if w, _ := getPage("/", "If-None-Match: "+tag); tag == "" || w.Code != http.StatusNotModified || w.Body.Len() > 0 {
+		t.Errorf("GET with the ETag %s returned status %d and %d bytes, want 304 and an empty body", tag, w.Code, w.Body.Len())
 	}
-	gzipped, _ := get("/", "Accept-Encoding: br, gzip")
+	gzipped, _ := getPage("/", "Accept-Encoding: br, gzip")
 	r, err := gzip.NewReader(gzipped.Body)
 	if err != nil {
 		t.Fatal(err)
 	}
 	if text, err := io.ReadAll(r); err != nil || string(text) != plain.Body.String() {
-		t.Errorf("packed, the page is %d bytes and %v; plain %d", len(text), err, plain.Body.Len())
+		t.Errorf("the gzipped page decompresses to %d bytes with error %v, want the %d bytes of the plain page", len(text), err, plain.Body.Len())
 	}
 }
 
@@ -59,7 +59,7 @@ func TestConsoleSupportsETagAndGzip(t *testing.T) {
 // of all assets together.
 func TestConsoleBundleStaysWithinSizeBudget(t *testing.T) {
 	if !isBuilt() {
-		t.Skip("this tree has no console: make build bundles it")
+		t.Skip("the console is not bundled; run make build")
 	}
 	const first, all = 60 << 10, 250 << 10
 	sum, begin := 0, len(loadAssets()["main.js"].gzipped)
@@ -71,6 +71,6 @@ func TestConsoleBundleStaysWithinSizeBudget(t *testing.T) {
 	}
 	t.Logf("%d bytes of script at first, %d in all", begin, sum)
 	if begin > first || sum > all {
-		t.Errorf("the first page needs %d bytes of script, at most %d; all files are %d, at most %d", begin, first, sum, all)
+		t.Errorf("the first page has %d bytes of script, want at most %d; all assets have %d bytes, want at most %d", begin, first, sum, all)
 	}
 }

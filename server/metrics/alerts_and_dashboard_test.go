@@ -12,21 +12,22 @@ import (
 )
 
 var (
-	declared       = regexp.MustCompile(`newDesc\("([a-z_]+)", "[^"]*"(?:, ([^)]*))?\)`)
-	used           = regexp.MustCompile(`\b(llmos_[a-z_]+)(?:\{([^}]*)\})?`)
-	scrapeJobLabel = regexp.MustCompile(`by \([^)]*\bjob\b|labels\.job\b|\{\{job\}\}`)
-	matcher        = regexp.MustCompile(`([a-z_]+)\s*(?:=~|!~|!=|=)`)
+	metricDeclaration = regexp.MustCompile(`newDesc\("([a-z_]+)", "[^"]*"(?:, ([^)]*))?\)`)
+	metricReference   = regexp.MustCompile(`\b(llmos_[a-z_]+)(?:\{([^}]*)\})?`)
+	scrapeJobLabel    = regexp.MustCompile(`by \([^)]*\bjob\b|labels\.job\b|\{\{job\}\}`)
+	labelMatcher      = regexp.MustCompile(`([a-z_]+)\s*(?:=~|!~|!=|=)`)
 )
 
-// figures returns the labels of every metric that metrics.go declares, keyed by metric name.
-func figures(t *testing.T) map[string][]string {
+// declaredMetrics returns the labels of every metric that metrics.go declares, keyed by metric
+// name.
+func declaredMetrics(t *testing.T) map[string][]string {
 	t.Helper()
 	source, err := os.ReadFile("metrics.go")
 	if err != nil {
 		t.Fatal(err)
 	}
 	out := map[string][]string{}
-	for _, m := range declared.FindAllStringSubmatch(string(source), -1) {
+	for _, m := range metricDeclaration.FindAllStringSubmatch(string(source), -1) {
 		labels := strings.Split(strings.NewReplacer(`"`, "", " ", "", "taskLabels...", "job,job_id,rank,node,queue").Replace(m[2]), ",")
 		out["llmos_"+m[1]] = labels
 		if strings.HasSuffix(m[1], "_seconds") {
@@ -34,7 +35,7 @@ func figures(t *testing.T) map[string][]string {
 		}
 	}
 	if len(out) < 40 {
-		t.Fatalf("%d figures are declared: the pattern does not find them", len(out))
+		t.Fatalf("the pattern found %d metric declarations in metrics.go, want at least 40", len(out))
 	}
 	return out
 }
@@ -42,20 +43,20 @@ func figures(t *testing.T) map[string][]string {
 // TestAlertsAndDashboardUseExistingMetrics checks that the alert rules and the dashboard refer only
 // to metrics and labels that servers export. An alert on a missing metric would never fire.
 func TestAlertsAndDashboardUseExistingMetrics(t *testing.T) {
-	known := figures(t)
-	sc := func(where, expr string) {
+	known := declaredMetrics(t)
+	checkExpr := func(where, expr string) {
 		if scrapeJobLabel.MatchString(expr) {
 			t.Errorf("%s uses the label job, which Prometheus sets to the name of the scrape; use job_id", where)
 		}
-		names := used.FindAllStringSubmatch(expr, -1)
+		names := metricReference.FindAllStringSubmatch(expr, -1)
 		for _, m := range names {
 			labels, ok := known[m[1]]
 			if !ok {
-				t.Errorf("%s: no server shows %s", where, m[1])
+				t.Errorf("%s refers to %s, want only metrics that the servers export", where, m[1])
 			}
-			for _, l := range matcher.FindAllStringSubmatch(m[2], -1) {
+			for _, l := range labelMatcher.FindAllStringSubmatch(m[2], -1) {
 				if !slices.Contains(labels, l[1]) {
-					t.Errorf("%s: %s has no label %s", where, m[1], l[1])
+					t.Errorf("%s: metric %s has no label %s, want only exported labels", where, m[1], l[1])
 				}
 			}
 		}
@@ -79,32 +80,32 @@ func TestAlertsAndDashboardUseExistingMetrics(t *testing.T) {
 	for _, g := range rules.Groups {
 		for _, r := range g.Rules {
 			alerts++
-			sc(r.Alert, r.Expr+r.Annotations["summary"]+r.Annotations["description"])
+			checkExpr(r.Alert, r.Expr+r.Annotations["summary"]+r.Annotations["description"])
 			if r.Annotations["summary"] == "" || r.Annotations["description"] == "" {
-				t.Errorf("%s does not say what happened and what to do", r.Alert)
+				t.Errorf("alert %s lacks a summary or a description, want both", r.Alert)
 			}
 		}
 	}
-	var board struct {
+	var dashboard struct {
 		Panels []struct {
 			Title   string
 			Targets []struct{ Expr, LegendFormat string }
 		}
 	}
 	if data, err = os.ReadFile("../../deploy/watch/board.json"); err == nil {
-		err = json.Unmarshal(data, &board)
+		err = json.Unmarshal(data, &dashboard)
 	}
 	if err != nil {
 		t.Fatal(err)
 	}
 	panels := 0
-	for _, p := range board.Panels {
+	for _, p := range dashboard.Panels {
 		for _, target := range p.Targets {
 			panels++
-			sc(p.Title, target.Expr+" "+target.LegendFormat)
+			checkExpr(p.Title, target.Expr+" "+target.LegendFormat)
 		}
 	}
 	if alerts == 0 || panels == 0 {
-		t.Errorf("%d alerts and %d panels were read", alerts, panels)
+		t.Errorf("the test read %d alerts and %d dashboard panels, want at least one of each", alerts, panels)
 	}
 }
