@@ -11,13 +11,13 @@ import (
 )
 
 const (
-	gossip    = pb.KeyKind_KEY_KIND_GOSSIP
-	authority = pb.KeyKind_KEY_KIND_AUTHORITY
+	gossipKeyKind = pb.KeyKind_KEY_KIND_GOSSIP
+	caKeyKind     = pb.KeyKind_KEY_KIND_AUTHORITY
 )
 
-func sealedAs(name string) *pb.SealedKey { return &pb.SealedKey{Fingerprint: name} }
+func keyWithFingerprint(name string) *pb.SealedKey { return &pb.SealedKey{Fingerprint: name} }
 
-func show(ring *pb.KeyRing) string {
+func formatKeyRing(ring *pb.KeyRing) string {
 	names := func(keys []*pb.SealedKey) (out []string) {
 		for _, k := range keys {
 			out = append(out, k.Fingerprint)
@@ -30,13 +30,13 @@ func show(ring *pb.KeyRing) string {
 // TestKeyRotationAdvancesThroughEachPhase rotates the gossip key and then the CA, and checks the
 // keyring after every phase of each rotation.
 func TestKeyRotationAdvancesThroughEachPhase(t *testing.T) {
-	ring := ringWithRotationStarted(nil, &pb.Rotation{Kind: gossip, BegunMs: 1}, sealedAs("old"), sealedAs("new"))
+	ring := ringWithRotationStarted(nil, &pb.Rotation{Kind: gossipKeyKind, BegunMs: 1}, keyWithFingerprint("old"), keyWithFingerprint("new"))
 	var got []string
-	for got = append(got, show(ring)); ring.Rotation != nil; got = append(got, show(ring)) {
+	for got = append(got, formatKeyRing(ring)); ring.Rotation != nil; got = append(got, formatKeyRing(ring)) {
 		ring = ringAtNextStep(ring, 2)
 	}
-	ring = ringWithRotationStarted(ring, &pb.Rotation{Kind: authority, BegunMs: 3}, sealedAs("ca1"), sealedAs("ca2"))
-	for got = append(got, show(ring)); ring.Rotation != nil; got = append(got, show(ring)) {
+	ring = ringWithRotationStarted(ring, &pb.Rotation{Kind: caKeyKind, BegunMs: 3}, keyWithFingerprint("ca1"), keyWithFingerprint("ca2"))
+	for got = append(got, formatKeyRing(ring)); ring.Rotation != nil; got = append(got, formatKeyRing(ring)) {
 		ring = ringAtNextStep(ring, 4)
 	}
 	want := []string{
@@ -44,7 +44,7 @@ func TestKeyRotationAdvancesThroughEachPhase(t *testing.T) {
 		"5 [ca1 ca2] [new] ROTATION_STEP_ADD", "6 [ca1 ca2] [new] ROTATION_STEP_USE", "7 [ca2] [new] ROTATION_STEP_REMOVE", "8 [ca2] [new] ROTATION_STEP_UNSPECIFIED",
 	}
 	if !slices.Equal(got, want) {
-		t.Errorf("the rings were\n%s\nwant\n%s", strings.Join(got, "\n"), strings.Join(want, "\n"))
+		t.Errorf("key rings after each rotation phase =\n%s\nwant\n%s", strings.Join(got, "\n"), strings.Join(want, "\n"))
 	}
 }
 
@@ -64,13 +64,13 @@ func TestKeyRotationPhaseWaitsForLaggingMembers(t *testing.T) {
 		ms   int64
 		want string
 	}{
-		{gossip, pb.RotationStep_ROTATION_STEP_ADD, false, 0, "behind down n-behind"},
-		{gossip, pb.RotationStep_ROTATION_STEP_REMOVE, false, 0, "behind down n-behind"},
-		{authority, pb.RotationStep_ROTATION_STEP_ADD, false, 0, "behind down"},
-		{authority, pb.RotationStep_ROTATION_STEP_USE, false, 1 << 40, "behind down n-behind n-away"},
-		{authority, pb.RotationStep_ROTATION_STEP_USE, true, 0, "behind n-behind"},
-		{authority, pb.RotationStep_ROTATION_STEP_USE, true, forcedRotationGrace.Milliseconds() + 1, "behind"},
-		{authority, pb.RotationStep_ROTATION_STEP_REMOVE, false, 0, "behind down n-behind"},
+		{gossipKeyKind, pb.RotationStep_ROTATION_STEP_ADD, false, 0, "behind down n-behind"},
+		{gossipKeyKind, pb.RotationStep_ROTATION_STEP_REMOVE, false, 0, "behind down n-behind"},
+		{caKeyKind, pb.RotationStep_ROTATION_STEP_ADD, false, 0, "behind down"},
+		{caKeyKind, pb.RotationStep_ROTATION_STEP_USE, false, 1 << 40, "behind down n-behind n-away"},
+		{caKeyKind, pb.RotationStep_ROTATION_STEP_USE, true, 0, "behind n-behind"},
+		{caKeyKind, pb.RotationStep_ROTATION_STEP_USE, true, forcedRotationGrace.Milliseconds() + 1, "behind"},
+		{caKeyKind, pb.RotationStep_ROTATION_STEP_REMOVE, false, 0, "behind down n-behind"},
 	} {
 		ring := &pb.KeyRing{Revision: 9, Rotation: &pb.Rotation{Kind: c.kind, Step: c.step, Now: c.now}}
 		var got []string
@@ -78,61 +78,61 @@ func TestKeyRotationPhaseWaitsForLaggingMembers(t *testing.T) {
 			got = append(got, strings.Fields(m.Member)[1])
 		}
 		if strings.Join(got, " ") != c.want {
-			t.Errorf("%v, step %v, now %v after %d ms: %v, want %s", c.kind, c.step, c.now, c.ms, got, c.want)
+			t.Errorf("pendingMembers() for %v at step %v (forced = %v) after %d ms = %v, want %s", c.kind, c.step, c.now, c.ms, got, c.want)
 		}
 	}
 }
 
-// TestEncryptedKeyDecryptsOnlyWithSameSecretKindAndName checks that decryption fails with a different secret,
-// key kind or key name.
+// TestEncryptedKeyDecryptsOnlyWithSameSecretKindAndName checks that decryption fails with a
+// different secret, key kind or key name.
 func TestEncryptedKeyDecryptsOnlyWithSameSecretKindAndName(t *testing.T) {
 	secret, other := bytes.Repeat([]byte{1}, 32), bytes.Repeat([]byte{2}, 32)
-	k, err := encryptKey(secret, []byte("a key"), gossip, sealedAs("name"))
+	k, err := encryptKey(secret, []byte("a key"), gossipKeyKind, keyWithFingerprint("name"))
 	if err != nil {
 		t.Fatal(err)
 	}
 	if bytes.Contains(k.Sealed, []byte("a key")) {
-		t.Error("the key lies there in clear")
+		t.Error("encryptKey() output contains the plaintext key, want it encrypted")
 	}
-	if got, err := decryptKey(secret, gossip, k); err != nil || string(got) != "a key" {
-		t.Errorf("opened: %q, %v", got, err)
+	if got, err := decryptKey(secret, gossipKeyKind, k); err != nil || string(got) != "a key" {
+		t.Errorf("decryptKey() = %q, %v, want \"a key\"", got, err)
 	}
-	if _, err := decryptKey(other, gossip, k); err == nil {
-		t.Error("another secret opens it")
+	if _, err := decryptKey(other, gossipKeyKind, k); err == nil {
+		t.Error("decryptKey() with another secret succeeded, want an error")
 	}
-	if _, err := decryptKey(secret, authority, k); err == nil {
-		t.Error("it opens as a key of another kind")
+	if _, err := decryptKey(secret, caKeyKind, k); err == nil {
+		t.Error("decryptKey() with another key kind succeeded, want an error")
 	}
 	k.Fingerprint = "other"
-	if _, err := decryptKey(secret, gossip, k); err == nil {
-		t.Error("it opens under another name")
+	if _, err := decryptKey(secret, gossipKeyKind, k); err == nil {
+		t.Error("decryptKey() with another fingerprint succeeded, want an error")
 	}
 }
 
 // TestForcedRotationKeepsOldCAForMinimumTime checks that the old CA remains valid for the minimum
 // time after the new CA comes into use.
 func TestForcedRotationKeepsOldCAForMinimumTime(t *testing.T) {
-	ring := ringWithRotationStarted(nil, &pb.Rotation{Kind: authority, Now: true, BegunMs: 50_000, KeepUntilMs: 57_000}, sealedAs("old"), sealedAs("new"))
+	ring := ringWithRotationStarted(nil, &pb.Rotation{Kind: caKeyKind, Now: true, BegunMs: 50_000, KeepUntilMs: 57_000}, keyWithFingerprint("old"), keyWithFingerprint("new"))
 	ring = ringAtNextStep(ring, 60_000)
 	for ms, waits := range map[int64]bool{60_000: true, 66_999: true, 67_000: false} {
 		if who := pendingMembers(ring, nil, slices.Values([]*pb.Node(nil)), ms); len(who) > 0 != waits {
-			t.Errorf("at %d it waits for %v", ms, who)
+			t.Errorf("pendingMembers() at %d ms = %v, want rotation blocked = %v", ms, who, waits)
 		}
 	}
 }
 
 func TestRestartedRotationEndsWithTheNewestCA(t *testing.T) {
-	ring := ringWithRotationStarted(nil, &pb.Rotation{Kind: authority}, sealedAs("old"), sealedAs("leaked"))
+	ring := ringWithRotationStarted(nil, &pb.Rotation{Kind: caKeyKind}, keyWithFingerprint("old"), keyWithFingerprint("leaked"))
 	for _, want := range []string{"2 [old fresh] [] ROTATION_STEP_ADD", "3 [old fresh] [] ROTATION_STEP_ADD", "4 [leaked fresh] [] ROTATION_STEP_ADD"} {
-		restarted := ringWithRotationStarted(ring, &pb.Rotation{Kind: authority, Now: true}, sealedAs("old"), sealedAs("fresh"))
-		if got := show(restarted); got != want {
-			t.Errorf("restart in %v: ring = %s, want %s", ring.Rotation.Step, got, want)
+		restarted := ringWithRotationStarted(ring, &pb.Rotation{Kind: caKeyKind, Now: true}, keyWithFingerprint("old"), keyWithFingerprint("fresh"))
+		if got := formatKeyRing(restarted); got != want {
+			t.Errorf("rotation restarted in step %v: key ring = %s, want %s", ring.Rotation.Step, got, want)
 		}
 		for restarted.Rotation != nil {
 			restarted = ringAtNextStep(restarted, 0)
 		}
-		if got := show(restarted); !strings.Contains(got, " [fresh] ") {
-			t.Errorf("restart in %v: final ring = %s, want only the fresh CA", ring.Rotation.Step, got)
+		if got := formatKeyRing(restarted); !strings.Contains(got, " [fresh] ") {
+			t.Errorf("rotation restarted in step %v: final key ring = %s, want only the fresh CA", ring.Rotation.Step, got)
 		}
 		ring = ringAtNextStep(ring, 0)
 	}

@@ -10,7 +10,7 @@ import (
 	"llmos/test/rig/sso"
 )
 
-func running(t *testing.T) (*sso.Provider, *pb.IdentityProvider) {
+func startTestProvider(t *testing.T) (*sso.Provider, *pb.IdentityProvider) {
 	t.Helper()
 	p, err := sso.Start()
 	if err != nil {
@@ -23,7 +23,7 @@ func running(t *testing.T) (*sso.Provider, *pb.IdentityProvider) {
 // TestIDTokenIsVerifiedAndClaimsAreExtracted checks the claims of valid ID tokens and the full
 // error message for invalid ones. In the expected text, URL stands for the provider's address.
 func TestIDTokenIsVerifiedAndClaimsAreExtracted(t *testing.T) {
-	sso1, settings := running(t)
+	sso1, settings := startTestProvider(t)
 	for _, c := range []struct {
 		what   string
 		answer sso.Behavior
@@ -61,7 +61,7 @@ func TestIDTokenIsVerifiedAndClaimsAreExtracted(t *testing.T) {
 				got = strings.Join([]string{who.Subject, who.Name, "[" + strings.Join(who.Groups, " ") + "]"}, " ")
 			}
 			if got != c.want {
-				t.Errorf("read as\n%s\nwant\n%s", got, c.want)
+				t.Errorf("VerifyIDToken() =\n%s\nwant\n%s", got, c.want)
 			}
 		})
 	}
@@ -70,7 +70,7 @@ func TestIDTokenIsVerifiedAndClaimsAreExtracted(t *testing.T) {
 // TestStaleOrFutureIDTokenIsRejected checks that an ID token is accepted only for a short time
 // after it is issued, and that the error points out clock skew.
 func TestStaleOrFutureIDTokenIsRejected(t *testing.T) {
-	p, settings := running(t)
+	p, settings := startTestProvider(t)
 	for _, c := range []struct {
 		clock, later time.Duration
 		want         string
@@ -91,7 +91,7 @@ func TestStaleOrFutureIDTokenIsRejected(t *testing.T) {
 			t.Fatal(err)
 		}
 		if _, err := found.VerifyIDToken(t.Context(), raw, "", made.Add(c.later)); err == nil || !strings.HasPrefix(err.Error(), c.want+" (hint: ") {
-			t.Errorf("clock %s, %s later: %v, want %s", c.clock, c.later, err, c.want)
+			t.Errorf("VerifyIDToken() with clock skew %s, %s after issuance, returned %v, want %s", c.clock, c.later, err, c.want)
 		}
 	}
 }
@@ -99,26 +99,26 @@ func TestStaleOrFutureIDTokenIsRejected(t *testing.T) {
 // TestDiscoverReportsMisconfiguredProvider checks that a wrong issuer or an unreachable provider is
 // reported before a user tries to log in.
 func TestDiscoverReportsMisconfiguredProvider(t *testing.T) {
-	p, settings := running(t)
-	down, _ := running(t)
+	p, settings := startTestProvider(t)
+	down, _ := startTestProvider(t)
 	down.Close()
-	var said []string
+	var errorTexts []string
 	for _, issuer := range []string{p.URL + "/", p.URL + "/nothing", down.URL} {
 		settings.Issuer = issuer
 		_, err := Discover(t.Context(), settings)
 		if err == nil {
-			t.Fatalf("%s is a provider", issuer)
+			t.Fatalf("Discover(%s) succeeded, want an error", issuer)
 		}
-		said = append(said, strings.NewReplacer(p.URL, "URL", down.URL, "DOWN", strings.TrimPrefix(down.URL, "http://"), "DOWN").Replace(err.Error()))
+		errorTexts = append(errorTexts, strings.NewReplacer(p.URL, "URL", down.URL, "DOWN", strings.TrimPrefix(down.URL, "http://"), "DOWN").Replace(err.Error()))
 	}
 	if want := []string{
 		"the identity provider at URL/ reports a different issuer URL, URL (hint: ask an administrator to set provider.issuer in the access policy to the provider's exact issuer URL; to see the policy, run: llmos access show)",
 		"the identity provider at URL/nothing returned an invalid OIDC discovery response: 404 Not Found: 404 page not found (hint: try again; while the identity provider is down, administrators can log in with a token)",
 		`cannot reach the identity provider at DOWN: Get "DOWN/.well-known/openid-configuration": dial tcp DOWN: connect: connection refused (hint: try again; while the identity provider is down, administrators can log in with a token)`,
-	}; !slices.Equal(said, want) {
-		t.Errorf("said\n%s\nwant\n%s", strings.Join(said, "\n"), strings.Join(want, "\n"))
+	}; !slices.Equal(errorTexts, want) {
+		t.Errorf("Discover() errors =\n%s\nwant\n%s", strings.Join(errorTexts, "\n"), strings.Join(want, "\n"))
 	}
 	if err := ValidateCAPEM("/etc/ssl/lab.pem"); err == nil || !strings.HasPrefix(err.Error(), "provider.ca: the value contains no PEM certificate") {
-		t.Errorf("a file's name is taken for an authority: %v", err)
+		t.Errorf("ValidateCAPEM() of a file name = %v, want a \"no PEM certificate\" error", err)
 	}
 }

@@ -11,7 +11,7 @@ import (
 
 func TestGroupsAreReadFromUserInfoEndpoint(t *testing.T) {
 	type claims = map[string]any
-	provider, settings := running(t)
+	provider, settings := startTestProvider(t)
 	vision := claims{"groups": []string{"vision"}}
 	const otherUser = "the access token and the ID token belong to different users (hint: to log in again, run: llmos login)"
 	for _, c := range []struct {
@@ -49,7 +49,7 @@ func TestGroupsAreReadFromUserInfoEndpoint(t *testing.T) {
 				got = fmt.Sprint(who.Groups)
 			}
 			if got != c.want {
-				t.Errorf("got  %s\nwant %s", got, c.want)
+				t.Errorf("VerifyIDToken() returned the groups or error %s\nwant %s", got, c.want)
 			}
 		})
 	}

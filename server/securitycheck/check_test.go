@@ -115,7 +115,7 @@ func TestFindingsAreBoundedOnLargeCluster(t *testing.T) {
 	}
 	for _, got := range report.Findings {
 		if got.ObjectCount != 2000 || len(got.Objects) != maxObjects || len(got.Commands) > maxPerObjectCommands {
-			t.Errorf("%s lists %d of %d objects and %d commands, want %d of 2000 and at most %d", got.Id, len(got.Objects), got.ObjectCount, len(got.Commands), maxObjects, maxPerObjectCommands)
+			t.Errorf("finding %s lists %d of %d objects and %d commands, want %d of 2000 and at most %d", got.Id, len(got.Objects), got.ObjectCount, len(got.Commands), maxObjects, maxPerObjectCommands)
 		}
 	}
 }
