@@ -17,27 +17,27 @@ import (
 	"llmos/transport"
 )
 
-// choppy is a network that delivers a few bytes at a time and merges separate writes. A bulk
-// connection must leave TLS correctly however its bytes are segmented.
-type choppy struct{ net.Dialer }
+// fragmentingNetwork is a network that delivers a few bytes at a time and merges separate writes. A
+// bulk connection must leave TLS correctly however its bytes are segmented.
+type fragmentingNetwork struct{ net.Dialer }
 
-func (ch *choppy) WrapPacketConn(udp net.PacketConn) net.PacketConn { return udp }
+func (ch *fragmentingNetwork) WrapPacketConn(udp net.PacketConn) net.PacketConn { return udp }
 
-func (ch *choppy) DialContext(ctx context.Context, network, addr string) (net.Conn, error) {
+func (ch *fragmentingNetwork) DialContext(ctx context.Context, network, addr string) (net.Conn, error) {
 	c, err := ch.Dialer.DialContext(ctx, network, addr)
-	return &choppyConn{Conn: c, random: rand.New(rand.NewPCG(1, 2))}, err
+	return &fragmentingConn{Conn: c, random: rand.New(rand.NewPCG(1, 2))}, err
 }
 
-type choppyConn struct {
+type fragmentingConn struct {
 	net.Conn
 	random *rand.Rand
 }
 
-func (c *choppyConn) Read(b []byte) (int, error) {
+func (c *fragmentingConn) Read(b []byte) (int, error) {
 	return c.Conn.Read(b[:min(len(b), 1+c.random.IntN(700))])
 }
 
-func noise(n int, seed uint64) []byte {
+func randomBytes(n int, seed uint64) []byte {
 	out := make([]byte, n)
 	random := rand.New(rand.NewPCG(seed, 0))
 	for i := range out {
@@ -50,10 +50,10 @@ func noise(n int, seed uint64) []byte {
 // allows, in writes of many sizes. Each end must receive every byte, including the first bytes
 // after the handshake.
 func TestBulkTransferConnectionDeliversAllBytesBothWays(t *testing.T) {
-	authority := newCA(t, cluster)
-	p := openPort(t, member(t, authority, agent, "n-1"))
+	authority := newCA(t, testClusterID)
+	p := openPort(t, newMemberCredentials(t, authority, agentRole, "n-1"))
 	l := p.Listener(transport.ProtoBulk)
-	up, down := noise(300_000, 1), noise(500_000, 2)
+	up, down := randomBytes(300_000, 1), randomBytes(500_000, 2)
 	served := make(chan error, 1)
 	var serverKeys transport.BulkKeys
 	usedKeys := map[transport.BulkKey]bool{}
@@ -84,28 +84,28 @@ func TestBulkTransferConnectionDeliversAllBytesBothWays(t *testing.T) {
 			return err
 		}
 		if !bytes.Equal(got, up) {
-			return errors.New("what came up is not what was sent")
+			return errors.New("the server read other bytes from the bulk connection, want the bytes that the client sent")
 		}
 		return nil
 	}
 	for i := range 40 {
-		creds := member(t, authority, agent, "n-2")
+		creds := newMemberCredentials(t, authority, agentRole, "n-2")
 		if i%2 == 1 {
-			creds.SetNetwork(&choppy{})
+			creds.SetNetwork(&fragmentingNetwork{})
 		}
 		go func() { served <- serve() }()
-		b, response, err := transport.DialBulk(context.Background(), p.Addr().String(), creds, agent, "n-1", []byte("give me that"))
+		b, response, err := transport.DialBulk(context.Background(), p.Addr().String(), creds, agentRole, "n-1", []byte("give me that"))
 		if err != nil {
 			t.Fatal(err)
 		}
 		if string(response) != "here it comes" || b.Peer().MemberID != "n-1" {
-			t.Fatalf("%v answers %q", b.Peer(), response)
+			t.Fatalf("DialBulk() reached %v with the response %q, want n-1 and \"here it comes\"", b.Peer(), response)
 		}
 		sent := make(chan error, 1)
 		go func() { _, err := b.Write(up); sent <- err }()
 		got := make([]byte, len(down))
 		if _, err := io.ReadFull(b, got); err != nil || !bytes.Equal(got, down) {
-			t.Fatalf("what came down is not what was sent (%v)", err)
+			t.Fatalf("ReadFull() on the bulk connection returned error %v or other bytes, want the bytes that the server sent", err)
 		}
 		if err := errors.Join(<-sent, <-served, b.Close()); err != nil {
 			t.Fatal(err)
@@ -121,8 +121,8 @@ func TestBulkTransferConnectionDeliversAllBytesBothWays(t *testing.T) {
 }
 
 func TestDialerLearnsWhyBulkConnectionWasRejected(t *testing.T) {
-	authority := newCA(t, cluster)
-	p := openPort(t, member(t, authority, agent, "n-1"))
+	authority := newCA(t, testClusterID)
+	p := openPort(t, newMemberCredentials(t, authority, agentRole, "n-1"))
 	l := p.Listener(transport.ProtoBulk)
 	go func() {
 		c, err := l.Accept()
@@ -133,9 +133,9 @@ func TestDialerLearnsWhyBulkConnectionWasRejected(t *testing.T) {
 			r.Reject(fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "there is no such thing here").Hint("ask elsewhere"))
 		}
 	}()
-	_, _, err := transport.DialBulk(context.Background(), p.Addr().String(), member(t, authority, agent, "n-2"), agent, "", nil)
+	_, _, err := transport.DialBulk(context.Background(), p.Addr().String(), newMemberCredentials(t, authority, agentRole, "n-2"), agentRole, "", nil)
 	if fault.Kind(err) != pb.ErrorKind_ERROR_KIND_NOT_FOUND || !strings.Contains(err.Error(), "there is no such thing here (hint: ask elsewhere)") {
-		t.Errorf("got %v", err)
+		t.Errorf("DialBulk() returned %v, want the server's NOT_FOUND error with its hint", err)
 	}
 }
 
@@ -143,12 +143,12 @@ func TestDialerLearnsWhyBulkConnectionWasRejected(t *testing.T) {
 // using TLS after the response or sends an oversized request. The dialer's context must end its
 // wait for a response.
 func TestBulkHandshakeRejectsProtocolViolations(t *testing.T) {
-	authority := newCA(t, cluster)
-	p := openPort(t, member(t, authority, agent, "n-1"))
+	authority := newCA(t, testClusterID)
+	p := openPort(t, newMemberCredentials(t, authority, agentRole, "n-1"))
 	l := p.Listener(transport.ProtoBulk)
-	creds := member(t, authority, agent, "n-2")
+	creds := newMemberCredentials(t, authority, agentRole, "n-2")
 	dial := func() (*tls.Conn, net.Conn) {
-		c, err := transport.Dial(context.Background(), p.Addr().String(), transport.ProtoBulk, creds, agent)
+		c, err := transport.Dial(context.Background(), p.Addr().String(), transport.ProtoBulk, creds, agentRole)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -171,7 +171,7 @@ func TestBulkHandshakeRejectsProtocolViolations(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err = r.Accept(nil); err == nil || !strings.Contains(err.Error(), "received byte 0x17 instead of the plaintext marker") {
-		t.Errorf("who stays in TLS gets %v", err)
+		t.Errorf("Accept() for a peer that keeps using TLS returned %v, want an error about the plaintext marker", err)
 	}
 
 	c, got = dial()
@@ -179,7 +179,7 @@ func TestBulkHandshakeRejectsProtocolViolations(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err = transport.ReadBulkRequest(got); err == nil || !strings.Contains(err.Error(), "the limit is 65536") {
-		t.Errorf("a request of 4 GiB gives %v", err)
+		t.Errorf("ReadBulkRequest() of a 4 GiB request returned %v, want a size limit error", err)
 	}
 
 	ctx, cancel := context.WithCancel(context.Background())
@@ -191,7 +191,7 @@ func TestBulkHandshakeRejectsProtocolViolations(t *testing.T) {
 		}
 	}()
 	begun := time.Now()
-	if _, _, err = transport.DialBulk(ctx, p.Addr().String(), creds, agent, "", nil); !errors.Is(err, context.Canceled) {
-		t.Errorf("after %s: %v", time.Since(begun), err)
+	if _, _, err = transport.DialBulk(ctx, p.Addr().String(), creds, agentRole, "", nil); !errors.Is(err, context.Canceled) {
+		t.Errorf("DialBulk() returned %v after %s, want context.Canceled", err, time.Since(begun))
 	}
 }

@@ -14,17 +14,17 @@ import (
 )
 
 const (
-	cluster = "c-0123456789ab"
-	server  = pb.MemberRole_MEMBER_ROLE_SERVER
-	agent   = pb.MemberRole_MEMBER_ROLE_AGENT
-	user    = pb.MemberRole_MEMBER_ROLE_USER
-	anyRole = pb.MemberRole_MEMBER_ROLE_UNSPECIFIED
+	testClusterID = "c-0123456789ab"
+	serverRole    = pb.MemberRole_MEMBER_ROLE_SERVER
+	agentRole     = pb.MemberRole_MEMBER_ROLE_AGENT
+	userRole      = pb.MemberRole_MEMBER_ROLE_USER
+	anyRole       = pb.MemberRole_MEMBER_ROLE_UNSPECIFIED
 )
 
 // testTimeout limits every wait in these tests for something that should happen immediately.
 const testTimeout = time.Minute
 
-func quiet() *slog.Logger { return slog.New(slog.NewTextHandler(io.Discard, nil)) }
+func newDiscardLogger() *slog.Logger { return slog.New(slog.NewTextHandler(io.Discard, nil)) }
 
 func newCA(t testing.TB, clusterID string) *keyring.CA {
 	t.Helper()
@@ -35,7 +35,7 @@ func newCA(t testing.TB, clusterID string) *keyring.CA {
 	return authority
 }
 
-func issue(t testing.TB, a *keyring.CA, key crypto.Signer, role pb.MemberRole, member string, from time.Time, life time.Duration) []byte {
+func issueCertificate(t testing.TB, a *keyring.CA, key crypto.Signer, role pb.MemberRole, member string, from time.Time, life time.Duration) []byte {
 	t.Helper()
 	csr, err := transport.NewCSR(key)
 	if err != nil {
@@ -49,19 +49,19 @@ func issue(t testing.TB, a *keyring.CA, key crypto.Signer, role pb.MemberRole, m
 	return der
 }
 
-// member returns credentials for a cluster member that are valid for an hour.
-func member(t testing.TB, a *keyring.CA, role pb.MemberRole, id string) *transport.Credentials {
+// newMemberCredentials returns credentials for a cluster member that are valid for an hour.
+func newMemberCredentials(t testing.TB, a *keyring.CA, role pb.MemberRole, id string) *transport.Credentials {
 	t.Helper()
-	return memberAt(t, a, role, id, time.Now(), time.Hour)
+	return newMemberCredentialsAt(t, a, role, id, time.Now(), time.Hour)
 }
 
-func memberAt(t testing.TB, a *keyring.CA, role pb.MemberRole, id string, from time.Time, life time.Duration) *transport.Credentials {
+func newMemberCredentialsAt(t testing.TB, a *keyring.CA, role pb.MemberRole, id string, from time.Time, life time.Duration) *transport.Credentials {
 	t.Helper()
 	key, err := transport.GenerateKey()
 	if err != nil {
 		t.Fatal(err)
 	}
-	creds, err := transport.NewCredentials(issue(t, a, key, role, id, from, life), key, a.CertificateDER())
+	creds, err := transport.NewCredentials(issueCertificate(t, a, key, role, id, from, life), key, a.CertificateDER())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -71,7 +71,7 @@ func memberAt(t testing.TB, a *keyring.CA, role pb.MemberRole, id string, from t
 // openPort serves a Port on loopback until the test ends.
 func openPort(t testing.TB, creds *transport.Credentials) *transport.Port {
 	t.Helper()
-	p, err := transport.Listen("127.0.0.1:0", creds, quiet())
+	p, err := transport.Listen("127.0.0.1:0", creds, newDiscardLogger())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -79,17 +79,17 @@ func openPort(t testing.TB, creds *transport.Credentials) *transport.Port {
 	go func() { served <- p.Serve() }()
 	t.Cleanup(func() {
 		if err := p.Close(); err != nil {
-			t.Errorf("close the port: %v", err)
+			t.Errorf("Port.Close() failed: %v", err)
 		}
 		if err := <-served; err != nil {
-			t.Errorf("serve: %v", err)
+			t.Errorf("Port.Serve() failed: %v", err)
 		}
 	})
 	return p
 }
 
-// echo replies on each of the listener's connections with name and the data that it reads.
-func echo(l net.Listener, name string) {
+// serveEcho replies on each of the listener's connections with name and the data that it reads.
+func serveEcho(l net.Listener, name string) {
 	for {
 		c, err := l.Accept()
 		if err != nil {

@@ -13,10 +13,10 @@ import (
 	"llmos/transport"
 )
 
-// replaced returns a cluster's CA and the successor that replaces it in a rotation.
-func replaced(t *testing.T) (old, next *keyring.CA) {
+// newCAAndSuccessor returns a cluster's CA and the successor that replaces it in a rotation.
+func newCAAndSuccessor(t *testing.T) (old, next *keyring.CA) {
 	t.Helper()
-	old = newCA(t, cluster)
+	old = newCA(t, testClusterID)
 	next, err := keyring.NewSuccessorCA(old, time.Now())
 	if err != nil {
 		t.Fatal(err)
@@ -24,8 +24,8 @@ func replaced(t *testing.T) (old, next *keyring.CA) {
 	return old, next
 }
 
-// also adds a certificate from the CA a to a member's existing credentials.
-func also(t *testing.T, c *transport.Credentials, a *keyring.CA) *transport.Credentials {
+// addCertificateFrom adds a certificate from the CA a to a member's existing credentials.
+func addCertificateFrom(t *testing.T, c *transport.Credentials, a *keyring.CA) *transport.Credentials {
 	t.Helper()
 	csr, err := c.CSR()
 	if err != nil {
@@ -44,22 +44,24 @@ func also(t *testing.T, c *transport.Credentials, a *keyring.CA) *transport.Cred
 // TestMembersConnectIfAnyCAIsShared connects members that have the old CA, the new CA or both. Two
 // members must connect exactly if they have a CA in common.
 func TestMembersConnectIfAnyCAIsShared(t *testing.T) {
-	old, next := replaced(t)
+	old, next := newCAAndSuccessor(t)
 	makers := map[string]func(role string) *transport.Credentials{
-		"old":  func(id string) *transport.Credentials { return member(t, old, server, id) },
-		"both": func(id string) *transport.Credentials { return also(t, member(t, old, server, id), next) },
-		"new":  func(id string) *transport.Credentials { return member(t, next, server, id) },
+		"old": func(id string) *transport.Credentials { return newMemberCredentials(t, old, serverRole, id) },
+		"both": func(id string) *transport.Credentials {
+			return addCertificateFrom(t, newMemberCredentials(t, old, serverRole, id), next)
+		},
+		"new": func(id string) *transport.Credentials { return newMemberCredentials(t, next, serverRole, id) },
 	}
 	for listens, l := range makers {
-		port := serveAll(t, l("s-1"))
+		port := serveAllProtocols(t, l("s-1"))
 		for dials, d := range makers {
 			creds := d("s-2")
-			_, err := visit(port.Addr().String(), transport.ProtoRaft, creds, server)
+			_, err := dialAndReadGreeting(port.Addr().String(), transport.ProtoRaft, creds, serverRole)
 			if want := listens == dials || listens == "both" || dials == "both"; (err == nil) != want {
-				t.Errorf("%s dials %s: %v", dials, listens, err)
+				t.Errorf("a member with the %s CA dialing one with the %s CA got error %v, want connected = %v", dials, listens, err, want)
 			}
 			if behind := listens != dials && err == nil; creds.HasOutdatedCAs() != behind {
-				t.Errorf("%s dials %s: behind is %v", dials, listens, creds.HasOutdatedCAs())
+				t.Errorf("a member with the %s CA dialing one with the %s CA has HasOutdatedCAs() = %v, want %v", dials, listens, creds.HasOutdatedCAs(), behind)
 			}
 		}
 	}
@@ -68,10 +70,10 @@ func TestMembersConnectIfAnyCAIsShared(t *testing.T) {
 // TestOlderClientsGetCertificateFromOldCA covers older releases, which do not state which CAs they
 // trust.
 func TestOlderClientsGetCertificateFromOldCA(t *testing.T) {
-	old, next := replaced(t)
-	port := serveAll(t, also(t, member(t, old, server, "s-1"), next))
-	cert := transport.CertificateOf(member(t, old, server, "s-2"))
-	_, err := helloTLS(port.Addr().String(), &tls.Config{InsecureSkipVerify: true, NextProtos: []string{transport.ProtoRaft},
+	old, next := newCAAndSuccessor(t)
+	port := serveAllProtocols(t, addCertificateFrom(t, newMemberCredentials(t, old, serverRole, "s-1"), next))
+	cert := transport.CertificateOf(newMemberCredentials(t, old, serverRole, "s-2"))
+	_, err := dialTLSAndReadGreeting(port.Addr().String(), &tls.Config{InsecureSkipVerify: true, NextProtos: []string{transport.ProtoRaft},
 		GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return cert, nil },
 		VerifyConnection:     func(s tls.ConnectionState) error { return s.PeerCertificates[0].CheckSignatureFrom(old.Certificate()) }})
 	if err != nil {
@@ -79,11 +81,11 @@ func TestOlderClientsGetCertificateFromOldCA(t *testing.T) {
 	}
 }
 
-// TestOldCAIsDroppedOnlyWhenRenewalCarriesOnlyNewCA checks that a renewal that omits the old CA removes that CA, and
-// that a renewal by only the old CA keeps both.
+// TestOldCAIsDroppedOnlyWhenRenewalCarriesOnlyNewCA checks that a renewal that omits the old CA
+// removes that CA, and that a renewal by only the old CA keeps both.
 func TestOldCAIsDroppedOnlyWhenRenewalCarriesOnlyNewCA(t *testing.T) {
-	old, next := replaced(t)
-	creds := also(t, member(t, old, agent, "n-1"), next)
+	old, next := newCAAndSuccessor(t)
+	creds := addCertificateFrom(t, newMemberCredentials(t, old, agentRole, "n-1"), next)
 	renewed := func(a *keyring.CA) []byte {
 		csr, err := creds.CSR()
 		if err != nil {
@@ -96,28 +98,28 @@ func TestOldCAIsDroppedOnlyWhenRenewalCarriesOnlyNewCA(t *testing.T) {
 		return der
 	}
 	if err := creds.ReplaceCertificates(renewed(old)); err != nil || len(creds.TrustedCAs()) != 2 {
-		t.Errorf("after a renewal by the old one: %d, %v", len(creds.TrustedCAs()), err)
+		t.Errorf("ReplaceCertificates() from the old CA left %d trusted CAs with error %v, want 2", len(creds.TrustedCAs()), err)
 	}
 	if err := creds.ReplaceCertificates(renewed(next)); err != nil || len(creds.TrustedCAs()) != 1 || !creds.CA().Equal(next.Certificate()) {
-		t.Errorf("after a renewal by the new one: %d, %v", len(creds.TrustedCAs()), err)
+		t.Errorf("ReplaceCertificates() from the new CA left %d trusted CAs with error %v, want only the new CA", len(creds.TrustedCAs()), err)
 	}
 }
 
-// TestCredentialsStayLoadableAfterInterruptedSave simulates a crash after each file that Save replaces
-// when the old CA is dropped.
+// TestCredentialsStayLoadableAfterInterruptedSave simulates a crash after each file that Save
+// replaces when the old CA is dropped.
 func TestCredentialsStayLoadableAfterInterruptedSave(t *testing.T) {
-	old, next := replaced(t)
-	creds := also(t, member(t, old, agent, "n-1"), next)
+	old, next := newCAAndSuccessor(t)
+	creds := addCertificateFrom(t, newMemberCredentials(t, old, agentRole, "n-1"), next)
 	before, after := t.TempDir(), t.TempDir()
 	if err := creds.Save(before); err != nil {
 		t.Fatal(err)
 	}
 	if both, err := transport.LoadCredentials(before); err != nil || len(both.TrustedCAs()) != 2 {
-		t.Fatalf("two authorities were saved, and read: %v", err)
+		t.Fatalf("LoadCredentials() returned error %v, want credentials with both saved CAs", err)
 	}
 	pin := transport.ComputeCAPin(next.Certificate())
 	if !creds.PruneCAs([][]byte{pin[:]}) {
-		t.Fatal("the old authority is kept")
+		t.Fatal("PruneCAs() = false, want the old CA removed")
 	}
 	if err := creds.Save(after); err != nil {
 		t.Fatal(err)
@@ -132,7 +134,7 @@ func TestCredentialsStayLoadableAfterInterruptedSave(t *testing.T) {
 		}
 		got, err := transport.LoadCredentials(before)
 		if err != nil || !got.TrustsCA(pin[:]) {
-			t.Errorf("cut off after %s: %v", name, err)
+			t.Errorf("LoadCredentials() after a crash following the write of %s returned %v, want credentials that trust the new CA", name, err)
 		}
 	}
 	if err := creds.Save(before); err != nil {
@@ -144,6 +146,6 @@ func TestCredentialsStayLoadableAfterInterruptedSave(t *testing.T) {
 		names = append(names, e.Name())
 	}
 	if got := strings.Join(names, " "); err != nil || got != "ca.crt node.crt node.key" {
-		t.Errorf("the folder has %s, %v", got, err)
+		t.Errorf("the credentials directory contains %q (error %v), want \"ca.crt node.crt node.key\"", got, err)
 	}
 }

@@ -11,9 +11,9 @@ import (
 // These declarations export internals to the external test package, which can import server/keyring
 // without an import cycle.
 const (
-	AnonymousMax            = maxAnonymousConns
-	AnonymousBytesMax       = maxAnonymousBytes
-	HandshakesPerAddressMax = maxHandshakesPerAddress
+	MaxAnonymousConns       = maxAnonymousConns
+	MaxAnonymousBytes       = maxAnonymousBytes
+	MaxHandshakesPerAddress = maxHandshakesPerAddress
 	TokenTextMax            = maxTokenBytes
 )
 
@@ -21,10 +21,11 @@ const (
 // TLS configuration.
 func CertificateOf(c *Credentials) *tls.Certificate { return c.certs.Load().oldest().cert }
 
-var RenewAt = renewalTime
+var RenewalTime = renewalTime
 
-// KeepFreshEvery is like RunCertificateRenewal, but takes the retry delay and the clock.
-func KeepFreshEvery(ctx context.Context, retry time.Duration, now func() time.Time, creds *Credentials,
+// RunCertificateRenewalWithClock is like RunCertificateRenewal, but takes the retry delay and the
+// clock.
+func RunCertificateRenewalWithClock(ctx context.Context, retry time.Duration, now func() time.Time, creds *Credentials,
 	renew func(context.Context, []byte) ([]byte, error), save func() error, log *slog.Logger) {
 	r := &certRenewer{creds: creds, renew: renew, save: save, log: log, minRetryDelay: retry, now: now, jitter: 0.5}
 	r.run(ctx)
@@ -42,27 +43,27 @@ func (p *Port) FailAccepts(n int, err error) {
 	}
 }
 
-// OffersWeb reports whether the port has started serving HTTP.
-func OffersWeb(p *Port) bool { return p.servesHTTP.Load() }
+// ServesHTTP reports whether the port has started serving HTTP.
+func ServesHTTP(p *Port) bool { return p.servesHTTP.Load() }
 
-// Anonymous returns the numbers of open connections without a client certificate, from browsers and
-// from joining members.
-func Anonymous(p *Port) (web, joining int) {
+// NumAnonymousConns returns the numbers of open connections without a client certificate, from
+// browsers and from joining members.
+func NumAnonymousConns(p *Port) (web, joining int) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.anonymousWebConns, p.anonymousConns
 }
 
-// Open returns the number of connections that the port tracks.
-func Open(p *Port) int {
+// NumOpenConns returns the number of connections that the port tracks.
+func NumOpenConns(p *Port) int {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return len(p.conns)
 }
 
-// MessagesBegun returns the number of messages that the port's limiter has admitted since it last
-// yielded to other goroutines.
-func MessagesBegun(p *Port) int {
+// NumAdmittedMessages returns the number of messages that the port's limiter has admitted since it
+// last yielded to other goroutines.
+func NumAdmittedMessages(p *Port) int {
 	p.messageLimiter.mu.Lock()
 	defer p.messageLimiter.mu.Unlock()
 	return p.messageLimiter.sinceYield

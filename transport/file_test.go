@@ -20,7 +20,7 @@ func TestWriteFileAtomicSyncsBeforeAndAfterRename(t *testing.T) {
 	}
 	write := func() error { return WriteFileAtomic(path, []byte("new"), 0o600) }
 	if err := synctrace.Run(t, write, func(string) unix.Errno { return unix.EIO }); !errors.Is(err, unix.EIO) {
-		t.Errorf("a failed sync returned %v", err)
+		t.Errorf("WriteFileAtomic() with a failing sync returned %v, want EIO", err)
 	}
 	var syncs []string
 	err := synctrace.Run(t, write, func(synced string) unix.Errno {
@@ -31,7 +31,7 @@ func TestWriteFileAtomicSyncsBeforeAndAfterRename(t *testing.T) {
 	})
 	want := []string{`synced "new" while the file held "old"`, `synced "" while the file held "new"`}
 	if syncs = slices.Compact(syncs); err != nil || !slices.Equal(syncs, want) {
-		t.Errorf("got %q (%v), want %q", syncs, err, want)
+		t.Errorf("WriteFileAtomic() made the syncs %q with error %v, want %q", syncs, err, want)
 	}
 }
 
@@ -43,6 +43,6 @@ func TestCreatingDirectoriesSyncsEachParent(t *testing.T) {
 		return 0
 	})
 	if syncs = slices.Compact(syncs); err != nil || !slices.Equal(syncs, []string{"a", filepath.Base(root)}) {
-		t.Errorf("synced %q (%v)", syncs, err)
+		t.Errorf("MkdirAllSynced() synced %q with error %v, want the parent of each new directory", syncs, err)
 	}
 }

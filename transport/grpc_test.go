@@ -14,17 +14,18 @@ import (
 	"google.golang.org/grpc/status"
 
 	pb "llmos/proto/llmos/v1"
+	"llmos/test/wait"
 	"llmos/transport"
 )
 
-// peers is a fake JoinService. Renew returns the caller's identity, and Join calls the join
-// function.
-type peers struct {
+// fakeJoinService is a fake JoinService. Renew returns the caller's identity, and Join calls the
+// join function.
+type fakeJoinService struct {
 	pb.UnimplementedJoinServiceServer
 	join func(ctx context.Context, req *pb.JoinRequest) (*pb.JoinResponse, error)
 }
 
-func (p *peers) Renew(ctx context.Context, req *pb.RenewRequest) (*pb.RenewResponse, error) {
+func (p *fakeJoinService) Renew(ctx context.Context, req *pb.RenewRequest) (*pb.RenewResponse, error) {
 	id, ok := transport.PeerIdentity(ctx)
 	if !ok {
 		return &pb.RenewResponse{CertificateDer: []byte("nobody")}, nil
@@ -32,7 +33,7 @@ func (p *peers) Renew(ctx context.Context, req *pb.RenewRequest) (*pb.RenewRespo
 	return &pb.RenewResponse{CertificateDer: []byte(id.String())}, nil
 }
 
-func (p *peers) Join(ctx context.Context, req *pb.JoinRequest) (*pb.JoinResponse, error) {
+func (p *fakeJoinService) Join(ctx context.Context, req *pb.JoinRequest) (*pb.JoinResponse, error) {
 	return p.join(ctx, req)
 }
 
@@ -52,7 +53,7 @@ func serveGRPC(t *testing.T, creds *transport.Credentials, service pb.JoinServic
 	return p.Addr().String()
 }
 
-func within(t *testing.T) context.Context {
+func newTimeoutContext(t *testing.T) context.Context {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
 	t.Cleanup(cancel)
@@ -60,49 +61,49 @@ func within(t *testing.T) context.Context {
 }
 
 func TestGRPCHandlerSeesCallerIdentity(t *testing.T) {
-	authority := newCA(t, cluster)
-	addr := serveGRPC(t, member(t, authority, server, "s-1"), &peers{})
-	for _, role := range []pb.MemberRole{server, agent, user} {
-		creds := member(t, authority, role, "m-1")
-		client, err := transport.NewGRPCClient(addr, creds, server)
+	authority := newCA(t, testClusterID)
+	addr := serveGRPC(t, newMemberCredentials(t, authority, serverRole, "s-1"), &fakeJoinService{})
+	for _, role := range []pb.MemberRole{serverRole, agentRole, userRole} {
+		creds := newMemberCredentials(t, authority, role, "m-1")
+		client, err := transport.NewGRPCClient(addr, creds, serverRole)
 		if err != nil {
 			t.Fatal(err)
 		}
-		resp, err := pb.NewJoinServiceClient(client).Renew(within(t), &pb.RenewRequest{})
+		resp, err := pb.NewJoinServiceClient(client).Renew(newTimeoutContext(t), &pb.RenewRequest{})
 		if err != nil || string(resp.CertificateDer) != creds.Identity().String() {
-			t.Errorf("the server sees %q (%v), want %v", resp.GetCertificateDer(), err, creds.Identity())
+			t.Errorf("the handler's PeerIdentity() = %q (error %v), want %v", resp.GetCertificateDer(), err, creds.Identity())
 		}
 		client.Close()
 	}
 	if _, ok := transport.PeerIdentity(context.Background()); ok {
-		t.Error("a context without a call has a peer")
+		t.Error("PeerIdentity() of a context without an RPC = true, want false")
 	}
 }
 
 func TestGRPCClientVerifiesServerRoleAndID(t *testing.T) {
-	authority := newCA(t, cluster)
-	addr := serveGRPC(t, member(t, authority, agent, "n-1"), &peers{})
-	creds := member(t, authority, server, "s-1")
+	authority := newCA(t, testClusterID)
+	addr := serveGRPC(t, newMemberCredentials(t, authority, agentRole, "n-1"), &fakeJoinService{})
+	creds := newMemberCredentials(t, authority, serverRole, "s-1")
 	for _, c := range []struct {
-		want   pb.MemberRole
-		member string
-		says   string
+		want      pb.MemberRole
+		member    string
+		wantError string
 	}{
-		{server, "", "expected role server"},
-		{agent, "n-2", "expected member n-2"},
-		{agent, "n-1", ""},
+		{serverRole, "", "expected role server"},
+		{agentRole, "n-2", "expected member n-2"},
+		{agentRole, "n-1", ""},
 		{anyRole, "", ""},
 	} {
 		client, err := transport.NewGRPCMemberClient(addr, creds, c.want, c.member)
 		if err != nil {
 			t.Fatal(err)
 		}
-		_, err = pb.NewJoinServiceClient(client).Renew(within(t), &pb.RenewRequest{})
-		if c.says == "" && err != nil {
-			t.Errorf("want %v %q: %v", c.want, c.member, err)
+		_, err = pb.NewJoinServiceClient(client).Renew(newTimeoutContext(t), &pb.RenewRequest{})
+		if c.wantError == "" && err != nil {
+			t.Errorf("Renew() on a client that requires role %v and member %q failed: %v", c.want, c.member, err)
 		}
-		if c.says != "" && (status.Code(err) != codes.Unavailable || !strings.Contains(err.Error(), c.says)) {
-			t.Errorf("want %v %q: error is %v", c.want, c.member, err)
+		if c.wantError != "" && (status.Code(err) != codes.Unavailable || !strings.Contains(err.Error(), c.wantError)) {
+			t.Errorf("Renew() on a client that requires role %v and member %q returned %v, want Unavailable with %q", c.want, c.member, err, c.wantError)
 		}
 		client.Close()
 	}
@@ -114,7 +115,7 @@ func TestGRPCServerRejectsNonTLSConnections(t *testing.T) {
 		t.Fatal(err)
 	}
 	s := grpc.NewServer(transport.GRPCServerOptions()...)
-	pb.RegisterJoinServiceServer(s, &peers{})
+	pb.RegisterJoinServiceServer(s, &fakeJoinService{})
 	done := make(chan error, 1)
 	go func() { done <- s.Serve(l) }()
 	defer func() { s.Stop(); <-done }()
@@ -123,43 +124,43 @@ func TestGRPCServerRejectsNonTLSConnections(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer client.Close()
-	if _, err := pb.NewJoinServiceClient(client).Renew(within(t), &pb.RenewRequest{}); err == nil {
-		t.Fatal("a plain connection is served")
+	if _, err := pb.NewJoinServiceClient(client).Renew(newTimeoutContext(t), &pb.RenewRequest{}); err == nil {
+		t.Fatal("Renew() over a connection without TLS succeeded, want an error")
 	}
 }
 
 func TestGRPCEnforcesMessageSizeLimit(t *testing.T) {
-	authority := newCA(t, cluster)
-	addr := serveGRPC(t, member(t, authority, server, "s-1"), &peers{})
-	client, err := transport.NewGRPCClient(addr, member(t, authority, agent, "n-1"), server)
+	authority := newCA(t, testClusterID)
+	addr := serveGRPC(t, newMemberCredentials(t, authority, serverRole, "s-1"), &fakeJoinService{})
+	client, err := transport.NewGRPCClient(addr, newMemberCredentials(t, authority, agentRole, "n-1"), serverRole)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer client.Close()
 	renew := func(size int) error {
-		_, err := pb.NewJoinServiceClient(client).Renew(within(t), &pb.RenewRequest{CsrDer: make([]byte, size)})
+		_, err := pb.NewJoinServiceClient(client).Renew(newTimeoutContext(t), &pb.RenewRequest{CsrDer: make([]byte, size)})
 		return err
 	}
 	if err := renew(transport.MaxMessageBytes - 64); err != nil {
-		t.Errorf("a message within the bound: %v", err)
+		t.Errorf("Renew() with a message under the size limit failed: %v", err)
 	}
 	if err := renew(transport.MaxMessageBytes + 1); status.Code(err) != codes.ResourceExhausted {
-		t.Errorf("a message over the bound: %v", err)
+		t.Errorf("Renew() with a message over the size limit returned %v, want ResourceExhausted", err)
 	}
 }
 
 func TestGRPCClientReconnectsAfterServerRestart(t *testing.T) {
-	authority := newCA(t, cluster)
-	creds := member(t, authority, server, "s-1")
+	authority := newCA(t, testClusterID)
+	creds := newMemberCredentials(t, authority, serverRole, "s-1")
 	start := func(addr string) (*transport.Port, func()) {
 		var p *transport.Port
-		eventually(t, "the address is free", func() (ok bool) {
+		wait.For(t, "the server's address to become free", func() (ok bool) {
 			var err error
-			p, err = transport.Listen(addr, creds, quiet())
+			p, err = transport.Listen(addr, creds, newDiscardLogger())
 			return err == nil
 		})
 		s := grpc.NewServer(transport.GRPCServerOptions()...)
-		pb.RegisterJoinServiceServer(s, &peers{})
+		pb.RegisterJoinServiceServer(s, &fakeJoinService{})
 		done := make(chan struct{}, 2)
 		l := p.Listener(transport.ProtoGRPC)
 		go func() { _ = p.Serve(); done <- struct{}{} }()
@@ -167,7 +168,7 @@ func TestGRPCClientReconnectsAfterServerRestart(t *testing.T) {
 		return p, func() { p.Close(); s.Stop(); <-done; <-done }
 	}
 	p, stop := start("127.0.0.1:0")
-	client, err := transport.NewGRPCClient(p.Addr().String(), member(t, authority, agent, "n-1"), server)
+	client, err := transport.NewGRPCClient(p.Addr().String(), newMemberCredentials(t, authority, agentRole, "n-1"), serverRole)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -178,35 +179,35 @@ func TestGRPCClientReconnectsAfterServerRestart(t *testing.T) {
 		_, err := pb.NewJoinServiceClient(client).Renew(ctx, &pb.RenewRequest{})
 		return err
 	}
-	eventually(t, "the first server answers", func() bool { return call() == nil })
+	wait.For(t, "the first server to respond", func() bool { return call() == nil })
 	stop()
 	if err := call(); err == nil {
-		t.Fatal("a stopped server answers")
+		t.Fatal("Renew() on a stopped server succeeded, want an error")
 	}
 	_, stop = start(p.Addr().String())
 	defer stop()
-	eventually(t, "the second server answers", func() bool { return call() == nil })
+	wait.For(t, "the restarted server to respond", func() bool { return call() == nil })
 }
 
 // TestClientWaitsForRestartingMember simulates a restarting member whose port refuses the first
 // connection. A call that did not wait would fail with that error.
 func TestClientWaitsForRestartingMember(t *testing.T) {
-	authority := newCA(t, cluster)
-	addr := serveGRPC(t, member(t, authority, server, "s-1"), &peers{})
-	creds, refused := member(t, authority, user, "m-1"), false
-	client, err := transport.NewGRPCClient(addr, creds, server, grpc.WithContextDialer(func(ctx context.Context, addr string) (net.Conn, error) {
+	authority := newCA(t, testClusterID)
+	addr := serveGRPC(t, newMemberCredentials(t, authority, serverRole, "s-1"), &fakeJoinService{})
+	creds, refused := newMemberCredentials(t, authority, userRole, "m-1"), false
+	client, err := transport.NewGRPCClient(addr, creds, serverRole, grpc.WithContextDialer(func(ctx context.Context, addr string) (net.Conn, error) {
 		if !refused {
 			refused = true
 			return nil, syscall.ECONNREFUSED
 		}
-		return transport.DialMember(ctx, addr, transport.ProtoGRPC, creds, server, "")
+		return transport.DialMember(ctx, addr, transport.ProtoGRPC, creds, serverRole, "")
 	}))
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer client.Close()
-	transport.WaitUntilConnected(within(t), client)
-	if _, err := pb.NewJoinServiceClient(client).Renew(within(t), &pb.RenewRequest{}); err != nil || !refused {
-		t.Errorf("refused %t: %v", refused, err)
+	transport.WaitUntilConnected(newTimeoutContext(t), client)
+	if _, err := pb.NewJoinServiceClient(client).Renew(newTimeoutContext(t), &pb.RenewRequest{}); err != nil || !refused {
+		t.Errorf("Renew() returned %v with first connection refused = %t, want success after a refused connection", err, refused)
 	}
 }

@@ -10,13 +10,13 @@ import (
 )
 
 func TestIdentityRoundTripsThroughSPIFFEURI(t *testing.T) {
-	id := transport.Identity{ClusterID: cluster, Role: agent, MemberID: "n-00ff"}
+	id := transport.Identity{ClusterID: testClusterID, Role: agentRole, MemberID: "n-00ff"}
 	if got, want := id.URI().String(), "spiffe://c-0123456789ab/agent/n-00ff"; got != want {
-		t.Fatalf("URI is %s, want %s", got, want)
+		t.Fatalf("Identity.URI() = %s, want %s", got, want)
 	}
 	got, err := transport.ParseIdentity(&x509.Certificate{URIs: []*url.URL{id.URI()}})
 	if err != nil || got != id {
-		t.Fatalf("parsed %v, %v", got, err)
+		t.Fatalf("ParseIdentity() = %v, %v, want %v", got, err, id)
 	}
 }
 
@@ -45,13 +45,13 @@ func TestParseIdentityRejectsMalformedURIs(t *testing.T) {
 			t.Fatal(err)
 		}
 		if id, err := transport.ParseIdentity(&x509.Certificate{URIs: []*url.URL{u}}); err == nil {
-			t.Errorf("%s is taken for %v", text, id)
+			t.Errorf("ParseIdentity() with URI %s = %v, want an error", text, id)
 		}
 	}
 	good := &url.URL{Scheme: "spiffe", Host: "c-1", Path: "/server/s-1"}
 	for n, uris := range map[string][]*url.URL{"none": nil, "two": {good, good}} {
 		if id, err := transport.ParseIdentity(&x509.Certificate{URIs: uris}); err == nil {
-			t.Errorf("%s URIs are taken for %v", n, id)
+			t.Errorf("ParseIdentity() with %s URIs = %v, want an error", n, id)
 		}
 	}
 }

@@ -13,12 +13,13 @@ import (
 	"time"
 
 	"llmos/server/keyring"
+	"llmos/test/wait"
 	"llmos/transport"
 )
 
-// bareCertificate returns a certificate with arbitrary URIs that is signed with the CA's key,
-// bypassing the CA's own validation.
-func bareCertificate(t *testing.T, authority *keyring.CA, uris ...string) *tls.Certificate {
+// newCertificateWithURIs returns a certificate with arbitrary URIs that is signed with the CA's
+// key, bypassing the CA's own validation.
+func newCertificateWithURIs(t *testing.T, authority *keyring.CA, uris ...string) *tls.Certificate {
 	t.Helper()
 	keyDER, err := authority.KeyDER()
 	if err != nil {
@@ -53,24 +54,24 @@ func bareCertificate(t *testing.T, authority *keyring.CA, uris ...string) *tls.C
 }
 
 func TestListenerValidatesIdentityURIInCertificate(t *testing.T) {
-	authority := newCA(t, cluster)
-	p := serveAll(t, member(t, authority, server, "s-1"))
+	authority := newCA(t, testClusterID)
+	p := serveAllProtocols(t, newMemberCredentials(t, authority, serverRole, "s-1"))
 	for _, c := range []struct {
 		name string
 		uris []string
 		ok   bool
 	}{
-		{"this cluster", []string{"spiffe://" + cluster + "/server/s-2"}, true},
+		{"this cluster", []string{"spiffe://" + testClusterID + "/server/s-2"}, true},
 		{"same authority, other cluster", []string{"spiffe://c-other/server/s-2"}, false},
 		{"no URI", nil, false},
-		{"two URIs", []string{"spiffe://" + cluster + "/server/s-2", "spiffe://" + cluster + "/agent/n-2"}, false},
-		{"unknown role", []string{"spiffe://" + cluster + "/root/s-2"}, false},
+		{"two URIs", []string{"spiffe://" + testClusterID + "/server/s-2", "spiffe://" + testClusterID + "/agent/n-2"}, false},
+		{"unknown role", []string{"spiffe://" + testClusterID + "/root/s-2"}, false},
 	} {
-		cert := bareCertificate(t, authority, c.uris...)
-		for _, alpn := range protos {
+		cert := newCertificateWithURIs(t, authority, c.uris...)
+		for _, alpn := range memberProtocols {
 			cfg := &tls.Config{InsecureSkipVerify: true, NextProtos: []string{alpn}, Certificates: []tls.Certificate{*cert}}
-			if _, err := helloTLS(p.Addr().String(), cfg); (err == nil) != c.ok {
-				t.Errorf("%s on %s: %v", c.name, alpn, err)
+			if _, err := dialTLSAndReadGreeting(p.Addr().String(), cfg); (err == nil) != c.ok {
+				t.Errorf("%s: connecting with protocol %s returned %v, want accepted = %v", c.name, alpn, err, c.ok)
 			}
 		}
 	}
@@ -79,65 +80,65 @@ func TestListenerValidatesIdentityURIInCertificate(t *testing.T) {
 // TestPendingHandshakesAreLimitedPerAddress fills one address's handshake limit with clients that
 // send nothing. Further connections must be rejected until those clients disconnect.
 func TestPendingHandshakesAreLimitedPerAddress(t *testing.T) {
-	authority := newCA(t, cluster)
-	p := serveAll(t, member(t, authority, server, "s-1"))
-	creds := member(t, authority, server, "s-2")
-	var mute []net.Conn
+	authority := newCA(t, testClusterID)
+	p := serveAllProtocols(t, newMemberCredentials(t, authority, serverRole, "s-1"))
+	creds := newMemberCredentials(t, authority, serverRole, "s-2")
+	var idle []net.Conn
 	open := func() {
 		c, err := net.Dial("tcp", p.Addr().String())
 		if err != nil {
 			t.Fatal(err)
 		}
-		mute = append(mute, c)
+		idle = append(idle, c)
 	}
-	for range transport.HandshakesPerAddressMax - 1 {
+	for range transport.MaxHandshakesPerAddress - 1 {
 		open()
 	}
-	if got, err := visit(p.Addr().String(), transport.ProtoRaft, creds, server); err != nil || got != transport.ProtoRaft {
-		t.Fatalf("with one place left: %q, %v", got, err)
+	if got, err := dialAndReadGreeting(p.Addr().String(), transport.ProtoRaft, creds, serverRole); err != nil || got != transport.ProtoRaft {
+		t.Fatalf("dialing with one handshake slot left returned %q, %v, want the Raft listener's response", got, err)
 	}
 	open()
-	if _, err := visit(p.Addr().String(), transport.ProtoRaft, creds, server); err == nil {
-		t.Fatal("admitted beyond the limit")
+	if _, err := dialAndReadGreeting(p.Addr().String(), transport.ProtoRaft, creds, serverRole); err == nil {
+		t.Fatal("dialing over the per-address handshake limit succeeded, want an error")
 	}
-	for _, c := range mute {
+	for _, c := range idle {
 		c.Close()
 	}
-	eventually(t, "clients are served again", func() bool {
-		_, err := visit(p.Addr().String(), transport.ProtoRaft, creds, server)
+	wait.For(t, "the port to accept clients again", func() bool {
+		_, err := dialAndReadGreeting(p.Addr().String(), transport.ProtoRaft, creds, serverRole)
 		return err == nil
 	})
 }
 
 func TestAnonymousClientsHaveConnectionAndByteLimits(t *testing.T) {
-	authority := newCA(t, cluster)
-	p := serveAll(t, member(t, authority, server, "s-1"))
+	authority := newCA(t, testClusterID)
+	p := serveAllProtocols(t, newMemberCredentials(t, authority, serverRole, "s-1"))
 	addr := p.Addr().String()
 	cfg := &tls.Config{InsecureSkipVerify: true, NextProtos: []string{transport.ProtoGRPC}}
-	open := make([]*tls.Conn, 0, transport.AnonymousMax)
-	for range transport.AnonymousMax {
+	open := make([]*tls.Conn, 0, transport.MaxAnonymousConns)
+	for range transport.MaxAnonymousConns {
 		c, err := tls.Dial("tcp", addr, cfg)
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer c.Close()
-		if _, err := hello(c); err != nil {
+		if _, err := readGreeting(c); err != nil {
 			t.Fatal(err)
 		}
 		open = append(open, c)
 	}
-	if _, err := helloTLS(addr, cfg); err == nil {
-		t.Error("one too many is admitted")
+	if _, err := dialTLSAndReadGreeting(addr, cfg); err == nil {
+		t.Error("an anonymous connection over the limit succeeded, want an error")
 	}
-	if _, err := visit(addr, transport.ProtoGRPC, member(t, authority, agent, "n-1"), server); err != nil {
-		t.Errorf("a member is kept out: %v", err)
+	if _, err := dialAndReadGreeting(addr, transport.ProtoGRPC, newMemberCredentials(t, authority, agentRole, "n-1"), serverRole); err != nil {
+		t.Errorf("a member's connection failed while the anonymous limit was reached: %v", err)
 	}
 	// The echo server reads until the byte limit is reached, and then the connection closes.
 	c := open[0]
 	_ = c.SetDeadline(time.Now().Add(testTimeout))
 	go func() {
 		block := make([]byte, 16<<10)
-		for range 2 * transport.AnonymousBytesMax / len(block) {
+		for range 2 * transport.MaxAnonymousBytes / len(block) {
 			if _, err := c.Write(block); err != nil {
 				return
 			}
@@ -152,45 +153,30 @@ func TestAnonymousClientsHaveConnectionAndByteLimits(t *testing.T) {
 			break
 		}
 	}
-	if read > transport.AnonymousBytesMax {
-		t.Errorf("%d bytes were read of an anonymous client, at most %d", read, transport.AnonymousBytesMax)
+	if read > transport.MaxAnonymousBytes {
+		t.Errorf("the port read %d bytes from an anonymous client, want at most %d", read, transport.MaxAnonymousBytes)
 	}
-	eventually(t, "the place is free again", func() bool {
-		_, err := helloTLS(addr, cfg)
+	wait.For(t, "the port to accept an anonymous client again", func() bool {
+		_, err := dialTLSAndReadGreeting(addr, cfg)
 		return err == nil
 	})
 }
 
 func TestServeContinuesAfterAcceptErrors(t *testing.T) {
-	authority := newCA(t, cluster)
-	p, err := transport.Listen("127.0.0.1:0", member(t, authority, server, "s-1"), quiet())
+	authority := newCA(t, testClusterID)
+	p, err := transport.Listen("127.0.0.1:0", newMemberCredentials(t, authority, serverRole, "s-1"), newDiscardLogger())
 	if err != nil {
 		t.Fatal(err)
 	}
 	p.FailAccepts(4, &net.OpError{Op: "accept", Net: "tcp", Err: syscall.EMFILE})
 	served := make(chan error, 1)
 	go func() { served <- p.Serve() }()
-	go echo(p.Listener(transport.ProtoRaft), "here")
-	if got, err := visit(p.Addr().String(), transport.ProtoRaft, member(t, authority, server, "s-2"), server); err != nil || got != "here" {
-		t.Errorf("after failed accepts: %q, %v", got, err)
+	go serveEcho(p.Listener(transport.ProtoRaft), "here")
+	if got, err := dialAndReadGreeting(p.Addr().String(), transport.ProtoRaft, newMemberCredentials(t, authority, serverRole, "s-2"), serverRole); err != nil || got != "here" {
+		t.Errorf("dialing after accept errors returned %q, %v, want \"here\"", got, err)
 	}
 	p.Close()
 	if err := <-served; err != nil {
-		t.Errorf("serve: %v", err)
-	}
-}
-
-// eventually polls until holds returns true, and fails the test on timeout.
-func eventually(t *testing.T, label string, holds func() bool) {
-	t.Helper()
-	deadline := time.After(testTimeout)
-	tick := time.NewTicker(10 * time.Millisecond)
-	defer tick.Stop()
-	for !holds() {
-		select {
-		case <-deadline:
-			t.Fatalf("not in %s: %s", testTimeout, label)
-		case <-tick.C:
-		}
+		t.Errorf("Port.Serve() failed: %v", err)
 	}
 }

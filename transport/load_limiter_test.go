@@ -14,15 +14,15 @@ import (
 // unrelated goroutine must get to run again after only a few of them have run.
 func TestLoadLimiterLetsOtherGoroutinesRun(t *testing.T) {
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1))
-	const crowd, fewMost = 10_000, 200
+	const numGoroutines, maxInARow = 10_000, 200
 	var (
 		port         transport.Port
 		worked       atomic.Int64
 		stand, ended sync.WaitGroup
 		begin        = make(chan struct{})
 	)
-	stand.Add(crowd)
-	for range crowd {
+	stand.Add(numGoroutines)
+	for range numGoroutines {
 		ended.Go(func() {
 			stand.Done()
 			<-begin
@@ -33,28 +33,28 @@ func TestLoadLimiterLetsOtherGoroutinesRun(t *testing.T) {
 	stand.Wait()
 	close(begin)
 	longest := int64(0)
-	for seen := int64(0); seen < crowd; runtime.Gosched() {
+	for seen := int64(0); seen < numGoroutines; runtime.Gosched() {
 		now := worked.Load()
 		longest, seen = max(longest, now-seen), now
 	}
 	ended.Wait()
-	if longest > fewMost {
-		t.Errorf("%d of the crowd worked in a row, want at most %d", longest, fewMost)
+	if longest > maxInARow {
+		t.Errorf("%d limited goroutines ran before an unrelated goroutine ran again, want at most %d", longest, maxInARow)
 	}
 }
 
-// TestLoadLimiterAppliesOnlyToAgentMessages checks that messages from agents pass through the limiter, and
-// that Raft traffic and user requests never wait behind them.
+// TestLoadLimiterAppliesOnlyToAgentMessages checks that messages from agents pass through the
+// limiter, and that Raft traffic and user requests never wait behind them.
 func TestLoadLimiterAppliesOnlyToAgentMessages(t *testing.T) {
-	authority := newCA(t, cluster)
+	authority := newCA(t, testClusterID)
 	for _, c := range []struct {
 		role  pb.MemberRole
 		alpn  string
 		turns int
-	}{{agent, transport.ProtoGRPC, 1}, {server, transport.ProtoRaft, 0}, {user, transport.ProtoGRPC, 0}} {
-		p := openPort(t, member(t, authority, server, "s-1"))
+	}{{agentRole, transport.ProtoGRPC, 1}, {serverRole, transport.ProtoRaft, 0}, {userRole, transport.ProtoGRPC, 0}} {
+		p := openPort(t, newMemberCredentials(t, authority, serverRole, "s-1"))
 		l := p.Listener(c.alpn)
-		conn, err := transport.Dial(t.Context(), p.Addr().String(), c.alpn, member(t, authority, c.role, "other"), server)
+		conn, err := transport.Dial(t.Context(), p.Addr().String(), c.alpn, newMemberCredentials(t, authority, c.role, "other"), serverRole)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -66,8 +66,8 @@ func TestLoadLimiterAppliesOnlyToAgentMessages(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if _, err := hello(accepted); err != nil || transport.MessagesBegun(p) != c.turns {
-			t.Errorf("%v over %s: %d turns, want %d; %v", c.role, c.alpn, transport.MessagesBegun(p), c.turns, err)
+		if _, err := readGreeting(accepted); err != nil || transport.NumAdmittedMessages(p) != c.turns {
+			t.Errorf("role %v over %s: the limiter admitted %d messages, want %d (read error %v)", c.role, c.alpn, transport.NumAdmittedMessages(p), c.turns, err)
 		}
 	}
 }

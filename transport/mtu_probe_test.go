@@ -18,25 +18,25 @@ func TestMTUProbeDetectsPathThatDropsLargeSegments(t *testing.T) {
 		want    bool
 	}{{"a tunnel", 1400, true}, {"a network as wide as the hosts'", 1 << 20, false}, {"nothing gets through", 0, false}} {
 		s := httptest.NewUnstartedServer(http.NotFoundHandler())
-		s.Listener = tunnel{s.Listener, c.carries}
+		s.Listener = mtuLimitedListener{s.Listener, c.carries}
 		s.EnableHTTP2 = true
 		s.StartTLS()
 		if got := isMTUBlackHole(t.Context(), s.Listener.Addr().String(), "h2"); got != c.want {
-			t.Errorf("%s: %v", c.what, got)
+			t.Errorf("%s: isMTUBlackHole() = %v, want %v", c.what, got, c.want)
 		}
 		s.Close()
 	}
 	if isMTUBlackHole(t.Context(), "127.0.0.1:1", "h2") {
-		t.Error("nobody listens, and the network is called narrow")
+		t.Error("isMTUBlackHole() for a closed port = true, want false")
 	}
 }
 
-type tunnel struct {
+type mtuLimitedListener struct {
 	net.Listener
 	carries int
 }
 
-func (t tunnel) Accept() (net.Conn, error) {
+func (t mtuLimitedListener) Accept() (net.Conn, error) {
 	for {
 		conn, err := t.Listener.Accept()
 		if err != nil {

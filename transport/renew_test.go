@@ -16,19 +16,19 @@ func TestCertificateRenewalIsDueNearTwoThirdsOfLifetime(t *testing.T) {
 		jitter float64
 		after  time.Duration
 	}{{0, 62 * time.Hour}, {0.5, 67 * time.Hour}, {1, 72 * time.Hour}} {
-		got := transport.RenewAt(from, to, c.jitter).Sub(from)
+		got := transport.RenewalTime(from, to, c.jitter).Sub(from)
 		if d := got - c.after; d < -time.Second || d > time.Second {
-			t.Errorf("jitter %v: after %s, want %s", c.jitter, got, c.after)
+			t.Errorf("renewalTime() with jitter %v is %s after issuance, want %s", c.jitter, got, c.after)
 		}
 	}
 }
 
-// TestCertificateRenewalRetriesAfterRequestOrSaveFails checks that renewal retries after cluster errors and
-// disk errors. After a disk error, it must save the same certificate again instead of requesting
-// another.
+// TestCertificateRenewalRetriesAfterRequestOrSaveFails checks that renewal retries after cluster
+// errors and disk errors. After a disk error, it must save the same certificate again instead of
+// requesting another.
 func TestCertificateRenewalRetriesAfterRequestOrSaveFails(t *testing.T) {
-	authority := newCA(t, cluster)
-	creds := memberAt(t, authority, agent, "n-1", time.Now().Add(-50*time.Minute), time.Hour)
+	authority := newCA(t, testClusterID)
+	creds := newMemberCredentialsAt(t, authority, agentRole, "n-1", time.Now().Add(-50*time.Minute), time.Hour)
 	old := creds.NotAfter()
 	tried, saved := 0, 0
 	renew := func(_ context.Context, csr []byte) ([]byte, error) {
@@ -50,17 +50,17 @@ func TestCertificateRenewalRetriesAfterRequestOrSaveFails(t *testing.T) {
 		cancel()
 		return nil
 	}
-	transport.KeepFreshEvery(ctx, time.Millisecond, time.Now, creds, renew, save, quiet())
+	transport.RunCertificateRenewalWithClock(ctx, time.Millisecond, time.Now, creds, renew, save, newDiscardLogger())
 	if tried != 3 || saved != 2 {
-		t.Errorf("asked %d times and saved %d times, want 3 and 2", tried, saved)
+		t.Errorf("the renewer made %d requests and %d saves, want 3 and 2", tried, saved)
 	}
 	if !creds.NotAfter().After(old) {
-		t.Errorf("the certificate still ends at %s", creds.NotAfter())
+		t.Errorf("the certificate expires at %s after renewal, want later than %s", creds.NotAfter(), old)
 	}
 }
 
 func TestFreshCertificateIsNotRenewed(t *testing.T) {
-	creds := member(t, newCA(t, cluster), agent, "n-1")
+	creds := newMemberCredentials(t, newCA(t, testClusterID), agentRole, "n-1")
 	ctx, cancel := context.WithCancel(context.Background())
 	looked := make(chan struct{})
 	now := func() time.Time {
@@ -74,20 +74,20 @@ func TestFreshCertificateIsNotRenewed(t *testing.T) {
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		transport.KeepFreshEvery(ctx, time.Millisecond, now, creds, func(context.Context, []byte) ([]byte, error) {
-			t.Error("renewed too early")
+		transport.RunCertificateRenewalWithClock(ctx, time.Millisecond, now, creds, func(context.Context, []byte) ([]byte, error) {
+			t.Error("the renewer requested a new certificate while the current one is fresh, want no request")
 			return nil, errors.New("too early")
-		}, func() error { return nil }, quiet())
+		}, func() error { return nil }, newDiscardLogger())
 	}()
 	<-looked
 	cancel()
 	<-done
 }
 
-// TestCertificateRenewalRecoversFromClockSkew checks that a certificate that is not yet valid is replaced
-// immediately, and that an expired certificate never replaces a valid one.
+// TestCertificateRenewalRecoversFromClockSkew checks that a certificate that is not yet valid is
+// replaced immediately, and that an expired certificate never replaces a valid one.
 func TestCertificateRenewalRecoversFromClockSkew(t *testing.T) {
-	authority := newCA(t, cluster)
+	authority := newCA(t, testClusterID)
 	for name, c := range map[string]struct {
 		made    time.Duration // issue time, relative to now
 		answers []time.Duration
@@ -95,17 +95,17 @@ func TestCertificateRenewalRecoversFromClockSkew(t *testing.T) {
 		"made two months ahead":           {60 * 24 * time.Hour, []time.Duration{0}},
 		"the first server's clock is off": {-50 * time.Minute, []time.Duration{-48 * time.Hour, 0}},
 	} {
-		creds := memberAt(t, authority, agent, "n-1", time.Now().Add(c.made), time.Hour)
+		creds := newMemberCredentialsAt(t, authority, agentRole, "n-1", time.Now().Add(c.made), time.Hour)
 		ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
 		tried := 0
-		transport.KeepFreshEvery(ctx, time.Millisecond, time.Now, creds, func(_ context.Context, csr []byte) ([]byte, error) {
+		transport.RunCertificateRenewalWithClock(ctx, time.Millisecond, time.Now, creds, func(_ context.Context, csr []byte) ([]byte, error) {
 			if tried++; tried > len(c.answers) {
 				return nil, errors.New("it was renewed already")
 			}
 			return authority.IssueCertificate(csr, creds.Identity(), nil, time.Hour, time.Now().Add(c.answers[tried-1]))
-		}, func() error { cancel(); return nil }, quiet())
+		}, func() error { cancel(); return nil }, newDiscardLogger())
 		if now := time.Now(); tried != len(c.answers) || now.Before(creds.NotBefore()) || now.After(creds.NotAfter()) {
-			t.Errorf("%s: after %d requests it is good from %s to %s", name, tried, creds.NotBefore(), creds.NotAfter())
+			t.Errorf("%s: after %d renewal requests the certificate is valid from %s to %s, want a currently valid certificate after %d requests", name, tried, creds.NotBefore(), creds.NotAfter(), len(c.answers))
 		}
 		cancel()
 	}

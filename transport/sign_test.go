@@ -7,25 +7,25 @@ import (
 )
 
 func TestOnlyValidClusterMemberSignaturesAreAccepted(t *testing.T) {
-	authority := newCA(t, cluster)
-	signer, reader := member(t, authority, server, "s-1"), member(t, authority, agent, "n-1")
+	authority := newCA(t, testClusterID)
+	signer, reader := newMemberCredentials(t, authority, serverRole, "s-1"), newMemberCredentials(t, authority, agentRole, "n-1")
 	message := []byte("n-2 may read this")
 	signature, cert, err := signer.Sign("tickets", message)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if id, err := reader.VerifySigned("tickets", message, signature, cert, server); err != nil || id.MemberID != "s-1" {
-		t.Fatalf("by %v: %v", id, err)
+	if id, err := reader.VerifySigned("tickets", message, signature, cert, serverRole); err != nil || id.MemberID != "s-1" {
+		t.Fatalf("VerifySigned() = %v, %v, want signer s-1", id, err)
 	}
-	other, otherCert, err := member(t, authority, agent, "n-3").Sign("tickets", message)
+	other, otherCert, err := newMemberCredentials(t, authority, agentRole, "n-3").Sign("tickets", message)
 	if err != nil {
 		t.Fatal(err)
 	}
-	strange, strangeCert, err := member(t, newCA(t, cluster), server, "s-1").Sign("tickets", message)
+	strange, strangeCert, err := newMemberCredentials(t, newCA(t, testClusterID), serverRole, "s-1").Sign("tickets", message)
 	if err != nil {
 		t.Fatal(err)
 	}
-	old, oldCert, err := memberAt(t, authority, server, "s-1", time.Now().Add(-3*time.Hour), time.Hour).Sign("tickets", message)
+	old, oldCert, err := newMemberCredentialsAt(t, authority, serverRole, "s-1", time.Now().Add(-3*time.Hour), time.Hour).Sign("tickets", message)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -42,8 +42,8 @@ func TestOnlyValidClusterMemberSignaturesAreAccepted(t *testing.T) {
 		{"by a certificate that has ended", "tickets", message, old, oldCert, "expired"},
 		{"by no certificate", "tickets", message, signature, nil, "cannot parse the signer's certificate"},
 	} {
-		if _, err := reader.VerifySigned(c.purpose, c.message, c.signature, c.cert, server); err == nil || !strings.Contains(err.Error(), c.want) {
-			t.Errorf("%s: %v", c.name, err)
+		if _, err := reader.VerifySigned(c.purpose, c.message, c.signature, c.cert, serverRole); err == nil || !strings.Contains(err.Error(), c.want) {
+			t.Errorf("%s: VerifySigned() returned %v, want an error that contains %q", c.name, err, c.want)
 		}
 	}
 }

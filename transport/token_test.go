@@ -13,8 +13,8 @@ import (
 
 func newToken(t testing.TB) transport.Token {
 	t.Helper()
-	creds := member(t, newCA(t, cluster), server, "s-1")
-	token, err := transport.NewToken(cluster, creds.CA())
+	creds := newMemberCredentials(t, newCA(t, testClusterID), serverRole, "s-1")
+	token, err := transport.NewToken(testClusterID, creds.CA())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -28,13 +28,13 @@ func TestJoinTokenSurvivesFormatAndParse(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got.ClusterID != want.ClusterID || got.CAPin != want.CAPin || got.ID != want.ID || !bytes.Equal(got.Secret, want.Secret) {
-		t.Fatalf("parsed %v, want %v", got, want)
+		t.Fatalf("ParseToken() = %v, want %v", got, want)
 	}
 	if len(want.Secret) < 16 {
-		t.Fatalf("the secret has %d bytes", len(want.Secret))
+		t.Fatalf("NewToken() returned a secret of %d bytes, want at least 16", len(want.Secret))
 	}
 	if again := newToken(t); bytes.Equal(again.Secret, want.Secret) || again.ID == want.ID {
-		t.Fatal("two tokens are alike")
+		t.Fatal("NewToken() returned the same ID or secret twice, want unique tokens")
 	}
 }
 
@@ -61,15 +61,15 @@ func TestParseTokenExplainsInvalidInput(t *testing.T) {
 	} {
 		_, err := transport.ParseToken(c.text)
 		if err == nil {
-			t.Errorf("%s: accepted", c.name)
+			t.Errorf("%s: ParseToken() succeeded, want an error", c.name)
 			continue
 		}
 		f := fault.From(err).Fault
 		if f.Kind != pb.ErrorKind_ERROR_KIND_INVALID || !strings.Contains(f.Message, c.want) || f.Hint == "" {
-			t.Errorf("%s: fault is %v, want %q", c.name, f, c.want)
+			t.Errorf("%s: ParseToken() returned %v, want an INVALID error with a hint and %q", c.name, f, c.want)
 		}
 		if secret := parts[4]; strings.Contains(err.Error(), secret[:8]) {
-			t.Errorf("%s: the error repeats the secret: %v", c.name, err)
+			t.Errorf("%s: ParseToken() returned %v, want an error without the secret", c.name, err)
 		}
 	}
 }
@@ -82,7 +82,7 @@ func TestTokenSecretIsNotLogged(t *testing.T) {
 	secret := token.String()[strings.LastIndex(token.String(), ".")+1:]
 	for _, out := range []string{text.String(), json.String()} {
 		if strings.Contains(out, secret) || !strings.Contains(out, token.ID) {
-			t.Errorf("logged %s", out)
+			t.Errorf("the log line for a token is %s, want the token's ID without its secret", out)
 		}
 	}
 }
@@ -95,12 +95,12 @@ func FuzzParseToken(f *testing.F) {
 		token, err := transport.ParseToken(text)
 		if err != nil {
 			if fault.Kind(err) != pb.ErrorKind_ERROR_KIND_INVALID {
-				t.Fatalf("error is no fault: %v", err)
+				t.Fatalf("ParseToken() returned %v, want an INVALID error", err)
 			}
 			return
 		}
 		if token.String() != strings.TrimSpace(text) {
-			t.Fatalf("%q is accepted and written as %q", text, token.String())
+			t.Fatalf("ParseToken(%q).String() = %q, want the original text", text, token.String())
 		}
 	})
 }

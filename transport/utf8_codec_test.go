@@ -25,10 +25,10 @@ func TestGRPCCodecReplacesInvalidUTF8(t *testing.T) {
 		}
 		got := sent.ProtoReflect().New().Interface()
 		if err := codec.Unmarshal(data, got); err != nil || !proto.Equal(got, build("a\ufffdb")) {
-			t.Errorf("received %v, %v", got, err)
+			t.Errorf("the message after a codec round trip = %v, %v, want invalid UTF-8 replaced by U+FFFD", got, err)
 		}
 		if !proto.Equal(sent, build("a\xffb")) {
-			t.Errorf("the codec modified the caller's message: %v", sent)
+			t.Errorf("Marshal() changed the caller's message to %v, want it unmodified", sent)
 		}
 	}
 }

@@ -14,13 +14,14 @@ import (
 	"testing"
 	"time"
 
+	"llmos/test/wait"
 	"llmos/transport"
 )
 
 // serveWeb returns a Port and its HTTP server. The port's other protocols respond with their names,
 // and HTTP responds with the caller's identity.
 func serveWeb(t *testing.T, creds *transport.Credentials) (*transport.Port, *http.Server) {
-	p := serveAll(t, creds)
+	p := serveAllProtocols(t, creds)
 	srv := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		who, known := transport.HTTPPeerAuthInfo(r)
 		fmt.Fprintf(w, "%s %v %s", r.Proto, known, who.Peer.MemberID)
@@ -31,15 +32,15 @@ func serveWeb(t *testing.T, creds *transport.Credentials) (*transport.Port, *htt
 	t.Cleanup(func() {
 		_ = srv.Close()
 		if err := <-ended; err != http.ErrServerClosed {
-			t.Errorf("the HTTP server ended with %v", err)
+			t.Errorf("ServeWeb() returned %v, want http.ErrServerClosed", err)
 		}
 	})
-	eventually(t, "the port offers HTTP", func() bool { return transport.OffersWeb(p) })
+	wait.For(t, "the port to serve HTTP", func() bool { return transport.ServesHTTP(p) })
 	return p, srv
 }
 
-// browser returns an HTTP client that presents a client certificate if creds is not nil.
-func browser(creds *transport.Credentials, http2 bool) *http.Client {
+// newHTTPClient returns an HTTP client that presents a client certificate if creds is not nil.
+func newHTTPClient(creds *transport.Credentials, http2 bool) *http.Client {
 	cfg := &tls.Config{InsecureSkipVerify: true}
 	if creds != nil {
 		cfg.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { // Send the certificate even if the server does not list its CA.
@@ -49,7 +50,7 @@ func browser(creds *transport.Credentials, http2 bool) *http.Client {
 	return &http.Client{Transport: &http.Transport{TLSClientConfig: cfg, ForceAttemptHTTP2: http2}, Timeout: testTimeout}
 }
 
-func ask(t *testing.T, c *http.Client, p *transport.Port) string {
+func getRootPage(t *testing.T, c *http.Client, p *transport.Port) string {
 	t.Helper()
 	resp, err := c.Get("https://" + p.Addr().String() + "/")
 	if err != nil {
@@ -64,51 +65,51 @@ func ask(t *testing.T, c *http.Client, p *transport.Port) string {
 }
 
 func TestSharedPortRoutesHTTPAndGRPCSeparately(t *testing.T) {
-	authority := newCA(t, cluster)
-	p, _ := serveWeb(t, member(t, authority, server, "s-1"))
-	bob := member(t, authority, user, "u-bob")
+	authority := newCA(t, testClusterID)
+	p, _ := serveWeb(t, newMemberCredentials(t, authority, serverRole, "s-1"))
+	bob := newMemberCredentials(t, authority, userRole, "u-bob")
 	for _, c := range []struct {
 		client *http.Client
 		want   string
 	}{
-		{browser(nil, false), "HTTP/1.1 false "},
-		{browser(nil, true), "HTTP/2.0 false "},
-		{browser(bob, false), "HTTP/1.1 true u-bob"},
-		{browser(bob, true), "HTTP/2.0 true u-bob"},
+		{newHTTPClient(nil, false), "HTTP/1.1 false "},
+		{newHTTPClient(nil, true), "HTTP/2.0 false "},
+		{newHTTPClient(bob, false), "HTTP/1.1 true u-bob"},
+		{newHTTPClient(bob, true), "HTTP/2.0 true u-bob"},
 	} {
-		if got := ask(t, c.client, p); got != c.want {
-			t.Errorf("HTTP answered %q, want %q", got, c.want)
+		if got := getRootPage(t, c.client, p); got != c.want {
+			t.Errorf("HTTP response = %q, want %q", got, c.want)
 		}
 	}
-	for _, alpn := range protos {
-		if got, err := visit(p.Addr().String(), alpn, member(t, authority, server, "s-2"), server); err != nil || got != alpn {
-			t.Errorf("%s: got %q, %v", alpn, got, err)
+	for _, alpn := range memberProtocols {
+		if got, err := dialAndReadGreeting(p.Addr().String(), alpn, newMemberCredentials(t, authority, serverRole, "s-2"), serverRole); err != nil || got != alpn {
+			t.Errorf("dialing with protocol %s returned %q, %v, want a response from that protocol's listener", alpn, got, err)
 		}
 	}
 }
 
 func TestHTTPClientWithCertificateFromOtherCAIsRejected(t *testing.T) {
-	p, _ := serveWeb(t, member(t, newCA(t, cluster), server, "s-1"))
-	stranger := browser(member(t, newCA(t, cluster), user, "u-eve"), true)
+	p, _ := serveWeb(t, newMemberCredentials(t, newCA(t, testClusterID), serverRole, "s-1"))
+	stranger := newHTTPClient(newMemberCredentials(t, newCA(t, testClusterID), userRole, "u-eve"), true)
 	if resp, err := stranger.Get("https://" + p.Addr().String() + "/"); err == nil {
 		resp.Body.Close()
-		t.Fatal("a certificate of another authority was taken")
+		t.Fatal("GET with a certificate from another CA succeeded, want a handshake error")
 	}
 }
 
-// TestBrowsersDoNotUseUpConnectionLimitForJoiningNodes checks that browser connections do not use up the
-// anonymous connection limit that joining members need, and that closed connections are no longer
-// counted.
+// TestBrowsersDoNotUseUpConnectionLimitForJoiningNodes checks that browser connections do not use
+// up the anonymous connection limit that joining members need, and that closed connections are no
+// longer counted.
 func TestBrowsersDoNotUseUpConnectionLimitForJoiningNodes(t *testing.T) {
-	p, srv := serveWeb(t, member(t, newCA(t, cluster), server, "s-1"))
+	p, srv := serveWeb(t, newMemberCredentials(t, newCA(t, testClusterID), serverRole, "s-1"))
 	var open []*http.Client
-	for range transport.AnonymousMax + 5 {
-		c := browser(nil, len(open)%2 == 0)
-		ask(t, c, p)
+	for range transport.MaxAnonymousConns + 5 {
+		c := newHTTPClient(nil, len(open)%2 == 0)
+		getRootPage(t, c, p)
 		open = append(open, c)
 	}
-	if web, joining := transport.Anonymous(p); web != len(open) || joining != 0 {
-		t.Errorf("%d browsers and %d joining members are counted, want %d and none", web, joining, len(open))
+	if web, joining := transport.NumAnonymousConns(p); web != len(open) || joining != 0 {
+		t.Errorf("the port counts %d browser and %d joining connections, want %d and 0", web, joining, len(open))
 	}
 	for _, c := range open {
 		c.CloseIdleConnections()
@@ -116,9 +117,9 @@ func TestBrowsersDoNotUseUpConnectionLimitForJoiningNodes(t *testing.T) {
 	if err := srv.Shutdown(context.Background()); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "no browser and no connection is counted after all have gone", func() bool {
-		web, _ := transport.Anonymous(p)
-		return web == 0 && transport.Open(p) == 0
+	wait.For(t, "the port to release all closed connections", func() bool {
+		web, _ := transport.NumAnonymousConns(p)
+		return web == 0 && transport.NumOpenConns(p) == 0
 	})
 }
 
@@ -138,7 +139,7 @@ func TestCustomWebCertificateIsSelectedBySNI(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	p, _ := serveWeb(t, member(t, newCA(t, cluster), server, "s-1"))
+	p, _ := serveWeb(t, newMemberCredentials(t, newCA(t, testClusterID), serverRole, "s-1"))
 	p.SetPublicWebCertificate(&tls.Config{GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) {
 		return &tls.Certificate{Certificate: [][]byte{der}, PrivateKey: key, Leaf: leaf}, nil
 	}})
@@ -148,7 +149,7 @@ func TestCustomWebCertificateIsSelectedBySNI(t *testing.T) {
 			t.Fatal(err)
 		}
 		if got := conn.ConnectionState().PeerCertificates[0].Equal(leaf); got != own {
-			t.Errorf("who comes by %q is shown the certificate for browsers: %t", name, got)
+			t.Errorf("for server name %q, the port presented the custom web certificate = %t, want %t", name, got, own)
 		}
 		conn.Close()
 	}
