@@ -31,7 +31,7 @@ func BenchmarkStore(b *testing.B) {
 	ctx := context.Background()
 	dir := b.TempDir()
 	file := filepath.Join(dir, "model")
-	if err := os.WriteFile(file, noise(1, benchBytes), 0o644); err != nil {
+	if err := os.WriteFile(file, randomBytes(1, benchBytes), 0o644); err != nil {
 		b.Fatal(err)
 	}
 	root, err := os.OpenRoot(dir)
@@ -39,17 +39,17 @@ func BenchmarkStore(b *testing.B) {
 		b.Fatal(err)
 	}
 	defer root.Close()
-	near, far := newStore(b, filepath.Join(dir, "near")), newStore(b, filepath.Join(dir, "far"))
+	sourceStore, destStore := newStore(b, filepath.Join(dir, "near")), newStore(b, filepath.Join(dir, "far"))
 	add := func() *Manifest {
-		m, err := near.Add(ctx, Source{Root: root, Path: "model", OwnerUID: -1})
+		m, err := sourceStore.Add(ctx, Source{Root: root, Path: "model", OwnerUID: -1})
 		if err != nil {
 			b.Fatal(err)
 		}
-		near.Unpin(m.Digest())
+		sourceStore.Unpin(m.Digest())
 		return m
 	}
 	m := add()
-	c, err := near.Open(m.Digest())
+	c, err := sourceStore.Open(m.Digest())
 	if err != nil {
 		b.Fatal(err)
 	}
@@ -91,7 +91,7 @@ func BenchmarkStore(b *testing.B) {
 		}
 	})
 	run("write", func() {
-		to, err := far.OpenForWrite(ctx, m)
+		to, err := destStore.OpenForWrite(ctx, m)
 		if err != nil {
 			b.Fatal(err)
 		}
@@ -101,10 +101,10 @@ func BenchmarkStore(b *testing.B) {
 			}
 		}
 		_ = to.Close()
-		far.RemoveIfUnpinned(m.Digest())
+		destStore.RemoveIfUnpinned(m.Digest())
 	})
 	run("stage", func() {
-		if _, err := near.Stage(ctx, m.Digest(), filepath.Join(dir, "staged"), 65534, 65534, ReadOnly); err != nil {
+		if _, err := sourceStore.Stage(ctx, m.Digest(), filepath.Join(dir, "staged"), 65534, 65534, ReadOnly); err != nil {
 			b.Fatal(err)
 		}
 	})

@@ -10,14 +10,14 @@ import (
 // checksum. A chunk that does not match its checksum must be rejected, and later corruption on disk
 // must be detected by the chunk's hash.
 func TestChunkChecksumRejectsCorruptTransfer(t *testing.T) {
-	near, far := newStore(t, t.TempDir()), newStore(t, t.TempDir())
-	m := addFiles(t, near, "step-5", map[string][]byte{"model.bin": noise(1, 2<<20)})
-	from, err := near.Open(m.Digest())
+	sourceStore, destStore := newStore(t, t.TempDir()), newStore(t, t.TempDir())
+	m := addFiles(t, sourceStore, "step-5", map[string][]byte{"model.bin": randomBytes(1, 2<<20)})
+	from, err := sourceStore.Open(m.Digest())
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer from.Close()
-	to, err := far.OpenForWrite(context.Background(), m)
+	to, err := destStore.OpenForWrite(context.Background(), m)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -29,26 +29,26 @@ func TestChunkChecksumRejectsCorruptTransfer(t *testing.T) {
 		}
 		checksum := from.ChunkChecksum(i)
 		if checksum == 0 {
-			t.Fatalf("chunk %d was read and has no mark", i)
+			t.Fatalf("ChunkChecksum(%d) = 0 after ReadChunk(), want a checksum", i)
 		}
 		raw[7] ^= 1
 		if err := to.WriteChunkWithChecksum(i, raw, checksum); !errors.Is(err, ErrCorrupt) || to.HasChunk(i) {
-			t.Errorf("chunk %d with a wrong bit: %v", i, err)
+			t.Errorf("WriteChunkWithChecksum(%d) with a flipped bit returned %v, want ErrCorrupt and no stored chunk", i, err)
 		}
 		if err := to.WriteChunkWithChecksum(i, raw, 0); !errors.Is(err, ErrCorrupt) || to.HasChunk(i) {
-			t.Errorf("chunk %d with a wrong bit and no mark: %v", i, err)
+			t.Errorf("WriteChunkWithChecksum(%d) with a flipped bit and no checksum returned %v, want ErrCorrupt and no stored chunk", i, err)
 		}
 		raw[7] ^= 1
 		if err := to.WriteChunkWithChecksum(i, raw, checksum); err != nil || to.ChunkChecksum(i) != checksum {
-			t.Errorf("chunk %d: %v", i, err)
+			t.Errorf("WriteChunkWithChecksum(%d) returned %v, want the chunk stored with its checksum", i, err)
 		}
 	}
 	if !to.IsComplete() {
-		t.Fatal("not all of it has landed")
+		t.Fatal("IsComplete() = false after writing every chunk, want true")
 	}
-	flip(t, far.contentDir(m.Digest(), true)+"/"+dataFileName(m.Chunk(1).File), m.Chunk(1).Offset+9)
+	flipBitInFile(t, destStore.contentDir(m.Digest(), true)+"/"+dataFileName(m.Chunk(1).File), m.Chunk(1).Offset+9)
 	if _, err := to.ReadChunk(1, nil); !errors.Is(err, ErrCorrupt) {
-		t.Errorf("a chunk that was changed on the disk: %v", err)
+		t.Errorf("ReadChunk() of a chunk corrupted on disk returned %v, want ErrCorrupt", err)
 	}
 	if _, err := to.ReadChunk(0, nil); err != nil {
 		t.Error(err)

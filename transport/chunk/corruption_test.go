@@ -12,9 +12,9 @@ import (
 	"testing"
 )
 
-// fetch copies the missing chunks of m from one store to another, and returns the indexes of the
-// chunks that it wrote.
-func fetch(t testing.TB, to, from *Store, m *Manifest) (written []int) {
+// copyMissingChunks copies the missing chunks of m from one store to another, and returns the
+// indexes of the chunks that it wrote.
+func copyMissingChunks(t testing.TB, to, from *Store, m *Manifest) (written []int) {
 	t.Helper()
 	a, err := from.Open(m.Digest())
 	if err != nil {
@@ -38,12 +38,12 @@ func fetch(t testing.TB, to, from *Store, m *Manifest) (written []int) {
 		}
 	}
 	if err := b.Close(); err != nil || !to.Has(m.Digest()) {
-		t.Fatalf("fetched, and not whole: %v", err)
+		t.Fatalf("Close() after copying all chunks returned %v, want complete content in the store", err)
 	}
 	return written
 }
 
-func flip(t *testing.T, path string, at int64) {
+func flipBitInFile(t *testing.T, path string, at int64) {
 	t.Helper()
 	f, err := os.OpenFile(path, os.O_RDWR, 0)
 	if err != nil {
@@ -66,14 +66,14 @@ func flip(t *testing.T, path string, at int64) {
 func TestCorruptFilesAreDetectedAndRefetched(t *testing.T) {
 	ctx := context.Background()
 	good := newStore(t, t.TempDir())
-	m := addFiles(t, good, "s", map[string][]byte{"a": noise(1, 3<<20), "b": []byte("b"), "c": nil})
+	m := addFiles(t, good, "s", map[string][]byte{"a": randomBytes(1, 3<<20), "b": []byte("b"), "c": nil})
 	const a, b, c = 1, 2, 3 // the files' indexes in the manifest
 	for _, damage := range []struct {
 		name string
 		do   func(dir string)
 		lost int
 	}{
-		{"a bit", func(dir string) { flip(t, filepath.Join(dir, dataFileName(a)), 1<<20+5) }, 1},
+		{"a bit", func(dir string) { flipBitInFile(t, filepath.Join(dir, dataFileName(a)), 1<<20+5) }, 1},
 		{"cut", func(dir string) { _ = os.Truncate(filepath.Join(dir, dataFileName(a)), 2<<20) }, 1},
 		{"longer", func(dir string) { _ = os.Truncate(filepath.Join(dir, dataFileName(b)), 2) }, 0},
 		{"gone", func(dir string) { _ = os.Remove(filepath.Join(dir, dataFileName(b))) }, 1},
@@ -81,31 +81,31 @@ func TestCorruptFilesAreDetectedAndRefetched(t *testing.T) {
 		{"an empty file gone", func(dir string) { _ = os.Remove(filepath.Join(dir, dataFileName(c))) }, 0},
 	} {
 		s := newStore(t, t.TempDir())
-		fetch(t, s, good, m)
+		copyMissingChunks(t, s, good, m)
 		dst := filepath.Join(t.TempDir(), "resume")
 		if _, err := s.Stage(ctx, m.Digest(), dst, -1, -1, ReadWrite); err != nil {
 			t.Fatal(err)
 		}
 		damage.do(s.contentDir(m.Digest(), true))
 		if _, err := s.Stage(ctx, m.Digest(), dst, -1, -1, ReadWrite); !errors.Is(err, ErrCorrupt) {
-			t.Errorf("%s: staged: %v", damage.name, err)
+			t.Errorf("%s: Stage() of corrupt content returned %v, want ErrCorrupt", damage.name, err)
 		}
 		if left, _ := os.ReadDir(filepath.Dir(dst)); len(left) != 0 {
-			t.Errorf("%s: left behind: %v", damage.name, left)
+			t.Errorf("%s: the failed Stage() left %v behind, want nothing", damage.name, left)
 		}
-		if written := fetch(t, s, good, m); len(written) != damage.lost {
-			t.Errorf("%s: chunks %v were fetched again", damage.name, written)
+		if written := copyMissingChunks(t, s, good, m); len(written) != damage.lost {
+			t.Errorf("%s: the repair fetched chunks %v, want %d chunks", damage.name, written, damage.lost)
 		}
 		if _, err := s.Stage(ctx, m.Digest(), dst, -1, -1, ReadWrite); err != nil {
-			t.Errorf("%s: repaired, and not staged: %v", damage.name, err)
+			t.Errorf("%s: Stage() after the repair failed: %v", damage.name, err)
 		}
 	}
 }
 
 func TestReadChunkRejectsHashMismatch(t *testing.T) {
 	s := newStore(t, t.TempDir())
-	m := addFiles(t, s, "s", map[string][]byte{"a": noise(1, 3<<20)})
-	flip(t, filepath.Join(s.contentDir(m.Digest(), true), "1"), 2<<20)
+	m := addFiles(t, s, "s", map[string][]byte{"a": randomBytes(1, 3<<20)})
+	flipBitInFile(t, filepath.Join(s.contentDir(m.Digest(), true), "1"), 2<<20)
 	c, err := s.Open(m.Digest())
 	if err != nil {
 		t.Fatal(err)
@@ -113,29 +113,29 @@ func TestReadChunkRejectsHashMismatch(t *testing.T) {
 	defer c.Close()
 	for i := range 3 {
 		if raw, err := c.ReadChunk(i, nil); errors.Is(err, ErrCorrupt) != (i == 2) || (raw == nil) != (i == 2) {
-			t.Errorf("chunk %d: %d bytes, %v", i, len(raw), err)
+			t.Errorf("ReadChunk(%d) returned %d bytes and error %v, want ErrCorrupt and no data only for chunk 2", i, len(raw), err)
 		}
 	}
 	if _, err := c.ReadChunk(2, nil); !errors.Is(err, ErrNotFound) || c.IsComplete() || s.Has(m.Digest()) || len(c.MissingChunks()) != 1 {
-		t.Errorf("after that: %v, missing %v", err, c.MissingChunks())
+		t.Errorf("a second ReadChunk(2) returned %v with missing chunks %v, want ErrNotFound and only chunk 2 missing", err, c.MissingChunks())
 	}
 	if err := c.WriteChunk(2, make([]byte, 1<<20)); !errors.Is(err, ErrCorrupt) {
-		t.Errorf("wrong bytes were taken: %v", err)
+		t.Errorf("WriteChunk() with wrong data returned %v, want ErrCorrupt", err)
 	}
 }
 
-// TestChunksThatKernelFailedToWriteCountAsMissing checks that chunks that the kernel failed to write to
-// disk count as missing, even though they are still readable from the page cache.
+// TestChunksThatKernelFailedToWriteCountAsMissing checks that chunks that the kernel failed to
+// write to disk count as missing, even though they are still readable from the page cache.
 func TestChunksThatKernelFailedToWriteCountAsMissing(t *testing.T) {
-	far := newStore(t, t.TempDir())
-	near := newStore(t, t.TempDir())
-	m := addFiles(t, near, "s", map[string][]byte{"a": noise(1, 3<<20), "b": noise(2, 2<<20)})
-	from, err := near.Open(m.Digest())
+	destStore := newStore(t, t.TempDir())
+	sourceStore := newStore(t, t.TempDir())
+	m := addFiles(t, sourceStore, "s", map[string][]byte{"a": randomBytes(1, 3<<20), "b": randomBytes(2, 2<<20)})
+	from, err := sourceStore.Open(m.Digest())
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer from.Close()
-	c, err := far.OpenForWrite(context.Background(), m)
+	c, err := destStore.OpenForWrite(context.Background(), m)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -152,18 +152,18 @@ func TestChunksThatKernelFailedToWriteCountAsMissing(t *testing.T) {
 		t.Fatal(err)
 	}
 	if left := c.MissingChunks(); !slices.Equal(left, []Range{{0, 3}, {4, 5}}) {
-		t.Errorf("missing are %v", left)
+		t.Errorf("MissingChunks() after a failed writeback = %v, want the ranges 0-3 and 4-5", left)
 	}
 	if err := c.Close(); err != nil {
 		t.Fatal(err)
 	}
-	if written := fetch(t, far, near, m); len(written) != 4 {
-		t.Errorf("chunks %v were fetched", written)
+	if written := copyMissingChunks(t, destStore, sourceStore, m); len(written) != 4 {
+		t.Errorf("the fetch copied chunks %v, want 4 chunks", written)
 	}
 }
 
 func TestStoreReadsOlderFormatVersions(t *testing.T) {
-	big, small := noise(1, 2<<20+1), []byte("small")
+	big, small := randomBytes(1, 2<<20+1), []byte("small")
 	first := fmt.Appendf(nil, "llmos-checkpoint 1\nd 755 \"s-1\"\nf 640 %d %x \"s-1/big\"\nf 644 5 %x \"s-1/small\"\n", len(big), sha256.Sum256(big), sha256.Sum256(small))
 	second := fmt.Appendf(nil, "llmos-content 2 4\nd 755 \"s-1\"\nf 640 0:%d \"s-1/big\"\nf 644 0:5 \"s-1/small\"\n", len(big))
 	for _, piece := range [][]byte{big[:1<<20], big[1<<20 : 2<<20], big[2<<20:], small} {
@@ -175,11 +175,11 @@ func TestStoreReadsOlderFormatVersions(t *testing.T) {
 		manifest []byte
 		harmed   int // number of chunks that one flipped bit invalidates
 	}{{"first", first, 3}, {"second", second, 1}} {
-		t.Run(version.name, func(t *testing.T) { readsEarlier(t, version.manifest, version.harmed, big, small) })
+		t.Run(version.name, func(t *testing.T) { checkReadsOlderFormat(t, version.manifest, version.harmed, big, small) })
 	}
 }
 
-func readsEarlier(t *testing.T, manifest []byte, harmed int, big, small []byte) {
+func checkReadsOlderFormat(t *testing.T, manifest []byte, wantRefetched int, big, small []byte) {
 	ctx := context.Background()
 	dir := t.TempDir()
 	d := Digest(sha256.Sum256(manifest))
@@ -192,26 +192,26 @@ func readsEarlier(t *testing.T, manifest []byte, harmed int, big, small []byte) 
 			t.Fatal(err)
 		}
 	}
-	s, far := newStore(t, dir), newStore(t, t.TempDir())
+	s, destStore := newStore(t, dir), newStore(t, t.TempDir())
 	m, err := s.Manifest(d)
 	if err != nil || !s.Has(d) {
 		t.Fatal(err)
 	}
-	if written := fetch(t, far, s, m); len(written) != 4 {
-		t.Errorf("chunks %v were fetched", written)
+	if written := copyMissingChunks(t, destStore, s, m); len(written) != 4 {
+		t.Errorf("the fetch copied chunks %v, want 4 chunks", written)
 	}
-	path, err := far.Stage(ctx, d, filepath.Join(t.TempDir(), "resume"), -1, -1, ReadWrite)
+	path, err := destStore.Stage(ctx, d, filepath.Join(t.TempDir(), "resume"), -1, -1, ReadWrite)
 	if err != nil {
 		t.Fatal(err)
 	}
 	if got, err := os.ReadFile(filepath.Join(path, "big")); err != nil || !bytes.Equal(got, big) {
-		t.Errorf("%d bytes came back: %v", len(got), err)
+		t.Errorf("the staged file has %d bytes (error %v), want the original content", len(got), err)
 	}
-	flip(t, filepath.Join(object, "1"), 5)
+	flipBitInFile(t, filepath.Join(object, "1"), 5)
 	if _, err := s.Stage(ctx, d, filepath.Join(t.TempDir(), "resume"), -1, -1, ReadWrite); !errors.Is(err, ErrCorrupt) {
-		t.Errorf("a flipped bit was staged: %v", err)
+		t.Errorf("Stage() with a flipped bit returned %v, want ErrCorrupt", err)
 	}
-	if written := fetch(t, s, far, m); len(written) != harmed {
-		t.Errorf("chunks %v were fetched again", written)
+	if written := copyMissingChunks(t, s, destStore, m); len(written) != wantRefetched {
+		t.Errorf("the repair fetched chunks %v, want %d chunks", written, wantRefetched)
 	}
 }

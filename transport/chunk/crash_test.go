@@ -20,18 +20,18 @@ import (
 
 // These environment variables make the test binary fetch or add content as a child process.
 const (
-	otherDoes = "LLMOS_TEST_DOES" // a key of the map others
-	otherFrom = "LLMOS_TEST_FROM"
-	otherTo   = "LLMOS_TEST_TO"
+	childActionEnv = "LLMOS_TEST_DOES" // a key of the map childActions
+	childSourceEnv = "LLMOS_TEST_FROM"
+	childStoreEnv  = "LLMOS_TEST_TO"
 )
 
-// others maps the name of each child process action to its function. An action copies content from
-// the path from into the store at to.
-var others = map[string]func(from, to string) error{"fetch": fetchAll, "add": addAll}
+// childActions maps the name of each child process action to its function. An action copies content
+// from the path from into the store at to.
+var childActions = map[string]func(from, to string) error{"fetch": fetchOnlyContent, "add": addDirectoryToStore}
 
 func TestMain(m *testing.M) {
-	if fn := others[os.Getenv(otherDoes)]; fn != nil {
-		if err := fn(os.Getenv(otherFrom), os.Getenv(otherTo)); err != nil {
+	if fn := childActions[os.Getenv(childActionEnv)]; fn != nil {
+		if err := fn(os.Getenv(childSourceEnv), os.Getenv(childStoreEnv)); err != nil {
 			fmt.Println(err)
 			os.Exit(1)
 		}
@@ -40,8 +40,8 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// fetchAll copies the only content of one store to another, chunk by chunk.
-func fetchAll(from, to string) error {
+// fetchOnlyContent copies the only content of one store to another, chunk by chunk.
+func fetchOnlyContent(from, to string) error {
 	src, err := OpenStore(from, Limits{})
 	if err != nil {
 		return err
@@ -84,8 +84,8 @@ func fetchAll(from, to string) error {
 	return nil
 }
 
-// addAll adds the entry "s" of a directory to a store.
-func addAll(from, to string) error {
+// addDirectoryToStore adds the entry "s" of a directory to a store.
+func addDirectoryToStore(from, to string) error {
 	dst, err := OpenStore(to, Limits{})
 	if err != nil {
 		return err
@@ -103,15 +103,15 @@ var writeCalls = []uint64{unix.SYS_WRITE, unix.SYS_PWRITE64, unix.SYS_FTRUNCATE,
 	unix.SYS_FSYNC, unix.SYS_FDATASYNC, unix.SYS_SYNCFS, unix.SYS_MKDIRAT, unix.SYS_LINKAT,
 	unix.SYS_UNLINKAT, unix.SYS_RENAMEAT, unix.SYS_RENAMEAT2}
 
-// killAtWrite runs others[does] in a traced child process and kills the child when it starts its
-// nth write. It reports whether the child finished first. Counting writes makes the crash point
+// killAtWrite runs the given action in a traced child process and kills the child when it starts
+// its nth write. It reports whether the child finished first. Counting writes makes the crash point
 // independent of the machine's speed.
-func killAtWrite(t *testing.T, does, from, to string, n int) (finished bool) {
+func killAtWrite(t *testing.T, action, from, to string, n int) (finished bool) {
 	t.Helper()
 	runtime.LockOSThread() // ptrace requests must come from the thread that started the child
 	defer runtime.UnlockOSThread()
 	child, err := os.StartProcess(os.Args[0], os.Args[:1], &os.ProcAttr{
-		Env:   append(os.Environ(), otherDoes+"="+does, otherFrom+"="+from, otherTo+"="+to),
+		Env:   append(os.Environ(), childActionEnv+"="+action, childSourceEnv+"="+from, childStoreEnv+"="+to),
 		Files: []*os.File{nil, os.Stdout, os.Stderr},
 		Sys:   &syscall.SysProcAttr{Ptrace: true, Setpgid: true},
 	})
@@ -134,7 +134,7 @@ func killAtWrite(t *testing.T, does, from, to string, n int) (finished bool) {
 				continue
 			}
 			if n > 0 && status.ExitStatus() != 0 {
-				t.Fatalf("%s failed with wait status %#x", does, status)
+				t.Fatalf("the %s child process ended with wait status %#x, want exit code 0", action, status)
 			}
 			return status.ExitStatus() == 0
 		}
@@ -163,9 +163,9 @@ func entersWrite(thread int) bool {
 	return errno == 0 && info.op == unix.PTRACE_SYSCALL_INFO_ENTRY && slices.Contains(writeCalls, info.call)
 }
 
-// sound opens a store after a crash, and checks that every chunk that the store claims to have is
-// correct. It returns the number of those chunks.
-func sound(t *testing.T, dir string, m *Manifest) (have int) {
+// checkStoreAfterCrash opens a store after a crash, and checks that every chunk that the store
+// claims to have is correct. It returns the number of those chunks.
+func checkStoreAfterCrash(t *testing.T, dir string, m *Manifest) (have int) {
 	t.Helper()
 	s := newStore(t, dir)
 	c, err := s.Open(m.Digest())
@@ -178,21 +178,21 @@ func sound(t *testing.T, dir string, m *Manifest) (have int) {
 			continue
 		}
 		if _, err := c.ReadChunk(i, nil); err != nil {
-			t.Fatalf("it said to have chunk %d: %v", i, err)
+			t.Fatalf("ReadChunk(%d) after a crash returned %v, want every chunk that HasChunk() reports to be readable", i, err)
 		}
 		have++
 	}
 	if s.Has(m.Digest()) && have != m.NumChunks() {
-		t.Fatalf("it said to be whole with %d of %d chunks", have, m.NumChunks())
+		t.Fatalf("Has() = true after a crash with %d of %d chunks, want false", have, m.NumChunks())
 	}
 	return have
 }
 
-// crashFiles returns a mix of large and small files that have 24 chunks in total.
-func crashFiles() map[string][]byte {
-	files := map[string][]byte{"long": noise(1, 8<<20), "longer": noise(2, 9<<20)}
+// crashTestFiles returns a mix of large and small files that have 24 chunks in total.
+func crashTestFiles() map[string][]byte {
+	files := map[string][]byte{"long": randomBytes(1, 8<<20), "longer": randomBytes(2, 9<<20)}
 	for i := range 7 {
-		files[fmt.Sprintf("short/%d", i)] = noise(uint64(10+i), 100)
+		files[fmt.Sprintf("short/%d", i)] = randomBytes(uint64(10+i), 100)
 	}
 	return files
 }
@@ -204,19 +204,19 @@ func crashPoint(round int) int { return 1 + 3*round + rand.IntN(3) }
 // TestFetchResumesAfterProcessIsKilled kills a fetching process repeatedly, a little later each
 // time. Each process resumes from the store that the previous one left.
 func TestFetchResumesAfterProcessIsKilled(t *testing.T) {
-	near, far := t.TempDir(), t.TempDir()
-	m := addFiles(t, newStore(t, near), "s", crashFiles())
+	sourceStore, destStore := t.TempDir(), t.TempDir()
+	m := addFiles(t, newStore(t, sourceStore), "s", crashTestFiles())
 	for round, have := 0, 0; ; round++ {
-		ended := killAtWrite(t, "fetch", near, far, crashPoint(round))
-		now := sound(t, far, m)
+		ended := killAtWrite(t, "fetch", sourceStore, destStore, crashPoint(round))
+		now := checkStoreAfterCrash(t, destStore, m)
 		if ended && now != m.NumChunks() {
-			t.Fatalf("it ended with %d of %d chunks", now, m.NumChunks())
+			t.Fatalf("the fetch finished with %d chunks, want all %d", now, m.NumChunks())
 		}
 		if ended {
 			return
 		}
 		if round > 100 {
-			t.Fatalf("no end after %d rounds: %d chunks, then %d", round, have, now)
+			t.Fatalf("the fetch is unfinished after %d rounds (%d chunks, then %d), want it finished within 100", round, have, now)
 		}
 		have = now
 	}
@@ -226,8 +226,9 @@ func TestFetchResumesAfterProcessIsKilled(t *testing.T) {
 // unsynced data is lost, as in a power failure.
 const ext4Shutdown, withoutFlush = 0x8004587d, 2
 
-// ownMounts is the environment variable that is set when the test runs in its own mount namespace.
-const ownMounts = "LLMOS_TEST_OWN_MOUNTS"
+// privateMountsEnv is the environment variable that is set when the test runs in its own mount
+// namespace.
+const privateMountsEnv = "LLMOS_TEST_OWN_MOUNTS"
 
 // TestStoreStaysConsistentAfterPowerLoss discards all unsynced data by shutting down a scratch file
 // system. The test runs in a private mount namespace, because a container that another test starts
@@ -236,33 +237,33 @@ func TestStoreStaysConsistentAfterPowerLoss(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow test; run make test-all")
 	}
-	if os.Getenv(ownMounts) != "" {
-		cutPower(t)
+	if os.Getenv(privateMountsEnv) != "" {
+		runPowerLossTest(t)
 		return
 	}
 	cmd := exec.Command(os.Args[0], "-test.run=^"+t.Name()+"$", "-test.v")
-	cmd.Env = append(os.Environ(), ownMounts+"=1")
+	cmd.Env = append(os.Environ(), privateMountsEnv+"=1")
 	cmd.SysProcAttr = &syscall.SysProcAttr{Unshareflags: syscall.CLONE_NEWNS}
 	out, err := cmd.CombinedOutput()
 	switch {
 	case errors.Is(err, os.ErrPermission), bytes.Contains(out, []byte("--- SKIP")):
-		t.Skipf("%v %s", err, out)
+		t.Skipf("cannot run in a private mount namespace: %v %s", err, out)
 	case err != nil:
-		t.Fatalf("%v\n%s", err, out)
+		t.Fatalf("the test failed in its private mount namespace: %v\n%s", err, out)
 	}
 }
 
-func cutPower(t *testing.T) {
+func runPowerLossTest(t *testing.T) {
 	image, dir := filepath.Join(t.TempDir(), "disk"), t.TempDir()
 	if err := errors.Join(os.WriteFile(image, nil, 0o600), os.Truncate(image, 128<<20)); err != nil {
 		t.Fatal(err)
 	}
 	if out, err := exec.Command("mkfs.ext4", "-q", "-F", image).CombinedOutput(); err != nil {
-		t.Skipf("no file system can be made here: %v %s", err, out)
+		t.Skipf("cannot create an ext4 file system: %v %s", err, out)
 	}
 	mount := func() error { return exec.Command("mount", "-o", "loop", image, dir).Run() }
 	if err := mount(); err != nil {
-		t.Skipf("no file system can be mounted here: %v", err)
+		t.Skipf("cannot mount an ext4 file system: %v", err)
 	}
 	t.Cleanup(func() { _ = exec.Command("umount", dir).Run() })
 	cut := func() {
@@ -277,32 +278,32 @@ func cutPower(t *testing.T) {
 			t.Skipf("the file system cannot be shut down: %v", err)
 		}
 		if out, err := exec.Command("umount", dir).CombinedOutput(); err != nil {
-			t.Fatalf("%v %s", err, out)
+			t.Fatalf("umount failed: %v: %s", err, out)
 		}
 		if err := mount(); err != nil {
 			t.Fatal(err)
 		}
 	}
-	near, staged := t.TempDir(), filepath.Join(t.TempDir(), "staged")
-	store := newStore(t, near)
-	m := addFiles(t, store, "s", crashFiles())
+	sourceStore, staged := t.TempDir(), filepath.Join(t.TempDir(), "staged")
+	store := newStore(t, sourceStore)
+	m := addFiles(t, store, "s", crashTestFiles())
 	if _, err := store.Stage(t.Context(), m.Digest(), staged, -1, -1, ReadWrite); err != nil {
 		t.Fatal(err)
 	}
-	for does, from := range map[string]string{"fetch": near, "add": staged} {
-		far := filepath.Join(dir, does)
+	for action, from := range map[string]string{"fetch": sourceStore, "add": staged} {
+		destStore := filepath.Join(dir, action)
 		for round, ended := 0, false; !ended; round++ {
-			ended = killAtWrite(t, does, from, far, crashPoint(round))
+			ended = killAtWrite(t, action, from, destStore, crashPoint(round))
 			if ended && round == 0 {
-				t.Fatalf("%s finished before the first power cut", does)
+				t.Fatalf("%s finished before the first power cut, want it interrupted", action)
 			}
 			cut()
-			have := sound(t, far, m)
-			if ended && have != m.NumChunks() || does == "add" && have != 0 && have != m.NumChunks() {
-				t.Fatalf("%s, round %d: ended %v, and has %d of %d chunks", does, round, ended, have, m.NumChunks())
+			have := checkStoreAfterCrash(t, destStore, m)
+			if ended && have != m.NumChunks() || action == "add" && have != 0 && have != m.NumChunks() {
+				t.Fatalf("%s, round %d: finished = %v with %d of %d chunks stored, want all chunks once finished, and all or none for add", action, round, ended, have, m.NumChunks())
 			}
 			if round > 100 {
-				t.Fatalf("%s never came to its end", does)
+				t.Fatalf("%s is unfinished after 100 power cuts, want it finished", action)
 			}
 		}
 	}

@@ -23,7 +23,7 @@ func TestEvictionKeepsPinnedAndOpenContent(t *testing.T) {
 	const kinds, unit = 6, 10_000
 	all := make([]*Manifest, kinds)
 	for i := range all {
-		all[i] = addFiles(t, src, "s", map[string][]byte{"a": noise(uint64(i), (1+i%3)*unit)})
+		all[i] = addFiles(t, src, "s", map[string][]byte{"a": randomBytes(uint64(i), (1+i%3)*unit)})
 	}
 	rapid.Check(t, func(rt *rapid.T) {
 		dir, err := os.MkdirTemp(inMemory, "store")
@@ -43,14 +43,14 @@ func TestEvictionKeepsPinnedAndOpenContent(t *testing.T) {
 				c, err := s.OpenForWrite(context.Background(), all[i])
 				if err != nil {
 					if !errors.Is(err, ErrNoSpace) || s.Usage() != before || before.Pinned+all[i].TotalSize() <= s.Bytes {
-						rt.Fatalf("not begun: %v; before %+v, now %+v", err, before, s.Usage())
+						rt.Fatalf("OpenForWrite() returned %v and changed usage from %+v to %+v, want ErrNoSpace without eviction, and only if pinned content leaves too little space", err, before, s.Usage())
 					}
 					continue
 				}
 				if err := c.Close(); err != nil {
 					rt.Fatal(err)
 				}
-				fetch(t, s, src, all[i])
+				copyMissingChunks(t, s, src, all[i])
 			case "pin":
 				if s.Pin(d) == nil {
 					pins[i]++
@@ -83,16 +83,16 @@ func TestEvictionKeepsPinnedAndOpenContent(t *testing.T) {
 				}
 			}
 			if u := s.Usage(); u.Bytes > s.Bytes {
-				rt.Fatalf("it holds %+v", u)
+				rt.Fatalf("Usage() = %+v, want at most %d bytes", u, s.Bytes)
 			}
 			for k, n := range pins {
 				if n > 0 && !s.Has(all[k].Digest()) {
-					rt.Fatalf("content %d is pinned and gone", k)
+					rt.Fatalf("Has() of the pinned content %d = false, want true", k)
 				}
 			}
 			for k, c := range open {
 				if _, err := c.ReadChunk(0, nil); err != nil {
-					rt.Fatalf("content %d is open and cannot be read: %v", k, err)
+					rt.Fatalf("ReadChunk() of the open content %d failed: %v", k, err)
 				}
 			}
 		}
@@ -108,20 +108,20 @@ func TestEvictionRemovesLeastRecentlyUsedFirst(t *testing.T) {
 	src, s := newStore(t, t.TempDir()), newStore(t, dir)
 	var all []*Manifest
 	for i := range 4 {
-		all = append(all, addFiles(t, src, fmt.Sprint(i), map[string][]byte{"a": noise(uint64(i), 1000)}))
+		all = append(all, addFiles(t, src, fmt.Sprint(i), map[string][]byte{"a": randomBytes(uint64(i), 1000)}))
 	}
 	for _, m := range all[:3] {
-		fetch(t, s, src, m)
+		copyMissingChunks(t, s, src, m)
 	}
 	if _, err := s.Stage(context.Background(), all[0].Digest(), filepath.Join(t.TempDir(), "resume"), -1, -1, ReadWrite); err != nil {
 		t.Fatal(err)
 	}
 	s = newStore(t, dir)
 	s.Bytes = 3000
-	fetch(t, s, src, all[3])
+	copyMissingChunks(t, s, src, all[3])
 	for i, want := range []bool{true, false, true, true} {
 		if s.Has(all[i].Digest()) != want {
-			t.Errorf("content %d is there: %v", i, !want)
+			t.Errorf("Has() of content %d after eviction = %v, want %v", i, !want, want)
 		}
 	}
 }

@@ -12,9 +12,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// made creates a temporary directory with the given files. A value that starts with "->" creates a
-// symlink instead.
-func made(t *testing.T, files map[string]string) string {
+// createTempTree creates a temporary directory with the given files. A value that starts with "->"
+// creates a symlink instead.
+func createTempTree(t *testing.T, files map[string]string) string {
 	t.Helper()
 	dir := t.TempDir()
 	for name, text := range files {
@@ -32,8 +32,8 @@ func made(t *testing.T, files map[string]string) string {
 	return dir
 }
 
-// shown formats the entries of a listing as text.
-func shown(l *Listing) string {
+// formatListing formats the entries of a listing as text.
+func formatListing(l *Listing) string {
 	var text strings.Builder
 	for i := range l.Len() {
 		switch e := l.EntryAt(i); {
@@ -52,10 +52,10 @@ func shown(l *Listing) string {
 	return strings.TrimSpace(text.String())
 }
 
-// TestFileListingFollowsSymlinksExceptToDirsInsideTree checks that a listing follows symlinks to files and
-// to outside directories, but keeps a symlink to a directory within the listed tree.
+// TestFileListingFollowsSymlinksExceptToDirsInsideTree checks that a listing follows symlinks to
+// files and to outside directories, but keeps a symlink to a directory within the listed tree.
 func TestFileListingFollowsSymlinksExceptToDirsInsideTree(t *testing.T) {
-	dir := made(t, map[string]string{
+	dir := createTempTree(t, map[string]string{
 		"cache/blobs/aa": "weights", "cache/snapshots/01/model": "-> ../../blobs/aa", "cache/snapshots/01/onnx/model": "-> ../../../blobs/aa",
 		"other/sub/f": "far", "other/back": "-> sub", "other/wide": "-> ../cache/snapshots",
 		"mine/far": "-> DIR/other", "mine/runs/7/f": "seven", "mine/latest": "-> runs/7", "mine/whole": "-> DIR/mine/runs",
@@ -69,15 +69,15 @@ func TestFileListingFollowsSymlinksExceptToDirsInsideTree(t *testing.T) {
 	} {
 		l, err := ListTree(t.Context(), filepath.Join(dir, top), "m", nil)
 		if err != nil {
-			t.Errorf("%s: %v", top, err)
-		} else if got := shown(l); got != want {
-			t.Errorf("%s:\n%s\nwant:\n%s", top, got, want)
+			t.Errorf("ListTree(%s) failed: %v", top, err)
+		} else if got := formatListing(l); got != want {
+			t.Errorf("ListTree(%s) =\n%s\nwant:\n%s", top, got, want)
 		}
 	}
 }
 
 func TestFileListingRejectsBrokenSymlinksAndSpecialFiles(t *testing.T) {
-	dir := made(t, map[string]string{"a/nothing": "-> ../gone", "b/one": "-> two", "b/two": "-> one", "c/d/round": "-> DIR/links", "links/back": "-> DIR/c", "p/x": "", "e/f/up": "-> ..", "s/x": ""})
+	dir := createTempTree(t, map[string]string{"a/nothing": "-> ../gone", "b/one": "-> two", "b/two": "-> one", "c/d/round": "-> DIR/links", "links/back": "-> DIR/c", "p/x": "", "e/f/up": "-> ..", "s/x": ""})
 	if err := errors.Join(unix.Mkfifo(filepath.Join(dir, "p/pipe"), 0o600), unix.Mknod(filepath.Join(dir, "s/sock"), unix.S_IFSOCK|0o600, 0)); err != nil {
 		t.Fatal(err)
 	}
@@ -86,13 +86,13 @@ func TestFileListingRejectsBrokenSymlinksAndSpecialFiles(t *testing.T) {
 		"c": "c/d/round/back is a symbolic link to one of its parent directories, which creates a loop", "e": "e/f/up is a symbolic link to one of its parent directories, which creates a loop", "p": "p/pipe is a named pipe", "s": "s/sock is a socket", "q": "q does not exist",
 	} {
 		if _, err := ListTree(t.Context(), filepath.Join(dir, top), "m", nil); err == nil || err.Error() != dir+"/"+want {
-			t.Errorf("%s: %v", top, err)
+			t.Errorf("ListTree(%s) returned %v, want %s", top, err, dir+"/"+want)
 		}
 	}
 }
 
 func TestExcludeFilterUsesGitignorePatterns(t *testing.T) {
-	dir := made(t, map[string]string{"a.bin": "", "keep.bin": "", "sub/b.bin": "", "sub/c": "", "raw/x": "", "sub/raw/y": "", ".git/HEAD": ""})
+	dir := createTempTree(t, map[string]string{"a.bin": "", "keep.bin": "", "sub/b.bin": "", "sub/c": "", "raw/x": "", "sub/raw/y": "", ".git/HEAD": ""})
 	for _, c := range []struct{ patterns, want string }{
 		{"", "m/ m/.git/ m/.git/HEAD= m/a.bin= m/keep.bin= m/raw/ m/raw/x= m/sub/ m/sub/b.bin= m/sub/c= m/sub/raw/ m/sub/raw/y="},
 		{"*.bin !keep.bin /raw .git/", "m/ m/keep.bin= m/sub/ m/sub/c= m/sub/raw/ m/sub/raw/y="},
@@ -106,13 +106,13 @@ func TestExcludeFilterUsesGitignorePatterns(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if got := shown(l); got != c.want {
-			t.Errorf("%s: %s\nwant %s", c.patterns, got, c.want)
+		if got := formatListing(l); got != c.want {
+			t.Errorf("ListTree() excluding %q = %s\nwant %s", c.patterns, got, c.want)
 		}
 	}
 	for _, bad := range []string{"", "[", "/"} {
 		if _, err := NewExcludeFilter([]string{bad}); err == nil {
-			t.Errorf("%q is taken for a pattern", bad)
+			t.Errorf("NewExcludeFilter(%q) succeeded, want an error", bad)
 		}
 	}
 }

@@ -15,8 +15,8 @@ import (
 func TestFileModifiedDuringPushIsNamedInError(t *testing.T) {
 	for kind, link := range map[string]bool{"listed": false, "packed": true} {
 		dir := t.TempDir()
-		put(t, filepath.Join(dir, "a"), []byte("stays"), 0o644)
-		put(t, filepath.Join(dir, "sub", "log"), []byte("before"), 0o644)
+		writeTestFile(t, filepath.Join(dir, "a"), []byte("stays"), 0o644)
+		writeTestFile(t, filepath.Join(dir, "sub", "log"), []byte("before"), 0o644)
 		if link {
 			if err := os.Symlink("sub", filepath.Join(dir, "link")); err != nil {
 				t.Fatal(err)
@@ -42,7 +42,7 @@ func TestFileModifiedDuringPushIsNamedInError(t *testing.T) {
 			err = errors.Join(err, rerr)
 		}
 		if !errors.Is(err, ErrSourceChanged) || !strings.Contains(err.Error(), filepath.Join(dir, "sub", "log")+" has changed since its checksum was computed") {
-			t.Errorf("%s, while it is sent: %v", kind, err)
+			t.Errorf("%s: ReadChunk() of a modified file returned %v, want ErrSourceChanged with the file name", kind, err)
 		}
 		if list, err = ListTree(t.Context(), dir, "data", nil); err != nil {
 			t.Fatal(err)
@@ -50,7 +50,7 @@ func TestFileModifiedDuringPushIsNamedInError(t *testing.T) {
 		var once sync.Once
 		_, err = HashListing(t.Context(), list, func(int64) { once.Do(func() { change("later!", time.Now().Add(2*time.Hour)) }) })
 		if !errors.Is(err, ErrSourceChanged) || !strings.Contains(err.Error(), filepath.Join(dir, "sub", "log")+" changed while llmos was reading it") {
-			t.Errorf("%s, while it is read: %v", kind, err)
+			t.Errorf("%s: HashListing() during a modification returned %v, want ErrSourceChanged with the file name", kind, err)
 		}
 	}
 }
@@ -58,7 +58,7 @@ func TestFileModifiedDuringPushIsNamedInError(t *testing.T) {
 func TestEditOfLargeTreeChangesOnlyNearbyPacks(t *testing.T) {
 	dir := t.TempDir()
 	for i := range 2 * maxUnpackedEditedEntries {
-		put(t, filepath.Join(dir, fmt.Sprint("file", i)), bytes.Repeat(fmt.Appendf(nil, "%09d\n", i), 2000), 0o644)
+		writeTestFile(t, filepath.Join(dir, fmt.Sprint("file", i)), bytes.Repeat(fmt.Appendf(nil, "%09d\n", i), 2000), 0o644)
 	}
 	seen := map[Sum]bool{}
 	countNewChunks := func() (n int) {
@@ -80,7 +80,7 @@ func TestEditOfLargeTreeChangesOnlyNearbyPacks(t *testing.T) {
 	if n := countNewChunks(); n < 16 || n > 64 {
 		t.Errorf("10 MB in 512 files became %d chunks, want 16 to 64", n)
 	}
-	put(t, filepath.Join(dir, "file1-new"), bytes.Repeat([]byte("x"), 30_000), 0o644)
+	writeTestFile(t, filepath.Join(dir, "file1-new"), bytes.Repeat([]byte("x"), 30_000), 0o644)
 	if n := countNewChunks(); n == 0 || n > 4 {
 		t.Errorf("a new file changed %d chunks, want 1 to 4", n)
 	}

@@ -13,7 +13,7 @@ func TestNamesThatAPlatformCannotStoreAreRejected(t *testing.T) {
 	} {
 		for goos, want := range map[string]bool{"linux": true, "darwin": c.darwin, "windows": c.windows} {
 			if err := checkEntriesOn(goos, []Entry{{Path: "d/readme"}, {Path: c.name}}); (err == nil) != want {
-				t.Errorf("%q on %s: got error %v, want accepted=%v", c.name, goos, err, want)
+				t.Errorf("checkEntriesOn() for %q on %s = %v, want accepted = %v", c.name, goos, err, want)
 			}
 		}
 	}

@@ -23,17 +23,17 @@ func TestManifestEncodingMatchesEveryFormatVersion(t *testing.T) {
 	}
 	want := "llmos-content 3 2\nd 755 \"s\"\nf 644 0:32,1:64 \"s/a \\\"b\\\"\"\nf 600 - \"s/empty\"\n" + string(one[:]) + string(two[:])
 	if got := string(m.Encode()); got != want {
-		t.Errorf("encoded as %q", got)
+		t.Errorf("Manifest.Encode() = %q, want %q", got, want)
 	}
 	if k := m.Chunk(1); k != (Chunk{File: 1, Offset: 32, Size: 64, DType: codec.BF16, Sum: two}) {
-		t.Errorf("the second chunk is %+v", k)
+		t.Errorf("Chunk(1) = %+v, want 64 BF16 bytes at offset 32 of file 1", k)
 	}
 	old := []byte(fmt.Sprintf("llmos-checkpoint 1\nd 755 \"s\"\nf 644 %d %x \"s/a\"\n", MaxSize+1, one))
 	if m, err := DecodeManifest(sha256.Sum256(old), old); err != nil || m.TotalSize() != MaxSize+1 || m.NumChunks() != 2 || m.Chunk(1).Sum != (Sum{}) {
-		t.Errorf("the first version: %+v %v", m, err)
+		t.Errorf("DecodeManifest() of format version 1 = %+v, %v, want 2 chunks without chunk hashes", m, err)
 	}
 	if _, err := DecodeManifest(Digest{1}, old); !errors.Is(err, ErrCorrupt) {
-		t.Errorf("another digest: %v", err)
+		t.Errorf("DecodeManifest() with a wrong digest returned %v, want ErrCorrupt", err)
 	}
 }
 
@@ -55,28 +55,28 @@ func TestChunksCoverEveryFileWithoutGaps(t *testing.T) {
 		for f, e := range m.Entries {
 			r := m.chunksOf(f)
 			if r.From != next {
-				t.Fatalf("file %d begins with chunk %d, not %d", f, r.From, next)
+				t.Fatalf("chunksOf(%d) starts at chunk %d, want %d", f, r.From, next)
 			}
 			at := int64(0)
 			for ; next < r.To; next++ {
 				k := m.Chunk(next)
 				if k.File != f || k.Offset != at || k.Size < 1 || k.Size > MaxSize {
-					t.Fatalf("chunk %d is %+v, behind %d bytes", next, k, at)
+					t.Fatalf("Chunk(%d) = %+v, want offset %d of the same file and a size from 1 to MaxSize", next, k, at)
 				}
 				for _, byte := range []int64{at, at + int64(k.Size) - 1} {
 					if m.chunkIndexAt(f, byte) != next {
-						t.Fatalf("byte %d of file %d is in chunk %d, not %d", byte, f, m.chunkIndexAt(f, byte), next)
+						t.Fatalf("chunkIndexAt() for byte %d of file %d = %d, want %d", byte, f, m.chunkIndexAt(f, byte), next)
 					}
 				}
 				for _, s := range e.spans {
 					if at >= s.Offset && at < s.Offset+s.Size && (k.DType != s.DType || at+int64(k.Size) > s.Offset+s.Size) {
-						t.Fatalf("chunk %d is %+v in span %+v", next, k, s)
+						t.Fatalf("Chunk(%d) = %+v, want it within span %+v and of the same data type", next, k, s)
 					}
 				}
 				at += int64(k.Size)
 			}
 			if at != e.Size {
-				t.Fatalf("file %d of %d bytes has chunks for %d", f, e.Size, at)
+				t.Fatalf("the chunks of file %d cover %d bytes, want %d", f, at, e.Size)
 			}
 		}
 	})
@@ -99,7 +99,7 @@ func TestMissingChunkRangesFromBitmapMatchLinearScan(t *testing.T) {
 		left := newBitmap(n)
 		for _, r := range b.unsetRanges(n) {
 			if r.From >= r.To || r.From > 0 && !b.has(r.From-1) || r.To > n || r.To < n && !b.has(r.To) {
-				t.Fatalf("%+v is not a whole range", r)
+				t.Fatalf("unsetRanges() returned %+v, want a maximal non-empty range", r)
 			}
 			for i := r.From; i < r.To; i++ {
 				left.set(i)
@@ -107,11 +107,11 @@ func TestMissingChunkRangesFromBitmapMatchLinearScan(t *testing.T) {
 		}
 		for i := range n {
 			if left.has(i) == b.has(i) {
-				t.Fatalf("chunk %d is there: %v; missing: %v", i, b.has(i), left.has(i))
+				t.Fatalf("chunk %d: set in the bitmap = %v and in unsetRanges() = %v, want exactly one", i, b.has(i), left.has(i))
 			}
 		}
 		if again := decodeBitmap(b.encode(), n); again.count() != b.count() || b.count()+left.count() != n {
-			t.Fatalf("%d of %d bits were read, and %d are missing", again.count(), b.count(), left.count())
+			t.Fatalf("decodeBitmap() has %d bits set, want %d; %d unset bits must make up the rest", again.count(), b.count(), left.count())
 		}
 	})
 }
@@ -137,19 +137,19 @@ func FuzzDecode(f *testing.F) {
 			return
 		}
 		if !bytes.Equal(m.Encode(), data) {
-			t.Fatalf("%q was taken and is %q", data, m.Encode())
+			t.Fatalf("parseManifest(%q).Encode() = %q, want the original bytes", data, m.Encode())
 		}
 		if m.TotalSize() < 0 || m.TotalSize() > maxContentBytes || m.NumFiles() > len(m.Entries) || strings.ContainsRune(m.Name(), '/') {
-			t.Fatalf("%q has %d bytes in %d files", data, m.TotalSize(), m.NumFiles())
+			t.Fatalf("parseManifest(%q) accepted %d bytes in %d files, want valid sizes, counts and name", data, m.TotalSize(), m.NumFiles())
 		}
 		if n := m.NumChunks(); n > 0 {
 			if k := m.Chunk(n - 1); k.Offset+int64(k.Size) != m.Entries[k.File].Size {
-				t.Fatalf("%q ends with chunk %+v", data, k)
+				t.Fatalf("parseManifest(%q) has the last chunk %+v, want it to end at the end of its file", data, k)
 			}
 		}
 		for _, e := range m.Entries {
 			if !filepath.IsLocal(e.Path) || e.Path != m.Name() && !strings.HasPrefix(e.Path, m.Name()+"/") {
-				t.Fatalf("%q is outside", e.Path)
+				t.Fatalf("parseManifest() accepted the path %q, want only paths inside the content's directory", e.Path)
 			}
 		}
 	})

@@ -15,11 +15,11 @@ import (
 // time.
 func TestContentIsReadableDuringConcurrentFetch(t *testing.T) {
 	ctx := context.Background()
-	near, far := newStore(t, t.TempDir()), newStore(t, t.TempDir())
-	m := addFiles(t, near, "s", map[string][]byte{"a": noise(1, 20<<20+5), "b": noise(2, 9<<20), "c": []byte("c")})
-	other := addFiles(t, near, "o", map[string][]byte{"o": noise(3, 1<<20)})
-	far.Bytes = m.TotalSize() + 3*other.TotalSize()
-	from, err := near.Open(m.Digest())
+	sourceStore, destStore := newStore(t, t.TempDir()), newStore(t, t.TempDir())
+	m := addFiles(t, sourceStore, "s", map[string][]byte{"a": randomBytes(1, 20<<20+5), "b": randomBytes(2, 9<<20), "c": []byte("c")})
+	other := addFiles(t, sourceStore, "o", map[string][]byte{"o": randomBytes(3, 1<<20)})
+	destStore.Bytes = m.TotalSize() + 3*other.TotalSize()
+	from, err := sourceStore.Open(m.Digest())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -34,13 +34,13 @@ func TestContentIsReadableDuringConcurrentFetch(t *testing.T) {
 	var once sync.Once
 	for range 3 {
 		work.Go(func() {
-			c, err := far.OpenForWrite(ctx, m)
+			c, err := destStore.OpenForWrite(ctx, m)
 			if err != nil {
 				t.Error(err)
 				return
 			}
 			once.Do(func() {
-				check(far.Pin(m.Digest()))
+				check(destStore.Pin(m.Digest()))
 				close(begun)
 			})
 			for _, i := range rand.Perm(m.NumChunks()) {
@@ -54,7 +54,7 @@ func TestContentIsReadableDuringConcurrentFetch(t *testing.T) {
 	for range 2 {
 		work.Go(func() {
 			<-begun
-			c, err := far.Open(m.Digest())
+			c, err := destStore.Open(m.Digest())
 			if err != nil {
 				t.Error(err)
 				return
@@ -74,7 +74,7 @@ func TestContentIsReadableDuringConcurrentFetch(t *testing.T) {
 				<-more
 			}
 			if len(seen) != m.NumChunks() {
-				t.Errorf("%d of %d chunks arrived", len(seen), m.NumChunks())
+				t.Errorf("the concurrent reader saw %d chunks, want all %d", len(seen), m.NumChunks())
 			}
 			check(c.Close())
 		})
@@ -82,41 +82,41 @@ func TestContentIsReadableDuringConcurrentFetch(t *testing.T) {
 	work.Go(func() {
 		for i := range 6 {
 			dir := t.TempDir()
-			check(os.WriteFile(filepath.Join(dir, "x"), noise(uint64(10+i), 1<<20), 0o644))
+			check(os.WriteFile(filepath.Join(dir, "x"), randomBytes(uint64(10+i), 1<<20), 0o644))
 			root, err := os.OpenRoot(dir)
 			check(err)
-			added, err := far.Add(ctx, Source{Root: root, Path: "x", OwnerUID: -1})
+			added, err := destStore.Add(ctx, Source{Root: root, Path: "x", OwnerUID: -1})
 			check(err)
 			check(root.Close())
 			if err == nil {
-				_, err = far.Stage(ctx, added.Digest(), filepath.Join(dir, "staged"), -1, -1, ReadWrite)
+				_, err = destStore.Stage(ctx, added.Digest(), filepath.Join(dir, "staged"), -1, -1, ReadWrite)
 				check(err)
-				far.Unpin(added.Digest())
+				destStore.Unpin(added.Digest())
 			}
 		}
 	})
 	work.Wait()
-	if !far.Has(m.Digest()) {
-		t.Error("it is not whole")
+	if !destStore.Has(m.Digest()) {
+		t.Error("Has() = false after the concurrent fetches, want true")
 	}
 }
 
 // TestFetchDeduplicatesChunksAndFiles checks that chunks that the store already has in other
 // content are not fetched, and that identical files are stored on disk once.
 func TestFetchDeduplicatesChunksAndFiles(t *testing.T) {
-	near, far := newStore(t, t.TempDir()), newStore(t, t.TempDir())
-	same, half := noise(1, 3<<20), noise(2, 4<<20)
-	before := addFiles(t, near, "step-1", map[string][]byte{"same": same, "half": half, "zeros": make([]byte, 4<<20)})
-	changed := append(bytes.Clone(half[:2<<20]), noise(3, 2<<20)...)
-	after := addFiles(t, near, "step-2", map[string][]byte{"same": same, "half": changed, "zeros": make([]byte, 5<<20)})
-	fetch(t, far, near, before)
-	if written := fetch(t, far, near, after); len(written) != 2 {
-		t.Errorf("chunks %v were fetched", written)
+	sourceStore, destStore := newStore(t, t.TempDir()), newStore(t, t.TempDir())
+	same, half := randomBytes(1, 3<<20), randomBytes(2, 4<<20)
+	before := addFiles(t, sourceStore, "step-1", map[string][]byte{"same": same, "half": half, "zeros": make([]byte, 4<<20)})
+	changed := append(bytes.Clone(half[:2<<20]), randomBytes(3, 2<<20)...)
+	after := addFiles(t, sourceStore, "step-2", map[string][]byte{"same": same, "half": changed, "zeros": make([]byte, 5<<20)})
+	copyMissingChunks(t, destStore, sourceStore, before)
+	if written := copyMissingChunks(t, destStore, sourceStore, after); len(written) != 2 {
+		t.Errorf("the fetch copied chunks %v, want only the 2 chunks that the store lacks", written)
 	}
 	stat := func(m *Manifest, file string) os.FileInfo {
 		for i, e := range m.Entries {
 			if e.Path == m.Name()+"/"+file {
-				info, err := os.Stat(filepath.Join(far.contentDir(m.Digest(), true), dataFileName(i)))
+				info, err := os.Stat(filepath.Join(destStore.contentDir(m.Digest(), true), dataFileName(i)))
 				if err != nil {
 					t.Fatal(err)
 				}
@@ -126,14 +126,14 @@ func TestFetchDeduplicatesChunksAndFiles(t *testing.T) {
 		panic(file)
 	}
 	if !os.SameFile(stat(before, "same"), stat(after, "same")) || os.SameFile(stat(before, "half"), stat(after, "half")) {
-		t.Error("equal files lie there twice, or others are one")
+		t.Error("the store shares the wrong files, want one copy of identical files and separate copies of different files")
 	}
-	far.RemoveIfUnpinned(before.Digest())
-	path, err := far.Stage(context.Background(), after.Digest(), filepath.Join(t.TempDir(), "resume"), -1, -1, ReadWrite)
+	destStore.RemoveIfUnpinned(before.Digest())
+	path, err := destStore.Stage(context.Background(), after.Digest(), filepath.Join(t.TempDir(), "resume"), -1, -1, ReadWrite)
 	if err != nil {
 		t.Fatal(err)
 	}
 	if got, err := os.ReadFile(filepath.Join(path, "half")); err != nil || !bytes.Equal(got, changed) {
-		t.Errorf("it came back with %d bytes: %v", len(got), err)
+		t.Errorf("the staged file has %d bytes (error %v), want the changed content", len(got), err)
 	}
 }

@@ -6,12 +6,12 @@ import (
 	"testing"
 )
 
-// sparse creates a directory with a 1 GiB sparse file that has three bytes of data, and a small
-// file without holes.
-func sparse(t *testing.T) (dir string) {
+// createSparseTree creates a directory with a 1 GiB sparse file that has three bytes of data, and a
+// small file without holes.
+func createSparseTree(t *testing.T) (dir string) {
 	t.Helper()
 	dir = t.TempDir()
-	put(t, filepath.Join(dir, "data", "full"), make([]byte, 1000), 0o644)
+	writeTestFile(t, filepath.Join(dir, "data", "full"), make([]byte, 1000), 0o644)
 	f, err := os.Create(filepath.Join(dir, "data", "sparse"))
 	if err != nil {
 		t.Fatal(err)
@@ -26,8 +26,8 @@ func sparse(t *testing.T) (dir string) {
 	return dir
 }
 
-// hollow checks that a copy of the sparse file has the right data and is still sparse.
-func hollow(t *testing.T, path string) {
+// checkSparseCopy checks that a copy of the sparse file has the right data and is still sparse.
+func checkSparseCopy(t *testing.T, path string) {
 	t.Helper()
 	f, err := os.Open(path)
 	if err != nil {
@@ -36,20 +36,20 @@ func hollow(t *testing.T, path string) {
 	defer f.Close()
 	info, err := f.Stat()
 	if err != nil || info.Size() != 1<<30 || allocatedBytes(info) > 4<<20 {
-		t.Errorf("%s has %d bytes, and takes %d: %v", path, info.Size(), allocatedBytes(info), err)
+		t.Errorf("%s has size %d and uses %d bytes on disk (error %v), want 1 GiB using at most 4 MiB", path, info.Size(), allocatedBytes(info), err)
 	}
 	for at, want := range map[int64]string{500 << 20: "mid", 1<<30 - 3: "end", 100 << 20: "\x00\x00\x00"} {
 		got := make([]byte, 3)
 		if _, err := f.ReadAt(got, at); err != nil || string(got) != want {
-			t.Errorf("%s has %q at %d: %v", path, got, at, err)
+			t.Errorf("%s contains %q at offset %d (error %v), want %q", path, got, at, err, want)
 		}
 	}
 }
 
 func TestSparseFileStaysSparseAndHolesAreNotSent(t *testing.T) {
-	dir := sparse(t)
-	near, far := openedStore(t), openedStore(t)
-	m, err := near.Add(t.Context(), Source{Root: rootOf(t, dir), Path: "data", OwnerUID: -1})
+	dir := createSparseTree(t)
+	sourceStore, destStore := newTempStore(t), newTempStore(t)
+	m, err := sourceStore.Add(t.Context(), Source{Root: mustOpenRoot(t, dir), Path: "data", OwnerUID: -1})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -59,9 +59,9 @@ func TestSparseFileStaysSparseAndHolesAreNotSent(t *testing.T) {
 	}
 	outside, err := HashListing(t.Context(), list, nil)
 	if err != nil || outside.Manifest().Digest() != m.Digest() {
-		t.Fatal("described, it is something else:", err)
+		t.Fatalf("HashListing() returned error %v or another digest, want the digest from Add()", err)
 	}
-	c, err := far.OpenForWrite(t.Context(), m)
+	c, err := destStore.OpenForWrite(t.Context(), m)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -79,17 +79,17 @@ func TestSparseFileStaysSparseAndHolesAreNotSent(t *testing.T) {
 		}
 	}
 	if err := c.Close(); err != nil || sent != 3 {
-		t.Errorf("%d chunks were sent: %v", sent, err)
+		t.Errorf("the transfer sent %d chunks and Close() returned %v, want 3 chunks and no error", sent, err)
 	}
-	for name, s := range map[string]*Store{"near": near, "far": far} {
+	for name, s := range map[string]*Store{"near": sourceStore, "far": destStore} {
 		dst := filepath.Join(t.TempDir(), name)
 		if _, err := s.Stage(t.Context(), m.Digest(), dst, -1, -1, ReadWrite); err != nil {
 			t.Fatal(err)
 		}
-		hollow(t, filepath.Join(dst, "data", "sparse"))
+		checkSparseCopy(t, filepath.Join(dst, "data", "sparse"))
 		if err := s.MoveOut(m.Digest(), dst+"-moved"); err != nil {
 			t.Fatal(err)
 		}
-		hollow(t, filepath.Join(dst+"-moved", "data", "sparse"))
+		checkSparseCopy(t, filepath.Join(dst+"-moved", "data", "sparse"))
 	}
 }

@@ -18,8 +18,8 @@ func newStore(t testing.TB, dir string) *Store {
 	return s
 }
 
-// noise returns n pseudorandom bytes that are determined by seed.
-func noise(seed uint64, n int) []byte {
+// randomBytes returns n pseudorandom bytes that are determined by seed.
+func randomBytes(seed uint64, n int) []byte {
 	out := make([]byte, n)
 	r := rand.NewChaCha8([32]byte{byte(seed), byte(seed >> 8)})
 	_, _ = r.Read(out)
@@ -55,10 +55,10 @@ func addFiles(t testing.TB, s *Store, name string, files map[string][]byte) *Man
 // of order, and stages the content from that store.
 func TestContentRoundTripsWithChunksOutOfOrder(t *testing.T) {
 	ctx := context.Background()
-	files := map[string][]byte{"model.bin": noise(1, 5<<20+77), "opt/state": noise(2, 3<<20), "opt/empty": nil, "small": []byte("x")}
-	near, far := newStore(t, t.TempDir()), newStore(t, t.TempDir())
-	m := addFiles(t, near, "step-5", files)
-	from, err := near.Open(m.Digest())
+	files := map[string][]byte{"model.bin": randomBytes(1, 5<<20+77), "opt/state": randomBytes(2, 3<<20), "opt/empty": nil, "small": []byte("x")}
+	sourceStore, destStore := newStore(t, t.TempDir()), newStore(t, t.TempDir())
+	m := addFiles(t, sourceStore, "step-5", files)
+	from, err := sourceStore.Open(m.Digest())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -67,7 +67,7 @@ func TestContentRoundTripsWithChunksOutOfOrder(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	to, err := far.OpenForWrite(ctx, decoded)
+	to, err := destStore.OpenForWrite(ctx, decoded)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -76,26 +76,26 @@ func TestContentRoundTripsWithChunksOutOfOrder(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if far.Has(m.Digest()) {
-			t.Fatal("whole too early")
+		if destStore.Has(m.Digest()) {
+			t.Fatal("Has() = true before all chunks were written, want false")
 		}
 		if err := to.WriteChunk(i, raw); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if !to.IsComplete() || !far.Has(m.Digest()) || to.MissingChunks() != nil {
-		t.Fatal("it is not whole")
+	if !to.IsComplete() || !destStore.Has(m.Digest()) || to.MissingChunks() != nil {
+		t.Fatal("the content is incomplete after writing every chunk, want it complete")
 	}
 	if err := to.Close(); err != nil {
 		t.Fatal(err)
 	}
-	path, err := far.Stage(ctx, m.Digest(), filepath.Join(t.TempDir(), "resume"), -1, -1, ReadWrite)
+	path, err := destStore.Stage(ctx, m.Digest(), filepath.Join(t.TempDir(), "resume"), -1, -1, ReadWrite)
 	if err != nil {
 		t.Fatal(err)
 	}
 	for name, want := range files {
 		if got, err := os.ReadFile(filepath.Join(path, name)); err != nil || !bytes.Equal(got, want) {
-			t.Errorf("%s came back with %d bytes of %d: %v", name, len(got), len(want), err)
+			t.Errorf("the staged file %s has %d bytes, want the original %d bytes (error %v)", name, len(got), len(want), err)
 		}
 	}
 }

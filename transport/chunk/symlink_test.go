@@ -8,11 +8,11 @@ import (
 	"testing"
 )
 
-// TestSymlinksKeepTargetsAfterStoreAndRestore checks that symlinks in a task's results still resolve to the same
-// targets after the results are staged in another place.
+// TestSymlinksKeepTargetsAfterStoreAndRestore checks that symlinks in a task's results still
+// resolve to the same targets after the results are staged in another place.
 func TestSymlinksKeepTargetsAfterStoreAndRestore(t *testing.T) {
 	dir := t.TempDir()
-	put(t, filepath.Join(dir, "out", "runs", "7", "model"), []byte("seven"), 0o644)
+	writeTestFile(t, filepath.Join(dir, "out", "runs", "7", "model"), []byte("seven"), 0o644)
 	links := map[string]string{ // the links that a program creates, with their targets
 		"out/latest":            "runs/7",
 		"out/runs/first":        "7",
@@ -36,8 +36,8 @@ func TestSymlinksKeepTargetsAfterStoreAndRestore(t *testing.T) {
 	} else {
 		defer l.Close()
 	}
-	src := Source{Root: rootOf(t, dir), RootAlias: "/workspace", Path: "out", OwnerUID: -1, Quiescent: true}
-	s := openedStore(t)
+	src := Source{Root: mustOpenRoot(t, dir), RootAlias: "/workspace", Path: "out", OwnerUID: -1, Quiescent: true}
+	s := newTempStore(t)
 	m, err := s.Add(t.Context(), src)
 	if err != nil {
 		t.Fatal(err)
@@ -48,17 +48,17 @@ func TestSymlinksKeepTargetsAfterStoreAndRestore(t *testing.T) {
 	}
 	for name, to := range want {
 		if got, err := os.Readlink(filepath.Join(dst, name)); got != to {
-			t.Errorf("%s leads to %q, not to %q: %v", name, got, to, err)
+			t.Errorf("Readlink(%s) = %q, want %q (error %v)", name, got, to, err)
 		}
 	}
 	if got, err := os.ReadFile(filepath.Join(dst, "out/latest/up/whole/own")); string(got) != "seven" {
-		t.Errorf("through four links there is %q, %v", got, err)
+		t.Errorf("ReadFile() through four symlinks = %q, %v, want \"seven\"", got, err)
 	}
 	if _, err := os.Lstat(filepath.Join(dst, "out/s")); !errors.Is(err, os.ErrNotExist) {
-		t.Errorf("a socket was kept: %v", err)
+		t.Errorf("Lstat() of the staged socket returned %v, want ErrNotExist", err)
 	}
 	src.Quiescent = false
 	if _, err := s.Add(t.Context(), src); !errors.Is(err, ErrSourceChanged) {
-		t.Errorf("a link to nothing while a task runs: %v", err)
+		t.Errorf("Add() with a dangling symlink while the task runs returned %v, want ErrSourceChanged", err)
 	}
 }

@@ -21,40 +21,40 @@ import (
 	"llmos/transport/clienttransfer"
 )
 
-// node is a fake agent that serves content transfers from its own store.
-type node struct {
+// fakeAgent is a fake agent that serves content transfers from its own store.
+type fakeAgent struct {
 	pb.UnimplementedAgentServiceServer
 	store    *chunk.Store
 	breakAt  atomic.Int64 // the connection breaks after this many chunks; 0 means never
 	received atomic.Int64
 }
 
-func (n *node) SendContent(stream grpc.BidiStreamingServer[pb.SendContentInput, pb.SendContentOutput]) error {
+func (n *fakeAgent) SendContent(stream grpc.BidiStreamingServer[pb.SendContentInput, pb.SendContentOutput]) error {
 	first, err := stream.Recv()
 	if err != nil {
 		return err
 	}
-	m, err := clienttransfer.ReceiveContent(&counted{stream, n}, first.GetStart(), n.store)
+	m, err := clienttransfer.ReceiveContent(&countingUploadStream{stream, n}, first.GetStart(), n.store)
 	if err != nil {
 		return err
 	}
 	return stream.Send(&pb.SendContentOutput{Output: &pb.SendContentOutput_Whole{Whole: &pb.ContentStat{Name: m.Name(), SizeBytes: m.TotalSize(), Files: int32(m.NumFiles())}}})
 }
 
-func (n *node) ReadContent(req *pb.ReadContentRequest, stream grpc.ServerStreamingServer[pb.ContentPart]) error {
+func (n *fakeAgent) ReadContent(req *pb.ReadContentRequest, stream grpc.ServerStreamingServer[pb.ContentPart]) error {
 	return clienttransfer.ServeContent(stream.Context(), n.store, req, stream.Send)
 }
 
 var errBroken = errors.New("the cable was pulled")
 
-// counted is an upload stream that counts the received chunks, and fails when the count reaches the
-// node's breakAt.
-type counted struct {
+// countingUploadStream is an upload stream that counts the received chunks, and fails when the
+// count reaches the node's breakAt.
+type countingUploadStream struct {
 	grpc.BidiStreamingServer[pb.SendContentInput, pb.SendContentOutput]
-	n *node
+	n *fakeAgent
 }
 
-func (c *counted) Recv() (*pb.SendContentInput, error) {
+func (c *countingUploadStream) Recv() (*pb.SendContentInput, error) {
 	in, err := c.BidiStreamingServer.Recv()
 	if in.GetChunk() != nil {
 		if at := c.n.breakAt.Load(); c.n.received.Add(1) == at {
@@ -64,10 +64,11 @@ func (c *counted) Recv() (*pb.SendContentInput, error) {
 	return in, err
 }
 
-// newNode serves a node over an in-memory connection, and returns the node and a client for it.
-func newNode(t *testing.T) (*node, pb.AgentServiceClient) {
+// startFakeAgent serves a node over an in-memory connection, and returns the node and a client for
+// it.
+func startFakeAgent(t *testing.T) (*fakeAgent, pb.AgentServiceClient) {
 	t.Helper()
-	n := &node{store: newStore(t, t.TempDir())}
+	n := &fakeAgent{store: newStore(t, t.TempDir())}
 	listener := bufconn.Listen(1 << 20)
 	server := grpc.NewServer(grpc.WaitForHandlers(true)) // Handlers write to the store until they return.
 	pb.RegisterAgentServiceServer(server, n)
@@ -91,8 +92,8 @@ func newStore(t *testing.T, dir string) *chunk.Store {
 	return s
 }
 
-// files creates a directory with mib MiB of partly compressible data and one empty file.
-func files(t *testing.T, mib int) (dir string, out *chunk.LocalFiles) {
+// createModelFiles creates a directory with mib MiB of partly compressible data and one empty file.
+func createModelFiles(t *testing.T, mib int) (dir string, out *chunk.LocalFiles) {
 	t.Helper()
 	dir = t.TempDir()
 	random := rand.New(rand.NewPCG(1, 2))
@@ -101,13 +102,13 @@ func files(t *testing.T, mib int) (dir string, out *chunk.LocalFiles) {
 		for k := range data[:len(data)/2] {
 			data[k] = byte(random.Uint32())
 		}
-		write(t, filepath.Join(dir, "model", fmt.Sprintf("layer-%02d", i/3), fmt.Sprint(i)), data)
+		writeTestFile(t, filepath.Join(dir, "model", fmt.Sprintf("layer-%02d", i/3), fmt.Sprint(i)), data)
 	}
-	write(t, filepath.Join(dir, "model", "empty"), nil)
-	return dir, describe(t, dir)
+	writeTestFile(t, filepath.Join(dir, "model", "empty"), nil)
+	return dir, hashModelFiles(t, dir)
 }
 
-func describe(t *testing.T, dir string) *chunk.LocalFiles {
+func hashModelFiles(t *testing.T, dir string) *chunk.LocalFiles {
 	t.Helper()
 	list, err := chunk.ListTree(t.Context(), filepath.Join(dir, "model"), "model", nil)
 	if err != nil {
@@ -120,14 +121,14 @@ func describe(t *testing.T, dir string) *chunk.LocalFiles {
 	return out
 }
 
-func write(t *testing.T, path string, data []byte) {
+func writeTestFile(t *testing.T, path string, data []byte) {
 	t.Helper()
 	if err := errors.Join(os.MkdirAll(filepath.Dir(path), 0o755), os.WriteFile(path, data, 0o644)); err != nil {
 		t.Fatal(err)
 	}
 }
 
-func push(t *testing.T, api pb.AgentServiceClient, out *chunk.LocalFiles, onProgress func(clienttransfer.Progress)) (*pb.ContentStat, error) {
+func pushContent(t *testing.T, api pb.AgentServiceClient, out *chunk.LocalFiles, onProgress func(clienttransfer.Progress)) (*pb.ContentStat, error) {
 	t.Helper()
 	stream, err := api.SendContent(t.Context())
 	if err != nil {
@@ -136,31 +137,32 @@ func push(t *testing.T, api pb.AgentServiceClient, out *chunk.LocalFiles, onProg
 	return clienttransfer.SendContent(t.Context(), stream, "n-1", out, onProgress)
 }
 
-// TestInterruptedPushResumesWithoutCorruptingData pushes a directory, breaks the connection partway,
-// resumes the push, pushes the same content again, and then pulls it into another directory.
+// TestInterruptedPushResumesWithoutCorruptingData pushes a directory, breaks the connection
+// partway, resumes the push, pushes the same content again, and then pulls it into another
+// directory.
 func TestInterruptedPushResumesWithoutCorruptingData(t *testing.T) {
-	n, api := newNode(t)
-	dir, out := files(t, 12)
+	n, api := startFakeAgent(t)
+	dir, out := createModelFiles(t, 12)
 	n.breakAt.Store(5)
-	if _, err := push(t, api, out, nil); err == nil {
-		t.Fatal("the break went unnoticed")
+	if _, err := pushContent(t, api, out, nil); err == nil {
+		t.Fatal("SendContent() over a broken connection succeeded, want an error")
 	}
 	n.breakAt.Store(0)
 	n.received.Store(0)
 	var last clienttransfer.Progress
-	stat, err := push(t, api, out, func(p clienttransfer.Progress) { last = p })
+	stat, err := pushContent(t, api, out, func(p clienttransfer.Progress) { last = p })
 	if err != nil || stat.Name != "model" || stat.SizeBytes != 12<<20 || stat.Files != 13 {
-		t.Fatal(stat, err)
+		t.Fatalf("the resumed SendContent() = %v, %v, want \"model\" with 12 MiB in 13 files", stat, err)
 	}
 	if got := n.received.Load(); got == 0 || got > 8 {
-		t.Errorf("%d chunks came the second time, of 12 with 4 there", got)
+		t.Errorf("the resumed push sent %d chunks, want 1 to 8 because 4 of 12 were stored", got)
 	}
 	if last.Bytes != 12<<20 || last.Total != last.Bytes || last.Moved != n.received.Load()<<20 || last.Wire > last.Moved {
-		t.Errorf("told at last: %+v", last)
+		t.Errorf("last progress report = %+v, want 12 MiB complete and Moved equal to the chunks sent", last)
 	}
 	n.received.Store(0)
-	if _, err := push(t, api, out, nil); err != nil || n.received.Load() != 0 {
-		t.Errorf("pushed again: %d chunks came, %v", n.received.Load(), err)
+	if _, err := pushContent(t, api, out, nil); err != nil || n.received.Load() != 0 {
+		t.Errorf("a repeated push sent %d chunks with error %v, want 0 chunks", n.received.Load(), err)
 	}
 	back := newStore(t, t.TempDir())
 	d := out.Manifest().Digest()
@@ -168,7 +170,7 @@ func TestInterruptedPushResumesWithoutCorruptingData(t *testing.T) {
 		return api.ReadContent(ctx, &pb.ReadContentRequest{ManifestSha256: d[:], Manifest: manifest, Chunks: chunks})
 	}, nil)
 	if err != nil || m.Digest() != d {
-		t.Fatal(m, err)
+		t.Fatalf("FetchToStore() = %v, %v, want the pushed manifest", m, err)
 	}
 	into := filepath.Join(t.TempDir(), "out")
 	if err := back.MoveOut(d, into); err != nil {
@@ -181,29 +183,29 @@ func TestInterruptedPushResumesWithoutCorruptingData(t *testing.T) {
 		want, err1 := os.ReadFile(filepath.Join(dir, e.Path))
 		got, err2 := os.ReadFile(filepath.Join(into, e.Path))
 		if err1 != nil || err2 != nil || !bytes.Equal(got, want) {
-			t.Errorf("%s differs: %v", e.Path, errors.Join(err1, err2))
+			t.Errorf("the pulled file %s differs from the original (error %v), want identical content", e.Path, errors.Join(err1, err2))
 		}
 	}
 	if back.Has(d) {
-		t.Error("the store still has what was moved out")
+		t.Error("Has() = true after MoveOut(), want false")
 	}
 }
 
 func TestPushFailsIfFileChangesAfterHashing(t *testing.T) {
-	n, api := newNode(t)
-	dir, out := files(t, 2)
-	write(t, filepath.Join(dir, "model", "layer-00", "1"), make([]byte, 1<<20))
-	if _, err := push(t, api, out, nil); !errors.Is(err, chunk.ErrSourceChanged) {
-		t.Errorf("pushed a file that had changed: %v", err)
+	n, api := startFakeAgent(t)
+	dir, out := createModelFiles(t, 2)
+	writeTestFile(t, filepath.Join(dir, "model", "layer-00", "1"), make([]byte, 1<<20))
+	if _, err := pushContent(t, api, out, nil); !errors.Is(err, chunk.ErrSourceChanged) {
+		t.Errorf("SendContent() of a modified file returned %v, want ErrSourceChanged", err)
 	}
 	if n.store.Has(out.Manifest().Digest()) {
-		t.Error("it counts as whole")
+		t.Error("Has() = true after a failed push, want false")
 	}
 }
 
 func TestMalformedUploadStreamsAreRejected(t *testing.T) {
-	_, api := newNode(t)
-	_, out := files(t, 1)
+	_, api := startFakeAgent(t)
+	_, out := createModelFiles(t, 1)
 	d, text := out.Manifest().Digest(), out.Manifest().Encode()
 	start := &pb.SendContentStart{ManifestSha256: d[:], ManifestBytes: int64(len(text))}
 	manifest := &pb.SendContentInput{Input: &pb.SendContentInput_Manifest{Manifest: text}}
@@ -230,7 +232,7 @@ func TestMalformedUploadStreamsAreRejected(t *testing.T) {
 		for err == nil {
 			var response *pb.SendContentOutput
 			if response, err = stream.Recv(); response.GetWhole() != nil {
-				t.Errorf("%s: taken as whole", name)
+				t.Errorf("%s: the node reported complete content, want the upload rejected", name)
 			}
 		}
 	}

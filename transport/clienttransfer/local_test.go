@@ -14,14 +14,14 @@ import (
 // Face cache is pushed under the artifact's name. Any other directory keeps its own name.
 func TestHuggingFaceSnapshotIsNamedAfterArtifact(t *testing.T) {
 	dir := t.TempDir()
-	for _, folder := range []string{"models--org--big/blobs", "models--org--big/snapshots/0123abcd", "mine/snapshots/first"} {
-		if err := os.MkdirAll(filepath.Join(dir, folder), 0o755); err != nil {
+	for _, directory := range []string{"models--org--big/blobs", "models--org--big/snapshots/0123abcd", "mine/snapshots/first"} {
+		if err := os.MkdirAll(filepath.Join(dir, directory), 0o755); err != nil {
 			t.Fatal(err)
 		}
 	}
 	for path, want := range map[string]string{"models--org--big/snapshots/0123abcd": "llama", "models--org--big": "models--org--big", "mine/snapshots/first": "first"} {
 		if got := contentName(filepath.Join(dir, path), "org/llama"); got != want {
-			t.Errorf("%s is called %s, not %s", path, got, want)
+			t.Errorf("contentName(%s) = %s, want %s", path, got, want)
 		}
 	}
 }
@@ -33,7 +33,7 @@ func TestPullErrorExplainsFullDisk(t *testing.T) {
 	for _, err := range []error{fmt.Errorf("begin 0123: %w", chunk.ErrNoSpace), &os.PathError{Op: "write", Path: "x", Err: syscall.ENOSPC}} {
 		const want = "cannot write /models/llama: not enough disk space (hint: free disk space and run the command again; the existing files are unchanged)"
 		if got := wrapPullError(o, err); got.Error() != want {
-			t.Errorf("%v", got)
+			t.Errorf("wrapPullError(%v) = %v, want %s", err, got, want)
 		}
 	}
 }

@@ -23,10 +23,10 @@ import (
 	"llmos/transport/chunk"
 )
 
-func check(t rapid.TB, err error) {
+func mustSucceed(t rapid.TB, err error) {
 	t.Helper()
 	if err != nil {
-		t.Fatalf("%v", err)
+		t.Fatalf("a test setup step failed: %v", err)
 	}
 }
 
@@ -35,36 +35,36 @@ var treeNames = []string{"a", "b", ".llmos-a"}
 
 // drawTree creates a random directory. Symbolic links point to one of targets.
 func drawTree(t *rapid.T, dir string, depth int, targets []string) {
-	check(t, os.Mkdir(dir, 0o755))
+	mustSucceed(t, os.Mkdir(dir, 0o755))
 	for _, name := range treeNames {
 		drawEntry(t, filepath.Join(dir, name), depth, targets)
 	}
-	check(t, os.Chmod(dir, rapid.SampledFrom([]fs.FileMode{0o755, 0o700, 0o555}).Draw(t, "mode")))
+	mustSucceed(t, os.Chmod(dir, rapid.SampledFrom([]fs.FileMode{0o755, 0o700, 0o555}).Draw(t, "mode")))
 }
 
 func drawEntry(t *rapid.T, path string, depth int, targets []string) {
 	switch kind := rapid.SampledFrom([]string{"none", "file", "dir", "link"}).Draw(t, filepath.Base(path)); {
 	case kind == "file":
-		check(t, os.WriteFile(path, []byte(rapid.SampledFrom([]string{"one", "two", ""}).Draw(t, "data")), 0o600))
-		check(t, os.Chmod(path, rapid.SampledFrom([]fs.FileMode{0o644, 0o555}).Draw(t, "mode")))
+		mustSucceed(t, os.WriteFile(path, []byte(rapid.SampledFrom([]string{"one", "two", ""}).Draw(t, "data")), 0o600))
+		mustSucceed(t, os.Chmod(path, rapid.SampledFrom([]fs.FileMode{0o644, 0o555}).Draw(t, "mode")))
 	case kind == "dir" && depth > 0:
 		drawTree(t, path, depth-1, targets)
 	case kind == "link" && len(targets) > 0:
-		check(t, os.Symlink(rapid.SampledFrom(targets).Draw(t, "target"), path))
+		mustSucceed(t, os.Symlink(rapid.SampledFrom(targets).Draw(t, "target"), path))
 	}
 }
 
-// snapshot returns the type, permissions and content of every path under dir.
-func snapshot(t rapid.TB, dir string) map[string]string {
+// snapshotTree returns the type, permissions and content of every path under dir.
+func snapshotTree(t rapid.TB, dir string) map[string]string {
 	paths := map[string]string{}
-	check(t, filepath.Walk(dir, func(path string, info fs.FileInfo, err error) error {
+	mustSucceed(t, filepath.Walk(dir, func(path string, info fs.FileInfo, err error) error {
 		if err != nil || path == dir {
 			return err
 		}
 		content, _ := os.Readlink(path)
 		if info.Mode().IsRegular() {
 			data, err := os.ReadFile(path)
-			check(t, err)
+			mustSucceed(t, err)
 			content = string(data)
 		}
 		paths[path[len(dir)+1:]] = fmt.Sprint(info.Mode(), " ", content)
@@ -107,15 +107,16 @@ func (s *partStream) Recv() (*pb.ContentPart, error) {
 	return part, nil
 }
 
-// publish stores dir/model as a task's output, and returns a function that pulls the content.
-func publish(t rapid.TB, dir string) (chunk.Digest, func(ctx context.Context, destDir string, remove bool) error) {
+// publishContent stores dir/model as a task's output, and returns a function that pulls the
+// content.
+func publishContent(t rapid.TB, dir string) (chunk.Digest, func(ctx context.Context, destDir string, remove bool) error) {
 	store, err := chunk.OpenStore(filepath.Join(dir, "store"), chunk.Limits{})
-	check(t, err)
+	mustSucceed(t, err)
 	root, err := os.OpenRoot(dir)
-	check(t, err)
+	mustSucceed(t, err)
 	defer root.Close()
 	m, err := store.Add(context.Background(), chunk.Source{Root: root, Path: "model", OwnerUID: -1, Quiescent: true})
-	check(t, err)
+	mustSucceed(t, err)
 	d := m.Digest()
 	open := func(ctx context.Context, manifest bool, chunks *pb.ContentRanges) (grpc.ServerStreamingClient[pb.ContentPart], error) {
 		stream := &partStream{ctx: ctx}
@@ -141,21 +142,21 @@ func TestPullOverExistingDirectoryMatchesFreshPull(t *testing.T) {
 	parent := t.TempDir()
 	rapid.Check(t, func(t *rapid.T) {
 		top, err := os.MkdirTemp(parent, "")
-		check(t, err)
-		defer func() { check(t, removeTree(top)) }()
+		mustSucceed(t, err)
+		defer func() { mustSucceed(t, removeTree(top)) }()
 		source, fresh, work, outside := top+"/source", top+"/fresh", top+"/work", top+"/outside"
-		check(t, errors.Join(os.Mkdir(source, 0o755), os.Mkdir(work, 0o755)))
+		mustSucceed(t, errors.Join(os.Mkdir(source, 0o755), os.Mkdir(work, 0o755)))
 
 		// Content with symlinks is stored as packs. The target "." is a directory and "missing" is
 		// dangling.
 		if targets := rapid.SampledFrom([][]string{nil, {".", "missing"}, {"missing"}, {}}).Draw(t, "links"); targets != nil && len(targets) == 0 {
-			check(t, os.WriteFile(source+"/model", []byte("one"), 0o644))
+			mustSucceed(t, os.WriteFile(source+"/model", []byte("one"), 0o644))
 		} else {
 			drawTree(t, source+"/model", 2, targets)
 		}
-		digest, pull := publish(t, source)
-		check(t, pull(context.Background(), fresh, false))
-		want := snapshot(t, fresh)
+		digest, pull := publishContent(t, source)
+		mustSucceed(t, pull(context.Background(), fresh, false))
+		want := snapshotTree(t, fresh)
 
 		drawTree(t, outside, 1, nil)
 		targets := []string{".", "..", "a", "b", "missing", outside, outside + "/a", outside + "/new", fresh + "/model/a", fresh + "/model/b"}
@@ -165,11 +166,11 @@ func TestPullOverExistingDirectoryMatchesFreshPull(t *testing.T) {
 		case "other":
 			drawEntry(t, dest, 0, []string{"missing", outside + "/new"})
 		default:
-			check(t, pull(context.Background(), work, false))
+			mustSucceed(t, pull(context.Background(), work, false))
 			if isRealDir(dest) {
 				name := rapid.SampledFrom(append([]string{stagingName(digest)}, treeNames...)).Draw(t, "edited")
-				check(t, withWritableDir(dest, func() error {
-					check(t, removeTree(dest+"/"+name))
+				mustSucceed(t, withWritableDir(dest, func() error {
+					mustSucceed(t, removeTree(dest+"/"+name))
 					if isStagingPath(name) {
 						return os.Symlink(outside, dest+"/"+name)
 					}
@@ -180,9 +181,9 @@ func TestPullOverExistingDirectoryMatchesFreshPull(t *testing.T) {
 				}))
 			}
 		}
-		before := snapshot(t, work)
+		before := snapshotTree(t, work)
 		outsideSnapshot := func() map[string]string {
-			paths := snapshot(t, top)
+			paths := snapshotTree(t, top)
 			maps.DeleteFunc(paths, func(path, _ string) bool {
 				return strings.HasPrefix(path, "work/") || strings.HasPrefix(path, "source/store/")
 			})
@@ -202,61 +203,61 @@ func TestPullOverExistingDirectoryMatchesFreshPull(t *testing.T) {
 			ctx.remaining.Store(checks)
 			_ = pull(ctx, work, remove)
 			ctx.cancel()
-			for path := range snapshot(t, work) {
+			for path := range snapshotTree(t, work) {
 				if before[path] == "" && want[path] == "" && !slices.ContainsFunc(strings.Split(path, "/"), isStagingPath) {
-					t.Fatalf("an interrupted pull left %s, which a push would include", path)
+					t.Fatalf("an interrupted pull left %s, want new files only in the staging directory", path)
 				}
 			}
 		}
 		err = pull(context.Background(), work, remove)
 
 		if after := outsideSnapshot(); !maps.Equal(after, outsideBefore) {
-			t.Fatalf("the pull changed files outside the destination:\nbefore %v\nafter  %v", outsideBefore, after)
+			t.Fatalf("the pull changed files outside the destination, want them unchanged:\nbefore %v\nafter %v", outsideBefore, after)
 		}
-		got := snapshot(t, work)
+		got := snapshotTree(t, work)
 		maps.DeleteFunc(before, func(path, _ string) bool { return isStagingPath(path) })
 		if wantConflict {
 			if fault.Kind(err) != pb.ErrorKind_ERROR_KIND_CONFLICT || !maps.Equal(got, before) {
-				t.Fatalf("got error %v, want a conflict that changes nothing:\nbefore %v\nafter  %v", err, before, got)
+				t.Fatalf("Pull() returned %v, want a CONFLICT error that changes nothing:\nbefore %v\nafter %v", err, before, got)
 			}
 			return
 		}
-		check(t, err)
+		mustSucceed(t, err)
 		for path, was := range before {
 			if want[path] == "" && !remove || path == "model" && was[0] == 'd' {
 				want[path] = was
 			}
 		}
 		if !maps.Equal(got, want) {
-			t.Fatalf("wrong result:\nbefore %v\ngot    %v\nwant   %v", before, got, want)
+			t.Fatalf("Pull() produced the wrong directory tree:\nbefore %v\ngot %v\nwant %v", before, got, want)
 		}
 	})
 }
 
 func TestPushIgnoresStagingDirOfInterruptedPull(t *testing.T) {
 	source, work := t.TempDir(), t.TempDir()
-	write(t, source, map[string]string{"model/weights": "new"})
-	write(t, work, map[string]string{"model/weights": "old", "model/.llmos-notes": "mine"})
+	writeTree(t, source, map[string]string{"model/weights": "new"})
+	writeTree(t, work, map[string]string{"model/weights": "old", "model/.llmos-notes": "mine"})
 	pushed := func() chunk.Digest {
 		files, err := PreparePush(t.Context(), work, "work", nil, nil)
-		check(t, err)
+		mustSucceed(t, err)
 		if n := files.Manifest().NumFiles(); n != 2 {
-			t.Errorf("the push has %d files, want 2", n)
+			t.Errorf("PreparePush() listed %d files, want 2", n)
 		}
 		return files.Manifest().Digest()
 	}
 	before := pushed()
 	list, err := chunk.ListTree(t.Context(), source+"/model", "model", nil)
-	check(t, err)
+	mustSucceed(t, err)
 	origin, err := chunk.HashListing(t.Context(), list, nil)
-	check(t, err)
+	mustSucceed(t, err)
 	u := &syncOperation{Manifest: origin.Manifest(), Dest: work + "/model", OnCompared: func(int64) {},
 		Fetch: func(context.Context, *chunk.Manifest, []int32, *chunk.Store) error { return context.Canceled }}
 	if err := u.Run(t.Context()); !errors.Is(err, context.Canceled) || !isRealDir(filepath.Join(u.Dest, stagingName(u.Manifest.Digest()))) {
-		t.Fatalf("got %v, want a canceled pull that leaves its staging directory", err)
+		t.Fatalf("Run() returned %v, want context.Canceled and the staging directory kept", err)
 	}
 	if pushed() != before {
-		t.Error("the interrupted pull changed the pushed content")
+		t.Error("PreparePush() returned another digest after an interrupted pull, want the same digest")
 	}
 }
 
@@ -264,16 +265,16 @@ func TestPushIgnoresStagingDirOfInterruptedPull(t *testing.T) {
 // directory of a killed pull.
 func TestPullRecoversFromKillDuringExtraction(t *testing.T) {
 	source := t.TempDir()
-	write(t, source, map[string]string{"model/weights": "new"})
-	digest, pull := publish(t, source)
+	writeTree(t, source, map[string]string{"model/weights": "new"})
+	digest, pull := publishContent(t, source)
 	for _, leftover := range []string{"out/model/stale", "out.moving/model/stale"} {
 		for parent, existing := range map[string]map[string]string{"": nil, "model": {"model/weights": "old"}, "model/.": {"model/weights": "new"}} {
 			work := t.TempDir()
-			write(t, work, existing)
-			write(t, filepath.Join(work, parent, stagingName(digest)), map[string]string{leftover: "stale"})
-			check(t, pull(t.Context(), work, false))
-			if got := read(t, work); !maps.Equal(got, map[string]string{"model/weights": "new"}) {
-				t.Errorf("%s over %v: got %v", leftover, existing, got)
+			writeTree(t, work, existing)
+			writeTree(t, filepath.Join(work, parent, stagingName(digest)), map[string]string{leftover: "stale"})
+			mustSucceed(t, pull(t.Context(), work, false))
+			if got := readTree(t, work); !maps.Equal(got, map[string]string{"model/weights": "new"}) {
+				t.Errorf("Pull() with the leftover %s over %v produced %v, want only the new model/weights", leftover, existing, got)
 			}
 		}
 	}
@@ -281,26 +282,26 @@ func TestPullRecoversFromKillDuringExtraction(t *testing.T) {
 
 func TestPullFollowsSymlinkedDestination(t *testing.T) {
 	source, work := t.TempDir(), t.TempDir()
-	write(t, source, map[string]string{"model/weights": "new"})
-	write(t, work, map[string]string{"disk/weights": "old", "model": "-> disk"})
-	_, pull := publish(t, source)
-	check(t, pull(t.Context(), work, true))
-	if got, want := read(t, work), map[string]string{"disk/weights": "new", "model": "-> disk"}; !maps.Equal(got, want) {
-		t.Errorf("got %v, want %v", got, want)
+	writeTree(t, source, map[string]string{"model/weights": "new"})
+	writeTree(t, work, map[string]string{"disk/weights": "old", "model": "-> disk"})
+	_, pull := publishContent(t, source)
+	mustSucceed(t, pull(t.Context(), work, true))
+	if got, want := readTree(t, work), map[string]string{"disk/weights": "new", "model": "-> disk"}; !maps.Equal(got, want) {
+		t.Errorf("files after Pull() = %v, want %v", got, want)
 	}
 }
 
 func TestPullReplacesLinkInReadOnlyDirectory(t *testing.T) {
 	source, work := t.TempDir(), t.TempDir()
-	write(t, source, map[string]string{"model/sub/best/weights": "tuned"})
-	write(t, work, map[string]string{"outside/weights": "early", "model/sub/best": "-> ../../outside", "model/old/extra": "extra"})
+	writeTree(t, source, map[string]string{"model/sub/best/weights": "tuned"})
+	writeTree(t, work, map[string]string{"outside/weights": "early", "model/sub/best": "-> ../../outside", "model/old/extra": "extra"})
 	for _, dir := range []string{"model/sub", "model/old", "model"} {
-		check(t, os.Chmod(filepath.Join(work, dir), 0o555))
+		mustSucceed(t, os.Chmod(filepath.Join(work, dir), 0o555))
 	}
-	defer func() { check(t, removeTree(work+"/model")) }()
-	_, pull := publish(t, source)
-	check(t, pull(t.Context(), work, true))
-	if got, want := read(t, work), map[string]string{"outside/weights": "early", "model/sub/best/weights": "tuned"}; !maps.Equal(got, want) {
-		t.Errorf("got %v, want %v", got, want)
+	defer func() { mustSucceed(t, removeTree(work+"/model")) }()
+	_, pull := publishContent(t, source)
+	mustSucceed(t, pull(t.Context(), work, true))
+	if got, want := readTree(t, work), map[string]string{"outside/weights": "early", "model/sub/best/weights": "tuned"}; !maps.Equal(got, want) {
+		t.Errorf("files after Pull() = %v, want %v", got, want)
 	}
 }

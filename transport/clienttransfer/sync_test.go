@@ -14,8 +14,9 @@ import (
 	"llmos/transport/chunk"
 )
 
-// write creates the given files under dir. A value that starts with "->" creates a symlink instead.
-func write(t *testing.T, dir string, files map[string]string) {
+// writeTree creates the given files under dir. A value that starts with "->" creates a symlink
+// instead.
+func writeTree(t *testing.T, dir string, files map[string]string) {
 	t.Helper()
 	for name, text := range files {
 		at := filepath.Join(dir, name)
@@ -31,8 +32,8 @@ func write(t *testing.T, dir string, files map[string]string) {
 	}
 }
 
-// read returns the files and symlinks under dir, in the format that write accepts.
-func read(t *testing.T, dir string) map[string]string {
+// readTree returns the files and symlinks under dir, in the format that writeTree accepts.
+func readTree(t *testing.T, dir string) map[string]string {
 	t.Helper()
 	files := map[string]string{}
 	err := filepath.WalkDir(dir, func(path string, e fs.DirEntry, err error) error {
@@ -54,9 +55,9 @@ func read(t *testing.T, dir string) map[string]string {
 	return files
 }
 
-// update pulls the content of the directory from into the directory to, and returns the number of
-// chunks that were requested.
-func update(t *testing.T, from, to string, remove bool) (asked int, err error) {
+// syncDirectory pulls the content of the directory from into the directory to, and returns the
+// number of chunks that were requested.
+func syncDirectory(t *testing.T, from, to string, remove bool) (requested int, err error) {
 	t.Helper()
 	list, err := chunk.ListTree(t.Context(), from, "model", nil)
 	if err != nil {
@@ -74,7 +75,7 @@ func update(t *testing.T, from, to string, remove bool) (asked int, err error) {
 			}
 			for _, r := range c.MissingChunks() {
 				for i := r.From; i < r.To; i++ {
-					asked++
+					requested++
 					raw, err := origin.ReadChunk(int(indexes[i]), nil)
 					if err := errors.Join(err, c.WriteChunk(i, raw)); err != nil {
 						return err
@@ -83,7 +84,7 @@ func update(t *testing.T, from, to string, remove bool) (asked int, err error) {
 			}
 			return c.Close()
 		}}
-	return asked, errors.Join(u.Run(t.Context()))
+	return requested, errors.Join(u.Run(t.Context()))
 }
 
 // TestPullFetchesOnlyChangedChunksAndKeepsLocalFiles also checks that the destination directory is
@@ -96,8 +97,8 @@ func TestPullFetchesOnlyChangedChunksAndKeepsLocalFiles(t *testing.T) {
 		for name, text := range more {
 			want[name] = text
 		}
-		write(t, from, want)
-		write(t, to, map[string]string{"large": large[:2<<20] + "x" + large[2<<20+1:], "same": "same", "changed": "before", "kind": "file", "own": "mine", "sub/own": "mine"})
+		writeTree(t, from, want)
+		writeTree(t, to, map[string]string{"large": large[:2<<20] + "x" + large[2<<20+1:], "same": "same", "changed": "before", "kind": "file", "own": "mine", "sub/own": "mine"})
 		before, err := os.Stat(to)
 		if err != nil {
 			t.Fatal(err)
@@ -109,81 +110,81 @@ func TestPullFetchesOnlyChangedChunksAndKeepsLocalFiles(t *testing.T) {
 		if err := os.Mkdir(filepath.Join(from, "empty"), 0o755); err != nil {
 			t.Fatal(err)
 		}
-		asked, err := update(t, from, to, false)
-		if err != nil || kind == "listed" && asked != 4 { // The four chunks are one third of the large file and three small files.
-			t.Errorf("%s: %d chunks were asked for, %v", kind, asked, err)
+		requested, err := syncDirectory(t, from, to, false)
+		if err != nil || kind == "listed" && requested != 4 { // The four chunks are one third of the large file and three small files.
+			t.Errorf("%s: the pull requested %d chunks with error %v, want success, with 4 chunks for unpacked content", kind, requested, err)
 		}
-		got := read(t, to)
+		got := readTree(t, to)
 		if got["own"] != "mine" || got["sub/own"] != "mine" {
-			t.Errorf("%s: what was there alone is gone", kind)
+			t.Errorf("%s: the pull removed local-only files, want them kept", kind)
 		}
-		for _, most := range []int{asked, 0} { // Nothing differs the second time.
-			if recycle, err := update(t, from, to, true); err != nil || recycle > most {
-				t.Errorf("%s: %d chunks were asked for again, %v", kind, recycle, err)
+		for _, most := range []int{requested, 0} { // Nothing differs the second time.
+			if requestedAgain, err := syncDirectory(t, from, to, true); err != nil || requestedAgain > most {
+				t.Errorf("%s: a repeated pull requested %d chunks with error %v, want at most %d", kind, requestedAgain, err, most)
 			}
 		}
 		if err := os.Remove(filepath.Join(to, "empty")); err != nil {
 			t.Error(err)
 		}
-		if asked, err := update(t, from, to, false); err != nil || asked > 0 && kind == "listed" {
-			t.Errorf("%s: for an empty folder %d chunks were asked for, %v", kind, asked, err)
+		if requested, err := syncDirectory(t, from, to, false); err != nil || requested > 0 && kind == "listed" {
+			t.Errorf("%s: the pull of a missing empty directory requested %d chunks with error %v, want success, with 0 chunks for unpacked content", kind, requested, err)
 		}
 		if info, err := os.Stat(filepath.Join(to, "empty")); err != nil || !info.IsDir() {
-			t.Errorf("%s: an empty folder is missing: %v", kind, err)
+			t.Errorf("%s: Stat() of the empty directory after the pull returned %v, want a directory", kind, err)
 		}
-		got = read(t, to)
+		got = readTree(t, to)
 		for name := range got {
 			if got[name] != want[name] {
-				t.Errorf("%s: %s is not what it was", kind, name)
+				t.Errorf("%s: the pulled file %s differs from the source, want identical content", kind, name)
 			}
 		}
 		if len(got) != len(want) {
-			t.Errorf("%s: there are %d files, not %d", kind, len(got), len(want))
+			t.Errorf("%s: the destination has %d files, want %d", kind, len(got), len(want))
 		}
 		after, err := os.Stat(to)
 		now, serr := os.Stat(filepath.Join(to, "same"))
 		if err != nil || serr != nil || !os.SameFile(before, after) || !os.SameFile(same, now) {
-			t.Errorf("%s: the folder, or a file that was right, is another one", kind)
+			t.Errorf("%s: the pull replaced the destination directory or an unchanged file, want both kept in place", kind)
 		}
 	}
 }
 
-// TestPullReplacesDirectoryWithFileOnlyWithDeleteFlag checks that a pull that would replace a directory
-// with a file fails before it changes anything, unless --delete is set.
+// TestPullReplacesDirectoryWithFileOnlyWithDeleteFlag checks that a pull that would replace a
+// directory with a file fails before it changes anything, unless --delete is set.
 func TestPullReplacesDirectoryWithFileOnlyWithDeleteFlag(t *testing.T) {
 	from, to := t.TempDir(), t.TempDir()
-	write(t, from, map[string]string{"a": "new", "b": "file"})
+	writeTree(t, from, map[string]string{"a": "new", "b": "file"})
 	was := map[string]string{"a": "old", "b/own": "mine"}
-	write(t, to, was)
-	asked, err := update(t, from, to, false)
-	if err == nil || !strings.Contains(err.Error(), "b is a directory, but the artifact has a file with the same name") || asked > 0 {
-		t.Errorf("%d chunks, %v", asked, err)
+	writeTree(t, to, was)
+	requested, err := syncDirectory(t, from, to, false)
+	if err == nil || !strings.Contains(err.Error(), "b is a directory, but the artifact has a file with the same name") || requested > 0 {
+		t.Errorf("the pull without --delete requested %d chunks and returned %v, want 0 chunks and an error that b is a directory", requested, err)
 	}
-	if got := read(t, to); got["a"] != "old" || got["b/own"] != "mine" || len(got) != len(was) {
-		t.Errorf("there is %v", got)
+	if got := readTree(t, to); got["a"] != "old" || got["b/own"] != "mine" || len(got) != len(was) {
+		t.Errorf("files after the rejected pull = %v, want %v", got, was)
 	}
-	if _, err := update(t, from, to, true); err != nil || read(t, to)["b"] != "file" {
-		t.Errorf("with --delete: %v", err)
+	if _, err := syncDirectory(t, from, to, true); err != nil || readTree(t, to)["b"] != "file" {
+		t.Errorf("the pull with --delete returned %v, want directory b replaced by a file", err)
 	}
 }
 
 func TestPullUpdatesSingleFileOnlyIfChanged(t *testing.T) {
 	from, to := t.TempDir(), t.TempDir()
-	write(t, from, map[string]string{"words": "new"})
-	write(t, to, map[string]string{"words": "older", "own": "mine"})
+	writeTree(t, from, map[string]string{"words": "new"})
+	writeTree(t, to, map[string]string{"words": "older", "own": "mine"})
 	for want := 1; want >= 0; want-- {
-		if asked, err := update(t, filepath.Join(from, "words"), filepath.Join(to, "words"), true); err != nil || asked != want {
-			t.Errorf("%d chunks were asked for, not %d: %v", asked, want, err)
+		if requested, err := syncDirectory(t, filepath.Join(from, "words"), filepath.Join(to, "words"), true); err != nil || requested != want {
+			t.Errorf("the pull requested %d chunks, want %d (error %v)", requested, want, err)
 		}
 	}
-	if got := read(t, to); got["words"] != "new" || got["own"] != "mine" || len(got) != 2 {
-		t.Errorf("there is %v", got)
+	if got := readTree(t, to); got["words"] != "new" || got["own"] != "mine" || len(got) != 2 {
+		t.Errorf("files after the pull = %v, want the updated \"words\" and the untouched \"own\"", got)
 	}
 }
 
 func TestPullResumesFromPartialDownload(t *testing.T) {
 	from, to := t.TempDir(), t.TempDir()
-	write(t, from, map[string]string{"large": string(bytes.Repeat([]byte("ab"), 2<<20))})
+	writeTree(t, from, map[string]string{"large": string(bytes.Repeat([]byte("ab"), 2<<20))})
 	list, err := chunk.ListTree(t.Context(), from, "model", nil)
 	if err != nil {
 		t.Fatal(err)
@@ -192,7 +193,7 @@ func TestPullResumesFromPartialDownload(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	var asked []int32
+	var requested []int32
 	broken := errors.New("the way is broken")
 	u := &syncOperation{Manifest: origin.Manifest(), Dest: to, OnCompared: func(int64) {}}
 	u.Fetch = func(ctx context.Context, part *chunk.Manifest, indexes []int32, store *chunk.Store) error {
@@ -205,12 +206,12 @@ func TestPullResumesFromPartialDownload(t *testing.T) {
 			if c.HasChunk(i) {
 				continue
 			}
-			asked = append(asked, n)
+			requested = append(requested, n)
 			raw, err := origin.ReadChunk(int(n), nil)
 			if err := errors.Join(err, c.WriteChunk(i, raw)); err != nil {
 				return err
 			}
-			if len(asked) == 2 {
+			if len(requested) == 2 {
 				return broken
 			}
 		}
@@ -219,10 +220,10 @@ func TestPullResumesFromPartialDownload(t *testing.T) {
 	if err := u.Run(t.Context()); !errors.Is(err, broken) {
 		t.Fatal(err)
 	}
-	if err := u.Run(t.Context()); err != nil || !slices.Equal(asked, []int32{0, 1, 2, 3}) {
-		t.Errorf("asked for %v, %v", asked, err)
+	if err := u.Run(t.Context()); err != nil || !slices.Equal(requested, []int32{0, 1, 2, 3}) {
+		t.Errorf("the resumed pull requested chunks %v with error %v, want chunks 0 to 3 once each", requested, err)
 	}
 	if entries, err := os.ReadDir(to); err != nil || len(entries) != 1 {
-		t.Errorf("it left %v, %v", entries, err)
+		t.Errorf("the destination contains %v (error %v), want only the pulled file", entries, err)
 	}
 }

@@ -25,9 +25,9 @@ const (
 
 // untaggedFrame returns a control frame in the format of released agents.
 func untaggedFrame(kind, count byte) []byte {
-	frame := make([]byte, headBytes)
+	frame := make([]byte, frameHeaderBytes)
 	frame[0], frame[8] = kind, count
-	resum(frame)
+	recomputeHeaderChecksum(frame)
 	return frame
 }
 
@@ -35,22 +35,22 @@ func untaggedFrame(kind, count byte) []byte {
 func isStandardGCM(key []byte, d chunk.Digest, frame []byte) bool {
 	block, _ := aes.NewCipher(key)
 	aead, _ := cipher.NewGCM(block)
-	_, err := aead.Open(nil, frame[16:28], frame[headBytes:], slices.Concat(frame[:16], d[:], make([]byte, len(d))))
+	_, err := aead.Open(nil, frame[16:28], frame[frameHeaderBytes:], slices.Concat(frame[:16], d[:], make([]byte, len(d))))
 	return err == nil
 }
 
 // startFetch fetches d from one source in the background. The returned function waits for the fetch
 // and fails the test on an error.
-func (n *node) startFetch(d chunk.Digest, from swarm.Source) (wait func()) {
-	ctx, cancel := context.WithTimeout(n.rig.Context(), patience)
-	request := swarm.FetchRequest{Ticket: n.rig.ticket(d, n.id), Sources: []swarm.Source{from}}
+func (n *testNode) startFetch(d chunk.Digest, from swarm.Source) (wait func()) {
+	ctx, cancel := context.WithTimeout(n.cluster.Context(), fetchTimeout)
+	request := swarm.FetchRequest{Ticket: n.cluster.signTicket(d, n.id), Sources: []swarm.Source{from}}
 	done := make(chan error, 1)
 	go func() { done <- n.Fetch(ctx, request) }()
 	return func() {
-		n.rig.Helper()
+		n.cluster.Helper()
 		defer cancel()
 		if err := <-done; err != nil {
-			n.rig.Fatalf("Fetch on %s = %v, want nil", n.id, err)
+			n.cluster.Fatalf("Fetch on %s = %v, want nil", n.id, err)
 		}
 	}
 }
@@ -59,34 +59,34 @@ func (n *node) startFetch(d chunk.Digest, from swarm.Source) (wait func()) {
 // connection without sending data, and the fetch must complete over the next connection.
 func TestSourceRejectsChangedRequest(t *testing.T) {
 	for name, change := range map[string]func(frame []byte) []byte{
-		"bit flip in the index": func(frame []byte) []byte { frame[4] ^= 1; resum(frame); return frame },
-		"bit flip in the kind":  func(frame []byte) []byte { frame[0] ^= 2; resum(frame); return frame },
+		"bit flip in the index": func(frame []byte) []byte { frame[4] ^= 1; recomputeHeaderChecksum(frame); return frame },
+		"bit flip in the kind":  func(frame []byte) []byte { frame[0] ^= 2; recomputeHeaderChecksum(frame); return frame },
 		"bit flip in the tag":   func(frame []byte) []byte { frame[len(frame)-1] ^= 1; return frame },
 		"tag removed":           func(frame []byte) []byte { return untaggedFrame(frame[0], 0) },
 	} {
 		for mode, key := range map[string][]byte{"encrypted": contentKey, "unencrypted": nil} {
 			t.Run(name+"/"+mode, func(t *testing.T) {
-				r := newRig(t)
+				r := newTestCluster(t)
 				r.key = key
-				a, b := r.node("n-a"), r.node("n-b")
-				m := a.add("w", map[string][]byte{"noise": noise(1000, 1)})
+				a, b := r.startNode("n-a"), r.startNode("n-b")
+				m := a.addContent("w", map[string][]byte{"noise": randomBytes(1000, 1)})
 				var changed atomic.Bool
 				var answers atomic.Int64
-				w := &wire{}
-				w.harmRequest = func(frame []byte) []byte {
+				w := &tamperingProxy{}
+				w.tamperRequest = func(frame []byte) []byte {
 					if changed.Swap(true) {
 						return frame
 					}
 					return change(frame)
 				}
-				w.harm = func(_ int, frame []byte) ([][]byte, error) {
+				w.tamper = func(_ int, frame []byte) ([][]byte, error) {
 					if w.conns.Load() == 1 {
 						answers.Add(1)
 					}
 					return [][]byte{frame}, nil
 				}
-				b.startFetch(m.Digest(), a.through(w))()
-				b.holds(m)
+				b.startFetch(m.Digest(), a.sourceViaProxy(w))()
+				b.checkHasContent(m)
 				if answers.Load() != 0 || w.conns.Load() != 2 {
 					t.Errorf("Fetch got %d frames for the changed request and used %d connections, want 0 and 2", answers.Load(), w.conns.Load())
 				}
@@ -98,29 +98,29 @@ func TestSourceRejectsChangedRequest(t *testing.T) {
 // TestForgedUnavailableFrameDoesNotEndFetch inserts a frame that would make the receiver abandon
 // its only source.
 func TestForgedUnavailableFrameDoesNotEndFetch(t *testing.T) {
-	r := newRig(t)
-	a, b := r.node("n-a"), r.node("n-b")
-	m := a.add("w", map[string][]byte{"noise": noise(1000, 1)})
-	w := &wire{harm: func(n int, frame []byte) ([][]byte, error) {
+	r := newTestCluster(t)
+	a, b := r.startNode("n-a"), r.startNode("n-b")
+	m := a.addContent("w", map[string][]byte{"noise": randomBytes(1000, 1)})
+	w := &tamperingProxy{tamper: func(n int, frame []byte) ([][]byte, error) {
 		if n == 0 {
 			frame = untaggedFrame(unavailableKind, 0)
 		}
 		return [][]byte{frame}, nil
 	}}
-	b.startFetch(m.Digest(), a.through(w))()
-	b.holds(m)
+	b.startFetch(m.Digest(), a.sourceViaProxy(w))()
+	b.checkHasContent(m)
 }
 
 // TestRelayForwardsOnlyVerifiedChunks flips bits in chunks before and after a relay, while the last
 // node is already waiting for those chunks.
 func TestRelayForwardsOnlyVerifiedChunks(t *testing.T) {
-	r := newRig(t)
-	a, relay, last := r.node("n-a"), r.node("n-relay"), r.node("n-last")
-	m := a.add("w", map[string][]byte{"noise": noise(6<<20, 2)})
+	r := newTestCluster(t)
+	a, relay, last := r.startNode("n-a"), r.startNode("n-relay"), r.startNode("n-last")
+	m := a.addContent("w", map[string][]byte{"noise": randomBytes(6<<20, 2)})
 	relayStarted, lastWaits := make(chan struct{}), make(chan struct{})
 	signalRelayStarted, signalLastWaits := sync.OnceFunc(func() { close(relayStarted) }), sync.OnceFunc(func() { close(lastWaits) })
 	var received, forwarded atomic.Int64
-	before := &wire{harm: func(_ int, frame []byte) ([][]byte, error) {
+	before := &tamperingProxy{tamper: func(_ int, frame []byte) ([][]byte, error) {
 		if frame[0] == chunkKind {
 			signalRelayStarted()
 			select {
@@ -133,12 +133,12 @@ func TestRelayForwardsOnlyVerifiedChunks(t *testing.T) {
 		}
 		return [][]byte{frame}, nil
 	}}
-	after := &wire{harmRequest: func(frame []byte) []byte {
+	after := &tamperingProxy{tamperRequest: func(frame []byte) []byte {
 		if frame[0] == requestChunksKind {
 			signalLastWaits()
 		}
 		return frame
-	}, harm: func(n int, frame []byte) ([][]byte, error) {
+	}, tamper: func(n int, frame []byte) ([][]byte, error) {
 		if !isStandardGCM(contentKey, m.Digest(), frame) {
 			t.Errorf("isStandardGCM(frame %d from the relay) = false, want true", n)
 		}
@@ -147,12 +147,12 @@ func TestRelayForwardsOnlyVerifiedChunks(t *testing.T) {
 		}
 		return [][]byte{frame}, nil
 	}}
-	waitForRelay := relay.startFetch(m.Digest(), a.through(before))
+	waitForRelay := relay.startFetch(m.Digest(), a.sourceViaProxy(before))
 	<-relayStarted
-	last.startFetch(m.Digest(), relay.through(after))()
+	last.startFetch(m.Digest(), relay.sourceViaProxy(after))()
 	waitForRelay()
-	relay.holds(m)
-	last.holds(m)
+	relay.checkHasContent(m)
+	last.checkHasContent(m)
 	if before.conns.Load() < 2 || after.conns.Load() < 2 {
 		t.Errorf("the hops used %d and %d connections, want at least 2 each after a failed tag", before.conns.Load(), after.conns.Load())
 	}
@@ -161,14 +161,14 @@ func TestRelayForwardsOnlyVerifiedChunks(t *testing.T) {
 // TestReleasedReceiverGetsFullTags uses the handshake of a released agent, which requests header
 // tags and does not authenticate its requests.
 func TestReleasedReceiverGetsFullTags(t *testing.T) {
-	r := newRig(t)
-	a := r.node("n-a")
-	m := a.add("w", map[string][]byte{"noise": noise(1<<20, 3)})
-	hello, err := proto.Marshal(&pb.BulkHello{Ticket: r.ticket(m.Digest(), "n-b"), HeaderTags: true})
+	r := newTestCluster(t)
+	a := r.startNode("n-a")
+	m := a.addContent("w", map[string][]byte{"noise": randomBytes(1<<20, 3)})
+	hello, err := proto.Marshal(&pb.BulkHello{Ticket: r.signTicket(m.Digest(), "n-b"), HeaderTags: true})
 	if err != nil {
 		t.Fatal(err)
 	}
-	conn, _, err := transport.DialBulk(t.Context(), a.addr, r.credentials(agent, "n-b"), agent, a.id, hello)
+	conn, _, err := transport.DialBulk(t.Context(), a.addr, r.newCredentials(agentRole, "n-b"), agentRole, a.id, hello)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -177,40 +177,40 @@ func TestReleasedReceiverGetsFullTags(t *testing.T) {
 		t.Fatal(err)
 	}
 	var frame []byte
-	for len(frame) <= headBytes { // skip keepalives
+	for len(frame) <= frameHeaderBytes { // skip keepalives
 		if frame, err = readFrame(conn); err != nil {
 			t.Fatal(err)
 		}
 	}
 	if frame[0] != chunkKind || !isStandardGCM(contentKey, m.Digest(), frame) {
-		t.Errorf("the response has the header %x, want a chunk with a full AES-GCM tag", frame[:headBytes])
+		t.Errorf("the response has the header %x, want a chunk with a full AES-GCM tag", frame[:frameHeaderBytes])
 	}
 }
 
 // TestFetchContinuesWithRotatedKey gives a running fetch a ticket with another key, and then ends
 // the connection that uses the first key.
 func TestFetchContinuesWithRotatedKey(t *testing.T) {
-	r := newRig(t)
-	a, b := r.node("n-a"), r.node("n-b")
-	m := a.add("w", map[string][]byte{"noise": noise(4<<20, 4)})
+	r := newTestCluster(t)
+	a, b := r.startNode("n-a"), r.startNode("n-b")
+	m := a.addContent("w", map[string][]byte{"noise": randomBytes(4<<20, 4)})
 	newKey := bytes.Repeat([]byte{7}, len(contentKey))
 	r.key = newKey
-	rotated := r.ticket(m.Digest(), b.id)
+	rotated := r.signTicket(m.Digest(), b.id)
 	r.key = contentKey
 	var withNewKey atomic.Int64
-	w := &wire{}
-	w.harm = func(n int, frame []byte) ([][]byte, error) {
+	w := &tamperingProxy{}
+	w.tamper = func(n int, frame []byte) ([][]byte, error) {
 		if n == 2 {
 			b.UpdateSources(m.Digest(), []swarm.Source{{NodeID: a.id, Addr: w.Addr().String()}}, rotated)
-			return nil, errCut
+			return nil, errProxyClosed
 		}
 		if isStandardGCM(newKey, m.Digest(), frame) {
 			withNewKey.Add(1)
 		}
 		return [][]byte{frame}, nil
 	}
-	b.startFetch(m.Digest(), a.through(w))()
-	b.holds(m)
+	b.startFetch(m.Digest(), a.sourceViaProxy(w))()
+	b.checkHasContent(m)
 	if withNewKey.Load() == 0 {
 		t.Error("Fetch received 0 frames with the new key, want at least 1")
 	}

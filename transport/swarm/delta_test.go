@@ -6,13 +6,14 @@ import (
 	"encoding/binary"
 	"testing"
 
+	"llmos/test/wait"
 	"llmos/transport/chunk"
 	"llmos/transport/swarm"
 )
 
-// moved returns a later version of bf16 weights in which some values have changed by one unit in
-// the last place. The argument every is the interval between changed values.
-func moved(data []byte, every int) []byte {
+// perturbWeights returns a later version of bf16 weights in which some values have changed by one
+// unit in the last place. The argument every is the interval between changed values.
+func perturbWeights(data []byte, every int) []byte {
 	out := bytes.Clone(data)
 	for i := 0; i+2 <= len(out); i += 2 * every {
 		binary.LittleEndian.PutUint16(out[i:], binary.LittleEndian.Uint16(out[i:])+1)
@@ -24,45 +25,45 @@ func moved(data []byte, every int) []byte {
 // receives only the changes. That node must be able to relay the new checkpoint both to nodes with
 // and to nodes without the previous one.
 func TestNextCheckpointIsSentAndRelayedAsDelta(t *testing.T) {
-	r := newRig(t)
+	r := newTestCluster(t)
 	slow := func(c *swarm.Config) { c.PeerBytesPerSecond = 30e6 } // Deltas are not worthwhile on a fast connection.
-	a, b, c, d := r.node("n-a", slow), r.node("n-b", slow), r.node("n-c"), r.node("n-d")
-	before := weights(12<<20, 11)
-	old := a.add("step-1", map[string][]byte{"w.safetensors": safetensors(before), "n": []byte("1")})
-	next := a.add("step-2", map[string][]byte{"w.safetensors": safetensors(moved(before, 10)), "n": []byte("2")})
-	for _, n := range []*node{b, c} {
-		if err := n.fetch(old.Digest(), a); err != nil {
+	a, b, c, d := r.startNode("n-a", slow), r.startNode("n-b", slow), r.startNode("n-c"), r.startNode("n-d")
+	before := randomWeights(12<<20, 11)
+	old := a.addContent("step-1", map[string][]byte{"w.safetensors": safetensorsFile(before), "n": []byte("1")})
+	next := a.addContent("step-2", map[string][]byte{"w.safetensors": safetensorsFile(perturbWeights(before, 10)), "n": []byte("2")})
+	for _, n := range []*testNode{b, c} {
+		if err := n.fetchFrom(old.Digest(), a); err != nil {
 			t.Fatal(err)
 		}
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), fetchTimeout)
 	defer cancel()
 	pass := func(_ int, frame []byte) ([][]byte, error) { return [][]byte{frame}, nil }
-	fromA, fromB, fromC := &wire{harm: pass}, &wire{harm: pass}, &wire{harm: pass}
-	fetch := func(n *node, from swarm.Source, base chunk.Digest) error {
-		return n.Fetch(ctx, swarm.FetchRequest{Ticket: r.ticket(next.Digest(), n.id, old.Digest()), Sources: []swarm.Source{from}, Base: base})
+	fromA, fromB, fromC := &tamperingProxy{tamper: pass}, &tamperingProxy{tamper: pass}, &tamperingProxy{tamper: pass}
+	fetch := func(n *testNode, from swarm.Source, base chunk.Digest) error {
+		return n.Fetch(ctx, swarm.FetchRequest{Ticket: r.signTicket(next.Digest(), n.id, old.Digest()), Sources: []swarm.Source{from}, Base: base})
 	}
 	done := make(chan error)
-	go func() { done <- fetch(b, a.through(fromA), old.Digest()) }()
-	eventually(t, "the first node's fetch", func() bool { return b.store.Has(next.Digest()) || len(b.FetchProgress()) > 0 })
-	go func() { done <- fetch(c, b.through(fromB), old.Digest()) }()
-	go func() { done <- fetch(d, b.through(fromC), old.Digest()) }() // Node d lacks the checkpoint that the delta is based on.
+	go func() { done <- fetch(b, a.sourceViaProxy(fromA), old.Digest()) }()
+	wait.For(t, "the first node to start its fetch", func() bool { return b.store.Has(next.Digest()) || len(b.FetchProgress()) > 0 })
+	go func() { done <- fetch(c, b.sourceViaProxy(fromB), old.Digest()) }()
+	go func() { done <- fetch(d, b.sourceViaProxy(fromC), old.Digest()) }() // Node d lacks the checkpoint that the delta is based on.
 	for range 3 {
 		if err := <-done; err != nil {
 			t.Fatal(err)
 		}
 	}
-	for _, n := range []*node{b, c, d} {
-		n.holds(next)
+	for _, n := range []*testNode{b, c, d} {
+		n.checkHasContent(next)
 	}
 	size := next.TotalSize()
 	if got := fromA.bytes.Load(); got > size/3 {
-		t.Errorf("%d bytes came for a tenth of %d that had changed", got, size)
+		t.Errorf("the source sent %d bytes for content of %d bytes with a tenth changed, want at most a third", got, size)
 	}
 	if got := fromB.bytes.Load(); got > size/3 {
-		t.Errorf("%d bytes were passed on for a tenth of %d that had changed", got, size)
+		t.Errorf("the relay sent %d bytes for content of %d bytes with a tenth changed, want at most a third", got, size)
 	}
 	if got := fromC.bytes.Load(); got < size/3 {
-		t.Errorf("%d bytes came for %d to a node that has nothing of it", got, size)
+		t.Errorf("a node without the base received %d bytes for content of %d bytes, want at least a third", got, size)
 	}
 }

@@ -13,14 +13,15 @@ import (
 
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
+	"llmos/test/wait"
 	"llmos/transport/chunk"
 	"llmos/transport/swarm"
 )
 
 const chunkKind = 1 // the frame kind of a chunk
 
-// resum recomputes a modified frame header's checksum, as an attacker would.
-func resum(frame []byte) {
+// recomputeHeaderChecksum recomputes a modified frame header's checksum, as an attacker would.
+func recomputeHeaderChecksum(frame []byte) {
 	const at = 28
 	binary.LittleEndian.PutUint32(frame[at:], crc32.Checksum(frame[:at], crc32.MakeTable(crc32.Castagnoli)))
 }
@@ -36,19 +37,19 @@ func TestTamperedFramesNeverCorruptContent(t *testing.T) {
 	for name, harm := range map[string]func(n int, frame []byte) ([][]byte, error){
 		"bits flip in chunks": func(n int, frame []byte) ([][]byte, error) {
 			if n%5 == 2 {
-				frame[headBytes+n*7919%(len(frame)-headBytes)] ^= 1 << (n % 8)
+				frame[frameHeaderBytes+n*7919%(len(frame)-frameHeaderBytes)] ^= 1 << (n % 8)
 			}
 			return [][]byte{frame}, nil
 		},
 		"bits flip in headers": func(n int, frame []byte) ([][]byte, error) {
 			if n%5 == 2 {
-				frame[n%headBytes] ^= 1 << (n % 8)
+				frame[n%frameHeaderBytes] ^= 1 << (n % 8)
 			}
 			return [][]byte{frame}, nil
 		},
 		"frames are cut": func(n int, frame []byte) ([][]byte, error) {
 			if n%6 == 4 {
-				return [][]byte{frame[:len(frame)*(n%3)/3]}, errCut
+				return [][]byte{frame[:len(frame)*(n%3)/3]}, errProxyClosed
 			}
 			return [][]byte{frame}, nil
 		},
@@ -70,7 +71,7 @@ func TestTamperedFramesNeverCorruptContent(t *testing.T) {
 		"a chunk is called by the number of another": func(n int, frame []byte) ([][]byte, error) {
 			if n%5 == 2 {
 				frame[4] ^= 1
-				resum(frame)
+				recomputeHeaderChecksum(frame)
 			}
 			return [][]byte{frame}, nil
 		},
@@ -78,17 +79,17 @@ func TestTamperedFramesNeverCorruptContent(t *testing.T) {
 		for mode, key := range map[string][]byte{"encrypted": contentKey, "unencrypted": nil} {
 			t.Run(name+"/"+mode, func(t *testing.T) {
 				kept = nil
-				r := newRig(t)
+				r := newTestCluster(t)
 				r.key = key
-				a, b := r.node("n-a"), r.node("n-b")
-				m := a.add("w", map[string][]byte{"noise": noise(20<<20, 3)})
-				ctx, cancel := context.WithTimeout(context.Background(), patience)
+				a, b := r.startNode("n-a"), r.startNode("n-b")
+				m := a.addContent("w", map[string][]byte{"noise": randomBytes(20<<20, 3)})
+				ctx, cancel := context.WithTimeout(context.Background(), fetchTimeout)
 				defer cancel()
-				w := &wire{harm: harm}
-				if err := b.Fetch(ctx, swarm.FetchRequest{Ticket: r.ticket(m.Digest(), b.id), Sources: []swarm.Source{a.through(w)}}); err != nil {
+				w := &tamperingProxy{tamper: harm}
+				if err := b.Fetch(ctx, swarm.FetchRequest{Ticket: r.signTicket(m.Digest(), b.id), Sources: []swarm.Source{a.sourceViaProxy(w)}}); err != nil {
 					t.Fatal(err)
 				}
-				b.holds(m)
+				b.checkHasContent(m)
 			})
 		}
 	}
@@ -100,25 +101,25 @@ func TestFetchResumesAfterReceiverRestart(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow test; run make test-all")
 	}
-	r := newRig(t)
-	a, dir := r.node("n-a"), t.TempDir()
+	r := newTestCluster(t)
+	a, dir := r.startNode("n-a"), t.TempDir()
 	const size = 40 << 20
-	m := a.add("w", map[string][]byte{"noise": noise(size, 4)})
-	b := r.nodeAt("n-b", dir)
+	m := a.addContent("w", map[string][]byte{"noise": randomBytes(size, 4)})
+	b := r.startNodeInDir("n-b", dir)
 	ctx, cancel := context.WithCancel(context.Background())
-	half := &wire{harm: func(n int, frame []byte) ([][]byte, error) {
+	half := &tamperingProxy{tamper: func(n int, frame []byte) ([][]byte, error) {
 		if n == 20 {
 			cancel()
 		}
 		return [][]byte{frame}, nil
 	}}
-	err := b.Fetch(ctx, swarm.FetchRequest{Ticket: r.ticket(m.Digest(), b.id), Sources: []swarm.Source{a.through(half)}})
+	err := b.Fetch(ctx, swarm.FetchRequest{Ticket: r.signTicket(m.Digest(), b.id), Sources: []swarm.Source{a.sourceViaProxy(half)}})
 	if !errors.Is(err, context.Canceled) {
 		t.Fatal(err)
 	}
 	b.stop()
 
-	b = r.nodeAt("n-b", dir)
+	b = r.startNodeInDir("n-b", dir)
 	c, err := b.store.Open(m.Digest())
 	if err != nil {
 		t.Fatal(err)
@@ -129,73 +130,73 @@ func TestFetchResumesAfterReceiverRestart(t *testing.T) {
 	}
 	_ = c.Close()
 	if missing == 0 || missing >= m.NumChunks() {
-		t.Fatalf("%d of %d chunks are missing after half of them came", missing, m.NumChunks())
+		t.Fatalf("%d of %d chunks are missing after the interrupted fetch, want some but not all", missing, m.NumChunks())
 	}
-	rest := &wire{harm: func(_ int, frame []byte) ([][]byte, error) { return [][]byte{frame}, nil }}
-	ctx, cancel = context.WithTimeout(context.Background(), patience)
+	rest := &tamperingProxy{tamper: func(_ int, frame []byte) ([][]byte, error) { return [][]byte{frame}, nil }}
+	ctx, cancel = context.WithTimeout(context.Background(), fetchTimeout)
 	defer cancel()
-	if err := b.Fetch(ctx, swarm.FetchRequest{Ticket: r.ticket(m.Digest(), b.id), Sources: []swarm.Source{a.through(rest)}}); err != nil {
+	if err := b.Fetch(ctx, swarm.FetchRequest{Ticket: r.signTicket(m.Digest(), b.id), Sources: []swarm.Source{a.sourceViaProxy(rest)}}); err != nil {
 		t.Fatal(err)
 	}
-	b.holds(m)
+	b.checkHasContent(m)
 	if got := int(rest.bytes.Load()); got > (missing+1)<<20 {
-		t.Errorf("%d bytes came for %d missing chunks", got, missing)
+		t.Errorf("the resumed Fetch() received %d bytes for %d missing chunks, want at most 1 MiB per chunk plus 1 MiB", got, missing)
 	}
 }
 
 // TestFetchCompletesFromPeersAfterSourceDies stops the original source once a second node has all
 // of the content. The remaining nodes must finish by fetching from that node and from each other.
 func TestFetchCompletesFromPeersAfterSourceDies(t *testing.T) {
-	r := newRig(t)
-	a, b, c := r.node("n-a"), r.node("n-b"), r.node("n-c")
-	m := a.add("w", map[string][]byte{"noise": noise(30<<20, 5)})
-	if err := b.fetch(m.Digest(), a); err != nil {
+	r := newTestCluster(t)
+	a, b, c := r.startNode("n-a"), r.startNode("n-b"), r.startNode("n-c")
+	m := a.addContent("w", map[string][]byte{"noise": randomBytes(30<<20, 5)})
+	if err := b.fetchFrom(m.Digest(), a); err != nil {
 		t.Fatal(err)
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), fetchTimeout)
 	defer cancel()
-	w := &wire{harm: func(n int, frame []byte) ([][]byte, error) {
+	w := &tamperingProxy{tamper: func(n int, frame []byte) ([][]byte, error) {
 		if n == 10 {
 			go a.stop()
-			return nil, errCut
+			return nil, errProxyClosed
 		}
 		return [][]byte{frame}, nil
 	}}
 	done := make(chan error, 1)
 	go func() {
-		done <- c.Fetch(ctx, swarm.FetchRequest{Ticket: r.ticket(m.Digest(), c.id), Sources: []swarm.Source{a.through(w)}})
+		done <- c.Fetch(ctx, swarm.FetchRequest{Ticket: r.signTicket(m.Digest(), c.id), Sources: []swarm.Source{a.sourceViaProxy(w)}})
 	}()
-	eventually(t, "the source's end", func() bool { return w.frames.Load() > 10 })
-	if !c.UpdateSources(m.Digest(), sources(b), nil) {
-		t.Fatal("there is no fetch to route")
+	wait.For(t, "the source to send more than 10 frames", func() bool { return w.frames.Load() > 10 })
+	if !c.UpdateSources(m.Digest(), sourcesOf(b), nil) {
+		t.Fatal("UpdateSources() = false, want true for a running fetch")
 	}
 	if err := <-done; err != nil {
 		t.Fatal(err)
 	}
-	c.holds(m)
+	c.checkHasContent(m)
 }
 
 func TestFetchUsesFallbackSourceWhenFirstFails(t *testing.T) {
-	r := newRig(t)
-	a, b, c := r.node("n-a"), r.node("n-b"), r.node("n-c")
-	m := a.add("w", map[string][]byte{"noise": noise(3<<20, 5)})
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	r := newTestCluster(t)
+	a, b, c := r.startNode("n-a"), r.startNode("n-b"), r.startNode("n-c")
+	m := a.addContent("w", map[string][]byte{"noise": randomBytes(3<<20, 5)})
+	ctx, cancel := context.WithTimeout(context.Background(), fetchTimeout)
 	defer cancel()
-	if err := c.Fetch(ctx, swarm.FetchRequest{Ticket: r.ticket(m.Digest(), c.id), Sources: sources(b), Fallback: sources(a)}); err != nil {
+	if err := c.Fetch(ctx, swarm.FetchRequest{Ticket: r.signTicket(m.Digest(), c.id), Sources: sourcesOf(b), Fallback: sourcesOf(a)}); err != nil {
 		t.Fatal(err)
 	}
-	c.holds(m)
+	c.checkHasContent(m)
 }
 
 // TestSlowSourceDoesNotDelayFetch checks that a fetch does not wait for a stalled source if another
 // source has the content.
 func TestSlowSourceDoesNotDelayFetch(t *testing.T) {
-	r := newRig(t)
-	a, b, c := r.node("n-a"), r.node("n-b"), r.node("n-c")
-	files := map[string][]byte{"noise": noise(20<<20, 6)}
-	m := a.add("w", files)
-	b.add("w", files)
-	slow := &wire{harm: func(_ int, frame []byte) ([][]byte, error) { return [][]byte{frame[:100], frame[100:]}, nil },
+	r := newTestCluster(t)
+	a, b, c := r.startNode("n-a"), r.startNode("n-b"), r.startNode("n-c")
+	files := map[string][]byte{"noise": randomBytes(20<<20, 6)}
+	m := a.addContent("w", files)
+	b.addContent("w", files)
+	slow := &tamperingProxy{tamper: func(_ int, frame []byte) ([][]byte, error) { return [][]byte{frame[:100], frame[100:]}, nil },
 		pace: func(bytes int) {
 			if bytes > 100 {
 				time.Sleep(time.Hour) // The test ends first, so the rest of the frame never arrives.
@@ -203,19 +204,19 @@ func TestSlowSourceDoesNotDelayFetch(t *testing.T) {
 		}}
 	ctx, cancel := context.WithTimeout(context.Background(), frameTimeout)
 	defer cancel()
-	if err := c.Fetch(ctx, swarm.FetchRequest{Ticket: r.ticket(m.Digest(), c.id), Sources: []swarm.Source{a.through(slow), b.source()}}); err != nil {
+	if err := c.Fetch(ctx, swarm.FetchRequest{Ticket: r.signTicket(m.Digest(), c.id), Sources: []swarm.Source{a.sourceViaProxy(slow), b.asSource()}}); err != nil {
 		t.Fatal(err)
 	}
-	c.holds(m)
+	c.checkHasContent(m)
 }
 
 func TestStalledReaderDoesNotBlockOtherReaders(t *testing.T) {
-	r := newRig(t)
-	a, stalled, other := r.node("n-a"), r.node("n-stalled"), r.node("n-other")
-	m := a.add("w", map[string][]byte{"noise": noise(24<<20, 5)}) // The content is larger than the socket buffers.
+	r := newTestCluster(t)
+	a, stalled, other := r.startNode("n-a"), r.startNode("n-stalled"), r.startNode("n-other")
+	m := a.addContent("w", map[string][]byte{"noise": randomBytes(24<<20, 5)}) // The content is larger than the socket buffers.
 	ctx, cancel := context.WithCancel(context.Background())
 	start := make(chan struct{})
-	wall := &wire{harm: func(_ int, frame []byte) ([][]byte, error) { return [][]byte{frame}, nil },
+	wall := &tamperingProxy{tamper: func(_ int, frame []byte) ([][]byte, error) { return [][]byte{frame}, nil },
 		pace: func(int) {
 			select {
 			case start <- struct{}{}:
@@ -225,16 +226,16 @@ func TestStalledReaderDoesNotBlockOtherReaders(t *testing.T) {
 		}}
 	ended := make(chan error, 1)
 	go func() {
-		ended <- stalled.Fetch(ctx, swarm.FetchRequest{Ticket: r.ticket(m.Digest(), stalled.id), Sources: []swarm.Source{a.through(wall)}})
+		ended <- stalled.Fetch(ctx, swarm.FetchRequest{Ticket: r.signTicket(m.Digest(), stalled.id), Sources: []swarm.Source{a.sourceViaProxy(wall)}})
 	}()
 	<-start
-	if err := other.fetch(m.Digest(), a); err != nil {
+	if err := other.fetchFrom(m.Digest(), a); err != nil {
 		t.Fatal(err)
 	}
-	other.holds(m)
+	other.checkHasContent(m)
 	cancel()
 	if err := <-ended; !errors.Is(err, context.Canceled) {
-		t.Errorf("the fetch that stalled: %v", err)
+		t.Errorf("the stalled Fetch() returned %v after cancellation, want context.Canceled", err)
 	}
 }
 
@@ -256,12 +257,12 @@ func TestCorruptSourceIsReportedAndOtherSourceIsUsed(t *testing.T) {
 
 func testCorruptSource(t *testing.T, key []byte, damage func(*os.File) error) {
 	t.Parallel()
-	r := newRig(t)
+	r := newTestCluster(t)
 	r.key = key
-	a, b, c := r.node("n-a"), r.node("n-b"), r.node("n-c")
-	files := map[string][]byte{"noise": noise(8<<20, 7)}
-	m := a.add("w", files)
-	b.add("w", files)
+	a, b, c := r.startNode("n-a"), r.startNode("n-b"), r.startNode("n-c")
+	files := map[string][]byte{"noise": randomBytes(8<<20, 7)}
+	m := a.addContent("w", files)
+	b.addContent("w", files)
 	at := filepath.Join(a.dir, "objects", m.Digest().String(), "1")
 	f, err := os.OpenFile(at, os.O_WRONLY, 0)
 	if err != nil {
@@ -271,43 +272,43 @@ func testCorruptSource(t *testing.T, key []byte, damage func(*os.File) error) {
 		t.Fatal(err)
 	}
 	_ = f.Close()
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), fetchTimeout)
 	defer cancel()
-	if err := c.Fetch(ctx, swarm.FetchRequest{Ticket: r.ticket(m.Digest(), c.id), Sources: sources(a), Fallback: sources(b)}); err != nil {
+	if err := c.Fetch(ctx, swarm.FetchRequest{Ticket: r.signTicket(m.Digest(), c.id), Sources: sourcesOf(a), Fallback: sourcesOf(b)}); err != nil {
 		t.Fatal(err)
 	}
-	c.holds(m)
+	c.checkHasContent(m)
 	if d := <-a.broken; d != m.Digest() {
-		t.Errorf("%s is said to be broken", d)
+		t.Errorf("the source reported content %s as corrupt, want %s", d, m.Digest())
 	}
 }
 
 func TestFetchFailsWhenStoreIsTooSmall(t *testing.T) {
-	r := newRig(t)
-	a, b := r.node("n-a"), r.node("n-b")
+	r := newTestCluster(t)
+	a, b := r.startNode("n-a"), r.startNode("n-b")
 	store, err := chunk.OpenStore(t.TempDir(), chunk.Limits{Bytes: 1 << 20})
 	if err != nil {
 		t.Fatal(err)
 	}
-	small := r.node("n-c", func(c *swarm.Config) { c.Store = store })
-	m := a.add("w", map[string][]byte{"noise": noise(3<<20, 8)})
-	if err := small.fetch(m.Digest(), a); !errors.Is(err, chunk.ErrNoSpace) {
-		t.Errorf("a store that is too small gives %v", err)
+	small := r.startNode("n-c", func(c *swarm.Config) { c.Store = store })
+	m := a.addContent("w", map[string][]byte{"noise": randomBytes(3<<20, 8)})
+	if err := small.fetchFrom(m.Digest(), a); !errors.Is(err, chunk.ErrNoSpace) {
+		t.Errorf("Fetch() into a store that is too small returned %v, want ErrNoSpace", err)
 	}
-	if err := b.fetch(m.Digest(), a); err != nil {
+	if err := b.fetchFrom(m.Digest(), a); err != nil {
 		t.Error(err)
 	}
 }
 
-// TestDownloadTicketIsLimitedToOneReaderContentAndPeriod checks that a source serves only the reader and
-// the content that a server's ticket names, and only until the ticket expires.
+// TestDownloadTicketIsLimitedToOneReaderContentAndPeriod checks that a source serves only the
+// reader and the content that a server's ticket names, and only until the ticket expires.
 func TestDownloadTicketIsLimitedToOneReaderContentAndPeriod(t *testing.T) {
-	r := newRig(t)
-	a, b := r.node("n-a"), r.node("n-b")
-	m := a.add("w", map[string][]byte{"noise": noise(100, 9)})
+	r := newTestCluster(t)
+	a, b := r.startNode("n-a"), r.startNode("n-b")
+	m := a.addContent("w", map[string][]byte{"noise": randomBytes(100, 9)})
 	d := m.Digest()
 	with := func(change func(*pb.Ticket)) *pb.SignedTicket {
-		ticket := &pb.Ticket{ClusterId: cluster, ContentSha256: d[:], Role: agent, ReaderId: b.id, ExpiresMs: time.Now().Add(time.Hour).UnixMilli(), Key: contentKey}
+		ticket := &pb.Ticket{ClusterId: testClusterID, ContentSha256: d[:], Role: agentRole, ReaderId: b.id, ExpiresMs: time.Now().Add(time.Hour).UnixMilli(), Key: contentKey}
 		change(ticket)
 		signed, err := swarm.SignTicket(r.server, ticket)
 		if err != nil {
@@ -315,7 +316,7 @@ func TestDownloadTicketIsLimitedToOneReaderContentAndPeriod(t *testing.T) {
 		}
 		return signed
 	}
-	forged, err := swarm.SignTicket(r.credentials(agent, "n-b"), &pb.Ticket{ClusterId: cluster, ContentSha256: d[:], Role: agent, ReaderId: b.id,
+	forged, err := swarm.SignTicket(r.newCredentials(agentRole, "n-b"), &pb.Ticket{ClusterId: testClusterID, ContentSha256: d[:], Role: agentRole, ReaderId: b.id,
 		ExpiresMs: time.Now().Add(time.Hour).UnixMilli(), Key: contentKey})
 	if err != nil {
 		t.Fatal(err)
@@ -328,21 +329,21 @@ func TestDownloadTicketIsLimitedToOneReaderContentAndPeriod(t *testing.T) {
 		kind   pb.ErrorKind
 		want   string
 	}{
-		{"another node's", r.ticket(d, "n-c"), pb.ErrorKind_ERROR_KIND_DENIED, "the transfer ticket was issued to agent n-c"},
+		{"another node's", r.signTicket(d, "n-c"), pb.ErrorKind_ERROR_KIND_DENIED, "the transfer ticket was issued to agent n-c"},
 		{"an old one", with(func(k *pb.Ticket) { k.ExpiresMs = time.Now().Add(-time.Hour).UnixMilli() }), pb.ErrorKind_ERROR_KIND_DENIED, "the transfer ticket expired at"},
 		{"for a user of that name", with(func(k *pb.Ticket) { k.Role = pb.MemberRole_MEMBER_ROLE_USER }), pb.ErrorKind_ERROR_KIND_DENIED, "the transfer ticket was issued to user n-b"},
 		{"signed by an agent", forged, pb.ErrorKind_ERROR_KIND_DENIED, "unexpected signer agent n-b"},
 		{"changed", changed, pb.ErrorKind_ERROR_KIND_DENIED, "invalid signature"},
-		{"for what is not there", r.ticket(chunk.Digest{1}, b.id), pb.ErrorKind_ERROR_KIND_NOT_FOUND, "this node does not have content"},
+		{"for what is not there", r.signTicket(chunk.Digest{1}, b.id), pb.ErrorKind_ERROR_KIND_NOT_FOUND, "this node does not have content"},
 	} {
-		ctx, cancel := context.WithTimeout(context.Background(), patience)
-		err := b.Fetch(ctx, swarm.FetchRequest{Ticket: c.ticket, Sources: sources(a)})
+		ctx, cancel := context.WithTimeout(context.Background(), fetchTimeout)
+		err := b.Fetch(ctx, swarm.FetchRequest{Ticket: c.ticket, Sources: sourcesOf(a)})
 		cancel()
 		if err == nil || !strings.Contains(err.Error(), c.want) || !hasKind(err, c.kind) {
-			t.Errorf("%s: %v", c.name, err)
+			t.Errorf("%s: Fetch() returned %v, want a %v error that contains %q", c.name, err, c.kind, c.want)
 		}
 	}
-	if err := b.fetch(d, a); err != nil {
+	if err := b.fetchFrom(d, a); err != nil {
 		t.Error(err)
 	}
 }

@@ -11,7 +11,7 @@ import (
 	"llmos/transport/codec"
 )
 
-func sealers(t testing.TB) map[string]*frameSealer {
+func newSealersByMode(t testing.TB) map[string]*frameSealer {
 	out := map[string]*frameSealer{}
 	for name, key := range map[string][]byte{"sealed": []byte("0123456789abcdef"), "summed": nil} {
 		s, err := newFrameSealer(chunk.Digest{1}, key)
@@ -23,39 +23,39 @@ func sealers(t testing.TB) map[string]*frameSealer {
 	return out
 }
 
-func seal(s *frameSealer, h frameHeader, base chunk.Digest, body []byte) []byte {
+func sealFrame(s *frameSealer, h frameHeader, base chunk.Digest, body []byte) []byte {
 	buf := append(getBuffer(headerBytes + len(body) + tagBytes)[:headerBytes], body...)
 	return s.seal(buf, h, base)
 }
 
-// TestAuthenticatedFrameRoundTripsAndDetectsBitFlips checks that opening a frame returns the original
-// payload without modifying the frame, and fails if any bit of the frame has changed.
+// TestAuthenticatedFrameRoundTripsAndDetectsBitFlips checks that opening a frame returns the
+// original payload without modifying the frame, and fails if any bit of the frame has changed.
 func TestAuthenticatedFrameRoundTripsAndDetectsBitFlips(t *testing.T) {
-	for name, s := range sealers(t) {
+	for name, s := range newSealersByMode(t) {
 		t.Run(name, func(t *testing.T) {
 			rapid.Check(t, func(t *rapid.T) {
 				body := rapid.SliceOfN(rapid.Byte(), 0, 300).Draw(t, "body")
 				h := frameHeader{kind: kindChunk, codec: codec.Codec(rapid.IntRange(0, 4).Draw(t, "codec")), index: rapid.IntRange(0, maxChunkIndex).Draw(t, "index"),
 					size: len(body) + rapid.IntRange(0, 100).Draw(t, "saved")}
-				frame := seal(s, h, chunk.Digest{}, body)
+				frame := sealFrame(s, h, chunk.Digest{}, body)
 				kept := bytes.Clone(frame)
 				got, err := parseHeader(frame)
 				if err != nil || got.index != h.index || got.size != h.size || got.codec != h.codec || got.length != len(frame)-headerBytes {
-					t.Fatalf("%+v becomes %+v, %v", h, got, err)
+					t.Fatalf("parseHeader() = %+v, %v, want %+v", got, err, h)
 				}
 				open, err := s.open(make([]byte, 0, len(frame)), frame, got, chunk.Digest{})
 				if err != nil || !bytes.Equal(open, body) || !bytes.Equal(frame, kept) {
-					t.Fatalf("%x opens to %x, %v", body, open, err)
+					t.Fatalf("open() = %x, %v, want %x and the frame unmodified", open, err, body)
 				}
 				if _, err := s.open(make([]byte, 0, len(frame)), frame, got, chunk.Digest{2}); !errors.Is(err, errIntegrityCheck) {
-					t.Fatalf("for another base: %v", err)
+					t.Fatalf("open() with another base returned %v, want errIntegrityCheck", err)
 				}
 				frame[rapid.IntRange(0, len(frame)-1).Draw(t, "byte")] ^= 1 << rapid.IntRange(0, 7).Draw(t, "bit")
 				if got, err = parseHeader(frame); err == nil {
 					_, err = s.open(make([]byte, 0, len(frame)), frame, got, chunk.Digest{})
 				}
 				if !errors.Is(err, errIntegrityCheck) && !errors.Is(err, errInvalidFrame) {
-					t.Fatalf("with a bit changed: %v", err)
+					t.Fatalf("open() with a flipped bit returned %v, want errIntegrityCheck or errInvalidFrame", err)
 				}
 			})
 		})
@@ -65,8 +65,8 @@ func TestAuthenticatedFrameRoundTripsAndDetectsBitFlips(t *testing.T) {
 // FuzzHeader checks that no input parses as a frame header with out-of-range sizes, and that a
 // valid header encodes to the same bytes.
 func FuzzHeader(f *testing.F) {
-	for _, s := range sealers(f) {
-		f.Add(seal(s, frameHeader{kind: kindChunk, index: 7, size: 9}, chunk.Digest{}, []byte("some text"))[:headerBytes])
+	for _, s := range newSealersByMode(f) {
+		f.Add(sealFrame(s, frameHeader{kind: kindChunk, index: 7, size: 9}, chunk.Digest{}, []byte("some text"))[:headerBytes])
 	}
 	f.Add(new(controlStream).appendChunkRanges(nil, kindRequestChunks, []int{3, 4, 5}))
 	f.Fuzz(func(t *testing.T, data []byte) {
@@ -75,11 +75,11 @@ func FuzzHeader(f *testing.F) {
 			return
 		}
 		if h.length > maxPayloadBytes || h.size > chunk.MaxSize || h.index > maxChunkIndex {
-			t.Fatalf("%+v is taken for a header", h)
+			t.Fatalf("parseHeader() accepted %+v, want an error for out-of-range sizes", h)
 		}
 		again := make([]byte, headerBytes)
 		if h.marshalTo(again); !bytes.Equal(again, data[:headerBytes]) {
-			t.Fatalf("%x is written as %x", data[:headerBytes], again)
+			t.Fatalf("marshalTo() of the header parsed from %x = %x, want the original bytes", data[:headerBytes], again)
 		}
 	})
 }
@@ -93,17 +93,17 @@ func TestFrameCacheStaysWithinByteLimit(t *testing.T) {
 	}
 	for i := range 10 {
 		if got, want := r.has(frameKey{index: i}, chunk.Digest{}), i >= 8; got != want {
-			t.Errorf("frame %d of 16 KiB is there: %v", i, got)
+			t.Errorf("has() for frame %d in the full cache = %v, want %v", i, got, want)
 		}
 	}
 	if r.evictContent(chunk.Digest{}); r.bytes != 0 || r.order.Len() != 0 {
-		t.Errorf("%d bytes of nothing", r.bytes)
+		t.Errorf("the frame cache holds %d bytes after evictContent(), want it empty", r.bytes)
 	}
 }
 
 func TestHeaderTagBindsTheHeaderAndRequiresAnUnencryptedTransfer(t *testing.T) {
 	body := bytes.Repeat([]byte("some text "), 50)
-	s := sealers(t)["summed"]
+	s := newSealersByMode(t)["summed"]
 	frame := s.sealHeader(append(make([]byte, headerBytes), body...), frameHeader{kind: kindChunk, index: 7, size: len(body)})
 	h, err := parseHeader(frame)
 	if err != nil {
@@ -112,7 +112,7 @@ func TestHeaderTagBindsTheHeaderAndRequiresAnUnencryptedTransfer(t *testing.T) {
 	if got, err := s.open(nil, frame, h, chunk.Digest{}); err != nil || !bytes.Equal(got, body) {
 		t.Errorf("open() = %q, %v; want the payload", got, err)
 	}
-	if _, err := sealers(t)["sealed"].open(nil, frame, h, chunk.Digest{}); !errors.Is(err, errIntegrityCheck) {
+	if _, err := newSealersByMode(t)["sealed"].open(nil, frame, h, chunk.Digest{}); !errors.Is(err, errIntegrityCheck) {
 		t.Errorf("open() with a key = %v, want %v", err, errIntegrityCheck)
 	}
 	for _, c := range []struct {
@@ -145,10 +145,10 @@ func TestFrameCacheHidesHeaderTagsFromOlderReceivers(t *testing.T) {
 		r.put(f)
 		f.release()
 		if !r.has(frameKey{index: i, headerTag: true}, chunk.Digest{}) {
-			t.Errorf("mode %d: a new receiver does not get the frame", mode)
+			t.Errorf("integrity mode %d: has() for a new receiver = false, want true", mode)
 		}
 		if got, want := r.has(frameKey{index: i}, chunk.Digest{}), mode == integrityChecksum; got != want {
-			t.Errorf("mode %d: an older receiver gets the frame: %v, want %v", mode, got, want)
+			t.Errorf("integrity mode %d: has() for an older receiver = %v, want %v", mode, got, want)
 		}
 	}
 }

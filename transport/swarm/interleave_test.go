@@ -26,18 +26,18 @@ type steppedRelay struct {
 
 // startSteppedRelay starts a fetch of numShards files from a relay that has no chunk yet.
 func startSteppedRelay(t *testing.T) *steppedRelay {
-	r := newRig(t)
-	origin := r.node("origin")
-	m := origin.add("checkpoint", map[string][]byte{
-		"a": noise(chunksPerShard*chunk.MaxSize, 1),
-		"b": noise(chunksPerShard*chunk.MaxSize, 2),
-		"c": noise(chunksPerShard*chunk.MaxSize, 3),
+	r := newTestCluster(t)
+	origin := r.startNode("origin")
+	m := origin.addContent("checkpoint", map[string][]byte{
+		"a": randomBytes(chunksPerShard*chunk.MaxSize, 1),
+		"b": randomBytes(chunksPerShard*chunk.MaxSize, 2),
+		"c": randomBytes(chunksPerShard*chunk.MaxSize, 3),
 	})
-	relay := r.node("relay")
-	reader := r.node("reader")
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	relay := r.startNode("relay")
+	reader := r.startNode("reader")
+	ctx, cancel := context.WithTimeout(t.Context(), fetchTimeout)
 	t.Cleanup(cancel)
-	open := func(n *node) *chunk.Content {
+	open := func(n *testNode) *chunk.Content {
 		c, err := n.store.OpenForWrite(ctx, m)
 		if err != nil {
 			t.Fatalf("OpenForWrite() on %s returned %v, want no error", n.id, err)
@@ -48,8 +48,8 @@ func startSteppedRelay(t *testing.T) *steppedRelay {
 	s := &steppedRelay{t: t, ctx: ctx, origin: open(origin), relayed: open(relay), received: open(reader)}
 	var fetches sync.WaitGroup
 	t.Cleanup(fetches.Wait)
-	fetch := func(n *node, from ...*node) {
-		request := swarm.FetchRequest{Ticket: r.ticket(m.Digest(), n.id), Sources: sources(from...)}
+	fetch := func(n *testNode, from ...*testNode) {
+		request := swarm.FetchRequest{Ticket: r.signTicket(m.Digest(), n.id), Sources: sourcesOf(from...)}
 		fetches.Go(func() {
 			if err := n.Fetch(ctx, request); err != nil && !errors.Is(err, context.Canceled) {
 				t.Errorf("Fetch() on %s returned %v, want no error", n.id, err)

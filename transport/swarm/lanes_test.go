@@ -35,15 +35,15 @@ func requestIfDue(p *chunkPicker, window int) {
 }
 
 // arrivalOrder simulates a fetch from a source that sends the chunks in request order.
-func arrivalOrder(chunks []chunk.Chunk, window int) (order []int) {
+func arrivalOrder(chunks []chunk.Chunk, window int) (newRequest []int) {
 	p := newLanePicker(chunks)
 	for p.remaining > 0 {
 		requestIfDue(p, window)
 		i := p.pendingBySource[1].chunks[0]
 		p.markReceived(i)
-		order = append(order, i)
+		newRequest = append(newRequest, i)
 	}
-	return order
+	return newRequest
 }
 
 func TestPickerAlternatesBetweenLargeFiles(t *testing.T) {

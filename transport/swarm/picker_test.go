@@ -47,11 +47,11 @@ func TestEachMissingChunkIsAssignedToOneSource(t *testing.T) {
 					}
 				}
 			}
-			left, pleas, bytes := 0, 0, int64(0)
+			left, pendingCount, bytes := 0, 0, int64(0)
 			for i := range there {
 				_, asked := p.sourceByChunk[i]
 				if there[i] == (open[i] || asked) || open[i] && asked {
-					t.Fatalf("chunk %d: there %v, open %v, asked %v", i, there[i], open[i], asked)
+					t.Fatalf("chunk %d: received = %v, unassigned = %v, requested = %v, want exactly one", i, there[i], open[i], asked)
 				}
 				if !there[i] {
 					left++
@@ -63,7 +63,7 @@ func TestEachMissingChunkIsAssignedToOneSource(t *testing.T) {
 				var loads [numLanes]laneLoad
 				for _, i := range pending.chunks {
 					if p.sourceByChunk[i] != id {
-						t.Fatalf("chunk %d is asked of %d, listed for %d", i, p.sourceByChunk[i], id)
+						t.Fatalf("sourceByChunk[%d] = %d, want source %d, which lists the chunk as pending", i, p.sourceByChunk[i], id)
 					}
 					bytes += sizes[i]
 					loads[lanes[i]].chunks++
@@ -72,12 +72,12 @@ func TestEachMissingChunkIsAssignedToOneSource(t *testing.T) {
 				if pending.lanes != loads {
 					t.Fatalf("source %d has the lane loads %v, want %v", id, pending.lanes, loads)
 				}
-				if pleas += len(pending.chunks); bytes != pending.bytes {
-					t.Fatalf("source %d: %d bytes, counted %d", id, bytes, pending.bytes)
+				if pendingCount += len(pending.chunks); bytes != pending.bytes {
+					t.Fatalf("source %d has chunks of %d bytes pending, but the picker counts %d, want equal values", id, bytes, pending.bytes)
 				}
 			}
-			if left != p.remaining || bytes != p.remainingBytes || pleas != len(p.sourceByChunk) {
-				t.Fatalf("%d left, counted %d; %d asked, listed %d", left, p.remaining, len(p.sourceByChunk), pleas)
+			if left != p.remaining || bytes != p.remainingBytes || pendingCount != len(p.sourceByChunk) {
+				t.Fatalf("%d chunks remain and the picker counts %d; %d are assigned and the sources list %d, want matching counts", left, p.remaining, len(p.sourceByChunk), pendingCount)
 			}
 		}
 		asked := func() []int {
@@ -114,7 +114,7 @@ func TestEachMissingChunkIsAssignedToOneSource(t *testing.T) {
 					p.setSourceRate(id, rapid.Float64Range(0, 1000).Draw(t, "rate"))
 					want, from, taken := p.pickChunks(id, rapid.IntRange(1, 5000).Draw(t, "window"))
 					if len(taken) > 0 && (from == id || !slices.Equal(want, taken)) {
-						t.Fatalf("%d takes %v from %d and wants %v", id, taken, from, want)
+						t.Fatalf("pickChunks(%d) took %v from source %d and requested %v, want exactly the chunks taken from another source", id, taken, from, want)
 					}
 				}
 			},
@@ -122,7 +122,7 @@ func TestEachMissingChunkIsAssignedToOneSource(t *testing.T) {
 				if list := asked(); len(list) > 0 {
 					i := rapid.SampledFrom(list).Draw(t, "chunk")
 					if !p.markReceived(i) || p.markReceived(i) {
-						t.Fatalf("chunk %d does not come once", i)
+						t.Fatalf("two markReceived(%d) calls returned the wrong results, want true and then false", i)
 					}
 					there[i] = true
 				}
@@ -145,7 +145,7 @@ func TestEachMissingChunkIsAssignedToOneSource(t *testing.T) {
 				there[i] = true
 			}
 			if guard > n {
-				t.Fatalf("%d chunks never come", p.remaining)
+				t.Fatalf("the picker never requested %d remaining chunks, want all chunks requested", p.remaining)
 			}
 		}
 		check()
@@ -159,17 +159,17 @@ func TestChunksAreReassignedToFasterSource(t *testing.T) {
 	p.addSource(1)
 	p.addSource(2)
 	if want, _, _ := p.pickChunks(1, 1000); len(want) != 10 {
-		t.Fatalf("the first source is asked for %v", want)
+		t.Fatalf("pickChunks() for the first source = %v, want all 10 chunks", want)
 	}
 	p.setSourceRate(1, 10)
 	p.setSourceRate(2, 100)
 	want, from, _ := p.pickChunks(2, 1000)
 	if from != 1 || !slices.Equal(want, []int{9, 8, 7, 6, 5, 4, 3, 2, 1}) {
-		t.Errorf("the second takes %v from %d", want, from)
+		t.Errorf("pickChunks() for the faster source took %v from source %d, want chunks 9 to 1 from source 1", want, from)
 	}
 	p.setSourceRate(2, 5)
 	p.removeSource(2)
 	if want, _, _ = p.pickChunks(1, 500); !slices.Equal(want, []int{1, 2, 3, 4}) {
-		t.Errorf("when it leaves, the first is asked for %v", want)
+		t.Errorf("pickChunks() after the second source left = %v, want [1 2 3 4]", want)
 	}
 }

@@ -7,8 +7,8 @@ import (
 	"llmos/transport"
 )
 
-// TestConnectionsFromOnePeerShareRateLimit checks that all connections from one member share a rate limit, and
-// that each member has its own limit.
+// TestConnectionsFromOnePeerShareRateLimit checks that all connections from one member share a rate
+// limit, and that each member has its own limit.
 func TestConnectionsFromOnePeerShareRateLimit(t *testing.T) {
 	s := New(Config{PeerBytesPerSecond: 5e6})
 	peer := func(id string) transport.Identity {
@@ -16,20 +16,20 @@ func TestConnectionsFromOnePeerShareRateLimit(t *testing.T) {
 	}
 	first, leave, err := s.admitPeer(peer("n-a"))
 	if err != nil || first.Limit() != 5e6 {
-		t.Fatal(first, err)
+		t.Fatalf("admitPeer() = %v, %v, want a rate limit of 5e6", first, err)
 	}
 	second, leaveToo, err := s.admitPeer(peer("n-a"))
 	if err != nil || second != first {
-		t.Errorf("another connection has a limit of its own (%v)", err)
+		t.Errorf("admitPeer() for a second connection returned another limiter or the error %v, want the member's shared limiter", err)
 	}
 	other, leaveOther, err := s.admitPeer(peer("n-b"))
 	if err != nil || other == first {
-		t.Errorf("another member shares the limit (%v)", err)
+		t.Errorf("admitPeer() for another member returned the same limiter or the error %v, want a separate limiter", err)
 	}
 	leave()
 	leaveToo()
 	leaveOther()
 	if len(s.peers) != 0 || s.numUploads != 0 {
-		t.Errorf("%d members and %d connections are left", len(s.peers), s.numUploads)
+		t.Errorf("the swarm tracks %d members and %d connections after all left, want 0 and 0", len(s.peers), s.numUploads)
 	}
 }

@@ -23,8 +23,8 @@ import (
 // connection is never idle. The deadlines for a frame's header and payload must still end the
 // connection.
 func TestSlowlySendingSourceTimesOut(t *testing.T) {
-	sealer := sealers(t)["sealed"]
-	frame := seal(sealer, frameHeader{kind: kindChunk, size: 1000}, chunk.Digest{}, make([]byte, 1000))
+	sealer := newSealersByMode(t)["sealed"]
+	frame := sealFrame(sealer, frameHeader{kind: kindChunk, size: 1000}, chunk.Digest{}, make([]byte, 1000))
 	for _, c := range []struct {
 		name   string
 		atOnce int // bytes sent before the source slows down
@@ -46,7 +46,7 @@ func TestSlowlySendingSourceTimesOut(t *testing.T) {
 				in := &downloadConn{conn: &transport.BulkConn{Conn: here}, reader: bufio.NewReader(here)}
 				start := time.Now()
 				if _, _, err := in.readFrame(); !errors.Is(err, os.ErrDeadlineExceeded) || time.Since(start) != c.within {
-					t.Errorf("after %s: %v", time.Since(start), err)
+					t.Errorf("readFrame() from a slow source returned %v after %s, want ErrDeadlineExceeded after %s", err, time.Since(start), c.within)
 				}
 			})
 		})
@@ -101,13 +101,13 @@ func TestStalledReaderIsDroppedAndBuffersAreFreed(t *testing.T) {
 		}
 		synctest.Wait()
 		if left := len(o.requested); left < m.NumChunks()-numCodecWorkers()-sendQueueDepth-1 {
-			t.Errorf("%d of %d chunks were made ready for nobody", m.NumChunks()-left, m.NumChunks())
+			t.Errorf("the source prepared %d of %d chunks for a stalled reader, want no more than its workers and send queue hold", m.NumChunks()-left, m.NumChunks())
 		}
 		if err := <-ended; !errors.Is(err, os.ErrDeadlineExceeded) || time.Since(start) != frameTimeout {
-			t.Errorf("after %s: %v", time.Since(start), err)
+			t.Errorf("the upload to a stalled reader returned %v after %s, want ErrDeadlineExceeded after %s", err, time.Since(start), frameTimeout)
 		}
 		if o.close(); s.cache.bytes != 0 || len(s.uploads) != 0 {
-			t.Errorf("%d bytes are kept for %d readers", s.cache.bytes, len(s.uploads))
+			t.Errorf("the source keeps %d cached bytes and %d uploads after close(), want 0 and 0", s.cache.bytes, len(s.uploads))
 		}
 	})
 }

@@ -37,7 +37,7 @@ func TestStripesStayOnlyIfTheyRaiseTheRate(t *testing.T) {
 			received += rate * mib / int64(time.Second/pollInterval)
 		}
 		if !slices.Equal(changes, c.want) {
-			t.Errorf("%s: the stripes changed at %v, want %v", c.name, changes, c.want)
+			t.Errorf("%s: the probe toggled striping at %v, want %v", c.name, changes, c.want)
 		}
 	}
 }
@@ -45,7 +45,7 @@ func TestStripesStayOnlyIfTheyRaiseTheRate(t *testing.T) {
 func TestStripeAddressesExcludeTheReceiversOwnHost(t *testing.T) {
 	got := stripeAddrs("10.0.0.7:7301", []string{"10.0.0.7", "10.1.0.7", "fd00::7", "127.0.0.1", "169.254.1.1", "0.0.0.0", "node7"})
 	if want := []string{"10.0.0.7:7301", "10.1.0.7:7301", "[fd00::7]:7301"}; !slices.Equal(got, want) {
-		t.Errorf("got %v, want %v", got, want)
+		t.Errorf("stripeAddrs() = %v, want %v", got, want)
 	}
 }
 
@@ -56,7 +56,7 @@ func TestRecentMaxForgetsOldSamples(t *testing.T) {
 		sample, want float64
 	}{{0, 9, 9}, {50, 2, 9}, {120, 3, 9}, {230, 1, 3}, {900, 2, 2}} {
 		if got := m.add(time.UnixMilli(c.ms), c.sample); got != c.want {
-			t.Errorf("at %d ms: got %v, want %v", c.ms, got, c.want)
+			t.Errorf("add() at %d ms = %v, want %v", c.ms, got, c.want)
 		}
 	}
 }
