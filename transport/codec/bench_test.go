@@ -11,9 +11,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// threadTime returns the current thread's CPU time, which, unlike wall time, excludes other work on
-// the machine.
-func threadTime() time.Duration {
+// threadCPUTime returns the current thread's CPU time, which, unlike wall time, excludes other work
+// on the machine.
+func threadCPUTime() time.Duration {
 	var t unix.Timespec
 	if err := unix.ClockGettime(unix.CLOCK_THREAD_CPUTIME_ID, &t); err != nil {
 		panic(err)
@@ -21,16 +21,17 @@ func threadTime() time.Duration {
 	return time.Duration(t.Nano())
 }
 
-// perCore benchmarks op and reports its throughput in bytes per second of one core's CPU time.
-func perCore(b *testing.B, bytes int, op func()) {
+// benchmarkPerCore benchmarks op and reports its throughput in bytes per second of one core's CPU
+// time.
+func benchmarkPerCore(b *testing.B, bytes int, op func()) {
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 	op()
-	start := threadTime()
+	start := threadCPUTime()
 	for b.Loop() {
 		op()
 	}
-	b.ReportMetric(float64(bytes)*float64(b.N)/float64((threadTime()-start).Nanoseconds()), "GB/s-core")
+	b.ReportMetric(float64(bytes)*float64(b.N)/float64((threadCPUTime()-start).Nanoseconds()), "GB/s-core")
 	b.ReportMetric(0, "ns/op")
 }
 
@@ -50,11 +51,11 @@ func BenchmarkCodecs(b *testing.B) {
 				b.Fatal(err)
 			}
 			b.Run(fmt.Sprintf("%v/%v/encode", t, c), func(b *testing.B) {
-				perCore(b, len(chunk), func() { out, _, _ = encodeWithOptionalBase(&enc, out[:0], c, t, base, chunk) })
+				benchmarkPerCore(b, len(chunk), func() { out, _, _ = encodeWithOptionalBase(&enc, out[:0], c, t, base, chunk) })
 				b.ReportMetric(float64(len(out))/float64(len(chunk)), "size")
 			})
 			b.Run(fmt.Sprintf("%v/%v/decode", t, c), func(b *testing.B) {
-				perCore(b, len(chunk), func() {
+				benchmarkPerCore(b, len(chunk), func() {
 					if err := decodeWithOptionalBase(&dec, chunk, used, t, base, out); err != nil {
 						b.Fatal(err)
 					}
@@ -76,7 +77,7 @@ func BenchmarkKernels(b *testing.B) {
 	p := s.planForLowBits(0)
 	field := make([]byte, n)
 	run := func(name string, op func()) {
-		b.Run(name, func(b *testing.B) { perCore(b, n, op) })
+		b.Run(name, func(b *testing.B) { benchmarkPerCore(b, n, op) })
 	}
 	run("memcpy", func() { copy(lo, hi) })
 	run("split16", func() { splitPlanes16(hi, lo, src) })

@@ -7,9 +7,9 @@ import (
 	"testing"
 )
 
-// roundTrip encodes and decodes a chunk, checks the codec's guarantees, and returns the encoded
-// length.
-func roundTrip(t testing.TB, c Codec, dtype DType, base, chunk []byte) int {
+// checkRoundTrip encodes and decodes a chunk, checks the codec's guarantees, and returns the
+// encoded length.
+func checkRoundTrip(t testing.TB, c Codec, dtype DType, base, chunk []byte) int {
 	t.Helper()
 	var (
 		enc Encoder
@@ -21,32 +21,32 @@ func roundTrip(t testing.TB, c Codec, dtype DType, base, chunk []byte) int {
 		t.Fatal(err)
 	}
 	if string(out[:4]) != "head" || len(out)-4 > len(chunk) || !bytes.Equal(chunk, kept) {
-		t.Fatalf("%v %v: %d bytes became %d, or something else was changed", c, dtype, len(chunk), len(out)-4)
+		t.Fatalf("codec %v, type %v: encoding %d bytes produced %d, want no growth and the input and destination prefix unchanged", c, dtype, len(chunk), len(out)-4)
 	}
-	for _, room := range []int{0, len(out) / 2, 2 * MaxChunkBytes} { // A dst that is too small is reallocated.
-		if again, _, _ := encodeWithOptionalBase(&enc, make([]byte, 0, room), c, dtype, base, chunk); !bytes.Equal(again, out[4:]) {
-			t.Fatalf("%v %v: a second time, with room for %d bytes, makes something else", c, dtype, room)
+	for _, capacity := range []int{0, len(out) / 2, 2 * MaxChunkBytes} { // A dst that is too small is reallocated.
+		if again, _, _ := encodeWithOptionalBase(&enc, make([]byte, 0, capacity), c, dtype, base, chunk); !bytes.Equal(again, out[4:]) {
+			t.Fatalf("codec %v, type %v: encoding into a buffer of capacity %d produced different bytes, want identical output", c, dtype, capacity)
 		}
 	}
 	got := make([]byte, len(chunk))
 	if err := decodeWithOptionalBase(&dec, got, used, dtype, base, out[4:]); err != nil {
-		t.Fatalf("%v %v, %d bytes: %v", used, dtype, len(chunk), err)
+		t.Fatalf("codec %v, type %v: decoding %d bytes failed: %v", used, dtype, len(chunk), err)
 	}
 	if !bytes.Equal(got, chunk) {
-		t.Fatalf("%v %v, %d bytes: decoded to something else", used, dtype, len(chunk))
+		t.Fatalf("codec %v, type %v: decoding %d bytes produced different data, want the original chunk", used, dtype, len(chunk))
 	}
 	if used == Delta {
 		inPlace := bytes.Clone(base)
 		if err := dec.DecodeDelta(inPlace, dtype, inPlace, out[4:]); err != nil || !bytes.Equal(inPlace, chunk) {
-			t.Fatalf("%v, %d bytes: a delta decoded over its base is something else: %v", dtype, len(chunk), err)
+			t.Fatalf("type %v: DecodeDelta() of %d bytes in place returned error %v or different data, want the original chunk", dtype, len(chunk), err)
 		}
 	}
 	return len(out) - 4
 }
 
-// patterns lists bit patterns that floating-point arithmetic would alter. A lossless codec must
-// preserve them.
-var patterns = []struct {
+// specialBitPatterns lists bit patterns that floating-point arithmetic would alter. A lossless
+// codec must preserve them.
+var specialBitPatterns = []struct {
 	name string
 	bits func(i int) uint32
 }{
@@ -75,15 +75,15 @@ func TestEveryCodecRoundTripsEveryDType(t *testing.T) {
 				for i := 0; i < size; i += 100 {
 					base[i]++
 				}
-				roundTrip(t, c, dtype, base, syntheticWeights(dtype, size, 7))
+				checkRoundTrip(t, c, dtype, base, syntheticWeights(dtype, size, 7))
 			}
-			for _, p := range patterns {
+			for _, p := range specialBitPatterns {
 				chunk := make([]byte, 20004)
 				for i := 0; i < len(chunk); i += 4 {
 					le.PutUint32(chunk[i:], p.bits(i/4))
 				}
-				roundTrip(t, c, dtype, syntheticWeights(dtype, len(chunk), 1), chunk)
-				roundTrip(t, c, dtype, chunk, syntheticWeights(dtype, len(chunk), 1))
+				checkRoundTrip(t, c, dtype, syntheticWeights(dtype, len(chunk), 1), chunk)
+				checkRoundTrip(t, c, dtype, chunk, syntheticWeights(dtype, len(chunk), 1))
 			}
 		}
 	}
@@ -103,8 +103,8 @@ func TestCodecsMeetCompressionRatioTargets(t *testing.T) {
 	for dtype := range DType(numDTypes) {
 		chunk := syntheticWeights(dtype, MaxChunkBytes, 7)
 		for c, best := range want[dtype] {
-			if size := float64(roundTrip(t, c, dtype, nil, chunk)) / MaxChunkBytes; size > best {
-				t.Errorf("%v of %v: %.4f of the size, at most %.3f", c, dtype, size, best)
+			if size := float64(checkRoundTrip(t, c, dtype, nil, chunk)) / MaxChunkBytes; size > best {
+				t.Errorf("codec %v compresses %v to %.4f of its size, want at most %.3f", c, dtype, size, best)
 			}
 		}
 	}
@@ -133,14 +133,14 @@ func TestRoundedAndPrunedTensorsCompressBetter(t *testing.T) {
 		{"nine of ten weights are 0", BF16, pruned, 0.155},
 		{"all the same", FP32, bytes.Repeat([]byte{1, 2, 3, 4}, MaxChunkBytes/4), 0.001},
 	} {
-		if size := float64(roundTrip(t, Pack, c.t, nil, c.chunk)) / MaxChunkBytes; size > c.most {
-			t.Errorf("%s: %.4f of the size, at most %.3f", c.name, size, c.most)
+		if size := float64(checkRoundTrip(t, Pack, c.t, nil, c.chunk)) / MaxChunkBytes; size > c.most {
+			t.Errorf("%s: Pack compresses the chunk to %.4f of its size, want at most %.3f", c.name, size, c.most)
 		}
 	}
 }
 
-// TestChunkRoundTripsEvenIfEncoderSampleIsMisleading puts noise in every position that the encoder does
-// not sample.
+// TestChunkRoundTripsEvenIfEncoderSampleIsMisleading puts noise in every position that the encoder
+// does not sample.
 func TestChunkRoundTripsEvenIfEncoderSampleIsMisleading(t *testing.T) {
 	const n = 100 << 10
 	chunk := make([]byte, 2*n)
@@ -158,7 +158,7 @@ func TestChunkRoundTripsEvenIfEncoderSampleIsMisleading(t *testing.T) {
 		}
 	}
 	for _, c := range []Codec{Huff, Pack, Delta} {
-		roundTrip(t, c, BF16, make([]byte, len(chunk)), chunk)
+		checkRoundTrip(t, c, BF16, make([]byte, len(chunk)), chunk)
 	}
 }
 
@@ -185,7 +185,7 @@ func TestEncodedBytesMatchGoldenValues(t *testing.T) {
 			t.Fatal(err)
 		}
 		if got := fmt.Sprintf("%d %x", len(out), sha256.Sum256(out))[:16]; got != c.want {
-			t.Errorf("%v of %v is now %q, was %q", c.codec, c.t, got, c.want)
+			t.Errorf("codec %v, type %v: length and hash of the encoding = %q, want the golden value %q", c.codec, c.t, got, c.want)
 		}
 	}
 }

@@ -9,15 +9,15 @@ import (
 	"time"
 )
 
-// pipe simulates a transfer and computes when the last chunk arrives, based on each chunk's
-// measured cost. Its three stages are the sender, the link and the receiver, and each stage
+// simulatedTransfer simulates a transfer and computes when the last chunk arrives, based on each
+// chunk's measured cost. Its three stages are the sender, the link and the receiver, and each stage
 // processes the chunks in order.
-type pipe struct {
+type simulatedTransfer struct {
 	link                 LinkStats
 	sent, across, opened float64
 }
 
-func (p *pipe) add(encode, decode time.Duration, bytes int) {
+func (p *simulatedTransfer) addChunk(encode, decode time.Duration, bytes int) {
 	cores, transfer := float64(p.link.IdleCores), float64(bytes)/p.link.wireRate()
 	if p.link.SharedCores {
 		p.opened += (encode.Seconds() + transfer + decode.Seconds()) / cores
@@ -45,17 +45,17 @@ var benchLinks = []struct {
 	{"one host, sealed", LinkStats{IdleCores: 1, SharedCores: true, Encrypted: true}},
 }
 
-// cost is the CPU time to encode and decode one chunk with one codec, and the chunk's encoded
+// chunkCost is the CPU time to encode and decode one chunk with one codec, and the chunk's encoded
 // length.
-type cost struct {
+type chunkCost struct {
 	used           Codec
 	encode, decode time.Duration
 	bytes          int
 }
 
-// measure returns the cost of a chunk. It takes the best of several rounds to reduce noise from
-// other work on the machine.
-func measure(b *testing.B, c Codec, t DType, chunk []byte) cost {
+// measureChunkCost returns the cost of a chunk. It takes the best of several rounds to reduce noise
+// from other work on the machine.
+func measureChunkCost(b *testing.B, c Codec, t DType, chunk []byte) chunkCost {
 	var (
 		enc Encoder
 		dec Decoder
@@ -63,17 +63,17 @@ func measure(b *testing.B, c Codec, t DType, chunk []byte) cost {
 		err error
 	)
 	got := make([]byte, len(chunk))
-	best := cost{encode: time.Hour, decode: time.Hour}
+	best := chunkCost{encode: time.Hour, decode: time.Hour}
 	for range 7 {
-		start := threadTime()
+		start := threadCPUTime()
 		if out, best.used, err = enc.Encode(out[:0], c, t, chunk); err != nil {
 			b.Fatal(err)
 		}
-		encoded := threadTime()
+		encoded := threadCPUTime()
 		if err = dec.Decode(got, best.used, t, out); err != nil {
 			b.Fatal(err)
 		}
-		best.encode, best.decode = min(best.encode, encoded-start), min(best.decode, threadTime()-encoded)
+		best.encode, best.decode = min(best.encode, encoded-start), min(best.decode, threadCPUTime()-encoded)
 	}
 	best.bytes = len(out)
 	if c == Plain { // Sending a plain chunk requires no copy.
@@ -82,24 +82,24 @@ func measure(b *testing.B, c Codec, t DType, chunk []byte) cost {
 	return best
 }
 
-// transfer simulates sending the chunks repeatedly with codec c, or with the codec that a Selector
-// picks if c is negative. It returns the throughput and the codec.
-func transfer(b *testing.B, link LinkStats, t DType, rates Rates, c int, chunks [][]byte, costs *[numCodecs][]cost) (float64, Codec) {
+// simulateTransfer simulates sending the chunks repeatedly with codec c, or with the codec that a
+// Selector picks if c is negative. It returns the throughput and the codec.
+func simulateTransfer(b *testing.B, link LinkStats, t DType, rates Rates, c int, chunks [][]byte, costs *[numCodecs][]chunkCost) (float64, Codec) {
 	const rounds = 64
-	p, chooser, chosen := pipe{link: link}, NewSelector(rates), Codec(max(c, 0))
+	p, chooser, chosen := simulatedTransfer{link: link}, NewSelector(rates), Codec(max(c, 0))
 	total := 0
 	for i := range rounds * len(chunks) {
 		chunk, choosing := chunks[i%len(chunks)], time.Duration(0)
 		if c < 0 {
-			start := threadTime()
+			start := threadCPUTime()
 			var err error
 			if chosen, err = chooser.Select(link, t, nil, chunk); err != nil {
 				b.Fatal(err)
 			}
-			choosing = min(threadTime()-start, 2*time.Millisecond) // A measurement above 2 ms is scheduling noise.
+			choosing = min(threadCPUTime()-start, 2*time.Millisecond) // A measurement above 2 ms is scheduling noise.
 		}
 		cost := costs[chosen][i%len(chunks)]
-		p.add(choosing+cost.encode, cost.decode, cost.bytes)
+		p.addChunk(choosing+cost.encode, cost.decode, cost.bytes)
 		chooser.ObserveEncode(cost.used, t, len(chunk), cost.bytes, cost.encode)
 		chooser.ObserveDecode(cost.used, t, len(chunk), cost.decode)
 		total += len(chunk)
@@ -113,17 +113,17 @@ func transfer(b *testing.B, link LinkStats, t DType, rates Rates, c int, chunks 
 func BenchmarkChooser(b *testing.B) {
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
-	rates, err := BenchmarkRates(threadTime)
+	rates, err := BenchmarkRates(threadCPUTime)
 	if err != nil {
 		b.Fatal(err)
 	}
 	for t := range DType(numDTypes) {
 		chunks := make([][]byte, 8)
-		var costs [numCodecs][]cost
+		var costs [numCodecs][]chunkCost
 		for i := range chunks {
 			chunks[i] = syntheticWeights(t, MaxChunkBytes, uint64(i))
 			for c := range Delta {
-				costs[c] = append(costs[c], measure(b, c, t, chunks[i]))
+				costs[c] = append(costs[c], measureChunkCost(b, c, t, chunks[i]))
 			}
 		}
 		for _, l := range benchLinks {
@@ -137,9 +137,9 @@ func BenchmarkChooser(b *testing.B) {
 					}
 					v.Predicted = sampler.states[t].expected
 					for c := range int(Delta) {
-						v.Measured[c], _ = transfer(b, l.link, t, rates, c, chunks, &costs)
+						v.Measured[c], _ = simulateTransfer(b, l.link, t, rates, c, chunks, &costs)
 					}
-					v.ChosenRate, v.Chosen = transfer(b, l.link, t, rates, -1, chunks, &costs)
+					v.ChosenRate, v.Chosen = simulateTransfer(b, l.link, t, rates, -1, chunks, &costs)
 					worst = max(worst, v.Regret())
 					b.Log(&v)
 				}

@@ -6,9 +6,9 @@ import (
 	"testing"
 )
 
-// moved returns two versions of the same weights. In the second version, each weight has changed
-// randomly by the fraction by of the weights' standard deviation.
-func moved(t DType, size int, by float64) (base, next []byte) {
+// weightsBeforeAndAfterStep returns two versions of the same weights. In the second version, each
+// weight has changed randomly by the fraction by of the weights' standard deviation.
+func weightsBeforeAndAfterStep(t DType, size int, by float64) (base, next []byte) {
 	weights, steps := syntheticWeights(FP32, size*4/t.Width(), 1), syntheticWeights(FP32, size*4/t.Width(), 2)
 	base, next = make([]byte, size), make([]byte, size)
 	for i := range size / t.Width() {
@@ -41,9 +41,9 @@ func TestDeltaCodecMeetsCompressionRatioTargets(t *testing.T) {
 		{0.05, 0.415, 0.709},
 	} {
 		for dtype, best := range map[DType]float64{BF16: c.bf16, FP32: c.fp32} {
-			base, next := moved(dtype, MaxChunkBytes, c.by)
-			if size := float64(roundTrip(t, Delta, dtype, base, next)) / MaxChunkBytes; size > best {
-				t.Errorf("%v moved by %.3f %%: %.4f of the size, at most %.3f", dtype, 100*c.by, size, best)
+			base, next := weightsBeforeAndAfterStep(dtype, MaxChunkBytes, c.by)
+			if size := float64(checkRoundTrip(t, Delta, dtype, base, next)) / MaxChunkBytes; size > best {
+				t.Errorf("Delta compresses %v weights that changed by %.3f%% to %.4f of their size, want at most %.3f", dtype, 100*c.by, size, best)
 			} else {
 				t.Logf("%v moved by %.3f %%: %.4f of the size, at most %.3f", dtype, 100*c.by, size, best)
 			}

@@ -5,8 +5,9 @@ import (
 	"testing"
 )
 
-// fuzzLen limits the size of a fuzzed chunk. Other tests cover chunks that span several blocks.
-const fuzzLen = 8 << 10
+// maxFuzzChunkBytes limits the size of a fuzzed chunk. Other tests cover chunks that span several
+// blocks.
+const maxFuzzChunkBytes = 8 << 10
 
 // FuzzRoundTrip repeats its input to make it compressible, encodes it, and checks that decoding
 // restores it.
@@ -23,7 +24,7 @@ func FuzzRoundTrip(f *testing.F) {
 	)
 	f.Fuzz(func(t *testing.T, c, dtype byte, repeat uint16, sample, change []byte) {
 		codec, typ := Codec(c%numCodecs), DType(dtype%numDTypes)
-		chunk := bytes.Repeat(sample, min(int(repeat)+1, fuzzLen/(len(sample)+1)+1))
+		chunk := bytes.Repeat(sample, min(int(repeat)+1, maxFuzzChunkBytes/(len(sample)+1)+1))
 		base := bytes.Clone(chunk)
 		for i, b := range change {
 			if len(base) > 0 {
@@ -35,14 +36,14 @@ func FuzzRoundTrip(f *testing.F) {
 			t.Fatal(err)
 		}
 		if len(out) > len(chunk) {
-			t.Fatalf("%v: %d bytes became %d", used, len(chunk), len(out))
+			t.Fatalf("codec %v encoded %d bytes as %d, want no growth", used, len(chunk), len(out))
 		}
 		got := make([]byte, len(chunk))
 		if err := decodeWithOptionalBase(&dec, got, used, typ, base, out); err != nil {
-			t.Fatalf("%v %v: %v", used, typ, err)
+			t.Fatalf("codec %v, type %v: decoding failed: %v", used, typ, err)
 		}
 		if !bytes.Equal(got, chunk) {
-			t.Fatalf("%v %v: decoded to something else", used, typ)
+			t.Fatalf("codec %v, type %v: decoding produced different data, want the original chunk", used, typ)
 		}
 	})
 }
@@ -64,18 +65,18 @@ func FuzzDecode(f *testing.F) {
 			f.Add(byte(used), t, uint32(len(chunk)), out)
 		}
 	}
-	base := make([]byte, fuzzLen)
-	space := make([]byte, fuzzLen+64)
+	base := make([]byte, maxFuzzChunkBytes)
+	space := make([]byte, maxFuzzChunkBytes+64)
 	f.Fuzz(func(t *testing.T, c, dtype byte, size uint32, src []byte) {
-		n := int(size % fuzzLen)
+		n := int(size % maxFuzzChunkBytes)
 		fillBytes(space[n:], guardByte)
 		err := decodeWithOptionalBase(&dec, space[:n:n], Codec(c%numCodecs), DType(dtype%numDTypes), base[:n], src)
 		if err == nil && Codec(c%numCodecs) == Plain && !bytes.Equal(space[:n], src) {
-			t.Fatal("plain is not plain")
+			t.Fatal("decoding with the Plain codec changed the data, want the input unchanged")
 		}
 		for i, b := range space[n:] {
 			if b != guardByte {
-				t.Fatalf("wrote %d bytes after the end", i)
+				t.Fatalf("the decoder wrote %d bytes past the destination's end, want no write outside it", i)
 			}
 		}
 	})

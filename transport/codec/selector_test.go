@@ -5,9 +5,9 @@ import (
 	"time"
 )
 
-// evenRates returns the codec rates of a machine on which Huff runs at 1 GB/s per core and every
-// other codec at 5 GB/s.
-func evenRates() Rates {
+// uniformCodecRates returns the codec rates of a machine on which Huff runs at 1 GB/s per core and
+// every other codec at 5 GB/s.
+func uniformCodecRates() Rates {
 	var r Rates
 	for c := range numCodecs {
 		for t := range numDTypes {
@@ -20,7 +20,7 @@ func evenRates() Rates {
 	return r
 }
 
-func choose(t *testing.T, c *Selector, l LinkStats, dtype DType, base, chunk []byte) Codec {
+func mustSelectCodec(t *testing.T, c *Selector, l LinkStats, dtype DType, base, chunk []byte) Codec {
 	t.Helper()
 	got, err := c.Select(l, dtype, base, chunk)
 	if err != nil {
@@ -34,7 +34,7 @@ func TestSelectorPicksCodecForLinkSpeed(t *testing.T) {
 	next := perturbedCopy(weights, BF16)
 	noise := make([]byte, 200<<10)
 	for i := 0; i < len(noise); i += 4 {
-		le.PutUint32(noise[i:], patterns[5].bits(i/4))
+		le.PutUint32(noise[i:], specialBitPatterns[5].bits(i/4))
 	}
 	slow, fast, local := LinkStats{Goodput: 118e6}, LinkStats{Goodput: 118e8}, LinkStats{SharedCores: true}
 	for _, c := range []struct {
@@ -51,12 +51,12 @@ func TestSelectorPicksCodecForLinkSpeed(t *testing.T) {
 		{local, BF16, nil, weights, Plain, "sending bf16 data uncompressed: expected throughput is 3.1 GB/s, compared with 1.6 GB/s as pack (bottleneck: cores)"},
 		{slow, Bytes, nil, syntheticWeights(Bytes, 200<<10, 1), Zstd, ""},
 	} {
-		chooser := NewSelector(evenRates())
-		if got := choose(t, chooser, c.link, c.dtype, c.base, c.chunk); got != c.want {
-			t.Errorf("%+v: chose %v, want %v (%s)", c.link, got, c.want, chooser.Explain())
+		chooser := NewSelector(uniformCodecRates())
+		if got := mustSelectCodec(t, chooser, c.link, c.dtype, c.base, c.chunk); got != c.want {
+			t.Errorf("Select() for link %+v = %v, want %v (%s)", c.link, got, c.want, chooser.Explain())
 		}
 		if got := chooser.Explain(); c.explained != "" && got != c.explained {
-			t.Errorf("explained: %q\nwant:      %q", got, c.explained)
+			t.Errorf("Explain() = %q\nwant %q", got, c.explained)
 		}
 	}
 }
@@ -66,12 +66,12 @@ func TestSelectorPicksCodecForLinkSpeed(t *testing.T) {
 func TestSelectorIgnoresBriefLinkSpeedChanges(t *testing.T) {
 	weights := syntheticWeights(BF16, 200<<10, 1)
 	slow, fast := LinkStats{Goodput: 118e6}, LinkStats{Goodput: 118e8}
-	c := NewSelector(evenRates())
+	c := NewSelector(uniformCodecRates())
 	expect := func(l LinkStats, chunks int, want Codec) {
 		t.Helper()
 		for i := range chunks {
-			if got := choose(t, c, l, BF16, nil, weights); got != want {
-				t.Fatalf("chunk %d: %v, want %v", i, got, want)
+			if got := mustSelectCodec(t, c, l, BF16, nil, weights); got != want {
+				t.Fatalf("Select() for chunk %d = %v, want %v", i, got, want)
 			}
 		}
 	}
@@ -87,23 +87,23 @@ func TestSelectorIgnoresBriefLinkSpeedChanges(t *testing.T) {
 func TestSelectorAdaptsToObservedCodecSpeed(t *testing.T) {
 	weights := syntheticWeights(BF16, 200<<10, 1)
 	link := LinkStats{Goodput: 118e7}
-	c := NewSelector(evenRates())
-	if got := choose(t, c, link, BF16, nil, weights); got != Pack {
-		t.Fatalf("at first %v, want pack", got)
+	c := NewSelector(uniformCodecRates())
+	if got := mustSelectCodec(t, c, link, BF16, nil, weights); got != Pack {
+		t.Fatalf("the first Select() = %v, want pack", got)
 	}
 	for range 200 {
 		c.ObserveEncode(Pack, BF16, 1e6, 66e4, 10*time.Millisecond)
 		c.ObserveDecode(Pack, BF16, 1e6, 10*time.Millisecond)
-		choose(t, c, link, BF16, nil, weights)
+		mustSelectCodec(t, c, link, BF16, nil, weights)
 	}
-	if got := choose(t, c, link, BF16, nil, weights); got != Plain {
-		t.Errorf("pack at 0.1 GB/s is still chosen: %s", c.Explain())
+	if got := mustSelectCodec(t, c, link, BF16, nil, weights); got != Plain {
+		t.Errorf("Select() after pack ran at 0.1 GB/s = %v, want plain: %s", got, c.Explain())
 	}
-	if got := choose(t, c, link, BF16, weights, weights); got != Delta {
-		t.Errorf("with a base %v, want delta", got)
+	if got := mustSelectCodec(t, c, link, BF16, weights, weights); got != Delta {
+		t.Errorf("Select() with a base = %v, want delta", got)
 	}
-	if got := choose(t, c, link, BF16, nil, weights); got == Delta {
-		t.Error("a delta without a base")
+	if got := mustSelectCodec(t, c, link, BF16, nil, weights); got == Delta {
+		t.Error("Select() without a base = delta, want another codec")
 	}
 }
 
@@ -116,7 +116,7 @@ func TestSpeedBenchmarkMeasuresEveryCodec(t *testing.T) {
 	for c := range Codec(numCodecs) {
 		for dtype := range DType(numDTypes) {
 			if s := rates.Speed(c, dtype); s.Encode != benchmarkBytes*1000 || s.Decode != benchmarkBytes*1000 {
-				t.Errorf("%v %v: %+v", c, dtype, s)
+				t.Errorf("Speed(%v, %v) = %+v, want %d bytes per second for encoding and decoding", c, dtype, s, benchmarkBytes*1000)
 			}
 		}
 	}

@@ -11,6 +11,8 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	"llmos/test/wait"
 )
 
 // testKey returns an attempt key that repeats the byte b.
@@ -22,8 +24,8 @@ func testKey(b byte) []byte {
 	return key
 }
 
-// worldOf returns one Config per rank for a group of the given size on loopback.
-func worldOf(t testing.TB, world int) []Config {
+// newGroupConfigs returns one Config per rank for a group of the given size on loopback.
+func newGroupConfigs(t testing.TB, world int) []Config {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -39,21 +41,21 @@ func worldOf(t testing.TB, world int) []Config {
 	return configs
 }
 
-// joinAll joins all ranks concurrently, and returns each rank's Group.
-func joinAll(t testing.TB, configs []Config) []*Group {
+// joinAllRanks joins all ranks concurrently, and returns each rank's Group.
+func joinAllRanks(t testing.TB, configs []Config) []*Group {
 	t.Helper()
 	groups := make([]*Group, len(configs))
 	errs := make([]error, len(configs))
-	each(len(configs), func(i int) { groups[i], errs[i] = Join(context.Background(), configs[i]) })
+	runConcurrently(len(configs), func(i int) { groups[i], errs[i] = Join(context.Background(), configs[i]) })
 	if err := errors.Join(errs...); err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { each(len(groups), func(i int) { groups[i].Close() }) })
+	t.Cleanup(func() { runConcurrently(len(groups), func(i int) { groups[i].Close() }) })
 	return groups
 }
 
-// each calls f concurrently for 0 to n-1, and waits for all calls to return.
-func each(n int, f func(i int)) {
+// runConcurrently calls f concurrently for 0 to n-1, and waits for all calls to return.
+func runConcurrently(n int, f func(i int)) {
 	var all sync.WaitGroup
 	for i := range n {
 		all.Go(func() { f(i) })
@@ -61,9 +63,9 @@ func each(n int, f func(i int)) {
 	all.Wait()
 }
 
-// vectors returns one vector per rank. The floating-point sum of the vectors depends on the order
-// of addition.
-func vectors(seed uint64, world, n int) [][]float32 {
+// randomVectors returns one vector per rank. The floating-point sum of the vectors depends on the
+// order of addition.
+func randomVectors(seed uint64, world, n int) [][]float32 {
 	r := rand.New(rand.NewPCG(seed, 1))
 	out := make([][]float32, world)
 	for rank := range out {
@@ -86,13 +88,13 @@ func serialSum(v [][]float32) []float32 {
 	return sum
 }
 
-func sameBits(a, b []float32) error {
+func compareBits(a, b []float32) error {
 	if len(a) != len(b) {
-		return fmt.Errorf("%d elements, want %d", len(a), len(b))
+		return fmt.Errorf("the vector has %d elements, want %d", len(a), len(b))
 	}
 	for i := range a {
 		if math.Float32bits(a[i]) != math.Float32bits(b[i]) {
-			return fmt.Errorf("element %d is %v, want %v", i, a[i], b[i])
+			return fmt.Errorf("element %d of the result = %v, want %v", i, a[i], b[i])
 		}
 	}
 	return nil
@@ -102,18 +104,18 @@ func TestAllReduceMatchesSerialSum(t *testing.T) {
 	for world := 1; world <= 5; world++ {
 		t.Run(fmt.Sprintf("world %d", world), func(t *testing.T) {
 			t.Parallel()
-			groups := joinAll(t, worldOf(t, world))
+			groups := joinAllRanks(t, newGroupConfigs(t, world))
 			for round, n := range []int{0, 1, world - 1, world, 7, 1000, chunkElements, world*chunkElements + 3, 3*world*chunkElements - 1} {
-				data := vectors(uint64(round), world, n)
+				data := randomVectors(uint64(round), world, n)
 				want := serialSum(data)
 				errs := make([]error, world)
-				each(world, func(i int) {
+				runConcurrently(world, func(i int) {
 					if errs[i] = groups[i].AllReduce(context.Background(), data[i]); errs[i] == nil {
-						errs[i] = sameBits(data[i], want)
+						errs[i] = compareBits(data[i], want)
 					}
 				})
 				if err := errors.Join(errs...); err != nil {
-					t.Fatalf("%d elements: %v", n, err)
+					t.Fatalf("AllReduce() of %d elements failed or differs from the serial sum: %v", n, err)
 				}
 			}
 		})
@@ -122,35 +124,35 @@ func TestAllReduceMatchesSerialSum(t *testing.T) {
 
 func TestBroadcastCopiesExactBits(t *testing.T) {
 	const world = 4
-	groups := joinAll(t, worldOf(t, world))
+	groups := joinAllRanks(t, newGroupConfigs(t, world))
 	for root := range world {
 		for _, n := range []int{0, 1, 3, 2*chunkElements + 5} {
-			data := vectors(uint64(root), world, n)
+			data := randomVectors(uint64(root), world, n)
 			if n > 2 {
 				data[root][0], data[root][1] = float32(math.Copysign(0, -1)), math.Float32frombits(0x7fc12345)
 			}
 			want := append([]float32(nil), data[root]...)
 			errs := make([]error, world)
-			each(world, func(i int) {
+			runConcurrently(world, func(i int) {
 				if errs[i] = groups[i].Broadcast(context.Background(), root, data[i]); errs[i] == nil {
-					errs[i] = sameBits(data[i], want)
+					errs[i] = compareBits(data[i], want)
 				}
 			})
 			if err := errors.Join(errs...); err != nil {
-				t.Fatalf("root %d, %d elements: %v", root, n, err)
+				t.Fatalf("Broadcast() from root %d of %d elements failed or changed the data: %v", root, n, err)
 			}
 		}
 	}
 	if err := groups[0].Broadcast(context.Background(), 4, nil); err == nil || err.Error() != "invalid broadcast root rank 4: must be from 0 to 3" {
-		t.Errorf("a root outside the world gives %v", err)
+		t.Errorf("Broadcast() with root 4 in a group of 4 returned %v, want an invalid root error", err)
 	}
 }
 
 func TestAllGatherAndBarrierSucceedOnAllRanks(t *testing.T) {
 	const world = 3
-	groups := joinAll(t, worldOf(t, world))
+	groups := joinAllRanks(t, newGroupConfigs(t, world))
 	errs := make([]error, world)
-	each(world, func(i int) {
+	runConcurrently(world, func(i int) {
 		for range 5 {
 			parts, err := groups[i].AllGather(context.Background(), []byte(strings.Repeat("x", i*1000)))
 			if err != nil {
@@ -159,7 +161,7 @@ func TestAllGatherAndBarrierSucceedOnAllRanks(t *testing.T) {
 			}
 			for rank, p := range parts {
 				if len(p) != rank*1000 {
-					errs[i] = fmt.Errorf("rank %d got %d bytes of rank %d", i, len(p), rank)
+					errs[i] = fmt.Errorf("AllGather() on rank %d returned %d bytes from rank %d, want %d", i, len(p), rank, rank*1000)
 					return
 				}
 			}
@@ -172,7 +174,7 @@ func TestAllGatherAndBarrierSucceedOnAllRanks(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := groups[0].AllGather(context.Background(), make([]byte, GatherBytesMax+1)); err == nil {
-		t.Error("an all-gather beyond the bound is accepted")
+		t.Error("AllGather() over GatherBytesMax succeeded, want an error")
 	}
 }
 
@@ -180,9 +182,9 @@ func TestAllGatherAndBarrierSucceedOnAllRanks(t *testing.T) {
 // other rank's error must name that rank, even if a third rank reported the failure first.
 func TestEveryRankReportsWhichRankDied(t *testing.T) {
 	const world, dead = 4, 2
-	groups := joinAll(t, worldOf(t, world))
+	groups := joinAllRanks(t, newGroupConfigs(t, world))
 	errs := make([]error, world)
-	each(world, func(i int) {
+	runConcurrently(world, func(i int) {
 		data := make([]float32, 3*chunkElements)
 		for step := 1; ; step++ {
 			if i == dead && step == 5 {
@@ -204,24 +206,24 @@ func TestEveryRankReportsWhichRankDied(t *testing.T) {
 		}
 		var rank *RankError
 		if !errors.As(err, &rank) || rank.Rank != dead {
-			t.Errorf("rank %d: %v, want one that names rank %d", i, err, dead)
+			t.Errorf("AllReduce() on rank %d returned %v, want a RankError for rank %d", i, err, dead)
 			continue
 		}
 		if want := "rank 2 of job charlm-1 (epoch 1) closed its connection during all-reduce 5"; !strings.HasPrefix(err.Error(), want) {
-			t.Errorf("rank %d: %q, want %q", i, err, want)
+			t.Errorf("AllReduce() on rank %d returned %q, want the prefix %q", i, err, want)
 		}
 		if again := groups[i].Barrier(context.Background()); again == nil || !strings.Contains(again.Error(), "rank 2") {
-			t.Errorf("rank %d: the next call gives %v, want the same fault", i, again)
+			t.Errorf("the next Barrier() on rank %d returned %v, want the same error about rank 2", i, again)
 		}
 	}
 }
 
 func TestCanceledRankIsNamedInPeerErrors(t *testing.T) {
 	const world = 3
-	groups := joinAll(t, worldOf(t, world))
+	groups := joinAllRanks(t, newGroupConfigs(t, world))
 	ctx, cancel := context.WithCancel(context.Background())
 	errs := make([]error, world)
-	each(world, func(i int) {
+	runConcurrently(world, func(i int) {
 		if i == 0 {
 			return // Rank 0 never joins the call.
 		}
@@ -234,17 +236,17 @@ func TestCanceledRankIsNamedInPeerErrors(t *testing.T) {
 	})
 	for i := 1; i < world; i++ {
 		if want := "rank 1 of job charlm-1 (epoch 1) gave up during all-reduce 1: context canceled"; errs[i] == nil || !strings.HasPrefix(errs[i].Error(), want) {
-			t.Errorf("rank %d: %v, want %q", i, errs[i], want)
+			t.Errorf("AllReduce() on rank %d returned %v, want %q", i, errs[i], want)
 		}
 	}
 }
 
 func TestUnresponsiveRankCausesStallTimeout(t *testing.T) {
-	groups := joinAll(t, worldOf(t, 2))
+	groups := joinAllRanks(t, newGroupConfigs(t, 2))
 	groups[1].cfg.Stall = 50 * time.Millisecond
 	err := groups[1].AllReduce(context.Background(), make([]float32, 100))
 	if want := "rank 0 of job charlm-1 (epoch 1) did not respond for 50ms during all-reduce 1"; err == nil || err.Error() != want {
-		t.Errorf("%v, want %q", err, want)
+		t.Errorf("AllReduce() with an unresponsive rank returned %v, want %q", err, want)
 	}
 }
 
@@ -263,12 +265,12 @@ func TestMismatchedCollectiveCallsAreExplained(t *testing.T) {
 		}, "was out of sync during"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			groups := joinAll(t, worldOf(t, 2))
+			groups := joinAllRanks(t, newGroupConfigs(t, 2))
 			errs := make([]error, 2)
-			each(2, func(i int) { errs[i] = c.call(groups[i]) })
+			runConcurrently(2, func(i int) { errs[i] = c.call(groups[i]) })
 			for i, err := range errs {
 				if err == nil || !strings.Contains(err.Error(), c.want) {
-					t.Errorf("rank %d: %v, want one that says %q", i, err, c.want)
+					t.Errorf("the mismatched call on rank %d returned %v, want an error that contains %q", i, err, c.want)
 				}
 			}
 		})
@@ -276,39 +278,32 @@ func TestMismatchedCollectiveCallsAreExplained(t *testing.T) {
 }
 
 func TestConcurrentCallsReturnErrBusy(t *testing.T) {
-	groups := joinAll(t, worldOf(t, 2))
+	groups := joinAllRanks(t, newGroupConfigs(t, 2))
 	done := make(chan error, 1)
 	go func() { done <- groups[0].Barrier(context.Background()) }()
-	deadline := time.After(time.Minute)
-	for !groups[0].busy.Load() {
-		select {
-		case <-deadline:
-			t.Fatal("the first call never began")
-		default:
-		}
-	}
+	wait.For(t, "the first Barrier() call to start", groups[0].busy.Load)
 	if err := groups[0].AllReduce(context.Background(), make([]float32, 1)); !errors.Is(err, ErrBusy) {
-		t.Errorf("a call beside another gives %v, want ErrBusy", err)
+		t.Errorf("AllReduce() during another call returned %v, want ErrBusy", err)
 	}
 	if err := groups[0].Close(); !errors.Is(err, ErrBusy) {
-		t.Errorf("Close beside a call gives %v, want ErrBusy", err)
+		t.Errorf("Close() during a call returned %v, want ErrBusy", err)
 	}
 	if err := groups[1].Barrier(context.Background()); err != nil {
 		t.Error(err)
 	}
 	if err := <-done; err != nil {
-		t.Errorf("the first call was harmed: %v", err)
+		t.Errorf("the first Barrier() returned %v after the rejected concurrent calls, want nil", err)
 	}
-	each(2, func(i int) { groups[i].Close() })
+	runConcurrently(2, func(i int) { groups[i].Close() })
 	if err := groups[0].Barrier(context.Background()); !errors.Is(err, ErrClosed) {
-		t.Errorf("a call after Close gives %v", err)
+		t.Errorf("Barrier() after Close() returned %v, want ErrClosed", err)
 	}
 }
 
 func BenchmarkAllReduce(b *testing.B) {
 	for _, c := range []struct{ world, n int }{{2, 1 << 16}, {4, 1 << 16}, {2, 4 << 20}, {4, 4 << 20}} {
 		b.Run(fmt.Sprintf("world=%d/floats=%d", c.world, c.n), func(b *testing.B) {
-			groups := joinAll(b, worldOf(b, c.world))
+			groups := joinAllRanks(b, newGroupConfigs(b, c.world))
 			data := make([][]float32, c.world)
 			for i := range data {
 				data[i] = make([]float32, c.n)
@@ -316,7 +311,7 @@ func BenchmarkAllReduce(b *testing.B) {
 			b.SetBytes(int64(4 * c.n))
 			b.ReportAllocs()
 			for b.Loop() {
-				each(c.world, func(i int) {
+				runConcurrently(c.world, func(i int) {
 					if err := groups[i].AllReduce(context.Background(), data[i]); err != nil {
 						b.Error(err)
 					}

@@ -14,19 +14,19 @@ import (
 	"time"
 )
 
-// wire is a proxy between two ranks that corrupts the frames that the dialing rank sends. It
-// distinguishes frames from the preceding TLS records by their first byte.
-type wire struct {
-	to   string
-	harm func(n int, frame []byte) [][]byte // returns what to send instead of frame n; nil closes the connection
+// tamperingProxy is a proxy between two ranks that corrupts the frames that the dialing rank sends.
+// It distinguishes frames from the preceding TLS records by their first byte.
+type tamperingProxy struct {
+	to     string
+	tamper func(n int, frame []byte) [][]byte // returns what to send instead of frame n; nil closes the connection
 }
 
 const (
-	recordsFrom = 20 // the lowest TLS record type, which is above every frame kind
-	recordHead  = 5
+	minTLSRecordType     = 20 // the lowest TLS record type, which is above every frame kind
+	tlsRecordHeaderBytes = 5
 )
 
-func (w *wire) serve(l net.Listener) {
+func (w *tamperingProxy) serve(l net.Listener) {
 	for {
 		down, err := l.Accept()
 		if err != nil {
@@ -37,13 +37,13 @@ func (w *wire) serve(l net.Listener) {
 			down.Close()
 			continue
 		}
-		go w.join(up.(*net.TCPConn), down.(*net.TCPConn))
+		go w.proxyConn(up.(*net.TCPConn), down.(*net.TCPConn))
 	}
 }
 
-// join copies data in both directions until both have ended. Closing one direction leaves the other
-// open, as on a real network, so a rank's last message still arrives.
-func (w *wire) join(up, down *net.TCPConn) {
+// proxyConn copies data in both directions until both have ended. Closing one direction leaves the
+// other open, as on a real network, so a rank's last message still arrives.
+func (w *tamperingProxy) proxyConn(up, down *net.TCPConn) {
 	defer up.Close()
 	defer down.Close()
 	var both sync.WaitGroup
@@ -52,22 +52,22 @@ func (w *wire) join(up, down *net.TCPConn) {
 		down.CloseWrite()
 	})
 	both.Go(func() {
-		w.pass(up, down)
+		w.forwardFrames(up, down)
 		up.CloseWrite()
 	})
 	both.Wait()
 }
 
-func (w *wire) pass(to io.Writer, from io.ReadCloser) {
+func (w *tamperingProxy) forwardFrames(to io.Writer, from io.ReadCloser) {
 	for n := 0; ; {
-		head := make([]byte, recordHead)
+		head := make([]byte, tlsRecordHeaderBytes)
 		if _, err := io.ReadFull(from, head); err != nil {
 			return
 		}
 		rest := int(binary.BigEndian.Uint16(head[3:]))
-		if plain := head[0] < recordsFrom; plain {
-			head = append(head, make([]byte, headerBytes-recordHead)...)
-			if _, err := io.ReadFull(from, head[recordHead:]); err != nil {
+		if plain := head[0] < minTLSRecordType; plain {
+			head = append(head, make([]byte, headerBytes-tlsRecordHeaderBytes)...)
+			if _, err := io.ReadFull(from, head[tlsRecordHeaderBytes:]); err != nil {
 				return
 			}
 			rest = int(binary.BigEndian.Uint32(head[16:])) + gcmTagBytes
@@ -77,8 +77,8 @@ func (w *wire) pass(to io.Writer, from io.ReadCloser) {
 			return
 		}
 		out := [][]byte{frame}
-		if frame[0] < recordsFrom {
-			out = w.harm(n, frame)
+		if frame[0] < minTLSRecordType {
+			out = w.tamper(n, frame)
 			n++
 		}
 		for _, f := range out {
@@ -109,9 +109,9 @@ func TestTamperedFramesAbortCollective(t *testing.T) {
 	var buffer []byte
 	const damaged = "sent invalid data during all-reduce "
 	for _, c := range []struct {
-		name string
-		harm func(n int, frame []byte) [][]byte
-		want string
+		name   string
+		tamper func(n int, frame []byte) [][]byte
+		want   string
 	}{
 		{"a bit of a header", flip(func([]byte) int { return 15 }), damaged},
 		{"a header of 4 GiB", func(n int, frame []byte) [][]byte {
@@ -161,32 +161,32 @@ func TestTamperedFramesAbortCollective(t *testing.T) {
 		}, "closed its connection during all-reduce "},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			configs := worldOf(t, 2)
+			configs := newGroupConfigs(t, 2)
 			l, err := net.Listen("tcp", "127.0.0.1:0")
 			if err != nil {
 				t.Fatal(err)
 			}
 			defer l.Close()
-			go (&wire{to: configs[0].Listener.Addr().String(), harm: c.harm}).serve(l)
+			go (&tamperingProxy{to: configs[0].Listener.Addr().String(), tamper: c.tamper}).serve(l)
 			configs[1].MasterPort = l.Addr().(*net.TCPAddr).Port
-			groups := joinAll(t, configs)
+			groups := joinAllRanks(t, configs)
 			errs := make([]error, 2)
-			each(2, func(i int) {
+			runConcurrently(2, func(i int) {
 				for round := range uint64(10) {
-					data := vectors(round, 2, 6*chunkElements)
+					data := randomVectors(round, 2, 6*chunkElements)
 					want := serialSum(data)
 					if errs[i] = groups[i].AllReduce(context.Background(), data[i]); errs[i] != nil {
 						return
 					}
-					if err := sameBits(data[i], want); err != nil {
-						t.Errorf("rank %d, sum %d: %v", i, round, err)
+					if err := compareBits(data[i], want); err != nil {
+						t.Errorf("AllReduce() on rank %d returned a wrong sum in round %d: %v", i, round, err)
 					}
 				}
 			})
 			for i, err := range errs {
 				var fault *RankError
 				if !errors.As(err, &fault) || fault.Rank != 1 && c.want == damaged || !strings.Contains(err.Error(), c.want) {
-					t.Errorf("rank %d: %v, want that rank 1 %s", i, err, c.want)
+					t.Errorf("AllReduce() on rank %d returned %v, want a RankError that contains %q", i, err, c.want)
 				}
 			}
 		})
@@ -216,7 +216,7 @@ func TestSlowlySendingRankCausesStallTimeout(t *testing.T) {
 		trial := newGroup(Config{Job: "charlm-1", Epoch: 1, World: 2}).newFailureMonitor(opAllReduce, 0)
 		begun := time.Now()
 		if _, _, ok := trial.readFrame(&peerConn{raw: here, rank: 1, decrypter: seal}, opAllReduce, 0); ok || time.Since(begun) != defaultStallTimeout {
-			t.Errorf("a frame came: %v, after %s", ok, time.Since(begun))
+			t.Errorf("readFrame() from a slow sender returned ok = %v after %s, want false after %s", ok, time.Since(begun), defaultStallTimeout)
 		}
 		if err := trial.rootCause(); err == nil || err.Error() != "rank 1 of job charlm-1 (epoch 1) did not respond for 2m0s during all-reduce 0" {
 			t.Error(err)

@@ -17,10 +17,10 @@ func FuzzFrame(f *testing.F) {
 			return
 		}
 		if h.length > maxPayloadBytes {
-			t.Fatalf("a frame of %d bytes passes", h.length)
+			t.Fatalf("decodeHeader() accepted a payload of %d bytes, want at most %d", h.length, maxPayloadBytes)
 		}
 		if again := h.appendTo(nil); !bytes.Equal(again, b) {
-			t.Fatalf("% x decodes to %+v, which encodes to % x", b, h, again)
+			t.Fatalf("decodeHeader(% x) = %+v, which encodes to % x, want the original bytes", b, h, again)
 		}
 	})
 }
@@ -32,19 +32,19 @@ func TestRankSlicesPartitionVectorEvenly(t *testing.T) {
 		for rank := range world {
 			s := rankSlice(n, world, rank)
 			if s.from != at || s.len() < n/world || s.len() > n/world+1 {
-				t.Fatalf("slice %d of %d elements in %d is %+v, want it to begin at %d", rank, n, world, s, at)
+				t.Fatalf("rankSlice() for rank %d with %d elements and %d ranks = %+v, want an even share that starts at %d", rank, n, world, s, at)
 			}
 			x := exchangeState{chunkSize: chunkElements}
 			for c := range x.numChunks(s) {
 				chunk := x.chunkSpan(s, c)
 				if chunk.from != at || chunk.len() < 1 || chunk.len() > chunkElements {
-					t.Fatalf("chunk %d of %+v is %+v", c, s, chunk)
+					t.Fatalf("chunkSpan() for chunk %d of %+v = %+v, want 1 to %d elements that start at %d", c, s, chunk, chunkElements, at)
 				}
 				at = chunk.to
 			}
 		}
 		if at != n {
-			t.Fatalf("the slices end at %d of %d", at, n)
+			t.Fatalf("the rank slices end at element %d, want %d", at, n)
 		}
 	})
 }

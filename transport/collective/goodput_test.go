@@ -16,19 +16,19 @@ func TestChooseCodecCompressesMoreOnSlowerLinks(t *testing.T) {
 		want    gradient.Codec
 	}{{100 * mbit, gradient.Int8}, {1000 * mbit, gradient.Int8}, {4500 * mbit, gradient.BF16}, {10_000 * mbit, gradient.Exact}, {math.Inf(1), gradient.Exact}} {
 		if got := ChooseCodec(c.goodput); got != c.want {
-			t.Errorf("at %.0f Mbit/s: %s, want %s", c.goodput/mbit, got, c.want)
+			t.Errorf("ChooseCodec(%.0f Mbit/s) = %s, want %s", c.goodput/mbit, got, c.want)
 		}
 	}
 }
 
 func TestAllRanksMeasureSameGoodput(t *testing.T) {
-	groups := joinAll(t, worldOf(t, 3))
+	groups := joinAllRanks(t, newGroupConfigs(t, 3))
 	rates, errs := make([]float64, 3), make([]error, 3)
-	each(3, func(i int) { rates[i], errs[i] = groups[i].Goodput(context.Background()) })
+	runConcurrently(3, func(i int) { rates[i], errs[i] = groups[i].Goodput(context.Background()) })
 	if err := errors.Join(errs...); err != nil {
 		t.Fatal(err)
 	}
 	if rates[0] <= 0 || rates[0] != rates[1] || rates[1] != rates[2] {
-		t.Errorf("the ranks measured %v", rates)
+		t.Errorf("Goodput() on the three ranks = %v, want equal positive values", rates)
 	}
 }

@@ -9,11 +9,13 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"llmos/test/wait"
 )
 
-// pair returns the configurations of two ranks, with change applied to the second.
-func pair(t testing.TB, change func(c *Config)) []Config {
-	configs := worldOf(t, 2)
+// newTwoRankConfigs returns the configurations of two ranks, with change applied to the second.
+func newTwoRankConfigs(t testing.TB, change func(c *Config)) []Config {
+	configs := newGroupConfigs(t, 2)
 	configs[0].JoinWithin, configs[1].JoinWithin = 4*time.Second, time.Hour
 	change(&configs[1])
 	return configs
@@ -44,25 +46,25 @@ func TestJoinRejectsRankWithMismatchedConfig(t *testing.T) {
 	errs := make([][2]error, len(cases))
 	pairs := make([][]Config, len(cases))
 	for n, c := range cases {
-		pairs[n] = pair(t, c.change)
+		pairs[n] = newTwoRankConfigs(t, c.change)
 	}
-	each(len(cases), func(n int) { // Run the cases concurrently, because each waits for rank 0's timeout.
-		each(2, func(i int) { _, errs[n][i] = Join(context.Background(), pairs[n][i]) })
+	runConcurrently(len(cases), func(n int) { // Run the cases concurrently, because each waits for rank 0's timeout.
+		runConcurrently(2, func(i int) { _, errs[n][i] = Join(context.Background(), pairs[n][i]) })
 	})
 	for n, c := range cases {
 		if err := errs[n][1]; err == nil || !strings.Contains(err.Error(), c.second) {
-			t.Errorf("%s: the stranger gets %v, want one that says %q", c.name, err, c.second)
+			t.Errorf("%s: Join() on the mismatched rank returned %v, want an error that contains %q", c.name, err, c.second)
 		}
 		if err := errs[n][0]; err == nil || !strings.Contains(err.Error(), c.first) {
-			t.Errorf("%s: rank 0 gets %v, want one that says %q", c.name, err, c.first)
+			t.Errorf("%s: Join() on rank 0 returned %v, want an error that contains %q", c.name, err, c.first)
 		}
 	}
 }
 
-// TestJoinRetriesWhilePreviousJobAttemptStillUsesPort makes a rank of a new attempt reach the previous
-// attempt's rank 0 first. The rank must keep retrying until its own rank 0 is listening.
+// TestJoinRetriesWhilePreviousJobAttemptStillUsesPort makes a rank of a new attempt reach the
+// previous attempt's rank 0 first. The rank must keep retrying until its own rank 0 is listening.
 func TestJoinRetriesWhilePreviousJobAttemptStillUsesPort(t *testing.T) {
-	old := worldOf(t, 2)
+	old := newGroupConfigs(t, 2)
 	stop, cancel := context.WithCancel(context.Background())
 	oldDone := make(chan error, 1)
 	go func() {
@@ -75,7 +77,7 @@ func TestJoinRetriesWhilePreviousJobAttemptStillUsesPort(t *testing.T) {
 		now[i].Epoch, now[i].Key, now[i].Listener = 2, testKey(8), nil
 	}
 	errs := make([]error, 2)
-	each(2, func(i int) {
+	runConcurrently(2, func(i int) {
 		if i == 0 {
 			// The new rank 0 waits until the old rank 0 exits and frees the port.
 			time.AfterFunc(300*time.Millisecond, cancel)
@@ -90,7 +92,7 @@ func TestJoinRetriesWhilePreviousJobAttemptStillUsesPort(t *testing.T) {
 		t.Error(err)
 	}
 	if err := <-oldDone; !errors.Is(err, context.Canceled) || !strings.Contains(err.Error(), "stopped while ranks [1] were still missing") {
-		t.Errorf("the old rank 0 gives %v", err)
+		t.Errorf("Join() on the previous attempt's rank 0 returned %v, want a cancellation that names the missing rank 1", err)
 	}
 }
 
@@ -98,7 +100,7 @@ func TestJoinRetriesWhilePreviousJobAttemptStillUsesPort(t *testing.T) {
 // ranks. A task that is being stopped must not have to wait for rank 0's timeout.
 func TestJoinReturnsWhenContextIsCanceled(t *testing.T) {
 	t.Parallel()
-	configs := worldOf(t, 3)
+	configs := newGroupConfigs(t, 3)
 	configs[1].JoinWithin = time.Hour
 	conf, err := newAttemptTLSConfig(configs[0])
 	if err != nil {
@@ -117,38 +119,33 @@ func TestJoinReturnsWhenContextIsCanceled(t *testing.T) {
 	}
 	defer raw.Close()
 	if _, h, err := serverHandshake(ctx, configs[0], conf, raw); err != nil || h.Rank != 1 {
-		t.Fatal(h, err)
+		t.Fatalf("serverHandshake() = %+v, %v, want rank 1", h, err)
 	}
 	cancel()
-	select {
-	case err := <-member:
-		if !errors.Is(err, context.Canceled) {
-			t.Errorf("rank 1 gives %v", err)
-		}
-	case <-time.After(time.Minute):
-		t.Error("rank 1 does not end")
+	if err := wait.Receive(t, "Join() on rank 1 to return", member, nil); !errors.Is(err, context.Canceled) {
+		t.Errorf("Join() on rank 1 returned %v, want context.Canceled", err)
 	}
 }
 
 func TestJoinTimeoutNamesMissingRank(t *testing.T) {
 	t.Parallel()
-	configs := worldOf(t, 4)
+	configs := newGroupConfigs(t, 4)
 	for i := range configs {
 		configs[i].JoinWithin = 3 * time.Second
 	}
 	errs := make([]error, 4)
-	each(4, func(i int) {
+	runConcurrently(4, func(i int) {
 		if i != 2 {
 			_, errs[i] = Join(context.Background(), configs[i])
 		}
 	})
 	want := "rank 0 cannot join job charlm-1 (epoch 1): ranks [2] did not connect within 3s"
 	if errs[0] == nil || errs[0].Error() != want {
-		t.Errorf("%v, want %q", errs[0], want)
+		t.Errorf("Join() on rank 0 returned %v, want %q", errs[0], want)
 	}
 	for _, i := range []int{1, 3} {
 		if errs[i] == nil {
-			t.Errorf("rank %d joined a group that is not whole", i)
+			t.Errorf("Join() on rank %d succeeded although rank 2 is missing, want an error", i)
 		}
 	}
 }
@@ -191,12 +188,12 @@ func TestConfigIsReadFromTaskEnv(t *testing.T) {
 					t.Fatal(err)
 				}
 				if c.name == "complete" && (got.Rank != 1 || got.World != 4 || got.Epoch != 3 || got.Job != "charlm-1" || got.MasterPort != 20000 || len(got.Key) != 32) {
-					t.Errorf("%+v", got)
+					t.Errorf("FromEnv() = %+v, want rank 1 of 4 of job charlm-1, epoch 3, port 20000 and a 32-byte key", got)
 				}
 				return
 			}
 			if err == nil || !strings.Contains(err.Error(), c.want) {
-				t.Errorf("%v, want %q", err, c.want)
+				t.Errorf("FromEnv() returned %v, want an error that contains %q", err, c.want)
 			}
 		})
 	}

@@ -10,32 +10,33 @@ import (
 	"llmos/transport/codec/gradient"
 )
 
-// TestCompressedAllReduceIsIdenticalAcrossRanksAndRuns checks that all ranks get the same bits even with
-// a lossy codec, so that model replicas do not diverge. A repeated run must give the same bits too.
+// TestCompressedAllReduceIsIdenticalAcrossRanksAndRuns checks that all ranks get the same bits even
+// with a lossy codec, so that model replicas do not diverge. A repeated run must give the same bits
+// too.
 func TestCompressedAllReduceIsIdenticalAcrossRanksAndRuns(t *testing.T) {
 	const world, n = 3, 7*chunkElements + 11
-	groups := joinAll(t, worldOf(t, world))
+	groups := joinAllRanks(t, newGroupConfigs(t, world))
 	for _, codec := range []gradient.Codec{gradient.Exact, gradient.BF16, gradient.Int8, gradient.TopK} {
 		var before []float32
 		for range 2 {
-			data := vectors(uint64(codec), world, n)
+			data := randomVectors(uint64(codec), world, n)
 			want := serialSum(data)
 			residuals, errs := make([][]float32, world), make([]error, world)
-			each(world, func(i int) {
+			runConcurrently(world, func(i int) {
 				residuals[i] = make([]float32, n)
 				errs[i] = groups[i].AllReduceCoded(context.Background(), data[i], codec, residuals[i])
 			})
 			if err := errors.Join(errs...); err != nil {
-				t.Fatalf("%s: %v", codec, err)
+				t.Fatalf("AllReduceCoded() with codec %s failed: %v", codec, err)
 			}
 			for i := range data {
-				if err := sameBits(data[i], data[0]); err != nil {
-					t.Fatalf("%s: rank %d against rank 0: %v", codec, i, err)
+				if err := compareBits(data[i], data[0]); err != nil {
+					t.Fatalf("codec %s: the result on rank %d differs from rank 0: %v", codec, i, err)
 				}
 			}
 			if before != nil {
-				if err := sameBits(data[0], before); err != nil {
-					t.Fatalf("%s: the second time: %v", codec, err)
+				if err := compareBits(data[0], before); err != nil {
+					t.Fatalf("codec %s: the second run differs from the first: %v", codec, err)
 				}
 			}
 			before = data[0]
@@ -48,25 +49,25 @@ func TestCompressedAllReduceIsIdenticalAcrossRanksAndRuns(t *testing.T) {
 					got += float64(r[i])
 				}
 				if math.Abs(got-float64(w)) > 1e-3*math.Abs(float64(w))+1e-1 {
-					t.Fatalf("%s: element %d and its residuals make %v, want %v", codec, i, got, w)
+					t.Fatalf("codec %s: element %d plus its residuals = %v, want %v", codec, i, got, w)
 				}
 			}
 		}
 	}
 }
 
-// TestCollectiveWorksWithOneRepresentativeRankPerHost joins only one rank per host. Ranks 0, 2 and 3 are on one
-// host, and ranks 1 and 4 are on another.
+// TestCollectiveWorksWithOneRepresentativeRankPerHost joins only one rank per host. Ranks 0, 2 and
+// 3 are on one host, and ranks 1 and 4 are on another.
 func TestCollectiveWorksWithOneRepresentativeRankPerHost(t *testing.T) {
-	all := worldOf(t, 5)
+	all := newGroupConfigs(t, 5)
 	all[0].Also, all[1].Also = []int{2, 3}, []int{4}
-	groups := joinAll(t, all[:2])
-	data := vectors(9, 2, 100_000)
+	groups := joinAllRanks(t, all[:2])
+	data := randomVectors(9, 2, 100_000)
 	want := serialSum(data)
 	errs := make([]error, 2)
-	each(2, func(i int) {
+	runConcurrently(2, func(i int) {
 		if errs[i] = groups[i].AllReduce(context.Background(), data[i]); errs[i] == nil {
-			errs[i] = sameBits(data[i], want)
+			errs[i] = compareBits(data[i], want)
 		}
 	})
 	if err := errors.Join(errs...); err != nil {
@@ -74,21 +75,21 @@ func TestCollectiveWorksWithOneRepresentativeRankPerHost(t *testing.T) {
 	}
 
 	// Rank 0's host owns three fifths of a reduce-scatter, and of the all-gather after it.
-	data, owned := vectors(10, 2, 100_000), []int{60_000, 40_000, 0, 0, 0}
+	data, owned := randomVectors(10, 2, 100_000), []int{60_000, 40_000, 0, 0, 0}
 	want = serialSum(data)
-	each(2, func(i int) {
+	runConcurrently(2, func(i int) {
 		x := Exchange{Vector: sliceVector(data[i]), Length: len(want), Owned: owned, Reduce: true}
 		errs[i] = groups[i].Exchange(context.Background(), x)
 		local := [][2]int{{0, 60_000}, {60_000, 100_000}}[i]
 		if errs[i] == nil {
-			errs[i] = sameBits(data[i][local[0]:local[1]], want[local[0]:local[1]])
+			errs[i] = compareBits(data[i][local[0]:local[1]], want[local[0]:local[1]])
 		}
 		if errs[i] == nil {
 			x.Reduce, x.Spread = false, true
 			errs[i] = groups[i].Exchange(context.Background(), x)
 		}
 		if errs[i] == nil {
-			errs[i] = sameBits(data[i], want)
+			errs[i] = compareBits(data[i], want)
 		}
 	})
 	if err := errors.Join(errs...); err != nil {
@@ -97,7 +98,7 @@ func TestCollectiveWorksWithOneRepresentativeRankPerHost(t *testing.T) {
 }
 
 func TestCollectiveCallWithInvalidArgumentsIsRejected(t *testing.T) {
-	groups := joinAll(t, worldOf(t, 2))
+	groups := joinAllRanks(t, newGroupConfigs(t, 2))
 	for _, c := range []struct {
 		x    Exchange
 		want string
@@ -109,17 +110,17 @@ func TestCollectiveCallWithInvalidArgumentsIsRejected(t *testing.T) {
 		{Exchange{Length: 3, Owned: []int{0, 0, 3}}, "rank 2 cannot own 3 elements"},
 	} {
 		if err := groups[0].Exchange(context.Background(), c.x); err == nil || !strings.Contains(err.Error(), c.want) {
-			t.Errorf("%+v gives %v, want %q", c.x, err, c.want)
+			t.Errorf("Exchange(%+v) returned %v, want an error that contains %q", c.x, err, c.want)
 		}
 	}
 	errs := make([]error, 2)
-	each(2, func(i int) {
+	runConcurrently(2, func(i int) {
 		errs[i] = groups[i].AllReduceCoded(context.Background(), make([]float32, 1000), gradient.Codec(i), nil)
 	})
 	for i, err := range errs {
 		for _, want := range []string{"rank 0 uses the codec none", "rank 1 uses the codec bf16"} {
 			if err == nil || !strings.Contains(err.Error(), want) {
-				t.Errorf("rank %d: %v, want %q", i, err, want)
+				t.Errorf("AllReduceCoded() with mismatched codecs on rank %d returned %v, want an error that contains %q", i, err, want)
 			}
 		}
 	}

@@ -8,8 +8,8 @@ import (
 	"pgregory.net/rapid"
 )
 
-// portable runs f with the AVX2 assembly disabled.
-func portable(f func()) {
+// withoutAVX2 runs f with the AVX2 assembly disabled.
+func withoutAVX2(f func()) {
 	was := useAVX2
 	useAVX2 = false
 	defer func() { useAVX2 = was }()
@@ -20,12 +20,12 @@ func portable(f func()) {
 // identical bits for every codec, including for inputs with NaN and infinity.
 func TestAVX2AssemblyMatchesPortableGo(t *testing.T) {
 	if !useAVX2 {
-		t.Skip("this processor has no AVX2")
+		t.Skip("this CPU has no AVX2")
 	}
 	rapid.Check(t, func(t *rapid.T) {
-		v := vector(t, "values", rapid.IntRange(0, 1500).Draw(t, "n"))
-		residual := vector(t, "residual", len(v))
-		start := vector(t, "start", len(v))
+		v := drawVector(t, "values", rapid.IntRange(0, 1500).Draw(t, "n"))
+		residual := drawVector(t, "residual", len(v))
+		start := drawVector(t, "start", len(v))
 		for c := Exact; c <= lastCodec; c++ {
 			r1, r2 := append([]float32(nil), residual...), append([]float32(nil), residual...)
 			a1, a2 := append([]float32(nil), start...), append([]float32(nil), start...)
@@ -42,22 +42,22 @@ func TestAVX2AssemblyMatchesPortableGo(t *testing.T) {
 				Scale(b, 0.3)
 			}
 			run(&code1, r1, a1, b1)
-			portable(func() { run(&code2, r2, a2, b2) })
+			withoutAVX2(func() { run(&code2, r2, a2, b2) })
 			if !bytes.Equal(code1, code2) {
-				t.Fatalf("%s: the codes differ", c)
+				t.Fatalf("codec %s: the assembly and the portable Go code produced different encodings, want identical bytes", c)
 			}
-			sameNumbers(t, c.String()+" residual", r1, r2)
-			sameNumbers(t, c.String()+" sum", a1, a2)
-			sameNumbers(t, c.String()+" decoded", b1, b2)
+			checkSameBits(t, c.String()+" residual", r1, r2)
+			checkSameBits(t, c.String()+" sum", a1, a2)
+			checkSameBits(t, c.String()+" decoded", b1, b2)
 		}
 	})
 }
 
-// sameNumbers checks that a and b have identical bits, except that any NaN matches any other NaN.
-func sameNumbers(t *rapid.T, what string, a, b []float32) {
+// checkSameBits checks that a and b have identical bits, except that any NaN matches any other NaN.
+func checkSameBits(t *rapid.T, what string, a, b []float32) {
 	for i := range a {
 		if math.Float32bits(a[i]) != math.Float32bits(b[i]) && (a[i] == a[i] || b[i] == b[i]) {
-			t.Fatalf("%s: element %d is %v by assembly and %v by Go", what, i, a[i], b[i])
+			t.Fatalf("%s: element %d = %v in assembly, want %v as in portable Go", what, i, a[i], b[i])
 		}
 	}
 }

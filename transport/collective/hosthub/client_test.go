@@ -45,7 +45,7 @@ func newClient(ctx context.Context, c config, runsHub bool) (*Client, error) {
 	}
 	if err := m.connect(ctx, c); err != nil {
 		m.Close()
-		return nil, fmt.Errorf("rank %d joins the hub of its host: %w", m.rank, err)
+		return nil, fmt.Errorf("connect rank %d to its host's hub: %w", m.rank, err)
 	}
 	return m, nil
 }
@@ -72,7 +72,7 @@ func (cl *Client) connect(ctx context.Context, c config) error {
 		select {
 		case <-ctx.Done():
 			retry.Stop()
-			return fmt.Errorf("nobody has started it: %w", err)
+			return fmt.Errorf("the hub is not listening: %w", err)
 		case <-retry.C:
 		}
 	}
@@ -96,18 +96,18 @@ func (cl *Client) awaitReply(ctx context.Context, want replyStatus) ([]byte, err
 	case err != nil && ctx.Err() != nil:
 		return nil, context.Cause(ctx)
 	case err != nil || n < 4:
-		return nil, fmt.Errorf("the hub of this host has gone: %w", errors.Join(err))
+		return nil, fmt.Errorf("the hub closed the connection: %w", errors.Join(err))
 	}
 	got, body := replyStatus(binary.LittleEndian.Uint32(b)), b[4:n]
 	if got == statusError {
 		var f errorReply
 		if err := json.Unmarshal(body, &f); err != nil {
-			return nil, fmt.Errorf("the hub ended without a reason: %w", err)
+			return nil, fmt.Errorf("decode the hub's error reply: %w", err)
 		}
 		return nil, &AbortError{Rank: f.Rank, Text: f.Text}
 	}
 	if got != want {
-		return nil, fmt.Errorf("the hub answers %d, want %d", got, want)
+		return nil, fmt.Errorf("the hub replied with status %d, want %d", got, want)
 	}
 	return body, nil
 }
@@ -124,15 +124,15 @@ func (e *AbortError) Error() string { return e.Text }
 // AllocateVector returns a zeroed vector of n elements in memory that is shared with the hub.
 func (cl *Client) AllocateVector(n int) ([]float32, error) {
 	if n < 1 || n > collective.ElementsMax {
-		return nil, fmt.Errorf("a vector of %d elements, want 1 to %d", n, uint64(collective.ElementsMax))
+		return nil, fmt.Errorf("AllocateVector() called with %d elements, want 1 to %d", n, uint64(collective.ElementsMax))
 	}
 	fd, err := createSharedMemory()
 	if err != nil {
-		return nil, fmt.Errorf("make shared memory: %w", err)
+		return nil, fmt.Errorf("create shared memory: %w", err)
 	}
 	if err := unix.Ftruncate(fd, int64(4*n)); err != nil {
 		unix.Close(fd)
-		return nil, fmt.Errorf("make %d bytes of shared memory: %w", 4*n, err)
+		return nil, fmt.Errorf("resize shared memory to %d bytes: %w", 4*n, err)
 	}
 	id := uint32(len(cl.segments) + 1)
 	_, _, sent := cl.conn.WriteMsgUnix(request{Kind: kindMap, Segment: id, Count: uint64(4 * n)}.encode(), unix.UnixRights(fd), nil)
@@ -176,7 +176,7 @@ func (cl *Client) locateVector(v []float32) (segment uint32, offset uint64, err 
 			return uint32(i + 1), uint64(at - from), nil
 		}
 	}
-	return 0, 0, errors.New("the vector does not lie in memory that Floats gave")
+	return 0, 0, errors.New("the vector does not come from AllocateVector")
 }
 
 // requestCollective sends a collective request to the hub and waits for the collective to finish.
@@ -187,12 +187,12 @@ func (cl *Client) requestCollective(ctx context.Context, r request, v, residual 
 	r.Kind, r.Count = kindCollective, uint64(len(v))
 	if len(v) > 0 {
 		if r.Segment, r.Offset, err = cl.locateVector(v); err != nil {
-			return fmt.Errorf("%s: %w", r.Operation, err)
+			return fmt.Errorf("locate the vector for %s: %w", r.Operation, err)
 		}
 	}
 	if residual != nil {
 		if r.ResidualSegment, r.ResidualOffset, err = cl.locateVector(residual); err != nil || len(residual) != len(v) {
-			return fmt.Errorf("%s: the residual must be as long as the vector and lie in memory that Floats gave", r.Operation)
+			return fmt.Errorf("%s: the residual must be as long as the vector and come from AllocateVector", r.Operation)
 		}
 	}
 	if _, err = cl.conn.Write(r.encode()); err == nil {
