@@ -6,8 +6,8 @@ import (
 	"testing"
 )
 
-// addrsOf parses space-separated IP addresses. A "-" yields the zero address.
-func addrsOf(text string) (out []netip.Addr) {
+// parseAddrs parses space-separated IP addresses. A "-" yields the zero address.
+func parseAddrs(text string) (out []netip.Addr) {
 	for _, word := range strings.Fields(text) {
 		a, _ := netip.ParseAddr(word)
 		out = append(out, a)
@@ -15,9 +15,9 @@ func addrsOf(text string) (out []netip.Addr) {
 	return out
 }
 
-func one(text string) netip.Addr { return append(addrsOf(text), netip.Addr{})[0] }
+func parseFirstAddr(text string) netip.Addr { return append(parseAddrs(text), netip.Addr{})[0] }
 
-func textOf(addrs []netip.Addr) string {
+func formatAddrs(addrs []netip.Addr) string {
 	var words []string
 	for _, a := range addrs {
 		words = append(words, a.String())
@@ -26,7 +26,7 @@ func textOf(addrs []netip.Addr) string {
 }
 
 func TestInterfaceAddressesAreRankedByUsability(t *testing.T) {
-	lo := NetworkInterface{"lo", true, addrsOf("127.0.0.1 ::1")}
+	lo := NetworkInterface{"lo", true, parseAddrs("127.0.0.1 ::1")}
 	for _, c := range []struct {
 		what string
 		all  []NetworkInterface
@@ -34,15 +34,15 @@ func TestInterfaceAddressesAreRankedByUsability(t *testing.T) {
 		want string
 	}{
 		{"nothing but loopback", []NetworkInterface{lo}, "-", ""},
-		{"one card", []NetworkInterface{lo, {"eth0", true, addrsOf("fe80::1 10.0.0.5 2001:db8::5")}}, "10.0.0.5", "10.0.0.5 2001:db8::5"},
-		{"a bridge that is older than the card", []NetworkInterface{lo, {"docker0", false, addrsOf("172.17.0.1")}, {"bond0", true, addrsOf("10.77.0.1")}}, "-", "10.77.0.1 172.17.0.1"},
-		{"the same with containers", []NetworkInterface{lo, {"docker0", true, addrsOf("172.17.0.1")}, {"bond0", true, addrsOf("10.77.0.1")}}, "-", "10.77.0.1 172.17.0.1"},
-		{"the second card leads out", []NetworkInterface{{"ib0", true, addrsOf("10.9.0.1")}, {"eth0", true, addrsOf("10.1.0.1")}}, "10.1.0.1", "10.1.0.1 10.9.0.1"},
-		{"the first card has no cable", []NetworkInterface{{"eth0", false, addrsOf("10.1.0.1")}, {"eth1", true, addrsOf("10.2.0.1")}}, "-", "10.2.0.1 10.1.0.1"},
-		{"IPv6 alone", []NetworkInterface{lo, {"eth0", true, addrsOf("2001:db8::5")}}, "2001:db8::5", "2001:db8::5"},
+		{"one card", []NetworkInterface{lo, {"eth0", true, parseAddrs("fe80::1 10.0.0.5 2001:db8::5")}}, "10.0.0.5", "10.0.0.5 2001:db8::5"},
+		{"a bridge that is older than the card", []NetworkInterface{lo, {"docker0", false, parseAddrs("172.17.0.1")}, {"bond0", true, parseAddrs("10.77.0.1")}}, "-", "10.77.0.1 172.17.0.1"},
+		{"the same with containers", []NetworkInterface{lo, {"docker0", true, parseAddrs("172.17.0.1")}, {"bond0", true, parseAddrs("10.77.0.1")}}, "-", "10.77.0.1 172.17.0.1"},
+		{"the second card leads out", []NetworkInterface{{"ib0", true, parseAddrs("10.9.0.1")}, {"eth0", true, parseAddrs("10.1.0.1")}}, "10.1.0.1", "10.1.0.1 10.9.0.1"},
+		{"the first card has no cable", []NetworkInterface{{"eth0", false, parseAddrs("10.1.0.1")}, {"eth1", true, parseAddrs("10.2.0.1")}}, "-", "10.2.0.1 10.1.0.1"},
+		{"IPv6 alone", []NetworkInterface{lo, {"eth0", true, parseAddrs("2001:db8::5")}}, "2001:db8::5", "2001:db8::5"},
 	} {
-		if got := textOf(rankInterfaceAddrs(c.all, one(c.out))); got != c.want {
-			t.Errorf("%s: %s, want %s", c.what, got, c.want)
+		if got := formatAddrs(rankInterfaceAddrs(c.all, parseFirstAddr(c.out))); got != c.want {
+			t.Errorf("%s: rankInterfaceAddrs() = %s, want %s", c.what, got, c.want)
 		}
 	}
 }
@@ -58,8 +58,8 @@ func TestAdvertisedAddressPrefersKnownOrRoutedAddress(t *testing.T) {
 		{"nobody is known", "-", "10.0.0.1 172.17.0.1", "", "10.0.0.1"},
 		{"no network yet", "10.77.0.3", "", "-", "127.0.0.1"},
 	} {
-		if got := chooseAddr(one(c.last), addrsOf(c.own), addrsOf(c.toward)); got.String() != c.want {
-			t.Errorf("%s: %s, want %s", c.what, got, c.want)
+		if got := chooseAddr(parseFirstAddr(c.last), parseAddrs(c.own), parseAddrs(c.toward)); got.String() != c.want {
+			t.Errorf("%s: chooseAddr() = %s, want %s", c.what, got, c.want)
 		}
 	}
 }
@@ -77,8 +77,8 @@ func TestAddressChangeIsDetected(t *testing.T) {
 		{"the leader is on this host", "10.0.0.1", "-", "10.0.0.1", "127.0.0.1", false},
 		{"no way is known any more", "10.0.0.1", "10.0.0.1", "", "-", false},
 	} {
-		if got := shouldChangeAddr(one(c.now), one(c.last), addrsOf(c.own), one(c.toward)); got != c.want {
-			t.Errorf("%s: %v", c.what, got)
+		if got := shouldChangeAddr(parseFirstAddr(c.now), parseFirstAddr(c.last), parseAddrs(c.own), parseFirstAddr(c.toward)); got != c.want {
+			t.Errorf("%s: shouldChangeAddr() = %v, want %v", c.what, got, c.want)
 		}
 	}
 }

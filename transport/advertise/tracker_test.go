@@ -21,7 +21,7 @@ func TestAddressFlagsOverrideDetection(t *testing.T) {
 	} {
 		w := NewAddrTracker(dir, c.advertise, c.listen, nil)
 		if got := w.Addr(99); got != c.want || w.ObserveServerContact("127.0.0.1:1") || w.CheckAddrLost(nil) {
-			t.Errorf("%+v: %q", c, got)
+			t.Errorf("case %+v: Addr() = %q, want %q and no detected address change", c, got, c.want)
 		}
 	}
 }
@@ -36,9 +36,9 @@ func TestAddressIsDetectedFromRouteToServer(t *testing.T) {
 	defer dir.Close()
 	w := NewAddrTracker(dir, "", ":7301", []string{"127.0.0.1:7300"})
 	if got := w.Addr(5); got != "127.0.0.1:5" || w.ObserveServerContact("127.0.0.1:7300") {
-		t.Errorf("with a server on this host: %s", got)
+		t.Errorf("Addr() with a server on this host = %s, want 127.0.0.1:5 and no address change", got)
 	}
 	if again := NewAddrTracker(dir, "", ":7301", nil); again.lastConfirmed != netip.MustParseAddr("127.0.0.1") {
-		t.Errorf("kept: %s", again.lastConfirmed)
+		t.Errorf("a new tracker loaded the address %s, want the saved 127.0.0.1", again.lastConfirmed)
 	}
 }

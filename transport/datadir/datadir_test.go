@@ -10,7 +10,7 @@ import (
 	"llmos/transport"
 )
 
-func open(t *testing.T, path string) *Dir {
+func openTestDir(t *testing.T, path string) *Dir {
 	t.Helper()
 	d, err := Open(path, 0o700)
 	if err != nil {
@@ -20,13 +20,13 @@ func open(t *testing.T, path string) *Dir {
 	return d
 }
 
-func agent(cluster, id string) transport.Identity {
+func agentIdentity(cluster, id string) transport.Identity {
 	return transport.Identity{ClusterID: cluster, Role: pb.MemberRole_MEMBER_ROLE_AGENT, MemberID: id}
 }
 
 func TestPrivateDataDirHasTraversableParents(t *testing.T) {
 	root := t.TempDir()
-	open(t, root+"/lib/llmos/server/")
+	openTestDir(t, root+"/lib/llmos/server/")
 	if err := os.Mkdir(root+"/reference", 0o755); err != nil { // shows the effect of the umask
 		t.Fatal(err)
 	}
@@ -49,44 +49,44 @@ func TestPrivateDataDirHasTraversableParents(t *testing.T) {
 func TestInterruptedJoinKeepsMemberIdentity(t *testing.T) {
 	path := t.TempDir()
 	for _, row := range []struct{ fresh, want transport.Identity }{
-		{agent("c-1", "n-1"), agent("c-1", "n-1")},
-		{agent("c-1", "n-2"), agent("c-1", "n-1")},
-		{agent("c-2", "n-3"), agent("c-2", "n-3")},
+		{agentIdentity("c-1", "n-1"), agentIdentity("c-1", "n-1")},
+		{agentIdentity("c-1", "n-2"), agentIdentity("c-1", "n-1")},
+		{agentIdentity("c-2", "n-3"), agentIdentity("c-2", "n-3")},
 	} {
-		d := open(t, path)
+		d := openTestDir(t, path)
 		if id, err := d.LoadIdentity(pb.MemberRole_MEMBER_ROLE_AGENT); id != nil || err != nil {
-			t.Fatalf("before the join: %v, %v", id, err)
+			t.Fatalf("LoadIdentity() before the join completed = %v, %v, want nil, nil", id, err)
 		}
 		if got, err := d.BeginJoin(row.fresh); got != row.want || err != nil {
-			t.Errorf("joining as %v: %v, %v", row.fresh, got, err)
+			t.Errorf("BeginJoin(%v) = %v, %v, want %v", row.fresh, got, err, row.want)
 		}
 		d.Close()
 	}
-	d := open(t, path)
-	if err := d.CommitIdentity(agent("c-2", "n-3")); err != nil {
+	d := openTestDir(t, path)
+	if err := d.CommitIdentity(agentIdentity("c-2", "n-3")); err != nil {
 		t.Fatal(err)
 	}
-	if id, err := d.LoadIdentity(pb.MemberRole_MEMBER_ROLE_AGENT); err != nil || *id != agent("c-2", "n-3") {
-		t.Errorf("joined: %v, %v", id, err)
+	if id, err := d.LoadIdentity(pb.MemberRole_MEMBER_ROLE_AGENT); err != nil || *id != agentIdentity("c-2", "n-3") {
+		t.Errorf("LoadIdentity() after CommitIdentity() = %v, %v, want agent n-3 of cluster c-2", id, err)
 	}
 	if _, err := os.Stat(d.Path(joiningFile)); err == nil {
-		t.Errorf("%s is still there", joiningFile)
+		t.Errorf("%s still exists after CommitIdentity(), want it removed", joiningFile)
 	}
 	if _, err := d.LoadIdentity(pb.MemberRole_MEMBER_ROLE_SERVER); err == nil || !strings.Contains(err.Error(), "belongs to agent n-3 of cluster c-2") {
-		t.Errorf("asked as a server: %v", err)
+		t.Errorf("LoadIdentity() as a server returned %v, want an error that the directory belongs to agent n-3", err)
 	}
 }
 
 func TestSecretFileRoundTripsAndRejectsBadContent(t *testing.T) {
-	d := open(t, t.TempDir())
+	d := openTestDir(t, t.TempDir())
 	secret := bytes.Repeat([]byte{0, 255}, SecretBytes/2)
 	if err := d.WriteSecret("secret", secret); err != nil {
 		t.Fatal(err)
 	}
 	if got, err := d.ReadSecret("secret"); err != nil || !bytes.Equal(got, secret) {
-		t.Errorf("%x, %v", got, err)
+		t.Errorf("ReadSecret() = %x, %v, want %x", got, err, secret)
 	}
-	for content, says := range map[string]string{
+	for content, wantError := range map[string]string{
 		"00ff":                              "does not contain 32 hex-encoded bytes",
 		strings.Repeat("zz", 32):            "does not contain 32 hex-encoded bytes",
 		strings.Repeat("0", maxFileBytes+1): "longer than",
@@ -94,8 +94,8 @@ func TestSecretFileRoundTripsAndRejectsBadContent(t *testing.T) {
 		if err := d.WriteFile("secret", []byte(content)); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := d.ReadSecret("secret"); err == nil || !strings.Contains(err.Error(), says) {
-			t.Errorf("%.8q…: %v, want %q", content, err, says)
+		if _, err := d.ReadSecret("secret"); err == nil || !strings.Contains(err.Error(), wantError) {
+			t.Errorf("ReadSecret() of content %.8q… returned %v, want an error that contains %q", content, err, wantError)
 		}
 	}
 }

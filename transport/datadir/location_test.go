@@ -9,7 +9,7 @@ func TestPlaceholderHardwareUUIDsAreRecognized(t *testing.T) {
 	for id, want := range map[string]bool{"": true, "00000000-0000-0000-0000-000000000000": true, "ffffffff-ffff-ffff-ffff-ffffffffffff": true,
 		"03000200-0400-0500-0006-000700080009": true, "4c4c4544-0042-3010-8051-b4c04f4c4d32": false} {
 		if isPlaceholderUUID(id) != want {
-			t.Errorf("%q", id)
+			t.Errorf("isPlaceholderUUID(%q) = %v, want %v", id, !want, want)
 		}
 	}
 }
@@ -23,7 +23,7 @@ func TestDirectoryFileIDSurvivesRename(t *testing.T) {
 	}
 	first := CurrentLocation(dir + "/a")
 	if first.FileID == "" || first.BootID == "" || InodeFromFileID(first.FileID) == "" {
-		t.Fatalf("%+v", first)
+		t.Fatalf("CurrentLocation() = %+v, want a boot ID and a file ID with an inode", first)
 	}
 	if err := os.Rename(dir+"/a", dir+"/b"); err != nil {
 		t.Fatal(err)
@@ -32,9 +32,9 @@ func TestDirectoryFileIDSurvivesRename(t *testing.T) {
 		t.Fatal(err)
 	}
 	if current := CurrentLocation(dir + "/b"); current.FileID != first.FileID || InodeFromFileID(current.FileID) != InodeFromFileID(first.FileID) {
-		t.Errorf("renamed: %+v, was %+v", current, first)
+		t.Errorf("CurrentLocation() after a rename = %+v, want the file ID of %+v", current, first)
 	}
 	if current := CurrentLocation(dir + "/a"); current.FileID == first.FileID || InodeFromFileID(current.FileID) == InodeFromFileID(first.FileID) {
-		t.Errorf("another of its name: %+v, was %+v", current, first)
+		t.Errorf("CurrentLocation() of a new directory with the old name = %+v, want a file ID different from %+v", current, first)
 	}
 }

@@ -21,7 +21,7 @@ import (
 	"llmos/transport/objstore"
 )
 
-func must(t *testing.T, err error) {
+func mustSucceed(t *testing.T, err error) {
 	t.Helper()
 	if err != nil {
 		t.Fatal(err)
@@ -32,25 +32,25 @@ func must(t *testing.T, err error) {
 func newStore(t *testing.T) (*Store, string) {
 	dir := t.TempDir()
 	s, err := Open(dir)
-	must(t, err)
+	mustSucceed(t, err)
 	return s, dir
 }
 
 // newStep returns a checkpoint directory with the given weights, as a version and as open content.
 func newStep(t *testing.T, jobID string, originMS, step int64, weights []byte) (*pb.StoredVersion, *chunk.Content) {
 	dir := t.TempDir()
-	must(t, os.Mkdir(filepath.Join(dir, "step"), 0o755))
-	must(t, os.WriteFile(filepath.Join(dir, "step", "weights ü.pt"), weights, 0o644))
-	must(t, os.WriteFile(filepath.Join(dir, "step", "empty"), nil, 0o644))
+	mustSucceed(t, os.Mkdir(filepath.Join(dir, "step"), 0o755))
+	mustSucceed(t, os.WriteFile(filepath.Join(dir, "step", "weights ü.pt"), weights, 0o644))
+	mustSucceed(t, os.WriteFile(filepath.Join(dir, "step", "empty"), nil, 0o644))
 	root, err := os.OpenRoot(dir)
-	must(t, err)
+	mustSucceed(t, err)
 	defer root.Close()
 	node, err := chunk.OpenStore(t.TempDir(), chunk.Limits{})
-	must(t, err)
+	mustSucceed(t, err)
 	m, err := node.Add(t.Context(), chunk.Source{Root: root, Path: "step", OwnerUID: -1})
-	must(t, err)
+	mustSucceed(t, err)
 	c, err := node.Open(m.Digest())
-	must(t, err)
+	mustSucceed(t, err)
 	t.Cleanup(func() { _ = c.Close() })
 	d := m.Digest()
 	return &pb.StoredVersion{Queue: "vision/detection", JobName: "train", JobId: jobID, OriginMs: originMS, Number: step, TimeMs: originMS + step,
@@ -60,8 +60,8 @@ func newStep(t *testing.T, jobID string, originMS, step int64, weights []byte) (
 func storeStep(t *testing.T, s *Store, jobID string, originMS, step int64, weights string) {
 	t.Helper()
 	v, c := newStep(t, jobID, originMS, step, []byte(weights))
-	must(t, s.UploadPart(t.Context(), v, v.Parts[0], c))
-	must(t, s.Commit(t.Context(), v, 2))
+	mustSucceed(t, s.UploadPart(t.Context(), v, v.Parts[0], c))
+	mustSucceed(t, s.Commit(t.Context(), v, 2))
 }
 
 func pullWeights(t *testing.T, s *Store, v *pb.StoredVersion) ([]byte, error) {
@@ -98,25 +98,25 @@ func TestInterruptedUploadResumesAndIsInvisibleUntilCommitted(t *testing.T) {
 	objects := &fullStore{Store: s.objects, failSuffix: "/2"}
 	s.objects = objects
 	if err := s.UploadPart(t.Context(), v, v.Parts[0], c); !errors.Is(err, errFull) {
-		t.Fatalf("got %v", err)
+		t.Fatalf("UploadPart() to a full store returned %v, want errFull", err)
 	}
 	if err := s.Commit(t.Context(), v, 1); err == nil {
-		t.Error("an incomplete version was committed")
+		t.Error("Commit() of an incomplete version succeeded, want an error")
 	}
 	query := Query{Queue: v.Queue, Job: "train"}
 	if _, err := s.Find(t.Context(), query, 1); fault.Kind(err) != pb.ErrorKind_ERROR_KIND_NOT_FOUND {
-		t.Errorf("got %v", err)
+		t.Errorf("Find() before the commit returned %v, want a NOT_FOUND error", err)
 	}
 	objects.failSuffix = "none"
-	must(t, s.UploadPart(t.Context(), v, v.Parts[0], c))
+	mustSucceed(t, s.UploadPart(t.Context(), v, v.Parts[0], c))
 	if n := objects.puts.Load(); n != 4 {
-		t.Errorf("%d objects were written, want 3 blocks and the manifest", n)
+		t.Errorf("the two uploads wrote %d objects, want 3 blocks and the manifest", n)
 	}
-	must(t, s.Commit(t.Context(), v, 1))
+	mustSucceed(t, s.Commit(t.Context(), v, 1))
 	found, err := s.Find(t.Context(), query, 1)
-	must(t, err)
+	mustSucceed(t, err)
 	if got, err := pullWeights(t, s, found[0]); err != nil || !bytes.Equal(got, weights) {
-		t.Errorf("the download differs: %v", err)
+		t.Errorf("Pull() returned error %v or different data, want the uploaded weights", err)
 	}
 }
 
@@ -125,12 +125,12 @@ func TestJobDeletesOnlyItsOwnOldSteps(t *testing.T) {
 	s, dir := newStore(t)
 	storeStep(t, s, "train-1", 1000, 9, "first cluster")
 	abandoned, c := newStep(t, "train-1", 2000, 1, []byte("abandoned"))
-	must(t, s.UploadPart(t.Context(), abandoned, abandoned.Parts[0], c))
+	mustSucceed(t, s.UploadPart(t.Context(), abandoned, abandoned.Parts[0], c))
 	for _, name := range []string{"0", manifestObject} {
-		must(t, os.Chtimes(filepath.Join(dir, partDir(abandoned, abandoned.Parts[0]), name), time.Time{}, time.Unix(1, 0)))
+		mustSucceed(t, os.Chtimes(filepath.Join(dir, partDir(abandoned, abandoned.Parts[0]), name), time.Time{}, time.Unix(1, 0)))
 	}
 	inProgress, c := newStep(t, "train-1", 2000, 8, []byte("in progress"))
-	must(t, s.UploadPart(t.Context(), inProgress, inProgress.Parts[0], c))
+	mustSucceed(t, s.UploadPart(t.Context(), inProgress, inProgress.Parts[0], c))
 	for step, weights := range []string{"old", "same", "same", "new"} {
 		storeStep(t, s, "train-1", 2000, int64(step+2), weights)
 	}
@@ -142,22 +142,22 @@ func TestJobDeletesOnlyItsOwnOldSteps(t *testing.T) {
 	} {
 		query.Queue = "vision/detection"
 		found, err := s.Find(t.Context(), query, 10)
-		must(t, err)
+		mustSucceed(t, err)
 		got := ""
 		for _, v := range found {
 			weights, err := pullWeights(t, s, v)
-			must(t, err)
+			mustSucceed(t, err)
 			got += fmt.Sprintf("%d=%s ", v.Number, weights)
 		}
 		if got != want {
-			t.Errorf("%+v: got %q, want %q", query, got, want)
+			t.Errorf("Find(%+v) returned the steps %q, want %q", query, got, want)
 		}
 	}
 	if left, err := s.list(t.Context(), runDir(abandoned)); err != nil || len(left) != 6 {
-		t.Errorf("got %v (%v), want two objects each for steps 4, 5 and 8", left, err)
+		t.Errorf("list() of the run's directory = %v, %v, want two objects each for steps 4, 5 and 8", left, err)
 	}
 	if _, err := s.Find(t.Context(), Query{Queue: "vision", Job: "train"}, 1); err == nil {
-		t.Error("the parent queue has the checkpoints of its child")
+		t.Error("Find() in the parent queue found its child's checkpoints, want an error")
 	}
 }
 
@@ -174,16 +174,16 @@ func TestDamagedStoreGivesErrorInsteadOfWrongData(t *testing.T) {
 	} {
 		s, dir := newStore(t)
 		v, c := newStep(t, "train-1", 1000, 1, []byte("weights"))
-		must(t, s.UploadPart(t.Context(), v, v.Parts[0], c))
-		must(t, s.Commit(t.Context(), v, 0))
+		mustSucceed(t, s.UploadPart(t.Context(), v, v.Parts[0], c))
+		mustSucceed(t, s.Commit(t.Context(), v, 0))
 		content := filepath.Join(dir, partDir(v, v.Parts[0]))
-		must(t, damage(filepath.Join(content, "0"), filepath.Join(content, manifestObject), filepath.Join(dir, versionObject(v))))
+		mustSucceed(t, damage(filepath.Join(content, "0"), filepath.Join(content, manifestObject), filepath.Join(dir, versionObject(v))))
 		found, err := s.Find(t.Context(), Query{Queue: v.Queue, Job: "train"}, 1)
 		if err == nil {
 			_, err = pullWeights(t, s, found[0])
 		}
 		if fault.Kind(err) != pb.ErrorKind_ERROR_KIND_NOT_FOUND || !strings.Contains(err.Error(), "in the store is missing or corrupt") {
-			t.Errorf("%s: got %v", name, err)
+			t.Errorf("%s: finding and pulling the version returned %v, want a NOT_FOUND error about a missing or corrupt object", name, err)
 		}
 	}
 }
@@ -191,9 +191,9 @@ func TestDamagedStoreGivesErrorInsteadOfWrongData(t *testing.T) {
 func TestMissingDirectoryIsNotCreated(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "unmounted")
 	if _, err := Open(dir); err == nil {
-		t.Error("a store was opened")
+		t.Error("Open() of a missing directory succeeded, want an error")
 	}
 	if _, err := os.Stat(dir); err == nil {
-		t.Error("the directory was created")
+		t.Error("Open() created the missing directory, want it not created")
 	}
 }

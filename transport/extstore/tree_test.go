@@ -29,20 +29,21 @@ import (
 	"llmos/transport/objstore"
 )
 
-var layouts = map[string]func(*Store, context.Context, *pb.StoredVersion, *pb.StoredPart, *chunk.Content) error{
+var uploadFuncsByLayout = map[string]func(*Store, context.Context, *pb.StoredVersion, *pb.StoredPart, *chunk.Content) error{
 	"block": (*Store).UploadPart,
 	"tree":  (*Store).UploadTreePart,
 }
 
-// observedStore counts the written bytes. It calls the hooks that are set before it changes an object.
+// observedStore counts the written bytes. It calls the hooks that are set before it changes an
+// object.
 type observedStore struct {
 	objstore.Store
 	sent                    atomic.Int64
 	beforePut, beforeDelete func(name string)
 }
 
-// observe returns a second client of s.
-func observe(s *Store) (*Store, *observedStore) {
+// newObservedClient returns a second client of s.
+func newObservedClient(s *Store) (*Store, *observedStore) {
 	objects := &observedStore{Store: s.objects}
 	return &Store{s.location, objects}, objects
 }
@@ -62,63 +63,63 @@ func (s *observedStore) Delete(ctx context.Context, name string) error {
 	return s.Store.Delete(ctx, name)
 }
 
-// tree is a version whose part is a directory tree.
-type tree struct {
+// treeVersion is a version whose part is a directory tree.
+type treeVersion struct {
 	version *pb.StoredVersion
 	content *chunk.Content
 	files   fstest.MapFS
 }
 
-func newTree(t *testing.T, step int64, files fstest.MapFS) tree {
+func newTreeVersion(t *testing.T, step int64, files fstest.MapFS) treeVersion {
 	dir := t.TempDir()
-	must(t, os.CopyFS(filepath.Join(dir, "out"), files))
+	mustSucceed(t, os.CopyFS(filepath.Join(dir, "out"), files))
 	root, err := os.OpenRoot(dir)
-	must(t, err)
+	mustSucceed(t, err)
 	defer root.Close()
 	node, err := chunk.OpenStore(t.TempDir(), chunk.Limits{})
-	must(t, err)
+	mustSucceed(t, err)
 	m, err := node.Add(t.Context(), chunk.Source{Root: root, Path: "out", OwnerUID: -1})
-	must(t, err)
+	mustSucceed(t, err)
 	c, err := node.Open(m.Digest())
-	must(t, err)
+	mustSucceed(t, err)
 	t.Cleanup(func() { _ = c.Close() })
 	d := m.Digest()
 	v := &pb.StoredVersion{Queue: trainQuery.Queue, JobName: "train", JobId: "train-1", OriginMs: 1000, Number: step, TimeMs: 1000 + step}
 	v.Parts = []*pb.StoredPart{{Name: m.Name(), ManifestSha256: d[:]}}
-	return tree{v, c, maps.Clone(files)}
+	return treeVersion{v, c, maps.Clone(files)}
 }
 
-// newSmallTree returns a tree of files that contain their own names.
-func newSmallTree(t *testing.T, step int64, names ...string) tree {
+// newSmallTreeVersion returns a tree of files that contain their own names.
+func newSmallTreeVersion(t *testing.T, step int64, names ...string) treeVersion {
 	files := fstest.MapFS{}
 	for _, name := range names {
 		files[name] = &fstest.MapFile{Data: []byte(name)}
 	}
-	return newTree(t, step, files)
+	return newTreeVersion(t, step, files)
 }
 
-func (tr tree) upload(t *testing.T, s *Store) error {
+func (tr treeVersion) uploadTo(t *testing.T, s *Store) error {
 	return s.UploadTreePart(t.Context(), tr.version, tr.version.Parts[0], tr.content)
 }
 
-// store uploads and commits the tree, and keeps no other version.
-func (tr tree) store(t *testing.T, s *Store) {
+// uploadAndCommit uploads and commits the tree, and keeps no other version.
+func (tr treeVersion) uploadAndCommit(t *testing.T, s *Store) {
 	t.Helper()
-	must(t, tr.upload(t, s))
-	must(t, s.Commit(t.Context(), tr.version, 1))
+	mustSucceed(t, tr.uploadTo(t, s))
+	mustSucceed(t, s.Commit(t.Context(), tr.version, 1))
 }
 
-func (tr tree) pull(t *testing.T, s *Store) (dir string, err error) {
+func (tr treeVersion) pullFrom(t *testing.T, s *Store) (dir string, err error) {
 	dest := t.TempDir()
 	open := s.PartReader(tr.version, tr.version.Parts[0])
 	err = clienttransfer.Pull(t.Context(), clienttransfer.PullRequest{Digest: tr.content.Manifest().Digest(), DestDir: dest, Name: "out", OpenStream: open})
 	return filepath.Join(dest, "out"), err
 }
 
-func (tr tree) checkPull(t *testing.T, s *Store) {
+func (tr treeVersion) checkPull(t *testing.T, s *Store) {
 	t.Helper()
-	dir, err := tr.pull(t, s)
-	must(t, err)
+	dir, err := tr.pullFrom(t, s)
+	mustSucceed(t, err)
 	for name, want := range tr.files {
 		if got, err := os.ReadFile(filepath.Join(dir, name)); err != nil || !bytes.Equal(got, want.Data) {
 			t.Fatalf("Pull() wrote %d bytes to %s (%v), want the %d uploaded bytes", len(got), name, err, len(want.Data))
@@ -126,9 +127,9 @@ func (tr tree) checkPull(t *testing.T, s *Store) {
 	}
 }
 
-// ageFiles makes all files below dir old enough to count as abandoned.
-func ageFiles(t *testing.T, dir string) {
-	must(t, filepath.WalkDir(dir, func(name string, _ fs.DirEntry, err error) error {
+// backdateFiles makes all files below dir old enough to count as abandoned.
+func backdateFiles(t *testing.T, dir string) {
+	mustSucceed(t, filepath.WalkDir(dir, func(name string, _ fs.DirEntry, err error) error {
 		return errors.Join(err, os.Chtimes(name, time.Time{}, time.Unix(1, 0)))
 	}))
 }
@@ -137,19 +138,19 @@ func ageFiles(t *testing.T, dir string) {
 func checkNoUnusedObjects(t *testing.T, s *Store) {
 	t.Helper()
 	versions, err := s.Find(t.Context(), trainQuery, 10)
-	must(t, err)
+	mustSucceed(t, err)
 	used := map[string]bool{}
 	for _, v := range versions {
 		used[versionObject(v)] = true
 		used[partDir(v, v.Parts[0])] = true
 		shared, err := s.sharedObjectsOf(t.Context(), v, v.Parts)
-		must(t, err)
+		mustSucceed(t, err)
 		for o := range shared {
 			used[sharedObjectsDir(v)+o.Name] = true
 		}
 	}
 	objects, err := s.list(t.Context(), "")
-	must(t, err)
+	mustSucceed(t, err)
 	for _, o := range objects {
 		if !used[o.Name] && !used[path.Dir(o.Name)+"/"] {
 			t.Errorf("Commit() left the unused object %s, want none", o.Name)
@@ -171,10 +172,10 @@ func TestTreeUploadSendsOnlyNewSave(t *testing.T) {
 				t.Skip("slow test; run make test-all")
 			}
 			base, _ := newStore(t)
-			s, objects := observe(base)
+			s, objects := newObservedClient(base)
 			random := rand.NewChaCha8([32]byte{})
 			files := fstest.MapFS{}
-			var tr tree
+			var tr treeVersion
 			var saveBytes int64
 			for step := 1; step <= 22; step++ {
 				saveBytes = 0
@@ -189,9 +190,9 @@ func TestTreeUploadSendsOnlyNewSave(t *testing.T) {
 				if step < 20 && step != 7 { // a slow store skips versions
 					continue
 				}
-				tr = newTree(t, int64(step), files)
+				tr = newTreeVersion(t, int64(step), files)
 				objects.sent.Store(0)
-				tr.store(t, s)
+				tr.uploadAndCommit(t, s)
 				if sent := objects.sent.Load(); step > 20 && sent > saveBytes*11/10 {
 					t.Errorf("UploadTreePart() and Commit() sent %d bytes for step %d, want at most 1.1 times %d", sent, step, saveBytes)
 				}
@@ -204,12 +205,12 @@ func TestTreeUploadSendsOnlyNewSave(t *testing.T) {
 
 func TestTreeUploadSendsRepeatedAndRenamedBlocksOnce(t *testing.T) {
 	base, _ := newStore(t)
-	s, objects := observe(base)
+	s, objects := newObservedClient(base)
 	weights := &fstest.MapFile{Data: make([]byte, blockBytes+1000)}
 	_, _ = rand.NewChaCha8([32]byte{}).Read(weights.Data)
-	newTree(t, 1, fstest.MapFS{"last": weights}).store(t, s)
-	tr := newTree(t, 2, fstest.MapFS{"best": weights, "copy": weights})
-	tr.store(t, s)
+	newTreeVersion(t, 1, fstest.MapFS{"last": weights}).uploadAndCommit(t, s)
+	tr := newTreeVersion(t, 2, fstest.MapFS{"best": weights, "copy": weights})
+	tr.uploadAndCommit(t, s)
 	tr.checkPull(t, s)
 	if sent := objects.sent.Load(); sent > blockBytes*11/10 {
 		t.Errorf("UploadTreePart() sent %d bytes, want one copy of %d bytes", sent, len(weights.Data))
@@ -220,16 +221,16 @@ func TestPruningKeepsObjectsOfRunningUpload(t *testing.T) {
 	// The upload reuses the file a. Another node drops the last version with that file.
 	for _, pruneBefore := range []string{".gz", "/" + manifestObject, ".json"} {
 		s, dir := newStore(t)
-		newSmallTree(t, 1, "a").store(t, s)
-		ageFiles(t, dir)
-		uploader, objects := observe(s)
+		newSmallTreeVersion(t, 1, "a").uploadAndCommit(t, s)
+		backdateFiles(t, dir)
+		uploader, objects := newObservedClient(s)
 		objects.beforePut = func(name string) {
 			if strings.HasSuffix(name, pruneBefore) {
-				newSmallTree(t, 2, "b").store(t, s)
+				newSmallTreeVersion(t, 2, "b").uploadAndCommit(t, s)
 			}
 		}
-		running := newSmallTree(t, 3, "a", "c")
-		running.store(t, uploader)
+		running := newSmallTreeVersion(t, 3, "a", "c")
+		running.uploadAndCommit(t, uploader)
 		running.checkPull(t, s)
 	}
 }
@@ -237,45 +238,45 @@ func TestPruningKeepsObjectsOfRunningUpload(t *testing.T) {
 func TestPruningSparesUploadThatStartsBeforeItsClaim(t *testing.T) {
 	s, _ := newStore(t)
 	weights := &fstest.MapFile{Data: bytes.Repeat([]byte("w"), smallFileBytes)}
-	newTree(t, 1, fstest.MapFS{"weights": weights}).store(t, s)
-	late := newTree(t, 3, fstest.MapFS{"weights": weights})
-	pruner, objects := observe(s)
+	newTreeVersion(t, 1, fstest.MapFS{"weights": weights}).uploadAndCommit(t, s)
+	late := newTreeVersion(t, 3, fstest.MapFS{"weights": weights})
+	pruner, objects := newObservedClient(s)
 	objects.beforePut = func(name string) {
 		if strings.Contains(name, deleteClaimPrefix) {
-			must(t, late.upload(t, s))
+			mustSucceed(t, late.uploadTo(t, s))
 		}
 	}
-	newSmallTree(t, 2, "b").store(t, pruner)
-	must(t, s.Commit(t.Context(), late.version, 1))
+	newSmallTreeVersion(t, 2, "b").uploadAndCommit(t, pruner)
+	mustSucceed(t, s.Commit(t.Context(), late.version, 1))
 	late.checkPull(t, s)
 }
 
 func TestUploadFailsWhileItsObjectsAreBeingDeleted(t *testing.T) {
 	s, _ := newStore(t)
-	newSmallTree(t, 1, "a").store(t, s)
-	late := newSmallTree(t, 3, "a")
-	pruner, objects := observe(s)
+	newSmallTreeVersion(t, 1, "a").uploadAndCommit(t, s)
+	late := newSmallTreeVersion(t, 3, "a")
+	pruner, objects := newObservedClient(s)
 	var once sync.Once
 	var err error
 	objects.beforeDelete = func(name string) {
 		if strings.HasPrefix(name, sharedObjectsDir(late.version)) {
-			once.Do(func() { err = late.upload(t, s) })
+			once.Do(func() { err = late.uploadTo(t, s) })
 		}
 	}
-	newSmallTree(t, 2, "b").store(t, pruner)
+	newSmallTreeVersion(t, 2, "b").uploadAndCommit(t, pruner)
 	if err == nil {
 		t.Error("UploadTreePart() succeeded during the deletion, want an error")
 	}
-	late.store(t, s)
+	late.uploadAndCommit(t, s)
 	late.checkPull(t, s)
 }
 
 func TestAbandonedUploadIsPrunedAndCannotBeCommitted(t *testing.T) {
 	s, dir := newStore(t)
-	abandoned := newSmallTree(t, 1, "a")
-	must(t, abandoned.upload(t, s))
-	ageFiles(t, dir)
-	newSmallTree(t, 2, "b").store(t, s)
+	abandoned := newSmallTreeVersion(t, 1, "a")
+	mustSucceed(t, abandoned.uploadTo(t, s))
+	backdateFiles(t, dir)
+	newSmallTreeVersion(t, 2, "b").uploadAndCommit(t, s)
 	checkNoUnusedObjects(t, s)
 	if err := s.Commit(t.Context(), abandoned.version, 1); err == nil {
 		t.Error("Commit() accepted a pruned upload, want an error")
@@ -285,25 +286,25 @@ func TestAbandonedUploadIsPrunedAndCannotBeCommitted(t *testing.T) {
 func TestDamagedSharedObjectIsReportedAndUploadedAgain(t *testing.T) {
 	for _, pattern := range []string{"*.gz", "*[^z]"} {
 		s, dir := newStore(t)
-		first := newSmallTree(t, 1, "first")
-		first.store(t, s)
+		first := newSmallTreeVersion(t, 1, "first")
+		first.uploadAndCommit(t, s)
 		names, err := filepath.Glob(filepath.Join(dir, sharedObjectsDir(first.version), pattern))
-		must(t, err)
-		must(t, os.Truncate(names[0], 1))
-		if _, err := first.pull(t, s); fault.Kind(err) != pb.ErrorKind_ERROR_KIND_NOT_FOUND {
+		mustSucceed(t, err)
+		mustSucceed(t, os.Truncate(names[0], 1))
+		if _, err := first.pullFrom(t, s); fault.Kind(err) != pb.ErrorKind_ERROR_KIND_NOT_FOUND {
 			t.Errorf("Pull() with a damaged %s returned %v, want NOT_FOUND", pattern, err)
 		}
 		if err := s.Commit(t.Context(), first.version, 1); err == nil {
 			t.Errorf("Commit() with a damaged %s succeeded, want an error", pattern)
 		}
-		second := newSmallTree(t, 2, "first", "second")
-		second.store(t, s)
+		second := newSmallTreeVersion(t, 2, "first", "second")
+		second.uploadAndCommit(t, s)
 		second.checkPull(t, s)
 	}
 }
 
 func TestInvalidIndexIsRejected(t *testing.T) {
-	m := newSmallTree(t, 1, "four").content.Manifest()
+	m := newSmallTreeVersion(t, 1, "four").content.Manifest()
 	for _, e := range []extent{{1, 0, 4}, {-1, 0, 4}, {0, -1, 4}, {0, 1, 4}, {0, 0, 3}, {0, 0, 5}, {0, 0, -4}, {0, math.MaxInt, 4}} {
 		invalid := treeIndex{Objects: []sharedObject{{"name", 4}}, Chunks: []extent{e}}
 		index, err := decodeTreeIndex(invalid.encode())
@@ -319,12 +320,12 @@ func TestInvalidIndexIsRejected(t *testing.T) {
 // TestReleasedBlockLayoutIsReadableAndPrunable uses a store that commit 0242e3b9 wrote.
 func TestReleasedBlockLayoutIsReadableAndPrunable(t *testing.T) {
 	s, dir := newStore(t)
-	must(t, os.CopyFS(dir, os.DirFS("testdata/block_layout")))
+	mustSucceed(t, os.CopyFS(dir, os.DirFS("testdata/block_layout")))
 	checkSteps(t, s, "2=second 1=first", 0)
 	for i, want := range []string{"3=tree 2=second", "4=tree 3=tree"} {
 		v, c := newStep(t, "train-1", 1000, int64(i+3), []byte("tree"))
-		must(t, s.UploadTreePart(t.Context(), v, v.Parts[0], c))
-		must(t, s.Commit(t.Context(), v, 2))
+		mustSucceed(t, s.UploadTreePart(t.Context(), v, v.Parts[0], c))
+		mustSucceed(t, s.Commit(t.Context(), v, 2))
 		checkSteps(t, s, want, 0)
 		checkNoUnusedObjects(t, s)
 	}
@@ -332,31 +333,31 @@ func TestReleasedBlockLayoutIsReadableAndPrunable(t *testing.T) {
 
 func TestBlockLayoutKeepsReleasedBoundariesAndIsNotConverted(t *testing.T) {
 	s, _ := newStore(t)
-	tr := newTree(t, 1, fstest.MapFS{"a": {Data: []byte("a")}, "b": {Data: bytes.Repeat([]byte("b"), 16<<20+5)}})
+	tr := newTreeVersion(t, 1, fstest.MapFS{"a": {Data: []byte("a")}, "b": {Data: bytes.Repeat([]byte("b"), 16<<20+5)}})
 	v := tr.version
-	must(t, s.UploadPart(t.Context(), v, v.Parts[0], tr.content))
-	tr.store(t, s)
+	mustSucceed(t, s.UploadPart(t.Context(), v, v.Parts[0], tr.content))
+	tr.uploadAndCommit(t, s)
 	got, err := s.listSizes(t.Context(), partDir(v, v.Parts[0]))
-	must(t, err)
+	mustSucceed(t, err)
 	want := map[string]int{"0": 16<<20 + 1, "1": 5, manifestObject: len(tr.content.Manifest().Encode())}
 	if !maps.Equal(got, want) {
-		t.Errorf("the uploads wrote %v, want %v", got, want)
+		t.Errorf("object sizes after the uploads = %v, want %v", got, want)
 	}
 }
 
 func TestUploadToBucketReportsCorruptLocalChunk(t *testing.T) {
-	for layout, upload := range layouts {
+	for layout, upload := range uploadFuncsByLayout {
 		s, err := Open(fakes3.NewBucket(t))
-		must(t, err)
-		intact := newSmallTree(t, 1, "a", "b")
-		must(t, upload(s, t.Context(), intact.version, intact.version.Parts[0], intact.content))
-		must(t, s.Commit(t.Context(), intact.version, 1))
+		mustSucceed(t, err)
+		intact := newSmallTreeVersion(t, 1, "a", "b")
+		mustSucceed(t, upload(s, t.Context(), intact.version, intact.version.Parts[0], intact.content))
+		mustSucceed(t, s.Commit(t.Context(), intact.version, 1))
 		intact.checkPull(t, s)
 
-		corrupt := newSmallTree(t, 2, "c")
+		corrupt := newSmallTreeVersion(t, 2, "c")
 		file, err := corrupt.content.OpenChunk(0)
-		must(t, err)
-		must(t, errors.Join(file.Close(), os.Chmod(file.Name(), 0o600), os.WriteFile(file.Name(), []byte("x"), 0o600)))
+		mustSucceed(t, err)
+		mustSucceed(t, errors.Join(file.Close(), os.Chmod(file.Name(), 0o600), os.WriteFile(file.Name(), []byte("x"), 0o600)))
 		if err := upload(s, t.Context(), corrupt.version, corrupt.version.Parts[0], corrupt.content); !errors.Is(err, chunk.ErrCorrupt) {
 			t.Errorf("the %s upload returned %v, want %v", layout, err, chunk.ErrCorrupt)
 		}

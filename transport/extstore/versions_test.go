@@ -17,13 +17,13 @@ import (
 
 var trainQuery = Query{Queue: "vision/detection", Job: "train"}
 
-// deniedStore fails to read the objects whose names end in a suffix.
-type deniedStore struct {
+// readDenyingStore fails to read the objects whose names end in a suffix.
+type readDenyingStore struct {
 	objstore.Store
 	suffix string
 }
 
-func (s deniedStore) Get(ctx context.Context, name string, offset, length int64) (io.ReadCloser, error) {
+func (s readDenyingStore) Get(ctx context.Context, name string, offset, length int64) (io.ReadCloser, error) {
 	if strings.HasSuffix(name, s.suffix) {
 		return nil, objstore.ErrForbidden
 	}
@@ -34,11 +34,11 @@ func (s deniedStore) Get(ctx context.Context, name string, offset, length int64)
 func checkSteps(t *testing.T, s *Store, want string, wantUnreadable int) {
 	t.Helper()
 	l, err := s.List(t.Context(), trainQuery, 10)
-	must(t, err)
+	mustSucceed(t, err)
 	var steps []string
 	for _, v := range l.Versions {
 		weights, err := pullWeights(t, s, v)
-		must(t, err)
+		mustSucceed(t, err)
 		steps = append(steps, fmt.Sprintf("%d=%s", v.Number, weights))
 	}
 	if got := strings.Join(steps, " "); got != want || len(l.Unreadable) != wantUnreadable {
@@ -49,7 +49,7 @@ func checkSteps(t *testing.T, s *Store, want string, wantUnreadable int) {
 func newestVersion(t *testing.T, s *Store) *pb.StoredVersion {
 	t.Helper()
 	found, err := s.Find(t.Context(), trainQuery, 1)
-	must(t, err)
+	mustSucceed(t, err)
 	return found[0]
 }
 
@@ -67,8 +67,8 @@ func TestUnreadableNewestVersionIsReportedAndSkipped(t *testing.T) {
 	storeStep(t, s, "train-1", 1000, 1, "a")
 	storeStep(t, s, "train-1", 1000, 2, "b")
 	v := newestVersion(t, s)
-	must(t, os.WriteFile(filepath.Join(dir, versionsDir(v), "readme.json"), nil, 0o600))
-	must(t, os.WriteFile(filepath.Join(dir, versionObject(v)), []byte("{}"), 0o600))
+	mustSucceed(t, os.WriteFile(filepath.Join(dir, versionsDir(v), "readme.json"), nil, 0o600))
+	mustSucceed(t, os.WriteFile(filepath.Join(dir, versionObject(v)), []byte("{}"), 0o600))
 	checkSteps(t, s, "1=a", 1)
 
 	want := "the object " + versionObject(v) + " in the store is missing or corrupt: the content does not match the name; " +
@@ -82,20 +82,20 @@ func TestUnreadableNewestVersionIsReportedAndSkipped(t *testing.T) {
 }
 
 func TestPruningKeepsContentThatUnreadableVersionMayUse(t *testing.T) {
-	for layout, upload := range layouts {
+	for layout, upload := range uploadFuncsByLayout {
 		t.Run(layout, func(t *testing.T) {
 			s, dir := newStore(t)
 			healthy := s.objects
 			save := func(step int64, weights string) {
 				v, c := newStep(t, "train-1", 1000, step, []byte(weights))
-				must(t, upload(s, t.Context(), v, v.Parts[0], c))
-				must(t, s.Commit(t.Context(), v, 2))
-				ageFiles(t, dir)
+				mustSucceed(t, upload(s, t.Context(), v, v.Parts[0], c))
+				mustSucceed(t, s.Commit(t.Context(), v, 2))
+				backdateFiles(t, dir)
 			}
 			save(1, "same")
 			save(2, "other")
 			save(3, "same")
-			s.objects = deniedStore{healthy, "+3.json"}
+			s.objects = readDenyingStore{healthy, "+3.json"}
 			save(4, "d")
 			checkSteps(t, s, "4=d 2=other", 1)
 			if got := newestVersion(t, s).Number; got != 4 {
@@ -104,7 +104,7 @@ func TestPruningKeepsContentThatUnreadableVersionMayUse(t *testing.T) {
 			s.objects = healthy
 			checkSteps(t, s, "4=d 3=same 2=other", 0)
 
-			s.objects = deniedStore{healthy, "+3.json"}
+			s.objects = readDenyingStore{healthy, "+3.json"}
 			save(5, "e")
 			checkSteps(t, s, "5=e 4=d", 0)
 			checkNoUnusedObjects(t, s)
@@ -117,7 +117,7 @@ func TestListFailsIfStoreRejectsManyReads(t *testing.T) {
 	for job := range maxFailedReads + 2 {
 		storeStep(t, s, fmt.Sprint("train-", job), 1000, int64(min(job, 1)), "weights")
 	}
-	s.objects = deniedStore{s.objects, "+1.json"}
+	s.objects = readDenyingStore{s.objects, "+1.json"}
 	if _, err := s.List(t.Context(), trainQuery, 100); !errors.Is(err, objstore.ErrForbidden) {
 		t.Errorf("List() returned %v, want %v", err, objstore.ErrForbidden)
 	}

@@ -8,18 +8,19 @@ import (
 	"testing"
 )
 
-func number(i int) Event {
+func joinedEvent(i int) Event {
 	return Event{Kind: Joined, Member: Member{ID: fmt.Sprintf("n-%d", i)}}
 }
 
-// TestEventQueueOverflowTellsReaderToResync checks that the writer never blocks. A reader that falls
-// behind must receive the earliest events, a Resync event, and then the later events in order.
+// TestEventQueueOverflowTellsReaderToResync checks that the writer never blocks. A reader that
+// falls behind must receive the earliest events, a Resync event, and then the later events in
+// order.
 func TestEventQueueOverflowTellsReaderToResync(t *testing.T) {
 	e := newEventQueue()
 	defer e.close()
 	const written = 3*maxQueuedEvents + maxQueuedEvents/2
 	for i := range written {
-		e.push(number(i))
+		e.push(joinedEvent(i))
 	}
 	last := -1
 	resyncs := 0
@@ -34,16 +35,16 @@ func TestEventQueueOverflowTellsReaderToResync(t *testing.T) {
 			t.Fatal(err)
 		}
 		if i <= last {
-			t.Fatalf("event %d after %d", i, last)
+			t.Fatalf("the queue delivered event %d after event %d, want increasing order", i, last)
 		}
 		if i != last+1 && resyncs == 0 {
-			t.Fatalf("event %d after %d without a resync", i, last)
+			t.Fatalf("the queue delivered event %d after event %d, want a Resync event before the gap", i, last)
 		}
 		last = i
 	}
 	// A first Resync may have left the queue before the queue overflowed again.
 	if resyncs < 1 || resyncs > 2 {
-		t.Fatalf("%d resyncs, want 1 or 2", resyncs)
+		t.Fatalf("the queue delivered %d Resync events, want 1 or 2", resyncs)
 	}
 }
 
@@ -51,9 +52,9 @@ func TestEventQueueDeliversAllEventsInOrder(t *testing.T) {
 	e := newEventQueue()
 	defer e.close()
 	for i := range 4 * maxQueuedEvents {
-		e.push(number(i))
-		if got := <-e.out; got != number(i) {
-			t.Fatalf("event is %v, want %d", got, i)
+		e.push(joinedEvent(i))
+		if got := <-e.out; got != joinedEvent(i) {
+			t.Fatalf("the queue delivered %v, want event %d", got, i)
 		}
 	}
 }
@@ -67,11 +68,11 @@ func TestMemberlistLoggerHidesDebugAndInfo(t *testing.T) {
 	log.Printf("[ERR] memberlist: Failed to send")
 	got := out.String()
 	if strings.Contains(got, "Stream") || strings.Contains(got, "Suspect") {
-		t.Errorf("chatter is logged:\n%s", got)
+		t.Errorf("the log contains memberlist's debug or info messages, want them hidden:\n%s", got)
 	}
 	for _, want := range []string{`level=INFO msg="gossip: Refuting a dead message"`, `level=INFO msg="gossip: Failed to send"`} {
 		if !strings.Contains(got, want) {
-			t.Errorf("%s is missing:\n%s", want, got)
+			t.Errorf("the log lacks the line %s:\n%s", want, got)
 		}
 	}
 }
@@ -80,10 +81,10 @@ func TestMemberMetadataEncodingEnforcesSizeLimit(t *testing.T) {
 	m := wireMeta{Cluster: "c-1", Role: 2, Name: strings.Repeat("x", 440), Addr: "10.0.0.1:7301"}
 	b, err := encodeMeta(m)
 	if err != nil || len(b) > MaxMetaBytes {
-		t.Fatalf("%d bytes, %v", len(b), err)
+		t.Fatalf("encodeMeta() returned %d bytes and error %v, want at most %d bytes", len(b), err, MaxMetaBytes)
 	}
 	m.Name = strings.Repeat("x", 480)
 	if _, err := encodeMeta(m); err == nil {
-		t.Fatal("too long a name is accepted")
+		t.Fatal("encodeMeta() with a 480-byte name succeeded, want an error")
 	}
 }

@@ -1,7 +1,7 @@
 package gossip
 
-// CountsItself reports whether memberlist considers the local member alive.
-func (g *Gossip) CountsItself() bool {
+// ListsSelfAsAlive reports whether memberlist considers the local member alive.
+func (g *Gossip) ListsSelfAsAlive() bool {
 	for _, n := range g.list.Members() {
 		if n.Name == g.id {
 			return true

@@ -3,6 +3,7 @@ package gossip_test
 import (
 	"bytes"
 	"errors"
+	"fmt"
 	"io"
 	"log/slog"
 	"net"
@@ -14,21 +15,22 @@ import (
 
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/keyring"
+	"llmos/test/wait"
 	"llmos/transport"
 	"llmos/transport/gossip"
 )
 
 const (
-	cluster = "c-0123456789ab"
-	server  = pb.MemberRole_MEMBER_ROLE_SERVER
-	agent   = pb.MemberRole_MEMBER_ROLE_AGENT
+	testClusterID = "c-0123456789ab"
+	serverRole    = pb.MemberRole_MEMBER_ROLE_SERVER
+	agentRole     = pb.MemberRole_MEMBER_ROLE_AGENT
 
-	// patience is the timeout for every wait. Failure detection alone takes seconds on a busy
+	// operationTimeout limits each blocking gossip call. Such a call can take seconds on a busy
 	// machine.
-	patience = 60 * time.Second
+	operationTimeout = 60 * time.Second
 )
 
-var key = bytes.Repeat([]byte{7}, gossip.KeyBytes)
+var testGossipKey = bytes.Repeat([]byte{7}, gossip.KeyBytes)
 
 func newCA(t *testing.T, clusterID string) *keyring.CA {
 	t.Helper()
@@ -39,18 +41,18 @@ func newCA(t *testing.T, clusterID string) *keyring.CA {
 	return c
 }
 
-// peer is one gossip member and its port.
-type peer struct {
+// testMember is one gossip member and its port.
+type testMember struct {
 	*gossip.Gossip
-	port *transport.Port
-	addr string
-	kept []gossip.Event
-	stop func() // stops the member without notifying others, as if killed
+	port            *transport.Port
+	addr            string
+	unclaimedEvents []gossip.Event
+	stop            func() // stops the member without notifying others, as if killed
 }
 
-func quiet() *slog.Logger { return slog.New(slog.NewTextHandler(io.Discard, nil)) }
+func newDiscardLogger() *slog.Logger { return slog.New(slog.NewTextHandler(io.Discard, nil)) }
 
-func configure(t *testing.T, authority *keyring.CA, role pb.MemberRole, id string) (gossip.Config, func()) {
+func newMemberConfig(t *testing.T, authority *keyring.CA, role pb.MemberRole, id string) (gossip.Config, func()) {
 	t.Helper()
 	private, err := transport.GenerateKey()
 	if err != nil {
@@ -68,7 +70,7 @@ func configure(t *testing.T, authority *keyring.CA, role pb.MemberRole, id strin
 	if err != nil {
 		t.Fatal(err)
 	}
-	port, err := transport.Listen("127.0.0.1:0", creds, quiet())
+	port, err := transport.Listen("127.0.0.1:0", creds, newDiscardLogger())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -76,26 +78,26 @@ func configure(t *testing.T, authority *keyring.CA, role pb.MemberRole, id strin
 	go func() {
 		defer close(served)
 		if err := port.Serve(); err != nil {
-			t.Errorf("serve: %v", err)
+			t.Errorf("Port.Serve() failed: %v", err)
 		}
 	}()
-	cfg := gossip.Config{ID: id, Meta: gossip.Meta{Role: role, Name: "host-" + id, Addr: port.Addr().String()}, Keys: [][]byte{key},
-		ClusterID: authority.ClusterID(), Port: port, Creds: creds, Log: quiet(), Profile: gossip.Fast}
+	cfg := gossip.Config{ID: id, Meta: gossip.Meta{Role: role, Name: "host-" + id, Addr: port.Addr().String()}, Keys: [][]byte{testGossipKey},
+		ClusterID: authority.ClusterID(), Port: port, Creds: creds, Log: newDiscardLogger(), Profile: gossip.Fast}
 	return cfg, func() { port.Close(); <-served }
 }
 
-func start(t *testing.T, cfg gossip.Config, closePort func()) *peer {
+func startMember(t *testing.T, cfg gossip.Config, closePort func()) *testMember {
 	t.Helper()
 	g, err := gossip.Start(cfg)
 	if err != nil {
 		t.Fatal(err)
 	}
 	var once sync.Once
-	p := &peer{Gossip: g, port: cfg.Port, addr: cfg.Port.Addr().String()}
+	p := &testMember{Gossip: g, port: cfg.Port, addr: cfg.Port.Addr().String()}
 	p.stop = func() {
 		once.Do(func() {
 			if err := g.Close(); err != nil {
-				t.Errorf("close %s: %v", cfg.ID, err)
+				t.Errorf("Close() of member %s failed: %v", cfg.ID, err)
 			}
 			closePort()
 		})
@@ -104,47 +106,40 @@ func start(t *testing.T, cfg gossip.Config, closePort func()) *peer {
 	return p
 }
 
-func newPeer(t *testing.T, authority *keyring.CA, role pb.MemberRole, id string) *peer {
+func startNewMember(t *testing.T, authority *keyring.CA, role pb.MemberRole, id string) *testMember {
 	t.Helper()
-	cfg, closePort := configure(t, authority, role, id)
-	return start(t, cfg, closePort)
+	cfg, closePort := newMemberConfig(t, authority, role, id)
+	return startMember(t, cfg, closePort)
 }
 
-// expect returns the given event about the member id, waiting for it if necessary. Events about
-// different members are unordered, so expect saves the other events for later calls.
-func (p *peer) expect(t *testing.T, kind gossip.EventKind, id string) gossip.Event {
+// waitForEvent returns the given event about the member id, waiting for it if necessary. Events
+// about different members are unordered, so waitForEvent saves the other events for later calls.
+func (p *testMember) waitForEvent(t *testing.T, kind gossip.EventKind, id string) gossip.Event {
 	t.Helper()
-	for i, ev := range p.kept {
+	for i, ev := range p.unclaimedEvents {
 		if ev.Kind == kind && ev.Member.ID == id {
-			p.kept = append(p.kept[:i], p.kept[i+1:]...)
+			p.unclaimedEvents = append(p.unclaimedEvents[:i], p.unclaimedEvents[i+1:]...)
 			return ev
 		}
 	}
-	deadline := time.After(patience)
-	for {
-		select {
-		case ev, ok := <-p.Events():
-			if !ok {
-				t.Fatalf("the events ended before %s %s", id, kind)
-			}
-			if ev.Kind == kind && ev.Member.ID == id {
-				return ev
-			}
-			p.kept = append(p.kept, ev)
-		case <-deadline:
-			t.Fatalf("not in %s: %s %s; came: %v", patience, id, kind, p.kept)
+	what := fmt.Sprintf("the %s event of member %s", kind, id)
+	return wait.Receive(t, what, p.Events(), func(ev gossip.Event) bool {
+		if ev.Kind == kind && ev.Member.ID == id {
+			return true
 		}
-	}
+		p.unclaimedEvents = append(p.unclaimedEvents, ev)
+		return false
+	})
 }
 
-func join(t *testing.T, p *peer, addrs ...string) {
+func mustJoin(t *testing.T, p *testMember, addrs ...string) {
 	t.Helper()
 	if n, err := p.Join(addrs); err != nil || n == 0 {
-		t.Fatalf("join: %d, %v", n, err)
+		t.Fatalf("Join() = %d, %v, want at least one member contacted", n, err)
 	}
 }
 
-func ids(p *peer) string {
+func memberIDs(p *testMember) string {
 	var out []string
 	for _, m := range p.Members() {
 		out = append(out, m.ID)
@@ -153,115 +148,109 @@ func ids(p *peer) string {
 }
 
 func TestMembersDetectJoinsAndFailures(t *testing.T) {
-	authority := newCA(t, cluster)
-	a, b, c := newPeer(t, authority, server, "s-1"), newPeer(t, authority, agent, "n-1"), newPeer(t, authority, agent, "n-2")
-	join(t, b, a.addr)
-	join(t, c, a.addr)
-	a.expect(t, gossip.Joined, "n-1")
-	got := a.expect(t, gossip.Joined, "n-2").Member
-	if want := (gossip.Meta{Role: agent, Name: "host-n-2", Addr: c.addr}); got.Meta != want || got.Gossip != c.addr {
-		t.Errorf("the event shows %+v, want %+v at %s", got, want, c.addr)
+	authority := newCA(t, testClusterID)
+	a, b, c := startNewMember(t, authority, serverRole, "s-1"), startNewMember(t, authority, agentRole, "n-1"), startNewMember(t, authority, agentRole, "n-2")
+	mustJoin(t, b, a.addr)
+	mustJoin(t, c, a.addr)
+	a.waitForEvent(t, gossip.Joined, "n-1")
+	got := a.waitForEvent(t, gossip.Joined, "n-2").Member
+	if want := (gossip.Meta{Role: agentRole, Name: "host-n-2", Addr: c.addr}); got.Meta != want || got.Gossip != c.addr {
+		t.Errorf("the Joined event has member %+v, want metadata %+v and address %s", got, want, c.addr)
 	}
-	b.expect(t, gossip.Joined, "n-2")
-	c.expect(t, gossip.Joined, "n-1")
-	for _, p := range []*peer{a, b, c} {
-		if got := ids(p); got != "n-1 n-2 s-1" {
-			t.Errorf("members are %s", got)
+	b.waitForEvent(t, gossip.Joined, "n-2")
+	c.waitForEvent(t, gossip.Joined, "n-1")
+	for _, p := range []*testMember{a, b, c} {
+		if got := memberIDs(p); got != "n-1 n-2 s-1" {
+			t.Errorf("Members() = %s, want n-1 n-2 s-1", got)
 		}
 	}
 	c.stop()
-	a.expect(t, gossip.Failed, "n-2")
-	b.expect(t, gossip.Failed, "n-2")
-	if got := ids(a); got != "n-1 s-1" {
-		t.Errorf("members are %s", got)
+	a.waitForEvent(t, gossip.Failed, "n-2")
+	b.waitForEvent(t, gossip.Failed, "n-2")
+	if got := memberIDs(a); got != "n-1 s-1" {
+		t.Errorf("Members() after n-2 failed = %s, want n-1 s-1", got)
 	}
 }
 
 // TestMembershipEventsArriveInOrder has a member join, update its metadata, leave and rejoin.
 func TestMembershipEventsArriveInOrder(t *testing.T) {
-	authority := newCA(t, cluster)
-	calm := func(role pb.MemberRole, id string) *peer { // calm uses longer timeouts, so that a busy machine is not mistaken for a failed member.
-		cfg, closePort := configure(t, authority, role, id)
+	authority := newCA(t, testClusterID)
+	startWithLongTimeouts := func(role pb.MemberRole, id string) *testMember { // Long timeouts keep a busy machine from looking like a failed member.
+		cfg, closePort := newMemberConfig(t, authority, role, id)
 		cfg.Profile = gossip.LAN
-		return start(t, cfg, closePort)
+		return startMember(t, cfg, closePort)
 	}
-	a, b := calm(server, "s-1"), calm(agent, "n-1")
-	join(t, b, a.addr)
-	next := func(kind gossip.EventKind) gossip.Event {
+	a, b := startWithLongTimeouts(serverRole, "s-1"), startWithLongTimeouts(agentRole, "n-1")
+	mustJoin(t, b, a.addr)
+	nextEvent := func(kind gossip.EventKind) gossip.Event {
 		t.Helper()
-		for {
-			select {
-			case ev := <-a.Events():
-				if ev.Kind != kind {
-					t.Fatalf("the next event is %s %s, want %s", ev.Member.ID, ev.Kind, kind)
-				}
-				return ev
-			case <-time.After(patience):
-				t.Fatalf("no event %s", kind)
-			}
+		ev := wait.Receive(t, fmt.Sprintf("a %s event", kind), a.Events(), nil)
+		if ev.Kind != kind {
+			t.Fatalf("next event = %s %s, want %s", ev.Member.ID, ev.Kind, kind)
 		}
+		return ev
 	}
-	next(gossip.Joined)
-	if err := b.UpdateMeta(gossip.Meta{Role: agent, Name: "renamed", Addr: b.addr}, patience); err != nil {
+	nextEvent(gossip.Joined)
+	if err := b.UpdateMeta(gossip.Meta{Role: agentRole, Name: "renamed", Addr: b.addr}, operationTimeout); err != nil {
 		t.Fatal(err)
 	}
-	if ev := next(gossip.Updated); ev.Member.Meta.Name != "renamed" {
-		t.Errorf("the update shows %+v", ev.Member)
+	if ev := nextEvent(gossip.Updated); ev.Member.Meta.Name != "renamed" {
+		t.Errorf("the Updated event has member %+v, want the name \"renamed\"", ev.Member)
 	}
-	if err := b.Leave(patience); err != nil {
+	if err := b.Leave(operationTimeout); err != nil {
 		t.Fatal(err)
 	}
-	next(gossip.Left)
+	nextEvent(gossip.Left)
 	b.stop()
-	if got := ids(a); got != "s-1" {
-		t.Errorf("members are %s", got)
+	if got := memberIDs(a); got != "s-1" {
+		t.Errorf("Members() after n-1 left = %s, want s-1", got)
 	}
 	// The same member comes back at another address.
-	again := calm(agent, "n-1")
-	join(t, again, a.addr)
-	if ev := next(gossip.Joined); ev.Member.Meta.Addr != again.addr {
-		t.Errorf("it came back as %+v", ev.Member)
+	again := startWithLongTimeouts(agentRole, "n-1")
+	mustJoin(t, again, a.addr)
+	if ev := nextEvent(gossip.Joined); ev.Member.Meta.Addr != again.addr {
+		t.Errorf("the Joined event after the restart has member %+v, want the new address %s", ev.Member, again.addr)
 	}
 }
 
 func TestMemberWithWrongGossipKeyCannotJoin(t *testing.T) {
-	authority := newCA(t, cluster)
-	a := newPeer(t, authority, server, "s-1")
-	cfg, closePort := configure(t, authority, agent, "n-1")
+	authority := newCA(t, testClusterID)
+	a := startNewMember(t, authority, serverRole, "s-1")
+	cfg, closePort := newMemberConfig(t, authority, agentRole, "n-1")
 	cfg.Keys = [][]byte{bytes.Repeat([]byte{8}, gossip.KeyBytes)}
-	b := start(t, cfg, closePort)
+	b := startMember(t, cfg, closePort)
 	if n, err := b.Join([]string{a.addr}); err == nil {
-		t.Errorf("joined %d", n)
+		t.Errorf("Join() with a wrong gossip key contacted %d members, want an error", n)
 	}
-	if ids(a) != "s-1" || ids(b) != "n-1" {
-		t.Errorf("members are %s and %s", ids(a), ids(b))
+	if memberIDs(a) != "s-1" || memberIDs(b) != "n-1" {
+		t.Errorf("Members() after the rejected join = %s and %s, want s-1 and n-1", memberIDs(a), memberIDs(b))
 	}
 }
 
-// TestMemberOfOtherClusterCannotJoin tries a member with a different CA, and a member with the same CA but
-// a different gossip label. TestGossipAdmitsOnlyMembersOfOwnCluster covers the last check, of the cluster
-// ID in the metadata.
+// TestMemberOfOtherClusterCannotJoin tries a member with a different CA, and a member with the same
+// CA but a different gossip label. TestGossipAdmitsOnlyMembersOfOwnCluster covers the last check,
+// of the cluster ID in the metadata.
 func TestMemberOfOtherClusterCannotJoin(t *testing.T) {
-	a := newPeer(t, newCA(t, cluster), server, "s-1")
-	other := newPeer(t, newCA(t, "c-other"), server, "s-2")
+	a := startNewMember(t, newCA(t, testClusterID), serverRole, "s-1")
+	other := startNewMember(t, newCA(t, "c-other"), serverRole, "s-2")
 	if n, err := other.Join([]string{a.addr}); err == nil {
-		t.Errorf("another authority joined %d", n)
+		t.Errorf("Join() with another CA contacted %d members, want an error", n)
 	}
-	authority := newCA(t, cluster)
-	b := newPeer(t, authority, server, "s-3")
-	cfg, closePort := configure(t, authority, agent, "n-1")
+	authority := newCA(t, testClusterID)
+	b := startNewMember(t, authority, serverRole, "s-3")
+	cfg, closePort := newMemberConfig(t, authority, agentRole, "n-1")
 	cfg.ClusterID = "c-other"
-	mislabelled := start(t, cfg, closePort)
+	mislabelled := startMember(t, cfg, closePort)
 	if n, err := mislabelled.Join([]string{b.addr}); err == nil {
-		t.Errorf("another label joined %d", n)
+		t.Errorf("Join() with another gossip label contacted %d members, want an error", n)
 	}
-	if ids(b) != "s-3" {
-		t.Errorf("members are %s", ids(b))
+	if memberIDs(b) != "s-3" {
+		t.Errorf("Members() after the rejected join = %s, want s-3", memberIDs(b))
 	}
 }
 
 func TestStartRejectsInvalidConfig(t *testing.T) {
-	cfg, closePort := configure(t, newCA(t, cluster), agent, "n-1")
+	cfg, closePort := newMemberConfig(t, newCA(t, testClusterID), agentRole, "n-1")
 	defer closePort()
 	for name, change := range map[string]func(*gossip.Config){
 		"no ID":       func(c *gossip.Config) { c.ID = "" },
@@ -276,7 +265,7 @@ func TestStartRejectsInvalidConfig(t *testing.T) {
 		change(&bad)
 		if g, err := gossip.Start(bad); err == nil {
 			g.Close()
-			t.Errorf("%s: started", name)
+			t.Errorf("%s: Start() succeeded, want an error", name)
 		}
 	}
 	// The failed starts must not have left the port in use.
@@ -285,18 +274,18 @@ func TestStartRejectsInvalidConfig(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := g.Join(nil); err == nil {
-		t.Error("joined nobody")
+		t.Error("Join() without addresses succeeded, want an error")
 	}
 	if _, err := g.Join([]string{"no port"}); err == nil {
-		t.Error("joined an address without a port")
+		t.Error("Join() with an address without a port succeeded, want an error")
 	}
 	g.Close()
 }
 
 func TestCloseStopsGoroutinesAndFreesPort(t *testing.T) {
-	authority := newCA(t, cluster)
-	a := newPeer(t, authority, server, "s-1")
-	cfg, closePort := configure(t, authority, agent, "n-1")
+	authority := newCA(t, testClusterID)
+	a := startNewMember(t, authority, serverRole, "s-1")
+	cfg, closePort := newMemberConfig(t, authority, agentRole, "n-1")
 	defer closePort()
 	for range 3 {
 		g, err := gossip.Start(cfg)
@@ -306,11 +295,11 @@ func TestCloseStopsGoroutinesAndFreesPort(t *testing.T) {
 		if _, err := g.Join([]string{a.addr}); err != nil {
 			t.Fatal(err)
 		}
-		if err := errors.Join(g.Leave(patience), g.Leave(patience)); err != nil {
+		if err := errors.Join(g.Leave(operationTimeout), g.Leave(operationTimeout)); err != nil {
 			t.Fatal(err)
 		}
 		if err := g.UpdateMeta(cfg.Meta, time.Second); !errors.Is(err, net.ErrClosed) {
-			t.Errorf("update after leave: %v", err)
+			t.Errorf("UpdateMeta() after Leave() returned %v, want net.ErrClosed", err)
 		}
 		for range 2 {
 			if err := g.Close(); err != nil {
@@ -320,26 +309,19 @@ func TestCloseStopsGoroutinesAndFreesPort(t *testing.T) {
 		for range g.Events() {
 		}
 		if err := g.Leave(time.Second); err != nil {
-			t.Errorf("leave after close: %v", err)
+			t.Errorf("Leave() after Close() returned %v, want nil", err)
 		}
 		if err := g.UpdateMeta(cfg.Meta, time.Second); err == nil {
-			t.Error("updated after close")
+			t.Error("UpdateMeta() after Close() succeeded, want an error")
 		}
 	}
 	a.stop()
-	deadline := time.After(patience)
-	tick := time.NewTicker(20 * time.Millisecond)
-	defer tick.Stop()
-	for {
+	wait.NoError(t, func() error {
 		stacks := make([]byte, 1<<20)
 		text := string(stacks[:runtime.Stack(stacks, true)])
-		if !strings.Contains(text, "hashicorp/memberlist.") && !strings.Contains(text, "gossip.(*") {
-			return
+		if strings.Contains(text, "hashicorp/memberlist.") || strings.Contains(text, "gossip.(*") {
+			return fmt.Errorf("gossip goroutines are running after Close(), want none:\n%s", text)
 		}
-		select {
-		case <-deadline:
-			t.Fatalf("goroutines are left:\n%s", text)
-		case <-tick.C:
-		}
-	}
+		return nil
+	})
 }

@@ -12,19 +12,19 @@ import (
 // a packet before it has registered the local member, it considers that member dead, and the
 // member's next update crashes the process.
 func TestRestartToleratesQueuedPacketsAboutOldInstance(t *testing.T) {
-	authority := newCA(t, cluster)
-	cfg, closePort := configure(t, authority, server, "s-1")
-	former, other := start(t, cfg, closePort), newPeer(t, authority, server, "s-2")
+	authority := newCA(t, testClusterID)
+	cfg, closePort := newMemberConfig(t, authority, serverRole, "s-1")
+	former, other := startMember(t, cfg, closePort), startNewMember(t, authority, serverRole, "s-2")
 	if _, err := former.Join([]string{other.addr}); err != nil {
 		t.Fatal(err)
 	}
-	rumours := overhear(t, former, other)
+	stalePackets := captureMetaUpdatePackets(t, former, other)
 	if err := former.Close(); err != nil {
 		t.Fatal(err)
 	}
 	to := cfg.Port.PacketConn().LocalAddr()
-	for life := range 500 {
-		for _, packet := range rumours {
+	for restart := range 500 {
+		for _, packet := range stalePackets {
 			if _, err := other.port.PacketConn().WriteTo(packet, to); err != nil {
 				t.Fatal(err)
 			}
@@ -33,24 +33,24 @@ func TestRestartToleratesQueuedPacketsAboutOldInstance(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		alive := g.CountsItself()
+		alive := g.ListsSelfAsAlive()
 		if err := g.Close(); err != nil || !alive {
-			t.Fatalf("start %d: alive in its own list: %t; close: %v", life, alive, err)
+			t.Fatalf("restart %d: the member lists itself as alive = %t and Close() = %v, want true and nil", restart, alive, err)
 		}
 	}
 }
 
-// overhear stops the listener's gossip, and returns the packets in which the speaker then announces
-// a metadata change to it.
-func overhear(t *testing.T, speaker, listener *peer) (packets [][]byte) {
+// captureMetaUpdatePackets stops the receiver's gossip, and returns the packets in which the sender
+// then announces a metadata change to it.
+func captureMetaUpdatePackets(t *testing.T, sender, receiver *testMember) (packets [][]byte) {
 	t.Helper()
-	if err := listener.Close(); err != nil {
+	if err := receiver.Close(); err != nil {
 		t.Fatal(err)
 	}
 	const mark = "a name long enough that no probe is as large as the packet that carries it, which is how it is found"
-	_ = speaker.UpdateMeta(gossip.Meta{Role: server, Name: mark}, time.Nanosecond) // The update is sent even though the wait times out.
-	socket, buf := listener.port.PacketConn(), make([]byte, 2048)
-	if err := socket.SetReadDeadline(time.Now().Add(patience)); err != nil {
+	_ = sender.UpdateMeta(gossip.Meta{Role: serverRole, Name: mark}, time.Nanosecond) // The update is sent even though the wait times out.
+	socket, buf := receiver.port.PacketConn(), make([]byte, 2048)
+	if err := socket.SetReadDeadline(time.Now().Add(operationTimeout)); err != nil {
 		t.Fatal(err)
 	}
 	for {

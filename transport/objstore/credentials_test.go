@@ -35,7 +35,7 @@ func mockMetadataService(t *testing.T, handler http.HandlerFunc) *atomic.Int32 {
 	return requests
 }
 
-func accessKey(t *testing.T, creds *credentials.Credentials) string {
+func mustGetAccessKeyID(t *testing.T, creds *credentials.Credentials) string {
 	t.Helper()
 	value, err := creds.GetWithContext(nil)
 	if err != nil {
@@ -58,35 +58,35 @@ func TestFailedCredentialLookupIsCached(t *testing.T) {
 	})
 	now := time.Now()
 	creds := credentials.New(newCredentialChain(time.Hour, func() time.Time { return now }))
-	accessKey(t, creds)
+	mustGetAccessKeyID(t, creds)
 	first := requests.Load()
 	hasRole.Store(true)
-	if key := accessKey(t, creds); key != "" || first == 0 || requests.Load() != first {
-		t.Errorf("got key %q after %d and %d requests, want one search and no key", key, first, requests.Load())
+	if key := mustGetAccessKeyID(t, creds); key != "" || first == 0 || requests.Load() != first {
+		t.Errorf("GetWithContext() returned key %q with %d requests after the first call and %d after the second, want no key and no new request", key, first, requests.Load())
 	}
 	now = now.Add(credentialSearchInterval)
 	// The role's credentials are always expired, so each call refreshes them. A failed refresh must
 	// not be cached.
 	for _, want := range []string{"dummy", "", "dummy"} {
 		hasRole.Store(want != "")
-		if key := accessKey(t, creds); key != want {
-			t.Errorf("got key %q, want %q", key, want)
+		if key := mustGetAccessKeyID(t, creds); key != want {
+			t.Errorf("GetWithContext() returned key %q, want %q", key, want)
 		}
 	}
 }
 
 func TestUnresponsiveCloudMetadataServiceTimesOut(t *testing.T) {
 	mockMetadataService(t, func(_ http.ResponseWriter, r *http.Request) { <-r.Context().Done() })
-	if key := accessKey(t, credentials.New(newCredentialChain(time.Millisecond, time.Now))); key != "" {
-		t.Errorf("got key %q, want none", key)
+	if key := mustGetAccessKeyID(t, credentials.New(newCredentialChain(time.Millisecond, time.Now))); key != "" {
+		t.Errorf("GetWithContext() with an unresponsive metadata service returned key %q, want none", key)
 	}
 }
 
 func TestCloudMetadataServiceCanBeDisabled(t *testing.T) {
 	requests := mockMetadataService(t, http.NotFound)
 	t.Setenv("AWS_EC2_METADATA_DISABLED", "True")
-	if key := accessKey(t, credentials.New(defaultCredentialChain())); key != "" || requests.Load() != 0 {
-		t.Errorf("got key %q after %d requests, want no request", key, requests.Load())
+	if key := mustGetAccessKeyID(t, credentials.New(defaultCredentialChain())); key != "" || requests.Load() != 0 {
+		t.Errorf("GetWithContext() with the metadata service disabled returned key %q after %d requests, want no key and no request", key, requests.Load())
 	}
 }
 
@@ -122,8 +122,8 @@ func TestCredentialFilesAreFoundWithoutHOME(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
-			if key := accessKey(t, credentials.New(defaultCredentialChain())); key != c.want {
-				t.Errorf("got key %q, want %q", key, c.want)
+			if key := mustGetAccessKeyID(t, credentials.New(defaultCredentialChain())); key != c.want {
+				t.Errorf("GetWithContext() returned key %q, want %q", key, c.want)
 			}
 		})
 	}

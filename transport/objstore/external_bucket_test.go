@@ -12,9 +12,9 @@ import (
 func TestAnonymousBucketAccessDoesNotSendHostCredentials(t *testing.T) {
 	t.Setenv("AWS_ACCESS_KEY_ID", "AKIDNODE")
 	t.Setenv("AWS_SECRET_ACCESS_KEY", "node-secret")
-	var shown string
+	var authorization string
 	service := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		shown = r.Header.Get("Authorization")
+		authorization = r.Header.Get("Authorization")
 		w.WriteHeader(http.StatusForbidden)
 	}))
 	defer service.Close()
@@ -43,12 +43,12 @@ func TestAnonymousBucketAccessDoesNotSendHostCredentials(t *testing.T) {
 		{true, func() error { _, err := private.Get(t.Context(), "data", 0, ""); return err }},
 		{true, func() error { _, err := own.Get(t.Context(), "file", 0, -1); return err }},
 	} {
-		shown = "nothing was asked"
+		authorization = "nothing was asked"
 		if err := c.get(); !errors.Is(err, ErrForbidden) {
-			t.Errorf("refused as %v", err)
+			t.Errorf("Get() returned %v, want ErrForbidden", err)
 		}
-		if (shown != "") != c.signed {
-			t.Errorf("signed %v: the service saw %q", c.signed, shown)
+		if (authorization != "") != c.signed {
+			t.Errorf("the S3 service received the Authorization header %q, want signed = %v", authorization, c.signed)
 		}
 	}
 }
@@ -62,7 +62,7 @@ func TestExternalStorageURLsAreParsed(t *testing.T) {
 		"s3://b/page?id=1?region=r&anonymous=true": {Bucket: "b", Key: "page?id=1", region: "r", Anonymous: true},
 	} {
 		if got, err := ParseExternalAddress(address); err != nil || got != want {
-			t.Errorf("%s: got %#v, %v", address, got, err)
+			t.Errorf("ParseExternalAddress(%q) = %#v, %v, want %#v", address, got, err, want)
 		}
 	}
 	for address, want := range map[string]string{
@@ -71,7 +71,7 @@ func TestExternalStorageURLsAreParsed(t *testing.T) {
 		"s3://b/k?anonymous=yes": `the option anonymous of s3://b/k has the invalid value "yes"`,
 	} {
 		if _, err := ParseExternalAddress(address); err == nil || !strings.HasPrefix(err.Error(), want) {
-			t.Errorf("%s: got %v, want %s", address, err, want)
+			t.Errorf("ParseExternalAddress(%q) returned %v, want %s", address, err, want)
 		}
 	}
 }
@@ -87,6 +87,6 @@ func TestCanceledListingReturnsError(t *testing.T) {
 	for _, last = range bucket.List(ctx, "") {
 	}
 	if !errors.Is(last, context.Canceled) {
-		t.Errorf("got %v, want a cancellation", last)
+		t.Errorf("List() with a canceled context returned %v, want context.Canceled", last)
 	}
 }

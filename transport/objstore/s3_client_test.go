@@ -34,7 +34,7 @@ func TestServiceSelectionPrecedence(t *testing.T) {
 	} {
 		setServiceEnv(t, c.env)
 		if endpoint, region := selectService(c.endpoint, c.region); endpoint != c.wantEndpoint || region != c.wantRegion {
-			t.Errorf("%+v: got %q, %q", c, endpoint, region)
+			t.Errorf("case %+v: selectService() = %q, %q, want %q, %q", c, endpoint, region, c.wantEndpoint, c.wantRegion)
 		}
 	}
 }
@@ -56,7 +56,7 @@ func TestRequestsUseEndpointAndRegionFromEnvironment(t *testing.T) {
 		t.Fatal(err)
 	}
 	if host := store.(*s3Store).core.EndpointURL().String(); host != service.URL {
-		t.Fatalf("got endpoint %s, want %s", host, service.URL)
+		t.Fatalf("EndpointURL() = %s, want %s", host, service.URL)
 	}
 	body, err := store.Get(t.Context(), "file", 0, -1)
 	if err != nil {
@@ -67,7 +67,7 @@ func TestRequestsUseEndpointAndRegionFromEnvironment(t *testing.T) {
 	setServiceEnv(t, "AWS_ENDPOINT_URL=ftp://user:secret@127.0.0.1")
 	const want = "the S3 endpoint in AWS_ENDPOINT_URL_S3 or AWS_ENDPOINT_URL is invalid (hint: set the variable to https://HOST:PORT in the agent's environment)"
 	if _, err := Open("s3://team/logs"); fmt.Sprint(err) != want {
-		t.Errorf("got %v, want %s", err, want)
+		t.Errorf("Open() with an invalid endpoint returned %v, want %s", err, want)
 	}
 }
 
@@ -86,7 +86,7 @@ func TestDeniedRequestReportsMissingCredentials(t *testing.T) {
 			t.Fatal(err)
 		}
 		if _, err := store.Get(t.Context(), "file", 0, -1); !errors.Is(err, ErrForbidden) || err.Error() != want {
-			t.Errorf("got %v, want %s", err, want)
+			t.Errorf("Get() returned %v, want ErrForbidden with the message %s", err, want)
 		}
 	}
 }

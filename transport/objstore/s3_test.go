@@ -16,14 +16,14 @@ import (
 	"testing/iotest"
 )
 
-// checkingBucket is an HTTPS bucket that rejects writes without a checksum, as Object Lock does. The
-// bucket starts with one unfinished multipart upload of the key "object".
-type checkingBucket struct {
+// checksumRequiringBucket is an HTTPS bucket that rejects writes without a checksum, as Object Lock
+// does. The bucket starts with one unfinished multipart upload of the key "object".
+type checksumRequiringBucket struct {
 	mu       sync.Mutex
 	requests []string
 }
 
-func (b *checkingBucket) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+func (b *checksumRequiringBucket) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	body, _ := io.ReadAll(r.Body)
 	sum := md5.Sum(body)
 	query := r.URL.Query()
@@ -66,7 +66,7 @@ func TestPutSendsChecksumAndLeavesNoMultipartUpload(t *testing.T) {
 		"broken stream": {"bucket", iotest.ErrReader(io.ErrClosedPipe), len(large), []string{"GET", "DELETE old", "POST", "DELETE new"}, true},
 	} {
 		t.Run(name, func(t *testing.T) {
-			bucket := &checkingBucket{}
+			bucket := &checksumRequiringBucket{}
 			server := httptest.NewTLSServer(bucket)
 			defer server.Close()
 			s, err := openS3Store(&url.URL{Host: c.bucket, RawQuery: "region=us-east-1&endpoint=" + server.URL}, server.Client().Transport)

@@ -17,8 +17,8 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// serve starts the profiling service and returns a client connection to it.
-func serve(t *testing.T, dialMember MemberDialer) *grpc.ClientConn {
+// startProfileService starts the profiling service and returns a client connection to it.
+func startProfileService(t *testing.T, dialMember MemberDialer) *grpc.ClientConn {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -36,7 +36,7 @@ func serve(t *testing.T, dialMember MemberDialer) *grpc.ClientConn {
 	return conn
 }
 
-func fetch(t *testing.T, conn *grpc.ClientConn, req *pb.TakeProfileRequest) (string, error) {
+func fetchProfile(t *testing.T, conn *grpc.ClientConn, req *pb.TakeProfileRequest) (string, error) {
 	t.Helper()
 	stream, err := pb.NewProfileServiceClient(conn).TakeProfile(t.Context(), req)
 	if err != nil {
@@ -60,11 +60,12 @@ func fetch(t *testing.T, conn *grpc.ClientConn, req *pb.TakeProfileRequest) (str
 	return string(text), err
 }
 
-// TestProfileRequestIsServedLocallyOrForwardedToTargetNode checks that a server returns its own profile and
-// forwards a request for another member's profile. Agents accept requests only from servers.
+// TestProfileRequestIsServedLocallyOrForwardedToTargetNode checks that a server returns its own
+// profile and forwards a request for another member's profile. Agents accept requests only from
+// servers.
 func TestProfileRequestIsServedLocallyOrForwardedToTargetNode(t *testing.T) {
-	other := serve(t, func(context.Context, string) (grpc.ClientConnInterface, error) { return nil, nil })
-	conn := serve(t, func(_ context.Context, member string) (grpc.ClientConnInterface, error) {
+	other := startProfileService(t, func(context.Context, string) (grpc.ClientConnInterface, error) { return nil, nil })
+	conn := startProfileService(t, func(_ context.Context, member string) (grpc.ClientConnInterface, error) {
 		if member == "other" {
 			return other, nil
 		}
@@ -73,8 +74,8 @@ func TestProfileRequestIsServedLocallyOrForwardedToTargetNode(t *testing.T) {
 	for _, c := range []struct{ member, kind, has string }{
 		{"", "goroutine", "TakeProfile"}, {"other", "goroutine", "TakeProfile"}, {"", "heap", "inuse_space"}, {"", "cpu", "nanoseconds"}, {"", "block", "contentions"},
 	} {
-		if text, err := fetch(t, conn, &pb.TakeProfileRequest{Member: c.member, Kind: c.kind, SpanMs: 1}); err != nil || !strings.Contains(text, c.has) {
-			t.Errorf("%+v: %d bytes, %v", c, len(text), err)
+		if text, err := fetchProfile(t, conn, &pb.TakeProfileRequest{Member: c.member, Kind: c.kind, SpanMs: 1}); err != nil || !strings.Contains(text, c.has) {
+			t.Errorf("case %+v: TakeProfile() returned %d bytes and error %v, want a profile that contains %q", c, len(text), err, c.has)
 		}
 	}
 	for _, c := range []struct {
@@ -84,10 +85,10 @@ func TestProfileRequestIsServedLocallyOrForwardedToTargetNode(t *testing.T) {
 	}{
 		{conn, &pb.TakeProfileRequest{Kind: "cmdline"}, "unknown profile type"},
 		{conn, &pb.TakeProfileRequest{Kind: "cpu", SpanMs: 3_600_000}, "invalid profile duration"},
-		{serve(t, nil), &pb.TakeProfileRequest{Kind: "heap"}, "only a server can request"},
+		{startProfileService(t, nil), &pb.TakeProfileRequest{Kind: "heap"}, "only a server can request"},
 	} {
-		if _, err := fetch(t, c.at, c.req); err == nil || !strings.Contains(err.Error(), c.want) {
-			t.Errorf("%v: %v, want %q", c.req, err, c.want)
+		if _, err := fetchProfile(t, c.at, c.req); err == nil || !strings.Contains(err.Error(), c.want) {
+			t.Errorf("TakeProfile(%v) returned %v, want an error that contains %q", c.req, err, c.want)
 		}
 	}
 }

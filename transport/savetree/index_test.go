@@ -61,7 +61,7 @@ func TestMergeChoosesThePartOfEachPath(t *testing.T) {
 			got[name] = f.Part
 		}
 		if !maps.Equal(got, want) {
-			t.Errorf("rank %d gets the parts %v, want %v", rank, got, want)
+			t.Errorf("Merge() for rank %d chose the parts %v, want %v", rank, got, want)
 		}
 	}
 }

@@ -12,9 +12,9 @@ import (
 	"llmos/transport"
 )
 
-// largeDesired returns a full desired state with 700 KiB for each task and 1 KiB for each
+// newLargeDesiredState returns a full desired state with 700 KiB for each task and 1 KiB for each
 // checkpoint that the node must store (a holding).
-func largeDesired(tasks, holdings int) *pb.Desired {
+func newLargeDesiredState(tasks, holdings int) *pb.Desired {
 	role := &pb.RoleSpec{Name: "main", Command: []string{"true"}, Env: map[string]string{"V": strings.Repeat("x", 700<<10)}}
 	d := &pb.Desired{Index: 7, Full: true, Forget: []string{"old"}, Strays: []string{"stray"}, Holdings: &pb.Holdings{}}
 	for i := range tasks {
@@ -27,71 +27,71 @@ func largeDesired(tasks, holdings int) *pb.Desired {
 	return d
 }
 
-func split(t *testing.T, s *DesiredSplitter, d *pb.Desired) []*pb.Desired {
+func mustSplit(t *testing.T, s *DesiredSplitter, d *pb.Desired) []*pb.Desired {
 	t.Helper()
 	before := proto.CloneOf(d)
 	parts, err := s.Split(d)
 	if err != nil || !proto.Equal(d, before) {
-		t.Fatalf("Split failed or modified its argument: %v", err)
+		t.Fatalf("Split() returned error %v or modified its argument, want neither", err)
 	}
 	if parts == nil {
 		parts = []*pb.Desired{d}
 	}
 	for i, part := range parts {
 		if size := proto.Size(&pb.ServerMessage{Message: &pb.ServerMessage_Desired{Desired: part}}); size > transport.MaxMessageBytes {
-			t.Fatalf("part %d has %d bytes", i, size)
+			t.Fatalf("Split() part %d has %d bytes, want at most %d", i, size, transport.MaxMessageBytes)
 		}
 	}
 	return parts
 }
 
 func TestDesiredStateSplitIntoMessagesReassemblesToOriginal(t *testing.T) {
-	withoutHoldings := largeDesired(30, 0)
+	withoutHoldings := newLargeDesiredState(30, 0)
 	withoutHoldings.Holdings = nil
 	splitter, joiner := NewDesiredSplitter(&pb.Hello{AcceptsDesiredParts: true}), DesiredJoiner{}
-	for n, d := range []*pb.Desired{largeDesired(30, 20000), largeDesired(1, 1), largeDesired(30, 0), largeDesired(0, 20000), withoutHoldings} {
-		parts := split(t, splitter, d)
+	for n, d := range []*pb.Desired{newLargeDesiredState(30, 20000), newLargeDesiredState(1, 1), newLargeDesiredState(30, 0), newLargeDesiredState(0, 20000), withoutHoldings} {
+		parts := mustSplit(t, splitter, d)
 		for i, part := range parts {
 			got := joiner.Add(proto.CloneOf(part))
 			if isLast := i == len(parts)-1; isLast && !proto.Equal(got, d) || !isLast && got != nil {
-				t.Fatalf("state %d: wrong result after part %d of %d", n, i+1, len(parts))
+				t.Fatalf("state %d: Add() returned the wrong result for part %d of %d, want nil before the last part and then the original state", n, i+1, len(parts))
 			}
 		}
 	}
 }
 
 func TestMessageSplitForOldAgentKeepsTasksAndAssignmentsIntact(t *testing.T) {
-	d, hello := largeDesired(60, 20000), &pb.Hello{}
+	d, hello := newLargeDesiredState(60, 20000), &pb.Hello{}
 	running := map[string]bool{}
 	for _, a := range d.Assignments[:40] {
 		hello.Tasks, running[a.Task.Id] = append(hello.Tasks, &pb.TaskReport{TaskId: a.Task.Id}), true
 	}
 	splitter, desired := NewDesiredSplitter(hello), map[string]*pb.Assignment{}
-	for i, update := range split(t, splitter, d) {
+	for i, update := range mustSplit(t, splitter, d) {
 		if update.Full != (i == 0) || update.Continues || update.Holdings != nil || update.Index != d.Index {
-			t.Fatalf("update %d: full %v, continues %v, %d holdings, index %d", i, update.Full, update.Continues, len(update.Holdings.GetHoldings()), update.Index)
+			t.Fatalf("Split() update %d has Full = %v, Continues = %v, %d holdings and index %d, want only the first full, none continued, no holdings and the original index", i, update.Full, update.Continues, len(update.Holdings.GetHoldings()), update.Index)
 		}
 		for _, a := range update.Assignments {
 			if desired[a.Task.Id] = a; !running[a.Task.Id] && len(a.Role.Env) == 0 {
-				t.Fatalf("%s would start without its environment", a.Task.Id)
+				t.Fatalf("Split() assigns the new task %s without its environment, want the full role", a.Task.Id)
 			}
 		}
 		for id := range running {
 			if desired[id] == nil {
-				t.Fatalf("update %d stops %s", i, id)
+				t.Fatalf("Split() update %d omits the running task %s, want it kept", i, id)
 			}
 		}
 	}
 	for _, a := range d.Assignments {
 		if !proto.Equal(desired[a.Task.Id], a) {
-			t.Errorf("the assignment of %s is incomplete", a.Task.Id)
+			t.Errorf("the assignment of task %s is incomplete after all updates, want the original assignment", a.Task.Id)
 		}
 	}
 	if _, err := splitter.Split(d); !errors.Is(err, ErrTooLarge) {
-		t.Errorf("a second full state returned %v, want ErrTooLarge", err)
+		t.Errorf("Split() of a second full state returned %v, want ErrTooLarge", err)
 	}
-	if first := split(t, NewDesiredSplitter(hello), largeDesired(60, 10))[0]; len(first.Holdings.GetHoldings()) != 10 {
-		t.Error("holdings that fit were left out")
+	if first := mustSplit(t, NewDesiredSplitter(hello), newLargeDesiredState(60, 10))[0]; len(first.Holdings.GetHoldings()) != 10 {
+		t.Error("Split() dropped holdings that fit, want all 10 in the first update")
 	}
 }
 
@@ -108,22 +108,22 @@ func TestLargeAgentMessagesStayWithinSizeLimit(t *testing.T) {
 		parts := FitAgentMessage(m)
 		for _, part := range parts {
 			if encoded, err := proto.Marshal(part); err != nil || len(encoded) > transport.MaxMessageBytes {
-				t.Fatalf("a part has %d bytes: %v", len(encoded), err)
+				t.Fatalf("FitAgentMessage() returned a part of %d bytes (error %v), want at most %d", len(encoded), err, transport.MaxMessageBytes)
 			}
 		}
 		return parts
 	}
 	if got := fit(&pb.AgentMessage{Message: &pb.AgentMessage_Hello{Hello: hello}})[0].GetHello(); len(got.Tasks) != count || got.Tasks[0].ExitCode != 3 || got.ClusterId != "c" {
-		t.Error("the hello lost tasks or fields")
+		t.Error("FitAgentMessage() dropped tasks or fields from the Hello, want all tasks, exit codes and the cluster ID")
 	}
 	if got := fit(&pb.AgentMessage{Message: &pb.AgentMessage_Transfers{Transfers: transfers}})[0].GetTransfers(); got.Transfers[0].Background {
-		t.Error("the foreground transfer is not reported first")
+		t.Error("FitAgentMessage() lists a background transfer first, want the foreground transfer")
 	}
 	joined := &pb.Telemetry{}
 	for _, part := range fit(&pb.AgentMessage{Message: &pb.AgentMessage_Telemetry{Telemetry: telemetry}}) {
 		proto.Merge(joined, part.GetTelemetry())
 	}
 	if !proto.Equal(joined, telemetry) {
-		t.Error("the parts of the telemetry differ from the whole")
+		t.Error("the merged parts from FitAgentMessage() differ from the telemetry, want the original message")
 	}
 }
