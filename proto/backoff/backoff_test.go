@@ -34,6 +34,6 @@ func TestBackoffRestartsAfterReset(t *testing.T) {
 	b.Reset()
 	got = append(got, b.Next())
 	if want := []time.Duration{2, 4, 5, 5, 2}; !slices.Equal(got, want) {
-		t.Errorf("Next returned %v, want %v", got, want)
+		t.Errorf("Backoff.Next() returned %v, want %v", got, want)
 	}
 }

@@ -17,13 +17,13 @@ import (
 )
 
 const (
-	unavailable = pb.ErrorKind_ERROR_KIND_UNAVAILABLE
-	unknown     = pb.ErrorKind_ERROR_KIND_UNKNOWN
-	notLeader   = pb.ErrorKind_ERROR_KIND_NOT_LEADER
-	timeout     = pb.ErrorKind_ERROR_KIND_TIMEOUT
+	kindUnavailable = pb.ErrorKind_ERROR_KIND_UNAVAILABLE
+	kindUnknown     = pb.ErrorKind_ERROR_KIND_UNKNOWN
+	kindNotLeader   = pb.ErrorKind_ERROR_KIND_NOT_LEADER
+	kindTimeout     = pb.ErrorKind_ERROR_KIND_TIMEOUT
 )
 
-func ok(*pb.SubmitJobRequest) (*pb.SubmitJobResponse, error) {
+func acceptSubmit(*pb.SubmitJobRequest) (*pb.SubmitJobResponse, error) {
 	return &pb.SubmitJobResponse{JobId: "x-1"}, nil
 }
 
@@ -31,29 +31,29 @@ func ok(*pb.SubmitJobRequest) (*pb.SubmitJobResponse, error) {
 // succeeds. Every attempt must carry the same request ID, which the client generates.
 func TestSubmitRetriesReuseRequestID(t *testing.T) {
 	var keys []string
-	outcomes := []error{kinded(unknown), kinded(unavailable), kinded(notLeader), kinded(timeout), nil}
-	f := &fake{}
+	outcomes := []error{errorOfKind(kindUnknown), errorOfKind(kindUnavailable), errorOfKind(kindNotLeader), errorOfKind(kindTimeout), nil}
+	f := &fakeServer{}
 	f.submit = func(r *pb.SubmitJobRequest) (*pb.SubmitJobResponse, error) {
 		keys = append(keys, r.RequestId)
 		if err := outcomes[len(keys)-1]; err != nil {
 			return nil, err
 		}
-		return ok(r)
+		return acceptSubmit(r)
 	}
-	c, waits := newRig(t, f).client("server-0")
+	c, waits := newFakeNetwork(t, f).newClient("server-0")
 	req := &pb.SubmitJobRequest{Spec: &pb.JobSpec{Name: "x"}}
 	resp, err := c.SubmitJob(testContext(t), req)
 	if err != nil || resp.JobId != "x-1" {
-		t.Fatalf("got %v, %v", resp, err)
+		t.Fatalf("SubmitJob() = %v, %v, want job x-1", resp, err)
 	}
 	if len(keys) != len(outcomes) || keys[0] != "request-1" || len(slices.Compact(keys)) != 1 {
-		t.Errorf("keys %q, want the same one %d times", keys, len(outcomes))
+		t.Errorf("SubmitJob() sent the request IDs %q, want the same ID %d times", keys, len(outcomes))
 	}
 	if req.RequestId != "" {
-		t.Error("the caller's request was changed")
+		t.Error("SubmitJob() set RequestId on the caller's request, want it unchanged")
 	}
 	if *waits != len(outcomes)-1 {
-		t.Errorf("%d backoffs, want %d: one after each round of the one server", *waits, len(outcomes)-1)
+		t.Errorf("SubmitJob() backed off %d times, want %d, once after each failed attempt", *waits, len(outcomes)-1)
 	}
 }
 
@@ -62,18 +62,18 @@ func TestSubmitRetriesReuseRequestID(t *testing.T) {
 func TestPermanentErrorsAreNotRetried(t *testing.T) {
 	for number := range pb.ErrorKind_name {
 		kind := pb.ErrorKind(number)
-		if slices.Contains([]pb.ErrorKind{0, unavailable, unknown, notLeader, timeout}, kind) {
+		if slices.Contains([]pb.ErrorKind{0, kindUnavailable, kindUnknown, kindNotLeader, kindTimeout}, kind) {
 			continue
 		}
-		f := &fake{submit: func(*pb.SubmitJobRequest) (*pb.SubmitJobResponse, error) { return nil, kinded(kind) }}
-		c, _ := newRig(t, f).client("server-0")
+		f := &fakeServer{submit: func(*pb.SubmitJobRequest) (*pb.SubmitJobResponse, error) { return nil, errorOfKind(kind) }}
+		c, _ := newFakeNetwork(t, f).newClient("server-0")
 		_, err := c.SubmitJob(testContext(t), &pb.SubmitJobRequest{})
-		want := fault.From(kinded(kind)).Fault
+		want := fault.From(errorOfKind(kind)).Fault
 		if got := fault.From(err); got == nil || !proto.Equal(got.Fault, want) {
-			t.Errorf("%v: got %v, want %v", kind, err, want)
+			t.Errorf("error kind %v: SubmitJob() returned %v, want %v", kind, err, want)
 		}
-		if n := f.count(); n != 1 {
-			t.Errorf("%v: tried %d times", kind, n)
+		if n := f.callCount(); n != 1 {
+			t.Errorf("error kind %v: SubmitJob() made %d attempts, want 1", kind, n)
 		}
 	}
 }
@@ -81,66 +81,66 @@ func TestPermanentErrorsAreNotRetried(t *testing.T) {
 // TestNonIdempotentCallIsRetriedOnlyWhenSafe creates a join token. The client must not retry after
 // UNKNOWN or TIMEOUT, because the token may exist. It retries after UNAVAILABLE and NOT_LEADER.
 func TestNonIdempotentCallIsRetriedOnlyWhenSafe(t *testing.T) {
-	for kind, again := range map[pb.ErrorKind]bool{unknown: false, timeout: false, unavailable: true, notLeader: true} {
+	for kind, again := range map[pb.ErrorKind]bool{kindUnknown: false, kindTimeout: false, kindUnavailable: true, kindNotLeader: true} {
 		calls := 0
-		f := &fake{token: func() (*pb.CreateJoinTokenResponse, error) {
+		f := &fakeServer{token: func() (*pb.CreateJoinTokenResponse, error) {
 			if calls++; calls == 1 {
-				return nil, kinded(kind)
+				return nil, errorOfKind(kind)
 			}
 			return &pb.CreateJoinTokenResponse{Token: "t"}, nil
 		}}
-		c, _ := newRig(t, f).client("server-0")
+		c, _ := newFakeNetwork(t, f).newClient("server-0")
 		_, err := c.CreateJoinToken(testContext(t), &pb.CreateJoinTokenRequest{})
 		if again != (err == nil) || !again && fault.Kind(err) != kind {
-			t.Errorf("%v: got %v, again %v", kind, err, again)
+			t.Errorf("after a %v error, CreateJoinToken() returned %v, want retried = %v (otherwise the same error kind)", kind, err, again)
 		}
 	}
 }
 
-// TestInterruptedWriteReportsUnknownOutcomeWithoutRetry cuts the connection during a write. The write may
-// have been applied, so the client must not repeat it.
+// TestInterruptedWriteReportsUnknownOutcomeWithoutRetry cuts the connection during a write. The
+// write may have been applied, so the client must not repeat it.
 func TestInterruptedWriteReportsUnknownOutcomeWithoutRetry(t *testing.T) {
-	f, r := &fake{}, newRig(t)
+	f, r := &fakeServer{}, newFakeNetwork(t)
 	f.addr = "server-0"
 	f.token = func() (*pb.CreateJoinTokenResponse, error) {
-		r.cut()
+		r.closeConnections()
 		return &pb.CreateJoinTokenResponse{}, nil
 	}
-	r.start(f)
-	c, _ := r.client("server-0")
+	r.startServer(f)
+	c, _ := r.newClient("server-0")
 	_, err := c.CreateJoinToken(testContext(t), &pb.CreateJoinTokenRequest{})
-	if fault.Kind(err) != unknown || f.count() != 1 {
-		t.Errorf("got %v after %d calls", err, f.count())
+	if fault.Kind(err) != kindUnknown || f.callCount() != 1 {
+		t.Errorf("CreateJoinToken() returned %v after %d calls, want an UNKNOWN error after 1 call", err, f.callCount())
 	}
 }
 
 // TestClientSkipsDeadServersAndPrefersLiveOne lists two dead addresses before the live one. The
 // client must find the live server without a backoff and try it first from then on.
 func TestClientSkipsDeadServersAndPrefersLiveOne(t *testing.T) {
-	f := &fake{addr: "live", submit: ok}
-	c, waits := newRig(t, f).client("dead-1", "dead-2", "live")
+	f := &fakeServer{addr: "live", submit: acceptSubmit}
+	c, waits := newFakeNetwork(t, f).newClient("dead-1", "dead-2", "live")
 	for range 3 {
 		if _, err := c.SubmitJob(testContext(t), &pb.SubmitJobRequest{}); err != nil {
 			t.Fatal(err)
 		}
 	}
 	if got := c.Servers(); got[0] != "live" {
-		t.Errorf("order %q, want the one that answers first", got)
+		t.Errorf("Servers() = %q, want the live server first", got)
 	}
 	if *waits != 0 {
-		t.Errorf("%d backoffs within the first round", *waits)
+		t.Errorf("the client backed off %d times within the first round of servers, want 0", *waits)
 	}
 }
 
 // TestClientReconnectsToRecoveredServer starts the only server after the client's first attempt has
 // failed.
 func TestClientReconnectsToRecoveredServer(t *testing.T) {
-	r := newRig(t)
+	r := newFakeNetwork(t)
 	started := false
 	c := client.New([]string{"a"}, r.dial, client.WithSleep(func(context.Context, time.Duration) {
 		if !started {
 			started = true
-			r.start(&fake{addr: "a", submit: ok})
+			r.startServer(&fakeServer{addr: "a", submit: acceptSubmit})
 		}
 	}))
 	defer c.Close()
@@ -148,24 +148,24 @@ func TestClientReconnectsToRecoveredServer(t *testing.T) {
 		t.Fatal(err)
 	}
 	if !started {
-		t.Error("the first try succeeded without a server")
+		t.Error("SubmitJob() succeeded before the server started, want a retry after a backoff")
 	}
 }
 
 // TestClientFollowsLeaderRedirect uses a follower that redirects to a leader that is not in the
 // client's server list.
 func TestClientFollowsLeaderRedirect(t *testing.T) {
-	follower := &fake{addr: "follower", submit: func(*pb.SubmitJobRequest) (*pb.SubmitJobResponse, error) {
-		err := fault.New(notLeader, "server s-1 does not lead")
+	follower := &fakeServer{addr: "follower", submit: func(*pb.SubmitJobRequest) (*pb.SubmitJobResponse, error) {
+		err := fault.New(kindNotLeader, "server s-1 does not lead")
 		err.Fault.LeaderAddr = "leader"
 		return nil, err
 	}}
-	c, waits := newRig(t, follower, &fake{addr: "leader", submit: ok}).client("follower")
+	c, waits := newFakeNetwork(t, follower, &fakeServer{addr: "leader", submit: acceptSubmit}).newClient("follower")
 	if _, err := c.SubmitJob(testContext(t), &pb.SubmitJobRequest{}); err != nil {
 		t.Fatal(err)
 	}
-	if follower.count() != 1 || *waits != 0 || c.Servers()[0] != "leader" {
-		t.Errorf("%d calls of the follower, %d backoffs, order %q", follower.count(), *waits, c.Servers())
+	if follower.callCount() != 1 || *waits != 0 || c.Servers()[0] != "leader" {
+		t.Errorf("SubmitJob() called the follower %d times with %d backoffs and left Servers() = %q, want 1 call, no backoff and the leader first", follower.callCount(), *waits, c.Servers())
 	}
 }
 
@@ -174,12 +174,12 @@ func TestClientFollowsLeaderRedirect(t *testing.T) {
 func TestCircularLeaderRedirectsBackOff(t *testing.T) {
 	to := func(addr string) func(*pb.SubmitJobRequest) (*pb.SubmitJobResponse, error) {
 		return func(*pb.SubmitJobRequest) (*pb.SubmitJobResponse, error) {
-			err := fault.New(notLeader, "not here")
+			err := fault.New(kindNotLeader, "not here")
 			err.Fault.LeaderAddr = addr
 			return nil, err
 		}
 	}
-	r := newRig(t, &fake{addr: "a", submit: to("b")}, &fake{addr: "b", submit: to("a")})
+	r := newFakeNetwork(t, &fakeServer{addr: "a", submit: to("b")}, &fakeServer{addr: "b", submit: to("a")})
 	ctx, cancel := context.WithCancel(testContext(t))
 	waits := 0
 	c := client.New([]string{"a", "b"}, r.dial, client.WithSleep(func(context.Context, time.Duration) {
@@ -189,57 +189,57 @@ func TestCircularLeaderRedirectsBackOff(t *testing.T) {
 	}))
 	defer c.Close()
 	_, err := c.SubmitJob(ctx, &pb.SubmitJobRequest{})
-	if fault.Kind(err) != timeout || !errors.Is(err, context.Canceled) {
-		t.Errorf("got %v", err)
+	if fault.Kind(err) != kindTimeout || !errors.Is(err, context.Canceled) {
+		t.Errorf("SubmitJob() with circular redirects returned %v, want a TIMEOUT error that wraps context.Canceled", err)
 	}
 }
 
 // TestExpiredContextReportsLastErrorKind checks that the error after the caller's deadline reflects
 // the last attempt, so that the caller can tell whether a write may have happened.
 func TestExpiredContextReportsLastErrorKind(t *testing.T) {
-	for _, c := range []struct{ last, want pb.ErrorKind }{{unavailable, unavailable}, {notLeader, notLeader}, {unknown, unknown}, {timeout, unknown}} {
+	for _, c := range []struct{ last, want pb.ErrorKind }{{kindUnavailable, kindUnavailable}, {kindNotLeader, kindNotLeader}, {kindUnknown, kindUnknown}, {kindTimeout, kindUnknown}} {
 		t.Run(c.last.String(), func(t *testing.T) {
 			t.Parallel()
 			ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 			defer cancel()
-			f := &fake{submit: func(*pb.SubmitJobRequest) (*pb.SubmitJobResponse, error) { return nil, kinded(c.last) }}
-			cl := client.New([]string{"server-0"}, newRig(t, f).dial, client.WithSleep(func(ctx context.Context, _ time.Duration) { <-ctx.Done() }))
+			f := &fakeServer{submit: func(*pb.SubmitJobRequest) (*pb.SubmitJobResponse, error) { return nil, errorOfKind(c.last) }}
+			cl := client.New([]string{"server-0"}, newFakeNetwork(t, f).dial, client.WithSleep(func(ctx context.Context, _ time.Duration) { <-ctx.Done() }))
 			defer cl.Close()
 			_, err := cl.SubmitJob(ctx, &pb.SubmitJobRequest{})
 			if got := fault.Kind(err); got != c.want || !errors.Is(err, context.DeadlineExceeded) {
-				t.Errorf("got %v (%v), want %v", got, err, c.want)
+				t.Errorf("SubmitJob() returned error kind %v (%v), want %v wrapping context.DeadlineExceeded", got, err, c.want)
 			}
 		})
 	}
 }
 
-// TestClientSkipsHungServerAfterTimeout checks that the client abandons a server that never responds
-// and tries the next one.
+// TestClientSkipsHungServerAfterTimeout checks that the client abandons a server that never
+// responds and tries the next one.
 func TestClientSkipsHungServerAfterTimeout(t *testing.T) {
-	hung := &fake{addr: "hung", get: func(ctx context.Context, _ *pb.GetJobRequest) (*pb.JobView, error) {
+	hung := &fakeServer{addr: "hung", get: func(ctx context.Context, _ *pb.GetJobRequest) (*pb.JobView, error) {
 		<-ctx.Done()
 		return nil, ctx.Err()
 	}}
-	good := &fake{addr: "good", get: func(context.Context, *pb.GetJobRequest) (*pb.JobView, error) {
+	good := &fakeServer{addr: "good", get: func(context.Context, *pb.GetJobRequest) (*pb.JobView, error) {
 		return &pb.JobView{Job: &pb.Job{Id: "x-1"}}, nil
 	}}
-	r := newRig(t, hung, good)
+	r := newFakeNetwork(t, hung, good)
 	c := client.New([]string{"hung", "good"}, r.dial, client.WithLimits(0, 50*time.Millisecond))
 	defer c.Close()
 	if _, err := c.GetJob(testContext(t), &pb.GetJobRequest{JobId: "x"}); err != nil {
 		t.Fatal(err)
 	}
 	if c.Servers()[0] != "good" {
-		t.Errorf("order %q", c.Servers())
+		t.Errorf("Servers() = %q, want the responsive server first", c.Servers())
 	}
 }
 
-// TestRetriedStopDoesNotStopNewerJobWithSameName checks that a retry does not stop a newer job that has
-// taken the same name.
+// TestRetriedStopDoesNotStopNewerJobWithSameName checks that a retry does not stop a newer job that
+// has taken the same name.
 func TestRetriedStopDoesNotStopNewerJobWithSameName(t *testing.T) {
 	newest := "x-1"
 	var stopped []string
-	f := &fake{
+	f := &fakeServer{
 		get: func(context.Context, *pb.GetJobRequest) (*pb.JobView, error) {
 			return &pb.JobView{Job: &pb.Job{Id: newest}}, nil
 		},
@@ -247,51 +247,51 @@ func TestRetriedStopDoesNotStopNewerJobWithSameName(t *testing.T) {
 			stopped = append(stopped, r.JobId)
 			newest = "x-2"
 			if len(stopped) == 1 {
-				return nil, kinded(unknown)
+				return nil, errorOfKind(kindUnknown)
 			}
 			return &pb.StopJobResponse{JobId: r.JobId}, nil
 		},
 	}
-	c, _ := newRig(t, f).client("server-0")
+	c, _ := newFakeNetwork(t, f).newClient("server-0")
 	if _, err := c.StopJob(testContext(t), &pb.StopJobRequest{JobId: "x"}); err != nil {
 		t.Fatal(err)
 	}
 	if !slices.Equal(stopped, []string{"x-1", "x-1"}) {
-		t.Errorf("stopped %q", stopped)
+		t.Errorf("StopJob() sent the job IDs %q, want x-1 twice", stopped)
 	}
 }
 
 func TestClientFailsWithoutServersOrAfterClose(t *testing.T) {
-	r := newRig(t, &fake{submit: ok})
-	none, _ := r.client()
+	r := newFakeNetwork(t, &fakeServer{submit: acceptSubmit})
+	none, _ := r.newClient()
 	if _, err := none.SubmitJob(testContext(t), nil); fault.Kind(err) != pb.ErrorKind_ERROR_KIND_INVALID {
-		t.Errorf("no servers: %v", err)
+		t.Errorf("SubmitJob() without servers returned %v, want an INVALID error", err)
 	}
-	shut, _ := r.client("server-0")
+	shut, _ := r.newClient("server-0")
 	shut.Close()
 	if _, err := shut.SubmitJob(testContext(t), nil); fault.Kind(err) != pb.ErrorKind_ERROR_KIND_INVALID {
-		t.Errorf("closed: %v", err)
+		t.Errorf("SubmitJob() after Close() returned %v, want an INVALID error", err)
 	}
 	if _, err := shut.SubmitJob(testContext(t), nil); err == nil {
-		t.Error("a closed client works")
+		t.Error("a second SubmitJob() after Close() succeeded, want an error")
 	}
 }
 
 // TestStreamingRPCFailsOverToLiveServer opens a stream through the embedded generated stub
 // while the first server is down.
 func TestStreamingRPCFailsOverToLiveServer(t *testing.T) {
-	f := &fake{addr: "b", watch: func(_ *pb.WatchJobRequest, s grpc.ServerStreamingServer[pb.JobView]) error {
+	f := &fakeServer{addr: "b", watch: func(_ *pb.WatchJobRequest, s grpc.ServerStreamingServer[pb.JobView]) error {
 		return s.Send(&pb.JobView{Index: 5})
 	}}
-	c, _ := newRig(t, f).client("a", "b")
+	c, _ := newFakeNetwork(t, f).newClient("a", "b")
 	stream, err := c.ClusterServiceClient.WatchJob(testContext(t), &pb.WatchJobRequest{})
 	if err != nil {
 		t.Fatal(err)
 	}
 	if v, err := stream.Recv(); err != nil || v.Index != 5 {
-		t.Errorf("got %v, %v", v, err)
+		t.Errorf("Recv() = %v, %v, want the job view at index 5", v, err)
 	}
 	if _, err := stream.Recv(); !errors.Is(err, io.EOF) {
-		t.Errorf("got %v at the end", err)
+		t.Errorf("Recv() at the end of the stream returned %v, want io.EOF", err)
 	}
 }

@@ -17,14 +17,14 @@ func TestAttemptNumbersAreConsecutiveAcrossGenerations(t *testing.T) {
 		for i, epoch := range c.epochs {
 			n := uint64(i + 1)
 			if got := AttemptNumber(job, epoch); got != n {
-				t.Errorf("%v: AttemptNumber(%d) = %d, want %d", c.epochs, epoch, got, n)
+				t.Errorf("epochs %v: AttemptNumber(%d) = %d, want %d", c.epochs, epoch, got, n)
 			}
 			if byNumber, byEpoch := AttemptEpoch(job, n), AttemptEpoch(job, epoch); byNumber != epoch || byEpoch != epoch {
-				t.Errorf("%v: AttemptEpoch = %d for %d and %d for %d, want %d", c.epochs, byNumber, n, byEpoch, epoch, epoch)
+				t.Errorf("epochs %v: AttemptEpoch() = %d for attempt number %d and %d for epoch %d, want %d for both", c.epochs, byNumber, n, byEpoch, epoch, epoch)
 			}
 		}
 		if got := AttemptEpoch(job, count+1); got <= job.Epoch {
-			t.Errorf("%v: AttemptEpoch(%d) = %d, want an epoch that has not started", c.epochs, count+1, got)
+			t.Errorf("epochs %v: AttemptEpoch(%d) = %d, want an epoch that has not started", c.epochs, count+1, got)
 		}
 	}
 }

@@ -6,30 +6,30 @@ import (
 	"pgregory.net/rapid"
 )
 
-func drawn(t *rapid.T, name string) Generation {
+func drawGeneration(t *rapid.T, name string) Generation {
 	return NewGeneration(rapid.Uint64Range(0, 4).Draw(t, name), rapid.SampledFrom([]string{"a", "b"}).Draw(t, name+" tag"))
 }
 
-// TestClusterGenerationComparisonIsAntisymmetric checks a property that agents rely on. An agent that has
-// seen two different generations follows at most one of them, whichever it saw first.
+// TestClusterGenerationComparisonIsAntisymmetric checks a property that agents rely on. An agent
+// that has seen two different generations follows at most one of them, whichever it saw first.
 func TestClusterGenerationComparisonIsAntisymmetric(t *testing.T) {
 	opposite := map[GenerationRelation]GenerationRelation{SameGeneration: SameGeneration, OlderGeneration: NewerGeneration, NewerGeneration: OlderGeneration, DivergedGeneration: DivergedGeneration}
 	rapid.Check(t, func(t *rapid.T) {
-		a, b := drawn(t, "a"), drawn(t, "b")
+		a, b := drawGeneration(t, "a"), drawGeneration(t, "b")
 		if got := b.Compare(a); got != opposite[a.Compare(b)] {
-			t.Fatalf("%v sees %v as %d, and the other way round it is %d", a, b, a.Compare(b), got)
+			t.Fatalf("%v.Compare(%v) = %d and the reverse comparison = %d, want opposite relations", a, b, a.Compare(b), got)
 		}
 		if (a.Compare(b) == SameGeneration) != (a == b) {
-			t.Fatalf("%v and %v: %d", a, b, a.Compare(b))
+			t.Fatalf("%v.Compare(%v) = %d, want SameGeneration exactly for equal generations", a, b, a.Compare(b))
 		}
 		if a.Next("c").Compare(a) != OlderGeneration {
-			t.Fatalf("after %v comes %v", a, a.Next("c"))
+			t.Fatalf("%v.Next() = %v, want a newer generation", a, a.Next("c"))
 		}
 		if a.Number > 1 && a != b && a.QualifyName("x") == b.QualifyName("x") {
-			t.Fatalf("%v and %v have one label", a, b)
+			t.Fatalf("QualifyName() is equal for generations %v and %v, want different names", a, b)
 		}
 		if StripGeneration(a.QualifyName("llmos-raft/1")) != "llmos-raft/1" {
-			t.Fatalf("the label %q", a.QualifyName("llmos-raft/1"))
+			t.Fatalf("StripGeneration(%q) did not restore the name, want \"llmos-raft/1\"", a.QualifyName("llmos-raft/1"))
 		}
 	})
 }
@@ -50,9 +50,9 @@ func TestRestoredClusterNeverReusesNumbersIssuedAfterBackup(t *testing.T) {
 		}
 		next := g.Next("")
 		if first := next.NextNumberAfter(last); first <= since {
-			t.Fatalf("%d was used by the old history, which came to %d", first, since)
+			t.Fatalf("NextNumberAfter() in the restored cluster = %d, want more than the old cluster's last number %d", first, since)
 		} else if next.IsEarlierEpoch(first) || !next.IsEarlierEpoch(since) {
-			t.Fatalf("%v takes %d and %d for the wrong generation", next, first, since)
+			t.Fatalf("generation %v: IsEarlierEpoch() is wrong for %d or %d, want false for the first and true for the second", next, first, since)
 		}
 	})
 }

@@ -28,7 +28,7 @@ func TestSleepEndsAfterDurationOrCancellation(t *testing.T) {
 				start := time.Now()
 				err := Sleep(ctx, tt.sleep)
 				if got := time.Since(start); got != tt.want || !errors.Is(err, tt.wantErr) {
-					t.Errorf("Sleep returned %v after %v, want %v after %v", err, got, tt.wantErr, tt.want)
+					t.Errorf("Sleep() returned %v after %v, want %v after %v", err, got, tt.wantErr, tt.want)
 				}
 			})
 		})

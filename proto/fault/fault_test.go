@@ -27,11 +27,11 @@ func TestEveryErrorKindSurvivesGRPCRoundTrip(t *testing.T) {
 		arrived := status.FromProto(sent.GRPCStatus().Proto()).Err()
 		for _, got := range []*fault.Error{fault.From(arrived), fault.From(fmt.Errorf("call: %w", arrived)), fault.From(fault.Crossed(arrived, true))} {
 			if !proto.Equal(got.Fault, sent.Fault) {
-				t.Errorf("%s: arrived as %v, sent %v", name, got.Fault, sent.Fault)
+				t.Errorf("%s: the error after a gRPC round trip = %v, want %v", name, got.Fault, sent.Fault)
 			}
 		}
 		if status.Code(arrived) == codes.Unknown && kind != pb.ErrorKind_ERROR_KIND_UNKNOWN {
-			t.Errorf("%s has no gRPC code", name)
+			t.Errorf("GRPCStatus() of kind %s has code Unknown, want a specific gRPC code", name)
 		}
 	}
 }
@@ -52,10 +52,10 @@ func TestTransportErrorKindDependsOnWhetherCallIsWrite(t *testing.T) {
 		{fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "full"), pb.ErrorKind_ERROR_KIND_UNAVAILABLE, pb.ErrorKind_ERROR_KIND_UNAVAILABLE},
 	} {
 		if got := fault.Kind(fault.Crossed(c.err, false)); got != c.read {
-			t.Errorf("read, %v: %v, want %v", c.err, got, c.read)
+			t.Errorf("Crossed(%v) for a read has kind %v, want %v", c.err, got, c.read)
 		}
 		if got := fault.Kind(fault.Crossed(c.err, true)); got != c.write {
-			t.Errorf("write, %v: %v, want %v", c.err, got, c.write)
+			t.Errorf("Crossed(%v) for a write has kind %v, want %v", c.err, got, c.write)
 		}
 	}
 }
@@ -63,10 +63,10 @@ func TestTransportErrorKindDependsOnWhetherCallIsWrite(t *testing.T) {
 func TestErrorWrapsCauseAndFormatsLocation(t *testing.T) {
 	err := error(fault.New(pb.ErrorKind_ERROR_KIND_TIMEOUT, "wait for a leader: %w", context.DeadlineExceeded))
 	if !errors.Is(err, context.DeadlineExceeded) {
-		t.Error("the cause of a fault is lost")
+		t.Error("errors.Is() does not find the cause that New() wrapped, want true")
 	}
 	if got, want := fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "is negative").Hint("use 1").At("gpus", 3).Error(),
 		"line 3: gpus: is negative (hint: use 1)"; got != want {
-		t.Errorf("got %q, want %q", got, want)
+		t.Errorf("Error() = %q, want %q", got, want)
 	}
 }

@@ -17,7 +17,7 @@ func TestByteSizesAreFormattedWithUnits(t *testing.T) {
 	} {
 		got := [5]string{Bytes(tt.n), CompactBytes(tt.n), WholeBytes(tt.n), LimitBytes(tt.n), UsageBytes(tt.n)}
 		if got != tt.want {
-			t.Errorf("%d bytes: got %q, want %q", tt.n, got, tt.want)
+			t.Errorf("the five byte formats of %d = %q, want %q", tt.n, got, tt.want)
 		}
 	}
 }

@@ -59,7 +59,7 @@ func TestSubpathSelectsFiles(t *testing.T) {
 			t.Fatal(err)
 		}
 		if got := slices.DeleteFunc(slices.Clone(files), func(f string) bool { return !matches(f) }); strings.Join(got, " ") != want {
-			t.Errorf("the path %q selects %q, want %q", subpath, got, want)
+			t.Errorf("Select() with the path %q matches %q, want %q", subpath, got, want)
 		}
 	}
 }

@@ -8,8 +8,8 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestRandomIndexSetsSurviveFormatAndParse builds sets from random indices, formats and parses them, and
-// compares the elements, count, minimum and maximum with the input.
+// TestRandomIndexSetsSurviveFormatAndParse builds sets from random indices, formats and parses
+// them, and compares the elements, count, minimum and maximum with the input.
 func TestRandomIndexSetsSurviveFormatAndParse(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 2))
 	for range 2000 {
@@ -25,10 +25,10 @@ func TestRandomIndexSetsSurviveFormatAndParse(t *testing.T) {
 		s := From(numbers)
 		read, err := Parse(s.String())
 		if err != nil {
-			t.Fatalf("%s of %v: %v", s, numbers, err)
+			t.Fatalf("Parse(%q) of the set %v failed: %v", s, numbers, err)
 		}
 		if got := slices.Collect(read.All()); !slices.Equal(got, numbers) || read.Count() != len(numbers) || read.Min() != numbers[0] || read.Max() != numbers[len(numbers)-1] {
-			t.Fatalf("%s is %v, %d from %d to %d, want %v", s, got, read.Count(), read.Min(), read.Max(), numbers)
+			t.Fatalf("Parse(%q) = %v with count %d, minimum %d and maximum %d, want %v", s, got, read.Count(), read.Min(), read.Max(), numbers)
 		}
 	}
 }
@@ -45,12 +45,12 @@ func TestIndexSetHasSeparateStorageAndDisplayFormats(t *testing.T) {
 		{[]int32{0, 4, 8, 12}, "0-12:4", "0, 4, 8 and 1 more"},
 	} {
 		if s := From(c.numbers); s.String() != c.stored || s.Text(3) != c.shown {
-			t.Errorf("%v is kept as %s and shown as %s, want %s and %s", c.numbers, s, s.Text(3), c.stored, c.shown)
+			t.Errorf("From(%v) has String() = %s and Text() = %s, want %s and %s", c.numbers, s, s.Text(3), c.stored, c.shown)
 		}
 	}
 	for _, text := range []string{"", "3,3", "5-3", "7,3", "0-5:2", "0-4:0", "3:2", "+3", "1-", "-1", "1000000000", "0-10000", "1, 2"} {
 		if s, err := Parse(text); err == nil {
-			t.Errorf("%q is read as %v", text, s)
+			t.Errorf("Parse(%q) = %v, want an error", text, s)
 		}
 	}
 }
@@ -66,7 +66,7 @@ func TestIndicesAreDerivedFromArrayJobSpec(t *testing.T) {
 		{&pb.ArraySpec{Indices: "3,7", Whole: "0-11"}, "3,7", "0-11"},
 	} {
 		if of, whole := Of(c.array).String(), Whole(c.array).String(); of != c.of || whole != c.whole {
-			t.Errorf("%v has %q of %q, want %q of %q", c.array, of, whole, c.of, c.whole)
+			t.Errorf("array %v: Of() = %q and Whole() = %q, want %q and %q", c.array, of, whole, c.of, c.whole)
 		}
 	}
 }

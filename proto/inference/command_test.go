@@ -9,7 +9,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-func shell(script string) []string { return []string{"/bin/sh", "-c", script} }
+func shellCommand(script string) []string { return []string{"/bin/sh", "-c", script} }
 
 func TestAPIKeyIsReadFromCommandOrEnvironment(t *testing.T) {
 	for _, c := range []struct {
@@ -23,11 +23,11 @@ func TestAPIKeyIsReadFromCommandOrEnvironment(t *testing.T) {
 		{"vllm", strings.Fields("vllm serve m --api-key old --api-key=$new"), nil, "$new"},
 		{"vllm", []string{"./start.sh"}, map[string]string{"VLLM_API_KEY": "a"}, "a"},
 		{"vllm", strings.Fields("env VLLM_API_KEY=a vllm serve m"), nil, "a"},
-		{"vllm", shell("fetch --api-key other\nexport VLLM_API_KEY='a b' # the key\nvllm serve m | tee --api-key x"), nil, "a b"},
-		{"vllm", shell(`vllm serve m \` + "\n" + ` --api-key "${KEY}"`), map[string]string{"KEY": "a"}, "a"},
+		{"vllm", shellCommand("fetch --api-key other\nexport VLLM_API_KEY='a b' # the key\nvllm serve m | tee --api-key x"), nil, "a b"},
+		{"vllm", shellCommand(`vllm serve m \` + "\n" + ` --api-key "${KEY}"`), map[string]string{"KEY": "a"}, "a"},
 		{"llama.cpp", strings.Fields("llama-server --api-key a,b"), nil, "a"},
-		{"vllm", shell(`vllm serve m --api-key "$(cat key)"`), nil, "error: the shell computes the value of --api-key"},
-		{"vllm", shell(`vllm serve m --api-key $HIDDEN`), nil, "error: --api-key comes from a secret"},
+		{"vllm", shellCommand(`vllm serve m --api-key "$(cat key)"`), nil, "error: the shell computes the value of --api-key"},
+		{"vllm", shellCommand(`vllm serve m --api-key $HIDDEN`), nil, "error: --api-key comes from a secret"},
 		{"sglang", strings.Fields("sglang serve --api-key ${LLMOS_JOB_ID}"), nil, "error: the value of --api-key differs between tasks"},
 		{"vllm", []string{"vllm", "serve", "m", "--api-key", "a\r\nX: y"}, nil, "error: the value of --api-key is not valid in an HTTP header"},
 	} {
@@ -36,7 +36,7 @@ func TestAPIKeyIsReadFromCommandOrEnvironment(t *testing.T) {
 			got += fmt.Sprint("error: ", err)
 		}
 		if got != c.want {
-			t.Errorf("%q: got %q, want %q", c.command, got, c.want)
+			t.Errorf("APIKey() for command %q = %q, want %q", c.command, got, c.want)
 		}
 	}
 }
@@ -44,10 +44,10 @@ func TestAPIKeyIsReadFromCommandOrEnvironment(t *testing.T) {
 func TestAdaptersAreReadInEveryForm(t *testing.T) {
 	for _, command := range [][]string{
 		{"vllm", "serve", "m", "--lora_modules", "sql=/a", `{"name": "chat", "path": "/b=c"}`, "--port", "1"},
-		shell(`sglang serve --lora-paths sql=/a '{"lora_name": "chat"}' $MORE; echo done`),
+		shellCommand(`sglang serve --lora-paths sql=/a '{"lora_name": "chat"}' $MORE; echo done`),
 	} {
 		if got := Detect(command).ParseCommand(&pb.RoleSpec{Command: command}).Adapters(); !slices.Equal(got, []string{"sql", "chat"}) {
-			t.Errorf("%q: got %q", command, got)
+			t.Errorf("Adapters() for command %q = %q, want [sql chat]", command, got)
 		}
 	}
 }
@@ -61,8 +61,8 @@ func TestModelIsSubstitutedOnlyIfEngineRejectsAllNames(t *testing.T) {
 		"vllm serve /models/m --config c.yaml":          "",
 		"sglang serve --model-path /models/m":           "",
 	} {
-		if got := Detect(shell(script)).ParseCommand(&pb.RoleSpec{Command: shell(script)}).SubstituteModel([]string{"m1", "m2"}); got != want {
-			t.Errorf("%s: got %q, want %q", script, got, want)
+		if got := Detect(shellCommand(script)).ParseCommand(&pb.RoleSpec{Command: shellCommand(script)}).SubstituteModel([]string{"m1", "m2"}); got != want {
+			t.Errorf("SubstituteModel() for command %q = %q, want %q", script, got, want)
 		}
 	}
 }
@@ -70,11 +70,11 @@ func TestModelIsSubstitutedOnlyIfEngineRejectsAllNames(t *testing.T) {
 func FuzzParseCommand(f *testing.F) {
 	f.Add(`A='b' vllm serve "m\"" --api-key=$A \` + "\n" + `--lora-modules {} #`)
 	f.Fuzz(func(t *testing.T, script string) {
-		c := ByName("vllm").ParseCommand(&pb.RoleSpec{Command: shell(script)})
+		c := ByName("vllm").ParseCommand(&pb.RoleSpec{Command: shellCommand(script)})
 		c.Adapters()
 		c.SubstituteModel(nil)
 		if key, _ := c.APIKey(); strings.ContainsAny(key, "\r\n\x00") {
-			t.Fatalf("the key %q is not valid in a header", key)
+			t.Fatalf("APIKey() = %q, want a value that is valid in an HTTP header", key)
 		}
 	})
 }

@@ -22,7 +22,7 @@ func TestFindRouteClassifiesRequests(t *testing.T) {
 	} {
 		words := strings.Fields(request)
 		if got, _ := ByName(words[0]).FindRoute(words[1], words[2]); got.Class != want {
-			t.Errorf("%s: class %d, want %d", request, got.Class, want)
+			t.Errorf("FindRoute(%s) returned class %d, want %d", request, got.Class, want)
 		}
 	}
 }

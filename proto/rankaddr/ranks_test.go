@@ -12,7 +12,7 @@ func TestAddressForRankTrafficTakesPrecedenceOverNodeAddress(t *testing.T) {
 		{"10.0.0.1:7301", "10.9.0.1", "10.9.0.1"}, {"10.0.0.1:7301", "fd00::9", "fd00::9"},
 	} {
 		if got := Host(&pb.Node{Addr: c.addr, RanksHost: c.host}); got != c.want {
-			t.Errorf("%+v: %s", c, got)
+			t.Errorf("case %+v: Host() = %s, want %s", c, got, c.want)
 		}
 	}
 }

@@ -20,7 +20,7 @@ func TestEnvExpansionReplacesOnlyLlmosVariables(t *testing.T) {
 	} {
 		got := ExpandEnv(text, func(name string) (string, bool) { v, ok := values[name]; return v, ok })
 		if got != want {
-			t.Errorf("Expand(%q) = %q, want %q", text, got, want)
+			t.Errorf("ExpandEnv(%q) = %q, want %q", text, got, want)
 		}
 	}
 }
@@ -28,12 +28,12 @@ func TestEnvExpansionReplacesOnlyLlmosVariables(t *testing.T) {
 func TestEnvReferencesListsOnlyLlmosVariables(t *testing.T) {
 	got := EnvReferences("${LLMOS_PORT_A}:${HOME}:$${RANK}:${MASTER_ADDR}")
 	if want := []string{"LLMOS_PORT_A", "MASTER_ADDR"}; !slices.Equal(got, want) {
-		t.Errorf("got %q, want %q", got, want)
+		t.Errorf("EnvReferences() = %q, want %q", got, want)
 	}
 }
 
 func TestPortNameMapsToEnvironmentVariableName(t *testing.T) {
 	if got := PortEnvName("my-debug2"); got != "LLMOS_PORT_MY_DEBUG2" || !IsPortEnv(got) || !IsReservedEnv(got) {
-		t.Errorf("got %s", got)
+		t.Errorf("PortEnvName() = %s, want the reserved port variable LLMOS_PORT_MY_DEBUG2", got)
 	}
 }

@@ -21,7 +21,7 @@ func TestGPUShareGrowsToCoverRequestedGPUMemory(t *testing.T) {
 		{100, 1 << 62, 1<<62 + 1, 999}, // the calculation must not overflow
 	} {
 		if got := taskconventions.EffectiveGPUShare(c.share, c.memory, c.capacity); got != c.want {
-			t.Errorf("a share of %d with %d of %d bytes takes %d, want %d", c.share, c.memory, c.capacity, got, c.want)
+			t.Errorf("EffectiveGPUShare(%d, %d, %d) = %d, want %d", c.share, c.memory, c.capacity, got, c.want)
 		}
 	}
 }
@@ -50,7 +50,7 @@ func TestLargeCPUOrMemoryRequestCountsAsOccupyingGPUs(t *testing.T) {
 		{"a node of nothing", taskconventions.NodeCapacity{GPUs: 2}, 0, 0, 1, 0},
 	} {
 		if got := taskconventions.BlockedGPUMilli(c.node, c.cpu, c.memory, c.gpus); got != c.want {
-			t.Errorf("%s: blocks %d, want %d", c.name, got, c.want)
+			t.Errorf("%s: BlockedGPUMilli() = %d, want %d", c.name, got, c.want)
 		}
 	}
 }

@@ -17,7 +17,7 @@ func TestImageFilePathResolvesAgainstDirectory(t *testing.T) {
 		{"/jobs", "", "", false},
 	} {
 		if got := ResolveImagePath(c.folder, c.image); got != c.want || IsImageFile(got) != c.file {
-			t.Errorf("%s from %q is %s, a file: %v", c.image, c.folder, got, IsImageFile(got))
+			t.Errorf("ResolveImagePath() of %s in %q = %s with IsImageFile() = %v, want %s and %v", c.image, c.folder, got, IsImageFile(got), c.want, c.file)
 		}
 	}
 }

@@ -31,7 +31,7 @@ func TestDetectsMPIAndTorchrunCommands(t *testing.T) {
 		{[]string{"python", "train.py", "-m"}, false, false},
 	} {
 		if mpi, torchrun := IsMPICommand(c.command), IsTorchrunCommand(c.command); mpi != c.mpi || torchrun != c.torchrun {
-			t.Errorf("%q: MPI %v, torchrun %v, want %v, %v", c.command, mpi, torchrun, c.mpi, c.torchrun)
+			t.Errorf("command %q: IsMPICommand() = %v and IsTorchrunCommand() = %v, want %v and %v", c.command, mpi, torchrun, c.mpi, c.torchrun)
 		}
 	}
 }
@@ -47,7 +47,7 @@ func TestDetectsShellRedirectionInCommand(t *testing.T) {
 		{[]string{"sh", "-c", "mpirun ./a.out | tee out"}, true},
 	} {
 		if got := MayRedirectOutput(c.command); got != c.want {
-			t.Errorf("%q: %v, want %v", c.command, got, c.want)
+			t.Errorf("MayRedirectOutput(%q) = %v, want %v", c.command, got, c.want)
 		}
 	}
 }

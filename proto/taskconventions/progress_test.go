@@ -10,7 +10,7 @@ func TestProgressMetricNamesAreValidUTF8(t *testing.T) {
 	var names []string
 	ParseProgressLine("@llmos step=1 lo\xffss=2 précision=3", func(name string, _ int64, _ float64) { names = append(names, name) })
 	if want := []string{"step", "lo\ufffdss", "précision"}; !slices.Equal(names, want) {
-		t.Errorf("got %q, want %q", names, want)
+		t.Errorf("ParseProgressLine() reported the names %q, want %q", names, want)
 	}
 }
 
@@ -46,13 +46,13 @@ func TestProgressScannerFindsLinesAfterPartialOutput(t *testing.T) {
 				s.Scan(chunk, func(line string, end int) {
 					got = append(got, line)
 					if wantEnd := len(c.before) + len(c.line) + 1; offset+end != wantEnd {
-						t.Errorf("%.80q in chunks of %d: the line ends at %d, want %d", output, size, offset+end, wantEnd)
+						t.Errorf("Scan(%.80q) in chunks of %d reported a line end at %d, want %d", output, size, offset+end, wantEnd)
 					}
 				})
 				offset += len(chunk)
 			}
 			if !slices.Equal(got, want) {
-				t.Errorf("%.80q in chunks of %d: got %.80q, want %.80q", output, size, got, want)
+				t.Errorf("Scan(%.80q) in chunks of %d found the lines %.80q, want %.80q", output, size, got, want)
 			}
 		}
 	}

@@ -12,12 +12,12 @@ import (
 	"llmos/proto/textfile"
 )
 
-func nodes(header []string) bool { return slices.Contains(header, "sn") }
+func isNodeListHeader(header []string) bool { return slices.Contains(header, "sn") }
 
-// say parses CSV text and returns a summary with the header and each row with its line number, or
-// the error. It parses the second field as a number.
-func say(text string) string {
-	s, err := textfile.NewCSVReader(strings.NewReader(text), nodes)
+// summarizeCSV parses CSV text and returns a summary with the header and each row with its line
+// number, or the error. It parses the second field as a number.
+func summarizeCSV(text string) string {
+	s, err := textfile.NewCSVReader(strings.NewReader(text), isNodeListHeader)
 	if err != nil {
 		return err.Error()
 	}
@@ -68,16 +68,16 @@ func TestCSVReaderHandlesSpreadsheetDialects(t *testing.T) {
 		"a;1,5\nb;2\n":                                    "[]; 1 a 1.5; 2 b 2",
 		"":                                                "[]",
 	} {
-		if got := say(text); got != want {
-			t.Errorf("%q:\n%s, want\n%s", text, got, want)
+		if got := summarizeCSV(text); got != want {
+			t.Errorf("reading the CSV text %q produced\n%s\nwant\n%s", text, got, want)
 		}
 	}
 }
 
-// endless is an infinite reader that never closes a quoted field. It counts the bytes read.
-type endless struct{ taken int }
+// endlessReader is an infinite reader that never closes a quoted field. It counts the bytes read.
+type endlessReader struct{ taken int }
 
-func (e *endless) Read(p []byte) (int, error) {
+func (e *endlessReader) Read(p []byte) (int, error) {
 	for i := range p {
 		p[i] = 'x'
 	}
@@ -88,8 +88,8 @@ func (e *endless) Read(p []byte) (int, error) {
 // TestCSVReaderRejectsOversizedRowEarly checks that a row over the size limit is rejected without
 // reading the rest of the file.
 func TestCSVReaderRejectsOversizedRowEarly(t *testing.T) {
-	rest := &endless{}
-	s, err := textfile.NewCSVReader(io.MultiReader(strings.NewReader("sn,gpu\na,1\nb,\""), rest), nodes)
+	rest := &endlessReader{}
+	s, err := textfile.NewCSVReader(io.MultiReader(strings.NewReader("sn,gpu\na,1\nb,\""), rest), isNodeListHeader)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -97,7 +97,7 @@ func TestCSVReaderRejectsOversizedRowEarly(t *testing.T) {
 		_, err = s.NextRow()
 	}
 	if f := fault.From(err).Fault; f.Line != 3 || !strings.Contains(f.Message, "longer than 65536 bytes") || rest.taken > 1<<20 {
-		t.Errorf("%v, after %d bytes", err, rest.taken)
+		t.Errorf("NextRow() returned %v after reading %d bytes, want a size error on line 3 within 1 MiB", err, rest.taken)
 	}
 }
 
@@ -105,21 +105,21 @@ func FuzzSheet(f *testing.F) {
 	f.Add("title\nsn;gpu\na;1.234,5\nTotal;3\n")
 	f.Add("sn,gpu\n\"a\nb\",1 000\n")
 	f.Fuzz(func(t *testing.T, text string) {
-		s, err := textfile.NewCSVReader(strings.NewReader(text), nodes)
+		s, err := textfile.NewCSVReader(strings.NewReader(text), isNodeListHeader)
 		for err == nil {
 			var row []string
 			if row, err = s.NextRow(); err != nil {
 				break
 			}
 			if s.Header != nil && len(row) != len(s.Header) {
-				t.Fatalf("%d fields below %q: %q", len(row), s.Header, row)
+				t.Fatalf("NextRow() returned %d fields for the header %q, want one per column: %q", len(row), s.Header, row)
 			}
 			for _, field := range row {
 				_, _ = s.NormalizeNumber(field) // any result is acceptable, but it must not panic
 			}
 		}
 		if invalidErr := (*fault.Error)(nil); !errors.Is(err, io.EOF) && !errors.As(err, &invalidErr) {
-			t.Fatalf("%v is no fault", err)
+			t.Fatalf("the CSV reader returned %v, want io.EOF or a *fault.Error", err)
 		}
 	})
 }

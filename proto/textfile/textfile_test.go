@@ -16,10 +16,10 @@ import (
 	"llmos/proto/textfile"
 )
 
-const clean = "name: café\ncommand: echo 🙂\n"
+const normalizedText = "name: café\ncommand: echo 🙂\n"
 
-// utf16 encodes text as UTF-16, as Windows Notepad can save it.
-func utf16(t *testing.T, order unicode.Endianness, mark unicode.BOMPolicy, text string) string {
+// encodeUTF16 encodes text as UTF-16, as Windows Notepad can save it.
+func encodeUTF16(t *testing.T, order unicode.Endianness, mark unicode.BOMPolicy, text string) string {
 	t.Helper()
 	out, err := unicode.UTF16(order, mark).NewEncoder().String(text)
 	if err != nil {
@@ -31,17 +31,17 @@ func utf16(t *testing.T, order unicode.Endianness, mark unicode.BOMPolicy, text 
 // TestReaderNormalizesEncodingAndLineEndings checks that files saved by different editors decode to
 // the same text, however the input is split into reads.
 func TestReaderNormalizesEncodingAndLineEndings(t *testing.T) {
-	long := strings.Repeat(clean, 5000)
+	long := strings.Repeat(normalizedText, 5000)
 	for name, c := range map[string]struct{ file, want string }{
-		"plain":                 {clean, clean},
+		"plain":                 {normalizedText, normalizedText},
 		"empty":                 {"", ""},
 		"one letter":            {"x", "x"},
 		"mark alone":            {"\ufeff", ""},
-		"mark":                  {"\ufeff" + clean, clean},
-		"UTF-16, little end":    {utf16(t, unicode.LittleEndian, unicode.UseBOM, long), long},
-		"UTF-16, big end":       {utf16(t, unicode.BigEndian, unicode.UseBOM, long), long},
-		"UTF-16, little, blank": {utf16(t, unicode.LittleEndian, unicode.IgnoreBOM, clean), clean},
-		"UTF-16, big, blank":    {utf16(t, unicode.BigEndian, unicode.IgnoreBOM, clean), clean},
+		"mark":                  {"\ufeff" + normalizedText, normalizedText},
+		"UTF-16, little end":    {encodeUTF16(t, unicode.LittleEndian, unicode.UseBOM, long), long},
+		"UTF-16, big end":       {encodeUTF16(t, unicode.BigEndian, unicode.UseBOM, long), long},
+		"UTF-16, little, blank": {encodeUTF16(t, unicode.LittleEndian, unicode.IgnoreBOM, normalizedText), normalizedText},
+		"UTF-16, big, blank":    {encodeUTF16(t, unicode.BigEndian, unicode.IgnoreBOM, normalizedText), normalizedText},
 		"Windows' lines":        {strings.ReplaceAll(long, "\n", "\r\n"), long},
 		"old Macs' lines":       {strings.ReplaceAll(long, "\n", "\r"), long},
 		"all lines":             {"a\r\nb\rc\n\r\nd\r\re\r", "a\nb\nc\n\nd\n\ne\n"},
@@ -51,11 +51,11 @@ func TestReaderNormalizesEncodingAndLineEndings(t *testing.T) {
 			"with the end": iotest.DataErrReader(strings.NewReader(c.file))} {
 			got, err := io.ReadAll(textfile.NewReader(in))
 			if err != nil || string(got) != c.want {
-				t.Errorf("%s, %s: %.60q (%v), want %.60q", name, how, got, err, c.want)
+				t.Errorf("%s, read %s: NewReader() produced %.60q, %v, want %.60q", name, how, got, err, c.want)
 			}
 		}
 		if got, err := textfile.Normalize([]byte(c.file)); err != nil || string(got) != c.want {
-			t.Errorf("%s: %.60q (%v), want %.60q", name, got, err, c.want)
+			t.Errorf("%s: Normalize() = %.60q, %v, want %.60q", name, got, err, c.want)
 		}
 	}
 }
@@ -79,7 +79,7 @@ func TestNonUTF8ErrorNamesLineAndLikelyEncoding(t *testing.T) {
 		for _, in := range []io.Reader{strings.NewReader(file), iotest.HalfReader(strings.NewReader(file))} {
 			_, err := io.ReadAll(textfile.NewReader(in))
 			if err == nil || err.Error() != want {
-				t.Errorf("%.40q:\n%v, want\n%s", file, err, want)
+				t.Errorf("reading %.40q returned\n%v\nwant\n%s", file, err, want)
 			}
 		}
 	}
@@ -89,31 +89,31 @@ func TestReaderReturnsSourceErrorAfterData(t *testing.T) {
 	broken := errors.New("unplugged")
 	got, err := io.ReadAll(textfile.NewReader(io.MultiReader(strings.NewReader("name: x\n"), iotest.ErrReader(broken))))
 	if string(got) != "name: x\n" || !errors.Is(err, broken) {
-		t.Errorf("%q, %v", got, err)
+		t.Errorf("ReadAll() = %q, %v, want the data followed by the source's error", got, err)
 	}
 }
 
 // FuzzText checks that any input is either rejected with a fault.Error or decoded to text without
 // carriage returns or NUL bytes. Decoding that text again must not change it.
 func FuzzText(f *testing.F) {
-	for _, s := range []string{clean, "\ufeff" + clean, "\xff\xfea\x00\r\x00\n\x00", "\xfe\xff\x00a", "caf\xe9", "a\r\r\nb", "a\x00b\x00c"} {
+	for _, s := range []string{normalizedText, "\ufeff" + normalizedText, "\xff\xfea\x00\r\x00\n\x00", "\xfe\xff\x00a", "caf\xe9", "a\r\r\nb", "a\x00b\x00c"} {
 		f.Add([]byte(s))
 	}
 	f.Fuzz(func(t *testing.T, src []byte) {
 		text, err := textfile.Normalize(bytes.Clone(src))
 		parts, partErr := io.ReadAll(textfile.NewReader(iotest.OneByteReader(bytes.NewReader(src))))
 		if (err == nil) != (partErr == nil) || err == nil && !bytes.Equal(text, parts) {
-			t.Fatalf("whole: %q (%v); by parts: %q (%v)", text, err, parts, partErr)
+			t.Fatalf("Normalize() = %q, %v, want the result of reading byte by byte: %q, %v", text, err, parts, partErr)
 		}
 		var invalidErr *fault.Error
 		if err != nil {
 			if !errors.As(err, &invalidErr) {
-				t.Fatalf("%v is no fault", err)
+				t.Fatalf("Normalize() returned %v, want a *fault.Error", err)
 			}
 			return
 		}
 		if !utf8.Valid(text) || bytes.ContainsAny(text, "\r\x00") {
-			t.Fatalf("%q is no clean text", text)
+			t.Fatalf("Normalize() = %q, want valid UTF-8 without carriage returns or NUL bytes", text)
 		}
 	})
 }

@@ -9,18 +9,18 @@ import (
 	"llmos/proto/textfile"
 )
 
-const space = " appears where YAML allows only regular spaces (hint: replace the character with a regular space; if the character is intended, put the text in quotes)"
+const lookalikeSpaceError = " appears where YAML allows only regular spaces (hint: replace the character with a regular space; if the character is intended, put the text in quotes)"
 
 // TestYAMLRejectsLookalikeSpacesAndQuotes checks that the error names a Unicode character that only
 // looks like a space or a quote. Such characters are accepted where they are clearly intentional.
 func TestYAMLRejectsLookalikeSpacesAndQuotes(t *testing.T) {
 	for src, want := range map[string]string{
-		"name: a\ncommand:\u00a0echo hello\n":          "line 2: a no-break space" + space,
-		"resources:\n\u00a0\u00a0cpu: 1\n":             "line 2: a no-break space" + space,
-		"name: a\ncommand: \u200becho\n":               "line 2: a zero-width space" + space,
-		"a: b\n  c\n  d\u202fe\n":                      "line 3: a narrow no-break space" + space,
-		"a: 1\n\ufeffb: 2\n":                           "line 2: a byte-order mark" + space,
-		"command: |\n  if x; then\n  \u00a0\u00a0y\n":  "line 3: a no-break space" + space,
+		"name: a\ncommand:\u00a0echo hello\n":          "line 2: a no-break space" + lookalikeSpaceError,
+		"resources:\n\u00a0\u00a0cpu: 1\n":             "line 2: a no-break space" + lookalikeSpaceError,
+		"name: a\ncommand: \u200becho\n":               "line 2: a zero-width space" + lookalikeSpaceError,
+		"a: b\n  c\n  d\u202fe\n":                      "line 3: a narrow no-break space" + lookalikeSpaceError,
+		"a: 1\n\ufeffb: 2\n":                           "line 2: a byte-order mark" + lookalikeSpaceError,
+		"command: |\n  if x; then\n  \u00a0\u00a0y\n":  "line 3: a no-break space" + lookalikeSpaceError,
 		"command: “echo hello”\n":                      "line 1: typographic quotes (“) are not valid quotes in YAML (hint: use \" or ' instead; if the typographic quotes are part of the value, enclose the value in \" or ')",
 		"a: b\ncommand: [python, ‘train.py’]\n":        "line 2: typographic quotes (‘) are not valid quotes in YAML (hint: use \" or ' instead; if the typographic quotes are part of the value, enclose the value in \" or ')",
 		"resources:\n\tcpu: 1\n":                       "line 2: the file is not valid YAML: found a tab where YAML requires spaces (hint: indent with spaces)",
@@ -36,9 +36,9 @@ func TestYAMLRejectsLookalikeSpacesAndQuotes(t *testing.T) {
 		text, err := textfile.NormalizeYAML([]byte(src))
 		switch {
 		case want == "" && (err != nil || string(text) != src):
-			t.Errorf("%q: %q, %v", src, text, err)
+			t.Errorf("NormalizeYAML(%q) = %q, %v, want the text unchanged", src, text, err)
 		case want != "" && (err == nil || err.Error() != want):
-			t.Errorf("%q:\n%v, want\n%s", src, err, want)
+			t.Errorf("NormalizeYAML(%q) returned\n%v\nwant\n%s", src, err, want)
 		}
 	}
 }
@@ -49,11 +49,11 @@ func TestUnmarshalYAMLReportsErrorsWithLine(t *testing.T) {
 		strings.Repeat("a: 1\n", 100_000): "a mapping has more than 2048 keys", strings.Repeat("[", 5000): "nested more than 32 levels"} {
 		line, decoded := textfile.UnmarshalYAML([]byte(src), &into)
 		if !strings.Contains(decoded, want) || (decoded == "") != (want == "") || want != "" && line < 1 {
-			t.Errorf("%q: line %d: %s, want %s", src, line, decoded, want)
+			t.Errorf("UnmarshalYAML(%q) reported line %d and %q, want %q with a line number for an error", src, line, decoded, want)
 		}
 	}
 	if _, decoded := textfile.RunYAMLParser(func() error { panic("index out of range") }); decoded != "the YAML parser failed on this input" {
-		t.Errorf("a parser that panics: %q", decoded)
+		t.Errorf("RunYAMLParser() with a panicking parser reported %q, want \"the YAML parser failed on this input\"", decoded)
 	}
 }
 
@@ -62,7 +62,7 @@ func FuzzCharacters(f *testing.F) {
 	f.Fuzz(func(t *testing.T, src []byte) {
 		_, err := textfile.NormalizeYAML(src)
 		if invalidErr := (*fault.Error)(nil); err != nil && !errors.As(err, &invalidErr) {
-			t.Fatalf("%v is no fault", err)
+			t.Fatalf("NormalizeYAML() returned %v, want a *fault.Error", err)
 		}
 	})
 }

@@ -18,12 +18,12 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// testTime is the timeout for tests that could otherwise block forever.
-const testTime = time.Minute
+// testTimeout is the timeout for tests that could otherwise block forever.
+const testTimeout = time.Minute
 
-// fake is a server whose RPC handlers are functions that the test sets. An RPC without a handler
-// returns UNAVAILABLE.
-type fake struct {
+// fakeServer is a server whose RPC handlers are functions that the test sets. An RPC without a
+// handler returns UNAVAILABLE.
+type fakeServer struct {
 	pb.UnimplementedClusterServiceServer
 	addr   string
 	submit func(*pb.SubmitJobRequest) (*pb.SubmitJobResponse, error)
@@ -37,71 +37,71 @@ type fake struct {
 	calls []string // names of the called methods, in order
 }
 
-func (f *fake) note(method string) {
+func (f *fakeServer) recordCall(method string) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.calls = append(f.calls, method)
 }
 
-func (f *fake) count() int {
+func (f *fakeServer) callCount() int {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return len(f.calls)
 }
 
-func scripted() error { return fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "not scripted") }
+func noHandlerError() error { return fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "not scripted") }
 
-func (f *fake) SubmitJob(_ context.Context, r *pb.SubmitJobRequest) (*pb.SubmitJobResponse, error) {
-	f.note("SubmitJob")
+func (f *fakeServer) SubmitJob(_ context.Context, r *pb.SubmitJobRequest) (*pb.SubmitJobResponse, error) {
+	f.recordCall("SubmitJob")
 	if f.submit == nil {
-		return nil, scripted()
+		return nil, noHandlerError()
 	}
 	return f.submit(r)
 }
 
-func (f *fake) GetJob(ctx context.Context, r *pb.GetJobRequest) (*pb.JobView, error) {
-	f.note("GetJob")
+func (f *fakeServer) GetJob(ctx context.Context, r *pb.GetJobRequest) (*pb.JobView, error) {
+	f.recordCall("GetJob")
 	if f.get == nil {
-		return nil, scripted()
+		return nil, noHandlerError()
 	}
 	return f.get(ctx, r)
 }
 
-func (f *fake) StopJob(_ context.Context, r *pb.StopJobRequest) (*pb.StopJobResponse, error) {
-	f.note("StopJob")
+func (f *fakeServer) StopJob(_ context.Context, r *pb.StopJobRequest) (*pb.StopJobResponse, error) {
+	f.recordCall("StopJob")
 	if f.stop == nil {
-		return nil, scripted()
+		return nil, noHandlerError()
 	}
 	return f.stop(r)
 }
 
-func (f *fake) CreateJoinToken(context.Context, *pb.CreateJoinTokenRequest) (*pb.CreateJoinTokenResponse, error) {
-	f.note("CreateJoinToken")
+func (f *fakeServer) CreateJoinToken(context.Context, *pb.CreateJoinTokenRequest) (*pb.CreateJoinTokenResponse, error) {
+	f.recordCall("CreateJoinToken")
 	if f.token == nil {
-		return nil, scripted()
+		return nil, noHandlerError()
 	}
 	return f.token()
 }
 
-func (f *fake) WatchJob(r *pb.WatchJobRequest, s grpc.ServerStreamingServer[pb.JobView]) error {
-	f.note("WatchJob")
+func (f *fakeServer) WatchJob(r *pb.WatchJobRequest, s grpc.ServerStreamingServer[pb.JobView]) error {
+	f.recordCall("WatchJob")
 	if f.watch == nil {
-		return scripted()
+		return noHandlerError()
 	}
 	return f.watch(r, s)
 }
 
-func (f *fake) ReadLogs(r *pb.ReadLogsRequest, s grpc.ServerStreamingServer[pb.LogChunk]) error {
-	f.note("ReadLogs")
+func (f *fakeServer) ReadLogs(r *pb.ReadLogsRequest, s grpc.ServerStreamingServer[pb.LogChunk]) error {
+	f.recordCall("ReadLogs")
 	if f.logs == nil {
-		return scripted()
+		return noHandlerError()
 	}
 	return f.logs(r, s)
 }
 
-// rig serves fake servers on in-memory listeners, using each fake's name as its address. Dialing
-// any other address fails.
-type rig struct {
+// fakeNetwork serves fake servers on in-memory listeners, using each fake's name as its address.
+// Dialing any other address fails.
+type fakeNetwork struct {
 	t  *testing.T
 	mu sync.Mutex
 	ln map[string]*bufconn.Listener
@@ -109,8 +109,8 @@ type rig struct {
 	conns []net.Conn // the client side of each connection
 }
 
-// cut closes every open connection.
-func (r *rig) cut() {
+// closeConnections closes every open connection.
+func (r *fakeNetwork) closeConnections() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, c := range r.conns {
@@ -119,19 +119,19 @@ func (r *rig) cut() {
 	r.conns = nil
 }
 
-func newRig(t *testing.T, fakes ...*fake) *rig {
-	r := &rig{t: t, ln: make(map[string]*bufconn.Listener)}
+func newFakeNetwork(t *testing.T, fakes ...*fakeServer) *fakeNetwork {
+	r := &fakeNetwork{t: t, ln: make(map[string]*bufconn.Listener)}
 	for i, f := range fakes {
 		if f.addr == "" {
 			f.addr = fmt.Sprintf("server-%d", i)
 		}
-		r.start(f)
+		r.startServer(f)
 	}
 	return r
 }
 
-// start serves a fake until the returned function is called or the test ends.
-func (r *rig) start(f *fake) (stop func()) {
+// startServer serves a fake until the returned function is called or the test ends.
+func (r *fakeNetwork) startServer(f *fakeServer) (stop func()) {
 	ln := bufconn.Listen(1 << 16)
 	s := grpc.NewServer()
 	pb.RegisterClusterServiceServer(s, f)
@@ -148,7 +148,7 @@ func (r *rig) start(f *fake) (stop func()) {
 	}
 }
 
-func (r *rig) dial(addr string) (*grpc.ClientConn, error) {
+func (r *fakeNetwork) dial(addr string) (*grpc.ClientConn, error) {
 	return grpc.NewClient("passthrough:///"+addr, grpc.WithTransportCredentials(insecure.NewCredentials()),
 		grpc.WithContextDialer(func(ctx context.Context, addr string) (net.Conn, error) {
 			r.mu.Lock()
@@ -167,9 +167,9 @@ func (r *rig) dial(addr string) (*grpc.ClientConn, error) {
 		}))
 }
 
-// client returns a client with sequential request IDs and instant backoffs, and a counter of those
-// backoffs.
-func (r *rig) client(addrs ...string) (*client.Client, *int) {
+// newClient returns a client with sequential request IDs and instant backoffs, and a counter of
+// those backoffs.
+func (r *fakeNetwork) newClient(addrs ...string) (*client.Client, *int) {
 	var mu sync.Mutex
 	ids, waits := 0, new(int)
 	c := client.New(addrs, r.dial,
@@ -191,9 +191,9 @@ func (r *rig) client(addrs ...string) (*client.Client, *int) {
 }
 
 func testContext(t *testing.T) context.Context {
-	ctx, cancel := context.WithTimeout(context.Background(), testTime)
+	ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
 	t.Cleanup(cancel)
 	return ctx
 }
 
-func kinded(kind pb.ErrorKind) error { return fault.New(kind, "scripted %v", kind).Hint("a hint") }
+func errorOfKind(kind pb.ErrorKind) error { return fault.New(kind, "scripted %v", kind).Hint("a hint") }
