@@ -16,12 +16,14 @@ import (
 	"llmos/agent/serverconn"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
+	"llmos/test/wait"
 	"llmos/transport/chunk"
 	"llmos/transport/swarm"
 )
 
-// savingTask returns a shell task that saves checkpoints under its private working directory.
-func savingTask(id, script string) *pb.Assignment {
+// checkpointingTask returns a shell task that saves checkpoints under its private working
+// directory.
+func checkpointingTask(id, script string) *pb.Assignment {
 	a := shellTask(id, script)
 	a.Checkpoint = &pb.CheckpointSpec{Path: "ckpt"}
 	return a
@@ -30,21 +32,21 @@ func savingTask(id, script string) *pb.Assignment {
 // TestTaskExitReportWaitsForCheckpointAck checks that the agent reports a task's final checkpoint
 // first, and reports the task's exit only after the servers acknowledge that checkpoint.
 func TestTaskExitReportWaitsForCheckpointAck(t *testing.T) {
-	r := newRig(t, t.TempDir())
-	r.desire(savingTask("j-1.e1.r0", `trap 'n=7; `+saveOne+`exit 0' TERM; touch ready; while :; do sleep 0.02; done`))
-	r.await("j-1.e1.r0", pb.TaskState_TASK_STATE_RUNNING)
+	r := newTestAgent(t, t.TempDir())
+	r.assignTasks(checkpointingTask("j-1.e1.r0", `trap 'n=7; `+saveStepScript+`exit 0' TERM; touch ready; while :; do sleep 0.02; done`))
+	r.waitForState("j-1.e1.r0", pb.TaskState_TASK_STATE_RUNNING)
 	ready := filepath.Join(r.site.TaskDir("j-1.e1.r0"), "work", "ready")
-	eventually(t, "the task to be ready", func() bool { _, err := os.Stat(ready); return err == nil })
-	stopped := savingTask("j-1.e1.r0", "")
+	wait.For(t, "the task to be ready", func() bool { _, err := os.Stat(ready); return err == nil })
+	stopped := checkpointingTask("j-1.e1.r0", "")
 	stopped.Task.Desired = pb.TaskDesired_TASK_DESIRED_STOP
-	r.desire(stopped)
+	r.assignTasks(stopped)
 	var seq uint64
 	var saved *pb.CheckpointReport
-	eventually(t, "the report of what was saved", func() bool {
+	wait.For(t, "the checkpoint report", func() bool {
 		if m := r.outbox.TakeReports(); m != nil {
 			for _, report := range m.GetReports() {
 				if report.GetState() == pb.TaskState_TASK_STATE_STOPPED {
-					t.Fatal("the end came before the checkpoint was recorded")
+					t.Fatal("the agent reported the task as stopped before the checkpoint was acknowledged, want the acknowledgment first")
 				}
 			}
 			if seq = m.GetSeq(); len(m.GetCheckpoints()) > 0 {
@@ -54,10 +56,10 @@ func TestTaskExitReportWaitsForCheckpointAck(t *testing.T) {
 		return saved != nil
 	})
 	if c := saved.Checkpoint; c.Step != 7 || c.Name != "step-7" || c.JobId != "j-1" || c.Epoch != 1 || saved.Lost || c.Fault != "" {
-		t.Errorf("saved: %v", saved)
+		t.Errorf("checkpoint report = %v, want an intact checkpoint step-7 of job j-1, epoch 1", saved)
 	}
-	r.acknowledge(seq)
-	r.await("j-1.e1.r0", pb.TaskState_TASK_STATE_STOPPED)
+	r.ackReports(seq)
+	r.waitForState("j-1.e1.r0", pb.TaskState_TASK_STATE_STOPPED)
 }
 
 // TestRestartedAgentFindsNewCheckpoints checks that a restarted agent finds the checkpoints that a
@@ -65,21 +67,21 @@ func TestTaskExitReportWaitsForCheckpointAck(t *testing.T) {
 func TestRestartedAgentFindsNewCheckpoints(t *testing.T) {
 	dir := t.TempDir()
 	gate := filepath.Join(dir, "gate")
-	r := newRig(t, dir)
-	task := savingTask("j-1.e1.r0", `n=1; `+saveOne+`while [ ! -e `+gate+` ]; do sleep 0.02; done; n=2; `+saveOne+`ln -s /etc/passwd ckpt/step-3`)
-	r.desire(task)
-	r.await("j-1.e1.r0", pb.TaskState_TASK_STATE_RUNNING)
-	eventually(t, "step 1 to be taken", func() bool { return len(r.vault.Store.Refs()) == 1 })
-	r.close()
+	r := newTestAgent(t, dir)
+	task := checkpointingTask("j-1.e1.r0", `n=1; `+saveStepScript+`while [ ! -e `+gate+` ]; do sleep 0.02; done; n=2; `+saveStepScript+`ln -s /etc/passwd ckpt/step-3`)
+	r.assignTasks(task)
+	r.waitForState("j-1.e1.r0", pb.TaskState_TASK_STATE_RUNNING)
+	wait.For(t, "step 1 to be stored", func() bool { return len(r.content.Store.Refs()) == 1 })
+	r.stopSupervisor()
 	if err := os.WriteFile(gate, nil, 0o644); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "the task to end", func() bool { e, err := exec.ReadExit(r.site.TaskDir("j-1.e1.r0")); return err == nil && e != nil })
-	r = newRig(t, dir)
-	r.desire(task)
+	wait.For(t, "the task to end", func() bool { e, err := exec.ReadExit(r.site.TaskDir("j-1.e1.r0")); return err == nil && e != nil })
+	r = newTestAgent(t, dir)
+	r.assignTasks(task)
 	steps, refused := map[int64]bool{}, ""
-	eventually(t, "all to be reported", func() bool {
-		for _, report := range r.said(true) {
+	wait.For(t, "reports of steps 1 and 2 and of a rejected checkpoint", func() bool {
+		for _, report := range r.takeCheckpointReports(true) {
 			if report.Checkpoint.Fault != "" {
 				refused = report.Checkpoint.Name + ": " + report.Checkpoint.Fault
 				continue
@@ -89,7 +91,7 @@ func TestRestartedAgentFindsNewCheckpoints(t *testing.T) {
 		return steps[1] && steps[2] && refused != ""
 	})
 	if len(steps) != 2 || refused != "step-3: the checkpoint is a symbolic link that points outside the working directory" {
-		t.Errorf("saved %v, refused %s", steps, refused)
+		t.Errorf("the agent saved the steps %v and rejected %q, want steps 1 and 2 saved and step-3 rejected as a symbolic link", steps, refused)
 	}
 }
 
@@ -106,18 +108,18 @@ func TestOnlyOneTaskScansSharedDirForCheckpoints(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	r := newRig(t, t.TempDir())
+	r := newTestAgent(t, t.TempDir())
 	script := `[ $RANK = 0 ] && { echo x > ckpt/.s; sleep 0.02; mv ckpt/.s ckpt/step-5; }; [ $RANK = 1 ] && { echo "@llmos checkpoint step=6 path=elsewhere/two.pt"; echo "@llmos checkpoint step=7 path=/etc/passwd"; }; true`
 	var all []*pb.Assignment
 	for _, id := range []string{"j-1.e1.r0", "j-1.e1.r1"} {
-		a := savingTask(id, script)
+		a := checkpointingTask(id, script)
 		a.Role.Workdir = shared
 		all = append(all, a)
 	}
-	r.desire(all...)
+	r.assignTasks(all...)
 	got := map[string]bool{}
-	eventually(t, "three words", func() bool {
-		for _, report := range r.said(true) {
+	wait.For(t, "three checkpoint reports", func() bool {
+		for _, report := range r.takeCheckpointReports(true) {
 			c := report.Checkpoint
 			got[content.KeyFromProto(c).String()+" "+c.Name+" "+c.Fault] = true
 		}
@@ -126,16 +128,16 @@ func TestOnlyOneTaskScansSharedDirForCheckpoints(t *testing.T) {
 	for _, want := range []string{"step 5 of rank 0 of j-1 step-5 ", "step 6 of rank 1 of j-1 two.pt ",
 		"step 0 of rank 1 of j-1 passwd the task announced a checkpoint, but the path /etc/passwd is outside the working directory"} {
 		if !got[want] {
-			t.Errorf("no %q in %v", want, got)
+			t.Errorf("checkpoint reports = %v, want them to include %q", got, want)
 		}
 	}
 }
 
-// resumes returns a task that succeeds only if its environment points to the expected resume
+// resumingTask returns a task that succeeds only if its environment points to the expected resume
 // checkpoint.
-func resumes(c *pb.Checkpoint, from ...string) *pb.Assignment {
+func resumingTask(c *pb.Checkpoint, from ...string) *pb.Assignment {
 	a := shellTask("j-1.e2.r0", `test "$(cat "$LLMOS_RESUME")" = weights && test "$LLMOS_RESUME_STEP.$LLMOS_RESUME_RANK" = 5.0`)
-	a.Resume = &pb.Holding{Checkpoint: c, Sources: sources(from...)}
+	a.Resume = &pb.Holding{Checkpoint: c, Sources: checkpointSources(from...)}
 	return a
 }
 
@@ -143,26 +145,26 @@ func resumes(c *pb.Checkpoint, from ...string) *pb.Assignment {
 // node if a replica is corrupt, and from the local store. If no replica is intact, the task must
 // not start and must report why.
 func TestResumeUsesFirstIntactCheckpointReplica(t *testing.T) {
-	good, c := aVault(t, oneKey, "weights")
+	good, c := newManagerWithCheckpoint(t, testCheckpointKey, "weights")
 	truncated := func(t *testing.T) *content.Manager {
 		t.Helper()
 		dir := t.TempDir()
-		v, err := content.NewManager(content.ManagerOptions{Dir: dir, Report: serverconn.NewOutbox().PutCheckpointReport, Log: quiet})
+		v, err := content.NewManager(content.ManagerOptions{Dir: dir, Report: serverconn.NewOutbox().PutCheckpointReport, Log: discardLogger})
 		if err != nil {
 			t.Fatal(err)
 		}
 		v.Store.Reserve = 0
-		saveIn(t, v, oneKey, "weights")
-		truncate(t, v, dir, c)
+		storeCheckpoint(t, v, testCheckpointKey, "weights")
+		truncateCheckpointFiles(t, v, dir, c)
 		return v
 	}
 	t.Run("next source", func(t *testing.T) {
-		r := newRig(t, t.TempDir())
-		r.others["n-bad"], r.others["n-good"] = truncated(t), good
-		r.desire(resumes(c, "n-bad", "n-good"))
-		r.await("j-1.e2.r0", pb.TaskState_TASK_STATE_SUCCEEDED)
-		if _, held := r.vault.Store.Ref(oneKey); !held {
-			t.Error("the node does not hold what it has fetched")
+		r := newTestAgent(t, t.TempDir())
+		r.peers["n-bad"], r.peers["n-good"] = truncated(t), good
+		r.assignTasks(resumingTask(c, "n-bad", "n-good"))
+		r.waitForState("j-1.e2.r0", pb.TaskState_TASK_STATE_SUCCEEDED)
+		if _, held := r.content.Store.Ref(testCheckpointKey); !held {
+			t.Error("the local store lacks the checkpoint after the resume, want the fetched checkpoint stored")
 		}
 		var spec exec.Spec
 		data, err := os.ReadFile(filepath.Join(r.site.TaskDir("j-1.e2.r0"), "spec.json"))
@@ -170,12 +172,12 @@ func TestResumeUsesFirstIntactCheckpointReplica(t *testing.T) {
 			err = json.Unmarshal(data, &spec)
 		}
 		if into := filepath.Join(r.site.TaskDir("j-1.e2.r0"), "resume"); err != nil || !slices.Contains(spec.OwnedPaths, into) {
-			t.Errorf("a container would be shown %v, and not its checkpoint: %v", spec.OwnedPaths, err)
+			t.Errorf("the task's OwnedPaths = %v, error %v; want them to include %s", spec.OwnedPaths, err, into)
 		}
 	})
 	t.Run("another user", func(t *testing.T) { // The task can read the store's file but cannot write it.
 		if os.Geteuid() != 0 {
-			t.Skip("only root can run tasks as others")
+			t.Skip("running a task as another user requires root")
 		}
 		dir := t.TempDir()
 		for at := dir; at != filepath.Clean(os.TempDir()); at = filepath.Dir(at) {
@@ -183,78 +185,78 @@ func TestResumeUsesFirstIntactCheckpointReplica(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		r := newRig(t, dir)
-		r.others["n-good"] = good
-		a := resumes(c, "n-good")
+		r := newTestAgent(t, dir)
+		r.peers["n-good"] = good
+		a := resumingTask(c, "n-good")
 		a.Role.User = "nobody"
 		a.Role.Command = []string{"sh", "-c", `cat "$LLMOS_RESUME" && ! echo more >> "$LLMOS_RESUME" && rm "$LLMOS_RESUME"`}
-		r.desire(a)
-		r.await("j-1.e2.r0", pb.TaskState_TASK_STATE_SUCCEEDED)
+		r.assignTasks(a)
+		r.waitForState("j-1.e2.r0", pb.TaskState_TASK_STATE_SUCCEEDED)
 	})
 	t.Run("own copy broken", func(t *testing.T) {
 		dir := t.TempDir()
-		r := newRig(t, dir)
-		r.others["n-good"] = good
-		saveIn(t, r.vault, oneKey, "weights")
-		truncate(t, r.vault, filepath.Join(dir, checkpointsDirName), c)
-		r.desire(resumes(c, "n-good"))
-		r.await("j-1.e2.r0", pb.TaskState_TASK_STATE_SUCCEEDED)
+		r := newTestAgent(t, dir)
+		r.peers["n-good"] = good
+		storeCheckpoint(t, r.content, testCheckpointKey, "weights")
+		truncateCheckpointFiles(t, r.content, filepath.Join(dir, checkpointsDirName), c)
+		r.assignTasks(resumingTask(c, "n-good"))
+		r.waitForState("j-1.e2.r0", pb.TaskState_TASK_STATE_SUCCEEDED)
 	})
 	t.Run("no good copy", func(t *testing.T) {
-		r := newRig(t, t.TempDir())
-		r.others["n-bad"] = truncated(t)
-		r.desire(resumes(c, "n-bad"))
-		report := r.await("j-1.e2.r0", pb.TaskState_TASK_STATE_STOPPED)
+		r := newTestAgent(t, t.TempDir())
+		r.peers["n-bad"] = truncated(t)
+		r.assignTasks(resumingTask(c, "n-bad"))
+		report := r.waitForState("j-1.e2.r0", pb.TaskState_TASK_STATE_STOPPED)
 		want := fmt.Sprintf("cannot load the checkpoint to resume from: step 5 of rank 0: no source node can provide the content\nno good copy: read chunk 0 of %x: "+
 			"integrity check failed: a data file is 1 bytes long, expected 7", c.ManifestSha256)
 		if !report.ResumeFailed || report.Reason != want || !slices.Contains(report.BadCopyNodeIds, "n-bad") {
-			t.Errorf("reported: %v", report)
+			t.Errorf("task report = %v, want a failed resume with the bad node n-bad and the reason %q", report, want)
 		}
 		if entries, err := os.ReadDir(filepath.Join(r.site.TaskDir("j-1.e2.r0"), "resume")); err == nil {
-			t.Errorf("left behind: %v", entries)
+			t.Errorf("the resume directory exists with %v after the failed resume, want it removed", entries)
 		}
 	})
 	t.Run("unknown", func(t *testing.T) {
-		r := newRig(t, t.TempDir())
-		r.desire(resumes(&pb.Checkpoint{JobId: "j-1", Step: 5}))
-		if report := r.await("j-1.e2.r0", pb.TaskState_TASK_STATE_STOPPED); !report.ResumeFailed {
-			t.Errorf("reported: %v", report)
+		r := newTestAgent(t, t.TempDir())
+		r.assignTasks(resumingTask(&pb.Checkpoint{JobId: "j-1", Step: 5}))
+		if report := r.waitForState("j-1.e2.r0", pb.TaskState_TASK_STATE_STOPPED); !report.ResumeFailed {
+			t.Errorf("task report for an unknown checkpoint = %v, want ResumeFailed", report)
 		}
 	})
 	t.Run("stopped meanwhile", func(t *testing.T) {
-		r := newRig(t, t.TempDir())
-		fetching := make(chan struct{})
+		r := newTestAgent(t, t.TempDir())
+		fetching := make(chan struct{}, 1)
 		r.fetch = func(ctx context.Context, _ content.FetchRequest) error {
-			close(fetching)
+			fetching <- struct{}{}
 			<-ctx.Done()
 			return ctx.Err()
 		}
-		a := resumes(c, "n-slow")
-		r.desire(a)
-		<-fetching
-		stop := resumes(c, "n-slow")
+		a := resumingTask(c, "n-slow")
+		r.assignTasks(a)
+		wait.Receive(t, "the fetch to start", fetching, nil)
+		stop := resumingTask(c, "n-slow")
 		stop.Task.Desired = pb.TaskDesired_TASK_DESIRED_STOP
-		r.desire(stop)
-		if report := r.await("j-1.e2.r0", pb.TaskState_TASK_STATE_STOPPED); report.ResumeFailed || report.Reason != "stopped before it was started" {
-			t.Errorf("reported: %v", report)
+		r.assignTasks(stop)
+		if report := r.waitForState("j-1.e2.r0", pb.TaskState_TASK_STATE_STOPPED); report.ResumeFailed || report.Reason != "stopped before it was started" {
+			t.Errorf("task report = %v, want a stop before the start, without ResumeFailed", report)
 		}
 	})
 }
 
-// fromOthers fetches content from the test's other content managers, in place of a network transfer
-// between nodes.
-func (r *rig) fromOthers(ctx context.Context, p content.FetchRequest) error {
+// fetchFromPeers fetches content from the test's other content managers, in place of a network
+// transfer between nodes.
+func (r *testAgent) fetchFromPeers(ctx context.Context, p content.FetchRequest) error {
 	if r.fetch != nil {
 		return r.fetch(ctx, p)
 	}
 	var errs []error
 	for _, from := range p.FallbackSources {
-		v := r.others[from.GetNodeId()]
+		v := r.peers[from.GetNodeId()]
 		if v == nil {
 			errs = append(errs, fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "node %s does not answer", from.GetNodeId()))
 			continue
 		}
-		err := copyContent(ctx, v.Store.Store, r.vault.Store.Store, p.Digest)
+		err := copyContent(ctx, v.Store.Store, r.content.Store.Store, p.Digest)
 		if err == nil {
 			return nil
 		}
@@ -291,13 +293,13 @@ func copyContent(ctx context.Context, from, to *chunk.Store, d chunk.Digest) err
 	return nil
 }
 
-// truncate truncates every data file of a stored checkpoint.
-func truncate(t *testing.T, v *content.Manager, dir string, c *pb.Checkpoint) {
+// truncateCheckpointFiles truncates every data file of a stored checkpoint.
+func truncateCheckpointFiles(t *testing.T, v *content.Manager, dir string, c *pb.Checkpoint) {
 	t.Helper()
 	d, _ := checkpoint.ParseDigest(c.ManifestSha256)
 	files, err := filepath.Glob(filepath.Join(dir, "objects", d.String(), "[0-9]*"))
 	if err != nil || len(files) == 0 || !v.Store.Has(d) {
-		t.Fatalf("no content of %v: %v", c, err)
+		t.Fatalf("the store has no data files for checkpoint %v (error %v), want at least one to truncate", c, err)
 	}
 	for _, f := range files {
 		if err := os.Truncate(f, 1); err != nil {
@@ -306,33 +308,33 @@ func truncate(t *testing.T, v *content.Manager, dir string, c *pb.Checkpoint) {
 	}
 }
 
-// said returns the pending checkpoint reports from the outbox, and acknowledges them if ack is
-// true.
-func (r *rig) said(ack bool) (out []*pb.CheckpointReport) {
+// takeCheckpointReports returns the pending checkpoint reports from the outbox, and acknowledges
+// them if ack is true.
+func (r *testAgent) takeCheckpointReports(ack bool) (out []*pb.CheckpointReport) {
 	for m := r.outbox.TakeReports(); m != nil; m = r.outbox.TakeReports() {
 		out = append(out, m.GetCheckpoints()...)
 		if ack {
-			r.acknowledge(m.GetSeq())
+			r.ackReports(m.GetSeq())
 		}
 	}
 	return out
 }
 
-const saveOne = `echo x > "$LLMOS_CHECKPOINT_DIR/.s" && sleep 0.02 && mv "$LLMOS_CHECKPOINT_DIR/.s" ckpt/step-$n; `
+const saveStepScript = `echo x > "$LLMOS_CHECKPOINT_DIR/.s" && sleep 0.02 && mv "$LLMOS_CHECKPOINT_DIR/.s" ckpt/step-$n; `
 
-// aVault returns a content.Manager that represents another node and stores one checkpoint under
-// key.
-func aVault(t *testing.T, key checkpoint.Key, text string) (*content.Manager, *pb.Checkpoint) {
+// newManagerWithCheckpoint returns a content.Manager that represents another node and stores one
+// checkpoint under key.
+func newManagerWithCheckpoint(t *testing.T, key checkpoint.Key, text string) (*content.Manager, *pb.Checkpoint) {
 	t.Helper()
-	v, err := content.NewManager(content.ManagerOptions{Dir: t.TempDir(), Report: serverconn.NewOutbox().PutCheckpointReport, Log: quiet})
+	v, err := content.NewManager(content.ManagerOptions{Dir: t.TempDir(), Report: serverconn.NewOutbox().PutCheckpointReport, Log: discardLogger})
 	if err != nil {
 		t.Fatal(err)
 	}
 	v.Store.Reserve = 0
-	return v, saveIn(t, v, key, text)
+	return v, storeCheckpoint(t, v, key, text)
 }
 
-func saveIn(t *testing.T, v *content.Manager, key checkpoint.Key, text string) *pb.Checkpoint {
+func storeCheckpoint(t *testing.T, v *content.Manager, key checkpoint.Key, text string) *pb.Checkpoint {
 	t.Helper()
 	dir := t.TempDir()
 	if err := os.WriteFile(filepath.Join(dir, "s.pt"), []byte(text), 0o644); err != nil {
@@ -351,11 +353,11 @@ func saveIn(t *testing.T, v *content.Manager, key checkpoint.Key, text string) *
 		SizeBytes: ref.Size, Files: int32(ref.Files), SavedMs: ref.SavedMS}
 }
 
-func sources(ids ...string) (out []*pb.CheckpointSource) {
+func checkpointSources(ids ...string) (out []*pb.CheckpointSource) {
 	for _, id := range ids {
 		out = append(out, &pb.CheckpointSource{NodeId: id})
 	}
 	return out
 }
 
-var oneKey = checkpoint.Key{Job: "j-1", Epoch: 1, Step: 5}
+var testCheckpointKey = checkpoint.Key{Job: "j-1", Epoch: 1, Step: 5}

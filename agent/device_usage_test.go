@@ -14,35 +14,36 @@ import (
 	"llmos/agent/device"
 	"llmos/agent/resourcepolicy"
 	pb "llmos/proto/llmos/v1"
+	"llmos/test/wait"
 )
 
 const gib = 1 << 30
 
-func part(id string, bytes int64) *pb.DeviceGrant {
+func fractionalGPUGrant(id string, bytes int64) *pb.DeviceGrant {
 	return &pb.DeviceGrant{DeviceId: id, ShareMilli: 250, MemoryBytes: bytes}
 }
 
-func whole(id string) *pb.DeviceGrant {
+func wholeGPUGrant(id string) *pb.DeviceGrant {
 	return &pb.DeviceGrant{DeviceId: id, ShareMilli: 1000, MemoryBytes: 80 * gib}
 }
 
-// watched is a deviceUsageMonitor whose tasks and device usage the test controls.
-type watched struct {
+// testUsageMonitor is a deviceUsageMonitor whose tasks and device usage the test controls.
+type testUsageMonitor struct {
 	*deviceUsageMonitor
-	tasks    []sampleTarget
-	use      device.Usage
-	fails    error
-	looks    int
-	ended    []taskViolationEvent
-	warnings []taskWarningEvent
-	clock    time.Time
+	tasks      []sampleTarget
+	use        device.Usage
+	readErr    error
+	polls      int
+	violations []taskViolationEvent
+	warnings   []taskWarningEvent
+	clock      time.Time
 }
 
-func newWatched(tasks ...sampleTarget) *watched {
-	w := &watched{tasks: tasks, clock: time.Unix(1000, 0)}
-	w.deviceUsageMonitor = &deviceUsageMonitor{log: quiet, deviceMemory: func(string) int64 { return 80 * gib },
+func newTestUsageMonitor(tasks ...sampleTarget) *testUsageMonitor {
+	w := &testUsageMonitor{tasks: tasks, clock: time.Unix(1000, 0)}
+	w.deviceUsageMonitor = &deviceUsageMonitor{log: discardLogger, deviceMemory: func(string) int64 { return 80 * gib },
 		targets:   func() []sampleTarget { return w.tasks },
-		readUsage: func(context.Context) (device.Usage, error) { w.looks++; return w.use, w.fails },
+		readUsage: func(context.Context) (device.Usage, error) { w.polls++; return w.use, w.readErr },
 		ownerLookup: func(dirs []string) func(int) (string, bool) {
 			return func(pid int) (string, bool) { // PIDs 100 to 199 belong to task directory /1, and so on.
 				dir := "/" + strconv.Itoa(pid/100)
@@ -52,7 +53,7 @@ func newWatched(tasks ...sampleTarget) *watched {
 		post: func(n event) bool {
 			switch n := n.(type) {
 			case taskViolationEvent:
-				w.ended = append(w.ended, n)
+				w.violations = append(w.violations, n)
 			case taskWarningEvent:
 				w.warnings = append(w.warnings, n)
 			}
@@ -61,7 +62,7 @@ func newWatched(tasks ...sampleTarget) *watched {
 	return w
 }
 
-func (w *watched) step(n int) {
+func (w *testUsageMonitor) advanceIntervals(n int) {
 	for range n {
 		w.clock = w.clock.Add(sharedDevicePollInterval)
 		w.pollIfDue(context.Background(), w.clock)
@@ -69,83 +70,83 @@ func (w *watched) step(n int) {
 }
 
 func TestMonitorStopsTaskOverGPUMemoryLimit(t *testing.T) {
-	w := newWatched(sampleTarget{id: "a", dir: "/1", grants: []*pb.DeviceGrant{part("g", 10*gib)}},
-		sampleTarget{id: "b", dir: "/2", grants: []*pb.DeviceGrant{part("g", 10*gib)}}, sampleTarget{id: "c", dir: "/3"})
+	w := newTestUsageMonitor(sampleTarget{id: "a", dir: "/1", grants: []*pb.DeviceGrant{fractionalGPUGrant("g", 10*gib)}},
+		sampleTarget{id: "b", dir: "/2", grants: []*pb.DeviceGrant{fractionalGPUGrant("g", 10*gib)}}, sampleTarget{id: "c", dir: "/3"})
 	w.use.Processes = []device.ProcessUsage{{DeviceID: "g", PID: 100, MemoryBytes: 6 * gib}, {DeviceID: "g", PID: 101, MemoryBytes: 6 * gib},
 		{DeviceID: "g", PID: 200, MemoryBytes: 9 * gib}, {DeviceID: "g", PID: 900, MemoryBytes: 50 * gib}, {DeviceID: "g", PID: 300, MemoryBytes: 20 * gib}}
-	w.step(1)
-	if len(w.ended) != 0 {
-		t.Fatalf("one look ends %v", w.ended)
+	w.advanceIntervals(1)
+	if len(w.violations) != 0 {
+		t.Fatalf("the monitor stopped %v after one poll over the limit, want no task stopped", w.violations)
 	}
-	w.fails = errors.New("the driver is silent")
-	w.step(3)
-	w.fails = nil
-	w.step(1)
-	if len(w.ended) != 0 {
-		t.Fatalf("looks that are not in a row end %v", w.ended)
+	w.readErr = errors.New("the driver is silent")
+	w.advanceIntervals(3)
+	w.readErr = nil
+	w.advanceIntervals(1)
+	if len(w.violations) != 0 {
+		t.Fatalf("the monitor stopped %v after nonconsecutive polls over the limit, want no task stopped", w.violations)
 	}
-	w.step(1)
-	if want := (taskViolationEvent{"a", "used 12 GiB of memory on device g, but only 10 GiB was allocated"}); len(w.ended) != 1 || w.ended[0] != want {
-		t.Fatalf("%v, want %v", w.ended, want)
+	w.advanceIntervals(1)
+	if want := (taskViolationEvent{"a", "used 12 GiB of memory on device g, but only 10 GiB was allocated"}); len(w.violations) != 1 || w.violations[0] != want {
+		t.Fatalf("the monitor posted the violations %v, want only %v", w.violations, want)
 	}
 	if u, ok := w.deviceUsageMonitor.latestUsage("b", w.clock); !ok || u.memoryBytes != 9*gib || u.percent != percentUnknown {
-		t.Errorf("b holds %+v (%v)", u, ok)
+		t.Errorf("latestUsage(b) = %+v, %v; want 9 GiB and an unknown utilization", u, ok)
 	}
 	if _, ok := w.deviceUsageMonitor.latestUsage("c", w.clock); ok {
-		t.Error("a task without devices has a use of devices")
+		t.Error("latestUsage(c) returned usage for a task without devices, want none")
 	}
 }
 
 func TestMonitorPollsGPUUsageOnlyAsNeeded(t *testing.T) {
-	w := newWatched(sampleTarget{id: "c", dir: "/3"})
-	w.step(10)
-	if w.looks != 0 {
-		t.Errorf("%d looks without a device", w.looks)
+	w := newTestUsageMonitor(sampleTarget{id: "c", dir: "/3"})
+	w.advanceIntervals(10)
+	if w.polls != 0 {
+		t.Errorf("the monitor polled %d times while no task had a device, want 0", w.polls)
 	}
-	w.tasks = []sampleTarget{{id: "a", dir: "/1", grants: []*pb.DeviceGrant{whole("g"), whole("h")}}}
+	w.tasks = []sampleTarget{{id: "a", dir: "/1", grants: []*pb.DeviceGrant{wholeGPUGrant("g"), wholeGPUGrant("h")}}}
 	w.use = device.Usage{Metrics: map[string]device.Metrics{"g": {UtilizationPercent: 90}, "h": {UtilizationPercent: 40}}, Processes: []device.ProcessUsage{
 		{DeviceID: "g", PID: 100, MemoryBytes: 70 * gib}, {DeviceID: "h", PID: 100, MemoryBytes: 79 * gib}}}
-	w.step(30) // Thirty poll intervals simulate one minute.
-	if w.looks != 10 {
-		t.Errorf("%d looks in a minute at whole devices, want one each 6 s", w.looks)
+	w.advanceIntervals(30) // Thirty poll intervals simulate one minute.
+	if w.polls != 10 {
+		t.Errorf("the monitor polled whole devices %d times in a minute, want 10", w.polls)
 	}
-	if u, ok := w.deviceUsageMonitor.latestUsage("a", w.clock); !ok || u.memoryBytes != 149*gib || u.percent != 65 || len(w.ended) != 0 {
-		t.Errorf("%+v (%v), ended %v", u, ok, w.ended)
+	if u, ok := w.deviceUsageMonitor.latestUsage("a", w.clock); !ok || u.memoryBytes != 149*gib || u.percent != 65 || len(w.violations) != 0 {
+		t.Errorf("latestUsage(a) = %+v, %v, with the violations %v; want 149 GiB, utilization 65 and no violations", u, ok, w.violations)
 	}
 	if _, ok := w.deviceUsageMonitor.latestUsage("a", w.clock.Add(time.Minute)); ok {
-		t.Error("a look of a minute ago is taken for news")
+		t.Error("latestUsage(a) returned a sample that is a minute old, want none")
 	}
-	before := w.looks
-	w.tasks[0].grants[0] = part("g", 80*gib)
-	w.step(10)
-	if w.looks-before != 10 {
-		t.Errorf("%d looks in 10 turns with a part of a device", w.looks-before)
+	before := w.polls
+	w.tasks[0].grants[0] = fractionalGPUGrant("g", 80*gib)
+	w.advanceIntervals(10)
+	if w.polls-before != 10 {
+		t.Errorf("the monitor polled a shared device %d times in 10 intervals, want 10", w.polls-before)
 	}
 	if u, _ := w.deviceUsageMonitor.latestUsage("a", w.clock); u.percent != percentUnknown {
-		t.Errorf("a task on a shared device is busy for %d %%", u.percent)
+		t.Errorf("latestUsage(a) on a shared device has the utilization %d, want unknown", u.percent)
 	}
 }
 
 // TestGPUMemoryOveruseFailsTask runs a real task, so the monitor has to attribute a real child
 // process to that task.
 func TestGPUMemoryOveruseFailsTask(t *testing.T) {
-	r := newRig(t, t.TempDir())
+	r := newTestAgent(t, t.TempDir())
 	pidFile := filepath.Join(t.TempDir(), "pid")
-	a := shellTask(first, "sh -c 'echo $$ > "+pidFile+".new; mv "+pidFile+".new "+pidFile+"; exec sleep 60' & wait")
-	a.Allocation.Devices = []*pb.DeviceGrant{part("g", gib)}
-	r.desire(a)
-	r.await(first, running)
+	a := shellTask(firstTaskID, "sh -c 'echo $$ > "+pidFile+".new; mv "+pidFile+".new "+pidFile+"; exec sleep 60' & wait")
+	a.Allocation.Devices = []*pb.DeviceGrant{fractionalGPUGrant("g", gib)}
+	r.assignTasks(a)
+	r.waitForState(firstTaskID, stateRunning)
 	// The supervisor sends the report before it publishes the snapshot that the monitor reads.
-	eventually(t, "the task is a sample target", func() bool { return len(r.supervisor.sampleTargets()) == 1 })
+	wait.For(t, "the task to become a sample target", func() bool { return len(r.supervisor.sampleTargets()) == 1 })
 	pid := 0
-	eventually(t, "the child's number", func() bool {
+	wait.For(t, "the child's PID file", func() bool {
 		text, err := os.ReadFile(pidFile)
 		if err == nil {
 			pid, err = strconv.Atoi(strings.TrimSpace(string(text)))
 		}
 		return err == nil
 	})
-	f := &deviceUsageMonitor{log: quiet, deviceMemory: func(string) int64 { return 0 }, ownerLookup: newPIDOwnerLookup, targets: r.supervisor.sampleTargets, post: r.supervisor.post,
+	f := &deviceUsageMonitor{log: discardLogger, deviceMemory: func(string) int64 { return 0 }, ownerLookup: newPIDOwnerLookup, targets: r.supervisor.sampleTargets, post: r.supervisor.post,
 		readUsage: func(context.Context) (device.Usage, error) {
 			return device.Usage{Processes: []device.ProcessUsage{{DeviceID: "g", PID: pid, MemoryBytes: 3 * gib}, {DeviceID: "g", PID: os.Getpid(), MemoryBytes: 9 * gib}}}, nil
 		}}
@@ -154,8 +155,8 @@ func TestGPUMemoryOveruseFailsTask(t *testing.T) {
 		f.pollIfDue(context.Background(), at)
 	}
 	r.supervisor.post(taskViolationEvent{"nobody", "no such task"})
-	report := r.await(first, failed, stopped, succeeded)
-	if report.GetState() != failed || report.GetReason() != "used 3 GiB of memory on device g, but only 1 GiB was allocated" || report.GetExitCode() != 137 {
-		t.Errorf("report %v", report)
+	report := r.waitForState(firstTaskID, stateFailed, stateStopped, stateSucceeded)
+	if report.GetState() != stateFailed || report.GetReason() != "used 3 GiB of memory on device g, but only 1 GiB was allocated" || report.GetExitCode() != 137 {
+		t.Errorf("task report = %v, want FAILED with exit code 137 for using 3 GiB of a 1 GiB allocation", report)
 	}
 }

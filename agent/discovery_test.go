@@ -12,7 +12,7 @@ import (
 )
 
 func TestAgentNamesNoServerToCallerWithoutProof(t *testing.T) {
-	d := newServerDiscovery(Config{Log: quiet}, &dataDir{}, &sessionManager{addrBook: &serverAddrBook{}}, nil)
+	d := newServerDiscovery(Config{Log: discardLogger}, &dataDir{}, &sessionManager{addrBook: &serverAddrBook{}}, nil)
 	for _, c := range []struct {
 		req  *pb.FindServersRequest
 		want string
@@ -22,7 +22,7 @@ func TestAgentNamesNoServerToCallerWithoutProof(t *testing.T) {
 		{&pb.FindServersRequest{TokenId: "t-1", Proof: make([]byte, sha256.Size)}, "the agent cannot reach a server"},
 	} {
 		if resp, err := d.FindServers(context.Background(), c.req); resp != nil || fault.From(err).Error() != c.want {
-			t.Errorf("got %v, %v; want the error %q", resp, err, c.want)
+			t.Errorf("FindServers() = %v, %v; want the error %q", resp, err, c.want)
 		}
 	}
 }
@@ -35,7 +35,7 @@ func TestSavedPeersPreferLiveAgents(t *testing.T) {
 		{"a b c d e f g h", "b c d e f g h i", "b c d e f g h i"},
 	} {
 		if got := choosePeers(strings.Fields(c.saved), strings.Fields(c.alive)); !slices.Equal(got, strings.Fields(c.want)) {
-			t.Errorf("saved %q and alive %q: got %v, want %s", c.saved, c.alive, got, c.want)
+			t.Errorf("choosePeers(%q, %q) = %v, want %s", c.saved, c.alive, got, c.want)
 		}
 	}
 }

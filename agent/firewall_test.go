@@ -39,7 +39,7 @@ func TestUnreachableRankZeroProducesFirewallHint(t *testing.T) {
 			return conn, nil
 		}
 		if got := diagnoseFirewall(context.Background(), dial, c.a, node); !strings.HasPrefix(got, c.want) || c.want == "" && got != "" {
-			t.Errorf("%s: %q", c.what, got)
+			t.Errorf("%s: diagnoseFirewall() = %q, want %q", c.what, got, c.want)
 		}
 	}
 }

@@ -21,7 +21,7 @@ func TestUnreachableDataDirIsLogged(t *testing.T) {
 		var log strings.Builder
 		logUnreachableDataDir(Config{TaskUser: "daemon", Log: slog.New(slog.NewTextHandler(&log, nil))}, filepath.Join(parent, "agent"))
 		if got := strings.Contains(log.String(), "sudo chmod o+x "+parent); got != want {
-			t.Errorf("mode %o: the log is %q", mode, log.String())
+			t.Errorf("logUnreachableDataDir() with the parent mode %o logged %q, want a chmod hint: %t", mode, log.String(), want)
 		}
 	}
 }

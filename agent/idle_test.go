@@ -27,19 +27,19 @@ func TestCPUOrGPUActivityPreventsIdleTimeout(t *testing.T) {
 		return true
 	}
 	s.idleReaper = &idleReaper{tracker: visits, post: s.post}
-	look := func(cpu time.Duration, gpu int32) {
+	sample := func(cpu time.Duration, gpu int32) {
 		now, percent = now.Add(sampleInterval), gpu
 		used.CPUNanos += int64(cpu)
 		s.sampleAllTasks(now)
 	}
-	look(0, 0)
-	look(time.Second, 0)
-	look(0, 90)
+	sample(0, 0)
+	sample(time.Second, 0)
+	sample(0, 90)
 	if ended != "" {
-		t.Errorf("a task that worked was ended: %s", ended)
+		t.Errorf("the sampler stopped a busy task with the reason %q, want it to keep running", ended)
 	}
-	look(sampleInterval/100, 1)
+	sample(sampleInterval/100, 1)
 	if !strings.Contains(ended, "no running command for 3s") {
-		t.Errorf("a task that did next to nothing was ended for %q", ended)
+		t.Errorf("the stop reason of an idle task = %q, want it to name the idle timeout of 3s", ended)
 	}
 }

@@ -12,14 +12,14 @@ import (
 	"llmos/agent/exec"
 )
 
-// listen is the program of a test task. It listens on a port, reports the port to the test, and
-// keeps running until the test is done.
-func listen(tell string) {
+// runListenerTask is the program of a test task. It listens on a port, reports the port to the
+// test, and keeps running until the test is done.
+func runListenerTask(reportAddr string) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		os.Exit(1)
 	}
-	c, err := net.Dial("tcp", tell)
+	c, err := net.Dial("tcp", reportAddr)
 	if err != nil {
 		os.Exit(1)
 	}
@@ -31,11 +31,11 @@ func listen(tell string) {
 // TestAgentDetectsIfTaskOwnsListeningPort checks that the agent can distinguish a port on which
 // the task listens from a port that another process took first.
 func TestAgentDetectsIfTaskOwnsListeningPort(t *testing.T) {
-	stranger, err := net.Listen("tcp", "127.0.0.1:0")
+	foreign, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer stranger.Close()
+	defer foreign.Close()
 	self, err := os.Executable()
 	if err != nil {
 		t.Fatal(err)
@@ -43,7 +43,7 @@ func TestAgentDetectsIfTaskOwnsListeningPort(t *testing.T) {
 	d := exec.NewDriver(exec.DriverConfig{Self: self, Args: []string{"shim"}, WarmShims: 1, Log: slog.New(slog.DiscardHandler)})
 	defer d.Close()
 	dir := t.TempDir()
-	task, err := d.StartTask(dir, exec.Spec{TaskID: "t-1.e1.r0", NodeName: "n1", Command: []string{self, "listen", stranger.Addr().String()}, Env: []string{"PATH=/usr/bin:/bin"}})
+	task, err := d.StartTask(dir, exec.Spec{TaskID: "t-1.e1.r0", NodeName: "n1", Command: []string{self, "listen", foreign.Addr().String()}, Env: []string{"PATH=/usr/bin:/bin"}})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -54,7 +54,7 @@ func TestAgentDetectsIfTaskOwnsListeningPort(t *testing.T) {
 		}
 	}()
 	defer func() { task.Kill(); <-ended }()
-	c, err := stranger.Accept()
+	c, err := foreign.Accept()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -63,10 +63,10 @@ func TestAgentDetectsIfTaskOwnsListeningPort(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if isPortHeldByOlderProcess(dir, portOf(t, strings.TrimSpace(own))) {
-		t.Error("the task's own port is taken for a stranger's")
+	if isPortHeldByOlderProcess(dir, parsePort(t, strings.TrimSpace(own))) {
+		t.Error("isPortHeldByOlderProcess() = true for the task's own port, want false")
 	}
-	if !isPortHeldByOlderProcess(dir, portOf(t, stranger.Addr().String())) {
-		t.Error("a stranger's port is taken for the task's")
+	if !isPortHeldByOlderProcess(dir, parsePort(t, foreign.Addr().String())) {
+		t.Error("isPortHeldByOlderProcess() = false for another process's port, want true")
 	}
 }

@@ -8,8 +8,8 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestPortsOfUnmanagedProcessesAreFound checks that a listening port in the node's range is reported as foreign
-// unless it is allocated to a task or appeared only in the latest scan.
+// TestPortsOfUnmanagedProcessesAreFound checks that a listening port in the node's range is
+// reported as foreign unless it is allocated to a task or appeared only in the latest scan.
 func TestPortsOfUnmanagedProcessesAreFound(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -29,13 +29,13 @@ func TestPortsOfUnmanagedProcessesAreFound(t *testing.T) {
 		node    *pb.Node
 		want    []int32
 	}{
-		{"somebody's", now, nil, node, []int32{port}},
-		{"new: it may be of a task that has just ended", nil, nil, node, nil},
-		{"a task's", now, []sampleTarget{{ports: []int32{port - 1, port}}}, node, nil},
+		{"another process's port", now, nil, node, []int32{port}},
+		{"port only in the latest scan", nil, nil, node, nil},
+		{"a task's port", now, []sampleTarget{{ports: []int32{port - 1, port}}}, node, nil},
 		{"out of the range", now, nil, &pb.Node{PortMin: port + 1, PortMax: port + 9}, nil},
 	} {
 		if got := findForeignPorts(now, tc.before, tc.node, tc.running); !slices.Equal(got, tc.want) {
-			t.Errorf("%s: %v, want %v", tc.name, got, tc.want)
+			t.Errorf("%s: findForeignPorts() = %v, want %v", tc.name, got, tc.want)
 		}
 	}
 }
@@ -53,6 +53,6 @@ func TestPortOfOutgoingConnectionIsInUse(t *testing.T) {
 	defer conn.Close()
 	port := int32(conn.LocalAddr().(*net.TCPAddr).Port)
 	if ports, err := scanPortsInUse(); err != nil || !slices.Contains(ports, port) {
-		t.Errorf("got %v, %v; want a list with port %d", ports, err, port)
+		t.Errorf("scanPortsInUse() = %v, %v; want a list with port %d", ports, err, port)
 	}
 }

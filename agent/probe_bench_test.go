@@ -18,7 +18,7 @@ func BenchmarkGet(b *testing.B) {
 	q := probe.Spec{Path: "/health", Port: server.Listener.Addr().(*net.TCPAddr).Port, Timeout: time.Minute}
 	for b.Loop() {
 		if a := k.runProbe(b.Context(), "", q); !a.OK {
-			b.Fatal(a)
+			b.Fatalf("runProbe() = %+v, want success", a)
 		}
 	}
 }

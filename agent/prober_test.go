@@ -18,7 +18,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-func portOf(t *testing.T, addr string) int {
+func parsePort(t *testing.T, addr string) int {
 	t.Helper()
 	_, text, err := net.SplitHostPort(addr)
 	port, perr := strconv.Atoi(text)
@@ -60,7 +60,7 @@ func TestProberReportsHTTPAndTCPResults(t *testing.T) {
 		t.Fatal(err)
 	}
 	gone.Close()
-	web, closed := portOf(t, server.Listener.Addr().String()), portOf(t, gone.Addr().String())
+	web, closed := parsePort(t, server.Listener.Addr().String()), parsePort(t, gone.Addr().String())
 	k := newProber(loopbackAddr)
 	for _, c := range []struct {
 		path string
@@ -73,7 +73,7 @@ func TestProberReportsHTTPAndTCPResults(t *testing.T) {
 		{"/bad", web, "returned status 503"},
 		{"/cut", web, "failed: EOF"},
 		{"/slow", web, "did not respond within 300ms"},
-		{"", portOf(t, mute.Addr().String()), ""},
+		{"", parsePort(t, mute.Addr().String()), ""},
 		{"", closed, "refused the connection"},
 		{"/fine", closed, "refused the connection"},
 		{"/fine", 0, "is not a port of the task's role"},
@@ -84,10 +84,10 @@ func TestProberReportsHTTPAndTCPResults(t *testing.T) {
 		}
 		a := k.runProbe(t.Context(), "", probe.Spec{Path: c.path, Port: c.port, Timeout: timeout})
 		if a.OK != (c.want == "") || a.Message != c.want || a.Inconclusive {
-			t.Errorf("%q on port %d: %+v, want %q", c.path, c.port, a, c.want)
+			t.Errorf("runProbe(path %q, port %d) = %+v, want a conclusive result with the message %q", c.path, c.port, a, c.want)
 		}
 		if want := fmt.Sprintf("127.0.0.1:%d", c.port); c.port != 0 && a.Addr != want {
-			t.Errorf("%q: the address is %q, want %q", c.path, a.Addr, want)
+			t.Errorf("runProbe(path %q) probed the address %q, want %q", c.path, a.Addr, want)
 		}
 	}
 }
@@ -98,7 +98,7 @@ func TestProberTriesEachAddress(t *testing.T) {
 	server := httptest.NewServer(http.NotFoundHandler())
 	defer server.Close()
 	addr := server.Listener.Addr().String()
-	port := portOf(t, addr)
+	port := parsePort(t, addr)
 	for _, c := range []struct {
 		hosts, path string
 		want        probe.Result
@@ -110,7 +110,7 @@ func TestProberTriesEachAddress(t *testing.T) {
 	} {
 		q := probe.Spec{Kind: probe.Readiness, Path: c.path, Port: port, Timeout: time.Minute}
 		if got := newProber(strings.Fields(c.hosts)...).runProbe(t.Context(), t.TempDir(), q); got != c.want {
-			t.Errorf("%q at %s: got %+v, want %+v", c.path, c.hosts, got, c.want)
+			t.Errorf("runProbe(path %q) on the hosts %s = %+v, want %+v", c.path, c.hosts, got, c.want)
 		}
 	}
 }
@@ -122,20 +122,20 @@ func TestProbeSchedulerLimitsConcurrentHungProbes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const tasks = 3*maxConcurrentProbes + 5
 		var mu sync.Mutex
-		now, most, heard := map[string]int{}, 0, map[string]probe.Status{}
+		now, most, statuses := map[string]int{}, 0, map[string]probe.Status{}
 		a := newProbeScheduler([]string{loopbackAddr}, func(id string, prev, status probe.Status) {
 			mu.Lock()
 			defer mu.Unlock()
-			if prev != heard[id] {
-				t.Errorf("task %s came from %+v, last heard was %+v", id, prev, heard[id])
+			if prev != statuses[id] {
+				t.Errorf("the status callback of task %s got the previous status %+v, want %+v", id, prev, statuses[id])
 			}
-			heard[id] = status
+			statuses[id] = status
 		})
 		a.runProbe = func(ctx context.Context, dir string, q probe.Spec) probe.Result {
 			mu.Lock()
 			now[dir]++
 			if now[dir] > 1 {
-				t.Errorf("task %s is asked twice at a time", dir)
+				t.Errorf("task %s has two concurrent probes, want at most one", dir)
 			}
 			most = max(most, len(now))
 			mu.Unlock()
@@ -155,7 +155,7 @@ func TestProbeSchedulerLimitsConcurrentHungProbes(t *testing.T) {
 		for i := range tasks {
 			id := strconv.Itoa(i)
 			mu.Lock()
-			heard[id] = probe.Status{Started: true, Ready: true}
+			statuses[id] = probe.Status{Started: true, Ready: true}
 			mu.Unlock()
 			a.addTask(id, id, plan, probe.Status{Started: true, Ready: true})
 		}
@@ -163,11 +163,11 @@ func TestProbeSchedulerLimitsConcurrentHungProbes(t *testing.T) {
 		synctest.Wait()
 		mu.Lock()
 		if most != maxConcurrentProbes {
-			t.Errorf("%d were asked at a time, want %d", most, maxConcurrentProbes)
+			t.Errorf("the scheduler ran at most %d probes concurrently, want %d", most, maxConcurrentProbes)
 		}
 		for i := range tasks {
-			if status := heard[strconv.Itoa(i)]; status.Ready || status.UnreadyReason == "" {
-				t.Errorf("task %d is still %+v", i, status)
+			if status := statuses[strconv.Itoa(i)]; status.Ready || status.UnreadyReason == "" {
+				t.Errorf("status of unresponsive task %d = %+v, want unready with a reason", i, status)
 			}
 		}
 		mu.Unlock()
@@ -189,15 +189,15 @@ func TestStartupProbeFailsIfEngineRejectsGatewayKey(t *testing.T) {
 	const unknownKey = "passed, but the engine requires an API key that llmos does not know (set the key with --api-key in the service's command, or remove the key)"
 	for command, want := range map[string]string{"./start.sh": unknownKey, "vllm serve m --api-key right": ""} {
 		plan := probe.NewPlan(&pb.ServiceSpec{Engine: "vllm", Readiness: &pb.Probe{HttpPath: "/health", TimeoutMs: 60_000}}, &pb.RoleSpec{Command: strings.Fields(command)},
-			func(string) int { return portOf(t, engine.Listener.Addr().String()) })
+			func(string) int { return parsePort(t, engine.Listener.Addr().String()) })
 		if got := newProber(loopbackAddr).runProbe(t.Context(), t.TempDir(), plan.Startup); got.OK != (want == "") || got.Message != want {
-			t.Errorf("%s: got %+v, want the message %q", command, got, want)
+			t.Errorf("startup probe for the command %q = %+v, want the message %q", command, got, want)
 		}
 	}
 }
 
-// TestPausedEngineIsUnreadyAfterOneProbe uses engines whose health path succeeds during a pause. An older
-// engine lacks the path that shows a pause.
+// TestPausedEngineIsUnreadyAfterOneProbe uses engines whose health path succeeds during a pause. An
+// older engine lacks the path that shows a pause.
 func TestPausedEngineIsUnreadyAfterOneProbe(t *testing.T) {
 	for name, path := range map[string]string{"vllm": "/health_generate", "sglang": "/ready"} {
 		statuses := make(chan int, 1)
@@ -208,7 +208,7 @@ func TestPausedEngineIsUnreadyAfterOneProbe(t *testing.T) {
 		}))
 		defer engine.Close()
 		plan := probe.NewPlan(&pb.ServiceSpec{Engine: name, Readiness: &pb.Probe{HttpPath: "/health", TimeoutMs: 60_000}}, &pb.RoleSpec{},
-			func(string) int { return portOf(t, engine.Listener.Addr().String()) })
+			func(string) int { return parsePort(t, engine.Listener.Addr().String()) })
 		plan.Readiness.PauseCheck.Timeout = time.Minute
 		now := time.Now()
 		tracker := probe.NewTracker(plan, probe.Status{Started: true, Ready: true}, 0, now)
@@ -218,7 +218,7 @@ func TestPausedEngineIsUnreadyAfterOneProbe(t *testing.T) {
 			tracker.RecordResult(q.Kind, newProber(loopbackAddr).runProbe(t.Context(), t.TempDir(), q), now, now)
 			got := tracker.Status()
 			if got.Ready != (status != 503) || !got.Ready && !strings.Contains(got.UnreadyReason, path+" returned status 503 (the engine is paused") {
-				t.Errorf("%s: after status %d: %+v", name, status, got)
+				t.Errorf("%s: tracker.Status() after HTTP status %d = %+v, want unready with a pause reason only after 503", name, status, got)
 			}
 		}
 	}

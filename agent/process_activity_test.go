@@ -17,7 +17,7 @@ func TestTaskActivityIsClassifiedFromCPUAndIO(t *testing.T) {
 		pb.Doing_DOING_MOVING:  {CpuMilli: 1000, Disk: &pb.Rate{OutBytesPerS: 1 << 20}},
 	} {
 		if new(activityTracker).annotateSample(s, nil, time.Second); s.Doing != want || s.WorkMilli != s.CpuMilli {
-			t.Errorf("%v, want %s", s, want)
+			t.Errorf("annotateSample() produced %v, want the activity %s and WorkMilli equal to CpuMilli", s, want)
 		}
 	}
 }
@@ -33,6 +33,6 @@ func TestSuspendedProcessIsReportedAsStopped(t *testing.T) {
 	}
 	s := &pb.Sample{CpuMilli: 200, Disk: &pb.Rate{OutBytesPerS: 1 << 20}}
 	if new(activityTracker).annotateSample(s, []int{cmd.Process.Pid}, time.Second); s.Doing != pb.Doing_DOING_STOPPED || s.WorkMilli != 1200 {
-		t.Errorf("%v", s)
+		t.Errorf("annotateSample() for a suspended process produced %v, want DOING_STOPPED and WorkMilli 1200", s)
 	}
 }

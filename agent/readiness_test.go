@@ -1,27 +1,27 @@
 package agent
 
 import (
+	"fmt"
 	"os"
 	"path/filepath"
 	"regexp"
 	"strings"
 	"testing"
-	"time"
 
 	pb "llmos/proto/llmos/v1"
+	"llmos/test/wait"
 )
 
-// awaitAnswers waits for a report in which the running task's readiness equals want. It
+// waitForReadiness waits for a report in which the running task's readiness equals want. It
 // acknowledges every report that it receives.
-func (r *rig) awaitAnswers(id string, want bool) *pb.TaskReport {
+func (r *testAgent) waitForReadiness(id string, want bool) *pb.TaskReport {
 	r.t.Helper()
-	for deadline := time.Now().Add(testTimeout); time.Now().Before(deadline); {
-		if report := r.await(id, running); report.GetAnswers() == want {
-			return report
-		}
-	}
-	r.t.Fatalf("task %s was never reported with answers=%v", id, want)
-	return nil
+	var report *pb.TaskReport
+	wait.For(r.t, fmt.Sprintf("a report of task %s with readiness %t", id, want), func() bool {
+		report = r.waitForState(id, stateRunning)
+		return report.GetAnswers() == want
+	})
+	return report
 }
 
 // serviceTask returns a shell task for a service replica. The replica is ready while file exists.
@@ -37,76 +37,77 @@ func serviceTask(id, script, file string) *pb.Assignment {
 // exits.
 func TestReadinessSurvivesAgentRestart(t *testing.T) {
 	dir, file := t.TempDir(), filepath.Join(t.TempDir(), "ready")
-	r := newRig(t, dir)
-	task := serviceTask(first, "trap 'echo stopping; while [ -e "+file+" ]; do sleep 0.02; done; exit 0' TERM; while :; do sleep 0.02; done", file)
-	r.desire(task)
-	if report := r.await(first, running); report.GetAnswers() {
-		t.Fatalf("ready before anybody has asked: %v", report)
+	r := newTestAgent(t, dir)
+	task := serviceTask(firstTaskID, "trap 'echo stopping; while [ -e "+file+" ]; do sleep 0.02; done; exit 0' TERM; echo ready; while :; do sleep 0.02; done", file)
+	r.assignTasks(task)
+	if report := r.waitForState(firstTaskID, stateRunning); report.GetAnswers() {
+		t.Fatalf("task report before the readiness file exists = %v, want unready", report)
 	}
 	if err := os.WriteFile(file, nil, 0o644); err != nil {
 		t.Fatal(err)
 	}
-	r.awaitAnswers(first, true)
-	r.close()
+	r.waitForReadiness(firstTaskID, true)
+	r.waitForReadyLog(firstTaskID)
+	r.stopSupervisor()
 
-	again := newRig(t, dir)
-	if report := again.await(first, running); !report.GetAnswers() {
-		t.Fatalf("the next agent says first %v", report)
+	again := newTestAgent(t, dir)
+	if report := again.waitForState(firstTaskID, stateRunning); !report.GetAnswers() {
+		t.Fatalf("the restarted agent's first report = %v, want ready", report)
 	}
 	if list := again.supervisor.taskReports(); len(list) != 1 || !list[0].GetAnswers() {
-		t.Fatalf("hello would hold %v", list)
+		t.Fatalf("taskReports() after the restart = %v, want one ready task", list)
 	}
 	if err := os.Remove(file); err != nil {
 		t.Fatal(err)
 	}
 	// The probe keeps failing, so the latest report can count more than the two required failures.
 	wantReason := regexp.MustCompile("^readiness probe: command `test -e .* exited with code 1 (twice|[a-z0-9]+ times)$")
-	if report := again.awaitAnswers(first, false); !wantReason.MatchString(report.GetReason()) {
-		t.Fatalf("unready because %q", report.GetReason())
+	if report := again.waitForReadiness(firstTaskID, false); !wantReason.MatchString(report.GetReason()) {
+		t.Fatalf("the unready reason = %q, want a match for %s", report.GetReason(), wantReason)
 	}
 	if err := os.WriteFile(file, nil, 0o644); err != nil {
 		t.Fatal(err)
 	}
-	again.awaitAnswers(first, true)
-	stop := serviceTask(first, "", file)
+	again.waitForReadiness(firstTaskID, true)
+	stop := serviceTask(firstTaskID, "", file)
 	stop.Task.Desired = pb.TaskDesired_TASK_DESIRED_STOP
-	again.desire(stop)
-	if report := again.awaitAnswers(first, false); report.GetReason() != "the task is stopping" { // The task keeps running while the file exists.
-		t.Fatalf("unready because %q", report.GetReason())
+	again.assignTasks(stop)
+	if report := again.waitForReadiness(firstTaskID, false); report.GetReason() != "the task is stopping" { // The task keeps running while the file exists.
+		t.Fatalf("the unready reason after the stop request = %q, want %q", report.GetReason(), "the task is stopping")
 	}
 	if err := os.Remove(file); err != nil {
 		t.Fatal(err)
 	}
-	again.await(first, stopped)
+	again.waitForState(firstTaskID, stateStopped)
 }
 
 // TestLivenessFailureStopsTaskGracefully checks that a task that fails its liveness probe gets its
 // grace period to clean up, and counts as failed even if it exits with code 0.
 func TestLivenessFailureStopsTaskGracefully(t *testing.T) {
-	r := newRig(t, t.TempDir())
-	task := serviceTask(first, "trap 'echo cleaned up; exit 0' TERM; touch up; while :; do sleep 0.02; done", "/")
+	r := newTestAgent(t, t.TempDir())
+	task := serviceTask(firstTaskID, "trap 'echo cleaned up; exit 0' TERM; touch up; while :; do sleep 0.02; done", "/")
 	const probe = "test -e up || exit 0; echo no database; exit 3" // passes until the trap is set
 	task.Service.Liveness = &pb.Probe{Command: []string{"sh", "-c", probe}, PeriodMs: 200, TimeoutMs: 10_000}
-	r.desire(task)
-	report := r.await(first, failed, stopped, succeeded)
+	r.assignTasks(task)
+	report := r.waitForState(firstTaskID, stateFailed, stateStopped, stateSucceeded)
 	const reason = "liveness probe: command `sh -c " + probe + "` exited with code 3 (no database) three times"
-	if report.GetState() != failed || report.GetReason() != reason || report.GetExitCode() != 1 || report.GetAnswers() {
-		t.Fatalf("report %v, want %q", report, reason)
+	if report.GetState() != stateFailed || report.GetReason() != reason || report.GetExitCode() != 1 || report.GetAnswers() {
+		t.Fatalf("task report = %v, want unready and FAILED with exit code 1 and the reason %q", report, reason)
 	}
-	if out := r.logOf(first); !strings.Contains(out, "cleaned up") {
-		t.Errorf("it had no grace; its log is %q", out)
+	if out := r.readTaskLog(firstTaskID); !strings.Contains(out, "cleaned up") {
+		t.Errorf("the task printed %q, want %q from its SIGTERM handler", out, "cleaned up")
 	}
 }
 
 // TestNonzeroRanksAreReadyWhileRunning checks that ranks other than rank 0 are not probed, because
 // they do not serve requests.
 func TestNonzeroRanksAreReadyWhileRunning(t *testing.T) {
-	r := newRig(t, t.TempDir())
+	r := newTestAgent(t, t.TempDir())
 	second := serviceTask("j-1.e1.r1", "sleep 1000", "/no/such")
-	r.desire(second)
-	if report := r.await("j-1.e1.r1", running); !report.GetAnswers() {
-		t.Fatalf("report %v", report)
+	r.assignTasks(second)
+	if report := r.waitForState("j-1.e1.r1", stateRunning); !report.GetAnswers() {
+		t.Fatalf("report of running rank 1 = %v, want ready", report)
 	}
-	r.desire()
-	r.await("j-1.e1.r1", stopped)
+	r.assignTasks()
+	r.waitForState("j-1.e1.r1", stateStopped)
 }

@@ -27,7 +27,7 @@ func TestUsageSamplerReportsCPUDiskAndDeviceUsage(t *testing.T) {
 	at := time.UnixMilli(1_000_000)
 	s.sampleAllTasks(at)
 	if len(got) != 0 {
-		t.Fatalf("one look gave %v", got)
+		t.Fatalf("the first sampleAllTasks() posted %v, want no sample", got)
 	}
 	used = exec.Usage{CPUNanos: 17e9, MemoryBytes: 2 << 20}
 	if err := os.WriteFile(filepath.Join(dir, "b"), make([]byte, 500), 0o600); err != nil {
@@ -35,33 +35,33 @@ func TestUsageSamplerReportsCPUDiskAndDeviceUsage(t *testing.T) {
 	}
 	s.sampleAllTasks(at.Add(5 * time.Second))
 	if len(got) != 1 || got[0].id != "job.e1.r0" || got[0].sample.CpuMilli != 2000 || got[0].sample.MemoryBytes != 2<<20 || got[0].sample.DiskBytes != 1000 {
-		t.Fatalf("second look: %v", got)
+		t.Fatalf("the second sampleAllTasks() posted %v, want one sample of job.e1.r0 with 2 CPUs, 2 MiB of memory and 1000 bytes of disk", got)
 	}
 	for i := 2; i <= samplesPerDiskScan; i++ {
 		s.sampleAllTasks(at.Add(time.Duration(5*i) * time.Second))
 	}
 	if held := s.diskQuotaUsed.Load(); held != 1200 {
-		t.Errorf("of the 1200 bytes that it was promised it has %d", held)
+		t.Errorf("diskQuotaUsed = %d, want the task's whole quota of 1200", held)
 	}
 	if last := got[len(got)-1].sample; last.DiskBytes != 1500 || last.CpuMilli != 0 || last.GpuPercent != -1 || last.GpuMemoryBytes != 0 {
-		t.Errorf("after a walk: %v", last)
+		t.Errorf("sample after a disk scan = %v, want 1500 bytes of disk, no CPU use and unknown GPU use", last)
 	}
 	s.deviceUsage = func(id string, _ time.Time) (taskDeviceUsage, bool) {
 		return taskDeviceUsage{memoryBytes: 5 << 30, percent: 40}, id == "job.e1.r0"
 	}
 	s.sampleAllTasks(at.Add(50 * time.Second))
 	if last := got[len(got)-1].sample; last.GpuMemoryBytes != 5<<30 || last.GpuPercent != 40 {
-		t.Errorf("with devices: %v", last)
+		t.Errorf("sample with device usage = %v, want 5 GiB of GPU memory and GPU utilization 40", last)
 	}
 	s.deviceUsage = func(string, time.Time) (taskDeviceUsage, bool) { return taskDeviceUsage{}, false }
 	s.sampleAllTasks(at.Add(55 * time.Second))
 	if last := got[len(got)-1].sample; last.GpuMemoryBytes != 5<<30 || last.GpuPercent != -1 {
-		t.Errorf("while the devices' use is not known: %v", last)
+		t.Errorf("sample while device usage is unknown = %v, want the last GPU memory of 5 GiB and GPU utilization -1", last)
 	}
 	targets = nil
 	s.sampleAllTasks(at.Add(time.Minute))
 	if len(s.states) != 0 || forgotten != 1 {
-		t.Errorf("%d tasks that have gone are remembered", len(s.states))
+		t.Errorf("the sampler tracks %d tasks and called forget %d times after all tasks ended, want 0 and 1", len(s.states), forgotten)
 	}
 }
 
@@ -87,7 +87,7 @@ func TestIORateTrackerHandlesUnknownAndResetCounters(t *testing.T) {
 	} {
 		r := f.updateRate(step.now, 5*time.Second)
 		if step.in < 0 != (r == nil) || r != nil && (r.InBytesPerS != step.in || r.OutBytesPerS != step.out) {
-			t.Errorf("step %d: %v, want %d in and %d out", i, r, step.in, step.out)
+			t.Errorf("step %d: updateRate() = %v, want %d in and %d out", i, r, step.in, step.out)
 		}
 	}
 }

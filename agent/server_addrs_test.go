@@ -7,13 +7,13 @@ import (
 )
 
 func TestServerListIsUniqueWithLeaderFirst(t *testing.T) {
-	var saver int
-	b := &serverAddrBook{joinAddrs: []string{"a", "b"}, gossipAddrs: func() []string { return []string{"b", "c"} }, log: quiet,
-		save: func([]string) error { saver++; return nil }}
+	var saves int
+	b := &serverAddrBook{joinAddrs: []string{"a", "b"}, gossipAddrs: func() []string { return []string{"b", "c"} }, log: discardLogger,
+		save: func([]string) error { saves++; return nil }}
 	b.saveServerAddrs([]string{"d", "a"})
 	b.saveServerAddrs([]string{"a", "d"})
-	if saver != 1 {
-		t.Errorf("saved %d times", saver)
+	if saves != 1 {
+		t.Errorf("saveServerAddrs() saved the same addresses %d times, want 1", saves)
 	}
 	b.setLeader("c")
 	got := b.candidates()
@@ -22,13 +22,13 @@ func TestServerListIsUniqueWithLeaderFirst(t *testing.T) {
 		seen[addr] = true
 	}
 	if len(got) != 4 || len(seen) != 4 || got[0] != "c" {
-		t.Errorf("candidates %v", got)
+		t.Errorf("candidates() = %v, want 4 unique addresses with the leader c first", got)
 	}
 }
 
 func TestSavingServerAddressesIsRetried(t *testing.T) {
 	writes := 0
-	b := &serverAddrBook{log: quiet, save: func([]string) error {
+	b := &serverAddrBook{log: discardLogger, save: func([]string) error {
 		if writes++; writes == 1 {
 			return errors.New("disk full")
 		}
@@ -38,10 +38,10 @@ func TestSavingServerAddressesIsRetried(t *testing.T) {
 	for i, want := range []int{1, 2, 2} { // The first write fails. The third call needs no write.
 		b.saveServerAddrs(addrs)
 		if writes != want {
-			t.Errorf("after call %d: got %d writes, want %d", i+1, writes, want)
+			t.Errorf("saveServerAddrs() call %d: %d writes so far, want %d", i+1, writes, want)
 		}
 		if got := b.candidates(); !slices.Equal(got, addrs) {
-			t.Errorf("after call %d: got candidates %v, want %v", i+1, got, addrs)
+			t.Errorf("after saveServerAddrs() call %d: candidates() = %v, want %v", i+1, got, addrs)
 		}
 	}
 }

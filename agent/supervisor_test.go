@@ -13,23 +13,24 @@ import (
 	"llmos/agent/journal"
 	"llmos/agent/taskenv"
 	pb "llmos/proto/llmos/v1"
+	"llmos/test/wait"
 	"llmos/transport/datadir"
 )
 
 const (
-	running   = pb.TaskState_TASK_STATE_RUNNING
-	succeeded = pb.TaskState_TASK_STATE_SUCCEEDED
-	failed    = pb.TaskState_TASK_STATE_FAILED
-	stopped   = pb.TaskState_TASK_STATE_STOPPED
-	lost      = pb.TaskState_TASK_STATE_LOST
+	stateRunning   = pb.TaskState_TASK_STATE_RUNNING
+	stateSucceeded = pb.TaskState_TASK_STATE_SUCCEEDED
+	stateFailed    = pb.TaskState_TASK_STATE_FAILED
+	stateStopped   = pb.TaskState_TASK_STATE_STOPPED
+	stateLost      = pb.TaskState_TASK_STATE_LOST
 )
 
 const (
-	first  = "j-1.e1.r0"
-	second = "j-1.e2.r0"
+	firstTaskID  = "j-1.e1.r0"
+	secondTaskID = "j-1.e2.r0"
 )
 
-func (r *rig) logOf(id string) string {
+func (r *testAgent) readTaskLog(id string) string {
 	reader := tasklog.NewReader(r.site.TaskDir(id), 0)
 	defer reader.Close()
 	var b strings.Builder
@@ -46,53 +47,53 @@ func (r *rig) logOf(id string) string {
 }
 
 func TestAgentRunsTaskAndReportsItsResult(t *testing.T) {
-	r := newRig(t, t.TempDir())
-	r.desire(shellTask(first, "echo hello; exit 4"))
-	report := r.await(first, failed)
+	r := newTestAgent(t, t.TempDir())
+	r.assignTasks(shellTask(firstTaskID, "echo hello; exit 4"))
+	report := r.waitForState(firstTaskID, stateFailed)
 	if report.GetExitCode() != 4 || report.GetReason() != "exit 4" || report.GetStartedMs() == 0 || report.GetEpoch() != 1 {
-		t.Fatalf("report %v", report)
+		t.Fatalf("task report = %v, want exit code 4, a start time and epoch 1", report)
 	}
-	if out := r.logOf(first); out != "hello\n" {
-		t.Fatalf("log %q", out)
+	if out := r.readTaskLog(firstTaskID); out != "hello\n" {
+		t.Fatalf("the task's log = %q, want %q", out, "hello\n")
 	}
-	r.forget(first)
-	eventually(t, "the task is forgotten", func() bool {
+	r.forgetTasks(firstTaskID)
+	wait.For(t, "the task to be forgotten", func() bool {
 		known, _ := r.journal.Assignments()
-		_, err := os.Stat(filepath.Join(r.site.TaskDir(first), "spec.json"))
+		_, err := os.Stat(filepath.Join(r.site.TaskDir(firstTaskID), "spec.json"))
 		return len(known) == 0 && len(r.supervisor.taskReports()) == 0 && os.IsNotExist(err)
 	})
-	if out := r.logOf(first); out != "hello\n" {
-		t.Fatalf("log after forgetting %q", out)
+	if out := r.readTaskLog(firstTaskID); out != "hello\n" {
+		t.Fatalf("the log of the forgotten task = %q, want %q", out, "hello\n")
 	}
 }
 
 func TestStoppedTaskIsReportedAsStopped(t *testing.T) {
-	r := newRig(t, t.TempDir())
-	a := shellTask(first, "trap 'exit 0' TERM; echo up; while :; do sleep 0.05; done")
-	r.desire(a)
-	r.await(first, running)
-	eventually(t, "the trap is set", func() bool { return r.logOf(first) == "up\n" })
-	stop := shellTask(first, "")
+	r := newTestAgent(t, t.TempDir())
+	a := shellTask(firstTaskID, "trap 'exit 0' TERM; echo ready; while :; do sleep 0.05; done")
+	r.assignTasks(a)
+	r.waitForState(firstTaskID, stateRunning)
+	r.waitForReadyLog(firstTaskID)
+	stop := shellTask(firstTaskID, "")
 	stop.Task.Desired = pb.TaskDesired_TASK_DESIRED_STOP
-	r.desire(stop)
-	if report := r.await(first, stopped, succeeded, failed); report.GetState() != stopped {
-		t.Fatalf("report %v", report)
+	r.assignTasks(stop)
+	if report := r.waitForState(firstTaskID, stateStopped, stateSucceeded, stateFailed); report.GetState() != stateStopped {
+		t.Fatalf("task report after the stop request = %v, want STOPPED", report)
 	}
 }
 
 func TestTaskStoppedBeforeStartNeverRuns(t *testing.T) {
-	r := newRig(t, t.TempDir())
-	a := shellTask(first, "echo ran")
+	r := newTestAgent(t, t.TempDir())
+	a := shellTask(firstTaskID, "echo ran")
 	a.Task.Desired = pb.TaskDesired_TASK_DESIRED_STOP
-	r.desire(a)
-	if report := r.await(first, stopped); report.GetStartedMs() != 0 {
-		t.Fatalf("report %v", report)
+	r.assignTasks(a)
+	if report := r.waitForState(firstTaskID, stateStopped); report.GetStartedMs() != 0 {
+		t.Fatalf("report of a task that was stopped before its start = %v, want no start time", report)
 	}
-	r.desire(shellTask(first, "echo ran"))
-	r.desire()
-	eventually(t, "cleaned", func() bool { return len(r.supervisor.taskReports()) == 0 })
-	if out := r.logOf(first); out != "" {
-		t.Fatalf("it ran: %q", out)
+	r.assignTasks(shellTask(firstTaskID, "echo ran"))
+	r.assignTasks()
+	wait.For(t, "the task to be forgotten", func() bool { return len(r.supervisor.taskReports()) == 0 })
+	if out := r.readTaskLog(firstTaskID); out != "" {
+		t.Fatalf("the stopped task printed %q, want it never to run", out)
 	}
 }
 
@@ -102,27 +103,27 @@ func TestRestartedAgentAdoptsRunningTask(t *testing.T) {
 	if err := syscall.Mkfifo(gate, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	r := newRig(t, dir)
-	task := shellTask(first, "echo before; read x < "+gate+"; echo after; exit 7")
-	r.desire(task)
-	start := r.await(first, running).GetStartedMs()
-	r.close()
-	again := newRig(t, dir)
-	if report := again.await(first, running); report.GetStartedMs() != start {
-		t.Fatalf("adopted with another start: %v, first %d", report, start)
+	r := newTestAgent(t, dir)
+	task := shellTask(firstTaskID, "echo before; read x < "+gate+"; echo after; exit 7")
+	r.assignTasks(task)
+	start := r.waitForState(firstTaskID, stateRunning).GetStartedMs()
+	r.stopSupervisor()
+	again := newTestAgent(t, dir)
+	if report := again.waitForState(firstTaskID, stateRunning); report.GetStartedMs() != start {
+		t.Fatalf("report of the adopted task = %v, want the original start time %d", report, start)
 	}
-	if list := again.supervisor.taskReports(); len(list) != 1 || list[0].GetState() != running {
-		t.Fatalf("hello would hold %v", list)
+	if list := again.supervisor.taskReports(); len(list) != 1 || list[0].GetState() != stateRunning {
+		t.Fatalf("taskReports() after the restart = %v, want one running task", list)
 	}
-	again.desire(task)
+	again.assignTasks(task)
 	if err := os.WriteFile(gate, []byte("go\n"), 0); err != nil {
 		t.Fatal(err)
 	}
-	if report := again.await(first, failed); report.GetExitCode() != 7 {
-		t.Fatalf("report %v", report)
+	if report := again.waitForState(firstTaskID, stateFailed); report.GetExitCode() != 7 {
+		t.Fatalf("report of the adopted task = %v, want exit code 7", report)
 	}
-	if out := again.logOf(first); out != "before\nafter\n" {
-		t.Fatalf("log %q: it was not started exactly once", out)
+	if out := again.readTaskLog(firstTaskID); out != "before\nafter\n" {
+		t.Fatalf("the task's log = %q, want %q from a single run", out, "before\nafter\n")
 	}
 }
 
@@ -134,44 +135,44 @@ func TestUnstartedTaskRestartsUnlessHostRebooted(t *testing.T) {
 		for _, boot := range []string{procfs.BootID(), "an earlier boot"} {
 			t.Run(stage+", "+boot, func(t *testing.T) {
 				dir := t.TempDir()
-				task := shellTask(first, "echo ran")
-				journalOf(t, dir, boot, task)
-				s := taskenv.Site{TasksDir: mkdir(t, filepath.Join(dir, tasksDirName)), NodeName: "n1"}
+				task := shellTask(firstTaskID, "echo ran")
+				writeJournal(t, dir, boot, task)
+				s := taskenv.Site{TasksDir: createDir(t, filepath.Join(dir, tasksDirName)), NodeName: "n1"}
 				switch stage {
 				case "directory":
-					mkdir(t, s.TaskDir(first))
+					createDir(t, s.TaskDir(firstTaskID))
 				case "spec":
 					if _, err := s.Prepare(task, 1); err != nil {
 						t.Fatal(err)
 					}
 				}
-				r := newRig(t, dir)
-				r.desire(task)
-				report := r.await(first, lost, succeeded)
+				r := newTestAgent(t, dir)
+				r.assignTasks(task)
+				report := r.waitForState(firstTaskID, stateLost, stateSucceeded)
 				if boot == procfs.BootID() {
-					if report.GetState() != succeeded || r.logOf(first) != "ran\n" {
-						t.Fatalf("report %v, log %q", report, r.logOf(first))
+					if report.GetState() != stateSucceeded || r.readTaskLog(firstTaskID) != "ran\n" {
+						t.Fatalf("task report after an agent restart = %v with the log %q, want SUCCEEDED and the output of one run", report, r.readTaskLog(firstTaskID))
 					}
 					return
 				}
-				if report.GetState() != lost || !strings.Contains(report.GetReason(), "before the task was started") {
-					t.Fatalf("report %v", report)
+				if report.GetState() != stateLost || !strings.Contains(report.GetReason(), "before the task was started") {
+					t.Fatalf("task report after a reboot = %v, want LOST before the task was started", report)
 				}
-				r.desire(task)
-				r.await2(task)
-				if out := r.logOf(first); out != "" {
-					t.Fatalf("it ran: %q", out)
+				r.assignTasks(task)
+				r.assignAndWait(task)
+				if out := r.readTaskLog(firstTaskID); out != "" {
+					t.Fatalf("the lost task printed %q, want it never to run", out)
 				}
 			})
 		}
 	}
 }
 
-// journalOf writes the journal of an agent that exited, during the given boot, right after it
+// writeJournal writes the journal of an agent that exited, during the given boot, right after it
 // received the task.
-func journalOf(t *testing.T, dir, boot string, task *pb.Assignment) {
+func writeJournal(t *testing.T, dir, boot string, task *pb.Assignment) {
 	t.Helper()
-	j, err := journal.Open(mkdir(t, filepath.Join(dir, journalDirName)))
+	j, err := journal.Open(createDir(t, filepath.Join(dir, journalDirName)))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -180,15 +181,15 @@ func journalOf(t *testing.T, dir, boot string, task *pb.Assignment) {
 	}
 }
 
-// await2 sends the task as the desired state again, and waits until the supervisor has processed
+// assignAndWait sends the task as the desired state, and waits until the supervisor has processed
 // that state.
-func (r *rig) await2(task *pb.Assignment) {
-	r.desire(task)
+func (r *testAgent) assignAndWait(task *pb.Assignment) {
+	r.assignTasks(task)
 	index := r.index
-	eventually(r.t, "the loop has seen the set", func() bool { return r.supervisor.seenIndex.Load() == index })
+	wait.For(r.t, "the supervisor to process the desired state", func() bool { return r.supervisor.seenIndex.Load() == index })
 }
 
-func mkdir(t *testing.T, dir string) string {
+func createDir(t *testing.T, dir string) string {
 	t.Helper()
 	if err := os.MkdirAll(dir, 0o711); err != nil {
 		t.Fatal(err)
@@ -197,36 +198,36 @@ func mkdir(t *testing.T, dir string) string {
 }
 
 func TestOldAttemptExitsBeforeNewAttemptStarts(t *testing.T) {
-	r := newRig(t, t.TempDir())
+	r := newTestAgent(t, t.TempDir())
 	evidence := filepath.Join(t.TempDir(), "evidence")
-	old := shellTask(first, "trap 'sleep 0.2; echo old-end >> "+evidence+"; exit 0' TERM; echo up; while :; do sleep 0.05; done")
-	r.desire(old)
-	r.await(first, running)
-	eventually(t, "the trap is set", func() bool { return r.logOf(first) == "up\n" })
-	r.desire(shellTask(second, "echo new-start >> "+evidence))
-	r.await(second, succeeded)
+	old := shellTask(firstTaskID, "trap 'sleep 0.2; echo old-end >> "+evidence+"; exit 0' TERM; echo ready; while :; do sleep 0.05; done")
+	r.assignTasks(old)
+	r.waitForState(firstTaskID, stateRunning)
+	r.waitForReadyLog(firstTaskID)
+	r.assignTasks(shellTask(secondTaskID, "echo new-start >> "+evidence))
+	r.waitForState(secondTaskID, stateSucceeded)
 	got, err := os.ReadFile(evidence)
 	if err != nil || string(got) != "old-end\nnew-start\n" {
-		t.Fatalf("order %q (%v)", got, err)
+		t.Fatalf("the attempts wrote %q (error %v), want old-end before new-start", got, err)
 	}
 }
 
 func TestTaskNoLongerAssignedToNodeIsStopped(t *testing.T) {
-	r := newRig(t, t.TempDir())
-	r.desire(shellTask(first, "sleep 60"))
-	r.await(first, running)
-	r.desire()
-	r.await(first, stopped)
+	r := newTestAgent(t, t.TempDir())
+	r.assignTasks(shellTask(firstTaskID, "sleep 60"))
+	r.waitForState(firstTaskID, stateRunning)
+	r.assignTasks()
+	r.waitForState(firstTaskID, stateStopped)
 }
 
 func TestTaskStartFailureIsReportedWithReason(t *testing.T) {
-	r := newRig(t, t.TempDir())
-	a := shellTask(first, "")
+	r := newTestAgent(t, t.TempDir())
+	a := shellTask(firstTaskID, "")
 	a.Role.Workdir = "/no/such/folder"
-	r.desire(a)
-	report := r.await(first, failed)
+	r.assignTasks(a)
+	report := r.waitForState(firstTaskID, stateFailed)
 	if want := "working directory /no/such/folder does not exist on node n1"; report.GetReason() != want || report.GetExitCode() != 125 {
-		t.Fatalf("report %v, want %q", report, want)
+		t.Fatalf("task report = %v, want exit code 125 and the reason %q", report, want)
 	}
 }
 
@@ -234,25 +235,25 @@ func TestTaskStartFailureIsReportedWithReason(t *testing.T) {
 // shim's task.
 func TestRestartedAgentStopsTaskOfSuspendedShim(t *testing.T) {
 	dir := t.TempDir()
-	r := newRig(t, dir)
-	r.desire(shellTask(first, "sleep 1000"))
-	r.await(first, running)
-	r.close()
+	r := newTestAgent(t, dir)
+	r.assignTasks(shellTask(firstTaskID, "sleep 1000"))
+	r.waitForState(firstTaskID, stateRunning)
+	r.stopSupervisor()
 	var claim struct {
 		PID int `json:"pid"`
 	}
-	if found, err := datadir.ReadJSON(filepath.Join(r.site.TaskDir(first), "claim"), &claim); err != nil || !found {
-		t.Fatal(found, err)
+	if found, err := datadir.ReadJSON(filepath.Join(r.site.TaskDir(firstTaskID), "claim"), &claim); err != nil || !found {
+		t.Fatalf("ReadJSON() of the shim's claim = %t, %v; want true, nil", found, err)
 	}
 	if err := syscall.Kill(claim.PID, syscall.SIGSTOP); err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = syscall.Kill(claim.PID, syscall.SIGCONT) })
-	again := newRig(t, dir)
-	stop := shellTask(first, "")
+	again := newTestAgent(t, dir)
+	stop := shellTask(firstTaskID, "")
 	stop.Task.Desired = pb.TaskDesired_TASK_DESIRED_STOP
-	again.desire(stop)
-	if report := again.await(first, stopped, lost, failed); report.GetState() != stopped {
-		t.Fatalf("report %v", report)
+	again.assignTasks(stop)
+	if report := again.waitForState(firstTaskID, stateStopped, stateLost, stateFailed); report.GetState() != stateStopped {
+		t.Fatalf("report of the suspended shim's task = %v, want STOPPED", report)
 	}
 }

@@ -7,6 +7,7 @@ import (
 
 	"llmos/agent/content"
 	pb "llmos/proto/llmos/v1"
+	"llmos/test/wait"
 )
 
 // TestRanksInSharedWorkdirGetOwnCheckpointDirs covers ranks that share a working directory in a job
@@ -17,7 +18,7 @@ func TestRanksInSharedWorkdirGetOwnCheckpointDirs(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(shared, "told.pt"), []byte("told"), 0o644); err != nil {
 		t.Fatal(err)
 	}
-	r := newRig(t, t.TempDir())
+	r := newTestAgent(t, t.TempDir())
 	script := `cd "$LLMOS_CHECKPOINT_DIR" && echo $RANK > .s && sleep 0.02 && mv .s step-$((5 + RANK)) && echo $RANK > best
 [ $RANK = 1 ] && { echo "@llmos checkpoint step=8 path=told.pt"; echo "@llmos checkpoint step=9 path=$PWD/best"; }; true`
 	var all []*pb.Assignment
@@ -26,11 +27,11 @@ func TestRanksInSharedWorkdirGetOwnCheckpointDirs(t *testing.T) {
 		a.Role.Workdir, a.Checkpoint = shared, &pb.CheckpointSpec{}
 		all = append(all, a)
 	}
-	r.desire(all...)
+	r.assignTasks(all...)
 	desired := map[string]bool{"step 5 of rank 0 of j-1 step-5 ": true, "step 6 of rank 1 of j-1 step-6 ": true,
 		"step 8 of rank 1 of j-1 told.pt ": true, "step 9 of rank 1 of j-1 best ": true}
-	eventually(t, "the four checkpoints", func() bool {
-		for _, report := range r.said(true) {
+	wait.For(t, "the four checkpoints", func() bool {
+		for _, report := range r.takeCheckpointReports(true) {
 			c := report.Checkpoint
 			delete(desired, content.KeyFromProto(c).String()+" "+c.Name+" "+c.Fault)
 		}
