@@ -8,29 +8,29 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-func (r *rig) commitAll() {
-	for r.flush(); len(r.flight) > 0; {
-		r.commit(outcomeApplied)
+func (r *testController) commitAll() {
+	for r.flushEffects(); len(r.inFlight) > 0; {
+		r.completeProposals(outcomeApplied)
 	}
 }
 
-func (r *rig) addServices(names ...string) {
+func (r *testController) addServices(names ...string) {
 	for _, name := range names {
-		r.apply(&pb.Command{Op: &pb.Command_SubmitJob{SubmitJob: &pb.SubmitJob{Spec: &pb.JobSpec{Name: name, Kind: pb.JobKind_JOB_KIND_SERVICE, Service: &pb.ServiceSpec{ReplicasMax: 1},
+		r.mustApply(&pb.Command{Op: &pb.Command_SubmitJob{SubmitJob: &pb.SubmitJob{Spec: &pb.JobSpec{Name: name, Kind: pb.JobKind_JOB_KIND_SERVICE, Service: &pb.ServiceSpec{ReplicasMax: 1},
 			Roles: []*pb.RoleSpec{{Name: "replica", Count: 1, Command: []string{"x"}, Ports: []string{"http"}, Resources: &pb.Resources{CpuMilli: 100}}}}}}})
 	}
 	r.commitAll()
 }
 
 // reportAdapter reports an adapter of a service, and returns the number of recorded names.
-func (r *rig) reportAdapter(service, name string) int {
-	r.traffic(fmt.Sprintf(`gateway_id:"g" adapter_changes{job_id:%q add:%q}`, service, name))
+func (r *testController) reportAdapter(service, name string) int {
+	r.sendTrafficReport(fmt.Sprintf(`gateway_id:"g" adapter_changes{job_id:%q add:%q}`, service, name))
 	r.commitAll()
 	return len(r.log.State().Job(service).Serving.AdapterNames)
 }
 
 func TestAdapterChangesAreRateLimitedPerService(t *testing.T) {
-	r := newRig(t)
+	r := newTestController(t)
 	r.addServices("busy", "calm")
 	for range 30 { // a recorded name does not count against the limit
 		r.reportAdapter("busy-1", "sql")
@@ -45,14 +45,14 @@ func TestAdapterChangesAreRateLimitedPerService(t *testing.T) {
 	if got := r.reportAdapter("calm-1", "sql"); got != 1 {
 		t.Errorf("a report for another service records %d names, want 1", got)
 	}
-	r.pass(10 * time.Second)
+	r.advanceClock(10 * time.Second)
 	if got := r.reportAdapter("busy-1", "later"); got != 11 {
 		t.Errorf("after a later report, the service has %d names, want 11", got)
 	}
 }
 
 func TestAdapterChangesAreNotProposedBeforeStateVersion8(t *testing.T) {
-	r := newRigOf(t, 7)
+	r := newControllerAtVersion(t, 7)
 	r.addServices("chat")
 	before := r.index
 	if r.reportAdapter("chat-1", "sql"); r.index != before {

@@ -27,7 +27,7 @@ func TestArtifactIsReplicatedWhenEveryNodeIsLimited(t *testing.T) {
 		for _, id := range c.nodes {
 			nodes.limited[id] = &pb.Node{Id: id, Name: id, State: pb.NodeState_NODE_STATE_READY, Queues: limits[id]}
 			if f := x.PutNode(nodes.limited[id]); f != nil {
-				t.Fatal(f)
+				t.Fatalf("PutNode() = %v, want no fault", f)
 			}
 		}
 		x.PutArtifact(&pb.Artifact{Name: "model", Queue: c.queue})
@@ -40,7 +40,7 @@ func TestArtifactIsReplicatedWhenEveryNodeIsLimited(t *testing.T) {
 			}
 		}
 		if slices.Sort(got); !slices.Equal(got, c.want) {
-			t.Errorf("an artifact of queue %q on the nodes %v is kept by %v, want %v", c.queue, c.nodes, got, c.want)
+			t.Errorf("planArtifactHoldings() for queue %q on the nodes %v selected %v, want %v", c.queue, c.nodes, got, c.want)
 		}
 		if got, want := st.ContentHealth().UnderReplicated != nil, slices.Contains(c.want, "b") || slices.Contains(c.want, "c"); got != want {
 			t.Errorf("an artifact of queue %q on the nodes %v is under-replicated: %v, want %v", c.queue, c.nodes, got, want)

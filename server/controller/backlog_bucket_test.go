@@ -46,16 +46,16 @@ func TestBacklogBucketKeepsJobsInOrder(t *testing.T) {
 			}
 		}
 		if got := slices.Collect(l.all); !slices.Equal(got, want) {
-			t.Fatalf("it has %d jobs where %d are due, or in another order", len(got), len(want))
+			t.Fatalf("jobBucket.all returned %d jobs, want %d jobs in submit order", len(got), len(want))
 		}
 		if a, b := l.countBetween(jobs[after], nil), l.countBetween(jobs[after], jobs[before]); a != downstream || b != between {
-			t.Fatalf("%d are behind and %d between, where %d and %d are due", a, b, downstream, between)
+			t.Fatalf("countBetween() = %d to the end and %d between two jobs, want %d and %d", a, b, downstream, between)
 		}
 	})
 }
 
-// TestJobsWithSameSchedulingFieldsShareBacklogBucket checks that two jobs share a backlog bucket only if they
-// differ solely in fields that the scheduler ignores.
+// TestJobsWithSameSchedulingFieldsShareBacklogBucket checks that two jobs share a backlog bucket
+// only if they differ solely in fields that the scheduler ignores.
 func TestJobsWithSameSchedulingFieldsShareBacklogBucket(t *testing.T) {
 	job := func(at uint64) *pb.Job {
 		return &pb.Job{SubmitIndex: at, User: "u", Spec: &pb.JobSpec{Name: "run-1", Roles: []*pb.RoleSpec{{Count: 1, Resources: &pb.Resources{Gpus: 1}}}}}
@@ -78,7 +78,7 @@ func TestJobsWithSameSchedulingFieldsShareBacklogBucket(t *testing.T) {
 		other := job(2)
 		c.change(other)
 		if shares := b.add(job(1)) == b.add(other); shares != c.shares {
-			t.Errorf("with another %s they share a line: %t", name, shares)
+			t.Errorf("jobs that differ in %s share a backlog bucket: %t, want %t", name, shares, c.shares)
 		}
 	}
 }

@@ -8,25 +8,25 @@ import (
 	"llmos/server/scheduler"
 )
 
-// TestJobDifferingInAnySchedulingFieldTriggersSchedulingPass checks that a job that differs from a blocked job in
-// any scheduling field triggers a pass. A new field of scheduler.Job fails this test until it is
-// either compared or listed here as irrelevant.
+// TestJobDifferingInAnySchedulingFieldTriggersSchedulingPass checks that a job that differs from a
+// blocked job in any scheduling field triggers a pass. A new field of scheduler.Job fails this test
+// until it is either compared or listed here as irrelevant.
 func TestJobDifferingInAnySchedulingFieldTriggersSchedulingPass(t *testing.T) {
 	job := func() scheduler.Job {
 		return scheduler.Job{ID: "a-1", Queue: "q", Roles: []scheduler.Role{{Name: "w", Count: 1}}}
 	}
 	w := blockedKindsAfterPass(&scheduler.Plan{}, []scheduler.Job{job()}, false)
 	if same := job(); !w.canSkipPass(&same) {
-		t.Fatal("a job is not like one that is equal")
+		t.Fatal("canSkipPass() = false for a job equal to the blocked job, want true")
 	}
-	apart := []string{"ID", "Submit", "Ordinal", "WaitedMS", "Attempt", "Index", "More", "Name"}
+	ignored := []string{"ID", "Submit", "Ordinal", "WaitedMS", "Attempt", "Index", "More", "Name"}
 	try := func(field reflect.StructField, change func(j *scheduler.Job) reflect.Value) {
 		j := job()
-		if v := change(&j).FieldByIndex(field.Index); !differ(v) {
-			t.Fatalf("a %s cannot be changed", field.Name)
+		if v := change(&j).FieldByIndex(field.Index); !changeValue(v) {
+			t.Fatalf("changeValue() cannot change the field %s, want support for its type", field.Name)
 		}
-		if got, want := w.canSkipPass(&j), slices.Contains(apart, field.Name); got != want {
-			t.Errorf("with another %s a job is like the one that waits: %t", field.Name, got)
+		if got, want := w.canSkipPass(&j), slices.Contains(ignored, field.Name); got != want {
+			t.Errorf("canSkipPass() for a job with another %s = %t, want %t", field.Name, got, want)
 		}
 	}
 	for _, f := range reflect.VisibleFields(reflect.TypeFor[scheduler.Job]()) {
@@ -42,8 +42,8 @@ func TestJobDifferingInAnySchedulingFieldTriggersSchedulingPass(t *testing.T) {
 	}
 }
 
-// differ changes v to a different value and reports whether it could.
-func differ(v reflect.Value) bool {
+// changeValue changes v to a different value and reports whether it could.
+func changeValue(v reflect.Value) bool {
 	switch v.Kind() {
 	case reflect.String:
 		v.SetString(v.String() + "x")
@@ -60,23 +60,24 @@ func differ(v reflect.Value) bool {
 	case reflect.Slice:
 		v.Set(reflect.Append(v, reflect.New(v.Type().Elem()).Elem()))
 	case reflect.Struct:
-		return differ(v.Field(0))
+		return changeValue(v.Field(0))
 	default:
 		return false
 	}
 	return true
 }
 
-// TestSchedulingPassIsNotSkippedAfterInconclusivePass covers passes that placed a job, were truncated or left
-// elastic jobs running. Such a pass does not prove that an identical new job would be blocked.
+// TestSchedulingPassIsNotSkippedAfterInconclusivePass covers passes that placed a job, were
+// truncated or left elastic jobs running. Such a pass does not prove that an identical new job
+// would be blocked.
 func TestSchedulingPassIsNotSkippedAfterInconclusivePass(t *testing.T) {
 	job := scheduler.Job{Roles: []scheduler.Role{{Count: 1}}}
 	for _, plan := range []*scheduler.Plan{{Placements: make([]scheduler.Placement, 1)}, {PreemptionLimited: true}, {Truncated: true}} {
 		if w := blockedKindsAfterPass(plan, []scheduler.Job{job}, false); w.canSkipPass(&job) {
-			t.Errorf("after %+v a job is like one that waits", plan)
+			t.Errorf("canSkipPass() after the plan %+v = true, want false", plan)
 		}
 	}
 	if w := blockedKindsAfterPass(&scheduler.Plan{}, []scheduler.Job{job}, true); w.canSkipPass(&job) {
-		t.Error("beside an elastic job a job is like one that waits")
+		t.Error("canSkipPass() with a running elastic job = true, want false")
 	}
 }

@@ -29,7 +29,7 @@ func TestJobCleanupKeepsJobsWithRetainedCheckpoints(t *testing.T) {
 			finishedMS++
 			j.State, j.FinishedMs = pb.JobState_JOB_STATE_CANCELLED, finishedMS
 			if f := x.PutJob(j); f != nil {
-				t.Fatal(f)
+				t.Fatalf("PutJob() = %v, want no fault", f)
 			}
 		}
 		finish("single", "", 0)
@@ -49,7 +49,7 @@ func TestJobCleanupKeepsJobsWithRetainedCheckpoints(t *testing.T) {
 			}
 		}
 		if !slices.Equal(deleted, want) {
-			t.Errorf("with a retention of %s, %v are deleted, want %v", retention, deleted, want)
+			t.Errorf("findExpiredJobs() with a retention of %s selected %v, want %v", retention, deleted, want)
 		}
 	}
 }
@@ -58,6 +58,6 @@ func TestCheckpointsOfUserWithMostStorageAreEvictedFirst(t *testing.T) {
 	sweep := &pb.JobSpec{Array: &pb.ArraySpec{Count: 4}}
 	jobs := []*pb.Job{{Id: "train", User: "ann"}, {Id: "sweep-1", User: "bob", Spec: sweep}, {Id: "sweep-2", User: "bob", Spec: sweep}}
 	if got, want := retainCheckpointedJobs(jobs, 0, 8), map[string]bool{"train": true, "sweep-1": false, "sweep-2": true}; !maps.Equal(got, want) {
-		t.Errorf("retained: %v, want %v", got, want)
+		t.Errorf("retainCheckpointedJobs() = %v, want %v", got, want)
 	}
 }

@@ -26,7 +26,7 @@ func TestNewLeaderWaitsBeforeRemovingEphemeralNodes(t *testing.T) {
 		for id, sinceMS := range map[string]int64{"old": 1, "recent": dayMS, "permanent": 1} {
 			for _, s := range []pb.NodeState{pb.NodeState_NODE_STATE_READY, pb.NodeState_NODE_STATE_SILENT} {
 				if f := x.PutNode(&pb.Node{Id: id, Name: id, State: s, StateSinceMs: sinceMS}); f != nil {
-					t.Fatal(f)
+					t.Fatalf("PutNode() = %v, want no fault", f)
 				}
 			}
 			x.PutEnrollment(&pb.Enrollment{NodeId: id, Presets: &pb.NodePresets{Ephemeral: id != "permanent"}})
@@ -38,7 +38,7 @@ func TestNewLeaderWaitsBeforeRemovingEphemeralNodes(t *testing.T) {
 			got = append(got, command.GetRemoveNode().GetNodeId())
 		}
 		if !slices.Equal(got, c.want) {
-			t.Errorf("%s: the leader removes %v, want %v", c.name, got, c.want)
+			t.Errorf("%s: removeExpiredNodes() removes %v, want %v", c.name, got, c.want)
 		}
 	}
 }

@@ -8,9 +8,9 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// CheckSweep returns an error if the incrementally updated scheduler view differs from a view that
-// is built from scratch from the newest state.
-func (c *Controller) CheckSweep() error {
+// CheckViewMatchesState returns an error if the incrementally updated scheduler view differs from a
+// view that is built from scratch from the newest state.
+func (c *Controller) CheckViewMatchesState() error {
 	c.syncView()
 	fresh := newSchedulerView()
 	fresh.liveSessions = c.view.liveSessions
@@ -20,8 +20,8 @@ func (c *Controller) CheckSweep() error {
 		got, want []*jobEntry
 	}{{"unfinished", c.view.unfinished, fresh.unfinished}, {"pending", c.view.pending, fresh.pending},
 		{"running", c.view.running, fresh.running}, {"timed", c.view.withTimers, fresh.withTimers}} {
-		if got, want := jobsOf(list.got), jobsOf(list.want); !reflect.DeepEqual(got, want) {
-			return fmt.Errorf("%s jobs: %v, want %v", list.name, got, want)
+		if got, want := flattenJobEntries(list.got), flattenJobEntries(list.want); !reflect.DeepEqual(got, want) {
+			return fmt.Errorf("the view's %s jobs = %v, want %v", list.name, got, want)
 		}
 	}
 	if got, want := c.view.backlog.sortedJobs(), fresh.backlog.sortedJobs(); !slices.Equal(got, want) || c.view.backlog.size() != len(want) {
@@ -29,19 +29,19 @@ func (c *Controller) CheckSweep() error {
 	}
 	got, want := c.view.nodeSnapshot(), fresh.nodeSnapshot()
 	if len(got) != len(want) || len(c.view.nodeByID) != len(want) {
-		return fmt.Errorf("%d nodes, want %d", len(got), len(want))
+		return fmt.Errorf("the view has %d nodes, want %d", len(got), len(want))
 	}
 	for i := range got {
 		curr, prev := got[i], want[i]
 		curr.Version, prev.Version = 0, 0
 		if !reflect.DeepEqual(curr, prev) {
-			return fmt.Errorf("node %+v, want %+v", curr, prev)
+			return fmt.Errorf("the view has the node %+v, want %+v", curr, prev)
 		}
 	}
 	return nil
 }
 
-func jobsOf(entries []*jobEntry) (jobs []any) {
+func flattenJobEntries(entries []*jobEntry) (jobs []any) {
 	for _, e := range entries {
 		jobs = append(jobs, e.job, e.attempt, e.value)
 	}

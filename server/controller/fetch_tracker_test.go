@@ -19,7 +19,7 @@ type fetchSimulation struct {
 	changes int
 }
 
-const weights = "weights"
+const testDigest = "weights"
 
 func newFetchSimulation(holders ...string) *fetchSimulation {
 	w := &fetchSimulation{FetchTracker: &FetchTracker{}, holders: map[string]bool{}, fetches: map[string]int64{}, sources: map[string][]string{}}
@@ -29,7 +29,7 @@ func newFetchSimulation(holders ...string) *fetchSimulation {
 	return w
 }
 
-func (f *fetchSimulation) obey(orders []SourceAssignment) {
+func (f *fetchSimulation) applyAssignments(orders []SourceAssignment) {
 	for _, o := range orders {
 		if _, ok := f.fetches[o.Node]; ok {
 			f.sources[o.Node] = o.Sources
@@ -38,31 +38,31 @@ func (f *fetchSimulation) obey(orders []SourceAssignment) {
 	}
 }
 
-func (f *fetchSimulation) report(node string, rate float64, failing ...string) {
+func (f *fetchSimulation) reportFetch(node string, rate float64, failing ...string) {
 	if _, ok := f.fetches[node]; !ok {
 		f.fetches[node] = 0
 	}
-	f.obey(f.RecordFetch(FetchReport{Node: node, Digest: weights, DoneBytes: f.fetches[node], Rate: rate, Failing: failing}, slices.Sorted(maps.Keys(f.holders))))
+	f.applyAssignments(f.RecordFetch(FetchReport{Node: node, Digest: testDigest, DoneBytes: f.fetches[node], Rate: rate, Failing: failing}, slices.Sorted(maps.Keys(f.holders))))
 }
 
-func (f *fetchSimulation) end(node string, complete bool) {
+func (f *fetchSimulation) endFetch(node string, complete bool) {
 	delete(f.fetches, node)
 	delete(f.sources, node)
 	if complete {
 		f.holders[node] = true
 	}
-	f.obey(f.EndFetch(node, weights, complete))
+	f.applyAssignments(f.EndFetch(node, testDigest, complete))
 }
 
-func (f *fetchSimulation) kill(node string) {
+func (f *fetchSimulation) removeNode(node string) {
 	delete(f.fetches, node)
 	delete(f.sources, node)
 	delete(f.holders, node)
-	f.obey(f.RemoveNode(node))
+	f.applyAssignments(f.RemoveNode(node))
 }
 
-// leads reports whether following a node's sources reaches a complete copy without a cycle.
-func (f *fetchSimulation) leads(node string, seen map[string]bool) bool {
+// reachesCompleteCopy reports whether a node's sources lead to a complete copy without a cycle.
+func (f *fetchSimulation) reachesCompleteCopy(node string, seen map[string]bool) bool {
 	if f.holders[node] {
 		return true
 	}
@@ -71,12 +71,12 @@ func (f *fetchSimulation) leads(node string, seen map[string]bool) bool {
 	}
 	seen[node] = true
 	defer delete(seen, node)
-	return !slices.ContainsFunc(f.sources[node], func(s string) bool { return !f.leads(s, seen) })
+	return !slices.ContainsFunc(f.sources[node], func(s string) bool { return !f.reachesCompleteCopy(s, seen) })
 }
 
-// TestEveryDownloadingNodeHasAcyclicPathToCompleteCopy applies random events to a FetchTracker. While a
-// complete copy exists, every downloading node must have a path to one, and no nodes may wait for
-// each other.
+// TestEveryDownloadingNodeHasAcyclicPathToCompleteCopy applies random events to a FetchTracker.
+// While a complete copy exists, every downloading node must have a path to one, and no nodes may
+// wait for each other.
 func TestEveryDownloadingNodeHasAcyclicPathToCompleteCopy(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		w := newFetchSimulation("h-0")
@@ -84,8 +84,8 @@ func TestEveryDownloadingNodeHasAcyclicPathToCompleteCopy(t *testing.T) {
 		t.Repeat(map[string]func(*rapid.T){
 			"": func(t *rapid.T) {
 				for node := range w.fetches {
-					if len(w.holders) > 0 && !w.leads(node, map[string]bool{}) {
-						t.Fatalf("%s does not get to a whole copy: %v, held by %v", node, w.sources, w.holders)
+					if len(w.holders) > 0 && !w.reachesCompleteCopy(node, map[string]bool{}) {
+						t.Fatalf("node %s has no path to a complete copy, want one; sources: %v, holders: %v", node, w.sources, w.holders)
 					}
 				}
 			},
@@ -94,40 +94,40 @@ func TestEveryDownloadingNodeHasAcyclicPathToCompleteCopy(t *testing.T) {
 					if _, ok := w.fetches[n]; ok {
 						w.fetches[n] += rapid.Int64Range(0, 1<<30).Draw(t, "more")
 					}
-					w.report(n, rapid.Float64Range(0, 1e9).Draw(t, "rate"))
+					w.reportFetch(n, rapid.Float64Range(0, 1e9).Draw(t, "rate"))
 				}
 			},
 			"fail": func(t *rapid.T) {
 				n := name.Draw(t, "who")
 				if from := w.sources[n]; len(from) > 0 {
-					w.report(n, 0, rapid.SampledFrom(from).Draw(t, "source"))
+					w.reportFetch(n, 0, rapid.SampledFrom(from).Draw(t, "source"))
 				}
 			},
 			"finish": func(t *rapid.T) {
 				if n := name.Draw(t, "who"); w.fetches[n] > 0 {
-					w.end(n, true)
+					w.endFetch(n, true)
 				}
 			},
 			"give up": func(t *rapid.T) {
 				if n := name.Draw(t, "who"); w.fetches[n] > 0 {
-					w.end(n, false)
+					w.endFetch(n, false)
 				}
 			},
 			"die": func(t *rapid.T) {
 				if n := name.Draw(t, "who"); len(w.holders) > 1 || !w.holders[n] {
-					w.kill(n)
+					w.removeNode(n)
 				}
 			},
 		})
 	})
 }
 
-// TestDownloadingNodesFormChainBehindSingleSource checks that the source sends the content only once,
-// and that the other nodes download it from each other.
+// TestDownloadingNodesFormChainBehindSingleSource checks that the source sends the content only
+// once, and that the other nodes download it from each other.
 func TestDownloadingNodesFormChainBehindSingleSource(t *testing.T) {
 	w := newFetchSimulation("h-0")
 	for i := range 16 {
-		w.report(fmt.Sprintf("n-%02d", i), 0)
+		w.reportFetch(fmt.Sprintf("n-%02d", i), 0)
 	}
 	for i := range 16 {
 		want := "h-0"
@@ -135,26 +135,26 @@ func TestDownloadingNodesFormChainBehindSingleSource(t *testing.T) {
 			want = fmt.Sprintf("n-%02d", i-1)
 		}
 		if got := w.sources[fmt.Sprintf("n-%02d", i)]; !slices.Equal(got, []string{want}) {
-			t.Errorf("n-%02d fetches from %v, not from %s", i, got, want)
+			t.Errorf("sources of n-%02d = %v, want %s", i, got, want)
 		}
 	}
 	if w.changes != 16 {
-		t.Errorf("%d orders for 16 nodes", w.changes)
+		t.Errorf("the tracker made %d source assignments for 16 nodes, want 16", w.changes)
 	}
-	w.kill("n-07")
+	w.removeNode("n-07")
 	if got := w.sources["n-08"]; !slices.Equal(got, []string{"n-06"}) || w.changes != 17 {
-		t.Errorf("behind a dead node, n-08 fetches from %v after %d orders", got, w.changes)
+		t.Errorf("sources of n-08 after n-07 was removed = %v with %d assignments in total, want [n-06] and 17", got, w.changes)
 	}
-	w.end("n-00", true)
+	w.endFetch("n-00", true)
 	if got := w.sources["n-01"]; !slices.Contains(got, "n-00") {
-		t.Errorf("when n-00 has finished, n-01 fetches from %v", got)
+		t.Errorf("sources of n-01 after n-00 finished = %v, want them to include n-00", got)
 	}
 }
 
 func TestNewDownloadChainStartsAfter32Nodes(t *testing.T) {
 	w := newFetchSimulation("h-0")
 	for i := range 100 {
-		w.report(fmt.Sprintf("n-%03d", i), 0)
+		w.reportFetch(fmt.Sprintf("n-%03d", i), 0)
 	}
 	heads := 0
 	for _, from := range w.sources {
@@ -163,7 +163,7 @@ func TestNewDownloadChainStartsAfter32Nodes(t *testing.T) {
 		}
 	}
 	if heads != 4 {
-		t.Errorf("%d chains for 100 nodes", heads)
+		t.Errorf("the tracker formed %d download chains for 100 nodes, want 4", heads)
 	}
 }
 
@@ -171,14 +171,14 @@ func TestNewDownloadChainStartsAfter32Nodes(t *testing.T) {
 // copies, and gives up some of these sources when a second node starts to download.
 func TestSourcesAreDividedAmongDownloadingNodes(t *testing.T) {
 	w := newFetchSimulation("h-0", "h-1", "h-2")
-	w.report("n-0", 0)
+	w.reportFetch("n-0", 0)
 	if got := w.sources["n-0"]; len(got) != 3 {
-		t.Errorf("alone, n-0 fetches from %v", got)
+		t.Errorf("sources of the only downloading node = %v, want all 3 holders", got)
 	}
-	w.report("n-1", 0)
+	w.reportFetch("n-1", 0)
 	a, b := w.sources["n-0"], w.sources["n-1"]
 	if len(a)+len(b) != 3 || slices.ContainsFunc(a, func(s string) bool { return slices.Contains(b, s) }) {
-		t.Errorf("two nodes fetch from %v and %v", a, b)
+		t.Errorf("sources of two downloading nodes = %v and %v, want the 3 holders divided between them", a, b)
 	}
 }
 
@@ -187,49 +187,49 @@ func TestSourcesAreDividedAmongDownloadingNodes(t *testing.T) {
 func TestSlowNodeIsMovedToEndOfDownloadChain(t *testing.T) {
 	w := newFetchSimulation("h-0")
 	for _, n := range []string{"n-0", "n-1", "n-2", "n-3"} {
-		w.report(n, 0)
+		w.reportFetch(n, 0)
 	}
 	w.fetches["n-0"], w.fetches["n-1"], w.fetches["n-2"] = 300<<20, 50<<20, 49<<20
-	w.report("n-0", 100e6)
-	w.report("n-1", 10e6)
+	w.reportFetch("n-0", 100e6)
+	w.reportFetch("n-1", 10e6)
 	want := map[string][]string{"n-0": {"h-0"}, "n-2": {"n-0"}, "n-3": {"n-2"}, "n-1": {"n-3"}}
 	if !maps.EqualFunc(w.sources, want, slices.Equal) {
-		t.Errorf("the sources are %v, not %v", w.sources, want)
+		t.Errorf("sources after n-1 slowed down = %v, want %v", w.sources, want)
 	}
 }
 
 func TestUnreachableDownloadSourceIsReplaced(t *testing.T) {
 	w := newFetchSimulation("h-0")
 	for _, n := range []string{"n-0", "n-1", "n-2"} {
-		w.report(n, 0)
+		w.reportFetch(n, 0)
 	}
-	w.report("n-1", 0, "n-0")
+	w.reportFetch("n-1", 0, "n-0")
 	if got := w.sources["n-1"]; !slices.Equal(got, []string{"h-0"}) {
-		t.Errorf("n-1 fetches from %v", got)
+		t.Errorf("sources of n-1 after n-0 became unreachable = %v, want [h-0]", got)
 	}
 }
 
-// TestDownloadChainsSurviveLeaderChange checks that a new, empty tracker keeps the existing download
-// chains, in whatever order the nodes report them.
+// TestDownloadChainsSurviveLeaderChange checks that a new, empty tracker keeps the existing
+// download chains, in whatever order the nodes report them.
 func TestDownloadChainsSurviveLeaderChange(t *testing.T) {
 	old := newFetchSimulation("h-0")
 	for i := range 8 {
-		old.report(fmt.Sprintf("n-%d", i), 0)
+		old.reportFetch(fmt.Sprintf("n-%d", i), 0)
 	}
 	next := &FetchTracker{}
 	for round := range 5 {
 		for i := range 8 {
 			node := fmt.Sprintf("n-%d", (i*5+3)%8)
-			orders := next.RecordFetch(FetchReport{Node: node, Digest: weights, DoneBytes: int64(round) << 30, Rate: 1e8, Sources: old.sources[node]}, []string{"h-0"})
+			orders := next.RecordFetch(FetchReport{Node: node, Digest: testDigest, DoneBytes: int64(round) << 30, Rate: 1e8, Sources: old.sources[node]}, []string{"h-0"})
 			if len(orders) > 0 {
-				t.Fatalf("round %d, after %s: %v", round, node, orders)
+				t.Fatalf("round %d: RecordFetch(%s) on the new tracker = %v, want no reassignments", round, node, orders)
 			}
 		}
 	}
-	if got := next.assignedSources("n-5", weights); !slices.Equal(got, []string{"n-4"}) {
-		t.Errorf("n-5 fetches from %v", got)
+	if got := next.assignedSources("n-5", testDigest); !slices.Equal(got, []string{"n-4"}) {
+		t.Errorf("assignedSources(n-5) = %v, want [n-4]", got)
 	}
 	if orders := next.RemoveNode("n-4"); len(orders) != 1 || !slices.Equal(orders[0].Sources, []string{"n-3"}) {
-		t.Errorf("when n-4 dies: %v", orders)
+		t.Errorf("RemoveNode(n-4) = %v, want one assignment with the source n-3", orders)
 	}
 }

@@ -21,21 +21,21 @@ func TestCleanupRemovesOldArrayJobsBeforeSingleJobs(t *testing.T) {
 		arrays  []string
 		old     int
 	}{
-		{"room for all", 6, []int32{3, 3}, nil, 0},
-		{"the oldest goes", 6, []int32{4, 3, 3}, []string{"sweep-0"}, 5},
-		{"the newest stays", 6, []int32{1, 1, 30}, []string{"sweep-0", "sweep-1"}, 4},
-		{"by age alone, as servers of before do", 5, []int32{4, 4, 4}, nil, 11},
+		{"all jobs fit", 6, []int32{3, 3}, nil, 0},
+		{"the oldest array is removed", 6, []int32{4, 3, 3}, []string{"sweep-0"}, 5},
+		{"the newest array is kept", 6, []int32{1, 1, 30}, []string{"sweep-0", "sweep-1"}, 4},
+		{"only by age at state version 5", 5, []int32{4, 4, 4}, nil, 11},
 	} {
 		x := state.Begin(state.New(), 1, 1)
 		x.PutCluster(&pb.ClusterMeta{ClusterId: "c", StateVersion: c.version})
 		end := func(j *pb.Job, ms int64) {
 			j.SubmitIndex, j.SubmitOrdinal, j.State = 1, x.NextSubmitOrdinal(), pb.JobState_JOB_STATE_PENDING
 			if f := x.PutJob(state.CopyJob(j)); f != nil {
-				t.Fatal(f)
+				t.Fatalf("PutJob() = %v, want no fault", f)
 			}
 			j.State, j.FinishedMs = pb.JobState_JOB_STATE_CANCELLED, ms
 			if f := x.PutJob(j); f != nil {
-				t.Fatal(f)
+				t.Fatalf("PutJob() = %v, want no fault", f)
 			}
 		}
 		end(&pb.Job{Id: "mine-1", Spec: &pb.JobSpec{Name: "mine"}}, 10)
@@ -48,7 +48,7 @@ func TestCleanupRemovesOldArrayJobsBeforeSingleJobs(t *testing.T) {
 		}
 		before, old, arrays := New(Config{MaxRetainedJobs: 8, JobRetention: time.Hour}, x.Commit(), 0).findExpiredJobs()
 		if !slices.Equal(arrays, c.arrays) || old != c.old || (before > 10) != (c.version < 6) {
-			t.Errorf("%s: what ended before %d and %v goes, %d jobs; want %v and %d", c.name, before, arrays, old, c.arrays, c.old)
+			t.Errorf("%s: findExpiredJobs() = cutoff %d, arrays %v, %d jobs; want arrays %v and %d jobs, and a cutoff above 10 only before state version 6", c.name, before, arrays, old, c.arrays, c.old)
 		}
 	}
 }
@@ -65,7 +65,7 @@ func TestManyFinishedJobsTriggerImmediateCleanup(t *testing.T) {
 			x.PutJob(state.CopyJob(j))
 			j.State, j.FinishedMs = pb.JobState_JOB_STATE_CANCELLED, int64(i+1)
 			if f := x.PutJob(j); f != nil {
-				t.Fatal(f)
+				t.Fatalf("PutJob() = %v, want no fault", f)
 			}
 		}
 		c.Step(StateChanged{State: x.Commit()}, time.Millisecond)
@@ -74,7 +74,7 @@ func TestManyFinishedJobsTriggerImmediateCleanup(t *testing.T) {
 			return slices.ContainsFunc(p.Commands, func(c *pb.Command) bool { return c.GetCollect() != nil })
 		})
 		if collects != want {
-			t.Errorf("%d have ended: they are collected at once %v, want %v", ended, collects, want)
+			t.Errorf("with %d finished jobs, the controller proposed an immediate cleanup: %v, want %v", ended, collects, want)
 		}
 	}
 }
@@ -98,9 +98,9 @@ func TestCleanupSelectsOnlyExpiredTemporaryVersions(t *testing.T) {
 	role := &pb.RoleSpec{Inputs: []*pb.InputSpec{{Artifact: &pb.ArtifactRef{Name: "code", Version: 6}}}}
 	if f := x.PutJob(&pb.Job{Id: "train-1", Spec: &pb.JobSpec{Name: "train", Roles: []*pb.RoleSpec{role}},
 		SubmitIndex: 1, SubmitOrdinal: x.NextSubmitOrdinal(), State: pb.JobState_JOB_STATE_PENDING}); f != nil {
-		t.Fatal(f)
+		t.Fatalf("PutJob() = %v, want no fault", f)
 	}
 	if got := New(Config{}, x.Commit(), 0).findExpiredVersions(); len(got) != 1 || got[0].Name != "code" || got[0].Version != 1 {
-		t.Errorf("expired versions: %v, want only code@1", got)
+		t.Errorf("findExpiredVersions() = %v, want only code@1", got)
 	}
 }

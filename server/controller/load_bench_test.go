@@ -9,20 +9,20 @@ import (
 	"llmos/server/controller"
 )
 
-// busy returns a rig with 10,000 nodes, 5,000 running jobs and 10,000 pending jobs that fit on no
-// node.
-func busy(b *testing.B) *rig {
-	r := crowd(b, 10_000)
+// newBusyController returns a controller with 10,000 nodes, 5,000 running jobs and 10,000 pending
+// jobs that fit on no node.
+func newBusyController(b *testing.B) *testController {
+	r := newControllerWithNodes(b, 10_000)
 	for i := range 5000 {
-		r.entry(submit(b, []string{fmt.Sprintf("run%d", i), "gpus=8"}))
+		r.applyEntry(submitCommand(b, []string{fmt.Sprintf("run%d", i), "gpus=8"}))
 	}
 	r.loop.Step(controller.StateChanged{State: r.log.State()}, r.now)
-	quiet(r)
+	commitUntilIdle(r)
 	for i := range 10_000 {
-		r.entry(submit(b, []string{fmt.Sprintf("wait%d", i), "gpus=9"}))
+		r.applyEntry(submitCommand(b, []string{fmt.Sprintf("wait%d", i), "gpus=9"}))
 	}
 	r.loop.Step(controller.StateChanged{State: r.log.State()}, r.now)
-	quiet(r)
+	commitUntilIdle(r)
 	return r
 }
 
@@ -30,10 +30,10 @@ func busy(b *testing.B) *rig {
 // a progress message, a job change with its scheduling pass, and queries. The first pass of each
 // minute also refreshes the run time predictions.
 func BenchmarkBusy(b *testing.B) {
-	r := busy(b)
+	r := newBusyController(b)
 	b.Run("state", func(b *testing.B) {
 		for b.Loop() {
-			r.entry() // The cost of this call is negligible.
+			r.applyEntry() // The cost of this call is negligible.
 			r.loop.Step(controller.StateChanged{State: r.log.State()}, r.now)
 			r.loop.Ready()
 		}
@@ -67,7 +67,7 @@ func BenchmarkBusy(b *testing.B) {
 	b.Run("pass", func(b *testing.B) {
 		for b.Loop() {
 			b.StopTimer()
-			r.entry(submit(b, []string{fmt.Sprintf("more%d", r.index), "gpus=9"}))
+			r.applyEntry(submitCommand(b, []string{fmt.Sprintf("more%d", r.index), "gpus=9"}))
 			st := r.log.State()
 			b.StartTimer()
 			r.loop.Step(controller.StateChanged{State: st}, r.now)
@@ -78,7 +78,7 @@ func BenchmarkBusy(b *testing.B) {
 		for b.Loop() {
 			b.StopTimer()
 			r.now += 2 * time.Minute
-			r.entry(submit(b, []string{fmt.Sprintf("more%d", r.index), "gpus=9"}))
+			r.applyEntry(submitCommand(b, []string{fmt.Sprintf("more%d", r.index), "gpus=9"}))
 			st := r.log.State()
 			b.StartTimer()
 			r.loop.Step(controller.StateChanged{State: st}, r.now)
@@ -91,7 +91,7 @@ func BenchmarkBusy(b *testing.B) {
 		}
 	})
 	b.Run("plan", func(b *testing.B) {
-		spec := submit(b, []string{"x", "gpus=1"}).GetSubmitJob().Spec
+		spec := submitCommand(b, []string{"x", "gpus=1"}).GetSubmitJob().Spec
 		for b.Loop() {
 			r.loop.PlanJob(spec, "someone")
 		}

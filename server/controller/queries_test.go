@@ -10,41 +10,41 @@ import (
 // TestDryRunSeesNewestState requests a dry run after a state change but before the next Ready, as a
 // user does right after a submit.
 func TestDryRunSeesNewestState(t *testing.T) {
-	r := newRig(t)
-	r.do("hello n-a/1 gpus=1")
-	r.do("settle")
-	r.apply(submit(t, []string{"first", "gpus=1"}))
-	if resp := r.loop.PlanJob(submit(t, []string{"second", "gpus=1"}).GetSubmitJob().Spec, "someone"); resp.StartsNow {
-		t.Error("the job would start before the one that was submitted before it")
+	r := newTestController(t)
+	r.runCommand("hello n-a/1 gpus=1")
+	r.runCommand("settle")
+	r.mustApply(submitCommand(t, []string{"first", "gpus=1"}))
+	if resp := r.loop.PlanJob(submitCommand(t, []string{"second", "gpus=1"}).GetSubmitJob().Spec, "someone"); resp.StartsNow {
+		t.Error("PlanJob().StartsNow = true, want false because an earlier job needs the only GPU")
 	}
 }
 
 // TestDryRunIsSafeConcurrentlyWithControlLoop runs dry runs on other goroutines while the control
 // loop continues. It relies on the race detector to find shared mutable state.
 func TestDryRunIsSafeConcurrentlyWithControlLoop(t *testing.T) {
-	r := newRig(t)
+	r := newTestController(t)
 	for i := range 4 {
-		r.do(fmt.Sprintf("hello n-%d/1 gpus=2", i))
+		r.runCommand(fmt.Sprintf("hello n-%d/1 gpus=2", i))
 	}
-	r.do("settle")
+	r.runCommand("settle")
 	done := make(chan *pb.PlanJobResponse)
-	spec := submit(t, []string{"x", "gpus=2"}).GetSubmitJob().Spec
+	spec := submitCommand(t, []string{"x", "gpus=2"}).GetSubmitJob().Spec
 	const rounds = 20
 	for i := range rounds {
 		run := r.loop.PrepareDryRun(spec, "someone", "")
 		go func() { done <- run() }()
-		r.do(fmt.Sprintf("submit job%d gpus=2", i))
-		r.do("settle")
+		r.runCommand(fmt.Sprintf("submit job%d gpus=2", i))
+		r.runCommand("settle")
 	}
 	started := 0
 	for range rounds {
 		if resp := <-done; resp.StartsNow {
 			started++
 		} else if resp.Explanation.GetReason() == "" {
-			t.Error("no start and no reason")
+			t.Error("the dry run returned neither a start nor a pending reason, want one of them")
 		}
 	}
 	if started == 0 {
-		t.Error("nothing would have started")
+		t.Error("no dry run returned StartsNow, want at least one")
 	}
 }

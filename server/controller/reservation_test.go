@@ -15,7 +15,7 @@ func TestReservationOmitsNodesLimitedToOtherQueues(t *testing.T) {
 		x.PutCluster(&pb.ClusterMeta{ClusterId: "c", StateVersion: stateversion.NodeQueues})
 		for id, queues := range map[string][]string{"any": nil, "blue": {"blue"}, "red": {"red"}} {
 			if f := x.PutNode(&pb.Node{Id: id, Name: id, State: pb.NodeState_NODE_STATE_READY, Queues: queues}); f != nil {
-				t.Fatal(f)
+				t.Fatalf("PutNode() = %v, want no fault", f)
 			}
 		}
 		x.PutReservation(&pb.Reservation{Name: "r", Kind: pb.ReservationKind_RESERVATION_KIND_USE, Queue: queue, Nodes: 1, StartMs: dayMS, EndMs: 2 * dayMS})

@@ -20,20 +20,20 @@ func TestStopFirstIsSuggestedOnlyIfTheNewReplicaWouldStart(t *testing.T) {
 		{"a pending job would take the GPUs", "submit train gpus=3", 4, false},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			m := newModelCluster(t, 4)
+			m := newServingCluster(t, 4)
 			const one = "replicas_min:1 replicas_max:1"
-			id := m.serve("chat", 2, one, "")
+			id := m.deployService("chat", 2, one, "")
 			if c.other != "" {
-				m.do(c.other)
+				m.runCommand(c.other)
 			}
-			m.run(time.Second)
-			spec := submit(t, []string{"chat", fmt.Sprint("gpus=", c.gpus)}).GetSubmitJob().Spec
+			m.simulateFor(time.Second)
+			spec := submitCommand(t, []string{"chat", fmt.Sprint("gpus=", c.gpus)}).GetSubmitJob().Spec
 			if plan := m.loop.PrepareDryRun(spec, "ann", id)(); plan.StartsNow || (plan.BlockedAfterStop == nil) != c.helps {
-				t.Errorf("dry run: %v", plan)
+				t.Errorf("dry run = %v, want no immediate start, and a start after stopping the old replica: %t", plan, c.helps)
 			}
-			m.serve("chat", c.gpus, one, "")
+			m.deployService("chat", c.gpus, one, "")
 			if x := m.loop.Explain(id); strings.Contains(x.Remedy, "--stop-first") != c.helps || x.Remedy == "" {
-				t.Errorf("explanation: %v", x)
+				t.Errorf("Explain() = %v, want a remedy that suggests --stop-first: %t", x, c.helps)
 			}
 		})
 	}

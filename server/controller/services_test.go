@@ -18,24 +18,24 @@ func TestServiceConvergesAfterRandomFaults(t *testing.T) {
 		t.Skip("slow test; run make test-all")
 	}
 	for seed := range 25 {
-		t.Run(fmt.Sprint(seed), func(t *testing.T) { serveWorld(t, int64(seed)) })
+		t.Run(fmt.Sprint(seed), func(t *testing.T) { simulateServiceWithFaults(t, int64(seed)) })
 	}
 }
 
-// judge fails the test if the state machine rejects a ChangeReplicas command for any reason other
-// than being stale.
-func (w *world) judge(commands []*pb.Command, results []*pb.Result) {
+// checkReplicaResults fails the test if the state machine rejects a ChangeReplicas command for any
+// reason other than being stale.
+func (w *clusterSimulation) checkReplicaResults(commands []*pb.Command, results []*pb.Result) {
 	for i, c := range commands {
 		if f := results[i].GetFault(); c.GetChangeReplicas() != nil && f != nil && f.Kind != pb.ErrorKind_ERROR_KIND_STALE_EPOCH &&
-			f.Kind != pb.ErrorKind_ERROR_KIND_NOT_FOUND && w.calm {
-			w.t.Fatalf("%s is refused: %s", replicasText(c.GetChangeReplicas()), f.Message)
+			f.Kind != pb.ErrorKind_ERROR_KIND_NOT_FOUND && w.faultsStopped {
+			w.t.Fatalf("the state machine rejected ChangeReplicas(%s) with %q, want it applied or stale", formatReplicaChange(c.GetChangeReplicas()), f.Message)
 		}
 	}
 }
 
-// served returns a command that submits a service with small replicas. Revisions differ in one
-// environment variable.
-func served(revision int) *pb.Command {
+// submitServiceCommand returns a command that submits a service with small replicas. Revisions
+// differ in one environment variable.
+func submitServiceCommand(revision int) *pb.Command {
 	spec := &pb.JobSpec{Name: "chat", Kind: pb.JobKind_JOB_KIND_SERVICE, Priority: 50, LostAfterMs: 10_000,
 		Roles: []*pb.RoleSpec{{Name: "replica", Count: 1, Command: []string{"x"}, Ports: []string{"http"}, Env: map[string]string{"N": fmt.Sprint(revision)},
 			Resources: &pb.Resources{CpuMilli: 1000, MemoryBytes: 1 << 30, Gpus: 1}}},
@@ -43,8 +43,8 @@ func served(revision int) *pb.Command {
 	return &pb.Command{Op: &pb.Command_SubmitJob{SubmitJob: &pb.SubmitJob{Spec: spec, User: "someone", Update: true}}}
 }
 
-func serveWorld(t *testing.T, seed int64) {
-	w := &world{rig: newRig(t), random: rand.New(rand.NewSource(seed)), started: map[string]bool{}}
+func simulateServiceWithFaults(t *testing.T, seed int64) {
+	w := &clusterSimulation{testController: newTestController(t), random: rand.New(rand.NewSource(seed)), started: map[string]bool{}}
 	for i := range 3 {
 		w.agents = append(w.agents, &fakeAgent{node: fmt.Sprintf("n-%d", i), tasks: map[string]*fakeTask{}})
 	}
@@ -52,32 +52,32 @@ func serveWorld(t *testing.T, seed int64) {
 	for i := range 4000 {
 		switch {
 		case i%500 == 0:
-			w.offer(served(i / 500))
+			w.trySubmit(submitServiceCommand(i / 500))
 		case i%150 == 0:
-			w.apply(submit(t, []string{fmt.Sprintf("job%d", i), "gpus=1", "retries=100", "lost=10000"}))
+			w.mustApply(submitCommand(t, []string{fmt.Sprintf("job%d", i), "gpus=1", "retries=100", "lost=10000"}))
 		case i%20 == 0:
 			seq++
-			w.tell(seq)
+			w.reportRandomTraffic(seq)
 		}
-		w.step()
+		w.runRandomEvent()
 		if i%50 == 0 {
 			if err := state.CheckInvariants(w.log.State()); err != nil {
-				t.Fatalf("step %d: %v", i, err)
+				t.Fatalf("step %d: CheckInvariants() = %v, want nil", i, err)
 			}
 		}
 	}
-	w.calm = true
-	for i := 0; !w.serves(); i++ {
-		w.step()
+	w.faultsStopped = true
+	for i := 0; !w.serviceConverged(); i++ {
+		w.runRandomEvent()
 		if i > 60_000 {
-			t.Fatalf("the service does not come to rest: %v\n%s%s", w.loop.Explain(w.service().GetId()), show(w.log.State()), w.describe())
+			t.Fatalf("the service has not converged 60,000 steps after the last fault, want all replicas ready: %v\n%s%s", w.loop.Explain(w.ensureService().GetId()), formatState(w.log.State()), w.formatAgents())
 		}
 	}
-	w.apply(stop(w.service().Id))
-	for i := 0; w.unfinished() || !w.released(); i++ {
-		w.step()
+	w.mustApply(stopCommand(w.ensureService().Id))
+	for i := 0; w.hasUnfinishedJobs() || !w.allReleased(); i++ {
+		w.runRandomEvent()
 		if i > 60_000 {
-			t.Fatalf("something is left:\n%s%s", show(w.log.State()), w.describe())
+			t.Fatalf("jobs or allocations remain 60,000 steps after the service was stopped, want none:\n%s%s", formatState(w.log.State()), w.formatAgents())
 		}
 	}
 	if err := state.CheckInvariants(w.log.State()); err != nil {
@@ -85,27 +85,28 @@ func serveWorld(t *testing.T, seed int64) {
 	}
 }
 
-// offer applies a submit command and tolerates its rejection, because the previous service may
+// trySubmit applies a submit command and tolerates its rejection, because the previous service may
 // still be stopping.
-func (w *world) offer(c *pb.Command) {
-	w.entry(c)
+func (w *clusterSimulation) trySubmit(c *pb.Command) {
+	w.applyEntry(c)
 	w.loop.Step(controller.StateChanged{State: w.log.State()}, w.now)
 }
 
-// service returns the running service. If the service was stopped, it submits a new one. It returns
-// nil while the old service is still stopping.
-func (w *world) service() *pb.Job {
+// ensureService returns the running service. If the service was stopped, it submits a new one. It
+// returns nil while the old service is still stopping.
+func (w *clusterSimulation) ensureService() *pb.Job {
 	for j := range w.log.State().Services() {
 		if j.State == pb.JobState_JOB_STATE_RUNNING {
 			return j
 		}
 	}
-	w.offer(served(0))
+	w.trySubmit(submitServiceCommand(0))
 	return nil
 }
 
-// tell sends a traffic report with a few requests for each replica that accepts requests.
-func (w *world) tell(seq uint64) {
+// reportRandomTraffic sends a traffic report with a few requests for each replica that accepts
+// requests.
+func (w *clusterSimulation) reportRandomTraffic(seq uint64) {
 	st := w.log.State()
 	r := &pb.ReportTrafficRequest{GatewayId: "g", Seq: seq, Index: st.Index()}
 	for j := range st.Services() {
@@ -120,9 +121,9 @@ func (w *world) tell(seq uint64) {
 	w.loop.ReportTraffic(r)
 }
 
-// serves reports whether the service has converged to its desired replicas.
-func (w *world) serves() bool {
-	j := w.service()
+// serviceConverged reports whether the service has converged to its desired replicas.
+func (w *clusterSimulation) serviceConverged() bool {
+	j := w.ensureService()
 	if j == nil {
 		return false
 	}

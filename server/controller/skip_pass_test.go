@@ -9,11 +9,11 @@ import (
 // a blocked job triggers no scheduling pass. The new job must still have a pending reason, and must
 // start when capacity is released.
 func TestJobIdenticalToBlockedJobSkipsSchedulingPass(t *testing.T) {
-	r := newRig(t)
-	r.do("hello n-a/1 gpus=2")
-	r.do("settle")
-	r.do("submit one gpus=2")
-	r.do("settle")
+	r := newTestController(t)
+	r.runCommand("hello n-a/1 gpus=2")
+	r.runCommand("settle")
+	r.runCommand("submit one gpus=2")
+	r.runCommand("settle")
 	for _, c := range []struct {
 		line string
 		ran  bool
@@ -25,19 +25,19 @@ func TestJobIdenticalToBlockedJobSkipsSchedulingPass(t *testing.T) {
 		{"stop two", true}, // The stopped job may have had a backfill reservation.
 	} {
 		r.loop.TakePassStats()
-		r.do(c.line)
-		r.do("settle")
+		r.runCommand(c.line)
+		r.runCommand("settle")
 		if _, ran := r.loop.TakePassStats(); ran != c.ran {
-			t.Errorf("%s: a pass ran: %t", c.line, ran)
+			t.Errorf("after %q, a scheduling pass ran: %t, want %t", c.line, ran, c.ran)
 		}
 	}
-	r.do("submit six gpus=2")
+	r.runCommand("submit six gpus=2")
 	if x := r.loop.Explain("six-1"); !strings.Contains(x.GetReason(), "GPU") || x.GetPosition() != 4 {
-		t.Errorf("a job that no pass has seen says %v", x)
+		t.Errorf("Explain() of a job that no pass has seen = %v, want position 4 and a reason about GPUs", x)
 	}
-	r.do("stop one")
-	r.do("report n-a/1 2 one-1.e1.r0=STOPPED")
-	if out := r.do("settle"); !strings.Contains(out, "three-1") {
-		t.Errorf("what is released starts nothing:\n%s", out)
+	r.runCommand("stop one")
+	r.runCommand("report n-a/1 2 one-1.e1.r0=STOPPED")
+	if out := r.runCommand("settle"); !strings.Contains(out, "three-1") {
+		t.Errorf("effects after the GPUs were released:\n%s\nwant job three-1 to start", out)
 	}
 }

@@ -9,10 +9,10 @@ import (
 	"llmos/server/controller"
 )
 
-// fetches reports a node's downloads as its agent would. Each download is TASK@STEP with its source
-// node; sources that fail follow a "!". The word "whole" precedes the completed downloads.
-func (r *rig) fetches(words []string) {
-	node, session := r.session(words[0])
+// reportFetches reports a node's downloads as its agent would. Each download is TASK@STEP with its
+// source node; sources that fail follow a "!". The word "whole" precedes the completed downloads.
+func (r *testController) reportFetches(words []string) {
+	node, session := r.parseSession(words[0])
 	m := &pb.Transfers{}
 	complete := false
 	for _, word := range words[1:] {
@@ -39,8 +39,8 @@ func (r *rig) fetches(words []string) {
 	r.loop.Step(controller.TransfersReceived{NodeID: node, Session: session, Transfers: m}, r.now)
 }
 
-// guideText formats the download sources that the controller assigns to a node.
-func guideText(g controller.SendRoute) string {
+// formatRoute formats the download sources that the controller assigns to a node.
+func formatRoute(g controller.SendRoute) string {
 	text := fmt.Sprintf("guide %s/%d:", g.NodeID, g.Session)
 	if g.Route.Fault != nil {
 		return text + " " + g.Route.Fault.Message + "\n"

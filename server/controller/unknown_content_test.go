@@ -27,10 +27,10 @@ func TestRejectedContentReportIsMarkedUnknownUnlessObsolete(t *testing.T) {
 		c.content.ManifestSha256 = []byte{1}
 		reports := []*pb.CheckpointReport{{Checkpoint: c.content}}
 		if got := findUnknownContent(st, reports, []*pb.Result{{Fault: &pb.Fault{}}}); (len(got) > 0) != c.unknown {
-			t.Errorf("%s: the unknown content is %v", c.name, got)
+			t.Errorf("%s: findUnknownContent() for a rejected report = %v, want unknown: %t", c.name, got, c.unknown)
 		}
 		if got := findUnknownContent(st, reports, []*pb.Result{{}}); len(got) > 0 {
-			t.Errorf("%s: recorded content is unknown", c.name)
+			t.Errorf("%s: findUnknownContent() for an accepted report = %v, want none", c.name, got)
 		}
 	}
 }

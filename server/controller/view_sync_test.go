@@ -19,8 +19,8 @@ func TestSortedSetStaysSortedAfterUpdates(t *testing.T) {
 			if want[member] = true; !wanted {
 				delete(want, member)
 			}
-			if due := slices.Sorted(maps.Keys(want)); !slices.Equal(list, due) {
-				t.Fatalf("%v, and %v is due", list, due)
+			if sorted := slices.Sorted(maps.Keys(want)); !slices.Equal(list, sorted) {
+				t.Fatalf("updateSorted() = %v, want %v", list, sorted)
 			}
 		}
 	})

@@ -13,33 +13,33 @@ import (
 	"llmos/server/controller"
 )
 
-func (r *rig) print(effect controller.Effect) string {
+func (r *testController) formatEffect(effect controller.Effect) string {
 	switch e := effect.(type) {
 	case controller.ProposeCommands:
 		var parts []string
 		for _, c := range e.Commands {
-			parts = append(parts, commandText(c))
+			parts = append(parts, formatCommand(c))
 		}
 		return fmt.Sprintf("propose %d: %s\n", e.ID, strings.Join(parts, "; "))
 	case controller.SendMessage:
-		return fmt.Sprintf("send %s/%d: %s\n", e.NodeID, e.Session, messageText(e.Message))
+		return fmt.Sprintf("send %s/%d: %s\n", e.NodeID, e.Session, formatMessage(e.Message))
 	case controller.SendRoute:
-		return guideText(e)
+		return formatRoute(e)
 	case controller.CloseSession:
 		return fmt.Sprintf("close %s/%d: %s\n", e.NodeID, e.Session, e.Fault.Message)
 	}
-	r.t.Fatalf("unknown effect %T", effect)
+	r.t.Fatalf("formatEffect() got the effect type %T, want a type that it can format", effect)
 	return ""
 }
 
-func commandText(c *pb.Command) string {
+func formatCommand(c *pb.Command) string {
 	switch op := c.Op.(type) {
 	case *pb.Command_RegisterNode:
 		return "register " + op.RegisterNode.Node.Id
 	case *pb.Command_SetNodeState:
 		return fmt.Sprintf("set %s %s (%s)", op.SetNodeState.NodeId, strings.TrimPrefix(op.SetNodeState.State.String(), "NODE_STATE_"), op.SetNodeState.Reason)
 	case *pb.Command_ReportTasks:
-		return fmt.Sprintf("report %s %s", op.ReportTasks.NodeId, reportsText(op.ReportTasks.Reports))
+		return fmt.Sprintf("report %s %s", op.ReportTasks.NodeId, formatReports(op.ReportTasks.Reports))
 	case *pb.Command_LoseTasks:
 		return fmt.Sprintf("lose %s %v (%s)", op.LoseTasks.NodeId, op.LoseTasks.TaskIds, op.LoseTasks.Reason)
 	case *pb.Command_ApplyPlan:
@@ -74,11 +74,11 @@ func commandText(c *pb.Command) string {
 	case *pb.Command_VerifyHash:
 		return fmt.Sprintf("verify %d", op.VerifyHash.Index)
 	case *pb.Command_RegisterCheckpoint:
-		return "register " + checkpointText(op.RegisterCheckpoint.Checkpoint) + " on " + op.RegisterCheckpoint.NodeId
+		return "register " + formatCheckpoint(op.RegisterCheckpoint.Checkpoint) + " on " + op.RegisterCheckpoint.NodeId
 	case *pb.Command_LoseCheckpoint:
-		return "lose " + checkpointText(op.LoseCheckpoint.Checkpoint) + " on " + op.LoseCheckpoint.NodeId
+		return "lose " + formatCheckpoint(op.LoseCheckpoint.Checkpoint) + " on " + op.LoseCheckpoint.NodeId
 	case *pb.Command_ChangeReplicas:
-		return "replicas " + replicasText(op.ChangeReplicas)
+		return "replicas " + formatReplicaChange(op.ChangeReplicas)
 	case *pb.Command_ChargeTokens:
 		text := "charge"
 		for _, c := range op.ChargeTokens.Charges {
@@ -99,7 +99,7 @@ func commandText(c *pb.Command) string {
 	return fmt.Sprintf("%T", c.Op)
 }
 
-func replicasText(c *pb.ChangeReplicas) string {
+func formatReplicaChange(c *pb.ChangeReplicas) string {
 	text := c.JobId
 	if c.Replicas >= 0 {
 		text += fmt.Sprintf(" %d wanted", c.Replicas)
@@ -124,29 +124,29 @@ func replicasText(c *pb.ChangeReplicas) string {
 	return text + " (" + c.Reason + ")"
 }
 
-func viewText(v *pb.ServiceView) string {
+func formatServiceView(v *pb.ServiceView) string {
 	return fmt.Sprintf("%d ready, %d outstanding, %d waiting, %.1f requests/s, %.1f tokens/s, %.2f failed; %s\n", v.GetReady(), v.GetOutstanding(), v.GetWaiting(),
 		v.GetRequestsPerS(), v.GetTokensPerS(), v.GetFailedShare(), v.GetNext())
 }
 
-// traffic sends a gateway traffic report, written in prototext, to the controller.
-func (r *rig) traffic(text string) string {
+// sendTrafficReport sends a gateway traffic report, written in prototext, to the controller.
+func (r *testController) sendTrafficReport(text string) string {
 	req := &pb.ReportTrafficRequest{}
 	if err := prototext.Unmarshal([]byte(text), req); err != nil {
-		r.t.Fatalf("not a report: %q: %v", text, err)
+		r.t.Fatalf("cannot parse the traffic report %q: %v", text, err)
 	}
-	return fmt.Sprintf("%d gateways\n", r.loop.ReportTraffic(req).Gateways) + r.flush()
+	return fmt.Sprintf("%d gateways\n", r.loop.ReportTraffic(req).Gateways) + r.flushEffects()
 }
 
-func reportsText(reports []*pb.TaskReport) string {
+func formatReports(reports []*pb.TaskReport) string {
 	var parts []string
 	for _, report := range reports {
-		parts = append(parts, report.TaskId+"="+shortState(report.State))
+		parts = append(parts, report.TaskId+"="+shortStateName(report.State))
 	}
 	return strings.Join(parts, " ")
 }
 
-func messageText(m *pb.ServerMessage) string {
+func formatMessage(m *pb.ServerMessage) string {
 	switch m := m.Message.(type) {
 	case *pb.ServerMessage_Welcome:
 		return fmt.Sprintf("welcome of %s, heartbeat %d ms", m.Welcome.LeaderId, m.Welcome.HeartbeatMs)
@@ -175,10 +175,10 @@ func messageText(m *pb.ServerMessage) string {
 				text += " with image " + a.Image.Reference
 			}
 			if a.Resume != nil {
-				text += " from " + holdingText(a.Resume)
+				text += " from " + formatHolding(a.Resume)
 			}
 			for _, in := range a.Inputs {
-				text += fmt.Sprintf(" takes %s", holdingText(in.Content))
+				text += fmt.Sprintf(" takes %s", formatHolding(in.Content))
 				if in.Parts > 0 {
 					text += fmt.Sprintf(" part %d/%d", in.Part, in.Parts)
 				}
@@ -200,7 +200,7 @@ func messageText(m *pb.ServerMessage) string {
 		if h := m.Desired.Holdings; h != nil && (!m.Desired.Full || len(h.Holdings) > 0) {
 			text += " hold"
 			for _, one := range h.Holdings {
-				text += " [" + holdingText(one) + "]"
+				text += " [" + formatHolding(one) + "]"
 			}
 		}
 		return text
@@ -208,28 +208,28 @@ func messageText(m *pb.ServerMessage) string {
 	return "nothing"
 }
 
-// command parses a Raft command from prototext.
-func command(t testing.TB, text string) *pb.Command {
+// parseCommand parses a Raft command from prototext.
+func parseCommand(t testing.TB, text string) *pb.Command {
 	t.Helper()
 	c := &pb.Command{}
 	if err := prototext.Unmarshal([]byte(text), c); err != nil {
-		t.Fatalf("not a command: %q: %v", text, err)
+		t.Fatalf("cannot parse the Raft command %q: %v", text, err)
 	}
 	return c
 }
 
-// progress parses TASK STEP/STEPS [MiB] into a progress report that is timestamped with the rig's
-// clock.
-func (r *rig) progress(words []string) *pb.Progress {
+// parseProgress parses TASK STEP/STEPS [MiB] into a progress report that is timestamped with the
+// fake clock.
+func (r *testController) parseProgress(words []string) *pb.Progress {
 	done, all, _ := strings.Cut(words[1], "/")
-	p := &pb.Progress{TaskId: words[0], Step: number(r.t, done), Steps: number(r.t, all), TimeMs: wallStart + r.now.Milliseconds()}
+	p := &pb.Progress{TaskId: words[0], Step: parseInt(r.t, done), Steps: parseInt(r.t, all), TimeMs: startTimeMS + r.now.Milliseconds()}
 	if len(words) > 2 {
-		p.Sample = &pb.Sample{TimeMs: p.TimeMs, MemoryBytes: number(r.t, words[2]) << 20}
+		p.Sample = &pb.Sample{TimeMs: p.TimeMs, MemoryBytes: parseInt(r.t, words[2]) << 20}
 	}
 	return p
 }
 
-func planText(p *pb.PlanJobResponse) string {
+func formatPlan(p *pb.PlanJobResponse) string {
 	text := "would wait: " + p.Explanation.GetReason()
 	if p.StartsNow {
 		text = "would start on"
@@ -243,7 +243,7 @@ func planText(p *pb.PlanJobResponse) string {
 	return text + "\n"
 }
 
-func forecastText(f *pb.Forecast) string {
+func formatForecast(f *pb.Forecast) string {
 	text := ""
 	for _, s := range f.Series {
 		last := s.Band[len(s.Band)-1]

@@ -14,78 +14,80 @@ import (
 	"llmos/server/controller"
 )
 
-// rig runs a controller against a real state machine and a fake clock. Proposals stay in flight
-// until the test commits them.
-type rig struct {
-	t       testing.TB
-	log     *fsm.FSM
-	index   uint64
-	now     time.Duration
-	loop    *controller.Controller
-	flight  []controller.ProposeCommands
-	leaders int
-	known   map[string]*pb.Node
+// testController runs a controller against a real state machine and a fake clock. Proposals stay
+// in flight until the test commits them.
+type testController struct {
+	t        testing.TB
+	log      *fsm.FSM
+	index    uint64
+	now      time.Duration
+	loop     *controller.Controller
+	inFlight []controller.ProposeCommands
+	leaders  int
+	known    map[string]*pb.Node
 
 	protocol uint32 // the servers' agent protocol version; 0 means the current version
 }
 
-const wallStart = 1_700_000_000_000
+const startTimeMS = 1_700_000_000_000
 
-func newRig(t testing.TB) *rig { return newRigOf(t, fsm.StateVersion) }
+func newTestController(t testing.TB) *testController {
+	return newControllerAtVersion(t, fsm.StateVersion)
+}
 
-// newRigOf returns a rig whose cluster has the given state version.
-func newRigOf(t testing.TB, version uint32) *rig {
-	r := &rig{t: t, log: fsm.New(), known: map[string]*pb.Node{}}
-	r.entry(&pb.Command{Op: &pb.Command_InitCluster{InitCluster: &pb.InitCluster{
-		Meta: &pb.ClusterMeta{ClusterId: "c-000000000001", Name: "test", StateVersion: version, CreatedMs: wallStart}}}})
-	r.lead()
+// newControllerAtVersion returns a controller whose cluster has the given state version.
+func newControllerAtVersion(t testing.TB, version uint32) *testController {
+	r := &testController{t: t, log: fsm.New(), known: map[string]*pb.Node{}}
+	r.applyEntry(&pb.Command{Op: &pb.Command_InitCluster{InitCluster: &pb.InitCluster{
+		Meta: &pb.ClusterMeta{ClusterId: "c-000000000001", Name: "test", StateVersion: version, CreatedMs: startTimeMS}}}})
+	r.changeLeader()
 	return r
 }
 
-// lead simulates a leader change by starting a new controller on the current state.
-func (r *rig) lead() {
+// changeLeader simulates a leader change by starting a new controller on the current state.
+func (r *testController) changeLeader() {
 	r.leaders++
-	r.flight = nil
+	r.inFlight = nil
 	r.loop = controller.New(controller.Config{LeaderID: fmt.Sprintf("s-%d", r.leaders), Protocol: r.protocol,
 		AttemptKey: func(job string, epoch uint64) []byte { return fmt.Appendf(nil, "%s/%d", job, epoch) }}, r.log.State(), r.now)
 }
 
-func (r *rig) entry(commands ...*pb.Command) []*pb.Result {
+func (r *testController) applyEntry(commands ...*pb.Command) []*pb.Result {
 	r.index++
-	return r.log.Apply(r.index, &pb.Entry{TimeMs: wallStart + r.now.Milliseconds(), Proposer: "s-1", Commands: commands})
+	return r.log.Apply(r.index, &pb.Entry{TimeMs: startTimeMS + r.now.Milliseconds(), Proposer: "s-1", Commands: commands})
 }
 
-// apply commits a command as the API would, and fails the test if the command is rejected.
-func (r *rig) apply(command *pb.Command) {
+// mustApply commits a command as the API would, and fails the test if the command is rejected.
+func (r *testController) mustApply(command *pb.Command) {
 	r.t.Helper()
-	for _, result := range r.entry(command) {
+	for _, result := range r.applyEntry(command) {
 		if result.GetFault() != nil {
-			r.t.Fatalf("refused: %s", result.Fault.Message)
+			r.t.Fatalf("the state machine rejected the command with %q, want it applied", result.Fault.Message)
 		}
 	}
 	r.loop.Step(controller.StateChanged{State: r.log.State()}, r.now)
 }
 
-type outcome int
+type proposalOutcome int
 
 const (
-	outcomeApplied outcome = iota
+	outcomeApplied proposalOutcome = iota
 	outcomeRefused
 	outcomeUnknown
 	outcomeEarly
 )
 
-// commit completes every in-flight proposal with the given outcome.
-func (r *rig) commit(how outcome) string {
-	inflight := r.flight
-	r.flight = nil
+// completeProposals completes every in-flight proposal with the given outcome.
+func (r *testController) completeProposals(how proposalOutcome) string {
+	inflight := r.inFlight
+	r.inFlight = nil
 	out := ""
 	for _, p := range inflight {
 		done := controller.ProposalDone{ID: p.ID}
 		if how != outcomeRefused {
-			done.Results = r.entry(p.Commands...)
+			done.Results = r.applyEntry(p.Commands...)
 			for _, result := range done.Results {
-				out += faults(result)
+				out += formatFaults(result)
 			}
 		}
 		if how == outcomeRefused || how == outcomeUnknown {
@@ -93,17 +95,17 @@ func (r *rig) commit(how outcome) string {
 		}
 		if how == outcomeEarly {
 			r.loop.Step(done, r.now)
-			out += r.flush() + "state:\n"
+			out += r.flushEffects() + "state:\n"
 		}
 		r.loop.Step(controller.StateChanged{State: r.log.State()}, r.now)
 		if how != outcomeEarly {
 			r.loop.Step(done, r.now)
 		}
 	}
-	return out + r.flush()
+	return out + r.flushEffects()
 }
 
-func faults(result *pb.Result) string {
+func formatFaults(result *pb.Result) string {
 	out := ""
 	if f := result.GetFault(); f != nil {
 		out += fmt.Sprintf("fault: %s\n", f.Message)
@@ -116,43 +118,43 @@ func faults(result *pb.Result) string {
 	return out
 }
 
-// flush collects the controller's effects, puts its proposals in flight, and returns all effects as
-// text.
-func (r *rig) flush() string {
+// flushEffects collects the controller's effects, puts its proposals in flight, and returns all
+// effects as text.
+func (r *testController) flushEffects() string {
 	out := ""
 	for _, effect := range r.loop.Ready() {
 		if p, ok := effect.(controller.ProposeCommands); ok {
-			r.flight = append(r.flight, p)
+			r.inFlight = append(r.inFlight, p)
 		}
-		out += r.print(effect)
+		out += r.formatEffect(effect)
 	}
 	return out
 }
 
-func (r *rig) pass(d time.Duration) {
+func (r *testController) advanceClock(d time.Duration) {
 	r.now += d
 	r.loop.Tick(r.now)
 }
 
-// ticks advances time by d and runs each tick that the controller requests, as package server does.
-// The given nodes send heartbeats meanwhile.
-func (r *rig) ticks(d time.Duration, nodes ...string) string {
-	out := r.flush()
+// runTicks advances time by d and runs each tick that the controller requests, as package server
+// does. The given nodes send heartbeats meanwhile.
+func (r *testController) runTicks(d time.Duration, nodes ...string) string {
+	out := r.flushEffects()
 	for end := r.now + d; r.now < end; {
 		next, ok := r.loop.NextTick()
 		if !ok || next > end {
 			next = end
 		}
 		if next <= r.now {
-			r.t.Fatalf("NextTick gives %s at %s", next, r.now)
+			r.t.Fatalf("NextTick() = %s at %s, want a later time", next, r.now)
 		}
-		r.pass(next - r.now)
+		r.advanceClock(next - r.now)
 		for _, node := range nodes {
-			r.heard(node)
+			r.sendHeartbeat(node)
 		}
-		got := r.flush()
-		for len(r.flight) > 0 {
-			got += r.commit(outcomeApplied)
+		got := r.flushEffects()
+		for len(r.inFlight) > 0 {
+			got += r.completeProposals(outcomeApplied)
 		}
 		if got != "" {
 			out += fmt.Sprintf("at %s:\n%s", r.now, got)
@@ -161,17 +163,17 @@ func (r *rig) ticks(d time.Duration, nodes ...string) string {
 	return out
 }
 
-func (r *rig) session(word string) (node string, session uint64) {
+func (r *testController) parseSession(word string) (node string, session uint64) {
 	node, number, ok := strings.Cut(word, "/")
 	session, err := strconv.ParseUint(number, 10, 64)
 	if !ok || err != nil {
-		r.t.Fatalf("not a session: %q", word)
+		r.t.Fatalf("invalid session %q, want NODE/NUMBER", word)
 	}
 	return node, session
 }
 
-func (r *rig) hello(words []string) {
-	node, session := r.session(words[0])
+func (r *testController) openSession(words []string) {
+	node, session := r.parseSession(words[0])
 	n := r.known[node]
 	if n == nil {
 		n = makeNode(node, 8, 0)
@@ -181,19 +183,19 @@ func (r *rig) hello(words []string) {
 		key, value, _ := strings.Cut(word, "=")
 		switch key {
 		case "cpu":
-			n.CpuMilli = 1000 * number(r.t, value)
+			n.CpuMilli = 1000 * parseInt(r.t, value)
 		case "gpus":
-			n = makeNode(node, n.CpuMilli/1000, int(number(r.t, value)))
+			n = makeNode(node, n.CpuMilli/1000, int(parseInt(r.t, value)))
 		case "name":
 			n.Name = value
 		case "shared":
 			n.NoSharedFolder = value == "no"
 		case "leaves":
-			n.Departure = &pb.Departure{DeadlineMs: number(r.t, value)}
+			n.Departure = &pb.Departure{DeadlineMs: parseInt(r.t, value)}
 		case "protocol":
-			hello.Protocol = uint32(number(r.t, value))
+			hello.Protocol = uint32(parseInt(r.t, value))
 		default:
-			hello.Tasks = append(hello.Tasks, taskReport(r.t, word))
+			hello.Tasks = append(hello.Tasks, parseTaskReport(r.t, word))
 		}
 	}
 	hello.Node = n
@@ -210,9 +212,9 @@ func makeNode(id string, cpus int64, gpus int) *pb.Node {
 	return n
 }
 
-// taskReport parses TASK=STATE. The state READY means that the task is prepared but not started;
-// READY:IMAGE/LOOKUPS[/own] also describes its container image.
-func taskReport(t testing.TB, word string) *pb.TaskReport {
+// parseTaskReport parses TASK=STATE. The state READY means that the task is prepared but not
+// started; READY:IMAGE/LOOKUPS[/own] also describes its container image.
+func parseTaskReport(t testing.TB, word string) *pb.TaskReport {
 	t.Helper()
 	id, name, ok := strings.Cut(word, "=")
 	name, image, contained := strings.Cut(name, ":")
@@ -224,12 +226,12 @@ func taskReport(t testing.TB, word string) *pb.TaskReport {
 	}
 	value, known := pb.TaskState_value["TASK_STATE_"+name]
 	if !ok || !known {
-		t.Fatalf("not a report: %q", word)
+		t.Fatalf("invalid task report %q, want TASK=STATE", word)
 	}
 	_, rest, _ := strings.Cut(id, ".e")
 	epoch, err := strconv.ParseUint(strings.Split(rest, ".")[0], 10, 64)
 	if err != nil {
-		t.Fatalf("not a task: %q", id)
+		t.Fatalf("invalid task ID %q, want JOB.eEPOCH.rRANK", id)
 	}
 	report := &pb.TaskReport{TaskId: id, Epoch: epoch, State: pb.TaskState(value), Ready: ready, Answers: answers}
 	if report.State == pb.TaskState_TASK_STATE_FAILED {
@@ -237,34 +239,36 @@ func taskReport(t testing.TB, word string) *pb.TaskReport {
 	}
 	if contained {
 		parts := strings.Split(image, "/")
-		report.Image = &pb.FoundImage{Id: "id-" + parts[0], Reference: "team/train@" + parts[0], Lookups: int32(number(t, parts[1])), Own: len(parts) > 2}
+		report.Image = &pb.FoundImage{Id: "id-" + parts[0], Reference: "team/train@" + parts[0], Lookups: int32(parseInt(t, parts[1])), Own: len(parts) > 2}
 	}
 	return report
 }
 
-func (r *rig) report(words []string) {
-	node, session := r.session(words[0])
-	ev := controller.ReportsReceived{NodeID: node, Session: session, Seq: uint64(number(r.t, words[1]))}
+func (r *testController) reportTaskStates(words []string) {
+	node, session := r.parseSession(words[0])
+	ev := controller.ReportsReceived{NodeID: node, Session: session, Seq: uint64(parseInt(r.t, words[1]))}
 	for _, word := range words[2:] {
-		ev.Reports = append(ev.Reports, taskReport(r.t, word))
+		ev.Reports = append(ev.Reports, parseTaskReport(r.t, word))
 	}
 	r.loop.Step(ev, r.now)
 }
 
-func (r *rig) closeSession(word string) {
-	node, session := r.session(word)
+func (r *testController) closeSession(word string) {
+	node, session := r.parseSession(word)
 	r.loop.Step(controller.SessionClosed{NodeID: node, Session: session}, r.now)
 }
 
-func (r *rig) heard(node string) { r.loop.Step(controller.HeartbeatReceived{NodeID: node}, r.now) }
+func (r *testController) sendHeartbeat(node string) {
+	r.loop.Step(controller.HeartbeatReceived{NodeID: node}, r.now)
+}
 
-func submit(t testing.TB, words []string) *pb.Command {
+func submitCommand(t testing.TB, words []string) *pb.Command {
 	t.Helper()
 	spec := &pb.JobSpec{Name: words[0], Kind: pb.JobKind_JOB_KIND_BATCH, Priority: 50}
 	role := &pb.RoleSpec{Name: "worker", Count: 1, Command: []string{"true"}, Resources: &pb.Resources{CpuMilli: 1000, MemoryBytes: 1 << 30}}
 	for _, word := range words[1:] {
 		key, value, _ := strings.Cut(word, "=")
-		n := number(t, value)
+		n := parseInt(t, value)
 		switch key {
 		case "count":
 			role.Count = int32(n)
@@ -290,28 +294,28 @@ func submit(t testing.TB, words []string) *pb.Command {
 			spec.Framework = pb.Framework(n)
 			role.Ports = []string{"http", strings.ToLower(strings.TrimPrefix(spec.Framework.String(), "FRAMEWORK_"))}
 		default:
-			t.Fatalf("unknown word %q", word)
+			t.Fatalf("unknown submit option %q; see submitCommand for the valid options", word)
 		}
 	}
 	spec.Roles = []*pb.RoleSpec{role}
 	return &pb.Command{Op: &pb.Command_SubmitJob{SubmitJob: &pb.SubmitJob{RequestId: "request-" + words[0], Spec: spec, User: "someone"}}}
 }
 
-func stop(job string) *pb.Command {
+func stopCommand(job string) *pb.Command {
 	return &pb.Command{Op: &pb.Command_StopJob{StopJob: &pb.StopJob{JobId: job, User: "someone", Reason: "asked"}}}
 }
 
-func number(t testing.TB, s string) int64 {
+func parseInt(t testing.TB, s string) int64 {
 	t.Helper()
 	n, err := strconv.ParseInt(s, 10, 64)
 	if err != nil {
-		t.Fatalf("not a number: %q", s)
+		t.Fatalf("invalid number %q, want a decimal integer", s)
 	}
 	return n
 }
 
-// show formats the jobs, the tasks that have allocations, and the nodes of a state.
-func show(st *state.State) string {
+// formatState formats the jobs, the tasks that have allocations, and the nodes of a state.
+func formatState(st *state.State) string {
 	out := ""
 	for j := range st.Jobs() {
 		out += fmt.Sprintf("job %s %s epoch %d\n", j.Id, strings.TrimPrefix(j.State.String(), "JOB_STATE_"), j.Epoch)
@@ -320,11 +324,11 @@ func show(st *state.State) string {
 		a := st.Account(n.Id)
 		out += fmt.Sprintf("node %s %s cpu %d/%d", n.Id, strings.TrimPrefix(n.State.String(), "NODE_STATE_"), a.CpuAllocated, a.CpuCapacity)
 		for t := range st.NodeTasks(n.Id) {
-			out += fmt.Sprintf(" %s=%s", t.Id, shortState(t.State))
+			out += fmt.Sprintf(" %s=%s", t.Id, shortStateName(t.State))
 		}
 		out += "\n"
 	}
 	return out
 }
 
-func shortState(s pb.TaskState) string { return strings.TrimPrefix(s.String(), "TASK_STATE_") }
+func shortStateName(s pb.TaskState) string { return strings.TrimPrefix(s.String(), "TASK_STATE_") }

@@ -16,47 +16,47 @@ import (
 
 var rewrite = flag.Bool("rewrite", false, "rewrite the expected parts of testdata")
 
-// TestControllerMatchesScenarioFiles runs the scenarios in testdata/*.txt. Each block has commands, a line
-// "----", and the expected effects up to an empty line. See rig.do for the commands. The scenarios
-// use the real state machine, and all state invariants are checked after each command.
+// TestControllerMatchesScenarioFiles runs the scenarios in testdata/*.txt. Each block has commands,
+// a line "----", and the expected effects up to an empty line. See runCommand for the commands. The
+// scenarios use the real state machine, and all state invariants are checked after each command.
 func TestControllerMatchesScenarioFiles(t *testing.T) {
 	files, err := filepath.Glob("testdata/*.txt")
 	if err != nil || len(files) == 0 {
-		t.Fatalf("no conversations: %v", err)
+		t.Fatalf("Glob(testdata/*.txt) found no scenario files (error %v), want at least one", err)
 	}
 	for _, file := range files {
-		t.Run(filepath.Base(file), func(t *testing.T) { converse(t, file) })
+		t.Run(filepath.Base(file), func(t *testing.T) { runScenarioFile(t, file) })
 	}
 }
 
-func converse(t *testing.T, file string) {
+func runScenarioFile(t *testing.T, file string) {
 	source, err := os.ReadFile(file)
 	if err != nil {
 		t.Fatal(err)
 	}
-	r := newRig(t)
+	r := newTestController(t)
 	var out strings.Builder
-	isInBacklog := strings.Split(strings.TrimRight(string(source), "\n"), "\n")
-	for i := 0; i < len(isInBacklog); {
-		if isInBacklog[i] == "" || strings.HasPrefix(isInBacklog[i], "#") {
-			out.WriteString(isInBacklog[i] + "\n")
+	lines := strings.Split(strings.TrimRight(string(source), "\n"), "\n")
+	for i := 0; i < len(lines); {
+		if lines[i] == "" || strings.HasPrefix(lines[i], "#") {
+			out.WriteString(lines[i] + "\n")
 			i++
 			continue
 		}
 		got := ""
-		for ; i < len(isInBacklog) && isInBacklog[i] != "----" && isInBacklog[i] != ""; i++ {
-			out.WriteString(isInBacklog[i] + "\n")
-			got += r.do(isInBacklog[i])
+		for ; i < len(lines) && lines[i] != "----" && lines[i] != ""; i++ {
+			out.WriteString(lines[i] + "\n")
+			got += r.runCommand(lines[i])
 			if err := state.CheckInvariants(r.log.State()); err != nil {
-				t.Fatalf("%s:%d: %v", file, i+1, err)
+				t.Fatalf("%s:%d: CheckInvariants() = %v, want nil", file, i+1, err)
 			}
 		}
 		want := ""
-		for i++; i < len(isInBacklog) && isInBacklog[i] != ""; i++ {
-			want += isInBacklog[i] + "\n"
+		for i++; i < len(lines) && lines[i] != ""; i++ {
+			want += lines[i] + "\n"
 		}
 		if got != want && !*rewrite {
-			t.Errorf("%s, before line %d:\ngot:\n%swant:\n%s", file, i+1, got, want)
+			t.Errorf("%s, before line %d: the controller's effects are:\n%swant:\n%s", file, i+1, got, want)
 		}
 		out.WriteString("----\n" + got)
 	}
@@ -67,7 +67,7 @@ func converse(t *testing.T, file string) {
 	}
 }
 
-// do runs one scenario command and returns its immediate effects as text. The commands are:
+// runCommand runs one scenario command and returns its immediate effects as text. The commands are:
 //
 //	submit NAME [count=1] [cpu=1] [gpus=0] [lost=ms] [retries=n] [framework=n]
 //	                submit a job, as the API would
@@ -102,59 +102,59 @@ func converse(t *testing.T, file string) {
 //	view SERVICE    print the service's traffic
 //	progress NODE TASK STEP/STEPS [MiB of memory]
 //	                report a task's progress
-func (r *rig) do(line string) string {
+func (r *testController) runCommand(line string) string {
 	words := strings.Fields(line)
 	switch words[0] {
 	case "submit":
-		r.apply(submit(r.t, words[1:]))
+		r.mustApply(submitCommand(r.t, words[1:]))
 	case "stop":
-		r.apply(stop(words[1]))
+		r.mustApply(stopCommand(words[1]))
 	case "hello":
-		r.hello(words[1:])
+		r.openSession(words[1:])
 	case "report":
-		r.report(words[1:])
+		r.reportTaskStates(words[1:])
 	case "save", "lost":
-		r.saved(words[0] == "lost", words[1:])
+		r.reportCheckpoints(words[0] == "lost", words[1:])
 	case "fetch":
-		r.fetches(words[1:])
+		r.reportFetches(words[1:])
 	case "close":
 		r.closeSession(words[1])
 	case "heard":
-		r.heard(words[1])
+		r.sendHeartbeat(words[1])
 	case "commit":
-		return r.commit(outcomeApplied)
+		return r.completeProposals(outcomeApplied)
 	case "settle":
-		out := r.flush()
+		out := r.flushEffects()
 		for range 20 {
-			if len(r.flight) == 0 {
+			if len(r.inFlight) == 0 {
 				return out
 			}
-			out += r.commit(outcomeApplied)
+			out += r.completeProposals(outcomeApplied)
 		}
-		r.t.Fatalf("the proposals do not come to an end:\n%s", out)
+		r.t.Fatalf("proposals are still in flight after 20 commits, want none:\n%s", out)
 	case "early":
-		return r.commit(outcomeEarly)
+		return r.completeProposals(outcomeEarly)
 	case "remove":
-		r.apply(&pb.Command{Op: &pb.Command_RemoveNode{RemoveNode: &pb.RemoveNode{NodeId: words[1]}}})
+		r.mustApply(&pb.Command{Op: &pb.Command_RemoveNode{RemoveNode: &pb.RemoveNode{NodeId: words[1]}}})
 	case "refuse":
-		return r.commit(outcomeRefused)
+		return r.completeProposals(outcomeRefused)
 	case "unknown":
-		return r.commit(outcomeUnknown)
+		return r.completeProposals(outcomeUnknown)
 	case "wait":
-		r.pass(duration(r.t, words[1]))
+		r.advanceClock(parseDuration(r.t, words[1]))
 	case "ticks":
-		return r.ticks(duration(r.t, words[1]), words[2:]...)
+		return r.runTicks(parseDuration(r.t, words[1]), words[2:]...)
 	case "lead":
 		if len(words) > 1 { // The optional argument is the agent protocol version of the new leader.
-			r.protocol = uint32(number(r.t, words[1]))
+			r.protocol = uint32(parseInt(r.t, words[1]))
 		}
-		r.lead()
+		r.changeLeader()
 	case "show":
-		return show(r.log.State())
+		return formatState(r.log.State())
 	case "traffic":
-		return r.traffic(strings.TrimPrefix(line, "traffic "))
+		return r.sendTrafficReport(strings.TrimPrefix(line, "traffic "))
 	case "view":
-		return viewText(r.loop.ServiceView(words[1]))
+		return formatServiceView(r.loop.ServiceView(words[1]))
 	case "explain":
 		x := r.loop.Explain(words[1])
 		reason, remedy, details := x.GetReason(), x.GetRemedy(), x.GetDetails()
@@ -162,26 +162,26 @@ func (r *rig) do(line string) string {
 	case "place":
 		return fmt.Sprintln(words[1], r.loop.Explain(words[1]).GetPosition())
 	case "plan":
-		return planText(r.loop.PlanJob(submit(r.t, words[1:]).GetSubmitJob().Spec, "someone"))
+		return formatPlan(r.loop.PlanJob(submitCommand(r.t, words[1:]).GetSubmitJob().Spec, "someone"))
 	case "forecast":
-		return forecastText(r.loop.Forecast(words[1], time.Hour.Milliseconds()))
+		return formatForecast(r.loop.Forecast(words[1], time.Hour.Milliseconds()))
 	case "log":
-		r.apply(command(r.t, strings.TrimPrefix(line, "log ")))
+		r.mustApply(parseCommand(r.t, strings.TrimPrefix(line, "log ")))
 	case "progress":
-		r.loop.Step(controller.ProgressReceived{NodeID: words[1], Progress: []*pb.Progress{r.progress(words[2:])}}, r.now)
+		r.loop.Step(controller.ProgressReceived{NodeID: words[1], Progress: []*pb.Progress{r.parseProgress(words[2:])}}, r.now)
 	case "pulling":
 		r.loop.Step(controller.ProgressReceived{NodeID: words[1], Progress: []*pb.Progress{{TaskId: words[2], Warning: "pulling image x"}}}, r.now)
 	case "still": // The node samples the task again, but the task has reported no new progress.
-		p := r.progress(append(words[2:4:4], "10"))
-		p.TimeMs -= duration(r.t, words[4]).Milliseconds()
+		p := r.parseProgress(append(words[2:4:4], "10"))
+		p.TimeMs -= parseDuration(r.t, words[4]).Milliseconds()
 		r.loop.Step(controller.ProgressReceived{NodeID: words[1], Progress: []*pb.Progress{p}}, r.now)
 	default:
-		r.t.Fatalf("unknown command %q", line)
+		r.t.Fatalf("unknown scenario command %q; see runCommand for the valid commands", line)
 	}
-	return r.flush()
+	return r.flushEffects()
 }
 
-func duration(t testing.TB, s string) time.Duration {
+func parseDuration(t testing.TB, s string) time.Duration {
 	t.Helper()
 	d, err := time.ParseDuration(s)
 	if err != nil {

@@ -30,18 +30,19 @@ type fakeTask struct {
 	serves  bool // true for a service replica, which is healthy while it runs and never exits by itself
 }
 
-// world simulates a cluster of one controller and several fake agents. A random seed determines
-// proposal outcomes, delays and failures. The test fails at the first violated invariant.
-type world struct {
-	*rig
-	random  *rand.Rand
-	agents  []*fakeAgent
-	started map[string]bool // keyed by task ID
-	next    uint64
-	calm    bool // true once fault injection has stopped
+// clusterSimulation simulates a cluster of one controller and several fake agents. A random seed
+// determines proposal outcomes, delays and failures. The test fails at the first violated
+// invariant.
+type clusterSimulation struct {
+	*testController
+	random        *rand.Rand
+	agents        []*fakeAgent
+	started       map[string]bool // keyed by task ID
+	next          uint64
+	faultsStopped bool // true once fault injection has stopped
 }
 
-func (w *world) agent(node string) *fakeAgent {
+func (w *clusterSimulation) findAgent(node string) *fakeAgent {
 	for _, a := range w.agents {
 		if a.node == node {
 			return a
@@ -50,17 +51,17 @@ func (w *world) agent(node string) *fakeAgent {
 	return nil
 }
 
-func (w *world) connect(a *fakeAgent) {
+func (w *clusterSimulation) connectAgent(a *fakeAgent) {
 	w.next++
 	a.session, a.seq, a.inbox, a.outbox, a.unacked = w.next, 0, nil, nil, map[uint64]bool{}
 	hello := &pb.Hello{Node: makeNode(a.node, 8, 2), ClusterId: "c-000000000001"}
 	for _, id := range slices.Sorted(maps.Keys(a.tasks)) {
-		hello.Tasks = append(hello.Tasks, a.describe(id))
+		hello.Tasks = append(hello.Tasks, a.taskReport(id))
 	}
 	a.outbox = append(a.outbox, controller.SessionOpened{NodeID: a.node, Session: a.session, Hello: hello})
 }
 
-func (a *fakeAgent) describe(id string) *pb.TaskReport {
+func (a *fakeAgent) taskReport(id string) *pb.TaskReport {
 	t := a.tasks[id]
 	r := &pb.TaskReport{TaskId: id, Epoch: t.epoch, State: t.state, Answers: t.serves && t.state == pb.TaskState_TASK_STATE_RUNNING}
 	if t.state == pb.TaskState_TASK_STATE_FAILED {
@@ -69,7 +70,7 @@ func (a *fakeAgent) describe(id string) *pb.TaskReport {
 	return r
 }
 
-func (a *fakeAgent) say(reports ...*pb.TaskReport) {
+func (a *fakeAgent) sendReports(reports ...*pb.TaskReport) {
 	if a.session == 0 {
 		return // The agent reports the state in its next hello message.
 	}
@@ -78,8 +79,8 @@ func (a *fakeAgent) say(reports ...*pb.TaskReport) {
 	a.outbox = append(a.outbox, controller.ReportsReceived{NodeID: a.node, Session: a.session, Seq: a.seq, Reports: reports})
 }
 
-// receive handles one server message as a real agent would.
-func (w *world) receive(a *fakeAgent, m *pb.ServerMessage) {
+// handleServerMessage handles one server message as a real agent would.
+func (w *clusterSimulation) handleServerMessage(a *fakeAgent, m *pb.ServerMessage) {
 	switch m := m.Message.(type) {
 	case *pb.ServerMessage_Acknowledge:
 		for seq := range a.unacked {
@@ -91,40 +92,40 @@ func (w *world) receive(a *fakeAgent, m *pb.ServerMessage) {
 		wanted := map[string]bool{}
 		for _, order := range m.Desired.Assignments {
 			wanted[order.Task.Id] = true
-			w.obey(a, order)
+			w.applyAssignment(a, order)
 		}
 		if m.Desired.Full {
 			for _, id := range slices.Sorted(maps.Keys(a.tasks)) {
 				if !wanted[id] {
-					w.halt(a, id)
+					w.stopTask(a, id)
 				}
 			}
 		}
 		for _, id := range m.Desired.Forget {
 			if t := a.tasks[id]; t != nil && t.state == pb.TaskState_TASK_STATE_RUNNING {
-				w.t.Fatalf("agent %s is told to forget %s, which runs", a.node, id)
+				w.t.Fatalf("the controller told agent %s to forget the running task %s, want only ended tasks forgotten", a.node, id)
 			}
 			delete(a.tasks, id)
 		}
 	}
 }
 
-func (w *world) obey(a *fakeAgent, order *pb.Assignment) {
+func (w *clusterSimulation) applyAssignment(a *fakeAgent, order *pb.Assignment) {
 	id := order.Task.Id
 	if order.Task.Desired == pb.TaskDesired_TASK_DESIRED_STOP {
 		if a.tasks[id] == nil { // The task's assignment never arrived, and cannot arrive later.
 			a.tasks[id] = &fakeTask{epoch: order.Task.Epoch, state: pb.TaskState_TASK_STATE_STOPPED}
-			a.say(a.describe(id))
+			a.sendReports(a.taskReport(id))
 			return
 		}
-		w.halt(a, id)
+		w.stopTask(a, id)
 		return
 	}
 	if a.tasks[id] != nil {
 		return
 	}
 	if w.started[id] {
-		w.t.Fatalf("task %s is started twice", id)
+		w.t.Fatalf("task %s was started twice, want once", id)
 	}
 	w.started[id] = true
 	t := &fakeTask{epoch: order.Task.Epoch, state: pb.TaskState_TASK_STATE_RUNNING, serves: order.Service != nil}
@@ -132,34 +133,34 @@ func (w *world) obey(a *fakeAgent, order *pb.Assignment) {
 		t.devices = append(t.devices, g.DeviceId)
 		for other, o := range a.tasks {
 			if o.state == pb.TaskState_TASK_STATE_RUNNING && slices.Contains(o.devices, g.DeviceId) {
-				w.t.Fatalf("device %s is held by %s and %s", g.DeviceId, other, id)
+				w.t.Fatalf("device %s is used by the running tasks %s and %s, want at most one", g.DeviceId, other, id)
 			}
 		}
 	}
 	a.tasks[id] = t
-	a.say(a.describe(id))
+	a.sendReports(a.taskReport(id))
 }
 
-func (w *world) halt(a *fakeAgent, id string) {
+func (w *clusterSimulation) stopTask(a *fakeAgent, id string) {
 	if t := a.tasks[id]; t.state == pb.TaskState_TASK_STATE_RUNNING {
 		t.state = pb.TaskState_TASK_STATE_STOPPED
-		a.say(a.describe(id))
+		a.sendReports(a.taskReport(id))
 	}
 }
 
-// end makes one running task of the agent exit with the given state.
-func (w *world) end(a *fakeAgent, state pb.TaskState) {
+// exitOneTask makes one running task of the agent exit with the given state.
+func (w *clusterSimulation) exitOneTask(a *fakeAgent, state pb.TaskState) {
 	for _, id := range slices.Sorted(maps.Keys(a.tasks)) {
 		if t := a.tasks[id]; t.state == pb.TaskState_TASK_STATE_RUNNING && (!t.serves || state == pb.TaskState_TASK_STATE_FAILED) {
 			t.state = state
-			a.say(a.describe(id))
+			a.sendReports(a.taskReport(id))
 			return
 		}
 	}
 }
 
-// step performs one random event of the simulation.
-func (w *world) step() {
+// runRandomEvent performs one random event of the simulation.
+func (w *clusterSimulation) runRandomEvent() {
 	a := w.agents[w.random.Intn(len(w.agents))]
 	switch p := w.random.Intn(100); {
 	case p < 20:
@@ -172,33 +173,33 @@ func (w *world) step() {
 		if len(a.inbox) > 0 {
 			m := a.inbox[0]
 			a.inbox = a.inbox[1:]
-			w.receive(a, m)
+			w.handleServerMessage(a, m)
 		}
 	case p < 65:
-		w.outcome()
+		w.completeProposal()
 	case p < 75:
-		w.end(a, pb.TaskState_TASK_STATE_SUCCEEDED)
+		w.exitOneTask(a, pb.TaskState_TASK_STATE_SUCCEEDED)
 	case p < 85:
-		w.pass(time.Duration(w.random.Intn(300)) * time.Millisecond)
+		w.advanceClock(time.Duration(w.random.Intn(300)) * time.Millisecond)
 		if a.session != 0 && len(a.outbox) == 0 {
 			w.loop.Step(controller.HeartbeatReceived{NodeID: a.node}, w.now)
 		}
 	case p < 88:
 		if a.session == 0 {
-			w.connect(a)
+			w.connectAgent(a)
 		}
 	default:
-		if !w.calm {
-			w.fault(a, p)
+		if !w.faultsStopped {
+			w.injectFault(a, p)
 		}
 	}
 	w.collectEffects()
 }
 
-func (w *world) fault(a *fakeAgent, p int) {
+func (w *clusterSimulation) injectFault(a *fakeAgent, p int) {
 	switch p {
 	case 88:
-		w.end(a, pb.TaskState_TASK_STATE_FAILED)
+		w.exitOneTask(a, pb.TaskState_TASK_STATE_FAILED)
 	case 89, 90: // The stream breaks, and its in-flight messages are lost.
 		if a.session != 0 {
 			w.loop.Step(controller.SessionClosed{NodeID: a.node, Session: a.session}, w.now)
@@ -212,38 +213,38 @@ func (w *world) fault(a *fakeAgent, p int) {
 		}
 		a.session = 0
 	case 92:
-		w.pass(time.Duration(w.random.Intn(30)) * time.Second)
+		w.advanceClock(time.Duration(w.random.Intn(30)) * time.Second)
 	case 93: // The leader changes. In-flight proposals may still be applied, before or after the change.
-		for _, f := range w.flight {
+		for _, f := range w.inFlight {
 			if w.random.Intn(2) == 0 {
-				w.entry(f.Commands...)
+				w.applyEntry(f.Commands...)
 			}
 		}
-		w.lead()
+		w.changeLeader()
 		for _, a := range w.agents {
 			a.session = 0
 		}
 	case 94:
 		if jobs := slices.Collect(w.log.State().UnfinishedJobs()); len(jobs) > 0 {
-			w.apply(stop(jobs[w.random.Intn(len(jobs))].Id))
+			w.mustApply(stopCommand(jobs[w.random.Intn(len(jobs))].Id))
 		}
 	}
 }
 
-// outcome completes the oldest in-flight proposal, usually with success.
-func (w *world) outcome() {
-	if len(w.flight) == 0 {
+// completeProposal completes the oldest in-flight proposal, usually with success.
+func (w *clusterSimulation) completeProposal() {
+	if len(w.inFlight) == 0 {
 		return
 	}
-	f := w.flight[0]
-	w.flight = w.flight[1:]
+	f := w.inFlight[0]
+	w.inFlight = w.inFlight[1:]
 	done := controller.ProposalDone{ID: f.ID}
 	how := w.random.Intn(20)
-	if w.calm || how > 0 {
-		done.Results = w.entry(f.Commands...)
-		w.judge(f.Commands, done.Results)
+	if w.faultsStopped || how > 0 {
+		done.Results = w.applyEntry(f.Commands...)
+		w.checkReplicaResults(f.Commands, done.Results)
 	}
-	if !w.calm && how < 2 {
+	if !w.faultsStopped && how < 2 {
 		done.Results, done.Err = nil, fmt.Errorf("no outcome")
 	}
 	changed := controller.StateChanged{State: w.log.State()}
@@ -257,17 +258,17 @@ func (w *world) outcome() {
 	w.loop.Step(done, w.now)
 }
 
-func (w *world) collectEffects() {
+func (w *clusterSimulation) collectEffects() {
 	for _, effect := range w.loop.Ready() {
 		switch e := effect.(type) {
 		case controller.ProposeCommands:
-			w.flight = append(w.flight, e)
+			w.inFlight = append(w.inFlight, e)
 		case controller.SendMessage:
-			if a := w.agent(e.NodeID); a.session == e.Session {
+			if a := w.findAgent(e.NodeID); a.session == e.Session {
 				a.inbox = append(a.inbox, e.Message)
 			}
 		case controller.CloseSession:
-			w.t.Fatalf("session of %s is refused: %s", e.NodeID, e.Fault.Message)
+			w.t.Fatalf("the controller closed the session of node %s with %q, want it kept open", e.NodeID, e.Fault.Message)
 		}
 	}
 }

@@ -17,12 +17,12 @@ func TestInvariantsHoldUnderRandomFaults(t *testing.T) {
 		seeds = 10
 	}
 	for seed := range seeds {
-		t.Run(fmt.Sprint(seed), func(t *testing.T) { runWorld(t, int64(seed)) })
+		t.Run(fmt.Sprint(seed), func(t *testing.T) { simulateJobsWithFaults(t, int64(seed)) })
 	}
 }
 
-func runWorld(t *testing.T, seed int64) {
-	w := &world{rig: newRig(t), random: rand.New(rand.NewSource(seed)), started: map[string]bool{}}
+func simulateJobsWithFaults(t *testing.T, seed int64) {
+	w := &clusterSimulation{testController: newTestController(t), random: rand.New(rand.NewSource(seed)), started: map[string]bool{}}
 	for i := range 3 {
 		w.agents = append(w.agents, &fakeAgent{node: fmt.Sprintf("n-%d", i), tasks: map[string]*fakeTask{}})
 	}
@@ -30,44 +30,44 @@ func runWorld(t *testing.T, seed int64) {
 	for i := range 4000 {
 		if i%200 == 0 {
 			submits++
-			w.apply(submit(t, []string{fmt.Sprintf("job%d", submits), fmt.Sprintf("count=%d", 1+w.random.Intn(3)),
+			w.mustApply(submitCommand(t, []string{fmt.Sprintf("job%d", submits), fmt.Sprintf("count=%d", 1+w.random.Intn(3)),
 				fmt.Sprintf("gpus=%d", w.random.Intn(3)), "retries=100", "lost=10000"}))
 		}
-		w.step()
+		w.runRandomEvent()
 		if i%50 == 0 {
 			if err := state.CheckInvariants(w.log.State()); err != nil {
-				t.Fatalf("step %d: %v", i, err)
+				t.Fatalf("step %d: CheckInvariants() = %v, want nil", i, err)
 			}
-			if err := w.loop.CheckSweep(); err != nil {
-				t.Fatalf("step %d: %v", i, err)
+			if err := w.loop.CheckViewMatchesState(); err != nil {
+				t.Fatalf("step %d: the scheduler view differs from a rebuilt view: %v", i, err)
 			}
 		}
 	}
-	w.calm = true
-	for i := 0; w.unfinished() || !w.released(); i++ {
-		w.step()
+	w.faultsStopped = true
+	for i := 0; w.hasUnfinishedJobs() || !w.allReleased(); i++ {
+		w.runRandomEvent()
 		if i > 60_000 {
-			t.Fatalf("the cluster does not come to rest:\n%s%s", show(w.log.State()), w.describe())
+			t.Fatalf("jobs or allocations remain 60,000 steps after the last fault, want none:\n%s%s", formatState(w.log.State()), w.formatAgents())
 		}
 	}
 	if err := state.CheckInvariants(w.log.State()); err != nil {
 		t.Fatal(err)
 	}
 	if len(w.started) == 0 {
-		t.Fatal("nothing ever started")
+		t.Fatal("the simulation started no task, want at least one")
 	}
 }
 
-func (w *world) unfinished() bool {
+func (w *clusterSimulation) hasUnfinishedJobs() bool {
 	for range w.log.State().UnfinishedJobs() {
 		return true
 	}
 	return false
 }
 
-// released reports whether the ledger has no allocations and every agent has been told to forget
-// its tasks.
-func (w *world) released() bool {
+// allReleased reports whether the ledger has no allocations and every agent has forgotten its
+// tasks.
+func (w *clusterSimulation) allReleased() bool {
 	for range w.log.State().Allocations() {
 		return false
 	}
@@ -79,12 +79,12 @@ func (w *world) released() bool {
 	return true
 }
 
-func (w *world) describe() string {
-	out := fmt.Sprintf("in flight: %d, now %s\n", len(w.flight), w.now)
+func (w *clusterSimulation) formatAgents() string {
+	out := fmt.Sprintf("in flight: %d, now %s\n", len(w.inFlight), w.now)
 	for _, a := range w.agents {
 		out += fmt.Sprintf("agent %s session %d inbox %d outbox %d unacked %d:", a.node, a.session, len(a.inbox), len(a.outbox), len(a.unacked))
 		for id, task := range a.tasks {
-			out += fmt.Sprintf(" %s=%s", id, shortState(task.state))
+			out += fmt.Sprintf(" %s=%s", id, shortStateName(task.state))
 		}
 		out += "\n"
 	}
