@@ -11,11 +11,11 @@ import (
 	"llmos/transport"
 )
 
-type source struct{ st *state.State }
+type fakeStateSource struct{ st *state.State }
 
-func (s source) LocalState() *state.State               { return s.st }
-func (s source) Now() time.Time                         { return time.UnixMilli(1000) }
-func (s source) Leader() (id, addr string, isSelf bool) { return "s-1", "", true }
+func (s fakeStateSource) LocalState() *state.State               { return s.st }
+func (s fakeStateSource) Now() time.Time                         { return time.UnixMilli(1000) }
+func (s fakeStateSource) Leader() (id, addr string, isSelf bool) { return "s-1", "", true }
 
 // BenchmarkCall measures the cost to authenticate and authorize one call in a cluster with 1,000
 // users.
@@ -28,16 +28,16 @@ func BenchmarkCall(b *testing.B) {
 		policy.Grants = append(policy.Grants, &pb.AccessGrant{To: []string{name}, Role: pb.AccessRole_ACCESS_ROLE_MEMBER, Queue: "vision"})
 	}
 	txn.PutAccessPolicy(policy)
-	book := NewAuthorizer(source{txn.Commit()})
+	authorizer := NewAuthorizer(fakeStateSource{txn.Commit()})
 	who := transport.Identity{ClusterID: "c-1", Role: pb.MemberRole_MEMBER_ROLE_USER, MemberID: "u-p500"}
 	b.ReportAllocs()
 	for b.Loop() {
-		pass, err := book.Authenticate(who, nil)
+		principal, err := authorizer.Authenticate(who, nil)
 		if err == nil {
-			err = pass.RequireInAnyQueue(access.SubmitJobs, "")
+			err = principal.RequireInAnyQueue(access.SubmitJobs, "")
 		}
 		if err == nil {
-			err = pass.RequirePermission(access.SubmitJobs, "vision/detection", "")
+			err = principal.RequirePermission(access.SubmitJobs, "vision/detection", "")
 		}
 		if err != nil {
 			b.Fatal(err)

@@ -17,21 +17,21 @@ func TestJoinRateLimiterEnforcesBurstAndRefillRate(t *testing.T) {
 		return ok
 	}
 	if got := admitted(1000); got != AddrJoinBurst {
-		t.Errorf("%d at once, want %v", got, AddrJoinBurst)
+		t.Errorf("CheckAttempt() admitted %d attempts in a burst, want %v", got, AddrJoinBurst)
 	}
 	now = now.Add(time.Second)
 	if got := admitted(1000); got != addrJoinsPerSecond {
-		t.Errorf("%d a second later, want %v", got, addrJoinsPerSecond)
+		t.Errorf("CheckAttempt() admitted %d attempts a second later, want %v", got, addrJoinsPerSecond)
 	}
 	now = now.Add(-time.Hour)
 	if got := admitted(10); got != 0 {
-		t.Errorf("%d after the clock went back", got)
+		t.Errorf("CheckAttempt() admitted %d attempts after the clock moved backward, want 0", got)
 	}
 	for i := range 2 * maxJoinAddrs {
 		l.addrs[string(rune(i))] = tokenBucket{updated: now}
 	}
 	admitted(1)
 	if len(l.addrs) > maxJoinAddrs {
-		t.Errorf("%d addresses are remembered", len(l.addrs))
+		t.Errorf("the limiter tracks %d addresses, want at most %d", len(l.addrs), maxJoinAddrs)
 	}
 }

@@ -11,32 +11,33 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// policyStrings returns every string below v by its path in the policy file. It first allocates
-// each pointer and gives each empty list one element, so that no field is left out.
-func policyStrings(t *testing.T, path string, v reflect.Value, found map[string]reflect.Value) {
+// collectPolicyStrings adds every string below v to found, by its path in the policy file. It first
+// allocates each pointer and gives each empty list one element, so that no field is omitted.
+func collectPolicyStrings(t *testing.T, path string, v reflect.Value, found map[string]reflect.Value) {
 	switch v.Kind() {
 	case reflect.String:
 		found[path] = v
 	case reflect.Pointer:
 		v.Set(reflect.New(v.Type().Elem()))
-		policyStrings(t, path, v.Elem(), found)
+		collectPolicyStrings(t, path, v.Elem(), found)
 	case reflect.Slice:
 		v.Set(reflect.MakeSlice(v.Type(), 1, 1))
-		policyStrings(t, path, v.Index(0), found)
+		collectPolicyStrings(t, path, v.Index(0), found)
 	case reflect.Struct:
 		for i := range v.NumField() {
-			policyStrings(t, path+"."+v.Type().Field(i).Name, v.Field(i), found)
+			collectPolicyStrings(t, path+"."+v.Type().Field(i).Name, v.Field(i), found)
 		}
 	default:
 		t.Fatalf("%s has the kind %s; extend this test to change such a field", path, v.Kind())
 	}
 }
 
-// TestEveryPolicyFileFieldIsReportedAsChange fails for a new field that AppendPolicyChanges ignores.
+// TestEveryPolicyFileFieldIsReportedAsChange fails for a new field that AppendPolicyChanges
+// ignores.
 func TestEveryPolicyFileFieldIsReportedAsChange(t *testing.T) {
 	var file policyFile
 	fields := map[string]reflect.Value{}
-	policyStrings(t, "policyFile", reflect.ValueOf(&file).Elem(), fields)
+	collectPolicyStrings(t, "policyFile", reflect.ValueOf(&file).Elem(), fields)
 	parse := func() *pb.AccessPolicy {
 		text, err := yaml.Marshal(file)
 		if err != nil {

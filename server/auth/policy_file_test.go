@@ -6,7 +6,7 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-const whole = `grants:
+const fullPolicyFile = `grants:
 - to: [ann]
   role: admin
   queue: /
@@ -33,17 +33,17 @@ provider:
 
 // TestPolicyFileRoundTrips checks that a formatted access policy parses back to the same policy.
 func TestPolicyFileRoundTrips(t *testing.T) {
-	policy, err := ParsePolicyFile("access.yaml", []byte(whole))
+	policy, err := ParsePolicyFile("access.yaml", []byte(fullPolicyFile))
 	if err != nil {
 		t.Fatal(err)
 	}
 	text, err := FormatPolicyFile(policy)
-	if err != nil || text != whole {
-		t.Fatalf("%v, written as\n%s", err, text)
+	if err != nil || text != fullPolicyFile {
+		t.Fatalf("FormatPolicyFile() returned the error %v and\n%s\nwant\n%s", err, text, fullPolicyFile)
 	}
 	again, err := ParsePolicyFile("access.yaml", []byte(text))
 	if err != nil || !proto.Equal(policy, again) {
-		t.Fatalf("%v: %v became %v", err, policy, again)
+		t.Fatalf("ParsePolicyFile() of the formatted policy = %v, %v; want %v", again, err, policy)
 	}
 }
 
@@ -57,9 +57,9 @@ func TestPolicyFileErrorsNameLocationAndFix(t *testing.T) {
 	} {
 		_, err := ParsePolicyFile("access.yaml", []byte(src))
 		if err == nil {
-			t.Errorf("%q is taken", src)
+			t.Errorf("ParsePolicyFile(%q) succeeded, want an error", src)
 		} else if want != "" && err.Error() != want {
-			t.Errorf("%q: %s\nwant %s", src, err, want)
+			t.Errorf("ParsePolicyFile(%q) = %s\nwant %s", src, err, want)
 		}
 	}
 }
