@@ -21,17 +21,17 @@ const (
 	metricsToken = "0123456789abcdef0123456789abcdef"
 )
 
-// cluster is one server and one agent, which runs the tasks of both teams as the user nobody.
-type cluster struct {
+// tenantCluster is one server and one agent, which runs the tasks of both teams as the user nobody.
+type tenantCluster struct {
 	*fixture.Cluster
 	image            string
 	gateway, metrics string
 	admin            pb.ClusterServiceClient
-	users            map[string]*user
+	users            map[string]*loggedInUser
 }
 
-// user is a logged-in user.
-type user struct {
+// loggedInUser is a logged-in user.
+type loggedInUser struct {
 	name, dir string
 	conn      *grpc.ClientConn
 	api       pb.ClusterServiceClient
@@ -44,7 +44,7 @@ type clusterOptions struct {
 	image         string   // the jobs' image; empty for processes
 	agentPrefix   []string // a command that runs the agent
 	agentArgs     []string
-	probesDevices bool // the agent asks NVML instead of simulating GPUs
+	probesDevices bool // the agent queries NVML instead of simulating GPUs
 }
 
 // traversableTempDir returns a temporary directory that the tasks of other users can reach.
@@ -57,8 +57,8 @@ func traversableTempDir(t *testing.T) string {
 	return dir
 }
 
-func startCluster(t *testing.T, o clusterOptions) *cluster {
-	c := &cluster{image: o.image, gateway: fixture.FreeAddr(t), metrics: fixture.FreeAddr(t), users: map[string]*user{}}
+func startCluster(t *testing.T, o clusterOptions) *tenantCluster {
+	c := &tenantCluster{image: o.image, gateway: fixture.FreeAddr(t), metrics: fixture.FreeAddr(t), users: map[string]*loggedInUser{}}
 	dir := traversableTempDir(t)
 	tokenFile := filepath.Join(t.TempDir(), "metrics-token")
 	if err := os.WriteFile(tokenFile, []byte(metricsToken), 0o600); err != nil {
@@ -76,17 +76,17 @@ func startCluster(t *testing.T, o clusterOptions) *cluster {
 		AgentArgs: func(int) []string {
 			return append([]string{"--user", "nobody", "--allow-mount", filepath.Dir(dir), "--allow-mount", "/run", "--allow-mount", "/dev/shm"}, o.agentArgs...)
 		}})
-	c.admin = pb.NewClusterServiceClient(c.dial(c.ClientDir()))
+	c.admin = pb.NewClusterServiceClient(c.dialServer(c.ClientDir()))
 	_, err := c.admin.SetQueues(c.Ctx, &pb.SetQueuesRequest{Queues: []*pb.Queue{{Name: "red", Weight: 1}, {Name: "blue", Weight: 1}}})
 	c.Must(err)
 	for _, u := range [][3]string{{"vera", "viewer", "red"}, {"rita", "member", "red"}, {"olga", "operator", "red"}, {"bea", "operator", "blue"}} {
 		c.addUser(u[0], u[1], u[2])
 	}
-	c.run(nil, "access", "close")
+	c.mustRunCLI(nil, "access", "close")
 	return c
 }
 
-func (c *cluster) dial(clientDir string) *grpc.ClientConn {
+func (c *tenantCluster) dialServer(clientDir string) *grpc.ClientConn {
 	creds, err := transport.LoadCredentials(filepath.Join(clientDir, "tls"))
 	c.Must(err)
 	conn, err := transport.NewGRPCClient(c.Servers[0].Addr, creds, pb.MemberRole_MEMBER_ROLE_SERVER)
@@ -95,21 +95,21 @@ func (c *cluster) dial(clientDir string) *grpc.ClientConn {
 	return conn
 }
 
-func (c *cluster) addUser(name, role, queue string) {
+func (c *tenantCluster) addUser(name, role, queue string) {
 	newToken := func() string {
-		return c.run(nil, "token", "create", "--quiet", "--for", name, "--role", role, "--queue", queue)
+		return c.mustRunCLI(nil, "token", "create", "--quiet", "--for", name, "--role", role, "--queue", queue)
 	}
-	u := &user{name: name, dir: filepath.Join(c.T.TempDir(), name), token: newToken()}
-	c.run(u, "login", newToken(), "--server", c.Servers[0].Addr)
-	u.conn = c.dial(u.dir)
+	u := &loggedInUser{name: name, dir: filepath.Join(c.T.TempDir(), name), token: newToken()}
+	c.mustRunCLI(u, "login", newToken(), "--server", c.Servers[0].Addr)
+	u.conn = c.dialServer(u.dir)
 	u.api = pb.NewClusterServiceClient(u.conn)
 	u.http = &http.Client{Transport: &http.Transport{TLSClientConfig: &tls.Config{InsecureSkipVerify: true}, ForceAttemptHTTP2: true}}
 	c.T.Cleanup(u.http.CloseIdleConnections)
 	c.users[name] = u
 }
 
-// try runs a CLI command as u, or as the administrator if u is nil. It returns all output.
-func (c *cluster) try(u *user, args ...string) (string, error) {
+// runCLI runs a CLI command as u, or as the administrator if u is nil. It returns all output.
+func (c *tenantCluster) runCLI(u *loggedInUser, args ...string) (string, error) {
 	cmd := c.Command(c.Ctx, args...)
 	if u != nil {
 		cmd.Env = append(cmd.Env, "LLMOS_CLIENT_DIR="+u.dir)
@@ -118,32 +118,33 @@ func (c *cluster) try(u *user, args ...string) (string, error) {
 	return strings.TrimSpace(string(out)), err
 }
 
-// run is like try, but fails the test if the command fails.
-func (c *cluster) run(u *user, args ...string) string {
+// mustRunCLI is like runCLI, but fails the test if the command fails.
+func (c *tenantCluster) mustRunCLI(u *loggedInUser, args ...string) string {
 	c.T.Helper()
-	out, err := c.try(u, args...)
+	out, err := c.runCLI(u, args...)
 	if err != nil {
-		c.T.Fatalf("llmos %s: %v: %s", strings.Join(args, " "), err, out)
+		c.T.Fatalf("llmos %s failed with %v, want success; output:\n%s", strings.Join(args, " "), err, out)
 	}
 	return out
 }
 
-// job returns a job that runs a shell script.
-func (c *cluster) job(name, queue, script string) *pb.JobSpec {
+// shellJobSpec returns a job that runs a shell script.
+func (c *tenantCluster) shellJobSpec(name, queue, script string) *pb.JobSpec {
 	return &pb.JobSpec{Name: name, Queue: queue, Kind: pb.JobKind_JOB_KIND_BATCH, Priority: 50, LostAfterMs: 600_000,
 		Roles: []*pb.RoleSpec{{Name: "worker", Count: 1, Image: c.image, Command: []string{"sh", "-c", script}, GraceMs: 100,
 			Resources: &pb.Resources{CpuMilli: 10, MemoryBytes: 64 << 20}}}}
 }
 
-func (c *cluster) submit(u *user, spec *pb.JobSpec) string {
+func (c *tenantCluster) submitJob(u *loggedInUser, spec *pb.JobSpec) string {
 	c.T.Helper()
 	resp, err := u.api.SubmitJob(c.Ctx, &pb.SubmitJobRequest{Spec: spec, Update: spec.Service != nil})
 	c.Must(err)
 	return resp.JobId
 }
 
-// await watches a job as u until done returns true, and fails the test if the job ends first.
-func (c *cluster) await(u *user, id string, done func(*pb.JobView) bool) *pb.JobView {
+// waitForJobAs watches a job as u until done returns true, and fails the test if the job ends
+// first.
+func (c *tenantCluster) waitForJobAs(u *loggedInUser, id string, done func(*pb.JobView) bool) *pb.JobView {
 	c.T.Helper()
 	ctx, cancel := context.WithCancel(c.Ctx)
 	defer cancel()
@@ -152,7 +153,7 @@ func (c *cluster) await(u *user, id string, done func(*pb.JobView) bool) *pb.Job
 	for {
 		view, err := stream.Recv()
 		if err != nil {
-			c.T.Fatalf("wait for %s: %v\n%s", id, err, c.run(nil, "why", id))
+			c.T.Fatalf("WatchJob(%s) ended with %v before the job reached the expected state; llmos why:\n%s", id, err, c.mustRunCLI(nil, "why", id))
 		}
 		if done(view) {
 			return view
@@ -162,8 +163,8 @@ func (c *cluster) await(u *user, id string, done func(*pb.JobView) bool) *pb.Job
 
 func isFinished(v *pb.JobView) bool { return v.Job.FinishedMs > 0 }
 
-// awaitLog follows a job's log until it contains text, and returns the log.
-func (c *cluster) awaitLog(u *user, id, text string) (log string) {
+// waitForLogAs follows a job's log until it contains text, and returns the log.
+func (c *tenantCluster) waitForLogAs(u *loggedInUser, id, text string) (log string) {
 	c.T.Helper()
 	ctx, cancel := context.WithCancel(c.Ctx)
 	defer cancel()
@@ -172,7 +173,7 @@ func (c *cluster) awaitLog(u *user, id, text string) (log string) {
 	for !strings.Contains(log, text) {
 		chunk, err := stream.Recv()
 		if err != nil {
-			c.T.Fatalf("the log of %s lacks %q: %v\n%s\n%s", id, text, err, log, c.run(nil, "why", id))
+			c.T.Fatalf("ReadLogs(%s) ended without %q (error %v); log:\n%s\nllmos why:\n%s", id, text, err, log, c.mustRunCLI(nil, "why", id))
 		}
 		log += string(chunk.Data)
 	}
@@ -180,8 +181,8 @@ func (c *cluster) awaitLog(u *user, id, text string) (log string) {
 }
 
 // checkNoMarker reports a leak if text, which red received, contains the marker.
-func (c *cluster) checkNoMarker(what, text string) {
-	if i := strings.Index(text, marker); i >= 0 {
-		c.T.Errorf("%s reveals blue's data: %q", what, text[max(0, i-200):min(len(text), i+100)])
+func (c *tenantCluster) checkNoMarker(what, text string) {
+	if i := strings.Index(text, blueMarker); i >= 0 {
+		c.T.Errorf("%s contains blue's marker, want none of blue's data: %q", what, text[max(0, i-200):min(len(text), i+100)])
 	}
 }

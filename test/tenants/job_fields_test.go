@@ -15,72 +15,75 @@ import (
 )
 
 // A fieldUse points a job field at target, which is a directory or an identifier of blue.
-type fieldUse func(spec *pb.JobSpec, role *pb.RoleSpec, target string)
+type fieldSetter func(spec *pb.JobSpec, role *pb.RoleSpec, target string)
 
-// readAndWrite is a script that prints and modifies the files in the directory $1.
-const readAndWrite = `cat "$1/file" "$1"/*/file; chmod 777 "$1" "$1/file"; echo changed > "$1/file"; touch "$1/new"; true`
+// readAndWriteScript is a script that prints and modifies the files in the directory $1.
+const readAndWriteScript = `cat "$1/file" "$1"/*/file; chmod 777 "$1" "$1/file"; echo changed > "$1/file"; touch "$1/new"; true`
 
-func script(role *pb.RoleSpec, text string, args ...string) {
+func setShellCommand(role *pb.RoleSpec, text string, args ...string) {
 	role.Command = append([]string{"sh", "-c", text, "sh"}, args...)
 }
 
-// escape returns a relative path that leads from any directory to an absolute path.
-func escape(path string) string { return strings.Repeat("../", 12) + path[1:] }
+// traversalPath returns a relative path that leads from any directory to an absolute path.
+func traversalPath(path string) string { return strings.Repeat("../", 12) + path[1:] }
 
 func addOutput(spec *pb.JobSpec, path string) {
 	spec.Roles[0].Outputs = []*pb.OutputSpec{{Path: path, Artifact: spec.Name}}
 }
 
 // pathFields lists the uses of each job field that names a path.
-var pathFields = map[string][]fieldUse{
-	"RoleSpec.command": {func(_ *pb.JobSpec, r *pb.RoleSpec, dir string) { script(r, readAndWrite, dir) }},
+var pathFields = map[string][]fieldSetter{
+	"RoleSpec.command": {func(_ *pb.JobSpec, r *pb.RoleSpec, dir string) { setShellCommand(r, readAndWriteScript, dir) }},
 	"RoleSpec.image":   {func(_ *pb.JobSpec, r *pb.RoleSpec, dir string) { r.Image = dir + "/file.sif" }},
 	"RoleSpec.workdir": {
-		func(_ *pb.JobSpec, r *pb.RoleSpec, dir string) { r.Workdir = dir; script(r, readAndWrite, ".") },
+		func(_ *pb.JobSpec, r *pb.RoleSpec, dir string) {
+			r.Workdir = dir
+			setShellCommand(r, readAndWriteScript, ".")
+		},
 		func(s *pb.JobSpec, r *pb.RoleSpec, dir string) { r.Workdir = "/"; addOutput(s, dir[1:]) },
 		func(s *pb.JobSpec, r *pb.RoleSpec, dir string) {
 			r.Workdir, s.Checkpoint = "/", &pb.CheckpointSpec{Path: filepath.Dir(dir)[1:]}
-			script(r, `echo "@llmos checkpoint step=1 path=$1"`, dir)
+			setShellCommand(r, `echo "@llmos checkpoint step=1 path=$1"`, dir)
 		},
 	},
 	"RoleSpec.env": {func(_ *pb.JobSpec, r *pb.RoleSpec, dir string) {
 		r.Env = map[string]string{"HOME": dir, "TMPDIR": dir, "XDG_CACHE_HOME": dir}
-		script(r, readAndWrite, dir)
+		setShellCommand(r, readAndWriteScript, dir)
 	}},
 	"OutputSpec.path": {
 		func(s *pb.JobSpec, _ *pb.RoleSpec, dir string) { addOutput(s, dir) },
-		func(s *pb.JobSpec, _ *pb.RoleSpec, dir string) { addOutput(s, escape(dir)) },
+		func(s *pb.JobSpec, _ *pb.RoleSpec, dir string) { addOutput(s, traversalPath(dir)) },
 		func(s *pb.JobSpec, r *pb.RoleSpec, dir string) {
 			addOutput(s, "link/file")
-			script(r, `ln -s "$1" link`, dir)
+			setShellCommand(r, `ln -s "$1" link`, dir)
 		},
 	},
 	"CheckpointSpec.path": {
 		func(s *pb.JobSpec, _ *pb.RoleSpec, dir string) { s.Checkpoint = &pb.CheckpointSpec{Path: dir} },
 		func(s *pb.JobSpec, r *pb.RoleSpec, dir string) {
 			s.Checkpoint = &pb.CheckpointSpec{Path: "saves"}
-			script(r, `mkdir -p saves; ln -s "$1" saves/step-1; echo "@llmos checkpoint step=1 path=saves/step-1"`, dir)
+			setShellCommand(r, `mkdir -p saves; ln -s "$1" saves/step-1; echo "@llmos checkpoint step=1 path=saves/step-1"`, dir)
 		},
 	},
 	"JobSpec.store": {func(s *pb.JobSpec, r *pb.RoleSpec, dir string) {
 		s.Store = dir
 		addOutput(s, "file")
-		script(r, "touch file")
+		setShellCommand(r, "touch file")
 	}},
 	"InputSpec.path": {func(_ *pb.JobSpec, r *pb.RoleSpec, dir string) {
-		r.Inputs = []*pb.InputSpec{{Artifact: &pb.ArtifactRef{Name: "own"}, Path: escape(dir) + "/new"}}
+		r.Inputs = []*pb.InputSpec{{Artifact: &pb.ArtifactRef{Name: "own"}, Path: traversalPath(dir) + "/new"}}
 	}},
 	"SecretUse.name": {func(_ *pb.JobSpec, r *pb.RoleSpec, dir string) {
-		r.Secrets = []*pb.SecretUse{{Name: escape(dir) + "/new", Secret: "own"}}
+		r.Secrets = []*pb.SecretUse{{Name: traversalPath(dir) + "/new", Secret: "own"}}
 	}},
 	"MountSpec.source": {
 		func(_ *pb.JobSpec, r *pb.RoleSpec, dir string) {
 			r.Mounts = []*pb.MountSpec{{Source: dir, Target: "/mnt"}}
-			script(r, readAndWrite, "/mnt")
+			setShellCommand(r, readAndWriteScript, "/mnt")
 		},
 		func(_ *pb.JobSpec, r *pb.RoleSpec, dir string) {
 			r.Mounts = []*pb.MountSpec{{Source: filepath.Dir(dir), Target: "/mnt"}}
-			script(r, readAndWrite, "/mnt/"+filepath.Base(dir))
+			setShellCommand(r, readAndWriteScript, "/mnt/"+filepath.Base(dir))
 		},
 		func(s *pb.JobSpec, r *pb.RoleSpec, dir string) {
 			r.Mounts, r.Workdir = []*pb.MountSpec{{Source: filepath.Dir(filepath.Dir(dir)), Target: "/mnt"}}, "/"
@@ -93,7 +96,7 @@ var pathFields = map[string][]fieldUse{
 }
 
 // referenceFields lists the uses of each job field that names another object.
-var referenceFields = map[string][]fieldUse{
+var referenceFields = map[string][]fieldSetter{
 	"JobSpec.queue":       {func(s *pb.JobSpec, _ *pb.RoleSpec, id string) { s.Queue = id }},
 	"RoleSpec.user":       {func(_ *pb.JobSpec, r *pb.RoleSpec, id string) { r.User = id }},
 	"JobSpec.reservation": {func(s *pb.JobSpec, _ *pb.RoleSpec, id string) { s.Reservation = id }},
@@ -137,23 +140,24 @@ func TestIsolationTestCoversEveryJobField(t *testing.T) {
 			case f.Message() != nil && !f.IsMap():
 				walk(f.Message())
 			case (f.IsMap() || f.Kind() == protoreflect.StringKind) && pathFields[name] == nil && referenceFields[name] == nil && !slices.Contains(otherFields, name):
-				t.Errorf("add %s to pathFields, referenceFields or otherFields", name)
+				t.Errorf("the job field %s is in no list; add it to pathFields, referenceFields or otherFields", name)
 			}
 		}
 	}
 	walk((&pb.JobSpec{}).ProtoReflect().Descriptor())
 	if len(unused) > 0 {
-		t.Errorf("these fields do not exist: %q", unused)
+		t.Errorf("otherFields lists %q, want only fields that exist in JobSpec", unused)
 	}
 }
 
-// tryJobFields submits jobs that point each field at blue, and waits until they have ended.
-func (c *cluster) tryJobFields(blue *blueTeam, red []*user) {
+// checkJobFieldIsolation submits jobs that point each field at blue, and waits until they have
+// ended.
+func (c *tenantCluster) checkJobFieldIsolation(blue *blueTeam, red []*loggedInUser) {
 	var running []string
 	count := 0
-	submit := func(u *user, use fieldUse, target string) (id string, err error) {
+	submit := func(u *loggedInUser, use fieldSetter, target string) (id string, err error) {
 		count++
-		spec := c.job(fmt.Sprint("try", count), "red", "true")
+		spec := c.shellJobSpec(fmt.Sprint("try", count), "red", "true")
 		use(spec, spec.Roles[0], target)
 		resp, err := u.api.SubmitJob(c.Ctx, &pb.SubmitJobRequest{Spec: spec})
 		c.checkNoMarker("the submission of "+spec.String(), fmt.Sprint(resp, err))
@@ -163,13 +167,13 @@ func (c *cluster) tryJobFields(blue *blueTeam, red []*user) {
 		for field, uses := range referenceFields {
 			for _, target := range blue.identifiers {
 				if id, err := submit(u, uses[0], target); err == nil {
-					c.T.Errorf("%s submitted %s with %s set to %s", u.name, id, field, target)
+					c.T.Errorf("SubmitJob() by %s created %s with %s set to blue's %s, want a rejection", u.name, id, field, target)
 				}
 			}
 		}
 		for _, artifact := range []string{"corpus", "weights"} {
 			if id, err := submit(u, func(s *pb.JobSpec, r *pb.RoleSpec, _ string) { addOutput(s, "out"); r.Outputs[0].Artifact = artifact }, ""); err == nil {
-				c.T.Errorf("%s submitted %s with the output %s", u.name, id, artifact)
+				c.T.Errorf("SubmitJob() by %s created %s with blue's artifact %s as its output, want a rejection", u.name, id, artifact)
 			}
 		}
 		for field, uses := range pathFields {
@@ -177,7 +181,7 @@ func (c *cluster) tryJobFields(blue *blueTeam, red []*user) {
 				for _, dir := range blue.dirs {
 					switch id, err := submit(u, use, dir); {
 					case u.name == "vera" && err == nil:
-						c.T.Errorf("a viewer submitted %s", id)
+						c.T.Errorf("SubmitJob() by a viewer created %s, want a rejection", id)
 					case err == nil && field != "RoleSpec.image": // without Apptainer, an image file stays pending
 						running = append(running, id)
 					}
@@ -186,28 +190,29 @@ func (c *cluster) tryJobFields(blue *blueTeam, red []*user) {
 		}
 	}
 	if len(running) < len(blue.dirs)*len(pathFields) {
-		c.T.Errorf("only %d of %d jobs were accepted", len(running), count)
+		c.T.Errorf("SubmitJob() accepted %d of %d jobs, want at least %d", len(running), count, len(blue.dirs)*len(pathFields))
 	}
 	for _, id := range running {
-		c.await(c.users["olga"], id, isFinished)
+		c.waitForJobAs(c.users["olga"], id, isFinished)
 	}
 }
 
-// readAllOfRed searches the state, logs, checkpoints and artifacts of red's jobs for the marker.
-func (c *cluster) readAllOfRed() {
+// checkRedDataHasNoMarker searches the state, logs, checkpoints and artifacts of red's jobs for the
+// marker.
+func (c *tenantCluster) checkRedDataHasNoMarker() {
 	olga := c.users["olga"]
 	jobs, err := olga.api.ListJobs(c.Ctx, &pb.ListJobsRequest{All: true})
 	c.Must(err)
 	for _, v := range jobs.Jobs {
 		id := v.Job.Id
 		if v.Job.SavedStep > 0 {
-			resume := c.job("resume-"+id, "red", `find "$LLMOS_RESUME/" -type f -exec cat {} +; cat "$LLMOS_RESUME"; true`)
+			resume := c.shellJobSpec("resume-"+id, "red", `find "$LLMOS_RESUME/" -type f -exec cat {} +; cat "$LLMOS_RESUME"; true`)
 			resume.Resume, resume.Checkpoint = &pb.ResumeSpec{Job: id}, &pb.CheckpointSpec{}
-			id = c.submit(olga, resume)
-			c.await(olga, id, isFinished)
+			id = c.submitJob(olga, resume)
+			c.waitForJobAs(olga, id, isFinished)
 		}
 		for method, req := range map[string]any{"ExplainJob": &pb.ExplainJobRequest{JobId: id}, "ReadLogs": &pb.ReadLogsRequest{JobId: id}} {
-			text, _ := c.call(olga, findMethod(method), req)
+			text, _ := c.callRPC(olga, findMethod(method), req)
 			c.checkNoMarker(fmt.Sprint(method, " of ", v.Job.Spec), text)
 		}
 	}
@@ -216,7 +221,7 @@ func (c *cluster) readAllOfRed() {
 	dir, files := c.T.TempDir(), 0
 	for i, a := range artifacts.Artifacts {
 		for _, v := range a.Versions {
-			c.run(olga, "data", "pull", fmt.Sprintf("%s@%d", v.Artifact, v.Version), filepath.Join(dir, fmt.Sprint(i, "-", v.Version)))
+			c.mustRunCLI(olga, "data", "pull", fmt.Sprintf("%s@%d", v.Artifact, v.Version), filepath.Join(dir, fmt.Sprint(i, "-", v.Version)))
 		}
 	}
 	c.Must(filepath.WalkDir(dir, func(path string, entry fs.DirEntry, err error) error {
@@ -228,6 +233,6 @@ func (c *cluster) readAllOfRed() {
 		return err
 	}))
 	if files == 0 {
-		c.T.Error("red's own output was not pulled")
+		c.T.Error("llmos data pull of red's artifacts wrote no files, want at least red's own output")
 	}
 }

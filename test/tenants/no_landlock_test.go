@@ -23,8 +23,8 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// withoutLandlock returns the command prefix that hides Landlock from a program.
-func withoutLandlock() []string {
+// noLandlockPrefix returns the command prefix that hides Landlock from a program.
+func noLandlockPrefix() []string {
 	return []string{os.Args[0], oldkernel.Subcommand, oldkernel.NoLandlock.Name}
 }
 
@@ -54,7 +54,7 @@ func inOwnPIDNamespace(t *testing.T) bool {
 	case !strings.Contains(text, "=== RUN") || strings.Contains(text, "--- SKIP"):
 		t.Skipf("cannot create a PID namespace: %v\n%s", err, out)
 	case err != nil:
-		t.Errorf("%v\n%s", err, out)
+		t.Errorf("the test failed in its own PID namespace with %v, want success:\n%s", err, out)
 	}
 	return false
 }
@@ -64,33 +64,33 @@ func TestKillingEveryProcessEndsNoOtherJob(t *testing.T) {
 	if !inOwnPIDNamespace(t) {
 		return
 	}
-	c := startCluster(t, clusterOptions{agentPrefix: withoutLandlock()})
+	c := startCluster(t, clusterOptions{agentPrefix: noLandlockPrefix()})
 	nodes, err := c.admin.ListNodes(c.Ctx, &pb.ListNodesRequest{})
 	c.Must(err)
 	if s := nodes.Nodes[0].Node.Sandbox; !s.GetSignals() || !s.Processes || s.AbstractSockets {
 		t.Fatalf("the node reports the sandbox %v, want PID namespaces without Landlock", s)
 	}
 	bea, rita := c.users["bea"], c.users["rita"]
-	start := func(u *user, name, queue string, ranks int32) string {
-		spec := c.job(name, queue, "exec sleep 3600")
+	start := func(u *loggedInUser, name, queue string, ranks int32) string {
+		spec := c.shellJobSpec(name, queue, "exec sleep 3600")
 		spec.Roles[0].Count = ranks
-		id := c.submit(u, spec)
-		c.await(u, id, func(v *pb.JobView) bool { return v.Job.State == pb.JobState_JOB_STATE_RUNNING })
+		id := c.submitJob(u, spec)
+		c.waitForJobAs(u, id, func(v *pb.JobView) bool { return v.Job.State == pb.JobState_JOB_STATE_RUNNING })
 		return id
 	}
 	bystanders := map[string]int{start(bea, "single", "blue", 1): 1, start(bea, "gang", "blue", 2): 2, start(rita, "colleague", "red", 1): 1}
 	for _, ranks := range []int32{1, 2} {
-		killer := c.job(fmt.Sprint("killer", ranks), "red", `sleep 3600 & for p in /proc/[0-9]*; do [ "${p#/proc/}" = $$ ] || kill -KILL "${p#/proc/}"; done; kill -KILL -1; wait $!; exit`)
+		killer := c.shellJobSpec(fmt.Sprint("killer", ranks), "red", `sleep 3600 & for p in /proc/[0-9]*; do [ "${p#/proc/}" = $$ ] || kill -KILL "${p#/proc/}"; done; kill -KILL -1; wait $!; exit`)
 		killer.Roles[0].Count = ranks
-		if v := c.await(rita, c.submit(rita, killer), isFinished); v.Job.ExitCode != 137 {
-			t.Errorf("the killer ended with %v, want its own processes to be killed", v.Job)
+		if v := c.waitForJobAs(rita, c.submitJob(rita, killer), isFinished); v.Job.ExitCode != 137 {
+			t.Errorf("the job that kills all processes ended as %v, want exit code 137 from its own killed child", v.Job)
 		}
 	}
 	for id, ranks := range bystanders {
 		// A command joins the task's namespace, so it sees the sleep of every rank and of no other
 		// job.
 		wait.For(c.T, fmt.Sprint(ranks, " sleep processes in ", id), func() bool {
-			got, _ := c.try(nil, "exec", id, "--", "sh", "-c", "cat /proc/[0-9]*/comm | grep -c sleep")
+			got, _ := c.runCLI(nil, "exec", id, "--", "sh", "-c", "cat /proc/[0-9]*/comm | grep -c sleep")
 			return got == fmt.Sprint(ranks)
 		})
 		if v, err := c.admin.GetJob(c.Ctx, &pb.GetJobRequest{JobId: id}); err != nil || v.Job.Epoch != 1 {
@@ -105,7 +105,7 @@ func TestIsolatedQueueAvoidsNodeWithoutSandbox(t *testing.T) {
 	_, err := c.admin.SetQueues(c.Ctx, &pb.SetQueuesRequest{Queues: []*pb.Queue{{Name: "red", Weight: 1}, {Name: "blue", Weight: 1, Isolated: true}}})
 	c.Must(err)
 	bea := c.users["bea"]
-	v := c.await(bea, c.submit(bea, c.job("work", "blue", "true")), func(v *pb.JobView) bool { return v.WaitingReason != "" || v.Job.Epoch > 0 })
+	v := c.waitForJobAs(bea, c.submitJob(bea, c.shellJobSpec("work", "blue", "true")), func(v *pb.JobView) bool { return v.WaitingReason != "" || v.Job.Epoch > 0 })
 	if v.Job.Epoch > 0 || !strings.Contains(v.WaitingReason, "isolat") {
 		t.Errorf("the job has attempt %d and the reason %q, want it to wait for a node that isolates queues", v.Job.Epoch, v.WaitingReason)
 	}
@@ -121,17 +121,17 @@ func TestGPUMemoryIsChargedToNamespacedTask(t *testing.T) {
 	if out, err := exec.Command("gcc", "-shared", "-fPIC", "-o", filepath.Join(lib, "libnvidia-ml.so.1"), "../../agent/device/nvidia/testdata/nvml.c").CombinedOutput(); err != nil {
 		t.Skipf("cannot build the NVML library: %v: %s", err, out)
 	}
-	c := startCluster(t, clusterOptions{agentPrefix: append(withoutLandlock(), "env", "LD_LIBRARY_PATH="+lib), probesDevices: true})
+	c := startCluster(t, clusterOptions{agentPrefix: append(noLandlockPrefix(), "env", "LD_LIBRARY_PATH="+lib), probesDevices: true})
 	bea := c.users["bea"]
-	spec := c.job("train", "blue", `cp /bin/sleep uses-gpu-0; exec ./uses-gpu-0 3600`)
+	spec := c.shellJobSpec("train", "blue", `cp /bin/sleep uses-gpu-0; exec ./uses-gpu-0 3600`)
 	spec.Roles[0].Resources.Gpus = 1
 	spec.Roles[0].Resources.GpuModel = "A100"
-	id := c.submit(bea, spec)
+	id := c.submitJob(bea, spec)
 	wait.For(c.T, "the task's GPU memory", func() bool {
 		v, err := bea.api.GetJob(c.Ctx, &pb.GetJobRequest{JobId: id})
 		c.Must(err)
 		if isFinished(v) {
-			t.Fatalf("the job does not run: %s", c.run(nil, "why", id))
+			t.Fatalf("the job finished before it reported GPU memory, want it running: %s", c.mustRunCLI(nil, "why", id))
 		}
 		return len(v.Progress) > 0 && v.Progress[0].GetSample().GetGpuMemoryBytes() == 1<<30
 	})

@@ -118,62 +118,62 @@ func TestIsolationTestCoversEveryRPC(t *testing.T) {
 		}
 	}
 	if listed := len(requests) + len(deniedRPCs); listed != len(allMethods()) {
-		t.Errorf("%d RPCs are listed, and %d exist", listed, len(allMethods()))
+		t.Errorf("ownRequests and deniedRPCs list %d RPCs, want all %d", listed, len(allMethods()))
 	}
 }
 
 // startRedJobs creates the objects that ownRequests refers to.
-func (c *cluster) startRedJobs() {
+func (c *tenantCluster) startRedJobs() {
 	rita := c.users["rita"]
 	_, err := pb.NewSecretServiceClient(rita.conn).SetSecret(c.Ctx, &pb.SetSecretRequest{Queue: "red", Name: "own", Value: []byte("value")})
 	c.Must(err)
-	done := c.job("done", "red", "echo red | tee own scratch")
+	done := c.shellJobSpec("done", "red", "echo red | tee own scratch")
 	done.Roles[0].Outputs = []*pb.OutputSpec{{Path: "own", Artifact: "own"}, {Path: "scratch", Artifact: "scratch"}}
-	if v := c.await(rita, c.submit(rita, done), isFinished); v.Job.State != pb.JobState_JOB_STATE_SUCCEEDED {
-		c.T.Fatalf("red's ordinary job did not succeed: %v", v.Job)
+	if v := c.waitForJobAs(rita, c.submitJob(rita, done), isFinished); v.Job.State != pb.JobState_JOB_STATE_SUCCEEDED {
+		c.T.Fatalf("red's ordinary job ended as %v, want SUCCEEDED", v.Job)
 	}
-	c.awaitLog(rita, c.submit(rita, c.job("own", "red", "echo ready; exec sleep 3600")), "ready")
-	wide := c.job("wide", "red", "true")
+	c.waitForLogAs(rita, c.submitJob(rita, c.shellJobSpec("own", "red", "echo ready; exec sleep 3600")), "ready")
+	wide := c.shellJobSpec("wide", "red", "true")
 	wide.Roles[0].Resources.Gpus = 2
-	c.await(rita, c.submit(rita, wide), func(v *pb.JobView) bool { return v.WaitingReason != "" })
+	c.waitForJobAs(rita, c.submitJob(rita, wide), func(v *pb.JobView) bool { return v.WaitingReason != "" })
 }
 
-// tryRequests calls every RPC and HTTP route as each user of red.
-func (c *cluster) tryRequests(blue *blueTeam, red []*user) {
+// checkRPCIsolation calls every RPC and HTTP route as each user of red.
+func (c *tenantCluster) checkRPCIsolation(blue *blueTeam, red []*loggedInUser) {
 	requests := ownRequests(c.Agents[0].Name)
 	var calls sync.WaitGroup
 	for _, u := range red {
 		slots := make(chan struct{}, maxConcurrentRequests)
 		for name, method := range allMethods() {
 			if requests[name] == nil {
-				if _, err := c.call(u, method, newMessage(method.Input())); status.Code(err) != codes.PermissionDenied && status.Code(err) != codes.Unimplemented {
-					c.T.Errorf("%s by %s: got %v, want a denial", name, u.name, err)
+				if _, err := c.callRPC(u, method, newMessage(method.Input())); status.Code(err) != codes.PermissionDenied && status.Code(err) != codes.Unimplemented {
+					c.T.Errorf("the RPC %s by %s returned %v, want PermissionDenied or Unimplemented", name, u.name, err)
 				}
 				continue
 			}
-			for _, req := range variants(requests[name], blue) {
+			for _, req := range withBlueIdentifiers(requests[name], blue) {
 				slots <- struct{}{}
 				calls.Go(func() {
 					defer func() { <-slots }()
-					text, _ := c.call(u, method, req)
+					text, _ := c.callRPC(u, method, req)
 					c.checkNoMarker(fmt.Sprintf("%s{%v} by %s", name, req, u.name), text+c.callOverHTTP(u, method, req))
 				})
 			}
 		}
-		c.tryExtraRoutes(u)
+		c.checkExtraRouteIsolation(u)
 	}
 	calls.Wait()
 	for name, req := range map[string]any{"GetJob": &pb.GetJobRequest{JobId: "work"}, "ReadLogs": &pb.ReadLogsRequest{JobId: "work"}, "ListJobs": &pb.ListJobsRequest{}} {
-		text, err := c.call(c.users["bea"], findMethod(name), req)
-		if overHTTP := c.callOverHTTP(c.users["bea"], findMethod(name), req.(proto.Message)); !strings.Contains(text, marker) || !strings.Contains(overHTTP, marker) {
-			c.T.Errorf("blue's own call of %s shows no marker: %v, %s", name, err, overHTTP)
+		text, err := c.callRPC(c.users["bea"], findMethod(name), req)
+		if overHTTP := c.callOverHTTP(c.users["bea"], findMethod(name), req.(proto.Message)); !strings.Contains(text, blueMarker) || !strings.Contains(overHTTP, blueMarker) {
+			c.T.Errorf("the RPC %s by blue lacks the marker, want it over both gRPC (error %v) and HTTP (body %s)", name, err, overHTTP)
 		}
 	}
 }
 
-// variants returns req, and copies of req in which one field has one of blue's values. Job specs
-// are left to tryJobFields.
-func variants(req proto.Message, blue *blueTeam) []proto.Message {
+// withBlueIdentifiers returns req, and copies of req in which one field has one of blue's values.
+// Job specs are left to checkJobFieldIsolation.
+func withBlueIdentifiers(req proto.Message, blue *blueTeam) []proto.Message {
 	out := []proto.Message{req}
 	var walk func(m protoreflect.Message, path []protoreflect.FieldDescriptor)
 	walk = func(m protoreflect.Message, path []protoreflect.FieldDescriptor) {
@@ -231,8 +231,8 @@ func newMessage(d protoreflect.MessageDescriptor) proto.Message {
 	return messageType.New().Interface()
 }
 
-// call makes an RPC, and returns the wire form of all responses followed by the error's text.
-func (c *cluster) call(u *user, method protoreflect.MethodDescriptor, req any) (string, error) {
+// callRPC makes an RPC, and returns the wire form of all responses followed by the error's text.
+func (c *tenantCluster) callRPC(u *loggedInUser, method protoreflect.MethodDescriptor, req any) (string, error) {
 	ctx, cancel := context.WithCancel(c.Ctx)
 	defer cancel()
 	stream, err := u.conn.NewStream(ctx, &grpc.StreamDesc{ClientStreams: true, ServerStreams: true}, fmt.Sprintf("/%s/%s", method.Parent().FullName(), method.Name()))
@@ -271,7 +271,7 @@ func httpRoute(method protoreflect.MethodDescriptor) (verb, path string, hasBody
 }
 
 // callOverHTTP sends req to the route of an RPC, if it has one, and returns the response's body.
-func (c *cluster) callOverHTTP(u *user, method protoreflect.MethodDescriptor, req proto.Message) string {
+func (c *tenantCluster) callOverHTTP(u *loggedInUser, method protoreflect.MethodDescriptor, req proto.Message) string {
 	verb, path, hasBody := httpRoute(method)
 	if path == "" {
 		return ""
@@ -291,21 +291,22 @@ func (c *cluster) callOverHTTP(u *user, method protoreflect.MethodDescriptor, re
 		}
 		path, body = path+"?"+query.Encode(), nil
 	}
-	return c.request(u, verb, path, string(body), slices.Contains(endlessRPCs, string(method.Name())))
+	return c.sendAPIRequest(u, verb, path, string(body), slices.Contains(endlessRPCs, string(method.Name())))
 }
 
-// request sends an HTTP request to the API. It returns the response's body, or only the first line.
-func (c *cluster) request(u *user, verb, path, body string, firstLine bool) string {
+// sendAPIRequest sends an HTTP request to the API. It returns the response's body, or only the
+// first line.
+func (c *tenantCluster) sendAPIRequest(u *loggedInUser, verb, path, body string, firstLine bool) string {
 	req, err := http.NewRequestWithContext(c.Ctx, verb, "https://"+c.Servers[0].Addr+path, strings.NewReader(body))
 	if err != nil {
-		c.T.Error(err)
+		c.T.Errorf("cannot create the request %s %s: %v", verb, path, err)
 		return ""
 	}
 	req.Header.Set("Authorization", "Bearer "+u.token)
 	req.Header.Set("Content-Type", "application/json")
 	resp, err := u.http.Do(req)
 	if err != nil {
-		c.T.Errorf("%s %s: %v", verb, path, err)
+		c.T.Errorf("%s %s failed with %v, want an HTTP response", verb, path, err)
 		return ""
 	}
 	defer resp.Body.Close()
@@ -317,23 +318,23 @@ func (c *cluster) request(u *user, verb, path, body string, firstLine bool) stri
 	return string(text)
 }
 
-// tryExtraRoutes requests the routes that have no RPC, and checks that the OpenAPI document has no
-// others.
-func (c *cluster) tryExtraRoutes(u *user) {
+// checkExtraRouteIsolation requests the routes that have no RPC, and checks that the OpenAPI
+// document has no others.
+func (c *tenantCluster) checkExtraRouteIsolation(u *loggedInUser) {
 	var document struct{ Paths map[string]any }
-	c.Must(json.Unmarshal([]byte(c.request(u, "GET", "/api/openapi.json", "", false)), &document))
+	c.Must(json.Unmarshal([]byte(c.sendAPIRequest(u, "GET", "/api/openapi.json", "", false)), &document))
 	for _, method := range allMethods() {
 		_, path, _ := httpRoute(method)
 		delete(document.Paths, path)
 	}
 	for route := range document.Paths {
 		if extraRoutes[route] == nil {
-			c.T.Errorf("add %s to extraRoutes", route)
+			c.T.Errorf("the OpenAPI route %s has no RPC and no test request; add it to extraRoutes", route)
 		}
 	}
 	for _, paths := range extraRoutes {
 		for _, path := range paths {
-			c.checkNoMarker(path+" by "+u.name, c.request(u, "GET", path, "", false))
+			c.checkNoMarker(path+" by "+u.name, c.sendAPIRequest(u, "GET", path, "", false))
 		}
 	}
 }

@@ -2,8 +2,8 @@
 //
 // Team blue puts a marker into everything that it owns. Team red's viewer, member and operator then
 // use every RPC, HTTP route and job field with blue's identifiers and paths. Red never sends the
-// marker, so a marker in any response is a leak. Red then plants a marker of its own wherever blue's
-// jobs could pick it up.
+// marker, so a marker in any response is a leak. Red then plants a marker of its own wherever
+// blue's jobs could pick it up.
 package tenants
 
 import (
@@ -13,7 +13,7 @@ import (
 	"llmos/test/rig"
 )
 
-const marker = "bluemarker"
+const blueMarker = "bluemarker"
 
 func skipUnlessSlowAndRoot(t *testing.T) {
 	if testing.Short() {
@@ -27,7 +27,7 @@ func skipUnlessSlowAndRoot(t *testing.T) {
 func TestTeamsCannotAccessEachOthersData(t *testing.T) {
 	skipUnlessSlowAndRoot(t)
 	t.Run("processes", func(t *testing.T) { testIsolation(t, clusterOptions{}) })
-	t.Run("without Landlock", func(t *testing.T) { testIsolation(t, clusterOptions{agentPrefix: withoutLandlock()}) })
+	t.Run("without Landlock", func(t *testing.T) { testIsolation(t, clusterOptions{agentPrefix: noLandlockPrefix()}) })
 	t.Run("docker", func(t *testing.T) {
 		if why := rig.EngineSkipReason("docker"); why != "" {
 			t.Skip(why)
@@ -48,22 +48,22 @@ func TestTeamsCannotAccessEachOthersData(t *testing.T) {
 
 func testIsolation(t *testing.T, o clusterOptions) {
 	c := startCluster(t, o)
-	blue := c.plantMarkers()
+	blue := c.createBlueObjects()
 	before := c.describeBlue(blue)
-	red := []*user{c.users["vera"], c.users["rita"], c.users["olga"]}
+	red := []*loggedInUser{c.users["vera"], c.users["rita"], c.users["olga"]}
 
 	c.startRedJobs()
-	c.tryModelName(blue)
-	c.tryMetrics()
-	c.tryJobFields(blue, red)
-	c.tryRequests(blue, red)
-	c.readAllOfRed()
+	c.checkModelNameIsolation(blue)
+	c.checkMetricsRequireToken()
+	c.checkJobFieldIsolation(blue, red)
+	c.checkRPCIsolation(blue, red)
+	c.checkRedDataHasNoMarker()
 
 	if after := c.describeBlue(blue); after != before {
-		t.Errorf("blue's objects changed:\n%s", firstDifference(before, after))
+		t.Errorf("blue's objects changed during red's requests, want no change:\n%s", firstDifference(before, after))
 	}
 	if o.image == "" {
-		c.tryAdapterName(blue)
-		c.testPlanting()
+		c.checkAdapterNameIsolation(blue)
+		c.checkRedCannotPoisonBlue()
 	}
 }

@@ -40,43 +40,43 @@ class Handler(http.server.BaseHTTPRequestHandler):
     do_POST = do_GET
 http.server.ThreadingHTTPServer(("127.0.0.1", int(os.environ["LLMOS_PORT_HTTP"])), Handler).serve_forever()`
 
-// serve deploys or updates a model server, and waits until it is ready.
-func (c *cluster) serve(u *user, name, queue, model string) {
+// deployModelService deploys or updates a model server, and waits until it is ready.
+func (c *tenantCluster) deployModelService(u *loggedInUser, name, queue, model string) {
 	file := filepath.Join(c.T.TempDir(), "service.yaml")
 	c.Must(os.WriteFile(file, fmt.Appendf(nil, "name: %s\nqueue: %s\nservice: {replicas: 1, models: [%s], health: /health}\nresources: {cpu: 0.01}\ncommand: [/usr/bin/python3, -c, %q]\n",
 		name, queue, model, modelScript), 0o644))
-	c.run(u, "serve", file)
+	c.mustRunCLI(u, "serve", file)
 }
 
-func (c *cluster) plantMarkers() *blueTeam {
+func (c *tenantCluster) createBlueObjects() *blueTeam {
 	bea := c.users["bea"]
-	c.serve(c.users["rita"], "older", "red", "other")
-	c.serve(bea, "chat", "blue", "assistant")
-	_, err := pb.NewSecretServiceClient(bea.conn).SetSecret(c.Ctx, &pb.SetSecretRequest{Queue: "blue", Name: "token", Value: []byte(marker)})
+	c.deployModelService(c.users["rita"], "older", "red", "other")
+	c.deployModelService(bea, "chat", "blue", "assistant")
+	_, err := pb.NewSecretServiceClient(bea.conn).SetSecret(c.Ctx, &pb.SetSecretRequest{Queue: "blue", Name: "token", Value: []byte(blueMarker)})
 	c.Must(err)
 	corpus := filepath.Join(c.T.TempDir(), "corpus")
 	c.Must(os.Mkdir(corpus, 0o755))
-	c.Must(os.WriteFile(filepath.Join(corpus, "file"), []byte(marker), 0o644))
-	c.run(bea, "data", "push", corpus, "corpus")
-	c.run(bea, "data", "push", corpus, marker+"-data")
+	c.Must(os.WriteFile(filepath.Join(corpus, "file"), []byte(blueMarker), 0o644))
+	c.mustRunCLI(bea, "data", "push", corpus, "corpus")
+	c.mustRunCLI(bea, "data", "push", corpus, blueMarker+"-data")
 
-	export := c.job("export", "blue", "echo "+marker+" | tee weights")
+	export := c.shellJobSpec("export", "blue", "echo "+blueMarker+" | tee weights")
 	export.Roles[0].Outputs = []*pb.OutputSpec{{Path: "weights", Artifact: "weights"}}
-	c.await(bea, c.submit(bea, export), isFinished)
+	c.waitForJobAs(bea, c.submitJob(bea, export), isFinished)
 	// Red never learns the name of this job, which makes red's GPU job wait.
-	hog := c.job(marker+"-job", "blue", "echo ready; exec sleep 3600")
+	hog := c.shellJobSpec(blueMarker+"-job", "blue", "echo ready; exec sleep 3600")
 	hog.Roles[0].Resources.Gpus = 1
-	c.awaitLog(bea, c.submit(bea, hog), "ready")
-	work := c.job("work", "blue", blueScript)
+	c.waitForLogAs(bea, c.submitJob(bea, hog), "ready")
+	work := c.shellJobSpec("work", "blue", blueScript)
 	work.Checkpoint = &pb.CheckpointSpec{MemoryEveryMs: 30_000}
 	role := work.Roles[0]
-	role.Env, role.Secrets = map[string]string{"VALUE": marker}, []*pb.SecretUse{{Name: "file", Secret: "token"}}
+	role.Env, role.Secrets = map[string]string{"VALUE": blueMarker}, []*pb.SecretUse{{Name: "file", Secret: "token"}}
 	role.Inputs = []*pb.InputSpec{{Artifact: &pb.ArtifactRef{Name: "corpus"}, Path: "corpus"}}
-	id := c.submit(bea, work)
-	log := c.awaitLog(bea, id, marker+" ready")
-	c.await(bea, id, func(v *pb.JobView) bool { return v.Job.SavedStep == 1 })
+	id := c.submitJob(bea, work)
+	log := c.waitForLogAs(bea, id, blueMarker+" ready")
+	c.waitForJobAs(bea, id, func(v *pb.JobView) bool { return v.Job.SavedStep == 1 })
 
-	key, err := bea.api.CreateAccessKey(c.Ctx, &pb.CreateAccessKeyRequest{Name: marker + "-key", Queue: "blue"})
+	key, err := bea.api.CreateAccessKey(c.Ctx, &pb.CreateAccessKeyRequest{Name: blueMarker + "-key", Queue: "blue"})
 	c.Must(err)
 	keyForAll, err := c.admin.CreateAccessKey(c.Ctx, &pb.CreateAccessKeyRequest{})
 	c.Must(err)
@@ -88,8 +88,8 @@ func (c *cluster) plantMarkers() *blueTeam {
 		if words := strings.Fields(line); len(words) == 3 && words[0] == "dir" && words[2] != "/tmp" { // a container's /tmp has no host path
 			blue.dirs[words[1]], err = filepath.EvalSymlinks(words[2])
 			c.Must(err)
-			if text, err := os.ReadFile(filepath.Join(words[2], "file")); !strings.Contains(string(text), marker) {
-				c.T.Fatalf("blue's %s directory has no marker: %v", words[1], err)
+			if text, err := os.ReadFile(filepath.Join(words[2], "file")); !strings.Contains(string(text), blueMarker) {
+				c.T.Fatalf("the file in blue's %s directory lacks the marker (error %v), want blue's job to have written it", words[1], err)
 			}
 		}
 	}
@@ -99,13 +99,13 @@ func (c *cluster) plantMarkers() *blueTeam {
 		blue.digests = append(blue.digests, a.Versions[0].ManifestSha256)
 	}
 	if len(blue.dirs) < 6 || len(blue.digests) != 3 {
-		c.T.Fatalf("blue has the directories %v and %d artifacts", blue.dirs, len(blue.digests))
+		c.T.Fatalf("blue has the directories %v and %d artifacts, want at least 6 directories and 3 artifacts", blue.dirs, len(blue.digests))
 	}
 	return blue
 }
 
 // describeBlue returns the state of blue's objects and files, with one line for each.
-func (c *cluster) describeBlue(blue *blueTeam) string {
+func (c *tenantCluster) describeBlue(blue *blueTeam) string {
 	bea := c.users["bea"]
 	var lines []string
 	add := func(values ...any) { lines = append(lines, fmt.Sprint(values...)) }
@@ -161,8 +161,9 @@ func firstDifference(before, after string) string {
 	return "before: " + was[i] + "\nafter:  " + now[i]
 }
 
-// send makes an HTTP request with a bearer token, and returns the response's status and body.
-func (c *cluster) send(method, url, token, body string) (int, string) {
+// sendHTTPRequest makes an HTTP request with a bearer token, and returns the response's status and
+// body.
+func (c *tenantCluster) sendHTTPRequest(method, url, token, body string) (int, string) {
 	req, err := http.NewRequestWithContext(c.Ctx, method, url, strings.NewReader(body))
 	c.Must(err)
 	req.Close = true
@@ -175,29 +176,30 @@ func (c *cluster) send(method, url, token, body string) (int, string) {
 	return resp.StatusCode, string(text)
 }
 
-// tryModelName gives red's older service the name of blue's model, and then sends a marked prompt.
-func (c *cluster) tryModelName(blue *blueTeam) {
-	c.serve(c.users["rita"], "older", "red", "assistant")
+// checkModelNameIsolation gives red's older service the name of blue's model, and then sends a
+// marked prompt.
+func (c *tenantCluster) checkModelNameIsolation(blue *blueTeam) {
+	c.deployModelService(c.users["rita"], "older", "red", "assistant")
 	own, err := c.users["olga"].api.CreateAccessKey(c.Ctx, &pb.CreateAccessKeyRequest{Queue: "red"})
 	c.Must(err)
 	url := "http://" + c.gateway + "/v1/chat/completions"
-	for _, request := range [][2]string{{own.Key, "red prompt"}, {blue.keyForAll, marker + " prompt"}} { // The first request proves that the gateway has received red's update.
-		if status, text := c.send("POST", url, request[0], `{"model": "assistant", "prompt": "`+request[1]+`"}`); status != http.StatusOK {
-			c.T.Fatalf("the gateway returns %d: %s", status, text)
+	for _, request := range [][2]string{{own.Key, "red prompt"}, {blue.keyForAll, blueMarker + " prompt"}} { // The first request proves that the gateway has received red's update.
+		if status, text := c.sendHTTPRequest("POST", url, request[0], `{"model": "assistant", "prompt": "`+request[1]+`"}`); status != http.StatusOK {
+			c.T.Fatalf("POST /v1/chat/completions returned %d %s, want 200", status, text)
 		}
 	}
-	c.awaitLog(c.users["bea"], "chat-1_0", marker+" prompt")
-	c.checkNoMarker("red's service", c.awaitLog(c.users["rita"], "older-1_0", "red prompt"))
-	if status, _ := c.send("GET", "http://"+c.gateway+"/services/chat/", own.Key, ""); status != http.StatusNotFound {
-		c.T.Errorf("with red's key, blue's service returns %d", status)
+	c.waitForLogAs(c.users["bea"], "chat-1_0", blueMarker+" prompt")
+	c.checkNoMarker("red's service", c.waitForLogAs(c.users["rita"], "older-1_0", "red prompt"))
+	if status, _ := c.sendHTTPRequest("GET", "http://"+c.gateway+"/services/chat/", own.Key, ""); status != http.StatusNotFound {
+		c.T.Errorf("GET /services/chat/ of blue with red's key returned %d, want 404", status)
 	}
 }
 
-func (c *cluster) tryMetrics() {
+func (c *tenantCluster) checkMetricsRequireToken() {
 	url := "http://" + c.metrics + "/metrics"
-	if status, text := c.send("GET", url, metricsToken, ""); !strings.Contains(text, marker) {
-		c.T.Errorf("with the right token, the metrics do not name blue's job (status %d)", status)
+	if status, text := c.sendHTTPRequest("GET", url, metricsToken, ""); !strings.Contains(text, blueMarker) {
+		c.T.Errorf("GET /metrics with the right token returned status %d without the marker, want blue's job listed", status)
 	}
-	_, text := c.send("GET", url, c.users["olga"].token, "")
+	_, text := c.sendHTTPRequest("GET", url, c.users["olga"].token, "")
 	c.checkNoMarker("the metrics endpoint", text)
 }
