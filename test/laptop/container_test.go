@@ -23,12 +23,12 @@ func TestUploadedCodeRunsInContainer(t *testing.T) {
 			t.Error(err)
 		}
 	})
-	l := start(t, 1, "--engine", engine.Socket)
-	l.write("main.sh", "echo written in a container > result.txt\n")
+	l := startLaptop(t, 1, "--engine", engine.Socket)
+	l.writeProjectFiles("main.sh", "echo written in a container > result.txt\n")
 	// The second image sets its own working directory.
 	for name, image := range map[string]string{"plain": rig.EngineImage, "custom": rig.EngineCustomImage} {
-		l.llmos("run", "--follow", "--name", name, "--image", image, "--code", "upload", "--", "sh", "main.sh").expect(0)
-		l.llmos("pull", name, name).expect(0)
-		l.run("", "cat", name+"/result.txt").expect(0, "written in a container")
+		l.runCLI("run", "--follow", "--name", name, "--image", image, "--code", "upload", "--", "sh", "main.sh").checkOutput(0)
+		l.runCLI("pull", name, name).checkOutput(0)
+		l.runProgram("", "cat", name+"/result.txt").checkOutput(0, "written in a container")
 	}
 }

@@ -25,16 +25,16 @@ type laptop struct {
 	env []string // additional variables of the CLI
 }
 
-// start starts a cluster. If the test runs as root, tasks run as nobody.
-func start(t *testing.T, agents int, agentArgs ...string) *laptop {
+// startLaptop starts a cluster. If the test runs as root, tasks run as nobody.
+func startLaptop(t *testing.T, agents int, agentArgs ...string) *laptop {
 	t.Helper()
-	return startWithPrefix(t, nil, agents, agentArgs...)
+	return startLaptopWithPrefix(t, nil, agents, agentArgs...)
 }
 
-// startWithPrefix is like start, and runs each agent with the command prefix.
-func startWithPrefix(t *testing.T, prefix []string, agents int, agentArgs ...string) *laptop {
+// startLaptopWithPrefix is like startLaptop, and runs each agent with the command prefix.
+func startLaptopWithPrefix(t *testing.T, prefix []string, agents int, agentArgs ...string) *laptop {
 	t.Helper()
-	cfg := rig.Config{Dir: publicDir(t), Servers: 1, Agents: agents, Timing: "fast", NoSharedDir: true, CopyBinaries: os.Geteuid() == 0, AgentPrefix: prefix}
+	cfg := rig.Config{Dir: publicTempDir(t), Servers: 1, Agents: agents, Timing: "fast", NoSharedDir: true, CopyBinaries: os.Geteuid() == 0, AgentPrefix: prefix}
 	if os.Geteuid() == 0 {
 		agentArgs = append(agentArgs, "--user", "nobody")
 	}
@@ -42,11 +42,11 @@ func startWithPrefix(t *testing.T, prefix []string, agents int, agentArgs ...str
 	c := fixture.Start(t, cfg)
 	// The CLI takes the path of its working directory from PWD. For an agent, this path exists too,
 	// but has other content.
-	return &laptop{Cluster: c, dir: publicDir(t), env: []string{"PWD=/proc/self/cwd"}}
+	return &laptop{Cluster: c, dir: publicTempDir(t), env: []string{"PWD=/proc/self/cwd"}}
 }
 
-// publicDir returns a temporary directory that every user can read.
-func publicDir(t *testing.T) string {
+// publicTempDir returns a temporary directory that every user can read.
+func publicTempDir(t *testing.T) string {
 	t.Helper()
 	dir, err := os.MkdirTemp("", "laptop")
 	if err = errors.Join(err, os.Chmod(dir, 0o755)); err != nil {
@@ -56,8 +56,8 @@ func publicDir(t *testing.T) string {
 	return dir
 }
 
-// write creates files in the project from pairs of a name and a content.
-func (l *laptop) write(pairs ...string) {
+// writeProjectFiles creates files in the project from pairs of a name and a content.
+func (l *laptop) writeProjectFiles(pairs ...string) {
 	l.T.Helper()
 	writeFiles(l.T, l.dir, pairs...)
 }
@@ -73,15 +73,15 @@ func writeFiles(t testing.TB, dir string, pairs ...string) {
 	}
 }
 
-type result struct {
+type commandResult struct {
 	t              testing.TB
 	command        string
 	stdout, stderr string
 	code           int
 }
 
-// run runs a program in the project directory.
-func (l *laptop) run(stdin, program string, args ...string) result {
+// runProgram runs a program in the project directory.
+func (l *laptop) runProgram(stdin, program string, args ...string) commandResult {
 	l.T.Helper()
 	cmd := exec.CommandContext(l.Ctx, program, args...)
 	var stdout, stderr bytes.Buffer
@@ -90,24 +90,24 @@ func (l *laptop) run(stdin, program string, args ...string) result {
 	if err := cmd.Run(); cmd.ProcessState == nil {
 		l.T.Fatal(err)
 	}
-	return result{l.T, filepath.Base(program) + " " + strings.Join(args, " "), stdout.String(), stderr.String(), cmd.ProcessState.ExitCode()}
+	return commandResult{l.T, filepath.Base(program) + " " + strings.Join(args, " "), stdout.String(), stderr.String(), cmd.ProcessState.ExitCode()}
 }
 
-func (l *laptop) llmos(args ...string) result {
+func (l *laptop) runCLI(args ...string) commandResult {
 	l.T.Helper()
-	return l.run("", l.LLMOS(), args...)
+	return l.runProgram("", l.LLMOS(), args...)
 }
 
-// expect checks the exit code, and that the output contains each text. A text that starts with "!"
-// must be absent.
-func (r result) expect(code int, texts ...string) result {
+// checkOutput checks the exit code, and that the output contains each text. A text that starts with
+// "!" must be absent.
+func (r commandResult) checkOutput(code int, texts ...string) commandResult {
 	r.t.Helper()
 	if r.code != code {
-		r.t.Fatalf("%s: exit code %d, want %d\n%s%s", r.command, r.code, code, r.stdout, r.stderr)
+		r.t.Fatalf("%s exited with code %d, want %d; output:\n%s%s", r.command, r.code, code, r.stdout, r.stderr)
 	}
 	for _, text := range texts {
 		if want, absent := strings.CutPrefix(text, "!"); strings.Contains(r.stdout+r.stderr, want) == absent {
-			r.t.Errorf("%s: the output does not match %q:\n%s%s", r.command, text, r.stdout, r.stderr)
+			r.t.Errorf("the output of %s contains %q: %t, want %t; output:\n%s%s", r.command, want, absent, !absent, r.stdout, r.stderr)
 		}
 	}
 	return r
@@ -126,7 +126,7 @@ const (
 	indexPassword = "correct-horse-battery"
 )
 
-func startIndex(t *testing.T, beforeDownload func(int32, *http.Request)) *packageIndex {
+func startPackageIndex(t *testing.T, beforeDownload func(int32, *http.Request)) *packageIndex {
 	t.Helper()
 	if testing.Short() {
 		t.Skip("creating a virtual environment takes several seconds")
@@ -161,10 +161,10 @@ func startIndex(t *testing.T, beforeDownload func(int32, *http.Request)) *packag
 	return x
 }
 
-// useIndex stores the index's URL as a secret, and returns the flag that passes the secret to a
-// job.
-func (l *laptop) useIndex(x *packageIndex) string {
+// storeIndexSecret stores the index's URL as a secret, and returns the flag that passes the secret
+// to a job.
+func (l *laptop) storeIndexSecret(x *packageIndex) string {
 	l.T.Helper()
-	l.run(x.url, l.LLMOS(), "secret", "set", "default/index").expect(0)
+	l.runProgram(x.url, l.LLMOS(), "secret", "set", "default/index").checkOutput(0)
 	return "--secret=PIP_INDEX_URL=index:env"
 }

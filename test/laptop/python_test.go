@@ -49,11 +49,11 @@ func installUV(t *testing.T) string {
 	if _, statErr := os.Stat(uv); errors.Join(err, statErr) != nil {
 		t.Skip("uv is not installed; make test-all installs it")
 	}
-	tools := publicDir(t)
+	tools := publicTempDir(t)
 	// Another process copies the file, so that no child of this process inherits it while it is
 	// open for writing.
 	if out, err := exec.Command("install", "-m", "755", uv, tools).CombinedOutput(); err != nil {
-		t.Fatalf("%v: %s", err, out)
+		t.Fatalf("cannot copy uv to a public directory: %v: %s", err, out)
 	}
 	return tools
 }
@@ -67,12 +67,12 @@ type pythonLaptop struct {
 	flags []string // for llmos run
 }
 
-func startPython(t *testing.T, agentPrefix ...string) *pythonLaptop {
+func startPythonLaptop(t *testing.T, agentPrefix ...string) *pythonLaptop {
 	t.Helper()
-	startIndex(t, nil) // skips the test if Python is unusable
+	startPackageIndex(t, nil) // skips the test if Python is unusable
 	p := &pythonLaptop{tools: installUV(t)}
-	p.laptop = startWithPrefix(t, agentPrefix, 1)
-	indexDir := publicDir(t)
+	p.laptop = startLaptopWithPrefix(t, agentPrefix, 1)
+	indexDir := publicTempDir(t)
 	for name, versions := range map[string]string{"a": "1 2 3 4rc1", "b": "1 2 3", "c": "1 2 3", "d": "1 2 3"} {
 		page := "<!DOCTYPE html>"
 		for version := range strings.FieldsSeq(versions) {
@@ -89,18 +89,18 @@ func startPython(t *testing.T, agentPrefix ...string) *pythonLaptop {
 	return p
 }
 
-// submit runs a job and returns its output.
-func (p *pythonLaptop) submit(args ...string) result {
+// runJob runs a job and returns its output.
+func (p *pythonLaptop) runJob(args ...string) commandResult {
 	p.T.Helper()
-	return p.llmos(slices.Concat(p.flags, args)...)
+	return p.runCLI(slices.Concat(p.flags, args)...)
 }
 
-// listPackages is a Python program that prints the installed packages.
-const listPackages = `import importlib.metadata as m; print("installed:", *sorted({d.name + "==" + d.version for d in m.distributions()}), end=";\n")`
+// listPackagesScript is a Python program that prints the installed packages.
+const listPackagesScript = `import importlib.metadata as m; print("installed:", *sorted({d.name + "==" + d.version for d in m.distributions()}), end=";\n")`
 
-// backend is a build backend. The package's dependencies are in deps.list, and its module is in
-// src. A build adds the module _built to the sources, as a compiled extension would.
-const backend = `import os, tomllib, zipfile
+// buildBackendScript is a build backend. The package's dependencies are in deps.list, and its
+// module is in src. A build adds the module _built to the sources, as a compiled extension would.
+const buildBackendScript = `import os, tomllib, zipfile
 def build(directory, editable):
     name = tomllib.load(open("pyproject.toml", "rb"))["project"]["name"]
     info, wheel = f"{name}-1.dist-info/", f"{name}-1-py3-none-any.whl"
@@ -119,12 +119,12 @@ def build_wheel(directory, *_, **__): return build(directory, False)
 def build_editable(directory, *_, **__): return build(directory, True)
 `
 
-// writePackage creates a package that uses backend in the directory dir.
+// writePackage creates a package that uses buildBackendScript in the directory dir.
 func (p *pythonLaptop) writePackage(dir, name, dependencies string) {
 	p.T.Helper()
 	if exec.Command("/usr/bin/python3", "-c", "import tomllib").Run() != nil {
 		p.T.Skip("the test's build backend needs Python 3.11")
 	}
-	p.write(dir+"/pyproject.toml", "[build-system]\nrequires = []\nbuild-backend = 'backend'\nbackend-path = ['.']\n[project]\nname = '"+name+"'\nversion = '1'\ndynamic = ['dependencies']\n",
-		dir+"/backend.py", backend, dir+"/deps.list", dependencies, dir+"/src/"+name+".py", "VALUE = 'first'\n")
+	p.writeProjectFiles(dir+"/pyproject.toml", "[build-system]\nrequires = []\nbuild-backend = 'backend'\nbackend-path = ['.']\n[project]\nname = '"+name+"'\nversion = '1'\ndynamic = ['dependencies']\n",
+		dir+"/backend.py", buildBackendScript, dir+"/deps.list", dependencies, dir+"/src/"+name+".py", "VALUE = 'first'\n")
 }

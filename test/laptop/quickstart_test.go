@@ -23,9 +23,10 @@ import (
 
 const bridgeIP = "10.77.0.1"
 
-// hideOtherHosts is a shell script that replaces the directory $1 with an empty one that contains
-// only the program and the data directory of host $2. It then runs the remaining arguments.
-const hideOtherHosts = `set -e; dir=$1 name=$2; shift 2
+// hideOtherHostsScript is a shell script that replaces the directory $1 with an empty one that
+// contains only the program and the data directory of host $2. It then runs the remaining
+// arguments.
+const hideOtherHostsScript = `set -e; dir=$1 name=$2; shift 2
 mkdir -p "$dir/$name"; cd "$dir"
 mount -t tmpfs -o mode=755 tmpfs "$dir"
 mkdir "$dir/$name"; mount -c --bind "$name" "$dir/$name"
@@ -65,9 +66,9 @@ func TestLaptopQuickstartFineTunesModel(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	dir := publicDir(t)
+	dir := publicTempDir(t)
 	onHost := func(name string) []string {
-		return append(wires.CommandPrefix(name), "unshare", "--mount", "sh", "-c", hideOtherHosts, "sh", dir, name)
+		return append(wires.CommandPrefix(name), "unshare", "--mount", "sh", "-c", hideOtherHostsScript, "sh", dir, name)
 	}
 	c := fixture.StartWithTimeout(t, rig.Config{
 		Dir: dir, Servers: 1, Agents: 2, Devices: "1xH100-80GB", NoSharedDir: true, CopyBinaries: true,
@@ -87,10 +88,10 @@ func TestLaptopQuickstartFineTunesModel(t *testing.T) {
 
 	home := filepath.Join(dir, "laptop")
 	l := &laptop{Cluster: c, dir: dir}
-	l.write("laptop/me.token", token, "laptop.llmos", "")
+	l.writeProjectFiles("laptop/me.token", token, "laptop.llmos", "")
 	script := strings.ReplaceAll(quickstartScript(t), "10.0.0.1", ips["server1"])
 	argv := append(onHost("laptop"), "env", "-i", "HOME="+home, "PATH="+bin+":/usr/bin:/bin", "bash", "-ec", "cd\n"+script)
-	out := l.run("", argv[0], argv[1:]...).expect(0, "model.safetensors", "tokenizer.json")
+	out := l.runProgram("", argv[0], argv[1:]...).checkOutput(0, "model.safetensors", "tokenizer.json")
 	t.Logf("%s%s", out.stderr, out.stdout)
 
 	for _, agent := range c.Agents {
@@ -107,7 +108,7 @@ func TestLaptopQuickstartFineTunesModel(t *testing.T) {
 		t.Errorf("the weights were downloaded %d times, want 1", n)
 	}
 	if info, err := os.Stat(filepath.Join(home, "result/tuned/model.safetensors")); err != nil || info.Size() < 4*134e6 {
-		t.Errorf("the laptop does not have all 134 million weights: %v, %v", info, err)
+		t.Errorf("Stat() of the pulled model = %v, %v; want a file with all 134 million weights", info, err)
 	}
 }
 
@@ -152,8 +153,8 @@ mkdir -p /etc/uv
 printf 'no-index = true\nfind-links = ["http://%s/"]\n' "$2" > /etc/uv/uv.toml
 mount -t tmpfs -o mode=755 tmpfs /usr/local/bin
 cp "$LLMOS_TEST_UV/bin/uv" /usr/local/bin`
-	if out, err := exec.Command("sh", "-ec", setup, "sh", publicDir(t), listener.Addr().String()).CombinedOutput(); err != nil {
-		t.Fatalf("%v\n%s", err, out)
+	if out, err := exec.Command("sh", "-ec", setup, "sh", publicTempDir(t), listener.Addr().String()).CombinedOutput(); err != nil {
+		t.Fatalf("cannot set up the package mirror's mounts: %v\n%s", err, out)
 	}
 	return hub
 }
