@@ -11,15 +11,15 @@ import (
 // pythonEnv names the Python interpreter that has the frameworks.
 const pythonEnv = "LLMOS_TEST_SAVERS_PYTHON"
 
-// cluster is a cluster whose agents have no shared directory.
-type cluster struct {
+// testCluster is a cluster whose agents have no shared directory.
+type testCluster struct {
 	*fixture.Cluster
 }
 
 // startCluster starts a cluster, or skips the test if the frameworks are not installed.
-func startCluster(t *testing.T, agents int) *cluster {
+func startCluster(t *testing.T, agents int) *testCluster {
 	if os.Getenv(pythonEnv) == "" {
 		t.Skip("make e2e-checkpoints installs the frameworks and runs this test")
 	}
-	return &cluster{fixture.Start(t, rig.Config{Servers: 1, Agents: agents, Devices: "none", Timing: "fast", NoSharedDir: true})}
+	return &testCluster{fixture.Start(t, rig.Config{Servers: 1, Agents: agents, Devices: "none", Timing: "fast", NoSharedDir: true})}
 }

@@ -14,7 +14,7 @@ import (
 	"llmos/test/wait"
 )
 
-const jobFile = `name: %s
+const jobFileTemplate = `name: %s
 command: [%q, %q]
 count: %d
 spread: node
@@ -31,28 +31,28 @@ env:
 %s
 `
 
-// job is a job that runs a saver's script. The test and testdata/harness.py communicate through the
-// files in controlDir.
-type job struct {
-	*cluster
-	saver
+// trainingJob is a job that runs a training script. The test and testdata/harness.py communicate
+// through the files in controlDir.
+type trainingJob struct {
+	*testCluster
+	trainingScript
 	name       string
 	controlDir string
 	kill       string           // selects the save in which the script kills a rank; empty for none
 	pauses     map[int]*os.File // locked files, by step
 }
 
-func (c *cluster) newJob(name string, s saver) *job {
-	return &job{cluster: c, saver: s, name: name, controlDir: c.T.TempDir(), pauses: map[int]*os.File{}}
+func (c *testCluster) newJob(name string, s trainingScript) *trainingJob {
+	return &trainingJob{testCluster: c, trainingScript: s, name: name, controlDir: c.T.TempDir(), pauses: map[int]*os.File{}}
 }
 
-// submit submits the job with additional job-file fields and flags of `llmos run`.
-func (j *job) submit(fields string, flags ...string) {
+// submitJob submits the job with additional job-file fields and flags of `llmos run`.
+func (j *trainingJob) submitJob(fields string, flags ...string) {
 	j.T.Helper()
 	script, err := filepath.Abs(filepath.Join("testdata", j.script))
 	j.Must(err)
 	path := filepath.Join(j.controlDir, "job.yaml")
-	text := fmt.Sprintf(jobFile, j.name, os.Getenv(pythonEnv), script, j.ranks, j.controlDir, j.kill, fields)
+	text := fmt.Sprintf(jobFileTemplate, j.name, os.Getenv(pythonEnv), script, j.ranks, j.controlDir, j.kill, fields)
 	j.Must(os.WriteFile(path, []byte(text), 0o644))
 	_, err = j.Run(j.Ctx, slices.Concat([]string{"run"}, flags, []string{path})...)
 	j.Must(err)
@@ -60,7 +60,7 @@ func (j *job) submit(fields string, flags ...string) {
 }
 
 // logDiagnostics logs the job's state and output if the test has failed.
-func (j *job) logDiagnostics() {
+func (j *trainingJob) logDiagnostics() {
 	if !j.T.Failed() {
 		return
 	}
@@ -70,8 +70,8 @@ func (j *job) logDiagnostics() {
 	}
 }
 
-// pauseAt makes every rank block after the given step until continueFrom is called.
-func (j *job) pauseAt(step int) {
+// pauseAtStep makes every rank block after the given step until resumeFromStep is called.
+func (j *trainingJob) pauseAtStep(step int) {
 	lock, err := os.Create(filepath.Join(j.controlDir, fmt.Sprintf("pause-%d", step)))
 	j.Must(err)
 	j.T.Cleanup(func() { lock.Close() })
@@ -79,12 +79,12 @@ func (j *job) pauseAt(step int) {
 	j.pauses[step] = lock
 }
 
-func (j *job) continueFrom(step int) {
+func (j *trainingJob) resumeFromStep(step int) {
 	j.Must(syscall.Flock(int(j.pauses[step].Fd()), syscall.LOCK_UN))
 }
 
-// waitFor polls the job until check returns nil. It fails the test if the job ends first.
-func (j *job) waitFor(check func(*pb.JobView) error) {
+// waitForJobView polls the job until check returns nil. It fails the test if the job ends first.
+func (j *trainingJob) waitForJobView(check func(*pb.JobView) error) {
 	j.T.Helper()
 	wait.NoError(j.T, func() error {
 		view, err := j.API.GetJob(j.Ctx, &pb.GetJobRequest{JobId: j.name})
@@ -99,9 +99,9 @@ func (j *job) waitFor(check func(*pb.JobView) error) {
 	})
 }
 
-func (j *job) waitForSuccess() {
+func (j *trainingJob) waitForSuccess() {
 	j.T.Helper()
-	j.waitFor(func(view *pb.JobView) error {
+	j.waitForJobView(func(view *pb.JobView) error {
 		if view.Job.State != pb.JobState_JOB_STATE_SUCCEEDED {
 			return fmt.Errorf("GetJob() returned state %v, want %v", view.Job.State, pb.JobState_JOB_STATE_SUCCEEDED)
 		}
@@ -111,14 +111,14 @@ func (j *job) waitForSuccess() {
 
 // waitForSave waits until all ranks of an attempt have paused after the save of a step, and llmos
 // has that save on two nodes.
-func (j *job) waitForSave(attempt uint64, step int) {
+func (j *trainingJob) waitForSave(attempt uint64, step int) {
 	j.T.Helper()
-	j.waitFor(func(*pb.JobView) error {
-		records := j.records()
+	j.waitForJobView(func(*pb.JobView) error {
+		records := j.readRecords()
 		for rank := range j.ranks {
-			want := record{Attempt: attempt, Rank: rank, Name: stepRecord, Value: strconv.Itoa(step + saveSteps/2)}
+			want := reportRecord{Attempt: attempt, Rank: rank, Name: stepRecord, Value: strconv.Itoa(step + saveSteps/2)}
 			if !slices.Contains(records, want) {
-				return fmt.Errorf("the script reported the starts %+v, want the record %+v", j.starts(), want)
+				return fmt.Errorf("the script reported the starts %+v, want the record %+v", j.startRecords(), want)
 			}
 		}
 		return j.checkReplicated(attempt, step)
@@ -127,7 +127,7 @@ func (j *job) waitForSave(attempt uint64, step int) {
 
 // checkReplicated returns an error unless the job's newest checkpoint is the given save, and two
 // nodes store each of its parts.
-func (j *job) checkReplicated(attempt uint64, step int) error {
+func (j *trainingJob) checkReplicated(attempt uint64, step int) error {
 	label := step
 	if j.label != nil {
 		label = j.label(step)
@@ -152,8 +152,8 @@ func (j *job) checkReplicated(attempt uint64, step int) error {
 	return nil
 }
 
-// agentOf returns the agent that runs a rank of the current attempt.
-func (j *job) agentOf(rank int) *rig.Process {
+// agentOfRank returns the agent that runs a rank of the current attempt.
+func (j *trainingJob) agentOfRank(rank int) *rig.Process {
 	j.T.Helper()
 	view, err := j.API.GetJob(j.Ctx, &pb.GetJobRequest{JobId: j.name})
 	j.Must(err)

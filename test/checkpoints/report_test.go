@@ -16,51 +16,51 @@ const (
 	stepRecord  = "step"  // the value is the step that the rank has just taken
 )
 
-// record is a line that testdata/harness.py appends to the report file.
-type record struct {
+// reportRecord is a line that testdata/harness.py appends to the report file.
+type reportRecord struct {
 	Attempt uint64
 	Rank    int
 	Name    string
 	Value   string
 }
 
-// records returns the records that the job has reported so far.
-func (j *job) records() []record {
+// readRecords returns the records that the job has reported so far.
+func (j *trainingJob) readRecords() []reportRecord {
 	text, err := os.ReadFile(filepath.Join(j.controlDir, "report"))
 	if os.IsNotExist(err) {
 		return nil
 	}
 	j.Must(err)
-	var records []record
+	var records []reportRecord
 	for line := range strings.Lines(string(text)) {
 		if !strings.HasSuffix(line, "\n") { // a rank is still writing the line
 			break
 		}
-		var r record
+		var r reportRecord
 		j.Must(json.Unmarshal([]byte(line), &r))
 		records = append(records, r)
 	}
 	return records
 }
 
-// starts returns the start records, sorted by attempt and rank.
-func (j *job) starts() []record {
-	starts := slices.DeleteFunc(j.records(), func(r record) bool { return r.Name != startRecord })
-	slices.SortFunc(starts, func(a, b record) int {
+// startRecords returns the start records, sorted by attempt and rank.
+func (j *trainingJob) startRecords() []reportRecord {
+	starts := slices.DeleteFunc(j.readRecords(), func(r reportRecord) bool { return r.Name != startRecord })
+	slices.SortFunc(starts, func(a, b reportRecord) int {
 		return cmp.Or(cmp.Compare(a.Attempt, b.Attempt), cmp.Compare(a.Rank, b.Rank))
 	})
 	return starts
 }
 
-// results returns the result records in the order in which the ranks reported them.
-func (j *job) results() []record {
-	return slices.DeleteFunc(j.records(), func(r record) bool { return r.Name == startRecord || r.Name == stepRecord })
+// resultRecords returns the result records in the order in which the ranks reported them.
+func (j *trainingJob) resultRecords() []reportRecord {
+	return slices.DeleteFunc(j.readRecords(), func(r reportRecord) bool { return r.Name == startRecord || r.Name == stepRecord })
 }
 
-// result returns the value that a rank last reported under name.
-func (j *job) result(rank int, name string) string {
+// lastResult returns the value that a rank last reported under name.
+func (j *trainingJob) lastResult(rank int, name string) string {
 	j.T.Helper()
-	for _, r := range slices.Backward(j.results()) {
+	for _, r := range slices.Backward(j.resultRecords()) {
 		if r.Rank == rank && r.Name == name {
 			return r.Value
 		}
@@ -69,34 +69,34 @@ func (j *job) result(rank int, name string) string {
 	return ""
 }
 
-func (j *job) checkResult(rank int, name, want string) {
+func (j *trainingJob) checkResult(rank int, name, want string) {
 	j.T.Helper()
-	if got := j.result(rank, name); got != want {
+	if got := j.lastResult(rank, name); got != want {
 		j.T.Errorf("rank %d of job %s reported %s = %s, want %s", rank, j.name, name, got, want)
 	}
 }
 
 // checkStarts checks that the job had one attempt for each of the steps, and that all ranks of the
 // attempt started from that step.
-func (j *job) checkStarts(steps ...int) {
+func (j *trainingJob) checkStarts(steps ...int) {
 	j.T.Helper()
-	var want []record
+	var want []reportRecord
 	for i, step := range steps {
 		for rank := range j.ranks {
-			want = append(want, record{Attempt: uint64(i + 1), Rank: rank, Name: startRecord, Value: strconv.Itoa(step)})
+			want = append(want, reportRecord{Attempt: uint64(i + 1), Rank: rank, Name: startRecord, Value: strconv.Itoa(step)})
 		}
 	}
-	if got := j.starts(); !slices.Equal(got, want) {
+	if got := j.startRecords(); !slices.Equal(got, want) {
 		j.T.Errorf("job %s reported the starts %+v, want %+v", j.name, got, want)
 	}
 }
 
 // checkLastSteps checks the last step that the victim took in each attempt, which shows where the
 // faults struck.
-func (j *job) checkLastSteps(want ...int) {
+func (j *trainingJob) checkLastSteps(want ...int) {
 	j.T.Helper()
 	last := map[uint64]int{}
-	for _, r := range j.records() {
+	for _, r := range j.readRecords() {
 		if r.Rank == j.victim && r.Name == stepRecord {
 			step, err := strconv.Atoi(r.Value)
 			j.Must(err)
@@ -112,14 +112,14 @@ func (j *job) checkLastSteps(want ...int) {
 
 // checkSameResults checks that the job reported every result of the reference job, and that no
 // attempt reported a different value. It stops at the first difference, which causes the others.
-func (j *job) checkSameResults(reference *job) {
+func (j *trainingJob) checkSameResults(reference *trainingJob) {
 	j.T.Helper()
-	for _, got := range j.results() {
-		if want := reference.result(got.Rank, got.Name); got.Value != want {
+	for _, got := range j.resultRecords() {
+		if want := reference.lastResult(got.Rank, got.Name); got.Value != want {
 			j.T.Fatalf("rank %d of attempt %d reported %s = %s, want %s as in job %s", got.Rank, got.Attempt, got.Name, got.Value, want, reference.name)
 		}
 	}
-	for _, want := range reference.results() {
+	for _, want := range reference.resultRecords() {
 		j.checkResult(want.Rank, want.Name, want.Value)
 	}
 }
