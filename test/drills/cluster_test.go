@@ -13,18 +13,18 @@ import (
 	"llmos/test/rig"
 )
 
-// programsEnv names the directory with the outside programs.
+// programsEnv names the directory with the third-party programs.
 const programsEnv = "LLMOS_TEST_DRILL_PROGRAMS"
 
-// program returns the path of an outside program, or skips the test.
-func program(t *testing.T, name string) string {
+// programPathOrSkip returns the path of a third-party program, or skips the test.
+func programPathOrSkip(t *testing.T, name string) string {
 	if os.Getenv(programsEnv) == "" {
 		t.Skip("make e2e-drills installs the programs and runs this test")
 	}
 	return filepath.Join(os.Getenv(programsEnv), name)
 }
 
-func must(t *testing.T, err error) {
+func mustSucceed(t *testing.T, err error) {
 	t.Helper()
 	if err != nil {
 		t.Fatal(err)
@@ -33,16 +33,16 @@ func must(t *testing.T, err error) {
 
 func freePort(t *testing.T) string {
 	port, err := rig.FreePort()
-	must(t, err)
+	mustSucceed(t, err)
 	return strconv.Itoa(port)
 }
 
-// background runs a program until the test ends, and logs its output if the test fails.
-func background(t *testing.T, name string, args ...string) {
+// startBackgroundProgram runs a program until the test ends, and logs its output if the test fails.
+func startBackgroundProgram(t *testing.T, name string, args ...string) {
 	cmd := exec.Command(name, args...)
 	var output strings.Builder
 	cmd.Dir, cmd.Stdout, cmd.Stderr, cmd.SysProcAttr = t.TempDir(), &output, &output, &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-	must(t, cmd.Start())
+	mustSucceed(t, cmd.Start())
 	t.Cleanup(func() {
 		_ = cmd.Process.Kill()
 		if _ = cmd.Wait(); t.Failed() {
@@ -51,20 +51,20 @@ func background(t *testing.T, name string, args ...string) {
 	})
 }
 
-type cluster struct {
+type testCluster struct {
 	*fixture.Cluster
 }
 
-func startCluster(t *testing.T, cfg rig.Config) *cluster {
+func startCluster(t *testing.T, cfg rig.Config) *testCluster {
 	t.Helper()
-	return &cluster{fixture.Start(t, cfg)}
+	return &testCluster{fixture.Start(t, cfg)}
 }
 
-func (c *cluster) run(args ...string) string {
+func (c *testCluster) mustRunCLI(args ...string) string {
 	c.T.Helper()
 	out, err := c.Command(c.Ctx, args...).CombinedOutput()
 	if err != nil {
-		c.T.Fatalf("llmos %s: %v: %s", strings.Join(args, " "), err, out)
+		c.T.Fatalf("llmos %s failed with %v, want success; output:\n%s", strings.Join(args, " "), err, out)
 	}
 	return string(out)
 }

@@ -85,7 +85,7 @@ func readHistory(t *testing.T, dir string) map[[2]int]rankHistory {
 		var event string
 		var step int
 		_, err := fmt.Sscan(line, &key[0], &key[1], &event, &step)
-		must(t, err)
+		mustSucceed(t, err)
 		if event == "resumed" {
 			all[key] = rankHistory{step, step}
 		} else {
@@ -105,15 +105,15 @@ func TestTrainingSurvivesSpotPreemptions(t *testing.T) {
 	}
 	const ranks, preemptions, retries = 3, 5, 3
 	period, err := time.ParseDuration(cmp.Or(os.Getenv(preemptionPeriodEnv), "1m"))
-	must(t, err)
+	mustSucceed(t, err)
 	notice := (period / 3).Round(time.Second)
 	c := startCluster(t, rig.Config{Servers: 1, Agents: ranks + 1, Devices: "1xH100-80GB"})
 	api, err := c.Client()
-	must(t, err)
+	mustSucceed(t, err)
 	defer api.Close()
 	dir := c.SharedDir()
-	must(t, os.WriteFile(filepath.Join(dir, "train.py"), []byte(trainScript), 0o644))
-	must(t, os.WriteFile(filepath.Join(dir, "job.yaml"), fmt.Appendf(nil, `name: train
+	mustSucceed(t, os.WriteFile(filepath.Join(dir, "train.py"), []byte(trainScript), 0o644))
+	mustSucceed(t, os.WriteFile(filepath.Join(dir, "job.yaml"), fmt.Appendf(nil, `name: train
 count: %d
 command: [python3, train.py]
 workdir: %s
@@ -123,7 +123,7 @@ retries: %d
 grace: 5m
 checkpoint: {ranks: each, copies: 1, memory: 30s, every: 1h}
 `, ranks, dir, retries), 0o644))
-	c.run("run", filepath.Join(dir, "job.yaml"))
+	c.mustRunCLI("run", filepath.Join(dir, "job.yaml"))
 
 	// runningJob waits until every rank of the latest attempt has loaded its checkpoint.
 	runningJob := func() (view *pb.JobView) {
@@ -134,7 +134,7 @@ checkpoint: {ranks: each, copies: 1, memory: 30s, every: 1h}
 			history := readHistory(t, dir)
 			for rank := range ranks {
 				if _, ok := history[[2]int{int(view.Job.Epoch), rank}]; !ok || view.Job.State != pb.JobState_JOB_STATE_RUNNING {
-					return fmt.Errorf("rank %d is not running: %s", rank, view.Job.Reason)
+					return fmt.Errorf("rank %d is not running yet, want every rank running; job reason: %s", rank, view.Job.Reason)
 				}
 			}
 			return nil
@@ -144,24 +144,24 @@ checkpoint: {ranks: each, copies: 1, memory: 30s, every: 1h}
 	runningJob()
 	start := time.Now()
 	for i := range preemptions {
-		must(t, ctxtime.Sleep(c.Ctx, time.Until(start.Add(time.Duration(i)*period+period/2))))
+		mustSucceed(t, ctxtime.Sleep(c.Ctx, time.Until(start.Add(time.Duration(i)*period+period/2))))
 		job := runningJob().Job
 		task := fmt.Sprintf("%s.e%d.r%d", job.Id, job.Epoch, rand.N(ranks))
 		host := c.Agents[slices.IndexFunc(c.Agents, func(p *rig.Process) bool { return p.HasTask(task) })]
 		announced := time.Now()
-		c.run("agent", "leave", "--data-dir", host.DataDir, "--deadline", notice.String())
+		c.mustRunCLI("agent", "leave", "--data-dir", host.DataDir, "--deadline", notice.String())
 		t.Logf("%s, which ran %s, handed over its data in %s", host.Name, task, time.Since(announced).Round(10*time.Millisecond))
-		must(t, ctxtime.Sleep(c.Ctx, time.Until(announced.Add(notice))))
+		mustSucceed(t, ctxtime.Sleep(c.Ctx, time.Until(announced.Add(notice))))
 		host.KillHost()
-		must(t, host.StartAfterReboot())
+		mustSucceed(t, host.StartAfterReboot())
 	}
-	must(t, ctxtime.Sleep(c.Ctx, time.Until(start.Add(preemptions*period))))
+	mustSucceed(t, ctxtime.Sleep(c.Ctx, time.Until(start.Add(preemptions*period))))
 	runningJob()
-	must(t, os.WriteFile(filepath.Join(dir, "finish"), nil, 0o644))
-	c.run("wait", "train")
+	mustSucceed(t, os.WriteFile(filepath.Join(dir, "finish"), nil, 0o644))
+	c.mustRunCLI("wait", "train")
 
 	view, err := api.GetJob(c.Ctx, &pb.GetJobRequest{JobId: "train"})
-	must(t, err)
+	mustSucceed(t, err)
 	job, history := view.Job, readHistory(t, dir)
 	if job.RetriesLeft != retries || job.Epoch != preemptions+1 {
 		t.Errorf("the job took %d attempts and has %d retries left, want %d and %d", job.Epoch, job.RetriesLeft, preemptions+1, retries)
@@ -169,12 +169,12 @@ checkpoint: {ranks: each, copies: 1, memory: 30s, every: 1h}
 	for epoch := 1; epoch <= int(job.Epoch); epoch++ {
 		for rank := range ranks {
 			if got, want := history[[2]int{epoch, rank}].resumed, history[[2]int{epoch - 1, rank}].saved; got != want {
-				t.Errorf("rank %d of attempt %d resumed from step %d, but had saved step %d", rank, epoch, got, want)
+				t.Errorf("rank %d of attempt %d resumed from step %d, want the last saved step %d", rank, epoch, got, want)
 			}
 		}
 		h := history[[2]int{epoch, 0}]
 		if t.Logf("attempt %d resumed from step %d and saved step %d", epoch, h.resumed, h.saved); h.saved == h.resumed {
-			t.Errorf("attempt %d saved no step", epoch)
+			t.Errorf("attempt %d saved no new step, want at least one", epoch)
 		}
 	}
 	t.Logf("%d preemptions in %s used %d retries", preemptions, time.Since(start).Round(time.Second), retries-job.RetriesLeft)

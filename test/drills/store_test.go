@@ -18,17 +18,17 @@ import (
 
 // startSeaweedFS starts an S3 server on loopback, and returns the location of an empty bucket.
 func startSeaweedFS(t *testing.T) string {
-	weed, dir, port := program(t, "weed"), t.TempDir(), freePort(t)
+	weed, dir, port := programPathOrSkip(t, "weed"), t.TempDir(), freePort(t)
 	identities := filepath.Join(dir, "s3.json")
-	must(t, os.WriteFile(identities, []byte(`{"identities":[{"name":"test","credentials":[{"accessKey":"key","secretKey":"secret"}],"actions":["Admin"]}]}`), 0o600))
+	mustSucceed(t, os.WriteFile(identities, []byte(`{"identities":[{"name":"test","credentials":[{"accessKey":"key","secretKey":"secret"}],"actions":["Admin"]}]}`), 0o600))
 	args := []string{"server", "-dir", dir, "-ip", "127.0.0.1", "-ip.bind", "127.0.0.1", "-master.volumeSizeLimitMB", "256", "-volume.max", "50", "-master.telemetry=false",
 		"-s3", "-s3.port.iceberg", "0", "-s3.config", identities, "-s3.port", port, "-s3.port.grpc", freePort(t)}
 	for _, part := range []string{"master", "volume", "filer"} {
 		args = append(args, "-"+part+".port", freePort(t), "-"+part+".port.grpc", freePort(t))
 	}
-	background(t, weed, args...)
+	startBackgroundProgram(t, weed, args...)
 	client, err := minio.New("127.0.0.1:"+port, &minio.Options{Creds: credentials.NewStaticV4("key", "secret", ""), MaxRetries: 1})
-	must(t, err)
+	mustSucceed(t, err)
 	wait.NoError(t, func() error { return client.MakeBucket(t.Context(), "runs", minio.MakeBucketOptions{}) })
 	t.Setenv("AWS_EC2_METADATA_DISABLED", "true")
 	t.Setenv("AWS_ACCESS_KEY_ID", "key")
@@ -45,10 +45,10 @@ func lossLines(log string) []string {
 func TestPyTorchJobSurvivesDeletionOfCluster(t *testing.T) {
 	store := startSeaweedFS(t)
 	script, err := filepath.Abs("testdata/train.py")
-	must(t, err)
+	mustSucceed(t, err)
 	writeJob := func(holdAtStep int) string {
 		path := filepath.Join(t.TempDir(), "train.yaml")
-		must(t, os.WriteFile(path, fmt.Appendf(nil, "name: train\ncount: 2\nspread: node\nframework: pytorch\ncommand: [%q, %q]\nenv: {OMP_NUM_THREADS: '1', HOLD_AT: '%d'}\ncheckpoint: {ranks: each}\nstore: %q\n",
+		mustSucceed(t, os.WriteFile(path, fmt.Appendf(nil, "name: train\ncount: 2\nspread: node\nframework: pytorch\ncommand: [%q, %q]\nenv: {OMP_NUM_THREADS: '1', HOLD_AT: '%d'}\ncheckpoint: {ranks: each}\nstore: %q\n",
 			os.Getenv("LLMOS_TEST_TORCH_PYTHON"), script, holdAtStep, store), 0o644))
 		return path
 	}
@@ -56,31 +56,31 @@ func TestPyTorchJobSurvivesDeletionOfCluster(t *testing.T) {
 
 	t.Setenv("AWS_SECRET_ACCESS_KEY", "wrong")
 	reference := startCluster(t, rig.Config{Servers: 1, Agents: 2})
-	want := lossLines(reference.run("run", "--follow", job))
+	want := lossLines(reference.mustRunCLI("run", "--follow", job))
 	reference.WaitForOutput("access denied", "checkpoints", "train")
-	t.Logf("with the wrong credentials:\n%s%s", reference.run("why", "train"), reference.run("checkpoints", "train"))
+	t.Logf("with the wrong credentials:\n%s%s", reference.mustRunCLI("why", "train"), reference.mustRunCLI("checkpoints", "train"))
 	reference.Close()
 
 	t.Setenv("AWS_SECRET_ACCESS_KEY", "secret")
 	first := startCluster(t, rig.Config{Servers: 1, Agents: 2})
-	first.run("run", writeJob(25))
+	first.mustRunCLI("run", writeJob(25))
 	first.WaitForOutput("loss of rank 0 at step 25", "logs", "train")
 	first.WaitForOutput("loss of rank 1 at step 25", "logs", "train")
 	first.WaitForOutput("has step 20", "checkpoints", "train")
-	before := first.run("logs", "train")
+	before := first.mustRunCLI("logs", "train")
 	for _, p := range slices.Concat(first.Servers, first.Agents) {
 		p.KillHost()
 	}
-	must(t, os.RemoveAll(first.Dir))
+	mustSucceed(t, os.RemoveAll(first.Dir))
 
 	second := startCluster(t, rig.Config{Servers: 1, Agents: 2})
-	after := second.run("run", "--follow", "--resume", "store:train", job)
+	after := second.mustRunCLI("run", "--follow", "--resume", "store:train", job)
 	if strings.Contains(after, "at step 20:") || !strings.Contains(after, "at step 21:") {
-		t.Errorf("the job did not resume after step 20: %s", after)
+		t.Errorf("the resumed job printed\n%s\nwant it to start at step 21", after)
 	}
 	if got := slices.Compact(lossLines(before + after)); len(want) != 80 || !slices.Equal(got, want) {
 		t.Errorf("the losses are\n%s\nwant\n%s", strings.Join(got, "\n"), strings.Join(want, "\n"))
 	}
 	second.WaitForOutput("has step 40", "checkpoints", "train")
-	t.Logf("the store has:\n%s", second.run("checkpoints", "--store", store, "train"))
+	t.Logf("the store has:\n%s", second.mustRunCLI("checkpoints", "--store", store, "train"))
 }
