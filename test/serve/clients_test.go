@@ -55,12 +55,12 @@ var wantCallResults = map[string]any{
 	"batches, errors":              "wrong",
 	"batches.list":                 true,
 	"batches, a bad line":          []any{1.0, "the request has no custom_id"},
-	"batches.cancel":               failure{"BadRequestError", "because its status is completed"},
+	"batches.cancel":               wantedClientError{"BadRequestError", "because its status is completed"},
 	"files.delete":                 true,
-	"files.delete, again":          failure{"NotFoundError", "there is no file"},
-	"a model that is not there":    failure{"NotFoundError", "available models: org/scribe"},
-	"a wrong key":                  failure{"AuthenticationError", "llmos key create"},
-	"a wrong request":              failure{"BadRequestError", "that is wrong"},
+	"files.delete, again":          wantedClientError{"NotFoundError", "there is no file"},
+	"a model that is not there":    wantedClientError{"NotFoundError", "available models: org/scribe"},
+	"a wrong key":                  wantedClientError{"AuthenticationError", "llmos key create"},
+	"a wrong request":              wantedClientError{"BadRequestError", "that is wrong"},
 	"busy at first":                "You said:",
 	"azure":                        "You said: hello",
 	"azure, embeddings":            []any{1.0, 0.5},
@@ -68,8 +68,8 @@ var wantCallResults = map[string]any{
 	"a request's ID":               "req_",
 }
 
-// failure is an error that a client must raise: its type and a substring of its message.
-type failure struct{ kind, text string }
+// wantedClientError is an error that a client must raise: its type and a substring of its message.
+type wantedClientError struct{ kind, text string }
 
 // wantLangChainResults has the results that the LangChain clients must get.
 var wantLangChainResults = map[string]any{
@@ -92,7 +92,7 @@ func startEchoService(t *testing.T) *servingCluster {
 	if err := os.WriteFile(path, []byte(text), 0o644); err != nil {
 		t.Fatal(err)
 	}
-	s.mustRun("serve", path)
+	s.mustRunCLI("serve", path)
 	s.WaitForJob("scribe", "ready replicas", hasReadyReplicas(2))
 	return s
 }
@@ -101,9 +101,9 @@ func startEchoService(t *testing.T) *servingCluster {
 // clients. The clients use different gateways.
 func TestOpenAICompatibleClientsWorkThroughGateway(t *testing.T) {
 	s := startEchoService(t)
-	alone, stop := s.startStandaloneGateway(t)
+	standalone, stop := s.startStandaloneGateway(t)
 	defer stop()
-	others := []string{s.gateways[2], alone, ""} // These gateways do not store the files that the client uploads.
+	others := []string{s.gateways[2], standalone, ""} // These gateways do not store the files that the client uploads.
 	engines := filepath.Join(s.root, "bin", "engines")
 	python := filepath.Join(engines, "python/bin/python")
 	for i, c := range []struct {
@@ -124,7 +124,7 @@ func TestOpenAICompatibleClientsWorkThroughGateway(t *testing.T) {
 			cmd.Env = append(os.Environ(), "OPENAI_BASE_URL="+s.gateways[i]+"/v1", "OPENAI_API_KEY="+s.key, "LLMOS_OTHER_DOOR="+others[i]+"/v1", "LLMOS_OPENAI="+filepath.Join(engines, "node"))
 			out, err := cmd.Output()
 			if err != nil {
-				t.Fatalf("the client failed: %v: %s", err, out)
+				t.Fatalf("the client failed with %v, want success; output:\n%s", err, out)
 			}
 			checkClientResults(t, out, c.want)
 		})
@@ -141,7 +141,7 @@ func checkClientResults(t *testing.T, out []byte, want map[string]any) {
 		t.Fatalf("cannot decode the client's results: %v: %s", err, out)
 	}
 	for _, name := range slices.Sorted(maps.Keys(want)) {
-		if f, ok := want[name].(failure); ok {
+		if f, ok := want[name].(wantedClientError); ok {
 			if text, _ := got[name].(string); !strings.HasPrefix(text, f.kind) || !strings.Contains(text, f.text) {
 				t.Errorf("the client's call %q returned %v, want a %s with %q", name, got[name], f.kind, f.text)
 			}

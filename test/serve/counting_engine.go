@@ -118,23 +118,23 @@ type chatError struct {
 func (c *countingEngine) chat(w http.ResponseWriter, r *http.Request) {
 	c.running.Add(1)
 	defer c.running.Add(-1)
-	var ask chatRequest
-	if err := json.NewDecoder(r.Body).Decode(&ask); err != nil {
+	var request chatRequest
+	if err := json.NewDecoder(r.Body).Decode(&request); err != nil {
 		http.Error(w, err.Error(), http.StatusBadRequest)
 		return
 	}
-	if c.fault.trigger(w, r, ask) {
+	if c.fault.trigger(w, r, request) {
 		return
 	}
 	stop := "stop"
-	answer := chatChunk{ID: "chatcmpl-1", Object: "chat.completion.chunk", Model: ask.Model, Fingerprint: c.name}
+	answer := chatChunk{ID: "chatcmpl-1", Object: "chat.completion.chunk", Model: request.Model, Fingerprint: c.name}
 	send := func(choice chatChoice) {
 		answer.Choices = []chatChoice{choice}
 		b, err := json.Marshal(answer)
 		if err != nil {
 			panic(err) // cannot fail for these types
 		}
-		if ask.Stream {
+		if request.Stream {
 			_, _ = fmt.Fprintf(w, "data: %s\n\n", b)
 			_ = http.NewResponseController(w).Flush()
 			return
@@ -142,23 +142,23 @@ func (c *countingEngine) chat(w http.ResponseWriter, r *http.Request) {
 		_, _ = w.Write(b)
 	}
 	var numbers strings.Builder
-	if ask.Stream {
+	if request.Stream {
 		w.Header().Set("Content-Type", "text/event-stream")
 	}
-	for n := 1; n <= ask.MaxTokens; n++ {
+	for n := 1; n <= request.MaxTokens; n++ {
 		select {
 		case <-r.Context().Done():
 			return
 		case <-time.After(c.pause):
 		}
-		if ask.Stream {
+		if request.Stream {
 			send(chatChoice{Delta: &chatMessage{Content: strconv.Itoa(n) + " "}})
 		} else {
 			fmt.Fprint(&numbers, n, " ")
 		}
 	}
-	answer.Usage = &chatUsage{PromptTokens: 1, CompletionTokens: ask.MaxTokens, TotalTokens: 1 + ask.MaxTokens}
-	if ask.Stream {
+	answer.Usage = &chatUsage{PromptTokens: 1, CompletionTokens: request.MaxTokens, TotalTokens: 1 + request.MaxTokens}
+	if request.Stream {
 		send(chatChoice{Delta: &chatMessage{}, FinishReason: &stop})
 		_, _ = io.WriteString(w, "data: [DONE]\n\n")
 		return

@@ -43,7 +43,7 @@ func (e *echoEngine) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		_, _ = io.WriteString(w, "{}") // health check
 		return
 	}
-	ask := object{}
+	request := object{}
 	if r.Method == http.MethodPost && strings.HasPrefix(r.Header.Get("Content-Type"), "multipart/") {
 		if err := r.ParseMultipartForm(1 << 20); err != nil {
 			writeJSON(w, http.StatusBadRequest, object{"error": object{"message": err.Error(), "type": "invalid_request_error"}})
@@ -56,30 +56,30 @@ func (e *echoEngine) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	if r.Method == http.MethodPost {
-		_ = json.NewDecoder(r.Body).Decode(&ask) // some requests have no body
+		_ = json.NewDecoder(r.Body).Decode(&request) // some requests have no body
 	}
 	switch route := strings.Join(path[1:], "/"); {
 	case route == "models":
 		writeJSON(w, http.StatusOK, object{"object": "list", "data": []object{{"id": "org/scribe", "object": "model", "max_model_len": 4096}}})
 	case route == "chat/completions":
-		e.chat(w, ask)
+		e.chat(w, request)
 	case route == "completions":
-		e.complete(w, ask)
+		e.complete(w, request)
 	case route == "embeddings":
-		embed(w, ask)
+		embed(w, request)
 	case route == "responses":
-		e.respond(w, ask)
+		e.respond(w, request)
 	case route == "responses/input_tokens":
-		writeJSON(w, http.StatusOK, object{"object": "response.input_tokens", "input_tokens": len(fmt.Sprint(ask["input"]))})
+		writeJSON(w, http.StatusOK, object{"object": "response.input_tokens", "input_tokens": len(fmt.Sprint(request["input"]))})
 	case route == "audio/speech":
 		w.Header().Set("Content-Type", "audio/mpeg")
-		_, _ = fmt.Fprint(w, ask["input"])
+		_, _ = fmt.Fprint(w, request["input"])
 	case route == "images/generations":
-		writeJSON(w, http.StatusOK, object{"created": 1, "data": []object{{"b64_json": base64.StdEncoding.EncodeToString([]byte(fmt.Sprint(ask["prompt"])))}}})
+		writeJSON(w, http.StatusOK, object{"created": 1, "data": []object{{"b64_json": base64.StdEncoding.EncodeToString([]byte(fmt.Sprint(request["prompt"])))}}})
 	case route == "moderations":
-		writeJSON(w, http.StatusOK, object{"id": "m", "model": ask["model"], "results": []object{{"flagged": ask["input"] == "bad", "categories": object{}, "category_scores": object{}}}})
+		writeJSON(w, http.StatusOK, object{"id": "m", "model": request["model"], "results": []object{{"flagged": request["input"] == "bad", "categories": object{}, "category_scores": object{}}}})
 	default:
-		e.serveStored(w, r, path[1:], ask)
+		e.serveStored(w, r, path[1:], request)
 	}
 }
 
@@ -118,35 +118,35 @@ func (e *echoEngine) store(id string, what object) {
 //   - "busy": the first request is rejected with status 429.
 //   - "wrong": every request is rejected with status 400.
 //   - "wait FILE": the stream pauses until a writer opens and closes the named pipe FILE.
-func (e *echoEngine) chat(w http.ResponseWriter, ask object) {
-	said := ""
-	if messages, _ := ask["messages"].([]any); len(messages) > 0 {
-		said = fmt.Sprint(messages[len(messages)-1].(object)["content"])
+func (e *echoEngine) chat(w http.ResponseWriter, request object) {
+	prompt := ""
+	if messages, _ := request["messages"].([]any); len(messages) > 0 {
+		prompt = fmt.Sprint(messages[len(messages)-1].(object)["content"])
 	}
 	e.mu.Lock()
-	seen := e.seen[said]
-	e.seen[said] = true
+	seen := e.seen[prompt]
+	e.seen[prompt] = true
 	e.mu.Unlock()
 	switch {
-	case strings.HasPrefix(said, "busy") && !seen:
+	case strings.HasPrefix(prompt, "busy") && !seen:
 		w.Header().Set("Retry-After-Ms", "1")
 		writeJSON(w, http.StatusTooManyRequests, object{"error": object{"message": "busy", "type": "rate_limit_error"}})
 		return
-	case strings.HasPrefix(said, "wrong"):
+	case strings.HasPrefix(prompt, "wrong"):
 		writeJSON(w, http.StatusBadRequest, object{"error": object{"message": "that is wrong", "type": "invalid_request_error", "code": "wrong"}})
 		return
 	}
-	answer := object{"id": e.newID("chatcmpl"), "object": "chat.completion", "created": 1, "model": ask["model"],
+	answer := object{"id": e.newID("chatcmpl"), "object": "chat.completion", "created": 1, "model": request["model"],
 		"usage": object{"prompt_tokens": 2, "completion_tokens": 3, "total_tokens": 5}}
-	message, finish := object{"role": "assistant", "content": "You said: " + said}, "stop"
-	if tools, _ := ask["tools"].([]any); len(tools) > 0 {
+	message, finish := object{"role": "assistant", "content": "You said: " + prompt}, "stop"
+	if tools, _ := request["tools"].([]any); len(tools) > 0 {
 		function := tools[0].(object)["function"].(object)
 		finish, message = "tool_calls", object{"role": "assistant", "content": nil, "tool_calls": []object{{"index": 0, "id": "call_1", "type": "function",
 			"function": object{"name": function["name"], "arguments": `{"city":"Paris"}`}}}}
 	}
-	if ask["stream"] != true {
+	if request["stream"] != true {
 		answer["choices"] = []object{{"index": 0, "message": message, "finish_reason": finish}}
-		if ask["store"] == true {
+		if request["store"] == true {
 			e.store(answer["id"].(string), answer)
 		}
 		writeJSON(w, http.StatusOK, answer)
@@ -162,7 +162,7 @@ func (e *echoEngine) chat(w http.ResponseWriter, ask object) {
 	if text, ok := message["content"].(string); ok {
 		for _, word := range strings.SplitAfter(text, " ") {
 			piece(object{"role": "assistant", "content": word}, nil)
-			if pipe, ok := strings.CutPrefix(said, "wait "); ok && word == "You " {
+			if pipe, ok := strings.CutPrefix(prompt, "wait "); ok && word == "You " {
 				_, _ = os.ReadFile(pipe) // blocks until a writer closes the pipe
 			}
 		}
@@ -170,17 +170,17 @@ func (e *echoEngine) chat(w http.ResponseWriter, ask object) {
 		piece(message, nil)
 	}
 	piece(object{}, finish)
-	if options, _ := ask["stream_options"].(object); options["include_usage"] == true {
+	if options, _ := request["stream_options"].(object); options["include_usage"] == true {
 		answer["choices"], answer["usage"] = []object{}, usage
 		writeEvent(w, answer)
 	}
 	_, _ = io.WriteString(w, "data: [DONE]\n\n")
 }
 
-func (e *echoEngine) complete(w http.ResponseWriter, ask object) {
-	answer := object{"id": e.newID("cmpl"), "object": "text_completion", "created": 1, "model": ask["model"]}
-	text := fmt.Sprint(ask["prompt"], " and so on")
-	if ask["stream"] != true {
+func (e *echoEngine) complete(w http.ResponseWriter, request object) {
+	answer := object{"id": e.newID("cmpl"), "object": "text_completion", "created": 1, "model": request["model"]}
+	text := fmt.Sprint(request["prompt"], " and so on")
+	if request["stream"] != true {
 		answer["choices"] = []object{{"index": 0, "text": text, "finish_reason": "stop"}}
 		writeJSON(w, http.StatusOK, answer)
 		return
@@ -194,16 +194,16 @@ func (e *echoEngine) complete(w http.ResponseWriter, ask object) {
 
 // embed returns the vector [length, 0.5] for each input. It uses base64 if requested, as OpenAI's
 // clients do.
-func embed(w http.ResponseWriter, ask object) {
-	texts, many := ask["input"].([]any)
+func embed(w http.ResponseWriter, request object) {
+	texts, many := request["input"].([]any)
 	if !many {
-		texts = []any{ask["input"]}
+		texts = []any{request["input"]}
 	}
 	var data []object
 	for i, text := range texts {
 		vector := []float32{float32(len(fmt.Sprint(text))), 0.5}
 		var shown any = vector
-		if ask["encoding_format"] == "base64" {
+		if request["encoding_format"] == "base64" {
 			var b []byte
 			for _, x := range vector {
 				b = binary.LittleEndian.AppendUint32(b, math.Float32bits(x))
@@ -212,14 +212,14 @@ func embed(w http.ResponseWriter, ask object) {
 		}
 		data = append(data, object{"object": "embedding", "index": i, "embedding": shown})
 	}
-	writeJSON(w, http.StatusOK, object{"object": "list", "model": ask["model"], "data": data, "usage": object{"prompt_tokens": 1, "total_tokens": 1}})
+	writeJSON(w, http.StatusOK, object{"object": "list", "model": request["model"], "data": data, "usage": object{"prompt_tokens": 1, "total_tokens": 1}})
 }
 
 // respond creates a response for the Responses API. A previous_response_id must refer to a response
 // stored in this replica.
-func (e *echoEngine) respond(w http.ResponseWriter, ask object) {
-	text := fmt.Sprint("You said: ", ask["input"])
-	if before, ok := ask["previous_response_id"].(string); ok {
+func (e *echoEngine) respond(w http.ResponseWriter, request object) {
+	text := fmt.Sprint("You said: ", request["input"])
+	if before, ok := request["previous_response_id"].(string); ok {
 		e.mu.Lock()
 		first := e.objects[before]
 		e.mu.Unlock()
@@ -230,14 +230,14 @@ func (e *echoEngine) respond(w http.ResponseWriter, ask object) {
 		text += fmt.Sprint(", after ", first["asked"])
 	}
 	id := e.newID("resp")
-	answer := object{"id": id, "object": "response", "created_at": 1, "status": "completed", "model": ask["model"], "asked": ask["input"],
+	answer := object{"id": id, "object": "response", "created_at": 1, "status": "completed", "model": request["model"], "asked": request["input"],
 		"parallel_tool_calls": true, "tool_choice": "auto", "tools": []any{},
 		"output": []object{{"type": "message", "id": "msg_1", "role": "assistant", "status": "completed", "content": []object{{"type": "output_text", "text": text, "annotations": []any{}}}}}}
-	if ask["background"] == true {
+	if request["background"] == true {
 		answer["status"] = "in_progress"
 	}
 	e.store(id, answer)
-	if ask["stream"] != true {
+	if request["stream"] != true {
 		writeJSON(w, http.StatusOK, answer)
 		return
 	}
@@ -249,7 +249,7 @@ func (e *echoEngine) respond(w http.ResponseWriter, ask object) {
 }
 
 // serveStored reads, updates and deletes stored objects under responses/ID and chat/completions/ID.
-func (e *echoEngine) serveStored(w http.ResponseWriter, r *http.Request, path []string, ask object) {
+func (e *echoEngine) serveStored(w http.ResponseWriter, r *http.Request, path []string, request object) {
 	if path[0] == "chat" {
 		path = path[1:]
 	}
@@ -273,7 +273,7 @@ func (e *echoEngine) serveStored(w http.ResponseWriter, r *http.Request, path []
 		it["status"] = "cancelled"
 		writeJSON(w, http.StatusOK, it)
 	case verb == "POST":
-		it["metadata"] = ask["metadata"]
+		it["metadata"] = request["metadata"]
 		writeJSON(w, http.StatusOK, it)
 	case verb == "DELETE":
 		delete(e.objects, path[1])

@@ -37,8 +37,8 @@ func claimFault(dir string) (engineFault, error) {
 
 // trigger applies the fault to a request and reports whether it did. It creates a marker file to
 // show that the fault occurred.
-func (f engineFault) trigger(w http.ResponseWriter, r *http.Request, ask chatRequest) bool {
-	if f.name == "" || f.name == "frail" && ask.User != poisonUser {
+func (f engineFault) trigger(w http.ResponseWriter, r *http.Request, request chatRequest) bool {
+	if f.name == "" || f.name == "frail" && request.User != poisonUser {
 		return false
 	}
 	if _, err := os.Stat(filepath.Join(f.dir, activateFaultsFile)); err != nil {

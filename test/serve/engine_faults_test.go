@@ -47,9 +47,9 @@ func testFaultyReplicas(t *testing.T, gateways, requests int) {
 	if err := os.WriteFile(job, []byte(four.Replace(string(text))), 0o644); err != nil {
 		t.Fatal(err)
 	}
-	s.mustRun("serve", job)
+	s.mustRunCLI("serve", job)
 	s.WaitForJob("count", "ready replicas", hasReadyReplicas(4))
-	healthy := s.measureMaxLatency("well", requests/20)
+	healthy := s.measureMaxLatency("healthy", requests/20)
 
 	if err := os.WriteFile(filepath.Join(faultDir, activateFaultsFile), nil, 0o644); err != nil {
 		t.Fatal(err)
@@ -64,10 +64,10 @@ func testFaultyReplicas(t *testing.T, gateways, requests int) {
 			<-again.C
 		}
 	})
-	faulty := s.measureMaxLatency("ill", requests)
+	faulty := s.measureMaxLatency("faulty", requests)
 	stop()
 	poisoner.Wait()
-	t.Logf("%d requests, %d at a time: the slowest took %v, and %v while all replicas were healthy", streams*requests, streams, faulty, healthy)
+	t.Logf("%d requests, %d at a time: the slowest took %v, and %v while all replicas were healthy", concurrentStreams*requests, concurrentStreams, faulty, healthy)
 	if triggered, _ := filepath.Glob(filepath.Join(faultDir, "*.struck")); len(triggered) != 3 {
 		t.Errorf("the faults %v were triggered, want all 3", triggered)
 	}
@@ -76,14 +76,14 @@ func testFaultyReplicas(t *testing.T, gateways, requests int) {
 // measureMaxLatency makes each client send the given number of requests, and returns the highest
 // latency.
 func (s *servingCluster) measureMaxLatency(name string, rounds int) time.Duration {
-	slowest := make([]time.Duration, streams)
+	slowest := make([]time.Duration, concurrentStreams)
 	var clients sync.WaitGroup
-	for i := range streams {
+	for i := range concurrentStreams {
 		clients.Go(func() {
 			for n := 0; n < rounds && !s.T.Failed(); n++ {
 				began := time.Now()
 				if err := s.sendNonStreaming(s.Ctx, i, fmt.Sprint(name, "-", i, "-", n)); err != nil {
-					s.T.Errorf("request %d of client %d failed: %v", n, i, err)
+					s.T.Errorf("request %d of client %d failed with %v, want a complete response", n, i, err)
 				}
 				slowest[i] = max(slowest[i], time.Since(began))
 			}
@@ -110,7 +110,7 @@ func (s *servingCluster) sendNonStreaming(ctx context.Context, gateway int, user
 	defer res.Body.Close()
 	answer, err := io.ReadAll(res.Body)
 	if err == nil && (res.StatusCode != http.StatusOK || !strings.Contains(string(answer), fmt.Sprint(" ", faultTestTokens, " "))) {
-		return fmt.Errorf("status %d: %s", res.StatusCode, answer)
+		return fmt.Errorf("the chat completion returned %d %s, want 200 with all tokens", res.StatusCode, answer)
 	}
 	return err
 }

@@ -30,7 +30,7 @@ func TestLlamaServerWorksWithOfficialClients(t *testing.T) {
 		t.Fatal(err)
 	}
 	deploy := func(flags ...string) {
-		s.mustRun(append([]string{"serve", "--name", "smollm2", "--memory", "2Gi", "--workdir", t.TempDir(), "--", s.program, "--api-key", "engine-key", "--threads", "1", "--ctx-size", "8192",
+		s.mustRunCLI(append([]string{"serve", "--name", "smollm2", "--memory", "2Gi", "--workdir", t.TempDir(), "--", s.program, "--api-key", "engine-key", "--threads", "1", "--ctx-size", "8192",
 			"--model", filepath.Join(s.root, "bin/engines/smollm2/model.gguf")}, flags...)...)
 		s.WaitForJob("smollm2", "a replica", hasReadyReplicas(1))
 	}
@@ -56,16 +56,16 @@ func TestLlamaServerWorksWithOfficialClients(t *testing.T) {
 			}
 		}
 		if err := cmd.Wait(); err != nil || len(lines) != 4 {
-			t.Fatalf("%s: %v: %q", client, err, lines)
+			t.Fatalf("streams.py %s ended with the error %v and printed %q, want success and 4 lines", client, err, lines)
 		}
 		t.Logf("%s: %s", client, strings.Join(lines, "\n"))
 		if !strings.Contains(lines[0], "Tokyo") || !strings.Contains(lines[1], "Tokyo") {
-			t.Errorf("%s: the answers do not name Tokyo", client)
+			t.Errorf("the %s client's responses are %q, want both to contain Tokyo", client, lines[:2])
 		}
 		if !strings.HasPrefix(lines[3], "raised") || !strings.Contains(lines[3], "the replica closed the connection in the middle of the response") {
-			t.Errorf("%s: the client did not raise the gateway's error", client)
+			t.Errorf("the %s client printed %q after the replica was killed, want it to raise the gateway's error", client, lines[3])
 		}
-		s.WaitForJob(replica.GetId(), "an end", func(v *pb.JobView) bool { return v.GetJob().GetFinishedMs() > 0 })
+		s.WaitForJob(replica.GetId(), "the killed replica to finish", func(v *pb.JobView) bool { return v.GetJob().GetFinishedMs() > 0 })
 		s.WaitForJob("smollm2", "a new replica", hasReadyReplicas(1))
 	}
 }
@@ -99,11 +99,11 @@ metric_list: [{metric: exact_match}]
 			"--model_args", fmt.Sprintf("model=smollm2,num_concurrent=2,base_url=%s%s/v1/chat/completions", s.gateways[0], prefix))
 		cmd.Dir, cmd.Env = dir, append(os.Environ(), "OPENAI_API_KEY="+s.key, "HF_HOME="+t.TempDir(), "HF_HUB_OFFLINE=1")
 		if out, err := cmd.CombinedOutput(); err != nil {
-			t.Fatalf("%v: %s", err, out)
+			t.Fatalf("lm-eval failed with %v, want success; output:\n%s", err, out)
 		}
 		files, _ := filepath.Glob(filepath.Join(output, "*", "results*.json"))
 		if len(files) != 1 {
-			t.Fatalf("the result files are %q", files)
+			t.Fatalf("lm-eval wrote the result files %q, want one", files)
 		}
 		var report struct{ Results map[string]map[string]any }
 		text, err := os.ReadFile(files[0])
@@ -111,7 +111,7 @@ metric_list: [{metric: exact_match}]
 			err = json.Unmarshal(text, &report)
 		}
 		if score := report.Results["capitals"]["exact_match,city"]; err != nil || score != 1.0 {
-			t.Errorf("at %s/v1: the score is %v (%v), want 1", prefix, score, err)
+			t.Errorf("lm-eval through %s/v1 scored %v (error %v), want 1", prefix, score, err)
 		}
 	}
 }

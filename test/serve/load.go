@@ -97,7 +97,7 @@ func (l *loadGenerator) waitForRequests(ctx context.Context, n int) error {
 		}
 		l.mu.Lock()
 		if ctx.Err() != nil {
-			return fmt.Errorf("%d more requests did not end: %w", until-l.ended, ctx.Err())
+			return fmt.Errorf("stopped waiting with %d requests still unfinished: %w", until-l.ended, ctx.Err())
 		}
 	}
 	return nil

@@ -22,8 +22,8 @@ type clientResults struct {
 	Unknown       string
 }
 
-// facts lists the word that must appear in the answer to each of the clients' questions.
-var facts = []string{"Tokyo", "Paris"}
+// wantAnswerWords lists the word that must appear in the answer to each of the clients' questions.
+var wantAnswerWords = []string{"Tokyo", "Paris"}
 
 // TestRealModelAnswersOpenAIClients serves SmolLM2-135M with the command from the README, and
 // queries it with the OpenAI clients for Python and Node. Both must get correct answers that match
@@ -31,7 +31,7 @@ var facts = []string{"Tokyo", "Paris"}
 func TestRealModelAnswersOpenAIClients(t *testing.T) {
 	requireEngines(t)
 	s := startCluster(t)
-	s.mustRun(strings.Fields(s.documentedCommand("bin/llmos serve"))[1:]...)
+	s.mustRunCLI(strings.Fields(s.documentedCommand("bin/llmos serve"))[1:]...)
 	v := s.WaitForJob("smollm2", "ready replicas", hasReadyReplicas(2))
 	t.Logf("%s serves %s", v.GetJob().GetId(), v.GetJob().GetSpec().GetService())
 
@@ -40,7 +40,7 @@ func TestRealModelAnswersOpenAIClients(t *testing.T) {
 	byPython := s.runClient(s.gateways[0], python)
 	byNode := s.runClient(s.gateways[1], node)
 	direct := s.runClient(s.engineURL("smollm2"), python)
-	for i, fact := range facts {
+	for i, fact := range wantAnswerWords {
 		if !strings.Contains(byPython.Answers[i], fact) {
 			t.Errorf("the model responded with %q, want text that contains %q", byPython.Answers[i], fact)
 		}
@@ -78,7 +78,7 @@ func (s *servingCluster) documentedCommand(begin string) string {
 			return line
 		}
 	}
-	s.T.Fatalf("the README has no line that begins with %q", begin)
+	s.T.Fatalf("README.md has no smollm2 command that begins with %q, want one", begin)
 	return ""
 }
 
@@ -92,14 +92,14 @@ func (s *servingCluster) runClient(gateway string, client []string) clientResult
 	cmd.Stderr = &stderr
 	out, err := cmd.Output()
 	if err != nil {
-		s.T.Fatalf("the client %s failed: %v: %s", client, err, stderr.String())
+		s.T.Fatalf("the client %s failed with %v, want success: %s", client, err, stderr.String())
 	}
 	var a clientResults
 	if err := json.Unmarshal(out, &a); err != nil {
-		s.T.Fatalf("%s printed %q: %v", client, out, err)
+		s.T.Fatalf("the client %s printed %q, want JSON results: %v", client, out, err)
 	}
-	if len(a.Answers) != len(facts) {
-		s.T.Fatalf("the client %s returned %d responses, want %d", client, len(a.Answers), len(facts))
+	if len(a.Answers) != len(wantAnswerWords) {
+		s.T.Fatalf("the client %s returned %d responses, want %d", client, len(a.Answers), len(wantAnswerWords))
 	}
 	return a
 }

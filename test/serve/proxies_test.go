@@ -17,13 +17,13 @@ import (
 	"llmos/test/wait"
 )
 
-// pageText is a web page that calls the gateway with the unmodified OpenAI client from npm, and
-// posts the results to its own server.
-const pageText = `<!doctype html><script type="module">
+// browserTestPage is a web page that calls the gateway with the unmodified OpenAI client from npm,
+// and posts the results to its own server.
+const browserTestPage = `<!doctype html><script type="module">
 import OpenAI, { toFile } from "/openai/index.mjs";
 const said = {};
 try {
-  const client = new OpenAI({ baseURL: "DOOR/v1", apiKey: "KEY", dangerouslyAllowBrowser: true, maxRetries: 0 });
+  const client = new OpenAI({ baseURL: "GATEWAY/v1", apiKey: "KEY", dangerouslyAllowBrowser: true, maxRetries: 0 });
   const ask = (more) => client.chat.completions.create({ model: "org/scribe", messages: [{ role: "user", content: "hello" }], ...more });
   said.chat = (await ask({})).choices[0].message.content;
   said.stream = "";
@@ -47,7 +47,7 @@ func (s *servingCluster) checkBrowserPage(t *testing.T) {
 	mux := http.NewServeMux()
 	mux.Handle("/openai/", http.StripPrefix("/openai/", http.FileServer(http.Dir(filepath.Join(s.root, "bin/engines/node/node_modules/openai")))))
 	mux.HandleFunc("/{$}", func(w http.ResponseWriter, _ *http.Request) {
-		_, _ = io.WriteString(w, strings.NewReplacer("DOOR", s.gateways[0], "KEY", s.key).Replace(pageText))
+		_, _ = io.WriteString(w, strings.NewReplacer("GATEWAY", s.gateways[0], "KEY", s.key).Replace(browserTestPage))
 	})
 	mux.HandleFunc("/said", func(_ http.ResponseWriter, r *http.Request) {
 		b, _ := io.ReadAll(r.Body)
@@ -59,12 +59,8 @@ func (s *servingCluster) checkBrowserPage(t *testing.T) {
 		"--disable-component-update", "--disable-sync", "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1", "--user-data-dir="+t.TempDir(), server.URL)
 	stop := startProcessGroup(t, cmd)
 	defer stop()
-	select {
-	case out := <-results:
-		checkClientResults(t, out, map[string]any{"chat": "You said: hello", "stream": "You said: hello", "id": "req_", "file": "{}", "deleted": true, "unknown": failure{"NotFoundError", "available models: org/scribe"}})
-	case <-s.Ctx.Done():
-		t.Error("the page posted no results before the timeout")
-	}
+	out := wait.Receive(t, "the page to post its results", results, nil)
+	checkClientResults(t, out, map[string]any{"chat": "You said: hello", "stream": "You said: hello", "id": "req_", "file": "{}", "deleted": true, "unknown": wantedClientError{"NotFoundError", "available models: org/scribe"}})
 }
 
 // startProcessGroup starts a program and returns a function that kills the program and its

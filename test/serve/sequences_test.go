@@ -17,7 +17,7 @@ import (
 const (
 	defaultSequences       = 3  // default number of sequences; SEQUENCES overrides it
 	maxSequencesPerCluster = 20 // maximum number of sequences per cluster
-	devices                = 6  // devices per cluster
+	clusterGPUs            = 6  // devices per cluster
 	concurrentRequests     = 8
 )
 
@@ -37,8 +37,8 @@ func TestServiceSurvivesRandomOperationSequences(t *testing.T) {
 		left -= n
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			m := &sequenceRunner{servingCluster: startCluster(t), random: rand.New(rand.NewPCG(seed, 0)), replicas: 2}
-			m.update()
-			m.scale(2)
+			m.updateService()
+			m.scaleService(2)
 			m.WaitForJob("count", "ready replicas", hasReadyReplicas(2))
 			m.load = newLoadGenerator("count", m.key, m.gateways...)
 			ctx, stop := context.WithCancel(m.Ctx)
@@ -73,15 +73,15 @@ func (m *sequenceRunner) runSequence() {
 	for range 2 + m.random.IntN(4) {
 		switch m.random.IntN(5) {
 		case 0:
-			m.update()
+			m.updateService()
 		case 1:
-			m.scale(2 + m.random.Int32N(3))
+			m.scaleService(2 + m.random.Int32N(3))
 		case 2:
-			m.crash()
+			m.crashReplica()
 		case 3:
-			m.drain()
+			m.drainRandomNode()
 		default:
-			m.fill()
+			m.fillCluster()
 		}
 		m.waitForRequests(5 + m.random.IntN(40))
 	}
@@ -91,7 +91,7 @@ func (m *sequenceRunner) runSequence() {
 	got := m.load.takeStats()
 	m.T.Logf("%s: %.1f s; %s", strings.Join(m.operations, ", "), time.Since(began).Seconds(), &got)
 	for _, fault := range got.failures {
-		m.T.Errorf("after %s, a request failed: %s", strings.Join(m.operations, ", "), fault)
+		m.T.Errorf("after %s, a request failed with %q, want no failures", strings.Join(m.operations, ", "), fault)
 	}
 	if got.aborted > m.crashes*concurrentRequests || got.disconnected > 0 {
 		m.T.Errorf("after %s, %d streams were aborted and %d were disconnected, want aborts only from crashes and no disconnects", strings.Join(m.operations, ", "), got.aborted, got.disconnected)
@@ -109,7 +109,7 @@ func (m *sequenceRunner) recordOperation(format string, args ...any) {
 	m.operations = append(m.operations, fmt.Sprintf(format, args...))
 }
 
-func (m *sequenceRunner) update() {
+func (m *sequenceRunner) updateService() {
 	m.T.Helper()
 	m.updates++
 	m.recordOperation("update %d", m.updates)
@@ -123,18 +123,18 @@ func (m *sequenceRunner) update() {
 	if err := os.WriteFile(path, []byte(text), 0o644); err != nil {
 		m.T.Fatal(err)
 	}
-	m.mustRun("serve", path, "--no-wait", "--stop-first")
+	m.mustRunCLI("serve", path, "--no-wait", "--stop-first")
 }
 
-func (m *sequenceRunner) scale(replicas int32) {
+func (m *sequenceRunner) scaleService(replicas int32) {
 	m.T.Helper()
 	m.recordOperation("%d replicas", replicas)
 	m.replicas = replicas
-	m.mustRun("scale", "count", fmt.Sprint(replicas))
+	m.mustRunCLI("scale", "count", fmt.Sprint(replicas))
 }
 
-// crash kills a replica if at least one other replica is ready.
-func (m *sequenceRunner) crash() {
+// crashReplica kills a replica if at least one other replica is ready.
+func (m *sequenceRunner) crashReplica() {
 	m.T.Helper()
 	v, err := m.api.GetJob(m.Ctx, &pb.GetJobRequest{JobId: "count"})
 	if err != nil || v.GetService().GetReady() < 2 {
@@ -146,38 +146,37 @@ func (m *sequenceRunner) crash() {
 	}
 }
 
-func (m *sequenceRunner) drain() {
+func (m *sequenceRunner) drainRandomNode() {
 	m.T.Helper()
 	if m.drained != "" {
 		return
 	}
 	m.drained = m.Agents[m.random.IntN(len(m.Agents))].Name
 	m.recordOperation("%s is drained", m.drained)
-	m.mustRun("drain", m.drained, "--now")
+	m.mustRunCLI("drain", m.drained, "--now")
 }
 
-// fill starts jobs that occupy every device that the service does not use.
-func (m *sequenceRunner) fill() {
+// fillCluster starts jobs that occupy every device that the service does not use.
+func (m *sequenceRunner) fillCluster() {
 	m.T.Helper()
 	if m.fillers > 0 {
 		return
 	}
 	m.recordOperation("a full cluster")
-	for range devices - int(m.replicas) {
+	for range clusterGPUs - int(m.replicas) {
 		m.fillers++
-		m.mustRun("run", "--name", fmt.Sprint("full-", m.fillers), "--gpus", "1", "--", "sleep", "1000")
+		m.mustRunCLI("run", "--name", fmt.Sprint("full-", m.fillers), "--gpus", "1", "--", "sleep", "1000")
 	}
 }
 
-// removeObstacles removes the obstacles that earlier operations created, such as the jobs started
-// by fill.
+// removeObstacles undoes earlier operations: it stops the filler jobs and undoes the drain.
 func (m *sequenceRunner) removeObstacles() {
 	m.T.Helper()
 	for ; m.fillers > 0; m.fillers-- {
-		m.mustRun("stop", fmt.Sprint("full-", m.fillers))
+		m.mustRunCLI("stop", fmt.Sprint("full-", m.fillers))
 	}
 	if m.drained != "" {
-		m.mustRun("drain", m.drained, "--undo")
+		m.mustRunCLI("drain", m.drained, "--undo")
 		m.drained = ""
 	}
 }

@@ -20,7 +20,7 @@ const (
 	// installed.
 	enginesEnv = "LLMOS_TEST_ENGINES"
 
-	streams                 = 20  // concurrent streams during the failures
+	concurrentStreams       = 20  // concurrent streams during the failures
 	requestsBetweenFailures = 100 // requests that complete between two failures
 	countReplicas           = 3   // replicas of the counting engine
 )
@@ -67,15 +67,15 @@ func startClusterWithTimeout(t *testing.T, timeout time.Duration) *servingCluste
 	s.root, err = rig.Root()
 	s.Must(err)
 	s.api = pb.NewClusterServiceClient(s.API)
-	s.key = strings.TrimSpace(s.mustRun("key", "create", "--name", "test"))
+	s.key = strings.TrimSpace(s.mustRunCLI("key", "create", "--name", "test"))
 	for _, addr := range addrs {
 		s.gateways = append(s.gateways, "http://"+addr)
 	}
 	return s
 }
 
-// mustRun runs an llmos command in the repository root, where the README's commands run.
-func (s *servingCluster) mustRun(args ...string) string {
+// mustRunCLI runs an llmos command in the repository root, where the README's commands run.
+func (s *servingCluster) mustRunCLI(args ...string) string {
 	s.T.Helper()
 	cmd := s.Command(s.Ctx, args...)
 	cmd.Dir = s.root
@@ -83,7 +83,7 @@ func (s *servingCluster) mustRun(args ...string) string {
 	cmd.Stderr = &stderr
 	out, err := cmd.Output()
 	if err != nil {
-		s.T.Fatalf("llmos %s: %v: %s", strings.Join(args, " "), err, stderr.String())
+		s.T.Fatalf("llmos %s failed with %v, want success: %s", strings.Join(args, " "), err, stderr.String())
 	}
 	return string(out)
 }
@@ -125,20 +125,20 @@ resources: {cpu: 100m, memory: 64Mi}
 // the loss of its gateway.
 func TestFailuresAffectOnlyInFlightStreams(t *testing.T) {
 	s := startCluster(t)
-	s.mustRun("serve", s.writeCountJob(20*time.Millisecond))
+	s.mustRunCLI("serve", s.writeCountJob(20*time.Millisecond))
 	s.WaitForJob("count", "ready replicas", hasReadyReplicas(countReplicas))
 
 	l := newLoadGenerator("count", s.key, s.gateways...)
 	ctx, stop := context.WithCancel(s.Ctx)
 	ended := make(chan struct{})
-	go func() { defer close(ended); l.run(ctx, streams) }()
+	go func() { defer close(ended); l.run(ctx, concurrentStreams) }()
 	defer func() { stop(); <-ended }()
-	// after injects one failure, and checks the outcome of the requests until the service has
-	// recovered.
-	after := func(what string, maxAborted, maxDisconnected int, do func()) {
+	// injectFailure injects one failure, and checks the outcome of the requests until the service
+	// has recovered.
+	injectFailure := func(what string, maxAborted, maxDisconnected int, inject func()) {
 		t.Helper()
 		began := time.Now()
-		do()
+		inject()
 		s.WaitForJob("count", "all replicas after "+what, hasReadyReplicas(countReplicas))
 		whole := time.Since(began)
 		if err := l.waitForRequests(s.Ctx, requestsBetweenFailures); err != nil {
@@ -147,19 +147,19 @@ func TestFailuresAffectOnlyInFlightStreams(t *testing.T) {
 		got := l.takeStats()
 		t.Logf("%s: recovered after %.1f s; %s", what, whole.Seconds(), &got)
 		for _, fault := range got.failures {
-			t.Errorf("after %s, a request failed: %s", what, fault)
+			t.Errorf("after %s, a request failed with %q, want no failures", what, fault)
 		}
 		if got.aborted > maxAborted || got.disconnected > maxDisconnected {
 			t.Errorf("after %s, %d streams were aborted, want at most %d; %d were disconnected, want at most %d", what, got.aborted, maxAborted, got.disconnected, maxDisconnected)
 		}
 	}
-	after("no fault", 0, 0, func() {})
+	injectFailure("no fault", 0, 0, func() {})
 	fewer := func(v *pb.JobView) bool { return v.GetService().GetReady() < countReplicas }
-	after("kill -9 of a replica", streams, 0, func() {
+	injectFailure("kill -9 of a replica", concurrentStreams, 0, func() {
 		s.killProgram(s.readyReplica("count").GetJob().GetId())
 		s.WaitForJob("count", "the loss of a replica", fewer)
 	})
-	after("kill -9 of an agent", 0, 0, func() {
+	injectFailure("kill -9 of an agent", 0, 0, func() {
 		a := s.Agents[0]
 		a.Kill()
 		if err := l.waitForRequests(s.Ctx, requestsBetweenFailures); err != nil {
@@ -167,13 +167,13 @@ func TestFailuresAffectOnlyInFlightStreams(t *testing.T) {
 		}
 		s.Must(a.Start())
 	})
-	after("loss of a host", streams, 0, func() {
-		a := s.agentOf(s.readyReplica("count"))
+	injectFailure("loss of a host", concurrentStreams, 0, func() {
+		a := s.agentOfReplica(s.readyReplica("count"))
 		a.KillHost()
 		defer func() { s.Must(a.Start()) }()
 		s.WaitForJob("count", "the loss of a replica", fewer)
 	})
-	after("kill -9 of the leading server", 0, streams, func() {
+	injectFailure("kill -9 of the leading server", 0, concurrentStreams, func() {
 		leader, err := s.Leader(s.Ctx)
 		if err != nil {
 			t.Fatal(err)
@@ -184,8 +184,8 @@ func TestFailuresAffectOnlyInFlightStreams(t *testing.T) {
 		}
 		s.Must(leader.Start())
 	})
-	after("a rolling update", 0, 0, func() {
-		s.mustRun("serve", s.writeCountJob(21*time.Millisecond))
+	injectFailure("a rolling update", 0, 0, func() {
+		s.mustRunCLI("serve", s.writeCountJob(21*time.Millisecond))
 		s.WaitForJob("count", "a second revision", func(v *pb.JobView) bool { return v.GetJob().GetServing().GetRevision() == 2 })
 	})
 }
@@ -217,8 +217,8 @@ func (s *servingCluster) engineURL(service string) string {
 	return fmt.Sprintf("http://127.0.0.1:%d", ports[len(ports)-1]) // the engine's port follows the rendezvous port
 }
 
-// agentOf returns the agent that runs the replica.
-func (s *servingCluster) agentOf(v *pb.JobView) *rig.Process {
+// agentOfReplica returns the agent that runs the replica.
+func (s *servingCluster) agentOfReplica(v *pb.JobView) *rig.Process {
 	s.T.Helper()
 	nodes, err := s.api.ListNodes(s.Ctx, &pb.ListNodesRequest{})
 	if err != nil {
