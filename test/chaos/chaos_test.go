@@ -31,7 +31,7 @@ func TestShortChaosRunFindsNoViolations(t *testing.T) {
 			log, _ := os.ReadFile(filepath.Join(dir, name+".log"))
 			t.Logf("--- %s\n%s", name, log[max(0, len(log)-4000):])
 		}
-		t.Fatal(err)
+		t.Fatalf("the chaos run failed with %v, want success", err)
 	}
 	lines := strings.Split(strings.TrimSpace(string(out)), "\n")
 	var r report
@@ -58,7 +58,7 @@ func TestChaosRunWithTooFewFaultsFails(t *testing.T) {
 	if got := checkCoverage(full(), o); len(got) != 0 {
 		t.Errorf("checkCoverage() of a full run returned %v, want no findings", got)
 	}
-	for name, spoil := range map[string]func(*report){
+	for name, reduce := range map[string]func(*report){
 		"acknowledged":   func(r *report) { r.AckedOps = 499 },
 		"leader changes": func(r *report) { r.LeaderChanges = 4 },
 		"isolate_leader": func(r *report) { r.Faults["isolate_leader"] = fullRunFaults - 1 },
@@ -71,7 +71,7 @@ func TestChaosRunWithTooFewFaultsFails(t *testing.T) {
 		"saw nothing":    func(r *report) { r.TasksStarted = 0 },
 	} {
 		r := full()
-		spoil(r)
+		reduce(r)
 		if got := checkCoverage(r, o); len(got) != 1 || !strings.Contains(got[0], name) {
 			t.Errorf("checkCoverage() of a run with too few %q returned %v, want one finding that names them", name, got)
 		}
@@ -86,15 +86,15 @@ func TestCheckerDetectsTaskJournalViolations(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	diary := "start a-1 1 0 x\nend a-1 1 0 ok\nstart b-1 1 0 x\nstart b-1 1 0 x\nconflict c-1 1 0 device=d\nstart ghost-1 1 0 x\n"
-	if err := os.WriteFile(filepath.Join(e.dir, "diary"), []byte(diary), 0o644); err != nil {
+	journal := "start a-1 1 0 x\nend a-1 1 0 ok\nstart b-1 1 0 x\nstart b-1 1 0 x\nconflict c-1 1 0 device=d\nstart ghost-1 1 0 x\n"
+	if err := os.WriteFile(filepath.Join(e.dir, "diary"), []byte(journal), 0o644); err != nil {
 		t.Fatal(err)
 	}
 	lines, err := e.entries()
 	if err != nil {
 		t.Fatal(err)
 	}
-	jobs := jobViews(t, `{"a-1":"r1","b-1":"r2","c-1":"r2","d-1":"nobody"}`)
+	jobs := parseJobViews(t, `{"a-1":"r1","b-1":"r2","c-1":"r2","d-1":"nobody"}`)
 	l := &workload{history: []op{
 		{kind: "submit", request: "r1", job: "a-1", outcome: acked},
 		{kind: "submit", request: "r2", job: "b-1", outcome: acked},

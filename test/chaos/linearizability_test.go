@@ -26,7 +26,7 @@ func TestCheckerDetectsNonLinearizableHistories(t *testing.T) {
 		"attempt number that goes back": {[]op{submit, get(jobState{exists: true, epoch: 2}, 2, 3), get(running, 4, 5)}, false},
 	} {
 		if got := checkLinearizability(c.history); (len(got) == 0) != c.legal {
-			t.Errorf("%s: got violations %q, want legal = %t", name, got, c.legal)
+			t.Errorf("%s: checkLinearizability() = %q, want a legal history: %t", name, got, c.legal)
 		}
 	}
 }
@@ -34,5 +34,5 @@ func TestCheckerDetectsNonLinearizableHistories(t *testing.T) {
 func TestCheckerDetectsResumeFromStaleCheckpoint(t *testing.T) {
 	replicated := []replicatedStep{{job: "t-1", epoch: 1, step: 50}, {job: "t-1", epoch: 2, step: 100, digests: []string{"flipped"}}}
 	lines := []journalEntry{{"resumed", "t-1", "1", "0", "0"}, {"resumed", "t-1", "2", "0", "25"}, {"resumed", "t-1", "3", "0", "50"}}
-	wantSeen(t, checkResumedSteps(replicated, lines, map[string]bool{"flipped": true}), "t-1 epoch 2 rank 0 resumed from step 25, although step 50")
+	checkViolations(t, checkResumedSteps(replicated, lines, map[string]bool{"flipped": true}), "t-1 epoch 2 rank 0 resumed from step 25, although step 50")
 }

@@ -7,8 +7,8 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// jobViews builds job views from a JSON object that maps job IDs to request IDs.
-func jobViews(t *testing.T, text string) map[string]*pb.JobView {
+// parseJobViews builds job views from a JSON object that maps job IDs to request IDs.
+func parseJobViews(t *testing.T, text string) map[string]*pb.JobView {
 	t.Helper()
 	requests := map[string]string{}
 	if err := json.Unmarshal([]byte(text), &requests); err != nil {
