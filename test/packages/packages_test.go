@@ -37,12 +37,12 @@ func findPackage(t *testing.T, pattern string) string {
 	return found[0]
 }
 
-// mustRun runs a command and returns its output.
-func mustRun(t *testing.T, name string, args ...string) string {
+// mustRunCommand runs a command and returns its output.
+func mustRunCommand(t *testing.T, name string, args ...string) string {
 	t.Helper()
 	out, err := exec.Command(name, args...).CombinedOutput()
 	if err != nil {
-		t.Fatalf("%s %s: %v\n%s", name, strings.Join(args, " "), err, out)
+		t.Fatalf("%s %s failed with %v, want success; output:\n%s", name, strings.Join(args, " "), err, out)
 	}
 	return string(out)
 }
@@ -60,14 +60,14 @@ func unpackRootFS(t *testing.T, names ...string) string {
 	download := append([]string{"-qq", "-y", "-o", "Dir::State::status=/dev/null", "-o", "Dir::Cache::archives=" + debs, "-o", "Acquire::Retries=5",
 		"--no-install-recommends", "--download-only", "install"}, names...)
 	if exec.Command("apt-get", download...).Run() != nil {
-		mustRun(t, "apt-get", "update", "-qq")
-		mustRun(t, "apt-get", download...)
+		mustRunCommand(t, "apt-get", "update", "-qq")
+		mustRunCommand(t, "apt-get", download...)
 	}
 	found, _ := filepath.Glob(filepath.Join(debs, "*.deb"))
 	var status bytes.Buffer
 	for _, deb := range found {
-		mustRun(t, "dpkg-deb", "-x", deb, root)
-		status.WriteString("Status: install ok installed\n" + mustRun(t, "dpkg-deb", "-f", deb) + "\n")
+		mustRunCommand(t, "dpkg-deb", "-x", deb, root)
+		status.WriteString("Status: install ok installed\n" + mustRunCommand(t, "dpkg-deb", "-f", deb) + "\n")
 	}
 	if err := os.WriteFile(filepath.Join(root, "var/lib/dpkg/status"), status.Bytes(), 0o644); err != nil {
 		t.Fatal(err)
@@ -81,15 +81,15 @@ func unpackRootFS(t *testing.T, names ...string) string {
 // scriptTimeout is the timeout for a script, in seconds.
 const scriptTimeout = "400"
 
-// runIsolated runs a script from testdata in new PID, mount and network namespaces, so that it is
-// isolated and leaves nothing behind. System calls newer than era are blocked.
-func runIsolated(t *testing.T, era, script string, args ...string) {
+// runScriptInNamespaces runs a script from testdata in new PID, mount and network namespaces, so
+// that it is isolated and leaves nothing behind. System calls newer than kernel are blocked.
+func runScriptInNamespaces(t *testing.T, kernel, script string, args ...string) {
 	t.Helper()
-	command := []string{oldkernel.Subcommand, era, "unshare", "--mount", "--net", "--pid", "--fork", "--kill-child", "timeout", scriptTimeout,
+	command := []string{oldkernel.Subcommand, kernel, "unshare", "--mount", "--net", "--pid", "--fork", "--kill-child", "timeout", scriptTimeout,
 		"sh", "-eu", filepath.Join("testdata", script)}
-	out := mustRun(t, os.Args[0], append(command, args...)...)
+	out := mustRunCommand(t, os.Args[0], append(command, args...)...)
 	if !strings.HasSuffix(out, "all done\n") {
-		t.Errorf("%s did not run to completion:\n%s", script, out)
+		t.Errorf("the output of %s does not end with \"all done\", want the script to run to completion:\n%s", script, out)
 	}
 	t.Logf("%s", out)
 }
@@ -100,20 +100,20 @@ func runIsolated(t *testing.T, era, script string, args ...string) {
 func TestDebPackageUpgradeKeepsJobRunning(t *testing.T) {
 	deb := findPackage(t, "llmos_*_amd64.deb")
 	root, parts := unpackRootFS(t, "dash"), t.TempDir()
-	mustRun(t, "dpkg-deb", "-R", deb, parts)
+	mustRunCommand(t, "dpkg-deb", "-R", deb, parts)
 	control := filepath.Join(parts, "DEBIAN/control")
 	text, err := os.ReadFile(control)
 	if err != nil {
 		t.Fatal(err)
 	}
-	version := strings.TrimSpace(mustRun(t, "dpkg-deb", "-f", deb, "Version"))
+	version := strings.TrimSpace(mustRunCommand(t, "dpkg-deb", "-f", deb, "Version"))
 	older := bytes.Replace(text, []byte("Version: "+version), []byte("Version: 0.1.1+g0123456"), 1)
 	if err := os.WriteFile(control, older, 0o644); err != nil {
 		t.Fatal(err)
 	}
 	before := filepath.Join(t.TempDir(), "before.deb")
-	mustRun(t, "dpkg-deb", "-Znone", "-b", parts, before)
-	runIsolated(t, "old-runtime", "deb.sh", root, before, deb)
+	mustRunCommand(t, "dpkg-deb", "-Znone", "-b", parts, before)
+	runScriptInNamespaces(t, "old-runtime", "deb.sh", root, before, deb)
 }
 
 // TestWheelInstallsAndRunsJobOnOldKernel installs the wheel with a minimal Python, and runs the
@@ -121,6 +121,6 @@ func TestDebPackageUpgradeKeepsJobRunning(t *testing.T) {
 func TestWheelInstallsAndRunsJobOnOldKernel(t *testing.T) {
 	wheel := findPackage(t, "llmos-*x86_64.whl")
 	root := unpackRootFS(t, "dash", "python3-minimal", "libpython3-stdlib", "python3-pip-whl")
-	mustRun(t, "cp", wheel, filepath.Join(root, "tmp"))
-	runIsolated(t, "linux-3.10", "wheel.sh", root, filepath.Base(wheel))
+	mustRunCommand(t, "cp", wheel, filepath.Join(root, "tmp"))
+	runScriptInNamespaces(t, "linux-3.10", "wheel.sh", root, filepath.Base(wheel))
 }
