@@ -18,15 +18,15 @@ import (
 )
 
 const (
-	first  = "GPU-11111111-1111-1111-1111-111111111111"
-	second = "GPU-22222222-2222-2222-2222-222222222222"
+	firstGPU  = "GPU-11111111-1111-1111-1111-111111111111"
+	secondGPU = "GPU-22222222-2222-2222-2222-222222222222"
 
-	patience = 8 * time.Minute
+	scriptTimeout = 8 * time.Minute
 )
 
-// pretend returns the environment of a host with two simulated GPUs, whose memory usage follows
-// what the jobs allocate.
-func pretend(t *testing.T, seen string) []string {
+// simulatedHostEnv returns the environment of a host with two simulated GPUs, whose memory usage
+// follows what the jobs allocate.
+func simulatedHostEnv(t *testing.T, visibleGPUs string) []string {
 	t.Helper()
 	dir, err := os.MkdirTemp("/tmp", "gpucheck") // Jobs of any user must be able to write to this directory.
 	if err != nil {
@@ -34,14 +34,14 @@ func pretend(t *testing.T, seen string) []string {
 	}
 	t.Cleanup(func() { _ = os.RemoveAll(dir) })
 	library, script := filepath.Join(dir, "libcuda.so"), filepath.Join(dir, "devices.yaml")
-	out, err := exec.Command("gcc", "-shared", "-fPIC", "-o", library, "-DFOLDER=\""+dir+"\"", "-DFIRST=\""+first+"\"", "testdata/libcuda.c").CombinedOutput()
+	out, err := exec.Command("gcc", "-shared", "-fPIC", "-o", library, "-DFOLDER=\""+dir+"\"", "-DFIRST=\""+firstGPU+"\"", "testdata/libcuda.c").CombinedOutput()
 	if err != nil {
-		t.Fatalf("%v\n%s", err, out)
+		t.Fatalf("cannot build the fake libcuda.so: %v\n%s", err, out)
 	}
 	text := "devices:\n"
 	uses := "uses:\n"
 	var files []string
-	for i, id := range []string{first, second} {
+	for i, id := range []string{firstGPU, secondGPU} {
 		text += fmt.Sprintf("  - {model: H100-80GB, id: %s, bus_id: '0000:0%d:00.0'}\n", id, i+1)
 		for _, bytes := range []int64{1_000_000_000, 1_100_000_000, 4_000_000_000, 6_000_000_000} {
 			file := filepath.Join(dir, fmt.Sprintf("%s-%d", id, bytes))
@@ -52,17 +52,17 @@ func pretend(t *testing.T, seen string) []string {
 	if err := os.WriteFile(script, []byte(text+uses), 0o644); err != nil {
 		t.Fatal(err)
 	}
-	free(t, files)
+	releaseMemoryOnExit(t, files)
 	here, err := filepath.Abs("testdata")
 	if err != nil {
 		t.Fatal(err)
 	}
-	return append(os.Environ(), "PATH="+here+":"+os.Getenv("PATH"), "GPUS="+seen, "LLMOS_DEVICES_SPEC="+script,
+	return append(os.Environ(), "PATH="+here+":"+os.Getenv("PATH"), "GPUS="+visibleGPUs, "LLMOS_DEVICES_SPEC="+script,
 		"LLMOS_CHECK_LIBCUDA="+library, "LLMOS_CHECK_INSTALL=no", "LLMOS_CHECK_SECOND=second", "LLMOS_CHECK_SSH="+here+"/ssh")
 }
 
-// free simulates the driver by releasing the GPU memory of each process that exits.
-func free(t *testing.T, files []string) {
+// releaseMemoryOnExit simulates the driver by releasing the GPU memory of each process that exits.
+func releaseMemoryOnExit(t *testing.T, files []string) {
 	tick, done := time.NewTicker(50*time.Millisecond), make(chan struct{})
 	ended := make(chan struct{})
 	go func() {
@@ -87,8 +87,8 @@ func free(t *testing.T, files []string) {
 	t.Cleanup(func() { tick.Stop(); close(done); <-ended })
 }
 
-// check runs check.sh, and returns its report and whether it succeeded.
-func check(t *testing.T, env []string, parts ...string) (report string, good bool) {
+// runCheckScript runs check.sh, and returns its report and whether it succeeded.
+func runCheckScript(t *testing.T, env []string, parts ...string) (report string, ok bool) {
 	t.Helper()
 	root, err := rig.Root()
 	if err != nil {
@@ -98,7 +98,7 @@ func check(t *testing.T, env []string, parts ...string) (report string, good boo
 	if err != nil {
 		t.Fatal(err)
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), scriptTimeout)
 	defer cancel()
 	dir := t.TempDir()
 	cmd := exec.CommandContext(ctx, filepath.Join(root, "test/gpu/check.sh"), append([]string{dir}, parts...)...)
@@ -119,13 +119,13 @@ func TestGPUCheckScriptPassesOnSimulatedGPUs(t *testing.T) {
 	for _, parts := range []string{"host inventory models domain rows tested numbers shares watchdog", "stranger restart roles hosts"} {
 		t.Run(parts, func(t *testing.T) {
 			t.Parallel()
-			report, good := check(t, pretend(t, first+" "+second), strings.Fields(parts)...)
-			if !good || strings.Contains(report, "\nFAIL") {
-				t.Errorf("a check failed:\n%s", report)
+			report, ok := runCheckScript(t, simulatedHostEnv(t, firstGPU+" "+secondGPU), strings.Fields(parts)...)
+			if !ok || strings.Contains(report, "\nFAIL") {
+				t.Errorf("check.sh reported a failure, want every check to pass:\n%s", report)
 			}
 			for _, part := range strings.Fields(parts) {
 				if !strings.Contains(report, "\npass  "+part+" ") {
-					t.Errorf("no check of the part %s passed", part)
+					t.Errorf("the report has no passed check of the part %s, want at least one", part)
 				}
 			}
 		})
@@ -138,14 +138,14 @@ func TestGPUCheckScriptDetectsDifferencesFromNvidiaSMI(t *testing.T) {
 		t.Skip("slow test; run make test-all")
 	}
 	t.Parallel()
-	env := append(pretend(t, first), "GPU_MIB=40960", "REMAPPED="+first, "CLUSTER_UUID=00112233-4455-6677-8899-aabbccddeeff")
-	report, good := check(t, env, "inventory", "models", "rows", "domain")
-	if good {
-		t.Error("the script succeeded")
+	env := append(simulatedHostEnv(t, firstGPU), "GPU_MIB=40960", "REMAPPED="+firstGPU, "CLUSTER_UUID=00112233-4455-6677-8899-aabbccddeeff")
+	report, ok := runCheckScript(t, env, "inventory", "models", "rows", "domain")
+	if ok {
+		t.Error("check.sh succeeded although nvidia-smi contradicts the agent, want a failure")
 	}
-	for _, want := range []string{"inventory  the devices are those", "models     the memory size", "rows       " + first, "domain     the label nvlink_domain"} {
+	for _, want := range []string{"inventory  the devices are those", "models     the memory size", "rows       " + firstGPU, "domain     the label nvlink_domain"} {
 		if !strings.Contains(report, "\nFAIL  "+want) {
-			t.Errorf("the report has no failure %q:\n%s", want, report)
+			t.Errorf("the report lacks a FAIL line for %q, want one:\n%s", want, report)
 		}
 	}
 }

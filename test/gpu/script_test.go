@@ -13,11 +13,11 @@ import (
 	"testing"
 )
 
-// runLibrary runs shell commands with the functions of check.sh, but without a cluster. It returns
-// the output and the directory for the report.
-func runLibrary(t *testing.T, commands string) (output, dir string) {
+// runWithScriptFunctions runs shell commands with the functions of check.sh, but without a cluster.
+// It returns the output and the directory for the report.
+func runWithScriptFunctions(t *testing.T, commands string) (output, dir string) {
 	t.Helper()
-	needPython(t)
+	skipWithoutPython(t)
 	dir = t.TempDir()
 	cmd := exec.Command("bash", "-uc", `here=$PWD logs=$1 python=python3 part=demo minutes=45 deadline=9999 parts=hosts
 for file in lib/*.sh parts/*.sh; do . "$file"; done
@@ -25,12 +25,12 @@ for file in lib/*.sh parts/*.sh; do . "$file"; done
 	cmd.Env = []string{"PATH=" + os.Getenv("PATH"), "SITE_TOKEN=from-the-environment"}
 	out, err := cmd.CombinedOutput()
 	if err != nil {
-		t.Fatalf("%v\n%s", err, out)
+		t.Fatalf("bash with the functions of check.sh failed with %v, want success:\n%s", err, out)
 	}
 	return string(out), dir
 }
 
-func needPython(t *testing.T) {
+func skipWithoutPython(t *testing.T) {
 	t.Helper()
 	if _, err := exec.LookPath("python3"); err != nil {
 		t.Skip("python3 is not installed")
@@ -41,7 +41,7 @@ func readReport(t *testing.T, dir string) string {
 	t.Helper()
 	files, err := filepath.Glob(filepath.Join(dir, "llmos-gpu-check-*"))
 	if err != nil || len(files) != 1 {
-		t.Fatalf("the reports are %v (%v), want one", files, err)
+		t.Fatalf("check.sh wrote the reports %v (error %v), want one", files, err)
 	}
 	text, err := os.ReadFile(files[0])
 	if err != nil {
@@ -65,8 +65,8 @@ func TestVerdictsAndExitCode(t *testing.T) {
 		{"no engine", `LLMOS_CHECK_VLLM=/missing part_vllm`, "skip  demo       vLLM is not installed; add /missing to PATH, or set LLMOS_CHECK_VLLM\n2\n"},
 		{"no runtime", `LLMOS_CHECK_PODMAN=/missing part_podman`, "skip  demo       containers: Podman is not listening at /missing\n2\n"},
 	} {
-		if got, _ := runLibrary(t, c.commands+"\nexit_code"); got != c.want {
-			t.Errorf("%s:\n got %q\nwant %q", c.name, got, c.want)
+		if got, _ := runWithScriptFunctions(t, c.commands+"\nexit_code"); got != c.want {
+			t.Errorf("%s: the verdicts and exit code are\n%q\nwant\n%q", c.name, got, c.want)
 		}
 	}
 }
@@ -79,13 +79,13 @@ func TestNCCLTransportVerdicts(t *testing.T) {
 		{"ACTIVE", "NET/IB : No device found", "skip  demo       NCCL uses InfiniBand or RoCE: NCCL's log names neither NET/IB nor NET/Socket\n"},
 		{"DOWN", "via NET/Socket/0", "skip  demo       NCCL uses InfiniBand or RoCE: a host has no active RDMA port\n"},
 	} {
-		got, _ := runLibrary(t, fmt.Sprintf(`mkdir -p "$logs/ib/a/ports/1"; echo %s >"$logs/ib/a/ports/1/state"
+		got, _ := runWithScriptFunctions(t, fmt.Sprintf(`mkdir -p "$logs/ib/a/ports/1"; echo %s >"$logs/ib/a/ports/1/state"
 torch=true
 remote() { sh -c "$1"; }; start_on_both() { echo job; }; succeeds() { :; }; node() { :; }
 job_log() { printf '%%s\n' 'on node first' 'on node second' '%s'; }
 LLMOS_CHECK_IB_DIR=$logs/ib check_nccl_between_hosts`, c.port, c.log))
 		if !strings.Contains(got, c.want) {
-			t.Errorf("port %s, log %q:\n%swant %s", c.port, c.log, got, c.want)
+			t.Errorf("check_nccl_between_hosts with the port state %s and the log %q printed\n%swant %s", c.port, c.log, got, c.want)
 		}
 	}
 }
@@ -98,18 +98,18 @@ func TestPageCacheVerdicts(t *testing.T) {
 		{"3000000", "true", "FAIL" + claim + ": DEVICE_HEALTH_OK\n"},
 		{"0", "false", "skip" + claim + ": could not put 2 GiB of page cache into node2\n"},
 	} {
-		got, _ := runLibrary(t, fmt.Sprintf(`cd "$logs"; mkdir node0 node2; echo GB200 >gpus; echo 0-71 >node0/cpulist; echo >node2/cpulist
+		got, _ := runWithScriptFunctions(t, fmt.Sprintf(`cd "$logs"; mkdir node0 node2; echo GB200 >gpus; echo 0-71 >node0/cpulist; echo >node2/cpulist
 echo 'Node 0 MemTotal: 100 kB' >node0/meminfo; printf 'Node 2 MemTotal: 9000000 kB\nNode 2 FilePages: %s kB\n' >node2/meminfo
 node() { echo 102400; }; devices() { echo DEVICE_HEALTH_OK; }; numactl() { :; }; within() { %s; }
 LLMOS_CHECK_NUMA_DIR=$logs part_pagecache`, c.cachedKiB, c.blocked))
 		if want := "pass  demo       the node's memory capacity excludes GPU memory\n" + c.want; got != want {
-			t.Errorf("got\n%swant\n%s", got, want)
+			t.Errorf("part_pagecache printed\n%swant\n%s", got, want)
 		}
 	}
 }
 
 func TestReportHasLogsButNoSecrets(t *testing.T) {
-	_, dir := runLibrary(t, `secret known-hidden
+	_, dir := runWithScriptFunctions(t, `secret known-hidden
 detail <<'EOF'
 engine args: known-hidden from-the-environment {'api_key': ['hidden1'], 'max_tokens': 16}
 llmos agent --token hidden2 HF_TOKEN=hidden3 Authorization: Bearer hidden456
@@ -124,17 +124,17 @@ fail works "the key known-hidden is wrong"
 write_report "$logs"`)
 	report := readReport(t, dir)
 	if strings.Contains(report, "hidden") || strings.Contains(report, "from-the-environment") {
-		t.Errorf("the report has a secret:\n%s", report)
+		t.Errorf("write_report wrote a secret, want every secret redacted:\n%s", report)
 	}
 	for _, want := range []string{"0 passed, 1 failed, 0 skipped", "works: the key REDACTED is wrong", "driver 570", "CUDA error 802", "'max_tokens': 16"} {
 		if !strings.Contains(report, want) {
-			t.Errorf("the report lacks %q:\n%s", want, report)
+			t.Errorf("the report of write_report lacks %q, want it kept:\n%s", want, report)
 		}
 	}
 }
 
 func TestHostWithoutGPUSkipsEveryPart(t *testing.T) {
-	needPython(t)
+	skipWithoutPython(t)
 	testdata, err := filepath.Abs("testdata")
 	if err != nil {
 		t.Fatal(err)
@@ -144,18 +144,18 @@ func TestHostWithoutGPUSkipsEveryPart(t *testing.T) {
 	cmd.Env = []string{"PATH=" + testdata + ":" + os.Getenv("PATH"), "LLMOS_CHECK_PROGRAM=/bin/true"}
 	out, err := cmd.CombinedOutput()
 	if exit := new(exec.ExitError); !errors.As(err, &exit) || exit.ExitCode() != 2 {
-		t.Fatalf("%v, want exit code 2\n%s", err, out)
+		t.Fatalf("check.sh without a GPU ended with %v, want exit code 2\n%s", err, out)
 	}
 	report := readReport(t, dir)
 	if !strings.Contains(report, ": 0 passed, 0 failed, ") || !strings.Contains(report, "\nskip  sglang     nvidia-smi is missing or lists no GPU\n") {
-		t.Errorf("unexpected report:\n%s", report)
+		t.Errorf("check.sh without a GPU reported\n%s\nwant every part skipped", report)
 	}
 }
 
 // TestEngineClientDetectsFaults runs engine_client.py against a server that ignores keys, adapters
 // and model names, truncates Messages streams, and rejects the burst.
 func TestEngineClientDetectsFaults(t *testing.T) {
-	needPython(t)
+	skipWithoutPython(t)
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		var request struct {
 			MaxTokens int `json:"max_tokens"`
@@ -183,13 +183,13 @@ func TestEngineClientDetectsFaults(t *testing.T) {
 		}
 	}
 	if want := "pass FAIL FAIL skip FAIL skip FAIL FAIL FAIL FAIL end"; err != nil || strings.Join(verdicts, " ") != want {
-		t.Errorf("%v\n%swant the verdicts %s", err, out, want)
+		t.Errorf("engine_client.py ended with the error %v and printed\n%swant the verdicts %s", err, out, want)
 	}
 }
 
 // TestDeviceFileVerdicts uses /dev/null as a device file that the task can open.
 func TestDeviceFileVerdicts(t *testing.T) {
-	got, _ := runLibrary(t, `export LLMOS_DEVICES=own
+	got, _ := runWithScriptFunctions(t, `export LLMOS_DEVICES=own
 relay "" < <(python3 -B jobs/probe.py files own=/dev/null other=/dev/null /missing)
 devices() { echo own=/dev/null other=/missing; }
 relay "" < <(python3 -B jobs/probe.py files $(device_arguments | grep =))`)
@@ -201,6 +201,6 @@ skip  demo       a task cannot open the device files of other GPUs: no other GPU
 skip  demo       a task can open the shared device files (none): the host has no such files
 `
 	if got != want {
-		t.Errorf("got\n%swant\n%s", got, want)
+		t.Errorf("probe.py files printed the verdicts\n%swant\n%s", got, want)
 	}
 }
