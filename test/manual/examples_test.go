@@ -19,26 +19,26 @@ import (
 )
 
 // TestManualCodeBlocksAreValid validates every code block of the manual, and every command that a
-// sentence mentions. TestUserManualExamplesRunSuccessfully in test/e2e also runs the blocks that are marked with
-// "run".
+// sentence mentions. TestUserManualExamplesRunSuccessfully in test/e2e also runs the blocks that
+// are marked with "run".
 func TestManualCodeBlocksAreValid(t *testing.T) {
 	root, tree := repositoryRoot(t), cli.CommandTree()
-	for _, page := range readAll(t) {
+	for _, page := range readAllPages(t) {
 		t.Run(page.Path, func(t *testing.T) {
 			for _, block := range page.Blocks {
 				if err := checkBlock(root, block); err != nil {
-					t.Errorf("%s: %v", block.Position(), err)
+					t.Errorf("the code block at %s is invalid: %v", block.Position(), err)
 				}
 			}
 			for _, span := range page.Spans {
 				var err error
 				if args, ok := strings.CutPrefix(span, "llmos "); ok {
-					err = checkMention(tree, strings.Fields(args))
+					err = checkInlineCommand(tree, strings.Fields(args))
 				} else if args, ok := strings.CutPrefix(span, "make "); ok {
 					err = checkMakeTargets(root, strings.Fields(args))
 				}
 				if err != nil {
-					t.Errorf("%s: `%s`: %v", page.Path, span, err)
+					t.Errorf("%s: the inline command `%s` is invalid: %v", page.Path, span, err)
 				}
 			}
 		})
@@ -123,7 +123,7 @@ func checkPython(src string) error {
 	cmd := exec.Command("python3", "-I", "-S", "-c", "import ast, sys; ast.parse(sys.stdin.buffer.read())")
 	cmd.Stdin = strings.NewReader(src)
 	if out, err := cmd.CombinedOutput(); err != nil && !errors.Is(err, exec.ErrNotFound) {
-		return fmt.Errorf("%w\n%s", err, out)
+		return fmt.Errorf("the Python example does not compile: %w\n%s", err, out)
 	}
 	return nil
 }
@@ -141,7 +141,7 @@ func TestInvalidCodeBlocksAreReported(t *testing.T) {
 		"```yaml\nscrape_configs: [{unknown: 1}]\n```",
 	} {
 		if err := checkBlock(repositoryRoot(t), Parse("page.md", []byte(markdown)).Blocks[0]); err == nil {
-			t.Errorf("no error for:\n%s", markdown)
+			t.Errorf("checkBlock() = nil, want an error for:\n%s", markdown)
 		}
 	}
 }

@@ -22,7 +22,7 @@ func repositoryRoot(t *testing.T) string {
 	return root
 }
 
-func readAll(t *testing.T) []*Page {
+func readAllPages(t *testing.T) []*Page {
 	t.Helper()
 	pages, err := ReadAll()
 	if err != nil {
@@ -31,8 +31,8 @@ func readAll(t *testing.T) []*Page {
 	return pages
 }
 
-// checkLink checks that a link leads to an existing file and heading. A link to another site is only
-// checked for syntax, because tests have no network.
+// checkLink checks that a link leads to an existing file and heading. A link to another site is
+// only checked for syntax, because tests have no network.
 func checkLink(root string, from *Page, link string) error {
 	u, err := url.Parse(link)
 	switch {
@@ -84,13 +84,13 @@ func TestMarkdownLinksResolve(t *testing.T) {
 		for _, link := range page.Links {
 			checked++
 			if err := checkLink(root, page, link); err != nil {
-				t.Errorf("%s: %v", page.Path, err)
+				t.Errorf("%s has a broken link: %v", page.Path, err)
 			}
 		}
 		return nil
 	})
 	if err != nil || checked == 0 {
-		t.Errorf("checked %d links: %v", checked, err)
+		t.Errorf("the walk over the Markdown files checked %d links and returned %v, want at least one link and nil", checked, err)
 	}
 }
 
@@ -108,16 +108,16 @@ func TestBrokenLinksAreReported(t *testing.T) {
 		"/README.md":               "link /README.md: use a relative path or an https URL",
 	} {
 		if got := errorText(checkLink(repositoryRoot(t), page, link)); got != want {
-			t.Errorf("%s: got %q, want %q", link, got, want)
+			t.Errorf("checkLink(%q) = %q, want %q", link, got, want)
 		}
 	}
 }
 
 func TestReadmeLinksToEveryPage(t *testing.T) {
-	pages := readAll(t)
+	pages := readAllPages(t)
 	for _, page := range pages[1:] {
 		if !slices.Contains(pages[0].Links, page.Path) {
-			t.Errorf("README.md does not link to %s", page.Path)
+			t.Errorf("README.md does not link to %s, want a link to every page", page.Path)
 		}
 	}
 }

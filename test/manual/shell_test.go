@@ -33,7 +33,7 @@ func checkShell(root, script string) error {
 		for i, word := range call.Args {
 			words[i] = wordText(word.Parts)
 		}
-		if err := checkCall(root, words); err != nil {
+		if err := checkShellCommand(root, words); err != nil {
 			errs = append(errs, fmt.Errorf("%s: %w", strings.Join(words, " "), err))
 		}
 	}
@@ -60,7 +60,7 @@ func wordText(parts []syntax.WordPart) string {
 	return text.String()
 }
 
-func checkCall(root string, words []string) error {
+func checkShellCommand(root string, words []string) error {
 	for _, word := range words {
 		if file := strings.TrimPrefix(word, "/usr/lib/llmos/"); strings.HasPrefix(file, "deploy/") {
 			if _, err := os.Stat(filepath.Join(root, file)); err != nil {
@@ -113,9 +113,9 @@ func checkCommandLine(args []string) error {
 
 var lowercaseWord = regexp.MustCompile(`^[a-z][a-z-]*$`)
 
-// checkMention checks a command that is mentioned in a sentence. A mention may omit arguments and
-// flag values, so only the names of the command and its flags are checked.
-func checkMention(tree *cobra.Command, words []string) error {
+// checkInlineCommand checks a command that is mentioned in a sentence. A mention may omit arguments
+// and flag values, so only the names of the command and its flags are checked.
+func checkInlineCommand(tree *cobra.Command, words []string) error {
 	cmd, rest, _ := tree.Find(words) // Find fails only for commands without an Args function
 	if len(rest) > 0 && cmd.HasSubCommands() && lowercaseWord.MatchString(rest[0]) && cmd.ValidateArgs(rest[:1]) != nil {
 		return fmt.Errorf("%s has no subcommand %q", cmd.CommandPath(), rest[0])
@@ -157,7 +157,7 @@ func TestInvalidShellExamplesAreReported(t *testing.T) {
 	} {
 		got := errorText(checkShell(repositoryRoot(t), script))
 		if !strings.Contains(got, want) || want == "" && got != "" {
-			t.Errorf("%s: got %q, want %q", script, got, want)
+			t.Errorf("checkShell(%q) = %q, want %q", script, got, want)
 		}
 	}
 }
@@ -172,8 +172,8 @@ func TestInvalidInlineCommandsAreReported(t *testing.T) {
 		"whoever":               `llmos has no subcommand "whoever"`,
 		"agent --unknown=1":     "llmos agent has no flag --unknown",
 	} {
-		if got := errorText(checkMention(tree, strings.Fields(mention))); got != want {
-			t.Errorf("%s: got %q, want %q", mention, got, want)
+		if got := errorText(checkInlineCommand(tree, strings.Fields(mention))); got != want {
+			t.Errorf("checkInlineCommand(%q) = %q, want %q", mention, got, want)
 		}
 	}
 }

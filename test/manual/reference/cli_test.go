@@ -28,14 +28,14 @@ func helpMarkdown(text string) string {
 	var out strings.Builder
 	end := 0
 	for _, match := range helpCode.FindAllStringIndex(text, -1) {
-		out.WriteString(literal(text[end:match[0]]) + code(strings.Trim(text[match[0]:match[1]], `"`)))
+		out.WriteString(escapeMarkdown(text[end:match[0]]) + inlineCode(strings.Trim(text[match[0]:match[1]], `"`)))
 		end = match[1]
 	}
-	return out.String() + literal(text[end:])
+	return out.String() + escapeMarkdown(text[end:])
 }
 
-// sentence converts a phrase of help text to a Markdown sentence.
-func sentence(phrase string) string {
+// helpSentence converts a phrase of help text to a Markdown sentence.
+func helpSentence(phrase string) string {
 	if !strings.HasPrefix(phrase, "llmos") {
 		phrase = strings.ToUpper(phrase[:1]) + phrase[1:]
 	}
@@ -65,11 +65,11 @@ func describeFlag(t *testing.T, f *pflag.Flag) (value, description, variable str
 		usage, variable = strings.TrimSuffix(usage, match[0]), match[1]
 	}
 	if usage == "" {
-		t.Fatalf("the flag --%s has no description", f.Name)
+		t.Fatalf("the flag --%s has no description, want help text", f.Name)
 	}
-	description = sentence(usage)
+	description = helpSentence(usage)
 	if !slices.Contains([]string{"", "false", "0", "0s", "[]"}, f.DefValue) {
-		description += " Default: " + code(strings.Trim(f.DefValue, "[]")) + "."
+		description += " Default: " + inlineCode(strings.Trim(f.DefValue, "[]")) + "."
 	}
 	return value, description, variable
 }
@@ -84,11 +84,11 @@ func flagTable(t *testing.T, flags []*pflag.Flag) string {
 			name = "-" + f.Shorthand + ", " + name
 		}
 		if variable != "" {
-			description += " Environment variable: " + code(variable) + "."
+			description += " Environment variable: " + inlineCode(variable) + "."
 		}
-		rows = append(rows, []string{code(name), description})
+		rows = append(rows, []string{inlineCode(name), description})
 	}
-	return table([]string{"Flag", "Description"}, rows)
+	return markdownTable([]string{"Flag", "Description"}, rows)
 }
 
 func visibleFlags(cmd *cobra.Command) (flags []*pflag.Flag) {
@@ -104,7 +104,7 @@ func findCommand(t *testing.T, root *cobra.Command, name string) *cobra.Command 
 	t.Helper()
 	cmd, _, err := root.Find([]string{name})
 	if err != nil || cmd == root {
-		t.Fatalf("llmos has no command %s: %v", name, err)
+		t.Fatalf("Find(%q) = %v, want a command of llmos", name, err)
 	}
 	return cmd
 }
@@ -118,20 +118,20 @@ func commandSection(t *testing.T, cmd *cobra.Command, common []*pflag.Flag) stri
 	}
 	text := "### " + cmd.CommandPath() + "\n\n"
 	if cmd.Long == "" || cmd.Name() == "completion" { // cobra's own description is about other programs
-		text += sentence(cmd.Short) + "\n\n"
+		text += helpSentence(cmd.Short) + "\n\n"
 	} else {
 		text += longHelpMarkdown(cmd.Long)
 	}
 	if cmd.Name() == "completion" {
 		return text + "Run `llmos completion SHELL --help` for instructions. `SHELL` is `bash`, `zsh`, `fish` or `powershell`.\n\n"
 	}
-	text += "Usage: " + code(cmd.UseLine()) + "\n\n"
+	text += "Usage: " + inlineCode(cmd.UseLine()) + "\n\n"
 	text += "```sh\n" + strings.ReplaceAll("\n"+cmd.Example, "\n  ", "\n")[1:] + "\n```\n\n"
 	var shared []string
 	own := slices.DeleteFunc(visibleFlags(cmd), func(f *pflag.Flag) bool {
 		isCommon := slices.ContainsFunc(common, func(c *pflag.Flag) bool { return c.Name == f.Name && c.Usage == f.Usage && c.DefValue == f.DefValue })
 		if isCommon {
-			shared = append(shared, code("--"+f.Name))
+			shared = append(shared, inlineCode("--"+f.Name))
 		}
 		return isCommon
 	})
@@ -152,20 +152,20 @@ func TestCLIReferenceIsUpToDate(t *testing.T) {
 	common := slices.DeleteFunc(visibleFlags(findCommand(t, root, "ps")), func(f *pflag.Flag) bool {
 		return !slices.Contains([]string{"client-dir", "server", "timeout", "output", "stale"}, f.Name)
 	})
-	checkRegion(t, "cli.md", "common flags", flagTable(t, common))
+	checkGeneratedRegion(t, "cli.md", "common flags", flagTable(t, common))
 	text := ""
 	for _, group := range append(root.Groups(), &cobra.Group{Title: "Other commands"}) {
 		var index [][]string
 		sections := ""
 		for _, cmd := range root.Commands() {
 			if cmd.GroupID == group.ID && cmd.IsAvailableCommand() {
-				index = append(index, []string{fmt.Sprintf("[`%s`](#%s)", cmd.CommandPath(), manual.Anchor(cmd.CommandPath())), sentence(cmd.Short)})
+				index = append(index, []string{fmt.Sprintf("[`%s`](#%s)", cmd.CommandPath(), manual.Anchor(cmd.CommandPath())), helpSentence(cmd.Short)})
 				sections += commandSection(t, cmd, common)
 			}
 		}
-		text += "## " + strings.TrimSuffix(group.Title, ":") + "\n\n" + table([]string{"Command", "Description"}, index) + "\n" + sections
+		text += "## " + strings.TrimSuffix(group.Title, ":") + "\n\n" + markdownTable([]string{"Command", "Description"}, index) + "\n" + sections
 	}
-	checkRegion(t, "cli.md", "commands", text)
+	checkGeneratedRegion(t, "cli.md", "commands", text)
 }
 
 func TestSettingsReferenceIsUpToDate(t *testing.T) {
@@ -176,14 +176,14 @@ func TestSettingsReferenceIsUpToDate(t *testing.T) {
 		for _, setting := range daemonconfig.ListEffective(flags) {
 			if f := flags.Lookup(setting.Name); !f.Hidden {
 				value, description, variable := describeFlag(t, f)
-				rows = append(rows, []string{code(strings.TrimSpace(f.Name + " " + value)), code(variable), description})
+				rows = append(rows, []string{inlineCode(strings.TrimSpace(f.Name + " " + value)), inlineCode(variable), description})
 			}
 		}
-		checkRegion(t, "settings.md", daemon, table([]string{"Setting", "Environment variable", "Description"}, rows))
+		checkGeneratedRegion(t, "settings.md", daemon, markdownTable([]string{"Setting", "Environment variable", "Description"}, rows))
 	}
 	var rows [][]string
 	for _, setting := range jobspec.SchedulerSettings {
-		rows = append(rows, []string{code(setting.Key), setting.Default, sentence(setting.Description)})
+		rows = append(rows, []string{inlineCode(setting.Key), setting.Default, helpSentence(setting.Description)})
 	}
-	checkRegion(t, "settings.md", "scheduler", table([]string{"Setting", "Default", "Description"}, rows))
+	checkGeneratedRegion(t, "settings.md", "scheduler", markdownTable([]string{"Setting", "Default", "Description"}, rows))
 }

@@ -113,7 +113,7 @@ var taskVariables = map[string][]envRow{
 		{"TPU_CHIPS_PER_HOST_BOUNDS TPU_HOST_BOUNDS", "The task has one or two TPU chips of a host that has more chips.", "The topology of the task's chips: `1,1,1` for one chip or `1,2,1` for two chips, and `1,1,1` for the hosts."},
 	},
 	"system": {
-		{"PATH", "The task does not run in a container. A container uses the image's `PATH`.", code(taskconventions.DefaultPath) + ". If the job sets `PATH`, `${PATH}` in the job's value expands to the default."},
+		{"PATH", "The task does not run in a container. A container uses the image's `PATH`.", inlineCode(taskconventions.DefaultPath) + ". If the job sets `PATH`, `${PATH}` in the job's value expands to the default."},
 		{"HOME", inEveryTask, "A private directory of the task, or the Unix user's own home directory. See [HOME](#home)."},
 		{"PWD", "The task has the [stable working directory](../jobs/environment.md#working-directory).", "The working directory."},
 		{"USER", inEveryTask, "The name of the Unix user that runs the task."},
@@ -261,7 +261,7 @@ func goEnvNames(t *testing.T, paths ...string) map[string]bool {
 				names[match[1]+match[2]] = true
 			}
 		case *ast.CallExpr:
-			if len(n.Args) > 0 && envFunction.MatchString(identifier(n.Fun)) && stringLiteral(n.Args[0]) != "" {
+			if len(n.Args) > 0 && envFunction.MatchString(identifierName(n.Fun)) && stringLiteral(n.Args[0]) != "" {
 				names[stringLiteral(n.Args[0])] = true
 			}
 		case *ast.ValueSpec:
@@ -272,7 +272,7 @@ func goEnvNames(t *testing.T, paths ...string) map[string]bool {
 				names[stringLiteral(n.Values[0])] = true
 			}
 		case *ast.BinaryExpr:
-			if suffix := stringLiteral(n.Y); identifier(n.X) == "EnvPrefix" {
+			if suffix := stringLiteral(n.Y); identifierName(n.X) == "EnvPrefix" {
 				if strings.HasSuffix(suffix, "_") {
 					suffix += "NAME"
 				}
@@ -286,7 +286,7 @@ func goEnvNames(t *testing.T, paths ...string) map[string]bool {
 // pythonEnvNames returns the names of the environment variables that the Python SDK mentions.
 func pythonEnvNames(t *testing.T) map[string]bool {
 	t.Helper()
-	files, err := filepath.Glob(filepath.Join(repository, "agent/sdk/python/src/llmos/*.py"))
+	files, err := filepath.Glob(filepath.Join(repositoryRoot, "agent/sdk/python/src/llmos/*.py"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -303,8 +303,8 @@ func pythonEnvNames(t *testing.T) map[string]bool {
 	return names
 }
 
-// flagVariables returns, for each variable that is bound to a flag, the commands by the flag's name.
-// A subcommand is represented by its top-level command.
+// flagVariables returns, for each variable that is bound to a flag, the commands by the flag's
+// name. A subcommand is represented by its top-level command.
 func flagVariables() map[string]map[string][]string {
 	bound := map[string]map[string][]string{}
 	var visit func(cmd *cobra.Command, top string)
@@ -349,12 +349,12 @@ func TestEveryEnvironmentVariableIsDescribed(t *testing.T) {
 	checkDescribed(t, "environment variable", inCode, described)
 
 	// Programs also read some variables of a task, so check the code that sets them separately.
-	for _, name := range missingFrom(inTasks, goEnvNames(t, "agent/taskenv")) {
+	for _, name := range missingKeys(inTasks, goEnvNames(t, "agent/taskenv")) {
 		if !slices.Contains(undocumentedNames, name) {
 			t.Errorf("agent/taskenv uses %s, but taskVariables does not describe it", name)
 		}
 	}
-	for _, name := range missingFrom(goEnvNames(t, "agent", "proto/taskconventions", "cmd/llmos/submit"), inTasks) {
+	for _, name := range missingKeys(goEnvNames(t, "agent", "proto/taskconventions", "cmd/llmos/submit"), inTasks) {
 		t.Errorf("tasks no longer receive %s; delete it from taskVariables", name)
 	}
 }
@@ -367,7 +367,7 @@ func TestEnvironmentReferenceIsUpToDate(t *testing.T) {
 		for _, v := range variables {
 			rows = append(rows, []string{codeList(strings.Fields(v.names)), v.description, v.when})
 		}
-		checkRegion(t, page, region, table([]string{"Variable", "Value", "Set when"}, rows))
+		checkGeneratedRegion(t, page, region, markdownTable([]string{"Variable", "Value", "Set when"}, rows))
 		for name := range envNames(variables) {
 			if taskconventions.IsReservedEnv(name) && !strings.HasPrefix(name, taskconventions.EnvPrefix) {
 				reserved = append(reserved, name)
@@ -375,19 +375,19 @@ func TestEnvironmentReferenceIsUpToDate(t *testing.T) {
 		}
 	}
 	slices.Sort(reserved)
-	checkRegion(t, page, "reserved", "All names that start with "+code(taskconventions.EnvPrefix)+" are reserved. These names are also reserved:\n"+codeList(reserved)+".")
+	checkGeneratedRegion(t, page, "reserved", "All names that start with "+inlineCode(taskconventions.EnvPrefix)+" are reserved. These names are also reserved:\n"+codeList(reserved)+".")
 
 	var rows [][]string
 	for _, v := range jobVariables {
 		rows = append(rows, []string{codeList(strings.Fields(v.names)), v.description})
 	}
-	checkRegion(t, page, "job settings", table([]string{"Variable", "Effect if the job sets the variable"}, rows))
+	checkGeneratedRegion(t, page, "job settings", markdownTable([]string{"Variable", "Effect if the job sets the variable"}, rows))
 
 	rows = nil
 	for _, v := range programVariables {
 		rows = append(rows, []string{codeList(strings.Fields(v.names)), v.when, v.description})
 	}
-	checkRegion(t, page, "programs", table([]string{"Variable", "Read by", "Description"}, rows))
+	checkGeneratedRegion(t, page, "programs", markdownTable([]string{"Variable", "Read by", "Description"}, rows))
 
 	const maxCommandsListed = 6
 	rows = nil
@@ -398,12 +398,12 @@ func TestEnvironmentReferenceIsUpToDate(t *testing.T) {
 			list := "Every command that has the flag"
 			if len(commands) <= maxCommandsListed {
 				for i, command := range commands {
-					commands[i] = "[" + code(command) + "](cli.md#" + manual.Anchor(command) + ")"
+					commands[i] = "[" + inlineCode(command) + "](cli.md#" + manual.Anchor(command) + ")"
 				}
 				list = strings.Join(commands, ", ")
 			}
-			rows = append(rows, []string{code(name), code("--" + flag), list})
+			rows = append(rows, []string{inlineCode(name), inlineCode("--" + flag), list})
 		}
 	}
-	checkRegion(t, page, "flags", table([]string{"Variable", "Flag", "Commands"}, rows))
+	checkGeneratedRegion(t, page, "flags", markdownTable([]string{"Variable", "Flag", "Commands"}, rows))
 }

@@ -36,7 +36,8 @@ var cliExitCodes = map[string]string{
 	"exitInterrupted": "You interrupted the command, for example with Ctrl-C. A job that the command was waiting for keeps running.",
 }
 
-// jobExitCodes describes the exit code constants that the agent and the state machine assign to jobs.
+// jobExitCodes describes the exit code constants that the agent and the state machine assign to
+// jobs.
 var jobExitCodes = map[string]string{
 	"stoppedExitCode":      "The job reached its `time_limit`.",
 	"missingInputExitCode": "A job in `after` ended without publishing an output that this job needs as an input.",
@@ -124,8 +125,8 @@ var runningReasons = []pendingReason{
 	{"server/liveness", "No lease", "With `lease: act`, a node runs its ranks only while it exchanges heartbeats with the job's other nodes. The heartbeats are not getting through.", "Allow UDP traffic between the nodes, and upgrade outdated agents."},
 }
 
-// constants returns the integer constants in paths whose names match pattern.
-func constants(t *testing.T, pattern string, paths ...string) map[string]int {
+// findIntConstants returns the integer constants in paths whose names match pattern.
+func findIntConstants(t *testing.T, pattern string, paths ...string) map[string]int {
 	t.Helper()
 	found, wanted := map[string]int{}, regexp.MustCompile(pattern)
 	inspectSource(t, func(_ string, n ast.Node) {
@@ -144,8 +145,8 @@ func valuesByErrorKind(t *testing.T, file string) map[string]string {
 	values := map[string]string{}
 	inspectSource(t, func(_ string, n ast.Node) {
 		if entry, ok := n.(*ast.KeyValueExpr); ok {
-			if kind, ok := strings.CutPrefix(identifier(entry.Key), "ErrorKind_"); ok {
-				values[kind] = identifier(entry.Value)
+			if kind, ok := strings.CutPrefix(identifierName(entry.Key), "ErrorKind_"); ok {
+				values[kind] = identifierName(entry.Value)
 			}
 		}
 	}, file)
@@ -168,11 +169,11 @@ func exitCodeRows(t *testing.T, values map[string]int, descriptions map[string]s
 
 func TestExitCodeReferenceIsUpToDate(t *testing.T) {
 	header := []string{"Code", "Meaning"}
-	checkRegion(t, exitCodesPage, "cli", table(header, exitCodeRows(t, constants(t, `^exit[A-Z]`, cliErrorsFile), cliExitCodes)))
+	checkGeneratedRegion(t, exitCodesPage, "cli", markdownTable(header, exitCodeRows(t, findIntConstants(t, `^exit[A-Z]`, cliErrorsFile), cliExitCodes)))
 
-	values := constants(t, `^Exit[A-Z]`, "agent/exec")
-	maps.Copy(values, constants(t, `Exit(Code|Base)$`, "fsm"))
-	checkRegion(t, exitCodesPage, "job", table(header, exitCodeRows(t, values, jobExitCodes)))
+	values := findIntConstants(t, `^Exit[A-Z]`, "agent/exec")
+	maps.Copy(values, findIntConstants(t, `Exit(Code|Base)$`, "fsm"))
+	checkGeneratedRegion(t, exitCodesPage, "job", markdownTable(header, exitCodeRows(t, values, jobExitCodes)))
 }
 
 func TestErrorKindReferenceIsUpToDate(t *testing.T) {
@@ -183,7 +184,7 @@ func TestErrorKindReferenceIsUpToDate(t *testing.T) {
 	for status := 400; status < 600; status++ {
 		statuses["Status"+strings.ReplaceAll(http.StatusText(status), " ", "")] = strconv.Itoa(status)
 	}
-	exitValues := constants(t, `^exit`, cliErrorsFile)
+	exitValues := findIntConstants(t, `^exit`, cliErrorsFile)
 	exitByKind, statusByKind := valuesByErrorKind(t, cliErrorsFile), valuesByErrorKind(t, "server/web/response.go")
 	var rows [][]string
 	for _, kind := range slices.SortedFunc(maps.Keys(kinds), func(a, b string) int { return cmp.Compare(kinds[a], kinds[b]) }) {
@@ -191,9 +192,9 @@ func TestErrorKindReferenceIsUpToDate(t *testing.T) {
 		if status == "" || exit == 0 {
 			t.Errorf("%s needs an entry in httpStatusByKind and in exitCodeByKind", kind)
 		}
-		rows = append(rows, []string{code(kind), status, strconv.Itoa(exit), errorKinds[kind]})
+		rows = append(rows, []string{inlineCode(kind), status, strconv.Itoa(exit), errorKinds[kind]})
 	}
-	checkRegion(t, exitCodesPage, "error kinds", table([]string{"Kind", "HTTP status", "CLI exit code", "Meaning"}, rows))
+	checkGeneratedRegion(t, exitCodesPage, "error kinds", markdownTable([]string{"Kind", "HTTP status", "CLI exit code", "Meaning"}, rows))
 }
 
 // countSources returns how often reasons name each source.
@@ -217,9 +218,9 @@ func TestPendingReasonReferenceIsUpToDate(t *testing.T) {
 				into[name] = true
 			}
 		case *ast.CompositeLit:
-			if identifier(n.Type) == "Explanation" && slices.ContainsFunc(n.Elts, func(e ast.Expr) bool {
+			if identifierName(n.Type) == "Explanation" && slices.ContainsFunc(n.Elts, func(e ast.Expr) bool {
 				field, ok := e.(*ast.KeyValueExpr)
-				return ok && (identifier(field.Key) == "Reason" || identifier(field.Key) == "Remedy")
+				return ok && (identifierName(field.Key) == "Reason" || identifierName(field.Key) == "Remedy")
 			}) {
 				explanations[path.Dir(file)]++
 			}
@@ -236,6 +237,6 @@ func TestPendingReasonReferenceIsUpToDate(t *testing.T) {
 		for _, r := range reasons {
 			rows = append(rows, []string{r.title, r.meaning, r.action})
 		}
-		checkRegion(t, exitCodesPage, region, table([]string{"Reason", "Meaning", "What to do"}, rows))
+		checkGeneratedRegion(t, exitCodesPage, region, markdownTable([]string{"Reason", "Meaning", "What to do"}, rows))
 	}
 }

@@ -14,12 +14,12 @@ func fieldTables(mapping []fields.Field, prefix string, elsewhere ...string) str
 	var rows [][]string
 	var sections strings.Builder
 	for _, f := range mapping {
-		rows = append(rows, []string{code(prefix + f.Name), f.Type.Name, f.Default, f.Description + " Example: " + code(f.Name+": "+f.Example)})
+		rows = append(rows, []string{inlineCode(prefix + f.Name), f.Type.Name, f.Default, f.Description + " Example: " + inlineCode(f.Name+": "+f.Example)})
 		if step, nested := f.Type.Nested(); nested != nil && !slices.Contains(elsewhere, f.Name) {
-			sections.WriteString("\n### " + code(prefix+f.Name) + "\n\n" + fieldTables(nested, prefix+f.Name+step+".", elsewhere...))
+			sections.WriteString("\n### " + inlineCode(prefix+f.Name) + "\n\n" + fieldTables(nested, prefix+f.Name+step+".", elsewhere...))
 		}
 	}
-	return table([]string{"Field", "Type", "Default", "Description"}, rows) + sections.String()
+	return markdownTable([]string{"Field", "Type", "Default", "Description"}, rows) + sections.String()
 }
 
 // nestedFields returns the fields within a general field of a job file.
@@ -31,18 +31,18 @@ func nestedFields(name string) []fields.Field {
 
 func TestJobFileReferenceIsUpToDate(t *testing.T) {
 	const page = "job-file.md"
-	checkRegion(t, page, "general", fieldTables(fields.General, "", "roles", "service"))
-	checkRegion(t, page, "role", fieldTables(fields.Role, ""))
-	checkRegion(t, page, "roles", fieldTables(nestedFields("roles")[:2], "roles[]."))
-	checkRegion(t, page, "scheduling", fieldTables(fields.Scheduling, ""))
-	checkRegion(t, page, "placement", fieldTables(fields.Placement, ""))
-	checkRegion(t, page, "failures", fieldTables(fields.Failures, ""))
-	checkRegion(t, page, "service", fieldTables(nestedFields("service"), "service.", "startup", "ready", "live"))
-	checkRegion(t, page, "probe", fieldTables(fields.Probe, ""))
+	checkGeneratedRegion(t, page, "general", fieldTables(fields.General, "", "roles", "service"))
+	checkGeneratedRegion(t, page, "role", fieldTables(fields.Role, ""))
+	checkGeneratedRegion(t, page, "roles", fieldTables(nestedFields("roles")[:2], "roles[]."))
+	checkGeneratedRegion(t, page, "scheduling", fieldTables(fields.Scheduling, ""))
+	checkGeneratedRegion(t, page, "placement", fieldTables(fields.Placement, ""))
+	checkGeneratedRegion(t, page, "failures", fieldTables(fields.Failures, ""))
+	checkGeneratedRegion(t, page, "service", fieldTables(nestedFields("service"), "service.", "startup", "ready", "live"))
+	checkGeneratedRegion(t, page, "probe", fieldTables(fields.Probe, ""))
 }
 
 func TestQueueFileReferenceIsUpToDate(t *testing.T) {
-	checkRegion(t, "queue-file.md", "queue", fieldTables(fields.Queue, ""))
+	checkGeneratedRegion(t, "queue-file.md", "queue", fieldTables(fields.Queue, ""))
 }
 
 func TestJSONSchemasAreUpToDate(t *testing.T) {
@@ -51,6 +51,6 @@ func TestJSONSchemasAreUpToDate(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		checkFile(t, name+".schema.json", string(schema))
+		checkGeneratedFile(t, name+".schema.json", string(schema))
 	}
 }

@@ -1,5 +1,5 @@
-// Package reference generates the pages in docs/reference from the code. Each test fails if its page
-// is stale, and `make docs` updates the pages.
+// Package reference generates the pages in docs/reference from the code. Each test fails if its
+// page is stale, and `make docs` updates the pages.
 //
 // A page has handwritten text and generated regions. A region starts with the line
 // "<!-- generated: NAME -->" and ends with the line "<!-- end generated -->".
@@ -15,13 +15,16 @@ import (
 
 var rewrite = flag.Bool("rewrite", false, "update the pages in docs/reference")
 
-// repository is the root of the repository, relative to this package.
-const repository = "../../.."
+// repositoryRoot is the root of the repository, relative to this package.
+const repositoryRoot = "../../.."
 
-func referencePath(name string) string { return filepath.Join(repository, "docs", "reference", name) }
+func referencePath(name string) string {
+	return filepath.Join(repositoryRoot, "docs", "reference", name)
+}
 
-// checkFile compares a file in docs/reference with want. With -rewrite, it updates the file.
-func checkFile(t *testing.T, name, want string) {
+// checkGeneratedFile compares a file in docs/reference with want. With -rewrite, it updates the
+// file.
+func checkGeneratedFile(t *testing.T, name, want string) {
 	t.Helper()
 	got, err := os.ReadFile(referencePath(name))
 	switch {
@@ -35,8 +38,8 @@ func checkFile(t *testing.T, name, want string) {
 	}
 }
 
-// checkRegion is like checkFile for one generated region of a page.
-func checkRegion(t *testing.T, page, region, want string) {
+// checkGeneratedRegion is like checkGeneratedFile for one generated region of a page.
+func checkGeneratedRegion(t *testing.T, page, region, want string) {
 	t.Helper()
 	text, err := os.ReadFile(referencePath(page))
 	if err != nil {
@@ -48,11 +51,11 @@ func checkRegion(t *testing.T, page, region, want string) {
 	if !found {
 		t.Fatalf("docs/reference/%s needs these two lines:\n%s%s", page, begin, end)
 	}
-	checkFile(t, page, before+begin+"\n"+strings.TrimSpace(want)+"\n\n"+end+after)
+	checkGeneratedFile(t, page, before+begin+"\n"+strings.TrimSpace(want)+"\n\n"+end+after)
 }
 
-// table formats a Markdown table. The cells are Markdown.
-func table(header []string, rows [][]string) string {
+// markdownTable formats a Markdown table. The cells are Markdown.
+func markdownTable(header []string, rows [][]string) string {
 	var text strings.Builder
 	escape := strings.NewReplacer("|", `\|`, "\n", " ")
 	for i, row := range append([][]string{header}, rows...) {
@@ -67,13 +70,13 @@ func table(header []string, rows [][]string) string {
 	return text.String()
 }
 
-// code formats text as inline code. Empty text stays empty.
-func code(text string) string {
+// inlineCode formats text as inline code. Empty text stays empty.
+func inlineCode(text string) string {
 	if text == "" {
 		return ""
 	}
 	return "`" + text + "`"
 }
 
-// literal escapes the characters of plain text that Markdown would treat as markup.
-var literal = strings.NewReplacer(`\`, `\\`, "<", `\<`, "*", `\*`, "$", `\$`, "~", `\~`).Replace
+// escapeMarkdown escapes the characters of plain text that Markdown would treat as markup.
+var escapeMarkdown = strings.NewReplacer(`\`, `\\`, "<", `\<`, "*", `\*`, "$", `\$`, "~", `\~`).Replace

@@ -43,14 +43,14 @@ var metricSections = []struct{ title, prefixes string }{
 
 // A metric describes one Prometheus metric, as parsed from its newDesc call in server/metrics and
 // from the code that emits it.
-type metric struct {
+type metricDoc struct {
 	name, help, kind string
 	labels           []string
 	everyServer      bool
 }
 
 // readMetrics returns the metrics by the name of their Go variable.
-func readMetrics(t *testing.T) map[string]*metric {
+func readMetrics(t *testing.T) map[string]*metricDoc {
 	t.Helper()
 	values, functions := map[string]ast.Expr{}, map[string]*ast.FuncDecl{}
 	inspectSource(t, func(_ string, n ast.Node) {
@@ -60,15 +60,15 @@ func readMetrics(t *testing.T) map[string]*metric {
 			functions[f.Name.Name] = f
 		}
 	}, "server/metrics")
-	metrics := map[string]*metric{}
+	metrics := map[string]*metricDoc{}
 	for variable, value := range values {
 		call, ok := value.(*ast.CallExpr)
-		if !ok || identifier(call.Fun) != "newDesc" {
+		if !ok || identifierName(call.Fun) != "newDesc" {
 			continue
 		}
-		m, labels := &metric{name: stringLiteral(call.Args[0]), help: stringLiteral(call.Args[1])}, call.Args[2:]
+		m, labels := &metricDoc{name: stringLiteral(call.Args[0]), help: stringLiteral(call.Args[1])}, call.Args[2:]
 		if call.Ellipsis.IsValid() {
-			labels = values[identifier(labels[0])].(*ast.CompositeLit).Elts
+			labels = values[identifierName(labels[0])].(*ast.CompositeLit).Elts
 		}
 		for _, label := range labels {
 			m.labels = append(m.labels, stringLiteral(label))
@@ -83,13 +83,13 @@ func readMetrics(t *testing.T) map[string]*metric {
 			if !ok {
 				continue
 			}
-			callee := identifier(call.Fun)
+			callee := identifierName(call.Fun)
 			if strings.HasPrefix(callee, "collect") {
 				follow(functions[callee], everyServer)
-			} else if len(call.Args) > 1 && metrics[identifier(call.Args[0])] != nil {
-				m, kind := metrics[identifier(call.Args[0])], strings.TrimPrefix(callee, "emit")
+			} else if len(call.Args) > 1 && metrics[identifierName(call.Args[0])] != nil {
+				m, kind := metrics[identifierName(call.Args[0])], strings.TrimPrefix(callee, "emit")
 				if callee == "MustNewConstMetric" {
-					kind = strings.TrimSuffix(identifier(call.Args[1]), "Value")
+					kind = strings.TrimSuffix(identifierName(call.Args[1]), "Value")
 				}
 				m.kind, m.everyServer = strings.ToLower(kind), everyServer
 			}
@@ -97,14 +97,14 @@ func readMetrics(t *testing.T) map[string]*metric {
 	}
 	for _, statement := range functions["Collect"].Body.List {
 		condition, ok := statement.(*ast.IfStmt)
-		follow(statement, !ok || identifier(condition.Cond) != "IsLeader")
+		follow(statement, !ok || identifierName(condition.Cond) != "IsLeader")
 	}
 	return metrics
 }
 
 func TestMetricsReferenceIsUpToDate(t *testing.T) {
 	sections, labels := make([][][]string, len(metricSections)), map[string]bool{}
-	for _, m := range slices.SortedFunc(maps.Values(readMetrics(t)), func(a, b *metric) int { return strings.Compare(a.name, b.name) }) {
+	for _, m := range slices.SortedFunc(maps.Values(readMetrics(t)), func(a, b *metricDoc) int { return strings.Compare(a.name, b.name) }) {
 		section := slices.IndexFunc(metricSections, func(s struct{ title, prefixes string }) bool {
 			return slices.ContainsFunc(strings.Fields(s.prefixes), func(prefix string) bool { return strings.HasPrefix(m.name, prefix) })
 		})
@@ -123,24 +123,24 @@ func TestMetricsReferenceIsUpToDate(t *testing.T) {
 		if m.everyServer {
 			exporter = "every server"
 		}
-		sections[section] = append(sections[section], []string{code("llmos_" + m.name), m.kind, codeList(m.labels), exporter, literal(m.help)})
+		sections[section] = append(sections[section], []string{inlineCode("llmos_" + m.name), m.kind, codeList(m.labels), exporter, escapeMarkdown(m.help)})
 	}
 	text := ""
 	for i, s := range metricSections {
-		text += "## " + s.title + "\n\n" + table([]string{"Metric", "Type", "Labels", "Exported by", "Description"}, sections[i]) + "\n"
+		text += "## " + s.title + "\n\n" + markdownTable([]string{"Metric", "Type", "Labels", "Exported by", "Description"}, sections[i]) + "\n"
 	}
-	checkRegion(t, "metrics.md", "metrics", text)
+	checkGeneratedRegion(t, "metrics.md", "metrics", text)
 
 	checkDescribed(t, "metric label", labels, metricLabels)
 	var rows [][]string
 	for _, label := range slices.Sorted(maps.Keys(metricLabels)) {
-		rows = append(rows, []string{code(label), metricLabels[label]})
+		rows = append(rows, []string{inlineCode(label), metricLabels[label]})
 	}
-	checkRegion(t, "metrics.md", "labels", table([]string{"Label", "Description"}, rows))
+	checkGeneratedRegion(t, "metrics.md", "labels", markdownTable([]string{"Label", "Description"}, rows))
 
 	var buckets []string
 	for _, bound := range gateway.LatencyBuckets {
 		buckets = append(buckets, strconv.FormatFloat(bound.Seconds(), 'f', -1, 64))
 	}
-	checkRegion(t, "metrics.md", "buckets", "The latency histograms have these bucket boundaries, in seconds:\n"+strings.Join(buckets, ", ")+".")
+	checkGeneratedRegion(t, "metrics.md", "buckets", "The latency histograms have these bucket boundaries, in seconds:\n"+strings.Join(buckets, ", ")+".")
 }

@@ -14,7 +14,7 @@ func TestPythonSDKReferenceIsUpToDate(t *testing.T) {
 		t.Skip("python3 is not installed")
 	}
 	const script = "python_api.py"
-	sdk := filepath.Join(repository, "agent/sdk/python/src/llmos")
+	sdk := filepath.Join(repositoryRoot, "agent/sdk/python/src/llmos")
 	// Go reuses a cached test result unless a file that the test process itself accessed has changed.
 	sources, _ := filepath.Glob(filepath.Join(sdk, "*.py"))
 	for _, file := range append(sources, script) {
@@ -27,7 +27,7 @@ func TestPythonSDKReferenceIsUpToDate(t *testing.T) {
 	cmd.Stderr = &stderr
 	reference, err := cmd.Output()
 	if err != nil {
-		t.Fatalf("%s: %v\n%s", script, err, &stderr)
+		t.Fatalf("%s failed with %v, want success:\n%s", script, err, &stderr)
 	}
-	checkRegion(t, "python-sdk.md", "api", string(reference))
+	checkGeneratedRegion(t, "python-sdk.md", "api", string(reference))
 }

@@ -14,11 +14,12 @@ import (
 )
 
 // inspectSource calls visit for every syntax node of the Go files at or below paths. It skips
-// tests, generated protobuf code and code generators. paths and file are relative to the repository.
+// tests, generated protobuf code and code generators. paths and file are relative to the
+// repository.
 func inspectSource(t *testing.T, visit func(file string, n ast.Node), paths ...string) {
 	t.Helper()
 	for _, root := range paths {
-		err := filepath.WalkDir(filepath.Join(repository, root), func(path string, entry fs.DirEntry, err error) error {
+		err := filepath.WalkDir(filepath.Join(repositoryRoot, root), func(path string, entry fs.DirEntry, err error) error {
 			switch {
 			case err != nil:
 				return err
@@ -32,7 +33,7 @@ func inspectSource(t *testing.T, visit func(file string, n ast.Node), paths ...s
 				return err
 			}
 			for n := range ast.Preorder(parsed) {
-				visit(strings.TrimPrefix(path, repository+"/"), n)
+				visit(strings.TrimPrefix(path, repositoryRoot+"/"), n)
 			}
 			return nil
 		})
@@ -51,8 +52,8 @@ func stringLiteral(n ast.Node) string {
 	return ""
 }
 
-// identifier returns "name" for the expressions name and x.name, or "" for any other node.
-func identifier(n ast.Node) string {
+// identifierName returns "name" for the expressions name and x.name, or "" for any other node.
+func identifierName(n ast.Node) string {
 	switch n := n.(type) {
 	case *ast.Ident:
 		return n.Name
@@ -66,18 +67,18 @@ func identifier(n ast.Node) string {
 // description. kind names an item in messages.
 func checkDescribed[A, B any](t *testing.T, kind string, inCode map[string]A, described map[string]B) {
 	t.Helper()
-	for _, name := range missingFrom(described, inCode) {
+	for _, name := range missingKeys(described, inCode) {
 		t.Errorf("the %s %s has no description; add one in test/manual/reference and run make docs", kind, name)
 	}
-	for _, name := range missingFrom(inCode, described) {
+	for _, name := range missingKeys(inCode, described) {
 		t.Errorf("the code no longer has the %s %s; delete its description in test/manual/reference and run make docs", kind, name)
 	}
 }
 
-// missingFrom returns the sorted keys that are in the map want but not in the map have.
-func missingFrom[A, B any](have map[string]A, want map[string]B) []string {
+// missingKeys returns the sorted keys that are in the map want but not in the map have.
+func missingKeys[A, B any](have map[string]A, want map[string]B) []string {
 	return slices.DeleteFunc(slices.Sorted(maps.Keys(want)), func(name string) bool { _, found := have[name]; return found })
 }
 
 // codeList formats names as a comma-separated list of inline code.
-func codeList(names []string) string { return code(strings.Join(names, "`, `")) }
+func codeList(names []string) string { return inlineCode(strings.Join(names, "`, `")) }
