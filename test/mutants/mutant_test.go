@@ -8,24 +8,24 @@ import (
 	"testing"
 )
 
-// TestEveryMutantMatchesSourceAndNamesExistingTest checks that each mutant still matches the source code and
-// names a test that exists.
+// TestEveryMutantMatchesSourceAndNamesExistingTest checks that each mutant still matches the source
+// code and names a test that exists.
 func TestEveryMutantMatchesSourceAndNamesExistingTest(t *testing.T) {
 	const root = "../.."
 	all, err := loadMutants(root)
 	if err != nil || len(all) == 0 {
-		t.Fatalf("loaded %d mutants: %v", len(all), err)
+		t.Fatalf("loadMutants() = %d mutants, %v; want at least one", len(all), err)
 	}
 	for _, m := range all {
 		if _, err := m.mutatedSource(root); err != nil {
-			t.Errorf("%s: %v", m.name, err)
+			t.Errorf("mutant %s: mutatedSource() = %v, want nil", m.name, err)
 		}
 		files, _ := filepath.Glob(filepath.Join(root, m.pkg, "*_test.go"))
 		if !slices.ContainsFunc(files, func(file string) bool {
 			text, _ := os.ReadFile(file)
 			return strings.Contains(string(text), "\nfunc "+m.test+"(")
 		}) {
-			t.Errorf("%s: package %s has no test %s", m.name, m.pkg, m.test)
+			t.Errorf("mutant %s: package %s has no test %s, want the mutant to name an existing test", m.name, m.pkg, m.test)
 		}
 	}
 }
@@ -40,7 +40,7 @@ func TestMutantOutcomeIsClassifiedFromGoTestOutput(t *testing.T) {
 		"testing: warning: no tests to run\nPASS\nok  \tllmos/a\t[no tests to run]\n": notRun,
 	} {
 		if got := classify("TestA", output); got != want {
-			t.Errorf("output %q: got %q, want %q", output, got, want)
+			t.Errorf("classify(%q) = %q, want %q", output, got, want)
 		}
 	}
 }
