@@ -21,13 +21,13 @@ import (
 
 // Client returns a client that uses the administrator's credentials. The caller must close it.
 func (c *Cluster) Client() (*client.Client, error) {
-	return c.clientOf(c.addrs()...)
+	return c.newClient(c.serverAddrs()...)
 }
 
 // ClientOf returns a client that sends its first request to the given server.
-func (c *Cluster) ClientOf(server *Process) (*client.Client, error) { return c.clientOf(server.Addr) }
+func (c *Cluster) ClientOf(server *Process) (*client.Client, error) { return c.newClient(server.Addr) }
 
-func (c *Cluster) addrs() []string {
+func (c *Cluster) serverAddrs() []string {
 	out := make([]string, len(c.Servers))
 	for i, s := range c.Servers {
 		out[i] = s.Addr
@@ -35,7 +35,7 @@ func (c *Cluster) addrs() []string {
 	return out
 }
 
-func (c *Cluster) clientOf(addrs ...string) (*client.Client, error) {
+func (c *Cluster) newClient(addrs ...string) (*client.Client, error) {
 	creds, err := c.admin.load(c)
 	if err != nil {
 		return nil, fmt.Errorf("load the administrator's credentials: %w", err)
@@ -90,7 +90,7 @@ func (c *Cluster) Status(ctx context.Context) (*pb.ClusterStatus, error) {
 func (c *Cluster) LocalStatuses(ctx context.Context) ([]*pb.ClusterStatus, error) {
 	var out []*pb.ClusterStatus
 	for _, s := range c.Servers {
-		cl, err := c.clientOf(s.Addr)
+		cl, err := c.newClient(s.Addr)
 		if err != nil {
 			return nil, err
 		}
@@ -115,7 +115,7 @@ func (c *Cluster) Leader(ctx context.Context) (*Process, error) {
 			return s, nil
 		}
 	}
-	return nil, fmt.Errorf("leader %q is none of the servers", status.LeaderAddr)
+	return nil, fmt.Errorf("the reported leader %q is not one of the cluster's servers", status.LeaderAddr)
 }
 
 // Term returns the current Raft term.
@@ -139,7 +139,7 @@ func (c *Cluster) WaitLeader(ctx context.Context) error {
 		defer cancel()
 		status, err := c.Status(callCtx)
 		if err == nil && status.LeaderId == "" {
-			return errors.New("there is no leader")
+			return errors.New("the cluster has no leader yet")
 		}
 		return err
 	})
@@ -167,7 +167,7 @@ func (c *Cluster) WaitReady(ctx context.Context) error {
 			}
 		}
 		if voters < len(c.Servers) || int(status.NodesReady) < len(c.Agents) {
-			return fmt.Errorf("%d of %d servers vote, %d of %d nodes are ready", voters, len(c.Servers), status.NodesReady, len(c.Agents))
+			return fmt.Errorf("%d of %d servers are voters and %d of %d nodes are ready, want all", voters, len(c.Servers), status.NodesReady, len(c.Agents))
 		}
 		return nil
 	})

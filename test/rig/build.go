@@ -64,7 +64,7 @@ func Root() (string, error) {
 		}
 		parent := filepath.Dir(dir)
 		if parent == dir {
-			return "", fmt.Errorf("no go.mod above the working folder")
+			return "", fmt.Errorf("no go.mod in the working directory or its parents")
 		}
 		dir = parent
 	}

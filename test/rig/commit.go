@@ -52,20 +52,20 @@ func (c Commit) Git(ctx context.Context, args ...string) (string, error) {
 
 // BinDir returns the directory that contains the commit's binaries. The binaries are built once and
 // kept in the user's cache directory.
-func (c Commit) BinDir(ctx context.Context, r BuildConfig) (folder string, err error) {
+func (c Commit) BinDir(ctx context.Context, r BuildConfig) (dir string, err error) {
 	cache, err := os.UserCacheDir()
 	if err != nil {
 		return "", err
 	}
-	folder = filepath.Join(cache, "llmos", "commits", c.ID+"-"+r.Name)
-	if _, err := os.Stat(folder); err == nil {
-		return folder, nil
+	dir = filepath.Join(cache, "llmos", "commits", c.ID+"-"+r.Name)
+	if _, err := os.Stat(dir); err == nil {
+		return dir, nil
 	}
-	if err := os.MkdirAll(filepath.Dir(folder), 0o755); err != nil {
+	if err := os.MkdirAll(filepath.Dir(dir), 0o755); err != nil {
 		return "", err
 	}
 	// Later runs trust the cache, so build in a temporary directory and rename it when complete.
-	next, err := os.MkdirTemp(filepath.Dir(folder), ".building-")
+	next, err := os.MkdirTemp(filepath.Dir(dir), ".building-")
 	if err != nil {
 		return "", err
 	}
@@ -83,16 +83,16 @@ func (c Commit) BinDir(ctx context.Context, r BuildConfig) (folder string, err e
 	if err := errors.Join(err, gone); err != nil {
 		return "", err
 	}
-	if err := os.Rename(built, folder); err != nil {
-		if _, there := os.Stat(folder); there != nil { // if the directory exists, a concurrent run built it first
+	if err := os.Rename(built, dir); err != nil {
+		if _, there := os.Stat(dir); there != nil { // if the directory exists, a concurrent run built it first
 			return "", err
 		}
 	}
-	return folder, nil
+	return dir, nil
 }
 
 // Build builds the binaries of the source tree into the output directory.
-func Build(ctx context.Context, tree, folder string, r BuildConfig) error {
+func Build(ctx context.Context, tree, dir string, r BuildConfig) error {
 	replaced := map[string]string{}
 	for there, here := range r.Overlay {
 		replaced[filepath.Join(tree, there)] = here
@@ -101,7 +101,7 @@ func Build(ctx context.Context, tree, folder string, r BuildConfig) error {
 	if err != nil {
 		return err
 	}
-	if err := os.MkdirAll(folder, 0o755); err != nil {
+	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return err
 	}
 	list, err := os.CreateTemp("", "llmos-overlay-")
@@ -116,7 +116,7 @@ func Build(ctx context.Context, tree, folder string, r BuildConfig) error {
 		return err
 	}
 	args := append([]string{"build", "-buildvcs=false", "-trimpath", "-ldflags", "-s -w -X main.version=" + r.Version,
-		"-overlay", list.Name(), "-o", folder + "/"}, r.Packages...)
+		"-overlay", list.Name(), "-o", dir + "/"}, r.Packages...)
 	cmd := exec.CommandContext(ctx, "go", args...)
 	cmd.Dir = tree
 	if out, err := cmd.CombinedOutput(); err != nil {

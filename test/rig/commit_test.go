@@ -18,7 +18,7 @@ func TestMissingCommitErrorExplainsHowToFetch(t *testing.T) {
 		cmd.Dir = full
 		cmd.Env = append(os.Environ(), "GIT_AUTHOR_NAME=a", "GIT_AUTHOR_EMAIL=a@example.com", "GIT_COMMITTER_NAME=a", "GIT_COMMITTER_EMAIL=a@example.com")
 		if out, err := cmd.CombinedOutput(); err != nil {
-			t.Fatalf("git %s: %v: %s", args, err, out)
+			t.Fatalf("git %s failed with %v, want success: %s", args, err, out)
 		}
 	}
 	run("init", "-q")
@@ -28,14 +28,14 @@ func TestMissingCommitErrorExplainsHowToFetch(t *testing.T) {
 	run("clone", "-q", "--depth", "1", "--no-tags", "file://"+full, shallow)
 
 	if commit, err := FindCommit(t.Context(), full, "first"); err != nil || len(commit.ID) != 40 {
-		t.Errorf("first is %v, %v", commit, err)
+		t.Errorf("FindCommit(first) = %v, %v; want a commit with a 40-digit ID", commit, err)
 	}
 	for root, want := range map[string]string{
 		shallow: "commit abcdef1 is not in this shallow clone; git fetch --unshallow brings it",
 		full:    "there is no commit abcdef1 here; git fetch may bring it, and git log lists those that are there",
 	} {
 		if _, err := FindCommit(t.Context(), root, "abcdef1"); err == nil || strings.TrimSpace(err.Error()) != want {
-			t.Errorf("said %v, want %q", err, want)
+			t.Errorf("FindCommit() of a missing commit = %v, want %q", err, want)
 		}
 	}
 }

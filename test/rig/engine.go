@@ -115,7 +115,7 @@ func (e *Engine) Start(ctx context.Context) error {
 		return err
 	}
 	defer log.Close()
-	if e.cmd, err = e.command(); err != nil {
+	if e.cmd, err = e.daemonCommand(); err != nil {
 		return err
 	}
 	e.cmd.Stdout, e.cmd.Stderr = log, log
@@ -138,9 +138,9 @@ func (e *Engine) Start(ctx context.Context) error {
 	}
 	e.ended = ended
 	err = wait.Poll(ctx, func() error {
-		answer, err := e.request(ctx, http.MethodGet, "/_ping", nil)
+		resp, err := e.sendRequest(ctx, http.MethodGet, "/_ping", nil)
 		if err == nil {
-			return answer.Close()
+			return resp.Close()
 		}
 		select {
 		case <-ended:
@@ -172,8 +172,8 @@ location = "127.0.0.1"
 insecure = true
 `
 
-// command returns the command that starts the daemon.
-func (e *Engine) command() (*exec.Cmd, error) {
+// daemonCommand returns the command that starts the daemon.
+func (e *Engine) daemonCommand() (*exec.Cmd, error) {
 	if e.Kind == "docker" {
 		return exec.Command(cmp.Or(e.program, "dockerd"), "--data-root", e.dir+"/data", "--exec-root", e.dir+"/exec", "-H", "unix://"+e.Socket, "--pidfile", e.dir+"/pid",
 			"--bridge=none", "--iptables=false", fmt.Sprintf("--live-restore=%t", !e.StopsContainers), "--exec-opt", "native.cgroupdriver=cgroupfs"), nil
@@ -185,7 +185,7 @@ func (e *Engine) command() (*exec.Cmd, error) {
 	if err := os.WriteFile(registries, []byte(podmanRegistries), 0o644); err != nil {
 		return nil, err
 	}
-	cmd := e.podman("system", "service", "--time", "0", "unix://"+e.Socket)
+	cmd := e.podmanCommand("system", "service", "--time", "0", "unix://"+e.Socket)
 	cmd.Env = append(cmd.Env, "CONTAINERS_REGISTRIES_CONF="+registries)
 	if e.program != "" {
 		cmd.Path = e.program
@@ -195,7 +195,7 @@ func (e *Engine) command() (*exec.Cmd, error) {
 
 func (e *Engine) podmanConf() string { return filepath.Join(e.dir, "containers.conf") }
 
-func (e *Engine) podman(args ...string) *exec.Cmd {
+func (e *Engine) podmanCommand(args ...string) *exec.Cmd {
 	cmd := exec.Command("podman", append([]string{"--root", e.dir + "/data", "--runroot", e.dir + "/run", "--tmpdir", e.dir + "/tmp"}, args...)...)
 	cmd.Env = append(os.Environ(), "CONTAINERS_CONF="+e.podmanConf())
 	return cmd
@@ -206,7 +206,7 @@ func (e *Engine) Command(args ...string) *exec.Cmd {
 	if e.Kind == "docker" {
 		return exec.Command("docker", append([]string{"-H", "unix://" + e.Socket}, args...)...)
 	}
-	return e.podman(args...)
+	return e.podmanCommand(args...)
 }
 
 // Stop stops the daemon gracefully. Containers keep running unless StopsContainers is set.
@@ -249,13 +249,13 @@ func (e *Engine) Replace() error {
 
 // Containers returns the names of all containers, including stopped containers.
 func (e *Engine) Containers(ctx context.Context) (names []string, err error) {
-	answer, err := e.request(ctx, http.MethodGet, "/containers/json?all=1", nil)
+	resp, err := e.sendRequest(ctx, http.MethodGet, "/containers/json?all=1", nil)
 	if err != nil {
 		return nil, err
 	}
-	defer answer.Close()
+	defer resp.Close()
 	var found []struct{ Names []string }
-	err = json.NewDecoder(answer).Decode(&found)
+	err = json.NewDecoder(resp).Decode(&found)
 	for _, c := range found {
 		names = append(names, strings.Join(c.Names, " "))
 	}
@@ -289,8 +289,8 @@ func (e *Engine) findMount() string {
 	return ""
 }
 
-// request sends an API request to the daemon and returns the body of a successful response.
-func (e *Engine) request(ctx context.Context, method, path string, body io.Reader) (io.ReadCloser, error) {
+// sendRequest sends an API request to the daemon and returns the body of a successful response.
+func (e *Engine) sendRequest(ctx context.Context, method, path string, body io.Reader) (io.ReadCloser, error) {
 	r, err := http.NewRequestWithContext(ctx, method, "http://engine"+path, body)
 	if err != nil {
 		return nil, err
@@ -299,16 +299,16 @@ func (e *Engine) request(ctx context.Context, method, path string, body io.Reade
 	c := http.Client{Transport: &http.Transport{DisableKeepAlives: true, DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
 		return (&net.Dialer{}).DialContext(ctx, "unix", e.Socket)
 	}}}
-	answer, err := c.Do(r)
+	resp, err := c.Do(r)
 	if err != nil {
 		return nil, err
 	}
-	if answer.StatusCode >= http.StatusMultipleChoices {
-		defer answer.Body.Close()
-		said, _ := io.ReadAll(answer.Body)
-		return nil, fmt.Errorf("%s: %s", answer.Status, said)
+	if resp.StatusCode >= http.StatusMultipleChoices {
+		defer resp.Body.Close()
+		output, _ := io.ReadAll(resp.Body)
+		return nil, fmt.Errorf("%s: %s", resp.Status, output)
 	}
-	return answer.Body, nil
+	return resp.Body, nil
 }
 
 // loadImages builds the test images from the host's busybox.
@@ -317,8 +317,8 @@ func (e *Engine) loadImages(ctx context.Context) error {
 	return errors.Join(e.loadImage(ctx, EngineImage, []string{"tmp/"}, "ENV PATH=/bin"), e.loadImage(ctx, EngineCustomImage, []string{"workspace/", "home/", "home/app/"}, own...))
 }
 
-func (e *Engine) loadImage(ctx context.Context, image string, folders []string, changes ...string) error {
-	archive, err := engineArchive(folders)
+func (e *Engine) loadImage(ctx context.Context, image string, dirs []string, changes ...string) error {
+	archive, err := engineArchive(dirs)
 	if err != nil {
 		return err
 	}
@@ -329,14 +329,14 @@ func (e *Engine) loadImage(ctx context.Context, image string, folders []string, 
 		query.Set("repo", image)
 		query.Del("tag")
 	}
-	answer, err := e.request(ctx, http.MethodPost, "/images/create?"+query.Encode(), archive)
+	resp, err := e.sendRequest(ctx, http.MethodPost, "/images/create?"+query.Encode(), archive)
 	if err != nil {
 		return err
 	}
-	defer answer.Close()
-	said, err := io.ReadAll(answer)
-	if err == nil && bytes.Contains(said, []byte(`"error"`)) {
-		err = fmt.Errorf("make the image: %s", said)
+	defer resp.Close()
+	output, err := io.ReadAll(resp)
+	if err == nil && bytes.Contains(output, []byte(`"error"`)) {
+		err = fmt.Errorf("import the image: %s", output)
 	}
 	return err
 }
@@ -346,7 +346,7 @@ const engineUser = "app:x:54321:54321::/home/app:/bin/sh\n"
 
 // engineArchive returns a tar archive of an image's root file system. The given directories are
 // created world-writable.
-func engineArchive(folders []string) (io.Reader, error) {
+func engineArchive(dirs []string) (io.Reader, error) {
 	busybox, err := exec.LookPath("busybox")
 	if err != nil {
 		return nil, err
@@ -356,7 +356,7 @@ func engineArchive(folders []string) (io.Reader, error) {
 		return nil, err
 	}
 	files := map[string][]byte{"bin/busybox": program, "bin/mpirun": []byte(MPIRun), "etc/passwd": []byte(engineUser)}
-	libraries, err := cLibrary()
+	libraries, err := cLibraryFiles()
 	if err != nil {
 		return nil, err
 	}
@@ -369,7 +369,7 @@ func engineArchive(folders []string) (io.Reader, error) {
 	for _, d := range []string{"bin/", "proc/", "dev/", "sys/", "etc/"} {
 		entries = append(entries, &tar.Header{Name: d, Typeflag: tar.TypeDir, Mode: 0o755})
 	}
-	for _, d := range folders {
+	for _, d := range dirs {
 		entries = append(entries, &tar.Header{Name: d, Typeflag: tar.TypeDir, Mode: 0o1777})
 	}
 	for _, name := range engineTools {
@@ -392,12 +392,12 @@ func engineArchive(folders []string) (io.Reader, error) {
 	return &archive, w.Close()
 }
 
-// cLibrary returns the paths of the host's C library and dynamic loader, found by running ldd on
-// /bin/sh.
-func cLibrary() (files []string, err error) {
+// cLibraryFiles returns the paths of the host's C library and dynamic loader, found by running ldd
+// on /bin/sh.
+func cLibraryFiles() (files []string, err error) {
 	out, err := exec.Command("ldd", "/bin/sh").Output()
 	if err != nil {
-		return nil, fmt.Errorf("look for the C library: %w", err)
+		return nil, fmt.Errorf("find the C library: %w", err)
 	}
 	for _, word := range strings.Fields(string(out)) {
 		if strings.HasPrefix(word, "/") {

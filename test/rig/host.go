@@ -103,14 +103,14 @@ func (p *Process) Children() []int {
 		if err != nil || pid == self || pid == agent {
 			continue
 		}
-		if p.owns(filepath.Join("/proc", e.Name())) {
+		if p.ownsProcess(filepath.Join("/proc", e.Name())) {
 			out = append(out, pid)
 		}
 	}
 	return out
 }
 
-func (p *Process) owns(proc string) bool {
+func (p *Process) ownsProcess(proc string) bool {
 	return !isDead(proc) && usesPath(proc, p.DataDir+string(filepath.Separator))
 }
 

@@ -109,7 +109,7 @@ func (c *LeakChecker) matchProcess(proc string) string {
 	}
 	for _, a := range c.c.Agents {
 		if usesPath(proc, a.taskDirPrefix(c.job)) {
-			return "its folder"
+			return "its task directory"
 		}
 	}
 	return ""

@@ -7,7 +7,7 @@ func TestConcurrentClustersUseDistinctPorts(t *testing.T) {
 	defer one.Close()
 	defer other.Close()
 	if a, b := one.taskPortRange(0), other.taskPortRange(0); a == b {
-		t.Errorf("the tasks of both have %s", a)
+		t.Errorf("taskPortRange(0) = %s for two clusters, want different ranges", a)
 	}
 	port, err := FreePort()
 	if err != nil {
@@ -17,6 +17,6 @@ func TestConcurrentClustersUseDistinctPorts(t *testing.T) {
 	nextPort = port - 1 // simulate another process that tries the same port
 	portMu.Unlock()
 	if again, err := FreePort(); err != nil || again == port {
-		t.Errorf("port %d was given again (%v)", port, err)
+		t.Errorf("FreePort() = %d, %v; want a port other than the reserved port %d", again, err, port)
 	}
 }

@@ -62,9 +62,9 @@ func StartRegistry(ctx context.Context) (*Registry, error) {
 	ctx, cancel := context.WithTimeout(ctx, startTimeout)
 	defer cancel()
 	err = wait.Poll(ctx, func() error {
-		answer, err := http.Get("http://" + r.Addr + "/v2/")
+		resp, err := http.Get("http://" + r.Addr + "/v2/")
 		if err == nil {
-			err = answer.Body.Close()
+			err = resp.Body.Close()
 		}
 		return err
 	})
@@ -93,9 +93,9 @@ func (e *Engine) Publish(ctx context.Context, image string, changes ...string) e
 		return err
 	}
 	name, tag := image[:strings.LastIndexByte(image, ':')], image[strings.LastIndexByte(image, ':')+1:]
-	said, err := e.Do(ctx, http.MethodPost, "/images/"+name+"/push?tag="+url.QueryEscape(tag))
-	if err == nil && strings.Contains(said, `"error"`) {
-		err = fmt.Errorf("publish the image: %s", said)
+	output, err := e.Do(ctx, http.MethodPost, "/images/"+name+"/push?tag="+url.QueryEscape(tag))
+	if err == nil && strings.Contains(output, `"error"`) {
+		err = fmt.Errorf("publish the image: %s", output)
 	}
 	if err != nil {
 		return err
@@ -107,9 +107,9 @@ func (e *Engine) Publish(ctx context.Context, image string, changes ...string) e
 // Pull pulls an image directly through the daemon, as a user would.
 func (e *Engine) Pull(ctx context.Context, image string) error {
 	at := strings.LastIndexByte(image, ':')
-	said, err := e.Do(ctx, http.MethodPost, "/images/create?fromImage="+image[:at]+"&tag="+image[at+1:])
-	if err == nil && strings.Contains(said, `"error"`) {
-		err = fmt.Errorf("fetch the image: %s", said)
+	output, err := e.Do(ctx, http.MethodPost, "/images/create?fromImage="+image[:at]+"&tag="+image[at+1:])
+	if err == nil && strings.Contains(output, `"error"`) {
+		err = fmt.Errorf("pull the image: %s", output)
 	}
 	return err
 }
@@ -118,11 +118,11 @@ func (e *Engine) Pull(ctx context.Context, image string) error {
 func (e *Engine) Do(ctx context.Context, method, path string) (string, error) {
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
-	answer, err := e.request(ctx, method, path, nil)
+	resp, err := e.sendRequest(ctx, method, path, nil)
 	if err != nil {
 		return "", err
 	}
-	defer answer.Close()
-	said, err := io.ReadAll(answer)
-	return string(said), err
+	defer resp.Close()
+	output, err := io.ReadAll(resp)
+	return string(output), err
 }

@@ -123,7 +123,7 @@ func (c *Cluster) start(ctx context.Context) error {
 
 // serverProcess returns the unstarted process of server i.
 func (c *Cluster) serverProcess(i int) (*Process, error) {
-	p, err := c.process("server", i)
+	p, err := c.newProcess("server", i)
 	if err != nil {
 		return nil, err
 	}
@@ -175,7 +175,7 @@ func (c *Cluster) AddAgent(ctx context.Context, i int) (*Process, error) {
 
 // NewAgent returns agent i without starting it. The agent has neither --join nor --token.
 func (c *Cluster) NewAgent(i int) (*Process, error) {
-	p, err := c.process("agent", i)
+	p, err := c.newProcess("agent", i)
 	if err != nil {
 		return nil, err
 	}
@@ -196,7 +196,7 @@ func (c *Cluster) NewAgent(i int) (*Process, error) {
 	return p, nil
 }
 
-func (c *Cluster) process(kind string, i int) (*Process, error) {
+func (c *Cluster) newProcess(kind string, i int) (*Process, error) {
 	name := fmt.Sprintf("%s%d", kind, i+1)
 	prefix, ip := []string(nil), "127.0.0.1"
 	if c.Host != nil {
@@ -329,7 +329,7 @@ func (p *Process) LogTail() string {
 func (p *Process) Signal(sig syscall.Signal) error {
 	pid := p.Pid()
 	if pid == 0 {
-		return fmt.Errorf("%s does not run", p.Name)
+		return fmt.Errorf("cannot signal %s: the process is not running", p.Name)
 	}
 	return syscall.Kill(pid, sig)
 }

@@ -79,7 +79,7 @@ func Main() int {
 		return 0
 	}
 	if slices.Contains(os.Args[1:], "pull") {
-		if err := pull(os.Args[len(os.Args)-2], os.Args[len(os.Args)-1]); err != nil {
+		if err := pullImage(os.Args[len(os.Args)-2], os.Args[len(os.Args)-1]); err != nil {
 			fmt.Fprintln(os.Stderr, "FATAL:  ", err)
 			return 255
 		}
@@ -103,7 +103,7 @@ func run(args []string) (int, error) {
 		return 0, err
 	}
 	defer os.RemoveAll(c.Root)
-	if err := unpack(c.Image, c.Root); err != nil {
+	if err := unpackImage(c.Image, c.Root); err != nil {
 		return 0, fmt.Errorf("could not open image %s: %w", c.Image, err)
 	}
 	if c.Env, err = c.environment(os.Environ()); err != nil {
@@ -184,7 +184,7 @@ func parseArgs(args []string) (c invocation, err error) {
 		}
 	}
 	if len(args) == 0 || c.Action == "exec" && len(args) == 1 {
-		return c, fmt.Errorf("an image and a command are wanted, got %q", args)
+		return c, fmt.Errorf("got the arguments %q, want an image and a command", args)
 	}
 	c.Image, c.Command = args[0], args[1:]
 	source, target, _ := strings.Cut(c.Home, ":")

@@ -60,8 +60,8 @@ func RegistryPath(dir, name string) string {
 	return filepath.Join(dir, url.PathEscape(name)+".registry")
 }
 
-// pull copies the named image from the fake registry to a file.
-func pull(into, name string) error {
+// pullImage copies the named image from the fake registry to a file.
+func pullImage(into, name string) error {
 	name, ofRegistry := strings.CutPrefix(name, "docker://")
 	data, err := os.ReadFile(RegistryPath(filepath.Dir(os.Args[0]), name))
 	if err != nil || !ofRegistry {
@@ -70,8 +70,8 @@ func pull(into, name string) error {
 	return os.WriteFile(into, data, 0o755)
 }
 
-// unpack extracts the image at path into dir.
-func unpack(path, dir string) error {
+// unpackImage extracts the image at path into dir.
+func unpackImage(path, dir string) error {
 	file, err := os.Open(path)
 	if err != nil {
 		return err

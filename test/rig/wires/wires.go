@@ -35,7 +35,7 @@ type Net struct {
 // CheckSupport returns an error if this process cannot create a virtual network.
 func CheckSupport() error {
 	if os.Geteuid() != 0 {
-		return errors.New("only root may make network namespaces")
+		return errors.New("creating network namespaces requires root")
 	}
 	for _, tool := range []string{"ip", "nft", "tc", "nsenter"} {
 		if _, err := exec.LookPath(tool); err != nil {
@@ -84,14 +84,14 @@ func New(hosts []Host) (*Net, error) {
 			fmt.Sprintf("ip -n %s link set lo up", h.Name))
 	}
 	for _, line := range script {
-		if err := run("sh", "-c", line); err != nil {
+		if err := runTool("sh", "-c", line); err != nil {
 			return nil, err
 		}
 	}
 	return &Net{hosts: hosts, cuts: map[[2]string]bool{}}, nil
 }
 
-func run(name string, args ...string) error {
+func runTool(name string, args ...string) error {
 	if out, err := exec.Command(name, args...).CombinedOutput(); err != nil {
 		return fmt.Errorf("%s %s: %w: %s", name, strings.Join(args, " "), err, strings.TrimSpace(string(out)))
 	}
@@ -114,7 +114,7 @@ func (n *Net) SetRate(host string, mbit int) error {
 	// The token bucket holds one millisecond of traffic, and at least two of the largest (64 KiB)
 	// packets that the kernel passes to the device.
 	burst := max(mbit*1_000_000/8/1000, 2*64<<10)
-	return run("tc", "-n", host, "qdisc", "replace", "dev", "eth0", "root", "tbf", "rate", fmt.Sprintf("%dmbit", mbit),
+	return runTool("tc", "-n", host, "qdisc", "replace", "dev", "eth0", "root", "tbf", "rate", fmt.Sprintf("%dmbit", mbit),
 		"burst", fmt.Sprint(burst), "latency", "50ms")
 }
 
@@ -143,7 +143,7 @@ func (n *Net) Cut(pairs ...[2]string) error {
 	for _, p := range pairs {
 		n.cuts[p] = true
 	}
-	return n.apply()
+	return n.applyRules()
 }
 
 // Heal undoes all cuts.
@@ -152,10 +152,10 @@ func (n *Net) Heal() error {
 		return nil
 	}
 	n.cuts = map[[2]string]bool{}
-	return n.apply()
+	return n.applyRules()
 }
 
-func (n *Net) apply() error {
+func (n *Net) applyRules() error {
 	var rules strings.Builder
 	rules.WriteString("table bridge llmos {}\ndelete table bridge llmos\ntable bridge llmos {\n chain cut {\n  type filter hook forward priority 0;\n")
 	for pair := range n.cuts {
