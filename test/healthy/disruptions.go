@@ -21,7 +21,7 @@ import (
 // over.
 type disruption struct {
 	name   string
-	inject func(s *testbed, ctx context.Context, lasts time.Duration) error
+	inject func(s *testbed, ctx context.Context, duration time.Duration) error
 }
 
 var disruptions = []disruption{
@@ -113,7 +113,7 @@ func (ts *testbed) attachDebugger(ctx context.Context, d time.Duration) error {
 		var err error
 		for _, g := range ts.gangs {
 			t := g.tasks[ts.rng.IntN(len(g.tasks))]
-			pid, found := ts.hostOf(t).TaskPID(t.Id)
+			pid, found := ts.agentOfTask(t).TaskPID(t.Id)
 			threads, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*", pid))
 			for _, thread := range threads {
 				var tid int
@@ -131,20 +131,20 @@ func (ts *testbed) attachDebugger(ctx context.Context, d time.Duration) error {
 // tracer in attachDebugger.
 func init() { runtime.LockOSThread() }
 
-// mount mounts a separate file system on a process's data directory.
-func (ts *testbed) mount(dir, process string) error {
-	folder := filepath.Join(dir, process)
+// mountDisk mounts a separate file system on a process's data directory.
+func (ts *testbed) mountDisk(parent, process string) error {
+	dir := filepath.Join(parent, process)
 	script := `mkdir "$0" && truncate -s 8G "$0.img" && mkfs.ext4 -q -J size=4 -E lazy_itable_init=1 -N 8192 "$0.img" && mount -o loop,noinit_itable "$0.img" "$0" && rmdir "$0/lost+found" && chmod 711 "$0"`
-	if out, err := exec.Command("sh", "-c", script, folder).CombinedOutput(); err != nil {
-		return fmt.Errorf("make a disk for %s: %w: %s", process, err, out)
+	if out, err := exec.Command("sh", "-c", script, dir).CombinedOutput(); err != nil {
+		return fmt.Errorf("create a disk for %s: %w: %s", process, err, out)
 	}
-	ts.disks = append(ts.disks, folder)
+	ts.disks = append(ts.disks, dir)
 	return nil
 }
 
-func (ts *testbed) unmount() {
-	for _, folder := range ts.disks {
-		_ = unix.Unmount(folder, unix.MNT_DETACH) // on failure, the mount disappears with the namespace
+func (ts *testbed) unmountDisks() {
+	for _, dir := range ts.disks {
+		_ = unix.Unmount(dir, unix.MNT_DETACH) // on failure, the mount disappears with the namespace
 	}
 }
 
@@ -153,8 +153,8 @@ func (ts *testbed) unmount() {
 // accepts only a mount point, because any other path would freeze the machine's own disk.
 func (ts *testbed) stallDisks(_ context.Context, d time.Duration) (err error) {
 	var stalls []*exec.Cmd
-	for _, folder := range ts.disks {
-		cmd := exec.Command("sh", "-c", `mountpoint -q "$0" && fsfreeze -f "$0" && { sleep "$1"; fsfreeze -u "$0"; }`, folder, fmt.Sprint(int(d.Seconds())))
+	for _, dir := range ts.disks {
+		cmd := exec.Command("sh", "-c", `mountpoint -q "$0" && fsfreeze -f "$0" && { sleep "$1"; fsfreeze -u "$0"; }`, dir, fmt.Sprint(int(d.Seconds())))
 		cmd.Stderr, cmd.SysProcAttr = os.Stderr, &syscall.SysProcAttr{Setsid: true}
 		if err = cmd.Start(); err != nil {
 			break

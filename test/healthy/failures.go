@@ -39,36 +39,36 @@ var failures = []failure{
 // runFailures injects each failure into a gang and prints how long training stalled.
 func (ts *testbed) runFailures(ctx context.Context, o options) (late error) {
 	for _, i := range failures {
-		var stood []time.Duration
+		var stall []time.Duration
 		for n := 0; n < o.failures && (o.only == "" || o.only == i.name); n++ {
 			d, err := ts.runFailure(ctx, i, 4-n%3)
 			if err != nil {
 				return fmt.Errorf("%s: %w", i.name, err)
 			}
-			stood = append(stood, d.Round(100*time.Millisecond))
+			stall = append(stall, d.Round(100*time.Millisecond))
 		}
-		if slices.Sort(stood); len(stood) == 0 {
+		if slices.Sort(stall); len(stall) == 0 {
 			continue
 		}
-		if fmt.Printf("%-24s the next step after %v\n", i.name, stood); stood[len(stood)/2] > i.maxStall {
-			late = errors.Join(late, fmt.Errorf("%s: the next step is to come within %s", i.name, i.maxStall))
+		if fmt.Printf("%-24s the next step after %v\n", i.name, stall); stall[len(stall)/2] > i.maxStall {
+			late = errors.Join(late, fmt.Errorf("%s: the median stall is %s, want at most %s", i.name, stall[len(stall)/2], i.maxStall))
 		}
 	}
 	return late
 }
 
-func (ts *testbed) runFailure(ctx context.Context, i failure, size int) (stood time.Duration, err error) {
+func (ts *testbed) runFailure(ctx context.Context, i failure, size int) (stall time.Duration, err error) {
 	if err := ts.startGangs(ctx, size); err != nil {
 		return 0, err
 	}
 	g := ts.gangs[0]
 	t := g.tasks[size-1]
-	host, began := ts.hostOf(t), time.Now()
+	host, began := ts.agentOfTask(t), time.Now()
 	if err = i.inject(ts, t, host); err == nil {
-		err = await(ctx, "the next attempt", func() bool { return g.steps(2, 0) > 0 })
+		err = waitUntil(ctx, "the next attempt", func() bool { return g.steps(2, 0) > 0 })
 	}
-	if stood = time.Since(began); err == nil && i.logged != "" && !ts.logHas(t, i.logged) {
-		err = fmt.Errorf("the log of %s does not say %q", t.Id, i.logged)
+	if stall = time.Since(began); err == nil && i.logged != "" && !ts.logContains(t, i.logged) {
+		err = fmt.Errorf("the log of task %s lacks %q, want it logged", t.Id, i.logged)
 	}
 	if err := errors.Join(err, i.heal(ts, t, host), ts.WaitReady(ctx)); err != nil {
 		return 0, err
@@ -78,7 +78,7 @@ func (ts *testbed) runFailure(ctx context.Context, i failure, size int) (stood t
 	}
 	report, err := ts.Run(ctx, "report", g.job)
 	if err == nil && (!strings.Contains(report, i.cause) || !strings.Contains(report, host.Name)) {
-		err = fmt.Errorf("the report does not say %q of %s:\n%s", i.cause, host.Name, report)
+		err = fmt.Errorf("llmos report lacks the cause %q or the node %s, want both:\n%s", i.cause, host.Name, report)
 	}
-	return stood, err
+	return stall, err
 }

@@ -40,7 +40,7 @@ type options struct {
 
 func main() {
 	var o options
-	flag.StringVar(&o.bin, "bin", "bin", "folder of the built programs")
+	flag.StringVar(&o.bin, "bin", "bin", "directory of the built programs")
 	flag.IntVar(&o.runs, "runs", 200, "healthy gangs")
 	flag.IntVar(&o.failures, "ills", 1, "how often each real failure is met")
 	flag.StringVar(&o.only, "only", "", "the one mishap or failure to meet")
@@ -88,13 +88,13 @@ func run(ctx context.Context, o options) (err error) {
 		return err
 	}
 	defer func() {
-		if s.unmount(); err != nil {
+		if s.unmountDisks(); err != nil {
 			err = fmt.Errorf("%w; the logs are in %s", err, cfg.Dir)
 			return
 		}
 		err = os.RemoveAll(cfg.Dir)
 	}()
-	if err := errors.Join(s.mount(cfg.Dir, hostName("agent", 0)), s.mount(cfg.Dir, hostName("server", 0))); err != nil {
+	if err := errors.Join(s.mountDisk(cfg.Dir, hostName("agent", 0)), s.mountDisk(cfg.Dir, hostName("server", 0))); err != nil {
 		return err
 	}
 	if s.Cluster, err = rig.Start(ctx, cfg); err != nil {
@@ -121,25 +121,25 @@ func hostIP(kind string, i int) string {
 // the maximum duration, and later cycles use random durations.
 func (ts *testbed) runDisruptions(ctx context.Context, o options) error {
 	list := slices.DeleteFunc(slices.Clone(disruptions), func(m disruption) bool { return o.only != "" && m.name != o.only })
-	runs, harmed := 0, 0
+	runs, affected := 0, 0
 	for round := 0; runs < o.runs && len(list) > 0; round++ {
-		m, lasts := list[round%len(list)], maxDisruption
+		m, duration := list[round%len(list)], maxDisruption
 		if round >= len(list) {
-			lasts = (minDisruption + time.Duration(ts.rng.Int64N(int64(maxDisruption-minDisruption)))).Round(time.Second)
+			duration = (minDisruption + time.Duration(ts.rng.Int64N(int64(maxDisruption-minDisruption)))).Round(time.Second)
 		}
 		n := min(gangsPerRound, o.runs-runs)
-		harms, err := ts.runRound(ctx, m, lasts, n)
+		problems, err := ts.runRound(ctx, m, duration, n)
 		if err != nil {
 			return fmt.Errorf("%s: %w", m.name, err)
 		}
-		runs, harmed = runs+n, harmed+len(harms)
-		fmt.Printf("%3d runs  %-28s %3s  %d of %d gangs harmed\n", runs, m.name, lasts, len(harms), n)
-		for _, harm := range harms {
+		runs, affected = runs+n, affected+len(problems)
+		fmt.Printf("%3d runs  %-28s %3s  %d of %d gangs harmed\n", runs, m.name, duration, len(problems), n)
+		for _, harm := range problems {
 			fmt.Println("         ", harm)
 		}
 	}
-	if fmt.Printf("%d of %d healthy gangs were ended or suspended\n", harmed, runs); harmed > 0 {
-		return errors.New("healthy gangs were harmed")
+	if fmt.Printf("%d of %d healthy gangs were ended or suspended\n", affected, runs); affected > 0 {
+		return errors.New("llmos ended or suspended healthy gangs, want none affected")
 	}
 	return nil
 }

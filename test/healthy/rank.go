@@ -29,32 +29,32 @@ const (
 // runRank runs training steps in lockstep with the other ranks. Like a collective operation, it
 // waits for them without a timeout. It appends one byte per step to a file for its attempt and rank
 // in the gang's directory.
-func runRank(folder string) error {
-	me, _ := strconv.Atoi(os.Getenv("RANK"))
-	peers, err := connectRanks(me)
+func runRank(dir string) error {
+	rank, _ := strconv.Atoi(os.Getenv("RANK"))
+	peers, err := connectRanks(rank)
 	if err != nil {
 		return err
 	}
-	diary, err := os.OpenFile(filepath.Join(folder, fmt.Sprintf("e%s.r%d", os.Getenv("LLMOS_EPOCH"), me)), os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o644)
+	diary, err := os.OpenFile(filepath.Join(dir, fmt.Sprintf("e%s.r%d", os.Getenv("LLMOS_EPOCH"), rank)), os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o644)
 	if err != nil {
 		return err
 	}
 	for step := 1; ; step++ {
 		time.Sleep(stepTime)
-		next, err := barrier(me, peers, folder)
+		next, err := barrier(rank, peers, dir)
 		if err != nil || next == finishFile[0] {
 			return err
 		}
 		if _, err := diary.Write([]byte{'.'}); err != nil {
 			return err
 		}
-		if me != 0 {
+		if rank != 0 {
 			continue
 		}
 		fmt.Printf("@llmos step=%d\n", step)
 		if next == evaluateFile[0] {
 			fmt.Println("@llmos evaluating")
-			for exists(folder, evaluateFile) {
+			for fileExists(dir, evaluateFile) {
 				time.Sleep(stepTime)
 			}
 		} else if step%saveSteps == 0 {
@@ -67,16 +67,16 @@ func runRank(folder string) error {
 }
 
 // connectRanks connects rank 0 to all other ranks.
-func connectRanks(me int) (peers []net.Conn, err error) {
+func connectRanks(rank int) (peers []net.Conn, err error) {
 	addr := net.JoinHostPort(os.Getenv("MASTER_ADDR"), os.Getenv("MASTER_PORT"))
-	if me != 0 {
+	if rank != 0 {
 		for range maxConnectAttempts {
 			if c, err := net.Dial("tcp", addr); err == nil {
 				return []net.Conn{c}, nil
 			}
 			time.Sleep(stepTime / 5)
 		}
-		return nil, errors.New("rank 0 does not answer")
+		return nil, errors.New("cannot connect to rank 0")
 	}
 	l, err := net.Listen("tcp", addr)
 	if err != nil {
@@ -94,9 +94,9 @@ func connectRanks(me int) (peers []net.Conn, err error) {
 }
 
 // barrier waits until all ranks have completed the step and returns rank 0's command.
-func barrier(me int, peers []net.Conn, folder string) (byte, error) {
+func barrier(rank int, peers []net.Conn, dir string) (byte, error) {
 	word := []byte{cmdContinue}
-	if me != 0 {
+	if rank != 0 {
 		_, err := peers[0].Write(word)
 		if err == nil {
 			_, err = io.ReadFull(peers[0], word)
@@ -109,7 +109,7 @@ func barrier(me int, peers []net.Conn, folder string) (byte, error) {
 		}
 	}
 	for _, file := range []string{evaluateFile, finishFile} {
-		if exists(folder, file) {
+		if fileExists(dir, file) {
 			word[0] = file[0]
 		}
 	}
@@ -121,7 +121,7 @@ func barrier(me int, peers []net.Conn, folder string) (byte, error) {
 	return word[0], nil
 }
 
-func exists(folder, file string) bool {
-	_, err := os.Stat(filepath.Join(folder, file))
+func fileExists(dir, file string) bool {
+	_, err := os.Stat(filepath.Join(dir, file))
 	return err == nil
 }

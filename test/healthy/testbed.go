@@ -82,7 +82,7 @@ func (ts *testbed) startGangs(ctx context.Context, sizes ...int) error {
 		g.job, ts.gangs = answer.JobId, append(ts.gangs, g)
 	}
 	for _, g := range ts.gangs {
-		if err := await(ctx, g.job+" to take steps", func() bool { return g.steps(1, 0) >= warmupSteps }); err != nil {
+		if err := waitUntil(ctx, g.job+" to take steps", func() bool { return g.steps(1, 0) >= warmupSteps }); err != nil {
 			return err
 		}
 		view, err := ts.waitForJob(ctx, g, func(v *pb.JobView) bool { return v.GetAttempt().GetRunningMs() > 0 })
@@ -96,7 +96,7 @@ func (ts *testbed) startGangs(ctx context.Context, sizes ...int) error {
 
 // waitForJob waits until the gang's job satisfies wanted, and returns the job.
 func (ts *testbed) waitForJob(ctx context.Context, g *gang, wanted func(*pb.JobView) bool) (view *pb.JobView, err error) {
-	err = await(ctx, g.job, func() bool {
+	err = waitUntil(ctx, g.job, func() bool {
 		view, err = ts.client.GetJob(ctx, &pb.GetJobRequest{JobId: g.job})
 		return err == nil && wanted(view)
 	})
@@ -105,7 +105,7 @@ func (ts *testbed) waitForJob(ctx context.Context, g *gang, wanted func(*pb.JobV
 
 // finishGangs tells the gangs to finish and waits for them. It returns a description of each gang
 // that was restarted, failed or had a rank suspended.
-func (ts *testbed) finishGangs(ctx context.Context) (harms []string, err error) {
+func (ts *testbed) finishGangs(ctx context.Context) (problems []string, err error) {
 	if err := ts.signalGangs(finishFile); err != nil {
 		return nil, err
 	}
@@ -116,21 +116,21 @@ func (ts *testbed) finishGangs(ctx context.Context) (harms []string, err error) 
 		}
 		if view.Job.Epoch != 1 || view.Job.State != pb.JobState_JOB_STATE_SUCCEEDED {
 			why, _ := ts.Run(ctx, "why", "-v", g.job) // best effort
-			harms = append(harms, why)
-		} else if slices.ContainsFunc(g.tasks, ts.suspended) {
-			harms = append(harms, g.job+" had a rank suspended")
+			problems = append(problems, why)
+		} else if slices.ContainsFunc(g.tasks, ts.isSuspended) {
+			problems = append(problems, g.job+" had a rank suspended")
 		}
 	}
-	return harms, nil
+	return problems, nil
 }
 
 // runRound exposes the given number of gangs to a disruption and returns the result of finishGangs.
-func (ts *testbed) runRound(ctx context.Context, m disruption, lasts time.Duration, gangs int) (harms []string, err error) {
+func (ts *testbed) runRound(ctx context.Context, m disruption, duration time.Duration, gangs int) (problems []string, err error) {
 	sizes := []int{5, 2, 3, 4, 2, 3, 4, 2} // covers one, two and three lease witnesses, and hosts that are not witnesses
 	if err := ts.startGangs(ctx, sizes[:gangs]...); err != nil {
 		return nil, err
 	}
-	if err := m.inject(ts, ctx, lasts); err != nil {
+	if err := m.inject(ts, ctx, duration); err != nil {
 		return nil, err
 	}
 	if err := ts.WaitReady(ctx); err != nil {
@@ -141,21 +141,21 @@ func (ts *testbed) runRound(ctx context.Context, m disruption, lasts time.Durati
 		then = append(then, g.steps(1, 0))
 	}
 	for i, g := range ts.gangs {
-		if err := await(ctx, g.job+" to go on", func() bool { return g.steps(1, 0) >= then[i]+recoverySteps || g.steps(2, 0) > 0 }); err != nil {
+		if err := waitUntil(ctx, g.job+" to resume", func() bool { return g.steps(1, 0) >= then[i]+recoverySteps || g.steps(2, 0) > 0 }); err != nil {
 			return nil, err
 		}
 	}
 	return ts.finishGangs(ctx)
 }
 
-// hostOf returns the agent that runs t.
-func (ts *testbed) hostOf(t *pb.Task) *rig.Process {
+// agentOfTask returns the agent that runs t.
+func (ts *testbed) agentOfTask(t *pb.Task) *rig.Process {
 	return ts.Agents[slices.IndexFunc(ts.Agents, func(a *rig.Process) bool { return a.HasTask(t.Id) })]
 }
 
-// logHas reports whether the task's log contains text. It reads the files directly, so the agent
-// need not be reachable.
-func (ts *testbed) logHas(t *pb.Task, text string) bool {
+// logContains reports whether the task's log contains text. It reads the files directly, so the
+// agent need not be reachable.
+func (ts *testbed) logContains(t *pb.Task, text string) bool {
 	files, _ := filepath.Glob(filepath.Join(ts.Dir, "agent*", "tasks", t.Id, "log", "*.log"))
 	return slices.ContainsFunc(files, func(file string) bool {
 		b, _ := os.ReadFile(file)
@@ -163,9 +163,9 @@ func (ts *testbed) logHas(t *pb.Task, text string) bool {
 	})
 }
 
-func (ts *testbed) suspended(t *pb.Task) bool { return ts.logHas(t, "this rank is suspended") }
+func (ts *testbed) isSuspended(t *pb.Task) bool { return ts.logContains(t, "this rank is suspended") }
 
-func await(ctx context.Context, what string, done func() bool) error {
+func waitUntil(ctx context.Context, what string, done func() bool) error {
 	ctx, cancel := context.WithTimeout(ctx, waitTimeout)
 	defer cancel()
 	return wait.Poll(ctx, func() error {
