@@ -126,7 +126,7 @@ func (r *demoRun) train(ctx context.Context) error {
 		return err
 	}
 	if len(jobs.Jobs) != 1 {
-		return fmt.Errorf("found %d jobs, expected only the submitted job", len(jobs.Jobs))
+		return fmt.Errorf("ListJobs() returned %d jobs, want only the submitted job", len(jobs.Jobs))
 	}
 	r.job = jobs.Jobs[0].Job.Id
 	if err := r.client.WatchJob(ctx, r.job, func(v *pb.JobView) error { return r.onUpdate(ctx, v) }); err != nil {
