@@ -6,8 +6,8 @@ import (
 	"testing"
 )
 
-// TestListOfThirdPartyTrainingScriptsIsValid checks that each listed script has a repository, a commit, a
-// command and a first-step pattern, and that none is listed twice.
+// TestListOfThirdPartyTrainingScriptsIsValid checks that each listed script has a repository, a
+// commit, a command and a first-step pattern, and that none is listed twice.
 func TestListOfThirdPartyTrainingScriptsIsValid(t *testing.T) {
 	all, err := parseScripts()
 	if err != nil {
@@ -16,10 +16,10 @@ func TestListOfThirdPartyTrainingScriptsIsValid(t *testing.T) {
 	seen := map[string]bool{}
 	for _, s := range all {
 		if len(s.commit) != 40 || strings.Count(s.repository, "/") != 1 || s.command == "" || s.step.MatchString("") {
-			t.Errorf("%s: %q at %q, first step %q", s.link(), s.command, s.commit, s.step)
+			t.Errorf("script %s has the command %q, the commit %q and the first-step pattern %q, want OWNER/NAME, a command, a 40-digit commit and a pattern that needs output", s.link(), s.command, s.commit, s.step)
 		}
 		if key := s.repository + s.dir + s.command; seen[key] {
-			t.Errorf("%s: %q is there twice", s.link(), s.command)
+			t.Errorf("script %s with the command %q is listed twice, want once", s.link(), s.command)
 		} else {
 			seen[key] = true
 		}
@@ -39,7 +39,7 @@ func TestScriptOutcomeIsClassifiedFromOutput(t *testing.T) {
 		s := script{step: regexp.MustCompile(`epoch \d`)}
 		last, stepped := scanOutput(strings.NewReader(c.printed), s.step, func() { stops++ })
 		if got := outcome(last, stepped); got != c.want || stepped != (stops == 1) {
-			t.Errorf("%q: %s and %d stops, want %s", c.printed, got, stops, c.want)
+			t.Errorf("outcome() for the output %q = %s with %d stops, want %s and one stop only after a first step", c.printed, got, stops, c.want)
 		}
 	}
 }
