@@ -11,10 +11,10 @@ import (
 func TestRecordedFailuresAndMeasurementsParse(t *testing.T) {
 	failures, err := parseFailures(recordedFailures)
 	if err != nil || len(failures) != 12 || len(repeatEachKind(failures, 5)) != 5*len(failureKinds) {
-		t.Errorf("%d failures, %v", len(failures), err)
+		t.Errorf("parseFailures() = %d failures, %v; want 12 that cover every kind", len(failures), err)
 	}
 	if _, parts, err := readMeasurements(); err != nil || len(parts) == 0 {
-		t.Errorf("%d parts, %v", len(parts), err)
+		t.Errorf("readMeasurements() = %d measurements, %v; want at least one", len(parts), err)
 	}
 }
 
@@ -25,21 +25,21 @@ func TestRecoveryAndCheckpointCostsMatchExpectedValues(t *testing.T) {
 	}
 	st.steps = append(st.steps, training.StepRecord{AtMS: 1600, Epoch: 2, Step: 4, Resumed: 3})
 	if c := st.costOf("rank killed"); c.repeatedSteps != 2 || c.repeatedTime != 200*time.Millisecond || st.costOf("rank slow").repeatedSteps != 0 {
-		t.Errorf("%+v", c)
+		t.Errorf("costOf(rank killed) = %+v, want 2 repeated steps in 200ms, and none for the slow rank", c)
 	}
 	if longer, percent := st.checkpointOverhead(); longer != 50*time.Millisecond || percent != 0.5 {
-		t.Errorf("a save takes %v, %v %%", longer, percent)
+		t.Errorf("checkpointOverhead() = %v, %v%%; want 50ms, 0.5%%", longer, percent)
 	}
 }
 
 func TestDivergingTrainingLossesAreDetected(t *testing.T) {
 	want := []loss{{1, 3}, {2, 2}, {3, 1}}
 	if _, err := checkLossesMatch(want, []loss{{1, 3}, {2, 2}, {2, 2}, {3, 1 + 1e-9}}); err != nil {
-		t.Error(err)
+		t.Errorf("checkLossesMatch() of equal losses = %v, want nil", err)
 	}
 	for _, got := range [][]loss{nil, want[:2], {{1, 3}, {2, 2.001}, {3, 1}}, {{1, 3}, {2, 2}, {3, math.NaN()}}} {
-		if said, err := checkLossesMatch(want, got); err == nil {
-			t.Errorf("%v: %s", got, said)
+		if summary, err := checkLossesMatch(want, got); err == nil {
+			t.Errorf("checkLossesMatch() of the diverging losses %v = %q, nil; want an error", got, summary)
 		}
 	}
 }

@@ -9,7 +9,7 @@ import (
 	"llmos/server/scheduler/packing"
 )
 
-func sample(t *testing.T, name string) (*trace, *podList) {
+func loadTestTrace(t *testing.T, name string) (*trace, *podList) {
 	t.Helper()
 	tr, err := readNodes("testdata")
 	if err != nil {
@@ -23,19 +23,19 @@ func sample(t *testing.T, name string) (*trace, *podList) {
 }
 
 func TestTraceParserReadsNodesAndPods(t *testing.T) {
-	tr, l := sample(t, "sample")
+	tr, l := loadTestTrace(t, "sample")
 	if len(tr.hosts) != 24 || tr.capacity() != 112_000 || len(l.pods) != 160 || !l.hasTimes {
-		t.Errorf("%d nodes, %d thousandths, %d pods, times %v", len(tr.hosts), tr.capacity(), len(l.pods), l.hasTimes)
+		t.Errorf("the sample trace has %d nodes, a capacity of %d, %d pods and timestamps: %v; want 24, 112000, 160 and true", len(tr.hosts), tr.capacity(), len(l.pods), l.hasTimes)
 	}
-	tr, l = sample(t, "five")
+	tr, l = loadTestTrace(t, "five")
 	if l.hasTimes || len(l.pods) != 3 || l.pods[1].shape != (packing.TaskShape{CPU: 8000, Memory: 8192, GPUs: 2, Share: 1000, Models: packing.AllModels}) {
-		t.Errorf("a list of five columns reads as %+v", l.pods)
+		t.Errorf("readList() of a five-column list = %+v, want 3 pods without timestamps, the second with 2 whole GPUs", l.pods)
 	}
 	if got, want := tr.parseModelSet("rare|small|none"), packing.ModelSet(0b110); got != want {
-		t.Errorf("models %b, want %b of %v", got, want, tr.models)
+		t.Errorf("parseModelSet() = %b, want %b for the models %v", got, want, tr.models)
 	}
 	if tr.parseModelSet("none") != 0 || tr.parseModelSet("|") != packing.AllModels {
-		t.Error("a specification of no known model, or of none, is misread")
+		t.Errorf("parseModelSet() = %b for an unknown model and %b for no model, want 0 and all models", tr.parseModelSet("none"), tr.parseModelSet("|"))
 	}
 }
 
@@ -55,17 +55,17 @@ func TestTraceParserRejectsInvalidCSV(t *testing.T) {
 		{"no pods", header, "the list is empty"},
 		{"empty", "", "no header"},
 	} {
-		folder := t.TempDir()
-		if err := os.WriteFile(filepath.Join(folder, "openb_pod_list_x.csv"), []byte(c.text), 0o600); err != nil {
+		dir := t.TempDir()
+		if err := os.WriteFile(filepath.Join(dir, "openb_pod_list_x.csv"), []byte(c.text), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		tr, _ := sample(t, "five")
-		_, err := tr.readList(folder, "x")
+		tr, _ := loadTestTrace(t, "five")
+		_, err := tr.readList(dir, "x")
 		if err == nil || !strings.Contains(err.Error(), c.want) || !strings.Contains(err.Error(), "openb_pod_list_x.csv") {
-			t.Errorf("%s: %v, want %q", c.name, err, c.want)
+			t.Errorf("%s: readList() = %v, want an error with the file name and %q", c.name, err, c.want)
 		}
 	}
 	if _, err := readNodes(t.TempDir()); err == nil || !strings.Contains(err.Error(), nodeFile) {
-		t.Errorf("a folder without nodes: %v", err)
+		t.Errorf("readNodes() of an empty directory = %v, want an error that names %s", err, nodeFile)
 	}
 }

@@ -19,7 +19,7 @@ func TestSimulationMatchesHandComputedGoodput(t *testing.T) {
 	}, 1000)
 	want := Breakdown{Useful: 693, Checkpointing: 7, Downtime: 53, Restore: 12, Start: 45, Repeated: 190}
 	if got != want || got.Goodput() != 69.3 {
-		t.Errorf("%+v with %v %%, want %+v", got, got.Goodput(), want)
+		t.Errorf("Simulate() = %+v with a goodput of %v%%, want %+v and 69.3%%", got, got.Goodput(), want)
 	}
 }
 
@@ -29,10 +29,10 @@ func TestSimulationMatchesGoodputFormula(t *testing.T) {
 	a := s.Median(scene)
 	want := 100 * (1 - (20+65+15)/(scene.Seconds/419)) * 0.995
 	if math.Abs(a.Goodput()-want) > 0.01 || math.Abs(a.Useful+a.Checkpointing+a.Lost()-scene.Seconds) > 0.01 {
-		t.Errorf("%+v is %.3f %%, want %.3f", a, a.Goodput(), want)
+		t.Errorf("Median() = %+v with a goodput of %.3f%%, want %.3f%% and parts that sum to the run time", a, a.Goodput(), want)
 	}
 	if got := s.WithSpares(100, scene); math.Abs(got-99.611) > 0.001 {
-		t.Errorf("with 64 spares of 16,384 all is %.3f %%", got)
+		t.Errorf("WithSpares(100) for 64 spares and 16,384 GPUs = %.3f%%, want 99.611%%", got)
 	}
 }
 
@@ -42,7 +42,7 @@ func TestSampledFailuresKeepProportionsOfFailureTypes(t *testing.T) {
 		count[f.Kind]++
 	}
 	if count != [numKinds]int{272, 105, 42} || Llama(9_600).Failures != 246 {
-		t.Errorf("%v, and %d at 9,600", count, Llama(9_600).Failures)
+		t.Errorf("SampleFailures() returned %v failures by kind, and Llama(9600) has %d failures; want [272 105 42] and 246", count, Llama(9_600).Failures)
 	}
 }
 
@@ -50,7 +50,7 @@ func TestMeasurementsSurviveFormatAndParse(t *testing.T) {
 	parts := Measurements{}.With(Measurement{Restart, "host killed", 64, 3, "once"}).With(Measurement{Release, "host killed", 64, 60, "a | b"}).With(Measurement{Restart, "host killed", 64, 2, "again"})
 	again, err := ParseMeasurements(parts.String())
 	if err != nil || !slices.Equal(again, Measurements{{Release, "host killed", 64, 60, "a | b"}, {Restart, "host killed", 64, 2, "again"}}) {
-		t.Errorf("%v, %v", again, err)
+		t.Errorf("ParseMeasurements() = %v, %v; want the release measurement and the newer restart measurement", again, err)
 	}
 	for text, want := range map[string]string{
 		"restart | host killed | 64 | 2":          "line 1: a part is written as setup | failure | MiB | seconds | how it was measured",
@@ -59,7 +59,7 @@ func TestMeasurementsSurviveFormatAndParse(t *testing.T) {
 		"restart | host killed | 64 | -1 | guess": `line 1: "-1" is no number of seconds`,
 	} {
 		if _, err := ParseMeasurements(text); err == nil || err.Error() != want {
-			t.Errorf("%q: %v", text, err)
+			t.Errorf("ParseMeasurements(%q) = %v, want %q", text, err, want)
 		}
 	}
 }
@@ -80,12 +80,12 @@ func TestReportFlagsMissingDataAndMissedTargets(t *testing.T) {
 		return b.String()
 	}
 	if text := printed(Release, Restart); !strings.Contains(text, `nobody has measured "device error" with 64 MiB in the setup replace`) || strings.Contains(text, "The target") {
-		t.Error(text)
+		t.Errorf("Print() without the replace setup wrote\n%s\nwant a note about the missing measurement and no verdict on the target", text)
 	}
 	if text := printed(Replace, Spare); !strings.Contains(text, "The target of 98.8 % is missed by") {
-		t.Error(text)
+		t.Errorf("Print() with slow recoveries wrote\n%s\nwant it to report the missed target", text)
 	}
 	if p := (publishedSystem{goodput: 97}); !p.matches(97.9) || p.matches(98.1) || p.matches(95.9) || (publishedSystem{}).matches(0.5) {
-		t.Error("a model is shown within a point of a number that there is")
+		t.Errorf("matches() for a published goodput of 97 = %t at 97.9, %t at 98.1 and %t at 95.9, and %t without a published goodput; want true only at 97.9", p.matches(97.9), p.matches(98.1), p.matches(95.9), (publishedSystem{}).matches(0.5))
 	}
 }

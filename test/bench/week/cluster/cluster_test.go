@@ -20,10 +20,10 @@ func TestGPUsDoNotIdleWhileRunnableJobIsPending(t *testing.T) {
 			t.Fatal(err)
 		}
 		if f.Idle.Longest > idleThresholdMS || f.Idle.Over > 0 {
-			t.Errorf("seed %d: GPUs idled for %d s at a stretch, %d times over a minute", seed, f.Idle.Longest/1000, f.Idle.Over)
+			t.Errorf("seed %d: GPUs were idle for up to %d s, and %d times for over a minute; want at most a minute", seed, f.Idle.Longest/1000, f.Idle.Over)
 		}
 		if len(f.Huge) != 1 || f.Huge[0] < 17*3_600_000 {
-			t.Errorf("seed %d: what cannot start waited for %v ms, and so nothing was put to the test", seed, f.Huge)
+			t.Errorf("seed %d: the jobs that cannot start were pending for %v ms, want one job pending for at least 17 hours", seed, f.Huge)
 		}
 	}
 }
@@ -51,19 +51,19 @@ func TestIdleGPUsAreFlaggedIfPendingJobCouldUseThem(t *testing.T) {
 		kept    string // reservations, in the form job:nodes
 		want    string
 	}{
-		{"nothing is kept", 60, []*job{waits("a", 1, 8, 90), waits("b", 1, 8, 90), waits("c", 1, 4, 90)}, "", "a c"},
-		{"it ends in time", 60, []*job{waits("a", 2, 8, 90), waits("b", 1, 8, 60)}, "a:02", "b"},
-		{"it ends too late", 60, []*job{waits("a", 2, 8, 90), waits("b", 1, 8, 61)}, "a:02", ""},
-		{"it fits beside", 60, []*job{waits("a", 2, 8, 90), waits("b", 1, 4, 90)}, "a:02", "b"},
-		{"it comes first", 60, []*job{waits("b", 1, 8, 90), waits("a", 2, 8, 90)}, "a:02", "b"},
-		{"the other may start at any moment", 0, []*job{waits("a", 2, 8, 90), waits("b", 1, 8, 1)}, "a:02", ""},
-		{"the other never starts", -1, []*job{waits("a", 2, 8, 90), waits("b", 1, 8, 90)}, "a:02", "b"},
-		{"what the other needs not of its nodes", 60, []*job{waits("a", 2, 6, 90), waits("b", 3, 2, 90)}, "a:02", "b"},
-		{"more than the other needs not", 60, []*job{waits("a", 2, 6, 90), waits("b", 4, 2, 90)}, "a:02", ""},
-		{"its queue is full", 60, []*job{capped(waits("a", 1, 4, 90)), capped(waits("b", 1, 2, 90))}, "", "b"},
+		{"no reservation", 60, []*job{pendingJob("a", 1, 8, 90), pendingJob("b", 1, 8, 90), pendingJob("c", 1, 4, 90)}, "", "a c"},
+		{"the job ends before the reservation starts", 60, []*job{pendingJob("a", 2, 8, 90), pendingJob("b", 1, 8, 60)}, "a:02", "b"},
+		{"the job ends after the reservation starts", 60, []*job{pendingJob("a", 2, 8, 90), pendingJob("b", 1, 8, 61)}, "a:02", ""},
+		{"the job fits on an unreserved node", 60, []*job{pendingJob("a", 2, 8, 90), pendingJob("b", 1, 4, 90)}, "a:02", "b"},
+		{"the job is ahead of the reserving job", 60, []*job{pendingJob("b", 1, 8, 90), pendingJob("a", 2, 8, 90)}, "a:02", "b"},
+		{"the reserving job may start at any moment", 0, []*job{pendingJob("a", 2, 8, 90), pendingJob("b", 1, 8, 1)}, "a:02", ""},
+		{"the reserving job never starts", -1, []*job{pendingJob("a", 2, 8, 90), pendingJob("b", 1, 8, 90)}, "a:02", "b"},
+		{"the job fits in the reserved nodes' spare GPUs", 60, []*job{pendingJob("a", 2, 6, 90), pendingJob("b", 3, 2, 90)}, "a:02", "b"},
+		{"the job exceeds the reserved nodes' spare GPUs", 60, []*job{pendingJob("a", 2, 6, 90), pendingJob("b", 4, 2, 90)}, "a:02", ""},
+		{"the queue is at its limit", 60, []*job{inLimitedQueue(pendingJob("a", 1, 4, 90)), inLimitedQueue(pendingJob("b", 1, 2, 90))}, "", "b"},
 	} {
 		s := &snapshot{free: fullCapacity(3), pending: c.waiting, reserved: map[string][]int{}, gpuLimits: map[string]int64{studentsQueue: 3}, allocated: map[string]int64{}}
-		for _, u := range []placement{{waits("half", 1, 4, 0), []int{1}}, {waits("whole", 1, 8, c.busy), []int{2}}} {
+		for _, u := range []placement{{pendingJob("half", 1, 4, 0), []int{1}}, {pendingJob("whole", 1, 8, c.busy), []int{2}}} {
 			s.free.add(u, -1)
 			s.running = append(s.running, u)
 		}
@@ -87,18 +87,18 @@ func TestIdleGPUsAreFlaggedIfPendingJobCouldUseThem(t *testing.T) {
 			got = append(got, j.spec.ID)
 		}
 		if strings.Join(got, " ") != c.want {
-			t.Errorf("%s: %v wait in vain, want %s", c.what, got, c.want)
+			t.Errorf("%s: avoidablyPending() = %v, want %s", c.what, got, c.want)
 		}
 	}
 }
 
-func waits(id string, tasks, gpus int32, minutes int64) *job {
+func pendingJob(id string, tasks, gpus int32, minutes int64) *job {
 	j := newJob(long, tasks, gpus, priorityNormal, "research")
 	j.spec.ID, j.runtimeMS = id, minutes*60_000
 	return j
 }
 
-func capped(j *job) *job {
+func inLimitedQueue(j *job) *job {
 	j.spec.Queue = studentsQueue
 	return j
 }
@@ -106,17 +106,17 @@ func capped(j *job) *job {
 // TestIdleStatsMergesAdjacentIntervals checks that consecutive idle intervals count as one period,
 // even if the pending jobs differ.
 func TestIdleStatsMergesAdjacentIntervals(t *testing.T) {
-	i, in, out := IdleStats{since: -1}, []*job{waits("a", 1, nodes.GPUs, 1)}, []*job(nil)
+	i, in, out := IdleStats{since: -1}, []*job{pendingJob("a", 1, nodes.GPUs, 1)}, []*job(nil)
 	i.record(0, 40_000, in)
 	i.record(40_000, 60_000, in)
 	i.record(60_000, 90_000, out)
 	i.record(90_000, 130_000, in)
 	if i.Over != 0 || i.Longest != 60_000 {
-		t.Errorf("a minute is not over a minute: %+v", i)
+		t.Errorf("IdleStats after exactly one idle minute = %+v, want Over 0 and Longest 60000", i)
 	}
 	i.record(130_000, 160_000, in)
 	i.record(160_000, 170_000, in)
 	if i.Over != 1 || i.Longest != 80_000 || i.Lost != 8*140_000 {
-		t.Errorf("got %+v", i)
+		t.Errorf("IdleStats after 80 idle seconds = %+v, want Over 1, Longest 80000 and Lost 1120000", i)
 	}
 }
