@@ -8,8 +8,8 @@ import (
 
 func TestEveryPackageHasOnePackageComment(t *testing.T) {
 	docs := map[string]int{}
-	for _, s := range sources(t) {
-		if s.generated() || (s.test && s.dir != "test") {
+	for _, s := range repositorySources(t) {
+		if s.isGenerated() || (s.test && s.dir != "test") {
 			continue
 		}
 		n := docs[s.dir]
@@ -24,35 +24,35 @@ func TestEveryPackageHasOnePackageComment(t *testing.T) {
 		}
 		for _, vague := range []string{"util", "utils", "helper", "helpers", "common", "misc"} {
 			if filepath.Base(dir) == vague {
-				t.Errorf("%s: name the package after what it provides", dir)
+				t.Errorf("the package %s has a vague name; name it after what it provides", dir)
 			}
 		}
 	}
 }
 
 func TestExportedNamesHaveDocComments(t *testing.T) {
-	for _, s := range sources(t) {
-		if s.test || s.generated() || s.file.Name.Name == "main" {
+	for _, s := range repositorySources(t) {
+		if s.test || s.isGenerated() || s.file.Name.Name == "main" {
 			continue
 		}
 		for _, decl := range s.file.Decls {
 			switch d := decl.(type) {
 			case *ast.FuncDecl:
-				if d.Name.IsExported() && d.Doc == nil && !methodOfUnexported(d) && !wellKnown[d.Name.Name] {
-					t.Errorf("%s: func %s has no doc comment", s.path, d.Name.Name)
+				if d.Name.IsExported() && d.Doc == nil && !hasUnexportedReceiver(d) && !standardMethods[d.Name.Name] {
+					t.Errorf("%s: the exported func %s has no doc comment, want one", s.path, d.Name.Name)
 				}
 			case *ast.GenDecl:
-				undocumentedSpecs(t, s, d)
+				checkSpecsDocumented(t, s, d)
 			}
 		}
 	}
 }
 
-// wellKnown lists the methods that a standard interface already documents.
-var wellKnown = map[string]bool{"String": true, "Error": true, "Unwrap": true, "Len": true, "Less": true, "Swap": true,
+// standardMethods lists the methods that a standard interface already documents.
+var standardMethods = map[string]bool{"String": true, "Error": true, "Unwrap": true, "Len": true, "Less": true, "Swap": true,
 	"Close": true, "Read": true, "Write": true, "Addr": true, "MarshalJSON": true, "UnmarshalJSON": true}
 
-func methodOfUnexported(d *ast.FuncDecl) bool {
+func hasUnexportedReceiver(d *ast.FuncDecl) bool {
 	if d.Recv == nil || len(d.Recv.List) == 0 {
 		return false
 	}
@@ -67,17 +67,17 @@ func methodOfUnexported(d *ast.FuncDecl) bool {
 	return ok && !id.IsExported()
 }
 
-func undocumentedSpecs(t *testing.T, s source, d *ast.GenDecl) {
+func checkSpecsDocumented(t *testing.T, s sourceFile, d *ast.GenDecl) {
 	for _, spec := range d.Specs {
 		switch sp := spec.(type) {
 		case *ast.TypeSpec:
 			if sp.Name.IsExported() && d.Doc == nil && sp.Doc == nil && sp.Comment == nil {
-				t.Errorf("%s: type %s has no doc comment", s.path, sp.Name.Name)
+				t.Errorf("%s: the exported type %s has no doc comment, want one", s.path, sp.Name.Name)
 			}
 		case *ast.ValueSpec:
 			for _, name := range sp.Names {
 				if name.IsExported() && d.Doc == nil && sp.Doc == nil && sp.Comment == nil {
-					t.Errorf("%s: %s has no doc comment", s.path, name.Name)
+					t.Errorf("%s: the exported name %s has no doc comment, want one", s.path, name.Name)
 				}
 			}
 		}

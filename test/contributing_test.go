@@ -25,7 +25,7 @@ func readContributing(t *testing.T) string {
 // CONTRIBUTING.md declares the functions that are listed next to the file.
 func TestFunctionsNamedInContributingGuideExist(t *testing.T) {
 	declared := map[string][]string{}
-	for _, s := range sources(t) {
+	for _, s := range repositorySources(t) {
 		for _, decl := range s.file.Decls {
 			if fn, ok := decl.(*ast.FuncDecl); ok {
 				declared[s.path] = append(declared[s.path], fn.Name.Name)
@@ -44,12 +44,12 @@ func TestFunctionsNamedInContributingGuideExist(t *testing.T) {
 		for _, function := range codeSpan.FindAllStringSubmatch(cells[3], -1) {
 			checked++
 			if !slices.Contains(declared[file], function[1]) {
-				t.Errorf("%s has no function %s", file, function[1])
+				t.Errorf("%s has no function %s, but CONTRIBUTING.md lists it; update the guide", file, function[1])
 			}
 		}
 	}
 	if checked == 0 {
-		t.Error(`CONTRIBUTING.md has no table of functions under "Life of a job"`)
+		t.Error(`CONTRIBUTING.md lists no functions under "Life of a job", want a table of them`)
 	}
 }
 
@@ -62,7 +62,7 @@ func TestPathsInContributingGuideExist(t *testing.T) {
 			continue
 		}
 		if _, err := os.Stat(filepath.Join("..", path)); err != nil {
-			t.Errorf("CONTRIBUTING.md names %s, which does not exist", path)
+			t.Errorf("CONTRIBUTING.md names %s, which does not exist; update the guide", path)
 		}
 	}
 }

@@ -6,8 +6,8 @@ import (
 	"testing"
 )
 
-// ownFiles lists the files in cmd that may open files directly, and what they open.
-var ownFiles = map[string]string{
+// filesAllowedToOpen lists the files in cmd that may open files directly, and what they open.
+var filesAllowedToOpen = map[string]string{
 	"cmd/llmos/submit/python_env.go":              "scripts of conda's environments",
 	"cmd/llmos/credentials/clientdir.go":          "client.json, which llmos login writes",
 	"cmd/llmos/project/ignore.go":                 "files that git and pip define; proto/textfile decodes them, and other encodings are used byte by byte, as git does",
@@ -17,8 +17,8 @@ var ownFiles = map[string]string{
 	"cmd/llmos/taskattach/ssh_config.go":          "the SSH client's configuration, which gets one line and stays as it is, byte by byte",
 }
 
-// machineTables lists the files that parse machine-written YAML or CSV, and what they parse.
-var machineTables = map[string]string{
+// filesAllowedToParse lists the files that parse machine-written YAML or CSV, and what they parse.
+var filesAllowedToParse = map[string]string{
 	"agent/exec/container/nvidia.go": "descriptions of devices that nvidia-ctk writes",
 }
 
@@ -27,18 +27,18 @@ var machineTables = map[string]string{
 // The rule covers every file that cmd opens, and all YAML and CSV.
 func TestUserFilesAreReadThroughTextfilePackage(t *testing.T) {
 	used := map[string]bool{}
-	for _, s := range sources(t) {
+	for _, s := range repositorySources(t) {
 		if s.test || below(s.dir, "test") || below(s.dir, "deploy") || below(s.dir, "proto/textfile") {
 			continue
 		}
-		reads := calls(s, "os.Open", "os.ReadFile")
-		if _, own := ownFiles[s.path]; own {
+		reads := firstCallTo(s, "os.Open", "os.ReadFile")
+		if _, own := filesAllowedToOpen[s.path]; own {
 			used[s.path] = reads != ""
 		} else if below(s.dir, "cmd") && reads != "" {
-			t.Errorf("%s calls %s: open users' files with proto/textfile/open, or add a machine-written file to ownFiles", s.path, reads)
+			t.Errorf("%s calls %s: open users' files with proto/textfile/open, or add a machine-written file to filesAllowedToOpen", s.path, reads)
 		}
-		parses := calls(s, "csv.NewReader", "yaml.Unmarshal", "yaml.UnmarshalWithOptions", "yaml.NewDecoder", "parser.ParseBytes")
-		if _, machine := machineTables[s.path]; machine {
+		parses := firstCallTo(s, "csv.NewReader", "yaml.Unmarshal", "yaml.UnmarshalWithOptions", "yaml.NewDecoder", "parser.ParseBytes")
+		if _, machine := filesAllowedToParse[s.path]; machine {
 			used[s.path] = parses != ""
 		} else if parses != "" && !slices.ContainsFunc(s.imports(), func(path string) bool { return below(path, "proto/textfile") }) {
 			t.Errorf("%s calls %s: decode the text with proto/textfile first", s.path, parses)
@@ -46,16 +46,16 @@ func TestUserFilesAreReadThroughTextfilePackage(t *testing.T) {
 	}
 	for path, still := range used {
 		if !still {
-			t.Errorf("%s no longer reads files: remove it from the list", path)
+			t.Errorf("%s no longer reads files; remove it from filesAllowedToOpen or filesAllowedToParse", path)
 		}
 	}
-	if len(used) != len(ownFiles)+len(machineTables) {
-		t.Errorf("the lists name %d files, but only %d exist", len(ownFiles)+len(machineTables), len(used))
+	if len(used) != len(filesAllowedToOpen)+len(filesAllowedToParse) {
+		t.Errorf("filesAllowedToOpen and filesAllowedToParse name %d files, but only %d exist; remove the others", len(filesAllowedToOpen)+len(filesAllowedToParse), len(used))
 	}
 }
 
-// calls returns the first of the functions that s mentions, or "" if there is none.
-func calls(s source, functions ...string) (found string) {
+// firstCallTo returns the first of the functions that s mentions, or "" if there is none.
+func firstCallTo(s sourceFile, functions ...string) (found string) {
 	ast.Inspect(s.file, func(n ast.Node) bool {
 		if e, ok := n.(*ast.SelectorExpr); ok && found == "" {
 			if x, ok := e.X.(*ast.Ident); ok {

@@ -20,7 +20,8 @@ var layers = map[string][]string{
 	"test":      {"cmd", "server", "agent", "transport", "fsm", "proto", "deploy"},
 }
 
-// forbiddenImports lists imports that the layers would allow. Each path includes its subdirectories.
+// forbiddenImports lists imports that the layers would allow. Each path includes its
+// subdirectories.
 var forbiddenImports = []struct{ from, to, reason string }{
 	{"server/scheduler", "fsm", "the scheduler works on its own snapshot, so that simulations can run it without a cluster"},
 	{"server/scheduler", "proto/llmos", "server/schedulerinput translates API messages for the scheduler"},
@@ -45,13 +46,13 @@ func TestRepositoryHasOnlyKnownTopLevelDirectories(t *testing.T) {
 	for _, e := range entries {
 		_, code := layers[e.Name()]
 		if e.IsDir() && !code && e.Name() != "bin" && e.Name() != "docs" && !strings.HasPrefix(e.Name(), ".") {
-			t.Errorf("%s: the set of top-level directories is fixed", e.Name())
+			t.Errorf("the repository has the unknown top-level directory %s, want only bin, docs and the directories in layers", e.Name())
 		}
 	}
 }
 
 func TestImportsRespectPackageLayering(t *testing.T) {
-	for _, s := range sources(t) {
+	for _, s := range repositorySources(t) {
 		if s.test {
 			continue
 		}

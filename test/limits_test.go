@@ -16,8 +16,8 @@ import (
 // limitRow matches a row of the table of limits: the description, the value and the constants.
 var limitRow = regexp.MustCompile(`^\| ([^|]+) \| ([^|]+?) <!-- ([^|]+) --> \|`)
 
-// units maps each unit in the table to its size. Durations are in milliseconds.
-var units = map[string]int64{"": 1, "KiB": 1 << 10, "MiB": 1 << 20, "GiB": 1 << 30, "TiB": 1 << 40,
+// unitSizes maps each unit in the table to its size. Durations are in milliseconds.
+var unitSizes = map[string]int64{"": 1, "KiB": 1 << 10, "MiB": 1 << 20, "GiB": 1 << 30, "TiB": 1 << 40,
 	"seconds": 1000, "minutes": 60_000, "hours": 3_600_000, "days": 24 * 3_600_000}
 
 // TestDocumentedLimitsMatchConstants checks that each limit in docs/reference/limits.md equals the
@@ -27,36 +27,37 @@ func TestDocumentedLimitsMatchConstants(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	all, rows := newConstants(t), 0
+	all, rows := newConstantEvaluator(t), 0
 	for line := range strings.Lines(string(text)) {
 		if !strings.HasPrefix(line, "| ") || strings.HasPrefix(line, "| Limit |") {
 			continue
 		}
 		row := limitRow.FindStringSubmatch(line)
 		if row == nil {
-			t.Errorf("this row names no constant: %s", line)
+			t.Errorf("a row of limits.md names no constant, want a comment with DIRECTORY.NAME: %s", line)
 			continue
 		}
 		rows++
 		number, unit, _ := strings.Cut(strings.ReplaceAll(row[2], ",", ""), " ")
 		documented, err := strconv.ParseInt(number, 10, 64)
-		if err != nil || units[unit] == 0 {
-			t.Errorf("%s: cannot parse the limit %q", row[1], row[2])
+		if err != nil || unitSizes[unit] == 0 {
+			t.Errorf("limits.md, row %s: cannot parse the limit %q, want a number with an optional unit", row[1], row[2])
 			continue
 		}
 		for name := range strings.FieldsSeq(row[3]) {
-			if is := all.value(t, name); is != documented*units[unit] {
-				t.Errorf("%s: the documented limit is %s (%d), but %s is %d", row[1], row[2], documented*units[unit], name, is)
+			if actual := all.evaluate(t, name); actual != documented*unitSizes[unit] {
+				t.Errorf("%s: the documented limit is %s (%d), but %s is %d", row[1], row[2], documented*unitSizes[unit], name, actual)
 			}
 		}
 	}
 	if rows < 40 {
-		t.Errorf("parsed only %d rows, want at least 40", rows)
+		t.Errorf("limits.md has %d rows of limits, want at least 40", rows)
 	}
 }
 
-// constants evaluates constants by type-checking packages without function bodies or external imports.
-type constants struct {
+// constantEvaluator evaluates constants by type-checking packages without function bodies or
+// external imports.
+type constantEvaluator struct {
 	files map[string][]*ast.File
 	known map[string]*types.Package
 }
@@ -73,9 +74,9 @@ const (
 	Hour        = 60 * Minute
 )`
 
-func newConstants(t *testing.T) *constants {
-	p := &constants{files: map[string][]*ast.File{}, known: map[string]*types.Package{}}
-	for _, s := range sources(t) {
+func newConstantEvaluator(t *testing.T) *constantEvaluator {
+	p := &constantEvaluator{files: map[string][]*ast.File{}, known: map[string]*types.Package{}}
+	for _, s := range repositorySources(t) {
 		if !s.test {
 			p.files[module+"/"+s.dir] = append(p.files[module+"/"+s.dir], s.file)
 		}
@@ -89,7 +90,7 @@ func newConstants(t *testing.T) *constants {
 }
 
 // Import returns a package of this module, or an empty package for any other path.
-func (cn *constants) Import(path string) (*types.Package, error) {
+func (cn *constantEvaluator) Import(path string) (*types.Package, error) {
 	if cn.known[path] == nil {
 		cn.known[path] = types.NewPackage(path, path[strings.LastIndex(path, "/")+1:])
 		cn.known[path].MarkComplete()
@@ -101,18 +102,18 @@ func (cn *constants) Import(path string) (*types.Package, error) {
 	return cn.known[path], nil
 }
 
-// value returns the value of the constant DIRECTORY.NAME. A duration is in milliseconds.
-func (cn *constants) value(t *testing.T, name string) int64 {
+// evaluate returns the value of the constant DIRECTORY.NAME. A duration is in milliseconds.
+func (cn *constantEvaluator) evaluate(t *testing.T, name string) int64 {
 	dot := strings.LastIndex(name, ".")
 	pkg, _ := cn.Import(module + "/" + name[:dot])
 	c, ok := pkg.Scope().Lookup(name[dot+1:]).(*types.Const)
 	if !ok {
-		t.Errorf("there is no constant %s", name)
+		t.Errorf("limits.md names %s, want an existing constant", name)
 		return 0
 	}
 	n, exact := constant.Int64Val(constant.ToInt(c.Val()))
 	if !exact {
-		t.Errorf("%s is %s, which is no whole number", name, c.Val())
+		t.Errorf("the constant %s is %s, want an integer", name, c.Val())
 	}
 	if types.TypeString(c.Type(), nil) == "time.Duration" {
 		return n / int64(time.Millisecond)

@@ -25,18 +25,18 @@ var publicPackages = []string{
 
 var extendAPI = flag.Bool("extend-api", false, "add new exported names to the lists in testdata/api")
 
-// TestPublicGoAPIStaysCompatible compares each public package with its list in testdata/api. The lists only grow:
-// -extend-api adds lines and never removes any.
+// TestPublicGoAPIStaysCompatible compares each public package with its list in testdata/api. The
+// lists only grow: -extend-api adds lines and never removes any.
 func TestPublicGoAPIStaysCompatible(t *testing.T) {
 	for _, p := range loadPackages(t, packages.NeedTypes, publicPackages...) {
-		file := "testdata/api/" + strings.ReplaceAll(dirOf(p), "/", "_") + ".txt"
+		file := "testdata/api/" + strings.ReplaceAll(packageDir(p), "/", "_") + ".txt"
 		text, err := os.ReadFile(file)
 		if err != nil {
 			t.Fatal(err)
 		}
 		listed, current := slices.Sorted(strings.Lines(string(text))), exportedAPI(p.Types)
 		for _, line := range missingFrom(current, listed) {
-			t.Errorf("%s removed or changed a name that outside programs may use: %s", dirOf(p), line)
+			t.Errorf("%s removed or changed a name that outside programs may use: %s", packageDir(p), line)
 		}
 		added := missingFrom(listed, current)
 		if *extendAPI {
@@ -46,7 +46,7 @@ func TestPublicGoAPIStaysCompatible(t *testing.T) {
 			}
 		} else if len(added) > 0 {
 			t.Errorf("%s has new exported names. To support them in every later release, run\n"+
-				"go test ./test -run TestPublicGoAPIStaysCompatible -extend-api\n%s", dirOf(p), strings.Join(added, ""))
+				"go test ./test -run TestPublicGoAPIStaysCompatible -extend-api\n%s", packageDir(p), strings.Join(added, ""))
 		}
 	}
 }

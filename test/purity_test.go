@@ -103,26 +103,26 @@ func TestDeterministicPackagesAvoidNondeterminismAndIO(t *testing.T) {
 	dirs := slices.Clone(purePackages)
 	for _, file := range pureFiles {
 		if _, err := os.Stat(filepath.Join("..", file)); err != nil {
-			t.Error(err)
+			t.Errorf("Stat() of an entry in pureFiles = %v, want an existing file", err)
 		}
 		dirs = append(dirs, path.Dir(file))
 	}
 	for _, p := range loadPackages(t, packages.LoadSyntax, dirs...) {
 		for _, f := range p.Syntax {
-			if !isPure(path.Join(dirOf(p), filepath.Base(p.Fset.File(f.Pos()).Name()))) {
+			if !isPure(path.Join(packageDir(p), filepath.Base(p.Fset.File(f.Pos()).Name()))) {
 				continue
 			}
-			for _, complaint := range impurities(p, f) {
-				t.Error(complaint)
+			for _, violation := range findPurityViolations(p, f) {
+				t.Errorf("purity rule violated: %s", violation)
 			}
 		}
 	}
 }
 
-// TestDeterministicPackagesImportOnlyDeterministicPackages checks that pure code cannot reach I/O through another
-// package of this module.
+// TestDeterministicPackagesImportOnlyDeterministicPackages checks that pure code cannot reach I/O
+// through another package of this module.
 func TestDeterministicPackagesImportOnlyDeterministicPackages(t *testing.T) {
-	for _, s := range sources(t) {
+	for _, s := range repositorySources(t) {
 		if s.test || !isPure(s.path) {
 			continue
 		}
@@ -135,15 +135,15 @@ func TestDeterministicPackagesImportOnlyDeterministicPackages(t *testing.T) {
 	}
 }
 
-func impurities(p *packages.Package, f *ast.File) []string {
+func findPurityViolations(p *packages.Package, f *ast.File) []string {
 	var out []string
-	complain := func(n ast.Node, format string, args ...any) {
+	report := func(n ast.Node, format string, args ...any) {
 		pos := p.Fset.Position(n.Pos())
 		out = append(out, fmt.Sprintf("%s/%s:%d: ", p.PkgPath, filepath.Base(pos.Filename), pos.Line)+fmt.Sprintf(format, args...))
 	}
 	for _, imp := range f.Imports {
 		if why, banned := bannedImports[strings.Trim(imp.Path.Value, `"`)]; banned {
-			complain(imp, "a pure package imports %s: %s", imp.Path.Value, why)
+			report(imp, "a pure package imports %s: %s", imp.Path.Value, why)
 		}
 	}
 	excused := map[int]bool{}
@@ -158,16 +158,16 @@ func impurities(p *packages.Package, f *ast.File) []string {
 	ast.Inspect(f, func(n ast.Node) bool {
 		switch n := n.(type) {
 		case *ast.GoStmt:
-			complain(n, "a pure package starts a goroutine")
+			report(n, "a pure package starts a goroutine")
 		case *ast.SelectorExpr:
 			if obj := p.TypesInfo.Uses[n.Sel]; obj != nil && obj.Pkg() != nil && obj.Pkg().Path() == "time" && bannedCalls[obj.Name()] {
 				if _, isFunc := obj.(*types.Func); isFunc && obj.Parent() == obj.Pkg().Scope() {
-					complain(n, "a pure package calls time.%s: take the time as an argument", obj.Name())
+					report(n, "a pure package calls time.%s: take the time as an argument", obj.Name())
 				}
 			}
 		case *ast.RangeStmt:
 			if _, isMap := p.TypesInfo.TypeOf(n.X).Underlying().(*types.Map); isMap && !excused[p.Fset.Position(n.Pos()).Line] {
-				complain(n, "a range over a map in a pure package: sort the keys, or add `// %s why the order does not matter`", unorderedMark)
+				report(n, "a range over a map in a pure package: sort the keys, or add `// %s why the order does not matter`", unorderedMark)
 			}
 		}
 		return true

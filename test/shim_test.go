@@ -19,7 +19,7 @@ func TestShimLinksNoHeavyOrCgoPackages(t *testing.T) {
 		}
 		for _, imported := range p.Imports {
 			if below(imported.PkgPath, "google.golang.org/protobuf") || below(imported.PkgPath, "google.golang.org/grpc") {
-				t.Fatalf("the shim links %s through %s", imported.PkgPath, p.PkgPath)
+				t.Fatalf("the shim links %s through %s, want no protobuf or gRPC", imported.PkgPath, p.PkgPath)
 			}
 		}
 		files, err := withCgo.ImportDir(p.Dir, 0)
@@ -27,7 +27,7 @@ func TestShimLinksNoHeavyOrCgoPackages(t *testing.T) {
 			t.Fatal(err)
 		}
 		if len(files.CgoFiles) > 0 {
-			t.Errorf("the shim links %s, which uses cgo in %v", p.PkgPath, files.CgoFiles)
+			t.Errorf("the shim links %s, which uses cgo in %v; want no cgo", p.PkgPath, files.CgoFiles)
 		}
 	}
 }

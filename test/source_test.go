@@ -19,33 +19,33 @@ import (
 
 const module = "llmos"
 
-// source is a parsed Go file of the repository.
-type source struct {
+// sourceFile is a parsed Go file of the repository.
+type sourceFile struct {
 	path string // relative to the root, with slashes
 	dir  string
 	file *ast.File
 	test bool
 }
 
-// generated reports whether a code generator wrote the file.
-func (s source) generated() bool { return strings.HasSuffix(s.path, ".pb.go") }
+// isGenerated reports whether a code generator wrote the file.
+func (s sourceFile) isGenerated() bool { return strings.HasSuffix(s.path, ".pb.go") }
 
 var fset = token.NewFileSet()
 
-// sources returns every Go file of the repository. The files are parsed only once.
-func sources(t *testing.T) []source {
+// repositorySources returns every Go file of the repository. The files are parsed only once.
+func repositorySources(t *testing.T) []sourceFile {
 	t.Helper()
 	out, err := readSources()
 	if err != nil {
 		t.Fatal(err)
 	}
 	if len(out) < 20 {
-		t.Fatalf("found only %d Go files; the walk is broken", len(out))
+		t.Fatalf("readSources() found %d Go files, want at least 20", len(out))
 	}
 	return out
 }
 
-var readSources = sync.OnceValues(func() (out []source, err error) {
+var readSources = sync.OnceValues(func() (out []sourceFile, err error) {
 	root, err := filepath.Abs("..")
 	if err != nil {
 		return nil, err
@@ -73,7 +73,7 @@ var readSources = sync.OnceValues(func() (out []source, err error) {
 			return err
 		}
 		rel = filepath.ToSlash(rel)
-		out = append(out, source{path: rel, dir: filepath.ToSlash(filepath.Dir(rel)), file: f, test: strings.HasSuffix(rel, "_test.go")})
+		out = append(out, sourceFile{path: rel, dir: filepath.ToSlash(filepath.Dir(rel)), file: f, test: strings.HasSuffix(rel, "_test.go")})
 		return nil
 	})
 	return out, err
@@ -83,7 +83,7 @@ var readSources = sync.OnceValues(func() (out []source, err error) {
 func below(path, dir string) bool { return path == dir || strings.HasPrefix(path, dir+"/") }
 
 // imports returns the file's imports. Packages of this module are relative to the repository root.
-func (s source) imports() []string {
+func (s sourceFile) imports() []string {
 	var paths []string
 	for _, imp := range s.file.Imports {
 		paths = append(paths, strings.TrimPrefix(strings.Trim(imp.Path.Value, `"`), module+"/"))
@@ -103,10 +103,10 @@ func loadPackages(t *testing.T, mode packages.LoadMode, dirs ...string) []*packa
 		t.Fatal(err)
 	}
 	if packages.PrintErrors(loaded) > 0 || len(loaded) != len(dirs) {
-		t.Fatalf("cannot load %v", dirs)
+		t.Fatalf("packages.Load(%v) returned %d packages or printed errors, want %d without errors", dirs, len(loaded), len(dirs))
 	}
 	return loaded
 }
 
-// dirOf returns the directory of p, relative to the repository root.
-func dirOf(p *packages.Package) string { return strings.TrimPrefix(p.PkgPath, module+"/") }
+// packageDir returns the directory of p, relative to the repository root.
+func packageDir(p *packages.Package) string { return strings.TrimPrefix(p.PkgPath, module+"/") }
