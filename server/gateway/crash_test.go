@@ -135,7 +135,7 @@ func TestRequestSuspectedOfCrashesWaitsForReplicaToReturn(t *testing.T) {
 		r.publish()
 	}
 	there(1)
-	request := &exchange{c: &clientConn{}, body: []byte(`{"model":"m"}`)}
+	request := &exchange{c: &clientConn{}, requestState: requestState{body: []byte(`{"model":"m"}`)}}
 	request.c.req.Target = []byte("/v1/completions")
 	r.table.Load().services["m-1"].quarantine.blameCrash(request.fingerprint(), crash{replicaID: "gone", at: time.Now()})
 	answered, waits := make(chan int, 1), make(chan struct{})

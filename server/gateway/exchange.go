@@ -8,7 +8,6 @@ import (
 	"sync"
 	"time"
 
-	"llmos/proto/inference"
 	"llmos/server/gateway/balance"
 	"llmos/server/gateway/http1"
 	"llmos/server/gateway/openai"
@@ -25,74 +24,12 @@ const (
 	maxIdleBufferBytes    = 16 << 10              // largest buffer that an idle connection keeps
 )
 
-// exchange holds the state of one request and its response. Each client connection reuses a single
-// exchange for all requests.
-type exchange struct {
-	g          *Gateway
-	c          *clientConn
-	caller     caller
-	route      *route       // route to the target service
-	rateLimits []*rateLimit // limits that the request counts against
-
-	isModelAPI        bool   // request to an OpenAI endpoint; fully buffered and retryable
-	isControl         bool   // the request is for a control endpoint of the engine
-	storesResponse    bool   // the replica stores the response for later retrieval
-	tryNextOnNotFound bool   // on status 404, try the next candidate replica
-	pathPrefix        []byte // /services/NAME; stripped before forwarding to a plain service
-	endpoint          string // the engine's path of a model request
-	modelReq          openai.ModelRequest
-	engineRoute       inference.Route // the zero value if the service has no known engine
-	adapterModel      string          // if not empty, replaces the model in the body
-	addsAdapterPath   bool            // the body also needs the adapter in lora_path
-	pooledBody        *[]byte         // from bodyBufferPool
-	body              []byte          // buffered request body
-	bodyComplete      bool            // body holds the entire request body
-	decompressed      bool            // the client sent a compressed body
-	reservedBytes     int64           // bytes reserved from Gateway.bodyMemory
-	pickReq           balance.Request
-	arrived           time.Time
-	deadline          time.Time
-
-	tries             int
-	brokenConns       int       // connections that broke after the replica may have started work
-	failedReplica     *replica  // replica whose error status caused a retry
-	replicaExits      int       // replicas that exited while handling the request
-	blamedCrashes     int       // crashes that the request is suspected of causing
-	crashedTryAt      time.Time // when the request was sent to the replica that crashed last
-	cachedFingerprint uint64    // result of fingerprint; 0 until computed
-	tried             []string  // IDs of the replicas that failed to answer
-
-	status          int  // response status for the client; 0 until a response begins
-	responseStarted bool // part of the response has been sent to the client
-	responseEnded   bool // the response is complete, possibly ending in an error event
-	framing         responseFraming
-	buffered        []byte        // response bytes held back until an event or JSON body is complete
-	names           *nameReplacer // nil if the response body is forwarded unchanged
-	meter           openai.UsageMeter
-	firstByteAt     time.Time // when the first response byte arrived
-	replica         *replica  // replica of the current attempt
-	prefillDone     bool      // the first event has arrived, so the prompt has been processed
-	firstContentAt  time.Time // when the first response content arrived
-
-	hedgeAt        time.Time      // when to send a hedged request; zero means never
-	hedgedForStall bool           // the request was hedged because the first replica appears stalled
-	hedge          *hedgedRequest // nil if no hedged request is in flight
-
-	mu       sync.Mutex
-	upstream *upstreamConn // connection of the current attempt; closed by abortUpstream
-}
-
 var bodyBufferPool = sync.Pool{New: func() any { b := make([]byte, 0, initialBodyBufferSize); return &b }}
 
 // serve handles the request whose head has just been read. It reports whether the client connection
 // can be reused.
 func (ex *exchange) serve() (keep bool) {
-	ex.caller, ex.route, ex.rateLimits, ex.isModelAPI, ex.storesResponse, ex.tryNextOnNotFound, ex.pathPrefix, ex.modelReq = caller{}, nil, ex.rateLimits[:0], false, false, false, nil, openai.ModelRequest{}
-	ex.isControl, ex.engineRoute, ex.hedgeAt, ex.names = false, inference.Route{}, time.Time{}, nil
-	ex.body, ex.bodyComplete, ex.decompressed, ex.pickReq, ex.hedgedForStall, ex.failedReplica = nil, false, false, balance.Request{}, false, nil
-	ex.tries, ex.brokenConns, ex.replicaExits, ex.blamedCrashes, ex.cachedFingerprint, ex.tried, ex.firstByteAt, ex.crashedTryAt = 0, 0, 0, 0, 0, ex.tried[:0], time.Time{}, ex.c.requestStart
-	ex.responseStarted, ex.responseEnded, ex.status, ex.buffered = false, false, 0, ex.buffered[:0]
-	ex.arrived, ex.endpoint, ex.adapterModel, ex.replica = ex.c.requestStart, "", "", nil
+	ex.beginRequest()
 	err := ex.routeRequest()
 	connected := ex.c.stopDisconnectWatch()
 	ex.recordStats(err)
@@ -220,7 +157,8 @@ func (ex *exchange) forwardWithRetries() error {
 	}
 	ex.setDeadline()
 	if s := ex.route.svc; !s.quarantine.isEmpty() && ex.isRetryable() {
-		ex.blamedCrashes, ex.pickReq.WasSuspected = s.quarantine.crashCount(ex.fingerprint(), ex.arrived), s.quarantine.wasSuspected(ex.fingerprint())
+		ex.blamedCrashes = s.quarantine.crashCount(ex.fingerprint(), ex.arrived)
+		ex.pickReq.WasSuspected = s.quarantine.wasSuspected(ex.fingerprint())
 	}
 	for {
 		if err := ex.checkQuarantine(); err != nil {
@@ -232,7 +170,8 @@ func (ex *exchange) forwardWithRetries() error {
 		}
 		ex.learnModelName(r)
 		ex.hedgeAt = ex.hedgeStartTime()
-		if err = ex.tryReplica(r, nil); ex.hedge != nil {
+		err = ex.tryReplica(r, nil)
+		if ex.hedge != nil {
 			err = ex.finishHedge(err)
 		}
 		if ex.responseEnded {
@@ -278,14 +217,14 @@ func (ex *exchange) remainingQueueTime() time.Duration {
 // is not nil, the request has already been sent on that connection and the response has begun. A
 // returned *replicaError means that another replica may succeed.
 func (ex *exchange) tryReplica(r *replica, started *upstreamConn) error {
-	ex.firstByteAt, ex.firstContentAt, ex.replica, ex.prefillDone = time.Time{}, time.Time{}, r, false
-	ex.buffered = ex.buffered[:0]
+	ex.beginAttempt(r)
 	ex.meter.Reset(openai.FormatOf(ex.endpoint))
 	err := ex.proxyViaPool(r.pool, started)
 	var f *replicaError
 	failed := errors.As(err, &f) || err == nil && isReplicaErrorStatus(ex.status)
 	o := balance.Outcome{Elapsed: time.Since(ex.pickReq.Now), Responded: !ex.firstByteAt.IsZero(), Failed: failed, Exited: ex.recordCrashEvidence(r, f, failed)}
-	if o.Unresponsive = err != nil && (!failed || errors.Is(err, errReplicaUnresponsive)) && ex.isAwaitingFirstContent(); o.Unresponsive {
+	o.Unresponsive = err != nil && (!failed || errors.Is(err, errReplicaUnresponsive)) && ex.isAwaitingFirstContent()
+	if o.Unresponsive {
 		o.Responded, o.Failed = false, false
 	} else if o.Responded {
 		o.FirstToken = positiveOrDefault(ex.firstContentAt.Sub(ex.pickReq.Now), o.Elapsed)
@@ -299,7 +238,9 @@ func (ex *exchange) tryReplica(r *replica, started *upstreamConn) error {
 	}
 	if ex.isModelAPI && (err == nil || ex.responseStarted) {
 		used := ex.meter.UsageOrEstimate(ex.pickReq.Tokens)
-		o.Tokens, c.promptTokens, c.completionTokens = int(used.Completion), used.Prompt, used.Completion
+		o.Tokens = int(used.Completion)
+		c.promptTokens = used.Prompt
+		c.completionTokens = used.Completion
 	}
 	ex.route.svc.releaseReplica(r, ex.pickReq, o, c)
 	if err == nil || ex.responseStarted {
@@ -377,7 +318,8 @@ func (ex *exchange) abortUpstream() {
 func (ex *exchange) fillUpstreamBuffer(l *upstreamConn) error {
 	for {
 		n, err := l.nc.Read(l.buf[l.w:])
-		if l.w += n; n > 0 {
+		l.w += n
+		if n > 0 {
 			if ex.firstByteAt.IsZero() {
 				ex.firstByteAt = time.Now()
 			}
@@ -441,7 +383,8 @@ func (ex *exchange) readResponseHead(l *upstreamConn) error {
 			if err != nil {
 				return malformedResponseError(err)
 			}
-			if scanned = next; end > 0 {
+			scanned = next
+			if end > 0 {
 				if err := l.resp.Parse(l.buf[l.r:l.r+end], string(ex.c.req.Method)); err != nil {
 					return malformedResponseError(err)
 				}
