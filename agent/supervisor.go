@@ -307,9 +307,11 @@ func (sup *supervisor) forgetUnstartedTask(id string) {
 func (sup *supervisor) finalizeTaskExit(t *task, e exec.Exit) {
 	id := t.id()
 	if t.deviceFault != "" && (e.State == exec.Failed || e.State == exec.Stopped) {
-		e.State, e.Reason = exec.Stopped, t.deviceFault
+		e.State = exec.Stopped
+		e.AmendReason(t.deviceFault)
 	} else if t.selfInflictedFault != "" && e.State == exec.Stopped {
-		e.State, e.Reason = exec.Failed, t.selfInflictedFault
+		e.State = exec.Failed
+		e.AmendReason(t.selfInflictedFault)
 	}
 	t.exit, t.handle = &e, nil
 	sup.setPhaseAndStopProbes(t, reconcile.Ended)

@@ -62,14 +62,35 @@ func (t *task) buildReport() *pb.TaskReport {
 		return r
 	}
 	e := t.exit
-	r.State, r.Reason = taskStateByExitState[e.State], e.Reason
-	r.ExitCode, r.Signal, r.StartedMs, r.EndedMs = int32(e.Code), int32(e.Signal), e.StartedMS, e.EndedMS
-	r.ResumeFailed, r.Blameless, r.Unkept = e.ResumeFailed, e.Blameless && e.State == exec.Failed, e.UnsavedResults
+	r.State = taskStateByExitState[e.State]
+	r.Reason = e.Reason
+	r.EndKind = failureKind(e)
+	r.ExitCode, r.Signal = int32(e.Code), int32(e.Signal)
+	r.StartedMs, r.EndedMs = e.StartedMS, e.EndedMS
+	r.ResumeFailed = e.ResumeFailed
+	r.Blameless = e.Blameless && e.State == exec.Failed
+	r.Unkept = e.UnsavedResults
 	r.ProgramFailed = e.ProgramFailed
 	if e.NoIntactCopy {
 		r.BadCopyNodeIds = append(strings.Fields(e.BadCopyNodes), t.assignment.GetTask().GetNodeId())
 	}
 	return r
+}
+
+// failureKind returns how a task failed through its job's own fault. For any other exit, the
+// report's state and its blameless flag determine the kind.
+func failureKind(e *exec.Exit) pb.EndKind {
+	switch {
+	case e.State != exec.Failed || e.Blameless:
+		return pb.EndKind_END_KIND_UNSPECIFIED
+	case e.OOMKilled:
+		return pb.EndKind_END_KIND_OUT_OF_MEMORY
+	case e.StatusOnly:
+		return pb.EndKind_END_KIND_PROGRAM_FAILED
+	case e.StartedMS == 0:
+		return pb.EndKind_END_KIND_START_FAILED
+	}
+	return pb.EndKind_END_KIND_TASK_FAILED
 }
 
 // imageChanged reports whether now is set and differs from the task's recorded image.

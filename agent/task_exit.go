@@ -62,7 +62,7 @@ func (e *taskExit) excuseDiskFull(context.Context) {
 		return
 	}
 	e.exit.Blameless = true
-	e.exit.Reason = fmt.Sprintf("the disk of node %s was full, and the task failed (%s)", e.site.NodeName, e.exit.Reason)
+	e.exit.AmendReason(fmt.Sprintf("the disk of node %s was full, and the task failed (%s)", e.site.NodeName, e.exit.Reason))
 }
 
 // addFirewallDiagnosis appends a hint to a task's failure reason if a firewall appears to block the
@@ -72,7 +72,7 @@ func (e *taskExit) addFirewallDiagnosis(ctx context.Context) {
 		return
 	}
 	if reason := diagnoseFirewall(ctx, (&net.Dialer{}).DialContext, e.assignment, e.devices.Record.Current()); reason != "" {
-		e.exit.Reason += "; " + reason
+		e.exit.AmendReason(e.exit.Reason + "; " + reason)
 	}
 }
 

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"llmos/fsm/state"
+	"llmos/proto/compat"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -55,12 +56,14 @@ func (a *applier) evictAttempt(e *pb.Eviction) *pb.Fault {
 
 // endEvictedAttempt starts to end an evicted attempt. If the eviction names a task as the cause,
 // the job also avoids that task's node.
-func (a *applier) endEvictedAttempt(attempt *pb.Attempt, cause string, e *pb.Eviction) *pb.Fault {
+func (a *applier) endEvictedAttempt(attempt *pb.Attempt, text string, e *pb.Eviction) *pb.Fault {
+	why := newEndCause(compat.EvictionEndKind(e.Kind), text)
+	why.eviction = e
 	task := a.txn.Task(e.TaskId)
 	if task.GetJobId() != attempt.JobId || task.GetEpoch() != attempt.Epoch {
-		return a.beginEndingAttempt(attempt, attemptEndCause{cause: cause, eviction: e})
+		return a.beginEndingAttempt(attempt, why)
 	}
-	return cmp.Or(a.beginEndingAttempt(attempt, attemptEndCause{cause: cause, task: task, eviction: e}), a.avoidNode(task.JobId, task.NodeId, task.Epoch))
+	return cmp.Or(a.beginEndingAttempt(attempt, why.withTask(task)), a.avoidNode(task.JobId, task.NodeId, task.Epoch))
 }
 
 // requeueEvicted returns an evicted job to its original queue position without consuming a retry.

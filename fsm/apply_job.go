@@ -2,6 +2,7 @@ package fsm
 
 import (
 	"bytes"
+	"cmp"
 	"crypto/sha256"
 	"fmt"
 
@@ -186,14 +187,16 @@ func (a *applier) stopJob(c *pb.StopJob, r *pb.Result) *pb.Fault {
 		return state.NewFault(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "to list the jobs, run: llmos ps --all", "there is no job %q", truncateText(c.JobId))
 	}
 	r.JobId = job.Id
-	why := "stopped" + a.txn.ByUserSuffix(c.User)
+	text := "stopped" + a.txn.ByUserSuffix(c.User)
 	if c.Reason != "" {
-		why += ": " + c.Reason
+		text += ": " + c.Reason
 	}
-	if c.Failed && c.Reason != "" {
-		why = c.Reason // a failure is not attributed to a user
+	reason := &pb.EndReason{Kind: pb.EndKind_END_KIND_STOPPED, User: truncateText(c.User)}
+	if c.Failed { // a failure is not attributed to a user
+		reason = &pb.EndReason{Kind: pb.EndKind_END_KIND_TIME_LIMIT}
+		text = cmp.Or(c.Reason, text)
 	}
-	return a.requestStop(job, truncateText(why), c.Failed)
+	return a.requestStop(job, endCause{reason: reason, text: truncateText(text)})
 }
 
 // stoppedExitCode is the exit code of a job that was stopped and marked as failed. The value
@@ -202,48 +205,50 @@ const stoppedExitCode = 124
 
 // requestStop cancels a pending job immediately, or requests that the tasks of a running job stop.
 // Array tasks and service replicas are stopped later by propagatePending, a bounded number per log
-// entry. The runs of a cron job continue. If failed is true, the job ends as failed instead of
-// cancelled.
-func (a *applier) requestStop(job *pb.Job, why string, failed bool) *pb.Fault {
+// entry. The runs of a cron job continue. A job that reached its time limit ends as failed, and
+// any other job as cancelled.
+func (a *applier) requestStop(job *pb.Job, why endCause) *pb.Fault {
 	next := state.CopyJob(job)
 	next.StopRequested = true
-	if failed {
+	if why.is(pb.EndKind_END_KIND_TIME_LIMIT) {
 		next.ExitCode = stoppedExitCode
 	}
 	switch job.State {
 	case pb.JobState_JOB_STATE_PENDING, pb.JobState_JOB_STATE_SCHEDULED:
-		final, code := finalStateAfterStop(next)
-		return a.finishJob(next, final, code, why)
+		return a.finishStoppedJob(next, why)
 	case pb.JobState_JOB_STATE_RUNNING:
-		next.State, next.Reason, next.Claim = pb.JobState_JOB_STATE_STOPPING, why, nil
+		next.State = pb.JobState_JOB_STATE_STOPPING
+		next.Reason = why.text
+		next.EndReason = a.storedEndReason(why)
+		next.Claim = nil
 		if f := a.txn.PutJob(next); f != nil {
 			return f
 		}
-		a.addEvent("job.stopping", job.Id, "", "", "%s", why)
+		a.addEvent("job.stopping", job.Id, "", "", "%s", why.text)
 		if state.IsService(job) && job.CopiesUnfinished == 0 {
-			final, code := finalStateAfterStop(next)
-			return a.finishJob(state.CopyJob(next), final, code, why)
+			return a.finishStoppedJob(state.CopyJob(next), why)
 		}
-		return a.beginEndingAttempt(a.txn.Attempt(job.Id, job.Epoch), attemptEndCause{cause: why})
+		return a.beginEndingAttempt(a.txn.Attempt(job.Id, job.Epoch), why)
 	}
 	return nil
 }
 
-// finalStateAfterStop returns the final state and exit code of a job after a stop request. A
-// stopping job has a nonzero exit code only if the stop request marked the job as failed.
-func finalStateAfterStop(job *pb.Job) (pb.JobState, int32) {
+// finishStoppedJob finishes a job that has a stop request. Such a job has a nonzero exit code only if
+// the request marked the job as failed. job must be a mutable copy.
+func (a *applier) finishStoppedJob(job *pb.Job, why endCause) *pb.Fault {
 	if job.ExitCode != 0 {
-		return pb.JobState_JOB_STATE_FAILED, job.ExitCode
+		return a.finishJob(job, pb.JobState_JOB_STATE_FAILED, job.ExitCode, why)
 	}
-	return pb.JobState_JOB_STATE_CANCELLED, 0
+	return a.finishJob(job, pb.JobState_JOB_STATE_CANCELLED, 0, why)
 }
 
 // finishJob stores a job's final state and updates its owner and the jobs that it owns. job must be
 // a mutable copy.
-func (a *applier) finishJob(job *pb.Job, final pb.JobState, exitCode int32, reason string) *pb.Fault {
+func (a *applier) finishJob(job *pb.Job, final pb.JobState, exitCode int32, why endCause) *pb.Fault {
 	job.State = final
 	job.ExitCode = exitCode
-	job.Reason = truncateText(reason)
+	job.Reason = truncateText(why.text)
+	job.EndReason = a.storedEndReason(why)
 	job.FinishedMs = a.txn.TimeMS()
 	job.Claim = nil
 	job.BlockedBy = nil

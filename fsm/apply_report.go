@@ -1,16 +1,10 @@
 package fsm
 
 import (
-	"strings"
-
 	"llmos/fsm/state"
 	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
-	"llmos/proto/taskconventions"
 )
-
-// signalExitBase is added to a signal number to form an exit code, following the shell convention.
-const signalExitBase = 128
 
 // reportTasks applies the task status reports of a node. A report that is stale, repeated or about
 // another node's task is not an error and only increments Result.Ignored.
@@ -76,7 +70,9 @@ func (a *applier) applyTaskReport(task *pb.Task, report *pb.TaskReport) (bool, *
 		}
 		return true, a.refreshReplicaReadiness(task.JobId)
 	case state.IsTaskTerminal(report.State):
-		next.State, next.Ready, next.Reason = report.State, false, truncateText(report.Reason)
+		next.State = report.State
+		next.Ready = false
+		next.Reason = truncateText(report.Reason)
 		if report.EndedMs > 0 {
 			next.EndedMs = min(report.EndedMs, maxTimeMS)
 		}
@@ -91,9 +87,11 @@ func (a *applier) applyTaskReport(task *pb.Task, report *pb.TaskReport) (bool, *
 		} else if report.Unkept != "" && a.txn.Supports(stateversion.Results) {
 			next.Unkept = truncateText(report.Unkept)
 		} else if name := a.missingOutput(task); name != "" {
-			next.State, next.ExitCode, next.Reason = pb.TaskState_TASK_STATE_FAILED, 1, a.txn.Textf("output %s was not recorded", name)
+			next.State = pb.TaskState_TASK_STATE_FAILED
+			next.ExitCode = 1
+			next.Reason = a.txn.Textf("output %s was not recorded", name)
 		}
-		return true, a.finishTask(next, report.Blameless && a.txn.Supports(stateversion.RetryBackoff))
+		return true, a.finishTask(next, report)
 	}
 	return false, nil
 }
@@ -145,9 +143,8 @@ func (a *applier) markJobStarted(jobID string) *pb.Fault {
 }
 
 // finishTask stores the terminal state of a live task, releases its allocation and updates its
-// attempt. task must be a mutable copy. blameless means that the task's program did not cause the
-// failure.
-func (a *applier) finishTask(task *pb.Task, blameless bool) *pb.Fault {
+// attempt. task must be a mutable copy.
+func (a *applier) finishTask(task *pb.Task, report *pb.TaskReport) *pb.Fault {
 	if task.State == pb.TaskState_TASK_STATE_FAILED && task.Desired == pb.TaskDesired_TASK_DESIRED_RUN {
 		if f := a.avoidNode(task.JobId, task.NodeId, task.Epoch); f != nil {
 			return f
@@ -170,11 +167,7 @@ func (a *applier) finishTask(task *pb.Task, blameless bool) *pb.Fault {
 		}
 	}
 	if task.State != pb.TaskState_TASK_STATE_SUCCEEDED {
-		why := a.endCauseFromTask(task)
-		// The exit code is not meaningful.
-		if why.blameless = blameless && !why.lost; why.blameless && task.Reason != "" {
-			why.cause = a.txn.Textf("rank %d: %s", task.Rank, task.Reason)
-		}
+		why := a.taskEndCause(task, a.reportedEndKind(task, report))
 		if f := a.beginEndingAttempt(a.txn.Attempt(task.JobId, task.Epoch), why); f != nil {
 			return f
 		}
@@ -182,40 +175,6 @@ func (a *applier) finishTask(task *pb.Task, blameless bool) *pb.Fault {
 		return f
 	}
 	return a.finishAttemptIfDone(task.JobId, task.Epoch)
-}
-
-// endCauseFromTask returns the cause to record for an attempt that ends because task did not
-// succeed.
-func (a *applier) endCauseFromTask(task *pb.Task) attemptEndCause {
-	why := attemptEndCause{task: task}
-	switch {
-	case task.State == pb.TaskState_TASK_STATE_LOST:
-		why.lost, why.cause = true, a.txn.Textf("rank %d was lost: its node no longer has the task", task.Rank)
-		// A host can reboot before the leader declares it lost, but after other ranks have failed.
-		why.nodeLost = a.txn.Supports(stateversion.Departure)
-	case task.State == pb.TaskState_TASK_STATE_STOPPED:
-		why.lost, why.cause = true, a.txn.Textf("rank %d was stopped by its node", task.Rank)
-	case task.Signal != 0:
-		why.exitCode, why.cause = signalExitBase+task.Signal, a.txn.Textf("rank %d was killed by signal %d", task.Rank, task.Signal)
-	case task.ExitCode != 0:
-		why.exitCode, why.cause = task.ExitCode, a.txn.Textf("rank %d exited with code %d", task.Rank, task.ExitCode)
-	default:
-		why.exitCode, why.cause = 1, a.txn.Textf("rank %d could not start", task.Rank)
-	}
-	if task.Reason != "" && !a.reasonRepeatsCause(task, why.cause) {
-		why.cause += " (" + task.Reason + ")"
-	}
-	return why
-}
-
-// reasonRepeatsCause reports whether a task's reason only restates the exit code or the signal that
-// cause already contains.
-func (a *applier) reasonRepeatsCause(task *pb.Task, cause string) bool {
-	if a.txn.UsesReleasedWording() {
-		return strings.HasSuffix(cause, ": "+task.Reason)
-	}
-	return task.State == pb.TaskState_TASK_STATE_FAILED &&
-		(task.Reason == taskconventions.ExitReason(int(task.ExitCode)) || task.Signal != 0 && taskconventions.IsSignalReason(task.Reason))
 }
 
 // markTasksLost marks live tasks on an unreachable node as lost. The tasks may still be running, so
@@ -236,14 +195,17 @@ func (a *applier) markTasksLost(c *pb.LoseTasks, r *pb.Result) *pb.Fault {
 			continue
 		}
 		next := state.CopyTask(task)
-		next.State, next.Ready, next.Reason = pb.TaskState_TASK_STATE_LOST, false, truncateText(c.Reason)
+		next.State = pb.TaskState_TASK_STATE_LOST
+		next.Ready = false
+		next.Reason = truncateText(c.Reason)
 		next.Desired = pb.TaskDesired_TASK_DESIRED_STOP // stop the task if the node reconnects
 		if f := a.txn.PutTask(next); f != nil {
 			return f
 		}
 		a.addEvent("task.lost", task.JobId, task.Id, task.NodeId, "rank %d was lost with node %s; its resources stay allocated until the node is reachable again",
 			task.Rank, node.Name)
-		why := attemptEndCause{task: next, lost: true, nodeLost: true, cause: a.txn.Textf("rank %d was lost with node %s", task.Rank, node.Name)}
+		why := newEndCause(pb.EndKind_END_KIND_NODE_FAILED, a.txn.Textf("rank %d was lost with node %s", task.Rank, node.Name)).withTask(next)
+		why.nodeLost = true
 		if f := a.beginEndingAttempt(a.txn.Attempt(task.JobId, task.Epoch), why); f != nil {
 			return f
 		}

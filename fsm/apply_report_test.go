@@ -24,7 +24,7 @@ func TestFailureMessageMentionsExitStatusOnlyOnce(t *testing.T) {
 		a := &applier{txn: state.Begin(state.New(), 1, 1)}
 		a.txn.PutCluster(&pb.ClusterMeta{StateVersion: c.version})
 		task := &pb.Task{State: pb.TaskState_TASK_STATE_FAILED, ExitCode: c.code, Signal: c.signal, Reason: c.reason}
-		if got := a.endCauseFromTask(task).cause; got != c.want {
+		if got := a.taskEndCause(task, a.reportedEndKind(task, &pb.TaskReport{})).text; got != c.want {
 			t.Errorf("state version %d: got %q, want %q", c.version, got, c.want)
 		}
 	}

@@ -184,7 +184,7 @@ func (a *applier) changeReplicas(c *pb.ChangeReplicas) *pb.Fault {
 		if job.Replica.RetireMs > 0 {
 			why = job.Replica.Reason
 		}
-		if f := a.requestStop(a.txn.Job(job.Id), why, false); f != nil {
+		if f := a.requestStop(a.txn.Job(job.Id), newEndCause(pb.EndKind_END_KIND_NOT_NEEDED, why)); f != nil {
 			return f
 		}
 	}
@@ -199,6 +199,9 @@ func (a *applier) applyReplicaDecision(service *pb.Job, c *pb.ChangeReplicas) *p
 	v := next.Serving
 	if c.Reason != "" {
 		v.Reason = truncateText(c.Reason)
+		if a.txn.Supports(stateversion.EndReasons) {
+			v.YieldedTo = truncateText(c.YieldTo)
+		}
 	}
 	if c.Replicas >= 0 {
 		if clampReplicas(c.Replicas, next.Spec.Service) != c.Replicas {

@@ -9,38 +9,21 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// attemptEndCause describes why an attempt ends.
-type attemptEndCause struct {
-	cause     string
-	task      *pb.Task // task that caused the end; nil if no task did
-	exitCode  int32
-	lost      bool
-	blameless bool         // the job's program did not cause the failure
-	nodeLost  bool         // the whole node was lost, which overrides earlier failures of peer ranks
-	eviction  *pb.Eviction // set only if a scheduling plan evicted the attempt
-}
-
 // beginEndingAttempt marks a live attempt as ending and requests that its tasks stop. An attempt
 // that is already ending keeps its first cause, unless the new cause is a lost node or a blameless
 // failure.
-func (a *applier) beginEndingAttempt(attempt *pb.Attempt, why attemptEndCause) *pb.Fault {
+func (a *applier) beginEndingAttempt(attempt *pb.Attempt, why endCause) *pb.Fault {
 	switch {
 	case attempt.GetState() == pb.AttemptState_ATTEMPT_STATE_ENDING && why.nodeLost && !attempt.Lost && !attempt.Preempted:
 		return a.attributeFailureToNode(attempt, why)
-	case attempt.GetState() == pb.AttemptState_ATTEMPT_STATE_ENDING && why.blameless && !attempt.Lost && !attempt.Preempted && !attempt.Blameless:
+	case attempt.GetState() == pb.AttemptState_ATTEMPT_STATE_ENDING && why.is(pb.EndKind_END_KIND_INFRASTRUCTURE_FAILED) && !attempt.Lost && !attempt.Preempted && !attempt.Blameless:
 		return a.attributeFailureToNode(attempt, why)
 	case attempt.GetState() != pb.AttemptState_ATTEMPT_STATE_LIVE:
 		return nil
 	}
 	next := state.CopyAttempt(attempt)
-	next.State, next.Cause, next.ExitCode, next.Lost = pb.AttemptState_ATTEMPT_STATE_ENDING, truncateText(why.cause), why.exitCode, why.lost
-	next.Blameless = why.blameless
-	if why.task != nil {
-		next.CauseTask = why.task.Id
-	}
-	if why.eviction != nil {
-		next.Preempted, next.Eviction, next.EvictedFor = true, why.eviction.Kind, why.eviction.ForJob
-	}
+	next.State = pb.AttemptState_ATTEMPT_STATE_ENDING
+	a.setAttemptEndCause(next, why)
 	if f := a.txn.PutAttempt(next); f != nil {
 		return f
 	}
@@ -61,10 +44,11 @@ func (a *applier) beginEndingAttempt(attempt *pb.Attempt, why attemptEndCause) *
 // lost, or its container runtime killed the task. Ranks on other nodes often lose their peer and
 // exit before the node failure is known. The original cause is appended to the message, and the job
 // does not consume a retry.
-func (a *applier) attributeFailureToNode(attempt *pb.Attempt, why attemptEndCause) *pb.Fault {
+func (a *applier) attributeFailureToNode(attempt *pb.Attempt, why endCause) *pb.Fault {
+	why.text = a.txn.Textf("%s; earlier failure: %s", why.text, attempt.Cause)
+	why.exitCode = 0
 	next := state.CopyAttempt(attempt)
-	next.Lost, next.Blameless, next.ExitCode, next.CauseTask = why.nodeLost, why.blameless, 0, why.task.Id
-	next.Cause = truncateText(a.txn.Textf("%s; earlier failure: %s", why.cause, attempt.Cause))
+	a.setAttemptEndCause(next, why)
 	return a.txn.PutAttempt(next)
 }
 
@@ -94,29 +78,30 @@ func (a *applier) finishAttemptIfDone(jobID string, epoch uint64) *pb.Fault {
 	if f := a.flushJobCharges(job); f != nil {
 		return f
 	}
+	why := attemptEndCause(attempt)
 	switch {
 	case succeeded == attempt.WorldSize:
 		job.Unkept = a.describeUnsavedOutputs(jobID, epoch)
-		return a.finishJob(job, pb.JobState_JOB_STATE_SUCCEEDED, 0, a.txn.Text("all tasks succeeded"))
+		return a.finishJob(job, pb.JobState_JOB_STATE_SUCCEEDED, 0, endCause{text: a.txn.Text("all tasks succeeded")})
 	case job.StopRequested:
-		final, code := finalStateAfterStop(job)
-		return a.finishJob(job, final, code, job.Reason)
+		return a.finishStoppedJob(job, stopCause(job))
 	case job.Replica.GetRetireMs() > 0: // a retiring replica was about to be stopped anyway
 		return a.cancelRetiredReplica(job, attempt.Cause)
 	case attempt.Preempted:
 		return cmp.Or(a.requeueEvicted(job, attempt), a.stopSpares(job))
 	case (attempt.Lost || attempt.Blameless && a.txn.Supports(stateversion.DurableContent)) && a.hasLostResumeCheckpoint(job):
-		return a.finishJob(job, pb.JobState_JOB_STATE_FAILED, 1, attempt.Cause)
+		return a.finishJob(job, pb.JobState_JOB_STATE_FAILED, 1, why)
 	case attempt.Lost || attempt.Blameless:
-		if why := a.giveUpReason(job, attempt); why != "" {
-			return a.finishJob(job, pb.JobState_JOB_STATE_FAILED, 1, a.txn.Textf("%s; %s", attempt.Cause, why))
+		if limit := a.giveUpReason(job, attempt); limit != "" {
+			why.text = a.txn.Textf("%s; %s", why.text, limit)
+			return a.finishJob(job, pb.JobState_JOB_STATE_FAILED, 1, why)
 		}
 		return a.requeueJob(job, attempt)
 	case job.RetriesLeft > 0:
 		job.RetriesLeft--
 		return a.requeueJob(job, attempt)
 	}
-	return a.finishJob(job, pb.JobState_JOB_STATE_FAILED, attempt.ExitCode, attempt.Cause)
+	return a.finishJob(job, pb.JobState_JOB_STATE_FAILED, attempt.ExitCode, why)
 }
 
 // requeueJob makes a job pending again after an attempt has ended. job must be a mutable copy.

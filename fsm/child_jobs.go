@@ -96,14 +96,14 @@ func (a *applier) handleChildEnd(c *pb.Job) *pb.Fault {
 	}
 	switch {
 	case next.CopiesFailed == 0:
-		return a.finishJob(next, pb.JobState_JOB_STATE_SUCCEEDED, 0, a.txn.Text("all array jobs succeeded"))
+		return a.finishJob(next, pb.JobState_JOB_STATE_SUCCEEDED, 0, endCause{text: a.txn.Text("all array jobs succeeded")})
 	case next.StopRequested:
-		final, code := finalStateAfterStop(next)
-		return a.finishJob(next, final, code, next.Reason)
+		return a.finishStoppedJob(next, stopCause(next))
 	case next.CopiesFailed == next.CopiesSkipped:
 		return a.finishSkippedArray(next)
 	}
-	return a.finishJob(next, pb.JobState_JOB_STATE_FAILED, 1, a.txn.Textf("%d of %d array jobs failed or were cancelled", next.CopiesFailed, next.Copies))
+	text := a.txn.Textf("%d of %d array jobs failed or were cancelled", next.CopiesFailed, next.Copies)
+	return a.finishJob(next, pb.JobState_JOB_STATE_FAILED, 1, newEndCause(pb.EndKind_END_KIND_ELEMENTS_FAILED, text))
 }
 
 // finishSkippedArray cancels an array job whose tasks have all succeeded or been skipped. array must
@@ -113,8 +113,8 @@ func (a *applier) finishSkippedArray(array *pb.Job) *pb.Fault {
 	if f := a.txn.PutJob(array); f != nil {
 		return f
 	}
-	return a.finishJob(state.CopyJob(array), pb.JobState_JOB_STATE_CANCELLED, 0,
-		a.txn.Textf("%d of %d array jobs were skipped because their dependencies were not met", array.CopiesSkipped, array.Copies))
+	text := a.txn.Textf("%d of %d array jobs were skipped because their dependencies were not met", array.CopiesSkipped, array.Copies)
+	return a.finishJob(state.CopyJob(array), pb.JobState_JOB_STATE_CANCELLED, 0, newEndCause(pb.EndKind_END_KIND_DEPENDENCY_UNMET, text))
 }
 
 // fireCron starts the cron run that is due at c.DueMs, subject to the job's overlap policy. A due
@@ -162,7 +162,7 @@ func (a *applier) fireCron(c *pb.FireCron, r *pb.Result) *pb.Fault {
 		if id == created.Id {
 			continue
 		}
-		if f := a.requestStop(a.txn.Job(id), "replaced by "+created.Id, false); f != nil {
+		if f := a.requestStop(a.txn.Job(id), newEndCause(pb.EndKind_END_KIND_NOT_NEEDED, "replaced by "+created.Id)); f != nil {
 			return f
 		}
 	}

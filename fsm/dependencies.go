@@ -93,12 +93,12 @@ func (a *applier) handleDependencyEnd(ended, blockedID string, outputs outputInd
 	}
 	if !met {
 		next.Skipped = a.txn.Supports(stateversion.Pipelines) && !a.countsAsFailed(on)
-		return a.finishJob(next, pb.JobState_JOB_STATE_CANCELLED, 0,
-			a.txn.Textf("dependency not met: job %s %s", ended, a.txn.Text(finalStateText[final])))
+		text := a.txn.Textf("dependency not met: job %s %s", ended, a.txn.Text(finalStateText[final]))
+		return a.finishJob(next, pb.JobState_JOB_STATE_CANCELLED, 0, newEndCause(pb.EndKind_END_KIND_DEPENDENCY_UNMET, text))
 	}
 	next.BlockedBy = slices.DeleteFunc(slices.Clone(next.BlockedBy), func(id string) bool { return id == ended })
 	if f := a.bindUpstreamInputs(next, outputs); f != nil {
-		return a.finishJob(next, pb.JobState_JOB_STATE_FAILED, missingInputExitCode, f.Message)
+		return a.finishJob(next, pb.JobState_JOB_STATE_FAILED, missingInputExitCode, newEndCause(pb.EndKind_END_KIND_DEPENDENCY_UNMET, f.Message))
 	}
 	if len(next.BlockedBy) > 0 {
 		next.Reason = a.pendingReason(next.BlockedBy)
@@ -157,7 +157,7 @@ func (a *applier) propagateToJobs(id string, ended bool, ids []string) *pb.Fault
 		if ended {
 			f = a.handleDependencyEnd(id, other, outputs)
 		} else {
-			f = a.requestStop(a.txn.Job(other), parent.Reason, parent.ExitCode != 0)
+			f = a.requestStop(a.txn.Job(other), stopCause(parent))
 		}
 		if f != nil {
 			return f

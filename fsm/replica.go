@@ -79,8 +79,7 @@ func (a *applier) notReadyReason(job *pb.Job) string {
 // copy.
 func (a *applier) handleReplicaEnd(service *pb.Job) *pb.Fault {
 	if service.State == pb.JobState_JOB_STATE_STOPPING && service.CopiesUnfinished == 0 {
-		final, code := finalStateAfterStop(service)
-		return a.finishJob(service, final, code, service.Reason)
+		return a.finishStoppedJob(service, stopCause(service))
 	}
 	if f := a.txn.PutJob(service); f != nil {
 		return f
@@ -98,7 +97,7 @@ func (a *applier) cancelRetiredReplica(job *pb.Job, reason string) *pb.Fault {
 	if f := a.txn.PutJob(state.CopyJob(job)); f != nil {
 		return f
 	}
-	return a.finishJob(job, pb.JobState_JOB_STATE_CANCELLED, 0, reason)
+	return a.finishJob(job, pb.JobState_JOB_STATE_CANCELLED, 0, newEndCause(pb.EndKind_END_KIND_NOT_NEEDED, reason))
 }
 
 // retireReplica marks a replica as retiring, so that the replica receives no new requests.

@@ -69,7 +69,8 @@ func (a *applier) promoteSpares(gang *pb.Job, ended *pb.Attempt) (f *pb.Fault) {
 			gang = state.CopyJob(gang)
 			gang.Claim = claim
 			gang.RetryMs = a.txn.TimeMS() + spareHandoverTimeoutMS
-			f = cmp.Or(f, a.txn.PutJob(gang), a.requestStop(spare, a.txn.Textf("the spare replaced a rank of job %s", gang.Id), false))
+			why := newEndCause(pb.EndKind_END_KIND_NOT_NEEDED, a.txn.Textf("the spare replaced a rank of job %s", gang.Id))
+			f = cmp.Or(f, a.txn.PutJob(gang), a.requestStop(spare, why))
 		}
 	}
 	if f == nil && slotless > 0 {
@@ -81,7 +82,8 @@ func (a *applier) promoteSpares(gang *pb.Job, ended *pb.Attempt) (f *pb.Fault) {
 // stopSpares stops all unfinished spares of a gang.
 func (a *applier) stopSpares(gang *pb.Job) (f *pb.Fault) {
 	for _, spare := range a.unfinishedSpares(gang) {
-		f = cmp.Or(f, a.requestStop(spare, a.txn.Textf("job %s no longer needs this spare", gang.Id), false))
+		why := newEndCause(pb.EndKind_END_KIND_NOT_NEEDED, a.txn.Textf("job %s no longer needs this spare", gang.Id))
+		f = cmp.Or(f, a.requestStop(spare, why))
 	}
 	return f
 }

@@ -12,7 +12,6 @@ import (
 
 	"google.golang.org/grpc"
 
-	"llmos/proto/compat"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 )
@@ -120,7 +119,7 @@ func pinnedMemberTLSConfig(pin Pin, clusterID string, acceptAgent bool) *tls.Con
 			return fmt.Errorf("the peer is %s, expected a server", id)
 		}
 		if state.NegotiatedProtocol != ProtoGRPC {
-			return fmt.Errorf("%s %s", compat.UnsupportedProtocol, ProtoGRPC)
+			return unsupportedProtocolError(ProtoGRPC)
 		}
 		return nil
 	}

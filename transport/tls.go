@@ -62,7 +62,7 @@ func clientTLSConfig(creds *Credentials, alpn string, want pb.MemberRole, member
 	}
 	cfg.VerifyConnection = func(state tls.ConnectionState) error {
 		if state.NegotiatedProtocol != alpn {
-			return fmt.Errorf("%s %s", compat.UnsupportedProtocol, alpn)
+			return unsupportedProtocolError(alpn)
 		}
 		id, err := verifyPeer(current.trustedCAs(), creds.identity.ClusterID, x509.ExtKeyUsageServerAuth, state)
 		if err != nil {
@@ -245,4 +245,13 @@ func newConn(conn *tls.Conn) *Conn {
 		}
 	}
 	return c
+}
+
+// alertNoApplicationProtocol is the TLS alert for a failed ALPN negotiation (RFC 7301).
+const alertNoApplicationProtocol = tls.AlertError(120)
+
+// unsupportedProtocolError returns the error for a peer that did not negotiate the protocol alpn.
+// It wraps the alert that a peer sends in the same situation, so callers handle both alike.
+func unsupportedProtocolError(alpn string) error {
+	return fmt.Errorf("the peer does not support the protocol %s: %w", alpn, alertNoApplicationProtocol)
 }

@@ -51,13 +51,13 @@ func explainListError(root chunk.Root, dir string, err error) error {
 	case err == nil, errors.Is(err, fs.ErrNotExist):
 		return nil
 	case chunk.IsSymlinkEscape(root, dir, err):
-		return fmt.Errorf("%w: %s is a symbolic link that points outside the working directory", ErrRejected, dir)
+		return chunk.DetailedError{Kind: ErrRejected, Detail: fmt.Errorf("%s is a symbolic link that points outside the working directory", dir)}
 	case errors.Is(err, taskfs.ErrHidden):
-		return fmt.Errorf("%w: %w", ErrRejected, err)
+		return chunk.DetailedError{Kind: ErrRejected, Detail: err}
 	case errors.Is(err, fs.ErrPermission):
-		return fmt.Errorf("%w: no permission to read the directory %s; grant access with chmod u+rwx", ErrRejected, dir)
+		return chunk.DetailedError{Kind: ErrRejected, Detail: fmt.Errorf("no permission to read the directory %s; grant access with chmod u+rwx", dir)}
 	case errors.Is(err, syscall.ENOTDIR):
-		return fmt.Errorf("%w: %s is not a directory; set checkpoint.path to the directory in which the task saves checkpoints", ErrRejected, dir)
+		return chunk.DetailedError{Kind: ErrRejected, Detail: fmt.Errorf("%s is not a directory; set checkpoint.path to the directory in which the task saves checkpoints", dir)}
 	}
 	return fmt.Errorf("cannot scan the checkpoint directory: %w", err)
 }

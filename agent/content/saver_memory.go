@@ -246,6 +246,6 @@ func (sv *CheckpointSaver) ExcuseMemoryExhaustion(end exec.Exit) exec.Exit {
 	}
 	v.markJobDiskOnly(sv.baseKey.Job)
 	end.Blameless = true
-	end.Reason = fmt.Sprintf("%s (%s), so the job now saves checkpoints to the disk of node %s", reason, end.Reason, v.site.NodeName)
+	end.AmendReason(fmt.Sprintf("%s (%s), so the job now saves checkpoints to the disk of node %s", reason, end.Reason, v.site.NodeName))
 	return end
 }

@@ -4,9 +4,9 @@ import (
 	"cmp"
 	"errors"
 	"slices"
-	"strings"
 
 	"llmos/agent/checkpoint"
+	"llmos/transport/chunk"
 )
 
 // This file copies a finished save into the store and chooses its key.
@@ -152,7 +152,10 @@ func (sv *CheckpointSaver) isDuplicateStep(f checkpointCandidate) bool {
 	return false
 }
 
-// rejectionReason returns the text of err without the ErrRejected prefix.
+// rejectionReason returns the reason why files cannot be stored.
 func rejectionReason(err error) string {
-	return strings.TrimPrefix(err.Error(), checkpoint.ErrRejected.Error()+": ")
+	if rejected, ok := errors.AsType[chunk.DetailedError](err); ok && rejected.Kind == checkpoint.ErrRejected {
+		return rejected.Detail.Error()
+	}
+	return err.Error()
 }

@@ -350,7 +350,7 @@ func (t *containerTask) signalInit(sig unix.Signal) {
 // describeExit converts the container's exit code to an exitInfo. The runtime does not distinguish
 // signals from exit codes, so a code of 128+n is treated as signal n.
 func (t *containerTask) describeExit(code int) exitInfo {
-	e := exitInfo{code: code, description: taskconventions.ExitReason(code)}
+	e := exitInfo{code: code, statusOnly: true, description: taskconventions.ExitReason(code)}
 	if name := unix.SignalName(unix.Signal(code - 128)); code > 128 && name != "" {
 		e.signal = code - 128
 		e.description = taskconventions.SignalReason(name)

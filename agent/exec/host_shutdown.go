@@ -46,6 +46,9 @@ func excuseHostShutdown(dir string, e Exit) Exit {
 	if e.Code == 0 {
 		e.Code = sigtermExitCode
 	}
-	e.State, e.Blameless, e.ProgramFailed, e.Reason = Failed, true, false, "the host was shut down"
+	e.State = Failed
+	e.Blameless = true
+	e.ProgramFailed = false
+	e.AmendReason("the host was shut down")
 	return e
 }

@@ -247,8 +247,21 @@ type Exit struct {
 
 	ProgramFailed bool `json:"program_failed,omitempty"` // the task's program ended with a nonzero status
 	OOMKilled     bool `json:"oom_killed,omitempty"`     // the task failed because it ran out of memory
+	StatusOnly    bool `json:"status_only,omitempty"`    // Reason states nothing but the exit code or the signal
 
 	ShimTerminated bool `json:"shim_terminated,omitempty"` // the shim received SIGTERM shortly before the task ended
+}
+
+// AmendReason replaces the reason with one that explains more than the exit status.
+func (e *Exit) AmendReason(reason string) {
+	e.Reason = reason
+	e.StatusOnly = false
+}
+
+// exitRecord is the content of exit.json.
+type exitRecord struct {
+	Exit
+	Typed bool `json:"typed,omitempty"` // false in the records of released shims
 }
 
 // releasedOOMPrefix starts the reason of an OOM-killed task in the records of released shims.
@@ -258,6 +271,7 @@ const releasedOOMPrefix = "OOM killed"
 func (e *Exit) inferReleasedFields() {
 	e.OOMKilled = e.OOMKilled || strings.HasPrefix(e.Reason, releasedOOMPrefix)
 	e.ProgramFailed = e.ProgramFailed || e.Code != 0 && strings.HasPrefix(e.Reason, taskconventions.ExitReason(e.Code))
+	e.StatusOnly = e.State == Failed && (e.Reason == taskconventions.ExitReason(e.Code) || taskconventions.IsSignalReason(e.Reason))
 }
 
 // Progress is the latest progress that a task has reported.

@@ -203,6 +203,7 @@ func gracePeriod(spec Spec) time.Duration {
 type exitInfo struct {
 	code, signal  int
 	description   string // human-readable form, such as "exit 1"
+	statusOnly    bool   // description states nothing but the exit code or the signal
 	limitExceeded string // description of the limit that the task reached, if any
 	oomKilled     bool   // the kernel killed a process of the task for lack of memory
 	blameless     bool   // the container runtime caused the exit
@@ -210,7 +211,7 @@ type exitInfo struct {
 
 // describeExit converts the wait status of the task's first process to an exitInfo.
 func (s *shim) describeExit(status unix.WaitStatus) exitInfo {
-	e := exitInfo{code: status.ExitStatus()}
+	e := exitInfo{code: status.ExitStatus(), statusOnly: true}
 	e.description = taskconventions.ExitReason(e.code)
 	if status.Signaled() {
 		e.signal = int(status.Signal())
@@ -238,15 +239,27 @@ func (s *shim) finalizeExit(id TaskIdentity, o stopCause, end exitInfo) Exit {
 	case o.stopRequested:
 		e.State = Stopped
 	case e.Code == 0 && o.graceful:
-		e.State, e.Code, e.Reason = Failed, 1, o.failReason
+		e.State = Failed
+		e.Code = 1
+		e.Reason = o.failReason
 	case e.Code == 0:
-		e.State, e.Reason = Succeeded, ""
+		e.State = Succeeded
+		e.Reason = ""
 	case o.failReason != "":
-		e.State, e.Reason, e.OOMKilled = Failed, o.failReason, o.oom
+		e.State = Failed
+		e.Reason = o.failReason
+		e.OOMKilled = o.oom
 	case end.limitExceeded != "":
-		e.State, e.Reason, e.OOMKilled = Failed, end.limitExceeded, end.oomKilled
+		e.State = Failed
+		e.Reason = end.limitExceeded
+		e.OOMKilled = end.oomKilled
 	default:
-		e.State, e.Blameless, e.Reason = Failed, end.blameless, s.apptainerStderr.AppendFatalError(end.description, e.Code)
+		e.State = Failed
+		e.Blameless = end.blameless
+		e.StatusOnly = end.statusOnly
+		if fatal := s.apptainerStderr.FatalError(e.Code); fatal != "" {
+			e.AmendReason(e.Reason + ": " + fatal)
+		}
 	}
 	return e
 }

@@ -89,7 +89,7 @@ func isCorruptJSON(err error) bool {
 
 // ReadExit returns the exit record of the task in dir, or nil if there is no record.
 func ReadExit(dir string) (*Exit, error) {
-	var e Exit
+	var e exitRecord
 	found, err := readJSON(dir, exitFile, &e)
 	if isCorruptJSON(err) { // a short task's record, not synced before a power loss
 		return nil, nil
@@ -97,8 +97,10 @@ func ReadExit(dir string) (*Exit, error) {
 	if err != nil || !found {
 		return nil, err
 	}
-	e.inferReleasedFields()
-	return &e, nil
+	if !e.Typed {
+		e.inferReleasedFields()
+	}
+	return &e.Exit, nil
 }
 
 // HasExited reports whether the task in dir has an exit record.
@@ -107,7 +109,7 @@ func HasExited(dir string) bool { return unix.Access(filepath.Join(dir, exitFile
 // writeExitRecord writes the exit record into the space reserved before the start, without syncing.
 // If the reservation is unusable, writeExitRecord writes and syncs a new file.
 func writeExitRecord(dir string, e Exit) error {
-	data, err := json.Marshal(e)
+	data, err := json.Marshal(exitRecord{Exit: e, Typed: true})
 	if err == nil {
 		err = writeToReservedSpace(dir, exitFile, data)
 	}
@@ -131,7 +133,7 @@ func WriteExit(dir string, e Exit) error {
 	if old, err := ReadExit(dir); err == nil && old != nil {
 		return nil
 	}
-	return writeJSON(dir, exitFile, e, syncAll)
+	return writeJSON(dir, exitFile, exitRecord{Exit: e, Typed: true}, syncAll)
 }
 
 // tryClaim atomically creates the locked claim file of the task in dir, with content c. The lock

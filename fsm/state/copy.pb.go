@@ -100,6 +100,7 @@ func CopyAttempt(m *pb.Attempt) *pb.Attempt {
 		Resume:          m.Resume,
 		Blameless:       m.Blameless,
 		CheckpointTrees: m.CheckpointTrees,
+		EndReason:       m.EndReason,
 	}
 }
 
@@ -270,6 +271,7 @@ func CopyJob(m *pb.Job) *pb.Job {
 		CopiesSkipped:    m.CopiesSkipped,
 		Store:            m.Store,
 		EarlierEpochs:    m.EarlierEpochs,
+		EndReason:        m.EndReason,
 	}
 }
 
@@ -490,6 +492,7 @@ func CopyServiceStatus(m *pb.ServiceStatus) *pb.ServiceStatus {
 		FailedRevision:   m.FailedRevision,
 		Conflicts:        m.Conflicts,
 		AdapterNames:     m.AdapterNames,
+		YieldedTo:        m.YieldedTo,
 	}
 }
 

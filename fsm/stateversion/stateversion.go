@@ -77,6 +77,7 @@ const (
 	CheckpointTrees  = 8 // checkpoints that are whole directories
 	ContentKeyEpochs = 8 // rotation of the content key
 	ControlKeys      = 8 // AccessKey.control
+	EndReasons       = 8 // typed reasons for the end of jobs, attempts and idle replicas
 	MultiTeam        = 8 // the setting security.multi_team
 	NodeQueues       = 8 // join tokens that limit their nodes to queues
 	// Origins adds the origin of artifact versions and the nodes' sandbox reports. Each queue owns the

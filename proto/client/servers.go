@@ -9,7 +9,6 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/connectivity"
 
-	"llmos/proto/compat"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 )
@@ -195,8 +194,8 @@ func unreachableError(addr string, err error) error {
 // isCertificateError reports whether reason describes a rejected TLS handshake, as opposed to an
 // interrupted one. Retrying does not fix a rejection.
 func isCertificateError(reason string) bool {
-	// These errors mean that the port is open but has no gRPC listener, as while a server stops.
-	if strings.Contains(reason, "no application protocol") || strings.Contains(reason, compat.UnsupportedProtocol) {
+	// This TLS alert means that the port is open but has no gRPC listener, as while a server stops.
+	if strings.Contains(reason, "no application protocol") {
 		return false
 	}
 	if strings.Contains(reason, "remote error: tls") {

@@ -48,7 +48,3 @@ func NegotiateProtocol(n uint32) uint32 { return min(normalizeProtocol(n), Proto
 func SupportsAgent(server, agent uint32) bool {
 	return normalizeProtocol(agent)+maxAgentVersionLag >= normalizeProtocol(server)
 }
-
-// UnsupportedProtocol starts the handshake error for a peer that negotiated another ALPN protocol.
-// gRPC returns dial errors only as text, so clients recognize the error by this constant.
-const UnsupportedProtocol = "the peer does not support the protocol"

@@ -26,7 +26,7 @@ var jobIDPattern = lazyregexp.New(`\b([a-z][a-z0-9-]*-[0-9]+)(_[0-9]+)*(\.e[0-9]
 var fieldsThatNameJobs = map[protoreflect.Name]bool{
 	"reason": true, "remedy": true, "details": true, "waiting_reason": true, "would_start": true, "message": true, "cause": true,
 	"effects": true, "evicts": true, "evicted_for": true, "next": true, "job_id": true, "task_id": true,
-	"blocked_by": true, "job": true, "source": true, "array": true,
+	"blocked_by": true, "job": true, "source": true, "array": true, "yielded_to": true,
 }
 
 // JobHider replaces the IDs of the jobs that one caller may not see.

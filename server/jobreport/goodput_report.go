@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"llmos/fsm/state"
+	"llmos/proto/compat"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -131,34 +132,32 @@ func causeNodeName(st *state.State, a *pb.Attempt) string {
 
 // describeEndWithCause describes how an attempt ended and why.
 func describeEndWithCause(a *pb.Attempt) string {
-	switch description := DescribeAttemptEnd(a); {
-	case a.Cause == "":
-		return description
-	case description == genericEndText, a.Eviction != pb.EvictionKind_EVICTION_KIND_UNSPECIFIED: // the cause already describes the end
-		return a.Cause
-	default:
-		return description + " (" + a.Cause + ")"
+	if a.Cause == "" {
+		return DescribeAttemptEnd(a)
 	}
+	if compat.AttemptEndKind(a) == pb.EndKind_END_KIND_NODE_FAILED {
+		return DescribeAttemptEnd(a) + " (" + a.Cause + ")"
+	}
+	return a.Cause // already describes the end
 }
-
-const genericEndText = "ended"
 
 // DescribeAttemptEnd returns a short phrase for how an attempt ended, for a job that continues with
 // another attempt.
 func DescribeAttemptEnd(a *pb.Attempt) string {
-	switch {
-	case a.Eviction == pb.EvictionKind_EVICTION_KIND_RESIZE:
+	switch compat.AttemptEndKind(a) {
+	case pb.EndKind_END_KIND_RESIZED:
 		return "was stopped to resize the job"
-	case a.Eviction == pb.EvictionKind_EVICTION_KIND_HUNG:
+	case pb.EndKind_END_KIND_HUNG:
 		return "hung"
-	case a.Eviction == pb.EvictionKind_EVICTION_KIND_SLOW:
+	case pb.EndKind_END_KIND_SLOW:
 		return "was stopped to move off a slow node"
-	case a.Preempted && a.EvictedFor != "":
-		return "was preempted for " + a.EvictedFor
-	case a.Preempted:
+	case pb.EndKind_END_KIND_PREEMPTED, pb.EndKind_END_KIND_DRAINED, pb.EndKind_END_KIND_EXHAUSTION_PREDICTED:
+		if a.EvictedFor != "" {
+			return "was preempted for " + a.EvictedFor
+		}
 		return "was preempted"
-	case a.Lost:
+	case pb.EndKind_END_KIND_NODE_FAILED:
 		return "lost a node"
 	}
-	return genericEndText
+	return "ended"
 }

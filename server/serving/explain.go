@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	pb "llmos/proto/llmos/v1"
@@ -16,8 +15,8 @@ import (
 func (rc *Reconciler) Explain(snapshot *ServiceSnapshot, waits func(jobID string) *pb.Explanation, startsAlone func(jobID string) bool) *pb.Explanation {
 	d := newReconcilePass(rc, snapshot)
 	x := &pb.Explanation{}
-	d.explain(x, waits, startsAlone)
-	d.addLastProbes(x)
+	described := d.explain(x, waits, startsAlone)
+	d.addLastProbes(x, described)
 	if d.status.GetReason() != "" {
 		x.Details = append(x.Details, "last scaling or rollout decision: "+d.status.GetReason())
 	}
@@ -25,11 +24,11 @@ func (rc *Reconciler) Explain(snapshot *ServiceSnapshot, waits func(jobID string
 	return x
 }
 
-// addLastProbes adds the failing probes that the reason in x does not contain yet. The reason
-// contains at least one failing probe afterwards, and the details list the others.
-func (p *reconcilePass) addLastProbes(x *pb.Explanation) {
+// addLastProbes adds the failing probes of the replicas other than described, which may be nil. The
+// reason contains at least one failing probe afterwards, and the details list the others.
+func (p *reconcilePass) addLastProbes(x *pb.Explanation, described *Replica) {
 	failing := slices.DeleteFunc(slices.Concat(p.current, p.old), func(r *Replica) bool { return r.LastProbe == "" || r.Unreachable })
-	shown := slices.IndexFunc(failing, func(r *Replica) bool { return strings.HasSuffix(x.Reason, r.LastProbe) })
+	shown := slices.Index(failing, described)
 	for i, r := range failing {
 		text := fmt.Sprintf("replica %s is not ready: %s", r.Job.GetId(), r.LastProbe)
 		if i == 0 && shown < 0 {
@@ -40,7 +39,9 @@ func (p *reconcilePass) addLastProbes(x *pb.Explanation) {
 	}
 }
 
-func (p *reconcilePass) explain(x *pb.Explanation, waits func(string) *pb.Explanation, startsAlone func(string) bool) {
+// explain sets the main reason and remedy. It returns the replica whose readiness the reason
+// describes, or nil.
+func (p *reconcilePass) explain(x *pb.Explanation, waits func(string) *pb.Explanation, startsAlone func(string) bool) *Replica {
 	ready := countAvailable(p.current) + countAvailable(p.old)
 	summary := fmt.Sprintf("%d of %s ready", ready, formatReplicaCount(p.desired))
 	rollingOut := p.status.GetRollout() == pb.RolloutState_ROLLOUT_STATE_CANARY || p.status.GetRollout() == pb.RolloutState_ROLLOUT_STATE_ROLLING
@@ -51,14 +52,14 @@ func (p *reconcilePass) explain(x *pb.Explanation, waits func(string) *pb.Explan
 		if c.backoffUntilMS > 0 {
 			x.Details = append(x.Details, fmt.Sprintf("the next replica starts in %s", (time.Duration(c.backoffUntilMS-p.NowMS)*time.Millisecond).Round(time.Second)))
 		}
-		return
+		return nil
 	}
 	for _, r := range all {
 		if r.Job.GetState() == pb.JobState_JOB_STATE_PENDING && short {
 			reason := waits(r.Job.GetId())
 			x.Reason, x.Remedy = fmt.Sprintf("%s: replica %s is pending: %s", summary, r.Job.GetId(), reason.GetReason()), cmp.Or(p.singleReplicaRemedy(r, startsAlone), reason.GetRemedy())
 			x.Details, x.ExpectedStartMs = reason.GetDetails(), reason.GetExpectedStartMs()
-			return
+			return nil
 		}
 	}
 	for _, r := range all {
@@ -67,21 +68,21 @@ func (p *reconcilePass) explain(x *pb.Explanation, waits func(string) *pb.Explan
 		}
 		if r.Unreachable {
 			x.Reason, x.Remedy = fmt.Sprintf("%s: the node of replica %s is unreachable", summary, r.Job.GetId()), "to see which nodes are unreachable, run: llmos nodes"
-			return
+			return nil
 		}
 		if !r.isAvailable() {
 			x.Reason, x.Remedy = fmt.Sprintf("%s: replica %s is not ready yet", summary, r.Job.GetId()), "to see the replica's progress, run: llmos logs "+r.Job.GetId()
 			if reason := cmp.Or(r.LastProbe, r.Job.GetReplica().GetReason()); reason != "" {
 				x.Reason += ": " + reason
 			}
-			return
+			return r
 		}
 	}
 	for _, r := range all {
 		if r.isAvailable() && p.Traffic.IsUnresponsive(r.Job.GetId(), p.Now) {
 			x.Reason = fmt.Sprintf("replica %s passes its health check but does not respond to requests; requests are routed to other replicas", r.Job.GetId())
 			x.Remedy = "to see the replica's output, run: llmos logs " + r.Job.GetId()
-			return
+			return nil
 		}
 	}
 	switch {
@@ -91,7 +92,7 @@ func (p *reconcilePass) explain(x *pb.Explanation, waits func(string) *pb.Explan
 		x.Reason = fmt.Sprintf("rolling out revision %d: %d of %s updated", p.status.GetRevision(), countAvailable(p.current), formatReplicaCount(p.desired))
 	case p.desired == 0:
 		x.Reason, x.Remedy = "scaled to zero, because the service received no requests", "the next request starts a replica"
-		if other, ok := p.yieldedTo(); ok {
+		if other := p.status.GetYieldedTo(); other != "" {
 			x.Reason = "scaled to zero, because the service was idle and service " + other + " needed the capacity"
 		}
 	case p.scaleMetricState() == pb.ScaleMetricState_SCALE_METRIC_STATE_MISSING:
@@ -100,6 +101,7 @@ func (p *reconcilePass) explain(x *pb.Explanation, waits func(string) *pb.Explan
 	default:
 		x.Reason = summary
 	}
+	return nil
 }
 
 // View returns the traffic of a service and the conditions for the next scaling step.

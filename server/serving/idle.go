@@ -2,7 +2,6 @@ package serving
 
 import (
 	"slices"
-	"strings"
 	"time"
 
 	pb "llmos/proto/llmos/v1"
@@ -17,9 +16,6 @@ const (
 	// delay of traffic reports and the pause between a client's consecutive requests.
 	minIdleTime = 5 * time.Second
 )
-
-// yieldReasonPrefix starts the reason of a decision that Yield made.
-const yieldReasonPrefix = "stopped idle replicas to free capacity for "
 
 // IdleReplica is a ready replica that has no requests.
 type IdleReplica struct {
@@ -56,11 +52,8 @@ func (s *ServiceSnapshot) Yield(replicaIDs []string, forService string) *pb.Chan
 	p := newReconcilePass(nil, s)
 	placed := countMatching(slices.Concat(p.current, p.old), func(r *Replica) bool { return r.PlacedMS > 0 && !r.Unreachable })
 	p.change.Replicas = max(int32(min(placed-len(replicaIDs), p.desired)), p.spec.GetReplicasMin())
-	p.change.Retire, p.change.Reason = replicaIDs, yieldReasonPrefix+forService
+	p.change.Retire = replicaIDs
+	p.change.YieldTo = forService
+	p.change.Reason = "stopped idle replicas to free capacity for " + forService
 	return p.change
-}
-
-// yieldedTo returns the service for which the last decision stopped idle replicas, if any.
-func (p *reconcilePass) yieldedTo() (serviceID string, ok bool) {
-	return strings.CutPrefix(p.status.GetReason(), yieldReasonPrefix)
 }

@@ -186,7 +186,7 @@ func unmarshalBody(body []byte, m proto.Message) error {
 		f = invalidf("cannot parse the request body: %s", found[2]).At("", line)
 	}
 	f.Hint("send JSON that matches the %s schema in %s/openapi.json, or send a job file with Content-Type: %s", m.ProtoReflect().Descriptor().Name(), apiPrefix, contentTypeYAML)
-	if name := unknownFieldPattern().FindStringSubmatch(f.Fault.Message); name != nil {
+	if name := unknownFieldPattern().FindStringSubmatch(err.Error()); name != nil {
 		f.Fault.Field = name[1]
 	}
 	return f

@@ -46,6 +46,13 @@ func TestHostileTasksHitResourceLimits(t *testing.T) {
 		if task := v.Tasks[0]; !strings.HasPrefix(task.Reason, why) || !strings.Contains(v.Job.Reason, why) {
 			t.Errorf("job %s: the task's reason is %q and the job's reason is %q, want %q in both", id, task.Reason, v.Job.Reason, why)
 		}
+		wantKind := pb.EndKind_END_KIND_TASK_FAILED
+		if v.Job.Spec.Name == "memory" {
+			wantKind = pb.EndKind_END_KIND_OUT_OF_MEMORY
+		}
+		if got := v.Job.EndReason.GetKind(); got != wantKind {
+			t.Errorf("job %s: the kind of the end reason is %v, want %v", id, got, wantKind)
+		}
 	}
 	c.WaitUntilReady(stubborn)
 	if s := runCLI(t, c, "stop", stubborn); s.code != 0 {

@@ -73,3 +73,11 @@ var (
 	// ErrNoSpace means that the disk is too full or that the store has reached its size limit.
 	ErrNoSpace = errors.New("not enough disk space")
 )
+
+// DetailedError is one of this package's sentinel errors with a detail for users. A caller that
+// words its own message can use the detail without the text of the errors around it.
+type DetailedError struct{ Kind, Detail error }
+
+func (e DetailedError) Error() string { return e.Kind.Error() + ": " + e.Detail.Error() }
+
+func (e DetailedError) Unwrap() []error { return []error{e.Kind, e.Detail} }

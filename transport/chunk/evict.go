@@ -85,7 +85,7 @@ func (s *Store) evictUntilFits(store, disk int64) error {
 		if over <= 0 || over > evictable {
 			s.mu.Unlock()
 			if over > 0 {
-				return fmt.Errorf("%w: %d bytes are needed, which is %d bytes more than can be freed", ErrNoSpace, disk, over-evictable)
+				return DetailedError{Kind: ErrNoSpace, Detail: fmt.Errorf("%d bytes are needed, which is %d bytes more than can be freed", disk, over-evictable)}
 			}
 			return nil
 		}

@@ -369,7 +369,7 @@ func (c *Content) clearChunks(r Range) (lost bool) {
 
 func wrapNoSpace(err error) error {
 	if IsDiskFull(err) {
-		return fmt.Errorf("%w: %w", ErrNoSpace, err)
+		return DetailedError{Kind: ErrNoSpace, Detail: err}
 	}
 	return err
 }

@@ -49,7 +49,7 @@ type Source struct {
 }
 
 func unsupportedSourceError(format string, args ...any) error {
-	return fmt.Errorf("%w: "+format, append([]any{ErrUnsupportedSource}, args...)...)
+	return DetailedError{Kind: ErrUnsupportedSource, Detail: fmt.Errorf(format, args...)}
 }
 
 // buildManifestEntries walks the source and fills m.Entries. It returns an error for a source that

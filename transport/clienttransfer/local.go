@@ -7,7 +7,6 @@ import (
 	"os"
 	"path/filepath"
 	"runtime"
-	"strings"
 	"syscall"
 	"time"
 	"unicode/utf8"
@@ -176,8 +175,11 @@ func wrapPullError(o PullRequest, err error) error {
 		return invalidArgumentError("cannot write %s: %w", to, name).Hint("pull the artifact on Linux, or rename the file and push the artifact again; the existing files are unchanged")
 	}
 	if errors.Is(err, chunk.ErrNoSpace) || chunk.IsDiskFull(err) {
-		_, detail, _ := strings.Cut(err.Error(), chunk.ErrNoSpace.Error())
-		return fault.New(pb.ErrorKind_ERROR_KIND_NO_CAPACITY, "cannot write %s: %w%s", to, chunk.ErrNoSpace, detail).
+		cause := chunk.ErrNoSpace
+		if detailed, ok := errors.AsType[chunk.DetailedError](err); ok {
+			cause = detailed
+		}
+		return fault.New(pb.ErrorKind_ERROR_KIND_NO_CAPACITY, "cannot write %s: %w", to, cause).
 			Hint("free disk space and run the command again; the existing files are unchanged")
 	}
 	if errors.Is(err, fs.ErrPermission) || errors.Is(err, syscall.EROFS) {

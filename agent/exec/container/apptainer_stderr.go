@@ -26,14 +26,14 @@ func (s *ApptainerStderr) Capture(piece []byte) {
 	_, _ = s.tail.Write(piece) // writing to memory cannot fail
 }
 
-// AppendFatalError appends Apptainer's fatal error to the exit description how, if the exit code
-// and stderr indicate that Apptainer itself failed.
-func (s *ApptainerStderr) AppendFatalError(how string, code int) string {
+// FatalError returns Apptainer's fatal error if the exit code and stderr indicate that Apptainer
+// itself failed, and otherwise "".
+func (s *ApptainerStderr) FatalError(code int) string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	lines := strings.Split(strings.TrimSpace(s.tail.String()), "\n")
 	if code != apptainerFailureCode || !strings.HasPrefix(lines[len(lines)-1], apptainerFatalPrefix) {
-		return how
+		return ""
 	}
-	return how + ": " + s.tail.lastLine()
+	return s.tail.lastLine()
 }

@@ -257,8 +257,8 @@ func formatStep(p *pb.Progress) string {
 // appendGangStoppedNote adds a note to cause if one rank of a job with several tasks failed by
 // itself.
 func appendGangStoppedNote(cause string, v *pb.JobView) string {
-	att := v.GetAttempt()
-	if _, tasks := countJobTasks(v); tasks < 2 || cause != att.GetCause() || att.GetCauseTask() == "" || att.GetExitCode() == 0 || att.GetBlameless() {
+	_, tasks := countJobTasks(v)
+	if tasks < 2 || v.GetJob().GetStopRequested() || !compat.IsTaskFailure(compat.AttemptEndKind(v.GetAttempt())) {
 		return cause
 	}
 	return cause + "; the other ranks were stopped"

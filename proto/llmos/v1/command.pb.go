@@ -1847,6 +1847,8 @@ type TaskReport struct {
 	BadCopyNodeIds []string `protobuf:"bytes,910,rep,name=bad_copy_node_ids,json=badCopyNodeIds,proto3" json:"bad_copy_node_ids,omitempty"`
 	// The task's program ended with a nonzero status. See Task.program_failed.
 	ProgramFailed bool `protobuf:"varint,950,opt,name=program_failed,json=programFailed,proto3" json:"program_failed,omitempty"`
+	// With state FAILED and without blameless: how the task failed.
+	EndKind       EndKind `protobuf:"varint,1400,opt,name=end_kind,json=endKind,proto3,enum=llmos.v1.EndKind" json:"end_kind,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1998,6 +2000,13 @@ func (x *TaskReport) GetProgramFailed() bool {
 		return x.ProgramFailed
 	}
 	return false
+}
+
+func (x *TaskReport) GetEndKind() EndKind {
+	if x != nil {
+		return x.EndKind
+	}
+	return EndKind_END_KIND_UNSPECIFIED
 }
 
 // LoseTasks marks tasks on an unreachable node as lost. The allocations of the tasks remain until
@@ -3877,7 +3886,7 @@ const file_llmos_v1_command_proto_rawDesc = "" +
 	"\x05ports\x18\x03 \x03(\x05R\x05ports\"V\n" +
 	"\vReportTasks\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12.\n" +
-	"\areports\x18\x02 \x03(\v2\x14.llmos.v1.TaskReportR\areports\"\xb9\x04\n" +
+	"\areports\x18\x02 \x03(\v2\x14.llmos.v1.TaskReportR\areports\"\xee\x04\n" +
 	"\n" +
 	"TaskReport\x12\x17\n" +
 	"\atask_id\x18\x01 \x01(\tR\x06taskId\x12\x14\n" +
@@ -3898,7 +3907,9 @@ const file_llmos_v1_command_proto_rawDesc = "" +
 	"\x05image\x18\xfa\x01 \x01(\v2\x14.llmos.v1.FoundImageB\x04\xc0\xf3\x18\x06R\x05image\x12\x1f\n" +
 	"\alistens\x18\xbf\x06 \x01(\bB\x04\xc0\xf3\x18\x06R\alistens\x120\n" +
 	"\x11bad_copy_node_ids\x18\x8e\a \x03(\tB\x04\xc0\xf3\x18\aR\x0ebadCopyNodeIds\x12,\n" +
-	"\x0eprogram_failed\x18\xb6\a \x01(\bB\x04\xc0\xf3\x18\aR\rprogramFailed\"W\n" +
+	"\x0eprogram_failed\x18\xb6\a \x01(\bB\x04\xc0\xf3\x18\aR\rprogramFailed\x123\n" +
+	"\bend_kind\x18\xf8\n" +
+	" \x01(\x0e2\x11.llmos.v1.EndKindB\x04\xc0\xf3\x18\bR\aendKind\"W\n" +
 	"\tLoseTasks\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12\x19\n" +
 	"\btask_ids\x18\x02 \x03(\tR\ataskIds\x12\x16\n" +
@@ -4111,137 +4122,139 @@ var file_llmos_v1_command_proto_goTypes = []any{
 	(*DeviceGrant)(nil),        // 66: llmos.v1.DeviceGrant
 	(TaskState)(0),             // 67: llmos.v1.TaskState
 	(*FoundImage)(nil),         // 68: llmos.v1.FoundImage
-	(*JoinToken)(nil),          // 69: llmos.v1.JoinToken
-	(MemberRole)(0),            // 70: llmos.v1.MemberRole
-	(*ArtifactRef)(nil),        // 71: llmos.v1.ArtifactRef
-	(*Queue)(nil),              // 72: llmos.v1.Queue
-	(*SchedulerConfig)(nil),    // 73: llmos.v1.SchedulerConfig
-	(*Reservation)(nil),        // 74: llmos.v1.Reservation
-	(*Drain)(nil),              // 75: llmos.v1.Drain
-	(*Checkpoint)(nil),         // 76: llmos.v1.Checkpoint
-	(*ResumePoint)(nil),        // 77: llmos.v1.ResumePoint
-	(*Fault)(nil),              // 78: llmos.v1.Fault
-	(*Job)(nil),                // 79: llmos.v1.Job
-	(*Attempt)(nil),            // 80: llmos.v1.Attempt
-	(*Task)(nil),               // 81: llmos.v1.Task
-	(*NodeAccount)(nil),        // 82: llmos.v1.NodeAccount
-	(*Allocation)(nil),         // 83: llmos.v1.Allocation
-	(*RequestRecord)(nil),      // 84: llmos.v1.RequestRecord
-	(*Event)(nil),              // 85: llmos.v1.Event
-	(*UsageDay)(nil),           // 86: llmos.v1.UsageDay
-	(*Artifact)(nil),           // 87: llmos.v1.Artifact
-	(*ArtifactVersion)(nil),    // 88: llmos.v1.ArtifactVersion
-	(*AccessKey)(nil),          // 89: llmos.v1.AccessKey
-	(*Person)(nil),             // 90: llmos.v1.Person
-	(*AccessPolicy)(nil),       // 91: llmos.v1.AccessPolicy
-	(*Secret)(nil),             // 92: llmos.v1.Secret
-	(*Enrollment)(nil),         // 93: llmos.v1.Enrollment
+	(EndKind)(0),               // 69: llmos.v1.EndKind
+	(*JoinToken)(nil),          // 70: llmos.v1.JoinToken
+	(MemberRole)(0),            // 71: llmos.v1.MemberRole
+	(*ArtifactRef)(nil),        // 72: llmos.v1.ArtifactRef
+	(*Queue)(nil),              // 73: llmos.v1.Queue
+	(*SchedulerConfig)(nil),    // 74: llmos.v1.SchedulerConfig
+	(*Reservation)(nil),        // 75: llmos.v1.Reservation
+	(*Drain)(nil),              // 76: llmos.v1.Drain
+	(*Checkpoint)(nil),         // 77: llmos.v1.Checkpoint
+	(*ResumePoint)(nil),        // 78: llmos.v1.ResumePoint
+	(*Fault)(nil),              // 79: llmos.v1.Fault
+	(*Job)(nil),                // 80: llmos.v1.Job
+	(*Attempt)(nil),            // 81: llmos.v1.Attempt
+	(*Task)(nil),               // 82: llmos.v1.Task
+	(*NodeAccount)(nil),        // 83: llmos.v1.NodeAccount
+	(*Allocation)(nil),         // 84: llmos.v1.Allocation
+	(*RequestRecord)(nil),      // 85: llmos.v1.RequestRecord
+	(*Event)(nil),              // 86: llmos.v1.Event
+	(*UsageDay)(nil),           // 87: llmos.v1.UsageDay
+	(*Artifact)(nil),           // 88: llmos.v1.Artifact
+	(*ArtifactVersion)(nil),    // 89: llmos.v1.ArtifactVersion
+	(*AccessKey)(nil),          // 90: llmos.v1.AccessKey
+	(*Person)(nil),             // 91: llmos.v1.Person
+	(*AccessPolicy)(nil),       // 92: llmos.v1.AccessPolicy
+	(*Secret)(nil),             // 93: llmos.v1.Secret
+	(*Enrollment)(nil),         // 94: llmos.v1.Enrollment
 }
 var file_llmos_v1_command_proto_depIdxs = []int32{
-	1,  // 0: llmos.v1.Entry.commands:type_name -> llmos.v1.Command
-	3,  // 1: llmos.v1.Command.init_cluster:type_name -> llmos.v1.InitCluster
-	6,  // 2: llmos.v1.Command.submit_job:type_name -> llmos.v1.SubmitJob
-	7,  // 3: llmos.v1.Command.stop_job:type_name -> llmos.v1.StopJob
-	8,  // 4: llmos.v1.Command.register_node:type_name -> llmos.v1.RegisterNode
-	9,  // 5: llmos.v1.Command.set_node_state:type_name -> llmos.v1.SetNodeState
-	11, // 6: llmos.v1.Command.apply_plan:type_name -> llmos.v1.ApplyPlan
-	16, // 7: llmos.v1.Command.report_tasks:type_name -> llmos.v1.ReportTasks
-	18, // 8: llmos.v1.Command.lose_tasks:type_name -> llmos.v1.LoseTasks
-	19, // 9: llmos.v1.Command.create_token:type_name -> llmos.v1.CreateToken
-	20, // 10: llmos.v1.Command.consume_token:type_name -> llmos.v1.ConsumeToken
-	21, // 11: llmos.v1.Command.collect:type_name -> llmos.v1.Collect
-	33, // 12: llmos.v1.Command.verify_hash:type_name -> llmos.v1.VerifyHash
-	10, // 13: llmos.v1.Command.remove_node:type_name -> llmos.v1.RemoveNode
-	22, // 14: llmos.v1.Command.set_queues:type_name -> llmos.v1.SetQueues
-	23, // 15: llmos.v1.Command.set_scheduler_config:type_name -> llmos.v1.SetSchedulerConfig
-	24, // 16: llmos.v1.Command.create_reservation:type_name -> llmos.v1.CreateReservation
-	25, // 17: llmos.v1.Command.remove_reservation:type_name -> llmos.v1.RemoveReservation
-	26, // 18: llmos.v1.Command.fire_cron:type_name -> llmos.v1.FireCron
-	27, // 19: llmos.v1.Command.drain_node:type_name -> llmos.v1.DrainNode
-	28, // 20: llmos.v1.Command.lapse_claims:type_name -> llmos.v1.LapseClaims
-	29, // 21: llmos.v1.Command.register_checkpoint:type_name -> llmos.v1.RegisterCheckpoint
-	30, // 22: llmos.v1.Command.lose_checkpoint:type_name -> llmos.v1.LoseCheckpoint
-	31, // 23: llmos.v1.Command.prune_checkpoints:type_name -> llmos.v1.PruneCheckpoints
-	32, // 24: llmos.v1.Command.keep_logs:type_name -> llmos.v1.KeepLogs
-	40, // 25: llmos.v1.Command.publish_artifact:type_name -> llmos.v1.PublishArtifact
-	41, // 26: llmos.v1.Command.hold_artifact:type_name -> llmos.v1.HoldArtifact
-	42, // 27: llmos.v1.Command.change_artifact:type_name -> llmos.v1.ChangeArtifact
-	43, // 28: llmos.v1.Command.remove_artifact:type_name -> llmos.v1.RemoveArtifact
-	44, // 29: llmos.v1.Command.change_replicas:type_name -> llmos.v1.ChangeReplicas
-	45, // 30: llmos.v1.Command.scale_service:type_name -> llmos.v1.ScaleService
-	46, // 31: llmos.v1.Command.create_access_key:type_name -> llmos.v1.CreateAccessKey
-	47, // 32: llmos.v1.Command.remove_access_key:type_name -> llmos.v1.RemoveAccessKey
-	48, // 33: llmos.v1.Command.charge_tokens:type_name -> llmos.v1.ChargeTokens
-	5,  // 34: llmos.v1.Command.raise_version:type_name -> llmos.v1.RaiseVersion
-	4,  // 35: llmos.v1.Command.change_cluster:type_name -> llmos.v1.ChangeCluster
-	49, // 36: llmos.v1.Command.change_access:type_name -> llmos.v1.ChangeAccess
-	50, // 37: llmos.v1.Command.change_secrets:type_name -> llmos.v1.ChangeSecrets
-	51, // 38: llmos.v1.Command.give_job:type_name -> llmos.v1.GiveJob
-	2,  // 39: llmos.v1.Command.change_job:type_name -> llmos.v1.ChangeJob
-	52, // 40: llmos.v1.Command.remark:type_name -> llmos.v1.Remark
-	53, // 41: llmos.v1.Command.record_upload:type_name -> llmos.v1.RecordUpload
-	54, // 42: llmos.v1.Command.change_adapter_names:type_name -> llmos.v1.ChangeAdapterNames
-	55, // 43: llmos.v1.Command.caller:type_name -> llmos.v1.Caller
-	56, // 44: llmos.v1.ChangeJob.change:type_name -> llmos.v1.JobChange
-	57, // 45: llmos.v1.InitCluster.meta:type_name -> llmos.v1.ClusterMeta
-	58, // 46: llmos.v1.ChangeCluster.keys:type_name -> llmos.v1.KeyRing
-	59, // 47: llmos.v1.SubmitJob.spec:type_name -> llmos.v1.JobSpec
-	60, // 48: llmos.v1.SubmitJob.limit:type_name -> llmos.v1.RightsLimit
-	61, // 49: llmos.v1.SubmitJob.stored:type_name -> llmos.v1.StoredVersion
-	62, // 50: llmos.v1.RegisterNode.node:type_name -> llmos.v1.Node
-	63, // 51: llmos.v1.SetNodeState.state:type_name -> llmos.v1.NodeState
-	14, // 52: llmos.v1.ApplyPlan.gangs:type_name -> llmos.v1.GangPlacement
-	12, // 53: llmos.v1.ApplyPlan.evictions:type_name -> llmos.v1.Eviction
-	13, // 54: llmos.v1.ApplyPlan.claims:type_name -> llmos.v1.SetClaim
-	64, // 55: llmos.v1.Eviction.kind:type_name -> llmos.v1.EvictionKind
-	65, // 56: llmos.v1.SetClaim.claim:type_name -> llmos.v1.Claim
-	15, // 57: llmos.v1.GangPlacement.tasks:type_name -> llmos.v1.TaskPlacement
-	66, // 58: llmos.v1.TaskPlacement.devices:type_name -> llmos.v1.DeviceGrant
-	17, // 59: llmos.v1.ReportTasks.reports:type_name -> llmos.v1.TaskReport
-	67, // 60: llmos.v1.TaskReport.state:type_name -> llmos.v1.TaskState
-	68, // 61: llmos.v1.TaskReport.image:type_name -> llmos.v1.FoundImage
-	69, // 62: llmos.v1.CreateToken.token:type_name -> llmos.v1.JoinToken
-	70, // 63: llmos.v1.ConsumeToken.role:type_name -> llmos.v1.MemberRole
-	71, // 64: llmos.v1.Collect.expired_versions:type_name -> llmos.v1.ArtifactRef
-	72, // 65: llmos.v1.SetQueues.queues:type_name -> llmos.v1.Queue
-	73, // 66: llmos.v1.SetSchedulerConfig.config:type_name -> llmos.v1.SchedulerConfig
-	74, // 67: llmos.v1.CreateReservation.reservation:type_name -> llmos.v1.Reservation
-	75, // 68: llmos.v1.DrainNode.drain:type_name -> llmos.v1.Drain
-	76, // 69: llmos.v1.RegisterCheckpoint.checkpoint:type_name -> llmos.v1.Checkpoint
-	76, // 70: llmos.v1.LoseCheckpoint.checkpoint:type_name -> llmos.v1.Checkpoint
-	77, // 71: llmos.v1.PruneCheckpoints.steps:type_name -> llmos.v1.ResumePoint
-	78, // 72: llmos.v1.Result.fault:type_name -> llmos.v1.Fault
-	35, // 73: llmos.v1.Result.gangs:type_name -> llmos.v1.GangResult
-	78, // 74: llmos.v1.Result.evictions:type_name -> llmos.v1.Fault
-	78, // 75: llmos.v1.GangResult.fault:type_name -> llmos.v1.Fault
-	57, // 76: llmos.v1.SnapshotRecord.cluster:type_name -> llmos.v1.ClusterMeta
-	79, // 77: llmos.v1.SnapshotRecord.job:type_name -> llmos.v1.Job
-	80, // 78: llmos.v1.SnapshotRecord.attempt:type_name -> llmos.v1.Attempt
-	81, // 79: llmos.v1.SnapshotRecord.task:type_name -> llmos.v1.Task
-	62, // 80: llmos.v1.SnapshotRecord.node:type_name -> llmos.v1.Node
-	82, // 81: llmos.v1.SnapshotRecord.account:type_name -> llmos.v1.NodeAccount
-	83, // 82: llmos.v1.SnapshotRecord.allocation:type_name -> llmos.v1.Allocation
-	72, // 83: llmos.v1.SnapshotRecord.queue:type_name -> llmos.v1.Queue
-	69, // 84: llmos.v1.SnapshotRecord.token:type_name -> llmos.v1.JoinToken
-	84, // 85: llmos.v1.SnapshotRecord.request:type_name -> llmos.v1.RequestRecord
-	85, // 86: llmos.v1.SnapshotRecord.event:type_name -> llmos.v1.Event
-	38, // 87: llmos.v1.SnapshotRecord.name_sequence:type_name -> llmos.v1.NameSequence
-	86, // 88: llmos.v1.SnapshotRecord.usage_day:type_name -> llmos.v1.UsageDay
-	74, // 89: llmos.v1.SnapshotRecord.reservation:type_name -> llmos.v1.Reservation
-	73, // 90: llmos.v1.SnapshotRecord.scheduler_config:type_name -> llmos.v1.SchedulerConfig
-	76, // 91: llmos.v1.SnapshotRecord.checkpoint:type_name -> llmos.v1.Checkpoint
-	87, // 92: llmos.v1.SnapshotRecord.artifact:type_name -> llmos.v1.Artifact
-	88, // 93: llmos.v1.SnapshotRecord.artifact_version:type_name -> llmos.v1.ArtifactVersion
-	89, // 94: llmos.v1.SnapshotRecord.access_key:type_name -> llmos.v1.AccessKey
-	90, // 95: llmos.v1.SnapshotRecord.person:type_name -> llmos.v1.Person
-	91, // 96: llmos.v1.SnapshotRecord.access_policy:type_name -> llmos.v1.AccessPolicy
-	92, // 97: llmos.v1.SnapshotRecord.secret:type_name -> llmos.v1.Secret
-	93, // 98: llmos.v1.SnapshotRecord.enrollment:type_name -> llmos.v1.Enrollment
-	99, // [99:99] is the sub-list for method output_type
-	99, // [99:99] is the sub-list for method input_type
-	99, // [99:99] is the sub-list for extension type_name
-	99, // [99:99] is the sub-list for extension extendee
-	0,  // [0:99] is the sub-list for field type_name
+	1,   // 0: llmos.v1.Entry.commands:type_name -> llmos.v1.Command
+	3,   // 1: llmos.v1.Command.init_cluster:type_name -> llmos.v1.InitCluster
+	6,   // 2: llmos.v1.Command.submit_job:type_name -> llmos.v1.SubmitJob
+	7,   // 3: llmos.v1.Command.stop_job:type_name -> llmos.v1.StopJob
+	8,   // 4: llmos.v1.Command.register_node:type_name -> llmos.v1.RegisterNode
+	9,   // 5: llmos.v1.Command.set_node_state:type_name -> llmos.v1.SetNodeState
+	11,  // 6: llmos.v1.Command.apply_plan:type_name -> llmos.v1.ApplyPlan
+	16,  // 7: llmos.v1.Command.report_tasks:type_name -> llmos.v1.ReportTasks
+	18,  // 8: llmos.v1.Command.lose_tasks:type_name -> llmos.v1.LoseTasks
+	19,  // 9: llmos.v1.Command.create_token:type_name -> llmos.v1.CreateToken
+	20,  // 10: llmos.v1.Command.consume_token:type_name -> llmos.v1.ConsumeToken
+	21,  // 11: llmos.v1.Command.collect:type_name -> llmos.v1.Collect
+	33,  // 12: llmos.v1.Command.verify_hash:type_name -> llmos.v1.VerifyHash
+	10,  // 13: llmos.v1.Command.remove_node:type_name -> llmos.v1.RemoveNode
+	22,  // 14: llmos.v1.Command.set_queues:type_name -> llmos.v1.SetQueues
+	23,  // 15: llmos.v1.Command.set_scheduler_config:type_name -> llmos.v1.SetSchedulerConfig
+	24,  // 16: llmos.v1.Command.create_reservation:type_name -> llmos.v1.CreateReservation
+	25,  // 17: llmos.v1.Command.remove_reservation:type_name -> llmos.v1.RemoveReservation
+	26,  // 18: llmos.v1.Command.fire_cron:type_name -> llmos.v1.FireCron
+	27,  // 19: llmos.v1.Command.drain_node:type_name -> llmos.v1.DrainNode
+	28,  // 20: llmos.v1.Command.lapse_claims:type_name -> llmos.v1.LapseClaims
+	29,  // 21: llmos.v1.Command.register_checkpoint:type_name -> llmos.v1.RegisterCheckpoint
+	30,  // 22: llmos.v1.Command.lose_checkpoint:type_name -> llmos.v1.LoseCheckpoint
+	31,  // 23: llmos.v1.Command.prune_checkpoints:type_name -> llmos.v1.PruneCheckpoints
+	32,  // 24: llmos.v1.Command.keep_logs:type_name -> llmos.v1.KeepLogs
+	40,  // 25: llmos.v1.Command.publish_artifact:type_name -> llmos.v1.PublishArtifact
+	41,  // 26: llmos.v1.Command.hold_artifact:type_name -> llmos.v1.HoldArtifact
+	42,  // 27: llmos.v1.Command.change_artifact:type_name -> llmos.v1.ChangeArtifact
+	43,  // 28: llmos.v1.Command.remove_artifact:type_name -> llmos.v1.RemoveArtifact
+	44,  // 29: llmos.v1.Command.change_replicas:type_name -> llmos.v1.ChangeReplicas
+	45,  // 30: llmos.v1.Command.scale_service:type_name -> llmos.v1.ScaleService
+	46,  // 31: llmos.v1.Command.create_access_key:type_name -> llmos.v1.CreateAccessKey
+	47,  // 32: llmos.v1.Command.remove_access_key:type_name -> llmos.v1.RemoveAccessKey
+	48,  // 33: llmos.v1.Command.charge_tokens:type_name -> llmos.v1.ChargeTokens
+	5,   // 34: llmos.v1.Command.raise_version:type_name -> llmos.v1.RaiseVersion
+	4,   // 35: llmos.v1.Command.change_cluster:type_name -> llmos.v1.ChangeCluster
+	49,  // 36: llmos.v1.Command.change_access:type_name -> llmos.v1.ChangeAccess
+	50,  // 37: llmos.v1.Command.change_secrets:type_name -> llmos.v1.ChangeSecrets
+	51,  // 38: llmos.v1.Command.give_job:type_name -> llmos.v1.GiveJob
+	2,   // 39: llmos.v1.Command.change_job:type_name -> llmos.v1.ChangeJob
+	52,  // 40: llmos.v1.Command.remark:type_name -> llmos.v1.Remark
+	53,  // 41: llmos.v1.Command.record_upload:type_name -> llmos.v1.RecordUpload
+	54,  // 42: llmos.v1.Command.change_adapter_names:type_name -> llmos.v1.ChangeAdapterNames
+	55,  // 43: llmos.v1.Command.caller:type_name -> llmos.v1.Caller
+	56,  // 44: llmos.v1.ChangeJob.change:type_name -> llmos.v1.JobChange
+	57,  // 45: llmos.v1.InitCluster.meta:type_name -> llmos.v1.ClusterMeta
+	58,  // 46: llmos.v1.ChangeCluster.keys:type_name -> llmos.v1.KeyRing
+	59,  // 47: llmos.v1.SubmitJob.spec:type_name -> llmos.v1.JobSpec
+	60,  // 48: llmos.v1.SubmitJob.limit:type_name -> llmos.v1.RightsLimit
+	61,  // 49: llmos.v1.SubmitJob.stored:type_name -> llmos.v1.StoredVersion
+	62,  // 50: llmos.v1.RegisterNode.node:type_name -> llmos.v1.Node
+	63,  // 51: llmos.v1.SetNodeState.state:type_name -> llmos.v1.NodeState
+	14,  // 52: llmos.v1.ApplyPlan.gangs:type_name -> llmos.v1.GangPlacement
+	12,  // 53: llmos.v1.ApplyPlan.evictions:type_name -> llmos.v1.Eviction
+	13,  // 54: llmos.v1.ApplyPlan.claims:type_name -> llmos.v1.SetClaim
+	64,  // 55: llmos.v1.Eviction.kind:type_name -> llmos.v1.EvictionKind
+	65,  // 56: llmos.v1.SetClaim.claim:type_name -> llmos.v1.Claim
+	15,  // 57: llmos.v1.GangPlacement.tasks:type_name -> llmos.v1.TaskPlacement
+	66,  // 58: llmos.v1.TaskPlacement.devices:type_name -> llmos.v1.DeviceGrant
+	17,  // 59: llmos.v1.ReportTasks.reports:type_name -> llmos.v1.TaskReport
+	67,  // 60: llmos.v1.TaskReport.state:type_name -> llmos.v1.TaskState
+	68,  // 61: llmos.v1.TaskReport.image:type_name -> llmos.v1.FoundImage
+	69,  // 62: llmos.v1.TaskReport.end_kind:type_name -> llmos.v1.EndKind
+	70,  // 63: llmos.v1.CreateToken.token:type_name -> llmos.v1.JoinToken
+	71,  // 64: llmos.v1.ConsumeToken.role:type_name -> llmos.v1.MemberRole
+	72,  // 65: llmos.v1.Collect.expired_versions:type_name -> llmos.v1.ArtifactRef
+	73,  // 66: llmos.v1.SetQueues.queues:type_name -> llmos.v1.Queue
+	74,  // 67: llmos.v1.SetSchedulerConfig.config:type_name -> llmos.v1.SchedulerConfig
+	75,  // 68: llmos.v1.CreateReservation.reservation:type_name -> llmos.v1.Reservation
+	76,  // 69: llmos.v1.DrainNode.drain:type_name -> llmos.v1.Drain
+	77,  // 70: llmos.v1.RegisterCheckpoint.checkpoint:type_name -> llmos.v1.Checkpoint
+	77,  // 71: llmos.v1.LoseCheckpoint.checkpoint:type_name -> llmos.v1.Checkpoint
+	78,  // 72: llmos.v1.PruneCheckpoints.steps:type_name -> llmos.v1.ResumePoint
+	79,  // 73: llmos.v1.Result.fault:type_name -> llmos.v1.Fault
+	35,  // 74: llmos.v1.Result.gangs:type_name -> llmos.v1.GangResult
+	79,  // 75: llmos.v1.Result.evictions:type_name -> llmos.v1.Fault
+	79,  // 76: llmos.v1.GangResult.fault:type_name -> llmos.v1.Fault
+	57,  // 77: llmos.v1.SnapshotRecord.cluster:type_name -> llmos.v1.ClusterMeta
+	80,  // 78: llmos.v1.SnapshotRecord.job:type_name -> llmos.v1.Job
+	81,  // 79: llmos.v1.SnapshotRecord.attempt:type_name -> llmos.v1.Attempt
+	82,  // 80: llmos.v1.SnapshotRecord.task:type_name -> llmos.v1.Task
+	62,  // 81: llmos.v1.SnapshotRecord.node:type_name -> llmos.v1.Node
+	83,  // 82: llmos.v1.SnapshotRecord.account:type_name -> llmos.v1.NodeAccount
+	84,  // 83: llmos.v1.SnapshotRecord.allocation:type_name -> llmos.v1.Allocation
+	73,  // 84: llmos.v1.SnapshotRecord.queue:type_name -> llmos.v1.Queue
+	70,  // 85: llmos.v1.SnapshotRecord.token:type_name -> llmos.v1.JoinToken
+	85,  // 86: llmos.v1.SnapshotRecord.request:type_name -> llmos.v1.RequestRecord
+	86,  // 87: llmos.v1.SnapshotRecord.event:type_name -> llmos.v1.Event
+	38,  // 88: llmos.v1.SnapshotRecord.name_sequence:type_name -> llmos.v1.NameSequence
+	87,  // 89: llmos.v1.SnapshotRecord.usage_day:type_name -> llmos.v1.UsageDay
+	75,  // 90: llmos.v1.SnapshotRecord.reservation:type_name -> llmos.v1.Reservation
+	74,  // 91: llmos.v1.SnapshotRecord.scheduler_config:type_name -> llmos.v1.SchedulerConfig
+	77,  // 92: llmos.v1.SnapshotRecord.checkpoint:type_name -> llmos.v1.Checkpoint
+	88,  // 93: llmos.v1.SnapshotRecord.artifact:type_name -> llmos.v1.Artifact
+	89,  // 94: llmos.v1.SnapshotRecord.artifact_version:type_name -> llmos.v1.ArtifactVersion
+	90,  // 95: llmos.v1.SnapshotRecord.access_key:type_name -> llmos.v1.AccessKey
+	91,  // 96: llmos.v1.SnapshotRecord.person:type_name -> llmos.v1.Person
+	92,  // 97: llmos.v1.SnapshotRecord.access_policy:type_name -> llmos.v1.AccessPolicy
+	93,  // 98: llmos.v1.SnapshotRecord.secret:type_name -> llmos.v1.Secret
+	94,  // 99: llmos.v1.SnapshotRecord.enrollment:type_name -> llmos.v1.Enrollment
+	100, // [100:100] is the sub-list for method output_type
+	100, // [100:100] is the sub-list for method input_type
+	100, // [100:100] is the sub-list for extension type_name
+	100, // [100:100] is the sub-list for extension extendee
+	0,   // [0:100] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_command_proto_init() }

@@ -808,8 +808,10 @@ type ChangeReplicas struct {
 	Stop    []string     `protobuf:"bytes,7,rep,name=stop,proto3" json:"stop,omitempty"`                                   // IDs of the replicas to stop, with the usual grace period.
 	Rollout RolloutState `protobuf:"varint,8,opt,name=rollout,proto3,enum=llmos.v1.RolloutState" json:"rollout,omitempty"` // New rollout state. UNSPECIFIED keeps the current state.
 	// Rolls back: the previous revision becomes the latest, under a new revision number.
-	Back          bool   `protobuf:"varint,9,opt,name=back,proto3" json:"back,omitempty"`
-	Reason        string `protobuf:"bytes,10,opt,name=reason,proto3" json:"reason,omitempty"` // One sentence that explains the decision.
+	Back   bool   `protobuf:"varint,9,opt,name=back,proto3" json:"back,omitempty"`
+	Reason string `protobuf:"bytes,10,opt,name=reason,proto3" json:"reason,omitempty"` // One sentence that explains the decision.
+	// ID of the service for which the replicas in retire free their capacity, if any.
+	YieldTo       string `protobuf:"bytes,1400,opt,name=yield_to,json=yieldTo,proto3" json:"yield_to,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -910,6 +912,13 @@ func (x *ChangeReplicas) GetBack() bool {
 func (x *ChangeReplicas) GetReason() string {
 	if x != nil {
 		return x.Reason
+	}
+	return ""
+}
+
+func (x *ChangeReplicas) GetYieldTo() string {
+	if x != nil {
+		return x.YieldTo
 	}
 	return ""
 }
@@ -2994,7 +3003,7 @@ const file_llmos_v1_service_proto_rawDesc = "" +
 	"\bready_ms\x18\x03 \x01(\x03R\areadyMs\x12\x1b\n" +
 	"\tretire_ms\x18\x04 \x01(\x03R\bretireMs\x12!\n" +
 	"\fretire_index\x18\x05 \x01(\x04R\vretireIndex\x12\x16\n" +
-	"\x06reason\x18\x06 \x01(\tR\x06reason\"\xa6\x02\n" +
+	"\x06reason\x18\x06 \x01(\tR\x06reason\"\xc8\x02\n" +
 	"\x0eChangeReplicas\x12\x15\n" +
 	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\x12\x1a\n" +
@@ -3006,7 +3015,9 @@ const file_llmos_v1_service_proto_rawDesc = "" +
 	"\arollout\x18\b \x01(\x0e2\x16.llmos.v1.RolloutStateR\arollout\x12\x12\n" +
 	"\x04back\x18\t \x01(\bR\x04back\x12\x16\n" +
 	"\x06reason\x18\n" +
-	" \x01(\tR\x06reason\"\x7f\n" +
+	" \x01(\tR\x06reason\x12 \n" +
+	"\byield_to\x18\xf8\n" +
+	" \x01(\tB\x04\xc0\xf3\x18\bR\ayieldTo\"\x7f\n" +
 	"\fScaleService\x12\x15\n" +
 	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12!\n" +
 	"\freplicas_min\x18\x02 \x01(\x05R\vreplicasMin\x12!\n" +

@@ -707,6 +707,107 @@ func (AttemptState) EnumDescriptor() ([]byte, []int) {
 	return file_llmos_v1_types_proto_rawDescGZIP(), []int{11}
 }
 
+// Later releases can add kinds.
+type EndKind int32
+
+const (
+	EndKind_END_KIND_UNSPECIFIED EndKind = 0
+	// A task's program exited with a nonzero code or was killed by a signal. Nothing more is known.
+	EndKind_END_KIND_PROGRAM_FAILED EndKind = 1
+	// A task failed, and the task's reason has details, such as a limit that the task reached.
+	EndKind_END_KIND_TASK_FAILED   EndKind = 2
+	EndKind_END_KIND_OUT_OF_MEMORY EndKind = 3 // A task ran out of host memory.
+	EndKind_END_KIND_START_FAILED  EndKind = 4 // A task could not start, for example because of a missing command.
+	// A task's node became unreachable, lost the task, or stopped the task after a device error.
+	EndKind_END_KIND_NODE_FAILED EndKind = 5
+	// A node's disk, container runtime or network made a task fail.
+	EndKind_END_KIND_INFRASTRUCTURE_FAILED EndKind = 6
+	EndKind_END_KIND_PREEMPTED             EndKind = 7 // The attempt made way for another job.
+	EndKind_END_KIND_RESIZED               EndKind = 8 // The job restarts with a different task count.
+	EndKind_END_KIND_DRAINED               EndKind = 9 // A node of the attempt was drained or reserved.
+	// The attempt was predicted to run out of memory or disk space.
+	EndKind_END_KIND_EXHAUSTION_PREDICTED EndKind = 10
+	EndKind_END_KIND_HUNG                 EndKind = 11 // The attempt made no progress for the job's hung_after_ms.
+	EndKind_END_KIND_SLOW                 EndKind = 12 // A rank was a straggler for the job's slow_after_ms.
+	EndKind_END_KIND_STOPPED              EndKind = 13 // A user stopped the job, or the array or service that owns the job.
+	EndKind_END_KIND_TIME_LIMIT           EndKind = 14 // The job reached its time limit.
+	// The job's owner no longer needs this replica, spare or cron run.
+	EndKind_END_KIND_NOT_NEEDED       EndKind = 15
+	EndKind_END_KIND_DEPENDENCY_UNMET EndKind = 16 // A dependency did not end as required, or left no input.
+	EndKind_END_KIND_ELEMENTS_FAILED  EndKind = 17 // Elements of the array failed or were cancelled.
+)
+
+// Enum value maps for EndKind.
+var (
+	EndKind_name = map[int32]string{
+		0:  "END_KIND_UNSPECIFIED",
+		1:  "END_KIND_PROGRAM_FAILED",
+		2:  "END_KIND_TASK_FAILED",
+		3:  "END_KIND_OUT_OF_MEMORY",
+		4:  "END_KIND_START_FAILED",
+		5:  "END_KIND_NODE_FAILED",
+		6:  "END_KIND_INFRASTRUCTURE_FAILED",
+		7:  "END_KIND_PREEMPTED",
+		8:  "END_KIND_RESIZED",
+		9:  "END_KIND_DRAINED",
+		10: "END_KIND_EXHAUSTION_PREDICTED",
+		11: "END_KIND_HUNG",
+		12: "END_KIND_SLOW",
+		13: "END_KIND_STOPPED",
+		14: "END_KIND_TIME_LIMIT",
+		15: "END_KIND_NOT_NEEDED",
+		16: "END_KIND_DEPENDENCY_UNMET",
+		17: "END_KIND_ELEMENTS_FAILED",
+	}
+	EndKind_value = map[string]int32{
+		"END_KIND_UNSPECIFIED":           0,
+		"END_KIND_PROGRAM_FAILED":        1,
+		"END_KIND_TASK_FAILED":           2,
+		"END_KIND_OUT_OF_MEMORY":         3,
+		"END_KIND_START_FAILED":          4,
+		"END_KIND_NODE_FAILED":           5,
+		"END_KIND_INFRASTRUCTURE_FAILED": 6,
+		"END_KIND_PREEMPTED":             7,
+		"END_KIND_RESIZED":               8,
+		"END_KIND_DRAINED":               9,
+		"END_KIND_EXHAUSTION_PREDICTED":  10,
+		"END_KIND_HUNG":                  11,
+		"END_KIND_SLOW":                  12,
+		"END_KIND_STOPPED":               13,
+		"END_KIND_TIME_LIMIT":            14,
+		"END_KIND_NOT_NEEDED":            15,
+		"END_KIND_DEPENDENCY_UNMET":      16,
+		"END_KIND_ELEMENTS_FAILED":       17,
+	}
+)
+
+func (x EndKind) Enum() *EndKind {
+	p := new(EndKind)
+	*p = x
+	return p
+}
+
+func (x EndKind) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (EndKind) Descriptor() protoreflect.EnumDescriptor {
+	return file_llmos_v1_types_proto_enumTypes[12].Descriptor()
+}
+
+func (EndKind) Type() protoreflect.EnumType {
+	return &file_llmos_v1_types_proto_enumTypes[12]
+}
+
+func (x EndKind) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use EndKind.Descriptor instead.
+func (EndKind) EnumDescriptor() ([]byte, []int) {
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{12}
+}
+
 // EvictionKind is the reason that llmos stopped an attempt and requeued the job.
 type EvictionKind int32
 
@@ -760,11 +861,11 @@ func (x EvictionKind) String() string {
 }
 
 func (EvictionKind) Descriptor() protoreflect.EnumDescriptor {
-	return file_llmos_v1_types_proto_enumTypes[12].Descriptor()
+	return file_llmos_v1_types_proto_enumTypes[13].Descriptor()
 }
 
 func (EvictionKind) Type() protoreflect.EnumType {
-	return &file_llmos_v1_types_proto_enumTypes[12]
+	return &file_llmos_v1_types_proto_enumTypes[13]
 }
 
 func (x EvictionKind) Number() protoreflect.EnumNumber {
@@ -773,7 +874,7 @@ func (x EvictionKind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use EvictionKind.Descriptor instead.
 func (EvictionKind) EnumDescriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{12}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{13}
 }
 
 // TaskState is the lifecycle state of a task.
@@ -825,11 +926,11 @@ func (x TaskState) String() string {
 }
 
 func (TaskState) Descriptor() protoreflect.EnumDescriptor {
-	return file_llmos_v1_types_proto_enumTypes[13].Descriptor()
+	return file_llmos_v1_types_proto_enumTypes[14].Descriptor()
 }
 
 func (TaskState) Type() protoreflect.EnumType {
-	return &file_llmos_v1_types_proto_enumTypes[13]
+	return &file_llmos_v1_types_proto_enumTypes[14]
 }
 
 func (x TaskState) Number() protoreflect.EnumNumber {
@@ -838,7 +939,7 @@ func (x TaskState) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use TaskState.Descriptor instead.
 func (TaskState) EnumDescriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{13}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{14}
 }
 
 // TaskDesired is the desired state of a task, set by the servers.
@@ -875,11 +976,11 @@ func (x TaskDesired) String() string {
 }
 
 func (TaskDesired) Descriptor() protoreflect.EnumDescriptor {
-	return file_llmos_v1_types_proto_enumTypes[14].Descriptor()
+	return file_llmos_v1_types_proto_enumTypes[15].Descriptor()
 }
 
 func (TaskDesired) Type() protoreflect.EnumType {
-	return &file_llmos_v1_types_proto_enumTypes[14]
+	return &file_llmos_v1_types_proto_enumTypes[15]
 }
 
 func (x TaskDesired) Number() protoreflect.EnumNumber {
@@ -888,7 +989,7 @@ func (x TaskDesired) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use TaskDesired.Descriptor instead.
 func (TaskDesired) EnumDescriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{14}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{15}
 }
 
 // DeviceHealth is the health of a device as the agent reports it.
@@ -937,11 +1038,11 @@ func (x DeviceHealth) String() string {
 }
 
 func (DeviceHealth) Descriptor() protoreflect.EnumDescriptor {
-	return file_llmos_v1_types_proto_enumTypes[15].Descriptor()
+	return file_llmos_v1_types_proto_enumTypes[16].Descriptor()
 }
 
 func (DeviceHealth) Type() protoreflect.EnumType {
-	return &file_llmos_v1_types_proto_enumTypes[15]
+	return &file_llmos_v1_types_proto_enumTypes[16]
 }
 
 func (x DeviceHealth) Number() protoreflect.EnumNumber {
@@ -950,7 +1051,7 @@ func (x DeviceHealth) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use DeviceHealth.Descriptor instead.
 func (DeviceHealth) EnumDescriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{15}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{16}
 }
 
 // NodeState describes whether the servers can reach a node.
@@ -993,11 +1094,11 @@ func (x NodeState) String() string {
 }
 
 func (NodeState) Descriptor() protoreflect.EnumDescriptor {
-	return file_llmos_v1_types_proto_enumTypes[16].Descriptor()
+	return file_llmos_v1_types_proto_enumTypes[17].Descriptor()
 }
 
 func (NodeState) Type() protoreflect.EnumType {
-	return &file_llmos_v1_types_proto_enumTypes[16]
+	return &file_llmos_v1_types_proto_enumTypes[17]
 }
 
 func (x NodeState) Number() protoreflect.EnumNumber {
@@ -1006,7 +1107,7 @@ func (x NodeState) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use NodeState.Descriptor instead.
 func (NodeState) EnumDescriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{16}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{17}
 }
 
 // NetworkReach is a network policy that limits the destinations that a task can reach.
@@ -1046,11 +1147,11 @@ func (x NetworkReach) String() string {
 }
 
 func (NetworkReach) Descriptor() protoreflect.EnumDescriptor {
-	return file_llmos_v1_types_proto_enumTypes[17].Descriptor()
+	return file_llmos_v1_types_proto_enumTypes[18].Descriptor()
 }
 
 func (NetworkReach) Type() protoreflect.EnumType {
-	return &file_llmos_v1_types_proto_enumTypes[17]
+	return &file_llmos_v1_types_proto_enumTypes[18]
 }
 
 func (x NetworkReach) Number() protoreflect.EnumNumber {
@@ -1059,7 +1160,7 @@ func (x NetworkReach) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use NetworkReach.Descriptor instead.
 func (NetworkReach) EnumDescriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{17}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{18}
 }
 
 // ReservationKind is the purpose of a reservation.
@@ -1097,11 +1198,11 @@ func (x ReservationKind) String() string {
 }
 
 func (ReservationKind) Descriptor() protoreflect.EnumDescriptor {
-	return file_llmos_v1_types_proto_enumTypes[18].Descriptor()
+	return file_llmos_v1_types_proto_enumTypes[19].Descriptor()
 }
 
 func (ReservationKind) Type() protoreflect.EnumType {
-	return &file_llmos_v1_types_proto_enumTypes[18]
+	return &file_llmos_v1_types_proto_enumTypes[19]
 }
 
 func (x ReservationKind) Number() protoreflect.EnumNumber {
@@ -1110,7 +1211,7 @@ func (x ReservationKind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ReservationKind.Descriptor instead.
 func (ReservationKind) EnumDescriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{18}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{19}
 }
 
 // MemberRole is the kind of a cluster member.
@@ -1150,11 +1251,11 @@ func (x MemberRole) String() string {
 }
 
 func (MemberRole) Descriptor() protoreflect.EnumDescriptor {
-	return file_llmos_v1_types_proto_enumTypes[19].Descriptor()
+	return file_llmos_v1_types_proto_enumTypes[20].Descriptor()
 }
 
 func (MemberRole) Type() protoreflect.EnumType {
-	return &file_llmos_v1_types_proto_enumTypes[19]
+	return &file_llmos_v1_types_proto_enumTypes[20]
 }
 
 func (x MemberRole) Number() protoreflect.EnumNumber {
@@ -1163,7 +1264,7 @@ func (x MemberRole) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use MemberRole.Descriptor instead.
 func (MemberRole) EnumDescriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{19}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{20}
 }
 
 // Fault is a structured error with a message for users.
@@ -2892,6 +2993,9 @@ type Job struct {
 	// Epoch of the job's last attempt in each earlier cluster generation, oldest first. Epochs skip
 	// ahead after a recovery or a restore, so counting the attempts requires this list.
 	EarlierEpochs []uint64 `protobuf:"varint,990,rep,packed,name=earlier_epochs,json=earlierEpochs,proto3" json:"earlier_epochs,omitempty"`
+	// Why the job is stopping, failed or was cancelled. Unset if the job succeeded, or ended before
+	// state version 8.
+	EndReason     *EndReason `protobuf:"bytes,1400,opt,name=end_reason,json=endReason,proto3" json:"end_reason,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3248,6 +3352,13 @@ func (x *Job) GetEarlierEpochs() []uint64 {
 	return nil
 }
 
+func (x *Job) GetEndReason() *EndReason {
+	if x != nil {
+		return x.EndReason
+	}
+	return nil
+}
+
 // JobChange is an update to a submitted job. Unset fields keep the current values.
 type JobChange struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
@@ -3405,7 +3516,9 @@ type ServiceStatus struct {
 	// The service's names that a service in another queue used first.
 	Conflicts []*NameConflict `protobuf:"bytes,930,rep,name=conflicts,proto3" json:"conflicts,omitempty"`
 	// The model names that select the service's LoRA adapters, in the order of recording.
-	AdapterNames  []*AdapterName `protobuf:"bytes,1300,rep,name=adapter_names,json=adapterNames,proto3" json:"adapter_names,omitempty"`
+	AdapterNames []*AdapterName `protobuf:"bytes,1300,rep,name=adapter_names,json=adapterNames,proto3" json:"adapter_names,omitempty"`
+	// ID of the service for which the last decision stopped idle replicas. Empty for other decisions.
+	YieldedTo     string `protobuf:"bytes,1400,opt,name=yielded_to,json=yieldedTo,proto3" json:"yielded_to,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3515,6 +3628,13 @@ func (x *ServiceStatus) GetAdapterNames() []*AdapterName {
 		return x.AdapterNames
 	}
 	return nil
+}
+
+func (x *ServiceStatus) GetYieldedTo() string {
+	if x != nil {
+		return x.YieldedTo
+	}
+	return ""
 }
 
 // Checkpoint describes the files that one rank of an attempt saved at one step. Later attempts
@@ -4083,8 +4203,11 @@ type Attempt struct {
 	Blameless bool `protobuf:"varint,100,opt,name=blameless,proto3" json:"blameless,omitempty"`
 	// If true, the agents record the tasks' whole checkpoint directories. See Checkpoint.tree.
 	CheckpointTrees bool `protobuf:"varint,1100,opt,name=checkpoint_trees,json=checkpointTrees,proto3" json:"checkpoint_trees,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// Why the attempt is ending or has ended. Unset if no task failed and nothing stopped the attempt,
+	// or if the attempt ended before state version 8.
+	EndReason     *EndReason `protobuf:"bytes,1400,opt,name=end_reason,json=endReason,proto3" json:"end_reason,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Attempt) Reset() {
@@ -4257,6 +4380,83 @@ func (x *Attempt) GetCheckpointTrees() bool {
 	return false
 }
 
+func (x *Attempt) GetEndReason() *EndReason {
+	if x != nil {
+		return x.EndReason
+	}
+	return nil
+}
+
+// EndReason states why a job or an attempt ended without success. Programs should use this message
+// instead of the text in Job.reason and Attempt.cause, which can change.
+type EndReason struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Kind          EndKind                `protobuf:"varint,1,opt,name=kind,proto3,enum=llmos.v1.EndKind" json:"kind,omitempty"`
+	NodeId        string                 `protobuf:"bytes,2,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"` // Node of the task that caused the end. Empty if no task did.
+	Rank          int32                  `protobuf:"varint,3,opt,name=rank,proto3" json:"rank,omitempty"`                  // Rank of that task. Meaningful only if node_id is set.
+	User          string                 `protobuf:"bytes,4,opt,name=user,proto3" json:"user,omitempty"`                   // With END_KIND_STOPPED, the ID of the user who stopped the job, if known.
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *EndReason) Reset() {
+	*x = EndReason{}
+	mi := &file_llmos_v1_types_proto_msgTypes[26]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *EndReason) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*EndReason) ProtoMessage() {}
+
+func (x *EndReason) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_types_proto_msgTypes[26]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use EndReason.ProtoReflect.Descriptor instead.
+func (*EndReason) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{26}
+}
+
+func (x *EndReason) GetKind() EndKind {
+	if x != nil {
+		return x.Kind
+	}
+	return EndKind_END_KIND_UNSPECIFIED
+}
+
+func (x *EndReason) GetNodeId() string {
+	if x != nil {
+		return x.NodeId
+	}
+	return ""
+}
+
+func (x *EndReason) GetRank() int32 {
+	if x != nil {
+		return x.Rank
+	}
+	return 0
+}
+
+func (x *EndReason) GetUser() string {
+	if x != nil {
+		return x.User
+	}
+	return ""
+}
+
 // FoundImage is the container image that a role's image name resolved to on a node. The same tag
 // can resolve to a different image later or on another node.
 type FoundImage struct {
@@ -4277,7 +4477,7 @@ type FoundImage struct {
 
 func (x *FoundImage) Reset() {
 	*x = FoundImage{}
-	mi := &file_llmos_v1_types_proto_msgTypes[26]
+	mi := &file_llmos_v1_types_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4289,7 +4489,7 @@ func (x *FoundImage) String() string {
 func (*FoundImage) ProtoMessage() {}
 
 func (x *FoundImage) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[26]
+	mi := &file_llmos_v1_types_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4302,7 +4502,7 @@ func (x *FoundImage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FoundImage.ProtoReflect.Descriptor instead.
 func (*FoundImage) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{26}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *FoundImage) GetId() string {
@@ -4367,7 +4567,7 @@ type Task struct {
 
 func (x *Task) Reset() {
 	*x = Task{}
-	mi := &file_llmos_v1_types_proto_msgTypes[27]
+	mi := &file_llmos_v1_types_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4379,7 +4579,7 @@ func (x *Task) String() string {
 func (*Task) ProtoMessage() {}
 
 func (x *Task) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[27]
+	mi := &file_llmos_v1_types_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4392,7 +4592,7 @@ func (x *Task) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Task.ProtoReflect.Descriptor instead.
 func (*Task) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{27}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *Task) GetId() string {
@@ -4575,7 +4775,7 @@ type Device struct {
 
 func (x *Device) Reset() {
 	*x = Device{}
-	mi := &file_llmos_v1_types_proto_msgTypes[28]
+	mi := &file_llmos_v1_types_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4587,7 +4787,7 @@ func (x *Device) String() string {
 func (*Device) ProtoMessage() {}
 
 func (x *Device) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[28]
+	mi := &file_llmos_v1_types_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4600,7 +4800,7 @@ func (x *Device) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Device.ProtoReflect.Descriptor instead.
 func (*Device) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{28}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Device) GetId() string {
@@ -4821,7 +5021,7 @@ type Node struct {
 
 func (x *Node) Reset() {
 	*x = Node{}
-	mi := &file_llmos_v1_types_proto_msgTypes[29]
+	mi := &file_llmos_v1_types_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4833,7 +5033,7 @@ func (x *Node) String() string {
 func (*Node) ProtoMessage() {}
 
 func (x *Node) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[29]
+	mi := &file_llmos_v1_types_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4846,7 +5046,7 @@ func (x *Node) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Node.ProtoReflect.Descriptor instead.
 func (*Node) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{29}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *Node) GetId() string {
@@ -5196,7 +5396,7 @@ type NodeSandbox struct {
 
 func (x *NodeSandbox) Reset() {
 	*x = NodeSandbox{}
-	mi := &file_llmos_v1_types_proto_msgTypes[30]
+	mi := &file_llmos_v1_types_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5208,7 +5408,7 @@ func (x *NodeSandbox) String() string {
 func (*NodeSandbox) ProtoMessage() {}
 
 func (x *NodeSandbox) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[30]
+	mi := &file_llmos_v1_types_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5221,7 +5421,7 @@ func (x *NodeSandbox) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeSandbox.ProtoReflect.Descriptor instead.
 func (*NodeSandbox) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{30}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *NodeSandbox) GetFiles() bool {
@@ -5291,7 +5491,7 @@ type Departure struct {
 
 func (x *Departure) Reset() {
 	*x = Departure{}
-	mi := &file_llmos_v1_types_proto_msgTypes[31]
+	mi := &file_llmos_v1_types_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5303,7 +5503,7 @@ func (x *Departure) String() string {
 func (*Departure) ProtoMessage() {}
 
 func (x *Departure) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[31]
+	mi := &file_llmos_v1_types_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5316,7 +5516,7 @@ func (x *Departure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Departure.ProtoReflect.Descriptor instead.
 func (*Departure) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{31}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *Departure) GetDeadlineMs() int64 {
@@ -5346,7 +5546,7 @@ type Stray struct {
 
 func (x *Stray) Reset() {
 	*x = Stray{}
-	mi := &file_llmos_v1_types_proto_msgTypes[32]
+	mi := &file_llmos_v1_types_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5358,7 +5558,7 @@ func (x *Stray) String() string {
 func (*Stray) ProtoMessage() {}
 
 func (x *Stray) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[32]
+	mi := &file_llmos_v1_types_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5371,7 +5571,7 @@ func (x *Stray) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Stray.ProtoReflect.Descriptor instead.
 func (*Stray) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{32}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *Stray) GetTaskId() string {
@@ -5402,7 +5602,7 @@ type HostFolder struct {
 
 func (x *HostFolder) Reset() {
 	*x = HostFolder{}
-	mi := &file_llmos_v1_types_proto_msgTypes[33]
+	mi := &file_llmos_v1_types_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5414,7 +5614,7 @@ func (x *HostFolder) String() string {
 func (*HostFolder) ProtoMessage() {}
 
 func (x *HostFolder) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[33]
+	mi := &file_llmos_v1_types_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5427,7 +5627,7 @@ func (x *HostFolder) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostFolder.ProtoReflect.Descriptor instead.
 func (*HostFolder) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{33}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *HostFolder) GetPath() string {
@@ -5471,7 +5671,7 @@ type ContainerEngine struct {
 
 func (x *ContainerEngine) Reset() {
 	*x = ContainerEngine{}
-	mi := &file_llmos_v1_types_proto_msgTypes[34]
+	mi := &file_llmos_v1_types_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5483,7 +5683,7 @@ func (x *ContainerEngine) String() string {
 func (*ContainerEngine) ProtoMessage() {}
 
 func (x *ContainerEngine) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[34]
+	mi := &file_llmos_v1_types_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5496,7 +5696,7 @@ func (x *ContainerEngine) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContainerEngine.ProtoReflect.Descriptor instead.
 func (*ContainerEngine) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{34}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *ContainerEngine) GetKind() string {
@@ -5561,7 +5761,7 @@ type NetworkInterface struct {
 
 func (x *NetworkInterface) Reset() {
 	*x = NetworkInterface{}
-	mi := &file_llmos_v1_types_proto_msgTypes[35]
+	mi := &file_llmos_v1_types_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5573,7 +5773,7 @@ func (x *NetworkInterface) String() string {
 func (*NetworkInterface) ProtoMessage() {}
 
 func (x *NetworkInterface) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[35]
+	mi := &file_llmos_v1_types_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5586,7 +5786,7 @@ func (x *NetworkInterface) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NetworkInterface.ProtoReflect.Descriptor instead.
 func (*NetworkInterface) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{35}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *NetworkInterface) GetName() string {
@@ -5630,7 +5830,7 @@ type HugePages struct {
 
 func (x *HugePages) Reset() {
 	*x = HugePages{}
-	mi := &file_llmos_v1_types_proto_msgTypes[36]
+	mi := &file_llmos_v1_types_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5642,7 +5842,7 @@ func (x *HugePages) String() string {
 func (*HugePages) ProtoMessage() {}
 
 func (x *HugePages) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[36]
+	mi := &file_llmos_v1_types_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5655,7 +5855,7 @@ func (x *HugePages) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HugePages.ProtoReflect.Descriptor instead.
 func (*HugePages) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{36}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *HugePages) GetPageBytes() int64 {
@@ -5688,7 +5888,7 @@ type Drain struct {
 
 func (x *Drain) Reset() {
 	*x = Drain{}
-	mi := &file_llmos_v1_types_proto_msgTypes[37]
+	mi := &file_llmos_v1_types_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5700,7 +5900,7 @@ func (x *Drain) String() string {
 func (*Drain) ProtoMessage() {}
 
 func (x *Drain) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[37]
+	mi := &file_llmos_v1_types_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5713,7 +5913,7 @@ func (x *Drain) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Drain.ProtoReflect.Descriptor instead.
 func (*Drain) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{37}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *Drain) GetSinceMs() int64 {
@@ -5766,7 +5966,7 @@ type DeviceAccount struct {
 
 func (x *DeviceAccount) Reset() {
 	*x = DeviceAccount{}
-	mi := &file_llmos_v1_types_proto_msgTypes[38]
+	mi := &file_llmos_v1_types_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5778,7 +5978,7 @@ func (x *DeviceAccount) String() string {
 func (*DeviceAccount) ProtoMessage() {}
 
 func (x *DeviceAccount) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[38]
+	mi := &file_llmos_v1_types_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5791,7 +5991,7 @@ func (x *DeviceAccount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeviceAccount.ProtoReflect.Descriptor instead.
 func (*DeviceAccount) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{38}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *DeviceAccount) GetDeviceId() string {
@@ -5861,7 +6061,7 @@ type NodeAccount struct {
 
 func (x *NodeAccount) Reset() {
 	*x = NodeAccount{}
-	mi := &file_llmos_v1_types_proto_msgTypes[39]
+	mi := &file_llmos_v1_types_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5873,7 +6073,7 @@ func (x *NodeAccount) String() string {
 func (*NodeAccount) ProtoMessage() {}
 
 func (x *NodeAccount) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[39]
+	mi := &file_llmos_v1_types_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5886,7 +6086,7 @@ func (x *NodeAccount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeAccount.ProtoReflect.Descriptor instead.
 func (*NodeAccount) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{39}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *NodeAccount) GetNodeId() string {
@@ -5992,7 +6192,7 @@ type DeviceGrant struct {
 
 func (x *DeviceGrant) Reset() {
 	*x = DeviceGrant{}
-	mi := &file_llmos_v1_types_proto_msgTypes[40]
+	mi := &file_llmos_v1_types_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6004,7 +6204,7 @@ func (x *DeviceGrant) String() string {
 func (*DeviceGrant) ProtoMessage() {}
 
 func (x *DeviceGrant) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[40]
+	mi := &file_llmos_v1_types_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6017,7 +6217,7 @@ func (x *DeviceGrant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeviceGrant.ProtoReflect.Descriptor instead.
 func (*DeviceGrant) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{40}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *DeviceGrant) GetDeviceId() string {
@@ -6066,7 +6266,7 @@ type Allocation struct {
 
 func (x *Allocation) Reset() {
 	*x = Allocation{}
-	mi := &file_llmos_v1_types_proto_msgTypes[41]
+	mi := &file_llmos_v1_types_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6078,7 +6278,7 @@ func (x *Allocation) String() string {
 func (*Allocation) ProtoMessage() {}
 
 func (x *Allocation) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[41]
+	mi := &file_llmos_v1_types_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6091,7 +6291,7 @@ func (x *Allocation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Allocation.ProtoReflect.Descriptor instead.
 func (*Allocation) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{41}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *Allocation) GetTaskId() string {
@@ -6222,7 +6422,7 @@ type Queue struct {
 
 func (x *Queue) Reset() {
 	*x = Queue{}
-	mi := &file_llmos_v1_types_proto_msgTypes[42]
+	mi := &file_llmos_v1_types_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6234,7 +6434,7 @@ func (x *Queue) String() string {
 func (*Queue) ProtoMessage() {}
 
 func (x *Queue) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[42]
+	mi := &file_llmos_v1_types_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6247,7 +6447,7 @@ func (x *Queue) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Queue.ProtoReflect.Descriptor instead.
 func (*Queue) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{42}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *Queue) GetName() string {
@@ -6389,7 +6589,7 @@ type LogBounds struct {
 
 func (x *LogBounds) Reset() {
 	*x = LogBounds{}
-	mi := &file_llmos_v1_types_proto_msgTypes[43]
+	mi := &file_llmos_v1_types_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6401,7 +6601,7 @@ func (x *LogBounds) String() string {
 func (*LogBounds) ProtoMessage() {}
 
 func (x *LogBounds) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[43]
+	mi := &file_llmos_v1_types_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6414,7 +6614,7 @@ func (x *LogBounds) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogBounds.ProtoReflect.Descriptor instead.
 func (*LogBounds) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{43}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *LogBounds) GetKeepMs() int64 {
@@ -6449,7 +6649,7 @@ type QuotaLimit struct {
 
 func (x *QuotaLimit) Reset() {
 	*x = QuotaLimit{}
-	mi := &file_llmos_v1_types_proto_msgTypes[44]
+	mi := &file_llmos_v1_types_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6461,7 +6661,7 @@ func (x *QuotaLimit) String() string {
 func (*QuotaLimit) ProtoMessage() {}
 
 func (x *QuotaLimit) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[44]
+	mi := &file_llmos_v1_types_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6474,7 +6674,7 @@ func (x *QuotaLimit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuotaLimit.ProtoReflect.Descriptor instead.
 func (*QuotaLimit) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{44}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *QuotaLimit) GetResource() string {
@@ -6524,7 +6724,7 @@ type UsageDay struct {
 
 func (x *UsageDay) Reset() {
 	*x = UsageDay{}
-	mi := &file_llmos_v1_types_proto_msgTypes[45]
+	mi := &file_llmos_v1_types_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6536,7 +6736,7 @@ func (x *UsageDay) String() string {
 func (*UsageDay) ProtoMessage() {}
 
 func (x *UsageDay) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[45]
+	mi := &file_llmos_v1_types_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6549,7 +6749,7 @@ func (x *UsageDay) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UsageDay.ProtoReflect.Descriptor instead.
 func (*UsageDay) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{45}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *UsageDay) GetQueue() string {
@@ -6641,7 +6841,7 @@ type Reservation struct {
 
 func (x *Reservation) Reset() {
 	*x = Reservation{}
-	mi := &file_llmos_v1_types_proto_msgTypes[46]
+	mi := &file_llmos_v1_types_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6653,7 +6853,7 @@ func (x *Reservation) String() string {
 func (*Reservation) ProtoMessage() {}
 
 func (x *Reservation) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[46]
+	mi := &file_llmos_v1_types_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6666,7 +6866,7 @@ func (x *Reservation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reservation.ProtoReflect.Descriptor instead.
 func (*Reservation) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{46}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *Reservation) GetName() string {
@@ -6800,7 +7000,7 @@ type SchedulerConfig struct {
 
 func (x *SchedulerConfig) Reset() {
 	*x = SchedulerConfig{}
-	mi := &file_llmos_v1_types_proto_msgTypes[47]
+	mi := &file_llmos_v1_types_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6812,7 +7012,7 @@ func (x *SchedulerConfig) String() string {
 func (*SchedulerConfig) ProtoMessage() {}
 
 func (x *SchedulerConfig) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[47]
+	mi := &file_llmos_v1_types_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6825,7 +7025,7 @@ func (x *SchedulerConfig) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SchedulerConfig.ProtoReflect.Descriptor instead.
 func (*SchedulerConfig) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{47}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *SchedulerConfig) GetOrder() string {
@@ -6962,7 +7162,7 @@ type JoinToken struct {
 
 func (x *JoinToken) Reset() {
 	*x = JoinToken{}
-	mi := &file_llmos_v1_types_proto_msgTypes[48]
+	mi := &file_llmos_v1_types_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6974,7 +7174,7 @@ func (x *JoinToken) String() string {
 func (*JoinToken) ProtoMessage() {}
 
 func (x *JoinToken) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[48]
+	mi := &file_llmos_v1_types_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6987,7 +7187,7 @@ func (x *JoinToken) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinToken.ProtoReflect.Descriptor instead.
 func (*JoinToken) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{48}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *JoinToken) GetId() string {
@@ -7095,7 +7295,7 @@ type NodePresets struct {
 
 func (x *NodePresets) Reset() {
 	*x = NodePresets{}
-	mi := &file_llmos_v1_types_proto_msgTypes[49]
+	mi := &file_llmos_v1_types_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7107,7 +7307,7 @@ func (x *NodePresets) String() string {
 func (*NodePresets) ProtoMessage() {}
 
 func (x *NodePresets) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[49]
+	mi := &file_llmos_v1_types_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7120,7 +7320,7 @@ func (x *NodePresets) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodePresets.ProtoReflect.Descriptor instead.
 func (*NodePresets) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{49}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *NodePresets) GetLabels() map[string]string {
@@ -7158,7 +7358,7 @@ type Enrollment struct {
 
 func (x *Enrollment) Reset() {
 	*x = Enrollment{}
-	mi := &file_llmos_v1_types_proto_msgTypes[50]
+	mi := &file_llmos_v1_types_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7170,7 +7370,7 @@ func (x *Enrollment) String() string {
 func (*Enrollment) ProtoMessage() {}
 
 func (x *Enrollment) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[50]
+	mi := &file_llmos_v1_types_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7183,7 +7383,7 @@ func (x *Enrollment) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Enrollment.ProtoReflect.Descriptor instead.
 func (*Enrollment) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{50}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *Enrollment) GetNodeId() string {
@@ -7252,7 +7452,7 @@ type Event struct {
 
 func (x *Event) Reset() {
 	*x = Event{}
-	mi := &file_llmos_v1_types_proto_msgTypes[51]
+	mi := &file_llmos_v1_types_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7264,7 +7464,7 @@ func (x *Event) String() string {
 func (*Event) ProtoMessage() {}
 
 func (x *Event) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[51]
+	mi := &file_llmos_v1_types_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7277,7 +7477,7 @@ func (x *Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Event.ProtoReflect.Descriptor instead.
 func (*Event) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{51}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *Event) GetIndex() uint64 {
@@ -7379,7 +7579,7 @@ type ClusterMeta struct {
 
 func (x *ClusterMeta) Reset() {
 	*x = ClusterMeta{}
-	mi := &file_llmos_v1_types_proto_msgTypes[52]
+	mi := &file_llmos_v1_types_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7391,7 +7591,7 @@ func (x *ClusterMeta) String() string {
 func (*ClusterMeta) ProtoMessage() {}
 
 func (x *ClusterMeta) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[52]
+	mi := &file_llmos_v1_types_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7404,7 +7604,7 @@ func (x *ClusterMeta) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterMeta.ProtoReflect.Descriptor instead.
 func (*ClusterMeta) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{52}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *ClusterMeta) GetClusterId() string {
@@ -7550,7 +7750,7 @@ type RequestRecord struct {
 
 func (x *RequestRecord) Reset() {
 	*x = RequestRecord{}
-	mi := &file_llmos_v1_types_proto_msgTypes[53]
+	mi := &file_llmos_v1_types_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7562,7 +7762,7 @@ func (x *RequestRecord) String() string {
 func (*RequestRecord) ProtoMessage() {}
 
 func (x *RequestRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[53]
+	mi := &file_llmos_v1_types_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7575,7 +7775,7 @@ func (x *RequestRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RequestRecord.ProtoReflect.Descriptor instead.
 func (*RequestRecord) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{53}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *RequestRecord) GetRequestId() string {
@@ -7652,7 +7852,7 @@ type Progress struct {
 
 func (x *Progress) Reset() {
 	*x = Progress{}
-	mi := &file_llmos_v1_types_proto_msgTypes[54]
+	mi := &file_llmos_v1_types_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7664,7 +7864,7 @@ func (x *Progress) String() string {
 func (*Progress) ProtoMessage() {}
 
 func (x *Progress) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[54]
+	mi := &file_llmos_v1_types_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7677,7 +7877,7 @@ func (x *Progress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Progress.ProtoReflect.Descriptor instead.
 func (*Progress) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{54}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *Progress) GetTaskId() string {
@@ -7774,7 +7974,7 @@ type Sample struct {
 
 func (x *Sample) Reset() {
 	*x = Sample{}
-	mi := &file_llmos_v1_types_proto_msgTypes[55]
+	mi := &file_llmos_v1_types_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7786,7 +7986,7 @@ func (x *Sample) String() string {
 func (*Sample) ProtoMessage() {}
 
 func (x *Sample) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[55]
+	mi := &file_llmos_v1_types_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7799,7 +7999,7 @@ func (x *Sample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Sample.ProtoReflect.Descriptor instead.
 func (*Sample) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{55}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *Sample) GetTimeMs() int64 {
@@ -7890,7 +8090,7 @@ type Rate struct {
 
 func (x *Rate) Reset() {
 	*x = Rate{}
-	mi := &file_llmos_v1_types_proto_msgTypes[56]
+	mi := &file_llmos_v1_types_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7902,7 +8102,7 @@ func (x *Rate) String() string {
 func (*Rate) ProtoMessage() {}
 
 func (x *Rate) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[56]
+	mi := &file_llmos_v1_types_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7915,7 +8115,7 @@ func (x *Rate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Rate.ProtoReflect.Descriptor instead.
 func (*Rate) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{56}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *Rate) GetInBytesPerS() int64 {
@@ -7951,7 +8151,7 @@ type NodeSample struct {
 
 func (x *NodeSample) Reset() {
 	*x = NodeSample{}
-	mi := &file_llmos_v1_types_proto_msgTypes[57]
+	mi := &file_llmos_v1_types_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7963,7 +8163,7 @@ func (x *NodeSample) String() string {
 func (*NodeSample) ProtoMessage() {}
 
 func (x *NodeSample) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[57]
+	mi := &file_llmos_v1_types_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7976,7 +8176,7 @@ func (x *NodeSample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeSample.ProtoReflect.Descriptor instead.
 func (*NodeSample) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{57}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *NodeSample) GetTimeMs() int64 {
@@ -8042,7 +8242,7 @@ type LinkSample struct {
 
 func (x *LinkSample) Reset() {
 	*x = LinkSample{}
-	mi := &file_llmos_v1_types_proto_msgTypes[58]
+	mi := &file_llmos_v1_types_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8054,7 +8254,7 @@ func (x *LinkSample) String() string {
 func (*LinkSample) ProtoMessage() {}
 
 func (x *LinkSample) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[58]
+	mi := &file_llmos_v1_types_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8067,7 +8267,7 @@ func (x *LinkSample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LinkSample.ProtoReflect.Descriptor instead.
 func (*LinkSample) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{58}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *LinkSample) GetNodeId() string {
@@ -8110,7 +8310,7 @@ type InterfaceSample struct {
 
 func (x *InterfaceSample) Reset() {
 	*x = InterfaceSample{}
-	mi := &file_llmos_v1_types_proto_msgTypes[59]
+	mi := &file_llmos_v1_types_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8122,7 +8322,7 @@ func (x *InterfaceSample) String() string {
 func (*InterfaceSample) ProtoMessage() {}
 
 func (x *InterfaceSample) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[59]
+	mi := &file_llmos_v1_types_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8135,7 +8335,7 @@ func (x *InterfaceSample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InterfaceSample.ProtoReflect.Descriptor instead.
 func (*InterfaceSample) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{59}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *InterfaceSample) GetName() string {
@@ -8177,7 +8377,7 @@ type DeviceSample struct {
 
 func (x *DeviceSample) Reset() {
 	*x = DeviceSample{}
-	mi := &file_llmos_v1_types_proto_msgTypes[60]
+	mi := &file_llmos_v1_types_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8189,7 +8389,7 @@ func (x *DeviceSample) String() string {
 func (*DeviceSample) ProtoMessage() {}
 
 func (x *DeviceSample) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[60]
+	mi := &file_llmos_v1_types_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8202,7 +8402,7 @@ func (x *DeviceSample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeviceSample.ProtoReflect.Descriptor instead.
 func (*DeviceSample) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{60}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *DeviceSample) GetDeviceId() string {
@@ -8272,7 +8472,7 @@ type XIDActions struct {
 
 func (x *XIDActions) Reset() {
 	*x = XIDActions{}
-	mi := &file_llmos_v1_types_proto_msgTypes[61]
+	mi := &file_llmos_v1_types_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8284,7 +8484,7 @@ func (x *XIDActions) String() string {
 func (*XIDActions) ProtoMessage() {}
 
 func (x *XIDActions) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[61]
+	mi := &file_llmos_v1_types_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8297,7 +8497,7 @@ func (x *XIDActions) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use XIDActions.ProtoReflect.Descriptor instead.
 func (*XIDActions) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{61}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *XIDActions) GetXids() []*XIDAction {
@@ -8328,7 +8528,7 @@ type XIDAction struct {
 
 func (x *XIDAction) Reset() {
 	*x = XIDAction{}
-	mi := &file_llmos_v1_types_proto_msgTypes[62]
+	mi := &file_llmos_v1_types_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8340,7 +8540,7 @@ func (x *XIDAction) String() string {
 func (*XIDAction) ProtoMessage() {}
 
 func (x *XIDAction) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[62]
+	mi := &file_llmos_v1_types_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8353,7 +8553,7 @@ func (x *XIDAction) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use XIDAction.ProtoReflect.Descriptor instead.
 func (*XIDAction) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{62}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *XIDAction) GetCode() uint32 {
@@ -8544,7 +8744,7 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x04numa\x18\t \x01(\bR\x04numa\x12\x1d\n" +
 	"\n" +
 	"disk_bytes\x18\x1e \x01(\x03R\tdiskBytes\x12\x12\n" +
-	"\x04pids\x18\x1f \x01(\x05R\x04pids\"\xc5\f\n" +
+	"\x04pids\x18\x1f \x01(\x05R\x04pids\"\x80\r\n" +
 	"\x03Job\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12%\n" +
 	"\x04spec\x18\x02 \x01(\v2\x11.llmos.v1.JobSpecR\x04spec\x12(\n" +
@@ -8600,7 +8800,10 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\askipped\x18\xac\a \x01(\bB\x04\xc0\xf3\x18\aR\askipped\x12,\n" +
 	"\x0ecopies_skipped\x18\xad\a \x01(\x05B\x04\xc0\xf3\x18\aR\rcopiesSkipped\x125\n" +
 	"\x05store\x18\xd4\a \x01(\v2\x18.llmos.v1.JobStoreStatusB\x04\xc0\xf3\x18\aR\x05store\x12,\n" +
-	"\x0eearlier_epochs\x18\xde\a \x03(\x04B\x04\xc0\xf3\x18\aR\rearlierEpochs\"\xbc\x02\n" +
+	"\x0eearlier_epochs\x18\xde\a \x03(\x04B\x04\xc0\xf3\x18\aR\rearlierEpochs\x129\n" +
+	"\n" +
+	"end_reason\x18\xf8\n" +
+	" \x01(\v2\x13.llmos.v1.EndReasonB\x04\xc0\xf3\x18\bR\tendReason\"\xbc\x02\n" +
 	"\tJobChange\x12 \n" +
 	"\bpriority\x18\xd8\x04 \x01(\x05H\x00R\bpriority\x88\x01\x01\x12\x1a\n" +
 	"\x05queue\x18\xd9\x04 \x01(\tH\x01R\x05queue\x88\x01\x01\x12(\n" +
@@ -8616,7 +8819,7 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\f_deadline_msB\a\n" +
 	"\x05_held\";\n" +
 	"\fDependencies\x12+\n" +
-	"\x05after\x18\xd8\x04 \x03(\v2\x14.llmos.v1.DependencyR\x05after\"\xdd\x03\n" +
+	"\x05after\x18\xd8\x04 \x03(\v2\x14.llmos.v1.DependencyR\x05after\"\x83\x04\n" +
 	"\rServiceStatus\x12\x1a\n" +
 	"\breplicas\x18\x01 \x01(\x05R\breplicas\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\x12-\n" +
@@ -8629,7 +8832,10 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x0ffailed_revision\x18\t \x01(\x04R\x0efailedRevision\x12;\n" +
 	"\tconflicts\x18\xa2\a \x03(\v2\x16.llmos.v1.NameConflictB\x04\xc0\xf3\x18\aR\tconflicts\x12A\n" +
 	"\radapter_names\x18\x94\n" +
-	" \x03(\v2\x15.llmos.v1.AdapterNameB\x04\xc0\xf3\x18\bR\fadapterNames\"\xac\x06\n" +
+	" \x03(\v2\x15.llmos.v1.AdapterNameB\x04\xc0\xf3\x18\bR\fadapterNames\x12$\n" +
+	"\n" +
+	"yielded_to\x18\xf8\n" +
+	" \x01(\tB\x04\xc0\xf3\x18\bR\tyieldedTo\"\xac\x06\n" +
 	"\n" +
 	"Checkpoint\x12\x15\n" +
 	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12\x14\n" +
@@ -8683,7 +8889,7 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\adevices\x18\x04 \x03(\v2\x15.llmos.v1.DeviceGrantR\adevices\x12\x1d\n" +
 	"\n" +
 	"disk_bytes\x18\x05 \x01(\x03R\tdiskBytes\x12\x1b\n" +
-	"\x05place\x18\xbe\x06 \x01(\x05B\x04\xc0\xf3\x18\x06R\x05place\"\xa2\x05\n" +
+	"\x05place\x18\xbe\x06 \x01(\x05B\x04\xc0\xf3\x18\x06R\x05place\"\xdd\x05\n" +
 	"\aAttempt\x12\x15\n" +
 	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12,\n" +
@@ -8709,7 +8915,15 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"running_ms\x18\x11 \x01(\x03R\trunningMs\x12-\n" +
 	"\x06resume\x18\x12 \x01(\v2\x15.llmos.v1.ResumePointR\x06resume\x12\"\n" +
 	"\tblameless\x18d \x01(\bB\x04\xc0\xf3\x18\x06R\tblameless\x120\n" +
-	"\x10checkpoint_trees\x18\xcc\b \x01(\bB\x04\xc0\xf3\x18\bR\x0fcheckpointTrees\"f\n" +
+	"\x10checkpoint_trees\x18\xcc\b \x01(\bB\x04\xc0\xf3\x18\bR\x0fcheckpointTrees\x129\n" +
+	"\n" +
+	"end_reason\x18\xf8\n" +
+	" \x01(\v2\x13.llmos.v1.EndReasonB\x04\xc0\xf3\x18\bR\tendReason\"s\n" +
+	"\tEndReason\x12%\n" +
+	"\x04kind\x18\x01 \x01(\x0e2\x11.llmos.v1.EndKindR\x04kind\x12\x17\n" +
+	"\anode_id\x18\x02 \x01(\tR\x06nodeId\x12\x12\n" +
+	"\x04rank\x18\x03 \x01(\x05R\x04rank\x12\x12\n" +
+	"\x04user\x18\x04 \x01(\tR\x04user\"f\n" +
 	"\n" +
 	"FoundImage\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1c\n" +
@@ -9219,7 +9433,27 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x19ATTEMPT_STATE_UNSPECIFIED\x10\x00\x12\x16\n" +
 	"\x12ATTEMPT_STATE_LIVE\x10\x01\x12\x18\n" +
 	"\x14ATTEMPT_STATE_ENDING\x10\x02\x12\x17\n" +
-	"\x13ATTEMPT_STATE_ENDED\x10\x03*\xfb\x01\n" +
+	"\x13ATTEMPT_STATE_ENDED\x10\x03*\xe1\x03\n" +
+	"\aEndKind\x12\x18\n" +
+	"\x14END_KIND_UNSPECIFIED\x10\x00\x12\x1b\n" +
+	"\x17END_KIND_PROGRAM_FAILED\x10\x01\x12\x18\n" +
+	"\x14END_KIND_TASK_FAILED\x10\x02\x12\x1a\n" +
+	"\x16END_KIND_OUT_OF_MEMORY\x10\x03\x12\x19\n" +
+	"\x15END_KIND_START_FAILED\x10\x04\x12\x18\n" +
+	"\x14END_KIND_NODE_FAILED\x10\x05\x12\"\n" +
+	"\x1eEND_KIND_INFRASTRUCTURE_FAILED\x10\x06\x12\x16\n" +
+	"\x12END_KIND_PREEMPTED\x10\a\x12\x14\n" +
+	"\x10END_KIND_RESIZED\x10\b\x12\x14\n" +
+	"\x10END_KIND_DRAINED\x10\t\x12!\n" +
+	"\x1dEND_KIND_EXHAUSTION_PREDICTED\x10\n" +
+	"\x12\x11\n" +
+	"\rEND_KIND_HUNG\x10\v\x12\x11\n" +
+	"\rEND_KIND_SLOW\x10\f\x12\x14\n" +
+	"\x10END_KIND_STOPPED\x10\r\x12\x17\n" +
+	"\x13END_KIND_TIME_LIMIT\x10\x0e\x12\x17\n" +
+	"\x13END_KIND_NOT_NEEDED\x10\x0f\x12\x1d\n" +
+	"\x19END_KIND_DEPENDENCY_UNMET\x10\x10\x12\x1c\n" +
+	"\x18END_KIND_ELEMENTS_FAILED\x10\x11*\xfb\x01\n" +
 	"\fEvictionKind\x12\x1d\n" +
 	"\x19EVICTION_KIND_UNSPECIFIED\x10\x00\x12\x1a\n" +
 	"\x16EVICTION_KIND_PRIORITY\x10\x01\x12\x19\n" +
@@ -9282,8 +9516,8 @@ func file_llmos_v1_types_proto_rawDescGZIP() []byte {
 	return file_llmos_v1_types_proto_rawDescData
 }
 
-var file_llmos_v1_types_proto_enumTypes = make([]protoimpl.EnumInfo, 20)
-var file_llmos_v1_types_proto_msgTypes = make([]protoimpl.MessageInfo, 68)
+var file_llmos_v1_types_proto_enumTypes = make([]protoimpl.EnumInfo, 21)
+var file_llmos_v1_types_proto_msgTypes = make([]protoimpl.MessageInfo, 69)
 var file_llmos_v1_types_proto_goTypes = []any{
 	(ErrorKind)(0),             // 0: llmos.v1.ErrorKind
 	(JobKind)(0),               // 1: llmos.v1.JobKind
@@ -9297,196 +9531,201 @@ var file_llmos_v1_types_proto_goTypes = []any{
 	(JobState)(0),              // 9: llmos.v1.JobState
 	(ClaimKind)(0),             // 10: llmos.v1.ClaimKind
 	(AttemptState)(0),          // 11: llmos.v1.AttemptState
-	(EvictionKind)(0),          // 12: llmos.v1.EvictionKind
-	(TaskState)(0),             // 13: llmos.v1.TaskState
-	(TaskDesired)(0),           // 14: llmos.v1.TaskDesired
-	(DeviceHealth)(0),          // 15: llmos.v1.DeviceHealth
-	(NodeState)(0),             // 16: llmos.v1.NodeState
-	(NetworkReach)(0),          // 17: llmos.v1.NetworkReach
-	(ReservationKind)(0),       // 18: llmos.v1.ReservationKind
-	(MemberRole)(0),            // 19: llmos.v1.MemberRole
-	(*Fault)(nil),              // 20: llmos.v1.Fault
-	(*JobSpec)(nil),            // 21: llmos.v1.JobSpec
-	(*Standby)(nil),            // 22: llmos.v1.Standby
-	(*CheckpointSpec)(nil),     // 23: llmos.v1.CheckpointSpec
-	(*ResumeSpec)(nil),         // 24: llmos.v1.ResumeSpec
-	(*Dependency)(nil),         // 25: llmos.v1.Dependency
-	(*ArraySpec)(nil),          // 26: llmos.v1.ArraySpec
-	(*CronSpec)(nil),           // 27: llmos.v1.CronSpec
-	(*PlacementSpec)(nil),      // 28: llmos.v1.PlacementSpec
-	(*Expr)(nil),               // 29: llmos.v1.Expr
-	(*ExprList)(nil),           // 30: llmos.v1.ExprList
-	(*ExprMatch)(nil),          // 31: llmos.v1.ExprMatch
-	(*RoleSpec)(nil),           // 32: llmos.v1.RoleSpec
-	(*SecretUse)(nil),          // 33: llmos.v1.SecretUse
-	(*MountSpec)(nil),          // 34: llmos.v1.MountSpec
-	(*Resources)(nil),          // 35: llmos.v1.Resources
-	(*Job)(nil),                // 36: llmos.v1.Job
-	(*JobChange)(nil),          // 37: llmos.v1.JobChange
-	(*Dependencies)(nil),       // 38: llmos.v1.Dependencies
-	(*ServiceStatus)(nil),      // 39: llmos.v1.ServiceStatus
-	(*Checkpoint)(nil),         // 40: llmos.v1.Checkpoint
-	(*ResumePoint)(nil),        // 41: llmos.v1.ResumePoint
-	(*AvoidedNode)(nil),        // 42: llmos.v1.AvoidedNode
-	(*Claim)(nil),              // 43: llmos.v1.Claim
-	(*ClaimSlot)(nil),          // 44: llmos.v1.ClaimSlot
-	(*Attempt)(nil),            // 45: llmos.v1.Attempt
-	(*FoundImage)(nil),         // 46: llmos.v1.FoundImage
-	(*Task)(nil),               // 47: llmos.v1.Task
-	(*Device)(nil),             // 48: llmos.v1.Device
-	(*Node)(nil),               // 49: llmos.v1.Node
-	(*NodeSandbox)(nil),        // 50: llmos.v1.NodeSandbox
-	(*Departure)(nil),          // 51: llmos.v1.Departure
-	(*Stray)(nil),              // 52: llmos.v1.Stray
-	(*HostFolder)(nil),         // 53: llmos.v1.HostFolder
-	(*ContainerEngine)(nil),    // 54: llmos.v1.ContainerEngine
-	(*NetworkInterface)(nil),   // 55: llmos.v1.NetworkInterface
-	(*HugePages)(nil),          // 56: llmos.v1.HugePages
-	(*Drain)(nil),              // 57: llmos.v1.Drain
-	(*DeviceAccount)(nil),      // 58: llmos.v1.DeviceAccount
-	(*NodeAccount)(nil),        // 59: llmos.v1.NodeAccount
-	(*DeviceGrant)(nil),        // 60: llmos.v1.DeviceGrant
-	(*Allocation)(nil),         // 61: llmos.v1.Allocation
-	(*Queue)(nil),              // 62: llmos.v1.Queue
-	(*LogBounds)(nil),          // 63: llmos.v1.LogBounds
-	(*QuotaLimit)(nil),         // 64: llmos.v1.QuotaLimit
-	(*UsageDay)(nil),           // 65: llmos.v1.UsageDay
-	(*Reservation)(nil),        // 66: llmos.v1.Reservation
-	(*SchedulerConfig)(nil),    // 67: llmos.v1.SchedulerConfig
-	(*JoinToken)(nil),          // 68: llmos.v1.JoinToken
-	(*NodePresets)(nil),        // 69: llmos.v1.NodePresets
-	(*Enrollment)(nil),         // 70: llmos.v1.Enrollment
-	(*Event)(nil),              // 71: llmos.v1.Event
-	(*ClusterMeta)(nil),        // 72: llmos.v1.ClusterMeta
-	(*RequestRecord)(nil),      // 73: llmos.v1.RequestRecord
-	(*Progress)(nil),           // 74: llmos.v1.Progress
-	(*Sample)(nil),             // 75: llmos.v1.Sample
-	(*Rate)(nil),               // 76: llmos.v1.Rate
-	(*NodeSample)(nil),         // 77: llmos.v1.NodeSample
-	(*LinkSample)(nil),         // 78: llmos.v1.LinkSample
-	(*InterfaceSample)(nil),    // 79: llmos.v1.InterfaceSample
-	(*DeviceSample)(nil),       // 80: llmos.v1.DeviceSample
-	(*XIDActions)(nil),         // 81: llmos.v1.XIDActions
-	(*XIDAction)(nil),          // 82: llmos.v1.XIDAction
-	nil,                        // 83: llmos.v1.JobSpec.LabelsEntry
-	nil,                        // 84: llmos.v1.RoleSpec.EnvEntry
-	nil,                        // 85: llmos.v1.Node.LabelsEntry
-	nil,                        // 86: llmos.v1.NodePresets.LabelsEntry
-	nil,                        // 87: llmos.v1.Progress.ValuesEntry
-	(*ServiceSpec)(nil),        // 88: llmos.v1.ServiceSpec
-	(*StoreResumeSpec)(nil),    // 89: llmos.v1.StoreResumeSpec
-	(*InputSpec)(nil),          // 90: llmos.v1.InputSpec
-	(*OutputSpec)(nil),         // 91: llmos.v1.OutputSpec
-	(*ReplicaStatus)(nil),      // 92: llmos.v1.ReplicaStatus
-	(*RightsLimit)(nil),        // 93: llmos.v1.RightsLimit
-	(*JobStoreStatus)(nil),     // 94: llmos.v1.JobStoreStatus
-	(RolloutState)(0),          // 95: llmos.v1.RolloutState
-	(*NameConflict)(nil),       // 96: llmos.v1.NameConflict
-	(*AdapterName)(nil),        // 97: llmos.v1.AdapterName
-	(*ArtifactProvenance)(nil), // 98: llmos.v1.ArtifactProvenance
-	(*CheckpointTree)(nil),     // 99: llmos.v1.CheckpointTree
-	(*RateLimit)(nil),          // 100: llmos.v1.RateLimit
-	(*KeyRing)(nil),            // 101: llmos.v1.KeyRing
-	(Doing)(0),                 // 102: llmos.v1.Doing
+	(EndKind)(0),               // 12: llmos.v1.EndKind
+	(EvictionKind)(0),          // 13: llmos.v1.EvictionKind
+	(TaskState)(0),             // 14: llmos.v1.TaskState
+	(TaskDesired)(0),           // 15: llmos.v1.TaskDesired
+	(DeviceHealth)(0),          // 16: llmos.v1.DeviceHealth
+	(NodeState)(0),             // 17: llmos.v1.NodeState
+	(NetworkReach)(0),          // 18: llmos.v1.NetworkReach
+	(ReservationKind)(0),       // 19: llmos.v1.ReservationKind
+	(MemberRole)(0),            // 20: llmos.v1.MemberRole
+	(*Fault)(nil),              // 21: llmos.v1.Fault
+	(*JobSpec)(nil),            // 22: llmos.v1.JobSpec
+	(*Standby)(nil),            // 23: llmos.v1.Standby
+	(*CheckpointSpec)(nil),     // 24: llmos.v1.CheckpointSpec
+	(*ResumeSpec)(nil),         // 25: llmos.v1.ResumeSpec
+	(*Dependency)(nil),         // 26: llmos.v1.Dependency
+	(*ArraySpec)(nil),          // 27: llmos.v1.ArraySpec
+	(*CronSpec)(nil),           // 28: llmos.v1.CronSpec
+	(*PlacementSpec)(nil),      // 29: llmos.v1.PlacementSpec
+	(*Expr)(nil),               // 30: llmos.v1.Expr
+	(*ExprList)(nil),           // 31: llmos.v1.ExprList
+	(*ExprMatch)(nil),          // 32: llmos.v1.ExprMatch
+	(*RoleSpec)(nil),           // 33: llmos.v1.RoleSpec
+	(*SecretUse)(nil),          // 34: llmos.v1.SecretUse
+	(*MountSpec)(nil),          // 35: llmos.v1.MountSpec
+	(*Resources)(nil),          // 36: llmos.v1.Resources
+	(*Job)(nil),                // 37: llmos.v1.Job
+	(*JobChange)(nil),          // 38: llmos.v1.JobChange
+	(*Dependencies)(nil),       // 39: llmos.v1.Dependencies
+	(*ServiceStatus)(nil),      // 40: llmos.v1.ServiceStatus
+	(*Checkpoint)(nil),         // 41: llmos.v1.Checkpoint
+	(*ResumePoint)(nil),        // 42: llmos.v1.ResumePoint
+	(*AvoidedNode)(nil),        // 43: llmos.v1.AvoidedNode
+	(*Claim)(nil),              // 44: llmos.v1.Claim
+	(*ClaimSlot)(nil),          // 45: llmos.v1.ClaimSlot
+	(*Attempt)(nil),            // 46: llmos.v1.Attempt
+	(*EndReason)(nil),          // 47: llmos.v1.EndReason
+	(*FoundImage)(nil),         // 48: llmos.v1.FoundImage
+	(*Task)(nil),               // 49: llmos.v1.Task
+	(*Device)(nil),             // 50: llmos.v1.Device
+	(*Node)(nil),               // 51: llmos.v1.Node
+	(*NodeSandbox)(nil),        // 52: llmos.v1.NodeSandbox
+	(*Departure)(nil),          // 53: llmos.v1.Departure
+	(*Stray)(nil),              // 54: llmos.v1.Stray
+	(*HostFolder)(nil),         // 55: llmos.v1.HostFolder
+	(*ContainerEngine)(nil),    // 56: llmos.v1.ContainerEngine
+	(*NetworkInterface)(nil),   // 57: llmos.v1.NetworkInterface
+	(*HugePages)(nil),          // 58: llmos.v1.HugePages
+	(*Drain)(nil),              // 59: llmos.v1.Drain
+	(*DeviceAccount)(nil),      // 60: llmos.v1.DeviceAccount
+	(*NodeAccount)(nil),        // 61: llmos.v1.NodeAccount
+	(*DeviceGrant)(nil),        // 62: llmos.v1.DeviceGrant
+	(*Allocation)(nil),         // 63: llmos.v1.Allocation
+	(*Queue)(nil),              // 64: llmos.v1.Queue
+	(*LogBounds)(nil),          // 65: llmos.v1.LogBounds
+	(*QuotaLimit)(nil),         // 66: llmos.v1.QuotaLimit
+	(*UsageDay)(nil),           // 67: llmos.v1.UsageDay
+	(*Reservation)(nil),        // 68: llmos.v1.Reservation
+	(*SchedulerConfig)(nil),    // 69: llmos.v1.SchedulerConfig
+	(*JoinToken)(nil),          // 70: llmos.v1.JoinToken
+	(*NodePresets)(nil),        // 71: llmos.v1.NodePresets
+	(*Enrollment)(nil),         // 72: llmos.v1.Enrollment
+	(*Event)(nil),              // 73: llmos.v1.Event
+	(*ClusterMeta)(nil),        // 74: llmos.v1.ClusterMeta
+	(*RequestRecord)(nil),      // 75: llmos.v1.RequestRecord
+	(*Progress)(nil),           // 76: llmos.v1.Progress
+	(*Sample)(nil),             // 77: llmos.v1.Sample
+	(*Rate)(nil),               // 78: llmos.v1.Rate
+	(*NodeSample)(nil),         // 79: llmos.v1.NodeSample
+	(*LinkSample)(nil),         // 80: llmos.v1.LinkSample
+	(*InterfaceSample)(nil),    // 81: llmos.v1.InterfaceSample
+	(*DeviceSample)(nil),       // 82: llmos.v1.DeviceSample
+	(*XIDActions)(nil),         // 83: llmos.v1.XIDActions
+	(*XIDAction)(nil),          // 84: llmos.v1.XIDAction
+	nil,                        // 85: llmos.v1.JobSpec.LabelsEntry
+	nil,                        // 86: llmos.v1.RoleSpec.EnvEntry
+	nil,                        // 87: llmos.v1.Node.LabelsEntry
+	nil,                        // 88: llmos.v1.NodePresets.LabelsEntry
+	nil,                        // 89: llmos.v1.Progress.ValuesEntry
+	(*ServiceSpec)(nil),        // 90: llmos.v1.ServiceSpec
+	(*StoreResumeSpec)(nil),    // 91: llmos.v1.StoreResumeSpec
+	(*InputSpec)(nil),          // 92: llmos.v1.InputSpec
+	(*OutputSpec)(nil),         // 93: llmos.v1.OutputSpec
+	(*ReplicaStatus)(nil),      // 94: llmos.v1.ReplicaStatus
+	(*RightsLimit)(nil),        // 95: llmos.v1.RightsLimit
+	(*JobStoreStatus)(nil),     // 96: llmos.v1.JobStoreStatus
+	(RolloutState)(0),          // 97: llmos.v1.RolloutState
+	(*NameConflict)(nil),       // 98: llmos.v1.NameConflict
+	(*AdapterName)(nil),        // 99: llmos.v1.AdapterName
+	(*ArtifactProvenance)(nil), // 100: llmos.v1.ArtifactProvenance
+	(*CheckpointTree)(nil),     // 101: llmos.v1.CheckpointTree
+	(*RateLimit)(nil),          // 102: llmos.v1.RateLimit
+	(*KeyRing)(nil),            // 103: llmos.v1.KeyRing
+	(Doing)(0),                 // 104: llmos.v1.Doing
 }
 var file_llmos_v1_types_proto_depIdxs = []int32{
 	0,   // 0: llmos.v1.Fault.kind:type_name -> llmos.v1.ErrorKind
 	1,   // 1: llmos.v1.JobSpec.kind:type_name -> llmos.v1.JobKind
-	32,  // 2: llmos.v1.JobSpec.roles:type_name -> llmos.v1.RoleSpec
-	83,  // 3: llmos.v1.JobSpec.labels:type_name -> llmos.v1.JobSpec.LabelsEntry
-	25,  // 4: llmos.v1.JobSpec.after:type_name -> llmos.v1.Dependency
-	26,  // 5: llmos.v1.JobSpec.array:type_name -> llmos.v1.ArraySpec
-	27,  // 6: llmos.v1.JobSpec.cron:type_name -> llmos.v1.CronSpec
-	28,  // 7: llmos.v1.JobSpec.placement:type_name -> llmos.v1.PlacementSpec
-	23,  // 8: llmos.v1.JobSpec.checkpoint:type_name -> llmos.v1.CheckpointSpec
-	24,  // 9: llmos.v1.JobSpec.resume:type_name -> llmos.v1.ResumeSpec
+	33,  // 2: llmos.v1.JobSpec.roles:type_name -> llmos.v1.RoleSpec
+	85,  // 3: llmos.v1.JobSpec.labels:type_name -> llmos.v1.JobSpec.LabelsEntry
+	26,  // 4: llmos.v1.JobSpec.after:type_name -> llmos.v1.Dependency
+	27,  // 5: llmos.v1.JobSpec.array:type_name -> llmos.v1.ArraySpec
+	28,  // 6: llmos.v1.JobSpec.cron:type_name -> llmos.v1.CronSpec
+	29,  // 7: llmos.v1.JobSpec.placement:type_name -> llmos.v1.PlacementSpec
+	24,  // 8: llmos.v1.JobSpec.checkpoint:type_name -> llmos.v1.CheckpointSpec
+	25,  // 9: llmos.v1.JobSpec.resume:type_name -> llmos.v1.ResumeSpec
 	6,   // 10: llmos.v1.JobSpec.framework:type_name -> llmos.v1.Framework
-	88,  // 11: llmos.v1.JobSpec.service:type_name -> llmos.v1.ServiceSpec
+	90,  // 11: llmos.v1.JobSpec.service:type_name -> llmos.v1.ServiceSpec
 	2,   // 12: llmos.v1.JobSpec.on_failure:type_name -> llmos.v1.OnFailure
 	3,   // 13: llmos.v1.JobSpec.lease:type_name -> llmos.v1.LeaseMode
-	89,  // 14: llmos.v1.JobSpec.store_resume:type_name -> llmos.v1.StoreResumeSpec
+	91,  // 14: llmos.v1.JobSpec.store_resume:type_name -> llmos.v1.StoreResumeSpec
 	5,   // 15: llmos.v1.CheckpointSpec.ranks:type_name -> llmos.v1.CheckpointRanks
 	4,   // 16: llmos.v1.CheckpointSpec.restore:type_name -> llmos.v1.CheckpointRestore
 	7,   // 17: llmos.v1.Dependency.kind:type_name -> llmos.v1.DependencyKind
 	8,   // 18: llmos.v1.CronSpec.overlap:type_name -> llmos.v1.CronOverlap
-	29,  // 19: llmos.v1.PlacementSpec.where:type_name -> llmos.v1.Expr
-	30,  // 20: llmos.v1.Expr.all:type_name -> llmos.v1.ExprList
-	30,  // 21: llmos.v1.Expr.any:type_name -> llmos.v1.ExprList
-	29,  // 22: llmos.v1.Expr.not:type_name -> llmos.v1.Expr
-	31,  // 23: llmos.v1.Expr.match:type_name -> llmos.v1.ExprMatch
-	29,  // 24: llmos.v1.ExprList.of:type_name -> llmos.v1.Expr
-	84,  // 25: llmos.v1.RoleSpec.env:type_name -> llmos.v1.RoleSpec.EnvEntry
-	35,  // 26: llmos.v1.RoleSpec.resources:type_name -> llmos.v1.Resources
-	90,  // 27: llmos.v1.RoleSpec.inputs:type_name -> llmos.v1.InputSpec
-	91,  // 28: llmos.v1.RoleSpec.outputs:type_name -> llmos.v1.OutputSpec
-	34,  // 29: llmos.v1.RoleSpec.mounts:type_name -> llmos.v1.MountSpec
-	33,  // 30: llmos.v1.RoleSpec.secrets:type_name -> llmos.v1.SecretUse
+	30,  // 19: llmos.v1.PlacementSpec.where:type_name -> llmos.v1.Expr
+	31,  // 20: llmos.v1.Expr.all:type_name -> llmos.v1.ExprList
+	31,  // 21: llmos.v1.Expr.any:type_name -> llmos.v1.ExprList
+	30,  // 22: llmos.v1.Expr.not:type_name -> llmos.v1.Expr
+	32,  // 23: llmos.v1.Expr.match:type_name -> llmos.v1.ExprMatch
+	30,  // 24: llmos.v1.ExprList.of:type_name -> llmos.v1.Expr
+	86,  // 25: llmos.v1.RoleSpec.env:type_name -> llmos.v1.RoleSpec.EnvEntry
+	36,  // 26: llmos.v1.RoleSpec.resources:type_name -> llmos.v1.Resources
+	92,  // 27: llmos.v1.RoleSpec.inputs:type_name -> llmos.v1.InputSpec
+	93,  // 28: llmos.v1.RoleSpec.outputs:type_name -> llmos.v1.OutputSpec
+	35,  // 29: llmos.v1.RoleSpec.mounts:type_name -> llmos.v1.MountSpec
+	34,  // 30: llmos.v1.RoleSpec.secrets:type_name -> llmos.v1.SecretUse
 	6,   // 31: llmos.v1.RoleSpec.framework:type_name -> llmos.v1.Framework
-	21,  // 32: llmos.v1.Job.spec:type_name -> llmos.v1.JobSpec
+	22,  // 32: llmos.v1.Job.spec:type_name -> llmos.v1.JobSpec
 	9,   // 33: llmos.v1.Job.state:type_name -> llmos.v1.JobState
-	43,  // 34: llmos.v1.Job.claim:type_name -> llmos.v1.Claim
-	42,  // 35: llmos.v1.Job.avoid:type_name -> llmos.v1.AvoidedNode
-	39,  // 36: llmos.v1.Job.serving:type_name -> llmos.v1.ServiceStatus
-	92,  // 37: llmos.v1.Job.replica:type_name -> llmos.v1.ReplicaStatus
-	22,  // 38: llmos.v1.Job.standby:type_name -> llmos.v1.Standby
-	93,  // 39: llmos.v1.Job.limit:type_name -> llmos.v1.RightsLimit
-	94,  // 40: llmos.v1.Job.store:type_name -> llmos.v1.JobStoreStatus
-	38,  // 41: llmos.v1.JobChange.after:type_name -> llmos.v1.Dependencies
-	25,  // 42: llmos.v1.Dependencies.after:type_name -> llmos.v1.Dependency
-	21,  // 43: llmos.v1.ServiceStatus.previous:type_name -> llmos.v1.JobSpec
-	95,  // 44: llmos.v1.ServiceStatus.rollout:type_name -> llmos.v1.RolloutState
-	96,  // 45: llmos.v1.ServiceStatus.conflicts:type_name -> llmos.v1.NameConflict
-	97,  // 46: llmos.v1.ServiceStatus.adapter_names:type_name -> llmos.v1.AdapterName
-	98,  // 47: llmos.v1.Checkpoint.provenance:type_name -> llmos.v1.ArtifactProvenance
-	99,  // 48: llmos.v1.Checkpoint.tree:type_name -> llmos.v1.CheckpointTree
-	10,  // 49: llmos.v1.Claim.kind:type_name -> llmos.v1.ClaimKind
-	44,  // 50: llmos.v1.Claim.slots:type_name -> llmos.v1.ClaimSlot
-	60,  // 51: llmos.v1.ClaimSlot.devices:type_name -> llmos.v1.DeviceGrant
-	11,  // 52: llmos.v1.Attempt.state:type_name -> llmos.v1.AttemptState
-	12,  // 53: llmos.v1.Attempt.eviction:type_name -> llmos.v1.EvictionKind
-	41,  // 54: llmos.v1.Attempt.resume:type_name -> llmos.v1.ResumePoint
-	14,  // 55: llmos.v1.Task.desired:type_name -> llmos.v1.TaskDesired
-	13,  // 56: llmos.v1.Task.state:type_name -> llmos.v1.TaskState
-	15,  // 57: llmos.v1.Device.health:type_name -> llmos.v1.DeviceHealth
-	16,  // 58: llmos.v1.Node.state:type_name -> llmos.v1.NodeState
-	48,  // 59: llmos.v1.Node.devices:type_name -> llmos.v1.Device
-	85,  // 60: llmos.v1.Node.labels:type_name -> llmos.v1.Node.LabelsEntry
-	57,  // 61: llmos.v1.Node.drain:type_name -> llmos.v1.Drain
-	55,  // 62: llmos.v1.Node.interfaces:type_name -> llmos.v1.NetworkInterface
-	56,  // 63: llmos.v1.Node.huge_pages:type_name -> llmos.v1.HugePages
-	54,  // 64: llmos.v1.Node.engine:type_name -> llmos.v1.ContainerEngine
-	53,  // 65: llmos.v1.Node.folders:type_name -> llmos.v1.HostFolder
-	52,  // 66: llmos.v1.Node.strays:type_name -> llmos.v1.Stray
-	51,  // 67: llmos.v1.Node.departure:type_name -> llmos.v1.Departure
-	50,  // 68: llmos.v1.Node.sandbox:type_name -> llmos.v1.NodeSandbox
-	58,  // 69: llmos.v1.NodeAccount.devices:type_name -> llmos.v1.DeviceAccount
-	60,  // 70: llmos.v1.Allocation.devices:type_name -> llmos.v1.DeviceGrant
-	64,  // 71: llmos.v1.Queue.limits:type_name -> llmos.v1.QuotaLimit
-	63,  // 72: llmos.v1.Queue.logs:type_name -> llmos.v1.LogBounds
-	100, // 73: llmos.v1.Queue.requests:type_name -> llmos.v1.RateLimit
-	17,  // 74: llmos.v1.Queue.network:type_name -> llmos.v1.NetworkReach
-	18,  // 75: llmos.v1.Reservation.kind:type_name -> llmos.v1.ReservationKind
-	29,  // 76: llmos.v1.Reservation.where:type_name -> llmos.v1.Expr
-	19,  // 77: llmos.v1.JoinToken.role:type_name -> llmos.v1.MemberRole
-	69,  // 78: llmos.v1.JoinToken.reusable:type_name -> llmos.v1.NodePresets
-	86,  // 79: llmos.v1.NodePresets.labels:type_name -> llmos.v1.NodePresets.LabelsEntry
-	69,  // 80: llmos.v1.Enrollment.presets:type_name -> llmos.v1.NodePresets
-	101, // 81: llmos.v1.ClusterMeta.keys:type_name -> llmos.v1.KeyRing
-	87,  // 82: llmos.v1.Progress.values:type_name -> llmos.v1.Progress.ValuesEntry
-	75,  // 83: llmos.v1.Progress.sample:type_name -> llmos.v1.Sample
-	76,  // 84: llmos.v1.Sample.disk:type_name -> llmos.v1.Rate
-	76,  // 85: llmos.v1.Sample.network:type_name -> llmos.v1.Rate
-	102, // 86: llmos.v1.Sample.doing:type_name -> llmos.v1.Doing
-	56,  // 87: llmos.v1.NodeSample.huge_pages_free:type_name -> llmos.v1.HugePages
-	79,  // 88: llmos.v1.NodeSample.interfaces:type_name -> llmos.v1.InterfaceSample
-	80,  // 89: llmos.v1.NodeSample.devices:type_name -> llmos.v1.DeviceSample
-	78,  // 90: llmos.v1.NodeSample.links:type_name -> llmos.v1.LinkSample
-	82,  // 91: llmos.v1.XIDActions.xids:type_name -> llmos.v1.XIDAction
-	92,  // [92:92] is the sub-list for method output_type
-	92,  // [92:92] is the sub-list for method input_type
-	92,  // [92:92] is the sub-list for extension type_name
-	92,  // [92:92] is the sub-list for extension extendee
-	0,   // [0:92] is the sub-list for field type_name
+	44,  // 34: llmos.v1.Job.claim:type_name -> llmos.v1.Claim
+	43,  // 35: llmos.v1.Job.avoid:type_name -> llmos.v1.AvoidedNode
+	40,  // 36: llmos.v1.Job.serving:type_name -> llmos.v1.ServiceStatus
+	94,  // 37: llmos.v1.Job.replica:type_name -> llmos.v1.ReplicaStatus
+	23,  // 38: llmos.v1.Job.standby:type_name -> llmos.v1.Standby
+	95,  // 39: llmos.v1.Job.limit:type_name -> llmos.v1.RightsLimit
+	96,  // 40: llmos.v1.Job.store:type_name -> llmos.v1.JobStoreStatus
+	47,  // 41: llmos.v1.Job.end_reason:type_name -> llmos.v1.EndReason
+	39,  // 42: llmos.v1.JobChange.after:type_name -> llmos.v1.Dependencies
+	26,  // 43: llmos.v1.Dependencies.after:type_name -> llmos.v1.Dependency
+	22,  // 44: llmos.v1.ServiceStatus.previous:type_name -> llmos.v1.JobSpec
+	97,  // 45: llmos.v1.ServiceStatus.rollout:type_name -> llmos.v1.RolloutState
+	98,  // 46: llmos.v1.ServiceStatus.conflicts:type_name -> llmos.v1.NameConflict
+	99,  // 47: llmos.v1.ServiceStatus.adapter_names:type_name -> llmos.v1.AdapterName
+	100, // 48: llmos.v1.Checkpoint.provenance:type_name -> llmos.v1.ArtifactProvenance
+	101, // 49: llmos.v1.Checkpoint.tree:type_name -> llmos.v1.CheckpointTree
+	10,  // 50: llmos.v1.Claim.kind:type_name -> llmos.v1.ClaimKind
+	45,  // 51: llmos.v1.Claim.slots:type_name -> llmos.v1.ClaimSlot
+	62,  // 52: llmos.v1.ClaimSlot.devices:type_name -> llmos.v1.DeviceGrant
+	11,  // 53: llmos.v1.Attempt.state:type_name -> llmos.v1.AttemptState
+	13,  // 54: llmos.v1.Attempt.eviction:type_name -> llmos.v1.EvictionKind
+	42,  // 55: llmos.v1.Attempt.resume:type_name -> llmos.v1.ResumePoint
+	47,  // 56: llmos.v1.Attempt.end_reason:type_name -> llmos.v1.EndReason
+	12,  // 57: llmos.v1.EndReason.kind:type_name -> llmos.v1.EndKind
+	15,  // 58: llmos.v1.Task.desired:type_name -> llmos.v1.TaskDesired
+	14,  // 59: llmos.v1.Task.state:type_name -> llmos.v1.TaskState
+	16,  // 60: llmos.v1.Device.health:type_name -> llmos.v1.DeviceHealth
+	17,  // 61: llmos.v1.Node.state:type_name -> llmos.v1.NodeState
+	50,  // 62: llmos.v1.Node.devices:type_name -> llmos.v1.Device
+	87,  // 63: llmos.v1.Node.labels:type_name -> llmos.v1.Node.LabelsEntry
+	59,  // 64: llmos.v1.Node.drain:type_name -> llmos.v1.Drain
+	57,  // 65: llmos.v1.Node.interfaces:type_name -> llmos.v1.NetworkInterface
+	58,  // 66: llmos.v1.Node.huge_pages:type_name -> llmos.v1.HugePages
+	56,  // 67: llmos.v1.Node.engine:type_name -> llmos.v1.ContainerEngine
+	55,  // 68: llmos.v1.Node.folders:type_name -> llmos.v1.HostFolder
+	54,  // 69: llmos.v1.Node.strays:type_name -> llmos.v1.Stray
+	53,  // 70: llmos.v1.Node.departure:type_name -> llmos.v1.Departure
+	52,  // 71: llmos.v1.Node.sandbox:type_name -> llmos.v1.NodeSandbox
+	60,  // 72: llmos.v1.NodeAccount.devices:type_name -> llmos.v1.DeviceAccount
+	62,  // 73: llmos.v1.Allocation.devices:type_name -> llmos.v1.DeviceGrant
+	66,  // 74: llmos.v1.Queue.limits:type_name -> llmos.v1.QuotaLimit
+	65,  // 75: llmos.v1.Queue.logs:type_name -> llmos.v1.LogBounds
+	102, // 76: llmos.v1.Queue.requests:type_name -> llmos.v1.RateLimit
+	18,  // 77: llmos.v1.Queue.network:type_name -> llmos.v1.NetworkReach
+	19,  // 78: llmos.v1.Reservation.kind:type_name -> llmos.v1.ReservationKind
+	30,  // 79: llmos.v1.Reservation.where:type_name -> llmos.v1.Expr
+	20,  // 80: llmos.v1.JoinToken.role:type_name -> llmos.v1.MemberRole
+	71,  // 81: llmos.v1.JoinToken.reusable:type_name -> llmos.v1.NodePresets
+	88,  // 82: llmos.v1.NodePresets.labels:type_name -> llmos.v1.NodePresets.LabelsEntry
+	71,  // 83: llmos.v1.Enrollment.presets:type_name -> llmos.v1.NodePresets
+	103, // 84: llmos.v1.ClusterMeta.keys:type_name -> llmos.v1.KeyRing
+	89,  // 85: llmos.v1.Progress.values:type_name -> llmos.v1.Progress.ValuesEntry
+	77,  // 86: llmos.v1.Progress.sample:type_name -> llmos.v1.Sample
+	78,  // 87: llmos.v1.Sample.disk:type_name -> llmos.v1.Rate
+	78,  // 88: llmos.v1.Sample.network:type_name -> llmos.v1.Rate
+	104, // 89: llmos.v1.Sample.doing:type_name -> llmos.v1.Doing
+	58,  // 90: llmos.v1.NodeSample.huge_pages_free:type_name -> llmos.v1.HugePages
+	81,  // 91: llmos.v1.NodeSample.interfaces:type_name -> llmos.v1.InterfaceSample
+	82,  // 92: llmos.v1.NodeSample.devices:type_name -> llmos.v1.DeviceSample
+	80,  // 93: llmos.v1.NodeSample.links:type_name -> llmos.v1.LinkSample
+	84,  // 94: llmos.v1.XIDActions.xids:type_name -> llmos.v1.XIDAction
+	95,  // [95:95] is the sub-list for method output_type
+	95,  // [95:95] is the sub-list for method input_type
+	95,  // [95:95] is the sub-list for extension type_name
+	95,  // [95:95] is the sub-list for extension extendee
+	0,   // [0:95] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_types_proto_init() }
@@ -9515,8 +9754,8 @@ func file_llmos_v1_types_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_llmos_v1_types_proto_rawDesc), len(file_llmos_v1_types_proto_rawDesc)),
-			NumEnums:      20,
-			NumMessages:   68,
+			NumEnums:      21,
+			NumMessages:   69,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
