@@ -226,8 +226,7 @@ func (s *Server) startServices(context.Context) error {
 	for _, run := range []func(context.Context){s.monitorLeadership, s.members.run, s.members.joinGossipLoop, s.pollVotersAfterRestart, s.watchAddress, s.watchGeneration, s.signalReadyOnLeader} {
 		s.goBackground(func() { run(ctx) })
 	}
-	s.backups.Store = backup.Store{Location: s.cfg.BackupStore, ClusterID: s.dir.id.ClusterID, ServerID: s.ServerID()}
-	s.goBackground(func() { s.backups.Run(ctx, s.fsm.State) })
+	s.startBackups(ctx)
 	own := s.port.Listener(transport.ProtoCallback)
 	s.goBackground(func() { s.reverseConns.Serve(own) })
 	s.goBackground(func() {

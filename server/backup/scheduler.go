@@ -38,6 +38,9 @@ const (
 type Scheduler struct {
 	// Store receives a copy of every backup, if its Location is set. It must be set before Run.
 	Store Store
+	// CaughtUp, if not nil, is closed when the state includes the log that the server had at its start.
+	// No periodic backup is written earlier, because the state would be empty or outdated.
+	CaughtUp <-chan struct{}
 
 	storeFailing atomic.Bool
 	dir          string
@@ -63,14 +66,21 @@ func NewScheduler(dir string, source func(*state.State) (Contents, error), log *
 func (sc *Scheduler) Run(ctx context.Context, now func() *state.State) {
 	started := time.Now()
 	notBefore := started
+	replaying := sc.CaughtUp
 	for {
 		var retryUpload <-chan time.Time
 		if !sc.copyToStore(ctx) {
 			retryUpload = time.After(retryDelay)
 		}
+		var due <-chan time.Time
+		if replaying == nil {
+			due = time.After(max(time.Until(sc.nextBackupTime(started)), time.Until(notBefore)))
+		}
 		select {
 		case <-retryUpload:
-		case <-time.After(max(time.Until(sc.nextBackupTime(started)), time.Until(notBefore))):
+		case <-replaying:
+			replaying = nil
+		case <-due:
 			sc.writeAndPrune(ctx, periodicPrefix+time.Now().UTC().Format(timeLayout), now(), periodicPrefix, maxPeriodicBackups)
 			started = time.Now()
 			notBefore = started.Add(retryDelay)

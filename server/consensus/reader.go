@@ -88,6 +88,12 @@ func (r *LinearizableReader) Read(ctx context.Context) (*state.State, error) {
 	return s, nil
 }
 
+// ReadCommitted returns a state that includes every entry that this server knows to be committed.
+// It works on any server, but the state can lag behind the leader's.
+func (r *LinearizableReader) ReadCommitted(ctx context.Context) (*state.State, error) {
+	return r.waitApplied(ctx, r.raft.CommitIndex())
+}
+
 // joinNextRound returns the next round and starts runRounds if necessary.
 func (r *LinearizableReader) joinNextRound() *readIndexRound {
 	r.mu.Lock()
