@@ -67,7 +67,9 @@ func (t *containerTask) buildConfig(ctx context.Context, finder *container.Image
 	if startErr := createPrivateDirs(t.privateDirs, spec, credential); startErr != nil {
 		return docker.ContainerConfig{}, startErr
 	}
-	t.env, t.searchPath = c.Env, processsetup.Getenv(slices.Concat(image.Config.Env, c.Env), "PATH")
+	t.env = c.Env
+	// The runtimes give an image without PATH the default.
+	t.searchPath = cmp.Or(processsetup.Getenv(slices.Concat(image.Config.Env, c.Env), "PATH"), taskconventions.DefaultPath)
 	t.user, t.workdir, t.layers = c.User, c.WorkingDir, container.OverlayLayers(image.GraphDriver.Data)
 	h := &c.HostConfig
 	h.NetworkMode, h.Init = "host", t.client.HasInit()

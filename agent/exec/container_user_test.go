@@ -27,6 +27,7 @@ func checkContainerUsesImageDefaults(t *testing.T, e *testRuntime) {
 		{"the job's user", `id -u; pwd; echo "$HOME"`, "65534\n/workspace\nHOME", func(s *Spec) { s.User = "nobody" }},
 		{"a number that only the job knows", `id -u; touch "$HOME/x" && echo "$HOME"`, "4711\nHOME", func(s *Spec) { s.User = "4711" }},
 		{"the image's user by name", `id -u; touch "$HOME/x" && echo "$HOME"`, "54321\nHOME", func(s *Spec) { s.User = "app" }},
+		{"command in the default PATH", "", "found\n", func(s *Spec) { s.Command = []string{"echo", "found"} }},
 		{"arguments", "", "serving --model tiny", func(s *Spec) { s.Command, s.UseEntrypoint = []string{"--model", "tiny"}, true }},
 		{"nothing", "", "serving\n", func(s *Spec) { s.Command = nil }},
 	} {

@@ -28,7 +28,7 @@ import (
 const EngineImage = "llmos-test/busybox:1"
 
 // EngineCustomImage is a test image that sets its own user, home directory, working directory and
-// entrypoint. It has no /tmp.
+// entrypoint. It has no /tmp and sets no PATH.
 const EngineCustomImage = "llmos-test/own:1"
 
 // MPIRun is a shell script that imitates Open MPI's mpirun. It starts the program under the fork
@@ -313,7 +313,7 @@ func (e *Engine) sendRequest(ctx context.Context, method, path string, body io.R
 
 // loadImages builds the test images from the host's busybox.
 func (e *Engine) loadImages(ctx context.Context) error {
-	own := []string{"ENV PATH=/bin", "ENV HOME=/home/app", "USER app", "WORKDIR /workspace", `ENTRYPOINT ["/bin/echo","serving"]`}
+	own := []string{"ENV HOME=/home/app", "USER app", "WORKDIR /workspace", `ENTRYPOINT ["/bin/echo","serving"]`}
 	return errors.Join(e.loadImage(ctx, EngineImage, []string{"tmp/"}, "ENV PATH=/bin"), e.loadImage(ctx, EngineCustomImage, []string{"workspace/", "home/", "home/app/"}, own...))
 }
 
