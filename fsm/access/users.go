@@ -7,6 +7,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/taskconventions"
 )
 
 const (
@@ -114,7 +115,7 @@ func (a *accessChange) setAccount(p *User, account string) *pb.Fault {
 	if !Allow(a.caller, Administer, RootQueue, "") {
 		return a.before.DeniedError(a.caller, Administer, RootQueue)
 	}
-	if len(account) > maxNameBytes || strings.HasPrefix(account, "-") || strings.Trim(account, nameAlphanumerics+namePunctuation) != "" {
+	if account != "" && !taskconventions.IsValidAccount(account) {
 		return fieldError(pb.ErrorKind_ERROR_KIND_INVALID, "account", "use the account's name or numeric ID on the nodes, such as ann", "%.80q is not a valid Unix account name", account)
 	}
 	rec := proto.CloneOf(a.txn.User(p.ID))

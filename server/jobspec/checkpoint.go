@@ -44,7 +44,8 @@ func (d *decoder) decodeCheckpoint(n *yamlNode, field string, s *pb.JobSpec) {
 		"each": pb.CheckpointRanks_CHECKPOINT_RANKS_EACH}[ranks]
 	c.Restore = map[string]pb.CheckpointRestore{"all": pb.CheckpointRestore_CHECKPOINT_RESTORE_ALL,
 		"own": pb.CheckpointRestore_CHECKPOINT_RESTORE_OWN}[restore]
-	if restore != "" || c.Path != "" || c.Keep != 0 || c.Copies != 0 || c.MemoryEveryMs != 0 || ranks != "" {
+	// A mapping with only every or restart gives hints to the scheduler. An empty one selects the defaults.
+	if len(n.fields) == 0 || restore != "" || c.Path != "" || c.Keep != 0 || c.Copies != 0 || c.MemoryEveryMs != 0 || ranks != "" {
 		s.Checkpoint = c
 	}
 }

@@ -6,6 +6,8 @@ import (
 	"slices"
 	"strings"
 
+	"google.golang.org/protobuf/proto"
+
 	"llmos/proto/fault"
 	"llmos/proto/limits"
 	pb "llmos/proto/llmos/v1"
@@ -98,6 +100,9 @@ func (d *decoder) decodeJob(root *yamlNode) *pb.JobSpec {
 		spec.Roles = []*pb.RoleSpec{role}
 	} else if d.singleRole && len(d.invalidFields) > 0 {
 		d.invalidFields = append(d.invalidFields, "roles")
+	}
+	if spec.Kind == pb.JobKind_JOB_KIND_SERVICE && proto.Size(spec.Checkpoint) == 0 {
+		spec.Checkpoint = nil // a service has no checkpoints, but released versions accept an empty mapping
 	}
 	d.applyGPURanges()
 	d.resolveProjects(spec)

@@ -42,7 +42,7 @@ func canonicalSpec(spec *pb.JobSpec) *pb.JobSpec {
 		s.Kind = pb.JobKind_JOB_KIND_BATCH
 	}
 	s.RepairMs = max(s.RepairMs, -1)
-	if s.Checkpoint != nil && proto.Size(s.Checkpoint) == 0 { // an empty mapping would disable checkpoints
+	if s.Checkpoint != nil && proto.Size(s.Checkpoint) == 0 { // released versions ignore an empty mapping
 		s.Checkpoint.Keep = defaultCheckpointsKept
 	}
 	if proto.Size(s.Placement) == 0 {

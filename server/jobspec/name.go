@@ -13,7 +13,6 @@ const nameHint = "use at most 48 lowercase letters, digits and hyphens; start wi
 
 var (
 	namePattern  = lazyregexp.New(`^[a-z]([a-z0-9-]*[a-z0-9])?$`)
-	userPattern  = lazyregexp.New(`^([a-z_][a-z0-9_-]{0,31}|[0-9]{1,9})$`)
 	envPattern   = lazyregexp.New(`^[A-Za-z_][A-Za-z0-9_]*$`)
 	labelPattern = lazyregexp.New(`^[A-Za-z0-9][A-Za-z0-9._/-]*$`)
 )
@@ -25,7 +24,6 @@ func isValidQueueName(s string) bool {
 	return len(s) <= limits.IDBytes && !slices.ContainsFunc(strings.Split(s, "/"), func(part string) bool { return !isValidName(part) })
 }
 
-func isValidUser(s string) bool    { return userPattern().MatchString(s) }
 func isValidEnvName(s string) bool { return len(s) <= maxEnvNameBytes && envPattern().MatchString(s) }
 func isValidLabelName(s string) bool {
 	return len(s) <= limits.IDBytes && labelPattern().MatchString(s)

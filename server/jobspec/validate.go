@@ -157,7 +157,7 @@ func (vl *validator) checkRole(path string, r *pb.RoleSpec, roles []*pb.RoleSpec
 	default:
 		vl.checkString(path+".workdir", r.Workdir, maxPathBytes)
 	}
-	if r.User != "" && !isValidUser(r.User) {
+	if r.User != "" && !taskconventions.IsValidAccount(r.User) {
 		vl.addErrorf(path+".user", "invalid Unix user name or ID %s", quoteInput(r.User)).Hint("use the name or numeric ID of a user on the nodes, such as train or 1000")
 	}
 	if r.StopSignal != "" && !taskconventions.IsStopSignal(r.StopSignal) {

@@ -9,6 +9,7 @@ import (
 	"llmos/proto/humanize"
 	"llmos/proto/limits"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/taskconventions"
 )
 
 // queueError is a validation error for the queue at an index in a list.
@@ -129,11 +130,11 @@ func (v *queueValidator) checkSettings(i int, q *pb.Queue) {
 		v.addErrorf(i, "run_as", "run_as lists %d users; the limit is %d", len(q.RunAs), limits.RunAs)
 	}
 	for k, name := range q.RunAs {
-		if !isValidUser(name) {
+		if !taskconventions.IsValidAccount(name) {
 			v.addErrorf(i, fmt.Sprintf("run_as[%d]", k), "invalid Unix user name or ID %s", quoteInput(name)).Hint("use the name or numeric ID of a user on the nodes, such as train or 1000")
 		}
 	}
-	if q.Account != "" && !isValidUser(q.Account) {
+	if q.Account != "" && !taskconventions.IsValidAccount(q.Account) {
 		v.addErrorf(i, "account", "%s is not a valid Unix account name", quoteInput(q.Account)).Hint("use the account's name or numeric ID on the nodes, such as train or 1000")
 	}
 	if q.PriorityMax < 0 || q.PriorityMax > limits.Priority {

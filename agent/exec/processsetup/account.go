@@ -39,6 +39,9 @@ func LookupUser(name string) (*user.User, error) {
 	if u, err := user.Lookup(name); err == nil {
 		return u, nil
 	}
+	if _, err := strconv.ParseUint(name, 10, 32); err != nil { // LookupId would truncate a larger ID
+		return nil, user.UnknownUserError(name)
+	}
 	return user.LookupId(name)
 }
 

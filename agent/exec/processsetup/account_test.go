@@ -24,3 +24,11 @@ func TestUnixAccountLookupFindsUserOrReturnsError(t *testing.T) {
 		}
 	}
 }
+
+func TestLookupUserDoesNotMistakeOtherNumbersForRoot(t *testing.T) {
+	for _, name := range []string{"4294967296", "+0"} {
+		if u, err := LookupUser(name); err == nil {
+			t.Errorf("LookupUser(%q) returned user %s, want an error", name, u.Username)
+		}
+	}
+}

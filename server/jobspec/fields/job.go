@@ -91,7 +91,7 @@ var Failures = []Field{
 	{"retries", integer, "`0`", "3",
 		"How many times llmos restarts the job after a task fails. A restart after preemption or a node failure does not count as a retry."},
 	{"checkpoint", anyOf(duration, checkpoint), "none", "{path: out, keep: 3}",
-		"Stores the checkpoints that the job writes, and restores the latest checkpoint when the job restarts. A plain duration is short for `checkpoint.every`, which alone does not store checkpoints."},
+		"Stores the checkpoints that the job writes, and restores the latest checkpoint when the job restarts. `{}` selects the defaults. A plain duration is short for `checkpoint.every`, which alone does not store checkpoints."},
 	{"resume", text, "none", "train-1@1200", "Starts the job from a checkpoint of another job, given as `JOB@STEP`. Omit `@STEP` to use that job's latest checkpoint. With the prefix `store:`, the checkpoint comes from the job's store."},
 	{"store", text, "the store of the queue", "s3://runs/llmos", "An S3 bucket or a shared directory that receives copies of the job's checkpoints and outputs. Only a cluster operator can set this field."},
 	{"lost_after", duration, "`60s`", "5m", "How long a node can be unreachable before llmos restarts the job without that node."},
