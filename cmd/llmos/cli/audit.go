@@ -28,12 +28,17 @@ const auditLong = `Show the audit log, oldest entry first. The audit log records
   - denied requests
   - commands run in tasks, and connections forwarded to tasks
   - reads of another user's job logs
+  - artifact downloads
+  - backups and certificate renewals
+  - failed authentication
 
 The command queries every server and compares their logs. The command prints a warning to standard
 error if a server is unreachable. The command also warns if one server's record of changes differs
 from the other servers' records, which can indicate tampering.
 
-With -o json, each entry is one line of JSON and includes the request parameters.`
+With -o json, each entry is one line of JSON and includes the request parameters.
+
+Only administrators can read the audit log.`
 
 // auditCommand returns the `llmos audit` command.
 func (a *app) auditCommand() *cobra.Command {

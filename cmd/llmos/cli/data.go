@@ -46,7 +46,7 @@ func (a *app) dataCommand() *cobra.Command {
 type asQueueFlag struct{ queue string }
 
 func (q *asQueueFlag) addFlag(cmd *cobra.Command) {
-	cmd.Flags().StringVar(&q.queue, "as-queue", "", "access artifacts with the permissions of jobs in `QUEUE` (default: the queue named \"default\")")
+	cmd.Flags().StringVar(&q.queue, "as-queue", "", "access artifacts with the permissions of jobs in `QUEUE` (default: the queue named \"default\", or a queue in which you have the permission)")
 	bindFlagToEnv(cmd.Flags(), "as-queue", "LLMOS_QUEUE")
 }
 

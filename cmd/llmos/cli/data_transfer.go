@@ -77,7 +77,7 @@ a cluster operator, the S3 objects must be public.`,
 	c.addFlags(cmd)
 	f.addFlag(cmd)
 	p.addFlag(cmd)
-	cmd.Flags().StringVar(&p.queue, "queue", "", "restrict a new artifact to jobs in `QUEUE` and its child queues (default: allow all jobs)")
+	cmd.Flags().StringVar(&p.queue, "queue", "", "restrict a new artifact to jobs in `QUEUE` and its child queues (default: all jobs if you are a member of the whole cluster, otherwise the queue that you act in)")
 	cmd.Flags().StringVar(&p.sourceURL, "from", "", "have a node download the data from this HTTP, HTTPS, S3 or Hugging Face `URL` instead of uploading local files")
 	cmd.Flags().StringVar(&p.secret, "secret", "", "with --from hf://..., authenticate with the access token in the secret `NAME`")
 	cmd.Flags().Var(&p.sha256, "sha256", "push a single local or downloaded file only if the file has this SHA-256 `CHECKSUM`")

@@ -37,8 +37,10 @@ your browser.
 Ctrl-C stops only the port forwarding. The job and its kernels keep running. Reconnect with
 "llmos notebook JOB", and stop the job with "llmos stop JOB".
 
-JupyterLab must be installed in your active Python environment or in the container image that
---image names. JupyterLab starts in your current directory if that directory exists on the node.
+If the nodes share your current directory, JupyterLab starts there, and must be installed in your
+active Python environment. Otherwise llmos uploads the directory, and jupyterlab must be one of the
+project's dependencies. With --image, the container image must include JupyterLab.
+
 Code in a notebook can submit jobs with the llmos Python SDK.`
 
 // notebookSession holds the state of one run of `llmos notebook`.

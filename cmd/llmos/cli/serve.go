@@ -35,7 +35,7 @@ command after "--".
 To serve a Hugging Face model, pass hf://ORG/NAME. llmos downloads the model and starts vLLM, SGLang
 or llama.cpp, whichever the nodes have. Arguments after "--" go to the engine.
 
-If a service with the same name exists, llmos replaces its replicas in a rolling update. In-flight
+If the queue has a service with the same name, llmos replaces its replicas in a rolling update. In-flight
 requests finish before a replica stops.
 
 "llmos serve" waits until all replicas are ready, and then prints the service's URL. Ctrl-C stops
@@ -85,6 +85,9 @@ func (a *app) serveCommand() *cobra.Command {
 	jobs.SortFlags = false
 	o.spec.addFlags(jobs)
 	jobs.Lookup("tasks").Usage = "run `N` tasks in each replica, started together, for example to serve a model across nodes"
+	jobs.Lookup("name").Usage = "give the service this `NAME`; if the queue has a service with that name, update the service (default: derived from the command or the model)"
+	jobs.Lookup("gpus").Usage = "allocate `N` GPUs to each task of a replica"
+	jobs.Lookup("queue").Usage = "deploy the service in `QUEUE`, such as vision/detection (default: the queue named \"default\")"
 	jobs.VisitAll(func(f *pflag.Flag) {
 		if slices.Contains(jobFlagsForServices, f.Name) {
 			flags.AddFlag(f)

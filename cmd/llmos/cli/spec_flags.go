@@ -52,7 +52,7 @@ type specFlags struct {
 type changedFlags interface{ Changed(name string) bool }
 
 func (s *specFlags) addFlags(f *pflag.FlagSet) {
-	f.StringVar(&s.name, "name", "", "give the job this `NAME`, which must be unique among unfinished jobs (default: generated automatically)")
+	f.StringVar(&s.name, "name", "", "give the job this `NAME`, which must be unique among the queue's unfinished jobs; use at most 48 lowercase letters, digits and hyphens (default: derived from the command, and not required to be unique)")
 	f.StringVarP(&s.tasks, "tasks", "n", "1", "run `N` identical tasks that start together; a range such as 2..8 runs as many tasks as the free capacity allows")
 	f.StringVar(&s.gpus, "gpus", "", "allocate `N` GPUs to each task; --gpus 2..8 is shorthand for --tasks 2..8 --gpus 1")
 	f.StringVar(&s.gpuModel, "gpu-model", "", "run only on GPUs of this `MODEL`, such as H100-80GB; separate alternatives with |, as in 'A100-80GB|H100-80GB'")
@@ -89,6 +89,8 @@ func (s *specFlags) addInteractiveFlags(f *pflag.FlagSet) {
 	for _, name := range multiJobFlags {
 		f.Lookup(name).Hidden = true
 	}
+	f.Lookup("name").Usage = "give the job this `NAME`, which must be unique among the queue's unfinished jobs (default: shell or notebook)"
+	f.Lookup("may").Usage = "grant the tasks a `PERMISSION`; the only permission is \"submit\", which lets tasks submit jobs to the same queue (default: submit); pass --may= to grant none"
 }
 
 // specForInteractiveJob builds the spec of a shell or notebook job. The job may submit other jobs
