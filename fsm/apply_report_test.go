@@ -25,7 +25,7 @@ func TestFailureMessageMentionsExitStatusOnlyOnce(t *testing.T) {
 		a.txn.PutCluster(&pb.ClusterMeta{StateVersion: c.version})
 		task := &pb.Task{State: pb.TaskState_TASK_STATE_FAILED, ExitCode: c.code, Signal: c.signal, Reason: c.reason}
 		if got := a.taskEndCause(task, a.reportedEndKind(task, &pb.TaskReport{})).text; got != c.want {
-			t.Errorf("state version %d: got %q, want %q", c.version, got, c.want)
+			t.Errorf("taskEndCause() at state version %d = %q, want %q", c.version, got, c.want)
 		}
 	}
 }

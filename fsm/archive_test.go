@@ -11,13 +11,14 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// end submits and stops each named job, then garbage-collects the finished jobs from the state.
-func end(k *talk, names ...string) {
+// finishAndCollectJobs submits and stops each named job, then garbage-collects the finished jobs
+// from the state.
+func finishAndCollectJobs(k *scenario, names ...string) {
 	for _, name := range names {
-		k.line("submit " + name)
-		k.line("stop " + name)
+		k.runLine("submit " + name)
+		k.runLine("stop " + name)
 	}
-	k.apply([]*pb.Command{{Op: &pb.Command_Collect{Collect: &pb.Collect{JobsFinishedBeforeMs: math.MaxInt64}}}})
+	k.applyCommands([]*pb.Command{{Op: &pb.Command_Collect{Collect: &pb.Collect{JobsFinishedBeforeMs: math.MaxInt64}}}})
 }
 
 // TestFinishedJobsAreArchivedBeforeRemoval checks that finished jobs reach the archiver in order,
@@ -25,25 +26,27 @@ func end(k *talk, names ...string) {
 // The state is the same with and without an archiver.
 func TestFinishedJobsAreArchivedBeforeRemoval(t *testing.T) {
 	for version, want := range map[int]string{stateversion.FirstRelease: "", stateversion.Archive: "[a-1 b-1]"} {
-		k, alone := newTalk(t), newTalk(t)
+		k, alone := newScenario(t), newScenario(t)
 		got := ""
 		k.fsm.SetArchiver(func(index uint64, ended []state.ArchivedJob) error {
 			var ids []string
 			for _, e := range ended {
 				if k.fsm.State().Job(e.Job.Id) == nil || len(e.Events) == 0 {
-					t.Errorf("job %s could be missed, or has no events", e.Job.Id)
+					t.Errorf("archived job %s is already removed from the state or has no events, want it archived with its events before removal",
+						e.Job.Id)
 				}
 				ids = append(ids, e.Job.Id)
 			}
 			got += fmt.Sprint(ids)
 			return nil
 		})
-		for _, one := range []*talk{k, alone} {
-			one.line(fmt.Sprintf("init c-1 version=%d", version))
-			end(one, "a", "b")
+		for _, one := range []*scenario{k, alone} {
+			one.runLine(fmt.Sprintf("init c-1 version=%d", version))
+			finishAndCollectJobs(one, "a", "b")
 		}
 		if got != want || k.fsm.State().Hash() != alone.fsm.State().Hash() {
-			t.Errorf("version %d hands over %s, want %s", version, got, want)
+			t.Errorf("at state version %d the archive received %s, want %s and the same state hash as without an archive",
+				version, got, want)
 		}
 	}
 }
@@ -51,13 +54,13 @@ func TestFinishedJobsAreArchivedBeforeRemoval(t *testing.T) {
 // TestArchiveWriteFailureHaltsStateMachine also checks that the jobs that could not be archived
 // remain in the state.
 func TestArchiveWriteFailureHaltsStateMachine(t *testing.T) {
-	k := newTalk(t)
+	k := newScenario(t)
 	full := errors.New("the disk is full")
 	k.fsm.SetArchiver(func(uint64, []state.ArchivedJob) error { return full })
-	k.line("init c-1")
-	end(k, "a")
+	k.runLine("init c-1")
+	finishAndCollectJobs(k, "a")
 	if !errors.Is(k.fsm.Diverged(), full) || k.fsm.State().Job("a-1") == nil {
-		t.Errorf("it goes on: %v", k.fsm.Diverged())
+		t.Errorf("Diverged() after a failed archive write = %v, want the write error and job a-1 still in the state", k.fsm.Diverged())
 	}
 }
 
@@ -65,18 +68,18 @@ func TestArchiveWriteFailureHaltsStateMachine(t *testing.T) {
 // kept, even if the keys have not expired. Older state versions keep all of them.
 func TestIdempotencyKeyCountIsBounded(t *testing.T) {
 	for version, want := range map[int]int{stateversion.FirstRelease: 5, stateversion.Archive: 2} {
-		k := newTalk(t)
-		k.line(fmt.Sprintf("init c-1 version=%d", version))
+		k := newScenario(t)
+		k.runLine(fmt.Sprintf("init c-1 version=%d", version))
 		var keys []string
 		for n := range 5 {
 			name := fmt.Sprintf("job%d", n)
-			submit := commands["submit"](k, parseWords("submit "+name))
+			submit := commandBuilders["submit"](k, parseScriptLine("submit "+name))
 			submit.GetSubmitJob().RequestId = "r-" + name
 			keys = append(keys, "r-"+name)
-			k.apply([]*pb.Command{submit})
-			k.line("stop " + name)
+			k.applyCommands([]*pb.Command{submit})
+			k.runLine("stop " + name)
 		}
-		k.line("collect keys=2")
+		k.runLine("collect keys=2")
 		left := 0
 		for _, key := range keys {
 			if k.fsm.State().RequestRecord(key) != nil {
@@ -84,7 +87,7 @@ func TestIdempotencyKeyCountIsBounded(t *testing.T) {
 			}
 		}
 		if left != want || k.fsm.State().RequestRecord("r-job4") == nil {
-			t.Errorf("version %d keeps %d keys, want %d with the newest", version, left, want)
+			t.Errorf("state version %d retains %d idempotency keys, want %d including the newest key", version, left, want)
 		}
 	}
 }

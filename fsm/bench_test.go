@@ -27,38 +27,38 @@ func newBenchCluster(b *testing.B, backlog int) *benchCluster {
 			node.Devices = append(node.Devices, &pb.Device{Id: fmt.Sprintf("GPU-%08x-0000-0000-0000-%012d", n, d), Kind: "gpu", Vendor: "nvidia",
 				Model: "H100-80GB", MemoryBytes: 80 << 30, Health: pb.DeviceHealth_DEVICE_HEALTH_OK, Index: int32(d), BusId: "00000000:1B:00.0"})
 		}
-		c.must(b, &pb.Command{Op: &pb.Command_RegisterNode{RegisterNode: &pb.RegisterNode{Node: node}}})
+		c.mustApply(b, &pb.Command{Op: &pb.Command_RegisterNode{RegisterNode: &pb.RegisterNode{Node: node}}})
 	}
 	for n := range backlog {
-		c.must(b, benchSubmit(fmt.Sprintf("waits-%d", n), 1))
+		c.mustApply(b, benchSubmitCommand(fmt.Sprintf("waits-%d", n), 1))
 	}
 	return c
 }
 
-func (c *benchCluster) must(b *testing.B, commands ...*pb.Command) []*pb.Result {
+func (c *benchCluster) mustApply(b *testing.B, commands ...*pb.Command) []*pb.Result {
 	c.index++
 	results := c.fsm.Apply(c.index, &pb.Entry{TimeMs: int64(c.index), Commands: commands})
 	for _, r := range results {
 		if r.Fault != nil {
-			b.Fatal(r.Fault)
+			b.Fatalf("Apply() returned the fault %v, want success", r.Fault)
 		}
 		for _, g := range r.Gangs {
 			if g.Fault != nil {
-				b.Fatal(g.Fault)
+				b.Fatalf("Apply() rejected a gang placement with %v, want success", g.Fault)
 			}
 		}
 	}
 	return results
 }
 
-func benchSubmit(request string, tasks int) *pb.Command {
+func benchSubmitCommand(request string, tasks int) *pb.Command {
 	return &pb.Command{Op: &pb.Command_SubmitJob{SubmitJob: &pb.SubmitJob{RequestId: request, User: "ann", Spec: &pb.JobSpec{
 		GenerateName: "bench", Kind: pb.JobKind_JOB_KIND_BATCH, Priority: 50, Roles: []*pb.RoleSpec{{Name: "worker", Count: int32(tasks),
 			Command: []string{"/usr/bin/python3", "train.py", "--steps=400"}, Env: map[string]string{"A": "1", "B": "2"},
 			Resources: &pb.Resources{CpuMilli: 8000, MemoryBytes: 64 << 30, Gpus: 1}}}}}}}
 }
 
-func (c *benchCluster) place(jobID string, tasks, seed int) *pb.Command {
+func (c *benchCluster) placementCommand(jobID string, tasks, seed int) *pb.Command {
 	g := &pb.GangPlacement{JobId: jobID, Epoch: 1}
 	for rank := range tasks {
 		slot := (seed*tasks + rank) % (benchNodes * 8)
@@ -73,8 +73,9 @@ func (c *benchCluster) place(jobID string, tasks, seed int) *pb.Command {
 	return &pb.Command{Op: &pb.Command_ApplyPlan{ApplyPlan: &pb.ApplyPlan{Gangs: []*pb.GangPlacement{g}}}}
 }
 
-// reports returns one ReportTasks command per node that moves the job's tasks to the given state.
-func (c *benchCluster) reports(jobID string, to pb.TaskState) (out []*pb.Command) {
+// reportCommands returns one ReportTasks command per node that moves the job's tasks to the given
+// state.
+func (c *benchCluster) reportCommands(jobID string, to pb.TaskState) (out []*pb.Command) {
 	var last *pb.ReportTasks
 	for task := range c.fsm.State().JobTasks(jobID, 1) {
 		if last == nil || last.NodeId != task.NodeId {
@@ -96,15 +97,15 @@ func BenchmarkLife(b *testing.B) {
 			start := c.index
 			n := 0
 			for b.Loop() {
-				id := c.must(b, benchSubmit(fmt.Sprintf("r-%d", n), tasks))[0].JobId
-				c.must(b, c.place(id, tasks, n))
+				id := c.mustApply(b, benchSubmitCommand(fmt.Sprintf("r-%d", n), tasks))[0].JobId
+				c.mustApply(b, c.placementCommand(id, tasks, n))
 				for _, to := range []pb.TaskState{pb.TaskState_TASK_STATE_RUNNING, pb.TaskState_TASK_STATE_SUCCEEDED} {
-					for _, report := range c.reports(id, to) {
-						c.must(b, report)
+					for _, report := range c.reportCommands(id, to) {
+						c.mustApply(b, report)
 					}
 				}
 				if c.fsm.State().Job(id).State != pb.JobState_JOB_STATE_SUCCEEDED {
-					b.Fatal("the job has not succeeded")
+					b.Fatalf("job %s is in state %v after its tasks finished, want SUCCEEDED", id, c.fsm.State().Job(id).State)
 				}
 				n++
 			}
@@ -121,9 +122,9 @@ func BenchmarkBatch(b *testing.B) {
 		commands := make([]*pb.Command, 64)
 		for i := range commands {
 			n++
-			commands[i] = benchSubmit(fmt.Sprintf("r-%d", n), 1)
+			commands[i] = benchSubmitCommand(fmt.Sprintf("r-%d", n), 1)
 		}
-		c.must(b, commands...)
+		c.mustApply(b, commands...)
 	}
 	b.ReportMetric(float64(b.Elapsed().Nanoseconds())/1000/float64(n), "µs/command")
 }
@@ -134,12 +135,12 @@ func BenchmarkArray(b *testing.B) {
 	n := 0
 	for b.Loop() {
 		n++
-		submit := benchSubmit(fmt.Sprintf("r-%d", n), 1)
+		submit := benchSubmitCommand(fmt.Sprintf("r-%d", n), 1)
 		submit.GetSubmitJob().Spec.Array = &pb.ArraySpec{Count: 1000}
-		id := c.must(b, submit)[0].JobId
-		c.must(b, &pb.Command{Op: &pb.Command_StopJob{StopJob: &pb.StopJob{JobId: id}}})
+		id := c.mustApply(b, submit)[0].JobId
+		c.mustApply(b, &pb.Command{Op: &pb.Command_StopJob{StopJob: &pb.StopJob{JobId: id}}})
 		if c.fsm.State().Job(id).State != pb.JobState_JOB_STATE_CANCELLED {
-			b.Fatal("the array has not ended")
+			b.Fatalf("array %s is in state %v after StopJob, want CANCELLED", id, c.fsm.State().Job(id).State)
 		}
 	}
 	b.ReportMetric(float64(b.Elapsed().Nanoseconds())/1000/1000/float64(n), "µs/copy")

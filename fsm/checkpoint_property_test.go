@@ -10,21 +10,22 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// savedModel is a reference model of the checkpoints of a two-rank job that never prunes them.
-type savedModel struct {
+// checkpointModel is a reference model of the checkpoints of a two-rank job that never prunes them.
+type checkpointModel struct {
 	epoch  uint64
-	saved  map[savedAt]map[int32]bool // the ranks that saved a checkpoint at each training step
-	broken map[savedAt]bool
+	saved  map[checkpointPosition]map[int32]bool // the ranks that saved a checkpoint at each training step
+	broken map[checkpointPosition]bool
 	savers map[int32]bool
 }
 
-type savedAt struct {
+type checkpointPosition struct {
 	epoch uint64
 	step  int64
 }
 
-// newest returns the latest training step whose checkpoint is complete and not marked broken.
-func (m *savedModel) newest() (best savedAt, found bool) {
+// newestCheckpoint returns the latest training step whose checkpoint is complete and not marked
+// broken.
+func (m *checkpointModel) newestCheckpoint() (best checkpointPosition, found bool) {
 	needed := m.savers
 	if len(needed) == 0 {
 		needed = map[int32]bool{0: true}
@@ -41,7 +42,7 @@ func (m *savedModel) newest() (best savedAt, found bool) {
 	return best, found
 }
 
-// TestCheckpointStateMatchesReferenceModel runs random job histories against savedModel.
+// TestCheckpointStateMatchesReferenceModel runs random job histories against checkpointModel.
 // Checkpoints from an older attempt must be rejected, a duplicate report must change nothing, and
 // every attempt must resume from the latest usable checkpoint.
 func TestCheckpointStateMatchesReferenceModel(t *testing.T) {
@@ -50,23 +51,23 @@ func TestCheckpointStateMatchesReferenceModel(t *testing.T) {
 	}
 	resumed, refused, broken := 0, 0, 0
 	rapid.Check(t, func(rt *rapid.T) {
-		k := newTalk(t)
+		k := newScenario(t)
 		for _, line := range []string{"init c-1", "node n-1 cpu=4000", "node n-2 cpu=4000", "submit train count=2 cpu=1000 keep=100 retries=1000", "plan train-1 1 n-1//20000 n-2"} {
-			k.line(line)
+			k.runLine(line)
 		}
-		m := &savedModel{epoch: 1, saved: map[savedAt]map[int32]bool{}, broken: map[savedAt]bool{}, savers: map[int32]bool{}}
+		m := &checkpointModel{epoch: 1, saved: map[checkpointPosition]map[int32]bool{}, broken: map[checkpointPosition]bool{}, savers: map[int32]bool{}}
 		for range rapid.IntRange(5, 40).Draw(rt, "words") {
 			k.timeMS += 10
 			switch rapid.IntRange(0, 7).Draw(rt, "what") {
 			case 0:
-				m.again(rt, k, false)
+				m.startNextAttempt(rt, k, false)
 			case 1:
 				if k.fsm.State().Attempt("train-1", m.epoch).Resume != nil {
-					m.again(rt, k, true)
+					m.startNextAttempt(rt, k, true)
 					broken++
 				}
 			default:
-				if !m.save(rt, k) {
+				if !m.saveCheckpoint(rt, k) {
 					refused++
 				}
 			}
@@ -74,9 +75,10 @@ func TestCheckpointStateMatchesReferenceModel(t *testing.T) {
 			if err := state.CheckInvariants(s); err != nil {
 				rt.Fatal(err)
 			}
-			best, found := m.newest()
+			best, found := m.newestCheckpoint()
 			if j := s.Job("train-1"); (j.SavedMs > 0) != found || found && j.SavedStep != best.step {
-				rt.Fatalf("the job says that step %d is saved, at %d; the model %v %v", j.SavedStep, j.SavedMs, best, found)
+				rt.Fatalf("the job has SavedStep %d and SavedMs %d, want the reference model's newest checkpoint %v (exists: %v)",
+					j.SavedStep, j.SavedMs, best, found)
 			}
 			if s.Attempt("train-1", m.epoch).Resume != nil {
 				resumed++
@@ -84,31 +86,32 @@ func TestCheckpointStateMatchesReferenceModel(t *testing.T) {
 		}
 	})
 	if resumed == 0 || refused == 0 || broken == 0 {
-		t.Errorf("%d went on, %d words were refused, %d steps were broken", resumed, refused, broken)
+		t.Errorf("the random runs covered %d resumes, %d rejected checkpoints and %d broken checkpoints, want at least one of each",
+			resumed, refused, broken)
 	}
 }
 
-// save registers a checkpoint twice for a rank of the current, the previous or a future attempt. It
-// reports whether the checkpoint was accepted.
-func (m *savedModel) save(t *rapid.T, k *talk) (taken bool) {
-	at := savedAt{epoch: m.epoch, step: int64(rapid.IntRange(1, 6).Draw(t, "step"))}
-	if chance(t, 30) {
+// saveCheckpoint registers a checkpoint twice for a rank of the current, the previous or a future
+// attempt. It reports whether the checkpoint was accepted.
+func (m *checkpointModel) saveCheckpoint(t *rapid.T, k *scenario) (taken bool) {
+	at := checkpointPosition{epoch: m.epoch, step: int64(rapid.IntRange(1, 6).Draw(t, "step"))}
+	if drawWithProbability(t, 30) {
 		at.epoch = m.epoch + uint64(rapid.IntRange(0, 2).Draw(t, "other")) - 1
 	}
 	rank := int32(rapid.IntRange(0, 1).Draw(t, "rank"))
 	line := fmt.Sprintf("save n-%d train-1.e%d.r%d %d", rank+1, at.epoch, rank, at.step)
 	before := k.fsm.State().Hash()
-	answer := k.line(line)
+	answer := k.runLine(line)
 	known := m.saved[at][rank]
 	if taken = at.epoch == m.epoch || known; taken != (answer == "ok\n") {
-		t.Fatalf("at epoch %d, %s: %s", m.epoch, line, answer)
+		t.Fatalf("at epoch %d, command %q returned %q, want accepted = %t", m.epoch, line, answer, taken)
 	}
 	after := k.fsm.State().Hash()
 	if (!taken || known) && after != before {
-		t.Fatalf("%s changed the state: %s", line, answer)
+		t.Fatalf("rejected or duplicate command %q (result %q) changed the state hash, want no change", line, answer)
 	}
-	if k.line(line); k.fsm.State().Hash() != after {
-		t.Fatalf("%s changed the state the second time", line)
+	if k.runLine(line); k.fsm.State().Hash() != after {
+		t.Fatalf("repeating command %q changed the state hash, want no change", line)
 	}
 	if taken {
 		if m.saved[at] == nil {
@@ -119,27 +122,27 @@ func (m *savedModel) save(t *rapid.T, k *talk) (taken bool) {
 	return taken
 }
 
-// again ends the current attempt and places the next one. If broken is true, the attempt fails
-// because it cannot resume from its checkpoint.
-func (m *savedModel) again(t *rapid.T, k *talk, broken bool) {
+// startNextAttempt ends the current attempt and places the next one. If broken is true, the attempt
+// fails because it cannot resume from its checkpoint.
+func (m *checkpointModel) startNextAttempt(t *rapid.T, k *scenario, broken bool) {
 	more := ""
 	if broken {
 		r := k.fsm.State().Attempt("train-1", m.epoch).Resume
-		m.broken[savedAt{r.Epoch, r.Step}] = true
+		m.broken[checkpointPosition{r.Epoch, r.Step}] = true
 		more = " resumefailed=1 badcopies=n-1,n-2,n-3"
 	}
-	k.line(fmt.Sprintf("report n-1 STOPPED train-1.e%d.r0%s", m.epoch, more))
-	k.line(fmt.Sprintf("report n-2 STOPPED train-1.e%d.r1", m.epoch))
+	k.runLine(fmt.Sprintf("report n-1 STOPPED train-1.e%d.r0%s", m.epoch, more))
+	k.runLine(fmt.Sprintf("report n-2 STOPPED train-1.e%d.r1", m.epoch))
 	if j := k.fsm.State().Job("train-1"); j.State != pb.JobState_JOB_STATE_PENDING {
 		t.Skip("it has failed too often") // the job has no attempts left
 	}
 	m.epoch++
-	if answer := k.line(fmt.Sprintf("plan train-1 %d n-1//20000 n-2", m.epoch)); answer != "ok\n  train-1 placed\n" {
-		t.Fatal(answer)
+	if answer := k.runLine(fmt.Sprintf("plan train-1 %d n-1//20000 n-2", m.epoch)); answer != "ok\n  train-1 placed\n" {
+		t.Fatalf("placing the next attempt returned %q, want train-1 placed", answer)
 	}
-	best, found := m.newest()
+	best, found := m.newestCheckpoint()
 	r := k.fsm.State().Attempt("train-1", m.epoch).Resume
 	if (r != nil) != found || found && (r.Epoch != best.epoch || r.Step != best.step) {
-		t.Fatalf("attempt %d goes on from %v, and %v is the newest: %v", m.epoch, r, best, found)
+		t.Fatalf("attempt %d resumes from %v, want the reference model's newest checkpoint %v (exists: %v)", m.epoch, r, best, found)
 	}
 }

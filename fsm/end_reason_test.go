@@ -45,10 +45,10 @@ func TestJobsAndAttemptsRecordWhyTheyEnded(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			run := func(version int) (*pb.Job, *pb.Attempt) {
-				k := newTalk(t)
+				k := newScenario(t)
 				setup := fmt.Sprintf("init c-1 version=%d; node n-a; node n-b; submit j count=2; plan j-1 1 n-a//20000 n-b; ", version)
 				for line := range strings.SplitSeq(setup+c.commands, "; ") {
-					if result := k.line(line); !strings.HasPrefix(result, "ok") {
+					if result := k.runLine(line); !strings.HasPrefix(result, "ok") {
 						t.Fatalf("command %q returned %q, want ok", line, result)
 					}
 				}

@@ -10,10 +10,10 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// fuzzGround returns the initial state for fuzzing. It has pending, running, stopping and finished
-// jobs, a fenced allocation, a failed device and join tokens.
-func fuzzGround(t testing.TB) *state.State {
-	k := &talk{fsm: New(), timeMS: 1000}
+// initialFuzzState returns the initial state for fuzzing. It has pending, running, stopping and
+// finished jobs, a fenced allocation, a failed device and join tokens.
+func initialFuzzState(t testing.TB) *state.State {
+	k := &scenario{fsm: New(), timeMS: 1000}
 	if real, ok := t.(*testing.T); ok {
 		k.t = real
 	}
@@ -32,12 +32,12 @@ func fuzzGround(t testing.TB) *state.State {
 		"submit chat replicas=2/3 ports=http", "replicas chat-1 1 start=3", "plan chat-1_0 1 n-c//20008 ; chat-1_1 1 n-c//20009", "report n-c RUNNING chat-1_0.e1.r0 answers=1",
 		"submit chat replicas=2/3 ports=http cpu=1 canary=1 update=1", "replicas chat-1 2 start=1 retire=1", "key k1 secret=x name=a queue=q", "charge q ann prompt=3",
 	} {
-		k.line(line)
+		k.runLine(line)
 	}
 	return k.fsm.State()
 }
 
-// FuzzApply applies any decodable entry to the state from fuzzGround. Apply must not panic or
+// FuzzApply applies any decodable entry to the state from initialFuzzState. Apply must not panic or
 // violate an invariant, rejected commands must change nothing, and the state must survive a
 // snapshot round trip.
 func FuzzApply(f *testing.F) {
@@ -55,14 +55,14 @@ func FuzzApply(f *testing.F) {
 		"replicas chat-1 2 back=1 reason=x", "scale chat 0 1", "report n-c RUNNING chat-1_0.e1.r0 reason=x", "report n-c RUNNING chat-1_1.e1.r0 answers=1", "stop chat",
 		"key k2 secret=y name=b limit=1/2 expires=9000", "unkey k1", "charge default bob day=1 completion=2",
 	} {
-		w := parseWords(line)
-		data, err := proto.Marshal(&pb.Entry{TimeMs: 5000, Commands: []*pb.Command{commands[w.verb](nil, w)}})
+		w := parseScriptLine(line)
+		data, err := proto.Marshal(&pb.Entry{TimeMs: 5000, Commands: []*pb.Command{commandBuilders[w.verb](nil, w)}})
 		if err != nil {
 			f.Fatal(err)
 		}
 		f.Add(data)
 	}
-	ground := fuzzGround(f)
+	ground := initialFuzzState(f)
 	f.Fuzz(func(t *testing.T, data []byte) {
 		entry := &pb.Entry{}
 		if proto.Unmarshal(data, entry) != nil {
@@ -72,7 +72,7 @@ func FuzzApply(f *testing.F) {
 		machine.Restore(ground)
 		results := machine.Apply(ground.Index()+1, entry)
 		if len(results) != len(entry.Commands) {
-			t.Fatalf("%d results of %d commands", len(results), len(entry.Commands))
+			t.Fatalf("Apply() returned %d results for %d commands, want one result per command", len(results), len(entry.Commands))
 		}
 		s := machine.State()
 		if err := state.CheckInvariants(s); err != nil {
@@ -83,7 +83,7 @@ func FuzzApply(f *testing.F) {
 			refused = refused && r.Fault != nil
 		}
 		if refused && s.Hash() != ground.Hash() {
-			t.Fatal("refused commands left a trace")
+			t.Fatal("an entry with only rejected commands changed the state hash, want no change")
 		}
 		var out bytes.Buffer
 		if err := WriteSnapshot(&out, s); err != nil {
@@ -99,7 +99,7 @@ func FuzzApply(f *testing.F) {
 // snapshot survives a round trip.
 func FuzzSnapshotRead(f *testing.F) {
 	var out bytes.Buffer
-	if err := WriteSnapshot(&out, fuzzGround(f)); err != nil {
+	if err := WriteSnapshot(&out, initialFuzzState(f)); err != nil {
 		f.Fatal(err)
 	}
 	f.Add(out.Bytes())
@@ -121,7 +121,7 @@ func FuzzSnapshotRead(f *testing.F) {
 		}
 		back, err := ReadSnapshot(&again)
 		if err != nil || back.Hash() != s.Hash() {
-			t.Fatalf("written again it is another state: %v", err)
+			t.Fatalf("ReadSnapshot() of the rewritten snapshot failed or returned a different hash (error: %v), want the same state", err)
 		}
 	})
 }
@@ -129,7 +129,7 @@ func FuzzSnapshotRead(f *testing.F) {
 // FuzzRestorer passes arbitrary records to the Restorer, as a snapshot with valid framing and a
 // valid checksum could.
 func FuzzRestorer(f *testing.F) {
-	for rec := range fuzzGround(f).SnapshotRecords() {
+	for rec := range initialFuzzState(f).SnapshotRecords() {
 		data, err := proto.Marshal(rec)
 		if err != nil {
 			f.Fatal(err)
@@ -144,7 +144,7 @@ func FuzzRestorer(f *testing.F) {
 		r := state.NewRestorer()
 		if r.Add(rec) == nil {
 			if again := r.Add(rec); again == nil {
-				t.Fatal("a record is taken twice")
+				t.Fatal("Restorer.Add() accepted the same record twice, want an error")
 			}
 		}
 		_ = state.CheckInvariants(r.Finish(1, 1)) // invariants may be violated, but the check must not panic

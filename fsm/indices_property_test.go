@@ -11,25 +11,26 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestRandomArrayJobCommandsPreserveInvariants runs the checks of TestRandomRaftLogsPreserveInvariantsAndReplayIdentically on
-// logs that mostly contain array jobs with explicit indices and per-index dependencies.
+// TestRandomArrayJobCommandsPreserveInvariants runs the checks of
+// TestRandomRaftLogsPreserveInvariantsAndReplayIdentically on logs that mostly contain array jobs
+// with explicit indices and per-index dependencies.
 func TestRandomArrayJobCommandsPreserveInvariants(t *testing.T) {
-	checkLogs(t, drawIndices, "array", "array ended", "blocked", "unblocked", "copy placed")
+	checkRandomLogs(t, drawArrayIndicesCommand, "array", "array ended", "blocked", "unblocked", "copy placed")
 }
 
-func drawIndices(t *rapid.T, s *state.State) *pb.Command {
+func drawArrayIndicesCommand(t *rapid.T, s *state.State) *pb.Command {
 	if s.Cluster() == nil {
-		return commands["init"](nil, parseWords("init c-1 version=6"))
+		return commandBuilders["init"](nil, parseScriptLine("init c-1 version=6"))
 	}
 	if s.Index() < 4 {
 		return drawNode(t, s)
 	}
 	switch rapid.IntRange(0, 9).Draw(t, "kind") {
 	case 0, 1:
-		w := words{verb: "submit", set: map[string]string{"generate": "g", "count": "1", "cpu": "100",
+		w := scriptLine{verb: "submit", set: map[string]string{"generate": "g", "count": "1", "cpu": "100",
 			"array": rapid.SampledFrom([]string{"1,3", "0-2", "3", "2-8:3,9", "0-2/1"}).Draw(t, "array")}}
 		arrays := slices.DeleteFunc(slices.Collect(s.Jobs()), func(j *pb.Job) bool { return j.Spec.Array == nil })
-		if len(arrays) > 0 && chance(t, 70) {
+		if len(arrays) > 0 && drawWithProbability(t, 70) {
 			on := arrays[rapid.IntRange(0, len(arrays)-1).Draw(t, "on")]
 			w.set["after"] = fmt.Sprintf("%s:each%s", on.Id, rapid.SampledFrom([]string{"", "any", "failed"}).Draw(t, "condition"))
 		}

@@ -26,7 +26,7 @@ func TestValidationLimitsNeverChange(t *testing.T) {
 		{"checkpointsKeptMax", maxCheckpointsKept, 100}, {"state.IDBytesMax", state.MaxIDBytes, 128},
 	} {
 		if b.is != b.never {
-			t.Errorf("%s is %d, and was %d when the log began", b.name, b.is, b.never)
+			t.Errorf("limit %s = %d, want %d, because changing a validation limit changes how old logs replay", b.name, b.is, b.never)
 		}
 	}
 }

@@ -8,17 +8,18 @@ import (
 	"llmos/fsm/stateversion"
 )
 
-// TestArrayJobOutputsAreExemptFromArtifactVersionLimit checks that an artifact keeps the output of every index
-// of an array job, in addition to the newest other versions. State version 5 prunes the oldest
-// versions regardless of their source.
+// TestArrayJobOutputsAreExemptFromArtifactVersionLimit checks that an artifact keeps the output of
+// every index of an array job, in addition to the newest other versions. State version 5 prunes the
+// oldest versions regardless of their source.
 func TestArrayJobOutputsAreExemptFromArtifactVersionLimit(t *testing.T) {
 	const copies = maxArtifactVersions + 5
 	for version, want := range map[int]int{5: maxArtifactVersions, stateversion.Results: copies + maxArtifactVersions} {
-		k := newTalk(t)
+		k := newScenario(t)
 		do := func(lines ...string) {
 			t.Helper()
-			if answer := k.line(strings.Join(lines, " & ")); strings.Count(answer, "ok") != len(lines) || strings.Contains(answer, "VIOLATED") {
-				t.Fatalf("%s...: %.500s", lines[0], answer)
+			if answer := k.runLine(strings.Join(lines, " & ")); strings.Count(answer, "ok") != len(lines) || strings.Contains(answer, "VIOLATED") {
+				t.Fatalf("the entry that starts with %q returned %.500s, want ok for every command and no invariant violation",
+					lines[0], answer)
 			}
 		}
 		do(fmt.Sprintf("init c-1 version=%d", version))
@@ -38,7 +39,7 @@ func TestArrayJobOutputsAreExemptFromArtifactVersionLimit(t *testing.T) {
 			got++
 		}
 		if got != want {
-			t.Errorf("under state version %d there are %d versions, not %d", version, got, want)
+			t.Errorf("at state version %d the output artifact has %d versions, want %d", version, got, want)
 		}
 	}
 }

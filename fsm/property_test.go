@@ -12,13 +12,13 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// history records the encoded entries of a log and the state hash after each entry.
-type history struct {
+// recordedLog records the encoded entries of a log and the state hash after each entry.
+type recordedLog struct {
 	entries [][]byte
 	hashes  [][32]byte
 }
 
-func decode(t rapid.TB, data []byte) *pb.Entry {
+func decodeEntry(t rapid.TB, data []byte) *pb.Entry {
 	entry := &pb.Entry{}
 	if err := proto.Unmarshal(data, entry); err != nil {
 		t.Fatal(err)
@@ -26,7 +26,7 @@ func decode(t rapid.TB, data []byte) *pb.Entry {
 	return entry
 }
 
-func encode(t rapid.TB, entry *pb.Entry) []byte {
+func encodeEntry(t rapid.TB, entry *pb.Entry) []byte {
 	data, err := proto.Marshal(entry)
 	if err != nil {
 		t.Fatal(err)
@@ -36,17 +36,17 @@ func encode(t rapid.TB, entry *pb.Entry) []byte {
 
 // replay applies the entries after f's current index, and compares the state hash after each one
 // with the recorded hash.
-func (h *history) replay(t rapid.TB, f *FSM, what string) {
+func (h *recordedLog) replay(t rapid.TB, f *FSM, what string) {
 	for i := int(f.State().Index()); i < len(h.entries); i++ {
-		f.Apply(uint64(i+1), decode(t, h.entries[i]))
+		f.Apply(uint64(i+1), decodeEntry(t, h.entries[i]))
 		if f.State().Hash() != h.hashes[i] {
-			t.Fatalf("%s: the hash differs at index %d", what, i+1)
+			t.Fatalf("%s: the state hash at log index %d differs from the first run, want equal hashes", what, i+1)
 		}
 	}
 }
 
-// accepted returns a copy of entry without the rejected commands.
-func accepted(entry *pb.Entry, results []*pb.Result) *pb.Entry {
+// withoutRejectedCommands returns a copy of entry without the rejected commands.
+func withoutRejectedCommands(entry *pb.Entry, results []*pb.Result) *pb.Entry {
 	out := &pb.Entry{TimeMs: entry.TimeMs}
 	for i, c := range entry.Commands {
 		if results[i].Fault != nil {
@@ -71,44 +71,46 @@ func accepted(entry *pb.Entry, results []*pb.Result) *pb.Entry {
 	return out
 }
 
-// TestRandomRaftLogsPreserveInvariantsAndReplayIdentically generates random logs and checks that every invariant holds
-// after every entry. The state hashes must be the same when the log is replayed, when rejected
-// commands are omitted, and when replay starts from a snapshot at any index.
+// TestRandomRaftLogsPreserveInvariantsAndReplayIdentically generates random logs and checks that
+// every invariant holds after every entry. The state hashes must be the same when the log is
+// replayed, when rejected commands are omitted, and when replay starts from a snapshot at any
+// index.
 func TestRandomRaftLogsPreserveInvariantsAndReplayIdentically(t *testing.T) {
-	checkLogs(t, drawCommand, "placed", "finished", "lost", "preempted", "claimed", "blocked", "array", "copy placed", "cron copy", "avoids", "used",
+	checkRandomLogs(t, drawCommand, "placed", "finished", "lost", "preempted", "claimed", "blocked", "array", "copy placed", "cron copy", "avoids", "used",
 		"waits in a queue", "saved", "takes over")
 }
 
-// TestRandomServiceCommandsPreserveInvariants runs the checks of TestRandomRaftLogsPreserveInvariantsAndReplayIdentically on
-// logs that mostly contain service commands.
+// TestRandomServiceCommandsPreserveInvariants runs the checks of
+// TestRandomRaftLogsPreserveInvariantsAndReplayIdentically on logs that mostly contain service
+// commands.
 func TestRandomServiceCommandsPreserveInvariants(t *testing.T) {
-	checkLogs(t, drawServing, "ready", "retires", "revised", "goes back", "replica ended", "lost")
+	checkRandomLogs(t, drawServiceOrOtherCommand, "ready", "retires", "revised", "goes back", "replica ended", "lost")
 }
 
-// roundsMax limits how many rounds of random logs checkLogs generates to reach every required
+// maxRounds limits how many rounds of random logs checkRandomLogs generates to reach every required
 // situation.
-const roundsMax = 20
+const maxRounds = 20
 
-func checkLogs(t *testing.T, draw func(*rapid.T, *state.State) *pb.Command, demanded ...string) {
+func checkRandomLogs(t *testing.T, draw func(*rapid.T, *state.State) *pb.Command, demanded ...string) {
 	if testing.Short() {
 		t.Skip("rapid draws too few logs with -short to reach every demanded state; run make test-all")
 	}
 	seen := map[string]int{}
 	missing := func(what string) bool { return seen[what] == 0 }
-	for round := 0; round == 0 || round < roundsMax && slices.ContainsFunc(demanded, missing); round++ {
-		rapid.Check(t, checkLog(draw, seen))
+	for round := 0; round == 0 || round < maxRounds && slices.ContainsFunc(demanded, missing); round++ {
+		rapid.Check(t, randomLogProperty(draw, seen))
 	}
 	t.Log(seen)
 	if slices.ContainsFunc(demanded, missing) { // a situation that never occurred was not tested
-		t.Errorf("the random logs have seen %v, want each of %q", seen, demanded)
+		t.Errorf("the random logs covered the situations %v, want each of %q", seen, demanded)
 	}
 }
 
-// checkLog returns a rapid property that generates one random log and checks its invariants and
-// hashes.
-func checkLog(draw func(*rapid.T, *state.State) *pb.Command, seen map[string]int) func(*rapid.T) {
+// randomLogProperty returns a rapid property that generates one random log and checks its
+// invariants and hashes.
+func randomLogProperty(draw func(*rapid.T, *state.State) *pb.Command, seen map[string]int) func(*rapid.T) {
 	return func(t *rapid.T) {
-		h := &history{}
+		h := &recordedLog{}
 		f, twin := New(), New()
 		var snapshot bytes.Buffer
 		cutAt := rapid.IntRange(0, 40).Draw(t, "snapshot at")
@@ -118,18 +120,19 @@ func checkLog(draw func(*rapid.T, *state.State) *pb.Command, seen map[string]int
 			for range rapid.IntRange(1, 3).Draw(t, "commands") {
 				entry.Commands = append(entry.Commands, draw(t, f.State()))
 			}
-			data := encode(t, entry)
-			results := f.Apply(uint64(i), decode(t, data))
+			data := encodeEntry(t, entry)
+			results := f.Apply(uint64(i), decodeEntry(t, data))
 			s := f.State()
 			if err := state.CheckInvariants(s); err != nil {
-				t.Fatalf("after entry %d %v: %v", i, entry, err)
+				t.Fatalf("CheckInvariants() after entry %d (%v) = %v, want nil", i, entry, err)
 			}
 			if err := f.Diverged(); err != nil {
 				t.Fatal(err)
 			}
-			twin.Apply(uint64(i), decode(t, encode(t, accepted(entry, results))))
+			twin.Apply(uint64(i), decodeEntry(t, encodeEntry(t, withoutRejectedCommands(entry, results))))
 			if twin.State().Hash() != s.Hash() {
-				t.Fatalf("entry %d: what was refused left a trace: %v", i, entry)
+				t.Fatalf("entry %d changes the state hash when its rejected commands are removed, want rejected commands to have no effect: %v",
+					i, entry)
 			}
 			h.entries, h.hashes = append(h.entries, data), append(h.hashes, s.Hash())
 			if i == cutAt {
@@ -152,14 +155,14 @@ func checkLog(draw func(*rapid.T, *state.State) *pb.Command, seen map[string]int
 			h.replay(t, restored, "snapshot and tail")
 		}
 		for j := range f.State().Jobs() {
-			notice(seen, f.State(), j)
+			countJobSituations(seen, f.State(), j)
 		}
 	}
 }
 
-// notice counts the situations that job j is in, so that the test can verify the coverage of its
-// random logs.
-func notice(seen map[string]int, s *state.State, j *pb.Job) {
+// countJobSituations counts the situations that job j is in, so that the test can verify the
+// coverage of its random logs.
+func countJobSituations(seen map[string]int, s *state.State, j *pb.Job) {
 	parent := s.Job(j.Parent)
 	for what, is := range map[string]bool{ // unordered: the counters are independent
 		"placed": j.Epoch > 0, "finished": state.IsJobFinished(j.State), "preempted": j.Preemptions > 0, "resized": j.Resizes > 0,

@@ -21,14 +21,14 @@ import (
 
 var storeRelease = flag.String("store-release", "", "write this commit's logs, snapshots and schema to `DIRECTORY`")
 
-// releaseConversations lists, for each state version, the conversations in testdata that
+// releaseScenarios lists, for each state version, the scenarios in testdata that
 // TestGenerateCompatibilityTestdataForRelease records.
-var releaseConversations = map[uint32][]string{
-	// These conversations use every command that state version 6 added.
+var releaseScenarios = map[uint32][]string{
+	// These scenarios use every command that state version 6 added.
 	6: {"access", "across", "artifact", "blocked", "change", "checkpoint", "give", "indices",
 		"pause", "remark", "results", "room", "secret", "slow", "spares", "totals"},
 	// State version 7 reworded the text in all kinds of records, so its list also has the
-	// conversations about older commands.
+	// scenarios about older commands.
 	7: {"access", "array", "artifact", "auxiliary", "blocked", "change", "checkpoint", "cron",
 		"departure", "depend", "disk", "evict", "gang", "give", "keepers", "last_replicated", "lost",
 		"modelsize", "node", "pause", "pipeline", "queue", "repair", "reserve", "resume_failure",
@@ -37,22 +37,23 @@ var releaseConversations = map[uint32][]string{
 }
 
 // TestGenerateCompatibilityTestdataForRelease writes the test data of a release. Commit 16a3ba5
-// wrote testdata/v6, and commit 0242e3b9 wrote testdata/v7. To write the data of a release, list its
-// conversations in releaseConversations, copy this file into a checkout of the release and run there:
+// wrote testdata/v6, and commit 0242e3b9 wrote testdata/v7. To write the data of a release, list
+// its scenarios in releaseScenarios, copy this file into a checkout of the release and run there:
 //
 //	go test ./fsm -run TestGenerateCompatibilityTestdataForRelease -store-release /path/to/fsm/testdata/v7
 //
 // Then add the state version to TestNewRaftLogFieldsDeclareMinimumStateVersion.
 //
-// A log is a sequence of Entry messages, each preceded by its length as a big-endian uint32. A snapshot
-// contains the state at the end of the log of the same name. released.binpb is the schema of Entry.
+// A log is a sequence of Entry messages, each preceded by its length as a big-endian uint32. A
+// snapshot contains the state at the end of the log of the same name. released.binpb is the schema
+// of Entry.
 func TestGenerateCompatibilityTestdataForRelease(t *testing.T) {
 	if *storeRelease == "" {
 		t.Skip("-store-release is not set")
 	}
-	names := releaseConversations[StateVersion]
+	names := releaseScenarios[StateVersion]
 	if len(names) == 0 {
-		t.Fatalf("releaseConversations[%d] is empty, want the conversations to record", StateVersion)
+		t.Fatalf("releaseScenarios[%d] is empty, want the scenarios to record", StateVersion)
 	}
 	write := func(name string, data []byte) {
 		if err := os.WriteFile(filepath.Join(*storeRelease, name), data, 0o644); err != nil {
@@ -60,8 +61,8 @@ func TestGenerateCompatibilityTestdataForRelease(t *testing.T) {
 		}
 	}
 	for _, name := range names {
-		k := newTalk(t)
-		write(name+".log", recordConversation(k, fmt.Sprintf("testdata/%s.txt", name)))
+		k := newScenario(t)
+		write(name+".log", recordScenario(k, fmt.Sprintf("testdata/%s.txt", name)))
 		var snapshot bytes.Buffer
 		if err := WriteSnapshot(&snapshot, k.fsm.State()); err != nil {
 			t.Fatal(err)
@@ -77,9 +78,9 @@ func TestGenerateCompatibilityTestdataForRelease(t *testing.T) {
 	write("released.binpb", data)
 }
 
-// recordConversation applies the commands of a conversation and returns them as a log. Each block of the
-// conversation is followed by a VerifyHash entry.
-func recordConversation(k *talk, file string) (log []byte) {
+// recordScenario applies the commands of a scenario and returns them as a log. Each block of the
+// scenario is followed by a VerifyHash entry.
+func recordScenario(k *scenario, file string) (log []byte) {
 	text, err := os.ReadFile(file)
 	if err != nil {
 		k.t.Fatal(err)
@@ -87,15 +88,15 @@ func recordConversation(k *talk, file string) (log []byte) {
 	record := func(line string) {
 		entry := &pb.Entry{TimeMs: k.timeMS}
 		for part := range strings.SplitSeq(line, " & ") {
-			w := parseWords(part)
-			entry.Commands = append(entry.Commands, commands[w.verb](k, w))
+			w := parseScriptLine(part)
+			entry.Commands = append(entry.Commands, commandBuilders[w.verb](k, w))
 		}
 		data, err := proto.MarshalOptions{Deterministic: true}.Marshal(entry)
 		if err != nil {
 			k.t.Fatal(err)
 		}
 		log = append(binary.BigEndian.AppendUint32(log, uint32(len(data))), data...)
-		k.apply(entry.Commands)
+		k.applyCommands(entry.Commands)
 	}
 	for block := range strings.SplitSeq(string(text), "\n\n") {
 		lines, _, ok := strings.Cut(block, "\n----")
@@ -104,8 +105,8 @@ func recordConversation(k *talk, file string) (log []byte) {
 		}
 		for line := range strings.SplitSeq(lines, "\n") {
 			if verb, _, _ := strings.Cut(line, " "); verb == "at" {
-				k.line(line)
-			} else if commands[verb] != nil && shows[verb] == nil {
+				k.runLine(line)
+			} else if commandBuilders[verb] != nil && queries[verb] == nil {
 				record(line)
 			}
 		}

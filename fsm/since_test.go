@@ -15,8 +15,8 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestNewRaftLogFieldsDeclareMinimumStateVersion compares the schema of log entries with the schema of each
-// release. A released field must not change, and any other field must declare a later state
+// TestNewRaftLogFieldsDeclareMinimumStateVersion compares the schema of log entries with the schema
+// of each release. A released field must not change, and any other field must declare a later state
 // version.
 func TestNewRaftLogFieldsDeclareMinimumStateVersion(t *testing.T) {
 	for _, version := range []uint32{5, 6, 7} {
@@ -37,17 +37,18 @@ func compareWithReleasedSchema(t *testing.T, version uint32) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	released := fieldsOf(t, files, "llmos.v1.Entry", version)
-	now := fieldsOf(t, protoregistry.GlobalFiles, "llmos.v1.Entry", version)
+	released := reachableFields(t, files, "llmos.v1.Entry", version)
+	now := reachableFields(t, protoregistry.GlobalFiles, "llmos.v1.Entry", version)
 	for name, was := range released {
 		if is, ok := now[name]; !ok || is.Number() != was.Number() || is.Kind() != was.Kind() || is.Cardinality() != was.Cardinality() {
-			t.Errorf("%s was released as field %d of kind %s and must stay so", name, was.Number(), was.Kind())
+			t.Errorf("released field %s was removed or changed, want field number %d, kind %s and the released cardinality",
+				name, was.Number(), was.Kind())
 		}
 	}
 	for name, fd := range now {
 		brought := compat.FieldStateVersion(fd)
 		if was, old := released[name]; old && brought != compat.FieldStateVersion(was) {
-			t.Errorf("%s was released and says that state version %d brings it", name, brought)
+			t.Errorf("released field %s is marked (since) = %d, want the released value %d", name, brought, compat.FieldStateVersion(was))
 		} else if !old && (brought <= version || brought > StateVersion) {
 			t.Errorf("%s is not in the release of state version %d: mark it [(since) = N] in the proto file, with N above %[2]d and at most StateVersion (%d)",
 				name, version, StateVersion)
@@ -55,9 +56,9 @@ func compareWithReleasedSchema(t *testing.T, version uint32) {
 	}
 }
 
-// fieldsOf lists every field that a message can hold, at any depth, by its full name. It does not
-// descend into fields that are newer than version.
-func fieldsOf(t *testing.T, files interface {
+// reachableFields lists every field that a message can hold, at any depth, by its full name. It
+// does not descend into fields that are newer than version.
+func reachableFields(t *testing.T, files interface {
 	FindDescriptorByName(protoreflect.FullName) (protoreflect.Descriptor, error)
 }, root protoreflect.FullName, version uint32) map[string]protoreflect.FieldDescriptor {
 	t.Helper()
@@ -88,13 +89,13 @@ func TestFieldsNewerThanStateVersionAreDetectedAndRemoved(t *testing.T) {
 	raise := &pb.Command{Op: &pb.Command_RaiseVersion{RaiseVersion: &pb.RaiseVersion{Version: 7}}}
 	entry := &pb.Entry{Commands: []*pb.Command{{Op: &pb.Command_StopJob{StopJob: &pb.StopJob{JobId: "a-1"}}}, raise}}
 	if name, brought := compat.FindNewerField(entry, 6); name != "" || brought != 0 {
-		t.Errorf("to version 6: %q since %d", name, brought)
+		t.Errorf("FindNewerField(entry, 6) = %q, %d, want no field", name, brought)
 	}
 	if name, brought := compat.FindNewerField(entry, 5); name != "commands.raise_version" || brought != 6 {
-		t.Errorf("to version 5: %q since %d", name, brought)
+		t.Errorf("FindNewerField(entry, 5) = %q, %d, want \"commands.raise_version\", 6", name, brought)
 	}
 	compat.ClearNewerFields(entry, 5)
 	if entry.Commands[0].GetStopJob().GetJobId() != "a-1" || entry.Commands[1].Op != nil {
-		t.Errorf("trimmed to version 5: %v", entry)
+		t.Errorf("ClearNewerFields(entry, 5) left %v, want the StopJob command kept and the second command emptied", entry)
 	}
 }

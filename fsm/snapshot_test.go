@@ -18,14 +18,15 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// told runs the commands of the script testdata/<name>.txt and returns the resulting state machine.
-func told(t *testing.T, name string) *talk {
+// scenarioFromFile runs the commands of the script testdata/<name>.txt and returns the resulting
+// state machine.
+func scenarioFromFile(t *testing.T, name string) *scenario {
 	t.Helper()
 	src, err := os.ReadFile(filepath.Join("testdata", name+".txt"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	k := newTalk(t)
+	k := newScenario(t)
 	for _, block := range strings.Split(string(src), "\n\n") {
 		ask, _, asked := strings.Cut(block, "\n----")
 		if !asked {
@@ -33,14 +34,14 @@ func told(t *testing.T, name string) *talk {
 		}
 		for _, line := range strings.Split(ask, "\n") {
 			if !strings.HasPrefix(line, "#") {
-				k.line(line)
+				k.runLine(line)
 			}
 		}
 	}
 	return k
 }
 
-func written(t *testing.T, s *state.State) []byte {
+func snapshotBytes(t *testing.T, s *state.State) []byte {
 	t.Helper()
 	var out bytes.Buffer
 	if err := WriteSnapshot(&out, s); err != nil {
@@ -49,72 +50,73 @@ func written(t *testing.T, s *state.State) []byte {
 	return out.Bytes()
 }
 
-// TestStateIsUnchangedAfterSnapshotAndRestore also checks that equal records produce identical bytes, and that
-// idempotency keys and job name counters survive a restore.
+// TestStateIsUnchangedAfterSnapshotAndRestore also checks that equal records produce identical
+// bytes, and that idempotency keys and job name counters survive a restore.
 func TestStateIsUnchangedAfterSnapshotAndRestore(t *testing.T) {
 	for _, name := range []string{"seed", "submit", "gang", "lost", "node", "share", "token", "checkpoint"} {
 		t.Run(name, func(t *testing.T) {
-			s := told(t, name).fsm.State()
-			data := written(t, s)
+			s := scenarioFromFile(t, name).fsm.State()
+			data := snapshotBytes(t, s)
 			got, err := ReadSnapshot(iotest.OneByteReader(bytes.NewReader(data)))
 			if err != nil {
 				t.Fatal(err)
 			}
 			if got.Hash() != s.Hash() || got.Index() != s.Index() || got.TimeMS() != s.TimeMS() {
-				t.Errorf("index %d, time %d came back as index %d, time %d", s.Index(), s.TimeMS(), got.Index(), got.TimeMS())
+				t.Errorf("the state with index %d and time %d was restored with index %d and time %d, want the same index, time and hash",
+					s.Index(), s.TimeMS(), got.Index(), got.TimeMS())
 			}
 			if err := state.CheckInvariants(got); err != nil {
 				t.Error(err)
 			}
-			if !bytes.Equal(written(t, got), data) {
-				t.Error("the snapshot of the restored state is another one")
+			if !bytes.Equal(snapshotBytes(t, got), data) {
+				t.Error("the snapshot of the restored state differs from the original snapshot, want identical bytes")
 			}
 		})
 	}
-	k := newTalk(t)
-	k.line("submit train req=r1")
-	k.line("stop train-1")
-	k.line("collect jobs=9999")
-	s, err := ReadSnapshot(bytes.NewReader(written(t, k.fsm.State())))
+	k := newScenario(t)
+	k.runLine("submit train req=r1")
+	k.runLine("stop train-1")
+	k.runLine("collect jobs=9999")
+	s, err := ReadSnapshot(bytes.NewReader(snapshotBytes(t, k.fsm.State())))
 	if err != nil {
 		t.Fatal(err)
 	}
 	k.fsm.Restore(s)
-	if got := k.line("submit train req=r1") + k.line("submit train"); got != "ok train-1 repeated\nok train-2\n" {
-		t.Errorf("after the restore: %s", got)
+	if got := k.runLine("submit train req=r1") + k.runLine("submit train"); got != "ok train-1 repeated\nok train-2\n" {
+		t.Errorf("a repeated and a new submit after the restore returned %q, want train-1 repeated and train-2", got)
 	}
 }
 
 // TestCorruptSnapshotIsRejected truncates a snapshot at every byte and flips every bit.
 // ReadSnapshot must return an error each time.
 func TestCorruptSnapshotIsRejected(t *testing.T) {
-	k := newTalk(t)
+	k := newScenario(t)
 	for _, line := range []string{"init c-1", "node n-a cpu=4000 gpus=g0", "submit a gpus=1 req=r1", "plan a-1 1 n-a/g0"} {
-		k.line(line)
+		k.runLine(line)
 	}
-	data := written(t, k.fsm.State())
+	data := snapshotBytes(t, k.fsm.State())
 	if _, err := ReadSnapshot(bytes.NewReader(data)); err != nil {
 		t.Fatal(err)
 	}
 	for n := range data {
 		if _, err := ReadSnapshot(bytes.NewReader(data[:n])); err == nil {
-			t.Fatalf("cut after %d of %d bytes it is read", n, len(data))
+			t.Fatalf("ReadSnapshot() of the first %d of %d bytes succeeded, want an error", n, len(data))
 		}
 	}
 	for bit := range 8 * len(data) {
 		flipped := bytes.Clone(data)
 		flipped[bit/8] ^= 1 << (bit % 8)
 		if _, err := ReadSnapshot(bytes.NewReader(flipped)); err == nil {
-			t.Fatalf("with bit %d of byte %d flipped it is read", bit%8, bit/8)
+			t.Fatalf("ReadSnapshot() with bit %d of byte %d flipped succeeded, want an error", bit%8, bit/8)
 		}
 	}
 	if _, err := ReadSnapshot(bytes.NewReader(append(bytes.Clone(data), 0))); err == nil {
-		t.Error("with a byte behind the trailer it is read")
+		t.Error("ReadSnapshot() with an extra byte after the trailer succeeded, want an error")
 	}
 }
 
-// forge builds a snapshot with a valid checksum from arbitrary records.
-func forge(t *testing.T, header *pb.SnapshotHeader, records ...*pb.SnapshotRecord) []byte {
+// buildSnapshot builds a snapshot with a valid checksum from arbitrary records.
+func buildSnapshot(t *testing.T, header *pb.SnapshotHeader, records ...*pb.SnapshotRecord) []byte {
 	t.Helper()
 	out := []byte(snapshotMagic)
 	frame := func(kind byte, m proto.Message) {
@@ -148,44 +150,44 @@ func TestSnapshotWithInvalidContentIsRejected(t *testing.T) {
 		want string
 	}{
 		{"foreign", []byte("PK\x03\x04 something else"), "not an llmos snapshot"},
-		{"newer", forge(t, &pb.SnapshotHeader{Version: 99, MinReaderVersion: 97}),
+		{"newer", buildSnapshot(t, &pb.SnapshotHeader{Version: 99, MinReaderVersion: 97}),
 			fmt.Sprintf("the snapshot has format 99 and requires support for format 97, but this llmos version supports only up to %d: upgrade llmos on this host", StateVersion)},
-		{"none", forge(t, &pb.SnapshotHeader{}), "invalid snapshot format 0 with minimum reader format 0"},
-		{"odd", forge(t, &pb.SnapshotHeader{Version: 1, MinReaderVersion: 1, TimeMs: -1}), "invalid snapshot timestamp -1"},
-		{"hash", forge(t, &pb.SnapshotHeader{Version: 1, MinReaderVersion: 1, StateHash: empty[1:]}), "state hash mismatch"},
-		{"lost record", forge(t, &pb.SnapshotHeader{Version: 1, MinReaderVersion: 1, StateHash: empty[:]}, job), "state hash mismatch"},
-		{"unknown", forge(t, v1, &pb.SnapshotRecord{}), "record 0: the snapshot contains a record type that is unknown to this llmos version"},
-		{"twice", forge(t, v1, job, job), `record 1: duplicate record "a-1" in table 2`},
-		{"one place", forge(t, v1, job, other), "record 1: two jobs have the same submit index 0.0"},
-		{"no key", forge(t, v1, nobody), "record 0: a record of table 2 has no key"},
-		{"order", forge(t, v1, task), `record 0: task "a-1.e1.r0" belongs to no attempt`},
-		{"no task", forge(t, v1, held), `record 0: an allocation refers to task "a-1.e1.r0", which does not exist`},
-		{"no task ID", forge(t, v1, wild), `record 0: an allocation has the invalid task ID "a"`},
+		{"none", buildSnapshot(t, &pb.SnapshotHeader{}), "invalid snapshot format 0 with minimum reader format 0"},
+		{"odd", buildSnapshot(t, &pb.SnapshotHeader{Version: 1, MinReaderVersion: 1, TimeMs: -1}), "invalid snapshot timestamp -1"},
+		{"hash", buildSnapshot(t, &pb.SnapshotHeader{Version: 1, MinReaderVersion: 1, StateHash: empty[1:]}), "state hash mismatch"},
+		{"lost record", buildSnapshot(t, &pb.SnapshotHeader{Version: 1, MinReaderVersion: 1, StateHash: empty[:]}, job), "state hash mismatch"},
+		{"unknown", buildSnapshot(t, v1, &pb.SnapshotRecord{}), "record 0: the snapshot contains a record type that is unknown to this llmos version"},
+		{"twice", buildSnapshot(t, v1, job, job), `record 1: duplicate record "a-1" in table 2`},
+		{"one place", buildSnapshot(t, v1, job, other), "record 1: two jobs have the same submit index 0.0"},
+		{"no key", buildSnapshot(t, v1, nobody), "record 0: a record of table 2 has no key"},
+		{"order", buildSnapshot(t, v1, task), `record 0: task "a-1.e1.r0" belongs to no attempt`},
+		{"no task", buildSnapshot(t, v1, held), `record 0: an allocation refers to task "a-1.e1.r0", which does not exist`},
+		{"no task ID", buildSnapshot(t, v1, wild), `record 0: an allocation has the invalid task ID "a"`},
 	} {
 		if _, err := ReadSnapshot(bytes.NewReader(c.data)); err == nil || !strings.Contains(err.Error(), c.want) {
-			t.Errorf("%s: %v, want %q", c.name, err, c.want)
+			t.Errorf("%s: ReadSnapshot() = %v, want an error containing %q", c.name, err, c.want)
 		}
 	}
-	later := forge(t, &pb.SnapshotHeader{Version: StateVersion + 1, MinReaderVersion: 5, StateHash: empty[:]})
+	later := buildSnapshot(t, &pb.SnapshotHeader{Version: StateVersion + 1, MinReaderVersion: 5, StateHash: empty[:]})
 	if _, err := ReadSnapshot(bytes.NewReader(later)); err != nil {
-		t.Errorf("a later format that this reader may read: %v", err)
+		t.Errorf("ReadSnapshot() of a newer snapshot with a compatible minimum reader version = %v, want nil", err)
 	}
 }
 
 func TestWriteSnapshotReturnsWriteError(t *testing.T) {
-	k := told(t, "gang")
-	size := len(written(t, k.fsm.State()))
+	k := scenarioFromFile(t, "gang")
+	size := len(snapshotBytes(t, k.fsm.State()))
 	for _, room := range []int{0, 1, size - 1} {
-		if err := WriteSnapshot(&small{room: room}, k.fsm.State()); err == nil {
-			t.Errorf("with room for %d of %d bytes it is written", room, size)
+		if err := WriteSnapshot(&limitedWriter{room: room}, k.fsm.State()); err == nil {
+			t.Errorf("WriteSnapshot() to a writer with space for %d of %d bytes succeeded, want an error", room, size)
 		}
 	}
 }
 
-// small is a writer that simulates a full disk after room bytes.
-type small struct{ room int }
+// limitedWriter is a writer that simulates a full disk after room bytes.
+type limitedWriter struct{ room int }
 
-func (s *small) Write(p []byte) (int, error) {
+func (s *limitedWriter) Write(p []byte) (int, error) {
 	if len(p) > s.room {
 		return s.room, os.ErrClosed
 	}

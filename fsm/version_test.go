@@ -15,13 +15,13 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestRaftLogsOfOlderReleasesReplayToSameStateHashes replays logs written by the releases with state versions 5
-// to 7. Their VerifyHash entries contain the original hashes. A server that computed different
-// hashes could not join a cluster of those releases.
+// TestRaftLogsOfOlderReleasesReplayToSameStateHashes replays logs written by the releases with
+// state versions 5 to 7. Their VerifyHash entries contain the original hashes. A server that
+// computed different hashes could not join a cluster of those releases.
 func TestRaftLogsOfOlderReleasesReplayToSameStateHashes(t *testing.T) {
 	files, err := filepath.Glob("testdata/v*/*.log")
 	if err != nil || len(files) == 0 {
-		t.Fatalf("no logs: %v", err)
+		t.Fatalf("Glob(testdata/v*/*.log) found no release logs (error: %v), want at least one", err)
 	}
 	for _, file := range files {
 		data, err := os.ReadFile(file)
@@ -38,14 +38,14 @@ func TestRaftLogsOfOlderReleasesReplayToSameStateHashes(t *testing.T) {
 			data = data[4+size:]
 			f.Apply(index, entry)
 			if err := f.Diverged(); err != nil {
-				t.Fatalf("%s: %v", file, err)
+				t.Fatalf("Diverged() after replaying %s = %v, want nil", file, err)
 			}
 			if entry.Commands[0].GetVerifyHash() != nil {
 				verified++
 			}
 		}
 		if err := state.CheckInvariants(f.State()); err != nil || verified == 0 {
-			t.Errorf("%s: %d hashes were verified; %v", file, verified, err)
+			t.Errorf("replaying %s verified %d hashes and CheckInvariants() = %v, want at least one hash and nil", file, verified, err)
 		}
 	}
 }
@@ -56,7 +56,7 @@ func TestRaftLogsOfOlderReleasesReplayToSameStateHashes(t *testing.T) {
 func TestSnapshotsOfOlderReleasesRestoreWithSameHash(t *testing.T) {
 	files, err := filepath.Glob("testdata/v*/*.snapshot")
 	if err != nil || len(files) == 0 {
-		t.Fatalf("no snapshots: %v", err)
+		t.Fatalf("Glob(testdata/v*/*.snapshot) found no release snapshots (error: %v), want at least one", err)
 	}
 	for _, file := range files {
 		data, err := os.ReadFile(file)
@@ -65,20 +65,20 @@ func TestSnapshotsOfOlderReleasesRestoreWithSameHash(t *testing.T) {
 		}
 		s, err := ReadSnapshot(bytes.NewReader(data))
 		if err != nil {
-			t.Fatalf("%s: %v", file, err)
+			t.Fatalf("ReadSnapshot(%s) failed: %v", file, err)
 		}
 		if err := state.CheckInvariants(s); err != nil {
-			t.Errorf("%s: %v", file, err)
+			t.Errorf("CheckInvariants() on the state from %s = %v, want nil", file, err)
 		}
 	}
 }
 
-// TestSnapshotsStayReadableByServersAtClusterStateVersion checks that a cluster at an older state version writes
-// snapshots that servers of that version can read.
+// TestSnapshotsStayReadableByServersAtClusterStateVersion checks that a cluster at an older state
+// version writes snapshots that servers of that version can read.
 func TestSnapshotsStayReadableByServersAtClusterStateVersion(t *testing.T) {
 	for line, want := range map[string]uint32{"init c-1 version=5": 5, "init c-1 version=6": 6, "init c-1 version=7": 7, "init c-1": StateVersion} {
-		k := newTalk(t)
-		k.line(line)
+		k := newScenario(t)
+		k.runLine(line)
 		var snapshot bytes.Buffer
 		if err := WriteSnapshot(&snapshot, k.fsm.State()); err != nil {
 			t.Fatal(err)

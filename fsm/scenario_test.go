@@ -14,9 +14,9 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-var rewrite = flag.Bool("rewrite", false, "write what the state machine answers into testdata; commit it only when you understand every change")
+var rewrite = flag.Bool("rewrite", false, "write the actual output into testdata; commit it only when you understand every change")
 
-// TestStateMachineMatchesScenarioFiles runs the scripts ("conversations") in testdata/*.txt. Blank lines
+// TestStateMachineMatchesScenarioFiles runs the scenarios in testdata/*.txt. Blank lines
 // separate the blocks of a script. A block has command lines, a line of dashes and the expected
 // output. A block without dashes is a comment, and so is a line that starts with #.
 //
@@ -25,20 +25,20 @@ var rewrite = flag.Bool("rewrite", false, "write what the state machine answers 
 func TestStateMachineMatchesScenarioFiles(t *testing.T) {
 	files, err := filepath.Glob("testdata/*.txt")
 	if err != nil || len(files) == 0 {
-		t.Fatalf("no conversations: %v", err)
+		t.Fatalf("Glob(testdata/*.txt) found no scenario files (error: %v), want at least one", err)
 	}
 	for _, file := range files {
-		t.Run(strings.TrimSuffix(filepath.Base(file), ".txt"), func(t *testing.T) { converse(t, file) })
+		t.Run(strings.TrimSuffix(filepath.Base(file), ".txt"), func(t *testing.T) { runScenarioFile(t, file) })
 	}
 }
 
-func converse(t *testing.T, file string) {
+func runScenarioFile(t *testing.T, file string) {
 	src, err := os.ReadFile(file)
 	if err != nil {
 		t.Fatal(err)
 	}
 	var out strings.Builder
-	talk := newTalk(t)
+	script := newScenario(t)
 	blocks := strings.Split(strings.TrimRight(string(src), "\n"), "\n\n")
 	for n, block := range blocks {
 		ask, want, asked := strings.Cut(block, "\n----")
@@ -48,13 +48,13 @@ func converse(t *testing.T, file string) {
 			var got strings.Builder
 			for _, line := range strings.Split(ask, "\n") {
 				if !strings.HasPrefix(line, "#") {
-					got.WriteString(talk.line(line))
+					got.WriteString(script.runLine(line))
 				}
 			}
 			want = strings.TrimPrefix(want, "\n")
 			answer := strings.TrimRight(got.String(), "\n")
 			if !*rewrite && answer != want {
-				t.Errorf("%s\nanswered\n%s\nbut should have answered\n%s", ask, answer, want)
+				t.Errorf("scenario commands:\n%s\ngot output:\n%s\nwant output:\n%s", ask, answer, want)
 			}
 			out.WriteString(strings.TrimRight(ask+"\n----\n"+answer, "\n") + "\n")
 		}
@@ -69,42 +69,42 @@ func converse(t *testing.T, file string) {
 	}
 }
 
-// talk drives one state machine with script lines, and tracks the log index and the simulated time.
-// A line is an entry of commands, a query from shows, or `at MS`, which sets the time.
-type talk struct {
+// scenario drives one state machine with script lines, and tracks the log index and the simulated
+// time. A line is an entry of commands, a query, or `at MS`, which sets the time.
+type scenario struct {
 	t      *testing.T
 	fsm    *FSM
 	index  uint64
 	timeMS int64
 }
 
-func newTalk(t *testing.T) *talk { return &talk{t: t, fsm: New(), timeMS: 1000} }
+func newScenario(t *testing.T) *scenario { return &scenario{t: t, fsm: New(), timeMS: 1000} }
 
-func (t *talk) line(line string) string {
-	w := parseWords(line)
+func (t *scenario) runLine(line string) string {
+	w := parseScriptLine(line)
 	if w.verb == "at" {
-		t.timeMS = w.number("", 0, w.arg(0))
+		t.timeMS = w.parseNumber("", 0, w.arg(0))
 		return ""
 	}
-	if show, ok := shows[w.verb]; ok {
+	if show, ok := queries[w.verb]; ok {
 		return show(t.fsm.State(), w)
 	}
-	make, ok := commands[w.verb]
+	make, ok := commandBuilders[w.verb]
 	if !ok {
-		t.t.Fatalf("%q: no such command", line)
+		t.t.Fatalf("scenario line %q has an unknown command, want a key of commandBuilders or queries", line)
 	}
 	var entry []*pb.Command
 	for _, part := range strings.Split(line, " & ") { // " & " joins several commands into one log entry
 		if part = strings.TrimSpace(part); part != line {
-			w = parseWords(part)
-			make = commands[w.verb]
+			w = parseScriptLine(part)
+			make = commandBuilders[w.verb]
 		}
 		entry = append(entry, make(t, w))
 	}
-	return t.apply(entry)
+	return t.applyCommands(entry)
 }
 
-func (t *talk) apply(commands []*pb.Command) string {
+func (t *scenario) applyCommands(commands []*pb.Command) string {
 	before := t.fsm.State().Hash()
 	t.index++
 	data, err := proto.Marshal(&pb.Entry{TimeMs: t.timeMS, Commands: commands})

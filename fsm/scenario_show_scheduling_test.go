@@ -11,13 +11,13 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// showLife prints the job fields that the scheduler uses.
-func showLife(s *state.State, w words) string {
+// showSchedulingFields prints the job fields that the scheduler uses.
+func showSchedulingFields(s *state.State, w scriptLine) string {
 	j := s.FindJob(w.arg(0))
 	if j == nil {
 		return "none\n"
 	}
-	out := fmt.Sprintf("%s %s ready=%d preempted=%d resized=%d run=%d gpu=%d", j.Id, stateOf(j), j.ReadyMs, j.Preemptions, j.Resizes, j.RunMs, j.GpuMilliMs)
+	out := fmt.Sprintf("%s %s ready=%d preempted=%d resized=%d run=%d gpu=%d", j.Id, jobStateName(j), j.ReadyMs, j.Preemptions, j.Resizes, j.RunMs, j.GpuMilliMs)
 	if len(j.BlockedBy) > 0 {
 		out += fmt.Sprintf(" blocked by %v", j.BlockedBy)
 	}
@@ -48,16 +48,16 @@ func showClaim(j *pb.Job) string {
 	return out
 }
 
-func showCopy(j *pb.Job) string { return fmt.Sprintf("%s %s: %s", j.Id, stateOf(j), j.Reason) }
+func showChildJob(j *pb.Job) string { return fmt.Sprintf("%s %s: %s", j.Id, jobStateName(j), j.Reason) }
 
 func showQueue(s *state.State, q *pb.Queue) string {
 	n := s.QueueCount(q.Name)
-	return fmt.Sprintf("%s; %d pending, %d running, %d parents", plain(q), n.Pending, n.Running, n.Parents)
+	return fmt.Sprintf("%s; %d pending, %d running, %d parents", formatRecord(q), n.Pending, n.Running, n.Parents)
 }
 
-// plain formats the populated fields of a record in declaration order. The prototext package is
-// unsuitable because it randomizes its whitespace.
-func plain[M proto.Message](rec M) string {
+// formatRecord formats the populated fields of a record in declaration order. The prototext package
+// is unsuitable because it randomizes its whitespace.
+func formatRecord[M proto.Message](rec M) string {
 	var parts []string
 	m := rec.ProtoReflect()
 	fields := m.Descriptor().Fields()
@@ -66,15 +66,15 @@ func plain[M proto.Message](rec M) string {
 		if !m.Has(f) || f.Name() == "modify_index" {
 			continue
 		}
-		parts = append(parts, fmt.Sprintf("%s=%s", f.Name(), value(f, m.Get(f))))
+		parts = append(parts, fmt.Sprintf("%s=%s", f.Name(), formatFieldValue(f, m.Get(f))))
 	}
 	return "{" + strings.Join(parts, " ") + "}"
 }
 
-func value(f protoreflect.FieldDescriptor, v protoreflect.Value) string {
+func formatFieldValue(f protoreflect.FieldDescriptor, v protoreflect.Value) string {
 	one := func(v protoreflect.Value) string {
 		if f.Message() != nil {
-			return plain(v.Message().Interface())
+			return formatRecord(v.Message().Interface())
 		}
 		if f.Enum() != nil {
 			return fmt.Sprint(f.Enum().Values().ByNumber(v.Enum()).Name())

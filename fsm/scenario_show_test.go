@@ -9,17 +9,17 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// shows maps each script query to a function that prints part of the state.
-var shows = map[string]func(*state.State, words) string{
+// queries maps each script query to a function that prints part of the state.
+var queries = map[string]func(*state.State, scriptLine) string{
 	"job":      showJob,
 	"attempts": showAttempts,
-	"tasks": func(s *state.State, w words) string {
-		return lines(s.JobTasks(w.arg(0), uint64(w.number("", 0, w.arg(1)))), showTask)
+	"tasks": func(s *state.State, w scriptLine) string {
+		return formatLines(s.JobTasks(w.arg(0), uint64(w.parseNumber("", 0, w.arg(1)))), showTask)
 	},
-	"nodetasks": func(s *state.State, w words) string { return lines(s.NodeTasks(w.arg(0)), showTask) },
+	"nodetasks": func(s *state.State, w scriptLine) string { return formatLines(s.NodeTasks(w.arg(0)), showTask) },
 	"account":   showAccount,
-	"nodes": func(s *state.State, _ words) string {
-		return lines(s.Nodes(), func(n *pb.Node) string {
+	"nodes": func(s *state.State, _ scriptLine) string {
+		return formatLines(s.Nodes(), func(n *pb.Node) string {
 			out := fmt.Sprintf("%s %s %s since %d", n.Id, n.Name, strings.TrimPrefix(n.State.String(), "NODE_STATE_"), n.StateSinceMs)
 			for _, d := range n.Devices {
 				out += fmt.Sprintf(" %s:%s", d.Id, strings.TrimPrefix(d.Health.String(), "DEVICE_HEALTH_"))
@@ -27,8 +27,8 @@ var shows = map[string]func(*state.State, words) string{
 			return out
 		})
 	},
-	"held": func(s *state.State, _ words) string {
-		return lines(s.Allocations(), func(a *pb.Allocation) string {
+	"held": func(s *state.State, _ scriptLine) string {
+		return formatLines(s.Allocations(), func(a *pb.Allocation) string {
 			out := fmt.Sprintf("%s on %s: cpu=%d mem=%d ports=%v", a.TaskId, a.NodeId, a.CpuMilli, a.MemoryBytes, a.Ports)
 			if a.HoldsRendezvous {
 				out += " rendezvous"
@@ -42,28 +42,28 @@ var shows = map[string]func(*state.State, words) string{
 			return out
 		})
 	},
-	"unfinished": func(s *state.State, _ words) string {
-		return lines(s.UnfinishedJobs(), func(j *pb.Job) string { return j.Id + " " + stateOf(j) })
+	"unfinished": func(s *state.State, _ scriptLine) string {
+		return formatLines(s.UnfinishedJobs(), func(j *pb.Job) string { return j.Id + " " + jobStateName(j) })
 	},
-	"life": showLife,
-	"pause": func(s *state.State, w words) string {
+	"life": showSchedulingFields,
+	"pause": func(s *state.State, w scriptLine) string {
 		j := s.Job(w.arg(0))
 		return fmt.Sprintf("%d without progress, not before %d, %d retries left\n", j.Fruitless, j.RetryMs, j.RetriesLeft)
 	},
-	"keepers": func(s *state.State, w words) string {
-		return lines(s.JobTasks(w.arg(0), uint64(w.number("", 0, w.arg(1)))), func(k *pb.Task) string {
+	"keepers": func(s *state.State, w scriptLine) string {
+		return formatLines(s.JobTasks(w.arg(0), uint64(w.parseNumber("", 0, w.arg(1)))), func(k *pb.Task) string {
 			return fmt.Sprintf("%d on %s: %s", k.Rank, k.NodeId, strings.Join(k.LogKeepers, " "))
 		})
 	},
-	"claims":   func(s *state.State, _ words) string { return lines(s.ClaimedJobs(), showClaim) },
-	"children": func(s *state.State, w words) string { return lines(s.Children(w.arg(0)), showCopy) },
-	"waiting":  func(s *state.State, w words) string { return lines(s.Dependents(w.arg(0)), showCopy) },
-	"crons":    func(s *state.State, _ words) string { return lines(s.CronJobs(), showCopy) },
-	"tree": func(s *state.State, _ words) string {
-		return lines(s.Queues(), func(q *pb.Queue) string { return showQueue(s, q) })
+	"claims":   func(s *state.State, _ scriptLine) string { return formatLines(s.ClaimedJobs(), showClaim) },
+	"children": func(s *state.State, w scriptLine) string { return formatLines(s.Children(w.arg(0)), showChildJob) },
+	"waiting":  func(s *state.State, w scriptLine) string { return formatLines(s.Dependents(w.arg(0)), showChildJob) },
+	"crons":    func(s *state.State, _ scriptLine) string { return formatLines(s.CronJobs(), showChildJob) },
+	"tree": func(s *state.State, _ scriptLine) string {
+		return formatLines(s.Queues(), func(q *pb.Queue) string { return showQueue(s, q) })
 	},
-	"usage": func(s *state.State, w words) string {
-		return lines(s.UsageDays(w.number("", 0, w.arg(0))), func(u *pb.UsageDay) string {
+	"usage": func(s *state.State, w scriptLine) string {
+		return formatLines(s.UsageDays(w.parseNumber("", 0, w.arg(0))), func(u *pb.UsageDay) string {
 			out := fmt.Sprintf("day %d %s %q: gpu=%d cpu=%d jobs=%d", u.Day, u.Queue, u.User, u.GpuMilliMs, u.CpuMilliMs, u.Jobs)
 			if u.Requests > 0 {
 				out += fmt.Sprintf(" requests=%d tokens=%d+%d", u.Requests, u.PromptTokens, u.CompletionTokens)
@@ -71,16 +71,18 @@ var shows = map[string]func(*state.State, words) string{
 			return out
 		})
 	},
-	"cluster":      func(s *state.State, _ words) string { return plain(s.Cluster()) + "\n" },
-	"config":       func(s *state.State, _ words) string { return plain(s.SchedulerConfig()) + "\n" },
-	"reservations": func(s *state.State, _ words) string { return lines(s.Reservations(), plain[*pb.Reservation]) },
-	"drains": func(s *state.State, _ words) string {
-		return lines(s.Nodes(), func(n *pb.Node) string { return n.Id + " " + plain(n.Drain) })
+	"cluster": func(s *state.State, _ scriptLine) string { return formatRecord(s.Cluster()) + "\n" },
+	"config":  func(s *state.State, _ scriptLine) string { return formatRecord(s.SchedulerConfig()) + "\n" },
+	"reservations": func(s *state.State, _ scriptLine) string {
+		return formatLines(s.Reservations(), formatRecord[*pb.Reservation])
 	},
-	"jobs": func(s *state.State, _ words) string {
-		return lines(s.Jobs(), func(j *pb.Job) string { return j.Id + " " + stateOf(j) })
+	"drains": func(s *state.State, _ scriptLine) string {
+		return formatLines(s.Nodes(), func(n *pb.Node) string { return n.Id + " " + formatRecord(n.Drain) })
 	},
-	"events": func(s *state.State, w words) string {
+	"jobs": func(s *state.State, _ scriptLine) string {
+		return formatLines(s.Jobs(), func(j *pb.Job) string { return j.Id + " " + jobStateName(j) })
+	},
+	"events": func(s *state.State, w scriptLine) string {
 		events := s.ClusterEvents()
 		if w.arg(0) == "job" {
 			events = s.JobEvents(w.arg(1))
@@ -95,7 +97,7 @@ var shows = map[string]func(*state.State, words) string{
 	},
 }
 
-func lines[T any](seq iter.Seq[T], show func(T) string) (out string) {
+func formatLines[T any](seq iter.Seq[T], show func(T) string) (out string) {
 	for v := range seq {
 		out += show(v) + "\n"
 	}
@@ -105,19 +107,19 @@ func lines[T any](seq iter.Seq[T], show func(T) string) (out string) {
 	return out
 }
 
-func stateOf(j *pb.Job) string { return strings.TrimPrefix(j.State.String(), "JOB_STATE_") }
+func jobStateName(j *pb.Job) string { return strings.TrimPrefix(j.State.String(), "JOB_STATE_") }
 
-func showJob(s *state.State, w words) string {
+func showJob(s *state.State, w scriptLine) string {
 	j := s.FindJob(w.arg(0))
 	if j == nil {
 		return "none\n"
 	}
-	return fmt.Sprintf("%s %s epoch=%d exit=%d retries=%d submitted=%d started=%d finished=%d: %s\n", j.Id, stateOf(j), j.Epoch, j.ExitCode,
+	return fmt.Sprintf("%s %s epoch=%d exit=%d retries=%d submitted=%d started=%d finished=%d: %s\n", j.Id, jobStateName(j), j.Epoch, j.ExitCode,
 		j.RetriesLeft, j.SubmittedMs, j.StartedMs, j.FinishedMs, j.Reason)
 }
 
-func showAttempts(s *state.State, w words) string {
-	return lines(s.Attempts(w.arg(0)), func(a *pb.Attempt) string {
+func showAttempts(s *state.State, w scriptLine) string {
+	return formatLines(s.Attempts(w.arg(0)), func(a *pb.Attempt) string {
 		out := fmt.Sprintf("%d %s world=%d at %s:%d", a.Epoch, strings.TrimPrefix(a.State.String(), "ATTEMPT_STATE_"), a.WorldSize,
 			a.RendezvousHost, a.RendezvousPort)
 		if a.Lost {
@@ -142,7 +144,7 @@ func showTask(k *pb.Task) string {
 	return out
 }
 
-func showAccount(s *state.State, w words) string {
+func showAccount(s *state.State, w scriptLine) string {
 	a := s.Account(w.arg(0))
 	if a == nil {
 		return "none\n"
