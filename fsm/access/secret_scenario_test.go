@@ -11,15 +11,15 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestSecretCommandsMatchScenarioFile runs testdata/secrets/conversation.txt. Each block has command lines, a
-// line of dashes and the expected output. After each block, the test checks the invariants and a
-// snapshot round trip.
+// TestSecretCommandsMatchScenarioFile runs testdata/secrets/conversation.txt. Each block has
+// command lines, a line of dashes and the expected output. After each block, the test checks the
+// invariants and a snapshot round trip.
 func TestSecretCommandsMatchScenarioFile(t *testing.T) {
 	src, err := os.ReadFile("testdata/secrets/conversation.txt")
 	if err != nil {
 		t.Fatal(err)
 	}
-	k := &secretScript{t: t, now: state.New()}
+	k := &secretScenario{t: t, now: state.New()}
 	blocks := strings.Split(strings.TrimRight(string(src), "\n"), "\n\n")
 	for i, block := range blocks {
 		ask, want, asked := strings.Cut(block, "\n----\n")
@@ -28,11 +28,11 @@ func TestSecretCommandsMatchScenarioFile(t *testing.T) {
 		}
 		var answer []string
 		for _, line := range strings.Split(ask, "\n") {
-			answer = append(answer, k.line(strings.Fields(line)))
+			answer = append(answer, k.runLine(strings.Fields(line)))
 		}
 		got := strings.Join(answer, "\n")
 		if got != want && !*rewrite {
-			t.Errorf("%s\nanswered\n%s\nbut should have answered\n%s", ask, got, want)
+			t.Errorf("scenario commands:\n%s\ngot output:\n%s\nwant output:\n%s", ask, got, want)
 		}
 		blocks[i] = ask + "\n----\n" + got
 	}
@@ -43,28 +43,28 @@ func TestSecretCommandsMatchScenarioFile(t *testing.T) {
 	}
 }
 
-type secretScript struct {
+type secretScenario struct {
 	t   *testing.T
 	now *state.State
 }
 
-func (s *secretScript) line(w []string) string {
+func (s *secretScenario) runLine(w []string) string {
 	switch w[0] {
 	case "version":
-		return s.do(func(x *state.Txn) *pb.Fault {
+		return s.applyInTxn(func(x *state.Txn) *pb.Fault {
 			x.PutCluster(&pb.ClusterMeta{ClusterId: "c-1", StateVersion: uint32(parseInt(w[1]))})
 			return nil
 		})
 	case "queue":
-		return s.do(func(x *state.Txn) *pb.Fault { x.PutQueue(&pb.Queue{Name: w[1], Weight: 1}); return nil })
+		return s.applyInTxn(func(x *state.Txn) *pb.Fault { x.PutQueue(&pb.Queue{Name: w[1], Weight: 1}); return nil })
 	case "person":
-		return s.do(func(x *state.Txn) *pb.Fault { x.PutUser(&pb.Person{Id: w[1], Name: w[2]}); return nil })
+		return s.applyInTxn(func(x *state.Txn) *pb.Fault { x.PutUser(&pb.Person{Id: w[1], Name: w[2]}); return nil })
 	case "set": // arguments: QUEUE NAME VERSION BYTES USER
-		return s.do(func(x *state.Txn) *pb.Fault {
+		return s.applyInTxn(func(x *state.Txn) *pb.Fault {
 			return ChangeSecret(x, &pb.ChangeSecrets{User: w[5], Set: &pb.Secret{Queue: w[1], Name: w[2], Version: uint64(parseInt(w[3])), Sealed: make([]byte, parseInt(w[4]))}})
 		})
 	case "rm": // arguments: QUEUE NAME USER
-		return s.do(func(x *state.Txn) *pb.Fault {
+		return s.applyInTxn(func(x *state.Txn) *pb.Fault {
 			return ChangeSecret(x, &pb.ChangeSecrets{User: w[3], RemoveQueue: w[1], RemoveName: w[2]})
 		})
 	case "leave":
@@ -85,11 +85,11 @@ func (s *secretScript) line(w []string) string {
 		}
 		return strings.Join(out, "\n")
 	}
-	s.t.Fatalf("no verb %q", w[0])
+	s.t.Fatalf("the secret scenario uses the unknown command %q", w[0])
 	return ""
 }
 
-func (s *secretScript) do(action func(*state.Txn) *pb.Fault) string {
+func (s *secretScenario) applyInTxn(action func(*state.Txn) *pb.Fault) string {
 	x := state.Begin(s.now, s.now.Index()+1, 1000)
 	if f := action(x); f != nil {
 		return formatFault(f)
@@ -102,7 +102,7 @@ func (s *secretScript) do(action func(*state.Txn) *pb.Fault) string {
 		}
 	}
 	if r.Finish(s.now.Index(), s.now.TimeMS()).Hash() != s.now.Hash() {
-		s.t.Error("a snapshot gives another state")
+		s.t.Error("the state restored from snapshot records has a different hash, want the hash of the original state")
 	}
 	if err := state.CheckInvariants(s.now); err != nil && strings.Contains(err.Error(), "I29") {
 		s.t.Error(err)

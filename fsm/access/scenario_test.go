@@ -14,16 +14,16 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-var rewrite = flag.Bool("rewrite", false, "write what is answered into testdata; commit it only when you understand every change")
+var rewrite = flag.Bool("rewrite", false, "write the actual output into testdata; commit it only when you understand every change")
 
-// TestAccessControlMatchesScenarioFiles runs the scripts in testdata/*.txt. Each block of a script has command
-// lines, a line of dashes and the expected output. The output of a change lists who gains or loses
-// access. A rejected change must leave the state unchanged. Run the test with -rewrite to update
-// the expected output.
+// TestAccessControlMatchesScenarioFiles runs the scripts in testdata/*.txt. Each block of a script
+// has command lines, a line of dashes and the expected output. The output of a change lists who
+// gains or loses access. A rejected change must leave the state unchanged. Run the test with
+// -rewrite to update the expected output.
 func TestAccessControlMatchesScenarioFiles(t *testing.T) {
 	files, err := filepath.Glob("testdata/*.txt")
 	if err != nil || len(files) == 0 {
-		t.Fatalf("no conversations: %v", err)
+		t.Fatalf("Glob(testdata/*.txt) found no scenario files (error: %v), want at least one", err)
 	}
 	for _, file := range files {
 		t.Run(filepath.Base(file), func(t *testing.T) {
@@ -31,24 +31,24 @@ func TestAccessControlMatchesScenarioFiles(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			talk := &talk{t: t, now: state.New(), ms: 1000, policy: &pb.AccessPolicy{}}
+			script := &accessScenario{t: t, now: state.New(), ms: 1000, policy: &pb.AccessPolicy{}}
 			blocks := strings.Split(strings.TrimRight(string(src), "\n"), "\n\n")
 			for i, block := range blocks {
 				ask, want, asked := strings.Cut(block, "\n----")
 				if !asked {
 					if !strings.HasPrefix(block, "#") {
-						t.Errorf("without an answer: %s", block)
+						t.Errorf("scenario block has no ---- line, want commands followed by their expected output:\n%s", block)
 					}
 					continue
 				}
 				want = strings.TrimPrefix(want, "\n")
 				answer := ""
 				for _, line := range strings.Split(ask, "\n") {
-					answer += talk.line(strings.Fields(line))
+					answer += script.runLine(strings.Fields(line))
 				}
 				answer = strings.TrimRight(answer, "\n")
 				if !*rewrite && answer != want {
-					t.Errorf("%s\nanswered\n%s\nbut should have answered\n%s", ask, answer, want)
+					t.Errorf("scenario commands:\n%s\ngot output:\n%s\nwant output:\n%s", ask, answer, want)
 				}
 				blocks[i] = ask + "\n----\n" + answer
 			}
@@ -61,7 +61,7 @@ func TestAccessControlMatchesScenarioFiles(t *testing.T) {
 	}
 }
 
-type talk struct {
+type accessScenario struct {
 	t      *testing.T
 	now    *state.State
 	ms     int64
@@ -69,9 +69,9 @@ type talk struct {
 	policy *pb.AccessPolicy // the policy that the script is building
 }
 
-// line executes one script line, which has a command name, arguments, and options such as
+// runLine executes one script line, which has a command name, arguments, and options such as
 // queue=vision.
-func (t *talk) line(fields []string) string {
+func (t *accessScenario) runLine(fields []string) string {
 	set := map[string]string{}
 	var w []string
 	for _, f := range fields {
@@ -84,49 +84,49 @@ func (t *talk) line(fields []string) string {
 	w = append(w, "", "", "", "")
 	switch w[0] {
 	case "at":
-		t.ms = number(w[1])
+		t.ms = parseNumber(w[1])
 	case "as":
 		t.asker = strings.TrimPrefix(w[1], "server")
 	case "grant":
-		t.policy.Grants = append(t.policy.Grants, &pb.AccessGrant{To: list(w[1]), Role: role(w[2]), Queue: w[3]})
+		t.policy.Grants = append(t.policy.Grants, &pb.AccessGrant{To: splitList(w[1]), Role: parseRoleName(w[2]), Queue: w[3]})
 	case "test":
-		t.policy.Tests = append(t.policy.Tests, &pb.AccessTest{Who: w[1], May: list(set["may"]), MayNot: list(set["may_not"]), Queue: set["queue"]})
+		t.policy.Tests = append(t.policy.Tests, &pb.AccessTest{Who: w[1], May: splitList(set["may"]), MayNot: splitList(set["may_not"]), Queue: set["queue"]})
 	case "provider":
-		t.policy.Provider = &pb.IdentityProvider{Issuer: w[1], ClientId: set["client"], ClientSecret: set["secret"], Scopes: list(set["scopes"])}
+		t.policy.Provider = &pb.IdentityProvider{Issuer: w[1], ClientId: set["client"], ClientSecret: set["secret"], Scopes: splitList(set["scopes"])}
 	case "doubts":
 		return cmp.Or(strings.Join(PolicyWarnings(t.now), "\n"), "none") + "\n"
 	case "can":
-		return t.can(w[1], actionByName(w[2]), w[3], set["owner"])
+		return t.checkPermission(w[1], actionByName(w[2]), w[3], set["owner"])
 	case "queue":
-		return t.do(func(x *state.Txn) *pb.Fault { x.PutQueue(&pb.Queue{Name: w[1]}); return nil })
+		return t.applyInTxn(func(x *state.Txn) *pb.Fault { x.PutQueue(&pb.Queue{Name: w[1]}); return nil })
 	case "token", "login":
 		secret := sha256.Sum256([]byte(set["secret"]))
-		return t.do(func(x *state.Txn) *pb.Fault {
+		return t.applyInTxn(func(x *state.Txn) *pb.Fault {
 			if w[0] == "token" {
-				return CreateToken(x, &pb.JoinToken{Id: w[1], SecretSha256: secret[:], Role: pb.MemberRole_MEMBER_ROLE_USER, ExpiresMs: number(set["expires"])})
+				return CreateToken(x, &pb.JoinToken{Id: w[1], SecretSha256: secret[:], Role: pb.MemberRole_MEMBER_ROLE_USER, ExpiresMs: parseNumber(set["expires"])})
 			}
 			return ConsumeToken(x, &pb.ConsumeToken{Id: w[1], SecretSha256: secret[:], Role: pb.MemberRole_MEMBER_ROLE_USER, MemberId: w[2]}, true)
 		})
 	default:
-		return t.change(w, set)
+		return t.runChangeCommand(w, set)
 	}
 	return ""
 }
 
-func (t *talk) change(w []string, set map[string]string) string {
+func (t *accessScenario) runChangeCommand(w []string, set map[string]string) string {
 	c := &pb.ChangeAccess{User: t.asker, GiveUpAdmin: set["give_up"] != ""}
 	switch w[0] {
 	case "meet":
 		c.User, c.Change = "", &pb.ChangeAccess_Meet{Meet: w[1]}
 	case "role":
-		c.Change = &pb.ChangeAccess_Role{Role: &pb.SetRole{Person: w[1], Role: role(w[2]), Queue: w[3], Name: set["name"]}}
+		c.Change = &pb.ChangeAccess_Role{Role: &pb.SetRole{Person: w[1], Role: parseRoleName(w[2]), Queue: w[3], Name: set["name"]}}
 	case "admit":
 		secret := sha256.Sum256([]byte(set["secret"]))
-		c.Change = &pb.ChangeAccess_Admit{Admit: &pb.AdmitPerson{Name: w[1], Role: role(w[2]), Queue: w[3], Token: &pb.JoinToken{
-			Id: set["token"], SecretSha256: secret[:], Role: pb.MemberRole_MEMBER_ROLE_USER, ExpiresMs: number(set["expires"])}}}
+		c.Change = &pb.ChangeAccess_Admit{Admit: &pb.AdmitPerson{Name: w[1], Role: parseRoleName(w[2]), Queue: w[3], Token: &pb.JoinToken{
+			Id: set["token"], SecretSha256: secret[:], Role: pb.MemberRole_MEMBER_ROLE_USER, ExpiresMs: parseNumber(set["expires"])}}}
 	case "enter":
 		c.User, c.Change = "", &pb.ChangeAccess_Enter{Enter: &pb.EnterByProvider{Subject: QualifiedSubject(set["issuer"], w[1]), Name: strings.ReplaceAll(set["name"], "_", " "),
-			Groups: list(set["groups"]), MemberId: w[2], ExpiresMs: number(set["expires"])}}
+			Groups: splitList(set["groups"]), MemberId: w[2], ExpiresMs: parseNumber(set["expires"])}}
 	case "revoke":
 		c.Change = &pb.ChangeAccess_Revoke{Revoke: w[1]}
 	case "close":
@@ -135,15 +135,15 @@ func (t *talk) change(w []string, set map[string]string) string {
 		c.Change = &pb.ChangeAccess_Policy{Policy: t.policy}
 		t.policy = &pb.AccessPolicy{}
 	default:
-		t.t.Fatalf("no verb %q", w[0])
+		t.t.Fatalf("the access scenario uses the unknown command %q", w[0])
 	}
-	return t.do(func(x *state.Txn) *pb.Fault { return ApplyChange(x, c) })
+	return t.applyInTxn(func(x *state.Txn) *pb.Fault { return ApplyChange(x, c) })
 }
 
-func (t *talk) do(action func(*state.Txn) *pb.Fault) string {
+func (t *accessScenario) applyInTxn(action func(*state.Txn) *pb.Fault) string {
 	x := state.Begin(t.now, t.now.Index()+1, t.ms)
 	if f := action(x); f != nil {
-		return say(f)
+		return formatAccessFault(f)
 	}
 	before := t.now
 	t.now = x.Commit()
@@ -156,19 +156,19 @@ func (t *talk) do(action func(*state.Txn) *pb.Fault) string {
 	return "ok\n"
 }
 
-func (t *talk) can(member string, action *Action, queue, owner string) string {
+func (t *accessScenario) checkPermission(member string, action *Action, queue, owner string) string {
 	now := NewTable(t.now)
 	user, f := now.Authenticate(member, t.ms)
 	if f != nil {
-		return say(f)
+		return formatAccessFault(f)
 	}
 	if !Allow(user, action, queue, owner) {
-		return say(now.DeniedError(user, action, queue))
+		return formatAccessFault(now.DeniedError(user, action, queue))
 	}
 	return "yes\n"
 }
 
-func say(f *pb.Fault) string {
+func formatAccessFault(f *pb.Fault) string {
 	out := strings.TrimPrefix(f.Kind.String(), "ERROR_KIND_") + " "
 	if f.Field != "" {
 		out += f.Field + ": "
@@ -179,13 +179,13 @@ func say(f *pb.Fault) string {
 	return out + "\n"
 }
 
-func list(text string) []string {
+func splitList(text string) []string {
 	if text == "" || text == "nobody" {
 		return nil
 	}
 	return strings.Split(text, ",")
 }
 
-func role(word string) pb.AccessRole { r, _ := ParseRole(word); return r }
+func parseRoleName(word string) pb.AccessRole { r, _ := ParseRole(word); return r }
 
-func number(text string) int64 { n, _ := strconv.ParseInt(text, 10, 64); return n }
+func parseNumber(text string) int64 { n, _ := strconv.ParseInt(text, 10, 64); return n }
