@@ -11,7 +11,7 @@ import (
 
 // checkDiff compares the result of Diff with the difference between the reference maps of two
 // versions.
-func (v version) checkDiff(t *rapid.T, older version) {
+func (v treeVersion) checkDiff(t *rapid.T, older treeVersion) {
 	all := maps.Clone(older.want)
 	maps.Copy(all, v.want)
 	var want []Change[int]
@@ -24,7 +24,7 @@ func (v version) checkDiff(t *rapid.T, older version) {
 		}
 	}
 	if got := slices.Collect(Diff(older.tree, v.tree)); !slices.Equal(got, want) {
-		t.Fatalf("they differ in %v, and %v is due", got, want)
+		t.Fatalf("Diff() = %v, want %v", got, want)
 	}
 }
 
@@ -40,7 +40,7 @@ func TestDiffSkipsSharedSubtrees(t *testing.T) {
 	txn = NewTxn(older)
 	txn.Insert([]byte("00020000x"), 1)
 	if n := len(slices.Collect(Diff(older, txn.Commit()))); n == 0 || n > 3*maxEntries {
-		t.Errorf("%d entries were looked at for one that is new", n)
+		t.Errorf("Diff() after one insert yielded %d entries, want 1 to %d", n, 3*maxEntries)
 	}
 }
 
@@ -68,7 +68,7 @@ func TestMergedIterationOverTwoTreesIsOrdered(t *testing.T) {
 			start = key(from)
 		}
 		if got := slices.Collect(MergeValues(txns[0].Commit(), txns[1].Commit(), start, reverse)); !slices.Equal(got, want) {
-			t.Fatalf("%v, and %v is due", got, want)
+			t.Fatalf("MergeValues() = %v, want %v", got, want)
 		}
 	})
 }

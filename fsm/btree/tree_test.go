@@ -10,35 +10,35 @@ import (
 	"pgregory.net/rapid"
 )
 
-// version pairs a tree with a map of the entries that the tree must contain.
-type version struct {
+// treeVersion pairs a tree with a map of the entries that the tree must contain.
+type treeVersion struct {
 	tree *Tree[int]
 	want map[string]int
 }
 
-// TestTreeMatchesReferenceMapUnderRandomTransactions applies random transactions to a tree and to a reference
-// map. The tree must have the same entries in sorted order, and earlier versions of the tree must
-// not change.
+// TestTreeMatchesReferenceMapUnderRandomTransactions applies random transactions to a tree and to a
+// reference map. The tree must have the same entries in sorted order, and earlier versions of the
+// tree must not change.
 func TestTreeMatchesReferenceMapUnderRandomTransactions(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		versions := []version{{New[int](), map[string]int{}}}
+		versions := []treeVersion{{New[int](), map[string]int{}}}
 		for round := range rapid.IntRange(1, 8).Draw(t, "transactions") {
 			from := versions[rapid.IntRange(0, len(versions)-1).Draw(t, "from")]
 			txn, want := NewTxn(from.tree), maps.Clone(from.want)
 			for range rapid.IntRange(0, 4).Draw(t, "runs") {
-				write(t, txn, want, round)
+				writeRandomKeys(t, txn, want, round)
 			}
-			versions = append(versions, version{txn.Commit(), want})
+			versions = append(versions, treeVersion{txn.Commit(), want})
 		}
 		for _, v := range versions {
-			v.check(t)
+			v.checkContents(t)
 			v.checkDiff(t, versions[rapid.IntRange(0, len(versions)-1).Draw(t, "other")])
 		}
 	})
 }
 
-// write inserts or deletes a random series of keys, in sequential or scattered order.
-func write(t *rapid.T, txn *Txn[int], want map[string]int, value int) {
+// writeRandomKeys inserts or deletes a random series of keys, in sequential or scattered order.
+func writeRandomKeys(t *rapid.T, txn *Txn[int], want map[string]int, value int) {
 	first, count := rapid.IntRange(0, 3000).Draw(t, "first"), rapid.IntRange(0, 1500).Draw(t, "count")
 	step := rapid.SampledFrom([]int{1, -1, 7, 1009}).Draw(t, "step")
 	gone := rapid.Bool().Draw(t, "delete")
@@ -55,15 +55,15 @@ func write(t *rapid.T, txn *Txn[int], want map[string]int, value int) {
 			want[key] = value
 		}
 		if old != existed || ok != found {
-			t.Fatalf("%s had %d, %t, and %d, %t is due", key, old, ok, existed, found)
+			t.Fatalf("Insert() or Delete() of key %q returned the old value %d, %t, want %d, %t", key, old, ok, existed, found)
 		}
 	}
 }
 
-func (v version) check(t *rapid.T) {
+func (v treeVersion) checkContents(t *rapid.T) {
 	keys := slices.Sorted(maps.Keys(v.want))
 	if v.tree.Len() != len(keys) {
-		t.Fatalf("%d entries where %d are due", v.tree.Len(), len(keys))
+		t.Fatalf("Len() = %d, want %d", v.tree.Len(), len(keys))
 	}
 	bound := fmt.Sprintf("%04d", rapid.IntRange(0, 3001).Draw(t, "bound"))
 	at, _ := slices.BinarySearch(keys, bound)
@@ -78,41 +78,42 @@ func (v version) check(t *rapid.T) {
 		name      string
 		got, want []string
 	}{
-		{"from " + bound, v.walked(t, root.AscendFrom([]byte(bound))), keys[at:]},
-		{"before " + bound, v.walked(t, root.DescendBefore([]byte(bound))), reverse},
-		{"backwards", v.walked(t, root.DescendBefore(nil)), all},
-		{"below " + prefix, v.walked(t, root.WithPrefix([]byte(prefix))), below},
+		{"from " + bound, v.collectKeys(t, root.AscendFrom([]byte(bound))), keys[at:]},
+		{"before " + bound, v.collectKeys(t, root.DescendBefore([]byte(bound))), reverse},
+		{"backwards", v.collectKeys(t, root.DescendBefore(nil)), all},
+		{"below " + prefix, v.collectKeys(t, root.WithPrefix([]byte(prefix))), below},
 	} {
 		if !slices.Equal(c.got, c.want) {
-			t.Fatalf("%s: %q, and %q is due", c.name, c.got, c.want)
+			t.Fatalf("iterator %s yielded the keys %q, want %q", c.name, c.got, c.want)
 		}
 	}
 	if value, ok := v.tree.Get([]byte(bound)); ok != (at < len(keys) && keys[at] == bound) || value != v.want[bound] {
-		t.Fatalf("%s is %d, %t", bound, value, ok)
+		t.Fatalf("Get(%q) = %d, %t, want %d, %t", bound, value, ok, v.want[bound], at < len(keys) && keys[at] == bound)
 	}
-	full(t, root, true)
+	checkNodeSizes(t, root, true)
 }
 
-// walked returns the keys that an iterator yields, and checks each value against the reference map.
-func (v version) walked(t *rapid.T, walk func(func(string, int) bool)) (keys []string) {
+// collectKeys returns the keys that an iterator yields, and checks each value against the reference
+// map.
+func (v treeVersion) collectKeys(t *rapid.T, walk func(func(string, int) bool)) (keys []string) {
 	for key, value := range walk {
 		if want, ok := v.want[key]; !ok || value != want {
-			t.Fatalf("%s is %d, and %d is due", key, value, want)
+			t.Fatalf("the iterator yielded key %q with value %d, want an existing key with value %d", key, value, want)
 		}
 		keys = append(keys, key)
 	}
 	return keys
 }
 
-// full checks that no node in the subtree has too many keys and that only the root is empty. It
-// returns the depth of the subtree.
-func full(t *rapid.T, n *Node[int], root bool) (depth int) {
+// checkNodeSizes checks that no node in the subtree has too many keys and that only the root is
+// empty. It returns the depth of the subtree.
+func checkNodeSizes(t *rapid.T, n *Node[int], root bool) (depth int) {
 	if n.keys.len() > maxEntries || n.keys.len() == 0 && !root {
-		t.Fatalf("a node has %d keys", n.keys.len())
+		t.Fatalf("a tree node has %d keys, want 1 to %d", n.keys.len(), maxEntries)
 	}
 	for i, kid := range n.children {
-		if below := full(t, kid, false); i > 0 && below != depth {
-			t.Fatal("leaves lie at several depths")
+		if below := checkNodeSizes(t, kid, false); i > 0 && below != depth {
+			t.Fatalf("sibling subtrees have the depths %d and %d, want all leaves at the same depth", below, depth)
 		} else {
 			depth = below
 		}
@@ -127,6 +128,7 @@ func TestSequentialInsertsFillLeaves(t *testing.T) {
 	}
 	root := txn.Commit().Root()
 	if len(root.children) != maxEntries || root.children[0].children != nil || root.children[0].keys.len() != maxEntries {
-		t.Errorf("%d entries make %d leaves", maxEntries*maxEntries, len(root.children))
+		t.Errorf("%d sequential inserts produced %d children of the root, want %d full leaves",
+			maxEntries*maxEntries, len(root.children), maxEntries)
 	}
 }
