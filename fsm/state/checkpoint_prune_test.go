@@ -20,7 +20,7 @@ func TestCheckpointUsedForResumeIsNotPrunedUntilAttemptEnds(t *testing.T) {
 			got = append(got, s.Step)
 		}
 		if !slices.Equal(got, want) {
-			t.Errorf("%s: the prunable steps are %v, want %v", attemptState, got, want)
+			t.Errorf("with the attempt in state %s, the prunable checkpoint steps are %v, want %v", attemptState, got, want)
 		}
 	}
 }

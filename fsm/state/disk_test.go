@@ -24,7 +24,7 @@ func TestTaskDiskRequestIncludesSpaceForOutputs(t *testing.T) {
 	} {
 		r := &pb.RoleSpec{Count: c.count, Resources: &pb.Resources{DiskBytes: c.disk}, Outputs: c.outputs}
 		if got := TaskDiskBytes(r); got != c.want {
-			t.Errorf("%s: %d bytes, want %d", c.what, got, c.want)
+			t.Errorf("%s: TaskDiskBytes() = %d, want %d", c.what, got, c.want)
 		}
 	}
 }

@@ -13,12 +13,12 @@ func TestHistoryKeepsNewestItemsInOrder(t *testing.T) {
 		next := n - 1
 		for v := range list.newestFirst() {
 			if *v != next {
-				t.Fatalf("list %d has %d where %d is due", n, *v, next)
+				t.Fatalf("newestFirst() after %d items yielded %d, want %d", n, *v, next)
 			}
 			next--
 		}
 		if has := n - 1 - next; has < min(n, minHistoryLen) || has > 2*minHistoryLen {
-			t.Errorf("list %d has %d", n, has)
+			t.Errorf("the history after %d items retains %d, want %d to %d", n, has, min(n, minHistoryLen), 2*minHistoryLen)
 		}
 	}
 }

@@ -9,16 +9,16 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-func must(t testing.TB, f *pb.Fault) {
+func mustSucceed(t testing.TB, f *pb.Fault) {
 	t.Helper()
 	if f != nil {
-		t.Fatal(f)
+		t.Fatalf("the state write returned the fault %v, want nil", f)
 	}
 }
 
-// sample returns a state with four jobs: a pending job, a running job with two tasks, a job whose
-// task is lost and fenced, and a finished job.
-func sample(t testing.TB) *State {
+// newSampleState returns a state with four jobs: a pending job, a running job with two tasks, a job
+// whose task is lost and fenced, and a finished job.
+func newSampleState(t testing.TB) *State {
 	t.Helper()
 	x := Begin(New(), 1, 1000)
 	x.PutCluster(&pb.ClusterMeta{ClusterId: "c-1"})
@@ -28,20 +28,20 @@ func sample(t testing.TB) *State {
 	for _, id := range []string{"g0", "g1", "g2"} {
 		node.Devices = append(node.Devices, &pb.Device{Id: id, MemoryBytes: 80, Health: pb.DeviceHealth_DEVICE_HEALTH_OK})
 	}
-	must(t, x.PutNode(node))
+	mustSucceed(t, x.PutNode(node))
 	x.AddEvent(&pb.Event{Kind: "node.registered", NodeId: "n-a"})
 	for _, name := range []string{"wait", "run", "lost", "done"} {
 		id := JobID(name, x.NextJobNumber(name))
-		must(t, x.PutJob(&pb.Job{Id: id, Spec: &pb.JobSpec{Name: name}, State: pb.JobState_JOB_STATE_PENDING, SubmitIndex: 1,
+		mustSucceed(t, x.PutJob(&pb.Job{Id: id, Spec: &pb.JobSpec{Name: name}, State: pb.JobState_JOB_STATE_PENDING, SubmitIndex: 1,
 			SubmitOrdinal: x.NextSubmitOrdinal(), SubmittedMs: 1000, RequestId: "r-" + name}))
 		x.PutRequestRecord(&pb.RequestRecord{RequestId: "r-" + name, JobId: id, TimeMs: 1000, Index: 1})
 		x.AddEvent(&pb.Event{Kind: "job.submitted", JobId: id})
 	}
-	placeSample(t, x, "run-1", "g0", 2, 20000, 20001)
-	placeSample(t, x, "lost-1", "g1", 1, 20002)
-	placeSample(t, x, "done-1", "g2", 1, 20003)
-	endSample(t, x, "lost-1", pb.TaskState_TASK_STATE_LOST, pb.JobState_JOB_STATE_PENDING)
-	endSample(t, x, "done-1", pb.TaskState_TASK_STATE_SUCCEEDED, pb.JobState_JOB_STATE_SUCCEEDED)
+	placeSampleJob(t, x, "run-1", "g0", 2, 20000, 20001)
+	placeSampleJob(t, x, "lost-1", "g1", 1, 20002)
+	placeSampleJob(t, x, "done-1", "g2", 1, 20003)
+	finishSampleJob(t, x, "lost-1", pb.TaskState_TASK_STATE_LOST, pb.JobState_JOB_STATE_PENDING)
+	finishSampleJob(t, x, "done-1", pb.TaskState_TASK_STATE_SUCCEEDED, pb.JobState_JOB_STATE_SUCCEEDED)
 	x.ReleaseAllocation(x.Task("done-1.e1.r0"))
 	s := x.Commit()
 	if err := CheckInvariants(s); err != nil {
@@ -50,63 +50,63 @@ func sample(t testing.TB) *State {
 	return s
 }
 
-func placeSample(t testing.TB, x *Txn, jobID, device string, tasks int, ports ...int32) {
+func placeSampleJob(t testing.TB, x *Txn, jobID, device string, tasks int, ports ...int32) {
 	t.Helper()
-	must(t, x.PutAttempt(&pb.Attempt{JobId: jobID, Epoch: 1, State: pb.AttemptState_ATTEMPT_STATE_LIVE, WorldSize: int32(tasks)}))
+	mustSucceed(t, x.PutAttempt(&pb.Attempt{JobId: jobID, Epoch: 1, State: pb.AttemptState_ATTEMPT_STATE_LIVE, WorldSize: int32(tasks)}))
 	for rank := range int32(tasks) {
 		task := &pb.Task{Id: TaskID(jobID, 1, rank), JobId: jobID, Epoch: 1, Rank: rank, NodeId: "n-a",
 			State: pb.TaskState_TASK_STATE_ASSIGNED, Desired: pb.TaskDesired_TASK_DESIRED_RUN}
-		must(t, x.PutTask(task))
+		mustSucceed(t, x.PutTask(task))
 		a := &pb.Allocation{TaskId: task.Id, JobId: jobID, Epoch: 1, NodeId: "n-a", CpuMilli: 1000, MemoryBytes: 10, Ports: ports[rank : rank+1],
 			Devices: []*pb.DeviceGrant{{DeviceId: device, ShareMilli: 500, MemoryBytes: 40}}}
-		must(t, x.Allocate(task, a))
+		mustSucceed(t, x.Allocate(task, a))
 	}
 	j := CopyJob(x.Job(jobID))
 	j.State, j.Epoch = pb.JobState_JOB_STATE_RUNNING, 1
-	must(t, x.PutJob(j))
+	mustSucceed(t, x.PutJob(j))
 }
 
-func endSample(t testing.TB, x *Txn, jobID string, task pb.TaskState, job pb.JobState) {
+func finishSampleJob(t testing.TB, x *Txn, jobID string, task pb.TaskState, job pb.JobState) {
 	t.Helper()
 	k := CopyTask(x.Task(TaskID(jobID, 1, 0)))
 	k.State = task
 	if task == pb.TaskState_TASK_STATE_LOST {
 		k.Desired = pb.TaskDesired_TASK_DESIRED_STOP
 	}
-	must(t, x.PutTask(k))
+	mustSucceed(t, x.PutTask(k))
 	a := CopyAttempt(x.Attempt(jobID, 1))
 	a.State, a.EndedMs = pb.AttemptState_ATTEMPT_STATE_ENDED, 1000
-	must(t, x.PutAttempt(a))
+	mustSucceed(t, x.PutAttempt(a))
 	j := CopyJob(x.Job(jobID))
 	j.State = job
 	if IsJobFinished(job) {
 		j.FinishedMs = 1000
 	}
-	must(t, x.PutJob(j))
+	mustSucceed(t, x.PutJob(j))
 }
 
-// edited changes a record directly in its table, bypassing all validation.
-func edited[T proto.Message](table *tableEditor[T], key []byte, change func(T)) {
+// editRecord changes a record directly in its table, bypassing all validation.
+func editRecord[T proto.Message](table *tableEditor[T], key []byte, change func(T)) {
 	rec := proto.CloneOf(table.record(key))
 	change(rec)
 	table.putRecord(key, rec)
 }
 
-// serve turns job wait-1 into a running service with status v.
-func serve(x *Txn, v *pb.ServiceStatus) {
-	edited(&x.jobs, []byte("wait-1"), func(j *pb.Job) {
+// makeSampleService turns job wait-1 into a running service with status v.
+func makeSampleService(x *Txn, v *pb.ServiceStatus) {
+	editRecord(&x.jobs, []byte("wait-1"), func(j *pb.Job) {
 		j.State, j.Serving, j.Spec.Service = pb.JobState_JOB_STATE_RUNNING, v, &pb.ServiceSpec{ReplicasMax: 2}
 	})
 }
 
-// replicate turns job run-1 into a replica of the service wait-1.
-func replicate(x *Txn, r *pb.ReplicaStatus) {
-	serve(x, &pb.ServiceStatus{Revision: 1, Rollout: pb.RolloutState_ROLLOUT_STATE_DONE})
-	edited(&x.jobs, []byte("run-1"), func(j *pb.Job) { j.Parent, j.Replica = "wait-1", r })
+// makeSampleReplica turns job run-1 into a replica of the service wait-1.
+func makeSampleReplica(x *Txn, r *pb.ReplicaStatus) {
+	makeSampleService(x, &pb.ServiceStatus{Revision: 1, Rollout: pb.RolloutState_ROLLOUT_STATE_DONE})
+	editRecord(&x.jobs, []byte("run-1"), func(j *pb.Job) { j.Parent, j.Replica = "wait-1", r })
 }
 
-// TestInvariantCheckerDetectsEachViolation violates each invariant in turn and checks that the error
-// identifies it.
+// TestInvariantCheckerDetectsEachViolation violates each invariant in turn and checks that the
+// error identifies it.
 func TestInvariantCheckerDetectsEachViolation(t *testing.T) {
 	task := func(jobID string) []byte { return taskKey(jobID, 1, 0) }
 	for _, c := range []struct {
@@ -115,79 +115,79 @@ func TestInvariantCheckerDetectsEachViolation(t *testing.T) {
 	}{
 		{"I1: node n-a has no resource account", func(x *Txn) { x.accounts.removeRecord([]byte("n-a")) }},
 		{"I1: node n-a has 9000 of 8000 millicores allocated", func(x *Txn) {
-			edited(&x.accounts, []byte("n-a"), func(a *pb.NodeAccount) { a.CpuAllocated = 9000 })
+			editRecord(&x.accounts, []byte("n-a"), func(a *pb.NodeAccount) { a.CpuAllocated = 9000 })
 		}},
 		{"I1: node n-a has -1 of 100 bytes allocated", func(x *Txn) {
-			edited(&x.accounts, []byte("n-a"), func(a *pb.NodeAccount) { a.MemoryAllocated = -1 })
+			editRecord(&x.accounts, []byte("n-a"), func(a *pb.NodeAccount) { a.MemoryAllocated = -1 })
 		}},
 		{"I1: the resource account of node n-a does not match the node", func(x *Txn) {
-			edited(&x.accounts, []byte("n-a"), func(a *pb.NodeAccount) { a.Available = false })
+			editRecord(&x.accounts, []byte("n-a"), func(a *pb.NodeAccount) { a.Available = false })
 		}},
 		{"I2: device g0 of node n-a has 1001 of 1000 shares allocated", func(x *Txn) {
-			edited(&x.accounts, []byte("n-a"), func(a *pb.NodeAccount) { a.Devices[0].ShareAllocated = 1001 })
+			editRecord(&x.accounts, []byte("n-a"), func(a *pb.NodeAccount) { a.Devices[0].ShareAllocated = 1001 })
 		}},
 		{"I2: device g0 of node n-a has 81 of 80 bytes allocated", func(x *Txn) {
-			edited(&x.accounts, []byte("n-a"), func(a *pb.NodeAccount) { a.Devices[0].MemoryAllocated = 81 })
+			editRecord(&x.accounts, []byte("n-a"), func(a *pb.NodeAccount) { a.Devices[0].MemoryAllocated = 81 })
 		}},
 		{"I2: device account g0 of node n-a is out of order", func(x *Txn) {
-			edited(&x.accounts, []byte("n-a"), func(a *pb.NodeAccount) { a.Devices[0], a.Devices[1] = a.Devices[1], a.Devices[0] })
+			editRecord(&x.accounts, []byte("n-a"), func(a *pb.NodeAccount) { a.Devices[0], a.Devices[1] = a.Devices[1], a.Devices[0] })
 		}},
 		{"I2: device g0 of node n-a is failed", func(x *Txn) {
-			edited(&x.nodes, []byte("n-a"), func(n *pb.Node) { n.Devices[0].Health = pb.DeviceHealth_DEVICE_HEALTH_FAILED })
+			editRecord(&x.nodes, []byte("n-a"), func(n *pb.Node) { n.Devices[0].Health = pb.DeviceHealth_DEVICE_HEALTH_FAILED })
 		}},
 		{"I3: node n-a: allocations total 3000 millicores, 30 bytes and 3 ports, but the account has 2000, 30 and 3", func(x *Txn) {
-			edited(&x.accounts, []byte("n-a"), func(a *pb.NodeAccount) { a.CpuAllocated = 2000 })
+			editRecord(&x.accounts, []byte("n-a"), func(a *pb.NodeAccount) { a.CpuAllocated = 2000 })
 		}},
 		{"I3: device g1 of node n-a: allocations total 500 thousandths and 40 bytes, but the account has 0 and 40", func(x *Txn) {
-			edited(&x.accounts, []byte("n-a"), func(a *pb.NodeAccount) { a.Devices[1].ShareAllocated = 0 })
+			editRecord(&x.accounts, []byte("n-a"), func(a *pb.NodeAccount) { a.Devices[1].ShareAllocated = 0 })
 		}},
 		{"I4: port 20000 of node n-a is allocated to both", func(x *Txn) {
-			edited(&x.allocations, task("lost-1"), func(a *pb.Allocation) { a.Ports[0] = 20000 })
+			editRecord(&x.allocations, task("lost-1"), func(a *pb.Allocation) { a.Ports[0] = 20000 })
 		}},
 		{"I4: port 20009 of node n-a is marked as allocated but belongs to no task", func(x *Txn) {
-			edited(&x.accounts, []byte("n-a"), func(a *pb.NodeAccount) { a.PortsAllocated = append(a.PortsAllocated, 20009) })
+			editRecord(&x.accounts, []byte("n-a"), func(a *pb.NodeAccount) { a.PortsAllocated = append(a.PortsAllocated, 20009) })
 		}},
 		{"I5: live task run-1.e1.r0 has no allocation", func(x *Txn) { x.ReleaseAllocation(x.Task("run-1.e1.r0")) }},
 		{"I5: task lost-1.e1.r0 is failed but still has an allocation", func(x *Txn) {
-			edited(&x.tasks, task("lost-1"), func(k *pb.Task) { k.State = pb.TaskState_TASK_STATE_FAILED })
+			editRecord(&x.tasks, task("lost-1"), func(k *pb.Task) { k.State = pb.TaskState_TASK_STATE_FAILED })
 		}},
 		{"I5: the allocation of task lost-1.e1.r0 has a mismatched job (run-1), epoch (1) or node (n-a)", func(x *Txn) {
-			edited(&x.allocations, task("lost-1"), func(a *pb.Allocation) { a.JobId = "run-1" })
+			editRecord(&x.allocations, task("lost-1"), func(a *pb.Allocation) { a.JobId = "run-1" })
 		}},
 		{"I6: device g0 of node n-a is allocated exclusively but has several tasks: [run-1.e1.r0 run-1.e1.r1]", func(x *Txn) {
-			edited(&x.allocations, task("run-1"), func(a *pb.Allocation) { a.Devices[0].ShareMilli = 1000 })
+			editRecord(&x.allocations, task("run-1"), func(a *pb.Allocation) { a.Devices[0].ShareMilli = 1000 })
 		}},
 		{"I7: job run-1 is at epoch 2, but its latest attempt is 1", func(x *Txn) {
-			edited(&x.jobs, []byte("run-1"), func(j *pb.Job) { j.Epoch = 2 })
+			editRecord(&x.jobs, []byte("run-1"), func(j *pb.Job) { j.Epoch = 2 })
 		}},
 		{"I7: attempt 1 of job lost-1 is ending, but the latest attempt is 2", func(x *Txn) {
-			edited(&x.jobs, []byte("lost-1"), func(j *pb.Job) { j.Epoch = 2 })
-			edited(&x.attempts, attemptKey("lost-1", 1), func(a *pb.Attempt) { a.State = pb.AttemptState_ATTEMPT_STATE_ENDING })
+			editRecord(&x.jobs, []byte("lost-1"), func(j *pb.Job) { j.Epoch = 2 })
+			editRecord(&x.attempts, attemptKey("lost-1", 1), func(a *pb.Attempt) { a.State = pb.AttemptState_ATTEMPT_STATE_ENDING })
 		}},
 		{"I8: job wait-1 is running", func(x *Txn) {
-			edited(&x.jobs, []byte("wait-1"), func(j *pb.Job) { j.State = pb.JobState_JOB_STATE_RUNNING })
+			editRecord(&x.jobs, []byte("wait-1"), func(j *pb.Job) { j.State = pb.JobState_JOB_STATE_RUNNING })
 		}},
 		{"I8: job run-1 is stopping, but stop_requested=false and its attempt is live", func(x *Txn) {
-			edited(&x.jobs, []byte("run-1"), func(j *pb.Job) { j.State = pb.JobState_JOB_STATE_STOPPING })
+			editRecord(&x.jobs, []byte("run-1"), func(j *pb.Job) { j.State = pb.JobState_JOB_STATE_STOPPING })
 		}},
 		{"I8: job wait-1 has an invalid retry count: 3 of 0 left", func(x *Txn) {
-			edited(&x.jobs, []byte("wait-1"), func(j *pb.Job) { j.RetriesLeft = 3 })
+			editRecord(&x.jobs, []byte("wait-1"), func(j *pb.Job) { j.RetriesLeft = 3 })
 		}},
 		{"I9: task run-1.e1.r0 is stopped, but its attempt is live", func(x *Txn) {
-			edited(&x.tasks, task("run-1"), func(k *pb.Task) { k.State = pb.TaskState_TASK_STATE_STOPPED })
+			editRecord(&x.tasks, task("run-1"), func(k *pb.Task) { k.State = pb.TaskState_TASK_STATE_STOPPED })
 		}},
 		{"I9: task run-1.e1.r0 has the desired state run, but its attempt is ending", func(x *Txn) {
-			edited(&x.attempts, attemptKey("run-1", 1), func(a *pb.Attempt) { a.State = pb.AttemptState_ATTEMPT_STATE_ENDING })
+			editRecord(&x.attempts, attemptKey("run-1", 1), func(a *pb.Attempt) { a.State = pb.AttemptState_ATTEMPT_STATE_ENDING })
 		}},
 		{"I9: attempt 1 of job run-1 is ended but has 2 live tasks", func(x *Txn) {
-			edited(&x.attempts, attemptKey("run-1", 1), func(a *pb.Attempt) { a.State = pb.AttemptState_ATTEMPT_STATE_ENDED })
+			editRecord(&x.attempts, attemptKey("run-1", 1), func(a *pb.Attempt) { a.State = pb.AttemptState_ATTEMPT_STATE_ENDED })
 		}},
 		{"I9: attempt 1 of job run-1 has 1 tasks, expected 2", func(x *Txn) { x.tasks.removeRecord(taskKey("run-1", 1, 1)) }},
 		{"I10: job run-1 is failed, but its task run-1.e1.r0 still has an allocation", func(x *Txn) {
-			edited(&x.jobs, []byte("run-1"), func(j *pb.Job) { j.State = pb.JobState_JOB_STATE_FAILED })
+			editRecord(&x.jobs, []byte("run-1"), func(j *pb.Job) { j.State = pb.JobState_JOB_STATE_FAILED })
 		}},
 		{"I10: job done-1 is succeeded but has no finish time", func(x *Txn) {
-			edited(&x.jobs, []byte("done-1"), func(j *pb.Job) { j.FinishedMs = 0 })
+			editRecord(&x.jobs, []byte("done-1"), func(j *pb.Job) { j.FinishedMs = 0 })
 		}},
 		{"I11: index unfinished", func(x *Txn) { x.unfinished.Remove(submitOrderKey(x.Job("wait-1"))) }},
 		{"I11: index tallies", func(x *Txn) { x.taskCounts.Put(attemptKey("run-1", 1), taskCounts{live: 1}) }},
@@ -195,14 +195,14 @@ func TestInvariantCheckerDetectsEachViolation(t *testing.T) {
 		{"I11: index requestTimes", func(x *Txn) { x.requestTimes.Put([]byte("later"), "r") }},
 		{"I12: the state hash is", func(x *Txn) { x.hash.Add(hashSum{1}) }},
 		{`I13: the ID of job x-1 does not match its name "wait"`, func(x *Txn) {
-			edited(&x.jobs, []byte("wait-1"), func(j *pb.Job) { j.Id = "x-1" })
+			editRecord(&x.jobs, []byte("wait-1"), func(j *pb.Job) { j.Id = "x-1" })
 		}},
 		{"I13: the number of job wait-1 is not below 1, the next number for its name", func(x *Txn) {
 			x.sequences.putRecord([]byte("wait"), &pb.NameSequence{Name: "wait", Next: 1})
 		}},
 		{"I13: request ID r-wait of job wait-1 has no request record", func(x *Txn) { x.DeleteRequestRecord("r-wait") }},
 		{"I14: job wait-1 was modified at log index 99, but the state is only at index 2", func(x *Txn) {
-			edited(&x.jobs, []byte("wait-1"), func(j *pb.Job) { j.ModifyIndex = 99 })
+			editRecord(&x.jobs, []byte("wait-1"), func(j *pb.Job) { j.ModifyIndex = 99 })
 		}},
 		{"I15: too many events (65) are stored for c", func(x *Txn) {
 			for n := range uint32(RetainedEvents + 1) {
@@ -211,30 +211,30 @@ func TestInvariantCheckerDetectsEachViolation(t *testing.T) {
 			}
 		}},
 		{`I16: token t1 must record both or neither of its user ("n-b") and its time of use (0)`, func(x *Txn) {
-			edited(&x.tokens, []byte("t1"), func(k *pb.JoinToken) { k.UsedBy = "n-b" })
+			editRecord(&x.tokens, []byte("t1"), func(k *pb.JoinToken) { k.UsedBy = "n-b" })
 		}},
 		{"I17: unfinished jobs wait-1 and run-1 have the same name", func(x *Txn) {
-			edited(&x.jobs, []byte("run-1"), func(j *pb.Job) { j.Spec.Name = "wait" })
+			editRecord(&x.jobs, []byte("run-1"), func(j *pb.Job) { j.Spec.Name = "wait" })
 			j := x.Job("run-1")
 			x.unfinished.Put(submitOrderKey(j), j)
 		}},
 		{"I8: job wait-1 is scheduled", func(x *Txn) {
-			edited(&x.jobs, []byte("wait-1"), func(j *pb.Job) { j.State = pb.JobState_JOB_STATE_SCHEDULED })
+			editRecord(&x.jobs, []byte("wait-1"), func(j *pb.Job) { j.State = pb.JobState_JOB_STATE_SCHEDULED })
 		}},
 		{"I11: index queueCounts", func(x *Txn) { x.queueCounts.Put([]byte("default"), QueueCount{Pending: 9}) }},
 		{"I11: index dependents", func(x *Txn) { x.dependents.Put(nulTerminatedKey("run-1", "wait-1"), "wait-1") }},
 		{"I11: index unsettled", func(x *Txn) { x.queuePropagation(propagateEnd, "done-1") }},
 		{"I11: index claims", func(x *Txn) { x.claims.Put([]byte("wait-1"), "wait-1") }},
 		{"I18: job run-1 has a capacity claim, but the job is running and its attempt is live", func(x *Txn) {
-			edited(&x.jobs, []byte("run-1"), func(j *pb.Job) { j.Claim = &pb.Claim{Kind: pb.ClaimKind_CLAIM_KIND_REPAIR, UntilMs: 9} })
+			editRecord(&x.jobs, []byte("run-1"), func(j *pb.Job) { j.Claim = &pb.Claim{Kind: pb.ClaimKind_CLAIM_KIND_REPAIR, UntilMs: 9} })
 		}},
 		{`I18: the capacity claim of job wait-1 refers to node "n-x", which does not exist`, func(x *Txn) {
-			edited(&x.jobs, []byte("wait-1"), func(j *pb.Job) {
+			editRecord(&x.jobs, []byte("wait-1"), func(j *pb.Job) {
 				j.Claim = &pb.Claim{Kind: pb.ClaimKind_CLAIM_KIND_REPAIR, UntilMs: 9, Slots: []*pb.ClaimSlot{{NodeId: "n-x"}}}
 			})
 		}},
 		{"I18: the capacity claim of job wait-1 has an invalid kind (0) or expiry time (0)", func(x *Txn) {
-			edited(&x.jobs, []byte("wait-1"), func(j *pb.Job) { j.Claim = &pb.Claim{} })
+			editRecord(&x.jobs, []byte("wait-1"), func(j *pb.Job) { j.Claim = &pb.Claim{} })
 		}},
 		{`I19: queue a/b has the parent "a", which is missing or does not match the queue's name`, func(x *Txn) { x.PutQueue(&pb.Queue{Name: "a/b", Parent: "a", Weight: 1}) }},
 		{"I19: queue a has the invalid weight 0", func(x *Txn) { x.PutQueue(&pb.Queue{Name: "a"}) }},
@@ -246,30 +246,30 @@ func TestInvariantCheckerDetectsEachViolation(t *testing.T) {
 		{"I19: queue default must not have child queues", func(x *Txn) { x.PutQueue(&pb.Queue{Name: "default/a", Parent: "default", Weight: 1}) }},
 		{"I19: there is no queue default", func(x *Txn) { x.DeleteQueue("default") }},
 		{"I19: queue x has unfinished jobs but is not an existing leaf queue", func(x *Txn) {
-			edited(&x.jobs, []byte("wait-1"), func(j *pb.Job) { j.Spec.Queue = "x" })
+			editRecord(&x.jobs, []byte("wait-1"), func(j *pb.Job) { j.Spec.Queue = "x" })
 			x.queueCounts.Put([]byte("x"), QueueCount{Pending: 1})
 		}},
 		{"I20: job run-1 is running but is blocked by [wait-1]", func(x *Txn) {
-			edited(&x.jobs, []byte("run-1"), func(j *pb.Job) { j.BlockedBy = []string{"wait-1"} })
+			editRecord(&x.jobs, []byte("run-1"), func(j *pb.Job) { j.BlockedBy = []string{"wait-1"} })
 		}},
 		{`I20: job wait-1 is blocked by job "nobody-1", which is missing, listed twice or not a dependency`, func(x *Txn) {
-			edited(&x.jobs, []byte("wait-1"), func(j *pb.Job) {
+			editRecord(&x.jobs, []byte("wait-1"), func(j *pb.Job) {
 				j.BlockedBy, j.Spec.After = []string{"nobody-1"}, []*pb.Dependency{{Job: "nobody-1"}}
 			})
 		}},
 		{`I21: job wait-1 has the parent "run-1", which cannot have this child job`, func(x *Txn) {
-			edited(&x.jobs, []byte("wait-1"), func(j *pb.Job) { j.Parent = "run-1" })
+			editRecord(&x.jobs, []byte("wait-1"), func(j *pb.Job) { j.Parent = "run-1" })
 		}},
 		{"I21: job wait-1 is not a parent job but counts 3 child jobs", func(x *Txn) {
-			edited(&x.jobs, []byte("wait-1"), func(j *pb.Job) { j.Copies = 3 })
+			editRecord(&x.jobs, []byte("wait-1"), func(j *pb.Job) { j.Copies = 3 })
 		}},
 		{"I21: job array wait-1 of size 2 is running, but the state has 0 array jobs, 0 of them unfinished", func(x *Txn) {
-			edited(&x.jobs, []byte("wait-1"), func(j *pb.Job) {
+			editRecord(&x.jobs, []byte("wait-1"), func(j *pb.Job) {
 				j.State, j.Copies, j.CopiesUnfinished, j.Spec.Array = pb.JobState_JOB_STATE_RUNNING, 2, 0, &pb.ArraySpec{Count: 2}
 			})
 		}},
 		{"I21: job wait-1 counts 1 child jobs (1 unfinished, 0 failed), but the state has 0 (0 unfinished, 0 failed)", func(x *Txn) {
-			edited(&x.jobs, []byte("wait-1"), func(j *pb.Job) {
+			editRecord(&x.jobs, []byte("wait-1"), func(j *pb.Job) {
 				j.State, j.Copies, j.CopiesUnfinished, j.Spec.Cron = pb.JobState_JOB_STATE_SCHEDULED, 1, 1, &pb.CronSpec{}
 			})
 		}},
@@ -284,19 +284,19 @@ func TestInvariantCheckerDetectsEachViolation(t *testing.T) {
 			x.AddUsage(&pb.UsageDay{Day: 7, Queue: "q", User: "ann", GpuMilliMs: 1, CpuMilliMs: 1, Jobs: 1})
 		}},
 		{`I26: service wait-1 (parent "") has no service spec or is a child job`, func(x *Txn) {
-			edited(&x.jobs, []byte("wait-1"), func(j *pb.Job) { j.Serving = &pb.ServiceStatus{} })
+			editRecord(&x.jobs, []byte("wait-1"), func(j *pb.Job) { j.Serving = &pb.ServiceStatus{} })
 		}},
-		{"I26: service wait-1 has a target of 3 replicas, outside its range of 0 to 2", func(x *Txn) { serve(x, &pb.ServiceStatus{Revision: 1, Replicas: 3}) }},
-		{"I26: service wait-1 has inconsistent revisions: current 2, previous 0, rolled back 2", func(x *Txn) { serve(x, &pb.ServiceStatus{Revision: 2, FailedRevision: 2}) }},
-		{"I26: service wait-1 has an invalid rollout state (0) or rollout time (0)", func(x *Txn) { serve(x, &pb.ServiceStatus{Revision: 1}) }},
+		{"I26: service wait-1 has a target of 3 replicas, outside its range of 0 to 2", func(x *Txn) { makeSampleService(x, &pb.ServiceStatus{Revision: 1, Replicas: 3}) }},
+		{"I26: service wait-1 has inconsistent revisions: current 2, previous 0, rolled back 2", func(x *Txn) { makeSampleService(x, &pb.ServiceStatus{Revision: 2, FailedRevision: 2}) }},
+		{"I26: service wait-1 has an invalid rollout state (0) or rollout time (0)", func(x *Txn) { makeSampleService(x, &pb.ServiceStatus{Revision: 1}) }},
 		{`I26: replica run-1 has an invalid service ("") or revision (1)`, func(x *Txn) {
-			edited(&x.jobs, []byte("run-1"), func(j *pb.Job) { j.Replica = &pb.ReplicaStatus{Revision: 1} })
+			editRecord(&x.jobs, []byte("run-1"), func(j *pb.Job) { j.Replica = &pb.ReplicaStatus{Revision: 1} })
 		}},
-		{"I26: replica run-1 has an invalid retirement time (7) or log index (0)", func(x *Txn) { replicate(x, &pb.ReplicaStatus{Revision: 1, RetireMs: 7}) }},
+		{"I26: replica run-1 has an invalid retirement time (7) or log index (0)", func(x *Txn) { makeSampleReplica(x, &pb.ReplicaStatus{Revision: 1, RetireMs: 7}) }},
 		{"I26: replica run-1 has ready=true, but its attempt is live with 0 running tasks", func(x *Txn) {
-			replicate(x, &pb.ReplicaStatus{Revision: 1, Ready: true})
+			makeSampleReplica(x, &pb.ReplicaStatus{Revision: 1, Ready: true})
 		}},
-		{"I26: task run-1.e1.r0 is assigned and marked as ready, but is not a running task of a replica", func(x *Txn) { edited(&x.tasks, task("run-1"), func(k *pb.Task) { k.Ready = true }) }},
+		{"I26: task run-1.e1.r0 is assigned and marked as ready, but is not a running task of a replica", func(x *Txn) { editRecord(&x.tasks, task("run-1"), func(k *pb.Task) { k.Ready = true }) }},
 		{`I27: API key k has an invalid secret hash (0 bytes) or queue ("")`, func(x *Txn) { x.PutAccessKey(&pb.AccessKey{Id: "k"}) }},
 		{"I28: users a and b have the same credential u", func(x *Txn) {
 			for _, id := range []string{"a", "b"} {
@@ -310,18 +310,18 @@ func TestInvariantCheckerDetectsEachViolation(t *testing.T) {
 		{"I11: index nodeAddrs", func(x *Txn) { x.nodeAddrs.Remove([]byte("n-a")) }},
 		{"I11: index replicas", func(x *Txn) { x.replicas.Put([]byte("x"), x.Job("run-1")) }},
 		{"I23: job wait-1 has invalid usage: GPU time -1, run time 0 ms, ready time 0", func(x *Txn) {
-			edited(&x.jobs, []byte("wait-1"), func(j *pb.Job) { j.GpuMilliMs = -1 })
+			editRecord(&x.jobs, []byte("wait-1"), func(j *pb.Job) { j.GpuMilliMs = -1 })
 		}},
 		{"I23: job wait-1 avoids too many nodes (17)", func(x *Txn) {
-			edited(&x.jobs, []byte("wait-1"), func(j *pb.Job) { j.Avoid = make([]*pb.AvoidedNode, MaxAvoidedNodes+1) })
+			editRecord(&x.jobs, []byte("wait-1"), func(j *pb.Job) { j.Avoid = make([]*pb.AvoidedNode, MaxAvoidedNodes+1) })
 		}},
 	} {
-		s := sample(t)
+		s := newSampleState(t)
 		x := Begin(s, 2, 1000)
 		c.damage(x)
 		err := CheckInvariants(x.Commit())
 		if err == nil || !strings.Contains(err.Error(), c.want) {
-			t.Errorf("%v\nwant %s", err, c.want)
+			t.Errorf("CheckInvariants() = %v, want an error containing %q", err, c.want)
 		}
 	}
 }
@@ -330,7 +330,8 @@ func TestInvariantsHaveNumberAndDescription(t *testing.T) {
 	for i, text := range DescribeInvariants() {
 		number, sentence, _ := strings.Cut(text, ": ")
 		if number != invariants[i].name || len(sentence) < 20 {
-			t.Errorf("%q", text)
+			t.Errorf("the invariant text is %q, want the number %s, a colon and a description of at least 20 bytes",
+				text, invariants[i].name)
 		}
 	}
 }

@@ -7,16 +7,16 @@ import (
 	"pgregory.net/rapid"
 )
 
-type number int
+type summableInt int
 
-func (n number) Plus(o number) number { return n + o }
+func (n summableInt) Plus(o summableInt) summableInt { return n + o }
 
 // TestOrderedSumsMatchesReferenceMap adds and removes random keys, with key counts below and above
 // maxLinearScanKeys.
 func TestOrderedSumsMatchesReferenceMap(t *testing.T) {
 	rapid.Check(t, func(r *rapid.T) {
-		var s OrderedSums[int, number]
-		want, order := map[int]number{}, []int{}
+		var s OrderedSums[int, summableInt]
+		want, order := map[int]summableInt{}, []int{}
 		for range rapid.IntRange(0, 60).Draw(r, "steps") {
 			key := rapid.IntRange(0, 2*maxLinearScanKeys).Draw(r, "key")
 			if rapid.IntRange(0, 4).Draw(r, "take") == 0 {
@@ -31,8 +31,8 @@ func TestOrderedSumsMatchesReferenceMap(t *testing.T) {
 			if _, known := want[key]; !known {
 				order = append(order, key)
 			}
-			s.Add(key, number(key+1))
-			want[key] += number(key + 1)
+			s.Add(key, summableInt(key+1))
+			want[key] += summableInt(key + 1)
 		}
 		var keys []int
 		for _, sum := range s.All() {

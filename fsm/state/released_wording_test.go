@@ -15,8 +15,8 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestEveryLegacyMessageMappingMatchesCurrentMessage fails if stored text was reworded without updating its key in
-// releasedWording. Older state versions would then store the new wording.
+// TestEveryLegacyMessageMappingMatchesCurrentMessage fails if stored text was reworded without
+// updating its key in releasedWording. Older state versions would then store the new wording.
 func TestEveryLegacyMessageMappingMatchesCurrentMessage(t *testing.T) {
 	literals := map[string]bool{}
 	err := filepath.WalkDir("..", func(path string, _ fs.DirEntry, err error) error {
@@ -43,12 +43,13 @@ func TestEveryLegacyMessageMappingMatchesCurrentMessage(t *testing.T) {
 	}
 	for current := range releasedWording {
 		if !literals[current] {
-			t.Errorf("%q is not a string literal in fsm", current)
+			t.Errorf("releasedWording key %q is not a string literal in fsm, want every key to match a current message", current)
 		}
 	}
 }
 
-// TestLegacyMessageFormatsTakeSameArgumentsAsCurrentOnes formats each released format with the arguments of its key.
+// TestLegacyMessageFormatsTakeSameArgumentsAsCurrentOnes formats each released format with the
+// arguments of its key.
 func TestLegacyMessageFormatsTakeSameArgumentsAsCurrentOnes(t *testing.T) {
 	verb := regexp.MustCompile(`%[^a-z]*[a-z]`)
 	for current, released := range releasedWording {
@@ -62,7 +63,8 @@ func TestLegacyMessageFormatsTakeSameArgumentsAsCurrentOnes(t *testing.T) {
 		}
 		for _, format := range []string{current, released} {
 			if got := fmt.Sprintf(format, args...); strings.Contains(got, "%!") {
-				t.Errorf("%q does not take the arguments of %q: %s", format, current, got)
+				t.Errorf("released format %q does not accept the arguments of %q: Sprintf() = %q, want no formatting error",
+					format, current, got)
 			}
 		}
 	}
@@ -77,7 +79,7 @@ func TestStoredMessageWordingDependsOnStateVersion(t *testing.T) {
 		}
 		txn.PutUser(&pb.Person{Id: "u-1", Name: "ann"})
 		if got := txn.Textf("rank %d exited with code %d", 0, 1) + txn.ByUserSuffix("u-1"); got != want {
-			t.Errorf("state version %d: got %q, want %q", version, got, want)
+			t.Errorf("Textf() with ByUserSuffix() at state version %d = %q, want %q", version, got, want)
 		}
 	}
 }

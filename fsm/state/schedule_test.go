@@ -9,8 +9,8 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestDailyUsageRecordsAreOrderedAndDoNotOverflow checks that usage records are returned in order from any
-// start day, that user names may contain any byte, and that sums do not overflow.
+// TestDailyUsageRecordsAreOrderedAndDoNotOverflow checks that usage records are returned in order
+// from any start day, that user names may contain any byte, and that sums do not overflow.
 func TestDailyUsageRecordsAreOrderedAndDoNotOverflow(t *testing.T) {
 	x := Begin(New(), 1, 9*DayMS)
 	add := func(day int64, user string, gpu, cpu, jobs int64) {
@@ -30,10 +30,10 @@ func TestDailyUsageRecordsAreOrderedAndDoNotOverflow(t *testing.T) {
 	}
 	want := []string{`299 "a" 4 5 6`, `299 "a\x00b" 1 2 3`, `300 "a" 9223372036854775807 9223372036854775807 7`, `300 "a\x00b" 1 2 3`}
 	if got := show(3); !slices.Equal(got, want) {
-		t.Errorf("%q", got)
+		t.Errorf("the usage records of the latest days = %q, want %q", got, want)
 	}
 	if got := show(-1); len(got) != 8 {
-		t.Errorf("%q", got)
+		t.Errorf("the usage records of all days = %q, want 8 records", got)
 	}
 	for range s.UsageDays(0) { // the iterator must support an early break
 		break
@@ -43,10 +43,11 @@ func TestDailyUsageRecordsAreOrderedAndDoNotOverflow(t *testing.T) {
 		x.DeleteUsage(u)
 	}
 	if x.UsageCount() != 5 || x.HasUsage(0, "q", "a") || !x.HasUsage(299, "q", "a") {
-		t.Errorf("%d records are left", x.UsageCount())
+		t.Errorf("UsageCount() after pruning = %d, want 5 records, without day 0 and with day 299", x.UsageCount())
 	}
 	if SaturatingMul(1<<20, 1<<20) != 1<<40 || SaturatingAdd(1, 2) != 3 {
-		t.Error("small amounts are exact")
+		t.Errorf("SaturatingMul(1<<20, 1<<20) = %d and SaturatingAdd(1, 2) = %d, want 1<<40 and 3",
+			SaturatingMul(1<<20, 1<<20), SaturatingAdd(1, 2))
 	}
 }
 
@@ -58,9 +59,9 @@ func TestChildJobsAreIndexedByParent(t *testing.T) {
 	x.NextJobNumber("a")
 	spec := &pb.JobSpec{Name: "a", Array: &pb.ArraySpec{Count: 2}}
 	parent := &pb.Job{Id: "a-1", Spec: spec, State: pb.JobState_JOB_STATE_RUNNING, SubmitIndex: 1, SubmitOrdinal: x.NextSubmitOrdinal(), Copies: 2, CopiesUnfinished: 2}
-	must(t, x.PutJob(parent))
+	mustSucceed(t, x.PutJob(parent))
 	for n := range int32(2) {
-		must(t, x.PutJob(&pb.Job{Id: ChildJobID("a-1", n), Parent: "a-1", Spec: &pb.JobSpec{Name: "a"}, State: pb.JobState_JOB_STATE_PENDING,
+		mustSucceed(t, x.PutJob(&pb.Job{Id: ChildJobID("a-1", n), Parent: "a-1", Spec: &pb.JobSpec{Name: "a"}, State: pb.JobState_JOB_STATE_PENDING,
 			SubmitIndex: 1, SubmitOrdinal: x.NextSubmitOrdinal(), ArrayIndex: n}))
 	}
 	s := x.Commit()
@@ -68,12 +69,13 @@ func TestChildJobsAreIndexedByParent(t *testing.T) {
 		t.Fatal(err)
 	}
 	if s.FindJob("a").Id != "a-1" || s.HasPendingPropagation() || s.QueueCount(DefaultQueue) != (QueueCount{Pending: 2, Parents: 1}) || s.QueueCount(DefaultQueue).Unfinished() != 3 {
-		t.Errorf("found %v; counted %v", s.FindJob("a"), s.QueueCount(DefaultQueue))
+		t.Errorf("FindJob(a) = %v and QueueCount() = %v, want job a-1, 2 pending jobs, 1 parent and no pending propagation",
+			s.FindJob("a"), s.QueueCount(DefaultQueue))
 	}
 	x = Begin(s, 2, 2000)
 	stopping := CopyJob(x.Job("a-1"))
 	stopping.State, stopping.StopRequested = pb.JobState_JOB_STATE_STOPPING, true
-	must(t, x.PutJob(stopping))
+	mustSucceed(t, x.PutJob(stopping))
 	s = x.Commit()
 	r := NewRestorer()
 	for rec := range s.SnapshotRecords() {
@@ -85,15 +87,15 @@ func TestChildJobsAreIndexedByParent(t *testing.T) {
 		x := Begin(s, 3, 3000)
 		id, ended, ok := x.NextPendingPropagation()
 		if id != "a-1" || ended || !ok || !s.HasPendingPropagation() || len(x.OpenChildIDs("a-1", -1)) != 2 {
-			t.Errorf("unsettled is %s, ended=%t, %t", id, ended, ok)
+			t.Errorf("NextPendingPropagation() = %s, %t, %t, want a-1, false, true and 2 open child jobs", id, ended, ok)
 		}
 		for _, id := range x.OpenChildIDs("a-1", 9) {
 			j := CopyJob(x.Job(id))
 			j.State, j.StopRequested, j.FinishedMs = pb.JobState_JOB_STATE_CANCELLED, true, 3000
-			must(t, x.PutJob(j))
+			mustSucceed(t, x.PutJob(j))
 		}
 		if x.Commit().HasPendingPropagation() {
-			t.Error("a stopped copy is still to be stopped")
+			t.Error("HasPendingPropagation() after the child jobs were stopped = true, want false")
 		}
 	}
 }

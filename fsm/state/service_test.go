@@ -8,14 +8,14 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestRouteComparisonIgnoresChangesUnrelatedToRouting checks that SameRoutes distinguishes the changes that
-// affect gateway routing from all other changes.
+// TestRouteComparisonIgnoresChangesUnrelatedToRouting checks that SameRoutes distinguishes the
+// changes that affect gateway routing from all other changes.
 func TestRouteComparisonIgnoresChangesUnrelatedToRouting(t *testing.T) {
-	x := Begin(sample(t), 2, 2000)
+	x := Begin(newSampleState(t), 2, 2000)
 	spec := &pb.JobSpec{Name: "chat", Service: &pb.ServiceSpec{ReplicasMax: 2}}
-	must(t, x.PutJob(&pb.Job{Id: "chat-1", Spec: spec, State: pb.JobState_JOB_STATE_RUNNING, SubmitIndex: 2, Copies: 1, CopiesUnfinished: 1,
+	mustSucceed(t, x.PutJob(&pb.Job{Id: "chat-1", Spec: spec, State: pb.JobState_JOB_STATE_RUNNING, SubmitIndex: 2, Copies: 1, CopiesUnfinished: 1,
 		Serving: &pb.ServiceStatus{Revision: 1, Rollout: pb.RolloutState_ROLLOUT_STATE_DONE}}))
-	must(t, x.PutJob(&pb.Job{Id: "chat-1_0", Parent: "chat-1", Spec: spec, State: pb.JobState_JOB_STATE_PENDING, SubmitIndex: 2, SubmitOrdinal: 1,
+	mustSucceed(t, x.PutJob(&pb.Job{Id: "chat-1_0", Parent: "chat-1", Spec: spec, State: pb.JobState_JOB_STATE_PENDING, SubmitIndex: 2, SubmitOrdinal: 1,
 		Replica: &pb.ReplicaStatus{Revision: 1}}))
 	s := x.Commit()
 	for _, c := range []struct {
@@ -26,28 +26,28 @@ func TestRouteComparisonIgnoresChangesUnrelatedToRouting(t *testing.T) {
 		{"another job", true, func(x *Txn) {
 			j := CopyJob(x.Job("wait-1"))
 			j.Reason = "other"
-			must(t, x.PutJob(j))
+			mustSucceed(t, x.PutJob(j))
 		}},
 		{"a node that has become silent", true, func(x *Txn) {
 			n := CopyNode(x.Node("n-a"))
 			n.State = pb.NodeState_NODE_STATE_SILENT
-			must(t, x.PutNode(n))
+			mustSucceed(t, x.PutNode(n))
 		}},
 		{"a node that has moved", false, func(x *Txn) {
 			n := CopyNode(x.Node("n-a"))
 			n.Addr = "elsewhere:1"
-			must(t, x.PutNode(n))
+			mustSucceed(t, x.PutNode(n))
 		}},
 		{"a replica that retires", false, func(x *Txn) {
 			j := CopyJob(x.Job("chat-1_0"))
 			j.Replica = &pb.ReplicaStatus{Revision: 1, RetireMs: 2000, RetireIndex: 3}
-			must(t, x.PutJob(j))
+			mustSucceed(t, x.PutJob(j))
 		}},
 		{"a service with other models", false, func(x *Txn) {
 			j := CopyJob(x.Job("chat-1"))
 			j.Spec = proto.CloneOf(spec)
 			j.Spec.Service.Models = []string{"llama"}
-			must(t, x.PutJob(j))
+			mustSucceed(t, x.PutJob(j))
 		}},
 		{"a key", false, func(x *Txn) { x.PutAccessKey(&pb.AccessKey{Id: "k", SecretSha256: []byte("x")}) }},
 		{"a queue", false, func(x *Txn) { x.PutQueue(&pb.Queue{Name: "q", Weight: 1, Requests: &pb.RateLimit{RequestsPerMin: 1}}) }},
@@ -55,7 +55,7 @@ func TestRouteComparisonIgnoresChangesUnrelatedToRouting(t *testing.T) {
 		x := Begin(s, 3, 3000)
 		c.change(x)
 		if got := x.Commit().SameRoutes(s); got != c.same {
-			t.Errorf("%s: the routes are the same: %t", c.what, got)
+			t.Errorf("%s: SameRoutes() = %t, want %t", c.what, got, c.same)
 		}
 	}
 }

@@ -9,8 +9,8 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// legal formats the transitions that a table allows as a list of "from>to" pairs.
-func legal[S interface {
+// formatTransitions formats the transitions that a table allows as a list of "from>to" pairs.
+func formatTransitions[S interface {
 	stateEnum
 	~int32
 }](table map[S][]S) string {
@@ -26,31 +26,31 @@ func legal[S interface {
 	return strings.Join(out, " ")
 }
 
-// TestAllowedStateTransitionsMatchExpectedLists pins the allowed state transitions, so that any change to
-// them is deliberate.
+// TestAllowedStateTransitionsMatchExpectedLists pins the allowed state transitions, so that any
+// change to them is deliberate.
 func TestAllowedStateTransitionsMatchExpectedLists(t *testing.T) {
 	for _, c := range []struct{ what, got, want string }{
-		{"job", legal(jobTransitions), "pending>cancelled pending>failed pending>running running>failed running>pending running>stopping " +
+		{"job", formatTransitions(jobTransitions), "pending>cancelled pending>failed pending>running running>failed running>pending running>stopping " +
 			"running>succeeded scheduled>cancelled scheduled>failed stopping>cancelled stopping>failed stopping>succeeded " +
 			"unspecified>pending unspecified>running unspecified>scheduled"},
-		{"attempt", legal(attemptTransitions), "ending>ended live>ended live>ending unspecified>live"},
-		{"task", legal(taskTransitions), "assigned>failed assigned>lost assigned>running assigned>stopped assigned>succeeded " +
+		{"attempt", formatTransitions(attemptTransitions), "ending>ended live>ended live>ending unspecified>live"},
+		{"task", formatTransitions(taskTransitions), "assigned>failed assigned>lost assigned>running assigned>stopped assigned>succeeded " +
 			"running>failed running>lost running>stopped running>succeeded unspecified>assigned"},
-		{"node", legal(nodeTransitions), "lost>ready ready>lost ready>silent silent>lost silent>ready unspecified>ready"},
+		{"node", formatTransitions(nodeTransitions), "lost>ready ready>lost ready>silent silent>lost silent>ready unspecified>ready"},
 	} {
 		if c.got != c.want {
-			t.Errorf("%s: %s\nwant %s", c.what, c.got, c.want)
+			t.Errorf("the allowed %s transitions are %s\nwant %s", c.what, c.got, c.want)
 		}
 	}
 	if checkTransition(taskTransitions, "task", "x", pb.TaskState_TASK_STATE_UNSPECIFIED, pb.TaskState_TASK_STATE_UNSPECIFIED) == nil {
-		t.Error("a task without a state is legal")
+		t.Error("checkTransition() to the unspecified task state = nil, want an error")
 	}
 }
 
-// TestIllegalStateTransitionsAreRejected checks that writes are validated against the transition tables,
-// and that a rejected write changes nothing.
+// TestIllegalStateTransitionsAreRejected checks that writes are validated against the transition
+// tables, and that a rejected write changes nothing.
 func TestIllegalStateTransitionsAreRejected(t *testing.T) {
-	s := sample(t)
+	s := newSampleState(t)
 	for name, write := range map[string]func(*Txn) *pb.Fault{
 		"job": func(x *Txn) *pb.Fault {
 			j := CopyJob(x.Job("run-1"))
@@ -84,10 +84,10 @@ func TestIllegalStateTransitionsAreRejected(t *testing.T) {
 		txn := Begin(s, s.Index()+1, 0)
 		f := write(txn)
 		if f.GetKind() != pb.ErrorKind_ERROR_KIND_INTERNAL {
-			t.Errorf("%s: %v", name, f)
+			t.Errorf("%s: the illegal write returned %v, want an internal error", name, f)
 		}
 		if txn.Commit().Hash() != s.Hash() {
-			t.Errorf("%s: the refused write left a trace", name)
+			t.Errorf("%s: the rejected write changed the state hash, want no change", name)
 		}
 	}
 }
