@@ -12,9 +12,9 @@ import (
 	"llmos/server/serving"
 )
 
-// farm simulates a service for an Autoscaler in steps of one second. Each replica handles a few
-// requests at a time, and the remaining requests wait at the gateways.
-type farm struct {
+// autoscalerSim simulates a service for an Autoscaler in steps of one second. Each replica handles
+// a few requests at a time, and the remaining requests wait at the gateways.
+type autoscalerSim struct {
 	spec     *pb.ServiceSpec
 	scaler   *serving.Autoscaler
 	draw     *rand.Rand
@@ -33,14 +33,15 @@ type farm struct {
 	held     time.Duration // total running time of all replicas
 }
 
-func newFarm(spec *pb.ServiceSpec, seed uint64) *farm {
+func newAutoscalerSim(spec *pb.ServiceSpec, seed uint64) *autoscalerSim {
 	n := int(spec.ReplicasMin)
-	return &farm{spec: spec, scaler: serving.NewAutoscaler(), draw: rand.New(rand.NewPCG(seed, 1)), takes: 8, each: 8,
+	return &autoscalerSim{spec: spec, scaler: serving.NewAutoscaler(), draw: rand.New(rand.NewPCG(seed, 1)), takes: 8, each: 8,
 		start: 30 * time.Second, wanted: n, ready: n}
 }
 
-// second simulates one second, in which rate requests arrive on average, and runs the autoscaler.
-func (f *farm) second(rate float64) {
+// simulateSecond simulates one second, in which rate requests arrive on average, and runs the
+// autoscaler.
+func (f *autoscalerSim) simulateSecond(rate float64) {
 	f.now += time.Second
 	for ; rate > 0; rate-- {
 		if f.draw.Float64() < rate {
@@ -79,10 +80,10 @@ func (f *farm) second(rate float64) {
 	f.longest = max(f.longest, f.load.Wait)
 	f.load.Ready, f.load.Outstanding, f.load.Waiting = f.ready, len(f.busy), len(f.queue)
 	f.held += time.Duration(f.ready+len(f.starting)) * time.Second
-	f.obey(f.scaler.Decide(f.spec, f.wanted, f.load, f.now))
+	f.applyDecision(f.scaler.Decide(f.spec, f.wanted, f.load, f.now))
 }
 
-func (f *farm) obey(v serving.ScaleDecision) {
+func (f *autoscalerSim) applyDecision(v serving.ScaleDecision) {
 	if v.Replicas == f.wanted {
 		return
 	}
@@ -97,48 +98,50 @@ func (f *farm) obey(v serving.ScaleDecision) {
 	}
 }
 
-func (f *farm) run(d time.Duration, rate func(time.Duration) float64) {
+func (f *autoscalerSim) simulate(d time.Duration, rate func(time.Duration) float64) {
 	for end := f.now + d; f.now < end; {
-		f.second(rate(f.now))
+		f.simulateSecond(rate(f.now))
 	}
 }
 
-func steady(rate float64) func(time.Duration) float64 {
+func constantRate(rate float64) func(time.Duration) float64 {
 	return func(time.Duration) float64 { return rate }
 }
 
 // TestAutoscalerScalesUpAndDownWithLoad checks that a load that needs 5 replicas gets about that
 // many, and that 1 replica remains after the load ends.
 func TestAutoscalerScalesUpAndDownWithLoad(t *testing.T) {
-	f := newFarm(&pb.ServiceSpec{ReplicasMin: 1, ReplicasMax: 20, Scale: &pb.ScaleSpec{Outstanding: 6}}, 1)
-	f.run(10*time.Minute, steady(3.5)) // This rate results in 28 concurrent requests.
+	f := newAutoscalerSim(&pb.ServiceSpec{ReplicasMin: 1, ReplicasMax: 20, Scale: &pb.ScaleSpec{Outstanding: 6}}, 1)
+	f.simulate(10*time.Minute, constantRate(3.5)) // This rate results in 28 concurrent requests.
 	if f.wanted < 5 || f.wanted > 9 {
-		t.Errorf("%d replicas for 28 requests at a time, 6 each:\n%q", f.wanted, f.changes)
+		t.Errorf("the autoscaler chose %d replicas for 28 concurrent requests at 6 per replica, want 5 to 9; changes:\n%q",
+			f.wanted, f.changes)
 	}
 	if len(f.queue) > 0 {
-		t.Errorf("%d requests wait", len(f.queue))
+		t.Errorf("%d requests are queued after 10 minutes of steady load, want 0", len(f.queue))
 	}
-	f.run(12*time.Minute, steady(0))
+	f.simulate(12*time.Minute, constantRate(0))
 	if f.wanted != 1 {
-		t.Errorf("%d replicas without a request:\n%q", f.wanted, f.changes)
+		t.Errorf("the autoscaler chose %d replicas after 12 minutes without requests, want 1; changes:\n%q", f.wanted, f.changes)
 	}
 }
 
 // TestAutoscalerScalesToZeroAndUpOnRequest checks that an idle service with a minimum of 0 stops
 // its last replica, and that one request immediately starts a replica.
 func TestAutoscalerScalesToZeroAndUpOnRequest(t *testing.T) {
-	f := newFarm(&pb.ServiceSpec{ReplicasMax: 3, Scale: &pb.ScaleSpec{SleepAfterMs: 60_000}}, 1)
-	f.run(time.Minute, steady(0))
+	f := newAutoscalerSim(&pb.ServiceSpec{ReplicasMax: 3, Scale: &pb.ScaleSpec{SleepAfterMs: 60_000}}, 1)
+	f.simulate(time.Minute, constantRate(0))
 	if f.wanted != 0 {
-		t.Fatalf("it woke without a request: %q", f.changes)
+		t.Fatalf("the autoscaler scaled up without a request, want 0 replicas; changes: %q", f.changes)
 	}
-	f.second(1)
+	f.simulateSecond(1)
 	if f.wanted != 1 {
-		t.Fatalf("a request waits, and %d replicas are wanted", f.wanted)
+		t.Fatalf("the autoscaler chose %d replicas for one queued request, want 1", f.wanted)
 	}
-	f.run(2*time.Minute, steady(0))
+	f.simulate(2*time.Minute, constantRate(0))
 	if f.wanted != 0 || f.load.Ended != 1 {
-		t.Errorf("%d replicas, %d requests answered: %q", f.wanted, f.load.Ended, f.changes)
+		t.Errorf("after 2 idle minutes the service has %d replicas and %d finished requests, want 0 and 1; changes: %q",
+			f.wanted, f.load.Ended, f.changes)
 	}
 }
 
@@ -153,19 +156,20 @@ func TestAutoscalerDoesNotOscillate(t *testing.T) {
 		if rapid.Bool().Draw(t, "by queue") {
 			spec.Scale.QueueMs = 2000
 		}
-		f := newFarm(spec, rapid.Uint64().Draw(t, "seed"))
+		f := newAutoscalerSim(spec, rapid.Uint64().Draw(t, "seed"))
 		f.takes = rapid.IntRange(1, 20).Draw(t, "takes")
 		upAt := -time.Hour
 		second := func(rate float64) {
 			before := f.wanted
-			f.second(rate)
+			f.simulateSecond(rate)
 			if f.wanted < minReplicas || f.wanted > 16 {
-				t.Fatalf("%d replicas", f.wanted)
+				t.Fatalf("the autoscaler chose %d replicas, want %d to 16", f.wanted, minReplicas)
 			}
 			if f.wanted > before {
 				upAt = f.now
 			} else if f.wanted < before && f.wanted > 0 && f.now-upAt < time.Duration(spec.Scale.DownAfterMs)*time.Millisecond {
-				t.Fatalf("down %s after up: %q", f.now-upAt, f.changes)
+				t.Fatalf("the autoscaler scaled down %s after scaling up, want a delay of at least %d ms; changes: %q",
+					f.now-upAt, spec.Scale.DownAfterMs, f.changes)
 			}
 		}
 		for _, rate := range rapid.SliceOfN(rapid.Float64Range(0, 8), 1, 4).Draw(t, "rates") {
@@ -182,10 +186,12 @@ func TestAutoscalerDoesNotOscillate(t *testing.T) {
 			second(rate)
 		}
 		if len(f.changes) > rest+6 {
-			t.Fatalf("a steady load of %.1f/s changes the number again and again: %q", rate, f.changes)
+			t.Fatalf("the autoscaler changed the replica count more than 6 times under a steady load of %.1f/s, want at most 6; changes: %q",
+				rate, f.changes)
 		}
 		if len(f.queue) > 20*f.each {
-			t.Fatalf("%d requests wait although replicas are left: %q", len(f.queue), f.changes)
+			t.Fatalf("%d requests are queued although the service can scale up, want at most %d; changes: %q",
+				len(f.queue), 20*f.each, f.changes)
 		}
 	})
 }

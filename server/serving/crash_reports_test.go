@@ -18,18 +18,19 @@ func TestCrashReportsAreRelayedToOtherGateways(t *testing.T) {
 	}
 	report("b", 1, 0)
 	if own := report("a", 1, time.Second, &pb.Death{JobId: "chat", Replica: "r-1", Request: 7, AgoMs: 100, Before: &pb.Death{AgoMs: 500}}, &pb.Death{Request: 8}); len(own) > 0 {
-		t.Errorf("a gateway hears what it has told: %v", own)
+		t.Errorf("HandleReport() returned gateway a's own crash reports %v, want none", own)
 	}
-	if heard := report("b", 2, 2*time.Second); len(heard) != 2 || heard[0].Request != 7 || heard[0].AgoMs != 1100 || heard[0].Before.AgoMs != 1500 {
-		t.Errorf("the other one hears %v", heard)
+	if relayed := report("b", 2, 2*time.Second); len(relayed) != 2 || relayed[0].Request != 7 || relayed[0].AgoMs != 1100 || relayed[0].Before.AgoMs != 1500 {
+		t.Errorf("HandleReport() for gateway b returned the crash reports %v, want 2, the first for request 7 with ages of 1100 and 1500 ms",
+			relayed)
 	}
-	if heard := report("b", 3, time.Minute); len(heard) > 0 {
-		t.Errorf("it hears again %v", heard)
+	if relayed := report("b", 3, time.Minute); len(relayed) > 0 {
+		t.Errorf("the next HandleReport() for gateway b returned the crash reports %v again, want none", relayed)
 	}
-	if heard := report("c", 1, time.Minute); len(heard) != 1 {
-		t.Errorf("a new one hears %v", heard)
+	if relayed := report("c", 1, time.Minute); len(relayed) != 1 {
+		t.Errorf("HandleReport() for a new gateway returned the crash reports %v, want 1", relayed)
 	}
-	if heard := report("d", 1, time.Hour); len(heard) > 0 {
-		t.Errorf("a new one hears of old times: %v", heard)
+	if relayed := report("d", 1, time.Hour); len(relayed) > 0 {
+		t.Errorf("HandleReport() for a new gateway after an hour returned the expired crash reports %v, want none", relayed)
 	}
 }

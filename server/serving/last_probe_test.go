@@ -27,7 +27,7 @@ func TestExplanationContainsFailingProbes(t *testing.T) {
 		snapshot := &serving.ServiceSnapshot{Job: job, Replicas: []serving.Replica{failing, c.other}, Traffic: serving.NewTrafficTable(0)}
 		x := serving.NewReconciler().Explain(snapshot, func(string) *pb.Explanation { return &pb.Explanation{Reason: "no GPU is free"} }, func(string) bool { return false })
 		if x.Reason != c.reason || c.detail != "" && !slices.Contains(x.Details, c.detail) {
-			t.Errorf("got %q with details %q, want %q with %q", x.Reason, x.Details, c.reason, c.detail)
+			t.Errorf("Explain() returned the reason %q with details %q, want %q with detail %q", x.Reason, x.Details, c.reason, c.detail)
 		}
 	}
 }

@@ -43,12 +43,13 @@ func TestMissingMetricDoesNotCauseScaleDown(t *testing.T) {
 			replicas = scaler.Decide(spec, replicas, load, now).Replicas
 		}
 		if replicas != c.want {
-			t.Errorf("%s: %d replicas, want %d", c.name, replicas, c.want)
+			t.Errorf("%s: Decide() chose %d replicas, want %d", c.name, replicas, c.want)
 		}
 	}
 }
 
-// TestEngineQueueMetricIncludesGatewayQueue has 14 requests waiting in the gateway and none in the engine.
+// TestEngineQueueMetricIncludesGatewayQueue has 14 requests waiting in the gateway and none in the
+// engine.
 func TestEngineQueueMetricIncludesGatewayQueue(t *testing.T) {
 	for metric, want := range map[string]int{"vllm:num_requests_waiting": 4, "sglang:num_queue_reqs": 4, "vllm:kv_cache_usage_perc": 1} {
 		spec := &pb.ServiceSpec{ReplicasMin: 1, ReplicasMax: 8, Scale: &pb.ScaleSpec{Metric: metric, MetricTarget: 4}}
@@ -57,7 +58,7 @@ func TestEngineQueueMetricIncludesGatewayQueue(t *testing.T) {
 			replicas = scaler.Decide(spec, replicas, serving.LoadSample{Ready: replicas, Outstanding: 2 * replicas, Waiting: 14}, now).Replicas
 		}
 		if replicas != want {
-			t.Errorf("%s: %d replicas, want %d", metric, replicas, want)
+			t.Errorf("Decide() with metric %s chose %d replicas, want %d", metric, replicas, want)
 		}
 	}
 }

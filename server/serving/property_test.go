@@ -10,8 +10,8 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// drawn generates a service spec with a random size and rollout strategy.
-func drawn(t *rapid.T, scaled bool) *pb.ServiceSpec {
+// drawServiceSpec generates a service spec with a random size and rollout strategy.
+func drawServiceSpec(t *rapid.T, scaled bool) *pb.ServiceSpec {
 	spec := &pb.ServiceSpec{ReplicasMin: int32(rapid.IntRange(1, 5).Draw(t, "least")),
 		Rollout: &pb.RolloutSpec{Surge: int32(rapid.IntRange(0, 3).Draw(t, "surge")), Canary: int32(rapid.IntRange(0, 2).Draw(t, "canary")),
 			CanaryMs: 20_000, ProgressMs: 60_000}}
@@ -23,14 +23,14 @@ func drawn(t *rapid.T, scaled bool) *pb.ServiceSpec {
 	return spec
 }
 
-func seconds(t *rapid.T, minReplicas, limit int, what string) time.Duration {
+func drawSeconds(t *rapid.T, minReplicas, limit int, what string) time.Duration {
 	return time.Duration(rapid.IntRange(minReplicas, limit).Draw(t, what)) * time.Second
 }
 
-// drawnTemper generates the behavior of a revision, which is healthy, fails before it is ready, or
-// serves requests badly.
-func drawnTemper(t *rapid.T) temper {
-	m := temper{start: seconds(t, 1, 20, "start"), latency: 100 * time.Millisecond}
+// drawReplicaBehavior generates the behavior of a revision, which is healthy, fails before it is
+// ready, or serves requests badly.
+func drawReplicaBehavior(t *rapid.T) replicaBehavior {
+	m := replicaBehavior{start: drawSeconds(t, 1, 20, "start"), latency: 100 * time.Millisecond}
 	switch rapid.IntRange(0, 5).Draw(t, "kind") {
 	case 0:
 		m.crash = m.start
@@ -52,59 +52,60 @@ func TestRolloutsNeverReduceReadyReplicas(t *testing.T) {
 		t.Skip("slow test; run make test-all")
 	}
 	rapid.Check(t, func(t *rapid.T) {
-		w := newWorld(drawn(t, false), 6, 2, rapid.Uint64().Draw(t, "seed"))
+		w := newServiceSim(drawServiceSpec(t, false), 6, 2, rapid.Uint64().Draw(t, "seed"))
 		w.rate = 4
-		w.door("a")
-		w.door("b")
-		w.pass(time.Minute)
+		w.gatewayByID("a")
+		w.gatewayByID("b")
+		w.advanceTime(time.Minute)
 		for range rapid.IntRange(1, 4).Draw(t, "revisions") {
-			w.revise(drawnTemper(t))
-			for end := w.now + seconds(t, 1, 200, "pause"); w.now < end; {
-				w.pass(worldTick)
-				if w.ready() < int(w.job.Serving.Replicas) {
-					t.Fatalf("%d of %d replicas answer\n%s", w.ready(), w.job.Serving.Replicas, w.story())
+			w.addRevision(drawReplicaBehavior(t))
+			for end := w.now + drawSeconds(t, 1, 200, "pause"); w.now < end; {
+				w.advanceTime(simTick)
+				if w.readyCount() < int(w.job.Serving.Replicas) {
+					t.Fatalf("%d replicas are ready during the rollout, want at least %d; events:\n%s",
+						w.readyCount(), w.job.Serving.Replicas, w.eventLog())
 				}
 			}
 		}
-		w.settles(t)
+		w.checkConverges(t)
 	})
 }
 
-func (w *world) story() string {
+func (w *serviceSim) eventLog() string {
 	text := ""
-	for _, line := range w.told {
+	for _, line := range w.events {
 		text += line + "\n"
 	}
 	return text
 }
 
-// settles ends all faults and load, and checks that the service converges. Either the newest
+// checkConverges ends all faults and load, and checks that the service converges. Either the newest
 // revision is rolled out or the previous one is restored, with exactly the desired number of
 // replicas.
-func (w *world) settles(t *rapid.T) {
+func (w *serviceSim) checkConverges(t *rapid.T) {
 	clear(w.silent)
 	for _, g := range w.gateways {
 		g.silent = false
 	}
 	w.changed = true
-	w.pass(15 * time.Minute)
+	w.advanceTime(15 * time.Minute)
 	v := w.job.Serving
 	wrong := ""
 	for _, r := range w.replicas {
 		if r.job.Replica.Revision != v.Revision || r.job.Replica.RetireMs > 0 {
-			wrong = fmt.Sprintf("%s of revision %d is left over", r.job.Id, r.job.Replica.Revision)
+			wrong = fmt.Sprintf("replica %s of revision %d remains, want only replicas of the current revision", r.job.Id, r.job.Replica.Revision)
 		}
 	}
 	switch {
 	case w.cut > 0:
-		wrong = fmt.Sprintf("%d requests were cut", w.cut)
+		wrong = fmt.Sprintf("%d requests were interrupted, want 0", w.cut)
 	case v.Rollout != pb.RolloutState_ROLLOUT_STATE_DONE && v.Replicas > 0:
-		wrong = "the rollout does not end"
-	case w.ready() != int(v.Replicas) || len(w.replicas) != int(v.Replicas):
-		wrong = fmt.Sprintf("%d of %d replicas answer, and %d are there", w.ready(), v.Replicas, len(w.replicas))
+		wrong = "the rollout is still in progress, want it done"
+	case w.readyCount() != int(v.Replicas) || len(w.replicas) != int(v.Replicas):
+		wrong = fmt.Sprintf("%d of %d desired replicas are ready and %d exist, want all three counts equal", w.readyCount(), v.Replicas, len(w.replicas))
 	}
 	if wrong != "" {
-		t.Fatalf("%s\n%s", wrong, w.story())
+		t.Fatalf("the service did not converge: %s; events:\n%s", wrong, w.eventLog())
 	}
 }
 
@@ -113,42 +114,42 @@ func (w *world) settles(t *rapid.T) {
 // request, and the service must always converge.
 func TestServiceConvergesAfterFaultsDuringRollouts(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		w := newWorld(drawn(t, true), 6, 2, rapid.Uint64().Draw(t, "seed"))
-		w.door("a")
+		w := newServiceSim(drawServiceSpec(t, true), 6, 2, rapid.Uint64().Draw(t, "seed"))
+		w.gatewayByID("a")
 		for step := range rapid.IntRange(1, 12).Draw(t, "steps") {
 			switch rapid.IntRange(0, 8).Draw(t, "event") {
 			case 0:
-				w.revise(drawnTemper(t))
+				w.addRevision(drawReplicaBehavior(t))
 			case 1:
 				if len(w.replicas) > 0 {
 					r := w.replicas[rapid.IntRange(0, len(w.replicas)-1).Draw(t, "replica")]
-					w.say("%s is killed", r.job.Id)
-					w.end(r, pb.JobState_JOB_STATE_FAILED, "killed")
+					w.logEvent("%s is killed", r.job.Id)
+					w.finishReplica(r, pb.JobState_JOB_STATE_FAILED, "killed")
 				}
 			case 2:
 				n := rapid.IntRange(0, 5).Draw(t, "node")
-				w.say("node %d is silent", n)
+				w.logEvent("node %d is silent", n)
 				w.silent[n], w.changed = w.now, true
 			case 3:
 				clear(w.silent)
 				w.changed = true
 			case 4:
-				w.say("another leader")
-				w.lead()
+				w.logEvent("another leader")
+				w.changeLeader()
 			case 5:
-				w.door(fmt.Sprint("g", step))
+				w.gatewayByID(fmt.Sprint("g", step))
 			case 6:
-				w.report(w.gateways[0], false) // Report once, so that the current leader knows this gateway.
+				w.reportTraffic(w.gateways[0], false) // Report once, so that the current leader knows this gateway.
 				w.gateways[0].silent = true
 			default:
 				w.rate = rapid.Float64Range(0, 4).Draw(t, "rate")
 			}
-			w.pass(seconds(t, 0, 45, "wait"))
+			w.advanceTime(drawSeconds(t, 0, 45, "wait"))
 			for _, g := range w.gateways {
 				g.silent = false
 			}
 		}
 		w.rate = 0.3
-		w.settles(t)
+		w.checkConverges(t)
 	})
 }

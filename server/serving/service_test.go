@@ -17,24 +17,24 @@ import (
 
 var rewrite = flag.Bool("rewrite", false, "rewrite the expected parts of testdata")
 
-// TestServiceReconcilerMatchesScenarioFiles runs the scenarios in testdata/*.txt. Each block has commands, a line
-// "----", and the expected decisions up to an empty line. See do for the commands.
+// TestServiceReconcilerMatchesScenarioFiles runs the scenarios in testdata/*.txt. Each block has
+// commands, a line "----", and the expected decisions up to an empty line. See do for the commands.
 func TestServiceReconcilerMatchesScenarioFiles(t *testing.T) {
 	files, err := filepath.Glob("testdata/*.txt")
 	if err != nil || len(files) == 0 {
-		t.Fatalf("no conversations: %v", err)
+		t.Fatalf("Glob(testdata/*.txt) found no scenario files (error: %v), want at least one", err)
 	}
 	for _, file := range files {
-		t.Run(filepath.Base(file), func(t *testing.T) { converse(t, file) })
+		t.Run(filepath.Base(file), func(t *testing.T) { runScenarioFile(t, file) })
 	}
 }
 
-func converse(t *testing.T, file string) {
+func runScenarioFile(t *testing.T, file string) {
 	source, err := os.ReadFile(file)
 	if err != nil {
 		t.Fatal(err)
 	}
-	var w *world
+	var w *serviceSim
 	var out strings.Builder
 	lines := strings.Split(strings.TrimRight(string(source), "\n"), "\n")
 	for i := 0; i < len(lines); {
@@ -45,19 +45,19 @@ func converse(t *testing.T, file string) {
 		}
 		for ; i < len(lines) && lines[i] != "----" && lines[i] != ""; i++ {
 			out.WriteString(lines[i] + "\n")
-			w = do(t, w, lines[i])
+			w = runScenarioCommand(t, w, lines[i])
 		}
 		got := ""
-		for _, line := range w.told {
+		for _, line := range w.events {
 			got += line + "\n"
 		}
-		w.told = nil
+		w.events = nil
 		want := ""
 		for i++; i < len(lines) && lines[i] != ""; i++ {
 			want += lines[i] + "\n"
 		}
 		if got != want && !*rewrite {
-			t.Errorf("%s, before line %d:\ngot:\n%swant:\n%s", file, i+1, got, want)
+			t.Errorf("output of scenario %s before line %d:\ngot:\n%swant:\n%s", file, i+1, got, want)
 		}
 		out.WriteString("----\n" + got)
 	}
@@ -68,7 +68,7 @@ func converse(t *testing.T, file string) {
 	}
 }
 
-// do runs one scenario command. The commands are:
+// runScenarioCommand runs one scenario command. The commands are:
 //
 //	service SPEC     create a service from this ServiceSpec, on 4 nodes that fit 2 replicas each
 //	nodes N SLOTS    use N nodes that fit SLOTS replicas each
@@ -83,68 +83,68 @@ func converse(t *testing.T, file string) {
 //	answers NODE     make the node reachable again
 //	lead             change the leader
 //	why              print the explanation of the service's state
-func do(t *testing.T, w *world, line string) *world {
+func runScenarioCommand(t *testing.T, w *serviceSim, line string) *serviceSim {
 	t.Helper()
 	verb, rest, _ := strings.Cut(line, " ")
 	switch verb {
 	case "service":
 		spec := &pb.ServiceSpec{}
 		if err := prototext.Unmarshal([]byte(rest), spec); err != nil {
-			t.Fatalf("%q: %v", line, err)
+			t.Fatalf("parsing the service spec in scenario line %q failed: %v", line, err)
 		}
-		return newWorld(spec, 4, 2, 1)
+		return newServiceSim(spec, 4, 2, 1)
 	case "nodes":
 		if _, err := fmt.Sscan(rest, &w.nodes, &w.slots); err != nil {
-			t.Fatalf("%q: %v", line, err)
+			t.Fatalf("parsing the node and slot counts in scenario line %q failed: %v", line, err)
 		}
 	case "gateway":
-		w.door(rest)
+		w.gatewayByID(rest)
 	case "load":
-		w.rate = float64(integer(t, rest))
+		w.rate = float64(mustParseInt(t, rest))
 	case "wait":
-		w.pass(span(t, rest))
+		w.advanceTime(mustParseDuration(t, rest))
 	case "revise":
-		w.revise(temperOf(t, rest))
+		w.addRevision(parseReplicaBehavior(t, rest))
 	case "mute":
-		w.gateways[0].of(rest).Mute = true
+		w.gateways[0].replicaTraffic(rest).Mute = true
 	case "crash":
-		w.end(w.find(rest), pb.JobState_JOB_STATE_FAILED, "exit code 1")
+		w.finishReplica(w.replicaByID(rest), pb.JobState_JOB_STATE_FAILED, "exit code 1")
 	case "silence":
-		w.silent[integer(t, rest)] = w.now
+		w.silent[mustParseInt(t, rest)] = w.now
 		w.changed = true
 	case "answers":
-		delete(w.silent, integer(t, rest))
+		delete(w.silent, mustParseInt(t, rest))
 		w.changed = true
 	case "lead":
-		w.lead()
+		w.changeLeader()
 	case "why":
-		w.why()
+		w.logExplanation()
 	default:
-		t.Fatalf("unknown command %q", line)
+		t.Fatalf("scenario line %q has an unknown command", line)
 	}
 	return w
 }
 
-func temperOf(t *testing.T, words string) temper {
-	m := temper{start: 5 * time.Second, latency: 200 * time.Millisecond}
+func parseReplicaBehavior(t *testing.T, words string) replicaBehavior {
+	m := replicaBehavior{start: 5 * time.Second, latency: 200 * time.Millisecond}
 	for _, word := range strings.Fields(words) {
 		switch key, value, _ := strings.Cut(word, "="); key {
 		case "start":
-			m.start = span(t, value)
+			m.start = mustParseDuration(t, value)
 		case "crash":
-			m.crash = span(t, value)
+			m.crash = mustParseDuration(t, value)
 		case "latency":
-			m.latency = span(t, value)
+			m.latency = mustParseDuration(t, value)
 		case "fails":
-			m.fails = float64(integer(t, value)) / 100
+			m.fails = float64(mustParseInt(t, value)) / 100
 		default:
-			t.Fatalf("unknown word %q", word)
+			t.Fatalf("the revise command has the unknown option %q, want start, crash, fails or latency", word)
 		}
 	}
 	return m
 }
 
-func integer(t *testing.T, s string) int {
+func mustParseInt(t *testing.T, s string) int {
 	t.Helper()
 	n, err := strconv.Atoi(s)
 	if err != nil {
@@ -153,7 +153,7 @@ func integer(t *testing.T, s string) int {
 	return n
 }
 
-func span(t *testing.T, s string) time.Duration {
+func mustParseDuration(t *testing.T, s string) time.Duration {
 	t.Helper()
 	d, err := time.ParseDuration(s)
 	if err != nil {

@@ -7,20 +7,20 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-func (w *world) door(id string) *door {
+func (w *serviceSim) gatewayByID(id string) *simGateway {
 	for _, g := range w.gateways {
 		if g.id == id {
 			return g
 		}
 	}
-	g := &door{id: id, replicas: map[string]*pb.ReplicaTraffic{}}
+	g := &simGateway{id: id, replicas: map[string]*pb.ReplicaTraffic{}}
 	w.gateways = append(w.gateways, g)
-	w.learns(g)
+	w.updateRoutes(g)
 	return g
 }
 
-// learns updates a gateway with the newest routes.
-func (w *world) learns(g *door) {
+// updateRoutes updates a gateway with the newest routes.
+func (w *serviceSim) updateRoutes(g *simGateway) {
 	g.index, g.takes = w.index, nil
 	for _, r := range w.replicas {
 		if r.job.Replica.Ready && r.job.Replica.RetireMs == 0 {
@@ -29,42 +29,43 @@ func (w *world) learns(g *door) {
 	}
 }
 
-// serve simulates one tick of traffic: requests arrive and finish, and the gateways report.
-func (w *world) serve() {
+// simulateTraffic simulates one tick of traffic: requests arrive and finish, and the gateways
+// report.
+func (w *serviceSim) simulateTraffic() {
 	for _, g := range w.gateways {
 		if w.draw.IntN(3) > 0 {
-			w.learns(g)
+			w.updateRoutes(g)
 		}
-		g.requests = slices.DeleteFunc(g.requests, func(q request) bool {
+		g.requests = slices.DeleteFunc(g.requests, func(q simRequest) bool {
 			if q.until > w.now {
 				return false
 			}
-			w.answer(g, q.replica)
+			w.finishRequest(g, q.replica)
 			return true
 		})
-		if w.draw.Float64() < w.rate*worldTick.Seconds()/float64(len(w.gateways)) {
+		if w.draw.Float64() < w.rate*simTick.Seconds()/float64(len(w.gateways)) {
 			g.arrived++
 			g.waiting++
 		}
 		for ; g.waiting > 0; g.waiting-- {
-			id := w.pick(g)
+			id := w.pickReplica(g)
 			if id == "" {
 				break
 			}
-			g.requests = append(g.requests, request{id, w.now + time.Duration(w.draw.Float64()*2*float64(w.takes))})
+			g.requests = append(g.requests, simRequest{id, w.now + time.Duration(w.draw.Float64()*2*float64(w.takes))})
 		}
 		if !g.silent && (w.now%time.Second == 0 || g.waiting > 0) {
-			w.report(g, false)
+			w.reportTraffic(g, false)
 		}
 	}
 }
 
-// pick returns the replica that has the fewest requests from gateway g. It skips replicas that no
-// longer exist or are not ready.
-func (w *world) pick(g *door) string {
+// pickReplica returns the replica that has the fewest requests from gateway g. It skips replicas
+// that no longer exist or are not ready.
+func (w *serviceSim) pickReplica(g *simGateway) string {
 	best, minReplicas := "", 0
 	for _, id := range g.takes {
-		at := slices.IndexFunc(w.replicas, func(r *sim) bool { return r.job.Id == id && r.job.Replica.Ready })
+		at := slices.IndexFunc(w.replicas, func(r *simReplica) bool { return r.job.Id == id && r.job.Replica.Ready })
 		if at < 0 {
 			continue
 		}
@@ -84,22 +85,22 @@ func (w *world) pick(g *door) string {
 	return best
 }
 
-func (d *door) of(id string) *pb.ReplicaTraffic {
+func (d *simGateway) replicaTraffic(id string) *pb.ReplicaTraffic {
 	if d.replicas[id] == nil {
 		d.replicas[id] = &pb.ReplicaTraffic{JobId: id, EngineWaiting: -1}
 	}
 	return d.replicas[id]
 }
 
-func (w *world) answer(g *door, id string) {
-	u := g.of(id)
+func (w *serviceSim) finishRequest(g *simGateway, id string) {
+	u := g.replicaTraffic(id)
 	u.Ended++
 	w.answered++
-	at := slices.IndexFunc(w.replicas, func(r *sim) bool { return r.job.Id == id })
+	at := slices.IndexFunc(w.replicas, func(r *simReplica) bool { return r.job.Id == id })
 	if at < 0 {
 		return
 	}
-	t := w.tempers[w.replicas[at].job.Replica.Revision]
+	t := w.behaviors[w.replicas[at].job.Replica.Revision]
 	u.FirstByteMs += t.latency.Milliseconds()
 	if w.draw.Float64() < t.fails {
 		u.Failed++
@@ -107,11 +108,11 @@ func (w *world) answer(g *door, id string) {
 	}
 }
 
-func (w *world) report(g *door, leaves bool) {
+func (w *serviceSim) reportTraffic(g *simGateway, leaves bool) {
 	g.seq++
 	s := &pb.ServiceTraffic{JobId: "chat-1", Waiting: int32(g.waiting), Arrived: g.arrived}
 	for _, q := range g.requests {
-		g.of(q.replica).Outstanding++
+		g.replicaTraffic(q.replica).Outstanding++
 	}
 	for _, r := range w.replicas {
 		if u := g.replicas[r.job.Id]; u != nil {
