@@ -14,7 +14,8 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// adapterEngine imitates how vLLM loads and selects LoRA adapters. It answers with the requested model.
+// adapterEngine imitates how vLLM loads and selects LoRA adapters. It answers with the requested
+// model.
 type adapterEngine struct{ adapters sync.Map }
 
 func (e *adapterEngine) ServeHTTP(w http.ResponseWriter, req *http.Request) {
@@ -41,28 +42,28 @@ func (e *adapterEngine) ServeHTTP(w http.ResponseWriter, req *http.Request) {
 }
 
 func TestAdapterRequestsGoToReplicasThatHaveAdapter(t *testing.T) {
-	r := newRig(t)
+	r := startTestGateway(t)
 	engines := make([]adapterEngine, 3)
 	var addrs []string
 	for i := range engines {
-		addrs = append(addrs, engineOf(t, engines[i].ServeHTTP))
+		addrs = append(addrs, startHTTPEngine(t, engines[i].ServeHTTP))
 	}
-	r.service("base", &pb.ServiceSpec{Engine: "vllm", Traffic: &pb.TrafficSpec{Concurrency: 2}}, addrs...)
-	r.with("GET", "/v1/models", "") // caches the lists without the adapter
+	r.addService("base", &pb.ServiceSpec{Engine: "vllm", Traffic: &pb.TrafficSpec{Concurrency: 2}}, addrs...)
+	r.sendRequest("GET", "/v1/models", "") // caches the lists without the adapter
 	requireAnswers := func(when, path string) {
 		t.Helper()
 		var wg sync.WaitGroup
 		for range 12 {
 			wg.Go(func() {
-				if status, _, body := r.with("POST", path, `{"model":"sql"}`); status != 200 || body != "sql" {
-					t.Errorf("%s: %s: %d %s", when, path, status, body)
+				if status, _, body := r.sendRequest("POST", path, `{"model":"sql"}`); status != 200 || body != "sql" {
+					t.Errorf("%s: POST %s for adapter sql returned %d %q, want 200 \"sql\"", when, path, status, body)
 				}
 			})
 		}
 		wg.Wait()
 	}
-	if status, _, body := r.with("POST", "/services/base/v1/load_lora_adapter", `{"lora_name":"sql"}`); status != 200 {
-		t.Fatalf("%d %s", status, body)
+	if status, _, body := r.sendRequest("POST", "/services/base/v1/load_lora_adapter", `{"lora_name":"sql"}`); status != 200 {
+		t.Fatalf("POST load_lora_adapter returned %d %s, want 200", status, body)
 	}
 	requireAnswers("on one replica", "/v1/completions")
 	requireAnswers("on one replica", "/services/base/v1/completions")
@@ -77,17 +78,17 @@ func TestAdapterRequestsGoToReplicasThatHaveAdapter(t *testing.T) {
 	requireAnswers("unloaded without the gateway's knowledge", "/v1/completions")
 
 	engines[2].adapters.Delete("sql")
-	if resp, body := r.post("sql", ""); resp.StatusCode != 404 {
-		t.Errorf("unloaded everywhere: %d %s", resp.StatusCode, body)
+	if resp, body := r.postChatCompletion("sql", ""); resp.StatusCode != 404 {
+		t.Errorf("a request for an adapter that every replica unloaded returned %d %s, want 404", resp.StatusCode, body)
 	}
 }
 
-// TestSGLangAdapterIsSelectedWithBaseModel checks that SGLang never gets an adapter's bare name, which it
-// would answer with the base model.
+// TestSGLangAdapterIsSelectedWithBaseModel checks that SGLang never gets an adapter's bare name,
+// which it would answer with the base model.
 func TestSGLangAdapterIsSelectedWithBaseModel(t *testing.T) {
 	for engine, owner := range map[string]string{"sglang": "", "": "sglang"} {
-		r := newRig(t)
-		r.service("chat", &pb.ServiceSpec{Engine: engine}, engineOf(t, func(w http.ResponseWriter, req *http.Request) {
+		r := startTestGateway(t)
+		r.addService("chat", &pb.ServiceSpec{Engine: engine}, startHTTPEngine(t, func(w http.ResponseWriter, req *http.Request) {
 			if req.URL.Path == "/v1/models" {
 				fmt.Fprintf(w, `{"data":[{"id":"org/m:8b"},{"id":"sql","parent":"org/m:8b","owned_by":%q}]}`, owner)
 				return
@@ -104,33 +105,34 @@ func TestSGLangAdapterIsSelectedWithBaseModel(t *testing.T) {
 			{"/generate", `{"model":"sql"}`, `{"model":"org/m:8b:sql","lora_path":"sql"}`},
 			{"/generate", `{"lora_path":"sql"}`, `{"lora_path":"sql"}`},
 		} {
-			if status, _, got := r.with("POST", c[0], c[1]); status != 200 || got != c[2] {
-				t.Errorf("engine %q: %s %s: the engine got %s (status %d), want %s", engine, c[0], c[1], got, status, c[2])
+			if status, _, got := r.sendRequest("POST", c[0], c[1]); status != 200 || got != c[2] {
+				t.Errorf("engine %q: POST %s with body %s reached the engine as %s (status %d), want %s",
+					engine, c[0], c[1], got, status, c[2])
 			}
 		}
-		if status, _, got := r.with("POST", "/v1/responses", `{"model":"sql"}`); status != 400 || !strings.Contains(got, "adapter_not_supported") {
-			t.Errorf("engine %q: the Responses API with an adapter: %d %s", engine, status, got)
+		if status, _, got := r.sendRequest("POST", "/v1/responses", `{"model":"sql"}`); status != 400 || !strings.Contains(got, "adapter_not_supported") {
+			t.Errorf("engine %q: POST /v1/responses for an adapter returned %d %s, want 400 adapter_not_supported", engine, status, got)
 		}
 	}
 }
 
 func TestRequestForAdapterStartsServiceThatScaledToZero(t *testing.T) {
-	r := newRig(t)
+	r := startTestGateway(t)
 	r.routes.Routes = []*pb.ServiceRoute{{JobId: "m-1", Name: "m", Queue: "default", Models: []string{"base"}, Adapters: []string{"sql"}, Service: &pb.ServiceSpec{Engine: "vllm", ReplicasMax: 1}}}
-	r.publish()
-	if _, _, list := r.with("GET", "/v1/models", ""); !strings.Contains(list, `"id":"sql"`) {
-		t.Errorf("the adapter is not listed: %s", list)
+	r.publishRoutes()
+	if _, _, list := r.sendRequest("GET", "/v1/models", ""); !strings.Contains(list, `"id":"sql"`) {
+		t.Errorf("GET /v1/models returned %s, want adapter sql listed while the service is scaled to zero", list)
 	}
 	answer := make(chan string)
-	go func() { _, body := r.post("sql", ""); answer <- body }()
-	r.awaitWaiting()
+	go func() { _, body := r.postChatCompletion("sql", ""); answer <- body }()
+	r.waitForQueuedRequest()
 	var engine adapterEngine
 	engine.adapters.Store("sql", true)
 	awake := proto.CloneOf(r.routes.Routes[0])
-	awake.Endpoints = []*pb.Endpoint{{JobId: "m-1_0", Addr: engineOf(t, engine.ServeHTTP), Ready: true}}
+	awake.Endpoints = []*pb.Endpoint{{JobId: "m-1_0", Addr: startHTTPEngine(t, engine.ServeHTTP), Ready: true}}
 	r.routes.Routes = []*pb.ServiceRoute{awake}
-	r.publish()
+	r.publishRoutes()
 	if got := <-answer; got != "sql" {
-		t.Errorf("got %q", got)
+		t.Errorf("the adapter request returned %q after the service scaled up, want \"sql\"", got)
 	}
 }

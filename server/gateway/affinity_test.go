@@ -14,12 +14,12 @@ import (
 // client whose replica is removed must get another replica.
 func TestSessionAffinityKeepsClientOnSameReplica(t *testing.T) {
 	for _, affinity := range []string{"cookie", "client", "header X-Session"} {
-		r := newRig(t)
+		r := startTestGateway(t)
 		var addrs []string
 		for i := range 4 {
-			addrs = append(addrs, engineOf(t, func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, i) }))
+			addrs = append(addrs, startHTTPEngine(t, func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, i) }))
 		}
-		route := r.service("page", &pb.ServiceSpec{Traffic: &pb.TrafficSpec{Affinity: affinity}}, addrs...)
+		route := r.addService("page", &pb.ServiceSpec{Traffic: &pb.TrafficSpec{Affinity: affinity}}, addrs...)
 		found := map[string]bool{}
 		for user := range 30 {
 			jar, err := cookiejar.New(nil)
@@ -45,18 +45,18 @@ func TestSessionAffinityKeepsClientOnSameReplica(t *testing.T) {
 					first = string(by)
 				}
 				if string(by) != first {
-					t.Fatalf("%s: user %d was with replica %s and finds %s", affinity, user, first, by)
+					t.Fatalf("affinity %s: user %d moved from replica %s to %s, want the same replica", affinity, user, first, by)
 				}
 			}
 			found[first] = true
 		}
 		if len(found) < 2 {
-			t.Errorf("%s: all users are with one replica", affinity)
+			t.Errorf("affinity %s: all users were routed to one replica, want at least 2 replicas", affinity)
 		}
 		route.Endpoints = route.Endpoints[:1] // Remove all other replicas.
-		r.publish()
-		if status, _, body := r.with("GET", "/services/page/", "", "X-Session", "7", "Cookie", "llmos-replica-page=1"); status != 200 {
-			t.Errorf("%s: with its replica gone a client gets %d %s", affinity, status, body)
+		r.publishRoutes()
+		if status, _, body := r.sendRequest("GET", "/services/page/", "", "X-Session", "7", "Cookie", "llmos-replica-page=1"); status != 200 {
+			t.Errorf("affinity %s: a request whose replica was removed returned %d %s, want 200", affinity, status, body)
 		}
 	}
 }

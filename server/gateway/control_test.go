@@ -14,13 +14,13 @@ import (
 )
 
 func TestControlRequestReachesAllReplicasOrNamedReplica(t *testing.T) {
-	r := newRig(t)
+	r := startTestGateway(t)
 	var paused [3]atomic.Bool
 	var collective sync.WaitGroup
 	collective.Add(len(paused))
 	var addrs []string
 	for i := range paused {
-		addrs = append(addrs, engineOf(t, func(w http.ResponseWriter, req *http.Request) {
+		addrs = append(addrs, startHTTPEngine(t, func(w http.ResponseWriter, req *http.Request) {
 			body, _ := io.ReadAll(req.Body)
 			switch req.URL.Path {
 			case "/pause", "/resume":
@@ -44,10 +44,10 @@ func TestControlRequestReachesAllReplicasOrNamedReplica(t *testing.T) {
 			fmt.Fprint(w, i, " ", req.URL.RawQuery, " ", string(body))
 		}))
 	}
-	route := r.service("m", &pb.ServiceSpec{Engine: "vllm"}, addrs...)
+	route := r.addService("m", &pb.ServiceSpec{Engine: "vllm"}, addrs...)
 	route.Endpoints[1].Ready = false // as after a pause
-	r.publish()
-	plain, control := r.addKey(func(*pb.AccessKey) {}), r.addKey(func(k *pb.AccessKey) { k.Control = true })
+	r.publishRoutes()
+	plain, control := r.addAPIKey(func(*pb.AccessKey) {}), r.addAPIKey(func(k *pb.AccessKey) { k.Control = true })
 	for _, c := range []struct {
 		key, request string
 		status       int
@@ -69,24 +69,24 @@ func TestControlRequestReachesAllReplicasOrNamedReplica(t *testing.T) {
 		{control, "POST /wake_up", 502, "m-1_2 did not answer; the request succeeded on m-1_0, m-1_1", "false false false"},
 	} {
 		method, path, _ := strings.Cut(c.request, " ")
-		status, _, answer := r.with(method, "/services/m"+path, "{}", "Authorization", c.key)
+		status, _, answer := r.sendRequest(method, "/services/m"+path, "{}", "Authorization", c.key)
 		state := fmt.Sprint(paused[0].Load(), paused[1].Load(), paused[2].Load())
 		if status != c.status || !strings.Contains(answer, c.answer) || state != c.paused {
-			t.Errorf("%s: got %d %s and the state %s, want %+v", c.request, status, answer, state, c)
+			t.Errorf("control request %s returned %d %s and left the replicas paused = %s, want %+v", c.request, status, answer, state, c)
 		}
 	}
 }
 
 func TestGatewayAvoidsReplicaThatItHasPaused(t *testing.T) {
-	r := newRig(t)
+	r := startTestGateway(t)
 	var addrs []string
 	for i := range 2 {
-		addrs = append(addrs, engineOf(t, func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, i) }))
+		addrs = append(addrs, startHTTPEngine(t, func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, i) }))
 	}
-	r.service("m", &pb.ServiceSpec{Engine: "vllm"}, addrs...)
+	r.addService("m", &pb.ServiceSpec{Engine: "vllm"}, addrs...)
 	s := r.table.Load().services["m-1"]
 	for _, c := range [][2]string{{"replicas/m-1_0/pause", "1"}, {"pause", "01"}, {"replicas/m-1_0/resume", "0"}} {
-		r.with("POST", "/services/m/"+c[0], "")
+		r.sendRequest("POST", "/services/m/"+c[0], "")
 		s.mu.Lock()
 		s.anyPausedUntil = s.anyPausedUntil.Add(time.Hour) // a slow machine must not end the pause
 		for _, replica := range s.replicas {
@@ -94,8 +94,9 @@ func TestGatewayAvoidsReplicaThatItHasPaused(t *testing.T) {
 		}
 		s.mu.Unlock()
 		for range 10 {
-			if resp, body := r.post("m", ""); resp.StatusCode != 200 || !strings.Contains(c[1], body) {
-				t.Errorf("after %s: status %d from replica %s", c[0], resp.StatusCode, body)
+			if resp, body := r.postChatCompletion("m", ""); resp.StatusCode != 200 || !strings.Contains(c[1], body) {
+				t.Errorf("after %s, a request returned status %d from replica %s, want 200 from one of %s",
+					c[0], resp.StatusCode, body, c[1])
 			}
 		}
 	}

@@ -17,9 +17,9 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// mortals starts n fake engines that crash on a request that contains "poison". died counts the
-// crashes.
-func mortals(t *testing.T, n int) (addrs []string, died *atomic.Int32) {
+// startCrashingEngines starts n fake engines that crash on a request that contains "poison". died
+// counts the crashes.
+func startCrashingEngines(t *testing.T, n int) (addrs []string, died *atomic.Int32) {
 	died = &atomic.Int32{}
 	for range n {
 		var s *httptest.Server
@@ -48,63 +48,66 @@ func TestRequestThatCrashesReplicasIsQuarantined(t *testing.T) {
 		replicas, died int
 		rested         bool
 	}{{4, 2, false}, {4, 2, true}, {1, 1, false}} {
-		r := newRig(t)
-		addrs, died := mortals(t, c.replicas)
-		r.service("m", &pb.ServiceSpec{}, addrs...)
+		r := startTestGateway(t)
+		addrs, died := startCrashingEngines(t, c.replicas)
+		r.addService("m", &pb.ServiceSpec{}, addrs...)
 		for range 8 * c.replicas {
-			if resp, body := r.post("m", ""); c.rested && resp.StatusCode != 200 {
-				t.Fatalf("%d %s", resp.StatusCode, body)
+			if resp, body := r.postChatCompletion("m", ""); c.rested && resp.StatusCode != 200 {
+				t.Fatalf("an ordinary request before the crash returned %d %s, want 200", resp.StatusCode, body)
 			}
 			if !c.rested {
 				break
 			}
 		}
 		for range 3 {
-			resp, body := r.post("m", `,"user":"poison"`)
+			resp, body := r.postChatCompletion("m", `,"user":"poison"`)
 			if resp.StatusCode != 502 || resp.Header.Get("X-Should-Retry") != "false" || !strings.Contains(body, "request_ends_replicas") {
-				t.Errorf("%+v: %d %v %s", c, resp.StatusCode, resp.Header, body)
+				t.Errorf("case %+v: the crashing request returned %d %v %s, want 502 request_ends_replicas with X-Should-Retry: false",
+					c, resp.StatusCode, resp.Header, body)
 			}
 		}
 		if int(died.Load()) != c.died {
-			t.Errorf("%+v: %d replicas died", c, died.Load())
+			t.Errorf("case %+v: the request crashed %d replicas, want %d", c, died.Load(), c.died)
 		}
 		if c.replicas > c.died {
-			if resp, body := r.post("m", ""); resp.StatusCode != 200 {
-				t.Errorf("%+v: another request gets %d %s", c, resp.StatusCode, body)
+			if resp, body := r.postChatCompletion("m", ""); resp.StatusCode != 200 {
+				t.Errorf("case %+v: an ordinary request after the crashes returned %d %s, want 200", c, resp.StatusCode, body)
 			}
 		}
 	}
 }
 
-// TestRequestThatCrashedReplicaIsNotSentToLastHealthyOne checks that a request that crashed one of two
-// replicas waits for a replacement, and is rejected when its queue timeout expires.
+// TestRequestThatCrashedReplicaIsNotSentToLastHealthyOne checks that a request that crashed one of
+// two replicas waits for a replacement, and is rejected when its queue timeout expires.
 func TestRequestThatCrashedReplicaIsNotSentToLastHealthyOne(t *testing.T) {
-	r := newRig(t)
-	addrs, died := mortals(t, 2)
-	r.service("m", &pb.ServiceSpec{Traffic: &pb.TrafficSpec{QueueMs: 300}}, addrs...)
-	if resp, body := r.post("m", `,"user":"poison"`); resp.StatusCode != 502 || resp.Header.Get("X-Should-Retry") != "false" {
-		t.Errorf("%d %v %s", resp.StatusCode, resp.Header, body)
+	r := startTestGateway(t)
+	addrs, died := startCrashingEngines(t, 2)
+	r.addService("m", &pb.ServiceSpec{Traffic: &pb.TrafficSpec{QueueMs: 300}}, addrs...)
+	if resp, body := r.postChatCompletion("m", `,"user":"poison"`); resp.StatusCode != 502 || resp.Header.Get("X-Should-Retry") != "false" {
+		t.Errorf("the crashing request returned %d %v %s, want 502 with X-Should-Retry: false", resp.StatusCode, resp.Header, body)
 	}
-	if resp, body := r.post("m", ""); resp.StatusCode != 200 || died.Load() != 1 {
-		t.Errorf("%d replicas died, and another request gets %d %s", died.Load(), resp.StatusCode, body)
+	if resp, body := r.postChatCompletion("m", ""); resp.StatusCode != 200 || died.Load() != 1 {
+		t.Errorf("%d replicas crashed and an ordinary request returned %d %s, want 1 crash and status 200",
+			died.Load(), resp.StatusCode, body)
 	}
 }
 
-// TestRequestSuspectedOfCrashesMovesOffHungReplica checks that a request that is suspected of causing
-// crashes, and so runs on only one replica at a time, moves to another replica if the first hangs.
+// TestRequestSuspectedOfCrashesMovesOffHungReplica checks that a request that is suspected of
+// causing crashes, and so runs on only one replica at a time, moves to another replica if the first
+// hangs.
 func TestRequestSuspectedOfCrashesMovesOffHungReplica(t *testing.T) {
-	r := newRig(t)
+	r := startTestGateway(t)
 	over := make(chan struct{})
 	defer close(over)
-	unresponsive := engineOf(t, func(_ http.ResponseWriter, req *http.Request) {
+	unresponsive := startHTTPEngine(t, func(_ http.ResponseWriter, req *http.Request) {
 		_, _ = io.Copy(io.Discard, req.Body)
 		select {
 		case <-over:
 		case <-req.Context().Done():
 		}
 	})
-	good := []string{script(t, answers(ok200)), script(t, answers(ok200))}
-	r.service("m", &pb.ServiceSpec{}, append(good, unresponsive)...)
+	good := []string{startRawEngine(t, respondWith(rawOKResponse)), startRawEngine(t, respondWith(rawOKResponse))}
+	r.addService("m", &pb.ServiceSpec{}, append(good, unresponsive)...)
 	s := r.table.Load().services["m-1"]
 	request := &exchange{c: &clientConn{}}
 	var wg sync.WaitGroup
@@ -115,43 +118,44 @@ func TestRequestSuspectedOfCrashesMovesOffHungReplica(t *testing.T) {
 		s.quarantine.blameCrash(request.fingerprint(), crash{replicaID: "gone", at: time.Now()})
 		body := string(request.body)
 		wg.Go(func() {
-			if status, _, got := r.with("POST", "/v1/completions", body); status != 200 {
-				t.Errorf("request %d: %d %s", i, status, got)
+			if status, _, got := r.sendRequest("POST", "/v1/completions", body); status != 200 {
+				t.Errorf("suspected request %d returned %d %s, want 200 from the responsive replica", i, status, got)
 			}
 		})
 	}
 	wg.Wait()
 }
 
-// TestRequestSuspectedOfCrashesWaitsForReplicaToReturn briefly removes one of two replicas. A request that is
-// suspected of causing the crash may be harmless, so it must wait instead of failing.
+// TestRequestSuspectedOfCrashesWaitsForReplicaToReturn briefly removes one of two replicas. A
+// request that is suspected of causing the crash may be harmless, so it must wait instead of
+// failing.
 func TestRequestSuspectedOfCrashesWaitsForReplicaToReturn(t *testing.T) {
-	r := newRig(t)
-	good := []string{script(t, answers(ok200)), script(t, answers(ok200))}
-	route := r.service("m", &pb.ServiceSpec{ReplicasMin: 2}, good...)
-	there := func(replicas int) {
+	r := startTestGateway(t)
+	good := []string{startRawEngine(t, respondWith(rawOKResponse)), startRawEngine(t, respondWith(rawOKResponse))}
+	route := r.addService("m", &pb.ServiceSpec{ReplicasMin: 2}, good...)
+	setReplicaCount := func(replicas int) {
 		r.routes = &pb.ServiceRoutes{Index: r.routes.Index, Routes: []*pb.ServiceRoute{{JobId: "m-1", Name: "m", Models: route.Models, Service: route.Service,
 			Endpoints: route.Endpoints[:replicas]}}}
-		r.publish()
+		r.publishRoutes()
 	}
-	there(1)
+	setReplicaCount(1)
 	request := &exchange{c: &clientConn{}, requestState: requestState{body: []byte(`{"model":"m"}`)}}
 	request.c.req.Target = []byte("/v1/completions")
 	r.table.Load().services["m-1"].quarantine.blameCrash(request.fingerprint(), crash{replicaID: "gone", at: time.Now()})
 	answered, waits := make(chan int, 1), make(chan struct{})
 	go func() {
-		status, _, _ := r.with("POST", "/v1/completions", string(request.body))
+		status, _, _ := r.sendRequest("POST", "/v1/completions", string(request.body))
 		answered <- status
 	}()
-	go func() { r.awaitWaiting(); close(waits) }()
+	go func() { r.waitForQueuedRequest(); close(waits) }()
 	select {
 	case status := <-answered:
-		t.Fatalf("it gets %d at once", status)
+		t.Fatalf("the suspected request returned status %d immediately, want it queued until a replica returns", status)
 	case <-waits:
 	}
-	there(2)
+	setReplicaCount(2)
 	if status := <-answered; status != 200 {
-		t.Errorf("it gets %d", status)
+		t.Errorf("the queued request returned status %d after a replica returned, want 200", status)
 	}
 }
 
@@ -164,16 +168,16 @@ func TestClosedReplicaListenerIsDetected(t *testing.T) {
 	}
 	addr := l.Addr().String()
 	if isListenerGone(new(net.Dialer).DialContext, addr) {
-		t.Error("one that listens has gone")
+		t.Error("isListenerGone() = true for an open listener, want false")
 	}
 	closesBehind := func(ctx context.Context, network, addr string) (net.Conn, error) {
 		defer l.Close()
 		return new(net.Dialer).DialContext(ctx, network, addr)
 	}
 	if !isListenerGone(closesBehind, addr) {
-		t.Error("one that was about to close is there")
+		t.Error("isListenerGone() = false for a listener that closes during the check, want true")
 	}
 	if !isListenerGone(new(net.Dialer).DialContext, addr) {
-		t.Error("one that has closed is there")
+		t.Error("isListenerGone() = false for a closed listener, want true")
 	}
 }

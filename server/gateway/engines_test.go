@@ -15,22 +15,23 @@ import (
 
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/gateway/routes"
+	"llmos/test/wait"
 )
 
-// addKey publishes a new API key and returns the value of its Authorization header.
-func (r *rig) addKey(change func(*pb.AccessKey)) string {
+// addAPIKey publishes a new API key and returns the value of its Authorization header.
+func (r *testGateway) addAPIKey(change func(*pb.AccessKey)) string {
 	text, record := routes.NewAccessKey(bytes.Repeat([]byte{byte(len(r.routes.Keys) + 1)}, routes.KeyIDBytes+routes.KeySecretBytes))
 	change(record)
 	r.routes.Keys = append(r.routes.Keys, record)
-	r.publish()
+	r.publishRoutes()
 	return "Bearer " + text
 }
 
-// engineService publishes a service named m with the given engine and replica.
-func (r *rig) engineService(engine string, e *pb.Endpoint) {
+// addEngineService publishes a service named m with the given engine and replica.
+func (r *testGateway) addEngineService(engine string, e *pb.Endpoint) {
 	e.JobId, e.Ready = "m-1_0", true
 	r.routes.Routes = append(r.routes.Routes, &pb.ServiceRoute{JobId: "m-1", Name: "m", Queue: "default", Models: []string{"m"}, Service: &pb.ServiceSpec{Engine: engine}, Endpoints: []*pb.Endpoint{e}})
-	r.publish()
+	r.publishRoutes()
 }
 
 const (
@@ -48,16 +49,16 @@ func TestBrokenMessagesStreamEndsWithNamedErrorEvent(t *testing.T) {
 		"unframed body ends early":  {head + "\r\n" + messageStart + "event: content_bl", messageStart + errorEvent},
 		"unframed body is complete": {head + "\r\n" + messageStart + messageEnd, messageStart + messageEnd},
 	} {
-		r := newRig(t)
-		r.service("m", &pb.ServiceSpec{}, script(t, func(nc net.Conn, in *bufio.Reader) {
+		r := startTestGateway(t)
+		r.addService("m", &pb.ServiceSpec{}, startRawEngine(t, func(nc net.Conn, in *bufio.Reader) {
 			if req, err := http.ReadRequest(in); err == nil {
 				_, _ = io.Copy(io.Discard, req.Body)
 				_, _ = io.WriteString(nc, c[0])
 			}
 		}))
 		for _, path := range []string{"/v1/messages", "/services/m/v1/messages"} {
-			if _, _, got := r.with("POST", path, `{"model":"m","stream":true}`); got != c[1] {
-				t.Errorf("%s at %s: got %q, want %q", name, path, got, c[1])
+			if _, _, got := r.sendRequest("POST", path, `{"model":"m","stream":true}`); got != c[1] {
+				t.Errorf("%s: the stream from POST %s is %q, want %q", name, path, got, c[1])
 			}
 		}
 	}
@@ -65,7 +66,7 @@ func TestBrokenMessagesStreamEndsWithNamedErrorEvent(t *testing.T) {
 
 // TestTokenLimitAppliesToEveryModelEndpoint uses responses with 605 tokens and a limit of 1,000.
 func TestTokenLimitAppliesToEveryModelEndpoint(t *testing.T) {
-	addr := engineOf(t, func(w http.ResponseWriter, req *http.Request) {
+	addr := startHTTPEngine(t, func(w http.ResponseWriter, req *http.Request) {
 		_, _ = io.Copy(io.Discard, req.Body)
 		switch {
 		case strings.HasSuffix(req.URL.Path, "/messages"):
@@ -90,14 +91,15 @@ func TestTokenLimitAppliesToEveryModelEndpoint(t *testing.T) {
 		{"vllm", "/services/m/api/v1/completions", `{}`},
 		{"vllm", "/services/m/invocations", `{}`},
 	} {
-		r := newRig(t)
-		r.service("m", &pb.ServiceSpec{Engine: c[0]}, addr)
-		key := r.addKey(func(k *pb.AccessKey) { k.Limit = &pb.RateLimit{TokensPerMin: 1000} })
-		// The gateway reads the next request on a connection only after it has charged the previous one.
+		r := startTestGateway(t)
+		r.addService("m", &pb.ServiceSpec{Engine: c[0]}, addr)
+		key := r.addAPIKey(func(k *pb.AccessKey) { k.Limit = &pb.RateLimit{TokensPerMin: 1000} })
+		// The gateway reads the next request on a connection only after it has charged the previous
+		// one.
 		request := fmt.Sprintf("POST %s HTTP/1.1\r\nHost: localhost\r\nAuthorization: %s\r\nContent-Length: %d\r\n\r\n%s", c[1], key, len(c[2]), c[2])
-		got := r.raw(request + request + strings.Replace(request, "Host:", "Connection: close\r\nHost:", 1))
+		got := r.sendRaw(request + request + strings.Replace(request, "Host:", "Connection: close\r\nHost:", 1))
 		if strings.Count(got, "HTTP/1.1 200") != 2 || strings.Count(got, "HTTP/1.1 429") != 1 {
-			t.Errorf("engine %q, %s: want two answers and status 429, got %q", c[0], c[1], got)
+			t.Errorf("engine %q, path %s: three requests returned %q, want status 200 twice and 429 once", c[0], c[1], got)
 		}
 	}
 }
@@ -120,25 +122,26 @@ func TestOnlyModelRequestsUnderServicePathAreRetried(t *testing.T) {
 			}
 			fmt.Fprint(w, req.URL.Path, " ", req.Header.Get("X-Forwarded-Prefix"), " ", string(body))
 		}
-		r := newRig(t)
-		r.service("m", &pb.ServiceSpec{Engine: c.engine}, engineOf(t, failsOnce), engineOf(t, failsOnce))
-		status, _, got := r.with("POST", "/services/m"+c.path, c.body)
+		r := startTestGateway(t)
+		r.addService("m", &pb.ServiceSpec{Engine: c.engine}, startHTTPEngine(t, failsOnce), startHTTPEngine(t, failsOnce))
+		status, _, got := r.sendRequest("POST", "/services/m"+c.path, c.body)
 		if status != c.want || status == 200 && got != c.path+" /services/m "+c.body {
-			t.Errorf("%+v: %d %s", c, status, got)
+			t.Errorf("case %+v: POST under the service path returned %d %s, want status %d, and the unchanged request on success",
+				c, status, got, c.want)
 		}
 	}
 }
 
 func TestControlEndpointsNeedControlKey(t *testing.T) {
-	r := newRig(t)
-	r.engineService("vllm", &pb.Endpoint{Addr: script(t, answers(ok200))})
-	r.service("llama", &pb.ServiceSpec{Engine: "llama.cpp"}, script(t, answers(ok200)))
-	r.service("web", &pb.ServiceSpec{}, script(t, answers(ok200)))
-	ordinary, control := r.addKey(func(*pb.AccessKey) {}), r.addKey(func(k *pb.AccessKey) { k.Control = true })
+	r := startTestGateway(t)
+	r.addEngineService("vllm", &pb.Endpoint{Addr: startRawEngine(t, respondWith(rawOKResponse))})
+	r.addService("llama", &pb.ServiceSpec{Engine: "llama.cpp"}, startRawEngine(t, respondWith(rawOKResponse)))
+	r.addService("web", &pb.ServiceSpec{}, startRawEngine(t, respondWith(rawOKResponse)))
+	ordinary, control := r.addAPIKey(func(*pb.AccessKey) {}), r.addAPIKey(func(k *pb.AccessKey) { k.Control = true })
 	const denied = `{"error":{"message":"this API key is not allowed to use the control endpoints of m; to create a key that is, run: llmos key create --control",` +
 		`"type":"permission_error","param":null,"code":"control_not_allowed"}}` + "\n"
-	if _, _, got := r.with("POST", "/services/m/sleep", "", "Authorization", ordinary); got != denied {
-		t.Errorf("got %s", got)
+	if _, _, got := r.sendRequest("POST", "/services/m/sleep", "", "Authorization", ordinary); got != denied {
+		t.Errorf("POST /sleep with an ordinary API key returned %s, want %s", got, denied)
 	}
 	for request, want := range map[string]int{
 		"POST /services/m/sleep?level=1": 403, "POST /services/m/%73leep": 403, "POST /services/m/x/../collective_rpc": 403, "POST /services/m/api/pause": 403,
@@ -147,16 +150,16 @@ func TestControlEndpointsNeedControlKey(t *testing.T) {
 	} {
 		method, path, _ := strings.Cut(request, " ")
 		for key, want := range map[string]int{ordinary: want, control: 200} {
-			if status, _, body := r.with(method, path, `{"model":"m"}`, "Authorization", key); status != want {
-				t.Errorf("%s (control key: %v): %d %s, want %d", request, key == control, status, body, want)
+			if status, _, body := r.sendRequest(method, path, `{"model":"m"}`, "Authorization", key); status != want {
+				t.Errorf("%s (control key: %v) returned %d %s, want %d", request, key == control, status, body, want)
 			}
 		}
 	}
 }
 
 func TestEngineGetsItsOwnKeyAndModelName(t *testing.T) {
-	r := newRig(t)
-	r.engineService("vllm", &pb.Endpoint{EngineKey: "engine-key", EngineModel: "/models/m", Addr: engineOf(t, func(w http.ResponseWriter, req *http.Request) {
+	r := startTestGateway(t)
+	r.addEngineService("vllm", &pb.Endpoint{EngineKey: "engine-key", EngineModel: "/models/m", Addr: startHTTPEngine(t, func(w http.ResponseWriter, req *http.Request) {
 		body, _ := io.ReadAll(req.Body)
 		if req.URL.Path == "/v1/models" && req.Header.Get("Authorization") == "Bearer engine-key" {
 			_, _ = io.WriteString(w, `{"data":[{"id":"/models/m","max_model_len":77}]}`)
@@ -164,7 +167,7 @@ func TestEngineGetsItsOwnKeyAndModelName(t *testing.T) {
 		}
 		fmt.Fprint(w, req.Header.Values("Authorization"), req.Header.Values("X-Api-Key"), string(body))
 	})})
-	key := r.addKey(func(k *pb.AccessKey) { k.Control = true })
+	key := r.addAPIKey(func(k *pb.AccessKey) { k.Control = true })
 	bare := strings.TrimPrefix(key, "Bearer ")
 	for _, c := range []struct {
 		path   string
@@ -177,23 +180,23 @@ func TestEngineGetsItsOwnKeyAndModelName(t *testing.T) {
 		{"/services/m/sleep", []string{"Authorization", key}, `[Bearer engine-key] []{"model":"m"}`},
 		{"/services/m/sleep", []string{"X-Api-Key", bare, "Authorization", "Bearer admin"}, `[Bearer admin] []{"model":"m"}`},
 	} {
-		if _, _, got := r.with("POST", c.path, `{"model":"m"}`, c.fields...); got != c.want {
-			t.Errorf("%s with %s: the engine got %s, want %s", c.path, c.fields[0], got, c.want)
+		if _, _, got := r.sendRequest("POST", c.path, `{"model":"m"}`, c.fields...); got != c.want {
+			t.Errorf("POST %s with header %s reached the engine as %s, want %s", c.path, c.fields[0], got, c.want)
 		}
 	}
-	if _, _, list := r.with("GET", "/v1/models", ""); !strings.Contains(list, `"max_model_len":77`) {
-		t.Errorf("the gateway did not read the engine's model list: %s", list)
+	if _, _, list := r.sendRequest("GET", "/v1/models", ""); !strings.Contains(list, `"max_model_len":77`) {
+		t.Errorf("GET /v1/models returned %s, want max_model_len 77 from the engine's model list", list)
 	}
 }
 
-// TestEngineQueueHoldsWholeTrainingStep queues more requests than the default limit, for longer than the
-// default queue time.
+// TestEngineQueueHoldsWholeTrainingStep queues more requests than the default limit, for longer
+// than the default queue time.
 func TestEngineQueueHoldsWholeTrainingStep(t *testing.T) {
 	const requests = defaultMaxQueueLength + 50
-	r := newRig(t)
+	r := startTestGateway(t)
 	r.queueTimeout = 20 * time.Millisecond
 	release := make(chan struct{})
-	r.service("m", &pb.ServiceSpec{Engine: "vllm", ReplicasMin: 1, Traffic: &pb.TrafficSpec{Concurrency: 2}}, engineOf(t, func(_ http.ResponseWriter, req *http.Request) {
+	r.addService("m", &pb.ServiceSpec{Engine: "vllm", ReplicasMin: 1, Traffic: &pb.TrafficSpec{Concurrency: 2}}, startHTTPEngine(t, func(_ http.ResponseWriter, req *http.Request) {
 		if _, _ = io.Copy(io.Discard, req.Body); req.Method == "POST" {
 			<-release
 		}
@@ -202,41 +205,42 @@ func TestEngineQueueHoldsWholeTrainingStep(t *testing.T) {
 	rejected := make(chan string, requests)
 	for range requests {
 		wg.Go(func() {
-			if resp, body := r.post("m", ""); resp.StatusCode != 200 {
+			if resp, body := r.postChatCompletion("m", ""); resp.StatusCode != 200 {
 				rejected <- body
 			}
 		})
 	}
-	for queued := false; !queued && len(rejected) == 0; {
-		<-r.told
+	wait.Receive(t, "requests that stay queued for twice the queue timeout", r.reported, func(struct{}) bool {
+		queued := false
 		r.mu.Lock()
 		for _, s := range r.reports[len(r.reports)-1].Services {
 			queued = s.Waiting == requests-2 && s.LongestWaitMs > 2*r.queueTimeout.Milliseconds()
 		}
 		r.mu.Unlock()
-	}
+		return queued || len(rejected) > 0
+	})
 	close(release)
 	wg.Wait()
 	if len(rejected) > 0 {
-		t.Errorf("%d requests were rejected, for example with %s", len(rejected), <-rejected)
+		t.Errorf("%d requests were rejected, for example with %s, want all requests queued", len(rejected), <-rejected)
 	}
 
-	r.service("broken", &pb.ServiceSpec{Engine: "vllm", ReplicasMin: 1})
-	if resp, body := r.post("broken", ""); resp.StatusCode != 503 {
-		t.Errorf("without a replica: %d %s", resp.StatusCode, body)
+	r.addService("broken", &pb.ServiceSpec{Engine: "vllm", ReplicasMin: 1})
+	if resp, body := r.postChatCompletion("broken", ""); resp.StatusCode != 503 {
+		t.Errorf("a request for a service without replicas returned %d %s, want 503", resp.StatusCode, body)
 	}
 }
 
 func TestEndpointsWithoutModelInBody(t *testing.T) {
-	r := newRig(t)
-	echoPath := engineOf(t, func(w http.ResponseWriter, req *http.Request) { _, _ = io.WriteString(w, req.URL.Path) })
-	r.service("web", &pb.ServiceSpec{}, engineOf(t, http.NotFound))
-	r.service("m", &pb.ServiceSpec{Engine: "vllm"}, echoPath)
+	r := startTestGateway(t)
+	echoPath := startHTTPEngine(t, func(w http.ResponseWriter, req *http.Request) { _, _ = io.WriteString(w, req.URL.Path) })
+	r.addService("web", &pb.ServiceSpec{}, startHTTPEngine(t, http.NotFound))
+	r.addService("m", &pb.ServiceSpec{Engine: "vllm"}, echoPath)
 	upgrade := []string{"Connection", "Upgrade", "Upgrade", "websocket"}
 	check := func(path string, fields []string, wantStatus int, want string) {
 		t.Helper()
-		if status, _, body := r.with("GET", path, "", fields...); status != wantStatus || !strings.Contains(body, want) {
-			t.Errorf("%s: %d %s, want %d with %q", path, status, body, wantStatus, want)
+		if status, _, body := r.sendRequest("GET", path, "", fields...); status != wantStatus || !strings.Contains(body, want) {
+			t.Errorf("GET %s returned %d %s, want %d with %q", path, status, body, wantStatus, want)
 		}
 	}
 	check("/tokenizer_info", nil, 200, "/tokenizer_info")
@@ -244,21 +248,21 @@ func TestEndpointsWithoutModelInBody(t *testing.T) {
 	for _, path := range []string{"/v1/responses", "/v1/responses?model=m", "/services/m/v1/responses"} {
 		check(path, upgrade, 426, "use POST /v1/responses")
 	}
-	r.service("other", &pb.ServiceSpec{Engine: "vllm"}, echoPath)
+	r.addService("other", &pb.ServiceSpec{Engine: "vllm"}, echoPath)
 	check("/tokenizer_info", nil, 400, "the URL must select one model: add ?model=NAME, or use /services/NAME/tokenizer_info")
 	check("/tokenizer_info?model=other", nil, 200, "/tokenizer_info")
 }
 
 func TestReportDistinguishesMissingScaleMetricFromZero(t *testing.T) {
 	for metric, wantMissing := range map[string]bool{"vllm:num_requests_waiting": false, "vllm:renamed": true} {
-		r := newRig(t)
-		r.service("m", &pb.ServiceSpec{Engine: "vllm", Scale: &pb.ScaleSpec{Metric: metric}}, engineOf(t, func(w http.ResponseWriter, _ *http.Request) {
+		r := startTestGateway(t)
+		r.addService("m", &pb.ServiceSpec{Engine: "vllm", Scale: &pb.ScaleSpec{Metric: metric}}, startHTTPEngine(t, func(w http.ResponseWriter, _ *http.Request) {
 			_, _ = io.WriteString(w, "vllm:num_requests_waiting 0\n")
 		}))
 		var scraped *pb.ReplicaTraffic
-		for scraped == nil {
-			r.post("m", "")
-			<-r.told
+		wait.For(t, "a traffic report with the scraped engine metrics", func() bool {
+			r.postChatCompletion("m", "")
+			wait.Receive(t, "a traffic report", r.reported, nil)
 			r.mu.Lock()
 			for _, s := range r.reports[len(r.reports)-1].Services {
 				if len(s.Replicas) > 0 && s.Replicas[0].EngineWaiting == 0 {
@@ -266,16 +270,17 @@ func TestReportDistinguishesMissingScaleMetricFromZero(t *testing.T) {
 				}
 			}
 			r.mu.Unlock()
-		}
+			return scraped != nil
+		})
 		if scraped.MetricMissing != wantMissing {
-			t.Errorf("%s: the report is %v", metric, scraped)
+			t.Errorf("scale metric %s: the replica's traffic report is %v, want MetricMissing = %t", metric, scraped, wantMissing)
 		}
 	}
 }
 
 // TestInvalidLongBodyIsClientError uses an engine that answers invalid JSON with status 500.
 func TestInvalidLongBodyIsClientError(t *testing.T) {
-	r := newRig(t)
+	r := startTestGateway(t)
 	var posts atomic.Int32
 	fails := func(w http.ResponseWriter, req *http.Request) {
 		if _, _ = io.Copy(io.Discard, req.Body); req.Method == "POST" {
@@ -283,9 +288,10 @@ func TestInvalidLongBodyIsClientError(t *testing.T) {
 		}
 		w.WriteHeader(http.StatusInternalServerError)
 	}
-	r.service("m", &pb.ServiceSpec{Engine: "llama.cpp"}, engineOf(t, fails), engineOf(t, fails))
-	status, _, got := r.with("POST", "/v1/completions", `{"model":"m","prompt":"`+strings.Repeat("a", 20_000)+`\x"}`)
+	r.addService("m", &pb.ServiceSpec{Engine: "llama.cpp"}, startHTTPEngine(t, fails), startHTTPEngine(t, fails))
+	status, _, got := r.sendRequest("POST", "/v1/completions", `{"model":"m","prompt":"`+strings.Repeat("a", 20_000)+`\x"}`)
 	if status != 400 || !strings.Contains(got, "invalid escape sequence") || posts.Load() != 1 {
-		t.Errorf("after %d attempts: %d %s", posts.Load(), status, got)
+		t.Errorf("a long invalid body was sent %d times and returned %d %s, want 1 attempt and 400 \"invalid escape sequence\"",
+			posts.Load(), status, got)
 	}
 }

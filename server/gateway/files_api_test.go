@@ -19,17 +19,18 @@ import (
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/gateway/openai"
 	"llmos/server/gateway/routes"
+	"llmos/test/wait"
 )
 
-// keeps starts a gateway that stores batch files in folder and has the given gateways as peers. Its
-// service m echoes the prompt. keeps also returns the API keys of two users.
-func keeps(t *testing.T, folder string, doors ...*rig) (r *rig, ann, bob string) {
+// startBatchGateway starts a gateway that stores batch files in dir and has the given gateways as
+// peers. Its service m echoes the prompt. It also returns the API keys of two users.
+func startBatchGateway(t *testing.T, dir string, peers ...*testGateway) (r *testGateway, ann, bob string) {
 	t.Helper()
-	r = newRig(t, func(c *Config) {
-		c.AllowLocalWithoutKey, c.FilesDir = false, folder
+	r = startTestGateway(t, func(c *Config) {
+		c.AllowLocalWithoutKey, c.FilesDir = false, dir
 		c.ListGateways = func(context.Context) ([]string, error) {
 			urls := []string{"http://127.0.0.1:1"} // This address stands for a peer gateway that is down.
-			for _, d := range doors {
+			for _, d := range peers {
 				urls = append(urls, d.URL())
 			}
 			return urls, nil
@@ -41,7 +42,7 @@ func keeps(t *testing.T, folder string, doors ...*rig) (r *rig, ann, bob string)
 		record.Queue, response[i] = "default", text
 		r.routes.Keys = append(r.routes.Keys, record)
 	}
-	r.service("m", &pb.ServiceSpec{}, engineOf(t, func(w http.ResponseWriter, req *http.Request) {
+	r.addService("m", &pb.ServiceSpec{}, startHTTPEngine(t, func(w http.ResponseWriter, req *http.Request) {
 		body, _ := io.ReadAll(req.Body)
 		if strings.Contains(string(body), "wrong") {
 			http.Error(w, `{"error": {"message": "what?"}}`, http.StatusBadRequest)
@@ -53,21 +54,22 @@ func keeps(t *testing.T, folder string, doors ...*rig) (r *rig, ann, bob string)
 	return r, response[0], response[1]
 }
 
-// ask sends a request with an API key, decodes the JSON response into out, and returns the status
-// code.
-func (r *rig) ask(key, method, path, body string, out any) int {
+// requestJSON sends a request with an API key, decodes the JSON response into out, and returns the
+// status code.
+func (r *testGateway) requestJSON(key, method, path, body string, out any) int {
 	r.t.Helper()
-	status, _, text := r.with(method, path, body, "Authorization", "Bearer "+key, "Content-Type", "application/json")
+	status, _, text := r.sendRequest(method, path, body, "Authorization", "Bearer "+key, "Content-Type", "application/json")
 	if out != nil {
 		if err := json.Unmarshal([]byte(text), out); err != nil {
-			r.t.Fatalf("%s %s: %d %q: %v", method, path, status, text, err)
+			r.t.Fatalf("%s %s returned %d %q, want valid JSON: %v", method, path, status, text, err)
 		}
 	}
 	return status
 }
 
-// form returns the body and content type of a multipart file upload, as OpenAI clients send it.
-func form(purpose, content string) (text, kind string) {
+// multipartUploadBody returns the body and content type of a multipart file upload, as OpenAI
+// clients send it.
+func multipartUploadBody(purpose, content string) (text, kind string) {
 	var b strings.Builder
 	w := multipart.NewWriter(&b)
 	_ = w.WriteField("purpose", purpose)
@@ -77,17 +79,17 @@ func form(purpose, content string) (text, kind string) {
 	return b.String(), w.FormDataContentType()
 }
 
-func (r *rig) upload(key, content string) (f openai.File) {
+func (r *testGateway) uploadFile(key, content string) (f openai.File) {
 	r.t.Helper()
-	text, kind := form("batch", content)
-	status, _, body := r.with("POST", "/v1/files", text, "Authorization", "Bearer "+key, "Content-Type", kind)
+	text, kind := multipartUploadBody("batch", content)
+	status, _, body := r.sendRequest("POST", "/v1/files", text, "Authorization", "Bearer "+key, "Content-Type", kind)
 	if err := json.Unmarshal([]byte(body), &f); err != nil || status != 200 || f.Bytes != int64(len(content)) || f.Filename != "in.jsonl" {
-		r.t.Fatalf("an upload: %d %s", status, body)
+		r.t.Fatalf("POST /v1/files returned %d %s, want 200 with the name and size of the uploaded file", status, body)
 	}
 	return f
 }
 
-func requests(contents ...string) string {
+func batchInputLines(contents ...string) string {
 	var b strings.Builder
 	for i, c := range contents {
 		fmt.Fprintf(&b, `{"custom_id":"r%d","method":"POST","url":"/v1/chat/completions","body":{"model":"m","messages":[{"role":"user","content":%q}]}}`+"\n", i, c)
@@ -95,72 +97,71 @@ func requests(contents ...string) string {
 	return b.String()
 }
 
-// batched creates a batch from an uploaded file and waits for the batch to finish.
-func (r *rig) batched(key, file string) openai.Batch {
+// runBatch creates a batch from an uploaded file and waits for the batch to finish.
+func (r *testGateway) runBatch(key, file string) openai.Batch {
 	r.t.Helper()
 	var b openai.Batch
-	if status := r.ask(key, "POST", "/v1/batches", `{"input_file_id":"`+file+`","endpoint":"/v1/chat/completions","completion_window":"24h","metadata":{"a":"b"}}`, &b); status != 200 {
-		r.t.Fatalf("a batch is refused: %d", status)
+	if status := r.requestJSON(key, "POST", "/v1/batches", `{"input_file_id":"`+file+`","endpoint":"/v1/chat/completions","completion_window":"24h","metadata":{"a":"b"}}`, &b); status != 200 {
+		r.t.Fatalf("POST /v1/batches returned status %d, want 200", status)
 	}
-	return r.ended(key, b.ID)
+	return r.waitForBatch(key, b.ID)
 }
 
-func (r *rig) ended(key, id string) (b openai.Batch) {
+func (r *testGateway) waitForBatch(key, id string) (b openai.Batch) {
 	r.t.Helper()
-	ctx, cancel := context.WithTimeout(r.t.Context(), testTime)
-	defer cancel()
-	for !b.IsTerminal() {
-		if status := r.ask(key, "GET", "/v1/batches/"+id, "", &b); status != 200 || ctx.Err() != nil {
-			r.t.Fatalf("%d: the batch does not end: %+v", status, b)
+	wait.For(r.t, "batch "+id+" to finish", func() bool {
+		if status := r.requestJSON(key, "GET", "/v1/batches/"+id, "", &b); status != 200 {
+			r.t.Fatalf("GET /v1/batches/%s returned status %d, want 200", id, status)
 		}
-	}
+		return b.IsTerminal()
+	})
 	return b
 }
 
-// TestBatchIsAccessibleViaAnyGatewayOnlyWithItsAPIKey runs an OpenAI-style batch through each of three
-// gateways, and checks that another API key cannot see the batch or its files.
+// TestBatchIsAccessibleViaAnyGatewayOnlyWithItsAPIKey runs an OpenAI-style batch through each of
+// three gateways, and checks that another API key cannot see the batch or its files.
 func TestBatchIsAccessibleViaAnyGatewayOnlyWithItsAPIKey(t *testing.T) {
-	home, ann, bob := keeps(t, t.TempDir())
-	other, _, _ := keeps(t, t.TempDir(), home)
-	bare, _, _ := keeps(t, "", home)
-	for _, r := range []*rig{home, other, bare} {
-		in := r.upload(ann, requests("one", "wrong", "two"))
+	home, ann, bob := startBatchGateway(t, t.TempDir())
+	other, _, _ := startBatchGateway(t, t.TempDir(), home)
+	bare, _, _ := startBatchGateway(t, "", home)
+	for _, r := range []*testGateway{home, other, bare} {
+		in := r.uploadFile(ann, batchInputLines("one", "wrong", "two"))
 		if r == other { // Use an input file that the first gateway stores.
-			in = home.upload(ann, requests("one", "wrong", "two"))
+			in = home.uploadFile(ann, batchInputLines("one", "wrong", "two"))
 		}
-		b := r.batched(ann, in.ID)
+		b := r.runBatch(ann, in.ID)
 		if b.Status != openai.StatusCompleted || b.Counts != (openai.RequestCounts{Total: 3, Completed: 2, Failed: 1}) || b.Usage.Total != 10 || b.Metadata["a"] != "b" || b.CompletedAt == 0 {
-			t.Fatalf("it ended as %+v", b)
+			t.Fatalf("the finished batch is %+v, want completed with 2 of 3 requests successful, 10 tokens and its metadata", b)
 		}
-		for file, pickReq := range map[openai.NullableString][]string{b.OutputFile: {`"custom_id":"r0"`, `"custom_id":"r2"`, `"status_code":200`}, b.ErrorFile: {`"custom_id":"r1"`, `"status_code":400`, "what?"}} {
-			_, _, text := r.with("GET", "/v1/files/"+string(file)+"/content", "", "Authorization", "Bearer "+ann)
-			for _, w := range pickReq {
+		for file, want := range map[openai.NullableString][]string{b.OutputFile: {`"custom_id":"r0"`, `"custom_id":"r2"`, `"status_code":200`}, b.ErrorFile: {`"custom_id":"r1"`, `"status_code":400`, "what?"}} {
+			_, _, text := r.sendRequest("GET", "/v1/files/"+string(file)+"/content", "", "Authorization", "Bearer "+ann)
+			for _, w := range want {
 				if !strings.Contains(text, w) {
-					t.Errorf("%s is not in %s", w, text)
+					t.Errorf("the batch result file lacks %s; content: %s", w, text)
 				}
 			}
 		}
 		for _, c := range [][2]string{{"GET", "/v1/files/" + in.ID}, {"GET", "/v1/files/" + in.ID + "/content"}, {"DELETE", "/v1/files/" + in.ID}, {"GET", "/v1/batches/" + b.ID}, {"POST", "/v1/batches/" + b.ID + "/cancel"}} {
-			if status := r.ask(bob, c[0], c[1], "", nil); status != 404 && status != 503 { // The status can be 503, because the peer that is down might store the object.
-				t.Errorf("%s %s by somebody else: %d", c[0], c[1], status)
+			if status := r.requestJSON(bob, c[0], c[1], "", nil); status != 404 && status != 503 { // The status can be 503, because the peer that is down might store the object.
+				t.Errorf("%s %s with another user's API key returned status %d, want 404 or 503", c[0], c[1], status)
 			}
 		}
 		var list struct{ Data []openai.File }
-		if r.ask(ann, "GET", "/v1/files?purpose=batch", "", &list); !slices.ContainsFunc(list.Data, func(f openai.File) bool { return f.ID == in.ID }) {
-			t.Errorf("the list lacks the file: %+v", list)
+		if r.requestJSON(ann, "GET", "/v1/files?purpose=batch", "", &list); !slices.ContainsFunc(list.Data, func(f openai.File) bool { return f.ID == in.ID }) {
+			t.Errorf("GET /v1/files returned %+v, want the uploaded file listed", list)
 		}
-		if r.ask(bob, "GET", "/v1/files", "", &list); len(list.Data) != 0 {
-			t.Errorf("somebody else is shown %+v", list)
+		if r.requestJSON(bob, "GET", "/v1/files", "", &list); len(list.Data) != 0 {
+			t.Errorf("GET /v1/files with another user's API key returned %+v, want an empty list", list)
 		}
-		long, kind := form("other", strings.Repeat("x", 1<<20))
-		if status, _, text := r.with("POST", "/v1/files", long, "Authorization", "Bearer "+ann, "Content-Type", kind); status != 400 || !strings.Contains(text, "unsupported purpose") {
-			t.Errorf("a file for something else: %d %s", status, text)
+		long, kind := multipartUploadBody("other", strings.Repeat("x", 1<<20))
+		if status, _, text := r.sendRequest("POST", "/v1/files", long, "Authorization", "Bearer "+ann, "Content-Type", kind); status != 400 || !strings.Contains(text, "unsupported purpose") {
+			t.Errorf("uploading a file with an unsupported purpose returned %d %s, want 400 \"unsupported purpose\"", status, text)
 		}
-		if status := r.ask(ann, "DELETE", "/v1/files/"+in.ID, "", nil); status != 200 {
-			t.Errorf("a deletion: %d", status)
+		if status := r.requestJSON(ann, "DELETE", "/v1/files/"+in.ID, "", nil); status != 200 {
+			t.Errorf("DELETE of the input file returned status %d, want 200", status)
 		}
-		if status := home.ask(ann, "GET", "/v1/files/"+in.ID, "", nil); status == 200 {
-			t.Error("a deleted file is there")
+		if status := home.requestJSON(ann, "GET", "/v1/files/"+in.ID, "", nil); status == 200 {
+			t.Error("GET of a deleted file returned status 200, want an error status")
 		}
 	}
 }
@@ -168,24 +169,24 @@ func TestBatchIsAccessibleViaAnyGatewayOnlyWithItsAPIKey(t *testing.T) {
 // TestBatchWithInvalidLineFailsWithLineNumber checks that a batch fails validation, and sends no
 // requests, if its input file has an invalid line.
 func TestBatchWithInvalidLineFailsWithLineNumber(t *testing.T) {
-	r, ann, _ := keeps(t, t.TempDir())
-	for content, pickReq := range map[string]openai.BatchError{
-		requests("one") + "{]\n":                                   {Code: "invalid_request", Line: 2, Message: "the line is not a valid JSON request: invalid character ']' looking for beginning of object key string"},
-		strings.Replace(requests("x"), "chat/", "", 1):             {Code: "invalid_request", Line: 1, Message: "the request's url is /v1/completions, but the batch's endpoint is /v1/chat/completions"},
-		strings.Replace(requests("x"), `"m"`, `"n"`, 1):            {Code: "model_not_found", Message: "no service serves the model n; to list the available models, call models.list"},
-		strings.Replace(requests("x"), `"custom_id":"r0",`, "", 1): {Code: "invalid_request", Line: 1, Message: "the request has no custom_id"},
+	r, ann, _ := startBatchGateway(t, t.TempDir())
+	for content, want := range map[string]openai.BatchError{
+		batchInputLines("one") + "{]\n":                                   {Code: "invalid_request", Line: 2, Message: "the line is not a valid JSON request: invalid character ']' looking for beginning of object key string"},
+		strings.Replace(batchInputLines("x"), "chat/", "", 1):             {Code: "invalid_request", Line: 1, Message: "the request's url is /v1/completions, but the batch's endpoint is /v1/chat/completions"},
+		strings.Replace(batchInputLines("x"), `"m"`, `"n"`, 1):            {Code: "model_not_found", Message: "no service serves the model n; to list the available models, call models.list"},
+		strings.Replace(batchInputLines("x"), `"custom_id":"r0",`, "", 1): {Code: "invalid_request", Line: 1, Message: "the request has no custom_id"},
 	} {
-		b := r.batched(ann, r.upload(ann, content).ID)
-		if b.Status != openai.StatusFailed || b.Errors == nil || len(b.Errors.Data) != 1 || b.Errors.Data[0] != pickReq || b.OutputFile != "" || b.FailedAt == 0 {
-			t.Errorf("%s: %+v %+v, want %+v", content, b, b.Errors, pickReq)
+		b := r.runBatch(ann, r.uploadFile(ann, content).ID)
+		if b.Status != openai.StatusFailed || b.Errors == nil || len(b.Errors.Data) != 1 || b.Errors.Data[0] != want || b.OutputFile != "" || b.FailedAt == 0 {
+			t.Errorf("the batch with input %s is %+v with errors %+v, want it failed with the error %+v", content, b, b.Errors, want)
 		}
 	}
 }
 
 func TestInterruptedOrRejectedUploadLeavesNoFiles(t *testing.T) {
-	folder := t.TempDir()
-	r, ann, _ := keeps(t, folder)
-	whole, kind := form("batch", requests("one"))
+	dir := t.TempDir()
+	r, ann, _ := startBatchGateway(t, dir)
+	whole, kind := multipartUploadBody("batch", batchInputLines("one"))
 	head := fmt.Sprintf("POST /v1/files HTTP/1.1\r\nHost: x\r\nAuthorization: Bearer %s\r\nContent-Type: %s\r\nContent-Length: %d\r\n\r\n", ann, kind, len(whole))
 	nc := r.dial()
 	_, _ = io.WriteString(nc, head+whole[:len(whole)/2])
@@ -193,29 +194,29 @@ func TestInterruptedOrRejectedUploadLeavesNoFiles(t *testing.T) {
 	_, _ = io.Copy(io.Discard, nc) // Wait until the gateway closes the connection.
 	_ = nc.Close()
 	for _, bad := range [][2]string{{"POST", "the multipart form is incomplete"}, {"", "purpose"}} {
-		text, kind := form("fine-tune", "x")
+		text, kind := multipartUploadBody("fine-tune", "x")
 		if bad[0] != "" {
 			text = text[:len(text)-20]
 		}
-		if status, _, body := r.with("POST", "/v1/files", text, "Authorization", "Bearer "+ann, "Content-Type", kind); status != 400 || !strings.Contains(body, bad[1]) {
-			t.Errorf("%d %s, want %q", status, body, bad[1])
+		if status, _, body := r.sendRequest("POST", "/v1/files", text, "Authorization", "Bearer "+ann, "Content-Type", kind); status != 400 || !strings.Contains(body, bad[1]) {
+			t.Errorf("an invalid upload returned %d %s, want 400 with %q", status, body, bad[1])
 		}
 	}
-	entries, err := os.ReadDir(folder)
+	entries, err := os.ReadDir(dir)
 	if err != nil || len(entries) != 1 {
-		t.Errorf("the folder holds %v (%v)", entries, err)
+		t.Errorf("ReadDir() of the file store = %v, %v, want only the store ID file", entries, err)
 	}
 }
 
 // TestBatchResumesAfterGatewayRestart checks that a restarted gateway resumes an unfinished batch
 // and deletes incomplete files.
 func TestBatchResumesAfterGatewayRestart(t *testing.T) {
-	folder := t.TempDir()
-	before, ann, _ := keeps(t, folder)
-	in := before.upload(ann, requests("one", "two"))
-	b := before.batched(ann, in.ID)
+	dir := t.TempDir()
+	before, ann, _ := startBatchGateway(t, dir)
+	in := before.uploadFile(ann, batchInputLines("one", "two"))
+	b := before.runBatch(ann, in.ID)
 	before.end()
-	path := filepath.Join(folder, b.ID+".json")
+	path := filepath.Join(dir, b.ID+".json")
 	kept, err := os.ReadFile(path)
 	if err != nil {
 		t.Fatal(err)
@@ -223,28 +224,29 @@ func TestBatchResumesAfterGatewayRestart(t *testing.T) {
 	// Simulate a gateway that exited before it wrote the batch's final status.
 	under := strings.Replace(string(kept), `"status":"completed"`, `"status":"in_progress"`, 1)
 	for name, text := range map[string]string{b.ID + ".json": under, ".new.1": "x", "file-lost.data": "x"} {
-		if err := os.WriteFile(filepath.Join(folder, name), []byte(text), 0o600); err != nil {
+		if err := os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600); err != nil {
 			t.Fatal(err)
 		}
 	}
-	after, _, _ := keeps(t, folder)
-	again := after.ended(ann, b.ID)
+	after, _, _ := startBatchGateway(t, dir)
+	again := after.waitForBatch(ann, b.ID)
 	if again.Status != openai.StatusCompleted || again.Counts.Completed != 2 || again.OutputFile == b.OutputFile {
-		t.Errorf("it went on to %+v", again)
+		t.Errorf("the batch after the gateway restart is %+v, want completed with 2 requests and a new output file", again)
 	}
 	after.end() // Stopping the gateway waits for the batch's cleanup.
-	entries, _ := os.ReadDir(folder)
+	entries, _ := os.ReadDir(dir)
 	if len(entries) != 1+2+1+2 { // Expect the store ID, two files each for the input and output, and the batch record.
-		t.Errorf("the folder holds %v", entries)
+		t.Errorf("the file store directory contains %v, want 6 files", entries)
 	}
 }
 
-// TestCanceledBatchKeepsResultsAndListsUnfinishedRequests cancels a batch while an engine is processing it.
-// Completed results are kept, and each remaining request gets an error that gives the reason.
+// TestCanceledBatchKeepsResultsAndListsUnfinishedRequests cancels a batch while an engine is
+// processing it. Completed results are kept, and each remaining request gets an error that gives
+// the reason.
 func TestCanceledBatchKeepsResultsAndListsUnfinishedRequests(t *testing.T) {
-	r, ann, _ := keeps(t, t.TempDir())
+	r, ann, _ := startBatchGateway(t, t.TempDir())
 	taken, release := make(chan struct{}, 1), make(chan struct{})
-	r.service("slow", &pb.ServiceSpec{Traffic: &pb.TrafficSpec{Concurrency: 1}}, script(t, func(nc net.Conn, in *bufio.Reader) {
+	r.addService("slow", &pb.ServiceSpec{Traffic: &pb.TrafficSpec{Concurrency: 1}}, startRawEngine(t, func(nc net.Conn, in *bufio.Reader) {
 		if req, err := http.ReadRequest(in); err == nil {
 			_, _ = io.Copy(io.Discard, req.Body)
 			taken <- struct{}{}
@@ -252,31 +254,31 @@ func TestCanceledBatchKeepsResultsAndListsUnfinishedRequests(t *testing.T) {
 			_, _ = io.WriteString(nc, "HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n{}")
 		}
 	}))
-	in := r.upload(ann, strings.ReplaceAll(requests("one", "two", "three"), `"m"`, `"slow"`))
+	in := r.uploadFile(ann, strings.ReplaceAll(batchInputLines("one", "two", "three"), `"m"`, `"slow"`))
 	var b openai.Batch
-	r.ask(ann, "POST", "/v1/batches", `{"input_file_id":"`+in.ID+`","endpoint":"/v1/chat/completions","completion_window":"24h"}`, &b)
+	r.requestJSON(ann, "POST", "/v1/batches", `{"input_file_id":"`+in.ID+`","endpoint":"/v1/chat/completions","completion_window":"24h"}`, &b)
 	<-taken
-	if status := r.ask(ann, "DELETE", "/v1/files/"+in.ID, "", nil); status != 400 {
-		t.Errorf("the file of a batch under way is deleted: %d", status)
+	if status := r.requestJSON(ann, "DELETE", "/v1/files/"+in.ID, "", nil); status != 400 {
+		t.Errorf("DELETE of a running batch's input file returned status %d, want 400", status)
 	}
-	if status := r.ask(ann, "POST", "/v1/batches/"+b.ID+"/cancel", "", &b); status != 200 || b.Status != openai.StatusCancelling {
-		t.Errorf("a batch is cancelled: %d %+v", status, b)
+	if status := r.requestJSON(ann, "POST", "/v1/batches/"+b.ID+"/cancel", "", &b); status != 200 || b.Status != openai.StatusCancelling {
+		t.Errorf("canceling the batch returned %d %+v, want 200 with the status cancelling", status, b)
 	}
 	close(release)
-	if b = r.ended(ann, b.ID); b.Status != openai.StatusCancelled || b.Counts.Completed+b.Counts.Failed != 3 || b.Counts.Failed == 0 {
-		t.Errorf("it ended as %+v", b)
+	if b = r.waitForBatch(ann, b.ID); b.Status != openai.StatusCancelled || b.Counts.Completed+b.Counts.Failed != 3 || b.Counts.Failed == 0 {
+		t.Errorf("the canceled batch is %+v, want the status cancelled and 3 finished requests, at least 1 of them failed", b)
 	}
-	if _, _, text := r.with("GET", "/v1/files/"+string(b.ErrorFile)+"/content", "", "Authorization", "Bearer "+ann); !strings.Contains(text, `"error":{"code":"batch_cancelled"`) {
-		t.Errorf("the errors are %s", text)
+	if _, _, text := r.sendRequest("GET", "/v1/files/"+string(b.ErrorFile)+"/content", "", "Authorization", "Bearer "+ann); !strings.Contains(text, `"error":{"code":"batch_cancelled"`) {
+		t.Errorf("the batch's error file contains %s, want a batch_cancelled error", text)
 	}
-	if status := r.ask(ann, "POST", "/v1/batches/"+b.ID+"/cancel", "", nil); status != 400 {
-		t.Errorf("it is cancelled again: %d", status)
+	if status := r.requestJSON(ann, "POST", "/v1/batches/"+b.ID+"/cancel", "", nil); status != 400 {
+		t.Errorf("canceling the batch a second time returned status %d, want 400", status)
 	}
 }
 
 func TestBatchOutputFileExpiresAtRequestedTime(t *testing.T) {
-	r, key, _ := keeps(t, t.TempDir())
-	in := r.upload(key, requests("one", "wrong", "two"))
+	r, key, _ := startBatchGateway(t, t.TempDir())
+	in := r.uploadFile(key, batchInputLines("one", "wrong", "two"))
 	for expiry, want := range map[string]openai.NullableInt{ // 0 means that the request is rejected
 		`null`:                                      30 * 24 * 3600,
 		`{"anchor":"created_at","seconds":3600}`:    3600,
@@ -285,22 +287,22 @@ func TestBatchOutputFileExpiresAtRequestedTime(t *testing.T) {
 		`{"anchor":"completed_at","seconds":3600}`:  0,
 	} {
 		var b openai.Batch
-		status := r.ask(key, "POST", "/v1/batches", `{"input_file_id":"`+in.ID+`","endpoint":"/v1/chat/completions","completion_window":"24h","output_expires_after":`+expiry+`}`, &b)
+		status := r.requestJSON(key, "POST", "/v1/batches", `{"input_file_id":"`+in.ID+`","endpoint":"/v1/chat/completions","completion_window":"24h","output_expires_after":`+expiry+`}`, &b)
 		if want == 0 {
 			if status != http.StatusBadRequest {
-				t.Errorf("%s: status %d, want 400", expiry, status)
+				t.Errorf("POST /v1/batches with expiry %s returned status %d, want 400", expiry, status)
 			}
 			continue
 		}
-		b = r.ended(key, b.ID)
+		b = r.waitForBatch(key, b.ID)
 		for _, id := range []openai.NullableString{b.OutputFile, b.ErrorFile} {
 			var f openai.File
-			if r.ask(key, "GET", "/v1/files/"+string(id), "", &f); f.ExpiresAt-f.CreatedAt != want {
-				t.Errorf("%s: %s expires after %d s, want %d s", expiry, f.Filename, f.ExpiresAt-f.CreatedAt, want)
+			if r.requestJSON(key, "GET", "/v1/files/"+string(id), "", &f); f.ExpiresAt-f.CreatedAt != want {
+				t.Errorf("batch with expiry %s: file %s expires after %d s, want %d s", expiry, f.Filename, f.ExpiresAt-f.CreatedAt, want)
 			}
 		}
 		if b.Usage.InputDetails.Cached != 2 || b.Usage.OutputDetails.Reasoning != 4 {
-			t.Errorf("usage is %+v, want 2 cached and 4 reasoning tokens", b.Usage)
+			t.Errorf("the batch's usage is %+v, want 2 cached and 4 reasoning tokens", b.Usage)
 		}
 	}
 }

@@ -12,10 +12,11 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestClientsSeeOnlyServiceModelNames uses the behavior of SGLang 1.0.1 without --served-model-name.
+// TestClientsSeeOnlyServiceModelNames uses the behavior of SGLang 1.0.1 without
+// --served-model-name.
 func TestClientsSeeOnlyServiceModelNames(t *testing.T) {
-	r := newRig(t)
-	r.service("m", &pb.ServiceSpec{Engine: "sglang"}, engineOf(t, func(w http.ResponseWriter, req *http.Request) {
+	r := startTestGateway(t)
+	r.addService("m", &pb.ServiceSpec{Engine: "sglang"}, startHTTPEngine(t, func(w http.ResponseWriter, req *http.Request) {
 		var body struct{ Model string }
 		_ = json.NewDecoder(req.Body).Decode(&body)
 		w.Header().Set("Content-Type", "application/json")
@@ -52,16 +53,16 @@ func TestClientsSeeOnlyServiceModelNames(t *testing.T) {
 		{"GET /services/m/v1/models/typo", "", 404, "available models: m, sql"},
 	} {
 		method, path, _ := strings.Cut(c.request, " ")
-		if status, _, got := r.with(method, path, fmt.Sprintf(`{"model":%q}`, c.model)); status != c.status || !strings.Contains(got, c.want) {
-			t.Errorf("%s for %q: got %d %s, want %d %s", c.request, c.model, status, got, c.status, c.want)
+		if status, _, got := r.sendRequest(method, path, fmt.Sprintf(`{"model":%q}`, c.model)); status != c.status || !strings.Contains(got, c.want) {
+			t.Errorf("%s for model %q returned %d %s, want %d with %s", c.request, c.model, status, got, c.status, c.want)
 		}
 	}
 }
 
 func TestAdapterPathIsCheckedAndRouted(t *testing.T) {
-	r := newRig(t)
+	r := startTestGateway(t)
 	replica := func(adapters string) string {
-		return engineOf(t, func(w http.ResponseWriter, req *http.Request) {
+		return startHTTPEngine(t, func(w http.ResponseWriter, req *http.Request) {
 			body, _ := io.ReadAll(req.Body)
 			if req.URL.Path == "/v1/models" {
 				body = []byte(`{"data":[{"id":"m"}` + adapters + `]}`)
@@ -71,22 +72,22 @@ func TestAdapterPathIsCheckedAndRouted(t *testing.T) {
 			_, _ = w.Write(body)
 		})
 	}
-	r.service("m", &pb.ServiceSpec{Engine: "sglang"}, replica(""), replica(`,{"id":"sql","parent":"m"}`), replica(""))
+	r.addService("m", &pb.ServiceSpec{Engine: "sglang"}, replica(""), replica(`,{"id":"sql","parent":"m"}`), replica(""))
 	for range 5 {
 		for body, want := range map[string]int{
 			`{"model":"m","lora_path":[null,"sql","sql"]}`: 200, `{"lora_path":"unloaded"}`: 404, `{"lora_path":["sql","unloaded"]}`: 404, `{"model":"sql","lora_path":[null,"sql"]}`: 400,
 		} {
-			if status, _, got := r.with("POST", "/generate", body); status != want || status == 200 && got != body {
-				t.Errorf("%s: got %d %s, want status %d", body, status, got, want)
+			if status, _, got := r.sendRequest("POST", "/generate", body); status != want || status == 200 && got != body {
+				t.Errorf("POST /generate with body %s returned %d %s, want status %d", body, status, got, want)
 			}
 		}
 	}
 }
 
 func TestGatewayFollowsRenamedEngineModel(t *testing.T) {
-	r := newRig(t)
+	r := startTestGateway(t)
 	var version atomic.Int32
-	r.service("m", &pb.ServiceSpec{Engine: "sglang"}, engineOf(t, func(w http.ResponseWriter, req *http.Request) {
+	r.addService("m", &pb.ServiceSpec{Engine: "sglang"}, startHTTPEngine(t, func(w http.ResponseWriter, req *http.Request) {
 		var body struct{ Model string }
 		_ = json.NewDecoder(req.Body).Decode(&body)
 		switch name := fmt.Sprint("/data/step-", version.Load()); {
@@ -98,14 +99,15 @@ func TestGatewayFollowsRenamedEngineModel(t *testing.T) {
 			w.WriteHeader(http.StatusNotFound)
 		}
 	}))
-	ask := func() int { status, _, _ := r.with("POST", "/v1/responses", `{"model":"m"}`); return status }
+	ask := func() int { status, _, _ := r.sendRequest("POST", "/v1/responses", `{"model":"m"}`); return status }
 	first := ask()
-	r.with("POST", "/services/m/update_weights_from_disk", "{}")
+	r.sendRequest("POST", "/services/m/update_weights_from_disk", "{}")
 	updated := ask()
 	version.Add(1) // an update that bypasses the gateway costs one request
 	ask()
 	if last := ask(); first != 200 || updated != 200 || last != 200 {
-		t.Errorf("the statuses are %d, %d and %d", first, updated, last)
+		t.Errorf("requests before and after the engine renamed its model returned the statuses %d, %d and %d, want 200 each",
+			first, updated, last)
 	}
 }
 
@@ -121,7 +123,7 @@ func TestNameReplacerIsIndependentOfParts(t *testing.T) {
 			got = append(got, n.replace([]byte(text[from:to]), to == len(text))...)
 		}
 		if string(got) != want {
-			t.Errorf("parts of %d bytes: got %s", size, got)
+			t.Errorf("replacing the model name in parts of %d bytes produced %s, want %s", size, got, want)
 		}
 	}
 }

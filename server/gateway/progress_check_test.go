@@ -15,16 +15,16 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// userOf returns the "user" member of a request's body.
-func userOf(req *http.Request) string {
+// requestUserField returns the "user" member of a request's body.
+func requestUserField(req *http.Request) string {
 	var body struct{ User string }
 	text, _ := io.ReadAll(req.Body)
 	_ = json.Unmarshal(text, &body)
 	return body.User
 }
 
-// TestLongAnswerIsHedgedOnlyIfEngineIsStuck holds one request on a replica while another replica answers
-// a later request. The second sample of the held request would come back at once.
+// TestLongAnswerIsHedgedOnlyIfEngineIsStuck holds one request on a replica while another replica
+// answers a later request. The second sample of the held request would come back at once.
 func TestLongAnswerIsHedgedOnlyIfEngineIsStuck(t *testing.T) {
 	for _, c := range []struct {
 		name, engine, progressPath string
@@ -41,12 +41,12 @@ func TestLongAnswerIsHedgedOnlyIfEngineIsStuck(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()
-			r := newRig(t)
-			r.progressTimeout = testTime
+			r := startTestGateway(t)
+			r.progressTimeout = longTimeout
 			var samples atomic.Int32
 			held, release, checked := make(chan struct{}), make(chan struct{}), make(chan struct{}, 100)
 			engine := func(w http.ResponseWriter, req *http.Request) {
-				switch user := userOf(req); {
+				switch user := requestUserField(req); {
 				case req.URL.Path == c.progressPath:
 					w.WriteHeader(c.progressStatus)
 					checked <- struct{}{}
@@ -67,11 +67,11 @@ func TestLongAnswerIsHedgedOnlyIfEngineIsStuck(t *testing.T) {
 					_, _ = io.WriteString(w, "second sample")
 				}
 			}
-			r.service("m", &pb.ServiceSpec{Engine: c.engine}, engineOf(t, engine), engineOf(t, engine))
+			r.addService("m", &pb.ServiceSpec{Engine: c.engine}, startHTTPEngine(t, engine), startHTTPEngine(t, engine))
 			answer := make(chan string, 1)
-			go func() { _, body := r.post("m", `,"user":"long"`); answer <- body }()
+			go func() { _, body := r.postChatCompletion("m", `,"user":"long"`); answer <- body }()
 			<-held
-			r.post("m", `,"user":"short"`)
+			r.postChatCompletion("m", `,"user":"short"`)
 			// A second check shows that the gateway has used the result of the first check.
 			for checks := 0; ; {
 				select {
@@ -82,7 +82,7 @@ func TestLongAnswerIsHedgedOnlyIfEngineIsStuck(t *testing.T) {
 					continue
 				case got := <-answer:
 					if got != c.want {
-						t.Errorf("the client got %q, want %q", got, c.want)
+						t.Errorf("the long-running request returned %q, want %q", got, c.want)
 					}
 				}
 				break
@@ -91,8 +91,8 @@ func TestLongAnswerIsHedgedOnlyIfEngineIsStuck(t *testing.T) {
 	}
 }
 
-// TestLongTailedSamplesAreNotReplaced sends 2,000 requests to engines whose answer lengths have a Pareto
-// distribution. Each client must get the sample that an engine drew first.
+// TestLongTailedSamplesAreNotReplaced sends 2,000 requests to engines whose answer lengths have a
+// Pareto distribution. Each client must get the sample that an engine drew first.
 func TestLongTailedSamplesAreNotReplaced(t *testing.T) {
 	if testing.Short() {
 		t.Skip("the engines generate for about 10 s")
@@ -102,7 +102,7 @@ func TestLongTailedSamplesAreNotReplaced(t *testing.T) {
 	random, drawn := rand.New(rand.NewPCG(1, 2)), map[string][]int{}
 	var checks atomic.Int32
 	engine := func(w http.ResponseWriter, req *http.Request) {
-		user := userOf(req)
+		user := requestUserField(req)
 		if req.Method == "GET" {
 			if req.URL.Path == "/health_generate" {
 				checks.Add(1)
@@ -119,20 +119,20 @@ func TestLongTailedSamplesAreNotReplaced(t *testing.T) {
 		case <-req.Context().Done():
 		}
 	}
-	r := newRig(t)
-	r.progressTimeout = testTime
+	r := startTestGateway(t)
+	r.progressTimeout = longTimeout
 	var addrs []string
 	for range replicas {
-		addrs = append(addrs, engineOf(t, engine))
+		addrs = append(addrs, startHTTPEngine(t, engine))
 	}
-	r.service("m", &pb.ServiceSpec{Engine: "vllm"}, addrs...)
+	r.addService("m", &pb.ServiceSpec{Engine: "vllm"}, addrs...)
 	var next atomic.Int32
 	var clients sync.WaitGroup
 	answers := make([]string, requests)
 	for range replicas {
 		clients.Go(func() {
 			for i := next.Add(1) - 1; i < requests; i = next.Add(1) - 1 {
-				_, answers[i] = r.post("m", fmt.Sprintf(`,"user":"%d"`, i))
+				_, answers[i] = r.postChatCompletion("m", fmt.Sprintf(`,"user":"%d"`, i))
 			}
 		})
 	}
@@ -143,7 +143,8 @@ func TestLongTailedSamplesAreNotReplaced(t *testing.T) {
 	for i, got := range answers {
 		samples := drawn[fmt.Sprint(i)]
 		if len(samples) != 1 || got != fmt.Sprint(samples[0]) {
-			t.Errorf("request %d: the engines drew %v, and the client got %s", i, samples, got)
+			t.Errorf("request %d: the engines generated the samples %v and the client received %s, want one sample that reaches the client",
+				i, samples, got)
 		} else if samples[0] >= 500 {
 			long++
 		}

@@ -13,9 +13,9 @@ import (
 // TestRequestBodiesShareOneMemoryBudget checks that the total memory of buffered request bodies is
 // limited, and is released when a request finishes.
 func TestRequestBodiesShareOneMemoryBudget(t *testing.T) {
-	r := newRig(t, func(c *Config) { c.MaxBodyMemory = 1 << 20 })
+	r := startTestGateway(t, func(c *Config) { c.MaxBodyMemory = 1 << 20 })
 	started, finish := make(chan struct{}, 1), make(chan struct{})
-	r.service("m", &pb.ServiceSpec{}, engineOf(t, func(w http.ResponseWriter, req *http.Request) {
+	r.addService("m", &pb.ServiceSpec{}, startHTTPEngine(t, func(w http.ResponseWriter, req *http.Request) {
 		_, _ = io.Copy(io.Discard, req.Body)
 		started <- struct{}{}
 		<-finish
@@ -25,32 +25,33 @@ func TestRequestBodiesShareOneMemoryBudget(t *testing.T) {
 	done := make(chan int)
 	for range 2 {
 		go func() {
-			resp, _ := r.post("m", long)
+			resp, _ := r.postChatCompletion("m", long)
 			done <- resp.StatusCode
 		}()
 		<-started
-		resp, body := r.post("m", long)
+		resp, body := r.postChatCompletion("m", long)
 		if resp.StatusCode != 503 || resp.Header.Get("Retry-After") == "" || !strings.Contains(body, "1048576 bytes") {
-			t.Errorf("beside another long request: %d %v %s", resp.StatusCode, resp.Header, body)
+			t.Errorf("a second large request over the memory budget returned %d %v %s, want 503 with Retry-After and the budget size",
+				resp.StatusCode, resp.Header, body)
 		}
 		finish <- struct{}{}
 		if status := <-done; status != 200 {
-			t.Errorf("the first request: %d", status)
+			t.Errorf("the first large request returned status %d, want 200", status)
 		}
 	}
 }
 
 func TestIdleConnectionsAreClosedAtConnectionLimit(t *testing.T) {
-	r := newRig(t, func(c *Config) { c.MaxClients = 3 })
-	r.service("m", &pb.ServiceSpec{}, script(t, answers(ok200)))
+	r := startTestGateway(t, func(c *Config) { c.MaxClients = 3 })
+	r.addService("m", &pb.ServiceSpec{}, startRawEngine(t, respondWith(rawOKResponse)))
 	for range 10 {
 		nc := r.dial()
 		defer nc.Close()
-		if _, err := io.WriteString(nc, ask(`{"model":"m"}`)); err != nil {
+		if _, err := io.WriteString(nc, rawChatRequest(`{"model":"m"}`)); err != nil {
 			t.Fatal(err)
 		}
 		if resp, err := http.ReadResponse(bufio.NewReader(nc), nil); err != nil || resp.StatusCode != 200 {
-			t.Fatalf("%v %v", resp, err)
+			t.Fatalf("ReadResponse() with a connection limit = %v, %v, want status 200", resp, err)
 		}
 	}
 }
@@ -58,13 +59,13 @@ func TestIdleConnectionsAreClosedAtConnectionLimit(t *testing.T) {
 func TestMemoryBudgetReservesAndReleasesBytes(t *testing.T) {
 	m := newMemoryBudget(10)
 	if !m.tryReserve(6) || m.tryReserve(5) || !m.tryReserve(4) || m.tryReserve(1) {
-		t.Error("6 and 4 of 10 bytes can be taken, and no more")
+		t.Error("tryReserve() of 6, 5, 4 and 1 bytes from a 10-byte budget did not return true, false, true and false")
 	}
 	m.release(4)
 	if !m.tryReserve(3) {
-		t.Error("what was given back cannot be taken")
+		t.Error("tryReserve(3) after release(4) = false, want true")
 	}
 	if n := maxClientsForFDLimit(1); n != 1 {
-		t.Errorf("%d clients, want at most 1", n)
+		t.Errorf("maxClientsForFDLimit(1) = %d, want 1", n)
 	}
 }

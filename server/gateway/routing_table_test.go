@@ -33,13 +33,13 @@ func TestModelNameUsedByTwoServicesRoutesToOriginalOwner(t *testing.T) {
 		"service named like an ID":    {both.routeForService("chat-2", keyFor("")), blue},
 	} {
 		if test.got == nil || test.got.ServiceRoute != test.want {
-			t.Errorf("%s: got %v, want %s", name, test.got, test.want.JobId)
+			t.Errorf("%s: the selected route is %v, want service %s", name, test.got, test.want.JobId)
 		}
 	}
 	if got := withoutBlue.routeForModel("assistant", keyFor("")); got != nil {
-		t.Errorf("while blue's service is stopped, its requests go to %s", got.JobId)
+		t.Errorf("routeForModel(assistant) while its owner's service is stopped = %s, want no route", got.JobId)
 	}
 	if got := withoutBlue.modelNames(keyFor("")); !slices.Equal(got, []string{"other"}) {
-		t.Errorf("the models are %q", got)
+		t.Errorf("modelNames() = %q, want [other]", got)
 	}
 }

@@ -17,13 +17,14 @@ func TestRequestStatsCountStatusCodesAndLatency(t *testing.T) {
 		tally.Record(n.status, n.first, n.whole)
 	}
 	c := tally.Snapshot()
-	if pickReq := [...]int64{1, 2, 0, 1, 3, 1}; c.Responses != pickReq {
-		t.Errorf("answers %v, want %v", c.Responses, pickReq)
+	if want := [...]int64{1, 2, 0, 1, 3, 1}; c.Responses != want {
+		t.Errorf("the response counts by status class are %v, want %v", c.Responses, want)
 	}
 	if c.Latency.Count != 6 || c.Latency.Cumulative[0] != 2 || c.Latency.Cumulative[len(LatencyBuckets)-1] != 5 || c.Latency.Sum != time.Hour+time.Minute+2*time.Second+6*time.Millisecond {
-		t.Errorf("to the end: %+v", c.Latency)
+		t.Errorf("the latency histogram is %+v, want 6 samples, 2 in the first bucket, 5 up to the last bucket, and the sum 1h1m2.006s",
+			c.Latency)
 	}
 	if c.FirstByteLatency.Count != 2 || c.FirstByteLatency.Cumulative[0] != 1 || c.FirstByteLatency.Cumulative[2] != 1 || c.FirstByteLatency.Cumulative[3] != 2 {
-		t.Errorf("to the first byte: %+v", c.FirstByteLatency)
+		t.Errorf("the first-byte latency histogram is %+v, want 2 samples, one in bucket 0 and one in bucket 3", c.FirstByteLatency)
 	}
 }

@@ -16,7 +16,7 @@ import (
 	"time"
 )
 
-func certificateOf(t *testing.T, names ...string) tls.Certificate {
+func newCertificate(t *testing.T, names ...string) tls.Certificate {
 	t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
@@ -33,7 +33,7 @@ func certificateOf(t *testing.T, names ...string) tls.Certificate {
 // TestPeerGatewayIsVerifiedBySharedCertificate checks that a gateway verifies a peer against its
 // own certificate and host name, regardless of the peer's address.
 func TestPeerGatewayIsVerifiedBySharedCertificate(t *testing.T) {
-	ours, stranger, nameless := certificateOf(t, "models.example.org"), certificateOf(t, "models.example.org"), certificateOf(t)
+	ours, stranger, nameless := newCertificate(t, "models.example.org"), newCertificate(t, "models.example.org"), newCertificate(t)
 	for _, c := range []struct {
 		own, peer tls.Certificate
 		known     bool
@@ -46,13 +46,14 @@ func TestPeerGatewayIsVerifiedBySharedCertificate(t *testing.T) {
 		client := http.Client{Transport: &http.Transport{TLSClientConfig: peerTLSConfig(&tls.Config{Certificates: []tls.Certificate{c.own}}), DisableKeepAlives: true}}
 		resp, err := client.Get(peer.URL)
 		if (err == nil) != c.known {
-			t.Errorf("a gateway that is known, %v: %v", c.known, err)
+			t.Errorf("GET from a peer gateway (shared certificate: %v) returned the error %v, want success only with the shared certificate",
+				c.known, err)
 		}
 		if err == nil {
 			_ = resp.Body.Close()
 		}
 	}
 	if peerTLSConfig(nil) != nil {
-		t.Error("without a certificate there is nothing to trust by")
+		t.Error("peerTLSConfig(nil) returned a configuration, want nil")
 	}
 }

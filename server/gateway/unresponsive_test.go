@@ -16,10 +16,10 @@ import (
 // start a stream, but never sends a body.
 func TestRequestToHungReplicaIsServedByOtherReplica(t *testing.T) {
 	for kind, more := range map[string]string{"application/json": "", "text/event-stream": `,"stream":true`} {
-		r := newRig(t)
+		r := startTestGateway(t)
 		r.progressTimeout = 100 * time.Millisecond
 		over := make(chan struct{})
-		unresponsive := engineOf(t, func(w http.ResponseWriter, req *http.Request) {
+		unresponsive := startHTTPEngine(t, func(w http.ResponseWriter, req *http.Request) {
 			_, _ = io.Copy(io.Discard, req.Body)
 			if kind != "application/json" {
 				w.Header().Set("Content-Type", kind)
@@ -30,17 +30,18 @@ func TestRequestToHungReplicaIsServedByOtherReplica(t *testing.T) {
 			case <-req.Context().Done():
 			}
 		})
-		works := engineOf(t, func(w http.ResponseWriter, _ *http.Request) {
+		works := startHTTPEngine(t, func(w http.ResponseWriter, _ *http.Request) {
 			w.Header().Set("Content-Type", kind)
 			_, _ = io.WriteString(w, "data: {}\n\n")
 		})
-		r.service("m", &pb.ServiceSpec{}, unresponsive, works)
+		r.addService("m", &pb.ServiceSpec{}, unresponsive, works)
 		var wg sync.WaitGroup
 		for range 4 {
 			wg.Go(func() {
 				for range 10 {
-					if resp, body := r.post("m", more); resp.StatusCode != 200 || body != "data: {}\n\n" {
-						t.Errorf("%s: %d %q", kind, resp.StatusCode, body)
+					if resp, body := r.postChatCompletion("m", more); resp.StatusCode != 200 || body != "data: {}\n\n" {
+						t.Errorf("%s: a request to a service with one hung replica returned %d %q, want 200 from the other replica",
+							kind, resp.StatusCode, body)
 					}
 				}
 			})
@@ -49,7 +50,7 @@ func TestRequestToHungReplicaIsServedByOtherReplica(t *testing.T) {
 		s := r.table.Load().services["m-1"]
 		s.mu.Lock()
 		if s.balancer.IsUnresponsive("m-1_1") {
-			t.Error("the replica that works is left out")
+			t.Error("IsUnresponsive() = true for the working replica m-1_1, want false")
 		}
 		s.mu.Unlock()
 		close(over)
@@ -59,8 +60,8 @@ func TestRequestToHungReplicaIsServedByOtherReplica(t *testing.T) {
 // TestUnhealthyReplicasAreUsedAsLastResort checks that replicas that are too busy to pass their
 // health checks still get requests if no healthy replica exists.
 func TestUnhealthyReplicasAreUsedAsLastResort(t *testing.T) {
-	r := newRig(t)
-	route := r.service("m", &pb.ServiceSpec{Traffic: &pb.TrafficSpec{QueueMs: 1}}, script(t, answers(ok200)), script(t, answers(ok200)))
+	r := startTestGateway(t)
+	route := r.addService("m", &pb.ServiceSpec{Traffic: &pb.TrafficSpec{QueueMs: 1}}, startRawEngine(t, respondWith(rawOKResponse)), startRawEngine(t, respondWith(rawOKResponse)))
 	unhealthy := func(was *pb.ServiceRoute, from int) *pb.ServiceRoute {
 		is := proto.CloneOf(was)
 		for _, e := range is.Endpoints[from:] {
@@ -69,43 +70,44 @@ func TestUnhealthyReplicasAreUsedAsLastResort(t *testing.T) {
 		return is
 	}
 	r.routes.Routes = []*pb.ServiceRoute{unhealthy(route, 0)}
-	r.publish()
+	r.publishRoutes()
 	for range 3 {
-		if resp, body := r.post("m", ""); resp.StatusCode != 200 {
-			t.Errorf("%d %s", resp.StatusCode, body)
+		if resp, body := r.postChatCompletion("m", ""); resp.StatusCode != 200 {
+			t.Errorf("a request to a service with only unhealthy replicas returned %d %s, want 200", resp.StatusCode, body)
 		}
 	}
-	started := unhealthy(r.service("new", &pb.ServiceSpec{Traffic: &pb.TrafficSpec{QueueMs: 1}}), 0) // This service's replica has never been ready.
-	started.Endpoints = []*pb.Endpoint{{JobId: "new-1_0", Addr: script(t, answers(ok200))}}
+	started := unhealthy(r.addService("new", &pb.ServiceSpec{Traffic: &pb.TrafficSpec{QueueMs: 1}}), 0) // This service's replica has never been ready.
+	started.Endpoints = []*pb.Endpoint{{JobId: "new-1_0", Addr: startRawEngine(t, respondWith(rawOKResponse))}}
 	r.routes.Routes = []*pb.ServiceRoute{started}
-	r.publish()
-	if resp, body := r.post("new", ""); resp.StatusCode != http.StatusServiceUnavailable {
-		t.Errorf("a replica that still starts was asked: %d %s", resp.StatusCode, body)
+	r.publishRoutes()
+	if resp, body := r.postChatCompletion("new", ""); resp.StatusCode != http.StatusServiceUnavailable {
+		t.Errorf("a request to a service whose only replica is still starting returned %d %s, want 503", resp.StatusCode, body)
 	}
 }
 
 // TestHungRequestTriesThirdReplicaIfSecondCrashes covers a request that hangs on one replica and
 // whose second replica crashes. The gateway must try a third replica.
 func TestHungRequestTriesThirdReplicaIfSecondCrashes(t *testing.T) {
-	r := newRig(t)
+	r := startTestGateway(t)
 	r.progressTimeout = 100 * time.Millisecond
 	over := make(chan struct{})
 	defer close(over)
-	unresponsive := engineOf(t, func(_ http.ResponseWriter, req *http.Request) {
+	unresponsive := startHTTPEngine(t, func(_ http.ResponseWriter, req *http.Request) {
 		_, _ = io.Copy(io.Discard, req.Body)
 		select {
 		case <-over:
 		case <-req.Context().Done():
 		}
 	})
-	cuts := engineOf(t, func(_ http.ResponseWriter, _ *http.Request) { panic(http.ErrAbortHandler) })
-	r.service("m", &pb.ServiceSpec{}, unresponsive, cuts, script(t, answers(ok200)))
+	cuts := startHTTPEngine(t, func(_ http.ResponseWriter, _ *http.Request) { panic(http.ErrAbortHandler) })
+	r.addService("m", &pb.ServiceSpec{}, unresponsive, cuts, startRawEngine(t, respondWith(rawOKResponse)))
 	var wg sync.WaitGroup
 	for range 8 {
 		wg.Go(func() {
 			for range 3 {
-				if resp, body := r.post("m", ""); resp.StatusCode != 200 {
-					t.Errorf("%d %s", resp.StatusCode, body)
+				if resp, body := r.postChatCompletion("m", ""); resp.StatusCode != 200 {
+					t.Errorf("a request after one hung and one crashed replica returned %d %s, want 200 from the third replica",
+						resp.StatusCode, body)
 				}
 			}
 		})

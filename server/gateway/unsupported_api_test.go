@@ -12,8 +12,8 @@ import (
 // TestUnsupportedOpenAIEndpointsReturnClearError checks that the error says that the endpoint is
 // unsupported, instead of asking for a model name or another HTTP method.
 func TestUnsupportedOpenAIEndpointsReturnClearError(t *testing.T) {
-	r := newRig(t)
-	r.service("m", &pb.ServiceSpec{}, engineOf(t, func(w http.ResponseWriter, req *http.Request) { _, _ = io.WriteString(w, req.RequestURI) }))
+	r := startTestGateway(t)
+	r.addService("m", &pb.ServiceSpec{}, startHTTPEngine(t, func(w http.ResponseWriter, req *http.Request) { _, _ = io.WriteString(w, req.RequestURI) }))
 	for _, c := range []struct {
 		method, path, body string
 		status             int
@@ -30,8 +30,8 @@ func TestUnsupportedOpenAIEndpointsReturnClearError(t *testing.T) {
 		{"POST", "/v1/images/generations", `{"prompt":"x"}`, 200, "/v1/images/generations"},
 		{"POST", "//v1/embeddings", `{"model":"m"}`, 200, "/v1/embeddings"}, // The client's base URL ends with a slash.
 	} {
-		if status, _, body := r.with(c.method, c.path, c.body); status != c.status || !strings.Contains(body, c.want) {
-			t.Errorf("%s %s %s: %d %s, want %d %q", c.method, c.path, c.body, status, body, c.status, c.want)
+		if status, _, body := r.sendRequest(c.method, c.path, c.body); status != c.status || !strings.Contains(body, c.want) {
+			t.Errorf("%s %s with body %s returned %d %s, want %d with %q", c.method, c.path, c.body, status, body, c.status, c.want)
 		}
 	}
 }
