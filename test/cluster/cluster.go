@@ -316,12 +316,6 @@ func (c *Cluster) newClient(addrs ...string) *client.Client {
 	return out
 }
 
-// Wait calls wait.For.
-func Wait(t testing.TB, what string, condition func() bool) {
-	t.Helper()
-	wait.For(t, what, condition)
-}
-
 func isClosed(ch <-chan struct{}) bool {
 	select {
 	case <-ch:
