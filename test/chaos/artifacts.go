@@ -42,9 +42,9 @@ func (c *artifactClient) check(ctx context.Context, r *report) (out []string) {
 	dir := filepath.Join(c.cluster.Dir, "pulled")
 	for _, name := range c.acked {
 		if _, err := c.cluster.Run(ctx, "data", "pull", name, dir); err != nil {
-			out = append(out, fmt.Sprintf("acknowledged artifact %s is lost: %v", name, err))
+			out = append(out, fmt.Sprintf("pulling acknowledged artifact %s failed, want success: %v", name, err))
 		} else if got, err := os.ReadFile(filepath.Join(dir, name)); !bytes.Equal(got, pseudoRandomData(name)) {
-			out = append(out, fmt.Sprintf("artifact %s has the wrong content (%v)", name, err))
+			out = append(out, fmt.Sprintf("pulled artifact %s differs from the pushed content (read error: %v), want identical bytes", name, err))
 		}
 	}
 	r.Artifacts = len(c.acked)

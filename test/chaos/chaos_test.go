@@ -59,16 +59,16 @@ func TestChaosRunWithTooFewFaultsFails(t *testing.T) {
 		t.Errorf("checkCoverage() of a full run returned %v, want no findings", got)
 	}
 	for name, reduce := range map[string]func(*report){
-		"acknowledged":   func(r *report) { r.AckedOps = 499 },
-		"leader changes": func(r *report) { r.LeaderChanges = 4 },
-		"isolate_leader": func(r *report) { r.Faults["isolate_leader"] = fullRunFaults - 1 },
-		"lost nodes":     func(r *report) { r.TasksReplaced = 8 },
-		"preemptions":    func(r *report) { r.Preemptions = 99 },
-		"claims":         func(r *report) { r.Claims = 29 },
-		"drains":         func(r *report) { r.Acked["drain"] = 19 },
-		"looks":          func(r *report) { r.Looks = 199 },
-		"were kept":      func(r *report) { r.Kept = 0 },
-		"saw nothing":    func(r *report) { r.TasksStarted = 0 },
+		"acknowledged":       func(r *report) { r.AckedOps = 499 },
+		"leader changes":     func(r *report) { r.LeaderChanges = 4 },
+		"isolate_leader":     func(r *report) { r.Faults["isolate_leader"] = fullRunFaults - 1 },
+		"lost nodes":         func(r *report) { r.TasksReplaced = 8 },
+		"preemptions":        func(r *report) { r.Preemptions = 99 },
+		"claims":             func(r *report) { r.Claims = 29 },
+		"drains":             func(r *report) { r.Acked["drain"] = 19 },
+		"looks":              func(r *report) { r.Looks = 199 },
+		"kept their process": func(r *report) { r.Kept = 0 },
+		"no started task":    func(r *report) { r.TasksStarted = 0 },
 	} {
 		r := full()
 		reduce(r)
@@ -103,7 +103,7 @@ func TestCheckerDetectsTaskJournalViolations(t *testing.T) {
 	j := newChecker(nil, nil, e, l)
 	got := strings.Join(append(j.checkSubmits(jobs), j.checkTasks(jobs, lines, &report{})...), "\n")
 	for _, want := range []string{
-		"acknowledged submit r3 (e-1) is lost", "submit r2 ran 2 times", "d-1 was submitted by nobody",
+		"acknowledged submit r3 (e-1) is lost", "submit r2 created 2 jobs", "d-1 has the unknown request ID",
 		"b-1 epoch 1 rank 0 started 2 times", "c-1 epoch 1 rank 0 found device=d held by another live task",
 		"a task ran for the unknown job ghost-1",
 	} {

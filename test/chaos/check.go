@@ -13,9 +13,9 @@ import (
 	"llmos/test/wait"
 )
 
-// settle waits until the cluster is ready, undrains all nodes, and waits until all jobs have
-// finished.
-func settle(ctx context.Context, c *rig.Cluster, cl *client.Client, undrain func(context.Context) error) error {
+// waitForJobsToFinish waits until the cluster is ready, undrains all nodes, and waits until all
+// jobs have finished.
+func waitForJobsToFinish(ctx context.Context, c *rig.Cluster, cl *client.Client, undrain func(context.Context) error) error {
 	if err := c.WaitReady(ctx); err != nil {
 		return err
 	}
@@ -28,7 +28,7 @@ func settle(ctx context.Context, c *rig.Cluster, cl *client.Client, undrain func
 			return err
 		}
 		first := jobs.Jobs[0]
-		return fmt.Errorf("%d jobs are unfinished, such as %s %s (%s)", len(jobs.Jobs), first.Job.Id, first.Job.State, first.WaitingReason)
+		return fmt.Errorf("%d jobs are unfinished, want 0; job %s is %s (%s)", len(jobs.Jobs), first.Job.Id, first.Job.State, first.WaitingReason)
 	})
 }
 
@@ -55,7 +55,7 @@ func (c *checker) checkAll(ctx context.Context, r *report, damaged map[string]bo
 	r.Jobs = len(jobs)
 	lines, err := c.journal.entries()
 	if err != nil {
-		return []string{"read what the tasks wrote: " + err.Error()}
+		return []string{"read the task journal: " + err.Error()}
 	}
 	out = append(out, c.checkSubmits(jobs)...)
 	out = append(out, c.checkTasks(jobs, lines, r)...)
@@ -139,19 +139,19 @@ func (c *checker) checkSubmits(jobs map[string]*pb.JobView) []string {
 		ids := byRequest[o.request]
 		switch {
 		case o.outcome == acked && len(ids) == 0:
-			out = append(out, fmt.Sprintf("acknowledged submit %s (%s) is lost", o.request, o.job))
+			out = append(out, fmt.Sprintf("acknowledged submit %s (%s) is lost, want its job in the job list", o.request, o.job))
 		case o.outcome == acked && ids[0] != o.job:
-			out = append(out, fmt.Sprintf("submit %s was told job %s but is %s", o.request, o.job, ids[0]))
+			out = append(out, fmt.Sprintf("submit %s returned job %s but created job %s, want the same ID", o.request, o.job, ids[0]))
 		case o.outcome == failed && len(ids) > 0:
-			out = append(out, fmt.Sprintf("submit %s was refused (%s) but ran as %s", o.request, o.err, ids[0]))
+			out = append(out, fmt.Sprintf("submit %s was rejected (%s) but created job %s, want no job", o.request, o.err, ids[0]))
 		}
 		if len(ids) > 1 {
-			out = append(out, fmt.Sprintf("submit %s ran %d times: %v", o.request, len(ids), ids))
+			out = append(out, fmt.Sprintf("submit %s created %d jobs %v, want at most 1", o.request, len(ids), ids))
 		}
 	}
 	for request, ids := range byRequest {
 		if !known[request] {
-			out = append(out, fmt.Sprintf("job %s was submitted by nobody (request %q)", ids[0], request))
+			out = append(out, fmt.Sprintf("job %s has the unknown request ID %q, want only jobs that the workload submitted", ids[0], request))
 		}
 	}
 	sort.Strings(out)
@@ -175,12 +175,12 @@ func (c *checker) checkTasks(jobs map[string]*pb.JobView, lines []journalEntry, 
 		case "end":
 			ended[l.attempt()]++
 		case "conflict":
-			out = append(out, fmt.Sprintf("%s found %s held by another live task", l.attempt(), l.extra))
+			out = append(out, fmt.Sprintf("%s found %s held by another live task, want exclusive use", l.attempt(), l.extra))
 		}
 	}
 	for attempt, n := range started {
 		if n > 1 {
-			out = append(out, fmt.Sprintf("%s started %d times", attempt, n))
+			out = append(out, fmt.Sprintf("task %s started %d times, want at most once", attempt, n))
 		}
 	}
 	for id, view := range jobs {
@@ -190,7 +190,7 @@ func (c *checker) checkTasks(jobs map[string]*pb.JobView, lines []journalEntry, 
 		for rank := range view.Attempt.GetWorldSize() {
 			attempt := journalEntry{job: id, epoch: fmt.Sprint(view.Job.Epoch), rank: fmt.Sprint(rank)}.attempt()
 			if started[attempt] != 1 || ended[attempt] != 1 {
-				out = append(out, fmt.Sprintf("%s succeeded, but %s started %d and ended %d times", id, attempt, started[attempt], ended[attempt]))
+				out = append(out, fmt.Sprintf("job %s succeeded, but task %s started %d and ended %d times, want once each", id, attempt, started[attempt], ended[attempt]))
 			}
 		}
 	}
@@ -208,11 +208,11 @@ func (c *checker) checkAllocations(ctx context.Context) []string {
 	for _, n := range nodes.Nodes {
 		a := n.Account
 		if a.CpuAllocated != 0 || a.MemoryAllocated != 0 || len(a.PortsAllocated) != 0 {
-			out = append(out, fmt.Sprintf("node %s still holds %d millicores, %d bytes, ports %v", n.Node.Name, a.CpuAllocated, a.MemoryAllocated, a.PortsAllocated))
+			out = append(out, fmt.Sprintf("node %s has %d millicores, %d bytes and ports %v allocated after all jobs finished, want none", n.Node.Name, a.CpuAllocated, a.MemoryAllocated, a.PortsAllocated))
 		}
 		for _, d := range a.Devices {
 			if d.ShareAllocated != 0 || d.MemoryAllocated != 0 {
-				out = append(out, fmt.Sprintf("node %s still holds %d thousandths of device %s", n.Node.Name, d.ShareAllocated, d.DeviceId))
+				out = append(out, fmt.Sprintf("node %s has %d thousandths of device %s allocated after all jobs finished, want 0", n.Node.Name, d.ShareAllocated, d.DeviceId))
 			}
 		}
 	}
@@ -230,7 +230,7 @@ func (c *checker) checkStateHashes(ctx context.Context) []string {
 		}
 		for _, s := range statuses {
 			if s.InvariantFault != "" {
-				return wait.Permanent(fmt.Errorf("server %s: %s", s.ServerId, s.InvariantFault))
+				return wait.Permanent(fmt.Errorf("server %s reports an invariant violation, want none: %s", s.ServerId, s.InvariantFault))
 			}
 		}
 		for _, s := range statuses {
@@ -245,7 +245,7 @@ func (c *checker) checkStateHashes(ctx context.Context) []string {
 	}
 	for _, s := range statuses {
 		if !bytes.Equal(s.StateHash, statuses[0].StateHash) {
-			return []string{fmt.Sprintf("at index %d server %s has state %x, server %s has %x", s.StateIndex,
+			return []string{fmt.Sprintf("at index %d server %s has state hash %x and server %s has %x, want equal hashes", s.StateIndex,
 				s.ServerId, s.StateHash, statuses[0].ServerId, statuses[0].StateHash)}
 		}
 	}
@@ -256,7 +256,7 @@ func (c *checker) checkStateHashes(ctx context.Context) []string {
 func (c *checker) checkOrphans(ctx context.Context) []string {
 	err := wait.Poll(ctx, func() error {
 		if left := c.cluster.TaskProcesses(); len(left) > 0 {
-			return fmt.Errorf("task processes are left: %v", left)
+			return fmt.Errorf("task processes %v still run after all jobs finished, want none", left)
 		}
 		return nil
 	})

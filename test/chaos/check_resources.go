@@ -26,12 +26,12 @@ func (c *checker) checkResourceFaults(jobs map[string]*pb.JobView, lines []journ
 		}
 		guilty[job.Id] = true
 		if job.State != pb.JobState_JOB_STATE_FAILED || !strings.Contains(job.Reason, o.wantFailure) {
-			out = append(out, fmt.Sprintf("%s must fail with %q, and is %v: %s", job.Id, o.wantFailure, job.State, job.Reason))
+			out = append(out, fmt.Sprintf("job %s is %v with reason %q, want it failed with %q", job.Id, job.State, job.Reason, o.wantFailure))
 		}
 	}
 	for id, view := range jobs {
 		if command := view.Job.Spec.GetRoles()[0].Command; view.Job.State == pb.JobState_JOB_STATE_FAILED && !guilty[id] && len(command) == 5 && command[4] == "0" {
-			out = append(out, fmt.Sprintf("%s failed, although its program did not: %s", id, view.Job.Reason))
+			out = append(out, fmt.Sprintf("job %s failed although its command exits with code 0, want no failure: %s", id, view.Job.Reason))
 		}
 	}
 	held := ""
@@ -41,7 +41,7 @@ func (c *checker) checkResourceFaults(jobs map[string]*pb.JobView, lines []journ
 				held = groups
 			}
 			if held != groups {
-				out = append(out, fmt.Sprintf("%s was in the cgroups %q, but the first task was in %q", l.attempt(), groups, held))
+				out = append(out, fmt.Sprintf("task %s was in the cgroups %q, want the first task's cgroups %q", l.attempt(), groups, held))
 			}
 		}
 	}

@@ -20,17 +20,17 @@ func (c *checker) checkScheduling(jobs map[string]*pb.JobView, lines []journalEn
 			r.Copies++
 		}
 		if job.Claim != nil {
-			out = append(out, fmt.Sprintf("%s has ended, and room is still kept for it: %v", id, job.Claim))
+			out = append(out, fmt.Sprintf("finished job %s still has the capacity claim %v, want none", id, job.Claim))
 		}
 		evictions := job.Preemptions + job.Resizes
 		if job.State != pb.JobState_JOB_STATE_CANCELLED && job.Epoch > 0 && job.Epoch <= uint64(evictions) {
-			out = append(out, fmt.Sprintf("%s was stopped %d times for others and did not resume: it is %v in epoch %d", id, evictions, job.State, job.Epoch))
+			out = append(out, fmt.Sprintf("job %s was evicted %d times and is %v in epoch %d, want a new attempt after each eviction", id, evictions, job.State, job.Epoch))
 		}
 		if job.Spec.Array != nil && job.CopiesUnfinished != 0 {
-			out = append(out, fmt.Sprintf("array %s ended with %d copies unfinished", id, job.CopiesUnfinished))
+			out = append(out, fmt.Sprintf("array %s finished with %d unfinished array jobs, want 0", id, job.CopiesUnfinished))
 		}
 		if parent := jobs[job.Parent]; job.Parent != "" && parent != nil && parent.Job.FinishedMs < job.FinishedMs {
-			out = append(out, fmt.Sprintf("array %s ended before its copy %s", job.Parent, id))
+			out = append(out, fmt.Sprintf("array %s finished before its array job %s, want the array to finish last", job.Parent, id))
 		}
 	}
 	out = append(out, checkDependencies(jobs, lines, r)...)
@@ -57,7 +57,7 @@ func checkDependencies(jobs map[string]*pb.JobView, lines []journalEntry, r *rep
 			r.Dependents++
 			before := jobs[d.Job]
 			if before == nil {
-				out = append(out, fmt.Sprintf("%s waits for %s, which is not known", id, d.Job))
+				out = append(out, fmt.Sprintf("job %s depends on the unknown job %s, want an existing job", id, d.Job))
 				continue
 			}
 			start, ran := first[id]
@@ -65,13 +65,13 @@ func checkDependencies(jobs map[string]*pb.JobView, lines []journalEntry, r *rep
 				continue
 			}
 			if !dependencyMet(d.Kind, before.Job.State) {
-				out = append(out, fmt.Sprintf("%s ran (%v) although %s is %v", id, d.Kind, d.Job, before.Job.State))
+				out = append(out, fmt.Sprintf("job %s ran although its dependency (%v) on job %s, which is %v, is unmet, want it not to start", id, d.Kind, d.Job, before.Job.State))
 			}
 			if end, wrote := last[d.Job]; wrote && start < end && before.Job.State == pb.JobState_JOB_STATE_SUCCEEDED {
-				out = append(out, fmt.Sprintf("%s started (line %d of the diary) before %s had ended (line %d)", id, start+1, d.Job, end+1))
+				out = append(out, fmt.Sprintf("job %s started (task journal line %d) before its dependency %s finished (line %d), want it to start afterward", id, start+1, d.Job, end+1))
 			}
 			if view.Job.StartedMs != 0 && view.Job.StartedMs < before.Job.FinishedMs {
-				out = append(out, fmt.Sprintf("%s started %d ms before %s had ended", id, before.Job.FinishedMs-view.Job.StartedMs, d.Job))
+				out = append(out, fmt.Sprintf("job %s started %d ms before its dependency %s finished, want it to start afterward", id, before.Job.FinishedMs-view.Job.StartedMs, d.Job))
 			}
 		}
 	}
@@ -93,7 +93,7 @@ func dependencyMet(kind pb.DependencyKind, end pb.JobState) bool {
 func checkNoPreempt(id string, view *pb.JobView) (out []string) {
 	for _, e := range view.Events {
 		if e.Kind == "job.preempted" && view.Job.Spec.NoPreempt && !strings.Contains(e.Message, "drained or reserved") {
-			out = append(out, fmt.Sprintf("%s must not be stopped for another job: %s", id, e.Message))
+			out = append(out, fmt.Sprintf("non-preemptible job %s was preempted, want no preemption: %s", id, e.Message))
 		}
 	}
 	return out

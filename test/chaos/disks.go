@@ -126,7 +126,7 @@ func fillDiskWith(path string) error {
 			step /= 4
 		}
 	}
-	return errors.New("the disk was not full")
+	return errors.New("filling the disk never failed, want ENOSPC")
 }
 
 // removeDurably removes a file and syncs its directory, so that a later power cut cannot restore

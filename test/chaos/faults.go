@@ -102,7 +102,7 @@ func (in *injector) nextRequestID() string {
 func (in *injector) checkAlive(after string) {
 	for _, p := range slices.Concat(in.cluster.Servers, in.cluster.Agents) {
 		if p.Pid() == 0 {
-			in.addViolation("%s ended by itself after %s: %s", p.Name, after, p.LogTail())
+			in.addViolation("process %s exited unexpectedly after %s, want it running; log: %s", p.Name, after, p.LogTail())
 			if err := p.Start(); err != nil {
 				fmt.Println("chaos: start again:", err)
 			}
@@ -167,7 +167,7 @@ func (in *injector) leader() *rig.Process {
 
 func (in *injector) kill(p *rig.Process) (func() error, error) {
 	if p == nil {
-		return nil, fmt.Errorf("no leader to break")
+		return nil, fmt.Errorf("cannot inject the fault: the cluster has no leader")
 	}
 	p.Kill()
 	return p.Start, nil
@@ -194,7 +194,7 @@ func (in *injector) loseHost(p *rig.Process) (func() error, error) {
 // still reach the server.
 func (in *injector) isolate(p *rig.Process) (func() error, error) {
 	if p == nil {
-		return nil, fmt.Errorf("no leader to break")
+		return nil, fmt.Errorf("cannot inject the fault: the cluster has no leader")
 	}
 	var cuts [][2]string
 	mine := in.hostNameOf(p)

@@ -15,9 +15,9 @@ import (
 	"time"
 
 	"llmos/agent/exec/cgroup"
-	"llmos/proto/ctxtime"
 	pb "llmos/proto/llmos/v1"
 	"llmos/test/rig"
+	"llmos/test/wait"
 	"llmos/transport"
 	"llmos/transport/datadir"
 )
@@ -91,7 +91,7 @@ func (in *injector) restartDuringTaskStart(p *rig.Process) (func() error, error)
 			return nil, err
 		}
 	}
-	goOn := func() error {
+	resumeAgent := func() error {
 		if other == p {
 			return nil
 		}
@@ -100,7 +100,7 @@ func (in *injector) restartDuringTaskStart(p *rig.Process) (func() error, error)
 	in.load.submit(context.Background(), in.nextRequestID(), in.load.gangSpec(), "")
 	tasks := filepath.Join(p.DataDir, "tasks")
 	if !rig.AwaitChange(tasks, maxLongFaultDuration, func() bool { return hasStartingTask(tasks) }) {
-		return nil, errors.Join(errors.New("no task got ready"), goOn())
+		return nil, errors.Join(errors.New("no task started before the timeout, want a starting task to interrupt"), resumeAgent())
 	}
 	if in.rng.IntN(2) == 0 {
 		p.Kill()
@@ -108,9 +108,9 @@ func (in *injector) restartDuringTaskStart(p *rig.Process) (func() error, error)
 		p.Stop(maxFaultDuration)
 	}
 	if err := p.Start(); err != nil {
-		return nil, errors.Join(err, goOn())
+		return nil, errors.Join(err, resumeAgent())
 	}
-	return goOn, nil
+	return resumeAgent, nil
 }
 
 // hasStartingTask reports whether the tasks directory contains a task that has neither started nor
@@ -159,9 +159,9 @@ func (in *injector) cloneHost(p *rig.Process) (func() error, error) {
 		return nil, err
 	}
 	// Ignore errors from cp: the running agent deletes files during the copy.
-	said, _ := exec.Command("cp", "-a", p.DataDir, filepath.Join(dir, "data")).CombinedOutput()
+	output, _ := exec.Command("cp", "-a", p.DataDir, filepath.Join(dir, "data")).CombinedOutput()
 	if _, err := os.Stat(filepath.Join(dir, "data", "identity.json")); err != nil {
-		return nil, errors.Join(fmt.Errorf("copy %s: %s", p.DataDir, said), os.RemoveAll(dir))
+		return nil, errors.Join(fmt.Errorf("copying data directory %s produced no identity.json: %s", p.DataDir, output), os.RemoveAll(dir))
 	}
 	machine := ""
 	if in.rng.IntN(2) == 0 {
@@ -180,7 +180,7 @@ func (in *injector) cloneHost(p *rig.Process) (func() error, error) {
 		words := twin.LogTail()
 		namesHost := strings.Contains(words, "host copied") || strings.Contains(words, "this host is copied")
 		if !logShowsRejection(words) && (!ended || code == 0 || !namesHost) {
-			in.addViolation("a copy of %s on another host did not end with its sentence (ended: %t, exit %d): %s", p.Name, ended, code, words)
+			in.addViolation("a clone of agent %s on another host was not rejected (exited: %t, code %d), want a rejection message; log: %s", p.Name, ended, code, words)
 		}
 		return nil
 	}, nil
@@ -214,14 +214,13 @@ func caRotated(copied, first string) bool {
 func (in *injector) waitNodeReady(name string) error {
 	ctx, cancel := context.WithTimeout(context.Background(), nodeReadyTimeout)
 	defer cancel()
-	for ctx.Err() == nil {
+	return wait.Poll(ctx, func() error {
 		nodes, err := in.load.client.ListNodes(ctx, &pb.ListNodesRequest{})
 		for _, n := range nodes.GetNodes() {
 			if err == nil && n.Node.Name == name && n.Node.State == pb.NodeState_NODE_STATE_READY {
 				return nil
 			}
 		}
-		_ = ctxtime.Sleep(ctx, minPause)
-	}
-	return fmt.Errorf("%s is not heard by the servers", name)
+		return errors.Join(fmt.Errorf("ListNodes() does not report node %s as ready", name), err)
+	})
 }

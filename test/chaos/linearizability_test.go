@@ -34,5 +34,5 @@ func TestCheckerDetectsNonLinearizableHistories(t *testing.T) {
 func TestCheckerDetectsResumeFromStaleCheckpoint(t *testing.T) {
 	replicated := []replicatedStep{{job: "t-1", epoch: 1, step: 50}, {job: "t-1", epoch: 2, step: 100, digests: []string{"flipped"}}}
 	lines := []journalEntry{{"resumed", "t-1", "1", "0", "0"}, {"resumed", "t-1", "2", "0", "25"}, {"resumed", "t-1", "3", "0", "50"}}
-	checkViolations(t, checkResumedSteps(replicated, lines, map[string]bool{"flipped": true}), "t-1 epoch 2 rank 0 resumed from step 25, although step 50")
+	checkViolations(t, checkResumedSteps(replicated, lines, map[string]bool{"flipped": true}), "t-1 epoch 2 rank 0 resumed from step 25, want at least step 50")
 }

@@ -215,7 +215,7 @@ func injectAndCheck(ctx context.Context, o options, cluster *rig.Cluster, net *n
 	began := time.Now()
 	settleCtx, cancelSettle := context.WithTimeout(ctx, settleTimeout)
 	defer cancelSettle()
-	settled := settle(settleCtx, cluster, client, load.undrain)
+	settled := waitForJobsToFinish(settleCtx, cluster, client, load.undrain)
 	r := &report{Seed: o.seed, Acked: map[string]int{}, LeaderChanges: watch.stop(), Faults: breaker.counts, Settled: time.Since(began).Seconds()}
 	load.addCounts(r)
 	r.Violations = append(append([]string{}, breaker.violations...), observer.stop(r)...)
@@ -225,11 +225,11 @@ func injectAndCheck(ctx context.Context, o options, cluster *rig.Cluster, net *n
 	r.Violations = append(r.Violations, judge.checkAll(judgeCtx, r, breaker.damaged)...)
 	r.Violations = append(r.Violations, artifacts.check(judgeCtx, r)...)
 	if settled != nil {
-		r.Violations = append(r.Violations, "did not settle: "+settled.Error())
+		r.Violations = append(r.Violations, "the jobs did not finish after all faults were healed: "+settled.Error())
 	}
 	r.Violations = append(r.Violations, checkCoverage(r, o)...)
 	if len(r.Violations) > 0 {
-		return r, fmt.Errorf("%d violations (seed %d, folder %s kept): %s", len(r.Violations), o.seed, cluster.Dir, r.Violations[0])
+		return r, fmt.Errorf("the chaos run found %d violations, want 0 (seed %d, logs in %s); first violation: %s", len(r.Violations), o.seed, cluster.Dir, r.Violations[0])
 	}
 	return r, nil
 }
@@ -246,18 +246,18 @@ func checkCoverage(r *report, o options) []string {
 	least := func(n int) int { return scaledMinimum(n, o.minutes) }
 	var out []string
 	if r.AckedOps < least(500) {
-		out = append(out, fmt.Sprintf("only %d acknowledged operations, want %d", r.AckedOps, least(500)))
+		out = append(out, fmt.Sprintf("the run had %d acknowledged operations, want at least %d", r.AckedOps, least(500)))
 	}
 	if r.LeaderChanges < least(5) {
-		out = append(out, fmt.Sprintf("only %d leader changes, want %d", r.LeaderChanges, least(5)))
+		out = append(out, fmt.Sprintf("the run had %d leader changes, want at least %d", r.LeaderChanges, least(5)))
 	}
 	for _, kind := range faultKinds(o) {
 		if r.Faults[kind.name] < least(fullRunFaults) {
-			out = append(out, fmt.Sprintf("only %d faults of kind %s, want %d", r.Faults[kind.name], kind.name, least(fullRunFaults)))
+			out = append(out, fmt.Sprintf("the run injected %d faults of kind %s, want at least %d", r.Faults[kind.name], kind.name, least(fullRunFaults)))
 		}
 	}
 	if want := int(9 * share); r.TasksReplaced < want { // zero for the shortest runs, because losing a node takes time
-		out = append(out, fmt.Sprintf("only %d tasks of lost nodes were replaced, want %d", r.TasksReplaced, want))
+		out = append(out, fmt.Sprintf("only %d tasks of lost nodes were replaced, want at least %d", r.TasksReplaced, want))
 	}
 	seen := []struct {
 		what string
@@ -270,17 +270,17 @@ func checkCoverage(r *report, o options) []string {
 	}
 	for _, s := range seen {
 		if s.got < least(s.full) {
-			out = append(out, fmt.Sprintf("only %d %s, want %d", s.got, s.what, least(s.full)))
+			out = append(out, fmt.Sprintf("the run had %d %s, want at least %d", s.got, s.what, least(s.full)))
 		}
 	}
 	if share == 1 && min(r.Trainings, r.Resumed, r.Kept) == 0 {
-		out = append(out, fmt.Sprintf("only %d trainings ended, %d ranks resumed and %d were kept, want some of each", r.Trainings, r.Resumed, r.Kept))
+		out = append(out, fmt.Sprintf("only %d training jobs finished, %d ranks resumed and %d ranks kept their process, want some of each", r.Trainings, r.Resumed, r.Kept))
 	}
 	if share == 1 && min(r.Artifacts, r.Replicated) == 0 {
 		out = append(out, fmt.Sprintf("only %d artifacts were pushed and %d steps were replicated, want some of each", r.Artifacts, r.Replicated))
 	}
 	if r.TasksStarted == 0 {
-		out = append(out, "no task wrote that it started: the checks saw nothing")
+		out = append(out, "the task journal records no started task, want at least one")
 	}
 	return out
 }

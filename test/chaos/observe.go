@@ -81,7 +81,7 @@ func checkArrayParallelism(jobs []*pb.JobView) (out []string) {
 	}
 	for _, view := range jobs {
 		if most := view.Job.Spec.GetArray().GetParallel(); most > 0 && running[view.Job.Id] > most {
-			out = append(out, fmt.Sprintf("array %s runs %d copies at a time, %d are allowed", view.Job.Id, running[view.Job.Id], most))
+			out = append(out, fmt.Sprintf("array %s runs %d array jobs at a time, want at most %d", view.Job.Id, running[view.Job.Id], most))
 		}
 	}
 	return out
@@ -94,7 +94,7 @@ func checkQuotas(queues []*pb.QueueView) (out []string) {
 		for _, limit := range view.Queue.Limits {
 			for _, used := range view.Used {
 				if used.Resource == limit.Resource && limit.Borrow >= 0 && used.Nominal > limit.Nominal+limit.Borrow {
-					out = append(out, fmt.Sprintf("queue %s holds %d of %s: its quota is %d and it may borrow %d", view.Queue.Name,
+					out = append(out, fmt.Sprintf("queue %s has %d of %s allocated, want at most its quota %d plus its borrowing limit %d", view.Queue.Name,
 						used.Nominal, limit.Resource, limit.Nominal, limit.Borrow))
 				}
 			}

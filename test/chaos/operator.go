@@ -80,7 +80,7 @@ func (w *workload) toggleDrain(ctx context.Context, drained string, rng *rand.Ra
 // prepare sets the initial queue tree and scheduler policy.
 func (w *workload) prepare(ctx context.Context) error {
 	if err := w.setQueues(ctx, queueTree(-1, 1)); err != nil {
-		return fmt.Errorf("make the queues: %w", err)
+		return fmt.Errorf("create the queues: %w", err)
 	}
 	if err := w.setPolicy(ctx, &pb.SchedulerConfig{HoldAfterMs: holdAfterMS, MinRunMs: 1, ElasticEveryMs: elasticEveryMS, ClaimMs: claimMS}); err != nil {
 		return fmt.Errorf("set the policy: %w", err)
@@ -99,7 +99,7 @@ func (w *workload) undrain(ctx context.Context) error {
 			continue
 		}
 		if _, err := w.api().DrainNode(ctx, &pb.DrainNodeRequest{NodeId: n.Node.Id, Undo: true}); err != nil {
-			return fmt.Errorf("give node %s back to use: %w", n.Node.Name, err)
+			return fmt.Errorf("undrain node %s: %w", n.Node.Name, err)
 		}
 	}
 	return nil

@@ -55,7 +55,7 @@ func runSteps(ctx context.Context, e journal) error {
 	if err != nil {
 		return err
 	}
-	step := resume(e, conf.Rank)
+	step := restoreCheckpoint(e, conf.Rank)
 	group, err := collective.Join(ctx, conf)
 	if err != nil {
 		return err
@@ -67,17 +67,17 @@ func runSteps(ctx context.Context, e journal) error {
 			return err
 		}
 		if sum[0] != float32(step)*sum[1] {
-			e.write("wrong", fmt.Sprintf("is at step %d, and the steps of %v ranks add up to %v", step, sum[1], sum[0]))
+			e.write("wrong", fmt.Sprintf("is at step %d, but the steps of %v ranks add up to %v, want all ranks at the same step", step, sum[1], sum[0]))
 		}
 		if step > 0 && step%saveSteps == 0 {
-			if err := save(conf.Rank, step); err != nil {
+			if err := saveCheckpoint(conf.Rank, step); err != nil {
 				return err
 			}
 		}
 		fmt.Printf("@llmos step=%d\n", step)
 		switch {
 		case rand.IntN(dieOneIn) == 0:
-			return errors.New("it dies by chance")
+			return errors.New("simulated random task failure")
 		case rand.IntN(hangOneIn) == 0:
 			time.Sleep(time.Hour) // hang until the cluster kills the task
 		}
@@ -98,7 +98,7 @@ func pseudoRandomData(name string) []byte {
 	return b
 }
 
-func save(rank, step int) error {
+func saveCheckpoint(rank, step int) error {
 	dir := os.Getenv("LLMOS_CHECKPOINT_DIR")
 	unfinished := filepath.Join(dir, ".new")
 	if err := os.WriteFile(unfinished, checkpointData(rank, step), 0o644); err != nil {
@@ -107,9 +107,9 @@ func save(rank, step int) error {
 	return os.Rename(unfinished, filepath.Join(dir, fmt.Sprint("step-", step)))
 }
 
-// resume returns the next step to run. It writes a journal entry if the provided checkpoint differs
-// from the data that this rank saved.
-func resume(e journal, rank int) int {
+// restoreCheckpoint returns the next step to run. It writes a journal entry if the provided
+// checkpoint differs from the data that this rank saved.
+func restoreCheckpoint(e journal, rank int) int {
 	path := os.Getenv("LLMOS_RESUME")
 	if path == "" {
 		e.write("resumed", "0")
@@ -117,7 +117,7 @@ func resume(e journal, rank int) int {
 	}
 	step, _ := strconv.Atoi(os.Getenv("LLMOS_RESUME_STEP")) // a parse error shows up as a content mismatch
 	if got, err := os.ReadFile(path); !bytes.Equal(got, checkpointData(rank, step)) {
-		e.write("wrong", fmt.Sprintf("was given %d bytes that are not its step %d (%v)", len(got), step, err))
+		e.write("wrong", fmt.Sprintf("restored a checkpoint of %d bytes, want the data that it saved at step %d (read error: %v)", len(got), step, err))
 	}
 	e.write("resumed", strconv.Itoa(step))
 	return step + 1

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"strings"
 
-	"llmos/proto/ctxtime"
 	"llmos/test/wait"
 )
 
@@ -20,16 +19,18 @@ func (in *injector) rotateKeys() (func() error, error) {
 	if in.rng.IntN(2) == 0 {
 		key = "ca"
 	}
-	for {
+	// The command fails while the cluster has no leader.
+	err := wait.Poll(ctx, func() error {
 		_, err := in.cluster.Run(ctx, "keys", "rotate", key, "--keep", "0s")
-		switch {
-		case err == nil || strings.Contains(err.Error(), "is already being rotated"):
-			return noopHeal, nil
-		case ctx.Err() != nil:
-			return nil, err
+		if err != nil && strings.Contains(err.Error(), "is already being rotated") {
+			return nil
 		}
-		_ = ctxtime.Sleep(ctx, minPause) // retry; there may be no leader
+		return err
+	})
+	if err != nil {
+		return nil, err
 	}
+	return noopHeal, nil
 }
 
 // checkKeyRotation verifies that any key rotation completes once all members are running.

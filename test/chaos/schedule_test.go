@@ -49,16 +49,16 @@ func TestCheckerDetectsSchedulingViolations(t *testing.T) {
 	lines := []journalEntry{{kind: "start", job: "good"}, {kind: "start", job: "early"}, {kind: "end", job: "good"},
 		{kind: "start", job: "clock"}, {kind: "start", job: "unmet"}, {kind: "start", job: "fine"}, {kind: "start", job: "good", epoch: "1"}}
 	r := &report{}
-	checkViolations(t, (&checker{}).checkScheduling(jobs, lines, r), "kept has ended, and room is still kept", "gone was stopped 1 times",
-		"array array ended with 1 copies unfinished", "array array ended before its copy array_0", "early started (line 2 of the diary) before good",
-		"clock started 10 ms before good", "unmet ran (DEPENDENCY_KIND_OK) although bad is")
+	checkViolations(t, (&checker{}).checkScheduling(jobs, lines, r), "finished job kept still has the capacity claim", "gone was evicted 1 times",
+		"array array finished with 1 unfinished array jobs", "array array finished before its array job array_0", "early started (task journal line 2) before its dependency good",
+		"clock started 10 ms before its dependency good", "unmet ran although its dependency (DEPENDENCY_KIND_OK) on job bad, which is")
 	if r.Preemptions != 2 || r.Dependents != 4 || r.Copies != 1 {
 		t.Errorf("checkScheduling() filled the report %+v, want 2 preemptions, 4 dependent jobs and 1 array member", r)
 	}
 	firm := &pb.JobView{Job: &pb.Job{Spec: &pb.JobSpec{NoPreempt: true}}, Events: []*pb.Event{
 		{Kind: "job.preempted", Message: "attempt 1 is stopped because a node is drained or reserved"},
 		{Kind: "job.preempted", Message: "attempt 2 is preempted by a higher-priority job"}}}
-	checkViolations(t, checkNoPreempt("firm", firm), "firm must not be stopped for another job: attempt 2")
+	checkViolations(t, checkNoPreempt("firm", firm), "firm was preempted, want no preemption: attempt 2")
 }
 
 // TestObserverDetectsExceededQuotaAndParallelismLimits checks that the observer reports forbidden
@@ -67,13 +67,13 @@ func TestObserverDetectsExceededQuotaAndParallelismLimits(t *testing.T) {
 	array := &pb.JobView{Job: &pb.Job{Id: "a", Spec: &pb.JobSpec{Array: &pb.ArraySpec{Count: 9, Parallel: 1}}}}
 	copied := &pb.JobView{Job: &pb.Job{Parent: "a", State: pb.JobState_JOB_STATE_RUNNING}}
 	checkViolations(t, checkArrayParallelism([]*pb.JobView{array, copied}))
-	checkViolations(t, checkArrayParallelism([]*pb.JobView{array, copied, copied}), "array a runs 2 copies at a time, 1 are allowed")
+	checkViolations(t, checkArrayParallelism([]*pb.JobView{array, copied, copied}), "array a runs 2 array jobs at a time, want at most 1")
 	held := func(milli int64) []*pb.QueueView {
 		return []*pb.QueueView{{Queue: &pb.Queue{Name: "q", Limits: []*pb.QuotaLimit{{Resource: "gpu", Nominal: 2000, Borrow: 1000}}},
 			Used: []*pb.QuotaLimit{{Resource: "gpu", Nominal: milli}}}}
 	}
 	checkViolations(t, checkQuotas(held(3000)))
-	checkViolations(t, checkQuotas(held(3001)), "queue q holds 3001 of gpu: its quota is 2000 and it may borrow 1000")
+	checkViolations(t, checkQuotas(held(3001)), "queue q has 3001 of gpu allocated, want at most its quota 2000 plus its borrowing limit 1000")
 }
 
 // TestGeneratedJobsFitEmptyCluster checks that every generated job can start on an idle cluster. A
@@ -120,6 +120,6 @@ func TestCheckerDetectsHostFailureViolations(t *testing.T) {
 	put("free", ok, "0", "", "OOM killed: 64 MiB limit")
 	lines := []journalEntry{{kind: "start", job: "good", epoch: "1", rank: "0", extra: "devices= groups=cpu+memory"}, {kind: "end", job: "good", extra: "ok"},
 		{kind: "start", job: "free", epoch: "1", rank: "0", extra: "devices= groups=cpu"}}
-	checkViolations(t, (&checker{load: l}).checkResourceFaults(jobs, lines), "neighbour failed, although its program did not: rank 0 was killed by signal 9",
-		`free must fail with "OOM killed: 64 MiB limit", and is JOB_STATE_SUCCEEDED`, `free epoch 1 rank 0 was in the cgroups "cpu", but the first task was in "cpu+memory"`)
+	checkViolations(t, (&checker{load: l}).checkResourceFaults(jobs, lines), "neighbour failed although its command exits with code 0, want no failure: rank 0 was killed by signal 9",
+		`free is JOB_STATE_SUCCEEDED with reason "", want it failed with "OOM killed: 64 MiB limit"`, `free epoch 1 rank 0 was in the cgroups "cpu", want the first task's cgroups "cpu+memory"`)
 }

@@ -70,7 +70,7 @@ func (in *injector) flipBitInJournal(p *rig.Process) (func() error, error) {
 	return func() error {
 		code, exited := p.WaitExit(cloneTimeout)
 		if now, _ := os.ReadFile(path); !exited || code == 0 || !bytes.Equal(now, damaged) {
-			in.addViolation("%s did not reject a damaged journal (exited: %t, code %d): %s", p.Name, exited, code, p.LogTail())
+			in.addViolation("%s did not reject a damaged journal (exited: %t, code %d), want a nonzero exit and an unchanged journal; log: %s", p.Name, exited, code, p.LogTail())
 		}
 		p.Kill()
 		return errors.Join(transport.WriteFileAtomic(path, intact, 0o600), p.Start())
@@ -97,7 +97,7 @@ func (in *injector) flipBitInContent(p *rig.Process) (func() error, error) {
 			return noopHeal, in.flipBit(files[in.rng.IntN(len(files))])
 		}
 	}
-	return nil, fmt.Errorf("%s has no replicated content", p.Name)
+	return nil, fmt.Errorf("agent %s has no replicated content in which to flip a bit", p.Name)
 }
 
 // flipBit flips a random bit of a file and preserves the modification time, as a failing disk does.
@@ -109,7 +109,7 @@ func (in *injector) flipBit(path string) error {
 	defer f.Close()
 	info, err := f.Stat()
 	if err != nil || info.Size() == 0 {
-		return errors.Join(err, fmt.Errorf("%s is empty", path))
+		return errors.Join(err, fmt.Errorf("cannot flip a bit in %s: the file is empty or missing", path))
 	}
 	at, data := in.rng.Int64N(info.Size()), make([]byte, 1)
 	if _, err := f.ReadAt(data, at); err != nil {

@@ -50,7 +50,7 @@ func (j *journal) entries() ([]journalEntry, error) {
 	for scanner.Scan() {
 		fields := strings.SplitN(scanner.Text(), " ", 5)
 		if len(fields) != 5 {
-			return nil, fmt.Errorf("diary: a torn line %q", scanner.Text())
+			return nil, fmt.Errorf("the task journal has the incomplete line %q, want 5 fields", scanner.Text())
 		}
 		out = append(out, journalEntry{fields[0], fields[1], fields[2], fields[3], fields[4]})
 	}
@@ -112,7 +112,7 @@ func taskMain(args []string) int {
 		return 94
 	}
 	if len(args) == 5 {
-		taken, err := consume(args[3], args[4])
+		taken, err := consumeResource(args[3], args[4])
 		if err != nil {
 			fmt.Fprintln(os.Stderr, "take:", err)
 			return 96
@@ -128,8 +128,8 @@ func taskMain(args []string) int {
 	return exit
 }
 
-// consume allocates and touches memory, or fills the task's disk.
-func consume(what, amount string) (memory []byte, err error) {
+// consumeResource allocates and touches memory, or fills the task's disk.
+func consumeResource(what, amount string) (memory []byte, err error) {
 	bytes, err := strconv.Atoi(amount)
 	if err != nil {
 		return nil, err

@@ -83,7 +83,7 @@ func checkResumedSteps(replicated []replicatedStep, lines []journalEntry, damage
 		step, _ := strconv.ParseInt(l.extra, 10, 64)
 		for _, r := range slices.Backward(replicated) {
 			if r.job == l.job && r.epoch < epoch && r.step > step && !slices.ContainsFunc(r.digests, func(d string) bool { return damaged[d] }) {
-				out = append(out, fmt.Sprintf("%s resumed from step %d, although step %d of attempt %d was on two disks", l.attempt(), step, r.step, r.epoch))
+				out = append(out, fmt.Sprintf("task %s resumed from step %d, want at least step %d, which attempt %d had replicated", l.attempt(), step, r.step, r.epoch))
 				break
 			}
 		}
@@ -102,7 +102,7 @@ func checkTrainingJobs(jobs map[string]*pb.JobView, lines []journalEntry, r *rep
 		case view.Job.State == pb.JobState_JOB_STATE_SUCCEEDED:
 			r.Trainings++
 		default:
-			out = append(out, fmt.Sprintf("%s has not reached its last step, and is %v: %s", id, view.Job.State, view.Job.Reason))
+			out = append(out, fmt.Sprintf("training job %s is %v (%s), want it to reach its last step", id, view.Job.State, view.Job.Reason))
 		}
 	}
 	for _, l := range lines {
