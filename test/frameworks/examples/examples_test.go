@@ -38,8 +38,8 @@ func TestScriptOutcomeIsClassifiedFromOutput(t *testing.T) {
 		stops := 0
 		s := script{step: regexp.MustCompile(`epoch \d`)}
 		last, stepped := scanOutput(strings.NewReader(c.printed), s.step, func() { stops++ })
-		if got := outcome(last, stepped); got != c.want || stepped != (stops == 1) {
-			t.Errorf("outcome() for the output %q = %s with %d stops, want %s and one stop only after a first step", c.printed, got, stops, c.want)
+		if got := describeOutcome(last, stepped); got != c.want || stepped != (stops == 1) {
+			t.Errorf("describeOutcome() for the output %q = %s with %d stops, want %s and one stop only after a first step", c.printed, got, stops, c.want)
 		}
 	}
 }

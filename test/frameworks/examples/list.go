@@ -31,7 +31,7 @@ func parseScripts() (all []script, err error) {
 		}
 		fields := strings.SplitN(line, "|", 3)
 		if len(fields) != 3 || of.commit == "" {
-			return nil, fmt.Errorf("scripts.txt, line %d: want FOLDER | FIRST STEP | COMMAND below a repository and its commit", i+1)
+			return nil, fmt.Errorf("scripts.txt, line %d: want DIRECTORY | FIRST STEP | COMMAND below a repository and its commit", i+1)
 		}
 		s := of
 		s.dir, s.command = strings.TrimSpace(fields[0]), strings.TrimSpace(fields[2])

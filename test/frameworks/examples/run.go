@@ -64,12 +64,12 @@ func startCluster(ctx context.Context, bin string) (*cluster, error) {
 	if err := c.dev.Start(); err != nil {
 		return nil, err
 	}
-	said := bufio.NewReader(banner)
-	if _, err := said.ReadString('\n'); err != nil { // llmos dev prints its first line when ready
+	output := bufio.NewReader(banner)
+	if _, err := output.ReadString('\n'); err != nil { // llmos dev prints its first line when ready
 		c.stop()
-		return nil, errors.New("llmos dev has ended")
+		return nil, errors.New("llmos dev exited before the cluster was ready")
 	}
-	go func() { _, _ = io.Copy(io.Discard, said) }()
+	go func() { _, _ = io.Copy(io.Discard, output) }()
 	return c, ctx.Err()
 }
 
@@ -122,7 +122,7 @@ func (c *cluster) runScript(ctx context.Context, name, workdir string, s script,
 		stop()
 		return "no step in " + timeout.String(), nil
 	}
-	return outcome(last, stepped), nil
+	return describeOutcome(last, stepped), nil
 }
 
 // scanOutput reads a script's output to the end and returns the last lines. It calls stop when a
@@ -144,8 +144,9 @@ func scanOutput(printed io.Reader, step *regexp.Regexp, stop func()) (last []str
 	}
 }
 
-// outcome briefly describes a script's result: it reached the first step, or why it exited earlier.
-func outcome(last []string, stepped bool) string {
+// describeOutcome briefly describes a script's result: it reached the first step, or why it exited
+// earlier.
+func describeOutcome(last []string, stepped bool) string {
 	if stepped {
 		return "first step"
 	}
@@ -154,15 +155,15 @@ func outcome(last []string, stepped bool) string {
 			return m.what
 		}
 	}
-	said := "nothing"
+	output := "nothing"
 	if len(last) > 0 {
-		said = last[len(last)-1]
+		output = last[len(last)-1]
 	}
 	for _, line := range slices.Backward(last) {
 		if strings.Contains(line, "Error") {
-			said = line
+			output = line
 			break
 		}
 	}
-	return "**ends: " + said + "**"
+	return "**ends: " + output + "**"
 }
