@@ -53,28 +53,29 @@ func main() {
 
 // results holds the measurements. The JSON names include the units.
 type results struct {
-	SubmitsPerS    float64 `json:"submits_per_s"`
-	SubmitP50      float64 `json:"submit_p50_ms"`
-	SubmitP99      float64 `json:"submit_p99_ms"`
-	StartP50       float64 `json:"start_p50_ms"`
-	StartP99       float64 `json:"start_p99_ms"`
-	QuietP50       float64 `json:"quiet_start_p50_ms"`
-	QuietP99       float64 `json:"quiet_start_p99_ms"`
-	JobsPerS       float64 `json:"jobs_per_s"`
-	FailoverP50    float64 `json:"failover_p50_ms"`
-	FailoverMax    float64 `json:"failover_max_ms"`
-	ServerRSS      float64 `json:"server_rss_mib"`
-	AgentRSS       float64 `json:"agent_rss_mib"`
-	ServerIdleCPU  float64 `json:"server_idle_cpu_pct"`
-	AgentIdleCPU   float64 `json:"agent_idle_cpu_pct"`
-	BinaryMiB      float64 `json:"binary_mib"`
-	AloneSubmitP50 float64 `json:"alone_submit_p50_ms"`
-	AloneSubmitP99 float64 `json:"alone_submit_p99_ms"`
-	TrueJobsPerS   float64 `json:"true_jobs_per_s"`
-	BarePerS       float64 `json:"bare_per_s"`
-	OfBare         float64 `json:"of_bare"`
-	NomadJobsPerS  float64 `json:"nomad_jobs_per_s"`
-	OverNomad      float64 `json:"over_nomad"`
+	SubmitsPerS         float64 `json:"submits_per_s"`
+	SubmitP50           float64 `json:"submit_p50_ms"`
+	SubmitP99           float64 `json:"submit_p99_ms"`
+	StartP50            float64 `json:"start_p50_ms"`
+	StartP99            float64 `json:"start_p99_ms"`
+	QuietP50            float64 `json:"quiet_start_p50_ms"`
+	QuietP99            float64 `json:"quiet_start_p99_ms"`
+	JobsPerS            float64 `json:"jobs_per_s"`
+	FailoverP50         float64 `json:"failover_p50_ms"`
+	FailoverMax         float64 `json:"failover_max_ms"`
+	FailoverInReplayP50 float64 `json:"failover_in_replay_p50_ms"`
+	ServerRSS           float64 `json:"server_rss_mib"`
+	AgentRSS            float64 `json:"agent_rss_mib"`
+	ServerIdleCPU       float64 `json:"server_idle_cpu_pct"`
+	AgentIdleCPU        float64 `json:"agent_idle_cpu_pct"`
+	BinaryMiB           float64 `json:"binary_mib"`
+	AloneSubmitP50      float64 `json:"alone_submit_p50_ms"`
+	AloneSubmitP99      float64 `json:"alone_submit_p99_ms"`
+	TrueJobsPerS        float64 `json:"true_jobs_per_s"`
+	BarePerS            float64 `json:"bare_per_s"`
+	OfBare              float64 `json:"of_bare"`
+	NomadJobsPerS       float64 `json:"nomad_jobs_per_s"`
+	OverNomad           float64 `json:"over_nomad"`
 }
 
 func run(o options) error {

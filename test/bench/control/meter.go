@@ -229,37 +229,6 @@ func (m *meter) round(file string) (rate, jobRate float64, latencies []float64, 
 	return rate, jobRate, latencies, err
 }
 
-// measureFailover kills the leader and measures the time until the next acknowledged write.
-func (m *meter) measureFailover(f *results) error {
-	var times []float64
-	file := filepath.Join(m.dir, "failover")
-	for range m.o.failovers {
-		leader, err := m.cluster.Leader(m.ctx)
-		if err != nil {
-			return err
-		}
-		leader.Kill()
-		began := time.Now()
-		if _, err := trivial.Submit(m.ctx, m.client, m.stamp, file); err != nil {
-			return fmt.Errorf("submit after the leader's death: %w", err)
-		}
-		times = append(times, float64(time.Since(began).Microseconds())/1000)
-		if err := leader.Start(); err != nil {
-			return err
-		}
-		ready, cancel := context.WithTimeout(m.ctx, time.Minute)
-		err = m.cluster.WaitReady(ready)
-		cancel()
-		if err != nil {
-			return err
-		}
-	}
-	printStat("leader kill -9 to next acknowledged write", "ms", times)
-	s := sorted(times)
-	f.FailoverP50, f.FailoverMax = quantile(s, 0.5), quantile(s, 1)
-	return nil
-}
-
 func (m *meter) measureBinarySize(f *results) error {
 	info, err := os.Stat(m.cluster.LLMOS())
 	if err != nil {
