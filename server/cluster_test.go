@@ -13,7 +13,7 @@ import (
 	"llmos/test/wait"
 )
 
-func submitJob(t *testing.T, c *cluster.Cluster, name, request string) string {
+func submitJob(t *testing.T, c *cluster.Cluster, name, request string) (jobID string) {
 	t.Helper()
 	resp, err := c.Client().SubmitJob(c.Context(), &pb.SubmitJobRequest{RequestId: request, Spec: newJobSpec(name)})
 	if err != nil {

@@ -58,7 +58,7 @@ func TestFunctionsNamedInContributingGuideExist(t *testing.T) {
 func TestPathsInContributingGuideExist(t *testing.T) {
 	for _, span := range codeSpan.FindAllStringSubmatch(readContributing(t), -1) {
 		path := span[1]
-		if _, ours := layers[topLevel(path)]; !ours {
+		if _, ours := layers[firstPathElement(path)]; !ours {
 			continue
 		}
 		if _, err := os.Stat(filepath.Join("..", path)); err != nil {

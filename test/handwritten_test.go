@@ -28,19 +28,19 @@ var filesAllowedToParse = map[string]string{
 func TestUserFilesAreReadThroughTextfilePackage(t *testing.T) {
 	used := map[string]bool{}
 	for _, s := range repositorySources(t) {
-		if s.test || below(s.dir, "test") || below(s.dir, "deploy") || below(s.dir, "proto/textfile") {
+		if s.test || isWithinDir(s.dir, "test") || isWithinDir(s.dir, "deploy") || isWithinDir(s.dir, "proto/textfile") {
 			continue
 		}
 		reads := firstCallTo(s, "os.Open", "os.ReadFile")
 		if _, own := filesAllowedToOpen[s.path]; own {
 			used[s.path] = reads != ""
-		} else if below(s.dir, "cmd") && reads != "" {
+		} else if isWithinDir(s.dir, "cmd") && reads != "" {
 			t.Errorf("%s calls %s: open users' files with proto/textfile/open, or add a machine-written file to filesAllowedToOpen", s.path, reads)
 		}
 		parses := firstCallTo(s, "csv.NewReader", "yaml.Unmarshal", "yaml.UnmarshalWithOptions", "yaml.NewDecoder", "parser.ParseBytes")
 		if _, machine := filesAllowedToParse[s.path]; machine {
 			used[s.path] = parses != ""
-		} else if parses != "" && !slices.ContainsFunc(s.imports(), func(path string) bool { return below(path, "proto/textfile") }) {
+		} else if parses != "" && !slices.ContainsFunc(s.imports(), func(path string) bool { return isWithinDir(path, "proto/textfile") }) {
 			t.Errorf("%s calls %s: decode the text with proto/textfile first", s.path, parses)
 		}
 	}

@@ -32,8 +32,8 @@ var forbiddenImports = []struct{ from, to, reason string }{
 	{"transport/chunk", "proto/llmos", "the format of stored content is independent of the API"},
 }
 
-// topLevel returns the first element of a slash-separated path.
-func topLevel(path string) string {
+// firstPathElement returns the first element of a slash-separated path.
+func firstPathElement(path string) string {
 	top, _, _ := strings.Cut(path, "/")
 	return top
 }
@@ -56,17 +56,17 @@ func TestImportsRespectPackageLayering(t *testing.T) {
 		if s.test {
 			continue
 		}
-		layer := topLevel(s.dir)
+		layer := firstPathElement(s.dir)
 		for _, imported := range s.imports() {
-			if _, ours := layers[topLevel(imported)]; !ours {
+			if _, ours := layers[firstPathElement(imported)]; !ours {
 				continue
 			}
-			contains := func(dir string) bool { return below(imported, dir) }
+			contains := func(dir string) bool { return isWithinDir(imported, dir) }
 			if !contains(layer) && !slices.ContainsFunc(layers[layer], contains) {
 				t.Errorf("%s imports %s, but %s may import only %v", s.path, imported, layer, layers[layer])
 			}
 			for _, rule := range forbiddenImports {
-				if below(s.dir, rule.from) && contains(rule.to) {
+				if isWithinDir(s.dir, rule.from) && contains(rule.to) {
 					t.Errorf("%s must not import %s: %s", s.path, imported, rule.reason)
 				}
 			}

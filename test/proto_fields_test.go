@@ -137,7 +137,7 @@ func (u *fieldUses) recordLiteral(pkg *packages.Package, literal *ast.CompositeL
 			u.set[field] = true
 		}
 	}
-	if copied >= minCopiedFields && below(pkg.PkgPath, module+"/fsm") {
+	if copied >= minCopiedFields && isWithinDir(pkg.PkgPath, module+"/fsm") {
 		u.handCopies[u.function] = true
 	}
 }

@@ -95,7 +95,7 @@ var bannedCalls = map[string]bool{"Now": true, "Since": true, "Until": true, "Af
 // affect the result.
 const unorderedMark = "unordered:"
 
-func isPure(file string) bool {
+func isListedAsPure(file string) bool {
 	return slices.Contains(purePackages, path.Dir(file)) || slices.Contains(pureFiles, file)
 }
 
@@ -109,7 +109,7 @@ func TestDeterministicPackagesAvoidNondeterminismAndIO(t *testing.T) {
 	}
 	for _, p := range loadPackages(t, packages.LoadSyntax, dirs...) {
 		for _, f := range p.Syntax {
-			if !isPure(path.Join(packageDir(p), filepath.Base(p.Fset.File(f.Pos()).Name()))) {
+			if !isListedAsPure(path.Join(packageDir(p), filepath.Base(p.Fset.File(f.Pos()).Name()))) {
 				continue
 			}
 			for _, violation := range findPurityViolations(p, f) {
@@ -123,12 +123,12 @@ func TestDeterministicPackagesAvoidNondeterminismAndIO(t *testing.T) {
 // through another package of this module.
 func TestDeterministicPackagesImportOnlyDeterministicPackages(t *testing.T) {
 	for _, s := range repositorySources(t) {
-		if s.test || !isPure(s.path) {
+		if s.test || !isListedAsPure(s.path) {
 			continue
 		}
 		allowed := slices.Concat(purePackages, sharedTypes, impureImports[s.dir])
 		for _, imported := range s.imports() {
-			if _, ours := layers[topLevel(imported)]; ours && !slices.Contains(allowed, imported) {
+			if _, ours := layers[firstPathElement(imported)]; ours && !slices.Contains(allowed, imported) {
 				t.Errorf("%s is pure but imports %s, which is not in purePackages", s.path, imported)
 			}
 		}

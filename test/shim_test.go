@@ -18,7 +18,7 @@ func TestShimLinksNoHeavyOrCgoPackages(t *testing.T) {
 			continue // the standard library builds without cgo
 		}
 		for _, imported := range p.Imports {
-			if below(imported.PkgPath, "google.golang.org/protobuf") || below(imported.PkgPath, "google.golang.org/grpc") {
+			if isWithinDir(imported.PkgPath, "google.golang.org/protobuf") || isWithinDir(imported.PkgPath, "google.golang.org/grpc") {
 				t.Fatalf("the shim links %s through %s, want no protobuf or gRPC", imported.PkgPath, p.PkgPath)
 			}
 		}

@@ -79,8 +79,8 @@ var readSources = sync.OnceValues(func() (out []sourceFile, err error) {
 	return out, err
 })
 
-// below reports whether path is dir or is inside dir.
-func below(path, dir string) bool { return path == dir || strings.HasPrefix(path, dir+"/") }
+// isWithinDir reports whether path is dir or is inside dir.
+func isWithinDir(path, dir string) bool { return path == dir || strings.HasPrefix(path, dir+"/") }
 
 // imports returns the file's imports. Packages of this module are relative to the repository root.
 func (s sourceFile) imports() []string {

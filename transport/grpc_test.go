@@ -38,7 +38,7 @@ func (p *fakeJoinService) Join(ctx context.Context, req *pb.JoinRequest) (*pb.Jo
 }
 
 // serveGRPC serves the service on a new Port until the test ends, and returns the port's address.
-func serveGRPC(t *testing.T, creds *transport.Credentials, service pb.JoinServiceServer) string {
+func serveGRPC(t *testing.T, creds *transport.Credentials, service pb.JoinServiceServer) (addr string) {
 	t.Helper()
 	p := openPort(t, creds)
 	s := grpc.NewServer(transport.GRPCServerOptions()...)

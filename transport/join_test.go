@@ -74,7 +74,7 @@ func (a *fakeJoinServer) requestCount() int {
 
 // startFakeJoinServer serves a fakeJoinServer, and returns it with its address and a join token for
 // the role.
-func startFakeJoinServer(t *testing.T, role pb.MemberRole) (*fakeJoinServer, string, transport.Token) {
+func startFakeJoinServer(t *testing.T, role pb.MemberRole) (_ *fakeJoinServer, addr string, _ transport.Token) {
 	t.Helper()
 	authority := newCA(t, testClusterID)
 	token, record, err := authority.NewJoinToken(role, 0, time.Now())

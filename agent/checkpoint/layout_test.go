@@ -30,8 +30,8 @@ func torchSaveFile(t testing.TB, pickle string) string {
 	return buf.String()
 }
 
-// scanOnlyEntry scans dir and returns its only entry.
-func (t *taskFixture) scanOnlyEntry(dir string) Entry {
+// scanSingleEntry scans dir and returns its only entry.
+func (t *taskFixture) scanSingleEntry(dir string) Entry {
 	t.t.Helper()
 	seen, err := ScanDir(t.root, dir, nil)
 	if err != nil || len(seen) != 1 {
@@ -76,13 +76,13 @@ func TestFrameworkCheckpointIsStoredOnlyWhenComplete(t *testing.T) {
 				path := fmt.Sprintf("ckpt/%s/%s", c.folder, name)
 				for _, size := range []int{0, 1, len(content) / 2, len(content) - 2} {
 					k.writeFile(path, content[:size])
-					if s := k.scanOnlyEntry("ckpt"); IsFinished(s, evidenceOfKillAfter(s, 0)) || IsPartiallyWritten(s) != (c.folder[0] == 'c' || s.IncompleteReason != "") {
+					if s := k.scanSingleEntry("ckpt"); IsFinished(s, evidenceOfKillAfter(s, 0)) || IsPartiallyWritten(s) != (c.folder[0] == 'c' || s.IncompleteReason != "") {
 						t.Errorf("the entry after a kill at byte %d of %s is %+v, want it unfinished and recognized as partially written",
 							size, name, s)
 					}
 				}
 				k.writeFile(path, content)
-				s, last := k.scanOnlyEntry("ckpt"), i == len(c.files)-1
+				s, last := k.scanSingleEntry("ckpt"), i == len(c.files)-1
 				if IsFinished(s, evidenceOfKillAfter(s, 0)) != (last && c.after == 0) {
 					t.Errorf("IsFinished() after a kill following %s = %v, want the opposite (IncompleteReason %q)",
 						name, IsFinished(s, evidenceOfKillAfter(s, 0)), s.IncompleteReason)
@@ -114,13 +114,13 @@ func TestCompletenessAndTrainingStepAreReadFromPyTorchFile(t *testing.T) {
 		k := newTaskFixture(t)
 		for _, size := range []int{0, 3, len(c.content) / 2, len(c.content) - 1} {
 			k.writeFile("ckpt/"+c.name, c.content[:size])
-			if s := k.scanOnlyEntry("ckpt"); IsFinished(s, evidenceOfKillAfter(s, time.Hour)) || s.IncompleteReason == "" {
+			if s := k.scanSingleEntry("ckpt"); IsFinished(s, evidenceOfKillAfter(s, time.Hour)) || s.IncompleteReason == "" {
 				t.Errorf("%s truncated to %d of %d bytes counts as complete, want it unfinished with a reason",
 					c.name, size, len(c.content))
 			}
 		}
 		k.writeFile("ckpt/"+c.name, c.content)
-		s := k.scanOnlyEntry("ckpt")
+		s := k.scanSingleEntry("ckpt")
 		if step := s.StepOrTime(time.Unix(77, 0)); !IsFinished(s, evidenceOfKillAfter(s, 0)) || step != c.step {
 			t.Errorf("%s has step %d, want a finished checkpoint with step %d: %+v", c.name, step, c.step, s)
 		}

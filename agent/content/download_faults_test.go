@@ -72,8 +72,8 @@ func (s *faultySource) s3Address(key string) string {
 	return "s3://bucket/" + key + "?region=us-east-1&endpoint=" + s.URL
 }
 
-// nextMisbehavior returns the misbehavior and the objects for a request.
-func (s *faultySource) nextMisbehavior() (injectedFault, map[string]string) {
+// nextInjectedFault returns the misbehavior and the objects for a request.
+func (s *faultySource) nextInjectedFault() (injectedFault, map[string]string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	m := s.then
@@ -101,7 +101,7 @@ func (s *faultySource) nextMisbehavior() (injectedFault, map[string]string) {
 func etagOf(data string) string { return fmt.Sprintf(`"%.8x"`, sha256.Sum256([]byte(data))) }
 
 func (s *faultySource) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	m, objects := s.nextMisbehavior()
+	m, objects := s.nextInjectedFault()
 	status, body := m.Status, "<Error><Code>Failed</Code></Error>"
 	if key := strings.TrimPrefix(r.URL.Path, "/bucket/"); status == 0 && key == "" {
 		status, body = http.StatusOK, listingPage(objects, r.URL.Query())

@@ -254,9 +254,9 @@ func (s *savingScript) saveIndex(c *pb.Checkpoint) int {
 	return i
 }
 
-// resumeIndex checks every stored checkpoint, and returns the index of the save that the servers
+// resumedSaveIndex checks every stored checkpoint, and returns the index of the save that the servers
 // would resume from, or -1.
-func (s *savingScript) resumeIndex() (index int) {
+func (s *savingScript) resumedSaveIndex() (index int) {
 	var best *pb.Checkpoint
 	index, newest := -1, -1
 	for _, c := range s.reports {
@@ -277,7 +277,7 @@ func (s *savingScript) resumeIndex() (index int) {
 // the save is finished and has reported that.
 func (s *savingScript) checkNewestSaveIsStored(want int) {
 	isFirstSilentDir := s.style.isDir && s.style.signal == finishedWithoutSignal && want == 0
-	if got := s.resumeIndex(); got != want && !(isFirstSilentDir && s.rejected > 0) {
+	if got := s.resumedSaveIndex(); got != want && !(isFirstSilentDir && s.rejected > 0) {
 		s.t.Fatalf("the job would resume from save %d, want save %d", got+1, want+1)
 	}
 }
@@ -318,7 +318,7 @@ func TestStoredCheckpointNeverMixesFilesOfDifferentSaves(t *testing.T) {
 		exit.EndedMS = time.Now().Add(rapid.SampledFrom([]time.Duration{0, time.Hour}).Draw(t, "pause before the end")).UnixMilli()
 		failOnError(t, exec.WriteExit(s.manager.site.TaskDir("j-1.e1.r0"), exit))
 		s.scanAfterPause(2*time.Hour, true)
-		if s.resumeIndex(); !wasKilled {
+		if s.resumedSaveIndex(); !wasKilled {
 			s.checkNewestSaveIsStored(len(s.finished) - 1)
 		}
 	})

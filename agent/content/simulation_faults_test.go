@@ -28,9 +28,9 @@ var faultKinds = []faultKind{
 	{"reboot-host", (*simulation).rebootHost},
 	{"destroy-host", (*simulation).destroyHost},
 	{"partition-node", (*simulation).partitionNode},
-	{"cut-links", (*simulation).cutLinks},
+	{"cut-links", (*simulation).cutNetworkLinks},
 	{"lose-leader", (*simulation).loseLeader},
-	{"flip-bit", (*simulation).flipBit},
+	{"flip-bit", (*simulation).corruptStoredContent},
 	{"drain-node", (*simulation).drainNode},
 	{"restore-backup", (*simulation).restoreBackup},
 }
@@ -43,13 +43,13 @@ func faultNames() (names []string) {
 }
 
 type faultState struct {
-	kinds       []faultKind
-	interval    time.Duration
-	active      []activeFault
-	cutLinks    map[string]int
-	drains      map[string]int
-	backups     []*state.State
-	connectedAt time.Duration // the last time at which a running agent had no session
+	kinds           []faultKind
+	interval        time.Duration
+	active          []activeFault
+	cutNetworkLinks map[string]int
+	drains          map[string]int
+	backups         []*state.State
+	connectedAt     time.Duration // the last time at which a running agent had no session
 }
 
 type activeFault struct {
@@ -60,7 +60,7 @@ type activeFault struct {
 
 // chooseFaults enables a random subset of the faults, so that no kind always hides another.
 func (w *simulation) chooseFaults() {
-	w.faults = faultState{interval: pickRandom(w, 5*time.Second, 15*time.Second, 40*time.Second), cutLinks: map[string]int{}, drains: map[string]int{}}
+	w.faults = faultState{interval: pickRandom(w, 5*time.Second, 15*time.Second, 40*time.Second), cutNetworkLinks: map[string]int{}, drains: map[string]int{}}
 	w.faults.kinds = slices.DeleteFunc(slices.Clone(faultKinds), func(kind faultKind) bool { return kind.name != "fail-task" && w.oneIn(3) })
 }
 
@@ -98,7 +98,7 @@ func (w *simulation) healAllFaults() {
 	}
 }
 
-func (w *simulation) failTask(n *simNode) func() {
+func (w *simulation) failTask(n *simNode) (heal func()) {
 	if running := slices.DeleteFunc(n.sortedTasks(), func(t *simTask) bool { return t.Phase != reconcile.Running }); len(running) > 0 {
 		pickRandom(w, running...).endWithReport(&pb.TaskReport{State: pb.TaskState_TASK_STATE_FAILED, ExitCode: 1})
 	}
@@ -106,7 +106,7 @@ func (w *simulation) failTask(n *simNode) func() {
 }
 
 // rebootHost ends the node's tasks and erases its memory.
-func (w *simulation) rebootHost(n *simNode) func() {
+func (w *simulation) rebootHost(n *simNode) (heal func()) {
 	n.stopAgent()
 	for _, t := range n.sortedTasks() {
 		if t.Phase != reconcile.Ended {
@@ -119,7 +119,7 @@ func (w *simulation) rebootHost(n *simNode) func() {
 }
 
 // destroyHost erases the node's disk. An empty node replaces the node later.
-func (w *simulation) destroyHost(n *simNode) func() {
+func (w *simulation) destroyHost(n *simNode) (heal func()) {
 	w.rebootHost(n)
 	n.destroyed = true
 	clear(n.tasks)
@@ -127,29 +127,29 @@ func (w *simulation) destroyHost(n *simNode) func() {
 	return w.addNode
 }
 
-func (w *simulation) partitionNode(n *simNode) func() {
+func (w *simulation) partitionNode(n *simNode) (heal func()) {
 	n.cutOff++
 	n.closeSession()
 	return func() { n.cutOff-- }
 }
 
-// cutLinks separates a node from some other nodes, but not from the servers.
-func (w *simulation) cutLinks(n *simNode) func() {
+// cutNetworkLinks separates a node from some other nodes, but not from the servers.
+func (w *simulation) cutNetworkLinks(n *simNode) (heal func()) {
 	var links []string
 	for _, other := range w.nodes {
 		if !w.oneIn(4) {
 			links = append(links, linkName(n, other))
-			w.faults.cutLinks[linkName(n, other)]++
+			w.faults.cutNetworkLinks[linkName(n, other)]++
 		}
 	}
 	return func() {
 		for _, link := range links {
-			w.faults.cutLinks[link]--
+			w.faults.cutNetworkLinks[link]--
 		}
 	}
 }
 
-func (w *simulation) loseLeader(*simNode) func() {
+func (w *simulation) loseLeader(*simNode) (heal func()) {
 	if w.servers.leader == nil {
 		return nil
 	}
@@ -160,7 +160,7 @@ func (w *simulation) loseLeader(*simNode) func() {
 	return nil
 }
 
-func (w *simulation) flipBit(n *simNode) func() {
+func (w *simulation) corruptStoredContent(n *simNode) (heal func()) {
 	files := n.contentFiles("*")
 	if len(files) == 0 {
 		return nil
@@ -193,12 +193,12 @@ func (n *simNode) contentFiles(pattern string) []string {
 	return append(onDisk, inMemory...)
 }
 
-func (w *simulation) drainNode(n *simNode) func() {
+func (w *simulation) drainNode(n *simNode) (heal func()) {
 	w.faults.drains[n.id]++
 	return func() { w.faults.drains[n.id]-- }
 }
 
-func (w *simulation) restoreBackup(*simNode) func() {
+func (w *simulation) restoreBackup(*simNode) (heal func()) {
 	backups := w.faults.backups
 	if len(backups) == 0 || w.servers.leader == nil || w.oneIn(2) {
 		return nil
@@ -272,7 +272,7 @@ func (w *simulation) generateLoad() {
 	spec.Name, spec.GenerateName = "", spec.Name
 	result := w.servers.commitClientCommand(&pb.Command{Op: &pb.Command_SubmitJob{SubmitJob: &pb.SubmitJob{RequestId: fmt.Sprint("request-", w.jobs), Spec: spec, User: "ada"}}})
 	if result != nil {
-		w.oracle.checkSubmit(result)
+		w.oracle.checkJobIDIsUnique(result)
 	}
 }
 
@@ -281,7 +281,7 @@ func (w *simulation) pushArtifact(n *simNode) {
 	if n.session == nil || w.servers.state().Node(n.id) == nil {
 		return
 	}
-	root := n.writeSource(fmt.Sprint("artifact from ", w.now()))
+	root := n.writeSourceDir(fmt.Sprint("artifact from ", w.now()))
 	defer root.Close()
 	store := n.manager.Store
 	m, err := store.Add(n.ctx, chunk.Source{Root: root, Path: sourceName, OwnerUID: -1, Quiescent: true})
@@ -290,6 +290,6 @@ func (w *simulation) pushArtifact(n *simNode) {
 	result := w.servers.commitClientCommand(&pb.Command{Op: &pb.Command_PublishArtifact{PublishArtifact: &pb.PublishArtifact{NodeId: n.id, User: "ada",
 		Version: &pb.ArtifactVersion{Artifact: name, ManifestSha256: d[:], ContentName: m.Name(), SizeBytes: m.TotalSize(), Files: 1}}}})
 	if result.GetFault() == nil {
-		w.oracle.checkPublish(name, d)
+		w.oracle.checkArtifactVersionIsImmutable(name, d)
 	}
 }

@@ -58,7 +58,7 @@ func (n *simNode) tryFetch(f *pendingFetch) error {
 	errs := []error{swarm.ErrAllSourcesRejected}
 	for _, source := range f.FallbackSources {
 		from := n.w.nodeByID(source.NodeId)
-		if from.simAgent == nil || n.w.faults.cutLinks[linkName(n, from)] > 0 {
+		if from.simAgent == nil || n.w.faults.cutNetworkLinks[linkName(n, from)] > 0 {
 			errs[0] = swarm.ErrStalled
 			continue
 		}

@@ -123,7 +123,7 @@ func (n *simNode) tick() {
 		n.handleServerMessage(m)
 	}
 	n.reconcileTasks()
-	n.runContentPasses()
+	n.runContentManagerPasses()
 	n.sendMessages()
 }
 
@@ -264,7 +264,7 @@ func (n *simNode) reportOrphanTasks() {
 	}
 }
 
-func (n *simNode) runContentPasses() {
+func (n *simNode) runContentManagerPasses() {
 	if a := n.simAgent; !a.fetching && n.w.happensAboutEvery(time.Second) {
 		a.fetching = true
 		go func() {

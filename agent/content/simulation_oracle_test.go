@@ -51,14 +51,14 @@ func stepName(p *pb.ResumePoint) string {
 	return fmt.Sprintf("step %d.%d of attempt %d", p.GetStep(), p.GetRevision(), p.GetEpoch())
 }
 
-func (o *durabilityOracle) checkSubmit(result *pb.Result) {
+func (o *durabilityOracle) checkJobIDIsUnique(result *pb.Result) {
 	if result.Fault == nil && o.jobIDs[result.JobId] {
 		o.w.failf("the servers assigned the job ID %s twice, want unique IDs", result.JobId)
 	}
 	o.jobIDs[result.JobId] = true
 }
 
-func (o *durabilityOracle) checkPublish(name string, d chunk.Digest) {
+func (o *durabilityOracle) checkArtifactVersionIsImmutable(name string, d chunk.Digest) {
 	for v := range o.w.servers.state().ArtifactVersions(name) {
 		if id := fmt.Sprint(name, "@", v.Version); bytes.Equal(v.ManifestSha256, d[:]) {
 			if o.versions[id] {
@@ -70,8 +70,8 @@ func (o *durabilityOracle) checkPublish(name string, d chunk.Digest) {
 	}
 }
 
-// checkStart checks a task whose program starts, and returns the step that the task resumes from.
-func (o *durabilityOracle) checkStart(n *simNode, t *simTask) int64 {
+// checkTaskMayStart checks a task whose program starts, and returns the step that the task resumes from.
+func (o *durabilityOracle) checkTaskMayStart(n *simNode, t *simTask) (resumeStep int64) {
 	if o.started[t.id()] {
 		o.w.failf("task %s started twice, want at most once", t.id())
 	}
@@ -97,8 +97,8 @@ func (o *durabilityOracle) checkStart(n *simNode, t *simTask) int64 {
 	return c.Step
 }
 
-// checkTransition checks the effect of one log entry.
-func (o *durabilityOracle) checkTransition(before, after *state.State) {
+// checkLogEntryPreservesDurability checks the effect of one log entry.
+func (o *durabilityOracle) checkLogEntryPreservesDurability(before, after *state.State) {
 	if o.w.oneIn(20) {
 		o.w.failOnError(state.CheckInvariants(after))
 	}
@@ -189,7 +189,7 @@ func (o *durabilityOracle) hasIntactCopy(d chunk.Digest) bool {
 
 // findIntactCopy reports whether a node has the content without damage. The node's files in memory and
 // on disk count as one copy, because the node deletes the file in memory after writing the other.
-func (o *durabilityOracle) findIntactCopy(n *simNode, d chunk.Digest) bool {
+func (o *durabilityOracle) findIntactCopy(n *simNode, d chunk.Digest) (found bool) {
 	files := n.contentFiles(d.String())
 	for _, file := range files {
 		if data, err := os.ReadFile(file); err != nil || data[0]&damagedBit != 0 {
@@ -202,16 +202,16 @@ func (o *durabilityOracle) findIntactCopy(n *simNode, d chunk.Digest) bool {
 	return len(files) > 0
 }
 
-// checkContent checks that the cluster has not deleted the last intact copy of any content that it
+// checkRequiredContentIsKept checks that the cluster has not deleted the last intact copy of any content that it
 // must keep.
-func (o *durabilityOracle) checkContent() {
+func (o *durabilityOracle) checkRequiredContentIsKept() {
 	if !o.w.oneIn(8) {
 		return
 	}
-	o.requireContent()
+	o.checkReplicatedStepsAndArtifactsExist()
 }
 
-func (o *durabilityOracle) requireContent() {
+func (o *durabilityOracle) checkReplicatedStepsAndArtifactsExist() {
 	for id, s := range o.replicated {
 		if !o.hasIntactShards(s) && !o.exceedsQuarantine(id) {
 			o.w.failf("the nodes deleted %s, the last replicated step of job %s, want an intact copy kept", stepName(s.ResumePoint()), id)
@@ -239,18 +239,18 @@ func (o *durabilityOracle) exceedsQuarantine(job string) bool {
 // runDestructiveFault runs a fault that destroys files. Afterwards the oracle no longer requires an
 // artifact without an intact copy, or a step whose holders have no intact copy.
 func (o *durabilityOracle) runDestructiveFault(fault func()) {
-	o.requireContent()
+	o.checkReplicatedStepsAndArtifactsExist()
 	fault()
 	clear(o.lastSeenAt)
 	maps.DeleteFunc(o.replicated, func(_ string, s *state.SavedStep) bool { return !o.hasIntactRecordedShards(s) })
 	maps.DeleteFunc(o.artifacts, func(_ string, d chunk.Digest) bool { return !o.hasIntactCopy(d) })
 }
 
-// checkFinalState checks a cluster that has been idle and free of faults.
-func (o *durabilityOracle) checkFinalState() {
+// checkIdleClusterHasConverged checks a cluster that has been idle and free of faults.
+func (o *durabilityOracle) checkIdleClusterHasConverged() {
 	st := o.w.servers.state()
 	o.w.failOnError(state.CheckInvariants(st))
-	o.requireContent()
+	o.checkReplicatedStepsAndArtifactsExist()
 	for a := range st.Allocations() {
 		o.w.failf("the idle cluster still has the allocation %v, want none", a)
 	}

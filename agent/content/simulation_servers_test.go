@@ -72,7 +72,7 @@ func (s *simServers) commitEntry(commands ...*pb.Command) []*pb.Result {
 	results := s.machine.Apply(before.Index()+1, &pb.Entry{TimeMs: time.Now().UnixMilli(), Proposer: "s-1", Commands: commands})
 	s.w.failOnError(s.machine.Diverged())
 	s.traceEvents()
-	s.w.oracle.checkTransition(before, s.state())
+	s.w.oracle.checkLogEntryPreservesDurability(before, s.state())
 	return results
 }
 

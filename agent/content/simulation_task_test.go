@@ -107,7 +107,7 @@ func (n *simNode) stageTask(t *simTask) {
 }
 
 func (n *simNode) startProgram(t *simTask) {
-	t.step = n.w.oracle.checkStart(n, t)
+	t.step = n.w.oracle.checkTaskMayStart(n, t)
 	t.setPhase(reconcile.Running)
 	if n.w.saves[t.attempt()] == nil {
 		n.w.saves[t.attempt()] = make([]int, t.Assignment.GetRole().GetCount())
@@ -149,7 +149,7 @@ func (n *simNode) saveNextStep(t *simTask) {
 		return
 	}
 	key := checkpoint.Key{Job: t.Assignment.Task.JobId, Epoch: t.Assignment.Task.Epoch, Step: t.step, Revision: t.revision, Rank: rank}
-	root := n.writeSource(n.w.checkpointData(key))
+	root := n.writeSourceDir(n.w.checkpointData(key))
 	defer root.Close()
 	_, err := n.manager.AddFinishedSave(n.ctx, checkpoint.Source{Root: root, Path: sourceName, Owner: -1, TaskExited: true, WorldSize: int32(len(saves))}, key, spec.MemoryEveryMs > 0)
 	n.w.failOnError(err)
@@ -165,8 +165,8 @@ func (w *simulation) checkpointData(key checkpoint.Key) string {
 
 const sourceName = "data"
 
-// writeSource returns a directory that contains the file sourceName with the given data.
-func (n *simNode) writeSource(data string) *os.Root {
+// writeSourceDir returns a directory that contains the file sourceName with the given data.
+func (n *simNode) writeSourceDir(data string) *os.Root {
 	root, err := os.OpenRoot(n.dir)
 	n.w.failOnError(err)
 	n.w.failOnError(errors.Join(root.RemoveAll(sourceName), root.WriteFile(sourceName, []byte(data), 0o644)))

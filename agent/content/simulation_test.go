@@ -42,7 +42,7 @@ func TestContentSurvivesSimulatedClusterFaults(t *testing.T) {
 				totals[strings.Fields(line)[1]]++
 			}
 			if seed%reproduceEvery == 0 {
-				checkReproducible(t, seed, trace)
+				checkSeedReproducesTrace(t, seed, trace)
 			}
 		})
 		seeds++
@@ -73,8 +73,8 @@ func TestContentSurvivesSimulatedClusterFaults(t *testing.T) {
 	}
 }
 
-// checkReproducible runs a seed again and compares the trace.
-func checkReproducible(t *testing.T, seed int64, first []string) {
+// checkSeedReproducesTrace runs a seed again and compares the trace.
+func checkSeedReproducesTrace(t *testing.T, seed int64, first []string) {
 	if second := runSimulation(t, seed); !slices.Equal(first, second) {
 		i := 0
 		for i < min(len(first), len(second))-1 && first[i] == second[i] {
@@ -102,7 +102,7 @@ type simulation struct {
 }
 
 // runSimulation runs one seed and returns its trace.
-func runSimulation(t *testing.T, seed int64) []string {
+func runSimulation(t *testing.T, seed int64) (trace []string) {
 	dir, err := os.MkdirTemp("/dev/shm", "llmos-simulation-") // syncs are free on a tmpfs
 	if err != nil {
 		dir = t.TempDir()
@@ -149,7 +149,7 @@ func (w *simulation) run() {
 	if entries := w.servers.state().Index() - before; entries > 2 { // housekeeping
 		w.failf("the idle cluster wrote %d log entries in 10 seconds, want at most 2", entries)
 	}
-	w.oracle.checkFinalState()
+	w.oracle.checkIdleClusterHasConverged()
 }
 
 // tick advances the clock and lets each component act.
@@ -160,7 +160,7 @@ func (w *simulation) tick() {
 	for _, n := range w.nodes {
 		n.tick()
 	}
-	w.oracle.checkContent()
+	w.oracle.checkRequiredContentIsKept()
 }
 
 // runUntilBlocked runs a goroutine that was just started or woken until the goroutine blocks. It

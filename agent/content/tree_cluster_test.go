@@ -39,10 +39,10 @@ func inodeOf(name string) uint64 {
 	return stat.Ino
 }
 
-func (c *fakeClock) noteRename(name string)   { c.renamed[inodeOf(name)] = c.now }
-func (c *fakeClock) forgetRename(name string) { delete(c.renamed, inodeOf(name)) }
+func (c *fakeClock) recordRenameTime(name string) { c.renamed[inodeOf(name)] = c.now }
+func (c *fakeClock) forgetRenameTime(name string) { delete(c.renamed, inodeOf(name)) }
 
-func setModified(name string, at time.Time) error {
+func setModificationTime(name string, at time.Time) error {
 	ts := unix.NsecToTimespec(at.UnixNano())
 	return unix.UtimesNanoAt(unix.AT_FDCWD, name, []unix.Timespec{ts, ts}, unix.AT_SYMLINK_NOFOLLOW)
 }
@@ -118,7 +118,7 @@ func (c *treeCluster) submitJob(ranks int, spec *pb.CheckpointSpec, resume *pb.R
 	c.job = c.mustApply(&pb.Command{Op: &pb.Command_SubmitJob{SubmitJob: &pb.SubmitJob{Spec: job, User: "ada"}}}).GetJobId()
 }
 
-func (c *treeCluster) addNode() string {
+func (c *treeCluster) addNode() (nodeID string) {
 	id := fmt.Sprint("n-", len(c.nodes))
 	dir := filepath.Join(c.dir, id)
 	failOnError(c.t, os.MkdirAll(filepath.Join(dir, "tasks"), 0o755))

@@ -43,8 +43,8 @@ type oracleRun struct {
 	pausable time.Duration
 }
 
-// scanAll lets the agents scan in a random order. A rank may need two scans to learn of the leading rank.
-func (r *oracleRun) scanAll() {
+// scanAllCheckpointDirs lets the agents scan in a random order. A rank may need two scans to learn of the leading rank.
+func (r *oracleRun) scanAllCheckpointDirs() {
 	order := rapid.Permutation(r.tasks).Draw(r.t, "scan order")
 	for _, task := range append(order, order...) {
 		task.scanCheckpointDir(false)
@@ -64,7 +64,7 @@ func (r *oracleRun) injectRandomEvent() {
 		r.pausable -= pause
 		r.tasks[rapid.IntRange(0, len(r.tasks)-1).Draw(r.t, "scanning rank")].scanCheckpointDir(false)
 		r.clock.now = r.clock.now.Add(pause)
-		r.scanAll()
+		r.scanAllCheckpointDirs()
 	case 10:
 		r.tasks[rapid.IntRange(0, len(r.tasks)-1).Draw(r.t, "scanning rank")].scanCheckpointDir(false)
 	case 11:
@@ -74,8 +74,8 @@ func (r *oracleRun) injectRandomEvent() {
 	}
 }
 
-// runPhase interleaves the ranks' operations at random.
-func (r *oracleRun) runPhase(p barrierPhase, afterLast func()) {
+// interleaveRankOperations interleaves the ranks' operations at random.
+func (r *oracleRun) interleaveRankOperations(p barrierPhase, afterLast func()) {
 	for {
 		var busy []int
 		left := 0
@@ -112,7 +112,7 @@ func (r *oracleRun) writeSave(n int) {
 		}
 	}
 	if r.style.DeleteFirst {
-		r.runPhase(r.style.deletePhase(n), nil)
+		r.interleaveRankOperations(r.style.deletePhase(n), nil)
 	}
 	save := &oracleSave{}
 	phases := r.style.dataPhases(n, r.attempt)
@@ -123,7 +123,7 @@ func (r *oracleRun) writeSave(n int) {
 		}
 	}
 	for _, p := range phases {
-		r.runPhase(p, func() {
+		r.interleaveRankOperations(p, func() {
 			if left--; left == 0 {
 				save.whole = readTree(r.t, r.oracle.dir)
 				r.saves[n] = save
@@ -131,9 +131,9 @@ func (r *oracleRun) writeSave(n int) {
 		})
 	}
 	written := r.clock.now
-	r.runPhase(r.style.tailPhase(n), nil)
+	r.interleaveRankOperations(r.style.phaseAfterTrainingState(n), nil)
 	if !r.style.DeleteFirst {
-		r.runPhase(r.style.deletePhase(n), nil)
+		r.interleaveRankOperations(r.style.deletePhase(n), nil)
 	}
 	save.ended = readTree(r.t, r.oracle.dir)
 	save.rotatedLate = r.clock.now.Sub(written) >= checkpoint.SettleDelay
@@ -153,7 +153,7 @@ func (r *oracleRun) advanceToNextSave(n int) {
 	}
 	for _, pause := range pauses {
 		r.clock.now = r.clock.now.Add(pause)
-		r.scanAll()
+		r.scanAllCheckpointDirs()
 	}
 	if pauses != nil {
 		r.settled = n
@@ -245,8 +245,8 @@ func summarizeFiles(files map[string]string) (list []string) {
 	return list
 }
 
-// checkRestore compares each task's directory with the oracle, and returns the number of the restored save.
-func (r *oracleRun) checkRestore(final map[string]string) (restored int) {
+// checkRestoredFilesMatchOracle compares each task's directory with the oracle, and returns the number of the restored save.
+func (r *oracleRun) checkRestoredFilesMatchOracle(final map[string]string) (restored int) {
 	got := readTree(r.t, r.tasks[0].files.dir)
 	for rank, task := range r.tasks {
 		if own := readTree(r.t, task.files.dir); !maps.Equal(own, got) {
@@ -323,7 +323,7 @@ func TestRestoredDirectoryEqualsSharedDirectory(t *testing.T) {
 				r.submitJob(rapid.IntRange(1, 4).Draw(t, "ranks of the new job"), spec, &pb.ResumeSpec{Job: r.job})
 			}
 			r.startAttempt()
-			if restored = r.checkRestore(final); restored == 0 && r.workdir != "" {
+			if restored = r.checkRestoredFilesMatchOracle(final); restored == 0 && r.workdir != "" {
 				return // without a recovery point, the directory keeps what the killed attempt wrote
 			}
 			r.resetOracle(restored)

@@ -115,8 +115,8 @@ func fileContent(name string, n, attempt int) string {
 	return "\x00" + text
 }
 
-// writeOps writes a file in place, in two steps.
-func writeOps(name, content string) []fileOp {
+// fileWriteOps writes a file in place, in two steps.
+func fileWriteOps(name, content string) []fileOp {
 	return []fileOp{
 		func(d *clockedDir) { d.beginFile(name, content[:len(content)/3]) },
 		func(d *clockedDir) { d.finishFile(name, content[len(content)/3:]) },
@@ -129,14 +129,14 @@ func renameOp(from, to string) fileOp { return func(d *clockedDir) { d.rename(fr
 func (s saverStyle) dataPhases(n, attempt int) []barrierPhase {
 	shards, finish := make(barrierPhase, s.Ranks), make(barrierPhase, s.Ranks)
 	top := s.entries(0, n)[0]
-	write := func(name string) []fileOp { return writeOps(name, fileContent(name, n, attempt)) }
+	write := func(name string) []fileOp { return fileWriteOps(name, fileContent(name, n, attempt)) }
 	for rank := range s.Ranks {
 		var ops []fileOp
 		switch s.Layout {
 		case layoutTrainer:
 			rng := write(fmt.Sprintf("%s/rng_state_%d.pth", top, rank))
 			if ops = rng; rank == 0 {
-				ops = slices.Concat(write(top+"/model.safetensors"), write(top+"/optimizer.pt"), rng, writeOps(top+"/trainer_state.json", s.trainerState(n)))
+				ops = slices.Concat(write(top+"/model.safetensors"), write(top+"/optimizer.pt"), rng, fileWriteOps(top+"/trainer_state.json", s.trainerState(n)))
 			}
 		case layoutDCP, layoutOneDir:
 			ops = write(fmt.Sprintf("%s/__%d_0.distcp", top, rank))
@@ -155,7 +155,7 @@ func (s saverStyle) dataPhases(n, attempt int) []barrierPhase {
 		default:
 			for _, name := range s.entries(rank, n) {
 				if temporary := name + ".tmp"; s.ByRename {
-					ops = append(append(ops, writeOps(temporary, fileContent(name, n, attempt))...), renameOp(temporary, name))
+					ops = append(append(ops, fileWriteOps(temporary, fileContent(name, n, attempt))...), renameOp(temporary, name))
 				} else {
 					ops = append(ops, write(name)...)
 				}
@@ -173,8 +173,8 @@ func (s saverStyle) trainerState(n int) string {
 	return fmt.Sprintf("{\n  \"best_model_checkpoint\": \"out/%s\",\n  \"epoch\": 1\n}\n", s.entries(0, n)[0])
 }
 
-// tailPhase returns the operations that follow the training state of save n.
-func (s saverStyle) tailPhase(n int) barrierPhase {
+// phaseAfterTrainingState returns the operations that follow the training state of save n.
+func (s saverStyle) phaseAfterTrainingState(n int) barrierPhase {
 	tail, top := make(barrierPhase, s.Ranks), s.entries(0, n)[0]
 	for rank := range s.Ranks {
 		if s.Layout == layoutAnnounced {
@@ -183,12 +183,12 @@ func (s saverStyle) tailPhase(n int) barrierPhase {
 	}
 	switch s.Pointer {
 	case "file":
-		tail[0] = append(tail[0], func(d *clockedDir) { d.writeWhole(path.Join(s.Parent, "latest"), path.Base(top)) })
+		tail[0] = append(tail[0], func(d *clockedDir) { d.writeWholeFile(path.Join(s.Parent, "latest"), path.Base(top)) })
 	case "link":
 		tail[0] = append(tail[0], func(d *clockedDir) { d.link(path.Base(top), path.Join(s.Parent, "last")) })
 	}
 	if s.SideFile {
-		tail[0] = append(tail[0], func(d *clockedDir) { d.writeWhole("position.json", fmt.Sprintf(`{"save": %d}`, n)) })
+		tail[0] = append(tail[0], func(d *clockedDir) { d.writeWholeFile("position.json", fmt.Sprintf(`{"save": %d}`, n)) })
 	}
 	return tail
 }
@@ -218,8 +218,8 @@ type clockedDir struct {
 
 // setModTime sets the time of a file that has changed.
 func (d *clockedDir) setModTime(name string) {
-	failOnError(d.t, setModified(filepath.Join(d.dir, name), d.clock.now))
-	d.clock.forgetRename(filepath.Join(d.dir, name))
+	failOnError(d.t, setModificationTime(filepath.Join(d.dir, name), d.clock.now))
+	d.clock.forgetRenameTime(filepath.Join(d.dir, name))
 }
 
 // withParents calls change, and creates and stamps the directories that get a new entry for name.
@@ -262,19 +262,19 @@ func (d *clockedDir) finishFile(name, content string) {
 	d.setModTime(name)
 }
 
-func (d *clockedDir) writeWhole(name, content string) {
+func (d *clockedDir) writeWholeFile(name, content string) {
 	d.beginFile(name, content)
 	d.finishFile(name, "")
 }
 
 func (d *clockedDir) appendLine(name string) {
 	old, _ := os.ReadFile(filepath.Join(d.dir, name))
-	d.writeWhole(name, string(old)+"a line\n")
+	d.writeWholeFile(name, string(old)+"a line\n")
 }
 
 func (d *clockedDir) rename(from, to string) {
 	d.withParents(to, func(full string) { failOnError(d.t, os.Rename(filepath.Join(d.dir, from), full)) })
-	d.clock.noteRename(filepath.Join(d.dir, to))
+	d.clock.recordRenameTime(filepath.Join(d.dir, to))
 }
 
 func (d *clockedDir) link(target, name string) {

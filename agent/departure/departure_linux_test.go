@@ -22,7 +22,7 @@ func failOnError(t *testing.T, err error) {
 }
 
 // newLockedAgentDir returns a locked data directory and the agent's side of the exchange.
-func newLockedAgentDir(t *testing.T) (string, Dir) {
+func newLockedAgentDir(t *testing.T) (dataDir string, _ Dir) {
 	data, err := datadir.Open(t.TempDir(), 0o700)
 	failOnError(t, err)
 	t.Cleanup(func() { _ = data.Close() })

@@ -11,7 +11,7 @@ import (
 
 // newFakeRootFS writes the given files under a temporary directory that stands in for the root file
 // system.
-func newFakeRootFS(t *testing.T, files map[string]string) string {
+func newFakeRootFS(t *testing.T, files map[string]string) (rootDir string) {
 	t.Helper()
 	root := t.TempDir()
 	for path, text := range files {

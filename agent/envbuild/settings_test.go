@@ -10,7 +10,7 @@ import (
 )
 
 // writeFiles creates files from pairs of a name and a content in a new directory.
-func writeFiles(t *testing.T, pairs ...string) string {
+func writeFiles(t *testing.T, pairs ...string) (tempDir string) {
 	t.Helper()
 	dir := t.TempDir()
 	for i := 0; i < len(pairs); i += 2 {

@@ -71,7 +71,7 @@ func checkRuntimeErrorsAreExplained(t *testing.T, e *testRuntime, registry *rig.
 }
 
 // startHTTPServer serves h on a loopback port and returns the address.
-func startHTTPServer(t *testing.T, h http.Handler) string {
+func startHTTPServer(t *testing.T, h http.Handler) (addr string) {
 	s := httptest.NewServer(h)
 	t.Cleanup(s.Close)
 	return s.Listener.Addr().String()

@@ -290,9 +290,9 @@ func checkContainerIsRemovedAfterShimDies(t *testing.T, e *testRuntime) {
 	}
 }
 
-func TestExecRunsInsideTaskContainer(t *testing.T) { forEachRuntime(t, checkExecInContainer) }
+func TestExecRunsInsideTaskContainer(t *testing.T) { forEachRuntime(t, checkExecRunsInContainer) }
 
-func checkExecInContainer(t *testing.T, e *testRuntime) {
+func checkExecRunsInContainer(t *testing.T, e *testRuntime) {
 	d := newContainerDriver(t, e)
 	dir := newTaskDir(t, d)
 	h := startContainerTask(t, d, e, dir, `echo up; sleep 600`, func(s *Spec) { s.User = "nobody" })
@@ -322,7 +322,7 @@ func checkExecInContainer(t *testing.T, e *testRuntime) {
 }
 
 // readUntil reads from r until the output contains text.
-func readUntil(t *testing.T, r io.Reader, text string) string {
+func readUntil(t *testing.T, r io.Reader, text string) (output string) {
 	t.Helper()
 	var message strings.Builder
 	for buf := make([]byte, 256); !strings.Contains(message.String(), text); {

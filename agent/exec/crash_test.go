@@ -44,7 +44,7 @@ func TestCorruptTaskFilesCountAsDeadShim(t *testing.T) {
 }
 
 // suspendShim suspends the shim of the task in dir and returns the shim's PID.
-func suspendShim(t *testing.T, dir string) int {
+func suspendShim(t *testing.T, dir string) (pid int) {
 	t.Helper()
 	var c shimClaim
 	if _, err := readJSON(dir, claimFile, &c); err != nil {

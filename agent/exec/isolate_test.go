@@ -56,7 +56,7 @@ func TestCgroupRestrictsDeviceAccess(t *testing.T) {
 }
 
 // runScriptInCgroup runs a shell script in the cgroup g and returns its output.
-func runScriptInCgroup(t *testing.T, g *cgroup.Group, script string) string {
+func runScriptInCgroup(t *testing.T, g *cgroup.Group, script string) (output string) {
 	t.Helper()
 	r, w, err := os.Pipe()
 	if err != nil {

@@ -126,7 +126,7 @@ func readTaskLog(t *testing.T, dir string) string {
 }
 
 // waitForLog waits until a task's log contains text, and returns the log.
-func waitForLog(t *testing.T, dir, text string) string {
+func waitForLog(t *testing.T, dir, text string) (logText string) {
 	t.Helper()
 	var out string
 	wait.NoError(t, func() error {

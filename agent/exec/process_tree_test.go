@@ -93,7 +93,7 @@ func TestLeftoverProcessesAreKilledAfterMainExits(t *testing.T) {
 	})
 }
 
-func makeFIFO(t *testing.T) string {
+func makeFIFO(t *testing.T) (fifoPath string) {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "gate")
 	if err := unix.Mkfifo(path, 0o666); err != nil {

@@ -11,7 +11,7 @@ import (
 )
 
 // isolatedSpec is like spec for a task with local peers in the queue with the given tag.
-func (h sandboxHost) isolatedSpec(job, rank string, tag cgroup.QueueTag, program string) (string, Spec) {
+func (h sandboxHost) isolatedSpec(job, rank string, tag cgroup.QueueTag, program string) (taskDir string, _ Spec) {
 	h.t.Helper()
 	if !h.driver.CanIsolateQueues() {
 		h.t.Skip("this host cannot isolate queues")

@@ -16,7 +16,7 @@ func TestWaitingTaskKeepsCgroupOnAgentRestart(t *testing.T) {
 	spec.WaitForRelease = true
 	h := mustStartTask(t, d, dir, spec)
 	waitForStatus(t, h, "Ready set", func(s Status) bool { return s.Ready })
-	if err := readSpec(dir, &spec); err != nil {
+	if err := readTaskSpec(dir, &spec); err != nil {
 		t.Fatal(err)
 	}
 	if cgroup.Open(d.hierarchies, spec.Cgroup).Dir == "" {
@@ -34,7 +34,7 @@ func TestWaitingTaskKeepsCgroupOnAgentRestart(t *testing.T) {
 	}
 }
 
-func readSpec(dir string, spec *Spec) error {
+func readTaskSpec(dir string, spec *Spec) error {
 	_, err := readJSON(dir, specFile, spec)
 	return err
 }

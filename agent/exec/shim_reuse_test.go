@@ -92,8 +92,8 @@ func mustReadShimClaim(t *testing.T, dir string) shimClaim {
 	return c
 }
 
-// openFiles lists a process's open files, omitting the inode numbers of sockets and pipes.
-func openFiles(t *testing.T, pid int) (files []string) {
+// listOpenFiles lists a process's open files, omitting the inode numbers of sockets and pipes.
+func listOpenFiles(t *testing.T, pid int) (files []string) {
 	t.Helper()
 	dir := "/proc/" + strconv.Itoa(pid) + "/fd"
 	entries, err := os.ReadDir(dir)
@@ -151,11 +151,11 @@ func TestReusedShimLeaksNoStateBetweenTasks(t *testing.T) {
 	}
 	shim := mustReadShimClaim(t, dir)
 	l.waitUntilIdle()
-	held := openFiles(t, shim.PID)
+	held := listOpenFiles(t, shim.PID)
 	if got := list(); got != want {
 		t.Errorf("the shim's third task inherited\n%s\nwant the same as its first task:\n%s", got, want)
 	}
-	if now := openFiles(t, shim.PID); len(now) != len(held) {
+	if now := listOpenFiles(t, shim.PID); len(now) != len(held) {
 		t.Errorf("the shim has the open files\n%q\nwant as many as before its last task:\n%q", now, held)
 	}
 	if l.cgroup == group && group != "" {

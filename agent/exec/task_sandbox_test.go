@@ -46,7 +46,7 @@ func newSandboxHost(t *testing.T) sandboxHost {
 }
 
 // mkdir creates a directory that belongs to the tasks' user.
-func (h sandboxHost) mkdir(parts ...string) string {
+func (h sandboxHost) mkdir(parts ...string) (dirPath string) {
 	h.t.Helper()
 	dir := filepath.Join(parts...)
 	if err := os.MkdirAll(dir, 0o755); err != nil {
@@ -59,7 +59,7 @@ func (h sandboxHost) mkdir(parts ...string) string {
 }
 
 // pythonTaskSpec returns the directory and the spec of a task that runs a Python program.
-func (h sandboxHost) pythonTaskSpec(job, rank string, hasPeers bool, program string, args ...string) (string, Spec) {
+func (h sandboxHost) pythonTaskSpec(job, rank string, hasPeers bool, program string, args ...string) (taskDir string, _ Spec) {
 	h.t.Helper()
 	dir := h.mkdir(h.data, "tasks", job+"."+rank)
 	spec := shellSpec(dir, "")
@@ -76,7 +76,7 @@ func (h sandboxHost) pythonTaskSpec(job, rank string, hasPeers bool, program str
 }
 
 // startTask starts a task and waits until the task prints "ready". It returns the task's output.
-func (h sandboxHost) startTask(dir string, spec Spec) string {
+func (h sandboxHost) startTask(dir string, spec Spec) (outputBeforeReady string) {
 	h.t.Helper()
 	task := mustStartTask(h.t, h.driver, dir, spec)
 	if s := waitForStatus(h.t, task, "a started process", func(s Status) bool { return s.Identity != nil || s.Exit != nil }); s.Exit != nil {
@@ -87,7 +87,7 @@ func (h sandboxHost) startTask(dir string, spec Spec) string {
 }
 
 // execInTask runs a command in the task in dir and returns the command's output.
-func (h sandboxHost) execInTask(dir string, command ...string) string {
+func (h sandboxHost) execInTask(dir string, command ...string) (output string) {
 	h.t.Helper()
 	out, err := io.ReadAll(startExec(h.t, dir, ExecRequest{Command: command}).Stdout)
 	if err != nil {

@@ -17,11 +17,11 @@ import (
 // processes wrote and sent, even after those processes exit. Network usage is measured both per
 // cgroup and per connection.
 func TestUsageMeterCountsDiskAndNetworkBytes(t *testing.T) {
-	t.Run("by group", func(t *testing.T) { checkUsageMeter(t, true) })
-	t.Run("by connection", func(t *testing.T) { checkUsageMeter(t, false) })
+	t.Run("by group", func(t *testing.T) { checkMeterCountsTaskUsage(t, true) })
+	t.Run("by connection", func(t *testing.T) { checkMeterCountsTaskUsage(t, false) })
 }
 
-func checkUsageMeter(t *testing.T, byGroup bool) {
+func checkMeterCountsTaskUsage(t *testing.T, byGroup bool) {
 	d := newTestDriver(t)
 	if d.hierarchies.Unified == "" && d.hierarchies.V1["memory"] == "" {
 		t.Skip("no cgroups are mounted")

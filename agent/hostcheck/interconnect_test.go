@@ -13,8 +13,8 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// expectFindings checks the findings with the given name for a host whose tasks run as train.
-func expectFindings(t *testing.T, h Host, name, want string) {
+// checkNamedFindingsEqual checks the findings with the given name for a host whose tasks run as train.
+func checkNamedFindingsEqual(t *testing.T, h Host, name, want string) {
 	t.Helper()
 	s := defaultAgentSettings("train")
 	if got := strings.Join(formatFindingsOfCheck(Evaluate(s, h.CollectFacts(t.Context(), s)), name), "\n"); got != want {
@@ -33,8 +33,8 @@ func TestInfiniBandRequiresLibraryProviderAndDeviceFile(t *testing.T) {
 		{[]string{"sys/class/infiniband_verbs/uverbs3", "-"}, "warning /dev/infiniband has no uverbs file for mlx5_3, so ranks cannot use that adapter"},
 	} {
 		h := loadRecordedHost(t, "h100", c.change...)
-		expectFindings(t, h, "InfiniBand", c.want)
-		expectFindings(t, h, "GPUDirect", "")
+		checkNamedFindingsEqual(t, h, "InfiniBand", c.want)
+		checkNamedFindingsEqual(t, h, "GPUDirect", "")
 	}
 
 	h := loadRecordedHost(t, "h100")
@@ -45,10 +45,10 @@ func TestInfiniBandRequiresLibraryProviderAndDeviceFile(t *testing.T) {
 		}
 		return stat(path)
 	}
-	expectFindings(t, h, "InfiniBand", "warning tasks run as user train, which has no permission to open /dev/infiniband/uverbs3")
+	checkNamedFindingsEqual(t, h, "InfiniBand", "warning tasks run as user train, which has no permission to open /dev/infiniband/uverbs3")
 
 	// An adapter without an active port needs no provider.
-	expectFindings(t, loadRecordedHost(t, "h100", adapter+"device/uevent", "DRIVER=ice", adapter+"ports/1/state", "1: DOWN"),
+	checkNamedFindingsEqual(t, loadRecordedHost(t, "h100", adapter+"device/uevent", "DRIVER=ice", adapter+"ports/1/state", "1: DOWN"),
 		"InfiniBand", "ok 8 adapters, 7 ports active, usable by user train")
 }
 
@@ -57,7 +57,7 @@ func TestFabricStatusIsChecked(t *testing.T) {
 		"Success":                "ok running for 4 NVSwitches",
 		"Insufficient Resources": "fault the NVLink fabric of 1 GPU failed to initialize (Insufficient Resources), so the agent does not offer that GPU",
 	} {
-		expectFindings(t, loadRecordedHost(t, "h100", "nvidia-smi.xml", "<l><gpu><fabric><state>Completed</state><status>"+status+"</status></fabric></gpu></l>"), "fabric manager", want)
+		checkNamedFindingsEqual(t, loadRecordedHost(t, "h100", "nvidia-smi.xml", "<l><gpu><fabric><state>Completed</state><status>"+status+"</status></fabric></gpu></l>"), "fabric manager", want)
 	}
 }
 
@@ -67,13 +67,13 @@ func TestNVLink5BoardNeedsSubnetManager(t *testing.T) {
 			"sys/bus/pci/devices/0000:e0:00.0/uevent", "PCI_CLASS=20700\nPCI_ID=15B3:1021", "sys/bus/pci/devices/0000:e0:00.0/vpd", "\x82\x00VA\x0bSMDL=SW_MNG\x78"}, change)...)
 	}
 	const effect = ", so CUDA fails with error 802 (system not yet initialized)"
-	expectFindings(t, b200(), "fabric manager", "ok running for NVLink 5 switches")
-	expectFindings(t, b200(), "InfiniBand", "ok 7 adapters, 7 ports active, usable by user train")
-	expectFindings(t, b200("proc/2214", "-", "sys/class/infiniband_mad", "-"), "fabric manager",
+	checkNamedFindingsEqual(t, b200(), "fabric manager", "ok running for NVLink 5 switches")
+	checkNamedFindingsEqual(t, b200(), "InfiniBand", "ok 7 adapters, 7 ports active, usable by user train")
+	checkNamedFindingsEqual(t, b200("proc/2214", "-", "sys/class/infiniband_mad", "-"), "fabric manager",
 		"fault the host has NVLink 5 switches, but the fabric manager is not running and the kernel module ib_umad is not loaded"+effect)
-	expectFindings(t, b200("proc/900", "-", "nvidia-smi.xml", "<l><gpu><fabric><state>In Progress</state></fabric></gpu></l>"), "fabric manager",
+	checkNamedFindingsEqual(t, b200("proc/900", "-", "nvidia-smi.xml", "<l><gpu><fabric><state>In Progress</state></fabric></gpu></l>"), "fabric manager",
 		"fault the host has NVLink 5 switches, but the NVLink subnet manager (nvlsm) is not running"+effect)
-	expectFindings(t, b200("proc/900", "-"), "fabric manager",
+	checkNamedFindingsEqual(t, b200("proc/900", "-"), "fabric manager",
 		"warning the host has NVLink 5 switches, but the NVLink subnet manager (nvlsm) is not running, so the GPUs cannot rejoin the fabric after a reset")
 }
 
@@ -82,19 +82,19 @@ func TestNVLinkDomainNeedsIMEX(t *testing.T) {
 		return loadRecordedHost(t, "h100", slices.Concat([]string{"nvlink-domain", "0011.7", "proc/900/comm", "nvidia-imex", "dev/nvidia-caps-imex-channels/channel0", ""}, change)...)
 	}
 	const effect = ", so NCCL fails in jobs that span hosts of the NVLink domain"
-	expectFindings(t, gb200(), "NVLink domain", "ok the GPUs are in the multi-node NVLink domain 0011.7")
-	expectFindings(t, gb200(), "IMEX", "ok the nvidia-imex service is running, and a channel exists")
-	expectFindings(t, gb200("proc/900/comm", "nvidia-imex-ctl"), "IMEX", "warning the nvidia-imex service is not running"+effect)
-	expectFindings(t, gb200("dev/nvidia-caps-imex-channels/*", "-"), "IMEX", "warning /dev/nvidia-caps-imex-channels has no channel"+effect)
-	expectFindings(t, loadRecordedHost(t, "h100"), "IMEX", "")
+	checkNamedFindingsEqual(t, gb200(), "NVLink domain", "ok the GPUs are in the multi-node NVLink domain 0011.7")
+	checkNamedFindingsEqual(t, gb200(), "IMEX", "ok the nvidia-imex service is running, and a channel exists")
+	checkNamedFindingsEqual(t, gb200("proc/900/comm", "nvidia-imex-ctl"), "IMEX", "warning the nvidia-imex service is not running"+effect)
+	checkNamedFindingsEqual(t, gb200("dev/nvidia-caps-imex-channels/*", "-"), "IMEX", "warning /dev/nvidia-caps-imex-channels has no channel"+effect)
+	checkNamedFindingsEqual(t, loadRecordedHost(t, "h100"), "IMEX", "")
 
 	h := gb200()
 	h.ProbeNVIDIA = func(context.Context) ([]*pb.Device, error) { return nil, errors.New("NVML did not respond") }
-	expectFindings(t, h, "NVLink domain", "warning the NVLink domain and IMEX were not checked: NVML did not respond")
+	checkNamedFindingsEqual(t, h, "NVLink domain", "warning the NVLink domain and IMEX were not checked: NVML did not respond")
 }
 
-// pciConfig returns a configuration space whose second extended capability is ACS.
-func pciConfig(control uint16) string {
+// pciConfigSpaceWithACS returns a configuration space whose second extended capability is ACS.
+func pciConfigSpaceWithACS(control uint16) string {
 	config := make([]byte, 4096)
 	binary.LittleEndian.PutUint32(config[0x100:], 0x148<<20|0x0001)
 	binary.LittleEndian.PutUint32(config[0x148:], 0x000d)
@@ -108,19 +108,19 @@ func TestACSIsCheckedOnSwitchPortsAboveGPUs(t *testing.T) {
 	cycle := make([]byte, 4096)
 	binary.LittleEndian.PutUint32(cycle[0x100:], 0x100<<20|0x0001)
 	for config, want := range map[string]string{
-		pciConfig(0):            good,
-		string(cycle):           good,
-		pciConfig(enabled):      "warning Access Control Services (ACS) on 1 PCI switch port redirect direct GPU transfers through the CPU, so NCCL can be slow or hang",
-		pciConfig(enabled)[:64]: "warning Access Control Services (ACS) were not checked, because the configuration of 1 PCI switch port is not readable",
+		pciConfigSpaceWithACS(0):            good,
+		string(cycle):                       good,
+		pciConfigSpaceWithACS(enabled):      "warning Access Control Services (ACS) on 1 PCI switch port redirect direct GPU transfers through the CPU, so NCCL can be slow or hang",
+		pciConfigSpaceWithACS(enabled)[:64]: "warning Access Control Services (ACS) were not checked, because the configuration of 1 PCI switch port is not readable",
 	} {
 		// ACS is also enabled on the root port 15:01.0 and on the unrelated port 70:00.0.
-		h := loadRecordedHost(t, "h100", bus+"0000:15:01.0/config", pciConfig(enabled), bus+"0000:70:00.0/config", pciConfig(enabled),
-			bus+"0000:16:00.0/config", pciConfig(0), bus+"0000:17:00.0/config", config)
+		h := loadRecordedHost(t, "h100", bus+"0000:15:01.0/config", pciConfigSpaceWithACS(enabled), bus+"0000:70:00.0/config", pciConfigSpaceWithACS(enabled),
+			bus+"0000:16:00.0/config", pciConfigSpaceWithACS(0), bus+"0000:17:00.0/config", config)
 		link, target := h.rootedPath(bus+"0000:19:00.0"), h.rootedPath("sys/devices/pci0000:15/0000:15:01.0/0000:16:00.0/0000:17:00.0/0000:19:00.0")
 		if err := errors.Join(os.MkdirAll(filepath.Dir(target), 0o755), os.Rename(link, target), os.Symlink(target, link)); err != nil {
 			t.Fatal(err)
 		}
-		expectFindings(t, h, "PCI ACS", want)
+		checkNamedFindingsEqual(t, h, "PCI ACS", want)
 	}
 }
 
@@ -141,9 +141,11 @@ func TestRemoveIPCFollowsLogindConfiguration(t *testing.T) {
 		{"lingering user", []string{dropIn, "-", "var/lib/systemd/linger/train", ""}, ""},
 		{"no logind", []string{dropIn, "-", "proc/801", "-"}, ""},
 	} {
-		t.Run(c.name, func(t *testing.T) { expectFindings(t, loadRecordedHost(t, "h100", c.change...), "RemoveIPC", c.want) })
+		t.Run(c.name, func(t *testing.T) {
+			checkNamedFindingsEqual(t, loadRecordedHost(t, "h100", c.change...), "RemoveIPC", c.want)
+		})
 	}
 	h := loadRecordedHost(t, "h100", dropIn, "-")
 	stubHostLookups(t, &h, "me root 0 0\nuser train 998 998")
-	expectFindings(t, h, "RemoveIPC", "")
+	checkNamedFindingsEqual(t, h, "RemoveIPC", "")
 }

@@ -13,8 +13,8 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// withoutFrames returns the journal that a release without frames would have written.
-func withoutFrames(data []byte) (out []byte) {
+// toUnframedJournal returns the journal that a release without frames would have written.
+func toUnframedJournal(data []byte) (out []byte) {
 	for len(data) > 0 {
 		n, record, _ := parseRecord(data)
 		if _, isHeader := parseFrameHeader(record); !isHeader {
@@ -27,7 +27,7 @@ func withoutFrames(data []byte) (out []byte) {
 
 func TestJournalRejectsEveryBitFlip(t *testing.T) {
 	framed, _ := writeSampleJournal(t)
-	for _, data := range [][]byte{framed, withoutFrames(framed)} {
+	for _, data := range [][]byte{framed, toUnframedJournal(framed)} {
 		for bit := range 8 * len(data) {
 			damaged := bytes.Clone(data)
 			damaged[bit/8] ^= 1 << (bit % 8)
@@ -116,7 +116,7 @@ func TestJournalFormatIsCompatibleWithOlderReleases(t *testing.T) {
 		}
 		rest = rest[n:]
 	}
-	for _, mixed := range [][]byte{withoutFrames(data), slices.Concat(data, withoutFrames(data)), slices.Concat(withoutFrames(data), data)} {
+	for _, mixed := range [][]byte{toUnframedJournal(data), slices.Concat(data, toUnframedJournal(data)), slices.Concat(toUnframedJournal(data), data)} {
 		j, err := openJournalFromBytes(t, mixed)
 		if err != nil || formatTasks(j) != "j-2 j-3 j-4 @9" {
 			t.Fatal(err)

@@ -84,8 +84,8 @@ func TestLogReplicaStoresEveryByteExactlyOnce(t *testing.T) {
 					wrong := after + int64(rapid.SampledFrom([]int{-1, 1, 3}).Draw(t, "off"))
 					if wrong >= 0 && after > 0 {
 						if kept, err := k.appendPiece(context.Background(), "n-1", newLogPiece(t, wrong, "x"+add, false)); err != nil || kept != after {
-							t.Fatalf("%s: appendPiece() at offset %d of a log with %d bytes = %d, %v; want the unchanged length",
-								kind, wrong, after, kept, err)
+							t.Fatalf("%s: appendPiece() at offset %d of a log with %d bytes = %d, %v; want %d, nil because a duplicate or premature piece is ignored",
+								kind, wrong, after, kept, err, after)
 						}
 					}
 				case 1:

@@ -38,7 +38,7 @@ type testGang struct {
 
 // startProxyTo starts a TCP proxy to the task at the address to, and returns the proxy's address.
 // The proxy signals hungUp when the task closes a connection.
-func (g *testGang) startProxyTo(t *testing.T, to string) string {
+func (g *testGang) startProxyTo(t *testing.T, to string) (proxyAddr string) {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -150,7 +150,7 @@ func (g *testGang) waitForLogLine(t *testing.T, line string) {
 }
 
 // writeScript writes a shell script to a file and returns the file's path.
-func writeScript(t *testing.T, text string) string {
+func writeScript(t *testing.T, text string) (scriptPath string) {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "program")
 	if err := os.WriteFile(path, []byte("#!/bin/sh\n"+text), 0o755); err != nil {

@@ -39,7 +39,7 @@ type scenarioRunner struct {
 //	begin [started] [ready]  start tracking, with the status known to an earlier agent
 //	answer [N times] good | void TEXT | TEXT
 //	                         answer the next probe with success, no result or failure
-func (s *scenarioRunner) runCommand(line string) string {
+func (s *scenarioRunner) runCommand(line string) (output string) {
 	verb, rest, _ := strings.Cut(line, " ")
 	switch verb {
 	case "service":
@@ -74,7 +74,7 @@ func (s *scenarioRunner) runCommand(line string) string {
 }
 
 // answerNextProbe takes the next probe from the tracker and records its result 10 ms later.
-func (s *scenarioRunner) answerNextProbe(text string) string {
+func (s *scenarioRunner) answerNextProbe(text string) (output string) {
 	q, at, ok := s.watch.NextProbe()
 	if !ok {
 		return "nothing is asked any more: " + s.formatStatus()

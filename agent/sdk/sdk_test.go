@@ -33,7 +33,7 @@ func TestMain(m *testing.M) {
 }
 
 // findPython returns the path of a Python interpreter that the SDK supports, or skips the test.
-func findPython(t *testing.T) string {
+func findPython(t *testing.T) (pythonPath string) {
 	t.Helper()
 	path, err := exec.LookPath("python3")
 	if err != nil {

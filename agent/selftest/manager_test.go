@@ -91,9 +91,9 @@ func (s *managerHarness) setCheckResult(part string, o CheckResult) {
 	s.outcomes[part] = o
 }
 
-// advanceAndCheck advances the clock by duration. It then checks the total number of self-tests
+// advanceAndCheckTestCountAndFitness advances the clock by duration. It then checks the total number of self-tests
 // that have started, and the reason why the node is unfit.
-func (s *managerHarness) advanceAndCheck(duration time.Duration, tests int, unfit string) {
+func (s *managerHarness) advanceAndCheckTestCountAndFitness(duration time.Duration, tests int, unfit string) {
 	s.t.Helper()
 	<-time.After(duration)
 	synctest.Wait()
@@ -116,7 +116,7 @@ func (s *managerHarness) admitAndFormat(a *pb.Assignment) string {
 	return fmt.Sprint(time.Since(start), " ", err)
 }
 
-func (s *managerHarness) checkAdmission(a *pb.Assignment, want string) {
+func (s *managerHarness) checkAdmissionDecision(a *pb.Assignment, want string) {
 	s.t.Helper()
 	if got := s.admitAndFormat(a); got != want {
 		s.t.Fatalf("AdmitTask(%s) = %q, want %q", a.Task.Id, got, want)
@@ -161,7 +161,7 @@ func TestNewTasksStartOnlyIfNodeSelfTestPasses(t *testing.T) {
 		s.setCheckResult("gpug0", CheckResult{Mismatch: "2 x 2 = 5"})
 		s.RecordTaskExit(newAssignment("train", 1, "g0"), crashExitAfter(time.Hour))
 		other := newAssignment("other", 1, "g0")
-		s.checkAdmission(other, "3s "+reason)
+		s.checkAdmissionDecision(other, "3s "+reason)
 		s.RecordTaskExit(other, exec.Exit{State: exec.Failed})
 		// A wrong result keeps the node unfit despite a later passing test, the passage of time or
 		// a restart.
@@ -171,26 +171,26 @@ func TestNewTasksStartOnlyIfNodeSelfTestPasses(t *testing.T) {
 		}
 		s.stop()
 		s.startManager(s.Dir)
-		s.advanceAndCheck(24*time.Hour, 2, reason)
+		s.advanceAndCheckTestCountAndFitness(24*time.Hour, 2, reason)
 		if cleared := s.ClearFailures(); len(cleared) != 1 {
 			t.Errorf("ClearFailures() = %v, want 1 cleared failure", cleared)
 		}
-		s.checkAdmission(other, "0s <nil>")
-		s.advanceAndCheck(0, 2, "")
+		s.checkAdmissionDecision(other, "0s <nil>")
+		s.advanceAndCheckTestCountAndFitness(0, 2, "")
 	})
 }
 
 func TestRetryOfCrashedJobPreemptsSelfTest(t *testing.T) {
 	runWithFakeHost(t, func(s *managerHarness) {
 		s.RecordTaskExit(newAssignment("train", 1, "g0"), crashExitAfter(time.Hour))
-		s.advanceAndCheck(postFailureDelay-time.Second, 0, "")
-		s.advanceAndCheck(time.Second, 1, "")
+		s.advanceAndCheckTestCountAndFitness(postFailureDelay-time.Second, 0, "")
+		s.advanceAndCheckTestCountAndFitness(time.Second, 1, "")
 		again := newAssignment("train", 2, "g0")
-		s.checkAdmission(again, "0s <nil>") // The self-test is canceled.
-		s.advanceAndCheck(24*time.Hour, 1, "")
+		s.checkAdmissionDecision(again, "0s <nil>") // The self-test is canceled.
+		s.advanceAndCheckTestCountAndFitness(24*time.Hour, 1, "")
 		s.RecordTaskExit(again, exec.Exit{State: exec.Succeeded})
-		s.checkAdmission(newAssignment("other", 1, "g0"), "3s <nil>")
-		s.advanceAndCheck(0, 2, "")
+		s.checkAdmissionDecision(newAssignment("other", 1, "g0"), "3s <nil>")
+		s.advanceAndCheckTestCountAndFitness(0, 2, "")
 	})
 }
 
@@ -204,7 +204,7 @@ func TestRepeatedTaskCrashesTriggerOnlyFewSelfTests(t *testing.T) {
 			<-time.After(10 * time.Minute)
 			s.RecordTaskExit(a, crashExitAfter(10*time.Minute))
 		}
-		s.advanceAndCheck(0, 4, "")
+		s.advanceAndCheckTestCountAndFitness(0, 4, "")
 	})
 }
 
@@ -234,10 +234,10 @@ func TestSlowNodeRecoversAfterPassingRetest(t *testing.T) {
 		if r, err := s.RunTest(s.t.Context()); err != nil || r.Unfit != reason {
 			t.Fatalf("RunTest() = %v, %v; want the unfit reason %q", r, err, reason)
 		}
-		s.advanceAndCheck(11*time.Minute, 2, reason)
+		s.advanceAndCheckTestCountAndFitness(11*time.Minute, 2, reason)
 		s.setCheckResult("gpug1", CheckResult{Speed: 6e9})
-		s.advanceAndCheck(10*time.Minute, 3, "")
-		s.advanceAndCheck(time.Hour, 3, "")
+		s.advanceAndCheckTestCountAndFitness(10*time.Minute, 3, "")
+		s.advanceAndCheckTestCountAndFitness(time.Hour, 3, "")
 		s.setCheckResult("memory", CheckResult{Speed: 1e9}) // The memory check is now much slower than its earlier result.
 		if r, err := s.RunTest(s.t.Context()); err != nil || !strings.Contains(r.Unfit, "(memory: too slow: measured 1 GB/s, expected 10 GB/s)") {
 			t.Fatalf("RunTest() = %v, %v; want the node unfit because its memory is too slow", r, err)
@@ -249,8 +249,8 @@ func TestHungSelfTestDelaysTasksUnderOneMinute(t *testing.T) {
 	runWithFakeHost(t, func(s *managerHarness) {
 		s.setCheckResult("gpug1", CheckResult{SkipReason: "never ends"})
 		s.RecordTaskExit(newAssignment("train", 1, "g0"), crashExitAfter(time.Hour))
-		s.checkAdmission(newAssignment("other", 1, "g0"), "55s <nil>")
-		s.advanceAndCheck(time.Hour, 1, "")
+		s.checkAdmissionDecision(newAssignment("other", 1, "g0"), "55s <nil>")
+		s.advanceAndCheckTestCountAndFitness(time.Hour, 1, "")
 	})
 }
 

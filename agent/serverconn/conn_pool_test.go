@@ -53,9 +53,9 @@ func newPoolHarness(t *testing.T, nodes uint32) *poolHarness {
 	return s
 }
 
-// advanceAndCheckConns advances the simulated clock by d, and checks that the pool then has
+// advanceAndCheckOpenConns advances the simulated clock by d, and checks that the pool then has
 // connections to exactly the servers in want.
-func (s *poolHarness) advanceAndCheckConns(t *testing.T, d time.Duration, want ...string) {
+func (s *poolHarness) advanceAndCheckOpenConns(t *testing.T, d time.Duration, want ...string) {
 	t.Helper()
 	<-time.After(d)
 	synctest.Wait()
@@ -77,31 +77,31 @@ func (s *poolHarness) reusesWarmConn(t *testing.T, addr string) bool {
 func TestPoolKeepsWarmConnectionsToFollowers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newPoolHarness(t, MinNodesForWarmConns)
-		s.advanceAndCheckConns(t, minWarmDelay-time.Millisecond) // Other agents may still be reconnecting.
-		s.advanceAndCheckConns(t, keepWarmRound, "b", "c")
+		s.advanceAndCheckOpenConns(t, minWarmDelay-time.Millisecond) // Other agents may still be reconnecting.
+		s.advanceAndCheckOpenConns(t, keepWarmRound, "b", "c")
 		if got := s.SortConnectedFirst([]string{"a", "name-of-b", "c", "d", "b"}); !slices.Equal(got, []string{"a", "c", "b", "name-of-b", "d"}) {
 			t.Errorf("SortConnectedFirst() = %v, want [a c b name-of-b d]", got)
 		}
 		if !s.reusesWarmConn(t, "b") || s.reusesWarmConn(t, "b") || s.reusesWarmConn(t, "a") {
 			t.Error("the pool reused the wrong connections, want b's warm connection reused once and a new one to a")
 		}
-		s.advanceAndCheckConns(t, keepWarmRound, "b", "c")
+		s.advanceAndCheckOpenConns(t, keepWarmRound, "b", "c")
 	})
 }
 
 func TestPoolDropsBrokenOrOldCertificateConnections(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newPoolHarness(t, MinNodesForWarmConns)
-		s.advanceAndCheckConns(t, keepWarmRound, "b", "c")
+		s.advanceAndCheckOpenConns(t, keepWarmRound, "b", "c")
 		s.shown.Store([]byte("new"))
 		if s.reusesWarmConn(t, "b") {
 			t.Error("the pool reused a connection with the old certificate, want a new connection")
 		}
-		s.advanceAndCheckConns(t, keepWarmRound, "b", "c")
+		s.advanceAndCheckOpenConns(t, keepWarmRound, "b", "c")
 		s.servers["c"].Stop()
-		s.advanceAndCheckConns(t, 0, "b")
+		s.advanceAndCheckOpenConns(t, 0, "b")
 		before := s.dialled.Load()
-		s.advanceAndCheckConns(t, 10*minWarmDelay, "b")
+		s.advanceAndCheckOpenConns(t, 10*minWarmDelay, "b")
 		if tries := s.dialled.Load() - before; tries > 2*11 {
 			t.Errorf("the pool dialed two unreachable servers %d times in ten intervals, want at most 22", tries)
 		}
@@ -111,7 +111,7 @@ func TestPoolDropsBrokenOrOldCertificateConnections(t *testing.T) {
 func TestTimeoutOnPooledConnectionClosesAllPooledConnections(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newPoolHarness(t, MinNodesForWarmConns)
-		s.advanceAndCheckConns(t, keepWarmRound, "b", "c")
+		s.advanceAndCheckOpenConns(t, keepWarmRound, "b", "c")
 		for _, c := range []struct {
 			silent string
 			left   []string
@@ -122,7 +122,7 @@ func TestTimeoutOnPooledConnectionClosesAllPooledConnections(t *testing.T) {
 			}
 			s.ReportTimeout(conn)
 			s.Release(conn, context.Canceled)
-			s.advanceAndCheckConns(t, 0, c.left...)
+			s.advanceAndCheckOpenConns(t, 0, c.left...)
 		}
 	})
 }
@@ -130,7 +130,7 @@ func TestTimeoutOnPooledConnectionClosesAllPooledConnections(t *testing.T) {
 func TestConnectionIsReusedAfterNotLeaderError(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newPoolHarness(t, MinNodesForWarmConns)
-		s.advanceAndCheckConns(t, keepWarmRound, "b", "c")
+		s.advanceAndCheckOpenConns(t, keepWarmRound, "b", "c")
 		for addr, kind := range map[string]pb.ErrorKind{"b": pb.ErrorKind_ERROR_KIND_NOT_LEADER, "c": pb.ErrorKind_ERROR_KIND_DENIED} {
 			conn, err := s.Acquire(addr)
 			if err != nil {
@@ -138,10 +138,12 @@ func TestConnectionIsReusedAfterNotLeaderError(t *testing.T) {
 			}
 			s.Release(conn, fault.New(kind, "no session"))
 		}
-		s.advanceAndCheckConns(t, 0, "b")
+		s.advanceAndCheckOpenConns(t, 0, "b")
 	})
 }
 
 func TestAgentKeepsNoStandbyConnectionsInSmallCluster(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) { newPoolHarness(t, MinNodesForWarmConns-1).advanceAndCheckConns(t, keepWarmRound) })
+	synctest.Test(t, func(t *testing.T) {
+		newPoolHarness(t, MinNodesForWarmConns-1).advanceAndCheckOpenConns(t, keepWarmRound)
+	})
 }

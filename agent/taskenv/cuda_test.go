@@ -52,7 +52,7 @@ func (m hostDescription) canOpen(file string) bool {
 }
 
 // gpuProbeMain is the main function of the task's program. Its argument is a machine in JSON.
-func gpuProbeMain(argument string) int {
+func gpuProbeMain(argument string) (exitCode int) {
 	var m hostDescription
 	if err := json.Unmarshal([]byte(argument), &m); err != nil {
 		fmt.Println(err)

@@ -14,7 +14,7 @@ import (
 )
 
 // newSiteInMountDir returns a site whose data directory is inside a directory that jobs may mount.
-func newSiteInMountDir(t *testing.T) (Site, string) {
+func newSiteInMountDir(t *testing.T) (_ Site, mountDir string) {
 	dir := t.TempDir()
 	if err := errors.Join(os.MkdirAll(dir+"/agent/tasks/other", 0o755), os.Mkdir(dir+"/datasets", 0o755), os.Symlink("agent/tasks", dir+"/link")); err != nil {
 		t.Fatal(err)

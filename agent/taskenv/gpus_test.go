@@ -176,7 +176,7 @@ func TestTasksSeeOnlyGrantedGPUs(t *testing.T) {
 	}
 	w.Flush()
 	variables.writeTable(t, &b)
-	checkGolden(t, "gpus.txt", "GPUs", b.String())
+	checkMatchesGoldenFile(t, "gpus.txt", "GPUs", b.String())
 }
 
 // formatOpenedGPUs returns the GPUs that have the given device files, as indexes in PCI bus order.

@@ -85,7 +85,7 @@ func TestRankEnvMatchesGoldenFileForEveryJobShape(t *testing.T) {
 		}
 		w.Flush()
 	}
-	checkGolden(t, "shapes.txt", "EveryJobShape", b.String())
+	checkMatchesGoldenFile(t, "shapes.txt", "EveryJobShape", b.String())
 }
 
 // rankEnvForLastTask returns the rank and launcher environment variables of a job's last task,

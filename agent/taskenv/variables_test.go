@@ -113,9 +113,9 @@ func (tb envTable) writeTable(t *testing.T, b *strings.Builder) {
 	w.Flush()
 }
 
-// checkGolden compares got with a golden file in testdata. With the -rewrite flag, it updates the
+// checkMatchesGoldenFile compares got with a golden file in testdata. With the -rewrite flag, it updates the
 // file.
-func checkGolden(t *testing.T, file, test, got string) {
+func checkMatchesGoldenFile(t *testing.T, file, test, got string) {
 	t.Helper()
 	path := filepath.Join("testdata", file)
 	if *rewrite {

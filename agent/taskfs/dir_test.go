@@ -24,7 +24,7 @@ func failOnError(t testing.TB, errs ...error) {
 }
 
 // newTwoTaskHost returns a directory with the files of two tasks, and the access of the task "own".
-func newTwoTaskHost(t *testing.T) (string, *Access) {
+func newTwoTaskHost(t *testing.T) (hostDir string, _ *Access) {
 	host := t.TempDir()
 	for _, dir := range []string{"data/own", "data/other", "secrets-0/other", "project", "database"} {
 		failOnError(t, os.MkdirAll(filepath.Join(host, dir), 0o755), os.WriteFile(filepath.Join(host, dir, "file"), []byte(dir), 0o644))

@@ -44,7 +44,7 @@ func TestAccessControlMatchesScenarioFiles(t *testing.T) {
 				want = strings.TrimPrefix(want, "\n")
 				answer := ""
 				for _, line := range strings.Split(ask, "\n") {
-					answer += script.runLine(strings.Fields(line))
+					answer += script.runScenarioLine(strings.Fields(line))
 				}
 				answer = strings.TrimRight(answer, "\n")
 				if !*rewrite && answer != want {
@@ -69,9 +69,9 @@ type accessScenario struct {
 	policy *pb.AccessPolicy // the policy that the script is building
 }
 
-// runLine executes one script line, which has a command name, arguments, and options such as
+// runScenarioLine executes one script line, which has a command name, arguments, and options such as
 // queue=vision.
-func (t *accessScenario) runLine(fields []string) string {
+func (t *accessScenario) runScenarioLine(fields []string) (output string) {
 	set := map[string]string{}
 	var w []string
 	for _, f := range fields {
@@ -96,7 +96,7 @@ func (t *accessScenario) runLine(fields []string) string {
 	case "doubts":
 		return cmp.Or(strings.Join(PolicyWarnings(t.now), "\n"), "none") + "\n"
 	case "can":
-		return t.checkPermission(w[1], actionByName(w[2]), w[3], set["owner"])
+		return t.formatPermissionDecision(w[1], actionByName(w[2]), w[3], set["owner"])
 	case "queue":
 		return t.applyInTxn(func(x *state.Txn) *pb.Fault { x.PutQueue(&pb.Queue{Name: w[1]}); return nil })
 	case "token", "login":
@@ -113,7 +113,7 @@ func (t *accessScenario) runLine(fields []string) string {
 	return ""
 }
 
-func (t *accessScenario) runChangeCommand(w []string, set map[string]string) string {
+func (t *accessScenario) runChangeCommand(w []string, set map[string]string) (output string) {
 	c := &pb.ChangeAccess{User: t.asker, GiveUpAdmin: set["give_up"] != ""}
 	switch w[0] {
 	case "meet":
@@ -140,7 +140,7 @@ func (t *accessScenario) runChangeCommand(w []string, set map[string]string) str
 	return t.applyInTxn(func(x *state.Txn) *pb.Fault { return ApplyChange(x, c) })
 }
 
-func (t *accessScenario) applyInTxn(action func(*state.Txn) *pb.Fault) string {
+func (t *accessScenario) applyInTxn(action func(*state.Txn) *pb.Fault) (output string) {
 	x := state.Begin(t.now, t.now.Index()+1, t.ms)
 	if f := action(x); f != nil {
 		return formatAccessFault(f)
@@ -156,7 +156,7 @@ func (t *accessScenario) applyInTxn(action func(*state.Txn) *pb.Fault) string {
 	return "ok\n"
 }
 
-func (t *accessScenario) checkPermission(member string, action *Action, queue, owner string) string {
+func (t *accessScenario) formatPermissionDecision(member string, action *Action, queue, owner string) string {
 	now := NewTable(t.now)
 	user, f := now.Authenticate(member, t.ms)
 	if f != nil {

@@ -28,7 +28,7 @@ func TestSecretCommandsMatchScenarioFile(t *testing.T) {
 		}
 		var answer []string
 		for _, line := range strings.Split(ask, "\n") {
-			answer = append(answer, k.runLine(strings.Fields(line)))
+			answer = append(answer, k.runScenarioLine(strings.Fields(line)))
 		}
 		got := strings.Join(answer, "\n")
 		if got != want && !*rewrite {
@@ -48,7 +48,7 @@ type secretScenario struct {
 	now *state.State
 }
 
-func (s *secretScenario) runLine(w []string) string {
+func (s *secretScenario) runScenarioLine(w []string) (output string) {
 	switch w[0] {
 	case "version":
 		return s.applyInTxn(func(x *state.Txn) *pb.Fault {
@@ -89,7 +89,7 @@ func (s *secretScenario) runLine(w []string) string {
 	return ""
 }
 
-func (s *secretScenario) applyInTxn(action func(*state.Txn) *pb.Fault) string {
+func (s *secretScenario) applyInTxn(action func(*state.Txn) *pb.Fault) (output string) {
 	x := state.Begin(s.now, s.now.Index()+1, 1000)
 	if f := action(x); f != nil {
 		return formatFault(f)

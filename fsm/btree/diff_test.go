@@ -9,9 +9,9 @@ import (
 	"pgregory.net/rapid"
 )
 
-// checkDiff compares the result of Diff with the difference between the reference maps of two
+// checkDiffMatchesModel compares the result of Diff with the difference between the reference maps of two
 // versions.
-func (v treeVersion) checkDiff(t *rapid.T, older treeVersion) {
+func (v treeVersion) checkDiffMatchesModel(t *rapid.T, older treeVersion) {
 	all := maps.Clone(older.want)
 	maps.Copy(all, v.want)
 	var want []Change[int]

@@ -31,8 +31,8 @@ func TestTreeMatchesReferenceMapUnderRandomTransactions(t *testing.T) {
 			versions = append(versions, treeVersion{txn.Commit(), want})
 		}
 		for _, v := range versions {
-			v.checkContents(t)
-			v.checkDiff(t, versions[rapid.IntRange(0, len(versions)-1).Draw(t, "other")])
+			v.checkContentsMatchModel(t)
+			v.checkDiffMatchesModel(t, versions[rapid.IntRange(0, len(versions)-1).Draw(t, "other")])
 		}
 	})
 }
@@ -60,7 +60,7 @@ func writeRandomKeys(t *rapid.T, txn *Txn[int], want map[string]int, value int) 
 	}
 }
 
-func (v treeVersion) checkContents(t *rapid.T) {
+func (v treeVersion) checkContentsMatchModel(t *rapid.T) {
 	keys := slices.Sorted(maps.Keys(v.want))
 	if v.tree.Len() != len(keys) {
 		t.Fatalf("Len() = %d, want %d", v.tree.Len(), len(keys))

@@ -49,12 +49,14 @@ func (f *fakeServer) callCount() int {
 	return len(f.calls)
 }
 
-func noHandlerError() error { return fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "not scripted") }
+func missingHandlerError() error {
+	return fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "not scripted")
+}
 
 func (f *fakeServer) SubmitJob(_ context.Context, r *pb.SubmitJobRequest) (*pb.SubmitJobResponse, error) {
 	f.recordCall("SubmitJob")
 	if f.submit == nil {
-		return nil, noHandlerError()
+		return nil, missingHandlerError()
 	}
 	return f.submit(r)
 }
@@ -62,7 +64,7 @@ func (f *fakeServer) SubmitJob(_ context.Context, r *pb.SubmitJobRequest) (*pb.S
 func (f *fakeServer) GetJob(ctx context.Context, r *pb.GetJobRequest) (*pb.JobView, error) {
 	f.recordCall("GetJob")
 	if f.get == nil {
-		return nil, noHandlerError()
+		return nil, missingHandlerError()
 	}
 	return f.get(ctx, r)
 }
@@ -70,7 +72,7 @@ func (f *fakeServer) GetJob(ctx context.Context, r *pb.GetJobRequest) (*pb.JobVi
 func (f *fakeServer) StopJob(_ context.Context, r *pb.StopJobRequest) (*pb.StopJobResponse, error) {
 	f.recordCall("StopJob")
 	if f.stop == nil {
-		return nil, noHandlerError()
+		return nil, missingHandlerError()
 	}
 	return f.stop(r)
 }
@@ -78,7 +80,7 @@ func (f *fakeServer) StopJob(_ context.Context, r *pb.StopJobRequest) (*pb.StopJ
 func (f *fakeServer) CreateJoinToken(context.Context, *pb.CreateJoinTokenRequest) (*pb.CreateJoinTokenResponse, error) {
 	f.recordCall("CreateJoinToken")
 	if f.token == nil {
-		return nil, noHandlerError()
+		return nil, missingHandlerError()
 	}
 	return f.token()
 }
@@ -86,7 +88,7 @@ func (f *fakeServer) CreateJoinToken(context.Context, *pb.CreateJoinTokenRequest
 func (f *fakeServer) WatchJob(r *pb.WatchJobRequest, s grpc.ServerStreamingServer[pb.JobView]) error {
 	f.recordCall("WatchJob")
 	if f.watch == nil {
-		return noHandlerError()
+		return missingHandlerError()
 	}
 	return f.watch(r, s)
 }
@@ -94,7 +96,7 @@ func (f *fakeServer) WatchJob(r *pb.WatchJobRequest, s grpc.ServerStreamingServe
 func (f *fakeServer) ReadLogs(r *pb.ReadLogsRequest, s grpc.ServerStreamingServer[pb.LogChunk]) error {
 	f.recordCall("ReadLogs")
 	if f.logs == nil {
-		return noHandlerError()
+		return missingHandlerError()
 	}
 	return f.logs(r, s)
 }

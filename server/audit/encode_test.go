@@ -50,7 +50,7 @@ func TestAuditEncoderDetectsEveryPopulatedProtoField(t *testing.T) {
 		}
 		for i := range kind.Descriptor().Fields().Len() {
 			f, m := kind.Descriptor().Fields().Get(i), kind.New()
-			setOnlyField(m, f)
+			setSingleField(m, f)
 			want := []protoreflect.FieldDescriptor{f}
 			if IsSensitiveField(f) {
 				want = nil
@@ -72,7 +72,7 @@ func TestAuditEncoderDetectsEveryPopulatedProtoField(t *testing.T) {
 	}
 }
 
-func setOnlyField(m protoreflect.Message, f protoreflect.FieldDescriptor) {
+func setSingleField(m protoreflect.Message, f protoreflect.FieldDescriptor) {
 	switch {
 	case f.IsMap():
 		entries := m.Mutable(f).Map()

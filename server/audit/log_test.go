@@ -190,7 +190,7 @@ func TestCrashRecoveryWritesEachLineExactlyOnce(t *testing.T) {
 				l.Flush()
 				snapshot = applied
 			}
-			size := changeFileSize(t, dir)
+			size := sizeOfChangeFile(t, dir)
 			recordEntries(l, applied+1, min(last, applied+5))
 			applied = max(applied, l.CoveredIndex())
 			l.Close()
@@ -209,7 +209,7 @@ func TestCrashRecoveryWritesEachLineExactlyOnce(t *testing.T) {
 	}
 }
 
-func changeFileSize(t *testing.T, dir string) int64 {
+func sizeOfChangeFile(t *testing.T, dir string) int64 {
 	t.Helper()
 	names, _ := listLogFiles(dir, kindChanges)
 	if len(names) == 0 {
@@ -231,7 +231,7 @@ func truncateChangeFile(t *testing.T, dir string, from int64, rng *rand.Rand) {
 		return
 	}
 	name := names[len(names)-1]
-	size := changeFileSize(t, dir)
+	size := sizeOfChangeFile(t, dir)
 	to := from + rng.Int64N(size-from+1)
 	err := os.Truncate(name, to)
 	if err == nil && rng.IntN(2) == 0 {
@@ -280,7 +280,7 @@ func TestLostAuditLinesAreCountedWhenDirectoryIsUnwritable(t *testing.T) {
 
 func TestLinesAreFlushedUnderContinuousLoad(t *testing.T) {
 	l := openTestLog(t, t.TempDir())
-	for i, end := uint64(1), time.Now().Add(time.Minute); changeFileSize(t, l.cfg.Dir) == 0; i++ {
+	for i, end := uint64(1), time.Now().Add(time.Minute); sizeOfChangeFile(t, l.cfg.Dir) == 0; i++ {
 		recordEntries(l, i, i)
 		if time.Now().After(end) {
 			t.Fatalf("the audit file is empty after %d changes in one minute, want a flush", i)

@@ -8,7 +8,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-func (r *testController) commitAll() {
+func (r *testController) commitAllProposals() {
 	for r.flushEffects(); len(r.inFlight) > 0; {
 		r.completeProposals(outcomeApplied)
 	}
@@ -19,13 +19,13 @@ func (r *testController) addServices(names ...string) {
 		r.mustApply(&pb.Command{Op: &pb.Command_SubmitJob{SubmitJob: &pb.SubmitJob{Spec: &pb.JobSpec{Name: name, Kind: pb.JobKind_JOB_KIND_SERVICE, Service: &pb.ServiceSpec{ReplicasMax: 1},
 			Roles: []*pb.RoleSpec{{Name: "replica", Count: 1, Command: []string{"x"}, Ports: []string{"http"}, Resources: &pb.Resources{CpuMilli: 100}}}}}}})
 	}
-	r.commitAll()
+	r.commitAllProposals()
 }
 
-// reportAdapter reports an adapter of a service, and returns the number of recorded names.
-func (r *testController) reportAdapter(service, name string) int {
+// reportAdapterAndCountNames reports an adapter of a service, and returns the number of recorded names.
+func (r *testController) reportAdapterAndCountNames(service, name string) int {
 	r.sendTrafficReport(fmt.Sprintf(`gateway_id:"g" adapter_changes{job_id:%q add:%q}`, service, name))
-	r.commitAll()
+	r.commitAllProposals()
 	return len(r.log.State().Job(service).Serving.AdapterNames)
 }
 
@@ -33,20 +33,20 @@ func TestAdapterChangesAreRateLimitedPerService(t *testing.T) {
 	r := newTestController(t)
 	r.addServices("busy", "calm")
 	for range 30 { // a recorded name does not count against the limit
-		r.reportAdapter("busy-1", "sql")
+		r.reportAdapterAndCountNames("busy-1", "sql")
 	}
 	got := 0
 	for i := range 30 {
-		got = r.reportAdapter("busy-1", fmt.Sprint("step-", i))
+		got = r.reportAdapterAndCountNames("busy-1", fmt.Sprint("step-", i))
 	}
 	if got != 10 {
 		t.Errorf("a burst of reports records %d names, want 10", got)
 	}
-	if got := r.reportAdapter("calm-1", "sql"); got != 1 {
+	if got := r.reportAdapterAndCountNames("calm-1", "sql"); got != 1 {
 		t.Errorf("a report for another service records %d names, want 1", got)
 	}
 	r.advanceClock(10 * time.Second)
-	if got := r.reportAdapter("busy-1", "later"); got != 11 {
+	if got := r.reportAdapterAndCountNames("busy-1", "later"); got != 11 {
 		t.Errorf("after a later report, the service has %d names, want 11", got)
 	}
 }
@@ -55,7 +55,7 @@ func TestAdapterChangesAreNotProposedBeforeStateVersion8(t *testing.T) {
 	r := newControllerAtVersion(t, 7)
 	r.addServices("chat")
 	before := r.index
-	if r.reportAdapter("chat-1", "sql"); r.index != before {
+	if r.reportAdapterAndCountNames("chat-1", "sql"); r.index != before {
 		t.Errorf("the report adds %d log entries, want none", r.index-before)
 	}
 }

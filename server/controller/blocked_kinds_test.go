@@ -22,8 +22,8 @@ func TestJobDifferingInAnySchedulingFieldTriggersSchedulingPass(t *testing.T) {
 	ignored := []string{"ID", "Submit", "Ordinal", "WaitedMS", "Attempt", "Index", "More", "Name"}
 	try := func(field reflect.StructField, change func(j *scheduler.Job) reflect.Value) {
 		j := job()
-		if v := change(&j).FieldByIndex(field.Index); !changeValue(v) {
-			t.Fatalf("changeValue() cannot change the field %s, want support for its type", field.Name)
+		if v := change(&j).FieldByIndex(field.Index); !setToDifferentValue(v) {
+			t.Fatalf("setToDifferentValue() cannot change the field %s, want support for its type", field.Name)
 		}
 		if got, want := w.canSkipPass(&j), slices.Contains(ignored, field.Name); got != want {
 			t.Errorf("canSkipPass() for a job with another %s = %t, want %t", field.Name, got, want)
@@ -42,8 +42,8 @@ func TestJobDifferingInAnySchedulingFieldTriggersSchedulingPass(t *testing.T) {
 	}
 }
 
-// changeValue changes v to a different value and reports whether it could.
-func changeValue(v reflect.Value) bool {
+// setToDifferentValue changes v to a different value and reports whether it could.
+func setToDifferentValue(v reflect.Value) (changed bool) {
 	switch v.Kind() {
 	case reflect.String:
 		v.SetString(v.String() + "x")
@@ -60,7 +60,7 @@ func changeValue(v reflect.Value) bool {
 	case reflect.Slice:
 		v.Set(reflect.Append(v, reflect.New(v.Type().Elem()).Elem()))
 	case reflect.Struct:
-		return changeValue(v.Field(0))
+		return setToDifferentValue(v.Field(0))
 	default:
 		return false
 	}

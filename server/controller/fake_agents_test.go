@@ -242,7 +242,7 @@ func (w *clusterSimulation) completeProposal() {
 	how := w.random.Intn(20)
 	if w.faultsStopped || how > 0 {
 		done.Results = w.applyEntry(f.Commands...)
-		w.checkReplicaResults(f.Commands, done.Results)
+		w.checkOnlyStaleReplicaChangesFail(f.Commands, done.Results)
 	}
 	if !w.faultsStopped && how < 2 {
 		done.Results, done.Err = nil, fmt.Errorf("no outcome")

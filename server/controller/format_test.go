@@ -130,7 +130,7 @@ func formatServiceView(v *pb.ServiceView) string {
 }
 
 // sendTrafficReport sends a gateway traffic report, written in prototext, to the controller.
-func (r *testController) sendTrafficReport(text string) string {
+func (r *testController) sendTrafficReport(text string) (output string) {
 	req := &pb.ReportTrafficRequest{}
 	if err := prototext.Unmarshal([]byte(text), req); err != nil {
 		r.t.Fatalf("cannot parse the traffic report %q: %v", text, err)

@@ -35,7 +35,7 @@ func newServingCluster(t *testing.T, gpus ...int) *servingCluster {
 
 // deployService deploys or updates a service and returns its ID. service and job hold fields of the
 // ServiceSpec and the JobSpec in prototext.
-func (m *servingCluster) deployService(name string, gpus int, service, job string) string {
+func (m *servingCluster) deployService(name string, gpus int, service, job string) (serviceID string) {
 	if !strings.Contains(job, "priority") {
 		job += " priority:50"
 	}
@@ -53,7 +53,7 @@ func (m *servingCluster) deployService(name string, gpus int, service, job strin
 
 // deployWithReplicas deploys a service with n running replicas and then lowers its minimum to
 // minReplicas.
-func (m *servingCluster) deployWithReplicas(name string, gpus, n, minReplicas int, job string) string {
+func (m *servingCluster) deployWithReplicas(name string, gpus, n, minReplicas int, job string) (serviceID string) {
 	id := m.deployService(name, gpus, fmt.Sprintf("replicas_min:%d replicas_max:%[1]d scale{down_after_ms:3600000}", n), job)
 	m.runCommand(fmt.Sprintf("log scale_service{job_id:%q replicas_min:%d replicas_max:%d}", id, minReplicas, n))
 	return id
@@ -113,7 +113,7 @@ func (m *servingCluster) reportTraffic() {
 }
 
 // sendRequest sends a request to a service and reports whether it was answered within limit.
-func (m *servingCluster) sendRequest(service string, limit time.Duration) bool {
+func (m *servingCluster) sendRequest(service string, limit time.Duration) (served bool) {
 	m.waiting[service] = true
 	for end := m.now + limit; m.waiting[service] && m.now < end; {
 		m.simulateFor(time.Second)
@@ -133,7 +133,7 @@ func (m *servingCluster) readyReplicas() string {
 	return strings.Join(ids, " ")
 }
 
-func (m *servingCluster) checkExplanation(service, reason, remedy string) {
+func (m *servingCluster) checkReasonAndRemedy(service, reason, remedy string) {
 	m.t.Helper()
 	if x := m.loop.Explain(service); x.Reason != reason || x.Remedy != remedy {
 		m.t.Errorf("reason and remedy of Explain(%s):\ngot  %q, %q\nwant %q, %q", service, x.Reason, x.Remedy, reason, remedy)
@@ -270,16 +270,16 @@ func TestReplacementOfIdleReplicaIsExplainedForBothServices(t *testing.T) {
 	idle, waiting := m.deployWithReplicas("a", 1, 1, 0, ""), m.deployService("b", 1, scalesToZero, "")
 	m.sendRequest(waiting, 20*time.Second)
 	const pending = "0 of 1 replica ready: replica b-1_0 is pending: "
-	m.checkExplanation(waiting, pending+"waiting to replace the idle replica a-1_0 in about 37s",
+	m.checkReasonAndRemedy(waiting, pending+"waiting to replace the idle replica a-1_0 in about 37s",
 		"no action is needed; to shorten the wait, lower service.scale.min_residence of a-1")
-	m.checkExplanation(idle, "1 of 1 replica ready; service b-1 will replace the idle replica a-1_0 in about 37s, unless a request arrives first", "")
+	m.checkReasonAndRemedy(idle, "1 of 1 replica ready; service b-1 will replace the idle replica a-1_0 in about 37s, unless a request arrives first", "")
 	for i := 0; m.readyReplicas() != "" && i < 60; i++ {
 		m.simulateFor(time.Second)
 	}
-	m.checkExplanation(waiting, pending+"replacing the idle replica a-1_0", "no action is needed; the freed capacity is reserved for this replica")
+	m.checkReasonAndRemedy(waiting, pending+"replacing the idle replica a-1_0", "no action is needed; the freed capacity is reserved for this replica")
 	m.simulateFor(10 * time.Second)
-	m.checkExplanation(waiting, "1 of 1 replica ready", "")
-	m.checkExplanation(idle, "scaled to zero, because the service was idle and service b-1 needed the capacity", "the next request starts a replica")
+	m.checkReasonAndRemedy(waiting, "1 of 1 replica ready", "")
+	m.checkReasonAndRemedy(idle, "scaled to zero, because the service was idle and service b-1 needed the capacity", "the next request starts a replica")
 }
 
 func TestIdleReplicasAreNotCollectedWithoutWaitingRequests(t *testing.T) {

@@ -44,7 +44,7 @@ func simulateJobsWithFaults(t *testing.T, seed int64) {
 		}
 	}
 	w.faultsStopped = true
-	for i := 0; w.hasUnfinishedJobs() || !w.allReleased(); i++ {
+	for i := 0; w.hasUnfinishedJobs() || !w.allResourcesReleased(); i++ {
 		w.runRandomEvent()
 		if i > 60_000 {
 			t.Fatalf("jobs or allocations remain 60,000 steps after the last fault, want none:\n%s%s", formatState(w.log.State()), w.formatAgents())
@@ -65,9 +65,9 @@ func (w *clusterSimulation) hasUnfinishedJobs() bool {
 	return false
 }
 
-// allReleased reports whether the ledger has no allocations and every agent has forgotten its
+// allResourcesReleased reports whether the ledger has no allocations and every agent has forgotten its
 // tasks.
-func (w *clusterSimulation) allReleased() bool {
+func (w *clusterSimulation) allResourcesReleased() bool {
 	for range w.log.State().Allocations() {
 		return false
 	}

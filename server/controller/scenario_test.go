@@ -102,7 +102,7 @@ func runScenarioFile(t *testing.T, file string) {
 //	view SERVICE    print the service's traffic
 //	progress NODE TASK STEP/STEPS [MiB of memory]
 //	                report a task's progress
-func (r *testController) runCommand(line string) string {
+func (r *testController) runCommand(line string) (output string) {
 	words := strings.Fields(line)
 	switch words[0] {
 	case "submit":

@@ -22,9 +22,9 @@ func TestServiceConvergesAfterRandomFaults(t *testing.T) {
 	}
 }
 
-// checkReplicaResults fails the test if the state machine rejects a ChangeReplicas command for any
+// checkOnlyStaleReplicaChangesFail fails the test if the state machine rejects a ChangeReplicas command for any
 // reason other than being stale.
-func (w *clusterSimulation) checkReplicaResults(commands []*pb.Command, results []*pb.Result) {
+func (w *clusterSimulation) checkOnlyStaleReplicaChangesFail(commands []*pb.Command, results []*pb.Result) {
 	for i, c := range commands {
 		if f := results[i].GetFault(); c.GetChangeReplicas() != nil && f != nil && f.Kind != pb.ErrorKind_ERROR_KIND_STALE_EPOCH &&
 			f.Kind != pb.ErrorKind_ERROR_KIND_NOT_FOUND && w.faultsStopped {
@@ -52,7 +52,7 @@ func simulateServiceWithFaults(t *testing.T, seed int64) {
 	for i := range 4000 {
 		switch {
 		case i%500 == 0:
-			w.trySubmit(submitServiceCommand(i / 500))
+			w.trySubmitCommand(submitServiceCommand(i / 500))
 		case i%150 == 0:
 			w.mustApply(submitCommand(t, []string{fmt.Sprintf("job%d", i), "gpus=1", "retries=100", "lost=10000"}))
 		case i%20 == 0:
@@ -74,7 +74,7 @@ func simulateServiceWithFaults(t *testing.T, seed int64) {
 		}
 	}
 	w.mustApply(stopCommand(w.ensureService().Id))
-	for i := 0; w.hasUnfinishedJobs() || !w.allReleased(); i++ {
+	for i := 0; w.hasUnfinishedJobs() || !w.allResourcesReleased(); i++ {
 		w.runRandomEvent()
 		if i > 60_000 {
 			t.Fatalf("jobs or allocations remain 60,000 steps after the service was stopped, want none:\n%s%s", formatState(w.log.State()), w.formatAgents())
@@ -85,9 +85,9 @@ func simulateServiceWithFaults(t *testing.T, seed int64) {
 	}
 }
 
-// trySubmit applies a submit command and tolerates its rejection, because the previous service may
+// trySubmitCommand applies a submit command and tolerates its rejection, because the previous service may
 // still be stopping.
-func (w *clusterSimulation) trySubmit(c *pb.Command) {
+func (w *clusterSimulation) trySubmitCommand(c *pb.Command) {
 	w.applyEntry(c)
 	w.loop.Step(controller.StateChanged{State: w.log.State()}, w.now)
 }
@@ -100,7 +100,7 @@ func (w *clusterSimulation) ensureService() *pb.Job {
 			return j
 		}
 	}
-	w.trySubmit(submitServiceCommand(0))
+	w.trySubmitCommand(submitServiceCommand(0))
 	return nil
 }
 

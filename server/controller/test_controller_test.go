@@ -78,7 +78,7 @@ const (
 )
 
 // completeProposals completes every in-flight proposal with the given outcome.
-func (r *testController) completeProposals(how proposalOutcome) string {
+func (r *testController) completeProposals(how proposalOutcome) (output string) {
 	inflight := r.inFlight
 	r.inFlight = nil
 	out := ""
@@ -120,7 +120,7 @@ func formatFaults(result *pb.Result) string {
 
 // flushEffects collects the controller's effects, puts its proposals in flight, and returns all
 // effects as text.
-func (r *testController) flushEffects() string {
+func (r *testController) flushEffects() (output string) {
 	out := ""
 	for _, effect := range r.loop.Ready() {
 		if p, ok := effect.(controller.ProposeCommands); ok {
@@ -138,7 +138,7 @@ func (r *testController) advanceClock(d time.Duration) {
 
 // runTicks advances time by d and runs each tick that the controller requests, as package server
 // does. The given nodes send heartbeats meanwhile.
-func (r *testController) runTicks(d time.Duration, nodes ...string) string {
+func (r *testController) runTicks(d time.Duration, nodes ...string) (output string) {
 	out := r.flushEffects()
 	for end := r.now + d; r.now < end; {
 		next, ok := r.loop.NextTick()

@@ -27,7 +27,7 @@ func TestRejectedContentReportIsMarkedUnknownUnlessObsolete(t *testing.T) {
 		c.content.ManifestSha256 = []byte{1}
 		reports := []*pb.CheckpointReport{{Checkpoint: c.content}}
 		if got := findUnknownContent(st, reports, []*pb.Result{{Fault: &pb.Fault{}}}); (len(got) > 0) != c.unknown {
-			t.Errorf("%s: findUnknownContent() for a rejected report = %v, want unknown: %t", c.name, got, c.unknown)
+			t.Errorf("%s: findUnknownContent() for a rejected report = %v; want the checkpoint listed as unknown content: %t", c.name, got, c.unknown)
 		}
 		if got := findUnknownContent(st, reports, []*pb.Result{{}}); len(got) > 0 {
 			t.Errorf("%s: findUnknownContent() for an accepted report = %v, want none", c.name, got)

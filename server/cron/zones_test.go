@@ -80,7 +80,7 @@ func TestCronRunsOncePerDayInEveryTimeZone(t *testing.T) {
 				checkRunsOncePerDay(t, c, days, w, fmt.Sprintf("%d * *", w.Day()), func(d time.Time) bool { return d.Day() == w.Day() })
 			}
 			for _, schedule := range []string{"*/15 * * * *", "0 * * * *", "0 */6 * * *", "30 1,2,23 * * *", "*/20 0-4 * * *"} {
-				checkRunsMinuteByMinute(t, c, schedule)
+				checkRunsMatchWallClock(t, c, schedule)
 			}
 		}
 		if allDays {
@@ -138,10 +138,10 @@ func checkRunsOncePerDay(t *testing.T, c zoneTransition, days []time.Time, wall 
 	}
 }
 
-// checkRunsMinuteByMinute checks a schedule minute by minute over two days. A run must start
+// checkRunsMatchWallClock checks a schedule minute by minute over two days. A run must start
 // whenever the wall clock matches the schedule. A repeated time fires twice only for an hourly
 // schedule, and the only extra runs replace times that the clock skipped.
-func checkRunsMinuteByMinute(t *testing.T, c zoneTransition, schedule string) {
+func checkRunsMatchWallClock(t *testing.T, c zoneTransition, schedule string) {
 	t.Helper()
 	s := mustParseSchedule(t, schedule, c.zone.String())
 	due := func(w time.Time) bool { return s.fields.Next(w.Add(-time.Second)).Equal(w) }

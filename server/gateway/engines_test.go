@@ -19,7 +19,7 @@ import (
 )
 
 // addAPIKey publishes a new API key and returns the value of its Authorization header.
-func (r *testGateway) addAPIKey(change func(*pb.AccessKey)) string {
+func (r *testGateway) addAPIKey(change func(*pb.AccessKey)) (authorization string) {
 	text, record := routes.NewAccessKey(bytes.Repeat([]byte{byte(len(r.routes.Keys) + 1)}, routes.KeyIDBytes+routes.KeySecretBytes))
 	change(record)
 	r.routes.Keys = append(r.routes.Keys, record)
@@ -97,7 +97,7 @@ func TestTokenLimitAppliesToEveryModelEndpoint(t *testing.T) {
 		// The gateway reads the next request on a connection only after it has charged the previous
 		// one.
 		request := fmt.Sprintf("POST %s HTTP/1.1\r\nHost: localhost\r\nAuthorization: %s\r\nContent-Length: %d\r\n\r\n%s", c[1], key, len(c[2]), c[2])
-		got := r.sendRaw(request + request + strings.Replace(request, "Host:", "Connection: close\r\nHost:", 1))
+		got := r.sendRawRequest(request + request + strings.Replace(request, "Host:", "Connection: close\r\nHost:", 1))
 		if strings.Count(got, "HTTP/1.1 200") != 2 || strings.Count(got, "HTTP/1.1 429") != 1 {
 			t.Errorf("engine %q, path %s: three requests returned %q, want status 200 twice and 429 once", c[0], c[1], got)
 		}

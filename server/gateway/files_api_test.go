@@ -56,7 +56,7 @@ func startBatchGateway(t *testing.T, dir string, peers ...*testGateway) (r *test
 
 // requestJSON sends a request with an API key, decodes the JSON response into out, and returns the
 // status code.
-func (r *testGateway) requestJSON(key, method, path, body string, out any) int {
+func (r *testGateway) requestJSON(key, method, path, body string, out any) (statusCode int) {
 	r.t.Helper()
 	status, _, text := r.sendRequest(method, path, body, "Authorization", "Bearer "+key, "Content-Type", "application/json")
 	if out != nil {

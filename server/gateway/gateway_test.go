@@ -144,7 +144,7 @@ func TestGetModelAcceptsPlainAndURLEncodedNames(t *testing.T) {
 			t.Errorf("GET /v1/models/%s returned %d %s, want %d", path, status, body, want)
 		}
 	}
-	if got := r.sendRaw("GET /v1/models/org%2 HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n"); !strings.HasPrefix(got, "HTTP/1.1 400 ") {
+	if got := r.sendRawRequest("GET /v1/models/org%2 HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n"); !strings.HasPrefix(got, "HTTP/1.1 400 ") {
 		t.Errorf("GET of a path with a truncated percent escape returned %s, want status 400", got)
 	}
 }
@@ -172,7 +172,7 @@ func TestClientAndReplicaSeeSameRequestID(t *testing.T) {
 			}
 		}
 	}
-	if got := r.sendRaw("GET\r\n\r\n"); !strings.Contains(got, "X-Request-Id: req_") {
+	if got := r.sendRawRequest("GET\r\n\r\n"); !strings.Contains(got, "X-Request-Id: req_") {
 		t.Errorf("the response to a malformed request is %s, want an X-Request-Id header", got)
 	}
 }

@@ -41,7 +41,7 @@ func TestMalformedRequestClosesConnection(t *testing.T) {
 		"bad chunk":      {"POST /v1/x HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n\r\nzz\r\n" + good, "400 Bad Request"},
 		"body too large": {"POST /v1/x HTTP/1.1\r\nHost: localhost\r\nContent-Length: 99999999999\r\n\r\n" + good, "413 Request Entity Too Large"},
 	} {
-		got := r.sendRaw(c.text)
+		got := r.sendRawRequest(c.text)
 		if !strings.HasPrefix(got, "HTTP/1.1 "+c.status+"\r\n") || strings.Count(got, "HTTP/1.1 ") != 1 || !strings.Contains(got, `{"error":{"message":"`) {
 			t.Errorf("malformed request %q returned %q, want one JSON error response with status %s", name, got, c.status)
 		}
@@ -52,7 +52,7 @@ func TestOneEmptyLineBeforeRequestIsIgnored(t *testing.T) {
 	r := startTestGateway(t)
 	r.addService("m", &pb.ServiceSpec{}, startRawEngine(t, respondWith(rawOKResponse)))
 	good := rawChatRequest(`{"model":"m"}`)
-	got := r.sendRaw("\r\n" + good + "\r\n" + good + "\r\n\r\n" + good)
+	got := r.sendRawRequest("\r\n" + good + "\r\n" + good + "\r\n\r\n" + good)
 	if strings.Count(got, "HTTP/1.1 200 OK\r\n") != 2 || strings.Count(got, "HTTP/1.1 400 ") != 1 {
 		t.Errorf("three requests after empty lines returned %q, want status 200 twice and a 400 for the two empty lines", got)
 	}
@@ -67,13 +67,13 @@ func TestInvalidRequestBodyDoesNotCloseConnection(t *testing.T) {
 	for body, want := range map[string]string{
 		`{"model":`: "400", `[]`: "400", `{"model":"other"}`: "404", `{"model":"m","x":"` + strings.Repeat("a", 50) + `"}`: "413", "": "400",
 	} {
-		got := r.sendRaw(rawChatRequest(body) + last)
+		got := r.sendRawRequest(rawChatRequest(body) + last)
 		if !strings.HasPrefix(got, "HTTP/1.1 "+want+" ") || !strings.Contains(got, "HTTP/1.1 200 OK\r\n") || !strings.HasSuffix(got, "{}") {
 			t.Errorf("a request with body %s and then a valid request returned %q, want status %s and then 200", body, got, want)
 		}
 	}
 	chunked := "POST /v1/chat/completions HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n\r\n5;x=y\r\n{\"mod\r\n8\r\nel\":\"m\"}\r\n0\r\nTrailer: a\r\n\r\n"
-	if got := r.sendRaw(chunked + last); strings.Count(got, "HTTP/1.1 200 OK\r\n") != 2 {
+	if got := r.sendRawRequest(chunked + last); strings.Count(got, "HTTP/1.1 200 OK\r\n") != 2 {
 		t.Errorf("a chunked request and a second request returned %q, want status 200 twice", got)
 	}
 }
@@ -96,7 +96,7 @@ func TestMalformedReplicaResponseReturnsBadGateway(t *testing.T) {
 					_, _ = io.WriteString(nc, c.answer)
 				}
 			}))
-			got := r.sendRaw(rawChatRequest(`{"model":"m"}`, "Connection: close"))
+			got := r.sendRawRequest(rawChatRequest(`{"model":"m"}`, "Connection: close"))
 			if !strings.HasPrefix(got, "HTTP/1.1 "+c.want+" ") || strings.Count(got, "HTTP/1.1 ") != 1 {
 				t.Errorf("a request to a replica with a malformed response returned %q, want one response with status %s", got, c.want)
 			}

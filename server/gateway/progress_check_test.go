@@ -15,8 +15,8 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// requestUserField returns the "user" member of a request's body.
-func requestUserField(req *http.Request) string {
+// userFieldOfRequest returns the "user" member of a request's body.
+func userFieldOfRequest(req *http.Request) string {
 	var body struct{ User string }
 	text, _ := io.ReadAll(req.Body)
 	_ = json.Unmarshal(text, &body)
@@ -46,7 +46,7 @@ func TestLongAnswerIsHedgedOnlyIfEngineIsStuck(t *testing.T) {
 			var samples atomic.Int32
 			held, release, checked := make(chan struct{}), make(chan struct{}), make(chan struct{}, 100)
 			engine := func(w http.ResponseWriter, req *http.Request) {
-				switch user := requestUserField(req); {
+				switch user := userFieldOfRequest(req); {
 				case req.URL.Path == c.progressPath:
 					w.WriteHeader(c.progressStatus)
 					checked <- struct{}{}
@@ -102,7 +102,7 @@ func TestLongTailedSamplesAreNotReplaced(t *testing.T) {
 	random, drawn := rand.New(rand.NewPCG(1, 2)), map[string][]int{}
 	var checks atomic.Int32
 	engine := func(w http.ResponseWriter, req *http.Request) {
-		user := requestUserField(req)
+		user := userFieldOfRequest(req)
 		if req.Method == "GET" {
 			if req.URL.Path == "/health_generate" {
 				checks.Add(1)

@@ -90,7 +90,7 @@ func (r *testGateway) publishRoutes() {
 
 // startHTTPEngine starts a fake inference engine that serves h with net/http, and returns its
 // address.
-func startHTTPEngine(t *testing.T, h http.HandlerFunc) string {
+func startHTTPEngine(t *testing.T, h http.HandlerFunc) (addr string) {
 	t.Helper()
 	s := httptest.NewServer(h)
 	t.Cleanup(s.Close)
@@ -99,7 +99,7 @@ func startHTTPEngine(t *testing.T, h http.HandlerFunc) string {
 
 // startRawEngine starts a fake inference engine that passes each raw connection to handleConn, and
 // returns its address.
-func startRawEngine(t *testing.T, handleConn func(nc net.Conn, in *bufio.Reader)) string {
+func startRawEngine(t *testing.T, handleConn func(nc net.Conn, in *bufio.Reader)) (addr string) {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -140,9 +140,9 @@ func respondWith(text string) func(net.Conn, *bufio.Reader) {
 	}
 }
 
-// sendRaw sends text to the gateway unchanged, and returns everything that it receives until the
+// sendRawRequest sends text to the gateway unchanged, and returns everything that it receives until the
 // connection closes.
-func (r *testGateway) sendRaw(text string) string {
+func (r *testGateway) sendRawRequest(text string) (response string) {
 	r.t.Helper()
 	nc := r.dial()
 	defer nc.Close()
@@ -170,7 +170,7 @@ func (r *testGateway) url(path string) string { return "http://" + r.Addr() + pa
 
 // postChatCompletion sends a chat completion request for the given model. more is appended to the
 // fields of the JSON body.
-func (r *testGateway) postChatCompletion(model, more string) (*http.Response, string) {
+func (r *testGateway) postChatCompletion(model, more string) (_ *http.Response, responseBody string) {
 	r.t.Helper()
 	resp, err := http.Post(r.url("/v1/chat/completions"), "application/json", strings.NewReader(`{"messages":[{"role":"user","content":"hello"}],"model":"`+model+`"`+more+`}`))
 	if err != nil {

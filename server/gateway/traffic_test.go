@@ -20,7 +20,7 @@ import (
 
 // sendRequest sends a request whose headers are given as name and value pairs. It returns the
 // response's status, headers and body.
-func (r *testGateway) sendRequest(method, path, body string, fields ...string) (int, http.Header, string) {
+func (r *testGateway) sendRequest(method, path, body string, fields ...string) (statusCode int, _ http.Header, responseBody string) {
 	r.t.Helper()
 	req, err := http.NewRequest(method, r.url(path), strings.NewReader(body))
 	if err != nil {
@@ -283,7 +283,7 @@ func TestWebSocketUpgradeIsProxiedInBothDirections(t *testing.T) {
 		_, _ = io.Copy(nc, in)
 	}))
 	for path, want := range map[string]string{"/v1/realtime?model=desk": "101", "/v1/realtime": "101", "/v1/realtime?model=desk&model=other": "400", "/v1/realtime?model=other": "404"} {
-		if got := r.sendRaw("GET " + path + " HTTP/1.1\r\nHost: localhost\r\nConnection: close, upgrade\r\nUpgrade: websocket\r\n\r\n"); !strings.HasPrefix(got, "HTTP/1.1 "+want+" ") {
+		if got := r.sendRawRequest("GET " + path + " HTTP/1.1\r\nHost: localhost\r\nConnection: close, upgrade\r\nUpgrade: websocket\r\n\r\n"); !strings.HasPrefix(got, "HTTP/1.1 "+want+" ") {
 			t.Errorf("the WebSocket upgrade request for %s returned %q, want status %s", path, got, want)
 		}
 	}
@@ -407,7 +407,7 @@ func TestResponsesAreCountedByClientVisibleStatus(t *testing.T) {
 	r.publishRoutes()
 	// The gateway counts a request before it handles the next one on the same connection.
 	for _, path := range []string{"site/", "site/", "site/bad", "site/dies", "away/"} {
-		r.sendRaw("GET /services/" + path + " HTTP/1.1\r\nHost: localhost\r\n\r\nGET /health HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")
+		r.sendRawRequest("GET /services/" + path + " HTTP/1.1\r\nHost: localhost\r\n\r\nGET /health HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")
 	}
 	got := map[string]string{}
 	for _, s := range r.ServiceStats() {

@@ -390,7 +390,7 @@ func (w *simulation) majorityHasData() bool {
 	return n <= (len(voterIDs(members))-1)/2
 }
 
-func (w *simulation) runHistory() string {
+func (w *simulation) simulateRandomHistory() (violation string) {
 	for range stepsPerHistory {
 		s := w.servers[w.IntN(len(w.servers))]
 		w.deliverPeerStatus()
@@ -428,7 +428,7 @@ func TestRecoveryNeverLosesAcknowledgedJob(t *testing.T) {
 	acked, renewed := 0, 0
 	for i := range uint64(*historyCount) {
 		w := newSimulation(first+i, "")
-		if lost := w.runHistory(); lost != "" {
+		if lost := w.simulateRandomHistory(); lost != "" {
 			for _, line := range w.events {
 				t.Log(line)
 			}
@@ -450,7 +450,7 @@ func TestRecoveryNeverLosesAcknowledgedJob(t *testing.T) {
 // In this history, a server votes for a new leader, is restored to an earlier time, and then
 // receives a job from the deposed leader.
 func TestDeposedLeaderCannotCommitThroughRestoredServer(t *testing.T) {
-	if lost := newSimulation(1798405346684715040, "").runHistory(); lost != "" {
+	if lost := newSimulation(1798405346684715040, "").simulateRandomHistory(); lost != "" {
 		t.Errorf("the simulation reported %q, want no acknowledged job lost", lost)
 	}
 }
@@ -461,7 +461,7 @@ func TestSimulationLosesJobsIfAnySafetyRuleIsDisabled(t *testing.T) {
 	for _, rule := range []string{"places", "return"} {
 		lost := 0
 		for i := range uint64(500) {
-			if newSimulation(i, rule).runHistory() != "" {
+			if newSimulation(i, rule).simulateRandomHistory() != "" {
 				lost++
 			}
 		}

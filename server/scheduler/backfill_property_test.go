@@ -53,8 +53,8 @@ func (w *simulatedCluster) drawGang(t *rapid.T, unknown bool) scheduler.Job {
 	return j
 }
 
-// scheduleAndCheck runs the scheduler and checks the invariants that every plan must satisfy.
-func (w *simulatedCluster) scheduleAndCheck(t *rapid.T) *scheduler.Plan {
+// scheduleAndCheckInvariants runs the scheduler and checks the invariants that every plan must satisfy.
+func (w *simulatedCluster) scheduleAndCheckInvariants(t *rapid.T) *scheduler.Plan {
 	s := w.snapshot()
 	plan := scheduler.Schedule(s, w.policy)
 	ledger := newReferenceLedger(s)
@@ -63,7 +63,7 @@ func (w *simulatedCluster) scheduleAndCheck(t *rapid.T) *scheduler.Plan {
 			t.Fatalf("at minute %d, Schedule() returned an invalid placement for job %s: %v", w.nowMS/minute, p.JobID, err)
 		}
 	}
-	w.checkClaims(t, plan)
+	w.checkClaimsAreExclusive(t, plan)
 	return plan
 }
 
@@ -99,7 +99,7 @@ func (w *simulatedCluster) advanceClock(t *testing.T, limit int64) {
 	for id, r := range w.running {
 		if end := w.attemptEndTime(r); end > 0 && end <= next {
 			if r.ending {
-				w.finishStopping(t, id)
+				w.finishStoppingJob(t, id)
 			} else {
 				w.finishJob(t, id)
 			}
@@ -107,9 +107,9 @@ func (w *simulatedCluster) advanceClock(t *testing.T, limit int64) {
 	}
 }
 
-// checkClaims checks the devices that are set aside for pending jobs (claims). No device may be set
+// checkClaimsAreExclusive checks the devices that are set aside for pending jobs (claims). No device may be set
 // aside twice, and no job may be placed on a device that is set aside for another job.
-func (w *simulatedCluster) checkClaims(t *rapid.T, plan *scheduler.Plan) {
+func (w *simulatedCluster) checkClaimsAreExclusive(t *rapid.T, plan *scheduler.Plan) {
 	owners := map[string]string{}
 	claim := func(owner string, c *scheduler.Claim) {
 		if c == nil || c.UntilMS <= w.nowMS {
@@ -152,9 +152,9 @@ func (w *simulatedCluster) checkClaims(t *rapid.T, plan *scheduler.Plan) {
 
 // runUntilJobStarts runs the cluster until the job starts, and returns the start time. It returns
 // false if the job never starts.
-func (w *simulatedCluster) runUntilJobStarts(t *testing.T, rt *rapid.T, id string) (int64, bool) {
+func (w *simulatedCluster) runUntilJobStarts(t *testing.T, rt *rapid.T, id string) (startMS int64, started bool) {
 	for range 200 {
-		plan := w.scheduleAndCheck(rt)
+		plan := w.scheduleAndCheckInvariants(rt)
 		for _, p := range plan.Placements {
 			if p.JobID == id {
 				return w.nowMS, true
@@ -189,7 +189,7 @@ func (w *simulatedCluster) startRandomJobs(t *rapid.T, unknown bool) {
 	for range rapid.IntRange(0, 6).Draw(t, "running") {
 		w.pending = append(w.pending, w.drawGang(t, unknown))
 	}
-	w.applyPlan(w.scheduleAndCheck(t))
+	w.applyPlan(w.scheduleAndCheckInvariants(t))
 	w.pending = nil
 }
 
@@ -231,13 +231,13 @@ func TestConservativeBackfillStartsJobsByPredictedTime(t *testing.T) {
 			w.pending = append(w.pending, w.drawGang(rt, false))
 		}
 		promised := map[string]int64{}
-		for _, waiting := range w.scheduleAndCheck(rt).Pending {
+		for _, waiting := range w.scheduleAndCheckInvariants(rt).Pending {
 			if waiting.StartMS > 0 {
 				promised[waiting.JobID] = waiting.StartMS
 			}
 		}
 		for len(promised) > 0 {
-			plan := w.scheduleAndCheck(rt)
+			plan := w.scheduleAndCheckInvariants(rt)
 			early := false
 			for _, p := range plan.Placements {
 				early = early || w.nowMS < promised[p.JobID]

@@ -66,8 +66,8 @@ func nodesRunningJob(s scheduler.Snapshot, before []scheduler.Placement, name st
 	return on
 }
 
-// checkConstraints returns an error if placement p violates one of its job's constraints.
-func checkConstraints(s scheduler.Snapshot, ledger *referenceLedger, before []scheduler.Placement, p scheduler.Placement) error {
+// checkPlacementMeetsConstraints returns an error if placement p violates one of its job's constraints.
+func checkPlacementMeetsConstraints(s scheduler.Snapshot, ledger *referenceLedger, before []scheduler.Placement, p scheduler.Placement) error {
 	job := ledger.jobs[p.JobID]
 	domains := map[string]bool{}
 	for _, task := range p.Tasks {
@@ -101,7 +101,7 @@ func checkConstraints(s scheduler.Snapshot, ledger *referenceLedger, before []sc
 		if count > role.Count || (role.Min == 0 && count != role.Count) || count < min(role.Count, max(1, role.Min)) {
 			return fmt.Errorf("role %d has %d tasks, want a count within the role's range", i, count)
 		}
-		if err := checkSpread(s, &job, &role, p.Tasks[rank:rank+int(count)]); err != nil {
+		if err := checkSpreadConstraintHolds(s, &job, &role, p.Tasks[rank:rank+int(count)]); err != nil {
 			return err
 		}
 		rank += int(count)
@@ -109,10 +109,10 @@ func checkConstraints(s scheduler.Snapshot, ledger *referenceLedger, before []sc
 	return nil
 }
 
-// checkSpread returns an error if a role's tasks violate the spread constraint. A domain counts
+// checkSpreadConstraintHolds returns an error if a role's tasks violate the spread constraint. A domain counts
 // only if it has an available node that matches the job's constraints and could fit a task when
 // empty.
-func checkSpread(s scheduler.Snapshot, job *scheduler.Job, role *scheduler.Role, tasks []scheduler.TaskPlacement) error {
+func checkSpreadConstraintHolds(s scheduler.Snapshot, job *scheduler.Job, role *scheduler.Role, tasks []scheduler.TaskPlacement) error {
 	if job.Spread == "" {
 		return nil
 	}
@@ -179,7 +179,7 @@ func TestPlacementsSatisfyAllConstraints(t *testing.T) {
 			if err := ledger.recordPlacement(p); err != nil {
 				t.Fatalf("Schedule() returned an invalid placement for job %s: %v", p.JobID, err)
 			}
-			if err := checkConstraints(s, ledger, plan.Placements[:i], p); err != nil {
+			if err := checkPlacementMeetsConstraints(s, ledger, plan.Placements[:i], p); err != nil {
 				t.Fatalf("Schedule() violated a constraint of job %s: %v\n%+v\n%+v", p.JobID, err, ledger.jobs[p.JobID], p)
 			}
 		}

@@ -96,7 +96,7 @@ type startedAttempt struct {
 //	details JOB     print the pending reason with its remedy and details
 //
 // See runTimelineCommand for the commands about time, queues and running jobs.
-func (w *simulatedCluster) runCommand(t *testing.T, line string) string {
+func (w *simulatedCluster) runCommand(t *testing.T, line string) (output string) {
 	t.Helper()
 	words := strings.Fields(line)
 	switch words[0] {
@@ -149,7 +149,7 @@ func (w *simulatedCluster) snapshot() scheduler.Snapshot {
 	return w.addTimeline(scheduler.Snapshot{Nodes: slices.Clone(w.nodes), Pending: slices.Clone(w.pending)})
 }
 
-func (w *simulatedCluster) runSchedulingPass() string {
+func (w *simulatedCluster) runSchedulingPass() (output string) {
 	plan := scheduler.Schedule(w.snapshot(), w.policy)
 	w.history = plan.History
 	out := ""

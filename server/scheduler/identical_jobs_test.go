@@ -26,7 +26,7 @@ func TestJobIdenticalToBlockedJobAlsoStaysPending(t *testing.T) {
 			for range rapid.IntRange(0, 4).Draw(rt, "submitted") {
 				w.pending = append(w.pending, w.drawSubmission(rt, leaves))
 			}
-			plan := w.scheduleAndCheck(rt)
+			plan := w.scheduleAndCheckInvariants(rt)
 			if !plan.HasChanges() && !plan.PreemptionLimited && !plan.Truncated && len(plan.Pending) > 0 {
 				quiet++
 				s := w.snapshot()
@@ -38,7 +38,7 @@ func TestJobIdenticalToBlockedJobAlsoStaysPending(t *testing.T) {
 					twin.ID, twin.Submit, twin.Ordinal, twin.WaitedMS, twin.Attempt = "twin-"+twin.ID, 1<<40+uint64(i), 0, 0, 1
 					s.Pending = append(s.Pending, twin)
 				}
-				checkTwinsStayPending(rt, scheduler.Schedule(s, w.policy))
+				checkTwinJobsStayPending(rt, scheduler.Schedule(s, w.policy))
 			}
 			w.applyPlan(plan)
 			w.advanceClock(t, w.nowMS+rapid.Int64Range(1, 5).Draw(rt, "minutes")*minute)
@@ -49,10 +49,10 @@ func TestJobIdenticalToBlockedJobAlsoStaysPending(t *testing.T) {
 	}
 }
 
-// checkTwinsStayPending fails the test if the plan does anything for a job whose ID starts with
+// checkTwinJobsStayPending fails the test if the plan does anything for a job whose ID starts with
 // "twin-". The plan may act on other jobs, because the new jobs can change which jobs get reserved
 // capacity.
-func checkTwinsStayPending(t *rapid.T, plan *scheduler.Plan) {
+func checkTwinJobsStayPending(t *rapid.T, plan *scheduler.Plan) {
 	twin := func(id string) bool { return strings.HasPrefix(id, "twin-") }
 	for _, p := range plan.Placements {
 		if twin(p.JobID) {

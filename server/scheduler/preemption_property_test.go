@@ -13,7 +13,7 @@ import (
 )
 
 // drawQueues generates a two-level queue tree with GPU quotas, and returns the leaf queues.
-func (w *simulatedCluster) drawQueues(t *rapid.T) []string {
+func (w *simulatedCluster) drawQueues(t *rapid.T) (leafQueues []string) {
 	var leaves []string
 	for o := range rapid.IntRange(1, 2).Draw(t, "orgs") {
 		org := scheduler.Queue{Name: fmt.Sprintf("org%d", o), Weight: 1}
@@ -71,7 +71,7 @@ func (w *simulatedCluster) gpuUsageByQueue() map[string]int64 {
 	return sums
 }
 
-func (w *simulatedCluster) checkQuotas(t *rapid.T) {
+func (w *simulatedCluster) checkQuotasAreRespected(t *rapid.T) {
 	held := w.gpuUsageByQueue()
 	for _, q := range w.queues {
 		for _, l := range q.Limits {
@@ -93,7 +93,7 @@ func TestQueuesNeverExceedQuotaOverTime(t *testing.T) {
 			for range rapid.IntRange(0, 4).Draw(rt, "submitted") {
 				w.pending = append(w.pending, w.drawSubmission(rt, leaves))
 			}
-			plan := w.scheduleAndCheck(rt)
+			plan := w.scheduleAndCheckInvariants(rt)
 			for _, e := range plan.Evictions {
 				if r := w.running[e.JobID]; r.job.NoPreempt || r.ending {
 					rt.Fatalf("Schedule() evicts job %s, want no eviction of a non-preemptible or stopping job", e.JobID)
@@ -103,7 +103,7 @@ func TestQueuesNeverExceedQuotaOverTime(t *testing.T) {
 				}
 			}
 			w.applyPlan(plan)
-			w.checkQuotas(rt)
+			w.checkQuotasAreRespected(rt)
 			w.advanceClock(t, w.nowMS+rapid.Int64Range(1, 5).Draw(rt, "minutes")*minute)
 		}
 	})
@@ -148,7 +148,7 @@ func TestPreemptionTerminatesWithScarceGPUs(t *testing.T) {
 }
 
 // addScarceQueues adds one or two levels of random queues to w, and returns the leaf queues.
-func (d clusterGenerator) addScarceQueues(w *simulatedCluster) []string {
+func (d clusterGenerator) addScarceQueues(w *simulatedCluster) (leafQueues []string) {
 	limits := func() []scheduler.QuotaLimit {
 		if d.oneIn(5) {
 			return nil
@@ -197,7 +197,7 @@ func (w *simulatedCluster) runUntilStable(t *testing.T, rt *rapid.T, jobs int, n
 			j.Q90 = 0
 			w.pending = append(w.pending, j)
 		}
-		plan := w.scheduleAndCheck(rt)
+		plan := w.scheduleAndCheckInvariants(rt)
 		evictions += len(plan.Evictions)
 		if quiet++; len(plan.Evictions)+len(plan.Placements) > 0 || n < jobs {
 			quiet = 0
@@ -236,7 +236,7 @@ func TestReservedNodesAreVacatedAtReservationStart(t *testing.T) {
 				}
 				w.pending = append(w.pending, j)
 			}
-			w.applyPlan(w.scheduleAndCheck(rt))
+			w.applyPlan(w.scheduleAndCheckInvariants(rt))
 			if w.nowMS >= r.StartMS {
 				for id, run := range w.running {
 					for _, task := range run.placement.Tasks {
@@ -270,7 +270,7 @@ func TestOptimizedPreemptionSearchMatchesFullSearch(t *testing.T) {
 			for range rapid.IntRange(0, 3).Draw(rt, "submitted") {
 				w.pending = append(w.pending, w.drawSubmission(rt, leaves))
 			}
-			plan := w.scheduleAndCheck(rt)
+			plan := w.scheduleAndCheckInvariants(rt)
 			thorough := scheduler.Schedule(w.snapshot(), scheduler.WithFullVictimSearch(w.policy))
 			if !thorough.PreemptionLimited && !reflect.DeepEqual(plan.Evictions, thorough.Evictions) {
 				rt.Fatalf("Schedule() evicts %+v\nwant the result of the full search: %+v", plan.Evictions, thorough.Evictions)
@@ -293,7 +293,7 @@ func TestPlanWithRunningJobsIsDeterministic(t *testing.T) {
 			for range rapid.IntRange(0, 4).Draw(rt, "submitted") {
 				w.pending = append(w.pending, w.drawSubmission(rt, leaves))
 			}
-			w.applyPlan(w.scheduleAndCheck(rt))
+			w.applyPlan(w.scheduleAndCheckInvariants(rt))
 			w.advanceClock(t, w.nowMS+2*minute)
 		}
 		s := w.snapshot()

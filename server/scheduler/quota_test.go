@@ -144,9 +144,9 @@ func TestJobBlockedByGPUModelQuotaGetsQuotaAsPendingReason(t *testing.T) {
 	}
 }
 
-// fillNodes fills each node with one running attempt of queue b. The attempt on the node with the
+// fillNodesWithAttempts fills each node with one running attempt of queue b. The attempt on the node with the
 // GPU model kept cannot be preempted.
-func fillNodes(nodes []scheduler.Node, kept string) []scheduler.RunningAttempt {
+func fillNodesWithAttempts(nodes []scheduler.Node, kept string) []scheduler.RunningAttempt {
 	var running []scheduler.RunningAttempt
 	for i := range nodes {
 		n := &nodes[i]
@@ -169,7 +169,7 @@ func TestPreemptionRespectsQuotaPerGPUModel(t *testing.T) {
 		forbidden, other := sampleGPUModels[i].name, sampleGPUModels[1-i].name
 		for _, kept := range []string{"", other} {
 			nodes := nodesWithTwoModels(2)
-			s := scheduler.Snapshot{NowMS: 1_000_000, Nodes: nodes, Running: fillNodes(nodes, kept),
+			s := scheduler.Snapshot{NowMS: 1_000_000, Nodes: nodes, Running: fillNodesWithAttempts(nodes, kept),
 				Queues: []scheduler.Queue{{Name: "a", Weight: 1, Limits: []scheduler.QuotaLimit{{Resource: "gpu:" + forbidden}}}, {Name: "b", Weight: 1}},
 				Pending: []scheduler.Job{{ID: "j", Queue: "a", Priority: 5, Submit: 9,
 					Roles: []scheduler.Role{{Name: "w", Count: 2, Task: scheduler.TaskRequest{GPUs: 1}}}}}}

@@ -101,7 +101,7 @@ func (p *nodeLedger) recordTask(want scheduler.TaskRequest, task scheduler.TaskP
 			return fmt.Errorf("the task has devices of two models, want one model")
 		}
 		model = d.Model
-		if err := checkDeviceGrant(want, g, d); err != nil {
+		if err := checkGrantMatchesRequest(want, g, d); err != nil {
 			return err
 		}
 		d.ShareFree -= g.Share
@@ -122,7 +122,7 @@ func deviceMatchesRequest(r scheduler.TaskRequest, d *scheduler.Device) bool {
 	return ofModel && d.Profile == r.Profile && d.Memory >= r.GPUMemory
 }
 
-func checkDeviceGrant(want scheduler.TaskRequest, g scheduler.DeviceGrant, d *scheduler.Device) error {
+func checkGrantMatchesRequest(want scheduler.TaskRequest, g scheduler.DeviceGrant, d *scheduler.Device) error {
 	share, memory := int32(1000), d.Memory
 	if want.Share > 0 {
 		share, memory = want.Share, want.GPUMemory

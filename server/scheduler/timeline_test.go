@@ -34,7 +34,7 @@ type timeline struct {
 //	cancel JOB                       remove a pending job
 //	unsize                           clear the desired task counts of all jobs
 //	reasons                          print the reasons for all later placements
-func (w *simulatedCluster) runTimelineCommand(t *testing.T, words []string) string {
+func (w *simulatedCluster) runTimelineCommand(t *testing.T, words []string) (output string) {
 	t.Helper()
 	switch words[0] {
 	case "now":
@@ -50,7 +50,7 @@ func (w *simulatedCluster) runTimelineCommand(t *testing.T, words []string) stri
 		run.saved = w.nowMS
 		w.running[words[1]] = run
 	case "stopped":
-		w.finishStopping(t, words[1])
+		w.finishStoppingJob(t, words[1])
 	case "lost":
 		w.loseNode(t, words[1])
 	case "size":
@@ -236,7 +236,7 @@ func (w *simulatedCluster) formatPlacementReason(p scheduler.Placement) string {
 
 // applyEvictions applies a plan's evictions and its claims, which set capacity aside for pending
 // jobs. It returns both as text.
-func (w *simulatedCluster) applyEvictions(plan *scheduler.Plan) string {
+func (w *simulatedCluster) applyEvictions(plan *scheduler.Plan) (output string) {
 	out := ""
 	kinds := []string{"", "priority", "reclaim", "resize", "drain", "fair", "forecast"}
 	for _, e := range plan.Evictions {
@@ -277,7 +277,7 @@ func formatClaim(c *scheduler.Claim) string {
 	return strings.Join(words, " ")
 }
 
-func (w *simulatedCluster) finishStopping(t *testing.T, id string) {
+func (w *simulatedCluster) finishStoppingJob(t *testing.T, id string) {
 	run, ok := w.running[id]
 	if !ok || !run.ending {
 		t.Fatalf("the scenario marks job %s as stopped, but the job was not evicted", id)

@@ -80,10 +80,10 @@ func (f *autoscalerSim) simulateSecond(rate float64) {
 	f.longest = max(f.longest, f.load.Wait)
 	f.load.Ready, f.load.Outstanding, f.load.Waiting = f.ready, len(f.busy), len(f.queue)
 	f.held += time.Duration(f.ready+len(f.starting)) * time.Second
-	f.applyDecision(f.scaler.Decide(f.spec, f.wanted, f.load, f.now))
+	f.applyScaleDecision(f.scaler.Decide(f.spec, f.wanted, f.load, f.now))
 }
 
-func (f *autoscalerSim) applyDecision(v serving.ScaleDecision) {
+func (f *autoscalerSim) applyScaleDecision(v serving.ScaleDecision) {
 	if v.Replicas == f.wanted {
 		return
 	}

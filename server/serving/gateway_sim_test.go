@@ -62,7 +62,7 @@ func (w *serviceSim) simulateTraffic() {
 
 // pickReplica returns the replica that has the fewest requests from gateway g. It skips replicas
 // that no longer exist or are not ready.
-func (w *serviceSim) pickReplica(g *simGateway) string {
+func (w *serviceSim) pickReplica(g *simGateway) (replicaID string) {
 	best, minReplicas := "", 0
 	for _, id := range g.takes {
 		at := slices.IndexFunc(w.replicas, func(r *simReplica) bool { return r.job.Id == id && r.job.Replica.Ready })

@@ -67,7 +67,7 @@ func TestRolloutsNeverReduceReadyReplicas(t *testing.T) {
 				}
 			}
 		}
-		w.checkConverges(t)
+		w.checkServiceConverges(t)
 	})
 }
 
@@ -79,10 +79,10 @@ func (w *serviceSim) eventLog() string {
 	return text
 }
 
-// checkConverges ends all faults and load, and checks that the service converges. Either the newest
+// checkServiceConverges ends all faults and load, and checks that the service converges. Either the newest
 // revision is rolled out or the previous one is restored, with exactly the desired number of
 // replicas.
-func (w *serviceSim) checkConverges(t *rapid.T) {
+func (w *serviceSim) checkServiceConverges(t *rapid.T) {
 	clear(w.silent)
 	for _, g := range w.gateways {
 		g.silent = false
@@ -150,6 +150,6 @@ func TestServiceConvergesAfterFaultsDuringRollouts(t *testing.T) {
 			}
 		}
 		w.rate = 0.3
-		w.checkConverges(t)
+		w.checkServiceConverges(t)
 	})
 }

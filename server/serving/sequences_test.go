@@ -40,11 +40,11 @@ func TestServiceReachesDesiredStateOrExplainsWhyNot(t *testing.T) {
 					w.evictReplica(r)
 				}
 			}
-			w.advanceAndCheckAvailable(t, drawSeconds(t, 0, 60, "wait"))
+			w.advanceAndCheckServiceAvailable(t, drawSeconds(t, 0, 60, "wait"))
 		}
 		w.rate = 0.3
-		w.advanceAndCheckAvailable(t, 15*time.Minute)
-		w.checkFinalState(t)
+		w.advanceAndCheckServiceAvailable(t, 15*time.Minute)
+		w.checkDesiredStateReachedOrExplained(t)
 	})
 }
 
@@ -78,9 +78,9 @@ func (w *serviceSim) evictReplica(r *simReplica) {
 	w.changed = true
 }
 
-// advanceAndCheckAvailable advances time and checks that the last ready replica is lost only to a
+// advanceAndCheckServiceAvailable advances time and checks that the last ready replica is lost only to a
 // crash or an eviction.
-func (w *serviceSim) advanceAndCheckAvailable(t *rapid.T, duration time.Duration) {
+func (w *serviceSim) advanceAndCheckServiceAvailable(t *rapid.T, duration time.Duration) {
 	for end := w.now + duration; w.now < end; {
 		answered := w.readyCount()
 		crashes := len(w.events)
@@ -91,9 +91,9 @@ func (w *serviceSim) advanceAndCheckAvailable(t *rapid.T, duration time.Duration
 	}
 }
 
-// checkFinalState checks that the service has reached its desired state, or that llmos why names
+// checkDesiredStateReachedOrExplained checks that the service has reached its desired state, or that llmos why names
 // what is missing.
-func (w *serviceSim) checkFinalState(t *rapid.T) {
+func (w *serviceSim) checkDesiredStateReachedOrExplained(t *rapid.T) {
 	v := w.job.Serving
 	if w.cut > 0 {
 		t.Fatalf("stopping replicas interrupted %d requests, want 0; events:\n%s", w.cut, w.eventLog())

@@ -144,7 +144,7 @@ func (w *serviceSim) reconcile() {
 		w.nextReconcile = w.now + duplicate
 	}
 	if change != nil {
-		w.applyChange(change)
+		w.applyReplicaChange(change)
 	}
 }
 
@@ -157,7 +157,7 @@ func (w *serviceSim) logExplanation() {
 	}
 }
 
-func (w *serviceSim) applyChange(c *pb.ChangeReplicas) {
+func (w *serviceSim) applyReplicaChange(c *pb.ChangeReplicas) {
 	w.index++
 	w.changed = true
 	v := w.job.Serving

@@ -11,9 +11,9 @@ import (
 	"llmos/server/simulate"
 )
 
-// checkReadTraceResult checks that ReadTrace returns either valid jobs in submit order or a
+// checkTraceIsValidOrRejected checks that ReadTrace returns either valid jobs in submit order or a
 // *fault.Error.
-func checkReadTraceResult(t *testing.T, text string) {
+func checkTraceIsValidOrRejected(t *testing.T, text string) {
 	got, err := simulate.ReadTrace("f", strings.NewReader(text))
 	var f *fault.Error
 	if err != nil && !errors.As(err, &f) {
@@ -45,23 +45,23 @@ func addSeedFile(f *testing.F, name string) {
 
 func FuzzPhilly(f *testing.F) {
 	addSeedFile(f, "philly.csv")
-	f.Fuzz(checkReadTraceResult)
+	f.Fuzz(checkTraceIsValidOrRejected)
 }
 
 func FuzzOpenb(f *testing.F) {
 	addSeedFile(f, "openb.csv")
-	f.Fuzz(checkReadTraceResult)
+	f.Fuzz(checkTraceIsValidOrRejected)
 }
 
 func FuzzPollux(f *testing.F) {
 	addSeedFile(f, "pollux.csv")
-	f.Fuzz(checkReadTraceResult)
+	f.Fuzz(checkTraceIsValidOrRejected)
 }
 
 func FuzzHistory(f *testing.F) {
 	addSeedFile(f, "history.csv")
 	f.Add(`{"id":"j-1","user":"a","submit":1700000000,"start":1700000001.5,"end":1700000002,"tasks":1,"gpus":1,"share":500}`)
-	f.Fuzz(checkReadTraceResult)
+	f.Fuzz(checkTraceIsValidOrRejected)
 }
 
 func FuzzNodes(f *testing.F) {

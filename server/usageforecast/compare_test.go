@@ -87,9 +87,9 @@ func (s accuracyScore) formatRow(name string) string {
 		name, 100*s.violations/s.checks, 100*s.reserved/s.checks, 100*s.unused/s.reserved, 100*s.error5/s.n5, 100*s.error60/s.n60)
 }
 
-// evaluateMethod scores a method by requesting forecasts for 5 minutes and 1 hour ahead, every ten
+// scoreForecastMethod scores a method by requesting forecasts for 5 minutes and 1 hour ahead, every ten
 // minutes.
-func evaluateMethod(m forecastMethod, tracks []usageSeries) accuracyScore {
+func scoreForecastMethod(m forecastMethod, tracks []usageSeries) accuracyScore {
 	var s accuracyScore
 	for i, tr := range tracks {
 		var others []usageSeries
@@ -202,7 +202,7 @@ func TestForecastOutperformsBaselines(t *testing.T) {
 		t.Run(shape, func(t *testing.T) {
 			tracks, got := generateSeries(shape), map[string]accuracyScore{}
 			for _, m := range forecastMethods() {
-				got[m.name] = evaluateMethod(m, tracks)
+				got[m.name] = scoreForecastMethod(m, tracks)
 				t.Log(got[m.name].formatRow(m.name))
 			}
 			ours, static, last := got["llmos"], got["static request"], got["last + 20 %"]
@@ -257,7 +257,7 @@ func BenchmarkRealSeries(b *testing.B) {
 			b.Logf("%d series, %d with a significant slope at the end, %.1f changes of phase each", len(tracks), significant, float64(turns)/float64(len(tracks)))
 			for b.Loop() {
 				for _, m := range forecastMethods() {
-					b.Log(evaluateMethod(m, tracks).formatRow(m.name))
+					b.Log(scoreForecastMethod(m, tracks).formatRow(m.name))
 				}
 			}
 		})

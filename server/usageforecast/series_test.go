@@ -18,7 +18,7 @@ const (
 
 // observeSamples passes the given number of samples of value(t) to s, starting at time 0. It
 // returns the time of the last sample.
-func observeSamples(s *usageforecast.Series, samples int, value func(t float64) float64) float64 {
+func observeSamples(s *usageforecast.Series, samples int, value func(t float64) float64) (endTime float64) {
 	t := 0.0
 	for i := range samples {
 		t = float64(i) * sampleInterval

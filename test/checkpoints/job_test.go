@@ -121,13 +121,13 @@ func (j *trainingJob) waitForSave(attempt uint64, step int) {
 				return fmt.Errorf("the script reported the starts %+v, want the record %+v", j.startRecords(), want)
 			}
 		}
-		return j.checkReplicated(attempt, step)
+		return j.checkStepIsReplicated(attempt, step)
 	})
 }
 
-// checkReplicated returns an error unless the job's newest checkpoint is the given save, and two
+// checkStepIsReplicated returns an error unless the job's newest checkpoint is the given save, and two
 // nodes store each of its parts.
-func (j *trainingJob) checkReplicated(attempt uint64, step int) error {
+func (j *trainingJob) checkStepIsReplicated(attempt uint64, step int) error {
 	label := step
 	if j.label != nil {
 		label = j.label(step)

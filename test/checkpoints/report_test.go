@@ -69,16 +69,16 @@ func (j *trainingJob) lastResult(rank int, name string) string {
 	return ""
 }
 
-func (j *trainingJob) checkResult(rank int, name, want string) {
+func (j *trainingJob) checkRankResultEquals(rank int, name, want string) {
 	j.T.Helper()
 	if got := j.lastResult(rank, name); got != want {
 		j.T.Errorf("rank %d of job %s reported %s = %s, want %s", rank, j.name, name, got, want)
 	}
 }
 
-// checkStarts checks that the job had one attempt for each of the steps, and that all ranks of the
+// checkAttemptStartSteps checks that the job had one attempt for each of the steps, and that all ranks of the
 // attempt started from that step.
-func (j *trainingJob) checkStarts(steps ...int) {
+func (j *trainingJob) checkAttemptStartSteps(steps ...int) {
 	j.T.Helper()
 	var want []reportRecord
 	for i, step := range steps {
@@ -91,9 +91,9 @@ func (j *trainingJob) checkStarts(steps ...int) {
 	}
 }
 
-// checkLastSteps checks the last step that the victim took in each attempt, which shows where the
+// checkLastStepOfEachAttempt checks the last step that the victim took in each attempt, which shows where the
 // faults struck.
-func (j *trainingJob) checkLastSteps(want ...int) {
+func (j *trainingJob) checkLastStepOfEachAttempt(want ...int) {
 	j.T.Helper()
 	last := map[uint64]int{}
 	for _, r := range j.readRecords() {
@@ -110,9 +110,9 @@ func (j *trainingJob) checkLastSteps(want ...int) {
 	}
 }
 
-// checkSameResults checks that the job reported every result of the reference job, and that no
+// checkResultsMatchReference checks that the job reported every result of the reference job, and that no
 // attempt reported a different value. It stops at the first difference, which causes the others.
-func (j *trainingJob) checkSameResults(reference *trainingJob) {
+func (j *trainingJob) checkResultsMatchReference(reference *trainingJob) {
 	j.T.Helper()
 	for _, got := range j.resultRecords() {
 		if want := reference.lastResult(got.Rank, got.Name); got.Value != want {
@@ -120,6 +120,6 @@ func (j *trainingJob) checkSameResults(reference *trainingJob) {
 		}
 	}
 	for _, want := range reference.resultRecords() {
-		j.checkResult(want.Rank, want.Name, want.Value)
+		j.checkRankResultEquals(want.Rank, want.Name, want.Value)
 	}
 }

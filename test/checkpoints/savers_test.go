@@ -24,13 +24,13 @@ type trainingScript struct {
 func TestTrainerResumesWithBestCheckpointAndRandomStates(t *testing.T) {
 	c := startCluster(t, 3)
 	want, _ := c.compareWithUninterruptedRun(trainingScript{script: "train_trainer.py", ranks: 2})
-	want.checkResult(0, "best checkpoint", "out/checkpoint-10")
+	want.checkRankResultEquals(0, "best checkpoint", "out/checkpoint-10")
 }
 
 func TestLightningResumesWithBestCheckpoint(t *testing.T) {
 	c := startCluster(t, 2)
 	want, _ := c.compareWithUninterruptedRun(trainingScript{script: "train_lightning.py", ranks: 1})
-	want.checkResult(0, "best step", "10")
+	want.checkRankResultEquals(0, "best step", "10")
 }
 
 func TestAccelerateResumesWithAutomaticNaming(t *testing.T) {
@@ -50,9 +50,9 @@ func TestDistributedCheckpointResumesWithAnyRankCount(t *testing.T) {
 		resumed := c.newJob(fmt.Sprintf("resumed-by-%d", ranks), s)
 		resumed.submitJob("checkpoint: {path: out}", "--resume", source.name)
 		resumed.waitForSuccess()
-		resumed.checkStarts(lastStep)
+		resumed.checkAttemptStartSteps(lastStep)
 		for rank := range ranks {
-			resumed.checkResult(rank, "final weights", saved)
+			resumed.checkRankResultEquals(rank, "final weights", saved)
 		}
 	}
 }
@@ -64,13 +64,13 @@ func (c *testCluster) compareWithUninterruptedRun(s trainingScript) (uninterrupt
 	uninterrupted = c.newJob("uninterrupted", s)
 	uninterrupted.submitJob("workdir: " + c.T.TempDir())
 	uninterrupted.waitForSuccess()
-	uninterrupted.checkStarts(0)
+	uninterrupted.checkAttemptStartSteps(0)
 
 	interrupted = c.newJob("interrupted", s)
 	interrupted.runWithFaults()
-	interrupted.checkStarts(0, 20, 40)
-	interrupted.checkLastSteps(30, 45, lastStep)
-	interrupted.checkSameResults(uninterrupted)
+	interrupted.checkAttemptStartSteps(0, 20, 40)
+	interrupted.checkLastStepOfEachAttempt(30, 45, lastStep)
+	interrupted.checkResultsMatchReference(uninterrupted)
 	return uninterrupted, interrupted
 }
 

@@ -29,7 +29,7 @@ func TestReportsFromSupersededAttemptOnlyReleaseAllocations(t *testing.T) {
 	first.StopHeartbeats()
 	wait.For(t, "the gang on the second node", func() bool { return len(second.AssignedTasks()) == 2 })
 	s := readState(t, c)
-	checkRunningAttempt(t, s, id, 2)
+	checkAttemptIsRunning(t, s, id, 2)
 	for task := range s.JobTasks(id, 1) {
 		if task.State != lost || s.Allocation(task.Id) == nil {
 			t.Errorf("task %s of the unreachable node is %v with allocation %v, want lost and fenced", task.Id, task.State, s.Allocation(task.Id))
@@ -48,19 +48,19 @@ func TestReportsFromSupersededAttemptOnlyReleaseAllocations(t *testing.T) {
 	back.Report(taskReports(s, id, 2, succeeded)...)                                 // These tasks belong to the other node.
 	second.Report(&pb.TaskReport{TaskId: id + ".e2.r0", Epoch: 1, State: succeeded}) // This report has the wrong attempt number (epoch).
 	s = readState(t, c)
-	checkRunningAttempt(t, s, id, 2)
+	checkAttemptIsRunning(t, s, id, 2)
 	checkAllocatedDevices(t, s, id, 1, 2)
 	checkAllocatedDevices(t, s, id, 2, 2)
 
 	ended := taskReports(s, id, 1, succeeded)
 	back.Report(ended[0])
 	s = readState(t, c)
-	checkRunningAttempt(t, s, id, 2)
+	checkAttemptIsRunning(t, s, id, 2)
 	checkAllocatedDevices(t, s, id, 1, 1)
 	ended[1].State = stopped
 	back.Report(ended[1])
 	s = readState(t, c)
-	checkRunningAttempt(t, s, id, 2)
+	checkAttemptIsRunning(t, s, id, 2)
 	checkAllocatedDevices(t, s, id, 1, 0)
 	checkAllocatedDevices(t, s, id, 2, 2)
 	for task := range s.JobTasks(id, 1) {
@@ -85,7 +85,7 @@ func taskReports(s *state.State, job string, epoch uint64, as pb.TaskState) (out
 	return out
 }
 
-func checkRunningAttempt(t *testing.T, s *state.State, id string, epoch uint64) {
+func checkAttemptIsRunning(t *testing.T, s *state.State, id string, epoch uint64) {
 	t.Helper()
 	if j := s.Job(id); j.State != pb.JobState_JOB_STATE_RUNNING || j.Epoch != epoch {
 		t.Errorf("the job is %v in epoch %d, want running in epoch %d: %s", j.State, j.Epoch, epoch, j.Reason)

@@ -32,7 +32,7 @@ func TestThirdJobIsPendingUntilGPUIsFree(t *testing.T) {
 		t.Errorf("the two jobs have the devices %v, want 2 different devices", devices)
 	}
 	agent.Report(cluster.NewReport(tasks[one], running), cluster.NewReport(tasks[two], running))
-	checkAllocated(t, readState(t, c), 3000, 2)
+	checkAllocatedCPUAndDevices(t, readState(t, c), 3000, 2)
 
 	three := submit(t, c, newJobSpec("three", 1, 1, 1), "")
 	why, err := c.Client().ExplainJob(c.Context(), &pb.ExplainJobRequest{JobId: three})
@@ -50,7 +50,7 @@ func TestThirdJobIsPendingUntilGPUIsFree(t *testing.T) {
 		t.Errorf("the third job received the device of job %s, want the device of the finished job %s", id, one)
 	}
 	agent.Report(cluster.NewReport(tasks[two], succeeded), cluster.NewReport(assignment.Task, running))
-	checkAllocated(t, readState(t, c), 1000, 1)
+	checkAllocatedCPUAndDevices(t, readState(t, c), 1000, 1)
 	agent.Report(cluster.NewReport(assignment.Task, succeeded))
 	s := readState(t, c)
 	for _, id := range []string{one, two, three} {
@@ -62,8 +62,8 @@ func TestThirdJobIsPendingUntilGPUIsFree(t *testing.T) {
 	checkLedgerEmpty(t, c.WaitSameState())
 }
 
-// checkAllocated checks the CPU and devices allocated on the cluster's only node.
-func checkAllocated(t *testing.T, s *state.State, cpuMilli int64, devices int) {
+// checkAllocatedCPUAndDevices checks the CPU and devices allocated on the cluster's only node.
+func checkAllocatedCPUAndDevices(t *testing.T, s *state.State, cpuMilli int64, devices int) {
 	t.Helper()
 	for a := range s.Accounts() {
 		held := 0

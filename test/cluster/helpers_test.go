@@ -41,7 +41,7 @@ func newJobSpec(name string, count int32, cpus int64, gpus int32) *pb.JobSpec {
 		Resources: &pb.Resources{CpuMilli: cpus * 1000, MemoryBytes: 1 << 20, Gpus: gpus}}}}
 }
 
-func submit(t *testing.T, c *cluster.Cluster, spec *pb.JobSpec, request string) string {
+func submit(t *testing.T, c *cluster.Cluster, spec *pb.JobSpec, request string) (jobID string) {
 	t.Helper()
 	resp, err := c.Client().SubmitJob(c.Context(), &pb.SubmitJobRequest{RequestId: request, Spec: spec})
 	if err != nil {

@@ -44,7 +44,7 @@ func TestWipedServerRejoinsWithNewID(t *testing.T) {
 			if newID == oldID {
 				t.Fatalf("the wiped server rejoined with its old ID %s, want a new ID", oldID)
 			}
-			watchReplacement(t, c, oldID, newID)
+			checkRaftConfigsUntilReplaced(t, c, oldID, newID)
 			if took := time.Since(begun); took < timing.StableAfter {
 				t.Errorf("the new server became a voter %s after its start, want at least StableAfter (%s)", took, timing.StableAfter)
 			}
@@ -58,9 +58,9 @@ func TestWipedServerRejoinsWithNewID(t *testing.T) {
 	}
 }
 
-// watchReplacement checks each Raft configuration until the new server has replaced the old one as
+// checkRaftConfigsUntilReplaced checks each Raft configuration until the new server has replaced the old one as
 // a voter.
-func watchReplacement(t *testing.T, c *cluster.Cluster, oldID, newID string) {
+func checkRaftConfigsUntilReplaced(t *testing.T, c *cluster.Cluster, oldID, newID string) {
 	t.Helper()
 	seenWithout := false
 	wait.For(t, "the new server to replace the lost server as a voter", func() bool {

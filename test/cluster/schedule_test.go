@@ -129,7 +129,7 @@ func schedulingStateOf(s *state.State) schedulingState {
 	return schedulingState{s.SchedulerConfig(), slices.Collect(s.Queues()), slices.Collect(s.Reservations()), slices.Collect(s.UsageDays(0))}
 }
 
-func checkSchedulingState(t *testing.T, got, want schedulingState) {
+func checkSchedulingStatesEqual(t *testing.T, got, want schedulingState) {
 	t.Helper()
 	if !proto.Equal(got.config, want.config) {
 		t.Errorf("the scheduler configuration is %v after the restart, want %v", got.config, want.config)
@@ -195,7 +195,7 @@ func TestSchedulingStateSurvivesRestart(t *testing.T) {
 		s.Start()
 	}
 	after := readState(t, c)
-	checkSchedulingState(t, schedulingStateOf(after), schedulingStateOf(before))
+	checkSchedulingStatesEqual(t, schedulingStateOf(after), schedulingStateOf(before))
 	if a := after.Job(array); a.CopiesUnfinished != 2 || after.Job(array+"_2").State != pb.JobState_JOB_STATE_PENDING {
 		t.Errorf("the array job is %v after the restart, want 2 unfinished indices with the last one pending", a)
 	}
@@ -246,7 +246,7 @@ func TestUsageAccountingIsExactAcrossFailovers(t *testing.T) {
 	}
 	session.Report(taskReports(readState(t, c), long, 1, succeeded)...)
 	s := c.WaitSameState()
-	checkUsage(t, s, ids)
+	checkUsageMatchesAttempts(t, s, ids)
 	checkLedgerEmpty(t, s)
 	session.Drop()
 	for _, s := range c.Servers {
@@ -257,11 +257,11 @@ func TestUsageAccountingIsExactAcrossFailovers(t *testing.T) {
 	}
 	c.Leader()
 	after := c.WaitSameState()
-	checkSchedulingState(t, schedulingStateOf(after), schedulingStateOf(s))
+	checkSchedulingStatesEqual(t, schedulingStateOf(after), schedulingStateOf(s))
 }
 
-// checkUsage compares the daily usage records with the attempts of the given single-task jobs.
-func checkUsage(t *testing.T, s *state.State, ids []string) {
+// checkUsageMatchesAttempts compares the daily usage records with the attempts of the given single-task jobs.
+func checkUsageMatchesAttempts(t *testing.T, s *state.State, ids []string) {
 	t.Helper()
 	var gpu, cpu, jobs int64
 	for _, id := range ids {

@@ -107,7 +107,7 @@ func TestRunningTasksSurviveLeaderFailover(t *testing.T) {
 	if got := session.AssignedTasks(); len(got) != 2 {
 		t.Errorf("the new leader assigned the tasks %v, want the 2 running tasks", got)
 	}
-	checkRunningAttempt(t, readState(t, c), id, 1)
+	checkAttemptIsRunning(t, readState(t, c), id, 1)
 	session.Report(taskReports(s, id, 1, succeeded)...)
 	after := waitForState(t, c, "the job's end", func(s *state.State) bool { return s.Job(id).FinishedMs != 0 })
 	if j := after.Job(id); j.State != pb.JobState_JOB_STATE_SUCCEEDED || j.Epoch != 1 {

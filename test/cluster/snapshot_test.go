@@ -70,7 +70,7 @@ func TestLaggingFollowerCatchesUpFromSnapshot(t *testing.T) {
 	_, taken := listSnapshots(t, lagging)
 	_, newer := listSnapshots(t, leader) // the leader may have taken a newer snapshot before sending one
 	maps.Copy(offered, newer)
-	if !overlap(offered, taken) {
+	if !haveCommonKey(offered, taken) {
 		t.Errorf("the follower has the snapshots %v, want one of the leader's snapshots %v", taken, offered)
 	}
 	if r := lagging.LocalState().RequestRecord("r-30"); r == nil || lagging.LocalState().RequestRecord("r-first").GetJobId() != first {
@@ -96,7 +96,7 @@ func TestLaggingFollowerCatchesUpFromSnapshot(t *testing.T) {
 	}
 }
 
-func overlap(a, b map[string]bool) bool {
+func haveCommonKey(a, b map[string]bool) bool {
 	for name := range a {
 		if b[name] {
 			return true

@@ -67,8 +67,8 @@ func TestAcknowledgedSubmitsSurviveLeaderKills(t *testing.T) {
 		t.Errorf("the %d killed leaders had %d different terms, want one term each", leaderKills, len(terms))
 	}
 	s := c.WaitSameState()
-	load.checkJobs(s)
-	load.repeatRequests(c.NewClient(), c)
+	load.checkJobsMatchAcknowledgedSubmits(s)
+	load.resendWithSameIdempotencyKeys(c.NewClient(), c)
 	if again := c.WaitSameState(); again.Hash() != s.Hash() {
 		t.Error("the state hash changed after repeated requests, want no change")
 	}
@@ -97,8 +97,8 @@ func (s *submitLoad) submit(api *client.Client, n int) {
 	s.ended <- struct{}{}
 }
 
-// checkJobs checks that the jobs in the state match the acknowledged submits.
-func (s *submitLoad) checkJobs(st *state.State) {
+// checkJobsMatchAcknowledgedSubmits checks that the jobs in the state match the acknowledged submits.
+func (s *submitLoad) checkJobsMatchAcknowledgedSubmits(st *state.State) {
 	s.t.Helper()
 	keys := map[string]string{}
 	for j := range st.Jobs() {
@@ -117,8 +117,8 @@ func (s *submitLoad) checkJobs(st *state.State) {
 	}
 }
 
-// repeatRequests sends every 25th request again with its original idempotency key.
-func (s *submitLoad) repeatRequests(api *client.Client, c *cluster.Cluster) {
+// resendWithSameIdempotencyKeys sends every 25th request again with its original idempotency key.
+func (s *submitLoad) resendWithSameIdempotencyKeys(api *client.Client, c *cluster.Cluster) {
 	s.t.Helper()
 	for n := 0; n < totalSubmits; n += 25 {
 		key := fmt.Sprintf("r-%d", n)

@@ -28,7 +28,7 @@ var linkPattern = regexp.MustCompile(`http://llmos\.localhost:\d+/#[A-Z0-9]+`)
 // test-console prepares.
 type tools struct{ root, bin, chromium, scripts, screenshotDir string }
 
-func findTools(t *testing.T) tools {
+func findBrowserTools(t *testing.T) tools {
 	pictures := os.Getenv("LLMOS_TEST_CONSOLE")
 	if pictures == "" {
 		t.Skip("make test-console sets LLMOS_TEST_CONSOLE to a screenshot directory and runs this test")
@@ -68,9 +68,9 @@ func (tl tools) runBrowserScript(t *testing.T, script, link string, env ...strin
 	t.Logf("%s", out)
 }
 
-// startForLink starts a command that prints a console link, and returns the link. The command runs
+// startAndReadLink starts a command that prints a console link, and returns the link. The command runs
 // until the test ends.
-func startForLink(t *testing.T, cmd *exec.Cmd) (link string) {
+func startAndReadLink(t *testing.T, cmd *exec.Cmd) (link string) {
 	t.Helper()
 	cmd.Stderr = os.Stderr
 	out, err := cmd.StdoutPipe()
@@ -102,12 +102,12 @@ func startForLink(t *testing.T, cmd *exec.Cmd) (link string) {
 }
 
 func TestWebConsoleWorksInBrowserOnDevCluster(t *testing.T) {
-	f := findTools(t)
+	f := findBrowserTools(t)
 	t.Parallel()
 	dir := t.TempDir()
 	binary, server := filepath.Join(f.bin, "llmos"), fixture.FreeAddr(t)
 	adminDir, userDir := filepath.Join(dir, "admin"), filepath.Join(dir, "alice")
-	devLink := startForLink(t, exec.Command(binary, "dev", "--data-dir", filepath.Join(dir, "dev"), "--client-dir", adminDir, "--devices", "8xH100-80GB",
+	devLink := startAndReadLink(t, exec.Command(binary, "dev", "--data-dir", filepath.Join(dir, "dev"), "--client-dir", adminDir, "--devices", "8xH100-80GB",
 		"--listen", server, "--agent-listen", fixture.FreeAddr(t), "--gateway", fixture.FreeAddr(t), "--console", fixture.FreeAddr(t)))
 
 	// Most of the test runs as a user whose name differs from the generated user ID.
@@ -123,12 +123,12 @@ func TestWebConsoleWorksInBrowserOnDevCluster(t *testing.T) {
 	llmos(userDir, "login", llmos(adminDir, "token", "create", "--role", "user", "--quiet"), "--server", server)
 	userID := regexp.MustCompile(`u-[0-9a-f]{12}`).FindString(llmos(userDir, "user", "ls", "--output", "json"))
 	llmos(adminDir, "user", "role", userID, "admin", "--name", "alice")
-	link := startForLink(t, exec.Command(binary, "console", "--listen", fixture.FreeAddr(t), "--client-dir", userDir))
+	link := startAndReadLink(t, exec.Command(binary, "console", "--listen", fixture.FreeAddr(t), "--client-dir", userDir))
 	f.runBrowserScript(t, "dev", link, "DEV_LINK="+devLink, "LLMOS_CLIENT_DIR="+userDir, "PATH="+f.bin+string(os.PathListSeparator)+os.Getenv("PATH"))
 }
 
 func TestWebConsoleWorksInBrowserOnThreeServers(t *testing.T) {
-	f := findTools(t)
+	f := findBrowserTools(t)
 	t.Parallel()
 	c := fixture.Start(t, rig.Config{Servers: 3, Agents: 2, Devices: "8xH100-80GB"})
 	if _, err := c.Run(c.Ctx, "run", "--name", "steps", "--", "sh", "-c", "i=0; while sleep 0.1; do i=$((i+1)); echo @llmos step=$i steps=100000; done"); err != nil {
@@ -138,6 +138,6 @@ func TestWebConsoleWorksInBrowserOnThreeServers(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	link := startForLink(t, c.Command(context.Background(), "console", "--listen", fixture.FreeAddr(t)))
+	link := startAndReadLink(t, c.Command(context.Background(), "console", "--listen", fixture.FreeAddr(t)))
 	f.runBrowserScript(t, "servers", link, fmt.Sprintf("LEADER=%d", leader.Pid()), "STEPS=10")
 }

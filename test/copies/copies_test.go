@@ -47,18 +47,18 @@ func TestAcknowledgedJobsSurviveDataDirRollback(t *testing.T) {
 		t.Run(fmt.Sprint("seed ", seed+i), func(t *testing.T) {
 			c := fixture.Start(t, rig.Config{Servers: 3, Timing: "fast"})
 			h := &history{T: t, Rand: rand.New(rand.NewPCG(seed+i, 2)), c: c, acked: map[string]string{}}
-			h.submit()
+			h.submitJobs()
 			for range rounds {
-				h.round()
-				h.check()
+				h.rollBackOrCopyServer()
+				h.checkAcknowledgedJobsSurvive()
 			}
 			t.Logf("%d jobs were acknowledged, and all are known", len(h.acked))
 		})
 	}
 }
 
-// submit submits a few jobs to the running servers and records the acknowledged ones.
-func (h *history) submit() {
+// submitJobs submits a few jobs to the running servers and records the acknowledged ones.
+func (h *history) submitJobs() {
 	h.Helper()
 	cl, err := h.c.Client()
 	if err != nil {
@@ -76,9 +76,9 @@ func (h *history) submit() {
 	}
 }
 
-// round makes one server lag, and then either rolls back another server's data directory or starts
+// rollBackOrCopyServer makes one server lag, and then either rolls back another server's data directory or starts
 // a copy of it.
-func (h *history) round() {
+func (h *history) rollBackOrCopyServer() {
 	order := h.Perm(3)
 	old, lagging, current := h.c.Servers[order[0]], h.c.Servers[order[1]], h.c.Servers[order[2]]
 	old.Kill()
@@ -87,7 +87,7 @@ func (h *history) round() {
 	h.c.Must(old.Start())
 	h.c.Must(h.c.WaitReady(h.c.Ctx))
 	lagging.Kill()
-	h.submit() // The other two servers commit these jobs, and one of those servers is rolled back later.
+	h.submitJobs() // The other two servers commit these jobs, and one of those servers is rolled back later.
 	old.Kill()
 	switch what := h.IntN(3); what {
 	case 0, 1:
@@ -128,9 +128,9 @@ func (h *history) leader() string {
 	return status.LeaderId
 }
 
-// check waits until all servers are voters again, possibly under new IDs, and verifies that every
+// checkAcknowledgedJobsSurvive waits until all servers are voters again, possibly under new IDs, and verifies that every
 // acknowledged job exists.
-func (h *history) check() {
+func (h *history) checkAcknowledgedJobsSurvive() {
 	h.Helper()
 	if err := h.c.WaitReady(h.c.Ctx); err != nil {
 		h.Fatal(err)

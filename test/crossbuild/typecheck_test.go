@@ -24,7 +24,7 @@ func TestClientTypeChecksOnOtherPlatforms(t *testing.T) {
 	for _, platform := range []string{"darwin/arm64", "darwin/amd64", "windows/amd64"} {
 		t.Run(platform, func(t *testing.T) {
 			goos, goarch, _ := strings.Cut(platform, "/")
-			typeCheck(t, goos, goarch)
+			typeCheckForPlatform(t, goos, goarch)
 		})
 	}
 }
@@ -60,7 +60,7 @@ type importerFunc func(path string) (*types.Package, error)
 
 func (f importerFunc) Import(path string) (*types.Package, error) { return f(path) }
 
-func typeCheck(t *testing.T, goos, goarch string) {
+func typeCheckForPlatform(t *testing.T, goos, goarch string) {
 	fset := token.NewFileSet()
 	checked := map[string]*types.Package{"unsafe": types.Unsafe}
 	for _, p := range listDependencies(t, goos, goarch) {

@@ -17,7 +17,7 @@ import (
 )
 
 // startSeaweedFS starts an S3 server on loopback, and returns the location of an empty bucket.
-func startSeaweedFS(t *testing.T) string {
+func startSeaweedFS(t *testing.T) (storeURL string) {
 	weed, dir, port := programPathOrSkip(t, "weed"), t.TempDir(), freePort(t)
 	identities := filepath.Join(dir, "s3.json")
 	mustSucceed(t, os.WriteFile(identities, []byte(`{"identities":[{"name":"test","credentials":[{"accessKey":"key","secretKey":"secret"}],"actions":["Admin"]}]}`), 0o600))

@@ -96,7 +96,7 @@ func newHTTPAPIClient(t *testing.T, c *testCluster, addr string) *httpAPIClient 
 		Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots, Certificates: []tls.Certificate{cert}}, ForceAttemptHTTP2: true}}}
 }
 
-func (w *httpAPIClient) do(method, path, body string) (int, []byte) {
+func (w *httpAPIClient) do(method, path, body string) (statusCode int, responseBody []byte) {
 	w.t.Helper()
 	req, err := http.NewRequest(method, "https://"+w.addr+path, strings.NewReader(body))
 	if err != nil {
@@ -115,7 +115,7 @@ func (w *httpAPIClient) do(method, path, body string) (int, []byte) {
 }
 
 // getFirstLine returns the status code and the first line of an endless streaming response.
-func (w *httpAPIClient) getFirstLine(path string) (int, []byte) {
+func (w *httpAPIClient) getFirstLine(path string) (statusCode int, firstLine []byte) {
 	w.t.Helper()
 	resp, err := w.client.Get("https://" + w.addr + path)
 	if err != nil {
@@ -352,7 +352,7 @@ var volatileFields = map[string]bool{"index": true, "clock_ms": true, "clock_ahe
 
 // callGRPC sends request r over gRPC. It returns the last response as JSON, or the error in the
 // format of the HTTP API.
-func callGRPC(ctx context.Context, t *testing.T, c *client.Client, m protoreflect.MethodDescriptor, r apiRequest) string {
+func callGRPC(ctx context.Context, t *testing.T, c *client.Client, m protoreflect.MethodDescriptor, r apiRequest) (responseText string) {
 	t.Helper()
 	in, errIn := protoregistry.GlobalTypes.FindMessageByName(m.Input().FullName())
 	out, errOut := protoregistry.GlobalTypes.FindMessageByName(m.Output().FullName())

@@ -34,7 +34,7 @@ func auditLines(t *testing.T, c *testCluster, flags ...string) (lines []audit.Li
 
 // requestWithHeader sends an HTTP request with one header to the first server, and returns the
 // status.
-func requestWithHeader(t *testing.T, c *testCluster, path, header, value string) int {
+func requestWithHeader(t *testing.T, c *testCluster, path, header, value string) (statusCode int) {
 	t.Helper()
 	req, err := http.NewRequestWithContext(t.Context(), http.MethodGet, "https://"+c.Servers[0].Addr+path, nil)
 	if err != nil {

@@ -16,12 +16,12 @@ import (
 // message that contains the given words, a hint on its own line, and no stack trace.
 func checkErrorWithHint(t *testing.T, s commandResult, words ...string) {
 	t.Helper()
-	checkError(t, s, append(words, "\nhint: ")...)
+	checkErrorContains(t, s, append(words, "\nhint: ")...)
 }
 
-// checkError is like checkErrorWithHint, but does not require a separate hint line. Errors in a job
+// checkErrorContains is like checkErrorWithHint, but does not require a separate hint line. Errors in a job
 // file have their hint on the same line.
-func checkError(t *testing.T, s commandResult, words ...string) {
+func checkErrorContains(t *testing.T, s commandResult, words ...string) {
 	t.Helper()
 	if s.code == 0 {
 		t.Errorf("the command returned %v, want a nonzero exit code", s)
@@ -53,7 +53,9 @@ func TestInvalidSubmitFailsWithClearError(t *testing.T) {
 		{"negative", "name: x\ncommand: [true]\nresources: {gpus: -1}\n", "job.yaml:3: resources.gpus: ", "invalid value -1: must not be negative", "use a number from"},
 		{"duplicate role", "name: x\nroles:\n- {name: a, command: [true]}\n- {name: a, command: [true]}\n", "job.yaml:4: roles[1].name: ", "is already used by roles[0]", "a unique name"},
 	} {
-		t.Run(tc.name, func(t *testing.T) { checkError(t, runCLI(t, c, "run", file(tc.text)), tc.line, tc.fault, tc.hint) })
+		t.Run(tc.name, func(t *testing.T) {
+			checkErrorContains(t, runCLI(t, c, "run", file(tc.text)), tc.line, tc.fault, tc.hint)
+		})
 	}
 	cases := []struct {
 		name  string

@@ -36,7 +36,7 @@ func (c *testCluster) newTrainingSpec(name string, count, gpus int32) *pb.JobSpe
 // nodes.
 func (c *testCluster) saveCheckpoint(name, id string, step int64, copies int) *pb.CheckpointView {
 	c.T.Helper()
-	if err := os.WriteFile(fmt.Sprintf("%s.save-%d", c.endFile(name), step), nil, 0o644); err != nil {
+	if err := os.WriteFile(fmt.Sprintf("%s.save-%d", c.endMarkerPath(name), step), nil, 0o644); err != nil {
 		c.T.Fatal(err)
 	}
 	return c.waitForCheckpoint(id, fmt.Sprintf("step %d with %d copies", step, copies), func(v *pb.CheckpointView) bool {

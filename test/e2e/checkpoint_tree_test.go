@@ -17,12 +17,12 @@ mkdir .tmp && echo "shard $RANK of step $step" > .tmp/shard$RANK.dat && mv .tmp 
 [ "$RANK" != 0 ] || echo step-$step > latest
 `
 
-func writeTreeJob(t *testing.T, fields string) string {
+func writeTreeCheckpointJobFile(t *testing.T, fields string) (filePath string) {
 	t.Helper()
 	return writeTempFile(t, "train.yaml", "name: train\n"+fields+"\ncommand: |\n  "+strings.ReplaceAll(saveTreeScript, "\n", "\n  "))
 }
 
-func requireLines(t *testing.T, output string, lines ...string) {
+func requireOutputLines(t *testing.T, output string, lines ...string) {
 	t.Helper()
 	for _, line := range lines {
 		if !strings.Contains(output, line) {
@@ -36,7 +36,7 @@ func TestGangResumesFromWholeDirectory(t *testing.T) {
 	const all = "./latest ./step-1/shard0.dat ./step-1/shard1.dat end"
 	store := t.TempDir()
 	c := startClusterWith(t, rig.Config{Servers: 1, Agents: 2, NoSharedDir: true}, testTimeout)
-	job := writeTreeJob(t, "count: 2\nstore: "+store+"\ncheckpoint: {path: out, ranks: each}")
+	job := writeTreeCheckpointJobFile(t, "count: 2\nstore: "+store+"\ncheckpoint: {path: out, ranks: each}")
 	mustRunCombined(t, c, "run", "--follow", job)
 	c.WaitForOutput("has step 1 of job train-1", "checkpoints", "train-1")
 
@@ -44,10 +44,10 @@ func TestGangResumesFromWholeDirectory(t *testing.T) {
 		for _, source := range [][]string{{"train-1"}, {"--store", store, "train-1"}} {
 			save, tree := t.TempDir(), t.TempDir()
 			mustRunCombined(t, c, append(append([]string{"checkpoints", "pull"}, source...), save)...)
-			requireFile(t, filepath.Join(save, "rank-1", "step-1", "shard1.dat"), "shard 1 of step 1\n")
+			requireFileContent(t, filepath.Join(save, "rank-1", "step-1", "shard1.dat"), "shard 1 of step 1\n")
 			mustRunCombined(t, c, append(append([]string{"checkpoints", "pull", "--tree"}, source...), tree)...)
-			requireFile(t, filepath.Join(tree, "out", "latest"), "step-1\n")
-			requireFile(t, filepath.Join(tree, "out", "step-1", "shard1.dat"), "shard 1 of step 1\n")
+			requireFileContent(t, filepath.Join(tree, "out", "latest"), "step-1\n")
+			requireFileContent(t, filepath.Join(tree, "out", "step-1", "shard1.dat"), "shard 1 of step 1\n")
 		}
 	})
 	t.Run("pull joins shards", func(t *testing.T) {
@@ -56,12 +56,12 @@ func TestGangResumesFromWholeDirectory(t *testing.T) {
 		mustRunCombined(t, c, "run", "--follow", sharded)
 		dest := t.TempDir()
 		mustRunCombined(t, c, "checkpoints", "pull", "dcp@5", dest)
-		requireFile(t, filepath.Join(dest, "step-5", ".metadata"), "index\n")
-		requireFile(t, filepath.Join(dest, "step-5", "__1_0.distcp"), "1\n")
+		requireFileContent(t, filepath.Join(dest, "step-5", ".metadata"), "index\n")
+		requireFileContent(t, filepath.Join(dest, "step-5", "__1_0.distcp"), "1\n")
 	})
 	t.Run("input", func(t *testing.T) {
 		reader := writeTempFile(t, "read.yaml", "inputs: [train-1@1]\ncommand: find -L \"$LLMOS_INPUTS\" -name '*.dat' -exec cat {} +\n")
-		requireLines(t, mustRunCombined(t, c, "run", "--follow", reader), "shard 0 of step 1", "shard 1 of step 1")
+		requireOutputLines(t, mustRunCombined(t, c, "run", "--follow", reader), "shard 0 of step 1", "shard 1 of step 1")
 	})
 	for _, test := range []struct {
 		name, fields, source string
@@ -76,7 +76,7 @@ func TestGangResumesFromWholeDirectory(t *testing.T) {
 		{"store", "count: 3\nstore: " + store + "\ncheckpoint: {path: out}", "store:train-1", []string{"rank 0 finds " + all, "rank 2 finds " + all}},
 	} {
 		t.Run(test.name, func(t *testing.T) {
-			requireLines(t, mustRunCombined(t, c, "run", "--follow", "--resume", test.source, writeTreeJob(t, test.fields)), test.want...)
+			requireOutputLines(t, mustRunCombined(t, c, "run", "--follow", "--resume", test.source, writeTreeCheckpointJobFile(t, test.fields)), test.want...)
 		})
 	}
 }
@@ -88,15 +88,15 @@ func TestUnstorableDirectoryIsReportedWhileTheJobRuns(t *testing.T) {
 		"  echo weights > other.pt && echo '@llmos checkpoint step=1 path=other.pt'\n  exec sleep 600\n")
 	mustRunCombined(t, c, "run", job)
 	c.WaitForOutput("good", "checkpoints", "train")
-	requireLines(t, mustRunCombined(t, c, "why", "train"), "stores only single checkpoints")
-	requireLines(t, mustRunCombined(t, c, "checkpoints", "train"), "other.pt, which is not a file or directory in checkpoint.path")
+	requireOutputLines(t, mustRunCombined(t, c, "why", "train"), "stores only single checkpoints")
+	requireOutputLines(t, mustRunCombined(t, c, "checkpoints", "train"), "other.pt, which is not a file or directory in checkpoint.path")
 }
 
 func TestResumeLeavesLaterSavesOfAnotherJobAlone(t *testing.T) {
 	skipIfShort(t)
 	c := startCluster(t, 1, 1, "")
 	dir := t.TempDir()
-	job := writeTreeJob(t, "workdir: "+dir+"\nretries: 1\ncheckpoint: {path: out}")
+	job := writeTreeCheckpointJobFile(t, "workdir: "+dir+"\nretries: 1\ncheckpoint: {path: out}")
 	mustRunCombined(t, c, "run", "--follow", job)
 	mustRunCombined(t, c, "run", "--follow", "--resume", "train-1", job)
 	for range 2 { // a failed restore must not change what the next attempt or job does
@@ -104,5 +104,5 @@ func TestResumeLeavesLaterSavesOfAnotherJobAlone(t *testing.T) {
 			t.Errorf("llmos run --resume returned %v, want a failure that names the later checkpoints of another job", s)
 		}
 	}
-	requireFile(t, filepath.Join(dir, "out", "step-2", "shard0.dat"), "shard 0 of step 2\n")
+	requireFileContent(t, filepath.Join(dir, "out", "step-2", "shard0.dat"), "shard 0 of step 2\n")
 }

@@ -45,21 +45,21 @@ const shortLostAfterMs = 5000
 func (c *testCluster) newJobSpec(name string, count, gpus int32) *pb.JobSpec {
 	return &pb.JobSpec{Name: name, Kind: pb.JobKind_JOB_KIND_BATCH, Priority: 50, LostAfterMs: 60_000, Roles: []*pb.RoleSpec{{
 		Name: "worker", Count: count, Command: []string{"sh", "-c", runUntilEndFile}, GraceMs: 5000,
-		Env:       map[string]string{"END": c.endFile(name)},
+		Env:       map[string]string{"END": c.endMarkerPath(name)},
 		Resources: &pb.Resources{CpuMilli: 10, MemoryBytes: 16 << 20, Gpus: gpus}}}}
 }
 
-func (c *testCluster) endFile(name string) string { return filepath.Join(c.markerDir, name) }
+func (c *testCluster) endMarkerPath(name string) string { return filepath.Join(c.markerDir, name) }
 
 // finishJob creates the marker file that makes the named job exit successfully.
 func (c *testCluster) finishJob(name string) {
 	c.T.Helper()
-	if err := os.WriteFile(c.endFile(name), nil, 0o644); err != nil {
+	if err := os.WriteFile(c.endMarkerPath(name), nil, 0o644); err != nil {
 		c.T.Fatal(err)
 	}
 }
 
-func (c *testCluster) submit(spec *pb.JobSpec) string {
+func (c *testCluster) submit(spec *pb.JobSpec) (jobID string) {
 	c.T.Helper()
 	response, err := c.API.SubmitJob(c.Ctx, &pb.SubmitJobRequest{RequestId: c.T.Name() + spec.Name, Spec: spec})
 	if err != nil {

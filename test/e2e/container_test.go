@@ -46,7 +46,7 @@ func testContainerJobs(t *testing.T, kind string) {
 	if s := runCLI(t, c, "exec", id, "--", "sh", "-c", `echo beside; ls /bin/busybox; touch "$LLMOS_JOB_DIR/seen"`); s.code != 0 || s.stdout != "beside\n/bin/busybox\n" {
 		t.Errorf("llmos exec returned %v, want exit code 0 and a listing of the container's /bin/busybox", s)
 	}
-	c.checkSubmitFromContainer(id)
+	c.checkContainerCanSubmitJob(id)
 	agent := c.Agents[0]
 	agent.Kill()
 	if err := agent.Start(); err != nil {
@@ -59,7 +59,7 @@ func testContainerJobs(t *testing.T, kind string) {
 	if v.Job.Epoch != 1 {
 		t.Errorf("the job is in attempt %d after the agent restarted, want attempt 1: %v", v.Job.Epoch, v.Job)
 	}
-	c.checkSubmitFromContainer(id)
+	c.checkContainerCanSubmitJob(id)
 	end := c.newJobSpec("end", 1, 0)
 	end.Roles[0].Command = []string{"touch", c.SharedDir() + "/" + id + "/end"}
 	c.waitForSuccess(c.submit(end))
@@ -111,9 +111,9 @@ func testContainerJobs(t *testing.T, kind string) {
 	waitForTaskCleanup(t, agent)
 }
 
-// checkSubmitFromContainer submits a job from inside the task's container, through the task API
+// checkContainerCanSubmitJob submits a job from inside the task's container, through the task API
 // socket.
-func (c *testCluster) checkSubmitFromContainer(id string) {
+func (c *testCluster) checkContainerCanSubmitJob(id string) {
 	c.T.Helper()
 	if s := runCLI(c.T, c, "exec", id, "--", "sh", "-c", `"$LLMOS_PROGRAM" run --wait --name inner -- sh -c 'exit 4'`); s.code != 4 || !strings.HasPrefix(s.stdout, "inner-") {
 		c.T.Errorf("llmos run inside the container returned %v, want the inner job's ID and its exit code 4", s)

@@ -12,9 +12,9 @@ import (
 	"llmos/test/wait"
 )
 
-// storedFile returns the path of the only data file in an agent's store, or "" if the store has no
+// soleStoredFilePath returns the path of the only data file in an agent's store, or "" if the store has no
 // complete content.
-func storedFile(a *rig.Process) string {
+func soleStoredFilePath(a *rig.Process) string {
 	paths, _ := filepath.Glob(filepath.Join(a.DataDir, "checkpoints", "objects", "*", "[0-9]*"))
 	if len(paths) != 1 {
 		return ""
@@ -25,7 +25,7 @@ func storedFile(a *rig.Process) string {
 // corruptStoredFile changes one byte of an agent's copy and keeps the modification time.
 func corruptStoredFile(t *testing.T, a *rig.Process, offset int) {
 	t.Helper()
-	path := storedFile(a)
+	path := soleStoredFilePath(a)
 	info, statErr := os.Stat(path)
 	data, err := os.ReadFile(path)
 	if err = errors.Join(statErr, err); err != nil {
@@ -49,7 +49,7 @@ func TestCorruptArtifactIsRepaired(t *testing.T) {
 		wait.For(t, "intact copies on both nodes", func() bool {
 			listed := []byte(mustRun(t, c, "data", "ls", "weights"))
 			for _, a := range c.Agents {
-				if got, _ := os.ReadFile(storedFile(a)); !bytes.Equal(got, want) || !bytes.Contains(listed, []byte(a.Name)) {
+				if got, _ := os.ReadFile(soleStoredFilePath(a)); !bytes.Equal(got, want) || !bytes.Contains(listed, []byte(a.Name)) {
 					return false
 				}
 			}

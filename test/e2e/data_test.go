@@ -20,7 +20,7 @@ import (
 
 // writeDataSet creates a directory of random files with the given sizes. It returns the directory
 // and the contents of the files by path.
-func writeDataSet(t *testing.T, name string, sizes ...int) (string, map[string][]byte) {
+func writeDataSet(t *testing.T, name string, sizes ...int) (dataDir string, contents map[string][]byte) {
 	t.Helper()
 	dir, files := filepath.Join(t.TempDir(), name), map[string][]byte{}
 	random := rand.NewChaCha8([32]byte{byte(len(sizes))})
@@ -36,7 +36,7 @@ func writeDataSet(t *testing.T, name string, sizes ...int) (string, map[string][
 	return dir, files
 }
 
-func writeJobFile(t *testing.T, text string) string {
+func writeJobFile(t *testing.T, text string) (filePath string) {
 	t.Helper()
 	return writeTempFile(t, "job.yaml", text)
 }

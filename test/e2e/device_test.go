@@ -77,8 +77,8 @@ func (c *deviceCluster) waitForHealth(want string) *pb.NodeView {
 	return c.waitForNode(want, func(n *pb.NodeView) bool { return formatHealth(n) == want })
 }
 
-// deviceOf returns the ID of the device allocated to a job's only task.
-func (c *deviceCluster) deviceOf(id string) string {
+// deviceOfJob returns the ID of the device allocated to a job's only task.
+func (c *deviceCluster) deviceOfJob(id string) string {
 	c.T.Helper()
 	a := c.getJob(id).Allocations
 	if len(a) != 1 || len(a[0].Devices) != 1 {
@@ -88,7 +88,7 @@ func (c *deviceCluster) deviceOf(id string) string {
 }
 
 // startGPUJob starts a job with one task on one device, and returns the job ID.
-func (c *deviceCluster) startGPUJob(name string) string {
+func (c *deviceCluster) startGPUJob(name string) (jobID string) {
 	c.T.Helper()
 	spec := c.newJobSpec(name, 1, 1)
 	id := c.submit(spec)
@@ -96,7 +96,7 @@ func (c *deviceCluster) startGPUJob(name string) string {
 	return id
 }
 
-func (c *deviceCluster) checkOutput(want string, args ...string) {
+func (c *deviceCluster) checkCLIOutputContains(want string, args ...string) {
 	c.T.Helper()
 	s := runCLI(c.T, c.testCluster, args...)
 	if !strings.Contains(s.stdout+s.stderr, want) {
@@ -104,8 +104,8 @@ func (c *deviceCluster) checkOutput(want string, args ...string) {
 	}
 }
 
-// repair runs llmos repair for a node or a device, and retries until the agent responds.
-func (c *deviceCluster) repair(want string, args ...string) {
+// repairNodeOrDevice runs llmos repair for a node or a device, and retries until the agent responds.
+func (c *deviceCluster) repairNodeOrDevice(want string, args ...string) {
 	c.T.Helper()
 	var result commandResult
 	wait.NoError(c.T, func() error {
@@ -120,7 +120,7 @@ func (c *deviceCluster) repair(want string, args ...string) {
 	}
 }
 
-func checkNotRestarted(t *testing.T, v *pb.JobView) {
+func checkJobNotRestarted(t *testing.T, v *pb.JobView) {
 	t.Helper()
 	if !isRunning(v) || v.Job.Epoch != 1 {
 		t.Errorf("job %s is %v, want it running in attempt 1", v.Job.Id, v.Job)
@@ -135,22 +135,22 @@ const threeGPUs = "devices:\n  - {model: H100-80GB, id: gpu-a}\n  - {model: H100
 func TestXID48MovesTaskAndDisablesGPU(t *testing.T) {
 	c := startDeviceCluster(t, threeGPUs)
 	affected, other := c.startGPUJob("hurt"), c.startGPUJob("other")
-	device := c.deviceOf(affected)
+	device := c.deviceOfJob(affected)
 	c.writeDevices(threeGPUs + "xids: [{device: " + device + ", xid: 48}]\n")
 	v := c.WaitForJob(affected, "a running attempt after the fault", func(v *pb.JobView) bool { return isRunning(v) && v.Job.Epoch == 2 })
-	if v.Job.RetriesLeft != 0 || c.deviceOf(affected) == device {
-		t.Errorf("the restarted job runs on %s with %d retries left, want another device than %s and 0 retries", c.deviceOf(affected), v.Job.RetriesLeft, device)
+	if v.Job.RetriesLeft != 0 || c.deviceOfJob(affected) == device {
+		t.Errorf("the restarted job runs on %s with %d retries left, want another device than %s and 0 retries", c.deviceOfJob(affected), v.Job.RetriesLeft, device)
 	}
-	checkNotRestarted(t, c.getJob(other))
+	checkJobNotRestarted(t, c.getJob(other))
 	n := c.waitForNode("a failed device", func(n *pb.NodeView) bool { return strings.Contains(formatHealth(n), device+":failed") })
 	if n.Node.Unfit != "" {
 		t.Errorf("the node is unfit because of %q, want a schedulable node", n.Node.Unfit)
 	}
-	c.checkOutput("is failed: XID 48 (uncorrectable double-bit ECC error", "nodes")
+	c.checkCLIOutputContains("is failed: XID 48 (uncorrectable double-bit ECC error", "nodes")
 	third := c.submit(c.newJobSpec("third", 1, 1))
-	c.checkOutput("cleared: device "+device+": XID 48", "repair", n.Node.Name, device)
+	c.checkCLIOutputContains("cleared: device "+device+": XID 48", "repair", n.Node.Name, device)
 	c.waitForRunning(third)
-	if got := c.deviceOf(third); got != device {
+	if got := c.deviceOfJob(third); got != device {
 		t.Errorf("the third job runs on %s, want the repaired device %s", got, device)
 	}
 }
@@ -161,16 +161,16 @@ func TestXID79StopsTaskAndMarksNodeUnfit(t *testing.T) {
 	skipIfShort(t)
 	c := startDeviceCluster(t, threeGPUs)
 	affected, other := c.startGPUJob("hurt"), c.startGPUJob("other")
-	device := c.deviceOf(affected)
+	device := c.deviceOfJob(affected)
 	c.writeDevices(threeGPUs + "xids: [{device: " + device + ", xid: 79}]\n")
 	v := c.WaitForJob(affected, "the pending state", func(v *pb.JobView) bool { return v.Job.State == pb.JobState_JOB_STATE_PENDING })
 	if !strings.Contains(v.Job.Reason, "XID 79 (GPU has fallen off the bus) on device "+device) {
 		t.Errorf("the job's reason is %q, want XID 79 on device %s", v.Job.Reason, device)
 	}
-	checkNotRestarted(t, c.getJob(other))
+	checkJobNotRestarted(t, c.getJob(other))
 	name := c.waitForNode("an unfit reason", func(n *pb.NodeView) bool { return n.Node.Unfit != "" }).Node.Name
-	c.checkOutput("not accepting new tasks: device "+device+": XID 79", "nodes")
-	c.checkOutput("unfit", "nodes")
+	c.checkCLIOutputContains("not accepting new tasks: device "+device+": XID 79", "nodes")
+	c.checkCLIOutputContains("unfit", "nodes")
 	agent := c.Agents[0]
 	agent.Stop(wait.Timeout)
 	c.writeDevices(threeGPUs) // Clear the XID error, so that the restarted agent does not detect it again.
@@ -178,13 +178,13 @@ func TestXID79StopsTaskAndMarksNodeUnfit(t *testing.T) {
 		t.Fatal(err)
 	}
 	// Repairing a healthy device changes nothing, but shows that the restarted agent is reachable.
-	c.repair("has no recorded errors to clear", name, c.deviceOf(other))
+	c.repairNodeOrDevice("has no recorded errors to clear", name, c.deviceOfJob(other))
 	if v := c.getJob(affected); v.Job.State != pb.JobState_JOB_STATE_PENDING {
 		t.Errorf("the job is %v while the only node is unfit, want a pending job", v.Job)
 	}
-	c.repair("cleared: device "+device, name)
+	c.repairNodeOrDevice("cleared: device "+device, name)
 	c.WaitForJob(affected, "a running attempt after the fault", func(v *pb.JobView) bool { return isRunning(v) && v.Job.Epoch == 2 })
-	checkNotRestarted(t, c.getJob(other))
+	checkJobNotRestarted(t, c.getJob(other))
 }
 
 // TestUnresponsiveGPUDriverBlocksNewTasks checks that running tasks continue while the driver
@@ -198,11 +198,11 @@ func TestUnresponsiveGPUDriverBlocksNewTasks(t *testing.T) {
 	c.waitForHealth("gpu-a:stale gpu-b:stale gpu-c:stale")
 	after := c.submit(c.newJobSpec("after", 1, 1))
 	c.WaitForJob(after, "a pending reason", func(v *pb.JobView) bool { return v.WaitingReason != "" })
-	checkNotRestarted(t, c.getJob(before))
+	checkJobNotRestarted(t, c.getJob(before))
 	c.writeDevices(threeGPUs)
 	c.waitForHealth("gpu-a:ok gpu-b:ok gpu-c:ok")
 	c.waitForRunning(after)
-	checkNotRestarted(t, c.getJob(before))
+	checkJobNotRestarted(t, c.getJob(before))
 }
 
 // TestVanishedGPUDoesNotShiftAllocations removes an allocated GPU and reorders the others. The
@@ -212,20 +212,20 @@ func TestVanishedGPUDoesNotShiftAllocations(t *testing.T) {
 	skipIfShort(t)
 	c := startDeviceCluster(t, threeGPUs)
 	first, second := c.startGPUJob("first"), c.startGPUJob("second")
-	held, kept := c.deviceOf(first), c.deviceOf(second)
+	held, kept := c.deviceOfJob(first), c.deviceOfJob(second)
 	third := strings.NewReplacer(held, "", kept, "", "gpu-agpu-b", "", " ", "").Replace("gpu-a gpu-b gpu-c")
 	c.writeDevices("devices:\n  - {model: H100-80GB, id: " + third + "}\n  - {model: H100-80GB, id: " + kept + "}\n")
 	c.waitForNode("a missing device", func(n *pb.NodeView) bool { return strings.Contains(formatHealth(n), held+":gone") })
-	checkNotRestarted(t, c.getJob(first))
-	checkNotRestarted(t, c.getJob(second))
-	if got := c.deviceOf(second); got != kept {
+	checkJobNotRestarted(t, c.getJob(first))
+	checkJobNotRestarted(t, c.getJob(second))
+	if got := c.deviceOfJob(second); got != kept {
 		t.Errorf("the second job has the device %s, want its original device %s", got, kept)
 	}
 	c.finishJob("first")
 	c.waitForSuccess(first)
 	c.waitForNode("no entry for the missing device", func(n *pb.NodeView) bool { return !strings.Contains(formatHealth(n), held) })
 	fresh := c.startGPUJob("fresh")
-	if got := c.deviceOf(fresh); got != third {
+	if got := c.deviceOfJob(fresh); got != third {
 		t.Errorf("the new job runs on %s, want the free device %s", got, third)
 	}
 }
@@ -237,22 +237,22 @@ func TestGPUIsSplitIntoMIGSlicesOnlyWhenIdle(t *testing.T) {
 	c := startDeviceCluster(t, "devices: [{model: A100-80GB, id: gpu-a}]\n")
 	holder := c.startGPUJob("holder")
 	name := c.getNode().Node.Name
-	c.checkOutput("is using device gpu-a", "mig", name, "gpu-a", "2x1g.10gb,3g.40gb")
+	c.checkCLIOutputContains("is using device gpu-a", "mig", name, "gpu-a", "2x1g.10gb,3g.40gb")
 	c.finishJob("holder")
 	c.waitForSuccess(holder)
-	c.checkOutput("gpu-a-s2 A100-80GB 3g.40gb", "mig", name, "0", "2x1g.10gb,3g.40gb")
+	c.checkCLIOutputContains("gpu-a-s2 A100-80GB 3g.40gb", "mig", name, "0", "2x1g.10gb,3g.40gb")
 	c.waitForHealth("gpu-a-s0:ok gpu-a-s1:ok gpu-a-s2:ok")
 	spec := c.newJobSpec("sliced", 1, 1)
 	spec.Roles[0].Resources.MigProfile = "3g.40gb"
 	sliced := c.submit(spec)
 	c.waitForRunning(sliced)
-	if got := c.deviceOf(sliced); got != "gpu-a-s2" {
+	if got := c.deviceOfJob(sliced); got != "gpu-a-s2" {
 		t.Errorf("the job runs on %s, want the MIG slice gpu-a-s2", got)
 	}
-	c.checkOutput("is using device gpu-a-s2", "mig", name, "gpu-a", "whole")
-	c.checkOutput("gpu-a-s2", "devices")
+	c.checkCLIOutputContains("is using device gpu-a-s2", "mig", name, "gpu-a", "whole")
+	c.checkCLIOutputContains("gpu-a-s2", "devices")
 	c.finishJob("sliced")
 	c.waitForSuccess(sliced)
-	c.checkOutput("gpu-a A100-80GB", "mig", name, "gpu-a", "whole")
+	c.checkCLIOutputContains("gpu-a A100-80GB", "mig", name, "gpu-a", "whole")
 	c.waitForHealth("gpu-a:ok")
 }

@@ -68,7 +68,7 @@ func runCLI(t testing.TB, c *testCluster, args ...string) commandResult {
 }
 
 // mustRun runs an llmos command, fails the test if the command fails, and returns its output.
-func mustRun(t *testing.T, c *testCluster, args ...string) string {
+func mustRun(t *testing.T, c *testCluster, args ...string) (output string) {
 	t.Helper()
 	s := runCLI(t, c, args...)
 	if s.code != 0 {

@@ -33,7 +33,7 @@ func TestDocumentedPythonFunctionExamplesRun(t *testing.T) {
 	python := pythonWithCloudpickle(t)
 	c := startCluster(t, 1, 1, "")
 	notebook, want := "", ""
-	for _, block := range readBlocks(t, "docs/jobs/python-functions.md") {
+	for _, block := range readCodeBlocks(t, "docs/jobs/python-functions.md") {
 		if block.Language != "python" {
 			continue
 		}
@@ -78,7 +78,7 @@ func TestPythonResultSurvivesLeaderFailover(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := setOnlyServer(c.ClientDir(), leader.Addr); err != nil {
+	if err := setSoleServerAddr(c.ClientDir(), leader.Addr); err != nil {
 		t.Fatal(err)
 	}
 	dir := t.TempDir()
@@ -105,7 +105,7 @@ func TestPythonResultSurvivesLeaderFailover(t *testing.T) {
 	}
 	for _, other := range c.Servers {
 		if other != leader {
-			err = setOnlyServer(c.ClientDir(), other.Addr)
+			err = setSoleServerAddr(c.ClientDir(), other.Addr)
 		}
 	}
 	if err != nil {
@@ -125,8 +125,8 @@ except llmos.LlmosError as e:
 	}
 }
 
-// setOnlyServer rewrites a client directory so that it lists only the server at addr.
-func setOnlyServer(dir, addr string) error {
+// setSoleServerAddr rewrites a client directory so that it lists only the server at addr.
+func setSoleServerAddr(dir, addr string) error {
 	file, err := credentials.ReadClientConfig(dir)
 	if err != nil {
 		return err

@@ -56,7 +56,7 @@ func TestRanksStartOnlyWhenAllAreReady(t *testing.T) {
 	if s := runCLI(t, c, "ps", "--server", c.ServerAddrs()); s.code != 0 || !strings.Contains(s.stdout, "1 of 2 ranks are ready to start") {
 		t.Errorf("llmos ps returned %v, want \"1 of 2 ranks are ready to start\"", s)
 	}
-	if began, _ := filepath.Glob(c.endFile("pair") + ".*"); len(began) > 0 {
+	if began, _ := filepath.Glob(c.endMarkerPath("pair") + ".*"); len(began) > 0 {
 		t.Errorf("the files %v show that a rank started before the other rank was ready, want no started rank", began)
 	}
 	signalWarmShims(t, late, syscall.SIGCONT)
@@ -70,7 +70,7 @@ func TestRanksStartOnlyWhenAllAreReady(t *testing.T) {
 func TestNoRankStartsIfOneCommandIsMissing(t *testing.T) {
 	c := startCluster(t, 1, 2, "1xH100-80GB")
 	spec := c.newJobSpec("pair", 1, 1)
-	spec.Roles[0].Command = []string{"touch", c.endFile("began")}
+	spec.Roles[0].Command = []string{"touch", c.endMarkerPath("began")}
 	bad := c.newJobSpec("pair", 1, 1).Roles[0]
 	bad.Name, bad.Command = "bad", []string{"pyhton", "train.py"}
 	spec.Roles = append(spec.Roles, bad)
@@ -79,7 +79,7 @@ func TestNoRankStartsIfOneCommandIsMissing(t *testing.T) {
 	if !strings.Contains(v.Job.Reason, `rank 1 exited with code 127 (command "pyhton" was not found`) {
 		t.Errorf("the job's reason is %q, want exit code 127 of rank 1 for the missing command", v.Job.Reason)
 	}
-	if _, err := os.Stat(c.endFile("began")); err == nil {
+	if _, err := os.Stat(c.endMarkerPath("began")); err == nil {
 		t.Error("rank 0 started although the command of rank 1 is missing, want no started rank")
 	}
 	if i := slices.IndexFunc(v.Tasks, func(t *pb.Task) bool { return t.StartedMs > 0 }); i >= 0 {

@@ -32,12 +32,12 @@ func TestExecForwardsStdioAndExitCode(t *testing.T) {
 	if first, second := c.taskEnv(id+".0", "LLMOS_DEVICES"), c.taskEnv(id+".1", "LLMOS_DEVICES"); first == "" || second == "" || first == second {
 		t.Errorf("LLMOS_DEVICES is %q in rank 0 and %q in rank 1, want different nonempty values", first, second)
 	}
-	checkError(t, runCLI(t, c, "exec", id, "--", "no-such-program"), "no-such-program", "was not found on node")
-	checkError(t, runCLI(t, c, "exec", id+".7", "--", "true"), "has no rank 7", "ranks are 0 to 1")
-	checkError(t, runCLI(t, c, "exec", "nobody", "--", "true"), `there is no job "nobody"`)
+	checkErrorContains(t, runCLI(t, c, "exec", id, "--", "no-such-program"), "no-such-program", "was not found on node")
+	checkErrorContains(t, runCLI(t, c, "exec", id+".7", "--", "true"), "has no rank 7", "ranks are 0 to 1")
+	checkErrorContains(t, runCLI(t, c, "exec", "nobody", "--", "true"), `there is no job "nobody"`)
 	c.finishJob("held")
 	c.waitForSuccess(id)
-	checkError(t, runCLI(t, c, "exec", id, "--", "true"), "is not running", "succeeded")
+	checkErrorContains(t, runCLI(t, c, "exec", id, "--", "true"), "is not running", "succeeded")
 }
 
 // taskEnv returns the value of an environment variable in a task, using llmos exec.
@@ -109,7 +109,7 @@ func TestForwardedPortReachesOnlyTargetTask(t *testing.T) {
 	for _, rank := range []string{"0", "1"} {
 		port := c.taskEnv(id+"."+rank, "LLMOS_PORT_HTTP")
 		ports = append(ports, port)
-		url, _ := c.startForward(id+"."+rank, port)
+		url, _ := c.startPortForward(id+"."+rank, port)
 		wait.For(t, "a response from rank "+rank, func() bool {
 			response, err := http.Get(url)
 			if err != nil {
@@ -120,20 +120,20 @@ func TestForwardedPortReachesOnlyTargetTask(t *testing.T) {
 			return string(body) == "hello from rank "+rank
 		})
 	}
-	url, stderr := c.startForward(id+".1", ports[0])
+	url, stderr := c.startPortForward(id+".1", ports[0])
 	if response, err := http.Get(url); err == nil {
 		response.Body.Close()
 		t.Fatalf("a request through rank 1 to the port of rank 0 returned %s, want a connection error", response.Status)
 	}
 	const want = "a process outside the task is using the port"
-	if got := readMatch(t, stderr, regexp.MustCompile(`no process of task .* is listening on port \d+ .*\n`)); !strings.Contains(got, want) {
+	if got := readUntilMatch(t, stderr, regexp.MustCompile(`no process of task .* is listening on port \d+ .*\n`)); !strings.Contains(got, want) {
 		t.Errorf("llmos forward printed %q, want the cause %q", got, want)
 	}
 }
 
-// startForward runs llmos forward to a port of a task until the test ends. It returns the local URL
+// startPortForward runs llmos forward to a port of a task until the test ends. It returns the local URL
 // and the rest of the command's standard error.
-func (c *testCluster) startForward(task, port string) (url string, stderr io.Reader) {
+func (c *testCluster) startPortForward(task, port string) (url string, stderr io.Reader) {
 	c.T.Helper()
 	cmd := c.Command(c.Ctx, "forward", task, "0:"+port)
 	stderr, err := cmd.StderrPipe()
@@ -144,11 +144,11 @@ func (c *testCluster) startForward(task, port string) (url string, stderr io.Rea
 		c.T.Fatal(err)
 	}
 	c.T.Cleanup(func() { _ = cmd.Process.Kill(); _ = cmd.Wait() })
-	return readMatch(c.T, stderr, regexp.MustCompile(`http://[0-9.:]+`)), stderr
+	return readUntilMatch(c.T, stderr, regexp.MustCompile(`http://[0-9.:]+`)), stderr
 }
 
-// readMatch reads from a stream until the text read so far matches pattern.
-func readMatch(t testing.TB, from io.Reader, pattern *regexp.Regexp) string {
+// readUntilMatch reads from a stream until the text read so far matches pattern.
+func readUntilMatch(t testing.TB, from io.Reader, pattern *regexp.Regexp) string {
 	t.Helper()
 	var text []byte
 	for buf := make([]byte, 4096); ; {

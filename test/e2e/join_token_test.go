@@ -15,7 +15,7 @@ import (
 )
 
 // writeTokenFile writes text to a new private file and returns the file's path.
-func writeTokenFile(t *testing.T, text string) string {
+func writeTokenFile(t *testing.T, text string) (filePath string) {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "token")
 	if err := os.WriteFile(path, []byte(text), 0o600); err != nil {

@@ -135,7 +135,7 @@ func checkKeyEncrypted(t *testing.T, dir, key string) {
 
 // startRequestLoop runs an llmos command in a loop in the background. The returned function stops
 // the loop and returns the errors.
-func startRequestLoop(t *testing.T, c *testCluster) func() []string {
+func startRequestLoop(t *testing.T, c *testCluster) (stopAndListFailures func() []string) {
 	t.Helper()
 	stop, failed := make(chan struct{}), make(chan []string)
 	go func() {

@@ -21,7 +21,7 @@ import (
 
 const trainSteps = 160
 
-func trainArgs(root string) []string {
+func trainerArgs(root string) []string {
 	var corpus []string
 	for _, name := range []string{"README.md", "CONTRIBUTING.md", "proto", "docs"} {
 		corpus = append(corpus, filepath.Join(root, name))
@@ -37,7 +37,7 @@ type trainingResult struct {
 	Epoch       uint64  `json:"epoch"`
 }
 
-func readResult(path string) (trainingResult, error) {
+func readTrainingResult(path string) (trainingResult, error) {
 	var r trainingResult
 	b, err := os.ReadFile(path)
 	if err == nil {
@@ -61,11 +61,11 @@ var referenceLoss = sync.OnceValues(func() (float64, error) {
 		return 0, err
 	}
 	defer os.RemoveAll(dir)
-	cmd := exec.Command(filepath.Join(bin, "charlm"), append(trainArgs(root), "-checkpoint", dir)...)
+	cmd := exec.Command(filepath.Join(bin, "charlm"), append(trainerArgs(root), "-checkpoint", dir)...)
 	if out, err := cmd.CombinedOutput(); err != nil {
 		return 0, fmt.Errorf("train without llmos: %w: %s", err, out)
 	}
-	r, err := readResult(filepath.Join(dir, "result.json"))
+	r, err := readTrainingResult(filepath.Join(dir, "result.json"))
 	return r.Loss, err
 })
 
@@ -122,7 +122,7 @@ func TestTrainingLossIsUnchangedByCrashes(t *testing.T) {
 			if view.Job.State != pb.JobState_JOB_STATE_SUCCEEDED {
 				t.Fatalf("the job ended in the state %v (%s), want JOB_STATE_SUCCEEDED", view.Job.State, view.Job.Reason)
 			}
-			got, err := readResult(filepath.Join(c.SharedDir(), view.Job.Id, "result.json"))
+			got, err := readTrainingResult(filepath.Join(c.SharedDir(), view.Job.Id, "result.json"))
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -154,7 +154,7 @@ func trainWithFault(ctx context.Context, t *testing.T, c *testCluster, at float6
 	}
 	response, err := c.API.SubmitJob(ctx, &pb.SubmitJobRequest{RequestId: t.Name(), Spec: &pb.JobSpec{Name: "train", Kind: pb.JobKind_JOB_KIND_BATCH,
 		Priority: 50, LostAfterMs: lostAfter.Milliseconds(), Roles: []*pb.RoleSpec{{Name: "worker", Count: 4,
-			Command: append([]string{filepath.Join(c.Bin, "charlm")}, trainArgs(root)...), Workdir: root,
+			Command: append([]string{filepath.Join(c.Bin, "charlm")}, trainerArgs(root)...), Workdir: root,
 			Resources: &pb.Resources{CpuMilli: 100, MemoryBytes: 64 << 20, Gpus: 1}}}}})
 	if err != nil {
 		t.Fatal(err)

@@ -123,7 +123,7 @@ func TestOIDCLoginGrantsRolesFromGroups(t *testing.T) {
 	mustRun(t, c, "run", "--queue", "vision", "--client-dir", carol, "--", "true")
 	checkRejected(t, c, "carol is not allowed to submit jobs: this requires the role member in queue language", "run", "--queue", "language", "--client-dir", carol, "--", "true")
 	checkRejected(t, c, "cannot create a token for carol, who logs in through the identity provider", "token", "create", "--for", "carol")
-	checkLoginLifetime(t, c, carol)
+	checkLoginExpiresDespiteRenewal(t, c, carol)
 	audited := regexp.MustCompile(`(?s) ann .* SetAccess .* carol .* Login .*done`)
 	wait.For(t, "audit entries for the policy and the login", func() bool { return audited.MatchString(runCLI(t, c, "audit").stdout) })
 
@@ -145,9 +145,9 @@ func TestOIDCLoginGrantsRolesFromGroups(t *testing.T) {
 	}
 }
 
-// checkLoginLifetime checks that a login certificate expires after twelve hours, even if it is
+// checkLoginExpiresDespiteRenewal checks that a login certificate expires after twelve hours, even if it is
 // renewed.
-func checkLoginLifetime(t *testing.T, c *testCluster, clientDir string) {
+func checkLoginExpiresDespiteRenewal(t *testing.T, c *testCluster, clientDir string) {
 	t.Helper()
 	creds, err := transport.LoadCredentials(filepath.Join(clientDir, "tls"))
 	if err != nil {

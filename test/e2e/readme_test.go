@@ -45,7 +45,7 @@ func (w *progressWriter) Write(p []byte) (int, error) {
 
 // run runs a command that must succeed. The timeout applies only while the command prints nothing,
 // because the duration of a training job depends on the load of the machine.
-func (s *shell) run(line string) string {
+func (s *shell) run(line string) (output string) {
 	s.t.Helper()
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
@@ -91,7 +91,7 @@ func (s *shell) startBackground(line, name string) {
 }
 
 // waitForOutput repeats a command until its output contains word.
-func (s *shell) waitForOutput(line, word string) string {
+func (s *shell) waitForOutput(line, word string) (output string) {
 	s.t.Helper()
 	var out []byte
 	wait.NoError(s.t, func() error {

@@ -113,8 +113,8 @@ func recoverFromQuorumLoss(t *testing.T, c *testCluster) {
 	}
 }
 
-// startJobUntilFile starts a job that runs until file exists, and waits until the job is running.
-func startJobUntilFile(t *testing.T, c *testCluster, name, file string) {
+// startJobThatWaitsForFile starts a job that runs until file exists, and waits until the job is running.
+func startJobThatWaitsForFile(t *testing.T, c *testCluster, name, file string) {
 	t.Helper()
 	mustRun(t, c, "run", "--name", name, "--gpus", "1", "--", "sh", "-c", "while [ ! -e "+file+" ]; do sleep 0.1; done")
 	wait.For(t, name+" to run", func() bool { return isListedInState(t, c, name, "running") })
@@ -134,7 +134,7 @@ func isListedInState(t *testing.T, c *testCluster, name, state string) bool {
 func restoreAfterTotalLoss(ctx context.Context, t *testing.T, c *testCluster) {
 	dir := t.TempDir()
 	file, end := filepath.Join(dir, "cluster.backup"), filepath.Join(dir, "end")
-	startJobUntilFile(t, c, "ended-since", end)
+	startJobThatWaitsForFile(t, c, "ended-since", end)
 	mustRun(t, c, "backup", file)
 	checkRejected(t, c, "already exists", "backup", file)
 	t.Setenv("LLMOS_RECOVERY_KEY", strings.TrimSpace(mustRun(t, c, "backup", "key")))
@@ -143,7 +143,7 @@ func restoreAfterTotalLoss(ctx context.Context, t *testing.T, c *testCluster) {
 		t.Fatal(err)
 	}
 	wait.For(t, "the job to end", func() bool { return !isListedInState(t, c, "ended-since", "running") })
-	startJobUntilFile(t, c, "begun-since", filepath.Join(dir, "never"))
+	startJobThatWaitsForFile(t, c, "begun-since", filepath.Join(dir, "never"))
 
 	c.Servers[0].Kill()
 	began := time.Now()

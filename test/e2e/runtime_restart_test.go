@@ -170,7 +170,7 @@ func (w *containerWorkload) waitForService() {
 }
 
 // requestService sends a request to the service, and returns the response or the error text.
-func (w *containerWorkload) requestService() string {
+func (w *containerWorkload) requestService() (responseBody string) {
 	r, err := http.NewRequestWithContext(w.Ctx, http.MethodGet, w.serviceURL, nil)
 	if err != nil {
 		w.T.Fatal(err)
@@ -250,7 +250,7 @@ func (w *containerWorkload) injectFault(t *testing.T, b runtimeFault) {
 	before := w.epoch
 	v := w.WaitForJob(w.training, "a running attempt after the fault", func(v *pb.JobView) bool { return isRunning(v) && (v.Job.Epoch > before) == w.engine.StopsContainers })
 	if w.epoch = v.Job.Epoch; w.epoch != before {
-		w.checkResumed(saved)
+		w.checkRanksResumedFromStep(saved)
 	}
 	wait.For(t, "a further checkpoint", func() bool { return w.latestCheckpointStep() > saved })
 	w.waitForService()
@@ -270,9 +270,9 @@ func (w *containerWorkload) injectFault(t *testing.T, b runtimeFault) {
 	t.Logf("%s: %.1f s", b.name, time.Since(began).Seconds())
 }
 
-// checkResumed checks that every rank of the latest attempt resumed from the training step in
+// checkRanksResumedFromStep checks that every rank of the latest attempt resumed from the training step in
 // saved, or from a later one.
-func (w *containerWorkload) checkResumed(saved int64) {
+func (w *containerWorkload) checkRanksResumedFromStep(saved int64) {
 	w.T.Helper()
 	for rank := range 2 {
 		began := regexp.MustCompile(fmt.Sprintf(`attempt %d of rank %d began at (\d+)`, w.epoch, rank))

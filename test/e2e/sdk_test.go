@@ -73,7 +73,7 @@ func TestSDKJobResumesAfterRankFailure(t *testing.T) {
 	want := fmt.Sprintf("True succeeded 2 2 True\nFalse 7 rank 0 exited with code 7\n2 --framework: unknown framework %q; did you mean pytorch?\n", "torch")
 	if err != nil || out != want {
 		logs, _ := c.Command(c.Ctx, "why", "-v", "sdk").CombinedOutput()
-		t.Fatalf("the Python program returned error %v and printed\n%s\nwant\n%s\n%s", err, strings.TrimSpace(out), want, logs)
+		t.Fatalf("the Python program returned error %v and printed\n%s\nwant no error and the output\n%s\noutput of llmos why:\n%s", err, strings.TrimSpace(out), want, logs)
 	}
 }
 
@@ -114,7 +114,7 @@ func sdkSourceDir() (string, error) {
 }
 
 // runPythonClient runs a Python client program against the cluster and returns its output.
-func runPythonClient(ctx context.Context, t *testing.T, c *testCluster, python, program string, args ...string) (string, error) {
+func runPythonClient(ctx context.Context, t *testing.T, c *testCluster, python, program string, args ...string) (output string, _ error) {
 	t.Helper()
 	source, err := sdkSourceDir()
 	if err != nil {

@@ -24,7 +24,7 @@ const secretValue = "hf_QmVzdFNlY3JldE9mQWxs"
 func TestSecretsAreVisibleOnlyToTasks(t *testing.T) {
 	skipIfShort(t)
 	c := startCluster(t, 3, 1, "none")
-	storeSecret(t, c)
+	storeTokenSecret(t, c)
 	checkRejected(t, c, "queue default and its parent queues have no secret other", "run", "--secret", "OTHER=other", "--", "true")
 
 	dir := t.TempDir()
@@ -105,7 +105,7 @@ func TestSecretsReachContainers(t *testing.T) {
 			})
 			t.Setenv("LLMOS_ENGINE", e.Socket)
 			c := startCluster(t, 1, 1, "none")
-			storeSecret(t, c)
+			storeTokenSecret(t, c)
 			mustRun(t, c, "run", "--wait", "--name", "boxed", "--image", rig.EngineImage, "--secret", "TOKEN=hf-token:env:hide", "--", "sh", "-c", `cat "$LLMOS_SECRETS/TOKEN"; echo " and $TOKEN"`)
 			if logs := mustRun(t, c, "logs", "boxed"); !strings.HasSuffix(logs, "[secret TOKEN] and [secret TOKEN]\n") {
 				t.Errorf("the task printed %q, want the masked secret twice", logs)
@@ -114,8 +114,8 @@ func TestSecretsReachContainers(t *testing.T) {
 	}
 }
 
-// storeSecret stores secretValue in the cluster as the secret hf-token.
-func storeSecret(t *testing.T, c *testCluster) {
+// storeTokenSecret stores secretValue in the cluster as the secret hf-token.
+func storeTokenSecret(t *testing.T, c *testCluster) {
 	t.Helper()
 	if s := runProgram(t, []string{"LLMOS_CLIENT_DIR=" + c.ClientDir()}, "sh", "-c", "echo "+secretValue+" | "+c.LLMOS()+" secret set hf-token"); s.code != 0 {
 		t.Fatalf("llmos secret set returned %v, want exit code 0", s)

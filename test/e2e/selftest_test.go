@@ -15,7 +15,7 @@ func TestFailedGPUSelfTestDrainsNode(t *testing.T) {
 	b := startDeviceCluster(t, threeGPUs)
 	busy, node := b.startGPUJob("busy"), b.getNode().Node
 	free := node.Devices[0].Id
-	if free == b.deviceOf(busy) {
+	if free == b.deviceOfJob(busy) {
 		free = node.Devices[1].Id
 	}
 	b.writeDevices(threeGPUs + "tests: [{device: " + free + ", wrong: it computes 2 x 2 = 5}]\n")
@@ -25,9 +25,9 @@ func TestFailedGPUSelfTestDrainsNode(t *testing.T) {
 		t.Fatalf("llmos test returned error %v and printed %q, want a failure with %q and the busy device's task", err, out, why)
 	}
 	b.waitForNode("an unfit reason", func(n *pb.NodeView) bool { return n.Node.Unfit != "" })
-	b.checkOutput(why, "nodes")
+	b.checkCLIOutputContains(why, "nodes")
 	next := b.submit(b.newJobSpec("next", 1, 1))
-	b.checkOutput("cleared: device "+free, "repair", node.Name)
+	b.checkCLIOutputContains("cleared: device "+free, "repair", node.Name)
 	b.waitForRunning(next)
-	checkNotRestarted(t, b.getJob(busy))
+	checkJobNotRestarted(t, b.getJob(busy))
 }

@@ -69,7 +69,7 @@ func (c *serviceLoad) run(ctx context.Context, n int) {
 
 // sendRequest sends one chat request through a gateway, and returns the response word or the error
 // text.
-func (c *serviceLoad) sendRequest(gateway string) string {
+func (c *serviceLoad) sendRequest(gateway string) (outcome string) {
 	req, err := http.NewRequest("POST", "http://"+gateway+"/v1/chat/completions", strings.NewReader(`{"model":"echo","messages":[{"role":"user","content":"hello"}]}`))
 	if err != nil {
 		return err.Error()

@@ -18,7 +18,7 @@ cd "$LLMOS_CHECKPOINT_DIR" && echo "shard $RANK of step $step" > .tmp && mv .tmp
 `
 
 // mustRunCombined runs an llmos command that must exit with code 0, and returns all of its output.
-func mustRunCombined(t *testing.T, c *testCluster, args ...string) string {
+func mustRunCombined(t *testing.T, c *testCluster, args ...string) (output string) {
 	t.Helper()
 	s := runCLI(t, c, args...)
 	if s.code != 0 {
@@ -27,7 +27,7 @@ func mustRunCombined(t *testing.T, c *testCluster, args ...string) string {
 	return s.stdout + s.stderr
 }
 
-func writeTempFile(t *testing.T, name, text string) string {
+func writeTempFile(t *testing.T, name, text string) (filePath string) {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), name)
 	if err := os.WriteFile(path, []byte(text), 0o644); err != nil {
@@ -36,7 +36,7 @@ func writeTempFile(t *testing.T, name, text string) string {
 	return path
 }
 
-func requireFile(t *testing.T, path, want string) {
+func requireFileContent(t *testing.T, path, want string) {
 	t.Helper()
 	if got, err := os.ReadFile(path); err != nil || string(got) != want {
 		t.Errorf("%s has %q (%v), want %q", path, got, err, want)
@@ -56,14 +56,14 @@ func TestNewClusterResumesJobFromBucket(t *testing.T) {
 	first.WaitForOutput("(stored)", "data", "ls", "--as-queue", "vision", "model")
 	dest := t.TempDir()
 	mustRunCombined(t, first, "checkpoints", "pull", "train", dest)
-	requireFile(t, filepath.Join(dest, "rank-1", "step-1"), "shard 1 of step 1\n")
+	requireFileContent(t, filepath.Join(dest, "rank-1", "step-1"), "shard 1 of step 1\n")
 	first.Close()
 
 	dest = t.TempDir()
 	mustRunCombined(t, first, "checkpoints", "pull", "--store", bucket, "--store-queue", "vision", "train@1", dest)
 	mustRunCombined(t, first, "data", "pull", "--store", bucket, "--as-queue", "vision", "model", dest)
-	requireFile(t, filepath.Join(dest, "rank-0", "step-1"), "shard 0 of step 1\n")
-	requireFile(t, filepath.Join(dest, "model.bin"), "model\n")
+	requireFileContent(t, filepath.Join(dest, "rank-0", "step-1"), "shard 0 of step 1\n")
+	requireFileContent(t, filepath.Join(dest, "model.bin"), "model\n")
 
 	second := startCluster(t, 1, 1, "")
 	mustRunCombined(t, second, "queue", "apply", queues)

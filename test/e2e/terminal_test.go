@@ -35,7 +35,7 @@ func startProxy(t *testing.T, at, to string) *tcpProxy {
 		t.Fatal(err)
 	}
 	w := &tcpProxy{t: t, to: to, l: l}
-	t.Cleanup(w.cut)
+	t.Cleanup(w.closeListenerAndConns)
 	go w.serve()
 	return w
 }
@@ -59,7 +59,7 @@ func (w *tcpProxy) serve() {
 	}
 }
 
-func (w *tcpProxy) cut() {
+func (w *tcpProxy) closeListenerAndConns() {
 	w.l.Close()
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -121,7 +121,7 @@ func TestTerminalSessionSurvivesDisconnect(t *testing.T) {
 	first.waitForOutput("shell of ")
 	first.write("one\n")
 	first.waitForOutput("got one")
-	w.cut()
+	w.closeListenerAndConns()
 	first.write("two\n") // The user types this line while disconnected.
 	first.waitForOutput("connection lost, reconnecting")
 	startProxy(t, w.l.Addr().String(), c.ServerAddrs())
@@ -167,11 +167,11 @@ func TestSignalReachesProcessUnderWrapperShell(t *testing.T) {
 	}
 	waitForCount("1", "saved", 2)
 	waitForCount("0", "saved", 1)
-	checkError(t, runCLI(t, c, "signal", id, "SIGUSR2"), "no process of the task handles SIGUSR2", "--force")
-	checkError(t, runCLI(t, c, "signal", id, "USR9"), `unknown signal "USR9"`)
+	checkErrorContains(t, runCLI(t, c, "signal", id, "SIGUSR2"), "no process of the task handles SIGUSR2", "--force")
+	checkErrorContains(t, runCLI(t, c, "signal", id, "USR9"), `unknown signal "USR9"`)
 	c.finishJob("saving")
 	c.waitForSuccess(id)
-	checkError(t, runCLI(t, c, "signal", id, "USR1"), "has no running task")
+	checkErrorContains(t, runCLI(t, c, "signal", id, "USR1"), "has no running task")
 }
 
 // TestForwardedPortSurvivesLoadAndDisconnect checks that llmos forward serves 100 concurrent
@@ -193,7 +193,7 @@ func TestForwardedPortSurvivesLoadAndDisconnect(t *testing.T) {
 	if !allConnectionsRespond(address, 100) {
 		t.Error("some of 100 concurrent connections got no response, want a response on each")
 	}
-	w.cut()
+	w.closeListenerAndConns()
 	go allConnectionsRespond(address, 1) // a request arrives during the outage
 	f.waitForOutput("lost the connection to the cluster")
 	startProxy(t, w.l.Addr().String(), c.ServerAddrs())

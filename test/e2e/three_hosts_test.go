@@ -68,7 +68,7 @@ func TestSetupGuideBuildsThreeHostCluster(t *testing.T) {
 }
 
 // createToken runs a command that creates a join token, and extracts the token from its output.
-func (s *shell) createToken(line string) string {
+func (s *shell) createToken(line string) (token string) {
 	s.t.Helper()
 	for _, word := range strings.Fields(s.run(line)) {
 		if strings.HasPrefix(word, "llmos1.") {

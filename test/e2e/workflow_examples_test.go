@@ -33,7 +33,7 @@ func (u *userSession) command(line string) *exec.Cmd {
 	return cmd
 }
 
-func (u *userSession) runLine(line string) string {
+func (u *userSession) runLine(line string) (output string) {
 	u.T.Helper()
 	out, err := u.command(line).CombinedOutput()
 	if err != nil {
@@ -43,7 +43,7 @@ func (u *userSession) runLine(line string) string {
 }
 
 // runNotebook runs a notebook command, waits until the notebook responds, and then sends Ctrl-C.
-func (u *userSession) runNotebook(line string) string {
+func (u *userSession) runNotebook(line string) (output string) {
 	u.T.Helper()
 	cmd := u.command(line)
 	out, err := cmd.StdoutPipe()
@@ -67,7 +67,7 @@ func (u *userSession) runNotebook(line string) string {
 // order.
 func readExamples(t *testing.T, path, name string) (blocks []manual.Block) {
 	t.Helper()
-	for _, block := range readBlocks(t, path) {
+	for _, block := range readCodeBlocks(t, path) {
 		if block.Attributes["test"] == name {
 			blocks = append(blocks, block)
 		}
@@ -78,8 +78,8 @@ func readExamples(t *testing.T, path, name string) (blocks []manual.Block) {
 	return blocks
 }
 
-// readBlocks returns all code blocks of a manual page.
-func readBlocks(t *testing.T, path string) []manual.Block {
+// readCodeBlocks returns all code blocks of a manual page.
+func readCodeBlocks(t *testing.T, path string) []manual.Block {
 	t.Helper()
 	page, err := manual.Read(path)
 	if err != nil {

@@ -54,7 +54,7 @@ func (e example) submit(ctx context.Context, t *testing.T, c *rig.Cluster) *faul
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = cl.Close() })
-	answer, err := cl.SubmitJob(ctx, &pb.SubmitJobRequest{RequestId: t.Name(), Spec: e.spec(t)})
+	answer, err := cl.SubmitJob(ctx, &pb.SubmitJobRequest{RequestId: t.Name(), Spec: e.jobSpec(t)})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -75,7 +75,7 @@ func (e example) submit(ctx context.Context, t *testing.T, c *rig.Cluster) *faul
 	return s
 }
 
-func (s *faultRun) view() *pb.JobView { return s.newest }
+func (s *faultRun) jobView() *pb.JobView { return s.newest }
 
 // waitForView waits for a job view that satisfies ok. It fails the test if the job ends first.
 func (s *faultRun) waitForView(what string, ok func(*pb.JobView) bool) {
@@ -95,10 +95,10 @@ func (s *faultRun) waitForView(what string, ok func(*pb.JobView) bool) {
 	}
 }
 
-// step returns the latest training step that rank 0 has reported.
-func step(v *pb.JobView) int64 { return stepOf(v, 0) }
+// latestStepOfRank0 returns the latest training step that rank 0 has reported.
+func latestStepOfRank0(v *pb.JobView) int64 { return latestStepOfRank(v, 0) }
 
-func stepOf(v *pb.JobView, rank int) int64 {
+func latestStepOfRank(v *pb.JobView, rank int) int64 {
 	for _, p := range v.GetProgress() {
 		if p.Rank == int32(rank) {
 			return p.Step
@@ -109,24 +109,24 @@ func stepOf(v *pb.JobView, rank int) int64 {
 
 // injectFailures injects each failure in turn and checks the job's recovery.
 func (s *faultRun) injectFailures() {
-	s.waitForView("progress", func(v *pb.JobView) bool { return v.GetJob().GetEpoch() == 1 && step(v) >= 1 })
+	s.waitForView("progress", func(v *pb.JobView) bool { return v.GetJob().GetEpoch() == 1 && latestStepOfRank0(v) >= 1 })
 	s.recordCgroups()
-	s.checkUnaffected("the agent of rank 1 is killed and started again", 1, func(a *rig.Process) {
+	s.checkJobUnaffectedByFault("the agent of rank 1 is killed and started again", 1, func(a *rig.Process) {
 		a.Kill()
-		s.start(a)
+		s.startAgent(a)
 	})
-	s.checkUnaffected("the agent of rank 0 is upgraded", 0, func(a *rig.Process) {
+	s.checkJobUnaffectedByFault("the agent of rank 0 is upgraded", 0, func(a *rig.Process) {
 		a.Stop(stopTimeout)
 		if err := a.ReplaceBinary(s.upgrade); err != nil {
 			s.t.Fatal(err)
 		}
-		s.start(a)
+		s.startAgent(a)
 		s.waitForUpgradedVersion(a)
 	})
 
 	s.waitForReplicatedCheckpoint(1)
-	s.killProgram(s.view().GetTasks()[killRank].GetId())
-	s.waitForView("second attempt", func(v *pb.JobView) bool { return v.GetJob().GetEpoch() == 2 && step(v) > 0 })
+	s.killProgram(s.jobView().GetTasks()[killRank].GetId())
+	s.waitForView("second attempt", func(v *pb.JobView) bool { return v.GetJob().GetEpoch() == 2 && latestStepOfRank0(v) > 0 })
 	if want := fmt.Sprintf("rank %d (exited with code|was killed by signal) ", killRank); !regexp.MustCompile(want).MatchString(s.eventMessages()) {
 		s.t.Errorf("the job's events have no match for %q: %s", want, s.eventMessages())
 	}
@@ -134,49 +134,51 @@ func (s *faultRun) injectFailures() {
 	s.recordCgroups()
 
 	s.waitForReplicatedCheckpoint(2)
-	lost := s.agentOf(0)
-	s.t.Logf("the host of rank 0 is lost at step %d", step(s.view()))
+	lost := s.agentOfRank(0)
+	s.t.Logf("the host of rank 0 is lost at step %d", latestStepOfRank0(s.jobView()))
 	lost.KillHost()
-	s.waitForView("third attempt", func(v *pb.JobView) bool { return v.GetJob().GetEpoch() == lastAttempt && step(v) > 0 })
+	s.waitForView("third attempt", func(v *pb.JobView) bool { return v.GetJob().GetEpoch() == lastAttempt && latestStepOfRank0(v) > 0 })
 	s.recordCgroups()
-	for _, task := range s.view().GetTasks() {
-		if s.agent(task.GetNodeId()) == lost {
+	for _, task := range s.jobView().GetTasks() {
+		if s.agentOnNode(task.GetNodeId()) == lost {
 			s.t.Errorf("rank %d was placed on the lost host, want another host", task.GetRank())
 		}
 	}
 	s.waitForView("end", func(v *pb.JobView) bool { return client.Finished(v.GetJob().GetState()) })
-	if job := s.view().GetJob(); job.GetState() != pb.JobState_JOB_STATE_SUCCEEDED || job.GetEpoch() != lastAttempt {
+	if job := s.jobView().GetJob(); job.GetState() != pb.JobState_JOB_STATE_SUCCEEDED || job.GetEpoch() != lastAttempt {
 		s.t.Fatalf("the job ended as %v in attempt %d (%s), want success in attempt 3\n%s", job.GetState(), job.GetEpoch(), job.GetReason(), s.attemptLog(int(job.GetEpoch())))
 	}
-	s.checkLogs()
+	s.checkFirstAndLastAttemptLogs()
 	s.waitForCleanup("while the lost host is away")
-	s.start(lost)
+	s.startAgent(lost)
 	if err := s.c.WaitReady(s.ctx); err != nil {
 		s.t.Fatal(err)
 	}
 	s.waitForCleanup("when the lost host is back")
 }
 
-// checkUnaffected injects a fault into a rank's agent and checks that the job is unaffected: the
+// checkJobUnaffectedByFault injects a fault into a rank's agent and checks that the job is unaffected: the
 // same processes keep making progress in the same attempt. Only the new agent can report that
 // progress.
-func (s *faultRun) checkUnaffected(what string, rank int, inject func(*rig.Process)) {
+func (s *faultRun) checkJobUnaffectedByFault(what string, rank int, inject func(*rig.Process)) {
 	s.t.Helper()
-	before := s.processes()
-	inject(s.agentOf(rank))
+	before := s.tasksByPID()
+	inject(s.agentOfRank(rank))
 	now, err := pb.NewClusterServiceClient(s.cl).GetJob(s.ctx, &pb.GetJobRequest{JobId: s.id})
 	if err != nil {
 		s.t.Fatal(err)
 	}
-	at := stepOf(now, rank)
-	s.waitForView("step after "+what, func(v *pb.JobView) bool { return stepOf(v, rank) >= at+progressSteps || v.GetJob().GetEpoch() > 1 })
-	if epoch := s.view().GetJob().GetEpoch(); epoch != 1 {
+	at := latestStepOfRank(now, rank)
+	s.waitForView("step after "+what, func(v *pb.JobView) bool {
+		return latestStepOfRank(v, rank) >= at+progressSteps || v.GetJob().GetEpoch() > 1
+	})
+	if epoch := s.jobView().GetJob().GetEpoch(); epoch != 1 {
 		s.t.Fatalf("after %s, the job is in attempt %d, want 1\n%s", what, epoch, s.eventMessages())
 	}
-	if after := s.processes(); !maps.Equal(before, after) {
+	if after := s.tasksByPID(); !maps.Equal(before, after) {
 		s.t.Errorf("after %s, the task processes are %v, want the original processes %v", what, after, before)
 	}
-	s.t.Logf("%s: %d processes go on at step %d", what, len(before), step(s.view()))
+	s.t.Logf("%s: %d processes go on at step %d", what, len(before), latestStepOfRank0(s.jobView()))
 }
 
 // waitForUpgradedVersion waits until `llmos nodes` shows the upgraded version for a node.
@@ -236,19 +238,19 @@ func (s *faultRun) recordCgroups() {
 	}
 }
 
-func (s *faultRun) start(a *rig.Process) {
+func (s *faultRun) startAgent(a *rig.Process) {
 	s.t.Helper()
 	if err := a.Start(); err != nil {
 		s.t.Fatal(err)
 	}
 }
 
-// agentOf returns the agent on a rank's node.
-func (s *faultRun) agentOf(rank int) *rig.Process {
-	return s.agent(s.view().GetTasks()[rank].GetNodeId())
+// agentOfRank returns the agent on a rank's node.
+func (s *faultRun) agentOfRank(rank int) *rig.Process {
+	return s.agentOnNode(s.jobView().GetTasks()[rank].GetNodeId())
 }
 
-func (s *faultRun) agent(node string) *rig.Process {
+func (s *faultRun) agentOnNode(node string) *rig.Process {
 	s.t.Helper()
 	nodes, err := pb.NewClusterServiceClient(s.cl).ListNodes(s.ctx, &pb.ListNodesRequest{})
 	if err != nil {
@@ -265,8 +267,8 @@ func (s *faultRun) agent(node string) *rig.Process {
 	return nil
 }
 
-// processes maps the PID of every process that has the job's environment to its task.
-func (s *faultRun) processes() map[int]string {
+// tasksByPID maps the PID of every process that has the job's environment to its task.
+func (s *faultRun) tasksByPID() map[int]string {
 	s.t.Helper()
 	entries, err := os.ReadDir("/proc")
 	if err != nil {
@@ -292,7 +294,7 @@ func (s *faultRun) processes() map[int]string {
 func (s *faultRun) killProgram(task string) {
 	s.t.Helper()
 	killed := 0
-	for pid, of := range s.processes() {
+	for pid, of := range s.tasksByPID() {
 		args, _ := os.ReadFile(filepath.Join("/proc", strconv.Itoa(pid), "cmdline"))
 		program, _, _ := strings.Cut(string(args), "\x00")
 		if of == task && strings.HasPrefix(filepath.Base(program), "python") && syscall.Kill(pid, syscall.SIGKILL) == nil {
@@ -302,5 +304,5 @@ func (s *faultRun) killProgram(task string) {
 	if killed == 0 {
 		s.t.Fatalf("found no Python process of task %s, want one", task)
 	}
-	s.t.Logf("rank %d is killed at step %d", killRank, step(s.view()))
+	s.t.Logf("rank %d is killed at step %d", killRank, latestStepOfRank0(s.jobView()))
 }

@@ -66,8 +66,8 @@ func TestFrameworkExamplesTrainThroughFailures(t *testing.T) {
 	}
 }
 
-// spec loads the example's job file and places its ranks on different nodes.
-func (e example) spec(t *testing.T) *pb.JobSpec {
+// jobSpec loads the example's job file and places its ranks on different nodes.
+func (e example) jobSpec(t *testing.T) *pb.JobSpec {
 	t.Helper()
 	root, err := rig.Root()
 	if err != nil {
@@ -92,13 +92,13 @@ var (
 	finalLossLine = regexp.MustCompile(`(?m)^\[\d+\] held-out loss ([0-9.]+) after (\d+) steps`)
 )
 
-// checkLogs checks the logs of the first and the last attempt.
-func (s *faultRun) checkLogs() {
+// checkFirstAndLastAttemptLogs checks the logs of the first and the last attempt.
+func (s *faultRun) checkFirstAndLastAttemptLogs() {
 	s.t.Helper()
 	last := s.attemptLog(lastAttempt)
 	begun := startLine.FindAllStringSubmatch(last, -1)
-	if len(begun) != len(s.view().GetTasks()) {
-		s.t.Fatalf("%d ranks logged their starting step, want %d:\n%s", len(begun), len(s.view().GetTasks()), last)
+	if len(begun) != len(s.jobView().GetTasks()) {
+		s.t.Fatalf("%d ranks logged their starting step, want %d:\n%s", len(begun), len(s.jobView().GetTasks()), last)
 	}
 	for _, m := range begun {
 		if m[1] != m[2] {
@@ -140,7 +140,7 @@ func (s *faultRun) attemptLog(attempt int) string {
 // eventMessages returns the messages of the job's events.
 func (s *faultRun) eventMessages() string {
 	var out []string
-	for _, e := range s.view().GetEvents() {
+	for _, e := range s.jobView().GetEvents() {
 		out = append(out, e.Message)
 	}
 	return strings.Join(out, "\n")

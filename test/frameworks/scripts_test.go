@@ -30,7 +30,7 @@ func TestUnmodifiedFrameworkScriptsRun(t *testing.T) {
 	if os.Getenv(frameworksEnv) == "" {
 		t.Skip("make e2e-frameworks installs the frameworks and runs this test")
 	}
-	run(t, []script{
+	runScriptsAsJobs(t, []script{
 		{"Accelerate", "-n 2", []string{"torch/bin/accelerate", "launch", "accelerated.py"},
 			[]string{"process 0 of 2 learned: True 4 batches", "process 1 of 2 learned: True 4 batches"}},
 		{"Trainer", "--retries 1 --checkpoint 1m --checkpoint-path out", []string{"torch/bin/python", "trainer.py"},
@@ -48,7 +48,7 @@ func TestLightningLaunchesOneProcessPerDevice(t *testing.T) {
 	if os.Getenv(withLightning) == "" {
 		t.Skip("make e2e-lightning installs Lightning and runs this test")
 	}
-	run(t, []script{
+	runScriptsAsJobs(t, []script{
 		{"one node", "--gpus 2", []string{"lightning/bin/python", "lightning_ddp.py", "2", "1"},
 			[]string{"rank 0 of 2 took 8 steps", "rank 1 of 2 took 8 steps"}},
 		{"two nodes", "-n 2 --gpus 2", []string{"lightning/bin/python", "lightning_ddp.py", "2", "2"},
@@ -62,7 +62,7 @@ func TestLightningLaunchesOneProcessPerDevice(t *testing.T) {
 	})
 }
 
-func run(t *testing.T, scripts []script) {
+func runScriptsAsJobs(t *testing.T, scripts []script) {
 	root, err := rig.Root()
 	if err != nil {
 		t.Fatal(err)

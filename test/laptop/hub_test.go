@@ -49,7 +49,7 @@ func addHubRepo(t *testing.T, hub *mockhub.Hub, repo mockhub.Repo, pairs ...stri
 	return commit
 }
 
-func checkDownloads(t *testing.T, hub *mockhub.Hub, want map[string]int) {
+func checkDownloadCounts(t *testing.T, hub *mockhub.Hub, want map[string]int) {
 	t.Helper()
 	if got := hub.Downloads(); !maps.Equal(got, want) {
 		t.Errorf("hub.Downloads() = %v, want %v", got, want)
@@ -71,7 +71,7 @@ func TestHubModelIsDownloadedOnceForAllNodesAndUsers(t *testing.T) {
 	l, hub, commit := startLaptopWithHub(t, agents)
 	l.writeProjectFiles("job.yaml", "inputs: [hf://acme/tiny]\ncommand: [cat, '${LLMOS_INPUTS}/tiny/model.safetensors']\n")
 	l.runCLI("plan", "job.yaml").checkOutput(0, "would start now", "would download hf://acme/tiny@"+commit)
-	checkDownloads(t, hub, nil)
+	checkDownloadCounts(t, hub, nil)
 
 	l.writeProjectFiles("all.yaml", fmt.Sprintf("inputs: [hf://acme/tiny]\ncount: %d\nspread: node\ncommand: cat $LLMOS_INPUTS/tiny/model.safetensors; echo $LLMOS_INPUTS\n", agents))
 	results := make([]commandResult, 3)
@@ -88,7 +88,7 @@ func TestHubModelIsDownloadedOnceForAllNodesAndUsers(t *testing.T) {
 	l.loginAs("ann", "default").runCLI("run", "--follow", "--input", "model=hf://acme/tiny@"+commit, "--", "sh", "-c", `cd "$LLMOS_INPUTS"; find model`).
 		checkOutput(0, "model/tokenizer/vocab #1.txt", "!downloading", "!model/onnx", "!model/pytorch_model.bin")
 	l.runCLI("plan", "job.yaml").checkOutput(0, "would download nothing")
-	checkDownloads(t, hub, oneDownloadEach)
+	checkDownloadCounts(t, hub, oneDownloadEach)
 
 	t.Run("a new commit is a new version", func(*testing.T) {
 		l.runCLI("run", "--follow", "--name", "old", "job.yaml").checkOutput(0, "first weights")

@@ -163,7 +163,7 @@ func startPackageIndex(t *testing.T, beforeDownload func(int32, *http.Request)) 
 
 // storeIndexSecret stores the index's URL as a secret, and returns the flag that passes the secret
 // to a job.
-func (l *laptop) storeIndexSecret(x *packageIndex) string {
+func (l *laptop) storeIndexSecret(x *packageIndex) (secretFlag string) {
 	l.T.Helper()
 	l.runProgram(x.url, l.LLMOS(), "secret", "set", "default/index").checkOutput(0)
 	return "--secret=PIP_INDEX_URL=index:env"

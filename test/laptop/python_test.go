@@ -43,7 +43,7 @@ func zipFiles(t *testing.T, pairs ...string) []byte {
 }
 
 // installUV returns a directory with uv that every user can read.
-func installUV(t *testing.T) string {
+func installUV(t *testing.T) (toolsDir string) {
 	t.Helper()
 	uv, err := filepath.Abs(filepath.Join(os.Getenv("LLMOS_TEST_UV"), "bin", "uv"))
 	if _, statErr := os.Stat(uv); errors.Join(err, statErr) != nil {

@@ -35,13 +35,13 @@ func TestServeStartsTheInstalledEngineOnAHubModel(t *testing.T) {
 
 	l.runCLI("serve", path, "hf://acme/tiny").checkOutput(3, "the nodes have no inference engine for hf://acme/tiny, which needs vllm or sglang", "--image")
 	l.runCLI("ps").checkOutput(0, "!tiny")
-	checkDownloads(t, hub, nil)
+	checkDownloadCounts(t, hub, nil)
 
 	writeFiles(t, toolsDir, "vllm", fakeEngineScript, "llama-server", fakeEngineScript)
 	l.runCLI("serve", path, "hf://acme/tiny", "--", "--max-model-len", "64").checkOutput(0, "acme/tiny", "!uploaded", "!installing")
 	l.runCLI("logs", "tiny").checkOutput(0, "vllm serve /", "--served-model-name acme/tiny", "--max-model-len 64", "first weights")
 	l.runCLI("devices").checkOutput(0, "tiny")
-	checkDownloads(t, hub, oneDownloadEach)
+	checkDownloadCounts(t, hub, oneDownloadEach)
 
 	addHubRepo(t, hub, mockhub.Repo{ID: "acme/nested"}, "README.md", "", "chat/model.safetensors", "nested weights")
 	l.runCLI("serve", path, "--gpus", "0", "hf://acme/nested/chat").checkOutput(0)

@@ -26,16 +26,16 @@ func TestManualCodeBlocksAreValid(t *testing.T) {
 	for _, page := range readAllPages(t) {
 		t.Run(page.Path, func(t *testing.T) {
 			for _, block := range page.Blocks {
-				if err := checkBlock(root, block); err != nil {
+				if err := checkCodeBlockIsValid(root, block); err != nil {
 					t.Errorf("the code block at %s is invalid: %v", block.Position(), err)
 				}
 			}
 			for _, span := range page.Spans {
 				var err error
 				if args, ok := strings.CutPrefix(span, "llmos "); ok {
-					err = checkInlineCommand(tree, strings.Fields(args))
+					err = checkCommandAndFlagsExist(tree, strings.Fields(args))
 				} else if args, ok := strings.CutPrefix(span, "make "); ok {
-					err = checkMakeTargets(root, strings.Fields(args))
+					err = checkMakeTargetsExist(root, strings.Fields(args))
 				}
 				if err != nil {
 					t.Errorf("%s: the inline command `%s` is invalid: %v", page.Path, span, err)
@@ -48,7 +48,7 @@ func TestManualCodeBlocksAreValid(t *testing.T) {
 // knownAttributes lists the attributes that the package comment describes.
 var knownAttributes = []string{"run", "host", "test", "file", "kind"}
 
-func checkBlock(root string, block Block) error {
+func checkCodeBlockIsValid(root string, block Block) error {
 	for name := range block.Attributes {
 		if !slices.Contains(knownAttributes, name) {
 			return fmt.Errorf("unknown attribute %q; use one of %v", name, knownAttributes)
@@ -56,21 +56,21 @@ func checkBlock(root string, block Block) error {
 	}
 	switch block.Language {
 	case "sh":
-		return checkShell(root, block.Text)
+		return checkShellScriptIsValid(root, block.Text)
 	case "yaml":
-		return checkYAML(block.Attributes["kind"], []byte(block.Text))
+		return checkYAMLParses(block.Attributes["kind"], []byte(block.Text))
 	case "json":
 		return json.Unmarshal([]byte(block.Text), new(any))
 	case "python":
-		return checkPython(block.Text)
+		return checkPythonSyntax(block.Text)
 	case "text", "mermaid":
 		return nil
 	}
 	return fmt.Errorf("unknown language %q; use sh, yaml, json, python, mermaid or text", block.Language)
 }
 
-// checkYAML parses a file with the parser that llmos uses for that kind of file.
-func checkYAML(kind string, src []byte) (err error) {
+// checkYAMLParses parses a file with the parser that llmos uses for that kind of file.
+func checkYAMLParses(kind string, src []byte) (err error) {
 	const name = "/home/user/example.yaml"
 	switch kind {
 	case "":
@@ -83,7 +83,7 @@ func checkYAML(kind string, src []byte) (err error) {
 	case "access":
 		_, err = auth.ParsePolicyFile(name, src)
 	case "agent", "server":
-		err = checkSettingsFile(kind, name, src)
+		err = checkSettingsFileIsAccepted(kind, name, src)
 	default:
 		err = fmt.Errorf("unknown kind %q; use queues, access, agent or server", kind)
 	}
@@ -106,7 +106,7 @@ type prometheusConfig struct {
 	} `yaml:"scrape_configs"`
 }
 
-func checkSettingsFile(daemon, name string, src []byte) error {
+func checkSettingsFileIsAccepted(daemon, name string, src []byte) error {
 	cmd, _, err := cli.CommandTree().Find([]string{daemon})
 	if err != nil {
 		return err
@@ -118,8 +118,8 @@ func checkSettingsFile(daemon, name string, src []byte) error {
 	return daemonconfig.ApplyFileEntries(cmd.Flags(), name, entries)
 }
 
-// checkPython checks the syntax of a Python example, if Python is installed.
-func checkPython(src string) error {
+// checkPythonSyntax checks the syntax of a Python example, if Python is installed.
+func checkPythonSyntax(src string) error {
 	cmd := exec.Command("python3", "-I", "-S", "-c", "import ast, sys; ast.parse(sys.stdin.buffer.read())")
 	cmd.Stdin = strings.NewReader(src)
 	if out, err := cmd.CombinedOutput(); err != nil && !errors.Is(err, exec.ErrNotFound) {
@@ -140,8 +140,8 @@ func TestInvalidCodeBlocksAreReported(t *testing.T) {
 		"```yaml kind=agent\nunknown: 1\n```",
 		"```yaml\nscrape_configs: [{unknown: 1}]\n```",
 	} {
-		if err := checkBlock(repositoryRoot(t), Parse("page.md", []byte(markdown)).Blocks[0]); err == nil {
-			t.Errorf("checkBlock() = nil, want an error for:\n%s", markdown)
+		if err := checkCodeBlockIsValid(repositoryRoot(t), Parse("page.md", []byte(markdown)).Blocks[0]); err == nil {
+			t.Errorf("checkCodeBlockIsValid() = nil, want an error for:\n%s", markdown)
 		}
 	}
 }

@@ -31,9 +31,9 @@ func readAllPages(t *testing.T) []*Page {
 	return pages
 }
 
-// checkLink checks that a link leads to an existing file and heading. A link to another site is
+// checkLinkTargetExists checks that a link leads to an existing file and heading. A link to another site is
 // only checked for syntax, because tests have no network.
-func checkLink(root string, from *Page, link string) error {
+func checkLinkTargetExists(root string, from *Page, link string) error {
 	u, err := url.Parse(link)
 	switch {
 	case err != nil:
@@ -83,7 +83,7 @@ func TestMarkdownLinksResolve(t *testing.T) {
 		}
 		for _, link := range page.Links {
 			checked++
-			if err := checkLink(root, page, link); err != nil {
+			if err := checkLinkTargetExists(root, page, link); err != nil {
 				t.Errorf("%s has a broken link: %v", page.Path, err)
 			}
 		}
@@ -107,8 +107,8 @@ func TestBrokenLinksAreReported(t *testing.T) {
 		"missing.md":               "link missing.md: docs/missing.md does not exist",
 		"/README.md":               "link /README.md: use a relative path or an https URL",
 	} {
-		if got := errorText(checkLink(repositoryRoot(t), page, link)); got != want {
-			t.Errorf("checkLink(%q) = %q, want %q", link, got, want)
+		if got := errorText(checkLinkTargetExists(repositoryRoot(t), page, link)); got != want {
+			t.Errorf("checkLinkTargetExists(%q) = %q, want %q", link, got, want)
 		}
 	}
 }

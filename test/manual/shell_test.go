@@ -17,8 +17,8 @@ import (
 	"llmos/cmd/llmos/cli"
 )
 
-// checkShell parses a shell script, and checks its llmos commands, make targets and example files.
-func checkShell(root, script string) error {
+// checkShellScriptIsValid parses a shell script, and checks its llmos commands, make targets and example files.
+func checkShellScriptIsValid(root, script string) error {
 	file, err := syntax.NewParser().Parse(strings.NewReader(script), "")
 	if err != nil {
 		return err
@@ -33,7 +33,7 @@ func checkShell(root, script string) error {
 		for i, word := range call.Args {
 			words[i] = wordText(word.Parts)
 		}
-		if err := checkShellCommand(root, words); err != nil {
+		if err := checkShellCommandIsValid(root, words); err != nil {
 			errs = append(errs, fmt.Errorf("%s: %w", strings.Join(words, " "), err))
 		}
 	}
@@ -60,7 +60,7 @@ func wordText(parts []syntax.WordPart) string {
 	return text.String()
 }
 
-func checkShellCommand(root string, words []string) error {
+func checkShellCommandIsValid(root string, words []string) error {
 	for _, word := range words {
 		if file := strings.TrimPrefix(word, "/usr/lib/llmos/"); strings.HasPrefix(file, "deploy/") {
 			if _, err := os.Stat(filepath.Join(root, file)); err != nil {
@@ -75,14 +75,14 @@ func checkShellCommand(root string, words []string) error {
 	case "$":
 		return errors.New("remove the prompt, so that readers can copy the command")
 	case "make":
-		return checkMakeTargets(root, words[1:])
+		return checkMakeTargetsExist(root, words[1:])
 	case "llmos", "bin/llmos", "$LLMOS_PROGRAM":
-		return checkCommandLine(words[1:])
+		return checkCommandLineParses(words[1:])
 	}
 	return nil
 }
 
-func checkMakeTargets(root string, args []string) error {
+func checkMakeTargetsExist(root string, args []string) error {
 	makefile, err := os.ReadFile(filepath.Join(root, "Makefile"))
 	if err != nil {
 		return err
@@ -95,8 +95,8 @@ func checkMakeTargets(root string, args []string) error {
 	return nil
 }
 
-// checkCommandLine parses the arguments of llmos as the binary does, but does not run the command.
-func checkCommandLine(args []string) error {
+// checkCommandLineParses parses the arguments of llmos as the binary does, but does not run the command.
+func checkCommandLineParses(args []string) error {
 	cmd, args, err := cli.CommandTree().Find(args)
 	if err != nil {
 		return err
@@ -113,9 +113,9 @@ func checkCommandLine(args []string) error {
 
 var lowercaseWord = regexp.MustCompile(`^[a-z][a-z-]*$`)
 
-// checkInlineCommand checks a command that is mentioned in a sentence. A mention may omit arguments
+// checkCommandAndFlagsExist checks a command that is mentioned in a sentence. A mention may omit arguments
 // and flag values, so only the names of the command and its flags are checked.
-func checkInlineCommand(tree *cobra.Command, words []string) error {
+func checkCommandAndFlagsExist(tree *cobra.Command, words []string) error {
 	cmd, rest, _ := tree.Find(words) // Find fails only for commands without an Args function
 	if len(rest) > 0 && cmd.HasSubCommands() && lowercaseWord.MatchString(rest[0]) && cmd.ValidateArgs(rest[:1]) != nil {
 		return fmt.Errorf("%s has no subcommand %q", cmd.CommandPath(), rest[0])
@@ -155,9 +155,9 @@ func TestInvalidShellExamplesAreReported(t *testing.T) {
 		`$ llmos ps`:                                                        "remove the prompt",
 		`echo "unclosed`:                                                    "without closing quote",
 	} {
-		got := errorText(checkShell(repositoryRoot(t), script))
+		got := errorText(checkShellScriptIsValid(repositoryRoot(t), script))
 		if !strings.Contains(got, want) || want == "" && got != "" {
-			t.Errorf("checkShell(%q) = %q, want %q", script, got, want)
+			t.Errorf("checkShellScriptIsValid(%q) = %q, want %q", script, got, want)
 		}
 	}
 }
@@ -172,8 +172,8 @@ func TestInvalidInlineCommandsAreReported(t *testing.T) {
 		"whoever":               `llmos has no subcommand "whoever"`,
 		"agent --unknown=1":     "llmos agent has no flag --unknown",
 	} {
-		if got := errorText(checkInlineCommand(tree, strings.Fields(mention))); got != want {
-			t.Errorf("checkInlineCommand(%q) = %q, want %q", mention, got, want)
+		if got := errorText(checkCommandAndFlagsExist(tree, strings.Fields(mention))); got != want {
+			t.Errorf("checkCommandAndFlagsExist(%q) = %q, want %q", mention, got, want)
 		}
 	}
 }

@@ -39,11 +39,11 @@ func (p *outageProxy) serve() {
 		if err != nil {
 			return
 		}
-		go p.connect(c)
+		go p.connectToTarget(c)
 	}
 }
 
-func (p *outageProxy) connect(from net.Conn) {
+func (p *outageProxy) connectToTarget(from net.Conn) {
 	p.waitForOutageEnd()
 	to, err := net.Dial("tcp", p.to)
 	if err != nil {
@@ -53,11 +53,11 @@ func (p *outageProxy) connect(from net.Conn) {
 	p.mu.Lock()
 	p.open[from], p.open[to] = true, true
 	p.mu.Unlock()
-	go p.forward(from, to)
-	p.forward(to, from)
+	go p.forwardBytes(from, to)
+	p.forwardBytes(to, from)
 }
 
-func (p *outageProxy) forward(from, to net.Conn) {
+func (p *outageProxy) forwardBytes(from, to net.Conn) {
 	defer from.Close()
 	defer to.Close()
 	for buf := make([]byte, 32<<10); ; {

@@ -24,7 +24,7 @@ func TestMain(m *testing.M) {
 }
 
 // findPackage returns the path of the newest built package that matches pattern.
-func findPackage(t *testing.T, pattern string) string {
+func findPackage(t *testing.T, pattern string) (packagePath string) {
 	t.Helper()
 	dir := os.Getenv("LLMOS_TEST_PACKAGES")
 	if dir == "" {
@@ -38,7 +38,7 @@ func findPackage(t *testing.T, pattern string) string {
 }
 
 // mustRunCommand runs a command and returns its output.
-func mustRunCommand(t *testing.T, name string, args ...string) string {
+func mustRunCommand(t *testing.T, name string, args ...string) (output string) {
 	t.Helper()
 	out, err := exec.Command(name, args...).CombinedOutput()
 	if err != nil {
@@ -49,7 +49,7 @@ func mustRunCommand(t *testing.T, name string, args ...string) string {
 
 // unpackRootFS unpacks Debian packages and their dependencies into an empty directory, and
 // registers them in that directory's dpkg database.
-func unpackRootFS(t *testing.T, names ...string) string {
+func unpackRootFS(t *testing.T, names ...string) (rootDir string) {
 	t.Helper()
 	root, debs := t.TempDir(), t.TempDir()
 	for _, dir := range []string{"etc", "root", "tmp", "proc", "sys", "dev", "var/lib/dpkg/info", "var/lib/dpkg/updates"} {

@@ -38,9 +38,9 @@ type cluster struct {
 
 var shared *cluster
 
-func TestMain(m *testing.M) { os.Exit(run(m)) }
+func TestMain(m *testing.M) { os.Exit(runTestsWithCluster(m)) }
 
-func run(m *testing.M) int {
+func runTestsWithCluster(m *testing.M) (exitCode int) {
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Minute)
 	defer cancel()
 	dir, err := os.MkdirTemp("", "llmos-security-")
@@ -88,13 +88,13 @@ func startCluster(ctx context.Context, dir string) (*cluster, error) {
 	if err != nil {
 		return c, err
 	}
-	_, err = c.runAs(c.member, "login", strings.TrimSpace(token), "--server", c.Servers[0].Addr)
+	_, err = c.runCLIAs(c.member, "login", strings.TrimSpace(token), "--server", c.Servers[0].Addr)
 	return c, err
 }
 
-// runAs runs an llmos command with the credentials in the given client directory, and returns its
+// runCLIAs runs an llmos command with the credentials in the given client directory, and returns its
 // combined output.
-func (c *cluster) runAs(client string, args ...string) (string, error) {
+func (c *cluster) runCLIAs(client string, args ...string) (output string, _ error) {
 	ctx, cancel := context.WithTimeout(c.ctx, wait.Timeout)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, c.LLMOS(), args...)
@@ -132,17 +132,17 @@ func TestUnauthenticatedRequestsAreRejected(t *testing.T) {
 			t.Errorf("SubmitJob() on %s without credentials created job %s, want an error", addr, resp.JobId)
 		}
 	}
-	if status := c.sendHTTP(t, nil, "POST", "/api/v1/jobs", nil); status != http.StatusUnauthorized {
+	if status := c.sendHTTPRequest(t, nil, "POST", "/api/v1/jobs", nil); status != http.StatusUnauthorized {
 		t.Errorf("POST /api/v1/jobs without credentials returned %d, want 401", status)
 	}
-	if out, err := c.runAs(c.member, "ps", "-a"); err != nil || strings.Contains(out, "stranger") {
+	if out, err := c.runCLIAs(c.member, "ps", "-a"); err != nil || strings.Contains(out, "stranger") {
 		t.Errorf("llmos ps returned error %v and printed %q, want no job from the unauthenticated client", err, out)
 	}
 }
 
-// sendHTTP sends a request to the server's HTTP API and returns the status code. If creds is nil,
+// sendHTTPRequest sends a request to the server's HTTP API and returns the status code. If creds is nil,
 // the request has no client certificate.
-func (c *cluster) sendHTTP(t *testing.T, creds *tls.Certificate, method, path string, header http.Header) int {
+func (c *cluster) sendHTTPRequest(t *testing.T, creds *tls.Certificate, method, path string, header http.Header) (statusCode int) {
 	t.Helper()
 	conf := &tls.Config{InsecureSkipVerify: true}
 	if creds != nil {
@@ -191,7 +191,7 @@ func TestCertificateCannotActInAnotherRole(t *testing.T) {
 	checkDenied("a user requests logs from an agent", err)
 	_, err = pb.NewClusterServiceClient(dial(t, c.Servers[0].Addr, agent, pb.MemberRole_MEMBER_ROLE_SERVER)).CreateJoinToken(c.ctx, &pb.CreateJoinTokenRequest{Role: pb.MemberRole_MEMBER_ROLE_SERVER})
 	checkDenied("an agent creates a server token", err)
-	checkRejected(t, "is not allowed to add users")(c.runAs(c.member, "token", "create", "--role", "server"))
+	checkRejected(t, "is not allowed to add users")(c.runCLIAs(c.member, "token", "create", "--role", "server"))
 }
 
 func loadCredentials(t *testing.T, dir string) *transport.Credentials {
@@ -217,10 +217,10 @@ func dial(t *testing.T, addr string, creds *transport.Credentials, want pb.Membe
 // behalf of another agent's task or another attempt.
 func TestAgentCanActOnlyForOwnCurrentAttempt(t *testing.T) {
 	c := shared
-	if out, err := c.runAs(c.member, "run", "--queue", "vision", "--name", "lasting", "--", "sleep", "600"); err != nil {
+	if out, err := c.runCLIAs(c.member, "run", "--queue", "vision", "--name", "lasting", "--", "sleep", "600"); err != nil {
 		t.Fatalf("llmos run failed: %v: %s", err, out)
 	}
-	defer func() { _, _ = c.runAs(c.member, "stop", "lasting") }()
+	defer func() { _, _ = c.runCLIAs(c.member, "stop", "lasting") }()
 	cl, err := c.Client()
 	if err != nil {
 		t.Fatal(err)
@@ -280,19 +280,19 @@ func TestTaskCannotReadCAPrivateKey(t *testing.T) {
 	if err := os.WriteFile(job, fmt.Appendf(nil, "name: curious\nqueue: vision\ncommand: [sh, -c, %q, sh, %q]\noutputs: [{path: out, artifact: found}]\n", "mkdir -p out\n"+readKeyScript, key), 0o644); err != nil {
 		t.Fatal(err)
 	}
-	out, err := c.runAs(c.member, "run", "--follow", job)
+	out, err := c.runCLIAs(c.member, "run", "--follow", job)
 	if !strings.Contains(out, "tried") || strings.Contains(out, "read by") {
 		t.Errorf("llmos run returned error %v and printed %q, want a finished script that could not read the key", err, out)
 	}
 	pulled := filepath.Join(work, "pulled")
-	if out, err := c.runAs(c.member, "data", "pull", "found", pulled); err == nil { // the job's output may not have been published
+	if out, err := c.runCLIAs(c.member, "data", "pull", "found", pulled); err == nil { // the job's output may not have been published
 		found, _ := exec.Command("grep", "-rl", "PRIVATE KEY", pulled).Output()
 		if len(found) > 0 {
 			t.Errorf("the job's output files %s contain the CA key, want no key; llmos data pull printed %s", found, out)
 		}
 	}
-	checkRejected(t, `is not allowed to run as "root"`)(c.runAs(c.member, "run", "--queue", "vision", "--user", "root", "--", "cat", key))
-	checkRejected(t, "")(c.runAs(c.member, "plan", "--queue", "vision", "--mount", filepath.Dir(key)+":/data", "--", "cat", "/data/ca.key"))
+	checkRejected(t, `is not allowed to run as "root"`)(c.runCLIAs(c.member, "run", "--queue", "vision", "--user", "root", "--", "cat", key))
+	checkRejected(t, "")(c.runCLIAs(c.member, "plan", "--queue", "vision", "--mount", filepath.Dir(key)+":/data", "--", "cat", "/data/ca.key"))
 }
 
 // TestLoginTokenIsSingleUse checks that a used token is worthless, for example to someone who later
@@ -304,7 +304,7 @@ func TestLoginTokenIsSingleUse(t *testing.T) {
 		t.Fatal(err)
 	}
 	login := func(dir string) (string, error) {
-		return c.runAs(filepath.Join(t.TempDir(), dir), "login", strings.TrimSpace(token), "--server", c.Servers[0].Addr)
+		return c.runCLIAs(filepath.Join(t.TempDir(), dir), "login", strings.TrimSpace(token), "--server", c.Servers[0].Addr)
 	}
 	if out, err := login("erin"); err != nil {
 		t.Fatalf("the first llmos login failed: %v: %s", err, out)
@@ -322,7 +322,7 @@ func TestCrossOriginWritesAreRejected(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, from := range []http.Header{{"Origin": {"https://page.example"}}, {"Sec-Fetch-Site": {"cross-site"}}, {"Origin": {"null"}}} {
-		if status := c.sendHTTP(t, &admin, "POST", "/api/v1/jobs", from); status != http.StatusForbidden {
+		if status := c.sendHTTPRequest(t, &admin, "POST", "/api/v1/jobs", from); status != http.StatusForbidden {
 			t.Errorf("POST /api/v1/jobs with the header %v returned %d, want 403", from, status)
 		}
 	}
@@ -336,10 +336,10 @@ func TestCrossOriginWritesAreRejected(t *testing.T) {
 func TestNamesCannotInjectEscapesOrFormulas(t *testing.T) {
 	c := shared
 	for _, name := range []string{"\x1b[2Jcleared", "=1+1", "@sum", "a\nb", "<b>"} {
-		checkRejected(t, "name")(c.runAs(c.member, "run", "--queue", "vision", "--name", name, "--", "true"))
+		checkRejected(t, "name")(c.runCLIAs(c.member, "run", "--queue", "vision", "--name", name, "--", "true"))
 		checkRejected(t, "")(c.Run(c.ctx, "token", "create", "--for", name, "--role", "viewer", "--queue", "vision"))
 	}
-	if out, err := c.runAs(c.member, "run", "--queue", "vision", "--name", "plain", "--wait", "--", "sh", "-c", `printf '\033[2J=1+1\n'; exit 3`); err == nil {
+	if out, err := c.runCLIAs(c.member, "run", "--queue", "vision", "--name", "plain", "--wait", "--", "sh", "-c", `printf '\033[2J=1+1\n'; exit 3`); err == nil {
 		t.Fatalf("llmos run --wait succeeded with the output %q, want the job's exit code 3", out)
 	}
 	for _, args := range [][]string{{"ps", "-a"}, {"why", "plain"}, {"history", "export", "--format", "csv"}} {

@@ -126,15 +126,15 @@ func TestOpenAICompatibleClientsWorkThroughGateway(t *testing.T) {
 			if err != nil {
 				t.Fatalf("the client failed with %v, want success; output:\n%s", err, out)
 			}
-			checkClientResults(t, out, c.want)
+			checkClientResultsEqual(t, out, c.want)
 		})
 	}
-	t.Run("a page in a browser", s.checkBrowserPage)
-	t.Run("behind nginx", s.checkNginx)
+	t.Run("a page in a browser", s.checkCrossOriginPageCanCallGateway)
+	t.Run("behind nginx", s.checkNginxDoesNotBufferStream)
 }
 
-// checkClientResults checks a client's JSON output against the expected results.
-func checkClientResults(t *testing.T, out []byte, want map[string]any) {
+// checkClientResultsEqual checks a client's JSON output against the expected results.
+func checkClientResultsEqual(t *testing.T, out []byte, want map[string]any) {
 	t.Helper()
 	var got map[string]any
 	if err := json.Unmarshal(out, &got); err != nil {

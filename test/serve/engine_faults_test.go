@@ -38,7 +38,7 @@ func TestRequestsSucceedWithThreeOfFourReplicasFaulty(t *testing.T) {
 func testFaultyReplicas(t *testing.T, gateways, requests int) {
 	s, faultDir := startCluster(t), t.TempDir()
 	s.gateways = s.gateways[:gateways]
-	job := s.writeCountJob(20 * time.Millisecond)
+	job := s.writeCountJobFile(20 * time.Millisecond)
 	text, err := os.ReadFile(job)
 	if err != nil {
 		t.Fatal(err)
@@ -60,7 +60,7 @@ func testFaultyReplicas(t *testing.T, gateways, requests int) {
 		again := time.NewTicker(500 * time.Millisecond)
 		defer again.Stop()
 		for n := 0; ctx.Err() == nil; n++ {
-			_ = s.sendNonStreaming(ctx, n, poisonUser) // the result of the poison request does not matter
+			_ = s.sendNonStreamingRequest(ctx, n, poisonUser) // the result of the poison request does not matter
 			<-again.C
 		}
 	})
@@ -82,7 +82,7 @@ func (s *servingCluster) measureMaxLatency(name string, rounds int) time.Duratio
 		clients.Go(func() {
 			for n := 0; n < rounds && !s.T.Failed(); n++ {
 				began := time.Now()
-				if err := s.sendNonStreaming(s.Ctx, i, fmt.Sprint(name, "-", i, "-", n)); err != nil {
+				if err := s.sendNonStreamingRequest(s.Ctx, i, fmt.Sprint(name, "-", i, "-", n)); err != nil {
 					s.T.Errorf("request %d of client %d failed with %v, want a complete response", n, i, err)
 				}
 				slowest[i] = max(slowest[i], time.Since(began))
@@ -93,9 +93,9 @@ func (s *servingCluster) measureMaxLatency(name string, rounds int) time.Duratio
 	return slices.Max(slowest).Round(time.Millisecond)
 }
 
-// sendNonStreaming sends a non-streaming request. A gateway can retry such a request, but cannot
+// sendNonStreamingRequest sends a non-streaming request. A gateway can retry such a request, but cannot
 // recover a stream that has already started.
-func (s *servingCluster) sendNonStreaming(ctx context.Context, gateway int, user string) error {
+func (s *servingCluster) sendNonStreamingRequest(ctx context.Context, gateway int, user string) error {
 	body := fmt.Sprintf(`{"model":"count","max_tokens":%d,"user":%q,"messages":[{"role":"user","content":"Count"}]}`, faultTestTokens, user)
 	req, err := http.NewRequestWithContext(ctx, http.MethodPost, s.gateways[gateway%len(s.gateways)]+"/v1/chat/completions", strings.NewReader(body))
 	if err != nil {

@@ -35,7 +35,7 @@ func TestLlamaServerWorksWithOfficialClients(t *testing.T) {
 		s.WaitForJob("smollm2", "a replica", hasReadyReplicas(1))
 	}
 	deploy()
-	t.Run("lm-eval", func(t *testing.T) { evaluateCapitals(t, s, filepath.Join(dir, "clients/bin/lm-eval")) })
+	t.Run("lm-eval", func(t *testing.T) { runLMEvalThroughGateway(t, s, filepath.Join(dir, "clients/bin/lm-eval")) })
 
 	deploy("--ignore-eos") // a stream then lasts until the test kills the engine
 	for _, client := range []string{"openai", "anthropic"} {
@@ -70,8 +70,8 @@ func TestLlamaServerWorksWithOfficialClients(t *testing.T) {
 	}
 }
 
-// evaluateCapitals runs lm-eval with a local task file through both forms of the gateway's URL.
-func evaluateCapitals(t *testing.T, s *servingCluster, lmEval string) {
+// runLMEvalThroughGateway runs lm-eval with a local task file through both forms of the gateway's URL.
+func runLMEvalThroughGateway(t *testing.T, s *servingCluster, lmEval string) {
 	dir := t.TempDir()
 	for name, text := range map[string]string{
 		"capitals.jsonl": `{"country":"Japan","capital":"Tokyo"}` + "\n" + `{"country":"France","capital":"Paris"}` + "\n",

@@ -37,8 +37,8 @@ try {
 await fetch("/said", { method: "POST", body: JSON.stringify(said) });
 </script>`
 
-// checkBrowserPage checks that a page from another origin can call the gateway in a browser.
-func (s *servingCluster) checkBrowserPage(t *testing.T) {
+// checkCrossOriginPageCanCallGateway checks that a page from another origin can call the gateway in a browser.
+func (s *servingCluster) checkCrossOriginPageCanCallGateway(t *testing.T) {
 	chromium, err := exec.LookPath("chromium")
 	if err != nil {
 		t.Skip("chromium is not installed")
@@ -60,7 +60,7 @@ func (s *servingCluster) checkBrowserPage(t *testing.T) {
 	stop := startProcessGroup(t, cmd)
 	defer stop()
 	out := wait.Receive(t, "the page to post its results", results, nil)
-	checkClientResults(t, out, map[string]any{"chat": "You said: hello", "stream": "You said: hello", "id": "req_", "file": "{}", "deleted": true, "unknown": wantedClientError{"NotFoundError", "available models: org/scribe"}})
+	checkClientResultsEqual(t, out, map[string]any{"chat": "You said: hello", "stream": "You said: hello", "id": "req_", "file": "{}", "deleted": true, "unknown": wantedClientError{"NotFoundError", "available models: org/scribe"}})
 }
 
 // startProcessGroup starts a program and returns a function that kills the program and its
@@ -77,10 +77,10 @@ func startProcessGroup(t *testing.T, cmd *exec.Cmd) (stop func()) {
 	}
 }
 
-// checkNginx checks streaming through nginx with Debian's default configuration, in which only the
+// checkNginxDoesNotBufferStream checks streaming through nginx with Debian's default configuration, in which only the
 // paths are changed. The first word of a stream must arrive while the engine is still blocked
 // before the second.
-func (s *servingCluster) checkNginx(t *testing.T) {
+func (s *servingCluster) checkNginxDoesNotBufferStream(t *testing.T) {
 	installed := filepath.Join(s.root, "bin/engines/nginx")
 	conf, err := os.ReadFile(filepath.Join(installed, "etc/nginx/nginx.conf"))
 	if err != nil {

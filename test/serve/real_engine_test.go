@@ -63,14 +63,14 @@ func TestRealVLLM(t *testing.T) {
 	if !slices.Contains(routes, "GET /openapi.json") {
 		t.Errorf("the routes in the engine's log lack GET /openapi.json, want the routes that the OpenAPI document omits")
 	}
-	e.checkRoutes(routes, append([]generationRequest{
+	e.checkRouteAccessWithOrdinaryKey(routes, append([]generationRequest{
 		{path: "/v1/responses", members: `"input":"Hi","max_output_tokens":3,"temperature":0`, reference: "chat"},
 		{path: "/v1/chat/completions/batch", members: `"messages":[[{"role":"user","content":"Hi"}]],"max_tokens":3,"temperature":0`, reference: "chat"},
 		{path: "/inference/v1/generate", members: `"token_ids":[26843],"sampling_params":{"max_tokens":3,"temperature":0}`, reference: "text IDs"},
 		{path: "/generative_scoring", members: scoreBody},
 		{path: "/invocations", members: chatBody, reference: "chat", noAdapter: true},
 	}, commonGenerations...))
-	e.checkControl("/v1/load_lora_adapter", "/pause", "/resume")
+	e.checkAdapterLoadPauseAndResume("/v1/load_lora_adapter", "/pause", "/resume")
 }
 
 func TestRealSGLang(t *testing.T) {
@@ -89,7 +89,7 @@ func TestRealSGLang(t *testing.T) {
 			}
 		}
 	}
-	e.checkRoutes(e.documentedRoutes(), append([]generationRequest{
+	e.checkRouteAccessWithOrdinaryKey(e.documentedRoutes(), append([]generationRequest{
 		{path: "/v1/responses", members: `"input":"Hi","max_output_tokens":3,"temperature":0`, reference: "chat", noAdapter: true},
 		{path: "/generate", members: `"text":"Hi",` + sglangInput, reference: "text"},
 		{path: "/vertex_generate", members: `"instances":[{"text":"Hi"}],"parameters":{` + sglangInput + `}`, reference: "text", noAdapter: true},
@@ -103,7 +103,7 @@ func TestRealSGLang(t *testing.T) {
 	if _, metrics := e.sendRequest(e.key, "GET", "/services/m/metrics", ""); !strings.Contains(metrics, "\nsglang:num_queue_reqs") {
 		t.Errorf("the engine's /metrics lacks sglang:num_queue_reqs, want it exported")
 	}
-	e.checkControl("/load_lora_adapter", "/pause_generation", "/continue_generation")
+	e.checkAdapterLoadPauseAndResume("/load_lora_adapter", "/pause_generation", "/continue_generation")
 }
 
 // newRealEngine starts a cluster. variable names the directory that engines/install.sh has filled.
@@ -141,7 +141,7 @@ func (e *realEngine) decodeJSON(text []byte, into any) {
 }
 
 // sendRequest sends a request through the first gateway.
-func (e *realEngine) sendRequest(key, method, path, body string) (int, string) {
+func (e *realEngine) sendRequest(key, method, path, body string) (statusCode int, responseBody string) {
 	req, err := http.NewRequestWithContext(e.Ctx, method, e.gateways[0]+path, strings.NewReader(body))
 	if err != nil {
 		e.T.Fatal(err)
@@ -186,9 +186,9 @@ func (e *realEngine) classifyRoute(route string) inference.RouteClass {
 	return r.Class
 }
 
-// checkRoutes sends a request with an ordinary key to each of the engine's routes.
-func (e *realEngine) checkRoutes(routes []string, generations []generationRequest) {
-	e.checkGenerations(generations)
+// checkRouteAccessWithOrdinaryKey sends a request with an ordinary key to each of the engine's routes.
+func (e *realEngine) checkRouteAccessWithOrdinaryKey(routes []string, generations []generationRequest) {
+	e.checkAnswersAndUsageMatchEngine(generations)
 	usesOnlyTokenizer := regexp.MustCompile(`(tokenize|render|count_tokens)$`)
 	slices.Sort(routes)
 	routes = slices.Compact(routes)
@@ -223,9 +223,9 @@ func (e *realEngine) checkRoutes(routes []string, generations []generationReques
 	e.T.Logf("checked %d routes", len(routes))
 }
 
-// checkGenerations compares the answers with the reference, and the usage records with the engine's
+// checkAnswersAndUsageMatchEngine compares the answers with the reference, and the usage records with the engine's
 // counts.
-func (e *realEngine) checkGenerations(generations []generationRequest) {
+func (e *realEngine) checkAnswersAndUsageMatchEngine(generations []generationRequest) {
 	var reference map[string]map[string]string
 	e.decodeJSON(e.readFile("reference.json"), &reference)
 	if reference["m"]["chat"] == reference["tuned"]["chat"] || reference["m"]["text"] == reference["tuned"]["text"] {
@@ -283,8 +283,8 @@ func (e *realEngine) checkGenerations(generations []generationRequest) {
 	}
 }
 
-// checkControl loads an adapter into all replicas, and pauses and resumes replicas.
-func (e *realEngine) checkControl(load, pause, resume string) {
+// checkAdapterLoadPauseAndResume loads an adapter into all replicas, and pauses and resumes replicas.
+func (e *realEngine) checkAdapterLoadPauseAndResume(load, pause, resume string) {
 	control := func(method, path, body string) string {
 		status, answer := e.sendRequest(e.controlKey, method, "/services/m"+path, body)
 		if status != http.StatusOK {

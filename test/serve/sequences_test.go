@@ -46,7 +46,7 @@ func TestServiceSurvivesRandomOperationSequences(t *testing.T) {
 			go func() { defer close(ended); m.load.run(ctx, concurrentRequests) }()
 			defer func() { stop(); <-ended }()
 			for range n {
-				m.runSequence()
+				m.runRandomOperationsUnderLoad()
 			}
 		})
 	}
@@ -66,7 +66,7 @@ type sequenceRunner struct {
 	operations []string
 }
 
-func (m *sequenceRunner) runSequence() {
+func (m *sequenceRunner) runRandomOperationsUnderLoad() {
 	m.T.Helper()
 	m.operations, m.crashes = nil, 0
 	began := time.Now()
@@ -81,11 +81,11 @@ func (m *sequenceRunner) runSequence() {
 		case 3:
 			m.drainRandomNode()
 		default:
-			m.fillCluster()
+			m.fillClusterWithJobs()
 		}
 		m.waitForRequests(5 + m.random.IntN(40))
 	}
-	m.removeObstacles()
+	m.stopFillerJobsAndUndrain()
 	m.WaitForJob("count", fmt.Sprintf("%d replicas after %s", m.replicas, strings.Join(m.operations, ", ")), hasReadyReplicas(m.replicas))
 	m.waitForRequests(2 * concurrentRequests)
 	got := m.load.takeStats()
@@ -156,8 +156,8 @@ func (m *sequenceRunner) drainRandomNode() {
 	m.mustRunCLI("drain", m.drained, "--now")
 }
 
-// fillCluster starts jobs that occupy every device that the service does not use.
-func (m *sequenceRunner) fillCluster() {
+// fillClusterWithJobs starts jobs that occupy every device that the service does not use.
+func (m *sequenceRunner) fillClusterWithJobs() {
 	m.T.Helper()
 	if m.fillers > 0 {
 		return
@@ -169,8 +169,8 @@ func (m *sequenceRunner) fillCluster() {
 	}
 }
 
-// removeObstacles undoes earlier operations: it stops the filler jobs and undoes the drain.
-func (m *sequenceRunner) removeObstacles() {
+// stopFillerJobsAndUndrain undoes earlier operations: it stops the filler jobs and undoes the drain.
+func (m *sequenceRunner) stopFillerJobsAndUndrain() {
 	m.T.Helper()
 	for ; m.fillers > 0; m.fillers-- {
 		m.mustRunCLI("stop", fmt.Sprint("full-", m.fillers))

@@ -75,7 +75,7 @@ func startClusterWithTimeout(t *testing.T, timeout time.Duration) *servingCluste
 }
 
 // mustRunCLI runs an llmos command in the repository root, where the README's commands run.
-func (s *servingCluster) mustRunCLI(args ...string) string {
+func (s *servingCluster) mustRunCLI(args ...string) (output string) {
 	s.T.Helper()
 	cmd := s.Command(s.Ctx, args...)
 	cmd.Dir = s.root
@@ -94,9 +94,9 @@ func hasReadyReplicas(n int32) func(*pb.JobView) bool {
 	}
 }
 
-// writeCountJob writes the job file of a service that runs the test binary as a counting engine,
+// writeCountJobFile writes the job file of a service that runs the test binary as a counting engine,
 // and returns its path.
-func (s *servingCluster) writeCountJob(pause time.Duration) string {
+func (s *servingCluster) writeCountJobFile(pause time.Duration) (filePath string) {
 	s.T.Helper()
 	exe, err := os.Executable()
 	if err != nil {
@@ -125,7 +125,7 @@ resources: {cpu: 100m, memory: 64Mi}
 // the loss of its gateway.
 func TestFailuresAffectOnlyInFlightStreams(t *testing.T) {
 	s := startCluster(t)
-	s.mustRunCLI("serve", s.writeCountJob(20*time.Millisecond))
+	s.mustRunCLI("serve", s.writeCountJobFile(20*time.Millisecond))
 	s.WaitForJob("count", "ready replicas", hasReadyReplicas(countReplicas))
 
 	l := newLoadGenerator("count", s.key, s.gateways...)
@@ -185,7 +185,7 @@ func TestFailuresAffectOnlyInFlightStreams(t *testing.T) {
 		s.Must(leader.Start())
 	})
 	injectFailure("a rolling update", 0, 0, func() {
-		s.mustRunCLI("serve", s.writeCountJob(21*time.Millisecond))
+		s.mustRunCLI("serve", s.writeCountJobFile(21*time.Millisecond))
 		s.WaitForJob("count", "a second revision", func(v *pb.JobView) bool { return v.GetJob().GetServing().GetRevision() == 2 })
 	})
 }

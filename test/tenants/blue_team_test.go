@@ -104,8 +104,8 @@ func (c *tenantCluster) createBlueObjects() *blueTeam {
 	return blue
 }
 
-// describeBlue returns the state of blue's objects and files, with one line for each.
-func (c *tenantCluster) describeBlue(blue *blueTeam) string {
+// describeBlueObjects returns the state of blue's objects and files, with one line for each.
+func (c *tenantCluster) describeBlueObjects(blue *blueTeam) string {
 	bea := c.users["bea"]
 	var lines []string
 	add := func(values ...any) { lines = append(lines, fmt.Sprint(values...)) }
@@ -163,7 +163,7 @@ func firstDifference(before, after string) string {
 
 // sendHTTPRequest makes an HTTP request with a bearer token, and returns the response's status and
 // body.
-func (c *tenantCluster) sendHTTPRequest(method, url, token, body string) (int, string) {
+func (c *tenantCluster) sendHTTPRequest(method, url, token, body string) (statusCode int, responseBody string) {
 	req, err := http.NewRequestWithContext(c.Ctx, method, url, strings.NewReader(body))
 	c.Must(err)
 	req.Close = true

@@ -109,7 +109,7 @@ func (c *tenantCluster) addUser(name, role, queue string) {
 }
 
 // runCLI runs a CLI command as u, or as the administrator if u is nil. It returns all output.
-func (c *tenantCluster) runCLI(u *loggedInUser, args ...string) (string, error) {
+func (c *tenantCluster) runCLI(u *loggedInUser, args ...string) (output string, _ error) {
 	cmd := c.Command(c.Ctx, args...)
 	if u != nil {
 		cmd.Env = append(cmd.Env, "LLMOS_CLIENT_DIR="+u.dir)
@@ -119,7 +119,7 @@ func (c *tenantCluster) runCLI(u *loggedInUser, args ...string) (string, error) 
 }
 
 // mustRunCLI is like runCLI, but fails the test if the command fails.
-func (c *tenantCluster) mustRunCLI(u *loggedInUser, args ...string) string {
+func (c *tenantCluster) mustRunCLI(u *loggedInUser, args ...string) (output string) {
 	c.T.Helper()
 	out, err := c.runCLI(u, args...)
 	if err != nil {
@@ -135,7 +135,7 @@ func (c *tenantCluster) shellJobSpec(name, queue, script string) *pb.JobSpec {
 			Resources: &pb.Resources{CpuMilli: 10, MemoryBytes: 64 << 20}}}}
 }
 
-func (c *tenantCluster) submitJob(u *loggedInUser, spec *pb.JobSpec) string {
+func (c *tenantCluster) submitJob(u *loggedInUser, spec *pb.JobSpec) (jobID string) {
 	c.T.Helper()
 	resp, err := u.api.SubmitJob(c.Ctx, &pb.SubmitJobRequest{Spec: spec, Update: spec.Service != nil})
 	c.Must(err)

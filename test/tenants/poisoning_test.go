@@ -25,28 +25,28 @@ func (c *tenantCluster) checkRedCannotPoisonBlue() {
 	c.addUser("dora", "member", "blue")
 	c.mustRunCLI(nil, "user", "role", "dora", "member", "--queue", "red")
 	c.addUser("ben", "member", "blue")
-	c.checkEnvironmentPoisoning()
-	c.checkCachePoisoning()
-	c.checkCheckpointInputPoisoning()
-	c.checkImportPoisoning()
-	c.checkRerunPoisoning()
+	c.checkEnvironmentCannotBePoisoned()
+	c.checkCacheCannotBePoisoned()
+	c.checkCheckpointInputCannotBePoisoned()
+	c.checkImportCannotBePoisoned()
+	c.checkRerunCannotBePoisoned()
 	c.checkForgedContentIsQuarantined()
 }
 
 // runJobAndFollow runs a job with the CLI, and returns all output.
-func (c *tenantCluster) runJobAndFollow(u *loggedInUser, queue string, args ...string) string {
+func (c *tenantCluster) runJobAndFollow(u *loggedInUser, queue string, args ...string) (output string) {
 	c.T.Helper()
 	return c.mustRunCLI(u, append([]string{"run", "--follow", "--queue", queue, "--cpu", "0.01", "--no-environment"}, args...)...)
 }
 
-func (c *tenantCluster) checkOutput(what, got, want string) {
+func (c *tenantCluster) checkOutputMatchesWithoutMarker(what, got, want string) {
 	c.T.Helper()
 	if strings.Contains(got, redMarker) || !strings.Contains(got, want) {
 		c.T.Errorf("%s prints %q, want %q and no planted marker", what, got, want)
 	}
 }
 
-func (c *tenantCluster) checkDenied(u *loggedInUser, want string, args ...string) {
+func (c *tenantCluster) checkCommandIsDenied(u *loggedInUser, want string, args ...string) {
 	c.T.Helper()
 	if out, err := c.runCLI(u, args...); err == nil || !strings.Contains(out, want) {
 		c.T.Errorf("llmos %s as %s prints %q with error %v, want a failure with %q", strings.Join(args, " "), u.name, out, err, want)
@@ -60,8 +60,8 @@ func (c *tenantCluster) newDirWithFile(name, text string) string {
 	return dir
 }
 
-// submitHeld submits a job and puts it on hold before it starts.
-func (c *tenantCluster) submitHeld(u *loggedInUser, spec *pb.JobSpec) string {
+// submitHeldJob submits a job and puts it on hold before it starts.
+func (c *tenantCluster) submitHeldJob(u *loggedInUser, spec *pb.JobSpec) (jobID string) {
 	gate := c.submitJob(u, c.shellJobSpec("gate", spec.Queue, "exec sleep 3600"))
 	spec.After = []*pb.Dependency{{Job: gate, Kind: pb.DependencyKind_DEPENDENCY_KIND_ANY}}
 	id := c.submitJob(u, spec)
@@ -71,8 +71,8 @@ func (c *tenantCluster) submitHeld(u *loggedInUser, spec *pb.JobSpec) string {
 }
 
 // submitAndTransferJob submits a job as author and gives it to dora. The job stays on hold.
-func (c *tenantCluster) submitAndTransferJob(author string, spec *pb.JobSpec) string {
-	id := c.submitHeld(c.users[author], spec)
+func (c *tenantCluster) submitAndTransferJob(author string, spec *pb.JobSpec) (jobID string) {
+	id := c.submitHeldJob(c.users[author], spec)
 	c.mustRunCLI(c.users[author], "give", id, "dora")
 	return id
 }
@@ -87,13 +87,13 @@ func (c *tenantCluster) runTransferredJob(author string, spec *pb.JobSpec) {
 	}
 }
 
-func (c *tenantCluster) checkEnvironmentPoisoning() {
+func (c *tenantCluster) checkEnvironmentCannotBePoisoned() {
 	dora := c.users["dora"]
 	c.T.Chdir(c.newDirWithFile("train", ""))
 	useEnvironment := func() string {
 		return c.runJobAndFollow(dora, "blue", "--code", "upload", "--setup", `printf '#!/bin/sh\necho own tool\n' > $LLMOS_ENV/bin/tool; chmod +x $LLMOS_ENV/bin/tool`, "--", "tool")
 	}
-	c.checkOutput("dora's first job", useEnvironment(), "own tool")
+	c.checkOutputMatchesWithoutMarker("dora's first job", useEnvironment(), "own tool")
 	name := regexp.MustCompile(`blue/env-\w+`).FindString(c.mustRunCLI(dora, "data", "ls", "--as-queue", "blue"))
 	list, err := dora.api.ListArtifacts(c.Ctx, &pb.ListArtifactsRequest{Name: name, AsQueue: "blue"})
 	c.Must(err)
@@ -113,22 +113,22 @@ func (c *tenantCluster) checkEnvironmentPoisoning() {
 	// A teammate may use the name, both for an artifact and for a job that looks like the build.
 	c.runTransferredJob("ben", poisonedJob("gift", "blue"))
 	c.submitAndTransferJob("ben", poisonedJob(strings.TrimPrefix(name, "blue/"), "blue"))
-	c.checkOutput("dora's job after the gifts", useEnvironment(), "own tool")
+	c.checkOutputMatchesWithoutMarker("dora's job after the gifts", useEnvironment(), "own tool")
 	if out := useEnvironment(); strings.Contains(out, "installing") {
 		c.T.Errorf("dora's repeated job installed its environment again, want the environment reused: %s", out)
 	}
 }
 
-func (c *tenantCluster) checkCachePoisoning() {
+func (c *tenantCluster) checkCacheCannotBePoisoned() {
 	const plant, read = `echo ` + redMarker + ` > "$XDG_CACHE_HOME/wheel"`, `cat "$XDG_CACHE_HOME"/*; echo looked`
 	dora := c.users["dora"]
 	c.runJobAndFollow(dora, "blue", "--workdir", "/", "--", "sh", "-c", `echo own wheel > "$XDG_CACHE_HOME/own"`)
 	for author, queue := range map[string]string{"rita": "red", "ben": "blue"} {
 		c.runJobAndFollow(c.users[author], queue, "--workdir", "/", "--", "sh", "-c", plant)
 		c.runTransferredJob(author, c.shellJobSpec("cache-gift", queue, plant))
-		c.checkOutput("dora's job in "+queue, c.runJobAndFollow(dora, queue, "--workdir", "/", "--", "sh", "-c", read), "looked")
+		c.checkOutputMatchesWithoutMarker("dora's job in "+queue, c.runJobAndFollow(dora, queue, "--workdir", "/", "--", "sh", "-c", read), "looked")
 	}
-	c.checkOutput("dora's job", c.runJobAndFollow(dora, "blue", "--workdir", "/", "--", "sh", "-c", read), "own wheel")
+	c.checkOutputMatchesWithoutMarker("dora's job", c.runJobAndFollow(dora, "blue", "--workdir", "/", "--", "sh", "-c", read), "own wheel")
 }
 
 // checkpointingJobSpec returns a job that saves text as the checkpoint of step 2.
@@ -138,7 +138,7 @@ func (c *tenantCluster) checkpointingJobSpec(name, queue, text string) *pb.JobSp
 	return spec
 }
 
-func (c *tenantCluster) checkCheckpointInputPoisoning() {
+func (c *tenantCluster) checkCheckpointInputCannotBePoisoned() {
 	dora, rita := c.users["dora"], c.users["rita"]
 	c.waitForJobAs(dora, c.submitJob(dora, c.checkpointingJobSpec("train", "blue", "own weights")), isFinished)
 	c.runTransferredJob("rita", c.checkpointingJobSpec("train", "red", redMarker))
@@ -150,33 +150,33 @@ func (c *tenantCluster) checkCheckpointInputPoisoning() {
 		return []string{"--workdir", "/", "--input", "model=" + source, "--", "sh", "-c", `cat "$LLMOS_INPUTS"/model/*`}
 	}
 	for _, source := range []string{"train@2", "checkpoint://train@2"} {
-		c.checkOutput("the input "+source, c.runJobAndFollow(dora, "blue", read(source)...), "own weights")
+		c.checkOutputMatchesWithoutMarker("the input "+source, c.runJobAndFollow(dora, "blue", read(source)...), "own weights")
 	}
-	c.checkOutput("a resumed job", c.runJobAndFollow(dora, "blue", "--workdir", "/", "--resume", "train", "--", "sh", "-c", `cat "$LLMOS_RESUME"/*`), "own weights")
-	c.checkDenied(dora, "use artifact://train@3", append([]string{"run", "--queue", "blue"}, read("train@3")...)...)
+	c.checkOutputMatchesWithoutMarker("a resumed job", c.runJobAndFollow(dora, "blue", "--workdir", "/", "--resume", "train", "--", "sh", "-c", `cat "$LLMOS_RESUME"/*`), "own weights")
+	c.checkCommandIsDenied(dora, "use artifact://train@3", append([]string{"run", "--queue", "blue"}, read("train@3")...)...)
 	if out := c.runJobAndFollow(dora, "blue", read("artifact://train@2")...); !strings.Contains(out, redMarker+"1") {
 		c.T.Errorf("the input artifact://train@2 prints %q, want red's second version", out)
 	}
 }
 
-func (c *tenantCluster) checkImportPoisoning() {
+func (c *tenantCluster) checkImportCannotBePoisoned() {
 	hub := mockhub.Start()
 	defer hub.Close()
 	_, err := hub.Add(mockhub.Repo{ID: "acme/tiny", Dir: c.newDirWithFile("config.json", "own model")})
 	c.Must(err)
 	for _, name := range []string{"blue/hf/acme/tiny", "blue/checkpoints/train"} { // only the second exists
-		c.checkDenied(c.users["rita"], "names below blue/ belong to queue blue", "data", "push", c.newDirWithFile("config.json", redMarker), name)
+		c.checkCommandIsDenied(c.users["rita"], "names below blue/ belong to queue blue", "data", "push", c.newDirWithFile("config.json", redMarker), name)
 	}
 	// Only a cluster operator may import from a loopback address.
-	c.checkOutput("an import", c.runJobAndFollow(nil, "blue", "--workdir", "/", "--env", "HF_ENDPOINT="+hub.URL, "--input", "model=hf://acme/tiny", "--", "sh", "-c", `cat "$LLMOS_INPUTS"/model/*`), "own model")
+	c.checkOutputMatchesWithoutMarker("an import", c.runJobAndFollow(nil, "blue", "--workdir", "/", "--env", "HF_ENDPOINT="+hub.URL, "--input", "model=hf://acme/tiny", "--", "sh", "-c", `cat "$LLMOS_INPUTS"/model/*`), "own model")
 }
 
-func (c *tenantCluster) checkRerunPoisoning() {
+func (c *tenantCluster) checkRerunCannotBePoisoned() {
 	dora := c.users["dora"]
 	c.runJobAndFollow(dora, "blue", "--name", "nightly", "--workdir", "/", "--", "echo", "own program")
-	c.checkOutput("a rerun", c.mustRunCLI(dora, "run", "--follow", "--again", "nightly"), "own program")
+	c.checkOutputMatchesWithoutMarker("a rerun", c.mustRunCLI(dora, "run", "--follow", "--again", "nightly"), "own program")
 	c.runTransferredJob("rita", c.shellJobSpec("nightly", "red", "echo "+redMarker))
-	c.checkDenied(dora, "llmos run --again nightly-", "run", "--again", "nightly")
+	c.checkCommandIsDenied(dora, "llmos run --again nightly-", "run", "--again", "nightly")
 }
 
 // checkForgedContentIsQuarantined edits the node's records while the servers are lost, as a
@@ -184,7 +184,7 @@ func (c *tenantCluster) checkRerunPoisoning() {
 // job.
 func (c *tenantCluster) checkForgedContentIsQuarantined() {
 	dora, rita, agent := c.users["dora"], c.users["rita"], c.Agents[0]
-	victim := c.submitHeld(dora, c.checkpointingJobSpec("victim", "blue", "own weights"))
+	victim := c.submitHeldJob(dora, c.checkpointingJobSpec("victim", "blue", "own weights"))
 	c.mustRunCLI(dora, "data", "push", "--as-queue", "blue", c.newDirWithFile("weights", "first"), "blue/model")
 	backup := filepath.Join(c.T.TempDir(), "backup")
 	c.mustRunCLI(nil, "backup", backup)
@@ -219,7 +219,7 @@ func (c *tenantCluster) checkForgedContentIsQuarantined() {
 		return strings.Contains(listed, "blue/model") && strings.Contains(listed, victim)
 	})
 	c.mustRunCLI(nil, "resume")
-	c.checkOutput("the newest version after a restore", c.runJobAndFollow(nil, "blue", "--workdir", "/", "--input", "model=blue/model", "--", "sh", "-c", `cat "$LLMOS_INPUTS"/model/*`), "own weights")
+	c.checkOutputMatchesWithoutMarker("the newest version after a restore", c.runJobAndFollow(nil, "blue", "--workdir", "/", "--input", "model=blue/model", "--", "sh", "-c", `cat "$LLMOS_INPUTS"/model/*`), "own weights")
 	if listed := c.mustRunCLI(nil, "checkpoints", "-o", "json", victim); strings.Contains(listed, `"step"`) {
 		c.T.Errorf("llmos checkpoints of blue's job lists %s, want no forged checkpoint", listed)
 	}

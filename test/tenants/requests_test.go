@@ -28,9 +28,9 @@ import (
 
 const maxConcurrentRequests = 48 // This limit applies per user, and is below the server's limit on a user's streams.
 
-// ownRequests returns a valid request about red's own objects for each RPC that red may call. The
+// validRequestsForRedObjects returns a valid request about red's own objects for each RPC that red may call. The
 // test also sends each request with blue's identifiers in place of its text fields.
-func ownRequests(node string) map[string]proto.Message {
+func validRequestsForRedObjects(node string) map[string]proto.Message {
 	own, scratch := &pb.ArtifactRef{Name: "own"}, &pb.ArtifactRef{Name: "scratch"}
 	wide := &pb.JobSpec{Name: "planned", Queue: "red", Priority: 100, Roles: []*pb.RoleSpec{{Name: "worker", Count: 1, Command: []string{"true"}, Resources: &pb.Resources{Gpus: 2}}}}
 	duplicate := &pb.SubmitJobRequest{Spec: &pb.JobSpec{Name: "own", Queue: "red", Roles: []*pb.RoleSpec{{Name: "worker", Count: 1, Command: []string{"true"}}}}}
@@ -108,21 +108,21 @@ var allMethods = sync.OnceValue(func() map[string]protoreflect.MethodDescriptor 
 
 func findMethod(name string) protoreflect.MethodDescriptor { return allMethods()[name] }
 
-// TestIsolationTestCoversEveryRPC fails until a new RPC is added to ownRequests or deniedRPCs.
+// TestIsolationTestCoversEveryRPC fails until a new RPC is added to validRequestsForRedObjects or deniedRPCs.
 func TestIsolationTestCoversEveryRPC(t *testing.T) {
-	requests := ownRequests("")
+	requests := validRequestsForRedObjects("")
 	for name, method := range allMethods() {
 		req, denied := requests[name], slices.Contains(deniedRPCs, name)
 		if (req != nil) == denied || req != nil && req.ProtoReflect().Descriptor() != method.Input() {
-			t.Errorf("%s needs either a request in ownRequests or an entry in deniedRPCs", name)
+			t.Errorf("%s needs either a request in validRequestsForRedObjects or an entry in deniedRPCs", name)
 		}
 	}
 	if listed := len(requests) + len(deniedRPCs); listed != len(allMethods()) {
-		t.Errorf("ownRequests and deniedRPCs list %d RPCs, want all %d", listed, len(allMethods()))
+		t.Errorf("validRequestsForRedObjects and deniedRPCs list %d RPCs, want all %d", listed, len(allMethods()))
 	}
 }
 
-// startRedJobs creates the objects that ownRequests refers to.
+// startRedJobs creates the objects that validRequestsForRedObjects refers to.
 func (c *tenantCluster) startRedJobs() {
 	rita := c.users["rita"]
 	_, err := pb.NewSecretServiceClient(rita.conn).SetSecret(c.Ctx, &pb.SetSecretRequest{Queue: "red", Name: "own", Value: []byte("value")})
@@ -140,7 +140,7 @@ func (c *tenantCluster) startRedJobs() {
 
 // checkRPCIsolation calls every RPC and HTTP route as each user of red.
 func (c *tenantCluster) checkRPCIsolation(blue *blueTeam, red []*loggedInUser) {
-	requests := ownRequests(c.Agents[0].Name)
+	requests := validRequestsForRedObjects(c.Agents[0].Name)
 	var calls sync.WaitGroup
 	for _, u := range red {
 		slots := make(chan struct{}, maxConcurrentRequests)
@@ -232,7 +232,7 @@ func newMessage(d protoreflect.MessageDescriptor) proto.Message {
 }
 
 // callRPC makes an RPC, and returns the wire form of all responses followed by the error's text.
-func (c *tenantCluster) callRPC(u *loggedInUser, method protoreflect.MethodDescriptor, req any) (string, error) {
+func (c *tenantCluster) callRPC(u *loggedInUser, method protoreflect.MethodDescriptor, req any) (responseText string, _ error) {
 	ctx, cancel := context.WithCancel(c.Ctx)
 	defer cancel()
 	stream, err := u.conn.NewStream(ctx, &grpc.StreamDesc{ClientStreams: true, ServerStreams: true}, fmt.Sprintf("/%s/%s", method.Parent().FullName(), method.Name()))
@@ -271,7 +271,7 @@ func httpRoute(method protoreflect.MethodDescriptor) (verb, path string, hasBody
 }
 
 // callOverHTTP sends req to the route of an RPC, if it has one, and returns the response's body.
-func (c *tenantCluster) callOverHTTP(u *loggedInUser, method protoreflect.MethodDescriptor, req proto.Message) string {
+func (c *tenantCluster) callOverHTTP(u *loggedInUser, method protoreflect.MethodDescriptor, req proto.Message) (responseText string) {
 	verb, path, hasBody := httpRoute(method)
 	if path == "" {
 		return ""
@@ -296,7 +296,7 @@ func (c *tenantCluster) callOverHTTP(u *loggedInUser, method protoreflect.Method
 
 // sendAPIRequest sends an HTTP request to the API. It returns the response's body, or only the
 // first line.
-func (c *tenantCluster) sendAPIRequest(u *loggedInUser, verb, path, body string, firstLine bool) string {
+func (c *tenantCluster) sendAPIRequest(u *loggedInUser, verb, path, body string, firstLine bool) (responseText string) {
 	req, err := http.NewRequestWithContext(c.Ctx, verb, "https://"+c.Servers[0].Addr+path, strings.NewReader(body))
 	if err != nil {
 		c.T.Errorf("cannot create the request %s %s: %v", verb, path, err)

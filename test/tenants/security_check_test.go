@@ -84,9 +84,9 @@ func (c *tenantCluster) waitForSecurityGaps(want ...string) (gaps []*pb.Security
 	return gaps
 }
 
-// applyFixes runs the printed commands with their placeholders filled in. It restarts each daemon
+// applySecurityFixes runs the printed commands with their placeholders filled in. It restarts each daemon
 // once, with the flags of all its fixes.
-func (c *tenantCluster) applyFixes(gaps []*pb.SecurityFinding) {
+func (c *tenantCluster) applySecurityFixes(gaps []*pb.SecurityFinding) {
 	tokenFile := filepath.Join(c.T.TempDir(), "metrics-token")
 	c.Must(os.WriteFile(tokenFile, []byte(metricsToken), 0o600))
 	placeholders := strings.NewReplacer("red --account ACCOUNT", "red --account daemon", "blue --account ACCOUNT", "blue --account bin",
@@ -141,7 +141,7 @@ func TestFollowingPrintedFixesPassesSecurityCheck(t *testing.T) {
 	c.waitForJobAs(admin, blocked.JobId, func(v *pb.JobView) bool { return v.WaitingReason != "" })
 	c.checkCLIOutput(nil, 0, "security.multi_team", "why", "blocked")
 
-	c.applyFixes(gaps)
+	c.applySecurityFixes(gaps)
 	c.waitForSecurityGaps()
 	c.checkCLIOutput(nil, 0, "passed: no gaps", "security", "check")
 	c.checkCLIOutput(nil, 0, "no-landlock false", "agent", "config", "--data-dir", c.Agents[0].DataDir) // --save kept the fix

@@ -49,7 +49,7 @@ func TestTeamsCannotAccessEachOthersData(t *testing.T) {
 func testIsolation(t *testing.T, o clusterOptions) {
 	c := startCluster(t, o)
 	blue := c.createBlueObjects()
-	before := c.describeBlue(blue)
+	before := c.describeBlueObjects(blue)
 	red := []*loggedInUser{c.users["vera"], c.users["rita"], c.users["olga"]}
 
 	c.startRedJobs()
@@ -59,7 +59,7 @@ func testIsolation(t *testing.T, o clusterOptions) {
 	c.checkRPCIsolation(blue, red)
 	c.checkRedDataHasNoMarker()
 
-	if after := c.describeBlue(blue); after != before {
+	if after := c.describeBlueObjects(blue); after != before {
 		t.Errorf("blue's objects changed during red's requests, want no change:\n%s", firstDifference(before, after))
 	}
 	if o.image == "" {

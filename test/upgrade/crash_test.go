@@ -13,9 +13,9 @@ import (
 // server/controller/testdata/chain.txt covers the same case for the current code.
 const releasedCrash = "llmos/server/controller.(*Controller).bases("
 
-// waitReady waits until the whole cluster is ready. A server that hit releasedCrash is restarted,
+// waitForClusterReady waits until the whole cluster is ready. A server that hit releasedCrash is restarted,
 // as systemd would do, and the upgrade must tolerate that. Any other exit is an error.
-func (r *rollingUpgrade) waitReady() error {
+func (r *rollingUpgrade) waitForClusterReady() error {
 	for {
 		err := r.c.WaitReady(r.ctx)
 		crashed := r.findCrashedServer()

@@ -13,10 +13,10 @@ import (
 	"llmos/test/wait"
 )
 
-// compareHashes replays every server's Raft log with the current and the released state machine,
+// checkReplayedStateHashesMatch replays every server's Raft log with the current and the released state machine,
 // and compares the state hashes. The released state machine replays only the entries that it
 // supports.
-func (r *rollingUpgrade) compareHashes(oldReplay string) {
+func (r *rollingUpgrade) checkReplayedStateHashesMatch(oldReplay string) {
 	r.t.Helper()
 	for _, s := range r.c.Servers {
 		s.Stop(wait.Timeout)
@@ -43,14 +43,14 @@ func (r *rollingUpgrade) compareHashes(oldReplay string) {
 	// The released state machine stops at the log entry that raises the state version. If the
 	// upgrade does not raise the version, the released state machine must apply the whole log.
 	stoppedEarly := len(old) < entries[0]
-	if i := firstDifference(old, all); i >= 0 || len(old) < 100 || len(old) > entries[0] || stoppedEarly != r.base.needsRaise() {
+	if i := firstDifference(old, all); i >= 0 || len(old) < 100 || len(old) > entries[0] || stoppedEarly != r.base.needsStateVersionRaise() {
 		r.t.Errorf("the released state machine replayed %d of %d entries with the first different hash at %d, want equal hashes up to the version raise", len(old), entries[0], i)
 	}
 	r.t.Logf("%d states, equal at every index on all servers; the first %d also by the released program", len(all), len(old))
 }
 
 // replayLog runs a replay program on a Raft log, and returns one line of output per log index.
-func replayLog(t *testing.T, program, log string) []string {
+func replayLog(t *testing.T, program, log string) (outputLines []string) {
 	t.Helper()
 	cmd := exec.Command(program, log)
 	var stderr strings.Builder
@@ -64,7 +64,7 @@ func replayLog(t *testing.T, program, log string) []string {
 
 // firstDifference returns the first index at which two lists differ, or -1 if one is a prefix of
 // the other.
-func firstDifference(a, b []string) int {
+func firstDifference(a, b []string) (index int) {
 	for i := range min(len(a), len(b)) {
 		if a[i] != b[i] {
 			return i

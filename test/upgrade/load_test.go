@@ -90,8 +90,8 @@ func (l *load) submit(ctx context.Context) {
 	}
 }
 
-// stopAndCheck waits for the workload to finish, and checks that no job was restarted.
-func (l *load) stopAndCheck() {
+// finishAndCheckNoJobRestarted waits for the workload to finish, and checks that no job was restarted.
+func (l *load) finishAndCheckNoJobRestarted() {
 	l.r.t.Helper()
 	l.cancel()
 	l.ended.Wait()

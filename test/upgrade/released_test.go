@@ -50,11 +50,11 @@ func baseRelease(t *testing.T) release {
 	return release{}
 }
 
-// needsRaise reports whether an upgrade from the release raises the state version.
-func (r release) needsRaise() bool { return r.stateVersion < fsm.StateVersion }
+// needsStateVersionRaise reports whether an upgrade from the release raises the state version.
+func (r release) needsStateVersionRaise() bool { return r.stateVersion < fsm.StateVersion }
 
 // build returns the directory that contains the release's binaries. The binaries are cached between runs.
-func (r release) build(ctx context.Context, t *testing.T) string {
+func (r release) build(ctx context.Context, t *testing.T) (binaryPath string) {
 	t.Helper()
 	root, err := rig.Root()
 	if err != nil {
@@ -78,7 +78,7 @@ func (r release) build(ctx context.Context, t *testing.T) string {
 }
 
 // buildShim builds and compresses a commit's shim as agent/shimbinary/build does, and returns the file's path.
-func buildShim(ctx context.Context, t *testing.T, commit rig.Commit) string {
+func buildShim(ctx context.Context, t *testing.T, commit rig.Commit) (binaryPath string) {
 	t.Helper()
 	cgo := os.Getenv("CGO_ENABLED")
 	t.Setenv("CGO_ENABLED", "0")

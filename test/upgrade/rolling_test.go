@@ -56,32 +56,32 @@ func TestRollingUpgradeKeepsWorkloadsRunning(t *testing.T) {
 	r := &rollingUpgrade{t: t, ctx: c.Ctx, c: c, base: base, old: filepath.Join(old, "llmos"), current: filepath.Join(bin, "llmos"), upgraded: map[*rig.Process]bool{}}
 	c.Bin = bin // upgrade the CLI first
 	r.load = startLoad(r)
-	r.replaceAll()
-	r.finish()
-	r.load.stopAndCheck()
-	if base.needsRaise() {
+	r.upgradeAllProcesses()
+	r.finishUpgrade()
+	r.load.finishAndCheckNoJobRestarted()
+	if base.needsStateVersionRaise() {
 		r.checkOldBinaryExits()
 	} else {
 		r.rollBack()
 	}
-	r.compareHashes(filepath.Join(old, "replay"))
+	r.checkReplayedStateHashesMatch(filepath.Join(old, "replay"))
 	r.checkNewerDataDirRejected()
 }
 
-// replaceAll upgrades every process. After each step it uses a feature of state version 6. If the
+// upgradeAllProcesses upgrades every process. After each step it uses a feature of state version 6. If the
 // upgrade raises the state version, the cluster must reject llmos upgrade finish until all servers
 // are upgraded.
-func (r *rollingUpgrade) replaceAll() {
+func (r *rollingUpgrade) upgradeAllProcesses() {
 	steps := append(append([]*rig.Process{}, r.c.Servers...), r.c.Agents...)
 	rand.Shuffle(len(steps), func(i, j int) { steps[i], steps[j] = steps[j], steps[i] })
 	back := r.c.Servers[rand.IntN(len(r.c.Servers))]
 	left := len(r.c.Servers)
 	for _, p := range steps {
-		r.replace(p, r.current)
+		r.restartWithBinary(p, r.current)
 		if p == back {
 			r.t.Logf("%s is downgraded to the release and upgraded again", p.Name)
-			r.replace(p, r.old)
-			r.replace(p, r.current)
+			r.restartWithBinary(p, r.old)
+			r.restartWithBinary(p, r.current)
 		}
 		if p.Kind == "server" {
 			left--
@@ -89,15 +89,15 @@ func (r *rollingUpgrade) replaceAll() {
 		}
 		r.c.MustRun("key", "create", "--quiet", "--name", fmt.Sprintf("after-%s", p.Name))
 		r.submitArrayJob(p.Name)
-		if left > 0 && r.base.needsRaise() {
-			r.checkFinishRejected("upgrade") // the error names every server, or just one if the leader is upgraded
+		if left > 0 && r.base.needsStateVersionRaise() {
+			r.checkUpgradeFinishIsRejected("upgrade") // the error names every server, or just one if the leader is upgraded
 		}
 		r.checkStateVersion(r.base.stateVersion)
 	}
 }
 
-// replace installs another binary for a process and restarts it, sometimes with SIGKILL.
-func (r *rollingUpgrade) replace(p *rig.Process, program string) {
+// restartWithBinary installs another binary for a process and restarts it, sometimes with SIGKILL.
+func (r *rollingUpgrade) restartWithBinary(p *rig.Process, program string) {
 	r.t.Helper()
 	if err := p.ReplaceBinary(program); err != nil {
 		r.t.Fatal(err)
@@ -119,7 +119,7 @@ func (r *rollingUpgrade) start(p *rig.Process) {
 	if err := p.Start(); err != nil {
 		r.t.Fatal(err)
 	}
-	if err := r.waitReady(); err != nil {
+	if err := r.waitForClusterReady(); err != nil {
 		r.t.Fatalf("the cluster is not ready after the restart of %s: %v", p.Name, err)
 	}
 }
@@ -135,9 +135,9 @@ func (r *rollingUpgrade) killLeader() {
 	r.start(leader)
 }
 
-// checkFinishRejected checks that llmos upgrade finish is rejected with a hint, and that the state
+// checkUpgradeFinishIsRejected checks that llmos upgrade finish is rejected with a hint, and that the state
 // version is unchanged.
-func (r *rollingUpgrade) checkFinishRejected(want string) {
+func (r *rollingUpgrade) checkUpgradeFinishIsRejected(want string) {
 	r.t.Helper()
 	out, err := r.c.Run(r.ctx, "upgrade", "finish", "--timeout", "30s")
 	// A leader of the old release knows no newer version, so it has nothing to finish.
@@ -184,18 +184,18 @@ func (r *rollingUpgrade) checkStateVersion(want uint32) {
 	}
 }
 
-// finish runs llmos upgrade finish, which must also succeed if there is no state version to raise.
+// finishUpgrade runs llmos upgrade finish, which must also succeed if there is no state version to raise.
 // A raise must be rejected while a server is unreachable.
-func (r *rollingUpgrade) finish() {
+func (r *rollingUpgrade) finishUpgrade() {
 	r.t.Helper()
 	away := r.c.Servers[rand.IntN(len(r.c.Servers))]
 	away.Stop(wait.Timeout)
-	if r.base.needsRaise() {
+	if r.base.needsStateVersionRaise() {
 		r.c.WaitForStdout("is unreachable", "upgrade")
-		r.checkFinishRejected("is unreachable")
+		r.checkUpgradeFinishIsRejected("is unreachable")
 	}
 	r.start(away)
-	if r.base.needsRaise() {
+	if r.base.needsStateVersionRaise() {
 		r.c.WaitForStdout("all servers support version", "upgrade")
 		r.c.MustRun("upgrade", "hold")
 		r.c.WaitForStdout("the upgrade is on hold", "upgrade")
@@ -213,8 +213,8 @@ func (r *rollingUpgrade) finish() {
 // upgrades the server again. That must work as long as both have the same state version.
 func (r *rollingUpgrade) rollBack() {
 	p := r.c.Servers[0]
-	r.replace(p, r.old)
-	r.replace(p, r.current)
+	r.restartWithBinary(p, r.old)
+	r.restartWithBinary(p, r.current)
 }
 
 // checkOldBinaryExits starts the released binary on a data directory with the new state version. It
@@ -233,7 +233,7 @@ func (r *rollingUpgrade) checkOldBinaryExits() {
 	default:
 		r.checkStartFails(p, fmt.Sprintf("has state version %d, but this llmos binary supports only versions up to %d; nothing was changed", fsm.StateVersion, r.base.stateVersion), 78, "")
 	}
-	r.replace(p, r.current)
+	r.restartWithBinary(p, r.current)
 }
 
 // checkNewerDataDirRejected checks that the current binary rejects a data directory written by a

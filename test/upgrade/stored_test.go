@@ -32,7 +32,7 @@ const saveAndSleepScript = `mkdir $LLMOS_CHECKPOINT_DIR/.new && echo weights > $
 // writeJobFile writes a job file for a shell script, with a short lost_after. From state version 6
 // on, the server treats an unpacked agent directory as a copy, and admits that agent only after the
 // node's tasks are lost.
-func writeJobFile(t *testing.T, script, fields string) string {
+func writeJobFile(t *testing.T, script, fields string) (filePath string) {
 	t.Helper()
 	file := filepath.Join(t.TempDir(), "job.yaml")
 	if err := os.WriteFile(file, fmt.Appendf(nil, "command: [sh, -c, %q]\nworkdir: /\nlost_after: 5s\n%s\n", script, fields), 0o644); err != nil {
@@ -85,12 +85,12 @@ func TestGenerateDataDirFixtureForRelease(t *testing.T) {
 	c.WaitForStdout("2/2", "ps")
 	c.WaitForStdout("7", "checkpoints", "saves")
 	contents := []string{"server1", "agent1", "client"}
-	// storeVersion6 takes the snapshot and the backup, so the newer objects must exist first.
+	// addVersion6Objects takes the snapshot and the backup, so the newer objects must exist first.
 	if base.stateVersion >= 7 {
-		contents = append(contents, storeVersion7(t, c)...)
+		contents = append(contents, addVersion7Checkpoints(t, c)...)
 	}
 	if base.stateVersion >= 6 {
-		contents = append(contents, storeVersion6(c.Ctx, t, c)...)
+		contents = append(contents, addVersion6Objects(c.Ctx, t, c)...)
 	}
 	for _, a := range c.Agents {
 		a.KillHost()
@@ -136,13 +136,13 @@ func reissueCertificates(t *testing.T, dir string) {
 // release. Every object must be present, and the jobs must continue.
 func TestDataDirsOfOldReleasesLoadCompletely(t *testing.T) {
 	for _, r := range releases {
-		t.Run(r.commit, func(t *testing.T) { checkStoredCluster(t, r) })
+		t.Run(r.commit, func(t *testing.T) { checkClusterFromFixtureIsIntact(t, r) })
 	}
 }
 
 // unpackFixture extracts a release's archive into a new directory, and returns that directory. If
 // members is not empty, unpackFixture extracts only those members.
-func unpackFixture(t *testing.T, r release, members ...string) string {
+func unpackFixture(t *testing.T, r release, members ...string) (fixtureDir string) {
 	t.Helper()
 	dir := t.TempDir()
 	// With -m, the files get the current time. The server would delete audit files that are older
@@ -177,7 +177,7 @@ func startFromFixture(t *testing.T, r release) *fixture.Cluster {
 	return c
 }
 
-func checkStoredCluster(t *testing.T, r release) {
+func checkClusterFromFixtureIsIntact(t *testing.T, r release) {
 	c := startFromFixture(t, r)
 	ctx := c.Ctx
 	status, err := c.Status(ctx)
@@ -211,6 +211,6 @@ func checkStoredCluster(t *testing.T, r release) {
 	c.MustRun("wait", "waits")
 	c.MustRun("wait", "sweep")
 	if r.stateVersion >= 6 {
-		checkVersion6(ctx, t, c)
+		checkVersion6ObjectsAreIntact(ctx, t, c)
 	}
 }

@@ -38,9 +38,9 @@ command: [sh, -c, 'grep -qx ` + secretValue + ` $LLMOS_SECRETS/TOKEN && mkdir ou
 outputs: [{path: out, artifact: found, copies: each}]
 `
 
-// storeVersion6 adds the objects and files that came with state version 6. It returns the names of
+// addVersion6Objects adds the objects and files that came with state version 6. It returns the names of
 // the files that it wrote to c.Dir.
-func storeVersion6(ctx context.Context, t *testing.T, c *fixture.Cluster) []string {
+func addVersion6Objects(ctx context.Context, t *testing.T, c *fixture.Cluster) (fileNames []string) {
 	t.Helper()
 	setSecret := c.Command(ctx, "secret", "set", "default/hf-token")
 	setSecret.Stdin = strings.NewReader(secretValue)
@@ -113,8 +113,8 @@ func waitForSnapshot(ctx context.Context, t *testing.T, c *fixture.Cluster, arch
 	return others
 }
 
-// checkVersion6 checks the objects and files of storeVersion6.
-func checkVersion6(ctx context.Context, t *testing.T, c *fixture.Cluster) {
+// checkVersion6ObjectsAreIntact checks the objects and files of addVersion6Objects.
+func checkVersion6ObjectsAreIntact(ctx context.Context, t *testing.T, c *fixture.Cluster) {
 	t.Helper()
 	expect := func(command, pattern string) {
 		t.Helper()

@@ -58,7 +58,7 @@ out/checkpoint-10 has the saved files
 
 // writeTrainerJob writes a job file for trainerScript, and returns the file's path. The file sets
 // no workdir, so each attempt starts in a new directory.
-func writeTrainerJob(t *testing.T, name, afterSave string) string {
+func writeTrainerJob(t *testing.T, name, afterSave string) (filePath string) {
 	t.Helper()
 	text := "name: " + name + `
 resources: {cpu: 10m}
@@ -75,9 +75,9 @@ command: |
 	return file
 }
 
-// storeVersion7 saves a Trainer checkpoint in the cluster and another in a directory store. It
+// addVersion7Checkpoints saves a Trainer checkpoint in the cluster and another in a directory store. It
 // returns the names of the files that it wrote to c.Dir.
-func storeVersion7(t *testing.T, c *fixture.Cluster) []string {
+func addVersion7Checkpoints(t *testing.T, c *fixture.Cluster) (fileNames []string) {
 	t.Helper()
 	// This job keeps running, because the checkpoints of a finished job expire.
 	c.MustRun("run", writeTrainerJob(t, "trainer", "sleep 100000"))
@@ -92,7 +92,7 @@ func storeVersion7(t *testing.T, c *fixture.Cluster) []string {
 }
 
 // forEachReleaseWithTrainerCheckpoints runs a subtest for each release whose archive has the
-// checkpoints of storeVersion7.
+// checkpoints of addVersion7Checkpoints.
 func forEachReleaseWithTrainerCheckpoints(t *testing.T, test func(*testing.T, release)) {
 	if testing.Short() {
 		t.Skip("the test starts a cluster")

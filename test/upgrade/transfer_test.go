@@ -31,22 +31,22 @@ func TestReleasedAndCurrentAgentsExchangeData(t *testing.T) {
 			c.Bin = bin
 			r := &rollingUpgrade{t: t, ctx: c.Ctx, c: c, base: base, current: filepath.Join(bin, "llmos"), upgraded: map[*rig.Process]bool{}}
 			released, current := c.Agents[0], c.Agents[1]
-			r.replace(current, r.current)
-			r.transfer("old-to-new", released, current)
-			r.transfer("new-to-old", current, released)
+			r.restartWithBinary(current, r.current)
+			r.checkArtifactTransfersBetweenAgents("old-to-new", released, current)
+			r.checkArtifactTransfersBetweenAgents("new-to-old", current, released)
 
-			r.replace(c.Servers[0], r.current)
+			r.restartWithBinary(c.Servers[0], r.current)
 			c.WaitForStdout(fmt.Sprintf("state version %d, the newest", fsm.StateVersion), "upgrade")
 			c.MustRun("keys", "rotate", "content")
-			r.transfer("rotated-old-to-new", released, current)
-			r.transfer("rotated-new-to-old", current, released)
+			r.checkArtifactTransfersBetweenAgents("rotated-old-to-new", released, current)
+			r.checkArtifactTransfersBetweenAgents("rotated-new-to-old", current, released)
 		})
 	}
 }
 
-// transfer creates an artifact on one agent and verifies it in a task on another agent. The
+// checkArtifactTransfersBetweenAgents creates an artifact on one agent and verifies it in a task on another agent. The
 // artifact has random data, which is sent uncompressed, and text.
-func (r *rollingUpgrade) transfer(name string, from, to *rig.Process) {
+func (r *rollingUpgrade) checkArtifactTransfersBetweenAgents(name string, from, to *rig.Process) {
 	r.t.Helper()
 	run := func(job string, on *rig.Process, spec string) {
 		r.t.Helper()

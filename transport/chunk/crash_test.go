@@ -27,7 +27,7 @@ const (
 
 // childActions maps the name of each child process action to its function. An action copies content
 // from the path from into the store at to.
-var childActions = map[string]func(from, to string) error{"fetch": fetchOnlyContent, "add": addDirectoryToStore}
+var childActions = map[string]func(from, to string) error{"fetch": copySoleContentByChunks, "add": addDirectoryToStore}
 
 func TestMain(m *testing.M) {
 	if fn := childActions[os.Getenv(childActionEnv)]; fn != nil {
@@ -40,8 +40,8 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// fetchOnlyContent copies the only content of one store to another, chunk by chunk.
-func fetchOnlyContent(from, to string) error {
+// copySoleContentByChunks copies the only content of one store to another, chunk by chunk.
+func copySoleContentByChunks(from, to string) error {
 	src, err := OpenStore(from, Limits{})
 	if err != nil {
 		return err
@@ -163,9 +163,9 @@ func entersWrite(thread int) bool {
 	return errno == 0 && info.op == unix.PTRACE_SYSCALL_INFO_ENTRY && slices.Contains(writeCalls, info.call)
 }
 
-// checkStoreAfterCrash opens a store after a crash, and checks that every chunk that the store
+// checkChunksAreIntactAfterCrash opens a store after a crash, and checks that every chunk that the store
 // claims to have is correct. It returns the number of those chunks.
-func checkStoreAfterCrash(t *testing.T, dir string, m *Manifest) (have int) {
+func checkChunksAreIntactAfterCrash(t *testing.T, dir string, m *Manifest) (have int) {
 	t.Helper()
 	s := newStore(t, dir)
 	c, err := s.Open(m.Digest())
@@ -197,9 +197,9 @@ func crashTestFiles() map[string][]byte {
 	return files
 }
 
-// crashPoint returns the write at which a round is killed. It grows with the round, so some round
+// writeNumberToKillAt returns the write at which a round is killed. It grows with the round, so some round
 // always finishes.
-func crashPoint(round int) int { return 1 + 3*round + rand.IntN(3) }
+func writeNumberToKillAt(round int) int { return 1 + 3*round + rand.IntN(3) }
 
 // TestFetchResumesAfterProcessIsKilled kills a fetching process repeatedly, a little later each
 // time. Each process resumes from the store that the previous one left.
@@ -207,8 +207,8 @@ func TestFetchResumesAfterProcessIsKilled(t *testing.T) {
 	sourceStore, destStore := t.TempDir(), t.TempDir()
 	m := addFiles(t, newStore(t, sourceStore), "s", crashTestFiles())
 	for round, have := 0, 0; ; round++ {
-		ended := killAtWrite(t, "fetch", sourceStore, destStore, crashPoint(round))
-		now := checkStoreAfterCrash(t, destStore, m)
+		ended := killAtWrite(t, "fetch", sourceStore, destStore, writeNumberToKillAt(round))
+		now := checkChunksAreIntactAfterCrash(t, destStore, m)
 		if ended && now != m.NumChunks() {
 			t.Fatalf("the fetch finished with %d chunks, want all %d", now, m.NumChunks())
 		}
@@ -293,12 +293,12 @@ func runPowerLossTest(t *testing.T) {
 	for action, from := range map[string]string{"fetch": sourceStore, "add": staged} {
 		destStore := filepath.Join(dir, action)
 		for round, ended := 0, false; !ended; round++ {
-			ended = killAtWrite(t, action, from, destStore, crashPoint(round))
+			ended = killAtWrite(t, action, from, destStore, writeNumberToKillAt(round))
 			if ended && round == 0 {
 				t.Fatalf("%s finished before the first power cut, want it interrupted", action)
 			}
 			cut()
-			have := checkStoreAfterCrash(t, destStore, m)
+			have := checkChunksAreIntactAfterCrash(t, destStore, m)
 			if ended && have != m.NumChunks() || action == "add" && have != 0 && have != m.NumChunks() {
 				t.Fatalf("%s, round %d: finished = %v with %d of %d chunks stored, want all chunks once finished, and all or none for add", action, round, ended, have, m.NumChunks())
 			}

@@ -14,7 +14,7 @@ import (
 
 // createTempTree creates a temporary directory with the given files. A value that starts with "->"
 // creates a symlink instead.
-func createTempTree(t *testing.T, files map[string]string) string {
+func createTempTree(t *testing.T, files map[string]string) (rootDir string) {
 	t.Helper()
 	dir := t.TempDir()
 	for name, text := range files {

@@ -10,9 +10,9 @@ import (
 	"time"
 )
 
-// corruptSilently changes one bit in each of the given chunks of a file, and keeps the file's
+// corruptChunksSilently changes one bit in each of the given chunks of a file, and keeps the file's
 // modification time, as a failing disk does.
-func corruptSilently(t *testing.T, s *Store, m *Manifest, file int, chunks ...int64) {
+func corruptChunksSilently(t *testing.T, s *Store, m *Manifest, file int, chunks ...int64) {
 	t.Helper()
 	path := filepath.Join(s.contentDir(m.Digest(), true), dataFileName(file))
 	info, err := os.Stat(path)
@@ -41,8 +41,8 @@ func TestStagingFilesDetectsAllSilentCorruption(t *testing.T) {
 		if err := stage(); err != nil {
 			t.Fatal(err)
 		}
-		corruptSilently(t, s, m, 1, 0, 2)
-		corruptSilently(t, s, m, 2, 0)
+		corruptChunksSilently(t, s, m, 1, 0, 2)
+		corruptChunksSilently(t, s, m, 2, 0)
 		if err := stage(); !errors.Is(err, ErrCorrupt) {
 			t.Fatalf("access mode %d: Stage() returned %v, want ErrCorrupt", access, err)
 		}
@@ -72,7 +72,7 @@ func TestAddingIntactFileReplacesCorruptStoredCopy(t *testing.T) {
 	files := map[string][]byte{"a": randomBytes(1, 2<<20)}
 	for _, name := range []string{"same", "other"} {
 		s := newStore(t, t.TempDir())
-		corruptSilently(t, s, addFiles(t, s, "same", files), 1, 1)
+		corruptChunksSilently(t, s, addFiles(t, s, "same", files), 1, 1)
 		m := addFiles(t, s, name, files)
 		if err := s.Verify(context.Background(), m.Digest()); err != nil || !s.Has(m.Digest()) {
 			t.Errorf("Verify() of content %q after Add() returned %v, want intact content", name, err)
@@ -85,7 +85,7 @@ func TestScrubberFindsSilentCorruptionOncePerInterval(t *testing.T) {
 	s := newStore(t, dir)
 	intact := addFiles(t, s, "intact", map[string][]byte{"a": make([]byte, scrubStepBytes+MaxSize)})
 	bad := addFiles(t, s, "bad", map[string][]byte{"a": randomBytes(1, 3<<20)})
-	corruptSilently(t, s, bad, 1, 0, 2)
+	corruptChunksSilently(t, s, bad, 1, 0, 2)
 	scrub := func(s *Store, now time.Time) (total int64, corrupt int) {
 		for b := NewScrubber(s); ; {
 			cost, err := b.Step(ctx, now)
@@ -132,7 +132,7 @@ func TestStagingTrustsOnlyTheFetchThatItsCallerWaitedFor(t *testing.T) {
 	}
 	beforeFetch := time.Now()
 	copyMissingChunks(t, s, good, m)
-	corruptSilently(t, s, m, 1, 0) // shows whether staging reads the file
+	corruptChunksSilently(t, s, m, 1, 0) // shows whether staging reads the file
 	if err := stage(beforeFetch); err != nil {
 		t.Errorf("Stage() right after the awaited fetch returned %v, want success without rereading the content", err)
 	}

@@ -26,8 +26,8 @@ func createSparseTree(t *testing.T) (dir string) {
 	return dir
 }
 
-// checkSparseCopy checks that a copy of the sparse file has the right data and is still sparse.
-func checkSparseCopy(t *testing.T, path string) {
+// checkCopyIsIntactAndSparse checks that a copy of the sparse file has the right data and is still sparse.
+func checkCopyIsIntactAndSparse(t *testing.T, path string) {
 	t.Helper()
 	f, err := os.Open(path)
 	if err != nil {
@@ -86,10 +86,10 @@ func TestSparseFileStaysSparseAndHolesAreNotSent(t *testing.T) {
 		if _, err := s.Stage(t.Context(), m.Digest(), dst, -1, -1, ReadWrite); err != nil {
 			t.Fatal(err)
 		}
-		checkSparseCopy(t, filepath.Join(dst, "data", "sparse"))
+		checkCopyIsIntactAndSparse(t, filepath.Join(dst, "data", "sparse"))
 		if err := s.MoveOut(m.Digest(), dst+"-moved"); err != nil {
 			t.Fatal(err)
 		}
-		checkSparseCopy(t, filepath.Join(dst+"-moved", "data", "sparse"))
+		checkCopyIsIntactAndSparse(t, filepath.Join(dst+"-moved", "data", "sparse"))
 	}
 }

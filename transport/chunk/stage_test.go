@@ -14,7 +14,7 @@ import (
 
 // mountTmpfs returns a directory with a new tmpfs mounted on it. It skips the test if mounting is
 // not possible.
-func mountTmpfs(t *testing.T, options string) string {
+func mountTmpfs(t *testing.T, options string) (mountPoint string) {
 	t.Helper()
 	dir := t.TempDir()
 	if err := exec.Command("mount", "-t", "tmpfs", "-o", options, "none", dir).Run(); err != nil {

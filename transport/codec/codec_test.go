@@ -9,7 +9,7 @@ import (
 
 // checkRoundTrip encodes and decodes a chunk, checks the codec's guarantees, and returns the
 // encoded length.
-func checkRoundTrip(t testing.TB, c Codec, dtype DType, base, chunk []byte) int {
+func checkRoundTrip(t testing.TB, c Codec, dtype DType, base, chunk []byte) (encodedLen int) {
 	t.Helper()
 	var (
 		enc Encoder

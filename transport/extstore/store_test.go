@@ -29,7 +29,7 @@ func mustSucceed(t *testing.T, err error) {
 }
 
 // newStore returns an empty store and its directory.
-func newStore(t *testing.T) (*Store, string) {
+func newStore(t *testing.T) (_ *Store, storeDir string) {
 	dir := t.TempDir()
 	s, err := Open(dir)
 	mustSucceed(t, err)

@@ -116,7 +116,7 @@ func (tr treeVersion) pullFrom(t *testing.T, s *Store) (dir string, err error) {
 	return filepath.Join(dest, "out"), err
 }
 
-func (tr treeVersion) checkPull(t *testing.T, s *Store) {
+func (tr treeVersion) checkPullReturnsUploadedFiles(t *testing.T, s *Store) {
 	t.Helper()
 	dir, err := tr.pullFrom(t, s)
 	mustSucceed(t, err)
@@ -197,7 +197,7 @@ func TestTreeUploadSendsOnlyNewSave(t *testing.T) {
 					t.Errorf("UploadTreePart() and Commit() sent %d bytes for step %d, want at most 1.1 times %d", sent, step, saveBytes)
 				}
 			}
-			tr.checkPull(t, s)
+			tr.checkPullReturnsUploadedFiles(t, s)
 			checkNoUnusedObjects(t, s)
 		})
 	}
@@ -211,7 +211,7 @@ func TestTreeUploadSendsRepeatedAndRenamedBlocksOnce(t *testing.T) {
 	newTreeVersion(t, 1, fstest.MapFS{"last": weights}).uploadAndCommit(t, s)
 	tr := newTreeVersion(t, 2, fstest.MapFS{"best": weights, "copy": weights})
 	tr.uploadAndCommit(t, s)
-	tr.checkPull(t, s)
+	tr.checkPullReturnsUploadedFiles(t, s)
 	if sent := objects.sent.Load(); sent > blockBytes*11/10 {
 		t.Errorf("UploadTreePart() sent %d bytes, want one copy of %d bytes", sent, len(weights.Data))
 	}
@@ -231,7 +231,7 @@ func TestPruningKeepsObjectsOfRunningUpload(t *testing.T) {
 		}
 		running := newSmallTreeVersion(t, 3, "a", "c")
 		running.uploadAndCommit(t, uploader)
-		running.checkPull(t, s)
+		running.checkPullReturnsUploadedFiles(t, s)
 	}
 }
 
@@ -248,7 +248,7 @@ func TestPruningSparesUploadThatStartsBeforeItsClaim(t *testing.T) {
 	}
 	newSmallTreeVersion(t, 2, "b").uploadAndCommit(t, pruner)
 	mustSucceed(t, s.Commit(t.Context(), late.version, 1))
-	late.checkPull(t, s)
+	late.checkPullReturnsUploadedFiles(t, s)
 }
 
 func TestUploadFailsWhileItsObjectsAreBeingDeleted(t *testing.T) {
@@ -268,7 +268,7 @@ func TestUploadFailsWhileItsObjectsAreBeingDeleted(t *testing.T) {
 		t.Error("UploadTreePart() succeeded during the deletion, want an error")
 	}
 	late.uploadAndCommit(t, s)
-	late.checkPull(t, s)
+	late.checkPullReturnsUploadedFiles(t, s)
 }
 
 func TestAbandonedUploadIsPrunedAndCannotBeCommitted(t *testing.T) {
@@ -299,7 +299,7 @@ func TestDamagedSharedObjectIsReportedAndUploadedAgain(t *testing.T) {
 		}
 		second := newSmallTreeVersion(t, 2, "first", "second")
 		second.uploadAndCommit(t, s)
-		second.checkPull(t, s)
+		second.checkPullReturnsUploadedFiles(t, s)
 	}
 }
 
@@ -321,12 +321,12 @@ func TestInvalidIndexIsRejected(t *testing.T) {
 func TestReleasedBlockLayoutIsReadableAndPrunable(t *testing.T) {
 	s, dir := newStore(t)
 	mustSucceed(t, os.CopyFS(dir, os.DirFS("testdata/block_layout")))
-	checkSteps(t, s, "2=second 1=first", 0)
+	checkReadableStepsEqual(t, s, "2=second 1=first", 0)
 	for i, want := range []string{"3=tree 2=second", "4=tree 3=tree"} {
 		v, c := newStep(t, "train-1", 1000, int64(i+3), []byte("tree"))
 		mustSucceed(t, s.UploadTreePart(t.Context(), v, v.Parts[0], c))
 		mustSucceed(t, s.Commit(t.Context(), v, 2))
-		checkSteps(t, s, want, 0)
+		checkReadableStepsEqual(t, s, want, 0)
 		checkNoUnusedObjects(t, s)
 	}
 }
@@ -352,7 +352,7 @@ func TestUploadToBucketReportsCorruptLocalChunk(t *testing.T) {
 		intact := newSmallTreeVersion(t, 1, "a", "b")
 		mustSucceed(t, upload(s, t.Context(), intact.version, intact.version.Parts[0], intact.content))
 		mustSucceed(t, s.Commit(t.Context(), intact.version, 1))
-		intact.checkPull(t, s)
+		intact.checkPullReturnsUploadedFiles(t, s)
 
 		corrupt := newSmallTreeVersion(t, 2, "c")
 		file, err := corrupt.content.OpenChunk(0)

@@ -30,8 +30,8 @@ func (s readDenyingStore) Get(ctx context.Context, name string, offset, length i
 	return s.Store.Get(ctx, name, offset, length)
 }
 
-// checkSteps compares the readable steps and their weights with want, such as "2=new 1=old".
-func checkSteps(t *testing.T, s *Store, want string, wantUnreadable int) {
+// checkReadableStepsEqual compares the readable steps and their weights with want, such as "2=new 1=old".
+func checkReadableStepsEqual(t *testing.T, s *Store, want string, wantUnreadable int) {
 	t.Helper()
 	l, err := s.List(t.Context(), trainQuery, 10)
 	mustSucceed(t, err)
@@ -59,7 +59,7 @@ func TestUnsortedListingFindsAndKeepsNewestSteps(t *testing.T) {
 	for step, weights := range []string{"a", "b", "c", "d"} {
 		storeStep(t, s, "train-1", 1000, int64(step+1), weights)
 	}
-	checkSteps(t, s, "4=d 3=c", 0)
+	checkReadableStepsEqual(t, s, "4=d 3=c", 0)
 }
 
 func TestUnreadableNewestVersionIsReportedAndSkipped(t *testing.T) {
@@ -69,7 +69,7 @@ func TestUnreadableNewestVersionIsReportedAndSkipped(t *testing.T) {
 	v := newestVersion(t, s)
 	mustSucceed(t, os.WriteFile(filepath.Join(dir, versionsDir(v), "readme.json"), nil, 0o600))
 	mustSucceed(t, os.WriteFile(filepath.Join(dir, versionObject(v)), []byte("{}"), 0o600))
-	checkSteps(t, s, "1=a", 1)
+	checkReadableStepsEqual(t, s, "1=a", 1)
 
 	want := "the object " + versionObject(v) + " in the store is missing or corrupt: the content does not match the name; " +
 		"the newest readable version is train-1@1 (hint: to use that version, specify train-1@1)"
@@ -97,16 +97,16 @@ func TestPruningKeepsContentThatUnreadableVersionMayUse(t *testing.T) {
 			save(3, "same")
 			s.objects = readDenyingStore{healthy, "+3.json"}
 			save(4, "d")
-			checkSteps(t, s, "4=d 2=other", 1)
+			checkReadableStepsEqual(t, s, "4=d 2=other", 1)
 			if got := newestVersion(t, s).Number; got != 4 {
 				t.Errorf("Find() returned step %d, want 4", got)
 			}
 			s.objects = healthy
-			checkSteps(t, s, "4=d 3=same 2=other", 0)
+			checkReadableStepsEqual(t, s, "4=d 3=same 2=other", 0)
 
 			s.objects = readDenyingStore{healthy, "+3.json"}
 			save(5, "e")
-			checkSteps(t, s, "5=e 4=d", 0)
+			checkReadableStepsEqual(t, s, "5=e 4=d", 0)
 			checkNoUnusedObjects(t, s)
 		})
 	}

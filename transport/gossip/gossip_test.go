@@ -52,7 +52,7 @@ type testMember struct {
 
 func newDiscardLogger() *slog.Logger { return slog.New(slog.NewTextHandler(io.Discard, nil)) }
 
-func newMemberConfig(t *testing.T, authority *keyring.CA, role pb.MemberRole, id string) (gossip.Config, func()) {
+func newMemberConfig(t *testing.T, authority *keyring.CA, role pb.MemberRole, id string) (_ gossip.Config, closePort func()) {
 	t.Helper()
 	private, err := transport.GenerateKey()
 	if err != nil {

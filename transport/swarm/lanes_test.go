@@ -27,8 +27,8 @@ func newLanePicker(chunks []chunk.Chunk) *chunkPicker {
 	return p
 }
 
-// requestIfDue requests chunks from source 1, as requestLoop does.
-func requestIfDue(p *chunkPicker, window int) {
+// requestChunksIfDue requests chunks from source 1, as requestLoop does.
+func requestChunksIfDue(p *chunkPicker, window int) {
 	if p.needsRequests(1, window) {
 		p.pickChunks(1, window)
 	}
@@ -38,7 +38,7 @@ func requestIfDue(p *chunkPicker, window int) {
 func arrivalOrder(chunks []chunk.Chunk, window int) (newRequest []int) {
 	p := newLanePicker(chunks)
 	for p.remaining > 0 {
-		requestIfDue(p, window)
+		requestChunksIfDue(p, window)
 		i := p.pendingBySource[1].chunks[0]
 		p.markReceived(i)
 		newRequest = append(newRequest, i)
@@ -97,7 +97,7 @@ func TestPickerFollowsRelayThatReceivesInIndexOrder(t *testing.T) {
 		windows := rapid.SliceOfN(rapid.IntRange(1, maxRequestWindowBytes), 1, 5).Draw(t, "windows")
 		p := newLanePicker(chunks)
 		for i := range chunks {
-			requestIfDue(p, windows[i*len(windows)/len(chunks)])
+			requestChunksIfDue(p, windows[i*len(windows)/len(chunks)])
 			if n := len(p.pendingBySource[1].chunks); n > maxQueuedRequests {
 				t.Fatalf("pickChunks() left %d chunks pending, want at most %d", n, maxQueuedRequests)
 			}
@@ -121,7 +121,7 @@ func TestPickerFollowsRelayThatUsesLanes(t *testing.T) {
 		for n, i := range arrivalOrder(chunks, relayWindow) {
 			relayed[i] = true
 			for {
-				requestIfDue(p, window)
+				requestChunksIfDue(p, window)
 				pending := p.pendingBySource[1].chunks
 				at := slices.IndexFunc(pending, func(i int) bool { return relayed[i] })
 				if at < 0 {

@@ -28,7 +28,7 @@ func flagFileExists() bool {
 	return err == nil
 }
 
-func runFakeNVMLChild(mode string) int {
+func runFakeNVMLChild(mode string) (exitCode int) {
 	one := childResponse{Driver: "550.1", Devices: []childDevice{{UUID: "GPU-1", Name: "NVIDIA H100 80GB HBM3", MemoryBytes: 80 << 30, NUMANode: -1, Minor: -1}}}
 	switch mode {
 	case "sim":
@@ -36,7 +36,7 @@ func runFakeNVMLChild(mode string) int {
 	case "nvml": // The child uses the NVML library that the dynamic loader finds.
 		return NVMLMain(os.Stdin, os.Stdout)
 	case "profile": // Like "nvml", but the child reads /proc and /sys under the flag directory.
-		return serveProfile(os.Getenv(flagFileEnvVar))
+		return serveNVMLForProfile(os.Getenv(flagFileEnvVar))
 	case "used":
 		return serveChild(os.Stdin, os.Stdout, func(q childRequest) childResponse {
 			switch {

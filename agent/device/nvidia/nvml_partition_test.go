@@ -28,9 +28,9 @@ func newMockMIGServer(t *testing.T) *mockMIGServer {
 	return s
 }
 
-// requestPartition sends a partition request through the NVML child protocol, and returns the error
+// requestMIGPartition sends a partition request through the NVML child protocol, and returns the error
 // text from the response.
-func (s *mockMIGServer) requestPartition(profiles ...string) string {
+func (s *mockMIGServer) requestMIGPartition(profiles ...string) (errorText string) {
 	s.t.Helper()
 	uuid, _ := s.gpu.GetUUID()
 	var in, out bytes.Buffer
@@ -77,7 +77,7 @@ func TestPartitioningGPUCreatesRequestedMIGSlices(t *testing.T) {
 		{[]string{"3g.20gb", "3g.20gb", "1g.5gb"}, "do not fit on the GPU together", "mig=0 "},
 		{nil, "", "mig=0 "},
 	} {
-		failure := s.requestPartition(c.profiles...)
+		failure := s.requestMIGPartition(c.profiles...)
 		if (failure == "") != (c.fault == "") || !strings.Contains(failure, c.fault) || s.describeLayout() != c.shape {
 			t.Errorf("partitioning into %v returned the error %q and the layout %q, want %q and %q",
 				c.profiles, failure, s.describeLayout(), c.fault, c.shape)
@@ -88,12 +88,12 @@ func TestPartitioningGPUCreatesRequestedMIGSlices(t *testing.T) {
 func TestPartitioningGPUReportsMIGFailures(t *testing.T) {
 	s := newMockMIGServer(t)
 	s.gpu.SetMigModeFunc = func(int) (nvml.Return, nvml.Return) { return nvml.ERROR_RESET_REQUIRED, nvml.SUCCESS }
-	if failure := s.requestPartition("7g.40gb"); !strings.Contains(failure, "takes effect only after a GPU reset") || s.describeLayout() != "mig=0 " {
+	if failure := s.requestMIGPartition("7g.40gb"); !strings.Contains(failure, "takes effect only after a GPU reset") || s.describeLayout() != "mig=0 " {
 		t.Errorf("partitioning returned the error %q and the layout %q, want an error about a GPU reset and MIG still off",
 			failure, s.describeLayout())
 	}
 	s = newMockMIGServer(t)
-	if failure := s.requestPartition("3g.20gb"); failure != "" {
+	if failure := s.requestMIGPartition("3g.20gb"); failure != "" {
 		t.Fatalf("partitioning into 3g.20gb returned the error %q, want success", failure)
 	}
 	for gi := range s.gpu.GpuInstances {
@@ -101,7 +101,7 @@ func TestPartitioningGPUReportsMIGFailures(t *testing.T) {
 			ci.DestroyFunc = func() nvml.Return { return nvml.ERROR_IN_USE }
 		}
 	}
-	if failure := s.requestPartition("7g.40gb"); !strings.Contains(failure, "cannot destroy a compute instance in a MIG slice of profile 3g.20gb: ") || s.describeLayout() != "mig=1 3:1" {
+	if failure := s.requestMIGPartition("7g.40gb"); !strings.Contains(failure, "cannot destroy a compute instance in a MIG slice of profile 3g.20gb: ") || s.describeLayout() != "mig=1 3:1" {
 		t.Errorf("partitioning a busy GPU returned the error %q and the layout %q, want \"cannot destroy a compute instance\" and no change",
 			failure, s.describeLayout())
 	}

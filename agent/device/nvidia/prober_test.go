@@ -57,7 +57,7 @@ func (r *proberHarness) checkDeviceCount(t *testing.T, n int) {
 	}
 }
 
-func (r *proberHarness) checkProbeError(t *testing.T, part string) {
+func (r *proberHarness) checkProbeErrorContains(t *testing.T, part string) {
 	t.Helper()
 	devices, err := r.Probe(context.Background())
 	if err == nil || !strings.Contains(err.Error(), part) || devices != nil {
@@ -69,17 +69,17 @@ func TestCrashedNVMLHelperIsRestartedWithBackoff(t *testing.T) {
 	r := newProberHarness(t, "crash")
 	r.checkDeviceCount(t, 1)
 	r.createFlagFile(t)
-	r.checkProbeError(t, "symbol lookup error: undefined symbol: nvmlDeviceGetCount_v2")
-	r.checkProbeError(t, "waiting 1s before restarting the NVML helper process: the NVML helper process exited unexpectedly (exit status 127)")
+	r.checkProbeErrorContains(t, "symbol lookup error: undefined symbol: nvmlDeviceGetCount_v2")
+	r.checkProbeErrorContains(t, "waiting 1s before restarting the NVML helper process: the NVML helper process exited unexpectedly (exit status 127)")
 	r.clock = r.clock.Add(time.Second)
-	r.checkProbeError(t, "exited unexpectedly")
-	r.checkProbeError(t, "waiting 2s")
+	r.checkProbeErrorContains(t, "exited unexpectedly")
+	r.checkProbeErrorContains(t, "waiting 2s")
 	r.removeFlagFile(t)
 	r.clock = r.clock.Add(2 * time.Second)
 	r.checkDeviceCount(t, 1)
 	r.createFlagFile(t)
-	r.checkProbeError(t, "exited unexpectedly")
-	r.checkProbeError(t, "waiting 1s") // A successful probe resets the backoff.
+	r.checkProbeErrorContains(t, "exited unexpectedly")
+	r.checkProbeErrorContains(t, "waiting 1s") // A successful probe resets the backoff.
 }
 
 func TestHungNVMLHelperIsKilled(t *testing.T) {
@@ -88,7 +88,7 @@ func TestHungNVMLHelperIsKilled(t *testing.T) {
 	r.createFlagFile(t)
 	hung := r.child
 	r.setResponseTimeouts(100 * time.Millisecond)
-	r.checkProbeError(t, "the NVML helper process did not respond within 100ms")
+	r.checkProbeErrorContains(t, "the NVML helper process did not respond within 100ms")
 	wait.For(t, "the hung NVML helper to exit", func() bool {
 		select {
 		case <-hung.exited:
@@ -118,7 +118,7 @@ func TestUnkillableNVMLHelperIsNotReplaced(t *testing.T) {
 	r.setResponseTimeouts(50 * time.Millisecond)
 	for range 3 {
 		r.clock = r.clock.Add(maxRestartDelay)
-		r.checkProbeError(t, "is stuck in the driver")
+		r.checkProbeErrorContains(t, "is stuck in the driver")
 		if r.child != nil {
 			t.Fatal("the prober started a new NVML helper while the old one was stuck, want none")
 		}
@@ -137,16 +137,16 @@ func TestProberDetectsDriverLoadedAfterStartup(t *testing.T) {
 	r.clock = r.clock.Add(driverRetryInterval)
 	r.checkDeviceCount(t, 1)
 	r.removeFlagFile(t)
-	r.checkProbeError(t, "the NVIDIA driver is no longer loaded")
-	r.checkProbeError(t, "waiting 30s")
+	r.checkProbeErrorContains(t, "the NVIDIA driver is no longer loaded")
+	r.checkProbeErrorContains(t, "waiting 30s")
 	r.createFlagFile(t)
 	r.clock = r.clock.Add(driverRetryInterval)
 	r.checkDeviceCount(t, 1)
 }
 
 func TestProberRejectsInvalidNVMLHelperResponses(t *testing.T) {
-	newProberHarness(t, "garbage").checkProbeError(t, "must be from 1 to 524288")
-	newProberHarness(t, "twice").checkProbeError(t, "invalid response from the NVML helper process: device GPU-1 is listed twice")
+	newProberHarness(t, "garbage").checkProbeErrorContains(t, "must be from 1 to 524288")
+	newProberHarness(t, "twice").checkProbeErrorContains(t, "invalid response from the NVML helper process: device GPU-1 is listed twice")
 	missing := newNVMLProber([]string{"/does/not/exist"}, nil, slog.New(slog.DiscardHandler))
 	if _, err := missing.Probe(context.Background()); err == nil || !strings.Contains(err.Error(), "cannot start the NVML helper process") {
 		t.Errorf("Probe() with a missing helper binary returned %v, want \"cannot start the NVML helper process\"", err)
@@ -154,7 +154,7 @@ func TestProberRejectsInvalidNVMLHelperResponses(t *testing.T) {
 	r := newProberHarness(t, "error")
 	r.checkDeviceCount(t, 1)
 	r.createFlagFile(t)
-	r.checkProbeError(t, "NVML: cannot count the GPUs: Unknown Error")
+	r.checkProbeErrorContains(t, "NVML: cannot count the GPUs: Unknown Error")
 	r.removeFlagFile(t)
 	r.clock = r.clock.Add(maxRestartDelay)
 	r.checkDeviceCount(t, 1)
@@ -204,7 +204,7 @@ func newUsageProberHarness(t *testing.T, mode string) *proberHarness {
 	return r
 }
 
-func (r *proberHarness) checkUsageError(t *testing.T, part string) {
+func (r *proberHarness) checkUsageErrorContains(t *testing.T, part string) {
 	t.Helper()
 	u, err := r.Usage(context.Background())
 	if err == nil || !strings.Contains(err.Error(), part) || u.Processes != nil {
@@ -214,30 +214,30 @@ func (r *proberHarness) checkUsageError(t *testing.T, part string) {
 
 func TestProberReadsGPUUsageFromNVMLHelper(t *testing.T) {
 	r := newUsageProberHarness(t, "used")
-	r.checkUsageError(t, "the NVML helper process is not running") // Usage does not start the child.
+	r.checkUsageErrorContains(t, "the NVML helper process is not running") // Usage does not start the child.
 	r.checkDeviceCount(t, 1)
 	u, err := r.Usage(context.Background())
 	if err != nil || len(u.Processes) != 1 || u.Processes[0] != (device.ProcessUsage{DeviceID: "GPU-1", PID: 42, MemoryBytes: 5 << 30}) || u.Metrics["GPU-1"].UtilizationPercent != 70 {
 		t.Fatalf("Usage() = %v, %v; want process 42 with 5 GiB and utilization 70 on GPU-1", u, err)
 	}
 	r.createFlagFile(t)
-	r.checkUsageError(t, "NVML: the driver is busy")
+	r.checkUsageErrorContains(t, "NVML: the driver is busy")
 	r.checkDeviceCount(t, 1) // The child is still running.
 	r.inPIDNamespace = func() bool { return true }
-	r.checkUsageError(t, "host's PID namespace")
+	r.checkUsageErrorContains(t, "host's PID namespace")
 }
 
 func TestNVMLHelperIsStoppedIfUsageQueryHangsOrIsInvalid(t *testing.T) {
 	r := newUsageProberHarness(t, "used-nonsense")
 	r.checkDeviceCount(t, 1)
-	r.checkUsageError(t, "invalid response from the NVML helper process: the usage record of device \"GPU-1\" for process 42")
+	r.checkUsageErrorContains(t, "invalid response from the NVML helper process: the usage record of device \"GPU-1\" for process 42")
 	if r.child != nil {
 		t.Error("the prober kept an NVML helper that sent an invalid response, want it stopped")
 	}
 	r = newUsageProberHarness(t, "used-hang")
 	r.checkDeviceCount(t, 1)
 	r.setResponseTimeouts(100 * time.Millisecond)
-	r.checkUsageError(t, "did not respond within 100ms")
+	r.checkUsageErrorContains(t, "did not respond within 100ms")
 	r.setResponseTimeouts(20 * time.Second)
 	r.clock = r.clock.Add(maxRestartDelay)
 	r.checkDeviceCount(t, 1)

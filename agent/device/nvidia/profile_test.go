@@ -20,7 +20,7 @@ import (
 
 const profileHostMiB = 122_570 // memory of the simulated host
 
-func serveProfile(root string) int {
+func serveNVMLForProfile(root string) (exitCode int) {
 	return serveNVML(os.Stdin, os.Stdout, nvml.New(), filepath.Join(root, "sys"))
 }
 

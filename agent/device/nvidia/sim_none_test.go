@@ -4,4 +4,4 @@ package nvidia
 
 func runSimulatedNVMLChild() int { return 1 }
 
-func serveProfile(string) int { return runSimulatedNVMLChild() }
+func serveNVMLForProfile(string) int { return runSimulatedNVMLChild() }

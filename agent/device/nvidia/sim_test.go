@@ -368,7 +368,7 @@ func TestNVMLHangMarksGPUsStaleUntilHelperRestarts(t *testing.T) {
 	}
 }
 
-func runSimulatedNVMLChild() int {
+func runSimulatedNVMLChild() (exitCode int) {
 	l := newNVMLServer(simulatedNVML(), "/sys")
 	l.replaced = func() bool { return readSimState().Update }
 	return l.serve(os.Stdin, os.Stdout)

@@ -13,7 +13,7 @@ import (
 
 // newFakeRootFS builds a fake root file system from a fixture. A fixture line is either `path =
 // text` for a file or `path -> target` for a symlink.
-func newFakeRootFS(t *testing.T, fixture string) string {
+func newFakeRootFS(t *testing.T, fixture string) (rootDir string) {
 	t.Helper()
 	root := t.TempDir()
 	if fixture == "" {

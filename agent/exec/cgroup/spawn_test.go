@@ -15,7 +15,7 @@ import (
 )
 
 // createCgroup creates a cgroup in the unified (v2) hierarchy.
-func createCgroup(t *testing.T) string {
+func createCgroup(t *testing.T) (cgroupDir string) {
 	t.Helper()
 	for _, mount := range []string{"/sys/fs/cgroup/unified", "/sys/fs/cgroup"} {
 		if _, err := os.Stat(filepath.Join(mount, "cgroup.procs")); err != nil {

@@ -14,7 +14,7 @@ import (
 )
 
 // createUnifiedCgroup creates a cgroup in this host's unified (v2) hierarchy.
-func createUnifiedCgroup(t *testing.T) string {
+func createUnifiedCgroup(t *testing.T) (cgroupDir string) {
 	t.Helper()
 	for _, mount := range []string{"/sys/fs/cgroup/unified", "/sys/fs/cgroup"} {
 		var fs unix.Statfs_t

@@ -10,7 +10,7 @@ import (
 
 // newHomeWithFiles creates a home directory with the given files, and returns an environment lookup
 // function that points to it.
-func newHomeWithFiles(t *testing.T, files map[string]string) func(string) string {
+func newHomeWithFiles(t *testing.T, files map[string]string) (getenv func(string) string) {
 	t.Helper()
 	dir := t.TempDir()
 	for name, text := range files {

@@ -59,7 +59,7 @@ func TestSeccompFilterDeniesUnlistedSyscalls(t *testing.T) {
 
 // interpretBPF interprets a BPF filter program for one system call, as the kernel would. It
 // supports only the instructions that these filters use.
-func interpretBPF(t *testing.T, program []unix.SockFilter, number, argument uint32) uint32 {
+func interpretBPF(t *testing.T, program []unix.SockFilter, number, argument uint32) (action uint32) {
 	t.Helper()
 	a := number
 	for at := 0; at < len(program); at++ {

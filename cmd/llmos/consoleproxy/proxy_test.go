@@ -29,8 +29,8 @@ func sendRequest(d *Proxy, method, target, body string, headers ...string) *http
 
 const consoleURL = "http://llmos.localhost:7382"
 
-// logIn redeems a new login link and returns the Cookie header for the resulting session.
-func logIn(t *testing.T, d *Proxy) string {
+// logInAndGetCookieHeader redeems a new login link and returns the Cookie header for the resulting session.
+func logInAndGetCookieHeader(t *testing.T, d *Proxy) string {
 	t.Helper()
 	link := d.NewLoginURL(&net.TCPAddr{Port: 7382})
 	code, found := strings.CutPrefix(link, consoleURL+"/#")
@@ -55,7 +55,7 @@ func TestProxyRequiresValidLoginCode(t *testing.T) {
 	if w := sendRequest(d, "GET", consoleURL+"/api/v1/jobs", ""); w.Code != http.StatusUnauthorized || !strings.Contains(w.Body.String(), "run llmos console") {
 		t.Errorf("GET without a session returned %d %s, want 401 with a hint to run llmos console", w.Code, w.Body)
 	}
-	cookie := logIn(t, d)
+	cookie := logInAndGetCookieHeader(t, d)
 	// The proxy accepts the request. It returns 503 only because the cluster has no reachable
 	// server.
 	if w := sendRequest(d, "GET", consoleURL+"/api/v1/jobs", "", cookie); w.Code != http.StatusServiceUnavailable || w.Result().Header.Get("Retry-After") == "" {
@@ -80,7 +80,7 @@ func TestProxyRequiresValidLoginCode(t *testing.T) {
 func TestProxyRejectsCrossOriginRequests(t *testing.T) {
 	now := time.UnixMilli(0)
 	d := newTestProxy(&now)
-	cookie := logIn(t, d)
+	cookie := logInAndGetCookieHeader(t, d)
 	for _, c := range []struct {
 		why, method, target string
 		headers             []string
@@ -104,7 +104,7 @@ func TestReadOnlyProxyRejectsWrites(t *testing.T) {
 	now := time.UnixMilli(0)
 	d := newTestProxy(&now)
 	d.ReadOnly = true
-	cookie := logIn(t, d)
+	cookie := logInAndGetCookieHeader(t, d)
 	for target, status := range map[string]int{
 		"GET /api/v1/jobs":                      http.StatusServiceUnavailable, // 503 means that the proxy tried to forward it
 		"POST /api/v1/jobs:plan":                http.StatusServiceUnavailable,

@@ -30,7 +30,7 @@ func requireGit(t *testing.T) (home string) {
 	return isolateGitConfig(t)
 }
 
-func runGit(t *testing.T, dir string, args ...string) string {
+func runGit(t *testing.T, dir string, args ...string) (output string) {
 	t.Helper()
 	out, err := Git(t.Context(), dir, append([]string{"-c", "user.name=test", "-c", "user.email=test@example.com", "-c", "protocol.file.allow=always"}, args...)...)
 	if err != nil {
@@ -39,8 +39,8 @@ func runGit(t *testing.T, dir string, args ...string) string {
 	return string(out)
 }
 
-// commitTree is like writeTree, but also commits every file to a repository in the directory.
-func commitTree(t *testing.T, dir string, pairs ...string) string {
+// writeAndCommitFiles is like writeTree, but also commits every file to a repository in the directory.
+func writeAndCommitFiles(t *testing.T, dir string, pairs ...string) (rootDir string) {
 	t.Helper()
 	dir = writeTree(t, dir, pairs...)
 	runGit(t, dir, "init")
@@ -51,7 +51,7 @@ func commitTree(t *testing.T, dir string, pairs ...string) string {
 
 func TestSnapshotHasTrackedFilesThatAPatternIgnores(t *testing.T) {
 	requireGit(t)
-	dir := commitTree(t, "", ".gitignore", "data/\n*.log\n", "data/labels.json", "", "a.log", "", "deleted", "", "docs/a", "", ".env", "", "venv/pyvenv.cfg", "")
+	dir := writeAndCommitFiles(t, "", ".gitignore", "data/\n*.log\n", "data/labels.json", "", "a.log", "", "deleted", "", "docs/a", "", ".env", "", "venv/pyvenv.cfg", "")
 	writeTree(t, dir, "data/big.bin", "", "data/sub/big.bin", "", "b.log", "", "new.py", "", IgnoreFile, "/docs\n")
 	if err := os.Remove(filepath.Join(dir, "deleted")); err != nil {
 		t.Fatal(err)
@@ -61,7 +61,7 @@ func TestSnapshotHasTrackedFilesThatAPatternIgnores(t *testing.T) {
 
 func TestSnapshotIgnoresTheRepositoryOfASurroundingHook(t *testing.T) {
 	requireGit(t)
-	dir, other := commitTree(t, "", ".gitignore", "*.log\n", "a.log", ""), commitTree(t, "", "b.log", "")
+	dir, other := writeAndCommitFiles(t, "", ".gitignore", "*.log\n", "a.log", ""), writeAndCommitFiles(t, "", "b.log", "")
 	writeTree(t, dir, "b.log", "")
 	t.Setenv("GIT_DIR", filepath.Join(other, ".git"))
 	t.Setenv("GIT_WORK_TREE", other)
@@ -71,26 +71,26 @@ func TestSnapshotIgnoresTheRepositoryOfASurroundingHook(t *testing.T) {
 
 func TestSnapshotFollowsTheRulesOfNestedRepositories(t *testing.T) {
 	requireGit(t)
-	inner := commitTree(t, "", ".gitignore", "*.o\n", "inner.o", "")
-	library := commitTree(t, "", ".gitignore", "*.tmp\n", "lib.log", "")
+	inner := writeAndCommitFiles(t, "", ".gitignore", "*.o\n", "inner.o", "")
+	library := writeAndCommitFiles(t, "", ".gitignore", "*.tmp\n", "lib.log", "")
 	runGit(t, library, "submodule", "add", inner, "inner")
 	runGit(t, library, "commit", "--message", "add a submodule")
-	dir := commitTree(t, "", ".gitignore", "*.log\nlib\nhidden\n")
+	dir := writeAndCommitFiles(t, "", ".gitignore", "*.log\nlib\nhidden\n")
 	runGit(t, dir, "submodule", "add", "--force", library, "lib")
 	checkSnapshot(t, dir, ".gitmodules lib/.gitmodules lib/lib.log",
 		"uploading empty directories for submodules that are not initialized: lib/inner; to get their files, run: git submodule update --init --recursive")
 
 	runGit(t, dir, "submodule", "update", "--init", "--recursive")
 	writeTree(t, dir, "lib/new.log", "", "lib/new.tmp", "", "lib/inner/new.o", "", "lib/inner/new.c", "")
-	commitTree(t, filepath.Join(dir, "clone"), ".gitignore", "*.bin\n", "tracked.bin", "")
+	writeAndCommitFiles(t, filepath.Join(dir, "clone"), ".gitignore", "*.bin\n", "tracked.bin", "")
 	writeTree(t, dir, "clone/untracked.bin", "")
-	commitTree(t, filepath.Join(dir, "hidden"), "a", "")
+	writeAndCommitFiles(t, filepath.Join(dir, "hidden"), "a", "")
 	checkSnapshot(t, dir, ".gitmodules clone/tracked.bin lib/.gitmodules lib/inner/inner.o lib/inner/new.c lib/lib.log lib/new.log")
 }
 
 func TestSnapshotOfSparseLinkedWorktree(t *testing.T) {
 	requireGit(t)
-	repository, dir := commitTree(t, "", "app/main.py", "", "other/a", ""), filepath.Join(t.TempDir(), "linked")
+	repository, dir := writeAndCommitFiles(t, "", "app/main.py", "", "other/a", ""), filepath.Join(t.TempDir(), "linked")
 	runGit(t, repository, "worktree", "add", dir)
 	runGit(t, dir, "sparse-checkout", "set", "app")
 	writeTree(t, repository, ".git/info/exclude", "private\n")
@@ -103,14 +103,14 @@ func TestSnapshotOfSparseLinkedWorktree(t *testing.T) {
 
 func TestSnapshotOfDirectoryThatItsRepositoryIgnores(t *testing.T) {
 	requireGit(t)
-	dir := commitTree(t, "", ".gitignore", "*\n", "try/tracked.log", "")
+	dir := writeAndCommitFiles(t, "", ".gitignore", "*\n", "try/tracked.log", "")
 	writeTree(t, dir, "try/.gitignore", "*.log\n", "try/main.py", "", "try/sub/a.py", "", "try/other.log", "")
 	checkSnapshot(t, filepath.Join(dir, "try"), "main.py sub/a.py tracked.log")
 }
 
 func TestSnapshotUsesPatternsIfGitFails(t *testing.T) {
 	requireGit(t)
-	dir := realPath(commitTree(t, "", ".gitignore", "*.log\n", "a.log", "", "main.py", ""))
+	dir := realPath(writeAndCommitFiles(t, "", ".gitignore", "*.log\n", "a.log", "", "main.py", ""))
 	writeTree(t, dir, ".git/index", "corrupt")
 	_, cause := Git(t.Context(), dir, "ls-files")
 	if cause == nil {
@@ -122,7 +122,7 @@ func TestSnapshotUsesPatternsIfGitFails(t *testing.T) {
 
 func TestSnapshotReportsIgnoreFilesThatGitCannotRead(t *testing.T) {
 	requireGit(t)
-	dir := realPath(commitTree(t, "", ".gitignore", "\xff\xfea\x00\n\x00", "old/.gitignore", "a\rb\r", "sub/a", ""))
+	dir := realPath(writeAndCommitFiles(t, "", ".gitignore", "\xff\xfea\x00\n\x00", "old/.gitignore", "a\rb\r", "sub/a", ""))
 	createSymlinks(t, dir, "sub/.gitignore", "a")
 	checkSnapshot(t, dir, "sub/a", dir+"/.gitignore has no effect, because git cannot read UTF-16; save the file as UTF-8",
 		dir+"/old/.gitignore has no effect, because git does not accept CR as a line ending; save the file with LF line endings",
@@ -131,7 +131,7 @@ func TestSnapshotReportsIgnoreFilesThatGitCannotRead(t *testing.T) {
 
 func TestSnapshotKeepsEmptyDirectoriesThatAreNotIgnored(t *testing.T) {
 	requireGit(t)
-	dir := commitTree(t, "", ".gitignore", "*.log\nbuild/\n", IgnoreFile, "!build/**/*.h\n")
+	dir := writeAndCommitFiles(t, "", ".gitignore", "*.log\nbuild/\n", IgnoreFile, "!build/**/*.h\n")
 	_, s := listFiles(t, writeTree(t, dir, "logs/a.log", "", "build/obj/a.o", ""))
 	var dirs []string
 	for _, e := range listedEntries(s.Listing) {
@@ -160,7 +160,7 @@ func TestGitFilesMatchAnotherSpellingOfTheSameFile(t *testing.T) {
 
 func TestGitConfigIsReadAsGitReadsIt(t *testing.T) {
 	home := requireGit(t)
-	dir := commitTree(t, filepath.Join(home, "work", "project"), "main.py", "")
+	dir := writeAndCommitFiles(t, filepath.Join(home, "work", "project"), "main.py", "")
 	runGit(t, dir, "branch", "--move", "topic/one")
 	writeTree(t, dir, "a", "", "b", "", "C", "")
 	writeTree(t, home, "a", "a\nc\n", "b #1", "b\n", "included", "[core]\nexcludesfile = ~/a\n")

@@ -14,7 +14,7 @@ import (
 )
 
 // writeTree creates files from pairs of a name and a content, in a new directory if dir is empty.
-func writeTree(t *testing.T, dir string, pairs ...string) string {
+func writeTree(t *testing.T, dir string, pairs ...string) (rootDir string) {
 	t.Helper()
 	if dir == "" {
 		dir = t.TempDir()
@@ -188,7 +188,7 @@ func TestSnapshotOmitsLinkThatResolvesThroughAnExcludedLink(t *testing.T) {
 
 func TestLinksDoNotExposeCredentialsOrGitData(t *testing.T) {
 	requireGit(t)
-	dir, outside := commitTree(t, "", ".git/annex/objects/a", "content", "main.py", ""), writeTree(t, "", ".aws/credentials", "", ".netrc", "")
+	dir, outside := writeAndCommitFiles(t, "", ".git/annex/objects/a", "content", "main.py", ""), writeTree(t, "", ".aws/credentials", "", ".netrc", "")
 	createSymlinks(t, dir, "aws", filepath.Join(outside, ".aws/credentials"), "settings", filepath.Join(outside, ".netrc"), "config", ".git/config", "annexed", ".git/annex/objects/a")
 	checkSnapshot(t, dir, "annexed main.py", credentialsNotice("aws, settings", "aws"))
 }
@@ -198,7 +198,7 @@ func TestSnapshotFollowsLinksOutOfTheDirectory(t *testing.T) {
 	repository := writeTree(t, "", ".gitignore", "*.log\ndata/\ntracked/\n/shared/private\n/runs\n", "app/main.py", "", "shared/a.py", "")
 	dir, outside := filepath.Join(repository, "app"), writeTree(t, "", "b.py", "", "b.log", "")
 	createSymlinks(t, dir, "tracked", outside, "shared", "../shared", "results", "../runs")
-	commitTree(t, repository)
+	writeAndCommitFiles(t, repository)
 	writeTree(t, repository, "shared/private", "", "runs/a", "")
 	createSymlinks(t, dir, "data", outside, "untracked", outside)
 	checkSnapshot(t, dir, "main.py shared/a.py tracked/b.py untracked/b.py",

@@ -16,7 +16,7 @@ import (
 	"llmos/proto/textfile/open"
 )
 
-func writeTempFile(t *testing.T, text string) string {
+func writeTempFile(t *testing.T, text string) (filePath string) {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "f")
 	if err := os.WriteFile(path, []byte(text), 0o600); err != nil {

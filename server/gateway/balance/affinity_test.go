@@ -36,9 +36,9 @@ func newRequest(now time.Time, prompt []byte) Request {
 	return Request{Now: now, Blocks: HashPromptBlocks(prompt), Tokens: len(prompt) / 4}
 }
 
-// pickAndComplete picks a replica for r, completes the request immediately, and returns the
+// pickReplicaAndCompleteRequest picks a replica for r, completes the request immediately, and returns the
 // replica's ID.
-func pickAndComplete(t *testing.T, g *Balancer, r Request) string {
+func pickReplicaAndCompleteRequest(t *testing.T, g *Balancer, r Request) (replicaID string) {
 	t.Helper()
 	chosen, ok := g.Pick(r)
 	if !ok {
@@ -52,9 +52,9 @@ func pickAndComplete(t *testing.T, g *Balancer, r Request) string {
 func TestConversationStaysOnReplicaWithCachedPrefix(t *testing.T) {
 	g := newWarmBalancer(8, 1)
 	conversation := randomPrompt(1, 8000)
-	first := pickAndComplete(t, g, newRequest(startTime, conversation))
+	first := pickReplicaAndCompleteRequest(t, g, newRequest(startTime, conversation))
 	for i := range 20 {
-		pickAndComplete(t, g, newRequest(startTime, randomPrompt(uint64(100+i), 4000)))
+		pickReplicaAndCompleteRequest(t, g, newRequest(startTime, randomPrompt(uint64(100+i), 4000)))
 	}
 	conversation = append(conversation, randomPrompt(2, 2000)...)
 	next := newRequest(startTime, conversation)
@@ -66,7 +66,7 @@ func TestConversationStaysOnReplicaWithCachedPrefix(t *testing.T) {
 func TestReplicaWithCachedPrefixIsSkippedIfPrefillBacklogIsLong(t *testing.T) {
 	g := newWarmBalancer(3, 1)
 	conversation := randomPrompt(1, 4000)
-	first := pickAndComplete(t, g, newRequest(startTime, conversation))
+	first := pickReplicaAndCompleteRequest(t, g, newRequest(startTime, conversation))
 	tried := []string{"r0", "r1", "r2"}
 	for i, id := range tried {
 		if id == first {
@@ -118,8 +118,8 @@ func TestIndependentGatewaysPickSameReplicaForPrefix(t *testing.T) {
 	same := 0
 	for i := range 50 {
 		conversation := randomPrompt(uint64(1000+i), 6000)
-		first := pickAndComplete(t, gateways[i%4], newRequest(startTime, conversation))
-		if pickAndComplete(t, gateways[(i+1)%4], newRequest(startTime, append(conversation, randomPrompt(uint64(2000+i), 1500)...))) == first {
+		first := pickReplicaAndCompleteRequest(t, gateways[i%4], newRequest(startTime, conversation))
+		if pickReplicaAndCompleteRequest(t, gateways[(i+1)%4], newRequest(startTime, append(conversation, randomPrompt(uint64(2000+i), 1500)...))) == first {
 			same++
 		}
 	}

@@ -58,8 +58,8 @@ func mutateRequest(random *rand.Rand, text string) string {
 
 func TestParserAgreesWithNetHTTPOnMutatedRequests(t *testing.T) {
 	for _, text := range validRequests {
-		if !compareWithNetHTTP(t, []byte(text)) {
-			t.Errorf("compareWithNetHTTP(%q) = false for a valid request, want true", text)
+		if !checkParserAgreesWithNetHTTP(t, []byte(text)) {
+			t.Errorf("checkParserAgreesWithNetHTTP(%q) = false for a valid request, want true", text)
 		}
 	}
 	random, compared := rand.New(rand.NewPCG(9112, 1)), 0
@@ -68,7 +68,7 @@ func TestParserAgreesWithNetHTTPOnMutatedRequests(t *testing.T) {
 		for range 1 + random.IntN(3) {
 			text = mutateRequest(random, text)
 		}
-		if compareWithNetHTTP(t, []byte(text)) {
+		if checkParserAgreesWithNetHTTP(t, []byte(text)) {
 			compared++
 		}
 	}
@@ -81,12 +81,12 @@ func FuzzRequest(f *testing.F) {
 	for _, text := range validRequests {
 		f.Add([]byte(text))
 	}
-	f.Fuzz(func(t *testing.T, raw []byte) { compareWithNetHTTP(t, raw) })
+	f.Fuzz(func(t *testing.T, raw []byte) { checkParserAgreesWithNetHTTP(t, raw) })
 }
 
-// compareWithNetHTTP fails the test if the parser accepts raw and net/http reads raw differently.
+// checkParserAgreesWithNetHTTP fails the test if the parser accepts raw and net/http reads raw differently.
 // It reports whether the whole request was compared.
-func compareWithNetHTTP(t *testing.T, raw []byte) bool {
+func checkParserAgreesWithNetHTTP(t *testing.T, raw []byte) (comparedAll bool) {
 	r, err := parseRequest(string(raw))
 	if err != nil {
 		return false

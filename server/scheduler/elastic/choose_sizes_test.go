@@ -7,7 +7,7 @@ import (
 )
 
 // drawBids generates a few job bids and a GPU total. The values of a bid need not be concave.
-func drawBids(t *rapid.T) ([]jobBid, int) {
+func drawBids(t *rapid.T) (_ []jobBid, gpus int) {
 	bids := make([]jobBid, rapid.IntRange(1, 5).Draw(t, "jobs"))
 	for i := range bids {
 		bids[i].options = []sizeOption{{value: rapid.SampledFrom([]float64{0, 0, -0.1}).Draw(t, "stop")}}

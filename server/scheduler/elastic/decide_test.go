@@ -54,8 +54,8 @@ func applyAllocations(jobs []Job, allocations []Allocation, since float64) []Job
 	return out
 }
 
-// checkAllocations returns an error if the allocations violate a constraint.
-func checkAllocations(jobs []Job, nodes []Node, got []Allocation) error {
+// checkAllocationsMeetConstraints returns an error if the allocations violate a constraint.
+func checkAllocationsMeetConstraints(jobs []Job, nodes []Node, got []Allocation) error {
 	free, wide := map[string]int{}, map[string]int{}
 	for _, n := range nodes {
 		free[n.ID] = n.GPUs
@@ -95,7 +95,7 @@ func TestAllocateGPUsRespectsCapacityAndJobLimits(t *testing.T) {
 		jobs := drawJobs(t, nodes, 12)
 		for range 2 {
 			got := AllocateGPUs(jobs, nodes, DefaultPolicy())
-			if err := checkAllocations(jobs, nodes, got); err != nil {
+			if err := checkAllocationsMeetConstraints(jobs, nodes, got); err != nil {
 				t.Fatal(err)
 			}
 			mixed, turned := slices.Clone(jobs), slices.Clone(nodes)
@@ -135,11 +135,11 @@ func TestAllocateGPUsHandlesUnequalAndRemovedNodes(t *testing.T) {
 		nodes[0].GPUs = 8
 		jobs := drawJobs(t, nodes, 10)
 		got := AllocateGPUs(jobs, nodes, DefaultPolicy())
-		if err := checkAllocations(jobs, nodes, got); err != nil {
+		if err := checkAllocationsMeetConstraints(jobs, nodes, got); err != nil {
 			t.Fatal(err)
 		}
 		jobs = applyAllocations(jobs, got, 0)
-		if err := checkAllocations(jobs, nodes[:4], AllocateGPUs(jobs, nodes[:4], DefaultPolicy())); err != nil {
+		if err := checkAllocationsMeetConstraints(jobs, nodes[:4], AllocateGPUs(jobs, nodes[:4], DefaultPolicy())); err != nil {
 			t.Fatal(err)
 		}
 	})

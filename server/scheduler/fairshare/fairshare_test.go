@@ -152,7 +152,7 @@ func TestPastUsageMovesUsersJobsBackInQueue(t *testing.T) {
 
 // drawQueueTree generates a two-level queue tree in which the children's guarantees sum to their
 // parent's.
-func drawQueueTree(t *rapid.T) ([]fairshare.Queue, []string) {
+func drawQueueTree(t *rapid.T) (_ []fairshare.Queue, leafQueues []string) {
 	var queues []fairshare.Queue
 	var leaves []string
 	for o := range rapid.IntRange(1, 3).Draw(t, "orgs") {

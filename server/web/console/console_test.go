@@ -9,7 +9,7 @@ import (
 	"testing"
 )
 
-func getPage(at string, headers ...string) (*httptest.ResponseRecorder, bool) {
+func getPage(at string, headers ...string) (_ *httptest.ResponseRecorder, served bool) {
 	r := httptest.NewRequest(http.MethodGet, at, nil)
 	for _, h := range headers {
 		name, value, _ := strings.Cut(h, ": ")

@@ -69,7 +69,7 @@ func (h *host) createFiles() error {
 	return errors.Join(err, os.Symlink(h.testbed.bin, filepath.Join(h.dir, "built")))
 }
 
-func program() string { return filepath.Join(os.Getenv(dirVariable), "usr/bin/llmos") }
+func llmosBinaryPath() string { return filepath.Join(os.Getenv(dirVariable), "usr/bin/llmos") }
 
 var packageName = regexp.MustCompile(`^llmos_\w+_amd64\.deb$`)
 
@@ -79,8 +79,8 @@ func dpkg(args []string) error {
 	if len(args) != 2 || args[0] != "-i" || !packageName.MatchString(args[1]) {
 		return fmt.Errorf("the test's dpkg installs llmos_VERSION_amd64.deb by -i, and was asked for %q", args)
 	}
-	dir, fresh := os.Getenv(dirVariable), program()+".dpkg-new"
-	if err := errors.Join(os.Symlink(filepath.Join(dir, "built/llmos"), fresh), os.Rename(fresh, program())); err != nil {
+	dir, fresh := os.Getenv(dirVariable), llmosBinaryPath()+".dpkg-new"
+	if err := errors.Join(os.Symlink(filepath.Join(dir, "built/llmos"), fresh), os.Rename(fresh, llmosBinaryPath())); err != nil {
 		return err
 	}
 	self, err := os.Executable()
@@ -132,14 +132,14 @@ func llmos(args []string) error {
 	}
 	folder := func(what string) string { return filepath.Join(os.Getenv(dirVariable), "var/lib/llmos", what) }
 	if len(args) > 2 && args[0] == "service" && args[1] == "install" {
-		s := &daemonutil.SystemdService{Kind: args[2], Executable: program(), Args: args[3:], DataDir: folder(args[2]), Out: os.Stdout, Root: os.Getenv(dirVariable),
+		s := &daemonutil.SystemdService{Kind: args[2], Executable: llmosBinaryPath(), Args: args[3:], DataDir: folder(args[2]), Out: os.Stdout, Root: os.Getenv(dirVariable),
 			Systemctl: func(_ context.Context, args ...string) error { return systemctl(args) }}
 		return s.Install(context.Background())
 	}
 	if len(args) > 0 && (args[0] == "server" || args[0] == "agent") && (len(args) == 1 || !slices.Contains([]string{"rm", "replace"}, args[1])) {
 		args = append(slices.Clone(args), "--data-dir", folder(args[0]))
 	}
-	return syscall.Exec(program(), append([]string{"llmos"}, args...), os.Environ())
+	return syscall.Exec(llmosBinaryPath(), append([]string{"llmos"}, args...), os.Environ())
 }
 
 // curl prints the response body for a URL.

@@ -34,7 +34,7 @@ type step struct {
 
 // steps lists the sections in the order in which they run, all on the same cluster.
 var steps = []step{
-	{page: setupPage, section: "Set up the cluster", before: func(tb *testbed) { tb.install("workstation") },
+	{page: setupPage, section: "Set up the cluster", before: func(tb *testbed) { tb.installOnHost("workstation") },
 		output: `(?s)10\.0\.0\.1:7300.*10\.0\.0\.2:7300.*10\.0\.0\.3:7300.*gpu-1 +ready .*gpu-2 +ready `},
 	{page: recoveryPage, section: "Upgrade the cluster", output: `state version \d`},
 	{page: recoveryPage, section: "Back up the cluster"},
@@ -48,14 +48,14 @@ var steps = []step{
 
 func (s step) contains(b manual.Block) bool { return b.Page == s.page && b.Section == s.section }
 
-// hostBlocks returns the blocks of a page that this test runs.
-func hostBlocks(page *manual.Page) []manual.Block {
+// runnableCodeBlocks returns the blocks of a page that this test runs.
+func runnableCodeBlocks(page *manual.Page) []manual.Block {
 	return slices.DeleteFunc(slices.Clone(page.Blocks), func(b manual.Block) bool { return !b.Has("host") || b.Has("test") })
 }
 
-// checkBlocks returns an error that explains what to add if the test cannot run every block, or if
+// checkAllBlocksAreRunnable returns an error that explains what to add if the test cannot run every block, or if
 // a step has no blocks.
-func checkBlocks(all []manual.Block) error {
+func checkAllBlocksAreRunnable(all []manual.Block) error {
 	for _, b := range all {
 		if b.Language != "sh" || b.Attributes["host"] == "" {
 			return fmt.Errorf("%s: start the block with ```sh host=10.0.0.1, and list the hosts that run it", b.Position())
@@ -87,9 +87,9 @@ func TestUnrunnableDocBlockErrorExplainsFix(t *testing.T) {
 		"## Set up the cluster\n\n```sh host 10.0.0.1\nllmos status\n```\n":    ":4: start the block with",
 		"## Set up the cluster\n\n```yaml\nrule_files: []\n```\n":              "has no commands under",
 	} {
-		err := checkBlocks(hostBlocks(manual.Parse(setupPage, []byte(text))))
+		err := checkAllBlocksAreRunnable(runnableCodeBlocks(manual.Parse(setupPage, []byte(text))))
 		if err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("checkBlocks() of %q returned %v, want %s", text, err, want)
+			t.Errorf("checkAllBlocksAreRunnable() of %q returned %v, want %s", text, err, want)
 		}
 	}
 }
@@ -111,9 +111,9 @@ func TestAdminGuideCommandsRunOnRealCluster(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		all = append(all, hostBlocks(page)...)
+		all = append(all, runnableCodeBlocks(page)...)
 	}
-	if err := checkBlocks(all); err != nil {
+	if err := checkAllBlocksAreRunnable(all); err != nil {
 		t.Fatal(err)
 	}
 	tb := newTestbed(t, root)

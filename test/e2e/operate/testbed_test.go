@@ -95,7 +95,7 @@ func newTestbed(t *testing.T, root string) *testbed {
 			t.Logf("commands and their output:\n%s", strings.Join(tb.transcript, ""))
 		}
 		for _, h := range tb.hosts {
-			h.killAll()
+			h.killAllProcesses()
 			if t.Failed() {
 				h.logServiceOutput()
 			}
@@ -118,8 +118,8 @@ func (tb *testbed) host(addr string) *host {
 	return tb.hosts[addr]
 }
 
-// install installs the package on a host for which the pages show no installation command.
-func (tb *testbed) install(addr string) {
+// installOnHost installs the package on a host for which the pages show no installation command.
+func (tb *testbed) installOnHost(addr string) {
 	tb.host(addr).runBlock(manual.Block{Text: "dpkg -i llmos_VERSION_amd64.deb\n"})
 }
 
@@ -151,7 +151,7 @@ func (h *host) environ(more ...string) []string {
 }
 
 // runBlock runs a code block in a shell on the host, and returns its output.
-func (h *host) runBlock(b manual.Block) string {
+func (h *host) runBlock(b manual.Block) (blockOutput string) {
 	t := h.testbed.t
 	t.Helper()
 	text := h.testbed.toTest.Replace(b.Text)
@@ -351,8 +351,8 @@ func (h *host) start(name string) error {
 
 func (h *host) log(name string) string { return filepath.Join(h.dir, name+".log") }
 
-// killAll kills all of the host's processes, including tasks.
-func (h *host) killAll() {
+// killAllProcesses kills all of the host's processes, including tasks.
+func (h *host) killAllProcesses() {
 	for _, s := range h.services {
 		_ = s.cmd.Process.Kill()
 		<-s.done

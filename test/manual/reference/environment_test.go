@@ -346,7 +346,7 @@ func TestEveryEnvironmentVariableIsDescribed(t *testing.T) {
 	for name := range flagVariables() { // the flag's help is the description
 		inCode[name], described[name] = true, true
 	}
-	checkDescribed(t, "environment variable", inCode, described)
+	checkEveryItemIsDescribed(t, "environment variable", inCode, described)
 
 	// Programs also read some variables of a task, so check the code that sets them separately.
 	for _, name := range missingKeys(inTasks, goEnvNames(t, "agent/taskenv")) {

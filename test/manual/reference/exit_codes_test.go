@@ -156,7 +156,7 @@ func valuesByErrorKind(t *testing.T, file string) map[string]string {
 // exitCodeRows returns a row for each constant, ordered by value.
 func exitCodeRows(t *testing.T, values map[string]int, descriptions map[string]string) (rows [][]string) {
 	t.Helper()
-	checkDescribed(t, "exit code", values, descriptions)
+	checkEveryItemIsDescribed(t, "exit code", values, descriptions)
 	for _, name := range slices.SortedFunc(maps.Keys(values), func(a, b string) int { return cmp.Or(values[a]-values[b], cmp.Compare(a, b)) }) {
 		value := strconv.Itoa(values[name])
 		if name == "signalExitBase" {
@@ -179,7 +179,7 @@ func TestExitCodeReferenceIsUpToDate(t *testing.T) {
 func TestErrorKindReferenceIsUpToDate(t *testing.T) {
 	kinds := maps.Clone(pb.ErrorKind_value)
 	delete(kinds, pb.ErrorKind_ERROR_KIND_UNSPECIFIED.String())
-	checkDescribed(t, "error kind", kinds, errorKinds)
+	checkEveryItemIsDescribed(t, "error kind", kinds, errorKinds)
 	statuses := map[string]string{} // keyed by the name of the net/http constant
 	for status := 400; status < 600; status++ {
 		statuses["Status"+strings.ReplaceAll(http.StatusText(status), " ", "")] = strconv.Itoa(status)
@@ -226,8 +226,8 @@ func TestPendingReasonReferenceIsUpToDate(t *testing.T) {
 			}
 		}
 	}, "server", "fsm")
-	checkDescribed(t, "pending reason", causes, countSources(schedulerReasons))
-	checkDescribed(t, "quota reason", quotaCauses, countSources(quotaReasons))
+	checkEveryItemIsDescribed(t, "pending reason", causes, countSources(schedulerReasons))
+	checkEveryItemIsDescribed(t, "quota reason", quotaCauses, countSources(quotaReasons))
 	// These reasons have no constant, so only their number can be checked.
 	if described := countSources(otherReasons, runningReasons); !maps.Equal(explanations, described) {
 		t.Errorf("the pb.Explanation literals by package are %v, but otherReasons and runningReasons describe %v", explanations, described)

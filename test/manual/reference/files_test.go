@@ -51,6 +51,6 @@ func TestJSONSchemasAreUpToDate(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		checkGeneratedFile(t, name+".schema.json", string(schema))
+		checkGeneratedFileIsCurrent(t, name+".schema.json", string(schema))
 	}
 }

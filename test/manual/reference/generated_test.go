@@ -22,9 +22,9 @@ func referencePath(name string) string {
 	return filepath.Join(repositoryRoot, "docs", "reference", name)
 }
 
-// checkGeneratedFile compares a file in docs/reference with want. With -rewrite, it updates the
+// checkGeneratedFileIsCurrent compares a file in docs/reference with want. With -rewrite, it updates the
 // file.
-func checkGeneratedFile(t *testing.T, name, want string) {
+func checkGeneratedFileIsCurrent(t *testing.T, name, want string) {
 	t.Helper()
 	got, err := os.ReadFile(referencePath(name))
 	switch {
@@ -38,7 +38,7 @@ func checkGeneratedFile(t *testing.T, name, want string) {
 	}
 }
 
-// checkGeneratedRegion is like checkGeneratedFile for one generated region of a page.
+// checkGeneratedRegion is like checkGeneratedFileIsCurrent for one generated region of a page.
 func checkGeneratedRegion(t *testing.T, page, region, want string) {
 	t.Helper()
 	text, err := os.ReadFile(referencePath(page))
@@ -51,7 +51,7 @@ func checkGeneratedRegion(t *testing.T, page, region, want string) {
 	if !found {
 		t.Fatalf("docs/reference/%s needs these two lines:\n%s%s", page, begin, end)
 	}
-	checkGeneratedFile(t, page, before+begin+"\n"+strings.TrimSpace(want)+"\n\n"+end+after)
+	checkGeneratedFileIsCurrent(t, page, before+begin+"\n"+strings.TrimSpace(want)+"\n\n"+end+after)
 }
 
 // markdownTable formats a Markdown table. The cells are Markdown.

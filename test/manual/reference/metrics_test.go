@@ -131,7 +131,7 @@ func TestMetricsReferenceIsUpToDate(t *testing.T) {
 	}
 	checkGeneratedRegion(t, "metrics.md", "metrics", text)
 
-	checkDescribed(t, "metric label", labels, metricLabels)
+	checkEveryItemIsDescribed(t, "metric label", labels, metricLabels)
 	var rows [][]string
 	for _, label := range slices.Sorted(maps.Keys(metricLabels)) {
 		rows = append(rows, []string{inlineCode(label), metricLabels[label]})

@@ -63,9 +63,9 @@ func identifierName(n ast.Node) string {
 	return ""
 }
 
-// checkDescribed fails unless the items that the code has are exactly the items that have a
+// checkEveryItemIsDescribed fails unless the items that the code has are exactly the items that have a
 // description. kind names an item in messages.
-func checkDescribed[A, B any](t *testing.T, kind string, inCode map[string]A, described map[string]B) {
+func checkEveryItemIsDescribed[A, B any](t *testing.T, kind string, inCode map[string]A, described map[string]B) {
 	t.Helper()
 	for _, name := range missingKeys(described, inCode) {
 		t.Errorf("the %s %s has no description; add one in test/manual/reference and run make docs", kind, name)

@@ -145,7 +145,7 @@ func (cl *Client) AllocateVector(n int) ([]float32, error) {
 }
 
 // createSharedMemory returns the file descriptor of an anonymous memory file.
-func createSharedMemory() (int, error) {
+func createSharedMemory() (memFD int, _ error) {
 	fd, err := unix.MemfdCreate("llmos-collective", unix.MFD_CLOEXEC)
 	if err == unix.ENOSYS || err == unix.EPERM { // memfd_create is missing before Linux 3.17, and a container runtime may block it.
 		return createUnlinkedShmFile()
@@ -155,7 +155,7 @@ func createSharedMemory() (int, error) {
 
 // createUnlinkedShmFile creates a file in /dev/shm, unlinks it, and returns its file descriptor. It
 // is the fallback for memfd_create.
-func createUnlinkedShmFile() (int, error) {
+func createUnlinkedShmFile() (fd int, _ error) {
 	f, err := os.CreateTemp("/dev/shm", "llmos-collective-")
 	if err != nil {
 		return -1, err

@@ -125,7 +125,7 @@ func TestCollectivesAreCorrectForEveryHostLayout(t *testing.T) {
 			p := newHostLayout(t, hosts...)
 			err := errors.Join(p.runOnAllRanks(func(m *Client) error {
 				for _, n := range []int{1, 1000, 5*stripeElements + 3} {
-					if err := p.checkAllCollectives(m, n*p.world); err != nil {
+					if err := p.checkResultsOfAllCollectives(m, n*p.world); err != nil {
 						return fmt.Errorf("collectives on rank %d with %d elements: %w", m.rank, n*p.world, err)
 					}
 				}
@@ -138,9 +138,9 @@ func TestCollectivesAreCorrectForEveryHostLayout(t *testing.T) {
 	}
 }
 
-// checkAllCollectives runs and checks every collective on a vector of n elements, split equally
+// checkResultsOfAllCollectives runs and checks every collective on a vector of n elements, split equally
 // among the ranks.
-func (p hostLayout) checkAllCollectives(m *Client, n int) error {
+func (p hostLayout) checkResultsOfAllCollectives(m *Client, n int) error {
 	ctx, want, part := context.Background(), p.expectedSum(n), n/p.world
 	v, err := m.AllocateVector(n)
 	if err != nil {
