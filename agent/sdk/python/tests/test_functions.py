@@ -68,7 +68,8 @@ def throw_with_cause() -> None:
         raise error from cause
 
 
-# POOL_SCRIPT packs a function that uses a process pool, and prints the function's local result.
+# POOL_SCRIPT pickles a function that uses a process pool, and writes it to the file "calls".
+# The script then calls the function directly and prints the result.
 POOL_SCRIPT = """
 import concurrent.futures, dataclasses, multiprocessing, sys
 from llmos import _call_file

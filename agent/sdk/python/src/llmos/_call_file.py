@@ -1,4 +1,4 @@
-"""Reads and writes the call file, which sends a function and its arguments to the nodes.
+"""Reads and writes the call file, which holds a submitted function and its arguments.
 
 The file contains the pickled function, the pickled arguments of each call, a metadata table, and
 the table's length in 8 bytes. Each job of the array reads only its own call. The table comes last,

@@ -1,7 +1,7 @@
-"""The format in which an exception returns from a node.
+"""Encodes and decodes the exception that a submitted function raises on a node.
 
-The worker writes the exception to the job's output file in place of the return value. The agent
-stores that file even though the task fails.
+The worker writes the exception to `value.pickle`, the file that otherwise holds the function's return
+value. The agent stores that file even though the task fails.
 """
 
 from __future__ import annotations
@@ -24,7 +24,10 @@ _LOG_PREFIX = "@llmos raised "  # earlier SDKs print the exception as a log line
 
 
 def encode_exception(error: BaseException, traceback: str, attempt: int) -> bytes:
-    """Return the content of the output file. An exception that cannot be sent becomes a `RuntimeError`."""
+    """Encode an exception and its traceback as the content of `value.pickle`.
+
+    A `RuntimeError` replaces an exception that cannot be pickled or that exceeds `MAX_FILE_BYTES`.
+    """
 
     def build_content(pickled: bytes) -> bytes:
         return _MAGIC + pickle.dumps((attempt, traceback[-_MAX_TRACEBACK_CHARS:], pickled), protocol=4)
@@ -45,7 +48,7 @@ def _pickle_exception(error: BaseException) -> bytes:
 
 
 def decode_exception(content: bytes, job: str, attempt: int) -> Optional[BaseException]:
-    """Return the exception in an output file, or `None` if the file holds no exception of that attempt."""
+    """Return the exception in the content of `value.pickle`, or `None` if the file holds no exception of that attempt."""
     if not content.startswith(_MAGIC):
         return None
     written_by, traceback, pickled = pickle.loads(content[len(_MAGIC) :])

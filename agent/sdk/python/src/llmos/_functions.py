@@ -22,7 +22,7 @@ from ._client import Job
 from ._error import LlmosError
 from ._project import project_fields
 
-# A call file up to this size, summed over all jobs of the array, is sent inside the job spec. The
+# A call file up to this size, summed over all jobs of the array, is embedded in the job spec. The
 # limit is small because every server stores the spec. A larger file is uploaded as an artifact.
 _MAX_INLINE_BYTES = 48 << 10
 _MAX_ARRAY_SIZE = 10_000  # maximum number of jobs in a job array

@@ -39,7 +39,7 @@ class _CallPickler(cloudpickle.CloudPickler):  # type: ignore[misc]
         self.definitions: Dict[str, Any] = {}
         self._main = vars(sys.modules["__main__"])
         attributes = {name: self._main[name] for name in ("__package__", "__file__") if name in self._main}
-        # By default, cloudpickle gives the functions of each pickle a new dictionary of globals.
+        # Make the script's functions share one dictionary of globals. By default, cloudpickle creates one per pickle.
         self.globals_ref[id(self._main)] = _LazyReduction(lambda: (main_globals, (attributes,)))
 
     def reducer_override(self, value: Any) -> Any:
@@ -51,7 +51,7 @@ class _CallPickler(cloudpickle.CloudPickler):  # type: ignore[misc]
 
 
 def dump_with_definitions(value: Any, file: BinaryIO) -> bool:
-    """Pickle a function or its arguments, and return whether they use definitions of `__main__`."""
+    """Pickle a function or its arguments, and return whether they use functions or classes from `__main__`."""
     pickler = _CallPickler(file)
     # The pickler reaches this object after `value`, when it has recorded all definitions.
     definitions = _LazyReduction(lambda: (dict, (list(pickler.definitions.items()),)))
@@ -100,7 +100,7 @@ class _ExceptionPickler(cloudpickle.CloudPickler):  # type: ignore[misc]
         attributes = dict(vars(error))
         for cls in type(error).__mro__:
             for name, member in vars(cls).items():
-                # AttributeError.obj can be any object, such as a model, and pickle also omits it.
+                # Skip AttributeError.obj, as pickle does, because it can be a large object such as a model.
                 if isinstance(member, MemberDescriptorType) and not name.startswith("__") and (cls, name) != (AttributeError, "obj"):
                     slot = getattr(error, name, None)
                     if slot is not None or (cls.__module__ != "builtins" and hasattr(error, name)):

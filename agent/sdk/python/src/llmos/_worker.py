@@ -1,6 +1,6 @@
 """The worker that runs a function from `llmos.submit` or `llmos.map` on a node.
 
-The worker calls the function and writes the return value to the job's output file. Stored jobs run
+The worker calls the function and writes the return value to `value.pickle`. Stored jobs run
 `python -m llmos._worker`, and the agent recognizes that command, so do not rename this module.
 """
 
@@ -21,7 +21,7 @@ from ._exception_file import encode_exception
 
 
 def main() -> int:
-    """Call the function, write its return value or exception to the output file, and return the exit code."""
+    """Call the function, write its return value or exception to `value.pickle`, and return the exit code."""
     output, pid = os.path.abspath(VALUE_FILE), os.getpid()
     try:
         with _open_call_file() as source:
@@ -46,7 +46,7 @@ def main() -> int:
 
 
 def load_definitions(namespace: Dict[str, Any]) -> None:
-    """Load the functions, classes and globals of the submitter's script in a spawned process."""
+    """Load the functions, classes and globals of the submitting script in a spawned process."""
     _main.use_namespace(namespace)
     with _open_call_file() as source:
         reader, index = CallFileReader(source), int(os.environ["LLMOS_ARRAY_INDEX"])
@@ -75,8 +75,9 @@ def _open_call_file() -> BinaryIO:
 
 
 def _use_submitter_paths(reader: CallFileReader) -> None:
-    """Use the submitter's module search path, and its working directory if this node has that
-    directory.
+    """Use the module search path of the process that submitted the function.
+
+    Also change to the working directory of that process, if this node has the directory.
     """
     sys.path[:0] = [p for p in reader.metadata["path"] if p not in sys.path]
     try:
