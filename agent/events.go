@@ -150,6 +150,7 @@ func (e taskSavingEvent) apply(v *supervisor) {
 
 func (e taskProgressEvent) apply(v *supervisor) {
 	if t := v.tasks[e.id]; t != nil && t.phase != reconcile.Ended {
+		t.socketMetrics = e.progress.Summarize(t.socketMetrics)
 		v.handleTaskProgress(t, e.progress)
 	}
 }

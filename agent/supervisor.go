@@ -255,6 +255,7 @@ func (sup *supervisor) handleShimStatus(n shimStatusEvent) {
 		}
 	}
 	if s.Progress != nil {
+		t.printedMetrics = s.Metrics
 		sup.handleTaskProgress(t, *s.Progress)
 	}
 	if s.Exit != nil {
@@ -269,8 +270,10 @@ func (sup *supervisor) handleTaskProgress(t *task, p exec.Progress) {
 		return
 	}
 	sup.updateProgress(t, func(progress *pb.Progress) {
+		progress.Pause, progress.TimeMs = p.Pause, p.TimeMS
+		progress.Metrics = t.metrics()
 		// A pause without a step must not clear the steps reported through the socket.
-		if progress.Pause, progress.TimeMs = p.Pause, p.TimeMS; p.Pause == "" || p.Step > 0 {
+		if p.Pause == "" || p.Step > 0 {
 			progress.Step, progress.Steps, progress.Values = p.Step, p.Steps, p.Values
 		}
 	})
@@ -314,6 +317,7 @@ func (sup *supervisor) finalizeTaskExit(t *task, e exec.Exit) {
 		e.AmendReason(t.selfInflictedFault)
 	}
 	t.exit, t.handle = &e, nil
+	t.printedMetrics = cmp.Or(e.Metrics, t.printedMetrics)
 	sup.setPhaseAndStopProbes(t, reconcile.Ended)
 	sup.setPhase(t, reconcile.Ended)
 	sup.logs.FlushTaskLogs(id)

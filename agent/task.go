@@ -10,6 +10,8 @@ import (
 	"llmos/agent/reconcile"
 	"llmos/agent/taskapi"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/runmetrics"
+	"llmos/proto/taskconventions"
 )
 
 // task is the supervisor's record of one task. Only the supervisor loop accesses it. The task's
@@ -41,6 +43,19 @@ type task struct {
 	parkRequestedAt time.Time            // time at which the program was asked to park
 	parked          *exec.Handle         // handle of the parked processes; nil if there are none
 	progress        *pb.Progress         // latest progress for the servers; nil before the first update
+
+	// A task reports metrics in its output, through its API socket, or both.
+	printedMetrics, socketMetrics *taskconventions.MetricSummary
+}
+
+// metrics returns the summary of all metrics that the task has reported, or nil.
+func (t *task) metrics() *pb.MetricSummary {
+	rank := t.assignment.GetTask().GetRank()
+	earlier, later := runmetrics.ToProto(t.socketMetrics, rank), runmetrics.ToProto(t.printedMetrics, rank)
+	if earlier.GetStep() > later.GetStep() {
+		earlier, later = later, earlier
+	}
+	return runmetrics.Merge(earlier, later)
 }
 
 func (t *task) id() string { return t.assignment.GetTask().GetId() }
@@ -71,6 +86,7 @@ func (t *task) buildReport() *pb.TaskReport {
 	r.Blameless = e.Blameless && e.State == exec.Failed
 	r.Unkept = e.UnsavedResults
 	r.ProgramFailed = e.ProgramFailed
+	r.Metrics = t.metrics()
 	if e.NoIntactCopy {
 		r.BadCopyNodeIds = append(strings.Fields(e.BadCopyNodes), t.assignment.GetTask().GetNodeId())
 	}

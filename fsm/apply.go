@@ -161,7 +161,7 @@ func (a *applier) dispatchServing(c *pb.Command, r *pb.Result) *pb.Fault {
 	case *pb.Command_RecordUpload:
 		return a.recordUpload(op.RecordUpload)
 	case *pb.Command_Remark:
-		return recordRemark(a.txn, op.Remark)
+		return a.recordRemark(op.Remark)
 	case *pb.Command_ChargeTokens:
 		return a.chargeTokens(op.ChargeTokens)
 	}

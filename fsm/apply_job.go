@@ -205,13 +205,16 @@ const stoppedExitCode = 124
 
 // requestStop cancels a pending job immediately, or requests that the tasks of a running job stop.
 // Array tasks and service replicas are stopped later by propagatePending, a bounded number per log
-// entry. The runs of a cron job continue. A job that reached its time limit ends as failed, and
-// any other job as cancelled.
+// entry. The runs of a cron job continue. A job that reached its time limit or diverged ends as
+// failed, and any other job as cancelled.
 func (a *applier) requestStop(job *pb.Job, why endCause) *pb.Fault {
 	next := state.CopyJob(job)
 	next.StopRequested = true
-	if why.is(pb.EndKind_END_KIND_TIME_LIMIT) {
+	switch why.reason.GetKind() {
+	case pb.EndKind_END_KIND_TIME_LIMIT:
 		next.ExitCode = stoppedExitCode
+	case pb.EndKind_END_KIND_DIVERGED:
+		next.ExitCode = divergedExitCode
 	}
 	switch job.State {
 	case pb.JobState_JOB_STATE_PENDING, pb.JobState_JOB_STATE_SCHEDULED:

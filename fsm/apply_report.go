@@ -46,6 +46,12 @@ func (a *applier) applyTaskReport(task *pb.Task, report *pb.TaskReport) (bool, *
 			return false, f
 		}
 	}
+	if state.IsTaskTerminal(report.State) {
+		if f := a.recordTaskMetrics(task, report.Metrics); f != nil {
+			return false, f
+		}
+		task = a.txn.Task(task.Id) // a divergence can stop the job
+	}
 	next := state.CopyTask(task)
 	if report.StartedMs > 0 {
 		next.StartedMs = min(report.StartedMs, maxTimeMS)

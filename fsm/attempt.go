@@ -80,7 +80,7 @@ func (a *applier) finishAttemptIfDone(jobID string, epoch uint64) *pb.Fault {
 	}
 	why := attemptEndCause(attempt)
 	switch {
-	case succeeded == attempt.WorldSize:
+	case succeeded == attempt.WorldSize && job.EndReason.GetKind() != pb.EndKind_END_KIND_DIVERGED:
 		job.Unkept = a.describeUnsavedOutputs(jobID, epoch)
 		return a.finishJob(job, pb.JobState_JOB_STATE_SUCCEEDED, 0, endCause{text: a.txn.Text("all tasks succeeded")})
 	case job.StopRequested:

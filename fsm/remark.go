@@ -16,9 +16,12 @@ var remarkEventKinds = []string{"lease.lapsed", "lease.regained", "task.stalled"
 const maxRemarkBytes = 1024
 
 // recordRemark adds the leader's observation about a task, such as a stall, to the job's events.
-func recordRemark(txn *state.Txn, c *pb.Remark) *pb.Fault {
+func (a *applier) recordRemark(c *pb.Remark) *pb.Fault {
+	txn := a.txn
 	task := txn.Task(c.GetTaskId())
 	switch {
+	case c.GetKind() == divergedEventKind && task != nil:
+		return a.recordObservedDivergence(task, c.Divergence)
 	case !txn.Supports(stateversion.Remarks):
 		return state.NewFault(pb.ErrorKind_ERROR_KIND_CONFLICT, "upgrade every server, then run: llmos upgrade finish", "the cluster's state version does not support task remarks yet")
 	case !slices.Contains(remarkEventKinds, c.GetKind()) || len(c.GetMessage()) > maxRemarkBytes:

@@ -37,6 +37,7 @@ var purePackages = []string{
 	"proto/ganglease",
 	"proto/limits",
 	"proto/rankaddr",
+	"proto/runmetrics",
 	"proto/taskconventions",
 	"proto/textfile",
 	"server/autopilot",

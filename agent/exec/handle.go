@@ -201,7 +201,7 @@ func (d *Driver) watchStatus(ctx context.Context, h *Handle, w *shimConn) error 
 			if err != nil {
 				return err
 			}
-			h.publishStatus(Status{RecordDir: last.RecordDir, Identity: last.Identity, Progress: last.Progress, Checkpoints: last.Checkpoints, Exit: exit})
+			h.publishStatus(Status{RecordDir: last.RecordDir, Identity: last.Identity, Progress: last.Progress, Metrics: last.Metrics, Checkpoints: last.Checkpoints, Exit: exit})
 		}
 		h.mu.Lock()
 		w, h.conn = &shimConn{conn: next}, next

@@ -18,13 +18,27 @@ func parseProgress(line string) (p Progress, ok bool) {
 		case name == "steps":
 			p.Steps = count
 		default:
-			if p.Values == nil {
-				p.Values = map[string]float64{}
-			}
-			p.Values[name] = value
+			p.AddValue(name, value)
 		}
 	})
 	return p, ok
+}
+
+// AddValue adds a metric to a report that is being parsed.
+func (p *Progress) AddValue(name string, value float64) {
+	p.reported = append(p.reported, taskconventions.MetricValue{Name: name, Value: value})
+	if !taskconventions.IsFinite(value) {
+		return
+	}
+	if p.Values == nil {
+		p.Values = map[string]float64{}
+	}
+	p.Values[name] = value
+}
+
+// Summarize returns the summary of earlier reports with p added. earlier can be nil.
+func (p Progress) Summarize(earlier *taskconventions.MetricSummary) *taskconventions.MetricSummary {
+	return earlier.With(p.Step, p.reported)
 }
 
 // Limits and syntax of checkpoint notices. A status holds only the latest maxCheckpointNotices

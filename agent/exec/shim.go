@@ -117,8 +117,9 @@ type shim struct {
 	apptainerStderr container.ApptainerStderr // Apptainer's own error output
 	leaveQueueTable func()                    // nil unless the task may have an entry in the host's queue table
 
-	lease     atomic.Pointer[leaseKeeper]   // nil if the task has no lease yet
-	container atomic.Pointer[containerTask] // nil unless the task's container has started
+	lease     atomic.Pointer[leaseKeeper]                   // nil if the task has no lease yet
+	container atomic.Pointer[containerTask]                 // nil unless the task's container has started
+	metrics   atomic.Pointer[taskconventions.MetricSummary] // written only by the goroutine that copies stdout
 	now       func() time.Time
 }
 
@@ -358,7 +359,13 @@ func (s *shim) copyOutput() {
 
 func (s *shim) publishProgress(p Progress) {
 	p.TimeMS = s.now().UnixMilli()
-	s.status.update(false, func(st *Status) { st.Progress, st.LogDropped = p.mergeWithPrevious(st.Progress), s.log.DroppedBytes() })
+	metrics := p.Summarize(s.metrics.Load())
+	s.metrics.Store(metrics)
+	s.status.update(false, func(st *Status) {
+		st.Progress = p.mergeWithPrevious(st.Progress)
+		st.Metrics = metrics
+		st.LogDropped = s.log.DroppedBytes()
+	})
 }
 
 // publishCheckpoint adds a completed checkpoint to the task's status.

@@ -243,6 +243,8 @@ type Exit struct {
 	BadCopyNodes   string    `json:"bad_copy_nodes,omitempty"` // with NoIntactCopy: space-separated IDs of the other nodes that have no intact copy
 	UnsavedResults string    `json:"unkept,omitempty"`         // which results could not be stored, why, and where they remain
 
+	Metrics *taskconventions.MetricSummary `json:"metrics,omitempty"` // of the task's progress lines
+
 	LogEnd tasklog.End `json:"log_end,omitzero"` // zero if no shim recorded the end of the log
 
 	ProgramFailed bool `json:"program_failed,omitempty"` // the task's program ended with a nonzero status
@@ -278,9 +280,11 @@ func (e *Exit) inferReleasedFields() {
 type Progress struct {
 	Step   int64              `json:"step"`
 	Steps  int64              `json:"steps"`
-	Values map[string]float64 `json:"values,omitempty"`
+	Values map[string]float64 `json:"values,omitempty"` // only the finite values
 	TimeMS int64              `json:"time_ms"`
 	Pause  string             `json:"pause,omitempty"` // reported reason why the next step will be late; see taskconventions.ParsePausePhase
+
+	reported []taskconventions.MetricValue // like Values, but includes the values that are not finite
 }
 
 // CheckpointNotice is a task's report that a checkpoint is complete.
@@ -294,16 +298,17 @@ type CheckpointNotice struct {
 
 // Status is a shim's report on a task. Each Status replaces the previous Status.
 type Status struct {
-	Refused     string                   `json:"refused,omitempty"` // if set, the reason why the shim rejected the task
-	Ready       bool                     `json:"ready,omitempty"`   // the task reached the start barrier; stays true after release
-	Image       *container.ResolvedImage `json:"image,omitempty"`   // resolved container image, set with Ready
-	WaitReason  string                   `json:"waits,omitempty"`   // what delays the start, such as an unreachable registry
-	RecordDir   string                   `json:"record,omitempty"`  // directory of the later task that the processes now run as; empty for the first task
-	Identity    *TaskIdentity            `json:"identity,omitempty"`
-	Progress    *Progress                `json:"progress,omitempty"`
-	Checkpoints []CheckpointNotice       `json:"told,omitempty"` // the latest maxCheckpointNotices, oldest first
-	Exit        *Exit                    `json:"exit,omitempty"`
-	LogDropped  int64                    `json:"log_dropped_bytes,omitempty"`
+	Refused     string                         `json:"refused,omitempty"` // if set, the reason why the shim rejected the task
+	Ready       bool                           `json:"ready,omitempty"`   // the task reached the start barrier; stays true after release
+	Image       *container.ResolvedImage       `json:"image,omitempty"`   // resolved container image, set with Ready
+	WaitReason  string                         `json:"waits,omitempty"`   // what delays the start, such as an unreachable registry
+	RecordDir   string                         `json:"record,omitempty"`  // directory of the later task that the processes now run as; empty for the first task
+	Identity    *TaskIdentity                  `json:"identity,omitempty"`
+	Progress    *Progress                      `json:"progress,omitempty"`
+	Metrics     *taskconventions.MetricSummary `json:"metrics,omitempty"` // of all progress lines so far
+	Checkpoints []CheckpointNotice             `json:"told,omitempty"`    // the latest maxCheckpointNotices, oldest first
+	Exit        *Exit                          `json:"exit,omitempty"`
+	LogDropped  int64                          `json:"log_dropped_bytes,omitempty"`
 }
 
 // ErrNotStarted means that no shim has started the task and no shim ever will.

@@ -234,6 +234,7 @@ func (s *shim) finalizeExit(id TaskIdentity, o stopCause, end exitInfo) Exit {
 	}
 	s.closeLog()
 	e.LogDropped, e.LogEnd = s.log.DroppedBytes(), s.log.End()
+	e.Metrics = s.metrics.Load()
 	e.ShimTerminated = o.failReason == "" && s.wasTerminated()
 	switch {
 	case o.stopRequested:

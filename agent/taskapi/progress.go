@@ -44,10 +44,7 @@ func parseProgress(text []byte) (p exec.Progress, err error) {
 		case len(p.Values) >= limits.ProgressValues:
 			return p, invalid("", "the progress report has more than %d metrics", limits.ProgressValues).Hint("report only the most important metrics")
 		default:
-			if p.Values == nil {
-				p.Values = map[string]float64{}
-			}
-			p.Values[name] = value
+			p.AddValue(name, value)
 		}
 	}
 	return p, nil

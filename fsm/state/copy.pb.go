@@ -101,6 +101,7 @@ func CopyAttempt(m *pb.Attempt) *pb.Attempt {
 		Blameless:       m.Blameless,
 		CheckpointTrees: m.CheckpointTrees,
 		EndReason:       m.EndReason,
+		Divergence:      m.Divergence,
 	}
 }
 
@@ -272,6 +273,7 @@ func CopyJob(m *pb.Job) *pb.Job {
 		Store:            m.Store,
 		EarlierEpochs:    m.EarlierEpochs,
 		EndReason:        m.EndReason,
+		Metrics:          m.Metrics,
 	}
 }
 

@@ -78,6 +78,7 @@ const (
 	ContentKeyEpochs = 8 // rotation of the content key
 	ControlKeys      = 8 // AccessKey.control
 	EndReasons       = 8 // typed reasons for the end of jobs, attempts and idle replicas
+	Experiments      = 8 // metric summaries, divergence and sweeps
 	MultiTeam        = 8 // the setting security.multi_team
 	NodeQueues       = 8 // join tokens that limit their nodes to queues
 	// Origins adds the origin of artifact versions and the nodes' sandbox reports. Each queue owns the

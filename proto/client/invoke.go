@@ -33,6 +33,7 @@ var retryPolicies = map[string]retryPolicy{
 	pb.ClusterService_WatchJob_FullMethodName:        {idempotent: true},
 	pb.ClusterService_WatchChanges_FullMethodName:    {idempotent: true},
 	pb.ClusterService_ReadLogs_FullMethodName:        {idempotent: true},
+	pb.ClusterService_ListRuns_FullMethodName:        {idempotent: true},
 	pb.ClusterService_GetSeries_FullMethodName:       {idempotent: true},
 	pb.ClusterService_GetReport_FullMethodName:       {idempotent: true},
 	pb.ClusterService_Exec_FullMethodName:            {write: true}, // input must not be replayed

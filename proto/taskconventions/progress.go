@@ -43,7 +43,7 @@ func ParsePausePhase(line string) string {
 }
 
 // ParseProgressLine calls emit for each name=value pair in a progress line, in order. It passes
-// step counters in count and all other metrics in value. Malformed pairs are ignored, and invalid
+// step counters in count and all other metrics in value, which can be NaN or infinite. Malformed pairs are ignored, and invalid
 // UTF-8 in a name is replaced. ok is false if line is not a progress line.
 func ParseProgressLine(line string, emit func(name string, count int64, value float64)) (ok bool) {
 	rest, found := strings.CutPrefix(line, ProgressPrefix)
@@ -68,8 +68,11 @@ func ParseProgressLine(line string, emit func(name string, count int64, value fl
 			continue
 		}
 		f, err := strconv.ParseFloat(text, 64)
-		if err != nil || math.IsNaN(f) || math.IsInf(f, 0) || values >= limits.ProgressValues {
-			continue // JSON cannot represent NaN or infinity
+		if strings.EqualFold(text, "-nan") { // as C's printf writes some NaNs
+			f, err = math.NaN(), nil
+		}
+		if err != nil || values >= limits.ProgressValues {
+			continue
 		}
 		values++
 		emit(name, 0, f)

@@ -21,7 +21,7 @@ type controllerQueries interface {
 	ServiceView(jobID string) *pb.ServiceView
 	// ServiceSeries returns the recent latency and request rate of a service.
 	ServiceSeries(jobID string) (*pb.GetSeriesResponse, error)
-	// ExpectedEndMS returns the median predicted end time of a running job in Unix milliseconds, or
+	// ExpectedEndMS returns the expected end time of a running job in Unix milliseconds, or
 	// 0 if there is no prediction. It must be fast.
 	ExpectedEndMS(jobID string) int64
 	// DryRunJob predicts the outcome if user submitted spec now. It runs a scheduler pass on the

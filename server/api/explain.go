@@ -53,6 +53,11 @@ func (s *clusterService) ExplainJob(ctx context.Context, req *pb.ExplainJobReque
 		if warning := jobreport.FirstTaskWarning(progress); warning != "" {
 			x.Reason += "; " + warning
 		}
+		view := &pb.JobView{Job: job, Attempt: st.Attempt(job.Id, job.Epoch), Progress: progress, Stalls: s.b.StalledRanks(job.Id)}
+		jobreport.ExplainProblem(job, s.findProblem(view), x)
+	}
+	if req.GetLogs() {
+		s.explainFailures(ctx, st, job, x)
 	}
 	if job.Unkept != "" {
 		x.Reason += "; " + job.Unkept

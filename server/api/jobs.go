@@ -200,6 +200,8 @@ func (s *clusterService) addTelemetry(v *pb.JobView) {
 	default:
 		v.Progress = s.b.JobProgress(v.Job.Id) // the last report, if this leader still has it
 	}
+	v.Metrics = jobreport.JobMetrics(s.b.LocalState(), v.Job, v.Progress)
+	v.Problem = s.findProblem(v)
 }
 
 // ListJobs returns one page of jobs in submission order.

@@ -27,6 +27,7 @@ var requiredRights = map[string][2]string{
 	"WatchChanges": {"viewer", "anywhere"}, "ListNodes": {"viewer", "anywhere"}, "ListQueues": {"viewer", "anywhere"}, "ListReservations": {"viewer", "anywhere"}, "GetSchedulerConfig": {"viewer", "anywhere"},
 	"GetJob": {"viewer", "queue"}, "WatchJob": {"viewer", "queue"}, "ExplainJob": {"viewer", "queue"}, "GetForecast": {"viewer", "queue"},
 	"ReadLogs": {"viewer", "queue"}, "ListCheckpoints": {"viewer", "queue"}, "GetSeries": {"viewer", "queue"}, "GetReport": {"viewer", "queue"},
+	"ListRuns": {"viewer", "queue"},
 	// List RPCs omit objects that the caller may not view; see TestListRPCsOmitObjectsThatCallerMayNotView.
 	"ListJobs": {"viewer", "anywhere"}, "ListUsage": {"viewer", "anywhere"}, "ListTransfers": {"viewer", "anywhere"},
 	"ListArtifacts": {"viewer", "anywhere"}, "ListAccessKeys": {"operator", "anywhere"},
@@ -82,6 +83,7 @@ func requestsForJob(queue, job, caller string) map[string]proto.Message {
 	return map[string]proto.Message{
 		"GetJob": &pb.GetJobRequest{JobId: job}, "WatchJob": &pb.WatchJobRequest{JobId: job}, "ExplainJob": &pb.ExplainJobRequest{JobId: job},
 		"GetForecast": &pb.GetForecastRequest{JobId: job}, "ReadLogs": &pb.ReadLogsRequest{JobId: job, Rank: -1}, "ListCheckpoints": &pb.ListCheckpointsRequest{JobId: job}, "GetSeries": &pb.GetSeriesRequest{JobId: job}, "GetReport": &pb.GetReportRequest{JobId: job},
+		"ListRuns":  &pb.ListRunsRequest{JobIds: []string{job}},
 		"SubmitJob": &pb.SubmitJobRequest{Spec: spec()}, "SubmitJobs": &pb.SubmitJobsRequest{Jobs: []*pb.SubmitJobRequest{{Spec: spec()}}}, "PlanJob": &pb.PlanJobRequest{Spec: spec()},
 		"StopJob": &pb.StopJobRequest{JobId: job}, "UpdateJobs": &pb.UpdateJobsRequest{JobIds: []string{job}, Change: &pb.JobChange{Priority: proto.Int32(40)}}, "GiveJob": &pb.GiveJobRequest{JobId: job, Person: "u-" + caller}, "ScaleService": &pb.ScaleServiceRequest{JobId: job, ReplicasMin: 1, ReplicasMax: 1},
 		"Exec":           &pb.ExecInput{Input: &pb.ExecInput_Start{Start: &pb.ExecStart{JobId: job}}},

@@ -57,6 +57,7 @@ var methodPolicies = map[string]methodPolicy{
 	pb.ClusterService_WatchChanges_FullMethodName:    {roles: userRoles, action: access.ViewJobs},
 	pb.ClusterService_ReadLogs_FullMethodName:        {roles: userRoles, action: access.ViewJobs, scope: scopeObjectQueue}, // any server, even without a leader
 	pb.ClusterService_GetSeries_FullMethodName:       {roles: userRoles, action: access.ViewJobs, scope: scopeObjectQueue, needsLeader: needsLeaderForTraffic},
+	pb.ClusterService_ListRuns_FullMethodName:        {roles: userRoles, action: access.ViewJobs, scope: scopeObjectQueue, needsLeader: alwaysNeedsLeader},
 	pb.ClusterService_GetReport_FullMethodName:       {roles: userRoles, action: access.ViewJobs, scope: scopeObjectQueue}, // any server, even without a leader
 	pb.ClusterService_Exec_FullMethodName:            {roles: userRoles, action: access.ExecInTasks, scope: scopeObjectQueue, needsRecentLeader: true},
 	pb.ClusterService_SignalJob_FullMethodName:       {roles: userRoles, action: access.ManageJobs, scope: scopeObjectQueue, write: true, needsRecentLeader: true},

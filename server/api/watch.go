@@ -145,7 +145,7 @@ func (w *jobWatcher) hasChanged(v *pb.JobView) bool {
 
 func sameTelemetry(a, b *pb.JobView) bool {
 	return a.WaitingReason == b.WaitingReason && slices.EqualFunc(a.Progress, b.Progress, protoEqual) && slices.EqualFunc(a.Replicas, b.Replicas, protoEqual) &&
-		proto.Equal(a.Service, b.Service)
+		proto.Equal(a.Service, b.Service) && a.Problem.GetKind() == b.Problem.GetKind()
 }
 
 func protoEqual[M proto.Message](a, b M) bool { return proto.Equal(a, b) }

@@ -68,7 +68,23 @@ func Interceptors(log *Log, server ServerInfo) (grpc.UnaryServerInterceptor, grp
 func (i *callInterceptor) interceptUnary(ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
 	resp, err := handler(ctx, req)
 	i.recordCall(ctx, info.FullMethod, req, err)
+	if x, ok := resp.(*pb.Explanation); ok && len(x.GetFailures()) > 0 && !auth.IsForwarded(ctx) {
+		i.recordLogExcerpt(ctx, info.FullMethod, x.JobId)
+	}
 	return resp, err
+}
+
+// recordLogExcerpt records that a response includes lines of a job's log, unless the job is the
+// caller's own.
+func (i *callInterceptor) recordLogExcerpt(ctx context.Context, method, jobID string) {
+	l := i.newCallLine(ctx, method)
+	job := i.server.LocalState().Job(jobID)
+	if job != nil && job.User == l.Actor {
+		return
+	}
+	l.Job, l.Queue = jobID, job.GetSpec().GetQueue()
+	l.Outcome = outcomeName(fault.Kind(nil))
+	i.log.RecordCall(l)
 }
 
 // recordCall records a finished call if the call was denied, failed to authenticate, or the method

@@ -127,7 +127,8 @@ type Controller struct {
 	transfers         transferState
 	pastUsageCache    decayedUsageCache
 	sizing            elasticSizingState
-	history           *predict.RuntimeHistory       // run times of finished jobs
+	history           *predict.RuntimeHistory // run times of finished jobs
+	ownRuns           ownRunHistory
 	newJobPredictions predictionCache               // run-time predictions for jobs that have not started
 	ranker            predict.GittinsRanker         // computes priority indexes from past run times
 	learner           scheduler.PriceLearner        // learns bin-packing prices from the workload mix

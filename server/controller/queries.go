@@ -117,15 +117,30 @@ func explainPendingJob(plan *scheduler.Plan, jobID string, more int) *pb.Explana
 	return x
 }
 
-// ExpectedEnd returns the median predicted end time of a running job in Unix milliseconds, or 0 if
-// there is no prediction.
+// ExpectedEnd returns the time at which users should expect a running job to end, in Unix
+// milliseconds, or 0 if that is unknown. The time follows from the job's own progress, from earlier
+// runs of the same job or from the user's estimate, and is never after the job's time limit.
 func (c *Controller) ExpectedEnd(jobID string) int64 {
 	c.syncView()
 	e := c.view.jobs[jobID]
 	if e == nil || e.attempt.GetState() != pb.AttemptState_ATTEMPT_STATE_LIVE {
 		return 0
 	}
-	return c.runningAttemptAt(e, c.wallClockMS()).EndQ50
+	nowMS := c.wallClockMS()
+	startMS := cmp.Or(e.attempt.RunningMs, e.attempt.PlacedMs)
+	ageMS := e.job.RunMs + max(nowMS-startMS, 0)
+	leftMS, known := e.progress.remainingMS(e.job.Epoch)
+	if !known {
+		totalMS := cmp.Or(c.ownRuns.medianLongerThan(e.job, ageMS), e.job.Spec.ExpectedMs)
+		if totalMS <= ageMS {
+			return 0
+		}
+		leftMS = totalMS - ageMS
+	}
+	if limit := e.job.Spec.TimeLimitMs; limit > 0 {
+		return min(nowMS+leftMS, startMS+limit)
+	}
+	return nowMS + leftMS
 }
 
 // QueueViews returns every queue with its usage, including the usage of descendant queues. Parents

@@ -76,6 +76,7 @@ func (c *Controller) recordFinishedRuntime(j *pb.Job) {
 	if j == nil || state.IsReplica(j) || j.State != pb.JobState_JOB_STATE_SUCCEEDED || j.RunMs <= 0 {
 		return
 	}
+	c.ownRuns.record(j)
 	c.history.Observe(runtimeHistoryKey(j.GetSpec(), j.User), j.RunMs)
 	v := schedulerinput.JobFromSpec(j.GetSpec())
 	c.ranker.Observe(rankerKey(v.Queue, j.User, jobGPUEquivalents(&v)), j.RunMs)

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
+	"time"
 
 	"llmos/fsm/state"
 	"llmos/proto/humanize"
@@ -18,6 +19,28 @@ type TaskObservation struct {
 }
 
 func (o TaskObservation) activity() pb.Doing { return o.Progress.GetSample().GetDoing() }
+
+// silence returns how long before its latest sample the task last reported progress. Both times are
+// from the clock of the task's node.
+func (o TaskObservation) silence() time.Duration {
+	return durationFromMS(max(o.Progress.GetSample().GetTimeMs()-o.Progress.GetTimeMs(), 0))
+}
+
+// isAheadOf reports whether o has kept reporting steps since the task stalled stopped.
+func (o TaskObservation) isAheadOf(stalled TaskObservation) bool {
+	return o.Progress.GetStep() > stalled.Progress.GetStep() && stalled.silence() >= minStallDuration && o.silence() < stalled.silence()/2
+}
+
+// withoutAdvancingRanks removes the ranks that still report steps, which neither block nor wait.
+func withoutAdvancingRanks(all []TaskObservation) []TaskObservation {
+	var longest TaskObservation
+	for _, o := range all {
+		if o.Progress.GetStep() > 0 && o.silence() > longest.silence() {
+			longest = o
+		}
+	}
+	return slices.DeleteFunc(slices.Clone(all), func(o TaskObservation) bool { return o.isAheadOf(longest) })
+}
 
 func (o TaskObservation) describeRank(st *state.State) string {
 	return fmt.Sprintf("rank %d on %s", o.Task.Rank, cmp.Or(st.Node(o.Task.NodeId).GetName(), o.Task.NodeId))
@@ -39,6 +62,11 @@ func DiagnoseStall(st *state.State, all []TaskObservation) (reason string, culpr
 	all = slices.DeleteFunc(slices.Clone(all), func(s TaskObservation) bool { return activityPhrases[s.activity()][0] == "" })
 	if len(all) == 0 {
 		return "", nil
+	}
+	if stopped := withoutAdvancingRanks(all); len(stopped) < len(all) {
+		first := slices.MaxFunc(slices.DeleteFunc(stopped, func(o TaskObservation) bool { return o.Progress.Step == 0 }),
+			func(a, b TaskObservation) int { return cmp.Compare(a.silence(), b.silence()) })
+		return first.describeRank(st) + " " + activityPhrases[first.activity()][0] + waitChannelSuffix(first) + ", while other ranks continue", first.Task
 	}
 	blocking := findBlockingRanks(all)
 	if len(blocking) == 0 || len(blocking) == len(all) && len(all) > 1 {

@@ -1,4 +1,4 @@
-// Package hang detects hung attempts and stragglers from task progress reports, and identifies
+// Package hang detects hung attempts, stragglers and divergence from task progress reports, and identifies
 // the rank responsible. The package is pure; the caller evicts the attempt.
 //
 // A stall is measured by the clock of the node that runs the lowest rank that reports steps, so an
@@ -15,6 +15,7 @@ import (
 	"llmos/fsm/state"
 	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/runmetrics"
 	"llmos/proto/taskconventions"
 )
 
@@ -62,6 +63,8 @@ type rankState struct {
 	sampledAt time.Duration  // when the latest activity sample arrived
 	pausedAt  time.Duration  // when the rank last reported a pause
 	work      [2]runningMean // work in the current straggler window, by workReported and workMeasured
+
+	stalledAtStep int64 // step at which observeRankLeftBehind last reported the rank
 }
 
 // Timestamp is one instant on both the leader's monotonic clock and the cluster clock.
@@ -76,8 +79,9 @@ func (d *Detector) Observe(st *state.State, t *pb.Task, p *pb.Progress, now Time
 	if d.epoch != t.Epoch {
 		*d = Detector{epoch: t.Epoch}
 	}
+	d.observeDivergence(st, t, p)
 	if d.ranks == nil && p.Step <= 0 { // most jobs never report steps; keep no state for them
-		return false
+		return len(d.pendingEvents) > 0
 	}
 	r := d.stateForRank(t.Rank)
 	before := r.progress
@@ -89,8 +93,9 @@ func (d *Detector) Observe(st *state.State, t *pb.Task, p *pb.Progress, now Time
 		r.sampledAt = now.Monotonic
 		r.accumulateWork()
 	}
+	d.observeRankLeftBehind(st, t, r)
 	if p.Sample == nil || t.Rank != d.leadRank || d.hangReason != "" || d.step < d.firstStep+warmupSteps || p.Steps > 0 && d.step >= p.Steps {
-		return false
+		return len(d.pendingEvents) > 0
 	}
 	d.evaluateStall(st, t, p.Sample.TimeMs, now)
 	d.evaluateStragglerWindow(st, t, now.Monotonic)
@@ -126,7 +131,7 @@ func (d *Detector) trackLeadStep(rank int32, p *pb.Progress, now time.Duration) 
 func (d *Detector) evaluateStall(st *state.State, lead *pb.Task, seenMS int64, now Timestamp) {
 	stalledFor := durationFromMS(seenMS - d.lastStepMS)
 	after := durationFromMS(st.Job(lead.JobId).GetSpec().GetHungAfterMs())
-	reportAfter := max(minStallDuration, stallStepMultiple*durationFromMS(d.lastStepMS-d.firstMS)/time.Duration(d.step-d.firstStep))
+	reportAfter := d.stallThreshold()
 	if stalledFor < reportAfter && (after == 0 || stalledFor < after) {
 		return
 	}
@@ -151,6 +156,40 @@ func (d *Detector) evaluateStall(st *state.State, lead *pb.Task, seenMS int64, n
 			culprit = lead
 		}
 		d.queueEvent(st, culprit, "task.stalled", d.stallReason)
+	}
+}
+
+// stallThreshold returns how long a rank can report no step before the stall is reported. The lead
+// rank must have finished its warmup.
+func (d *Detector) stallThreshold() time.Duration {
+	return max(minStallDuration, stallStepMultiple*durationFromMS(d.lastStepMS-d.firstMS)/time.Duration(d.step-d.firstStep))
+}
+
+// observeRankLeftBehind queues an event for a rank that has stopped reporting steps while the lead
+// rank continues. The attempt is not hung, because it still makes progress.
+func (d *Detector) observeRankLeftBehind(st *state.State, t *pb.Task, r *rankState) {
+	p, lead := r.progress, d.ranks[d.leadRank]
+	if t.Rank == d.leadRank || lead == nil || d.step < d.firstStep+warmupSteps || p.Step <= 0 || p.Step == p.Steps || p.Pause != "" || r.stalledAtStep == p.Step {
+		return
+	}
+	own := TaskObservation{Task: t, Progress: p}
+	if own.silence() < d.stallThreshold() || !(TaskObservation{Progress: lead.progress}).isAheadOf(own) {
+		return
+	}
+	r.stalledAtStep = p.Step
+	d.queueEvent(st, t, "task.stalled", fmt.Sprintf("%s has reported no training step for %s since step %d, while other ranks continue",
+		own.describeRank(st), own.silence().Round(time.Second), p.Step))
+}
+
+// observeDivergence queues a command when a loss of the attempt is not finite and the state does not
+// record a divergence yet. The command is repeated with each report until the state does.
+func (d *Detector) observeDivergence(st *state.State, t *pb.Task, p *pb.Progress) {
+	divergence := runmetrics.Divergence(p.Metrics)
+	if divergence == nil || len(d.pendingEvents) > 0 || !st.Supports(stateversion.Experiments) || !runmetrics.IsValid(p.Metrics, t.Rank) {
+		return
+	}
+	if state.IsTaskLive(t.State) && st.Attempt(t.JobId, t.Epoch).GetDivergence() == nil {
+		d.pendingEvents = append(d.pendingEvents, &pb.Command{Op: &pb.Command_Remark{Remark: &pb.Remark{TaskId: t.Id, Kind: "job.diverged", Divergence: divergence}}})
 	}
 }
 

@@ -50,15 +50,12 @@ func ExplainJobState(st *state.State, job *pb.Job, lastProbe string, x *pb.Expla
 		if x.Reason == "" {
 			x.Reason = finishedReason(job)
 		}
-		if job.State == pb.JobState_JOB_STATE_FAILED {
-			x.Remedy = firewallHint(st, job)
-		}
 	}
 }
 
-// firewallHint returns a hint that names the ports a multi-node job needs open, because a firewall
+// FirewallHint returns a hint that names the ports a multi-node job needs open, because a firewall
 // between nodes looks like a bug in the user's program. It returns "" for a single-node job.
-func firewallHint(st *state.State, job *pb.Job) string {
+func FirewallHint(st *state.State, job *pb.Job) string {
 	first, multiNode := "", false
 	low, high := int32(0), int32(0)
 	for task := range st.JobTasks(job.Id, job.Epoch) {

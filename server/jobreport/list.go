@@ -208,7 +208,25 @@ func BuildJobView(st *state.State, job *pb.Job) *pb.JobView {
 			v.Allocations = append(v.Allocations, a)
 		}
 	}
+	if job.Spec.GetArray() != nil || state.IsService(job) {
+		v.ChildrenGpuMilli = childrenGPUMilli(st, job)
+	}
 	return v
+}
+
+// childrenGPUMilli returns the GPUs that a parent's children have allocated, in thousandths.
+func childrenGPUMilli(st *state.State, parent *pb.Job) (milli int64) {
+	if !slices.ContainsFunc(parent.Spec.Roles, func(r *pb.RoleSpec) bool { return r.GetResources().GetGpus() > 0 }) {
+		return 0
+	}
+	for child := range st.ActiveChildren(parent.Id) {
+		for task := range st.JobTasks(child.Id, child.Epoch) {
+			for _, device := range st.Allocation(task.Id).GetDevices() {
+				milli += int64(device.ShareMilli)
+			}
+		}
+	}
+	return milli
 }
 
 // buildArchivedJobView is like BuildJobView for an archived job.

@@ -52,6 +52,7 @@ type timeSeries struct {
 // seriesPoint summarizes consecutive samples.
 type seriesPoint struct {
 	first, last   int64 // times of the first and last sample
+	step          int64 // at the last sample
 	count         int
 	sum, min, max float64
 }
@@ -93,6 +94,8 @@ func RequestedRankOr(req *pb.GetSeriesRequest, all int32) int32 {
 // chunk.
 func (c *SeriesCollector) Task(epoch uint64, rank int32, isResourceUsage bool) func(*pb.LogChunk) {
 	var lines taskconventions.ProgressScanner
+	var values []taskconventions.MetricValue
+	var step int64 // a line without a step belongs to the latest step
 	return func(chunk *pb.LogChunk) {
 		if chunk.Stderr || len(chunk.Data) == 0 {
 			return
@@ -100,20 +103,27 @@ func (c *SeriesCollector) Task(epoch uint64, rank int32, isResourceUsage bool) f
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		lines.Scan(chunk.Data, func(line string, _ int) {
+			values = values[:0]
 			taskconventions.ParseProgressLine(line, func(name string, count int64, value float64) {
 				if taskconventions.IsStepCounter(name) {
 					value = float64(count)
 				}
-				if len(c.names) == 0 || c.names[name] {
-					c.addSample(seriesKey{name, isResourceUsage, int32(epoch), rank}, chunk.TimeMs, value)
+				if name == "step" {
+					step = count
+				}
+				if taskconventions.IsFinite(value) && (len(c.names) == 0 || c.names[name]) {
+					values = append(values, taskconventions.MetricValue{Name: name, Value: value})
 				}
 			})
+			for _, v := range values {
+				c.addSample(seriesKey{v.Name, isResourceUsage, int32(epoch), rank}, chunk.TimeMs, step, v.Value)
+			}
 		})
 	}
 }
 
 // addSample adds a sample to a series. c.mu must be held.
-func (c *SeriesCollector) addSample(k seriesKey, at int64, value float64) {
+func (c *SeriesCollector) addSample(k seriesKey, at, step int64, value float64) {
 	to := c.series[k]
 	if to == nil {
 		if len(c.series) >= maxSeries {
@@ -123,13 +133,13 @@ func (c *SeriesCollector) addSample(k seriesKey, at int64, value float64) {
 		c.series[k] = to
 	}
 	if n := len(to.points); n > 0 && to.points[n-1].count < to.samplesPerPoint {
-		to.points[n-1].merge(seriesPoint{at, at, 1, value, value, value})
+		to.points[n-1].merge(seriesPoint{at, at, step, 1, value, value, value})
 		return
 	}
 	if len(to.points) >= c.pointLimit {
 		c.totalPoints -= to.halveResolution()
 	}
-	to.points = append(to.points, seriesPoint{at, at, 1, value, value, value})
+	to.points = append(to.points, seriesPoint{at, at, step, 1, value, value, value})
 	if c.totalPoints++; c.totalPoints <= maxTotalPoints || c.pointLimit <= minPointsPerSeries {
 		return
 	}
@@ -156,7 +166,10 @@ func (s *timeSeries) halveResolution() int {
 }
 
 func (p *seriesPoint) merge(next seriesPoint) {
-	p.last, p.count, p.sum = max(p.last, next.last), p.count+next.count, p.sum+next.sum
+	p.last = max(p.last, next.last)
+	p.step = next.step
+	p.count += next.count
+	p.sum += next.sum
 	p.min, p.max = min(p.min, next.min), max(p.max, next.max)
 }
 
@@ -183,7 +196,12 @@ func (c *SeriesCollector) Response() *pb.GetSeriesResponse {
 		s := &pb.Series{Name: k.name, Unit: seriesUnit(k), Rank: k.rank, Epoch: k.epoch}
 		for _, p := range c.series[k].points {
 			s.AtS = append(s.AtS, float64((p.first+p.last)/2-resp.FromMs)/1000)
-			s.Value, s.Least, s.Most = append(s.Value, p.sum/float64(p.count)), append(s.Least, p.min), append(s.Most, p.max)
+			s.Value = append(s.Value, p.sum/float64(p.count))
+			s.Least = append(s.Least, p.min)
+			s.Most = append(s.Most, p.max)
+			if !k.isResourceUsage {
+				s.Step = append(s.Step, float64(p.step))
+			}
 		}
 		resp.Series = append(resp.Series, s)
 	}

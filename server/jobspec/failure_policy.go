@@ -14,6 +14,7 @@ func (d *decoder) failureRules(s *pb.JobSpec) []fieldRule {
 		{"lost_after", d.quantityReader(&s.LostAfterMs, ParseDuration)},
 		{"hung_after", d.quantityReader(&s.HungAfterMs, ParseDuration)},
 		{"slow_after", d.quantityReader(&s.SlowAfterMs, ParseDuration)},
+		{"stop_on_divergence", d.boolReader(&s.StopOnDivergence)},
 		{"lease", func(n *yamlNode, field string) {
 			s.Lease = pb.LeaseMode(d.decodeEnumOrdinal(n, field, "report", "act", "off"))
 		}},

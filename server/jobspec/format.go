@@ -143,6 +143,7 @@ func failureFields(s *pb.JobSpec) (m yamlMapping) {
 	m.duration("lost_after", s.LostAfterMs)
 	m.duration("hung_after", s.HungAfterMs)
 	m.duration("slow_after", s.SlowAfterMs)
+	m.flag("stop_on_divergence", s.StopOnDivergence)
 	m.text("lease", enumWord(s.Lease, "report", "act", "off"))
 	m.text("on_failure", enumWord(s.OnFailure, "restart", "replace"))
 	m.integer("spares", s.Spares)

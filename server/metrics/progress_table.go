@@ -1,12 +1,15 @@
 package metrics
 
 import (
+	"cmp"
 	"container/list"
+	"slices"
 	"sync"
 
 	"llmos/fsm/state"
 	"llmos/proto/limits"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/runmetrics"
 	"llmos/server/hang"
 )
 
@@ -65,6 +68,9 @@ func (t *ProgressTable) Record(s *state.State, nodeID string, all []*pb.Progress
 		if len(p.Values) > limits.ProgressValues {
 			p.Values = nil
 		}
+		if p.Metrics != nil && !runmetrics.IsValid(p.Metrics, task.Rank) {
+			p.Metrics = nil
+		}
 		p.Rank = task.Rank
 		t.upsert(p)
 	}
@@ -111,15 +117,17 @@ func (t *ProgressTable) JobProgress(s *state.State, jobID string) []*pb.Progress
 }
 
 // JobStalls returns the stalled ranks of a job's latest attempt; see DetectStalls. The first entry
-// carries the diagnosed cause.
+// is the rank that is furthest behind, and carries the diagnosed cause.
 func (t *ProgressTable) JobStalls(s *state.State, jobID string, nowMS int64) []*pb.Stall {
 	var ranks []RankProgress
 	t.forEachJobTask(s, jobID, func(e *progressEntry) {
-		if e.lastAdvanceMS > 0 {
+		// A rank that has exited is not stalled, even if it never announced its last step.
+		if e.lastAdvanceMS > 0 && state.IsTaskLive(s.Task(e.latest.TaskId).GetState()) {
 			ranks = append(ranks, RankProgress{Rank: e.latest.Rank, Step: e.latest.Step, Steps: e.latest.Steps, LastAdvanceMS: e.lastAdvanceMS, StepDurationMS: e.stepDurationMS})
 		}
 	})
 	stalls := DetectStalls(ranks, nowMS)
+	slices.SortStableFunc(stalls, func(a, b *pb.Stall) int { return cmp.Compare(a.Step, b.Step) })
 	if len(stalls) > 0 {
 		var all []hang.TaskObservation
 		for _, p := range t.JobProgress(s, jobID) {

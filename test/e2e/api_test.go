@@ -166,6 +166,7 @@ var apiRequests = []struct {
 	{"GetForecast", apiRequest{"seen-1", "", "", 200}},
 	{"ListCheckpoints", apiRequest{"seen-1", "", "", 200}},
 	{"GetSeries", apiRequest{"seen-1", "", "", 200}},
+	{"ListRuns", apiRequest{"", "?job_ids=seen-1", "", 200}},
 	{"GetReport", apiRequest{"seen-1", "", "", 200}},
 	{"WatchChanges", apiRequest{"", "", "", 200}},
 	{"UpdateJobs", apiRequest{"", "", `{"job_ids": ["seen-1"], "change": {"priority": 60}}`, 409}},

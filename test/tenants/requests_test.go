@@ -42,6 +42,7 @@ func validRequestsForRedObjects(node string) map[string]proto.Message {
 		"UpdateJobs": &pb.UpdateJobsRequest{JobIds: []string{"wide"}, Change: &pb.JobChange{Priority: proto.Int32(40)}},
 		"GiveJob":    &pb.GiveJobRequest{JobId: "wide", Person: "rita"}, "ScaleService": &pb.ScaleServiceRequest{JobId: "older", ReplicasMin: 1, ReplicasMax: 1},
 		"ReadLogs": &pb.ReadLogsRequest{JobId: "own"}, "GetSeries": &pb.GetSeriesRequest{JobId: "own"}, "GetReport": &pb.GetReportRequest{JobId: "wide"},
+		"ListRuns":    &pb.ListRunsRequest{JobIds: []string{"own"}},
 		"GetForecast": &pb.GetForecastRequest{JobId: "own"}, "ListCheckpoints": &pb.ListCheckpointsRequest{JobId: "own"},
 		"Exec":    &pb.ExecInput{Input: &pb.ExecInput_Start{Start: &pb.ExecStart{JobId: "own", Command: []string{"env"}}}},
 		"Forward": &pb.ForwardInput{Input: &pb.ForwardInput_Start{Start: &pb.ForwardStart{JobId: "own", Port: 1}}},

@@ -10,6 +10,7 @@ import (
 	"llmos/proto/client"
 	"llmos/proto/humanize"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/runmetrics"
 )
 
 // This file formats jobs as text. The functions return strings and print nothing.
@@ -41,8 +42,8 @@ func roleTaskCount(v *pb.JobView, role int, r *pb.RoleSpec) int32 {
 }
 
 // formatJobGPUs formats the GPUs that a job requests or uses, such as "8" or "0.5". A pending
-// elastic job shows a range ("2..8"), an array shows the GPUs per array job, and a job without GPUs
-// shows "-".
+// elastic job shows a range ("2..8"), and a job without GPUs shows "-". An array or a service shows
+// what its children have allocated, or else the GPUs for each child.
 func formatJobGPUs(v *pb.JobView) string {
 	low, high := int64(0), int64(0)
 	isPending := v.GetJob().GetState() == pb.JobState_JOB_STATE_PENDING
@@ -61,7 +62,9 @@ func formatJobGPUs(v *pb.JobView) string {
 	switch {
 	case high == 0:
 		return "-"
-	case v.GetJob().GetSpec().GetArray() != nil:
+	case v.ChildrenGpuMilli > 0:
+		return formatMilli(v.ChildrenGpuMilli)
+	case v.GetJob().GetSpec().GetArray() != nil || v.GetJob().GetServing() != nil:
 		return formatMilli(high) + " each"
 	case low < high:
 		return formatMilli(low) + ".." + formatMilli(high)
@@ -92,7 +95,9 @@ func formatJobProgress(v *pb.JobView) string {
 	if p.Steps > 0 {
 		text = fmt.Sprintf("%d%%", 100*min(p.Step, p.Steps)/p.Steps)
 	}
-	if loss, reported := p.Values["loss"]; reported {
+	if value := runmetrics.Find(p.Metrics, "loss").GetNonFinite(); value != "" {
+		text += " loss " + value
+	} else if loss, reported := p.Values["loss"]; reported {
 		text += " loss " + formatMetricValue(loss)
 	}
 	return text
@@ -109,24 +114,6 @@ func (a *app) formatProgressCell(v *pb.JobView, text string) string {
 		return text
 	}
 	return fmt.Sprintf("%s %d%%", renderGauge(p.Step, p.Steps), 100*min(max(p.Step, 0), p.Steps)/p.Steps)
-}
-
-// formatStall describes the job's stalled ranks. It returns "" if no rank is stalled.
-func (a *app) formatStall(v *pb.JobView) string {
-	if len(v.Stalls) == 0 {
-		return ""
-	}
-	s := v.Stalls[0]
-	since := formatDuration(a.sinceUnixMilli(s.SinceMs))
-	switch {
-	case s.Cause != "":
-		return fmt.Sprintf("no progress for %s: %s", since, s.Cause)
-	case s.Rank < 0:
-		return fmt.Sprintf("no progress for %s, at step %d", since, s.Step)
-	case len(v.Stalls) > 1:
-		return fmt.Sprintf("%d ranks have made no progress for %s; rank %d is at step %d, while others are at step %d", len(v.Stalls), since, s.Rank, s.Step, s.FrontStep)
-	}
-	return fmt.Sprintf("rank %d has made no progress for %s; it is at step %d, while others are at step %d", s.Rank, since, s.Step, s.FrontStep)
 }
 
 const maxNamedJobNodes = 2 // a job on more nodes shows only the node count

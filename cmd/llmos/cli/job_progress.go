@@ -146,7 +146,12 @@ func formatProgressMetrics(p *pb.Progress) []string {
 	names := slices.Sorted(maps.Keys(p.Values))
 	slices.SortStableFunc(names, func(a, b string) int { return metricSortOrder(a) - metricSortOrder(b) })
 	var out []string
-	for _, name := range names[:min(len(names), maxShownMetrics)] {
+	for _, m := range p.Metrics.GetMetrics() {
+		if m.NonFinite != "" && len(out) < maxShownMetrics {
+			out = append(out, sanitizeLine(m.Name)+" "+m.NonFinite)
+		}
+	}
+	for _, name := range names[:min(len(names), maxShownMetrics-len(out))] {
 		if what, perSecond := strings.CutSuffix(name, "_per_s"); perSecond {
 			out = append(out, formatMetricValue(p.Values[name])+" "+what+"/s")
 		} else {

@@ -269,8 +269,8 @@ func (a *app) jobTable(jobs *pb.ListJobsResponse, nodes map[string]string, copie
 			tasks = fmt.Sprintf("%d/%d", running, all)
 			progress = a.formatProgressCell(v, progress)
 			where += a.formatExpectedTime(v)
-			if stall := a.formatStall(v); stall != "" {
-				where += "; " + stall
+			if v.Problem != nil && job.EndReason.GetKind() != pb.EndKind_END_KIND_DIVERGED {
+				where += "; " + v.Problem.Text
 			}
 		}
 		t.addRow(plainCell(job.GetId()), tableCell{state, stateColor(state)}, plainCell(jobQueueName(job)), plainCell(tasks), plainCell(gpus),

@@ -46,6 +46,8 @@ type specFlags struct {
 	imports      []jobspec.Import
 	maxCodeBytes int64
 	fromFile     bool
+
+	stopOnDivergence bool
 }
 
 // changedFlags reports whether the user set a flag. *pflag.FlagSet implements it.
@@ -73,6 +75,7 @@ func (s *specFlags) addFlags(f *pflag.FlagSet) {
 	f.StringVar(&s.framework, "framework", "", "set up distributed training for `FRAMEWORK`: pytorch, tensorflow, jax, mpi or none (default: detected from the command)")
 	f.StringVar(&s.grace, "grace", "", "after the stop signal, give each task `DURATION` to exit before killing the task, such as 2m (default: 10s)")
 	f.StringVar(&s.stopSignal, "stop-signal", "", "stop tasks gracefully with `SIGNAL`, such as SIGINT (default: SIGTERM)")
+	f.BoolVar(&s.stopOnDivergence, "stop-on-divergence", false, "stop the job and mark it as failed as soon as a loss that the job reports is NaN or infinite")
 	f.BoolVar(&s.shared, "shared", false, `allow all members of the job's queue to use "llmos exec" and "llmos forward" on the job`)
 	f.BoolVar(&s.noEnvironment, "no-environment", false, "do not activate your current Python virtual environment or conda environment in the tasks")
 	bindFlagToEnv(f, "no-environment", "LLMOS_NO_ENVIRONMENT")
@@ -141,6 +144,9 @@ func (s *specFlags) overrideSpec(a *app, set changedFlags, spec *pb.JobSpec) job
 	}
 	if set.Changed("retries") {
 		spec.Retries = s.retries
+	}
+	if set.Changed("stop-on-divergence") {
+		spec.StopOnDivergence = s.stopOnDivergence
 	}
 	if set.Changed("shared") {
 		spec.Shared = s.shared

@@ -1,26 +1,21 @@
 package cli
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"fmt"
-	"slices"
 	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
 
+	"llmos/proto/humanize"
 	pb "llmos/proto/llmos/v1"
-	"llmos/server/logview"
 )
 
 const (
-	maxWhyEvents   = 20       // most recent events shown by `why -v`
-	whyLogLines    = 12       // last lines of the failed rank's log
-	maxWhyLogBytes = 64 << 10 // limits those lines, which can be very long
-
-	whyLogTimeout = 3 * time.Second // the node with the log may be unreachable
+	maxWhyEvents    = 20 // most recent events shown by `why -v`
+	maxWhyIndexText = 60 // bytes of a list of array indices
 )
 
 func (a *app) whyCommand() *cobra.Command {
@@ -33,19 +28,20 @@ func (a *app) whyCommand() *cobra.Command {
 
 For a pending job, the command shows the main reason, the expected start time, and the changes that
 would let the job start sooner. For a failed job, the command shows the last lines of the log of the
-rank that failed. Use -v to show all reasons and the job's recent events.`,
+rank that failed. For a job array, the command groups the failed indices by their error. For a
+running job, the command reports a loss that is not finite and ranks that make no progress.
+
+Use -v to show all reasons and the job's recent events.`,
 		Example: "  llmos why train-1\n  llmos why -v train-1",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.withSession(cmd, &c, func(ctx context.Context, s *session) error {
-				answer, err := s.ExplainJob(ctx, &pb.ExplainJobRequest{JobId: args[0]})
+				answer, err := s.ExplainJob(ctx, &pb.ExplainJobRequest{JobId: args[0], Logs: true})
 				if err != nil {
 					return err
 				}
 				return a.printResult(&f, answer, func() {
 					a.showExplanation(answer, verbose)
-					if answer.State == pb.JobState_JOB_STATE_FAILED {
-						a.showFailedRankLog(ctx, s, answer.JobId)
-					}
+					a.showFailures(answer.Failures, verbose)
 				})
 			})
 		},
@@ -94,32 +90,38 @@ func (a *app) showExplanation(e *pb.Explanation, verbose bool) {
 	}
 }
 
-// showFailedRankLog prints the end of the log of the rank that caused a job to fail. It prints
-// nothing if the log is empty or unavailable, or if the job has no tasks of its own.
-func (a *app) showFailedRankLog(ctx context.Context, s *session, jobID string) {
-	view, err := s.GetJob(ctx, &pb.GetJobRequest{JobId: jobID})
-	if err != nil || len(view.Tasks) == 0 {
-		return
+// showFailures prints the end of a failed job's log. For an array, it prints one error line for each
+// cause, and the log of the most frequent cause. With verbose, it prints the log of every cause.
+func (a *app) showFailures(groups []*pb.FailureGroup, verbose bool) {
+	faint := func(text string) string { return a.stdoutColorizer().colorize(styleFaint, text) }
+	if len(groups) > 0 && groups[0].Indices != "" {
+		a.printf("\n%s\n", faint("failures by cause:"))
 	}
-	var rank int32
-	if i := slices.IndexFunc(view.Tasks, func(t *pb.Task) bool { return t.Id == view.GetAttempt().GetCauseTask() }); i >= 0 {
-		rank = view.Tasks[i].Rank
+	for _, g := range groups {
+		if g.Indices == "" {
+			continue
+		}
+		indices := g.Indices
+		if len(indices) > maxWhyIndexText {
+			indices = indices[:strings.LastIndexByte(indices[:maxWhyIndexText], ',')+1] + "..."
+		}
+		a.printData("  %s (%s %s): %s\n", humanize.Plural(g.Count, "job"), humanize.PluralForm(int(g.Count), "index", "indices"), indices, sanitizeLine(g.Reason))
+		if g.ErrorLine != "" {
+			a.printData("    %s\n", sanitizeLine(g.ErrorLine))
+		}
 	}
-	ctx, cancel := context.WithTimeout(ctx, whyLogTimeout)
-	defer cancel()
-	var text bytes.Buffer
-	p := logview.NewTextPrinter(logview.Options{Out: &text, Err: &text, Columns: a.terminalWidth})
-	// Whatever arrived before an error is still worth showing.
-	_ = s.ReadLogs(ctx, &pb.ReadLogsRequest{JobId: jobID, Rank: rank, TailLines: whyLogLines}, func(c *pb.LogChunk) error {
-		text.Next(max(text.Len()-maxWhyLogBytes, 0))
-		return p.Print("", c)
-	})
-	if p.Close() != nil || text.Len() == 0 {
-		return
-	}
-	a.printf("\n%s\n", a.stdoutColorizer().colorize(styleFaint, fmt.Sprintf("end of the log of rank %d:", rank)))
-	for line := range strings.Lines(text.String()) {
-		a.printData("  %s\n", sanitizeLine(strings.TrimSuffix(line, "\n")))
+	for i, g := range groups {
+		if len(g.Log) == 0 || i > 0 && !verbose {
+			continue
+		}
+		title := fmt.Sprintf("end of the log of rank %d:", g.Rank)
+		if g.Indices != "" {
+			title = fmt.Sprintf("end of the log of %s:", g.JobId)
+		}
+		a.printf("\n%s\n", faint(title))
+		for _, line := range g.Log {
+			a.printData("  %s\n", sanitizeLine(line))
+		}
 	}
 }
 

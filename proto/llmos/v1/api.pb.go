@@ -25,6 +25,55 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+type ProblemKind int32
+
+const (
+	ProblemKind_PROBLEM_KIND_UNSPECIFIED ProblemKind = 0
+	ProblemKind_PROBLEM_KIND_DIVERGED    ProblemKind = 1 // A loss metric is not finite.
+	ProblemKind_PROBLEM_KIND_STALLED     ProblemKind = 2 // One rank or all ranks have stopped reporting steps.
+)
+
+// Enum value maps for ProblemKind.
+var (
+	ProblemKind_name = map[int32]string{
+		0: "PROBLEM_KIND_UNSPECIFIED",
+		1: "PROBLEM_KIND_DIVERGED",
+		2: "PROBLEM_KIND_STALLED",
+	}
+	ProblemKind_value = map[string]int32{
+		"PROBLEM_KIND_UNSPECIFIED": 0,
+		"PROBLEM_KIND_DIVERGED":    1,
+		"PROBLEM_KIND_STALLED":     2,
+	}
+)
+
+func (x ProblemKind) Enum() *ProblemKind {
+	p := new(ProblemKind)
+	*p = x
+	return p
+}
+
+func (x ProblemKind) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (ProblemKind) Descriptor() protoreflect.EnumDescriptor {
+	return file_llmos_v1_api_proto_enumTypes[0].Descriptor()
+}
+
+func (ProblemKind) Type() protoreflect.EnumType {
+	return &file_llmos_v1_api_proto_enumTypes[0]
+}
+
+func (x ProblemKind) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use ProblemKind.Descriptor instead.
+func (ProblemKind) EnumDescriptor() ([]byte, []int) {
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{0}
+}
+
 type SecuritySeverity int32
 
 const (
@@ -58,11 +107,11 @@ func (x SecuritySeverity) String() string {
 }
 
 func (SecuritySeverity) Descriptor() protoreflect.EnumDescriptor {
-	return file_llmos_v1_api_proto_enumTypes[0].Descriptor()
+	return file_llmos_v1_api_proto_enumTypes[1].Descriptor()
 }
 
 func (SecuritySeverity) Type() protoreflect.EnumType {
-	return &file_llmos_v1_api_proto_enumTypes[0]
+	return &file_llmos_v1_api_proto_enumTypes[1]
 }
 
 func (x SecuritySeverity) Number() protoreflect.EnumNumber {
@@ -71,7 +120,7 @@ func (x SecuritySeverity) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use SecuritySeverity.Descriptor instead.
 func (SecuritySeverity) EnumDescriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{0}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{1}
 }
 
 // CheckpointState indicates whether a job can resume from a checkpoint.
@@ -118,11 +167,11 @@ func (x CheckpointState) String() string {
 }
 
 func (CheckpointState) Descriptor() protoreflect.EnumDescriptor {
-	return file_llmos_v1_api_proto_enumTypes[1].Descriptor()
+	return file_llmos_v1_api_proto_enumTypes[2].Descriptor()
 }
 
 func (CheckpointState) Type() protoreflect.EnumType {
-	return &file_llmos_v1_api_proto_enumTypes[1]
+	return &file_llmos_v1_api_proto_enumTypes[2]
 }
 
 func (x CheckpointState) Number() protoreflect.EnumNumber {
@@ -131,7 +180,7 @@ func (x CheckpointState) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use CheckpointState.Descriptor instead.
 func (CheckpointState) EnumDescriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{1}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{2}
 }
 
 type SubmitJobRequest struct {
@@ -505,9 +554,16 @@ type JobView struct {
 	CopiesRunning int32 `protobuf:"varint,170,opt,name=copies_running,json=copiesRunning,proto3" json:"copies_running,omitempty"`
 	// True if the job's environment variables were omitted. Only the job's owner and operators may
 	// see the variables.
-	EnvHidden     bool `protobuf:"varint,363,opt,name=env_hidden,json=envHidden,proto3" json:"env_hidden,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	EnvHidden bool `protobuf:"varint,363,opt,name=env_hidden,json=envHidden,proto3" json:"env_hidden,omitempty"`
+	// Set if the job has diverged or is stalled.
+	Problem *Problem `protobuf:"bytes,1600,opt,name=problem,proto3" json:"problem,omitempty"`
+	// The job's metrics over all attempts, including the running tasks.
+	Metrics *MetricSummary `protobuf:"bytes,1601,opt,name=metrics,proto3" json:"metrics,omitempty"`
+	// For an array job or a service: the GPUs that its elements or replicas have allocated, in
+	// thousandths of a device.
+	ChildrenGpuMilli int64 `protobuf:"varint,1602,opt,name=children_gpu_milli,json=childrenGpuMilli,proto3" json:"children_gpu_milli,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *JobView) Reset() {
@@ -645,6 +701,96 @@ func (x *JobView) GetEnvHidden() bool {
 	return false
 }
 
+func (x *JobView) GetProblem() *Problem {
+	if x != nil {
+		return x.Problem
+	}
+	return nil
+}
+
+func (x *JobView) GetMetrics() *MetricSummary {
+	if x != nil {
+		return x.Metrics
+	}
+	return nil
+}
+
+func (x *JobView) GetChildrenGpuMilli() int64 {
+	if x != nil {
+		return x.ChildrenGpuMilli
+	}
+	return 0
+}
+
+// Problem is something that llmos observed in a job whose state alone looks healthy.
+type Problem struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Kind          ProblemKind            `protobuf:"varint,1,opt,name=kind,proto3,enum=llmos.v1.ProblemKind" json:"kind,omitempty"`
+	Text          string                 `protobuf:"bytes,2,opt,name=text,proto3" json:"text,omitempty"`  // One sentence for users.
+	Step          int64                  `protobuf:"varint,3,opt,name=step,proto3" json:"step,omitempty"` // The step since which the problem exists.
+	Rank          int32                  `protobuf:"varint,4,opt,name=rank,proto3" json:"rank,omitempty"` // The rank that has the problem, or -1 if no rank stands out.
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Problem) Reset() {
+	*x = Problem{}
+	mi := &file_llmos_v1_api_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Problem) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Problem) ProtoMessage() {}
+
+func (x *Problem) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_api_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Problem.ProtoReflect.Descriptor instead.
+func (*Problem) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *Problem) GetKind() ProblemKind {
+	if x != nil {
+		return x.Kind
+	}
+	return ProblemKind_PROBLEM_KIND_UNSPECIFIED
+}
+
+func (x *Problem) GetText() string {
+	if x != nil {
+		return x.Text
+	}
+	return ""
+}
+
+func (x *Problem) GetStep() int64 {
+	if x != nil {
+		return x.Step
+	}
+	return 0
+}
+
+func (x *Problem) GetRank() int32 {
+	if x != nil {
+		return x.Rank
+	}
+	return 0
+}
+
 // ReplicaView describes a replica of a service.
 type ReplicaView struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
@@ -663,7 +809,7 @@ type ReplicaView struct {
 
 func (x *ReplicaView) Reset() {
 	*x = ReplicaView{}
-	mi := &file_llmos_v1_api_proto_msgTypes[7]
+	mi := &file_llmos_v1_api_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -675,7 +821,7 @@ func (x *ReplicaView) String() string {
 func (*ReplicaView) ProtoMessage() {}
 
 func (x *ReplicaView) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[7]
+	mi := &file_llmos_v1_api_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -688,7 +834,7 @@ func (x *ReplicaView) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplicaView.ProtoReflect.Descriptor instead.
 func (*ReplicaView) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{7}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *ReplicaView) GetJobId() string {
@@ -751,7 +897,7 @@ type Stall struct {
 
 func (x *Stall) Reset() {
 	*x = Stall{}
-	mi := &file_llmos_v1_api_proto_msgTypes[8]
+	mi := &file_llmos_v1_api_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -763,7 +909,7 @@ func (x *Stall) String() string {
 func (*Stall) ProtoMessage() {}
 
 func (x *Stall) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[8]
+	mi := &file_llmos_v1_api_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -776,7 +922,7 @@ func (x *Stall) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Stall.ProtoReflect.Descriptor instead.
 func (*Stall) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{8}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Stall) GetRank() int32 {
@@ -847,7 +993,7 @@ type ListJobsRequest struct {
 
 func (x *ListJobsRequest) Reset() {
 	*x = ListJobsRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[9]
+	mi := &file_llmos_v1_api_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -859,7 +1005,7 @@ func (x *ListJobsRequest) String() string {
 func (*ListJobsRequest) ProtoMessage() {}
 
 func (x *ListJobsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[9]
+	mi := &file_llmos_v1_api_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -872,7 +1018,7 @@ func (x *ListJobsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListJobsRequest.ProtoReflect.Descriptor instead.
 func (*ListJobsRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{9}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *ListJobsRequest) GetAll() bool {
@@ -970,7 +1116,7 @@ type ListJobsResponse struct {
 
 func (x *ListJobsResponse) Reset() {
 	*x = ListJobsResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[10]
+	mi := &file_llmos_v1_api_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -982,7 +1128,7 @@ func (x *ListJobsResponse) String() string {
 func (*ListJobsResponse) ProtoMessage() {}
 
 func (x *ListJobsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[10]
+	mi := &file_llmos_v1_api_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -995,7 +1141,7 @@ func (x *ListJobsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListJobsResponse.ProtoReflect.Descriptor instead.
 func (*ListJobsResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{10}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *ListJobsResponse) GetJobs() []*JobView {
@@ -1029,7 +1175,7 @@ type StopJobRequest struct {
 
 func (x *StopJobRequest) Reset() {
 	*x = StopJobRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[11]
+	mi := &file_llmos_v1_api_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1041,7 +1187,7 @@ func (x *StopJobRequest) String() string {
 func (*StopJobRequest) ProtoMessage() {}
 
 func (x *StopJobRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[11]
+	mi := &file_llmos_v1_api_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1054,7 +1200,7 @@ func (x *StopJobRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StopJobRequest.ProtoReflect.Descriptor instead.
 func (*StopJobRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{11}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *StopJobRequest) GetJobId() string {
@@ -1083,7 +1229,7 @@ type StopJobResponse struct {
 
 func (x *StopJobResponse) Reset() {
 	*x = StopJobResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[12]
+	mi := &file_llmos_v1_api_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1095,7 +1241,7 @@ func (x *StopJobResponse) String() string {
 func (*StopJobResponse) ProtoMessage() {}
 
 func (x *StopJobResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[12]
+	mi := &file_llmos_v1_api_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1108,7 +1254,7 @@ func (x *StopJobResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StopJobResponse.ProtoReflect.Descriptor instead.
 func (*StopJobResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{12}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *StopJobResponse) GetJobId() string {
@@ -1133,15 +1279,18 @@ func (x *StopJobResponse) GetContinuingRuns() []string {
 }
 
 type ExplainJobRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	JobId         string                 `protobuf:"bytes,1,opt,name=job_id,json=jobId,proto3" json:"job_id,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	JobId string                 `protobuf:"bytes,1,opt,name=job_id,json=jobId,proto3" json:"job_id,omitempty"`
+	// If true, the explanation of a failed job includes the end of its log, and the failed elements of
+	// an array are grouped by the error in their logs. The call can then take a few seconds.
+	Logs          bool `protobuf:"varint,1600,opt,name=logs,proto3" json:"logs,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ExplainJobRequest) Reset() {
 	*x = ExplainJobRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[13]
+	mi := &file_llmos_v1_api_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1153,7 +1302,7 @@ func (x *ExplainJobRequest) String() string {
 func (*ExplainJobRequest) ProtoMessage() {}
 
 func (x *ExplainJobRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[13]
+	mi := &file_llmos_v1_api_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1166,7 +1315,7 @@ func (x *ExplainJobRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainJobRequest.ProtoReflect.Descriptor instead.
 func (*ExplainJobRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{13}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *ExplainJobRequest) GetJobId() string {
@@ -1174,6 +1323,13 @@ func (x *ExplainJobRequest) GetJobId() string {
 		return x.JobId
 	}
 	return ""
+}
+
+func (x *ExplainJobRequest) GetLogs() bool {
+	if x != nil {
+		return x.Logs
+	}
+	return false
 }
 
 // Explanation describes the state of a job, such as why the job is pending.
@@ -1199,13 +1355,17 @@ type Explanation struct {
 	FailedIndices string `protobuf:"bytes,170,opt,name=failed_indices,json=failedIndices,proto3" json:"failed_indices,omitempty"`
 	// Limitations that affect how the job resumes from its checkpoints, one sentence each.
 	CheckpointWarnings []string `protobuf:"bytes,1100,rep,name=checkpoint_warnings,json=checkpointWarnings,proto3" json:"checkpoint_warnings,omitempty"`
-	unknownFields      protoimpl.UnknownFields
-	sizeCache          protoimpl.SizeCache
+	// Set if the job has diverged or is stalled. The reason includes the problem's text.
+	Problem *Problem `protobuf:"bytes,1600,opt,name=problem,proto3" json:"problem,omitempty"`
+	// The causes of failure, most frequent first. Set only if the request has logs.
+	Failures      []*FailureGroup `protobuf:"bytes,1601,rep,name=failures,proto3" json:"failures,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Explanation) Reset() {
 	*x = Explanation{}
-	mi := &file_llmos_v1_api_proto_msgTypes[14]
+	mi := &file_llmos_v1_api_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1217,7 +1377,7 @@ func (x *Explanation) String() string {
 func (*Explanation) ProtoMessage() {}
 
 func (x *Explanation) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[14]
+	mi := &file_llmos_v1_api_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1230,7 +1390,7 @@ func (x *Explanation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Explanation.ProtoReflect.Descriptor instead.
 func (*Explanation) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{14}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Explanation) GetJobId() string {
@@ -1310,6 +1470,113 @@ func (x *Explanation) GetCheckpointWarnings() []string {
 	return nil
 }
 
+func (x *Explanation) GetProblem() *Problem {
+	if x != nil {
+		return x.Problem
+	}
+	return nil
+}
+
+func (x *Explanation) GetFailures() []*FailureGroup {
+	if x != nil {
+		return x.Failures
+	}
+	return nil
+}
+
+// FailureGroup is a failed job, or the elements of an array that failed for the same cause.
+type FailureGroup struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	JobId         string                 `protobuf:"bytes,1,opt,name=job_id,json=jobId,proto3" json:"job_id,omitempty"`             // The job whose log is shown.
+	Rank          int32                  `protobuf:"varint,2,opt,name=rank,proto3" json:"rank,omitempty"`                           // The rank whose log is shown.
+	Indices       string                 `protobuf:"bytes,3,opt,name=indices,proto3" json:"indices,omitempty"`                      // For an array, the elements' indices, such as "3,7,10-12".
+	Count         int32                  `protobuf:"varint,4,opt,name=count,proto3" json:"count,omitempty"`                         // Number of jobs in the group.
+	Reason        string                 `protobuf:"bytes,5,opt,name=reason,proto3" json:"reason,omitempty"`                        // Why the job ended, in one sentence.
+	ErrorLine     string                 `protobuf:"bytes,6,opt,name=error_line,json=errorLine,proto3" json:"error_line,omitempty"` // The line of the log that names the error. Empty if there is none.
+	Log           []string               `protobuf:"bytes,7,rep,name=log,proto3" json:"log,omitempty"`                              // The last lines of the log.
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FailureGroup) Reset() {
+	*x = FailureGroup{}
+	mi := &file_llmos_v1_api_proto_msgTypes[16]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FailureGroup) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FailureGroup) ProtoMessage() {}
+
+func (x *FailureGroup) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_api_proto_msgTypes[16]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FailureGroup.ProtoReflect.Descriptor instead.
+func (*FailureGroup) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{16}
+}
+
+func (x *FailureGroup) GetJobId() string {
+	if x != nil {
+		return x.JobId
+	}
+	return ""
+}
+
+func (x *FailureGroup) GetRank() int32 {
+	if x != nil {
+		return x.Rank
+	}
+	return 0
+}
+
+func (x *FailureGroup) GetIndices() string {
+	if x != nil {
+		return x.Indices
+	}
+	return ""
+}
+
+func (x *FailureGroup) GetCount() int32 {
+	if x != nil {
+		return x.Count
+	}
+	return 0
+}
+
+func (x *FailureGroup) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
+func (x *FailureGroup) GetErrorLine() string {
+	if x != nil {
+		return x.ErrorLine
+	}
+	return ""
+}
+
+func (x *FailureGroup) GetLog() []string {
+	if x != nil {
+		return x.Log
+	}
+	return nil
+}
+
 type PlanJobRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Spec          *JobSpec               `protobuf:"bytes,1,opt,name=spec,proto3" json:"spec,omitempty"`
@@ -1319,7 +1586,7 @@ type PlanJobRequest struct {
 
 func (x *PlanJobRequest) Reset() {
 	*x = PlanJobRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[15]
+	mi := &file_llmos_v1_api_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1331,7 +1598,7 @@ func (x *PlanJobRequest) String() string {
 func (*PlanJobRequest) ProtoMessage() {}
 
 func (x *PlanJobRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[15]
+	mi := &file_llmos_v1_api_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1344,7 +1611,7 @@ func (x *PlanJobRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanJobRequest.ProtoReflect.Descriptor instead.
 func (*PlanJobRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{15}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *PlanJobRequest) GetSpec() *JobSpec {
@@ -1375,7 +1642,7 @@ type PlanJobResponse struct {
 
 func (x *PlanJobResponse) Reset() {
 	*x = PlanJobResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[16]
+	mi := &file_llmos_v1_api_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1387,7 +1654,7 @@ func (x *PlanJobResponse) String() string {
 func (*PlanJobResponse) ProtoMessage() {}
 
 func (x *PlanJobResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[16]
+	mi := &file_llmos_v1_api_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1400,7 +1667,7 @@ func (x *PlanJobResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanJobResponse.ProtoReflect.Descriptor instead.
 func (*PlanJobResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{16}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *PlanJobResponse) GetStartsNow() bool {
@@ -1459,7 +1726,7 @@ type PlannedTask struct {
 
 func (x *PlannedTask) Reset() {
 	*x = PlannedTask{}
-	mi := &file_llmos_v1_api_proto_msgTypes[17]
+	mi := &file_llmos_v1_api_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1471,7 +1738,7 @@ func (x *PlannedTask) String() string {
 func (*PlannedTask) ProtoMessage() {}
 
 func (x *PlannedTask) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[17]
+	mi := &file_llmos_v1_api_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1484,7 +1751,7 @@ func (x *PlannedTask) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlannedTask.ProtoReflect.Descriptor instead.
 func (*PlannedTask) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{17}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *PlannedTask) GetNodeId() string {
@@ -1532,7 +1799,7 @@ type ListQueuesRequest struct {
 
 func (x *ListQueuesRequest) Reset() {
 	*x = ListQueuesRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[18]
+	mi := &file_llmos_v1_api_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1544,7 +1811,7 @@ func (x *ListQueuesRequest) String() string {
 func (*ListQueuesRequest) ProtoMessage() {}
 
 func (x *ListQueuesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[18]
+	mi := &file_llmos_v1_api_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1557,7 +1824,7 @@ func (x *ListQueuesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListQueuesRequest.ProtoReflect.Descriptor instead.
 func (*ListQueuesRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{18}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *ListQueuesRequest) GetStale() bool {
@@ -1576,7 +1843,7 @@ type ListQueuesResponse struct {
 
 func (x *ListQueuesResponse) Reset() {
 	*x = ListQueuesResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[19]
+	mi := &file_llmos_v1_api_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1588,7 +1855,7 @@ func (x *ListQueuesResponse) String() string {
 func (*ListQueuesResponse) ProtoMessage() {}
 
 func (x *ListQueuesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[19]
+	mi := &file_llmos_v1_api_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1601,7 +1868,7 @@ func (x *ListQueuesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListQueuesResponse.ProtoReflect.Descriptor instead.
 func (*ListQueuesResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{19}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *ListQueuesResponse) GetQueues() []*QueueView {
@@ -1639,7 +1906,7 @@ type QueueView struct {
 
 func (x *QueueView) Reset() {
 	*x = QueueView{}
-	mi := &file_llmos_v1_api_proto_msgTypes[20]
+	mi := &file_llmos_v1_api_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1651,7 +1918,7 @@ func (x *QueueView) String() string {
 func (*QueueView) ProtoMessage() {}
 
 func (x *QueueView) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[20]
+	mi := &file_llmos_v1_api_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1664,7 +1931,7 @@ func (x *QueueView) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueueView.ProtoReflect.Descriptor instead.
 func (*QueueView) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{20}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *QueueView) GetQueue() *Queue {
@@ -1747,7 +2014,7 @@ type SetQueuesRequest struct {
 
 func (x *SetQueuesRequest) Reset() {
 	*x = SetQueuesRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[21]
+	mi := &file_llmos_v1_api_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1759,7 +2026,7 @@ func (x *SetQueuesRequest) String() string {
 func (*SetQueuesRequest) ProtoMessage() {}
 
 func (x *SetQueuesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[21]
+	mi := &file_llmos_v1_api_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1772,7 +2039,7 @@ func (x *SetQueuesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetQueuesRequest.ProtoReflect.Descriptor instead.
 func (*SetQueuesRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{21}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *SetQueuesRequest) GetQueues() []*Queue {
@@ -1800,7 +2067,7 @@ type SetQueuesResponse struct {
 
 func (x *SetQueuesResponse) Reset() {
 	*x = SetQueuesResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[22]
+	mi := &file_llmos_v1_api_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1812,7 +2079,7 @@ func (x *SetQueuesResponse) String() string {
 func (*SetQueuesResponse) ProtoMessage() {}
 
 func (x *SetQueuesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[22]
+	mi := &file_llmos_v1_api_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1825,7 +2092,7 @@ func (x *SetQueuesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetQueuesResponse.ProtoReflect.Descriptor instead.
 func (*SetQueuesResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{22}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *SetQueuesResponse) GetIndex() uint64 {
@@ -1852,7 +2119,7 @@ type ListUsageRequest struct {
 
 func (x *ListUsageRequest) Reset() {
 	*x = ListUsageRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[23]
+	mi := &file_llmos_v1_api_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1864,7 +2131,7 @@ func (x *ListUsageRequest) String() string {
 func (*ListUsageRequest) ProtoMessage() {}
 
 func (x *ListUsageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[23]
+	mi := &file_llmos_v1_api_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1877,7 +2144,7 @@ func (x *ListUsageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListUsageRequest.ProtoReflect.Descriptor instead.
 func (*ListUsageRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{23}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *ListUsageRequest) GetFromDay() int64 {
@@ -1903,7 +2170,7 @@ type ListUsageResponse struct {
 
 func (x *ListUsageResponse) Reset() {
 	*x = ListUsageResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[24]
+	mi := &file_llmos_v1_api_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1915,7 +2182,7 @@ func (x *ListUsageResponse) String() string {
 func (*ListUsageResponse) ProtoMessage() {}
 
 func (x *ListUsageResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[24]
+	mi := &file_llmos_v1_api_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1928,7 +2195,7 @@ func (x *ListUsageResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListUsageResponse.ProtoReflect.Descriptor instead.
 func (*ListUsageResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{24}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *ListUsageResponse) GetDays() []*UsageDay {
@@ -1947,7 +2214,7 @@ type CreateReservationRequest struct {
 
 func (x *CreateReservationRequest) Reset() {
 	*x = CreateReservationRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[25]
+	mi := &file_llmos_v1_api_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1959,7 +2226,7 @@ func (x *CreateReservationRequest) String() string {
 func (*CreateReservationRequest) ProtoMessage() {}
 
 func (x *CreateReservationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[25]
+	mi := &file_llmos_v1_api_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1972,7 +2239,7 @@ func (x *CreateReservationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateReservationRequest.ProtoReflect.Descriptor instead.
 func (*CreateReservationRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{25}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *CreateReservationRequest) GetReservation() *Reservation {
@@ -1991,7 +2258,7 @@ type CreateReservationResponse struct {
 
 func (x *CreateReservationResponse) Reset() {
 	*x = CreateReservationResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[26]
+	mi := &file_llmos_v1_api_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2003,7 +2270,7 @@ func (x *CreateReservationResponse) String() string {
 func (*CreateReservationResponse) ProtoMessage() {}
 
 func (x *CreateReservationResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[26]
+	mi := &file_llmos_v1_api_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2016,7 +2283,7 @@ func (x *CreateReservationResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateReservationResponse.ProtoReflect.Descriptor instead.
 func (*CreateReservationResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{26}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *CreateReservationResponse) GetIndex() uint64 {
@@ -2035,7 +2302,7 @@ type RemoveReservationRequest struct {
 
 func (x *RemoveReservationRequest) Reset() {
 	*x = RemoveReservationRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[27]
+	mi := &file_llmos_v1_api_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2047,7 +2314,7 @@ func (x *RemoveReservationRequest) String() string {
 func (*RemoveReservationRequest) ProtoMessage() {}
 
 func (x *RemoveReservationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[27]
+	mi := &file_llmos_v1_api_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2060,7 +2327,7 @@ func (x *RemoveReservationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveReservationRequest.ProtoReflect.Descriptor instead.
 func (*RemoveReservationRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{27}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *RemoveReservationRequest) GetName() string {
@@ -2079,7 +2346,7 @@ type RemoveReservationResponse struct {
 
 func (x *RemoveReservationResponse) Reset() {
 	*x = RemoveReservationResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[28]
+	mi := &file_llmos_v1_api_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2091,7 +2358,7 @@ func (x *RemoveReservationResponse) String() string {
 func (*RemoveReservationResponse) ProtoMessage() {}
 
 func (x *RemoveReservationResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[28]
+	mi := &file_llmos_v1_api_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2104,7 +2371,7 @@ func (x *RemoveReservationResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveReservationResponse.ProtoReflect.Descriptor instead.
 func (*RemoveReservationResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{28}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *RemoveReservationResponse) GetIndex() uint64 {
@@ -2122,7 +2389,7 @@ type ListReservationsRequest struct {
 
 func (x *ListReservationsRequest) Reset() {
 	*x = ListReservationsRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[29]
+	mi := &file_llmos_v1_api_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2134,7 +2401,7 @@ func (x *ListReservationsRequest) String() string {
 func (*ListReservationsRequest) ProtoMessage() {}
 
 func (x *ListReservationsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[29]
+	mi := &file_llmos_v1_api_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2147,7 +2414,7 @@ func (x *ListReservationsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListReservationsRequest.ProtoReflect.Descriptor instead.
 func (*ListReservationsRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{29}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{31}
 }
 
 type ListReservationsResponse struct {
@@ -2159,7 +2426,7 @@ type ListReservationsResponse struct {
 
 func (x *ListReservationsResponse) Reset() {
 	*x = ListReservationsResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[30]
+	mi := &file_llmos_v1_api_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2171,7 +2438,7 @@ func (x *ListReservationsResponse) String() string {
 func (*ListReservationsResponse) ProtoMessage() {}
 
 func (x *ListReservationsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[30]
+	mi := &file_llmos_v1_api_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2184,7 +2451,7 @@ func (x *ListReservationsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListReservationsResponse.ProtoReflect.Descriptor instead.
 func (*ListReservationsResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{30}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *ListReservationsResponse) GetReservations() []*Reservation {
@@ -2211,7 +2478,7 @@ type EffectiveQueueRules struct {
 
 func (x *EffectiveQueueRules) Reset() {
 	*x = EffectiveQueueRules{}
-	mi := &file_llmos_v1_api_proto_msgTypes[31]
+	mi := &file_llmos_v1_api_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2223,7 +2490,7 @@ func (x *EffectiveQueueRules) String() string {
 func (*EffectiveQueueRules) ProtoMessage() {}
 
 func (x *EffectiveQueueRules) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[31]
+	mi := &file_llmos_v1_api_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2236,7 +2503,7 @@ func (x *EffectiveQueueRules) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EffectiveQueueRules.ProtoReflect.Descriptor instead.
 func (*EffectiveQueueRules) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{31}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *EffectiveQueueRules) GetPriorityMax() int32 {
@@ -2292,7 +2559,7 @@ type ServerSecurity struct {
 
 func (x *ServerSecurity) Reset() {
 	*x = ServerSecurity{}
-	mi := &file_llmos_v1_api_proto_msgTypes[32]
+	mi := &file_llmos_v1_api_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2304,7 +2571,7 @@ func (x *ServerSecurity) String() string {
 func (*ServerSecurity) ProtoMessage() {}
 
 func (x *ServerSecurity) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[32]
+	mi := &file_llmos_v1_api_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2317,7 +2584,7 @@ func (x *ServerSecurity) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServerSecurity.ProtoReflect.Descriptor instead.
 func (*ServerSecurity) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{32}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *ServerSecurity) GetHost() string {
@@ -2391,7 +2658,7 @@ type CheckSecurityRequest struct {
 
 func (x *CheckSecurityRequest) Reset() {
 	*x = CheckSecurityRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[33]
+	mi := &file_llmos_v1_api_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2403,7 +2670,7 @@ func (x *CheckSecurityRequest) String() string {
 func (*CheckSecurityRequest) ProtoMessage() {}
 
 func (x *CheckSecurityRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[33]
+	mi := &file_llmos_v1_api_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2416,7 +2683,7 @@ func (x *CheckSecurityRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckSecurityRequest.ProtoReflect.Descriptor instead.
 func (*CheckSecurityRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{33}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{35}
 }
 
 // SecurityReport is the result of CheckSecurity.
@@ -2431,7 +2698,7 @@ type SecurityReport struct {
 
 func (x *SecurityReport) Reset() {
 	*x = SecurityReport{}
-	mi := &file_llmos_v1_api_proto_msgTypes[34]
+	mi := &file_llmos_v1_api_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2443,7 +2710,7 @@ func (x *SecurityReport) String() string {
 func (*SecurityReport) ProtoMessage() {}
 
 func (x *SecurityReport) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[34]
+	mi := &file_llmos_v1_api_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2456,7 +2723,7 @@ func (x *SecurityReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SecurityReport.ProtoReflect.Descriptor instead.
 func (*SecurityReport) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{34}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *SecurityReport) GetFindings() []*SecurityFinding {
@@ -2499,7 +2766,7 @@ type SecurityFinding struct {
 
 func (x *SecurityFinding) Reset() {
 	*x = SecurityFinding{}
-	mi := &file_llmos_v1_api_proto_msgTypes[35]
+	mi := &file_llmos_v1_api_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2511,7 +2778,7 @@ func (x *SecurityFinding) String() string {
 func (*SecurityFinding) ProtoMessage() {}
 
 func (x *SecurityFinding) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[35]
+	mi := &file_llmos_v1_api_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2524,7 +2791,7 @@ func (x *SecurityFinding) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SecurityFinding.ProtoReflect.Descriptor instead.
 func (*SecurityFinding) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{35}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *SecurityFinding) GetId() string {
@@ -2591,7 +2858,7 @@ type GetSchedulerConfigRequest struct {
 
 func (x *GetSchedulerConfigRequest) Reset() {
 	*x = GetSchedulerConfigRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[36]
+	mi := &file_llmos_v1_api_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2603,7 +2870,7 @@ func (x *GetSchedulerConfigRequest) String() string {
 func (*GetSchedulerConfigRequest) ProtoMessage() {}
 
 func (x *GetSchedulerConfigRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[36]
+	mi := &file_llmos_v1_api_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2616,7 +2883,7 @@ func (x *GetSchedulerConfigRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetSchedulerConfigRequest.ProtoReflect.Descriptor instead.
 func (*GetSchedulerConfigRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{36}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{38}
 }
 
 type SetSchedulerConfigRequest struct {
@@ -2628,7 +2895,7 @@ type SetSchedulerConfigRequest struct {
 
 func (x *SetSchedulerConfigRequest) Reset() {
 	*x = SetSchedulerConfigRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[37]
+	mi := &file_llmos_v1_api_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2640,7 +2907,7 @@ func (x *SetSchedulerConfigRequest) String() string {
 func (*SetSchedulerConfigRequest) ProtoMessage() {}
 
 func (x *SetSchedulerConfigRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[37]
+	mi := &file_llmos_v1_api_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2653,7 +2920,7 @@ func (x *SetSchedulerConfigRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetSchedulerConfigRequest.ProtoReflect.Descriptor instead.
 func (*SetSchedulerConfigRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{37}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *SetSchedulerConfigRequest) GetConfig() *SchedulerConfig {
@@ -2673,7 +2940,7 @@ type SetSchedulerConfigResponse struct {
 
 func (x *SetSchedulerConfigResponse) Reset() {
 	*x = SetSchedulerConfigResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[38]
+	mi := &file_llmos_v1_api_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2685,7 +2952,7 @@ func (x *SetSchedulerConfigResponse) String() string {
 func (*SetSchedulerConfigResponse) ProtoMessage() {}
 
 func (x *SetSchedulerConfigResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[38]
+	mi := &file_llmos_v1_api_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2698,7 +2965,7 @@ func (x *SetSchedulerConfigResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetSchedulerConfigResponse.ProtoReflect.Descriptor instead.
 func (*SetSchedulerConfigResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{38}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *SetSchedulerConfigResponse) GetIndex() uint64 {
@@ -2730,7 +2997,7 @@ type DrainNodeRequest struct {
 
 func (x *DrainNodeRequest) Reset() {
 	*x = DrainNodeRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[39]
+	mi := &file_llmos_v1_api_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2742,7 +3009,7 @@ func (x *DrainNodeRequest) String() string {
 func (*DrainNodeRequest) ProtoMessage() {}
 
 func (x *DrainNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[39]
+	mi := &file_llmos_v1_api_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2755,7 +3022,7 @@ func (x *DrainNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainNodeRequest.ProtoReflect.Descriptor instead.
 func (*DrainNodeRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{39}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *DrainNodeRequest) GetNodeId() string {
@@ -2797,7 +3064,7 @@ type DrainNodeResponse struct {
 
 func (x *DrainNodeResponse) Reset() {
 	*x = DrainNodeResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[40]
+	mi := &file_llmos_v1_api_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2809,7 +3076,7 @@ func (x *DrainNodeResponse) String() string {
 func (*DrainNodeResponse) ProtoMessage() {}
 
 func (x *DrainNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[40]
+	mi := &file_llmos_v1_api_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2822,7 +3089,7 @@ func (x *DrainNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainNodeResponse.ProtoReflect.Descriptor instead.
 func (*DrainNodeResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{40}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *DrainNodeResponse) GetIndex() uint64 {
@@ -2851,7 +3118,7 @@ type ListCheckpointsRequest struct {
 
 func (x *ListCheckpointsRequest) Reset() {
 	*x = ListCheckpointsRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[41]
+	mi := &file_llmos_v1_api_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2863,7 +3130,7 @@ func (x *ListCheckpointsRequest) String() string {
 func (*ListCheckpointsRequest) ProtoMessage() {}
 
 func (x *ListCheckpointsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[41]
+	mi := &file_llmos_v1_api_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2876,7 +3143,7 @@ func (x *ListCheckpointsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListCheckpointsRequest.ProtoReflect.Descriptor instead.
 func (*ListCheckpointsRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{41}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *ListCheckpointsRequest) GetJobId() string {
@@ -2915,7 +3182,7 @@ type ListCheckpointsResponse struct {
 
 func (x *ListCheckpointsResponse) Reset() {
 	*x = ListCheckpointsResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[42]
+	mi := &file_llmos_v1_api_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2927,7 +3194,7 @@ func (x *ListCheckpointsResponse) String() string {
 func (*ListCheckpointsResponse) ProtoMessage() {}
 
 func (x *ListCheckpointsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[42]
+	mi := &file_llmos_v1_api_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2940,7 +3207,7 @@ func (x *ListCheckpointsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListCheckpointsResponse.ProtoReflect.Descriptor instead.
 func (*ListCheckpointsResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{42}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *ListCheckpointsResponse) GetJobId() string {
@@ -3024,7 +3291,7 @@ type CheckpointView struct {
 
 func (x *CheckpointView) Reset() {
 	*x = CheckpointView{}
-	mi := &file_llmos_v1_api_proto_msgTypes[43]
+	mi := &file_llmos_v1_api_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3036,7 +3303,7 @@ func (x *CheckpointView) String() string {
 func (*CheckpointView) ProtoMessage() {}
 
 func (x *CheckpointView) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[43]
+	mi := &file_llmos_v1_api_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3049,7 +3316,7 @@ func (x *CheckpointView) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckpointView.ProtoReflect.Descriptor instead.
 func (*CheckpointView) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{43}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *CheckpointView) GetEpoch() uint64 {
@@ -3146,7 +3413,7 @@ type GetForecastRequest struct {
 
 func (x *GetForecastRequest) Reset() {
 	*x = GetForecastRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[44]
+	mi := &file_llmos_v1_api_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3158,7 +3425,7 @@ func (x *GetForecastRequest) String() string {
 func (*GetForecastRequest) ProtoMessage() {}
 
 func (x *GetForecastRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[44]
+	mi := &file_llmos_v1_api_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3171,7 +3438,7 @@ func (x *GetForecastRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetForecastRequest.ProtoReflect.Descriptor instead.
 func (*GetForecastRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{44}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *GetForecastRequest) GetJobId() string {
@@ -3199,7 +3466,7 @@ type Forecast struct {
 
 func (x *Forecast) Reset() {
 	*x = Forecast{}
-	mi := &file_llmos_v1_api_proto_msgTypes[45]
+	mi := &file_llmos_v1_api_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3211,7 +3478,7 @@ func (x *Forecast) String() string {
 func (*Forecast) ProtoMessage() {}
 
 func (x *Forecast) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[45]
+	mi := &file_llmos_v1_api_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3224,7 +3491,7 @@ func (x *Forecast) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Forecast.ProtoReflect.Descriptor instead.
 func (*Forecast) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{45}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *Forecast) GetJobId() string {
@@ -3269,7 +3536,7 @@ type ForecastSeries struct {
 
 func (x *ForecastSeries) Reset() {
 	*x = ForecastSeries{}
-	mi := &file_llmos_v1_api_proto_msgTypes[46]
+	mi := &file_llmos_v1_api_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3281,7 +3548,7 @@ func (x *ForecastSeries) String() string {
 func (*ForecastSeries) ProtoMessage() {}
 
 func (x *ForecastSeries) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[46]
+	mi := &file_llmos_v1_api_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3294,7 +3561,7 @@ func (x *ForecastSeries) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForecastSeries.ProtoReflect.Descriptor instead.
 func (*ForecastSeries) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{46}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *ForecastSeries) GetResource() string {
@@ -3374,7 +3641,7 @@ type ForecastPoint struct {
 
 func (x *ForecastPoint) Reset() {
 	*x = ForecastPoint{}
-	mi := &file_llmos_v1_api_proto_msgTypes[47]
+	mi := &file_llmos_v1_api_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3386,7 +3653,7 @@ func (x *ForecastPoint) String() string {
 func (*ForecastPoint) ProtoMessage() {}
 
 func (x *ForecastPoint) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[47]
+	mi := &file_llmos_v1_api_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3399,7 +3666,7 @@ func (x *ForecastPoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForecastPoint.ProtoReflect.Descriptor instead.
 func (*ForecastPoint) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{47}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *ForecastPoint) GetTimeMs() int64 {
@@ -3441,7 +3708,7 @@ type WatchChangesRequest struct {
 
 func (x *WatchChangesRequest) Reset() {
 	*x = WatchChangesRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[48]
+	mi := &file_llmos_v1_api_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3453,7 +3720,7 @@ func (x *WatchChangesRequest) String() string {
 func (*WatchChangesRequest) ProtoMessage() {}
 
 func (x *WatchChangesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[48]
+	mi := &file_llmos_v1_api_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3466,7 +3733,7 @@ func (x *WatchChangesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchChangesRequest.ProtoReflect.Descriptor instead.
 func (*WatchChangesRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{48}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *WatchChangesRequest) GetAfterIndex() uint64 {
@@ -3496,7 +3763,7 @@ type Changes struct {
 
 func (x *Changes) Reset() {
 	*x = Changes{}
-	mi := &file_llmos_v1_api_proto_msgTypes[49]
+	mi := &file_llmos_v1_api_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3508,7 +3775,7 @@ func (x *Changes) String() string {
 func (*Changes) ProtoMessage() {}
 
 func (x *Changes) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[49]
+	mi := &file_llmos_v1_api_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3521,7 +3788,7 @@ func (x *Changes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Changes.ProtoReflect.Descriptor instead.
 func (*Changes) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{49}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *Changes) GetIndex() uint64 {
@@ -3573,7 +3840,7 @@ type UpdateJobsRequest struct {
 
 func (x *UpdateJobsRequest) Reset() {
 	*x = UpdateJobsRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[50]
+	mi := &file_llmos_v1_api_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3585,7 +3852,7 @@ func (x *UpdateJobsRequest) String() string {
 func (*UpdateJobsRequest) ProtoMessage() {}
 
 func (x *UpdateJobsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[50]
+	mi := &file_llmos_v1_api_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3598,7 +3865,7 @@ func (x *UpdateJobsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateJobsRequest.ProtoReflect.Descriptor instead.
 func (*UpdateJobsRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{50}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *UpdateJobsRequest) GetJobIds() []string {
@@ -3633,7 +3900,7 @@ type UpdateJobsResponse struct {
 
 func (x *UpdateJobsResponse) Reset() {
 	*x = UpdateJobsResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[51]
+	mi := &file_llmos_v1_api_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3645,7 +3912,7 @@ func (x *UpdateJobsResponse) String() string {
 func (*UpdateJobsResponse) ProtoMessage() {}
 
 func (x *UpdateJobsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[51]
+	mi := &file_llmos_v1_api_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3658,7 +3925,7 @@ func (x *UpdateJobsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateJobsResponse.ProtoReflect.Descriptor instead.
 func (*UpdateJobsResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{51}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *UpdateJobsResponse) GetJobs() []*JobView {
@@ -3694,7 +3961,7 @@ type GetSeriesRequest struct {
 
 func (x *GetSeriesRequest) Reset() {
 	*x = GetSeriesRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[52]
+	mi := &file_llmos_v1_api_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3706,7 +3973,7 @@ func (x *GetSeriesRequest) String() string {
 func (*GetSeriesRequest) ProtoMessage() {}
 
 func (x *GetSeriesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[52]
+	mi := &file_llmos_v1_api_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3719,7 +3986,7 @@ func (x *GetSeriesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetSeriesRequest.ProtoReflect.Descriptor instead.
 func (*GetSeriesRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{52}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *GetSeriesRequest) GetJobId() string {
@@ -3773,7 +4040,7 @@ type GetSeriesResponse struct {
 
 func (x *GetSeriesResponse) Reset() {
 	*x = GetSeriesResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[53]
+	mi := &file_llmos_v1_api_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3785,7 +4052,7 @@ func (x *GetSeriesResponse) String() string {
 func (*GetSeriesResponse) ProtoMessage() {}
 
 func (x *GetSeriesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[53]
+	mi := &file_llmos_v1_api_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3798,7 +4065,7 @@ func (x *GetSeriesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetSeriesResponse.ProtoReflect.Descriptor instead.
 func (*GetSeriesResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{53}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *GetSeriesResponse) GetFromMs() int64 {
@@ -3832,14 +4099,16 @@ type Series struct {
 	// Minimum of each point's samples.
 	Least []float64 `protobuf:"fixed64,7,rep,packed,name=least,proto3" json:"least,omitempty"`
 	// Maximum of each point's samples.
-	Most          []float64 `protobuf:"fixed64,8,rep,packed,name=most,proto3" json:"most,omitempty"`
+	Most []float64 `protobuf:"fixed64,8,rep,packed,name=most,proto3" json:"most,omitempty"`
+	// The task's step at the last sample of each point. Empty for resource usage.
+	Step          []float64 `protobuf:"fixed64,1600,rep,packed,name=step,proto3" json:"step,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Series) Reset() {
 	*x = Series{}
-	mi := &file_llmos_v1_api_proto_msgTypes[54]
+	mi := &file_llmos_v1_api_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3851,7 +4120,7 @@ func (x *Series) String() string {
 func (*Series) ProtoMessage() {}
 
 func (x *Series) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[54]
+	mi := &file_llmos_v1_api_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3864,7 +4133,7 @@ func (x *Series) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Series.ProtoReflect.Descriptor instead.
 func (*Series) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{54}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *Series) GetName() string {
@@ -3923,6 +4192,267 @@ func (x *Series) GetMost() []float64 {
 	return nil
 }
 
+func (x *Series) GetStep() []float64 {
+	if x != nil {
+		return x.Step
+	}
+	return nil
+}
+
+type ListRunsRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// IDs or names of jobs, as separate or comma-separated values. An array job stands for its
+	// elements. At most 100.
+	JobIds []string `protobuf:"bytes,1,rep,name=job_ids,json=jobIds,proto3" json:"job_ids,omitempty"`
+	// The metric by which to rank the runs. Empty means the sweep's metric, or else a validation loss,
+	// or else the loss, or else the first metric.
+	Metric string `protobuf:"bytes,2,opt,name=metric,proto3" json:"metric,omitempty"`
+	// UNSPECIFIED means the sweep's goal for the sweep's metric, and otherwise depends on the name.
+	Goal          MetricGoal `protobuf:"varint,3,opt,name=goal,proto3,enum=llmos.v1.MetricGoal" json:"goal,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListRunsRequest) Reset() {
+	*x = ListRunsRequest{}
+	mi := &file_llmos_v1_api_proto_msgTypes[57]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListRunsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListRunsRequest) ProtoMessage() {}
+
+func (x *ListRunsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_api_proto_msgTypes[57]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListRunsRequest.ProtoReflect.Descriptor instead.
+func (*ListRunsRequest) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{57}
+}
+
+func (x *ListRunsRequest) GetJobIds() []string {
+	if x != nil {
+		return x.JobIds
+	}
+	return nil
+}
+
+func (x *ListRunsRequest) GetMetric() string {
+	if x != nil {
+		return x.Metric
+	}
+	return ""
+}
+
+func (x *ListRunsRequest) GetGoal() MetricGoal {
+	if x != nil {
+		return x.Goal
+	}
+	return MetricGoal_METRIC_GOAL_UNSPECIFIED
+}
+
+type ListRunsResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Best first. Runs that diverged, failed or were cancelled follow the other runs, and runs without
+	// the metric come last.
+	Runs   []*Run     `protobuf:"bytes,1,rep,name=runs,proto3" json:"runs,omitempty"`
+	Metric string     `protobuf:"bytes,2,opt,name=metric,proto3" json:"metric,omitempty"` // The metric by which the runs are ranked. Empty if no run has a metric.
+	Goal   MetricGoal `protobuf:"varint,3,opt,name=goal,proto3,enum=llmos.v1.MetricGoal" json:"goal,omitempty"`
+	// ID of the best run that has not diverged, failed or been cancelled. Empty if there is none.
+	BestJobId      string   `protobuf:"bytes,4,opt,name=best_job_id,json=bestJobId,proto3" json:"best_job_id,omitempty"`
+	ParameterNames []string `protobuf:"bytes,5,rep,name=parameter_names,json=parameterNames,proto3" json:"parameter_names,omitempty"` // In the order of the job file.
+	// Sorted. For thousands of runs, the runs include only some of these metrics.
+	MetricNames   []string `protobuf:"bytes,6,rep,name=metric_names,json=metricNames,proto3" json:"metric_names,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListRunsResponse) Reset() {
+	*x = ListRunsResponse{}
+	mi := &file_llmos_v1_api_proto_msgTypes[58]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListRunsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListRunsResponse) ProtoMessage() {}
+
+func (x *ListRunsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_api_proto_msgTypes[58]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListRunsResponse.ProtoReflect.Descriptor instead.
+func (*ListRunsResponse) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{58}
+}
+
+func (x *ListRunsResponse) GetRuns() []*Run {
+	if x != nil {
+		return x.Runs
+	}
+	return nil
+}
+
+func (x *ListRunsResponse) GetMetric() string {
+	if x != nil {
+		return x.Metric
+	}
+	return ""
+}
+
+func (x *ListRunsResponse) GetGoal() MetricGoal {
+	if x != nil {
+		return x.Goal
+	}
+	return MetricGoal_METRIC_GOAL_UNSPECIFIED
+}
+
+func (x *ListRunsResponse) GetBestJobId() string {
+	if x != nil {
+		return x.BestJobId
+	}
+	return ""
+}
+
+func (x *ListRunsResponse) GetParameterNames() []string {
+	if x != nil {
+		return x.ParameterNames
+	}
+	return nil
+}
+
+func (x *ListRunsResponse) GetMetricNames() []string {
+	if x != nil {
+		return x.MetricNames
+	}
+	return nil
+}
+
+// Run is one job in a comparison.
+type Run struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	JobId         string                 `protobuf:"bytes,1,opt,name=job_id,json=jobId,proto3" json:"job_id,omitempty"`
+	State         JobState               `protobuf:"varint,2,opt,name=state,proto3,enum=llmos.v1.JobState" json:"state,omitempty"`
+	Reason        string                 `protobuf:"bytes,3,opt,name=reason,proto3" json:"reason,omitempty"`                                                                                   // Why the run failed or was cancelled.
+	Parameters    map[string]string      `protobuf:"bytes,4,rep,name=parameters,proto3" json:"parameters,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // The sweep's parameter values for this run.
+	Metrics       *MetricSummary         `protobuf:"bytes,5,opt,name=metrics,proto3" json:"metrics,omitempty"`
+	Problem       *Problem               `protobuf:"bytes,6,opt,name=problem,proto3" json:"problem,omitempty"`
+	StartedMs     int64                  `protobuf:"varint,7,opt,name=started_ms,json=startedMs,proto3" json:"started_ms,omitempty"`
+	FinishedMs    int64                  `protobuf:"varint,8,opt,name=finished_ms,json=finishedMs,proto3" json:"finished_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Run) Reset() {
+	*x = Run{}
+	mi := &file_llmos_v1_api_proto_msgTypes[59]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Run) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Run) ProtoMessage() {}
+
+func (x *Run) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_api_proto_msgTypes[59]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Run.ProtoReflect.Descriptor instead.
+func (*Run) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{59}
+}
+
+func (x *Run) GetJobId() string {
+	if x != nil {
+		return x.JobId
+	}
+	return ""
+}
+
+func (x *Run) GetState() JobState {
+	if x != nil {
+		return x.State
+	}
+	return JobState_JOB_STATE_UNSPECIFIED
+}
+
+func (x *Run) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
+func (x *Run) GetParameters() map[string]string {
+	if x != nil {
+		return x.Parameters
+	}
+	return nil
+}
+
+func (x *Run) GetMetrics() *MetricSummary {
+	if x != nil {
+		return x.Metrics
+	}
+	return nil
+}
+
+func (x *Run) GetProblem() *Problem {
+	if x != nil {
+		return x.Problem
+	}
+	return nil
+}
+
+func (x *Run) GetStartedMs() int64 {
+	if x != nil {
+		return x.StartedMs
+	}
+	return 0
+}
+
+func (x *Run) GetFinishedMs() int64 {
+	if x != nil {
+		return x.FinishedMs
+	}
+	return 0
+}
+
 type GetReportRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	JobId         string                 `protobuf:"bytes,1,opt,name=job_id,json=jobId,proto3" json:"job_id,omitempty"` // Job ID or name. A name selects the newest job with that name.
@@ -3932,7 +4462,7 @@ type GetReportRequest struct {
 
 func (x *GetReportRequest) Reset() {
 	*x = GetReportRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[55]
+	mi := &file_llmos_v1_api_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3944,7 +4474,7 @@ func (x *GetReportRequest) String() string {
 func (*GetReportRequest) ProtoMessage() {}
 
 func (x *GetReportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[55]
+	mi := &file_llmos_v1_api_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3957,7 +4487,7 @@ func (x *GetReportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetReportRequest.ProtoReflect.Descriptor instead.
 func (*GetReportRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{55}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *GetReportRequest) GetJobId() string {
@@ -3996,7 +4526,7 @@ type JobReport struct {
 
 func (x *JobReport) Reset() {
 	*x = JobReport{}
-	mi := &file_llmos_v1_api_proto_msgTypes[56]
+	mi := &file_llmos_v1_api_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4008,7 +4538,7 @@ func (x *JobReport) String() string {
 func (*JobReport) ProtoMessage() {}
 
 func (x *JobReport) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[56]
+	mi := &file_llmos_v1_api_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4021,7 +4551,7 @@ func (x *JobReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobReport.ProtoReflect.Descriptor instead.
 func (*JobReport) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{56}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *JobReport) GetJobId() string {
@@ -4118,7 +4648,7 @@ type TimePart struct {
 
 func (x *TimePart) Reset() {
 	*x = TimePart{}
-	mi := &file_llmos_v1_api_proto_msgTypes[57]
+	mi := &file_llmos_v1_api_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4130,7 +4660,7 @@ func (x *TimePart) String() string {
 func (*TimePart) ProtoMessage() {}
 
 func (x *TimePart) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[57]
+	mi := &file_llmos_v1_api_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4143,7 +4673,7 @@ func (x *TimePart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TimePart.ProtoReflect.Descriptor instead.
 func (*TimePart) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{57}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *TimePart) GetName() string {
@@ -4185,7 +4715,7 @@ type TimeLoss struct {
 
 func (x *TimeLoss) Reset() {
 	*x = TimeLoss{}
-	mi := &file_llmos_v1_api_proto_msgTypes[58]
+	mi := &file_llmos_v1_api_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4197,7 +4727,7 @@ func (x *TimeLoss) String() string {
 func (*TimeLoss) ProtoMessage() {}
 
 func (x *TimeLoss) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[58]
+	mi := &file_llmos_v1_api_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4210,7 +4740,7 @@ func (x *TimeLoss) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TimeLoss.ProtoReflect.Descriptor instead.
 func (*TimeLoss) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{58}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *TimeLoss) GetEpoch() uint64 {
@@ -4258,7 +4788,7 @@ type WatchJobRequest struct {
 
 func (x *WatchJobRequest) Reset() {
 	*x = WatchJobRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[59]
+	mi := &file_llmos_v1_api_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4270,7 +4800,7 @@ func (x *WatchJobRequest) String() string {
 func (*WatchJobRequest) ProtoMessage() {}
 
 func (x *WatchJobRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[59]
+	mi := &file_llmos_v1_api_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4283,7 +4813,7 @@ func (x *WatchJobRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchJobRequest.ProtoReflect.Descriptor instead.
 func (*WatchJobRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{59}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *WatchJobRequest) GetJobId() string {
@@ -4318,7 +4848,7 @@ type ListNodesRequest struct {
 
 func (x *ListNodesRequest) Reset() {
 	*x = ListNodesRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[60]
+	mi := &file_llmos_v1_api_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4330,7 +4860,7 @@ func (x *ListNodesRequest) String() string {
 func (*ListNodesRequest) ProtoMessage() {}
 
 func (x *ListNodesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[60]
+	mi := &file_llmos_v1_api_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4343,7 +4873,7 @@ func (x *ListNodesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNodesRequest.ProtoReflect.Descriptor instead.
 func (*ListNodesRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{60}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *ListNodesRequest) GetStale() bool {
@@ -4414,7 +4944,7 @@ type NodeView struct {
 
 func (x *NodeView) Reset() {
 	*x = NodeView{}
-	mi := &file_llmos_v1_api_proto_msgTypes[61]
+	mi := &file_llmos_v1_api_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4426,7 +4956,7 @@ func (x *NodeView) String() string {
 func (*NodeView) ProtoMessage() {}
 
 func (x *NodeView) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[61]
+	mi := &file_llmos_v1_api_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4439,7 +4969,7 @@ func (x *NodeView) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeView.ProtoReflect.Descriptor instead.
 func (*NodeView) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{61}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *NodeView) GetNode() *Node {
@@ -4539,7 +5069,7 @@ type ListNodesResponse struct {
 
 func (x *ListNodesResponse) Reset() {
 	*x = ListNodesResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[62]
+	mi := &file_llmos_v1_api_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4551,7 +5081,7 @@ func (x *ListNodesResponse) String() string {
 func (*ListNodesResponse) ProtoMessage() {}
 
 func (x *ListNodesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[62]
+	mi := &file_llmos_v1_api_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4564,7 +5094,7 @@ func (x *ListNodesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNodesResponse.ProtoReflect.Descriptor instead.
 func (*ListNodesResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{62}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *ListNodesResponse) GetNodes() []*NodeView {
@@ -4610,7 +5140,7 @@ type RemoveNodeRequest struct {
 
 func (x *RemoveNodeRequest) Reset() {
 	*x = RemoveNodeRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[63]
+	mi := &file_llmos_v1_api_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4622,7 +5152,7 @@ func (x *RemoveNodeRequest) String() string {
 func (*RemoveNodeRequest) ProtoMessage() {}
 
 func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[63]
+	mi := &file_llmos_v1_api_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4635,7 +5165,7 @@ func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeRequest.ProtoReflect.Descriptor instead.
 func (*RemoveNodeRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{63}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *RemoveNodeRequest) GetNodeId() string {
@@ -4670,7 +5200,7 @@ type RemoveNodeResponse struct {
 
 func (x *RemoveNodeResponse) Reset() {
 	*x = RemoveNodeResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[64]
+	mi := &file_llmos_v1_api_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4682,7 +5212,7 @@ func (x *RemoveNodeResponse) String() string {
 func (*RemoveNodeResponse) ProtoMessage() {}
 
 func (x *RemoveNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[64]
+	mi := &file_llmos_v1_api_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4695,7 +5225,7 @@ func (x *RemoveNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeResponse.ProtoReflect.Descriptor instead.
 func (*RemoveNodeResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{64}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *RemoveNodeResponse) GetLastCopies() *ContentSummary {
@@ -4720,7 +5250,7 @@ type ContentSummary struct {
 
 func (x *ContentSummary) Reset() {
 	*x = ContentSummary{}
-	mi := &file_llmos_v1_api_proto_msgTypes[65]
+	mi := &file_llmos_v1_api_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4732,7 +5262,7 @@ func (x *ContentSummary) String() string {
 func (*ContentSummary) ProtoMessage() {}
 
 func (x *ContentSummary) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[65]
+	mi := &file_llmos_v1_api_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4745,7 +5275,7 @@ func (x *ContentSummary) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContentSummary.ProtoReflect.Descriptor instead.
 func (*ContentSummary) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{65}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *ContentSummary) GetArtifactVersions() int32 {
@@ -4793,7 +5323,7 @@ type ContentHealth struct {
 
 func (x *ContentHealth) Reset() {
 	*x = ContentHealth{}
-	mi := &file_llmos_v1_api_proto_msgTypes[66]
+	mi := &file_llmos_v1_api_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4805,7 +5335,7 @@ func (x *ContentHealth) String() string {
 func (*ContentHealth) ProtoMessage() {}
 
 func (x *ContentHealth) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[66]
+	mi := &file_llmos_v1_api_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4818,7 +5348,7 @@ func (x *ContentHealth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContentHealth.ProtoReflect.Descriptor instead.
 func (*ContentHealth) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{66}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *ContentHealth) GetLost() *ContentSummary {
@@ -4859,7 +5389,7 @@ type GetStatusRequest struct {
 
 func (x *GetStatusRequest) Reset() {
 	*x = GetStatusRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[67]
+	mi := &file_llmos_v1_api_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4871,7 +5401,7 @@ func (x *GetStatusRequest) String() string {
 func (*GetStatusRequest) ProtoMessage() {}
 
 func (x *GetStatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[67]
+	mi := &file_llmos_v1_api_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4884,7 +5414,7 @@ func (x *GetStatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetStatusRequest.ProtoReflect.Descriptor instead.
 func (*GetStatusRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{67}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *GetStatusRequest) GetLocal() bool {
@@ -4931,7 +5461,7 @@ type ServerStatus struct {
 
 func (x *ServerStatus) Reset() {
 	*x = ServerStatus{}
-	mi := &file_llmos_v1_api_proto_msgTypes[68]
+	mi := &file_llmos_v1_api_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4943,7 +5473,7 @@ func (x *ServerStatus) String() string {
 func (*ServerStatus) ProtoMessage() {}
 
 func (x *ServerStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[68]
+	mi := &file_llmos_v1_api_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4956,7 +5486,7 @@ func (x *ServerStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServerStatus.ProtoReflect.Descriptor instead.
 func (*ServerStatus) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{68}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *ServerStatus) GetId() string {
@@ -5129,7 +5659,7 @@ type ClusterStatus struct {
 
 func (x *ClusterStatus) Reset() {
 	*x = ClusterStatus{}
-	mi := &file_llmos_v1_api_proto_msgTypes[69]
+	mi := &file_llmos_v1_api_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5141,7 +5671,7 @@ func (x *ClusterStatus) String() string {
 func (*ClusterStatus) ProtoMessage() {}
 
 func (x *ClusterStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[69]
+	mi := &file_llmos_v1_api_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5154,7 +5684,7 @@ func (x *ClusterStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterStatus.ProtoReflect.Descriptor instead.
 func (*ClusterStatus) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{69}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *ClusterStatus) GetClusterId() string {
@@ -5474,7 +6004,7 @@ type Upgrade struct {
 
 func (x *Upgrade) Reset() {
 	*x = Upgrade{}
-	mi := &file_llmos_v1_api_proto_msgTypes[70]
+	mi := &file_llmos_v1_api_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5486,7 +6016,7 @@ func (x *Upgrade) String() string {
 func (*Upgrade) ProtoMessage() {}
 
 func (x *Upgrade) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[70]
+	mi := &file_llmos_v1_api_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5499,7 +6029,7 @@ func (x *Upgrade) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Upgrade.ProtoReflect.Descriptor instead.
 func (*Upgrade) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{70}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *Upgrade) GetStateVersion() uint32 {
@@ -5545,7 +6075,7 @@ type FinishUpgradeRequest struct {
 
 func (x *FinishUpgradeRequest) Reset() {
 	*x = FinishUpgradeRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[71]
+	mi := &file_llmos_v1_api_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5557,7 +6087,7 @@ func (x *FinishUpgradeRequest) String() string {
 func (*FinishUpgradeRequest) ProtoMessage() {}
 
 func (x *FinishUpgradeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[71]
+	mi := &file_llmos_v1_api_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5570,7 +6100,7 @@ func (x *FinishUpgradeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinishUpgradeRequest.ProtoReflect.Descriptor instead.
 func (*FinishUpgradeRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{71}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{76}
 }
 
 // RemoveServerRequest permanently removes a server from the cluster.
@@ -5592,7 +6122,7 @@ type RemoveServerRequest struct {
 
 func (x *RemoveServerRequest) Reset() {
 	*x = RemoveServerRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[72]
+	mi := &file_llmos_v1_api_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5604,7 +6134,7 @@ func (x *RemoveServerRequest) String() string {
 func (*RemoveServerRequest) ProtoMessage() {}
 
 func (x *RemoveServerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[72]
+	mi := &file_llmos_v1_api_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5617,7 +6147,7 @@ func (x *RemoveServerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveServerRequest.ProtoReflect.Descriptor instead.
 func (*RemoveServerRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{72}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *RemoveServerRequest) GetServer() string {
@@ -5663,7 +6193,7 @@ type RemoveServerResponse struct {
 
 func (x *RemoveServerResponse) Reset() {
 	*x = RemoveServerResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[73]
+	mi := &file_llmos_v1_api_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5675,7 +6205,7 @@ func (x *RemoveServerResponse) String() string {
 func (*RemoveServerResponse) ProtoMessage() {}
 
 func (x *RemoveServerResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[73]
+	mi := &file_llmos_v1_api_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5688,7 +6218,7 @@ func (x *RemoveServerResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveServerResponse.ProtoReflect.Descriptor instead.
 func (*RemoveServerResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{73}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *RemoveServerResponse) GetServerId() string {
@@ -5722,7 +6252,7 @@ type HoldUpgradeRequest struct {
 
 func (x *HoldUpgradeRequest) Reset() {
 	*x = HoldUpgradeRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[74]
+	mi := &file_llmos_v1_api_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5734,7 +6264,7 @@ func (x *HoldUpgradeRequest) String() string {
 func (*HoldUpgradeRequest) ProtoMessage() {}
 
 func (x *HoldUpgradeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[74]
+	mi := &file_llmos_v1_api_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5747,7 +6277,7 @@ func (x *HoldUpgradeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HoldUpgradeRequest.ProtoReflect.Descriptor instead.
 func (*HoldUpgradeRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{74}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *HoldUpgradeRequest) GetRelease() bool {
@@ -5792,7 +6322,7 @@ type CreateJoinTokenRequest struct {
 
 func (x *CreateJoinTokenRequest) Reset() {
 	*x = CreateJoinTokenRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[75]
+	mi := &file_llmos_v1_api_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5804,7 +6334,7 @@ func (x *CreateJoinTokenRequest) String() string {
 func (*CreateJoinTokenRequest) ProtoMessage() {}
 
 func (x *CreateJoinTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[75]
+	mi := &file_llmos_v1_api_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5817,7 +6347,7 @@ func (x *CreateJoinTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateJoinTokenRequest.ProtoReflect.Descriptor instead.
 func (*CreateJoinTokenRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{75}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *CreateJoinTokenRequest) GetRole() MemberRole {
@@ -5897,7 +6427,7 @@ type CreateJoinTokenResponse struct {
 
 func (x *CreateJoinTokenResponse) Reset() {
 	*x = CreateJoinTokenResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[76]
+	mi := &file_llmos_v1_api_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5909,7 +6439,7 @@ func (x *CreateJoinTokenResponse) String() string {
 func (*CreateJoinTokenResponse) ProtoMessage() {}
 
 func (x *CreateJoinTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[76]
+	mi := &file_llmos_v1_api_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5922,7 +6452,7 @@ func (x *CreateJoinTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateJoinTokenResponse.ProtoReflect.Descriptor instead.
 func (*CreateJoinTokenResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{76}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *CreateJoinTokenResponse) GetToken() string {
@@ -5964,7 +6494,7 @@ var File_llmos_v1_api_proto protoreflect.FileDescriptor
 
 const file_llmos_v1_api_proto_rawDesc = "" +
 	"\n" +
-	"\x12llmos/v1/api.proto\x12\bllmos.v1\x1a\x1cgoogle/api/annotations.proto\x1a\x14llmos/v1/types.proto\x1a\x15llmos/v1/access.proto\x1a\x17llmos/v1/artifact.proto\x1a\x17llmos/v1/selftest.proto\x1a\x16llmos/v1/service.proto\x1a\x1allmos/v1/interactive.proto\x1a\x16llmos/v1/session.proto\x1a\x14llmos/v1/store.proto\x1a\x17llmos/v1/transfer.proto\x1a\x16llmos/v1/workdir.proto\"p\n" +
+	"\x12llmos/v1/api.proto\x12\bllmos.v1\x1a\x1cgoogle/api/annotations.proto\x1a\x14llmos/v1/types.proto\x1a\x14llmos/v1/watch.proto\x1a\x15llmos/v1/access.proto\x1a\x17llmos/v1/artifact.proto\x1a\x17llmos/v1/selftest.proto\x1a\x16llmos/v1/service.proto\x1a\x1allmos/v1/interactive.proto\x1a\x16llmos/v1/session.proto\x1a\x14llmos/v1/store.proto\x1a\x17llmos/v1/transfer.proto\x1a\x16llmos/v1/workdir.proto\"p\n" +
 	"\x10SubmitJobRequest\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\tR\trequestId\x12%\n" +
@@ -5985,7 +6515,7 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\arefused\x18\x02 \x01(\v2\x0f.llmos.v1.FaultR\arefused\"<\n" +
 	"\rGetJobRequest\x12\x15\n" +
 	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12\x14\n" +
-	"\x05stale\x18\x02 \x01(\bR\x05stale\"\xf4\x04\n" +
+	"\x05stale\x18\x02 \x01(\bR\x05stale\"\x85\x06\n" +
 	"\aJobView\x12\x1f\n" +
 	"\x03job\x18\x01 \x01(\v2\r.llmos.v1.JobR\x03job\x12+\n" +
 	"\aattempt\x18\x02 \x01(\v2\x11.llmos.v1.AttemptR\aattempt\x12$\n" +
@@ -6003,7 +6533,15 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\x06stalls\x18\x14 \x03(\v2\x0f.llmos.v1.StallR\x06stalls\x12&\n" +
 	"\x0ecopies_running\x18\xaa\x01 \x01(\x05R\rcopiesRunning\x12\x1e\n" +
 	"\n" +
-	"env_hidden\x18\xeb\x02 \x01(\bR\tenvHidden\"\xc8\x01\n" +
+	"env_hidden\x18\xeb\x02 \x01(\bR\tenvHidden\x12,\n" +
+	"\aproblem\x18\xc0\f \x01(\v2\x11.llmos.v1.ProblemR\aproblem\x122\n" +
+	"\ametrics\x18\xc1\f \x01(\v2\x17.llmos.v1.MetricSummaryR\ametrics\x12-\n" +
+	"\x12children_gpu_milli\x18\xc2\f \x01(\x03R\x10childrenGpuMilli\"p\n" +
+	"\aProblem\x12)\n" +
+	"\x04kind\x18\x01 \x01(\x0e2\x15.llmos.v1.ProblemKindR\x04kind\x12\x12\n" +
+	"\x04text\x18\x02 \x01(\tR\x04text\x12\x12\n" +
+	"\x04step\x18\x03 \x01(\x03R\x04step\x12\x12\n" +
+	"\x04rank\x18\x04 \x01(\x05R\x04rank\"\xc8\x01\n" +
 	"\vReplicaView\x12\x15\n" +
 	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12(\n" +
 	"\x05state\x18\x02 \x01(\x0e2\x12.llmos.v1.JobStateR\x05state\x12/\n" +
@@ -6041,9 +6579,10 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\x0fStopJobResponse\x12\x15\n" +
 	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12\x14\n" +
 	"\x05index\x18\x02 \x01(\x04R\x05index\x12(\n" +
-	"\x0fcontinuing_runs\x18\xac\a \x03(\tR\x0econtinuingRuns\"*\n" +
+	"\x0fcontinuing_runs\x18\xac\a \x03(\tR\x0econtinuingRuns\"?\n" +
 	"\x11ExplainJobRequest\x12\x15\n" +
-	"\x06job_id\x18\x01 \x01(\tR\x05jobId\"\x85\x03\n" +
+	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12\x13\n" +
+	"\x04logs\x18\xc0\f \x01(\bR\x04logs\"\xe8\x03\n" +
 	"\vExplanation\x12\x15\n" +
 	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12(\n" +
 	"\x05state\x18\x02 \x01(\x0e2\x12.llmos.v1.JobStateR\x05state\x12\x16\n" +
@@ -6056,7 +6595,18 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\vwould_start\x18\b \x03(\tR\n" +
 	"wouldStart\x12&\n" +
 	"\x0efailed_indices\x18\xaa\x01 \x01(\tR\rfailedIndices\x120\n" +
-	"\x13checkpoint_warnings\x18\xcc\b \x03(\tR\x12checkpointWarnings\"7\n" +
+	"\x13checkpoint_warnings\x18\xcc\b \x03(\tR\x12checkpointWarnings\x12,\n" +
+	"\aproblem\x18\xc0\f \x01(\v2\x11.llmos.v1.ProblemR\aproblem\x123\n" +
+	"\bfailures\x18\xc1\f \x03(\v2\x16.llmos.v1.FailureGroupR\bfailures\"\xb2\x01\n" +
+	"\fFailureGroup\x12\x15\n" +
+	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12\x12\n" +
+	"\x04rank\x18\x02 \x01(\x05R\x04rank\x12\x18\n" +
+	"\aindices\x18\x03 \x01(\tR\aindices\x12\x14\n" +
+	"\x05count\x18\x04 \x01(\x05R\x05count\x12\x16\n" +
+	"\x06reason\x18\x05 \x01(\tR\x06reason\x12\x1d\n" +
+	"\n" +
+	"error_line\x18\x06 \x01(\tR\terrorLine\x12\x10\n" +
+	"\x03log\x18\a \x03(\tR\x03log\"7\n" +
 	"\x0ePlanJobRequest\x12%\n" +
 	"\x04spec\x18\x01 \x01(\v2\x11.llmos.v1.JobSpecR\x04spec\"\x96\x02\n" +
 	"\x0fPlanJobResponse\x12\x1d\n" +
@@ -6237,7 +6787,7 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\x05_rank\"V\n" +
 	"\x11GetSeriesResponse\x12\x17\n" +
 	"\afrom_ms\x18\x01 \x01(\x03R\x06fromMs\x12(\n" +
-	"\x06series\x18\x02 \x03(\v2\x10.llmos.v1.SeriesR\x06series\"\xad\x01\n" +
+	"\x06series\x18\x02 \x03(\v2\x10.llmos.v1.SeriesR\x06series\"\xc2\x01\n" +
 	"\x06Series\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04unit\x18\x02 \x01(\tR\x04unit\x12\x12\n" +
@@ -6246,7 +6796,35 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\x04at_s\x18\x05 \x03(\x01R\x03atS\x12\x14\n" +
 	"\x05value\x18\x06 \x03(\x01R\x05value\x12\x14\n" +
 	"\x05least\x18\a \x03(\x01R\x05least\x12\x12\n" +
-	"\x04most\x18\b \x03(\x01R\x04most\")\n" +
+	"\x04most\x18\b \x03(\x01R\x04most\x12\x13\n" +
+	"\x04step\x18\xc0\f \x03(\x01R\x04step\"l\n" +
+	"\x0fListRunsRequest\x12\x17\n" +
+	"\ajob_ids\x18\x01 \x03(\tR\x06jobIds\x12\x16\n" +
+	"\x06metric\x18\x02 \x01(\tR\x06metric\x12(\n" +
+	"\x04goal\x18\x03 \x01(\x0e2\x14.llmos.v1.MetricGoalR\x04goal\"\xe3\x01\n" +
+	"\x10ListRunsResponse\x12!\n" +
+	"\x04runs\x18\x01 \x03(\v2\r.llmos.v1.RunR\x04runs\x12\x16\n" +
+	"\x06metric\x18\x02 \x01(\tR\x06metric\x12(\n" +
+	"\x04goal\x18\x03 \x01(\x0e2\x14.llmos.v1.MetricGoalR\x04goal\x12\x1e\n" +
+	"\vbest_job_id\x18\x04 \x01(\tR\tbestJobId\x12'\n" +
+	"\x0fparameter_names\x18\x05 \x03(\tR\x0eparameterNames\x12!\n" +
+	"\fmetric_names\x18\x06 \x03(\tR\vmetricNames\"\xfc\x02\n" +
+	"\x03Run\x12\x15\n" +
+	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12(\n" +
+	"\x05state\x18\x02 \x01(\x0e2\x12.llmos.v1.JobStateR\x05state\x12\x16\n" +
+	"\x06reason\x18\x03 \x01(\tR\x06reason\x12=\n" +
+	"\n" +
+	"parameters\x18\x04 \x03(\v2\x1d.llmos.v1.Run.ParametersEntryR\n" +
+	"parameters\x121\n" +
+	"\ametrics\x18\x05 \x01(\v2\x17.llmos.v1.MetricSummaryR\ametrics\x12+\n" +
+	"\aproblem\x18\x06 \x01(\v2\x11.llmos.v1.ProblemR\aproblem\x12\x1d\n" +
+	"\n" +
+	"started_ms\x18\a \x01(\x03R\tstartedMs\x12\x1f\n" +
+	"\vfinished_ms\x18\b \x01(\x03R\n" +
+	"finishedMs\x1a=\n" +
+	"\x0fParametersEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\")\n" +
 	"\x10GetReportRequest\x12\x15\n" +
 	"\x06job_id\x18\x01 \x01(\tR\x05jobId\"\xda\x02\n" +
 	"\tJobReport\x12\x15\n" +
@@ -6434,7 +7012,11 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\bwarnings\x18\xa2\a \x03(\tR\bwarnings\x12\x1b\n" +
 	"\breusable\x18\xf2\a \x01(\bR\breusable\x12 \n" +
 	"\vnode_queues\x18\xcd\b \x03(\tR\n" +
-	"nodeQueues*l\n" +
+	"nodeQueues*`\n" +
+	"\vProblemKind\x12\x1c\n" +
+	"\x18PROBLEM_KIND_UNSPECIFIED\x10\x00\x12\x19\n" +
+	"\x15PROBLEM_KIND_DIVERGED\x10\x01\x12\x18\n" +
+	"\x14PROBLEM_KIND_STALLED\x10\x02*l\n" +
 	"\x10SecuritySeverity\x12!\n" +
 	"\x1dSECURITY_SEVERITY_UNSPECIFIED\x10\x00\x12\x1a\n" +
 	"\x16SECURITY_SEVERITY_NOTE\x10\x01\x12\x19\n" +
@@ -6444,7 +7026,7 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\x15CHECKPOINT_STATE_GOOD\x10\x01\x12\x1c\n" +
 	"\x18CHECKPOINT_STATE_PARTIAL\x10\x02\x12 \n" +
 	"\x1cCHECKPOINT_STATE_UNREACHABLE\x10\x03\x12\x1b\n" +
-	"\x17CHECKPOINT_STATE_BROKEN\x10\x042\xa4,\n" +
+	"\x17CHECKPOINT_STATE_BROKEN\x10\x042\xf9,\n" +
 	"\x0eClusterService\x12Y\n" +
 	"\tSubmitJob\x12\x1a.llmos.v1.SubmitJobRequest\x1a\x1b.llmos.v1.SubmitJobResponse\"\x13\x82\xd3\xe4\x93\x02\r:\x01*\"\b/v1/jobs\x12c\n" +
 	"\n" +
@@ -6461,7 +7043,9 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\bWatchJob\x12\x19.llmos.v1.WatchJobRequest\x1a\x11.llmos.v1.JobView\"\x1f\x82\xd3\xe4\x93\x02\x19\x12\x17/v1/jobs/{job_id}:watch0\x01\x12W\n" +
 	"\fWatchChanges\x12\x1d.llmos.v1.WatchChangesRequest\x1a\x11.llmos.v1.Changes\"\x13\x82\xd3\xe4\x93\x02\r\x12\v/v1/changes0\x01\x12[\n" +
 	"\bReadLogs\x12\x19.llmos.v1.ReadLogsRequest\x1a\x12.llmos.v1.LogChunk\"\x1e\x82\xd3\xe4\x93\x02\x18\x12\x16/v1/jobs/{job_id}/logs0\x01\x12f\n" +
-	"\tGetSeries\x12\x1a.llmos.v1.GetSeriesRequest\x1a\x1b.llmos.v1.GetSeriesResponse\" \x82\xd3\xe4\x93\x02\x1a\x12\x18/v1/jobs/{job_id}/series\x12^\n" +
+	"\tGetSeries\x12\x1a.llmos.v1.GetSeriesRequest\x1a\x1b.llmos.v1.GetSeriesResponse\" \x82\xd3\xe4\x93\x02\x1a\x12\x18/v1/jobs/{job_id}/series\x12S\n" +
+	"\bListRuns\x12\x19.llmos.v1.ListRunsRequest\x1a\x1a.llmos.v1.ListRunsResponse\"\x10\x82\xd3\xe4\x93\x02\n" +
+	"\x12\b/v1/runs\x12^\n" +
 	"\tGetReport\x12\x1a.llmos.v1.GetReportRequest\x1a\x13.llmos.v1.JobReport\" \x82\xd3\xe4\x93\x02\x1a\x12\x18/v1/jobs/{job_id}:report\x125\n" +
 	"\x04Exec\x12\x13.llmos.v1.ExecInput\x1a\x14.llmos.v1.ExecOutput(\x010\x01\x12>\n" +
 	"\aForward\x12\x16.llmos.v1.ForwardInput\x1a\x17.llmos.v1.ForwardOutput(\x010\x01\x12W\n" +
@@ -6527,355 +7111,378 @@ func file_llmos_v1_api_proto_rawDescGZIP() []byte {
 	return file_llmos_v1_api_proto_rawDescData
 }
 
-var file_llmos_v1_api_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_llmos_v1_api_proto_msgTypes = make([]protoimpl.MessageInfo, 78)
+var file_llmos_v1_api_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
+var file_llmos_v1_api_proto_msgTypes = make([]protoimpl.MessageInfo, 84)
 var file_llmos_v1_api_proto_goTypes = []any{
-	(SecuritySeverity)(0),              // 0: llmos.v1.SecuritySeverity
-	(CheckpointState)(0),               // 1: llmos.v1.CheckpointState
-	(*SubmitJobRequest)(nil),           // 2: llmos.v1.SubmitJobRequest
-	(*SubmitJobResponse)(nil),          // 3: llmos.v1.SubmitJobResponse
-	(*SubmitJobsRequest)(nil),          // 4: llmos.v1.SubmitJobsRequest
-	(*SubmitJobsResponse)(nil),         // 5: llmos.v1.SubmitJobsResponse
-	(*SubmittedJob)(nil),               // 6: llmos.v1.SubmittedJob
-	(*GetJobRequest)(nil),              // 7: llmos.v1.GetJobRequest
-	(*JobView)(nil),                    // 8: llmos.v1.JobView
-	(*ReplicaView)(nil),                // 9: llmos.v1.ReplicaView
-	(*Stall)(nil),                      // 10: llmos.v1.Stall
-	(*ListJobsRequest)(nil),            // 11: llmos.v1.ListJobsRequest
-	(*ListJobsResponse)(nil),           // 12: llmos.v1.ListJobsResponse
-	(*StopJobRequest)(nil),             // 13: llmos.v1.StopJobRequest
-	(*StopJobResponse)(nil),            // 14: llmos.v1.StopJobResponse
-	(*ExplainJobRequest)(nil),          // 15: llmos.v1.ExplainJobRequest
-	(*Explanation)(nil),                // 16: llmos.v1.Explanation
-	(*PlanJobRequest)(nil),             // 17: llmos.v1.PlanJobRequest
-	(*PlanJobResponse)(nil),            // 18: llmos.v1.PlanJobResponse
-	(*PlannedTask)(nil),                // 19: llmos.v1.PlannedTask
-	(*ListQueuesRequest)(nil),          // 20: llmos.v1.ListQueuesRequest
-	(*ListQueuesResponse)(nil),         // 21: llmos.v1.ListQueuesResponse
-	(*QueueView)(nil),                  // 22: llmos.v1.QueueView
-	(*SetQueuesRequest)(nil),           // 23: llmos.v1.SetQueuesRequest
-	(*SetQueuesResponse)(nil),          // 24: llmos.v1.SetQueuesResponse
-	(*ListUsageRequest)(nil),           // 25: llmos.v1.ListUsageRequest
-	(*ListUsageResponse)(nil),          // 26: llmos.v1.ListUsageResponse
-	(*CreateReservationRequest)(nil),   // 27: llmos.v1.CreateReservationRequest
-	(*CreateReservationResponse)(nil),  // 28: llmos.v1.CreateReservationResponse
-	(*RemoveReservationRequest)(nil),   // 29: llmos.v1.RemoveReservationRequest
-	(*RemoveReservationResponse)(nil),  // 30: llmos.v1.RemoveReservationResponse
-	(*ListReservationsRequest)(nil),    // 31: llmos.v1.ListReservationsRequest
-	(*ListReservationsResponse)(nil),   // 32: llmos.v1.ListReservationsResponse
-	(*EffectiveQueueRules)(nil),        // 33: llmos.v1.EffectiveQueueRules
-	(*ServerSecurity)(nil),             // 34: llmos.v1.ServerSecurity
-	(*CheckSecurityRequest)(nil),       // 35: llmos.v1.CheckSecurityRequest
-	(*SecurityReport)(nil),             // 36: llmos.v1.SecurityReport
-	(*SecurityFinding)(nil),            // 37: llmos.v1.SecurityFinding
-	(*GetSchedulerConfigRequest)(nil),  // 38: llmos.v1.GetSchedulerConfigRequest
-	(*SetSchedulerConfigRequest)(nil),  // 39: llmos.v1.SetSchedulerConfigRequest
-	(*SetSchedulerConfigResponse)(nil), // 40: llmos.v1.SetSchedulerConfigResponse
-	(*DrainNodeRequest)(nil),           // 41: llmos.v1.DrainNodeRequest
-	(*DrainNodeResponse)(nil),          // 42: llmos.v1.DrainNodeResponse
-	(*ListCheckpointsRequest)(nil),     // 43: llmos.v1.ListCheckpointsRequest
-	(*ListCheckpointsResponse)(nil),    // 44: llmos.v1.ListCheckpointsResponse
-	(*CheckpointView)(nil),             // 45: llmos.v1.CheckpointView
-	(*GetForecastRequest)(nil),         // 46: llmos.v1.GetForecastRequest
-	(*Forecast)(nil),                   // 47: llmos.v1.Forecast
-	(*ForecastSeries)(nil),             // 48: llmos.v1.ForecastSeries
-	(*ForecastPoint)(nil),              // 49: llmos.v1.ForecastPoint
-	(*WatchChangesRequest)(nil),        // 50: llmos.v1.WatchChangesRequest
-	(*Changes)(nil),                    // 51: llmos.v1.Changes
-	(*UpdateJobsRequest)(nil),          // 52: llmos.v1.UpdateJobsRequest
-	(*UpdateJobsResponse)(nil),         // 53: llmos.v1.UpdateJobsResponse
-	(*GetSeriesRequest)(nil),           // 54: llmos.v1.GetSeriesRequest
-	(*GetSeriesResponse)(nil),          // 55: llmos.v1.GetSeriesResponse
-	(*Series)(nil),                     // 56: llmos.v1.Series
-	(*GetReportRequest)(nil),           // 57: llmos.v1.GetReportRequest
-	(*JobReport)(nil),                  // 58: llmos.v1.JobReport
-	(*TimePart)(nil),                   // 59: llmos.v1.TimePart
-	(*TimeLoss)(nil),                   // 60: llmos.v1.TimeLoss
-	(*WatchJobRequest)(nil),            // 61: llmos.v1.WatchJobRequest
-	(*ListNodesRequest)(nil),           // 62: llmos.v1.ListNodesRequest
-	(*NodeView)(nil),                   // 63: llmos.v1.NodeView
-	(*ListNodesResponse)(nil),          // 64: llmos.v1.ListNodesResponse
-	(*RemoveNodeRequest)(nil),          // 65: llmos.v1.RemoveNodeRequest
-	(*RemoveNodeResponse)(nil),         // 66: llmos.v1.RemoveNodeResponse
-	(*ContentSummary)(nil),             // 67: llmos.v1.ContentSummary
-	(*ContentHealth)(nil),              // 68: llmos.v1.ContentHealth
-	(*GetStatusRequest)(nil),           // 69: llmos.v1.GetStatusRequest
-	(*ServerStatus)(nil),               // 70: llmos.v1.ServerStatus
-	(*ClusterStatus)(nil),              // 71: llmos.v1.ClusterStatus
-	(*Upgrade)(nil),                    // 72: llmos.v1.Upgrade
-	(*FinishUpgradeRequest)(nil),       // 73: llmos.v1.FinishUpgradeRequest
-	(*RemoveServerRequest)(nil),        // 74: llmos.v1.RemoveServerRequest
-	(*RemoveServerResponse)(nil),       // 75: llmos.v1.RemoveServerResponse
-	(*HoldUpgradeRequest)(nil),         // 76: llmos.v1.HoldUpgradeRequest
-	(*CreateJoinTokenRequest)(nil),     // 77: llmos.v1.CreateJoinTokenRequest
-	(*CreateJoinTokenResponse)(nil),    // 78: llmos.v1.CreateJoinTokenResponse
-	nil,                                // 79: llmos.v1.ClusterStatus.SandboxProblemsEntry
-	(*JobSpec)(nil),                    // 80: llmos.v1.JobSpec
-	(*Fault)(nil),                      // 81: llmos.v1.Fault
-	(*Job)(nil),                        // 82: llmos.v1.Job
-	(*Attempt)(nil),                    // 83: llmos.v1.Attempt
-	(*Task)(nil),                       // 84: llmos.v1.Task
-	(*Allocation)(nil),                 // 85: llmos.v1.Allocation
-	(*Progress)(nil),                   // 86: llmos.v1.Progress
-	(*Event)(nil),                      // 87: llmos.v1.Event
-	(*ServiceView)(nil),                // 88: llmos.v1.ServiceView
-	(JobState)(0),                      // 89: llmos.v1.JobState
-	(*ReplicaStatus)(nil),              // 90: llmos.v1.ReplicaStatus
-	(*Queue)(nil),                      // 91: llmos.v1.Queue
-	(*QuotaLimit)(nil),                 // 92: llmos.v1.QuotaLimit
-	(*UsageDay)(nil),                   // 93: llmos.v1.UsageDay
-	(*Reservation)(nil),                // 94: llmos.v1.Reservation
-	(NetworkReach)(0),                  // 95: llmos.v1.NetworkReach
-	(*SchedulerConfig)(nil),            // 96: llmos.v1.SchedulerConfig
-	(*JobStoreStatus)(nil),             // 97: llmos.v1.JobStoreStatus
-	(*Checkpoint)(nil),                 // 98: llmos.v1.Checkpoint
-	(*JobChange)(nil),                  // 99: llmos.v1.JobChange
-	(*Node)(nil),                       // 100: llmos.v1.Node
-	(*NodeAccount)(nil),                // 101: llmos.v1.NodeAccount
-	(*NodeSample)(nil),                 // 102: llmos.v1.NodeSample
-	(MemberRole)(0),                    // 103: llmos.v1.MemberRole
-	(AccessRole)(0),                    // 104: llmos.v1.AccessRole
-	(*NodePresets)(nil),                // 105: llmos.v1.NodePresets
-	(*SignalJobRequest)(nil),           // 106: llmos.v1.SignalJobRequest
-	(*ReadLogsRequest)(nil),            // 107: llmos.v1.ReadLogsRequest
-	(*ExecInput)(nil),                  // 108: llmos.v1.ExecInput
-	(*ForwardInput)(nil),               // 109: llmos.v1.ForwardInput
-	(*ListTransfersRequest)(nil),       // 110: llmos.v1.ListTransfersRequest
-	(*ListArtifactsRequest)(nil),       // 111: llmos.v1.ListArtifactsRequest
-	(*PreparePushRequest)(nil),         // 112: llmos.v1.PreparePushRequest
-	(*PublishArtifactRequest)(nil),     // 113: llmos.v1.PublishArtifactRequest
-	(*ResolveInputRequest)(nil),        // 114: llmos.v1.ResolveInputRequest
-	(*InspectWorkdirRequest)(nil),      // 115: llmos.v1.InspectWorkdirRequest
-	(*CollectFilesRequest)(nil),        // 116: llmos.v1.CollectFilesRequest
-	(*SendContentInput)(nil),           // 117: llmos.v1.SendContentInput
-	(*ReadContentRequest)(nil),         // 118: llmos.v1.ReadContentRequest
-	(*FetchContentRequest)(nil),        // 119: llmos.v1.FetchContentRequest
-	(*ChangeArtifactRequest)(nil),      // 120: llmos.v1.ChangeArtifactRequest
-	(*RemoveArtifactRequest)(nil),      // 121: llmos.v1.RemoveArtifactRequest
-	(*DivideGPURequest)(nil),           // 122: llmos.v1.DivideGPURequest
-	(*RepairNodeRequest)(nil),          // 123: llmos.v1.RepairNodeRequest
-	(*TestNodeRequest)(nil),            // 124: llmos.v1.TestNodeRequest
-	(*ScaleServiceRequest)(nil),        // 125: llmos.v1.ScaleServiceRequest
-	(*CreateAccessKeyRequest)(nil),     // 126: llmos.v1.CreateAccessKeyRequest
-	(*ListAccessKeysRequest)(nil),      // 127: llmos.v1.ListAccessKeysRequest
-	(*RemoveAccessKeyRequest)(nil),     // 128: llmos.v1.RemoveAccessKeyRequest
-	(*WatchRoutesRequest)(nil),         // 129: llmos.v1.WatchRoutesRequest
-	(*ReportTrafficRequest)(nil),       // 130: llmos.v1.ReportTrafficRequest
-	(*SignalJobResponse)(nil),          // 131: llmos.v1.SignalJobResponse
-	(*LogChunk)(nil),                   // 132: llmos.v1.LogChunk
-	(*ExecOutput)(nil),                 // 133: llmos.v1.ExecOutput
-	(*ForwardOutput)(nil),              // 134: llmos.v1.ForwardOutput
-	(*ListTransfersResponse)(nil),      // 135: llmos.v1.ListTransfersResponse
-	(*ListArtifactsResponse)(nil),      // 136: llmos.v1.ListArtifactsResponse
-	(*PreparePushResponse)(nil),        // 137: llmos.v1.PreparePushResponse
-	(*PublishArtifactResponse)(nil),    // 138: llmos.v1.PublishArtifactResponse
-	(*ResolveInputResponse)(nil),       // 139: llmos.v1.ResolveInputResponse
-	(*InspectWorkdirResponse)(nil),     // 140: llmos.v1.InspectWorkdirResponse
-	(*CollectFilesResponse)(nil),       // 141: llmos.v1.CollectFilesResponse
-	(*SendContentOutput)(nil),          // 142: llmos.v1.SendContentOutput
-	(*ContentPart)(nil),                // 143: llmos.v1.ContentPart
-	(*FetchProgress)(nil),              // 144: llmos.v1.FetchProgress
-	(*ChangeArtifactResponse)(nil),     // 145: llmos.v1.ChangeArtifactResponse
-	(*RemoveArtifactResponse)(nil),     // 146: llmos.v1.RemoveArtifactResponse
-	(*DivideGPUResponse)(nil),          // 147: llmos.v1.DivideGPUResponse
-	(*RepairNodeResponse)(nil),         // 148: llmos.v1.RepairNodeResponse
-	(*TestNodeResponse)(nil),           // 149: llmos.v1.TestNodeResponse
-	(*ScaleServiceResponse)(nil),       // 150: llmos.v1.ScaleServiceResponse
-	(*CreateAccessKeyResponse)(nil),    // 151: llmos.v1.CreateAccessKeyResponse
-	(*ListAccessKeysResponse)(nil),     // 152: llmos.v1.ListAccessKeysResponse
-	(*RemoveAccessKeyResponse)(nil),    // 153: llmos.v1.RemoveAccessKeyResponse
-	(*ServiceRoutes)(nil),              // 154: llmos.v1.ServiceRoutes
-	(*ReportTrafficResponse)(nil),      // 155: llmos.v1.ReportTrafficResponse
+	(ProblemKind)(0),                   // 0: llmos.v1.ProblemKind
+	(SecuritySeverity)(0),              // 1: llmos.v1.SecuritySeverity
+	(CheckpointState)(0),               // 2: llmos.v1.CheckpointState
+	(*SubmitJobRequest)(nil),           // 3: llmos.v1.SubmitJobRequest
+	(*SubmitJobResponse)(nil),          // 4: llmos.v1.SubmitJobResponse
+	(*SubmitJobsRequest)(nil),          // 5: llmos.v1.SubmitJobsRequest
+	(*SubmitJobsResponse)(nil),         // 6: llmos.v1.SubmitJobsResponse
+	(*SubmittedJob)(nil),               // 7: llmos.v1.SubmittedJob
+	(*GetJobRequest)(nil),              // 8: llmos.v1.GetJobRequest
+	(*JobView)(nil),                    // 9: llmos.v1.JobView
+	(*Problem)(nil),                    // 10: llmos.v1.Problem
+	(*ReplicaView)(nil),                // 11: llmos.v1.ReplicaView
+	(*Stall)(nil),                      // 12: llmos.v1.Stall
+	(*ListJobsRequest)(nil),            // 13: llmos.v1.ListJobsRequest
+	(*ListJobsResponse)(nil),           // 14: llmos.v1.ListJobsResponse
+	(*StopJobRequest)(nil),             // 15: llmos.v1.StopJobRequest
+	(*StopJobResponse)(nil),            // 16: llmos.v1.StopJobResponse
+	(*ExplainJobRequest)(nil),          // 17: llmos.v1.ExplainJobRequest
+	(*Explanation)(nil),                // 18: llmos.v1.Explanation
+	(*FailureGroup)(nil),               // 19: llmos.v1.FailureGroup
+	(*PlanJobRequest)(nil),             // 20: llmos.v1.PlanJobRequest
+	(*PlanJobResponse)(nil),            // 21: llmos.v1.PlanJobResponse
+	(*PlannedTask)(nil),                // 22: llmos.v1.PlannedTask
+	(*ListQueuesRequest)(nil),          // 23: llmos.v1.ListQueuesRequest
+	(*ListQueuesResponse)(nil),         // 24: llmos.v1.ListQueuesResponse
+	(*QueueView)(nil),                  // 25: llmos.v1.QueueView
+	(*SetQueuesRequest)(nil),           // 26: llmos.v1.SetQueuesRequest
+	(*SetQueuesResponse)(nil),          // 27: llmos.v1.SetQueuesResponse
+	(*ListUsageRequest)(nil),           // 28: llmos.v1.ListUsageRequest
+	(*ListUsageResponse)(nil),          // 29: llmos.v1.ListUsageResponse
+	(*CreateReservationRequest)(nil),   // 30: llmos.v1.CreateReservationRequest
+	(*CreateReservationResponse)(nil),  // 31: llmos.v1.CreateReservationResponse
+	(*RemoveReservationRequest)(nil),   // 32: llmos.v1.RemoveReservationRequest
+	(*RemoveReservationResponse)(nil),  // 33: llmos.v1.RemoveReservationResponse
+	(*ListReservationsRequest)(nil),    // 34: llmos.v1.ListReservationsRequest
+	(*ListReservationsResponse)(nil),   // 35: llmos.v1.ListReservationsResponse
+	(*EffectiveQueueRules)(nil),        // 36: llmos.v1.EffectiveQueueRules
+	(*ServerSecurity)(nil),             // 37: llmos.v1.ServerSecurity
+	(*CheckSecurityRequest)(nil),       // 38: llmos.v1.CheckSecurityRequest
+	(*SecurityReport)(nil),             // 39: llmos.v1.SecurityReport
+	(*SecurityFinding)(nil),            // 40: llmos.v1.SecurityFinding
+	(*GetSchedulerConfigRequest)(nil),  // 41: llmos.v1.GetSchedulerConfigRequest
+	(*SetSchedulerConfigRequest)(nil),  // 42: llmos.v1.SetSchedulerConfigRequest
+	(*SetSchedulerConfigResponse)(nil), // 43: llmos.v1.SetSchedulerConfigResponse
+	(*DrainNodeRequest)(nil),           // 44: llmos.v1.DrainNodeRequest
+	(*DrainNodeResponse)(nil),          // 45: llmos.v1.DrainNodeResponse
+	(*ListCheckpointsRequest)(nil),     // 46: llmos.v1.ListCheckpointsRequest
+	(*ListCheckpointsResponse)(nil),    // 47: llmos.v1.ListCheckpointsResponse
+	(*CheckpointView)(nil),             // 48: llmos.v1.CheckpointView
+	(*GetForecastRequest)(nil),         // 49: llmos.v1.GetForecastRequest
+	(*Forecast)(nil),                   // 50: llmos.v1.Forecast
+	(*ForecastSeries)(nil),             // 51: llmos.v1.ForecastSeries
+	(*ForecastPoint)(nil),              // 52: llmos.v1.ForecastPoint
+	(*WatchChangesRequest)(nil),        // 53: llmos.v1.WatchChangesRequest
+	(*Changes)(nil),                    // 54: llmos.v1.Changes
+	(*UpdateJobsRequest)(nil),          // 55: llmos.v1.UpdateJobsRequest
+	(*UpdateJobsResponse)(nil),         // 56: llmos.v1.UpdateJobsResponse
+	(*GetSeriesRequest)(nil),           // 57: llmos.v1.GetSeriesRequest
+	(*GetSeriesResponse)(nil),          // 58: llmos.v1.GetSeriesResponse
+	(*Series)(nil),                     // 59: llmos.v1.Series
+	(*ListRunsRequest)(nil),            // 60: llmos.v1.ListRunsRequest
+	(*ListRunsResponse)(nil),           // 61: llmos.v1.ListRunsResponse
+	(*Run)(nil),                        // 62: llmos.v1.Run
+	(*GetReportRequest)(nil),           // 63: llmos.v1.GetReportRequest
+	(*JobReport)(nil),                  // 64: llmos.v1.JobReport
+	(*TimePart)(nil),                   // 65: llmos.v1.TimePart
+	(*TimeLoss)(nil),                   // 66: llmos.v1.TimeLoss
+	(*WatchJobRequest)(nil),            // 67: llmos.v1.WatchJobRequest
+	(*ListNodesRequest)(nil),           // 68: llmos.v1.ListNodesRequest
+	(*NodeView)(nil),                   // 69: llmos.v1.NodeView
+	(*ListNodesResponse)(nil),          // 70: llmos.v1.ListNodesResponse
+	(*RemoveNodeRequest)(nil),          // 71: llmos.v1.RemoveNodeRequest
+	(*RemoveNodeResponse)(nil),         // 72: llmos.v1.RemoveNodeResponse
+	(*ContentSummary)(nil),             // 73: llmos.v1.ContentSummary
+	(*ContentHealth)(nil),              // 74: llmos.v1.ContentHealth
+	(*GetStatusRequest)(nil),           // 75: llmos.v1.GetStatusRequest
+	(*ServerStatus)(nil),               // 76: llmos.v1.ServerStatus
+	(*ClusterStatus)(nil),              // 77: llmos.v1.ClusterStatus
+	(*Upgrade)(nil),                    // 78: llmos.v1.Upgrade
+	(*FinishUpgradeRequest)(nil),       // 79: llmos.v1.FinishUpgradeRequest
+	(*RemoveServerRequest)(nil),        // 80: llmos.v1.RemoveServerRequest
+	(*RemoveServerResponse)(nil),       // 81: llmos.v1.RemoveServerResponse
+	(*HoldUpgradeRequest)(nil),         // 82: llmos.v1.HoldUpgradeRequest
+	(*CreateJoinTokenRequest)(nil),     // 83: llmos.v1.CreateJoinTokenRequest
+	(*CreateJoinTokenResponse)(nil),    // 84: llmos.v1.CreateJoinTokenResponse
+	nil,                                // 85: llmos.v1.Run.ParametersEntry
+	nil,                                // 86: llmos.v1.ClusterStatus.SandboxProblemsEntry
+	(*JobSpec)(nil),                    // 87: llmos.v1.JobSpec
+	(*Fault)(nil),                      // 88: llmos.v1.Fault
+	(*Job)(nil),                        // 89: llmos.v1.Job
+	(*Attempt)(nil),                    // 90: llmos.v1.Attempt
+	(*Task)(nil),                       // 91: llmos.v1.Task
+	(*Allocation)(nil),                 // 92: llmos.v1.Allocation
+	(*Progress)(nil),                   // 93: llmos.v1.Progress
+	(*Event)(nil),                      // 94: llmos.v1.Event
+	(*ServiceView)(nil),                // 95: llmos.v1.ServiceView
+	(*MetricSummary)(nil),              // 96: llmos.v1.MetricSummary
+	(JobState)(0),                      // 97: llmos.v1.JobState
+	(*ReplicaStatus)(nil),              // 98: llmos.v1.ReplicaStatus
+	(*Queue)(nil),                      // 99: llmos.v1.Queue
+	(*QuotaLimit)(nil),                 // 100: llmos.v1.QuotaLimit
+	(*UsageDay)(nil),                   // 101: llmos.v1.UsageDay
+	(*Reservation)(nil),                // 102: llmos.v1.Reservation
+	(NetworkReach)(0),                  // 103: llmos.v1.NetworkReach
+	(*SchedulerConfig)(nil),            // 104: llmos.v1.SchedulerConfig
+	(*JobStoreStatus)(nil),             // 105: llmos.v1.JobStoreStatus
+	(*Checkpoint)(nil),                 // 106: llmos.v1.Checkpoint
+	(*JobChange)(nil),                  // 107: llmos.v1.JobChange
+	(MetricGoal)(0),                    // 108: llmos.v1.MetricGoal
+	(*Node)(nil),                       // 109: llmos.v1.Node
+	(*NodeAccount)(nil),                // 110: llmos.v1.NodeAccount
+	(*NodeSample)(nil),                 // 111: llmos.v1.NodeSample
+	(MemberRole)(0),                    // 112: llmos.v1.MemberRole
+	(AccessRole)(0),                    // 113: llmos.v1.AccessRole
+	(*NodePresets)(nil),                // 114: llmos.v1.NodePresets
+	(*SignalJobRequest)(nil),           // 115: llmos.v1.SignalJobRequest
+	(*ReadLogsRequest)(nil),            // 116: llmos.v1.ReadLogsRequest
+	(*ExecInput)(nil),                  // 117: llmos.v1.ExecInput
+	(*ForwardInput)(nil),               // 118: llmos.v1.ForwardInput
+	(*ListTransfersRequest)(nil),       // 119: llmos.v1.ListTransfersRequest
+	(*ListArtifactsRequest)(nil),       // 120: llmos.v1.ListArtifactsRequest
+	(*PreparePushRequest)(nil),         // 121: llmos.v1.PreparePushRequest
+	(*PublishArtifactRequest)(nil),     // 122: llmos.v1.PublishArtifactRequest
+	(*ResolveInputRequest)(nil),        // 123: llmos.v1.ResolveInputRequest
+	(*InspectWorkdirRequest)(nil),      // 124: llmos.v1.InspectWorkdirRequest
+	(*CollectFilesRequest)(nil),        // 125: llmos.v1.CollectFilesRequest
+	(*SendContentInput)(nil),           // 126: llmos.v1.SendContentInput
+	(*ReadContentRequest)(nil),         // 127: llmos.v1.ReadContentRequest
+	(*FetchContentRequest)(nil),        // 128: llmos.v1.FetchContentRequest
+	(*ChangeArtifactRequest)(nil),      // 129: llmos.v1.ChangeArtifactRequest
+	(*RemoveArtifactRequest)(nil),      // 130: llmos.v1.RemoveArtifactRequest
+	(*DivideGPURequest)(nil),           // 131: llmos.v1.DivideGPURequest
+	(*RepairNodeRequest)(nil),          // 132: llmos.v1.RepairNodeRequest
+	(*TestNodeRequest)(nil),            // 133: llmos.v1.TestNodeRequest
+	(*ScaleServiceRequest)(nil),        // 134: llmos.v1.ScaleServiceRequest
+	(*CreateAccessKeyRequest)(nil),     // 135: llmos.v1.CreateAccessKeyRequest
+	(*ListAccessKeysRequest)(nil),      // 136: llmos.v1.ListAccessKeysRequest
+	(*RemoveAccessKeyRequest)(nil),     // 137: llmos.v1.RemoveAccessKeyRequest
+	(*WatchRoutesRequest)(nil),         // 138: llmos.v1.WatchRoutesRequest
+	(*ReportTrafficRequest)(nil),       // 139: llmos.v1.ReportTrafficRequest
+	(*SignalJobResponse)(nil),          // 140: llmos.v1.SignalJobResponse
+	(*LogChunk)(nil),                   // 141: llmos.v1.LogChunk
+	(*ExecOutput)(nil),                 // 142: llmos.v1.ExecOutput
+	(*ForwardOutput)(nil),              // 143: llmos.v1.ForwardOutput
+	(*ListTransfersResponse)(nil),      // 144: llmos.v1.ListTransfersResponse
+	(*ListArtifactsResponse)(nil),      // 145: llmos.v1.ListArtifactsResponse
+	(*PreparePushResponse)(nil),        // 146: llmos.v1.PreparePushResponse
+	(*PublishArtifactResponse)(nil),    // 147: llmos.v1.PublishArtifactResponse
+	(*ResolveInputResponse)(nil),       // 148: llmos.v1.ResolveInputResponse
+	(*InspectWorkdirResponse)(nil),     // 149: llmos.v1.InspectWorkdirResponse
+	(*CollectFilesResponse)(nil),       // 150: llmos.v1.CollectFilesResponse
+	(*SendContentOutput)(nil),          // 151: llmos.v1.SendContentOutput
+	(*ContentPart)(nil),                // 152: llmos.v1.ContentPart
+	(*FetchProgress)(nil),              // 153: llmos.v1.FetchProgress
+	(*ChangeArtifactResponse)(nil),     // 154: llmos.v1.ChangeArtifactResponse
+	(*RemoveArtifactResponse)(nil),     // 155: llmos.v1.RemoveArtifactResponse
+	(*DivideGPUResponse)(nil),          // 156: llmos.v1.DivideGPUResponse
+	(*RepairNodeResponse)(nil),         // 157: llmos.v1.RepairNodeResponse
+	(*TestNodeResponse)(nil),           // 158: llmos.v1.TestNodeResponse
+	(*ScaleServiceResponse)(nil),       // 159: llmos.v1.ScaleServiceResponse
+	(*CreateAccessKeyResponse)(nil),    // 160: llmos.v1.CreateAccessKeyResponse
+	(*ListAccessKeysResponse)(nil),     // 161: llmos.v1.ListAccessKeysResponse
+	(*RemoveAccessKeyResponse)(nil),    // 162: llmos.v1.RemoveAccessKeyResponse
+	(*ServiceRoutes)(nil),              // 163: llmos.v1.ServiceRoutes
+	(*ReportTrafficResponse)(nil),      // 164: llmos.v1.ReportTrafficResponse
 }
 var file_llmos_v1_api_proto_depIdxs = []int32{
-	80,  // 0: llmos.v1.SubmitJobRequest.spec:type_name -> llmos.v1.JobSpec
-	2,   // 1: llmos.v1.SubmitJobsRequest.jobs:type_name -> llmos.v1.SubmitJobRequest
-	6,   // 2: llmos.v1.SubmitJobsResponse.jobs:type_name -> llmos.v1.SubmittedJob
-	3,   // 3: llmos.v1.SubmittedJob.job:type_name -> llmos.v1.SubmitJobResponse
-	81,  // 4: llmos.v1.SubmittedJob.refused:type_name -> llmos.v1.Fault
-	82,  // 5: llmos.v1.JobView.job:type_name -> llmos.v1.Job
-	83,  // 6: llmos.v1.JobView.attempt:type_name -> llmos.v1.Attempt
-	84,  // 7: llmos.v1.JobView.tasks:type_name -> llmos.v1.Task
-	85,  // 8: llmos.v1.JobView.allocations:type_name -> llmos.v1.Allocation
-	86,  // 9: llmos.v1.JobView.progress:type_name -> llmos.v1.Progress
-	87,  // 10: llmos.v1.JobView.events:type_name -> llmos.v1.Event
-	88,  // 11: llmos.v1.JobView.service:type_name -> llmos.v1.ServiceView
-	9,   // 12: llmos.v1.JobView.replicas:type_name -> llmos.v1.ReplicaView
-	10,  // 13: llmos.v1.JobView.stalls:type_name -> llmos.v1.Stall
-	89,  // 14: llmos.v1.ReplicaView.state:type_name -> llmos.v1.JobState
-	90,  // 15: llmos.v1.ReplicaView.status:type_name -> llmos.v1.ReplicaStatus
-	89,  // 16: llmos.v1.ListJobsRequest.state:type_name -> llmos.v1.JobState
-	8,   // 17: llmos.v1.ListJobsResponse.jobs:type_name -> llmos.v1.JobView
-	89,  // 18: llmos.v1.Explanation.state:type_name -> llmos.v1.JobState
-	87,  // 19: llmos.v1.Explanation.events:type_name -> llmos.v1.Event
-	80,  // 20: llmos.v1.PlanJobRequest.spec:type_name -> llmos.v1.JobSpec
-	19,  // 21: llmos.v1.PlanJobResponse.tasks:type_name -> llmos.v1.PlannedTask
-	16,  // 22: llmos.v1.PlanJobResponse.explanation:type_name -> llmos.v1.Explanation
-	16,  // 23: llmos.v1.PlanJobResponse.blocked_after_stop:type_name -> llmos.v1.Explanation
-	22,  // 24: llmos.v1.ListQueuesResponse.queues:type_name -> llmos.v1.QueueView
-	91,  // 25: llmos.v1.QueueView.queue:type_name -> llmos.v1.Queue
-	92,  // 26: llmos.v1.QueueView.used:type_name -> llmos.v1.QuotaLimit
-	33,  // 27: llmos.v1.QueueView.effective:type_name -> llmos.v1.EffectiveQueueRules
-	91,  // 28: llmos.v1.SetQueuesRequest.queues:type_name -> llmos.v1.Queue
-	93,  // 29: llmos.v1.ListUsageResponse.days:type_name -> llmos.v1.UsageDay
-	94,  // 30: llmos.v1.CreateReservationRequest.reservation:type_name -> llmos.v1.Reservation
-	94,  // 31: llmos.v1.ListReservationsResponse.reservations:type_name -> llmos.v1.Reservation
-	95,  // 32: llmos.v1.EffectiveQueueRules.network:type_name -> llmos.v1.NetworkReach
-	37,  // 33: llmos.v1.SecurityReport.findings:type_name -> llmos.v1.SecurityFinding
-	0,   // 34: llmos.v1.SecurityFinding.severity:type_name -> llmos.v1.SecuritySeverity
-	96,  // 35: llmos.v1.SetSchedulerConfigRequest.config:type_name -> llmos.v1.SchedulerConfig
-	67,  // 36: llmos.v1.DrainNodeResponse.to_copy:type_name -> llmos.v1.ContentSummary
-	45,  // 37: llmos.v1.ListCheckpointsResponse.checkpoints:type_name -> llmos.v1.CheckpointView
-	87,  // 38: llmos.v1.ListCheckpointsResponse.refused:type_name -> llmos.v1.Event
-	97,  // 39: llmos.v1.ListCheckpointsResponse.store_status:type_name -> llmos.v1.JobStoreStatus
-	1,   // 40: llmos.v1.CheckpointView.state:type_name -> llmos.v1.CheckpointState
-	98,  // 41: llmos.v1.CheckpointView.ranks:type_name -> llmos.v1.Checkpoint
-	48,  // 42: llmos.v1.Forecast.series:type_name -> llmos.v1.ForecastSeries
-	49,  // 43: llmos.v1.ForecastSeries.samples:type_name -> llmos.v1.ForecastPoint
-	49,  // 44: llmos.v1.ForecastSeries.band:type_name -> llmos.v1.ForecastPoint
-	99,  // 45: llmos.v1.UpdateJobsRequest.change:type_name -> llmos.v1.JobChange
-	8,   // 46: llmos.v1.UpdateJobsResponse.jobs:type_name -> llmos.v1.JobView
-	56,  // 47: llmos.v1.GetSeriesResponse.series:type_name -> llmos.v1.Series
-	59,  // 48: llmos.v1.JobReport.parts:type_name -> llmos.v1.TimePart
-	60,  // 49: llmos.v1.JobReport.losses:type_name -> llmos.v1.TimeLoss
-	59,  // 50: llmos.v1.TimeLoss.parts:type_name -> llmos.v1.TimePart
-	100, // 51: llmos.v1.NodeView.node:type_name -> llmos.v1.Node
-	101, // 52: llmos.v1.NodeView.account:type_name -> llmos.v1.NodeAccount
-	102, // 53: llmos.v1.NodeView.sample:type_name -> llmos.v1.NodeSample
-	85,  // 54: llmos.v1.NodeView.allocations:type_name -> llmos.v1.Allocation
-	87,  // 55: llmos.v1.NodeView.events:type_name -> llmos.v1.Event
-	67,  // 56: llmos.v1.NodeView.to_copy:type_name -> llmos.v1.ContentSummary
-	63,  // 57: llmos.v1.ListNodesResponse.nodes:type_name -> llmos.v1.NodeView
-	67,  // 58: llmos.v1.RemoveNodeResponse.last_copies:type_name -> llmos.v1.ContentSummary
-	67,  // 59: llmos.v1.ContentHealth.lost:type_name -> llmos.v1.ContentSummary
-	67,  // 60: llmos.v1.ContentHealth.unavailable:type_name -> llmos.v1.ContentSummary
-	67,  // 61: llmos.v1.ContentHealth.under_replicated:type_name -> llmos.v1.ContentSummary
-	34,  // 62: llmos.v1.ServerStatus.security:type_name -> llmos.v1.ServerSecurity
-	70,  // 63: llmos.v1.ClusterStatus.servers:type_name -> llmos.v1.ServerStatus
-	72,  // 64: llmos.v1.ClusterStatus.upgrade:type_name -> llmos.v1.Upgrade
-	87,  // 65: llmos.v1.ClusterStatus.events:type_name -> llmos.v1.Event
-	68,  // 66: llmos.v1.ClusterStatus.content:type_name -> llmos.v1.ContentHealth
-	79,  // 67: llmos.v1.ClusterStatus.sandbox_problems:type_name -> llmos.v1.ClusterStatus.SandboxProblemsEntry
-	103, // 68: llmos.v1.CreateJoinTokenRequest.role:type_name -> llmos.v1.MemberRole
-	104, // 69: llmos.v1.CreateJoinTokenRequest.access_role:type_name -> llmos.v1.AccessRole
-	105, // 70: llmos.v1.CreateJoinTokenRequest.reusable:type_name -> llmos.v1.NodePresets
-	2,   // 71: llmos.v1.ClusterService.SubmitJob:input_type -> llmos.v1.SubmitJobRequest
-	4,   // 72: llmos.v1.ClusterService.SubmitJobs:input_type -> llmos.v1.SubmitJobsRequest
-	7,   // 73: llmos.v1.ClusterService.GetJob:input_type -> llmos.v1.GetJobRequest
-	11,  // 74: llmos.v1.ClusterService.ListJobs:input_type -> llmos.v1.ListJobsRequest
-	13,  // 75: llmos.v1.ClusterService.StopJob:input_type -> llmos.v1.StopJobRequest
-	106, // 76: llmos.v1.ClusterService.SignalJob:input_type -> llmos.v1.SignalJobRequest
-	52,  // 77: llmos.v1.ClusterService.UpdateJobs:input_type -> llmos.v1.UpdateJobsRequest
-	15,  // 78: llmos.v1.ClusterService.ExplainJob:input_type -> llmos.v1.ExplainJobRequest
-	61,  // 79: llmos.v1.ClusterService.WatchJob:input_type -> llmos.v1.WatchJobRequest
-	50,  // 80: llmos.v1.ClusterService.WatchChanges:input_type -> llmos.v1.WatchChangesRequest
-	107, // 81: llmos.v1.ClusterService.ReadLogs:input_type -> llmos.v1.ReadLogsRequest
-	54,  // 82: llmos.v1.ClusterService.GetSeries:input_type -> llmos.v1.GetSeriesRequest
-	57,  // 83: llmos.v1.ClusterService.GetReport:input_type -> llmos.v1.GetReportRequest
-	108, // 84: llmos.v1.ClusterService.Exec:input_type -> llmos.v1.ExecInput
-	109, // 85: llmos.v1.ClusterService.Forward:input_type -> llmos.v1.ForwardInput
-	62,  // 86: llmos.v1.ClusterService.ListNodes:input_type -> llmos.v1.ListNodesRequest
-	65,  // 87: llmos.v1.ClusterService.RemoveNode:input_type -> llmos.v1.RemoveNodeRequest
-	69,  // 88: llmos.v1.ClusterService.GetStatus:input_type -> llmos.v1.GetStatusRequest
-	77,  // 89: llmos.v1.ClusterService.CreateJoinToken:input_type -> llmos.v1.CreateJoinTokenRequest
-	17,  // 90: llmos.v1.ClusterService.PlanJob:input_type -> llmos.v1.PlanJobRequest
-	20,  // 91: llmos.v1.ClusterService.ListQueues:input_type -> llmos.v1.ListQueuesRequest
-	23,  // 92: llmos.v1.ClusterService.SetQueues:input_type -> llmos.v1.SetQueuesRequest
-	25,  // 93: llmos.v1.ClusterService.ListUsage:input_type -> llmos.v1.ListUsageRequest
-	27,  // 94: llmos.v1.ClusterService.CreateReservation:input_type -> llmos.v1.CreateReservationRequest
-	29,  // 95: llmos.v1.ClusterService.RemoveReservation:input_type -> llmos.v1.RemoveReservationRequest
-	31,  // 96: llmos.v1.ClusterService.ListReservations:input_type -> llmos.v1.ListReservationsRequest
-	38,  // 97: llmos.v1.ClusterService.GetSchedulerConfig:input_type -> llmos.v1.GetSchedulerConfigRequest
-	39,  // 98: llmos.v1.ClusterService.SetSchedulerConfig:input_type -> llmos.v1.SetSchedulerConfigRequest
-	35,  // 99: llmos.v1.ClusterService.CheckSecurity:input_type -> llmos.v1.CheckSecurityRequest
-	41,  // 100: llmos.v1.ClusterService.DrainNode:input_type -> llmos.v1.DrainNodeRequest
-	110, // 101: llmos.v1.ClusterService.ListTransfers:input_type -> llmos.v1.ListTransfersRequest
-	43,  // 102: llmos.v1.ClusterService.ListCheckpoints:input_type -> llmos.v1.ListCheckpointsRequest
-	111, // 103: llmos.v1.ClusterService.ListArtifacts:input_type -> llmos.v1.ListArtifactsRequest
-	112, // 104: llmos.v1.ClusterService.PreparePush:input_type -> llmos.v1.PreparePushRequest
-	113, // 105: llmos.v1.ClusterService.PublishArtifact:input_type -> llmos.v1.PublishArtifactRequest
-	114, // 106: llmos.v1.ClusterService.ResolveInput:input_type -> llmos.v1.ResolveInputRequest
-	115, // 107: llmos.v1.ClusterService.InspectWorkdir:input_type -> llmos.v1.InspectWorkdirRequest
-	116, // 108: llmos.v1.ClusterService.CollectFiles:input_type -> llmos.v1.CollectFilesRequest
-	117, // 109: llmos.v1.ClusterService.SendContent:input_type -> llmos.v1.SendContentInput
-	118, // 110: llmos.v1.ClusterService.ReadContent:input_type -> llmos.v1.ReadContentRequest
-	119, // 111: llmos.v1.ClusterService.FetchContent:input_type -> llmos.v1.FetchContentRequest
-	120, // 112: llmos.v1.ClusterService.ChangeArtifact:input_type -> llmos.v1.ChangeArtifactRequest
-	121, // 113: llmos.v1.ClusterService.RemoveArtifact:input_type -> llmos.v1.RemoveArtifactRequest
-	46,  // 114: llmos.v1.ClusterService.GetForecast:input_type -> llmos.v1.GetForecastRequest
-	122, // 115: llmos.v1.ClusterService.DivideGPU:input_type -> llmos.v1.DivideGPURequest
-	123, // 116: llmos.v1.ClusterService.RepairNode:input_type -> llmos.v1.RepairNodeRequest
-	124, // 117: llmos.v1.ClusterService.TestNode:input_type -> llmos.v1.TestNodeRequest
-	125, // 118: llmos.v1.ClusterService.ScaleService:input_type -> llmos.v1.ScaleServiceRequest
-	126, // 119: llmos.v1.ClusterService.CreateAccessKey:input_type -> llmos.v1.CreateAccessKeyRequest
-	127, // 120: llmos.v1.ClusterService.ListAccessKeys:input_type -> llmos.v1.ListAccessKeysRequest
-	128, // 121: llmos.v1.ClusterService.RemoveAccessKey:input_type -> llmos.v1.RemoveAccessKeyRequest
-	73,  // 122: llmos.v1.ClusterService.FinishUpgrade:input_type -> llmos.v1.FinishUpgradeRequest
-	76,  // 123: llmos.v1.ClusterService.HoldUpgrade:input_type -> llmos.v1.HoldUpgradeRequest
-	74,  // 124: llmos.v1.ClusterService.RemoveServer:input_type -> llmos.v1.RemoveServerRequest
-	129, // 125: llmos.v1.ClusterService.WatchRoutes:input_type -> llmos.v1.WatchRoutesRequest
-	130, // 126: llmos.v1.ClusterService.ReportTraffic:input_type -> llmos.v1.ReportTrafficRequest
-	3,   // 127: llmos.v1.ClusterService.SubmitJob:output_type -> llmos.v1.SubmitJobResponse
-	5,   // 128: llmos.v1.ClusterService.SubmitJobs:output_type -> llmos.v1.SubmitJobsResponse
-	8,   // 129: llmos.v1.ClusterService.GetJob:output_type -> llmos.v1.JobView
-	12,  // 130: llmos.v1.ClusterService.ListJobs:output_type -> llmos.v1.ListJobsResponse
-	14,  // 131: llmos.v1.ClusterService.StopJob:output_type -> llmos.v1.StopJobResponse
-	131, // 132: llmos.v1.ClusterService.SignalJob:output_type -> llmos.v1.SignalJobResponse
-	53,  // 133: llmos.v1.ClusterService.UpdateJobs:output_type -> llmos.v1.UpdateJobsResponse
-	16,  // 134: llmos.v1.ClusterService.ExplainJob:output_type -> llmos.v1.Explanation
-	8,   // 135: llmos.v1.ClusterService.WatchJob:output_type -> llmos.v1.JobView
-	51,  // 136: llmos.v1.ClusterService.WatchChanges:output_type -> llmos.v1.Changes
-	132, // 137: llmos.v1.ClusterService.ReadLogs:output_type -> llmos.v1.LogChunk
-	55,  // 138: llmos.v1.ClusterService.GetSeries:output_type -> llmos.v1.GetSeriesResponse
-	58,  // 139: llmos.v1.ClusterService.GetReport:output_type -> llmos.v1.JobReport
-	133, // 140: llmos.v1.ClusterService.Exec:output_type -> llmos.v1.ExecOutput
-	134, // 141: llmos.v1.ClusterService.Forward:output_type -> llmos.v1.ForwardOutput
-	64,  // 142: llmos.v1.ClusterService.ListNodes:output_type -> llmos.v1.ListNodesResponse
-	66,  // 143: llmos.v1.ClusterService.RemoveNode:output_type -> llmos.v1.RemoveNodeResponse
-	71,  // 144: llmos.v1.ClusterService.GetStatus:output_type -> llmos.v1.ClusterStatus
-	78,  // 145: llmos.v1.ClusterService.CreateJoinToken:output_type -> llmos.v1.CreateJoinTokenResponse
-	18,  // 146: llmos.v1.ClusterService.PlanJob:output_type -> llmos.v1.PlanJobResponse
-	21,  // 147: llmos.v1.ClusterService.ListQueues:output_type -> llmos.v1.ListQueuesResponse
-	24,  // 148: llmos.v1.ClusterService.SetQueues:output_type -> llmos.v1.SetQueuesResponse
-	26,  // 149: llmos.v1.ClusterService.ListUsage:output_type -> llmos.v1.ListUsageResponse
-	28,  // 150: llmos.v1.ClusterService.CreateReservation:output_type -> llmos.v1.CreateReservationResponse
-	30,  // 151: llmos.v1.ClusterService.RemoveReservation:output_type -> llmos.v1.RemoveReservationResponse
-	32,  // 152: llmos.v1.ClusterService.ListReservations:output_type -> llmos.v1.ListReservationsResponse
-	96,  // 153: llmos.v1.ClusterService.GetSchedulerConfig:output_type -> llmos.v1.SchedulerConfig
-	40,  // 154: llmos.v1.ClusterService.SetSchedulerConfig:output_type -> llmos.v1.SetSchedulerConfigResponse
-	36,  // 155: llmos.v1.ClusterService.CheckSecurity:output_type -> llmos.v1.SecurityReport
-	42,  // 156: llmos.v1.ClusterService.DrainNode:output_type -> llmos.v1.DrainNodeResponse
-	135, // 157: llmos.v1.ClusterService.ListTransfers:output_type -> llmos.v1.ListTransfersResponse
-	44,  // 158: llmos.v1.ClusterService.ListCheckpoints:output_type -> llmos.v1.ListCheckpointsResponse
-	136, // 159: llmos.v1.ClusterService.ListArtifacts:output_type -> llmos.v1.ListArtifactsResponse
-	137, // 160: llmos.v1.ClusterService.PreparePush:output_type -> llmos.v1.PreparePushResponse
-	138, // 161: llmos.v1.ClusterService.PublishArtifact:output_type -> llmos.v1.PublishArtifactResponse
-	139, // 162: llmos.v1.ClusterService.ResolveInput:output_type -> llmos.v1.ResolveInputResponse
-	140, // 163: llmos.v1.ClusterService.InspectWorkdir:output_type -> llmos.v1.InspectWorkdirResponse
-	141, // 164: llmos.v1.ClusterService.CollectFiles:output_type -> llmos.v1.CollectFilesResponse
-	142, // 165: llmos.v1.ClusterService.SendContent:output_type -> llmos.v1.SendContentOutput
-	143, // 166: llmos.v1.ClusterService.ReadContent:output_type -> llmos.v1.ContentPart
-	144, // 167: llmos.v1.ClusterService.FetchContent:output_type -> llmos.v1.FetchProgress
-	145, // 168: llmos.v1.ClusterService.ChangeArtifact:output_type -> llmos.v1.ChangeArtifactResponse
-	146, // 169: llmos.v1.ClusterService.RemoveArtifact:output_type -> llmos.v1.RemoveArtifactResponse
-	47,  // 170: llmos.v1.ClusterService.GetForecast:output_type -> llmos.v1.Forecast
-	147, // 171: llmos.v1.ClusterService.DivideGPU:output_type -> llmos.v1.DivideGPUResponse
-	148, // 172: llmos.v1.ClusterService.RepairNode:output_type -> llmos.v1.RepairNodeResponse
-	149, // 173: llmos.v1.ClusterService.TestNode:output_type -> llmos.v1.TestNodeResponse
-	150, // 174: llmos.v1.ClusterService.ScaleService:output_type -> llmos.v1.ScaleServiceResponse
-	151, // 175: llmos.v1.ClusterService.CreateAccessKey:output_type -> llmos.v1.CreateAccessKeyResponse
-	152, // 176: llmos.v1.ClusterService.ListAccessKeys:output_type -> llmos.v1.ListAccessKeysResponse
-	153, // 177: llmos.v1.ClusterService.RemoveAccessKey:output_type -> llmos.v1.RemoveAccessKeyResponse
-	72,  // 178: llmos.v1.ClusterService.FinishUpgrade:output_type -> llmos.v1.Upgrade
-	72,  // 179: llmos.v1.ClusterService.HoldUpgrade:output_type -> llmos.v1.Upgrade
-	75,  // 180: llmos.v1.ClusterService.RemoveServer:output_type -> llmos.v1.RemoveServerResponse
-	154, // 181: llmos.v1.ClusterService.WatchRoutes:output_type -> llmos.v1.ServiceRoutes
-	155, // 182: llmos.v1.ClusterService.ReportTraffic:output_type -> llmos.v1.ReportTrafficResponse
-	127, // [127:183] is the sub-list for method output_type
-	71,  // [71:127] is the sub-list for method input_type
-	71,  // [71:71] is the sub-list for extension type_name
-	71,  // [71:71] is the sub-list for extension extendee
-	0,   // [0:71] is the sub-list for field type_name
+	87,  // 0: llmos.v1.SubmitJobRequest.spec:type_name -> llmos.v1.JobSpec
+	3,   // 1: llmos.v1.SubmitJobsRequest.jobs:type_name -> llmos.v1.SubmitJobRequest
+	7,   // 2: llmos.v1.SubmitJobsResponse.jobs:type_name -> llmos.v1.SubmittedJob
+	4,   // 3: llmos.v1.SubmittedJob.job:type_name -> llmos.v1.SubmitJobResponse
+	88,  // 4: llmos.v1.SubmittedJob.refused:type_name -> llmos.v1.Fault
+	89,  // 5: llmos.v1.JobView.job:type_name -> llmos.v1.Job
+	90,  // 6: llmos.v1.JobView.attempt:type_name -> llmos.v1.Attempt
+	91,  // 7: llmos.v1.JobView.tasks:type_name -> llmos.v1.Task
+	92,  // 8: llmos.v1.JobView.allocations:type_name -> llmos.v1.Allocation
+	93,  // 9: llmos.v1.JobView.progress:type_name -> llmos.v1.Progress
+	94,  // 10: llmos.v1.JobView.events:type_name -> llmos.v1.Event
+	95,  // 11: llmos.v1.JobView.service:type_name -> llmos.v1.ServiceView
+	11,  // 12: llmos.v1.JobView.replicas:type_name -> llmos.v1.ReplicaView
+	12,  // 13: llmos.v1.JobView.stalls:type_name -> llmos.v1.Stall
+	10,  // 14: llmos.v1.JobView.problem:type_name -> llmos.v1.Problem
+	96,  // 15: llmos.v1.JobView.metrics:type_name -> llmos.v1.MetricSummary
+	0,   // 16: llmos.v1.Problem.kind:type_name -> llmos.v1.ProblemKind
+	97,  // 17: llmos.v1.ReplicaView.state:type_name -> llmos.v1.JobState
+	98,  // 18: llmos.v1.ReplicaView.status:type_name -> llmos.v1.ReplicaStatus
+	97,  // 19: llmos.v1.ListJobsRequest.state:type_name -> llmos.v1.JobState
+	9,   // 20: llmos.v1.ListJobsResponse.jobs:type_name -> llmos.v1.JobView
+	97,  // 21: llmos.v1.Explanation.state:type_name -> llmos.v1.JobState
+	94,  // 22: llmos.v1.Explanation.events:type_name -> llmos.v1.Event
+	10,  // 23: llmos.v1.Explanation.problem:type_name -> llmos.v1.Problem
+	19,  // 24: llmos.v1.Explanation.failures:type_name -> llmos.v1.FailureGroup
+	87,  // 25: llmos.v1.PlanJobRequest.spec:type_name -> llmos.v1.JobSpec
+	22,  // 26: llmos.v1.PlanJobResponse.tasks:type_name -> llmos.v1.PlannedTask
+	18,  // 27: llmos.v1.PlanJobResponse.explanation:type_name -> llmos.v1.Explanation
+	18,  // 28: llmos.v1.PlanJobResponse.blocked_after_stop:type_name -> llmos.v1.Explanation
+	25,  // 29: llmos.v1.ListQueuesResponse.queues:type_name -> llmos.v1.QueueView
+	99,  // 30: llmos.v1.QueueView.queue:type_name -> llmos.v1.Queue
+	100, // 31: llmos.v1.QueueView.used:type_name -> llmos.v1.QuotaLimit
+	36,  // 32: llmos.v1.QueueView.effective:type_name -> llmos.v1.EffectiveQueueRules
+	99,  // 33: llmos.v1.SetQueuesRequest.queues:type_name -> llmos.v1.Queue
+	101, // 34: llmos.v1.ListUsageResponse.days:type_name -> llmos.v1.UsageDay
+	102, // 35: llmos.v1.CreateReservationRequest.reservation:type_name -> llmos.v1.Reservation
+	102, // 36: llmos.v1.ListReservationsResponse.reservations:type_name -> llmos.v1.Reservation
+	103, // 37: llmos.v1.EffectiveQueueRules.network:type_name -> llmos.v1.NetworkReach
+	40,  // 38: llmos.v1.SecurityReport.findings:type_name -> llmos.v1.SecurityFinding
+	1,   // 39: llmos.v1.SecurityFinding.severity:type_name -> llmos.v1.SecuritySeverity
+	104, // 40: llmos.v1.SetSchedulerConfigRequest.config:type_name -> llmos.v1.SchedulerConfig
+	73,  // 41: llmos.v1.DrainNodeResponse.to_copy:type_name -> llmos.v1.ContentSummary
+	48,  // 42: llmos.v1.ListCheckpointsResponse.checkpoints:type_name -> llmos.v1.CheckpointView
+	94,  // 43: llmos.v1.ListCheckpointsResponse.refused:type_name -> llmos.v1.Event
+	105, // 44: llmos.v1.ListCheckpointsResponse.store_status:type_name -> llmos.v1.JobStoreStatus
+	2,   // 45: llmos.v1.CheckpointView.state:type_name -> llmos.v1.CheckpointState
+	106, // 46: llmos.v1.CheckpointView.ranks:type_name -> llmos.v1.Checkpoint
+	51,  // 47: llmos.v1.Forecast.series:type_name -> llmos.v1.ForecastSeries
+	52,  // 48: llmos.v1.ForecastSeries.samples:type_name -> llmos.v1.ForecastPoint
+	52,  // 49: llmos.v1.ForecastSeries.band:type_name -> llmos.v1.ForecastPoint
+	107, // 50: llmos.v1.UpdateJobsRequest.change:type_name -> llmos.v1.JobChange
+	9,   // 51: llmos.v1.UpdateJobsResponse.jobs:type_name -> llmos.v1.JobView
+	59,  // 52: llmos.v1.GetSeriesResponse.series:type_name -> llmos.v1.Series
+	108, // 53: llmos.v1.ListRunsRequest.goal:type_name -> llmos.v1.MetricGoal
+	62,  // 54: llmos.v1.ListRunsResponse.runs:type_name -> llmos.v1.Run
+	108, // 55: llmos.v1.ListRunsResponse.goal:type_name -> llmos.v1.MetricGoal
+	97,  // 56: llmos.v1.Run.state:type_name -> llmos.v1.JobState
+	85,  // 57: llmos.v1.Run.parameters:type_name -> llmos.v1.Run.ParametersEntry
+	96,  // 58: llmos.v1.Run.metrics:type_name -> llmos.v1.MetricSummary
+	10,  // 59: llmos.v1.Run.problem:type_name -> llmos.v1.Problem
+	65,  // 60: llmos.v1.JobReport.parts:type_name -> llmos.v1.TimePart
+	66,  // 61: llmos.v1.JobReport.losses:type_name -> llmos.v1.TimeLoss
+	65,  // 62: llmos.v1.TimeLoss.parts:type_name -> llmos.v1.TimePart
+	109, // 63: llmos.v1.NodeView.node:type_name -> llmos.v1.Node
+	110, // 64: llmos.v1.NodeView.account:type_name -> llmos.v1.NodeAccount
+	111, // 65: llmos.v1.NodeView.sample:type_name -> llmos.v1.NodeSample
+	92,  // 66: llmos.v1.NodeView.allocations:type_name -> llmos.v1.Allocation
+	94,  // 67: llmos.v1.NodeView.events:type_name -> llmos.v1.Event
+	73,  // 68: llmos.v1.NodeView.to_copy:type_name -> llmos.v1.ContentSummary
+	69,  // 69: llmos.v1.ListNodesResponse.nodes:type_name -> llmos.v1.NodeView
+	73,  // 70: llmos.v1.RemoveNodeResponse.last_copies:type_name -> llmos.v1.ContentSummary
+	73,  // 71: llmos.v1.ContentHealth.lost:type_name -> llmos.v1.ContentSummary
+	73,  // 72: llmos.v1.ContentHealth.unavailable:type_name -> llmos.v1.ContentSummary
+	73,  // 73: llmos.v1.ContentHealth.under_replicated:type_name -> llmos.v1.ContentSummary
+	37,  // 74: llmos.v1.ServerStatus.security:type_name -> llmos.v1.ServerSecurity
+	76,  // 75: llmos.v1.ClusterStatus.servers:type_name -> llmos.v1.ServerStatus
+	78,  // 76: llmos.v1.ClusterStatus.upgrade:type_name -> llmos.v1.Upgrade
+	94,  // 77: llmos.v1.ClusterStatus.events:type_name -> llmos.v1.Event
+	74,  // 78: llmos.v1.ClusterStatus.content:type_name -> llmos.v1.ContentHealth
+	86,  // 79: llmos.v1.ClusterStatus.sandbox_problems:type_name -> llmos.v1.ClusterStatus.SandboxProblemsEntry
+	112, // 80: llmos.v1.CreateJoinTokenRequest.role:type_name -> llmos.v1.MemberRole
+	113, // 81: llmos.v1.CreateJoinTokenRequest.access_role:type_name -> llmos.v1.AccessRole
+	114, // 82: llmos.v1.CreateJoinTokenRequest.reusable:type_name -> llmos.v1.NodePresets
+	3,   // 83: llmos.v1.ClusterService.SubmitJob:input_type -> llmos.v1.SubmitJobRequest
+	5,   // 84: llmos.v1.ClusterService.SubmitJobs:input_type -> llmos.v1.SubmitJobsRequest
+	8,   // 85: llmos.v1.ClusterService.GetJob:input_type -> llmos.v1.GetJobRequest
+	13,  // 86: llmos.v1.ClusterService.ListJobs:input_type -> llmos.v1.ListJobsRequest
+	15,  // 87: llmos.v1.ClusterService.StopJob:input_type -> llmos.v1.StopJobRequest
+	115, // 88: llmos.v1.ClusterService.SignalJob:input_type -> llmos.v1.SignalJobRequest
+	55,  // 89: llmos.v1.ClusterService.UpdateJobs:input_type -> llmos.v1.UpdateJobsRequest
+	17,  // 90: llmos.v1.ClusterService.ExplainJob:input_type -> llmos.v1.ExplainJobRequest
+	67,  // 91: llmos.v1.ClusterService.WatchJob:input_type -> llmos.v1.WatchJobRequest
+	53,  // 92: llmos.v1.ClusterService.WatchChanges:input_type -> llmos.v1.WatchChangesRequest
+	116, // 93: llmos.v1.ClusterService.ReadLogs:input_type -> llmos.v1.ReadLogsRequest
+	57,  // 94: llmos.v1.ClusterService.GetSeries:input_type -> llmos.v1.GetSeriesRequest
+	60,  // 95: llmos.v1.ClusterService.ListRuns:input_type -> llmos.v1.ListRunsRequest
+	63,  // 96: llmos.v1.ClusterService.GetReport:input_type -> llmos.v1.GetReportRequest
+	117, // 97: llmos.v1.ClusterService.Exec:input_type -> llmos.v1.ExecInput
+	118, // 98: llmos.v1.ClusterService.Forward:input_type -> llmos.v1.ForwardInput
+	68,  // 99: llmos.v1.ClusterService.ListNodes:input_type -> llmos.v1.ListNodesRequest
+	71,  // 100: llmos.v1.ClusterService.RemoveNode:input_type -> llmos.v1.RemoveNodeRequest
+	75,  // 101: llmos.v1.ClusterService.GetStatus:input_type -> llmos.v1.GetStatusRequest
+	83,  // 102: llmos.v1.ClusterService.CreateJoinToken:input_type -> llmos.v1.CreateJoinTokenRequest
+	20,  // 103: llmos.v1.ClusterService.PlanJob:input_type -> llmos.v1.PlanJobRequest
+	23,  // 104: llmos.v1.ClusterService.ListQueues:input_type -> llmos.v1.ListQueuesRequest
+	26,  // 105: llmos.v1.ClusterService.SetQueues:input_type -> llmos.v1.SetQueuesRequest
+	28,  // 106: llmos.v1.ClusterService.ListUsage:input_type -> llmos.v1.ListUsageRequest
+	30,  // 107: llmos.v1.ClusterService.CreateReservation:input_type -> llmos.v1.CreateReservationRequest
+	32,  // 108: llmos.v1.ClusterService.RemoveReservation:input_type -> llmos.v1.RemoveReservationRequest
+	34,  // 109: llmos.v1.ClusterService.ListReservations:input_type -> llmos.v1.ListReservationsRequest
+	41,  // 110: llmos.v1.ClusterService.GetSchedulerConfig:input_type -> llmos.v1.GetSchedulerConfigRequest
+	42,  // 111: llmos.v1.ClusterService.SetSchedulerConfig:input_type -> llmos.v1.SetSchedulerConfigRequest
+	38,  // 112: llmos.v1.ClusterService.CheckSecurity:input_type -> llmos.v1.CheckSecurityRequest
+	44,  // 113: llmos.v1.ClusterService.DrainNode:input_type -> llmos.v1.DrainNodeRequest
+	119, // 114: llmos.v1.ClusterService.ListTransfers:input_type -> llmos.v1.ListTransfersRequest
+	46,  // 115: llmos.v1.ClusterService.ListCheckpoints:input_type -> llmos.v1.ListCheckpointsRequest
+	120, // 116: llmos.v1.ClusterService.ListArtifacts:input_type -> llmos.v1.ListArtifactsRequest
+	121, // 117: llmos.v1.ClusterService.PreparePush:input_type -> llmos.v1.PreparePushRequest
+	122, // 118: llmos.v1.ClusterService.PublishArtifact:input_type -> llmos.v1.PublishArtifactRequest
+	123, // 119: llmos.v1.ClusterService.ResolveInput:input_type -> llmos.v1.ResolveInputRequest
+	124, // 120: llmos.v1.ClusterService.InspectWorkdir:input_type -> llmos.v1.InspectWorkdirRequest
+	125, // 121: llmos.v1.ClusterService.CollectFiles:input_type -> llmos.v1.CollectFilesRequest
+	126, // 122: llmos.v1.ClusterService.SendContent:input_type -> llmos.v1.SendContentInput
+	127, // 123: llmos.v1.ClusterService.ReadContent:input_type -> llmos.v1.ReadContentRequest
+	128, // 124: llmos.v1.ClusterService.FetchContent:input_type -> llmos.v1.FetchContentRequest
+	129, // 125: llmos.v1.ClusterService.ChangeArtifact:input_type -> llmos.v1.ChangeArtifactRequest
+	130, // 126: llmos.v1.ClusterService.RemoveArtifact:input_type -> llmos.v1.RemoveArtifactRequest
+	49,  // 127: llmos.v1.ClusterService.GetForecast:input_type -> llmos.v1.GetForecastRequest
+	131, // 128: llmos.v1.ClusterService.DivideGPU:input_type -> llmos.v1.DivideGPURequest
+	132, // 129: llmos.v1.ClusterService.RepairNode:input_type -> llmos.v1.RepairNodeRequest
+	133, // 130: llmos.v1.ClusterService.TestNode:input_type -> llmos.v1.TestNodeRequest
+	134, // 131: llmos.v1.ClusterService.ScaleService:input_type -> llmos.v1.ScaleServiceRequest
+	135, // 132: llmos.v1.ClusterService.CreateAccessKey:input_type -> llmos.v1.CreateAccessKeyRequest
+	136, // 133: llmos.v1.ClusterService.ListAccessKeys:input_type -> llmos.v1.ListAccessKeysRequest
+	137, // 134: llmos.v1.ClusterService.RemoveAccessKey:input_type -> llmos.v1.RemoveAccessKeyRequest
+	79,  // 135: llmos.v1.ClusterService.FinishUpgrade:input_type -> llmos.v1.FinishUpgradeRequest
+	82,  // 136: llmos.v1.ClusterService.HoldUpgrade:input_type -> llmos.v1.HoldUpgradeRequest
+	80,  // 137: llmos.v1.ClusterService.RemoveServer:input_type -> llmos.v1.RemoveServerRequest
+	138, // 138: llmos.v1.ClusterService.WatchRoutes:input_type -> llmos.v1.WatchRoutesRequest
+	139, // 139: llmos.v1.ClusterService.ReportTraffic:input_type -> llmos.v1.ReportTrafficRequest
+	4,   // 140: llmos.v1.ClusterService.SubmitJob:output_type -> llmos.v1.SubmitJobResponse
+	6,   // 141: llmos.v1.ClusterService.SubmitJobs:output_type -> llmos.v1.SubmitJobsResponse
+	9,   // 142: llmos.v1.ClusterService.GetJob:output_type -> llmos.v1.JobView
+	14,  // 143: llmos.v1.ClusterService.ListJobs:output_type -> llmos.v1.ListJobsResponse
+	16,  // 144: llmos.v1.ClusterService.StopJob:output_type -> llmos.v1.StopJobResponse
+	140, // 145: llmos.v1.ClusterService.SignalJob:output_type -> llmos.v1.SignalJobResponse
+	56,  // 146: llmos.v1.ClusterService.UpdateJobs:output_type -> llmos.v1.UpdateJobsResponse
+	18,  // 147: llmos.v1.ClusterService.ExplainJob:output_type -> llmos.v1.Explanation
+	9,   // 148: llmos.v1.ClusterService.WatchJob:output_type -> llmos.v1.JobView
+	54,  // 149: llmos.v1.ClusterService.WatchChanges:output_type -> llmos.v1.Changes
+	141, // 150: llmos.v1.ClusterService.ReadLogs:output_type -> llmos.v1.LogChunk
+	58,  // 151: llmos.v1.ClusterService.GetSeries:output_type -> llmos.v1.GetSeriesResponse
+	61,  // 152: llmos.v1.ClusterService.ListRuns:output_type -> llmos.v1.ListRunsResponse
+	64,  // 153: llmos.v1.ClusterService.GetReport:output_type -> llmos.v1.JobReport
+	142, // 154: llmos.v1.ClusterService.Exec:output_type -> llmos.v1.ExecOutput
+	143, // 155: llmos.v1.ClusterService.Forward:output_type -> llmos.v1.ForwardOutput
+	70,  // 156: llmos.v1.ClusterService.ListNodes:output_type -> llmos.v1.ListNodesResponse
+	72,  // 157: llmos.v1.ClusterService.RemoveNode:output_type -> llmos.v1.RemoveNodeResponse
+	77,  // 158: llmos.v1.ClusterService.GetStatus:output_type -> llmos.v1.ClusterStatus
+	84,  // 159: llmos.v1.ClusterService.CreateJoinToken:output_type -> llmos.v1.CreateJoinTokenResponse
+	21,  // 160: llmos.v1.ClusterService.PlanJob:output_type -> llmos.v1.PlanJobResponse
+	24,  // 161: llmos.v1.ClusterService.ListQueues:output_type -> llmos.v1.ListQueuesResponse
+	27,  // 162: llmos.v1.ClusterService.SetQueues:output_type -> llmos.v1.SetQueuesResponse
+	29,  // 163: llmos.v1.ClusterService.ListUsage:output_type -> llmos.v1.ListUsageResponse
+	31,  // 164: llmos.v1.ClusterService.CreateReservation:output_type -> llmos.v1.CreateReservationResponse
+	33,  // 165: llmos.v1.ClusterService.RemoveReservation:output_type -> llmos.v1.RemoveReservationResponse
+	35,  // 166: llmos.v1.ClusterService.ListReservations:output_type -> llmos.v1.ListReservationsResponse
+	104, // 167: llmos.v1.ClusterService.GetSchedulerConfig:output_type -> llmos.v1.SchedulerConfig
+	43,  // 168: llmos.v1.ClusterService.SetSchedulerConfig:output_type -> llmos.v1.SetSchedulerConfigResponse
+	39,  // 169: llmos.v1.ClusterService.CheckSecurity:output_type -> llmos.v1.SecurityReport
+	45,  // 170: llmos.v1.ClusterService.DrainNode:output_type -> llmos.v1.DrainNodeResponse
+	144, // 171: llmos.v1.ClusterService.ListTransfers:output_type -> llmos.v1.ListTransfersResponse
+	47,  // 172: llmos.v1.ClusterService.ListCheckpoints:output_type -> llmos.v1.ListCheckpointsResponse
+	145, // 173: llmos.v1.ClusterService.ListArtifacts:output_type -> llmos.v1.ListArtifactsResponse
+	146, // 174: llmos.v1.ClusterService.PreparePush:output_type -> llmos.v1.PreparePushResponse
+	147, // 175: llmos.v1.ClusterService.PublishArtifact:output_type -> llmos.v1.PublishArtifactResponse
+	148, // 176: llmos.v1.ClusterService.ResolveInput:output_type -> llmos.v1.ResolveInputResponse
+	149, // 177: llmos.v1.ClusterService.InspectWorkdir:output_type -> llmos.v1.InspectWorkdirResponse
+	150, // 178: llmos.v1.ClusterService.CollectFiles:output_type -> llmos.v1.CollectFilesResponse
+	151, // 179: llmos.v1.ClusterService.SendContent:output_type -> llmos.v1.SendContentOutput
+	152, // 180: llmos.v1.ClusterService.ReadContent:output_type -> llmos.v1.ContentPart
+	153, // 181: llmos.v1.ClusterService.FetchContent:output_type -> llmos.v1.FetchProgress
+	154, // 182: llmos.v1.ClusterService.ChangeArtifact:output_type -> llmos.v1.ChangeArtifactResponse
+	155, // 183: llmos.v1.ClusterService.RemoveArtifact:output_type -> llmos.v1.RemoveArtifactResponse
+	50,  // 184: llmos.v1.ClusterService.GetForecast:output_type -> llmos.v1.Forecast
+	156, // 185: llmos.v1.ClusterService.DivideGPU:output_type -> llmos.v1.DivideGPUResponse
+	157, // 186: llmos.v1.ClusterService.RepairNode:output_type -> llmos.v1.RepairNodeResponse
+	158, // 187: llmos.v1.ClusterService.TestNode:output_type -> llmos.v1.TestNodeResponse
+	159, // 188: llmos.v1.ClusterService.ScaleService:output_type -> llmos.v1.ScaleServiceResponse
+	160, // 189: llmos.v1.ClusterService.CreateAccessKey:output_type -> llmos.v1.CreateAccessKeyResponse
+	161, // 190: llmos.v1.ClusterService.ListAccessKeys:output_type -> llmos.v1.ListAccessKeysResponse
+	162, // 191: llmos.v1.ClusterService.RemoveAccessKey:output_type -> llmos.v1.RemoveAccessKeyResponse
+	78,  // 192: llmos.v1.ClusterService.FinishUpgrade:output_type -> llmos.v1.Upgrade
+	78,  // 193: llmos.v1.ClusterService.HoldUpgrade:output_type -> llmos.v1.Upgrade
+	81,  // 194: llmos.v1.ClusterService.RemoveServer:output_type -> llmos.v1.RemoveServerResponse
+	163, // 195: llmos.v1.ClusterService.WatchRoutes:output_type -> llmos.v1.ServiceRoutes
+	164, // 196: llmos.v1.ClusterService.ReportTraffic:output_type -> llmos.v1.ReportTrafficResponse
+	140, // [140:197] is the sub-list for method output_type
+	83,  // [83:140] is the sub-list for method input_type
+	83,  // [83:83] is the sub-list for extension type_name
+	83,  // [83:83] is the sub-list for extension extendee
+	0,   // [0:83] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_api_proto_init() }
@@ -6884,6 +7491,7 @@ func file_llmos_v1_api_proto_init() {
 		return
 	}
 	file_llmos_v1_types_proto_init()
+	file_llmos_v1_watch_proto_init()
 	file_llmos_v1_access_proto_init()
 	file_llmos_v1_artifact_proto_init()
 	file_llmos_v1_selftest_proto_init()
@@ -6893,14 +7501,14 @@ func file_llmos_v1_api_proto_init() {
 	file_llmos_v1_store_proto_init()
 	file_llmos_v1_transfer_proto_init()
 	file_llmos_v1_workdir_proto_init()
-	file_llmos_v1_api_proto_msgTypes[52].OneofWrappers = []any{}
+	file_llmos_v1_api_proto_msgTypes[54].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_llmos_v1_api_proto_rawDesc), len(file_llmos_v1_api_proto_rawDesc)),
-			NumEnums:      2,
-			NumMessages:   78,
+			NumEnums:      3,
+			NumMessages:   84,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

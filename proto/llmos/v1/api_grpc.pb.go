@@ -34,6 +34,7 @@ const (
 	ClusterService_WatchChanges_FullMethodName       = "/llmos.v1.ClusterService/WatchChanges"
 	ClusterService_ReadLogs_FullMethodName           = "/llmos.v1.ClusterService/ReadLogs"
 	ClusterService_GetSeries_FullMethodName          = "/llmos.v1.ClusterService/GetSeries"
+	ClusterService_ListRuns_FullMethodName           = "/llmos.v1.ClusterService/ListRuns"
 	ClusterService_GetReport_FullMethodName          = "/llmos.v1.ClusterService/GetReport"
 	ClusterService_Exec_FullMethodName               = "/llmos.v1.ClusterService/Exec"
 	ClusterService_Forward_FullMethodName            = "/llmos.v1.ClusterService/Forward"
@@ -113,6 +114,8 @@ type ClusterServiceClient interface {
 	ReadLogs(ctx context.Context, in *ReadLogsRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[LogChunk], error)
 	// GetSeries returns time series of a job's progress and resource usage.
 	GetSeries(ctx context.Context, in *GetSeriesRequest, opts ...grpc.CallOption) (*GetSeriesResponse, error)
+	// ListRuns compares the elements of a sweep, or other jobs, by their metrics.
+	ListRuns(ctx context.Context, in *ListRunsRequest, opts ...grpc.CallOption) (*ListRunsResponse, error)
 	// GetReport returns a breakdown of the time for which a job had resources allocated.
 	GetReport(ctx context.Context, in *GetReportRequest, opts ...grpc.CallOption) (*JobReport, error)
 	// Exec runs a command in the environment of a running task.
@@ -354,6 +357,16 @@ func (c *clusterServiceClient) GetSeries(ctx context.Context, in *GetSeriesReque
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(GetSeriesResponse)
 	err := c.cc.Invoke(ctx, ClusterService_GetSeries_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *clusterServiceClient) ListRuns(ctx context.Context, in *ListRunsRequest, opts ...grpc.CallOption) (*ListRunsResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ListRunsResponse)
+	err := c.cc.Invoke(ctx, ClusterService_ListRuns_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -869,6 +882,8 @@ type ClusterServiceServer interface {
 	ReadLogs(*ReadLogsRequest, grpc.ServerStreamingServer[LogChunk]) error
 	// GetSeries returns time series of a job's progress and resource usage.
 	GetSeries(context.Context, *GetSeriesRequest) (*GetSeriesResponse, error)
+	// ListRuns compares the elements of a sweep, or other jobs, by their metrics.
+	ListRuns(context.Context, *ListRunsRequest) (*ListRunsResponse, error)
 	// GetReport returns a breakdown of the time for which a job had resources allocated.
 	GetReport(context.Context, *GetReportRequest) (*JobReport, error)
 	// Exec runs a command in the environment of a running task.
@@ -1004,6 +1019,9 @@ func (UnimplementedClusterServiceServer) ReadLogs(*ReadLogsRequest, grpc.ServerS
 }
 func (UnimplementedClusterServiceServer) GetSeries(context.Context, *GetSeriesRequest) (*GetSeriesResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method GetSeries not implemented")
+}
+func (UnimplementedClusterServiceServer) ListRuns(context.Context, *ListRunsRequest) (*ListRunsResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ListRuns not implemented")
 }
 func (UnimplementedClusterServiceServer) GetReport(context.Context, *GetReportRequest) (*JobReport, error) {
 	return nil, status.Error(codes.Unimplemented, "method GetReport not implemented")
@@ -1349,6 +1367,24 @@ func _ClusterService_GetSeries_Handler(srv interface{}, ctx context.Context, dec
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(ClusterServiceServer).GetSeries(ctx, req.(*GetSeriesRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _ClusterService_ListRuns_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ListRunsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(ClusterServiceServer).ListRuns(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: ClusterService_ListRuns_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(ClusterServiceServer).ListRuns(ctx, req.(*ListRunsRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -2133,6 +2169,10 @@ var ClusterService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "GetSeries",
 			Handler:    _ClusterService_GetSeries_Handler,
+		},
+		{
+			MethodName: "ListRuns",
+			Handler:    _ClusterService_ListRuns_Handler,
 		},
 		{
 			MethodName: "GetReport",

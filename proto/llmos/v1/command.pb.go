@@ -1848,7 +1848,9 @@ type TaskReport struct {
 	// The task's program ended with a nonzero status. See Task.program_failed.
 	ProgramFailed bool `protobuf:"varint,950,opt,name=program_failed,json=programFailed,proto3" json:"program_failed,omitempty"`
 	// With state FAILED and without blameless: how the task failed.
-	EndKind       EndKind `protobuf:"varint,1400,opt,name=end_kind,json=endKind,proto3,enum=llmos.v1.EndKind" json:"end_kind,omitempty"`
+	EndKind EndKind `protobuf:"varint,1400,opt,name=end_kind,json=endKind,proto3,enum=llmos.v1.EndKind" json:"end_kind,omitempty"`
+	// With a terminal state: the metrics that the task reported.
+	Metrics       *MetricSummary `protobuf:"bytes,1600,opt,name=metrics,proto3" json:"metrics,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2007,6 +2009,13 @@ func (x *TaskReport) GetEndKind() EndKind {
 		return x.EndKind
 	}
 	return EndKind_END_KIND_UNSPECIFIED
+}
+
+func (x *TaskReport) GetMetrics() *MetricSummary {
+	if x != nil {
+		return x.Metrics
+	}
+	return nil
 }
 
 // LoseTasks marks tasks on an unreachable node as lost. The allocations of the tasks remain until
@@ -3886,7 +3895,7 @@ const file_llmos_v1_command_proto_rawDesc = "" +
 	"\x05ports\x18\x03 \x03(\x05R\x05ports\"V\n" +
 	"\vReportTasks\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12.\n" +
-	"\areports\x18\x02 \x03(\v2\x14.llmos.v1.TaskReportR\areports\"\xee\x04\n" +
+	"\areports\x18\x02 \x03(\v2\x14.llmos.v1.TaskReportR\areports\"\xa8\x05\n" +
 	"\n" +
 	"TaskReport\x12\x17\n" +
 	"\atask_id\x18\x01 \x01(\tR\x06taskId\x12\x14\n" +
@@ -3909,7 +3918,8 @@ const file_llmos_v1_command_proto_rawDesc = "" +
 	"\x11bad_copy_node_ids\x18\x8e\a \x03(\tB\x04\xc0\xf3\x18\aR\x0ebadCopyNodeIds\x12,\n" +
 	"\x0eprogram_failed\x18\xb6\a \x01(\bB\x04\xc0\xf3\x18\aR\rprogramFailed\x123\n" +
 	"\bend_kind\x18\xf8\n" +
-	" \x01(\x0e2\x11.llmos.v1.EndKindB\x04\xc0\xf3\x18\bR\aendKind\"W\n" +
+	" \x01(\x0e2\x11.llmos.v1.EndKindB\x04\xc0\xf3\x18\bR\aendKind\x128\n" +
+	"\ametrics\x18\xc0\f \x01(\v2\x17.llmos.v1.MetricSummaryB\x04\xc0\xf3\x18\bR\ametrics\"W\n" +
 	"\tLoseTasks\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12\x19\n" +
 	"\btask_ids\x18\x02 \x03(\tR\ataskIds\x12\x16\n" +
@@ -4123,31 +4133,32 @@ var file_llmos_v1_command_proto_goTypes = []any{
 	(TaskState)(0),             // 67: llmos.v1.TaskState
 	(*FoundImage)(nil),         // 68: llmos.v1.FoundImage
 	(EndKind)(0),               // 69: llmos.v1.EndKind
-	(*JoinToken)(nil),          // 70: llmos.v1.JoinToken
-	(MemberRole)(0),            // 71: llmos.v1.MemberRole
-	(*ArtifactRef)(nil),        // 72: llmos.v1.ArtifactRef
-	(*Queue)(nil),              // 73: llmos.v1.Queue
-	(*SchedulerConfig)(nil),    // 74: llmos.v1.SchedulerConfig
-	(*Reservation)(nil),        // 75: llmos.v1.Reservation
-	(*Drain)(nil),              // 76: llmos.v1.Drain
-	(*Checkpoint)(nil),         // 77: llmos.v1.Checkpoint
-	(*ResumePoint)(nil),        // 78: llmos.v1.ResumePoint
-	(*Fault)(nil),              // 79: llmos.v1.Fault
-	(*Job)(nil),                // 80: llmos.v1.Job
-	(*Attempt)(nil),            // 81: llmos.v1.Attempt
-	(*Task)(nil),               // 82: llmos.v1.Task
-	(*NodeAccount)(nil),        // 83: llmos.v1.NodeAccount
-	(*Allocation)(nil),         // 84: llmos.v1.Allocation
-	(*RequestRecord)(nil),      // 85: llmos.v1.RequestRecord
-	(*Event)(nil),              // 86: llmos.v1.Event
-	(*UsageDay)(nil),           // 87: llmos.v1.UsageDay
-	(*Artifact)(nil),           // 88: llmos.v1.Artifact
-	(*ArtifactVersion)(nil),    // 89: llmos.v1.ArtifactVersion
-	(*AccessKey)(nil),          // 90: llmos.v1.AccessKey
-	(*Person)(nil),             // 91: llmos.v1.Person
-	(*AccessPolicy)(nil),       // 92: llmos.v1.AccessPolicy
-	(*Secret)(nil),             // 93: llmos.v1.Secret
-	(*Enrollment)(nil),         // 94: llmos.v1.Enrollment
+	(*MetricSummary)(nil),      // 70: llmos.v1.MetricSummary
+	(*JoinToken)(nil),          // 71: llmos.v1.JoinToken
+	(MemberRole)(0),            // 72: llmos.v1.MemberRole
+	(*ArtifactRef)(nil),        // 73: llmos.v1.ArtifactRef
+	(*Queue)(nil),              // 74: llmos.v1.Queue
+	(*SchedulerConfig)(nil),    // 75: llmos.v1.SchedulerConfig
+	(*Reservation)(nil),        // 76: llmos.v1.Reservation
+	(*Drain)(nil),              // 77: llmos.v1.Drain
+	(*Checkpoint)(nil),         // 78: llmos.v1.Checkpoint
+	(*ResumePoint)(nil),        // 79: llmos.v1.ResumePoint
+	(*Fault)(nil),              // 80: llmos.v1.Fault
+	(*Job)(nil),                // 81: llmos.v1.Job
+	(*Attempt)(nil),            // 82: llmos.v1.Attempt
+	(*Task)(nil),               // 83: llmos.v1.Task
+	(*NodeAccount)(nil),        // 84: llmos.v1.NodeAccount
+	(*Allocation)(nil),         // 85: llmos.v1.Allocation
+	(*RequestRecord)(nil),      // 86: llmos.v1.RequestRecord
+	(*Event)(nil),              // 87: llmos.v1.Event
+	(*UsageDay)(nil),           // 88: llmos.v1.UsageDay
+	(*Artifact)(nil),           // 89: llmos.v1.Artifact
+	(*ArtifactVersion)(nil),    // 90: llmos.v1.ArtifactVersion
+	(*AccessKey)(nil),          // 91: llmos.v1.AccessKey
+	(*Person)(nil),             // 92: llmos.v1.Person
+	(*AccessPolicy)(nil),       // 93: llmos.v1.AccessPolicy
+	(*Secret)(nil),             // 94: llmos.v1.Secret
+	(*Enrollment)(nil),         // 95: llmos.v1.Enrollment
 }
 var file_llmos_v1_command_proto_depIdxs = []int32{
 	1,   // 0: llmos.v1.Entry.commands:type_name -> llmos.v1.Command
@@ -4213,48 +4224,49 @@ var file_llmos_v1_command_proto_depIdxs = []int32{
 	67,  // 60: llmos.v1.TaskReport.state:type_name -> llmos.v1.TaskState
 	68,  // 61: llmos.v1.TaskReport.image:type_name -> llmos.v1.FoundImage
 	69,  // 62: llmos.v1.TaskReport.end_kind:type_name -> llmos.v1.EndKind
-	70,  // 63: llmos.v1.CreateToken.token:type_name -> llmos.v1.JoinToken
-	71,  // 64: llmos.v1.ConsumeToken.role:type_name -> llmos.v1.MemberRole
-	72,  // 65: llmos.v1.Collect.expired_versions:type_name -> llmos.v1.ArtifactRef
-	73,  // 66: llmos.v1.SetQueues.queues:type_name -> llmos.v1.Queue
-	74,  // 67: llmos.v1.SetSchedulerConfig.config:type_name -> llmos.v1.SchedulerConfig
-	75,  // 68: llmos.v1.CreateReservation.reservation:type_name -> llmos.v1.Reservation
-	76,  // 69: llmos.v1.DrainNode.drain:type_name -> llmos.v1.Drain
-	77,  // 70: llmos.v1.RegisterCheckpoint.checkpoint:type_name -> llmos.v1.Checkpoint
-	77,  // 71: llmos.v1.LoseCheckpoint.checkpoint:type_name -> llmos.v1.Checkpoint
-	78,  // 72: llmos.v1.PruneCheckpoints.steps:type_name -> llmos.v1.ResumePoint
-	79,  // 73: llmos.v1.Result.fault:type_name -> llmos.v1.Fault
-	35,  // 74: llmos.v1.Result.gangs:type_name -> llmos.v1.GangResult
-	79,  // 75: llmos.v1.Result.evictions:type_name -> llmos.v1.Fault
-	79,  // 76: llmos.v1.GangResult.fault:type_name -> llmos.v1.Fault
-	57,  // 77: llmos.v1.SnapshotRecord.cluster:type_name -> llmos.v1.ClusterMeta
-	80,  // 78: llmos.v1.SnapshotRecord.job:type_name -> llmos.v1.Job
-	81,  // 79: llmos.v1.SnapshotRecord.attempt:type_name -> llmos.v1.Attempt
-	82,  // 80: llmos.v1.SnapshotRecord.task:type_name -> llmos.v1.Task
-	62,  // 81: llmos.v1.SnapshotRecord.node:type_name -> llmos.v1.Node
-	83,  // 82: llmos.v1.SnapshotRecord.account:type_name -> llmos.v1.NodeAccount
-	84,  // 83: llmos.v1.SnapshotRecord.allocation:type_name -> llmos.v1.Allocation
-	73,  // 84: llmos.v1.SnapshotRecord.queue:type_name -> llmos.v1.Queue
-	70,  // 85: llmos.v1.SnapshotRecord.token:type_name -> llmos.v1.JoinToken
-	85,  // 86: llmos.v1.SnapshotRecord.request:type_name -> llmos.v1.RequestRecord
-	86,  // 87: llmos.v1.SnapshotRecord.event:type_name -> llmos.v1.Event
-	38,  // 88: llmos.v1.SnapshotRecord.name_sequence:type_name -> llmos.v1.NameSequence
-	87,  // 89: llmos.v1.SnapshotRecord.usage_day:type_name -> llmos.v1.UsageDay
-	75,  // 90: llmos.v1.SnapshotRecord.reservation:type_name -> llmos.v1.Reservation
-	74,  // 91: llmos.v1.SnapshotRecord.scheduler_config:type_name -> llmos.v1.SchedulerConfig
-	77,  // 92: llmos.v1.SnapshotRecord.checkpoint:type_name -> llmos.v1.Checkpoint
-	88,  // 93: llmos.v1.SnapshotRecord.artifact:type_name -> llmos.v1.Artifact
-	89,  // 94: llmos.v1.SnapshotRecord.artifact_version:type_name -> llmos.v1.ArtifactVersion
-	90,  // 95: llmos.v1.SnapshotRecord.access_key:type_name -> llmos.v1.AccessKey
-	91,  // 96: llmos.v1.SnapshotRecord.person:type_name -> llmos.v1.Person
-	92,  // 97: llmos.v1.SnapshotRecord.access_policy:type_name -> llmos.v1.AccessPolicy
-	93,  // 98: llmos.v1.SnapshotRecord.secret:type_name -> llmos.v1.Secret
-	94,  // 99: llmos.v1.SnapshotRecord.enrollment:type_name -> llmos.v1.Enrollment
-	100, // [100:100] is the sub-list for method output_type
-	100, // [100:100] is the sub-list for method input_type
-	100, // [100:100] is the sub-list for extension type_name
-	100, // [100:100] is the sub-list for extension extendee
-	0,   // [0:100] is the sub-list for field type_name
+	70,  // 63: llmos.v1.TaskReport.metrics:type_name -> llmos.v1.MetricSummary
+	71,  // 64: llmos.v1.CreateToken.token:type_name -> llmos.v1.JoinToken
+	72,  // 65: llmos.v1.ConsumeToken.role:type_name -> llmos.v1.MemberRole
+	73,  // 66: llmos.v1.Collect.expired_versions:type_name -> llmos.v1.ArtifactRef
+	74,  // 67: llmos.v1.SetQueues.queues:type_name -> llmos.v1.Queue
+	75,  // 68: llmos.v1.SetSchedulerConfig.config:type_name -> llmos.v1.SchedulerConfig
+	76,  // 69: llmos.v1.CreateReservation.reservation:type_name -> llmos.v1.Reservation
+	77,  // 70: llmos.v1.DrainNode.drain:type_name -> llmos.v1.Drain
+	78,  // 71: llmos.v1.RegisterCheckpoint.checkpoint:type_name -> llmos.v1.Checkpoint
+	78,  // 72: llmos.v1.LoseCheckpoint.checkpoint:type_name -> llmos.v1.Checkpoint
+	79,  // 73: llmos.v1.PruneCheckpoints.steps:type_name -> llmos.v1.ResumePoint
+	80,  // 74: llmos.v1.Result.fault:type_name -> llmos.v1.Fault
+	35,  // 75: llmos.v1.Result.gangs:type_name -> llmos.v1.GangResult
+	80,  // 76: llmos.v1.Result.evictions:type_name -> llmos.v1.Fault
+	80,  // 77: llmos.v1.GangResult.fault:type_name -> llmos.v1.Fault
+	57,  // 78: llmos.v1.SnapshotRecord.cluster:type_name -> llmos.v1.ClusterMeta
+	81,  // 79: llmos.v1.SnapshotRecord.job:type_name -> llmos.v1.Job
+	82,  // 80: llmos.v1.SnapshotRecord.attempt:type_name -> llmos.v1.Attempt
+	83,  // 81: llmos.v1.SnapshotRecord.task:type_name -> llmos.v1.Task
+	62,  // 82: llmos.v1.SnapshotRecord.node:type_name -> llmos.v1.Node
+	84,  // 83: llmos.v1.SnapshotRecord.account:type_name -> llmos.v1.NodeAccount
+	85,  // 84: llmos.v1.SnapshotRecord.allocation:type_name -> llmos.v1.Allocation
+	74,  // 85: llmos.v1.SnapshotRecord.queue:type_name -> llmos.v1.Queue
+	71,  // 86: llmos.v1.SnapshotRecord.token:type_name -> llmos.v1.JoinToken
+	86,  // 87: llmos.v1.SnapshotRecord.request:type_name -> llmos.v1.RequestRecord
+	87,  // 88: llmos.v1.SnapshotRecord.event:type_name -> llmos.v1.Event
+	38,  // 89: llmos.v1.SnapshotRecord.name_sequence:type_name -> llmos.v1.NameSequence
+	88,  // 90: llmos.v1.SnapshotRecord.usage_day:type_name -> llmos.v1.UsageDay
+	76,  // 91: llmos.v1.SnapshotRecord.reservation:type_name -> llmos.v1.Reservation
+	75,  // 92: llmos.v1.SnapshotRecord.scheduler_config:type_name -> llmos.v1.SchedulerConfig
+	78,  // 93: llmos.v1.SnapshotRecord.checkpoint:type_name -> llmos.v1.Checkpoint
+	89,  // 94: llmos.v1.SnapshotRecord.artifact:type_name -> llmos.v1.Artifact
+	90,  // 95: llmos.v1.SnapshotRecord.artifact_version:type_name -> llmos.v1.ArtifactVersion
+	91,  // 96: llmos.v1.SnapshotRecord.access_key:type_name -> llmos.v1.AccessKey
+	92,  // 97: llmos.v1.SnapshotRecord.person:type_name -> llmos.v1.Person
+	93,  // 98: llmos.v1.SnapshotRecord.access_policy:type_name -> llmos.v1.AccessPolicy
+	94,  // 99: llmos.v1.SnapshotRecord.secret:type_name -> llmos.v1.Secret
+	95,  // 100: llmos.v1.SnapshotRecord.enrollment:type_name -> llmos.v1.Enrollment
+	101, // [101:101] is the sub-list for method output_type
+	101, // [101:101] is the sub-list for method input_type
+	101, // [101:101] is the sub-list for extension type_name
+	101, // [101:101] is the sub-list for extension extendee
+	0,   // [0:101] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_command_proto_init() }

@@ -1541,8 +1541,10 @@ type Assignment struct {
 	// The servers' proof that this node runs the task. The node stores it with the task's checkpoints.
 	// See Checkpoint.proof.
 	CheckpointProof []byte `protobuf:"bytes,1200,opt,name=checkpoint_proof,json=checkpointProof,proto3" json:"checkpoint_proof,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// For an element of a sweep, the element's value of each parameter, by name.
+	Parameters    map[string]string `protobuf:"bytes,1600,rep,name=parameters,proto3" json:"parameters,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Assignment) Reset() {
@@ -1823,6 +1825,13 @@ func (x *Assignment) GetResumeParts() []*Holding {
 func (x *Assignment) GetCheckpointProof() []byte {
 	if x != nil {
 		return x.CheckpointProof
+	}
+	return nil
+}
+
+func (x *Assignment) GetParameters() map[string]string {
+	if x != nil {
+		return x.Parameters
 	}
 	return nil
 }
@@ -3712,7 +3721,7 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"\x06stored\x18\xd4\a \x01(\v2\x17.llmos.v1.StoredVersionR\x06storedJ\x04\b\x04\x10\x05\"?\n" +
 	"\x10CheckpointSource\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12\x12\n" +
-	"\x04addr\x18\x02 \x01(\tR\x04addr\"\xbd\v\n" +
+	"\x04addr\x18\x02 \x01(\tR\x04addr\"\xc3\f\n" +
 	"\n" +
 	"Assignment\x12\"\n" +
 	"\x04task\x18\x01 \x01(\v2\x0e.llmos.v1.TaskR\x04task\x12&\n" +
@@ -3759,7 +3768,13 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"\x05group\x184 \x01(\v2\x13.llmos.v1.RankGroupR\x05group\x12>\n" +
 	"\x0erole_addresses\x185 \x03(\v2\x17.llmos.v1.RoleAddressesR\rroleAddresses\x125\n" +
 	"\fresume_parts\x18\xcc\b \x03(\v2\x11.llmos.v1.HoldingR\vresumeParts\x12*\n" +
-	"\x10checkpoint_proof\x18\xb0\t \x01(\fR\x0fcheckpointProof\"\xb6\x01\n" +
+	"\x10checkpoint_proof\x18\xb0\t \x01(\fR\x0fcheckpointProof\x12E\n" +
+	"\n" +
+	"parameters\x18\xc0\f \x03(\v2$.llmos.v1.Assignment.ParametersEntryR\n" +
+	"parameters\x1a=\n" +
+	"\x0fParametersEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xb6\x01\n" +
 	"\tRankGroup\x12\x12\n" +
 	"\x04rank\x18\x01 \x01(\x05R\x04rank\x12\x12\n" +
 	"\x04size\x18\x02 \x01(\x05R\x04size\x12\x12\n" +
@@ -3947,7 +3962,7 @@ func file_llmos_v1_session_proto_rawDescGZIP() []byte {
 }
 
 var file_llmos_v1_session_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_llmos_v1_session_proto_msgTypes = make([]protoimpl.MessageInfo, 45)
+var file_llmos_v1_session_proto_msgTypes = make([]protoimpl.MessageInfo, 46)
 var file_llmos_v1_session_proto_goTypes = []any{
 	(Tier)(0),                         // 0: llmos.v1.Tier
 	(*CallBackRequest)(nil),           // 1: llmos.v1.CallBackRequest
@@ -3995,181 +4010,183 @@ var file_llmos_v1_session_proto_goTypes = []any{
 	(*RenewLapsedRequest)(nil),        // 43: llmos.v1.RenewLapsedRequest
 	(*RenewResponse)(nil),             // 44: llmos.v1.RenewResponse
 	nil,                               // 45: llmos.v1.LogRules.QueuesEntry
-	(*Node)(nil),                      // 46: llmos.v1.Node
-	(*Transfers)(nil),                 // 47: llmos.v1.Transfers
-	(*TaskReport)(nil),                // 48: llmos.v1.TaskReport
-	(*Checkpoint)(nil),                // 49: llmos.v1.Checkpoint
-	(*BuildInput)(nil),                // 50: llmos.v1.BuildInput
-	(*Progress)(nil),                  // 51: llmos.v1.Progress
-	(*NodeSample)(nil),                // 52: llmos.v1.NodeSample
-	(*LeaseReport)(nil),               // 53: llmos.v1.LeaseReport
-	(*Route)(nil),                     // 54: llmos.v1.Route
-	(*MemberKeys)(nil),                // 55: llmos.v1.MemberKeys
-	(*LeaseOrder)(nil),                // 56: llmos.v1.LeaseOrder
-	(*ShutNode)(nil),                  // 57: llmos.v1.ShutNode
-	(*TreeRetention)(nil),             // 58: llmos.v1.TreeRetention
-	(*StoredVersion)(nil),             // 59: llmos.v1.StoredVersion
-	(*Task)(nil),                      // 60: llmos.v1.Task
-	(*RoleSpec)(nil),                  // 61: llmos.v1.RoleSpec
-	(*Allocation)(nil),                // 62: llmos.v1.Allocation
-	(*Attempt)(nil),                   // 63: llmos.v1.Attempt
-	(*CheckpointSpec)(nil),            // 64: llmos.v1.CheckpointSpec
-	(Framework)(0),                    // 65: llmos.v1.Framework
-	(*OutputSpec)(nil),                // 66: llmos.v1.OutputSpec
-	(*ServiceSpec)(nil),               // 67: llmos.v1.ServiceSpec
-	(*FoundImage)(nil),                // 68: llmos.v1.FoundImage
-	(NetworkReach)(0),                 // 69: llmos.v1.NetworkReach
-	(LeaseMode)(0),                    // 70: llmos.v1.LeaseMode
-	(InputUse)(0),                     // 71: llmos.v1.InputUse
-	(*Device)(nil),                    // 72: llmos.v1.Device
-	(MemberRole)(0),                   // 73: llmos.v1.MemberRole
-	(*LogBounds)(nil),                 // 74: llmos.v1.LogBounds
-	(*ExecInput)(nil),                 // 75: llmos.v1.ExecInput
-	(*ForwardInput)(nil),              // 76: llmos.v1.ForwardInput
-	(*SignalTaskRequest)(nil),         // 77: llmos.v1.SignalTaskRequest
-	(*SendContentInput)(nil),          // 78: llmos.v1.SendContentInput
-	(*ReadContentRequest)(nil),        // 79: llmos.v1.ReadContentRequest
-	(*DirectoryProbe)(nil),            // 80: llmos.v1.DirectoryProbe
-	(*StoreWrittenFilesRequest)(nil),  // 81: llmos.v1.StoreWrittenFilesRequest
-	(*StatContentRequest)(nil),        // 82: llmos.v1.StatContentRequest
-	(*ListQuarantineRequest)(nil),     // 83: llmos.v1.ListQuarantineRequest
-	(*FetchContentRequest)(nil),       // 84: llmos.v1.FetchContentRequest
-	(*UploadPartRequest)(nil),         // 85: llmos.v1.UploadPartRequest
-	(*CommitUploadRequest)(nil),       // 86: llmos.v1.CommitUploadRequest
-	(*FindStoredRequest)(nil),         // 87: llmos.v1.FindStoredRequest
-	(*TestNodeRequest)(nil),           // 88: llmos.v1.TestNodeRequest
-	(*ExecOutput)(nil),                // 89: llmos.v1.ExecOutput
-	(*ForwardOutput)(nil),             // 90: llmos.v1.ForwardOutput
-	(*SignalTaskResponse)(nil),        // 91: llmos.v1.SignalTaskResponse
-	(*SendContentOutput)(nil),         // 92: llmos.v1.SendContentOutput
-	(*ContentPart)(nil),               // 93: llmos.v1.ContentPart
-	(*ProbeDirectoryResponse)(nil),    // 94: llmos.v1.ProbeDirectoryResponse
-	(*StoreWrittenFilesResponse)(nil), // 95: llmos.v1.StoreWrittenFilesResponse
-	(*ContentStat)(nil),               // 96: llmos.v1.ContentStat
-	(*ListQuarantineResponse)(nil),    // 97: llmos.v1.ListQuarantineResponse
-	(*FetchProgress)(nil),             // 98: llmos.v1.FetchProgress
-	(*UploadPartResponse)(nil),        // 99: llmos.v1.UploadPartResponse
-	(*CommitUploadResponse)(nil),      // 100: llmos.v1.CommitUploadResponse
-	(*TestNodeResponse)(nil),          // 101: llmos.v1.TestNodeResponse
+	nil,                               // 46: llmos.v1.Assignment.ParametersEntry
+	(*Node)(nil),                      // 47: llmos.v1.Node
+	(*Transfers)(nil),                 // 48: llmos.v1.Transfers
+	(*TaskReport)(nil),                // 49: llmos.v1.TaskReport
+	(*Checkpoint)(nil),                // 50: llmos.v1.Checkpoint
+	(*BuildInput)(nil),                // 51: llmos.v1.BuildInput
+	(*Progress)(nil),                  // 52: llmos.v1.Progress
+	(*NodeSample)(nil),                // 53: llmos.v1.NodeSample
+	(*LeaseReport)(nil),               // 54: llmos.v1.LeaseReport
+	(*Route)(nil),                     // 55: llmos.v1.Route
+	(*MemberKeys)(nil),                // 56: llmos.v1.MemberKeys
+	(*LeaseOrder)(nil),                // 57: llmos.v1.LeaseOrder
+	(*ShutNode)(nil),                  // 58: llmos.v1.ShutNode
+	(*TreeRetention)(nil),             // 59: llmos.v1.TreeRetention
+	(*StoredVersion)(nil),             // 60: llmos.v1.StoredVersion
+	(*Task)(nil),                      // 61: llmos.v1.Task
+	(*RoleSpec)(nil),                  // 62: llmos.v1.RoleSpec
+	(*Allocation)(nil),                // 63: llmos.v1.Allocation
+	(*Attempt)(nil),                   // 64: llmos.v1.Attempt
+	(*CheckpointSpec)(nil),            // 65: llmos.v1.CheckpointSpec
+	(Framework)(0),                    // 66: llmos.v1.Framework
+	(*OutputSpec)(nil),                // 67: llmos.v1.OutputSpec
+	(*ServiceSpec)(nil),               // 68: llmos.v1.ServiceSpec
+	(*FoundImage)(nil),                // 69: llmos.v1.FoundImage
+	(NetworkReach)(0),                 // 70: llmos.v1.NetworkReach
+	(LeaseMode)(0),                    // 71: llmos.v1.LeaseMode
+	(InputUse)(0),                     // 72: llmos.v1.InputUse
+	(*Device)(nil),                    // 73: llmos.v1.Device
+	(MemberRole)(0),                   // 74: llmos.v1.MemberRole
+	(*LogBounds)(nil),                 // 75: llmos.v1.LogBounds
+	(*ExecInput)(nil),                 // 76: llmos.v1.ExecInput
+	(*ForwardInput)(nil),              // 77: llmos.v1.ForwardInput
+	(*SignalTaskRequest)(nil),         // 78: llmos.v1.SignalTaskRequest
+	(*SendContentInput)(nil),          // 79: llmos.v1.SendContentInput
+	(*ReadContentRequest)(nil),        // 80: llmos.v1.ReadContentRequest
+	(*DirectoryProbe)(nil),            // 81: llmos.v1.DirectoryProbe
+	(*StoreWrittenFilesRequest)(nil),  // 82: llmos.v1.StoreWrittenFilesRequest
+	(*StatContentRequest)(nil),        // 83: llmos.v1.StatContentRequest
+	(*ListQuarantineRequest)(nil),     // 84: llmos.v1.ListQuarantineRequest
+	(*FetchContentRequest)(nil),       // 85: llmos.v1.FetchContentRequest
+	(*UploadPartRequest)(nil),         // 86: llmos.v1.UploadPartRequest
+	(*CommitUploadRequest)(nil),       // 87: llmos.v1.CommitUploadRequest
+	(*FindStoredRequest)(nil),         // 88: llmos.v1.FindStoredRequest
+	(*TestNodeRequest)(nil),           // 89: llmos.v1.TestNodeRequest
+	(*ExecOutput)(nil),                // 90: llmos.v1.ExecOutput
+	(*ForwardOutput)(nil),             // 91: llmos.v1.ForwardOutput
+	(*SignalTaskResponse)(nil),        // 92: llmos.v1.SignalTaskResponse
+	(*SendContentOutput)(nil),         // 93: llmos.v1.SendContentOutput
+	(*ContentPart)(nil),               // 94: llmos.v1.ContentPart
+	(*ProbeDirectoryResponse)(nil),    // 95: llmos.v1.ProbeDirectoryResponse
+	(*StoreWrittenFilesResponse)(nil), // 96: llmos.v1.StoreWrittenFilesResponse
+	(*ContentStat)(nil),               // 97: llmos.v1.ContentStat
+	(*ListQuarantineResponse)(nil),    // 98: llmos.v1.ListQuarantineResponse
+	(*FetchProgress)(nil),             // 99: llmos.v1.FetchProgress
+	(*UploadPartResponse)(nil),        // 100: llmos.v1.UploadPartResponse
+	(*CommitUploadResponse)(nil),      // 101: llmos.v1.CommitUploadResponse
+	(*TestNodeResponse)(nil),          // 102: llmos.v1.TestNodeResponse
 }
 var file_llmos_v1_session_proto_depIdxs = []int32{
 	4,   // 0: llmos.v1.AgentMessage.hello:type_name -> llmos.v1.Hello
 	5,   // 1: llmos.v1.AgentMessage.reports:type_name -> llmos.v1.Reports
 	7,   // 2: llmos.v1.AgentMessage.heartbeat:type_name -> llmos.v1.Heartbeat
 	8,   // 3: llmos.v1.AgentMessage.telemetry:type_name -> llmos.v1.Telemetry
-	46,  // 4: llmos.v1.AgentMessage.inventory:type_name -> llmos.v1.Node
-	47,  // 5: llmos.v1.AgentMessage.transfers:type_name -> llmos.v1.Transfers
-	46,  // 6: llmos.v1.Hello.node:type_name -> llmos.v1.Node
-	48,  // 7: llmos.v1.Hello.tasks:type_name -> llmos.v1.TaskReport
-	48,  // 8: llmos.v1.Reports.reports:type_name -> llmos.v1.TaskReport
+	47,  // 4: llmos.v1.AgentMessage.inventory:type_name -> llmos.v1.Node
+	48,  // 5: llmos.v1.AgentMessage.transfers:type_name -> llmos.v1.Transfers
+	47,  // 6: llmos.v1.Hello.node:type_name -> llmos.v1.Node
+	49,  // 7: llmos.v1.Hello.tasks:type_name -> llmos.v1.TaskReport
+	49,  // 8: llmos.v1.Reports.reports:type_name -> llmos.v1.TaskReport
 	6,   // 9: llmos.v1.Reports.checkpoints:type_name -> llmos.v1.CheckpointReport
-	49,  // 10: llmos.v1.CheckpointReport.checkpoint:type_name -> llmos.v1.Checkpoint
-	50,  // 11: llmos.v1.CheckpointReport.build_inputs:type_name -> llmos.v1.BuildInput
-	51,  // 12: llmos.v1.Telemetry.progress:type_name -> llmos.v1.Progress
-	52,  // 13: llmos.v1.Telemetry.node:type_name -> llmos.v1.NodeSample
-	53,  // 14: llmos.v1.Telemetry.leases:type_name -> llmos.v1.LeaseReport
+	50,  // 10: llmos.v1.CheckpointReport.checkpoint:type_name -> llmos.v1.Checkpoint
+	51,  // 11: llmos.v1.CheckpointReport.build_inputs:type_name -> llmos.v1.BuildInput
+	52,  // 12: llmos.v1.Telemetry.progress:type_name -> llmos.v1.Progress
+	53,  // 13: llmos.v1.Telemetry.node:type_name -> llmos.v1.NodeSample
+	54,  // 14: llmos.v1.Telemetry.leases:type_name -> llmos.v1.LeaseReport
 	12,  // 15: llmos.v1.ServerMessage.welcome:type_name -> llmos.v1.Welcome
 	13,  // 16: llmos.v1.ServerMessage.desired:type_name -> llmos.v1.Desired
 	24,  // 17: llmos.v1.ServerMessage.acknowledge:type_name -> llmos.v1.Acknowledge
-	54,  // 18: llmos.v1.ServerMessage.route:type_name -> llmos.v1.Route
-	55,  // 19: llmos.v1.ServerMessage.keys:type_name -> llmos.v1.MemberKeys
+	55,  // 18: llmos.v1.ServerMessage.route:type_name -> llmos.v1.Route
+	56,  // 19: llmos.v1.ServerMessage.keys:type_name -> llmos.v1.MemberKeys
 	11,  // 20: llmos.v1.ServerMessage.shut:type_name -> llmos.v1.ShutNodes
-	56,  // 21: llmos.v1.ServerMessage.lease:type_name -> llmos.v1.LeaseOrder
+	57,  // 21: llmos.v1.ServerMessage.lease:type_name -> llmos.v1.LeaseOrder
 	10,  // 22: llmos.v1.ServerMessage.departure:type_name -> llmos.v1.DepartureProgress
-	57,  // 23: llmos.v1.ShutNodes.nodes:type_name -> llmos.v1.ShutNode
+	58,  // 23: llmos.v1.ShutNodes.nodes:type_name -> llmos.v1.ShutNode
 	18,  // 24: llmos.v1.Desired.assignments:type_name -> llmos.v1.Assignment
 	15,  // 25: llmos.v1.Desired.holdings:type_name -> llmos.v1.Holdings
 	14,  // 26: llmos.v1.Desired.log_rules:type_name -> llmos.v1.LogRules
 	45,  // 27: llmos.v1.LogRules.queues:type_name -> llmos.v1.LogRules.QueuesEntry
 	16,  // 28: llmos.v1.Holdings.holdings:type_name -> llmos.v1.Holding
-	58,  // 29: llmos.v1.Holdings.tree_retention:type_name -> llmos.v1.TreeRetention
-	49,  // 30: llmos.v1.Holding.checkpoint:type_name -> llmos.v1.Checkpoint
+	59,  // 29: llmos.v1.Holdings.tree_retention:type_name -> llmos.v1.TreeRetention
+	50,  // 30: llmos.v1.Holding.checkpoint:type_name -> llmos.v1.Checkpoint
 	17,  // 31: llmos.v1.Holding.sources:type_name -> llmos.v1.CheckpointSource
 	0,   // 32: llmos.v1.Holding.tier:type_name -> llmos.v1.Tier
-	59,  // 33: llmos.v1.Holding.stored:type_name -> llmos.v1.StoredVersion
-	60,  // 34: llmos.v1.Assignment.task:type_name -> llmos.v1.Task
-	61,  // 35: llmos.v1.Assignment.role:type_name -> llmos.v1.RoleSpec
-	62,  // 36: llmos.v1.Assignment.allocation:type_name -> llmos.v1.Allocation
-	63,  // 37: llmos.v1.Assignment.attempt:type_name -> llmos.v1.Attempt
-	64,  // 38: llmos.v1.Assignment.checkpoint:type_name -> llmos.v1.CheckpointSpec
+	60,  // 33: llmos.v1.Holding.stored:type_name -> llmos.v1.StoredVersion
+	61,  // 34: llmos.v1.Assignment.task:type_name -> llmos.v1.Task
+	62,  // 35: llmos.v1.Assignment.role:type_name -> llmos.v1.RoleSpec
+	63,  // 36: llmos.v1.Assignment.allocation:type_name -> llmos.v1.Allocation
+	64,  // 37: llmos.v1.Assignment.attempt:type_name -> llmos.v1.Attempt
+	65,  // 38: llmos.v1.Assignment.checkpoint:type_name -> llmos.v1.CheckpointSpec
 	16,  // 39: llmos.v1.Assignment.resume:type_name -> llmos.v1.Holding
-	65,  // 40: llmos.v1.Assignment.framework:type_name -> llmos.v1.Framework
+	66,  // 40: llmos.v1.Assignment.framework:type_name -> llmos.v1.Framework
 	23,  // 41: llmos.v1.Assignment.peers:type_name -> llmos.v1.Peer
 	17,  // 42: llmos.v1.Assignment.log_keepers:type_name -> llmos.v1.CheckpointSource
 	22,  // 43: llmos.v1.Assignment.inputs:type_name -> llmos.v1.AssignedInput
-	66,  // 44: llmos.v1.Assignment.outputs:type_name -> llmos.v1.OutputSpec
-	67,  // 45: llmos.v1.Assignment.service:type_name -> llmos.v1.ServiceSpec
-	68,  // 46: llmos.v1.Assignment.image:type_name -> llmos.v1.FoundImage
-	69,  // 47: llmos.v1.Assignment.network:type_name -> llmos.v1.NetworkReach
-	70,  // 48: llmos.v1.Assignment.lease:type_name -> llmos.v1.LeaseMode
+	67,  // 44: llmos.v1.Assignment.outputs:type_name -> llmos.v1.OutputSpec
+	68,  // 45: llmos.v1.Assignment.service:type_name -> llmos.v1.ServiceSpec
+	69,  // 46: llmos.v1.Assignment.image:type_name -> llmos.v1.FoundImage
+	70,  // 47: llmos.v1.Assignment.network:type_name -> llmos.v1.NetworkReach
+	71,  // 48: llmos.v1.Assignment.lease:type_name -> llmos.v1.LeaseMode
 	21,  // 49: llmos.v1.Assignment.standing:type_name -> llmos.v1.Standing
 	19,  // 50: llmos.v1.Assignment.group:type_name -> llmos.v1.RankGroup
 	20,  // 51: llmos.v1.Assignment.role_addresses:type_name -> llmos.v1.RoleAddresses
 	16,  // 52: llmos.v1.Assignment.resume_parts:type_name -> llmos.v1.Holding
-	16,  // 53: llmos.v1.AssignedInput.content:type_name -> llmos.v1.Holding
-	71,  // 54: llmos.v1.AssignedInput.use:type_name -> llmos.v1.InputUse
-	49,  // 55: llmos.v1.Acknowledge.unknown:type_name -> llmos.v1.Checkpoint
-	28,  // 56: llmos.v1.KeepLogsRequest.pieces:type_name -> llmos.v1.LogPiece
-	72,  // 57: llmos.v1.DivideGPUResponse.devices:type_name -> llmos.v1.Device
-	73,  // 58: llmos.v1.JoinRequest.role:type_name -> llmos.v1.MemberRole
-	74,  // 59: llmos.v1.LogRules.QueuesEntry.value:type_name -> llmos.v1.LogBounds
-	3,   // 60: llmos.v1.SessionService.Connect:input_type -> llmos.v1.AgentMessage
-	1,   // 61: llmos.v1.SessionService.CallBack:input_type -> llmos.v1.CallBackRequest
-	36,  // 62: llmos.v1.AgentService.ReadLogs:input_type -> llmos.v1.ReadLogsRequest
-	75,  // 63: llmos.v1.AgentService.Exec:input_type -> llmos.v1.ExecInput
-	76,  // 64: llmos.v1.AgentService.Forward:input_type -> llmos.v1.ForwardInput
-	77,  // 65: llmos.v1.AgentService.SignalTask:input_type -> llmos.v1.SignalTaskRequest
-	78,  // 66: llmos.v1.AgentService.SendContent:input_type -> llmos.v1.SendContentInput
-	79,  // 67: llmos.v1.AgentService.ReadContent:input_type -> llmos.v1.ReadContentRequest
-	80,  // 68: llmos.v1.AgentService.ProbeDirectory:input_type -> llmos.v1.DirectoryProbe
-	81,  // 69: llmos.v1.AgentService.StoreWrittenFiles:input_type -> llmos.v1.StoreWrittenFilesRequest
-	82,  // 70: llmos.v1.AgentService.StatContent:input_type -> llmos.v1.StatContentRequest
-	83,  // 71: llmos.v1.AgentService.ListQuarantine:input_type -> llmos.v1.ListQuarantineRequest
-	84,  // 72: llmos.v1.AgentService.FetchContent:input_type -> llmos.v1.FetchContentRequest
-	85,  // 73: llmos.v1.AgentService.UploadPart:input_type -> llmos.v1.UploadPartRequest
-	86,  // 74: llmos.v1.AgentService.CommitUpload:input_type -> llmos.v1.CommitUploadRequest
-	87,  // 75: llmos.v1.AgentService.FindStored:input_type -> llmos.v1.FindStoredRequest
-	30,  // 76: llmos.v1.AgentService.Probe:input_type -> llmos.v1.ProbeRequest
-	32,  // 77: llmos.v1.AgentService.DivideGPU:input_type -> llmos.v1.DivideGPURequest
-	34,  // 78: llmos.v1.AgentService.RepairNode:input_type -> llmos.v1.RepairNodeRequest
-	88,  // 79: llmos.v1.AgentService.TestNode:input_type -> llmos.v1.TestNodeRequest
-	27,  // 80: llmos.v1.AgentService.KeepLogs:input_type -> llmos.v1.KeepLogsRequest
-	25,  // 81: llmos.v1.AgentService.Summon:input_type -> llmos.v1.SummonRequest
-	40,  // 82: llmos.v1.JoinService.Join:input_type -> llmos.v1.JoinRequest
-	42,  // 83: llmos.v1.JoinService.Renew:input_type -> llmos.v1.RenewRequest
-	43,  // 84: llmos.v1.JoinService.RenewLapsed:input_type -> llmos.v1.RenewLapsedRequest
-	38,  // 85: llmos.v1.JoinService.FindServers:input_type -> llmos.v1.FindServersRequest
-	9,   // 86: llmos.v1.SessionService.Connect:output_type -> llmos.v1.ServerMessage
-	2,   // 87: llmos.v1.SessionService.CallBack:output_type -> llmos.v1.CallBackResponse
-	37,  // 88: llmos.v1.AgentService.ReadLogs:output_type -> llmos.v1.LogChunk
-	89,  // 89: llmos.v1.AgentService.Exec:output_type -> llmos.v1.ExecOutput
-	90,  // 90: llmos.v1.AgentService.Forward:output_type -> llmos.v1.ForwardOutput
-	91,  // 91: llmos.v1.AgentService.SignalTask:output_type -> llmos.v1.SignalTaskResponse
-	92,  // 92: llmos.v1.AgentService.SendContent:output_type -> llmos.v1.SendContentOutput
-	93,  // 93: llmos.v1.AgentService.ReadContent:output_type -> llmos.v1.ContentPart
-	94,  // 94: llmos.v1.AgentService.ProbeDirectory:output_type -> llmos.v1.ProbeDirectoryResponse
-	95,  // 95: llmos.v1.AgentService.StoreWrittenFiles:output_type -> llmos.v1.StoreWrittenFilesResponse
-	96,  // 96: llmos.v1.AgentService.StatContent:output_type -> llmos.v1.ContentStat
-	97,  // 97: llmos.v1.AgentService.ListQuarantine:output_type -> llmos.v1.ListQuarantineResponse
-	98,  // 98: llmos.v1.AgentService.FetchContent:output_type -> llmos.v1.FetchProgress
-	99,  // 99: llmos.v1.AgentService.UploadPart:output_type -> llmos.v1.UploadPartResponse
-	100, // 100: llmos.v1.AgentService.CommitUpload:output_type -> llmos.v1.CommitUploadResponse
-	59,  // 101: llmos.v1.AgentService.FindStored:output_type -> llmos.v1.StoredVersion
-	31,  // 102: llmos.v1.AgentService.Probe:output_type -> llmos.v1.ProbeData
-	33,  // 103: llmos.v1.AgentService.DivideGPU:output_type -> llmos.v1.DivideGPUResponse
-	35,  // 104: llmos.v1.AgentService.RepairNode:output_type -> llmos.v1.RepairNodeResponse
-	101, // 105: llmos.v1.AgentService.TestNode:output_type -> llmos.v1.TestNodeResponse
-	29,  // 106: llmos.v1.AgentService.KeepLogs:output_type -> llmos.v1.KeepLogsResponse
-	26,  // 107: llmos.v1.AgentService.Summon:output_type -> llmos.v1.SummonResponse
-	41,  // 108: llmos.v1.JoinService.Join:output_type -> llmos.v1.JoinResponse
-	44,  // 109: llmos.v1.JoinService.Renew:output_type -> llmos.v1.RenewResponse
-	44,  // 110: llmos.v1.JoinService.RenewLapsed:output_type -> llmos.v1.RenewResponse
-	39,  // 111: llmos.v1.JoinService.FindServers:output_type -> llmos.v1.FindServersResponse
-	86,  // [86:112] is the sub-list for method output_type
-	60,  // [60:86] is the sub-list for method input_type
-	60,  // [60:60] is the sub-list for extension type_name
-	60,  // [60:60] is the sub-list for extension extendee
-	0,   // [0:60] is the sub-list for field type_name
+	46,  // 53: llmos.v1.Assignment.parameters:type_name -> llmos.v1.Assignment.ParametersEntry
+	16,  // 54: llmos.v1.AssignedInput.content:type_name -> llmos.v1.Holding
+	72,  // 55: llmos.v1.AssignedInput.use:type_name -> llmos.v1.InputUse
+	50,  // 56: llmos.v1.Acknowledge.unknown:type_name -> llmos.v1.Checkpoint
+	28,  // 57: llmos.v1.KeepLogsRequest.pieces:type_name -> llmos.v1.LogPiece
+	73,  // 58: llmos.v1.DivideGPUResponse.devices:type_name -> llmos.v1.Device
+	74,  // 59: llmos.v1.JoinRequest.role:type_name -> llmos.v1.MemberRole
+	75,  // 60: llmos.v1.LogRules.QueuesEntry.value:type_name -> llmos.v1.LogBounds
+	3,   // 61: llmos.v1.SessionService.Connect:input_type -> llmos.v1.AgentMessage
+	1,   // 62: llmos.v1.SessionService.CallBack:input_type -> llmos.v1.CallBackRequest
+	36,  // 63: llmos.v1.AgentService.ReadLogs:input_type -> llmos.v1.ReadLogsRequest
+	76,  // 64: llmos.v1.AgentService.Exec:input_type -> llmos.v1.ExecInput
+	77,  // 65: llmos.v1.AgentService.Forward:input_type -> llmos.v1.ForwardInput
+	78,  // 66: llmos.v1.AgentService.SignalTask:input_type -> llmos.v1.SignalTaskRequest
+	79,  // 67: llmos.v1.AgentService.SendContent:input_type -> llmos.v1.SendContentInput
+	80,  // 68: llmos.v1.AgentService.ReadContent:input_type -> llmos.v1.ReadContentRequest
+	81,  // 69: llmos.v1.AgentService.ProbeDirectory:input_type -> llmos.v1.DirectoryProbe
+	82,  // 70: llmos.v1.AgentService.StoreWrittenFiles:input_type -> llmos.v1.StoreWrittenFilesRequest
+	83,  // 71: llmos.v1.AgentService.StatContent:input_type -> llmos.v1.StatContentRequest
+	84,  // 72: llmos.v1.AgentService.ListQuarantine:input_type -> llmos.v1.ListQuarantineRequest
+	85,  // 73: llmos.v1.AgentService.FetchContent:input_type -> llmos.v1.FetchContentRequest
+	86,  // 74: llmos.v1.AgentService.UploadPart:input_type -> llmos.v1.UploadPartRequest
+	87,  // 75: llmos.v1.AgentService.CommitUpload:input_type -> llmos.v1.CommitUploadRequest
+	88,  // 76: llmos.v1.AgentService.FindStored:input_type -> llmos.v1.FindStoredRequest
+	30,  // 77: llmos.v1.AgentService.Probe:input_type -> llmos.v1.ProbeRequest
+	32,  // 78: llmos.v1.AgentService.DivideGPU:input_type -> llmos.v1.DivideGPURequest
+	34,  // 79: llmos.v1.AgentService.RepairNode:input_type -> llmos.v1.RepairNodeRequest
+	89,  // 80: llmos.v1.AgentService.TestNode:input_type -> llmos.v1.TestNodeRequest
+	27,  // 81: llmos.v1.AgentService.KeepLogs:input_type -> llmos.v1.KeepLogsRequest
+	25,  // 82: llmos.v1.AgentService.Summon:input_type -> llmos.v1.SummonRequest
+	40,  // 83: llmos.v1.JoinService.Join:input_type -> llmos.v1.JoinRequest
+	42,  // 84: llmos.v1.JoinService.Renew:input_type -> llmos.v1.RenewRequest
+	43,  // 85: llmos.v1.JoinService.RenewLapsed:input_type -> llmos.v1.RenewLapsedRequest
+	38,  // 86: llmos.v1.JoinService.FindServers:input_type -> llmos.v1.FindServersRequest
+	9,   // 87: llmos.v1.SessionService.Connect:output_type -> llmos.v1.ServerMessage
+	2,   // 88: llmos.v1.SessionService.CallBack:output_type -> llmos.v1.CallBackResponse
+	37,  // 89: llmos.v1.AgentService.ReadLogs:output_type -> llmos.v1.LogChunk
+	90,  // 90: llmos.v1.AgentService.Exec:output_type -> llmos.v1.ExecOutput
+	91,  // 91: llmos.v1.AgentService.Forward:output_type -> llmos.v1.ForwardOutput
+	92,  // 92: llmos.v1.AgentService.SignalTask:output_type -> llmos.v1.SignalTaskResponse
+	93,  // 93: llmos.v1.AgentService.SendContent:output_type -> llmos.v1.SendContentOutput
+	94,  // 94: llmos.v1.AgentService.ReadContent:output_type -> llmos.v1.ContentPart
+	95,  // 95: llmos.v1.AgentService.ProbeDirectory:output_type -> llmos.v1.ProbeDirectoryResponse
+	96,  // 96: llmos.v1.AgentService.StoreWrittenFiles:output_type -> llmos.v1.StoreWrittenFilesResponse
+	97,  // 97: llmos.v1.AgentService.StatContent:output_type -> llmos.v1.ContentStat
+	98,  // 98: llmos.v1.AgentService.ListQuarantine:output_type -> llmos.v1.ListQuarantineResponse
+	99,  // 99: llmos.v1.AgentService.FetchContent:output_type -> llmos.v1.FetchProgress
+	100, // 100: llmos.v1.AgentService.UploadPart:output_type -> llmos.v1.UploadPartResponse
+	101, // 101: llmos.v1.AgentService.CommitUpload:output_type -> llmos.v1.CommitUploadResponse
+	60,  // 102: llmos.v1.AgentService.FindStored:output_type -> llmos.v1.StoredVersion
+	31,  // 103: llmos.v1.AgentService.Probe:output_type -> llmos.v1.ProbeData
+	33,  // 104: llmos.v1.AgentService.DivideGPU:output_type -> llmos.v1.DivideGPUResponse
+	35,  // 105: llmos.v1.AgentService.RepairNode:output_type -> llmos.v1.RepairNodeResponse
+	102, // 106: llmos.v1.AgentService.TestNode:output_type -> llmos.v1.TestNodeResponse
+	29,  // 107: llmos.v1.AgentService.KeepLogs:output_type -> llmos.v1.KeepLogsResponse
+	26,  // 108: llmos.v1.AgentService.Summon:output_type -> llmos.v1.SummonResponse
+	41,  // 109: llmos.v1.JoinService.Join:output_type -> llmos.v1.JoinResponse
+	44,  // 110: llmos.v1.JoinService.Renew:output_type -> llmos.v1.RenewResponse
+	44,  // 111: llmos.v1.JoinService.RenewLapsed:output_type -> llmos.v1.RenewResponse
+	39,  // 112: llmos.v1.JoinService.FindServers:output_type -> llmos.v1.FindServersResponse
+	87,  // [87:113] is the sub-list for method output_type
+	61,  // [61:87] is the sub-list for method input_type
+	61,  // [61:61] is the sub-list for extension type_name
+	61,  // [61:61] is the sub-list for extension extendee
+	0,   // [0:61] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_session_proto_init() }
@@ -4215,7 +4232,7 @@ func file_llmos_v1_session_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_llmos_v1_session_proto_rawDesc), len(file_llmos_v1_session_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   45,
+			NumMessages:   46,
 			NumExtensions: 0,
 			NumServices:   3,
 		},

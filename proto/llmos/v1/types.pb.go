@@ -482,6 +482,56 @@ func (DependencyKind) EnumDescriptor() ([]byte, []int) {
 	return file_llmos_v1_types_proto_rawDescGZIP(), []int{7}
 }
 
+// MetricGoal states whether lower or higher values of a metric are better.
+type MetricGoal int32
+
+const (
+	MetricGoal_METRIC_GOAL_UNSPECIFIED MetricGoal = 0 // Derived from the metric's name.
+	MetricGoal_METRIC_GOAL_MIN         MetricGoal = 1
+	MetricGoal_METRIC_GOAL_MAX         MetricGoal = 2
+)
+
+// Enum value maps for MetricGoal.
+var (
+	MetricGoal_name = map[int32]string{
+		0: "METRIC_GOAL_UNSPECIFIED",
+		1: "METRIC_GOAL_MIN",
+		2: "METRIC_GOAL_MAX",
+	}
+	MetricGoal_value = map[string]int32{
+		"METRIC_GOAL_UNSPECIFIED": 0,
+		"METRIC_GOAL_MIN":         1,
+		"METRIC_GOAL_MAX":         2,
+	}
+)
+
+func (x MetricGoal) Enum() *MetricGoal {
+	p := new(MetricGoal)
+	*p = x
+	return p
+}
+
+func (x MetricGoal) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (MetricGoal) Descriptor() protoreflect.EnumDescriptor {
+	return file_llmos_v1_types_proto_enumTypes[8].Descriptor()
+}
+
+func (MetricGoal) Type() protoreflect.EnumType {
+	return &file_llmos_v1_types_proto_enumTypes[8]
+}
+
+func (x MetricGoal) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use MetricGoal.Descriptor instead.
+func (MetricGoal) EnumDescriptor() ([]byte, []int) {
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{8}
+}
+
 // CronOverlap selects the action taken when a cron run is due while an earlier run is unfinished.
 type CronOverlap int32
 
@@ -519,11 +569,11 @@ func (x CronOverlap) String() string {
 }
 
 func (CronOverlap) Descriptor() protoreflect.EnumDescriptor {
-	return file_llmos_v1_types_proto_enumTypes[8].Descriptor()
+	return file_llmos_v1_types_proto_enumTypes[9].Descriptor()
 }
 
 func (CronOverlap) Type() protoreflect.EnumType {
-	return &file_llmos_v1_types_proto_enumTypes[8]
+	return &file_llmos_v1_types_proto_enumTypes[9]
 }
 
 func (x CronOverlap) Number() protoreflect.EnumNumber {
@@ -532,7 +582,7 @@ func (x CronOverlap) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use CronOverlap.Descriptor instead.
 func (CronOverlap) EnumDescriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{8}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{9}
 }
 
 // JobState is the lifecycle state of a job.
@@ -584,11 +634,11 @@ func (x JobState) String() string {
 }
 
 func (JobState) Descriptor() protoreflect.EnumDescriptor {
-	return file_llmos_v1_types_proto_enumTypes[9].Descriptor()
+	return file_llmos_v1_types_proto_enumTypes[10].Descriptor()
 }
 
 func (JobState) Type() protoreflect.EnumType {
-	return &file_llmos_v1_types_proto_enumTypes[9]
+	return &file_llmos_v1_types_proto_enumTypes[10]
 }
 
 func (x JobState) Number() protoreflect.EnumNumber {
@@ -597,7 +647,7 @@ func (x JobState) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use JobState.Descriptor instead.
 func (JobState) EnumDescriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{9}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{10}
 }
 
 // ClaimKind is the reason that capacity is reserved for a job's next attempt.
@@ -637,11 +687,11 @@ func (x ClaimKind) String() string {
 }
 
 func (ClaimKind) Descriptor() protoreflect.EnumDescriptor {
-	return file_llmos_v1_types_proto_enumTypes[10].Descriptor()
+	return file_llmos_v1_types_proto_enumTypes[11].Descriptor()
 }
 
 func (ClaimKind) Type() protoreflect.EnumType {
-	return &file_llmos_v1_types_proto_enumTypes[10]
+	return &file_llmos_v1_types_proto_enumTypes[11]
 }
 
 func (x ClaimKind) Number() protoreflect.EnumNumber {
@@ -650,7 +700,7 @@ func (x ClaimKind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ClaimKind.Descriptor instead.
 func (ClaimKind) EnumDescriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{10}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{11}
 }
 
 // AttemptState is the lifecycle state of an attempt.
@@ -691,11 +741,11 @@ func (x AttemptState) String() string {
 }
 
 func (AttemptState) Descriptor() protoreflect.EnumDescriptor {
-	return file_llmos_v1_types_proto_enumTypes[11].Descriptor()
+	return file_llmos_v1_types_proto_enumTypes[12].Descriptor()
 }
 
 func (AttemptState) Type() protoreflect.EnumType {
-	return &file_llmos_v1_types_proto_enumTypes[11]
+	return &file_llmos_v1_types_proto_enumTypes[12]
 }
 
 func (x AttemptState) Number() protoreflect.EnumNumber {
@@ -704,7 +754,7 @@ func (x AttemptState) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use AttemptState.Descriptor instead.
 func (AttemptState) EnumDescriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{11}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{12}
 }
 
 // Later releases can add kinds.
@@ -735,6 +785,7 @@ const (
 	EndKind_END_KIND_NOT_NEEDED       EndKind = 15
 	EndKind_END_KIND_DEPENDENCY_UNMET EndKind = 16 // A dependency did not end as required, or left no input.
 	EndKind_END_KIND_ELEMENTS_FAILED  EndKind = 17 // Elements of the array failed or were cancelled.
+	EndKind_END_KIND_DIVERGED         EndKind = 18 // The loss diverged, and the job has stop_on_divergence.
 )
 
 // Enum value maps for EndKind.
@@ -758,6 +809,7 @@ var (
 		15: "END_KIND_NOT_NEEDED",
 		16: "END_KIND_DEPENDENCY_UNMET",
 		17: "END_KIND_ELEMENTS_FAILED",
+		18: "END_KIND_DIVERGED",
 	}
 	EndKind_value = map[string]int32{
 		"END_KIND_UNSPECIFIED":           0,
@@ -778,6 +830,7 @@ var (
 		"END_KIND_NOT_NEEDED":            15,
 		"END_KIND_DEPENDENCY_UNMET":      16,
 		"END_KIND_ELEMENTS_FAILED":       17,
+		"END_KIND_DIVERGED":              18,
 	}
 )
 
@@ -792,11 +845,11 @@ func (x EndKind) String() string {
 }
 
 func (EndKind) Descriptor() protoreflect.EnumDescriptor {
-	return file_llmos_v1_types_proto_enumTypes[12].Descriptor()
+	return file_llmos_v1_types_proto_enumTypes[13].Descriptor()
 }
 
 func (EndKind) Type() protoreflect.EnumType {
-	return &file_llmos_v1_types_proto_enumTypes[12]
+	return &file_llmos_v1_types_proto_enumTypes[13]
 }
 
 func (x EndKind) Number() protoreflect.EnumNumber {
@@ -805,7 +858,7 @@ func (x EndKind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use EndKind.Descriptor instead.
 func (EndKind) EnumDescriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{12}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{13}
 }
 
 // EvictionKind is the reason that llmos stopped an attempt and requeued the job.
@@ -861,11 +914,11 @@ func (x EvictionKind) String() string {
 }
 
 func (EvictionKind) Descriptor() protoreflect.EnumDescriptor {
-	return file_llmos_v1_types_proto_enumTypes[13].Descriptor()
+	return file_llmos_v1_types_proto_enumTypes[14].Descriptor()
 }
 
 func (EvictionKind) Type() protoreflect.EnumType {
-	return &file_llmos_v1_types_proto_enumTypes[13]
+	return &file_llmos_v1_types_proto_enumTypes[14]
 }
 
 func (x EvictionKind) Number() protoreflect.EnumNumber {
@@ -874,7 +927,7 @@ func (x EvictionKind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use EvictionKind.Descriptor instead.
 func (EvictionKind) EnumDescriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{13}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{14}
 }
 
 // TaskState is the lifecycle state of a task.
@@ -926,11 +979,11 @@ func (x TaskState) String() string {
 }
 
 func (TaskState) Descriptor() protoreflect.EnumDescriptor {
-	return file_llmos_v1_types_proto_enumTypes[14].Descriptor()
+	return file_llmos_v1_types_proto_enumTypes[15].Descriptor()
 }
 
 func (TaskState) Type() protoreflect.EnumType {
-	return &file_llmos_v1_types_proto_enumTypes[14]
+	return &file_llmos_v1_types_proto_enumTypes[15]
 }
 
 func (x TaskState) Number() protoreflect.EnumNumber {
@@ -939,7 +992,7 @@ func (x TaskState) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use TaskState.Descriptor instead.
 func (TaskState) EnumDescriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{14}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{15}
 }
 
 // TaskDesired is the desired state of a task, set by the servers.
@@ -976,11 +1029,11 @@ func (x TaskDesired) String() string {
 }
 
 func (TaskDesired) Descriptor() protoreflect.EnumDescriptor {
-	return file_llmos_v1_types_proto_enumTypes[15].Descriptor()
+	return file_llmos_v1_types_proto_enumTypes[16].Descriptor()
 }
 
 func (TaskDesired) Type() protoreflect.EnumType {
-	return &file_llmos_v1_types_proto_enumTypes[15]
+	return &file_llmos_v1_types_proto_enumTypes[16]
 }
 
 func (x TaskDesired) Number() protoreflect.EnumNumber {
@@ -989,7 +1042,7 @@ func (x TaskDesired) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use TaskDesired.Descriptor instead.
 func (TaskDesired) EnumDescriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{15}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{16}
 }
 
 // DeviceHealth is the health of a device as the agent reports it.
@@ -1038,11 +1091,11 @@ func (x DeviceHealth) String() string {
 }
 
 func (DeviceHealth) Descriptor() protoreflect.EnumDescriptor {
-	return file_llmos_v1_types_proto_enumTypes[16].Descriptor()
+	return file_llmos_v1_types_proto_enumTypes[17].Descriptor()
 }
 
 func (DeviceHealth) Type() protoreflect.EnumType {
-	return &file_llmos_v1_types_proto_enumTypes[16]
+	return &file_llmos_v1_types_proto_enumTypes[17]
 }
 
 func (x DeviceHealth) Number() protoreflect.EnumNumber {
@@ -1051,7 +1104,7 @@ func (x DeviceHealth) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use DeviceHealth.Descriptor instead.
 func (DeviceHealth) EnumDescriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{16}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{17}
 }
 
 // NodeState describes whether the servers can reach a node.
@@ -1094,11 +1147,11 @@ func (x NodeState) String() string {
 }
 
 func (NodeState) Descriptor() protoreflect.EnumDescriptor {
-	return file_llmos_v1_types_proto_enumTypes[17].Descriptor()
+	return file_llmos_v1_types_proto_enumTypes[18].Descriptor()
 }
 
 func (NodeState) Type() protoreflect.EnumType {
-	return &file_llmos_v1_types_proto_enumTypes[17]
+	return &file_llmos_v1_types_proto_enumTypes[18]
 }
 
 func (x NodeState) Number() protoreflect.EnumNumber {
@@ -1107,7 +1160,7 @@ func (x NodeState) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use NodeState.Descriptor instead.
 func (NodeState) EnumDescriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{17}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{18}
 }
 
 // NetworkReach is a network policy that limits the destinations that a task can reach.
@@ -1147,11 +1200,11 @@ func (x NetworkReach) String() string {
 }
 
 func (NetworkReach) Descriptor() protoreflect.EnumDescriptor {
-	return file_llmos_v1_types_proto_enumTypes[18].Descriptor()
+	return file_llmos_v1_types_proto_enumTypes[19].Descriptor()
 }
 
 func (NetworkReach) Type() protoreflect.EnumType {
-	return &file_llmos_v1_types_proto_enumTypes[18]
+	return &file_llmos_v1_types_proto_enumTypes[19]
 }
 
 func (x NetworkReach) Number() protoreflect.EnumNumber {
@@ -1160,7 +1213,7 @@ func (x NetworkReach) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use NetworkReach.Descriptor instead.
 func (NetworkReach) EnumDescriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{18}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{19}
 }
 
 // ReservationKind is the purpose of a reservation.
@@ -1198,11 +1251,11 @@ func (x ReservationKind) String() string {
 }
 
 func (ReservationKind) Descriptor() protoreflect.EnumDescriptor {
-	return file_llmos_v1_types_proto_enumTypes[19].Descriptor()
+	return file_llmos_v1_types_proto_enumTypes[20].Descriptor()
 }
 
 func (ReservationKind) Type() protoreflect.EnumType {
-	return &file_llmos_v1_types_proto_enumTypes[19]
+	return &file_llmos_v1_types_proto_enumTypes[20]
 }
 
 func (x ReservationKind) Number() protoreflect.EnumNumber {
@@ -1211,7 +1264,7 @@ func (x ReservationKind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ReservationKind.Descriptor instead.
 func (ReservationKind) EnumDescriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{19}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{20}
 }
 
 // MemberRole is the kind of a cluster member.
@@ -1251,11 +1304,11 @@ func (x MemberRole) String() string {
 }
 
 func (MemberRole) Descriptor() protoreflect.EnumDescriptor {
-	return file_llmos_v1_types_proto_enumTypes[20].Descriptor()
+	return file_llmos_v1_types_proto_enumTypes[21].Descriptor()
 }
 
 func (MemberRole) Type() protoreflect.EnumType {
-	return &file_llmos_v1_types_proto_enumTypes[20]
+	return &file_llmos_v1_types_proto_enumTypes[21]
 }
 
 func (x MemberRole) Number() protoreflect.EnumNumber {
@@ -1264,7 +1317,7 @@ func (x MemberRole) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use MemberRole.Descriptor instead.
 func (MemberRole) EnumDescriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{20}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{21}
 }
 
 // Fault is a structured error with a message for users.
@@ -1426,9 +1479,11 @@ type JobSpec struct {
 	// absolute path. Empty means the store of the queue.
 	Store string `protobuf:"bytes,980,opt,name=store,proto3" json:"store,omitempty"`
 	// If set, the job starts from a checkpoint in its store. Excludes resume.
-	StoreResume   *StoreResumeSpec `protobuf:"bytes,981,opt,name=store_resume,json=storeResume,proto3" json:"store_resume,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	StoreResume *StoreResumeSpec `protobuf:"bytes,981,opt,name=store_resume,json=storeResume,proto3" json:"store_resume,omitempty"`
+	// If true, the job is stopped and fails as soon as a loss metric is no longer finite.
+	StopOnDivergence bool `protobuf:"varint,1600,opt,name=stop_on_divergence,json=stopOnDivergence,proto3" json:"stop_on_divergence,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *JobSpec) Reset() {
@@ -1704,6 +1759,13 @@ func (x *JobSpec) GetStoreResume() *StoreResumeSpec {
 		return x.StoreResume
 	}
 	return nil
+}
+
+func (x *JobSpec) GetStopOnDivergence() bool {
+	if x != nil {
+		return x.StopOnDivergence
+	}
+	return false
 }
 
 // Standby links a job and its warm spares, which are single-task jobs that wait to replace a lost
@@ -1984,7 +2046,12 @@ type ArraySpec struct {
 	Indices string `protobuf:"bytes,170,opt,name=indices,proto3" json:"indices,omitempty"`
 	// When some elements are rerun, the indices of the original array. A task needs the original
 	// indices to determine its share of the work. Empty means the same as indices.
-	Whole         string `protobuf:"bytes,171,opt,name=whole,proto3" json:"whole,omitempty"`
+	Whole string `protobuf:"bytes,171,opt,name=whole,proto3" json:"whole,omitempty"`
+	// The parameters of a sweep. Each parameter has one value for every index of the whole array.
+	Parameters []*SweepParameter `protobuf:"bytes,1600,rep,name=parameters,proto3" json:"parameters,omitempty"`
+	// The metric by which the runs are ranked. Empty means that ListRuns selects a metric.
+	Metric        string     `protobuf:"bytes,1601,opt,name=metric,proto3" json:"metric,omitempty"`
+	Goal          MetricGoal `protobuf:"varint,1602,opt,name=goal,proto3,enum=llmos.v1.MetricGoal" json:"goal,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2047,6 +2114,80 @@ func (x *ArraySpec) GetWhole() string {
 	return ""
 }
 
+func (x *ArraySpec) GetParameters() []*SweepParameter {
+	if x != nil {
+		return x.Parameters
+	}
+	return nil
+}
+
+func (x *ArraySpec) GetMetric() string {
+	if x != nil {
+		return x.Metric
+	}
+	return ""
+}
+
+func (x *ArraySpec) GetGoal() MetricGoal {
+	if x != nil {
+		return x.Goal
+	}
+	return MetricGoal_METRIC_GOAL_UNSPECIFIED
+}
+
+// SweepParameter is a named parameter of an array job.
+type SweepParameter struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Values        []string               `protobuf:"bytes,2,rep,name=values,proto3" json:"values,omitempty"` // values[i] is the value for the element with index i.
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SweepParameter) Reset() {
+	*x = SweepParameter{}
+	mi := &file_llmos_v1_types_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SweepParameter) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SweepParameter) ProtoMessage() {}
+
+func (x *SweepParameter) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_types_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SweepParameter.ProtoReflect.Descriptor instead.
+func (*SweepParameter) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *SweepParameter) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *SweepParameter) GetValues() []string {
+	if x != nil {
+		return x.Values
+	}
+	return nil
+}
+
 // CronSpec makes a job a cron job, which starts a run at each time that matches the schedule.
 type CronSpec struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2060,7 +2201,7 @@ type CronSpec struct {
 
 func (x *CronSpec) Reset() {
 	*x = CronSpec{}
-	mi := &file_llmos_v1_types_proto_msgTypes[7]
+	mi := &file_llmos_v1_types_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2072,7 +2213,7 @@ func (x *CronSpec) String() string {
 func (*CronSpec) ProtoMessage() {}
 
 func (x *CronSpec) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[7]
+	mi := &file_llmos_v1_types_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2085,7 +2226,7 @@ func (x *CronSpec) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CronSpec.ProtoReflect.Descriptor instead.
 func (*CronSpec) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{7}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *CronSpec) GetSchedule() string {
@@ -2134,7 +2275,7 @@ type PlacementSpec struct {
 
 func (x *PlacementSpec) Reset() {
 	*x = PlacementSpec{}
-	mi := &file_llmos_v1_types_proto_msgTypes[8]
+	mi := &file_llmos_v1_types_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2146,7 +2287,7 @@ func (x *PlacementSpec) String() string {
 func (*PlacementSpec) ProtoMessage() {}
 
 func (x *PlacementSpec) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[8]
+	mi := &file_llmos_v1_types_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2159,7 +2300,7 @@ func (x *PlacementSpec) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlacementSpec.ProtoReflect.Descriptor instead.
 func (*PlacementSpec) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{8}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *PlacementSpec) GetWhere() *Expr {
@@ -2227,7 +2368,7 @@ type Expr struct {
 
 func (x *Expr) Reset() {
 	*x = Expr{}
-	mi := &file_llmos_v1_types_proto_msgTypes[9]
+	mi := &file_llmos_v1_types_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2239,7 +2380,7 @@ func (x *Expr) String() string {
 func (*Expr) ProtoMessage() {}
 
 func (x *Expr) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[9]
+	mi := &file_llmos_v1_types_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2252,7 +2393,7 @@ func (x *Expr) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Expr.ProtoReflect.Descriptor instead.
 func (*Expr) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{9}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Expr) GetExpr() isExpr_Expr {
@@ -2336,7 +2477,7 @@ type ExprList struct {
 
 func (x *ExprList) Reset() {
 	*x = ExprList{}
-	mi := &file_llmos_v1_types_proto_msgTypes[10]
+	mi := &file_llmos_v1_types_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2348,7 +2489,7 @@ func (x *ExprList) String() string {
 func (*ExprList) ProtoMessage() {}
 
 func (x *ExprList) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[10]
+	mi := &file_llmos_v1_types_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2361,7 +2502,7 @@ func (x *ExprList) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExprList.ProtoReflect.Descriptor instead.
 func (*ExprList) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{10}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *ExprList) GetOf() []*Expr {
@@ -2384,7 +2525,7 @@ type ExprMatch struct {
 
 func (x *ExprMatch) Reset() {
 	*x = ExprMatch{}
-	mi := &file_llmos_v1_types_proto_msgTypes[11]
+	mi := &file_llmos_v1_types_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2396,7 +2537,7 @@ func (x *ExprMatch) String() string {
 func (*ExprMatch) ProtoMessage() {}
 
 func (x *ExprMatch) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[11]
+	mi := &file_llmos_v1_types_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2409,7 +2550,7 @@ func (x *ExprMatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExprMatch.ProtoReflect.Descriptor instead.
 func (*ExprMatch) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{11}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *ExprMatch) GetKey() string {
@@ -2472,7 +2613,7 @@ type RoleSpec struct {
 
 func (x *RoleSpec) Reset() {
 	*x = RoleSpec{}
-	mi := &file_llmos_v1_types_proto_msgTypes[12]
+	mi := &file_llmos_v1_types_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2484,7 +2625,7 @@ func (x *RoleSpec) String() string {
 func (*RoleSpec) ProtoMessage() {}
 
 func (x *RoleSpec) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[12]
+	mi := &file_llmos_v1_types_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2497,7 +2638,7 @@ func (x *RoleSpec) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RoleSpec.ProtoReflect.Descriptor instead.
 func (*RoleSpec) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{12}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *RoleSpec) GetName() string {
@@ -2671,7 +2812,7 @@ type SecretUse struct {
 
 func (x *SecretUse) Reset() {
 	*x = SecretUse{}
-	mi := &file_llmos_v1_types_proto_msgTypes[13]
+	mi := &file_llmos_v1_types_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2683,7 +2824,7 @@ func (x *SecretUse) String() string {
 func (*SecretUse) ProtoMessage() {}
 
 func (x *SecretUse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[13]
+	mi := &file_llmos_v1_types_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2696,7 +2837,7 @@ func (x *SecretUse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SecretUse.ProtoReflect.Descriptor instead.
 func (*SecretUse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{13}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *SecretUse) GetName() string {
@@ -2741,7 +2882,7 @@ type MountSpec struct {
 
 func (x *MountSpec) Reset() {
 	*x = MountSpec{}
-	mi := &file_llmos_v1_types_proto_msgTypes[14]
+	mi := &file_llmos_v1_types_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2753,7 +2894,7 @@ func (x *MountSpec) String() string {
 func (*MountSpec) ProtoMessage() {}
 
 func (x *MountSpec) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[14]
+	mi := &file_llmos_v1_types_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2766,7 +2907,7 @@ func (x *MountSpec) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MountSpec.ProtoReflect.Descriptor instead.
 func (*MountSpec) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{14}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *MountSpec) GetSource() string {
@@ -2815,7 +2956,7 @@ type Resources struct {
 
 func (x *Resources) Reset() {
 	*x = Resources{}
-	mi := &file_llmos_v1_types_proto_msgTypes[15]
+	mi := &file_llmos_v1_types_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2827,7 +2968,7 @@ func (x *Resources) String() string {
 func (*Resources) ProtoMessage() {}
 
 func (x *Resources) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[15]
+	mi := &file_llmos_v1_types_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2840,7 +2981,7 @@ func (x *Resources) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Resources.ProtoReflect.Descriptor instead.
 func (*Resources) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{15}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Resources) GetCpuMilli() int64 {
@@ -2995,14 +3136,17 @@ type Job struct {
 	EarlierEpochs []uint64 `protobuf:"varint,990,rep,packed,name=earlier_epochs,json=earlierEpochs,proto3" json:"earlier_epochs,omitempty"`
 	// Why the job is stopping, failed or was cancelled. Unset if the job succeeded, or ended before
 	// state version 8.
-	EndReason     *EndReason `protobuf:"bytes,1400,opt,name=end_reason,json=endReason,proto3" json:"end_reason,omitempty"`
+	EndReason *EndReason `protobuf:"bytes,1400,opt,name=end_reason,json=endReason,proto3" json:"end_reason,omitempty"`
+	// The metrics that the job's ended tasks reported, over all attempts. JobView.metrics also
+	// includes the running tasks.
+	Metrics       *MetricSummary `protobuf:"bytes,1600,opt,name=metrics,proto3" json:"metrics,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Job) Reset() {
 	*x = Job{}
-	mi := &file_llmos_v1_types_proto_msgTypes[16]
+	mi := &file_llmos_v1_types_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3014,7 +3158,7 @@ func (x *Job) String() string {
 func (*Job) ProtoMessage() {}
 
 func (x *Job) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[16]
+	mi := &file_llmos_v1_types_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3027,7 +3171,7 @@ func (x *Job) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Job.ProtoReflect.Descriptor instead.
 func (*Job) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{16}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Job) GetId() string {
@@ -3359,6 +3503,13 @@ func (x *Job) GetEndReason() *EndReason {
 	return nil
 }
 
+func (x *Job) GetMetrics() *MetricSummary {
+	if x != nil {
+		return x.Metrics
+	}
+	return nil
+}
+
 // JobChange is an update to a submitted job. Unset fields keep the current values.
 type JobChange struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
@@ -3377,7 +3528,7 @@ type JobChange struct {
 
 func (x *JobChange) Reset() {
 	*x = JobChange{}
-	mi := &file_llmos_v1_types_proto_msgTypes[17]
+	mi := &file_llmos_v1_types_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3389,7 +3540,7 @@ func (x *JobChange) String() string {
 func (*JobChange) ProtoMessage() {}
 
 func (x *JobChange) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[17]
+	mi := &file_llmos_v1_types_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3402,7 +3553,7 @@ func (x *JobChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobChange.ProtoReflect.Descriptor instead.
 func (*JobChange) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{17}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *JobChange) GetPriority() int32 {
@@ -3464,7 +3615,7 @@ type Dependencies struct {
 
 func (x *Dependencies) Reset() {
 	*x = Dependencies{}
-	mi := &file_llmos_v1_types_proto_msgTypes[18]
+	mi := &file_llmos_v1_types_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3476,7 +3627,7 @@ func (x *Dependencies) String() string {
 func (*Dependencies) ProtoMessage() {}
 
 func (x *Dependencies) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[18]
+	mi := &file_llmos_v1_types_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3489,7 +3640,7 @@ func (x *Dependencies) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Dependencies.ProtoReflect.Descriptor instead.
 func (*Dependencies) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{18}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Dependencies) GetAfter() []*Dependency {
@@ -3525,7 +3676,7 @@ type ServiceStatus struct {
 
 func (x *ServiceStatus) Reset() {
 	*x = ServiceStatus{}
-	mi := &file_llmos_v1_types_proto_msgTypes[19]
+	mi := &file_llmos_v1_types_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3537,7 +3688,7 @@ func (x *ServiceStatus) String() string {
 func (*ServiceStatus) ProtoMessage() {}
 
 func (x *ServiceStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[19]
+	mi := &file_llmos_v1_types_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3550,7 +3701,7 @@ func (x *ServiceStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServiceStatus.ProtoReflect.Descriptor instead.
 func (*ServiceStatus) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{19}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *ServiceStatus) GetReplicas() int32 {
@@ -3696,7 +3847,7 @@ type Checkpoint struct {
 
 func (x *Checkpoint) Reset() {
 	*x = Checkpoint{}
-	mi := &file_llmos_v1_types_proto_msgTypes[20]
+	mi := &file_llmos_v1_types_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3708,7 +3859,7 @@ func (x *Checkpoint) String() string {
 func (*Checkpoint) ProtoMessage() {}
 
 func (x *Checkpoint) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[20]
+	mi := &file_llmos_v1_types_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3721,7 +3872,7 @@ func (x *Checkpoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Checkpoint.ProtoReflect.Descriptor instead.
 func (*Checkpoint) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{20}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Checkpoint) GetJobId() string {
@@ -3905,7 +4056,7 @@ type ResumePoint struct {
 
 func (x *ResumePoint) Reset() {
 	*x = ResumePoint{}
-	mi := &file_llmos_v1_types_proto_msgTypes[21]
+	mi := &file_llmos_v1_types_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3917,7 +4068,7 @@ func (x *ResumePoint) String() string {
 func (*ResumePoint) ProtoMessage() {}
 
 func (x *ResumePoint) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[21]
+	mi := &file_llmos_v1_types_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3930,7 +4081,7 @@ func (x *ResumePoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumePoint.ProtoReflect.Descriptor instead.
 func (*ResumePoint) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{21}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *ResumePoint) GetEpoch() uint64 {
@@ -3965,7 +4116,7 @@ type AvoidedNode struct {
 
 func (x *AvoidedNode) Reset() {
 	*x = AvoidedNode{}
-	mi := &file_llmos_v1_types_proto_msgTypes[22]
+	mi := &file_llmos_v1_types_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3977,7 +4128,7 @@ func (x *AvoidedNode) String() string {
 func (*AvoidedNode) ProtoMessage() {}
 
 func (x *AvoidedNode) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[22]
+	mi := &file_llmos_v1_types_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3990,7 +4141,7 @@ func (x *AvoidedNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AvoidedNode.ProtoReflect.Descriptor instead.
 func (*AvoidedNode) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{22}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *AvoidedNode) GetNodeId() string {
@@ -4024,7 +4175,7 @@ type Claim struct {
 
 func (x *Claim) Reset() {
 	*x = Claim{}
-	mi := &file_llmos_v1_types_proto_msgTypes[23]
+	mi := &file_llmos_v1_types_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4036,7 +4187,7 @@ func (x *Claim) String() string {
 func (*Claim) ProtoMessage() {}
 
 func (x *Claim) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[23]
+	mi := &file_llmos_v1_types_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4049,7 +4200,7 @@ func (x *Claim) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Claim.ProtoReflect.Descriptor instead.
 func (*Claim) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{23}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Claim) GetKind() ClaimKind {
@@ -4103,7 +4254,7 @@ type ClaimSlot struct {
 
 func (x *ClaimSlot) Reset() {
 	*x = ClaimSlot{}
-	mi := &file_llmos_v1_types_proto_msgTypes[24]
+	mi := &file_llmos_v1_types_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4115,7 +4266,7 @@ func (x *ClaimSlot) String() string {
 func (*ClaimSlot) ProtoMessage() {}
 
 func (x *ClaimSlot) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[24]
+	mi := &file_llmos_v1_types_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4128,7 +4279,7 @@ func (x *ClaimSlot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClaimSlot.ProtoReflect.Descriptor instead.
 func (*ClaimSlot) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{24}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *ClaimSlot) GetNodeId() string {
@@ -4205,14 +4356,16 @@ type Attempt struct {
 	CheckpointTrees bool `protobuf:"varint,1100,opt,name=checkpoint_trees,json=checkpointTrees,proto3" json:"checkpoint_trees,omitempty"`
 	// Why the attempt is ending or has ended. Unset if no task failed and nothing stopped the attempt,
 	// or if the attempt ended before state version 8.
-	EndReason     *EndReason `protobuf:"bytes,1400,opt,name=end_reason,json=endReason,proto3" json:"end_reason,omitempty"`
+	EndReason *EndReason `protobuf:"bytes,1400,opt,name=end_reason,json=endReason,proto3" json:"end_reason,omitempty"`
+	// Set once a rank has diverged. Cleared if that rank ends with a finite loss.
+	Divergence    *Divergence `protobuf:"bytes,1600,opt,name=divergence,proto3" json:"divergence,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Attempt) Reset() {
 	*x = Attempt{}
-	mi := &file_llmos_v1_types_proto_msgTypes[25]
+	mi := &file_llmos_v1_types_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4224,7 +4377,7 @@ func (x *Attempt) String() string {
 func (*Attempt) ProtoMessage() {}
 
 func (x *Attempt) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[25]
+	mi := &file_llmos_v1_types_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4237,7 +4390,7 @@ func (x *Attempt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Attempt.ProtoReflect.Descriptor instead.
 func (*Attempt) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{25}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *Attempt) GetJobId() string {
@@ -4387,6 +4540,13 @@ func (x *Attempt) GetEndReason() *EndReason {
 	return nil
 }
 
+func (x *Attempt) GetDivergence() *Divergence {
+	if x != nil {
+		return x.Divergence
+	}
+	return nil
+}
+
 // EndReason states why a job or an attempt ended without success. Programs should use this message
 // instead of the text in Job.reason and Attempt.cause, which can change.
 type EndReason struct {
@@ -4401,7 +4561,7 @@ type EndReason struct {
 
 func (x *EndReason) Reset() {
 	*x = EndReason{}
-	mi := &file_llmos_v1_types_proto_msgTypes[26]
+	mi := &file_llmos_v1_types_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4413,7 +4573,7 @@ func (x *EndReason) String() string {
 func (*EndReason) ProtoMessage() {}
 
 func (x *EndReason) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[26]
+	mi := &file_llmos_v1_types_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4426,7 +4586,7 @@ func (x *EndReason) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndReason.ProtoReflect.Descriptor instead.
 func (*EndReason) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{26}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *EndReason) GetKind() EndKind {
@@ -4477,7 +4637,7 @@ type FoundImage struct {
 
 func (x *FoundImage) Reset() {
 	*x = FoundImage{}
-	mi := &file_llmos_v1_types_proto_msgTypes[27]
+	mi := &file_llmos_v1_types_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4489,7 +4649,7 @@ func (x *FoundImage) String() string {
 func (*FoundImage) ProtoMessage() {}
 
 func (x *FoundImage) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[27]
+	mi := &file_llmos_v1_types_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4502,7 +4662,7 @@ func (x *FoundImage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FoundImage.ProtoReflect.Descriptor instead.
 func (*FoundImage) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{27}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *FoundImage) GetId() string {
@@ -4567,7 +4727,7 @@ type Task struct {
 
 func (x *Task) Reset() {
 	*x = Task{}
-	mi := &file_llmos_v1_types_proto_msgTypes[28]
+	mi := &file_llmos_v1_types_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4579,7 +4739,7 @@ func (x *Task) String() string {
 func (*Task) ProtoMessage() {}
 
 func (x *Task) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[28]
+	mi := &file_llmos_v1_types_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4592,7 +4752,7 @@ func (x *Task) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Task.ProtoReflect.Descriptor instead.
 func (*Task) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{28}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Task) GetId() string {
@@ -4775,7 +4935,7 @@ type Device struct {
 
 func (x *Device) Reset() {
 	*x = Device{}
-	mi := &file_llmos_v1_types_proto_msgTypes[29]
+	mi := &file_llmos_v1_types_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4787,7 +4947,7 @@ func (x *Device) String() string {
 func (*Device) ProtoMessage() {}
 
 func (x *Device) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[29]
+	mi := &file_llmos_v1_types_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4800,7 +4960,7 @@ func (x *Device) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Device.ProtoReflect.Descriptor instead.
 func (*Device) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{29}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *Device) GetId() string {
@@ -5021,7 +5181,7 @@ type Node struct {
 
 func (x *Node) Reset() {
 	*x = Node{}
-	mi := &file_llmos_v1_types_proto_msgTypes[30]
+	mi := &file_llmos_v1_types_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5033,7 +5193,7 @@ func (x *Node) String() string {
 func (*Node) ProtoMessage() {}
 
 func (x *Node) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[30]
+	mi := &file_llmos_v1_types_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5046,7 +5206,7 @@ func (x *Node) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Node.ProtoReflect.Descriptor instead.
 func (*Node) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{30}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *Node) GetId() string {
@@ -5396,7 +5556,7 @@ type NodeSandbox struct {
 
 func (x *NodeSandbox) Reset() {
 	*x = NodeSandbox{}
-	mi := &file_llmos_v1_types_proto_msgTypes[31]
+	mi := &file_llmos_v1_types_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5408,7 +5568,7 @@ func (x *NodeSandbox) String() string {
 func (*NodeSandbox) ProtoMessage() {}
 
 func (x *NodeSandbox) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[31]
+	mi := &file_llmos_v1_types_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5421,7 +5581,7 @@ func (x *NodeSandbox) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeSandbox.ProtoReflect.Descriptor instead.
 func (*NodeSandbox) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{31}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *NodeSandbox) GetFiles() bool {
@@ -5491,7 +5651,7 @@ type Departure struct {
 
 func (x *Departure) Reset() {
 	*x = Departure{}
-	mi := &file_llmos_v1_types_proto_msgTypes[32]
+	mi := &file_llmos_v1_types_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5503,7 +5663,7 @@ func (x *Departure) String() string {
 func (*Departure) ProtoMessage() {}
 
 func (x *Departure) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[32]
+	mi := &file_llmos_v1_types_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5516,7 +5676,7 @@ func (x *Departure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Departure.ProtoReflect.Descriptor instead.
 func (*Departure) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{32}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *Departure) GetDeadlineMs() int64 {
@@ -5546,7 +5706,7 @@ type Stray struct {
 
 func (x *Stray) Reset() {
 	*x = Stray{}
-	mi := &file_llmos_v1_types_proto_msgTypes[33]
+	mi := &file_llmos_v1_types_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5558,7 +5718,7 @@ func (x *Stray) String() string {
 func (*Stray) ProtoMessage() {}
 
 func (x *Stray) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[33]
+	mi := &file_llmos_v1_types_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5571,7 +5731,7 @@ func (x *Stray) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Stray.ProtoReflect.Descriptor instead.
 func (*Stray) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{33}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *Stray) GetTaskId() string {
@@ -5602,7 +5762,7 @@ type HostFolder struct {
 
 func (x *HostFolder) Reset() {
 	*x = HostFolder{}
-	mi := &file_llmos_v1_types_proto_msgTypes[34]
+	mi := &file_llmos_v1_types_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5614,7 +5774,7 @@ func (x *HostFolder) String() string {
 func (*HostFolder) ProtoMessage() {}
 
 func (x *HostFolder) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[34]
+	mi := &file_llmos_v1_types_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5627,7 +5787,7 @@ func (x *HostFolder) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostFolder.ProtoReflect.Descriptor instead.
 func (*HostFolder) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{34}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *HostFolder) GetPath() string {
@@ -5671,7 +5831,7 @@ type ContainerEngine struct {
 
 func (x *ContainerEngine) Reset() {
 	*x = ContainerEngine{}
-	mi := &file_llmos_v1_types_proto_msgTypes[35]
+	mi := &file_llmos_v1_types_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5683,7 +5843,7 @@ func (x *ContainerEngine) String() string {
 func (*ContainerEngine) ProtoMessage() {}
 
 func (x *ContainerEngine) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[35]
+	mi := &file_llmos_v1_types_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5696,7 +5856,7 @@ func (x *ContainerEngine) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContainerEngine.ProtoReflect.Descriptor instead.
 func (*ContainerEngine) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{35}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *ContainerEngine) GetKind() string {
@@ -5761,7 +5921,7 @@ type NetworkInterface struct {
 
 func (x *NetworkInterface) Reset() {
 	*x = NetworkInterface{}
-	mi := &file_llmos_v1_types_proto_msgTypes[36]
+	mi := &file_llmos_v1_types_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5773,7 +5933,7 @@ func (x *NetworkInterface) String() string {
 func (*NetworkInterface) ProtoMessage() {}
 
 func (x *NetworkInterface) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[36]
+	mi := &file_llmos_v1_types_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5786,7 +5946,7 @@ func (x *NetworkInterface) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NetworkInterface.ProtoReflect.Descriptor instead.
 func (*NetworkInterface) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{36}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *NetworkInterface) GetName() string {
@@ -5830,7 +5990,7 @@ type HugePages struct {
 
 func (x *HugePages) Reset() {
 	*x = HugePages{}
-	mi := &file_llmos_v1_types_proto_msgTypes[37]
+	mi := &file_llmos_v1_types_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5842,7 +6002,7 @@ func (x *HugePages) String() string {
 func (*HugePages) ProtoMessage() {}
 
 func (x *HugePages) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[37]
+	mi := &file_llmos_v1_types_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5855,7 +6015,7 @@ func (x *HugePages) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HugePages.ProtoReflect.Descriptor instead.
 func (*HugePages) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{37}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *HugePages) GetPageBytes() int64 {
@@ -5888,7 +6048,7 @@ type Drain struct {
 
 func (x *Drain) Reset() {
 	*x = Drain{}
-	mi := &file_llmos_v1_types_proto_msgTypes[38]
+	mi := &file_llmos_v1_types_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5900,7 +6060,7 @@ func (x *Drain) String() string {
 func (*Drain) ProtoMessage() {}
 
 func (x *Drain) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[38]
+	mi := &file_llmos_v1_types_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5913,7 +6073,7 @@ func (x *Drain) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Drain.ProtoReflect.Descriptor instead.
 func (*Drain) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{38}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *Drain) GetSinceMs() int64 {
@@ -5966,7 +6126,7 @@ type DeviceAccount struct {
 
 func (x *DeviceAccount) Reset() {
 	*x = DeviceAccount{}
-	mi := &file_llmos_v1_types_proto_msgTypes[39]
+	mi := &file_llmos_v1_types_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5978,7 +6138,7 @@ func (x *DeviceAccount) String() string {
 func (*DeviceAccount) ProtoMessage() {}
 
 func (x *DeviceAccount) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[39]
+	mi := &file_llmos_v1_types_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5991,7 +6151,7 @@ func (x *DeviceAccount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeviceAccount.ProtoReflect.Descriptor instead.
 func (*DeviceAccount) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{39}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *DeviceAccount) GetDeviceId() string {
@@ -6061,7 +6221,7 @@ type NodeAccount struct {
 
 func (x *NodeAccount) Reset() {
 	*x = NodeAccount{}
-	mi := &file_llmos_v1_types_proto_msgTypes[40]
+	mi := &file_llmos_v1_types_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6073,7 +6233,7 @@ func (x *NodeAccount) String() string {
 func (*NodeAccount) ProtoMessage() {}
 
 func (x *NodeAccount) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[40]
+	mi := &file_llmos_v1_types_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6086,7 +6246,7 @@ func (x *NodeAccount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeAccount.ProtoReflect.Descriptor instead.
 func (*NodeAccount) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{40}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *NodeAccount) GetNodeId() string {
@@ -6192,7 +6352,7 @@ type DeviceGrant struct {
 
 func (x *DeviceGrant) Reset() {
 	*x = DeviceGrant{}
-	mi := &file_llmos_v1_types_proto_msgTypes[41]
+	mi := &file_llmos_v1_types_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6204,7 +6364,7 @@ func (x *DeviceGrant) String() string {
 func (*DeviceGrant) ProtoMessage() {}
 
 func (x *DeviceGrant) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[41]
+	mi := &file_llmos_v1_types_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6217,7 +6377,7 @@ func (x *DeviceGrant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeviceGrant.ProtoReflect.Descriptor instead.
 func (*DeviceGrant) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{41}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *DeviceGrant) GetDeviceId() string {
@@ -6266,7 +6426,7 @@ type Allocation struct {
 
 func (x *Allocation) Reset() {
 	*x = Allocation{}
-	mi := &file_llmos_v1_types_proto_msgTypes[42]
+	mi := &file_llmos_v1_types_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6278,7 +6438,7 @@ func (x *Allocation) String() string {
 func (*Allocation) ProtoMessage() {}
 
 func (x *Allocation) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[42]
+	mi := &file_llmos_v1_types_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6291,7 +6451,7 @@ func (x *Allocation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Allocation.ProtoReflect.Descriptor instead.
 func (*Allocation) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{42}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *Allocation) GetTaskId() string {
@@ -6422,7 +6582,7 @@ type Queue struct {
 
 func (x *Queue) Reset() {
 	*x = Queue{}
-	mi := &file_llmos_v1_types_proto_msgTypes[43]
+	mi := &file_llmos_v1_types_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6434,7 +6594,7 @@ func (x *Queue) String() string {
 func (*Queue) ProtoMessage() {}
 
 func (x *Queue) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[43]
+	mi := &file_llmos_v1_types_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6447,7 +6607,7 @@ func (x *Queue) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Queue.ProtoReflect.Descriptor instead.
 func (*Queue) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{43}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *Queue) GetName() string {
@@ -6589,7 +6749,7 @@ type LogBounds struct {
 
 func (x *LogBounds) Reset() {
 	*x = LogBounds{}
-	mi := &file_llmos_v1_types_proto_msgTypes[44]
+	mi := &file_llmos_v1_types_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6601,7 +6761,7 @@ func (x *LogBounds) String() string {
 func (*LogBounds) ProtoMessage() {}
 
 func (x *LogBounds) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[44]
+	mi := &file_llmos_v1_types_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6614,7 +6774,7 @@ func (x *LogBounds) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogBounds.ProtoReflect.Descriptor instead.
 func (*LogBounds) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{44}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *LogBounds) GetKeepMs() int64 {
@@ -6649,7 +6809,7 @@ type QuotaLimit struct {
 
 func (x *QuotaLimit) Reset() {
 	*x = QuotaLimit{}
-	mi := &file_llmos_v1_types_proto_msgTypes[45]
+	mi := &file_llmos_v1_types_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6661,7 +6821,7 @@ func (x *QuotaLimit) String() string {
 func (*QuotaLimit) ProtoMessage() {}
 
 func (x *QuotaLimit) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[45]
+	mi := &file_llmos_v1_types_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6674,7 +6834,7 @@ func (x *QuotaLimit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuotaLimit.ProtoReflect.Descriptor instead.
 func (*QuotaLimit) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{45}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *QuotaLimit) GetResource() string {
@@ -6724,7 +6884,7 @@ type UsageDay struct {
 
 func (x *UsageDay) Reset() {
 	*x = UsageDay{}
-	mi := &file_llmos_v1_types_proto_msgTypes[46]
+	mi := &file_llmos_v1_types_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6736,7 +6896,7 @@ func (x *UsageDay) String() string {
 func (*UsageDay) ProtoMessage() {}
 
 func (x *UsageDay) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[46]
+	mi := &file_llmos_v1_types_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6749,7 +6909,7 @@ func (x *UsageDay) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UsageDay.ProtoReflect.Descriptor instead.
 func (*UsageDay) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{46}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *UsageDay) GetQueue() string {
@@ -6841,7 +7001,7 @@ type Reservation struct {
 
 func (x *Reservation) Reset() {
 	*x = Reservation{}
-	mi := &file_llmos_v1_types_proto_msgTypes[47]
+	mi := &file_llmos_v1_types_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6853,7 +7013,7 @@ func (x *Reservation) String() string {
 func (*Reservation) ProtoMessage() {}
 
 func (x *Reservation) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[47]
+	mi := &file_llmos_v1_types_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6866,7 +7026,7 @@ func (x *Reservation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reservation.ProtoReflect.Descriptor instead.
 func (*Reservation) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{47}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *Reservation) GetName() string {
@@ -7000,7 +7160,7 @@ type SchedulerConfig struct {
 
 func (x *SchedulerConfig) Reset() {
 	*x = SchedulerConfig{}
-	mi := &file_llmos_v1_types_proto_msgTypes[48]
+	mi := &file_llmos_v1_types_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7012,7 +7172,7 @@ func (x *SchedulerConfig) String() string {
 func (*SchedulerConfig) ProtoMessage() {}
 
 func (x *SchedulerConfig) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[48]
+	mi := &file_llmos_v1_types_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7025,7 +7185,7 @@ func (x *SchedulerConfig) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SchedulerConfig.ProtoReflect.Descriptor instead.
 func (*SchedulerConfig) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{48}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *SchedulerConfig) GetOrder() string {
@@ -7162,7 +7322,7 @@ type JoinToken struct {
 
 func (x *JoinToken) Reset() {
 	*x = JoinToken{}
-	mi := &file_llmos_v1_types_proto_msgTypes[49]
+	mi := &file_llmos_v1_types_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7174,7 +7334,7 @@ func (x *JoinToken) String() string {
 func (*JoinToken) ProtoMessage() {}
 
 func (x *JoinToken) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[49]
+	mi := &file_llmos_v1_types_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7187,7 +7347,7 @@ func (x *JoinToken) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinToken.ProtoReflect.Descriptor instead.
 func (*JoinToken) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{49}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *JoinToken) GetId() string {
@@ -7295,7 +7455,7 @@ type NodePresets struct {
 
 func (x *NodePresets) Reset() {
 	*x = NodePresets{}
-	mi := &file_llmos_v1_types_proto_msgTypes[50]
+	mi := &file_llmos_v1_types_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7307,7 +7467,7 @@ func (x *NodePresets) String() string {
 func (*NodePresets) ProtoMessage() {}
 
 func (x *NodePresets) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[50]
+	mi := &file_llmos_v1_types_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7320,7 +7480,7 @@ func (x *NodePresets) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodePresets.ProtoReflect.Descriptor instead.
 func (*NodePresets) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{50}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *NodePresets) GetLabels() map[string]string {
@@ -7358,7 +7518,7 @@ type Enrollment struct {
 
 func (x *Enrollment) Reset() {
 	*x = Enrollment{}
-	mi := &file_llmos_v1_types_proto_msgTypes[51]
+	mi := &file_llmos_v1_types_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7370,7 +7530,7 @@ func (x *Enrollment) String() string {
 func (*Enrollment) ProtoMessage() {}
 
 func (x *Enrollment) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[51]
+	mi := &file_llmos_v1_types_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7383,7 +7543,7 @@ func (x *Enrollment) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Enrollment.ProtoReflect.Descriptor instead.
 func (*Enrollment) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{51}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *Enrollment) GetNodeId() string {
@@ -7452,7 +7612,7 @@ type Event struct {
 
 func (x *Event) Reset() {
 	*x = Event{}
-	mi := &file_llmos_v1_types_proto_msgTypes[52]
+	mi := &file_llmos_v1_types_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7464,7 +7624,7 @@ func (x *Event) String() string {
 func (*Event) ProtoMessage() {}
 
 func (x *Event) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[52]
+	mi := &file_llmos_v1_types_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7477,7 +7637,7 @@ func (x *Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Event.ProtoReflect.Descriptor instead.
 func (*Event) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{52}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *Event) GetIndex() uint64 {
@@ -7579,7 +7739,7 @@ type ClusterMeta struct {
 
 func (x *ClusterMeta) Reset() {
 	*x = ClusterMeta{}
-	mi := &file_llmos_v1_types_proto_msgTypes[53]
+	mi := &file_llmos_v1_types_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7591,7 +7751,7 @@ func (x *ClusterMeta) String() string {
 func (*ClusterMeta) ProtoMessage() {}
 
 func (x *ClusterMeta) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[53]
+	mi := &file_llmos_v1_types_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7604,7 +7764,7 @@ func (x *ClusterMeta) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterMeta.ProtoReflect.Descriptor instead.
 func (*ClusterMeta) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{53}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *ClusterMeta) GetClusterId() string {
@@ -7750,7 +7910,7 @@ type RequestRecord struct {
 
 func (x *RequestRecord) Reset() {
 	*x = RequestRecord{}
-	mi := &file_llmos_v1_types_proto_msgTypes[54]
+	mi := &file_llmos_v1_types_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7762,7 +7922,7 @@ func (x *RequestRecord) String() string {
 func (*RequestRecord) ProtoMessage() {}
 
 func (x *RequestRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[54]
+	mi := &file_llmos_v1_types_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7775,7 +7935,7 @@ func (x *RequestRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RequestRecord.ProtoReflect.Descriptor instead.
 func (*RequestRecord) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{54}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *RequestRecord) GetRequestId() string {
@@ -7845,14 +8005,16 @@ type Progress struct {
 	Unready string `protobuf:"bytes,75,opt,name=unready,proto3" json:"unready,omitempty"`
 	// Activity that the task announced before the next step: "saving" or "evaluating". Empty if the
 	// task announced no pause.
-	Pause         string `protobuf:"bytes,820,opt,name=pause,proto3" json:"pause,omitempty"`
+	Pause string `protobuf:"bytes,820,opt,name=pause,proto3" json:"pause,omitempty"`
+	// All metrics that the task has reported so far, including values that are not finite.
+	Metrics       *MetricSummary `protobuf:"bytes,1600,opt,name=metrics,proto3" json:"metrics,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Progress) Reset() {
 	*x = Progress{}
-	mi := &file_llmos_v1_types_proto_msgTypes[55]
+	mi := &file_llmos_v1_types_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7864,7 +8026,7 @@ func (x *Progress) String() string {
 func (*Progress) ProtoMessage() {}
 
 func (x *Progress) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[55]
+	mi := &file_llmos_v1_types_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7877,7 +8039,7 @@ func (x *Progress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Progress.ProtoReflect.Descriptor instead.
 func (*Progress) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{55}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *Progress) GetTaskId() string {
@@ -7950,6 +8112,13 @@ func (x *Progress) GetPause() string {
 	return ""
 }
 
+func (x *Progress) GetMetrics() *MetricSummary {
+	if x != nil {
+		return x.Metrics
+	}
+	return nil
+}
+
 // Sample is a measurement of a task's resource usage.
 type Sample struct {
 	state          protoimpl.MessageState `protogen:"open.v1"`
@@ -7974,7 +8143,7 @@ type Sample struct {
 
 func (x *Sample) Reset() {
 	*x = Sample{}
-	mi := &file_llmos_v1_types_proto_msgTypes[56]
+	mi := &file_llmos_v1_types_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7986,7 +8155,7 @@ func (x *Sample) String() string {
 func (*Sample) ProtoMessage() {}
 
 func (x *Sample) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[56]
+	mi := &file_llmos_v1_types_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7999,7 +8168,7 @@ func (x *Sample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Sample.ProtoReflect.Descriptor instead.
 func (*Sample) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{56}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *Sample) GetTimeMs() int64 {
@@ -8090,7 +8259,7 @@ type Rate struct {
 
 func (x *Rate) Reset() {
 	*x = Rate{}
-	mi := &file_llmos_v1_types_proto_msgTypes[57]
+	mi := &file_llmos_v1_types_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8102,7 +8271,7 @@ func (x *Rate) String() string {
 func (*Rate) ProtoMessage() {}
 
 func (x *Rate) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[57]
+	mi := &file_llmos_v1_types_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8115,7 +8284,7 @@ func (x *Rate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Rate.ProtoReflect.Descriptor instead.
 func (*Rate) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{57}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *Rate) GetInBytesPerS() int64 {
@@ -8151,7 +8320,7 @@ type NodeSample struct {
 
 func (x *NodeSample) Reset() {
 	*x = NodeSample{}
-	mi := &file_llmos_v1_types_proto_msgTypes[58]
+	mi := &file_llmos_v1_types_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8163,7 +8332,7 @@ func (x *NodeSample) String() string {
 func (*NodeSample) ProtoMessage() {}
 
 func (x *NodeSample) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[58]
+	mi := &file_llmos_v1_types_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8176,7 +8345,7 @@ func (x *NodeSample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeSample.ProtoReflect.Descriptor instead.
 func (*NodeSample) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{58}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *NodeSample) GetTimeMs() int64 {
@@ -8242,7 +8411,7 @@ type LinkSample struct {
 
 func (x *LinkSample) Reset() {
 	*x = LinkSample{}
-	mi := &file_llmos_v1_types_proto_msgTypes[59]
+	mi := &file_llmos_v1_types_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8254,7 +8423,7 @@ func (x *LinkSample) String() string {
 func (*LinkSample) ProtoMessage() {}
 
 func (x *LinkSample) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[59]
+	mi := &file_llmos_v1_types_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8267,7 +8436,7 @@ func (x *LinkSample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LinkSample.ProtoReflect.Descriptor instead.
 func (*LinkSample) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{59}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *LinkSample) GetNodeId() string {
@@ -8310,7 +8479,7 @@ type InterfaceSample struct {
 
 func (x *InterfaceSample) Reset() {
 	*x = InterfaceSample{}
-	mi := &file_llmos_v1_types_proto_msgTypes[60]
+	mi := &file_llmos_v1_types_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8322,7 +8491,7 @@ func (x *InterfaceSample) String() string {
 func (*InterfaceSample) ProtoMessage() {}
 
 func (x *InterfaceSample) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[60]
+	mi := &file_llmos_v1_types_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8335,7 +8504,7 @@ func (x *InterfaceSample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InterfaceSample.ProtoReflect.Descriptor instead.
 func (*InterfaceSample) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{60}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *InterfaceSample) GetName() string {
@@ -8377,7 +8546,7 @@ type DeviceSample struct {
 
 func (x *DeviceSample) Reset() {
 	*x = DeviceSample{}
-	mi := &file_llmos_v1_types_proto_msgTypes[61]
+	mi := &file_llmos_v1_types_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8389,7 +8558,7 @@ func (x *DeviceSample) String() string {
 func (*DeviceSample) ProtoMessage() {}
 
 func (x *DeviceSample) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[61]
+	mi := &file_llmos_v1_types_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8402,7 +8571,7 @@ func (x *DeviceSample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeviceSample.ProtoReflect.Descriptor instead.
 func (*DeviceSample) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{61}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *DeviceSample) GetDeviceId() string {
@@ -8472,7 +8641,7 @@ type XIDActions struct {
 
 func (x *XIDActions) Reset() {
 	*x = XIDActions{}
-	mi := &file_llmos_v1_types_proto_msgTypes[62]
+	mi := &file_llmos_v1_types_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8484,7 +8653,7 @@ func (x *XIDActions) String() string {
 func (*XIDActions) ProtoMessage() {}
 
 func (x *XIDActions) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[62]
+	mi := &file_llmos_v1_types_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8497,7 +8666,7 @@ func (x *XIDActions) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use XIDActions.ProtoReflect.Descriptor instead.
 func (*XIDActions) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{62}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *XIDActions) GetXids() []*XIDAction {
@@ -8528,7 +8697,7 @@ type XIDAction struct {
 
 func (x *XIDAction) Reset() {
 	*x = XIDAction{}
-	mi := &file_llmos_v1_types_proto_msgTypes[63]
+	mi := &file_llmos_v1_types_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8540,7 +8709,7 @@ func (x *XIDAction) String() string {
 func (*XIDAction) ProtoMessage() {}
 
 func (x *XIDAction) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[63]
+	mi := &file_llmos_v1_types_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8553,7 +8722,7 @@ func (x *XIDAction) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use XIDAction.ProtoReflect.Descriptor instead.
 func (*XIDAction) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{63}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *XIDAction) GetCode() uint32 {
@@ -8596,7 +8765,7 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x05field\x18\x04 \x01(\tR\x05field\x12\x12\n" +
 	"\x04line\x18\x05 \x01(\x05R\x04line\x12\x1f\n" +
 	"\vleader_addr\x18\x06 \x01(\tR\n" +
-	"leaderAddr\"\xa4\v\n" +
+	"leaderAddr\"\xd9\v\n" +
 	"\aJobSpec\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12#\n" +
 	"\rgenerate_name\x18\x02 \x01(\tR\fgenerateName\x12%\n" +
@@ -8641,7 +8810,8 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x06spares\x18\xbf\x06 \x01(\x05B\x04\xc0\xf3\x18\x06R\x06spares\x120\n" +
 	"\x05lease\x18\xb4\x06 \x01(\x0e2\x13.llmos.v1.LeaseModeB\x04\xc0\xf3\x18\x06R\x05lease\x12\x1b\n" +
 	"\x05store\x18\xd4\a \x01(\tB\x04\xc0\xf3\x18\aR\x05store\x12C\n" +
-	"\fstore_resume\x18\xd5\a \x01(\v2\x19.llmos.v1.StoreResumeSpecB\x04\xc0\xf3\x18\aR\vstoreResume\x1a9\n" +
+	"\fstore_resume\x18\xd5\a \x01(\v2\x19.llmos.v1.StoreResumeSpecB\x04\xc0\xf3\x18\aR\vstoreResume\x123\n" +
+	"\x12stop_on_divergence\x18\xc0\f \x01(\bB\x04\xc0\xf3\x18\bR\x10stopOnDivergence\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"1\n" +
@@ -8663,12 +8833,20 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"Dependency\x12\x10\n" +
 	"\x03job\x18\x01 \x01(\tR\x03job\x12,\n" +
 	"\x04kind\x18\x02 \x01(\x0e2\x18.llmos.v1.DependencyKindR\x04kind\x12\x19\n" +
-	"\x04each\x18\xaa\x01 \x01(\bB\x04\xc0\xf3\x18\x06R\x04each\"{\n" +
+	"\x04each\x18\xaa\x01 \x01(\bB\x04\xc0\xf3\x18\x06R\x04each\"\x8c\x02\n" +
 	"\tArraySpec\x12\x14\n" +
 	"\x05count\x18\x01 \x01(\x05R\x05count\x12\x1a\n" +
 	"\bparallel\x18\x02 \x01(\x05R\bparallel\x12\x1f\n" +
 	"\aindices\x18\xaa\x01 \x01(\tB\x04\xc0\xf3\x18\x06R\aindices\x12\x1b\n" +
-	"\x05whole\x18\xab\x01 \x01(\tB\x04\xc0\xf3\x18\x06R\x05whole\"t\n" +
+	"\x05whole\x18\xab\x01 \x01(\tB\x04\xc0\xf3\x18\x06R\x05whole\x12?\n" +
+	"\n" +
+	"parameters\x18\xc0\f \x03(\v2\x18.llmos.v1.SweepParameterB\x04\xc0\xf3\x18\bR\n" +
+	"parameters\x12\x1d\n" +
+	"\x06metric\x18\xc1\f \x01(\tB\x04\xc0\xf3\x18\bR\x06metric\x12/\n" +
+	"\x04goal\x18\xc2\f \x01(\x0e2\x14.llmos.v1.MetricGoalB\x04\xc0\xf3\x18\bR\x04goal\"<\n" +
+	"\x0eSweepParameter\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
+	"\x06values\x18\x02 \x03(\tR\x06values\"t\n" +
 	"\bCronSpec\x12\x1a\n" +
 	"\bschedule\x18\x01 \x01(\tR\bschedule\x12\x1b\n" +
 	"\ttime_zone\x18\x02 \x01(\tR\btimeZone\x12/\n" +
@@ -8744,7 +8922,7 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x04numa\x18\t \x01(\bR\x04numa\x12\x1d\n" +
 	"\n" +
 	"disk_bytes\x18\x1e \x01(\x03R\tdiskBytes\x12\x12\n" +
-	"\x04pids\x18\x1f \x01(\x05R\x04pids\"\x80\r\n" +
+	"\x04pids\x18\x1f \x01(\x05R\x04pids\"\xba\r\n" +
 	"\x03Job\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12%\n" +
 	"\x04spec\x18\x02 \x01(\v2\x11.llmos.v1.JobSpecR\x04spec\x12(\n" +
@@ -8803,7 +8981,8 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x0eearlier_epochs\x18\xde\a \x03(\x04B\x04\xc0\xf3\x18\aR\rearlierEpochs\x129\n" +
 	"\n" +
 	"end_reason\x18\xf8\n" +
-	" \x01(\v2\x13.llmos.v1.EndReasonB\x04\xc0\xf3\x18\bR\tendReason\"\xbc\x02\n" +
+	" \x01(\v2\x13.llmos.v1.EndReasonB\x04\xc0\xf3\x18\bR\tendReason\x128\n" +
+	"\ametrics\x18\xc0\f \x01(\v2\x17.llmos.v1.MetricSummaryB\x04\xc0\xf3\x18\bR\ametrics\"\xbc\x02\n" +
 	"\tJobChange\x12 \n" +
 	"\bpriority\x18\xd8\x04 \x01(\x05H\x00R\bpriority\x88\x01\x01\x12\x1a\n" +
 	"\x05queue\x18\xd9\x04 \x01(\tH\x01R\x05queue\x88\x01\x01\x12(\n" +
@@ -8889,7 +9068,7 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\adevices\x18\x04 \x03(\v2\x15.llmos.v1.DeviceGrantR\adevices\x12\x1d\n" +
 	"\n" +
 	"disk_bytes\x18\x05 \x01(\x03R\tdiskBytes\x12\x1b\n" +
-	"\x05place\x18\xbe\x06 \x01(\x05B\x04\xc0\xf3\x18\x06R\x05place\"\xdd\x05\n" +
+	"\x05place\x18\xbe\x06 \x01(\x05B\x04\xc0\xf3\x18\x06R\x05place\"\x9a\x06\n" +
 	"\aAttempt\x12\x15\n" +
 	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12,\n" +
@@ -8918,7 +9097,10 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x10checkpoint_trees\x18\xcc\b \x01(\bB\x04\xc0\xf3\x18\bR\x0fcheckpointTrees\x129\n" +
 	"\n" +
 	"end_reason\x18\xf8\n" +
-	" \x01(\v2\x13.llmos.v1.EndReasonB\x04\xc0\xf3\x18\bR\tendReason\"s\n" +
+	" \x01(\v2\x13.llmos.v1.EndReasonB\x04\xc0\xf3\x18\bR\tendReason\x12;\n" +
+	"\n" +
+	"divergence\x18\xc0\f \x01(\v2\x14.llmos.v1.DivergenceB\x04\xc0\xf3\x18\bR\n" +
+	"divergence\"s\n" +
 	"\tEndReason\x12%\n" +
 	"\x04kind\x18\x01 \x01(\x0e2\x11.llmos.v1.EndKindR\x04kind\x12\x17\n" +
 	"\anode_id\x18\x02 \x01(\tR\x06nodeId\x12\x12\n" +
@@ -9289,7 +9471,7 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\vspec_sha256\x18\x05 \x01(\fR\n" +
 	"specSha256\x12\x1a\n" +
 	"\brevision\x18A \x01(\x04R\brevision\x12\x19\n" +
-	"\x04user\x18\xa2\a \x01(\tB\x04\xc0\xf3\x18\aR\x04user\"\xe2\x02\n" +
+	"\x04user\x18\xa2\a \x01(\tB\x04\xc0\xf3\x18\aR\x04user\"\x96\x03\n" +
 	"\bProgress\x12\x17\n" +
 	"\atask_id\x18\x01 \x01(\tR\x06taskId\x12\x12\n" +
 	"\x04rank\x18\x02 \x01(\x05R\x04rank\x12\x12\n" +
@@ -9300,7 +9482,8 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x06sample\x18\a \x01(\v2\x10.llmos.v1.SampleR\x06sample\x12\x18\n" +
 	"\awarning\x18\b \x01(\tR\awarning\x12\x18\n" +
 	"\aunready\x18K \x01(\tR\aunready\x12\x15\n" +
-	"\x05pause\x18\xb4\x06 \x01(\tR\x05pause\x1a9\n" +
+	"\x05pause\x18\xb4\x06 \x01(\tR\x05pause\x122\n" +
+	"\ametrics\x18\xc0\f \x01(\v2\x17.llmos.v1.MetricSummaryR\ametrics\x1a9\n" +
 	"\vValuesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\x01R\x05value:\x028\x01\"\xf8\x02\n" +
@@ -9409,7 +9592,12 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x1bDEPENDENCY_KIND_UNSPECIFIED\x10\x00\x12\x16\n" +
 	"\x12DEPENDENCY_KIND_OK\x10\x01\x12\x17\n" +
 	"\x13DEPENDENCY_KIND_ANY\x10\x02\x12\x1a\n" +
-	"\x16DEPENDENCY_KIND_FAILED\x10\x03*t\n" +
+	"\x16DEPENDENCY_KIND_FAILED\x10\x03*S\n" +
+	"\n" +
+	"MetricGoal\x12\x1b\n" +
+	"\x17METRIC_GOAL_UNSPECIFIED\x10\x00\x12\x13\n" +
+	"\x0fMETRIC_GOAL_MIN\x10\x01\x12\x13\n" +
+	"\x0fMETRIC_GOAL_MAX\x10\x02*t\n" +
 	"\vCronOverlap\x12\x1c\n" +
 	"\x18CRON_OVERLAP_UNSPECIFIED\x10\x00\x12\x15\n" +
 	"\x11CRON_OVERLAP_SKIP\x10\x01\x12\x16\n" +
@@ -9433,7 +9621,7 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x19ATTEMPT_STATE_UNSPECIFIED\x10\x00\x12\x16\n" +
 	"\x12ATTEMPT_STATE_LIVE\x10\x01\x12\x18\n" +
 	"\x14ATTEMPT_STATE_ENDING\x10\x02\x12\x17\n" +
-	"\x13ATTEMPT_STATE_ENDED\x10\x03*\xe1\x03\n" +
+	"\x13ATTEMPT_STATE_ENDED\x10\x03*\xf8\x03\n" +
 	"\aEndKind\x12\x18\n" +
 	"\x14END_KIND_UNSPECIFIED\x10\x00\x12\x1b\n" +
 	"\x17END_KIND_PROGRAM_FAILED\x10\x01\x12\x18\n" +
@@ -9453,7 +9641,8 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x13END_KIND_TIME_LIMIT\x10\x0e\x12\x17\n" +
 	"\x13END_KIND_NOT_NEEDED\x10\x0f\x12\x1d\n" +
 	"\x19END_KIND_DEPENDENCY_UNMET\x10\x10\x12\x1c\n" +
-	"\x18END_KIND_ELEMENTS_FAILED\x10\x11*\xfb\x01\n" +
+	"\x18END_KIND_ELEMENTS_FAILED\x10\x11\x12\x15\n" +
+	"\x11END_KIND_DIVERGED\x10\x12*\xfb\x01\n" +
 	"\fEvictionKind\x12\x1d\n" +
 	"\x19EVICTION_KIND_UNSPECIFIED\x10\x00\x12\x1a\n" +
 	"\x16EVICTION_KIND_PRIORITY\x10\x01\x12\x19\n" +
@@ -9516,8 +9705,8 @@ func file_llmos_v1_types_proto_rawDescGZIP() []byte {
 	return file_llmos_v1_types_proto_rawDescData
 }
 
-var file_llmos_v1_types_proto_enumTypes = make([]protoimpl.EnumInfo, 21)
-var file_llmos_v1_types_proto_msgTypes = make([]protoimpl.MessageInfo, 69)
+var file_llmos_v1_types_proto_enumTypes = make([]protoimpl.EnumInfo, 22)
+var file_llmos_v1_types_proto_msgTypes = make([]protoimpl.MessageInfo, 70)
 var file_llmos_v1_types_proto_goTypes = []any{
 	(ErrorKind)(0),             // 0: llmos.v1.ErrorKind
 	(JobKind)(0),               // 1: llmos.v1.JobKind
@@ -9527,205 +9716,214 @@ var file_llmos_v1_types_proto_goTypes = []any{
 	(CheckpointRanks)(0),       // 5: llmos.v1.CheckpointRanks
 	(Framework)(0),             // 6: llmos.v1.Framework
 	(DependencyKind)(0),        // 7: llmos.v1.DependencyKind
-	(CronOverlap)(0),           // 8: llmos.v1.CronOverlap
-	(JobState)(0),              // 9: llmos.v1.JobState
-	(ClaimKind)(0),             // 10: llmos.v1.ClaimKind
-	(AttemptState)(0),          // 11: llmos.v1.AttemptState
-	(EndKind)(0),               // 12: llmos.v1.EndKind
-	(EvictionKind)(0),          // 13: llmos.v1.EvictionKind
-	(TaskState)(0),             // 14: llmos.v1.TaskState
-	(TaskDesired)(0),           // 15: llmos.v1.TaskDesired
-	(DeviceHealth)(0),          // 16: llmos.v1.DeviceHealth
-	(NodeState)(0),             // 17: llmos.v1.NodeState
-	(NetworkReach)(0),          // 18: llmos.v1.NetworkReach
-	(ReservationKind)(0),       // 19: llmos.v1.ReservationKind
-	(MemberRole)(0),            // 20: llmos.v1.MemberRole
-	(*Fault)(nil),              // 21: llmos.v1.Fault
-	(*JobSpec)(nil),            // 22: llmos.v1.JobSpec
-	(*Standby)(nil),            // 23: llmos.v1.Standby
-	(*CheckpointSpec)(nil),     // 24: llmos.v1.CheckpointSpec
-	(*ResumeSpec)(nil),         // 25: llmos.v1.ResumeSpec
-	(*Dependency)(nil),         // 26: llmos.v1.Dependency
-	(*ArraySpec)(nil),          // 27: llmos.v1.ArraySpec
-	(*CronSpec)(nil),           // 28: llmos.v1.CronSpec
-	(*PlacementSpec)(nil),      // 29: llmos.v1.PlacementSpec
-	(*Expr)(nil),               // 30: llmos.v1.Expr
-	(*ExprList)(nil),           // 31: llmos.v1.ExprList
-	(*ExprMatch)(nil),          // 32: llmos.v1.ExprMatch
-	(*RoleSpec)(nil),           // 33: llmos.v1.RoleSpec
-	(*SecretUse)(nil),          // 34: llmos.v1.SecretUse
-	(*MountSpec)(nil),          // 35: llmos.v1.MountSpec
-	(*Resources)(nil),          // 36: llmos.v1.Resources
-	(*Job)(nil),                // 37: llmos.v1.Job
-	(*JobChange)(nil),          // 38: llmos.v1.JobChange
-	(*Dependencies)(nil),       // 39: llmos.v1.Dependencies
-	(*ServiceStatus)(nil),      // 40: llmos.v1.ServiceStatus
-	(*Checkpoint)(nil),         // 41: llmos.v1.Checkpoint
-	(*ResumePoint)(nil),        // 42: llmos.v1.ResumePoint
-	(*AvoidedNode)(nil),        // 43: llmos.v1.AvoidedNode
-	(*Claim)(nil),              // 44: llmos.v1.Claim
-	(*ClaimSlot)(nil),          // 45: llmos.v1.ClaimSlot
-	(*Attempt)(nil),            // 46: llmos.v1.Attempt
-	(*EndReason)(nil),          // 47: llmos.v1.EndReason
-	(*FoundImage)(nil),         // 48: llmos.v1.FoundImage
-	(*Task)(nil),               // 49: llmos.v1.Task
-	(*Device)(nil),             // 50: llmos.v1.Device
-	(*Node)(nil),               // 51: llmos.v1.Node
-	(*NodeSandbox)(nil),        // 52: llmos.v1.NodeSandbox
-	(*Departure)(nil),          // 53: llmos.v1.Departure
-	(*Stray)(nil),              // 54: llmos.v1.Stray
-	(*HostFolder)(nil),         // 55: llmos.v1.HostFolder
-	(*ContainerEngine)(nil),    // 56: llmos.v1.ContainerEngine
-	(*NetworkInterface)(nil),   // 57: llmos.v1.NetworkInterface
-	(*HugePages)(nil),          // 58: llmos.v1.HugePages
-	(*Drain)(nil),              // 59: llmos.v1.Drain
-	(*DeviceAccount)(nil),      // 60: llmos.v1.DeviceAccount
-	(*NodeAccount)(nil),        // 61: llmos.v1.NodeAccount
-	(*DeviceGrant)(nil),        // 62: llmos.v1.DeviceGrant
-	(*Allocation)(nil),         // 63: llmos.v1.Allocation
-	(*Queue)(nil),              // 64: llmos.v1.Queue
-	(*LogBounds)(nil),          // 65: llmos.v1.LogBounds
-	(*QuotaLimit)(nil),         // 66: llmos.v1.QuotaLimit
-	(*UsageDay)(nil),           // 67: llmos.v1.UsageDay
-	(*Reservation)(nil),        // 68: llmos.v1.Reservation
-	(*SchedulerConfig)(nil),    // 69: llmos.v1.SchedulerConfig
-	(*JoinToken)(nil),          // 70: llmos.v1.JoinToken
-	(*NodePresets)(nil),        // 71: llmos.v1.NodePresets
-	(*Enrollment)(nil),         // 72: llmos.v1.Enrollment
-	(*Event)(nil),              // 73: llmos.v1.Event
-	(*ClusterMeta)(nil),        // 74: llmos.v1.ClusterMeta
-	(*RequestRecord)(nil),      // 75: llmos.v1.RequestRecord
-	(*Progress)(nil),           // 76: llmos.v1.Progress
-	(*Sample)(nil),             // 77: llmos.v1.Sample
-	(*Rate)(nil),               // 78: llmos.v1.Rate
-	(*NodeSample)(nil),         // 79: llmos.v1.NodeSample
-	(*LinkSample)(nil),         // 80: llmos.v1.LinkSample
-	(*InterfaceSample)(nil),    // 81: llmos.v1.InterfaceSample
-	(*DeviceSample)(nil),       // 82: llmos.v1.DeviceSample
-	(*XIDActions)(nil),         // 83: llmos.v1.XIDActions
-	(*XIDAction)(nil),          // 84: llmos.v1.XIDAction
-	nil,                        // 85: llmos.v1.JobSpec.LabelsEntry
-	nil,                        // 86: llmos.v1.RoleSpec.EnvEntry
-	nil,                        // 87: llmos.v1.Node.LabelsEntry
-	nil,                        // 88: llmos.v1.NodePresets.LabelsEntry
-	nil,                        // 89: llmos.v1.Progress.ValuesEntry
-	(*ServiceSpec)(nil),        // 90: llmos.v1.ServiceSpec
-	(*StoreResumeSpec)(nil),    // 91: llmos.v1.StoreResumeSpec
-	(*InputSpec)(nil),          // 92: llmos.v1.InputSpec
-	(*OutputSpec)(nil),         // 93: llmos.v1.OutputSpec
-	(*ReplicaStatus)(nil),      // 94: llmos.v1.ReplicaStatus
-	(*RightsLimit)(nil),        // 95: llmos.v1.RightsLimit
-	(*JobStoreStatus)(nil),     // 96: llmos.v1.JobStoreStatus
-	(RolloutState)(0),          // 97: llmos.v1.RolloutState
-	(*NameConflict)(nil),       // 98: llmos.v1.NameConflict
-	(*AdapterName)(nil),        // 99: llmos.v1.AdapterName
-	(*ArtifactProvenance)(nil), // 100: llmos.v1.ArtifactProvenance
-	(*CheckpointTree)(nil),     // 101: llmos.v1.CheckpointTree
-	(*RateLimit)(nil),          // 102: llmos.v1.RateLimit
-	(*KeyRing)(nil),            // 103: llmos.v1.KeyRing
-	(Doing)(0),                 // 104: llmos.v1.Doing
+	(MetricGoal)(0),            // 8: llmos.v1.MetricGoal
+	(CronOverlap)(0),           // 9: llmos.v1.CronOverlap
+	(JobState)(0),              // 10: llmos.v1.JobState
+	(ClaimKind)(0),             // 11: llmos.v1.ClaimKind
+	(AttemptState)(0),          // 12: llmos.v1.AttemptState
+	(EndKind)(0),               // 13: llmos.v1.EndKind
+	(EvictionKind)(0),          // 14: llmos.v1.EvictionKind
+	(TaskState)(0),             // 15: llmos.v1.TaskState
+	(TaskDesired)(0),           // 16: llmos.v1.TaskDesired
+	(DeviceHealth)(0),          // 17: llmos.v1.DeviceHealth
+	(NodeState)(0),             // 18: llmos.v1.NodeState
+	(NetworkReach)(0),          // 19: llmos.v1.NetworkReach
+	(ReservationKind)(0),       // 20: llmos.v1.ReservationKind
+	(MemberRole)(0),            // 21: llmos.v1.MemberRole
+	(*Fault)(nil),              // 22: llmos.v1.Fault
+	(*JobSpec)(nil),            // 23: llmos.v1.JobSpec
+	(*Standby)(nil),            // 24: llmos.v1.Standby
+	(*CheckpointSpec)(nil),     // 25: llmos.v1.CheckpointSpec
+	(*ResumeSpec)(nil),         // 26: llmos.v1.ResumeSpec
+	(*Dependency)(nil),         // 27: llmos.v1.Dependency
+	(*ArraySpec)(nil),          // 28: llmos.v1.ArraySpec
+	(*SweepParameter)(nil),     // 29: llmos.v1.SweepParameter
+	(*CronSpec)(nil),           // 30: llmos.v1.CronSpec
+	(*PlacementSpec)(nil),      // 31: llmos.v1.PlacementSpec
+	(*Expr)(nil),               // 32: llmos.v1.Expr
+	(*ExprList)(nil),           // 33: llmos.v1.ExprList
+	(*ExprMatch)(nil),          // 34: llmos.v1.ExprMatch
+	(*RoleSpec)(nil),           // 35: llmos.v1.RoleSpec
+	(*SecretUse)(nil),          // 36: llmos.v1.SecretUse
+	(*MountSpec)(nil),          // 37: llmos.v1.MountSpec
+	(*Resources)(nil),          // 38: llmos.v1.Resources
+	(*Job)(nil),                // 39: llmos.v1.Job
+	(*JobChange)(nil),          // 40: llmos.v1.JobChange
+	(*Dependencies)(nil),       // 41: llmos.v1.Dependencies
+	(*ServiceStatus)(nil),      // 42: llmos.v1.ServiceStatus
+	(*Checkpoint)(nil),         // 43: llmos.v1.Checkpoint
+	(*ResumePoint)(nil),        // 44: llmos.v1.ResumePoint
+	(*AvoidedNode)(nil),        // 45: llmos.v1.AvoidedNode
+	(*Claim)(nil),              // 46: llmos.v1.Claim
+	(*ClaimSlot)(nil),          // 47: llmos.v1.ClaimSlot
+	(*Attempt)(nil),            // 48: llmos.v1.Attempt
+	(*EndReason)(nil),          // 49: llmos.v1.EndReason
+	(*FoundImage)(nil),         // 50: llmos.v1.FoundImage
+	(*Task)(nil),               // 51: llmos.v1.Task
+	(*Device)(nil),             // 52: llmos.v1.Device
+	(*Node)(nil),               // 53: llmos.v1.Node
+	(*NodeSandbox)(nil),        // 54: llmos.v1.NodeSandbox
+	(*Departure)(nil),          // 55: llmos.v1.Departure
+	(*Stray)(nil),              // 56: llmos.v1.Stray
+	(*HostFolder)(nil),         // 57: llmos.v1.HostFolder
+	(*ContainerEngine)(nil),    // 58: llmos.v1.ContainerEngine
+	(*NetworkInterface)(nil),   // 59: llmos.v1.NetworkInterface
+	(*HugePages)(nil),          // 60: llmos.v1.HugePages
+	(*Drain)(nil),              // 61: llmos.v1.Drain
+	(*DeviceAccount)(nil),      // 62: llmos.v1.DeviceAccount
+	(*NodeAccount)(nil),        // 63: llmos.v1.NodeAccount
+	(*DeviceGrant)(nil),        // 64: llmos.v1.DeviceGrant
+	(*Allocation)(nil),         // 65: llmos.v1.Allocation
+	(*Queue)(nil),              // 66: llmos.v1.Queue
+	(*LogBounds)(nil),          // 67: llmos.v1.LogBounds
+	(*QuotaLimit)(nil),         // 68: llmos.v1.QuotaLimit
+	(*UsageDay)(nil),           // 69: llmos.v1.UsageDay
+	(*Reservation)(nil),        // 70: llmos.v1.Reservation
+	(*SchedulerConfig)(nil),    // 71: llmos.v1.SchedulerConfig
+	(*JoinToken)(nil),          // 72: llmos.v1.JoinToken
+	(*NodePresets)(nil),        // 73: llmos.v1.NodePresets
+	(*Enrollment)(nil),         // 74: llmos.v1.Enrollment
+	(*Event)(nil),              // 75: llmos.v1.Event
+	(*ClusterMeta)(nil),        // 76: llmos.v1.ClusterMeta
+	(*RequestRecord)(nil),      // 77: llmos.v1.RequestRecord
+	(*Progress)(nil),           // 78: llmos.v1.Progress
+	(*Sample)(nil),             // 79: llmos.v1.Sample
+	(*Rate)(nil),               // 80: llmos.v1.Rate
+	(*NodeSample)(nil),         // 81: llmos.v1.NodeSample
+	(*LinkSample)(nil),         // 82: llmos.v1.LinkSample
+	(*InterfaceSample)(nil),    // 83: llmos.v1.InterfaceSample
+	(*DeviceSample)(nil),       // 84: llmos.v1.DeviceSample
+	(*XIDActions)(nil),         // 85: llmos.v1.XIDActions
+	(*XIDAction)(nil),          // 86: llmos.v1.XIDAction
+	nil,                        // 87: llmos.v1.JobSpec.LabelsEntry
+	nil,                        // 88: llmos.v1.RoleSpec.EnvEntry
+	nil,                        // 89: llmos.v1.Node.LabelsEntry
+	nil,                        // 90: llmos.v1.NodePresets.LabelsEntry
+	nil,                        // 91: llmos.v1.Progress.ValuesEntry
+	(*ServiceSpec)(nil),        // 92: llmos.v1.ServiceSpec
+	(*StoreResumeSpec)(nil),    // 93: llmos.v1.StoreResumeSpec
+	(*InputSpec)(nil),          // 94: llmos.v1.InputSpec
+	(*OutputSpec)(nil),         // 95: llmos.v1.OutputSpec
+	(*ReplicaStatus)(nil),      // 96: llmos.v1.ReplicaStatus
+	(*RightsLimit)(nil),        // 97: llmos.v1.RightsLimit
+	(*JobStoreStatus)(nil),     // 98: llmos.v1.JobStoreStatus
+	(*MetricSummary)(nil),      // 99: llmos.v1.MetricSummary
+	(RolloutState)(0),          // 100: llmos.v1.RolloutState
+	(*NameConflict)(nil),       // 101: llmos.v1.NameConflict
+	(*AdapterName)(nil),        // 102: llmos.v1.AdapterName
+	(*ArtifactProvenance)(nil), // 103: llmos.v1.ArtifactProvenance
+	(*CheckpointTree)(nil),     // 104: llmos.v1.CheckpointTree
+	(*Divergence)(nil),         // 105: llmos.v1.Divergence
+	(*RateLimit)(nil),          // 106: llmos.v1.RateLimit
+	(*KeyRing)(nil),            // 107: llmos.v1.KeyRing
+	(Doing)(0),                 // 108: llmos.v1.Doing
 }
 var file_llmos_v1_types_proto_depIdxs = []int32{
 	0,   // 0: llmos.v1.Fault.kind:type_name -> llmos.v1.ErrorKind
 	1,   // 1: llmos.v1.JobSpec.kind:type_name -> llmos.v1.JobKind
-	33,  // 2: llmos.v1.JobSpec.roles:type_name -> llmos.v1.RoleSpec
-	85,  // 3: llmos.v1.JobSpec.labels:type_name -> llmos.v1.JobSpec.LabelsEntry
-	26,  // 4: llmos.v1.JobSpec.after:type_name -> llmos.v1.Dependency
-	27,  // 5: llmos.v1.JobSpec.array:type_name -> llmos.v1.ArraySpec
-	28,  // 6: llmos.v1.JobSpec.cron:type_name -> llmos.v1.CronSpec
-	29,  // 7: llmos.v1.JobSpec.placement:type_name -> llmos.v1.PlacementSpec
-	24,  // 8: llmos.v1.JobSpec.checkpoint:type_name -> llmos.v1.CheckpointSpec
-	25,  // 9: llmos.v1.JobSpec.resume:type_name -> llmos.v1.ResumeSpec
+	35,  // 2: llmos.v1.JobSpec.roles:type_name -> llmos.v1.RoleSpec
+	87,  // 3: llmos.v1.JobSpec.labels:type_name -> llmos.v1.JobSpec.LabelsEntry
+	27,  // 4: llmos.v1.JobSpec.after:type_name -> llmos.v1.Dependency
+	28,  // 5: llmos.v1.JobSpec.array:type_name -> llmos.v1.ArraySpec
+	30,  // 6: llmos.v1.JobSpec.cron:type_name -> llmos.v1.CronSpec
+	31,  // 7: llmos.v1.JobSpec.placement:type_name -> llmos.v1.PlacementSpec
+	25,  // 8: llmos.v1.JobSpec.checkpoint:type_name -> llmos.v1.CheckpointSpec
+	26,  // 9: llmos.v1.JobSpec.resume:type_name -> llmos.v1.ResumeSpec
 	6,   // 10: llmos.v1.JobSpec.framework:type_name -> llmos.v1.Framework
-	90,  // 11: llmos.v1.JobSpec.service:type_name -> llmos.v1.ServiceSpec
+	92,  // 11: llmos.v1.JobSpec.service:type_name -> llmos.v1.ServiceSpec
 	2,   // 12: llmos.v1.JobSpec.on_failure:type_name -> llmos.v1.OnFailure
 	3,   // 13: llmos.v1.JobSpec.lease:type_name -> llmos.v1.LeaseMode
-	91,  // 14: llmos.v1.JobSpec.store_resume:type_name -> llmos.v1.StoreResumeSpec
+	93,  // 14: llmos.v1.JobSpec.store_resume:type_name -> llmos.v1.StoreResumeSpec
 	5,   // 15: llmos.v1.CheckpointSpec.ranks:type_name -> llmos.v1.CheckpointRanks
 	4,   // 16: llmos.v1.CheckpointSpec.restore:type_name -> llmos.v1.CheckpointRestore
 	7,   // 17: llmos.v1.Dependency.kind:type_name -> llmos.v1.DependencyKind
-	8,   // 18: llmos.v1.CronSpec.overlap:type_name -> llmos.v1.CronOverlap
-	30,  // 19: llmos.v1.PlacementSpec.where:type_name -> llmos.v1.Expr
-	31,  // 20: llmos.v1.Expr.all:type_name -> llmos.v1.ExprList
-	31,  // 21: llmos.v1.Expr.any:type_name -> llmos.v1.ExprList
-	30,  // 22: llmos.v1.Expr.not:type_name -> llmos.v1.Expr
-	32,  // 23: llmos.v1.Expr.match:type_name -> llmos.v1.ExprMatch
-	30,  // 24: llmos.v1.ExprList.of:type_name -> llmos.v1.Expr
-	86,  // 25: llmos.v1.RoleSpec.env:type_name -> llmos.v1.RoleSpec.EnvEntry
-	36,  // 26: llmos.v1.RoleSpec.resources:type_name -> llmos.v1.Resources
-	92,  // 27: llmos.v1.RoleSpec.inputs:type_name -> llmos.v1.InputSpec
-	93,  // 28: llmos.v1.RoleSpec.outputs:type_name -> llmos.v1.OutputSpec
-	35,  // 29: llmos.v1.RoleSpec.mounts:type_name -> llmos.v1.MountSpec
-	34,  // 30: llmos.v1.RoleSpec.secrets:type_name -> llmos.v1.SecretUse
-	6,   // 31: llmos.v1.RoleSpec.framework:type_name -> llmos.v1.Framework
-	22,  // 32: llmos.v1.Job.spec:type_name -> llmos.v1.JobSpec
-	9,   // 33: llmos.v1.Job.state:type_name -> llmos.v1.JobState
-	44,  // 34: llmos.v1.Job.claim:type_name -> llmos.v1.Claim
-	43,  // 35: llmos.v1.Job.avoid:type_name -> llmos.v1.AvoidedNode
-	40,  // 36: llmos.v1.Job.serving:type_name -> llmos.v1.ServiceStatus
-	94,  // 37: llmos.v1.Job.replica:type_name -> llmos.v1.ReplicaStatus
-	23,  // 38: llmos.v1.Job.standby:type_name -> llmos.v1.Standby
-	95,  // 39: llmos.v1.Job.limit:type_name -> llmos.v1.RightsLimit
-	96,  // 40: llmos.v1.Job.store:type_name -> llmos.v1.JobStoreStatus
-	47,  // 41: llmos.v1.Job.end_reason:type_name -> llmos.v1.EndReason
-	39,  // 42: llmos.v1.JobChange.after:type_name -> llmos.v1.Dependencies
-	26,  // 43: llmos.v1.Dependencies.after:type_name -> llmos.v1.Dependency
-	22,  // 44: llmos.v1.ServiceStatus.previous:type_name -> llmos.v1.JobSpec
-	97,  // 45: llmos.v1.ServiceStatus.rollout:type_name -> llmos.v1.RolloutState
-	98,  // 46: llmos.v1.ServiceStatus.conflicts:type_name -> llmos.v1.NameConflict
-	99,  // 47: llmos.v1.ServiceStatus.adapter_names:type_name -> llmos.v1.AdapterName
-	100, // 48: llmos.v1.Checkpoint.provenance:type_name -> llmos.v1.ArtifactProvenance
-	101, // 49: llmos.v1.Checkpoint.tree:type_name -> llmos.v1.CheckpointTree
-	10,  // 50: llmos.v1.Claim.kind:type_name -> llmos.v1.ClaimKind
-	45,  // 51: llmos.v1.Claim.slots:type_name -> llmos.v1.ClaimSlot
-	62,  // 52: llmos.v1.ClaimSlot.devices:type_name -> llmos.v1.DeviceGrant
-	11,  // 53: llmos.v1.Attempt.state:type_name -> llmos.v1.AttemptState
-	13,  // 54: llmos.v1.Attempt.eviction:type_name -> llmos.v1.EvictionKind
-	42,  // 55: llmos.v1.Attempt.resume:type_name -> llmos.v1.ResumePoint
-	47,  // 56: llmos.v1.Attempt.end_reason:type_name -> llmos.v1.EndReason
-	12,  // 57: llmos.v1.EndReason.kind:type_name -> llmos.v1.EndKind
-	15,  // 58: llmos.v1.Task.desired:type_name -> llmos.v1.TaskDesired
-	14,  // 59: llmos.v1.Task.state:type_name -> llmos.v1.TaskState
-	16,  // 60: llmos.v1.Device.health:type_name -> llmos.v1.DeviceHealth
-	17,  // 61: llmos.v1.Node.state:type_name -> llmos.v1.NodeState
-	50,  // 62: llmos.v1.Node.devices:type_name -> llmos.v1.Device
-	87,  // 63: llmos.v1.Node.labels:type_name -> llmos.v1.Node.LabelsEntry
-	59,  // 64: llmos.v1.Node.drain:type_name -> llmos.v1.Drain
-	57,  // 65: llmos.v1.Node.interfaces:type_name -> llmos.v1.NetworkInterface
-	58,  // 66: llmos.v1.Node.huge_pages:type_name -> llmos.v1.HugePages
-	56,  // 67: llmos.v1.Node.engine:type_name -> llmos.v1.ContainerEngine
-	55,  // 68: llmos.v1.Node.folders:type_name -> llmos.v1.HostFolder
-	54,  // 69: llmos.v1.Node.strays:type_name -> llmos.v1.Stray
-	53,  // 70: llmos.v1.Node.departure:type_name -> llmos.v1.Departure
-	52,  // 71: llmos.v1.Node.sandbox:type_name -> llmos.v1.NodeSandbox
-	60,  // 72: llmos.v1.NodeAccount.devices:type_name -> llmos.v1.DeviceAccount
-	62,  // 73: llmos.v1.Allocation.devices:type_name -> llmos.v1.DeviceGrant
-	66,  // 74: llmos.v1.Queue.limits:type_name -> llmos.v1.QuotaLimit
-	65,  // 75: llmos.v1.Queue.logs:type_name -> llmos.v1.LogBounds
-	102, // 76: llmos.v1.Queue.requests:type_name -> llmos.v1.RateLimit
-	18,  // 77: llmos.v1.Queue.network:type_name -> llmos.v1.NetworkReach
-	19,  // 78: llmos.v1.Reservation.kind:type_name -> llmos.v1.ReservationKind
-	30,  // 79: llmos.v1.Reservation.where:type_name -> llmos.v1.Expr
-	20,  // 80: llmos.v1.JoinToken.role:type_name -> llmos.v1.MemberRole
-	71,  // 81: llmos.v1.JoinToken.reusable:type_name -> llmos.v1.NodePresets
-	88,  // 82: llmos.v1.NodePresets.labels:type_name -> llmos.v1.NodePresets.LabelsEntry
-	71,  // 83: llmos.v1.Enrollment.presets:type_name -> llmos.v1.NodePresets
-	103, // 84: llmos.v1.ClusterMeta.keys:type_name -> llmos.v1.KeyRing
-	89,  // 85: llmos.v1.Progress.values:type_name -> llmos.v1.Progress.ValuesEntry
-	77,  // 86: llmos.v1.Progress.sample:type_name -> llmos.v1.Sample
-	78,  // 87: llmos.v1.Sample.disk:type_name -> llmos.v1.Rate
-	78,  // 88: llmos.v1.Sample.network:type_name -> llmos.v1.Rate
-	104, // 89: llmos.v1.Sample.doing:type_name -> llmos.v1.Doing
-	58,  // 90: llmos.v1.NodeSample.huge_pages_free:type_name -> llmos.v1.HugePages
-	81,  // 91: llmos.v1.NodeSample.interfaces:type_name -> llmos.v1.InterfaceSample
-	82,  // 92: llmos.v1.NodeSample.devices:type_name -> llmos.v1.DeviceSample
-	80,  // 93: llmos.v1.NodeSample.links:type_name -> llmos.v1.LinkSample
-	84,  // 94: llmos.v1.XIDActions.xids:type_name -> llmos.v1.XIDAction
-	95,  // [95:95] is the sub-list for method output_type
-	95,  // [95:95] is the sub-list for method input_type
-	95,  // [95:95] is the sub-list for extension type_name
-	95,  // [95:95] is the sub-list for extension extendee
-	0,   // [0:95] is the sub-list for field type_name
+	29,  // 18: llmos.v1.ArraySpec.parameters:type_name -> llmos.v1.SweepParameter
+	8,   // 19: llmos.v1.ArraySpec.goal:type_name -> llmos.v1.MetricGoal
+	9,   // 20: llmos.v1.CronSpec.overlap:type_name -> llmos.v1.CronOverlap
+	32,  // 21: llmos.v1.PlacementSpec.where:type_name -> llmos.v1.Expr
+	33,  // 22: llmos.v1.Expr.all:type_name -> llmos.v1.ExprList
+	33,  // 23: llmos.v1.Expr.any:type_name -> llmos.v1.ExprList
+	32,  // 24: llmos.v1.Expr.not:type_name -> llmos.v1.Expr
+	34,  // 25: llmos.v1.Expr.match:type_name -> llmos.v1.ExprMatch
+	32,  // 26: llmos.v1.ExprList.of:type_name -> llmos.v1.Expr
+	88,  // 27: llmos.v1.RoleSpec.env:type_name -> llmos.v1.RoleSpec.EnvEntry
+	38,  // 28: llmos.v1.RoleSpec.resources:type_name -> llmos.v1.Resources
+	94,  // 29: llmos.v1.RoleSpec.inputs:type_name -> llmos.v1.InputSpec
+	95,  // 30: llmos.v1.RoleSpec.outputs:type_name -> llmos.v1.OutputSpec
+	37,  // 31: llmos.v1.RoleSpec.mounts:type_name -> llmos.v1.MountSpec
+	36,  // 32: llmos.v1.RoleSpec.secrets:type_name -> llmos.v1.SecretUse
+	6,   // 33: llmos.v1.RoleSpec.framework:type_name -> llmos.v1.Framework
+	23,  // 34: llmos.v1.Job.spec:type_name -> llmos.v1.JobSpec
+	10,  // 35: llmos.v1.Job.state:type_name -> llmos.v1.JobState
+	46,  // 36: llmos.v1.Job.claim:type_name -> llmos.v1.Claim
+	45,  // 37: llmos.v1.Job.avoid:type_name -> llmos.v1.AvoidedNode
+	42,  // 38: llmos.v1.Job.serving:type_name -> llmos.v1.ServiceStatus
+	96,  // 39: llmos.v1.Job.replica:type_name -> llmos.v1.ReplicaStatus
+	24,  // 40: llmos.v1.Job.standby:type_name -> llmos.v1.Standby
+	97,  // 41: llmos.v1.Job.limit:type_name -> llmos.v1.RightsLimit
+	98,  // 42: llmos.v1.Job.store:type_name -> llmos.v1.JobStoreStatus
+	49,  // 43: llmos.v1.Job.end_reason:type_name -> llmos.v1.EndReason
+	99,  // 44: llmos.v1.Job.metrics:type_name -> llmos.v1.MetricSummary
+	41,  // 45: llmos.v1.JobChange.after:type_name -> llmos.v1.Dependencies
+	27,  // 46: llmos.v1.Dependencies.after:type_name -> llmos.v1.Dependency
+	23,  // 47: llmos.v1.ServiceStatus.previous:type_name -> llmos.v1.JobSpec
+	100, // 48: llmos.v1.ServiceStatus.rollout:type_name -> llmos.v1.RolloutState
+	101, // 49: llmos.v1.ServiceStatus.conflicts:type_name -> llmos.v1.NameConflict
+	102, // 50: llmos.v1.ServiceStatus.adapter_names:type_name -> llmos.v1.AdapterName
+	103, // 51: llmos.v1.Checkpoint.provenance:type_name -> llmos.v1.ArtifactProvenance
+	104, // 52: llmos.v1.Checkpoint.tree:type_name -> llmos.v1.CheckpointTree
+	11,  // 53: llmos.v1.Claim.kind:type_name -> llmos.v1.ClaimKind
+	47,  // 54: llmos.v1.Claim.slots:type_name -> llmos.v1.ClaimSlot
+	64,  // 55: llmos.v1.ClaimSlot.devices:type_name -> llmos.v1.DeviceGrant
+	12,  // 56: llmos.v1.Attempt.state:type_name -> llmos.v1.AttemptState
+	14,  // 57: llmos.v1.Attempt.eviction:type_name -> llmos.v1.EvictionKind
+	44,  // 58: llmos.v1.Attempt.resume:type_name -> llmos.v1.ResumePoint
+	49,  // 59: llmos.v1.Attempt.end_reason:type_name -> llmos.v1.EndReason
+	105, // 60: llmos.v1.Attempt.divergence:type_name -> llmos.v1.Divergence
+	13,  // 61: llmos.v1.EndReason.kind:type_name -> llmos.v1.EndKind
+	16,  // 62: llmos.v1.Task.desired:type_name -> llmos.v1.TaskDesired
+	15,  // 63: llmos.v1.Task.state:type_name -> llmos.v1.TaskState
+	17,  // 64: llmos.v1.Device.health:type_name -> llmos.v1.DeviceHealth
+	18,  // 65: llmos.v1.Node.state:type_name -> llmos.v1.NodeState
+	52,  // 66: llmos.v1.Node.devices:type_name -> llmos.v1.Device
+	89,  // 67: llmos.v1.Node.labels:type_name -> llmos.v1.Node.LabelsEntry
+	61,  // 68: llmos.v1.Node.drain:type_name -> llmos.v1.Drain
+	59,  // 69: llmos.v1.Node.interfaces:type_name -> llmos.v1.NetworkInterface
+	60,  // 70: llmos.v1.Node.huge_pages:type_name -> llmos.v1.HugePages
+	58,  // 71: llmos.v1.Node.engine:type_name -> llmos.v1.ContainerEngine
+	57,  // 72: llmos.v1.Node.folders:type_name -> llmos.v1.HostFolder
+	56,  // 73: llmos.v1.Node.strays:type_name -> llmos.v1.Stray
+	55,  // 74: llmos.v1.Node.departure:type_name -> llmos.v1.Departure
+	54,  // 75: llmos.v1.Node.sandbox:type_name -> llmos.v1.NodeSandbox
+	62,  // 76: llmos.v1.NodeAccount.devices:type_name -> llmos.v1.DeviceAccount
+	64,  // 77: llmos.v1.Allocation.devices:type_name -> llmos.v1.DeviceGrant
+	68,  // 78: llmos.v1.Queue.limits:type_name -> llmos.v1.QuotaLimit
+	67,  // 79: llmos.v1.Queue.logs:type_name -> llmos.v1.LogBounds
+	106, // 80: llmos.v1.Queue.requests:type_name -> llmos.v1.RateLimit
+	19,  // 81: llmos.v1.Queue.network:type_name -> llmos.v1.NetworkReach
+	20,  // 82: llmos.v1.Reservation.kind:type_name -> llmos.v1.ReservationKind
+	32,  // 83: llmos.v1.Reservation.where:type_name -> llmos.v1.Expr
+	21,  // 84: llmos.v1.JoinToken.role:type_name -> llmos.v1.MemberRole
+	73,  // 85: llmos.v1.JoinToken.reusable:type_name -> llmos.v1.NodePresets
+	90,  // 86: llmos.v1.NodePresets.labels:type_name -> llmos.v1.NodePresets.LabelsEntry
+	73,  // 87: llmos.v1.Enrollment.presets:type_name -> llmos.v1.NodePresets
+	107, // 88: llmos.v1.ClusterMeta.keys:type_name -> llmos.v1.KeyRing
+	91,  // 89: llmos.v1.Progress.values:type_name -> llmos.v1.Progress.ValuesEntry
+	79,  // 90: llmos.v1.Progress.sample:type_name -> llmos.v1.Sample
+	99,  // 91: llmos.v1.Progress.metrics:type_name -> llmos.v1.MetricSummary
+	80,  // 92: llmos.v1.Sample.disk:type_name -> llmos.v1.Rate
+	80,  // 93: llmos.v1.Sample.network:type_name -> llmos.v1.Rate
+	108, // 94: llmos.v1.Sample.doing:type_name -> llmos.v1.Doing
+	60,  // 95: llmos.v1.NodeSample.huge_pages_free:type_name -> llmos.v1.HugePages
+	83,  // 96: llmos.v1.NodeSample.interfaces:type_name -> llmos.v1.InterfaceSample
+	84,  // 97: llmos.v1.NodeSample.devices:type_name -> llmos.v1.DeviceSample
+	82,  // 98: llmos.v1.NodeSample.links:type_name -> llmos.v1.LinkSample
+	86,  // 99: llmos.v1.XIDActions.xids:type_name -> llmos.v1.XIDAction
+	100, // [100:100] is the sub-list for method output_type
+	100, // [100:100] is the sub-list for method input_type
+	100, // [100:100] is the sub-list for extension type_name
+	100, // [100:100] is the sub-list for extension extendee
+	0,   // [0:100] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_types_proto_init() }
@@ -9742,20 +9940,20 @@ func file_llmos_v1_types_proto_init() {
 	file_llmos_v1_since_proto_init()
 	file_llmos_v1_store_proto_init()
 	file_llmos_v1_watch_proto_init()
-	file_llmos_v1_types_proto_msgTypes[9].OneofWrappers = []any{
+	file_llmos_v1_types_proto_msgTypes[10].OneofWrappers = []any{
 		(*Expr_All)(nil),
 		(*Expr_Any)(nil),
 		(*Expr_Not)(nil),
 		(*Expr_Match)(nil),
 	}
-	file_llmos_v1_types_proto_msgTypes[17].OneofWrappers = []any{}
+	file_llmos_v1_types_proto_msgTypes[18].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_llmos_v1_types_proto_rawDesc), len(file_llmos_v1_types_proto_rawDesc)),
-			NumEnums:      21,
-			NumMessages:   69,
+			NumEnums:      22,
+			NumMessages:   70,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

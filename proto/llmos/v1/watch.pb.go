@@ -372,10 +372,12 @@ func (x *LeaseWitness) GetAddr() string {
 // Remark is the Raft command that records an observation by the leader as a job event. The command
 // changes no other state.
 type Remark struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	TaskId        string                 `protobuf:"bytes,820,opt,name=task_id,json=taskId,proto3" json:"task_id,omitempty"` // Task that the event concerns.
-	Kind          string                 `protobuf:"bytes,821,opt,name=kind,proto3" json:"kind,omitempty"`                   // Kind of the event.
-	Message       string                 `protobuf:"bytes,822,opt,name=message,proto3" json:"message,omitempty"`
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	TaskId  string                 `protobuf:"bytes,820,opt,name=task_id,json=taskId,proto3" json:"task_id,omitempty"` // Task that the event concerns.
+	Kind    string                 `protobuf:"bytes,821,opt,name=kind,proto3" json:"kind,omitempty"`                   // Kind of the event.
+	Message string                 `protobuf:"bytes,822,opt,name=message,proto3" json:"message,omitempty"`
+	// With the kind "job.diverged": what the leader observed.
+	Divergence    *Divergence `protobuf:"bytes,1600,opt,name=divergence,proto3" json:"divergence,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -431,6 +433,254 @@ func (x *Remark) GetMessage() string {
 	return ""
 }
 
+func (x *Remark) GetDivergence() *Divergence {
+	if x != nil {
+		return x.Divergence
+	}
+	return nil
+}
+
+// MetricSummary summarizes the metrics that one rank has reported.
+type MetricSummary struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Rank          int32                  `protobuf:"varint,1,opt,name=rank,proto3" json:"rank,omitempty"`      // The lowest rank that reported a metric.
+	Step          int64                  `protobuf:"varint,2,opt,name=step,proto3" json:"step,omitempty"`      // The latest step.
+	Metrics       []*Metric              `protobuf:"bytes,3,rep,name=metrics,proto3" json:"metrics,omitempty"` // Sorted by name. At most 32.
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MetricSummary) Reset() {
+	*x = MetricSummary{}
+	mi := &file_llmos_v1_watch_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MetricSummary) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MetricSummary) ProtoMessage() {}
+
+func (x *MetricSummary) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_watch_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MetricSummary.ProtoReflect.Descriptor instead.
+func (*MetricSummary) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_watch_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *MetricSummary) GetRank() int32 {
+	if x != nil {
+		return x.Rank
+	}
+	return 0
+}
+
+func (x *MetricSummary) GetStep() int64 {
+	if x != nil {
+		return x.Step
+	}
+	return 0
+}
+
+func (x *MetricSummary) GetMetrics() []*Metric {
+	if x != nil {
+		return x.Metrics
+	}
+	return nil
+}
+
+// Metric summarizes the values of one metric, such as the loss. last, min and max are finite values,
+// and are meaningful only if count is positive.
+type Metric struct {
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Name    string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Count   int64                  `protobuf:"varint,2,opt,name=count,proto3" json:"count,omitempty"` // Number of finite values.
+	Last    float64                `protobuf:"fixed64,3,opt,name=last,proto3" json:"last,omitempty"`
+	Min     float64                `protobuf:"fixed64,4,opt,name=min,proto3" json:"min,omitempty"`
+	Max     float64                `protobuf:"fixed64,5,opt,name=max,proto3" json:"max,omitempty"`
+	MinStep int64                  `protobuf:"varint,6,opt,name=min_step,json=minStep,proto3" json:"min_step,omitempty"` // Step at which the metric first had the value min.
+	MaxStep int64                  `protobuf:"varint,7,opt,name=max_step,json=maxStep,proto3" json:"max_step,omitempty"` // Step at which the metric first had the value max.
+	// "NaN", "+Inf" or "-Inf" if the latest value is not finite. Empty otherwise.
+	NonFinite     string `protobuf:"bytes,8,opt,name=non_finite,json=nonFinite,proto3" json:"non_finite,omitempty"`
+	NonFiniteStep int64  `protobuf:"varint,9,opt,name=non_finite_step,json=nonFiniteStep,proto3" json:"non_finite_step,omitempty"` // With non_finite: the first step since which no value was finite.
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Metric) Reset() {
+	*x = Metric{}
+	mi := &file_llmos_v1_watch_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Metric) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Metric) ProtoMessage() {}
+
+func (x *Metric) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_watch_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Metric.ProtoReflect.Descriptor instead.
+func (*Metric) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_watch_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *Metric) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *Metric) GetCount() int64 {
+	if x != nil {
+		return x.Count
+	}
+	return 0
+}
+
+func (x *Metric) GetLast() float64 {
+	if x != nil {
+		return x.Last
+	}
+	return 0
+}
+
+func (x *Metric) GetMin() float64 {
+	if x != nil {
+		return x.Min
+	}
+	return 0
+}
+
+func (x *Metric) GetMax() float64 {
+	if x != nil {
+		return x.Max
+	}
+	return 0
+}
+
+func (x *Metric) GetMinStep() int64 {
+	if x != nil {
+		return x.MinStep
+	}
+	return 0
+}
+
+func (x *Metric) GetMaxStep() int64 {
+	if x != nil {
+		return x.MaxStep
+	}
+	return 0
+}
+
+func (x *Metric) GetNonFinite() string {
+	if x != nil {
+		return x.NonFinite
+	}
+	return ""
+}
+
+func (x *Metric) GetNonFiniteStep() int64 {
+	if x != nil {
+		return x.NonFiniteStep
+	}
+	return 0
+}
+
+// Divergence states that a rank's loss is no longer a finite number.
+type Divergence struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Metric        string                 `protobuf:"bytes,1,opt,name=metric,proto3" json:"metric,omitempty"` // Name of the loss metric.
+	Value         string                 `protobuf:"bytes,2,opt,name=value,proto3" json:"value,omitempty"`   // "NaN", "+Inf" or "-Inf".
+	Step          int64                  `protobuf:"varint,3,opt,name=step,proto3" json:"step,omitempty"`    // First step since which no value was finite.
+	Rank          int32                  `protobuf:"varint,4,opt,name=rank,proto3" json:"rank,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Divergence) Reset() {
+	*x = Divergence{}
+	mi := &file_llmos_v1_watch_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Divergence) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Divergence) ProtoMessage() {}
+
+func (x *Divergence) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_watch_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Divergence.ProtoReflect.Descriptor instead.
+func (*Divergence) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_watch_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *Divergence) GetMetric() string {
+	if x != nil {
+		return x.Metric
+	}
+	return ""
+}
+
+func (x *Divergence) GetValue() string {
+	if x != nil {
+		return x.Value
+	}
+	return ""
+}
+
+func (x *Divergence) GetStep() int64 {
+	if x != nil {
+		return x.Step
+	}
+	return 0
+}
+
+func (x *Divergence) GetRank() int32 {
+	if x != nil {
+		return x.Rank
+	}
+	return 0
+}
+
 var File_llmos_v1_watch_proto protoreflect.FileDescriptor
 
 const file_llmos_v1_watch_proto_rawDesc = "" +
@@ -455,11 +705,35 @@ const file_llmos_v1_watch_proto_rawDesc = "" +
 	"\x04shut\x18\xb7\x06 \x03(\v2\x13.llmos.v1.LeaseWardR\x04shut\"8\n" +
 	"\fLeaseWitness\x12\x13\n" +
 	"\x04rank\x18\xb4\x06 \x01(\x05R\x04rank\x12\x13\n" +
-	"\x04addr\x18\xb5\x06 \x01(\tR\x04addr\"d\n" +
+	"\x04addr\x18\xb5\x06 \x01(\tR\x04addr\"\xa1\x01\n" +
 	"\x06Remark\x12\x1e\n" +
 	"\atask_id\x18\xb4\x06 \x01(\tB\x04\xc0\xf3\x18\x06R\x06taskId\x12\x19\n" +
 	"\x04kind\x18\xb5\x06 \x01(\tB\x04\xc0\xf3\x18\x06R\x04kind\x12\x1f\n" +
-	"\amessage\x18\xb6\x06 \x01(\tB\x04\xc0\xf3\x18\x06R\amessage*\x8c\x01\n" +
+	"\amessage\x18\xb6\x06 \x01(\tB\x04\xc0\xf3\x18\x06R\amessage\x12;\n" +
+	"\n" +
+	"divergence\x18\xc0\f \x01(\v2\x14.llmos.v1.DivergenceB\x04\xc0\xf3\x18\bR\n" +
+	"divergence\"c\n" +
+	"\rMetricSummary\x12\x12\n" +
+	"\x04rank\x18\x01 \x01(\x05R\x04rank\x12\x12\n" +
+	"\x04step\x18\x02 \x01(\x03R\x04step\x12*\n" +
+	"\ametrics\x18\x03 \x03(\v2\x10.llmos.v1.MetricR\ametrics\"\xe7\x01\n" +
+	"\x06Metric\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
+	"\x05count\x18\x02 \x01(\x03R\x05count\x12\x12\n" +
+	"\x04last\x18\x03 \x01(\x01R\x04last\x12\x10\n" +
+	"\x03min\x18\x04 \x01(\x01R\x03min\x12\x10\n" +
+	"\x03max\x18\x05 \x01(\x01R\x03max\x12\x19\n" +
+	"\bmin_step\x18\x06 \x01(\x03R\aminStep\x12\x19\n" +
+	"\bmax_step\x18\a \x01(\x03R\amaxStep\x12\x1d\n" +
+	"\n" +
+	"non_finite\x18\b \x01(\tR\tnonFinite\x12&\n" +
+	"\x0fnon_finite_step\x18\t \x01(\x03R\rnonFiniteStep\"b\n" +
+	"\n" +
+	"Divergence\x12\x16\n" +
+	"\x06metric\x18\x01 \x01(\tR\x06metric\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value\x12\x12\n" +
+	"\x04step\x18\x03 \x01(\x03R\x04step\x12\x12\n" +
+	"\x04rank\x18\x04 \x01(\x05R\x04rank*\x8c\x01\n" +
 	"\x05Doing\x12\x15\n" +
 	"\x11DOING_UNSPECIFIED\x10\x00\x12\x11\n" +
 	"\rDOING_WAITING\x10\x01\x12\x0e\n" +
@@ -483,24 +757,29 @@ func file_llmos_v1_watch_proto_rawDescGZIP() []byte {
 }
 
 var file_llmos_v1_watch_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_llmos_v1_watch_proto_msgTypes = make([]protoimpl.MessageInfo, 5)
+var file_llmos_v1_watch_proto_msgTypes = make([]protoimpl.MessageInfo, 8)
 var file_llmos_v1_watch_proto_goTypes = []any{
-	(Doing)(0),           // 0: llmos.v1.Doing
-	(*LeaseReport)(nil),  // 1: llmos.v1.LeaseReport
-	(*LeaseWard)(nil),    // 2: llmos.v1.LeaseWard
-	(*LeaseOrder)(nil),   // 3: llmos.v1.LeaseOrder
-	(*LeaseWitness)(nil), // 4: llmos.v1.LeaseWitness
-	(*Remark)(nil),       // 5: llmos.v1.Remark
+	(Doing)(0),            // 0: llmos.v1.Doing
+	(*LeaseReport)(nil),   // 1: llmos.v1.LeaseReport
+	(*LeaseWard)(nil),     // 2: llmos.v1.LeaseWard
+	(*LeaseOrder)(nil),    // 3: llmos.v1.LeaseOrder
+	(*LeaseWitness)(nil),  // 4: llmos.v1.LeaseWitness
+	(*Remark)(nil),        // 5: llmos.v1.Remark
+	(*MetricSummary)(nil), // 6: llmos.v1.MetricSummary
+	(*Metric)(nil),        // 7: llmos.v1.Metric
+	(*Divergence)(nil),    // 8: llmos.v1.Divergence
 }
 var file_llmos_v1_watch_proto_depIdxs = []int32{
 	2, // 0: llmos.v1.LeaseReport.wards:type_name -> llmos.v1.LeaseWard
 	4, // 1: llmos.v1.LeaseOrder.witnesses:type_name -> llmos.v1.LeaseWitness
 	2, // 2: llmos.v1.LeaseOrder.shut:type_name -> llmos.v1.LeaseWard
-	3, // [3:3] is the sub-list for method output_type
-	3, // [3:3] is the sub-list for method input_type
-	3, // [3:3] is the sub-list for extension type_name
-	3, // [3:3] is the sub-list for extension extendee
-	0, // [0:3] is the sub-list for field type_name
+	8, // 3: llmos.v1.Remark.divergence:type_name -> llmos.v1.Divergence
+	7, // 4: llmos.v1.MetricSummary.metrics:type_name -> llmos.v1.Metric
+	5, // [5:5] is the sub-list for method output_type
+	5, // [5:5] is the sub-list for method input_type
+	5, // [5:5] is the sub-list for extension type_name
+	5, // [5:5] is the sub-list for extension extendee
+	0, // [0:5] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_watch_proto_init() }
@@ -515,7 +794,7 @@ func file_llmos_v1_watch_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_llmos_v1_watch_proto_rawDesc), len(file_llmos_v1_watch_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   5,
+			NumMessages:   8,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -106,7 +106,7 @@ class ReportTest(unittest.TestCase):
 
         self.assertEqual(self.report_output(step=120, steps=400, loss=1.83), "@llmos step=120 steps=400 loss=1.83\n")
         self.assertEqual(self.report_output(step=1, loss=Scalar(), lr=3e-4), "@llmos step=1 loss=0.25 lr=0.0003\n")  # type: ignore[arg-type]
-        self.assertEqual(self.report_output(step=1, loss=float("nan"), a=float("inf")), "@llmos step=1\n")
+        self.assertEqual(self.report_output(step=1, loss=float("nan"), a=float("inf")), "@llmos step=1 loss=nan a=inf\n")
 
     def test_invalid_report_is_rejected(self) -> None:
         with self.assertRaises(ValueError):

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 import re
 import sys
 import threading
@@ -38,8 +37,8 @@ def report(*, step: int, steps: Optional[int] = None, loss: Optional[Number] = N
     - `loss`: The current loss.
     - `values`: Other metrics, such as `tokens_per_s=5400`.
 
-    A metric can be a number or a tensor with one element. The SDK omits NaN and infinite values. One call can report at
-    most 32 metrics, including the loss.
+    A metric can be a number or a tensor with one element. If the loss is NaN or infinite, llmos shows the job as
+    diverged. One call can report at most 32 metrics, including the loss.
     """
     if step < 0 or (steps is not None and steps < 0):
         raise ValueError(f"step and steps must not be negative, got step={step} and steps={steps}")
@@ -52,7 +51,5 @@ def report(*, step: int, steps: Optional[int] = None, loss: Optional[Number] = N
     for key, value in metrics.items():
         if not _METRIC_NAME.match(key):
             raise ValueError(f"invalid metric name {key!r}: must start with a letter or '_', and have at most 64 letters, digits, '_', '.' or '-'")
-        number = float(value)
-        if math.isfinite(number):
-            fields.append(f"{key}={number:.8g}")
+        fields.append(f"{key}={float(value):.8g}")
     send_to_agent(" ".join(fields))

@@ -1,0 +1,150 @@
+package jobreport
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+	"strings"
+
+	pb "llmos/proto/llmos/v1"
+	"llmos/proto/runmetrics"
+)
+
+// maxRunMetrics limits the metrics of all runs in one response to about 2 MiB. Every run keeps the
+// metric by which the runs are ranked.
+const maxRunMetrics = 30_000
+
+// NewRun returns the run for a job. sweep is the spec of the job's array, or nil.
+func NewRun(job *pb.Job, sweep *pb.ArraySpec, metrics *pb.MetricSummary, problem *pb.Problem) *pb.Run {
+	run := &pb.Run{JobId: job.Id, State: job.State, Metrics: metrics, Problem: problem, StartedMs: job.StartedMs, FinishedMs: job.FinishedMs}
+	if job.State == pb.JobState_JOB_STATE_FAILED || job.State == pb.JobState_JOB_STATE_CANCELLED {
+		run.Reason = job.Reason
+	}
+	run.Parameters = SweepValues(sweep, job.ArrayIndex)
+	return run
+}
+
+// SweepValues returns the parameter values of a sweep's element by name, or nil for another job.
+func SweepValues(sweep *pb.ArraySpec, index int32) (values map[string]string) {
+	for _, p := range sweep.GetParameters() {
+		if values == nil {
+			values = map[string]string{}
+		}
+		if int(index) < len(p.Values) {
+			values[p.Name] = p.Values[index]
+		}
+	}
+	return values
+}
+
+// RankRuns sorts runs by the best value of a metric and names the best run. sweeps are the specs of
+// the arrays that the runs belong to.
+func RankRuns(runs []*pb.Run, sweeps []*pb.ArraySpec, metric string, goal pb.MetricGoal) *pb.ListRunsResponse {
+	resp := &pb.ListRunsResponse{Runs: runs, MetricNames: metricNames(runs)}
+	for _, sweep := range sweeps {
+		metric = cmp.Or(metric, sweep.Metric)
+		if metric == sweep.Metric {
+			goal = cmp.Or(goal, sweep.Goal)
+		}
+		for _, p := range sweep.Parameters {
+			if !slices.Contains(resp.ParameterNames, p.Name) {
+				resp.ParameterNames = append(resp.ParameterNames, p.Name)
+			}
+		}
+	}
+	resp.Metric = cmp.Or(metric, defaultMetric(resp.MetricNames))
+	resp.Goal = cmp.Or(goal, goalForName(resp.Metric))
+
+	type rank struct {
+		group int // 0: eligible as the best run; 1: has a value; 2: has none
+		value float64
+	}
+	ranks := make(map[*pb.Run]rank, len(runs))
+	for _, run := range runs {
+		m := runmetrics.Find(run.Metrics, resp.Metric)
+		r := rank{value: m.GetMin()}
+		if resp.Goal == pb.MetricGoal_METRIC_GOAL_MAX {
+			r.value = -m.GetMax()
+		}
+		if m.GetCount() == 0 {
+			r.group = 2
+		} else if isDisqualified(run) {
+			r.group = 1
+		}
+		ranks[run] = r
+	}
+	slices.SortStableFunc(runs, func(a, b *pb.Run) int {
+		return cmp.Or(cmp.Compare(ranks[a].group, ranks[b].group), cmp.Compare(ranks[a].value, ranks[b].value))
+	})
+	if len(runs) > 0 && ranks[runs[0]].group == 0 {
+		resp.BestJobId = runs[0].JobId
+	}
+	dropExcessMetrics(resp)
+	return resp
+}
+
+func isDisqualified(run *pb.Run) bool {
+	return run.State == pb.JobState_JOB_STATE_FAILED || run.State == pb.JobState_JOB_STATE_CANCELLED ||
+		run.Problem.GetKind() == pb.ProblemKind_PROBLEM_KIND_DIVERGED
+}
+
+// maxMetricNames limits the names in a response, because every run can report different names.
+const maxMetricNames = 256
+
+func metricNames(runs []*pb.Run) []string {
+	names := map[string]bool{}
+	for _, run := range runs {
+		for _, m := range run.Metrics.GetMetrics() {
+			if len(names) < maxMetricNames {
+				names[m.Name] = true
+			}
+		}
+	}
+	return slices.Sorted(maps.Keys(names))
+}
+
+// defaultMetric prefers a validation loss, then "loss", then another loss, and then the first metric.
+func defaultMetric(names []string) string {
+	for _, matches := range []func(string) bool{
+		func(name string) bool {
+			return runmetrics.IsLoss(name) && strings.Contains(strings.ToLower(name), "val")
+		},
+		func(name string) bool { return name == "loss" },
+		runmetrics.IsLoss,
+		func(string) bool { return true },
+	} {
+		if i := slices.IndexFunc(names, matches); i >= 0 {
+			return names[i]
+		}
+	}
+	return ""
+}
+
+// higherIsBetter lists the words that mark a metric whose higher values are better.
+var higherIsBetter = []string{"acc", "accuracy", "auc", "auroc", "bleu", "f1", "iou", "map", "precision", "recall", "return", "reward", "rouge", "score", "throughput", "top1", "top5"}
+
+func goalForName(name string) pb.MetricGoal {
+	name = strings.ToLower(name)
+	words := strings.FieldsFunc(name, func(r rune) bool { return strings.ContainsRune("_/.-@", r) })
+	isHigher := slices.ContainsFunc(words, func(word string) bool { return slices.Contains(higherIsBetter, word) })
+	if !runmetrics.IsLoss(name) && (isHigher || strings.HasSuffix(name, "_per_s")) {
+		return pb.MetricGoal_METRIC_GOAL_MAX
+	}
+	return pb.MetricGoal_METRIC_GOAL_MIN
+}
+
+func dropExcessMetrics(resp *pb.ListRunsResponse) {
+	perRun := maxRunMetrics / max(len(resp.Runs), 1)
+	for _, run := range resp.Runs {
+		all := run.Metrics
+		if len(all.GetMetrics()) <= perRun {
+			continue
+		}
+		run.Metrics = &pb.MetricSummary{Rank: all.Rank, Step: all.Step}
+		for i, m := range all.Metrics {
+			if i < perRun-1 || m.Name == resp.Metric {
+				run.Metrics.Metrics = append(run.Metrics.Metrics, m)
+			}
+		}
+	}
+}
