@@ -7,7 +7,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-func createLimitedToken(id string, presets *pb.NodePresets, queues ...string) *pb.Command {
+func queueLimitedTokenCommand(id string, presets *pb.NodePresets, queues ...string) *pb.Command {
 	c := createAgentToken(id, presets)
 	c.GetCreateToken().Token.NodeQueues = queues
 	return c
@@ -29,8 +29,8 @@ func (r enrollmentFixture) checkNodeQueues(node string, want ...string) {
 
 func TestNodeKeepsQueueLimit(t *testing.T) {
 	r := newEnrollmentFixture(t, 8)
-	r.applyAndCheckError("", createLimitedToken("t-red", &pb.NodePresets{Ephemeral: true}, "red", "red"))
-	r.applyAndCheckError("", createLimitedToken("t-blue", nil, "blue"))
+	r.applyAndCheckError("", queueLimitedTokenCommand("t-red", &pb.NodePresets{Ephemeral: true}, "red", "red"))
+	r.applyAndCheckError("", queueLimitedTokenCommand("t-blue", nil, "blue"))
 	r.applyAndCheckError("", createAgentToken("t-once", nil))
 	r.applyAndCheckError("", joinCommand("t-red", "n-a", 1))
 	r.applyAndCheckError("", registerWithQueues("n-a", 1, "blue"))
@@ -57,7 +57,7 @@ func TestNodeKeepsQueueLimit(t *testing.T) {
 
 func TestQueueLimitIsIgnoredBeforeVersion8(t *testing.T) {
 	r := newEnrollmentFixture(t, 7)
-	r.applyAndCheckError("", createLimitedToken("t-red", &pb.NodePresets{}, "red"))
+	r.applyAndCheckError("", queueLimitedTokenCommand("t-red", &pb.NodePresets{}, "red"))
 	r.applyAndCheckError("", joinCommand("t-red", "n-a", 1))
 	r.applyAndCheckError("", registerWithQueues("n-a", 1, "red"))
 	r.checkNodeQueues("n-a")
@@ -65,7 +65,7 @@ func TestQueueLimitIsIgnoredBeforeVersion8(t *testing.T) {
 
 func TestLimitedNodeGetsNoTaskOrLogOfOtherQueue(t *testing.T) {
 	r := newEnrollmentFixture(t, 8)
-	r.applyAndCheckError("", createLimitedToken("t-red", nil, "red"))
+	r.applyAndCheckError("", queueLimitedTokenCommand("t-red", nil, "red"))
 	r.applyAndCheckError("", joinCommand("t-red", "n-a", 1))
 	r.applyAndCheckError("", registerNodeCommand("n-a", 1))
 	r.addNode("n-b", 2)

@@ -161,7 +161,7 @@ func (w *simulation) loseLeader(*simNode) (heal func()) {
 }
 
 func (w *simulation) corruptStoredContent(n *simNode) (heal func()) {
-	files := n.contentFiles("*")
+	files := n.dataFilePaths("*")
 	if len(files) == 0 {
 		return nil
 	}
@@ -186,8 +186,8 @@ func (w *simulation) corruptStoredContent(n *simNode) (heal func()) {
 // damagedBit is not set in the first byte of intact content, which is ASCII text.
 const damagedBit = 0x80
 
-// contentFiles returns the node's data files of the content whose digest matches the pattern.
-func (n *simNode) contentFiles(pattern string) []string {
+// dataFilePaths returns the node's data files of the content whose digest matches the pattern.
+func (n *simNode) dataFilePaths(pattern string) []string {
 	onDisk, _ := filepath.Glob(filepath.Join(n.dir, "store", "objects", pattern, "0"))
 	inMemory, _ := filepath.Glob(filepath.Join(n.dir, "store", "memory", "*", "store", "objects", pattern, "0"))
 	return append(onDisk, inMemory...)

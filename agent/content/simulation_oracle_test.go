@@ -190,7 +190,7 @@ func (o *durabilityOracle) hasIntactCopy(d chunk.Digest) bool {
 // findIntactCopy reports whether a node has the content without damage. The node's files in memory and
 // on disk count as one copy, because the node deletes the file in memory after writing the other.
 func (o *durabilityOracle) findIntactCopy(n *simNode, d chunk.Digest) (found bool) {
-	files := n.contentFiles(d.String())
+	files := n.dataFilePaths(d.String())
 	for _, file := range files {
 		if data, err := os.ReadFile(file); err != nil || data[0]&damagedBit != 0 {
 			return false

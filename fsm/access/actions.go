@@ -63,6 +63,9 @@ func actionByName(word string) *Action {
 	return nil
 }
 
+// RoleAllows reports whether role permits action.
+func RoleAllows(role pb.AccessRole, action *Action) bool { return roleIncludes(role, action.minRole) }
+
 // roleIncludes reports whether the role held grants every permission of the role needed.
 func roleIncludes(held, needed pb.AccessRole) bool {
 	if needed == pb.AccessRole_ACCESS_ROLE_UNSPECIFIED {

@@ -126,6 +126,7 @@ func (s *clusterService) PlanJob(ctx context.Context, req *pb.PlanJobRequest) (*
 	if err != nil {
 		return nil, err
 	}
+	req.Spec.Queue = auth.QueueOrOnlyQueue(ctx, req.Spec.Queue)
 	if err := cmp.Or(auth.AuthorizeSubmit(ctx, st, req.Spec, false), validateSpecAgainstState(ctx, s.nowMS(st), st, req.Spec)); err != nil {
 		return nil, err
 	}

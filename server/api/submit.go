@@ -57,6 +57,7 @@ func buildSubmitCommand(ctx context.Context, st *state.State, now int64, req *pb
 	if err := normalizeAndValidateSpec(req.GetSpec()); err != nil {
 		return nil, err
 	}
+	req.Spec.Queue = auth.QueueOrOnlyQueue(ctx, req.Spec.Queue)
 	key := req.GetRequestId()
 	if len(key) > limits.IDBytes {
 		return nil, fault.New(pb.ErrorKind_ERROR_KIND_LIMIT, "the request ID is %d bytes long; the limit is %d", len(key), limits.IDBytes).At("request_id", 0)

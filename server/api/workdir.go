@@ -29,7 +29,7 @@ const (
 // InspectWorkdir reports whether the nodes that could run a job share a directory with the caller,
 // and which platform most of those nodes have.
 func (s *clusterService) InspectWorkdir(ctx context.Context, req *pb.InspectWorkdirRequest) (*pb.InspectWorkdirResponse, error) {
-	queue := cmp.Or(req.GetQueue(), state.DefaultQueue)
+	queue := cmp.Or(auth.QueueOrOnlyQueue(ctx, req.GetQueue()), state.DefaultQueue)
 	if _, err := auth.ResolveActingQueue(ctx, queue, access.SubmitJobs); err != nil {
 		return nil, err
 	}

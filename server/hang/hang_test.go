@@ -29,6 +29,8 @@ type simulatedJob struct {
 	reportedStepTimes [4]float64
 	mute              [4]bool
 	step              int64
+	reportsSteps      [4]bool     // whether a rank other than rank 0 reports the steps too
+	lastReports       [4][2]int64 // step and time of such a rank's latest report
 	toldMS            int64
 	remarks           []string
 	epoch             uint64
@@ -100,6 +102,11 @@ func (g *simulatedJob) advanceTime(d time.Duration, steps int64) time.Duration {
 				Sample: &pb.Sample{TimeMs: g.now.Milliseconds(), Doing: g.doing[i], WorkMilli: g.work[i]}}
 			if i == 0 {
 				p.Step, p.TimeMs = g.step, g.toldMS
+			} else {
+				if g.reportsSteps[i] {
+					g.lastReports[i] = [2]int64{g.step, g.toldMS}
+				}
+				p.Step, p.TimeMs = g.lastReports[i][0], g.lastReports[i][1]
 			}
 			if !g.mute[i] {
 				g.detector.Observe(g.log.State(), g.log.State().Task(g.taskID(i)), p, Timestamp{g.now, g.now.Milliseconds()})
@@ -118,6 +125,22 @@ func (g *simulatedJob) advanceTime(d time.Duration, steps int64) time.Duration {
 
 func (g *simulatedJob) explainedReason() string {
 	return g.detector.Explain(g.log.State().Job("train-1")).GetReason()
+}
+
+func TestRankThatStopsWhileOthersContinueIsNamedOnce(t *testing.T) {
+	g := newSimulatedJob(t, 20*time.Second)
+	g.reportsSteps = [4]bool{true, true, true, true}
+	g.advanceTime(time.Minute, 10)
+	if len(g.remarks) != 0 {
+		t.Fatalf("a healthy job has the remarks %q, want none", g.remarks)
+	}
+	g.reportsSteps[2] = false
+	if after := g.advanceTime(5*time.Minute, 10); after != 0 {
+		t.Errorf("the detector aborted the attempt after %v, want no abort while steps advance", after)
+	}
+	if len(g.remarks) != 1 || !strings.HasPrefix(g.remarks[0], "train-1.e1.r2: rank 2 on n-2 has reported no training step") {
+		t.Errorf("the remarks are %q, want one about rank 2", g.remarks)
+	}
 }
 
 func TestHangReasonNamesBlockingRank(t *testing.T) {

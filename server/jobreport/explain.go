@@ -50,7 +50,24 @@ func ExplainJobState(st *state.State, job *pb.Job, lastProbe string, x *pb.Expla
 		if x.Reason == "" {
 			x.Reason = finishedReason(job)
 		}
+		x.Remedy = continueHint(st, job)
 	}
+}
+
+// continueHint returns the command that continues an interrupted job from its checkpoint. It returns
+// "" if the job has no checkpoint, or if the job would only fail again.
+func continueHint(st *state.State, job *pb.Job) string {
+	switch kind := job.EndReason.GetKind(); {
+	case job.State == pb.JobState_JOB_STATE_SUCCEEDED, state.JobOwner(job).Relation == state.Spare, isArrayTask(st, job):
+		return ""
+	case kind == pb.EndKind_END_KIND_DIVERGED, compat.IsTaskFailure(kind), job.EndReason == nil && !job.StopRequested:
+		return ""
+	}
+	step := state.NewestUsableStep(st.SavedSteps(job.Id))
+	if step == nil {
+		return ""
+	}
+	return fmt.Sprintf("to continue from the checkpoint at step %d, run: llmos run --continue %s", step.Step, job.Id)
 }
 
 // FirewallHint returns a hint that names the ports a multi-node job needs open, because a firewall

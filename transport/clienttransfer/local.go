@@ -113,10 +113,15 @@ func Pull(ctx context.Context, o PullRequest) error {
 	if err := chunk.CheckLocalName(o.Name); err != nil {
 		return wrapPullError(o, err)
 	}
+	pull := o.pullNew
 	if o.Update {
-		return wrapPullError(o, o.updateExisting(ctx))
+		pull = o.updateExisting
 	}
-	return wrapPullError(o, o.pullNew(ctx))
+	if err := pull(ctx); err != nil {
+		return wrapPullError(o, err)
+	}
+	removeAbandonedStaging(filepath.Join(o.DestDir, o.Name))
+	return nil
 }
 
 // pullNew downloads content to a destination that does not exist yet.
@@ -129,7 +134,7 @@ func (r *PullRequest) pullNew(ctx context.Context) error {
 	if err := os.MkdirAll(r.DestDir, 0o755); err != nil {
 		return err
 	}
-	staging, err := openStagingDir(filepath.Join(r.DestDir, stagingName(r.Digest)))
+	staging, err := openStagingDir(filepath.Join(r.DestDir, stagingName(r.Digest)), filepath.Join(r.DestDir, r.Name))
 	if err != nil {
 		return err
 	}

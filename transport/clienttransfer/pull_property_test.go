@@ -261,6 +261,28 @@ func TestPushIgnoresStagingDirOfInterruptedPull(t *testing.T) {
 	}
 }
 
+func TestPullDeletesOnlyItsOwnAbandonedStaging(t *testing.T) {
+	source, work := t.TempDir(), t.TempDir()
+	writeTree(t, source, map[string]string{"model/weights": "new"})
+	_, pull := publishContent(t, source)
+	abandon := func(content byte, destinations ...string) string {
+		path := filepath.Join(work, stagingName(chunk.Digest{content}))
+		for _, name := range destinations {
+			_, err := openStagingDir(path, filepath.Join(work, name))
+			mustSucceed(t, err)
+		}
+		writeTree(t, path, map[string]string{"partial": "x"})
+		return path
+	}
+	wantKept := map[string]bool{abandon(1, "model"): false, abandon(2, "other"): true, abandon(3, "model", "other"): true, abandon(4): true}
+	mustSucceed(t, pull(t.Context(), work, false))
+	for path, want := range wantKept {
+		if got := isRealDir(path); got != want {
+			t.Errorf("after Pull(), %s exists = %v, want %v", filepath.Base(path), got, want)
+		}
+	}
+}
+
 // TestPullRecoversFromKillDuringExtraction pulls into a destination that still has the staging
 // directory of a killed pull.
 func TestPullRecoversFromKillDuringExtraction(t *testing.T) {

@@ -1,6 +1,8 @@
 package clienttransfer
 
 import (
+	"crypto/sha256"
+	"encoding/hex"
 	"errors"
 	"io/fs"
 	"os"
@@ -14,6 +16,7 @@ import (
 
 // This file manages the staging directory, which holds the download of a pull until the download is
 // complete. An interrupted pull leaves the directory behind, so that the next pull can resume.
+// A marker names the destination, so that a pull of other content to it can delete the directory.
 
 // extractedDirName is the subdirectory of a staging directory that receives the complete files.
 const extractedDirName = "out"
@@ -34,15 +37,53 @@ type stagingDir struct {
 	store *chunk.Store
 }
 
-// openStagingDir creates or reopens the staging directory at path.
-func openStagingDir(path string) (*stagingDir, error) {
+// openStagingDir creates or reopens the staging directory at path, for a pull to dest.
+func openStagingDir(path, dest string) (*stagingDir, error) {
 	if !isResumable(path) {
 		if err := removeTree(path); err != nil {
 			return nil, err
 		}
 	}
 	store, err := chunk.OpenStore(path, chunk.Limits{})
+	if err == nil {
+		err = os.MkdirAll(filepath.Join(path, destinationMarker(dest)), 0o700)
+	}
 	return &stagingDir{path, store}, err
+}
+
+const destinationMarkerPrefix = "for-"
+
+// destinationMarker returns the name of the empty directory that marks a staging directory as used by
+// a pull to dest. The staging directory is next to dest or inside it, so the base name suffices.
+func destinationMarker(dest string) string {
+	sum := sha256.Sum256([]byte(filepath.Base(dest)))
+	return destinationMarkerPrefix + hex.EncodeToString(sum[:8])
+}
+
+// removeAbandonedStaging deletes the staging directories of interrupted pulls to dest, after another
+// pull to dest has succeeded. A directory that a pull to any other destination also uses is kept.
+func removeAbandonedStaging(dest string) {
+	if resolved, err := filepath.EvalSymlinks(dest); err == nil {
+		dest = resolved
+	}
+	for _, parent := range []string{filepath.Dir(dest), dest} {
+		entries, _ := os.ReadDir(parent) // dest can be a file
+		for _, e := range entries {
+			if path := filepath.Join(parent, e.Name()); e.IsDir() && isStagingPath(path) && isOnlyFor(path, dest) {
+				_ = removeTree(path) // the pull itself has succeeded
+			}
+		}
+	}
+}
+
+func isOnlyFor(staging, dest string) bool {
+	entries, _ := os.ReadDir(staging)
+	markers := slices.DeleteFunc(entries, func(e fs.DirEntry) bool { return !isDestinationMarker(e) })
+	return len(markers) == 1 && markers[0].Name() == destinationMarker(dest)
+}
+
+func isDestinationMarker(e fs.DirEntry) bool {
+	return strings.HasPrefix(e.Name(), destinationMarkerPrefix)
 }
 
 // isResumable reports whether path is a staging directory with an intact store. The store is not
@@ -72,7 +113,9 @@ func (s *stagingDir) extract(d chunk.Digest, install func(dir string) error) err
 func (s *stagingDir) removeIfEmpty() {
 	entries, _ := os.ReadDir(s.path)
 	for _, e := range entries {
-		_ = os.Remove(filepath.Join(s.path, e.Name()))
+		if !isDestinationMarker(e) && os.Remove(filepath.Join(s.path, e.Name())) != nil {
+			return
+		}
 	}
-	_ = os.Remove(s.path)
+	_ = removeTree(s.path)
 }

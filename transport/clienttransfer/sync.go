@@ -82,7 +82,7 @@ func (o *syncOperation) update(ctx context.Context, stagingParent string) error 
 	if err != nil {
 		return err
 	}
-	staging, err := openStagingDir(stagingPath)
+	staging, err := openStagingDir(stagingPath, o.Dest)
 	if err != nil {
 		return err
 	}

@@ -42,8 +42,8 @@ type observedStore struct {
 	beforePut, beforeDelete func(name string)
 }
 
-// newObservedClient returns a second client of s.
-func newObservedClient(s *Store) (*Store, *observedStore) {
+// reopenWithObserver returns a second client of s, and the wrapper that observes its requests.
+func reopenWithObserver(s *Store) (*Store, *observedStore) {
 	objects := &observedStore{Store: s.objects}
 	return &Store{s.location, objects}, objects
 }
@@ -172,7 +172,7 @@ func TestTreeUploadSendsOnlyNewSave(t *testing.T) {
 				t.Skip("slow test; run make test-all")
 			}
 			base, _ := newStore(t)
-			s, objects := newObservedClient(base)
+			s, objects := reopenWithObserver(base)
 			random := rand.NewChaCha8([32]byte{})
 			files := fstest.MapFS{}
 			var tr treeVersion
@@ -205,7 +205,7 @@ func TestTreeUploadSendsOnlyNewSave(t *testing.T) {
 
 func TestTreeUploadSendsRepeatedAndRenamedBlocksOnce(t *testing.T) {
 	base, _ := newStore(t)
-	s, objects := newObservedClient(base)
+	s, objects := reopenWithObserver(base)
 	weights := &fstest.MapFile{Data: make([]byte, blockBytes+1000)}
 	_, _ = rand.NewChaCha8([32]byte{}).Read(weights.Data)
 	newTreeVersion(t, 1, fstest.MapFS{"last": weights}).uploadAndCommit(t, s)
@@ -223,7 +223,7 @@ func TestPruningKeepsObjectsOfRunningUpload(t *testing.T) {
 		s, dir := newStore(t)
 		newSmallTreeVersion(t, 1, "a").uploadAndCommit(t, s)
 		backdateFiles(t, dir)
-		uploader, objects := newObservedClient(s)
+		uploader, objects := reopenWithObserver(s)
 		objects.beforePut = func(name string) {
 			if strings.HasSuffix(name, pruneBefore) {
 				newSmallTreeVersion(t, 2, "b").uploadAndCommit(t, s)
@@ -240,7 +240,7 @@ func TestPruningSparesUploadThatStartsBeforeItsClaim(t *testing.T) {
 	weights := &fstest.MapFile{Data: bytes.Repeat([]byte("w"), smallFileBytes)}
 	newTreeVersion(t, 1, fstest.MapFS{"weights": weights}).uploadAndCommit(t, s)
 	late := newTreeVersion(t, 3, fstest.MapFS{"weights": weights})
-	pruner, objects := newObservedClient(s)
+	pruner, objects := reopenWithObserver(s)
 	objects.beforePut = func(name string) {
 		if strings.Contains(name, deleteClaimPrefix) {
 			mustSucceed(t, late.uploadTo(t, s))
@@ -255,7 +255,7 @@ func TestUploadFailsWhileItsObjectsAreBeingDeleted(t *testing.T) {
 	s, _ := newStore(t)
 	newSmallTreeVersion(t, 1, "a").uploadAndCommit(t, s)
 	late := newSmallTreeVersion(t, 3, "a")
-	pruner, objects := newObservedClient(s)
+	pruner, objects := reopenWithObserver(s)
 	var once sync.Once
 	var err error
 	objects.beforeDelete = func(name string) {

@@ -45,7 +45,7 @@ var completionsByParentCommand = map[string]map[string]completionSource{"data": 
 // activeJobCommands lists the commands that apply only to unfinished jobs.
 var activeJobCommands = []string{"stop", "update", "notebook", "attach", "signal"}
 
-var completionsByFlag = map[string]completionSource{"queue": completeQueues, "as-queue": completeQueues, "again": completeJobs, "after": completeJobs, "resume": completeJobs}
+var completionsByFlag = map[string]completionSource{"queue": completeQueues, "as-queue": completeQueues, "again": completeJobs, "continue": completeJobs, "after": completeJobs, "resume": completeJobs}
 
 // registerCompletions sets up argument and flag completion for all commands below root.
 func registerCompletions(root *cobra.Command, ask completionDialer) {

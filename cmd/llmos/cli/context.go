@@ -21,7 +21,7 @@ const contextEnvVar = "LLMOS_CONTEXT"
 // contextCommand returns the `llmos context` command.
 func (a *app) contextCommand() *cobra.Command {
 	cmd := newParentCommand("context", "Switch between the clusters that you are logged in to",
-		a.contextListCommand(), a.contextUseCommand(), a.contextRenameCommand(), a.contextRemoveCommand(), a.contextSetServersCommand())
+		a.contextListCommand(), a.contextUseCommand(), a.contextRenameCommand(), a.contextRemoveCommand(), a.contextSetServersCommand(), a.contextQueueCommand())
 	cmd.Long = `A context is a named login to one cluster. "llmos login" adds a context for each cluster.
 
 Commands use the current context. To use another context for one command or one shell, set

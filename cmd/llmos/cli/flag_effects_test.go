@@ -23,7 +23,7 @@ import (
 
 // flagModes has one command line for each mode of each command that changes something.
 var flagModes = []string{
-	"run -- true", "run job.yaml", "run --again done", "plan -- true",
+	"run -- true", "run job.yaml", "run --again done", "run --continue done", "plan -- true",
 	"shell", "notebook", "notebook done", "serve --no-wait -- true", "serve --no-wait service.yaml", "rollback web --no-wait", "scale web 2",
 	"stop done", "stop --stray", "update done --priority low", "signal done USR1", "give done bob",
 	"key create", "key rm web", "secret set /token", "secret rm /token",
@@ -88,7 +88,7 @@ var commandsWithoutFlagModes = []string{
 	// The flags of these commands are daemon settings.
 	"agent", "agent config", "dev", "gateway", "server", "server config", "service install agent", "service install server",
 	// These commands do not use the cluster API for their work.
-	"agent leave", "batch", "build-env", "context ls", "context rename", "context rm", "context set-servers", "context use", "login", "server recover", "server restore",
+	"agent leave", "batch", "build-env", "context ls", "context queue", "context rename", "context rm", "context set-servers", "context use", "login", "server recover", "server restore",
 }
 
 var flagTestFiles = map[string]string{

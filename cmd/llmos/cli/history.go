@@ -8,6 +8,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"llmos/proto/compat"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/simulate"
 )
@@ -99,9 +100,9 @@ func jobToHistoryRecords(j *pb.Job) []simulate.HistoryRecord {
 		if model == "" {
 			model = strings.Join(res.GetGpuModels(), "|")
 		}
-		out = append(out, simulate.HistoryRecord{ID: id, User: j.User, Queue: j.Spec.Queue, Submit: seconds(j.SubmittedMs), Start: seconds(j.StartedMs),
+		out = append(out, simulate.HistoryRecord{ID: id, User: j.User, Queue: jobQueueName(j), Submit: seconds(j.SubmittedMs), Start: seconds(j.StartedMs),
 			End: seconds(j.FinishedMs), Run: seconds(j.RunMs), Tasks: int(r.Count), GPUs: int(res.GetGpus()), CPUMilli: res.GetCpuMilli(), MemoryBytes: res.GetMemoryBytes(),
-			Share: int(res.GetGpuShareMilli()), Model: model, State: enumDisplayName(j.State.String(), "JOB_STATE_"), Attempts: int(j.Epoch)})
+			Share: int(res.GetGpuShareMilli()), Model: model, State: enumDisplayName(j.State.String(), "JOB_STATE_"), Attempts: int(compat.AttemptCount(j))})
 	}
 	return out
 }

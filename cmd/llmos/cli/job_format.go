@@ -11,6 +11,7 @@ import (
 	"llmos/proto/humanize"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/runmetrics"
+	"llmos/server/jobreport"
 )
 
 // This file formats jobs as text. The functions return strings and print nothing.
@@ -186,4 +187,9 @@ func jobExitCode(job *pb.Job) int {
 		return int(job.GetExitCode())
 	}
 	return exitFailed
+}
+
+// jobProblem returns the job's problem, or nil. Servers of earlier releases report only stalls.
+func (a *app) jobProblem(v *pb.JobView) *pb.Problem {
+	return cmp.Or(v.Problem, jobreport.StallProblem(v.Stalls, a.now().UnixMilli()))
 }

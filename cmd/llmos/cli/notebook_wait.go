@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 	"time"
 
@@ -58,6 +59,7 @@ func (s *notebookSession) waitForJobStart(ctx context.Context) error {
 		job := view.GetJob()
 		s.job, s.epoch = job.GetId(), job.GetEpoch()
 		if job.GetState() == pb.JobState_JOB_STATE_RUNNING && job.GetStartedMs() > 0 {
+			s.logf("%s", describeNotebookStorage(job))
 			return errNotebookStarted
 		}
 		if why := view.GetWaitingReason(); job.GetState() == pb.JobState_JOB_STATE_PENDING && why != "" && why != reported {
@@ -181,4 +183,18 @@ func (s *notebookSession) probeJupyter(ctx context.Context, port int) (bool, err
 			return true, nil
 		}
 	}
+}
+
+// describeNotebookStorage returns a sentence about where a notebook job saves edits.
+func describeNotebookStorage(job *pb.Job) string {
+	role := job.GetSpec().GetRoles()[0]
+	switch {
+	case slices.ContainsFunc(role.Inputs, func(in *pb.InputSpec) bool { return in.Use == pb.InputUse_INPUT_USE_CODE }):
+		return "edits are saved in the job's copy of your directory, not on this machine; after you stop the job, download them with: llmos pull " + job.Id
+	case role.Image != "":
+		return "edits are saved in the container, and only those in a mounted directory outlast the job"
+	case role.Workdir != "":
+		return "edits are saved in " + sanitizeLine(role.Workdir) + " on the node"
+	}
+	return "edits are saved in a temporary directory on the node, and do not outlast the job"
 }

@@ -37,6 +37,7 @@ logs done
 logs --follow box
 plan -- true
 whoami
+context queue
 prepare-project
 until: mkdir -p project && cd project && llmos run --wait --code upload --name wrote -- sh -c "echo x > result"
 pull wrote

@@ -108,6 +108,10 @@ func (a *app) newJobPreparer(s *session, r *runFlags, waitForBuilds bool) *jobPr
 func (p *jobPreparer) prepareJobs(ctx context.Context, specs ...*pb.JobSpec) error {
 	p.inspected, p.projects = map[string]*pb.InspectWorkdirResponse{}, map[string]*localProject{}
 	for _, spec := range specs {
+		spec.Queue = cmp.Or(spec.Queue, p.s.contextQueue())
+		if spec.Service != nil || slices.ContainsFunc(spec.Roles, func(r *pb.RoleSpec) bool { return len(r.Inputs) > 0 }) {
+			p.resolveQueue(ctx, spec)
+		}
 		if err := p.prepareInputs(ctx, spec); err != nil {
 			return p.s.diagnoseError(err)
 		}
@@ -181,6 +185,7 @@ func (p *jobPreparer) prepareRole(ctx context.Context, spec *pb.JobSpec, role *p
 	if !upload && !local.NamesDependencies() {
 		return nodes, !isUnshared, nil
 	}
+	p.resolveQueue(ctx, spec)
 	return nodes, false, p.attachProject(ctx, &environmentRequest{spec: spec, role: role, nodes: nodes, setup: local.Setup}, local, upload)
 }
 

@@ -269,8 +269,8 @@ func (a *app) jobTable(jobs *pb.ListJobsResponse, nodes map[string]string, copie
 			tasks = fmt.Sprintf("%d/%d", running, all)
 			progress = a.formatProgressCell(v, progress)
 			where += a.formatExpectedTime(v)
-			if v.Problem != nil && job.EndReason.GetKind() != pb.EndKind_END_KIND_DIVERGED {
-				where += "; " + v.Problem.Text
+			if problem := a.jobProblem(v); problem != nil && job.EndReason.GetKind() != pb.EndKind_END_KIND_DIVERGED {
+				where += "; " + problem.Text
 			}
 		}
 		t.addRow(plainCell(job.GetId()), tableCell{state, stateColor(state)}, plainCell(jobQueueName(job)), plainCell(tasks), plainCell(gpus),

@@ -23,6 +23,7 @@ type runFlags struct {
 	wait      bool
 	follow    bool
 	requestID string
+	continued string // the value of --continue
 	again     string
 	spec      specFlags
 }
@@ -37,6 +38,9 @@ running.
 --again resubmits an earlier job with the same settings. Flags that you pass with --again override
 the earlier job's settings. For a job array, --again resubmits only the indices that failed, were
 stopped or were lost.
+
+--continue is like --again, but the new job starts from the earlier job's latest checkpoint. Use
+--continue after a job was stopped or reached its time limit.
 
 --array accepts these formats:
   100        indices 0 to 99
@@ -66,7 +70,7 @@ requirements.txt. To download the files that the job wrote, use "llmos pull".`
 func (a *app) runCommand() *cobra.Command {
 	r := &runFlags{}
 	cmd := &cobra.Command{
-		Use: "run (FILE... | --again JOB | -- COMMAND [ARGUMENT...])", Short: "Submit a job", Long: runLong,
+		Use: "run (FILE... | --again JOB | --continue JOB | -- COMMAND [ARGUMENT...])", Short: "Submit a job", Long: runLong,
 		Example: "  llmos run train.yaml\n" +
 			"  llmos run --resume train-1@1200 train.yaml\n" +
 			"  llmos run prepare.yaml train.yaml\n" +
@@ -76,11 +80,15 @@ func (a *app) runCommand() *cobra.Command {
 			"  llmos run --gpus 2..8 --queue vision --time-limit 6h -- python train.py\n" +
 			"  llmos run --array 100:10 --after prepare -- python sweep.py\n" +
 			"  llmos run --array 1-5,8,10-20:2%4 --after align:each -- python count.py\n" +
-			"  llmos run --again sweep --memory 32Gi",
+			"  llmos run --again sweep --memory 32Gi\n" +
+			"  llmos run --continue train-1 --time-limit 12h",
 		Args: func(cmd *cobra.Command, args []string) error {
-			if r.again != "" && len(args) > 0 {
-				return invalidInputf("--again %s resubmits an earlier job and cannot be used with the argument %s", r.again, args[0]).Hint("omit either --again or the argument")
-			} else if r.again != "" {
+			if r.again != "" && r.continued != "" {
+				return invalidInputf("--again and --continue cannot be used together").Hint("use --again to start from the beginning, or --continue to start from the latest checkpoint")
+			}
+			if flag, job := r.earlierJob(); job != "" && len(args) > 0 {
+				return invalidInputf("%s %s resubmits an earlier job and cannot be used with the argument %s", flag, job, args[0]).Hint("omit either %s or the argument", flag)
+			} else if job != "" {
 				return nil
 			}
 			return a.validateRunArgs(cmd, args)
@@ -94,6 +102,7 @@ func (a *app) runCommand() *cobra.Command {
 	flags.BoolVarP(&r.wait, "wait", "w", false, "wait for the job to end, and exit with the job's exit code")
 	flags.BoolVarP(&r.follow, "follow", "f", false, "stream the job's logs until the job ends, and exit with the job's exit code")
 	flags.StringVar(&r.again, "again", "", "resubmit an earlier `JOB`; for a job array, resubmit only the indices that did not succeed")
+	flags.StringVar(&r.continued, "continue", "", "resubmit an earlier `JOB`, and start from that job's latest checkpoint")
 	flags.StringVar(&r.requestID, "request-id", "", "idempotency `KEY`: submitting again with the same key does not create a second job (default: a random key)")
 	r.spec.addFlags(flags)
 	return cmd
@@ -123,7 +132,7 @@ func (a *app) validateRunArgs(cmd *cobra.Command, args []string) error {
 }
 
 func (a *app) runJobs(cmd *cobra.Command, r *runFlags, args []string) error {
-	if r.again != "" {
+	if _, job := r.earlierJob(); job != "" {
 		return a.resubmitJob(cmd, r)
 	}
 	b, err := a.loadSubmission(cmd, &r.spec, args)

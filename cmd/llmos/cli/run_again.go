@@ -11,16 +11,25 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// resubmitJob implements `llmos run --again`. It submits the spec of an earlier job, modified by
-// the flags.
+// earlierJob returns the flag that names a job to resubmit, and the flag's value.
+func (r *runFlags) earlierJob() (flag, job string) {
+	if r.continued != "" {
+		return "--continue", r.continued
+	}
+	return "--again", r.again
+}
+
+// resubmitJob implements `llmos run --again` and `llmos run --continue`. It submits the spec of an
+// earlier job, modified by the flags.
 func (a *app) resubmitJob(cmd *cobra.Command, r *runFlags) error {
-	if err := rejectFlags(cmd.Flags(), "with --again, which keeps the earlier job's environment", "submit the command or the job file again with --no-environment", "no-environment"); err != nil {
+	flag, earlier := r.earlierJob()
+	if err := rejectFlags(cmd.Flags(), "with "+flag+", which keeps the earlier job's environment", "submit the command or the job file again with --no-environment", "no-environment"); err != nil {
 		return err
 	}
-	if err := rejectFlags(cmd.Flags(), "with --again, which keeps the earlier job's code and dependencies", "submit the command or the job file again", projectFlagNames...); err != nil {
+	if err := rejectFlags(cmd.Flags(), "with "+flag+", which keeps the earlier job's code and dependencies", "submit the command or the job file again", projectFlagNames...); err != nil {
 		return err
 	}
-	if err := rejectFlags(cmd.Flags(), "with --again, which keeps the earlier job's inputs", "submit the command or the job file again", "input"); err != nil {
+	if err := rejectFlags(cmd.Flags(), "with "+flag+", which keeps the earlier job's inputs", "submit the command or the job file again", "input"); err != nil {
 		return err
 	}
 	s, err := a.openSession(cmd.Context(), &r.conn)
@@ -30,13 +39,19 @@ func (a *app) resubmitJob(cmd *cobra.Command, r *runFlags) error {
 	defer s.close()
 	ctx, cancel := context.WithTimeout(cmd.Context(), r.conn.timeout)
 	defer cancel()
-	id, err := resolveRerunJob(ctx, s, r.again)
+	id, err := resolveRerunJob(ctx, s, earlier)
 	if err != nil {
 		return s.diagnoseError(err)
 	}
 	spec, err := submit.BuildRerunSpec(ctx, s, id, a.now())
 	if err != nil {
 		return s.diagnoseError(err)
+	}
+	if r.continued != "" {
+		if spec.Array != nil {
+			return invalidInputf("cannot continue %s, because job arrays cannot start from a checkpoint", id).Hint("to rerun the unsuccessful indices, run: llmos run --again %s", id)
+		}
+		spec.Resume, spec.StoreResume = &pb.ResumeSpec{Job: id}, nil
 	}
 	b := &submission{specs: []*pb.JobSpec{spec}}
 	if err := a.applyFlagsToRerunSpec(cmd.Flags(), &r.spec, spec); err != nil {
@@ -50,6 +65,7 @@ func (a *app) resubmitJob(cmd *cobra.Command, r *runFlags) error {
 	if err := r.validateWaitFlags(b); err != nil {
 		return err
 	}
+	a.warnIfCodeChanged(cmd.Context(), s, id, spec)
 	return a.submitAll(cmd.Context(), s, r, b)
 }
 

@@ -87,7 +87,7 @@ func (a *app) serveCommand() *cobra.Command {
 	jobs.Lookup("tasks").Usage = "run `N` tasks in each replica, started together, for example to serve a model across nodes"
 	jobs.Lookup("name").Usage = "give the service this `NAME`; if the queue has a service with that name, update the service (default: derived from the command or the model)"
 	jobs.Lookup("gpus").Usage = "allocate `N` GPUs to each task of a replica"
-	jobs.Lookup("queue").Usage = "deploy the service in `QUEUE`, such as vision/detection (default: the queue named \"default\")"
+	jobs.Lookup("queue").Usage = "deploy the service in `QUEUE`, such as vision/detection (default: the queue that \"llmos context queue\" shows)"
 	jobs.VisitAll(func(f *pflag.Flag) {
 		if slices.Contains(jobFlagsForServices, f.Name) {
 			flags.AddFlag(f)

@@ -65,6 +65,7 @@ func (a *app) serveHubModel(cmd *cobra.Command, o *serveFlags, url string, engin
 	}
 	defer s.close()
 	p := &jobPreparer{a: a, s: s, flags: flags, timeout: o.conn.timeout, waitForBuilds: true}
+	p.resolveQueue(ctx, spec)
 	if err := p.setModelCommand(ctx, spec, !cmd.Flags().Changed("gpus"), engineArgs); err != nil {
 		return s.diagnoseError(err)
 	}

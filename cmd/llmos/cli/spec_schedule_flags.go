@@ -35,7 +35,7 @@ type scheduleFlags struct {
 }
 
 func (s *scheduleFlags) addFlags(f *pflag.FlagSet) {
-	f.StringVar(&s.queue, "queue", "", "submit the job to `QUEUE`, such as vision/detection (default: the queue named \"default\")")
+	f.StringVar(&s.queue, "queue", "", "submit the job to `QUEUE`, such as vision/detection (default: the queue that \"llmos context queue\" shows)")
 	f.StringVar(&s.priority, "priority", "normal", "schedule the job with this `PRIORITY`: low, normal, high, urgent, or a number from 0 to 100")
 	f.StringArrayVar(&s.after, "after", nil, "start only after `JOB` succeeds (repeatable); JOB:any accepts any outcome, and JOB:failed waits for a failure; with JOB:each, each array index waits for the same index of JOB")
 	f.StringVar(&s.array, "array", "", "run one job for each of these `INDICES`, as a job array; for example, 100 runs the indices 0 to 99, and 1-5,8 runs 1 to 5 and 8; to run at most 4 jobs at a time, append %4, as in 100%4")

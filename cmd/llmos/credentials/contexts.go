@@ -40,11 +40,12 @@ type Context struct {
 	Err    error // why client.json is unreadable; Config is then empty
 }
 
-// contextName is the content of context.json. The name applies only while the directory belongs to
-// the same cluster, because an older release can replace the login.
-type contextName struct {
+// contextSettings is the content of context.json. The content applies only while the directory belongs
+// to the same cluster, because an older release can replace the login.
+type contextSettings struct {
 	Name      string `json:"name"`
 	ClusterID string `json:"cluster_id"`
+	Queue     string `json:"queue,omitempty"` // default queue
 }
 
 // Contexts lists the contexts of a client directory.
@@ -100,7 +101,7 @@ func (cs *Contexts) add(dir, fallbackName string) {
 	if err == nil {
 		c.Config = *config
 	}
-	var saved contextName
+	var saved contextSettings
 	raw, _ := os.ReadFile(filepath.Join(dir, contextNameFile)) // without the file, the fallback name applies
 	if json.Unmarshal(raw, &saved) == nil && saved.Name != "" && (err != nil || saved.ClusterID == c.Config.ClusterID) {
 		c.Name = saved.Name
@@ -229,7 +230,33 @@ func (cs *Contexts) Backup(dir string) (backupDir string, err error) {
 
 // SetContextName names the login to the given cluster in dir.
 func SetContextName(dir, clusterID, name string) error {
-	raw, err := json.Marshal(contextName{Name: name, ClusterID: clusterID})
+	settings := readContextSettings(dir, clusterID)
+	settings.Name = name
+	return settings.write(dir)
+}
+
+// ContextQueue returns the default queue of the login to the given cluster in dir, or "".
+func ContextQueue(dir, clusterID string) string { return readContextSettings(dir, clusterID).Queue }
+
+// SetContextQueue sets the default queue of the login to the given cluster in dir.
+func SetContextQueue(dir, clusterID, queue string) error {
+	settings := readContextSettings(dir, clusterID)
+	settings.Queue = queue
+	return settings.write(dir)
+}
+
+// readContextSettings returns the defaults if the file is missing or belongs to another cluster.
+func readContextSettings(dir, clusterID string) contextSettings {
+	var saved contextSettings
+	raw, _ := os.ReadFile(filepath.Join(dir, contextNameFile))
+	if json.Unmarshal(raw, &saved) != nil || saved.ClusterID != clusterID {
+		return contextSettings{ClusterID: clusterID}
+	}
+	return saved
+}
+
+func (c contextSettings) write(dir string) error {
+	raw, err := json.Marshal(c)
 	if err != nil {
 		return err
 	}

@@ -2,8 +2,9 @@
 // language model, data-parallel across the ranks of a job, and prints a text sample at the end.
 //
 // The program finds its peers through the environment variables that llmos sets, reports progress
-// in "@llmos" lines, and saves checkpoints. After a gang restart it resumes from a checkpoint, in
-// the same process if the job sets on_failure: replace. Outside llmos it runs as a single rank.
+// in "@llmos" lines, and saves checkpoints. When a rank fails, all ranks resume from a checkpoint.
+// With on_failure: replace, the surviving ranks keep their processes. Outside llmos, the program
+// runs as a single rank.
 //
 // Exit codes:
 //

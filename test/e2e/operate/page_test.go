@@ -83,7 +83,7 @@ func checkAllBlocksAreRunnable(all []manual.Block) error {
 func TestUnrunnableDocBlockErrorExplainsFix(t *testing.T) {
 	for text, want := range map[string]string{
 		"## Rotate keys\n\n```sh host=10.0.0.1\nllmos keys\n```\n":             `:4: no step runs the section "Rotate keys". Add the section to steps`,
-		"## Set up the cluster\n\n```sh host=10.0.0.1\ncat /etc/passwd\n```\n": ":4: the test hosts have no path /etc/passwd. Add its directory to places",
+		"## Set up the cluster\n\n```sh host=10.0.0.1\ncat /etc/passwd\n```\n": ":4: the test hosts have no path /etc/passwd. Add its directory to hostPaths",
 		"## Set up the cluster\n\n```sh host 10.0.0.1\nllmos status\n```\n":    ":4: start the block with",
 		"## Set up the cluster\n\n```yaml\nrule_files: []\n```\n":              "has no commands under",
 	} {

@@ -40,6 +40,7 @@ var cliExitCodes = map[string]string{
 // jobs.
 var jobExitCodes = map[string]string{
 	"stoppedExitCode":      "The job reached its `time_limit`.",
+	"divergedExitCode":     "The job has `stop_on_divergence`, and its loss was not finite.",
 	"missingInputExitCode": "A job in `after` ended without publishing an output that this job needs as an input.",
 	"ExitCannotStart":      "llmos could not start the task. For example, the working directory or the container image does not exist.",
 	"ExitNotExecutable":    "The task's command exists but is not executable.",

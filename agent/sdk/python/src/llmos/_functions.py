@@ -172,8 +172,8 @@ def _submit_calls(function: Callable[..., Any], calls: Iterable[Call], options: 
         if count > _MAX_ARRAY_SIZE:
             raise LlmosError(f"cannot map {function_name(function)} over more than {_MAX_ARRAY_SIZE} inputs\nhint: pass a batch of inputs to each call", 7)
         inherited = _inherited_job_fields(client) if client.uses_agent else {"may": ["submit"]}
-        queue = str(options.get("queue") or inherited.get("queue") or "default")
-        job = {**inherited, **_build_job_file(options, queue, count)}
+        queue = str(options.get("queue") or inherited.get("queue") or _default_queue(client))
+        job = {**inherited, "queue": queue, **_build_job_file(options, queue, count)}
         job.update(project_fields(queue, bool(options.get("gpus")), in_task=client.uses_agent))
         inline = base64.b64encode(zlib.compress(path.read_bytes())).decode() if path.stat().st_size * count <= 4 * _MAX_INLINE_BYTES else ""
         if inline and len(inline) * count <= _MAX_INLINE_BYTES:
@@ -182,6 +182,16 @@ def _submit_calls(function: Callable[..., Any], calls: Iterable[Call], options: 
             pushed = json.loads(cli_output(["data", "push", "-o", "json", "--as-queue", queue, "--queue", queue, str(path), f"{queue}/functions"]))
             job["inputs"] = [*job.get("inputs", []), {"artifact": f"{queue}/functions@{pushed['version']}", "path": CALL_INPUT_DIR}]
         return _post_job(client, job, function_name(function)), count
+
+
+def _default_queue(client: ApiClient) -> str:
+    """Return the queue of a job that names none. An older CLI lacks the command, and always uses `default`."""
+    if client.uses_agent:
+        return "default"
+    try:
+        return cli_output(["context", "queue"]).strip()
+    except LlmosError:
+        return "default"
 
 
 def _build_job_file(options: Dict[str, Any], queue: str, count: int) -> Dict[str, Any]:

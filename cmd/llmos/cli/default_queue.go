@@ -1,0 +1,101 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"slices"
+
+	"github.com/spf13/cobra"
+
+	"llmos/cmd/llmos/credentials"
+	pb "llmos/proto/llmos/v1"
+	"llmos/server/auth"
+)
+
+// This file selects the queue of a job that names none. The context's default queue comes first. If
+// there is none, the servers use the caller's only queue, or else the queue "default".
+
+// contextQueue returns the default queue of the session's context, or "".
+func (s *session) contextQueue() string {
+	if s.taskSocket != "" {
+		return ""
+	}
+	return credentials.ContextQueue(s.clientDir, s.clientConfig.ClusterID)
+}
+
+// defaultQueue returns the queue of a job that names none, or "" for the queue "default".
+func (s *session) defaultQueue(ctx context.Context) (string, error) {
+	if queue := s.contextQueue(); queue != "" || s.taskSocket != "" {
+		return queue, nil
+	}
+	users, err := pb.NewAccessServiceClient(s).ListPeople(ctx, &pb.ListPeopleRequest{})
+	if err != nil {
+		return "", err
+	}
+	i := slices.IndexFunc(users.People, func(v *pb.PersonView) bool { return v.GetPerson().GetId() == users.Caller })
+	if i < 0 {
+		return "", nil
+	}
+	return auth.OnlyQueue(users.People[i].Roles), nil
+}
+
+// resolveQueue gives spec the queue that the servers would select. Uploads need the queue before the
+// submission. Other jobs skip this request.
+func (p *jobPreparer) resolveQueue(ctx context.Context, spec *pb.JobSpec) {
+	if spec.Queue != "" {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, p.timeout)
+	defer cancel()
+	// The first release has no users. Any other error recurs in the next request, which reports it.
+	spec.Queue, _ = p.s.defaultQueue(ctx)
+}
+
+func (a *app) contextQueueCommand() *cobra.Command {
+	var c connectionFlags
+	var unset bool
+	cmd := &cobra.Command{Use: "queue [QUEUE]", Short: "Show or set the default queue of a context", Args: requireArgCount(0, 1, "at most one queue"),
+		Example: "  llmos context queue\n  llmos context queue vision\n  llmos context queue --unset",
+		Long: `Show or set the queue of the jobs and services that you submit without --queue.
+
+Without a default queue in the context, llmos uses your queue if you can submit to exactly one queue.
+Otherwise llmos uses the queue named "default".`}
+	c.addFlags(cmd)
+	cmd.Flags().BoolVar(&unset, "unset", false, "remove the context's default queue")
+	cmd.RunE = func(_ *cobra.Command, args []string) error {
+		if unset && len(args) > 0 {
+			return invalidInputf("--unset cannot be used with the argument %s", args[0]).Hint("omit either --unset or the argument")
+		}
+		return a.withSession(cmd, &c, func(ctx context.Context, s *session) error {
+			if unset || len(args) > 0 {
+				if err := s.setContextQueue(ctx, args); err != nil {
+					return err
+				}
+			}
+			queue, err := s.defaultQueue(ctx)
+			if err == nil {
+				a.printData("%s\n", cmp.Or(queue, defaultQueueName))
+			}
+			return err
+		})
+	}
+	return cmd
+}
+
+// setContextQueue stores the queue in args, which must exist, or removes the default if args is empty.
+func (s *session) setContextQueue(ctx context.Context, args []string) error {
+	if s.taskSocket != "" {
+		return invalidInputf("a task has no context").Hint("the jobs that a task submits use the task's queue")
+	}
+	if len(args) == 0 {
+		return credentials.SetContextQueue(s.clientDir, s.clientConfig.ClusterID, "")
+	}
+	queues, err := s.ListQueues(ctx, &pb.ListQueuesRequest{})
+	if err != nil {
+		return err
+	}
+	if !slices.ContainsFunc(queues.Queues, func(v *pb.QueueView) bool { return v.GetQueue().GetName() == args[0] }) {
+		return invalidInputf("there is no queue %q", args[0]).Hint("to list the queues, run: llmos queue ls")
+	}
+	return credentials.SetContextQueue(s.clientDir, s.clientConfig.ClusterID, args[0])
+}

@@ -1,0 +1,63 @@
+package cli
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"os"
+	"slices"
+	"strings"
+
+	"llmos/cmd/llmos/project"
+	pb "llmos/proto/llmos/v1"
+	"llmos/transport/chunk"
+)
+
+// warnIfCodeChanged prints a warning if an earlier job's code was uploaded from this machine, and the
+// local files no longer match the snapshot that a rerun uses.
+func (a *app) warnIfCodeChanged(ctx context.Context, s *session, jobID string, spec *pb.JobSpec) {
+	var checked []string
+	for _, role := range spec.Roles {
+		for _, in := range role.Inputs {
+			if in.Use != pb.InputUse_INPUT_USE_CODE || slices.Contains(checked, in.Artifact.GetName()) {
+				continue
+			}
+			checked = append(checked, in.Artifact.GetName())
+			if dir := changedSnapshotDir(ctx, s, cmp.Or(spec.Queue, defaultQueueName), in.Artifact); dir != "" {
+				a.eprintf("llmos: warning: the files in %s have changed since %s was submitted, but the new job runs the earlier code; "+
+					"to use your changes, submit the command or the job file again\n", dir, jobID)
+			}
+		}
+	}
+}
+
+// changedSnapshotDir returns the local directory from which a snapshot was uploaded, if its content
+// differs now. It returns "" if the content is the same, or if that cannot be determined.
+func changedSnapshotDir(ctx context.Context, s *session, queue string, ref *pb.ArtifactRef) string {
+	list, err := s.ListArtifacts(ctx, &pb.ListArtifactsRequest{Name: ref.GetName(), AsQueue: queue})
+	if err != nil || len(list.Artifacts) == 0 {
+		return ""
+	}
+	versions := list.Artifacts[0].Versions
+	i := slices.IndexFunc(versions, func(v *pb.ArtifactVersion) bool { return v.Version == ref.Version })
+	if i < 0 {
+		return ""
+	}
+	host, _ := os.Hostname()
+	dir, isLocal := strings.CutPrefix(versions[i].Source, host+":")
+	if !isLocal || snapshotArtifactName(queue, dir) != ref.Name {
+		return ""
+	}
+	local, err := project.Open(ctx, project.Request{Dir: dir, Detect: true, MaxBytes: max(project.DefaultMaxBytes, 2*versions[i].SizeBytes)})
+	if err != nil || local.TooLarge != nil {
+		return ""
+	}
+	files, err := chunk.HashEditedListing(ctx, local.Code.Listing, func(int64) {})
+	if err != nil {
+		return ""
+	}
+	if digest := files.Manifest().Digest(); bytes.Equal(digest[:], versions[i].ManifestSha256) {
+		return ""
+	}
+	return dir
+}
