@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"slices"
 
+	"google.golang.org/protobuf/proto"
+
 	"llmos/fsm/state"
 	"llmos/fsm/stateversion"
 	"llmos/proto/indices"
@@ -36,11 +38,14 @@ func (a *applier) checkArrayIndices(array *pb.ArraySpec) *pb.Fault {
 	return nil
 }
 
-// arraySpecBytes returns the total size of the specs of all array tasks. The index lists are
-// excluded, because only the parent job stores them.
+// arraySpecBytes returns the total size of the specs of all array tasks. The index lists and the
+// parameters of a sweep are excluded, because only the parent job stores them.
 func (a *applier) arraySpecBytes(encoded int, array *pb.ArraySpec) int {
 	if a.txn.Supports(stateversion.ArrayIndices) {
 		encoded -= len(array.GetIndices()) + len(array.GetWhole())
+	}
+	if a.txn.Supports(stateversion.Experiments) {
+		encoded -= proto.Size(&pb.ArraySpec{Parameters: array.GetParameters()})
 	}
 	return encoded * int(array.GetCount())
 }

@@ -1,8 +1,10 @@
 package taskenv
 
 import (
+	"maps"
 	"net"
 	"path/filepath"
+	"slices"
 	"sort"
 	"strconv"
 	"strings"
@@ -83,6 +85,7 @@ func (s Site) buildEnv(a *pb.Assignment, localWorld int) []string {
 		set("LLMOS_SPARE_OF", of)
 	}
 	setArrayEnv(a, set)
+	setParameterEnv(a, set)
 	s.setFrameworkEnv(a, group, port, set)
 	set("LLMOS_NODE_ID", s.NodeID)
 	set("LLMOS_NODE_NAME", s.NodeName)
@@ -177,6 +180,13 @@ func setArrayEnv(a *pb.Assignment, set func(name, value string)) {
 			highest = count - 1
 		}
 		set("LLMOS_ARRAY_MAX", strconv.Itoa(int(highest)))
+	}
+}
+
+// setParameterEnv sets one environment variable for each parameter of a sweep.
+func setParameterEnv(a *pb.Assignment, set func(name, value string)) {
+	for _, name := range slices.Sorted(maps.Keys(a.GetParameters())) {
+		set(taskconventions.ParameterEnvName(name), a.Parameters[name])
 	}
 }
 

@@ -16,7 +16,8 @@ import (
 
 // ExpandEnvReferences expands ${NAME} references to llmos variables in the command and in the job's
 // environment variables. It must be called after all variables are set. A shell command is left for
-// the shell to expand, so that a value is never parsed as code.
+// the shell to expand, so that a value is never parsed as code. In the script of any other shell
+// invocation, such as bash -lc, only the parameters of a sweep are left for the shell.
 func ExpandEnvReferences(spec *exec.Spec) {
 	values := make(map[string]string, len(spec.Env))
 	for _, v := range spec.Env {
@@ -44,8 +45,14 @@ func ExpandEnvReferences(spec *exec.Spec) {
 	}
 	if !taskconventions.IsShellCommand(spec.Command) {
 		command := make([]string, len(spec.Command))
+		script := taskconventions.ShellScriptIndex(spec.Command)
 		for i, arg := range spec.Command {
-			command[i] = taskconventions.ExpandEnv(arg, lookup)
+			command[i] = taskconventions.ExpandEnv(arg, func(name string) (string, bool) {
+				if i == script && taskconventions.IsParameterEnv(name) {
+					return "", false
+				}
+				return lookup(name)
+			})
 		}
 		spec.Command = command
 	}

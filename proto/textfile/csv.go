@@ -27,6 +27,8 @@ const (
 // CSVReader reads a CSV file row by row.
 type CSVReader struct {
 	Header []string // lowercase, with _ between words; nil if there is no header
+	// DataLabels lists first fields that NextRow accepts although they usually mark a totals row.
+	DataLabels []string
 
 	rows    *csv.Reader
 	limiter *rowLimitReader
@@ -77,7 +79,7 @@ func (r *CSVReader) NextRow() ([]string, error) {
 		if !slices.ContainsFunc(row, func(field string) bool { return field != "" }) {
 			continue
 		}
-		if isTotalRow(row) {
+		if isTotalRow(row) && !slices.Contains(r.DataLabels, row[0]) {
 			return nil, invalidLineError(r.line, "the row is a totals row: its first field is %s", fault.Quoted(row[0])).Hint("remove the row, because llmos counts each row separately")
 		}
 		if r.Header == nil {
@@ -93,6 +95,13 @@ func (r *CSVReader) NextRow() ([]string, error) {
 		return row, nil
 	}
 }
+
+// IsHeader reports whether row has the same names as the header.
+func (r *CSVReader) IsHeader(row []string) bool { return slices.Equal(normalizeHeader(row), r.Header) }
+
+// UsesDecimalComma reports whether the file's numbers have decimal commas. The result is false for
+// a comma-separated file, in which a quoted field such as "1,2" can also be a list.
+func (r *CSVReader) UsesDecimalComma() bool { return r.decimal == ',' && !r.comma }
 
 // Line returns the line number on which the current row starts.
 func (r *CSVReader) Line() int { return r.line }

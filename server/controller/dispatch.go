@@ -309,6 +309,7 @@ func (c *Controller) buildAssignment(s *session, t *pb.Task) *pb.Assignment {
 		if i := slices.IndexFunc(j.GetSpec().GetRoles(), func(r *pb.RoleSpec) bool { return r.Name == t.Role }); i >= 0 {
 			a.Role = j.Spec.Roles[i]
 		}
+		assignParameters(a, c.st.Job(j.Parent).GetSpec().GetArray(), s.inventory)
 		a.Framework, a.Group, a.RoleAddresses = roleFramework(j.GetSpec(), a.Role), rankGroup(c.st, j.GetSpec(), a), roleAddresses(c.st, j.GetSpec(), a)
 		a.Owner = access.CacheOwner(j)
 		a.Standing = c.guard.TaskPrivileges(c.st, j, a.Role, c.st.Node(t.NodeId))

@@ -29,6 +29,9 @@ type decoder struct {
 	imports          []Import          // inputs that name a URL
 	sharedInputs     []*pb.InputSpec   // top-level inputs, which apply to all roles
 	hasReplicas      bool              // the file sets the service's replica count
+	sweepSection     *yamlNode         // decoded after the other fields
+	sweep            Sweep
+	readFile         ReadFileFunc // nil if the job file may not refer to local files
 
 	// onMapping, if set, receives the rules of every mapping. Tests use it to list the known fields.
 	onMapping func(prefix string, rules []fieldRule)
@@ -96,6 +99,9 @@ func (d *decoder) decodeJob(root *yamlNode) *pb.JobSpec {
 	}
 	rules := append(d.jobRules(spec), roleRules...)
 	d.decodeMapping(root, "", rules)
+	if d.sweepSection != nil {
+		d.decodeSweep(d.sweepSection, spec)
+	}
 	if d.singleRole && slices.ContainsFunc(root.fields, func(e mappingEntry) bool { return hasRule(roleRules, e.key) }) {
 		spec.Roles = []*pb.RoleSpec{role}
 	} else if d.singleRole && len(d.invalidFields) > 0 {

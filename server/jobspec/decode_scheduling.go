@@ -58,6 +58,7 @@ func (d *decoder) schedulingRules(s *pb.JobSpec) []fieldRule {
 	return []fieldRule{
 		{"after", func(n *yamlNode, field string) { d.decodeDependencies(n, field, s) }},
 		{"array", func(n *yamlNode, field string) { d.decodeArray(n, field, s) }},
+		{"sweep", func(n *yamlNode, _ string) { d.sweepSection = n }},
 		{"cron", func(n *yamlNode, field string) { d.decodeCron(n, field, s) }},
 		{"time_limit", d.quantityReader(&s.TimeLimitMs, ParseDuration)},
 		{"expected", d.quantityReader(&s.ExpectedMs, ParseDuration)},

@@ -25,7 +25,10 @@ type fileKind struct {
 
 var fileKinds = []fileKind{
 	{"job", fields.JobFile, func(d *decoder, root *yamlNode) { d.decodeJob(root) },
-		func(src []byte) error { _, err := Parse("/work/job.yaml", src); return err }},
+		func(src []byte) error {
+			_, err := ParseLocalFile("job.yaml", "/work/job.yaml", src, func(string) ([]byte, error) { return []byte("lr\n0.1\n"), nil })
+			return err
+		}},
 	{"queue", fields.QueueFile, func(d *decoder, root *yamlNode) { (&queueDecoder{decoder: d}).decodeFile(root) },
 		func(src []byte) error { _, err := ParseQueues("/work/queues.yaml", src); return err }},
 }
@@ -132,6 +135,10 @@ var exampleContexts = map[string]string{
 	"mounts":                       "{image: python}",
 	"after[]":                      "{command: ls, array: 2, after: [{job: prepare}]}",
 	"array.parallel":               "{command: ls, array: {count: 8}}",
+	"sweep":                        "{command: ls, sweep: {grid: {fold: [1, 2]}}}",
+	"sweep.random":                 "{command: ls, sweep: {samples: 2}}",
+	"sweep.samples":                "{command: ls, sweep: {random: {fold: [1, 2]}}}",
+	"sweep.seed":                   "{command: ls, sweep: {samples: 2, random: {fold: [1, 2]}}}",
 	"cron":                         "{command: ls, cron: {schedule: '@daily'}}",
 	"resources":                    "{command: ls, resources: {gpus: 1}}",
 	"secrets.NAME":                 "{command: ls, secrets: {gpu: {secret: token}}}",

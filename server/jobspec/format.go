@@ -182,7 +182,10 @@ func schedulingFields(s *pb.JobSpec) (m yamlMapping) {
 		array.integer("count", s.Array.GetCount())
 	}
 	array.integer("parallel", s.Array.GetParallel())
-	m.mapping("array", array)
+	if len(s.Array.GetParameters()) == 0 {
+		m.mapping("array", array)
+	}
+	m.mapping("sweep", sweepFields(s.Array))
 	cron.text("schedule", s.Cron.GetSchedule())
 	cron.text("time_zone", s.Cron.GetTimeZone())
 	cron.text("overlap", enumWord(s.Cron.GetOverlap(), "skip", "allow", "replace"))

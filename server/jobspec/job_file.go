@@ -20,7 +20,16 @@ type File struct {
 // ParseFile is like Parse, but also keeps the line numbers of fields. path corresponds to the name
 // argument of Parse. name is the file name to show in errors.
 func ParseFile(name, path string, src []byte) (*File, error) {
-	d := &decoder{path: path, lines: map[string]int{}}
+	return ParseLocalFile(name, path, src, nil)
+}
+
+// ReadFileFunc returns the content of a file that a job file names.
+type ReadFileFunc func(path string) ([]byte, error)
+
+// ParseLocalFile is like ParseFile, but also accepts a sweep with a parameter file, which it reads
+// with readFile. A server must use ParseFile, so that a job file cannot read the server's files.
+func ParseLocalFile(name, path string, src []byte, readFile ReadFileFunc) (*File, error) {
+	d := &decoder{path: path, lines: map[string]int{}, readFile: readFile}
 	spec, err := d.parseJobFile(src)
 	if err != nil {
 		return nil, err
@@ -35,6 +44,9 @@ func (f *File) FieldLine(field string) int {
 	}
 	return f.d.fieldLine(field)
 }
+
+// Sweep returns the definition from which the spec's parameters were expanded.
+func (f *File) Sweep() Sweep { return f.d.sweep }
 
 // JobName returns the name by which other files in the same submission refer to this job.
 func (f *File) JobName() string { return f.Spec.GetName() + f.Spec.GetGenerateName() }

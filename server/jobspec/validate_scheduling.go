@@ -81,7 +81,12 @@ func isValidJobRef(text string) bool {
 // checkArrayAndCron validates the array and cron fields, and rejects fields that conflict with
 // cron.
 func (vl *validator) checkArrayAndCron(s *pb.JobSpec) {
-	vl.errs = append(vl.errs, validateArray(s.Array)...)
+	if errs := validateArray(s.Array); len(errs) > 0 {
+		vl.errs = append(vl.errs, errs...)
+	} else {
+		vl.checkSweep(s.Array)
+		vl.checkParameterReferences(s)
+	}
 	if s.Cron == nil {
 		return
 	}

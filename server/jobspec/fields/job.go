@@ -49,6 +49,8 @@ var Scheduling = []Field{
 		"The jobs that this job depends on. The job stays pending until every dependency is satisfied. A plain job name means that the named job must succeed."},
 	{"array", named("integer, index list or mapping", anyOf(arrayIndices, array)), "none", "100",
 		"Makes the job an array job, which runs once for each index. `100` means the indices 0 to 99. An index list uses Slurm's syntax, such as `1-5,8,10-20:2%4`."},
+	{"sweep", sweep, "none", "{grid: {lr: [1e-3, 1e-4]}}",
+		"Makes the job a sweep: an array job with named parameters. A run receives the parameter `lr` in the environment variable `LLMOS_PARAM_LR`. The sweep runs every combination of a random sample, a row and the grid values."},
 	{"cron", anyOf(text, cron), "none", `"0 3 * * *"`,
 		"Runs the job on a schedule. A string is short for `cron.schedule`. A cron job cannot use `after`, `array`, `deadline` or `resume`."},
 }
@@ -65,6 +67,26 @@ var array = mapping(
 	Field{"count", integer, "none", "100", "The number of indices, which start at 0. Set either `count` or `indices`."},
 	Field{"indices", arrayIndices, "none", "[1-5, 8, 10-20:2]", "The indices to run. `10-20:2` means every second index from 10 to 20."},
 	Field{"parallel", integer, "no limit", "4", "The maximum number of indices that run at the same time."},
+)
+
+var sweep = mapping(
+	Field{"grid", mapOf(oneOrList(scalar)), "none", "{lr: [1e-3, 1e-4], layers: [2, 4]}", "The values of each parameter. The sweep runs every combination. A value keeps its literal text."},
+	Field{"random", mapOf(anyOf(scalar, listOf(scalar), distribution)), "none", "{activation: [relu, gelu]}", "The parameters to sample. Each parameter has a list of choices or one range."},
+	Field{"samples", integer, "none", "20", "The number of random samples. `random` requires this field."},
+	Field{"seed", integer, "`0`", "7", "The seed of the random samples. The same seed gives the same values."},
+	Field{"file", text, "none", "runs.csv", "A CSV file with a header of parameter names and one row for each run. The path is relative to the job file. The HTTP API rejects this field."},
+	Field{"runs", listOf(mapOf(scalar)), "none", "[{lr: 1e-3, layers: 2}, {lr: 1e-4, layers: 8}]", "The rows of the sweep, as an alternative to `file`."},
+	Field{"metric", text, "a validation loss, else the loss, else the first metric", "accuracy", "The reported metric by which `llmos runs` ranks the runs."},
+	Field{"goal", enum("min", "max"), "derived from the metric's name", "max", "Whether lower (`min`) or higher (`max`) values of the metric are better."},
+	Field{"parallel", integer, "no limit", "4", "The maximum number of runs that run at the same time."},
+)
+
+var bounds = listOf(textOrNumber("number"))
+
+var distribution = mapping(
+	Field{"uniform", bounds, "none", "[0, 0.5]", "The bounds of a real number with a uniform distribution."},
+	Field{"log_uniform", bounds, "none", "[1e-5, 1e-2]", "The bounds of a positive real number whose logarithm has a uniform distribution."},
+	Field{"integer", bounds, "none", "[2, 8]", "The bounds of an integer. The range includes both bounds."},
 )
 
 var cron = mapping(
