@@ -105,6 +105,10 @@ type PullRequest struct {
 	OpenStream OpenStreamFunc
 	OnProgress func(Progress)
 	OnCompared func(bytes int64) // called with the number of local bytes newly compared
+
+	// Include, if set, selects the files of a directory for a new destination. Packed content is
+	// downloaded completely, because its manifest does not list the files.
+	Include func(path string) bool
 }
 
 // Pull downloads content to DestDir/Name. Files are moved to the destination only after the
@@ -116,7 +120,39 @@ func Pull(ctx context.Context, o PullRequest) error {
 	if o.Update {
 		return wrapPullError(o, o.updateExisting(ctx))
 	}
+	if o.Include != nil {
+		return wrapPullError(o, o.pullIncluded(ctx))
+	}
 	return wrapPullError(o, o.pullNew(ctx))
+}
+
+// pullIncluded downloads the files that r.Include selects to a destination that does not exist yet.
+func (r *PullRequest) pullIncluded(ctx context.Context) error {
+	m, err := r.fetchCheckedManifest(ctx)
+	if err != nil {
+		return err
+	}
+	if m.IsPacked() {
+		if err := os.MkdirAll(filepath.Join(r.DestDir, r.Name), 0o755); err != nil {
+			return err
+		}
+		return r.updateExisting(ctx)
+	}
+	part, indexes, err := m.Subset(func(file int) bool { return r.Include(m.Entries[file].Path) })
+	if err != nil {
+		return err
+	}
+	staging, err := openStagingDir(filepath.Join(r.DestDir, stagingName(part.Digest())))
+	if err != nil {
+		return err
+	}
+	defer staging.removeIfEmpty()
+	if err := RetryTransient(ctx, func() error { return fetchSubset(ctx, part, indexes, staging.store, r.OpenStream, r.OnProgress) }); err != nil {
+		return err
+	}
+	return staging.extract(part.Digest(), func(dir string) error {
+		return renameReadOnly(filepath.Join(dir, part.Name()), filepath.Join(r.DestDir, r.Name))
+	})
 }
 
 // pullNew downloads content to a destination that does not exist yet.

@@ -226,7 +226,8 @@ type dataPullFlags struct {
 	force, delete bool
 	tree          bool // download a checkpoint's whole directory
 	store         string
-	name          string // name of an existing destination; empty means the content's name
+	name          string                 // name of an existing destination; empty means the content's name
+	include       func(path string) bool // see clienttransfer.PullRequest.Include
 }
 
 func (a *app) pullArtifact(ctx context.Context, c *connectionFlags, p *dataPullFlags, ref *pb.ArtifactRef, dest string) error {
@@ -272,7 +273,7 @@ func (a *app) pullContent(ctx context.Context, digest []byte, read clienttransfe
 	bar := a.newTransferProgressBar()
 	defer bar.clear()
 	compared := int64(0)
-	err = clienttransfer.Pull(ctx, clienttransfer.PullRequest{Digest: d, DestDir: dest, Name: filepath.Base(to), Update: err == nil, Delete: p.delete, OpenStream: read, OnProgress: bar.update,
+	err = clienttransfer.Pull(ctx, clienttransfer.PullRequest{Digest: d, DestDir: dest, Name: filepath.Base(to), Update: err == nil, Delete: p.delete, Include: p.include, OpenStream: read, OnProgress: bar.update,
 		OnCompared: func(n int64) { bar.setText("comparing: " + humanize.CompactBytes(atomic.AddInt64(&compared, n))) }})
 	if err != nil {
 		return err

@@ -47,6 +47,7 @@ var flagValues = map[string]string{
 	"input": "model=llama:v3", "data push --secret": "token", "code": "upload", "code-limit": "1", "requirements": "run.log", "extras": "gpu", "dependency-groups": "train", "setup": "true",
 	"workdir": "/work", "user": "daemon", "retries": "4", "framework": "jax", "grace": "7s", "stop-signal": "INT",
 	"queue": "vision", "priority": "high", "after": "first", "array": "5", "cron": "@daily", "time-zone": "Europe/Berlin",
+	"param": "lr=1,2", "param-file": "runs.csv", "metric": "accuracy", "goal": "max", "parallel": "2",
 	"overlap": "allow", "time-limit": "1h", "expected": "2h", "deadline": "2030-01-01T00:00", "checkpoint": "5m",
 	"checkpoint-memory": "30s", "checkpoint-path": "saves", "resume": "first@7", "store": "/nonexistent/store", "store-queue": "vision", "backup-store": "/nonexistent/store", "reservation": "r", "where": "rack=r7",
 	"may": "submit", "shell --may": "", "notebook --may": "", "within": "rack", "idle": "1h", "port": "1",
@@ -62,6 +63,7 @@ var flagValues = map[string]string{
 // the flag is checked without them.
 var flagPrerequisites = map[string]string{
 	"mount": "--image=base", "time-zone": "--cron=@hourly", "overlap": "--cron=@hourly", "gpu-model": "--gpus=1", "gpu-memory": "--gpus=1",
+	"metric": "--array=5", "goal": "--array=5", "parallel": "--array=5",
 	"checkpoint-memory": "--checkpoint-path=base", "code-limit": "--code=upload",
 	"requirements": "--code=upload", "extras": "--code=upload --requirements=uv.lock", "dependency-groups": "--code=upload --requirements=uv.lock",
 }
@@ -83,7 +85,7 @@ var commandsWithoutFlagModes = []string{
 	// These commands change nothing in the cluster.
 	"access show", "attach", "audit", "checkpoints", "checkpoints pull", "config get", "console", "data du", "data ls", "data pull", "data quarantine",
 	"debug profile", "devices", "exec", "forecast", "forward", "history export", "key ls", "keys", "links", "logs", "nodes", "ps", "pull", "prepare-project",
-	"queue ls", "queue usage", "report", "reserve ls", "secret ls", "security check", "simulate", "ssh-proxy", "status", "token ls", "top", "transfers",
+	"queue ls", "queue usage", "report", "reserve ls", "runs", "tensorboard", "secret ls", "security check", "simulate", "ssh-proxy", "status", "token ls", "top", "transfers",
 	"upgrade", "user ls", "version", "wait", "whoami", "why", "xid", "completion bash", "completion fish", "completion powershell", "completion zsh",
 	// The flags of these commands are daemon settings.
 	"agent", "agent config", "dev", "gateway", "server", "server config", "service install agent", "service install server",
@@ -95,6 +97,7 @@ var flagTestFiles = map[string]string{
 	"job.yaml":     "command: [sleep, '1']\n",
 	"service.yaml": "kind: service\nname: web\ncommand: [sleep, '1']\n",
 	"queues.yaml":  "queues: [{name: vision}]\n",
+	"runs.csv":     "lr\n0.1\n",
 	"run.log":      "text",
 	"uv.lock":      "",
 	"access.yaml":  "{}\n",

@@ -14,12 +14,15 @@ import (
 )
 
 // outputFormat is the value of the -o flag: table or json. A command that sets hasWide also accepts
-// wide.
-type outputFormat struct{ json, wide, hasWide bool }
+// wide, and a command that sets hasCSV also accepts csv.
+type outputFormat struct{ json, wide, hasWide, csv, hasCSV bool }
 
 func (f *outputFormat) choices() (names []string, text string) {
 	if f.hasWide {
 		return []string{"table", "wide", "json"}, "table, wide or json"
+	}
+	if f.hasCSV {
+		return []string{"table", "csv", "json"}, "table, csv or json"
 	}
 	return []string{"table", "json"}, "table or json"
 }
@@ -30,6 +33,8 @@ func (f *outputFormat) String() string {
 		return "json"
 	} else if f.wide {
 		return "wide"
+	} else if f.csv {
+		return "csv"
 	}
 	return "table"
 }
@@ -38,7 +43,7 @@ func (f *outputFormat) Set(text string) error {
 	if names, list := f.choices(); !slices.Contains(names, text) {
 		return errors.New("the format must be " + list)
 	}
-	f.json, f.wide = text == "json", text == "wide"
+	f.json, f.wide, f.csv = text == "json", text == "wide", text == "csv"
 	return nil
 }
 

@@ -40,6 +40,7 @@ whoami
 prepare-project
 until: mkdir -p project && cd project && llmos run --wait --code upload --name wrote -- sh -c "echo x > result"
 pull wrote
+runs done
 ps -o wide box
 update box --priority high
 signal box CONT --force
@@ -170,6 +171,7 @@ var notInFullDiskScript = map[string]string{
 	"checkpoints pull":       "requires an external store; it prints its one line like data pull",
 	"build-env":              "prints only the output of installers, into a task's log",
 	"sftp-server":            "writes only responses to a connected client",
+	"tensorboard":            "requires TensorBoard",
 	"forward":                "prints only to standard error",
 	"server":                 "prints only to standard error",
 	"gateway":                "prints only to standard error",

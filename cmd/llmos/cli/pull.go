@@ -1,8 +1,10 @@
 package cli
 
 import (
+	"context"
 	"os"
 	"path/filepath"
+	"time"
 
 	"github.com/spf13/cobra"
 
@@ -19,10 +21,13 @@ func (a *app) pullCommand() *cobra.Command {
 		Long: `Download the files that a finished job created or changed in its copy of your uploaded code. The
 files go into DIR, or into a new directory that is named after the job's ID.
 
+For a sweep or job array, each finished job gets its own subdirectory. The file runs.csv lists the
+parameters and metrics of the jobs.
+
 The node keeps the files of the job's last attempt for 7 days. If the node's disk is nearly full, the
 node keeps the files for at least 1 day. To keep a result permanently, declare it as an output of the
 job, and download it with "llmos data pull".`,
-		Example: "  llmos pull train\n  llmos pull --rank 1 train-1 results\n  llmos pull --force train .",
+		Example: "  llmos pull train\n  llmos pull sweep\n  llmos pull --rank 1 train-1 results\n  llmos pull --force train .",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			ctx := cmd.Context()
 			s, err := a.openSession(ctx, &c)
@@ -33,6 +38,13 @@ job, and download it with "llmos data pull".`,
 			if err := s.checkReachable(ctx, c.timeout); err != nil {
 				return err
 			}
+			if id := findArrayID(ctx, s, c.timeout, args[0]); id != "" {
+				dest, err := a.createPullDir(id, args[1:], p.force)
+				if err != nil {
+					return err
+				}
+				return (&arrayPull{a: a, s: s, timeout: c.timeout, rank: rank, dest: dest}).run(ctx, id)
+			}
 			files, err := s.CollectFiles(ctx, &pb.CollectFilesRequest{JobId: args[0], Rank: rank})
 			if err != nil {
 				return s.diagnoseError(err)
@@ -41,19 +53,9 @@ job, and download it with "llmos data pull".`,
 				return fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "the node has no files that rank %d of %s wrote into its working directory", rank, files.JobId).
 					Hint("to see the job's output, run: llmos logs %s", files.JobId)
 			}
-			dest := files.JobId
-			if len(args) == 2 {
-				dest = args[1]
-			}
-			if dest, err = a.absPath(dest); err != nil {
+			dest, err := a.createPullDir(files.JobId, args[1:], p.force)
+			if err != nil {
 				return err
-			}
-			dest = filepath.Clean(dest)
-			if entries, _ := os.ReadDir(dest); len(entries) > 0 && !p.force {
-				return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s already exists and is not empty", dest).Hint("add --force to overwrite the files that differ, or name another directory")
-			}
-			if err := os.MkdirAll(dest, 0o755); err != nil {
-				return invalidInputf("cannot create the destination: %w", err).Hint("choose a directory that you can write to")
 			}
 			p.force, p.queue, p.name = true, files.Queue, filepath.Base(dest)
 			return a.downloadArtifact(ctx, s, c.timeout, &p, files.Artifact, filepath.Dir(dest))
@@ -63,4 +65,35 @@ job, and download it with "llmos data pull".`,
 	cmd.Flags().Int32Var(&rank, "rank", 0, "download the files of rank `N` (default: 0)")
 	cmd.Flags().BoolVar(&p.force, "force", false, "download into a directory that is not empty, and overwrite the files that differ")
 	return cmd
+}
+
+// findArrayID returns the ID of the named job if the job is an array, and otherwise "".
+func findArrayID(ctx context.Context, s *session, timeout time.Duration, name string) string {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	view, err := s.GetJob(ctx, &pb.GetJobRequest{JobId: name})
+	if err != nil || view.GetJob().GetSpec().GetArray() == nil { // CollectFiles reports the error
+		return ""
+	}
+	return view.Job.Id
+}
+
+// createPullDir creates the directory in dirArg, or else a directory that is named after the job.
+func (a *app) createPullDir(jobID string, dirArg []string, force bool) (string, error) {
+	dest := jobID
+	if len(dirArg) > 0 {
+		dest = dirArg[0]
+	}
+	dest, err := a.absPath(dest)
+	if err != nil {
+		return "", err
+	}
+	dest = filepath.Clean(dest)
+	if entries, _ := os.ReadDir(dest); len(entries) > 0 && !force {
+		return "", fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s already exists and is not empty", dest).Hint("add --force to overwrite the files that differ, or name another directory")
+	}
+	if err := os.MkdirAll(dest, 0o755); err != nil {
+		return "", invalidInputf("cannot create the destination: %w", err).Hint("choose a directory that you can write to")
+	}
+	return dest, nil
 }

@@ -46,6 +46,10 @@ stopped or were lost.
   0-99%4     indices 0 to 99, with at most 4 jobs running at a time
   100:4      the same as 0-99%4 (after a single number, a colon sets the concurrency limit)
 
+--param and --param-file make the job a sweep: a job array with named parameters. With a job file,
+--param adds or replaces one parameter. --array selects some runs of a sweep. To compare the runs,
+use "llmos runs".
+
 Example job file:
   name: train                # default: derived from the file name
   command: [python, train.py]
@@ -55,7 +59,7 @@ Example job file:
   retries: 2
   resources: {cpu: 4, memory: 32Gi, gpus: 1}   # per task
 
-Other job file fields include queue, priority, after, array, cron, time_limit, expected, deadline,
+Other job file fields include queue, priority, after, array, sweep, cron, time_limit, expected, deadline,
 preemptible, checkpoint, resume, where, within, spread, near, apart, reservation and may. To run
 different commands in one job, define each command as a named entry under "roles".
 
@@ -76,6 +80,7 @@ func (a *app) runCommand() *cobra.Command {
 			"  llmos run --gpus 2..8 --queue vision --time-limit 6h -- python train.py\n" +
 			"  llmos run --array 100:10 --after prepare -- python sweep.py\n" +
 			"  llmos run --array 1-5,8,10-20:2%4 --after align:each -- python count.py\n" +
+			"  llmos run --param lr=1e-3,1e-4 --param layers=2,4 -- python train.py --lr '${LLMOS_PARAM_LR}'\n" +
 			"  llmos run --again sweep --memory 32Gi",
 		Args: func(cmd *cobra.Command, args []string) error {
 			if r.again != "" && len(args) > 0 {

@@ -23,6 +23,9 @@ func (a *app) resubmitJob(cmd *cobra.Command, r *runFlags) error {
 	if err := rejectFlags(cmd.Flags(), "with --again, which keeps the earlier job's inputs", "submit the command or the job file again", "input"); err != nil {
 		return err
 	}
+	if err := rejectFlags(cmd.Flags(), "with --again, which keeps the earlier job's parameters", "submit the command or the job file again", "param", "param-file"); err != nil {
+		return err
+	}
 	s, err := a.openSession(cmd.Context(), &r.conn)
 	if err != nil {
 		return err

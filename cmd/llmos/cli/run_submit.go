@@ -27,6 +27,9 @@ type submission struct {
 // loadSubmission builds the jobs from job files or from the command after "--". It runs all
 // client-side validation before any job is submitted.
 func (a *app) loadSubmission(cmd *cobra.Command, flags *specFlags, args []string) (*submission, error) {
+	if err := flags.sweep.loadParameterFile(cmd.Context(), a, cmd.Flags()); err != nil {
+		return nil, err
+	}
 	if cmd.ArgsLenAtDash() == 0 || len(args) == 0 {
 		spec, err := a.specFromCommandLine(cmd.Flags(), flags, args)
 		if err != nil {
@@ -79,7 +82,7 @@ func (a *app) loadJobFile(ctx context.Context, set changedFlags, flags *specFlag
 	if err != nil {
 		return nil, err
 	}
-	f, err := jobspec.ParseFile(name, path, src)
+	f, err := jobspec.ParseLocalFile(name, path, src, parameterFileReader(ctx))
 	var errs jobspec.ErrorList
 	if errors.As(err, &errs) {
 		return nil, &specErrors{file: name, errs: errs}
@@ -87,6 +90,7 @@ func (a *app) loadJobFile(ctx context.Context, set changedFlags, flags *specFlag
 	if err != nil {
 		return nil, err
 	}
+	flags.sweep.base = f.Sweep()
 	errs = flags.overrideSpec(a, set, f.Spec)
 	flags.fromFile, flags.imports = true, append(flags.imports, f.Imports()...)
 	for _, role := range f.Spec.Roles {
@@ -98,6 +102,11 @@ func (a *app) loadJobFile(ctx context.Context, set changedFlags, flags *specFlag
 // submitAll submits the jobs in order. It then prints their IDs, or waits for the jobs if --wait or
 // --follow is set.
 func (a *app) submitAll(ctx context.Context, s *session, r *runFlags, b *submission) error {
+	if slices.ContainsFunc(b.specs, isSweep) {
+		if err := checkServerSupportsSweeps(ctx, s, r); err != nil {
+			return err
+		}
+	}
 	r.requestID = cmp.Or(r.requestID, newRequestID())
 	jobs := &submit.Batcher{Specs: b.specs, Dependencies: b.dependencies, RequestID: r.requestID}
 	var ids []string // "" for a rejected job
@@ -165,6 +174,9 @@ func (a *app) printSubmitResult(r *runFlags, spec *pb.JobSpec, resp *pb.SubmitJo
 	}
 	a.eprintf("  llmos logs -f %s  %s\n", first, t.colorize(styleFaint, what))
 	a.eprintf("  llmos why %s%s      %s\n", resp.JobId, strings.Repeat(" ", len(first)-len(resp.JobId)), t.colorize(styleFaint, "# explain the job's current state"))
+	if isSweep(spec) {
+		a.eprintf("  llmos runs %s     %s\n", resp.JobId, t.colorize(styleFaint, "# compare the runs by their metrics"))
+	}
 	return nil
 }
 

@@ -39,6 +39,7 @@ type specFlags struct {
 	shared        bool
 	project       projectFlags
 	schedule      scheduleFlags
+	sweep         sweepFlags
 	service       *serviceSpecFlags // set only for `llmos serve`
 
 	// These fields are set while the specs are built, and used by prepareJobs.
@@ -80,10 +81,11 @@ func (s *specFlags) addFlags(f *pflag.FlagSet) {
 	f.BoolVar(&s.noEnvironment, "no-environment", false, "do not activate your current Python virtual environment or conda environment in the tasks")
 	bindFlagToEnv(f, "no-environment", "LLMOS_NO_ENVIRONMENT")
 	s.schedule.addFlags(f)
+	s.sweep.addFlags(f)
 }
 
 // multiJobFlags lists the flags that create several jobs from one spec.
-var multiJobFlags = []string{"array", "cron", "time-zone", "overlap"}
+var multiJobFlags = []string{"array", "cron", "time-zone", "overlap", "param", "param-file", "metric", "goal", "parallel"}
 
 // addInteractiveFlags registers the flags of a command that connects to the one job that it
 // submits. multiJobFlags are hidden, and specForInteractiveJob rejects them.
@@ -151,7 +153,13 @@ func (s *specFlags) overrideSpec(a *app, set changedFlags, spec *pb.JobSpec) job
 	if set.Changed("shared") {
 		spec.Shared = s.shared
 	}
-	errs := append(s.schedule.applyToSpec(a, set, spec), s.applyStopFlags(set, spec)...)
+	errs := s.sweep.applyParameters(spec)
+	hasValidParameters := len(errs) == 0
+	errs = append(errs, s.schedule.applyToSpec(a, set, spec)...)
+	if hasValidParameters {
+		errs = append(errs, s.sweep.applySettings(set, spec)...)
+	}
+	errs = append(errs, s.applyStopFlags(set, spec)...)
 	if set.Changed("framework") {
 		framework, err := jobspec.ParseFramework(s.framework)
 		if err != nil {

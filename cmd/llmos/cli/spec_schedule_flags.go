@@ -103,7 +103,7 @@ func (s *scheduleFlags) applyToSpec(a *app, set changedFlags, spec *pb.JobSpec) 
 	if set.Changed("array") {
 		array, err := jobspec.ParseArray(s.array)
 		fault(err, "array")
-		spec.Array = array
+		spec.Array = jobspec.OverrideArray(spec.Array, array)
 	}
 	if set.Changed("after") {
 		spec.After = nil

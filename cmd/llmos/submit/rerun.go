@@ -83,7 +83,8 @@ func subsetArraySpec(of *pb.ArraySpec, which indices.Set) *pb.ArraySpec {
 	if slices.Equal(which, indices.Of(of)) {
 		return proto.CloneOf(of)
 	}
-	return &pb.ArraySpec{Indices: which.String(), Parallel: of.Parallel, Whole: indices.Whole(of).String()}
+	return &pb.ArraySpec{Indices: which.String(), Parallel: of.Parallel, Whole: indices.Whole(of).String(),
+		Parameters: of.Parameters, Metric: of.Metric, Goal: of.Goal}
 }
 
 // adjustSpecForChildJob adapts the spec of an array job or cron run for a rerun. An array job

@@ -25,6 +25,9 @@ const (
 	sftpServerCommand  = `exec "$LLMOS_PROGRAM" sftp-server`
 )
 
+// SFTPServerCommand returns the command that serves SFTP on standard input and output in a task.
+func SFTPServerCommand() []string { return []string{"/bin/sh", "-c", sftpServerCommand} }
+
 // sshSession is an SSH session channel, which runs one command (RFC 4254, section 6).
 type sshSession struct {
 	channel ssh.Channel
@@ -98,7 +101,7 @@ func (s *sshSession) handleRequest(r *ssh.Request) (begins, known bool) {
 		if ssh.Unmarshal(r.Payload, &text) != nil || text.Text != "sftp" {
 			return false, false
 		}
-		s.start.Command = []string{"/bin/sh", "-c", sftpServerCommand}
+		s.start.Command = SFTPServerCommand()
 		return true, true
 	default:
 		return false, false

@@ -1,0 +1,80 @@
+package cli
+
+import (
+	"context"
+	"os"
+	"path/filepath"
+	"time"
+
+	"llmos/proto/client"
+	"llmos/proto/fault"
+	pb "llmos/proto/llmos/v1"
+)
+
+const runsFileName = "runs.csv"
+
+// arrayPull downloads the files of every job of an array.
+type arrayPull struct {
+	a       *app
+	s       *session
+	timeout time.Duration
+	rank    int32
+	dest    string // an existing directory
+}
+
+// run writes the list of runs, and downloads each run into a subdirectory. An error in one run does
+// not stop the other downloads.
+func (p *arrayPull) run(ctx context.Context, arrayID string) error {
+	callCtx, cancel := context.WithTimeout(ctx, p.timeout)
+	defer cancel()
+	list, err := p.s.ListRuns(callCtx, &pb.ListRunsRequest{JobIds: []string{arrayID}})
+	if err != nil {
+		return p.s.diagnoseError(err)
+	}
+	path := filepath.Join(p.dest, runsFileName)
+	if err := os.WriteFile(path, formatRunsCSV(list), 0o644); err != nil {
+		return invalidInputf("cannot write the list of runs: %w", err).Hint("choose a directory that you can write to")
+	}
+	p.a.printData("%s\n", path)
+	failed := 0
+	for _, run := range list.Runs {
+		switch err := p.pullRun(ctx, run); {
+		case ctx.Err() != nil:
+			return ctx.Err()
+		case fault.Kind(err) == pb.ErrorKind_ERROR_KIND_INVALID: // the cause applies to every run
+			return err
+		case err != nil:
+			failed++
+			p.a.eprintf("cannot download %s: %v\n", run.JobId, err)
+		}
+	}
+	if failed > 0 {
+		return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%d of %d runs could not be downloaded", failed, len(list.Runs)).Hint("to retry, repeat the command with --force")
+	}
+	return nil
+}
+
+// pullRun downloads one run. A run without files is reported, but is not an error.
+func (p *arrayPull) pullRun(ctx context.Context, run *pb.Run) error {
+	if !client.Finished(run.State) {
+		p.a.eprintf("skipped %s: the job has not finished\n", run.JobId)
+		return nil
+	}
+	files, err := p.s.CollectFiles(ctx, &pb.CollectFilesRequest{JobId: run.JobId, Rank: p.rank})
+	switch {
+	case fault.Kind(err) == pb.ErrorKind_ERROR_KIND_NOT_FOUND:
+		p.a.eprintf("skipped %s: %s\n", run.JobId, fault.From(err).Fault.Message)
+		return nil
+	case err != nil:
+		return err
+	case files.Artifact == nil:
+		p.a.eprintf("skipped %s: the job wrote no files\n", run.JobId)
+		return nil
+	}
+	if err := os.MkdirAll(filepath.Join(p.dest, run.JobId), 0o755); err != nil {
+		return err
+	}
+	flags := dataPullFlags{force: true, name: run.JobId}
+	flags.queue = files.Queue
+	return p.a.downloadArtifact(ctx, p.s, p.timeout, &flags, files.Artifact, p.dest)
+}

@@ -1,0 +1,169 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"strconv"
+	"strings"
+	"unicode"
+
+	"github.com/spf13/cobra"
+
+	"llmos/proto/fault"
+	pb "llmos/proto/llmos/v1"
+	"llmos/proto/runmetrics"
+	"llmos/server/jobspec"
+)
+
+const (
+	maxComparedJobs     = 100 // the server's limit
+	maxExtraMetrics     = 6   // columns for metrics other than the ranking metric
+	maxParameterColumns = 24  // width of a parameter value on a terminal
+)
+
+func (a *app) runsCommand() *cobra.Command {
+	cmd := &cobra.Command{Use: "runs JOB...", Short: "Compare the runs of a sweep, or other jobs, by their metrics", Args: requireArgCount(1, maxComparedJobs, "1 to 100 jobs"),
+		Long: `List runs with their parameters and metrics, best run first. A sweep or job array stands for all of
+its jobs. A job reports metrics with llmos.report() or with "@llmos" lines.
+
+The runs are ranked by the best value that the metric has had. A run that diverged, failed or was
+cancelled follows the other runs, and is never the best run. The table shows the last value of
+further metrics that fit. CSV and JSON include the last, lowest and highest value of every metric.`,
+		Example: "  llmos runs sweep\n  llmos runs --metric accuracy --goal max train-1 train-2\n  llmos runs -o csv sweep > runs.csv"}
+	var c connectionFlags
+	var goal string
+	output, req := outputFormat{hasCSV: true}, &pb.ListRunsRequest{}
+	c.addFlags(cmd)
+	output.addFlag(cmd)
+	cmd.Flags().StringVar(&req.Metric, "metric", "", "rank the runs by the metric `NAME` (default: the sweep's metric, else a validation loss, else the loss)")
+	cmd.Flags().StringVar(&goal, "goal", "", "rank the runs by this `GOAL`: min or max (default: the sweep's goal, else derived from the metric's name)")
+	cmd.RunE = func(_ *cobra.Command, args []string) (err error) {
+		if cmd.Flags().Changed("goal") {
+			if req.Goal, err = jobspec.ParseGoal(goal); err != nil {
+				return err
+			}
+		}
+		req.JobIds = args
+		return a.withSession(cmd, &c, func(ctx context.Context, s *session) error {
+			resp, err := s.ListRuns(ctx, req)
+			if err != nil {
+				return err
+			}
+			if req.Metric != "" && len(resp.MetricNames) > 0 && !slices.ContainsFunc(resp.Runs, func(r *pb.Run) bool { return runmetrics.Find(r.Metrics, req.Metric) != nil }) {
+				return fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "no run has reported the metric %s", fault.Quoted(req.Metric)).Hint("the reported metrics are %s", strings.Join(resp.MetricNames, ", "))
+			}
+			if output.csv {
+				a.printData("%s", formatRunsCSV(resp))
+				return nil
+			}
+			return a.printResult(&output, resp, func() { a.showRuns(resp) })
+		})
+	}
+	return cmd
+}
+
+func (a *app) showRuns(resp *pb.ListRunsResponse) {
+	t := &table{header: slices.Concat([]string{"ID", "STATE"}, resp.ParameterNames)}
+	if resp.Metric != "" {
+		t.header = append(t.header, "BEST "+resp.Metric, "LAST "+resp.Metric)
+	}
+	extra := slices.DeleteFunc(slices.Clone(resp.MetricNames), func(name string) bool { return name == resp.Metric })
+	extra = extra[:min(len(extra), maxExtraMetrics)]
+	for _, name := range extra {
+		t.optionalColumns = slices.Insert(t.optionalColumns, 0, len(t.header))
+		t.header = append(t.header, name)
+	}
+	t.header = append(t.header, "NOTE")
+	for _, run := range resp.Runs {
+		t.addRow(a.runCells(resp, run, extra)...)
+	}
+	a.printTable(t)
+	a.printData("%s\n", sanitizeLine(describeBestRun(resp)))
+}
+
+func (a *app) runCells(resp *pb.ListRunsResponse, run *pb.Run, extraMetrics []string) []tableCell {
+	state := runStateName(run)
+	cells := []tableCell{plainCell(run.JobId), {state, stateColor(state)}}
+	for _, name := range resp.ParameterNames {
+		value, isSet := run.Parameters[name]
+		if !isSet {
+			value = "-"
+		} else if a.outTTY {
+			value = truncateText(value, maxParameterColumns)
+		}
+		cells = append(cells, plainCell(value))
+	}
+	if resp.Metric != "" {
+		m := runmetrics.Find(run.Metrics, resp.Metric)
+		cells = append(cells, plainCell(cmp.Or(bestValue(m, resp.Goal, formatMetricValue), "-")), plainCell(cmp.Or(lastValue(m, formatMetricValue), "-")))
+	}
+	for _, name := range extraMetrics {
+		cells = append(cells, plainCell(cmp.Or(lastValue(runmetrics.Find(run.Metrics, name), formatMetricValue), "-")))
+	}
+	if run.JobId == resp.BestJobId {
+		return append(cells, tableCell{runNote(resp, run), colorGreen})
+	}
+	return append(cells, tableCell{runNote(resp, run), colorYellow})
+}
+
+func runStateName(run *pb.Run) string { return enumDisplayName(run.State.String(), "JOB_STATE_") }
+
+// runNote marks the best run, and a run that has a problem or did not succeed.
+func runNote(resp *pb.ListRunsResponse, run *pb.Run) string {
+	switch {
+	case run.JobId == resp.BestJobId:
+		return "best"
+	case run.Problem != nil:
+		return run.Problem.Text
+	}
+	return run.Reason
+}
+
+// bestValue returns the best finite value of m, which may be nil. It returns "" if there is none.
+func bestValue(m *pb.Metric, goal pb.MetricGoal, format func(float64) string) string {
+	switch {
+	case m.GetCount() == 0:
+		return ""
+	case goal == pb.MetricGoal_METRIC_GOAL_MAX:
+		return format(m.Max)
+	}
+	return format(m.Min)
+}
+
+// lastValue returns the latest value of m, which may be nil. It returns "" if there is none.
+func lastValue(m *pb.Metric, format func(float64) string) string {
+	if m.GetCount() == 0 || m.NonFinite != "" {
+		return m.GetNonFinite()
+	}
+	return format(m.Last)
+}
+
+// describeBestRun returns the line that follows the table.
+func describeBestRun(resp *pb.ListRunsResponse) string {
+	i := slices.IndexFunc(resp.Runs, func(run *pb.Run) bool { return run.JobId == resp.BestJobId })
+	switch {
+	case len(resp.MetricNames) == 0:
+		return "No run has reported a metric. Report metrics with llmos.report(step=STEP, loss=LOSS)."
+	case i < 0:
+		return "No best run: every run diverged, failed, was cancelled or has not reported " + resp.Metric + "."
+	}
+	best, extreme := resp.Runs[i], "lowest"
+	if resp.Goal == pb.MetricGoal_METRIC_GOAL_MAX {
+		extreme = "highest"
+	}
+	words := []string{"Best run:", best.JobId, "(" + extreme, resp.Metric, bestValue(runmetrics.Find(best.Metrics, resp.Metric), resp.Goal, formatMetricValue) + ")"}
+	if len(best.Parameters) > 0 {
+		words = append(words, "with")
+	}
+	for _, name := range resp.ParameterNames {
+		value, isSet := best.Parameters[name]
+		if value == "" || strings.ContainsFunc(value, unicode.IsSpace) {
+			value = strconv.Quote(value)
+		}
+		if isSet {
+			words = append(words, name+"="+value)
+		}
+	}
+	return strings.Join(words, " ")
+}
