@@ -97,6 +97,8 @@ type jobPreparer struct {
 	inspected map[string]*pb.InspectWorkdirResponse // by request, without the probe
 	projects  map[string]*localProject              // by request
 	imported  map[string]*pb.ArtifactRef            // by request
+
+	sharedGitStates map[string]gitState // by directory
 }
 
 func (a *app) newJobPreparer(s *session, r *runFlags, waitForBuilds bool) *jobPreparer {
@@ -107,6 +109,7 @@ func (a *app) newJobPreparer(s *session, r *runFlags, waitForBuilds bool) *jobPr
 // in a shared directory gets the user's active Python environment instead.
 func (p *jobPreparer) prepareJobs(ctx context.Context, specs ...*pb.JobSpec) error {
 	p.inspected, p.projects = map[string]*pb.InspectWorkdirResponse{}, map[string]*localProject{}
+	p.sharedGitStates = map[string]gitState{}
 	for _, spec := range specs {
 		if err := p.prepareInputs(ctx, spec); err != nil {
 			return p.s.diagnoseError(err)
@@ -118,6 +121,7 @@ func (p *jobPreparer) prepareJobs(ctx context.Context, specs ...*pb.JobSpec) err
 			if err != nil {
 				return p.s.diagnoseError(err)
 			}
+			p.labelSharedWorkdir(ctx, spec, role)
 			if platform = cmp.Or(platform, nodes.GetPlatform()); usesLocalEnv {
 				inPlace = append(inPlace, role)
 			}

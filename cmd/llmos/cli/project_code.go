@@ -8,7 +8,6 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strconv"
 	"strings"
 
 	"llmos/cmd/llmos/project"
@@ -20,12 +19,6 @@ import (
 )
 
 // This file uploads the snapshots of a project.
-
-// Job labels that record the git state of uploaded code.
-const (
-	gitCommitLabel = "git-commit"
-	gitDirtyLabel  = "git-dirty"
-)
 
 // localProject is a project that the jobs of one command share.
 type localProject struct {
@@ -58,12 +51,8 @@ func (p *jobPreparer) attachCode(ctx context.Context, spec *pb.JobSpec, role *pb
 		return nil
 	}
 	role.Inputs = append(role.Inputs, &pb.InputSpec{Artifact: ref, Path: ".llmos-code", Use: pb.InputUse_INPUT_USE_CODE})
-	if commit, dirty := local.gitState(); commit != "" {
-		if spec.Labels == nil {
-			spec.Labels = map[string]string{}
-		}
-		spec.Labels[gitCommitLabel], spec.Labels[gitDirtyLabel] = commit, strconv.FormatBool(dirty)
-	}
+	commit, dirty := local.gitState()
+	setGitLabels(spec, commit, dirty)
 	return nil
 }
 

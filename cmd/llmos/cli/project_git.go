@@ -1,0 +1,55 @@
+package cli
+
+import (
+	"context"
+	"strconv"
+	"time"
+
+	"llmos/cmd/llmos/project"
+	pb "llmos/proto/llmos/v1"
+)
+
+// This file records the git state of a job's code in the job's labels.
+
+const (
+	gitCommitLabel = "git-commit"
+	gitDirtyLabel  = "git-dirty"
+
+	// sharedGitTimeout limits how long git delays a submission on a slow network file system.
+	sharedGitTimeout = 2 * time.Second
+)
+
+// gitState is the result of [project.GitState].
+type gitState struct {
+	commit string
+	dirty  bool
+}
+
+// setGitLabels does nothing if commit is empty.
+func setGitLabels(spec *pb.JobSpec, commit string, dirty bool) {
+	if commit == "" {
+		return
+	}
+	if spec.Labels == nil {
+		spec.Labels = map[string]string{}
+	}
+	spec.Labels[gitCommitLabel], spec.Labels[gitDirtyLabel] = commit, strconv.FormatBool(dirty)
+}
+
+// labelSharedWorkdir records the git state of a role that runs in the user's own directory. Services
+// and cron jobs get no labels, because they start tasks long after the directory has changed.
+func (p *jobPreparer) labelSharedWorkdir(ctx context.Context, spec *pb.JobSpec, role *pb.RoleSpec) {
+	dir := p.flags.projects[role].Dir
+	isShared := dir != "" && role.Workdir != "" // an upload clears the working directory
+	if !isShared || p.dryRun || p.s.taskSocket != "" || spec.Kind == pb.JobKind_JOB_KIND_SERVICE || spec.Cron != nil {
+		return
+	}
+	state, known := p.sharedGitStates[dir]
+	if !known {
+		ctx, cancel := context.WithTimeout(ctx, sharedGitTimeout)
+		defer cancel()
+		state.commit, state.dirty = project.GitState(ctx, dir)
+		p.sharedGitStates[dir] = state
+	}
+	setGitLabels(spec, state.commit, state.dirty)
+}
