@@ -127,6 +127,15 @@ func TestWebConsoleWorksInBrowserOnDevCluster(t *testing.T) {
 	f.runBrowserScript(t, "dev", link, "DEV_LINK="+devLink, "LLMOS_CLIENT_DIR="+userDir, "PATH="+f.bin+string(os.PathListSeparator)+os.Getenv("PATH"))
 }
 
+func TestWebConsoleDiagnosesAndComparesRuns(t *testing.T) {
+	f := findBrowserTools(t)
+	t.Parallel()
+	clientDir := t.TempDir()
+	link := startAndReadLink(t, exec.Command(filepath.Join(f.bin, "llmos"), "dev", "--data-dir", t.TempDir(), "--client-dir", clientDir, "--devices", "8xH100-80GB",
+		"--listen", fixture.FreeAddr(t), "--agent-listen", fixture.FreeAddr(t), "--gateway", fixture.FreeAddr(t), "--console", fixture.FreeAddr(t)))
+	f.runBrowserScript(t, "runs", link, "PROJECT_DIR="+t.TempDir(), "LLMOS_CLIENT_DIR="+clientDir, "PATH="+f.bin+string(os.PathListSeparator)+os.Getenv("PATH"))
+}
+
 func TestWebConsoleWorksInBrowserOnThreeServers(t *testing.T) {
 	f := findBrowserTools(t)
 	t.Parallel()

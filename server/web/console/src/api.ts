@@ -91,10 +91,11 @@ export const only = (path: string, ...fields: string[]): string => `${path}${pat
 /** An answer with its size, or null where it is still the one with this tag: then nothing of it is read. */
 export async function newer<T>(path: string, tag: string, gone: AbortSignal): Promise<{ data: T; tag: string; size: number } | null> {
   let answer: Response;
+  const masked = parts;
   try {
-    answer = await ask('GET', '/api/v1' + (parts ? path : path.replace(/[?&]fields=[^&]*$/, '')), { signal: gone });
+    answer = await ask('GET', '/api/v1' + (masked ? path : path.replace(/[?&]fields=[^&]*$/, '')), { signal: gone });
   } catch (err) {
-    if (!parts || !(err instanceof Refused) || !err.message.startsWith('there is no parameter "fields"')) throw err;
+    if (!masked || !(err instanceof Refused) || err.fault.field !== 'fields') throw err; // an older server lacks the parameter or a field
     parts = false;
     return newer(path, tag, gone);
   }

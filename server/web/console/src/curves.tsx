@@ -5,6 +5,7 @@ import type uPlot from 'uplot';
 
 import { Refused, call, path } from './api';
 import { measured, moment, span } from './format';
+import { findMetric } from './health';
 import { front, isParent } from './model';
 import { Text } from './parts';
 import { choose, chosen } from './route';
@@ -128,12 +129,12 @@ function Plot({ curve }: { curve: Curve }): JSX.Element {
 }
 
 /** A curve with its newest value, and the same as a table for those who do not see it. */
-export function Figure({ curve }: { curve: Curve }): JSX.Element {
+export function Figure({ curve, nonFinite = '' }: { curve: Curve; nonFinite?: string }): JSX.Element {
   const said = (v: number | null | undefined): string => (v === null || v === undefined ? '–' : measured(v, curve.unit));
   const name = titles[curve.name] ?? curve.name;
   const every = Math.ceil(curve.at.length / 20);
   return <figure>
-    <figcaption>{name} <b>{said(curve.value.findLast((v) => v !== null))}</b> {!curve.traffic && <span class="faint">first value: {said(curve.value[0])}</span>}</figcaption>
+    <figcaption>{name} <b class={nonFinite && 'bad-text'}>{nonFinite || said(curve.value.findLast((v) => v !== null))}</b> {!curve.traffic && <span class="faint">first value: {said(curve.value[0])}</span>}</figcaption>
     <Plot curve={curve} />
     <details><summary>Show as table</summary>
       <table><thead><tr><th scope="col">{curve.traffic ? 'Time' : 'Elapsed time'}</th><th scope="col" class="number">{name}</th></tr></thead>
@@ -155,11 +156,12 @@ function Drawn({ view }: { view: JobView }): JSX.Element | null {
   const seen = useSeen(view);
   const kept = useKept(view, one);
   const curves = (kept?.curves.length ? kept.curves : one ? [] : seen).sort((a, b) => order(a.name) - order(b.name)).slice(0, 6);
+  const summary = !one || Number(one) === view.metrics?.rank ? view.metrics : view.progress.find((p) => p.rank === Number(one))?.metrics;
   if (curves.length === 0 && !one) return null;
   return <section>
     <h2>Metrics {one ? <span class="faint">for rank <Text of={one} /></span> : view.tasks.length > 1 && <span class="faint">from the lowest rank that reports each metric; select another rank below</span>}</h2>
     {one && <p><a href={choose({ rank: '' })}>Clear rank selection</a></p>}
     {curves.length === 0 && <p class="faint">{kept ? <Text of={kept.why || 'No metrics reported yet.'} /> : 'Loading metrics…'}</p>}
-    <div class="curves">{curves.map((c) => <Figure key={c.name} curve={c} />)}</div>
+    <div class="curves">{curves.map((c) => <Figure key={c.name} curve={c} nonFinite={findMetric(summary, c.name)?.non_finite ?? ''} />)}</div>
   </section>;
 }

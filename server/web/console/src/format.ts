@@ -18,6 +18,7 @@ export const whole = (n: number): string => Math.round(n).toLocaleString('en');
 /** A measured value in few digits, without hiding that it is small. */
 export function value(n: number): string {
   const size = Math.abs(n);
+  if (size >= 1e12) return n.toExponential(2);
   if (size >= 1000) return whole(n);
   if (size !== 0 && size < 0.001) return n.toExponential(2);
   return String(Number(n.toPrecision(4)));

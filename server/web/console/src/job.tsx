@@ -5,17 +5,21 @@ import { useEffect, useRef } from 'preact/hooks';
 
 import { change, only, path } from './api';
 import { ChildJobs } from './child_jobs';
+import { ArrayComparison } from './comparison';
+import { Failures, ProblemText } from './diagnosis';
 import { ago, bytes, count, now, span, whole, word } from './format';
+import { isDiverged, shownState } from './health';
+import { JobSource, gitLabels } from './job_source';
 import { anything, hurry, oneJob, slowly, useLive } from './live';
 import { Curves } from './curves';
-import { arrayText, attemptsOf, ended, front, gpusOf, isParent, isReplica, isService, modelOf, part, rankOf, sentence, stallText, stateOf, stepText, tasksOf } from './model';
+import { arrayText, attemptsOf, ended, front, gpusOf, isParent, isReplica, isService, modelOf, part, sentence, stateOf, stepText, tasksOf } from './model';
 import { Ago, Bar, Command, Missing, Moment, State, Text, mayChange, propose, quoted } from './parts';
 import { Ranks } from './ranks';
-import { LastWords } from './logs';
 import { go } from './route';
 import { RollbackButton } from './service_details';
 import { Scale, ServicePanel, standing } from './services';
 import { Timeline } from './timeline';
+import { TrackerLinks } from './tracker_links';
 import type { Checkpoint, Explanation, JobView, NodeView } from './types';
 import { Message, User } from './users';
 
@@ -55,27 +59,21 @@ function Standing({ view }: { view: JobView }): JSX.Element | null {
   const { job } = view;
   const state = stateOf(job);
   if (state === 'pending') return <Why view={view} />;
-  if (state === 'failed') {
-    const rank = rankOf(view.attempt?.cause_task ?? '');
-    return <div class="note bad">
-      <p class="lead"><Message of={job.reason} /></p>
-      <p>Failed <Ago ms={job.finished_ms} />{attemptsOf(job) > 1 && <>, after {count(attemptsOf(job), 'attempt')}</>}. {rank >= 0 && <a href={`/jobs/${path(job.id)}/logs?rank=${rank}`}>View the log of rank {rank}</a>}</p>
-      {!isParent(job.spec) && <LastWords id={job.id} rank={Math.max(0, rank)} />}
-    </div>;
-  }
+  if (state === 'failed') return null; // see Failures
   if (isService(job.spec)) return null;
-  const stalled = stallText(view);
+  const troubled = shownState(view) !== state;
   const said = front(view.progress);
   const done = part(said);
   const begun = Number(view.attempt?.running_ms) || Number(job.started_ms);
   const end = Number(view.expected_end_ms);
-  if (state === 'running') return <div class={`note ${stalled ? 'bad' : ''}`}>
-    <p class="lead">{stalled ? <Text of={stalled} /> : (job.spec.array ? arrayText(job) : stepText(said)) || 'Running. No progress reported.'}</p>
-    {done >= 0 && <Bar part={done} label={`${Math.round(done * 100)}% complete`} kind={stalled ? 'warn' : ''} />}
-    <p>{begun > 0 && <>Started at <Moment ms={begun} />.</>}{end > now() && !stalled && <> Expected to finish at <b><Moment ms={end} /></b>.</>}
+  if (state === 'running') return <div class={`note ${troubled ? 'bad' : ''}`}>
+    {troubled ? <><ProblemText view={view} /><p class="sentence">{['running', stepText(view)].filter(Boolean).join(', ')}.</p></>
+      : <p class="lead">{(job.spec.array ? arrayText(job) : stepText(view)) || 'Running. No progress reported.'}</p>}
+    {done >= 0 && <Bar part={done} label={`${Math.round(done * 100)}% complete`} kind={troubled ? 'warn' : ''} />}
+    <p>{begun > 0 && <>Started at <Moment ms={begun} />.</>}{end > now() && !troubled && <> Expected to finish at <b><Moment ms={end} /></b>.</>}
       {Number(job.saved_ms) > 0 && <> Last checkpoint saved <Ago ms={job.saved_ms} />, at step {whole(Number(job.saved_step))}.</>}</p>
   </div>;
-  if (ended(job)) return <div class="note"><p class="lead">{word(job.state, 'JOB_STATE_')} <Ago ms={job.finished_ms} />{Number(job.started_ms) > 0 && <> after {span(Number(job.finished_ms) - Number(job.started_ms))}</>}</p>
+  if (ended(job)) return <div class={`note ${view.problem ? 'bad' : ''}`}>{view.problem && <ProblemText view={view} />}<p class={view.problem ? 'sentence' : 'lead'}>{word(job.state, 'JOB_STATE_')} <Ago ms={job.finished_ms} />{Number(job.started_ms) > 0 && <> after {span(Number(job.finished_ms) - Number(job.started_ms))}</>}</p>
     {job.reason && job.reason !== state && <p><Message of={job.reason} /></p>}{job.unkept && <p class="bad-text"><Text of={job.unkept} /></p>}</div>;
   return <div class="note"><p class="lead"><Message of={job.spec.cron ? sentence(view) : job.reason || state} /></p></div>;
 }
@@ -101,7 +99,7 @@ function Facts({ view }: { view: JobView }): JSX.Element {
     ['Queue', <Text of={spec.queue || 'default'} />], ['User', <User id={job.user} />], ['Priority', String(spec.priority)],
     ['Submitted', <Moment ms={job.submitted_ms} />], ...(Number(job.epoch) ? [['Attempt', `${attemptsOf(job)}${job.retries_left ? ` (${count(job.retries_left, 'retry', 'retries')} left)` : ''}`] as [string, string]] : []),
     ...(job.parent ? [['Parent job', <a href={`/jobs/${path(job.parent)}`}><Text of={job.parent} /></a>] as [string, JSX.Element]] : []),
-    ...Object.entries(spec.labels).slice(0, 20).map(([k, v]): [string, JSX.Element] => [k, <Text of={v} />]),
+    ...Object.entries(spec.labels).filter(([k]) => !Object.values(gitLabels).includes(k)).slice(0, 20).map(([k, v]): [string, JSX.Element] => [k, <Text of={v} />]),
   ];
   return <dl class="facts">{facts.map(([name, text]) => <div key={name}><dt><Text of={name} /></dt><dd>{text}</dd></div>)}</dl>;
 }
@@ -149,18 +147,22 @@ export function JobPage({ id }: { id: string }): JSX.Element {
   if (!view) return <main><h1><Text of={id} /></h1><Missing error={error} what="the job" /></main>;
   const names = new Map(nodes.map((n) => [n.node.id, n.node.name]));
   const service = isService(view.job.spec);
-  const state = service ? standing(view) : stateOf(view.job);
-  return <main>
+  const state = service ? standing(view) : shownState(view);
+  const failures = stateOf(view.job) === 'failed' || (!!view.job.spec.array && view.job.copies_failed > 0);
+  return <main class={isDiverged(view.problem) ? 'diverged' : ''}>
     <p class="crumbs">{service ? <a href="/services">Services</a> : <a href="/">Jobs</a>}</p>
-    <div class="head"><h1><Text of={view.job.id} /> <State name={view.stalls.length > 0 ? 'stalled' : state} /></h1><Actions view={view} /></div>
+    <div class="head"><h1><Text of={view.job.id} /> <State name={state} /></h1><Actions view={view} /></div>
     <Standing view={view} />
+    {failures && <Failures view={view} />}
+    <TrackerLinks view={view} />
+    {view.job.spec.array && <ArrayComparison id={view.job.id} />}
     {service && <ServicePanel view={view} names={names} />}
     <Curves view={view} />
     {view.tasks.length > 0 && <Ranks view={view} names={names} />}
     {(view.job.spec.array || view.job.spec.cron) && <ChildJobs parent={view.job} />}
     <Timeline view={view} checkpoints={checkpoints} names={names} />
     <Checkpoints list={checkpoints} />
-    <section><h2>Details</h2><Facts view={view} />
+    <section><h2>Details</h2><JobSource spec={view.job.spec} /><Facts view={view} />
       <details><summary>Job spec (JSON)</summary><pre tabIndex={0}><Text of={JSON.stringify(bare(view.job.spec), null, 2)} /></pre></details>
     </section>
     <section class="byhand"><h2>CLI commands</h2><Command line={`llmos why ${quoted(view.job.id)}`} /> <Command line={`llmos logs -f ${quoted(view.job.id)}`} /></section>

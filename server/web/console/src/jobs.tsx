@@ -4,6 +4,8 @@ import { useRef } from 'preact/hooks';
 
 import { only, path } from './api';
 import { capitalize, count, whole } from './format';
+import { shownState } from './health';
+import { CompareButton, SelectJob } from './job_selection';
 import { anyJob, slowly, status, useLive } from './live';
 import { ended, front, gpusText, isReplica, isService, part, rowFields, sentence, stateOf, tone, when } from './model';
 import { Bar, Choice, Filter, Missing, Moment, State, Text } from './parts';
@@ -70,31 +72,32 @@ function Room(): JSX.Element | null {
   </div>;
 }
 
-export function JobRow({ view }: { view: JobView }): JSX.Element {
+export function JobRow({ view, selectable }: { view: JobView; selectable: boolean }): JSX.Element {
   const { job } = view;
   const state = stateOf(job);
-  const stalled = state === 'running' && view.stalls?.length > 0;
+  const shown = shownState(view);
   const done = ended(job) || isService(job.spec) ? -1 : part(front(view.progress));
   const at = when(view);
-  return <tr class={tone(stalled ? 'stalled' : state)}>
-    <td><State name={stalled ? 'stalled' : state} /></td>
+  return <tr class={tone(shown)}>
+    {selectable && <td class="check"><SelectJob job={job} /></td>}
+    <td><State name={shown} /></td>
     <td class="wide">
       <a class="row" href={`/jobs/${path(job.id)}`}><Text of={job.id} /></a>
-      {done >= 0 && state === 'running' && <Bar part={done} label={`${Math.round(done * 100)}% of ${job.id} complete`} />}
+      {done >= 0 && state === 'running' && <Bar part={done} label={`${Math.round(done * 100)}% of ${job.id} complete`} kind={shown === state ? '' : 'warn'} />}
       <div class="why"><Message of={sentence(view)} /></div>
     </td>
-    <td class="number" data-label="GPUs">{gpusText(job.spec)}</td>
+    <td class="number" data-label="GPUs">{gpusText(view)}</td>
     <td class="some"><Text of={job.spec.queue || 'default'} /></td>
     <td class="some"><User id={job.user} /></td>
     <td class="number time"><span class="faint">{at.label}</span> <Moment ms={at.ms} /></td>
   </tr>;
 }
 
-export function JobTable({ jobs, caption }: { jobs: JobView[]; caption: string }): JSX.Element {
+export function JobTable({ jobs, caption, selectable = false }: { jobs: JobView[]; caption: string; selectable?: boolean }): JSX.Element {
   return <table class="list">
     <caption class="hidden">{caption}</caption>
-    <thead><tr><th scope="col">State</th><th scope="col">Job</th><th scope="col" class="number">GPUs</th><th scope="col" class="some">Queue</th><th scope="col" class="some">User</th><th scope="col" class="number">Time</th></tr></thead>
-    <tbody>{jobs.map((v) => <JobRow key={v.job.id} view={v} />)}</tbody>
+    <thead><tr>{selectable && <th scope="col"><span class="hidden">Compare</span></th>}<th scope="col">State</th><th scope="col">Job</th><th scope="col" class="number">GPUs</th><th scope="col" class="some">Queue</th><th scope="col" class="some">User</th><th scope="col" class="number">Time</th></tr></thead>
+    <tbody>{jobs.map((v) => <JobRow key={v.job.id} view={v} selectable={selectable} />)}</tbody>
   </table>;
 }
 
@@ -113,13 +116,14 @@ export function JobsPage(): JSX.Element {
       <Choice name="state" label="State" options={stateOptions} />
       <Choice name="user" label="User" options={[['', 'All users'], ['me', 'My jobs'], ...(user && user !== 'me' ? [[user, userName(user)] as [string, string]] : [])]} />
       {(queues.length > 1 || chosen('queue')) && <Choice name="queue" label="Queue" options={[['', 'All queues'], ...queues.map((q): [string, string] => [q.queue.name, q.queue.name])]} />}
+      <CompareButton />
     </div>
     {!data ? <Missing error={error} what="jobs" />
       : data.jobs.length === 0 ? <div class="empty">
         {filtered ? <p>No jobs match the filters. <a href="/">Clear filters</a></p>
           : <><p>No jobs yet.</p><p><a class="button main" href="/new">Submit a job</a></p><p class="faint">Or run: <code>llmos run -- echo hello</code></p></>}
       </div>
-      : <JobTable jobs={jobs} caption="Jobs, newest first" />}
+      : <JobTable jobs={jobs} caption="Jobs, newest first" selectable />}
     {data?.more && <p class="more"><a href={choose({ before: oldest })}>Older jobs</a></p>}
     {chosen('before') && <p class="more"><a href={choose({ before: '' })}>Newest jobs</a></p>}
   </main>;

@@ -7,7 +7,9 @@ import '@xterm/xterm/css/xterm.css';
 import 'uplot/dist/uPlot.min.css';
 
 import './style.css';
+import './runs.css';
 import { session, signIn, signedOut } from './api';
+import { ComparePage } from './comparison';
 import { setClock, span } from './format';
 import { JobPage, showsService } from './job';
 import { JobsPage } from './jobs';
@@ -31,6 +33,7 @@ function found(): { name: string; tab: string; page: JSX.Element } {
   if (first === '') return { name: 'Jobs', tab: '/', page: <JobsPage /> };
   if (first === 'jobs' && id && tab === 'logs') return { name: `${id}: logs`, tab: '/', page: <LogPage key={id} id={id} /> };
   if (first === 'jobs' && id) return { name: id, tab: showsService.value ? '/services' : '/', page: <JobPage key={id} id={id} /> };
+  if (first === 'compare') return { name: 'Compare runs', tab: '/', page: <ComparePage /> };
   if (first === 'nodes' && id) return { name: id, tab: '/nodes', page: <NodePage key={id} id={id} /> };
   if (first === 'nodes') return { name: 'Nodes', tab: '/nodes', page: <NodesPage /> };
   if (first === 'queues') return { name: 'Queues', tab: '/queues', page: <QueuesPage /> };

@@ -1,11 +1,12 @@
 // What the pages conclude from jobs and nodes.
-import { count, now, span, value, whole, word } from './format';
+import { count, value, whole, word } from './format';
+import { findMetric, isDiverged } from './health';
 import type { Device, Job, JobSpec, JobView, NodeView, Progress, Task } from './types';
 
 const within = (outer: string, names: string): string => names.split(' ').map((n) => `${outer}.${n}`).join(',');
 
 /** What a row of a list shows of a job: a tenth of what there is. */
-export const rowFields = ['more', within('jobs', 'copies_running expected_start_ms expected_end_ms waiting_reason stalls service'), within('jobs.progress', 'rank step steps values'),
+export const rowFields = ['more', within('jobs', 'copies_running expected_start_ms expected_end_ms waiting_reason stalls service problem children_gpu_milli metrics.step metrics.metrics.name metrics.metrics.non_finite'), within('jobs.progress', 'rank step steps values'),
   within('jobs.job', 'id state user parent reason unkept serving submitted_ms started_ms finished_ms copies copies_unfinished copies_failed'),
   within('jobs.job.spec', 'name kind queue priority array cron service'), within('jobs.job.spec.roles', 'count resources.gpus resources.gpu_share_milli')];
 
@@ -30,7 +31,7 @@ export const isParent = (spec: JobSpec): boolean => isService(spec) || !!spec.ar
 export function tone(state: string): string {
   switch (state) {
     case 'running': case 'ready': case 'live': case 'good': case 'ok': return 'good';
-    case 'failed': case 'stalled': case 'lost': case 'broken': case 'gone': return 'bad';
+    case 'failed': case 'stalled': case 'diverged': case 'lost': case 'broken': case 'gone': return 'bad';
     case 'pending': case 'stopping': case 'unreachable': case 'assigned': case 'ending': case 'draining': case 'unhealthy': case 'blocked': case 'stale': return 'warn';
     case 'succeeded': case 'scheduled': return 'done';
   }
@@ -44,9 +45,12 @@ export function gpusOf(spec: JobSpec): number {
   return spec.roles.reduce((n, r) => n + r.count * (r.resources?.gpus ?? 0) * ((r.resources?.gpu_share_milli || 1000) / 1000), 0);
 }
 
-export function gpusText(spec: JobSpec): string {
+export function gpusText(view: JobView): string {
+  const { spec } = view.job;
+  const allocated = Number(view.children_gpu_milli ?? 0) / 1000;
+  if (allocated > 0) return value(allocated);
   const n = gpusOf(spec);
-  return n === 0 ? '–' : value(n);
+  return n === 0 ? '–' : `${value(n)}${spec.array || view.job.serving ? ' each' : ''}`;
 }
 
 export const modelOf = (spec: JobSpec): string => spec.roles.map((r) => r.resources?.gpu_model ?? '').find((m) => m) ?? '';
@@ -61,20 +65,12 @@ export function part(p: Progress | undefined): number {
   return p && Number(p.steps) > 0 ? Math.min(1, Number(p.step) / Number(p.steps)) : -1;
 }
 
-export function stepText(p: Progress | undefined): string {
-  if (!p) return '';
-  const step = Number(p.steps) > 0 ? `step ${whole(Number(p.step))} of ${whole(Number(p.steps))}` : Number(p.step) > 0 ? `step ${whole(Number(p.step))}` : '';
-  const loss = p.values['loss'] === undefined ? '' : `loss ${value(p.values['loss'])}`;
-  return [step, loss].filter(Boolean).join(', ');
-}
-
-export function stallText(view: JobView): string {
-  const first = view.stalls?.[0];
-  if (!first) return '';
-  const since = span(now() - Number(first.since_ms));
-  if (first.rank < 0) return `no rank has made progress for ${since} (stalled at step ${whole(Number(first.step))})`;
-  const others = view.stalls.length > 1 ? ` and ${count(view.stalls.length - 1, 'other rank')}` : '';
-  return `rank ${first.rank}${others} made no progress for ${since} (stalled at step ${whole(Number(first.step))}; other ranks reached step ${whole(Number(first.front_step))})`;
+export function stepText(view: JobView): string {
+  const p = front(view.progress);
+  const at = Number(p?.step ?? view.metrics?.step);
+  const step = Number(p?.steps) > 0 ? `step ${whole(at)} of ${whole(Number(p?.steps))}` : at > 0 ? `step ${whole(at)}` : '';
+  const loss = findMetric(view.metrics, 'loss')?.non_finite || (p?.values['loss'] === undefined ? '' : value(p.values['loss']));
+  return [step, loss && `loss ${loss}`].filter(Boolean).join(', ');
 }
 
 export const arrayText = (job: Job): string =>
@@ -97,9 +93,11 @@ export function sentence(view: JobView): string {
     if (left > 0 && !ended(job)) bits.push(`${whole(left)} pending`);
     return bits.join(', ');
   }
+  if (view.problem && state === 'running') return isDiverged(view.problem) ? `${view.problem.text}; running, ${stepText(view)}` : view.problem.text;
+  if (view.problem && !job.reason.includes(view.problem.text)) return [job.reason === state ? '' : job.reason, view.problem.text, job.unkept].filter(Boolean).join('; ');
   switch (state) {
     case 'pending': return view.waiting_reason || job.reason;
-    case 'running': return stallText(view) || stepText(front(view.progress)) || '';
+    case 'running': return stepText(view);
     case 'scheduled': return `schedule: ${job.spec.cron?.schedule ?? ''}`;
     case 'succeeded': return job.unkept;
   }

@@ -1,7 +1,8 @@
 // Draws a curve; loaded when the first one is shown.
 import uPlot from 'uplot';
 
-import { measured, moment, span } from './format';
+import { padRange, tickLabels, usageRange, withoutRepeats } from './axis';
+import { moment, span } from './format';
 
 const css = (name: string): string => getComputedStyle(document.documentElement).getPropertyValue(name).trim();
 
@@ -23,8 +24,8 @@ export function draw(box: HTMLElement, data: uPlot.AlignedData, height: number, 
   const edge: uPlot.Series = { stroke: 'transparent', points: { show: false } };
   return new uPlot({
     width: Math.max(100, Math.floor(box.clientWidth)), height, legend: { show: false }, cursor: { y: false, drag: { x: true, y: false } },
-    scales: { x: { time: false }, ...(traffic ? { y: { range: (_, _min, max): uPlot.Range.MinMax => [0, max * 1.1 || 1] } } : {}) },
-    axes: [{ ...axis, values: (_, at) => at.map((s) => (traffic ? moment(s * 1000, true) : span(s * 1000))), incrs: steps, space: 80, size: 26 }, { ...axis, values: (_, at) => at.map((v) => measured(v, ['bytes', '%', 'ms'].includes(unit) ? unit : '')), size: 52, space: 26, ...(unit === 'bytes' ? { incrs: powers } : {}) }],
+    scales: { x: { time: false }, y: { range: (_, min, max): uPlot.Range.MinMax => (traffic ? [0, max * 1.1 || 1] : usageRange(unit, max) ?? padRange([min, max])) } },
+    axes: [{ ...axis, values: (_, at) => withoutRepeats(at.map((s) => (traffic ? moment(s * 1000, true) : span(s * 1000)))), incrs: steps, space: 80, size: 26 }, { ...axis, values: (_, at) => tickLabels(at, unit), size: (_, labels) => Math.max(52, ...(labels ?? []).map((label) => 12 + 7 * label.length)), space: 26, ...(unit === 'bytes' ? { incrs: powers } : {}) }],
     series: [{}, { stroke: line, width: 1.5, points: { show: traffic, size: 4, fill: line } }, ...(banded ? [edge, edge] : [])],
     ...(banded ? { bands: [{ series: [3, 2] as uPlot.Band.Bounds, fill: band }] } : {}),
   }, data, box);

@@ -49,7 +49,7 @@ function Waiting({ queue }: { queue: string }): JSX.Element {
       : <><table class="list"><thead><tr><th scope="col" class="number">Position</th><th scope="col">Job</th><th scope="col" class="number">GPUs</th><th scope="col" class="number some">Priority</th><th scope="col" class="some">User</th><th scope="col" class="number">Time</th></tr></thead>
         <tbody>{jobs.map((v) => <tr key={v.job.id} class="warn"><td class="number">{positions.has(v.job.id) ? positions.get(v.job.id) || '–' : '…'}</td>
           <td class="wide"><a class="row" href={`/jobs/${path(v.job.id)}`}><Text of={v.job.id} /></a><div class="why"><Message of={sentence(v)} /></div></td>
-          <td class="number" data-label="GPUs">{gpusText(v.job.spec)}</td><td class="number some">{v.job.spec.priority}</td><td class="some"><User id={v.job.user} /></td>
+          <td class="number" data-label="GPUs">{gpusText(v)}</td><td class="number some">{v.job.spec.priority}</td><td class="some"><User id={v.job.user} /></td>
           <td class="number time"><span class="faint">{when(v).label}</span> <Moment ms={when(v).ms} /></td></tr>)}</tbody></table>
         <p class="faint">Positions give the scheduling order across all queues, in which each array job counts separately. A job that is not waiting for capacity has no position.</p></>}
     {data?.more && <p class="faint">Showing the {waitingMost} oldest pending jobs.</p>}

@@ -3,6 +3,7 @@ import type { JSX } from 'preact';
 
 import { path } from './api';
 import { bytes, count, whole } from './format';
+import { isDiverged } from './health';
 import { stateOf, taskState, tone } from './model';
 import { State, Text, mayChange } from './parts';
 import { choose, chosen, go } from './route';
@@ -16,12 +17,13 @@ export function Ranks({ view, names }: { view: JobView; names: Map<string, strin
   const said = new Map(view.progress.map((p): [number, Progress] => [p.rank, p]));
   const all = view.stalls.some((s) => s.rank < 0);
   const stalled = new Set(view.stalls.map((s) => s.rank));
-  const look = (t: Task): string => (taskState(t) === 'running' && (all || stalled.has(t.rank)) ? 'stalled' : taskState(t));
+  const diverged = (t: Task): boolean => isDiverged(view.problem) && view.problem?.rank === t.rank && tone(taskState(t)) !== 'bad';
+  const look = (t: Task): string => (diverged(t) ? 'diverged' : taskState(t) === 'running' && (all || stalled.has(t.rank)) ? 'stalled' : taskState(t));
   const sums = new Map<string, number>();
   for (const t of view.tasks) sums.set(look(t), (sums.get(look(t)) ?? 0) + 1);
   const summary = [...sums].map(([state, n]) => `${whole(n)} ${state}`).join(', ');
   const wanted = chosen('rank') === '' ? -1 : Number(chosen('rank'));
-  const weight = (t: Task): number => (t.rank === wanted ? 0 : ['failed', 'lost'].includes(look(t)) ? 1 : look(t) === 'stalled' ? 2 : 3);
+  const weight = (t: Task): number => (t.rank === wanted ? 0 : ['failed', 'lost', 'diverged'].includes(look(t)) ? 1 : look(t) === 'stalled' ? 2 : 3);
   const rows = [...view.tasks].sort((a, b) => weight(a) - weight(b) || a.rank - b.rank)
     .filter((t, i) => view.tasks.length <= rowsMost || weight(t) < 3 || i < wellMost).slice(0, rowsMost);
   const pick = (e: MouseEvent): void => {

@@ -107,7 +107,7 @@ export function ServicesPage(): JSX.Element {
             <td class="wide"><a class="row" href={`/jobs/${path(v.job.id)}`}><Text of={v.job.id} /></a><div class="why"><Text of={rolling ? `${rolloutText(v.job.serving?.rollout ?? '')} to revision ${v.job.serving?.revision}` : v.job.spec.service?.models.join(', ') || ''} /></div></td>
             <td class="number" data-label="ready">{s ? `${s.ready} of ${wanted}` : count(wanted, 'replica')}</td>
             <td class="number" data-label="requests/s">{s ? perSecond(s.requests_per_s) : '–'}</td><td class="number some">{s ? perSecond(s.tokens_per_s) : '–'}</td>
-            <td class="number" data-label="queued">{s ? whole(s.waiting) : '–'}</td><td class="number some">{s ? `${value(s.failed_share * 100)}%` : '–'}</td><td class="number some">{gpusText(v.job.spec)}</td></tr>;
+            <td class="number" data-label="queued">{s ? whole(s.waiting) : '–'}</td><td class="number some">{s ? `${value(s.failed_share * 100)}%` : '–'}</td><td class="number some">{gpusText(v)}</td></tr>;
         })}</tbody></table>}
   </main>;
 }

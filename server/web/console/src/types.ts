@@ -1,5 +1,6 @@
 // What the pages read of the API's answers. Names are those of the .proto files, numbers of 64 bits are text, and a
 // field that an older server does not know may be missing.
+import type { FailureGroup, MetricSummary, Problem } from './run_types';
 
 export interface Fault { kind: string; message: string; hint: string; field: string; line: number }
 
@@ -38,7 +39,7 @@ export interface Task {
 export interface Sample { cpu_milli: string; memory_bytes: string; gpu_memory_bytes: string; gpu_percent: number }
 
 export interface Progress {
-  rank: number; step: string; steps: string; values: Record<string, number>; time_ms: string; sample: Sample | null; warning: string;
+  rank: number; step: string; steps: string; values: Record<string, number>; time_ms: string; sample: Sample | null; warning: string; metrics?: MetricSummary | null;
 }
 
 export interface Event { index: string; time_ms: string; kind: string; job_id: string; task_id: string; node_id: string; message: string }
@@ -58,13 +59,13 @@ export interface ReplicaView { job_id: string; state: string; status: { revision
 export interface JobView {
   job: Job; attempt: Attempt | null; tasks: Task[]; allocations: Allocation[]; progress: Progress[]; events: Event[]; index: string;
   waiting_reason: string; expected_start_ms: string; expected_end_ms: string; service: ServiceView | null; replicas: ReplicaView[];
-  stalls: Stall[]; copies_running: number; env_hidden?: boolean;
+  stalls: Stall[]; copies_running: number; env_hidden?: boolean; problem?: Problem | null; metrics?: MetricSummary | null; children_gpu_milli?: string;
 }
 
 export interface Jobs { jobs: JobView[]; more: boolean }
 
 export interface Explanation {
-  state: string; reason: string; remedy: string; details: string[]; expected_start_ms: string; would_start: string[]; position?: number;
+  state: string; reason: string; remedy: string; details: string[]; expected_start_ms: string; would_start: string[]; position?: number; failures?: FailureGroup[];
 }
 
 export interface Checkpoint { epoch: string; step: string; state: string; saved_ms: string; size_bytes: string; reason: string }
@@ -109,7 +110,7 @@ export interface Plan {
   explanation: Explanation | null; evicts: string[]; next_copy_ms: string;
 }
 
-export interface Series { name: string; unit: string; rank: number; epoch: number | string; at_s: number[]; value: number[]; least?: number[]; most?: number[] }
+export interface Series { name: string; unit: string; rank: number; epoch: number | string; at_s: number[]; value: number[]; least?: number[]; most?: number[]; step?: number[] }
 
 export interface SeriesAnswer { from_ms: string; series: Series[] }
 

@@ -20,7 +20,8 @@ function manyRanks(view: JobView): JobView {
     tasks: Array.from({ length: ranks }, (_, rank) => ({ ...task, id: `${id}.e1.r${rank}`, rank, node_id: nodeName(Math.floor(rank / perNode)) })),
     progress: Array.from({ length: ranks }, (_, rank) => ({ ...said, rank, step: rank === 417 ? '41873' : '41874', steps: '100000', values: { loss: 1.83 },
       sample: { cpu_milli: '5200', memory_bytes: '91268055040', gpu_memory_bytes: '77309411328', gpu_percent: rank === 417 ? 0 : 100 } })),
-    stalls: [{ rank: 417, since_ms: String(now - 900_000), step: '41873', front_step: '41874' }], allocations: [] };
+    stalls: [{ rank: 417, since_ms: String(now - 900_000), step: '41873', front_step: '41874' }],
+    problem: { kind: 'PROBLEM_KIND_STALLED', text: 'rank 417 has made no progress for 15m0s; it is at step 41873, while others are at step 41874', step: '41873', rank: 417 }, allocations: [] };
 }
 
 /** 1,000 nodes of 8 devices, with each thing that can be wrong with one. */
@@ -45,7 +46,7 @@ export async function large(page: Page, home: string, portray: (page: Page, name
   await page.route('**/api/v1/jobs/pretrain-70b-1', (route) => route.fulfill({ json: job }));
   await page.route(/\/api\/v1\/nodes(\?.*)?$/, (route) => route.fulfill({ json: { nodes } }));
   await page.goto(home + 'jobs/pretrain-70b-1');
-  await page.getByText(/rank 417 made no progress for 15 min/i).waitFor();
+  await page.getByText(/rank 417 has made no progress for 15m0s/i).waitFor();
   check((await page.locator('.squares i').count()) === ranks, 'not every rank has its square');
   await portray(page, 'job-1000-ranks');
   await page.goto(home + 'nodes');

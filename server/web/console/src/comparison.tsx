@@ -1,0 +1,106 @@
+// Compares the runs of a job array, or selected jobs, by a metric.
+import type { JSX } from 'preact';
+import { useRef } from 'preact/hooks';
+
+import { type Refused, path } from './api';
+import { count, plain, value, whole } from './format';
+import { type Live, type News, slowly, useLive } from './live';
+import { Failure, Missing, Text } from './parts';
+import { choose, chosen, go } from './route';
+import { RunChart } from './run_chart';
+import { useRunCurves } from './run_curves';
+import { drawnRuns, maxDrawnRuns, runMark, useLineStyles } from './run_selection';
+import { RunTable, bestValue } from './run_table';
+import type { RunList } from './run_types';
+
+const goals = new Map([['min', 'METRIC_GOAL_MIN'], ['max', 'METRIC_GOAL_MAX']]);
+
+/** Reports whether the servers are too old for ListRuns. llmos console can be newer than the servers. */
+const isUnsupported = (error: Refused | null): boolean => !!error && (error.status === 501 || error.message.startsWith('there is no GET'));
+
+/** Returns the ranked runs. The previous ranking stays while the ranking by another metric loads. */
+function useRuns(ids: string[]): Live<RunList> {
+  const query = new URLSearchParams({ job_ids: ids.join() });
+  const goal = goals.get(chosen('goal'));
+  if (chosen('metric')) query.set('metric', chosen('metric'));
+  if (goal) query.set('goal', goal);
+  const last = useRef<Live<RunList>>({ data: null, error: null });
+  const concerns = (c: News): boolean => c.jobs || c.job_ids.some((changed) => ids.some((id) => changed.startsWith(id)))
+    || (slowly(c) && !!last.current.data?.runs.some((run) => !Number(run.finished_ms)));
+  const live = useLive<RunList>(isUnsupported(last.current.error) ? null : `/runs?${query}`, concerns);
+  if (live.data || live.error) last.current = live;
+  return last.current;
+}
+
+function BestRun({ list }: { list: RunList }): JSX.Element | null {
+  const run = list.runs.find((other) => other.job_id === list.best_job_id);
+  if (!run) return null;
+  const parameters = list.parameter_names.filter((name) => name in run.parameters).map((name) => `${name}=${run.parameters[name]}`).join(', ');
+  return <p class="note best-run">
+    Best run: <a href={`/jobs/${path(run.job_id)}`}><b><Text of={run.job_id} /></b></a>, with <Text of={list.metric} /> <b>{value(bestValue(list, run) ?? NaN)}</b>
+    {parameters && <> (<Text of={parameters} />)</>}
+  </p>;
+}
+
+/** Shows a checkbox that is stored in the URL. */
+function Option({ name, label }: { name: string; label: string }): JSX.Element {
+  return <label><input type="checkbox" checked={!!chosen(name)} onChange={(e) => go(choose({ [name]: e.currentTarget.checked ? '1' : '' }), true)} /> {label}</label>;
+}
+
+function Controls({ list }: { list: RunList }): JSX.Element {
+  return <div class="filters">
+    <select aria-label="Metric" value={list.metric} onChange={(e) => go(choose({ metric: e.currentTarget.value, goal: '', page: '' }), true)}>
+      {[...new Set([...list.metric_names, list.metric])].map((name) => <option key={name} value={name}>{plain(name)}</option>)}
+    </select>
+    <select aria-label="Goal" value={list.goal === goals.get('max') ? 'max' : 'min'} onChange={(e) => go(choose({ goal: e.currentTarget.value, page: '' }), true)}>
+      <option value="min">Lower is better</option><option value="max">Higher is better</option>
+    </select>
+    <Option name="log" label="Logarithmic axis" />
+    <Option name="outliers" label="Include outliers" />
+    {chosen('draw') && <button type="button" class="small" onClick={() => go(choose({ draw: '' }), true)}>Draw the default runs</button>}
+  </div>;
+}
+
+function Runs({ list }: { list: RunList }): JSX.Element {
+  const drawn = drawnRuns(list.runs);
+  const styles = useLineStyles(drawn);
+  const curves = useRunCurves(drawn, list.metric);
+  const lines = drawn.map((run) => ({ run, curve: curves.get(run.job_id), style: styles.get(run.job_id) ?? '', isBest: run.job_id === list.best_job_id }));
+  const marked = ['diverged', 'failed'].flatMap((mark) => {
+    const n = list.runs.filter((run) => runMark(run) === mark).length;
+    return n > 0 ? [`${whole(n)} ${mark}`] : [];
+  });
+  return <section>
+    <h2>Comparison <span class="faint">{[count(list.runs.length, 'run'), ...marked].join(', ')}</span></h2>
+    <BestRun list={list} />
+    {list.metric ? <>
+      <Controls list={list} />
+      <RunChart lines={lines} metric={list.metric} logarithmic={!!chosen('log')} fullRange={!!chosen('outliers')} />
+      {drawn.length < list.runs.length && <p class="faint">The chart shows {whole(drawn.length)} of {count(list.runs.length, 'run')}. Select up to {maxDrawnRuns} runs in the table.</p>}
+    </> : <p class="faint">No run has reported a metric.</p>}
+    <RunTable list={list} styles={styles} />
+  </section>;
+}
+
+/** Compares the jobs of an array. It shows nothing if they have neither metrics nor parameters. */
+export function ArrayComparison({ id }: { id: string }): JSX.Element | null {
+  const { data, error } = useRuns([id]);
+  if (error && !isUnsupported(error)) return <Failure fault={error.fault} />;
+  return data && (data.metric || data.parameter_names.length > 0) ? <Runs list={data} /> : null;
+}
+
+function SelectedJobs({ ids }: { ids: string[] }): JSX.Element {
+  const { data, error } = useRuns(ids);
+  if (isUnsupported(error)) return <p class="note warn">The servers are too old to compare runs. Ask an administrator to upgrade the cluster.</p>;
+  return data && !error ? <Runs list={data} /> : <Missing error={error} what="the runs" />;
+}
+
+/** Compares the jobs that the URL names. */
+export function ComparePage(): JSX.Element {
+  const ids = chosen('jobs').split(',').filter(Boolean);
+  return <main>
+    <p class="crumbs"><a href={`/?${new URLSearchParams({ select: ids.join() })}`}>Jobs</a></p>
+    <h1>Compare runs</h1>
+    {ids.length > 0 ? <SelectedJobs key={ids.join()} ids={ids} /> : <p class="empty">Select the jobs to compare in the job list.</p>}
+  </main>;
+}
