@@ -11,7 +11,7 @@ import { RunChart } from './run_chart';
 import { useRunCurves } from './run_curves';
 import { drawnRuns, maxDrawnRuns, runMark, useLineStyles } from './run_selection';
 import { RunTable, bestValue } from './run_table';
-import type { RunList } from './run_types';
+import type { Run, RunList } from './run_types';
 
 const goals = new Map([['min', 'METRIC_GOAL_MIN'], ['max', 'METRIC_GOAL_MAX']]);
 
@@ -32,10 +32,14 @@ function useRuns(ids: string[]): Live<RunList> {
   return last.current;
 }
 
+function parameterText(list: RunList, run: Run): string {
+  return list.parameter_names.filter((name) => Object.hasOwn(run.parameters, name)).map((name) => `${name}=${run.parameters[name]}`).join(', ');
+}
+
 function BestRun({ list }: { list: RunList }): JSX.Element | null {
   const run = list.runs.find((other) => other.job_id === list.best_job_id);
   if (!run) return null;
-  const parameters = list.parameter_names.filter((name) => name in run.parameters).map((name) => `${name}=${run.parameters[name]}`).join(', ');
+  const parameters = parameterText(list, run);
   return <p class="note best-run">
     Best run: <a href={`/jobs/${path(run.job_id)}`}><b><Text of={run.job_id} /></b></a>, with <Text of={list.metric} /> <b>{value(bestValue(list, run) ?? NaN)}</b>
     {parameters && <> (<Text of={parameters} />)</>}
@@ -65,7 +69,9 @@ function Runs({ list }: { list: RunList }): JSX.Element {
   const drawn = drawnRuns(list.runs);
   const styles = useLineStyles(drawn);
   const curves = useRunCurves(drawn, list.metric);
-  const lines = drawn.map((run) => ({ run, curve: curves.get(run.job_id), style: styles.get(run.job_id) ?? '', isBest: run.job_id === list.best_job_id }));
+  const lines = drawn.map((run) => ({
+    run, curve: curves.get(run.job_id), style: styles.get(run.job_id) ?? '', isBest: run.job_id === list.best_job_id, parameters: parameterText(list, run),
+  }));
   const marked = ['diverged', 'failed'].flatMap((mark) => {
     const n = list.runs.filter((run) => runMark(run) === mark).length;
     return n > 0 ? [`${whole(n)} ${mark}`] : [];

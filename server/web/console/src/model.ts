@@ -109,7 +109,7 @@ export function when(view: JobView): { label: string; ms: number } {
   const { job } = view;
   if (ended(job)) return { label: 'finished', ms: Number(job.finished_ms) };
   if (stateOf(job) === 'pending' && Number(view.expected_start_ms)) return { label: 'expected start', ms: Number(view.expected_start_ms) };
-  if (Number(view.expected_end_ms)) return { label: 'expected end', ms: Number(view.expected_end_ms) };
+  if (Number(view.expected_end_ms) && !view.problem) return { label: 'expected end', ms: Number(view.expected_end_ms) };
   if (Number(job.started_ms) && stateOf(job) !== 'pending') return { label: 'started', ms: Number(job.started_ms) };
   return { label: 'submitted', ms: Number(job.submitted_ms) };
 }

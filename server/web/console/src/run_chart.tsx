@@ -23,6 +23,8 @@ export interface ChartLine {
   /** The CSS classes that set the line's color and dashes. */
   style: string;
   isBest: boolean;
+  /** The run's parameters as text. */
+  parameters: string;
 }
 
 interface ChartProps { lines: ChartLine[]; metric: string; logarithmic: boolean; fullRange: boolean }
@@ -62,7 +64,7 @@ function LegendEntry({ line, step, clipped, onHover }: { line: ChartLine; step: 
   const { run, curve } = line;
   const inCurve = step !== null && step <= (curve?.points.at(-1)?.step ?? -1);
   const point = inCurve ? curve?.points.findLast((p) => p.step <= step) : undefined;
-  const details = [Object.entries(run.parameters).map(([name, text]) => `${name}=${text}`).join(' '), curve ? curve.note : 'loading…', clipped ? 'exceeds the axis' : ''];
+  const details = [line.parameters, curve ? curve.note : 'loading…', clipped ? 'exceeds the axis' : ''];
   return <li onPointerEnter={() => onHover(run.job_id)} onPointerLeave={() => onHover('')}>
     <i class={`swatch ${line.style}`} />
     <span><Text of={run.job_id} /> {line.isBest && <b>best </b>}{runMark(run) && <b class="bad-text">{runMark(run)} </b>}<span class="faint"><Text of={details.filter(Boolean).join(', ')} /></span></span>
@@ -102,12 +104,14 @@ export function RunChart(props: ChartProps): JSX.Element {
     const end = points.at(-1);
     if (!end) return null;
     const mark = runMark(line.run);
+    // A curve that ends outside the axis is marked where the curve leaves the chart.
+    const last = points[points.findLastIndex((p) => p.value >= low && p.value <= high) + 1] ?? end;
     const classes = ['run-line', line.style, line.isBest ? 'best' : '', hovered && hovered !== line.run.job_id ? 'dimmed' : ''];
     return <g key={line.run.job_id} class={classes.join(' ')} data-run={line.run.job_id}>
       <title>{plain(line.run.job_id)}</title>
       <path clip-path="url(#run-chart-area)" d={`M${points.map((p) => `${x(p.step).toFixed(1)} ${y(p.value).toFixed(1)}`).join('L')}`} />
       {points.length === 1 && <circle cx={x(end.step)} cy={y(end.value)} r={3} />}
-      {mark && <EndMark mark={mark} x={x(end.step)} y={Math.max(inset.top, Math.min(bottom, y(end.value)))} textOnLeft={x(end.step) > right - markTextWidth} />}
+      {mark && <EndMark mark={mark} x={x(last.step)} y={Math.max(inset.top, Math.min(bottom, y(last.value)))} textOnLeft={x(last.step) > right - markTextWidth} />}
     </g>;
   };
 

@@ -94,6 +94,8 @@ function Header({ column, direction }: { column: Column; direction: number }): J
   </th>;
 }
 
+const turnTo = (page: number): void => go(choose({ page: String(page) }), true);
+
 /** styles has the line style of each run that the chart draws. */
 export function RunTable({ list, styles }: { list: RunList; styles: ReadonlyMap<string, string> }): JSX.Element {
   const columns = columnsOf(list);
@@ -102,7 +104,6 @@ export function RunTable({ list, styles }: { list: RunList; styles: ReadonlyMap<
   const runs = list.runs.map((run) => ({ run, key: sorted?.key(run) })).toSorted((a, b) => compareKeys(a.key, b.key, direction));
   const pages = Math.ceil(runs.length / pageSize);
   const page = Math.max(1, Math.min(pages, Math.floor(Number(chosen('page'))) || 1));
-  const turnTo = (other: number): void => go(choose({ page: String(other) }), true);
   return <>
     <div class="scroll" role="region" aria-label="Table of runs" tabIndex={0}>
       <table class="list runs">

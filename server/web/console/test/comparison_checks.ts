@@ -1,7 +1,9 @@
 // Checks the comparison of runs, on the finished sweep of run_fixtures.ts.
+import { join } from 'node:path';
+
 import type { Page, Request } from 'playwright-core';
 
-import { check, portray } from './browser';
+import { check, pictures, portray } from './browser';
 import { bestIndex, checkEqual, crashedIndex, divergedIndex, explodedIndex } from './run_fixtures';
 
 /** Waits until the chart has loaded exactly n curves. */
@@ -32,6 +34,7 @@ export async function checkSweepPage(page: Page, home: string, id: string): Prom
   const top = Math.max(...await yTicks(page));
   check(top >= 2 && top < 10, `the highest tick with exploding runs is ${top}, want 2 to 10`);
   await page.locator('.run-legend li', { hasText: `${id}_${explodedIndex}` }).getByText('exceeds the axis').waitFor();
+  await page.locator('section', { has: page.locator('.run-chart') }).screenshot({ path: join(pictures, 'comparison.png') }); // for the manual
   await portray(page, 'sweep');
 }
 

@@ -36,13 +36,14 @@ export const sweepSpec: object = {
   },
 };
 
-// The MLflow line follows more lines than the console reads from the start of a log.
+// The MLflow line follows more lines than the console reads from the start of a log. The lines
+// share one stream, because the order of two streams in a log is undefined.
 const divergingScript = String.raw`printf '\033[34m\033[1mwandb\033[0m: 🚀 View run at \033[34m\033[4mhttps://wandb.example/team/demo/runs/x1\033[0m\n' >&2
 echo 'TensorBoard 2.18.0 at http://localhost:6006/ (Press CTRL+C to quit)' >&2
-echo 'wandb: View run at javascript:alert(1)'
-echo 'wandb: View run at https://wandb.example@other.example/'
-seq 3000
-echo '🏃 View run calm-owl-7 at: http://mlflow.example:5000/#/experiments/1/runs/ab12'
+echo 'wandb: View run at javascript:alert(1)' >&2
+echo 'wandb: View run at https://wandb.example@other.example/' >&2
+seq 3000 >&2
+echo '🏃 View run calm-owl-7 at: http://mlflow.example:5000/#/experiments/1/runs/ab12' >&2
 for i in $(seq 11); do echo "@llmos step=$i steps=100 loss=$((40 / (i + 9))).$((9 - i % 10))"; sleep 0.2; done
 echo '@llmos step=12 steps=100 loss=nan'
 sleep 3600`;
