@@ -2,6 +2,7 @@ package cli
 
 import (
 	"context"
+	"slices"
 	"strconv"
 	"time"
 
@@ -52,4 +53,16 @@ func (p *jobPreparer) labelSharedWorkdir(ctx context.Context, spec *pb.JobSpec, 
 		p.sharedGitStates[dir] = state
 	}
 	setGitLabels(spec, state.commit, state.dirty)
+}
+
+// removeSharedGitLabels removes the git labels from the spec of an earlier job, unless that job has
+// uploaded code. A rerun in a shared directory uses the current files, not the earlier commit.
+func removeSharedGitLabels(spec *pb.JobSpec) {
+	for _, role := range spec.Roles {
+		if slices.ContainsFunc(role.Inputs, func(in *pb.InputSpec) bool { return in.Use == pb.InputUse_INPUT_USE_CODE }) {
+			return
+		}
+	}
+	delete(spec.Labels, gitCommitLabel)
+	delete(spec.Labels, gitDirtyLabel)
 }

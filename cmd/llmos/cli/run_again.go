@@ -38,6 +38,7 @@ func (a *app) resubmitJob(cmd *cobra.Command, r *runFlags) error {
 	if err != nil {
 		return s.diagnoseError(err)
 	}
+	removeSharedGitLabels(spec)
 	b := &submission{specs: []*pb.JobSpec{spec}}
 	if err := a.applyFlagsToRerunSpec(cmd.Flags(), &r.spec, spec); err != nil {
 		return err

@@ -4,6 +4,7 @@ import { promisify } from 'node:util';
 
 import type { Page } from 'playwright-core';
 
+import type { JobView } from '../src/types';
 import { ask, check, env, portray } from './browser';
 import { checkEqual } from './run_fixtures';
 
@@ -48,6 +49,8 @@ export async function checkFailedJob(page: Page, home: string): Promise<string> 
   check(reason !== '' && why.includes(reason), `llmos why printed ${why}, want the page's reason "${reason}"`);
   checkEqual('the command and the commit', await page.locator('.source dd').allInnerTexts(), ["sh train.sh 'two words'", commit]);
   await portray(page, 'job-source', ['light']);
+  const rerunID = (JSON.parse(await shell(`llmos run -o json --again ${id}`)) as { job_id: string }).job_id;
+  checkEqual('the labels of a rerun in a shared directory', (await ask<JobView>(page, `/api/v1/jobs/${rerunID}`)).job.spec.labels, {});
   return id;
 }
 
