@@ -1,5 +1,5 @@
 // Selects the ranges, ticks and labels of chart axes.
-import { measured } from './format';
+import { measured, whole } from './format';
 
 export type Range = [low: number, high: number];
 
@@ -28,7 +28,7 @@ function shortNumber(n: number, digits: number): string {
   const rounded = Number(n.toPrecision(digits));
   const size = Math.abs(rounded);
   if (size >= 1e7 || (size > 0 && size < 1e-3)) return rounded.toExponential();
-  return rounded.toLocaleString('en', { maximumSignificantDigits: digits });
+  return Number.isInteger(rounded) ? whole(rounded) : String(rounded);
 }
 
 /** Returns a label for each tick, with enough digits to tell the ticks apart. */

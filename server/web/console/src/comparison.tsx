@@ -65,13 +65,18 @@ function Controls({ list }: { list: RunList }): JSX.Element {
   </div>;
 }
 
-function Runs({ list }: { list: RunList }): JSX.Element {
-  const drawn = drawnRuns(list.runs);
-  const styles = useLineStyles(drawn);
+/** Loads and draws the curves. As a separate component, it updates without rendering the table again. */
+function Chart({ list, drawn, styles }: { list: RunList; drawn: Run[]; styles: ReadonlyMap<string, string> }): JSX.Element {
   const curves = useRunCurves(drawn, list.metric);
   const lines = drawn.map((run) => ({
     run, curve: curves.get(run.job_id), style: styles.get(run.job_id) ?? '', isBest: run.job_id === list.best_job_id, parameters: parameterText(list, run),
   }));
+  return <RunChart lines={lines} metric={list.metric} logarithmic={!!chosen('log')} fullRange={!!chosen('outliers')} />;
+}
+
+function Runs({ list }: { list: RunList }): JSX.Element {
+  const drawn = drawnRuns(list.runs);
+  const styles = useLineStyles(drawn);
   const marked = ['diverged', 'failed'].flatMap((mark) => {
     const n = list.runs.filter((run) => runMark(run) === mark).length;
     return n > 0 ? [`${whole(n)} ${mark}`] : [];
@@ -81,7 +86,7 @@ function Runs({ list }: { list: RunList }): JSX.Element {
     <BestRun list={list} />
     {list.metric ? <>
       <Controls list={list} />
-      <RunChart lines={lines} metric={list.metric} logarithmic={!!chosen('log')} fullRange={!!chosen('outliers')} />
+      <Chart list={list} drawn={drawn} styles={styles} />
       {drawn.length < list.runs.length && <p class="faint">The chart shows {whole(drawn.length)} of {count(list.runs.length, 'run')}. Select up to {maxDrawnRuns} runs in the table.</p>}
     </> : <p class="faint">No run has reported a metric.</p>}
     <RunTable list={list} styles={styles} />

@@ -15,6 +15,7 @@ const labelCharWidth = 7;
 const maxYTicks = 8;
 const pixelsPerXTick = 80;
 const markTextWidth = 70;
+const markTextHeight = 14;
 
 export interface ChartLine {
   run: Run;
@@ -53,10 +54,10 @@ function valueRange({ lines, logarithmic, fullRange }: ChartProps): Range {
 }
 
 /** Marks the end of the curve of a run that diverged or failed. */
-function EndMark({ mark, x, y, textOnLeft }: { mark: string; x: number; y: number; textOnLeft: boolean }): JSX.Element {
+function EndMark({ mark, x, y, textOnLeft, hasText }: { mark: string; x: number; y: number; textOnLeft: boolean; hasText: boolean }): JSX.Element {
   return <g class="end-mark" transform={`translate(${x} ${y})`}>
     <path d={mark === 'diverged' ? 'M0 -6L6 5H-6Z' : 'M-5 -5L5 5M5 -5L-5 5'} />
-    <text x={textOnLeft ? -10 : 10} y={-4} text-anchor={textOnLeft ? 'end' : 'start'}>{mark}</text>
+    {hasText && <text x={textOnLeft ? -10 : 10} y={-4} text-anchor={textOnLeft ? 'end' : 'start'}>{mark}</text>}
   </g>;
 }
 
@@ -99,6 +100,13 @@ export function RunChart(props: ChartProps): JSX.Element {
     setCursorStep(step >= 0 && step <= lastStep ? step : null);
   };
 
+  const markTexts: { x: number; y: number }[] = [];
+  const drawMark = (mark: string, point: Point): JSX.Element => {
+    const at = { x: x(point.step), y: Math.max(inset.top, Math.min(bottom, y(point.value))) };
+    const overlaps = markTexts.some((other) => Math.abs(other.x - at.x) < markTextWidth && Math.abs(other.y - at.y) < markTextHeight);
+    if (!overlaps) markTexts.push(at);
+    return <EndMark mark={mark} {...at} textOnLeft={at.x > right - markTextWidth} hasText={!overlaps} />;
+  };
   const drawLine = (line: ChartLine): JSX.Element | null => {
     const points = visiblePoints(line, logarithmic);
     const end = points.at(-1);
@@ -111,7 +119,7 @@ export function RunChart(props: ChartProps): JSX.Element {
       <title>{plain(line.run.job_id)}</title>
       <path clip-path="url(#run-chart-area)" d={`M${points.map((p) => `${x(p.step).toFixed(1)} ${y(p.value).toFixed(1)}`).join('L')}`} />
       {points.length === 1 && <circle cx={x(end.step)} cy={y(end.value)} r={3} />}
-      {mark && <EndMark mark={mark} x={x(last.step)} y={Math.max(inset.top, Math.min(bottom, y(last.value)))} textOnLeft={x(last.step) > right - markTextWidth} />}
+      {mark && drawMark(mark, last)}
     </g>;
   };
 

@@ -1,5 +1,5 @@
 // Loads the curves of one metric, by step, for the runs that a comparison draws.
-import { useEffect, useRef, useState } from 'preact/hooks';
+import { useLayoutEffect, useRef, useState } from 'preact/hooks';
 
 import { Refused, call, faultOf, path } from './api';
 import { findMetric } from './health';
@@ -9,6 +9,7 @@ import type { Series, SeriesAnswer } from './types';
 const pointsPerCurve = 300;
 const maxConcurrentRequests = 3; // a browser has six connections to a server
 const refreshMS = 5000;
+const partialDrawMS = 1000; // drawing after every response would cost more than the requests
 
 export interface Point { step: number; value: number }
 
@@ -59,25 +60,32 @@ export function useRunCurves(runs: Run[], metric: string): ReadonlyMap<string, R
   latest.current = runs;
   const [, setLoads] = useState(0);
   const ids = runs.map((run) => run.job_id).toSorted();
-  useEffect(() => {
+  useLayoutEffect(() => { // the requests run while the browser lays out the page
     const abort = new AbortController();
     let timer = 0;
+    let drawTimer = 0;
+    const draw = (): void => {
+      clearTimeout(drawTimer);
+      drawTimer = 0;
+      setLoads((n) => n + 1);
+    };
     for (const id of curves.keys()) if (!ids.includes(id)) curves.delete(id);
     const drain = async (queue: Run[]): Promise<void> => {
       for (let run = queue.shift(); run && !abort.signal.aborted; run = queue.shift()) {
         const curve = await fetchCurve(run, metric, abort.signal);
         if (!curve) continue;
         curves.set(run.job_id, curve);
-        setLoads((n) => n + 1);
+        drawTimer ||= window.setTimeout(draw, partialDrawMS);
       }
     };
     const load = async (changed: boolean): Promise<void> => {
       const queue = latest.current.filter((run) => !curves.has(run.job_id) || (changed && curves.get(run.job_id)?.version !== versionOf(run, metric)));
       await Promise.all(Array.from({ length: maxConcurrentRequests }, () => drain(queue)));
+      if (drawTimer) draw();
       if (!abort.signal.aborted) timer = window.setTimeout(() => void load(!document.hidden), refreshMS);
     };
     void load(true);
-    return () => { abort.abort(); clearTimeout(timer); };
+    return () => { abort.abort(); clearTimeout(timer); clearTimeout(drawTimer); };
   }, [metric, ids.join()]);
   return curves;
 }

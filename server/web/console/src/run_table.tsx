@@ -78,11 +78,11 @@ function columnsOf(list: RunList): Column[] {
   ];
 }
 
-const collator = new Intl.Collator('en', { numeric: true });
+let collator: Intl.Collator | undefined; // created on first use, because it is slow to create
 
 function compareKeys(a: SortKey, b: SortKey, direction: number): number {
   if (a === undefined || b === undefined) return Number(a === undefined) - Number(b === undefined);
-  if (typeof a === 'string' && typeof b === 'string') return direction * collator.compare(a, b);
+  if (typeof a === 'string' && typeof b === 'string') return direction * (collator ??= new Intl.Collator('en', { numeric: true })).compare(a, b);
   if (typeof a === 'number' && typeof b === 'number') return direction * (a - b);
   return typeof a === 'number' ? -direction : direction;
 }
