@@ -192,9 +192,9 @@ bench-compare: ## fail if CPU cost or allocations are over 10% higher than at BA
 bench-archive: programs ## measure server memory, query latency, backups and joins after a million finished jobs (JOBS=n)
 	@go build -o $(BIN)/bench-archive ./test/bench/archive && $(BIN)/bench-archive -bin $(BIN) $(if $(JOBS),-jobs $(JOBS))
 
-bench-console: programs ## measure the web console in Chromium with 1,000 nodes, 100,000 jobs and a leader kill (NODES=n JOBS=n OPEN=1h)
+bench-console: programs ## measure the web console in Chromium with 1,000 nodes, 100,000 jobs, a leader kill and a sweep (PARTS=failover,large,sweep NODES=n JOBS=n OPEN=1h)
 	$(CONSOLE)/build node_modules/.cache/llmos-test
-	@go build -o $(BIN)/bench-console ./test/bench/console && $(BIN)/bench-console -bin $(BIN) $(if $(NODES),-nodes $(NODES)) $(if $(JOBS),-jobs $(JOBS)) $(if $(OPEN),-open $(OPEN))
+	@go build -o $(BIN)/bench-console ./test/bench/console && $(BIN)/bench-console -bin $(BIN) $(if $(PARTS),-parts $(PARTS)) $(if $(NODES),-nodes $(NODES)) $(if $(JOBS),-jobs $(JOBS)) $(if $(OPEN),-open $(OPEN))
 
 bench-agent: programs ## measure an agent's overhead with 200 idle tasks (PROBE=5s uses replicas with health probes)
 	@go build -o $(BIN)/bench-agent ./test/bench/agent && $(BIN)/bench-agent -bin $(BIN) $(if $(PROBE),-probe $(PROBE))
