@@ -56,6 +56,7 @@ func (a *app) resubmitJob(cmd *cobra.Command, r *runFlags) error {
 		}
 		spec.Resume, spec.StoreResume = &pb.ResumeSpec{Job: id}, nil
 	}
+	removeSharedGitLabels(spec)
 	b := &submission{specs: []*pb.JobSpec{spec}}
 	if err := a.applyFlagsToRerunSpec(cmd.Flags(), &r.spec, spec); err != nil {
 		return err
