@@ -271,7 +271,7 @@ func TestPullDeletesOnlyItsOwnAbandonedStaging(t *testing.T) {
 			_, err := openStagingDir(path, filepath.Join(work, name))
 			mustSucceed(t, err)
 		}
-		writeTree(t, path, map[string]string{"partial": "x"})
+		writeTree(t, path, map[string]string{"downloaded": "x"})
 		return path
 	}
 	wantKept := map[string]bool{abandon(1, "model"): false, abandon(2, "other"): true, abandon(3, "model", "other"): true, abandon(4): true}

@@ -41,7 +41,7 @@ var flagModes = []string{
 
 // flagValues has a value for each flag that takes one. A key is "FLAG" or "COMMAND --FLAG".
 var flagValues = map[string]string{
-	"client-dir": "missing", "context": "missing", "server": "localhost:PORT", "timeout": "1ns", "output": "json", "request-id": "key", "again": "other",
+	"client-dir": "missing", "context": "missing", "server": "localhost:PORT", "timeout": "1ns", "output": "json", "request-id": "key", "again": "other", "continue": "other",
 	"name": "other", "tasks": "3", "gpus": "2", "gpu-model": "H100-80GB", "gpu-share": "0.5", "gpu-memory": "1Gi", "cpu": "3",
 	"memory": "2Gi", "disk": "3Gi", "image": "python:3", "mount": "/new:/data", "secret": "TOKEN=new", "env": "A=new",
 	"input": "model=llama:v3", "data push --secret": "token", "code": "upload", "code-limit": "1", "requirements": "run.log", "extras": "gpu", "dependency-groups": "train", "setup": "true",
