@@ -143,7 +143,8 @@ func (a *applier) dispatch(c *pb.Command, r *pb.Result) *pb.Fault {
 	return a.dispatchServing(c, r)
 }
 
-// dispatchServing handles the commands for services, API keys, token usage, job changes and remarks.
+// dispatchServing handles the commands for services, API keys, token usage, job changes, remarks
+// and notifications.
 func (a *applier) dispatchServing(c *pb.Command, r *pb.Result) *pb.Fault {
 	switch op := c.GetOp().(type) {
 	case *pb.Command_ChangeReplicas:
@@ -161,7 +162,13 @@ func (a *applier) dispatchServing(c *pb.Command, r *pb.Result) *pb.Fault {
 	case *pb.Command_RecordUpload:
 		return a.recordUpload(op.RecordUpload)
 	case *pb.Command_Remark:
-		return recordRemark(a.txn, op.Remark)
+		return a.recordRemark(op.Remark)
+	case *pb.Command_ChangeDestination:
+		return a.changeDestination(op.ChangeDestination)
+	case *pb.Command_ChangeNotifySettings:
+		return a.changeNotifySettings(op.ChangeNotifySettings)
+	case *pb.Command_RecordDeliveries:
+		return a.recordDeliveries(op.RecordDeliveries)
 	case *pb.Command_ChargeTokens:
 		return a.chargeTokens(op.ChargeTokens)
 	}

@@ -51,6 +51,7 @@ func (a *applier) evictAttempt(e *pb.Eviction) *pb.Fault {
 		kind = "job.resized"
 	}
 	a.addEvent(kind, job.Id, "", "", "attempt %d was %s", a.attemptNumber(job, e.Epoch), truncateText(words))
+	a.notifyEviction(job)
 	return nil
 }
 

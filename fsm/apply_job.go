@@ -63,7 +63,11 @@ func (a *applier) submitJob(c *pb.SubmitJob, r *pb.Result) *pb.Fault {
 	if f := access.CheckJobSecrets(a.txn, spec); f != nil {
 		return f
 	}
-	if running := a.findServiceToUpdate(c); running != nil {
+	running := a.findServiceToUpdate(c)
+	if f := a.checkJobDestination(spec, cmp.Or(running.GetUser(), c.User)); f != nil {
+		return f
+	}
+	if running != nil {
 		return a.updateService(running, spec, request, r)
 	}
 	if f := a.admitJob(spec); f != nil {
@@ -257,6 +261,7 @@ func (a *applier) finishJob(job *pb.Job, final pb.JobState, exitCode int32, why 
 		return f
 	}
 	a.addEvent(finalStateEventKinds[final], job.Id, "", "", "%s", job.Reason)
+	a.notifyJobEnd(job)
 	a.recordInputUse(job)
 	if f := a.stopSpares(job); f != nil {
 		return f

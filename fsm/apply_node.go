@@ -81,6 +81,7 @@ func (a *applier) registerNode(c *pb.RegisterNode) *pb.Fault {
 		return f
 	}
 	a.addNodeEvents(old, a.txn.Node(n.Id))
+	a.notifyNodeChange(old, a.txn.Node(n.Id))
 	return nil
 }
 
@@ -205,6 +206,7 @@ func (a *applier) setNodeState(c *pb.SetNodeState) *pb.Fault {
 		why = ": " + truncateText(c.Reason)
 	}
 	a.addEvent(kind, "", "", old.Id, "node %s is %s%s", old.Name, a.txn.Text(nodeStateText[c.State]), why)
+	a.notifyNodeChange(old, next)
 	return nil
 }
 

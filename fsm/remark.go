@@ -16,7 +16,8 @@ var remarkEventKinds = []string{"lease.lapsed", "lease.regained", "task.stalled"
 const maxRemarkBytes = 1024
 
 // recordRemark adds the leader's observation about a task, such as a stall, to the job's events.
-func recordRemark(txn *state.Txn, c *pb.Remark) *pb.Fault {
+func (a *applier) recordRemark(c *pb.Remark) *pb.Fault {
+	txn := a.txn
 	task := txn.Task(c.GetTaskId())
 	switch {
 	case !txn.Supports(stateversion.Remarks):
@@ -27,5 +28,6 @@ func recordRemark(txn *state.Txn, c *pb.Remark) *pb.Fault {
 		return state.NewFault(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "", "the remark refers to an unknown task")
 	}
 	txn.AddEvent(&pb.Event{Kind: c.Kind, JobId: task.JobId, TaskId: task.Id, NodeId: task.NodeId, Message: c.Message})
+	a.notifyRemark(task.JobId, c)
 	return nil
 }

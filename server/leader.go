@@ -14,7 +14,10 @@ import (
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/agentsessions"
+	"llmos/server/api"
+	"llmos/server/auth"
 	"llmos/server/controller"
+	"llmos/server/notifier"
 	"llmos/server/uploader"
 )
 
@@ -173,6 +176,10 @@ func (s *Server) runLeaderTerm(ctx context.Context) {
 	calls := s.announceLeader(t)
 	calls.Go(func() {
 		uploader.Run(ctx, uploader.Cluster{State: s.fsm.State, Agent: s.agentClient, Propose: s.Propose, Log: s.log})
+	})
+	calls.Go(func() {
+		notifier.Run(ctx, notifier.Cluster{State: s.fsm.State, Now: s.Now, Propose: s.Propose, Keys: s.KeyManager(), Log: s.log,
+			Authorizer: auth.NewAuthorizer(s), JobHider: func(p *auth.Principal) *auth.JobHider { return api.JobHiderFor(p, s) }})
 	})
 	t.runController()
 	calls.Wait()

@@ -212,6 +212,7 @@ func (s *Server) startServices(context.Context) error {
 	pb.RegisterSessionServiceServer(s.grpc, &sessionService{server: s})
 	api.RegisterAdminServices(s.grpc, s)
 	api.RegisterSecretServices(s.grpc, s)
+	api.RegisterNotifyService(s.grpc, s)
 	audit.RegisterService(s.grpc, s.ServerID(), s.audit, audit.PeerServers(s.peerServers()), func(who string) []string { return access.MemberIDs(s.fsm.State(), who) })
 	pprofservice.RegisterService(s.grpc, profileTargetDialer(s.ServerID(), s.peerServers(), s.LocalState, s.AgentConn))
 	s.port.OnRejectedCertificate = s.auditRejectedCertificate

@@ -39,6 +39,7 @@ var (
 	ViewUsage        = viewAction("usage")
 	ViewArtifacts    = viewAction("artifacts")
 	ViewSecretNames  = viewAction("the names of secrets")
+	UseNotifications = &Action{description: "use notifications", minRole: ViewJobs.minRole}
 )
 
 func viewAction(objects string) *Action {

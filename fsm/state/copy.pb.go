@@ -174,6 +174,30 @@ func CopyClaim(m *pb.Claim) *pb.Claim {
 	}
 }
 
+// CopyDestination returns a shallow copy of m, or an empty record if m is nil.
+// Lists, maps and nested messages are shared, and must be replaced rather than modified.
+func CopyDestination(m *pb.Destination) *pb.Destination {
+	if m == nil {
+		return &pb.Destination{}
+	}
+	return &pb.Destination{
+		User:        m.User,
+		Name:        m.Name,
+		Kind:        m.Kind,
+		Receiver:    m.Receiver,
+		Sealed:      m.Sealed,
+		Events:      m.Events,
+		Queue:       m.Queue,
+		Limit:       m.Limit,
+		CreatedMs:   m.CreatedMs,
+		Pending:     m.Pending,
+		Delivered:   m.Delivered,
+		Dropped:     m.Dropped,
+		LastError:   m.LastError,
+		LastErrorMs: m.LastErrorMs,
+	}
+}
+
 // CopyDevice returns a shallow copy of m, or an empty record if m is nil.
 // Lists, maps and nested messages are shared, and must be replaced rather than modified.
 func CopyDevice(m *pb.Device) *pb.Device {

@@ -37,6 +37,9 @@ const (
 	tableAccess
 	tableSecrets
 	tableEnrollments
+	tableDestinations
+	tableOutbox
+	tableNotifySettings
 )
 
 // hashSum is an incremental hash of a set of records: the sum of the records' SHA-256 digests

@@ -58,6 +58,7 @@ var invariants = []struct {
 	{"I28", "a credential belongs to one user, and user names are unique", checkUsers},
 	{"I29", "a secret is encrypted, has a name and a version, and belongs to the root or an existing queue", checkSecrets},
 	{"I30", "an enrollment is marked as absent exactly while its node is not registered, and a node has the queue limit of its enrollment", checkEnrollments},
+	{"I31", "a notification belongs to a destination, whose count matches the outbox; the outbox is within its limits", checkOutbox},
 }
 
 // invariantChecker collects the invariant violations of one state.

@@ -58,6 +58,12 @@ func (s *State) SnapshotRecords() iter.Seq[*pb.SnapshotRecord] {
 			return &pb.SnapshotRecord{Record: &pb.SnapshotRecord_Secret{Secret: r}}
 		}) && yieldRecords(s.enrollments.recordsWithPrefix(nil), yield, func(r *pb.Enrollment) *pb.SnapshotRecord {
 			return &pb.SnapshotRecord{Record: &pb.SnapshotRecord_Enrollment{Enrollment: r}}
+		}) && yieldRecords(s.destinations.recordsWithPrefix(nil), yield, func(r *pb.Destination) *pb.SnapshotRecord {
+			return &pb.SnapshotRecord{Record: &pb.SnapshotRecord_Destination{Destination: r}}
+		}) && yieldRecords(s.outbox.recordsWithPrefix(nil), yield, func(r *pb.Notification) *pb.SnapshotRecord {
+			return &pb.SnapshotRecord{Record: &pb.SnapshotRecord_Notification{Notification: r}}
+		}) && yieldRecords(s.notifySettings.recordsWithPrefix(nil), yield, func(r *pb.NotifySettings) *pb.SnapshotRecord {
+			return &pb.SnapshotRecord{Record: &pb.SnapshotRecord_NotifySettings{NotifySettings: r}}
 		})
 	}
 }
@@ -148,6 +154,12 @@ func (r *Restorer) Add(rec *pb.SnapshotRecord) error {
 		return loadRecord(r, &t.secrets, nulTerminatedKey(rec.Secret.GetQueue(), rec.Secret.GetName()), rec.Secret)
 	case *pb.SnapshotRecord_Enrollment:
 		return loadRecord(r, &t.enrollments, []byte(rec.Enrollment.GetNodeId()), rec.Enrollment)
+	case *pb.SnapshotRecord_Destination:
+		return loadRecord(r, &t.destinations, destinationKey(rec.Destination), rec.Destination)
+	case *pb.SnapshotRecord_Notification:
+		return loadRecord(r, &t.outbox, notificationKey(rec.Notification), rec.Notification)
+	case *pb.SnapshotRecord_NotifySettings:
+		return loadRecord(r, &t.notifySettings, notifySettingsKey, rec.NotifySettings)
 	}
 	return fmt.Errorf("the snapshot contains a record type that is unknown to this llmos version")
 }

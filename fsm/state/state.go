@@ -1,8 +1,8 @@
 // Package state holds the replicated state of a cluster. The state consists of immutable tables of
 // jobs, attempts, tasks, checkpoints, artifacts, nodes, the resource ledger, queues, usage,
 // reservations, the scheduler configuration, join tokens, API keys, users, the access policy,
-// secrets and idempotency keys. The package also maintains indexes and a hash of all records,
-// enforces the legal state transitions, and provides CheckInvariants.
+// secrets, notifications and idempotency keys. The package also maintains indexes and a hash of all
+// records, enforces the legal state transitions, and provides CheckInvariants.
 //
 // Lifecycle decisions belong to package fsm, which applies commands through a Txn. This package
 // reads no clock, does no I/O and starts no goroutines. A State is safe for concurrent use; a Txn
@@ -52,6 +52,10 @@ type State struct {
 	access       rowTree[*pb.AccessPolicy]    // single record under accessPolicyKey
 	secrets      rowTree[*pb.Secret]          // by queue and name
 	enrollments  rowTree[*pb.Enrollment]      // by node ID
+
+	destinations   rowTree[*pb.Destination]    // by user and name
+	outbox         rowTree[*pb.Notification]   // by destination, log index and ordinal
+	notifySettings rowTree[*pb.NotifySettings] // single record under notifySettingsKey
 
 	indexes
 }
@@ -106,7 +110,9 @@ func New() *State {
 		artifacts: newRowTree[*pb.Artifact](), versions: newRowTree[*pb.ArtifactVersion](),
 		accessKeys: newRowTree[*pb.AccessKey](), users: newRowTree[*pb.Person](),
 		access: newRowTree[*pb.AccessPolicy](), secrets: newRowTree[*pb.Secret](),
-		enrollments: newRowTree[*pb.Enrollment](),
+		enrollments:  newRowTree[*pb.Enrollment](),
+		destinations: newRowTree[*pb.Destination](), outbox: newRowTree[*pb.Notification](),
+		notifySettings: newRowTree[*pb.NotifySettings](),
 		indexes: indexes{
 			finishedByOrder: btree.New[*pb.Job](), active: btree.New[*pb.Job](), unfinished: btree.New[*pb.Job](), finishedByTime: btree.New[string](),
 			jobNames: btree.New[string](), takenNames: btree.New[string](), taskCounts: btree.New[taskCounts](),

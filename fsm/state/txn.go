@@ -49,6 +49,11 @@ type Txn struct {
 	secrets      tableEditor[*pb.Secret]
 	enrollments  tableEditor[*pb.Enrollment]
 
+	destinations      tableEditor[*pb.Destination]
+	outbox            tableEditor[*pb.Notification]
+	notifySettings    tableEditor[*pb.NotifySettings]
+	notificationCount uint32 // notifications added by this entry, and the next notification's ordinal
+
 	finishedByOrder btree.Editor[*pb.Job]
 	unfinished      btree.Editor[*pb.Job]
 	active          btree.Editor[*pb.Job]
@@ -112,6 +117,9 @@ func (t *Txn) openTables(s *State, j *btree.Journal) {
 	t.accessKeys = newTableEditor(tableAccessKeys, s.accessKeys, j)
 	t.users, t.access, t.secrets = newTableEditor(tableUsers, s.users, j), newTableEditor(tableAccess, s.access, j), newTableEditor(tableSecrets, s.secrets, j)
 	t.enrollments = newTableEditor(tableEnrollments, s.enrollments, j)
+	t.destinations = newTableEditor(tableDestinations, s.destinations, j)
+	t.outbox = newTableEditor(tableOutbox, s.outbox, j)
+	t.notifySettings = newTableEditor(tableNotifySettings, s.notifySettings, j)
 	t.finishedByOrder, t.unfinished, t.finishedByTime = btree.NewEditor(s.finishedByOrder, j), btree.NewEditor(s.unfinished, j), btree.NewEditor(s.finishedByTime, j)
 	t.jobNames, t.takenNames, t.taskCounts = btree.NewEditor(s.jobNames, j), btree.NewEditor(s.takenNames, j), btree.NewEditor(s.taskCounts, j)
 	t.active, t.nodeTasks, t.nodeNames = btree.NewEditor(s.active, j), btree.NewEditor(s.nodeTasks, j), btree.NewEditor(s.nodeNames, j)
@@ -133,12 +141,14 @@ func (t *Txn) TimeMS() int64 { return t.timeMS }
 type Savepoint struct {
 	undo, archived, changedJobs int
 	eventCount, submitCount     uint32
+	notificationCount           uint32
 	hash                        hashSum
 }
 
 // Savepoint returns the transaction's current position for use with Rollback.
 func (t *Txn) Savepoint() Savepoint {
-	return Savepoint{undo: t.journal.Mark(), hash: t.hash, archived: len(t.archived), eventCount: t.eventCount, submitCount: t.submitCount, changedJobs: len(t.changedJobs)}
+	return Savepoint{undo: t.journal.Mark(), hash: t.hash, archived: len(t.archived), eventCount: t.eventCount, submitCount: t.submitCount, changedJobs: len(t.changedJobs),
+		notificationCount: t.notificationCount}
 }
 
 // Rollback undoes all writes made after the savepoint.
@@ -146,6 +156,7 @@ func (t *Txn) Rollback(to Savepoint) {
 	t.journal.Undo(to.undo)
 	t.eventCount, t.submitCount, t.archived = to.eventCount, to.submitCount, t.archived[:to.archived]
 	t.changedJobs, t.hash = t.changedJobs[:to.changedJobs], to.hash
+	t.notificationCount = to.notificationCount
 }
 
 // Commit returns the new state. Afterwards, only NotifyWatchers may be called on the transaction.
@@ -176,6 +187,9 @@ func (t *Txn) Commit() *State {
 	n.access = t.access.commitAndHash(&t.hash, &t.hasher)
 	n.secrets = t.secrets.commitAndHash(&t.hash, &t.hasher)
 	n.enrollments = t.enrollments.commitAndHash(&t.hash, &t.hasher)
+	n.destinations = t.destinations.commitAndHash(&t.hash, &t.hasher)
+	n.outbox = t.outbox.commitAndHash(&t.hash, &t.hasher)
+	n.notifySettings = t.notifySettings.commitAndHash(&t.hash, &t.hasher)
 	n.hash = t.hash
 	n.indexes = indexes{
 		finishedByOrder: t.finishedByOrder.Commit(), active: t.active.Commit(), unfinished: t.unfinished.Commit(), finishedByTime: t.finishedByTime.Commit(),

@@ -80,6 +80,7 @@ const (
 	EndReasons       = 8 // typed reasons for the end of jobs, attempts and idle replicas
 	MultiTeam        = 8 // the setting security.multi_team
 	NodeQueues       = 8 // join tokens that limit their nodes to queues
+	Notifications    = 8 // notification destinations, the outbox and JobSpec.notify
 	// Origins adds the origin of artifact versions and the nodes' sandbox reports. Each queue owns the
 	// artifact names below the queue's name.
 	Origins = 8

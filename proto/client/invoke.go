@@ -99,6 +99,12 @@ var retryPolicies = map[string]retryPolicy{
 	pb.ClusterService_RemoveServer_FullMethodName:       {write: true, idempotent: true, longRunning: true}, // a second removal has no effect
 	pb.ClusterService_WatchRoutes_FullMethodName:        {idempotent: true},
 	pb.ClusterService_ReportTraffic_FullMethodName:      {write: true, idempotent: true}, // deduplicated by sequence number
+
+	pb.NotifyService_AddDestination_FullMethodName:    {write: true}, // each call generates a signing key
+	pb.NotifyService_ListDestinations_FullMethodName:  {idempotent: true},
+	pb.NotifyService_RemoveDestination_FullMethodName: {write: true},
+	pb.NotifyService_TestDestination_FullMethodName:   {write: true, longRunning: true},
+	pb.NotifyService_SetNotifySettings_FullMethodName: {write: true, idempotent: true}, // sets the desired state
 }
 
 // Invoke implements grpc.ClientConnInterface. It tries the servers in turn until a call succeeds,

@@ -52,6 +52,16 @@ const (
 	ClusterSecretsBytes = 64 << 20 // fsm: all encrypted values together
 )
 
+// Limits on notifications.
+const (
+	UserDestinations        = 20     // fsm: destinations of one user
+	ClusterDestinations     = 2_000  // fsm
+	DestinationAddressBytes = 2048   // fsm: URL, email address or SMTP password
+	AllowlistEntries        = 256    // fsm
+	DestinationOutbox       = 2_000  // fsm: pending notifications of one destination
+	ClusterOutbox           = 20_000 // fsm: pending notifications of all destinations
+)
+
 // Limits per service.
 const (
 	Replicas       = 1000

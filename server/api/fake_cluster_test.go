@@ -123,6 +123,7 @@ func (r *fakeCluster) startServer(id string) *fakeBackend {
 	pb.RegisterProfileServiceServer(b.grpc, pb.UnimplementedProfileServiceServer{})
 	pb.RegisterKeyServiceServer(b.grpc, pb.UnimplementedKeyServiceServer{})
 	pb.RegisterSecretServiceServer(b.grpc, pb.UnimplementedSecretServiceServer{})
+	pb.RegisterNotifyServiceServer(b.grpc, pb.UnimplementedNotifyServiceServer{})
 	pb.RegisterSecretKeeperServer(b.grpc, pb.UnimplementedSecretKeeperServer{})
 	pb.RegisterAgentServiceServer(b.grpc, pb.UnimplementedAgentServiceServer{})
 	go b.grpc.Serve(port.Listener(transport.ProtoGRPC))

@@ -183,7 +183,7 @@ func buildMethodTypes() map[string]methodMessageTypes {
 // name, "/service/method".
 func forEachRPCMethod(visit func(full string, m protoreflect.MethodDescriptor)) {
 	for _, file := range []protoreflect.FileDescriptor{pb.File_llmos_v1_api_proto, pb.File_llmos_v1_session_proto, pb.File_llmos_v1_recovery_proto, pb.File_llmos_v1_audit_proto, pb.File_llmos_v1_profile_proto, pb.File_llmos_v1_keys_proto, pb.File_llmos_v1_access_proto, pb.File_llmos_v1_task_proto,
-		pb.File_llmos_v1_login_proto, pb.File_llmos_v1_secret_proto} {
+		pb.File_llmos_v1_login_proto, pb.File_llmos_v1_secret_proto, pb.File_llmos_v1_notify_proto} {
 		for i := range file.Services().Len() {
 			service := file.Services().Get(i)
 			for j := range service.Methods().Len() {

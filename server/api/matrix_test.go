@@ -44,6 +44,8 @@ var requiredRights = map[string][2]string{
 	"FinishUpgrade": {"admin", "root"}, "HoldUpgrade": {"admin", "root"}, "RemoveServer": {"admin", "root"},
 	"Backup": {"admin", "root"}, "GetRecoveryKey": {"admin", "root"}, "Resume": {"admin", "root"},
 	"ListSecrets": {"viewer", "anywhere"}, "SetSecret": {"member", "anywhere"}, "RemoveSecret": {"member", "anywhere"}, // The handlers check the queue permissions.
+	"AddDestination": {"viewer", "anywhere"}, "ListDestinations": {"viewer", "anywhere"}, "RemoveDestination": {"viewer", "anywhere"},
+	"TestDestination": {"viewer", "anywhere"}, "SetNotifySettings": {"admin", "root"},
 	"CheckSecurity": {"admin", "root"}, "ListKeys": {"admin", "root"}, "RotateKey": {"admin", "root"}, "ListAudit": {"admin", "root"}, "TakeProfile": {"admin", "root"},
 }
 

@@ -126,6 +126,13 @@ var methodPolicies = map[string]methodPolicy{
 	pb.SecretService_RemoveSecret_FullMethodName: {roles: userRoles, action: access.SetSecrets, scope: scopeObjectQueue, write: true, needsLeader: alwaysNeedsLeader},
 	pb.SecretKeeper_GetSecrets_FullMethodName:    {roles: agentRoles, needsLeader: alwaysNeedsLeader}, // only secrets of the agent's own tasks
 
+	// The handlers check the permissions for queues, nodes and other users' destinations.
+	pb.NotifyService_AddDestination_FullMethodName:    {roles: userRoles, action: access.UseNotifications, write: true, needsLeader: alwaysNeedsLeader},
+	pb.NotifyService_ListDestinations_FullMethodName:  {roles: userRoles, action: access.UseNotifications, needsLeader: alwaysNeedsLeader},
+	pb.NotifyService_RemoveDestination_FullMethodName: {roles: userRoles, action: access.UseNotifications, write: true, needsLeader: alwaysNeedsLeader},
+	pb.NotifyService_TestDestination_FullMethodName:   {roles: userRoles, action: access.UseNotifications, write: true, needsLeader: alwaysNeedsLeader, longRunning: true},
+	pb.NotifyService_SetNotifySettings_FullMethodName: {roles: userRoles, action: access.Administer, write: true, needsLeader: alwaysNeedsLeader},
+
 	pb.AuditService_ListAudit_FullMethodName: {roles: userRoles, action: access.Administer}, // any server, even without a leader
 
 	pb.ProfileService_TakeProfile_FullMethodName: {roles: userRoles, action: access.Administer, longRunning: true}, // any server, even without a leader

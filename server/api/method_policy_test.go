@@ -67,7 +67,8 @@ func TestEveryRPCEnforcesCertificateRole(t *testing.T) {
 		conn := r.dialAs(server, role, id)
 		forEachRPCMethod(func(full string, m protoreflect.MethodDescriptor) {
 			roles := allowedRolesByRPC[auth.ShortMethodName(full)]
-			if strings.Contains(full, ".ClusterService/") || strings.Contains(full, ".RecoveryService/") || strings.Contains(full, ".AuditService/") || strings.Contains(full, ".ProfileService/") || strings.Contains(full, ".KeyService/") || strings.Contains(full, ".AccessService/") || strings.Contains(full, ".SecretService/") {
+			if strings.Contains(full, ".ClusterService/") || strings.Contains(full, ".RecoveryService/") || strings.Contains(full, ".AuditService/") || strings.Contains(full, ".ProfileService/") || strings.Contains(full, ".KeyService/") || strings.Contains(full, ".AccessService/") || strings.Contains(full, ".SecretService/") ||
+				strings.Contains(full, ".NotifyService/") {
 				roles = allowedRolesByRPC["ClusterService"]
 			}
 			refused := fault.Kind(callWithEmptyRequest(t, conn, full, m)) == pb.ErrorKind_ERROR_KIND_DENIED

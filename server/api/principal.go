@@ -92,7 +92,11 @@ func (i *authInterceptor) backfillUser(c callInfo) {
 // newJobHider returns the auth.JobHider for the caller. Any word that looks like a job ID is looked
 // up, except the name of a node.
 func newJobHider(ctx context.Context, b Backend) *auth.JobHider {
-	p := auth.FromContext(ctx)
+	return JobHiderFor(auth.FromContext(ctx), b)
+}
+
+// JobHiderFor returns the JobHider for p, or nil if p may see every job.
+func JobHiderFor(p *auth.Principal, b Backend) *auth.JobHider {
 	if !p.HasHiddenJobs() {
 		return nil
 	}

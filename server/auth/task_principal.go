@@ -44,6 +44,13 @@ func (p *Principal) ForTask(job *pb.Job, task string) (*Principal, error) {
 	return own, own.currentAccess().revoked
 }
 
+// ForUser returns a Principal with the current permissions of a user within limit, for work that a
+// server does on the user's behalf. It returns an error if the user has lost access.
+func (a *Authorizer) ForUser(user string, limit *pb.RightsLimit) (*Principal, error) {
+	p := &Principal{authorizer: a, user: user, onBehalf: true, limit: limit}
+	return p, p.currentAccess().revoked
+}
+
 // ActsForJob reports whether the call is made on behalf of a job's task.
 func (p *Principal) ActsForJob() bool { return p != nil && p.onBehalf }
 

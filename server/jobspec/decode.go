@@ -193,6 +193,7 @@ func (d *decoder) jobRules(s *pb.JobSpec) []fieldRule {
 		{"labels", d.stringMapReader(&s.Labels)}, {"shared", d.boolReader(&s.Shared)},
 		{"framework", d.frameworkReader(&s.Framework)},
 		{"may", d.stringOrListReader(&s.May)},
+		{"notify", func(n *yamlNode, field string) { d.decodeNotify(n, field, s) }},
 		{"roles", func(n *yamlNode, field string) { d.decodeRoles(n, field, s) }},
 	}
 	return slices.Concat(rules, d.failureRules(s), d.schedulingRules(s), d.placementRules(s))

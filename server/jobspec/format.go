@@ -146,6 +146,7 @@ func failureFields(s *pb.JobSpec) (m yamlMapping) {
 	m.text("lease", enumWord(s.Lease, "report", "act", "off"))
 	m.text("on_failure", enumWord(s.OnFailure, "restart", "replace"))
 	m.integer("spares", s.Spares)
+	m.mapping("notify", notifyFields(s.Notify))
 	if s.RepairMs < 0 {
 		m.text("repair", "none")
 	} else {

@@ -49,6 +49,7 @@ func (vl *validator) checkJob(s *pb.JobSpec) {
 	vl.checkIntRange("priority", int64(s.Priority), 0, limits.Priority)
 	vl.checkIntRange("retries", int64(s.Retries), 0, limits.Retries)
 	vl.checkFailurePolicy(s)
+	vl.checkNotify(s.Notify)
 	vl.checkLabels(s.Labels)
 	vl.checkFramework(s)
 	vl.checkScheduling(s)

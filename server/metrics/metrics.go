@@ -137,6 +137,9 @@ var (
 	oldestPendingDesc = newDesc("oldest_pending_seconds", "Longest current wait of any pending job in a queue. A queue without pending jobs has no series.", "queue")
 	queueDevicesDesc  = newDesc("queue_devices_held", "Number of GPUs that are allocated to the jobs of a queue.", "queue")
 
+	notificationsPendingDesc = newDesc("notifications_pending", "Number of notifications that wait for delivery.")
+	notificationsDroppedDesc = newDesc("notifications_dropped", "Number of notifications that expired or did not fit in the outbox, summed over the existing destinations.")
+
 	jobStepDesc         = newDesc("job_step", "Latest training step that a running job has reported.", "job", "job_id", "queue")
 	jobTotalStepsDesc   = newDesc("job_steps", "Total number of training steps that a running job expects to run, as reported by the job.", "job", "job_id", "queue")
 	jobValueDesc        = newDesc("job_value", "Latest value of a custom metric that a running job has reported, such as loss or tokens_per_s.", "job", "job_id", "queue", "name")
@@ -184,6 +187,7 @@ func (c *collector) Collect(out chan<- prometheus.Metric) {
 	sc.collectGatewayStats()
 	if at.IsLeader {
 		sc.collectClusterTotals()
+		sc.collectNotifications()
 		sc.collectMaintenance(at.NowMS)
 		sc.collectNodes()
 		sc.collectContentHealth()

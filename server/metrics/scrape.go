@@ -67,6 +67,16 @@ func (sc *scrape) collectClusterTotals() {
 	}
 }
 
+// collectNotifications emits the size of the outbox and the number of dropped notifications.
+func (sc *scrape) collectNotifications() {
+	var dropped int64
+	for d := range sc.st.Destinations() {
+		dropped += d.Dropped
+	}
+	sc.emitGauge(notificationsPendingDesc, float64(sc.st.OutboxLen()))
+	sc.emitGauge(notificationsDroppedDesc, float64(dropped))
+}
+
 // collectMaintenance emits the states that an administrator may have to end.
 func (sc *scrape) collectMaintenance(nowMS int64) {
 	c := sc.st.Cluster()

@@ -14,8 +14,8 @@ import (
 )
 
 // CloneAsNewCluster returns the state of a separate cluster, for testing with a backup. The clone
-// keeps the jobs, queues and access policy, but has no nodes, join tokens, API keys or secrets.
-// Running jobs become pending again.
+// keeps the jobs, queues and access policy, but has no nodes, join tokens, API keys, secrets or
+// notification destinations. Running jobs become pending again.
 func CloneAsNewCluster(s *state.State, clusterID string, now time.Time) (*state.State, error) {
 	t := state.Begin(s, s.Index()+1, now.UnixMilli())
 	next := proto.CloneOf(t.Cluster())
@@ -30,6 +30,12 @@ func CloneAsNewCluster(s *state.State, clusterID string, now time.Time) (*state.
 	}
 	for kept := range s.Secrets() { // encrypted with a key that the clone does not have
 		t.DeleteSecret(kept.Queue, kept.Name)
+	}
+	for d := range s.Destinations() { // also encrypted, and a clone must not notify anybody
+		t.DeleteDestination(d)
+	}
+	if settings := s.NotifySettings(); settings != nil {
+		t.PutNotifySettings(&pb.NotifySettings{Allowlist: settings.Allowlist})
 	}
 	if access := t.AccessPolicy(); access.GetClosedMs() > 0 { // otherwise the new administrator certificate would have no access
 		access = proto.CloneOf(access)

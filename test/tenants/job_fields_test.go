@@ -103,6 +103,9 @@ var referenceFields = map[string][]fieldSetter{
 	"Dependency.job":      {func(s *pb.JobSpec, _ *pb.RoleSpec, id string) { s.After = []*pb.Dependency{{Job: id}} }},
 	"ResumeSpec.job":      {func(s *pb.JobSpec, _ *pb.RoleSpec, id string) { s.Resume = &pb.ResumeSpec{Job: id} }},
 	"StoreResumeSpec.job": {func(s *pb.JobSpec, _ *pb.RoleSpec, id string) { s.StoreResume = &pb.StoreResumeSpec{Job: id} }},
+	"JobNotify.destination": {func(s *pb.JobSpec, _ *pb.RoleSpec, id string) {
+		s.Notify = &pb.JobNotify{Destination: id}
+	}},
 	"SecretUse.secret": {func(_ *pb.JobSpec, r *pb.RoleSpec, id string) {
 		r.Secrets = []*pb.SecretUse{{Name: "file", Secret: id}}
 	}},

@@ -59,6 +59,10 @@ func ownRequests(node string) map[string]proto.Message {
 		"FetchContent":    &pb.FetchContentRequest{NodeId: node, Url: "file:///"},
 		"ChangeArtifact":  &pb.ChangeArtifactRequest{Change: &pb.ChangeArtifact{Artifact: own, Tags: []string{"tag"}}}, "RemoveArtifact": &pb.RemoveArtifactRequest{Artifact: scratch},
 
+		"AddDestination": &pb.AddDestinationRequest{Name: "hook", Kind: pb.DestinationKind_DESTINATION_KIND_WEBHOOK, Address: "http://127.0.0.1:1/hook", Queue: "red",
+			Events: []pb.NotifyEvent{pb.NotifyEvent_NOTIFY_EVENT_FAILED}},
+		"ListDestinations": &pb.ListDestinationsRequest{}, "TestDestination": &pb.TestDestinationRequest{Name: "hook"}, "RemoveDestination": &pb.RemoveDestinationRequest{Name: "hook"},
+
 		"SetSecret": &pb.SetSecretRequest{Queue: "red", Name: "token", Value: []byte("value")}, "ListSecrets": &pb.ListSecretsRequest{},
 		"RemoveSecret":    &pb.RemoveSecretRequest{Queue: "red", Name: "token"},
 		"CreateAccessKey": &pb.CreateAccessKeyRequest{Queue: "red"}, "ListAccessKeys": &pb.ListAccessKeysRequest{}, "RemoveAccessKey": &pb.RemoveAccessKeyRequest{Id: "unknown"},
@@ -73,7 +77,7 @@ func ownRequests(node string) map[string]proto.Message {
 var deniedRPCs = strings.Fields(`
 	RemoveNode DrainNode DivideGPU RepairNode TestNode CreateReservation RemoveReservation SetSchedulerConfig FinishUpgrade HoldUpgrade RemoveServer
 	WatchRoutes ReportTraffic GetAccess SetAccess RevokeAccess CloseAccess ListAudit CheckSecurity ListKeys RotateKey TakeProfile Backup GetRecoveryKey Resume
-	GetSecrets Connect CallBack SubmitForTask GetForTask
+	SetNotifySettings GetSecrets Connect CallBack SubmitForTask GetForTask
 	AgentService.ReadLogs AgentService.Exec AgentService.Forward AgentService.SignalTask AgentService.SendContent AgentService.ReadContent
 	AgentService.UploadPart AgentService.CommitUpload AgentService.FindStored
 	AgentService.StatContent AgentService.ListQuarantine AgentService.FetchContent AgentService.Probe AgentService.DivideGPU AgentService.RepairNode

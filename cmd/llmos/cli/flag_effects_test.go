@@ -27,6 +27,8 @@ var flagModes = []string{
 	"shell", "notebook", "notebook done", "serve --no-wait -- true", "serve --no-wait service.yaml", "rollback web --no-wait", "scale web 2",
 	"stop done", "stop --stray", "update done --priority low", "signal done USR1", "give done bob",
 	"key create", "key rm web", "secret set /token", "secret rm /token",
+	"notify add team https://example.com/hook", "notify add team --url-file run.log", "notify rm team", "notify test team",
+	"notify allow https://example.com", "notify smtp localhost:25", "notify smtp --remove",
 	"data push run.log file", "data push . dir", "data push --from https://example.com/f file", "data push --from hf://org/model file", "data adopt 616263646566 file",
 	"data tag file v1", "data pin file", "data unpin file", "data share file", "data rm file@1",
 	"nodes rm gpu-1", "drain gpu-1", "drain gpu-1 --undo", "repair gpu-1", "test gpu-1", "mig gpu-1 0 whole",
@@ -55,6 +57,7 @@ var flagValues = map[string]string{
 	"from": "https://example.com/g", "sha256": strings.Repeat("ab", 32), "stop-after": "5m",
 	"start": "2030-01-02T00:00", "for": "ann", "reserve --for": "2h", "node": "gpu-1", "nodes": "2",
 	"network": "none", "priority-max": "high", "account": "daemon",
+	"notify": "team:failed", "events": "failed", "notify add --format": "slack", "url-file": "job.yaml", "username": "ann", "password-file": "run.log",
 	"role": "operator", "user add --role": "admin", "token create --role": "server", "ttl": "2h", "label": "pool=spot", "as-server": "missing", "at": "https://example.com", "keep": "48h",
 }
 
@@ -82,7 +85,7 @@ var unobservedFlags = map[string]string{
 var commandsWithoutFlagModes = []string{
 	// These commands change nothing in the cluster.
 	"access show", "attach", "audit", "checkpoints", "checkpoints pull", "config get", "console", "data du", "data ls", "data pull", "data quarantine",
-	"debug profile", "devices", "exec", "forecast", "forward", "history export", "key ls", "keys", "links", "logs", "nodes", "ps", "pull", "prepare-project",
+	"debug profile", "devices", "exec", "forecast", "forward", "history export", "key ls", "keys", "links", "logs", "nodes", "notify ls", "ps", "pull", "prepare-project",
 	"queue ls", "queue usage", "report", "reserve ls", "secret ls", "security check", "simulate", "ssh-proxy", "status", "token ls", "top", "transfers",
 	"upgrade", "user ls", "version", "wait", "whoami", "why", "xid", "completion bash", "completion fish", "completion powershell", "completion zsh",
 	// The flags of these commands are daemon settings.

@@ -83,6 +83,13 @@ secret
 secret set /token <queues.yaml
 secret ls
 secret rm /token
+notify
+notify allow http://127.0.0.1:1
+notify smtp 127.0.0.1:1 --from llmos@example.com
+notify add hook http://127.0.0.1:1/hook
+notify ls
+stub: notify test hook
+notify rm hook
 transfers -o json
 status
 nodes

@@ -40,6 +40,7 @@ func (a *app) commandsByGroup() map[string][]commandFactory {
 		"inspect": {
 			{"ps", a.psCommand}, {"logs", a.logsCommand}, {"why", a.whyCommand}, {"pull", a.pullCommand}, {"top", a.topCommand},
 			{"report", a.reportCommand}, {"forecast", a.forecastCommand}, {"history", a.historyCommand}, {"console", a.consoleCommand},
+			{"notify", a.notifyCommand},
 		},
 		"serve": {
 			{"serve", a.serveCommand}, {"scale", a.scaleCommand}, {"rollback", a.rollbackCommand}, {"batch", a.batchCommand},

@@ -31,6 +31,7 @@ type scheduleFlags struct {
 	reservation      string
 	where            string
 	within           string
+	notify           string
 	may              []string
 }
 
@@ -54,6 +55,7 @@ func (s *scheduleFlags) addFlags(f *pflag.FlagSet) {
 	f.StringVar(&s.where, "where", "", "run only on nodes that match `EXPRESSION`, such as 'gpu_model = H100-80GB and not rack = r7'")
 	f.StringSliceVar(&s.may, "may", nil, "grant the tasks a `PERMISSION`; the only permission is \"submit\", which lets tasks submit jobs to the same queue")
 	f.StringVar(&s.within, "within", "", "place all tasks in the same topology `DOMAIN`: node, rack, zone or another node label")
+	f.StringVar(&s.notify, "notify", "", "send the job's events to your notification `DESTINATION[:EVENTS]`, such as team:failed,stalled (default event: finished; see \"llmos notify\")")
 }
 
 // applyToSpec applies the flags that the user set to spec.
@@ -121,6 +123,11 @@ func (s *scheduleFlags) applyToSpec(a *app, set changedFlags, spec *pb.JobSpec) 
 	}
 	if set.Changed("store") {
 		spec.Store = s.store
+	}
+	if set.Changed("notify") {
+		notify, err := jobspec.ParseNotify(s.notify)
+		fault(err, "notify")
+		spec.Notify = notify
 	}
 	s.applyPlacementFlags(set, spec, fault)
 	return errs

@@ -134,6 +134,9 @@ type Command struct {
 	//	*Command_Remark
 	//	*Command_RecordUpload
 	//	*Command_ChangeAdapterNames
+	//	*Command_ChangeDestination
+	//	*Command_ChangeNotifySettings
+	//	*Command_RecordDeliveries
 	Op isCommand_Op `protobuf_oneof:"op"`
 	// The client that requested the command. Unset if the leader issued the command automatically or
 	// in response to a member's report. The state machine ignores this field.
@@ -557,6 +560,33 @@ func (x *Command) GetChangeAdapterNames() *ChangeAdapterNames {
 	return nil
 }
 
+func (x *Command) GetChangeDestination() *ChangeDestination {
+	if x != nil {
+		if x, ok := x.Op.(*Command_ChangeDestination); ok {
+			return x.ChangeDestination
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetChangeNotifySettings() *ChangeNotifySettings {
+	if x != nil {
+		if x, ok := x.Op.(*Command_ChangeNotifySettings); ok {
+			return x.ChangeNotifySettings
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetRecordDeliveries() *RecordDeliveries {
+	if x != nil {
+		if x, ok := x.Op.(*Command_RecordDeliveries); ok {
+			return x.RecordDeliveries
+		}
+	}
+	return nil
+}
+
 func (x *Command) GetCaller() *Caller {
 	if x != nil {
 		return x.Caller
@@ -736,6 +766,18 @@ type Command_ChangeAdapterNames struct {
 	ChangeAdapterNames *ChangeAdapterNames `protobuf:"bytes,1300,opt,name=change_adapter_names,json=changeAdapterNames,proto3,oneof"`
 }
 
+type Command_ChangeDestination struct {
+	ChangeDestination *ChangeDestination `protobuf:"bytes,1500,opt,name=change_destination,json=changeDestination,proto3,oneof"`
+}
+
+type Command_ChangeNotifySettings struct {
+	ChangeNotifySettings *ChangeNotifySettings `protobuf:"bytes,1501,opt,name=change_notify_settings,json=changeNotifySettings,proto3,oneof"`
+}
+
+type Command_RecordDeliveries struct {
+	RecordDeliveries *RecordDeliveries `protobuf:"bytes,1502,opt,name=record_deliveries,json=recordDeliveries,proto3,oneof"`
+}
+
 func (*Command_InitCluster) isCommand_Op() {}
 
 func (*Command_SubmitJob) isCommand_Op() {}
@@ -819,6 +861,12 @@ func (*Command_Remark) isCommand_Op() {}
 func (*Command_RecordUpload) isCommand_Op() {}
 
 func (*Command_ChangeAdapterNames) isCommand_Op() {}
+
+func (*Command_ChangeDestination) isCommand_Op() {}
+
+func (*Command_ChangeNotifySettings) isCommand_Op() {}
+
+func (*Command_RecordDeliveries) isCommand_Op() {}
 
 // ChangeJob updates a submitted job. For an array job, the update also applies to the unfinished
 // elements.
@@ -3255,6 +3303,9 @@ type SnapshotRecord struct {
 	//	*SnapshotRecord_AccessPolicy
 	//	*SnapshotRecord_Secret
 	//	*SnapshotRecord_Enrollment
+	//	*SnapshotRecord_Destination
+	//	*SnapshotRecord_Notification
+	//	*SnapshotRecord_NotifySettings
 	Record        isSnapshotRecord_Record `protobuf_oneof:"record"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3504,6 +3555,33 @@ func (x *SnapshotRecord) GetEnrollment() *Enrollment {
 	return nil
 }
 
+func (x *SnapshotRecord) GetDestination() *Destination {
+	if x != nil {
+		if x, ok := x.Record.(*SnapshotRecord_Destination); ok {
+			return x.Destination
+		}
+	}
+	return nil
+}
+
+func (x *SnapshotRecord) GetNotification() *Notification {
+	if x != nil {
+		if x, ok := x.Record.(*SnapshotRecord_Notification); ok {
+			return x.Notification
+		}
+	}
+	return nil
+}
+
+func (x *SnapshotRecord) GetNotifySettings() *NotifySettings {
+	if x != nil {
+		if x, ok := x.Record.(*SnapshotRecord_NotifySettings); ok {
+			return x.NotifySettings
+		}
+	}
+	return nil
+}
+
 type isSnapshotRecord_Record interface {
 	isSnapshotRecord_Record()
 }
@@ -3600,6 +3678,18 @@ type SnapshotRecord_Enrollment struct {
 	Enrollment *Enrollment `protobuf:"bytes,1010,opt,name=enrollment,proto3,oneof"`
 }
 
+type SnapshotRecord_Destination struct {
+	Destination *Destination `protobuf:"bytes,1500,opt,name=destination,proto3,oneof"`
+}
+
+type SnapshotRecord_Notification struct {
+	Notification *Notification `protobuf:"bytes,1501,opt,name=notification,proto3,oneof"`
+}
+
+type SnapshotRecord_NotifySettings struct {
+	NotifySettings *NotifySettings `protobuf:"bytes,1502,opt,name=notify_settings,json=notifySettings,proto3,oneof"`
+}
+
 func (*SnapshotRecord_Cluster) isSnapshotRecord_Record() {}
 
 func (*SnapshotRecord_Job) isSnapshotRecord_Record() {}
@@ -3645,6 +3735,12 @@ func (*SnapshotRecord_AccessPolicy) isSnapshotRecord_Record() {}
 func (*SnapshotRecord_Secret) isSnapshotRecord_Record() {}
 
 func (*SnapshotRecord_Enrollment) isSnapshotRecord_Record() {}
+
+func (*SnapshotRecord_Destination) isSnapshotRecord_Record() {}
+
+func (*SnapshotRecord_Notification) isSnapshotRecord_Record() {}
+
+func (*SnapshotRecord_NotifySettings) isSnapshotRecord_Record() {}
 
 // NameSequence stores the next sequence number for the IDs of jobs with a given name.
 type NameSequence struct {
@@ -3758,11 +3854,11 @@ var File_llmos_v1_command_proto protoreflect.FileDescriptor
 
 const file_llmos_v1_command_proto_rawDesc = "" +
 	"\n" +
-	"\x16llmos/v1/command.proto\x12\bllmos.v1\x1a\x14llmos/v1/types.proto\x1a\x15llmos/v1/access.proto\x1a\x17llmos/v1/artifact.proto\x1a\x14llmos/v1/audit.proto\x1a\x15llmos/v1/rights.proto\x1a\x18llmos/v1/sensitive.proto\x1a\x13llmos/v1/keys.proto\x1a\x15llmos/v1/secret.proto\x1a\x16llmos/v1/service.proto\x1a\x14llmos/v1/since.proto\x1a\x14llmos/v1/store.proto\x1a\x14llmos/v1/watch.proto\"k\n" +
+	"\x16llmos/v1/command.proto\x12\bllmos.v1\x1a\x14llmos/v1/types.proto\x1a\x15llmos/v1/access.proto\x1a\x17llmos/v1/artifact.proto\x1a\x14llmos/v1/audit.proto\x1a\x15llmos/v1/rights.proto\x1a\x18llmos/v1/sensitive.proto\x1a\x13llmos/v1/keys.proto\x1a\x15llmos/v1/notify.proto\x1a\x15llmos/v1/secret.proto\x1a\x16llmos/v1/service.proto\x1a\x14llmos/v1/since.proto\x1a\x14llmos/v1/store.proto\x1a\x14llmos/v1/watch.proto\"k\n" +
 	"\x05Entry\x12\x17\n" +
 	"\atime_ms\x18\x01 \x01(\x03R\x06timeMs\x12\x1a\n" +
 	"\bproposer\x18\x02 \x01(\tR\bproposer\x12-\n" +
-	"\bcommands\x18\x03 \x03(\v2\x11.llmos.v1.CommandR\bcommands\"\xcb\x15\n" +
+	"\bcommands\x18\x03 \x03(\v2\x11.llmos.v1.CommandR\bcommands\"\xd1\x17\n" +
 	"\aCommand\x12:\n" +
 	"\finit_cluster\x18\x01 \x01(\v2\x15.llmos.v1.InitClusterH\x00R\vinitCluster\x124\n" +
 	"\n" +
@@ -3815,7 +3911,10 @@ const file_llmos_v1_command_proto_rawDesc = "" +
 	"\x06remark\x18\xb4\x06 \x01(\v2\x10.llmos.v1.RemarkB\x04\xc0\xf3\x18\x06H\x00R\x06remark\x12D\n" +
 	"\rrecord_upload\x18\xd4\a \x01(\v2\x16.llmos.v1.RecordUploadB\x04\xc0\xf3\x18\aH\x00R\frecordUpload\x12W\n" +
 	"\x14change_adapter_names\x18\x94\n" +
-	" \x01(\v2\x1c.llmos.v1.ChangeAdapterNamesB\x04\xc0\xf3\x18\bH\x00R\x12changeAdapterNames\x12/\n" +
+	" \x01(\v2\x1c.llmos.v1.ChangeAdapterNamesB\x04\xc0\xf3\x18\bH\x00R\x12changeAdapterNames\x12S\n" +
+	"\x12change_destination\x18\xdc\v \x01(\v2\x1b.llmos.v1.ChangeDestinationB\x04\xc0\xf3\x18\bH\x00R\x11changeDestination\x12]\n" +
+	"\x16change_notify_settings\x18\xdd\v \x01(\v2\x1e.llmos.v1.ChangeNotifySettingsB\x04\xc0\xf3\x18\bH\x00R\x14changeNotifySettings\x12P\n" +
+	"\x11record_deliveries\x18\xde\v \x01(\v2\x1a.llmos.v1.RecordDeliveriesB\x04\xc0\xf3\x18\bH\x00R\x10recordDeliveries\x12/\n" +
 	"\x06caller\x18\x90\x03 \x01(\v2\x10.llmos.v1.CallerB\x04\xc0\xf3\x18\x06R\x06callerB\x04\n" +
 	"\x02op\"f\n" +
 	"\tChangeJob\x12\x16\n" +
@@ -3998,7 +4097,7 @@ const file_llmos_v1_command_proto_rawDesc = "" +
 	"\x05index\x18\x03 \x01(\x04R\x05index\x12\x17\n" +
 	"\atime_ms\x18\x04 \x01(\x03R\x06timeMs\x12\x1d\n" +
 	"\n" +
-	"state_hash\x18\x05 \x01(\fR\tstateHash\"\xd2\t\n" +
+	"state_hash\x18\x05 \x01(\fR\tstateHash\"\xa5\v\n" +
 	"\x0eSnapshotRecord\x121\n" +
 	"\acluster\x18\x01 \x01(\v2\x15.llmos.v1.ClusterMetaH\x00R\acluster\x12!\n" +
 	"\x03job\x18\x02 \x01(\v2\r.llmos.v1.JobH\x00R\x03job\x12-\n" +
@@ -4030,7 +4129,10 @@ const file_llmos_v1_command_proto_rawDesc = "" +
 	"\x06secret\x18\xe0\x03 \x01(\v2\x10.llmos.v1.SecretB\x04\xc0\xf3\x18\x06H\x00R\x06secret\x12=\n" +
 	"\n" +
 	"enrollment\x18\xf2\a \x01(\v2\x14.llmos.v1.EnrollmentB\x04\xc0\xf3\x18\aH\x00R\n" +
-	"enrollmentB\b\n" +
+	"enrollment\x12@\n" +
+	"\vdestination\x18\xdc\v \x01(\v2\x15.llmos.v1.DestinationB\x04\xc0\xf3\x18\bH\x00R\vdestination\x12C\n" +
+	"\fnotification\x18\xdd\v \x01(\v2\x16.llmos.v1.NotificationB\x04\xc0\xf3\x18\bH\x00R\fnotification\x12J\n" +
+	"\x0fnotify_settings\x18\xde\v \x01(\v2\x18.llmos.v1.NotifySettingsB\x04\xc0\xf3\x18\bH\x00R\x0enotifySettingsB\b\n" +
 	"\x06record\"6\n" +
 	"\fNameSequence\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
@@ -4053,101 +4155,107 @@ func file_llmos_v1_command_proto_rawDescGZIP() []byte {
 
 var file_llmos_v1_command_proto_msgTypes = make([]protoimpl.MessageInfo, 40)
 var file_llmos_v1_command_proto_goTypes = []any{
-	(*Entry)(nil),              // 0: llmos.v1.Entry
-	(*Command)(nil),            // 1: llmos.v1.Command
-	(*ChangeJob)(nil),          // 2: llmos.v1.ChangeJob
-	(*InitCluster)(nil),        // 3: llmos.v1.InitCluster
-	(*ChangeCluster)(nil),      // 4: llmos.v1.ChangeCluster
-	(*RaiseVersion)(nil),       // 5: llmos.v1.RaiseVersion
-	(*SubmitJob)(nil),          // 6: llmos.v1.SubmitJob
-	(*StopJob)(nil),            // 7: llmos.v1.StopJob
-	(*RegisterNode)(nil),       // 8: llmos.v1.RegisterNode
-	(*SetNodeState)(nil),       // 9: llmos.v1.SetNodeState
-	(*RemoveNode)(nil),         // 10: llmos.v1.RemoveNode
-	(*ApplyPlan)(nil),          // 11: llmos.v1.ApplyPlan
-	(*Eviction)(nil),           // 12: llmos.v1.Eviction
-	(*SetClaim)(nil),           // 13: llmos.v1.SetClaim
-	(*GangPlacement)(nil),      // 14: llmos.v1.GangPlacement
-	(*TaskPlacement)(nil),      // 15: llmos.v1.TaskPlacement
-	(*ReportTasks)(nil),        // 16: llmos.v1.ReportTasks
-	(*TaskReport)(nil),         // 17: llmos.v1.TaskReport
-	(*LoseTasks)(nil),          // 18: llmos.v1.LoseTasks
-	(*CreateToken)(nil),        // 19: llmos.v1.CreateToken
-	(*ConsumeToken)(nil),       // 20: llmos.v1.ConsumeToken
-	(*Collect)(nil),            // 21: llmos.v1.Collect
-	(*SetQueues)(nil),          // 22: llmos.v1.SetQueues
-	(*SetSchedulerConfig)(nil), // 23: llmos.v1.SetSchedulerConfig
-	(*CreateReservation)(nil),  // 24: llmos.v1.CreateReservation
-	(*RemoveReservation)(nil),  // 25: llmos.v1.RemoveReservation
-	(*FireCron)(nil),           // 26: llmos.v1.FireCron
-	(*DrainNode)(nil),          // 27: llmos.v1.DrainNode
-	(*LapseClaims)(nil),        // 28: llmos.v1.LapseClaims
-	(*RegisterCheckpoint)(nil), // 29: llmos.v1.RegisterCheckpoint
-	(*LoseCheckpoint)(nil),     // 30: llmos.v1.LoseCheckpoint
-	(*PruneCheckpoints)(nil),   // 31: llmos.v1.PruneCheckpoints
-	(*KeepLogs)(nil),           // 32: llmos.v1.KeepLogs
-	(*VerifyHash)(nil),         // 33: llmos.v1.VerifyHash
-	(*Result)(nil),             // 34: llmos.v1.Result
-	(*GangResult)(nil),         // 35: llmos.v1.GangResult
-	(*SnapshotHeader)(nil),     // 36: llmos.v1.SnapshotHeader
-	(*SnapshotRecord)(nil),     // 37: llmos.v1.SnapshotRecord
-	(*NameSequence)(nil),       // 38: llmos.v1.NameSequence
-	(*SnapshotTrailer)(nil),    // 39: llmos.v1.SnapshotTrailer
-	(*PublishArtifact)(nil),    // 40: llmos.v1.PublishArtifact
-	(*HoldArtifact)(nil),       // 41: llmos.v1.HoldArtifact
-	(*ChangeArtifact)(nil),     // 42: llmos.v1.ChangeArtifact
-	(*RemoveArtifact)(nil),     // 43: llmos.v1.RemoveArtifact
-	(*ChangeReplicas)(nil),     // 44: llmos.v1.ChangeReplicas
-	(*ScaleService)(nil),       // 45: llmos.v1.ScaleService
-	(*CreateAccessKey)(nil),    // 46: llmos.v1.CreateAccessKey
-	(*RemoveAccessKey)(nil),    // 47: llmos.v1.RemoveAccessKey
-	(*ChargeTokens)(nil),       // 48: llmos.v1.ChargeTokens
-	(*ChangeAccess)(nil),       // 49: llmos.v1.ChangeAccess
-	(*ChangeSecrets)(nil),      // 50: llmos.v1.ChangeSecrets
-	(*GiveJob)(nil),            // 51: llmos.v1.GiveJob
-	(*Remark)(nil),             // 52: llmos.v1.Remark
-	(*RecordUpload)(nil),       // 53: llmos.v1.RecordUpload
-	(*ChangeAdapterNames)(nil), // 54: llmos.v1.ChangeAdapterNames
-	(*Caller)(nil),             // 55: llmos.v1.Caller
-	(*JobChange)(nil),          // 56: llmos.v1.JobChange
-	(*ClusterMeta)(nil),        // 57: llmos.v1.ClusterMeta
-	(*KeyRing)(nil),            // 58: llmos.v1.KeyRing
-	(*JobSpec)(nil),            // 59: llmos.v1.JobSpec
-	(*RightsLimit)(nil),        // 60: llmos.v1.RightsLimit
-	(*StoredVersion)(nil),      // 61: llmos.v1.StoredVersion
-	(*Node)(nil),               // 62: llmos.v1.Node
-	(NodeState)(0),             // 63: llmos.v1.NodeState
-	(EvictionKind)(0),          // 64: llmos.v1.EvictionKind
-	(*Claim)(nil),              // 65: llmos.v1.Claim
-	(*DeviceGrant)(nil),        // 66: llmos.v1.DeviceGrant
-	(TaskState)(0),             // 67: llmos.v1.TaskState
-	(*FoundImage)(nil),         // 68: llmos.v1.FoundImage
-	(EndKind)(0),               // 69: llmos.v1.EndKind
-	(*JoinToken)(nil),          // 70: llmos.v1.JoinToken
-	(MemberRole)(0),            // 71: llmos.v1.MemberRole
-	(*ArtifactRef)(nil),        // 72: llmos.v1.ArtifactRef
-	(*Queue)(nil),              // 73: llmos.v1.Queue
-	(*SchedulerConfig)(nil),    // 74: llmos.v1.SchedulerConfig
-	(*Reservation)(nil),        // 75: llmos.v1.Reservation
-	(*Drain)(nil),              // 76: llmos.v1.Drain
-	(*Checkpoint)(nil),         // 77: llmos.v1.Checkpoint
-	(*ResumePoint)(nil),        // 78: llmos.v1.ResumePoint
-	(*Fault)(nil),              // 79: llmos.v1.Fault
-	(*Job)(nil),                // 80: llmos.v1.Job
-	(*Attempt)(nil),            // 81: llmos.v1.Attempt
-	(*Task)(nil),               // 82: llmos.v1.Task
-	(*NodeAccount)(nil),        // 83: llmos.v1.NodeAccount
-	(*Allocation)(nil),         // 84: llmos.v1.Allocation
-	(*RequestRecord)(nil),      // 85: llmos.v1.RequestRecord
-	(*Event)(nil),              // 86: llmos.v1.Event
-	(*UsageDay)(nil),           // 87: llmos.v1.UsageDay
-	(*Artifact)(nil),           // 88: llmos.v1.Artifact
-	(*ArtifactVersion)(nil),    // 89: llmos.v1.ArtifactVersion
-	(*AccessKey)(nil),          // 90: llmos.v1.AccessKey
-	(*Person)(nil),             // 91: llmos.v1.Person
-	(*AccessPolicy)(nil),       // 92: llmos.v1.AccessPolicy
-	(*Secret)(nil),             // 93: llmos.v1.Secret
-	(*Enrollment)(nil),         // 94: llmos.v1.Enrollment
+	(*Entry)(nil),                // 0: llmos.v1.Entry
+	(*Command)(nil),              // 1: llmos.v1.Command
+	(*ChangeJob)(nil),            // 2: llmos.v1.ChangeJob
+	(*InitCluster)(nil),          // 3: llmos.v1.InitCluster
+	(*ChangeCluster)(nil),        // 4: llmos.v1.ChangeCluster
+	(*RaiseVersion)(nil),         // 5: llmos.v1.RaiseVersion
+	(*SubmitJob)(nil),            // 6: llmos.v1.SubmitJob
+	(*StopJob)(nil),              // 7: llmos.v1.StopJob
+	(*RegisterNode)(nil),         // 8: llmos.v1.RegisterNode
+	(*SetNodeState)(nil),         // 9: llmos.v1.SetNodeState
+	(*RemoveNode)(nil),           // 10: llmos.v1.RemoveNode
+	(*ApplyPlan)(nil),            // 11: llmos.v1.ApplyPlan
+	(*Eviction)(nil),             // 12: llmos.v1.Eviction
+	(*SetClaim)(nil),             // 13: llmos.v1.SetClaim
+	(*GangPlacement)(nil),        // 14: llmos.v1.GangPlacement
+	(*TaskPlacement)(nil),        // 15: llmos.v1.TaskPlacement
+	(*ReportTasks)(nil),          // 16: llmos.v1.ReportTasks
+	(*TaskReport)(nil),           // 17: llmos.v1.TaskReport
+	(*LoseTasks)(nil),            // 18: llmos.v1.LoseTasks
+	(*CreateToken)(nil),          // 19: llmos.v1.CreateToken
+	(*ConsumeToken)(nil),         // 20: llmos.v1.ConsumeToken
+	(*Collect)(nil),              // 21: llmos.v1.Collect
+	(*SetQueues)(nil),            // 22: llmos.v1.SetQueues
+	(*SetSchedulerConfig)(nil),   // 23: llmos.v1.SetSchedulerConfig
+	(*CreateReservation)(nil),    // 24: llmos.v1.CreateReservation
+	(*RemoveReservation)(nil),    // 25: llmos.v1.RemoveReservation
+	(*FireCron)(nil),             // 26: llmos.v1.FireCron
+	(*DrainNode)(nil),            // 27: llmos.v1.DrainNode
+	(*LapseClaims)(nil),          // 28: llmos.v1.LapseClaims
+	(*RegisterCheckpoint)(nil),   // 29: llmos.v1.RegisterCheckpoint
+	(*LoseCheckpoint)(nil),       // 30: llmos.v1.LoseCheckpoint
+	(*PruneCheckpoints)(nil),     // 31: llmos.v1.PruneCheckpoints
+	(*KeepLogs)(nil),             // 32: llmos.v1.KeepLogs
+	(*VerifyHash)(nil),           // 33: llmos.v1.VerifyHash
+	(*Result)(nil),               // 34: llmos.v1.Result
+	(*GangResult)(nil),           // 35: llmos.v1.GangResult
+	(*SnapshotHeader)(nil),       // 36: llmos.v1.SnapshotHeader
+	(*SnapshotRecord)(nil),       // 37: llmos.v1.SnapshotRecord
+	(*NameSequence)(nil),         // 38: llmos.v1.NameSequence
+	(*SnapshotTrailer)(nil),      // 39: llmos.v1.SnapshotTrailer
+	(*PublishArtifact)(nil),      // 40: llmos.v1.PublishArtifact
+	(*HoldArtifact)(nil),         // 41: llmos.v1.HoldArtifact
+	(*ChangeArtifact)(nil),       // 42: llmos.v1.ChangeArtifact
+	(*RemoveArtifact)(nil),       // 43: llmos.v1.RemoveArtifact
+	(*ChangeReplicas)(nil),       // 44: llmos.v1.ChangeReplicas
+	(*ScaleService)(nil),         // 45: llmos.v1.ScaleService
+	(*CreateAccessKey)(nil),      // 46: llmos.v1.CreateAccessKey
+	(*RemoveAccessKey)(nil),      // 47: llmos.v1.RemoveAccessKey
+	(*ChargeTokens)(nil),         // 48: llmos.v1.ChargeTokens
+	(*ChangeAccess)(nil),         // 49: llmos.v1.ChangeAccess
+	(*ChangeSecrets)(nil),        // 50: llmos.v1.ChangeSecrets
+	(*GiveJob)(nil),              // 51: llmos.v1.GiveJob
+	(*Remark)(nil),               // 52: llmos.v1.Remark
+	(*RecordUpload)(nil),         // 53: llmos.v1.RecordUpload
+	(*ChangeAdapterNames)(nil),   // 54: llmos.v1.ChangeAdapterNames
+	(*ChangeDestination)(nil),    // 55: llmos.v1.ChangeDestination
+	(*ChangeNotifySettings)(nil), // 56: llmos.v1.ChangeNotifySettings
+	(*RecordDeliveries)(nil),     // 57: llmos.v1.RecordDeliveries
+	(*Caller)(nil),               // 58: llmos.v1.Caller
+	(*JobChange)(nil),            // 59: llmos.v1.JobChange
+	(*ClusterMeta)(nil),          // 60: llmos.v1.ClusterMeta
+	(*KeyRing)(nil),              // 61: llmos.v1.KeyRing
+	(*JobSpec)(nil),              // 62: llmos.v1.JobSpec
+	(*RightsLimit)(nil),          // 63: llmos.v1.RightsLimit
+	(*StoredVersion)(nil),        // 64: llmos.v1.StoredVersion
+	(*Node)(nil),                 // 65: llmos.v1.Node
+	(NodeState)(0),               // 66: llmos.v1.NodeState
+	(EvictionKind)(0),            // 67: llmos.v1.EvictionKind
+	(*Claim)(nil),                // 68: llmos.v1.Claim
+	(*DeviceGrant)(nil),          // 69: llmos.v1.DeviceGrant
+	(TaskState)(0),               // 70: llmos.v1.TaskState
+	(*FoundImage)(nil),           // 71: llmos.v1.FoundImage
+	(EndKind)(0),                 // 72: llmos.v1.EndKind
+	(*JoinToken)(nil),            // 73: llmos.v1.JoinToken
+	(MemberRole)(0),              // 74: llmos.v1.MemberRole
+	(*ArtifactRef)(nil),          // 75: llmos.v1.ArtifactRef
+	(*Queue)(nil),                // 76: llmos.v1.Queue
+	(*SchedulerConfig)(nil),      // 77: llmos.v1.SchedulerConfig
+	(*Reservation)(nil),          // 78: llmos.v1.Reservation
+	(*Drain)(nil),                // 79: llmos.v1.Drain
+	(*Checkpoint)(nil),           // 80: llmos.v1.Checkpoint
+	(*ResumePoint)(nil),          // 81: llmos.v1.ResumePoint
+	(*Fault)(nil),                // 82: llmos.v1.Fault
+	(*Job)(nil),                  // 83: llmos.v1.Job
+	(*Attempt)(nil),              // 84: llmos.v1.Attempt
+	(*Task)(nil),                 // 85: llmos.v1.Task
+	(*NodeAccount)(nil),          // 86: llmos.v1.NodeAccount
+	(*Allocation)(nil),           // 87: llmos.v1.Allocation
+	(*RequestRecord)(nil),        // 88: llmos.v1.RequestRecord
+	(*Event)(nil),                // 89: llmos.v1.Event
+	(*UsageDay)(nil),             // 90: llmos.v1.UsageDay
+	(*Artifact)(nil),             // 91: llmos.v1.Artifact
+	(*ArtifactVersion)(nil),      // 92: llmos.v1.ArtifactVersion
+	(*AccessKey)(nil),            // 93: llmos.v1.AccessKey
+	(*Person)(nil),               // 94: llmos.v1.Person
+	(*AccessPolicy)(nil),         // 95: llmos.v1.AccessPolicy
+	(*Secret)(nil),               // 96: llmos.v1.Secret
+	(*Enrollment)(nil),           // 97: llmos.v1.Enrollment
+	(*Destination)(nil),          // 98: llmos.v1.Destination
+	(*Notification)(nil),         // 99: llmos.v1.Notification
+	(*NotifySettings)(nil),       // 100: llmos.v1.NotifySettings
 }
 var file_llmos_v1_command_proto_depIdxs = []int32{
 	1,   // 0: llmos.v1.Entry.commands:type_name -> llmos.v1.Command
@@ -4193,68 +4301,74 @@ var file_llmos_v1_command_proto_depIdxs = []int32{
 	52,  // 40: llmos.v1.Command.remark:type_name -> llmos.v1.Remark
 	53,  // 41: llmos.v1.Command.record_upload:type_name -> llmos.v1.RecordUpload
 	54,  // 42: llmos.v1.Command.change_adapter_names:type_name -> llmos.v1.ChangeAdapterNames
-	55,  // 43: llmos.v1.Command.caller:type_name -> llmos.v1.Caller
-	56,  // 44: llmos.v1.ChangeJob.change:type_name -> llmos.v1.JobChange
-	57,  // 45: llmos.v1.InitCluster.meta:type_name -> llmos.v1.ClusterMeta
-	58,  // 46: llmos.v1.ChangeCluster.keys:type_name -> llmos.v1.KeyRing
-	59,  // 47: llmos.v1.SubmitJob.spec:type_name -> llmos.v1.JobSpec
-	60,  // 48: llmos.v1.SubmitJob.limit:type_name -> llmos.v1.RightsLimit
-	61,  // 49: llmos.v1.SubmitJob.stored:type_name -> llmos.v1.StoredVersion
-	62,  // 50: llmos.v1.RegisterNode.node:type_name -> llmos.v1.Node
-	63,  // 51: llmos.v1.SetNodeState.state:type_name -> llmos.v1.NodeState
-	14,  // 52: llmos.v1.ApplyPlan.gangs:type_name -> llmos.v1.GangPlacement
-	12,  // 53: llmos.v1.ApplyPlan.evictions:type_name -> llmos.v1.Eviction
-	13,  // 54: llmos.v1.ApplyPlan.claims:type_name -> llmos.v1.SetClaim
-	64,  // 55: llmos.v1.Eviction.kind:type_name -> llmos.v1.EvictionKind
-	65,  // 56: llmos.v1.SetClaim.claim:type_name -> llmos.v1.Claim
-	15,  // 57: llmos.v1.GangPlacement.tasks:type_name -> llmos.v1.TaskPlacement
-	66,  // 58: llmos.v1.TaskPlacement.devices:type_name -> llmos.v1.DeviceGrant
-	17,  // 59: llmos.v1.ReportTasks.reports:type_name -> llmos.v1.TaskReport
-	67,  // 60: llmos.v1.TaskReport.state:type_name -> llmos.v1.TaskState
-	68,  // 61: llmos.v1.TaskReport.image:type_name -> llmos.v1.FoundImage
-	69,  // 62: llmos.v1.TaskReport.end_kind:type_name -> llmos.v1.EndKind
-	70,  // 63: llmos.v1.CreateToken.token:type_name -> llmos.v1.JoinToken
-	71,  // 64: llmos.v1.ConsumeToken.role:type_name -> llmos.v1.MemberRole
-	72,  // 65: llmos.v1.Collect.expired_versions:type_name -> llmos.v1.ArtifactRef
-	73,  // 66: llmos.v1.SetQueues.queues:type_name -> llmos.v1.Queue
-	74,  // 67: llmos.v1.SetSchedulerConfig.config:type_name -> llmos.v1.SchedulerConfig
-	75,  // 68: llmos.v1.CreateReservation.reservation:type_name -> llmos.v1.Reservation
-	76,  // 69: llmos.v1.DrainNode.drain:type_name -> llmos.v1.Drain
-	77,  // 70: llmos.v1.RegisterCheckpoint.checkpoint:type_name -> llmos.v1.Checkpoint
-	77,  // 71: llmos.v1.LoseCheckpoint.checkpoint:type_name -> llmos.v1.Checkpoint
-	78,  // 72: llmos.v1.PruneCheckpoints.steps:type_name -> llmos.v1.ResumePoint
-	79,  // 73: llmos.v1.Result.fault:type_name -> llmos.v1.Fault
-	35,  // 74: llmos.v1.Result.gangs:type_name -> llmos.v1.GangResult
-	79,  // 75: llmos.v1.Result.evictions:type_name -> llmos.v1.Fault
-	79,  // 76: llmos.v1.GangResult.fault:type_name -> llmos.v1.Fault
-	57,  // 77: llmos.v1.SnapshotRecord.cluster:type_name -> llmos.v1.ClusterMeta
-	80,  // 78: llmos.v1.SnapshotRecord.job:type_name -> llmos.v1.Job
-	81,  // 79: llmos.v1.SnapshotRecord.attempt:type_name -> llmos.v1.Attempt
-	82,  // 80: llmos.v1.SnapshotRecord.task:type_name -> llmos.v1.Task
-	62,  // 81: llmos.v1.SnapshotRecord.node:type_name -> llmos.v1.Node
-	83,  // 82: llmos.v1.SnapshotRecord.account:type_name -> llmos.v1.NodeAccount
-	84,  // 83: llmos.v1.SnapshotRecord.allocation:type_name -> llmos.v1.Allocation
-	73,  // 84: llmos.v1.SnapshotRecord.queue:type_name -> llmos.v1.Queue
-	70,  // 85: llmos.v1.SnapshotRecord.token:type_name -> llmos.v1.JoinToken
-	85,  // 86: llmos.v1.SnapshotRecord.request:type_name -> llmos.v1.RequestRecord
-	86,  // 87: llmos.v1.SnapshotRecord.event:type_name -> llmos.v1.Event
-	38,  // 88: llmos.v1.SnapshotRecord.name_sequence:type_name -> llmos.v1.NameSequence
-	87,  // 89: llmos.v1.SnapshotRecord.usage_day:type_name -> llmos.v1.UsageDay
-	75,  // 90: llmos.v1.SnapshotRecord.reservation:type_name -> llmos.v1.Reservation
-	74,  // 91: llmos.v1.SnapshotRecord.scheduler_config:type_name -> llmos.v1.SchedulerConfig
-	77,  // 92: llmos.v1.SnapshotRecord.checkpoint:type_name -> llmos.v1.Checkpoint
-	88,  // 93: llmos.v1.SnapshotRecord.artifact:type_name -> llmos.v1.Artifact
-	89,  // 94: llmos.v1.SnapshotRecord.artifact_version:type_name -> llmos.v1.ArtifactVersion
-	90,  // 95: llmos.v1.SnapshotRecord.access_key:type_name -> llmos.v1.AccessKey
-	91,  // 96: llmos.v1.SnapshotRecord.person:type_name -> llmos.v1.Person
-	92,  // 97: llmos.v1.SnapshotRecord.access_policy:type_name -> llmos.v1.AccessPolicy
-	93,  // 98: llmos.v1.SnapshotRecord.secret:type_name -> llmos.v1.Secret
-	94,  // 99: llmos.v1.SnapshotRecord.enrollment:type_name -> llmos.v1.Enrollment
-	100, // [100:100] is the sub-list for method output_type
-	100, // [100:100] is the sub-list for method input_type
-	100, // [100:100] is the sub-list for extension type_name
-	100, // [100:100] is the sub-list for extension extendee
-	0,   // [0:100] is the sub-list for field type_name
+	55,  // 43: llmos.v1.Command.change_destination:type_name -> llmos.v1.ChangeDestination
+	56,  // 44: llmos.v1.Command.change_notify_settings:type_name -> llmos.v1.ChangeNotifySettings
+	57,  // 45: llmos.v1.Command.record_deliveries:type_name -> llmos.v1.RecordDeliveries
+	58,  // 46: llmos.v1.Command.caller:type_name -> llmos.v1.Caller
+	59,  // 47: llmos.v1.ChangeJob.change:type_name -> llmos.v1.JobChange
+	60,  // 48: llmos.v1.InitCluster.meta:type_name -> llmos.v1.ClusterMeta
+	61,  // 49: llmos.v1.ChangeCluster.keys:type_name -> llmos.v1.KeyRing
+	62,  // 50: llmos.v1.SubmitJob.spec:type_name -> llmos.v1.JobSpec
+	63,  // 51: llmos.v1.SubmitJob.limit:type_name -> llmos.v1.RightsLimit
+	64,  // 52: llmos.v1.SubmitJob.stored:type_name -> llmos.v1.StoredVersion
+	65,  // 53: llmos.v1.RegisterNode.node:type_name -> llmos.v1.Node
+	66,  // 54: llmos.v1.SetNodeState.state:type_name -> llmos.v1.NodeState
+	14,  // 55: llmos.v1.ApplyPlan.gangs:type_name -> llmos.v1.GangPlacement
+	12,  // 56: llmos.v1.ApplyPlan.evictions:type_name -> llmos.v1.Eviction
+	13,  // 57: llmos.v1.ApplyPlan.claims:type_name -> llmos.v1.SetClaim
+	67,  // 58: llmos.v1.Eviction.kind:type_name -> llmos.v1.EvictionKind
+	68,  // 59: llmos.v1.SetClaim.claim:type_name -> llmos.v1.Claim
+	15,  // 60: llmos.v1.GangPlacement.tasks:type_name -> llmos.v1.TaskPlacement
+	69,  // 61: llmos.v1.TaskPlacement.devices:type_name -> llmos.v1.DeviceGrant
+	17,  // 62: llmos.v1.ReportTasks.reports:type_name -> llmos.v1.TaskReport
+	70,  // 63: llmos.v1.TaskReport.state:type_name -> llmos.v1.TaskState
+	71,  // 64: llmos.v1.TaskReport.image:type_name -> llmos.v1.FoundImage
+	72,  // 65: llmos.v1.TaskReport.end_kind:type_name -> llmos.v1.EndKind
+	73,  // 66: llmos.v1.CreateToken.token:type_name -> llmos.v1.JoinToken
+	74,  // 67: llmos.v1.ConsumeToken.role:type_name -> llmos.v1.MemberRole
+	75,  // 68: llmos.v1.Collect.expired_versions:type_name -> llmos.v1.ArtifactRef
+	76,  // 69: llmos.v1.SetQueues.queues:type_name -> llmos.v1.Queue
+	77,  // 70: llmos.v1.SetSchedulerConfig.config:type_name -> llmos.v1.SchedulerConfig
+	78,  // 71: llmos.v1.CreateReservation.reservation:type_name -> llmos.v1.Reservation
+	79,  // 72: llmos.v1.DrainNode.drain:type_name -> llmos.v1.Drain
+	80,  // 73: llmos.v1.RegisterCheckpoint.checkpoint:type_name -> llmos.v1.Checkpoint
+	80,  // 74: llmos.v1.LoseCheckpoint.checkpoint:type_name -> llmos.v1.Checkpoint
+	81,  // 75: llmos.v1.PruneCheckpoints.steps:type_name -> llmos.v1.ResumePoint
+	82,  // 76: llmos.v1.Result.fault:type_name -> llmos.v1.Fault
+	35,  // 77: llmos.v1.Result.gangs:type_name -> llmos.v1.GangResult
+	82,  // 78: llmos.v1.Result.evictions:type_name -> llmos.v1.Fault
+	82,  // 79: llmos.v1.GangResult.fault:type_name -> llmos.v1.Fault
+	60,  // 80: llmos.v1.SnapshotRecord.cluster:type_name -> llmos.v1.ClusterMeta
+	83,  // 81: llmos.v1.SnapshotRecord.job:type_name -> llmos.v1.Job
+	84,  // 82: llmos.v1.SnapshotRecord.attempt:type_name -> llmos.v1.Attempt
+	85,  // 83: llmos.v1.SnapshotRecord.task:type_name -> llmos.v1.Task
+	65,  // 84: llmos.v1.SnapshotRecord.node:type_name -> llmos.v1.Node
+	86,  // 85: llmos.v1.SnapshotRecord.account:type_name -> llmos.v1.NodeAccount
+	87,  // 86: llmos.v1.SnapshotRecord.allocation:type_name -> llmos.v1.Allocation
+	76,  // 87: llmos.v1.SnapshotRecord.queue:type_name -> llmos.v1.Queue
+	73,  // 88: llmos.v1.SnapshotRecord.token:type_name -> llmos.v1.JoinToken
+	88,  // 89: llmos.v1.SnapshotRecord.request:type_name -> llmos.v1.RequestRecord
+	89,  // 90: llmos.v1.SnapshotRecord.event:type_name -> llmos.v1.Event
+	38,  // 91: llmos.v1.SnapshotRecord.name_sequence:type_name -> llmos.v1.NameSequence
+	90,  // 92: llmos.v1.SnapshotRecord.usage_day:type_name -> llmos.v1.UsageDay
+	78,  // 93: llmos.v1.SnapshotRecord.reservation:type_name -> llmos.v1.Reservation
+	77,  // 94: llmos.v1.SnapshotRecord.scheduler_config:type_name -> llmos.v1.SchedulerConfig
+	80,  // 95: llmos.v1.SnapshotRecord.checkpoint:type_name -> llmos.v1.Checkpoint
+	91,  // 96: llmos.v1.SnapshotRecord.artifact:type_name -> llmos.v1.Artifact
+	92,  // 97: llmos.v1.SnapshotRecord.artifact_version:type_name -> llmos.v1.ArtifactVersion
+	93,  // 98: llmos.v1.SnapshotRecord.access_key:type_name -> llmos.v1.AccessKey
+	94,  // 99: llmos.v1.SnapshotRecord.person:type_name -> llmos.v1.Person
+	95,  // 100: llmos.v1.SnapshotRecord.access_policy:type_name -> llmos.v1.AccessPolicy
+	96,  // 101: llmos.v1.SnapshotRecord.secret:type_name -> llmos.v1.Secret
+	97,  // 102: llmos.v1.SnapshotRecord.enrollment:type_name -> llmos.v1.Enrollment
+	98,  // 103: llmos.v1.SnapshotRecord.destination:type_name -> llmos.v1.Destination
+	99,  // 104: llmos.v1.SnapshotRecord.notification:type_name -> llmos.v1.Notification
+	100, // 105: llmos.v1.SnapshotRecord.notify_settings:type_name -> llmos.v1.NotifySettings
+	106, // [106:106] is the sub-list for method output_type
+	106, // [106:106] is the sub-list for method input_type
+	106, // [106:106] is the sub-list for extension type_name
+	106, // [106:106] is the sub-list for extension extendee
+	0,   // [0:106] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_command_proto_init() }
@@ -4269,6 +4383,7 @@ func file_llmos_v1_command_proto_init() {
 	file_llmos_v1_rights_proto_init()
 	file_llmos_v1_sensitive_proto_init()
 	file_llmos_v1_keys_proto_init()
+	file_llmos_v1_notify_proto_init()
 	file_llmos_v1_secret_proto_init()
 	file_llmos_v1_service_proto_init()
 	file_llmos_v1_since_proto_init()
@@ -4317,6 +4432,9 @@ func file_llmos_v1_command_proto_init() {
 		(*Command_Remark)(nil),
 		(*Command_RecordUpload)(nil),
 		(*Command_ChangeAdapterNames)(nil),
+		(*Command_ChangeDestination)(nil),
+		(*Command_ChangeNotifySettings)(nil),
+		(*Command_RecordDeliveries)(nil),
 	}
 	file_llmos_v1_command_proto_msgTypes[37].OneofWrappers = []any{
 		(*SnapshotRecord_Cluster)(nil),
@@ -4342,6 +4460,9 @@ func file_llmos_v1_command_proto_init() {
 		(*SnapshotRecord_AccessPolicy)(nil),
 		(*SnapshotRecord_Secret)(nil),
 		(*SnapshotRecord_Enrollment)(nil),
+		(*SnapshotRecord_Destination)(nil),
+		(*SnapshotRecord_Notification)(nil),
+		(*SnapshotRecord_NotifySettings)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{

@@ -1426,7 +1426,9 @@ type JobSpec struct {
 	// absolute path. Empty means the store of the queue.
 	Store string `protobuf:"bytes,980,opt,name=store,proto3" json:"store,omitempty"`
 	// If set, the job starts from a checkpoint in its store. Excludes resume.
-	StoreResume   *StoreResumeSpec `protobuf:"bytes,981,opt,name=store_resume,json=storeResume,proto3" json:"store_resume,omitempty"`
+	StoreResume *StoreResumeSpec `protobuf:"bytes,981,opt,name=store_resume,json=storeResume,proto3" json:"store_resume,omitempty"`
+	// If set, the job's events are sent to a notification destination of the job's owner.
+	Notify        *JobNotify `protobuf:"bytes,1500,opt,name=notify,proto3" json:"notify,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1702,6 +1704,13 @@ func (x *JobSpec) GetStore() string {
 func (x *JobSpec) GetStoreResume() *StoreResumeSpec {
 	if x != nil {
 		return x.StoreResume
+	}
+	return nil
+}
+
+func (x *JobSpec) GetNotify() *JobNotify {
+	if x != nil {
+		return x.Notify
 	}
 	return nil
 }
@@ -8588,7 +8597,7 @@ var File_llmos_v1_types_proto protoreflect.FileDescriptor
 
 const file_llmos_v1_types_proto_rawDesc = "" +
 	"\n" +
-	"\x14llmos/v1/types.proto\x12\bllmos.v1\x1a\x17llmos/v1/artifact.proto\x1a\x1ellmos/v1/checkpoint_tree.proto\x1a\x15llmos/v1/rights.proto\x1a\x18llmos/v1/sensitive.proto\x1a\x13llmos/v1/keys.proto\x1a\x16llmos/v1/service.proto\x1a\x14llmos/v1/since.proto\x1a\x14llmos/v1/store.proto\x1a\x14llmos/v1/watch.proto\"\xa9\x01\n" +
+	"\x14llmos/v1/types.proto\x12\bllmos.v1\x1a\x17llmos/v1/artifact.proto\x1a\x1ellmos/v1/checkpoint_tree.proto\x1a\x15llmos/v1/rights.proto\x1a\x18llmos/v1/sensitive.proto\x1a\x13llmos/v1/keys.proto\x1a\x1bllmos/v1/notify_event.proto\x1a\x16llmos/v1/service.proto\x1a\x14llmos/v1/since.proto\x1a\x14llmos/v1/store.proto\x1a\x14llmos/v1/watch.proto\"\xa9\x01\n" +
 	"\x05Fault\x12'\n" +
 	"\x04kind\x18\x01 \x01(\x0e2\x13.llmos.v1.ErrorKindR\x04kind\x12\x18\n" +
 	"\amessage\x18\x02 \x01(\tR\amessage\x12\x12\n" +
@@ -8596,7 +8605,7 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x05field\x18\x04 \x01(\tR\x05field\x12\x12\n" +
 	"\x04line\x18\x05 \x01(\x05R\x04line\x12\x1f\n" +
 	"\vleader_addr\x18\x06 \x01(\tR\n" +
-	"leaderAddr\"\xa4\v\n" +
+	"leaderAddr\"\xd8\v\n" +
 	"\aJobSpec\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12#\n" +
 	"\rgenerate_name\x18\x02 \x01(\tR\fgenerateName\x12%\n" +
@@ -8641,7 +8650,8 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x06spares\x18\xbf\x06 \x01(\x05B\x04\xc0\xf3\x18\x06R\x06spares\x120\n" +
 	"\x05lease\x18\xb4\x06 \x01(\x0e2\x13.llmos.v1.LeaseModeB\x04\xc0\xf3\x18\x06R\x05lease\x12\x1b\n" +
 	"\x05store\x18\xd4\a \x01(\tB\x04\xc0\xf3\x18\aR\x05store\x12C\n" +
-	"\fstore_resume\x18\xd5\a \x01(\v2\x19.llmos.v1.StoreResumeSpecB\x04\xc0\xf3\x18\aR\vstoreResume\x1a9\n" +
+	"\fstore_resume\x18\xd5\a \x01(\v2\x19.llmos.v1.StoreResumeSpecB\x04\xc0\xf3\x18\aR\vstoreResume\x122\n" +
+	"\x06notify\x18\xdc\v \x01(\v2\x13.llmos.v1.JobNotifyB\x04\xc0\xf3\x18\bR\x06notify\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"1\n" +
@@ -9611,19 +9621,20 @@ var file_llmos_v1_types_proto_goTypes = []any{
 	nil,                        // 89: llmos.v1.Progress.ValuesEntry
 	(*ServiceSpec)(nil),        // 90: llmos.v1.ServiceSpec
 	(*StoreResumeSpec)(nil),    // 91: llmos.v1.StoreResumeSpec
-	(*InputSpec)(nil),          // 92: llmos.v1.InputSpec
-	(*OutputSpec)(nil),         // 93: llmos.v1.OutputSpec
-	(*ReplicaStatus)(nil),      // 94: llmos.v1.ReplicaStatus
-	(*RightsLimit)(nil),        // 95: llmos.v1.RightsLimit
-	(*JobStoreStatus)(nil),     // 96: llmos.v1.JobStoreStatus
-	(RolloutState)(0),          // 97: llmos.v1.RolloutState
-	(*NameConflict)(nil),       // 98: llmos.v1.NameConflict
-	(*AdapterName)(nil),        // 99: llmos.v1.AdapterName
-	(*ArtifactProvenance)(nil), // 100: llmos.v1.ArtifactProvenance
-	(*CheckpointTree)(nil),     // 101: llmos.v1.CheckpointTree
-	(*RateLimit)(nil),          // 102: llmos.v1.RateLimit
-	(*KeyRing)(nil),            // 103: llmos.v1.KeyRing
-	(Doing)(0),                 // 104: llmos.v1.Doing
+	(*JobNotify)(nil),          // 92: llmos.v1.JobNotify
+	(*InputSpec)(nil),          // 93: llmos.v1.InputSpec
+	(*OutputSpec)(nil),         // 94: llmos.v1.OutputSpec
+	(*ReplicaStatus)(nil),      // 95: llmos.v1.ReplicaStatus
+	(*RightsLimit)(nil),        // 96: llmos.v1.RightsLimit
+	(*JobStoreStatus)(nil),     // 97: llmos.v1.JobStoreStatus
+	(RolloutState)(0),          // 98: llmos.v1.RolloutState
+	(*NameConflict)(nil),       // 99: llmos.v1.NameConflict
+	(*AdapterName)(nil),        // 100: llmos.v1.AdapterName
+	(*ArtifactProvenance)(nil), // 101: llmos.v1.ArtifactProvenance
+	(*CheckpointTree)(nil),     // 102: llmos.v1.CheckpointTree
+	(*RateLimit)(nil),          // 103: llmos.v1.RateLimit
+	(*KeyRing)(nil),            // 104: llmos.v1.KeyRing
+	(Doing)(0),                 // 105: llmos.v1.Doing
 }
 var file_llmos_v1_types_proto_depIdxs = []int32{
 	0,   // 0: llmos.v1.Fault.kind:type_name -> llmos.v1.ErrorKind
@@ -9641,91 +9652,92 @@ var file_llmos_v1_types_proto_depIdxs = []int32{
 	2,   // 12: llmos.v1.JobSpec.on_failure:type_name -> llmos.v1.OnFailure
 	3,   // 13: llmos.v1.JobSpec.lease:type_name -> llmos.v1.LeaseMode
 	91,  // 14: llmos.v1.JobSpec.store_resume:type_name -> llmos.v1.StoreResumeSpec
-	5,   // 15: llmos.v1.CheckpointSpec.ranks:type_name -> llmos.v1.CheckpointRanks
-	4,   // 16: llmos.v1.CheckpointSpec.restore:type_name -> llmos.v1.CheckpointRestore
-	7,   // 17: llmos.v1.Dependency.kind:type_name -> llmos.v1.DependencyKind
-	8,   // 18: llmos.v1.CronSpec.overlap:type_name -> llmos.v1.CronOverlap
-	30,  // 19: llmos.v1.PlacementSpec.where:type_name -> llmos.v1.Expr
-	31,  // 20: llmos.v1.Expr.all:type_name -> llmos.v1.ExprList
-	31,  // 21: llmos.v1.Expr.any:type_name -> llmos.v1.ExprList
-	30,  // 22: llmos.v1.Expr.not:type_name -> llmos.v1.Expr
-	32,  // 23: llmos.v1.Expr.match:type_name -> llmos.v1.ExprMatch
-	30,  // 24: llmos.v1.ExprList.of:type_name -> llmos.v1.Expr
-	86,  // 25: llmos.v1.RoleSpec.env:type_name -> llmos.v1.RoleSpec.EnvEntry
-	36,  // 26: llmos.v1.RoleSpec.resources:type_name -> llmos.v1.Resources
-	92,  // 27: llmos.v1.RoleSpec.inputs:type_name -> llmos.v1.InputSpec
-	93,  // 28: llmos.v1.RoleSpec.outputs:type_name -> llmos.v1.OutputSpec
-	35,  // 29: llmos.v1.RoleSpec.mounts:type_name -> llmos.v1.MountSpec
-	34,  // 30: llmos.v1.RoleSpec.secrets:type_name -> llmos.v1.SecretUse
-	6,   // 31: llmos.v1.RoleSpec.framework:type_name -> llmos.v1.Framework
-	22,  // 32: llmos.v1.Job.spec:type_name -> llmos.v1.JobSpec
-	9,   // 33: llmos.v1.Job.state:type_name -> llmos.v1.JobState
-	44,  // 34: llmos.v1.Job.claim:type_name -> llmos.v1.Claim
-	43,  // 35: llmos.v1.Job.avoid:type_name -> llmos.v1.AvoidedNode
-	40,  // 36: llmos.v1.Job.serving:type_name -> llmos.v1.ServiceStatus
-	94,  // 37: llmos.v1.Job.replica:type_name -> llmos.v1.ReplicaStatus
-	23,  // 38: llmos.v1.Job.standby:type_name -> llmos.v1.Standby
-	95,  // 39: llmos.v1.Job.limit:type_name -> llmos.v1.RightsLimit
-	96,  // 40: llmos.v1.Job.store:type_name -> llmos.v1.JobStoreStatus
-	47,  // 41: llmos.v1.Job.end_reason:type_name -> llmos.v1.EndReason
-	39,  // 42: llmos.v1.JobChange.after:type_name -> llmos.v1.Dependencies
-	26,  // 43: llmos.v1.Dependencies.after:type_name -> llmos.v1.Dependency
-	22,  // 44: llmos.v1.ServiceStatus.previous:type_name -> llmos.v1.JobSpec
-	97,  // 45: llmos.v1.ServiceStatus.rollout:type_name -> llmos.v1.RolloutState
-	98,  // 46: llmos.v1.ServiceStatus.conflicts:type_name -> llmos.v1.NameConflict
-	99,  // 47: llmos.v1.ServiceStatus.adapter_names:type_name -> llmos.v1.AdapterName
-	100, // 48: llmos.v1.Checkpoint.provenance:type_name -> llmos.v1.ArtifactProvenance
-	101, // 49: llmos.v1.Checkpoint.tree:type_name -> llmos.v1.CheckpointTree
-	10,  // 50: llmos.v1.Claim.kind:type_name -> llmos.v1.ClaimKind
-	45,  // 51: llmos.v1.Claim.slots:type_name -> llmos.v1.ClaimSlot
-	62,  // 52: llmos.v1.ClaimSlot.devices:type_name -> llmos.v1.DeviceGrant
-	11,  // 53: llmos.v1.Attempt.state:type_name -> llmos.v1.AttemptState
-	13,  // 54: llmos.v1.Attempt.eviction:type_name -> llmos.v1.EvictionKind
-	42,  // 55: llmos.v1.Attempt.resume:type_name -> llmos.v1.ResumePoint
-	47,  // 56: llmos.v1.Attempt.end_reason:type_name -> llmos.v1.EndReason
-	12,  // 57: llmos.v1.EndReason.kind:type_name -> llmos.v1.EndKind
-	15,  // 58: llmos.v1.Task.desired:type_name -> llmos.v1.TaskDesired
-	14,  // 59: llmos.v1.Task.state:type_name -> llmos.v1.TaskState
-	16,  // 60: llmos.v1.Device.health:type_name -> llmos.v1.DeviceHealth
-	17,  // 61: llmos.v1.Node.state:type_name -> llmos.v1.NodeState
-	50,  // 62: llmos.v1.Node.devices:type_name -> llmos.v1.Device
-	87,  // 63: llmos.v1.Node.labels:type_name -> llmos.v1.Node.LabelsEntry
-	59,  // 64: llmos.v1.Node.drain:type_name -> llmos.v1.Drain
-	57,  // 65: llmos.v1.Node.interfaces:type_name -> llmos.v1.NetworkInterface
-	58,  // 66: llmos.v1.Node.huge_pages:type_name -> llmos.v1.HugePages
-	56,  // 67: llmos.v1.Node.engine:type_name -> llmos.v1.ContainerEngine
-	55,  // 68: llmos.v1.Node.folders:type_name -> llmos.v1.HostFolder
-	54,  // 69: llmos.v1.Node.strays:type_name -> llmos.v1.Stray
-	53,  // 70: llmos.v1.Node.departure:type_name -> llmos.v1.Departure
-	52,  // 71: llmos.v1.Node.sandbox:type_name -> llmos.v1.NodeSandbox
-	60,  // 72: llmos.v1.NodeAccount.devices:type_name -> llmos.v1.DeviceAccount
-	62,  // 73: llmos.v1.Allocation.devices:type_name -> llmos.v1.DeviceGrant
-	66,  // 74: llmos.v1.Queue.limits:type_name -> llmos.v1.QuotaLimit
-	65,  // 75: llmos.v1.Queue.logs:type_name -> llmos.v1.LogBounds
-	102, // 76: llmos.v1.Queue.requests:type_name -> llmos.v1.RateLimit
-	18,  // 77: llmos.v1.Queue.network:type_name -> llmos.v1.NetworkReach
-	19,  // 78: llmos.v1.Reservation.kind:type_name -> llmos.v1.ReservationKind
-	30,  // 79: llmos.v1.Reservation.where:type_name -> llmos.v1.Expr
-	20,  // 80: llmos.v1.JoinToken.role:type_name -> llmos.v1.MemberRole
-	71,  // 81: llmos.v1.JoinToken.reusable:type_name -> llmos.v1.NodePresets
-	88,  // 82: llmos.v1.NodePresets.labels:type_name -> llmos.v1.NodePresets.LabelsEntry
-	71,  // 83: llmos.v1.Enrollment.presets:type_name -> llmos.v1.NodePresets
-	103, // 84: llmos.v1.ClusterMeta.keys:type_name -> llmos.v1.KeyRing
-	89,  // 85: llmos.v1.Progress.values:type_name -> llmos.v1.Progress.ValuesEntry
-	77,  // 86: llmos.v1.Progress.sample:type_name -> llmos.v1.Sample
-	78,  // 87: llmos.v1.Sample.disk:type_name -> llmos.v1.Rate
-	78,  // 88: llmos.v1.Sample.network:type_name -> llmos.v1.Rate
-	104, // 89: llmos.v1.Sample.doing:type_name -> llmos.v1.Doing
-	58,  // 90: llmos.v1.NodeSample.huge_pages_free:type_name -> llmos.v1.HugePages
-	81,  // 91: llmos.v1.NodeSample.interfaces:type_name -> llmos.v1.InterfaceSample
-	82,  // 92: llmos.v1.NodeSample.devices:type_name -> llmos.v1.DeviceSample
-	80,  // 93: llmos.v1.NodeSample.links:type_name -> llmos.v1.LinkSample
-	84,  // 94: llmos.v1.XIDActions.xids:type_name -> llmos.v1.XIDAction
-	95,  // [95:95] is the sub-list for method output_type
-	95,  // [95:95] is the sub-list for method input_type
-	95,  // [95:95] is the sub-list for extension type_name
-	95,  // [95:95] is the sub-list for extension extendee
-	0,   // [0:95] is the sub-list for field type_name
+	92,  // 15: llmos.v1.JobSpec.notify:type_name -> llmos.v1.JobNotify
+	5,   // 16: llmos.v1.CheckpointSpec.ranks:type_name -> llmos.v1.CheckpointRanks
+	4,   // 17: llmos.v1.CheckpointSpec.restore:type_name -> llmos.v1.CheckpointRestore
+	7,   // 18: llmos.v1.Dependency.kind:type_name -> llmos.v1.DependencyKind
+	8,   // 19: llmos.v1.CronSpec.overlap:type_name -> llmos.v1.CronOverlap
+	30,  // 20: llmos.v1.PlacementSpec.where:type_name -> llmos.v1.Expr
+	31,  // 21: llmos.v1.Expr.all:type_name -> llmos.v1.ExprList
+	31,  // 22: llmos.v1.Expr.any:type_name -> llmos.v1.ExprList
+	30,  // 23: llmos.v1.Expr.not:type_name -> llmos.v1.Expr
+	32,  // 24: llmos.v1.Expr.match:type_name -> llmos.v1.ExprMatch
+	30,  // 25: llmos.v1.ExprList.of:type_name -> llmos.v1.Expr
+	86,  // 26: llmos.v1.RoleSpec.env:type_name -> llmos.v1.RoleSpec.EnvEntry
+	36,  // 27: llmos.v1.RoleSpec.resources:type_name -> llmos.v1.Resources
+	93,  // 28: llmos.v1.RoleSpec.inputs:type_name -> llmos.v1.InputSpec
+	94,  // 29: llmos.v1.RoleSpec.outputs:type_name -> llmos.v1.OutputSpec
+	35,  // 30: llmos.v1.RoleSpec.mounts:type_name -> llmos.v1.MountSpec
+	34,  // 31: llmos.v1.RoleSpec.secrets:type_name -> llmos.v1.SecretUse
+	6,   // 32: llmos.v1.RoleSpec.framework:type_name -> llmos.v1.Framework
+	22,  // 33: llmos.v1.Job.spec:type_name -> llmos.v1.JobSpec
+	9,   // 34: llmos.v1.Job.state:type_name -> llmos.v1.JobState
+	44,  // 35: llmos.v1.Job.claim:type_name -> llmos.v1.Claim
+	43,  // 36: llmos.v1.Job.avoid:type_name -> llmos.v1.AvoidedNode
+	40,  // 37: llmos.v1.Job.serving:type_name -> llmos.v1.ServiceStatus
+	95,  // 38: llmos.v1.Job.replica:type_name -> llmos.v1.ReplicaStatus
+	23,  // 39: llmos.v1.Job.standby:type_name -> llmos.v1.Standby
+	96,  // 40: llmos.v1.Job.limit:type_name -> llmos.v1.RightsLimit
+	97,  // 41: llmos.v1.Job.store:type_name -> llmos.v1.JobStoreStatus
+	47,  // 42: llmos.v1.Job.end_reason:type_name -> llmos.v1.EndReason
+	39,  // 43: llmos.v1.JobChange.after:type_name -> llmos.v1.Dependencies
+	26,  // 44: llmos.v1.Dependencies.after:type_name -> llmos.v1.Dependency
+	22,  // 45: llmos.v1.ServiceStatus.previous:type_name -> llmos.v1.JobSpec
+	98,  // 46: llmos.v1.ServiceStatus.rollout:type_name -> llmos.v1.RolloutState
+	99,  // 47: llmos.v1.ServiceStatus.conflicts:type_name -> llmos.v1.NameConflict
+	100, // 48: llmos.v1.ServiceStatus.adapter_names:type_name -> llmos.v1.AdapterName
+	101, // 49: llmos.v1.Checkpoint.provenance:type_name -> llmos.v1.ArtifactProvenance
+	102, // 50: llmos.v1.Checkpoint.tree:type_name -> llmos.v1.CheckpointTree
+	10,  // 51: llmos.v1.Claim.kind:type_name -> llmos.v1.ClaimKind
+	45,  // 52: llmos.v1.Claim.slots:type_name -> llmos.v1.ClaimSlot
+	62,  // 53: llmos.v1.ClaimSlot.devices:type_name -> llmos.v1.DeviceGrant
+	11,  // 54: llmos.v1.Attempt.state:type_name -> llmos.v1.AttemptState
+	13,  // 55: llmos.v1.Attempt.eviction:type_name -> llmos.v1.EvictionKind
+	42,  // 56: llmos.v1.Attempt.resume:type_name -> llmos.v1.ResumePoint
+	47,  // 57: llmos.v1.Attempt.end_reason:type_name -> llmos.v1.EndReason
+	12,  // 58: llmos.v1.EndReason.kind:type_name -> llmos.v1.EndKind
+	15,  // 59: llmos.v1.Task.desired:type_name -> llmos.v1.TaskDesired
+	14,  // 60: llmos.v1.Task.state:type_name -> llmos.v1.TaskState
+	16,  // 61: llmos.v1.Device.health:type_name -> llmos.v1.DeviceHealth
+	17,  // 62: llmos.v1.Node.state:type_name -> llmos.v1.NodeState
+	50,  // 63: llmos.v1.Node.devices:type_name -> llmos.v1.Device
+	87,  // 64: llmos.v1.Node.labels:type_name -> llmos.v1.Node.LabelsEntry
+	59,  // 65: llmos.v1.Node.drain:type_name -> llmos.v1.Drain
+	57,  // 66: llmos.v1.Node.interfaces:type_name -> llmos.v1.NetworkInterface
+	58,  // 67: llmos.v1.Node.huge_pages:type_name -> llmos.v1.HugePages
+	56,  // 68: llmos.v1.Node.engine:type_name -> llmos.v1.ContainerEngine
+	55,  // 69: llmos.v1.Node.folders:type_name -> llmos.v1.HostFolder
+	54,  // 70: llmos.v1.Node.strays:type_name -> llmos.v1.Stray
+	53,  // 71: llmos.v1.Node.departure:type_name -> llmos.v1.Departure
+	52,  // 72: llmos.v1.Node.sandbox:type_name -> llmos.v1.NodeSandbox
+	60,  // 73: llmos.v1.NodeAccount.devices:type_name -> llmos.v1.DeviceAccount
+	62,  // 74: llmos.v1.Allocation.devices:type_name -> llmos.v1.DeviceGrant
+	66,  // 75: llmos.v1.Queue.limits:type_name -> llmos.v1.QuotaLimit
+	65,  // 76: llmos.v1.Queue.logs:type_name -> llmos.v1.LogBounds
+	103, // 77: llmos.v1.Queue.requests:type_name -> llmos.v1.RateLimit
+	18,  // 78: llmos.v1.Queue.network:type_name -> llmos.v1.NetworkReach
+	19,  // 79: llmos.v1.Reservation.kind:type_name -> llmos.v1.ReservationKind
+	30,  // 80: llmos.v1.Reservation.where:type_name -> llmos.v1.Expr
+	20,  // 81: llmos.v1.JoinToken.role:type_name -> llmos.v1.MemberRole
+	71,  // 82: llmos.v1.JoinToken.reusable:type_name -> llmos.v1.NodePresets
+	88,  // 83: llmos.v1.NodePresets.labels:type_name -> llmos.v1.NodePresets.LabelsEntry
+	71,  // 84: llmos.v1.Enrollment.presets:type_name -> llmos.v1.NodePresets
+	104, // 85: llmos.v1.ClusterMeta.keys:type_name -> llmos.v1.KeyRing
+	89,  // 86: llmos.v1.Progress.values:type_name -> llmos.v1.Progress.ValuesEntry
+	77,  // 87: llmos.v1.Progress.sample:type_name -> llmos.v1.Sample
+	78,  // 88: llmos.v1.Sample.disk:type_name -> llmos.v1.Rate
+	78,  // 89: llmos.v1.Sample.network:type_name -> llmos.v1.Rate
+	105, // 90: llmos.v1.Sample.doing:type_name -> llmos.v1.Doing
+	58,  // 91: llmos.v1.NodeSample.huge_pages_free:type_name -> llmos.v1.HugePages
+	81,  // 92: llmos.v1.NodeSample.interfaces:type_name -> llmos.v1.InterfaceSample
+	82,  // 93: llmos.v1.NodeSample.devices:type_name -> llmos.v1.DeviceSample
+	80,  // 94: llmos.v1.NodeSample.links:type_name -> llmos.v1.LinkSample
+	84,  // 95: llmos.v1.XIDActions.xids:type_name -> llmos.v1.XIDAction
+	96,  // [96:96] is the sub-list for method output_type
+	96,  // [96:96] is the sub-list for method input_type
+	96,  // [96:96] is the sub-list for extension type_name
+	96,  // [96:96] is the sub-list for extension extendee
+	0,   // [0:96] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_types_proto_init() }
@@ -9738,6 +9750,7 @@ func file_llmos_v1_types_proto_init() {
 	file_llmos_v1_rights_proto_init()
 	file_llmos_v1_sensitive_proto_init()
 	file_llmos_v1_keys_proto_init()
+	file_llmos_v1_notify_event_proto_init()
 	file_llmos_v1_service_proto_init()
 	file_llmos_v1_since_proto_init()
 	file_llmos_v1_store_proto_init()

@@ -20,6 +20,8 @@ var General = []Field{
 		"The distributed training framework. llmos sets the environment variables that the framework's processes use to find each other. `none` disables detection."},
 	{"shared", boolean, "`false`", "true",
 		"If `true`, all members of the job's queue can open shells in the job's tasks, forward ports and read the job's environment variables."},
+	{"notify", anyOf(text, notify), "none", "team",
+		"Sends the job's events to one of your notification destinations. A string is short for `notify.destination`."},
 	{"may", oneOrList(enum("submit")), "none", "[submit]",
 		"Extra permissions for the job's tasks. `submit` lets a task submit more jobs to the same queue without logging in."},
 	{"roles", listOf(mapping(append([]Field{roleName, roleFramework}, Role...)...)), "one role, defined by the top-level fields", "[{name: trainer, command: ./train.sh}, {name: ps, command: ./ps.sh}]",
@@ -65,6 +67,12 @@ var array = mapping(
 	Field{"count", integer, "none", "100", "The number of indices, which start at 0. Set either `count` or `indices`."},
 	Field{"indices", arrayIndices, "none", "[1-5, 8, 10-20:2]", "The indices to run. `10-20:2` means every second index from 10 to 20."},
 	Field{"parallel", integer, "no limit", "4", "The maximum number of indices that run at the same time."},
+)
+
+var notify = mapping(
+	Field{"destination", text, Required, "team", "The name of a destination that you created with `llmos notify add`."},
+	Field{"events", oneOrList(enum("finished", "failed", "preempted", "stalled", "diverged")), "`finished`", "[failed, stalled]",
+		"The events to send. `finished` covers every end of the job, including a failure."},
 )
 
 var cron = mapping(

@@ -1,0 +1,174 @@
+package fsm
+
+import (
+	"slices"
+	"strings"
+
+	"llmos/fsm/access"
+	"llmos/fsm/state"
+	pb "llmos/proto/llmos/v1"
+	"llmos/proto/taskconventions"
+)
+
+// This file turns the events of jobs and nodes into notifications. A notification enters the outbox
+// in the transaction of its event. Destinations exist only from stateversion.Notifications on, and
+// without destinations no function here allocates.
+
+// remarkNotifyEvents maps the kinds of remarks to the events that they trigger.
+var remarkNotifyEvents = map[string]pb.NotifyEvent{
+	"task.stalled": pb.NotifyEvent_NOTIFY_EVENT_STALLED,
+	"job.diverged": pb.NotifyEvent_NOTIFY_EVENT_DIVERGED,
+}
+
+// notifyJobEnd notifies the subscribers of a job that has just finished.
+func (a *applier) notifyJobEnd(job *pb.Job) {
+	kind := job.EndReason.GetKind()
+	event := pb.NotifyEvent_NOTIFY_EVENT_FINISHED
+	if job.State == pb.JobState_JOB_STATE_FAILED && kind != pb.EndKind_END_KIND_STOPPED {
+		event = pb.NotifyEvent_NOTIFY_EVENT_FAILED
+	}
+	a.notifyJobEvent(job, event, kind, job.Reason)
+}
+
+// notifyEviction notifies the subscribers of a job whose attempt has just been evicted. A resize or
+// the restart of a hung job is not a preemption.
+func (a *applier) notifyEviction(job *pb.Job) {
+	if a.txn.DestinationCount() == 0 {
+		return
+	}
+	attempt := a.txn.Attempt(job.Id, job.Epoch)
+	switch kind := attempt.GetEndReason().GetKind(); kind {
+	case pb.EndKind_END_KIND_PREEMPTED, pb.EndKind_END_KIND_DRAINED:
+		a.notifyJobEvent(job, pb.NotifyEvent_NOTIFY_EVENT_PREEMPTED, kind, attempt.Cause)
+	}
+}
+
+// notifyRemark notifies the subscribers of a job if the remark's kind is an event.
+func (a *applier) notifyRemark(jobID string, c *pb.Remark) {
+	if event, ok := remarkNotifyEvents[c.Kind]; ok {
+		a.notifyJobEvent(a.txn.Job(jobID), event, pb.EndKind_END_KIND_UNSPECIFIED, c.Message)
+	}
+}
+
+// notifyJobEvent adds one notification for each destination that subscribes to the job's event.
+func (a *applier) notifyJobEvent(job *pb.Job, event pb.NotifyEvent, kind pb.EndKind, message string) {
+	if a.txn.DestinationCount() == 0 || !a.sendsNotifications(job) {
+		return
+	}
+	subscribers := a.findSubscribers(func(d *pb.Destination) bool { return subscribesToJob(d, job, event) })
+	if len(subscribers) == 0 {
+		return
+	}
+	subject := &pb.NotifiedJob{Id: job.Id, Queue: state.JobQueue(job.Spec), User: job.User, State: job.State, EndKind: kind, ExitCode: job.ExitCode,
+		Array: summarizeArray(job)}
+	for _, d := range subscribers {
+		a.txn.AddNotification(&pb.Notification{User: d.User, Destination: d.Name, Event: event, Message: truncateText(message), Job: subject})
+	}
+}
+
+// summarizeArray returns the summary of a finished array job, or nil for any other job.
+func summarizeArray(job *pb.Job) *pb.ArraySummary {
+	if job.Spec.GetArray() == nil {
+		return nil
+	}
+	return &pb.ArraySummary{
+		Total:     job.Copies,
+		Succeeded: job.Copies - job.CopiesFailed,
+		Failed:    job.CopiesFailed - job.CopiesSkipped,
+		Skipped:   job.CopiesSkipped,
+	}
+}
+
+// sendsNotifications reports whether a job has events of its own. Array elements, replicas, spares
+// and environment builds are parts of another job. The runs of a cron job are not.
+func (a *applier) sendsNotifications(job *pb.Job) bool {
+	switch owner := state.JobOwner(job); owner.Relation {
+	case state.Spare:
+		return false
+	case state.Child:
+		return a.txn.Job(owner.JobID).GetSpec().GetCron() != nil
+	}
+	return !isEnvironmentBuild(job.GetSpec())
+}
+
+// isEnvironmentBuild reports whether a job's only output is a Python environment.
+func isEnvironmentBuild(spec *pb.JobSpec) bool {
+	roles := spec.GetRoles()
+	return len(roles) == 1 && len(roles[0].Outputs) == 1 && roles[0].Outputs[0].GetPath() == taskconventions.EnvironmentDir
+}
+
+// subscribesToJob reports whether the job names d for the event, or d subscribes to the event for
+// the job's owner or queue.
+func subscribesToJob(d *pb.Destination, job *pb.Job, event pb.NotifyEvent) bool {
+	if own := job.Spec.GetNotify(); own != nil && d.User == job.User && d.Name == own.Destination {
+		if includesEvent(own.Events, event) || len(own.Events) == 0 && isJobEnd(event) {
+			return true
+		}
+	}
+	switch {
+	case !includesEvent(d.Events, event):
+		return false
+	case d.Queue == "":
+		return d.User == job.User
+	}
+	return d.Queue == access.RootQueue || state.IsQueueWithin(state.JobQueue(job.Spec), d.Queue)
+}
+
+func isJobEnd(event pb.NotifyEvent) bool {
+	return event == pb.NotifyEvent_NOTIFY_EVENT_FINISHED || event == pb.NotifyEvent_NOTIFY_EVENT_FAILED
+}
+
+func includesEvent(events []pb.NotifyEvent, event pb.NotifyEvent) bool {
+	return slices.Contains(events, event) || isJobEnd(event) && slices.Contains(events, pb.NotifyEvent_NOTIFY_EVENT_FINISHED)
+}
+
+func (a *applier) findSubscribers(subscribes func(*pb.Destination) bool) (found []*pb.Destination) {
+	for d := range a.txn.Destinations() {
+		if subscribes(d) {
+			found = append(found, d)
+		}
+	}
+	return found
+}
+
+// notifyNodeChange notifies the subscribers of unhealthy nodes if n has a problem that old did not
+// have. old is nil for a new node.
+func (a *applier) notifyNodeChange(old, n *pb.Node) {
+	if a.txn.DestinationCount() == 0 {
+		return
+	}
+	problems := a.newNodeProblems(old, n)
+	if len(problems) == 0 {
+		return
+	}
+	const event = pb.NotifyEvent_NOTIFY_EVENT_UNHEALTHY
+	message := truncateText(strings.Join(problems, "; "))
+	for _, d := range a.findSubscribers(func(d *pb.Destination) bool { return includesEvent(d.Events, event) }) {
+		a.txn.AddNotification(&pb.Notification{User: d.User, Destination: d.Name, Event: event, Message: message, Node: n.Name})
+	}
+}
+
+func (a *applier) newNodeProblems(old, n *pb.Node) (problems []string) {
+	if n.State == pb.NodeState_NODE_STATE_LOST && old.GetState() != n.State {
+		problems = append(problems, a.txn.Text("the node is lost"))
+	}
+	if n.Unfit != "" && old.GetUnfit() == "" {
+		problems = append(problems, a.txn.Textf("the node is unschedulable: %s", n.Unfit))
+	}
+	for _, d := range n.Devices {
+		wasBroken := func(o *pb.Device) bool { return o.Id == d.Id && isDeviceBroken(o) }
+		if !isDeviceBroken(d) || slices.ContainsFunc(old.GetDevices(), wasBroken) {
+			continue
+		}
+		problem := a.txn.Textf("the health of device %s is %s", d.Id, state.EnumText(d.Health))
+		if d.Reason != "" {
+			problem += ": " + d.Reason
+		}
+		problems = append(problems, problem)
+	}
+	return problems
+}
+
+func isDeviceBroken(d *pb.Device) bool {
+	return d.Health == pb.DeviceHealth_DEVICE_HEALTH_FAILED || d.Health == pb.DeviceHealth_DEVICE_HEALTH_GONE
+}

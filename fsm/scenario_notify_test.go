@@ -1,0 +1,102 @@
+package fsm
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"llmos/fsm/state"
+	"llmos/proto/limits"
+	pb "llmos/proto/llmos/v1"
+)
+
+func parseNotifyEvents(text string) (events []pb.NotifyEvent) {
+	for _, name := range splitList(text) {
+		events = append(events, pb.NotifyEvent(pb.NotifyEvent_value["NOTIFY_EVENT_"+strings.ToUpper(name)]))
+	}
+	return events
+}
+
+func init() {
+	// destination USER NAME events= queue=
+	commandBuilders["destination"] = func(_ *scenario, w scriptLine) *pb.Command {
+		d := &pb.Destination{User: w.arg(0), Name: w.arg(1), Sealed: []byte("sealed"), Events: parseNotifyEvents(w.set["events"]), Queue: w.set["queue"]}
+		return &pb.Command{Op: &pb.Command_ChangeDestination{ChangeDestination: &pb.ChangeDestination{Add: d}}}
+	}
+	commandBuilders["undestination"] = func(_ *scenario, w scriptLine) *pb.Command {
+		return &pb.Command{Op: &pb.Command_ChangeDestination{ChangeDestination: &pb.ChangeDestination{RemoveUser: w.arg(0), RemoveName: w.arg(1)}}}
+	}
+	// submit-notify is submit with the options notify= events= and environment=.
+	commandBuilders["submit-notify"] = func(_ *scenario, w scriptLine) *pb.Command {
+		c := submitCommand(w)
+		spec := c.GetSubmitJob().Spec
+		spec.Notify = &pb.JobNotify{Destination: w.set["notify"], Events: parseNotifyEvents(w.set["events"])}
+		if w.set["environment"] != "" {
+			spec.Roles[0].Outputs = []*pb.OutputSpec{{Artifact: "env", Path: w.set["environment"]}}
+		}
+		return c
+	}
+	commandBuilders["allow"] = func(_ *scenario, w scriptLine) *pb.Command {
+		change := &pb.ChangeNotifySettings{Allow: w.args, Disallow: splitList(w.set["remove"])}
+		return &pb.Command{Op: &pb.Command_ChangeNotifySettings{ChangeNotifySettings: change}}
+	}
+	// delivered USER NAME OUTCOME index= ordinal= error=
+	commandBuilders["delivered"] = func(_ *scenario, w scriptLine) *pb.Command {
+		result := &pb.DeliveryResult{Index: uint64(w.int64Option("index", 0)), Ordinal: uint32(w.int64Option("ordinal", 0)),
+			Outcome: pb.DeliveryOutcome(pb.DeliveryOutcome_value["DELIVERY_OUTCOME_"+w.arg(2)])}
+		record := &pb.RecordDeliveries{User: w.arg(0), Destination: w.arg(1), Results: []*pb.DeliveryResult{result}, Error: w.set["error"]}
+		return &pb.Command{Op: &pb.Command_RecordDeliveries{RecordDeliveries: record}}
+	}
+	queries["outbox"] = showOutbox
+}
+
+func showOutbox(s *state.State, _ scriptLine) string {
+	var out strings.Builder
+	fmt.Fprintf(&out, "allowlist %v\n", s.NotifySettings().GetAllowlist())
+	for d := range s.Destinations() {
+		fmt.Fprintf(&out, "%s/%s delivered=%d dropped=%d error=%q\n", d.User, d.Name, d.Delivered, d.Dropped, d.LastError)
+		for n := range s.Outbox(d) {
+			fmt.Fprintf(&out, "  %s %s %s%s: %s", n.Id, strings.TrimPrefix(n.Event.String(), "NOTIFY_EVENT_"), n.Job.GetId(), n.Node, n.Message)
+			if a := n.Job.GetArray(); a != nil {
+				fmt.Fprintf(&out, " [%d of %d succeeded]", a.Succeeded, a.Total)
+			}
+			out.WriteString("\n")
+		}
+	}
+	return out.String()
+}
+
+func TestFullOutboxDropsOnlyFromLongestBacklogs(t *testing.T) {
+	const dead = limits.ClusterOutbox/limits.DestinationOutbox + 1
+	txn := state.Begin(state.New(), 1, 1)
+	add := func(name string, count int) {
+		txn.PutDestination(&pb.Destination{User: "ann", Name: name, Sealed: []byte("sealed")})
+		for range count {
+			txn.AddNotification(&pb.Notification{User: "ann", Destination: name})
+		}
+	}
+	for i := range dead {
+		add(fmt.Sprint("dead-", i), limits.DestinationOutbox+1)
+	}
+	add("working", 100)
+	s := txn.Commit()
+	if d := s.Destination("ann", "working"); d.Pending != 100 || d.Dropped != 0 || s.OutboxLen() != limits.ClusterOutbox {
+		t.Errorf("the outbox has %d notifications and the working destination is %v, want %d and 100 pending", s.OutboxLen(), d, limits.ClusterOutbox)
+	}
+	if d := s.Destination("ann", "dead-0"); d.Pending+d.Dropped != limits.DestinationOutbox+1 || d.Dropped == 0 {
+		t.Errorf("a dead destination is %v, want its drops counted", d)
+	}
+}
+
+func TestJobEventsAllocateNothingWithoutDestinations(t *testing.T) {
+	a := &applier{txn: state.Begin(state.New(), 1, 1)}
+	job := &pb.Job{Id: "train-1", Spec: &pb.JobSpec{}}
+	allocs := testing.AllocsPerRun(10, func() {
+		_ = a.checkJobDestination(job.Spec, "ann")
+		a.notifyEviction(job)
+		a.notifyJobEnd(job)
+	})
+	if allocs != 0 {
+		t.Errorf("the notification hooks made %v allocations, want 0", allocs)
+	}
+}

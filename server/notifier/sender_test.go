@@ -1,0 +1,129 @@
+package notifier
+
+import (
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"net/smtp"
+	"net/textproto"
+	"slices"
+	"strings"
+	"testing"
+
+	"llmos/fsm/state"
+	pb "llmos/proto/llmos/v1"
+	"llmos/server/keyring"
+)
+
+func testKeys(t *testing.T) Keys {
+	keys, err := keyring.GenerateClusterKeys("c-1", make([]byte, 32))
+	if err != nil {
+		t.Fatal(err)
+	}
+	return keys
+}
+
+func TestWebhookDoesNotFollowRedirects(t *testing.T) {
+	receiver := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Path != "/other" {
+			http.Redirect(w, r, "/other", http.StatusTemporaryRedirect)
+		}
+	}))
+	defer receiver.Close()
+	err := NewSender(nil).sendWebhook(t.Context(), pb.DestinationKind_DESTINATION_KIND_WEBHOOK, &pb.DestinationTarget{Address: receiver.URL}, Message{})
+	if want := "the receiver returned HTTP 307, and llmos does not follow redirects"; fmt.Sprint(err) != want {
+		t.Errorf("sendWebhook() = %v, want %s", err, want)
+	}
+}
+
+func TestRejectLocalAddress(t *testing.T) {
+	for address, want := range map[string]error{"127.0.0.1:80": errLocalAddress, "[::ffff:127.0.0.1]:80": errLocalAddress, "[fe80::1]:80": errLocalAddress,
+		"0.0.0.0:80": errLocalAddress, "10.0.0.5:80": nil} {
+		if got := rejectLocalAddress("tcp", address, nil); !errors.Is(got, want) {
+			t.Errorf("rejectLocalAddress(%s) = %v, want %v", address, got, want)
+		}
+	}
+}
+
+// startSMTPServer serves one connection, and then sends the verbs that it received. The server offers
+// STARTTLS if config is not nil.
+func startSMTPServer(t *testing.T, config *tls.Config) (address string, verbs <-chan []string) {
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { listener.Close() })
+	done := make(chan []string, 1)
+	go func() {
+		conn, err := listener.Accept()
+		if err != nil {
+			done <- nil
+			return
+		}
+		defer conn.Close()
+		done <- serveSMTP(conn, config)
+	}()
+	return listener.Addr().String(), done
+}
+
+func serveSMTP(conn net.Conn, config *tls.Config) (verbs []string) {
+	replies := map[string]string{"EHLO": "250-test\r\n250 AUTH PLAIN", "STARTTLS": "220 ready", "AUTH": "235 ok", "MAIL": "250 ok", "RCPT": "250 ok", "DATA": "354 go", "QUIT": "221 bye"}
+	if config != nil {
+		replies["EHLO"] = "250-test\r\n250-STARTTLS\r\n250 AUTH PLAIN"
+	}
+	text := textproto.NewConn(conn)
+	_ = text.PrintfLine("220 test")
+	for {
+		line, err := text.ReadLine()
+		if err != nil {
+			return verbs
+		}
+		verb, _, _ := strings.Cut(line, " ")
+		verbs = append(verbs, verb)
+		_ = text.PrintfLine("%s", replies[verb])
+		switch verb {
+		case "STARTTLS":
+			text = textproto.NewConn(tls.Server(conn, config))
+		case "DATA":
+			_, _ = text.ReadDotBytes()
+			_ = text.PrintfLine("250 ok")
+		}
+	}
+}
+
+func TestEmailLogsInOnlyAfterVerifiedSTARTTLS(t *testing.T) {
+	certSource := httptest.NewTLSServer(nil)
+	defer certSource.Close()
+	trusted := x509.NewCertPool()
+	trusted.AddCert(certSource.Certificate())
+	for roots, want := range map[*x509.CertPool]string{trusted: "EHLO STARTTLS EHLO AUTH MAIL RCPT DATA QUIT", x509.NewCertPool(): "EHLO STARTTLS"} {
+		address, verbs := startSMTPServer(t, &tls.Config{Certificates: certSource.TLS.Certificates})
+		sender := &Sender{keys: testKeys(t), rootCAs: roots}
+		server := &pb.SMTPServer{Address: address, From: "llmos@example.com", Username: "relay"}
+		server.SealedPassword, _ = EncryptPassword(sender.keys, server, "password")
+		err := sender.sendEmail(t.Context(), server, "ann@example.com", NewTestMessage(state.New(), "mail", certSource.Certificate().NotBefore))
+		if got := strings.Join(<-verbs, " "); got != want || (err == nil) != (roots == trusted) {
+			t.Errorf("sendEmail() = %v after the commands %q, want %q and success only with a trusted certificate", err, got, want)
+		}
+	}
+}
+
+func TestEmailSendsNoPasswordInClearTextToRemoteServer(t *testing.T) {
+	address, verbs := startSMTPServer(t, nil)
+	client, err := smtp.Dial(address)
+	if err != nil {
+		t.Fatal(err)
+	}
+	sender := NewSender(testKeys(t))
+	server := &pb.SMTPServer{Address: address, Username: "relay"}
+	server.SealedPassword, _ = EncryptPassword(sender.keys, server, "password")
+	err = sender.logIn(client, server, &net.TCPAddr{IP: net.IPv4(192, 0, 2, 1)})
+	client.Close()
+	if got := <-verbs; err == nil || slices.Contains(got, "AUTH") {
+		t.Errorf("logIn() = %v after the commands %v, want an error and no AUTH", err, got)
+	}
+}
