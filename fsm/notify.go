@@ -149,8 +149,9 @@ func (a *applier) notifyNodeChange(old, n *pb.Node) {
 }
 
 func (a *applier) newNodeProblems(old, n *pb.Node) (problems []string) {
-	if n.State == pb.NodeState_NODE_STATE_LOST && old.GetState() != n.State {
-		problems = append(problems, a.txn.Text("the node is lost"))
+	const ready = pb.NodeState_NODE_STATE_READY
+	if old.GetState() == ready && n.State != ready && n.Drain == nil { // a drained node is expected to go down
+		problems = append(problems, a.txn.Text("the node is unreachable"))
 	}
 	if n.Unfit != "" && old.GetUnfit() == "" {
 		problems = append(problems, a.txn.Textf("the node is unschedulable: %s", n.Unfit))
@@ -165,6 +166,14 @@ func (a *applier) newNodeProblems(old, n *pb.Node) (problems []string) {
 			problem += ": " + d.Reason
 		}
 		problems = append(problems, problem)
+	}
+	// A missing device without an allocation leaves the record. Partitioning replaces a GPU with MIG
+	// slices and back, which is not a problem.
+	for _, o := range old.GetDevices() {
+		isPresent := func(d *pb.Device) bool { return d.Id == o.Id || d.Parent == o.Id }
+		if o.Parent == "" && !isDeviceBroken(o) && !slices.ContainsFunc(n.Devices, isPresent) {
+			problems = append(problems, a.txn.Textf("device %s is missing", o.Id))
+		}
 	}
 	return problems
 }

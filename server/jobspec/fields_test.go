@@ -133,6 +133,7 @@ var exampleContexts = map[string]string{
 	"after[]":                      "{command: ls, array: 2, after: [{job: prepare}]}",
 	"array.parallel":               "{command: ls, array: {count: 8}}",
 	"cron":                         "{command: ls, cron: {schedule: '@daily'}}",
+	"notify":                       "{command: ls, notify: {destination: team}}",
 	"resources":                    "{command: ls, resources: {gpus: 1}}",
 	"secrets.NAME":                 "{command: ls, secrets: {gpu: {secret: token}}}",
 	"inputs[]":                     "{command: ls, inputs: [{artifact: llama}]}",

@@ -60,7 +60,7 @@ func TestSubscriptionsReceiveEventsOfJobsAndNodes(t *testing.T) {
 	waitForRow(c, ` job +webhook .* 2 +0 +0 +-`)
 
 	c.Agents[0].Kill()
-	rc.waitFor("nodes", "the node is lost")
+	rc.waitFor("nodes", "the node is unreachable")
 
 	c.MustRun("notify", "allow", "--remove", rc.URL)
 	c.MustRun("run", "--name", "late", "--notify", "job", "--", "true")

@@ -17,11 +17,11 @@ import (
 // second request, another never responds, and the leader is killed in the middle of a batch.
 func TestNotificationsSurviveFailingReceiverAndLeaderKill(t *testing.T) {
 	const jobs, killAt = 1000, 651
-	c := startCluster(t, rig.Config{Servers: 3})
-	reached, killed := make(chan struct{}), make(chan struct{})
+	c := startCluster(t, rig.Config{Servers: 3, Timing: "fast"})
+	reached, killed := make(chan struct{}, 1), make(chan struct{})
 	flaky := startReceiver(t, func(n int, _ *http.Request) int {
 		if n == killAt {
-			close(reached)
+			reached <- struct{}{}
 			select {
 			case <-killed:
 			case <-t.Context().Done():

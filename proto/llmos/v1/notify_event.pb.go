@@ -34,7 +34,7 @@ const (
 	NotifyEvent_NOTIFY_EVENT_PREEMPTED NotifyEvent = 3 // A job was stopped for another job, a drain or a reservation.
 	NotifyEvent_NOTIFY_EVENT_STALLED   NotifyEvent = 4 // A task stopped making progress.
 	NotifyEvent_NOTIFY_EVENT_DIVERGED  NotifyEvent = 5 // A job's training diverged.
-	NotifyEvent_NOTIFY_EVENT_UNHEALTHY NotifyEvent = 6 // A node was lost or became unschedulable, or a device failed.
+	NotifyEvent_NOTIFY_EVENT_UNHEALTHY NotifyEvent = 6 // A node became unreachable or unschedulable, or lost a device.
 )
 
 // Enum value maps for NotifyEvent.
