@@ -40,7 +40,11 @@ func FormatNotifyEvents(events []pb.NotifyEvent) (names []string) {
 }
 
 // ParseNotify parses the command-line form DESTINATION[:EVENT,...], such as team:failed,stalled.
+// It returns nil for an empty text, which removes the subscription of a job file or an earlier job.
 func ParseNotify(text string) (*pb.JobNotify, error) {
+	if text == "" {
+		return nil, nil
+	}
 	destination, list, hasEvents := strings.Cut(text, ":")
 	if !hasEvents {
 		return &pb.JobNotify{Destination: destination}, nil

@@ -45,6 +45,7 @@ func TestSubscriptionsReceiveEventsOfJobsAndNodes(t *testing.T) {
 
 	checkRejected(c, `there is no notification destination "other"`, "run", "--notify", "other", "--", "true")
 	checkRejected(c, "unknown event", "run", "--notify", "job:done", "--", "true")
+	c.MustRun("run", "--notify", "", writeFile(c, "other.yaml", "command: ['true']\nworkdir: /\nnotify: other\n"))
 	c.MustRun("run", "--wait", "--name", "quiet", "--notify", "job:failed", "--", "true")
 	c.MustRun("run", writeFile(c, "job.yaml", "name: broken\ncommand: ['false']\nworkdir: /\nnotify: {destination: job, events: [failed]}\n"))
 	if got := rc.waitFor("job", "broken-1"); got.Type != "job.failed" || got.Data.Job.EndReason != "program_failed" {

@@ -36,7 +36,7 @@ var metricSections = []struct{ title, prefixes string }{
 	{"Servers", "server_ authority_ backup_ cluster_ key_"},
 	{"Nodes and GPUs", "node device cpu_ memory_"},
 	{"Checkpoints and artifacts", "artifact_ checkpoints_"},
-	{"Jobs and queues", "job oldest_pending_ queue_"},
+	{"Jobs and queues", "job notifications_ oldest_pending_ queue_"},
 	{"Tasks", "task"},
 	{"Services", "service_"},
 }
