@@ -119,7 +119,7 @@ func isFlagDefinition(n ast.Node) bool {
 func TestMessagesDoNotBypassTheClusterFlags(t *testing.T) {
 	// These files pass on the streams, or write data, task output or a daemon's log to them.
 	allowed := strings.Fields(`agent.go app.go audit.go batch.go build_env.go build_log.go completion.go context.go debug.go exec.go forecast.go gateway.go
-		history.go logs.go output_guard.go root.go run.go secret.go server.go service.go simulate.go ssh.go
+		history.go logs.go notify.go output_guard.go root.go run.go secret.go server.go service.go simulate.go ssh.go
 		serve.go user.go version.go wait.go`)
 	inspectSources(t, ".", func(at token.Position, n ast.Node) bool {
 		if call, is := n.(*ast.CallExpr); is && len(call.Args) > 1 && isAppStream(call.Args[0]) && at.Filename != "app.go" {
