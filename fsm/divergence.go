@@ -67,6 +67,7 @@ func (a *applier) recordDivergence(task *pb.Task, d *pb.Divergence) *pb.Fault {
 	text := runmetrics.DescribeDivergence(d, attempt.WorldSize)
 	a.txn.AddEvent(&pb.Event{Kind: divergedEventKind, JobId: task.JobId, TaskId: task.Id, NodeId: task.NodeId, Message: text})
 	job := a.txn.Job(task.JobId)
+	a.notifyJobEvent(job, pb.NotifyEvent_NOTIFY_EVENT_DIVERGED, pb.EndKind_END_KIND_UNSPECIFIED, text)
 	if !job.Spec.StopOnDivergence || job.StopRequested {
 		return nil
 	}

@@ -30,5 +30,8 @@ func (a *applier) recordRemark(c *pb.Remark) *pb.Fault {
 		return state.NewFault(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "", "the remark refers to an unknown task")
 	}
 	txn.AddEvent(&pb.Event{Kind: c.Kind, JobId: task.JobId, TaskId: task.Id, NodeId: task.NodeId, Message: c.Message})
+	if c.Kind == "task.stalled" {
+		a.notifyJobEvent(txn.Job(task.JobId), pb.NotifyEvent_NOTIFY_EVENT_STALLED, pb.EndKind_END_KIND_UNSPECIFIED, c.Message)
+	}
 	return nil
 }

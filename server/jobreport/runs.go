@@ -6,8 +6,11 @@ import (
 	"slices"
 	"strings"
 
+	"llmos/fsm/state"
+	"llmos/proto/limits"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/runmetrics"
+	"llmos/server/archive"
 )
 
 // maxRunMetrics limits the metrics of all runs in one response to about 2 MiB. Every run keeps the
@@ -35,6 +38,27 @@ func SweepValues(sweep *pb.ArraySpec, index int32) (values map[string]string) {
 		}
 	}
 	return values
+}
+
+// RankFinishedArray ranks the elements of an array that has finished. It returns nil if the array
+// is neither in st nor in the archive.
+func RankFinishedArray(a *archive.Archive, st *state.State, id string) *pb.ListRunsResponse {
+	array := st.Job(id)
+	if array == nil {
+		_, array, _ = LoadArchivedJob(a, st, id, func(j *pb.Job) bool { return j.Id == id })
+	}
+	sweep := array.GetSpec().GetArray()
+	if sweep == nil {
+		return nil
+	}
+	var runs []*pb.Run
+	for job := range AllArrayTasks(a, st, id) {
+		runs = append(runs, NewRun(job, sweep, job.Metrics, DivergenceProblem(job, st.Attempt(job.Id, job.Epoch), nil)))
+		if len(runs) > limits.ArraySize {
+			return nil
+		}
+	}
+	return RankRuns(runs, []*pb.ArraySpec{sweep}, "", pb.MetricGoal_METRIC_GOAL_UNSPECIFIED)
 }
 
 // RankRuns sorts runs by the best value of a metric and names the best run. sweeps are the specs of

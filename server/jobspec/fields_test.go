@@ -140,6 +140,7 @@ var exampleContexts = map[string]string{
 	"sweep.samples":                "{command: ls, sweep: {random: {fold: [1, 2]}}}",
 	"sweep.seed":                   "{command: ls, sweep: {samples: 2, random: {fold: [1, 2]}}}",
 	"cron":                         "{command: ls, cron: {schedule: '@daily'}}",
+	"notify":                       "{command: ls, notify: {destination: team}}",
 	"resources":                    "{command: ls, resources: {gpus: 1}}",
 	"secrets.NAME":                 "{command: ls, secrets: {gpu: {secret: token}}}",
 	"inputs[]":                     "{command: ls, inputs: [{artifact: llama}]}",

@@ -20,6 +20,8 @@ var General = []Field{
 		"The distributed training framework. llmos sets the environment variables that the framework's processes use to find each other. `none` disables detection."},
 	{"shared", boolean, "`false`", "true",
 		"If `true`, all members of the job's queue can open shells in the job's tasks, forward ports and read the job's environment variables."},
+	{"notify", anyOf(text, notify), "none", "team",
+		"Sends the job's events to one of your notification destinations. A string is short for `notify.destination`."},
 	{"may", oneOrList(enum("submit")), "none", "[submit]",
 		"Extra permissions for the job's tasks. `submit` lets a task submit more jobs to the same queue without logging in."},
 	{"roles", listOf(mapping(append([]Field{roleName, roleFramework}, Role...)...)), "one role, defined by the top-level fields", "[{name: trainer, command: ./train.sh}, {name: ps, command: ./ps.sh}]",
@@ -87,6 +89,12 @@ var distribution = mapping(
 	Field{"uniform", bounds, "none", "[0, 0.5]", "The bounds of a real number with a uniform distribution."},
 	Field{"log_uniform", bounds, "none", "[1e-5, 1e-2]", "The bounds of a positive real number whose logarithm has a uniform distribution."},
 	Field{"integer", bounds, "none", "[2, 8]", "The bounds of an integer. The range includes both bounds."},
+)
+
+var notify = mapping(
+	Field{"destination", text, Required, "team", "The name of a destination that you created with `llmos notify add`."},
+	Field{"events", oneOrList(enum("finished", "failed", "preempted", "stalled", "diverged")), "`finished`", "[failed, stalled]",
+		"The events to send. `finished` covers every end of the job, including a failure."},
 )
 
 var cron = mapping(
