@@ -103,7 +103,7 @@ func (s *serverFlags) addFlags(cmd *cobra.Command) {
 	daemonconfig.MarkTransient(f, "bootstrap", "cluster-name", "client-dir", "rejoin", "moved")
 	f.StringVar(&s.webCert, "web-cert", "", "read the web console's TLS certificate from this PEM `FILE` (default: a certificate from the cluster's CA)")
 	f.StringVar(&s.webKey, "web-key", "", "read the private key of the web console's TLS certificate from this PEM `FILE`")
-	daemonconfig.MarkPathFlags(f, "gateway-cert", "gateway-key", "web-cert", "web-key", "metrics-token-file")
+	daemonconfig.MarkPathFlags(f, "gateway-cert", "gateway-key", "web-cert", "web-key", "metrics-token-file", "audit-to")
 }
 
 func (a *app) serverConfig(o *serverFlags) (server.Config, error) {

@@ -36,21 +36,24 @@ Pass the same flags as for the first start of "llmos server" or "llmos agent". l
 daemon once and saves the flags in the daemon's data directory. If the daemon starts successfully,
 llmos enables and starts the unit.
 
+With --config, llmos links /etc/llmos/server.yaml or /etc/llmos/agent.yaml to that file instead of
+saving the flags. If one of those files exists, llmos rejects flags that differ from the file.
+
 You can repeat the command. If the unit is running, llmos restarts the unit only if the flags differ
 from the saved settings.`,
 		Args: requireArgCount(0, 0, "the subcommand server or agent"), Example: example, RunE: showHelp,
 	}
 	top.AddCommand(install, a.serviceUninstallCommand())
 	server, agent := &serverFlags{}, &agentFlags{}
-	install.AddCommand(a.serviceInstallCommand("server", "server --bootstrap --listen 10.0.0.1:7300", &server.processFlags, server.addFlags, nil),
-		a.serviceInstallCommand("agent", agentExample, &agent.processFlags, agent.addFlags, agent.hostDirs))
+	install.AddCommand(a.serviceInstallCommand("server", "server --bootstrap --listen 10.0.0.1:7300", &server.processFlags, server.addFlags, server.addUnitPaths),
+		a.serviceInstallCommand("agent", agentExample, &agent.processFlags, agent.addFlags, agent.addUnitPaths))
 	return top
 }
 
 // serviceInstallCommand returns the `llmos service install server` or `llmos service install agent`
-// command. addFlags registers the flags of that process. hostDirs, which may be nil, returns the
-// directories that the process uses in addition to its data directory.
-func (a *app) serviceInstallCommand(kind, example string, p *processFlags, addFlags func(*cobra.Command), hostDirs func(*app) ([]string, error)) *cobra.Command {
+// command. addFlags registers the flags of that process. addUnitPaths adds the paths that the
+// process uses in addition to its data directory.
+func (a *app) serviceInstallCommand(kind, example string, p *processFlags, addFlags func(*cobra.Command), addUnitPaths func(*app, *daemonutil.SystemdService) error) *cobra.Command {
 	cmd := &cobra.Command{Use: kind, Short: "Install and start the llmos-" + kind + " systemd unit", Args: requireArgCount(0, 0, "no arguments"), Example: "  llmos service install " + example}
 	addFlags(cmd)
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
@@ -64,6 +67,10 @@ func (a *app) serviceInstallCommand(kind, example string, p *processFlags, addFl
 		self, err := os.Executable()
 		if err != nil {
 			return err
+		}
+		// The unit does not get this command's environment, unless the administrator provides it in this file.
+		if _, err := os.Stat("/etc/default/llmos-" + kind); err != nil {
+			daemonconfig.AdoptEnv(cmd.Flags())
 		}
 		// The unit passes --data-dir, so a data directory in the settings file has no effect.
 		settings, err := daemonutil.LoadSettings(cmd.Context(), cmd.Flags(), daemonutil.SettingsOptions{Kind: kind, ConfigPath: p.config, DataDir: func() (string, error) { return dir, nil }})
@@ -79,14 +86,49 @@ func (a *app) serviceInstallCommand(kind, example string, p *processFlags, addFl
 		if settings.IsManaged() {
 			s.ManagedSettings = settings.Path
 		}
-		if hostDirs != nil {
-			if s.Mounts, err = hostDirs(a); err != nil {
+		if p.config != "" {
+			if s.ConfigPath, err = a.absPath(p.config); err != nil {
 				return err
 			}
+		}
+		if err := addUnitPaths(a, s); err != nil {
+			return err
 		}
 		return s.Install(cmd.Context())
 	}
 	return cmd
+}
+
+// addUnitPaths checks that the sandbox of the server's unit can use the paths in the server's flags.
+func (o *serverFlags) addUnitPaths(a *app, s *daemonutil.SystemdService) error {
+	auditFile := o.auditTo
+	if auditFile == "journald" {
+		auditFile = ""
+	}
+	for _, p := range []struct{ what, path string }{
+		{"the executable", s.Executable}, {"--data-dir", s.DataDir}, {"--config", s.ConfigPath}, {"--backup-store", o.backupStore}, {"--audit-to", auditFile},
+		{"--metrics-token-file", o.metricsTokenFile}, {"--web-cert", o.webCert}, {"--web-key", o.webKey}, {"--gateway-cert", o.gateway.cert}, {"--gateway-key", o.gateway.key},
+	} {
+		if p.path == "" || strings.Contains(p.path, "://") {
+			continue
+		}
+		path, err := a.absPath(p.path)
+		if err != nil {
+			return err
+		}
+		if err := daemonutil.CheckServerUnitPath(p.what, path); err != nil {
+			return err
+		}
+		if p.what == "--backup-store" || p.what == "--audit-to" {
+			s.Writable = append(s.Writable, path)
+		}
+	}
+	return nil
+}
+
+func (o *agentFlags) addUnitPaths(a *app, s *daemonutil.SystemdService) (err error) {
+	s.Mounts, err = o.hostDirs(a)
+	return err
 }
 
 // hostDirs returns the absolute paths of the directories that the agent's flags name.

@@ -94,6 +94,16 @@ func ApplyEnv(flags *pflag.FlagSet, command string, getenv func(string) (string,
 	return failed
 }
 
+// AdoptEnv makes the settings from environment variables count as command-line flags, so that they
+// can be saved. One-time flags are not affected.
+func AdoptEnv(flags *pflag.FlagSet) {
+	flags.VisitAll(func(f *pflag.Flag) {
+		if strings.HasPrefix(flagAnnotation(f, sourceAnnotation), "$") && flagAnnotation(f, transientAnnotation) == "" && flagAnnotation(f, actionAnnotation) == "" {
+			delete(f.Annotations, sourceAnnotation)
+		}
+	})
+}
+
 // Entry is one setting in a settings file.
 type Entry struct {
 	Name   string

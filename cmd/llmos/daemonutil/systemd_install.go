@@ -1,6 +1,7 @@
 package daemonutil
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -10,11 +11,9 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"slices"
 	"strings"
 	"syscall"
 
-	units "llmos/deploy/systemd"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/transport"
@@ -32,31 +31,21 @@ type SystemdService struct {
 	Token           string   // join token for the first start, if any
 	Changes         string   // the flags in Args that differ from the settings file; see SettingsFile.Changes
 	ManagedSettings string   // path of the settings file if --save cannot change it
+	ConfigPath      string   // absolute path of the settings file that --config names, if any
 	Mounts          []string // absolute paths other than DataDir that must be mounted before the start
+	Writable        []string // absolute paths other than DataDir that the server writes to
 
-	Root      string                                          // prefix for host paths in tests
-	Systemctl func(ctx context.Context, args ...string) error // nil means the host's systemctl
+	Root      string                                                    // prefix for host paths in tests
+	Systemctl func(ctx context.Context, args ...string) (string, error) // nil means the host's systemctl
 }
-
-// Paths used by unit files. A unit in localUnitDir overrides a unit in packagedUnitDir.
-const (
-	packagedUnitDir       = "/usr/lib/systemd/system"
-	localUnitDir          = "/etc/systemd/system"
-	defaultExecutablePath = "/usr/local/bin/llmos" // as written in the embedded units
-	mountsDropIn          = "llmos-mounts.conf"
-)
 
 // leaveUnitName is the unit that drains the node at shutdown. The agent's unit starts it.
 const leaveUnitName = "llmos-agent-leave.service"
 
 func (s *SystemdService) unitName() string { return "llmos-" + s.Kind + ".service" }
 
-func (s *SystemdService) dropInPath() string {
-	return filepath.Join(s.Root+localUnitDir, s.unitName()+".d", mountsDropIn)
-}
-
 // Install runs the process once until it is ready, and then enables and starts the systemd unit. If
-// the first run fails, for example because of invalid flags, nothing is installed.
+// the first run or the unit's start fails, the host's unit files are left as they were.
 //
 // Install is idempotent. It restarts a running unit only if the flags change the settings.
 func (s *SystemdService) Install(ctx context.Context) error {
@@ -67,69 +56,125 @@ func (s *SystemdService) Install(ctx context.Context) error {
 		return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "cannot install the %s as a systemd unit: this host does not run systemd", s.Kind).
 			Hint("configure this host's process supervisor to run: llmos %s", s.Kind)
 	}
-	var err error
-	if s.Systemctl(ctx, "is-active", "--quiet", s.unitName()) == nil {
-		err = s.updateRunning(ctx)
-	} else {
+	if s.ManagedSettings != "" && s.Changes != "" { // the unit starts the process without flags
+		return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "the unit would ignore these flags, because it reads its settings from %s: %s; nothing was changed", s.ManagedSettings, s.Changes).
+			Hint("add the settings to that file, and run: systemctl restart llmos-%s", s.Kind)
+	}
+	files, err := s.planFiles()
+	if err != nil {
+		return err
+	}
+	subState, err := s.Systemctl(ctx, "show", "--property=SubState", "--value", s.unitName())
+	if err != nil {
+		return err
+	}
+	// A server's unit is in the state "start" until the cluster has a leader.
+	wasStarted := subState == "running" || subState == "start"
+	restarted := false
+	if wasStarted {
+		restarted, err = s.updateRunning(ctx, files.linksSettings)
+	} else if err = s.stopRestartLoop(ctx, subState); err == nil {
 		err = s.runUntilReady(ctx)
 	}
 	if err != nil {
 		return err
 	}
-	err = errors.Join(s.writeUnitFile(s.unitName()), s.writeMountsDropIn())
-	if err == nil && s.Kind == "agent" {
-		err = s.writeUnitFile(leaveUnitName)
+	awaitsLeader := subState == "start" && !restarted
+	if err := s.activate(ctx, files, !awaitsLeader); err != nil {
+		return errors.Join(err, s.rollBack(context.WithoutCancel(ctx), files, wasStarted))
 	}
-	if err != nil {
+	state := "running"
+	if awaitsLeader {
+		state = "still starting"
+	}
+	_, _ = fmt.Fprintf(s.Out, "%s is %s and will start at boot; to see its log, run: journalctl -u llmos-%s\n", s.unitName(), state, s.Kind)
+	return nil
+}
+
+// systemctl runs a command whose output is not needed.
+func (s *SystemdService) systemctl(ctx context.Context, args ...string) error {
+	_, err := s.Systemctl(ctx, args...)
+	return err
+}
+
+// stopRestartLoop stops a unit that systemd is about to restart, which would compete with the first run.
+func (s *SystemdService) stopRestartLoop(ctx context.Context, subState string) error {
+	if !strings.Contains(subState, "auto-restart") {
+		return nil
+	}
+	return s.systemctl(ctx, "stop", s.unitName())
+}
+
+// activate writes the files and enables the unit. If start is true, it waits until the unit has started.
+func (s *SystemdService) activate(ctx context.Context, files *unitFiles, start bool) error {
+	files.wasEnabled = s.systemctl(ctx, "is-enabled", "--quiet", s.unitName()) == nil
+	if err := files.write(); err != nil {
 		return fmt.Errorf("cannot write the systemd unit file: %w", err)
 	}
-	if err := s.Systemctl(ctx, "daemon-reload"); err != nil {
+	if err := s.systemctl(ctx, "daemon-reload"); err != nil {
 		return err
 	}
-	if err := s.Systemctl(ctx, "enable", "--now", s.unitName()); err != nil {
-		return err
+	if !start {
+		return s.systemctl(ctx, "enable", s.unitName())
 	}
-	_, _ = fmt.Fprintf(s.Out, "%s is running and will start at boot; to see its log, run: journalctl -u llmos-%s\n", s.unitName(), s.Kind)
+	if err := s.systemctl(ctx, "enable", "--now", s.unitName()); err != nil {
+		return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "%s did not start, so the installation was undone: %w", s.unitName(), err).
+			Hint("to see the cause, run: journalctl -u llmos-%s", s.Kind)
+	}
 	return nil
+}
+
+// rollBack undoes activate. The data directory is kept, because the member has already joined.
+func (s *SystemdService) rollBack(ctx context.Context, files *unitFiles, wasStarted bool) error {
+	// These commands fail if activate did not get as far as loading the unit.
+	if !wasStarted {
+		_ = s.systemctl(ctx, "stop", s.unitName())
+	}
+	if !files.wasEnabled {
+		_ = s.systemctl(ctx, "disable", s.unitName())
+	}
+	err := errors.Join(files.restore(), s.systemctl(ctx, "daemon-reload"))
+	if err == nil && wasStarted {
+		err = s.systemctl(ctx, "start", "--no-block", s.unitName())
+	}
+	return err
 }
 
 // updateRunning checks that the flags describe the member that the unit runs. If the flags change
 // the settings, it stops the unit and saves the flags. If the new flags do not work, it starts the
-// unit again with the old settings.
-func (s *SystemdService) updateRunning(ctx context.Context) error {
+// unit again with the old settings. newConfig is true if the unit gets another settings file.
+func (s *SystemdService) updateRunning(ctx context.Context, newConfig bool) (stopped bool, err error) {
 	conflict := func(format string, args ...any) *fault.Error {
 		return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s is already running, and %s; nothing was changed", s.unitName(), fmt.Sprintf(format, args...))
 	}
 	cluster, err := datadir.ReadClusterID(s.DataDir)
 	if err != nil {
-		return err
+		return false, err
 	}
 	token, tokenErr := transport.ParseToken(s.Token)
 	switch {
 	case s.Token != "" && tokenErr != nil:
-		return tokenErr
+		return false, tokenErr
 	case cluster == "":
-		return conflict("does not use the data directory %s", s.DataDir).Hint("set --data-dir to the unit's data directory, or first run: llmos service uninstall %s", s.Kind)
+		return false, conflict("does not use the data directory %s", s.DataDir).Hint("set --data-dir to the unit's data directory, or first run: llmos service uninstall %s", s.Kind)
 	case s.Token != "" && token.ClusterID != cluster:
-		return conflict("belongs to cluster %s, but the join token is for cluster %s", cluster, token.ClusterID).
+		return false, conflict("belongs to cluster %s, but the join token is for cluster %s", cluster, token.ClusterID).
 			Hint("to join the other cluster, run llmos service uninstall %s, and install again with an empty --data-dir", s.Kind)
-	case s.Changes == "":
-		return nil
-	case s.ManagedSettings != "":
-		return conflict("these flags differ from %s: %s", s.ManagedSettings, s.Changes).Hint("edit that file, and run: systemctl restart llmos-%s", s.Kind)
+	case s.Changes == "" && !newConfig:
+		return false, nil
 	}
-	_, _ = fmt.Fprintf(s.Out, "restarting %s to change its settings: %s\n", s.unitName(), s.Changes)
-	if err := s.Systemctl(ctx, "stop", s.unitName()); err != nil {
-		return err
+	_, _ = fmt.Fprintf(s.Out, "restarting %s to change its settings: %s\n", s.unitName(), cmp.Or(s.Changes, s.ConfigPath))
+	if err := s.systemctl(ctx, "stop", s.unitName()); err != nil {
+		return false, err
 	}
 	if err := s.runUntilReady(ctx); err != nil {
-		if startErr := s.Systemctl(context.WithoutCancel(ctx), "start", s.unitName()); startErr != nil {
-			return errors.Join(err, startErr)
+		if startErr := s.systemctl(context.WithoutCancel(ctx), "start", "--no-block", s.unitName()); startErr != nil {
+			return false, errors.Join(err, startErr)
 		}
-		return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the %s did not start with the new flags, so %s was restarted with its previous settings", s.Kind, s.unitName()).
+		return false, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the %s did not start with the new flags, so %s was restarted with its previous settings", s.Kind, s.unitName()).
 			Hint("see the output above for the cause")
 	}
-	return nil
+	return true, nil
 }
 
 // Uninstall stops and disables the unit, and deletes the files that Install wrote. It keeps a
@@ -146,11 +191,11 @@ func (s *SystemdService) Uninstall(ctx context.Context) error {
 		_, _ = fmt.Fprintf(s.Out, "%s is not installed\n", s.unitName())
 		return nil
 	}
-	if err := s.Systemctl(ctx, "disable", "--now", s.unitName()); err != nil {
+	if err := s.systemctl(ctx, "disable", "--now", s.unitName()); err != nil {
 		return err
 	}
 	if leave := filepath.Join(s.Root+localUnitDir, leaveUnitName); s.Kind == "agent" && os.Remove(leave) == nil {
-		_ = s.Systemctl(ctx, "stop", leaveUnitName) // fails only if the unit is not loaded
+		_ = s.systemctl(ctx, "stop", leaveUnitName) // fails only if the unit is not loaded
 	}
 	deleted := false
 	for _, path := range []string{local, s.dropInPath()} {
@@ -162,7 +207,7 @@ func (s *SystemdService) Uninstall(ctx context.Context) error {
 	}
 	_ = os.Remove(filepath.Dir(s.dropInPath())) // fails if the directory has other drop-in files
 	if deleted {
-		if err := s.Systemctl(ctx, "daemon-reload"); err != nil {
+		if err := s.systemctl(ctx, "daemon-reload"); err != nil {
 			return err
 		}
 	}
@@ -185,7 +230,7 @@ func (s *SystemdService) runUntilReady(ctx context.Context) error {
 	}
 	defer l.Close()
 	args := append([]string{s.Kind, "--data-dir", s.DataDir}, s.Args...)
-	if s.Changes != "" && s.ManagedSettings == "" { // the unit starts the process without flags
+	if s.Changes != "" { // the unit starts the process without flags
 		args = append(args, "--save")
 	}
 	cmd := exec.CommandContext(ctx, s.Executable, args...)
@@ -218,55 +263,14 @@ func (s *SystemdService) runUntilReady(ctx context.Context) error {
 	return ctx.Err()
 }
 
-// writeUnitFile writes a local unit file if no packaged unit exists or the data directory is not
-// the default.
-func (s *SystemdService) writeUnitFile(name string) error {
-	text, err := units.Units.ReadFile(name)
+// runSystemctl runs systemctl and returns its standard output. An error includes its standard error.
+func runSystemctl(ctx context.Context, args ...string) (string, error) {
+	var stderr strings.Builder
+	cmd := exec.CommandContext(ctx, "systemctl", args...)
+	cmd.Stderr = &stderr
+	out, err := cmd.Output()
 	if err != nil {
-		return err
+		return "", fmt.Errorf("systemctl %s: %w: %s", strings.Join(args, " "), err, strings.TrimSpace(stderr.String()))
 	}
-	defaultDataDir := "/var/lib/llmos/" + s.Kind
-	if _, err := os.Stat(filepath.Join(s.Root+packagedUnitDir, name)); err == nil && s.DataDir == defaultDataDir {
-		return nil
-	} else if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return err
-	}
-	unit := strings.NewReplacer(defaultExecutablePath+" ", quoteUnitArg(s.Executable)+" ", "--data-dir "+defaultDataDir, "--data-dir "+quoteUnitArg(s.DataDir)).Replace(string(text))
-	return writeSystemdFile(filepath.Join(s.Root+localUnitDir, name), unit)
-}
-
-// writeMountsDropIn makes the unit wait for the file systems that the process uses. Ordering after
-// remote-fs.target is not enough, because that target does not wait for nofail mounts.
-func (s *SystemdService) writeMountsDropIn() error {
-	text := "# llmos service install overwrites this file.\n[Unit]\n"
-	for _, path := range slices.Concat([]string{s.DataDir}, s.Mounts) {
-		text += "RequiresMountsFor=" + quoteUnitValue(path) + "\n"
-	}
-	return writeSystemdFile(s.dropInPath(), text)
-}
-
-func writeSystemdFile(path, text string) error {
-	return errors.Join(os.MkdirAll(filepath.Dir(path), 0o755), os.WriteFile(path, []byte(text), 0o644))
-}
-
-// quoteUnitArg quotes an argument of a command line in a unit file, where systemd also expands $.
-func quoteUnitArg(word string) string { return quoteUnitValue(strings.ReplaceAll(word, "$", "$$")) }
-
-// quoteUnitValue quotes one word of a setting in a unit file. It also escapes %, which systemd
-// would expand.
-func quoteUnitValue(word string) string {
-	word = strings.NewReplacer(`\`, `\\`, `"`, `\"`, "%", "%%").Replace(word)
-	if strings.ContainsAny(word, " \t'\"\\;") {
-		return `"` + word + `"`
-	}
-	return word
-}
-
-// runSystemctl runs systemctl. An error includes the command's output.
-func runSystemctl(ctx context.Context, args ...string) error {
-	out, err := exec.CommandContext(ctx, "systemctl", args...).CombinedOutput()
-	if err != nil {
-		return fmt.Errorf("systemctl %s: %w: %s", strings.Join(args, " "), err, strings.TrimSpace(string(out)))
-	}
-	return nil
+	return strings.TrimSpace(string(out)), nil
 }

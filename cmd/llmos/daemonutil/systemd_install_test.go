@@ -8,6 +8,7 @@ import (
 	"os"
 	"os/signal"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -43,12 +44,12 @@ func TestInstallWritesAndEnablesSystemdUnit(t *testing.T) {
 		asked, unit, said         string // expected systemctl calls, unit file line and user output
 	}{
 		{name: "with a package", what: "agent", folder: "/var/lib/llmos/agent", start: "joins", packaged: true, booted: true,
-			asked: "is-active --quiet llmos-agent.service; daemon-reload; enable --now llmos-agent.service", said: "agent --data-dir /var/lib/llmos/agent --join=h:7300"},
+			asked: "show --property=SubState --value llmos-agent.service; is-enabled --quiet llmos-agent.service; daemon-reload; enable --now llmos-agent.service", said: "agent --data-dir /var/lib/llmos/agent --join=h:7300"},
 		{name: "without one", what: "server", folder: "/srv/our llmos/100%", start: "joins", booted: true,
-			asked: "is-active --quiet llmos-server.service; daemon-reload; enable --now llmos-server.service",
+			asked: "show --property=SubState --value llmos-server.service; is-enabled --quiet llmos-server.service; daemon-reload; enable --now llmos-server.service",
 			unit:  ` server --data-dir "/srv/our llmos/100%%"` + "\n", said: "journalctl -u llmos-server"},
 		{name: "a start that fails", what: "agent", folder: "/var/lib/llmos/agent", start: "fails", booted: true,
-			asked: "is-active --quiet llmos-agent.service", said: "the token is unknown\n! the first start of the agent failed with exit code 2, so the systemd unit was not installed"},
+			asked: "show --property=SubState --value llmos-agent.service", said: "the token is unknown\n! the first start of the agent failed with exit code 2, so the systemd unit was not installed"},
 		{name: "no systemd", what: "agent", start: "joins", said: "this host does not run systemd"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
@@ -62,12 +63,9 @@ func TestInstallWritesAndEnablesSystemdUnit(t *testing.T) {
 				}
 			}
 			s := &SystemdService{Kind: c.what, Executable: os.Args[0], Args: []string{"--join=h:7300"}, DataDir: c.folder, Out: said, Root: root,
-				Systemctl: func(_ context.Context, args ...string) error {
+				Systemctl: func(_ context.Context, args ...string) (string, error) {
 					asked = append(asked, strings.Join(args, " "))
-					if args[0] == "is-active" {
-						return errors.New("inactive")
-					}
-					return nil
+					return "dead", nil
 				}}
 			if err := s.Install(t.Context()); err != nil {
 				fmt.Fprintln(said, "!", err)
@@ -104,12 +102,12 @@ func TestUninstallDeletesOnlyLocalUnitFile(t *testing.T) {
 				t.Fatal(err)
 			}
 			var calls []string
-			s := &SystemdService{Kind: "agent", Out: &bytes.Buffer{}, Root: root, Systemctl: func(_ context.Context, args ...string) error {
+			s := &SystemdService{Kind: "agent", Out: &bytes.Buffer{}, Root: root, Systemctl: func(_ context.Context, args ...string) (string, error) {
 				calls = append(calls, strings.Join(args, " "))
 				if c.disableFails {
-					return errors.New("systemctl failed")
+					return "", errors.New("systemctl failed")
 				}
-				return nil
+				return "", nil
 			}}
 			if err := s.Uninstall(t.Context()); (err != nil) != c.disableFails {
 				t.Errorf("Uninstall() returned %v, want an error: %v", err, c.disableFails)
@@ -130,13 +128,13 @@ func TestInstallRestartsRunningUnitOnlyForNewSettings(t *testing.T) {
 		emptyDir                      bool
 		wantCalls, wantOutput         string
 	}{
-		{name: "same flags", start: "fails", wantCalls: "is-active daemon-reload enable", wantOutput: "llmos-agent.service is running"},
-		{name: "new flags", start: "joins", changes: "user=train", wantCalls: "is-active stop daemon-reload enable", wantOutput: " --user=train --save\n"},
-		{name: "invalid flags", start: "fails", changes: "user=train", wantCalls: "is-active stop start",
+		{name: "same flags", start: "fails", wantCalls: "show is-enabled daemon-reload enable", wantOutput: "llmos-agent.service is running"},
+		{name: "new flags", start: "joins", changes: "user=train", wantCalls: "show stop is-enabled daemon-reload enable", wantOutput: " --user=train --save\n"},
+		{name: "invalid flags", start: "fails", changes: "user=train", wantCalls: "show stop start",
 			wantOutput: "the agent did not start with the new flags, so llmos-agent.service was restarted with its previous settings"},
-		{name: "managed settings", start: "fails", changes: "user=train", managed: "/etc/llmos/agent.yaml", wantCalls: "is-active",
-			wantOutput: "llmos-agent.service is already running, and these flags differ from /etc/llmos/agent.yaml: user=train; nothing was changed"},
-		{name: "another data directory", start: "fails", emptyDir: true, wantCalls: "is-active", wantOutput: "is already running, and does not use the data directory"},
+		{name: "managed settings", start: "fails", changes: "user=train", managed: "/etc/llmos/agent.yaml",
+			wantOutput: "the unit would ignore these flags, because it reads its settings from /etc/llmos/agent.yaml: user=train; nothing was changed"},
+		{name: "another data directory", start: "fails", emptyDir: true, wantCalls: "show", wantOutput: "is already running, and does not use the data directory"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			t.Setenv(fakeDaemonEnvVar, c.start)
@@ -184,7 +182,10 @@ func TestInstalledAgentWaitsForItsMounts(t *testing.T) {
 func newRunningService(t *testing.T) (*SystemdService, *[]string) {
 	var calls []string
 	s := &SystemdService{Kind: "agent", Executable: os.Args[0], Args: []string{"--user=train"}, DataDir: t.TempDir(), Out: &bytes.Buffer{}, Root: t.TempDir(),
-		Systemctl: func(_ context.Context, args ...string) error { calls = append(calls, args[0]); return nil }}
+		Systemctl: func(_ context.Context, args ...string) (string, error) {
+			calls = append(calls, args[0])
+			return "running", nil
+		}}
 	err := errors.Join(os.MkdirAll(s.Root+"/run/systemd/system", 0o755), os.WriteFile(filepath.Join(s.DataDir, datadir.IdentityFile), []byte(`{"cluster_id": "c-1"}`), 0o600))
 	if err != nil {
 		t.Fatal(err)
@@ -199,11 +200,8 @@ func TestAgentInstallAndUninstallIncludeLeaveUnit(t *testing.T) {
 		t.Fatal(err)
 	}
 	s := &SystemdService{Kind: "agent", Executable: os.Args[0], DataDir: "/srv/agent", Out: &bytes.Buffer{}, Root: root,
-		Systemctl: func(_ context.Context, args ...string) error {
-			if args[0] == "is-active" {
-				return errors.New("inactive")
-			}
-			return nil
+		Systemctl: func(_ context.Context, args ...string) (string, error) {
+			return "dead", nil
 		}}
 	if err := s.Install(t.Context()); err != nil {
 		t.Fatal(err)
@@ -217,5 +215,80 @@ func TestAgentInstallAndUninstallIncludeLeaveUnit(t *testing.T) {
 	}
 	if _, err := os.Stat(path); err == nil {
 		t.Errorf("%s still exists after Uninstall(), want it deleted", leaveUnitName)
+	}
+}
+
+func TestInstallLeavesUnitThatWaitsForLeader(t *testing.T) {
+	t.Setenv(fakeDaemonEnvVar, "fails")
+	s, _ := newRunningService(t)
+	var last string
+	s.Systemctl = func(_ context.Context, args ...string) (string, error) {
+		last = strings.Join(args, " ")
+		return "start", nil
+	}
+	if err := s.Install(t.Context()); err != nil || last != "enable llmos-agent.service" {
+		t.Errorf("Install() = %v after systemctl %s, want success after an enable that does not wait", err, last)
+	}
+}
+
+func TestFailedStartRestoresUnitFiles(t *testing.T) {
+	t.Setenv(fakeDaemonEnvVar, "joins")
+	s, _ := newRunningService(t)
+	s.ConfigPath = filepath.Join(t.TempDir(), "agent.yaml")
+	unit := filepath.Join(s.Root+localUnitDir, s.unitName())
+	if err := errors.Join(os.MkdirAll(filepath.Dir(unit), 0o755), os.WriteFile(unit, []byte("previous"), 0o644)); err != nil {
+		t.Fatal(err)
+	}
+	var calls []string
+	s.Systemctl = func(_ context.Context, args ...string) (string, error) {
+		calls = append(calls, args[0])
+		if args[0] == "enable" || args[0] == "is-enabled" {
+			return "", errors.New("failed")
+		}
+		return "dead", nil
+	}
+	err := s.Install(t.Context())
+	if got, want := strings.Join(calls, " "), "show is-enabled daemon-reload enable stop disable daemon-reload"; err == nil || got != want {
+		t.Errorf("Install() = %v after the systemctl calls %q, want an error after %q", err, got, want)
+	}
+	if text, _ := os.ReadFile(unit); string(text) != "previous" {
+		t.Errorf("the unit file is %q, want the previous file", text)
+	}
+	for _, path := range []string{s.dropInPath(), s.Root + "/etc/llmos/agent.yaml", filepath.Join(s.Root+localUnitDir, leaveUnitName)} {
+		if _, err := os.Lstat(path); err == nil {
+			t.Errorf("%s exists after the failed installation, want it removed", path)
+		}
+	}
+}
+
+func TestInstallLinksNamedSettingsFile(t *testing.T) {
+	t.Setenv(fakeDaemonEnvVar, "joins")
+	s, calls := newRunningService(t)
+	first, second := filepath.Join(s.Root, "first.yaml"), filepath.Join(s.Root, "second.yaml")
+	if err := errors.Join(os.WriteFile(first, nil, 0o644), os.WriteFile(second, nil, 0o644)); err != nil {
+		t.Fatal(err)
+	}
+	for _, step := range []struct {
+		config                string
+		wantRestart, wantFail bool
+	}{{config: first, wantRestart: true}, {config: first}, {config: second, wantFail: true}} {
+		s.ConfigPath, *calls = step.config, nil
+		err := s.Install(t.Context())
+		target, _ := os.Readlink(s.Root + "/etc/llmos/agent.yaml")
+		if (err != nil) != step.wantFail || slices.Contains(*calls, "stop") != step.wantRestart || target != first {
+			t.Errorf("Install() for %+v = %v, with the systemctl calls %q and a link to %q, want a link to %s", step, err, *calls, target, first)
+		}
+	}
+}
+
+func TestServerUnitCanUseItsPaths(t *testing.T) {
+	s := &SystemdService{Kind: "server", DataDir: "/usr/local/llmos", Writable: []string{"/srv/backups", "/etc/my audit.log"}}
+	if got, want := s.formatDropIn(), "[Service]\nReadWritePaths=-/usr/local/llmos\nReadWritePaths=\"-/etc/my audit.log\"\n"; !strings.HasSuffix(got, want) {
+		t.Errorf("formatDropIn() = %q, want the suffix %q", got, want)
+	}
+	for path, wantErr := range map[string]bool{"/tmp/new/server": true, "/var/tmp": true, "/tmpfs/server": false, "/var/lib/llmos": false} {
+		if err := CheckServerUnitPath("--data-dir", path); (err != nil) != wantErr {
+			t.Errorf("CheckServerUnitPath(%q) = %v, want an error: %v", path, err, wantErr)
+		}
 	}
 }

@@ -133,7 +133,14 @@ func llmos(args []string) error {
 	folder := func(what string) string { return filepath.Join(os.Getenv(dirVariable), "var/lib/llmos", what) }
 	if len(args) > 2 && args[0] == "service" && args[1] == "install" {
 		s := &daemonutil.SystemdService{Kind: args[2], Executable: llmosBinaryPath(), Args: args[3:], DataDir: folder(args[2]), Out: os.Stdout, Root: os.Getenv(dirVariable),
-			Systemctl: func(_ context.Context, args ...string) error { return systemctl(args) }}
+			Systemctl: func(_ context.Context, args ...string) (string, error) {
+				if args[0] != "show" {
+					return "", systemctl(args)
+				} else if systemctl([]string{"is-active", args[len(args)-1]}) != nil {
+					return "dead", nil
+				}
+				return "running", nil
+			}}
 		return s.Install(context.Background())
 	}
 	if len(args) > 0 && (args[0] == "server" || args[0] == "agent") && (len(args) == 1 || !slices.Contains([]string{"rm", "replace"}, args[1])) {

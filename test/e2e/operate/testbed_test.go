@@ -270,7 +270,7 @@ func (h *host) systemctl(args []string) error {
 	switch {
 	case verb == "is-active" && !h.isActive(name):
 		return errors.New("inactive")
-	case verb == "is-active", verb == "enable" && !slices.Contains(args, "--now"):
+	case verb == "is-active", verb == "is-enabled", verb == "enable" && !slices.Contains(args, "--now"):
 		return nil
 	case verb == "enable", verb == "start", verb == "restart":
 		if verb == "restart" {
