@@ -59,10 +59,11 @@ type deviceUsageMonitor struct {
 	post          func(event) bool
 	log           *slog.Logger
 
-	warned         map[string]bool // IDs of tasks that currently have an overrun warning
-	overuseCounts  resourcepolicy.OveruseCounts
-	lastPoll       time.Time
-	lastPollFailed bool
+	warned                 map[string]bool // IDs of tasks that currently have an overrun warning
+	overuseCounts          resourcepolicy.OveruseCounts
+	lastPoll               time.Time
+	lastPollFailed         bool
+	loggedUnknownProcesses bool
 
 	mu          sync.Mutex
 	usageByTask map[string]taskDeviceUsage // result of the latest poll, by task ID
@@ -126,7 +127,15 @@ func (m *deviceUsageMonitor) pollIfDue(ctx context.Context, now time.Time) {
 	}
 	m.lastPollFailed = false
 	usages := m.attributeUsage(holders, use.Processes)
-	m.storeUsage(m.sumUsageByTask(holders, usages, use.Metrics, now))
+	reported := usages
+	if use.ProcessesUnknown {
+		reported = m.wholeDeviceUsage(holders, use.Metrics)
+		if !m.loggedUnknownProcesses {
+			m.log.Warn("cannot attribute GPU memory to processes, because the agent runs in a separate PID namespace; limits on shared GPUs are not enforced, and other programs on a GPU are not detected")
+		}
+		m.loggedUnknownProcesses = true
+	}
+	m.storeUsage(m.sumUsageByTask(holders, reported, use.Metrics, now))
 	m.enforceMemoryGrants(grants, usages)
 	if m.onUsage != nil {
 		m.onUsage(use, m.taskPIDMatcher(use.Processes), now)
@@ -181,6 +190,18 @@ func (m *deviceUsageMonitor) attributeUsage(holders []sampleTarget, processes []
 	for _, p := range processes {
 		if dir, ok := owner(p.PID); ok {
 			out = append(out, resourcepolicy.MemoryUsage{TaskDevice: resourcepolicy.TaskDevice{TaskID: ids[dir], DeviceID: p.DeviceID}, Bytes: p.MemoryBytes})
+		}
+	}
+	return out
+}
+
+// wholeDeviceUsage attributes all used memory of a device to the task that has the whole device.
+func (m *deviceUsageMonitor) wholeDeviceUsage(holders []sampleTarget, figures map[string]device.Metrics) (out []resourcepolicy.MemoryUsage) {
+	for _, t := range holders {
+		for _, g := range t.grants {
+			if used := figures[g.GetDeviceId()].UsedBytes; used > 0 && !taskenv.IsFractionalGrant(g, m.deviceMemory(g.GetDeviceId())) {
+				out = append(out, resourcepolicy.MemoryUsage{TaskDevice: resourcepolicy.TaskDevice{TaskID: t.id, DeviceID: g.GetDeviceId()}, Bytes: used})
+			}
 		}
 	}
 	return out

@@ -220,8 +220,13 @@ func (r taskRunner) monitorTask(ctx context.Context, a *pb.Assignment, h *exec.H
 			if status.Exit != nil && status.Exit.StartedMS > 0 {
 				r.saveFinalCheckpoint(id, saver)
 			}
-			if e := status.Exit; e != nil && e.ShimTerminated && !e.Blameless && ctxtime.Sleep(ctx, shutdownSignalDelay) != nil {
-				return
+			if e := status.Exit; e != nil && e.ShimTerminated && !e.Blameless {
+				if ctxtime.Sleep(ctx, shutdownSignalDelay) != nil {
+					return
+				}
+				if r.site.Node != nil && r.site.Node().GetDeparture() != nil {
+					status.Exit = new(exec.ExcuseTermination(*e))
+				}
 			}
 			if status.Exit != nil {
 				end := r.runExitStages(ctx, a, saver, *status.Exit)

@@ -14,6 +14,8 @@ const MaxProcessUsages = 2048
 type Usage struct {
 	Processes []ProcessUsage
 	Metrics   map[string]Metrics // keyed by device ID; a device without metrics has no entry
+	// ProcessesUnknown is true if some of the used memory cannot be attributed to processes.
+	ProcessesUnknown bool
 }
 
 // Unknown is the value of a metric that the driver does not report.
@@ -64,6 +66,7 @@ func CollectUsage(ctx context.Context, probers []Prober) (Usage, error) {
 			continue
 		}
 		all.Processes = append(all.Processes, u.Processes...)
+		all.ProcessesUnknown = all.ProcessesUnknown || u.ProcessesUnknown
 		maps.Copy(all.Metrics, u.Metrics)
 	}
 	if len(errs) > 0 {

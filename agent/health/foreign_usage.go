@@ -30,7 +30,8 @@ type ForeignUsage struct {
 }
 
 // ForeignUsageByDevice sums each device's memory use by processes outside any task. Used memory
-// without a visible owner is included if it is at least minUnattributedBytes.
+// without a visible owner is included if it is at least minUnattributedBytes, unless the owners are
+// unknown in general.
 func ForeignUsageByDevice(use device.Usage, isTaskPID func(pid int) bool) map[string]ForeignUsage {
 	out := map[string]ForeignUsage{}
 	known := map[string]int64{}
@@ -44,7 +45,7 @@ func ForeignUsageByDevice(use device.Usage, isTaskPID func(pid int) bool) map[st
 		}
 	}
 	for id, f := range use.Metrics { // unordered: devices are evaluated independently
-		if unattributed := f.UsedBytes - known[id]; f.UsedBytes > 0 && unattributed >= minUnattributedBytes {
+		if unattributed := f.UsedBytes - known[id]; !use.ProcessesUnknown && f.UsedBytes > 0 && unattributed >= minUnattributedBytes {
 			s := out[id]
 			s.Bytes += unattributed
 			out[id] = s

@@ -364,7 +364,9 @@ func callGRPC(ctx context.Context, t *testing.T, c *client.Client, m protoreflec
 	if err := protojson.Unmarshal([]byte(cmp.Or(r.body, "{}")), req.Interface()); err != nil {
 		t.Fatal(err)
 	}
-	if flag := strings.TrimPrefix(r.query, "?"); flag != "" {
+	if flag, item, isList := strings.Cut(strings.TrimPrefix(r.query, "?"), "="); isList {
+		req.Mutable(m.Input().Fields().ByName(protoreflect.Name(flag))).List().Append(protoreflect.ValueOfString(item))
+	} else if flag != "" {
 		req.Set(m.Input().Fields().ByName(protoreflect.Name(flag)), protoreflect.ValueOfBool(true))
 	}
 	if m.Name() == "ReadLogs" {

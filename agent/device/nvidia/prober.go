@@ -45,6 +45,7 @@ type nvmlProber struct {
 	initializing   atomic.Bool           // true while waiting for a child's first response
 	memoryNodes    atomic.Pointer[[]int] // from the last successful probe; nil until then
 	migSlices      migSlices
+	visible        *visibleSet // guarded by sem, except for the nil check
 
 	responseTimeout, firstResponseTimeout, driverRetryInterval, minRestartDelay time.Duration
 
@@ -71,6 +72,7 @@ type nvmlProber struct {
 func NewProber(self string, log *slog.Logger) device.Prober {
 	n := newNVMLProber([]string{self, childCommand}, childEnv(), log)
 	n.driver = kernelDriver{readState: func() DriverState { return ReadDriverState("/") }, prepare: newDriverSetup().EnsureReady}
+	n.visible = newVisibleSet(os.LookupEnv(VisibleDevicesEnvVar))
 	return n
 }
 
@@ -91,7 +93,7 @@ func (n *nvmlProber) Probe(ctx context.Context) ([]*pb.Device, error) {
 	defer n.unlock()
 	if wait := n.nextStart.Sub(n.now()); n.child == nil && wait > 0 {
 		if n.noDriver && !n.foundDevices {
-			return n.driver.devicesWithoutDriver(), nil
+			return n.visible.filter(n.driver.devicesWithoutDriver()), nil
 		}
 		return nil, fmt.Errorf("waiting %v before restarting the NVML helper process: %w", wait.Round(time.Second), n.lastErr)
 	}
@@ -119,7 +121,7 @@ func (n *nvmlProber) Probe(ctx context.Context) ([]*pb.Device, error) {
 		if n.foundDevices {
 			return nil, n.lastErr
 		}
-		return n.driver.devicesWithoutDriver(), nil
+		return n.visible.filter(n.driver.devicesWithoutDriver()), nil
 	}
 	if n.noDriver || !n.foundDevices {
 		n.log.Info("NVML initialized", "driver", a.Driver, "devices", len(a.Devices))
@@ -129,7 +131,8 @@ func (n *nvmlProber) Probe(ctx context.Context) ([]*pb.Device, error) {
 	n.memoryNodes.Store(&a.MemoryNodes)
 	n.migSlices.update(a.Devices)
 	n.foundDevices = n.foundDevices || len(a.Devices) > 0
-	return n.driver.reconcileDevices(n.appendVanishedGPUs(a.toDevices()), a.Driver), nil
+	// The second filter removes the placeholders of the other GPUs on the PCI bus.
+	return n.visible.filter(n.driver.reconcileDevices(n.appendVanishedGPUs(n.visible.filterListed(a.toDevices())), a.Driver)), nil
 }
 
 // listDevices requests the device list, with a longer timeout for a new child. It first repeats the
@@ -161,8 +164,14 @@ func (n *nvmlProber) listDevices(ctx context.Context) (childResponse, error) {
 	return a, nil
 }
 
-// ExpectedDevices returns the NVIDIA GPUs on the PCI bus, without using NVML.
-func (n *nvmlProber) ExpectedDevices() []*pb.Device { return n.driver.expectedDevices() }
+// ExpectedDevices returns the NVIDIA GPUs on the PCI bus, without using NVML. It returns none if only
+// some GPUs are visible, because only NVML can tell which.
+func (n *nvmlProber) ExpectedDevices() []*pb.Device {
+	if n.visible != nil {
+		return nil
+	}
+	return n.driver.expectedDevices()
+}
 
 // MemoryNodes returns the NUMA nodes that consist of GPU memory.
 func (n *nvmlProber) MemoryNodes() []int {
@@ -220,8 +229,6 @@ func (n *nvmlProber) Usage(ctx context.Context) (device.Usage, error) {
 	switch {
 	case n.child == nil && n.noDriver && !n.foundDevices:
 		return device.Usage{}, nil // without a driver there are no devices and no usage
-	case n.inPIDNamespace():
-		return device.Usage{}, errors.New("NVML reports host process IDs, but the agent runs in a separate PID namespace; run the agent in the host's PID namespace")
 	case n.child == nil:
 		return device.Usage{}, errors.New("the NVML helper process is not running")
 	}
@@ -229,7 +236,11 @@ func (n *nvmlProber) Usage(ctx context.Context) (device.Usage, error) {
 	if err != nil {
 		return device.Usage{}, err
 	}
-	return a.toUsage(), nil
+	use := a.toUsage()
+	if n.inPIDNamespace() { // NVML reports the process IDs of the host
+		use.Processes, use.ProcessesUnknown = nil, true
+	}
+	return use, nil
 }
 
 // Events returns the XID errors that the child has collected since the last call. It never starts a

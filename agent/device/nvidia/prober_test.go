@@ -223,8 +223,15 @@ func TestProberReadsGPUUsageFromNVMLHelper(t *testing.T) {
 	r.createFlagFile(t)
 	r.checkUsageErrorContains(t, "NVML: the driver is busy")
 	r.checkDeviceCount(t, 1) // The child is still running.
+}
+
+func TestUsageInPIDNamespaceHasMetricsButNoProcesses(t *testing.T) {
+	r := newUsageProberHarness(t, "used")
 	r.inPIDNamespace = func() bool { return true }
-	r.checkUsageErrorContains(t, "host's PID namespace")
+	r.checkDeviceCount(t, 1)
+	if u, err := r.Usage(t.Context()); err != nil || !u.ProcessesUnknown || u.Processes != nil || u.Metrics["GPU-1"].UtilizationPercent != 70 {
+		t.Errorf("Usage() = %+v, %v; want unknown processes and utilization 70 on GPU-1", u, err)
+	}
 }
 
 func TestNVMLHelperIsStoppedIfUsageQueryHangsOrIsInvalid(t *testing.T) {

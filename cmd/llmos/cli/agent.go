@@ -9,6 +9,7 @@ import (
 	"os"
 	"strings"
 	"syscall"
+	"time"
 
 	"github.com/spf13/cobra"
 
@@ -49,6 +50,7 @@ type agentFlags struct {
 	memoryDir      string
 	cacheSize      string
 	foreignMemory  string
+	shutdown       string
 	allowMIG       bool
 	check          bool
 	format         outputFormat
@@ -83,11 +85,18 @@ func (a *app) agentCommand() *cobra.Command {
 			"  llmos agent --join 10.0.0.1:7300 --token-file agent.token --devices 4xH100-80GB   # simulate four GPUs\n" +
 			"  llmos agent --check",
 		RunE: func(cmd *cobra.Command, _ []string) error {
+			if ran, err := runAsInitIfNeeded(); ran {
+				return err
+			}
 			file, err := o.loadSettingsFile(a, cmd, "agent")
 			if err != nil {
 				return err
 			}
 			cfg, err := a.agentConfig(cmd.Context(), o)
+			if err != nil {
+				return daemonconfig.AddErrorLocation(cmd.Flags(), err)
+			}
+			deadline, err := a.shutdownDeadline(o.shutdown)
 			if err != nil {
 				return daemonconfig.AddErrorLocation(cmd.Flags(), err)
 			}
@@ -103,7 +112,7 @@ func (a *app) agentCommand() *cobra.Command {
 			if os.Getenv("GOGC") == "" {
 				daemonutil.SetGCPercent(agentGCPercent)
 			}
-			return daemonconfig.AddErrorLocation(cmd.Flags(), a.runAgent(cmd.Context(), cfg, func() { file.PersistFlags(o.save, cfg.Log) }))
+			return daemonconfig.AddErrorLocation(cmd.Flags(), a.runAgent(cmd.Context(), cfg, deadline, func() { file.PersistFlags(o.save, cfg.Log) }))
 		},
 	}
 	o.addFlags(cmd)
@@ -143,6 +152,7 @@ func (a *agentFlags) addFlags(cmd *cobra.Command) {
 	f.StringVar(&a.xidActions, "xid-actions", "", "override the responses to NVIDIA Xid errors with `RULES`: a file, or a list such as '79=drain node,31=ignore' (default: see \"llmos xid\")")
 	f.StringVar(&a.memoryOverrun, "memory-overrun", agent.OverrunEnd, "take this `ACTION` when a task on a shared GPU exceeds its GPU memory allocation: end (kill the task), warn (only warn) or off (do nothing)")
 	f.StringVar(&a.foreignMemory, "stranger-memory", "", "stop scheduling tasks on a GPU when processes outside llmos use more than `SIZE` of its memory; to disable the check, use --stranger-memory off (default: 512Mi)")
+	f.StringVar(&a.shutdown, "shutdown-deadline", "", "on SIGTERM or SIGINT, drain the node for up to `DURATION` before exiting; to leave the tasks running, use --shutdown-deadline off (default: 25s as the main process of a container or in a Slurm job, otherwise off)")
 	f.BoolVar(&a.allowMIG, "allow-mig", false, `allow "llmos mig" to create and delete MIG instances on this node's GPUs`)
 	f.BoolVar(&a.noGossip, "no-gossip", false, "disable server discovery through gossip, and find servers only through --join")
 	f.StringVar(&a.timing, "timing", "lan", "use the gossip intervals of this `PROFILE`: lan for production, or fast for single-host tests")
@@ -240,14 +250,18 @@ func (a *app) agentConfig(ctx context.Context, o *agentFlags) (agent.Config, err
 	return cfg, nil
 }
 
-func (a *app) runAgent(ctx context.Context, cfg agent.Config, whenReady func()) error {
+func (a *app) runAgent(ctx context.Context, cfg agent.Config, shutdownDeadline time.Duration, whenReady func()) error {
 	syscall.Umask(daemonUmask)
 	defer daemonutil.TuneGC(agentGCPercent)()
 	g, err := agent.New(cfg)
 	if err != nil {
 		return err
 	}
-	return errors.Join(daemonutil.RunWithSystemdNotify(ctx, a.getenv(daemonutil.NotifySocketEnvVar), g, whenReady), g.Close())
+	var runner daemonutil.Runner = g
+	if shutdownDeadline > 0 {
+		runner = drainingAgent{Runner: g, dataDir: cfg.DataDir, deadline: shutdownDeadline, log: cfg.Log}
+	}
+	return errors.Join(daemonutil.RunWithSystemdNotify(ctx, a.getenv(daemonutil.NotifySocketEnvVar), runner, whenReady), g.Close())
 }
 
 // checkHost runs the preflight checks and prints a report. It returns a nonzero exitStatus if the

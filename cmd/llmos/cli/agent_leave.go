@@ -84,12 +84,16 @@ func parseLeaveDeadline(text string) (time.Duration, error) {
 	if text == "" {
 		return 0, invalidInputf("--deadline is required").Hint("pass the time until the host goes away, such as --deadline 30s")
 	}
+	return parseDeadline("--deadline", text)
+}
+
+func parseDeadline(flag, text string) (time.Duration, error) {
 	ms, err := jobspec.ParseDuration(text)
 	if err != nil {
-		return 0, errorAtField(err, "--deadline")
+		return 0, errorAtField(err, flag)
 	}
 	if ms < time.Second.Milliseconds() || ms > maxLeaveDeadline.Milliseconds() {
-		return 0, invalidInputf("invalid deadline %s: must be from 1s to 24h", text).At("--deadline", 0)
+		return 0, invalidInputf("invalid deadline %s: must be from 1s to 24h", text).At(flag, 0)
 	}
 	return time.Duration(ms) * time.Millisecond, nil
 }

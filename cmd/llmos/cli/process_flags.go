@@ -14,6 +14,7 @@ import (
 	"llmos/cmd/llmos/credentials"
 	"llmos/cmd/llmos/daemonconfig"
 	"llmos/cmd/llmos/daemonutil"
+	"llmos/transport/datadir"
 )
 
 // daemonUmask is the umask of servers and agents. Tasks that run as other users must be able to
@@ -106,7 +107,11 @@ func (p *processFlags) resolveDataDir(a *app, what string) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	return a.absPath(filepath.Join(home, what))
+	dir, err := a.absPath(filepath.Join(home, what))
+	if err != nil || what != "agent" {
+		return dir, err
+	}
+	return datadir.DefaultForHost(dir), nil
 }
 
 func (p *processFlags) newLogger(w io.Writer) (*slog.Logger, error) {
