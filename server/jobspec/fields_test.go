@@ -137,7 +137,7 @@ var exampleContexts = map[string]string{
 	"array.parallel":               "{command: ls, array: {count: 8}}",
 	"sweep":                        "{command: ls, sweep: {grid: {fold: [1, 2]}}}",
 	"sweep.random":                 "{command: ls, sweep: {samples: 2}}",
-	"sweep.samples":                "{command: ls, sweep: {random: {fold: [1, 2]}}}",
+	"sweep.samples":                "{command: ls, sweep: {random: {fold: {integer: [1, 100]}}}}",
 	"sweep.seed":                   "{command: ls, sweep: {samples: 2, random: {fold: [1, 2]}}}",
 	"cron":                         "{command: ls, cron: {schedule: '@daily'}}",
 	"notify":                       "{command: ls, notify: {destination: team}}",

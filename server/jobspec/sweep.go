@@ -44,7 +44,11 @@ func (s *Sweep) Expand(array *pb.ArraySpec) error {
 	}
 	var axes [][]*pb.SweepParameter // the parameters of one axis change together
 	if len(s.random) > 0 {
-		axes = append(axes, drawSamples(s.random, s.samples, s.seed))
+		columns, err := drawSamples(s.random, s.samples, s.seed)
+		if err != nil {
+			return err
+		}
+		axes = append(axes, columns)
 	}
 	if len(s.Rows) > 0 {
 		axes = append(axes, s.Rows)
@@ -73,7 +77,8 @@ func (s *Sweep) Expand(array *pb.ArraySpec) error {
 	return nil
 }
 
-// ParseGridParameter parses NAME=VALUE,VALUE,... The sequence \, is a comma within a value.
+// ParseGridParameter parses NAME=VALUE,VALUE,... The sequence \, is a comma within a value. A comma
+// inside balanced brackets is also part of a value.
 func ParseGridParameter(text string) (*pb.SweepParameter, error) {
 	name, list, _ := strings.Cut(text, "=")
 	if list == "" {
@@ -81,13 +86,40 @@ func ParseGridParameter(text string) (*pb.SweepParameter, error) {
 	}
 	p := &pb.SweepParameter{Name: name}
 	const escapedComma = "\x00" // a command-line argument cannot contain NUL
-	for value := range strings.SplitSeq(strings.ReplaceAll(list, `\,`, escapedComma), ",") {
+	for _, value := range splitOutsideBrackets(strings.ReplaceAll(list, `\,`, escapedComma)) {
 		if value == "" {
 			return nil, invalidf("the parameter %s has an empty value", quoteInput(name)).Hint("remove the extra comma, and put no space after a comma")
 		}
 		p.Values = append(p.Values, strings.ReplaceAll(value, escapedComma, ","))
 	}
 	return p, nil
+}
+
+// splitOutsideBrackets splits list at each comma that is not inside balanced [], {} or (). An
+// unbalanced bracket is ordinary text.
+func splitOutsideBrackets(list string) (values []string) {
+	const openers, closers = "[{(", "]})"
+	type bracket struct{ kind, commasBefore int }
+	var open []bracket
+	var commas []int // offsets of the separators
+	for i, r := range list {
+		if r == ',' {
+			commas = append(commas, i)
+		} else if kind := strings.IndexRune(openers, r); kind >= 0 {
+			open = append(open, bracket{kind, len(commas)})
+		} else if kind := strings.IndexRune(closers, r); kind >= 0 && len(open) > 0 {
+			if last := open[len(open)-1]; last.kind == kind {
+				commas, open = commas[:last.commasBefore], open[:len(open)-1]
+			} else {
+				open = nil // every open bracket encloses the mismatch
+			}
+		}
+	}
+	start := 0
+	for _, comma := range commas {
+		values, start = append(values, list[start:comma]), comma+1
+	}
+	return append(values, list[start:])
 }
 
 // ParseGoal parses "min" or "max".

@@ -72,6 +72,53 @@ func TestRandomSamplesFollowTheirDistributions(t *testing.T) {
 	}
 }
 
+func TestDiscreteRandomSamplesAreDistinct(t *testing.T) {
+	for _, c := range []struct {
+		random            string
+		samples, distinct int
+	}{
+		{"{a: [1, 2, 3], b: [w, x, y, z]}", 12, 12},
+		{"{a: {integer: [1, 500]}, b: [x, y]}", 1000, 1000},
+		{"{a: [1, 1], b: [x, y]}", 4, 2},
+		{"{a: {integer: [0, 1e15]}, b: {integer: [0, 1e15]}}", 5, 5},
+	} {
+		sample := func(n int) (rows []string) {
+			columns := mustParseSweep(t, fmt.Sprintf("{random: %s, samples: %d}", c.random, n)).Array.Parameters
+			for i := range n {
+				rows = append(rows, columns[0].Values[i]+" "+columns[1].Values[i])
+			}
+			return rows
+		}
+		rows := sample(c.samples)
+		if got := len(slices.Compact(slices.Sorted(slices.Values(rows)))); got != c.distinct {
+			t.Errorf("%d samples of %s have %d distinct configurations, want %d", c.samples, c.random, got, c.distinct)
+		}
+		if fewer := sample(c.samples - 1); !slices.Equal(fewer, rows[:len(fewer)]) {
+			t.Errorf("one more sample of %s changed the earlier samples", c.random)
+		}
+	}
+	_, err := Parse("job.yaml", []byte("command: ls\nsweep: {random: {a: [1, 2]}, samples: 3}"))
+	if err == nil || !strings.Contains(err.Error(), "only 2 combinations") || !strings.Contains(err.Error(), "grid") {
+		t.Errorf("Parse() of 3 samples of 2 combinations = %v, want an error that suggests a grid", err)
+	}
+}
+
+func TestGridParameterKeepsCommasInsideBalancedBrackets(t *testing.T) {
+	for list, want := range map[string]string{
+		"[64,64],[128,128]":   "[64,64]|[128,128]",
+		"{a:[1,2],b:(3,4)},5": "{a:[1,2],b:(3,4)}|5",
+		"a(,[1,2],b":          "a(|[1,2]|b",
+		"a),b],c":             "a)|b]|c",
+		"[0,1),(1,2]":         "[0|1)|(1|2]",
+		`a\,b,[c\,d]`:         "a,b|[c,d]",
+	} {
+		p, err := ParseGridParameter("l=" + list)
+		if got := strings.Join(p.GetValues(), "|"); err != nil || got != want {
+			t.Errorf("ParseGridParameter(l=%s) = %s, %v, want %s", list, got, err, want)
+		}
+	}
+}
+
 func TestValidateRejectsInvalidSweep(t *testing.T) {
 	one := func(name string, values ...string) []*pb.SweepParameter {
 		return []*pb.SweepParameter{{Name: name, Values: values}}

@@ -28,7 +28,7 @@ type sweepFlags struct {
 }
 
 func (s *sweepFlags) addFlags(f *pflag.FlagSet) {
-	f.StringArrayVar(&s.parameters, "param", nil, "sweep over a parameter, given as `NAME=VALUES`, such as lr=1e-3,1e-4 (repeatable); the sweep runs every combination, and a run gets the value of lr in $LLMOS_PARAM_LR; write a comma in a value as \\,")
+	f.StringArrayVar(&s.parameters, "param", nil, "sweep over a parameter, given as `NAME=VALUES`, such as lr=1e-3,1e-4 (repeatable); the sweep runs every combination, and a run gets the value of lr in $LLMOS_PARAM_LR; a comma inside balanced brackets is part of the value; write any other comma in a value as \\,")
 	f.StringVar(&s.file, "param-file", "", "sweep over the rows of a CSV `FILE` whose header names the parameters")
 	f.StringVar(&s.metric, "metric", "", "rank the runs of a sweep by the reported metric `NAME` (default: a validation loss, else the loss)")
 	f.StringVar(&s.goal, "goal", "", "rank the runs of a sweep by this `GOAL`: min or max (default: derived from the metric's name)")
