@@ -108,6 +108,26 @@ class ReportTest(unittest.TestCase):
         self.assertEqual(self.report_output(step=1, loss=Scalar(), lr=3e-4), "@llmos step=1 loss=0.25 lr=0.0003\n")  # type: ignore[arg-type]
         self.assertEqual(self.report_output(step=1, loss=float("nan"), a=float("inf")), "@llmos step=1 loss=nan a=inf\n")
 
+    def test_report_accepts_the_names_that_the_agent_accepts(self) -> None:
+        for name in ("val/loss", "recall@10", "1st", "mAP(0.5:0.95)", "\u00e9" * 32):
+            self.assertEqual(self.report_output(step=1, **{name: 0.2}), f"@llmos step=1 {name}=0.2\n")
+        for name in ("", "a=b", "a\n", "a\u00a0b", "\u00e9" * 33):
+            with self.assertRaisesRegex(ValueError, "invalid metric name"):
+                self.report_output(step=1, **{name: 0.2})
+
+    def test_keras_callback_reports_a_name_with_a_slash(self) -> None:
+        probe = """
+import sys
+from unittest import mock
+sys.modules["tensorflow"] = tf = mock.Mock()
+tf.keras.callbacks.Callback = object
+import llmos.tensorflow
+llmos.tensorflow.should_stop = lambda: False
+llmos.tensorflow.Reporter().on_train_batch_end(0, {"val/loss": 0.2})
+"""
+        out = subprocess.run([sys.executable, "-c", probe], env={"PYTHONPATH": SRC}, stdout=subprocess.PIPE, text=True, check=True)
+        self.assertEqual(out.stdout, "@llmos step=1 val/loss=0.2\n")
+
     def test_invalid_report_is_rejected(self) -> None:
         with self.assertRaises(ValueError):
             llmos.report(step=-1)

@@ -9,7 +9,9 @@ from typing import Optional, SupportsFloat, SupportsIndex, Union
 
 Number = Union[SupportsFloat, SupportsIndex]
 
-_METRIC_NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_.-]{0,63}\Z")
+# The agent splits a line at "=" and at Unicode white space. Python's \s also matches U+001C to U+001F.
+_SEPARATOR = re.compile(r"=|[^\S\x1c-\x1f]")
+_MAX_NAME_BYTES = 64
 _MAX_METRICS = 32
 _lock = threading.Lock()
 
@@ -39,6 +41,9 @@ def report(*, step: int, steps: Optional[int] = None, loss: Optional[Number] = N
 
     A metric can be a number or a tensor with one element. If the loss is NaN or infinite, llmos shows the job as
     diverged. One call can report at most 32 metrics, including the loss.
+
+    A metric name has 1 to 64 bytes, and can contain any character except whitespace and `=`. Pass a name that is
+    not a Python identifier in a dictionary, as in `llmos.report(step=step, **{"val/loss": 0.2})`.
     """
     if step < 0 or (steps is not None and steps < 0):
         raise ValueError(f"step and steps must not be negative, got step={step} and steps={steps}")
@@ -49,7 +54,7 @@ def report(*, step: int, steps: Optional[int] = None, loss: Optional[Number] = N
     if len(metrics) > _MAX_METRICS:
         raise ValueError(f"cannot report {len(metrics)} metrics; the limit is {_MAX_METRICS}")
     for key, value in metrics.items():
-        if not _METRIC_NAME.match(key):
-            raise ValueError(f"invalid metric name {key!r}: must start with a letter or '_', and have at most 64 letters, digits, '_', '.' or '-'")
+        if not 0 < len(key.encode()) <= _MAX_NAME_BYTES or _SEPARATOR.search(key):
+            raise ValueError(f"invalid metric name {key!r}: must be 1 to {_MAX_NAME_BYTES} bytes long and must not contain whitespace or '='")
         fields.append(f"{key}={float(value):.8g}")
     send_to_agent(" ".join(fields))
