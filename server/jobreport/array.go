@@ -1,6 +1,7 @@
 package jobreport
 
 import (
+	"cmp"
 	"fmt"
 	"iter"
 	"slices"
@@ -67,12 +68,16 @@ func (g reasonGroups) summarize() string {
 }
 
 // ExplainArray fills x with a summary of an array's jobs: how many are running, why others are
-// pending, and which failed and why. waiting returns the reason why a job has not been placed.
+// pending, which failed and why, and which finished after diverging. waiting returns the reason why
+// a job has not been placed.
 func ExplainArray(st *state.State, array *pb.Job, tasks iter.Seq[*pb.Job], waiting func(*pb.Job) *pb.Explanation, x *pb.Explanation) {
 	var waits, fails reasonGroups
-	var failed []int32
+	var failed, diverged []int32
 	running, pending, asked := 0, 0, 0
 	for c := range tasks {
+		if state.IsJobFinished(c.State) && DivergenceProblem(c, st.Attempt(c.Id, c.Epoch), nil) != nil {
+			diverged = append(diverged, c.ArrayIndex)
+		}
 		switch {
 		case c.State == pb.JobState_JOB_STATE_SUCCEEDED:
 		case state.IsJobFinished(c.State):
@@ -119,6 +124,11 @@ func ExplainArray(st *state.State, array *pb.Job, tasks iter.Seq[*pb.Job], waiti
 	}
 	if len(fails) > 0 && state.IsJobFinished(array.State) {
 		x.Remedy = "to rerun the unsuccessful array jobs, run: llmos run --again " + array.Id
+	}
+	if n := len(diverged); n > 0 {
+		x.Reason += fmt.Sprintf("; %d of %s diverged (%s %s)", n, humanize.Plural(array.Copies, "run"),
+			humanize.PluralForm(n, "index", "indices"), indices.From(diverged).Text(maxIndexRangesShown))
+		x.Remedy = cmp.Or(x.Remedy, "to see the step at which each run diverged, run: llmos runs "+array.Id)
 	}
 }
 

@@ -1,6 +1,8 @@
 package jobreport
 
 import (
+	"slices"
+	"strings"
 	"testing"
 
 	"llmos/fsm/state"
@@ -48,5 +50,37 @@ func TestArrayJobExplanationSummarizesChildJobsByState(t *testing.T) {
 		"indices 4-5 cancelled: dependency not met: job align-1 (same index) failed; index 1 failed: rank 0: exit 1"
 	if reason.Reason != want || reason.FailedIndices != "1,4-5" || reason.Details[2] != "index 6 pending: needs 1 GPU" {
 		t.Errorf("ExplainArray() returned reason %q, failed indices %s and details %q\nwant reason %q, failed indices 1,4-5 and a detail for index 6", reason.Reason, reason.FailedIndices, reason.Details, want)
+	}
+}
+
+func TestArrayExplanationCountsDivergedRuns(t *testing.T) {
+	const succeeded = pb.JobState_JOB_STATE_SUCCEEDED
+	array := &pb.Job{Id: "tune-1", State: succeeded, Reason: "all array jobs succeeded", Copies: 1000, Spec: &pb.JobSpec{Array: &pb.ArraySpec{Count: 1000}}}
+	explain := func(diverged func(index int32) bool) *pb.Explanation {
+		var runs []*pb.Job
+		for i := range array.Copies {
+			runs = append(runs, &pb.Job{Id: state.ChildJobID(array.Id, i), State: succeeded, ArrayIndex: i})
+			if diverged(i) {
+				runs[i].Metrics = &pb.MetricSummary{Metrics: []*pb.Metric{{Name: "loss", NonFinite: "NaN"}}}
+			}
+		}
+		x := &pb.Explanation{}
+		ExplainArray(state.New(), array, slices.Values(runs), nil, x)
+		return x
+	}
+	const want = "all array jobs succeeded; 3 of 1000 runs diverged (indices 0-2)"
+	if x := explain(func(i int32) bool { return i < 3 }); x.Reason != want || !strings.HasSuffix(x.Remedy, "llmos runs tune-1") || x.FailedIndices != "" {
+		t.Errorf("ExplainArray() = %v, want the reason %q, a hint to list the runs and no failed indices", x, want)
+	}
+	if x := explain(func(i int32) bool { return i%5 < 2 }); !strings.Contains(x.Reason, "400 of 1000") || len(x.Reason) > 200 {
+		t.Errorf("ExplainArray() returned the reason %q, want a short reason that counts 400 runs", x.Reason)
+	}
+}
+
+func TestDivergenceHintNamesTheFlag(t *testing.T) {
+	x := &pb.Explanation{}
+	ExplainProblem(&pb.Job{State: pb.JobState_JOB_STATE_RUNNING}, &pb.Problem{Kind: pb.ProblemKind_PROBLEM_KIND_DIVERGED}, x)
+	if !strings.Contains(x.Remedy, "--stop-on-divergence") {
+		t.Errorf("ExplainProblem() returned the remedy %q, want the flag --stop-on-divergence", x.Remedy)
 	}
 }

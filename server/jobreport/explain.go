@@ -67,7 +67,11 @@ func continueHint(st *state.State, job *pb.Job) string {
 	if step == nil {
 		return ""
 	}
-	return fmt.Sprintf("to continue from the checkpoint at step %d, run: llmos run --continue %s", step.Step, job.Id)
+	hint := fmt.Sprintf("to continue from the checkpoint at step %d, run: llmos run --continue %s", step.Step, job.Id)
+	if job.EndReason.GetKind() == pb.EndKind_END_KIND_TIME_LIMIT {
+		hint += "; to change the time limit, add --time-limit DURATION"
+	}
+	return hint
 }
 
 // FirewallHint returns a hint that names the ports a multi-node job needs open, because a firewall

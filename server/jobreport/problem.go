@@ -84,7 +84,7 @@ func ExplainProblem(job *pb.Job, problem *pb.Problem, x *pb.Explanation) {
 	case problem.Kind == pb.ProblemKind_PROBLEM_KIND_DIVERGED:
 		x.Details = append(x.Details, x.Reason)
 		x.Reason = "the job " + problem.Text
-		x.Remedy = fmt.Sprintf("to stop the job, run: llmos stop %s; to stop such jobs automatically, set stop_on_divergence: true", job.Id)
+		x.Remedy = fmt.Sprintf("to stop the job, run: llmos stop %s; to stop such jobs automatically, pass --stop-on-divergence to llmos run, or set stop_on_divergence: true in the job file", job.Id)
 	case problem.Rank >= 0:
 		x.Reason = problem.Text
 		x.Remedy = cmp.Or(x.Remedy, fmt.Sprintf("to see the rank's last output, run: llmos logs --rank %d %s", problem.Rank, job.Id))
