@@ -14,7 +14,9 @@ import (
 const queueLong = `Manage the queues through which teams share the cluster.
 
 Queues form a tree. You submit jobs to leaf queues, as in "llmos run --queue vision/detection". Jobs
-that specify no queue go to the queue named "default".
+that specify no queue go to the context's default queue, which "llmos context queue" sets. Without
+that setting, they go to your queue if you can submit to exactly one queue, and otherwise to the
+queue named "default".
 
 A queue's quota is guaranteed capacity. Sibling queues can borrow unused quota, and the scheduler
 reclaims borrowed quota when the owning queue needs it. The scheduler divides the remaining capacity
