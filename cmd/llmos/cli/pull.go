@@ -22,7 +22,8 @@ func (a *app) pullCommand() *cobra.Command {
 files go into DIR, or into a new directory that is named after the job's ID.
 
 For a sweep or job array, each finished job gets its own subdirectory. The file runs.csv lists the
-parameters and metrics of the jobs.
+parameters and metrics of the jobs. If the jobs ran in a shared directory, their files are already in
+that directory, and the command writes only runs.csv.
 
 The node keeps the files of the job's last attempt for 7 days. If the node's disk is nearly full, the
 node keeps the files for at least 1 day. To keep a result permanently, declare it as an output of the
@@ -38,12 +39,12 @@ job, and download it with "llmos data pull".`,
 			if err := s.checkReachable(ctx, c.timeout); err != nil {
 				return err
 			}
-			if id := findArrayID(ctx, s, c.timeout, args[0]); id != "" {
-				dest, err := a.createPullDir(id, args[1:], p.force)
+			if array := findArray(ctx, s, c.timeout, args[0]); array != nil {
+				dest, err := a.createPullDir(array.Id, args[1:], p.force)
 				if err != nil {
 					return err
 				}
-				return (&arrayPull{a: a, s: s, timeout: c.timeout, rank: rank, dest: dest}).run(ctx, id)
+				return (&arrayPull{a: a, s: s, timeout: c.timeout, rank: rank, dest: dest}).run(ctx, array)
 			}
 			files, err := s.CollectFiles(ctx, &pb.CollectFilesRequest{JobId: args[0], Rank: rank})
 			if err != nil {
@@ -67,15 +68,15 @@ job, and download it with "llmos data pull".`,
 	return cmd
 }
 
-// findArrayID returns the ID of the named job if the job is an array, and otherwise "".
-func findArrayID(ctx context.Context, s *session, timeout time.Duration, name string) string {
+// findArray returns the named job if the job is an array, and otherwise nil.
+func findArray(ctx context.Context, s *session, timeout time.Duration, name string) *pb.Job {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	view, err := s.GetJob(ctx, &pb.GetJobRequest{JobId: name})
 	if err != nil || view.GetJob().GetSpec().GetArray() == nil { // CollectFiles reports the error
-		return ""
+		return nil
 	}
-	return view.Job.Id
+	return view.Job
 }
 
 // createPullDir creates the directory in dirArg, or else a directory that is named after the job.

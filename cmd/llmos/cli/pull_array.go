@@ -9,6 +9,7 @@ import (
 	"llmos/proto/client"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
+	"llmos/server/jobspec"
 )
 
 const runsFileName = "runs.csv"
@@ -24,10 +25,10 @@ type arrayPull struct {
 
 // run writes the list of runs, and downloads each run into a subdirectory. An error in one run does
 // not stop the other downloads.
-func (p *arrayPull) run(ctx context.Context, arrayID string) error {
+func (p *arrayPull) run(ctx context.Context, array *pb.Job) error {
 	callCtx, cancel := context.WithTimeout(ctx, p.timeout)
 	defer cancel()
-	list, err := p.s.ListRuns(callCtx, &pb.ListRunsRequest{JobIds: []string{arrayID}})
+	list, err := p.s.ListRuns(callCtx, &pb.ListRunsRequest{JobIds: []string{array.Id}})
 	if err != nil {
 		return p.s.diagnoseError(err)
 	}
@@ -36,6 +37,11 @@ func (p *arrayPull) run(ctx context.Context, arrayID string) error {
 		return invalidInputf("cannot write the list of runs: %w", err).Hint("choose a directory that you can write to")
 	}
 	p.a.printData("%s\n", path)
+	p.a.notePartialReruns(callCtx, p.s, []*pb.Job{array})
+	if dir := workdirWithoutUpload(array.Spec); dir != "" {
+		p.a.eprintf("note: the files of %s are in the shared directory %s, so llmos wrote only %s\n", array.Id, sanitizeLine(dir), runsFileName)
+		return nil
+	}
 	failed := 0
 	for _, run := range list.Runs {
 		switch err := p.pullRun(ctx, run); {
@@ -52,6 +58,20 @@ func (p *arrayPull) run(ctx context.Context, arrayID string) error {
 		return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%d of %d runs could not be downloaded", failed, len(list.Runs)).Hint("to retry, repeat the command with --force")
 	}
 	return nil
+}
+
+// workdirWithoutUpload returns the host directory in which a job runs. It returns "" if a role has
+// uploaded code, or if no role names a host directory.
+func workdirWithoutUpload(spec *pb.JobSpec) (dir string) {
+	for _, role := range spec.Roles {
+		if jobspec.FindInput(role, pb.InputUse_INPUT_USE_CODE) != nil {
+			return ""
+		}
+		if dir == "" && role.Image == "" {
+			dir = role.Workdir
+		}
+	}
+	return dir
 }
 
 // pullRun downloads one run. A run without files is reported, but is not an error.

@@ -57,6 +57,9 @@ func (a *app) resubmitJob(cmd *cobra.Command, r *runFlags) error {
 		spec.Resume, spec.StoreResume = &pb.ResumeSpec{Job: id}, nil
 	}
 	removeSharedGitLabels(spec)
+	if err := labelSweepRerun(ctx, s, id, spec); err != nil {
+		return s.diagnoseError(err)
+	}
 	b := &submission{specs: []*pb.JobSpec{spec}}
 	if err := a.applyFlagsToRerunSpec(cmd.Flags(), &r.spec, spec); err != nil {
 		return err

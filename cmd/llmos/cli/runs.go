@@ -29,7 +29,10 @@ its jobs. A job reports metrics with llmos.report() or with "@llmos" lines.
 
 The runs are ranked by the best value that the metric has had. A run that diverged, failed or was
 cancelled follows the other runs, and is never the best run. The table shows the last value of
-further metrics that fit. CSV and JSON include the last, lowest and highest value of every metric.`,
+further metrics that fit. CSV and JSON include the last, lowest and highest value of every metric.
+
+A rerun from "llmos run --again" contains only the repeated runs. To compare all runs, name both the
+original sweep and the rerun.`,
 		Example: "  llmos runs sweep\n  llmos runs --metric accuracy --goal max train-1 train-2\n  llmos runs -o csv sweep > runs.csv"}
 	var c connectionFlags
 	var goal string
@@ -53,6 +56,7 @@ further metrics that fit. CSV and JSON include the last, lowest and highest valu
 			if req.Metric != "" && len(resp.MetricNames) > 0 && !slices.ContainsFunc(resp.Runs, func(r *pb.Run) bool { return runmetrics.Find(r.Metrics, req.Metric) != nil }) {
 				return fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "no run has reported the metric %s", fault.Quoted(req.Metric)).Hint("the reported metrics are %s", strings.Join(resp.MetricNames, ", "))
 			}
+			defer a.notePartialReruns(ctx, s, findNamedJobs(ctx, s, args)) // the note follows the table
 			if output.csv {
 				a.printData("%s", formatRunsCSV(resp))
 				return nil
