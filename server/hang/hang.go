@@ -36,6 +36,11 @@ const (
 	pauseReportSkew = 3 * time.Second // a pause report may arrive this much before the lead rank's last step
 
 	maxEventsPerAttempt = 8 // keeps the job's other events from being displaced
+
+	// A rank is left behind once its silence exceeds leftBehindIntervalMultiple times its longest
+	// earlier interval between steps. Such events do not count toward maxEventsPerAttempt.
+	leftBehindIntervalMultiple    = 4
+	maxLeftBehindEventsPerAttempt = 2
 )
 
 // Detector holds the leader's hang and straggler state for a job's latest attempt. The zero value
@@ -53,9 +58,10 @@ type Detector struct {
 	stallReason, hangReason string        // messages for users; empty if not stalled or not hung
 	stallReported           bool          // an event has been queued for the current stall
 
-	straggler     stragglerState
-	pendingEvents []*pb.Command
-	eventCount    int
+	straggler            stragglerState
+	pendingEvents        []*pb.Command
+	eventCount           int
+	leftBehindEventCount int
 }
 
 type rankState struct {
@@ -64,7 +70,21 @@ type rankState struct {
 	pausedAt  time.Duration  // when the rank last reported a pause
 	work      [2]runningMean // work in the current straggler window, by workReported and workMeasured
 
-	stalledAtStep int64 // step at which observeRankLeftBehind last reported the rank
+	stalledAtStep       int64         // step at which observeRankLeftBehind last reported the rank
+	stepMS              int64         // when the rank's step last changed, by the clock of the rank's node
+	longestStepInterval time.Duration // longest time between two reported steps; 0 before the second step
+}
+
+// trackStepInterval updates the rank's reporting interval. before is the rank's previous report.
+func (r *rankState) trackStepInterval(before *pb.Progress) {
+	p := r.progress
+	if p.Step <= 0 || p.Step == before.GetStep() {
+		return
+	}
+	if r.stepMS > 0 {
+		r.longestStepInterval = max(r.longestStepInterval, durationFromMS(p.TimeMs-r.stepMS))
+	}
+	r.stepMS = p.TimeMs
 }
 
 // Timestamp is one instant on both the leader's monotonic clock and the cluster clock.
@@ -88,6 +108,7 @@ func (d *Detector) Observe(st *state.State, t *pb.Task, p *pb.Progress, now Time
 	if r.progress = p; p.Pause != "" && (p.TimeMs != before.GetTimeMs() || p.Pause != before.GetPause()) {
 		r.pausedAt = now.Monotonic
 	}
+	r.trackStepInterval(before)
 	d.trackLeadStep(t.Rank, p, now.Monotonic)
 	if p.Sample != nil && p.Sample.TimeMs != before.GetSample().GetTimeMs() {
 		r.sampledAt = now.Monotonic
@@ -176,8 +197,15 @@ func (d *Detector) observeRankLeftBehind(st *state.State, t *pb.Task, r *rankSta
 	if own.silence() < d.stallThreshold() || !(TaskObservation{Progress: lead.progress}).isAheadOf(own) {
 		return
 	}
+	if r.longestStepInterval == 0 || own.silence()/leftBehindIntervalMultiple < r.longestStepInterval {
+		return
+	}
+	if d.leftBehindEventCount >= maxLeftBehindEventsPerAttempt || state.IsAuxiliaryTask(st.Job(t.JobId).GetSpec(), t) {
+		return
+	}
 	r.stalledAtStep = p.Step
-	d.queueEvent(st, t, "task.stalled", fmt.Sprintf("%s has reported no training step for %s since step %d, while other ranks continue",
+	d.leftBehindEventCount++
+	d.queueRemark(st, t, "task.stalled", fmt.Sprintf("%s has reported no training step for %s since step %d, while other ranks continue",
 		own.describeRank(st), own.silence().Round(time.Second), p.Step))
 }
 
@@ -259,7 +287,13 @@ func (d *Detector) stallExemption(st *state.State, all []TaskObservation, stalle
 }
 
 func (d *Detector) queueEvent(st *state.State, task *pb.Task, kind, message string) {
-	if d.eventCount++; d.eventCount <= maxEventsPerAttempt && st.Supports(stateversion.Remarks) {
+	if d.eventCount++; d.eventCount <= maxEventsPerAttempt {
+		d.queueRemark(st, task, kind, message)
+	}
+}
+
+func (d *Detector) queueRemark(st *state.State, task *pb.Task, kind, message string) {
+	if st.Supports(stateversion.Remarks) {
 		d.pendingEvents = append(d.pendingEvents, &pb.Command{Op: &pb.Command_Remark{Remark: &pb.Remark{TaskId: task.Id, Kind: kind, Message: message}}})
 	}
 }

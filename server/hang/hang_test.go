@@ -143,6 +143,39 @@ func TestRankThatStopsWhileOthersContinueIsNamedOnce(t *testing.T) {
 	}
 }
 
+func TestSlowReportingAndAuxiliaryRanksAreNotLeftBehind(t *testing.T) {
+	g := newSimulatedJobWithSpec(t, &pb.JobSpec{Roles: []*pb.RoleSpec{
+		{Name: "trainer", Count: 3, Command: []string{"x"}, Resources: &pb.Resources{}},
+		{Name: "engine", Count: 1, Command: []string{"x"}, Resources: &pb.Resources{}, Auxiliary: true}}})
+	for i := range 12 {
+		g.reportsSteps[1], g.reportsSteps[3] = true, i < 2
+		g.advanceTime(sampleInterval, 10)
+		g.reportsSteps[1] = false
+		g.advanceTime(2*time.Minute, 10)
+	}
+	if len(g.remarks) != 0 {
+		t.Errorf("the remarks are %q, want none", g.remarks)
+	}
+}
+
+func TestRanksLeftBehindDoNotHideLaterStall(t *testing.T) {
+	g := newSimulatedJob(t, 0)
+	g.reportsSteps = [4]bool{true, true, true, true}
+	g.advanceTime(time.Minute, 10)
+	g.reportsSteps = [4]bool{}
+	g.advanceTime(5*time.Minute, 10)
+	if len(g.remarks) != maxLeftBehindEventsPerAttempt {
+		t.Fatalf("the remarks are %q, want %d", g.remarks, maxLeftBehindEventsPerAttempt)
+	}
+	for range maxEventsPerAttempt {
+		g.advanceTime(5*time.Minute, 0)
+		g.advanceTime(time.Minute, 10)
+	}
+	if got := len(g.remarks) - maxLeftBehindEventsPerAttempt; got != maxEventsPerAttempt {
+		t.Errorf("the detector reported %d stalls, want %d", got, maxEventsPerAttempt)
+	}
+}
+
 func TestHangReasonNamesBlockingRank(t *testing.T) {
 	for want, doing := range map[string][4]pb.Doing{
 		"rank 2 on n-2 is stopped by a signal; the other ranks are waiting for this rank":                            {doingWaiting, doingWaiting, doingStopped, doingWaiting},
