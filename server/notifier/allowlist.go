@@ -6,6 +6,7 @@ import (
 	"net/netip"
 	"net/url"
 	"strings"
+	"unicode"
 
 	"llmos/proto/fault"
 	"llmos/proto/lazyregexp"
@@ -29,11 +30,19 @@ type origin struct{ scheme, host, port string }
 
 func parseOrigin(address string) (o origin, u *url.URL, ok bool) {
 	u, err := url.Parse(address)
-	if err != nil || defaultPorts[u.Scheme] == "" {
+	if err != nil || defaultPorts[u.Scheme] == "" || !isASCII(u.Host) {
 		return origin{}, nil, false
 	}
 	return origin{u.Scheme, strings.ToLower(u.Hostname()), cmp.Or(u.Port(), defaultPorts[u.Scheme])}, u, true
 }
+
+// isASCII must be checked before a host is lowercased. Some non-ASCII letters have an ASCII lower
+// case, but net/http converts them to the name of another domain.
+func isASCII(text string) bool {
+	return !strings.ContainsFunc(text, func(r rune) bool { return r > unicode.MaxASCII })
+}
+
+func isWildcardEntry(entry string) bool { return strings.Contains(entry, "://*.") }
 
 func isIPAddress(host string) bool {
 	_, err := netip.ParseAddr(host)
@@ -54,6 +63,7 @@ func (o origin) includes(other origin) bool {
 
 // NormalizeAllowlistEntry validates an allowlist entry and returns its canonical form.
 func NormalizeAllowlistEntry(entry string) (string, error) {
+	ascii := isASCII(entry)
 	entry = strings.TrimSuffix(strings.ToLower(entry), "/")
 	valid := false
 	if domain, isMail := strings.CutPrefix(entry, "@"); isMail {
@@ -61,7 +71,7 @@ func NormalizeAllowlistEntry(entry string) (string, error) {
 	} else if o, u, ok := parseOrigin(entry); ok {
 		valid = entry == u.Scheme+"://"+u.Host && isValidHost(strings.TrimPrefix(o.host, "*."))
 	}
-	if !valid || len(entry) > maxEmailBytes {
+	if !ascii || !valid || len(entry) > maxEmailBytes {
 		// The entry is not quoted, because it may be a whole webhook URL.
 		return "", fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "invalid allowlist entry").
 			Hint("use a URL without a path, such as https://hooks.slack.com or https://*.example.com, or a mail domain, such as @example.com")
@@ -76,6 +86,7 @@ func IsEmailAddress(address string) bool {
 }
 
 // MatchAllowlist validates a destination's address and returns the entry that allows the address.
+// An exact entry takes precedence over a wildcard entry.
 func MatchAllowlist(allowlist []string, kind pb.DestinationKind, address string) (string, error) {
 	var allows func(entry string) bool
 	if kind == pb.DestinationKind_DESTINATION_KIND_EMAIL {
@@ -93,9 +104,11 @@ func MatchAllowlist(allowlist []string, kind pb.DestinationKind, address string)
 			return ok && allowed.includes(target)
 		}
 	}
-	for _, entry := range allowlist {
-		if allows(entry) {
-			return entry, nil
+	for _, wildcard := range []bool{false, true} {
+		for _, entry := range allowlist {
+			if isWildcardEntry(entry) == wildcard && allows(entry) {
+				return entry, nil
+			}
 		}
 	}
 	return "", fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "the address is not on the cluster's allowlist").

@@ -8,7 +8,7 @@ import (
 
 func TestMatchAllowlist(t *testing.T) {
 	const webhook, email = pb.DestinationKind_DESTINATION_KIND_WEBHOOK, pb.DestinationKind_DESTINATION_KIND_EMAIL
-	allowlist := []string{"@example.com", "http://10.0.0.5:8080", "https://*.example.org", "https://hooks.example.com"}
+	allowlist := []string{"@example.com", "http://10.0.0.5:8080", "https://*.example.org", "https://hooks.example.com", "https://ci.example.org"}
 	for _, tt := range []struct {
 		kind          pb.DestinationKind
 		address, want string
@@ -22,6 +22,10 @@ func TestMatchAllowlist(t *testing.T) {
 		{webhook, "https://hooks.example.com@other.test/a", ""},
 		{webhook, "https://badexample.org/", ""},
 		{webhook, "https://[::1%25.example.org]/", ""},
+		{webhook, "https://ci.example.org/", "https://ci.example.org"},
+		{webhook, "https://c\u0130.example.org/", ""},
+		{webhook, "https://c%C4%B0.example.org/", ""},
+		{webhook, "https://hoo\u212as.example.com/", ""},
 		{webhook, "ftp://hooks.example.com/", ""},
 		{email, "ann@Example.com", "@example.com"},
 		{email, "ann@sub.example.com", ""},
@@ -38,7 +42,7 @@ func TestMatchAllowlist(t *testing.T) {
 }
 
 func TestNormalizeAllowlistEntryRejectsInvalidEntries(t *testing.T) {
-	for _, entry := range []string{"", "*", "@", "example.com", "https://*", "https://*example.com", "https://example.com/a", "https://u@example.com", "ann@example.com"} {
+	for _, entry := range []string{"", "*", "@", "example.com", "https://*", "https://*example.com", "https://example.com/a", "https://u@example.com", "ann@example.com", "https://c\u0130.example.org", "@c\u0130.example.org"} {
 		if got, err := NormalizeAllowlistEntry(entry); err == nil {
 			t.Errorf("NormalizeAllowlistEntry(%q) = %q, want an error", entry, got)
 		}

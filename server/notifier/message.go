@@ -133,7 +133,9 @@ func inertText(text string) string {
 		return r
 	}, text)
 	text = strings.ReplaceAll(text, "@", "(at)")
-	text = strings.ReplaceAll(text, `\\`, `\ \`) // mail clients link UNC paths
+	for strings.Contains(text, `\\`) { // mail clients link UNC paths
+		text = strings.ReplaceAll(text, `\\`, `\ \`)
+	}
 	var out strings.Builder
 	for {
 		match := schemePattern().FindStringIndex(text)

@@ -15,6 +15,7 @@ func TestInertTextKeepsOnlyWebLinks(t *testing.T) {
 		"rank 0: see https://example.com/a":   "rank 0: see https://example.com/a",
 		"javascript:alert(1) FILE:///etc":     "javascript[:]alert(1) FILE[:]///etc",
 		"http:ftp://host xhttps://host":       "http:ftp[:]//host xhttps[:]//host",
+		`\\\host \\\\host`:                    `\ \ \host \ \ \ \host`,
 		"@channel ann@example.com":            "(at)channel ann(at)example.com",
 		"one\r\nBcc: x\u2028y\u202ez\x00":     "one  Bcc: x y z ",
 		`\\host\share slack://open mailto:me`: `\ \host\share slack[:]//open mailto[:]me`,

@@ -19,9 +19,10 @@ const sendTimeout = 15 * time.Second
 // A Sender delivers messages to one destination, and keeps a webhook's connection open in between.
 // A Sender is not safe for concurrent use.
 type Sender struct {
-	keys    Keys
-	rootCAs *x509.CertPool // nil means the host's CAs
-	client  *http.Client   // nil before the first webhook
+	keys     Keys
+	rootCAs  *x509.CertPool // nil means the host's CAs
+	client   *http.Client   // nil before the first webhook
+	wildcard bool           // only a wildcard entry of the allowlist allows the destination
 }
 
 // NewSender returns a Sender that decrypts addresses and passwords with keys.
@@ -43,8 +44,13 @@ func (s *Sender) Send(ctx context.Context, settings *pb.NotifySettings, d *pb.De
 	if err != nil {
 		return errors.New("cannot decrypt the address; remove the destination and add it again")
 	}
-	if _, err := MatchAllowlist(settings.GetAllowlist(), d.Kind, target.Address); err != nil {
+	entry, err := MatchAllowlist(settings.GetAllowlist(), d.Kind, target.Address)
+	if err != nil {
 		return errors.New("the address is no longer on the cluster's allowlist")
+	}
+	if wildcard := isWildcardEntry(entry); wildcard != s.wildcard { // the client's address check depends on the entry
+		s.Close()
+		s.client, s.wildcard = nil, wildcard
 	}
 	ctx, cancel := context.WithTimeout(ctx, sendTimeout)
 	defer cancel()

@@ -49,6 +49,17 @@ func TestRejectLocalAddress(t *testing.T) {
 	}
 }
 
+func TestCheckWildcardAddress(t *testing.T) {
+	own := []net.Addr{&net.IPNet{IP: net.ParseIP("10.0.0.4"), Mask: net.CIDRMask(24, 32)}, &net.IPNet{IP: net.ParseIP("2001:db8::4")}}
+	for address, want := range map[string]error{"10.0.0.4:80": errLocalAddress, "[::ffff:10.0.0.4]:80": errLocalAddress, "[2001:db8::4]:80": errLocalAddress,
+		"[fd00:ec2::254]:80": errLocalAddress, "[fd00:ec2::254%eth0]:80": errLocalAddress, "100.100.100.200:80": errLocalAddress,
+		"127.0.0.1:80": errLocalAddress, "10.0.0.5:80": nil} {
+		if got := checkWildcardAddress(address, own); !errors.Is(got, want) {
+			t.Errorf("checkWildcardAddress(%s) = %v, want %v", address, got, want)
+		}
+	}
+}
+
 // startSMTPServer serves one connection, and then sends the verbs that it received. The server offers
 // STARTTLS if config is not nil.
 func startSMTPServer(t *testing.T, config *tls.Config) (address string, verbs <-chan []string) {

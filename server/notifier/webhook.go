@@ -15,6 +15,7 @@ import (
 	"net"
 	"net/http"
 	"net/netip"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -30,7 +31,10 @@ const (
 	maxResponseBytes = 64 << 10 // of the headers, and of the body, which is read only to reuse the connection
 )
 
-var errLocalAddress = errors.New("the host name resolves to a loopback or link-local address")
+var errLocalAddress = errors.New("the host name resolves to a loopback, link-local or metadata address, or to the server itself")
+
+// metadataAddresses lists the cloud metadata services whose address is not link-local.
+var metadataAddresses = []netip.Addr{netip.MustParseAddr("fd00:ec2::254"), netip.MustParseAddr("100.100.100.200")}
 
 // NewSigningKey returns a random signing key, and the form in which receivers configure the key.
 func NewSigningKey() (key []byte, text string) {
@@ -105,6 +109,9 @@ func (s *Sender) newHTTPClient(req *http.Request) *http.Client {
 	proxy, _ := http.ProxyFromEnvironment(req) // the transport reports an invalid proxy
 	if proxy == nil && !isIPAddress(host) && !strings.EqualFold(host, "localhost") {
 		dialer.Control = rejectLocalAddress
+		if s.wildcard { // an exact entry may name the server's own LAN address
+			dialer.Control = rejectWildcardAddress
+		}
 	}
 	return &http.Client{
 		Transport: &http.Transport{Proxy: http.ProxyFromEnvironment, DialContext: dialer.DialContext, MaxResponseHeaderBytes: maxResponseBytes,
@@ -119,6 +126,31 @@ func rejectLocalAddress(_, address string, _ syscall.RawConn) error {
 		return err
 	}
 	if !addrPort.Addr().Unmap().IsGlobalUnicast() { // private networks count as global unicast
+		return errLocalAddress
+	}
+	return nil
+}
+
+// rejectWildcardAddress checks the address of a host name that only a wildcard entry allows.
+func rejectWildcardAddress(_, address string, _ syscall.RawConn) error {
+	own, err := net.InterfaceAddrs()
+	if err != nil {
+		return err
+	}
+	return checkWildcardAddress(address, own)
+}
+
+// checkWildcardAddress rejects local addresses, metadata services and the interface addresses in own.
+func checkWildcardAddress(address string, own []net.Addr) error {
+	if err := rejectLocalAddress("", address, nil); err != nil {
+		return err
+	}
+	addr := netip.MustParseAddrPort(address).Addr().Unmap().WithZone("") // rejectLocalAddress has parsed the address
+	isOwn := func(a net.Addr) bool {
+		network, ok := a.(*net.IPNet)
+		return ok && network.IP.Equal(addr.AsSlice())
+	}
+	if slices.Contains(metadataAddresses, addr) || slices.ContainsFunc(own, isOwn) {
 		return errLocalAddress
 	}
 	return nil
