@@ -29,7 +29,7 @@ func (a *applier) recordTaskMetrics(task *pb.Task, metrics *pb.MetricSummary) *p
 		}
 	}
 	if d := runmetrics.Divergence(metrics); d != nil {
-		return a.recordDivergence(task, d)
+		return a.recordFinalDivergence(task, d)
 	}
 	attempt := a.txn.Attempt(task.JobId, task.Epoch)
 	if d := attempt.Divergence; d == nil || d.Rank != task.Rank || job.EndReason.GetKind() == pb.EndKind_END_KIND_DIVERGED {
@@ -38,6 +38,19 @@ func (a *applier) recordTaskMetrics(task *pb.Task, metrics *pb.MetricSummary) *p
 	recovered := state.CopyAttempt(attempt)
 	recovered.Divergence = nil
 	return a.txn.PutAttempt(recovered)
+}
+
+// recordFinalDivergence records the divergence in a task's final report. That divergence replaces the
+// divergence of a rank that is still live, because the live rank can recover.
+func (a *applier) recordFinalDivergence(task *pb.Task, d *pb.Divergence) *pb.Fault {
+	attempt := a.txn.Attempt(task.JobId, task.Epoch)
+	known := attempt.Divergence
+	if known == nil || !state.IsTaskLive(a.txn.Task(state.TaskID(task.JobId, task.Epoch, known.Rank)).GetState()) {
+		return a.recordDivergence(task, d)
+	}
+	next := state.CopyAttempt(attempt)
+	next.Divergence = d
+	return a.txn.PutAttempt(next)
 }
 
 // recordObservedDivergence records a divergence that the leader saw in a running task.
