@@ -11,7 +11,7 @@ import (
 // command and environment are replaced with the values that llmos sets.
 func TestEnvReferencesAreExpandedWithoutShell(t *testing.T) {
 	env := []string{"HOME=/home/x", "RANK=1", "LLMOS_PORT_HTTP=20001", "LLMOS_HOST=127.0.0.1", "LLMOS_NODE_NAME=${RANK}",
-		"URL=http://${LLMOS_HOST}:${LLMOS_PORT_HTTP}/${HOME}", "LLMOS_INPUTS=/in"}
+		"URL=http://${LLMOS_HOST}:${LLMOS_PORT_HTTP}/${HOME}", "LLMOS_INPUTS=/in", "LLMOS_PARAM_X=a;b"}
 	for _, c := range []struct {
 		command []string
 		want    string
@@ -19,6 +19,7 @@ func TestEnvReferencesAreExpandedWithoutShell(t *testing.T) {
 		{[]string{"engine", "--port", "${LLMOS_PORT_HTTP}", "--model=${LLMOS_INPUTS}/m"}, "engine|--port|20001|--model=/in/m"},
 		{[]string{"engine", "$LLMOS_PORT_HTTP", "${HOME}", "$${RANK}", "${LLMOS_PORT_X}"}, "engine|$LLMOS_PORT_HTTP|${HOME}|${RANK}|${LLMOS_PORT_X}"},
 		{[]string{"/bin/sh", "-c", "echo ${LLMOS_NODE_NAME}"}, "/bin/sh|-c|echo ${LLMOS_NODE_NAME}"},
+		{[]string{"sh", "-c", `exec "$@"`, "sh", "bash", "-c", "train ${LLMOS_PARAM_X}", "${LLMOS_PARAM_X}"}, `sh|-c|exec "$@"|sh|bash|-c|train ${LLMOS_PARAM_X}|a;b`},
 		{nil, ""},
 	} {
 		spec := exec.Spec{Command: c.command, Env: append([]string{}, env...)}

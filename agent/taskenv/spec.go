@@ -45,10 +45,10 @@ func ExpandEnvReferences(spec *exec.Spec) {
 	}
 	if !taskconventions.IsShellCommand(spec.Command) {
 		command := make([]string, len(spec.Command))
-		script := taskconventions.ShellScriptIndex(spec.Command)
+		scripts := taskconventions.ShellScriptIndexes(spec.Command)
 		for i, arg := range spec.Command {
 			command[i] = taskconventions.ExpandEnv(arg, func(name string) (string, bool) {
-				if i == script && taskconventions.IsParameterEnv(name) {
+				if slices.Contains(scripts, i) && taskconventions.IsParameterEnv(name) {
 					return "", false
 				}
 				return lookup(name)

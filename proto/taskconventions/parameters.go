@@ -4,6 +4,9 @@ import (
 	"path"
 	"slices"
 	"strings"
+	"unicode"
+
+	"llmos/proto/lazyregexp"
 )
 
 const parameterEnvPrefix = EnvPrefix + "PARAM_"
@@ -21,19 +24,72 @@ var scriptShells = []string{"sh", "ash", "bash", "csh", "dash", "ksh", "mksh", "
 // shellOptionsWithValue lists the long shell options that take the next argument as their value.
 var shellOptionsWithValue = []string{"--rcfile", "--init-file"}
 
-// ShellScriptIndex returns the index of the argument that a shell parses as a script, or -1. Unlike
+// ShellScriptIndexes returns the indexes of all arguments that a shell parses as a script. Unlike
 // IsShellCommand, it also recognizes a shell with options, arguments or a wrapper, as in
 // "timeout 1h bash -euo pipefail -c SCRIPT NAME".
-func ShellScriptIndex(command []string) int {
+func ShellScriptIndexes(command []string) (scripts []int) {
 	for i, arg := range command {
 		if !slices.Contains(scriptShells, path.Base(arg)) {
 			continue
 		}
 		if at := scriptAfterOptions(command[i+1:]); at >= 0 {
-			return i + 1 + at
+			scripts = append(scripts, i+1+at)
 		}
 	}
-	return -1
+	return scripts
+}
+
+var (
+	// codeOptionPattern matches an option whose value may be code.
+	codeOptionPattern = lazyregexp.New(`^(-[A-Za-z]*c|--command)$`)
+	// shellOptionsPattern matches common combinations of a shell's short options that include -c.
+	shellOptionsPattern = lazyregexp.New(`^-[eilux]*c[eilux]*$`)
+	// codeRunnerPattern matches the wrappers, interpreters and other shells that run the value of -c.
+	codeRunnerPattern = lazyregexp.New(`^(su|runuser|sg|flock|script|nix-shell|busybox|fish|nu|pwsh|xonsh|elvish|rbash|yash|psql|(python|ipython|pypy)[0-9.]*t?)$`)
+)
+
+func isCodeRunner(arg string) bool {
+	name := path.Base(arg)
+	return slices.Contains(scriptShells, name) || codeRunnerPattern().MatchString(name)
+}
+
+// ParameterInCode returns the first parameter variable whose value would be inserted into an argument
+// that a program may run as code, or "". The script of a known shell is safe, because the agent
+// leaves the references in that script for the shell.
+//
+// The value of -c counts as code if the value has white space, if a known wrapper, shell or
+// interpreter precedes the option, or if the option may belong to a shell that is the image's
+// entrypoint. Any other value is taken for a file name, as in "train -c configs/${NAME}.yaml".
+func ParameterInCode(command []string) string {
+	scripts := ShellScriptIndexes(command)
+	entrypointScript := scriptAfterOptions(command)
+	afterRunner := false
+	for i, arg := range command {
+		previous := ""
+		if i > 0 {
+			previous = command[i-1]
+		}
+		isCode := false
+		switch hasSpace := strings.ContainsFunc(arg, unicode.IsSpace); {
+		case slices.Contains(scripts, i):
+		case i == entrypointScript && slices.ContainsFunc(command[:i], shellOptionsPattern().MatchString):
+			isCode = true
+		case codeOptionPattern().MatchString(previous):
+			isCode = afterRunner || hasSpace || i == 1
+		case strings.HasPrefix(arg, "--command="):
+			isCode = afterRunner || hasSpace || i == 0
+		case strings.HasPrefix(arg, "-c"): // the value is attached to the option
+			isCode = isCodeRunner(previous)
+		}
+		if isCode {
+			names := EnvReferences(arg)
+			if at := slices.IndexFunc(names, IsParameterEnv); at >= 0 {
+				return names[at]
+			}
+		}
+		afterRunner = afterRunner || isCodeRunner(arg)
+	}
+	return ""
 }
 
 // scriptAfterOptions returns the index of a shell's first operand if the options include -c, and

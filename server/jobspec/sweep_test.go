@@ -130,3 +130,17 @@ func TestParameterFileIsReadOrRejected(t *testing.T) {
 		}
 	}
 }
+
+func TestParameterInInlineCodeIsRejected(t *testing.T) {
+	for command, rejected := range map[string]bool{
+		`["-c", "train ${LLMOS_PARAM_X}"]`:             true,
+		`[python, -c, "print(${LLMOS_PARAM_X})"]`:      true,
+		`[bash, -c, "train ${LLMOS_PARAM_X}"]`:         false,
+		`[train, -c, "configs/${LLMOS_PARAM_X}.yaml"]`: false,
+	} {
+		_, err := Parse("job.yaml", []byte("image: trainer\nsweep: {grid: {x: 1}}\ncommand: "+command))
+		if (err != nil) != rejected || rejected && !strings.Contains(err.Error(), "could run as code") {
+			t.Errorf("Parse(%s) = %v, want a rejection: %t", command, err, rejected)
+		}
+	}
+}

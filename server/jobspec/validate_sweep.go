@@ -101,7 +101,8 @@ func checkSweepParameter(p *pb.SweepParameter, runs int) *fault.Error {
 }
 
 // checkParameterReferences rejects a ${LLMOS_PARAM_NAME} in a sweep that matches no parameter. A
-// shell script is skipped, because the script can set variables itself.
+// shell script is skipped, because the script can set variables itself. It also rejects a reference
+// that would insert a value into code.
 func (vl *validator) checkParameterReferences(s *pb.JobSpec) {
 	var known []string
 	for _, p := range s.Array.GetParameters() {
@@ -112,7 +113,12 @@ func (vl *validator) checkParameterReferences(s *pb.JobSpec) {
 	}
 	for _, r := range s.Roles {
 		texts := slices.Concat(r.GetCommand(), r.GetArgs())
-		if script := taskconventions.ShellScriptIndex(texts); script >= 0 {
+		if name := taskconventions.ParameterInCode(texts); name != "" {
+			vl.addErrorf("sweep", "${%s} is in the value of -c or --command, where the parameter's value could run as code", name).
+				Hint(`read the environment variable instead, such as "$%s" in a shell or os.environ["%s"] in Python; if the option takes no code, write the command as one string`, name, name)
+			return
+		}
+		for _, script := range taskconventions.ShellScriptIndexes(texts) {
 			texts[script] = ""
 		}
 		for _, name := range sortedKeys(r.GetEnv()) {
