@@ -66,25 +66,35 @@ func showOutbox(s *state.State, _ scriptLine) string {
 	return out.String()
 }
 
-func TestFullOutboxDropsOnlyFromLongestBacklogs(t *testing.T) {
-	const dead = limits.ClusterOutbox/limits.DestinationOutbox + 1
+func TestFullOutboxDropsOnlyFromSameUser(t *testing.T) {
 	txn := state.Begin(state.New(), 1, 1)
-	add := func(name string, count int) {
-		txn.PutDestination(&pb.Destination{User: "ann", Name: name, Sealed: []byte("sealed")})
+	add := func(user, name string, count int) {
+		txn.PutDestination(&pb.Destination{User: user, Name: name, Sealed: []byte("sealed")})
 		for range count {
-			txn.AddNotification(&pb.Notification{User: "ann", Destination: name})
+			txn.AddNotification(&pb.Notification{User: user, Destination: name})
 		}
 	}
-	for i := range dead {
-		add(fmt.Sprint("dead-", i), limits.DestinationOutbox+1)
+	check := func(user, name string, pending, dropped int64) {
+		t.Helper()
+		if d := txn.Destination(user, name); d.Pending != pending || d.Dropped != dropped {
+			t.Errorf("the destination is %v, want %d pending and %d dropped", d, pending, dropped)
+		}
 	}
-	add("working", 100)
-	s := txn.Commit()
-	if d := s.Destination("ann", "working"); d.Pending != 100 || d.Dropped != 0 || s.OutboxLen() != limits.ClusterOutbox {
-		t.Errorf("the outbox has %d notifications and the working destination is %v, want %d and 100 pending", s.OutboxLen(), d, limits.ClusterOutbox)
+	add("anna", "slow", limits.DestinationOutbox+1)
+	for i := range limits.UserDestinations - 1 {
+		add("ann", fmt.Sprint("dead-", i), limits.DestinationOutbox)
 	}
-	if d := s.Destination("ann", "dead-0"); d.Pending+d.Dropped != limits.DestinationOutbox+1 || d.Dropped == 0 {
-		t.Errorf("a dead destination is %v, want its drops counted", d)
+	add("ann", "working", 100)
+	check("ann", "working", 100, 0)
+	for i := range (limits.ClusterOutbox - limits.UserOutbox - limits.DestinationOutbox) / limits.DestinationOutbox {
+		add(fmt.Sprint("user-", i), "dead", limits.DestinationOutbox)
+		check(fmt.Sprint("user-", i), "dead", limits.DestinationOutbox, 0)
+	}
+	add("bob", "late", limits.DestinationOutboxReserve+1)
+	check("bob", "late", limits.DestinationOutboxReserve, 1)
+	check("anna", "slow", limits.DestinationOutbox, 1)
+	if got, want := txn.Commit().OutboxLen(), limits.ClusterOutbox+limits.DestinationOutboxReserve; got != want {
+		t.Errorf("the outbox has %d notifications, want %d", got, want)
 	}
 }
 

@@ -3,7 +3,7 @@ package state
 import "llmos/proto/limits"
 
 func checkOutbox(c *invariantChecker) {
-	var total int64
+	var total, beyondReserves int64
 	for d := range c.s.Destinations() {
 		var pending int64
 		for range c.s.Outbox(d) {
@@ -16,8 +16,9 @@ func checkOutbox(c *invariantChecker) {
 			c.fail("destination %s of user %s has no encrypted target", d.Name, d.User)
 		}
 		total += pending
+		beyondReserves += max(pending-limits.DestinationOutboxReserve, 0)
 	}
-	if total != int64(c.s.OutboxLen()) || total > limits.ClusterOutbox {
+	if total != int64(c.s.OutboxLen()) || beyondReserves > limits.ClusterOutbox {
 		c.fail("the outbox has %d notifications, of which %d have a destination", c.s.OutboxLen(), total)
 	}
 }

@@ -84,14 +84,11 @@ func (t *Txn) DeleteDestination(d *pb.Destination) {
 // AddNotification sets the ID, position and time of n, and appends n to the outbox of the
 // destination that n names, which must exist.
 //
-// If that destination is at its limit, its oldest notification is dropped. If the whole outbox is
-// full, the destination with the most pending notifications loses its oldest one. A dead receiver
-// therefore cannot displace the notifications of a working receiver.
+// At a limit, n replaces an older notification of the same user. One user's dead receivers therefore
+// cannot displace the notifications of another user.
 func (t *Txn) AddNotification(n *pb.Notification) {
-	if d := t.Destination(n.User, n.Destination); d.Pending >= limits.DestinationOutbox {
+	if d := t.destinationToTrim(t.Destination(n.User, n.Destination)); d != nil {
 		t.dropOldestNotification(d)
-	} else if t.outbox.Len() >= limits.ClusterOutbox {
-		t.dropOldestNotification(t.fullestDestination())
 	}
 	n.Index = t.index
 	n.Ordinal = t.notificationCount
@@ -106,13 +103,29 @@ func (t *Txn) AddNotification(n *pb.Notification) {
 	t.PutDestination(next)
 }
 
-func (t *Txn) fullestDestination() (fullest *pb.Destination) {
-	for d := range t.Destinations() {
-		if d.Pending > fullest.GetPending() {
-			fullest = d
+// destinationToTrim returns the destination that must drop a notification before d gets a new one, or
+// nil. It reads only the destinations of d's owner.
+//
+// A destination can use its reserve even if the cluster's outbox is full, so other users cannot
+// block its deliveries.
+func (t *Txn) destinationToTrim(d *pb.Destination) *pb.Destination {
+	if d.Pending >= limits.DestinationOutbox {
+		return d
+	}
+	if t.outbox.Len() < limits.UserOutbox {
+		return nil
+	}
+	fullest, userPending := d, int64(0)
+	for own := range t.destinations.recordsWithPrefix(nulTerminatedKey(d.User)) {
+		userPending += own.Pending
+		if own.Pending > fullest.Pending {
+			fullest = own
 		}
 	}
-	return fullest
+	if userPending >= limits.UserOutbox || t.outbox.Len() >= limits.ClusterOutbox && fullest.Pending >= limits.DestinationOutboxReserve {
+		return fullest
+	}
+	return nil
 }
 
 func (t *Txn) dropOldestNotification(d *pb.Destination) {

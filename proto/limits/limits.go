@@ -54,12 +54,14 @@ const (
 
 // Limits on notifications.
 const (
-	UserDestinations        = 20     // fsm: destinations of one user
-	ClusterDestinations     = 2_000  // fsm
-	DestinationAddressBytes = 2048   // fsm: URL, email address or SMTP password
-	AllowlistEntries        = 256    // fsm
-	DestinationOutbox       = 2_000  // fsm: pending notifications of one destination
-	ClusterOutbox           = 20_000 // fsm: pending notifications of all destinations
+	UserDestinations         = 20     // fsm: destinations of one user
+	ClusterDestinations      = 2_000  // fsm
+	DestinationAddressBytes  = 2048   // fsm: URL, email address or SMTP password
+	AllowlistEntries         = 256    // fsm
+	DestinationOutbox        = 2_000  // fsm: pending notifications of one destination
+	UserOutbox               = 4_000  // fsm: pending notifications of one user
+	ClusterOutbox            = 20_000 // fsm: pending notifications of all destinations
+	DestinationOutboxReserve = 10     // fsm: pending notifications that a destination can keep beyond ClusterOutbox
 )
 
 // Limits per service.
