@@ -196,6 +196,7 @@ func CopyDestination(m *pb.Destination) *pb.Destination {
 		Dropped:     m.Dropped,
 		LastError:   m.LastError,
 		LastErrorMs: m.LastErrorMs,
+		Credential:  m.Credential,
 	}
 }
 

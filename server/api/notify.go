@@ -60,6 +60,9 @@ func (s *notifyService) AddDestination(ctx context.Context, req *pb.AddDestinati
 	}
 	events := slices.Compact(slices.Sorted(slices.Values(req.Events)))
 	d := &pb.Destination{User: caller.UserID(), Name: req.Name, Kind: req.Kind, Receiver: entry, Events: events, Queue: req.Queue, Limit: caller.UserRecord().Limit()}
+	if d.Limit != nil {
+		d.Credential = caller.CallerIdentity().MemberID
+	}
 	target := &pb.DestinationTarget{Address: req.Address}
 	resp := &pb.AddDestinationResponse{}
 	switch {

@@ -51,6 +51,13 @@ func (a *Authorizer) ForUser(user string, limit *pb.RightsLimit) (*Principal, er
 	return p, p.currentAccess().revoked
 }
 
+// IsCredentialValid reports whether a user's credential is registered, and is neither revoked nor
+// expired.
+func (a *Authorizer) IsCredentialValid(id string) bool {
+	user, f := a.accessTable().Authenticate(id, a.nowMS())
+	return f == nil && !user.IsUnregistered() // the record of an expired credential is eventually deleted
+}
+
 // ActsForJob reports whether the call is made on behalf of a job's task.
 func (p *Principal) ActsForJob() bool { return p != nil && p.onBehalf }
 

@@ -3,7 +3,7 @@
 //
 // A notification leaves the outbox only after its receiver has accepted it. A new leader therefore
 // repeats at most the last batch of its predecessor, with the same IDs. Each destination has its own
-// worker, and no worker shares a lock or a connection with another worker or with the controller.
+// worker, and no worker shares a connection with another worker or a lock with the controller.
 //
 // URLs are secrets, and so are their host names. No error of this package contains an address.
 package notifier
@@ -41,6 +41,7 @@ func Run(ctx context.Context, c Cluster) {
 	defer workers.Wait()
 	tick := time.NewTicker(scanInterval)
 	defer tick.Stop()
+	summaries := newSummaryCache(c.RankArray)
 	running := map[destinationID]bool{}
 	finished := make(chan destinationID)
 	for {
@@ -63,7 +64,7 @@ func Run(ctx context.Context, c Cluster) {
 			}
 			running[id] = true
 			workers.Go(func() {
-				newWorker(c, id).run(ctx)
+				newWorker(c, id, summaries).run(ctx)
 				select {
 				case finished <- id:
 				case <-ctx.Done():

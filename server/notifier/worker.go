@@ -33,16 +33,17 @@ const (
 // message does not block the messages after it. If the receiver is unavailable, all of them wait.
 type worker struct {
 	Cluster
-	id       destinationID
-	sender   *Sender
-	backoff  backoff.Backoff
-	failures map[string]int // failed attempts by notification ID
-	retryAt  time.Time      // time of the next attempt for the notifications in failures
-	paused   bool           // retryAt applies to new notifications too
+	id        destinationID
+	sender    *Sender
+	summaries *summaryCache
+	backoff   backoff.Backoff
+	failures  map[string]int // failed attempts by notification ID
+	retryAt   time.Time      // time of the next attempt for the notifications in failures
+	paused    bool           // retryAt applies to new notifications too
 }
 
-func newWorker(c Cluster, id destinationID) *worker {
-	return &worker{Cluster: c, id: id, sender: NewSender(c.Keys), backoff: backoff.New(minRetryDelay, maxRetryDelay)}
+func newWorker(c Cluster, id destinationID, summaries *summaryCache) *worker {
+	return &worker{Cluster: c, id: id, summaries: summaries, sender: NewSender(c.Keys), backoff: backoff.New(minRetryDelay, maxRetryDelay)}
 }
 
 // run delivers until the destination has no pending notifications or ctx is canceled.
@@ -133,11 +134,12 @@ func (w *worker) deliverBatch(ctx context.Context, d *pb.Destination, due []*pb.
 }
 
 // messageForOwner returns the message for n with only what the destination's owner may see now.
-// visible is false if the owner may not see the event at all.
+// visible is false if the owner may not see the event at all, or if the limited credential that
+// created the destination is no longer valid.
 func (w *worker) messageForOwner(d *pb.Destination, n *pb.Notification) (m Message, visible bool) {
 	owner, err := w.Authorizer.ForUser(d.User, d.Limit)
 	switch {
-	case err != nil:
+	case err != nil, d.Credential != "" && !w.Authorizer.IsCredentialValid(d.Credential):
 		return Message{}, false
 	case n.Job == nil && !owner.IsAllowed(access.ManageNodes, access.RootQueue, ""):
 		return Message{}, false
@@ -146,7 +148,7 @@ func (w *worker) messageForOwner(d *pb.Destination, n *pb.Notification) (m Messa
 	}
 	m = newMessage(w.State(), n, w.JobHider(owner).HideInText(n.Message))
 	if n.Job.GetArray() != nil {
-		m.Data.Job.Runs = summarizeRuns(w.RankArray(n.Job.Id))
+		m.Data.Job.Runs = w.summaries.summary(n)
 	}
 	return m, true
 }

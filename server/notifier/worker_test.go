@@ -80,3 +80,20 @@ func TestRejectedMessageBlocksNoOtherAndExpires(t *testing.T) {
 		return d.Dropped == 1 && d.Pending == 0
 	})
 }
+
+func TestDestinationEndsWithItsLimitedCredential(t *testing.T) {
+	c := &testCluster{machine: fsm.New(), now: time.Now()}
+	nowMS := c.now.UnixMilli()
+	txn := state.Begin(state.New(), 1, nowMS)
+	txn.PutCluster(&pb.ClusterMeta{ClusterId: "c-1", StateVersion: fsm.StateVersion})
+	txn.PutUser(&pb.Person{Id: "ann", Name: "ann", Inherited: true, Credentials: []*pb.Credential{
+		{Id: "valid", ExpiresMs: nowMS + 1}, {Id: "expired", ExpiresMs: nowMS}, {Id: "revoked", RevokedMs: 1}}})
+	c.machine.Restore(txn.Commit())
+	w := newWorker(Cluster{State: c.LocalState, Authorizer: auth.NewAuthorizer(c), JobHider: func(*auth.Principal) *auth.JobHider { return nil }}, destinationID{}, nil)
+	n := &pb.Notification{Job: &pb.NotifiedJob{Id: "train-1", Queue: "default", User: "ann"}}
+	for credential, want := range map[string]bool{"": true, "valid": true, "expired": false, "revoked": false, "deleted": false} {
+		if _, got := w.messageForOwner(&pb.Destination{User: "ann", Credential: credential}, n); got != want {
+			t.Errorf("messageForOwner() with the credential %q reports visible = %t, want %t", credential, got, want)
+		}
+	}
+}

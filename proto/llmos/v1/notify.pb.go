@@ -146,14 +146,17 @@ type Destination struct {
 	Events []NotifyEvent `protobuf:"varint,6,rep,packed,name=events,proto3,enum=llmos.v1.NotifyEvent" json:"events,omitempty"`
 	// The subscription covers all jobs in this queue and its descendants. "/" is the root queue. Empty
 	// means the owner's jobs.
-	Queue         string       `protobuf:"bytes,7,opt,name=queue,proto3" json:"queue,omitempty"`
-	Limit         *RightsLimit `protobuf:"bytes,8,opt,name=limit,proto3" json:"limit,omitempty"` // Limit of the credential that created the destination.
-	CreatedMs     int64        `protobuf:"varint,9,opt,name=created_ms,json=createdMs,proto3" json:"created_ms,omitempty"`
-	Pending       int64        `protobuf:"varint,10,opt,name=pending,proto3" json:"pending,omitempty"`     // Number of notifications in the outbox.
-	Delivered     int64        `protobuf:"varint,11,opt,name=delivered,proto3" json:"delivered,omitempty"` // Number of notifications that the receiver accepted.
-	Dropped       int64        `protobuf:"varint,12,opt,name=dropped,proto3" json:"dropped,omitempty"`     // Number of notifications that expired or did not fit in the outbox.
-	LastError     string       `protobuf:"bytes,13,opt,name=last_error,json=lastError,proto3" json:"last_error,omitempty"`
-	LastErrorMs   int64        `protobuf:"varint,14,opt,name=last_error_ms,json=lastErrorMs,proto3" json:"last_error_ms,omitempty"`
+	Queue       string       `protobuf:"bytes,7,opt,name=queue,proto3" json:"queue,omitempty"`
+	Limit       *RightsLimit `protobuf:"bytes,8,opt,name=limit,proto3" json:"limit,omitempty"` // Limit of the credential that created the destination.
+	CreatedMs   int64        `protobuf:"varint,9,opt,name=created_ms,json=createdMs,proto3" json:"created_ms,omitempty"`
+	Pending     int64        `protobuf:"varint,10,opt,name=pending,proto3" json:"pending,omitempty"`     // Number of notifications in the outbox.
+	Delivered   int64        `protobuf:"varint,11,opt,name=delivered,proto3" json:"delivered,omitempty"` // Number of notifications that the receiver accepted.
+	Dropped     int64        `protobuf:"varint,12,opt,name=dropped,proto3" json:"dropped,omitempty"`     // Number of notifications that expired or did not fit in the outbox.
+	LastError   string       `protobuf:"bytes,13,opt,name=last_error,json=lastError,proto3" json:"last_error,omitempty"`
+	LastErrorMs int64        `protobuf:"varint,14,opt,name=last_error_ms,json=lastErrorMs,proto3" json:"last_error_ms,omitempty"`
+	// ID of the credential that created the destination, if that credential is limited. Notifications
+	// are withheld once the credential is revoked or expired.
+	Credential    string `protobuf:"bytes,15,opt,name=credential,proto3" json:"credential,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -284,6 +287,13 @@ func (x *Destination) GetLastErrorMs() int64 {
 		return x.LastErrorMs
 	}
 	return 0
+}
+
+func (x *Destination) GetCredential() string {
+	if x != nil {
+		return x.Credential
+	}
+	return ""
 }
 
 // DestinationTarget is the confidential part of a destination.
@@ -1538,7 +1548,7 @@ var File_llmos_v1_notify_proto protoreflect.FileDescriptor
 
 const file_llmos_v1_notify_proto_rawDesc = "" +
 	"\n" +
-	"\x15llmos/v1/notify.proto\x12\bllmos.v1\x1a\x1bllmos/v1/notify_event.proto\x1a\x15llmos/v1/rights.proto\x1a\x18llmos/v1/sensitive.proto\x1a\x14llmos/v1/types.proto\"\xc4\x03\n" +
+	"\x15llmos/v1/notify.proto\x12\bllmos.v1\x1a\x1bllmos/v1/notify_event.proto\x1a\x15llmos/v1/rights.proto\x1a\x18llmos/v1/sensitive.proto\x1a\x14llmos/v1/types.proto\"\xe4\x03\n" +
 	"\vDestination\x12\x12\n" +
 	"\x04user\x18\x01 \x01(\tR\x04user\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12-\n" +
@@ -1556,7 +1566,10 @@ const file_llmos_v1_notify_proto_rawDesc = "" +
 	"\adropped\x18\f \x01(\x03R\adropped\x12\x1d\n" +
 	"\n" +
 	"last_error\x18\r \x01(\tR\tlastError\x12\"\n" +
-	"\rlast_error_ms\x18\x0e \x01(\x03R\vlastErrorMs\"Z\n" +
+	"\rlast_error_ms\x18\x0e \x01(\x03R\vlastErrorMs\x12\x1e\n" +
+	"\n" +
+	"credential\x18\x0f \x01(\tR\n" +
+	"credential\"Z\n" +
 	"\x11DestinationTarget\x12\x1e\n" +
 	"\aaddress\x18\x01 \x01(\tB\x04\xc0\x8c\x19\x01R\aaddress\x12%\n" +
 	"\vsigning_key\x18\x02 \x01(\fB\x04\xc0\x8c\x19\x01R\n" +
