@@ -222,7 +222,8 @@ func nodeFromConfig(cfg Config, h *dataDir, addr string) *pb.Node {
 // newTaskSite returns the settings shared by all tasks on this node.
 func newTaskSite(cfg Config, h *dataDir, node *nodestatus.NodeRecord) taskenv.Site {
 	s := taskenv.Site{NodeID: h.id.MemberID, NodeName: cfg.Name, Host: cfg.listenHost(), TasksDir: h.Path(tasksDirName), SharedDir: cfg.SharedDir,
-		TaskUser: cfg.TaskUser, Executable: cfg.Executable, SoloPorts: taskenv.NewSoloPortAllocator(h.Path(portsDirName), h.Path(tasksDirName), cfg.PortMin, cfg.PortMax), MPSPipeDir: taskenv.FindMPSPipeDir, Device: node.Device, HasVendor: node.HasVendor, Node: node.Current, AllowedDevices: cfg.AllowDevices, RuntimeSocket: cfg.RuntimeSocket}
+		TaskUser: cfg.TaskUser, Executable: cfg.Executable, SoloPorts: taskenv.NewSoloPortAllocator(h.Path(portsDirName), h.Path(tasksDirName), cfg.PortMin, cfg.PortMax), MPSPipeDir: taskenv.FindMPSPipeDir, Device: node.Device, HasVendor: node.HasVendor, Node: node.Current, AllowedDevices: cfg.AllowDevices,
+		Env: cfg.TaskEnv, Mounts: cfg.TaskMounts, RuntimeSocket: cfg.RuntimeSocket}
 	s.PrivatePaths = slices.Concat([]string{h.Path()}, exec.SecretsRootPatterns(), checkpoint.TmpfsRootPatterns(cfg.MemoryDir))
 	s.Attempts = &taskenv.AttemptDirs{Dir: h.Path(attemptsDirName)}
 	if !cfg.NoLandlock {

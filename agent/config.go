@@ -13,6 +13,7 @@ import (
 	"llmos/agent/device/nvidia"
 	"llmos/agent/device/sysfs"
 	"llmos/agent/device/xid"
+	"llmos/agent/exec"
 	"llmos/agent/nodestatus"
 	"llmos/agent/taskenv"
 	"llmos/proto/fault"
@@ -120,6 +121,10 @@ type Config struct {
 	AllowDevices []string
 	// MountDirs lists the host directories that tasks may mount into their containers.
 	MountDirs []*pb.HostFolder
+	// TaskEnv lists NAME=VALUE entries that every task gets, unless its job sets the variable.
+	TaskEnv []string
+	// TaskMounts lists the read-only mounts that every container gets.
+	TaskMounts []exec.Mount
 	// RuntimeSocket is the Unix socket of the container runtime. If empty, the agent tries the
 	// default Docker and Podman sockets when a task needs a container.
 	RuntimeSocket string
@@ -230,6 +235,9 @@ func (c Config) validateTaskSettings(invalid func(field, format string, args ...
 	}
 	if err := taskenv.CheckMountDirs(c.MountDirs); err != nil {
 		return fault.From(err).At("allow-mount", 0)
+	}
+	if err := taskenv.CheckNodeEnv(c.TaskEnv); err != nil {
+		return fault.From(err).At("task-env", 0)
 	}
 	if len(c.Labels) > maxLabels {
 		return invalid("labels", "the node has %d labels; the limit is %d", len(c.Labels), maxLabels)

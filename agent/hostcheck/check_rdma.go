@@ -14,6 +14,10 @@ func (f *findings) checkInfiniBand(r Facts) {
 		return
 	}
 	usable := f.checkVerbs(ib, r.TaskUser)
+	if ib.EFA && !ib.OFIPlugin {
+		f.addWarning("EFA", "install aws-ofi-nccl with the AWS EFA installer; give containers its libraries with --task-mount and --task-env",
+			"the host has an Elastic Fabric Adapter but no aws-ofi-nccl plugin, so NCCL communicates over TCP")
+	}
 	if r.Limits.LockedBytes >= 0 {
 		f.addWarning("locked memory", "set LimitMEMLOCK=infinity in the agent's systemd unit (sudo systemctl edit llmos-agent), or run ulimit -l unlimited before you start the agent",
 			"the locked memory limit is %s, so NCCL over InfiniBand fails with \"cannot allocate memory\"", humanize.WholeBytes(r.Limits.LockedBytes))

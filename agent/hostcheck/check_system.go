@@ -15,6 +15,8 @@ const (
 	minDiskBytes         = 1 << 30  // free in the data directory; with less, a job could not even store its log
 	recommendedDiskBytes = 50 << 30 // enough for one sizable model or checkpoint
 	recommendedShmPerGPU = 1 << 30  // PyTorch data loaders pass batches through /dev/shm
+	smallRootDiskBytes   = 1 << 40  // a larger root disk is not worth leaving
+	largerDiskFactor     = 4        // how much larger than the root disk another disk must be to be suggested
 	recommendedOpenFiles = 1 << 16  // matches LimitNOFILE in the agent's systemd unit
 	maxListedPorts       = 5        // ports listed in one message
 )
@@ -29,6 +31,9 @@ func (f *findings) checkDirectories(s AgentSettings, r Facts) {
 		f.addFailure("data folder", "run sudo chmod o+x "+d.UntraversableDir+", or choose another directory with --data-dir", "tasks run as user %s, which has no permission to traverse %s to reach %s", r.TaskUser.Name, d.UntraversableDir, s.DataDir)
 	case d.Total > 0 && d.Free < minDiskBytes:
 		f.addFailure("data folder", "free disk space, or choose another disk with --data-dir", "%s has only %s free", s.DataDir, humanize.WholeBytes(d.Free))
+	case d.Total > 0 && d.Total < smallRootDiskBytes && d.OtherDiskFree >= largerDiskFactor*d.Total:
+		f.addWarning("data folder", "set --data-dir to a directory in "+d.OtherDisk+"; the directory stores images, models and checkpoints",
+			"%s is on the root disk, which has %s, but %s has %s free", s.DataDir, humanize.WholeBytes(d.Total), d.OtherDisk, humanize.WholeBytes(d.OtherDiskFree))
 	case d.Total > 0 && d.Free < recommendedDiskBytes:
 		f.addWarning("data folder", "choose a larger disk with --data-dir; the directory stores images, models and checkpoints", "%s has only %s free of %s", s.DataDir, humanize.WholeBytes(d.Free), humanize.WholeBytes(d.Total))
 	default:

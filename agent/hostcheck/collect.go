@@ -142,6 +142,9 @@ func (h Host) inspectDir(path string, r Facts, mounts mountTable) (d DirFacts) {
 	}
 	d.Free, d.Total = h.Disk(last)
 	d.Mount = mounts.containing(path)
+	if _, rootBytes := h.Disk("/"); rootBytes == d.Total {
+		d.OtherDisk, d.OtherDiskFree = h.findEmptiestLocalDisk(mounts)
+	}
 	return d
 }
 

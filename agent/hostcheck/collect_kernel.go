@@ -37,6 +37,23 @@ func (m mountTable) containing(path string) MountFacts {
 	}
 }
 
+// localDiskTypes lists file systems that are on a local disk and suit a data directory.
+var localDiskTypes = []string{"ext4", "xfs", "btrfs", "zfs", "f2fs"}
+
+// findEmptiestLocalDisk returns the writable local file system, other than the root, with the most
+// free space.
+func (h Host) findEmptiestLocalDisk(mounts mountTable) (path string, freeBytes int64) {
+	for _, v := range mounts {
+		if v.Mountpoint == "/" || v.Root != "/" || !slices.Contains(localDiskTypes, v.FSType) || slices.Contains(strings.Split(v.Options, ","), "ro") {
+			continue
+		}
+		if free, _ := h.Disk(v.Mountpoint); free > freeBytes {
+			path, freeBytes = v.Mountpoint, free
+		}
+	}
+	return path, freeBytes
+}
+
 func mountFacts(v *mountinfo.Info) MountFacts {
 	out := MountFacts{Exists: true, NoExec: slices.Contains(strings.Split(v.Options, ","), "noexec")}
 	for _, o := range strings.Split(v.VFSOptions, ",") {

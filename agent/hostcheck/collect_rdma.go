@@ -12,6 +12,9 @@ var verbsProviders = map[string]string{
 	"mlx4_core": "mlx4", "mlx5_core": "mlx5", "efa": "efa", "bnxt_en": "bnxt_re", "ice": "irdma", "i40e": "irdma", "hfi1": "hfi1verbs",
 }
 
+// ofiPluginPatterns matches the plugin where the EFA installer and AWS's machine images put it.
+var ofiPluginPatterns = []string{"/opt/amazon/ofi-nccl/lib*/libnccl-net*.so", "/opt/amazon/ofi-nccl/lib/*/libnccl-net*.so", "/opt/aws-ofi-nccl/lib*/libnccl-net*.so"}
+
 // readInfiniBand describes the RDMA adapters and the software that user needs to use them. It omits
 // the adapters at the PCI addresses in switchManagers, which do not connect to other hosts.
 func (h Host) readInfiniBand(user User, switchManagers []string) InfiniBandFacts {
@@ -26,6 +29,9 @@ func (h Host) readInfiniBand(user User, switchManagers []string) InfiniBandFacts
 			continue
 		}
 		ib.Adapters++
+		if info["DRIVER"] == "efa" && !ib.EFA {
+			ib.EFA, ib.OFIPlugin = true, h.hasLibrary("libnccl-net*.so") || len(h.glob(ofiPluginPatterns...)) > 0
+		}
 		active := 0
 		for _, state := range h.glob(dir + "/ports/*/state") {
 			if strings.Contains(h.readText(state), "ACTIVE") {

@@ -69,10 +69,12 @@ type AMDFacts struct {
 
 // InfiniBandFacts describes the host's InfiniBand and RoCE adapters.
 type InfiniBandFacts struct {
-	Adapters int
-	Active   int  // number of active ports
-	PeerMem  bool // nvidia-peermem is loaded
-	Library  bool // libibverbs is installed
+	Adapters  int
+	Active    int  // number of active ports
+	PeerMem   bool // nvidia-peermem is loaded
+	Library   bool // libibverbs is installed
+	EFA       bool // an adapter is an AWS Elastic Fabric Adapter
+	OFIPlugin bool // NCCL's libfabric plugin, which EFA needs, is installed
 
 	// These fields cover only the adapters that have an active port.
 	Addresses         []string // PCI addresses
@@ -130,6 +132,9 @@ type DirFacts struct {
 	UnwritableDir    string // deepest existing directory of the path, if the agent cannot write there
 	Free, Total      int64  // bytes in the file system; 0 if unknown
 	Mount            MountFacts
+	// If the directory is on the root file system: the local disk with the most free space, if any.
+	OtherDisk     string
+	OtherDiskFree int64
 }
 
 // MountFacts describes a mounted file system.

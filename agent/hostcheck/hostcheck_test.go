@@ -338,3 +338,20 @@ func TestHostCheckModifiesNoFiles(t *testing.T) {
 		t.Error("CollectFacts() created, changed or removed files, want the host unchanged")
 	}
 }
+
+func TestSmallRootDiskBesideLargeLocalDiskIsReported(t *testing.T) {
+	for fsType, wantWarning := range map[string]bool{"xfs": true, "nfs4": false} {
+		h := loadRecordedHost(t, "h100", "proc/self/mountinfo", "1 0 8:1 / / rw - ext4 /dev/sda1 rw\n2 1 9:0 / /raid rw - "+fsType+" /dev/md0 rw\n")
+		h.Disk = func(path string) (free, all int64) {
+			if path == "/raid" {
+				return 7 << 40, 7 << 40
+			}
+			return 80 << 30, 100 << 30
+		}
+		s := defaultAgentSettings("train")
+		got := strings.Join(formatFindingsOfCheck(Evaluate(s, h.CollectFacts(t.Context(), s)), "data folder"), "\n")
+		if strings.Contains(got, "is on the root disk") != wantWarning {
+			t.Errorf("with a large %s disk, the findings are %q, want a warning about the root disk: %v", fsType, got, wantWarning)
+		}
+	}
+}

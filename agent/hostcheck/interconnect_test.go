@@ -149,3 +149,11 @@ func TestRemoveIPCFollowsLogindConfiguration(t *testing.T) {
 	stubHostLookups(t, &h, "me root 0 0\nuser train 998 998")
 	checkNamedFindingsEqual(t, h, "RemoveIPC", "")
 }
+
+func TestEFANeedsItsNCCLPlugin(t *testing.T) {
+	const uevent = "sys/class/infiniband/mlx5_3/device/uevent"
+	checkNamedFindingsEqual(t, loadRecordedHost(t, "h100"), "EFA", "")
+	checkNamedFindingsEqual(t, loadRecordedHost(t, "h100", uevent, "DRIVER=efa"), "EFA",
+		"warning the host has an Elastic Fabric Adapter but no aws-ofi-nccl plugin, so NCCL communicates over TCP")
+	checkNamedFindingsEqual(t, loadRecordedHost(t, "h100", uevent, "DRIVER=efa", "opt/amazon/ofi-nccl/lib/libnccl-net.so", "ELF"), "EFA", "")
+}

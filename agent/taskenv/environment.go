@@ -39,6 +39,9 @@ type Site struct {
 	Node      func() *pb.Node // returns the current node record; may be nil
 	Sysfs     string          // sysfs mount point; defaults to /sys
 
+	Env    []string     // NAME=VALUE entries for every task; a job can override them
+	Mounts []exec.Mount // read-only mounts for every container
+
 	AllowedDevices []string // patterns of device files that every task may use
 	RuntimeSocket  string   // container runtime socket; empty means the default locations
 	HiddenDir      string   // the agent's data directory, which the sandbox hides; empty disables the sandbox
@@ -72,6 +75,7 @@ func (s Site) buildEnv(a *pb.Assignment, localWorld int) []string {
 	port := s.setRankEnv(a, group, set)
 	s.setNetworkInterfaceEnv(a, set)
 	setThreadCountEnv(a, localWorld, set)
+	s.setNodeEnv(set)
 	for _, v := range seen.variables {
 		set(v.name, v.value)
 	}

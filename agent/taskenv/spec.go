@@ -151,6 +151,7 @@ func (s Site) configureContainer(a *pb.Assignment, spec *exec.Spec) (err error) 
 	if at := containerCheckpointPath(a); at != "" {
 		spec.Mounts = append(spec.Mounts, exec.Mount{Source: exec.DefaultCheckpointDir(dir), Target: at})
 	}
+	spec.Mounts = s.withNodeMounts(spec.Mounts)
 	spec.Image, spec.RuntimeSocket, spec.UseEntrypoint = role.GetImage(), s.RuntimeSocket, len(role.GetArgs()) > 0
 	if spec.ApptainerPath, err = s.apptainerForImage(spec.Image); err != nil {
 		return err

@@ -87,7 +87,9 @@ func ParameterInCode(command []string) string {
 				return names[at]
 			}
 		}
-		afterRunner = afterRunner || isCodeRunner(arg)
+		// The options after a Python script belong to the script.
+		isPythonScript := strings.HasSuffix(arg, ".py") && strings.HasPrefix(path.Base(previous), "python")
+		afterRunner = afterRunner && !isPythonScript || isCodeRunner(arg)
 	}
 	return ""
 }

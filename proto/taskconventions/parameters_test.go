@@ -53,3 +53,9 @@ func TestParameterInCode(t *testing.T) {
 		}
 	}
 }
+
+func TestOptionOfPythonScriptIsNotCode(t *testing.T) {
+	if name := ParameterInCode([]string{"python3", "train.py", "-c", "${LLMOS_PARAM_CONFIG}"}); name != "" {
+		t.Errorf("ParameterInCode() = %q for an option of a Python script, want none", name)
+	}
+}

@@ -3,6 +3,8 @@ package e2e
 import (
 	"context"
 	"fmt"
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 
@@ -37,7 +39,13 @@ func testContainerJobs(t *testing.T, kind string) {
 		}
 	})
 	t.Setenv("LLMOS_ENGINE", e.Socket)
-	c := startCluster(t, 1, 1, "2xH100-80GB")
+	topology := filepath.Join(t.TempDir(), "topo.xml")
+	if err := os.WriteFile(topology, []byte("site topology\n"), 0o644); err != nil {
+		t.Fatal(err)
+	}
+	c := startClusterWith(t, rig.Config{Servers: 1, Agents: 1, Devices: "2xH100-80GB", AgentArgs: func(int) []string {
+		return []string{"--task-mount", topology + ":/opt/site/topo.xml", "--task-env", "NCCL_TOPO_FILE=/opt/site/topo.xml"}
+	}}, testTimeout)
 	spec := c.newJobSpec("boxed", 1, 0)
 	spec.May, spec.Roles[0].Image = []string{"submit"}, rig.EngineImage
 	spec.Roles[0].Command = []string{"sh", "-c", `cat /etc/os-release 2>/dev/null; echo "rank $RANK of $WORLD_SIZE in $LLMOS_JOB_DIR"; echo kept > "$LLMOS_JOB_DIR/f"; until [ -e "$LLMOS_JOB_DIR/end" ]; do sleep 0.05; done; cat "$LLMOS_JOB_DIR/f"`}
@@ -45,6 +53,9 @@ func testContainerJobs(t *testing.T, kind string) {
 	c.waitForRunning(id)
 	if s := runCLI(t, c, "exec", id, "--", "sh", "-c", `echo beside; ls /bin/busybox; touch "$LLMOS_JOB_DIR/seen"`); s.code != 0 || s.stdout != "beside\n/bin/busybox\n" {
 		t.Errorf("llmos exec returned %v, want exit code 0 and a listing of the container's /bin/busybox", s)
+	}
+	if s := runCLI(t, c, "exec", id, "--", "sh", "-c", `cat "$NCCL_TOPO_FILE"; (echo changed > "$NCCL_TOPO_FILE") || echo read-only`); s.stdout != "site topology\nread-only\n" {
+		t.Errorf("llmos exec returned %v, want the content of the node's read-only mount", s)
 	}
 	c.checkContainerCanSubmitJob(id)
 	agent := c.Agents[0]

@@ -34,6 +34,8 @@ type agentFlags struct {
 	user           string
 	allowedDevices []string
 	allowedMounts  []string
+	taskEnv        []string
+	taskMounts     []string
 	noLandlock     bool
 	runtimeSocket  string
 	portRange      string
@@ -138,6 +140,8 @@ func (a *agentFlags) addFlags(cmd *cobra.Command) {
 	f.StringVar(&a.user, "user", "", "run tasks as this Unix `USER` unless the job specifies a user (default: the user that runs the agent)")
 	f.StringArrayVar(&a.allowedDevices, "allow-device", nil, "allow all tasks to open this device `FILE`, such as /dev/fuse (repeatable)")
 	f.StringArrayVar(&a.allowedMounts, "allow-mount", nil, "allow jobs to mount a host directory into containers, given as `[NAME=]DIR[:ro]`, such as datasets=/mnt/datasets:ro (repeatable)")
+	f.StringArrayVar(&a.taskEnv, "task-env", nil, "set an environment variable in all tasks on this node, given as `NAME=VALUE`; a job can override the variable (repeatable)")
+	f.StringArrayVar(&a.taskMounts, "task-mount", nil, "mount a host file or directory read-only into all containers on this node, given as `SOURCE[:TARGET]` (repeatable)")
 	f.StringVar(&a.runtimeSocket, "engine", "", "path to the container runtime's `SOCKET` (default: detect Docker or Podman)")
 	f.BoolVar(&a.noLandlock, "no-landlock", false, "disable the Landlock sandbox, so that tasks can mount filesystems and only Unix file permissions isolate tasks from each other")
 	f.StringVar(&a.portRange, "port-range", "20000-29999", "range of ports that the agent assigns to tasks, as `FIRST-LAST`")
@@ -198,6 +202,10 @@ func (a *app) agentConfig(ctx context.Context, o *agentFlags) (agent.Config, err
 	}
 	if cfg.MountDirs, err = taskenv.ParseMountDirs(o.allowedMounts); err != nil {
 		return cfg, errorAtField(err, "--allow-mount")
+	}
+	cfg.TaskEnv = o.taskEnv
+	if cfg.TaskMounts, err = taskenv.ParseNodeMounts(o.taskMounts); err != nil {
+		return cfg, errorAtField(err, "--task-mount")
 	}
 	for _, amount := range []struct {
 		text, flag string

@@ -140,6 +140,13 @@ func (o *agentFlags) hostDirs(a *app) (dirs []string, err error) {
 	for _, m := range mounts {
 		dirs = append(dirs, m.Path)
 	}
+	taskMounts, err := taskenv.ParseNodeMounts(o.taskMounts)
+	if err != nil {
+		return nil, errorAtField(err, "--task-mount")
+	}
+	for _, m := range taskMounts {
+		dirs = append(dirs, m.Source)
+	}
 	for _, dir := range []string{o.sharedDir, o.logStore, o.cacheDir, o.memoryDir} {
 		if dir == "" || dir == "none" || strings.Contains(dir, "://") {
 			continue
