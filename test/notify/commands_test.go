@@ -76,7 +76,7 @@ func TestSubscriptionsReceiveEventsOfJobsAndNodes(t *testing.T) {
 	c.MustRun("notify", "allow", "--remove", rc.URL)
 	c.MustRun("run", "--name", "late", "--notify", "job", "--", "true")
 	c.MustRun("stop", "late")
-	waitForRow(c, ` job +webhook .* 2 +1 +0 .*no longer on the cluster's allowlist`)
+	waitForRow(c, ` job +webhook .* 4 +1 +0 .*no longer on the cluster's allowlist`)
 	c.MustRun("notify", "rm", "job")
 	checkRejected(c, `there is no notification destination "job"`, "notify", "test", "job")
 }
