@@ -18,7 +18,7 @@ func TestPythonSDKProgressLimitsMatchServerLimits(t *testing.T) {
 	}
 	for _, want := range []string{
 		fmt.Sprintf("_MAX_METRICS = %d\n", limits.ProgressValues),
-		fmt.Sprintf(`{0,%d}\Z")`, limits.ProgressNameBytes-1),
+		fmt.Sprintf("_MAX_NAME_BYTES = %d\n", limits.ProgressNameBytes),
 	} {
 		if !strings.Contains(string(source), want) {
 			t.Errorf("_report.py does not contain %q", want)
