@@ -19,6 +19,7 @@ const (
 	maxConcurrentFailureLogs = 16
 	failureLogTimeout        = 3 * time.Second // for all logs; a node can be unreachable
 	failureSearchLines       = 80              // a launcher can print its own traceback after the error
+	failureReadLines         = 1000            // buffered progress lines can follow an error on standard error
 	maxFailureLogBytes       = 64 << 10
 )
 
@@ -62,7 +63,7 @@ func (s *clusterService) readFailureLog(ctx context.Context, f *jobreport.Failur
 	}
 	st := b.LocalState()
 	f.Rank = st.Task(st.Attempt(job.Id, job.Epoch).GetCauseTask()).GetRank()
-	r := &jobLogReader{b: b, job: job.Id, rank: f.Rank, tail: failureSearchLines, queue: job.Spec.GetQueue()}
+	r := &jobLogReader{b: b, job: job.Id, rank: f.Rank, tail: failureReadLines, queue: job.Spec.GetQueue()}
 	var text bytes.Buffer
 	printer := logview.NewTextPrinter(logview.Options{Out: &text, Err: &text})
 	armed := make(chan struct{})
@@ -77,6 +78,9 @@ func (s *clusterService) readFailureLog(ctx context.Context, f *jobreport.Failur
 	_ = printer.Close() // writing to memory cannot fail
 	f.Log = []string{}
 	for line := range strings.Lines(text.String()) {
-		f.Log = append(f.Log, strings.TrimSuffix(line, "\n"))
+		if !strings.HasPrefix(line, "@llmos ") {
+			f.Log = append(f.Log, strings.TrimSuffix(line, "\n"))
+		}
 	}
+	f.Log = f.Log[max(len(f.Log)-failureSearchLines, 0):]
 }
