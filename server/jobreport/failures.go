@@ -49,7 +49,7 @@ func FindErrorLine(log []string) string {
 		}
 	}
 	for _, line := range slices.Backward(log) {
-		if line = strings.TrimSpace(line); line != "" && !strings.HasPrefix(line, "@llmos ") {
+		if line = strings.TrimSpace(line); line != "" {
 			return line
 		}
 	}

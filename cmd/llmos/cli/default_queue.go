@@ -42,15 +42,16 @@ func (s *session) defaultQueue(ctx context.Context) (string, error) {
 	return auth.OnlyQueue(users.People[i].Roles), nil
 }
 
-// resolveQueue gives spec the queue that the servers would select. Uploads need the queue before the
-// submission. Other jobs skip this request.
+// resolveQueue sets an empty spec.Queue to the user's default queue. A job that uploads files needs
+// its queue before it is submitted.
 func (p *jobPreparer) resolveQueue(ctx context.Context, spec *pb.JobSpec) {
 	if spec.Queue != "" {
 		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, p.timeout)
 	defer cancel()
-	// The first release has no users. Any other error recurs in the next request, which reports it.
+	// The error is ignored, because servers of the first release cannot list users. The next request
+	// reports any other error.
 	spec.Queue, _ = p.s.defaultQueue(ctx)
 }
 
