@@ -123,7 +123,7 @@ func (a *Agent) buildComponents(ctx context.Context, port *transport.Port, addr 
 		u := contentManager.Store.Usage()
 		return sup.diskQuotaUsed.Load() + u.Bytes - u.Pinned + contentManager.IdleEnvironmentBytes()
 	}
-	reachability := &serverconn.ReachabilityMonitor{Creds: data.creds, Node: devices.Record, TaskNetwork: cfg.TaskNetwork, Log: cfg.Log}
+	reachability := &serverconn.ReachabilityMonitor{Creds: data.creds, Node: devices.Record, TaskNetwork: cfg.TaskNetwork, ListenPort: port.Addr().Port, Log: cfg.Log}
 	sessionManager := &sessionManager{
 		onConnected: reachability.CheckIfDue, conns: &serverconn.ConnPool{Dial: data.dialSession, ClientCerts: data.creds.CertificatesDER},
 		clusterID: data.id.ClusterID, location: data.location, fence: data.fence, addrBook: addrBook, supervisor: sup, content: contentManager, logs: logs,

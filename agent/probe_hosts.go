@@ -3,8 +3,9 @@ package agent
 import (
 	"context"
 	"net"
-	"slices"
 	"time"
+
+	"llmos/transport/advertise"
 )
 
 // This file selects the addresses that HTTP and TCP probes connect to.
@@ -31,17 +32,10 @@ func probeHosts(advertised, listenHost string, resolve func(host string) []strin
 	return []string{loopbackAddr}
 }
 
-// resolveLocalIPs returns the addresses of host that belong to this machine. Every loopback address
-// is local, although the loopback interface lists only 127.0.0.1 and ::1.
-func resolveLocalIPs(host string) (local []string) {
+// resolveLocalIPs returns the addresses of host that belong to this machine.
+func resolveLocalIPs(host string) []string {
 	ctx, cancel := context.WithTimeout(context.Background(), hostLookupTimeout)
 	defer cancel()
-	ips, _ := net.DefaultResolver.LookupIPAddr(ctx, host) // an unknown host has no local addresses
-	own, _ := net.InterfaceAddrs()
-	for _, ip := range ips {
-		if ip.IP.IsLoopback() || slices.ContainsFunc(own, func(a net.Addr) bool { n, ok := a.(*net.IPNet); return ok && n.IP.Equal(ip.IP) }) {
-			local = append(local, ip.String())
-		}
-	}
+	local, _ := advertise.LocalIPs(ctx, host) // an unknown host has no local addresses
 	return local
 }

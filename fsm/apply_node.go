@@ -58,6 +58,9 @@ func (a *applier) registerNode(c *pb.RegisterNode) *pb.Fault {
 	if !a.txn.Supports(stateversion.Origins) {
 		next.Sandbox = nil
 	}
+	if !a.txn.Supports(stateversion.RelayedReplicas) {
+		next.BehindNat = false
+	}
 	if next.TaskPlatform = truncateText(next.TaskPlatform); !a.txn.Supports(stateversion.UploadedCode) {
 		next.TaskPlatform = ""
 	}

@@ -8,6 +8,7 @@ import (
 
 	"llmos/fsm/state"
 	pb "llmos/proto/llmos/v1"
+	"llmos/server/api"
 	"llmos/server/gateway"
 	"llmos/server/gateway/routes"
 )
@@ -24,6 +25,9 @@ func (s *Server) openGateway(context.Context) error {
 	cfg := s.cfg.Gateway
 	cfg.ListGateways, cfg.FilesDir = s.gatewayURLs, filepath.Join(s.cfg.DataDir, "files")
 	cfg.ReportTraffic, cfg.Log = s.sendTrafficReport, s.log.With("part", "gateway")
+	cfg.Relay = func(ctx context.Context, start *pb.ForwardStart) (pb.ClusterService_ConnectReplicaClient, error) {
+		return api.OpenReplicaStream(ctx, s, start)
+	}
 	if host, _, err := net.SplitHostPort(s.addr); err == nil && cfg.Host == "" {
 		cfg.Host = host
 	}

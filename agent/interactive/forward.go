@@ -26,7 +26,8 @@ const (
 )
 
 // Forward connects a client, through a server, to a port on which a process of the task listens.
-// Ports of other processes on the host cannot be reached.
+// Ports of other processes on the host cannot be reached. If the port accepts no connection, the
+// error names the field "port", from which a gateway concludes that the replica has exited.
 func (s *Service) Forward(stream grpc.BidiStreamingServer[pb.ForwardInput, pb.ForwardOutput]) error {
 	first, err := stream.Recv()
 	if err != nil {
@@ -43,13 +44,13 @@ func (s *Service) Forward(stream grpc.BidiStreamingServer[pb.ForwardInput, pb.Fo
 	defer done()
 	addr, err := s.listeners.lookup(dir, int(start.Port))
 	if err != nil {
-		return fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "no process of task %s is listening on port %d of node %s: %w", start.TaskId, start.Port, s.site.NodeName, err).
+		return fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "no process of task %s is listening on port %d of node %s: %w", start.TaskId, start.Port, s.site.NodeName, err).At("port", 0).
 			Hint("start the program first; to check its log, run: llmos logs %s", jobIDFromTaskID(start.TaskId))
 	}
 	dialer := net.Dialer{Timeout: connectTimeout}
 	conn, err := dialer.DialContext(stream.Context(), "tcp", net.JoinHostPort(addr, strconv.Itoa(int(start.Port))))
 	if err != nil {
-		return fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "cannot connect to port %d of task %s: %w", start.Port, start.TaskId, err)
+		return fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "cannot connect to port %d of task %s: %w", start.Port, start.TaskId, err).At("port", 0)
 	}
 	defer conn.Close()
 	if err := stream.Send(&pb.ForwardOutput{Output: &pb.ForwardOutput_Connected{Connected: true}}); err != nil {

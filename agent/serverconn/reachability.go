@@ -5,6 +5,7 @@ import (
 	"log/slog"
 	"net"
 	"net/netip"
+	"strconv"
 	"sync"
 	"time"
 
@@ -15,6 +16,7 @@ import (
 	"llmos/agent/nodestatus"
 	pb "llmos/proto/llmos/v1"
 	"llmos/transport"
+	"llmos/transport/advertise"
 )
 
 const (
@@ -34,6 +36,7 @@ type ReachabilityMonitor struct {
 	Node        *nodestatus.NodeRecord
 	Servers     func() []string // returns the known server addresses
 	TaskNetwork string          // value of --task-network; empty means the advertised address
+	ListenPort  int             // the port on which the agent listens
 	Log         *slog.Logger
 
 	mu        sync.Mutex
@@ -56,7 +59,7 @@ func (m *ReachabilityMonitor) CheckIfDue(ctx context.Context, conn *grpc.ClientC
 	if err != nil && status.Code(err) != codes.Unimplemented {
 		return // keep the previous result until the next check
 	}
-	m.recordResult(node, resp.GetUnreached())
+	m.recordResult(node, resp.GetUnreached(), isBehindNAT(ctx, node, m.ListenPort))
 }
 
 func (m *ReachabilityMonitor) isCheckDue() bool {
@@ -69,21 +72,35 @@ func (m *ReachabilityMonitor) isCheckDue() bool {
 	return m.lastCheck.IsZero() || time.Since(m.lastCheck) > wait
 }
 
-func (m *ReachabilityMonitor) recordResult(node *pb.Node, reason string) {
+// isBehindNAT reports whether the node's advertised address differs from the address on which the
+// agent listens. It keeps the node's previous value if the host name cannot be resolved.
+func isBehindNAT(ctx context.Context, node *pb.Node, listenPort int) bool {
+	host, port, _ := net.SplitHostPort(node.GetAddr())
+	if port != strconv.Itoa(listenPort) {
+		return true
+	}
+	local, err := advertise.LocalIPs(ctx, host)
+	if err != nil {
+		return node.GetBehindNat()
+	}
+	return len(local) == 0
+}
+
+func (m *ReachabilityMonitor) recordResult(node *pb.Node, reason string, behindNAT bool) {
 	host := localAddrInNetwork(m.TaskNetwork)
 	if m.TaskNetwork != "" && host == "" {
 		m.Log.Warn("this host has no address in the --task-network range; tasks use the agent's address instead", "network", m.TaskNetwork)
 	}
-	if node.GetUnreached() == reason && node.GetRanksHost() == host {
+	if node.GetUnreached() == reason && node.GetRanksHost() == host && node.GetBehindNat() == behindNAT {
 		return
 	}
 	if reason != "" {
-		m.Log.Warn("servers cannot connect to this agent, so the node receives only tasks that need no inbound connections; allow inbound TCP and UDP on the agent's port, or set a reachable address with --advertise",
+		m.Log.Warn("servers cannot connect to this agent, so the node runs no multi-node jobs; allow inbound TCP and UDP on the agent's port, or set a reachable address with --advertise",
 			"addr", node.GetAddr(), "why", reason)
 	} else if node.GetUnreached() != "" {
 		m.Log.Info("servers can connect to this agent again", "addr", node.GetAddr())
 	}
-	m.Node.Update(func(n *pb.Node) { n.Unreached, n.RanksHost = reason, host })
+	m.Node.Update(func(n *pb.Node) { n.Unreached, n.RanksHost, n.BehindNat = reason, host, behindNAT })
 }
 
 // localAddrInNetwork returns this host's address in network, which is an interface name, an address

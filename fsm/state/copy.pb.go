@@ -392,6 +392,7 @@ func CopyNode(m *pb.Node) *pb.Node {
 		CheckpointTrees: m.CheckpointTrees,
 		Queues:          m.Queues,
 		Sandbox:         m.Sandbox,
+		BehindNat:       m.BehindNat,
 	}
 }
 

@@ -89,8 +89,8 @@ func (t *Txn) PutNode(n *pb.Node) *pb.Fault {
 		t.nodeNames.Remove(nulTerminatedKey(old.Name, n.Id))
 	}
 	t.nodeNames.Put(nulTerminatedKey(n.Name, n.Id), n.Id)
-	if old == nil || old.Addr != n.Addr {
-		t.nodeAddrs.Put([]byte(n.Id), n.Addr)
+	if old == nil || addrOf(old) != addrOf(n) {
+		t.nodeAddrs.Put([]byte(n.Id), addrOf(n))
 	}
 	account := reconcileAccount(n, t.Account(n.Id))
 	t.accounts.putRecord(key, account)

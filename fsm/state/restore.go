@@ -117,7 +117,7 @@ func (r *Restorer) Add(rec *pb.SnapshotRecord) error {
 			return err
 		}
 		t.nodeNames.Put(nulTerminatedKey(rec.Node.GetName(), rec.Node.GetId()), rec.Node.GetId())
-		t.nodeAddrs.Put([]byte(rec.Node.GetId()), rec.Node.GetAddr())
+		t.nodeAddrs.Put([]byte(rec.Node.GetId()), addrOf(rec.Node))
 		return nil
 	case *pb.SnapshotRecord_Account:
 		return loadRecord(r, &t.accounts, []byte(rec.Account.GetNodeId()), rec.Account)

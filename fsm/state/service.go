@@ -32,6 +32,17 @@ func (s *State) Replicas(serviceID string) iter.Seq[*pb.Job] {
 	return valuesWithPrefix(s.replicas.Root(), nulTerminatedKey(serviceID))
 }
 
+// NeedsRelay reports whether gateways must reach the node's replicas through the node's agent.
+func NeedsRelay(n *pb.Node) bool { return n.GetUnreached() != "" || n.GetBehindNat() }
+
+// nodeAddr holds the fields of a node that routes depend on.
+type nodeAddr struct {
+	addr    string
+	relayed bool
+}
+
+func addrOf(n *pb.Node) nodeAddr { return nodeAddr{n.GetAddr(), NeedsRelay(n)} }
+
 // SameRoutes reports whether two states have the same routing data for gateways: services,
 // replicas, node addresses, API keys, queues and the state version. It compares the tables by pointer,
 // and can return false for an irrelevant change such as a job's counters.

@@ -90,10 +90,10 @@ type indexes struct {
 	nodeArtifacts *btree.Tree[*pb.ArtifactVersion]
 	inputJobs     *btree.Tree[string] // version key, job ID -> ID of an unfinished job with that input
 
-	services         *btree.Tree[*pb.Job] // submission order -> unfinished service
-	replicas         *btree.Tree[*pb.Job] // service ID, submission order -> unfinished replica
-	finishedReplicas *btree.Tree[string]  // service ID, finish time, submission order -> replica ID
-	nodeAddrs        *btree.Tree[string]  // node ID -> node address
+	services         *btree.Tree[*pb.Job]  // submission order -> unfinished service
+	replicas         *btree.Tree[*pb.Job]  // service ID, submission order -> unfinished replica
+	finishedReplicas *btree.Tree[string]   // service ID, finish time, submission order -> replica ID
+	nodeAddrs        *btree.Tree[nodeAddr] // node ID -> node address
 }
 
 // New returns an empty state at log index 0.
@@ -121,7 +121,7 @@ func New() *State {
 			cronJobs: btree.New[string](), owned: btree.New[string](), openChildren: btree.New[string](),
 			dependents: btree.New[string](), propagations: btree.New[string](), nodeCheckpoints: btree.New[*pb.Checkpoint](),
 			nodeArtifacts: btree.New[*pb.ArtifactVersion](), inputJobs: btree.New[string](),
-			services: btree.New[*pb.Job](), replicas: btree.New[*pb.Job](), finishedReplicas: btree.New[string](), nodeAddrs: btree.New[string](),
+			services: btree.New[*pb.Job](), replicas: btree.New[*pb.Job](), finishedReplicas: btree.New[string](), nodeAddrs: btree.New[nodeAddr](),
 		},
 	}
 }

@@ -81,7 +81,7 @@ type Txn struct {
 	services         btree.Editor[*pb.Job]
 	replicas         btree.Editor[*pb.Job]
 	finishedReplicas btree.Editor[string]
-	nodeAddrs        btree.Editor[string]
+	nodeAddrs        btree.Editor[nodeAddr]
 }
 
 // Begin starts the transaction for the log entry at index. The new state's time is timeMS, but

@@ -99,6 +99,7 @@ var retryPolicies = map[string]retryPolicy{
 	pb.KeyService_RotateKey_FullMethodName:              {write: true},
 	pb.ClusterService_RemoveServer_FullMethodName:       {write: true, idempotent: true, longRunning: true}, // a second removal has no effect
 	pb.ClusterService_WatchRoutes_FullMethodName:        {idempotent: true},
+	pb.ClusterService_ConnectReplica_FullMethodName:     {idempotent: true},
 	pb.ClusterService_ReportTraffic_FullMethodName:      {write: true, idempotent: true}, // deduplicated by sequence number
 
 	pb.NotifyService_AddDestination_FullMethodName:    {write: true}, // each call generates a signing key

@@ -103,6 +103,7 @@ var methodPolicies = map[string]methodPolicy{
 	pb.ClusterService_HoldUpgrade_FullMethodName:        {roles: userRoles, action: access.Administer, write: true, needsLeader: needsLeaderUnlessLocal},
 	pb.ClusterService_RemoveServer_FullMethodName:       {roles: userRoles, action: access.Administer, write: true, needsLeader: needsLeaderUnlessLocal, longRunning: true},
 	pb.ClusterService_WatchRoutes_FullMethodName:        {roles: userRoles, action: access.RouteRequests}, // any server, even without a leader
+	pb.ClusterService_ConnectReplica_FullMethodName:     {roles: userRoles, action: access.RouteRequests},
 	pb.ClusterService_ReportTraffic_FullMethodName:      {roles: userRoles, action: access.RouteRequests, needsLeader: alwaysNeedsLeader},
 
 	pb.RecoveryService_Backup_FullMethodName:         {roles: userRoles, action: access.Administer, needsLeader: needsLeaderUnlessStale, longRunning: true},

@@ -207,7 +207,7 @@ func (c *Controller) recordPassDuration(ev PassTimed) {
 // in-memory data.
 func (c *Controller) schedulerSnapshot(pending []scheduler.Job) scheduler.Snapshot {
 	nodes := c.view.nodeSnapshot()
-	s := scheduler.Snapshot{NowMS: c.wallClockMS(), Nodes: nodes, Pending: schedulerinput.WithReachabilityConstraints(pending, nodes),
+	s := scheduler.Snapshot{NowMS: c.wallClockMS(), Nodes: nodes, Pending: schedulerinput.WithReachabilityConstraints(pending, nodes, c.st.Supports(stateversion.RelayedReplicas)),
 		Running: make([]scheduler.RunningAttempt, 0, len(c.view.running))}
 	for _, e := range c.view.running {
 		s.Running = append(s.Running, c.runningAttemptAt(e, s.NowMS))

@@ -178,7 +178,7 @@ func (ex *exchange) broadcast(targets []heldReplica) error {
 		if i == 0 {
 			keep = maxControlAnswerBytes + 1
 		}
-		wg.Go(func() { answers[i] = sendControlRequest(ctx, r.pool.addr, method, head, ex.body, keep) })
+		wg.Go(func() { answers[i] = sendControlRequest(ctx, r.pool, method, head, ex.body, keep) })
 	}
 	wg.Wait()
 	ex.g.chargeUsage(ex, 0, 0)
@@ -201,8 +201,8 @@ func (ex *exchange) replicaPathHint() string {
 }
 
 // sendControlRequest sends a request on a new connection. It keeps the first keep bytes of the answer.
-func sendControlRequest(ctx context.Context, addr, method string, head, body []byte, keep int64) controlAnswer {
-	nc, err := upstreamDialer.DialContext(ctx, "tcp", addr)
+func sendControlRequest(ctx context.Context, pool *connPool, method string, head, body []byte, keep int64) controlAnswer {
+	nc, err := pool.dial(ctx, "tcp", pool.addr)
 	if err != nil {
 		return controlAnswer{}
 	}

@@ -5,7 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
+	"io"
 	"net/http"
 	"slices"
 	"syscall"
@@ -26,7 +26,7 @@ const quarantinePollInterval = 100 * time.Millisecond
 func isConnRefused(err error) bool { return errors.Is(err, syscall.ECONNREFUSED) }
 
 // hasReplicaExited dials the replica and reports whether the replica's process has exited.
-func (p *connPool) hasReplicaExited() bool { return isListenerGone(upstreamDialer.DialContext, p.addr) }
+func (p *connPool) hasReplicaExited() bool { return isListenerGone(p.dial, p.addr) }
 
 // fingerprint returns a nonzero hash of the request target and body, which identifies repeats of
 // the same request.
@@ -182,12 +182,15 @@ const listenerCloseGrace = 50 * time.Millisecond
 
 // isListenerGone reports whether no process listens on addr. An exiting process may still complete
 // the handshake, but then resets the unaccepted connection.
-func isListenerGone(dial func(ctx context.Context, network, addr string) (net.Conn, error), addr string) bool {
+func isListenerGone(dial dialFunc, addr string) bool {
 	c, err := dial(context.Background(), "tcp", addr)
 	if err == nil {
 		defer c.Close()
 		_ = c.SetReadDeadline(time.Now().Add(listenerCloseGrace))
 		_, err = c.Read(make([]byte, 1))
+		if _, relayed := c.(*relayedConn); relayed && errors.Is(err, io.EOF) {
+			return true // the agent reports a reset as the end of the data
+		}
 	}
 	return errors.Is(err, syscall.ECONNREFUSED) || errors.Is(err, syscall.ECONNRESET)
 }

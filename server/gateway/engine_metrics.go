@@ -40,7 +40,6 @@ func (m engineMetrics) queueDepth() int32 {
 // pollEngineMetrics periodically scrapes the metrics of all replicas that export them, until ctx is
 // canceled.
 func (g *Gateway) pollEngineMetrics(ctx context.Context) {
-	defer g.engineClient.CloseIdleConnections()
 	tick := time.NewTicker(engineScrapeInterval)
 	defer tick.Stop()
 	for {
@@ -53,7 +52,7 @@ func (g *Gateway) pollEngineMetrics(ctx context.Context) {
 		for _, s := range g.allServices() {
 			targets = append(targets, s.scrapeTargets()...)
 		}
-		forEachConcurrently(targets, func(t scrapeTarget) { t.svc.scrapeReplica(ctx, g.engineClient, t) })
+		forEachConcurrently(targets, func(t scrapeTarget) { t.svc.scrapeReplica(ctx, t) })
 	}
 }
 
@@ -74,6 +73,7 @@ func forEachConcurrently[T any](items []T, do func(T)) {
 // scrapeTarget is a replica whose metrics are scraped.
 type scrapeTarget struct {
 	svc                           *service
+	client                        *http.Client
 	id, addr, key, engine, metric string
 	ready                         bool
 }
@@ -90,7 +90,7 @@ func (s *service) scrapeTargets() []scrapeTarget {
 	var out []scrapeTarget
 	for _, r := range s.replicas {
 		if !r.removed {
-			out = append(out, scrapeTarget{svc: s, id: r.id, addr: r.metricsAddr, key: r.endpoint.Load().EngineKey, engine: spec.GetEngine(), metric: spec.GetScale().GetMetric(), ready: r.endpoint.Load().Ready})
+			out = append(out, scrapeTarget{svc: s, client: r.client, id: r.id, addr: r.metricsAddr, key: r.endpoint.Load().EngineKey, engine: spec.GetEngine(), metric: spec.GetScale().GetMetric(), ready: r.endpoint.Load().Ready})
 		}
 	}
 	return out
@@ -98,11 +98,11 @@ func (s *service) scrapeTargets() []scrapeTarget {
 
 // scrapeReplica fetches and stores the metrics of one replica. If the scrape fails, the metrics are
 // unknown until the next successful scrape.
-func (s *service) scrapeReplica(ctx context.Context, client *http.Client, t scrapeTarget) {
+func (s *service) scrapeReplica(ctx context.Context, t scrapeTarget) {
 	ctx, cancel := context.WithTimeout(ctx, engineRequestTimeout)
 	defer cancel()
 	m := engineMetrics{}
-	if text, err := fetchFromEngine(ctx, client, t.addr, "/metrics", t.key); errors.Is(err, errEngineStatus) {
+	if text, err := fetchFromEngine(ctx, t.client, t.addr, "/metrics", t.key); errors.Is(err, errEngineStatus) {
 		m.scaleMissing = t.metric != "" && t.ready
 	} else if err == nil {
 		var found bool

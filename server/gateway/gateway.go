@@ -18,7 +18,6 @@ import (
 	"errors"
 	"log/slog"
 	"net"
-	"net/http"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -69,6 +68,9 @@ type Config struct {
 	ListGateways func(context.Context) ([]string, error)
 	// ReportTraffic sends a traffic report to the leader. The gateway resends a report that failed.
 	ReportTraffic func(context.Context, *pb.ReportTrafficRequest) (*pb.ReportTrafficResponse, error)
+	// Relay connects to replicas that the gateway cannot reach directly. If Relay is nil, the gateway
+	// makes only direct connections.
+	Relay RelayFunc
 	// Log receives notable events. Individual requests are not logged.
 	Log *slog.Logger
 }
@@ -78,7 +80,6 @@ type Gateway struct {
 	cfg             Config
 	listener        net.Listener
 	seed            uint64
-	engineClient    *http.Client // fetches metrics and model lists from engines
 	bodyMemory      *memoryBudget
 	storedResponses storedResponseIndex
 	batchServer     *batch.Server
@@ -130,7 +131,7 @@ func Listen(cfg Config) (*Gateway, error) {
 	cfg.MaxClients = positiveOrDefault(cfg.MaxClients, maxClientsForFDLimit(defaultMaxClients))
 	var random [16]byte
 	_, _ = rand.Read(random[:]) // never fails
-	g := &Gateway{cfg: cfg, listener: l, cors: cors, queueTimeout: defaultQueueTimeout, engineClient: newEngineClient(), bodyMemory: newMemoryBudget(cfg.MaxBodyMemory), seed: binary.LittleEndian.Uint64(random[:8]), ready: make(chan struct{}), conns: map[*clientConn]struct{}{},
+	g := &Gateway{cfg: cfg, listener: l, cors: cors, queueTimeout: defaultQueueTimeout, bodyMemory: newMemoryBudget(cfg.MaxBodyMemory), seed: binary.LittleEndian.Uint64(random[:8]), ready: make(chan struct{}), conns: map[*clientConn]struct{}{},
 		rateLimits: rateLimitSet{byName: map[string]*rateLimit{}}, pollTrigger: make(chan struct{}, 1)}
 	g.reporter = trafficReporter{g: g, gatewayID: "g-" + hex.EncodeToString(random[8:]), trigger: make(chan struct{}, 1), adapterTrigger: make(chan struct{}, 1), charges: map[tokenChargeKey]*pb.TokenCharge{}}
 	g.table.Store(newRoutingTable(0))

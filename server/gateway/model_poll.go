@@ -24,7 +24,6 @@ func (g *Gateway) pollModelListsSoon() { wake(g.pollTrigger) }
 // Each service has at most one running poll, so a slow engine delays only its own service.
 func (g *Gateway) pollModelLists(ctx context.Context) {
 	var polls sync.WaitGroup
-	defer g.engineClient.CloseIdleConnections()
 	defer polls.Wait()
 	tick := time.NewTicker(modelPollInterval / 4)
 	defer tick.Stop()

@@ -76,8 +76,8 @@ type serviceModels struct {
 	missingSince map[string]time.Time
 }
 
-func newEngineClient() *http.Client {
-	return &http.Client{Transport: &http.Transport{IdleConnTimeout: 10 * engineScrapeInterval, DisableCompression: true},
+func newEngineClient(dial dialFunc) *http.Client {
+	return &http.Client{Transport: &http.Transport{DialContext: dial, IdleConnTimeout: 10 * engineScrapeInterval, DisableCompression: true},
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }}
 }
 
@@ -100,7 +100,7 @@ func (g *Gateway) fetchModelLists(ctx context.Context, s *service, due []*replic
 	defer cancel()
 	forEachConcurrently(due, func(r *replica) {
 		e := r.endpoint.Load()
-		text, err := fetchFromEngine(ctx, g.engineClient, e.Addr, modelsPath, e.EngineKey)
+		text, err := fetchFromEngine(ctx, r.client, e.Addr, modelsPath, e.EngineKey)
 		models := openai.ParseEngineModels(text)
 		s.mu.Lock()
 		defer s.mu.Unlock()

@@ -100,7 +100,7 @@ func (g *Gateway) askEngine(r *replica, method, path string, body []byte, timeou
 	ctx, cancel := context.WithTimeout(g.background, positiveOrDefault(g.progressTimeout, timeout))
 	defer cancel()
 	e := r.endpoint.Load()
-	resp, err := sendToEngine(ctx, g.engineClient, method, e.Addr, path, e.EngineKey, bytes.NewReader(body))
+	resp, err := sendToEngine(ctx, r.client, method, e.Addr, path, e.EngineKey, bytes.NewReader(body))
 	if err != nil {
 		return 0, err
 	}

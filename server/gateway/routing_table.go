@@ -70,6 +70,7 @@ func (g *Gateway) SetRoutes(routes *pb.ServiceRoutes) {
 		s := old.services[r.JobId]
 		if s == nil {
 			s = newService(r, g.seed, g.reportSoon, g.pollModelListsSoon)
+			s.openRelay = g.cfg.Relay
 		}
 		s.updateRoute(r)
 		w := &route{ServiceRoute: r, svc: s, engine: inference.ByName(r.GetService().GetEngine()), affinity: parseClientAffinity(r.GetService().GetTraffic().GetAffinity())}

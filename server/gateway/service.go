@@ -4,6 +4,7 @@ import (
 	"container/list"
 	"fmt"
 	"math"
+	"net/http"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -37,6 +38,7 @@ type service struct {
 	name       string
 	reportSoon func() // triggers an immediate traffic report to the leader
 	pollSoon   func() // triggers the polls of model lists that are due
+	openRelay  RelayFunc
 
 	mu             sync.Mutex
 	route          *pb.ServiceRoute // most recent route
@@ -60,9 +62,12 @@ type service struct {
 type replica struct {
 	pool         *connPool // replaced when the replica's address changes
 	id           string
-	removed      bool // the replica has been removed from the route
-	wasReady     bool // the replica has passed a health check at this address
-	outstanding  int  // requests in flight
+	openRelay    RelayFunc
+	path         atomic.Int32 // pathUnknown, pathDirect or pathRelayed
+	client       *http.Client // sends the gateway's own requests, such as metric scrapes
+	removed      bool         // the replica has been removed from the route
+	wasReady     bool         // the replica has passed a health check at this address
+	outstanding  int          // requests in flight
 	counts       replicaCounters
 	crashes      crashTracker
 	endpoint     atomic.Pointer[pb.Endpoint] // from the most recent route that had the replica
@@ -73,6 +78,13 @@ type replica struct {
 
 	metricsAddr string
 	metrics     engineMetrics
+}
+
+func newReplica(e *pb.Endpoint, openRelay RelayFunc) *replica {
+	r := &replica{id: e.JobId, openRelay: openRelay}
+	r.pool, r.client = &connPool{addr: e.Addr, dial: r.dial}, newEngineClient(r.dial)
+	r.endpoint.Store(e)
+	return r
 }
 
 // replicaCounters holds a replica's traffic counters since the last report.
@@ -131,12 +143,14 @@ func (s *service) updateRoute(route *pb.ServiceRoute) {
 		}
 		r := s.replicas[e.JobId]
 		if r == nil {
-			r = &replica{id: e.JobId, pool: &connPool{addr: e.Addr}}
+			r = newReplica(e, s.openRelay)
 			s.replicas[e.JobId] = r
 		}
-		if r.pool.addr != e.Addr { // the replica restarted at a new address
+		// Nodes behind different NAT routers can have the same address.
+		if r.pool.addr != e.Addr || r.endpoint.Load().NodeId != e.NodeId { // the replica restarted elsewhere
 			r.pool.closeIdle(time.Time{}, true)
-			r.pool, r.wasReady, r.models = &connPool{addr: e.Addr}, false, replicaModels{}
+			r.pool, r.wasReady, r.models = &connPool{addr: e.Addr, dial: r.dial}, false, replicaModels{}
+			r.path.Store(pathUnknown)
 		}
 		r.endpoint.Store(e)
 		if r.removed, r.metricsAddr = false, e.MetricsAddr; r.metricsAddr == "" {

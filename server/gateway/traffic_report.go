@@ -283,6 +283,9 @@ func (s *service) closeIdleConns(now time.Time, all bool) {
 	defer s.mu.Unlock()
 	for _, r := range s.replicas {
 		r.pool.closeIdle(now, all || r.removed)
+		if all || r.removed {
+			r.client.CloseIdleConnections()
+		}
 	}
 }
 

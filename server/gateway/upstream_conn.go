@@ -1,6 +1,7 @@
 package gateway
 
 import (
+	"context"
 	"errors"
 	"io"
 	"net"
@@ -41,23 +42,14 @@ type upstreamConn struct {
 
 var upstreamBufferPool = sync.Pool{New: func() any { b := make([]byte, upstreamBufferSize); return &b }}
 
-var upstreamDialer = net.Dialer{Timeout: dialTimeout, KeepAliveConfig: net.KeepAliveConfig{Enable: true, Idle: 10 * time.Second, Interval: 5 * time.Second, Count: 3},
-	Control: func(_, _ string, c syscall.RawConn) error {
-		return c.Control(func(fd uintptr) { setTCPUserTimeout(int(fd), tcpUserTimeoutMS) })
-	}}
-
-func dialUpstream(addr string) (*upstreamConn, error) {
-	nc, err := upstreamDialer.Dial("tcp", addr)
-	if err != nil {
-		return nil, err
-	}
+func newUpstreamConn(nc net.Conn) *upstreamConn {
 	l := &upstreamConn{nc: newRawConn(nc)}
 	if tcp, ok := nc.(*net.TCPConn); ok {
 		l.raw, _ = tcp.SyscallConn()
 	}
 	l.peekFunc = func(fd uintptr) { l.peekResult = peekSocket(int(fd)) }
 	l.acquireBuffer()
-	return l, nil
+	return l
 }
 
 func (c *upstreamConn) acquireBuffer() {
@@ -72,7 +64,8 @@ func (c *upstreamConn) acquireBuffer() {
 // data must never be mistaken for the response to the next request.
 func (c *upstreamConn) isReusable() bool {
 	if c.raw == nil {
-		return true
+		relayed, ok := c.nc.(*relayedConn)
+		return !ok || relayed.isIdle()
 	}
 	return c.raw.Control(c.peekFunc) == nil && c.peekResult == peekWouldBlock
 }
@@ -135,6 +128,7 @@ func (c *upstreamConn) readBodyPart(x *exchange) (part []byte, end bool, err err
 // connPool holds the idle connections to one replica.
 type connPool struct {
 	addr string
+	dial dialFunc
 
 	mu     sync.Mutex
 	idle   []*upstreamConn // most recently used last
@@ -156,7 +150,11 @@ func (p *connPool) get(fresh bool) (*upstreamConn, error) {
 		}
 		l.close()
 	}
-	return dialUpstream(p.addr)
+	nc, err := p.dial(context.Background(), "tcp", p.addr)
+	if err != nil {
+		return nil, err
+	}
+	return newUpstreamConn(nc), nil
 }
 
 func (p *connPool) popIdle() *upstreamConn {

@@ -22,10 +22,11 @@ func requireInbound(description string) *scheduler.NodeExpr {
 		Remedy: "ask a cluster operator to add a node that accepts inbound connections, or to allow inbound connections to an existing node"}
 }
 
-// WithReachabilityConstraints returns jobs with outbound-only nodes excluded for services and
-// multi-task gangs. A gang that must run on one node needs no inbound connections. The input is not
-// modified.
-func WithReachabilityConstraints(jobs []scheduler.Job, nodes []scheduler.Node) []scheduler.Job {
+// WithReachabilityConstraints returns jobs with outbound-only nodes excluded for multi-task gangs. A
+// gang that must run on one node needs no inbound connections. Replicas are also excluded, unless
+// relays is true, which means that the gateways of all servers can connect through agents. The input
+// is not modified.
+func WithReachabilityConstraints(jobs []scheduler.Job, nodes []scheduler.Node, relays bool) []scheduler.Job {
 	if !slices.ContainsFunc(nodes, func(n scheduler.Node) bool { _, only := n.Labels[labelOutboundOnly]; return only }) {
 		return jobs
 	}
@@ -33,7 +34,7 @@ func WithReachabilityConstraints(jobs []scheduler.Job, nodes []scheduler.Node) [
 	for i := range jobs {
 		j, needs := &jobs[i], reachableByRanks
 		switch {
-		case j.AntiAffinity: // set only for services
+		case j.AntiAffinity && !relays: // set only for services
 			needs = reachableByGateways
 		case !j.Rendezvous || j.Within == "node":
 			continue

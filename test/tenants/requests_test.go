@@ -77,7 +77,7 @@ func validRequestsForRedObjects(node string) map[string]proto.Message {
 // deniedRPCs lists the RPCs that the server must deny to every user of red, whatever the request.
 var deniedRPCs = strings.Fields(`
 	RemoveNode DrainNode DivideGPU RepairNode TestNode CreateReservation RemoveReservation SetSchedulerConfig FinishUpgrade HoldUpgrade RemoveServer
-	WatchRoutes ReportTraffic GetAccess SetAccess RevokeAccess CloseAccess ListAudit CheckSecurity ListKeys RotateKey TakeProfile Backup GetRecoveryKey Resume
+	WatchRoutes ConnectReplica ReportTraffic GetAccess SetAccess RevokeAccess CloseAccess ListAudit CheckSecurity ListKeys RotateKey TakeProfile Backup GetRecoveryKey Resume
 	SetNotifySettings GetSecrets Connect CallBack SubmitForTask GetForTask
 	AgentService.ReadLogs AgentService.Exec AgentService.Forward AgentService.SignalTask AgentService.SendContent AgentService.ReadContent
 	AgentService.UploadPart AgentService.CommitUpload AgentService.FindStored

@@ -134,6 +134,9 @@ func (a *app) runGateway(ctx context.Context, c *connectionFlags, cfg gateway.Co
 		status, err := d.client.GetStatus(ctx, &pb.GetStatusRequest{})
 		return status.GetGateways(), err
 	}
+	cfg.Relay = func(ctx context.Context, _ *pb.ForwardStart) (pb.ClusterService_ConnectReplicaClient, error) {
+		return d.client.ConnectReplica(ctx)
+	}
 	cfg.Host = advertise.DetectHost("", cfg.Listen, servers)
 	if d.Gateway, err = gateway.Listen(cfg); err != nil {
 		return err

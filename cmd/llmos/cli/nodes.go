@@ -85,7 +85,9 @@ func (a *app) showNodes(nodes *pb.ListNodesResponse) {
 			a.printf("%s: not accepting new tasks: %s\n", n.Node.Name, sanitizeLine(why))
 		}
 		if why := n.GetNode().GetUnreached(); why != "" {
-			a.printf("%s: outbound only: the servers cannot connect to %s (%s), so the node runs no multi-node jobs or services. Allow inbound TCP and UDP on that port, or start the agent with --advertise ADDRESS\n", n.Node.Name, n.Node.Addr, sanitizeLine(why))
+			a.printf("%s: outbound only: the servers cannot connect to %s (%s), so the node runs no multi-node jobs. Allow inbound TCP and UDP on that port, or start the agent with --advertise ADDRESS\n", n.Node.Name, n.Node.Addr, sanitizeLine(why))
+		} else if n.GetNode().GetBehindNat() && len(nodes.Nodes) == 1 {
+			a.printf("%s: behind NAT: gateways reach the node's replicas through the agent. Multi-node jobs need the node's task ports to be forwarded\n", n.Node.Name)
 		}
 		for _, trouble := range health.DescribeDeviceProblems(n.GetNode()) {
 			a.printf("%s\n", sanitizeLine(trouble))

@@ -7026,7 +7026,7 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\x15CHECKPOINT_STATE_GOOD\x10\x01\x12\x1c\n" +
 	"\x18CHECKPOINT_STATE_PARTIAL\x10\x02\x12 \n" +
 	"\x1cCHECKPOINT_STATE_UNREACHABLE\x10\x03\x12\x1b\n" +
-	"\x17CHECKPOINT_STATE_BROKEN\x10\x042\xf9,\n" +
+	"\x17CHECKPOINT_STATE_BROKEN\x10\x042\xc0-\n" +
 	"\x0eClusterService\x12Y\n" +
 	"\tSubmitJob\x12\x1a.llmos.v1.SubmitJobRequest\x1a\x1b.llmos.v1.SubmitJobResponse\"\x13\x82\xd3\xe4\x93\x02\r:\x01*\"\b/v1/jobs\x12c\n" +
 	"\n" +
@@ -7096,7 +7096,8 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\rFinishUpgrade\x12\x1e.llmos.v1.FinishUpgradeRequest\x1a\x11.llmos.v1.Upgrade\"\x1d\x82\xd3\xe4\x93\x02\x17:\x01*\"\x12/v1/upgrade:finish\x12[\n" +
 	"\vHoldUpgrade\x12\x1c.llmos.v1.HoldUpgradeRequest\x1a\x11.llmos.v1.Upgrade\"\x1b\x82\xd3\xe4\x93\x02\x15:\x01*\"\x10/v1/upgrade:hold\x12u\n" +
 	"\fRemoveServer\x12\x1d.llmos.v1.RemoveServerRequest\x1a\x1e.llmos.v1.RemoveServerResponse\"&\x82\xd3\xe4\x93\x02 :\x01*\"\x1b/v1/servers/{server}:remove\x12F\n" +
-	"\vWatchRoutes\x12\x1c.llmos.v1.WatchRoutesRequest\x1a\x17.llmos.v1.ServiceRoutes0\x01\x12P\n" +
+	"\vWatchRoutes\x12\x1c.llmos.v1.WatchRoutesRequest\x1a\x17.llmos.v1.ServiceRoutes0\x01\x12E\n" +
+	"\x0eConnectReplica\x12\x16.llmos.v1.ForwardInput\x1a\x17.llmos.v1.ForwardOutput(\x010\x01\x12P\n" +
 	"\rReportTraffic\x12\x1e.llmos.v1.ReportTrafficRequest\x1a\x1f.llmos.v1.ReportTrafficResponseB\x1eZ\x1cllmos/proto/llmos/v1;llmosv1b\x06proto3"
 
 var (
@@ -7420,66 +7421,68 @@ var file_llmos_v1_api_proto_depIdxs = []int32{
 	82,  // 136: llmos.v1.ClusterService.HoldUpgrade:input_type -> llmos.v1.HoldUpgradeRequest
 	80,  // 137: llmos.v1.ClusterService.RemoveServer:input_type -> llmos.v1.RemoveServerRequest
 	138, // 138: llmos.v1.ClusterService.WatchRoutes:input_type -> llmos.v1.WatchRoutesRequest
-	139, // 139: llmos.v1.ClusterService.ReportTraffic:input_type -> llmos.v1.ReportTrafficRequest
-	4,   // 140: llmos.v1.ClusterService.SubmitJob:output_type -> llmos.v1.SubmitJobResponse
-	6,   // 141: llmos.v1.ClusterService.SubmitJobs:output_type -> llmos.v1.SubmitJobsResponse
-	9,   // 142: llmos.v1.ClusterService.GetJob:output_type -> llmos.v1.JobView
-	14,  // 143: llmos.v1.ClusterService.ListJobs:output_type -> llmos.v1.ListJobsResponse
-	16,  // 144: llmos.v1.ClusterService.StopJob:output_type -> llmos.v1.StopJobResponse
-	140, // 145: llmos.v1.ClusterService.SignalJob:output_type -> llmos.v1.SignalJobResponse
-	56,  // 146: llmos.v1.ClusterService.UpdateJobs:output_type -> llmos.v1.UpdateJobsResponse
-	18,  // 147: llmos.v1.ClusterService.ExplainJob:output_type -> llmos.v1.Explanation
-	9,   // 148: llmos.v1.ClusterService.WatchJob:output_type -> llmos.v1.JobView
-	54,  // 149: llmos.v1.ClusterService.WatchChanges:output_type -> llmos.v1.Changes
-	141, // 150: llmos.v1.ClusterService.ReadLogs:output_type -> llmos.v1.LogChunk
-	58,  // 151: llmos.v1.ClusterService.GetSeries:output_type -> llmos.v1.GetSeriesResponse
-	61,  // 152: llmos.v1.ClusterService.ListRuns:output_type -> llmos.v1.ListRunsResponse
-	64,  // 153: llmos.v1.ClusterService.GetReport:output_type -> llmos.v1.JobReport
-	142, // 154: llmos.v1.ClusterService.Exec:output_type -> llmos.v1.ExecOutput
-	143, // 155: llmos.v1.ClusterService.Forward:output_type -> llmos.v1.ForwardOutput
-	70,  // 156: llmos.v1.ClusterService.ListNodes:output_type -> llmos.v1.ListNodesResponse
-	72,  // 157: llmos.v1.ClusterService.RemoveNode:output_type -> llmos.v1.RemoveNodeResponse
-	77,  // 158: llmos.v1.ClusterService.GetStatus:output_type -> llmos.v1.ClusterStatus
-	84,  // 159: llmos.v1.ClusterService.CreateJoinToken:output_type -> llmos.v1.CreateJoinTokenResponse
-	21,  // 160: llmos.v1.ClusterService.PlanJob:output_type -> llmos.v1.PlanJobResponse
-	24,  // 161: llmos.v1.ClusterService.ListQueues:output_type -> llmos.v1.ListQueuesResponse
-	27,  // 162: llmos.v1.ClusterService.SetQueues:output_type -> llmos.v1.SetQueuesResponse
-	29,  // 163: llmos.v1.ClusterService.ListUsage:output_type -> llmos.v1.ListUsageResponse
-	31,  // 164: llmos.v1.ClusterService.CreateReservation:output_type -> llmos.v1.CreateReservationResponse
-	33,  // 165: llmos.v1.ClusterService.RemoveReservation:output_type -> llmos.v1.RemoveReservationResponse
-	35,  // 166: llmos.v1.ClusterService.ListReservations:output_type -> llmos.v1.ListReservationsResponse
-	104, // 167: llmos.v1.ClusterService.GetSchedulerConfig:output_type -> llmos.v1.SchedulerConfig
-	43,  // 168: llmos.v1.ClusterService.SetSchedulerConfig:output_type -> llmos.v1.SetSchedulerConfigResponse
-	39,  // 169: llmos.v1.ClusterService.CheckSecurity:output_type -> llmos.v1.SecurityReport
-	45,  // 170: llmos.v1.ClusterService.DrainNode:output_type -> llmos.v1.DrainNodeResponse
-	144, // 171: llmos.v1.ClusterService.ListTransfers:output_type -> llmos.v1.ListTransfersResponse
-	47,  // 172: llmos.v1.ClusterService.ListCheckpoints:output_type -> llmos.v1.ListCheckpointsResponse
-	145, // 173: llmos.v1.ClusterService.ListArtifacts:output_type -> llmos.v1.ListArtifactsResponse
-	146, // 174: llmos.v1.ClusterService.PreparePush:output_type -> llmos.v1.PreparePushResponse
-	147, // 175: llmos.v1.ClusterService.PublishArtifact:output_type -> llmos.v1.PublishArtifactResponse
-	148, // 176: llmos.v1.ClusterService.ResolveInput:output_type -> llmos.v1.ResolveInputResponse
-	149, // 177: llmos.v1.ClusterService.InspectWorkdir:output_type -> llmos.v1.InspectWorkdirResponse
-	150, // 178: llmos.v1.ClusterService.CollectFiles:output_type -> llmos.v1.CollectFilesResponse
-	151, // 179: llmos.v1.ClusterService.SendContent:output_type -> llmos.v1.SendContentOutput
-	152, // 180: llmos.v1.ClusterService.ReadContent:output_type -> llmos.v1.ContentPart
-	153, // 181: llmos.v1.ClusterService.FetchContent:output_type -> llmos.v1.FetchProgress
-	154, // 182: llmos.v1.ClusterService.ChangeArtifact:output_type -> llmos.v1.ChangeArtifactResponse
-	155, // 183: llmos.v1.ClusterService.RemoveArtifact:output_type -> llmos.v1.RemoveArtifactResponse
-	50,  // 184: llmos.v1.ClusterService.GetForecast:output_type -> llmos.v1.Forecast
-	156, // 185: llmos.v1.ClusterService.DivideGPU:output_type -> llmos.v1.DivideGPUResponse
-	157, // 186: llmos.v1.ClusterService.RepairNode:output_type -> llmos.v1.RepairNodeResponse
-	158, // 187: llmos.v1.ClusterService.TestNode:output_type -> llmos.v1.TestNodeResponse
-	159, // 188: llmos.v1.ClusterService.ScaleService:output_type -> llmos.v1.ScaleServiceResponse
-	160, // 189: llmos.v1.ClusterService.CreateAccessKey:output_type -> llmos.v1.CreateAccessKeyResponse
-	161, // 190: llmos.v1.ClusterService.ListAccessKeys:output_type -> llmos.v1.ListAccessKeysResponse
-	162, // 191: llmos.v1.ClusterService.RemoveAccessKey:output_type -> llmos.v1.RemoveAccessKeyResponse
-	78,  // 192: llmos.v1.ClusterService.FinishUpgrade:output_type -> llmos.v1.Upgrade
-	78,  // 193: llmos.v1.ClusterService.HoldUpgrade:output_type -> llmos.v1.Upgrade
-	81,  // 194: llmos.v1.ClusterService.RemoveServer:output_type -> llmos.v1.RemoveServerResponse
-	163, // 195: llmos.v1.ClusterService.WatchRoutes:output_type -> llmos.v1.ServiceRoutes
-	164, // 196: llmos.v1.ClusterService.ReportTraffic:output_type -> llmos.v1.ReportTrafficResponse
-	140, // [140:197] is the sub-list for method output_type
-	83,  // [83:140] is the sub-list for method input_type
+	118, // 139: llmos.v1.ClusterService.ConnectReplica:input_type -> llmos.v1.ForwardInput
+	139, // 140: llmos.v1.ClusterService.ReportTraffic:input_type -> llmos.v1.ReportTrafficRequest
+	4,   // 141: llmos.v1.ClusterService.SubmitJob:output_type -> llmos.v1.SubmitJobResponse
+	6,   // 142: llmos.v1.ClusterService.SubmitJobs:output_type -> llmos.v1.SubmitJobsResponse
+	9,   // 143: llmos.v1.ClusterService.GetJob:output_type -> llmos.v1.JobView
+	14,  // 144: llmos.v1.ClusterService.ListJobs:output_type -> llmos.v1.ListJobsResponse
+	16,  // 145: llmos.v1.ClusterService.StopJob:output_type -> llmos.v1.StopJobResponse
+	140, // 146: llmos.v1.ClusterService.SignalJob:output_type -> llmos.v1.SignalJobResponse
+	56,  // 147: llmos.v1.ClusterService.UpdateJobs:output_type -> llmos.v1.UpdateJobsResponse
+	18,  // 148: llmos.v1.ClusterService.ExplainJob:output_type -> llmos.v1.Explanation
+	9,   // 149: llmos.v1.ClusterService.WatchJob:output_type -> llmos.v1.JobView
+	54,  // 150: llmos.v1.ClusterService.WatchChanges:output_type -> llmos.v1.Changes
+	141, // 151: llmos.v1.ClusterService.ReadLogs:output_type -> llmos.v1.LogChunk
+	58,  // 152: llmos.v1.ClusterService.GetSeries:output_type -> llmos.v1.GetSeriesResponse
+	61,  // 153: llmos.v1.ClusterService.ListRuns:output_type -> llmos.v1.ListRunsResponse
+	64,  // 154: llmos.v1.ClusterService.GetReport:output_type -> llmos.v1.JobReport
+	142, // 155: llmos.v1.ClusterService.Exec:output_type -> llmos.v1.ExecOutput
+	143, // 156: llmos.v1.ClusterService.Forward:output_type -> llmos.v1.ForwardOutput
+	70,  // 157: llmos.v1.ClusterService.ListNodes:output_type -> llmos.v1.ListNodesResponse
+	72,  // 158: llmos.v1.ClusterService.RemoveNode:output_type -> llmos.v1.RemoveNodeResponse
+	77,  // 159: llmos.v1.ClusterService.GetStatus:output_type -> llmos.v1.ClusterStatus
+	84,  // 160: llmos.v1.ClusterService.CreateJoinToken:output_type -> llmos.v1.CreateJoinTokenResponse
+	21,  // 161: llmos.v1.ClusterService.PlanJob:output_type -> llmos.v1.PlanJobResponse
+	24,  // 162: llmos.v1.ClusterService.ListQueues:output_type -> llmos.v1.ListQueuesResponse
+	27,  // 163: llmos.v1.ClusterService.SetQueues:output_type -> llmos.v1.SetQueuesResponse
+	29,  // 164: llmos.v1.ClusterService.ListUsage:output_type -> llmos.v1.ListUsageResponse
+	31,  // 165: llmos.v1.ClusterService.CreateReservation:output_type -> llmos.v1.CreateReservationResponse
+	33,  // 166: llmos.v1.ClusterService.RemoveReservation:output_type -> llmos.v1.RemoveReservationResponse
+	35,  // 167: llmos.v1.ClusterService.ListReservations:output_type -> llmos.v1.ListReservationsResponse
+	104, // 168: llmos.v1.ClusterService.GetSchedulerConfig:output_type -> llmos.v1.SchedulerConfig
+	43,  // 169: llmos.v1.ClusterService.SetSchedulerConfig:output_type -> llmos.v1.SetSchedulerConfigResponse
+	39,  // 170: llmos.v1.ClusterService.CheckSecurity:output_type -> llmos.v1.SecurityReport
+	45,  // 171: llmos.v1.ClusterService.DrainNode:output_type -> llmos.v1.DrainNodeResponse
+	144, // 172: llmos.v1.ClusterService.ListTransfers:output_type -> llmos.v1.ListTransfersResponse
+	47,  // 173: llmos.v1.ClusterService.ListCheckpoints:output_type -> llmos.v1.ListCheckpointsResponse
+	145, // 174: llmos.v1.ClusterService.ListArtifacts:output_type -> llmos.v1.ListArtifactsResponse
+	146, // 175: llmos.v1.ClusterService.PreparePush:output_type -> llmos.v1.PreparePushResponse
+	147, // 176: llmos.v1.ClusterService.PublishArtifact:output_type -> llmos.v1.PublishArtifactResponse
+	148, // 177: llmos.v1.ClusterService.ResolveInput:output_type -> llmos.v1.ResolveInputResponse
+	149, // 178: llmos.v1.ClusterService.InspectWorkdir:output_type -> llmos.v1.InspectWorkdirResponse
+	150, // 179: llmos.v1.ClusterService.CollectFiles:output_type -> llmos.v1.CollectFilesResponse
+	151, // 180: llmos.v1.ClusterService.SendContent:output_type -> llmos.v1.SendContentOutput
+	152, // 181: llmos.v1.ClusterService.ReadContent:output_type -> llmos.v1.ContentPart
+	153, // 182: llmos.v1.ClusterService.FetchContent:output_type -> llmos.v1.FetchProgress
+	154, // 183: llmos.v1.ClusterService.ChangeArtifact:output_type -> llmos.v1.ChangeArtifactResponse
+	155, // 184: llmos.v1.ClusterService.RemoveArtifact:output_type -> llmos.v1.RemoveArtifactResponse
+	50,  // 185: llmos.v1.ClusterService.GetForecast:output_type -> llmos.v1.Forecast
+	156, // 186: llmos.v1.ClusterService.DivideGPU:output_type -> llmos.v1.DivideGPUResponse
+	157, // 187: llmos.v1.ClusterService.RepairNode:output_type -> llmos.v1.RepairNodeResponse
+	158, // 188: llmos.v1.ClusterService.TestNode:output_type -> llmos.v1.TestNodeResponse
+	159, // 189: llmos.v1.ClusterService.ScaleService:output_type -> llmos.v1.ScaleServiceResponse
+	160, // 190: llmos.v1.ClusterService.CreateAccessKey:output_type -> llmos.v1.CreateAccessKeyResponse
+	161, // 191: llmos.v1.ClusterService.ListAccessKeys:output_type -> llmos.v1.ListAccessKeysResponse
+	162, // 192: llmos.v1.ClusterService.RemoveAccessKey:output_type -> llmos.v1.RemoveAccessKeyResponse
+	78,  // 193: llmos.v1.ClusterService.FinishUpgrade:output_type -> llmos.v1.Upgrade
+	78,  // 194: llmos.v1.ClusterService.HoldUpgrade:output_type -> llmos.v1.Upgrade
+	81,  // 195: llmos.v1.ClusterService.RemoveServer:output_type -> llmos.v1.RemoveServerResponse
+	163, // 196: llmos.v1.ClusterService.WatchRoutes:output_type -> llmos.v1.ServiceRoutes
+	143, // 197: llmos.v1.ClusterService.ConnectReplica:output_type -> llmos.v1.ForwardOutput
+	164, // 198: llmos.v1.ClusterService.ReportTraffic:output_type -> llmos.v1.ReportTrafficResponse
+	141, // [141:199] is the sub-list for method output_type
+	83,  // [83:141] is the sub-list for method input_type
 	83,  // [83:83] is the sub-list for extension type_name
 	83,  // [83:83] is the sub-list for extension extendee
 	0,   // [0:83] is the sub-list for field type_name

@@ -78,6 +78,7 @@ const (
 	ClusterService_HoldUpgrade_FullMethodName        = "/llmos.v1.ClusterService/HoldUpgrade"
 	ClusterService_RemoveServer_FullMethodName       = "/llmos.v1.ClusterService/RemoveServer"
 	ClusterService_WatchRoutes_FullMethodName        = "/llmos.v1.ClusterService/WatchRoutes"
+	ClusterService_ConnectReplica_FullMethodName     = "/llmos.v1.ClusterService/ConnectReplica"
 	ClusterService_ReportTraffic_FullMethodName      = "/llmos.v1.ClusterService/ReportTraffic"
 )
 
@@ -204,6 +205,9 @@ type ClusterServiceClient interface {
 	RemoveServer(ctx context.Context, in *RemoveServerRequest, opts ...grpc.CallOption) (*RemoveServerResponse, error)
 	// WatchRoutes streams the routing table for services to a gateway.
 	WatchRoutes(ctx context.Context, in *WatchRoutesRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ServiceRoutes], error)
+	// ConnectReplica tunnels a gateway's connection to a replica through the replica's agent. The
+	// start message names the replica's job and one of the ports in the replica's Endpoint.
+	ConnectReplica(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[ForwardInput, ForwardOutput], error)
 	// ReportTraffic receives traffic statistics from a gateway.
 	ReportTraffic(ctx context.Context, in *ReportTrafficRequest, opts ...grpc.CallOption) (*ReportTrafficResponse, error)
 }
@@ -839,6 +843,19 @@ func (c *clusterServiceClient) WatchRoutes(ctx context.Context, in *WatchRoutesR
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type ClusterService_WatchRoutesClient = grpc.ServerStreamingClient[ServiceRoutes]
 
+func (c *clusterServiceClient) ConnectReplica(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[ForwardInput, ForwardOutput], error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	stream, err := c.cc.NewStream(ctx, &ClusterService_ServiceDesc.Streams[9], ClusterService_ConnectReplica_FullMethodName, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	x := &grpc.GenericClientStream[ForwardInput, ForwardOutput]{ClientStream: stream}
+	return x, nil
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type ClusterService_ConnectReplicaClient = grpc.BidiStreamingClient[ForwardInput, ForwardOutput]
+
 func (c *clusterServiceClient) ReportTraffic(ctx context.Context, in *ReportTrafficRequest, opts ...grpc.CallOption) (*ReportTrafficResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(ReportTrafficResponse)
@@ -972,6 +989,9 @@ type ClusterServiceServer interface {
 	RemoveServer(context.Context, *RemoveServerRequest) (*RemoveServerResponse, error)
 	// WatchRoutes streams the routing table for services to a gateway.
 	WatchRoutes(*WatchRoutesRequest, grpc.ServerStreamingServer[ServiceRoutes]) error
+	// ConnectReplica tunnels a gateway's connection to a replica through the replica's agent. The
+	// start message names the replica's job and one of the ports in the replica's Endpoint.
+	ConnectReplica(grpc.BidiStreamingServer[ForwardInput, ForwardOutput]) error
 	// ReportTraffic receives traffic statistics from a gateway.
 	ReportTraffic(context.Context, *ReportTrafficRequest) (*ReportTrafficResponse, error)
 	mustEmbedUnimplementedClusterServiceServer()
@@ -1151,6 +1171,9 @@ func (UnimplementedClusterServiceServer) RemoveServer(context.Context, *RemoveSe
 }
 func (UnimplementedClusterServiceServer) WatchRoutes(*WatchRoutesRequest, grpc.ServerStreamingServer[ServiceRoutes]) error {
 	return status.Error(codes.Unimplemented, "method WatchRoutes not implemented")
+}
+func (UnimplementedClusterServiceServer) ConnectReplica(grpc.BidiStreamingServer[ForwardInput, ForwardOutput]) error {
+	return status.Error(codes.Unimplemented, "method ConnectReplica not implemented")
 }
 func (UnimplementedClusterServiceServer) ReportTraffic(context.Context, *ReportTrafficRequest) (*ReportTrafficResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ReportTraffic not implemented")
@@ -2109,6 +2132,13 @@ func _ClusterService_WatchRoutes_Handler(srv interface{}, stream grpc.ServerStre
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type ClusterService_WatchRoutesServer = grpc.ServerStreamingServer[ServiceRoutes]
 
+func _ClusterService_ConnectReplica_Handler(srv interface{}, stream grpc.ServerStream) error {
+	return srv.(ClusterServiceServer).ConnectReplica(&grpc.GenericServerStream[ForwardInput, ForwardOutput]{ServerStream: stream})
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type ClusterService_ConnectReplicaServer = grpc.BidiStreamingServer[ForwardInput, ForwardOutput]
+
 func _ClusterService_ReportTraffic_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(ReportTrafficRequest)
 	if err := dec(in); err != nil {
@@ -2375,6 +2405,12 @@ var ClusterService_ServiceDesc = grpc.ServiceDesc{
 			StreamName:    "WatchRoutes",
 			Handler:       _ClusterService_WatchRoutes_Handler,
 			ServerStreams: true,
+		},
+		{
+			StreamName:    "ConnectReplica",
+			Handler:       _ClusterService_ConnectReplica_Handler,
+			ServerStreams: true,
+			ClientStreams: true,
 		},
 	},
 	Metadata: "llmos/v1/api.proto",

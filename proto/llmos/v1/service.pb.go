@@ -2064,7 +2064,9 @@ type Endpoint struct {
 	EngineKey string `protobuf:"bytes,7,opt,name=engine_key,json=engineKey,proto3" json:"engine_key,omitempty"`
 	// Model name that the gateway sends to the replica, if the replica's engine accepts none of the
 	// service's model names. Otherwise, empty.
-	EngineModel   string `protobuf:"bytes,8,opt,name=engine_model,json=engineModel,proto3" json:"engine_model,omitempty"`
+	EngineModel string `protobuf:"bytes,8,opt,name=engine_model,json=engineModel,proto3" json:"engine_model,omitempty"`
+	// If true, addr may not lead to the replica, so the gateway must connect with ConnectReplica.
+	Relayed       bool `protobuf:"varint,1400,opt,name=relayed,proto3" json:"relayed,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2160,6 +2162,13 @@ func (x *Endpoint) GetEngineModel() string {
 		return x.EngineModel
 	}
 	return ""
+}
+
+func (x *Endpoint) GetRelayed() bool {
+	if x != nil {
+		return x.Relayed
+	}
+	return false
 }
 
 // ReportTrafficRequest is the traffic report that a gateway sends about once per second. Reports
@@ -3099,7 +3108,7 @@ const file_llmos_v1_service_proto_rawDesc = "" +
 	"\tconflicts\x18\xa2\a \x03(\v2\x16.llmos.v1.NameConflictR\tconflicts\x12\x1a\n" +
 	"\badapters\x18\a \x03(\tR\badapters\x12;\n" +
 	"\radapter_names\x18\x94\n" +
-	" \x03(\v2\x15.llmos.v1.AdapterNameR\fadapterNames\"\x85\x02\n" +
+	" \x03(\v2\x15.llmos.v1.AdapterNameR\fadapterNames\"\xa0\x02\n" +
 	"\bEndpoint\x12\x15\n" +
 	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12\x12\n" +
 	"\x04addr\x18\x02 \x01(\tR\x04addr\x12\x1a\n" +
@@ -3110,7 +3119,9 @@ const file_llmos_v1_service_proto_rawDesc = "" +
 	"\fmetrics_addr\x18V \x01(\tR\vmetricsAddr\x12#\n" +
 	"\n" +
 	"engine_key\x18\a \x01(\tB\x04\xc0\x8c\x19\x01R\tengineKey\x12!\n" +
-	"\fengine_model\x18\b \x01(\tR\vengineModel\"\xf0\x03\n" +
+	"\fengine_model\x18\b \x01(\tR\vengineModel\x12\x19\n" +
+	"\arelayed\x18\xf8\n" +
+	" \x01(\bR\arelayed\"\xf0\x03\n" +
 	"\x14ReportTrafficRequest\x12\x1d\n" +
 	"\n" +
 	"gateway_id\x18\x01 \x01(\tR\tgatewayId\x12\x14\n" +

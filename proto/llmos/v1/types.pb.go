@@ -5183,7 +5183,10 @@ type Node struct {
 	// the node's join token, and ignore the value that the agent reports.
 	Queues []string `protobuf:"bytes,1101,rep,name=queues,proto3" json:"queues,omitempty"`
 	// What the node's task sandbox enforces. Unset if the agent is too old to report it.
-	Sandbox       *NodeSandbox `protobuf:"bytes,1200,opt,name=sandbox,proto3" json:"sandbox,omitempty"`
+	Sandbox *NodeSandbox `protobuf:"bytes,1200,opt,name=sandbox,proto3" json:"sandbox,omitempty"`
+	// True if addr is not an address of the agent itself, as with a port mapping or a NAT router. The
+	// other ports of that host may belong to other machines.
+	BehindNat     bool `protobuf:"varint,1400,opt,name=behind_nat,json=behindNat,proto3" json:"behind_nat,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5545,6 +5548,13 @@ func (x *Node) GetSandbox() *NodeSandbox {
 		return x.Sandbox
 	}
 	return nil
+}
+
+func (x *Node) GetBehindNat() bool {
+	if x != nil {
+		return x.BehindNat
+	}
+	return false
 }
 
 // NodeSandbox describes what a node enforces between attempts that run as the same Unix user. It does
@@ -9169,7 +9179,7 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\tpcie_path\x18\x0f \x01(\tR\bpciePath\x12\x18\n" +
 	"\anvlinks\x18\x10 \x01(\x05R\anvlinks\x12+\n" +
 	"\x0eunified_memory\x18\x11 \x01(\bB\x04\xc0\xf3\x18\aR\runifiedMemory\x12)\n" +
-	"\rnvlink_domain\x18\x12 \x01(\tB\x04\xc0\xf3\x18\aR\fnvlinkDomain\"\xb6\x0e\n" +
+	"\rnvlink_domain\x18\x12 \x01(\tB\x04\xc0\xf3\x18\aR\fnvlinkDomain\"\xdc\x0e\n" +
 	"\x04Node\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
@@ -9226,7 +9236,10 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\tdeparture\x18\xe8\a \x01(\v2\x13.llmos.v1.DepartureB\x04\xc0\xf3\x18\aR\tdeparture\x120\n" +
 	"\x10checkpoint_trees\x18\xcc\b \x01(\bB\x04\xc0\xf3\x18\bR\x0fcheckpointTrees\x12\x1d\n" +
 	"\x06queues\x18\xcd\b \x03(\tB\x04\xc0\xf3\x18\bR\x06queues\x126\n" +
-	"\asandbox\x18\xb0\t \x01(\v2\x15.llmos.v1.NodeSandboxB\x04\xc0\xf3\x18\bR\asandbox\x1a9\n" +
+	"\asandbox\x18\xb0\t \x01(\v2\x15.llmos.v1.NodeSandboxB\x04\xc0\xf3\x18\bR\asandbox\x12$\n" +
+	"\n" +
+	"behind_nat\x18\xf8\n" +
+	" \x01(\bB\x04\xc0\xf3\x18\bR\tbehindNat\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xfe\x01\n" +

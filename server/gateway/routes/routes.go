@@ -50,10 +50,7 @@ func buildServiceRoute(st *state.State, j *pb.Job) *pb.ServiceRoute {
 	spec := j.Spec.Service
 	route := &pb.ServiceRoute{JobId: j.Id, Name: state.JobName(j.Spec), Queue: state.JobQueue(j.Spec), Models: state.ModelNames(j.Spec),
 		Service: spec, SubmittedMs: j.SubmittedMs, Conflicts: j.Serving.GetConflicts(), AdapterNames: j.Serving.GetAdapterNames()}
-	port := spec.GetPort()
-	if port == "" {
-		port = defaultPort
-	}
+	port := cmp.Or(spec.GetPort(), defaultPort)
 	if command, ok := engineCommand(j.Spec); ok {
 		route.Adapters = command.Adapters()
 	}
@@ -61,6 +58,7 @@ func buildServiceRoute(st *state.State, j *pb.Job) *pb.ServiceRoute {
 		e := &pb.Endpoint{JobId: r.Id, Revision: r.Replica.GetRevision(), Retires: r.Replica.GetRetireMs() != 0}
 		if t := rankZeroTask(st, r); t != nil {
 			e.NodeId, e.Addr, e.MetricsAddr = t.NodeId, namedPortAddr(st, r, t, port), namedPortAddr(st, r, t, metricsPort)
+			e.Relayed = state.NeedsRelay(st.Node(t.NodeId))
 			e.Retires = e.Retires || t.Desired == pb.TaskDesired_TASK_DESIRED_STOP // the task is being stopped, for example by preemption
 		}
 		if command, ok := engineCommand(r.Spec); ok { // the replica may run an older revision
@@ -71,6 +69,22 @@ func buildServiceRoute(st *state.State, j *pb.Job) *pb.ServiceRoute {
 		route.Endpoints = append(route.Endpoints, e)
 	}
 	return route
+}
+
+// TaskServingPort returns the task of a replica, if the routes direct gateways to the given port of
+// that task. Otherwise, it returns nil.
+func TaskServingPort(st *state.State, replicaID string, port int32) *pb.Task {
+	r := st.Job(replicaID)
+	if r == nil || !state.IsReplica(r) {
+		return nil
+	}
+	t := rankZeroTask(st, r)
+	for _, name := range []string{cmp.Or(st.Job(r.Parent).GetSpec().GetService().GetPort(), defaultPort), metricsPort} {
+		if t != nil && strings.HasSuffix(namedPortAddr(st, r, t, name), ":"+strconv.Itoa(int(port))) {
+			return t
+		}
+	}
+	return nil
 }
 
 // engineCommand returns the command of a service's inference engine, if the engine is known.
