@@ -39,6 +39,15 @@ func Announce(dataDir string, n Notice) error {
 	return writeJSON(dir, noticeFile, n)
 }
 
+// Reason returns the reason of the notice in an agent's data directory, or "" if there is no notice.
+func Reason(dataDir string) string {
+	dir, err := checkDir(dataDir)
+	if err != nil {
+		return ""
+	}
+	return readJSON[Notice](dir, noticeFile).Reason
+}
+
 // Cancel withdraws the notice, if there is one.
 func Cancel(dataDir string) error {
 	dir, err := checkDir(dataDir)

@@ -16,6 +16,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"llmos/agent/device"
+	"llmos/agent/exec/procfs"
 	"llmos/proto/backoff"
 	pb "llmos/proto/llmos/v1"
 )
@@ -77,7 +78,7 @@ func NewProber(self string, log *slog.Logger) device.Prober {
 }
 
 func newNVMLProber(command, env []string, log *slog.Logger) *nvmlProber {
-	return &nvmlProber{command: command, env: env, log: log, now: time.Now, inPIDNamespace: inPIDNamespace, sem: make(chan struct{}, 1),
+	return &nvmlProber{command: command, env: env, log: log, now: time.Now, inPIDNamespace: func() bool { return !procfs.InHostPIDNamespace() }, sem: make(chan struct{}, 1),
 		driver:          kernelDriver{readState: func() DriverState { return DriverState{} }, prepare: func(context.Context) error { return nil }},
 		responseTimeout: responseTimeout, firstResponseTimeout: firstResponseTimeout, driverRetryInterval: driverRetryInterval, minRestartDelay: minRestartDelay}
 }
@@ -297,15 +298,6 @@ func (n *nvmlProber) callRunningChild(ctx context.Context, q childRequest, timeo
 		return childResponse{}, errors.New("the NVIDIA driver is not loaded")
 	}
 	return a, nil
-}
-
-// hostPIDNamespace identifies the kernel's initial PID namespace (PROC_PID_INIT_INO).
-const hostPIDNamespace = "pid:[4026531836]"
-
-// inPIDNamespace reports whether this process may be outside the host's PID namespace.
-func inPIDNamespace() bool {
-	name, err := os.Readlink("/proc/self/ns/pid")
-	return err != nil || name != hostPIDNamespace
 }
 
 // callChild starts a child if necessary, sends a request and validates the response.

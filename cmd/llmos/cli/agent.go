@@ -9,7 +9,6 @@ import (
 	"os"
 	"strings"
 	"syscall"
-	"time"
 
 	"github.com/spf13/cobra"
 
@@ -98,7 +97,7 @@ func (a *app) agentCommand() *cobra.Command {
 			if err != nil {
 				return daemonconfig.AddErrorLocation(cmd.Flags(), err)
 			}
-			deadline, err := a.shutdownDeadline(o.shutdown)
+			shutdown, err := a.shutdownPolicy(o.shutdown)
 			if err != nil {
 				return daemonconfig.AddErrorLocation(cmd.Flags(), err)
 			}
@@ -114,7 +113,7 @@ func (a *app) agentCommand() *cobra.Command {
 			if os.Getenv("GOGC") == "" {
 				daemonutil.SetGCPercent(agentGCPercent)
 			}
-			return daemonconfig.AddErrorLocation(cmd.Flags(), a.runAgent(cmd.Context(), cfg, deadline, func() { file.PersistFlags(o.save, cfg.Log) }))
+			return daemonconfig.AddErrorLocation(cmd.Flags(), a.runAgent(cmd.Context(), cfg, shutdown, func() { file.PersistFlags(o.save, cfg.Log) }))
 		},
 	}
 	o.addFlags(cmd)
@@ -258,18 +257,14 @@ func (a *app) agentConfig(ctx context.Context, o *agentFlags) (agent.Config, err
 	return cfg, nil
 }
 
-func (a *app) runAgent(ctx context.Context, cfg agent.Config, shutdownDeadline time.Duration, whenReady func()) error {
+func (a *app) runAgent(ctx context.Context, cfg agent.Config, shutdown shutdownPolicy, whenReady func()) error {
 	syscall.Umask(daemonUmask)
 	defer daemonutil.TuneGC(agentGCPercent)()
 	g, err := agent.New(cfg)
 	if err != nil {
 		return err
 	}
-	var runner daemonutil.Runner = g
-	if shutdownDeadline > 0 {
-		runner = drainingAgent{Runner: g, dataDir: cfg.DataDir, deadline: shutdownDeadline, log: cfg.Log}
-	}
-	return errors.Join(daemonutil.RunWithSystemdNotify(ctx, a.getenv(daemonutil.NotifySocketEnvVar), runner, whenReady), g.Close())
+	return errors.Join(daemonutil.RunWithSystemdNotify(ctx, a.getenv(daemonutil.NotifySocketEnvVar), shutdown.apply(g, cfg), whenReady), g.Close())
 }
 
 // checkHost runs the preflight checks and prints a report. It returns a nonzero exitStatus if the

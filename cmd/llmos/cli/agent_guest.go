@@ -7,8 +7,10 @@ import (
 	"errors"
 	"log/slog"
 	"os"
+	"slices"
 	"time"
 
+	"llmos/agent"
 	"llmos/agent/departure"
 	"llmos/cmd/llmos/daemonutil"
 )
@@ -20,17 +22,43 @@ import (
 // SIGTERM and SIGKILL.
 const defaultShutdownDeadline = 25 * time.Second
 
-// shutdownDeadline returns how long the agent drains its node after a stop signal. It returns 0 if
-// the tasks keep running without the agent.
-func (a *app) shutdownDeadline(flag string) (time.Duration, error) {
-	isGuest := daemonutil.IsMainProcessOfContainer() || a.getenv("SLURM_JOB_ID") != ""
-	switch {
-	case flag == "off", flag == "" && !isGuest:
-		return 0, nil
-	case flag == "":
-		return defaultShutdownDeadline, nil
+// drainReason is the reason of the departure that a stopping agent announces.
+const drainReason = "the agent is stopping, and its tasks cannot outlive it"
+
+// batchJobEnvVars identify a job of Slurm, PBS or LSF.
+var batchJobEnvVars = []string{"SLURM_JOB_ID", "PBS_JOBID", "LSB_JOBID"}
+
+// shutdownPolicy says what the agent does after a stop signal.
+type shutdownPolicy struct {
+	deadline time.Duration // how long to drain the node; 0 leaves the tasks running
+	// onlyIfAllSignaled limits the drain to a signal for all processes of a container. A container
+	// whose main process is a shell outlives the agent otherwise.
+	onlyIfAllSignaled bool
+}
+
+// shutdownPolicy returns the policy for a value of --shutdown-deadline.
+func (a *app) shutdownPolicy(flag string) (shutdownPolicy, error) {
+	isGuest := daemonutil.IsMainProcessOfContainer() || slices.ContainsFunc(batchJobEnvVars, func(name string) bool { return a.getenv(name) != "" })
+	switch flag {
+	case "off":
+		return shutdownPolicy{}, nil
+	case "":
+		return shutdownPolicy{deadline: defaultShutdownDeadline, onlyIfAllSignaled: !isGuest}, nil
 	}
-	return parseDeadline("--shutdown-deadline", flag)
+	deadline, err := parseDeadline("--shutdown-deadline", flag)
+	return shutdownPolicy{deadline: deadline}, err
+}
+
+// apply returns a runner that stops g according to the policy.
+func (p shutdownPolicy) apply(g daemonutil.Runner, cfg agent.Config) daemonutil.Runner {
+	d := drainingAgent{Runner: g, dataDir: cfg.DataDir, deadline: p.deadline, log: cfg.Log}
+	if p.onlyIfAllSignaled {
+		d.sentinel = daemonutil.StartSentinel()
+	}
+	if p.deadline == 0 || p.onlyIfAllSignaled && d.sentinel == nil {
+		return g
+	}
+	return d
 }
 
 // drainingAgent is an agent that drains its node when its context is canceled, and then stops.
@@ -38,6 +66,7 @@ type drainingAgent struct {
 	daemonutil.Runner
 	dataDir  string
 	deadline time.Duration
+	sentinel *daemonutil.Sentinel // if set, the agent drains only if the sentinel was signaled too
 	log      *slog.Logger
 }
 
@@ -45,14 +74,21 @@ type drainingAgent struct {
 func (d drainingAgent) Run(ctx context.Context) error {
 	// The tasks of an earlier departure are gone, although the host has not rebooted. The call fails
 	// before the first start.
-	_ = departure.Cancel(d.dataDir)
+	if d.sentinel == nil || departure.Reason(d.dataDir) == drainReason {
+		_ = departure.Cancel(d.dataDir)
+	}
+	if d.sentinel != nil {
+		defer d.sentinel.Close()
+	}
 	running, stop := context.WithCancel(context.WithoutCancel(ctx))
 	defer stop()
 	defer context.AfterFunc(ctx, func() {
 		defer stop()
 		select {
 		case <-d.Ready():
-			d.drain(running)
+			if d.sentinel == nil || d.sentinel.WasSignaled() {
+				d.drain(running)
+			}
 		default: // the agent has no connection to the servers
 		}
 	})()
@@ -61,7 +97,7 @@ func (d drainingAgent) Run(ctx context.Context) error {
 
 func (d drainingAgent) drain(ctx context.Context) {
 	now := time.Now()
-	err := departure.Announce(d.dataDir, departure.Notice{Announced: now, Deadline: now.Add(d.deadline), Reason: "the agent is stopping, and its tasks cannot outlive it"})
+	err := departure.Announce(d.dataDir, departure.Notice{Announced: now, Deadline: now.Add(d.deadline), Reason: drainReason})
 	var progress departure.Progress
 	if err == nil {
 		progress, err = departure.Wait(ctx, d.dataDir)
