@@ -5,7 +5,7 @@ import (
 	"net"
 	"time"
 
-	"llmos/transport/advertise"
+	"llmos/agent/serverconn"
 )
 
 // This file selects the addresses that HTTP and TCP probes connect to.
@@ -36,6 +36,6 @@ func probeHosts(advertised, listenHost string, resolve func(host string) []strin
 func resolveLocalIPs(host string) []string {
 	ctx, cancel := context.WithTimeout(context.Background(), hostLookupTimeout)
 	defer cancel()
-	local, _ := advertise.LocalIPs(ctx, host) // an unknown host has no local addresses
+	local, _ := serverconn.LocalIPs(ctx, host) // an unknown host has no local addresses
 	return local
 }

@@ -16,6 +16,7 @@ var filesAllowedToOpen = map[string]string{
 	"cmd/llmos/daemonutil/hide_tokens_linux.go":   "/proc/self/stat, which the kernel writes",
 	"cmd/llmos/cli/tensorboard_copy.go":           "TensorBoard's binary event files",
 	"cmd/llmos/daemonutil/init_linux.go":          "/proc/1/comm, which the kernel writes",
+	"cmd/llmos/daemonutil/sentinel_linux.go":      "/proc/1/comm, which the kernel writes",
 	"cmd/llmos/daemonutil/systemd_files.go":       "unit files, which are restored byte by byte",
 	"cmd/llmos/taskattach/ssh_config.go":          "the SSH client's configuration, which gets one line and stays as it is, byte by byte",
 }

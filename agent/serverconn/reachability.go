@@ -5,6 +5,7 @@ import (
 	"log/slog"
 	"net"
 	"net/netip"
+	"slices"
 	"strconv"
 	"sync"
 	"time"
@@ -16,7 +17,6 @@ import (
 	"llmos/agent/nodestatus"
 	pb "llmos/proto/llmos/v1"
 	"llmos/transport"
-	"llmos/transport/advertise"
 )
 
 const (
@@ -79,7 +79,7 @@ func isBehindNAT(ctx context.Context, node *pb.Node, listenPort int) bool {
 	if port != strconv.Itoa(listenPort) {
 		return true
 	}
-	local, err := advertise.LocalIPs(ctx, host)
+	local, err := LocalIPs(ctx, host)
 	if err != nil {
 		return node.GetBehindNat()
 	}
@@ -162,4 +162,20 @@ func (m *ReachabilityMonitor) Run(ctx context.Context, dial func(addr string) (*
 			listener.dialIfAbsent(ctx, addr, m.Creds)
 		}
 	}
+}
+
+// LocalIPs returns the addresses of host that belong to this machine. Every loopback address is
+// local, although the loopback interface lists only 127.0.0.1 and ::1.
+func LocalIPs(ctx context.Context, host string) (local []string, err error) {
+	ips, err := net.DefaultResolver.LookupIPAddr(ctx, host)
+	if err != nil {
+		return nil, err
+	}
+	own, err := net.InterfaceAddrs()
+	for _, ip := range ips {
+		if ip.IP.IsLoopback() || slices.ContainsFunc(own, func(a net.Addr) bool { n, ok := a.(*net.IPNet); return ok && n.IP.Equal(ip.IP) }) {
+			local = append(local, ip.String())
+		}
+	}
+	return local, err
 }

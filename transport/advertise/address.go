@@ -1,8 +1,6 @@
 package advertise
 
 import (
-	"context"
-	"net"
 	"net/netip"
 	"slices"
 	"strings"
@@ -99,20 +97,4 @@ func shouldChangeAddr(current, last netip.Addr, local []netip.Addr, source netip
 		return !current.IsLoopback() && !slices.Contains(local, current)
 	}
 	return current != last || !slices.Contains(local, current)
-}
-
-// LocalIPs returns the addresses of host that belong to this machine. Every loopback address is
-// local, although the loopback interface lists only 127.0.0.1 and ::1.
-func LocalIPs(ctx context.Context, host string) (local []string, err error) {
-	ips, err := net.DefaultResolver.LookupIPAddr(ctx, host)
-	if err != nil {
-		return nil, err
-	}
-	own, err := net.InterfaceAddrs()
-	for _, ip := range ips {
-		if ip.IP.IsLoopback() || slices.ContainsFunc(own, func(a net.Addr) bool { n, ok := a.(*net.IPNet); return ok && n.IP.Equal(ip.IP) }) {
-			local = append(local, ip.String())
-		}
-	}
-	return local, err
 }

@@ -263,6 +263,9 @@ func (n *nvmlProber) Events(ctx context.Context) ([]device.XIDEvent, error) {
 	}
 	var out []device.XIDEvent
 	for _, e := range a.Events {
+		if n.visible.hides(e.UUID) {
+			continue // the GPU belongs to another user of the host
+		}
 		out = append(out, device.XIDEvent{DeviceID: e.UUID, XID: e.XID, Recovery: e.Recovery, At: time.UnixMilli(e.AtMS)})
 	}
 	return out, nil

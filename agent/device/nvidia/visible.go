@@ -1,6 +1,7 @@
 package nvidia
 
 import (
+	"cmp"
 	"slices"
 	"strconv"
 	"strings"
@@ -20,6 +21,8 @@ type visibleSet struct {
 	// ids holds the UUIDs that entries named when NVML first listed devices. Indexes are resolved only
 	// once, because they shift when a GPU disappears.
 	ids map[string]bool
+	// hidden holds the UUIDs of the GPUs of which no part is visible.
+	hidden map[string]bool
 }
 
 func newVisibleSet(value string, isSet bool) *visibleSet {
@@ -71,6 +74,16 @@ func (v *visibleSet) filter(devices []*pb.Device) []*pb.Device {
 func (v *visibleSet) filterListed(devices []*pb.Device) []*pb.Device {
 	if v != nil && v.ids == nil && len(devices) > 0 {
 		v.resolve(devices)
+		v.hidden = map[string]bool{}
+		for _, d := range devices {
+			v.hidden[cmp.Or(d.Parent, d.Id)] = true
+		}
+		for _, d := range v.filter(slices.Clone(devices)) {
+			delete(v.hidden, cmp.Or(d.Parent, d.Id))
+		}
 	}
 	return v.filter(devices)
 }
+
+// hides reports whether no part of a GPU is visible.
+func (v *visibleSet) hides(gpu string) bool { return v != nil && v.hidden[gpu] }

@@ -34,3 +34,13 @@ func TestAgentOffersOnlyVisibleDevices(t *testing.T) {
 		t.Errorf("after the indexes shifted, the devices are %q, want none", got)
 	}
 }
+
+func TestErrorsOfHiddenGPUsAreIgnored(t *testing.T) {
+	v := newVisibleSet("GPU-a,MIG-b1", true)
+	v.filterListed([]*pb.Device{{Id: "GPU-a"}, {Id: "MIG-b0", Parent: "GPU-b"}, {Id: "MIG-b1", Parent: "GPU-b"}, {Id: "GPU-c"}})
+	for gpu, want := range map[string]bool{"GPU-a": false, "GPU-b": false, "GPU-c": true, "": false} {
+		if got := v.hides(gpu); got != want {
+			t.Errorf("hides(%q) = %v, want %v", gpu, got, want)
+		}
+	}
+}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"math"
+	"os"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -23,10 +24,21 @@ const (
 // AMDProber discovers AMD GPUs and their usage through KFD, the compute interface of the amdgpu
 // driver (Linux: drivers/gpu/drm/amd/amdkfd/kfd_topology.c). A partitioned GPU, such as an MI300X
 // in CPX mode, has one KFD node per partition. Each partition is listed as a device.
-type AMDProber struct{ fs rootFS }
+type AMDProber struct {
+	fs rootFS
+	// visible holds the entries of the agent's own ROCR_VISIBLE_DEVICES, with which Slurm assigns AMD
+	// GPUs. It is nil if the variable is not set.
+	visible []string
+}
 
 // NewAMDProber returns a prober that reads the file tree under root, which is "/" except in tests.
-func NewAMDProber(root string) *AMDProber { return &AMDProber{rootFS(root)} }
+func NewAMDProber(root string) *AMDProber {
+	a := &AMDProber{fs: rootFS(root)}
+	if value, ok := os.LookupEnv("ROCR_VISIBLE_DEVICES"); ok {
+		a.visible = strings.Split(strings.ReplaceAll(value, " ", ""), ",")
+	}
+	return a
+}
 
 // Name returns "amd".
 func (a *AMDProber) Name() string { return "amd" }
@@ -80,7 +92,12 @@ func (a *AMDProber) listGPUs() ([]amdGPU, error) {
 	}
 	a.assignXGMIIslands(gpus)
 	a.labelPartitions(gpus)
-	return gpus, nil
+	return slices.DeleteFunc(gpus, a.isHidden), nil
+}
+
+// isHidden reports whether the agent's ROCR_VISIBLE_DEVICES omits both the index and the UUID of g.
+func (a *AMDProber) isHidden(g amdGPU) bool {
+	return a.visible != nil && !slices.Contains(a.visible, strconv.Itoa(int(g.device.Index))) && !slices.Contains(a.visible, g.device.Id)
 }
 
 // labelPartitions gives each partition of a GPU its own ID and memory size. KFD reports the same

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
@@ -161,5 +162,24 @@ func TestAMDProbeFailsWithoutKFDProperties(t *testing.T) {
 	}
 	if _, err := NewAMDProber(root).Probe(context.Background()); err == nil || !strings.Contains(err.Error(), "cannot read the KFD properties of AMD GPU 28851") {
 		t.Errorf("Probe() returned %v, want \"cannot read the KFD properties of AMD GPU 28851\"", err)
+	}
+}
+
+func TestAMDProberOffersOnlyVisibleGPUs(t *testing.T) {
+	root := newFakeRootFS(t, "amd-mi300x")
+	all, err := NewAMDProber(root).Probe(context.Background())
+	if err != nil || len(all) < 2 {
+		t.Fatalf("Probe() = %v, %v, want several GPUs", all, err)
+	}
+	for value, want := range map[string][]string{"": nil, "1": {all[1].Id}, all[0].Id + ", 1": {all[0].Id, all[1].Id}} {
+		t.Setenv("ROCR_VISIBLE_DEVICES", value)
+		devices, _ := NewAMDProber(root).Probe(context.Background())
+		var got []string
+		for _, d := range devices {
+			got = append(got, d.Id)
+		}
+		if !slices.Equal(got, want) {
+			t.Errorf("with ROCR_VISIBLE_DEVICES=%q, Probe() returned %v, want %v", value, got, want)
+		}
 	}
 }

@@ -214,7 +214,7 @@ var programVariables = []envRow{
 	{"LD_LIBRARY_PATH", "agent", "Additional directories in which GPU detection and node tests search for the NVIDIA libraries."},
 	{"GOGC", "all", "The garbage collection target of the Go runtime. Setting this variable disables the garbage collector tuning of llmos."},
 	{"NOTIFY_SOCKET", "server, agent", "The socket on which the process reports readiness to systemd. systemd sets this variable."},
-	{"SLURM_JOB_ID", "agent", "If this variable is set, the agent [drains its node](nodes.md#agents-in-containers-and-slurm-jobs) before it exits. Slurm sets this variable."},
+	{"SLURM_JOB_ID PBS_JOBID LSB_JOBID", "agent", "If one of these variables is set, the agent [drains its node](nodes.md#agents-in-containers-and-slurm-jobs) before it exits. Slurm, PBS and LSF set these variables."},
 	{"LLMOS_INIT_CHILD", "agent", "The agent sets this variable for itself when it runs as process 1."},
 	{"container KUBERNETES_SERVICE_HOST", "server, agent", "If either variable is set, the process assumes that it runs in a container when it checks whether its data directory was copied."},
 	{"HF_ENDPOINT", "CLI, agent", "The [Hugging Face hub](../jobs/data.md#use-a-mirror) from which nodes import `hf://` URLs."},
