@@ -176,11 +176,19 @@ func (sup *supervisor) handleShimAttached(n shimAttachedEvent) {
 	}
 	sup.logs.ReplicateTaskLogs(t.assignment)
 	t.applyGangImage(sup.desired[n.id])
+	sup.updateForwards(sup.desired[n.id])
 	if t.phase == reconcile.Stopping {
 		sup.stopTask(t)
 		if t.killed { // the grace period expired before the task had a shim
 			t.handle.Kill()
 		}
+	}
+}
+
+// updateForwards directs the stable addresses of a job's services to their current targets.
+func (sup *supervisor) updateForwards(a *pb.Assignment) {
+	if err := sup.site.UpdateForwards(a); err != nil {
+		sup.log.Warn("failed to update the addresses of the job's services", "task", a.GetTask().GetId(), "error", err)
 	}
 }
 
@@ -211,6 +219,7 @@ func (sup *supervisor) applyDesiredState(d *pb.Desired) {
 		if t := sup.tasks[a.GetTask().GetId()]; t != nil && t.handle != nil {
 			sup.logs.ReplicateTaskLogs(a) // the nodes that replicate the log may have changed
 			t.applyGangImage(a)
+			sup.updateForwards(a)
 		}
 	}
 	for _, id := range d.GetForget() {

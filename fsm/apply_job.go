@@ -87,6 +87,9 @@ func (a *applier) submitJob(c *pb.SubmitJob, r *pb.Result) *pb.Fault {
 	if f := a.createJob(request, spec, blocked, r); f != nil {
 		return f
 	}
+	if f := a.createOwnedServices(a.txn.Job(r.JobId)); f != nil {
+		return f
+	}
 	if f := a.startFromStore(r.JobId, c.Stored); f != nil {
 		return f
 	}
@@ -99,6 +102,8 @@ type submitRequest struct {
 	key     string      // idempotency key as stored; empty if the request has none
 	digest  []byte      // of the submitted spec
 	standby *pb.Standby // set only for a warm spare
+
+	serviceOwner *pb.ServiceOwner // set only for a service that a job owns
 }
 
 // findRequest returns the stored form of a command's idempotency key, and the key's record if the
@@ -152,6 +157,7 @@ func (a *applier) createJob(request submitRequest, spec *pb.JobSpec, blocked []s
 	case spec.Service != nil:
 		job.State, job.Serving = pb.JobState_JOB_STATE_RUNNING, a.initialServiceStatus(spec.Service)
 		job.Reason, r.Revision = a.formatReplicaTarget(job.Serving.Replicas), job.Serving.Revision
+		job.Serving.Owner = request.serviceOwner
 		a.claimNames(job, nil, request.by)
 		with = a.txn.Textf("%s per replica", with)
 	case len(blocked) > 0:
@@ -190,6 +196,9 @@ func (a *applier) stopJob(c *pb.StopJob, r *pb.Result) *pb.Fault {
 	if job == nil {
 		return state.NewFault(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "to list the jobs, run: llmos ps --all", "there is no job %q", truncateText(c.JobId))
 	}
+	if owner := job.Serving.GetOwner(); owner != nil && job.State == pb.JobState_JOB_STATE_RUNNING {
+		return conflictError("stop the job instead: llmos stop "+owner.JobId, "service %s belongs to job %s, and stops when that job finishes", job.Id, owner.JobId)
+	}
 	r.JobId = job.Id
 	text := "stopped" + a.txn.ByUserSuffix(c.User)
 	if c.Reason != "" {
@@ -199,6 +208,8 @@ func (a *applier) stopJob(c *pb.StopJob, r *pb.Result) *pb.Fault {
 	if c.Failed { // a failure is not attributed to a user
 		reason = &pb.EndReason{Kind: pb.EndKind_END_KIND_TIME_LIMIT}
 		text = cmp.Or(c.Reason, text)
+	} else if c.ServiceFailed {
+		reason, text = &pb.EndReason{Kind: pb.EndKind_END_KIND_START_FAILED}, c.Reason
 	}
 	return a.requestStop(job, endCause{reason: reason, text: truncateText(text)})
 }
@@ -209,8 +220,8 @@ const stoppedExitCode = 124
 
 // requestStop cancels a pending job immediately, or requests that the tasks of a running job stop.
 // Array tasks and service replicas are stopped later by propagatePending, a bounded number per log
-// entry. The runs of a cron job continue. A job that reached its time limit or diverged ends as
-// failed, and any other job as cancelled.
+// entry. The runs of a cron job continue. A job that reached its time limit, diverged or could not
+// start ends as failed, and any other job as cancelled.
 func (a *applier) requestStop(job *pb.Job, why endCause) *pb.Fault {
 	next := state.CopyJob(job)
 	next.StopRequested = true
@@ -219,6 +230,8 @@ func (a *applier) requestStop(job *pb.Job, why endCause) *pb.Fault {
 		next.ExitCode = stoppedExitCode
 	case pb.EndKind_END_KIND_DIVERGED:
 		next.ExitCode = divergedExitCode
+	case pb.EndKind_END_KIND_START_FAILED:
+		next.ExitCode = 1
 	}
 	switch job.State {
 	case pb.JobState_JOB_STATE_PENDING, pb.JobState_JOB_STATE_SCHEDULED:
@@ -266,7 +279,7 @@ func (a *applier) finishJob(job *pb.Job, final pb.JobState, exitCode int32, why 
 	a.addEvent(finalStateEventKinds[final], job.Id, "", "", "%s", job.Reason)
 	a.notifyJobEnd(job)
 	a.recordInputUse(job)
-	if f := a.stopSpares(job); f != nil {
+	if f := cmp.Or(a.stopSpares(job), a.stopOwnedServices(job)); f != nil {
 		return f
 	}
 	switch owner := state.JobOwner(job); owner.Relation {

@@ -42,7 +42,7 @@ func (a *applier) applyPlan(c *pb.ApplyPlan, r *pb.Result) *pb.Fault {
 	r.Gangs = make([]*pb.GangResult, len(c.Gangs))
 	for i, g := range c.Gangs {
 		before := a.txn.Savepoint()
-		f := a.placeGang(g)
+		f := a.placeRun(g)
 		if f != nil {
 			a.txn.Rollback(before)
 		}

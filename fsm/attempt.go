@@ -97,6 +97,8 @@ func (a *applier) finishAttemptIfDone(jobID string, epoch uint64) *pb.Fault {
 			return a.finishJob(job, pb.JobState_JOB_STATE_FAILED, 1, why)
 		}
 		return a.requeueJob(job, attempt)
+	case a.restartsInPlace(job, attempt):
+		return a.requeueJob(job, attempt)
 	case job.RetriesLeft > 0:
 		job.RetriesLeft--
 		return a.requeueJob(job, attempt)

@@ -8,21 +8,14 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// defaultRepairMS is how long the resources of a gang's surviving tasks stay reserved after a node
-// loss, unless the job spec overrides the duration.
-const defaultRepairMS = 120_000
-
 // claimSurvivorResources reserves the resources that an attempt's tasks hold on ready nodes, so
 // that the gang can restart there once the lost ranks are replaced. Previously claimed resources on
 // nodes that are no longer ready are released.
 func (a *applier) claimSurvivorResources(jobID string, epoch uint64) *pb.Fault {
 	job, attempt := a.txn.Job(jobID), a.txn.Attempt(jobID, epoch)
-	repairMS := job.GetSpec().GetRepairMs()
+	repairMS := state.RepairMS(job.GetSpec())
 	if repairMS < 0 || job.Epoch != epoch || attempt.Preempted || job.StopRequested || state.IsJobFinished(job.State) {
 		return nil
-	}
-	if repairMS == 0 {
-		repairMS = defaultRepairMS
 	}
 	claim := &pb.Claim{Kind: pb.ClaimKind_CLAIM_KIND_REPAIR, UntilMs: min(a.txn.TimeMS()+repairMS, maxTimeMS), Reason: a.txn.Text(state.RepairClaimReason(job))}
 	if isElastic(job.Spec) {
@@ -70,9 +63,12 @@ func isElastic(spec *pb.JobSpec) bool {
 // shouldClaimForRepair reports whether the resources of a failing attempt should be reserved for
 // the next attempt. That is the case if a live task is on an unreachable node, which probably
 // caused the failure. It is also the case if the job keeps its processes between attempts, unless
-// two consecutive attempts made no progress.
+// two consecutive attempts made no progress, and if the job is a part of a run with services.
 func (a *applier) shouldClaimForRepair(jobID string, epoch uint64) bool {
 	job := a.txn.Job(jobID)
+	if a.restartsInPlace(job, a.txn.Attempt(jobID, epoch)) || job.RetriesLeft > 0 && len(a.unfinishedServices(job)) > 0 {
+		return true
+	}
 	return state.ParksProcesses(job) && a.attemptsWithoutProgress(job, a.txn.Attempt(jobID, epoch)) < 2 || slices.ContainsFunc(a.txn.JobTasks(jobID, epoch), func(k *pb.Task) bool {
 		return state.IsTaskLive(k.State) && !a.isNodeReady(k.NodeId)
 	})

@@ -8,10 +8,6 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// retainedFinishedReplicas is the number of finished replicas kept per service for troubleshooting.
-// The limit is needed because a service can run for years.
-const retainedFinishedReplicas = 20
-
 // applyProbeResult copies the readiness probe result from a report to a running task, and reports
 // whether the readiness changed. task must be a mutable copy. Only the tasks of service replicas
 // track readiness.
@@ -55,7 +51,7 @@ func (a *applier) refreshReplicaReadiness(jobID string) *pb.Fault {
 	} else {
 		a.txn.ReplaceEvent(&pb.Event{Kind: "replica.unready", JobId: jobID, Message: a.txn.Textf("the replica is not ready: %s", why)})
 	}
-	return nil
+	return a.assignSlots(a.txn.Job(job.Parent))
 }
 
 // notReadyReason returns the reason that a replica cannot serve requests, or "" if the replica is
@@ -84,10 +80,10 @@ func (a *applier) handleReplicaEnd(service *pb.Job) *pb.Fault {
 	if f := a.txn.PutJob(service); f != nil {
 		return f
 	}
-	for _, id := range a.txn.SurplusReplicas(service.Id, retainedFinishedReplicas) {
+	for _, id := range a.txn.SurplusReplicas(service.Id, state.RetainedFinishedReplicas) {
 		a.txn.DeleteJob(id)
 	}
-	return nil
+	return a.assignSlots(service)
 }
 
 // cancelRetiredReplica cancels a retired replica that has no live tasks, as if a stop had been
@@ -145,7 +141,7 @@ func (a *applier) startReplicas(service *pb.Job, spec *pb.JobSpec, revision uint
 			return f
 		}
 		replica := a.newChildJob(service, spec, a.nextChildNumber(service), nil)
-		replica.Replica = &pb.ReplicaStatus{Revision: revision}
+		replica.Replica = &pb.ReplicaStatus{Revision: revision, OwnerId: state.RunOwnerID(service)}
 		if f := a.txn.PutJob(replica); f != nil {
 			return f
 		}

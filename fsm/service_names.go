@@ -29,6 +29,9 @@ func gatewayNames(service *pb.Job) (names []gatewayName) {
 	if service == nil {
 		return nil
 	}
+	if service.Serving.GetOwner() != nil { // its model names are visible only to its owner
+		return []gatewayName{{name: state.JobName(service.Spec)}}
+	}
 	for _, model := range state.ModelNames(service.Spec) {
 		names = append(names, gatewayName{model, true})
 	}

@@ -38,6 +38,7 @@ var purePackages = []string{
 	"proto/limits",
 	"proto/rankaddr",
 	"proto/runmetrics",
+	"proto/subjobs",
 	"proto/taskconventions",
 	"proto/textfile",
 	"server/autopilot",

@@ -212,6 +212,13 @@ func (s *shim) executeTask() Exit {
 	if err := reserveExitSpace(s.dir); err != nil {
 		return s.startFailureExit(newStartError(ExitCannotStart, "the task was not started on node %s: %v%s", s.spec.NodeName, err, diskFullHint(err)))
 	}
+	if len(s.spec.ForwardedPorts) > 0 {
+		stopForwarding, err := s.startForwarding()
+		if err != nil {
+			return s.startFailureExit(newStartError(ExitCannotStart, "the task was not started on node %s: %v", s.spec.NodeName, err))
+		}
+		defer stopForwarding()
+	}
 	if s.spec.Image != "" && s.spec.ApptainerPath == "" {
 		return s.executeContainer()
 	}

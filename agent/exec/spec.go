@@ -162,6 +162,9 @@ type Spec struct {
 
 	InPIDNamespace bool `json:"in_pid_namespace,omitempty"` // the shim runs in a PID namespace without other attempts; set by the Driver
 
+	ForwardedPorts []int  `json:"forwarded_ports,omitempty"` // ports on which the shim listens; see SetForwardTargets
+	ForwardHost    string `json:"forward_host,omitempty"`    // address for ForwardedPorts; empty means all interfaces
+
 	Isolation QueueIsolation `json:"isolation,omitzero"`
 }
 

@@ -106,6 +106,7 @@ func (s Site) buildEnv(a *pb.Assignment, localWorld int) []string {
 	s.setCheckpointEnv(a, set)
 	setPortEnv(a, set)
 	setRoleEnv(a, set)
+	setServiceEnv(a, set)
 	own := make([]string, 0, len(a.GetRole().GetEnv()))
 	for name := range a.GetRole().GetEnv() {
 		own = append(own, name)

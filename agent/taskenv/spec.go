@@ -138,6 +138,7 @@ func (s Site) Prepare(a *pb.Assignment, localWorld int) (exec.Spec, error) {
 		return spec, err
 	}
 	s.configureStableWorkdir(a, &spec)
+	s.configureForwards(a, &spec)
 	return spec, s.configureAPISocket(a, &spec)
 }
 

@@ -4,6 +4,7 @@ import (
 	"fmt"
 
 	"llmos/fsm/state"
+	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -25,6 +26,8 @@ func ChangeJobOwner(txn *state.Txn, c *pb.GiveJob) (jobID string, f *pb.Fault) {
 		return "", a.before.DeniedError(a.caller, ManageJobs, queue)
 	case job.Parent != "":
 		return "", fieldError(pb.ErrorKind_ERROR_KIND_CONFLICT, "job_id", fmt.Sprintf("transfer the parent job instead: llmos give %s %s", job.Parent, truncateText(c.Person)), "job %s always has the same owner as its parent job %s", job.Id, job.Parent)
+	case state.RunOwnerID(job) != "" || len(job.Spec.Services) > 0 && txn.Supports(stateversion.OwnedServices):
+		return "", fieldError(pb.ErrorKind_ERROR_KIND_CONFLICT, "job_id", "submit the job again as the other user", "a job with services, and its services, cannot change their owner")
 	case state.IsJobFinished(job.State):
 		return "", fieldError(pb.ErrorKind_ERROR_KIND_CONFLICT, "job_id", "", "cannot change the owner of job %s because the job has finished", job.Id)
 	}

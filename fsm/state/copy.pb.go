@@ -20,6 +20,7 @@ func CopyAccessKey(m *pb.AccessKey) *pb.AccessKey {
 		ExpiresMs:    m.ExpiresMs,
 		Limit:        m.Limit,
 		Control:      m.Control,
+		JobId:        m.JobId,
 	}
 }
 
@@ -460,6 +461,8 @@ func CopyReplicaStatus(m *pb.ReplicaStatus) *pb.ReplicaStatus {
 		RetireMs:    m.RetireMs,
 		RetireIndex: m.RetireIndex,
 		Reason:      m.Reason,
+		OwnerId:     m.OwnerId,
+		Weights:     m.Weights,
 	}
 }
 
@@ -521,6 +524,8 @@ func CopyServiceStatus(m *pb.ServiceStatus) *pb.ServiceStatus {
 		Conflicts:        m.Conflicts,
 		AdapterNames:     m.AdapterNames,
 		YieldedTo:        m.YieldedTo,
+		Owner:            m.Owner,
+		Weights:          m.Weights,
 	}
 }
 

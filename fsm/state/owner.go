@@ -21,6 +21,8 @@ const (
 	Spare
 	// Submitted is a job that a task of the owner submitted. The job continues after its owner.
 	Submitted
+	// Service is a service in the spec of its owner. The service stops when its owner finishes.
+	Service
 )
 
 // An OwnerLink names the job that owns a job. The owner may have been archived.
@@ -47,6 +49,9 @@ func JobOwner(j *pb.Job) OwnerLink {
 	}
 	if id := j.GetStandby().GetOf(); id != "" {
 		return OwnerLink{id, Spare}
+	}
+	if id := j.GetServing().GetOwner().GetJobId(); id != "" {
+		return OwnerLink{id, Service}
 	}
 	if rest, ok := strings.CutPrefix(j.GetRequestId(), taskRequestPrefix); ok {
 		if id, _, ok := strings.Cut(rest, "/"); ok {

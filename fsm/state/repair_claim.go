@@ -1,6 +1,7 @@
 package state
 
 import (
+	"cmp"
 	"slices"
 
 	pb "llmos/proto/llmos/v1"
@@ -10,6 +11,14 @@ import (
 // for the next attempt. The ledger does not track parked processes: their tasks end and release
 // their allocations. Instead, the job's repair claim keeps other jobs off the resources that the
 // processes occupy. The controller instructs the agents to park the processes.
+
+// defaultRepairMS is how long the resources of a gang's surviving tasks stay reserved after a node
+// loss, unless the job spec overrides the duration.
+const defaultRepairMS = 120_000
+
+// RepairMS returns how long a job keeps its remaining resources after a failure. It is negative if
+// the job keeps none.
+func RepairMS(spec *pb.JobSpec) int64 { return cmp.Or(spec.GetRepairMs(), defaultRepairMS) }
 
 // ParksProcesses reports whether a job keeps its processes alive between attempts.
 func ParksProcesses(job *pb.Job) bool {
@@ -45,6 +54,9 @@ func claimSlotFromAllocation(held *pb.Allocation, place int32) *pb.ClaimSlot {
 func RepairClaimReason(job *pb.Job) string {
 	if ParksProcesses(job) {
 		return "the job lost a rank, and the other ranks are waiting for its replacement"
+	}
+	if RunOwnerID(job) != "" || len(job.GetSpec().GetServices()) > 0 {
+		return "a part of the run is restarting"
 	}
 	return "the job lost a node"
 }

@@ -83,3 +83,7 @@ func (t *Txn) indexServing(old, j *pb.Job) {
 		t.finishedReplicas.Put(finishedReplicaKey(j), j.Id)
 	}
 }
+
+// RetainedFinishedReplicas is the number of finished replicas kept per service for troubleshooting.
+// The limit is needed because a service can run for years.
+const RetainedFinishedReplicas = 20

@@ -84,8 +84,10 @@ const (
 	Notifications    = 8 // notification destinations, the outbox and JobSpec.notify
 	// Origins adds the origin of artifact versions and the nodes' sandbox reports. Each queue owns the
 	// artifact names below the queue's name.
-	Origins = 8
+	Origins       = 8
+	OwnedServices = 8 // services that a job owns
 	// RelayedReplicas adds Node.behind_nat, and allows replicas on nodes that accept no inbound
 	// connections.
 	RelayedReplicas = 8
+	Weights         = 8 // services whose weights follow a job or an artifact
 )

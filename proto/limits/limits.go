@@ -67,6 +67,7 @@ const (
 // Limits per service.
 const (
 	Replicas       = 1000
+	OwnedServices  = 16        // fsm: services of one job
 	ServedModels   = 64        // fsm: model names
 	ProbeArgs      = 64        // fsm: arguments of a probe command
 	ProbeThreshold = 1_000_000 // fsm: consecutive failures or successes

@@ -50,6 +50,29 @@ func IsReservedEnv(name string) bool {
 // for the port "my-debug".
 func PortEnvName(name string) string { return portEnvPrefix + envNamePart(name) }
 
+// EnvServiceKey is the variable with the API key for the services that a job owns.
+const EnvServiceKey = EnvPrefix + "SERVICE_KEY"
+
+const (
+	serviceURLEnvPrefix   = EnvPrefix + "SERVICE_URL_"
+	serviceAddrsEnvPrefix = EnvPrefix + "SERVICE_ADDRS_"
+)
+
+// ServiceEnvNames returns the names of the variables with the URL and the replica addresses of a
+// service that a job owns.
+func ServiceEnvNames(service string) (url, addrs string) {
+	return serviceURLEnvPrefix + envNamePart(service), serviceAddrsEnvPrefix + envNamePart(service)
+}
+
+// ServiceURLEnvFor returns the URL variable of the service to which a result of ServiceEnvNames
+// belongs. ok is false for any other name.
+func ServiceURLEnvFor(name string) (url string, ok bool) {
+	if service, ok := strings.CutPrefix(name, serviceAddrsEnvPrefix); ok {
+		return serviceURLEnvPrefix + service, true
+	}
+	return name, strings.HasPrefix(name, serviceURLEnvPrefix)
+}
+
 // envNamePart converts the name of a port or role to a part of a variable's name.
 func envNamePart(name string) string {
 	return strings.Map(func(r rune) rune {

@@ -161,6 +161,7 @@ var methodPolicies = map[string]methodPolicy{
 	pb.AgentService_TestNode_FullMethodName:          {},
 	pb.AgentService_Exec_FullMethodName:              {},
 	pb.AgentService_SignalTask_FullMethodName:        {},
+	pb.AgentService_ExtractWeights_FullMethodName:    {},
 	pb.AgentService_Forward_FullMethodName:           {},
 	pb.AgentService_SendContent_FullMethodName:       {},
 	pb.AgentService_Probe_FullMethodName:             {},

@@ -133,7 +133,10 @@ func (s *clusterService) PlanJob(ctx context.Context, req *pb.PlanJobRequest) (*
 	if _, err := applyRunAsPolicy(ctx, st, req.Spec, false); err != nil {
 		return nil, err
 	}
-	separateAuxiliaryRoles(st, req.Spec)
+	if err := checkInnerJobs(ctx, st, req.Spec, true); err != nil {
+		return nil, err
+	}
+	completeRoles(st, req.Spec)
 	spec := replicaAsBatchSpec(req.GetSpec())
 	plan, err := s.b.DryRunJob(ctx, spec, callerUserID(ctx), updatedServiceID(st, req.Spec))
 	if err == nil && !plan.GetStartsNow() && plan.GetExplanation() != nil {

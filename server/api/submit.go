@@ -1,6 +1,7 @@
 package api
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -14,6 +15,7 @@ import (
 	"llmos/proto/fault"
 	"llmos/proto/limits"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/subjobs"
 	"llmos/server/auth"
 	"llmos/server/jobspec"
 	"llmos/server/schedulerinput"
@@ -34,20 +36,42 @@ func normalizeAndValidateSpec(spec *pb.JobSpec) error {
 	}
 	jobspec.ApplyDefaults(spec)
 	jobspec.NormalizeArray(spec.Array)
-	for _, r := range spec.Roles {
-		if r.GetAuxiliary() { // only separateAuxiliaryRoles sets the field
+	for _, r := range subjobs.Roles(spec) {
+		if r.GetAuxiliary() { // only completeRoles sets the field
 			r.Auxiliary = false
 		}
 	}
 	return jobspec.Validate(spec)
 }
 
-// separateAuxiliaryRoles marks the roles that do not train, if the cluster can store the marks. It
-// can reorder the roles, so it must follow the checks whose errors name a role by its index.
-func separateAuxiliaryRoles(st *state.State, spec *pb.JobSpec) {
+// completeRoles marks the roles that do not train, if the cluster can store the marks, and adds the
+// ports for the job's services. It can reorder the roles, so it must follow the checks whose errors
+// name a role by its index.
+func completeRoles(st *state.State, spec *pb.JobSpec) {
 	if st.Supports(stateversion.AuxiliaryRoles) {
 		jobspec.SeparateAuxiliaryRoles(spec)
+		for _, inner := range subjobs.All(spec) {
+			jobspec.SeparateAuxiliaryRoles(inner)
+		}
 	}
+	jobspec.AddServicePorts(spec)
+}
+
+// checkInnerJobs authorizes the jobs that are defined inside spec, and sets their Unix accounts. If
+// checkNodes is true, it also checks that the cluster could run them.
+func checkInnerJobs(ctx context.Context, st *state.State, spec *pb.JobSpec, checkNodes bool) error {
+	for field, inner := range subjobs.All(spec) {
+		derived := subjobs.Derive(spec, inner)
+		runAs, err := applyRunAsPolicy(ctx, st, derived, false)
+		if err = cmp.Or(auth.AuthorizeSubmit(ctx, st, derived, false), err); err == nil && checkNodes {
+			err = schedulerinput.ValidateJob(st, derived, runAs)
+		}
+		if err != nil {
+			f := fault.From(err)
+			return f.At(strings.TrimSuffix(field+"."+f.Fault.Field, "."), 0)
+		}
+	}
+	return nil
 }
 
 // buildSubmitCommand validates and authorizes a submission at time now, and returns the command
@@ -82,7 +106,11 @@ func buildSubmitCommand(ctx context.Context, st *state.State, now int64, req *pb
 	}
 	// Skip these checks for a repeated request, which must return the original job ID even if the
 	// nodes have since been removed.
-	if key == "" || !isRepeatedRequest(st, p.UserID(), key) {
+	isNew := key == "" || !isRepeatedRequest(st, p.UserID(), key)
+	if err := checkInnerJobs(ctx, st, req.Spec, isNew); err != nil {
+		return nil, err
+	}
+	if isNew {
 		if err := checkDeadlineNotPassed(now, req.Spec); err != nil {
 			return nil, err
 		}
@@ -93,7 +121,7 @@ func buildSubmitCommand(ctx context.Context, st *state.State, now int64, req *pb
 	if key == "" {
 		key = newID()
 	}
-	separateAuxiliaryRoles(st, req.Spec)
+	completeRoles(st, req.Spec)
 	return &pb.Command{Op: &pb.Command_SubmitJob{SubmitJob: &pb.SubmitJob{
 		RequestId: key, Spec: req.Spec, User: p.UserID(), Update: req.GetUpdate(), Limit: p.UserRecord().Limit(),
 	}}}, nil

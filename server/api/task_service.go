@@ -15,6 +15,7 @@ import (
 	"llmos/proto/limits"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/rankaddr"
+	"llmos/proto/subjobs"
 	"llmos/proto/taskconventions"
 	"llmos/server/auth"
 	"llmos/server/jobspec"
@@ -167,6 +168,16 @@ func (c callingTask) confineSubmittedSpec(spec *pb.JobSpec) error {
 		}
 	}
 	c.inheritProject(spec)
+	for field, inner := range subjobs.All(spec) {
+		queue := inner.GetQueue()
+		if inner == nil {
+			continue // validation rejects the entry
+		}
+		if err := c.confineSubmittedSpec(inner); err != nil {
+			return fault.From(err).At(field+"."+fault.From(err).Fault.Field, 0)
+		}
+		inner.Queue = queue
+	}
 	return nil
 }
 

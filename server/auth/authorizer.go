@@ -13,6 +13,7 @@ import (
 	"llmos/fsm/state"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/subjobs"
 	"llmos/transport"
 )
 
@@ -261,12 +262,12 @@ func RedactJobEnv(ctx context.Context, v *pb.JobView) *pb.JobView {
 }
 
 func hasEnv(spec *pb.JobSpec) bool {
-	return slices.ContainsFunc(spec.GetRoles(), func(r *pb.RoleSpec) bool { return len(r.Env) > 0 })
+	return slices.ContainsFunc(subjobs.Roles(spec), func(r *pb.RoleSpec) bool { return len(r.Env) > 0 })
 }
 
 func withoutEnv(spec *pb.JobSpec) *pb.JobSpec {
 	spec = proto.CloneOf(spec)
-	for _, r := range spec.GetRoles() {
+	for _, r := range subjobs.Roles(spec) {
 		r.Env = nil
 	}
 	return spec

@@ -87,6 +87,9 @@ func toSchedulerJob(st *state.State, j *pb.Job) scheduler.Job {
 	if parent := st.Job(j.Parent); parent != nil {
 		v.GroupMax = parent.GetSpec().GetArray().GetParallel()
 	}
+	if owner := st.Job(state.RunOwnerID(j)); owner != nil { // a run must not wait for a replica behind later jobs
+		v.Submit = owner.SubmitIndex
+	}
 	return v
 }
 
@@ -170,7 +173,7 @@ func toSchedulerRunning(st *state.State, j *pb.Job, a *pb.Attempt) scheduler.Run
 		Priority: spec.GetPriority(), Epoch: a.Epoch, Submit: j.SubmitIndex, Ordinal: j.SubmitOrdinal, StartedMS: a.PlacedMs,
 		RestartMS: spec.GetRestartMs(), MinRunMS: spec.GetMinRunMs(), Preemptions: j.Preemptions, NoPreempt: spec.GetNoPreempt(),
 		Ending: a.State == pb.AttemptState_ATTEMPT_STATE_ENDING || j.StopRequested, Reservation: spec.GetReservation(),
-		Claim: toSchedulerClaim(j.Claim), Unbounded: state.IsReplica(j)}
+		Claim: toSchedulerClaim(j.Claim), Unbounded: state.IsReplica(j) && state.RunOwnerID(j) == ""}
 	for t := range st.JobTasks(j.Id, a.Epoch) {
 		alloc := st.Allocation(t.Id)
 		if alloc == nil {

@@ -67,6 +67,8 @@ type agentTask struct {
 	// Image to switch to so that the gang matches; nil if no switch is needed.
 	requiredImage *pb.FoundImage
 	sentImage     *pb.FoundImage // value of requiredImage last sent
+
+	sentServices *pb.ServiceAccess // nil unless the job owns services
 }
 
 func (c *Controller) openSession(ev SessionOpened) {
@@ -260,7 +262,8 @@ func (c *Controller) syncDirtySessions() {
 func (c *Controller) sendChangedAssignments(s *session) {
 	d := &pb.Desired{Index: c.st.Index()}
 	for t := range c.st.NodeTasks(s.node) {
-		if k := s.tasks[t.Id]; k == nil || k.sentDesired != c.desiredTaskState(t) || k.held && k.gangReady || k.sentImage != k.requiredImage || !slices.Equal(k.logKeepers, t.LogKeepers) {
+		if k := s.tasks[t.Id]; k == nil || k.sentDesired != c.desiredTaskState(t) || k.held && k.gangReady || k.sentImage != k.requiredImage || !slices.Equal(k.logKeepers, t.LogKeepers) ||
+			k.sentServices != nil && !proto.Equal(k.sentServices, c.serviceAccess(t, c.st.Job(t.JobId))) {
 			d.Assignments = append(d.Assignments, c.buildAssignment(s, t))
 		}
 	}
@@ -295,7 +298,7 @@ func (c *Controller) buildAssignment(s *session, t *pb.Task) *pb.Assignment {
 		t.Desired = k.sentDesired
 	}
 	a := &pb.Assignment{Task: t, Allocation: c.st.Allocation(t.Id), Attempt: c.st.Attempt(t.JobId, t.Epoch)}
-	k.held = k.waitsForGang(t, a.Attempt)
+	k.held = k.waitsForGang(t, a.Attempt, c.st.Job(t.JobId))
 	if a.Hold, k.sentImage = k.held, k.requiredImage; a.Hold {
 		a.Image = k.requiredImage
 	}
@@ -323,6 +326,8 @@ func (c *Controller) buildAssignment(s *session, t *pb.Task) *pb.Assignment {
 		a.CheckpointRevisions = a.Checkpoint != nil && c.st.Supports(stateversion.Revisions)
 		a.Keep, a.Park = state.ParksProcesses(j), k.sentDesired == pb.TaskDesired_TASK_DESIRED_STOP && state.IsTaskLive(t.State) && state.ShouldParkTask(c.st.Job, t)
 		a.Inputs, a.Outputs = c.taskInputs(t, j, a.Attempt), c.taskOutputs(t, j, a.Role)
+		a.Services = c.serviceAccess(t, j)
+		k.sentServices = a.Services
 		if owner := state.JobOwner(j); owner.Relation == state.Spare {
 			a.SpareOf = owner.JobID
 			a.Outputs = nil // a spare never publishes the gang's outputs

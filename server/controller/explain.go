@@ -19,9 +19,13 @@ const maxBlockersShown = 3
 // or is running normally.
 func (c *Controller) Explain(jobID string) *pb.Explanation {
 	j := c.st.Job(jobID)
-	switch {
-	case j == nil:
+	if j == nil {
 		return nil
+	}
+	if x := c.explainRun(j); x != nil {
+		return x
+	}
+	switch {
 	case state.IsService(j):
 		return c.explainService(j)
 	case j.State == pb.JobState_JOB_STATE_RUNNING:

@@ -25,6 +25,7 @@ type schedulingLoop struct {
 	lastPlan           *scheduler.Plan          // result of the last pass, used by Explain
 	cutoffs            bucketCutoffs[*jobEntry] // backlog buckets that the last pass saw only in part
 	blockedKinds       blockedKindCache         // job kinds that the last pass could not place
+	runGangs           runGangs
 	backoffs           map[string]*placementBackoff
 	evictionRejections int                         // consecutive plans that had a rejected eviction
 	passCost           usageforecast.PassCostModel // linear model of pass duration by number of gangs placed
@@ -48,7 +49,7 @@ const (
 )
 
 func newSchedulingLoop() schedulingLoop {
-	return schedulingLoop{backoffs: map[string]*placementBackoff{}}
+	return schedulingLoop{backoffs: map[string]*placementBackoff{}, runGangs: runGangs{}}
 }
 
 // placementBackoff delays a job whose placements the state machine repeatedly rejects, so that the
@@ -81,6 +82,7 @@ func (l *schedulingLoop) run(c *Controller) {
 	}
 	l.passNeeded, l.blockedKinds = false, blockedKindCache{}
 	l.pruneBackoffs(c.view, c.now)
+	clear(l.runGangs)
 	pending, cutoffs, resumes := c.schedulableJobs()
 	l.cutoffs = cutoffs
 	l.nextPassAt = earlierNonZero(resumes, c.nextTimedPass(len(pending) > 0))
@@ -260,7 +262,7 @@ func (c *Controller) buildApplyPlan(plan *scheduler.Plan) *pb.ApplyPlan {
 		apply.Claims = append(apply.Claims, &pb.SetClaim{JobId: n.JobID, Claim: claimToProto(n)})
 	}
 	for i := range plan.Placements {
-		apply.Gangs = append(apply.Gangs, c.buildGangPlacement(&plan.Placements[i]))
+		apply.Gangs = append(apply.Gangs, c.buildRunPlacement(&plan.Placements[i]))
 	}
 	return apply
 }
@@ -302,8 +304,11 @@ func (c *Controller) schedulableJobs() (jobs []scheduler.Job, cutoffs bucketCuto
 			resumes = earlierNonZero(resumes, c.now+time.Duration(w.untilMS-nowMS)*time.Millisecond)
 			continue
 		}
-		if !c.isInBackoff(e.job) {
-			jobs = append(jobs, c.buildPendingJob(e, nowMS))
+		if c.isInBackoff(e.job) {
+			continue
+		}
+		if job, ok := c.buildPendingRun(e, nowMS); ok {
+			jobs = append(jobs, job)
 		}
 	}
 	jobs, cutoffs = c.view.backlog.appendBucketHeads(jobs, nowMS, func(e *jobEntry) (scheduler.Job, bool) {
@@ -336,6 +341,9 @@ func (c *Controller) buildPendingJob(e *jobEntry, nowMS int64) scheduler.Job {
 // arrivalNeedsPass reports whether a newly submitted job requires a scheduling pass. No pass is
 // needed if an identical job ahead of the new job is blocked.
 func (c *Controller) arrivalNeedsPass(a jobArrival) bool {
+	if len(a.job.Spec.GetServices()) > 0 || state.RunOwnerID(a.job) != "" {
+		return true
+	}
 	if a.job.State != pb.JobState_JOB_STATE_PENDING || c.view.backlog.representativeJob(c.planning.cutoffs, a.job) != nil {
 		return false
 	}

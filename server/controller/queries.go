@@ -21,8 +21,12 @@ const dryRunJobID = "(this job)"
 // running service. Otherwise, serviceID is empty.
 func (c *Controller) PrepareDryRun(spec *pb.JobSpec, user, serviceID string) func() *pb.PlanJobResponse {
 	c.syncView()
-	job := schedulerinput.JobFromSpec(spec)
-	job.Inputs = toSchedulerInputs(c.st, spec)
+	convert := func(spec *pb.JobSpec) scheduler.Job {
+		job := schedulerinput.JobFromSpec(spec)
+		job.Inputs = toSchedulerInputs(c.st, spec)
+		return job
+	}
+	job := schedulerinput.WithMinimumReplicas(convert(spec), spec, convert)
 	job.ID, job.User, job.Submit, job.Attempt = dryRunJobID, user, ^uint64(0), 1
 	job.Q50, job.Q90 = c.estimateRuntime(spec, user, 0)
 	policy := c.schedulerPolicy()

@@ -20,6 +20,8 @@ type serviceLoop struct {
 	dirty      bool                     // at least one service is dirty
 	nextEvalAt time.Duration            // earliest scheduled evaluation of any service; 0 if there is none
 	inflight   []string                 // IDs of the services in the in-flight proposal
+
+	gatewayURLs []string // as of the last call of resendGateways
 }
 
 // serviceEntry is the leader's in-memory state for one service.
@@ -61,6 +63,7 @@ func (l *serviceLoop) markDirty(id string) {
 func (c *Controller) markServicesDirty(found stateChanges) {
 	for _, id := range found.services {
 		c.services.markDirty(id)
+		c.notifyRunOwner(id)
 	}
 	for _, node := range found.changedNodeRecords {
 		for t := range c.st.NodeTasks(node) {
@@ -186,6 +189,7 @@ func (c *Controller) ReportTraffic(r *pb.ReportTrafficRequest) *pb.ReportTraffic
 	}
 	c.queueAdapterChanges(r.AdapterChanges)
 	resp := v.traffic.HandleReport(known, c.now)
+	c.resendGateways()
 	for _, s := range known.Services {
 		scaledToZero := s.Waiting > 0 && c.st.Job(s.JobId).GetServing().GetReplicas() == 0
 		k := v.byID[s.JobId]

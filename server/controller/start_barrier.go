@@ -12,7 +12,8 @@ import (
 
 // The start barrier makes the tasks of a gang start together. Each task is first assigned with Hold
 // set. The agent prepares the task and reports it as ready. When all tasks are ready, the
-// controller releases the hold. The task of a single-task job is never held.
+// controller releases the hold. A job with services also waits until they are ready. The task of any
+// other single-task job is never held.
 //
 // The barrier is not stored in the Raft log, because readiness is monotonic: a ready task stays
 // ready, starts or ends its attempt. A new leader rebuilds the barrier from the agents' hello
@@ -59,6 +60,9 @@ func (c *Controller) releaseReadyGangs() {
 		j := c.st.Job(id)
 		delete(c.gangsToCheck, id)
 		if j == nil || c.st.Attempt(id, j.Epoch).GetState() != pb.AttemptState_ATTEMPT_STATE_LIVE || len(c.unreadyTasks(j, 1)) > 0 || !c.reconcileGangImages(j) {
+			continue
+		}
+		if unready, _ := c.unreadyService(j); unready != nil && c.isHeldForServices(j) {
 			continue
 		}
 		for t := range c.st.JobTasks(id, j.Epoch) {
@@ -123,8 +127,8 @@ func (c *Controller) unreadyTasks(j *pb.Job, limit int) (tasks []*pb.Task) {
 }
 
 // waitsForGang reports whether a task must be held at the start barrier.
-func (at *agentTask) waitsForGang(t *pb.Task, a *pb.Attempt) bool {
-	return t.State == pb.TaskState_TASK_STATE_ASSIGNED && a.GetWorldSize() > 1 && !at.gangReady
+func (at *agentTask) waitsForGang(t *pb.Task, a *pb.Attempt, j *pb.Job) bool {
+	return t.State == pb.TaskState_TASK_STATE_ASSIGNED && (a.GetWorldSize() > 1 || len(j.GetSpec().GetServices()) > 0) && !at.gangReady
 }
 
 // explainStartBarrier lists the ranks that a placed gang is waiting for. It returns nil if the gang

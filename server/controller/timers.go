@@ -100,6 +100,7 @@ func (t *timerScan) expireClaims() {
 func (t *timerScan) checkTimedJobs() {
 	for _, e := range t.c.view.withTimers {
 		j := e.job
+		t.checkRun(j)
 		switch {
 		case j.State == pb.JobState_JOB_STATE_SCHEDULED:
 			t.fireCronIfDue(e)

@@ -95,7 +95,7 @@ func (t *routingTable) routeForCachedAdapter(model string, client caller) *route
 		}
 	}
 	for _, w := range t.routes {
-		if client.canUseQueue(w.Queue) && w.adapterForModel(model) != "" && t.mayServeUnrecordedAdapter(w, model, client) {
+		if client.seesModelsOf(w) && w.adapterForModel(model) != "" && t.mayServeUnrecordedAdapter(w, model, client) {
 			return w
 		}
 	}

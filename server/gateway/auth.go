@@ -33,6 +33,23 @@ func (c caller) canUseQueue(queue string) bool {
 	return c.key == nil || state.IsQueueWithin(queue, c.key.Queue)
 }
 
+// canUse reports whether the caller may send requests to a service.
+func (c caller) canUse(w *route) bool {
+	return c.canUseQueue(w.Queue) && (c.jobID() == "" || c.jobID() == w.OwnerId)
+}
+
+// seesModelsOf reports whether a model name can select a service for the caller. The models of a
+// service that a job owns are hidden from other keys, so that a run cannot take over a model's requests.
+func (c caller) seesModelsOf(w *route) bool { return c.canUseQueue(w.Queue) && c.jobID() == w.OwnerId }
+
+// jobID returns the job to whose services the caller's key is limited, or "".
+func (c caller) jobID() string {
+	if c.key == nil {
+		return ""
+	}
+	return c.key.JobId
+}
+
 // user returns the user who is charged for the caller's requests, or "" if the caller has no key.
 func (c caller) user() string { return c.key.GetUser() }
 

@@ -157,12 +157,12 @@ func oldestPermittedRoute(routes []*route, client caller, name string, isModel b
 // isReachableAs reports whether client may select the service by name. A name that a service in
 // another queue used first is reserved for that service, if client may use both queues.
 func (r *route) isReachableAs(name string, isModel bool, client caller) bool {
-	return client.canUseQueue(r.Queue) && !slices.ContainsFunc(r.yieldsTo[routeName{name, isModel}], client.canUseQueue)
+	return client.canUse(r) && (!isModel || client.seesModelsOf(r)) && !slices.ContainsFunc(r.yieldsTo[routeName{name, isModel}], client.canUseQueue)
 }
 
 // usableRoutes returns the routes of the services that client may use.
 func (t *routingTable) usableRoutes(client caller) []*route {
-	return slices.DeleteFunc(slices.Clone(t.routes), func(w *route) bool { return !client.canUseQueue(w.Queue) })
+	return slices.DeleteFunc(slices.Clone(t.routes), func(w *route) bool { return !client.seesModelsOf(w) })
 }
 
 // modelNames returns the sorted names of the models that client may use.
@@ -186,7 +186,7 @@ func (t *routingTable) soleModel(client caller, suitable func(*inference.Engine)
 	var usable, engines int
 	var last, lastEngine string
 	for _, w := range t.routes {
-		if client.canUseQueue(w.Queue) {
+		if client.seesModelsOf(w) {
 			usable, last = usable+1, w.Models[0]
 			if suitable(w.engine) {
 				engines, lastEngine = engines+1, last

@@ -47,7 +47,7 @@ func (ex *exchange) serveStoredResponse(t *routingTable, id string) error {
 func (ex *exchange) storedResponseCandidates(t *routingTable, id string) (out []pinnedReplica) {
 	at, known := ex.g.storedResponses.lookup(id)
 	for _, w := range t.routes {
-		if !ex.caller.canUseQueue(w.Queue) || ex.route != nil && w.JobId != ex.route.JobId {
+		if !ex.caller.canUse(w) || ex.route != nil && w.JobId != ex.route.JobId {
 			continue
 		}
 		if known && at.serviceID == w.JobId {

@@ -32,6 +32,8 @@ type decoder struct {
 	sweepSection     *yamlNode         // decoded after the other fields
 	sweep            Sweep
 	readFile         ReadFileFunc // nil if the job file may not refer to local files
+	isOwnedService   bool         // the decoder reads an entry of services
+	innerSingleRoles []string     // the entries of services that have the fields of their only role at their top level
 
 	// onMapping, if set, receives the rules of every mapping. Tests use it to list the known fields.
 	onMapping func(prefix string, rules []fieldRule)
@@ -81,7 +83,7 @@ func (d *decoder) decodeJob(root *yamlNode) *pb.JobSpec {
 		return spec
 	}
 	d.singleRole = !slices.ContainsFunc(root.fields, func(e mappingEntry) bool { return e.key == "roles" })
-	if isServiceFile(root) {
+	if d.isOwnedService || isServiceFile(root) {
 		d.sections = append(d.sections, nestedSection{name: "service", fields: serviceFields, exactMatchOnly: true})
 	}
 	role := &pb.RoleSpec{Name: DefaultRoleName, Count: 1}
@@ -97,8 +99,11 @@ func (d *decoder) decodeJob(root *yamlNode) *pb.JobSpec {
 			}
 		}
 	}
-	rules := append(d.jobRules(spec), roleRules...)
-	d.decodeMapping(root, "", rules)
+	rules := d.jobRules(spec)
+	if d.isOwnedService {
+		d.restrictToOwnedService(rules)
+	}
+	d.decodeMapping(root, "", append(rules, roleRules...))
 	if d.sweepSection != nil {
 		d.decodeSweep(d.sweepSection, spec)
 	}
@@ -193,6 +198,7 @@ func (d *decoder) jobRules(s *pb.JobSpec) []fieldRule {
 		{"name", d.stringReader(&s.Name)},
 		{"kind", func(n *yamlNode, field string) { d.decodeKind(n, field, s) }},
 		{"service", func(n *yamlNode, field string) { d.decodeService(n, field, s) }},
+		{"services", func(n *yamlNode, field string) { d.decodeOwnedServices(n, field, s) }},
 		{"queue", d.stringReader(&s.Queue)},
 		{"priority", func(n *yamlNode, field string) { d.decodePriority(n, field, &s.Priority) }},
 		{"retries", d.intReader(&s.Retries)},
@@ -329,10 +335,7 @@ func (d *decoder) validateSpec(spec *pb.JobSpec) {
 	c := &validator{}
 	c.checkJob(spec)
 	for _, e := range c.errs {
-		field := e.Fault.Field
-		if d.singleRole {
-			field = strings.TrimPrefix(field, "roles[0].")
-		}
+		field := d.fileField(e.Fault.Field)
 		if d.isAlreadyReported(field) {
 			continue
 		}

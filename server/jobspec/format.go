@@ -60,6 +60,12 @@ func canonicalSpec(spec *pb.JobSpec) *pb.JobSpec {
 	}
 	for _, r := range s.Roles {
 		canonicalizeRole(r)
+		if len(s.Services) > 0 {
+			removeServicePorts(r)
+		}
+	}
+	for i, service := range s.Services {
+		s.Services[i] = canonicalSpec(service)
 	}
 	return s
 }
@@ -114,6 +120,7 @@ func jobFields(s *pb.JobSpec) (m yamlMapping) {
 	if s.Service != nil {
 		m.mapping("service", serviceMapping(s.Service))
 	}
+	m.mappings("services", mapEach(s.Services, ownedServiceMapping))
 	if s.Framework != DetectFramework(s) {
 		m.text("framework", FrameworkName(s.Framework))
 	}

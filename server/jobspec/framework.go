@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/subjobs"
 )
 
 // frameworkNames lists the values of the framework field, in documentation order.
@@ -80,6 +81,9 @@ func (d *decoder) frameworkReader(into *pb.Framework) func(*yamlNode, string) {
 //   - For a service, the name, port, replica count and engine settings.
 func ApplyDefaults(spec *pb.JobSpec) {
 	applyServiceDefaults(spec)
+	for _, inner := range subjobs.All(spec) {
+		ApplyDefaults(inner)
+	}
 	if spec.GetFramework() == pb.Framework_FRAMEWORK_UNSPECIFIED && spec != nil {
 		spec.Framework = DetectFramework(spec)
 	}

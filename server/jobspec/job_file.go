@@ -39,10 +39,7 @@ func ParseLocalFile(name, path string, src []byte, readFile ReadFileFunc) (*File
 
 // FieldLine returns the line number of field or of its nearest enclosing field, or 0 if unknown.
 func (f *File) FieldLine(field string) int {
-	if f.d.singleRole {
-		field = strings.TrimPrefix(field, "roles[0].")
-	}
-	return f.d.fieldLine(field)
+	return f.d.fieldLine(f.d.fileField(field))
 }
 
 // Sweep returns the definition from which the spec's parameters were expanded.

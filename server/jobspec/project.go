@@ -9,6 +9,7 @@ import (
 	"llmos/proto/fault"
 	"llmos/proto/lazyregexp"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/subjobs"
 	"llmos/proto/taskconventions"
 )
 
@@ -103,7 +104,7 @@ func (f *File) RejectProjects() error {
 		return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "only the llmos command can import an hf:// or s3:// input").
 			Hint("submit the job with llmos run or llmos serve, or import the data with llmos data push --from and use the artifact")
 	}
-	for _, r := range f.Spec.Roles {
+	for _, r := range subjobs.Roles(f.Spec) {
 		if p := f.Project(r); p.Code == CodeUpload || p.NamesDependencies() {
 			return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the fields setup, requirements and code: upload need files from your machine").
 				Hint("submit the job with llmos run or llmos serve")

@@ -17,7 +17,10 @@ import (
 )
 
 // validator collects the validation errors of a spec.
-type validator struct{ errs ErrorList }
+type validator struct {
+	errs           ErrorList
+	isOwnedService bool // the spec is an entry of services
+}
 
 func (vl *validator) addErrorf(field, format string, args ...any) *fault.Error {
 	e := invalidf(format, args...).At(field, 0)
@@ -57,6 +60,7 @@ func (vl *validator) checkJob(s *pb.JobSpec) {
 	vl.checkPlacement(s.Placement)
 	vl.checkRoles(s.Roles)
 	vl.checkService(s)
+	vl.checkOwnedServices(s)
 	vl.checkTaskPermissions(s.May)
 	if size := proto.Size(s); size > limits.StoredSpecBytes {
 		vl.addErrorf("", "the job spec is %d bytes long; the limit is %d", size, limits.StoredSpecBytes).

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"llmos/fsm/state"
 	"llmos/proto/backoff"
 	pb "llmos/proto/llmos/v1"
 )
@@ -102,4 +103,16 @@ func (c crashHistory) describe() string {
 		text += fmt.Sprintf("; the previous %s also exited shortly after starting", formatReplicaCount(c.consecutive-1))
 	}
 	return text
+}
+
+// CrashLoopSince returns the replica that exited last, if no replica is available and the exits since
+// the Unix time ms show a crash loop. Otherwise it returns nil.
+func CrashLoopSince(s *ServiceSnapshot, ms int64) *pb.Job {
+	exited := slices.DeleteFunc(slices.Clone(s.Finished), func(j *pb.Job) bool { return !exitedUnexpectedly(j) || j.GetFinishedMs() < ms })
+	// All replicas of the first round can fail for one passing cause.
+	enough := min(int(s.Job.GetSpec().GetService().GetReplicasMin())+crashLoopThreshold-1, state.RetainedFinishedReplicas)
+	if len(exited) < max(enough, 1) || slices.ContainsFunc(s.Replicas, func(r Replica) bool { return r.isAvailable() }) {
+		return nil
+	}
+	return exited[len(exited)-1]
 }

@@ -61,7 +61,7 @@ func (p *reconcilePass) rolloutFailureReason() string {
 	if c := p.crashHistoryFor(p.status.GetRevision()); c.consecutive >= crashLoopThreshold {
 		return c.describe()
 	}
-	progress := durationOrDefault(p.spec.GetRollout().GetProgressMs(), defaultProgressDeadline)
+	progress := ProgressDeadline(p.spec)
 	for _, r := range p.current {
 		since, unready := p.service.unreadySince[r.Job.GetId()]
 		if !unready || r.Unreachable {
@@ -180,4 +180,9 @@ func (s ReplicaStats) errorRate() float64 { return float64(s.Failed) / float64(m
 
 func (s ReplicaStats) meanTimeToFirstByte() time.Duration {
 	return s.FirstByte / time.Duration(max(s.Ended, 1))
+}
+
+// ProgressDeadline returns the time within which a new replica must become ready.
+func ProgressDeadline(spec *pb.ServiceSpec) time.Duration {
+	return durationOrDefault(spec.GetRollout().GetProgressMs(), defaultProgressDeadline)
 }

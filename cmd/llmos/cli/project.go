@@ -23,6 +23,7 @@ import (
 	"llmos/cmd/llmos/submit"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/subjobs"
 	"llmos/server/jobspec"
 )
 
@@ -112,32 +113,62 @@ func (p *jobPreparer) prepareJobs(ctx context.Context, specs ...*pb.JobSpec) err
 	p.sharedGitStates = map[string]gitState{}
 	for _, spec := range specs {
 		spec.Queue = cmp.Or(spec.Queue, p.s.contextQueue())
-		if spec.Service != nil || slices.ContainsFunc(spec.Roles, func(r *pb.RoleSpec) bool { return len(r.Inputs) > 0 }) {
-			p.resolveQueue(ctx, spec)
+		if err := p.prepareInnerJobs(ctx, spec); err != nil {
+			return err
 		}
-		if err := p.prepareInputs(ctx, spec); err != nil {
+		if err := p.prepareJob(ctx, spec, false); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// prepareInnerJobs prepares the jobs that are defined inside spec. Such a job cannot depend on a build
+// job, so the command waits for the environment.
+func (p *jobPreparer) prepareInnerJobs(ctx context.Context, spec *pb.JobSpec) error {
+	defer func(wait bool) { p.waitForBuilds = wait }(p.waitForBuilds)
+	p.waitForBuilds = true
+	for _, inner := range subjobs.All(spec) {
+		p.resolveQueue(ctx, spec)
+		derived := subjobs.Derive(spec, inner)
+		inherited := derived.Placement.GetWhere()
+		if err := p.prepareJob(ctx, derived, true); err != nil {
+			return err
+		}
+		if where := derived.Placement.GetWhere(); where != inherited { // a platform is now required
+			inner.Placement = &pb.PlacementSpec{Where: where}
+		}
+	}
+	return nil
+}
+
+// prepareJob prepares the roles of one job. isInner is true for a job that is defined inside another.
+func (p *jobPreparer) prepareJob(ctx context.Context, spec *pb.JobSpec, isInner bool) error {
+	if spec.Service != nil || slices.ContainsFunc(spec.Roles, func(r *pb.RoleSpec) bool { return len(r.Inputs) > 0 }) {
+		p.resolveQueue(ctx, spec)
+	}
+	if err := p.prepareInputs(ctx, spec); err != nil {
+		return p.s.diagnoseError(err)
+	}
+	var inPlace []*pb.RoleSpec
+	platform := ""
+	for _, role := range spec.Roles {
+		nodes, usesLocalEnv, err := p.prepareRole(ctx, spec, role)
+		if err != nil {
 			return p.s.diagnoseError(err)
 		}
-		var inPlace []*pb.RoleSpec
-		platform := ""
-		for _, role := range spec.Roles {
-			nodes, usesLocalEnv, err := p.prepareRole(ctx, spec, role)
-			if err != nil {
-				return p.s.diagnoseError(err)
-			}
-			p.labelSharedWorkdir(ctx, spec, role)
-			if platform = cmp.Or(platform, nodes.GetPlatform()); usesLocalEnv {
-				inPlace = append(inPlace, role)
-			}
+		p.labelSharedWorkdir(ctx, spec, role)
+		if platform = cmp.Or(platform, nodes.GetPlatform()); usesLocalEnv {
+			inPlace = append(inPlace, role)
 		}
-		if platform != "" {
-			jobspec.RequirePlatform(spec, platform)
-		}
-		// A service that is defined by a file must not depend on who updates it.
-		if !p.flags.noEnvironment && (!p.flags.fromFile || spec.Kind != pb.JobKind_JOB_KIND_SERVICE) {
-			if note := submit.DetectPythonEnv(p.a.lookupEnv).ApplyToSpec(&pb.JobSpec{Roles: inPlace}); note != "" {
-				p.notes = append(p.notes, note+"; to disable this, use --no-environment")
-			}
+	}
+	if platform != "" {
+		jobspec.RequirePlatform(spec, platform)
+	}
+	// A service that is defined by a file must not depend on who updates it.
+	if !p.flags.noEnvironment && (!p.flags.fromFile || isInner || spec.Kind != pb.JobKind_JOB_KIND_SERVICE) {
+		if note := submit.DetectPythonEnv(p.a.lookupEnv).ApplyToSpec(&pb.JobSpec{Roles: inPlace}); note != "" && !isInner {
+			p.notes = append(p.notes, note+"; to disable this, use --no-environment")
 		}
 	}
 	return nil

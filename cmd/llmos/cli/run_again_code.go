@@ -10,6 +10,7 @@ import (
 
 	"llmos/cmd/llmos/project"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/subjobs"
 	"llmos/transport/chunk"
 )
 
@@ -17,7 +18,7 @@ import (
 // local files no longer match the snapshot that a rerun uses.
 func (a *app) warnIfCodeChanged(ctx context.Context, s *session, jobID string, spec *pb.JobSpec) {
 	var checked []string
-	for _, role := range spec.Roles {
+	for _, role := range subjobs.Roles(spec) {
 		for _, in := range role.Inputs {
 			if in.Use != pb.InputUse_INPUT_USE_CODE || slices.Contains(checked, in.Artifact.GetName()) {
 				continue

@@ -14,6 +14,7 @@ import (
 	"llmos/cmd/llmos/submit"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/subjobs"
 	"llmos/server/jobspec"
 )
 
@@ -93,7 +94,7 @@ func (a *app) loadJobFile(ctx context.Context, set changedFlags, flags *specFlag
 	flags.sweep.base = f.Sweep()
 	errs = flags.overrideSpec(a, set, f.Spec)
 	flags.fromFile, flags.imports = true, append(flags.imports, f.Imports()...)
-	for _, role := range f.Spec.Roles {
+	for _, role := range subjobs.Roles(f.Spec) {
 		errs = append(errs, flags.setProject(role, f.Project(role), filepath.Dir(path))...)
 	}
 	return f, validateSpec(f.Spec, errs)

@@ -20,6 +20,7 @@ import (
 	"llmos/proto/ctxtime"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/subjobs"
 )
 
 // This file submits jobs from inside a task. A task has no credentials, so the CLI uses the task
@@ -109,7 +110,7 @@ func submitViaTaskSocket(ctx context.Context, socket string, o taskSubmitRequest
 // directory. Other tasks cannot access that directory, so the new jobs use their own.
 func clearPrivateWorkdirs(home string, specs []*pb.JobSpec) {
 	for _, spec := range specs {
-		for _, r := range spec.Roles {
+		for _, r := range subjobs.Roles(spec) {
 			if isSameFile(r.Workdir, home) {
 				r.Workdir = ""
 			}

@@ -137,6 +137,7 @@ type Command struct {
 	//	*Command_ChangeDestination
 	//	*Command_ChangeNotifySettings
 	//	*Command_RecordDeliveries
+	//	*Command_ChangeWeights
 	Op isCommand_Op `protobuf_oneof:"op"`
 	// The client that requested the command. Unset if the leader issued the command automatically or
 	// in response to a member's report. The state machine ignores this field.
@@ -587,6 +588,15 @@ func (x *Command) GetRecordDeliveries() *RecordDeliveries {
 	return nil
 }
 
+func (x *Command) GetChangeWeights() *ChangeWeights {
+	if x != nil {
+		if x, ok := x.Op.(*Command_ChangeWeights); ok {
+			return x.ChangeWeights
+		}
+	}
+	return nil
+}
+
 func (x *Command) GetCaller() *Caller {
 	if x != nil {
 		return x.Caller
@@ -778,6 +788,10 @@ type Command_RecordDeliveries struct {
 	RecordDeliveries *RecordDeliveries `protobuf:"bytes,1502,opt,name=record_deliveries,json=recordDeliveries,proto3,oneof"`
 }
 
+type Command_ChangeWeights struct {
+	ChangeWeights *ChangeWeights `protobuf:"bytes,1700,opt,name=change_weights,json=changeWeights,proto3,oneof"`
+}
+
 func (*Command_InitCluster) isCommand_Op() {}
 
 func (*Command_SubmitJob) isCommand_Op() {}
@@ -867,6 +881,8 @@ func (*Command_ChangeDestination) isCommand_Op() {}
 func (*Command_ChangeNotifySettings) isCommand_Op() {}
 
 func (*Command_RecordDeliveries) isCommand_Op() {}
+
+func (*Command_ChangeWeights) isCommand_Op() {}
 
 // ChangeJob updates a submitted job. For an array job, the update also applies to the unfinished
 // elements.
@@ -1224,7 +1240,9 @@ type StopJob struct {
 	Reason string                 `protobuf:"bytes,3,opt,name=reason,proto3" json:"reason,omitempty"`
 	// If true, the job ends as FAILED with the given reason instead of CANCELLED. Set when the job
 	// reaches the time limit.
-	Failed        bool `protobuf:"varint,4,opt,name=failed,proto3" json:"failed,omitempty"`
+	Failed bool `protobuf:"varint,4,opt,name=failed,proto3" json:"failed,omitempty"`
+	// If true, the job ends as FAILED because one of its services did not start.
+	ServiceFailed bool `protobuf:"varint,1700,opt,name=service_failed,json=serviceFailed,proto3" json:"service_failed,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1283,6 +1301,13 @@ func (x *StopJob) GetReason() string {
 func (x *StopJob) GetFailed() bool {
 	if x != nil {
 		return x.Failed
+	}
+	return false
+}
+
+func (x *StopJob) GetServiceFailed() bool {
+	if x != nil {
+		return x.ServiceFailed
 	}
 	return false
 }
@@ -1664,12 +1689,16 @@ func (x *SetClaim) GetClaim() *Claim {
 
 // GangPlacement places all tasks of a job's next attempt.
 type GangPlacement struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	JobId         string                 `protobuf:"bytes,1,opt,name=job_id,json=jobId,proto3" json:"job_id,omitempty"`
-	Epoch         uint64                 `protobuf:"varint,2,opt,name=epoch,proto3" json:"epoch,omitempty"`          // Number of the new attempt. Must be the job's epoch plus 1.
-	Tasks         []*TaskPlacement       `protobuf:"bytes,3,rep,name=tasks,proto3" json:"tasks,omitempty"`           // Ordered by rank, starting at 0.
-	Counts        []int32                `protobuf:"varint,4,rep,packed,name=counts,proto3" json:"counts,omitempty"` // Task count of each role. Empty means the counts in the job spec.
-	Reason        string                 `protobuf:"bytes,5,opt,name=reason,proto3" json:"reason,omitempty"`         // Optional sentence that explains the decision, recorded in the event.
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	JobId  string                 `protobuf:"bytes,1,opt,name=job_id,json=jobId,proto3" json:"job_id,omitempty"`
+	Epoch  uint64                 `protobuf:"varint,2,opt,name=epoch,proto3" json:"epoch,omitempty"`          // Number of the new attempt. Must be the job's epoch plus 1.
+	Tasks  []*TaskPlacement       `protobuf:"bytes,3,rep,name=tasks,proto3" json:"tasks,omitempty"`           // Ordered by rank, starting at 0.
+	Counts []int32                `protobuf:"varint,4,rep,packed,name=counts,proto3" json:"counts,omitempty"` // Task count of each role. Empty means the counts in the job spec.
+	Reason string                 `protobuf:"bytes,5,opt,name=reason,proto3" json:"reason,omitempty"`         // Optional sentence that explains the decision, recorded in the event.
+	// Replicas of the job's services. Either the job and all these replicas are placed, or none is.
+	Replicas []*GangPlacement `protobuf:"bytes,1700,rep,name=replicas,proto3" json:"replicas,omitempty"`
+	// The ID and hash of the API key with which the job's tasks reach the job's services.
+	ServiceKey    *AccessKey `protobuf:"bytes,1701,opt,name=service_key,json=serviceKey,proto3" json:"service_key,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1737,6 +1766,20 @@ func (x *GangPlacement) GetReason() string {
 		return x.Reason
 	}
 	return ""
+}
+
+func (x *GangPlacement) GetReplicas() []*GangPlacement {
+	if x != nil {
+		return x.Replicas
+	}
+	return nil
+}
+
+func (x *GangPlacement) GetServiceKey() *AccessKey {
+	if x != nil {
+		return x.ServiceKey
+	}
+	return nil
 }
 
 // TaskPlacement assigns a node, devices and ports to a task.
@@ -1898,7 +1941,9 @@ type TaskReport struct {
 	// With state FAILED and without blameless: how the task failed.
 	EndKind EndKind `protobuf:"varint,1400,opt,name=end_kind,json=endKind,proto3,enum=llmos.v1.EndKind" json:"end_kind,omitempty"`
 	// With a terminal state: the metrics that the task reported.
-	Metrics       *MetricSummary `protobuf:"bytes,1600,opt,name=metrics,proto3" json:"metrics,omitempty"`
+	Metrics *MetricSummary `protobuf:"bytes,1600,opt,name=metrics,proto3" json:"metrics,omitempty"`
+	// For a replica whose weights follow a job or an artifact.
+	Weights       *WeightsReport `protobuf:"bytes,1700,opt,name=weights,proto3" json:"weights,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2062,6 +2107,13 @@ func (x *TaskReport) GetEndKind() EndKind {
 func (x *TaskReport) GetMetrics() *MetricSummary {
 	if x != nil {
 		return x.Metrics
+	}
+	return nil
+}
+
+func (x *TaskReport) GetWeights() *WeightsReport {
+	if x != nil {
+		return x.Weights
 	}
 	return nil
 }
@@ -3863,11 +3915,11 @@ var File_llmos_v1_command_proto protoreflect.FileDescriptor
 
 const file_llmos_v1_command_proto_rawDesc = "" +
 	"\n" +
-	"\x16llmos/v1/command.proto\x12\bllmos.v1\x1a\x14llmos/v1/types.proto\x1a\x15llmos/v1/access.proto\x1a\x17llmos/v1/artifact.proto\x1a\x14llmos/v1/audit.proto\x1a\x15llmos/v1/rights.proto\x1a\x18llmos/v1/sensitive.proto\x1a\x13llmos/v1/keys.proto\x1a\x15llmos/v1/notify.proto\x1a\x15llmos/v1/secret.proto\x1a\x16llmos/v1/service.proto\x1a\x14llmos/v1/since.proto\x1a\x14llmos/v1/store.proto\x1a\x14llmos/v1/watch.proto\"k\n" +
+	"\x16llmos/v1/command.proto\x12\bllmos.v1\x1a\x14llmos/v1/types.proto\x1a\x15llmos/v1/access.proto\x1a\x17llmos/v1/artifact.proto\x1a\x14llmos/v1/audit.proto\x1a\x15llmos/v1/rights.proto\x1a\x18llmos/v1/sensitive.proto\x1a\x13llmos/v1/keys.proto\x1a\x15llmos/v1/notify.proto\x1a\x15llmos/v1/secret.proto\x1a\x16llmos/v1/service.proto\x1a\x14llmos/v1/since.proto\x1a\x14llmos/v1/store.proto\x1a\x14llmos/v1/watch.proto\x1a\x16llmos/v1/weights.proto\"k\n" +
 	"\x05Entry\x12\x17\n" +
 	"\atime_ms\x18\x01 \x01(\x03R\x06timeMs\x12\x1a\n" +
 	"\bproposer\x18\x02 \x01(\tR\bproposer\x12-\n" +
-	"\bcommands\x18\x03 \x03(\v2\x11.llmos.v1.CommandR\bcommands\"\xd1\x17\n" +
+	"\bcommands\x18\x03 \x03(\v2\x11.llmos.v1.CommandR\bcommands\"\x9a\x18\n" +
 	"\aCommand\x12:\n" +
 	"\finit_cluster\x18\x01 \x01(\v2\x15.llmos.v1.InitClusterH\x00R\vinitCluster\x124\n" +
 	"\n" +
@@ -3923,7 +3975,8 @@ const file_llmos_v1_command_proto_rawDesc = "" +
 	" \x01(\v2\x1c.llmos.v1.ChangeAdapterNamesB\x04\xc0\xf3\x18\bH\x00R\x12changeAdapterNames\x12S\n" +
 	"\x12change_destination\x18\xdc\v \x01(\v2\x1b.llmos.v1.ChangeDestinationB\x04\xc0\xf3\x18\bH\x00R\x11changeDestination\x12]\n" +
 	"\x16change_notify_settings\x18\xdd\v \x01(\v2\x1e.llmos.v1.ChangeNotifySettingsB\x04\xc0\xf3\x18\bH\x00R\x14changeNotifySettings\x12P\n" +
-	"\x11record_deliveries\x18\xde\v \x01(\v2\x1a.llmos.v1.RecordDeliveriesB\x04\xc0\xf3\x18\bH\x00R\x10recordDeliveries\x12/\n" +
+	"\x11record_deliveries\x18\xde\v \x01(\v2\x1a.llmos.v1.RecordDeliveriesB\x04\xc0\xf3\x18\bH\x00R\x10recordDeliveries\x12G\n" +
+	"\x0echange_weights\x18\xa4\r \x01(\v2\x17.llmos.v1.ChangeWeightsB\x04\xc0\xf3\x18\bH\x00R\rchangeWeights\x12/\n" +
 	"\x06caller\x18\x90\x03 \x01(\v2\x10.llmos.v1.CallerB\x04\xc0\xf3\x18\x06R\x06callerB\x04\n" +
 	"\x02op\"f\n" +
 	"\tChangeJob\x12\x16\n" +
@@ -3951,12 +4004,13 @@ const file_llmos_v1_command_proto_rawDesc = "" +
 	"\x04user\x18\x03 \x01(\tR\x04user\x12\x16\n" +
 	"\x06update\x18\x04 \x01(\bR\x06update\x122\n" +
 	"\x05limit\x18\xa2\a \x01(\v2\x15.llmos.v1.RightsLimitB\x04\xc0\xf3\x18\aR\x05limit\x126\n" +
-	"\x06stored\x18\xd4\a \x01(\v2\x17.llmos.v1.StoredVersionB\x04\xc0\xf3\x18\aR\x06stored\"d\n" +
+	"\x06stored\x18\xd4\a \x01(\v2\x17.llmos.v1.StoredVersionB\x04\xc0\xf3\x18\aR\x06stored\"\x92\x01\n" +
 	"\aStopJob\x12\x15\n" +
 	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12\x12\n" +
 	"\x04user\x18\x02 \x01(\tR\x04user\x12\x16\n" +
 	"\x06reason\x18\x03 \x01(\tR\x06reason\x12\x16\n" +
-	"\x06failed\x18\x04 \x01(\bR\x06failed\"2\n" +
+	"\x06failed\x18\x04 \x01(\bR\x06failed\x12,\n" +
+	"\x0eservice_failed\x18\xa4\r \x01(\bB\x04\xc0\xf3\x18\bR\rserviceFailed\"2\n" +
 	"\fRegisterNode\x12\"\n" +
 	"\x04node\x18\x01 \x01(\v2\x0e.llmos.v1.NodeR\x04node\"j\n" +
 	"\fSetNodeState\x12\x17\n" +
@@ -3981,20 +4035,23 @@ const file_llmos_v1_command_proto_rawDesc = "" +
 	"\atask_id\x18\xa6\x04 \x01(\tB\x04\xc0\xf3\x18\x06R\x06taskId\"H\n" +
 	"\bSetClaim\x12\x15\n" +
 	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12%\n" +
-	"\x05claim\x18\x02 \x01(\v2\x0f.llmos.v1.ClaimR\x05claim\"\x9b\x01\n" +
+	"\x05claim\x18\x02 \x01(\v2\x0f.llmos.v1.ClaimR\x05claim\"\x94\x02\n" +
 	"\rGangPlacement\x12\x15\n" +
 	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12-\n" +
 	"\x05tasks\x18\x03 \x03(\v2\x17.llmos.v1.TaskPlacementR\x05tasks\x12\x16\n" +
 	"\x06counts\x18\x04 \x03(\x05R\x06counts\x12\x16\n" +
-	"\x06reason\x18\x05 \x01(\tR\x06reason\"o\n" +
+	"\x06reason\x18\x05 \x01(\tR\x06reason\x12:\n" +
+	"\breplicas\x18\xa4\r \x03(\v2\x17.llmos.v1.GangPlacementB\x04\xc0\xf3\x18\bR\breplicas\x12;\n" +
+	"\vservice_key\x18\xa5\r \x01(\v2\x13.llmos.v1.AccessKeyB\x04\xc0\xf3\x18\bR\n" +
+	"serviceKey\"o\n" +
 	"\rTaskPlacement\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12/\n" +
 	"\adevices\x18\x02 \x03(\v2\x15.llmos.v1.DeviceGrantR\adevices\x12\x14\n" +
 	"\x05ports\x18\x03 \x03(\x05R\x05ports\"V\n" +
 	"\vReportTasks\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12.\n" +
-	"\areports\x18\x02 \x03(\v2\x14.llmos.v1.TaskReportR\areports\"\xa8\x05\n" +
+	"\areports\x18\x02 \x03(\v2\x14.llmos.v1.TaskReportR\areports\"\xe2\x05\n" +
 	"\n" +
 	"TaskReport\x12\x17\n" +
 	"\atask_id\x18\x01 \x01(\tR\x06taskId\x12\x14\n" +
@@ -4018,7 +4075,8 @@ const file_llmos_v1_command_proto_rawDesc = "" +
 	"\x0eprogram_failed\x18\xb6\a \x01(\bB\x04\xc0\xf3\x18\aR\rprogramFailed\x123\n" +
 	"\bend_kind\x18\xf8\n" +
 	" \x01(\x0e2\x11.llmos.v1.EndKindB\x04\xc0\xf3\x18\bR\aendKind\x128\n" +
-	"\ametrics\x18\xc0\f \x01(\v2\x17.llmos.v1.MetricSummaryB\x04\xc0\xf3\x18\bR\ametrics\"W\n" +
+	"\ametrics\x18\xc0\f \x01(\v2\x17.llmos.v1.MetricSummaryB\x04\xc0\xf3\x18\bR\ametrics\x128\n" +
+	"\aweights\x18\xa4\r \x01(\v2\x17.llmos.v1.WeightsReportB\x04\xc0\xf3\x18\bR\aweights\"W\n" +
 	"\tLoseTasks\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12\x19\n" +
 	"\btask_ids\x18\x02 \x03(\tR\ataskIds\x12\x16\n" +
@@ -4223,50 +4281,52 @@ var file_llmos_v1_command_proto_goTypes = []any{
 	(*ChangeDestination)(nil),    // 55: llmos.v1.ChangeDestination
 	(*ChangeNotifySettings)(nil), // 56: llmos.v1.ChangeNotifySettings
 	(*RecordDeliveries)(nil),     // 57: llmos.v1.RecordDeliveries
-	(*Caller)(nil),               // 58: llmos.v1.Caller
-	(*JobChange)(nil),            // 59: llmos.v1.JobChange
-	(*ClusterMeta)(nil),          // 60: llmos.v1.ClusterMeta
-	(*KeyRing)(nil),              // 61: llmos.v1.KeyRing
-	(*JobSpec)(nil),              // 62: llmos.v1.JobSpec
-	(*RightsLimit)(nil),          // 63: llmos.v1.RightsLimit
-	(*StoredVersion)(nil),        // 64: llmos.v1.StoredVersion
-	(*Node)(nil),                 // 65: llmos.v1.Node
-	(NodeState)(0),               // 66: llmos.v1.NodeState
-	(EvictionKind)(0),            // 67: llmos.v1.EvictionKind
-	(*Claim)(nil),                // 68: llmos.v1.Claim
-	(*DeviceGrant)(nil),          // 69: llmos.v1.DeviceGrant
-	(TaskState)(0),               // 70: llmos.v1.TaskState
-	(*FoundImage)(nil),           // 71: llmos.v1.FoundImage
-	(EndKind)(0),                 // 72: llmos.v1.EndKind
-	(*MetricSummary)(nil),        // 73: llmos.v1.MetricSummary
-	(*JoinToken)(nil),            // 74: llmos.v1.JoinToken
-	(MemberRole)(0),              // 75: llmos.v1.MemberRole
-	(*ArtifactRef)(nil),          // 76: llmos.v1.ArtifactRef
-	(*Queue)(nil),                // 77: llmos.v1.Queue
-	(*SchedulerConfig)(nil),      // 78: llmos.v1.SchedulerConfig
-	(*Reservation)(nil),          // 79: llmos.v1.Reservation
-	(*Drain)(nil),                // 80: llmos.v1.Drain
-	(*Checkpoint)(nil),           // 81: llmos.v1.Checkpoint
-	(*ResumePoint)(nil),          // 82: llmos.v1.ResumePoint
-	(*Fault)(nil),                // 83: llmos.v1.Fault
-	(*Job)(nil),                  // 84: llmos.v1.Job
-	(*Attempt)(nil),              // 85: llmos.v1.Attempt
-	(*Task)(nil),                 // 86: llmos.v1.Task
-	(*NodeAccount)(nil),          // 87: llmos.v1.NodeAccount
-	(*Allocation)(nil),           // 88: llmos.v1.Allocation
-	(*RequestRecord)(nil),        // 89: llmos.v1.RequestRecord
-	(*Event)(nil),                // 90: llmos.v1.Event
-	(*UsageDay)(nil),             // 91: llmos.v1.UsageDay
-	(*Artifact)(nil),             // 92: llmos.v1.Artifact
-	(*ArtifactVersion)(nil),      // 93: llmos.v1.ArtifactVersion
-	(*AccessKey)(nil),            // 94: llmos.v1.AccessKey
-	(*Person)(nil),               // 95: llmos.v1.Person
-	(*AccessPolicy)(nil),         // 96: llmos.v1.AccessPolicy
-	(*Secret)(nil),               // 97: llmos.v1.Secret
-	(*Enrollment)(nil),           // 98: llmos.v1.Enrollment
-	(*Destination)(nil),          // 99: llmos.v1.Destination
-	(*Notification)(nil),         // 100: llmos.v1.Notification
-	(*NotifySettings)(nil),       // 101: llmos.v1.NotifySettings
+	(*ChangeWeights)(nil),        // 58: llmos.v1.ChangeWeights
+	(*Caller)(nil),               // 59: llmos.v1.Caller
+	(*JobChange)(nil),            // 60: llmos.v1.JobChange
+	(*ClusterMeta)(nil),          // 61: llmos.v1.ClusterMeta
+	(*KeyRing)(nil),              // 62: llmos.v1.KeyRing
+	(*JobSpec)(nil),              // 63: llmos.v1.JobSpec
+	(*RightsLimit)(nil),          // 64: llmos.v1.RightsLimit
+	(*StoredVersion)(nil),        // 65: llmos.v1.StoredVersion
+	(*Node)(nil),                 // 66: llmos.v1.Node
+	(NodeState)(0),               // 67: llmos.v1.NodeState
+	(EvictionKind)(0),            // 68: llmos.v1.EvictionKind
+	(*Claim)(nil),                // 69: llmos.v1.Claim
+	(*AccessKey)(nil),            // 70: llmos.v1.AccessKey
+	(*DeviceGrant)(nil),          // 71: llmos.v1.DeviceGrant
+	(TaskState)(0),               // 72: llmos.v1.TaskState
+	(*FoundImage)(nil),           // 73: llmos.v1.FoundImage
+	(EndKind)(0),                 // 74: llmos.v1.EndKind
+	(*MetricSummary)(nil),        // 75: llmos.v1.MetricSummary
+	(*WeightsReport)(nil),        // 76: llmos.v1.WeightsReport
+	(*JoinToken)(nil),            // 77: llmos.v1.JoinToken
+	(MemberRole)(0),              // 78: llmos.v1.MemberRole
+	(*ArtifactRef)(nil),          // 79: llmos.v1.ArtifactRef
+	(*Queue)(nil),                // 80: llmos.v1.Queue
+	(*SchedulerConfig)(nil),      // 81: llmos.v1.SchedulerConfig
+	(*Reservation)(nil),          // 82: llmos.v1.Reservation
+	(*Drain)(nil),                // 83: llmos.v1.Drain
+	(*Checkpoint)(nil),           // 84: llmos.v1.Checkpoint
+	(*ResumePoint)(nil),          // 85: llmos.v1.ResumePoint
+	(*Fault)(nil),                // 86: llmos.v1.Fault
+	(*Job)(nil),                  // 87: llmos.v1.Job
+	(*Attempt)(nil),              // 88: llmos.v1.Attempt
+	(*Task)(nil),                 // 89: llmos.v1.Task
+	(*NodeAccount)(nil),          // 90: llmos.v1.NodeAccount
+	(*Allocation)(nil),           // 91: llmos.v1.Allocation
+	(*RequestRecord)(nil),        // 92: llmos.v1.RequestRecord
+	(*Event)(nil),                // 93: llmos.v1.Event
+	(*UsageDay)(nil),             // 94: llmos.v1.UsageDay
+	(*Artifact)(nil),             // 95: llmos.v1.Artifact
+	(*ArtifactVersion)(nil),      // 96: llmos.v1.ArtifactVersion
+	(*Person)(nil),               // 97: llmos.v1.Person
+	(*AccessPolicy)(nil),         // 98: llmos.v1.AccessPolicy
+	(*Secret)(nil),               // 99: llmos.v1.Secret
+	(*Enrollment)(nil),           // 100: llmos.v1.Enrollment
+	(*Destination)(nil),          // 101: llmos.v1.Destination
+	(*Notification)(nil),         // 102: llmos.v1.Notification
+	(*NotifySettings)(nil),       // 103: llmos.v1.NotifySettings
 }
 var file_llmos_v1_command_proto_depIdxs = []int32{
 	1,   // 0: llmos.v1.Entry.commands:type_name -> llmos.v1.Command
@@ -4315,72 +4375,76 @@ var file_llmos_v1_command_proto_depIdxs = []int32{
 	55,  // 43: llmos.v1.Command.change_destination:type_name -> llmos.v1.ChangeDestination
 	56,  // 44: llmos.v1.Command.change_notify_settings:type_name -> llmos.v1.ChangeNotifySettings
 	57,  // 45: llmos.v1.Command.record_deliveries:type_name -> llmos.v1.RecordDeliveries
-	58,  // 46: llmos.v1.Command.caller:type_name -> llmos.v1.Caller
-	59,  // 47: llmos.v1.ChangeJob.change:type_name -> llmos.v1.JobChange
-	60,  // 48: llmos.v1.InitCluster.meta:type_name -> llmos.v1.ClusterMeta
-	61,  // 49: llmos.v1.ChangeCluster.keys:type_name -> llmos.v1.KeyRing
-	62,  // 50: llmos.v1.SubmitJob.spec:type_name -> llmos.v1.JobSpec
-	63,  // 51: llmos.v1.SubmitJob.limit:type_name -> llmos.v1.RightsLimit
-	64,  // 52: llmos.v1.SubmitJob.stored:type_name -> llmos.v1.StoredVersion
-	65,  // 53: llmos.v1.RegisterNode.node:type_name -> llmos.v1.Node
-	66,  // 54: llmos.v1.SetNodeState.state:type_name -> llmos.v1.NodeState
-	14,  // 55: llmos.v1.ApplyPlan.gangs:type_name -> llmos.v1.GangPlacement
-	12,  // 56: llmos.v1.ApplyPlan.evictions:type_name -> llmos.v1.Eviction
-	13,  // 57: llmos.v1.ApplyPlan.claims:type_name -> llmos.v1.SetClaim
-	67,  // 58: llmos.v1.Eviction.kind:type_name -> llmos.v1.EvictionKind
-	68,  // 59: llmos.v1.SetClaim.claim:type_name -> llmos.v1.Claim
-	15,  // 60: llmos.v1.GangPlacement.tasks:type_name -> llmos.v1.TaskPlacement
-	69,  // 61: llmos.v1.TaskPlacement.devices:type_name -> llmos.v1.DeviceGrant
-	17,  // 62: llmos.v1.ReportTasks.reports:type_name -> llmos.v1.TaskReport
-	70,  // 63: llmos.v1.TaskReport.state:type_name -> llmos.v1.TaskState
-	71,  // 64: llmos.v1.TaskReport.image:type_name -> llmos.v1.FoundImage
-	72,  // 65: llmos.v1.TaskReport.end_kind:type_name -> llmos.v1.EndKind
-	73,  // 66: llmos.v1.TaskReport.metrics:type_name -> llmos.v1.MetricSummary
-	74,  // 67: llmos.v1.CreateToken.token:type_name -> llmos.v1.JoinToken
-	75,  // 68: llmos.v1.ConsumeToken.role:type_name -> llmos.v1.MemberRole
-	76,  // 69: llmos.v1.Collect.expired_versions:type_name -> llmos.v1.ArtifactRef
-	77,  // 70: llmos.v1.SetQueues.queues:type_name -> llmos.v1.Queue
-	78,  // 71: llmos.v1.SetSchedulerConfig.config:type_name -> llmos.v1.SchedulerConfig
-	79,  // 72: llmos.v1.CreateReservation.reservation:type_name -> llmos.v1.Reservation
-	80,  // 73: llmos.v1.DrainNode.drain:type_name -> llmos.v1.Drain
-	81,  // 74: llmos.v1.RegisterCheckpoint.checkpoint:type_name -> llmos.v1.Checkpoint
-	81,  // 75: llmos.v1.LoseCheckpoint.checkpoint:type_name -> llmos.v1.Checkpoint
-	82,  // 76: llmos.v1.PruneCheckpoints.steps:type_name -> llmos.v1.ResumePoint
-	83,  // 77: llmos.v1.Result.fault:type_name -> llmos.v1.Fault
-	35,  // 78: llmos.v1.Result.gangs:type_name -> llmos.v1.GangResult
-	83,  // 79: llmos.v1.Result.evictions:type_name -> llmos.v1.Fault
-	83,  // 80: llmos.v1.GangResult.fault:type_name -> llmos.v1.Fault
-	60,  // 81: llmos.v1.SnapshotRecord.cluster:type_name -> llmos.v1.ClusterMeta
-	84,  // 82: llmos.v1.SnapshotRecord.job:type_name -> llmos.v1.Job
-	85,  // 83: llmos.v1.SnapshotRecord.attempt:type_name -> llmos.v1.Attempt
-	86,  // 84: llmos.v1.SnapshotRecord.task:type_name -> llmos.v1.Task
-	65,  // 85: llmos.v1.SnapshotRecord.node:type_name -> llmos.v1.Node
-	87,  // 86: llmos.v1.SnapshotRecord.account:type_name -> llmos.v1.NodeAccount
-	88,  // 87: llmos.v1.SnapshotRecord.allocation:type_name -> llmos.v1.Allocation
-	77,  // 88: llmos.v1.SnapshotRecord.queue:type_name -> llmos.v1.Queue
-	74,  // 89: llmos.v1.SnapshotRecord.token:type_name -> llmos.v1.JoinToken
-	89,  // 90: llmos.v1.SnapshotRecord.request:type_name -> llmos.v1.RequestRecord
-	90,  // 91: llmos.v1.SnapshotRecord.event:type_name -> llmos.v1.Event
-	38,  // 92: llmos.v1.SnapshotRecord.name_sequence:type_name -> llmos.v1.NameSequence
-	91,  // 93: llmos.v1.SnapshotRecord.usage_day:type_name -> llmos.v1.UsageDay
-	79,  // 94: llmos.v1.SnapshotRecord.reservation:type_name -> llmos.v1.Reservation
-	78,  // 95: llmos.v1.SnapshotRecord.scheduler_config:type_name -> llmos.v1.SchedulerConfig
-	81,  // 96: llmos.v1.SnapshotRecord.checkpoint:type_name -> llmos.v1.Checkpoint
-	92,  // 97: llmos.v1.SnapshotRecord.artifact:type_name -> llmos.v1.Artifact
-	93,  // 98: llmos.v1.SnapshotRecord.artifact_version:type_name -> llmos.v1.ArtifactVersion
-	94,  // 99: llmos.v1.SnapshotRecord.access_key:type_name -> llmos.v1.AccessKey
-	95,  // 100: llmos.v1.SnapshotRecord.person:type_name -> llmos.v1.Person
-	96,  // 101: llmos.v1.SnapshotRecord.access_policy:type_name -> llmos.v1.AccessPolicy
-	97,  // 102: llmos.v1.SnapshotRecord.secret:type_name -> llmos.v1.Secret
-	98,  // 103: llmos.v1.SnapshotRecord.enrollment:type_name -> llmos.v1.Enrollment
-	99,  // 104: llmos.v1.SnapshotRecord.destination:type_name -> llmos.v1.Destination
-	100, // 105: llmos.v1.SnapshotRecord.notification:type_name -> llmos.v1.Notification
-	101, // 106: llmos.v1.SnapshotRecord.notify_settings:type_name -> llmos.v1.NotifySettings
-	107, // [107:107] is the sub-list for method output_type
-	107, // [107:107] is the sub-list for method input_type
-	107, // [107:107] is the sub-list for extension type_name
-	107, // [107:107] is the sub-list for extension extendee
-	0,   // [0:107] is the sub-list for field type_name
+	58,  // 46: llmos.v1.Command.change_weights:type_name -> llmos.v1.ChangeWeights
+	59,  // 47: llmos.v1.Command.caller:type_name -> llmos.v1.Caller
+	60,  // 48: llmos.v1.ChangeJob.change:type_name -> llmos.v1.JobChange
+	61,  // 49: llmos.v1.InitCluster.meta:type_name -> llmos.v1.ClusterMeta
+	62,  // 50: llmos.v1.ChangeCluster.keys:type_name -> llmos.v1.KeyRing
+	63,  // 51: llmos.v1.SubmitJob.spec:type_name -> llmos.v1.JobSpec
+	64,  // 52: llmos.v1.SubmitJob.limit:type_name -> llmos.v1.RightsLimit
+	65,  // 53: llmos.v1.SubmitJob.stored:type_name -> llmos.v1.StoredVersion
+	66,  // 54: llmos.v1.RegisterNode.node:type_name -> llmos.v1.Node
+	67,  // 55: llmos.v1.SetNodeState.state:type_name -> llmos.v1.NodeState
+	14,  // 56: llmos.v1.ApplyPlan.gangs:type_name -> llmos.v1.GangPlacement
+	12,  // 57: llmos.v1.ApplyPlan.evictions:type_name -> llmos.v1.Eviction
+	13,  // 58: llmos.v1.ApplyPlan.claims:type_name -> llmos.v1.SetClaim
+	68,  // 59: llmos.v1.Eviction.kind:type_name -> llmos.v1.EvictionKind
+	69,  // 60: llmos.v1.SetClaim.claim:type_name -> llmos.v1.Claim
+	15,  // 61: llmos.v1.GangPlacement.tasks:type_name -> llmos.v1.TaskPlacement
+	14,  // 62: llmos.v1.GangPlacement.replicas:type_name -> llmos.v1.GangPlacement
+	70,  // 63: llmos.v1.GangPlacement.service_key:type_name -> llmos.v1.AccessKey
+	71,  // 64: llmos.v1.TaskPlacement.devices:type_name -> llmos.v1.DeviceGrant
+	17,  // 65: llmos.v1.ReportTasks.reports:type_name -> llmos.v1.TaskReport
+	72,  // 66: llmos.v1.TaskReport.state:type_name -> llmos.v1.TaskState
+	73,  // 67: llmos.v1.TaskReport.image:type_name -> llmos.v1.FoundImage
+	74,  // 68: llmos.v1.TaskReport.end_kind:type_name -> llmos.v1.EndKind
+	75,  // 69: llmos.v1.TaskReport.metrics:type_name -> llmos.v1.MetricSummary
+	76,  // 70: llmos.v1.TaskReport.weights:type_name -> llmos.v1.WeightsReport
+	77,  // 71: llmos.v1.CreateToken.token:type_name -> llmos.v1.JoinToken
+	78,  // 72: llmos.v1.ConsumeToken.role:type_name -> llmos.v1.MemberRole
+	79,  // 73: llmos.v1.Collect.expired_versions:type_name -> llmos.v1.ArtifactRef
+	80,  // 74: llmos.v1.SetQueues.queues:type_name -> llmos.v1.Queue
+	81,  // 75: llmos.v1.SetSchedulerConfig.config:type_name -> llmos.v1.SchedulerConfig
+	82,  // 76: llmos.v1.CreateReservation.reservation:type_name -> llmos.v1.Reservation
+	83,  // 77: llmos.v1.DrainNode.drain:type_name -> llmos.v1.Drain
+	84,  // 78: llmos.v1.RegisterCheckpoint.checkpoint:type_name -> llmos.v1.Checkpoint
+	84,  // 79: llmos.v1.LoseCheckpoint.checkpoint:type_name -> llmos.v1.Checkpoint
+	85,  // 80: llmos.v1.PruneCheckpoints.steps:type_name -> llmos.v1.ResumePoint
+	86,  // 81: llmos.v1.Result.fault:type_name -> llmos.v1.Fault
+	35,  // 82: llmos.v1.Result.gangs:type_name -> llmos.v1.GangResult
+	86,  // 83: llmos.v1.Result.evictions:type_name -> llmos.v1.Fault
+	86,  // 84: llmos.v1.GangResult.fault:type_name -> llmos.v1.Fault
+	61,  // 85: llmos.v1.SnapshotRecord.cluster:type_name -> llmos.v1.ClusterMeta
+	87,  // 86: llmos.v1.SnapshotRecord.job:type_name -> llmos.v1.Job
+	88,  // 87: llmos.v1.SnapshotRecord.attempt:type_name -> llmos.v1.Attempt
+	89,  // 88: llmos.v1.SnapshotRecord.task:type_name -> llmos.v1.Task
+	66,  // 89: llmos.v1.SnapshotRecord.node:type_name -> llmos.v1.Node
+	90,  // 90: llmos.v1.SnapshotRecord.account:type_name -> llmos.v1.NodeAccount
+	91,  // 91: llmos.v1.SnapshotRecord.allocation:type_name -> llmos.v1.Allocation
+	80,  // 92: llmos.v1.SnapshotRecord.queue:type_name -> llmos.v1.Queue
+	77,  // 93: llmos.v1.SnapshotRecord.token:type_name -> llmos.v1.JoinToken
+	92,  // 94: llmos.v1.SnapshotRecord.request:type_name -> llmos.v1.RequestRecord
+	93,  // 95: llmos.v1.SnapshotRecord.event:type_name -> llmos.v1.Event
+	38,  // 96: llmos.v1.SnapshotRecord.name_sequence:type_name -> llmos.v1.NameSequence
+	94,  // 97: llmos.v1.SnapshotRecord.usage_day:type_name -> llmos.v1.UsageDay
+	82,  // 98: llmos.v1.SnapshotRecord.reservation:type_name -> llmos.v1.Reservation
+	81,  // 99: llmos.v1.SnapshotRecord.scheduler_config:type_name -> llmos.v1.SchedulerConfig
+	84,  // 100: llmos.v1.SnapshotRecord.checkpoint:type_name -> llmos.v1.Checkpoint
+	95,  // 101: llmos.v1.SnapshotRecord.artifact:type_name -> llmos.v1.Artifact
+	96,  // 102: llmos.v1.SnapshotRecord.artifact_version:type_name -> llmos.v1.ArtifactVersion
+	70,  // 103: llmos.v1.SnapshotRecord.access_key:type_name -> llmos.v1.AccessKey
+	97,  // 104: llmos.v1.SnapshotRecord.person:type_name -> llmos.v1.Person
+	98,  // 105: llmos.v1.SnapshotRecord.access_policy:type_name -> llmos.v1.AccessPolicy
+	99,  // 106: llmos.v1.SnapshotRecord.secret:type_name -> llmos.v1.Secret
+	100, // 107: llmos.v1.SnapshotRecord.enrollment:type_name -> llmos.v1.Enrollment
+	101, // 108: llmos.v1.SnapshotRecord.destination:type_name -> llmos.v1.Destination
+	102, // 109: llmos.v1.SnapshotRecord.notification:type_name -> llmos.v1.Notification
+	103, // 110: llmos.v1.SnapshotRecord.notify_settings:type_name -> llmos.v1.NotifySettings
+	111, // [111:111] is the sub-list for method output_type
+	111, // [111:111] is the sub-list for method input_type
+	111, // [111:111] is the sub-list for extension type_name
+	111, // [111:111] is the sub-list for extension extendee
+	0,   // [0:111] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_command_proto_init() }
@@ -4401,6 +4465,7 @@ func file_llmos_v1_command_proto_init() {
 	file_llmos_v1_since_proto_init()
 	file_llmos_v1_store_proto_init()
 	file_llmos_v1_watch_proto_init()
+	file_llmos_v1_weights_proto_init()
 	file_llmos_v1_command_proto_msgTypes[1].OneofWrappers = []any{
 		(*Command_InitCluster)(nil),
 		(*Command_SubmitJob)(nil),
@@ -4447,6 +4512,7 @@ func file_llmos_v1_command_proto_init() {
 		(*Command_ChangeDestination)(nil),
 		(*Command_ChangeNotifySettings)(nil),
 		(*Command_RecordDeliveries)(nil),
+		(*Command_ChangeWeights)(nil),
 	}
 	file_llmos_v1_command_proto_msgTypes[37].OneofWrappers = []any{
 		(*SnapshotRecord_Cluster)(nil),

@@ -157,7 +157,8 @@ type ServiceSpec struct {
 	Scale    *ScaleSpec   `protobuf:"bytes,10,opt,name=scale,proto3" json:"scale,omitempty"`
 	Traffic  *TrafficSpec `protobuf:"bytes,11,opt,name=traffic,proto3" json:"traffic,omitempty"`
 	// Time that a replica has to finish in-flight requests before being stopped. 0 means 300,000.
-	DrainMs       int64 `protobuf:"varint,12,opt,name=drain_ms,json=drainMs,proto3" json:"drain_ms,omitempty"`
+	DrainMs       int64        `protobuf:"varint,12,opt,name=drain_ms,json=drainMs,proto3" json:"drain_ms,omitempty"`
+	Weights       *WeightsSpec `protobuf:"bytes,1700,opt,name=weights,proto3" json:"weights,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -276,6 +277,83 @@ func (x *ServiceSpec) GetDrainMs() int64 {
 	return 0
 }
 
+func (x *ServiceSpec) GetWeights() *WeightsSpec {
+	if x != nil {
+		return x.Weights
+	}
+	return nil
+}
+
+// ServiceOwner links a service to the job that owns the service.
+type ServiceOwner struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	JobId string                 `protobuf:"bytes,1,opt,name=job_id,json=jobId,proto3" json:"job_id,omitempty"`
+	Name  string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"` // Name of the service within the job.
+	// For each stable address of the service, the ID of the replica to which the address leads, or "".
+	Slots         []string   `protobuf:"bytes,3,rep,name=slots,proto3" json:"slots,omitempty"`
+	Key           *AccessKey `protobuf:"bytes,4,opt,name=key,proto3" json:"key,omitempty"` // The API key of the job's tasks. Unset until the job is placed.
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ServiceOwner) Reset() {
+	*x = ServiceOwner{}
+	mi := &file_llmos_v1_service_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ServiceOwner) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ServiceOwner) ProtoMessage() {}
+
+func (x *ServiceOwner) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_service_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ServiceOwner.ProtoReflect.Descriptor instead.
+func (*ServiceOwner) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_service_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *ServiceOwner) GetJobId() string {
+	if x != nil {
+		return x.JobId
+	}
+	return ""
+}
+
+func (x *ServiceOwner) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *ServiceOwner) GetSlots() []string {
+	if x != nil {
+		return x.Slots
+	}
+	return nil
+}
+
+func (x *ServiceOwner) GetKey() *AccessKey {
+	if x != nil {
+		return x.Key
+	}
+	return nil
+}
+
 // Probe is a health check of a task. Exactly one of http_path, tcp and command is set.
 type Probe struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
@@ -298,7 +376,7 @@ type Probe struct {
 
 func (x *Probe) Reset() {
 	*x = Probe{}
-	mi := &file_llmos_v1_service_proto_msgTypes[1]
+	mi := &file_llmos_v1_service_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -310,7 +388,7 @@ func (x *Probe) String() string {
 func (*Probe) ProtoMessage() {}
 
 func (x *Probe) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_service_proto_msgTypes[1]
+	mi := &file_llmos_v1_service_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -323,7 +401,7 @@ func (x *Probe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Probe.ProtoReflect.Descriptor instead.
 func (*Probe) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_service_proto_rawDescGZIP(), []int{1}
+	return file_llmos_v1_service_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *Probe) GetHttpPath() string {
@@ -404,7 +482,7 @@ type RolloutSpec struct {
 
 func (x *RolloutSpec) Reset() {
 	*x = RolloutSpec{}
-	mi := &file_llmos_v1_service_proto_msgTypes[2]
+	mi := &file_llmos_v1_service_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -416,7 +494,7 @@ func (x *RolloutSpec) String() string {
 func (*RolloutSpec) ProtoMessage() {}
 
 func (x *RolloutSpec) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_service_proto_msgTypes[2]
+	mi := &file_llmos_v1_service_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -429,7 +507,7 @@ func (x *RolloutSpec) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RolloutSpec.ProtoReflect.Descriptor instead.
 func (*RolloutSpec) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_service_proto_rawDescGZIP(), []int{2}
+	return file_llmos_v1_service_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *RolloutSpec) GetSurge() int32 {
@@ -501,7 +579,7 @@ type ScaleSpec struct {
 
 func (x *ScaleSpec) Reset() {
 	*x = ScaleSpec{}
-	mi := &file_llmos_v1_service_proto_msgTypes[3]
+	mi := &file_llmos_v1_service_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -513,7 +591,7 @@ func (x *ScaleSpec) String() string {
 func (*ScaleSpec) ProtoMessage() {}
 
 func (x *ScaleSpec) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_service_proto_msgTypes[3]
+	mi := &file_llmos_v1_service_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -526,7 +604,7 @@ func (x *ScaleSpec) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScaleSpec.ProtoReflect.Descriptor instead.
 func (*ScaleSpec) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_service_proto_rawDescGZIP(), []int{3}
+	return file_llmos_v1_service_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *ScaleSpec) GetOutstanding() float64 {
@@ -625,7 +703,7 @@ type TrafficSpec struct {
 
 func (x *TrafficSpec) Reset() {
 	*x = TrafficSpec{}
-	mi := &file_llmos_v1_service_proto_msgTypes[4]
+	mi := &file_llmos_v1_service_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -637,7 +715,7 @@ func (x *TrafficSpec) String() string {
 func (*TrafficSpec) ProtoMessage() {}
 
 func (x *TrafficSpec) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_service_proto_msgTypes[4]
+	mi := &file_llmos_v1_service_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -650,7 +728,7 @@ func (x *TrafficSpec) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TrafficSpec.ProtoReflect.Descriptor instead.
 func (*TrafficSpec) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_service_proto_rawDescGZIP(), []int{4}
+	return file_llmos_v1_service_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *TrafficSpec) GetConcurrency() int32 {
@@ -714,15 +792,18 @@ type ReplicaStatus struct {
 	RetireMs int64 `protobuf:"varint,4,opt,name=retire_ms,json=retireMs,proto3" json:"retire_ms,omitempty"`
 	// Raft index at which draining began. A gateway whose routes include this index sends the replica
 	// no new requests.
-	RetireIndex   uint64 `protobuf:"varint,5,opt,name=retire_index,json=retireIndex,proto3" json:"retire_index,omitempty"`
-	Reason        string `protobuf:"bytes,6,opt,name=reason,proto3" json:"reason,omitempty"` // Why the replica is not ready or is draining.
+	RetireIndex uint64 `protobuf:"varint,5,opt,name=retire_index,json=retireIndex,proto3" json:"retire_index,omitempty"`
+	Reason      string `protobuf:"bytes,6,opt,name=reason,proto3" json:"reason,omitempty"`                     // Why the replica is not ready or is draining.
+	OwnerId     string `protobuf:"bytes,1700,opt,name=owner_id,json=ownerId,proto3" json:"owner_id,omitempty"` // ID of the job that owns the service, if any.
+	// Set in a placed replica if the service's weights follow a job or an artifact.
+	Weights       *ReplicaWeights `protobuf:"bytes,1701,opt,name=weights,proto3" json:"weights,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ReplicaStatus) Reset() {
 	*x = ReplicaStatus{}
-	mi := &file_llmos_v1_service_proto_msgTypes[5]
+	mi := &file_llmos_v1_service_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -734,7 +815,7 @@ func (x *ReplicaStatus) String() string {
 func (*ReplicaStatus) ProtoMessage() {}
 
 func (x *ReplicaStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_service_proto_msgTypes[5]
+	mi := &file_llmos_v1_service_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -747,7 +828,7 @@ func (x *ReplicaStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplicaStatus.ProtoReflect.Descriptor instead.
 func (*ReplicaStatus) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_service_proto_rawDescGZIP(), []int{5}
+	return file_llmos_v1_service_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *ReplicaStatus) GetRevision() uint64 {
@@ -792,6 +873,20 @@ func (x *ReplicaStatus) GetReason() string {
 	return ""
 }
 
+func (x *ReplicaStatus) GetOwnerId() string {
+	if x != nil {
+		return x.OwnerId
+	}
+	return ""
+}
+
+func (x *ReplicaStatus) GetWeights() *ReplicaWeights {
+	if x != nil {
+		return x.Weights
+	}
+	return nil
+}
+
 // ChangeReplicas is a scaling or rollout decision of the leader for a service. The decision is
 // validated and applied atomically.
 type ChangeReplicas struct {
@@ -818,7 +913,7 @@ type ChangeReplicas struct {
 
 func (x *ChangeReplicas) Reset() {
 	*x = ChangeReplicas{}
-	mi := &file_llmos_v1_service_proto_msgTypes[6]
+	mi := &file_llmos_v1_service_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -830,7 +925,7 @@ func (x *ChangeReplicas) String() string {
 func (*ChangeReplicas) ProtoMessage() {}
 
 func (x *ChangeReplicas) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_service_proto_msgTypes[6]
+	mi := &file_llmos_v1_service_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -843,7 +938,7 @@ func (x *ChangeReplicas) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeReplicas.ProtoReflect.Descriptor instead.
 func (*ChangeReplicas) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_service_proto_rawDescGZIP(), []int{6}
+	return file_llmos_v1_service_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *ChangeReplicas) GetJobId() string {
@@ -937,7 +1032,7 @@ type ScaleService struct {
 
 func (x *ScaleService) Reset() {
 	*x = ScaleService{}
-	mi := &file_llmos_v1_service_proto_msgTypes[7]
+	mi := &file_llmos_v1_service_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -949,7 +1044,7 @@ func (x *ScaleService) String() string {
 func (*ScaleService) ProtoMessage() {}
 
 func (x *ScaleService) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_service_proto_msgTypes[7]
+	mi := &file_llmos_v1_service_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -962,7 +1057,7 @@ func (x *ScaleService) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScaleService.ProtoReflect.Descriptor instead.
 func (*ScaleService) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_service_proto_rawDescGZIP(), []int{7}
+	return file_llmos_v1_service_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *ScaleService) GetJobId() string {
@@ -1008,14 +1103,15 @@ type AccessKey struct {
 	Limit     *RateLimit `protobuf:"bytes,8,opt,name=limit,proto3" json:"limit,omitempty"`
 	// If true, the key may call an inference engine's control endpoints, such as those that load
 	// adapters, update weights or pause the engine.
-	Control       bool `protobuf:"varint,9,opt,name=control,proto3" json:"control,omitempty"`
+	Control       bool   `protobuf:"varint,9,opt,name=control,proto3" json:"control,omitempty"`
+	JobId         string `protobuf:"bytes,1700,opt,name=job_id,json=jobId,proto3" json:"job_id,omitempty"` // If set, the key may use only the services of this job.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *AccessKey) Reset() {
 	*x = AccessKey{}
-	mi := &file_llmos_v1_service_proto_msgTypes[8]
+	mi := &file_llmos_v1_service_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1027,7 +1123,7 @@ func (x *AccessKey) String() string {
 func (*AccessKey) ProtoMessage() {}
 
 func (x *AccessKey) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_service_proto_msgTypes[8]
+	mi := &file_llmos_v1_service_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1040,7 +1136,7 @@ func (x *AccessKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AccessKey.ProtoReflect.Descriptor instead.
 func (*AccessKey) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_service_proto_rawDescGZIP(), []int{8}
+	return file_llmos_v1_service_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *AccessKey) GetId() string {
@@ -1106,6 +1202,13 @@ func (x *AccessKey) GetControl() bool {
 	return false
 }
 
+func (x *AccessKey) GetJobId() string {
+	if x != nil {
+		return x.JobId
+	}
+	return ""
+}
+
 // RateLimit limits requests across all gateways. The allowance refills at a constant rate, and a
 // burst may use a full minute's allowance.
 type RateLimit struct {
@@ -1118,7 +1221,7 @@ type RateLimit struct {
 
 func (x *RateLimit) Reset() {
 	*x = RateLimit{}
-	mi := &file_llmos_v1_service_proto_msgTypes[9]
+	mi := &file_llmos_v1_service_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1130,7 +1233,7 @@ func (x *RateLimit) String() string {
 func (*RateLimit) ProtoMessage() {}
 
 func (x *RateLimit) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_service_proto_msgTypes[9]
+	mi := &file_llmos_v1_service_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1143,7 +1246,7 @@ func (x *RateLimit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RateLimit.ProtoReflect.Descriptor instead.
 func (*RateLimit) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_service_proto_rawDescGZIP(), []int{9}
+	return file_llmos_v1_service_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *RateLimit) GetRequestsPerMin() int64 {
@@ -1170,7 +1273,7 @@ type CreateAccessKey struct {
 
 func (x *CreateAccessKey) Reset() {
 	*x = CreateAccessKey{}
-	mi := &file_llmos_v1_service_proto_msgTypes[10]
+	mi := &file_llmos_v1_service_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1182,7 +1285,7 @@ func (x *CreateAccessKey) String() string {
 func (*CreateAccessKey) ProtoMessage() {}
 
 func (x *CreateAccessKey) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_service_proto_msgTypes[10]
+	mi := &file_llmos_v1_service_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1195,7 +1298,7 @@ func (x *CreateAccessKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateAccessKey.ProtoReflect.Descriptor instead.
 func (*CreateAccessKey) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_service_proto_rawDescGZIP(), []int{10}
+	return file_llmos_v1_service_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *CreateAccessKey) GetKey() *AccessKey {
@@ -1216,7 +1319,7 @@ type RemoveAccessKey struct {
 
 func (x *RemoveAccessKey) Reset() {
 	*x = RemoveAccessKey{}
-	mi := &file_llmos_v1_service_proto_msgTypes[11]
+	mi := &file_llmos_v1_service_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1228,7 +1331,7 @@ func (x *RemoveAccessKey) String() string {
 func (*RemoveAccessKey) ProtoMessage() {}
 
 func (x *RemoveAccessKey) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_service_proto_msgTypes[11]
+	mi := &file_llmos_v1_service_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1241,7 +1344,7 @@ func (x *RemoveAccessKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveAccessKey.ProtoReflect.Descriptor instead.
 func (*RemoveAccessKey) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_service_proto_rawDescGZIP(), []int{11}
+	return file_llmos_v1_service_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *RemoveAccessKey) GetId() string {
@@ -1268,7 +1371,7 @@ type ChargeTokens struct {
 
 func (x *ChargeTokens) Reset() {
 	*x = ChargeTokens{}
-	mi := &file_llmos_v1_service_proto_msgTypes[12]
+	mi := &file_llmos_v1_service_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1280,7 +1383,7 @@ func (x *ChargeTokens) String() string {
 func (*ChargeTokens) ProtoMessage() {}
 
 func (x *ChargeTokens) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_service_proto_msgTypes[12]
+	mi := &file_llmos_v1_service_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1293,7 +1396,7 @@ func (x *ChargeTokens) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChargeTokens.ProtoReflect.Descriptor instead.
 func (*ChargeTokens) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_service_proto_rawDescGZIP(), []int{12}
+	return file_llmos_v1_service_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *ChargeTokens) GetCharges() []*TokenCharge {
@@ -1318,7 +1421,7 @@ type TokenCharge struct {
 
 func (x *TokenCharge) Reset() {
 	*x = TokenCharge{}
-	mi := &file_llmos_v1_service_proto_msgTypes[13]
+	mi := &file_llmos_v1_service_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1330,7 +1433,7 @@ func (x *TokenCharge) String() string {
 func (*TokenCharge) ProtoMessage() {}
 
 func (x *TokenCharge) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_service_proto_msgTypes[13]
+	mi := &file_llmos_v1_service_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1343,7 +1446,7 @@ func (x *TokenCharge) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokenCharge.ProtoReflect.Descriptor instead.
 func (*TokenCharge) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_service_proto_rawDescGZIP(), []int{13}
+	return file_llmos_v1_service_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *TokenCharge) GetQueue() string {
@@ -1400,7 +1503,7 @@ type ScaleServiceRequest struct {
 
 func (x *ScaleServiceRequest) Reset() {
 	*x = ScaleServiceRequest{}
-	mi := &file_llmos_v1_service_proto_msgTypes[14]
+	mi := &file_llmos_v1_service_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1412,7 +1515,7 @@ func (x *ScaleServiceRequest) String() string {
 func (*ScaleServiceRequest) ProtoMessage() {}
 
 func (x *ScaleServiceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_service_proto_msgTypes[14]
+	mi := &file_llmos_v1_service_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1425,7 +1528,7 @@ func (x *ScaleServiceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScaleServiceRequest.ProtoReflect.Descriptor instead.
 func (*ScaleServiceRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_service_proto_rawDescGZIP(), []int{14}
+	return file_llmos_v1_service_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *ScaleServiceRequest) GetJobId() string {
@@ -1460,7 +1563,7 @@ type ScaleServiceResponse struct {
 
 func (x *ScaleServiceResponse) Reset() {
 	*x = ScaleServiceResponse{}
-	mi := &file_llmos_v1_service_proto_msgTypes[15]
+	mi := &file_llmos_v1_service_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1472,7 +1575,7 @@ func (x *ScaleServiceResponse) String() string {
 func (*ScaleServiceResponse) ProtoMessage() {}
 
 func (x *ScaleServiceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_service_proto_msgTypes[15]
+	mi := &file_llmos_v1_service_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1485,7 +1588,7 @@ func (x *ScaleServiceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScaleServiceResponse.ProtoReflect.Descriptor instead.
 func (*ScaleServiceResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_service_proto_rawDescGZIP(), []int{15}
+	return file_llmos_v1_service_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *ScaleServiceResponse) GetJobId() string {
@@ -1516,7 +1619,7 @@ type CreateAccessKeyRequest struct {
 
 func (x *CreateAccessKeyRequest) Reset() {
 	*x = CreateAccessKeyRequest{}
-	mi := &file_llmos_v1_service_proto_msgTypes[16]
+	mi := &file_llmos_v1_service_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1528,7 +1631,7 @@ func (x *CreateAccessKeyRequest) String() string {
 func (*CreateAccessKeyRequest) ProtoMessage() {}
 
 func (x *CreateAccessKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_service_proto_msgTypes[16]
+	mi := &file_llmos_v1_service_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1541,7 +1644,7 @@ func (x *CreateAccessKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateAccessKeyRequest.ProtoReflect.Descriptor instead.
 func (*CreateAccessKeyRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_service_proto_rawDescGZIP(), []int{16}
+	return file_llmos_v1_service_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *CreateAccessKeyRequest) GetName() string {
@@ -1590,7 +1693,7 @@ type CreateAccessKeyResponse struct {
 
 func (x *CreateAccessKeyResponse) Reset() {
 	*x = CreateAccessKeyResponse{}
-	mi := &file_llmos_v1_service_proto_msgTypes[17]
+	mi := &file_llmos_v1_service_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1602,7 +1705,7 @@ func (x *CreateAccessKeyResponse) String() string {
 func (*CreateAccessKeyResponse) ProtoMessage() {}
 
 func (x *CreateAccessKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_service_proto_msgTypes[17]
+	mi := &file_llmos_v1_service_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1615,7 +1718,7 @@ func (x *CreateAccessKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateAccessKeyResponse.ProtoReflect.Descriptor instead.
 func (*CreateAccessKeyResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_service_proto_rawDescGZIP(), []int{17}
+	return file_llmos_v1_service_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *CreateAccessKeyResponse) GetKey() string {
@@ -1641,7 +1744,7 @@ type ListAccessKeysRequest struct {
 
 func (x *ListAccessKeysRequest) Reset() {
 	*x = ListAccessKeysRequest{}
-	mi := &file_llmos_v1_service_proto_msgTypes[18]
+	mi := &file_llmos_v1_service_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1653,7 +1756,7 @@ func (x *ListAccessKeysRequest) String() string {
 func (*ListAccessKeysRequest) ProtoMessage() {}
 
 func (x *ListAccessKeysRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_service_proto_msgTypes[18]
+	mi := &file_llmos_v1_service_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1666,7 +1769,7 @@ func (x *ListAccessKeysRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAccessKeysRequest.ProtoReflect.Descriptor instead.
 func (*ListAccessKeysRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_service_proto_rawDescGZIP(), []int{18}
+	return file_llmos_v1_service_proto_rawDescGZIP(), []int{19}
 }
 
 // ListAccessKeysResponse returns API keys without secrets.
@@ -1679,7 +1782,7 @@ type ListAccessKeysResponse struct {
 
 func (x *ListAccessKeysResponse) Reset() {
 	*x = ListAccessKeysResponse{}
-	mi := &file_llmos_v1_service_proto_msgTypes[19]
+	mi := &file_llmos_v1_service_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1691,7 +1794,7 @@ func (x *ListAccessKeysResponse) String() string {
 func (*ListAccessKeysResponse) ProtoMessage() {}
 
 func (x *ListAccessKeysResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_service_proto_msgTypes[19]
+	mi := &file_llmos_v1_service_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1704,7 +1807,7 @@ func (x *ListAccessKeysResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAccessKeysResponse.ProtoReflect.Descriptor instead.
 func (*ListAccessKeysResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_service_proto_rawDescGZIP(), []int{19}
+	return file_llmos_v1_service_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *ListAccessKeysResponse) GetKeys() []*AccessKey {
@@ -1724,7 +1827,7 @@ type RemoveAccessKeyRequest struct {
 
 func (x *RemoveAccessKeyRequest) Reset() {
 	*x = RemoveAccessKeyRequest{}
-	mi := &file_llmos_v1_service_proto_msgTypes[20]
+	mi := &file_llmos_v1_service_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1736,7 +1839,7 @@ func (x *RemoveAccessKeyRequest) String() string {
 func (*RemoveAccessKeyRequest) ProtoMessage() {}
 
 func (x *RemoveAccessKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_service_proto_msgTypes[20]
+	mi := &file_llmos_v1_service_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1749,7 +1852,7 @@ func (x *RemoveAccessKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveAccessKeyRequest.ProtoReflect.Descriptor instead.
 func (*RemoveAccessKeyRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_service_proto_rawDescGZIP(), []int{20}
+	return file_llmos_v1_service_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *RemoveAccessKeyRequest) GetId() string {
@@ -1769,7 +1872,7 @@ type RemoveAccessKeyResponse struct {
 
 func (x *RemoveAccessKeyResponse) Reset() {
 	*x = RemoveAccessKeyResponse{}
-	mi := &file_llmos_v1_service_proto_msgTypes[21]
+	mi := &file_llmos_v1_service_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1781,7 +1884,7 @@ func (x *RemoveAccessKeyResponse) String() string {
 func (*RemoveAccessKeyResponse) ProtoMessage() {}
 
 func (x *RemoveAccessKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_service_proto_msgTypes[21]
+	mi := &file_llmos_v1_service_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1794,7 +1897,7 @@ func (x *RemoveAccessKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveAccessKeyResponse.ProtoReflect.Descriptor instead.
 func (*RemoveAccessKeyResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_service_proto_rawDescGZIP(), []int{21}
+	return file_llmos_v1_service_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *RemoveAccessKeyResponse) GetIndex() uint64 {
@@ -1815,7 +1918,7 @@ type WatchRoutesRequest struct {
 
 func (x *WatchRoutesRequest) Reset() {
 	*x = WatchRoutesRequest{}
-	mi := &file_llmos_v1_service_proto_msgTypes[22]
+	mi := &file_llmos_v1_service_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1827,7 +1930,7 @@ func (x *WatchRoutesRequest) String() string {
 func (*WatchRoutesRequest) ProtoMessage() {}
 
 func (x *WatchRoutesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_service_proto_msgTypes[22]
+	mi := &file_llmos_v1_service_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1840,7 +1943,7 @@ func (x *WatchRoutesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchRoutesRequest.ProtoReflect.Descriptor instead.
 func (*WatchRoutesRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_service_proto_rawDescGZIP(), []int{22}
+	return file_llmos_v1_service_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *WatchRoutesRequest) GetAfterIndex() uint64 {
@@ -1866,7 +1969,7 @@ type ServiceRoutes struct {
 
 func (x *ServiceRoutes) Reset() {
 	*x = ServiceRoutes{}
-	mi := &file_llmos_v1_service_proto_msgTypes[23]
+	mi := &file_llmos_v1_service_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1878,7 +1981,7 @@ func (x *ServiceRoutes) String() string {
 func (*ServiceRoutes) ProtoMessage() {}
 
 func (x *ServiceRoutes) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_service_proto_msgTypes[23]
+	mi := &file_llmos_v1_service_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1891,7 +1994,7 @@ func (x *ServiceRoutes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServiceRoutes.ProtoReflect.Descriptor instead.
 func (*ServiceRoutes) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_service_proto_rawDescGZIP(), []int{23}
+	return file_llmos_v1_service_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *ServiceRoutes) GetIndex() uint64 {
@@ -1943,15 +2046,17 @@ type ServiceRoute struct {
 	SubmittedMs int64           `protobuf:"varint,85,opt,name=submitted_ms,json=submittedMs,proto3" json:"submitted_ms,omitempty"`
 	Conflicts   []*NameConflict `protobuf:"bytes,930,rep,name=conflicts,proto3" json:"conflicts,omitempty"` // See ServiceStatus.conflicts.
 	// Names of the LoRA adapters that the command of the latest revision loads.
-	Adapters      []string       `protobuf:"bytes,7,rep,name=adapters,proto3" json:"adapters,omitempty"`
-	AdapterNames  []*AdapterName `protobuf:"bytes,1300,rep,name=adapter_names,json=adapterNames,proto3" json:"adapter_names,omitempty"` // See ServiceStatus.adapter_names.
+	Adapters     []string       `protobuf:"bytes,7,rep,name=adapters,proto3" json:"adapters,omitempty"`
+	AdapterNames []*AdapterName `protobuf:"bytes,1300,rep,name=adapter_names,json=adapterNames,proto3" json:"adapter_names,omitempty"` // See ServiceStatus.adapter_names.
+	// ID of the job that owns the service, if any. Only that job's key selects the service by model name.
+	OwnerId       string `protobuf:"bytes,1700,opt,name=owner_id,json=ownerId,proto3" json:"owner_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ServiceRoute) Reset() {
 	*x = ServiceRoute{}
-	mi := &file_llmos_v1_service_proto_msgTypes[24]
+	mi := &file_llmos_v1_service_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1963,7 +2068,7 @@ func (x *ServiceRoute) String() string {
 func (*ServiceRoute) ProtoMessage() {}
 
 func (x *ServiceRoute) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_service_proto_msgTypes[24]
+	mi := &file_llmos_v1_service_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1976,7 +2081,7 @@ func (x *ServiceRoute) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServiceRoute.ProtoReflect.Descriptor instead.
 func (*ServiceRoute) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_service_proto_rawDescGZIP(), []int{24}
+	return file_llmos_v1_service_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *ServiceRoute) GetJobId() string {
@@ -2049,6 +2154,13 @@ func (x *ServiceRoute) GetAdapterNames() []*AdapterName {
 	return nil
 }
 
+func (x *ServiceRoute) GetOwnerId() string {
+	if x != nil {
+		return x.OwnerId
+	}
+	return ""
+}
+
 // Endpoint is the routing information for a service replica.
 type Endpoint struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
@@ -2066,14 +2178,16 @@ type Endpoint struct {
 	// service's model names. Otherwise, empty.
 	EngineModel string `protobuf:"bytes,8,opt,name=engine_model,json=engineModel,proto3" json:"engine_model,omitempty"`
 	// If true, addr may not lead to the replica, so the gateway must connect with ConnectReplica.
-	Relayed       bool `protobuf:"varint,1400,opt,name=relayed,proto3" json:"relayed,omitempty"`
+	Relayed bool `protobuf:"varint,1400,opt,name=relayed,proto3" json:"relayed,omitempty"`
+	// The weights that the replica has loaded, without their content. Unset if the service follows none.
+	Weights       *WeightVersion `protobuf:"bytes,1700,opt,name=weights,proto3" json:"weights,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Endpoint) Reset() {
 	*x = Endpoint{}
-	mi := &file_llmos_v1_service_proto_msgTypes[25]
+	mi := &file_llmos_v1_service_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2085,7 +2199,7 @@ func (x *Endpoint) String() string {
 func (*Endpoint) ProtoMessage() {}
 
 func (x *Endpoint) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_service_proto_msgTypes[25]
+	mi := &file_llmos_v1_service_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2098,7 +2212,7 @@ func (x *Endpoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Endpoint.ProtoReflect.Descriptor instead.
 func (*Endpoint) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_service_proto_rawDescGZIP(), []int{25}
+	return file_llmos_v1_service_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *Endpoint) GetJobId() string {
@@ -2171,6 +2285,13 @@ func (x *Endpoint) GetRelayed() bool {
 	return false
 }
 
+func (x *Endpoint) GetWeights() *WeightVersion {
+	if x != nil {
+		return x.Weights
+	}
+	return nil
+}
+
 // ReportTrafficRequest is the traffic report that a gateway sends about once per second. Reports
 // are telemetry. The leader writes only the charges and the adapter changes to the Raft log.
 type ReportTrafficRequest struct {
@@ -2199,7 +2320,7 @@ type ReportTrafficRequest struct {
 
 func (x *ReportTrafficRequest) Reset() {
 	*x = ReportTrafficRequest{}
-	mi := &file_llmos_v1_service_proto_msgTypes[26]
+	mi := &file_llmos_v1_service_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2211,7 +2332,7 @@ func (x *ReportTrafficRequest) String() string {
 func (*ReportTrafficRequest) ProtoMessage() {}
 
 func (x *ReportTrafficRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_service_proto_msgTypes[26]
+	mi := &file_llmos_v1_service_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2224,7 +2345,7 @@ func (x *ReportTrafficRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportTrafficRequest.ProtoReflect.Descriptor instead.
 func (*ReportTrafficRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_service_proto_rawDescGZIP(), []int{26}
+	return file_llmos_v1_service_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *ReportTrafficRequest) GetGatewayId() string {
@@ -2316,7 +2437,7 @@ type Death struct {
 
 func (x *Death) Reset() {
 	*x = Death{}
-	mi := &file_llmos_v1_service_proto_msgTypes[27]
+	mi := &file_llmos_v1_service_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2328,7 +2449,7 @@ func (x *Death) String() string {
 func (*Death) ProtoMessage() {}
 
 func (x *Death) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_service_proto_msgTypes[27]
+	mi := &file_llmos_v1_service_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2341,7 +2462,7 @@ func (x *Death) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Death.ProtoReflect.Descriptor instead.
 func (*Death) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_service_proto_rawDescGZIP(), []int{27}
+	return file_llmos_v1_service_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *Death) GetJobId() string {
@@ -2402,7 +2523,7 @@ type ServiceTraffic struct {
 
 func (x *ServiceTraffic) Reset() {
 	*x = ServiceTraffic{}
-	mi := &file_llmos_v1_service_proto_msgTypes[28]
+	mi := &file_llmos_v1_service_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2414,7 +2535,7 @@ func (x *ServiceTraffic) String() string {
 func (*ServiceTraffic) ProtoMessage() {}
 
 func (x *ServiceTraffic) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_service_proto_msgTypes[28]
+	mi := &file_llmos_v1_service_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2427,7 +2548,7 @@ func (x *ServiceTraffic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServiceTraffic.ProtoReflect.Descriptor instead.
 func (*ServiceTraffic) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_service_proto_rawDescGZIP(), []int{28}
+	return file_llmos_v1_service_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *ServiceTraffic) GetJobId() string {
@@ -2496,7 +2617,7 @@ type ReplicaTraffic struct {
 
 func (x *ReplicaTraffic) Reset() {
 	*x = ReplicaTraffic{}
-	mi := &file_llmos_v1_service_proto_msgTypes[29]
+	mi := &file_llmos_v1_service_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2508,7 +2629,7 @@ func (x *ReplicaTraffic) String() string {
 func (*ReplicaTraffic) ProtoMessage() {}
 
 func (x *ReplicaTraffic) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_service_proto_msgTypes[29]
+	mi := &file_llmos_v1_service_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2521,7 +2642,7 @@ func (x *ReplicaTraffic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplicaTraffic.ProtoReflect.Descriptor instead.
 func (*ReplicaTraffic) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_service_proto_rawDescGZIP(), []int{29}
+	return file_llmos_v1_service_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *ReplicaTraffic) GetJobId() string {
@@ -2617,7 +2738,7 @@ type ReportTrafficResponse struct {
 
 func (x *ReportTrafficResponse) Reset() {
 	*x = ReportTrafficResponse{}
-	mi := &file_llmos_v1_service_proto_msgTypes[30]
+	mi := &file_llmos_v1_service_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2629,7 +2750,7 @@ func (x *ReportTrafficResponse) String() string {
 func (*ReportTrafficResponse) ProtoMessage() {}
 
 func (x *ReportTrafficResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_service_proto_msgTypes[30]
+	mi := &file_llmos_v1_service_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2642,7 +2763,7 @@ func (x *ReportTrafficResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportTrafficResponse.ProtoReflect.Descriptor instead.
 func (*ReportTrafficResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_service_proto_rawDescGZIP(), []int{30}
+	return file_llmos_v1_service_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *ReportTrafficResponse) GetGateways() int32 {
@@ -2684,7 +2805,7 @@ type ServiceView struct {
 
 func (x *ServiceView) Reset() {
 	*x = ServiceView{}
-	mi := &file_llmos_v1_service_proto_msgTypes[31]
+	mi := &file_llmos_v1_service_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2696,7 +2817,7 @@ func (x *ServiceView) String() string {
 func (*ServiceView) ProtoMessage() {}
 
 func (x *ServiceView) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_service_proto_msgTypes[31]
+	mi := &file_llmos_v1_service_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2709,7 +2830,7 @@ func (x *ServiceView) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServiceView.ProtoReflect.Descriptor instead.
 func (*ServiceView) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_service_proto_rawDescGZIP(), []int{31}
+	return file_llmos_v1_service_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *ServiceView) GetOutstanding() int32 {
@@ -2781,7 +2902,7 @@ type NameConflict struct {
 
 func (x *NameConflict) Reset() {
 	*x = NameConflict{}
-	mi := &file_llmos_v1_service_proto_msgTypes[32]
+	mi := &file_llmos_v1_service_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2793,7 +2914,7 @@ func (x *NameConflict) String() string {
 func (*NameConflict) ProtoMessage() {}
 
 func (x *NameConflict) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_service_proto_msgTypes[32]
+	mi := &file_llmos_v1_service_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2806,7 +2927,7 @@ func (x *NameConflict) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NameConflict.ProtoReflect.Descriptor instead.
 func (*NameConflict) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_service_proto_rawDescGZIP(), []int{32}
+	return file_llmos_v1_service_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *NameConflict) GetName() string {
@@ -2842,7 +2963,7 @@ type AdapterName struct {
 
 func (x *AdapterName) Reset() {
 	*x = AdapterName{}
-	mi := &file_llmos_v1_service_proto_msgTypes[33]
+	mi := &file_llmos_v1_service_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2854,7 +2975,7 @@ func (x *AdapterName) String() string {
 func (*AdapterName) ProtoMessage() {}
 
 func (x *AdapterName) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_service_proto_msgTypes[33]
+	mi := &file_llmos_v1_service_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2867,7 +2988,7 @@ func (x *AdapterName) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdapterName.ProtoReflect.Descriptor instead.
 func (*AdapterName) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_service_proto_rawDescGZIP(), []int{33}
+	return file_llmos_v1_service_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *AdapterName) GetName() string {
@@ -2897,7 +3018,7 @@ type ChangeAdapterNames struct {
 
 func (x *ChangeAdapterNames) Reset() {
 	*x = ChangeAdapterNames{}
-	mi := &file_llmos_v1_service_proto_msgTypes[34]
+	mi := &file_llmos_v1_service_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2909,7 +3030,7 @@ func (x *ChangeAdapterNames) String() string {
 func (*ChangeAdapterNames) ProtoMessage() {}
 
 func (x *ChangeAdapterNames) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_service_proto_msgTypes[34]
+	mi := &file_llmos_v1_service_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2922,7 +3043,7 @@ func (x *ChangeAdapterNames) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeAdapterNames.ProtoReflect.Descriptor instead.
 func (*ChangeAdapterNames) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_service_proto_rawDescGZIP(), []int{34}
+	return file_llmos_v1_service_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *ChangeAdapterNames) GetJobId() string {
@@ -2950,7 +3071,7 @@ var File_llmos_v1_service_proto protoreflect.FileDescriptor
 
 const file_llmos_v1_service_proto_rawDesc = "" +
 	"\n" +
-	"\x16llmos/v1/service.proto\x12\bllmos.v1\x1a\x18llmos/v1/sensitive.proto\x1a\x14llmos/v1/since.proto\"\xc6\x03\n" +
+	"\x16llmos/v1/service.proto\x12\bllmos.v1\x1a\x18llmos/v1/sensitive.proto\x1a\x14llmos/v1/since.proto\x1a\x16llmos/v1/weights.proto\"\xfe\x03\n" +
 	"\vServiceSpec\x12!\n" +
 	"\freplicas_min\x18\x01 \x01(\x05R\vreplicasMin\x12!\n" +
 	"\freplicas_max\x18\x02 \x01(\x05R\vreplicasMax\x12\x12\n" +
@@ -2964,7 +3085,13 @@ const file_llmos_v1_service_proto_rawDesc = "" +
 	"\x05scale\x18\n" +
 	" \x01(\v2\x13.llmos.v1.ScaleSpecR\x05scale\x12/\n" +
 	"\atraffic\x18\v \x01(\v2\x15.llmos.v1.TrafficSpecR\atraffic\x12\x19\n" +
-	"\bdrain_ms\x18\f \x01(\x03R\adrainMs\"\xda\x01\n" +
+	"\bdrain_ms\x18\f \x01(\x03R\adrainMs\x126\n" +
+	"\aweights\x18\xa4\r \x01(\v2\x15.llmos.v1.WeightsSpecB\x04\xc0\xf3\x18\bR\aweights\"v\n" +
+	"\fServiceOwner\x12\x15\n" +
+	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12\x12\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\x12\x14\n" +
+	"\x05slots\x18\x03 \x03(\tR\x05slots\x12%\n" +
+	"\x03key\x18\x04 \x01(\v2\x13.llmos.v1.AccessKeyR\x03key\"\xda\x01\n" +
 	"\x05Probe\x12\x1b\n" +
 	"\thttp_path\x18\x01 \x01(\tR\bhttpPath\x12\x10\n" +
 	"\x03tcp\x18\x02 \x01(\bR\x03tcp\x12\x18\n" +
@@ -3005,14 +3132,16 @@ const file_llmos_v1_service_proto_rawDesc = "" +
 	"\n" +
 	"body_bytes\x18\x05 \x01(\x03R\tbodyBytes\x12\x19\n" +
 	"\bhedge_ms\x18\x06 \x01(\x03R\ahedgeMs\x12\x1a\n" +
-	"\baffinity\x18\a \x01(\tR\baffinity\"\xb4\x01\n" +
+	"\baffinity\x18\a \x01(\tR\baffinity\"\x91\x02\n" +
 	"\rReplicaStatus\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12\x14\n" +
 	"\x05ready\x18\x02 \x01(\bR\x05ready\x12\x19\n" +
 	"\bready_ms\x18\x03 \x01(\x03R\areadyMs\x12\x1b\n" +
 	"\tretire_ms\x18\x04 \x01(\x03R\bretireMs\x12!\n" +
 	"\fretire_index\x18\x05 \x01(\x04R\vretireIndex\x12\x16\n" +
-	"\x06reason\x18\x06 \x01(\tR\x06reason\"\xc8\x02\n" +
+	"\x06reason\x18\x06 \x01(\tR\x06reason\x12 \n" +
+	"\bowner_id\x18\xa4\r \x01(\tB\x04\xc0\xf3\x18\bR\aownerId\x129\n" +
+	"\aweights\x18\xa5\r \x01(\v2\x18.llmos.v1.ReplicaWeightsB\x04\xc0\xf3\x18\bR\aweights\"\xc8\x02\n" +
 	"\x0eChangeReplicas\x12\x15\n" +
 	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\x12\x1a\n" +
@@ -3031,7 +3160,7 @@ const file_llmos_v1_service_proto_rawDesc = "" +
 	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12!\n" +
 	"\freplicas_min\x18\x02 \x01(\x05R\vreplicasMin\x12!\n" +
 	"\freplicas_max\x18\x03 \x01(\x05R\vreplicasMax\x12\x12\n" +
-	"\x04user\x18\x04 \x01(\tR\x04user\"\x8d\x02\n" +
+	"\x04user\x18\x04 \x01(\tR\x04user\"\xab\x02\n" +
 	"\tAccessKey\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12)\n" +
 	"\rsecret_sha256\x18\x02 \x01(\fB\x04\xc0\x8c\x19\x01R\fsecretSha256\x12\x12\n" +
@@ -3043,7 +3172,8 @@ const file_llmos_v1_service_proto_rawDesc = "" +
 	"\n" +
 	"expires_ms\x18\a \x01(\x03R\texpiresMs\x12)\n" +
 	"\x05limit\x18\b \x01(\v2\x13.llmos.v1.RateLimitR\x05limit\x12\x1e\n" +
-	"\acontrol\x18\t \x01(\bB\x04\xc0\xf3\x18\aR\acontrol\"[\n" +
+	"\acontrol\x18\t \x01(\bB\x04\xc0\xf3\x18\aR\acontrol\x12\x1c\n" +
+	"\x06job_id\x18\xa4\r \x01(\tB\x04\xc0\xf3\x18\bR\x05jobId\"[\n" +
 	"\tRateLimit\x12(\n" +
 	"\x10requests_per_min\x18\x01 \x01(\x03R\x0erequestsPerMin\x12$\n" +
 	"\x0etokens_per_min\x18\x02 \x01(\x03R\ftokensPerMin\"8\n" +
@@ -3096,7 +3226,7 @@ const file_llmos_v1_service_proto_rawDesc = "" +
 	" \x01(\bR\x0frecordsAdapters\x1aN\n" +
 	"\vQueuesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12)\n" +
-	"\x05value\x18\x02 \x01(\v2\x13.llmos.v1.RateLimitR\x05value:\x028\x01\"\xfd\x02\n" +
+	"\x05value\x18\x02 \x01(\v2\x13.llmos.v1.RateLimitR\x05value:\x028\x01\"\x99\x03\n" +
 	"\fServiceRoute\x12\x15\n" +
 	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x14\n" +
@@ -3108,7 +3238,8 @@ const file_llmos_v1_service_proto_rawDesc = "" +
 	"\tconflicts\x18\xa2\a \x03(\v2\x16.llmos.v1.NameConflictR\tconflicts\x12\x1a\n" +
 	"\badapters\x18\a \x03(\tR\badapters\x12;\n" +
 	"\radapter_names\x18\x94\n" +
-	" \x03(\v2\x15.llmos.v1.AdapterNameR\fadapterNames\"\xa0\x02\n" +
+	" \x03(\v2\x15.llmos.v1.AdapterNameR\fadapterNames\x12\x1a\n" +
+	"\bowner_id\x18\xa4\r \x01(\tR\aownerId\"\xd4\x02\n" +
 	"\bEndpoint\x12\x15\n" +
 	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12\x12\n" +
 	"\x04addr\x18\x02 \x01(\tR\x04addr\x12\x1a\n" +
@@ -3121,7 +3252,8 @@ const file_llmos_v1_service_proto_rawDesc = "" +
 	"engine_key\x18\a \x01(\tB\x04\xc0\x8c\x19\x01R\tengineKey\x12!\n" +
 	"\fengine_model\x18\b \x01(\tR\vengineModel\x12\x19\n" +
 	"\arelayed\x18\xf8\n" +
-	" \x01(\bR\arelayed\"\xf0\x03\n" +
+	" \x01(\bR\arelayed\x122\n" +
+	"\aweights\x18\xa4\r \x01(\v2\x17.llmos.v1.WeightVersionR\aweights\"\xf0\x03\n" +
 	"\x14ReportTrafficRequest\x12\x1d\n" +
 	"\n" +
 	"gateway_id\x18\x01 \x01(\tR\tgatewayId\x12\x14\n" +
@@ -3219,88 +3351,96 @@ func file_llmos_v1_service_proto_rawDescGZIP() []byte {
 }
 
 var file_llmos_v1_service_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_llmos_v1_service_proto_msgTypes = make([]protoimpl.MessageInfo, 38)
+var file_llmos_v1_service_proto_msgTypes = make([]protoimpl.MessageInfo, 39)
 var file_llmos_v1_service_proto_goTypes = []any{
 	(RolloutState)(0),               // 0: llmos.v1.RolloutState
 	(ScaleMetricState)(0),           // 1: llmos.v1.ScaleMetricState
 	(*ServiceSpec)(nil),             // 2: llmos.v1.ServiceSpec
-	(*Probe)(nil),                   // 3: llmos.v1.Probe
-	(*RolloutSpec)(nil),             // 4: llmos.v1.RolloutSpec
-	(*ScaleSpec)(nil),               // 5: llmos.v1.ScaleSpec
-	(*TrafficSpec)(nil),             // 6: llmos.v1.TrafficSpec
-	(*ReplicaStatus)(nil),           // 7: llmos.v1.ReplicaStatus
-	(*ChangeReplicas)(nil),          // 8: llmos.v1.ChangeReplicas
-	(*ScaleService)(nil),            // 9: llmos.v1.ScaleService
-	(*AccessKey)(nil),               // 10: llmos.v1.AccessKey
-	(*RateLimit)(nil),               // 11: llmos.v1.RateLimit
-	(*CreateAccessKey)(nil),         // 12: llmos.v1.CreateAccessKey
-	(*RemoveAccessKey)(nil),         // 13: llmos.v1.RemoveAccessKey
-	(*ChargeTokens)(nil),            // 14: llmos.v1.ChargeTokens
-	(*TokenCharge)(nil),             // 15: llmos.v1.TokenCharge
-	(*ScaleServiceRequest)(nil),     // 16: llmos.v1.ScaleServiceRequest
-	(*ScaleServiceResponse)(nil),    // 17: llmos.v1.ScaleServiceResponse
-	(*CreateAccessKeyRequest)(nil),  // 18: llmos.v1.CreateAccessKeyRequest
-	(*CreateAccessKeyResponse)(nil), // 19: llmos.v1.CreateAccessKeyResponse
-	(*ListAccessKeysRequest)(nil),   // 20: llmos.v1.ListAccessKeysRequest
-	(*ListAccessKeysResponse)(nil),  // 21: llmos.v1.ListAccessKeysResponse
-	(*RemoveAccessKeyRequest)(nil),  // 22: llmos.v1.RemoveAccessKeyRequest
-	(*RemoveAccessKeyResponse)(nil), // 23: llmos.v1.RemoveAccessKeyResponse
-	(*WatchRoutesRequest)(nil),      // 24: llmos.v1.WatchRoutesRequest
-	(*ServiceRoutes)(nil),           // 25: llmos.v1.ServiceRoutes
-	(*ServiceRoute)(nil),            // 26: llmos.v1.ServiceRoute
-	(*Endpoint)(nil),                // 27: llmos.v1.Endpoint
-	(*ReportTrafficRequest)(nil),    // 28: llmos.v1.ReportTrafficRequest
-	(*Death)(nil),                   // 29: llmos.v1.Death
-	(*ServiceTraffic)(nil),          // 30: llmos.v1.ServiceTraffic
-	(*ReplicaTraffic)(nil),          // 31: llmos.v1.ReplicaTraffic
-	(*ReportTrafficResponse)(nil),   // 32: llmos.v1.ReportTrafficResponse
-	(*ServiceView)(nil),             // 33: llmos.v1.ServiceView
-	(*NameConflict)(nil),            // 34: llmos.v1.NameConflict
-	(*AdapterName)(nil),             // 35: llmos.v1.AdapterName
-	(*ChangeAdapterNames)(nil),      // 36: llmos.v1.ChangeAdapterNames
-	nil,                             // 37: llmos.v1.ServiceRoutes.QueuesEntry
-	nil,                             // 38: llmos.v1.ReportTrafficRequest.SpentEntry
-	nil,                             // 39: llmos.v1.ReportTrafficResponse.SpentEntry
+	(*ServiceOwner)(nil),            // 3: llmos.v1.ServiceOwner
+	(*Probe)(nil),                   // 4: llmos.v1.Probe
+	(*RolloutSpec)(nil),             // 5: llmos.v1.RolloutSpec
+	(*ScaleSpec)(nil),               // 6: llmos.v1.ScaleSpec
+	(*TrafficSpec)(nil),             // 7: llmos.v1.TrafficSpec
+	(*ReplicaStatus)(nil),           // 8: llmos.v1.ReplicaStatus
+	(*ChangeReplicas)(nil),          // 9: llmos.v1.ChangeReplicas
+	(*ScaleService)(nil),            // 10: llmos.v1.ScaleService
+	(*AccessKey)(nil),               // 11: llmos.v1.AccessKey
+	(*RateLimit)(nil),               // 12: llmos.v1.RateLimit
+	(*CreateAccessKey)(nil),         // 13: llmos.v1.CreateAccessKey
+	(*RemoveAccessKey)(nil),         // 14: llmos.v1.RemoveAccessKey
+	(*ChargeTokens)(nil),            // 15: llmos.v1.ChargeTokens
+	(*TokenCharge)(nil),             // 16: llmos.v1.TokenCharge
+	(*ScaleServiceRequest)(nil),     // 17: llmos.v1.ScaleServiceRequest
+	(*ScaleServiceResponse)(nil),    // 18: llmos.v1.ScaleServiceResponse
+	(*CreateAccessKeyRequest)(nil),  // 19: llmos.v1.CreateAccessKeyRequest
+	(*CreateAccessKeyResponse)(nil), // 20: llmos.v1.CreateAccessKeyResponse
+	(*ListAccessKeysRequest)(nil),   // 21: llmos.v1.ListAccessKeysRequest
+	(*ListAccessKeysResponse)(nil),  // 22: llmos.v1.ListAccessKeysResponse
+	(*RemoveAccessKeyRequest)(nil),  // 23: llmos.v1.RemoveAccessKeyRequest
+	(*RemoveAccessKeyResponse)(nil), // 24: llmos.v1.RemoveAccessKeyResponse
+	(*WatchRoutesRequest)(nil),      // 25: llmos.v1.WatchRoutesRequest
+	(*ServiceRoutes)(nil),           // 26: llmos.v1.ServiceRoutes
+	(*ServiceRoute)(nil),            // 27: llmos.v1.ServiceRoute
+	(*Endpoint)(nil),                // 28: llmos.v1.Endpoint
+	(*ReportTrafficRequest)(nil),    // 29: llmos.v1.ReportTrafficRequest
+	(*Death)(nil),                   // 30: llmos.v1.Death
+	(*ServiceTraffic)(nil),          // 31: llmos.v1.ServiceTraffic
+	(*ReplicaTraffic)(nil),          // 32: llmos.v1.ReplicaTraffic
+	(*ReportTrafficResponse)(nil),   // 33: llmos.v1.ReportTrafficResponse
+	(*ServiceView)(nil),             // 34: llmos.v1.ServiceView
+	(*NameConflict)(nil),            // 35: llmos.v1.NameConflict
+	(*AdapterName)(nil),             // 36: llmos.v1.AdapterName
+	(*ChangeAdapterNames)(nil),      // 37: llmos.v1.ChangeAdapterNames
+	nil,                             // 38: llmos.v1.ServiceRoutes.QueuesEntry
+	nil,                             // 39: llmos.v1.ReportTrafficRequest.SpentEntry
+	nil,                             // 40: llmos.v1.ReportTrafficResponse.SpentEntry
+	(*WeightsSpec)(nil),             // 41: llmos.v1.WeightsSpec
+	(*ReplicaWeights)(nil),          // 42: llmos.v1.ReplicaWeights
+	(*WeightVersion)(nil),           // 43: llmos.v1.WeightVersion
 }
 var file_llmos_v1_service_proto_depIdxs = []int32{
-	3,  // 0: llmos.v1.ServiceSpec.startup:type_name -> llmos.v1.Probe
-	3,  // 1: llmos.v1.ServiceSpec.readiness:type_name -> llmos.v1.Probe
-	3,  // 2: llmos.v1.ServiceSpec.liveness:type_name -> llmos.v1.Probe
-	4,  // 3: llmos.v1.ServiceSpec.rollout:type_name -> llmos.v1.RolloutSpec
-	5,  // 4: llmos.v1.ServiceSpec.scale:type_name -> llmos.v1.ScaleSpec
-	6,  // 5: llmos.v1.ServiceSpec.traffic:type_name -> llmos.v1.TrafficSpec
-	0,  // 6: llmos.v1.ChangeReplicas.rollout:type_name -> llmos.v1.RolloutState
-	11, // 7: llmos.v1.AccessKey.limit:type_name -> llmos.v1.RateLimit
-	10, // 8: llmos.v1.CreateAccessKey.key:type_name -> llmos.v1.AccessKey
-	15, // 9: llmos.v1.ChargeTokens.charges:type_name -> llmos.v1.TokenCharge
-	11, // 10: llmos.v1.CreateAccessKeyRequest.limit:type_name -> llmos.v1.RateLimit
-	10, // 11: llmos.v1.CreateAccessKeyResponse.record:type_name -> llmos.v1.AccessKey
-	10, // 12: llmos.v1.ListAccessKeysResponse.keys:type_name -> llmos.v1.AccessKey
-	26, // 13: llmos.v1.ServiceRoutes.routes:type_name -> llmos.v1.ServiceRoute
-	10, // 14: llmos.v1.ServiceRoutes.keys:type_name -> llmos.v1.AccessKey
-	37, // 15: llmos.v1.ServiceRoutes.queues:type_name -> llmos.v1.ServiceRoutes.QueuesEntry
-	2,  // 16: llmos.v1.ServiceRoute.service:type_name -> llmos.v1.ServiceSpec
-	27, // 17: llmos.v1.ServiceRoute.endpoints:type_name -> llmos.v1.Endpoint
-	34, // 18: llmos.v1.ServiceRoute.conflicts:type_name -> llmos.v1.NameConflict
-	35, // 19: llmos.v1.ServiceRoute.adapter_names:type_name -> llmos.v1.AdapterName
-	30, // 20: llmos.v1.ReportTrafficRequest.services:type_name -> llmos.v1.ServiceTraffic
-	15, // 21: llmos.v1.ReportTrafficRequest.charges:type_name -> llmos.v1.TokenCharge
-	38, // 22: llmos.v1.ReportTrafficRequest.spent:type_name -> llmos.v1.ReportTrafficRequest.SpentEntry
-	29, // 23: llmos.v1.ReportTrafficRequest.deaths:type_name -> llmos.v1.Death
-	36, // 24: llmos.v1.ReportTrafficRequest.adapter_changes:type_name -> llmos.v1.ChangeAdapterNames
-	29, // 25: llmos.v1.Death.before:type_name -> llmos.v1.Death
-	31, // 26: llmos.v1.ServiceTraffic.replicas:type_name -> llmos.v1.ReplicaTraffic
-	39, // 27: llmos.v1.ReportTrafficResponse.spent:type_name -> llmos.v1.ReportTrafficResponse.SpentEntry
-	29, // 28: llmos.v1.ReportTrafficResponse.deaths:type_name -> llmos.v1.Death
-	1,  // 29: llmos.v1.ServiceView.scale_metric:type_name -> llmos.v1.ScaleMetricState
-	11, // 30: llmos.v1.ServiceRoutes.QueuesEntry.value:type_name -> llmos.v1.RateLimit
-	11, // 31: llmos.v1.ReportTrafficRequest.SpentEntry.value:type_name -> llmos.v1.RateLimit
-	11, // 32: llmos.v1.ReportTrafficResponse.SpentEntry.value:type_name -> llmos.v1.RateLimit
-	33, // [33:33] is the sub-list for method output_type
-	33, // [33:33] is the sub-list for method input_type
-	33, // [33:33] is the sub-list for extension type_name
-	33, // [33:33] is the sub-list for extension extendee
-	0,  // [0:33] is the sub-list for field type_name
+	4,  // 0: llmos.v1.ServiceSpec.startup:type_name -> llmos.v1.Probe
+	4,  // 1: llmos.v1.ServiceSpec.readiness:type_name -> llmos.v1.Probe
+	4,  // 2: llmos.v1.ServiceSpec.liveness:type_name -> llmos.v1.Probe
+	5,  // 3: llmos.v1.ServiceSpec.rollout:type_name -> llmos.v1.RolloutSpec
+	6,  // 4: llmos.v1.ServiceSpec.scale:type_name -> llmos.v1.ScaleSpec
+	7,  // 5: llmos.v1.ServiceSpec.traffic:type_name -> llmos.v1.TrafficSpec
+	41, // 6: llmos.v1.ServiceSpec.weights:type_name -> llmos.v1.WeightsSpec
+	11, // 7: llmos.v1.ServiceOwner.key:type_name -> llmos.v1.AccessKey
+	42, // 8: llmos.v1.ReplicaStatus.weights:type_name -> llmos.v1.ReplicaWeights
+	0,  // 9: llmos.v1.ChangeReplicas.rollout:type_name -> llmos.v1.RolloutState
+	12, // 10: llmos.v1.AccessKey.limit:type_name -> llmos.v1.RateLimit
+	11, // 11: llmos.v1.CreateAccessKey.key:type_name -> llmos.v1.AccessKey
+	16, // 12: llmos.v1.ChargeTokens.charges:type_name -> llmos.v1.TokenCharge
+	12, // 13: llmos.v1.CreateAccessKeyRequest.limit:type_name -> llmos.v1.RateLimit
+	11, // 14: llmos.v1.CreateAccessKeyResponse.record:type_name -> llmos.v1.AccessKey
+	11, // 15: llmos.v1.ListAccessKeysResponse.keys:type_name -> llmos.v1.AccessKey
+	27, // 16: llmos.v1.ServiceRoutes.routes:type_name -> llmos.v1.ServiceRoute
+	11, // 17: llmos.v1.ServiceRoutes.keys:type_name -> llmos.v1.AccessKey
+	38, // 18: llmos.v1.ServiceRoutes.queues:type_name -> llmos.v1.ServiceRoutes.QueuesEntry
+	2,  // 19: llmos.v1.ServiceRoute.service:type_name -> llmos.v1.ServiceSpec
+	28, // 20: llmos.v1.ServiceRoute.endpoints:type_name -> llmos.v1.Endpoint
+	35, // 21: llmos.v1.ServiceRoute.conflicts:type_name -> llmos.v1.NameConflict
+	36, // 22: llmos.v1.ServiceRoute.adapter_names:type_name -> llmos.v1.AdapterName
+	43, // 23: llmos.v1.Endpoint.weights:type_name -> llmos.v1.WeightVersion
+	31, // 24: llmos.v1.ReportTrafficRequest.services:type_name -> llmos.v1.ServiceTraffic
+	16, // 25: llmos.v1.ReportTrafficRequest.charges:type_name -> llmos.v1.TokenCharge
+	39, // 26: llmos.v1.ReportTrafficRequest.spent:type_name -> llmos.v1.ReportTrafficRequest.SpentEntry
+	30, // 27: llmos.v1.ReportTrafficRequest.deaths:type_name -> llmos.v1.Death
+	37, // 28: llmos.v1.ReportTrafficRequest.adapter_changes:type_name -> llmos.v1.ChangeAdapterNames
+	30, // 29: llmos.v1.Death.before:type_name -> llmos.v1.Death
+	32, // 30: llmos.v1.ServiceTraffic.replicas:type_name -> llmos.v1.ReplicaTraffic
+	40, // 31: llmos.v1.ReportTrafficResponse.spent:type_name -> llmos.v1.ReportTrafficResponse.SpentEntry
+	30, // 32: llmos.v1.ReportTrafficResponse.deaths:type_name -> llmos.v1.Death
+	1,  // 33: llmos.v1.ServiceView.scale_metric:type_name -> llmos.v1.ScaleMetricState
+	12, // 34: llmos.v1.ServiceRoutes.QueuesEntry.value:type_name -> llmos.v1.RateLimit
+	12, // 35: llmos.v1.ReportTrafficRequest.SpentEntry.value:type_name -> llmos.v1.RateLimit
+	12, // 36: llmos.v1.ReportTrafficResponse.SpentEntry.value:type_name -> llmos.v1.RateLimit
+	37, // [37:37] is the sub-list for method output_type
+	37, // [37:37] is the sub-list for method input_type
+	37, // [37:37] is the sub-list for extension type_name
+	37, // [37:37] is the sub-list for extension extendee
+	0,  // [0:37] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_service_proto_init() }
@@ -3310,13 +3450,14 @@ func file_llmos_v1_service_proto_init() {
 	}
 	file_llmos_v1_sensitive_proto_init()
 	file_llmos_v1_since_proto_init()
+	file_llmos_v1_weights_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_llmos_v1_service_proto_rawDesc), len(file_llmos_v1_service_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   38,
+			NumMessages:   39,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

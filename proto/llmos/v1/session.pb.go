@@ -1543,6 +1543,8 @@ type Assignment struct {
 	CheckpointProof []byte `protobuf:"bytes,1200,opt,name=checkpoint_proof,json=checkpointProof,proto3" json:"checkpoint_proof,omitempty"`
 	// For an element of a sweep, the element's value of each parameter, by name.
 	Parameters    map[string]string `protobuf:"bytes,1600,rep,name=parameters,proto3" json:"parameters,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	Services      *ServiceAccess    `protobuf:"bytes,1700,opt,name=services,proto3" json:"services,omitempty"` // Set if the job owns services.
+	Weights       *AssignedWeights  `protobuf:"bytes,1701,opt,name=weights,proto3" json:"weights,omitempty"`   // Set if the task's weights follow a job or an artifact.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1836,6 +1838,310 @@ func (x *Assignment) GetParameters() map[string]string {
 	return nil
 }
 
+func (x *Assignment) GetServices() *ServiceAccess {
+	if x != nil {
+		return x.Services
+	}
+	return nil
+}
+
+func (x *Assignment) GetWeights() *AssignedWeights {
+	if x != nil {
+		return x.Weights
+	}
+	return nil
+}
+
+// ServiceAccess tells a task how to reach the services that its job owns.
+type ServiceAccess struct {
+	state      protoimpl.MessageState `protogen:"open.v1"`
+	Key        string                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"` // API key for the gateway.
+	GatewayUrl string                 `protobuf:"bytes,2,opt,name=gateway_url,json=gatewayUrl,proto3" json:"gateway_url,omitempty"`
+	Services   []*ServiceAddresses    `protobuf:"bytes,3,rep,name=services,proto3" json:"services,omitempty"`
+	// For rank 0, the ports behind the addresses. The targets change while the task runs.
+	Forwards      []*PortForward `protobuf:"bytes,4,rep,name=forwards,proto3" json:"forwards,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ServiceAccess) Reset() {
+	*x = ServiceAccess{}
+	mi := &file_llmos_v1_session_proto_msgTypes[18]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ServiceAccess) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ServiceAccess) ProtoMessage() {}
+
+func (x *ServiceAccess) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_session_proto_msgTypes[18]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ServiceAccess.ProtoReflect.Descriptor instead.
+func (*ServiceAccess) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{18}
+}
+
+func (x *ServiceAccess) GetKey() string {
+	if x != nil {
+		return x.Key
+	}
+	return ""
+}
+
+func (x *ServiceAccess) GetGatewayUrl() string {
+	if x != nil {
+		return x.GatewayUrl
+	}
+	return ""
+}
+
+func (x *ServiceAccess) GetServices() []*ServiceAddresses {
+	if x != nil {
+		return x.Services
+	}
+	return nil
+}
+
+func (x *ServiceAccess) GetForwards() []*PortForward {
+	if x != nil {
+		return x.Forwards
+	}
+	return nil
+}
+
+// ServiceAddresses lists the stable addresses of a service's replicas.
+type ServiceAddresses struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"` // Name of the service within its job.
+	JobId         string                 `protobuf:"bytes,2,opt,name=job_id,json=jobId,proto3" json:"job_id,omitempty"`
+	Replicas      []string               `protobuf:"bytes,3,rep,name=replicas,proto3" json:"replicas,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ServiceAddresses) Reset() {
+	*x = ServiceAddresses{}
+	mi := &file_llmos_v1_session_proto_msgTypes[19]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ServiceAddresses) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ServiceAddresses) ProtoMessage() {}
+
+func (x *ServiceAddresses) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_session_proto_msgTypes[19]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ServiceAddresses.ProtoReflect.Descriptor instead.
+func (*ServiceAddresses) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{19}
+}
+
+func (x *ServiceAddresses) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *ServiceAddresses) GetJobId() string {
+	if x != nil {
+		return x.JobId
+	}
+	return ""
+}
+
+func (x *ServiceAddresses) GetReplicas() []string {
+	if x != nil {
+		return x.Replicas
+	}
+	return nil
+}
+
+// PortForward is a port of a task that leads to other addresses.
+type PortForward struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Port          int32                  `protobuf:"varint,1,opt,name=port,proto3" json:"port,omitempty"`
+	Targets       []string               `protobuf:"bytes,2,rep,name=targets,proto3" json:"targets,omitempty"` // A connection goes to the first address that accepts it.
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PortForward) Reset() {
+	*x = PortForward{}
+	mi := &file_llmos_v1_session_proto_msgTypes[20]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PortForward) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PortForward) ProtoMessage() {}
+
+func (x *PortForward) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_session_proto_msgTypes[20]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PortForward.ProtoReflect.Descriptor instead.
+func (*PortForward) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{20}
+}
+
+func (x *PortForward) GetPort() int32 {
+	if x != nil {
+		return x.Port
+	}
+	return 0
+}
+
+func (x *PortForward) GetTargets() []string {
+	if x != nil {
+		return x.Targets
+	}
+	return nil
+}
+
+// AssignedWeights lists the weight versions of a replica's task. They change while the task runs.
+type AssignedWeights struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Target        *HeldWeights           `protobuf:"bytes,1,opt,name=target,proto3" json:"target,omitempty"` // The version that the task must start with, or load.
+	Next          *HeldWeights           `protobuf:"bytes,2,opt,name=next,proto3" json:"next,omitempty"`     // A version to fetch and check in advance, if any.
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AssignedWeights) Reset() {
+	*x = AssignedWeights{}
+	mi := &file_llmos_v1_session_proto_msgTypes[21]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AssignedWeights) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AssignedWeights) ProtoMessage() {}
+
+func (x *AssignedWeights) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_session_proto_msgTypes[21]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AssignedWeights.ProtoReflect.Descriptor instead.
+func (*AssignedWeights) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{21}
+}
+
+func (x *AssignedWeights) GetTarget() *HeldWeights {
+	if x != nil {
+		return x.Target
+	}
+	return nil
+}
+
+func (x *AssignedWeights) GetNext() *HeldWeights {
+	if x != nil {
+		return x.Next
+	}
+	return nil
+}
+
+// HeldWeights is a weight version together with the nodes that store it.
+type HeldWeights struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Version       *WeightVersion         `protobuf:"bytes,1,opt,name=version,proto3" json:"version,omitempty"`
+	Content       *Holding               `protobuf:"bytes,2,opt,name=content,proto3" json:"content,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *HeldWeights) Reset() {
+	*x = HeldWeights{}
+	mi := &file_llmos_v1_session_proto_msgTypes[22]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *HeldWeights) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*HeldWeights) ProtoMessage() {}
+
+func (x *HeldWeights) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_session_proto_msgTypes[22]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use HeldWeights.ProtoReflect.Descriptor instead.
+func (*HeldWeights) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{22}
+}
+
+func (x *HeldWeights) GetVersion() *WeightVersion {
+	if x != nil {
+		return x.Version
+	}
+	return nil
+}
+
+func (x *HeldWeights) GetContent() *Holding {
+	if x != nil {
+		return x.Content
+	}
+	return nil
+}
+
 // RankGroup describes the tasks that RANK, WORLD_SIZE and the framework variables count. The
 // training tasks of an attempt form one group. Each auxiliary task is a group of its own.
 type RankGroup struct {
@@ -1853,7 +2159,7 @@ type RankGroup struct {
 
 func (x *RankGroup) Reset() {
 	*x = RankGroup{}
-	mi := &file_llmos_v1_session_proto_msgTypes[18]
+	mi := &file_llmos_v1_session_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1865,7 +2171,7 @@ func (x *RankGroup) String() string {
 func (*RankGroup) ProtoMessage() {}
 
 func (x *RankGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[18]
+	mi := &file_llmos_v1_session_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1878,7 +2184,7 @@ func (x *RankGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RankGroup.ProtoReflect.Descriptor instead.
 func (*RankGroup) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{18}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *RankGroup) GetRank() int32 {
@@ -1946,7 +2252,7 @@ type RoleAddresses struct {
 
 func (x *RoleAddresses) Reset() {
 	*x = RoleAddresses{}
-	mi := &file_llmos_v1_session_proto_msgTypes[19]
+	mi := &file_llmos_v1_session_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1958,7 +2264,7 @@ func (x *RoleAddresses) String() string {
 func (*RoleAddresses) ProtoMessage() {}
 
 func (x *RoleAddresses) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[19]
+	mi := &file_llmos_v1_session_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1971,7 +2277,7 @@ func (x *RoleAddresses) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RoleAddresses.ProtoReflect.Descriptor instead.
 func (*RoleAddresses) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{19}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *RoleAddresses) GetRole() string {
@@ -2023,7 +2329,7 @@ type Standing struct {
 
 func (x *Standing) Reset() {
 	*x = Standing{}
-	mi := &file_llmos_v1_session_proto_msgTypes[20]
+	mi := &file_llmos_v1_session_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2035,7 +2341,7 @@ func (x *Standing) String() string {
 func (*Standing) ProtoMessage() {}
 
 func (x *Standing) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[20]
+	mi := &file_llmos_v1_session_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2048,7 +2354,7 @@ func (x *Standing) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Standing.ProtoReflect.Descriptor instead.
 func (*Standing) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{20}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Standing) GetConfined() bool {
@@ -2080,7 +2386,7 @@ type AssignedInput struct {
 
 func (x *AssignedInput) Reset() {
 	*x = AssignedInput{}
-	mi := &file_llmos_v1_session_proto_msgTypes[21]
+	mi := &file_llmos_v1_session_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2092,7 +2398,7 @@ func (x *AssignedInput) String() string {
 func (*AssignedInput) ProtoMessage() {}
 
 func (x *AssignedInput) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[21]
+	mi := &file_llmos_v1_session_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2105,7 +2411,7 @@ func (x *AssignedInput) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AssignedInput.ProtoReflect.Descriptor instead.
 func (*AssignedInput) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{21}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *AssignedInput) GetPath() string {
@@ -2166,7 +2472,7 @@ type Peer struct {
 
 func (x *Peer) Reset() {
 	*x = Peer{}
-	mi := &file_llmos_v1_session_proto_msgTypes[22]
+	mi := &file_llmos_v1_session_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2178,7 +2484,7 @@ func (x *Peer) String() string {
 func (*Peer) ProtoMessage() {}
 
 func (x *Peer) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[22]
+	mi := &file_llmos_v1_session_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2191,7 +2497,7 @@ func (x *Peer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Peer.ProtoReflect.Descriptor instead.
 func (*Peer) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{22}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *Peer) GetRole() string {
@@ -2235,7 +2541,7 @@ type Acknowledge struct {
 
 func (x *Acknowledge) Reset() {
 	*x = Acknowledge{}
-	mi := &file_llmos_v1_session_proto_msgTypes[23]
+	mi := &file_llmos_v1_session_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2247,7 +2553,7 @@ func (x *Acknowledge) String() string {
 func (*Acknowledge) ProtoMessage() {}
 
 func (x *Acknowledge) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[23]
+	mi := &file_llmos_v1_session_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2260,7 +2566,7 @@ func (x *Acknowledge) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Acknowledge.ProtoReflect.Descriptor instead.
 func (*Acknowledge) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{23}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *Acknowledge) GetSeq() uint64 {
@@ -2289,7 +2595,7 @@ type SummonRequest struct {
 
 func (x *SummonRequest) Reset() {
 	*x = SummonRequest{}
-	mi := &file_llmos_v1_session_proto_msgTypes[24]
+	mi := &file_llmos_v1_session_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2301,7 +2607,7 @@ func (x *SummonRequest) String() string {
 func (*SummonRequest) ProtoMessage() {}
 
 func (x *SummonRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[24]
+	mi := &file_llmos_v1_session_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2314,7 +2620,7 @@ func (x *SummonRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SummonRequest.ProtoReflect.Descriptor instead.
 func (*SummonRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{24}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *SummonRequest) GetAddr() string {
@@ -2350,7 +2656,7 @@ type SummonResponse struct {
 
 func (x *SummonResponse) Reset() {
 	*x = SummonResponse{}
-	mi := &file_llmos_v1_session_proto_msgTypes[25]
+	mi := &file_llmos_v1_session_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2362,7 +2668,7 @@ func (x *SummonResponse) String() string {
 func (*SummonResponse) ProtoMessage() {}
 
 func (x *SummonResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[25]
+	mi := &file_llmos_v1_session_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2375,7 +2681,7 @@ func (x *SummonResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SummonResponse.ProtoReflect.Descriptor instead.
 func (*SummonResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{25}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *SummonResponse) GetGeneration() uint64 {
@@ -2403,7 +2709,7 @@ type KeepLogsRequest struct {
 
 func (x *KeepLogsRequest) Reset() {
 	*x = KeepLogsRequest{}
-	mi := &file_llmos_v1_session_proto_msgTypes[26]
+	mi := &file_llmos_v1_session_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2415,7 +2721,7 @@ func (x *KeepLogsRequest) String() string {
 func (*KeepLogsRequest) ProtoMessage() {}
 
 func (x *KeepLogsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[26]
+	mi := &file_llmos_v1_session_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2428,7 +2734,7 @@ func (x *KeepLogsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeepLogsRequest.ProtoReflect.Descriptor instead.
 func (*KeepLogsRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{26}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *KeepLogsRequest) GetPieces() []*LogPiece {
@@ -2461,7 +2767,7 @@ type LogPiece struct {
 
 func (x *LogPiece) Reset() {
 	*x = LogPiece{}
-	mi := &file_llmos_v1_session_proto_msgTypes[27]
+	mi := &file_llmos_v1_session_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2473,7 +2779,7 @@ func (x *LogPiece) String() string {
 func (*LogPiece) ProtoMessage() {}
 
 func (x *LogPiece) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[27]
+	mi := &file_llmos_v1_session_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2486,7 +2792,7 @@ func (x *LogPiece) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogPiece.ProtoReflect.Descriptor instead.
 func (*LogPiece) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{27}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *LogPiece) GetTaskId() string {
@@ -2557,7 +2863,7 @@ type KeepLogsResponse struct {
 
 func (x *KeepLogsResponse) Reset() {
 	*x = KeepLogsResponse{}
-	mi := &file_llmos_v1_session_proto_msgTypes[28]
+	mi := &file_llmos_v1_session_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2569,7 +2875,7 @@ func (x *KeepLogsResponse) String() string {
 func (*KeepLogsResponse) ProtoMessage() {}
 
 func (x *KeepLogsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[28]
+	mi := &file_llmos_v1_session_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2582,7 +2888,7 @@ func (x *KeepLogsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeepLogsResponse.ProtoReflect.Descriptor instead.
 func (*KeepLogsResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{28}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *KeepLogsResponse) GetKept() []int64 {
@@ -2601,7 +2907,7 @@ type ProbeRequest struct {
 
 func (x *ProbeRequest) Reset() {
 	*x = ProbeRequest{}
-	mi := &file_llmos_v1_session_proto_msgTypes[29]
+	mi := &file_llmos_v1_session_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2613,7 +2919,7 @@ func (x *ProbeRequest) String() string {
 func (*ProbeRequest) ProtoMessage() {}
 
 func (x *ProbeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[29]
+	mi := &file_llmos_v1_session_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2626,7 +2932,7 @@ func (x *ProbeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbeRequest.ProtoReflect.Descriptor instead.
 func (*ProbeRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{29}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{34}
 }
 
 // ProbeData is filler data for measuring a network path.
@@ -2639,7 +2945,7 @@ type ProbeData struct {
 
 func (x *ProbeData) Reset() {
 	*x = ProbeData{}
-	mi := &file_llmos_v1_session_proto_msgTypes[30]
+	mi := &file_llmos_v1_session_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2651,7 +2957,7 @@ func (x *ProbeData) String() string {
 func (*ProbeData) ProtoMessage() {}
 
 func (x *ProbeData) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[30]
+	mi := &file_llmos_v1_session_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2664,7 +2970,7 @@ func (x *ProbeData) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbeData.ProtoReflect.Descriptor instead.
 func (*ProbeData) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{30}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *ProbeData) GetData() []byte {
@@ -2691,7 +2997,7 @@ type DivideGPURequest struct {
 
 func (x *DivideGPURequest) Reset() {
 	*x = DivideGPURequest{}
-	mi := &file_llmos_v1_session_proto_msgTypes[31]
+	mi := &file_llmos_v1_session_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2703,7 +3009,7 @@ func (x *DivideGPURequest) String() string {
 func (*DivideGPURequest) ProtoMessage() {}
 
 func (x *DivideGPURequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[31]
+	mi := &file_llmos_v1_session_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2716,7 +3022,7 @@ func (x *DivideGPURequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DivideGPURequest.ProtoReflect.Descriptor instead.
 func (*DivideGPURequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{31}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *DivideGPURequest) GetNodeId() string {
@@ -2749,7 +3055,7 @@ type DivideGPUResponse struct {
 
 func (x *DivideGPUResponse) Reset() {
 	*x = DivideGPUResponse{}
-	mi := &file_llmos_v1_session_proto_msgTypes[32]
+	mi := &file_llmos_v1_session_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2761,7 +3067,7 @@ func (x *DivideGPUResponse) String() string {
 func (*DivideGPUResponse) ProtoMessage() {}
 
 func (x *DivideGPUResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[32]
+	mi := &file_llmos_v1_session_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2774,7 +3080,7 @@ func (x *DivideGPUResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DivideGPUResponse.ProtoReflect.Descriptor instead.
 func (*DivideGPUResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{32}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *DivideGPUResponse) GetDevices() []*Device {
@@ -2796,7 +3102,7 @@ type RepairNodeRequest struct {
 
 func (x *RepairNodeRequest) Reset() {
 	*x = RepairNodeRequest{}
-	mi := &file_llmos_v1_session_proto_msgTypes[33]
+	mi := &file_llmos_v1_session_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2808,7 +3114,7 @@ func (x *RepairNodeRequest) String() string {
 func (*RepairNodeRequest) ProtoMessage() {}
 
 func (x *RepairNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[33]
+	mi := &file_llmos_v1_session_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2821,7 +3127,7 @@ func (x *RepairNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RepairNodeRequest.ProtoReflect.Descriptor instead.
 func (*RepairNodeRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{33}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *RepairNodeRequest) GetNodeId() string {
@@ -2847,7 +3153,7 @@ type RepairNodeResponse struct {
 
 func (x *RepairNodeResponse) Reset() {
 	*x = RepairNodeResponse{}
-	mi := &file_llmos_v1_session_proto_msgTypes[34]
+	mi := &file_llmos_v1_session_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2859,7 +3165,7 @@ func (x *RepairNodeResponse) String() string {
 func (*RepairNodeResponse) ProtoMessage() {}
 
 func (x *RepairNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[34]
+	mi := &file_llmos_v1_session_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2872,7 +3178,7 @@ func (x *RepairNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RepairNodeResponse.ProtoReflect.Descriptor instead.
 func (*RepairNodeResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{34}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *RepairNodeResponse) GetCleared() []string {
@@ -2923,7 +3229,7 @@ type ReadLogsRequest struct {
 
 func (x *ReadLogsRequest) Reset() {
 	*x = ReadLogsRequest{}
-	mi := &file_llmos_v1_session_proto_msgTypes[35]
+	mi := &file_llmos_v1_session_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2935,7 +3241,7 @@ func (x *ReadLogsRequest) String() string {
 func (*ReadLogsRequest) ProtoMessage() {}
 
 func (x *ReadLogsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[35]
+	mi := &file_llmos_v1_session_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2948,7 +3254,7 @@ func (x *ReadLogsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadLogsRequest.ProtoReflect.Descriptor instead.
 func (*ReadLogsRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{35}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *ReadLogsRequest) GetJobId() string {
@@ -3063,7 +3369,7 @@ type LogChunk struct {
 
 func (x *LogChunk) Reset() {
 	*x = LogChunk{}
-	mi := &file_llmos_v1_session_proto_msgTypes[36]
+	mi := &file_llmos_v1_session_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3075,7 +3381,7 @@ func (x *LogChunk) String() string {
 func (*LogChunk) ProtoMessage() {}
 
 func (x *LogChunk) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[36]
+	mi := &file_llmos_v1_session_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3088,7 +3394,7 @@ func (x *LogChunk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogChunk.ProtoReflect.Descriptor instead.
 func (*LogChunk) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{36}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *LogChunk) GetTaskId() string {
@@ -3160,7 +3466,7 @@ type FindServersRequest struct {
 
 func (x *FindServersRequest) Reset() {
 	*x = FindServersRequest{}
-	mi := &file_llmos_v1_session_proto_msgTypes[37]
+	mi := &file_llmos_v1_session_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3172,7 +3478,7 @@ func (x *FindServersRequest) String() string {
 func (*FindServersRequest) ProtoMessage() {}
 
 func (x *FindServersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[37]
+	mi := &file_llmos_v1_session_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3185,7 +3491,7 @@ func (x *FindServersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindServersRequest.ProtoReflect.Descriptor instead.
 func (*FindServersRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{37}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *FindServersRequest) GetTokenId() string {
@@ -3211,7 +3517,7 @@ type FindServersResponse struct {
 
 func (x *FindServersResponse) Reset() {
 	*x = FindServersResponse{}
-	mi := &file_llmos_v1_session_proto_msgTypes[38]
+	mi := &file_llmos_v1_session_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3223,7 +3529,7 @@ func (x *FindServersResponse) String() string {
 func (*FindServersResponse) ProtoMessage() {}
 
 func (x *FindServersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[38]
+	mi := &file_llmos_v1_session_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3236,7 +3542,7 @@ func (x *FindServersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindServersResponse.ProtoReflect.Descriptor instead.
 func (*FindServersResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{38}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *FindServersResponse) GetServerAddrs() []string {
@@ -3262,7 +3568,7 @@ type JoinRequest struct {
 
 func (x *JoinRequest) Reset() {
 	*x = JoinRequest{}
-	mi := &file_llmos_v1_session_proto_msgTypes[39]
+	mi := &file_llmos_v1_session_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3274,7 +3580,7 @@ func (x *JoinRequest) String() string {
 func (*JoinRequest) ProtoMessage() {}
 
 func (x *JoinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[39]
+	mi := &file_llmos_v1_session_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3287,7 +3593,7 @@ func (x *JoinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinRequest.ProtoReflect.Descriptor instead.
 func (*JoinRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{39}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *JoinRequest) GetTokenId() string {
@@ -3359,7 +3665,7 @@ type JoinResponse struct {
 
 func (x *JoinResponse) Reset() {
 	*x = JoinResponse{}
-	mi := &file_llmos_v1_session_proto_msgTypes[40]
+	mi := &file_llmos_v1_session_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3371,7 +3677,7 @@ func (x *JoinResponse) String() string {
 func (*JoinResponse) ProtoMessage() {}
 
 func (x *JoinResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[40]
+	mi := &file_llmos_v1_session_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3384,7 +3690,7 @@ func (x *JoinResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinResponse.ProtoReflect.Descriptor instead.
 func (*JoinResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{40}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *JoinResponse) GetClusterId() string {
@@ -3466,7 +3772,7 @@ type RenewRequest struct {
 
 func (x *RenewRequest) Reset() {
 	*x = RenewRequest{}
-	mi := &file_llmos_v1_session_proto_msgTypes[41]
+	mi := &file_llmos_v1_session_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3478,7 +3784,7 @@ func (x *RenewRequest) String() string {
 func (*RenewRequest) ProtoMessage() {}
 
 func (x *RenewRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[41]
+	mi := &file_llmos_v1_session_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3491,7 +3797,7 @@ func (x *RenewRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewRequest.ProtoReflect.Descriptor instead.
 func (*RenewRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{41}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *RenewRequest) GetCsrDer() []byte {
@@ -3515,7 +3821,7 @@ type RenewLapsedRequest struct {
 
 func (x *RenewLapsedRequest) Reset() {
 	*x = RenewLapsedRequest{}
-	mi := &file_llmos_v1_session_proto_msgTypes[42]
+	mi := &file_llmos_v1_session_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3527,7 +3833,7 @@ func (x *RenewLapsedRequest) String() string {
 func (*RenewLapsedRequest) ProtoMessage() {}
 
 func (x *RenewLapsedRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[42]
+	mi := &file_llmos_v1_session_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3540,7 +3846,7 @@ func (x *RenewLapsedRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewLapsedRequest.ProtoReflect.Descriptor instead.
 func (*RenewLapsedRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{42}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *RenewLapsedRequest) GetCsrDer() []byte {
@@ -3570,7 +3876,7 @@ type RenewResponse struct {
 
 func (x *RenewResponse) Reset() {
 	*x = RenewResponse{}
-	mi := &file_llmos_v1_session_proto_msgTypes[43]
+	mi := &file_llmos_v1_session_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3582,7 +3888,7 @@ func (x *RenewResponse) String() string {
 func (*RenewResponse) ProtoMessage() {}
 
 func (x *RenewResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[43]
+	mi := &file_llmos_v1_session_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3595,7 +3901,7 @@ func (x *RenewResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewResponse.ProtoReflect.Descriptor instead.
 func (*RenewResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{43}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *RenewResponse) GetCertificateDer() []byte {
@@ -3616,7 +3922,7 @@ var File_llmos_v1_session_proto protoreflect.FileDescriptor
 
 const file_llmos_v1_session_proto_rawDesc = "" +
 	"\n" +
-	"\x16llmos/v1/session.proto\x12\bllmos.v1\x1a\x1ellmos/v1/checkpoint_tree.proto\x1a\x14llmos/v1/types.proto\x1a\x15llmos/v1/access.proto\x1a\x17llmos/v1/artifact.proto\x1a\x16llmos/v1/command.proto\x1a\x1allmos/v1/interactive.proto\x1a\x13llmos/v1/keys.proto\x1a\x17llmos/v1/recovery.proto\x1a\x17llmos/v1/selftest.proto\x1a\x16llmos/v1/service.proto\x1a\x14llmos/v1/store.proto\x1a\x17llmos/v1/transfer.proto\x1a\x16llmos/v1/workdir.proto\x1a\x14llmos/v1/watch.proto\"&\n" +
+	"\x16llmos/v1/session.proto\x12\bllmos.v1\x1a\x1ellmos/v1/checkpoint_tree.proto\x1a\x14llmos/v1/types.proto\x1a\x15llmos/v1/access.proto\x1a\x17llmos/v1/artifact.proto\x1a\x16llmos/v1/command.proto\x1a\x1allmos/v1/interactive.proto\x1a\x13llmos/v1/keys.proto\x1a\x17llmos/v1/recovery.proto\x1a\x17llmos/v1/selftest.proto\x1a\x18llmos/v1/sensitive.proto\x1a\x16llmos/v1/service.proto\x1a\x14llmos/v1/store.proto\x1a\x17llmos/v1/transfer.proto\x1a\x16llmos/v1/workdir.proto\x1a\x14llmos/v1/watch.proto\x1a\x16llmos/v1/weights.proto\"&\n" +
 	"\x0fCallBackRequest\x12\x13\n" +
 	"\x04addr\x18\x8e\x02 \x01(\tR\x04addr\"1\n" +
 	"\x10CallBackResponse\x12\x1d\n" +
@@ -3721,7 +4027,7 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"\x06stored\x18\xd4\a \x01(\v2\x17.llmos.v1.StoredVersionR\x06storedJ\x04\b\x04\x10\x05\"?\n" +
 	"\x10CheckpointSource\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12\x12\n" +
-	"\x04addr\x18\x02 \x01(\tR\x04addr\"\xc3\f\n" +
+	"\x04addr\x18\x02 \x01(\tR\x04addr\"\xaf\r\n" +
 	"\n" +
 	"Assignment\x12\"\n" +
 	"\x04task\x18\x01 \x01(\v2\x0e.llmos.v1.TaskR\x04task\x12&\n" +
@@ -3771,10 +4077,31 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"\x10checkpoint_proof\x18\xb0\t \x01(\fR\x0fcheckpointProof\x12E\n" +
 	"\n" +
 	"parameters\x18\xc0\f \x03(\v2$.llmos.v1.Assignment.ParametersEntryR\n" +
-	"parameters\x1a=\n" +
+	"parameters\x124\n" +
+	"\bservices\x18\xa4\r \x01(\v2\x17.llmos.v1.ServiceAccessR\bservices\x124\n" +
+	"\aweights\x18\xa5\r \x01(\v2\x19.llmos.v1.AssignedWeightsR\aweights\x1a=\n" +
 	"\x0fParametersEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xb6\x01\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xb3\x01\n" +
+	"\rServiceAccess\x12\x16\n" +
+	"\x03key\x18\x01 \x01(\tB\x04\xc0\x8c\x19\x01R\x03key\x12\x1f\n" +
+	"\vgateway_url\x18\x02 \x01(\tR\n" +
+	"gatewayUrl\x126\n" +
+	"\bservices\x18\x03 \x03(\v2\x1a.llmos.v1.ServiceAddressesR\bservices\x121\n" +
+	"\bforwards\x18\x04 \x03(\v2\x15.llmos.v1.PortForwardR\bforwards\"Y\n" +
+	"\x10ServiceAddresses\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x15\n" +
+	"\x06job_id\x18\x02 \x01(\tR\x05jobId\x12\x1a\n" +
+	"\breplicas\x18\x03 \x03(\tR\breplicas\";\n" +
+	"\vPortForward\x12\x12\n" +
+	"\x04port\x18\x01 \x01(\x05R\x04port\x12\x18\n" +
+	"\atargets\x18\x02 \x03(\tR\atargets\"k\n" +
+	"\x0fAssignedWeights\x12-\n" +
+	"\x06target\x18\x01 \x01(\v2\x15.llmos.v1.HeldWeightsR\x06target\x12)\n" +
+	"\x04next\x18\x02 \x01(\v2\x15.llmos.v1.HeldWeightsR\x04next\"m\n" +
+	"\vHeldWeights\x121\n" +
+	"\aversion\x18\x01 \x01(\v2\x17.llmos.v1.WeightVersionR\aversion\x12+\n" +
+	"\acontent\x18\x02 \x01(\v2\x11.llmos.v1.HoldingR\acontent\"\xb6\x01\n" +
 	"\tRankGroup\x12\x12\n" +
 	"\x04rank\x18\x01 \x01(\x05R\x04rank\x12\x12\n" +
 	"\x04size\x18\x02 \x01(\x05R\x04size\x12\x12\n" +
@@ -3917,7 +4244,7 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"\tTIER_BOTH\x10\x022\x93\x01\n" +
 	"\x0eSessionService\x12>\n" +
 	"\aConnect\x12\x16.llmos.v1.AgentMessage\x1a\x17.llmos.v1.ServerMessage(\x010\x01\x12A\n" +
-	"\bCallBack\x12\x19.llmos.v1.CallBackRequest\x1a\x1a.llmos.v1.CallBackResponse2\x92\v\n" +
+	"\bCallBack\x12\x19.llmos.v1.CallBackRequest\x1a\x1a.llmos.v1.CallBackResponse2\xe7\v\n" +
 	"\fAgentService\x12;\n" +
 	"\bReadLogs\x12\x19.llmos.v1.ReadLogsRequest\x1a\x12.llmos.v1.LogChunk0\x01\x125\n" +
 	"\x04Exec\x12\x13.llmos.v1.ExecInput\x1a\x14.llmos.v1.ExecOutput(\x010\x01\x12>\n" +
@@ -3935,7 +4262,8 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"UploadPart\x12\x1b.llmos.v1.UploadPartRequest\x1a\x1c.llmos.v1.UploadPartResponse\x12M\n" +
 	"\fCommitUpload\x12\x1d.llmos.v1.CommitUploadRequest\x1a\x1e.llmos.v1.CommitUploadResponse\x12B\n" +
 	"\n" +
-	"FindStored\x12\x1b.llmos.v1.FindStoredRequest\x1a\x17.llmos.v1.StoredVersion\x126\n" +
+	"FindStored\x12\x1b.llmos.v1.FindStoredRequest\x1a\x17.llmos.v1.StoredVersion\x12S\n" +
+	"\x0eExtractWeights\x12\x1f.llmos.v1.ExtractWeightsRequest\x1a .llmos.v1.ExtractWeightsResponse\x126\n" +
 	"\x05Probe\x12\x16.llmos.v1.ProbeRequest\x1a\x13.llmos.v1.ProbeData0\x01\x12D\n" +
 	"\tDivideGPU\x12\x1a.llmos.v1.DivideGPURequest\x1a\x1b.llmos.v1.DivideGPUResponse\x12G\n" +
 	"\n" +
@@ -3962,7 +4290,7 @@ func file_llmos_v1_session_proto_rawDescGZIP() []byte {
 }
 
 var file_llmos_v1_session_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_llmos_v1_session_proto_msgTypes = make([]protoimpl.MessageInfo, 46)
+var file_llmos_v1_session_proto_msgTypes = make([]protoimpl.MessageInfo, 51)
 var file_llmos_v1_session_proto_goTypes = []any{
 	(Tier)(0),                         // 0: llmos.v1.Tier
 	(*CallBackRequest)(nil),           // 1: llmos.v1.CallBackRequest
@@ -3983,210 +4311,228 @@ var file_llmos_v1_session_proto_goTypes = []any{
 	(*Holding)(nil),                   // 16: llmos.v1.Holding
 	(*CheckpointSource)(nil),          // 17: llmos.v1.CheckpointSource
 	(*Assignment)(nil),                // 18: llmos.v1.Assignment
-	(*RankGroup)(nil),                 // 19: llmos.v1.RankGroup
-	(*RoleAddresses)(nil),             // 20: llmos.v1.RoleAddresses
-	(*Standing)(nil),                  // 21: llmos.v1.Standing
-	(*AssignedInput)(nil),             // 22: llmos.v1.AssignedInput
-	(*Peer)(nil),                      // 23: llmos.v1.Peer
-	(*Acknowledge)(nil),               // 24: llmos.v1.Acknowledge
-	(*SummonRequest)(nil),             // 25: llmos.v1.SummonRequest
-	(*SummonResponse)(nil),            // 26: llmos.v1.SummonResponse
-	(*KeepLogsRequest)(nil),           // 27: llmos.v1.KeepLogsRequest
-	(*LogPiece)(nil),                  // 28: llmos.v1.LogPiece
-	(*KeepLogsResponse)(nil),          // 29: llmos.v1.KeepLogsResponse
-	(*ProbeRequest)(nil),              // 30: llmos.v1.ProbeRequest
-	(*ProbeData)(nil),                 // 31: llmos.v1.ProbeData
-	(*DivideGPURequest)(nil),          // 32: llmos.v1.DivideGPURequest
-	(*DivideGPUResponse)(nil),         // 33: llmos.v1.DivideGPUResponse
-	(*RepairNodeRequest)(nil),         // 34: llmos.v1.RepairNodeRequest
-	(*RepairNodeResponse)(nil),        // 35: llmos.v1.RepairNodeResponse
-	(*ReadLogsRequest)(nil),           // 36: llmos.v1.ReadLogsRequest
-	(*LogChunk)(nil),                  // 37: llmos.v1.LogChunk
-	(*FindServersRequest)(nil),        // 38: llmos.v1.FindServersRequest
-	(*FindServersResponse)(nil),       // 39: llmos.v1.FindServersResponse
-	(*JoinRequest)(nil),               // 40: llmos.v1.JoinRequest
-	(*JoinResponse)(nil),              // 41: llmos.v1.JoinResponse
-	(*RenewRequest)(nil),              // 42: llmos.v1.RenewRequest
-	(*RenewLapsedRequest)(nil),        // 43: llmos.v1.RenewLapsedRequest
-	(*RenewResponse)(nil),             // 44: llmos.v1.RenewResponse
-	nil,                               // 45: llmos.v1.LogRules.QueuesEntry
-	nil,                               // 46: llmos.v1.Assignment.ParametersEntry
-	(*Node)(nil),                      // 47: llmos.v1.Node
-	(*Transfers)(nil),                 // 48: llmos.v1.Transfers
-	(*TaskReport)(nil),                // 49: llmos.v1.TaskReport
-	(*Checkpoint)(nil),                // 50: llmos.v1.Checkpoint
-	(*BuildInput)(nil),                // 51: llmos.v1.BuildInput
-	(*Progress)(nil),                  // 52: llmos.v1.Progress
-	(*NodeSample)(nil),                // 53: llmos.v1.NodeSample
-	(*LeaseReport)(nil),               // 54: llmos.v1.LeaseReport
-	(*Route)(nil),                     // 55: llmos.v1.Route
-	(*MemberKeys)(nil),                // 56: llmos.v1.MemberKeys
-	(*LeaseOrder)(nil),                // 57: llmos.v1.LeaseOrder
-	(*ShutNode)(nil),                  // 58: llmos.v1.ShutNode
-	(*TreeRetention)(nil),             // 59: llmos.v1.TreeRetention
-	(*StoredVersion)(nil),             // 60: llmos.v1.StoredVersion
-	(*Task)(nil),                      // 61: llmos.v1.Task
-	(*RoleSpec)(nil),                  // 62: llmos.v1.RoleSpec
-	(*Allocation)(nil),                // 63: llmos.v1.Allocation
-	(*Attempt)(nil),                   // 64: llmos.v1.Attempt
-	(*CheckpointSpec)(nil),            // 65: llmos.v1.CheckpointSpec
-	(Framework)(0),                    // 66: llmos.v1.Framework
-	(*OutputSpec)(nil),                // 67: llmos.v1.OutputSpec
-	(*ServiceSpec)(nil),               // 68: llmos.v1.ServiceSpec
-	(*FoundImage)(nil),                // 69: llmos.v1.FoundImage
-	(NetworkReach)(0),                 // 70: llmos.v1.NetworkReach
-	(LeaseMode)(0),                    // 71: llmos.v1.LeaseMode
-	(InputUse)(0),                     // 72: llmos.v1.InputUse
-	(*Device)(nil),                    // 73: llmos.v1.Device
-	(MemberRole)(0),                   // 74: llmos.v1.MemberRole
-	(*LogBounds)(nil),                 // 75: llmos.v1.LogBounds
-	(*ExecInput)(nil),                 // 76: llmos.v1.ExecInput
-	(*ForwardInput)(nil),              // 77: llmos.v1.ForwardInput
-	(*SignalTaskRequest)(nil),         // 78: llmos.v1.SignalTaskRequest
-	(*SendContentInput)(nil),          // 79: llmos.v1.SendContentInput
-	(*ReadContentRequest)(nil),        // 80: llmos.v1.ReadContentRequest
-	(*DirectoryProbe)(nil),            // 81: llmos.v1.DirectoryProbe
-	(*StoreWrittenFilesRequest)(nil),  // 82: llmos.v1.StoreWrittenFilesRequest
-	(*StatContentRequest)(nil),        // 83: llmos.v1.StatContentRequest
-	(*ListQuarantineRequest)(nil),     // 84: llmos.v1.ListQuarantineRequest
-	(*FetchContentRequest)(nil),       // 85: llmos.v1.FetchContentRequest
-	(*UploadPartRequest)(nil),         // 86: llmos.v1.UploadPartRequest
-	(*CommitUploadRequest)(nil),       // 87: llmos.v1.CommitUploadRequest
-	(*FindStoredRequest)(nil),         // 88: llmos.v1.FindStoredRequest
-	(*TestNodeRequest)(nil),           // 89: llmos.v1.TestNodeRequest
-	(*ExecOutput)(nil),                // 90: llmos.v1.ExecOutput
-	(*ForwardOutput)(nil),             // 91: llmos.v1.ForwardOutput
-	(*SignalTaskResponse)(nil),        // 92: llmos.v1.SignalTaskResponse
-	(*SendContentOutput)(nil),         // 93: llmos.v1.SendContentOutput
-	(*ContentPart)(nil),               // 94: llmos.v1.ContentPart
-	(*ProbeDirectoryResponse)(nil),    // 95: llmos.v1.ProbeDirectoryResponse
-	(*StoreWrittenFilesResponse)(nil), // 96: llmos.v1.StoreWrittenFilesResponse
-	(*ContentStat)(nil),               // 97: llmos.v1.ContentStat
-	(*ListQuarantineResponse)(nil),    // 98: llmos.v1.ListQuarantineResponse
-	(*FetchProgress)(nil),             // 99: llmos.v1.FetchProgress
-	(*UploadPartResponse)(nil),        // 100: llmos.v1.UploadPartResponse
-	(*CommitUploadResponse)(nil),      // 101: llmos.v1.CommitUploadResponse
-	(*TestNodeResponse)(nil),          // 102: llmos.v1.TestNodeResponse
+	(*ServiceAccess)(nil),             // 19: llmos.v1.ServiceAccess
+	(*ServiceAddresses)(nil),          // 20: llmos.v1.ServiceAddresses
+	(*PortForward)(nil),               // 21: llmos.v1.PortForward
+	(*AssignedWeights)(nil),           // 22: llmos.v1.AssignedWeights
+	(*HeldWeights)(nil),               // 23: llmos.v1.HeldWeights
+	(*RankGroup)(nil),                 // 24: llmos.v1.RankGroup
+	(*RoleAddresses)(nil),             // 25: llmos.v1.RoleAddresses
+	(*Standing)(nil),                  // 26: llmos.v1.Standing
+	(*AssignedInput)(nil),             // 27: llmos.v1.AssignedInput
+	(*Peer)(nil),                      // 28: llmos.v1.Peer
+	(*Acknowledge)(nil),               // 29: llmos.v1.Acknowledge
+	(*SummonRequest)(nil),             // 30: llmos.v1.SummonRequest
+	(*SummonResponse)(nil),            // 31: llmos.v1.SummonResponse
+	(*KeepLogsRequest)(nil),           // 32: llmos.v1.KeepLogsRequest
+	(*LogPiece)(nil),                  // 33: llmos.v1.LogPiece
+	(*KeepLogsResponse)(nil),          // 34: llmos.v1.KeepLogsResponse
+	(*ProbeRequest)(nil),              // 35: llmos.v1.ProbeRequest
+	(*ProbeData)(nil),                 // 36: llmos.v1.ProbeData
+	(*DivideGPURequest)(nil),          // 37: llmos.v1.DivideGPURequest
+	(*DivideGPUResponse)(nil),         // 38: llmos.v1.DivideGPUResponse
+	(*RepairNodeRequest)(nil),         // 39: llmos.v1.RepairNodeRequest
+	(*RepairNodeResponse)(nil),        // 40: llmos.v1.RepairNodeResponse
+	(*ReadLogsRequest)(nil),           // 41: llmos.v1.ReadLogsRequest
+	(*LogChunk)(nil),                  // 42: llmos.v1.LogChunk
+	(*FindServersRequest)(nil),        // 43: llmos.v1.FindServersRequest
+	(*FindServersResponse)(nil),       // 44: llmos.v1.FindServersResponse
+	(*JoinRequest)(nil),               // 45: llmos.v1.JoinRequest
+	(*JoinResponse)(nil),              // 46: llmos.v1.JoinResponse
+	(*RenewRequest)(nil),              // 47: llmos.v1.RenewRequest
+	(*RenewLapsedRequest)(nil),        // 48: llmos.v1.RenewLapsedRequest
+	(*RenewResponse)(nil),             // 49: llmos.v1.RenewResponse
+	nil,                               // 50: llmos.v1.LogRules.QueuesEntry
+	nil,                               // 51: llmos.v1.Assignment.ParametersEntry
+	(*Node)(nil),                      // 52: llmos.v1.Node
+	(*Transfers)(nil),                 // 53: llmos.v1.Transfers
+	(*TaskReport)(nil),                // 54: llmos.v1.TaskReport
+	(*Checkpoint)(nil),                // 55: llmos.v1.Checkpoint
+	(*BuildInput)(nil),                // 56: llmos.v1.BuildInput
+	(*Progress)(nil),                  // 57: llmos.v1.Progress
+	(*NodeSample)(nil),                // 58: llmos.v1.NodeSample
+	(*LeaseReport)(nil),               // 59: llmos.v1.LeaseReport
+	(*Route)(nil),                     // 60: llmos.v1.Route
+	(*MemberKeys)(nil),                // 61: llmos.v1.MemberKeys
+	(*LeaseOrder)(nil),                // 62: llmos.v1.LeaseOrder
+	(*ShutNode)(nil),                  // 63: llmos.v1.ShutNode
+	(*TreeRetention)(nil),             // 64: llmos.v1.TreeRetention
+	(*StoredVersion)(nil),             // 65: llmos.v1.StoredVersion
+	(*Task)(nil),                      // 66: llmos.v1.Task
+	(*RoleSpec)(nil),                  // 67: llmos.v1.RoleSpec
+	(*Allocation)(nil),                // 68: llmos.v1.Allocation
+	(*Attempt)(nil),                   // 69: llmos.v1.Attempt
+	(*CheckpointSpec)(nil),            // 70: llmos.v1.CheckpointSpec
+	(Framework)(0),                    // 71: llmos.v1.Framework
+	(*OutputSpec)(nil),                // 72: llmos.v1.OutputSpec
+	(*ServiceSpec)(nil),               // 73: llmos.v1.ServiceSpec
+	(*FoundImage)(nil),                // 74: llmos.v1.FoundImage
+	(NetworkReach)(0),                 // 75: llmos.v1.NetworkReach
+	(LeaseMode)(0),                    // 76: llmos.v1.LeaseMode
+	(*WeightVersion)(nil),             // 77: llmos.v1.WeightVersion
+	(InputUse)(0),                     // 78: llmos.v1.InputUse
+	(*Device)(nil),                    // 79: llmos.v1.Device
+	(MemberRole)(0),                   // 80: llmos.v1.MemberRole
+	(*LogBounds)(nil),                 // 81: llmos.v1.LogBounds
+	(*ExecInput)(nil),                 // 82: llmos.v1.ExecInput
+	(*ForwardInput)(nil),              // 83: llmos.v1.ForwardInput
+	(*SignalTaskRequest)(nil),         // 84: llmos.v1.SignalTaskRequest
+	(*SendContentInput)(nil),          // 85: llmos.v1.SendContentInput
+	(*ReadContentRequest)(nil),        // 86: llmos.v1.ReadContentRequest
+	(*DirectoryProbe)(nil),            // 87: llmos.v1.DirectoryProbe
+	(*StoreWrittenFilesRequest)(nil),  // 88: llmos.v1.StoreWrittenFilesRequest
+	(*StatContentRequest)(nil),        // 89: llmos.v1.StatContentRequest
+	(*ListQuarantineRequest)(nil),     // 90: llmos.v1.ListQuarantineRequest
+	(*FetchContentRequest)(nil),       // 91: llmos.v1.FetchContentRequest
+	(*UploadPartRequest)(nil),         // 92: llmos.v1.UploadPartRequest
+	(*CommitUploadRequest)(nil),       // 93: llmos.v1.CommitUploadRequest
+	(*FindStoredRequest)(nil),         // 94: llmos.v1.FindStoredRequest
+	(*ExtractWeightsRequest)(nil),     // 95: llmos.v1.ExtractWeightsRequest
+	(*TestNodeRequest)(nil),           // 96: llmos.v1.TestNodeRequest
+	(*ExecOutput)(nil),                // 97: llmos.v1.ExecOutput
+	(*ForwardOutput)(nil),             // 98: llmos.v1.ForwardOutput
+	(*SignalTaskResponse)(nil),        // 99: llmos.v1.SignalTaskResponse
+	(*SendContentOutput)(nil),         // 100: llmos.v1.SendContentOutput
+	(*ContentPart)(nil),               // 101: llmos.v1.ContentPart
+	(*ProbeDirectoryResponse)(nil),    // 102: llmos.v1.ProbeDirectoryResponse
+	(*StoreWrittenFilesResponse)(nil), // 103: llmos.v1.StoreWrittenFilesResponse
+	(*ContentStat)(nil),               // 104: llmos.v1.ContentStat
+	(*ListQuarantineResponse)(nil),    // 105: llmos.v1.ListQuarantineResponse
+	(*FetchProgress)(nil),             // 106: llmos.v1.FetchProgress
+	(*UploadPartResponse)(nil),        // 107: llmos.v1.UploadPartResponse
+	(*CommitUploadResponse)(nil),      // 108: llmos.v1.CommitUploadResponse
+	(*ExtractWeightsResponse)(nil),    // 109: llmos.v1.ExtractWeightsResponse
+	(*TestNodeResponse)(nil),          // 110: llmos.v1.TestNodeResponse
 }
 var file_llmos_v1_session_proto_depIdxs = []int32{
 	4,   // 0: llmos.v1.AgentMessage.hello:type_name -> llmos.v1.Hello
 	5,   // 1: llmos.v1.AgentMessage.reports:type_name -> llmos.v1.Reports
 	7,   // 2: llmos.v1.AgentMessage.heartbeat:type_name -> llmos.v1.Heartbeat
 	8,   // 3: llmos.v1.AgentMessage.telemetry:type_name -> llmos.v1.Telemetry
-	47,  // 4: llmos.v1.AgentMessage.inventory:type_name -> llmos.v1.Node
-	48,  // 5: llmos.v1.AgentMessage.transfers:type_name -> llmos.v1.Transfers
-	47,  // 6: llmos.v1.Hello.node:type_name -> llmos.v1.Node
-	49,  // 7: llmos.v1.Hello.tasks:type_name -> llmos.v1.TaskReport
-	49,  // 8: llmos.v1.Reports.reports:type_name -> llmos.v1.TaskReport
+	52,  // 4: llmos.v1.AgentMessage.inventory:type_name -> llmos.v1.Node
+	53,  // 5: llmos.v1.AgentMessage.transfers:type_name -> llmos.v1.Transfers
+	52,  // 6: llmos.v1.Hello.node:type_name -> llmos.v1.Node
+	54,  // 7: llmos.v1.Hello.tasks:type_name -> llmos.v1.TaskReport
+	54,  // 8: llmos.v1.Reports.reports:type_name -> llmos.v1.TaskReport
 	6,   // 9: llmos.v1.Reports.checkpoints:type_name -> llmos.v1.CheckpointReport
-	50,  // 10: llmos.v1.CheckpointReport.checkpoint:type_name -> llmos.v1.Checkpoint
-	51,  // 11: llmos.v1.CheckpointReport.build_inputs:type_name -> llmos.v1.BuildInput
-	52,  // 12: llmos.v1.Telemetry.progress:type_name -> llmos.v1.Progress
-	53,  // 13: llmos.v1.Telemetry.node:type_name -> llmos.v1.NodeSample
-	54,  // 14: llmos.v1.Telemetry.leases:type_name -> llmos.v1.LeaseReport
+	55,  // 10: llmos.v1.CheckpointReport.checkpoint:type_name -> llmos.v1.Checkpoint
+	56,  // 11: llmos.v1.CheckpointReport.build_inputs:type_name -> llmos.v1.BuildInput
+	57,  // 12: llmos.v1.Telemetry.progress:type_name -> llmos.v1.Progress
+	58,  // 13: llmos.v1.Telemetry.node:type_name -> llmos.v1.NodeSample
+	59,  // 14: llmos.v1.Telemetry.leases:type_name -> llmos.v1.LeaseReport
 	12,  // 15: llmos.v1.ServerMessage.welcome:type_name -> llmos.v1.Welcome
 	13,  // 16: llmos.v1.ServerMessage.desired:type_name -> llmos.v1.Desired
-	24,  // 17: llmos.v1.ServerMessage.acknowledge:type_name -> llmos.v1.Acknowledge
-	55,  // 18: llmos.v1.ServerMessage.route:type_name -> llmos.v1.Route
-	56,  // 19: llmos.v1.ServerMessage.keys:type_name -> llmos.v1.MemberKeys
+	29,  // 17: llmos.v1.ServerMessage.acknowledge:type_name -> llmos.v1.Acknowledge
+	60,  // 18: llmos.v1.ServerMessage.route:type_name -> llmos.v1.Route
+	61,  // 19: llmos.v1.ServerMessage.keys:type_name -> llmos.v1.MemberKeys
 	11,  // 20: llmos.v1.ServerMessage.shut:type_name -> llmos.v1.ShutNodes
-	57,  // 21: llmos.v1.ServerMessage.lease:type_name -> llmos.v1.LeaseOrder
+	62,  // 21: llmos.v1.ServerMessage.lease:type_name -> llmos.v1.LeaseOrder
 	10,  // 22: llmos.v1.ServerMessage.departure:type_name -> llmos.v1.DepartureProgress
-	58,  // 23: llmos.v1.ShutNodes.nodes:type_name -> llmos.v1.ShutNode
+	63,  // 23: llmos.v1.ShutNodes.nodes:type_name -> llmos.v1.ShutNode
 	18,  // 24: llmos.v1.Desired.assignments:type_name -> llmos.v1.Assignment
 	15,  // 25: llmos.v1.Desired.holdings:type_name -> llmos.v1.Holdings
 	14,  // 26: llmos.v1.Desired.log_rules:type_name -> llmos.v1.LogRules
-	45,  // 27: llmos.v1.LogRules.queues:type_name -> llmos.v1.LogRules.QueuesEntry
+	50,  // 27: llmos.v1.LogRules.queues:type_name -> llmos.v1.LogRules.QueuesEntry
 	16,  // 28: llmos.v1.Holdings.holdings:type_name -> llmos.v1.Holding
-	59,  // 29: llmos.v1.Holdings.tree_retention:type_name -> llmos.v1.TreeRetention
-	50,  // 30: llmos.v1.Holding.checkpoint:type_name -> llmos.v1.Checkpoint
+	64,  // 29: llmos.v1.Holdings.tree_retention:type_name -> llmos.v1.TreeRetention
+	55,  // 30: llmos.v1.Holding.checkpoint:type_name -> llmos.v1.Checkpoint
 	17,  // 31: llmos.v1.Holding.sources:type_name -> llmos.v1.CheckpointSource
 	0,   // 32: llmos.v1.Holding.tier:type_name -> llmos.v1.Tier
-	60,  // 33: llmos.v1.Holding.stored:type_name -> llmos.v1.StoredVersion
-	61,  // 34: llmos.v1.Assignment.task:type_name -> llmos.v1.Task
-	62,  // 35: llmos.v1.Assignment.role:type_name -> llmos.v1.RoleSpec
-	63,  // 36: llmos.v1.Assignment.allocation:type_name -> llmos.v1.Allocation
-	64,  // 37: llmos.v1.Assignment.attempt:type_name -> llmos.v1.Attempt
-	65,  // 38: llmos.v1.Assignment.checkpoint:type_name -> llmos.v1.CheckpointSpec
+	65,  // 33: llmos.v1.Holding.stored:type_name -> llmos.v1.StoredVersion
+	66,  // 34: llmos.v1.Assignment.task:type_name -> llmos.v1.Task
+	67,  // 35: llmos.v1.Assignment.role:type_name -> llmos.v1.RoleSpec
+	68,  // 36: llmos.v1.Assignment.allocation:type_name -> llmos.v1.Allocation
+	69,  // 37: llmos.v1.Assignment.attempt:type_name -> llmos.v1.Attempt
+	70,  // 38: llmos.v1.Assignment.checkpoint:type_name -> llmos.v1.CheckpointSpec
 	16,  // 39: llmos.v1.Assignment.resume:type_name -> llmos.v1.Holding
-	66,  // 40: llmos.v1.Assignment.framework:type_name -> llmos.v1.Framework
-	23,  // 41: llmos.v1.Assignment.peers:type_name -> llmos.v1.Peer
+	71,  // 40: llmos.v1.Assignment.framework:type_name -> llmos.v1.Framework
+	28,  // 41: llmos.v1.Assignment.peers:type_name -> llmos.v1.Peer
 	17,  // 42: llmos.v1.Assignment.log_keepers:type_name -> llmos.v1.CheckpointSource
-	22,  // 43: llmos.v1.Assignment.inputs:type_name -> llmos.v1.AssignedInput
-	67,  // 44: llmos.v1.Assignment.outputs:type_name -> llmos.v1.OutputSpec
-	68,  // 45: llmos.v1.Assignment.service:type_name -> llmos.v1.ServiceSpec
-	69,  // 46: llmos.v1.Assignment.image:type_name -> llmos.v1.FoundImage
-	70,  // 47: llmos.v1.Assignment.network:type_name -> llmos.v1.NetworkReach
-	71,  // 48: llmos.v1.Assignment.lease:type_name -> llmos.v1.LeaseMode
-	21,  // 49: llmos.v1.Assignment.standing:type_name -> llmos.v1.Standing
-	19,  // 50: llmos.v1.Assignment.group:type_name -> llmos.v1.RankGroup
-	20,  // 51: llmos.v1.Assignment.role_addresses:type_name -> llmos.v1.RoleAddresses
+	27,  // 43: llmos.v1.Assignment.inputs:type_name -> llmos.v1.AssignedInput
+	72,  // 44: llmos.v1.Assignment.outputs:type_name -> llmos.v1.OutputSpec
+	73,  // 45: llmos.v1.Assignment.service:type_name -> llmos.v1.ServiceSpec
+	74,  // 46: llmos.v1.Assignment.image:type_name -> llmos.v1.FoundImage
+	75,  // 47: llmos.v1.Assignment.network:type_name -> llmos.v1.NetworkReach
+	76,  // 48: llmos.v1.Assignment.lease:type_name -> llmos.v1.LeaseMode
+	26,  // 49: llmos.v1.Assignment.standing:type_name -> llmos.v1.Standing
+	24,  // 50: llmos.v1.Assignment.group:type_name -> llmos.v1.RankGroup
+	25,  // 51: llmos.v1.Assignment.role_addresses:type_name -> llmos.v1.RoleAddresses
 	16,  // 52: llmos.v1.Assignment.resume_parts:type_name -> llmos.v1.Holding
-	46,  // 53: llmos.v1.Assignment.parameters:type_name -> llmos.v1.Assignment.ParametersEntry
-	16,  // 54: llmos.v1.AssignedInput.content:type_name -> llmos.v1.Holding
-	72,  // 55: llmos.v1.AssignedInput.use:type_name -> llmos.v1.InputUse
-	50,  // 56: llmos.v1.Acknowledge.unknown:type_name -> llmos.v1.Checkpoint
-	28,  // 57: llmos.v1.KeepLogsRequest.pieces:type_name -> llmos.v1.LogPiece
-	73,  // 58: llmos.v1.DivideGPUResponse.devices:type_name -> llmos.v1.Device
-	74,  // 59: llmos.v1.JoinRequest.role:type_name -> llmos.v1.MemberRole
-	75,  // 60: llmos.v1.LogRules.QueuesEntry.value:type_name -> llmos.v1.LogBounds
-	3,   // 61: llmos.v1.SessionService.Connect:input_type -> llmos.v1.AgentMessage
-	1,   // 62: llmos.v1.SessionService.CallBack:input_type -> llmos.v1.CallBackRequest
-	36,  // 63: llmos.v1.AgentService.ReadLogs:input_type -> llmos.v1.ReadLogsRequest
-	76,  // 64: llmos.v1.AgentService.Exec:input_type -> llmos.v1.ExecInput
-	77,  // 65: llmos.v1.AgentService.Forward:input_type -> llmos.v1.ForwardInput
-	78,  // 66: llmos.v1.AgentService.SignalTask:input_type -> llmos.v1.SignalTaskRequest
-	79,  // 67: llmos.v1.AgentService.SendContent:input_type -> llmos.v1.SendContentInput
-	80,  // 68: llmos.v1.AgentService.ReadContent:input_type -> llmos.v1.ReadContentRequest
-	81,  // 69: llmos.v1.AgentService.ProbeDirectory:input_type -> llmos.v1.DirectoryProbe
-	82,  // 70: llmos.v1.AgentService.StoreWrittenFiles:input_type -> llmos.v1.StoreWrittenFilesRequest
-	83,  // 71: llmos.v1.AgentService.StatContent:input_type -> llmos.v1.StatContentRequest
-	84,  // 72: llmos.v1.AgentService.ListQuarantine:input_type -> llmos.v1.ListQuarantineRequest
-	85,  // 73: llmos.v1.AgentService.FetchContent:input_type -> llmos.v1.FetchContentRequest
-	86,  // 74: llmos.v1.AgentService.UploadPart:input_type -> llmos.v1.UploadPartRequest
-	87,  // 75: llmos.v1.AgentService.CommitUpload:input_type -> llmos.v1.CommitUploadRequest
-	88,  // 76: llmos.v1.AgentService.FindStored:input_type -> llmos.v1.FindStoredRequest
-	30,  // 77: llmos.v1.AgentService.Probe:input_type -> llmos.v1.ProbeRequest
-	32,  // 78: llmos.v1.AgentService.DivideGPU:input_type -> llmos.v1.DivideGPURequest
-	34,  // 79: llmos.v1.AgentService.RepairNode:input_type -> llmos.v1.RepairNodeRequest
-	89,  // 80: llmos.v1.AgentService.TestNode:input_type -> llmos.v1.TestNodeRequest
-	27,  // 81: llmos.v1.AgentService.KeepLogs:input_type -> llmos.v1.KeepLogsRequest
-	25,  // 82: llmos.v1.AgentService.Summon:input_type -> llmos.v1.SummonRequest
-	40,  // 83: llmos.v1.JoinService.Join:input_type -> llmos.v1.JoinRequest
-	42,  // 84: llmos.v1.JoinService.Renew:input_type -> llmos.v1.RenewRequest
-	43,  // 85: llmos.v1.JoinService.RenewLapsed:input_type -> llmos.v1.RenewLapsedRequest
-	38,  // 86: llmos.v1.JoinService.FindServers:input_type -> llmos.v1.FindServersRequest
-	9,   // 87: llmos.v1.SessionService.Connect:output_type -> llmos.v1.ServerMessage
-	2,   // 88: llmos.v1.SessionService.CallBack:output_type -> llmos.v1.CallBackResponse
-	37,  // 89: llmos.v1.AgentService.ReadLogs:output_type -> llmos.v1.LogChunk
-	90,  // 90: llmos.v1.AgentService.Exec:output_type -> llmos.v1.ExecOutput
-	91,  // 91: llmos.v1.AgentService.Forward:output_type -> llmos.v1.ForwardOutput
-	92,  // 92: llmos.v1.AgentService.SignalTask:output_type -> llmos.v1.SignalTaskResponse
-	93,  // 93: llmos.v1.AgentService.SendContent:output_type -> llmos.v1.SendContentOutput
-	94,  // 94: llmos.v1.AgentService.ReadContent:output_type -> llmos.v1.ContentPart
-	95,  // 95: llmos.v1.AgentService.ProbeDirectory:output_type -> llmos.v1.ProbeDirectoryResponse
-	96,  // 96: llmos.v1.AgentService.StoreWrittenFiles:output_type -> llmos.v1.StoreWrittenFilesResponse
-	97,  // 97: llmos.v1.AgentService.StatContent:output_type -> llmos.v1.ContentStat
-	98,  // 98: llmos.v1.AgentService.ListQuarantine:output_type -> llmos.v1.ListQuarantineResponse
-	99,  // 99: llmos.v1.AgentService.FetchContent:output_type -> llmos.v1.FetchProgress
-	100, // 100: llmos.v1.AgentService.UploadPart:output_type -> llmos.v1.UploadPartResponse
-	101, // 101: llmos.v1.AgentService.CommitUpload:output_type -> llmos.v1.CommitUploadResponse
-	60,  // 102: llmos.v1.AgentService.FindStored:output_type -> llmos.v1.StoredVersion
-	31,  // 103: llmos.v1.AgentService.Probe:output_type -> llmos.v1.ProbeData
-	33,  // 104: llmos.v1.AgentService.DivideGPU:output_type -> llmos.v1.DivideGPUResponse
-	35,  // 105: llmos.v1.AgentService.RepairNode:output_type -> llmos.v1.RepairNodeResponse
-	102, // 106: llmos.v1.AgentService.TestNode:output_type -> llmos.v1.TestNodeResponse
-	29,  // 107: llmos.v1.AgentService.KeepLogs:output_type -> llmos.v1.KeepLogsResponse
-	26,  // 108: llmos.v1.AgentService.Summon:output_type -> llmos.v1.SummonResponse
-	41,  // 109: llmos.v1.JoinService.Join:output_type -> llmos.v1.JoinResponse
-	44,  // 110: llmos.v1.JoinService.Renew:output_type -> llmos.v1.RenewResponse
-	44,  // 111: llmos.v1.JoinService.RenewLapsed:output_type -> llmos.v1.RenewResponse
-	39,  // 112: llmos.v1.JoinService.FindServers:output_type -> llmos.v1.FindServersResponse
-	87,  // [87:113] is the sub-list for method output_type
-	61,  // [61:87] is the sub-list for method input_type
-	61,  // [61:61] is the sub-list for extension type_name
-	61,  // [61:61] is the sub-list for extension extendee
-	0,   // [0:61] is the sub-list for field type_name
+	51,  // 53: llmos.v1.Assignment.parameters:type_name -> llmos.v1.Assignment.ParametersEntry
+	19,  // 54: llmos.v1.Assignment.services:type_name -> llmos.v1.ServiceAccess
+	22,  // 55: llmos.v1.Assignment.weights:type_name -> llmos.v1.AssignedWeights
+	20,  // 56: llmos.v1.ServiceAccess.services:type_name -> llmos.v1.ServiceAddresses
+	21,  // 57: llmos.v1.ServiceAccess.forwards:type_name -> llmos.v1.PortForward
+	23,  // 58: llmos.v1.AssignedWeights.target:type_name -> llmos.v1.HeldWeights
+	23,  // 59: llmos.v1.AssignedWeights.next:type_name -> llmos.v1.HeldWeights
+	77,  // 60: llmos.v1.HeldWeights.version:type_name -> llmos.v1.WeightVersion
+	16,  // 61: llmos.v1.HeldWeights.content:type_name -> llmos.v1.Holding
+	16,  // 62: llmos.v1.AssignedInput.content:type_name -> llmos.v1.Holding
+	78,  // 63: llmos.v1.AssignedInput.use:type_name -> llmos.v1.InputUse
+	55,  // 64: llmos.v1.Acknowledge.unknown:type_name -> llmos.v1.Checkpoint
+	33,  // 65: llmos.v1.KeepLogsRequest.pieces:type_name -> llmos.v1.LogPiece
+	79,  // 66: llmos.v1.DivideGPUResponse.devices:type_name -> llmos.v1.Device
+	80,  // 67: llmos.v1.JoinRequest.role:type_name -> llmos.v1.MemberRole
+	81,  // 68: llmos.v1.LogRules.QueuesEntry.value:type_name -> llmos.v1.LogBounds
+	3,   // 69: llmos.v1.SessionService.Connect:input_type -> llmos.v1.AgentMessage
+	1,   // 70: llmos.v1.SessionService.CallBack:input_type -> llmos.v1.CallBackRequest
+	41,  // 71: llmos.v1.AgentService.ReadLogs:input_type -> llmos.v1.ReadLogsRequest
+	82,  // 72: llmos.v1.AgentService.Exec:input_type -> llmos.v1.ExecInput
+	83,  // 73: llmos.v1.AgentService.Forward:input_type -> llmos.v1.ForwardInput
+	84,  // 74: llmos.v1.AgentService.SignalTask:input_type -> llmos.v1.SignalTaskRequest
+	85,  // 75: llmos.v1.AgentService.SendContent:input_type -> llmos.v1.SendContentInput
+	86,  // 76: llmos.v1.AgentService.ReadContent:input_type -> llmos.v1.ReadContentRequest
+	87,  // 77: llmos.v1.AgentService.ProbeDirectory:input_type -> llmos.v1.DirectoryProbe
+	88,  // 78: llmos.v1.AgentService.StoreWrittenFiles:input_type -> llmos.v1.StoreWrittenFilesRequest
+	89,  // 79: llmos.v1.AgentService.StatContent:input_type -> llmos.v1.StatContentRequest
+	90,  // 80: llmos.v1.AgentService.ListQuarantine:input_type -> llmos.v1.ListQuarantineRequest
+	91,  // 81: llmos.v1.AgentService.FetchContent:input_type -> llmos.v1.FetchContentRequest
+	92,  // 82: llmos.v1.AgentService.UploadPart:input_type -> llmos.v1.UploadPartRequest
+	93,  // 83: llmos.v1.AgentService.CommitUpload:input_type -> llmos.v1.CommitUploadRequest
+	94,  // 84: llmos.v1.AgentService.FindStored:input_type -> llmos.v1.FindStoredRequest
+	95,  // 85: llmos.v1.AgentService.ExtractWeights:input_type -> llmos.v1.ExtractWeightsRequest
+	35,  // 86: llmos.v1.AgentService.Probe:input_type -> llmos.v1.ProbeRequest
+	37,  // 87: llmos.v1.AgentService.DivideGPU:input_type -> llmos.v1.DivideGPURequest
+	39,  // 88: llmos.v1.AgentService.RepairNode:input_type -> llmos.v1.RepairNodeRequest
+	96,  // 89: llmos.v1.AgentService.TestNode:input_type -> llmos.v1.TestNodeRequest
+	32,  // 90: llmos.v1.AgentService.KeepLogs:input_type -> llmos.v1.KeepLogsRequest
+	30,  // 91: llmos.v1.AgentService.Summon:input_type -> llmos.v1.SummonRequest
+	45,  // 92: llmos.v1.JoinService.Join:input_type -> llmos.v1.JoinRequest
+	47,  // 93: llmos.v1.JoinService.Renew:input_type -> llmos.v1.RenewRequest
+	48,  // 94: llmos.v1.JoinService.RenewLapsed:input_type -> llmos.v1.RenewLapsedRequest
+	43,  // 95: llmos.v1.JoinService.FindServers:input_type -> llmos.v1.FindServersRequest
+	9,   // 96: llmos.v1.SessionService.Connect:output_type -> llmos.v1.ServerMessage
+	2,   // 97: llmos.v1.SessionService.CallBack:output_type -> llmos.v1.CallBackResponse
+	42,  // 98: llmos.v1.AgentService.ReadLogs:output_type -> llmos.v1.LogChunk
+	97,  // 99: llmos.v1.AgentService.Exec:output_type -> llmos.v1.ExecOutput
+	98,  // 100: llmos.v1.AgentService.Forward:output_type -> llmos.v1.ForwardOutput
+	99,  // 101: llmos.v1.AgentService.SignalTask:output_type -> llmos.v1.SignalTaskResponse
+	100, // 102: llmos.v1.AgentService.SendContent:output_type -> llmos.v1.SendContentOutput
+	101, // 103: llmos.v1.AgentService.ReadContent:output_type -> llmos.v1.ContentPart
+	102, // 104: llmos.v1.AgentService.ProbeDirectory:output_type -> llmos.v1.ProbeDirectoryResponse
+	103, // 105: llmos.v1.AgentService.StoreWrittenFiles:output_type -> llmos.v1.StoreWrittenFilesResponse
+	104, // 106: llmos.v1.AgentService.StatContent:output_type -> llmos.v1.ContentStat
+	105, // 107: llmos.v1.AgentService.ListQuarantine:output_type -> llmos.v1.ListQuarantineResponse
+	106, // 108: llmos.v1.AgentService.FetchContent:output_type -> llmos.v1.FetchProgress
+	107, // 109: llmos.v1.AgentService.UploadPart:output_type -> llmos.v1.UploadPartResponse
+	108, // 110: llmos.v1.AgentService.CommitUpload:output_type -> llmos.v1.CommitUploadResponse
+	65,  // 111: llmos.v1.AgentService.FindStored:output_type -> llmos.v1.StoredVersion
+	109, // 112: llmos.v1.AgentService.ExtractWeights:output_type -> llmos.v1.ExtractWeightsResponse
+	36,  // 113: llmos.v1.AgentService.Probe:output_type -> llmos.v1.ProbeData
+	38,  // 114: llmos.v1.AgentService.DivideGPU:output_type -> llmos.v1.DivideGPUResponse
+	40,  // 115: llmos.v1.AgentService.RepairNode:output_type -> llmos.v1.RepairNodeResponse
+	110, // 116: llmos.v1.AgentService.TestNode:output_type -> llmos.v1.TestNodeResponse
+	34,  // 117: llmos.v1.AgentService.KeepLogs:output_type -> llmos.v1.KeepLogsResponse
+	31,  // 118: llmos.v1.AgentService.Summon:output_type -> llmos.v1.SummonResponse
+	46,  // 119: llmos.v1.JoinService.Join:output_type -> llmos.v1.JoinResponse
+	49,  // 120: llmos.v1.JoinService.Renew:output_type -> llmos.v1.RenewResponse
+	49,  // 121: llmos.v1.JoinService.RenewLapsed:output_type -> llmos.v1.RenewResponse
+	44,  // 122: llmos.v1.JoinService.FindServers:output_type -> llmos.v1.FindServersResponse
+	96,  // [96:123] is the sub-list for method output_type
+	69,  // [69:96] is the sub-list for method input_type
+	69,  // [69:69] is the sub-list for extension type_name
+	69,  // [69:69] is the sub-list for extension extendee
+	0,   // [0:69] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_session_proto_init() }
@@ -4203,11 +4549,13 @@ func file_llmos_v1_session_proto_init() {
 	file_llmos_v1_keys_proto_init()
 	file_llmos_v1_recovery_proto_init()
 	file_llmos_v1_selftest_proto_init()
+	file_llmos_v1_sensitive_proto_init()
 	file_llmos_v1_service_proto_init()
 	file_llmos_v1_store_proto_init()
 	file_llmos_v1_transfer_proto_init()
 	file_llmos_v1_workdir_proto_init()
 	file_llmos_v1_watch_proto_init()
+	file_llmos_v1_weights_proto_init()
 	file_llmos_v1_session_proto_msgTypes[2].OneofWrappers = []any{
 		(*AgentMessage_Hello)(nil),
 		(*AgentMessage_Reports)(nil),
@@ -4232,7 +4580,7 @@ func file_llmos_v1_session_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_llmos_v1_session_proto_rawDesc), len(file_llmos_v1_session_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   46,
+			NumMessages:   51,
 			NumExtensions: 0,
 			NumServices:   3,
 		},

@@ -183,6 +183,7 @@ const (
 	AgentService_UploadPart_FullMethodName        = "/llmos.v1.AgentService/UploadPart"
 	AgentService_CommitUpload_FullMethodName      = "/llmos.v1.AgentService/CommitUpload"
 	AgentService_FindStored_FullMethodName        = "/llmos.v1.AgentService/FindStored"
+	AgentService_ExtractWeights_FullMethodName    = "/llmos.v1.AgentService/ExtractWeights"
 	AgentService_Probe_FullMethodName             = "/llmos.v1.AgentService/Probe"
 	AgentService_DivideGPU_FullMethodName         = "/llmos.v1.AgentService/DivideGPU"
 	AgentService_RepairNode_FullMethodName        = "/llmos.v1.AgentService/RepairNode"
@@ -227,6 +228,8 @@ type AgentServiceClient interface {
 	CommitUpload(ctx context.Context, in *CommitUploadRequest, opts ...grpc.CallOption) (*CommitUploadResponse, error)
 	// FindStored returns the newest checkpoint in a store that matches the request.
 	FindStored(ctx context.Context, in *FindStoredRequest, opts ...grpc.CallOption) (*StoredVersion, error)
+	// ExtractWeights stores the model files of a checkpoint as content of their own.
+	ExtractWeights(ctx context.Context, in *ExtractWeightsRequest, opts ...grpc.CallOption) (*ExtractWeightsResponse, error)
 	// Probe streams data to another agent, which measures the network path.
 	Probe(ctx context.Context, in *ProbeRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ProbeData], error)
 	// DivideGPU partitions a GPU into MIG slices, or disables MIG on the GPU.
@@ -425,6 +428,16 @@ func (c *agentServiceClient) FindStored(ctx context.Context, in *FindStoredReque
 	return out, nil
 }
 
+func (c *agentServiceClient) ExtractWeights(ctx context.Context, in *ExtractWeightsRequest, opts ...grpc.CallOption) (*ExtractWeightsResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ExtractWeightsResponse)
+	err := c.cc.Invoke(ctx, AgentService_ExtractWeights_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *agentServiceClient) Probe(ctx context.Context, in *ProbeRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ProbeData], error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	stream, err := c.cc.NewStream(ctx, &AgentService_ServiceDesc.Streams[6], AgentService_Probe_FullMethodName, cOpts...)
@@ -530,6 +543,8 @@ type AgentServiceServer interface {
 	CommitUpload(context.Context, *CommitUploadRequest) (*CommitUploadResponse, error)
 	// FindStored returns the newest checkpoint in a store that matches the request.
 	FindStored(context.Context, *FindStoredRequest) (*StoredVersion, error)
+	// ExtractWeights stores the model files of a checkpoint as content of their own.
+	ExtractWeights(context.Context, *ExtractWeightsRequest) (*ExtractWeightsResponse, error)
 	// Probe streams data to another agent, which measures the network path.
 	Probe(*ProbeRequest, grpc.ServerStreamingServer[ProbeData]) error
 	// DivideGPU partitions a GPU into MIG slices, or disables MIG on the GPU.
@@ -593,6 +608,9 @@ func (UnimplementedAgentServiceServer) CommitUpload(context.Context, *CommitUplo
 }
 func (UnimplementedAgentServiceServer) FindStored(context.Context, *FindStoredRequest) (*StoredVersion, error) {
 	return nil, status.Error(codes.Unimplemented, "method FindStored not implemented")
+}
+func (UnimplementedAgentServiceServer) ExtractWeights(context.Context, *ExtractWeightsRequest) (*ExtractWeightsResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ExtractWeights not implemented")
 }
 func (UnimplementedAgentServiceServer) Probe(*ProbeRequest, grpc.ServerStreamingServer[ProbeData]) error {
 	return status.Error(codes.Unimplemented, "method Probe not implemented")
@@ -831,6 +849,24 @@ func _AgentService_FindStored_Handler(srv interface{}, ctx context.Context, dec 
 	return interceptor(ctx, in, info, handler)
 }
 
+func _AgentService_ExtractWeights_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ExtractWeightsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AgentServiceServer).ExtractWeights(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: AgentService_ExtractWeights_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AgentServiceServer).ExtractWeights(ctx, req.(*ExtractWeightsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _AgentService_Probe_Handler(srv interface{}, stream grpc.ServerStream) error {
 	m := new(ProbeRequest)
 	if err := stream.RecvMsg(m); err != nil {
@@ -970,6 +1006,10 @@ var AgentService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "FindStored",
 			Handler:    _AgentService_FindStored_Handler,
+		},
+		{
+			MethodName: "ExtractWeights",
+			Handler:    _AgentService_ExtractWeights_Handler,
 		},
 		{
 			MethodName: "DivideGPU",

@@ -1483,7 +1483,10 @@ type JobSpec struct {
 	// If true, the job is stopped and fails as soon as a loss metric is no longer finite.
 	StopOnDivergence bool `protobuf:"varint,1600,opt,name=stop_on_divergence,json=stopOnDivergence,proto3" json:"stop_on_divergence,omitempty"`
 	// If set, the job's events are sent to a notification destination of the job's owner.
-	Notify        *JobNotify `protobuf:"bytes,1500,opt,name=notify,proto3" json:"notify,omitempty"`
+	Notify *JobNotify `protobuf:"bytes,1500,opt,name=notify,proto3" json:"notify,omitempty"`
+	// Services that start with the job and stop when the job finishes. Each entry sets only name, kind,
+	// service, roles, framework, retries, lost_after_ms and placement.where, and inherits the rest.
+	Services      []*JobSpec `protobuf:"bytes,1700,rep,name=services,proto3" json:"services,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1773,6 +1776,13 @@ func (x *JobSpec) GetStopOnDivergence() bool {
 func (x *JobSpec) GetNotify() *JobNotify {
 	if x != nil {
 		return x.Notify
+	}
+	return nil
+}
+
+func (x *JobSpec) GetServices() []*JobSpec {
+	if x != nil {
+		return x.Services
 	}
 	return nil
 }
@@ -3678,7 +3688,9 @@ type ServiceStatus struct {
 	// The model names that select the service's LoRA adapters, in the order of recording.
 	AdapterNames []*AdapterName `protobuf:"bytes,1300,rep,name=adapter_names,json=adapterNames,proto3" json:"adapter_names,omitempty"`
 	// ID of the service for which the last decision stopped idle replicas. Empty for other decisions.
-	YieldedTo     string `protobuf:"bytes,1400,opt,name=yielded_to,json=yieldedTo,proto3" json:"yielded_to,omitempty"`
+	YieldedTo     string         `protobuf:"bytes,1400,opt,name=yielded_to,json=yieldedTo,proto3" json:"yielded_to,omitempty"`
+	Owner         *ServiceOwner  `protobuf:"bytes,1700,opt,name=owner,proto3" json:"owner,omitempty"`     // Set if a job owns the service.
+	Weights       *WeightsStatus `protobuf:"bytes,1701,opt,name=weights,proto3" json:"weights,omitempty"` // Set if the weights follow a job or an artifact.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3795,6 +3807,20 @@ func (x *ServiceStatus) GetYieldedTo() string {
 		return x.YieldedTo
 	}
 	return ""
+}
+
+func (x *ServiceStatus) GetOwner() *ServiceOwner {
+	if x != nil {
+		return x.Owner
+	}
+	return nil
+}
+
+func (x *ServiceStatus) GetWeights() *WeightsStatus {
+	if x != nil {
+		return x.Weights
+	}
+	return nil
 }
 
 // Checkpoint describes the files that one rank of an attempt saved at one step. Later attempts
@@ -8776,7 +8802,7 @@ var File_llmos_v1_types_proto protoreflect.FileDescriptor
 
 const file_llmos_v1_types_proto_rawDesc = "" +
 	"\n" +
-	"\x14llmos/v1/types.proto\x12\bllmos.v1\x1a\x17llmos/v1/artifact.proto\x1a\x1ellmos/v1/checkpoint_tree.proto\x1a\x15llmos/v1/rights.proto\x1a\x18llmos/v1/sensitive.proto\x1a\x13llmos/v1/keys.proto\x1a\x1bllmos/v1/notify_event.proto\x1a\x16llmos/v1/service.proto\x1a\x14llmos/v1/since.proto\x1a\x14llmos/v1/store.proto\x1a\x14llmos/v1/watch.proto\"\xa9\x01\n" +
+	"\x14llmos/v1/types.proto\x12\bllmos.v1\x1a\x17llmos/v1/artifact.proto\x1a\x1ellmos/v1/checkpoint_tree.proto\x1a\x15llmos/v1/rights.proto\x1a\x18llmos/v1/sensitive.proto\x1a\x13llmos/v1/keys.proto\x1a\x1bllmos/v1/notify_event.proto\x1a\x16llmos/v1/service.proto\x1a\x14llmos/v1/since.proto\x1a\x14llmos/v1/store.proto\x1a\x14llmos/v1/watch.proto\x1a\x16llmos/v1/weights.proto\"\xa9\x01\n" +
 	"\x05Fault\x12'\n" +
 	"\x04kind\x18\x01 \x01(\x0e2\x13.llmos.v1.ErrorKindR\x04kind\x12\x18\n" +
 	"\amessage\x18\x02 \x01(\tR\amessage\x12\x12\n" +
@@ -8784,7 +8810,7 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x05field\x18\x04 \x01(\tR\x05field\x12\x12\n" +
 	"\x04line\x18\x05 \x01(\x05R\x04line\x12\x1f\n" +
 	"\vleader_addr\x18\x06 \x01(\tR\n" +
-	"leaderAddr\"\x8d\f\n" +
+	"leaderAddr\"\xc3\f\n" +
 	"\aJobSpec\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12#\n" +
 	"\rgenerate_name\x18\x02 \x01(\tR\fgenerateName\x12%\n" +
@@ -8831,7 +8857,8 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x05store\x18\xd4\a \x01(\tB\x04\xc0\xf3\x18\aR\x05store\x12C\n" +
 	"\fstore_resume\x18\xd5\a \x01(\v2\x19.llmos.v1.StoreResumeSpecB\x04\xc0\xf3\x18\aR\vstoreResume\x123\n" +
 	"\x12stop_on_divergence\x18\xc0\f \x01(\bB\x04\xc0\xf3\x18\bR\x10stopOnDivergence\x122\n" +
-	"\x06notify\x18\xdc\v \x01(\v2\x13.llmos.v1.JobNotifyB\x04\xc0\xf3\x18\bR\x06notify\x1a9\n" +
+	"\x06notify\x18\xdc\v \x01(\v2\x13.llmos.v1.JobNotifyB\x04\xc0\xf3\x18\bR\x06notify\x124\n" +
+	"\bservices\x18\xa4\r \x03(\v2\x11.llmos.v1.JobSpecB\x04\xc0\xf3\x18\bR\bservices\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"1\n" +
@@ -9018,7 +9045,7 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\f_deadline_msB\a\n" +
 	"\x05_held\";\n" +
 	"\fDependencies\x12+\n" +
-	"\x05after\x18\xd8\x04 \x03(\v2\x14.llmos.v1.DependencyR\x05after\"\x83\x04\n" +
+	"\x05after\x18\xd8\x04 \x03(\v2\x14.llmos.v1.DependencyR\x05after\"\xf2\x04\n" +
 	"\rServiceStatus\x12\x1a\n" +
 	"\breplicas\x18\x01 \x01(\x05R\breplicas\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\x12-\n" +
@@ -9034,7 +9061,9 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	" \x03(\v2\x15.llmos.v1.AdapterNameB\x04\xc0\xf3\x18\bR\fadapterNames\x12$\n" +
 	"\n" +
 	"yielded_to\x18\xf8\n" +
-	" \x01(\tB\x04\xc0\xf3\x18\bR\tyieldedTo\"\xac\x06\n" +
+	" \x01(\tB\x04\xc0\xf3\x18\bR\tyieldedTo\x123\n" +
+	"\x05owner\x18\xa4\r \x01(\v2\x16.llmos.v1.ServiceOwnerB\x04\xc0\xf3\x18\bR\x05owner\x128\n" +
+	"\aweights\x18\xa5\r \x01(\v2\x17.llmos.v1.WeightsStatusB\x04\xc0\xf3\x18\bR\aweights\"\xac\x06\n" +
 	"\n" +
 	"Checkpoint\x12\x15\n" +
 	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12\x14\n" +
@@ -9835,12 +9864,14 @@ var file_llmos_v1_types_proto_goTypes = []any{
 	(RolloutState)(0),          // 101: llmos.v1.RolloutState
 	(*NameConflict)(nil),       // 102: llmos.v1.NameConflict
 	(*AdapterName)(nil),        // 103: llmos.v1.AdapterName
-	(*ArtifactProvenance)(nil), // 104: llmos.v1.ArtifactProvenance
-	(*CheckpointTree)(nil),     // 105: llmos.v1.CheckpointTree
-	(*Divergence)(nil),         // 106: llmos.v1.Divergence
-	(*RateLimit)(nil),          // 107: llmos.v1.RateLimit
-	(*KeyRing)(nil),            // 108: llmos.v1.KeyRing
-	(Doing)(0),                 // 109: llmos.v1.Doing
+	(*ServiceOwner)(nil),       // 104: llmos.v1.ServiceOwner
+	(*WeightsStatus)(nil),      // 105: llmos.v1.WeightsStatus
+	(*ArtifactProvenance)(nil), // 106: llmos.v1.ArtifactProvenance
+	(*CheckpointTree)(nil),     // 107: llmos.v1.CheckpointTree
+	(*Divergence)(nil),         // 108: llmos.v1.Divergence
+	(*RateLimit)(nil),          // 109: llmos.v1.RateLimit
+	(*KeyRing)(nil),            // 110: llmos.v1.KeyRing
+	(Doing)(0),                 // 111: llmos.v1.Doing
 }
 var file_llmos_v1_types_proto_depIdxs = []int32{
 	0,   // 0: llmos.v1.Fault.kind:type_name -> llmos.v1.ErrorKind
@@ -9859,96 +9890,99 @@ var file_llmos_v1_types_proto_depIdxs = []int32{
 	3,   // 13: llmos.v1.JobSpec.lease:type_name -> llmos.v1.LeaseMode
 	93,  // 14: llmos.v1.JobSpec.store_resume:type_name -> llmos.v1.StoreResumeSpec
 	94,  // 15: llmos.v1.JobSpec.notify:type_name -> llmos.v1.JobNotify
-	5,   // 16: llmos.v1.CheckpointSpec.ranks:type_name -> llmos.v1.CheckpointRanks
-	4,   // 17: llmos.v1.CheckpointSpec.restore:type_name -> llmos.v1.CheckpointRestore
-	7,   // 18: llmos.v1.Dependency.kind:type_name -> llmos.v1.DependencyKind
-	29,  // 19: llmos.v1.ArraySpec.parameters:type_name -> llmos.v1.SweepParameter
-	8,   // 20: llmos.v1.ArraySpec.goal:type_name -> llmos.v1.MetricGoal
-	9,   // 21: llmos.v1.CronSpec.overlap:type_name -> llmos.v1.CronOverlap
-	32,  // 22: llmos.v1.PlacementSpec.where:type_name -> llmos.v1.Expr
-	33,  // 23: llmos.v1.Expr.all:type_name -> llmos.v1.ExprList
-	33,  // 24: llmos.v1.Expr.any:type_name -> llmos.v1.ExprList
-	32,  // 25: llmos.v1.Expr.not:type_name -> llmos.v1.Expr
-	34,  // 26: llmos.v1.Expr.match:type_name -> llmos.v1.ExprMatch
-	32,  // 27: llmos.v1.ExprList.of:type_name -> llmos.v1.Expr
-	88,  // 28: llmos.v1.RoleSpec.env:type_name -> llmos.v1.RoleSpec.EnvEntry
-	38,  // 29: llmos.v1.RoleSpec.resources:type_name -> llmos.v1.Resources
-	95,  // 30: llmos.v1.RoleSpec.inputs:type_name -> llmos.v1.InputSpec
-	96,  // 31: llmos.v1.RoleSpec.outputs:type_name -> llmos.v1.OutputSpec
-	37,  // 32: llmos.v1.RoleSpec.mounts:type_name -> llmos.v1.MountSpec
-	36,  // 33: llmos.v1.RoleSpec.secrets:type_name -> llmos.v1.SecretUse
-	6,   // 34: llmos.v1.RoleSpec.framework:type_name -> llmos.v1.Framework
-	23,  // 35: llmos.v1.Job.spec:type_name -> llmos.v1.JobSpec
-	10,  // 36: llmos.v1.Job.state:type_name -> llmos.v1.JobState
-	46,  // 37: llmos.v1.Job.claim:type_name -> llmos.v1.Claim
-	45,  // 38: llmos.v1.Job.avoid:type_name -> llmos.v1.AvoidedNode
-	42,  // 39: llmos.v1.Job.serving:type_name -> llmos.v1.ServiceStatus
-	97,  // 40: llmos.v1.Job.replica:type_name -> llmos.v1.ReplicaStatus
-	24,  // 41: llmos.v1.Job.standby:type_name -> llmos.v1.Standby
-	98,  // 42: llmos.v1.Job.limit:type_name -> llmos.v1.RightsLimit
-	99,  // 43: llmos.v1.Job.store:type_name -> llmos.v1.JobStoreStatus
-	49,  // 44: llmos.v1.Job.end_reason:type_name -> llmos.v1.EndReason
-	100, // 45: llmos.v1.Job.metrics:type_name -> llmos.v1.MetricSummary
-	41,  // 46: llmos.v1.JobChange.after:type_name -> llmos.v1.Dependencies
-	27,  // 47: llmos.v1.Dependencies.after:type_name -> llmos.v1.Dependency
-	23,  // 48: llmos.v1.ServiceStatus.previous:type_name -> llmos.v1.JobSpec
-	101, // 49: llmos.v1.ServiceStatus.rollout:type_name -> llmos.v1.RolloutState
-	102, // 50: llmos.v1.ServiceStatus.conflicts:type_name -> llmos.v1.NameConflict
-	103, // 51: llmos.v1.ServiceStatus.adapter_names:type_name -> llmos.v1.AdapterName
-	104, // 52: llmos.v1.Checkpoint.provenance:type_name -> llmos.v1.ArtifactProvenance
-	105, // 53: llmos.v1.Checkpoint.tree:type_name -> llmos.v1.CheckpointTree
-	11,  // 54: llmos.v1.Claim.kind:type_name -> llmos.v1.ClaimKind
-	47,  // 55: llmos.v1.Claim.slots:type_name -> llmos.v1.ClaimSlot
-	64,  // 56: llmos.v1.ClaimSlot.devices:type_name -> llmos.v1.DeviceGrant
-	12,  // 57: llmos.v1.Attempt.state:type_name -> llmos.v1.AttemptState
-	14,  // 58: llmos.v1.Attempt.eviction:type_name -> llmos.v1.EvictionKind
-	44,  // 59: llmos.v1.Attempt.resume:type_name -> llmos.v1.ResumePoint
-	49,  // 60: llmos.v1.Attempt.end_reason:type_name -> llmos.v1.EndReason
-	106, // 61: llmos.v1.Attempt.divergence:type_name -> llmos.v1.Divergence
-	13,  // 62: llmos.v1.EndReason.kind:type_name -> llmos.v1.EndKind
-	16,  // 63: llmos.v1.Task.desired:type_name -> llmos.v1.TaskDesired
-	15,  // 64: llmos.v1.Task.state:type_name -> llmos.v1.TaskState
-	17,  // 65: llmos.v1.Device.health:type_name -> llmos.v1.DeviceHealth
-	18,  // 66: llmos.v1.Node.state:type_name -> llmos.v1.NodeState
-	52,  // 67: llmos.v1.Node.devices:type_name -> llmos.v1.Device
-	89,  // 68: llmos.v1.Node.labels:type_name -> llmos.v1.Node.LabelsEntry
-	61,  // 69: llmos.v1.Node.drain:type_name -> llmos.v1.Drain
-	59,  // 70: llmos.v1.Node.interfaces:type_name -> llmos.v1.NetworkInterface
-	60,  // 71: llmos.v1.Node.huge_pages:type_name -> llmos.v1.HugePages
-	58,  // 72: llmos.v1.Node.engine:type_name -> llmos.v1.ContainerEngine
-	57,  // 73: llmos.v1.Node.folders:type_name -> llmos.v1.HostFolder
-	56,  // 74: llmos.v1.Node.strays:type_name -> llmos.v1.Stray
-	55,  // 75: llmos.v1.Node.departure:type_name -> llmos.v1.Departure
-	54,  // 76: llmos.v1.Node.sandbox:type_name -> llmos.v1.NodeSandbox
-	62,  // 77: llmos.v1.NodeAccount.devices:type_name -> llmos.v1.DeviceAccount
-	64,  // 78: llmos.v1.Allocation.devices:type_name -> llmos.v1.DeviceGrant
-	68,  // 79: llmos.v1.Queue.limits:type_name -> llmos.v1.QuotaLimit
-	67,  // 80: llmos.v1.Queue.logs:type_name -> llmos.v1.LogBounds
-	107, // 81: llmos.v1.Queue.requests:type_name -> llmos.v1.RateLimit
-	19,  // 82: llmos.v1.Queue.network:type_name -> llmos.v1.NetworkReach
-	20,  // 83: llmos.v1.Reservation.kind:type_name -> llmos.v1.ReservationKind
-	32,  // 84: llmos.v1.Reservation.where:type_name -> llmos.v1.Expr
-	21,  // 85: llmos.v1.JoinToken.role:type_name -> llmos.v1.MemberRole
-	73,  // 86: llmos.v1.JoinToken.reusable:type_name -> llmos.v1.NodePresets
-	90,  // 87: llmos.v1.NodePresets.labels:type_name -> llmos.v1.NodePresets.LabelsEntry
-	73,  // 88: llmos.v1.Enrollment.presets:type_name -> llmos.v1.NodePresets
-	108, // 89: llmos.v1.ClusterMeta.keys:type_name -> llmos.v1.KeyRing
-	91,  // 90: llmos.v1.Progress.values:type_name -> llmos.v1.Progress.ValuesEntry
-	79,  // 91: llmos.v1.Progress.sample:type_name -> llmos.v1.Sample
-	100, // 92: llmos.v1.Progress.metrics:type_name -> llmos.v1.MetricSummary
-	80,  // 93: llmos.v1.Sample.disk:type_name -> llmos.v1.Rate
-	80,  // 94: llmos.v1.Sample.network:type_name -> llmos.v1.Rate
-	109, // 95: llmos.v1.Sample.doing:type_name -> llmos.v1.Doing
-	60,  // 96: llmos.v1.NodeSample.huge_pages_free:type_name -> llmos.v1.HugePages
-	83,  // 97: llmos.v1.NodeSample.interfaces:type_name -> llmos.v1.InterfaceSample
-	84,  // 98: llmos.v1.NodeSample.devices:type_name -> llmos.v1.DeviceSample
-	82,  // 99: llmos.v1.NodeSample.links:type_name -> llmos.v1.LinkSample
-	86,  // 100: llmos.v1.XIDActions.xids:type_name -> llmos.v1.XIDAction
-	101, // [101:101] is the sub-list for method output_type
-	101, // [101:101] is the sub-list for method input_type
-	101, // [101:101] is the sub-list for extension type_name
-	101, // [101:101] is the sub-list for extension extendee
-	0,   // [0:101] is the sub-list for field type_name
+	23,  // 16: llmos.v1.JobSpec.services:type_name -> llmos.v1.JobSpec
+	5,   // 17: llmos.v1.CheckpointSpec.ranks:type_name -> llmos.v1.CheckpointRanks
+	4,   // 18: llmos.v1.CheckpointSpec.restore:type_name -> llmos.v1.CheckpointRestore
+	7,   // 19: llmos.v1.Dependency.kind:type_name -> llmos.v1.DependencyKind
+	29,  // 20: llmos.v1.ArraySpec.parameters:type_name -> llmos.v1.SweepParameter
+	8,   // 21: llmos.v1.ArraySpec.goal:type_name -> llmos.v1.MetricGoal
+	9,   // 22: llmos.v1.CronSpec.overlap:type_name -> llmos.v1.CronOverlap
+	32,  // 23: llmos.v1.PlacementSpec.where:type_name -> llmos.v1.Expr
+	33,  // 24: llmos.v1.Expr.all:type_name -> llmos.v1.ExprList
+	33,  // 25: llmos.v1.Expr.any:type_name -> llmos.v1.ExprList
+	32,  // 26: llmos.v1.Expr.not:type_name -> llmos.v1.Expr
+	34,  // 27: llmos.v1.Expr.match:type_name -> llmos.v1.ExprMatch
+	32,  // 28: llmos.v1.ExprList.of:type_name -> llmos.v1.Expr
+	88,  // 29: llmos.v1.RoleSpec.env:type_name -> llmos.v1.RoleSpec.EnvEntry
+	38,  // 30: llmos.v1.RoleSpec.resources:type_name -> llmos.v1.Resources
+	95,  // 31: llmos.v1.RoleSpec.inputs:type_name -> llmos.v1.InputSpec
+	96,  // 32: llmos.v1.RoleSpec.outputs:type_name -> llmos.v1.OutputSpec
+	37,  // 33: llmos.v1.RoleSpec.mounts:type_name -> llmos.v1.MountSpec
+	36,  // 34: llmos.v1.RoleSpec.secrets:type_name -> llmos.v1.SecretUse
+	6,   // 35: llmos.v1.RoleSpec.framework:type_name -> llmos.v1.Framework
+	23,  // 36: llmos.v1.Job.spec:type_name -> llmos.v1.JobSpec
+	10,  // 37: llmos.v1.Job.state:type_name -> llmos.v1.JobState
+	46,  // 38: llmos.v1.Job.claim:type_name -> llmos.v1.Claim
+	45,  // 39: llmos.v1.Job.avoid:type_name -> llmos.v1.AvoidedNode
+	42,  // 40: llmos.v1.Job.serving:type_name -> llmos.v1.ServiceStatus
+	97,  // 41: llmos.v1.Job.replica:type_name -> llmos.v1.ReplicaStatus
+	24,  // 42: llmos.v1.Job.standby:type_name -> llmos.v1.Standby
+	98,  // 43: llmos.v1.Job.limit:type_name -> llmos.v1.RightsLimit
+	99,  // 44: llmos.v1.Job.store:type_name -> llmos.v1.JobStoreStatus
+	49,  // 45: llmos.v1.Job.end_reason:type_name -> llmos.v1.EndReason
+	100, // 46: llmos.v1.Job.metrics:type_name -> llmos.v1.MetricSummary
+	41,  // 47: llmos.v1.JobChange.after:type_name -> llmos.v1.Dependencies
+	27,  // 48: llmos.v1.Dependencies.after:type_name -> llmos.v1.Dependency
+	23,  // 49: llmos.v1.ServiceStatus.previous:type_name -> llmos.v1.JobSpec
+	101, // 50: llmos.v1.ServiceStatus.rollout:type_name -> llmos.v1.RolloutState
+	102, // 51: llmos.v1.ServiceStatus.conflicts:type_name -> llmos.v1.NameConflict
+	103, // 52: llmos.v1.ServiceStatus.adapter_names:type_name -> llmos.v1.AdapterName
+	104, // 53: llmos.v1.ServiceStatus.owner:type_name -> llmos.v1.ServiceOwner
+	105, // 54: llmos.v1.ServiceStatus.weights:type_name -> llmos.v1.WeightsStatus
+	106, // 55: llmos.v1.Checkpoint.provenance:type_name -> llmos.v1.ArtifactProvenance
+	107, // 56: llmos.v1.Checkpoint.tree:type_name -> llmos.v1.CheckpointTree
+	11,  // 57: llmos.v1.Claim.kind:type_name -> llmos.v1.ClaimKind
+	47,  // 58: llmos.v1.Claim.slots:type_name -> llmos.v1.ClaimSlot
+	64,  // 59: llmos.v1.ClaimSlot.devices:type_name -> llmos.v1.DeviceGrant
+	12,  // 60: llmos.v1.Attempt.state:type_name -> llmos.v1.AttemptState
+	14,  // 61: llmos.v1.Attempt.eviction:type_name -> llmos.v1.EvictionKind
+	44,  // 62: llmos.v1.Attempt.resume:type_name -> llmos.v1.ResumePoint
+	49,  // 63: llmos.v1.Attempt.end_reason:type_name -> llmos.v1.EndReason
+	108, // 64: llmos.v1.Attempt.divergence:type_name -> llmos.v1.Divergence
+	13,  // 65: llmos.v1.EndReason.kind:type_name -> llmos.v1.EndKind
+	16,  // 66: llmos.v1.Task.desired:type_name -> llmos.v1.TaskDesired
+	15,  // 67: llmos.v1.Task.state:type_name -> llmos.v1.TaskState
+	17,  // 68: llmos.v1.Device.health:type_name -> llmos.v1.DeviceHealth
+	18,  // 69: llmos.v1.Node.state:type_name -> llmos.v1.NodeState
+	52,  // 70: llmos.v1.Node.devices:type_name -> llmos.v1.Device
+	89,  // 71: llmos.v1.Node.labels:type_name -> llmos.v1.Node.LabelsEntry
+	61,  // 72: llmos.v1.Node.drain:type_name -> llmos.v1.Drain
+	59,  // 73: llmos.v1.Node.interfaces:type_name -> llmos.v1.NetworkInterface
+	60,  // 74: llmos.v1.Node.huge_pages:type_name -> llmos.v1.HugePages
+	58,  // 75: llmos.v1.Node.engine:type_name -> llmos.v1.ContainerEngine
+	57,  // 76: llmos.v1.Node.folders:type_name -> llmos.v1.HostFolder
+	56,  // 77: llmos.v1.Node.strays:type_name -> llmos.v1.Stray
+	55,  // 78: llmos.v1.Node.departure:type_name -> llmos.v1.Departure
+	54,  // 79: llmos.v1.Node.sandbox:type_name -> llmos.v1.NodeSandbox
+	62,  // 80: llmos.v1.NodeAccount.devices:type_name -> llmos.v1.DeviceAccount
+	64,  // 81: llmos.v1.Allocation.devices:type_name -> llmos.v1.DeviceGrant
+	68,  // 82: llmos.v1.Queue.limits:type_name -> llmos.v1.QuotaLimit
+	67,  // 83: llmos.v1.Queue.logs:type_name -> llmos.v1.LogBounds
+	109, // 84: llmos.v1.Queue.requests:type_name -> llmos.v1.RateLimit
+	19,  // 85: llmos.v1.Queue.network:type_name -> llmos.v1.NetworkReach
+	20,  // 86: llmos.v1.Reservation.kind:type_name -> llmos.v1.ReservationKind
+	32,  // 87: llmos.v1.Reservation.where:type_name -> llmos.v1.Expr
+	21,  // 88: llmos.v1.JoinToken.role:type_name -> llmos.v1.MemberRole
+	73,  // 89: llmos.v1.JoinToken.reusable:type_name -> llmos.v1.NodePresets
+	90,  // 90: llmos.v1.NodePresets.labels:type_name -> llmos.v1.NodePresets.LabelsEntry
+	73,  // 91: llmos.v1.Enrollment.presets:type_name -> llmos.v1.NodePresets
+	110, // 92: llmos.v1.ClusterMeta.keys:type_name -> llmos.v1.KeyRing
+	91,  // 93: llmos.v1.Progress.values:type_name -> llmos.v1.Progress.ValuesEntry
+	79,  // 94: llmos.v1.Progress.sample:type_name -> llmos.v1.Sample
+	100, // 95: llmos.v1.Progress.metrics:type_name -> llmos.v1.MetricSummary
+	80,  // 96: llmos.v1.Sample.disk:type_name -> llmos.v1.Rate
+	80,  // 97: llmos.v1.Sample.network:type_name -> llmos.v1.Rate
+	111, // 98: llmos.v1.Sample.doing:type_name -> llmos.v1.Doing
+	60,  // 99: llmos.v1.NodeSample.huge_pages_free:type_name -> llmos.v1.HugePages
+	83,  // 100: llmos.v1.NodeSample.interfaces:type_name -> llmos.v1.InterfaceSample
+	84,  // 101: llmos.v1.NodeSample.devices:type_name -> llmos.v1.DeviceSample
+	82,  // 102: llmos.v1.NodeSample.links:type_name -> llmos.v1.LinkSample
+	86,  // 103: llmos.v1.XIDActions.xids:type_name -> llmos.v1.XIDAction
+	104, // [104:104] is the sub-list for method output_type
+	104, // [104:104] is the sub-list for method input_type
+	104, // [104:104] is the sub-list for extension type_name
+	104, // [104:104] is the sub-list for extension extendee
+	0,   // [0:104] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_types_proto_init() }
@@ -9966,6 +10000,7 @@ func file_llmos_v1_types_proto_init() {
 	file_llmos_v1_since_proto_init()
 	file_llmos_v1_store_proto_init()
 	file_llmos_v1_watch_proto_init()
+	file_llmos_v1_weights_proto_init()
 	file_llmos_v1_types_proto_msgTypes[10].OneofWrappers = []any{
 		(*Expr_All)(nil),
 		(*Expr_Any)(nil),

@@ -26,11 +26,16 @@ func FromState(st *state.State) *pb.ServiceRoutes {
 	r := &pb.ServiceRoutes{Index: st.Index()}
 	for j := range st.Services() {
 		r.Routes = append(r.Routes, buildServiceRoute(st, j))
+		if key := j.Serving.GetOwner().GetKey(); key != nil {
+			r.Keys = append(r.Keys, key)
+		}
 	}
 	slices.SortFunc(r.Routes, func(a, b *pb.ServiceRoute) int { return cmp.Compare(a.JobId, b.JobId) })
 	for k := range st.AccessKeys() {
 		r.Keys = append(r.Keys, k)
 	}
+	slices.SortStableFunc(r.Keys, func(a, b *pb.AccessKey) int { return cmp.Compare(a.Id, b.Id) })
+	r.Keys = slices.CompactFunc(r.Keys, func(a, b *pb.AccessKey) bool { return a.Id == b.Id }) // the services of a job share a key
 	queues := 0
 	for q := range st.Queues() {
 		queues++
@@ -49,7 +54,7 @@ func FromState(st *state.State) *pb.ServiceRoutes {
 func buildServiceRoute(st *state.State, j *pb.Job) *pb.ServiceRoute {
 	spec := j.Spec.Service
 	route := &pb.ServiceRoute{JobId: j.Id, Name: state.JobName(j.Spec), Queue: state.JobQueue(j.Spec), Models: state.ModelNames(j.Spec),
-		Service: spec, SubmittedMs: j.SubmittedMs, Conflicts: j.Serving.GetConflicts(), AdapterNames: j.Serving.GetAdapterNames()}
+		Service: spec, SubmittedMs: j.SubmittedMs, Conflicts: j.Serving.GetConflicts(), AdapterNames: j.Serving.GetAdapterNames(), OwnerId: state.RunOwnerID(j)}
 	port := cmp.Or(spec.GetPort(), defaultPort)
 	if command, ok := engineCommand(j.Spec); ok {
 		route.Adapters = command.Adapters()
@@ -69,6 +74,20 @@ func buildServiceRoute(st *state.State, j *pb.Job) *pb.ServiceRoute {
 		route.Endpoints = append(route.Endpoints, e)
 	}
 	return route
+}
+
+// StartedReplicaAddr returns the address of a replica that has been ready in its running attempt, or "".
+func StartedReplicaAddr(st *state.State, replicaID string) string {
+	r := st.Job(replicaID)
+	attempt := st.Attempt(replicaID, r.GetEpoch())
+	if attempt.GetState() != pb.AttemptState_ATTEMPT_STATE_LIVE || r.Replica.GetReadyMs() < attempt.PlacedMs {
+		return ""
+	}
+	t := rankZeroTask(st, r)
+	if state.NeedsRelay(st.Node(t.GetNodeId())) { // the address may belong to another machine
+		return ""
+	}
+	return namedPortAddr(st, r, t, cmp.Or(r.Spec.Service.GetPort(), defaultPort))
 }
 
 // TaskServingPort returns the task of a replica, if the routes direct gateways to the given port of

@@ -28,6 +28,8 @@ var General = []Field{
 		"The roles of a job that runs several different commands. Each entry has a `name` and the role fields. All roles start together."},
 	{"service", anyOf(span, service), "none", "{replicas: 2}",
 		"Makes the job a service. A number or a range is short for `service.replicas`."},
+	{"services", listOf(mapOf(Type{Name: "any"})), "none", "[{name: rollout, service: 2, command: ./engine.sh}]",
+		"[Services that belong to the job](../jobs/post-training.md#run-a-trainer-with-its-services). Each entry has a `name`, and can have `service`, `roles`, `framework`, `retries`, `lost_after` and the role fields."},
 }
 
 var roleName = Field{"name", text, "`worker` if the job has only one role", "trainer", "The name of the role, which must be unique within the job."}

@@ -1,0 +1,116 @@
+package exec
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"net"
+	"strconv"
+	"time"
+
+	"llmos/proto/ctxtime"
+)
+
+// This file forwards ports of a task to other addresses, which gives the services of a job stable
+// addresses. The shim forwards, so that the connections survive a restart of the agent.
+
+// forwardTargetsFile maps each forwarded port to its current targets. The agent replaces the file.
+const forwardTargetsFile = "forwards.json"
+
+const (
+	maxForwardedConns  = 10_000           // for each port
+	forwardDialTimeout = 2 * time.Second  // for each target
+	forwardWaitTimeout = 10 * time.Minute // how long a connection waits for a replica that restarts
+	forwardRetryDelay  = 250 * time.Millisecond
+)
+
+// SetForwardTargets sets the addresses to which the task in dir forwards new connections, by port. A
+// connection goes to the first target that accepts it.
+func SetForwardTargets(dir string, targets map[int][]string) error {
+	return writeJSON(dir, forwardTargetsFile, targets, syncNone)
+}
+
+// startForwarding listens on the task's forwarded ports until stop is called.
+func (s *shim) startForwarding() (stop func(), err error) {
+	ctx, stop := context.WithCancel(context.Background())
+	for _, port := range s.spec.ForwardedPorts {
+		l, err := net.Listen("tcp", net.JoinHostPort(s.spec.ForwardHost, strconv.Itoa(port)))
+		if err != nil {
+			stop()
+			return nil, fmt.Errorf("cannot listen for connections to the job's services: %w", err)
+		}
+		context.AfterFunc(ctx, func() { _ = l.Close() })
+		go forwardPort(ctx, l, s.dir, port)
+	}
+	return stop, nil
+}
+
+func forwardPort(ctx context.Context, l net.Listener, dir string, port int) {
+	slots := make(chan struct{}, maxForwardedConns)
+	for ctx.Err() == nil {
+		slots <- struct{}{}
+		client, err := l.Accept()
+		if err != nil { // for example, too many open files
+			<-slots
+			_ = ctxtime.Sleep(ctx, forwardRetryDelay)
+			continue
+		}
+		go func() {
+			defer func() { <-slots }()
+			defer client.Close()
+			if target := dialForwardTarget(ctx, client, dir, port); target != nil {
+				defer target.Close()
+				defer context.AfterFunc(ctx, func() { _, _ = client.Close(), target.Close() })()
+				splice(client.(*net.TCPConn), target.(*net.TCPConn))
+			}
+		}()
+	}
+}
+
+// dialForwardTarget waits until a target of the port accepts a connection. It returns nil if none does.
+func dialForwardTarget(ctx context.Context, client net.Conn, dir string, port int) net.Conn {
+	ctx, cancel := context.WithTimeout(ctx, forwardWaitTimeout)
+	defer cancel()
+	dialer := net.Dialer{Timeout: forwardDialTimeout}
+	for {
+		var targets map[int][]string
+		_, _ = readJSON(dir, forwardTargetsFile, &targets) // without the file, there is no target yet
+		for _, addr := range targets[port] {
+			target, err := dialer.DialContext(ctx, "tcp", addr)
+			if err != nil {
+				continue
+			}
+			if !remoteIP(target).IsLoopback() || isLocalClient(client) {
+				return target
+			}
+			_ = target.Close() // a loopback address must stay unreachable from other hosts
+		}
+		if ctxtime.Sleep(ctx, forwardRetryDelay) != nil {
+			return nil
+		}
+	}
+}
+
+func remoteIP(c net.Conn) net.IP { return c.RemoteAddr().(*net.TCPAddr).IP }
+
+func isLocalClient(c net.Conn) bool {
+	return remoteIP(c).IsLoopback() || remoteIP(c).Equal(c.LocalAddr().(*net.TCPAddr).IP)
+}
+
+// splice copies data in both directions until both have ended. A failure resets both connections, so
+// that a truncated response does not appear complete.
+func splice(a, b *net.TCPConn) {
+	copyData := func(to, from *net.TCPConn) {
+		if _, err := io.Copy(to, from); err == nil {
+			_ = to.CloseWrite()
+			return
+		}
+		for _, c := range []*net.TCPConn{to, from} {
+			_, _ = c.SetLinger(0), c.Close()
+		}
+	}
+	done := make(chan struct{})
+	go func() { defer close(done); copyData(a, b) }()
+	copyData(b, a)
+	<-done
+}

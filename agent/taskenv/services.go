@@ -1,0 +1,49 @@
+package taskenv
+
+import (
+	"strings"
+
+	"llmos/agent/exec"
+	pb "llmos/proto/llmos/v1"
+	"llmos/proto/taskconventions"
+)
+
+// This file gives a task access to the services that its job owns.
+
+func setServiceEnv(a *pb.Assignment, set func(name, value string)) {
+	access := a.GetServices()
+	if access == nil {
+		return
+	}
+	set(taskconventions.EnvServiceKey, access.Key)
+	for _, service := range access.Services {
+		url, addrs := taskconventions.ServiceEnvNames(service.Name)
+		if set(url, access.GatewayUrl+"/services/"+service.JobId); len(service.Replicas) > 0 {
+			set(addrs, strings.Join(service.Replicas, ","))
+		}
+	}
+}
+
+// configureForwards makes the task's shim listen on the stable addresses of the job's services.
+func (s Site) configureForwards(a *pb.Assignment, spec *exec.Spec) {
+	for _, f := range a.GetServices().GetForwards() {
+		spec.ForwardedPorts = append(spec.ForwardedPorts, int(f.Port))
+	}
+	if len(spec.ForwardedPorts) > 0 {
+		spec.ForwardHost = s.Host
+	}
+}
+
+// UpdateForwards records where the task's forwarded ports lead. It does nothing for a task without
+// such ports.
+func (s Site) UpdateForwards(a *pb.Assignment) error {
+	forwards := a.GetServices().GetForwards()
+	if len(forwards) == 0 {
+		return nil
+	}
+	targets := map[int][]string{}
+	for _, f := range forwards {
+		targets[int(f.Port)] = f.Targets
+	}
+	return exec.SetForwardTargets(s.TaskDir(a.GetTask().GetId()), targets)
+}

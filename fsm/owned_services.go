@@ -1,0 +1,162 @@
+package fsm
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+
+	"llmos/fsm/access"
+	"llmos/fsm/state"
+	"llmos/fsm/stateversion"
+	"llmos/proto/limits"
+	pb "llmos/proto/llmos/v1"
+	"llmos/proto/subjobs"
+)
+
+// This file manages the services that a job owns.
+
+// minReadyForRestartMS is how long a replica of an owned service must have been ready to restart
+// without a backoff more than once.
+const minReadyForRestartMS = 10_000
+
+// createOwnedServices creates the services of a new job, each with its minimum number of replicas.
+// The scheduler needs the replicas in order to admit them together with the job.
+func (a *applier) createOwnedServices(owner *pb.Job) *pb.Fault {
+	if len(owner.Spec.Services) == 0 || !a.txn.Supports(stateversion.OwnedServices) {
+		return nil
+	}
+	if s := owner.Spec; len(s.Services) > limits.OwnedServices || s.Array != nil || s.Cron != nil || s.Service != nil {
+		return invalidFieldError("services", "only a single batch job can have services, and the limit is %d services", limits.OwnedServices)
+	}
+	for i, inner := range owner.Spec.Services {
+		if f := a.createOwnedService(owner, inner); f != nil {
+			return withField(f, fmt.Sprintf("services[%d].%s", i, cmp.Or(f.Field, "name")))
+		}
+	}
+	return nil
+}
+
+func (a *applier) createOwnedService(owner *pb.Job, inner *pb.JobSpec) *pb.Fault {
+	if inner.GetService() == nil {
+		return invalidFieldError("service", "the entry has no service section")
+	}
+	spec := proto.CloneOf(subjobs.Derive(owner.Spec, inner))
+	if len(spec.Service.Models) == 0 {
+		spec.Service.Models = []string{inner.Name}
+	}
+	if f := cmp.Or(checkJobSpec(spec), checkSchedulingSpec(spec), checkServiceSpec(spec), access.CheckJobSecrets(a.txn, spec), a.admitJob(spec)); f != nil {
+		return f
+	}
+	request := submitRequest{by: jobActor(owner), serviceOwner: &pb.ServiceOwner{JobId: owner.Id, Name: inner.Name, Slots: make([]string, spec.Service.ReplicasMin)}}
+	spec, f := a.resolveInputs(spec, request.by)
+	if f != nil {
+		return f
+	}
+	created := &pb.Result{}
+	if f := a.createJob(request, spec, nil, created); f != nil {
+		return f
+	}
+	service := state.CopyJob(a.txn.Job(created.JobId))
+	if f := a.startReplicas(service, service.Spec, service.Serving.Revision, spec.Service.ReplicasMin); f != nil {
+		return f
+	}
+	if service.Copies < spec.Service.ReplicasMin {
+		return limitError("wait until some jobs have finished", "the queue or the cluster has too many jobs to accept %d replicas", spec.Service.ReplicasMin)
+	}
+	return a.txn.PutJob(service)
+}
+
+// unfinishedServices returns the services that a job owns and that have not finished.
+func (a *applier) unfinishedServices(owner *pb.Job) []*pb.Job {
+	if len(owner.Spec.GetServices()) == 0 { // saves an index lookup for most jobs
+		return nil
+	}
+	return a.txn.UnfinishedOwnedJobs(state.OwnerLink{JobID: owner.Id, Relation: state.Service})
+}
+
+// stopOwnedServices stops the services of a finished job.
+func (a *applier) stopOwnedServices(owner *pb.Job) (f *pb.Fault) {
+	for _, service := range a.unfinishedServices(owner) {
+		f = cmp.Or(f, a.requestStop(service, newEndCause(pb.EndKind_END_KIND_NOT_NEEDED, "job "+owner.Id+" has finished")))
+	}
+	return f
+}
+
+// placeRun places a gang and the replicas that must start with it, and installs the API key of the
+// gang's tasks. The caller rolls back all of them after an error.
+func (a *applier) placeRun(g *pb.GangPlacement) *pb.Fault {
+	if f := a.placeGang(g); f != nil || !a.txn.Supports(stateversion.OwnedServices) {
+		return f
+	}
+	for _, replica := range g.Replicas {
+		if state.RunOwnerID(a.txn.Job(replica.GetJobId())) != g.JobId {
+			return conflictError("retry scheduling", "%s is not a replica of a service of job %s", truncateText(replica.GetJobId()), g.JobId)
+		}
+		if f := a.placeGang(replica); f != nil {
+			return f
+		}
+	}
+	owner := a.txn.Job(g.JobId)
+	for _, service := range a.unfinishedServices(owner) {
+		key := &pb.AccessKey{Id: g.ServiceKey.GetId(), SecretSha256: g.ServiceKey.GetSecretSha256(), Name: "job " + owner.Id, Queue: state.JobQueue(owner.Spec),
+			User: owner.User, Control: true, JobId: owner.Id}
+		if f := a.changeServiceOwner(service, func(o *pb.ServiceOwner) { o.Key = key }); f != nil {
+			return f
+		}
+	}
+	return nil
+}
+
+func (a *applier) changeServiceOwner(service *pb.Job, change func(*pb.ServiceOwner)) *pb.Fault {
+	next := state.CopyJob(service)
+	next.Serving = state.CopyServiceStatus(service.Serving)
+	next.Serving.Owner = proto.CloneOf(service.Serving.Owner)
+	if change(next.Serving.Owner); proto.Equal(next.Serving.Owner, service.Serving.Owner) {
+		return nil
+	}
+	return a.txn.PutJob(next)
+}
+
+// assignSlots gives each slot of an owned service whose replica is not running to a ready replica
+// without a slot. A replica that is only unready keeps its slot, because a client may have paused it.
+func (a *applier) assignSlots(service *pb.Job) *pb.Fault {
+	if service.GetServing().GetOwner() == nil {
+		return nil
+	}
+	return a.changeServiceOwner(service, func(o *pb.ServiceOwner) {
+		free := slices.DeleteFunc(a.txn.Replicas(service.Id), func(r *pb.Job) bool {
+			return !r.Replica.Ready || !state.IsActiveReplica(r) || slices.Contains(o.Slots, r.Id)
+		})
+		for i, id := range o.Slots {
+			if r := a.txn.Job(id); len(free) > 0 && (r.GetState() != pb.JobState_JOB_STATE_RUNNING || !state.IsActiveReplica(r)) {
+				o.Slots[i], free = free[0].Id, free[1:]
+			}
+		}
+	})
+}
+
+// restartsInPlace reports whether job is a replica of an owned service that gets another attempt
+// instead of being replaced. Such a replica keeps its capacity, so that no other job takes a part of
+// the run. A replica that keeps failing is replaced, which has a backoff.
+func (a *applier) restartsInPlace(job *pb.Job, attempt *pb.Attempt) bool {
+	r := job.Replica
+	return r.GetOwnerId() != "" && state.IsActiveReplica(job) && r.ReadyMs >= attempt.PlacedMs &&
+		(job.Fruitless == 0 || a.txn.TimeMS()-attempt.PlacedMs >= minReadyForRestartMS)
+}
+
+// passPriorityToServices gives the services of a job, and their replicas, the job's priority.
+func (a *applier) passPriorityToServices(owner *pb.Job) (f *pb.Fault) {
+	for _, service := range a.unfinishedServices(owner) {
+		for _, job := range append(a.txn.Replicas(service.Id), service) {
+			if job.Spec.Priority != owner.Spec.Priority {
+				next := state.CopyJob(job)
+				next.Spec = proto.CloneOf(job.Spec)
+				next.Spec.Priority = owner.Spec.Priority
+				f = cmp.Or(f, a.txn.PutJob(next))
+			}
+		}
+	}
+	return f
+}

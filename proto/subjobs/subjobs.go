@@ -1,0 +1,74 @@
+// Package subjobs derives the jobs that are defined inside another job's spec, such as the services
+// that a job owns. The CLI, the API and the state machine all use it, so every check of a submitted
+// spec also sees these jobs. The package is pure.
+package subjobs
+
+import (
+	"fmt"
+	"iter"
+	"maps"
+	"strconv"
+	"strings"
+
+	pb "llmos/proto/llmos/v1"
+)
+
+// All iterates over the specs inside spec as the user wrote them, each with the path of its field.
+func All(spec *pb.JobSpec) iter.Seq2[string, *pb.JobSpec] {
+	return func(yield func(string, *pb.JobSpec) bool) {
+		for i, service := range spec.GetServices() {
+			if !yield(fmt.Sprintf("services[%d]", i), service) {
+				return
+			}
+		}
+	}
+}
+
+// Roles returns the roles of spec and of the specs inside it.
+func Roles(spec *pb.JobSpec) []*pb.RoleSpec {
+	roles := spec.GetRoles()
+	for _, inner := range All(spec) {
+		roles = append(roles[:len(roles):len(roles)], inner.GetRoles()...)
+	}
+	return roles
+}
+
+// Derive returns the spec under which inner, one of the specs inside owner, runs. The result shares
+// its roles with inner.
+func Derive(owner, inner *pb.JobSpec) *pb.JobSpec {
+	spec := &pb.JobSpec{GenerateName: owner.Name + owner.GenerateName + "-" + inner.Name, Kind: inner.Kind, Roles: inner.Roles, Framework: inner.Framework,
+		Retries: inner.Retries, LostAfterMs: inner.LostAfterMs, Service: inner.Service,
+		Queue: owner.Queue, Priority: owner.Priority, NoPreempt: owner.NoPreempt, Reservation: owner.Reservation, Shared: owner.Shared, Labels: maps.Clone(owner.Labels)}
+	if spec.LostAfterMs == 0 {
+		spec.LostAfterMs = owner.LostAfterMs
+	}
+	if where := allOf(owner.Placement.GetWhere(), inner.Placement.GetWhere()); where != nil {
+		spec.Placement = &pb.PlacementSpec{Where: where}
+	}
+	return spec
+}
+
+// allOf returns the condition that both a and b hold. Either can be nil.
+func allOf(a, b *pb.Expr) *pb.Expr {
+	switch {
+	case a == nil:
+		return b
+	case b == nil:
+		return a
+	}
+	return &pb.Expr{Expr: &pb.Expr_All{All: &pb.ExprList{Of: []*pb.Expr{a, b}}}}
+}
+
+// GatewayPort is the name of the port on which a job's first task forwards to the gateways.
+const GatewayPort = "llmos-gateway"
+
+// ReplicaPort returns the name of the port on which a job's first task forwards to one replica slot
+// of the job's service with the given index.
+func ReplicaPort(service, slot int) string {
+	return "llmos-service" + strconv.Itoa(service) + "-" + strconv.Itoa(slot)
+}
+
+// IsServicePort reports whether name is GatewayPort or a result of ReplicaPort.
+func IsServicePort(name string) bool {
+	return name == GatewayPort || strings.HasPrefix(name, "llmos-service")
+}

@@ -1,0 +1,198 @@
+package controller
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"time"
+
+	"llmos/fsm/state"
+	pb "llmos/proto/llmos/v1"
+	"llmos/server/gateway/routes"
+	"llmos/server/scheduler"
+	"llmos/server/schedulerinput"
+	"llmos/server/serving"
+)
+
+// This file schedules a job together with the services that it owns. While the job is pending, it
+// forms one gang with the pending replicas. Once the job is placed, its tasks wait at the start
+// barrier until the services are ready, and each replica is scheduled by itself.
+
+// runGangs holds, by job ID, the replicas that the last scheduling pass added to each job's gang.
+type runGangs map[string][]*pb.Job
+
+// waitsForOwner reports whether j is a replica that starts only together with the job that owns its
+// service.
+func (c *Controller) waitsForOwner(j *pb.Job) bool {
+	id := state.RunOwnerID(j)
+	return id != "" && c.st.Job(id).GetState() != pb.JobState_JOB_STATE_RUNNING
+}
+
+// pendingReplicas returns the replicas that must start with a pending job. short is a service that
+// has fewer replicas than its minimum, as during a crash backoff, or nil.
+func (c *Controller) pendingReplicas(j *pb.Job) (pending []*pb.Job, short *pb.Job) {
+	for _, service := range c.st.OwnedServices(j) {
+		active := slices.DeleteFunc(slices.Collect(c.st.Replicas(service.Id)), func(r *pb.Job) bool { return !state.IsActiveReplica(r) })
+		missing := int(service.Spec.Service.ReplicasMin)
+		if len(active) < missing {
+			return nil, service
+		}
+		waiting := slices.DeleteFunc(slices.Clone(active), func(r *pb.Job) bool { return r.State != pb.JobState_JOB_STATE_PENDING })
+		missing -= len(active) - len(waiting)
+		pending = append(pending, waiting[:max(missing, 0)]...)
+	}
+	return pending, nil
+}
+
+// buildPendingRun is like buildPendingJob, and adds the replicas that must start with the job. It
+// returns false if the job cannot be scheduled yet.
+func (c *Controller) buildPendingRun(e *jobEntry, nowMS int64) (scheduler.Job, bool) {
+	job := c.buildPendingJob(e, nowMS)
+	if len(e.job.Spec.GetServices()) == 0 {
+		return job, !c.waitsForOwner(e.job)
+	}
+	replicas, short := c.pendingReplicas(e.job)
+	for _, r := range replicas {
+		job = schedulerinput.WithReplica(job, c.buildPendingJob(c.view.jobs[r.Id], nowMS))
+	}
+	c.planning.runGangs[e.job.Id] = replicas
+	return job, short == nil
+}
+
+// buildRunPlacement is like buildGangPlacement, and separates the replicas from the job's own tasks.
+func (c *Controller) buildRunPlacement(p *scheduler.Placement) *pb.GangPlacement {
+	replicas, isRun := c.planning.runGangs[p.JobID]
+	if !isRun {
+		return c.buildGangPlacement(p)
+	}
+	rest := p.Tasks
+	take := func(j *pb.Job, reason string) *pb.GangPlacement {
+		n := state.WorldSize(j.Spec)
+		g := c.buildGangPlacement(&scheduler.Placement{JobID: j.Id, Tasks: rest[:n], Reason: reason})
+		rest = rest[n:]
+		return g
+	}
+	g := take(c.st.Job(p.JobID), p.Reason)
+	for _, r := range replicas {
+		g.Replicas = append(g.Replicas, take(r, "placed together with job "+p.JobID))
+	}
+	_, g.ServiceKey = c.serviceKey(p.JobID)
+	return g
+}
+
+// serviceKey returns the API key with which a job's tasks reach its services. Every leader derives
+// the same key, and all attempts share it.
+func (c *Controller) serviceKey(jobID string) (key string, record *pb.AccessKey) {
+	if c.cfg.AttemptKey == nil {
+		return "", nil
+	}
+	return routes.NewAccessKey(c.cfg.AttemptKey("services/"+jobID, 0)[:routes.KeyIDBytes+routes.KeySecretBytes])
+}
+
+// unreadyService returns a service of j that has fewer ready replicas than its minimum, and the
+// number of its ready replicas. It returns nil if all services are ready.
+func (c *Controller) unreadyService(j *pb.Job) (service *pb.Job, ready int32) {
+	for _, service := range c.st.OwnedServices(j) {
+		ready = 0
+		for r := range c.st.Replicas(service.Id) {
+			if r.Replica.Ready && state.IsActiveReplica(r) {
+				ready++
+			}
+		}
+		if ready < service.Spec.Service.ReplicasMin {
+			return service, ready
+		}
+	}
+	return nil, 0
+}
+
+// isHeldForServices reports whether j is placed and none of its tasks has started.
+func (c *Controller) isHeldForServices(j *pb.Job) bool {
+	if len(j.Spec.GetServices()) == 0 || j.State != pb.JobState_JOB_STATE_RUNNING || c.st.Attempt(j.Id, j.Epoch).GetState() != pb.AttemptState_ATTEMPT_STATE_LIVE {
+		return false
+	}
+	for t := range c.st.JobTasks(j.Id, j.Epoch) {
+		if t.State != pb.TaskState_TASK_STATE_ASSIGNED {
+			return false
+		}
+	}
+	return true
+}
+
+// notifyRunOwner schedules the work that a change of a service can cause for the job that owns it.
+func (c *Controller) notifyRunOwner(serviceID string) {
+	owner := c.st.Job(state.RunOwnerID(c.st.Job(serviceID)))
+	if owner == nil {
+		return
+	}
+	c.gangsToCheck[owner.Id] = true
+	c.planning.passNeeded = c.planning.passNeeded || owner.State == pb.JobState_JOB_STATE_PENDING
+	if s := c.sessions[c.st.Task(state.TaskID(owner.Id, owner.Epoch, 0)).GetNodeId()]; s != nil {
+		c.markSessionDirty(s)
+	}
+}
+
+// checkRun ends a run that holds a part of its resources without making progress. If the job cannot
+// restart, its replicas stop, and the run is later admitted as a whole. If a service does not become
+// ready, the job fails.
+func (t *timerScan) checkRun(j *pb.Job) {
+	c := t.c
+	switch last := c.st.Attempt(j.Id, j.Epoch); {
+	case j.State == pb.JobState_JOB_STATE_PENDING && last != nil:
+		for _, service := range c.st.OwnedServices(j) {
+			stop := &pb.ChangeReplicas{JobId: service.Id, Revision: service.Serving.Revision, Replicas: -1, Reason: "job " + j.Id + " is waiting to restart"}
+			for r := range c.st.Replicas(service.Id) {
+				if r.State == pb.JobState_JOB_STATE_RUNNING {
+					stop.Stop = append(stop.Stop, r.Id)
+				}
+			}
+			if len(stop.Stop) > 0 && (last.Preempted && last.EvictedFor != "" || t.isDue(j.ReadyMs+state.RepairMS(j.Spec))) {
+				t.commands = append(t.commands, &pb.Command{Op: &pb.Command_ChangeReplicas{ChangeReplicas: stop}})
+			}
+		}
+	case c.isHeldForServices(j):
+		if reason := t.serviceStartFailure(j, last); reason != "" {
+			t.commands = append(t.commands, &pb.Command{Op: &pb.Command_StopJob{StopJob: &pb.StopJob{JobId: j.Id, ServiceFailed: true, Reason: reason}}})
+		}
+	}
+}
+
+// serviceStartFailure returns why an attempt must stop waiting for its services, or "".
+func (t *timerScan) serviceStartFailure(j *pb.Job, attempt *pb.Attempt) string {
+	service, _ := t.c.unreadyService(j)
+	if service == nil {
+		return ""
+	}
+	name := service.Serving.Owner.Name
+	if crashed := serving.CrashLoopSince(t.c.serviceSnapshot(service), attempt.PlacedMs); crashed != nil {
+		return fmt.Sprintf("the replicas of service %s keep exiting; replica %s: %s", name, crashed.Id, crashed.Reason)
+	}
+	if limit := serving.ProgressDeadline(service.Spec.Service); t.isDue(attempt.PlacedMs + limit.Milliseconds()) {
+		return fmt.Sprintf("service %s was not ready within %s", name, limit.Round(time.Second))
+	}
+	return ""
+}
+
+// explainRun returns why j waits for another part of its run, or nil.
+func (c *Controller) explainRun(j *pb.Job) *pb.Explanation {
+	if j.State == pb.JobState_JOB_STATE_PENDING && c.waitsForOwner(j) {
+		owner := state.RunOwnerID(j)
+		return &pb.Explanation{Reason: "the replica starts together with job " + owner, Remedy: "to see what the job is waiting for, run: llmos why " + owner}
+	}
+	_, service := c.pendingReplicas(j)
+	reason := ""
+	switch {
+	case j.State == pb.JobState_JOB_STATE_PENDING && service != nil:
+		reason = fmt.Sprintf("waiting for service %s to replace its replicas", service.Serving.Owner.Name)
+	case c.isHeldForServices(j):
+		var ready int32
+		if service, ready = c.unreadyService(j); service != nil {
+			reason = fmt.Sprintf("waiting for service %s: %d of %d replicas are ready", service.Serving.Owner.Name, ready, service.Spec.Service.ReplicasMin)
+		}
+	}
+	if reason == "" {
+		return nil
+	}
+	x := cmp.Or(c.explainService(service), &pb.Explanation{})
+	return &pb.Explanation{Reason: reason, Details: x.Details, Remedy: "to see the output of the replicas, run: llmos logs " + service.Id}
+}
