@@ -191,7 +191,7 @@ and presents a server certificate of the context's cluster.`}
 		if err != nil {
 			return err
 		}
-		config.Servers = nil
+		config.Servers, config.External = nil, nil
 		for addr := range strings.SplitSeq(strings.Join(args, ","), ",") {
 			if err := verifyServer(cmd.Context(), addr, creds, timeout); err != nil {
 				return err

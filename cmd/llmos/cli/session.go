@@ -127,7 +127,7 @@ func (s *session) refreshServersLoop(ctx context.Context) {
 func (s *session) close() {
 	select {
 	case named := <-s.discoveredServers:
-		if merged := credentials.MergeServerAddrs(s.clientConfig.Servers, named); !slices.Equal(merged, s.clientConfig.Servers) {
+		if merged := s.clientConfig.WithAdvertised(named); !slices.Equal(merged, s.clientConfig.Servers) {
 			s.clientConfig.Servers = merged
 			_ = s.clientConfig.Write(s.clientDir) // best effort; the old addresses still work
 		}

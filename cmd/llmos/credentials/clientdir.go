@@ -22,6 +22,17 @@ type ClientConfig struct {
 	ClusterID string   `json:"cluster_id"`
 	Servers   []string `json:"servers"`       // host:port
 	Dev       bool     `json:"dev,omitempty"` // written by `llmos dev`, which may overwrite it
+	// External lists addresses that the servers do not advertise, such as their public addresses.
+	// Server discovery keeps them in Servers.
+	External []string `json:"external_servers,omitempty"`
+}
+
+// WithAdvertised returns the addresses to save after the servers have advertised theirs.
+func (f *ClientConfig) WithAdvertised(advertised []string) []string {
+	if len(advertised) == 0 {
+		return f.Servers
+	}
+	return MergeServerAddrs(f.Servers, slices.Concat(f.External, advertised))
 }
 
 const clientConfigFile = "client.json"

@@ -2,6 +2,7 @@ package credentials
 
 import (
 	"path/filepath"
+	"slices"
 	"testing"
 )
 
@@ -18,5 +19,12 @@ func TestCredentialBackupGetsUnusedName(t *testing.T) {
 		if f, err := ReadClientConfig(backupDir); err != nil || f.ClusterID != "c-1" {
 			t.Fatalf("ReadClientConfig() of the backup = %v, %v; want cluster c-1", f, err)
 		}
+	}
+}
+
+func TestServerDiscoveryKeepsExternalAddresses(t *testing.T) {
+	f := &ClientConfig{Servers: []string{"public:1", "removed:1", "private:1"}, External: []string{"public:1"}}
+	if got, want := f.WithAdvertised([]string{"private:2", "private:1"}), []string{"public:1", "private:1", "private:2"}; !slices.Equal(got, want) {
+		t.Errorf("the addresses are %v, want %v", got, want)
 	}
 }
