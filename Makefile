@@ -379,6 +379,16 @@ e2e-packages: ## install the .deb and the wheel into empty root file systems, ru
 	$(MAKE) packages ARCHES=amd64 CLIENTS=
 	LLMOS_TEST_PACKAGES=$(CURDIR)/$(BIN)/packages go test -count=1 -v -timeout 15m ./test/packages
 
+SSH_HOST_IMAGE := $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/llmos/ssh-host-bookworm
+
+e2e-ssh: ## create, extend and upgrade a cluster with llmos setup on hosts with sshd and systemd; needs root and debootstrap (TESTS=PATTERN)
+	test/sshsetup/host image $(SSH_HOST_IMAGE)
+	agent/shimbinary/build
+	go build -ldflags "-s -w -X main.version=0.2.0" -o $(BIN)/ssh/old/ ./cmd/llmos
+	go build -ldflags "-s -w -X main.version=0.3.0" -o $(BIN)/ssh/new/ ./cmd/llmos
+	LLMOS_TEST_SSH_BIN=$(CURDIR)/$(BIN)/ssh LLMOS_TEST_SSH_IMAGE=$(SSH_HOST_IMAGE) \
+		go test -count=1 -v -vet=off -timeout 20m -exec $(CURDIR)/test/isolate -run '$(TESTS)' ./test/sshsetup
+
 e2e-wine: build $(ZIG)/ziglang/zig ## run the Windows client under Wine against llmos dev; needs Debian's wine and wine64
 	CGO_ENABLED=0 GOOS=windows GOARCH=amd64 go build -o $(BIN)/ ./cmd/llmos
 	test/crossbuild/wine $(BIN) $(ZIG)/ziglang/zig

@@ -66,6 +66,10 @@ var purePackages = []string{
 // pureFiles follow the same rules, although the rest of their package does I/O.
 var pureFiles = []string{
 	"agent/nodestatus/identity.go",
+	"cmd/llmos/setup/address.go",
+	"cmd/llmos/setup/checks.go",
+	"cmd/llmos/setup/plan.go",
+	"cmd/llmos/setup/version.go",
 	"transport/advertise/address.go",
 }
 

@@ -183,6 +183,7 @@ var notInFullDiskScript = map[string]string{
 	"forward":                "prints only to standard error",
 	"server":                 "prints only to standard error",
 	"gateway":                "prints only to standard error",
+	"setup":                  "requires hosts with sshd and systemd",
 	"service uninstall":      "would remove a systemd unit from the test host",
 	"service install agent":  "would install a systemd unit on the test host",
 	"service install server": "would install a systemd unit on the test host",

@@ -56,7 +56,7 @@ func (a *app) commandsByGroup() map[string][]commandFactory {
 			{"xid", a.xidCommand}, {"queue", a.queueCommand}, {"reserve", a.reserveCommand}, {"config", a.configCommand},
 			{"simulate", a.simulateCommand}, {"user", a.userCommand}, {"access", a.accessCommand}, {"token", a.tokenCommand},
 			{"keys", a.keysCommand}, {"audit", a.auditCommand}, {"upgrade", a.upgradeCommand}, {"backup", a.backupCommand},
-			{"resume", a.resumeCommand}, {"security", a.securityCommand},
+			{"resume", a.resumeCommand}, {"security", a.securityCommand}, {"setup", a.setupCommand},
 		},
 		"daemons": {
 			{"dev", a.devCommand}, {"server", a.serverCommand}, {"agent", a.agentCommand}, {"gateway", a.gatewayCommand},

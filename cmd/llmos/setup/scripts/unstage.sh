@@ -1,0 +1,3 @@
+# Deletes the staged binary. Argument: SECONDS.
+lock "$1"
+rm -f "$staged"
