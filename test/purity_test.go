@@ -110,7 +110,9 @@ func TestDeterministicPackagesAvoidNondeterminismAndIO(t *testing.T) {
 		if _, err := os.Stat(filepath.Join("..", file)); err != nil {
 			t.Errorf("Stat() of an entry in pureFiles = %v, want an existing file", err)
 		}
-		dirs = append(dirs, path.Dir(file))
+		if !slices.Contains(dirs, path.Dir(file)) {
+			dirs = append(dirs, path.Dir(file))
+		}
 	}
 	for _, p := range loadPackages(t, packages.LoadSyntax, dirs...) {
 		for _, f := range p.Syntax {
