@@ -175,7 +175,7 @@ func TestInterruptedSetupCanBeRunAgain(t *testing.T) {
 	second := filepath.Join(l.dir, "second")
 	l.wants(l.setup(0, "--dry-run", "--new-cluster", "h4"), "h4: create the cluster")
 	out := l.setup(0, "--client-dir", second, "--server-host", "h4")
-	l.wants(out, "logged in", "has 1 server, and 0 of 0 nodes are ready", "cannot connect to the servers")
+	l.wants(out, "has 1 server, and 0 of 0 nodes are ready", "logged in", "cannot connect to the servers")
 	hint := regexp.MustCompile(`(?m)^  (ssh .*)\n  llmos (status .*)$`).FindStringSubmatch(out)
 	l.sh(hint[1] + " >/dev/null 2>&1 & echo $! >" + filepath.Join(l.dir, "tunnel"))
 	defer l.sh(`kill $(cat "$1/tunnel")`, l.dir)
