@@ -67,6 +67,10 @@ var purePackages = []string{
 // pureFiles follow the same rules, although the rest of their package does I/O.
 var pureFiles = []string{
 	"agent/nodestatus/identity.go",
+	"cmd/llmos/setup/address.go",
+	"cmd/llmos/setup/checks.go",
+	"cmd/llmos/setup/plan.go",
+	"cmd/llmos/setup/version.go",
 	"transport/advertise/address.go",
 }
 
@@ -107,7 +111,9 @@ func TestDeterministicPackagesAvoidNondeterminismAndIO(t *testing.T) {
 		if _, err := os.Stat(filepath.Join("..", file)); err != nil {
 			t.Errorf("Stat() of an entry in pureFiles = %v, want an existing file", err)
 		}
-		dirs = append(dirs, path.Dir(file))
+		if !slices.Contains(dirs, path.Dir(file)) {
+			dirs = append(dirs, path.Dir(file))
+		}
 	}
 	for _, p := range loadPackages(t, packages.LoadSyntax, dirs...) {
 		for _, f := range p.Syntax {
