@@ -118,6 +118,7 @@ func (a *Agent) buildComponents(ctx context.Context, port *transport.Port, addr 
 		eventQueue: events, site: site, driver: driver, journal: j, outbox: outbox, content: contentManager, endedTasks: endedTasks, logs: logs, idleTracker: idleTracker, devices: devices,
 		readDeviceUsage: func(ctx context.Context) (device.Usage, error) { return device.CollectUsage(ctx, probers) },
 		overrunPolicy:   cfg.OverrunPolicy, probes: newTaskProbeScheduler(site, host, events.post, cfg.Log), taskAPI: newTaskAPIServer(site, data, addrBook, events, cfg.Log), log: cfg.Log,
+		portableDataDir: cfg.PortableDataDir,
 	})
 	devices.DiskBytesAccounted = func() int64 {
 		u := contentManager.Store.Usage()

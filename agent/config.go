@@ -56,6 +56,9 @@ type Config struct {
 	// logs. It is created if necessary. Task users need search permission on its parent
 	// directories.
 	DataDir string
+	// PortableDataDir means that DataDir moves between hosts, and that the caller has ended the
+	// previous agent and its tasks. The agent and the servers then accept a new host immediately.
+	PortableDataDir bool
 	// Listen is the host:port of the agent's only port (TCP and UDP). An empty host means all
 	// interfaces, and port 0 selects a free port.
 	Listen string

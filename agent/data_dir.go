@@ -63,7 +63,9 @@ func openDataDir(cfg Config) (h *dataDir, err error) {
 		}
 	}()
 	h = &dataDir{Dir: dir}
-	if h.location, err = nodestatus.ClaimDataDir(dir, dir.Path(tasksDirName), cfg.Log); err != nil {
+	if cfg.PortableDataDir { // the servers do not compare a location that has no file ID
+		h.location.Host, _ = os.Hostname()
+	} else if h.location, err = nodestatus.ClaimDataDir(dir, dir.Path(tasksDirName), cfg.Log); err != nil {
 		return nil, err
 	}
 	if h.fence, err = serverconn.OpenGenerationFence(dir, cfg.Log); err != nil {

@@ -46,6 +46,7 @@ type supervisorOptions struct {
 	probes          *probeScheduler
 	taskAPI         *taskapi.Server // nil disables the tasks' API sockets
 	log             *slog.Logger
+	portableDataDir bool // see Config.PortableDataDir
 }
 
 // supervisor manages the node's tasks. A single loop applies events, calls reconcile.Plan and
@@ -108,6 +109,7 @@ func (sup *supervisor) run(ctx context.Context) {
 		sup.devices.TaskAdopted(a)
 		sup.site.RestoreProcessDir(a)
 		r := sup.newTaskRunner(sup.tasks[id])
+		r.inherited = sup.portableDataDir
 		sup.work.Go(func() { r.adoptTask(ctx, a, thisBoot) })
 	}
 	sup.killUnjournaledTasks(ctx, sup.endedTasks.LoadEndedTasks(assignments))

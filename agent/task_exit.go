@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"net"
+	"syscall"
 
 	"llmos/agent/content"
 	"llmos/agent/exec"
@@ -15,6 +16,7 @@ import (
 // is stored. Each stage can amend the exit, which the agent reports after the last stage. The context
 // is canceled if the agent stops. The next agent process then runs all stages again.
 var exitStages = []func(*taskExit, context.Context){
+	(*taskExit).excuseEarlierHost,
 	(*taskExit).excuseMemoryExhaustion,
 	(*taskExit).excuseDiskFull,
 	(*taskExit).addFirewallDiagnosis,
@@ -42,6 +44,14 @@ func (e *taskExit) taskID() string { return e.assignment.GetTask().GetId() }
 
 // isBlamed reports whether the task failed, and the failure so far counts against the job.
 func (e *taskExit) isBlamed() bool { return e.exit.State == exec.Failed && !e.exit.Blameless }
+
+// excuseEarlierHost excuses a task that was signaled together with the previous agent of a portable
+// data directory. A shim can record its task's SIGKILL just before the shim itself is killed.
+func (e *taskExit) excuseEarlierHost(context.Context) {
+	if e.inherited && !e.exit.Blameless && (e.exit.ShimTerminated || e.exit.Signal == int(syscall.SIGKILL)) {
+		e.exit = exec.ExcuseTermination(e.exit)
+	}
+}
 
 func (e *taskExit) excuseMemoryExhaustion(context.Context) {
 	e.exit = e.saver.ExcuseMemoryExhaustion(e.exit)

@@ -41,6 +41,8 @@ type taskRunner struct {
 	taskAPI *taskapi.Server      // nil disables the task's API socket
 	parking *taskapi.ParkingSlot // nil if the task's processes cannot be parked
 
+	inherited bool // the task was started by an earlier agent of a portable data directory
+
 	renames *checkpoint.RenameWatcher // watches the checkpoint directory since before the task started; may be nil
 }
 
