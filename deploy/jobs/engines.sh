@@ -52,7 +52,7 @@ extract_nginx() {
     rm -rf "$packages"
 }
 
-mkdir -p "$install_dir" bin
+mkdir -p "$install_dir"
 [ -x "$install_dir/python/bin/python" ] || python3 -m venv "$install_dir/python"
 install_once engine "$engine" pip install -q --only-binary :all: "$engine"
 install_once weights SmolLM2-135M-Instruct download_weights
@@ -66,5 +66,8 @@ fi
 { echo "#!$install_dir/python/bin/python"; cat deploy/jobs/engines/llama_server.py; } >"$install_dir/.new.llama-server"
 chmod +x "$install_dir/.new.llama-server"
 mv "$install_dir/.new.llama-server" "$install_dir/llama-server"
-ln -sfn "$install_dir" bin/engines
+if [ -w . ]; then # the directory of an installed package can be read-only
+  mkdir -p bin
+  ln -sfn "$install_dir" bin/engines
+fi
 echo "engines: installed in $install_dir"

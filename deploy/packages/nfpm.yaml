@@ -19,6 +19,8 @@ overrides:
     depends: [glibc >= 2.17]
 contents:
   - {src: "${TREE}/bin/llmos", dst: /usr/bin/llmos, expand: true}
+  - {src: "${TREE}/bin/llmos-gpu-check", dst: /usr/bin/llmos-gpu-check, expand: true}
+  - {src: "${TREE}/test/gpu", dst: /usr/lib/llmos/test/gpu, type: tree, expand: true}
   - {src: "${TREE}/bin/charlm", dst: /usr/lib/llmos/bin/charlm, expand: true}
   - {src: "${TREE}/docs", dst: /usr/lib/llmos/docs, type: tree, expand: true}
   - {src: "${TREE}/deploy/jobs", dst: /usr/lib/llmos/deploy/jobs, type: tree, expand: true}

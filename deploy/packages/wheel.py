@@ -30,7 +30,9 @@ class ProgramHook(BuildHookInterface):
         build_data["tag"] = f"py3-none-{platform}"
         binary = "llmos.exe" if platform.startswith("win") else "llmos"
         build_data["shared_scripts"][os.path.join(tree, "bin", binary)] = binary
-        linux_only = ("bin/charlm", "deploy") if "linux" in platform else ()
+        if "linux" in platform:
+            build_data["shared_scripts"][os.path.join(tree, "bin", "llmos-gpu-check")] = "llmos-gpu-check"
+        linux_only = ("bin/charlm", "deploy", "test") if "linux" in platform else ()
         for name in ("README.md", "docs", *linux_only):
             build_data["shared_data"][os.path.join(tree, name)] = f"lib/llmos/{name}"
 

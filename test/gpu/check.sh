@@ -1,7 +1,9 @@
 #!/bin/bash
 # Tests llmos on real GPUs, with a temporary cluster of its own:
 #
-#   make build && sudo env "PATH=$PATH" test/gpu/check.sh [DIRECTORY [PART...]]
+#   make build && test/gpu/check.sh [DIRECTORY [PART...]]
+#
+# The packages install the script as llmos-gpu-check. The script runs with or without root.
 #
 # Each check prints pass, FAIL or skip. The script writes one report to DIRECTORY (default
 # test/gpu/out), with versions, results and logs, and without tokens or keys. The exit code is 1 if
@@ -12,9 +14,15 @@
 set -u
 root=$(cd "$(dirname "$0")/../.." && pwd) || exit 2
 here=$root/test/gpu
+all_parts='host inventory models domain rows tested numbers files mig shares watchdog stranger pagecache restart docker podman ranks roles hosts llama vllm sglang'
+if [[ ${1:-} == -* ]]; then
+  printf '%s\n' 'usage: llmos-gpu-check [DIRECTORY [PART...]]' '' "Tests llmos on this host's GPUs, and writes a report to DIRECTORY." \
+    "Parts: $all_parts" "Manual: $root/docs/admin/gpu-check.md"
+  [ "$1" = -h ] || [ "$1" = --help ] || exit 2
+  exit 0
+fi
 out=$(realpath -m "${1:-$here/out}")
 shift
-all_parts='host inventory models domain rows tested numbers files mig shares watchdog stranger pagecache restart docker podman ranks roles hosts llama vllm sglang'
 parts=${*:-$all_parts}
 for part in $parts; do
   [[ " $all_parts " == *" $part "* ]] || { echo "unknown part $part; the parts are: $all_parts" >&2; exit 2; }
@@ -25,8 +33,8 @@ minutes=${LLMOS_CHECK_MINUTES:-45}
 [[ $minutes =~ ^[1-9][0-9]*$ ]] || { echo "LLMOS_CHECK_MINUTES must be a positive number of minutes" >&2; exit 2; }
 deadline=$((minutes * 60))
 python=$(python3 -c 'import sys; print(sys.executable)') || { echo "python3 is missing; install it" >&2; exit 2; }
-"$llmos" version >/dev/null || { echo "cannot run $llmos; run: make build" >&2; exit 2; }
-mkdir -p "$out" || exit 2
+"$llmos" version >/dev/null || { echo "cannot run $llmos; set LLMOS_CHECK_PROGRAM to the llmos binary, or run make build in a clone" >&2; exit 2; }
+mkdir -p "$out" && [ -w "$out" ] || { echo "cannot write the report to $out; pass a writable directory as the first argument" >&2; exit 2; }
 
 # Tasks of any user must be able to read the job scripts, so the scripts are copied to $work. The
 # logs contain secrets until they are redacted, so the logs are private.
@@ -34,6 +42,7 @@ umask 022
 work=$(mktemp -d /tmp/llmos-check.XXXXXX) && chmod 755 "$work" && mkdir -m 700 "$work/logs" || exit 2
 logs=$work/logs jobs=$work/jobs
 mkdir "$jobs" || exit 2
+touch "$work/server.yaml" "$work/agent.yaml" # replace the files in /etc/llmos, which belong to another cluster
 for file in "$here"/jobs/*.py; do install -m 644 "$file" "$jobs/" || exit 2; done
 cd "$jobs" || exit 2
 
@@ -59,8 +68,12 @@ trap 'exit 130' INT TERM
 part=setup
 record_versions
 if ! timeout 60 nvidia-smi -L >"$logs/gpus" 2>&1 || ! grep -q ^GPU "$logs/gpus"; then
-  "$llmos" agent --check --data-dir "$work/agent" >"$logs/host" 2>&1
+  "$llmos" agent --check --config "$work/agent.yaml" --data-dir "$work/agent" >"$logs/host" 2>&1
   for part in $parts; do skip "nvidia-smi is missing or lists no GPU"; done
+  exit 2
+fi
+if [ -z "$(visible_devices)" ]; then
+  for part in $parts; do skip "CUDA_VISIBLE_DEVICES='$CUDA_VISIBLE_DEVICES' selects no GPU of this host"; done
   exit 2
 fi
 start_installer

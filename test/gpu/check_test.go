@@ -33,6 +33,9 @@ func simulatedHostEnv(t *testing.T, visibleGPUs string) []string {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = os.RemoveAll(dir) })
+	if err := os.Chmod(dir, 0o777); err != nil {
+		t.Fatal(err)
+	}
 	library, script := filepath.Join(dir, "libcuda.so"), filepath.Join(dir, "devices.yaml")
 	out, err := exec.Command("gcc", "-shared", "-fPIC", "-o", library, "-DFOLDER=\""+dir+"\"", "-DFIRST=\""+firstGPU+"\"", "testdata/libcuda.c").CombinedOutput()
 	if err != nil {
@@ -57,7 +60,12 @@ func simulatedHostEnv(t *testing.T, visibleGPUs string) []string {
 	if err != nil {
 		t.Fatal(err)
 	}
-	return append(os.Environ(), "PATH="+here+":"+os.Getenv("PATH"), "GPUS="+visibleGPUs, "LLMOS_DEVICES_SPEC="+script,
+	// The simulated driver reports the process IDs of the test's namespace.
+	namespace, err := os.Readlink("/proc/self/ns/pid")
+	if err != nil {
+		t.Fatal(err)
+	}
+	return append(os.Environ(), "LLMOS_CHECK_HOST_PID_NAMESPACE="+namespace, "PATH="+here+":"+os.Getenv("PATH"), "GPUS="+visibleGPUs, "LLMOS_DEVICES_SPEC="+script,
 		"LLMOS_CHECK_LIBCUDA="+library, "LLMOS_CHECK_INSTALL=no", "LLMOS_CHECK_SECOND=second", "LLMOS_CHECK_SSH="+here+"/ssh")
 }
 
@@ -116,6 +124,7 @@ func TestGPUCheckScriptPassesOnSimulatedGPUs(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow test; run make test-all")
 	}
+	t.Parallel()
 	for _, parts := range []string{"host inventory models domain rows tested numbers shares watchdog", "stranger restart roles hosts"} {
 		t.Run(parts, func(t *testing.T) {
 			t.Parallel()

@@ -98,7 +98,7 @@ func TestPageCacheVerdicts(t *testing.T) {
 		{"3000000", "true", "FAIL" + claim + ": DEVICE_HEALTH_OK\n"},
 		{"0", "false", "skip" + claim + ": could not put 2 GiB of page cache into node2\n"},
 	} {
-		got, _ := runWithScriptFunctions(t, fmt.Sprintf(`cd "$logs"; mkdir node0 node2; echo GB200 >gpus; echo 0-71 >node0/cpulist; echo >node2/cpulist
+		got, _ := runWithScriptFunctions(t, fmt.Sprintf(`cd "$logs"; mkdir node0 node2; echo 'GPU 0: GB200 (UUID: GPU-aa)' >gpus; echo 0-71 >node0/cpulist; echo >node2/cpulist
 echo 'Node 0 MemTotal: 100 kB' >node0/meminfo; printf 'Node 2 MemTotal: 9000000 kB\nNode 2 FilePages: %s kB\n' >node2/meminfo
 node() { echo 102400; }; devices() { echo DEVICE_HEALTH_OK; }; numactl() { :; }; within() { %s; }
 LLMOS_CHECK_NUMA_DIR=$logs part_pagecache`, c.cachedKiB, c.blocked))
@@ -202,5 +202,26 @@ skip  demo       a task can open the shared device files (none): the host has no
 `
 	if got != want {
 		t.Errorf("probe.py files printed the verdicts\n%swant\n%s", got, want)
+	}
+}
+
+func TestVisibleDevices(t *testing.T) {
+	got, _ := runWithScriptFunctions(t, `printf '%s\n' 'GPU 0: A (UUID: GPU-aa)' 'GPU 1: A (UUID: GPU-ab)' '  MIG 1g.5gb Device 0: (UUID: MIG-c1)' \
+  '  MIG 1g.5gb Device 1: (UUID: MIG-c2)' >"$logs/gpus"
+show() { echo "${CUDA_VISIBLE_DEVICES-unset}:" $(visible_devices | cut -d ' ' -f 3) $(has_hidden_gpus || echo all); }
+show
+for CUDA_VISIBLE_DEVICES in '' 0 1,0 GPU-ab GPU-a MIG-c2 0,7,1 -1; do show; done`)
+	const want = `unset: GPU-aa GPU-ab MIG-c1 MIG-c2 all
+:
+0: GPU-aa
+1,0: GPU-ab MIG-c1 MIG-c2 GPU-aa all
+GPU-ab: GPU-ab MIG-c1 MIG-c2
+GPU-a:
+MIG-c2: MIG-c2
+0,7,1: GPU-aa
+-1:
+`
+	if got != want {
+		t.Errorf("visible_devices printed\n%swant\n%s", got, want)
 	}
 }

@@ -27,6 +27,12 @@ needs_gpus() {
   skip "$2: the host has $(gpu_count) healthy GPUs without MIG, and the check needs $1"
   return 1
 }
+# needs_host_pids CLAIM: skips CLAIM in a PID namespace. The number identifies the kernel's initial namespace.
+needs_host_pids() {
+  [ "$(readlink /proc/self/ns/pid)" = "${LLMOS_CHECK_HOST_PID_NAMESPACE:-pid:[4026531836]}" ] && return
+  skip "$1: in a PID namespace, the agent cannot attribute GPU memory to processes; run the container with --pid host"
+  return 1
+}
 
 state() { query "[v['job']['state'][10:] for v in x['jobs'] if v['job']['id'] == '$1']" ps --all; }
 is() { [ "$(state "$1")" = "$2" ]; }
@@ -81,19 +87,20 @@ stop_process() {
 
 # start_agent [SOCKET]: without SOCKET, the agent uses no container runtime.
 start_agent() {
-  LLMOS_TOKEN=$token background "$logs/agent" "$llmos" agent --data-dir "$work/agent" --listen "$address:$((port + 1))" --join "$address:$port" --name first \
-    --port-range "$task_ports" --stranger-memory 1Gi --timing fast --engine "${1:-$work/none.sock}" --allow-mount "$jobs:ro"
+  LLMOS_TOKEN=$token background "$logs/agent" "$llmos" agent --config "$work/agent.yaml" --data-dir "$work/agent" --listen "$address:$((port + 1))" --join "$address:$port" --name first \
+    --port-range "$task_ports" --stranger-memory 1Gi --timing fast --shutdown-deadline off --engine "${1:-$work/none.sock}" --allow-mount "$jobs:ro"
   agent=$started
 }
 
 start_cluster() {
   export LLMOS_CLIENT_DIR=$work/client
-  unset LLMOS_SERVER LLMOS_CONTEXT LLMOS_TOKEN # The script must not use another cluster.
-  port=$((30000 + RANDOM % 2700))              # above the default task ports, below the ephemeral ports
+  # The script must not use another cluster.
+  unset LLMOS_SERVER LLMOS_CONTEXT LLMOS_TOKEN LLMOS_TOKEN_FILE LLMOS_JOIN LLMOS_ADVERTISE LLMOS_TASK_USER LLMOS_SHARED_DIR LLMOS_LOG_STORE
+  port=$((30000 + RANDOM % 2700)) # above the default task ports, below the ephemeral ports
   task_ports=$((10000 + port % 40 * 200))-$((10199 + port % 40 * 200))
   gateway=http://127.0.0.1:$((port + 2))
   find_addresses
-  background "$logs/server" "$llmos" server --bootstrap --client-dir "$work/client" --data-dir "$work/server" --listen "$address:$port" \
+  background "$logs/server" "$llmos" server --bootstrap --config "$work/server.yaml" --client-dir "$work/client" --data-dir "$work/server" --listen "$address:$port" \
     --gateway "127.0.0.1:$((port + 2))" --timing fast
   server=$started
   check "the server starts" within 30 "$llmos" status || return

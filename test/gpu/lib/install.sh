@@ -13,7 +13,7 @@ find_torch() {
 }
 
 install_missing() {
-  if selected llama && [ -z "${LLMOS_CHECK_LLAMA:-}" ]; then "$root/deploy/jobs/engines.sh"; fi # 200 MB
+  if selected llama && [ -z "${LLMOS_CHECK_LLAMA:-}" ]; then bash "$root/deploy/jobs/engines.sh"; fi # 200 MB
   if { selected ranks || selected roles; } && [ -z "$(find_torch)" ]; then
     "$python" -m venv "$work/python" && "$work/python/bin/python" -m pip install -q torch # 3 GB
   fi
@@ -36,6 +36,15 @@ await_installer() {
   stop_installer
 }
 
+# install_problem prints why the script has not installed a program, as the end of a sentence.
+install_problem() {
+  if [ "${LLMOS_CHECK_INSTALL:-yes}" = yes ]; then
+    echo ", and the installation failed or did not end in time (see Installation in the report)"
+  else
+    echo ", and LLMOS_CHECK_INSTALL disables the installation"
+  fi
+}
+
 # needs_torch CLAIM: sets $torch to a Python with PyTorch, or skips CLAIM.
 needs_torch() {
   if [ -z "$torch" ]; then
@@ -44,6 +53,6 @@ needs_torch() {
     [ -z "$torch" ] || record PyTorch "$torch" -c 'import torch; print(torch.__version__, "CUDA", torch.version.cuda, "NCCL", torch.cuda.nccl.version())'
   fi
   [ -n "$torch" ] && return
-  skip "$1: PyTorch with CUDA is not installed; set LLMOS_CHECK_PYTHON"
+  skip "$1: PyTorch with CUDA is not installed$(install_problem); set LLMOS_CHECK_PYTHON"
   return 1
 }

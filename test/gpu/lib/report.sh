@@ -75,6 +75,8 @@ record_versions() {
   record kernel uname -srm
   record distribution sed -n 's/^PRETTY_NAME=//p' /etc/os-release
   record "user ID" id -u
+  record CUDA_VISIBLE_DEVICES echo "${CUDA_VISIBLE_DEVICES-not set}"
+  record "PID namespace" readlink /proc/self/ns/pid
   record GPUs nvidia-smi --query-gpu=name,driver_version,memory.total,mig.mode.current --format=csv
   record topology nvidia-smi topo -m
   record InfiniBand ibv_devinfo -l

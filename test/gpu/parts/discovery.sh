@@ -4,7 +4,7 @@
 smi() { timeout 60 nvidia-smi "$@"; }
 
 part_host() {
-  "$llmos" agent --check --data-dir "$work/agent" --listen "127.0.0.1:$((port + 3))" --port-range "$task_ports" >"$logs/host" 2>&1
+  "$llmos" agent --check --config "$work/agent.yaml" --data-dir "$work/agent" --listen "127.0.0.1:$((port + 3))" --port-range "$task_ports" >"$logs/host" 2>&1
   local status=$? summary
   summary=$(tail -n 1 "$logs/host")
   if [ $status = 0 ]; then pass "llmos agent --check: $summary"; else fail "llmos agent --check" "$summary"; fi
@@ -15,7 +15,7 @@ part_inventory() {
     smi -L | grep -o 'MIG-[0-9a-f-]*'
     smi --query-gpu=uuid,mig.mode.current --format=csv,noheader | grep -v ', Enabled' | cut -d , -f 1
   }
-  check "the devices are those of nvidia-smi" equal "$(devices "d['id']" | sort)" "$(smi_devices | sort)"
+  check "the devices are those of nvidia-smi" equal "$(devices "d['id']" | sort)" "$(smi_devices | only_visible 3 | sort)"
   check "each device has a PCI address" equal "$(devices "bool(d['bus_id'])" | sort -u)" True
 }
 
@@ -66,7 +66,7 @@ part_rows() {
       ! grep -qi remap <<<"$reasons" || blamed+=" $id"
       ;;
     esac
-  done < <(smi --query-remapped-rows=gpu_uuid,remapped_rows.pending,remapped_rows.failure --format=csv,noheader 2>/dev/null)
+  done < <(smi --query-remapped-rows=gpu_uuid,remapped_rows.pending,remapped_rows.failure --format=csv,noheader 2>/dev/null | only_visible 2)
   if [ $((bad + good)) = 0 ]; then
     skip "row remapping: nvidia-smi does not report remapped rows for these GPUs"
     return
@@ -92,6 +92,7 @@ part_pagecache() {
   fi
   at_most() { echo "the node has $1 bytes, and the CPUs have $2 bytes" && [ "$1" -le "$2" ]; }
   check "the node's memory capacity excludes GPU memory" at_most "$(node "n['memory_bytes']")" $((host_kib << 10))
+  ! has_hidden_gpus || { skip "$claim: CUDA_VISIBLE_DEVICES hides some GPUs, and the check could fill the memory of a hidden GPU"; return; }
   command -v numactl >/dev/null || { skip "$claim: numactl is not installed"; return; }
   unblocked >/dev/null || { skip "$claim: a GPU is already blocked"; return; }
   # The file is in /var/tmp because /tmp can be a tmpfs. The file is deleted while it is open, so

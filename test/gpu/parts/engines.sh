@@ -6,8 +6,9 @@ slots=4 # concurrent requests of one data-parallel rank
 
 part_llama() {
   await_installer
-  local program=${LLMOS_CHECK_LLAMA:-$root/bin/engines/llama-server} gguf=${LLMOS_CHECK_GGUF:-$root/bin/engines/smollm2/model.gguf}
-  [ -x "$program" ] && [ -f "$gguf" ] || { skip "llama.cpp or its model is not installed; run make engines, or set LLMOS_CHECK_LLAMA and LLMOS_CHECK_GGUF"; return; }
+  local engines=${XDG_CACHE_HOME:-${HOME:-}/.cache}/llmos/engines # see deploy/jobs/engines.sh
+  local program=${LLMOS_CHECK_LLAMA:-$engines/llama-server} gguf=${LLMOS_CHECK_GGUF:-$engines/smollm2/model.gguf}
+  [ -x "$program" ] && [ -f "$gguf" ] || { skip "llama.cpp or its model is not installed$(install_problem); set LLMOS_CHECK_LLAMA and LLMOS_CHECK_GGUF"; return; }
   record llama.cpp "$program" --version
   check_engine llama.cpp 1 --cpu 1 --memory 2Gi -- "$program" --model "$gguf" --ctx-size 4096 --parallel "$slots"
 }

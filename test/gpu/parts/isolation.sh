@@ -11,15 +11,21 @@ device_arguments() {
   done
 }
 
-needs_root() {
-  [ "$(id -u)" = 0 ] && return
-  skip "$1: the script does not run as root"
+# needs_device_limits CLAIM: skips CLAIM unless the agent can use cgroups to restrict device files.
+needs_device_limits() {
+  if [ "$(id -u)" != 0 ]; then
+    skip "$1: only an agent that runs as root restricts device files; run the script with sudo"
+  elif ! awk '$3 ~ /^cgroup2?$/ && $4 ~ /^rw/ { found = 1 } END { exit !found }' /proc/self/mounts; then
+    skip "$1: the agent restricts device files with cgroups, but no cgroup filesystem is writable; run the script outside a container"
+  else
+    return 0
+  fi
   return 1
 }
 
 part_files() {
   local files
-  needs_root "device files" && needs_gpus 1 "device files" || return
+  needs_device_limits "device files" && needs_gpus 1 "device files" || return
   mapfile -t files < <(device_arguments)
   relay_job "" "$(start --gpus 1 -- "$python" "$jobs/probe.py" files "${files[@]}")" 60
 }
@@ -29,7 +35,7 @@ part_mig() {
   local profile id claim="a task cannot use another slice of its GPU"
   profile=$(devices "d['mig_profile']" "d['parent'] and sum(e['parent'] == d['parent'] for e in n['node']['devices']) > 1" | sed -n 1p)
   [ -n "$profile" ] || { skip "$claim: no GPU has two MIG slices; create them with nvidia-smi mig -cgi PROFILE,PROFILE -C"; return; }
-  needs_root "$claim" || return
+  needs_device_limits "$claim" || return
   cat >"$work/mig.yaml" <<EOF
 command: ["$python", "$jobs/probe.py", mig, "$libcuda", $(devices "d['id'] + '=' + d['parent']" "d['parent']" | paste -sd ,)]
 resources: {gpus: 1, mig: "$profile", memory: 2Gi}
@@ -44,6 +50,7 @@ part_podman() { check_runtime Podman "${LLMOS_CHECK_PODMAN:-/run/podman/podman.s
 check_runtime() {
   local name=$1 socket=$2
   [ -S "$socket" ] || { skip "containers: $name is not listening at $socket"; return; }
+  [ -w "$socket" ] || { skip "containers: this user may not use the socket $socket of $name; run the script with sudo"; return; }
   stop_process "$agent"
   start_agent "$socket"
   connected() { [ "$(node "n['engine']['kind'].lower()")" = "${name,,}" ]; }

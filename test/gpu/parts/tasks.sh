@@ -45,7 +45,7 @@ part_shares() {
 
 part_watchdog() {
   local id
-  needs_gpus 1 "the GPU memory limit" || return
+  needs_host_pids "the GPU memory limit" && needs_gpus 1 "the GPU memory limit" || return
   id=$(hold greedy 6000000000 120 --gpus 1 --gpu-share 0.25 --gpu-memory 2Gi)
   check "a job that exceeds its GPU memory allocation fails" within 60 is "$id" FAILED
   names_limit() { "$llmos" why "$id" | tee -a "$logs/part-$part" | grep 'but only .* was allocated'; }
@@ -53,9 +53,13 @@ part_watchdog() {
 }
 
 part_stranger() {
-  "$python" "$jobs/hold.py" "$libcuda" 4000000000 60 >>"$logs/part-$part" 2>&1 &
+  local claim="a GPU is blocked while a process outside llmos uses its memory"
+  needs_host_pids "$claim" || return
+  # CUDA can number the GPUs in another order than the agent, so the process gets a UUID.
+  CUDA_VISIBLE_DEVICES=$(devices "d['id']" "d['health'] == 'DEVICE_HEALTH_OK'" | sed -n 1p) \
+    "$python" "$jobs/hold.py" "$libcuda" 4000000000 60 >>"$logs/part-$part" 2>&1 &
   stranger=$!
-  check "a GPU is blocked while a process outside llmos uses its memory" within 50 blocked
+  check "$claim" within 50 blocked
   local status=$?
   stop_process "$stranger"
   stranger=''

@@ -40,7 +40,7 @@ roles:
   - {name: trainer, ${user:+user: $user,} command: ["$program", "$jobs/probe.py", offer], resources: {gpus: 1}}
   - {name: rollout, ${user:+user: $user,} command: ["$program", "$jobs/probe.py", take], resources: {gpus: $gpus}}
 EOF
-  relay_job "as user ${user:-$(id -un)}, " "$(start "$work/peers.yaml")" 90
+  relay_job "as user ${user:-$(id -un 2>/dev/null)}, " "$(start "$work/peers.yaml")" 90
   needs_torch "$claim" || return
   trainers=$((gpus + 1))
   cat >"$work/roles.yaml" <<EOF
