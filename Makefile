@@ -371,6 +371,9 @@ e2e-serve: programs ## test SmolLM2-135M and services with real clients, a brows
 e2e-upgrade: programs ## build the latest release, 0242e3b9, and upgrade a running cluster of it (BASE=047f661, BASE=16a3ba5 or BASE=5384be4 for an earlier release)
 	LLMOS_TEST_BIN=$(CURDIR)/$(BIN) LLMOS_TEST_BASE=$(BASE) LLMOS_TEST_UPGRADE=1 go test -count=1 -v -timeout 20m ./test/upgrade
 
+e2e-slurm: build ## run llmos slurm cluster as an ordinary user under real Slurm; needs root and the packages that test/slurm/cluster names (TESTS=PATTERN)
+	LLMOS_TEST_BIN=$(CURDIR)/$(BIN) go test -count=1 -v -timeout 20m -exec $(CURDIR)/test/slurm/cluster -run '$(TESTS)' ./test/slurm
+
 e2e-cgroup2: ## test task limits on an emulated kernel that has only cgroup v2 (TESTS=PATTERN ACCEL=kvm)
 	@TESTS='$(TESTS)' ACCEL=$(ACCEL) test/unified/run
 

@@ -24,6 +24,10 @@ func (a *app) serviceCommand() *cobra.Command {
 	return linuxOnlyCommand("service", "Install a server or agent as a systemd service")
 }
 
+func (a *app) slurmCommand() *cobra.Command {
+	return linuxOnlyCommand("slurm", "Run llmos on a Slurm cluster")
+}
+
 func (a *app) buildEnvCommand() *cobra.Command {
 	cmd := linuxOnlyCommand("build-env", "Build a job's environment")
 	cmd.Hidden = true

@@ -23,6 +23,7 @@ const (
 	exitUnavailable = 5
 	exitConflict    = 6
 	exitLimit       = 7
+	exitUnfinished  = 75  // EX_TEMPFAIL from sysexits.h
 	exitOutdated    = 78  // systemd does not restart the unit; also used by a removed server
 	exitWaitTimeout = 124 // same as timeout(1)
 	exitInterrupted = 130

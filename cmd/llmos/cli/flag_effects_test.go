@@ -91,7 +91,7 @@ var commandsWithoutFlagModes = []string{
 	"queue ls", "queue usage", "report", "reserve ls", "runs", "tensorboard", "secret ls", "security check", "simulate", "ssh-proxy", "status", "token ls", "top", "transfers",
 	"upgrade", "user ls", "version", "wait", "whoami", "why", "xid", "completion bash", "completion fish", "completion powershell", "completion zsh",
 	// The flags of these commands are daemon settings.
-	"agent", "agent config", "dev", "gateway", "server", "server config", "service install agent", "service install server",
+	"agent", "agent config", "dev", "gateway", "server", "server config", "service install agent", "service install server", "slurm cluster", "slurm node",
 	// These commands do not use the cluster API for their work.
 	"agent leave", "batch", "build-env", "context ls", "context queue", "context rename", "context rm", "context set-servers", "context use", "login", "server recover", "server restore",
 }

@@ -154,6 +154,7 @@ agent config
 agent leave --help
 agent --check --data-dir agent --listen 127.0.0.1:0 --devices none
 service
+slurm
 service install
 login $(llmos token create --role user -q) --server $(llmos status -o json | grep -o '127.0.0.1:[0-9]*' | head -1) --client-dir second
 context
@@ -182,6 +183,8 @@ var notInFullDiskScript = map[string]string{
 	"tensorboard":            "requires TensorBoard",
 	"forward":                "prints only to standard error",
 	"server":                 "prints only to standard error",
+	"slurm cluster":          "prints only to standard error",
+	"slurm node":             "prints only to llmos slurm cluster",
 	"gateway":                "prints only to standard error",
 	"service uninstall":      "would remove a systemd unit from the test host",
 	"service install agent":  "would install a systemd unit on the test host",

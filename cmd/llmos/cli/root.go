@@ -60,7 +60,7 @@ func (a *app) commandsByGroup() map[string][]commandFactory {
 		},
 		"daemons": {
 			{"dev", a.devCommand}, {"server", a.serverCommand}, {"agent", a.agentCommand}, {"gateway", a.gatewayCommand},
-			{"service", a.serviceCommand}, {"debug", a.debugCommand},
+			{"service", a.serviceCommand}, {"slurm", a.slurmCommand}, {"debug", a.debugCommand},
 		},
 		"": {
 			{"login", a.loginCommand}, {"logout", a.logoutCommand}, {"context", a.contextCommand}, {"whoami", a.whoamiCommand}, {"version", a.versionCommand},
@@ -128,6 +128,7 @@ Exit codes:
   5    Cluster unavailable, or request timed out
   6    Conflict with the cluster's current state
   7    Limit or capacity exceeded
+  75   "llmos slurm cluster" stopped with unfinished jobs
   78   The llmos binary is too old, or this server was removed from the cluster
   124  "llmos wait" reached its --timeout
   130  Interrupted

@@ -215,6 +215,7 @@ var programVariables = []envRow{
 	{"GOGC", "all", "The garbage collection target of the Go runtime. Setting this variable disables the garbage collector tuning of llmos."},
 	{"NOTIFY_SOCKET", "server, agent", "The socket on which the process reports readiness to systemd. systemd sets this variable."},
 	{"SLURM_JOB_ID", "agent", "If this variable is set, the agent [drains its node](nodes.md#agents-in-containers-and-slurm-jobs) before it exits. Slurm sets this variable."},
+	{"SLURM_CLUSTER_NAME SLURM_RESTART_COUNT SLURM_JOB_NUM_NODES SLURM_NODEID SLURMD_NODENAME SLURM_CPUS_ON_NODE SLURM_GPUS_ON_NODE SLURM_JOB_GPUS SLURM_GPUS_PER_TASK SLURM_MEM_PER_NODE SLURM_MEM_PER_CPU SLURM_MEM_PER_GPU", "CLI", "The allocation in which [`llmos slurm cluster`](../get-started/slurm-allocation.md) runs. Slurm sets these variables."},
 	{"LLMOS_INIT_CHILD", "agent", "The agent sets this variable for itself when it runs as process 1."},
 	{"container KUBERNETES_SERVICE_HOST", "server, agent", "If either variable is set, the process assumes that it runs in a container when it checks whether its data directory was copied."},
 	{"HF_ENDPOINT", "CLI, agent", "The [Hugging Face hub](../jobs/data.md#use-a-mirror) from which nodes import `hf://` URLs."},
@@ -222,6 +223,9 @@ var programVariables = []envRow{
 
 // undocumentedNames lists the names that the scan finds but that the page omits.
 var undocumentedNames = strings.Fields(strings.Join([]string{
+	// Words in the output of squeue, and variables that llmos removes before it runs a Slurm command.
+	"BOOT_FAIL NODE_FAIL NOT_SET OUT_OF_MEMORY REQUEUE_HOLD SPECIAL_EXIT SLURM_CLUSTERS SLURM_CPUS_PER_TASK SLURM_DISTRIBUTION SLURM_EXACT",
+	"SLURM_GPU_BIND SLURM_LABELIO SLURM_NPROCS SLURM_NTASKS SLURM_STDOUTMODE SLURM_TRES_BIND SLURM_TRES_PER_TASK SRUN_CPUS_PER_TASK SRUN_OUTPUT",
 	// Variables that one llmos process passes to another.
 	"LLMOS_MPI_STATE LLMOS_MPI_OUT OMPI_COMM_WORLD_LOCAL_SIZE GOMAXPROCS CUDA_CACHE_DISABLE FUNCTION_CALL BUILD_OPTIONS_FOR_LLMOS",
 	// The name of a secret, and GGUF quantizations.

@@ -31,6 +31,7 @@ var cliExitCodes = map[string]string{
 	"exitUnavailable": "The cluster is unreachable, the cluster has no leader, or the request timed out.",
 	"exitConflict":    "The name is already in use, or the operation conflicts with the object's current state.",
 	"exitLimit":       "A limit was reached, or the job requests more resources than the cluster or the queue can ever provide.",
+	"exitUnfinished":  "`llmos slurm cluster` stopped while unfinished jobs remain. The jobs continue in the next allocation.",
 	"exitOutdated":    "The `llmos` binary is too old for the cluster or its data. A server also exits with this code after it was removed from the cluster. systemd does not restart a unit that exits with this code.",
 	"exitWaitTimeout": "The `--timeout` of `llmos wait` expired. The jobs keep running.",
 	"exitInterrupted": "You interrupted the command, for example with Ctrl-C. A job that the command was waiting for keeps running.",

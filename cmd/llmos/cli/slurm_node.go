@@ -1,0 +1,169 @@
+//go:build linux
+
+package cli
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"fmt"
+	"os"
+	"os/signal"
+	"slices"
+	"strconv"
+	"syscall"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"llmos/agent"
+	"llmos/agent/departure"
+	"llmos/agent/nodestatus"
+	"llmos/cmd/llmos/slurm"
+	pb "llmos/proto/llmos/v1"
+)
+
+// This file is the process that `llmos slurm cluster` starts for each agent. The process reads
+// messages from standard input, so the join token appears in no argument, variable or file.
+
+const (
+	slurmSlotLabel = "slurm_slot"
+	slurmLockLabel = "slurm_start" // the number of the lock under which the agent started
+
+	// The server and the agent use memory of the allocation. A node reserves 10% of its memory for
+	// them, and at most slurmMaxMemoryReserve.
+	slurmMaxMemoryReserve = 1 << 30
+)
+
+// slurmNodeMessage starts or stops agents. Every agent process receives every message.
+type slurmNodeMessage struct {
+	Start        []int // the slots whose agents start
+	Server       string
+	Token        string
+	Lock         slurm.Lock
+	SignalWindow time.Duration // how long an agent can drain its node after SIGTERM
+
+	StopWithin time.Duration // if set, every agent drains its node and exits
+}
+
+// The line that an agent process prints when it exits.
+const (
+	slurmNodeStopped = "stopped"
+	slurmNodeFailed  = "failed"
+)
+
+func (a *app) slurmNodeCommand() *cobra.Command {
+	return &cobra.Command{
+		Use: "node STATE_DIR [SLOT]", Short: "Run one agent for llmos slurm cluster", Hidden: true,
+		Long:    "Run the agent of this Slurm node. With SLOT, run an agent that only serves that slot's data.",
+		Example: "  llmos slurm node /scratch/me/llmos", Args: requireArgCount(1, 2, "a state directory and an optional slot"),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			ignoreRepeatedSIGTERM(cmd.Context())
+			if err := a.runSlurmNode(cmd.Context(), slurmStateDir(args[0]), args[1:]); err != nil {
+				a.printData("%s\n", slurmNodeFailed)
+				return err
+			}
+			a.printData("%s\n", slurmNodeStopped)
+			return nil
+		},
+	}
+}
+
+// ignoreRepeatedSIGTERM keeps a second SIGTERM from ending an orderly stop. Slurm sends SIGTERM at
+// both the start and the end of a preemption's grace time.
+func ignoreRepeatedSIGTERM(ctx context.Context) {
+	context.AfterFunc(ctx, func() { signal.Ignore(syscall.SIGTERM) })
+}
+
+func (a *app) runSlurmNode(ctx context.Context, dir slurmStateDir, slotArg []string) error {
+	cfg := agent.DefaultConfig()
+	cfg.Devices = "none"
+	var slot int
+	var err error
+	if len(slotArg) == 0 {
+		slot, err = a.applySlurmGrant(&cfg)
+	} else if slot, err = strconv.Atoi(slotArg[0]); err != nil {
+		err = invalidInputf("invalid slot %q: must be a number", slotArg[0])
+	}
+	if err != nil {
+		return err
+	}
+	host, _ := os.Hostname()
+	host = cmp.Or(a.getenv("SLURMD_NODENAME"), host)
+	if _, err := os.Stat(dir.lockDir()); err != nil {
+		return invalidInputf("node %s cannot read the state directory: %w", host, err).Hint("set --state-dir to a directory on a filesystem that all nodes share")
+	}
+
+	ctx, stop := context.WithCancel(ctx)
+	defer stop()
+	start := make(chan slurmNodeMessage, 1)
+	go func() {
+		defer stop()
+		a.followSlurmMessages(ctx, dir, slot, start)
+	}()
+	var m slurmNodeMessage
+	select {
+	case m = <-start:
+	case <-ctx.Done():
+		return nil
+	}
+	go a.exitOnLockLoss(context.WithoutCancel(ctx), m.Lock)
+
+	if cfg.Log, err = dir.openLog(fmt.Sprintf("agent-%d", slot)); err != nil {
+		return err
+	}
+	// The slot keeps the name unique when hosts change slots between allocations.
+	cfg.Name = fmt.Sprintf("%.50s.%d", nodestatus.NodeNameFromHostname(host), slot)
+	cfg.DataDir, cfg.PortableDataDir, cfg.SharedDir, cfg.LogStore = dir.slotDir(slot), true, dir.sharedDir(), dir.logStore()
+	cfg.Listen, cfg.Join, cfg.Token, cfg.Gossip = ":0", []string{m.Server}, m.Token, false
+	cfg.Labels = map[string]string{slurmSlotLabel: strconv.Itoa(slot), slurmLockLabel: strconv.Itoa(m.Lock.Number)}
+	cfg.MountDirs = []*pb.HostFolder{{Path: "/"}} // a single-user cluster allows any mount that the user can read
+	cfg.Version = readBuildInfo(version).Version
+	return a.runAgent(ctx, cfg, m.SignalWindow, func() {})
+}
+
+// applySlurmGrant limits the agent to the resources of this job step, and returns the agent's slot.
+func (a *app) applySlurmGrant(cfg *agent.Config) (slot int, err error) {
+	grant, err := slurm.CurrentGrant(a.getenv)
+	if err != nil {
+		return 0, err
+	}
+	cfg.CPUMilli = int64(grant.CPUs) * 1000
+	cfg.MemoryBytes = grant.MemoryBytes - min(grant.MemoryBytes/10, slurmMaxMemoryReserve)
+	if grant.MissingGPUs > 0 {
+		a.eprintf("warning: srun withheld %d of the batch node's GPUs from the agent; request the GPUs with --gpus-per-node\n", grant.MissingGPUs)
+	}
+	if grant.GPUs == 0 {
+		return grant.NodeIndex, nil
+	}
+	// The agent selects only NVIDIA GPUs by their visibility. It would offer all AMD GPUs of the host.
+	if _, err := os.Stat("/dev/kfd"); err == nil || a.getenv("CUDA_VISIBLE_DEVICES") == "" {
+		a.eprintf("warning: slot %d offers no GPUs, because llmos can identify only NVIDIA GPUs that Slurm lists in CUDA_VISIBLE_DEVICES\n", grant.NodeIndex)
+	} else {
+		cfg.Devices = ""
+	}
+	return grant.NodeIndex, nil
+}
+
+// followSlurmMessages passes on the message that starts the slot. It returns when the agent must
+// exit, which includes the end of the input.
+func (a *app) followSlurmMessages(ctx context.Context, dir slurmStateDir, slot int, start chan<- slurmNodeMessage) {
+	for input := json.NewDecoder(a.in); ; {
+		var m slurmNodeMessage
+		if input.Decode(&m) != nil {
+			return
+		}
+		if start != nil && slices.Contains(m.Start, slot) {
+			start <- m
+			start = nil
+		}
+		if m.StopWithin > 0 {
+			// The notice fails if the agent is not running. The agent logs an incomplete drain.
+			now := time.Now()
+			if departure.Announce(dir.slotDir(slot), departure.Notice{Announced: now, Deadline: now.Add(m.StopWithin), Reason: "the Slurm allocation is ending"}) == nil {
+				_, _ = departure.Wait(ctx, dir.slotDir(slot))
+			}
+			return
+		}
+	}
+}
