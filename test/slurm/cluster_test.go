@@ -123,7 +123,7 @@ func TestNodesOfferOnlyTheGrant(t *testing.T) {
 		t.Fatalf("cannot build the mock of NVML: %v\n%s", err, out)
 	}
 	u.env = append(u.env, "LD_LIBRARY_PATH="+u.home+"/bin")
-	for _, c := range []struct{ flags, want string }{                            // millicores, MiB and GPUs of each node
+	for _, c := range []struct{ flags, want string }{ // millicores, MiB and GPUs of each node
 		{"--nodes=2 --ntasks=3 --cpus-per-task=2 --mem=3000", "(2000, 2700, 0) (4000, 2700, 0)"},
 		{"--nodes=2 --cpus-per-task=3 --mem-per-cpu=1000 --gres=gpu:1", "(3000, 2700, 1) (3000, 2700, 1)"},
 		{"--nodes=2 --ntasks=5 --gpus-per-task=1 --mem-per-gpu=1000", "(1000, 900, 1) (4000, 3600, 4)"},
