@@ -45,6 +45,8 @@ ZIG      := $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/llmos/zig-0.17.1
 export NFPM := go run github.com/goreleaser/nfpm/v2/cmd/nfpm@v2.46.3
 ARCHES   ?= amd64 arm64
 CLIENTS  ?= darwin/arm64 darwin/amd64 windows/amd64
+# An image for another architecture needs an emulator, so the default is this host's architecture.
+IMAGES   ?= $(filter $(ARCHES),$(shell go env GOHOSTARCH))
 
 $(ZIG)/ziglang/zig:
 	python3 -m pip install -q --disable-pip-version-check --root-user-action ignore --no-compile --upgrade --target $(ZIG) ziglang==$(lastword $(subst -, ,$(notdir $(ZIG))))
@@ -53,7 +55,14 @@ release: $(ZIG)/ziglang/zig $(CONSOLE)/dist/index.html ## build x86-64 and arm64
 	@test -e $(CONSOLE)/dist/index.html || { echo "a release includes the web console; install npm to build it"; exit 1; }
 	@set -e; for arch in $(ARCHES); do ZIG=$< deploy/packages/release $$arch $(BIN)/release/linux-$$arch; done
 
-packages: release ## package the release binaries as .tar.gz, .deb, .rpm and wheel in bin/packages, and add the macOS and Windows clients (CLIENTS= skips them)
+image-tools:
+	@set -e; for arch in $(IMAGES); do deploy/packages/image $$arch --check; done
+
+image: image-tools release ## build only the container image, the Helm chart and the Compose file into bin/packages; needs mmdebstrap
+	@set -e; for arch in $(IMAGES); do deploy/packages/image $$arch $(BIN)/release/linux-$$arch $(BIN)/packages; done
+	@deploy/packages/chart $(BIN)/packages
+
+packages: image ## build the .tar.gz, .deb, .rpm, wheel, container image, Helm chart and the macOS and Windows clients into bin/packages (IMAGES= and CLIENTS= skip those)
 	@set -e; for arch in $(ARCHES); do deploy/packages/pack $$arch $(BIN)/release/linux-$$arch $(BIN)/packages; done
 	@set -e; for platform in $(CLIENTS); do deploy/packages/client $$platform $(BIN)/packages; done
 
@@ -376,8 +385,16 @@ e2e-cgroup2: ## test task limits on an emulated kernel that has only cgroup v2 (
 
 e2e-packages: ## install the .deb and the wheel into empty root file systems, run jobs there, and upgrade during a job
 	rm -rf $(BIN)/packages
-	$(MAKE) packages ARCHES=amd64 CLIENTS=
+	$(MAKE) packages ARCHES=amd64 CLIENTS= IMAGES=
 	LLMOS_TEST_PACKAGES=$(CURDIR)/$(BIN)/packages go test -count=1 -v -timeout 15m ./test/packages
+
+KUBE_TOOLS ?= $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/llmos/kubernetes
+
+e2e-kubernetes: ## install the Helm chart on a one-node Kubernetes cluster, and run the Compose file with Docker; needs root and micromamba (TESTS=PATTERN)
+	[ -x $(KUBE_TOOLS)/bin/coredns ] || micromamba create -y -q -p $(KUBE_TOOLS) -c conda-forge \
+		kubernetes-server kubernetes-node kubernetes-client kubernetes-helm etcd coredns docker-compose
+	$(MAKE) image ARCHES=amd64
+	LLMOS_TEST_PACKAGES=$(CURDIR)/$(BIN)/packages KUBE_TOOLS=$(KUBE_TOOLS) go test -count=1 -v -timeout 40m -run '$(TESTS)' ./test/kubernetes
 
 e2e-wine: build $(ZIG)/ziglang/zig ## run the Windows client under Wine against llmos dev; needs Debian's wine and wine64
 	CGO_ENABLED=0 GOOS=windows GOARCH=amd64 go build -o $(BIN)/ ./cmd/llmos
@@ -394,4 +411,4 @@ clean: ## remove bin/
 	rm -rf $(BIN)
 
 # Every target with a help line is phony.
-.PHONY: programs test-e2e-1 test-e2e-2 test-others $(shell sed -nE 's/^([a-z0-9-]+):.*## .*/\1/p' $(firstword $(MAKEFILE_LIST)))
+.PHONY: image-tools programs test-e2e-1 test-e2e-2 test-others $(shell sed -nE 's/^([a-z0-9-]+):.*## .*/\1/p' $(firstword $(MAKEFILE_LIST)))
