@@ -394,7 +394,7 @@ e2e-kubernetes: ## install the Helm chart on a one-node Kubernetes cluster, and 
 	[ -x $(KUBE_TOOLS)/bin/coredns ] || micromamba create -y -q -p $(KUBE_TOOLS) -c conda-forge \
 		kubernetes-server kubernetes-node kubernetes-client kubernetes-helm etcd coredns docker-compose
 	$(MAKE) image ARCHES=amd64
-	LLMOS_TEST_PACKAGES=$(CURDIR)/$(BIN)/packages KUBE_TOOLS=$(KUBE_TOOLS) go test -count=1 -v -timeout 40m -run '$(TESTS)' ./test/kubernetes
+	LLMOS_TEST_PACKAGES=$(CURDIR)/$(BIN)/packages KUBE_TOOLS=$(KUBE_TOOLS) go test -count=1 -v -timeout 40m -exec $(CURDIR)/test/isolate -run '$(TESTS)' ./test/kubernetes
 
 e2e-wine: build $(ZIG)/ziglang/zig ## run the Windows client under Wine against llmos dev; needs Debian's wine and wine64
 	CGO_ENABLED=0 GOOS=windows GOARCH=amd64 go build -o $(BIN)/ ./cmd/llmos
