@@ -18,16 +18,23 @@ services:
     ports: ["127.0.0.1:7300:7300", "127.0.0.1:7380:7380"]
     volumes: ["server:/var/lib/llmos"]
     tmpfs: [/tmp]
-    healthcheck: {test: [CMD, llmos, status], interval: 5s, timeout: 15s, start_period: 60s}
+    healthcheck: {test: [CMD, bash, -c, "</dev/tcp/127.0.0.1/7300"], interval: 5s, start_period: 60s}
     stop_grace_period: 45s
     restart: unless-stopped
 
   # This service creates a single-use token, and exits. The agent uses the token only at its first start.
   token:
     <<: *llmos
-    entrypoint: [bash, -c, "umask 027; llmos token create --role agent --quiet >/run/llmos/agent.token"]
-    environment: {LLMOS_CLIENT_DIR: /var/lib/llmos/client}
-    volumes: ["server:/var/lib/llmos:ro", "token:/run/llmos"]
+    # The server's certificate also works after `llmos access close`.
+    entrypoint:
+      - bash
+      - -ec
+      - |
+        umask 027
+        cp /server/client/client.json /tmp && ln -s /server/server/tls /tmp/tls
+        llmos token create --role agent --client-dir /tmp --timeout 1m --quiet >/var/lib/llmos/agent.token
+    volumes: ["server:/server:ro", "token:/var/lib/llmos"]
+    tmpfs: [/tmp]
     depends_on:
       server: {condition: service_healthy}
 
@@ -36,8 +43,8 @@ services:
     hostname: agent
     user: "10002:10002"
     group_add: ["10001"]   # to read the token
-    command: [agent, --data-dir=/home/train/agent, "--join=server:7300", --token-file=/run/llmos/agent.token, --shared-dir=/home/train/shared, --shutdown-deadline=110s]
-    volumes: ["agent:/home/train", "token:/run/llmos:ro"]
+    command: [agent, --data-dir=/home/train/agent, "--join=server:7300", --token-file=/var/lib/llmos/agent.token, --shared-dir=/shared, --shutdown-deadline=110s]
+    volumes: ["agent:/home/train", "shared:/shared", "token:/var/lib/llmos:ro"]
     tmpfs: ["/tmp:exec"]
     shm_size: 8gb
     deploy:
@@ -52,4 +59,5 @@ services:
 volumes:
   server:
   agent:
+  shared:
   token:

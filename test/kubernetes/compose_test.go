@@ -14,8 +14,10 @@ import (
 
 func TestComposeTrainsAndKeepsState(t *testing.T) {
 	image, file := packageFile(t, "image-amd64.tar"), packageFile(t, "compose.yaml")
-	startDocker(t).must(t, "load", "--input", image)
-	compose := command{filepath.Join(os.Getenv("KUBE_TOOLS"), "bin/docker-compose"), "--file", file, "--file", "testdata/compose.override.yaml"}
+	t.Parallel()
+	env := startDocker(t)
+	env.must(t, "docker", "load", "--input", image)
+	compose := env.with(filepath.Join(os.Getenv("KUBE_TOOLS"), "bin/docker-compose"), "--file", file, "--file", "testdata/compose.override.yaml")
 	t.Cleanup(func() {
 		if t.Failed() {
 			t.Log(compose.run("logs"))
@@ -25,6 +27,7 @@ func TestComposeTrainsAndKeepsState(t *testing.T) {
 	llmos := compose.with("exec", "-T", "server", "llmos")
 
 	compose.must(t, "up", "--detach")
+	wait.NoError(t, func() error { return checkNodes(llmos, 1) })
 	llmos.must(t, "run", "deploy/jobs/charlm.yaml")
 	finishedJob(t, llmos, "charlm")
 
@@ -41,6 +44,7 @@ func TestPodmanLoadsImage(t *testing.T) {
 	if reason := rig.EngineSkipReason("podman"); reason != "" {
 		t.Skip(reason)
 	}
+	t.Parallel()
 	dir, err := os.MkdirTemp("", "podman") // Podman limits the length of the path.
 	if err != nil {
 		t.Fatal(err)
@@ -52,8 +56,8 @@ func TestPodmanLoadsImage(t *testing.T) {
 	}
 }
 
-// startDocker starts a private Docker daemon and sets DOCKER_HOST. Unlike a rig.Engine, the daemon
-// has container networks. They exist in a network namespace that only the daemon uses.
+// startDocker starts a private Docker daemon, and returns an env command that selects the daemon.
+// Unlike a rig.Engine, the daemon has container networks, in its own network namespace.
 func startDocker(t *testing.T) command {
 	if reason := rig.EngineSkipReason("docker"); reason != "" {
 		t.Skip(reason)
@@ -62,9 +66,9 @@ func startDocker(t *testing.T) command {
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Setenv("DOCKER_HOST", "unix://"+dir+"/sock")
+	host := "unix://" + dir + "/sock"
 	daemon := exec.Command("unshare", "--net", "--mount", "sh", "-c", `ip link set lo up && mount -t tmpfs none /run && exec dockerd "$@"`, "sh",
-		"--data-root", dir+"/data", "--exec-root", dir+"/exec", "--pidfile", dir+"/pid", "-H", os.Getenv("DOCKER_HOST"), "--exec-opt", "native.cgroupdriver=cgroupfs")
+		"--data-root", dir+"/data", "--exec-root", dir+"/exec", "--pidfile", dir+"/pid", "-H", host, "--exec-opt", "native.cgroupdriver=cgroupfs")
 	if err := daemon.Start(); err != nil {
 		t.Fatal(err)
 	}
@@ -73,10 +77,10 @@ func startDocker(t *testing.T) command {
 		_ = daemon.Wait()
 		_ = os.RemoveAll(dir)
 	})
-	docker := command{"docker"}
+	env := command{"env", "DOCKER_HOST=" + host}
 	wait.NoError(t, func() error {
-		_, err := docker.run("version")
+		_, err := env.run("docker", "version")
 		return err
 	})
-	return docker
+	return env
 }

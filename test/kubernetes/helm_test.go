@@ -1,7 +1,6 @@
 package kubernetes
 
 import (
-	"encoding/base64"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -12,6 +11,7 @@ import (
 
 	pb "llmos/proto/llmos/v1"
 	"llmos/test/wait"
+	"llmos/transport"
 )
 
 const (
@@ -38,6 +38,7 @@ func TestChartPassesLintAndRejectsInvalidValues(t *testing.T) {
 }
 
 func TestHelmRelease(t *testing.T) {
+	t.Parallel()
 	r := install(t)
 	for _, step := range []struct {
 		name string
@@ -48,7 +49,7 @@ func TestHelmRelease(t *testing.T) {
 		{"JobSurvivesDeletedPods", r.jobSurvivesDeletedPods},
 		{"AllServersChangeAddress", r.allServersChangeAddress},
 		{"LostVolumeRejoins", r.lostVolumeRejoins},
-		{"RevokedTokenIsReplaced", r.revokedTokenIsReplaced},
+		{"AgentTokenIsReplaced", r.agentTokenIsReplaced},
 		{"UpgradeKeepsState", r.upgradeKeepsState},
 		{"ReinstallKeepsState", r.reinstallKeepsState},
 	} {
@@ -65,8 +66,7 @@ func TestHelmRelease(t *testing.T) {
 
 func install(t *testing.T) *release {
 	r := &release{chart: packageFile(t, "chart.tgz")}
-	t.Setenv("KUBE_DIR", filepath.Join(t.TempDir(), "k"))
-	cluster := command{"./cluster"}
+	cluster := command{"env", "KUBE_DIR=" + filepath.Join(t.TempDir(), "k"), "./cluster"}
 	r.node = cluster.with("exec")
 	r.kubectl = r.node.with("kubectl")
 	r.llmos = r.kubectl.with("exec", "llmos-server-1", "--", "llmos")
@@ -106,8 +106,8 @@ func (r *release) waitUntilHealthy(t *testing.T) *pb.ClusterStatus {
 		if len(status.Servers) != 3 || slices.ContainsFunc(status.Servers, func(s *pb.ServerStatus) bool { return !s.Voter || !s.Reachable }) {
 			return fmt.Errorf("the servers are %v, want three reachable voters", status.Servers)
 		}
-		if keys := r.kubectl.must(t, "get", "secret", "llmos-join", "--template={{range $key, $_ := .data}}{{$key}} {{end}}"); keys != "agent-token cluster-id" {
-			return fmt.Errorf("the Secret has the keys %q, want agent-token and cluster-id", keys)
+		if keys := r.kubectl.must(t, "get", "secret", "llmos-join", "--template={{range $key, $_ := .data}}{{$key}} {{end}}"); keys != "agent-token cluster-id keys-revision" {
+			return fmt.Errorf("the Secret has the keys %q, want agent-token, cluster-id and keys-revision", keys)
 		}
 		return checkNodes(r.llmos, 2)
 	})
@@ -220,17 +220,19 @@ func (r *release) lostVolumeRejoins(t *testing.T) {
 	r.kubectl.must(t, "scale", "statefulset/llmos-server", "--replicas=3")
 }
 
-func (r *release) revokedTokenIsReplaced(t *testing.T) {
-	tokenID := func() string {
-		token, err := base64.StdEncoding.DecodeString(r.kubectl.must(t, "get", "secret", "llmos-join", "-o", "jsonpath={.data.agent-token}"))
+func (r *release) agentTokenIsReplaced(t *testing.T) {
+	token := func() transport.Token {
+		token, err := transport.ParseToken(r.kubectl.must(t, "get", "secret", "llmos-join", `--template={{index .data "agent-token" | base64decode}}`))
 		if err != nil {
 			t.Fatal(err)
 		}
-		return strings.Split(string(token), ".")[3]
+		return token
 	}
-	old := tokenID()
-	r.llmos.must(t, "token", "revoke", old)
-	wait.For(t, "a new agent token", func() bool { return tokenID() != old })
+	old := token()
+	r.llmos.must(t, "token", "revoke", old.ID)
+	wait.For(t, "a new agent token", func() bool { return token().ID != old.ID })
+	r.llmos.must(t, "keys", "rotate", "ca")
+	wait.For(t, "an agent token for the new CA", func() bool { return token().CAPin != old.CAPin })
 	r.kubectl.must(t, "delete", "pod", r.podField(t, agentPods, "metadata.name")[0])
 }
 

@@ -6,21 +6,24 @@ import subprocess
 from pathlib import Path
 from typing import Any
 
+# A read-only mount of the data directory. Only the server may renew the certificate, but the CLI would try too.
+DATA = Path("/readonly/server")
+
 
 class CommandError(Exception):
     pass
 
 
 def _create_client_dir() -> None:
-    client, data = Path(os.environ["LLMOS_CLIENT_DIR"]), Path(os.environ["LLMOS_DATA_DIR"])
+    client = Path(os.environ["LLMOS_CLIENT_DIR"])
     if (client / "tls").is_symlink():
         return
-    if not (data / "identity.json").exists():
+    if not (DATA / "identity.json").exists():
         raise CommandError("the server has not joined a cluster yet")
-    cluster = json.loads((data / "identity.json").read_text())["cluster_id"]
+    cluster = json.loads((DATA / "identity.json").read_text())["cluster_id"]
     client.mkdir(mode=0o700, exist_ok=True)
     (client / "client.json").write_text(json.dumps({"cluster_id": cluster, "servers": ["127.0.0.1:7300", *os.environ["LLMOS_JOIN"].split(",")]}))
-    (client / "tls").symlink_to(data / "tls")  # The link follows certificate renewals.
+    (client / "tls").symlink_to(DATA / "tls")  # The link follows certificate renewals.
 
 
 def run(*arguments: str) -> str:

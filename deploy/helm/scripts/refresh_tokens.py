@@ -23,7 +23,7 @@ def token_id(token: str) -> str:
     return parts[3] if len(parts) == 5 else ""
 
 
-def refresh(cluster: str) -> None:
+def refresh(cluster: str, keys_revision: str) -> None:
     secret = release_secret.read()
     if secret.get("cluster-id", cluster) != cluster:
         raise local_server.CommandError(
@@ -42,9 +42,10 @@ def refresh(cluster: str) -> None:
         if token_id(secret[key]) in current:
             local_server.run("token", "revoke", token_id(secret[key]))
     changes: dict[str, str | None] = dict.fromkeys(unneeded)
-    if "cluster-id" not in secret:
-        changes["cluster-id"] = cluster
-    stale = [key for key in flags if token_id(secret.get(key, "")) not in current]
+    record = {"cluster-id": cluster, "keys-revision": keys_revision}
+    changes |= {key: value for key, value in record.items() if secret.get(key) != value}
+    # A token contains the fingerprint of a CA, so a key rotation can make the token useless.
+    stale = [key for key in flags if "keys-revision" in changes or token_id(secret.get(key, "")) not in current]
     if stale:
         release_secret.update({})  # Create no tokens if the Secret cannot be written.
     for key in stale:
@@ -61,7 +62,7 @@ def main() -> None:
         try:
             status = local_server.local_status()
             if status["leader_id"] == status["server_id"]:
-                refresh(status["cluster_id"])
+                refresh(status["cluster_id"], status["keys_revision"])
                 if retention:
                     print(local_server.run("config", "set", f"ephemeral_retention={retention}"), flush=True)
                     retention = ""

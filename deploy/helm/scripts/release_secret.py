@@ -2,10 +2,11 @@
 
 The Secret has these keys:
 
-    cluster-id   the ID of the llmos cluster, once the cluster exists
-    empty-POD    before the cluster exists, records that the server POD has an empty volume
-    token-POD    the single-use token of the server POD, while that server is unreachable or not a member
-    agent-token  the reusable token of all agents
+    cluster-id     the ID of the llmos cluster, once the cluster exists
+    keys-revision  the revision of the cluster's keys for which the tokens were created
+    empty-POD      before the cluster exists, records that the server POD has an empty volume
+    token-POD      the single-use token of the server POD, while that server is unreachable or not a member
+    agent-token    the reusable token of all agents
 """
 
 import base64

@@ -32,7 +32,7 @@ def start_if_possible() -> str:
             f"If all volumes were deleted and you want a new cluster, uninstall the release, delete the Secret {release_secret.NAME} and install again"
         )
     first, *others = release_secret.SERVERS
-    if POD != first:
+    if first != POD:
         if f"empty-{POD}" not in secret:
             release_secret.update({f"empty-{POD}": "true"})
         return f"waiting for {first} to create the cluster"

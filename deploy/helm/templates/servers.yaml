@@ -76,6 +76,7 @@ spec:
           securityContext: {{- include "llmos.containerSecurity" . | nindent 12 }}
           volumeMounts:
             - {name: data, mountPath: /var/lib/llmos}
+            - {name: data, mountPath: /readonly, readOnly: true}
             - {name: scripts, mountPath: /scripts}
             - {name: tmp, mountPath: /tmp, subPath: server}
             {{- with $server.extraVolumeMounts }}{{ toYaml . | nindent 12 }}{{ end }}
@@ -91,7 +92,7 @@ spec:
             limits: {cpu: 500m, memory: 256Mi}
           securityContext: {{- include "llmos.containerSecurity" . | nindent 12 }}
           volumeMounts:
-            - {name: data, mountPath: /var/lib/llmos, readOnly: true}
+            - {name: data, mountPath: /readonly, readOnly: true}
             - {name: scripts, mountPath: /scripts}
             - {name: tmp, mountPath: /tmp, subPath: tokens}
       volumes:
