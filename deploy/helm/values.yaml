@@ -33,7 +33,7 @@ agent:
   requests: {}                  # lower requests for cpu and memory; default: the limits
   extraResources: {}            # other extended resources, such as RDMA devices
   shmSize: 8Gi                  # files in /dev/shm count toward the pod's memory
-  dataVolume: {emptyDir: {}}    # holds logs, checkpoints, artifacts and caches
+  dataVolume: {}                # a volume source for logs, checkpoints, artifacts and caches; default: an emptyDir
   sharedClaim: ""               # an existing ReadWriteMany claim for --shared-dir
   terminationGracePeriodSeconds: 120   # the agent drains its node for up to 10 seconds less
   nodeRetention: 2m             # sets the cluster's ephemeral_retention; "" leaves the setting unchanged

@@ -86,7 +86,7 @@ spec:
             {{- end }}
             {{- with $agent.extraVolumeMounts }}{{ toYaml . | nindent 12 }}{{ end }}
       volumes:
-        - {{ merge (dict "name" "data") $agent.dataVolume | toJson }}
+        - {{ merge (dict "name" "data") ($agent.dataVolume | default (dict "emptyDir" dict)) | toJson }}
         - {name: shm, emptyDir: {medium: Memory, sizeLimit: {{ $agent.shmSize }}}}
         - {name: tmp, emptyDir: {}}
         - {name: home, emptyDir: {}}
