@@ -252,6 +252,10 @@ func (r *release) upgradeKeepsState(t *testing.T) {
 
 func (r *release) reinstallKeepsState(t *testing.T) {
 	r.node.must(t, "helm", "uninstall", "llmos", "--wait", "--cascade=foreground")
+	// Helm can return while an object is still terminating, and the next installation would adopt that object.
+	wait.For(t, "the deletion of the workloads", func() bool {
+		return r.kubectl.must(t, "get", "deployments,statefulsets,pods", "-o", "name") == ""
+	})
 	r.helm(t, "install")
 	finishedJob(t, r.llmos, "charlm")
 }
