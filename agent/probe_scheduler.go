@@ -21,6 +21,7 @@ type probeScheduler struct {
 	runProbe func(ctx context.Context, dir string, q probe.Spec) probe.Result
 	onChange func(taskID string, prev, status probe.Status)
 	now      func() time.Time
+	hosts    []string // the addresses at which tasks are probed
 
 	mu       sync.Mutex
 	tasks    map[string]*probedTask
@@ -34,12 +35,15 @@ type probedTask struct {
 	id, dir string
 	tracker *probe.Tracker
 	busy    bool // a probe is in flight
+
+	suspended   bool
+	suspensions int // a probe that overlaps a suspension is discarded
 }
 
 // newProbeScheduler returns a scheduler that probes tasks at hosts, the result of probeHosts. It
 // calls changed whenever a task's status changes. Calls for one task are sequential and may block.
 func newProbeScheduler(hosts []string, changed func(taskID string, prev, status probe.Status)) *probeScheduler {
-	return &probeScheduler{runProbe: newProber(hosts...).runProbe, onChange: changed, now: time.Now, tasks: map[string]*probedTask{}, wakeCh: make(chan struct{}, 1)}
+	return &probeScheduler{runProbe: newProber(hosts...).runProbe, onChange: changed, now: time.Now, hosts: hosts, tasks: map[string]*probedTask{}, wakeCh: make(chan struct{}, 1)}
 }
 
 // addTask starts probing a running task, unless the task was already added. known is the status
@@ -60,6 +64,21 @@ func (s *probeScheduler) removeTask(taskID string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	delete(s.tasks, taskID)
+}
+
+// suspendTask keeps a task's status unchanged until resume is called.
+func (s *probeScheduler) suspendTask(taskID string) (resume func()) {
+	set := func(suspended bool) {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		if f := s.tasks[taskID]; f != nil {
+			f.suspended = suspended
+			f.suspensions++
+			s.wake()
+		}
+	}
+	set(true)
+	return func() { set(false) }
 }
 
 func (s *probeScheduler) wake() {
@@ -110,7 +129,7 @@ func (s *probeScheduler) startDueProbes(ctx context.Context) (next time.Time) {
 	for _, f := range s.tasks {
 		q, at, ok := f.tracker.NextProbe()
 		switch {
-		case f.busy || !ok:
+		case f.busy || f.suspended || !ok:
 		case at.After(now):
 			if next.IsZero() || at.Before(next) {
 				next = at
@@ -123,19 +142,20 @@ func (s *probeScheduler) startDueProbes(ctx context.Context) (next time.Time) {
 	for _, d := range due[:min(len(due), maxConcurrentProbes-s.inFlight)] {
 		s.inFlight++
 		d.of.busy = true
-		s.work.Go(func() { s.probeAndRecord(ctx, d.of, d.q) })
+		suspensions := d.of.suspensions
+		s.work.Go(func() { s.probeAndRecord(ctx, d.of, d.q, suspensions) })
 	}
 	return next
 }
 
 // probeAndRecord runs one probe, records the result, and calls onChange if the task's status
 // changed.
-func (s *probeScheduler) probeAndRecord(ctx context.Context, f *probedTask, q probe.Spec) {
+func (s *probeScheduler) probeAndRecord(ctx context.Context, f *probedTask, q probe.Spec, suspensions int) {
 	startedAt := s.now()
 	result := s.runProbe(ctx, f.dir, q)
 	s.mu.Lock()
 	before := f.tracker.Status()
-	if ctx.Err() == nil { // a probe canceled by shutdown is not a task failure
+	if ctx.Err() == nil && f.suspensions == suspensions { // a probe canceled by shutdown is not a task failure
 		f.tracker.RecordResult(q.Kind, result, startedAt, s.now())
 	}
 	after, left := f.tracker.Status(), s.tasks[f.id] != f

@@ -93,13 +93,16 @@ func (sup *supervisor) startProbes(t *task) {
 	sup.probes.addTask(t.id(), sup.site.TaskDir(t.id()), plan, t.probeStatus)
 }
 
-// setPhaseAndStopProbes sets the phase of an ending task and stops its probes. If the task was
+// setPhaseAndStopProbes sets the phase of an ending task and stops its probes and weight updates. If the task was
 // serving, it schedules an immediate report to the servers.
 func (sup *supervisor) setPhaseAndStopProbes(t *task, phase reconcile.Phase) {
 	wasServing := t.isServing()
 	t.phase = phase
 	if needsProbes(t.assignment) {
 		sup.probes.removeTask(t.id())
+	}
+	if t.updater != nil {
+		t.updater.stop()
 	}
 	if wasServing {
 		t.unreported, sup.needsReconcile = true, true
@@ -124,8 +127,13 @@ func (sup *supervisor) handleProbeStatus(n probeStatusEvent) {
 	}
 	if n.status.FailureReason != "" && t.handle != nil {
 		sup.log.Warn("killing task after a failed probe", "task", n.id, "reason", n.status.FailureReason)
-		sup.setPhaseAndStopProbes(t, reconcile.Stopping)
-		t.stopAt = sup.now() // atFault stays false, so a device error can still excuse the failure
-		t.handle.StopAndFail(n.status.FailureReason)
+		sup.failRunningTask(t, n.status.FailureReason)
 	}
+}
+
+// failRunningTask stops a task that has a shim gracefully, and marks the task as failed.
+func (sup *supervisor) failRunningTask(t *task, reason string) {
+	sup.setPhaseAndStopProbes(t, reconcile.Stopping)
+	t.stopAt = sup.now() // atFault stays false, so a device error can still excuse the failure
+	t.handle.StopAndFail(reason)
 }

@@ -67,7 +67,8 @@ type supervisor struct {
 	hasFullDesiredState bool
 	index               uint64
 	pendingReasons      map[string]string
-	needsReconcile      bool // state changed during reconcileOnce, so another pass is needed
+	needsReconcile      bool    // state changed during reconcileOnce, so another pass is needed
+	needUpdater         []*task // tasks with weights that have just started running
 	work                sync.WaitGroup
 
 	pendingAdoptions int           // number of journaled tasks whose state is still unknown
@@ -128,6 +129,7 @@ func (sup *supervisor) run(ctx context.Context) {
 			}
 		case <-timer.C:
 		}
+		sup.startWeightsUpdaters(ctx)
 		next := sup.reconcileOnce(ctx)
 		if sup.needsReconcile {
 			next = sup.reconcileOnce(ctx)
@@ -222,6 +224,7 @@ func (sup *supervisor) applyDesiredState(d *pb.Desired) {
 			sup.logs.ReplicateTaskLogs(a) // the nodes that replicate the log may have changed
 			t.applyGangImage(a)
 			sup.updateForwards(a)
+			t.updater.setDesired(a.Weights)
 		}
 	}
 	for _, id := range d.GetForget() {
@@ -263,6 +266,9 @@ func (sup *supervisor) handleShimStatus(n shimStatusEvent) {
 		sup.setPhase(t, max(t.phase, reconcile.Running))
 		if t.phase == reconcile.Running {
 			sup.startProbes(t)
+			if needsProbes(t.assignment) && t.assignment.Weights != nil {
+				sup.needUpdater = append(sup.needUpdater, t)
+			}
 		}
 	}
 	if s.Progress != nil {

@@ -44,6 +44,9 @@ type task struct {
 	parked          *exec.Handle         // handle of the parked processes; nil if there are none
 	progress        *pb.Progress         // latest progress for the servers; nil before the first update
 
+	updater       *weightsUpdater   // nil unless the task runs with weights that can change
+	weightsReport *pb.WeightsReport // nil before the updater's first event
+
 	// A task reports metrics in its output, through its API socket, or both.
 	printedMetrics, socketMetrics *taskconventions.MetricSummary
 }
@@ -63,7 +66,8 @@ func (t *task) id() string { return t.assignment.GetTask().GetId() }
 // buildReport returns the task's status report for the servers.
 func (t *task) buildReport() *pb.TaskReport {
 	r := &pb.TaskReport{TaskId: t.id(), Epoch: t.assignment.GetTask().GetEpoch(),
-		State: pb.TaskState_TASK_STATE_RUNNING, StartedMs: t.startedMS, Answers: t.isServing(), Listens: t.parkable && t.phase == reconcile.Running}
+		State: pb.TaskState_TASK_STATE_RUNNING, StartedMs: t.startedMS, Answers: t.isServing(), Listens: t.parkable && t.phase == reconcile.Running,
+		Weights: t.weightsReport}
 	if !r.Answers && needsProbes(t.assignment) {
 		r.Reason = t.unreadyReason()
 	}

@@ -149,6 +149,8 @@ func (a *applier) dispatchServing(c *pb.Command, r *pb.Result) *pb.Fault {
 	switch op := c.GetOp().(type) {
 	case *pb.Command_ChangeReplicas:
 		return a.changeReplicas(op.ChangeReplicas)
+	case *pb.Command_ChangeWeights:
+		return a.changeWeights(op.ChangeWeights)
 	case *pb.Command_ChangeAdapterNames:
 		return a.changeAdapterNames(op.ChangeAdapterNames)
 	case *pb.Command_ScaleService:

@@ -178,6 +178,9 @@ func (a *applier) refreshSavedStep(jobID string, ranks ...int32) *pb.Fault {
 	if good != nil && next.SavedMs == a.txn.TimeMS() {
 		a.txn.ReplaceEvent(&pb.Event{Kind: "checkpoint.saved", JobId: jobID, Message: a.txn.Textf("checkpoint saved at step %d", good.Step)})
 	}
+	if good != nil && next.SavedMs >= job.SavedMs {
+		return a.evaluateCheckpoint(next, good)
+	}
 	return nil
 }
 

@@ -84,6 +84,9 @@ func (a *applier) submitJob(c *pb.SubmitJob, r *pb.Result) *pb.Fault {
 	if spec, f = a.resolveInputs(spec, request.by); f != nil {
 		return f
 	}
+	if spec, f = a.resolveWeights(spec, request.by, nil); f != nil {
+		return f
+	}
 	if f := a.createJob(request, spec, blocked, r); f != nil {
 		return f
 	}
@@ -104,6 +107,7 @@ type submitRequest struct {
 	standby *pb.Standby // set only for a warm spare
 
 	serviceOwner *pb.ServiceOwner // set only for a service that a job owns
+	evaluates    string           // set only for an evaluation
 }
 
 // findRequest returns the stored form of a command's idempotency key, and the key's record if the
@@ -144,7 +148,7 @@ func (a *applier) createJob(request submitRequest, spec *pb.JobSpec, blocked []s
 	name := state.JobName(spec)
 	job := &pb.Job{Id: state.JobID(name, a.txn.NextJobNumber(name)), Spec: spec, State: pb.JobState_JOB_STATE_PENDING,
 		SubmitIndex: a.txn.Index(), SubmitOrdinal: a.txn.NextSubmitOrdinal(), User: request.by.user, SubmittedMs: a.txn.TimeMS(),
-		Reason: a.pendingReason(nil), RetriesLeft: spec.Retries, RequestId: request.key, Limit: request.by.limit, Standby: request.standby}
+		Reason: a.pendingReason(nil), RetriesLeft: spec.Retries, RequestId: request.key, Limit: request.by.limit, Standby: request.standby, Evaluates: request.evaluates}
 	with := formatTaskCount(state.WorldSize(spec))
 	switch {
 	case spec.Array != nil:
@@ -158,6 +162,9 @@ func (a *applier) createJob(request submitRequest, spec *pb.JobSpec, blocked []s
 		job.State, job.Serving = pb.JobState_JOB_STATE_RUNNING, a.initialServiceStatus(spec.Service)
 		job.Reason, r.Revision = a.formatReplicaTarget(job.Serving.Replicas), job.Serving.Revision
 		job.Serving.Owner = request.serviceOwner
+		if f := a.syncWeights(job, nil); f != nil {
+			return f
+		}
 		a.claimNames(job, nil, request.by)
 		with = a.txn.Textf("%s per replica", with)
 	case len(blocked) > 0:
@@ -279,7 +286,8 @@ func (a *applier) finishJob(job *pb.Job, final pb.JobState, exitCode int32, why 
 	a.addEvent(finalStateEventKinds[final], job.Id, "", "", "%s", job.Reason)
 	a.notifyJobEnd(job)
 	a.recordInputUse(job)
-	if f := cmp.Or(a.stopSpares(job), a.stopOwnedServices(job)); f != nil {
+	a.deleteUnusedWeights(job)
+	if f := cmp.Or(a.stopSpares(job), a.stopOwnedServices(job), a.releaseEvaluatedCheckpoint(job)); f != nil {
 		return f
 	}
 	switch owner := state.JobOwner(job); owner.Relation {

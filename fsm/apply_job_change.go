@@ -103,8 +103,8 @@ func (jc *jobChanger) checkAllowed(job *pb.Job) *pb.Fault {
 		return fieldConflictError("", "edit the service file, then run: llmos serve FILE", "%s is a service and cannot be changed like a job", cmp.Or(job.Parent, job.Id))
 	case !isPending && c.Queue != nil && *c.Queue != state.JobQueue(job.Spec):
 		return fieldConflictError("queue", "omit the queue; only a pending job can move to another queue", "job %s is already running, and its resources count against queue %s until it finishes", job.Id, state.JobQueue(job.Spec))
-	case c.Queue != nil && *c.Queue != state.JobQueue(job.Spec) && len(jc.applier.unfinishedServices(job)) > 0:
-		return fieldConflictError("queue", "submit the job again with --queue", "job %s has services, so it cannot move to another queue", job.Id)
+	case c.Queue != nil && *c.Queue != state.JobQueue(job.Spec) && (len(jc.applier.unfinishedServices(job)) > 0 || job.Spec.EachCheckpoint != nil):
+		return fieldConflictError("queue", "submit the job again with --queue", "job %s has services or checkpoint.each, so it cannot move to another queue", job.Id)
 	case !isPending && c.GetHeld():
 		return fieldConflictError("held", "to stop the job, run: llmos stop "+job.Id, "job %s is already running; only a pending job can be held", job.Id)
 	case !isPending && c.After != nil:

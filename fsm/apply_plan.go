@@ -103,6 +103,9 @@ func (a *applier) placeGang(g *pb.GangPlacement) *pb.Fault {
 	}
 	next := state.CopyJob(job)
 	next.State, next.Epoch, next.Reason, next.Claim = pb.JobState_JOB_STATE_RUNNING, g.Epoch, "placed", nil
+	if f := a.assignStartWeights(next); f != nil {
+		return f
+	}
 	if job.Store != nil {
 		next.Store = &pb.JobStoreStatus{Newest: job.Store.Newest, Resume: stored, Error: job.Store.Error}
 	}

@@ -41,6 +41,11 @@ func (a *applier) applyTaskReport(task *pb.Task, report *pb.TaskReport) (bool, *
 	if !state.IsTaskLive(task.State) {
 		return false, nil
 	}
+	if report.Weights != nil {
+		if f := a.applyWeightsReport(task, report.Weights); f != nil {
+			return false, f
+		}
+	}
 	if report.Listens && task.Desired == pb.TaskDesired_TASK_DESIRED_RUN {
 		if f := a.createMissingSpares(a.txn.Job(task.JobId)); f != nil {
 			return false, f

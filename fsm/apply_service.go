@@ -55,6 +55,9 @@ func (a *applier) updateService(job *pb.Job, spec *pb.JobSpec, request submitReq
 	if f != nil {
 		return f
 	}
+	if spec, f = a.resolveWeights(spec, request.by, nil); f != nil {
+		return f
+	}
 	r.JobId, r.Revision = job.Id, job.Serving.Revision
 	if !proto.Equal(spec, job.Spec) {
 		next := state.CopyJob(job)
@@ -67,6 +70,9 @@ func (a *applier) updateService(job *pb.Job, spec *pb.JobSpec, request submitReq
 			}
 			a.startNextRevision(next, job)
 			a.addEvent("service.revised", job.Id, "", "", "revision %d replaces revision %d%s", next.Serving.Revision, r.Revision, a.txn.ByUserSuffix(request.by.user))
+		}
+		if f := a.syncWeights(next, job.Spec); f != nil {
+			return f
 		}
 		r.Revision = next.Serving.Revision
 		a.claimNames(next, job, request.by)
@@ -298,6 +304,15 @@ func (a *applier) rollBackService(service *pb.Job, reason string) *pb.Fault {
 	a.claimNames(next, service, jobActor(service))
 	v.Revision, v.FailedRevision, v.Previous, v.PreviousRevision = was.Revision+1, was.Revision, nil, 0
 	v.Rollout, v.RolloutSinceMs = pb.RolloutState_ROLLOUT_STATE_ROLLING, a.txn.TimeMS()
+	if was.Weights.GetNextRevision() > 0 {
+		v.Weights = state.CopyWeightsStatus(was.Weights)
+		if f := a.rejectNextWeights(next, reason); f != nil {
+			return f
+		}
+	}
+	if f := a.syncWeights(next, service.Spec); f != nil {
+		return f
+	}
 	for _, job := range a.txn.Replicas(service.Id) {
 		if job.Replica.Revision != was.PreviousRevision {
 			continue

@@ -25,6 +25,10 @@ const (
 // its outputs. Outputs of the job's dependencies are left to bindUpstreamInputs. The spec of a cron
 // job is returned unchanged, because each cron run resolves the references when the run is created.
 func (a *applier) resolveInputs(spec *pb.JobSpec, who actor) (*pb.JobSpec, *pb.Fault) {
+	spec, f := a.resolveEvaluation(spec, who)
+	if f != nil {
+		return nil, f
+	}
 	if !slices.ContainsFunc(spec.Roles, func(r *pb.RoleSpec) bool { return len(r.Inputs)+len(r.Outputs) > 0 }) {
 		return spec, nil
 	}

@@ -39,19 +39,25 @@ func (a *applier) createOwnedServices(owner *pb.Job) *pb.Fault {
 }
 
 func (a *applier) createOwnedService(owner *pb.Job, inner *pb.JobSpec) *pb.Fault {
-	if inner.GetService() == nil {
-		return invalidFieldError("service", "the entry has no service section")
+	if inner.GetService() == nil || inner.Kind != pb.JobKind_JOB_KIND_SERVICE {
+		return invalidFieldError("service", "the entry is not a service")
 	}
 	spec := proto.CloneOf(subjobs.Derive(owner.Spec, inner))
 	if len(spec.Service.Models) == 0 {
 		spec.Service.Models = []string{inner.Name}
 	}
-	if f := cmp.Or(checkJobSpec(spec), checkSchedulingSpec(spec), checkServiceSpec(spec), access.CheckJobSecrets(a.txn, spec), a.admitJob(spec)); f != nil {
+	if f := checkJobSpec(spec); f != nil { // the other checks need a role
+		return f
+	}
+	if f := cmp.Or(checkSchedulingSpec(spec), checkServiceFields(spec), access.CheckJobSecrets(a.txn, spec), a.admitJob(spec)); f != nil {
 		return f
 	}
 	request := submitRequest{by: jobActor(owner), serviceOwner: &pb.ServiceOwner{JobId: owner.Id, Name: inner.Name, Slots: make([]string, spec.Service.ReplicasMin)}}
 	spec, f := a.resolveInputs(spec, request.by)
 	if f != nil {
+		return f
+	}
+	if spec, f = a.resolveWeights(spec, request.by, owner); f != nil {
 		return f
 	}
 	created := &pb.Result{}

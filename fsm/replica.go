@@ -47,6 +47,9 @@ func (a *applier) refreshReplicaReadiness(jobID string) *pb.Fault {
 		return f
 	}
 	if r.Ready {
+		if f := a.markWeightsProven(a.txn.Job(job.Parent)); f != nil {
+			return f
+		}
 		a.txn.ReplaceEvent(&pb.Event{Kind: "replica.ready", JobId: jobID, Message: a.txn.Text("the replica is ready for requests")})
 	} else {
 		a.txn.ReplaceEvent(&pb.Event{Kind: "replica.unready", JobId: jobID, Message: a.txn.Textf("the replica is not ready: %s", why)})
@@ -55,7 +58,8 @@ func (a *applier) refreshReplicaReadiness(jobID string) *pb.Fault {
 }
 
 // notReadyReason returns the reason that a replica cannot serve requests, or "" if the replica is
-// ready. A replica is ready when all its tasks are running and rank 0 passes its probes.
+// ready. A replica is ready when all its tasks are running and rank 0 passes its probes. It becomes
+// ready only with the current weights.
 func (a *applier) notReadyReason(job *pb.Job) string {
 	attempt := a.txn.Attempt(job.Id, job.Epoch)
 	if attempt.GetState() != pb.AttemptState_ATTEMPT_STATE_LIVE {
@@ -66,6 +70,9 @@ func (a *applier) notReadyReason(job *pb.Job) string {
 	}
 	if first := a.txn.Task(state.TaskID(job.Id, job.Epoch, 0)); !first.GetReady() {
 		return cmp.Or(first.GetReason(), a.txn.Text("health probes are failing"))
+	}
+	if !job.Replica.Ready && job.Replica.Weights != nil && state.HasOldWeights(a.txn.Job(job.Parent), job) {
+		return a.txn.Text("the replica is loading the current weights")
 	}
 	return ""
 }
@@ -83,6 +90,7 @@ func (a *applier) handleReplicaEnd(service *pb.Job) *pb.Fault {
 	for _, id := range a.txn.SurplusReplicas(service.Id, state.RetainedFinishedReplicas) {
 		a.txn.DeleteJob(id)
 	}
+	a.deleteUnusedWeights(service)
 	return a.assignSlots(service)
 }
 

@@ -37,6 +37,12 @@ func checkServiceSpec(s *pb.JobSpec) *pb.Fault {
 	case s.Name == "":
 		return withHint(invalidFieldError("name", "the service has no name"), "set the name field; llmos finds and updates a service by its name")
 	}
+	return checkServiceFields(s)
+}
+
+// checkServiceFields is like checkServiceSpec for a spec with a service section, and needs no fixed name.
+func checkServiceFields(s *pb.JobSpec) *pb.Fault {
+	v := s.Service
 	if f := checkReplicaBounds("service.", v.ReplicasMin, v.ReplicasMax); f != nil {
 		return f
 	}
@@ -222,5 +228,8 @@ func replicaOnlySpec(spec *pb.JobSpec) *pb.JobSpec {
 	own := proto.CloneOf(spec)
 	v := own.Service
 	v.ReplicasMin, v.ReplicasMax, v.Models, v.Rollout, v.Scale, v.Traffic, v.DrainMs = 0, 0, nil, nil, nil, nil, 0
+	if w := v.Weights; w != nil {
+		w.Follow, w.Job, w.Artifact = "", "", nil
+	}
 	return own
 }

@@ -17,6 +17,7 @@ import (
 	"llmos/server/api"
 	"llmos/server/auth"
 	"llmos/server/controller"
+	"llmos/server/follower"
 	"llmos/server/jobreport"
 	"llmos/server/notifier"
 	"llmos/server/uploader"
@@ -177,6 +178,9 @@ func (s *Server) runLeaderTerm(ctx context.Context) {
 	calls := s.announceLeader(t)
 	calls.Go(func() {
 		uploader.Run(ctx, uploader.Cluster{State: s.fsm.State, Agent: s.agentClient, Propose: s.Propose, Log: s.log})
+	})
+	calls.Go(func() {
+		follower.Run(ctx, follower.Cluster{State: s.fsm.State, Now: s.Now, Agent: s.agentClient, Propose: s.Propose, Log: s.log})
 	})
 	calls.Go(func() {
 		notifier.Run(ctx, notifier.Cluster{State: s.fsm.State, Now: s.Now, Propose: s.Propose, Keys: s.KeyManager(), Log: s.log,

@@ -100,10 +100,8 @@ func (mgr *Manager) stageInputWithRetry(ctx context.Context, in *pb.AssignedInpu
 
 func (mgr *Manager) stageInputOnce(ctx context.Context, in *pb.AssignedInput, d checkpoint.Digest, dir string, uid, gid int) error {
 	requestedAt := time.Now()
-	if !mgr.Store.Has(d) {
-		if err := mgr.fetchHolding(ctx, in.GetContent(), d, false); err != nil {
-			return err
-		}
+	if err := mgr.fetchIfMissing(ctx, in.GetContent(), d); err != nil {
+		return err
 	}
 	// Stage under a temporary name, because the parent directories of the final path may not exist
 	// yet.
@@ -131,6 +129,14 @@ func (mgr *Manager) stageInputOnce(ctx context.Context, in *pb.AssignedInput, d 
 		path = tmp // a single file is placed inside the input's directory under its own name
 	}
 	return errors.Join(os.Rename(path, final), os.RemoveAll(tmp))
+}
+
+// fetchIfMissing fetches content for which a task is waiting, unless the content is on disk.
+func (mgr *Manager) fetchIfMissing(ctx context.Context, holding *pb.Holding, d checkpoint.Digest) error {
+	if mgr.Store.Has(d) {
+		return nil
+	}
+	return mgr.fetchHolding(ctx, holding, d, false)
 }
 
 // errTryAnotherReplica marks local corruption as retryable, because another node may have an intact

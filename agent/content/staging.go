@@ -11,7 +11,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// StageTaskContent stages a task's inputs and resume checkpoint in parallel and updates spec to
+// StageTaskContent stages a task's inputs, resume checkpoint and weights, and updates spec to
 // refer to them.
 func (mgr *Manager) StageTaskContent(ctx context.Context, a *pb.Assignment, spec *exec.Spec) error {
 	if err := mgr.setUpMemoryDir(a, spec); err != nil {
@@ -25,6 +25,9 @@ func (mgr *Manager) StageTaskContent(ctx context.Context, a *pb.Assignment, spec
 	staging.Wait()
 	if err = errors.Join(err, failed); err == nil {
 		err = mgr.installProject(ctx, a, inputs, spec)
+	}
+	if err == nil {
+		err = mgr.stageStartWeights(ctx, a, inputs, spec)
 	}
 	if errors.Is(err, checkpoint.ErrNoSpace) {
 		return starterror.Wrap(starterror.Node, false, err)

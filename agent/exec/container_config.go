@@ -198,6 +198,9 @@ func containerMounts(dir string, spec Spec) []docker.Mount {
 			mounts = append(mounts, docker.BindMount(dir, dir, false))
 		}
 	}
+	if spec.WeightsDir != "" {
+		mounts = append(mounts, docker.BindMount(spec.WeightsDir, spec.WeightsDir, true))
+	}
 	if spec.InputsDir != "" {
 		mounts = append(mounts, docker.BindMount(spec.InputsDir, "/inputs", true))
 	}

@@ -162,6 +162,8 @@ type Spec struct {
 
 	InPIDNamespace bool `json:"in_pid_namespace,omitempty"` // the shim runs in a PID namespace without other attempts; set by the Driver
 
+	WeightsDir string `json:"weights_dir,omitempty"` // directory that a container can read at the same path; may be empty
+
 	ForwardedPorts []int  `json:"forwarded_ports,omitempty"` // ports on which the shim listens; see SetForwardTargets
 	ForwardHost    string `json:"forward_host,omitempty"`    // address for ForwardedPorts; empty means all interfaces
 

@@ -5,6 +5,7 @@ import (
 
 	"llmos/agent/exec"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/rankaddr"
 	"llmos/proto/taskconventions"
 )
 
@@ -29,7 +30,7 @@ func (s Site) configureForwards(a *pb.Assignment, spec *exec.Spec) {
 	for _, f := range a.GetServices().GetForwards() {
 		spec.ForwardedPorts = append(spec.ForwardedPorts, int(f.Port))
 	}
-	if len(spec.ForwardedPorts) > 0 {
+	if len(spec.ForwardedPorts) > 0 && s.Node != nil && rankaddr.Host(s.Node()) == s.Host {
 		spec.ForwardHost = s.Host
 	}
 }

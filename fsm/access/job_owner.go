@@ -28,6 +28,8 @@ func ChangeJobOwner(txn *state.Txn, c *pb.GiveJob) (jobID string, f *pb.Fault) {
 		return "", fieldError(pb.ErrorKind_ERROR_KIND_CONFLICT, "job_id", fmt.Sprintf("transfer the parent job instead: llmos give %s %s", job.Parent, truncateText(c.Person)), "job %s always has the same owner as its parent job %s", job.Id, job.Parent)
 	case state.RunOwnerID(job) != "" || len(job.Spec.Services) > 0 && txn.Supports(stateversion.OwnedServices):
 		return "", fieldError(pb.ErrorKind_ERROR_KIND_CONFLICT, "job_id", "submit the job again as the other user", "a job with services, and its services, cannot change their owner")
+	case job.Spec.EachCheckpoint != nil && txn.Supports(stateversion.Evaluations):
+		return "", fieldError(pb.ErrorKind_ERROR_KIND_CONFLICT, "job_id", "resume the job as the other user", "a job with checkpoint.each cannot change its owner")
 	case state.IsJobFinished(job.State):
 		return "", fieldError(pb.ErrorKind_ERROR_KIND_CONFLICT, "job_id", "", "cannot change the owner of job %s because the job has finished", job.Id)
 	}

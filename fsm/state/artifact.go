@@ -238,10 +238,10 @@ func (t *Txn) DeleteArtifactVersion(v *pb.ArtifactVersion) {
 
 // indexInputs updates inputJobs, the index from artifact versions to the unfinished jobs that use
 // them. A service also references the inputs of its previous revision, so that a rollback remains
-// possible.
+// possible. The inputs of a job's evaluation and the weights of a service count as inputs.
 func (t *Txn) indexInputs(old, j *pb.Job) {
 	is, was := !IsJobFinished(j.State), old != nil && !IsJobFinished(old.State)
-	if is && was && old.Spec == j.Spec && old.Serving.GetPrevious() == j.Serving.GetPrevious() {
+	if is && was && old.Spec == j.Spec && old.Serving.GetPrevious() == j.Serving.GetPrevious() && weightVersionsOf(old) == weightVersionsOf(j) {
 		return
 	}
 	if was {
@@ -254,13 +254,19 @@ func (t *Txn) indexInputs(old, j *pb.Job) {
 
 // forEachInputKey calls do with each inputJobs key of a job.
 func (t *Txn) forEachInputKey(j *pb.Job, do func(key []byte)) {
-	for _, spec := range []*pb.JobSpec{j.Spec, j.Serving.GetPrevious()} {
-		for in := range JobInputs(spec) {
-			// The inputs of a cron job are unresolved; each run resolves its own.
-			if in.GetArtifact().GetVersion() > 0 {
-				do(append(append(artifactVersionKey(in.Artifact.Name, in.Artifact.Version), j.Id...), 0))
-			}
+	use := func(ref *pb.ArtifactRef) {
+		// The inputs of a cron job are unresolved; each run resolves its own.
+		if ref.GetVersion() > 0 {
+			do(append(append(artifactVersionKey(ref.Name, ref.Version), j.Id...), 0))
 		}
+	}
+	for _, spec := range []*pb.JobSpec{j.Spec, j.Serving.GetPrevious(), j.Spec.GetEachCheckpoint()} {
+		for in := range JobInputs(spec) {
+			use(in.GetArtifact())
+		}
+	}
+	for _, v := range weightVersionsOf(j) {
+		use(v.GetContent())
 	}
 }
 

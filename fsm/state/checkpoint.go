@@ -318,7 +318,8 @@ func (t *Txn) DeleteCheckpoint(c *pb.Checkpoint) {
 	t.markJobChanged(c.JobId)
 }
 
-func (t *Txn) deleteJobCheckpoints(jobID string) {
+// DeleteJobCheckpoints deletes all checkpoint records of a job.
+func (t *Txn) DeleteJobCheckpoints(jobID string) {
 	for _, r := range t.checkpoints.ValuesWithPrefix(nulTerminatedKey(jobID), -1) {
 		t.DeleteCheckpoint(r.rec)
 	}

@@ -69,7 +69,7 @@ func (t *Txn) DeleteJob(id string) {
 	}
 	e.Events = t.deleteEvents(jobScope(id))
 	t.archived = append(t.archived, e)
-	t.deleteJobCheckpoints(id)
+	t.DeleteJobCheckpoints(id)
 	t.finishedByTime.Remove(timeKey(j.FinishedMs, id))
 	t.jobs.removeRecord([]byte(id))
 	t.finishedByOrder.Remove(submitOrderKey(j))

@@ -300,6 +300,8 @@ func CopyJob(m *pb.Job) *pb.Job {
 		EarlierEpochs:    m.EarlierEpochs,
 		EndReason:        m.EndReason,
 		Metrics:          m.Metrics,
+		Evaluates:        m.Evaluates,
+		Evaluated:        m.Evaluated,
 	}
 }
 
@@ -463,6 +465,41 @@ func CopyReplicaStatus(m *pb.ReplicaStatus) *pb.ReplicaStatus {
 		Reason:      m.Reason,
 		OwnerId:     m.OwnerId,
 		Weights:     m.Weights,
+	}
+}
+
+// CopyReplicaWeights returns a shallow copy of m, or an empty record if m is nil.
+// Lists, maps and nested messages are shared, and must be replaced rather than modified.
+func CopyReplicaWeights(m *pb.ReplicaWeights) *pb.ReplicaWeights {
+	if m == nil {
+		return &pb.ReplicaWeights{}
+	}
+	return &pb.ReplicaWeights{
+		Target:     m.Target,
+		Loaded:     m.Loaded,
+		Staged:     m.Staged,
+		DrainIndex: m.DrainIndex,
+		DrainMs:    m.DrainMs,
+	}
+}
+
+// CopyWeightsStatus returns a shallow copy of m, or an empty record if m is nil.
+// Lists, maps and nested messages are shared, and must be replaced rather than modified.
+func CopyWeightsStatus(m *pb.WeightsStatus) *pb.WeightsStatus {
+	if m == nil {
+		return &pb.WeightsStatus{}
+	}
+	return &pb.WeightsStatus{
+		Current:        m.Current,
+		Next:           m.Next,
+		Serial:         m.Serial,
+		Source:         m.Source,
+		Proven:         m.Proven,
+		Trials:         m.Trials,
+		NextRevision:   m.NextRevision,
+		ChangedMs:      m.ChangedMs,
+		RejectedNumber: m.RejectedNumber,
+		RejectedReason: m.RejectedReason,
 	}
 }
 

@@ -56,7 +56,8 @@ func checkReplica(c *invariantChecker, j *pb.Job) {
 		}
 		answers = answers || k.Rank == 0 && k.Ready
 	}
-	if ready := attempt.GetState() == pb.AttemptState_ATTEMPT_STATE_LIVE && running == attempt.WorldSize && answers; ready != r.Ready {
+	if ready := attempt.GetState() == pb.AttemptState_ATTEMPT_STATE_LIVE && running == attempt.WorldSize && answers; ready != r.Ready &&
+		(r.Ready || r.Weights.GetLoaded().GetSerial() == service.Serving.Weights.GetCurrent().GetSerial()) {
 		c.fail("replica %s has ready=%t, but its attempt is %s with %d running tasks", j.Id, r.Ready, EnumText(attempt.GetState()), running)
 	}
 }

@@ -23,6 +23,8 @@ const (
 	Submitted
 	// Service is a service in the spec of its owner. The service stops when its owner finishes.
 	Service
+	// Evaluation is the job for one checkpoint of its owner. The job continues after its owner.
+	Evaluation
 )
 
 // An OwnerLink names the job that owns a job. The owner may have been archived.
@@ -52,6 +54,9 @@ func JobOwner(j *pb.Job) OwnerLink {
 	}
 	if id := j.GetServing().GetOwner().GetJobId(); id != "" {
 		return OwnerLink{id, Service}
+	}
+	if id := j.GetEvaluates(); id != "" {
+		return OwnerLink{id, Evaluation}
 	}
 	if rest, ok := strings.CutPrefix(j.GetRequestId(), taskRequestPrefix); ok {
 		if id, _, ok := strings.Cut(rest, "/"); ok {

@@ -85,6 +85,7 @@ const (
 	// Origins adds the origin of artifact versions and the nodes' sandbox reports. Each queue owns the
 	// artifact names below the queue's name.
 	Origins       = 8
+	Evaluations   = 8 // JobSpec.each_checkpoint
 	OwnedServices = 8 // services that a job owns
 	// RelayedReplicas adds Node.behind_nat, and allows replicas on nodes that accept no inbound
 	// connections.

@@ -60,6 +60,8 @@ type Engine struct {
 	// HasUnlistedModels means that the engine's model list lacks some names that select a model.
 	HasUnlistedModels bool
 
+	Reload *Reload // nil if the engine cannot load other weights while it runs
+
 	routes func() *routeIndex // see FindRoute
 
 	Metrics     Metrics
@@ -94,7 +96,7 @@ func noHTTPFlag(flag string) UnsupportedFlag {
 // Engines lists the known engines. Callers must not modify the entries.
 var Engines = []*Engine{
 	{
-		Name: "vllm", CheckedAgainst: "running version 0.36.0", OpenAICompatible: true, routes: indexRoutes(vllmRoutes),
+		Name: "vllm", CheckedAgainst: "running version 0.36.0", OpenAICompatible: true, routes: indexRoutes(vllmRoutes), Reload: vllmReload,
 		Subcommands: [][2]string{{"vllm", "serve"}}, Modules: []string{"vllm.entrypoints.openai.api_server"}, FindCommand: "command -v vllm",
 		UnderscoreFlags: true, PortFlag: "--port", ModelFlags: []string{"--model"}, ServedNameFlag: "--served-model-name",
 		ConcurrencyFlags: []string{"--max-num-seqs"}, DefaultConcurrency: 1024, DataParallelFlags: []string{"--data-parallel-size", "-dp"},
@@ -104,7 +106,7 @@ var Engines = []*Engine{
 		Metrics: Metrics{"vllm:num_requests_running", "vllm:num_requests_waiting", []string{"vllm:kv_cache_usage_perc", "vllm:gpu_cache_usage_perc"}},
 	},
 	{
-		Name: "sglang", CheckedAgainst: "running version 1.0.1", OpenAICompatible: true, routes: indexRoutes(sglangRoutes), HasOneModelName: true, ErrorsShowSourcePaths: true,
+		Name: "sglang", CheckedAgainst: "running version 1.0.1", OpenAICompatible: true, routes: indexRoutes(sglangRoutes), Reload: sglangReload, HasOneModelName: true, ErrorsShowSourcePaths: true,
 		Subcommands: [][2]string{{"sglang", "serve"}}, Modules: []string{"sglang.launch_server"},
 		FindCommand: `python3 -c 'import importlib.util, sys; sys.exit(not importlib.util.find_spec("sglang"))'`,
 		PortFlag:    "--port", HostFlag: "--host", ModelFlags: []string{"--model-path", "--model"},

@@ -64,6 +64,9 @@ const (
 	DestinationOutboxReserve = 10     // fsm: pending notifications that a destination can keep beyond ClusterOutbox
 )
 
+// Evaluations is the number of unfinished jobs that one job's checkpoints can have. Each keeps a checkpoint.
+const Evaluations = 32
+
 // Limits per service.
 const (
 	Replicas       = 1000

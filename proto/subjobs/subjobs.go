@@ -1,5 +1,5 @@
-// Package subjobs derives the jobs that are defined inside another job's spec, such as the services
-// that a job owns. The CLI, the API and the state machine all use it, so every check of a submitted
+// Package subjobs derives the jobs that are defined inside another job's spec, which are the services
+// that the job owns and the job that evaluates its checkpoints. The CLI, the API and the state machine all use it, so every check of a submitted
 // spec also sees these jobs. The package is pure.
 package subjobs
 
@@ -9,6 +9,8 @@ import (
 	"maps"
 	"strconv"
 	"strings"
+
+	"google.golang.org/protobuf/proto"
 
 	pb "llmos/proto/llmos/v1"
 )
@@ -21,8 +23,14 @@ func All(spec *pb.JobSpec) iter.Seq2[string, *pb.JobSpec] {
 				return
 			}
 		}
+		if each := spec.GetEachCheckpoint(); each != nil {
+			yield(EachCheckpointField, each)
+		}
 	}
 }
+
+// EachCheckpointField is the path of JobSpec.each_checkpoint in a job file.
+const EachCheckpointField = "checkpoint.each"
 
 // Roles returns the roles of spec and of the specs inside it.
 func Roles(spec *pb.JobSpec) []*pb.RoleSpec {
@@ -36,7 +44,13 @@ func Roles(spec *pb.JobSpec) []*pb.RoleSpec {
 // Derive returns the spec under which inner, one of the specs inside owner, runs. The result shares
 // its roles with inner.
 func Derive(owner, inner *pb.JobSpec) *pb.JobSpec {
-	spec := &pb.JobSpec{GenerateName: owner.Name + owner.GenerateName + "-" + inner.Name, Kind: inner.Kind, Roles: inner.Roles, Framework: inner.Framework,
+	name := owner.Name + owner.GenerateName + "-" + inner.Name + inner.GenerateName
+	if inner == owner.EachCheckpoint {
+		spec := proto.CloneOf(inner)
+		spec.Name, spec.GenerateName, spec.Queue, spec.Roles = "", name, owner.Queue, inner.Roles
+		return spec
+	}
+	spec := &pb.JobSpec{GenerateName: name, Kind: inner.Kind, Roles: inner.Roles, Framework: inner.Framework,
 		Retries: inner.Retries, LostAfterMs: inner.LostAfterMs, Service: inner.Service,
 		Queue: owner.Queue, Priority: owner.Priority, NoPreempt: owner.NoPreempt, Reservation: owner.Reservation, Shared: owner.Shared, Labels: maps.Clone(owner.Labels)}
 	if spec.LostAfterMs == 0 {

@@ -121,16 +121,21 @@ func (c *Controller) taskInputs(t *pb.Task, j *pb.Job, a *pb.Attempt) (out []*pb
 			if in.Shard == pb.InputShard_INPUT_SHARD_BY_RANK {
 				assigned.Part, assigned.Parts = t.Index, state.AttemptRoleCounts(j.Spec, a)[i]
 			}
-			v := c.st.ArtifactVersion(ref.GetName(), ref.GetVersion())
-			// The version was deleted after the job finished; the task is being stopped.
-			if v == nil {
-				v = &pb.ArtifactVersion{Artifact: ref.GetName(), Version: ref.GetVersion(), ManifestSha256: ref.GetManifestSha256()}
-			}
-			assigned.Content = &pb.Holding{Checkpoint: c.artifactWithProvenance(v), Held: slices.Contains(v.NodeIds, t.NodeId), Sources: c.readySources(v.NodeIds, t.NodeId)}
+			assigned.Content = c.artifactHolding(ref, t.NodeId)
 			out = append(out, assigned)
 		}
 	}
 	return out
+}
+
+// artifactHolding describes the artifact version that a task on the given node needs.
+func (c *Controller) artifactHolding(ref *pb.ArtifactRef, node string) *pb.Holding {
+	v := c.st.ArtifactVersion(ref.GetName(), ref.GetVersion())
+	// The version was deleted after the job finished; the task is being stopped.
+	if v == nil {
+		v = &pb.ArtifactVersion{Artifact: ref.GetName(), Version: ref.GetVersion(), ManifestSha256: ref.GetManifestSha256()}
+	}
+	return &pb.Holding{Checkpoint: c.artifactWithProvenance(v), Held: slices.Contains(v.NodeIds, node), Sources: c.readySources(v.NodeIds, node)}
 }
 
 // taskOutputs returns the outputs that a task must publish on success, with the artifact names that

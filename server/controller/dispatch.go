@@ -69,6 +69,7 @@ type agentTask struct {
 	sentImage     *pb.FoundImage // value of requiredImage last sent
 
 	sentServices *pb.ServiceAccess // nil unless the job owns services
+	sentWeights  weightSerials     // zero unless the task has weights
 }
 
 func (c *Controller) openSession(ev SessionOpened) {
@@ -263,7 +264,8 @@ func (c *Controller) sendChangedAssignments(s *session) {
 	d := &pb.Desired{Index: c.st.Index()}
 	for t := range c.st.NodeTasks(s.node) {
 		if k := s.tasks[t.Id]; k == nil || k.sentDesired != c.desiredTaskState(t) || k.held && k.gangReady || k.sentImage != k.requiredImage || !slices.Equal(k.logKeepers, t.LogKeepers) ||
-			k.sentServices != nil && !proto.Equal(k.sentServices, c.serviceAccess(t, c.st.Job(t.JobId))) {
+			k.sentServices != nil && !proto.Equal(k.sentServices, c.serviceAccess(t, c.st.Job(t.JobId))) ||
+			k.sentWeights != (weightSerials{}) && k.sentWeights != c.taskWeightSerials(t) {
 			d.Assignments = append(d.Assignments, c.buildAssignment(s, t))
 		}
 	}
@@ -328,6 +330,9 @@ func (c *Controller) buildAssignment(s *session, t *pb.Task) *pb.Assignment {
 		a.Inputs, a.Outputs = c.taskInputs(t, j, a.Attempt), c.taskOutputs(t, j, a.Role)
 		a.Services = c.serviceAccess(t, j)
 		k.sentServices = a.Services
+		if j.Replica != nil {
+			a.Weights, k.sentWeights = c.assignedWeights(t), c.taskWeightSerials(t)
+		}
 		if owner := state.JobOwner(j); owner.Relation == state.Spare {
 			a.SpareOf = owner.JobID
 			a.Outputs = nil // a spare never publishes the gang's outputs

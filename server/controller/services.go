@@ -19,7 +19,7 @@ type serviceLoop struct {
 	byID       map[string]*serviceEntry // unfinished services by job ID
 	dirty      bool                     // at least one service is dirty
 	nextEvalAt time.Duration            // earliest scheduled evaluation of any service; 0 if there is none
-	inflight   []string                 // IDs of the services in the in-flight proposal
+	inflight   []string                 // for each command of the in-flight proposal, the ID of its service
 
 	gatewayURLs []string // as of the last call of resendGateways
 }
@@ -61,9 +61,10 @@ func (l *serviceLoop) markDirty(id string) {
 // markServicesDirty schedules evaluation of the services that changed, and of the services with a
 // replica on a node whose record changed.
 func (c *Controller) markServicesDirty(found stateChanges) {
-	for _, id := range found.services {
+	for _, id := range slices.Compact(slices.Sorted(slices.Values(found.services))) {
 		c.services.markDirty(id)
 		c.notifyRunOwner(id)
+		c.resendWeights(id)
 	}
 	for _, node := range found.changedNodeRecords {
 		for t := range c.st.NodeTasks(node) {
@@ -105,9 +106,8 @@ func (l *serviceLoop) run(c *Controller) {
 			k.dirty, k.nextEvalAt = false, 0
 		}
 		if (k.dirty || (k.nextEvalAt > 0 && k.nextEvalAt <= c.now)) && len(commands) < maxServiceDecisions {
-			if change := c.evaluateService(k, job); change != nil {
-				commands = append(commands, &pb.Command{Op: &pb.Command_ChangeReplicas{ChangeReplicas: change}})
-				l.inflight = append(l.inflight, id)
+			for _, command := range c.evaluateService(k, job) {
+				commands, l.inflight = append(commands, command), append(l.inflight, id)
 			}
 		}
 		l.dirty = l.dirty || k.dirty
@@ -122,17 +122,25 @@ func (l *serviceLoop) nextWakeup(c *Controller) time.Duration {
 	return earliestAfter(c.now, l.nextEvalAt)
 }
 
-func (c *Controller) evaluateService(k *serviceEntry, job *pb.Job) *pb.ChangeReplicas {
-	change, again := k.Decide(c.serviceSnapshot(job))
+func (c *Controller) evaluateService(k *serviceEntry, job *pb.Job) (commands []*pb.Command) {
+	snapshot := c.serviceSnapshot(job)
+	change, again := k.Decide(snapshot)
+	weights, weightsAgain := k.DecideWeights(snapshot)
+	if change != nil {
+		commands = append(commands, &pb.Command{Op: &pb.Command_ChangeReplicas{ChangeReplicas: change}})
+	}
+	if weights != nil {
+		commands = append(commands, &pb.Command{Op: &pb.Command_ChangeWeights{ChangeWeights: weights}})
+	}
 	k.dirty, k.lastEvalAt, k.nextEvalAt = false, c.now, 0
-	if again > 0 {
+	if again = earlierNonZero(again, weightsAgain); again > 0 {
 		k.nextEvalAt = c.now + again
 	}
 	// Reevaluate when the new leader's reconnect grace period ends.
 	if found := c.liveness.graceStart + c.cfg.UnreachableAfter; c.now < found {
 		k.nextEvalAt = earlierNonZero(k.nextEvalAt, found)
 	}
-	return change
+	return commands
 }
 
 // proposalDone schedules reevaluation of the services whose decisions failed to commit or
@@ -166,7 +174,7 @@ func (c *Controller) serviceSnapshot(job *pb.Job) *serving.ServiceSnapshot {
 		}
 		r := serving.Replica{Job: j, Moving: slices.Contains(c.planning.movingReplicas(), j.Id)}
 		if a := c.st.Attempt(j.Id, j.Epoch); j.State != pb.JobState_JOB_STATE_PENDING && a.GetState() == pb.AttemptState_ATTEMPT_STATE_LIVE {
-			r.PlacedMS = a.PlacedMs
+			r.PlacedMS, r.Answers = a.PlacedMs, j.Replica.Weights != nil && c.st.Task(state.TaskID(j.Id, j.Epoch, 0)).GetReady()
 			for t := range c.st.JobTasks(j.Id, j.Epoch) {
 				r.Unreachable = r.Unreachable || c.isNodeOverdue(t.NodeId)
 			}

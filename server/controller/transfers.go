@@ -115,14 +115,17 @@ func (c *Controller) findWantedContent(node string, digest []byte) *pb.Holding {
 	return nil
 }
 
-// taskContent returns the content that a task needs in order to start: its resume checkpoint and
-// its input artifacts.
+// taskContent returns the content that a task needs: its resume checkpoint, its input artifacts and
+// its weights.
 func (c *Controller) taskContent(t *pb.Task) (out []*pb.Holding) {
 	if h, others := c.resumeContent(t, c.st.Job(t.JobId), c.st.Attempt(t.JobId, t.Epoch)); h != nil && h.Stored == nil {
 		out = append(others, h)
 	}
 	for _, in := range c.taskInputs(t, c.st.Job(t.JobId), c.st.Attempt(t.JobId, t.Epoch)) {
 		out = append(out, in.Content)
+	}
+	if w := c.assignedWeights(t); w != nil {
+		out = append(out, w.Target.Content, w.Next.GetContent())
 	}
 	return out
 }
@@ -155,7 +158,8 @@ func (c *Controller) sendRoutes(orders []SourceAssignment) {
 func (c *Controller) deltaBases(node string, digest []byte) (out [][]byte) {
 	k := c.findWantedContent(node, digest).GetCheckpoint()
 	if k.GetArtifact() != "" {
-		return c.artifactDeltaBases(node, k)
+		out = append(c.weightDeltaBases(node, digest), c.artifactDeltaBases(node, k)...)
+		return out[:min(len(out), maxDeltaBases)]
 	}
 	// Empty if the node no longer needs the content.
 	for _, part := range distinctParts(c.st.SavedSteps(k.GetJobId())) {
@@ -167,8 +171,8 @@ func (c *Controller) deltaBases(node string, digest []byte) (out [][]byte) {
 	return out
 }
 
-// artifactDeltaBases returns the digests of the newest other versions of an artifact that a node
-// holds.
+// artifactDeltaBases returns the digests of the other versions of an artifact that a node holds,
+// newest first.
 func (c *Controller) artifactDeltaBases(node string, k *pb.Checkpoint) (out [][]byte) {
 	for v := range c.st.ArtifactVersions(k.Artifact) {
 		if v.Version != k.Epoch && !bytes.Equal(v.ManifestSha256, k.ManifestSha256) && slices.Contains(v.NodeIds, node) {
@@ -176,7 +180,7 @@ func (c *Controller) artifactDeltaBases(node string, k *pb.Checkpoint) (out [][]
 		}
 	}
 	slices.Reverse(out)
-	return out[:min(len(out), maxDeltaBases)]
+	return out
 }
 
 // dropNodeTransfers removes a node from all fetch chains and reroutes the affected downloads.

@@ -155,6 +155,9 @@ func (ex *exchange) forwardWithRetries() error {
 		ex.pickReq.ClientHash = by.clientHash(&ex.c.req, ex.c.remoteHost)
 		ex.pickReq.Pin = positiveOrDefault(ex.pickReq.Pin, by.pinFromCookie(&ex.c.req, ex.route.Name))
 	}
+	if err := ex.readMinWeights(); err != nil {
+		return err
+	}
 	ex.setDeadline()
 	if s := ex.route.svc; !s.quarantine.isEmpty() && ex.isRetryable() {
 		ex.blamedCrashes = s.quarantine.crashCount(ex.fingerprint(), ex.arrived)

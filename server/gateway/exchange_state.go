@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"llmos/proto/inference"
+	pb "llmos/proto/llmos/v1"
 	"llmos/server/gateway/balance"
 	"llmos/server/gateway/openai"
 )
@@ -73,6 +74,7 @@ type requestState struct {
 // attemptState lasts while one replica handles the request.
 type attemptState struct {
 	replica        *replica
+	weights        *pb.WeightVersion // what the replica had loaded when the attempt began; nil if the service follows nothing
 	framing        responseFraming
 	buffered       []byte    // response bytes held back until an event or JSON body is complete
 	firstByteAt    time.Time // when the first response byte arrived
@@ -95,4 +97,7 @@ func (ex *exchange) beginRequest() {
 // beginAttempt resets the exchange for an attempt on r.
 func (ex *exchange) beginAttempt(r *replica) {
 	ex.attemptState = attemptState{replica: r, buffered: ex.buffered[:0]}
+	if r != nil {
+		ex.weights = r.endpoint.Load().Weights
+	}
 }

@@ -216,7 +216,7 @@ func (ex *exchange) prepareResponseHead(l *upstreamConn) {
 	if ex.failedReplica != nil && isReplicaErrorStatus(resp.Status) { // a retry failed too, so the request itself is at fault
 		b = append(b, "X-Should-Retry: false\r\n"...)
 	}
-	b = c.appendRequestID(b)
+	b = c.appendRequestID(ex.appendWeightsHeader(b))
 	if len(c.req.Origin) > 0 && !hasCORSHeaders(resp) {
 		b = ex.g.cors.appendResponseHeaders(b, c.req.Origin)
 	}

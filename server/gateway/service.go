@@ -159,7 +159,7 @@ func (s *service) updateRoute(route *pb.ServiceRoute) {
 		if !e.Ready {
 			r.blameLastServerError(s, time.Now())
 		}
-		one := balance.Replica{ID: e.JobId, Addr: e.Addr, Concurrency: int(route.GetService().GetTraffic().GetConcurrency()), Unhealthy: !e.Ready}
+		one := balance.Replica{ID: e.JobId, Addr: e.Addr, Concurrency: int(route.GetService().GetTraffic().GetConcurrency()), Unhealthy: !e.Ready, CacheEpoch: e.Weights.GetSerial()}
 		switch r.wasReady = r.wasReady || e.Ready; {
 		case e.Ready && !e.Retires:
 			ready = append(ready, one)
@@ -262,7 +262,7 @@ func (w *route) maxQueueLength() int {
 // for an engine waits until its deadline, as long as the replicas are busy with other requests. s.mu must
 // be held.
 func (s *service) mayKeepWaiting(x *exchange) bool {
-	if !x.route.engine.IsKnown() || x.route.Service.GetTraffic().GetQueueMs() > 0 || x.tries > maxSameReplicaTries || !time.Now().Before(x.deadline) {
+	if !x.route.engine.IsKnown() || x.route.Service.GetTraffic().GetQueueMs() > 0 || x.tries > maxSameReplicaTries || x.pickReq.MinWeights > s.newestWeights() || !time.Now().Before(x.deadline) {
 		return false
 	}
 	for _, r := range s.replicas {
@@ -309,11 +309,14 @@ func (s *service) waitForReplica(x *exchange, w *queuedRequest, place *list.Elem
 				end.Reset(min(x.g.queueTimeout, time.Until(x.deadline)))
 				continue
 			}
-			ready := s.readyReplicas
+			ready, newest := s.readyReplicas, s.newestWeights()
 			s.rejected++
 			s.mu.Unlock()
 			if w.suspect {
 				return nil, s.cancelWait(w, place, quarantinedRequestError(x.blamedCrashes))
+			}
+			if wanted := x.pickReq.MinWeights; wanted > newest {
+				return nil, s.cancelWait(w, place, noReplicaError("timed out waiting for version %d of the weights; the newest version in %s is %d", wanted, s.name, newest))
 			}
 			if ready == 0 {
 				return nil, s.cancelWait(w, place, noReplicaError("timed out waiting for a replica of %s to become ready", s.name))
@@ -351,6 +354,7 @@ func noReplicaError(format string, args ...any) error {
 // suspect is true if the request may have crashed a replica. s.mu must be held.
 func (s *service) pickReplica(pickReq balance.Request, tried []string, suspect bool) *replica {
 	tried = s.appendPausedReplicas(s.appendReplicasWithoutAdapter(tried, pickReq.Adapter), pickReq.Now)
+	tried = s.appendReplicasBelow(tried, pickReq.MinWeights)
 	if suspect {
 		var more bool
 		if tried, more = s.exclusionsForSuspect(pickReq.Now, tried); !more {
@@ -375,19 +379,24 @@ func (s *service) pickReplica(pickReq balance.Request, tried []string, suspect b
 func (s *service) dispatchWaiters(now time.Time) {
 	var next *list.Element
 	fullAdapters := map[string]bool{} // adapters whose replicas have no capacity
+	fullFrom := int64(math.MaxInt64)  // the replicas with this weight version or a later one have no capacity
 	for e := s.waiting.Front(); e != nil; e = next {
 		next = e.Next()
 		w := e.Value.(*queuedRequest)
-		if w.pickReq.Adapter != "" && fullAdapters[w.pickReq.Adapter] {
+		if w.pickReq.Adapter != "" && fullAdapters[w.pickReq.Adapter] || w.pickReq.MinWeights >= fullFrom {
 			continue
 		}
 		w.pickReq.Now = now
 		r := s.pickReplica(w.pickReq, w.tried, w.suspect)
 		if r == nil && len(w.tried) == 0 && !w.suspect && !w.pickReq.IsSticky() {
-			if w.pickReq.Adapter == "" {
+			switch {
+			case w.pickReq.Adapter == "" && w.pickReq.MinWeights == 0:
 				return // no replica has capacity
+			case w.pickReq.Adapter == "":
+				fullFrom = w.pickReq.MinWeights
+			case w.pickReq.MinWeights == 0:
+				fullAdapters[w.pickReq.Adapter] = true
 			}
-			fullAdapters[w.pickReq.Adapter] = true
 		}
 		if r == nil {
 			continue // the replicas that this request excludes may have capacity

@@ -39,13 +39,14 @@ func (d *decoder) decodeCheckpoint(n *yamlNode, field string, s *pb.JobSpec) {
 		{"ranks", d.enumReader(&ranks, "first", "each")},
 		{"restore", d.enumReader(&restore, "all", "own")},
 		{"restart", d.quantityReader(&s.RestartMs, ParseDuration)},
+		{"each", func(n *yamlNode, field string) { d.decodeEachCheckpoint(n, field, s) }},
 	})
 	c.Ranks = map[string]pb.CheckpointRanks{"first": pb.CheckpointRanks_CHECKPOINT_RANKS_FIRST,
 		"each": pb.CheckpointRanks_CHECKPOINT_RANKS_EACH}[ranks]
 	c.Restore = map[string]pb.CheckpointRestore{"all": pb.CheckpointRestore_CHECKPOINT_RESTORE_ALL,
 		"own": pb.CheckpointRestore_CHECKPOINT_RESTORE_OWN}[restore]
 	// A mapping with only every or restart gives hints to the scheduler. An empty one selects the defaults.
-	if len(n.fields) == 0 || restore != "" || c.Path != "" || c.Keep != 0 || c.Copies != 0 || c.MemoryEveryMs != 0 || ranks != "" {
+	if len(n.fields) == 0 || restore != "" || c.Path != "" || c.Keep != 0 || c.Copies != 0 || c.MemoryEveryMs != 0 || ranks != "" || s.EachCheckpoint != nil {
 		s.Checkpoint = c
 	}
 }

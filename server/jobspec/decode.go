@@ -33,7 +33,7 @@ type decoder struct {
 	sweep            Sweep
 	readFile         ReadFileFunc // nil if the job file may not refer to local files
 	isOwnedService   bool         // the decoder reads an entry of services
-	innerSingleRoles []string     // the entries of services that have the fields of their only role at their top level
+	innerSingleRoles []string     // the inner jobs that have the fields of their only role at their top level
 
 	// onMapping, if set, receives the rules of every mapping. Tests use it to list the known fields.
 	onMapping func(prefix string, rules []fieldRule)

@@ -11,7 +11,7 @@ import (
 )
 
 // serviceFields lists the fields under "service", in documentation order.
-var serviceFields = []string{"replicas", "port", "models", "engine", "health", "rollout", "scale", "traffic", "drain"}
+var serviceFields = []string{"replicas", "port", "models", "engine", "health", "rollout", "scale", "traffic", "drain", "weights"}
 
 // isServiceFile reports whether the job file defines a service.
 func isServiceFile(root *yamlNode) bool {
@@ -42,6 +42,7 @@ func (d *decoder) decodeService(n *yamlNode, field string, s *pb.JobSpec) {
 		{"scale", func(n *yamlNode, field string) { d.decodeAutoscaling(n, field, v) }},
 		{"traffic", func(n *yamlNode, field string) { d.decodeTraffic(n, field, v) }},
 		{"drain", d.quantityReader(&v.DrainMs, ParseDuration)},
+		{"weights", func(n *yamlNode, field string) { d.decodeWeights(n, field, v) }},
 	})
 }
 

@@ -67,6 +67,9 @@ func canonicalSpec(spec *pb.JobSpec) *pb.JobSpec {
 	for i, service := range s.Services {
 		s.Services[i] = canonicalSpec(service)
 	}
+	if s.EachCheckpoint != nil {
+		s.EachCheckpoint = canonicalSpec(s.EachCheckpoint)
+	}
 	return s
 }
 
@@ -169,6 +172,9 @@ func failureFields(s *pb.JobSpec) (m yamlMapping) {
 	c.text("ranks", enumWord(s.Checkpoint.GetRanks(), "first", "each"))
 	c.text("restore", enumWord(s.Checkpoint.GetRestore(), "all", "own"))
 	c.duration("restart", s.RestartMs)
+	if s.EachCheckpoint != nil {
+		c.mapping("each", jobFields(s.EachCheckpoint))
+	}
 	m.mapping("checkpoint", c)
 	m.text("resume", formatResume(s))
 	m.text("store", s.Store)
@@ -355,6 +361,7 @@ func serviceMapping(v *pb.ServiceSpec) (m yamlMapping) {
 	traffic.text("affinity", v.Traffic.GetAffinity())
 	m.mapping("traffic", traffic)
 	m.duration("drain", v.DrainMs)
+	m.mapping("weights", weightsMapping(v.Weights))
 	return m
 }
 

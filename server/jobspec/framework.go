@@ -79,10 +79,13 @@ func (d *decoder) frameworkReader(into *pb.Framework) func(*yamlNode, string) {
 //   - The framework, if the commands identify one.
 //   - For TensorFlow and MPI, a rendezvous port that is named after the framework.
 //   - For a service, the name, port, replica count and engine settings.
-func ApplyDefaults(spec *pb.JobSpec) {
+func ApplyDefaults(spec *pb.JobSpec) { applyDefaults(spec, false) }
+
+func applyDefaults(spec *pb.JobSpec, isInner bool) {
 	applyServiceDefaults(spec)
+	applyWeightsDefaults(spec, isInner)
 	for _, inner := range subjobs.All(spec) {
-		ApplyDefaults(inner)
+		applyDefaults(inner, true)
 	}
 	if spec.GetFramework() == pb.Framework_FRAMEWORK_UNSPECIFIED && spec != nil {
 		spec.Framework = DetectFramework(spec)

@@ -26,8 +26,8 @@ func ParseFile(name, path string, src []byte) (*File, error) {
 // ReadFileFunc returns the content of a file that a job file names.
 type ReadFileFunc func(path string) ([]byte, error)
 
-// ParseLocalFile is like ParseFile, but also accepts a sweep with a parameter file, which it reads
-// with readFile. A server must use ParseFile, so that a job file cannot read the server's files.
+// ParseLocalFile is like ParseFile, but also accepts a sweep with a parameter file and a job file
+// in checkpoint.each, which it reads with readFile. A server must use ParseFile, so that a job file cannot read the server's files.
 func ParseLocalFile(name, path string, src []byte, readFile ReadFileFunc) (*File, error) {
 	d := &decoder{path: path, lines: map[string]int{}, readFile: readFile}
 	spec, err := d.parseJobFile(src)

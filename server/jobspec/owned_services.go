@@ -108,7 +108,8 @@ func (vl *validator) checkOwnedServices(s *pb.JobSpec) {
 	}
 	var names []string
 	tasks := countTasks(s)
-	for at, service := range subjobs.All(s) {
+	for i, service := range s.Services {
+		at := fmt.Sprintf("services[%d]", i)
 		if service.GetKind() != pb.JobKind_JOB_KIND_SERVICE || service.Name == "" {
 			vl.addErrorf(at+".name", "the entry must be a service with a name").Hint("give each service a unique name, such as rollout")
 			continue
@@ -127,9 +128,7 @@ func (vl *validator) checkOwnedServices(s *pb.JobSpec) {
 		}
 		inner := &validator{isOwnedService: true}
 		inner.checkJob(allowed)
-		for _, e := range inner.errs {
-			vl.errs = append(vl.errs, e.At(strings.TrimSuffix(at+"."+e.Fault.Field, "."), 0))
-		}
+		vl.addInnerErrors(at, inner)
 		tasks += countTasks(service) * int64(service.Service.GetReplicasMin())
 	}
 	if tasks > limits.Tasks {

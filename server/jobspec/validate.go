@@ -61,6 +61,7 @@ func (vl *validator) checkJob(s *pb.JobSpec) {
 	vl.checkRoles(s.Roles)
 	vl.checkService(s)
 	vl.checkOwnedServices(s)
+	vl.checkEachCheckpoint(s)
 	vl.checkTaskPermissions(s.May)
 	if size := proto.Size(s); size > limits.StoredSpecBytes {
 		vl.addErrorf("", "the job spec is %d bytes long; the limit is %d", size, limits.StoredSpecBytes).

@@ -58,9 +58,11 @@ func (vl *validator) checkService(s *pb.JobSpec) {
 	vl.checkTraffic(v.Traffic)
 	vl.checkOptionalDuration("service.drain", v.DrainMs)
 	if len(s.Roles) > 0 && s.Roles[0] != nil {
-		if e := detectEngine(v, s.Roles[0].Command); e.IsKnown() {
+		e := detectEngine(v, s.Roles[0].Command)
+		if e.IsKnown() {
 			vl.checkEngineCommand(e, s)
 		}
+		vl.checkWeights(s, e)
 	}
 }
 

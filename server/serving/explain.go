@@ -17,6 +17,7 @@ func (rc *Reconciler) Explain(snapshot *ServiceSnapshot, waits func(jobID string
 	x := &pb.Explanation{}
 	described := d.explain(x, waits, startsAlone)
 	d.addLastProbes(x, described)
+	d.explainWeights(x)
 	if d.status.GetReason() != "" {
 		x.Details = append(x.Details, "last scaling or rollout decision: "+d.status.GetReason())
 	}

@@ -111,7 +111,7 @@ func (p *reconcilePass) runTrialReplicas(few int) {
 
 // startReplicas starts up to missing replicas of the newest revision, subject to crash backoff.
 func (p *reconcilePass) startReplicas(missing int) {
-	if missing <= 0 {
+	if missing <= 0 || p.spec.GetWeights() != nil && p.status.GetWeights().GetCurrent() == nil {
 		return
 	}
 	c := p.crashHistoryFor(p.status.GetRevision())

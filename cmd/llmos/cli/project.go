@@ -135,8 +135,8 @@ func (p *jobPreparer) prepareInnerJobs(ctx context.Context, spec *pb.JobSpec) er
 		if err := p.prepareJob(ctx, derived, true); err != nil {
 			return err
 		}
-		if where := derived.Placement.GetWhere(); where != inherited { // a platform is now required
-			inner.Placement = &pb.PlacementSpec{Where: where}
+		if derived.Placement.GetWhere() != inherited { // a platform is now required
+			inner.Placement = derived.Placement
 		}
 	}
 	return nil

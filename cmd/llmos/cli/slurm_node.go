@@ -119,7 +119,7 @@ func (a *app) runSlurmNode(ctx context.Context, dir slurmStateDir, slotArg []str
 	cfg.Labels = map[string]string{slurmSlotLabel: strconv.Itoa(slot), slurmLockLabel: strconv.Itoa(m.Lock.Number)}
 	cfg.MountDirs = []*pb.HostFolder{{Path: "/"}} // a single-user cluster allows any mount that the user can read
 	cfg.Version = readBuildInfo(version).Version
-	return a.runAgent(ctx, cfg, m.SignalWindow, func() {})
+	return a.runAgent(ctx, cfg, shutdownPolicy{deadline: m.SignalWindow}, func() {})
 }
 
 // applySlurmGrant limits the agent to the resources of this job step, and returns the agent's slot.

@@ -380,6 +380,7 @@ const (
 	Framework_FRAMEWORK_TENSORFLOW  Framework = 3 // TF_CONFIG.
 	Framework_FRAMEWORK_JAX         Framework = 4 // The variables that locate the JAX coordinator.
 	Framework_FRAMEWORK_MPI         Framework = 5 // Open MPI. Rank 0 runs mpirun, which starts the other ranks through llmos.
+	Framework_FRAMEWORK_RAY         Framework = 6 // The tasks form a Ray cluster, and rank 0 runs the command.
 )
 
 // Enum value maps for Framework.
@@ -391,6 +392,7 @@ var (
 		3: "FRAMEWORK_TENSORFLOW",
 		4: "FRAMEWORK_JAX",
 		5: "FRAMEWORK_MPI",
+		6: "FRAMEWORK_RAY",
 	}
 	Framework_value = map[string]int32{
 		"FRAMEWORK_UNSPECIFIED": 0,
@@ -399,6 +401,7 @@ var (
 		"FRAMEWORK_TENSORFLOW":  3,
 		"FRAMEWORK_JAX":         4,
 		"FRAMEWORK_MPI":         5,
+		"FRAMEWORK_RAY":         6,
 	}
 )
 
@@ -1486,9 +1489,11 @@ type JobSpec struct {
 	Notify *JobNotify `protobuf:"bytes,1500,opt,name=notify,proto3" json:"notify,omitempty"`
 	// Services that start with the job and stop when the job finishes. Each entry sets only name, kind,
 	// service, roles, framework, retries, lost_after_ms and placement.where, and inherits the rest.
-	Services      []*JobSpec `protobuf:"bytes,1700,rep,name=services,proto3" json:"services,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Services []*JobSpec `protobuf:"bytes,1700,rep,name=services,proto3" json:"services,omitempty"`
+	// A job that is submitted for each checkpoint, in the same queue, and resumes from that checkpoint.
+	EachCheckpoint *JobSpec `protobuf:"bytes,1701,opt,name=each_checkpoint,json=eachCheckpoint,proto3" json:"each_checkpoint,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *JobSpec) Reset() {
@@ -1783,6 +1788,13 @@ func (x *JobSpec) GetNotify() *JobNotify {
 func (x *JobSpec) GetServices() []*JobSpec {
 	if x != nil {
 		return x.Services
+	}
+	return nil
+}
+
+func (x *JobSpec) GetEachCheckpoint() *JobSpec {
+	if x != nil {
+		return x.EachCheckpoint
 	}
 	return nil
 }
@@ -3158,7 +3170,11 @@ type Job struct {
 	EndReason *EndReason `protobuf:"bytes,1400,opt,name=end_reason,json=endReason,proto3" json:"end_reason,omitempty"`
 	// The metrics that the job's ended tasks reported, over all attempts. JobView.metrics also
 	// includes the running tasks.
-	Metrics       *MetricSummary `protobuf:"bytes,1600,opt,name=metrics,proto3" json:"metrics,omitempty"`
+	Metrics *MetricSummary `protobuf:"bytes,1600,opt,name=metrics,proto3" json:"metrics,omitempty"`
+	// ID of the job whose each_checkpoint this job is, if any.
+	Evaluates string `protobuf:"bytes,1700,opt,name=evaluates,proto3" json:"evaluates,omitempty"`
+	// With each_checkpoint: identifies the last checkpoint for which a job was submitted or skipped.
+	Evaluated     []byte `protobuf:"bytes,1701,opt,name=evaluated,proto3" json:"evaluated,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3525,6 +3541,20 @@ func (x *Job) GetEndReason() *EndReason {
 func (x *Job) GetMetrics() *MetricSummary {
 	if x != nil {
 		return x.Metrics
+	}
+	return nil
+}
+
+func (x *Job) GetEvaluates() string {
+	if x != nil {
+		return x.Evaluates
+	}
+	return ""
+}
+
+func (x *Job) GetEvaluated() []byte {
+	if x != nil {
+		return x.Evaluated
 	}
 	return nil
 }
@@ -8810,7 +8840,7 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x05field\x18\x04 \x01(\tR\x05field\x12\x12\n" +
 	"\x04line\x18\x05 \x01(\x05R\x04line\x12\x1f\n" +
 	"\vleader_addr\x18\x06 \x01(\tR\n" +
-	"leaderAddr\"\xc3\f\n" +
+	"leaderAddr\"\x86\r\n" +
 	"\aJobSpec\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12#\n" +
 	"\rgenerate_name\x18\x02 \x01(\tR\fgenerateName\x12%\n" +
@@ -8858,7 +8888,8 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\fstore_resume\x18\xd5\a \x01(\v2\x19.llmos.v1.StoreResumeSpecB\x04\xc0\xf3\x18\aR\vstoreResume\x123\n" +
 	"\x12stop_on_divergence\x18\xc0\f \x01(\bB\x04\xc0\xf3\x18\bR\x10stopOnDivergence\x122\n" +
 	"\x06notify\x18\xdc\v \x01(\v2\x13.llmos.v1.JobNotifyB\x04\xc0\xf3\x18\bR\x06notify\x124\n" +
-	"\bservices\x18\xa4\r \x03(\v2\x11.llmos.v1.JobSpecB\x04\xc0\xf3\x18\bR\bservices\x1a9\n" +
+	"\bservices\x18\xa4\r \x03(\v2\x11.llmos.v1.JobSpecB\x04\xc0\xf3\x18\bR\bservices\x12A\n" +
+	"\x0feach_checkpoint\x18\xa5\r \x01(\v2\x11.llmos.v1.JobSpecB\x04\xc0\xf3\x18\bR\x0eeachCheckpoint\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"1\n" +
@@ -8969,7 +9000,7 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x04numa\x18\t \x01(\bR\x04numa\x12\x1d\n" +
 	"\n" +
 	"disk_bytes\x18\x1e \x01(\x03R\tdiskBytes\x12\x12\n" +
-	"\x04pids\x18\x1f \x01(\x05R\x04pids\"\xba\r\n" +
+	"\x04pids\x18\x1f \x01(\x05R\x04pids\"\x84\x0e\n" +
 	"\x03Job\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12%\n" +
 	"\x04spec\x18\x02 \x01(\v2\x11.llmos.v1.JobSpecR\x04spec\x12(\n" +
@@ -9029,7 +9060,9 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\n" +
 	"end_reason\x18\xf8\n" +
 	" \x01(\v2\x13.llmos.v1.EndReasonB\x04\xc0\xf3\x18\bR\tendReason\x128\n" +
-	"\ametrics\x18\xc0\f \x01(\v2\x17.llmos.v1.MetricSummaryB\x04\xc0\xf3\x18\bR\ametrics\"\xbc\x02\n" +
+	"\ametrics\x18\xc0\f \x01(\v2\x17.llmos.v1.MetricSummaryB\x04\xc0\xf3\x18\bR\ametrics\x12#\n" +
+	"\tevaluates\x18\xa4\r \x01(\tB\x04\xc0\xf3\x18\bR\tevaluates\x12#\n" +
+	"\tevaluated\x18\xa5\r \x01(\fB\x04\xc0\xf3\x18\bR\tevaluated\"\xbc\x02\n" +
 	"\tJobChange\x12 \n" +
 	"\bpriority\x18\xd8\x04 \x01(\x05H\x00R\bpriority\x88\x01\x01\x12\x1a\n" +
 	"\x05queue\x18\xd9\x04 \x01(\tH\x01R\x05queue\x88\x01\x01\x12(\n" +
@@ -9632,14 +9665,15 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x0fCheckpointRanks\x12 \n" +
 	"\x1cCHECKPOINT_RANKS_UNSPECIFIED\x10\x00\x12\x1a\n" +
 	"\x16CHECKPOINT_RANKS_FIRST\x10\x01\x12\x19\n" +
-	"\x15CHECKPOINT_RANKS_EACH\x10\x02*\x91\x01\n" +
+	"\x15CHECKPOINT_RANKS_EACH\x10\x02*\xa4\x01\n" +
 	"\tFramework\x12\x19\n" +
 	"\x15FRAMEWORK_UNSPECIFIED\x10\x00\x12\x12\n" +
 	"\x0eFRAMEWORK_NONE\x10\x01\x12\x15\n" +
 	"\x11FRAMEWORK_PYTORCH\x10\x02\x12\x18\n" +
 	"\x14FRAMEWORK_TENSORFLOW\x10\x03\x12\x11\n" +
 	"\rFRAMEWORK_JAX\x10\x04\x12\x11\n" +
-	"\rFRAMEWORK_MPI\x10\x05*~\n" +
+	"\rFRAMEWORK_MPI\x10\x05\x12\x11\n" +
+	"\rFRAMEWORK_RAY\x10\x06*~\n" +
 	"\x0eDependencyKind\x12\x1f\n" +
 	"\x1bDEPENDENCY_KIND_UNSPECIFIED\x10\x00\x12\x16\n" +
 	"\x12DEPENDENCY_KIND_OK\x10\x01\x12\x17\n" +
@@ -9891,98 +9925,99 @@ var file_llmos_v1_types_proto_depIdxs = []int32{
 	93,  // 14: llmos.v1.JobSpec.store_resume:type_name -> llmos.v1.StoreResumeSpec
 	94,  // 15: llmos.v1.JobSpec.notify:type_name -> llmos.v1.JobNotify
 	23,  // 16: llmos.v1.JobSpec.services:type_name -> llmos.v1.JobSpec
-	5,   // 17: llmos.v1.CheckpointSpec.ranks:type_name -> llmos.v1.CheckpointRanks
-	4,   // 18: llmos.v1.CheckpointSpec.restore:type_name -> llmos.v1.CheckpointRestore
-	7,   // 19: llmos.v1.Dependency.kind:type_name -> llmos.v1.DependencyKind
-	29,  // 20: llmos.v1.ArraySpec.parameters:type_name -> llmos.v1.SweepParameter
-	8,   // 21: llmos.v1.ArraySpec.goal:type_name -> llmos.v1.MetricGoal
-	9,   // 22: llmos.v1.CronSpec.overlap:type_name -> llmos.v1.CronOverlap
-	32,  // 23: llmos.v1.PlacementSpec.where:type_name -> llmos.v1.Expr
-	33,  // 24: llmos.v1.Expr.all:type_name -> llmos.v1.ExprList
-	33,  // 25: llmos.v1.Expr.any:type_name -> llmos.v1.ExprList
-	32,  // 26: llmos.v1.Expr.not:type_name -> llmos.v1.Expr
-	34,  // 27: llmos.v1.Expr.match:type_name -> llmos.v1.ExprMatch
-	32,  // 28: llmos.v1.ExprList.of:type_name -> llmos.v1.Expr
-	88,  // 29: llmos.v1.RoleSpec.env:type_name -> llmos.v1.RoleSpec.EnvEntry
-	38,  // 30: llmos.v1.RoleSpec.resources:type_name -> llmos.v1.Resources
-	95,  // 31: llmos.v1.RoleSpec.inputs:type_name -> llmos.v1.InputSpec
-	96,  // 32: llmos.v1.RoleSpec.outputs:type_name -> llmos.v1.OutputSpec
-	37,  // 33: llmos.v1.RoleSpec.mounts:type_name -> llmos.v1.MountSpec
-	36,  // 34: llmos.v1.RoleSpec.secrets:type_name -> llmos.v1.SecretUse
-	6,   // 35: llmos.v1.RoleSpec.framework:type_name -> llmos.v1.Framework
-	23,  // 36: llmos.v1.Job.spec:type_name -> llmos.v1.JobSpec
-	10,  // 37: llmos.v1.Job.state:type_name -> llmos.v1.JobState
-	46,  // 38: llmos.v1.Job.claim:type_name -> llmos.v1.Claim
-	45,  // 39: llmos.v1.Job.avoid:type_name -> llmos.v1.AvoidedNode
-	42,  // 40: llmos.v1.Job.serving:type_name -> llmos.v1.ServiceStatus
-	97,  // 41: llmos.v1.Job.replica:type_name -> llmos.v1.ReplicaStatus
-	24,  // 42: llmos.v1.Job.standby:type_name -> llmos.v1.Standby
-	98,  // 43: llmos.v1.Job.limit:type_name -> llmos.v1.RightsLimit
-	99,  // 44: llmos.v1.Job.store:type_name -> llmos.v1.JobStoreStatus
-	49,  // 45: llmos.v1.Job.end_reason:type_name -> llmos.v1.EndReason
-	100, // 46: llmos.v1.Job.metrics:type_name -> llmos.v1.MetricSummary
-	41,  // 47: llmos.v1.JobChange.after:type_name -> llmos.v1.Dependencies
-	27,  // 48: llmos.v1.Dependencies.after:type_name -> llmos.v1.Dependency
-	23,  // 49: llmos.v1.ServiceStatus.previous:type_name -> llmos.v1.JobSpec
-	101, // 50: llmos.v1.ServiceStatus.rollout:type_name -> llmos.v1.RolloutState
-	102, // 51: llmos.v1.ServiceStatus.conflicts:type_name -> llmos.v1.NameConflict
-	103, // 52: llmos.v1.ServiceStatus.adapter_names:type_name -> llmos.v1.AdapterName
-	104, // 53: llmos.v1.ServiceStatus.owner:type_name -> llmos.v1.ServiceOwner
-	105, // 54: llmos.v1.ServiceStatus.weights:type_name -> llmos.v1.WeightsStatus
-	106, // 55: llmos.v1.Checkpoint.provenance:type_name -> llmos.v1.ArtifactProvenance
-	107, // 56: llmos.v1.Checkpoint.tree:type_name -> llmos.v1.CheckpointTree
-	11,  // 57: llmos.v1.Claim.kind:type_name -> llmos.v1.ClaimKind
-	47,  // 58: llmos.v1.Claim.slots:type_name -> llmos.v1.ClaimSlot
-	64,  // 59: llmos.v1.ClaimSlot.devices:type_name -> llmos.v1.DeviceGrant
-	12,  // 60: llmos.v1.Attempt.state:type_name -> llmos.v1.AttemptState
-	14,  // 61: llmos.v1.Attempt.eviction:type_name -> llmos.v1.EvictionKind
-	44,  // 62: llmos.v1.Attempt.resume:type_name -> llmos.v1.ResumePoint
-	49,  // 63: llmos.v1.Attempt.end_reason:type_name -> llmos.v1.EndReason
-	108, // 64: llmos.v1.Attempt.divergence:type_name -> llmos.v1.Divergence
-	13,  // 65: llmos.v1.EndReason.kind:type_name -> llmos.v1.EndKind
-	16,  // 66: llmos.v1.Task.desired:type_name -> llmos.v1.TaskDesired
-	15,  // 67: llmos.v1.Task.state:type_name -> llmos.v1.TaskState
-	17,  // 68: llmos.v1.Device.health:type_name -> llmos.v1.DeviceHealth
-	18,  // 69: llmos.v1.Node.state:type_name -> llmos.v1.NodeState
-	52,  // 70: llmos.v1.Node.devices:type_name -> llmos.v1.Device
-	89,  // 71: llmos.v1.Node.labels:type_name -> llmos.v1.Node.LabelsEntry
-	61,  // 72: llmos.v1.Node.drain:type_name -> llmos.v1.Drain
-	59,  // 73: llmos.v1.Node.interfaces:type_name -> llmos.v1.NetworkInterface
-	60,  // 74: llmos.v1.Node.huge_pages:type_name -> llmos.v1.HugePages
-	58,  // 75: llmos.v1.Node.engine:type_name -> llmos.v1.ContainerEngine
-	57,  // 76: llmos.v1.Node.folders:type_name -> llmos.v1.HostFolder
-	56,  // 77: llmos.v1.Node.strays:type_name -> llmos.v1.Stray
-	55,  // 78: llmos.v1.Node.departure:type_name -> llmos.v1.Departure
-	54,  // 79: llmos.v1.Node.sandbox:type_name -> llmos.v1.NodeSandbox
-	62,  // 80: llmos.v1.NodeAccount.devices:type_name -> llmos.v1.DeviceAccount
-	64,  // 81: llmos.v1.Allocation.devices:type_name -> llmos.v1.DeviceGrant
-	68,  // 82: llmos.v1.Queue.limits:type_name -> llmos.v1.QuotaLimit
-	67,  // 83: llmos.v1.Queue.logs:type_name -> llmos.v1.LogBounds
-	109, // 84: llmos.v1.Queue.requests:type_name -> llmos.v1.RateLimit
-	19,  // 85: llmos.v1.Queue.network:type_name -> llmos.v1.NetworkReach
-	20,  // 86: llmos.v1.Reservation.kind:type_name -> llmos.v1.ReservationKind
-	32,  // 87: llmos.v1.Reservation.where:type_name -> llmos.v1.Expr
-	21,  // 88: llmos.v1.JoinToken.role:type_name -> llmos.v1.MemberRole
-	73,  // 89: llmos.v1.JoinToken.reusable:type_name -> llmos.v1.NodePresets
-	90,  // 90: llmos.v1.NodePresets.labels:type_name -> llmos.v1.NodePresets.LabelsEntry
-	73,  // 91: llmos.v1.Enrollment.presets:type_name -> llmos.v1.NodePresets
-	110, // 92: llmos.v1.ClusterMeta.keys:type_name -> llmos.v1.KeyRing
-	91,  // 93: llmos.v1.Progress.values:type_name -> llmos.v1.Progress.ValuesEntry
-	79,  // 94: llmos.v1.Progress.sample:type_name -> llmos.v1.Sample
-	100, // 95: llmos.v1.Progress.metrics:type_name -> llmos.v1.MetricSummary
-	80,  // 96: llmos.v1.Sample.disk:type_name -> llmos.v1.Rate
-	80,  // 97: llmos.v1.Sample.network:type_name -> llmos.v1.Rate
-	111, // 98: llmos.v1.Sample.doing:type_name -> llmos.v1.Doing
-	60,  // 99: llmos.v1.NodeSample.huge_pages_free:type_name -> llmos.v1.HugePages
-	83,  // 100: llmos.v1.NodeSample.interfaces:type_name -> llmos.v1.InterfaceSample
-	84,  // 101: llmos.v1.NodeSample.devices:type_name -> llmos.v1.DeviceSample
-	82,  // 102: llmos.v1.NodeSample.links:type_name -> llmos.v1.LinkSample
-	86,  // 103: llmos.v1.XIDActions.xids:type_name -> llmos.v1.XIDAction
-	104, // [104:104] is the sub-list for method output_type
-	104, // [104:104] is the sub-list for method input_type
-	104, // [104:104] is the sub-list for extension type_name
-	104, // [104:104] is the sub-list for extension extendee
-	0,   // [0:104] is the sub-list for field type_name
+	23,  // 17: llmos.v1.JobSpec.each_checkpoint:type_name -> llmos.v1.JobSpec
+	5,   // 18: llmos.v1.CheckpointSpec.ranks:type_name -> llmos.v1.CheckpointRanks
+	4,   // 19: llmos.v1.CheckpointSpec.restore:type_name -> llmos.v1.CheckpointRestore
+	7,   // 20: llmos.v1.Dependency.kind:type_name -> llmos.v1.DependencyKind
+	29,  // 21: llmos.v1.ArraySpec.parameters:type_name -> llmos.v1.SweepParameter
+	8,   // 22: llmos.v1.ArraySpec.goal:type_name -> llmos.v1.MetricGoal
+	9,   // 23: llmos.v1.CronSpec.overlap:type_name -> llmos.v1.CronOverlap
+	32,  // 24: llmos.v1.PlacementSpec.where:type_name -> llmos.v1.Expr
+	33,  // 25: llmos.v1.Expr.all:type_name -> llmos.v1.ExprList
+	33,  // 26: llmos.v1.Expr.any:type_name -> llmos.v1.ExprList
+	32,  // 27: llmos.v1.Expr.not:type_name -> llmos.v1.Expr
+	34,  // 28: llmos.v1.Expr.match:type_name -> llmos.v1.ExprMatch
+	32,  // 29: llmos.v1.ExprList.of:type_name -> llmos.v1.Expr
+	88,  // 30: llmos.v1.RoleSpec.env:type_name -> llmos.v1.RoleSpec.EnvEntry
+	38,  // 31: llmos.v1.RoleSpec.resources:type_name -> llmos.v1.Resources
+	95,  // 32: llmos.v1.RoleSpec.inputs:type_name -> llmos.v1.InputSpec
+	96,  // 33: llmos.v1.RoleSpec.outputs:type_name -> llmos.v1.OutputSpec
+	37,  // 34: llmos.v1.RoleSpec.mounts:type_name -> llmos.v1.MountSpec
+	36,  // 35: llmos.v1.RoleSpec.secrets:type_name -> llmos.v1.SecretUse
+	6,   // 36: llmos.v1.RoleSpec.framework:type_name -> llmos.v1.Framework
+	23,  // 37: llmos.v1.Job.spec:type_name -> llmos.v1.JobSpec
+	10,  // 38: llmos.v1.Job.state:type_name -> llmos.v1.JobState
+	46,  // 39: llmos.v1.Job.claim:type_name -> llmos.v1.Claim
+	45,  // 40: llmos.v1.Job.avoid:type_name -> llmos.v1.AvoidedNode
+	42,  // 41: llmos.v1.Job.serving:type_name -> llmos.v1.ServiceStatus
+	97,  // 42: llmos.v1.Job.replica:type_name -> llmos.v1.ReplicaStatus
+	24,  // 43: llmos.v1.Job.standby:type_name -> llmos.v1.Standby
+	98,  // 44: llmos.v1.Job.limit:type_name -> llmos.v1.RightsLimit
+	99,  // 45: llmos.v1.Job.store:type_name -> llmos.v1.JobStoreStatus
+	49,  // 46: llmos.v1.Job.end_reason:type_name -> llmos.v1.EndReason
+	100, // 47: llmos.v1.Job.metrics:type_name -> llmos.v1.MetricSummary
+	41,  // 48: llmos.v1.JobChange.after:type_name -> llmos.v1.Dependencies
+	27,  // 49: llmos.v1.Dependencies.after:type_name -> llmos.v1.Dependency
+	23,  // 50: llmos.v1.ServiceStatus.previous:type_name -> llmos.v1.JobSpec
+	101, // 51: llmos.v1.ServiceStatus.rollout:type_name -> llmos.v1.RolloutState
+	102, // 52: llmos.v1.ServiceStatus.conflicts:type_name -> llmos.v1.NameConflict
+	103, // 53: llmos.v1.ServiceStatus.adapter_names:type_name -> llmos.v1.AdapterName
+	104, // 54: llmos.v1.ServiceStatus.owner:type_name -> llmos.v1.ServiceOwner
+	105, // 55: llmos.v1.ServiceStatus.weights:type_name -> llmos.v1.WeightsStatus
+	106, // 56: llmos.v1.Checkpoint.provenance:type_name -> llmos.v1.ArtifactProvenance
+	107, // 57: llmos.v1.Checkpoint.tree:type_name -> llmos.v1.CheckpointTree
+	11,  // 58: llmos.v1.Claim.kind:type_name -> llmos.v1.ClaimKind
+	47,  // 59: llmos.v1.Claim.slots:type_name -> llmos.v1.ClaimSlot
+	64,  // 60: llmos.v1.ClaimSlot.devices:type_name -> llmos.v1.DeviceGrant
+	12,  // 61: llmos.v1.Attempt.state:type_name -> llmos.v1.AttemptState
+	14,  // 62: llmos.v1.Attempt.eviction:type_name -> llmos.v1.EvictionKind
+	44,  // 63: llmos.v1.Attempt.resume:type_name -> llmos.v1.ResumePoint
+	49,  // 64: llmos.v1.Attempt.end_reason:type_name -> llmos.v1.EndReason
+	108, // 65: llmos.v1.Attempt.divergence:type_name -> llmos.v1.Divergence
+	13,  // 66: llmos.v1.EndReason.kind:type_name -> llmos.v1.EndKind
+	16,  // 67: llmos.v1.Task.desired:type_name -> llmos.v1.TaskDesired
+	15,  // 68: llmos.v1.Task.state:type_name -> llmos.v1.TaskState
+	17,  // 69: llmos.v1.Device.health:type_name -> llmos.v1.DeviceHealth
+	18,  // 70: llmos.v1.Node.state:type_name -> llmos.v1.NodeState
+	52,  // 71: llmos.v1.Node.devices:type_name -> llmos.v1.Device
+	89,  // 72: llmos.v1.Node.labels:type_name -> llmos.v1.Node.LabelsEntry
+	61,  // 73: llmos.v1.Node.drain:type_name -> llmos.v1.Drain
+	59,  // 74: llmos.v1.Node.interfaces:type_name -> llmos.v1.NetworkInterface
+	60,  // 75: llmos.v1.Node.huge_pages:type_name -> llmos.v1.HugePages
+	58,  // 76: llmos.v1.Node.engine:type_name -> llmos.v1.ContainerEngine
+	57,  // 77: llmos.v1.Node.folders:type_name -> llmos.v1.HostFolder
+	56,  // 78: llmos.v1.Node.strays:type_name -> llmos.v1.Stray
+	55,  // 79: llmos.v1.Node.departure:type_name -> llmos.v1.Departure
+	54,  // 80: llmos.v1.Node.sandbox:type_name -> llmos.v1.NodeSandbox
+	62,  // 81: llmos.v1.NodeAccount.devices:type_name -> llmos.v1.DeviceAccount
+	64,  // 82: llmos.v1.Allocation.devices:type_name -> llmos.v1.DeviceGrant
+	68,  // 83: llmos.v1.Queue.limits:type_name -> llmos.v1.QuotaLimit
+	67,  // 84: llmos.v1.Queue.logs:type_name -> llmos.v1.LogBounds
+	109, // 85: llmos.v1.Queue.requests:type_name -> llmos.v1.RateLimit
+	19,  // 86: llmos.v1.Queue.network:type_name -> llmos.v1.NetworkReach
+	20,  // 87: llmos.v1.Reservation.kind:type_name -> llmos.v1.ReservationKind
+	32,  // 88: llmos.v1.Reservation.where:type_name -> llmos.v1.Expr
+	21,  // 89: llmos.v1.JoinToken.role:type_name -> llmos.v1.MemberRole
+	73,  // 90: llmos.v1.JoinToken.reusable:type_name -> llmos.v1.NodePresets
+	90,  // 91: llmos.v1.NodePresets.labels:type_name -> llmos.v1.NodePresets.LabelsEntry
+	73,  // 92: llmos.v1.Enrollment.presets:type_name -> llmos.v1.NodePresets
+	110, // 93: llmos.v1.ClusterMeta.keys:type_name -> llmos.v1.KeyRing
+	91,  // 94: llmos.v1.Progress.values:type_name -> llmos.v1.Progress.ValuesEntry
+	79,  // 95: llmos.v1.Progress.sample:type_name -> llmos.v1.Sample
+	100, // 96: llmos.v1.Progress.metrics:type_name -> llmos.v1.MetricSummary
+	80,  // 97: llmos.v1.Sample.disk:type_name -> llmos.v1.Rate
+	80,  // 98: llmos.v1.Sample.network:type_name -> llmos.v1.Rate
+	111, // 99: llmos.v1.Sample.doing:type_name -> llmos.v1.Doing
+	60,  // 100: llmos.v1.NodeSample.huge_pages_free:type_name -> llmos.v1.HugePages
+	83,  // 101: llmos.v1.NodeSample.interfaces:type_name -> llmos.v1.InterfaceSample
+	84,  // 102: llmos.v1.NodeSample.devices:type_name -> llmos.v1.DeviceSample
+	82,  // 103: llmos.v1.NodeSample.links:type_name -> llmos.v1.LinkSample
+	86,  // 104: llmos.v1.XIDActions.xids:type_name -> llmos.v1.XIDAction
+	105, // [105:105] is the sub-list for method output_type
+	105, // [105:105] is the sub-list for method input_type
+	105, // [105:105] is the sub-list for extension type_name
+	105, // [105:105] is the sub-list for extension extendee
+	0,   // [0:105] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_types_proto_init() }

@@ -27,8 +27,8 @@ const (
 type WeightsUpdate int32
 
 const (
-	// RESTART if the replicas cannot reload in place. Otherwise TOGETHER for a service that a job
-	// owns, and ROLLING for any other service.
+	// Replaced at submission: by RESTART if the replicas cannot reload in place, otherwise by TOGETHER for
+	// a service that a job owns, and by ROLLING for any other service.
 	WeightsUpdate_WEIGHTS_UPDATE_UNSPECIFIED WeightsUpdate = 0
 	WeightsUpdate_WEIGHTS_UPDATE_ROLLING     WeightsUpdate = 1 // One replica at a time finishes its requests, and then reloads.
 	WeightsUpdate_WEIGHTS_UPDATE_TOGETHER    WeightsUpdate = 2 // After the first replica, all replicas pause and reload at once.
@@ -81,7 +81,8 @@ func (WeightsUpdate) EnumDescriptor() ([]byte, []int) {
 // WeightsSpec makes a service serve the newest weights of a job or an artifact.
 type WeightsSpec struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Job ID, job name or artifact name. At submission, this field is replaced by job or artifact.
+	// Job ID, job name or artifact name. At submission, this field is replaced by job or artifact. If all
+	// three are unset, a service follows the job that owns it.
 	Follow string `protobuf:"bytes,1,opt,name=follow,proto3" json:"follow,omitempty"`
 	// The job whose checkpoints are the versions. At submission, a name is replaced by the job's ID.
 	Job string `protobuf:"bytes,2,opt,name=job,proto3" json:"job,omitempty"`
@@ -171,10 +172,8 @@ func (x *WeightsSpec) GetReloadPath() string {
 
 // WeightVersion is one version of a service's weights.
 type WeightVersion struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// Identifies the version within the service, and increases with each version. 0 is the initial
-	// input.
-	Serial uint64 `protobuf:"varint,1,opt,name=serial,proto3" json:"serial,omitempty"`
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Serial uint64                 `protobuf:"varint,1,opt,name=serial,proto3" json:"serial,omitempty"` // Identifies the version within the service. Serials start at 1 and increase.
 	// The version that clients see: the checkpoint's step, or the artifact's version. 0 for the initial
 	// input.
 	Number        int64        `protobuf:"varint,2,opt,name=number,proto3" json:"number,omitempty"`
@@ -240,10 +239,9 @@ type WeightsStatus struct {
 	Current *WeightVersion         `protobuf:"bytes,1,opt,name=current,proto3" json:"current,omitempty"` // The version that all replicas must reach. Unset if none exists yet.
 	Next    *WeightVersion         `protobuf:"bytes,2,opt,name=next,proto3" json:"next,omitempty"`       // The version that is being tried on a first replica, if any.
 	Serial  uint64                 `protobuf:"varint,3,opt,name=serial,proto3" json:"serial,omitempty"`  // The highest serial so far.
-	// Digest of the checkpoint or artifact version that was considered last.
-	SourceSha256 []byte `protobuf:"bytes,4,opt,name=source_sha256,json=sourceSha256,proto3" json:"source_sha256,omitempty"`
-	Proven       bool   `protobuf:"varint,5,opt,name=proven,proto3" json:"proven,omitempty"` // True once a replica has been ready with any version.
-	Trials       int32  `protobuf:"varint,6,opt,name=trials,proto3" json:"trials,omitempty"` // Number of times that a replica was told to load next.
+	Source  []byte                 `protobuf:"bytes,4,opt,name=source,proto3" json:"source,omitempty"`   // Identifies the checkpoint or artifact version that was considered last.
+	Proven  bool                   `protobuf:"varint,5,opt,name=proven,proto3" json:"proven,omitempty"`  // True once a replica has been ready with any version.
+	Trials  int32                  `protobuf:"varint,6,opt,name=trials,proto3" json:"trials,omitempty"`  // Number of times that a replica was told to load next.
 	// If the replicas restart: the first revision whose replicas start with next. 0 before the rollout.
 	NextRevision uint64 `protobuf:"varint,7,opt,name=next_revision,json=nextRevision,proto3" json:"next_revision,omitempty"`
 	ChangedMs    int64  `protobuf:"varint,8,opt,name=changed_ms,json=changedMs,proto3" json:"changed_ms,omitempty"` // When current or next last changed.
@@ -305,9 +303,9 @@ func (x *WeightsStatus) GetSerial() uint64 {
 	return 0
 }
 
-func (x *WeightsStatus) GetSourceSha256() []byte {
+func (x *WeightsStatus) GetSource() []byte {
 	if x != nil {
-		return x.SourceSha256
+		return x.Source
 	}
 	return nil
 }
@@ -604,11 +602,11 @@ func (x *ChangeWeights) GetLoad() []string {
 
 // WeightsOffer is a new checkpoint or artifact version that a service follows.
 type WeightsOffer struct {
-	state        protoimpl.MessageState `protogen:"open.v1"`
-	SourceSha256 []byte                 `protobuf:"bytes,1,opt,name=source_sha256,json=sourceSha256,proto3" json:"source_sha256,omitempty"`
-	Number       int64                  `protobuf:"varint,2,opt,name=number,proto3" json:"number,omitempty"`
-	// For an artifact, the name and version. For a checkpoint, the description of the extracted files,
-	// and the node that stores them. Unset if the checkpoint has no weights.
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Source []byte                 `protobuf:"bytes,1,opt,name=source,proto3" json:"source,omitempty"` // See WeightsStatus.source.
+	Number int64                  `protobuf:"varint,2,opt,name=number,proto3" json:"number,omitempty"`
+	// For a checkpoint, the description of the extracted files, and the node that stores them. Unset for an
+	// artifact, and if the checkpoint has no weights.
 	Content       *ArtifactVersion `protobuf:"bytes,3,opt,name=content,proto3" json:"content,omitempty"`
 	Problem       string           `protobuf:"bytes,4,opt,name=problem,proto3" json:"problem,omitempty"` // Why the checkpoint has no weights.
 	unknownFields protoimpl.UnknownFields
@@ -645,9 +643,9 @@ func (*WeightsOffer) Descriptor() ([]byte, []int) {
 	return file_llmos_v1_weights_proto_rawDescGZIP(), []int{6}
 }
 
-func (x *WeightsOffer) GetSourceSha256() []byte {
+func (x *WeightsOffer) GetSource() []byte {
 	if x != nil {
-		return x.SourceSha256
+		return x.Source
 	}
 	return nil
 }
@@ -795,12 +793,12 @@ const file_llmos_v1_weights_proto_rawDesc = "" +
 	"\rWeightVersion\x12\x16\n" +
 	"\x06serial\x18\x01 \x01(\x04R\x06serial\x12\x16\n" +
 	"\x06number\x18\x02 \x01(\x03R\x06number\x12/\n" +
-	"\acontent\x18\x03 \x01(\v2\x15.llmos.v1.ArtifactRefR\acontent\"\xf2\x02\n" +
+	"\acontent\x18\x03 \x01(\v2\x15.llmos.v1.ArtifactRefR\acontent\"\xe5\x02\n" +
 	"\rWeightsStatus\x121\n" +
 	"\acurrent\x18\x01 \x01(\v2\x17.llmos.v1.WeightVersionR\acurrent\x12+\n" +
 	"\x04next\x18\x02 \x01(\v2\x17.llmos.v1.WeightVersionR\x04next\x12\x16\n" +
-	"\x06serial\x18\x03 \x01(\x04R\x06serial\x12#\n" +
-	"\rsource_sha256\x18\x04 \x01(\fR\fsourceSha256\x12\x16\n" +
+	"\x06serial\x18\x03 \x01(\x04R\x06serial\x12\x16\n" +
+	"\x06source\x18\x04 \x01(\fR\x06source\x12\x16\n" +
 	"\x06proven\x18\x05 \x01(\bR\x06proven\x12\x16\n" +
 	"\x06trials\x18\x06 \x01(\x05R\x06trials\x12#\n" +
 	"\rnext_revision\x18\a \x01(\x04R\fnextRevision\x12\x1d\n" +
@@ -829,9 +827,9 @@ const file_llmos_v1_weights_proto_rawDesc = "" +
 	"\x06accept\x18\x05 \x01(\bR\x06accept\x12\x18\n" +
 	"\arestart\x18\x06 \x01(\bR\arestart\x12\x14\n" +
 	"\x05drain\x18\a \x03(\tR\x05drain\x12\x12\n" +
-	"\x04load\x18\b \x03(\tR\x04load\"\x9a\x01\n" +
-	"\fWeightsOffer\x12#\n" +
-	"\rsource_sha256\x18\x01 \x01(\fR\fsourceSha256\x12\x16\n" +
+	"\x04load\x18\b \x03(\tR\x04load\"\x8d\x01\n" +
+	"\fWeightsOffer\x12\x16\n" +
+	"\x06source\x18\x01 \x01(\fR\x06source\x12\x16\n" +
 	"\x06number\x18\x02 \x01(\x03R\x06number\x123\n" +
 	"\acontent\x18\x03 \x01(\v2\x19.llmos.v1.ArtifactVersionR\acontent\x12\x18\n" +
 	"\aproblem\x18\x04 \x01(\tR\aproblem\"_\n" +

@@ -19,6 +19,7 @@ type Replica struct {
 	Addr        string // host:port
 	Concurrency int    // maximum requests in flight from this gateway; 0 means unlimited
 	Unhealthy   bool   // failing its health check; unlike a healthy replica, never bypasses an open circuit
+	CacheEpoch  uint64 // changes when the replica clears its prefix cache
 }
 
 // Request describes one attempt of a request. The caller must pass the same value to Pick,
@@ -32,6 +33,7 @@ type Request struct {
 	Stalled          bool      // the first replica stalled; may exceed the concurrency of a working replica
 	WasSuspected     bool      // for the caller only: suspected of a crash once, but has succeeded since
 	Adapter          string    // for the caller only: the LoRA adapter that the replica must have
+	MinWeights       int64     // for the caller only: the oldest weight version that the replica may have
 	ClientHash       uint64    // identifies the client for session affinity; 0 for none
 	Pin              uint64    // required replica, if working; see PinForReplica; overrides ClientHash; 0 for none
 }
@@ -102,6 +104,9 @@ func (bl *Balancer) SetReplicas(replicas []Replica) {
 		if m == nil {
 			m = &replicaState{idHash: xxhash.Sum64String(r.ID)}
 			bl.byID[r.ID] = m
+			bl.assignSlot(m)
+		} else if m.CacheEpoch != r.CacheEpoch { // the index entries of the old slot no longer match
+			bl.slots[m.slot] = nil
 			bl.assignSlot(m)
 		}
 		if !m.present {

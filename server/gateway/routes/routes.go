@@ -70,6 +70,9 @@ func buildServiceRoute(st *state.State, j *pb.Job) *pb.ServiceRoute {
 			e.EngineKey, _ = command.APIKey() // the agent does not report a replica as ready without the right key
 			e.EngineModel = command.SubstituteModel(state.ModelNames(r.Spec))
 		}
+		if w := r.Replica.GetWeights(); w != nil {
+			e.Weights, e.Retires = &pb.WeightVersion{Serial: w.Loaded.Serial, Number: w.Loaded.Number}, e.Retires || w.DrainIndex > 0
+		}
 		e.Ready = r.Replica.GetReady() && e.Addr != ""
 		route.Endpoints = append(route.Endpoints, e)
 	}

@@ -14,6 +14,18 @@ var service = mapping(
 	Field{"rollout", rollout, "the default of each field", "{canary: 1}", "Controls how an update replaces the running replicas."},
 	Field{"traffic", traffic, "the default of each field", "{concurrency: 16}", "Limits and routing for requests. Each gateway applies the limits separately."},
 	Field{"drain", duration, "`5m`", "10m", "How long a replica can finish its current requests before llmos stops the replica during an update or a scale-down."},
+	Field{"weights", anyOf(text, weights), "none", "{follow: train}",
+		"Makes the replicas [serve the newest weights](../jobs/post-training.md#serve-weights-that-follow-training) of a job or an artifact. A name is short for `service.weights.follow`."},
+)
+
+var weights = mapping(
+	Field{"follow", text, "the job that owns the service", "train", "The job or artifact to follow. With `NAME:TAG`, the service follows a tag of the artifact."},
+	Field{"job", text, "none", "train", "Like `follow`, but names only a job."},
+	Field{"artifact", text, "none", "policy:prod", "Like `follow`, but names only an artifact."},
+	Field{"initial", text, "none", "base", "The path of an input that is served until the job saves weights. The input also supplies the files that a version lacks, such as the tokenizer."},
+	Field{"update", enum("rolling", "together", "restart"), "`restart` if the replicas cannot reload; otherwise `together` for a service of a job, and `rolling` for any other", "together",
+		"How the replicas change to a new version."},
+	Field{"reload", text, "none", "/reload", "For a program other than vLLM and SGLang: the HTTP path to which llmos posts each version."},
 )
 
 var health = mapping(

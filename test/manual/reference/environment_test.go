@@ -32,6 +32,8 @@ const (
 	withRoles      = "The job has several roles."
 	withListedRole = "The job has several roles, and the role has at most 1,024 tasks and ports in total."
 	inBuiltEnv     = "llmos has installed the job's dependencies."
+	withServices   = "The job has `services`."
+	withWeights    = "The service has `weights`."
 	withCache      = "The task has a cache."
 	withCacheXDG   = "The task has a cache, and the job does not set `XDG_CACHE_HOME`."
 )
@@ -79,6 +81,9 @@ var taskVariables = map[string][]envRow{
 			"The network interface through which other ranks reach the node. If the agent's own environment sets the variable, every job with several tasks gets the agent's value instead of the detected interface."},
 		{"VLLM_HOST_IP", "The job has several tasks, and a network interface has the node's advertised address.",
 			"The IP address at which the vLLM processes of other tasks reach the node. A value in the agent's own environment overrides the detected address."},
+		{"LLMOS_SERVICE_URL_NAME", withServices, "The URL of one of the [job's services](../jobs/post-training.md#run-a-trainer-with-its-services), through a gateway. `NAME` is the service's name in uppercase."},
+		{"LLMOS_SERVICE_ADDRS_NAME", withServices, "The comma-separated `HOST:PORT` addresses of the service's replicas. An address keeps working after its replica restarts."},
+		{"LLMOS_SERVICE_KEY", withServices, "The API key for the URLs of the job's services."},
 		{"LLMOS_API", "Always, unless the socket's path would be longer than 107 bytes.", "The path of the Unix socket that serves the [task API](../jobs/task-api.md)."},
 	},
 	"files": {
@@ -87,6 +92,8 @@ var taskVariables = map[string][]envRow{
 		{"LLMOS_ENV", inBuiltEnv, "The directory of the [built environment](../jobs/dependencies.md). Its `bin` directory is first in `PATH`, and `VIRTUAL_ENV` has the same value."},
 		{"UV_PROJECT_ENVIRONMENT UV_NO_SYNC", inBuiltEnv, "Settings that make `uv run` use the built environment. uv installs packages only for a command that [requests other extras or groups](../jobs/dependencies.md#extras-and-dependency-groups)."},
 		{"LLMOS_INPUTS", "The role has `inputs`.", "The directory that contains the task's [input artifacts](../jobs/data.md)."},
+		{"LLMOS_WEIGHTS", withWeights, "The directory with the [weights that the replica serves](../jobs/post-training.md#serve-weights-that-follow-training)."},
+		{"LLMOS_WEIGHTS_VERSION", withWeights, "The version of the weights with which the replica starts."},
 		{"LLMOS_SECRETS", "The role has `secrets`.", "The directory that contains one file for each [secret](../jobs/secrets.md)."},
 		{"LLMOS_PROGRAM", inEveryTask, "The path of the `llmos` binary."},
 		{"LLMOS_ATTEMPT_KEY_FILE", inEveryTask, "The path of a file with a secret key that all tasks of the attempt share. The ranks use the key to authenticate each other."},

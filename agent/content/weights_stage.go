@@ -1,0 +1,137 @@
+package content
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+
+	"llmos/agent/checkpoint"
+	"llmos/agent/exec"
+	"llmos/agent/weights"
+	"llmos/proto/inference"
+	pb "llmos/proto/llmos/v1"
+	"llmos/proto/taskconventions"
+	"llmos/transport/chunk"
+)
+
+// This file stages the weights of a service's replica.
+
+// stageStartWeights stages the version with which a task starts. The task's inputs must be in inputsDir.
+func (mgr *Manager) stageStartWeights(ctx context.Context, a *pb.Assignment, inputsDir string, spec *exec.Spec) error {
+	held := a.GetWeights().GetTarget()
+	if held == nil {
+		return nil
+	}
+	dir, serial := weights.DirOf(mgr.site.TaskDir(a.GetTask().GetId())), held.Version.Serial
+	if err := dir.Create(); err != nil {
+		return err
+	}
+	remember := func(staged string) error {
+		shapes, err := weights.ReadShapes(os.DirFS(staged))
+		if err != nil {
+			return fmt.Errorf("version %d of the weights is invalid: %w", held.Version.Number, err)
+		}
+		return dir.SaveShapes(shapes)
+	}
+	var err error
+	if in := initialWeights(a); bytes.Equal(in.GetContent().GetCheckpoint().GetManifestSha256(), held.Version.Content.ManifestSha256) {
+		err = errors.Join(os.Symlink(filepath.Join(inputsDir, filepath.FromSlash(in.Path)), dir.Version(serial)), remember(dir.Version(serial)))
+	} else {
+		err = mgr.stageWeights(ctx, a, held, remember)
+	}
+	if err != nil {
+		return err
+	}
+	spec.Env = append(spec.Env, taskconventions.EnvWeights+"="+dir.Current(), taskconventions.EnvWeightsVersion+"="+strconv.FormatInt(held.Version.Number, 10))
+	if reload := inference.ReloadFor(a.Service); reload != nil && a.Service.Weights.GetUpdate() != pb.WeightsUpdate_WEIGHTS_UPDATE_RESTART {
+		spec.Env = append(spec.Env, reload.Env...)
+	}
+	spec.WeightsDir = string(dir)
+	return errors.Join(dir.Select(serial), dir.SaveState(weights.State{Loaded: serial}))
+}
+
+// initialWeights returns the input that the field weights.initial names, or nil.
+func initialWeights(a *pb.Assignment) *pb.AssignedInput {
+	if i := slices.IndexFunc(a.GetInputs(), func(in *pb.AssignedInput) bool { return in.Path == a.Service.GetWeights().GetInitial() }); i >= 0 {
+		return a.Inputs[i]
+	}
+	return nil
+}
+
+// StageNextWeights stages a version for a running task. The error is a *weights.InvalidError if the version
+// does not match the one with which the task has started.
+func (mgr *Manager) StageNextWeights(ctx context.Context, a *pb.Assignment, held *pb.HeldWeights) error {
+	base, err := weights.DirOf(mgr.site.TaskDir(a.GetTask().GetId())).LoadShapes()
+	if err != nil {
+		return err
+	}
+	return mgr.stageWeights(ctx, a, held, func(staged string) error { return weights.Check(os.DirFS(staged), base) })
+}
+
+// stageWeights builds a version where the task cannot modify it, calls check, and moves the version into place.
+func (mgr *Manager) stageWeights(ctx context.Context, a *pb.Assignment, held *pb.HeldWeights, check func(dir string) error) error {
+	uid, gid, err := mgr.site.OwnerIDs(a)
+	if err != nil {
+		return err
+	}
+	dir := weights.DirOf(mgr.site.TaskDir(a.GetTask().GetId()))
+	work := filepath.Join(dir.Private(), "staging")
+	if err := errors.Join(os.RemoveAll(work), os.Mkdir(work, 0o700)); err != nil {
+		return err
+	}
+	defer os.RemoveAll(work)
+	in := &pb.AssignedInput{Path: "version", Name: fmt.Sprintf("version %d of the weights", held.Version.Number), Content: held.Content}
+	if err := mgr.stageInputWithRetry(ctx, in, work, uid, gid); err != nil {
+		return err
+	}
+	staged, final := filepath.Join(work, in.Path), dir.Version(held.Version.Serial)
+	if err := mgr.addMissingModelFiles(ctx, initialWeights(a), staged, uid, gid); err != nil {
+		return fmt.Errorf("cannot add the files of the initial weights: %w", err)
+	}
+	if err := check(staged); err != nil {
+		return err
+	}
+	return errors.Join(os.Chmod(staged, 0o700), os.RemoveAll(final), os.Rename(staged, final))
+}
+
+// addMissingModelFiles adds the configuration and tokenizer files of initial that dir lacks. initial can be nil.
+func (mgr *Manager) addMissingModelFiles(ctx context.Context, initial *pb.AssignedInput, dir string, uid, gid int) error {
+	if initial == nil {
+		return nil
+	}
+	d, err := checkpoint.ParseDigest(initial.GetContent().GetCheckpoint().GetManifestSha256())
+	if err != nil {
+		return err
+	}
+	isMissing := func(file string) bool {
+		name := path.Base(file)
+		_, err := os.Lstat(filepath.Join(dir, name))
+		return err != nil && strings.Count(file, "/") == 1 && slices.Contains(modelFileSuffixes, path.Ext(name)) && !strings.HasSuffix(name, ".index.json")
+	}
+	defer mgr.pinDigest(d)()
+	if err := mgr.fetchIfMissing(ctx, initial.Content, d); err != nil {
+		return err
+	}
+	m, err := mgr.Store.Manifest(d)
+	if err != nil || !m.Entries[0].Dir {
+		return err
+	}
+	extra, err := mgr.Store.StageSubset(ctx, d, dir+".initial", uid, gid, chunk.ReadOnly, func(file int) bool { return isMissing(m.Entries[file].Path) }, mgr.now())
+	if err != nil {
+		return err
+	}
+	entries, err := os.ReadDir(extra)
+	for _, e := range entries {
+		if !e.IsDir() && isMissing(m.Name()+"/"+e.Name()) {
+			err = errors.Join(err, os.Rename(filepath.Join(extra, e.Name()), filepath.Join(dir, e.Name())))
+		}
+	}
+	return err
+}

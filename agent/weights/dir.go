@@ -1,0 +1,97 @@
+package weights
+
+import (
+	"encoding/json"
+	"errors"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+
+	"llmos/transport"
+	"llmos/transport/datadir"
+)
+
+// Dir is the directory with the weights of one task. The agent owns it, so the task cannot redirect the
+// agent's writes. It has a subdirectory for each staged version, and a link to the version that is served.
+type Dir string
+
+const (
+	linkName    = "current"
+	privateName = ".agent"
+	stateFile   = "state.json"
+	shapesFile  = "shapes.json"
+)
+
+// DirOf returns the weights directory of the task in taskDir.
+func DirOf(taskDir string) Dir { return Dir(filepath.Join(taskDir, "weights")) }
+
+// Create creates the directory, without any earlier content.
+func (d Dir) Create() error {
+	return errors.Join(os.RemoveAll(string(d)), os.Mkdir(string(d), 0o711), os.Mkdir(d.Private(), 0o700))
+}
+
+// Current returns the path from which the engine loads every version. SGLang names its model after that path.
+func (d Dir) Current() string { return filepath.Join(string(d), linkName) }
+
+// Version returns the path of a staged version.
+func (d Dir) Version(serial uint64) string {
+	return filepath.Join(string(d), strconv.FormatUint(serial, 10))
+}
+
+// Private returns a directory that the task cannot access.
+func (d Dir) Private() string { return filepath.Join(string(d), privateName) }
+
+// Select makes Current lead to a staged version.
+func (d Dir) Select(serial uint64) error {
+	tmp := filepath.Join(d.Private(), linkName)
+	return errors.Join(os.RemoveAll(tmp), os.Symlink(strconv.FormatUint(serial, 10), tmp), os.Rename(tmp, d.Current()))
+}
+
+// RemoveExcept removes all staged versions but the given ones.
+func (d Dir) RemoveExcept(serials ...uint64) error {
+	entries, err := os.ReadDir(string(d))
+	for _, e := range entries {
+		if serial, notVersion := strconv.ParseUint(e.Name(), 10, 64); notVersion == nil && !slices.Contains(serials, serial) {
+			err = errors.Join(err, os.RemoveAll(d.Version(serial)))
+		}
+	}
+	return err
+}
+
+// State is what the agent knows about a task's weights. Versions are identified by their serials.
+type State struct {
+	Loaded uint64 `json:"loaded"`
+	Staged uint64 `json:"staged"`
+	Failed uint64 `json:"failed"`
+	Reason string `json:"reason"` // why Failed has failed
+	// Loading is set during a reload. The engine can be paused then, so the next agent process must finish it.
+	Loading       uint64 `json:"loading"`
+	LoadingNumber int64  `json:"loading_number"`
+}
+
+// LoadState returns the state that SaveState has saved, or the zero State.
+func (d Dir) LoadState() (s State, err error) {
+	_, err = datadir.ReadJSON(filepath.Join(d.Private(), stateFile), &s)
+	return s, err
+}
+
+// SaveState saves s for the next agent process.
+func (d Dir) SaveState(s State) error { return d.save(stateFile, s) }
+
+// LoadShapes returns the tensors of the version with which the task has started.
+func (d Dir) LoadShapes() (s Shapes, err error) {
+	_, err = datadir.ReadJSON(filepath.Join(d.Private(), shapesFile), &s)
+	return s, err
+}
+
+// SaveShapes saves the result of LoadShapes.
+func (d Dir) SaveShapes(s Shapes) error { return d.save(shapesFile, s) }
+
+func (d Dir) save(name string, value any) error {
+	data, err := json.Marshal(value)
+	if err != nil {
+		return err
+	}
+	return transport.WriteFileAtomic(filepath.Join(d.Private(), name), data, 0o600)
+}

@@ -1,0 +1,93 @@
+package fsm
+
+import (
+	"bytes"
+	"cmp"
+
+	"google.golang.org/protobuf/proto"
+
+	"llmos/fsm/access"
+	"llmos/fsm/state"
+	"llmos/fsm/stateversion"
+	"llmos/proto/limits"
+	pb "llmos/proto/llmos/v1"
+	"llmos/proto/subjobs"
+)
+
+// This file submits JobSpec.each_checkpoint for each checkpoint. Such a job is an evaluation. It has its
+// own records of the checkpoint, so the checkpoint stays until the evaluation has finished.
+
+// resolveEvaluation checks the evaluation in spec, and returns spec with the evaluation's inputs resolved.
+// That keeps the inputs until the job has finished.
+func (a *applier) resolveEvaluation(spec *pb.JobSpec, who actor) (*pb.JobSpec, *pb.Fault) {
+	each := spec.EachCheckpoint
+	if each == nil || !a.txn.Supports(stateversion.Evaluations) {
+		return spec, nil
+	}
+	if each.Array != nil || each.Cron != nil || each.Kind == pb.JobKind_JOB_KIND_SERVICE || each.Service != nil || len(each.Services)+len(each.After) > 0 ||
+		each.Checkpoint != nil || each.EachCheckpoint != nil {
+		return nil, invalidFieldError(subjobs.EachCheckpointField, "the job for each checkpoint must be a single batch job without dependencies, services or checkpoints")
+	}
+	derived := subjobs.Derive(spec, each)
+	f := checkJobSpec(derived)
+	if f == nil {
+		f = cmp.Or(checkSchedulingSpec(derived), access.CheckJobSecrets(a.txn, derived), a.checkJobDestination(derived, who.user))
+	}
+	if f == nil {
+		derived, f = a.resolveInputs(derived, who)
+	}
+	if f != nil {
+		return nil, withField(f, subjobs.EachCheckpointField+"."+cmp.Or(f.Field, "name"))
+	}
+	if spec.Cron != nil { // each run resolves the inputs
+		return spec, nil
+	}
+	spec = proto.CloneOf(spec)
+	spec.EachCheckpoint.Roles = derived.Roles
+	return spec, nil
+}
+
+// evaluateCheckpoint submits the evaluation of a job's new checkpoint. A rejection does not affect the
+// checkpoint, and is recorded as an event.
+func (a *applier) evaluateCheckpoint(job *pb.Job, step *state.SavedStep) *pb.Fault {
+	if job.Spec.EachCheckpoint == nil || !a.txn.Supports(stateversion.Evaluations) || step.Epoch == 0 || bytes.Equal(job.Evaluated, step.Identity()) {
+		return nil
+	}
+	job = state.CopyJob(job)
+	job.Evaluated = step.Identity()
+	if f := a.txn.PutJob(job); f != nil {
+		return f
+	}
+	before := a.txn.Savepoint()
+	if f := a.submitEvaluation(job, step); f != nil {
+		a.txn.Rollback(before)
+		a.txn.ReplaceEvent(&pb.Event{Kind: "checkpoint.not_evaluated", JobId: job.Id,
+			Message: truncateText(a.txn.Textf("no job was submitted for the checkpoint at step %d: %s", step.Step, f.Message))})
+	}
+	return nil
+}
+
+func (a *applier) submitEvaluation(job *pb.Job, step *state.SavedStep) *pb.Fault {
+	if len(a.txn.UnfinishedOwnedJobs(state.OwnerLink{JobID: job.Id, Relation: state.Evaluation})) >= limits.Evaluations {
+		return limitError("", "the jobs for %d earlier checkpoints have not finished", limits.Evaluations)
+	}
+	spec := subjobs.Derive(job.Spec, job.Spec.EachCheckpoint)
+	spec.Resume, spec.StoreResume = &pb.ResumeSpec{Job: job.Id, Step: step.Step}, nil
+	if f := cmp.Or(access.CheckJobSecrets(a.txn, spec), a.admitJob(spec)); f != nil {
+		return f
+	}
+	created := &pb.Result{}
+	if f := a.createJob(submitRequest{by: jobActor(job), evaluates: job.Id}, spec, nil, created); f != nil {
+		return f
+	}
+	return a.inheritCheckpoint(a.txn.Job(created.JobId), step.Ranks)
+}
+
+// releaseEvaluatedCheckpoint deletes a finished evaluation's records of its checkpoint.
+func (a *applier) releaseEvaluatedCheckpoint(job *pb.Job) *pb.Fault {
+	if job.Evaluates == "" {
+		return nil
+	}
+	a.txn.DeleteJobCheckpoints(job.Id)
+	return a.refreshSavedStep(job.Id)
+}

@@ -1,0 +1,92 @@
+package serve
+
+import (
+	"encoding/json"
+	"fmt"
+	"os"
+	"slices"
+	"strings"
+	"testing"
+
+	pb "llmos/proto/llmos/v1"
+	"llmos/test/rig"
+	"llmos/test/wait"
+)
+
+func inState(want pb.JobState) func(*pb.JobView) bool {
+	return func(v *pb.JobView) bool { return v.GetJob().GetState() == want }
+}
+
+// TestRunStartsTogetherAndEndsWithTrainer submits two runs that each need three of four GPUs.
+func TestRunStartsTogetherAndEndsWithTrainer(t *testing.T) {
+	s := startSmallCluster(t)
+	model, dirs := newTestModel(t), []string{t.TempDir(), t.TempDir()}
+	model.save(dirs[0]+"/base", 0, "w", "")
+	s.mustRunCLI("data", "push", dirs[0]+"/base", "base")
+	const printEnv = `printf '["%s","%s","%s"]' $LLMOS_SERVICE_URL_ROLLOUT $LLMOS_SERVICE_KEY $LLMOS_SERVICE_ADDRS_ROLLOUT > $1/env; `
+	const evaluate = `sha256sum < $LLMOS_RESUME/model.safetensors; echo step $LLMOS_RESUME_STEP`
+	for _, dir := range dirs {
+		service := strings.Replace(engineFields("rollout", 2, "{initial: base, reload: /reload}"), "cpu: 10m", "cpu: 10m, gpus: 1", 1)
+		each := s.writeFile("evaluate.yaml", `{command: %q, workdir: /, resources: {cpu: 10m, gpus: 2}}`, evaluate)
+		s.mustRunCLI("run", s.writeFile("rl.yaml", `{name: rl%d, command: [sh, -c, %q, sh, %q], resources: {cpu: 10m, gpus: 1},
+  checkpoint: {path: out, keep: 1, each: %q}, services: [{%s, inputs: [base]}]}`, slices.Index(dirs, dir), printEnv+copyingTrainer, dir, each, service))
+	}
+	var env [3]string
+	wait.NoError(t, func() error { text, _ := os.ReadFile(dirs[0] + "/env"); return json.Unmarshal(text, &env) })
+	url, key, addrs := env[0], env[1], strings.Split(env[2], ",")
+	ask := func(url string, oldest int64) engineAnswer {
+		t.Helper()
+		a, err := askEngine(s.Ctx, url, key, "rollout", oldest)
+		if err != nil || a.Version < oldest {
+			t.Fatalf("%s answered %+v (error: %v), want at least version %d", url, a, err, oldest)
+		}
+		return a
+	}
+	if len(addrs) != 2 || ask("http://"+addrs[0], 0).Task == ask("http://"+addrs[1], 0).Task {
+		t.Fatalf("the replica addresses are %q, want two different replicas", addrs)
+	}
+	s.WaitForOutput("starts together with job rl1-1", "why", "rl1-rollout-1_0")
+	if _, err := askEngine(s.Ctx, s.gateways[0]+"/services/rl1-rollout-1", key, "rollout", 0); err == nil {
+		t.Errorf("the key of one run reaches the service of another, want a rejection")
+	}
+	if _, err := askEngine(s.Ctx, s.gateways[0], s.key, "rollout", 0); err == nil {
+		t.Errorf("another key reaches the run's service by its model name, want a rejection")
+	}
+
+	// The evaluations need two GPUs, so they stay pending while the trainer replaces their checkpoints.
+	for version := int64(1); version <= 2; version++ {
+		model.save(fmt.Sprintf("%s/step-%d", dirs[0], version), version, "w", "")
+		s.Must(model.check(ask(url, version), version))
+	}
+	killed := ask("http://"+addrs[0], 0).Task
+	s.Must(s.Agents[slices.IndexFunc(s.Agents, func(a *rig.Process) bool { return a.HasTask(killed) })].KillTask(killed))
+	wait.For(t, "the address to lead to the restarted replica", func() bool {
+		a, err := askEngine(s.Ctx, "http://"+addrs[0], "", "rollout", 0)
+		return err == nil && a.Task != killed && a.Version == 2
+	})
+
+	s.Must(os.WriteFile(dirs[0]+"/end", nil, 0o644))
+	if v := s.WaitForJob("rl0-1", "success", inState(pb.JobState_JOB_STATE_SUCCEEDED)); v.Job.Epoch != 1 {
+		t.Errorf("the trainer finished in attempt %d, want 1", v.Job.Epoch)
+	}
+	s.WaitForJob("rl0-rollout-1", "its end", inState(pb.JobState_JOB_STATE_CANCELLED))
+	s.WaitForJob("rl1-1", "its start", inState(pb.JobState_JOB_STATE_RUNNING))
+	s.mustRunCLI("stop", "rl1-1")
+	for version := int64(1); version <= 2; version++ {
+		id := fmt.Sprintf("rl0-evaluate-%d", version)
+		hash, _ := model.hashes.Load(version)
+		s.WaitForLog(id, fmt.Sprintf("%s  -\nstep %d", hash, version))
+		if v := s.WaitForJob(id, "success", inState(pb.JobState_JOB_STATE_SUCCEEDED)); v.Job.SavedMs != 0 {
+			t.Errorf("%s keeps the checkpoint at step %d, want it released", id, v.Job.SavedStep)
+		}
+	}
+}
+
+func TestRunFailsIfItsServiceCannotStart(t *testing.T) {
+	s := startSmallCluster(t)
+	s.mustRunCLI("run", s.writeFile("rl.yaml", `{name: rl, command: "true", services: [{name: reward, command: "exit 7"}]}`))
+	v := s.WaitForJob("rl-1", "failure", inState(pb.JobState_JOB_STATE_FAILED))
+	if !strings.Contains(v.Job.Reason, "the replicas of service reward keep exiting") || v.Job.StartedMs != 0 || v.Job.ExitCode != 1 {
+		t.Errorf("the job ended with code %d and the reason %q, want code 1, the failure of its service and no start", v.Job.ExitCode, v.Job.Reason)
+	}
+}
