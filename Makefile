@@ -260,6 +260,9 @@ bench-recovery: programs ## measure the time from killing a host or a rank to th
 bench-saves: programs ## measure the bytes read and sent for a checkpoint in a directory with 20 older saves
 	@go build -o $(BIN)/saves ./test/bench/saves && test/isolate $(BIN)/saves -bin $(BIN)
 
+bench-weights: build ## measure how fast 1 GiB of changed weights reaches replicas, beside a full copy and XOR with zstd; needs root (MIB=n)
+	@go build -o $(BIN)/bench-weights ./test/bench/follow && $(BIN)/bench-weights -bin $(BIN) $(if $(MIB),-mib $(MIB))
+
 bench-goodput: programs ## measure goodput under real failures and on 16,384 simulated GPUs (PARTS=real,large,loss,slow,simulated BASE=COMMIT TIMES=5 WRITE=1 PYTHON=BINARY)
 	@go build -o $(BIN)/goodput ./test/bench/goodput && $(BIN)/goodput -bin $(BIN) $(if $(PARTS),-parts $(PARTS)) $(if $(BASE),-base $(BASE)) $(if $(TIMES),-times $(TIMES)) \
 	  $(if $(WRITE),-write) $(if $(PYTHON),-python "$(PYTHON)") $(if $(SETUPS),-setups $(SETUPS)) $(if $(FAILURES),-failures "$(FAILURES)") $(if $(SAVE),-save $(SAVE))
@@ -365,11 +368,11 @@ e2e-llama: programs engines ## test conda-forge's llama.cpp with the OpenAI and 
 
 ENGINE_CACHE ?= $(HOME)/.cache/llmos
 REAL_ENGINE_TEST = LLMOS_TEST_BIN=$(CURDIR)/$(BIN) LLMOS_TEST_ENGINES=1 go test -count=1 -v -timeout 20m -exec $(CURDIR)/test/isolate ./test/serve
-e2e-vllm: programs ## test every route of vLLM on CPUs through a gateway (7 GB in ~/.cache)
+e2e-vllm: programs ## test every route of vLLM on CPUs through a gateway, and weights that follow training (7 GB in ~/.cache)
 	test/serve/engines/install.sh vllm $(ENGINE_CACHE)/vllm
 	LLMOS_TEST_VLLM=$(ENGINE_CACHE)/vllm $(REAL_ENGINE_TEST) -run TestRealVLLM
 
-e2e-sglang: programs ## test every route of SGLang on CPUs through a gateway (7 GB in ~/.cache)
+e2e-sglang: programs ## test every route of SGLang on CPUs through a gateway, and weights that follow training (7 GB in ~/.cache)
 	test/serve/engines/install.sh sglang $(ENGINE_CACHE)/sglang
 	LLMOS_TEST_SGLANG=$(ENGINE_CACHE)/sglang $(REAL_ENGINE_TEST) -run TestRealSGLang
 

@@ -36,7 +36,7 @@ func (a *applier) findServiceToUpdate(c *pb.SubmitJob) *pb.Job {
 		return nil
 	}
 	job := a.txn.UnfinishedJobByName(state.JobQueue(c.Spec), c.Spec.Name)
-	if !state.IsService(job) || job.State != pb.JobState_JOB_STATE_RUNNING {
+	if !state.IsService(job) || job.State != pb.JobState_JOB_STATE_RUNNING || job.Serving.GetOwner() != nil {
 		return nil
 	}
 	return job
@@ -127,6 +127,8 @@ func (a *applier) scaleService(c *pb.ScaleService, r *pb.Result) *pb.Fault {
 		return withField(conflictError("specify a service instead of a job", "job %s is not a service, so it cannot be scaled", job.Id), "job_id")
 	case job.State != pb.JobState_JOB_STATE_RUNNING:
 		return withField(conflictError("deploy the service again with llmos serve", "service %s is %s", job.Id, state.EnumText(job.State)), "job_id")
+	case int(c.ReplicasMin) < len(job.Serving.GetOwner().GetSlots()):
+		return withField(conflictError("choose a higher minimum", "job %s has the addresses of %d replicas of service %s", job.Serving.Owner.JobId, len(job.Serving.Owner.Slots), job.Id), "replicas_min")
 	}
 	r.JobId, r.Revision = job.Id, job.Serving.Revision
 	if v := job.Spec.Service; v.ReplicasMin == c.ReplicasMin && v.ReplicasMax == c.ReplicasMax {

@@ -261,7 +261,7 @@ func TestOldFinishedServiceReplicasArePruned(t *testing.T) {
 	k.runLine("init c-1")
 	k.runLine("node n-a")
 	k.runLine("submit chat replicas=1/1 ports=http retries=0")
-	for n := range 3 * retainedFinishedReplicas {
+	for n := range 3 * state.RetainedFinishedReplicas {
 		k.runLine("replicas chat-1 1 start=1")
 		k.runLine(fmt.Sprintf("plan chat-1_%d 1 n-a//20000", n))
 		if got := k.runLine(fmt.Sprintf("report n-a FAILED chat-1_%d.e1.r0 exit=1", n)); got != "ok\n" {
@@ -273,8 +273,8 @@ func TestOldFinishedServiceReplicasArePruned(t *testing.T) {
 	for j := range s.Children("chat-1") {
 		kept = append(kept, j.Id)
 	}
-	if len(kept) != retainedFinishedReplicas || kept[0] != fmt.Sprintf("chat-1_%d", 2*retainedFinishedReplicas) || s.Job("chat-1").Copies != 3*retainedFinishedReplicas {
+	if len(kept) != state.RetainedFinishedReplicas || kept[0] != fmt.Sprintf("chat-1_%d", 2*state.RetainedFinishedReplicas) || s.Job("chat-1").Copies != 3*state.RetainedFinishedReplicas {
 		t.Errorf("the state retains %d finished replicas %v, want the newest %d and an unchanged total replica count",
-			len(kept), kept, retainedFinishedReplicas)
+			len(kept), kept, state.RetainedFinishedReplicas)
 	}
 }

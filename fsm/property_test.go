@@ -173,6 +173,7 @@ func countJobSituations(seen map[string]int, s *state.State, j *pb.Job) {
 		"waits in a queue": j.Spec.Queue != "" && j.State == pb.JobState_JOB_STATE_PENDING,
 		"ready":            j.Replica.GetReadyMs() > 0, "retires": j.Replica.GetRetireMs() > 0, "revised": j.Serving.GetRevision() > 1,
 		"goes back": j.Serving.GetFailedRevision() > 0, "replica ended": state.IsReplica(j) && state.IsJobFinished(j.State),
+		"new weights": j.Replica.GetWeights().GetLoaded().GetNumber() > 0, "rejected weights": j.Serving.GetWeights().GetRejectedReason() != "", "evaluates": j.Evaluates != "",
 	} {
 		if is {
 			seen[what]++

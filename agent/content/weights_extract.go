@@ -113,12 +113,10 @@ func findModelFiles(m *chunk.Manifest, entry string) (pieces []chunk.Piece) {
 	_, isFile := m.FindFile(entry)
 	// A file such as step-10.safetensors is one save among others. Any other file is a part of a save.
 	isWholeModel := isFile && strings.HasSuffix(entry, safetensorsSuffix) && !strings.Contains(path.Base(entry), "-of-")
-	if isFile && !isWholeModel {
-		entry = path.Dir(entry)
-	}
 	dir := ""
 	for _, e := range m.Entries {
-		if isModelFile(e) && strings.HasSuffix(e.Path, safetensorsSuffix) && savetree.IsWithin(e.Path, entry) && (dir == "" || rank(path.Dir(e.Path)) < rank(dir)) {
+		isInSave := savetree.IsWithin(e.Path, entry) || isFile && path.Dir(e.Path) == path.Dir(entry)
+		if isInSave && isModelFile(e) && strings.HasSuffix(e.Path, safetensorsSuffix) && (dir == "" || rank(path.Dir(e.Path)) < rank(dir)) {
 			dir = path.Dir(e.Path)
 		}
 	}

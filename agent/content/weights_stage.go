@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
 	"os"
 	"path"
 	"path/filepath"
@@ -33,8 +34,8 @@ func (mgr *Manager) stageStartWeights(ctx context.Context, a *pb.Assignment, inp
 	if err := dir.Create(); err != nil {
 		return err
 	}
-	remember := func(staged string) error {
-		shapes, err := weights.ReadShapes(os.DirFS(staged))
+	remember := func(model fs.FS) error {
+		shapes, err := weights.ReadShapes(model)
 		if err != nil {
 			return fmt.Errorf("version %d of the weights is invalid: %w", held.Version.Number, err)
 		}
@@ -42,7 +43,8 @@ func (mgr *Manager) stageStartWeights(ctx context.Context, a *pb.Assignment, inp
 	}
 	var err error
 	if in := initialWeights(a); bytes.Equal(in.GetContent().GetCheckpoint().GetManifestSha256(), held.Version.Content.ManifestSha256) {
-		err = errors.Join(os.Symlink(filepath.Join(inputsDir, filepath.FromSlash(in.Path)), dir.Version(serial)), remember(dir.Version(serial)))
+		staged := filepath.Join(inputsDir, filepath.FromSlash(in.Path))
+		err = errors.Join(os.Symlink(staged, dir.Version(serial)), checkModel(staged, remember))
 	} else {
 		err = mgr.stageWeights(ctx, a, held, remember)
 	}
@@ -72,11 +74,11 @@ func (mgr *Manager) StageNextWeights(ctx context.Context, a *pb.Assignment, held
 	if err != nil {
 		return err
 	}
-	return mgr.stageWeights(ctx, a, held, func(staged string) error { return weights.Check(os.DirFS(staged), base) })
+	return mgr.stageWeights(ctx, a, held, func(model fs.FS) error { return weights.Check(model, base) })
 }
 
 // stageWeights builds a version where the task cannot modify it, calls check, and moves the version into place.
-func (mgr *Manager) stageWeights(ctx context.Context, a *pb.Assignment, held *pb.HeldWeights, check func(dir string) error) error {
+func (mgr *Manager) stageWeights(ctx context.Context, a *pb.Assignment, held *pb.HeldWeights, check func(fs.FS) error) error {
 	uid, gid, err := mgr.site.OwnerIDs(a)
 	if err != nil {
 		return err
@@ -95,10 +97,20 @@ func (mgr *Manager) stageWeights(ctx context.Context, a *pb.Assignment, held *pb
 	if err := mgr.addMissingModelFiles(ctx, initialWeights(a), staged, uid, gid); err != nil {
 		return fmt.Errorf("cannot add the files of the initial weights: %w", err)
 	}
-	if err := check(staged); err != nil {
+	if err := checkModel(staged, check); err != nil {
 		return err
 	}
 	return errors.Join(os.Chmod(staged, 0o700), os.RemoveAll(final), os.Rename(staged, final))
+}
+
+// checkModel calls check with the files in dir. A link in the user's files cannot lead out of dir.
+func checkModel(dir string, check func(fs.FS) error) error {
+	root, err := os.OpenRoot(dir)
+	if err != nil {
+		return err
+	}
+	defer root.Close()
+	return check(root.FS())
 }
 
 // addMissingModelFiles adds the configuration and tokenizer files of initial that dir lacks. initial can be nil.

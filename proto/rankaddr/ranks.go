@@ -3,6 +3,7 @@
 package rankaddr
 
 import (
+	"strconv"
 	"strings"
 
 	pb "llmos/proto/llmos/v1"
@@ -19,4 +20,12 @@ func Host(n *pb.Node) string {
 		addr = addr[:i]
 	}
 	return strings.TrimSuffix(strings.TrimPrefix(addr, "["), "]")
+}
+
+// Join returns the address of a port on host, like net.JoinHostPort.
+func Join(host string, port int32) string {
+	if strings.Contains(host, ":") {
+		host = "[" + host + "]"
+	}
+	return host + ":" + strconv.Itoa(int(port))
 }

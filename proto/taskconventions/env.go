@@ -52,12 +52,12 @@ func PortEnvName(name string) string { return portEnvPrefix + envNamePart(name) 
 
 // Variables of a replica whose weights follow a job or an artifact.
 const (
-	EnvWeights        = EnvPrefix + "WEIGHTS"         // directory with the version that the replica serves
-	EnvWeightsVersion = EnvPrefix + "WEIGHTS_VERSION" // the version with which the replica starts
+	EnvWeights        = "LLMOS_WEIGHTS"         // directory with the version that the replica serves
+	EnvWeightsVersion = "LLMOS_WEIGHTS_VERSION" // the version with which the replica starts
 )
 
 // EnvServiceKey is the variable with the API key for the services that a job owns.
-const EnvServiceKey = EnvPrefix + "SERVICE_KEY"
+const EnvServiceKey = "LLMOS_SERVICE_KEY"
 
 const (
 	serviceURLEnvPrefix   = EnvPrefix + "SERVICE_URL_"

@@ -55,6 +55,7 @@ func (s *clusterService) ExplainJob(ctx context.Context, req *pb.ExplainJobReque
 		}
 		view := &pb.JobView{Job: job, Attempt: st.Attempt(job.Id, job.Epoch), Progress: progress, Stalls: s.b.StalledRanks(job.Id)}
 		jobreport.ExplainProblem(job, s.findProblem(view), x)
+		s.explainOwnedServices(st, job, x)
 	}
 	if req.GetLogs() {
 		s.explainFailures(ctx, st, job, x)
@@ -69,6 +70,15 @@ func (s *clusterService) ExplainJob(ctx context.Context, req *pb.ExplainJobReque
 		x.Details = append(x.Details, fmt.Sprintf("attempt %d ended: %s", compat.AttemptNumber(job, last.Epoch), last.Cause))
 	}
 	return x, nil
+}
+
+// explainOwnedServices adds the state of a running job's services to x.
+func (s *clusterService) explainOwnedServices(st *state.State, job *pb.Job, x *pb.Explanation) {
+	for _, service := range st.OwnedServices(job) {
+		if why := s.serviceExplanation(service); why != nil {
+			x.Services = append(x.Services, &pb.Explanation{JobId: service.Id, State: service.State, Reason: why.Reason, Remedy: why.Remedy})
+		}
+	}
 }
 
 // fillPendingExplanation copies the controller's explanation, why, into x.

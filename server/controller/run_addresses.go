@@ -1,13 +1,12 @@
 package controller
 
 import (
-	"net"
 	"net/url"
 	"slices"
-	"strconv"
 
 	"llmos/fsm/state"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/rankaddr"
 	"llmos/proto/subjobs"
 	"llmos/server/gateway/routes"
 )
@@ -32,7 +31,7 @@ func (c *Controller) serviceAccess(t *pb.Task, j *pb.Job) *pb.ServiceAccess {
 		if t.Rank == 0 {
 			access.Forwards = append(access.Forwards, &pb.PortForward{Port: port, Targets: slices.DeleteFunc(targets, func(to string) bool { return to == "" })})
 		}
-		return net.JoinHostPort(taskHost(c.st, first), strconv.Itoa(int(port)))
+		return rankaddr.Join(taskHost(c.st, first), port)
 	}
 	// The certificate of a gateway is not valid for a forwarded address.
 	plain, encrypted := splitGateways(c.GatewayURLs())

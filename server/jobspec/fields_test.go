@@ -254,6 +254,9 @@ func TestDocumentedFieldExamplesAreValid(t *testing.T) {
 				if f.path == "checkpoint.restore" {
 					src = bytes.Replace(src, []byte("checkpoint:\n"), []byte("checkpoint:\n  path: out\n"), 1)
 				}
+				if field, ok := strings.CutPrefix(f.path, "service.weights."); ok && !slices.Contains([]string{"follow", "job", "artifact"}, field) {
+					src = append(bytes.Replace(src, []byte("  weights:\n"), []byte("  engine: vllm\n  weights:\n    follow: train\n"), 1), "inputs: [base]\n"...)
+				}
 				if err := kind.parse(src); err != nil {
 					t.Errorf("the parser rejects the documented example %s: %s, want it accepted: %v\n%s", f.path, value, err, src)
 				}

@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"os"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -58,6 +59,10 @@ func TestRunStartsTogetherAndEndsWithTrainer(t *testing.T) {
 		model.save(fmt.Sprintf("%s/step-%d", dirs[0], version), version, "w", "")
 		s.Must(model.check(ask(url, version), version))
 	}
+	s.WaitForOutput("service rl0-rollout-1: 2 of 2 replicas ready; the weights are at version 2", "why", "rl0-1")
+	if out := s.mustRunCLI("ps", "rl0-1"); !regexp.MustCompile(`\nrl0-1 .*\n  rl0-rollout-1 .* 2/2 .*weights version 2`).MatchString(out) {
+		t.Errorf("llmos ps printed this table, want the service below its job:\n%s", out)
+	}
 	killed := ask("http://"+addrs[0], 0).Task
 	s.Must(s.Agents[slices.IndexFunc(s.Agents, func(a *rig.Process) bool { return a.HasTask(killed) })].KillTask(killed))
 	wait.For(t, "the address to lead to the restarted replica", func() bool {
@@ -84,9 +89,12 @@ func TestRunStartsTogetherAndEndsWithTrainer(t *testing.T) {
 
 func TestRunFailsIfItsServiceCannotStart(t *testing.T) {
 	s := startSmallCluster(t)
-	s.mustRunCLI("run", s.writeFile("rl.yaml", `{name: rl, command: "true", services: [{name: reward, command: "exit 7"}]}`))
+	s.mustRunCLI("run", s.writeFile("rl.yaml", `{name: rl, command: "true", services: [{name: reward, command: "echo no reward model; exit 7"}]}`))
 	v := s.WaitForJob("rl-1", "failure", inState(pb.JobState_JOB_STATE_FAILED))
 	if !strings.Contains(v.Job.Reason, "the replicas of service reward keep exiting") || v.Job.StartedMs != 0 || v.Job.ExitCode != 1 {
 		t.Errorf("the job ended with code %d and the reason %q, want code 1, the failure of its service and no start", v.Job.ExitCode, v.Job.Reason)
+	}
+	if out := s.mustRunCLI("logs", "rl-1"); !regexp.MustCompile(`reward\.\d.* no reward model`).MatchString(out) {
+		t.Errorf("llmos logs printed %q, want the output of the last replica", out)
 	}
 }

@@ -48,12 +48,26 @@ type realEngine struct {
 	sent       int64 // number of requests
 }
 
+// Settings with which the engines run on CPUs.
+var (
+	commonEngineEnv = []string{"DO_NOT_TRACK=1", "HF_HUB_OFFLINE=1", "GLOO_SOCKET_IFNAME=lo", "OMP_NUM_THREADS=1"}
+	vllmArgs        = []string{"--enforce-eager", "--max-model-len=1024", "--max-num-batched-tokens=64", "--kv-cache-memory-bytes=200000000"}
+	sglangArgs      = []string{"--device=cpu", "--attention-backend=torch_native", "--max-total-tokens=4096", "--context-length=1024", "--mem-fraction-static=0.9",
+		"--disable-overlap-schedule", "--disable-decode-cuda-graph", "--disable-prefill-cuda-graph", "--sleep-on-idle", "--admin-api-key", adminKey}
+)
+
+func (e *realEngine) vllmEnv() []string {
+	return []string{"VLLM_CPU_OMP_THREADS_BIND=nobind", "VLLM_ENABLE_V1_MULTIPROCESSING=0", "VLLM_CACHE_ROOT=" + e.dir + "/cache", "VLLM_NO_USAGE_STATS=1", "VLLM_HOST_IP=127.0.0.1"}
+}
+
+func (e *realEngine) sglangEnv() []string {
+	return []string{"SGLANG_USE_CPU_ENGINE=1", "SGLANG_HOST_IP=127.0.0.1", "SGLANG_DISABLED_MODEL_ARCHS=" + strings.TrimSpace(string(e.readFile("skip-archs")))}
+}
+
 func TestRealVLLM(t *testing.T) {
 	e := newRealEngine(t, "vllm", "LLMOS_TEST_VLLM")
-	e.deployEngine([]string{"VLLM_CPU_OMP_THREADS_BIND=nobind", "VLLM_ENABLE_V1_MULTIPROCESSING=0", "VLLM_CACHE_ROOT=" + e.dir + "/cache", "VLLM_NO_USAGE_STATS=1", "VLLM_HOST_IP=127.0.0.1",
-		"VLLM_SERVER_DEV_MODE=1", "VLLM_ALLOW_RUNTIME_LORA_UPDATING=1"},
-		e.dir+"/model", "--enforce-eager", "--max-model-len=1024", "--max-num-batched-tokens=64", "--kv-cache-memory-bytes=200000000",
-		"--enable-tokenizer-info-endpoint", "--enable-scale-out", "--enable-lora", "--lora-modules", "tuned="+e.dir+"/adapter")
+	e.deployEngine(append(e.vllmEnv(), "VLLM_SERVER_DEV_MODE=1", "VLLM_ALLOW_RUNTIME_LORA_UPDATING=1"),
+		slices.Concat([]string{e.dir + "/model"}, vllmArgs, []string{"--enable-tokenizer-info-endpoint", "--enable-scale-out", "--enable-lora", "--lora-modules", "tuned=" + e.dir + "/adapter"})...)
 	routes := e.documentedRoutes()
 	for _, m := range regexp.MustCompile(`Route: (/\S*), Methods: ([A-Z, ]+)`).FindAllStringSubmatch(e.mustRunCLI("logs", e.readyReplica("m").GetJob().GetId()), -1) {
 		for method := range strings.SplitSeq(m[2], ", ") {
@@ -75,10 +89,8 @@ func TestRealVLLM(t *testing.T) {
 
 func TestRealSGLang(t *testing.T) {
 	e := newRealEngine(t, "sglang", "LLMOS_TEST_SGLANG")
-	e.deployEngine([]string{"SGLANG_USE_CPU_ENGINE=1", "SGLANG_HOST_IP=127.0.0.1", "SGLANG_DISABLED_MODEL_ARCHS=" + strings.TrimSpace(string(e.readFile("skip-archs")))},
-		"--model-path", e.dir+"/model", "--device=cpu", "--attention-backend=torch_native", "--max-total-tokens=4096", "--context-length=1024", "--mem-fraction-static=0.9",
-		"--disable-overlap-schedule", "--disable-decode-cuda-graph", "--disable-prefill-cuda-graph", "--sleep-on-idle", "--admin-api-key", adminKey,
-		"--enable-lora", "--lora-backend=torch_native", "--max-loras-per-batch=3", "--lora-paths", "tuned="+e.dir+"/adapter")
+	e.deployEngine(e.sglangEnv(), slices.Concat([]string{"--model-path", e.dir + "/model"}, sglangArgs,
+		[]string{"--enable-lora", "--lora-backend=torch_native", "--max-loras-per-batch=3", "--lora-paths", "tuned=" + e.dir + "/adapter"})...)
 	var declared map[string]string // includes the routes of SGLang's other servers, but has no methods
 	e.decodeJSON(e.readFile("auth_levels.json"), &declared)
 	for path := range declared {
@@ -119,7 +131,7 @@ func newRealEngine(t *testing.T, name, variable string) *realEngine {
 
 func (e *realEngine) deployEngine(env []string, engineArgs ...string) {
 	args := []string{"serve", "--name", "m", "--replicas", "2", "--gpus", "1", "--cpu", "500m", "--workdir", e.T.TempDir()}
-	for _, v := range append(env, "DO_NOT_TRACK=1", "HF_HUB_OFFLINE=1", "GLOO_SOCKET_IFNAME=lo", "OMP_NUM_THREADS=1") {
+	for _, v := range slices.Concat(env, commonEngineEnv) {
 		args = append(args, "-e", v)
 	}
 	e.mustRunCLI(slices.Concat(args, []string{"--", filepath.Join(e.dir, "bin", e.name), "serve"}, engineArgs, []string{"--dtype=float32"})...)

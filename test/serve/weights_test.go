@@ -113,23 +113,32 @@ func (m *testModel) check(a engineAnswer, oldest int64) error {
 	return nil
 }
 
-// askEngine sends a completion request that requires at least the given version.
-func askEngine(ctx context.Context, url, key, model string, oldest int64) (a engineAnswer, err error) {
-	req, err := http.NewRequestWithContext(ctx, http.MethodPost, url+"/v1/completions", strings.NewReader(fmt.Sprintf(`{"model":%q,"prompt":"Hi"}`, model)))
+// postWithVersion sends a completion request that requires at least the given version. It returns the answer
+// and the version that the gateway names.
+func postWithVersion(ctx context.Context, url, key, body string, oldest int64) (text []byte, version string, err error) {
+	req, err := http.NewRequestWithContext(ctx, http.MethodPost, url+"/v1/completions", strings.NewReader(body))
 	if err != nil {
-		return a, err
+		return nil, "", err
 	}
 	req.Header = http.Header{"Authorization": {"Bearer " + key}, "Content-Type": {"application/json"}, "X-Llmos-Min-Weights-Version": {fmt.Sprint(oldest)}}
 	resp, err := http.DefaultClient.Do(req)
 	if err != nil {
-		return a, err
+		return nil, "", err
 	}
 	defer resp.Body.Close()
-	text, err := io.ReadAll(resp.Body)
-	if a.header = resp.Header.Get("X-Llmos-Weights-Version"); err != nil || resp.StatusCode != http.StatusOK {
-		return a, fmt.Errorf("status %d: %s (error: %v)", resp.StatusCode, text, err)
+	if text, err = io.ReadAll(resp.Body); err != nil || resp.StatusCode != http.StatusOK {
+		return nil, "", fmt.Errorf("status %d: %s (error: %v)", resp.StatusCode, text, err)
 	}
-	return a, json.Unmarshal(text, &a)
+	return text, resp.Header.Get("X-Llmos-Weights-Version"), nil
+}
+
+// askEngine is like postWithVersion for hashingEngine.
+func askEngine(ctx context.Context, url, key, model string, oldest int64) (a engineAnswer, err error) {
+	text, version, err := postWithVersion(ctx, url, key, fmt.Sprintf(`{"model":%q,"prompt":"Hi"}`, model), oldest)
+	if a.header = version; err == nil {
+		err = json.Unmarshal(text, &a)
+	}
+	return a, err
 }
 
 // startSmallCluster starts one server with a gateway, and two agents with two GPUs each.

@@ -112,6 +112,25 @@ var referenceFields = map[string][]fieldSetter{
 	"ArtifactRef.name": {func(_ *pb.JobSpec, r *pb.RoleSpec, id string) {
 		r.Inputs = []*pb.InputSpec{{Artifact: &pb.ArtifactRef{Name: id}, Path: "in"}}
 	}},
+	"WeightsSpec.follow": {func(s *pb.JobSpec, _ *pb.RoleSpec, id string) { serveWeights(s, &pb.WeightsSpec{Follow: id}) }},
+	"WeightsSpec.job":    {func(s *pb.JobSpec, _ *pb.RoleSpec, id string) { serveWeights(s, &pb.WeightsSpec{Job: id}) }},
+	"WeightsSpec.artifact": {func(s *pb.JobSpec, _ *pb.RoleSpec, id string) {
+		serveWeights(s, &pb.WeightsSpec{Artifact: &pb.ArtifactRef{Name: id}})
+	}},
+	"JobSpec.services": {func(s *pb.JobSpec, r *pb.RoleSpec, id string) {
+		s.Services = []*pb.JobSpec{{Name: "inner", Kind: pb.JobKind_JOB_KIND_SERVICE, Roles: roleWithSecret(r, id)}}
+	}},
+	"JobSpec.each_checkpoint": {func(s *pb.JobSpec, r *pb.RoleSpec, id string) {
+		s.Checkpoint, s.EachCheckpoint = &pb.CheckpointSpec{}, &pb.JobSpec{Name: "inner", Roles: roleWithSecret(r, id)}
+	}},
+}
+
+func serveWeights(s *pb.JobSpec, w *pb.WeightsSpec) {
+	s.Kind, s.Service = pb.JobKind_JOB_KIND_SERVICE, &pb.ServiceSpec{Weights: w}
+}
+
+func roleWithSecret(like *pb.RoleSpec, secret string) []*pb.RoleSpec {
+	return []*pb.RoleSpec{{Name: like.Name, Count: 1, Command: like.Command, Secrets: []*pb.SecretUse{{Name: "file", Secret: secret}}}}
 }
 
 // otherFields lists the text fields of a job that name no path and no object of another team, or
@@ -123,7 +142,7 @@ var otherFields = strings.Fields(`
 	Resources.gpu_model Resources.gpu_models Resources.mig_profile ArraySpec.indices ArraySpec.whole ArraySpec.metric SweepParameter.name SweepParameter.values
 	CronSpec.schedule CronSpec.time_zone
 	ExprMatch.key ExprMatch.values PlacementSpec.within PlacementSpec.prefer_within PlacementSpec.spread Probe.http_path Probe.command Probe.port
-	PlacementSpec.near PlacementSpec.apart ScaleSpec.metric TrafficSpec.affinity
+	PlacementSpec.near PlacementSpec.apart ScaleSpec.metric TrafficSpec.affinity WeightsSpec.initial WeightsSpec.reload_path
 `)
 
 // TestIsolationTestCoversEveryJobField fails until a new text field of a job is added to one of the

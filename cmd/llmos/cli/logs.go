@@ -22,6 +22,9 @@ standard error goes to standard error.
 The output depends on the type of job:
   Multi-task job  Lines from all ranks are merged by time and prefixed with the rank.
   Service         Each line is prefixed with the replica number.
+  Job with services
+                  Lines from the services are prefixed with the service's name and the replica
+                  number. With --rank or --attempt, only the job's own tasks are printed.
   Job array       The array's jobs are printed one after another, prefixed with the array index.
   Cron job        Only the latest run is printed.
 
@@ -122,6 +125,8 @@ func (a *app) runLogs(cmd *cobra.Command, c *connectionFlags, req *pb.ReadLogsRe
 	}
 	if array != nil {
 		err = a.printArrayLogs(ctx, s, view.Job, req, failed)
+	} else if len(view.ServiceIds) > 0 && req.Rank == allRanks && req.Epoch == 0 && len(req.Offsets) == 0 && !asJSON && !raw {
+		err = a.printRunLogs(ctx, s, view, req)
 	} else {
 		err = a.printLogsOrExplainEmpty(ctx, s, view.Job, req, req.Rank == allRanks && tasks > 1, asJSON, raw)
 	}

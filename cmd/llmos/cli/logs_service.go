@@ -1,7 +1,9 @@
 package cli
 
 import (
+	"cmp"
 	"context"
+	"fmt"
 	"strings"
 	"sync"
 
@@ -14,7 +16,8 @@ import (
 type replicaLogReader struct {
 	session  *session
 	req      *pb.ReadLogsRequest
-	mu       sync.Mutex // guards firstErr
+	mu       sync.Mutex // guards started and firstErr
+	named    bool       // the prefix includes the name of the service
 	view     *logview.TextPrinter
 	readers  sync.WaitGroup
 	started  map[string]bool
@@ -59,22 +62,72 @@ func (a *app) printServiceLogs(ctx context.Context, s *session, view *pb.JobView
 	return s.diagnoseError(err)
 }
 
-// startNewReaders starts a log reader for each replica that has none yet.
-func (l *replicaLogReader) startNewReaders(ctx context.Context, v *pb.JobView) {
-	for _, r := range v.GetReplicas() {
-		if l.started[r.JobId] {
-			continue
-		}
-		l.started[r.JobId] = true
-		req := &pb.ReadLogsRequest{JobId: r.JobId, Rank: l.req.Rank, Follow: l.req.Follow, TailLines: l.req.TailLines, Epoch: l.req.Epoch, SinceMs: l.req.SinceMs}
-		number := r.JobId[strings.LastIndexByte(r.JobId, '_')+1:] + "."
+// printRunLogs prints the logs of a job and of the replicas of the job's services.
+func (a *app) printRunLogs(ctx context.Context, s *session, job *pb.JobView, req *pb.ReadLogsRequest) error {
+	if job.Job.State == pb.JobState_JOB_STATE_PENDING && job.Job.Epoch == 0 {
+		a.explainEmptyLog(ctx, s, job.Job, allRanks)
+	}
+	l := &replicaLogReader{session: s, req: req, named: true, view: a.newLogView(true, req.Follow, false), started: map[string]bool{}}
+	if req.Follow {
+		defer l.view.StartAutoRefresh()()
+	}
+	for _, id := range job.ServiceIds {
 		l.readers.Go(func() {
-			err := l.session.ReadLogs(ctx, req, func(c *pb.LogChunk) error { return l.view.Print(number, c) })
-			l.mu.Lock()
-			defer l.mu.Unlock()
-			if l.firstErr == nil && ctx.Err() == nil {
-				l.firstErr = err
+			service, err := s.FindJob(ctx, id)
+			if err == nil {
+				l.startNewReaders(ctx, service)
 			}
+			if err == nil && req.Follow { // a service finishes with its job
+				err = s.WatchJob(ctx, id, func(v *pb.JobView) error { l.startNewReaders(ctx, v); return nil })
+			}
+			l.recordError(ctx, err)
 		})
+	}
+	l.startReader(ctx, job.Job.Id, "")
+	l.readers.Wait()
+	return cmp.Or(ctx.Err(), l.firstErr, l.view.Close())
+}
+
+// startNewReaders starts a log reader for each replica that has none yet. If a service of a job has no
+// replicas, the last replicas are read, because they show why the job has failed.
+func (l *replicaLogReader) startNewReaders(ctx context.Context, v *pb.JobView) {
+	var ids []string
+	for _, r := range v.GetReplicas() {
+		ids = append(ids, r.JobId)
+	}
+	prefix := ""
+	if owner := v.Job.Serving.GetOwner(); l.named && owner != nil {
+		prefix = owner.Name + "."
+		for n := max(v.Job.Copies-int32(min(len(owner.Slots), maxFinishedReplicasRead)), 0); len(v.Replicas) == 0 && n < v.Job.Copies; n++ {
+			ids = append(ids, fmt.Sprintf("%s_%d", v.Job.Id, n))
+		}
+	}
+	for _, id := range ids {
+		l.startReader(ctx, id, prefix+id[strings.LastIndexByte(id, '_')+1:]+".")
+	}
+}
+
+// maxFinishedReplicasRead is less than the number of finished replicas that the servers keep.
+const maxFinishedReplicasRead = 8
+
+// startReader prints the log of a job in the background, unless the job has a reader already.
+func (l *replicaLogReader) startReader(ctx context.Context, jobID, prefix string) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.started[jobID] {
+		return
+	}
+	l.started[jobID] = true
+	req := &pb.ReadLogsRequest{JobId: jobID, Rank: l.req.Rank, Follow: l.req.Follow, TailLines: l.req.TailLines, Epoch: l.req.Epoch, SinceMs: l.req.SinceMs}
+	l.readers.Go(func() {
+		l.recordError(ctx, l.session.ReadLogs(ctx, req, func(c *pb.LogChunk) error { return l.view.Print(prefix, c) }))
+	})
+}
+
+func (l *replicaLogReader) recordError(ctx context.Context, err error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.firstErr == nil && ctx.Err() == nil {
+		l.firstErr = err
 	}
 }

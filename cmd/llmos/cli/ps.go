@@ -44,7 +44,7 @@ the reason why the job is pending. Use -a to include finished jobs, with the new
 
 A service's row shows the number of ready and desired replicas, and the request rate. A cron job's
 row shows the time of the next run. A job array or a service appears as one row unless you set
---copies.
+--copies. The services of a job are indented below the job.
 
 With JOB arguments, the command lists only those jobs, even if the jobs have finished. Use -o wide to
 add each job's owner and priority, and to prevent truncation.`,
@@ -114,11 +114,12 @@ func (f *psFlags) selectJobs(ctx context.Context, s *session, names []string, st
 			seen[v.GetJob().GetId()], out.Jobs = true, append(out.Jobs, v)
 		}
 	}
-	for _, name := range names {
-		view, err := s.GetJob(ctx, &pb.GetJobRequest{JobId: name, Stale: f.stale})
+	for len(names) > 0 {
+		view, err := s.GetJob(ctx, &pb.GetJobRequest{JobId: names[0], Stale: f.stale})
 		if err != nil {
 			return nil, err
 		}
+		names = slices.Concat(view.ServiceIds, names[1:])
 		add(view)
 		out.Index = view.Index
 		job := view.GetJob()
@@ -247,9 +248,16 @@ func groupJobsIntoRows(views []*pb.JobView, each bool) []psRow {
 
 func (a *app) jobTable(jobs *pb.ListJobsResponse, nodes map[string]string, copies bool) *table {
 	t := &table{header: []string{"ID", "STATE", "QUEUE", "TASKS", "GPUS", "PROGRESS", "AGE", "WHY/NODE"}, optionalColumns: []int{2, 6, 3, 4, 5}, truncateNames: true}
+	run := "" // ID of the last job that is not a part of another
 	for _, l := range groupJobsIntoRows(jobs.Jobs, copies) {
 		v := l.view
 		job := v.GetJob()
+		id := job.GetId()
+		if owner := job.GetServing().GetOwner().GetJobId(); owner != "" && owner == run {
+			id = "  " + id
+		} else if !isReplica(job) {
+			run = id
+		}
 		state := jobStateName(job)
 		tasks, gpus, progress, where := "-", formatJobGPUs(v), formatJobProgress(v), formatLocationOrReason(v, nodes)
 		switch {
@@ -273,7 +281,7 @@ func (a *app) jobTable(jobs *pb.ListJobsResponse, nodes map[string]string, copie
 				where += "; " + problem.Text
 			}
 		}
-		t.addRow(plainCell(job.GetId()), tableCell{state, stateColor(state)}, plainCell(jobQueueName(job)), plainCell(tasks), plainCell(gpus),
+		t.addRow(plainCell(id), tableCell{state, stateColor(state)}, plainCell(jobQueueName(job)), plainCell(tasks), plainCell(gpus),
 			plainCell(progress), plainCell(formatDuration(a.sinceUnixMilli(job.GetSubmittedMs()))), plainCell(where))
 	}
 	return t

@@ -123,6 +123,15 @@ func (r psRow) formatServiceStatus(s replicaCounts) string {
 	case pb.RolloutState_ROLLOUT_STATE_ROLLING:
 		parts[0] += " (rolling out)"
 	}
+	if owner := status.GetOwner(); owner != nil {
+		parts[0] = "service of " + owner.JobId
+	}
+	if v := status.GetWeights().GetCurrent(); v != nil && job.Spec.GetService().GetWeights() != nil {
+		parts = append(parts, fmt.Sprintf("weights version %d", v.Number))
+	}
+	if w := status.GetWeights(); w.GetRejectedReason() != "" {
+		parts = append(parts, fmt.Sprintf("version %d rejected", w.RejectedNumber))
+	}
 	if status.GetReplicas() == 0 && s.ready == 0 {
 		parts = append(parts, "scaled to zero until the next request")
 	}

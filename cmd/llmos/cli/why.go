@@ -66,6 +66,9 @@ func (a *app) showExplanation(e *pb.Explanation, verbose bool) {
 		a.printf(": %s", sanitizeLine(e.Reason))
 	}
 	a.printf("\n")
+	for _, service := range e.Services {
+		a.printf("service %s: %s\n", service.JobId, sanitizeLine(service.Reason))
+	}
 	a.showStartEstimate(e)
 	if refused := lastRejectedCheckpoint(e.Events); refused != nil && !verbose {
 		a.printf("%s\n", sanitizeLine(refused.Message))

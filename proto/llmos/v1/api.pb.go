@@ -562,8 +562,10 @@ type JobView struct {
 	// For an array job or a service: the GPUs that its elements or replicas have allocated, in
 	// thousandths of a device.
 	ChildrenGpuMilli int64 `protobuf:"varint,1602,opt,name=children_gpu_milli,json=childrenGpuMilli,proto3" json:"children_gpu_milli,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	// IDs of the services that the job owns, unless they have been archived. Not set by ListJobs.
+	ServiceIds    []string `protobuf:"bytes,1700,rep,name=service_ids,json=serviceIds,proto3" json:"service_ids,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *JobView) Reset() {
@@ -720,6 +722,13 @@ func (x *JobView) GetChildrenGpuMilli() int64 {
 		return x.ChildrenGpuMilli
 	}
 	return 0
+}
+
+func (x *JobView) GetServiceIds() []string {
+	if x != nil {
+		return x.ServiceIds
+	}
+	return nil
 }
 
 // Problem is something that llmos observed in a job whose state alone looks healthy.
@@ -1358,7 +1367,9 @@ type Explanation struct {
 	// Set if the job has diverged or is stalled. The reason includes the problem's text.
 	Problem *Problem `protobuf:"bytes,1600,opt,name=problem,proto3" json:"problem,omitempty"`
 	// The causes of failure, most frequent first. Set only if the request has logs.
-	Failures      []*FailureGroup `protobuf:"bytes,1601,rep,name=failures,proto3" json:"failures,omitempty"`
+	Failures []*FailureGroup `protobuf:"bytes,1601,rep,name=failures,proto3" json:"failures,omitempty"`
+	// For a running job: the state of each service that the job owns.
+	Services      []*Explanation `protobuf:"bytes,1700,rep,name=services,proto3" json:"services,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1480,6 +1491,13 @@ func (x *Explanation) GetProblem() *Problem {
 func (x *Explanation) GetFailures() []*FailureGroup {
 	if x != nil {
 		return x.Failures
+	}
+	return nil
+}
+
+func (x *Explanation) GetServices() []*Explanation {
+	if x != nil {
+		return x.Services
 	}
 	return nil
 }
@@ -6515,7 +6533,7 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\arefused\x18\x02 \x01(\v2\x0f.llmos.v1.FaultR\arefused\"<\n" +
 	"\rGetJobRequest\x12\x15\n" +
 	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12\x14\n" +
-	"\x05stale\x18\x02 \x01(\bR\x05stale\"\x85\x06\n" +
+	"\x05stale\x18\x02 \x01(\bR\x05stale\"\xa7\x06\n" +
 	"\aJobView\x12\x1f\n" +
 	"\x03job\x18\x01 \x01(\v2\r.llmos.v1.JobR\x03job\x12+\n" +
 	"\aattempt\x18\x02 \x01(\v2\x11.llmos.v1.AttemptR\aattempt\x12$\n" +
@@ -6536,7 +6554,9 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"env_hidden\x18\xeb\x02 \x01(\bR\tenvHidden\x12,\n" +
 	"\aproblem\x18\xc0\f \x01(\v2\x11.llmos.v1.ProblemR\aproblem\x122\n" +
 	"\ametrics\x18\xc1\f \x01(\v2\x17.llmos.v1.MetricSummaryR\ametrics\x12-\n" +
-	"\x12children_gpu_milli\x18\xc2\f \x01(\x03R\x10childrenGpuMilli\"p\n" +
+	"\x12children_gpu_milli\x18\xc2\f \x01(\x03R\x10childrenGpuMilli\x12 \n" +
+	"\vservice_ids\x18\xa4\r \x03(\tR\n" +
+	"serviceIds\"p\n" +
 	"\aProblem\x12)\n" +
 	"\x04kind\x18\x01 \x01(\x0e2\x15.llmos.v1.ProblemKindR\x04kind\x12\x12\n" +
 	"\x04text\x18\x02 \x01(\tR\x04text\x12\x12\n" +
@@ -6582,7 +6602,7 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\x0fcontinuing_runs\x18\xac\a \x03(\tR\x0econtinuingRuns\"?\n" +
 	"\x11ExplainJobRequest\x12\x15\n" +
 	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12\x13\n" +
-	"\x04logs\x18\xc0\f \x01(\bR\x04logs\"\xe8\x03\n" +
+	"\x04logs\x18\xc0\f \x01(\bR\x04logs\"\x9c\x04\n" +
 	"\vExplanation\x12\x15\n" +
 	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12(\n" +
 	"\x05state\x18\x02 \x01(\x0e2\x12.llmos.v1.JobStateR\x05state\x12\x16\n" +
@@ -6597,7 +6617,8 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\x0efailed_indices\x18\xaa\x01 \x01(\tR\rfailedIndices\x120\n" +
 	"\x13checkpoint_warnings\x18\xcc\b \x03(\tR\x12checkpointWarnings\x12,\n" +
 	"\aproblem\x18\xc0\f \x01(\v2\x11.llmos.v1.ProblemR\aproblem\x123\n" +
-	"\bfailures\x18\xc1\f \x03(\v2\x16.llmos.v1.FailureGroupR\bfailures\"\xb2\x01\n" +
+	"\bfailures\x18\xc1\f \x03(\v2\x16.llmos.v1.FailureGroupR\bfailures\x122\n" +
+	"\bservices\x18\xa4\r \x03(\v2\x15.llmos.v1.ExplanationR\bservices\"\xb2\x01\n" +
 	"\fFailureGroup\x12\x15\n" +
 	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12\x12\n" +
 	"\x04rank\x18\x02 \x01(\x05R\x04rank\x12\x18\n" +
@@ -7307,185 +7328,186 @@ var file_llmos_v1_api_proto_depIdxs = []int32{
 	94,  // 22: llmos.v1.Explanation.events:type_name -> llmos.v1.Event
 	10,  // 23: llmos.v1.Explanation.problem:type_name -> llmos.v1.Problem
 	19,  // 24: llmos.v1.Explanation.failures:type_name -> llmos.v1.FailureGroup
-	87,  // 25: llmos.v1.PlanJobRequest.spec:type_name -> llmos.v1.JobSpec
-	22,  // 26: llmos.v1.PlanJobResponse.tasks:type_name -> llmos.v1.PlannedTask
-	18,  // 27: llmos.v1.PlanJobResponse.explanation:type_name -> llmos.v1.Explanation
-	18,  // 28: llmos.v1.PlanJobResponse.blocked_after_stop:type_name -> llmos.v1.Explanation
-	25,  // 29: llmos.v1.ListQueuesResponse.queues:type_name -> llmos.v1.QueueView
-	99,  // 30: llmos.v1.QueueView.queue:type_name -> llmos.v1.Queue
-	100, // 31: llmos.v1.QueueView.used:type_name -> llmos.v1.QuotaLimit
-	36,  // 32: llmos.v1.QueueView.effective:type_name -> llmos.v1.EffectiveQueueRules
-	99,  // 33: llmos.v1.SetQueuesRequest.queues:type_name -> llmos.v1.Queue
-	101, // 34: llmos.v1.ListUsageResponse.days:type_name -> llmos.v1.UsageDay
-	102, // 35: llmos.v1.CreateReservationRequest.reservation:type_name -> llmos.v1.Reservation
-	102, // 36: llmos.v1.ListReservationsResponse.reservations:type_name -> llmos.v1.Reservation
-	103, // 37: llmos.v1.EffectiveQueueRules.network:type_name -> llmos.v1.NetworkReach
-	40,  // 38: llmos.v1.SecurityReport.findings:type_name -> llmos.v1.SecurityFinding
-	1,   // 39: llmos.v1.SecurityFinding.severity:type_name -> llmos.v1.SecuritySeverity
-	104, // 40: llmos.v1.SetSchedulerConfigRequest.config:type_name -> llmos.v1.SchedulerConfig
-	73,  // 41: llmos.v1.DrainNodeResponse.to_copy:type_name -> llmos.v1.ContentSummary
-	48,  // 42: llmos.v1.ListCheckpointsResponse.checkpoints:type_name -> llmos.v1.CheckpointView
-	94,  // 43: llmos.v1.ListCheckpointsResponse.refused:type_name -> llmos.v1.Event
-	105, // 44: llmos.v1.ListCheckpointsResponse.store_status:type_name -> llmos.v1.JobStoreStatus
-	2,   // 45: llmos.v1.CheckpointView.state:type_name -> llmos.v1.CheckpointState
-	106, // 46: llmos.v1.CheckpointView.ranks:type_name -> llmos.v1.Checkpoint
-	51,  // 47: llmos.v1.Forecast.series:type_name -> llmos.v1.ForecastSeries
-	52,  // 48: llmos.v1.ForecastSeries.samples:type_name -> llmos.v1.ForecastPoint
-	52,  // 49: llmos.v1.ForecastSeries.band:type_name -> llmos.v1.ForecastPoint
-	107, // 50: llmos.v1.UpdateJobsRequest.change:type_name -> llmos.v1.JobChange
-	9,   // 51: llmos.v1.UpdateJobsResponse.jobs:type_name -> llmos.v1.JobView
-	59,  // 52: llmos.v1.GetSeriesResponse.series:type_name -> llmos.v1.Series
-	108, // 53: llmos.v1.ListRunsRequest.goal:type_name -> llmos.v1.MetricGoal
-	62,  // 54: llmos.v1.ListRunsResponse.runs:type_name -> llmos.v1.Run
-	108, // 55: llmos.v1.ListRunsResponse.goal:type_name -> llmos.v1.MetricGoal
-	97,  // 56: llmos.v1.Run.state:type_name -> llmos.v1.JobState
-	85,  // 57: llmos.v1.Run.parameters:type_name -> llmos.v1.Run.ParametersEntry
-	96,  // 58: llmos.v1.Run.metrics:type_name -> llmos.v1.MetricSummary
-	10,  // 59: llmos.v1.Run.problem:type_name -> llmos.v1.Problem
-	65,  // 60: llmos.v1.JobReport.parts:type_name -> llmos.v1.TimePart
-	66,  // 61: llmos.v1.JobReport.losses:type_name -> llmos.v1.TimeLoss
-	65,  // 62: llmos.v1.TimeLoss.parts:type_name -> llmos.v1.TimePart
-	109, // 63: llmos.v1.NodeView.node:type_name -> llmos.v1.Node
-	110, // 64: llmos.v1.NodeView.account:type_name -> llmos.v1.NodeAccount
-	111, // 65: llmos.v1.NodeView.sample:type_name -> llmos.v1.NodeSample
-	92,  // 66: llmos.v1.NodeView.allocations:type_name -> llmos.v1.Allocation
-	94,  // 67: llmos.v1.NodeView.events:type_name -> llmos.v1.Event
-	73,  // 68: llmos.v1.NodeView.to_copy:type_name -> llmos.v1.ContentSummary
-	69,  // 69: llmos.v1.ListNodesResponse.nodes:type_name -> llmos.v1.NodeView
-	73,  // 70: llmos.v1.RemoveNodeResponse.last_copies:type_name -> llmos.v1.ContentSummary
-	73,  // 71: llmos.v1.ContentHealth.lost:type_name -> llmos.v1.ContentSummary
-	73,  // 72: llmos.v1.ContentHealth.unavailable:type_name -> llmos.v1.ContentSummary
-	73,  // 73: llmos.v1.ContentHealth.under_replicated:type_name -> llmos.v1.ContentSummary
-	37,  // 74: llmos.v1.ServerStatus.security:type_name -> llmos.v1.ServerSecurity
-	76,  // 75: llmos.v1.ClusterStatus.servers:type_name -> llmos.v1.ServerStatus
-	78,  // 76: llmos.v1.ClusterStatus.upgrade:type_name -> llmos.v1.Upgrade
-	94,  // 77: llmos.v1.ClusterStatus.events:type_name -> llmos.v1.Event
-	74,  // 78: llmos.v1.ClusterStatus.content:type_name -> llmos.v1.ContentHealth
-	86,  // 79: llmos.v1.ClusterStatus.sandbox_problems:type_name -> llmos.v1.ClusterStatus.SandboxProblemsEntry
-	112, // 80: llmos.v1.CreateJoinTokenRequest.role:type_name -> llmos.v1.MemberRole
-	113, // 81: llmos.v1.CreateJoinTokenRequest.access_role:type_name -> llmos.v1.AccessRole
-	114, // 82: llmos.v1.CreateJoinTokenRequest.reusable:type_name -> llmos.v1.NodePresets
-	3,   // 83: llmos.v1.ClusterService.SubmitJob:input_type -> llmos.v1.SubmitJobRequest
-	5,   // 84: llmos.v1.ClusterService.SubmitJobs:input_type -> llmos.v1.SubmitJobsRequest
-	8,   // 85: llmos.v1.ClusterService.GetJob:input_type -> llmos.v1.GetJobRequest
-	13,  // 86: llmos.v1.ClusterService.ListJobs:input_type -> llmos.v1.ListJobsRequest
-	15,  // 87: llmos.v1.ClusterService.StopJob:input_type -> llmos.v1.StopJobRequest
-	115, // 88: llmos.v1.ClusterService.SignalJob:input_type -> llmos.v1.SignalJobRequest
-	55,  // 89: llmos.v1.ClusterService.UpdateJobs:input_type -> llmos.v1.UpdateJobsRequest
-	17,  // 90: llmos.v1.ClusterService.ExplainJob:input_type -> llmos.v1.ExplainJobRequest
-	67,  // 91: llmos.v1.ClusterService.WatchJob:input_type -> llmos.v1.WatchJobRequest
-	53,  // 92: llmos.v1.ClusterService.WatchChanges:input_type -> llmos.v1.WatchChangesRequest
-	116, // 93: llmos.v1.ClusterService.ReadLogs:input_type -> llmos.v1.ReadLogsRequest
-	57,  // 94: llmos.v1.ClusterService.GetSeries:input_type -> llmos.v1.GetSeriesRequest
-	60,  // 95: llmos.v1.ClusterService.ListRuns:input_type -> llmos.v1.ListRunsRequest
-	63,  // 96: llmos.v1.ClusterService.GetReport:input_type -> llmos.v1.GetReportRequest
-	117, // 97: llmos.v1.ClusterService.Exec:input_type -> llmos.v1.ExecInput
-	118, // 98: llmos.v1.ClusterService.Forward:input_type -> llmos.v1.ForwardInput
-	68,  // 99: llmos.v1.ClusterService.ListNodes:input_type -> llmos.v1.ListNodesRequest
-	71,  // 100: llmos.v1.ClusterService.RemoveNode:input_type -> llmos.v1.RemoveNodeRequest
-	75,  // 101: llmos.v1.ClusterService.GetStatus:input_type -> llmos.v1.GetStatusRequest
-	83,  // 102: llmos.v1.ClusterService.CreateJoinToken:input_type -> llmos.v1.CreateJoinTokenRequest
-	20,  // 103: llmos.v1.ClusterService.PlanJob:input_type -> llmos.v1.PlanJobRequest
-	23,  // 104: llmos.v1.ClusterService.ListQueues:input_type -> llmos.v1.ListQueuesRequest
-	26,  // 105: llmos.v1.ClusterService.SetQueues:input_type -> llmos.v1.SetQueuesRequest
-	28,  // 106: llmos.v1.ClusterService.ListUsage:input_type -> llmos.v1.ListUsageRequest
-	30,  // 107: llmos.v1.ClusterService.CreateReservation:input_type -> llmos.v1.CreateReservationRequest
-	32,  // 108: llmos.v1.ClusterService.RemoveReservation:input_type -> llmos.v1.RemoveReservationRequest
-	34,  // 109: llmos.v1.ClusterService.ListReservations:input_type -> llmos.v1.ListReservationsRequest
-	41,  // 110: llmos.v1.ClusterService.GetSchedulerConfig:input_type -> llmos.v1.GetSchedulerConfigRequest
-	42,  // 111: llmos.v1.ClusterService.SetSchedulerConfig:input_type -> llmos.v1.SetSchedulerConfigRequest
-	38,  // 112: llmos.v1.ClusterService.CheckSecurity:input_type -> llmos.v1.CheckSecurityRequest
-	44,  // 113: llmos.v1.ClusterService.DrainNode:input_type -> llmos.v1.DrainNodeRequest
-	119, // 114: llmos.v1.ClusterService.ListTransfers:input_type -> llmos.v1.ListTransfersRequest
-	46,  // 115: llmos.v1.ClusterService.ListCheckpoints:input_type -> llmos.v1.ListCheckpointsRequest
-	120, // 116: llmos.v1.ClusterService.ListArtifacts:input_type -> llmos.v1.ListArtifactsRequest
-	121, // 117: llmos.v1.ClusterService.PreparePush:input_type -> llmos.v1.PreparePushRequest
-	122, // 118: llmos.v1.ClusterService.PublishArtifact:input_type -> llmos.v1.PublishArtifactRequest
-	123, // 119: llmos.v1.ClusterService.ResolveInput:input_type -> llmos.v1.ResolveInputRequest
-	124, // 120: llmos.v1.ClusterService.InspectWorkdir:input_type -> llmos.v1.InspectWorkdirRequest
-	125, // 121: llmos.v1.ClusterService.CollectFiles:input_type -> llmos.v1.CollectFilesRequest
-	126, // 122: llmos.v1.ClusterService.SendContent:input_type -> llmos.v1.SendContentInput
-	127, // 123: llmos.v1.ClusterService.ReadContent:input_type -> llmos.v1.ReadContentRequest
-	128, // 124: llmos.v1.ClusterService.FetchContent:input_type -> llmos.v1.FetchContentRequest
-	129, // 125: llmos.v1.ClusterService.ChangeArtifact:input_type -> llmos.v1.ChangeArtifactRequest
-	130, // 126: llmos.v1.ClusterService.RemoveArtifact:input_type -> llmos.v1.RemoveArtifactRequest
-	49,  // 127: llmos.v1.ClusterService.GetForecast:input_type -> llmos.v1.GetForecastRequest
-	131, // 128: llmos.v1.ClusterService.DivideGPU:input_type -> llmos.v1.DivideGPURequest
-	132, // 129: llmos.v1.ClusterService.RepairNode:input_type -> llmos.v1.RepairNodeRequest
-	133, // 130: llmos.v1.ClusterService.TestNode:input_type -> llmos.v1.TestNodeRequest
-	134, // 131: llmos.v1.ClusterService.ScaleService:input_type -> llmos.v1.ScaleServiceRequest
-	135, // 132: llmos.v1.ClusterService.CreateAccessKey:input_type -> llmos.v1.CreateAccessKeyRequest
-	136, // 133: llmos.v1.ClusterService.ListAccessKeys:input_type -> llmos.v1.ListAccessKeysRequest
-	137, // 134: llmos.v1.ClusterService.RemoveAccessKey:input_type -> llmos.v1.RemoveAccessKeyRequest
-	79,  // 135: llmos.v1.ClusterService.FinishUpgrade:input_type -> llmos.v1.FinishUpgradeRequest
-	82,  // 136: llmos.v1.ClusterService.HoldUpgrade:input_type -> llmos.v1.HoldUpgradeRequest
-	80,  // 137: llmos.v1.ClusterService.RemoveServer:input_type -> llmos.v1.RemoveServerRequest
-	138, // 138: llmos.v1.ClusterService.WatchRoutes:input_type -> llmos.v1.WatchRoutesRequest
-	118, // 139: llmos.v1.ClusterService.ConnectReplica:input_type -> llmos.v1.ForwardInput
-	139, // 140: llmos.v1.ClusterService.ReportTraffic:input_type -> llmos.v1.ReportTrafficRequest
-	4,   // 141: llmos.v1.ClusterService.SubmitJob:output_type -> llmos.v1.SubmitJobResponse
-	6,   // 142: llmos.v1.ClusterService.SubmitJobs:output_type -> llmos.v1.SubmitJobsResponse
-	9,   // 143: llmos.v1.ClusterService.GetJob:output_type -> llmos.v1.JobView
-	14,  // 144: llmos.v1.ClusterService.ListJobs:output_type -> llmos.v1.ListJobsResponse
-	16,  // 145: llmos.v1.ClusterService.StopJob:output_type -> llmos.v1.StopJobResponse
-	140, // 146: llmos.v1.ClusterService.SignalJob:output_type -> llmos.v1.SignalJobResponse
-	56,  // 147: llmos.v1.ClusterService.UpdateJobs:output_type -> llmos.v1.UpdateJobsResponse
-	18,  // 148: llmos.v1.ClusterService.ExplainJob:output_type -> llmos.v1.Explanation
-	9,   // 149: llmos.v1.ClusterService.WatchJob:output_type -> llmos.v1.JobView
-	54,  // 150: llmos.v1.ClusterService.WatchChanges:output_type -> llmos.v1.Changes
-	141, // 151: llmos.v1.ClusterService.ReadLogs:output_type -> llmos.v1.LogChunk
-	58,  // 152: llmos.v1.ClusterService.GetSeries:output_type -> llmos.v1.GetSeriesResponse
-	61,  // 153: llmos.v1.ClusterService.ListRuns:output_type -> llmos.v1.ListRunsResponse
-	64,  // 154: llmos.v1.ClusterService.GetReport:output_type -> llmos.v1.JobReport
-	142, // 155: llmos.v1.ClusterService.Exec:output_type -> llmos.v1.ExecOutput
-	143, // 156: llmos.v1.ClusterService.Forward:output_type -> llmos.v1.ForwardOutput
-	70,  // 157: llmos.v1.ClusterService.ListNodes:output_type -> llmos.v1.ListNodesResponse
-	72,  // 158: llmos.v1.ClusterService.RemoveNode:output_type -> llmos.v1.RemoveNodeResponse
-	77,  // 159: llmos.v1.ClusterService.GetStatus:output_type -> llmos.v1.ClusterStatus
-	84,  // 160: llmos.v1.ClusterService.CreateJoinToken:output_type -> llmos.v1.CreateJoinTokenResponse
-	21,  // 161: llmos.v1.ClusterService.PlanJob:output_type -> llmos.v1.PlanJobResponse
-	24,  // 162: llmos.v1.ClusterService.ListQueues:output_type -> llmos.v1.ListQueuesResponse
-	27,  // 163: llmos.v1.ClusterService.SetQueues:output_type -> llmos.v1.SetQueuesResponse
-	29,  // 164: llmos.v1.ClusterService.ListUsage:output_type -> llmos.v1.ListUsageResponse
-	31,  // 165: llmos.v1.ClusterService.CreateReservation:output_type -> llmos.v1.CreateReservationResponse
-	33,  // 166: llmos.v1.ClusterService.RemoveReservation:output_type -> llmos.v1.RemoveReservationResponse
-	35,  // 167: llmos.v1.ClusterService.ListReservations:output_type -> llmos.v1.ListReservationsResponse
-	104, // 168: llmos.v1.ClusterService.GetSchedulerConfig:output_type -> llmos.v1.SchedulerConfig
-	43,  // 169: llmos.v1.ClusterService.SetSchedulerConfig:output_type -> llmos.v1.SetSchedulerConfigResponse
-	39,  // 170: llmos.v1.ClusterService.CheckSecurity:output_type -> llmos.v1.SecurityReport
-	45,  // 171: llmos.v1.ClusterService.DrainNode:output_type -> llmos.v1.DrainNodeResponse
-	144, // 172: llmos.v1.ClusterService.ListTransfers:output_type -> llmos.v1.ListTransfersResponse
-	47,  // 173: llmos.v1.ClusterService.ListCheckpoints:output_type -> llmos.v1.ListCheckpointsResponse
-	145, // 174: llmos.v1.ClusterService.ListArtifacts:output_type -> llmos.v1.ListArtifactsResponse
-	146, // 175: llmos.v1.ClusterService.PreparePush:output_type -> llmos.v1.PreparePushResponse
-	147, // 176: llmos.v1.ClusterService.PublishArtifact:output_type -> llmos.v1.PublishArtifactResponse
-	148, // 177: llmos.v1.ClusterService.ResolveInput:output_type -> llmos.v1.ResolveInputResponse
-	149, // 178: llmos.v1.ClusterService.InspectWorkdir:output_type -> llmos.v1.InspectWorkdirResponse
-	150, // 179: llmos.v1.ClusterService.CollectFiles:output_type -> llmos.v1.CollectFilesResponse
-	151, // 180: llmos.v1.ClusterService.SendContent:output_type -> llmos.v1.SendContentOutput
-	152, // 181: llmos.v1.ClusterService.ReadContent:output_type -> llmos.v1.ContentPart
-	153, // 182: llmos.v1.ClusterService.FetchContent:output_type -> llmos.v1.FetchProgress
-	154, // 183: llmos.v1.ClusterService.ChangeArtifact:output_type -> llmos.v1.ChangeArtifactResponse
-	155, // 184: llmos.v1.ClusterService.RemoveArtifact:output_type -> llmos.v1.RemoveArtifactResponse
-	50,  // 185: llmos.v1.ClusterService.GetForecast:output_type -> llmos.v1.Forecast
-	156, // 186: llmos.v1.ClusterService.DivideGPU:output_type -> llmos.v1.DivideGPUResponse
-	157, // 187: llmos.v1.ClusterService.RepairNode:output_type -> llmos.v1.RepairNodeResponse
-	158, // 188: llmos.v1.ClusterService.TestNode:output_type -> llmos.v1.TestNodeResponse
-	159, // 189: llmos.v1.ClusterService.ScaleService:output_type -> llmos.v1.ScaleServiceResponse
-	160, // 190: llmos.v1.ClusterService.CreateAccessKey:output_type -> llmos.v1.CreateAccessKeyResponse
-	161, // 191: llmos.v1.ClusterService.ListAccessKeys:output_type -> llmos.v1.ListAccessKeysResponse
-	162, // 192: llmos.v1.ClusterService.RemoveAccessKey:output_type -> llmos.v1.RemoveAccessKeyResponse
-	78,  // 193: llmos.v1.ClusterService.FinishUpgrade:output_type -> llmos.v1.Upgrade
-	78,  // 194: llmos.v1.ClusterService.HoldUpgrade:output_type -> llmos.v1.Upgrade
-	81,  // 195: llmos.v1.ClusterService.RemoveServer:output_type -> llmos.v1.RemoveServerResponse
-	163, // 196: llmos.v1.ClusterService.WatchRoutes:output_type -> llmos.v1.ServiceRoutes
-	143, // 197: llmos.v1.ClusterService.ConnectReplica:output_type -> llmos.v1.ForwardOutput
-	164, // 198: llmos.v1.ClusterService.ReportTraffic:output_type -> llmos.v1.ReportTrafficResponse
-	141, // [141:199] is the sub-list for method output_type
-	83,  // [83:141] is the sub-list for method input_type
-	83,  // [83:83] is the sub-list for extension type_name
-	83,  // [83:83] is the sub-list for extension extendee
-	0,   // [0:83] is the sub-list for field type_name
+	18,  // 25: llmos.v1.Explanation.services:type_name -> llmos.v1.Explanation
+	87,  // 26: llmos.v1.PlanJobRequest.spec:type_name -> llmos.v1.JobSpec
+	22,  // 27: llmos.v1.PlanJobResponse.tasks:type_name -> llmos.v1.PlannedTask
+	18,  // 28: llmos.v1.PlanJobResponse.explanation:type_name -> llmos.v1.Explanation
+	18,  // 29: llmos.v1.PlanJobResponse.blocked_after_stop:type_name -> llmos.v1.Explanation
+	25,  // 30: llmos.v1.ListQueuesResponse.queues:type_name -> llmos.v1.QueueView
+	99,  // 31: llmos.v1.QueueView.queue:type_name -> llmos.v1.Queue
+	100, // 32: llmos.v1.QueueView.used:type_name -> llmos.v1.QuotaLimit
+	36,  // 33: llmos.v1.QueueView.effective:type_name -> llmos.v1.EffectiveQueueRules
+	99,  // 34: llmos.v1.SetQueuesRequest.queues:type_name -> llmos.v1.Queue
+	101, // 35: llmos.v1.ListUsageResponse.days:type_name -> llmos.v1.UsageDay
+	102, // 36: llmos.v1.CreateReservationRequest.reservation:type_name -> llmos.v1.Reservation
+	102, // 37: llmos.v1.ListReservationsResponse.reservations:type_name -> llmos.v1.Reservation
+	103, // 38: llmos.v1.EffectiveQueueRules.network:type_name -> llmos.v1.NetworkReach
+	40,  // 39: llmos.v1.SecurityReport.findings:type_name -> llmos.v1.SecurityFinding
+	1,   // 40: llmos.v1.SecurityFinding.severity:type_name -> llmos.v1.SecuritySeverity
+	104, // 41: llmos.v1.SetSchedulerConfigRequest.config:type_name -> llmos.v1.SchedulerConfig
+	73,  // 42: llmos.v1.DrainNodeResponse.to_copy:type_name -> llmos.v1.ContentSummary
+	48,  // 43: llmos.v1.ListCheckpointsResponse.checkpoints:type_name -> llmos.v1.CheckpointView
+	94,  // 44: llmos.v1.ListCheckpointsResponse.refused:type_name -> llmos.v1.Event
+	105, // 45: llmos.v1.ListCheckpointsResponse.store_status:type_name -> llmos.v1.JobStoreStatus
+	2,   // 46: llmos.v1.CheckpointView.state:type_name -> llmos.v1.CheckpointState
+	106, // 47: llmos.v1.CheckpointView.ranks:type_name -> llmos.v1.Checkpoint
+	51,  // 48: llmos.v1.Forecast.series:type_name -> llmos.v1.ForecastSeries
+	52,  // 49: llmos.v1.ForecastSeries.samples:type_name -> llmos.v1.ForecastPoint
+	52,  // 50: llmos.v1.ForecastSeries.band:type_name -> llmos.v1.ForecastPoint
+	107, // 51: llmos.v1.UpdateJobsRequest.change:type_name -> llmos.v1.JobChange
+	9,   // 52: llmos.v1.UpdateJobsResponse.jobs:type_name -> llmos.v1.JobView
+	59,  // 53: llmos.v1.GetSeriesResponse.series:type_name -> llmos.v1.Series
+	108, // 54: llmos.v1.ListRunsRequest.goal:type_name -> llmos.v1.MetricGoal
+	62,  // 55: llmos.v1.ListRunsResponse.runs:type_name -> llmos.v1.Run
+	108, // 56: llmos.v1.ListRunsResponse.goal:type_name -> llmos.v1.MetricGoal
+	97,  // 57: llmos.v1.Run.state:type_name -> llmos.v1.JobState
+	85,  // 58: llmos.v1.Run.parameters:type_name -> llmos.v1.Run.ParametersEntry
+	96,  // 59: llmos.v1.Run.metrics:type_name -> llmos.v1.MetricSummary
+	10,  // 60: llmos.v1.Run.problem:type_name -> llmos.v1.Problem
+	65,  // 61: llmos.v1.JobReport.parts:type_name -> llmos.v1.TimePart
+	66,  // 62: llmos.v1.JobReport.losses:type_name -> llmos.v1.TimeLoss
+	65,  // 63: llmos.v1.TimeLoss.parts:type_name -> llmos.v1.TimePart
+	109, // 64: llmos.v1.NodeView.node:type_name -> llmos.v1.Node
+	110, // 65: llmos.v1.NodeView.account:type_name -> llmos.v1.NodeAccount
+	111, // 66: llmos.v1.NodeView.sample:type_name -> llmos.v1.NodeSample
+	92,  // 67: llmos.v1.NodeView.allocations:type_name -> llmos.v1.Allocation
+	94,  // 68: llmos.v1.NodeView.events:type_name -> llmos.v1.Event
+	73,  // 69: llmos.v1.NodeView.to_copy:type_name -> llmos.v1.ContentSummary
+	69,  // 70: llmos.v1.ListNodesResponse.nodes:type_name -> llmos.v1.NodeView
+	73,  // 71: llmos.v1.RemoveNodeResponse.last_copies:type_name -> llmos.v1.ContentSummary
+	73,  // 72: llmos.v1.ContentHealth.lost:type_name -> llmos.v1.ContentSummary
+	73,  // 73: llmos.v1.ContentHealth.unavailable:type_name -> llmos.v1.ContentSummary
+	73,  // 74: llmos.v1.ContentHealth.under_replicated:type_name -> llmos.v1.ContentSummary
+	37,  // 75: llmos.v1.ServerStatus.security:type_name -> llmos.v1.ServerSecurity
+	76,  // 76: llmos.v1.ClusterStatus.servers:type_name -> llmos.v1.ServerStatus
+	78,  // 77: llmos.v1.ClusterStatus.upgrade:type_name -> llmos.v1.Upgrade
+	94,  // 78: llmos.v1.ClusterStatus.events:type_name -> llmos.v1.Event
+	74,  // 79: llmos.v1.ClusterStatus.content:type_name -> llmos.v1.ContentHealth
+	86,  // 80: llmos.v1.ClusterStatus.sandbox_problems:type_name -> llmos.v1.ClusterStatus.SandboxProblemsEntry
+	112, // 81: llmos.v1.CreateJoinTokenRequest.role:type_name -> llmos.v1.MemberRole
+	113, // 82: llmos.v1.CreateJoinTokenRequest.access_role:type_name -> llmos.v1.AccessRole
+	114, // 83: llmos.v1.CreateJoinTokenRequest.reusable:type_name -> llmos.v1.NodePresets
+	3,   // 84: llmos.v1.ClusterService.SubmitJob:input_type -> llmos.v1.SubmitJobRequest
+	5,   // 85: llmos.v1.ClusterService.SubmitJobs:input_type -> llmos.v1.SubmitJobsRequest
+	8,   // 86: llmos.v1.ClusterService.GetJob:input_type -> llmos.v1.GetJobRequest
+	13,  // 87: llmos.v1.ClusterService.ListJobs:input_type -> llmos.v1.ListJobsRequest
+	15,  // 88: llmos.v1.ClusterService.StopJob:input_type -> llmos.v1.StopJobRequest
+	115, // 89: llmos.v1.ClusterService.SignalJob:input_type -> llmos.v1.SignalJobRequest
+	55,  // 90: llmos.v1.ClusterService.UpdateJobs:input_type -> llmos.v1.UpdateJobsRequest
+	17,  // 91: llmos.v1.ClusterService.ExplainJob:input_type -> llmos.v1.ExplainJobRequest
+	67,  // 92: llmos.v1.ClusterService.WatchJob:input_type -> llmos.v1.WatchJobRequest
+	53,  // 93: llmos.v1.ClusterService.WatchChanges:input_type -> llmos.v1.WatchChangesRequest
+	116, // 94: llmos.v1.ClusterService.ReadLogs:input_type -> llmos.v1.ReadLogsRequest
+	57,  // 95: llmos.v1.ClusterService.GetSeries:input_type -> llmos.v1.GetSeriesRequest
+	60,  // 96: llmos.v1.ClusterService.ListRuns:input_type -> llmos.v1.ListRunsRequest
+	63,  // 97: llmos.v1.ClusterService.GetReport:input_type -> llmos.v1.GetReportRequest
+	117, // 98: llmos.v1.ClusterService.Exec:input_type -> llmos.v1.ExecInput
+	118, // 99: llmos.v1.ClusterService.Forward:input_type -> llmos.v1.ForwardInput
+	68,  // 100: llmos.v1.ClusterService.ListNodes:input_type -> llmos.v1.ListNodesRequest
+	71,  // 101: llmos.v1.ClusterService.RemoveNode:input_type -> llmos.v1.RemoveNodeRequest
+	75,  // 102: llmos.v1.ClusterService.GetStatus:input_type -> llmos.v1.GetStatusRequest
+	83,  // 103: llmos.v1.ClusterService.CreateJoinToken:input_type -> llmos.v1.CreateJoinTokenRequest
+	20,  // 104: llmos.v1.ClusterService.PlanJob:input_type -> llmos.v1.PlanJobRequest
+	23,  // 105: llmos.v1.ClusterService.ListQueues:input_type -> llmos.v1.ListQueuesRequest
+	26,  // 106: llmos.v1.ClusterService.SetQueues:input_type -> llmos.v1.SetQueuesRequest
+	28,  // 107: llmos.v1.ClusterService.ListUsage:input_type -> llmos.v1.ListUsageRequest
+	30,  // 108: llmos.v1.ClusterService.CreateReservation:input_type -> llmos.v1.CreateReservationRequest
+	32,  // 109: llmos.v1.ClusterService.RemoveReservation:input_type -> llmos.v1.RemoveReservationRequest
+	34,  // 110: llmos.v1.ClusterService.ListReservations:input_type -> llmos.v1.ListReservationsRequest
+	41,  // 111: llmos.v1.ClusterService.GetSchedulerConfig:input_type -> llmos.v1.GetSchedulerConfigRequest
+	42,  // 112: llmos.v1.ClusterService.SetSchedulerConfig:input_type -> llmos.v1.SetSchedulerConfigRequest
+	38,  // 113: llmos.v1.ClusterService.CheckSecurity:input_type -> llmos.v1.CheckSecurityRequest
+	44,  // 114: llmos.v1.ClusterService.DrainNode:input_type -> llmos.v1.DrainNodeRequest
+	119, // 115: llmos.v1.ClusterService.ListTransfers:input_type -> llmos.v1.ListTransfersRequest
+	46,  // 116: llmos.v1.ClusterService.ListCheckpoints:input_type -> llmos.v1.ListCheckpointsRequest
+	120, // 117: llmos.v1.ClusterService.ListArtifacts:input_type -> llmos.v1.ListArtifactsRequest
+	121, // 118: llmos.v1.ClusterService.PreparePush:input_type -> llmos.v1.PreparePushRequest
+	122, // 119: llmos.v1.ClusterService.PublishArtifact:input_type -> llmos.v1.PublishArtifactRequest
+	123, // 120: llmos.v1.ClusterService.ResolveInput:input_type -> llmos.v1.ResolveInputRequest
+	124, // 121: llmos.v1.ClusterService.InspectWorkdir:input_type -> llmos.v1.InspectWorkdirRequest
+	125, // 122: llmos.v1.ClusterService.CollectFiles:input_type -> llmos.v1.CollectFilesRequest
+	126, // 123: llmos.v1.ClusterService.SendContent:input_type -> llmos.v1.SendContentInput
+	127, // 124: llmos.v1.ClusterService.ReadContent:input_type -> llmos.v1.ReadContentRequest
+	128, // 125: llmos.v1.ClusterService.FetchContent:input_type -> llmos.v1.FetchContentRequest
+	129, // 126: llmos.v1.ClusterService.ChangeArtifact:input_type -> llmos.v1.ChangeArtifactRequest
+	130, // 127: llmos.v1.ClusterService.RemoveArtifact:input_type -> llmos.v1.RemoveArtifactRequest
+	49,  // 128: llmos.v1.ClusterService.GetForecast:input_type -> llmos.v1.GetForecastRequest
+	131, // 129: llmos.v1.ClusterService.DivideGPU:input_type -> llmos.v1.DivideGPURequest
+	132, // 130: llmos.v1.ClusterService.RepairNode:input_type -> llmos.v1.RepairNodeRequest
+	133, // 131: llmos.v1.ClusterService.TestNode:input_type -> llmos.v1.TestNodeRequest
+	134, // 132: llmos.v1.ClusterService.ScaleService:input_type -> llmos.v1.ScaleServiceRequest
+	135, // 133: llmos.v1.ClusterService.CreateAccessKey:input_type -> llmos.v1.CreateAccessKeyRequest
+	136, // 134: llmos.v1.ClusterService.ListAccessKeys:input_type -> llmos.v1.ListAccessKeysRequest
+	137, // 135: llmos.v1.ClusterService.RemoveAccessKey:input_type -> llmos.v1.RemoveAccessKeyRequest
+	79,  // 136: llmos.v1.ClusterService.FinishUpgrade:input_type -> llmos.v1.FinishUpgradeRequest
+	82,  // 137: llmos.v1.ClusterService.HoldUpgrade:input_type -> llmos.v1.HoldUpgradeRequest
+	80,  // 138: llmos.v1.ClusterService.RemoveServer:input_type -> llmos.v1.RemoveServerRequest
+	138, // 139: llmos.v1.ClusterService.WatchRoutes:input_type -> llmos.v1.WatchRoutesRequest
+	118, // 140: llmos.v1.ClusterService.ConnectReplica:input_type -> llmos.v1.ForwardInput
+	139, // 141: llmos.v1.ClusterService.ReportTraffic:input_type -> llmos.v1.ReportTrafficRequest
+	4,   // 142: llmos.v1.ClusterService.SubmitJob:output_type -> llmos.v1.SubmitJobResponse
+	6,   // 143: llmos.v1.ClusterService.SubmitJobs:output_type -> llmos.v1.SubmitJobsResponse
+	9,   // 144: llmos.v1.ClusterService.GetJob:output_type -> llmos.v1.JobView
+	14,  // 145: llmos.v1.ClusterService.ListJobs:output_type -> llmos.v1.ListJobsResponse
+	16,  // 146: llmos.v1.ClusterService.StopJob:output_type -> llmos.v1.StopJobResponse
+	140, // 147: llmos.v1.ClusterService.SignalJob:output_type -> llmos.v1.SignalJobResponse
+	56,  // 148: llmos.v1.ClusterService.UpdateJobs:output_type -> llmos.v1.UpdateJobsResponse
+	18,  // 149: llmos.v1.ClusterService.ExplainJob:output_type -> llmos.v1.Explanation
+	9,   // 150: llmos.v1.ClusterService.WatchJob:output_type -> llmos.v1.JobView
+	54,  // 151: llmos.v1.ClusterService.WatchChanges:output_type -> llmos.v1.Changes
+	141, // 152: llmos.v1.ClusterService.ReadLogs:output_type -> llmos.v1.LogChunk
+	58,  // 153: llmos.v1.ClusterService.GetSeries:output_type -> llmos.v1.GetSeriesResponse
+	61,  // 154: llmos.v1.ClusterService.ListRuns:output_type -> llmos.v1.ListRunsResponse
+	64,  // 155: llmos.v1.ClusterService.GetReport:output_type -> llmos.v1.JobReport
+	142, // 156: llmos.v1.ClusterService.Exec:output_type -> llmos.v1.ExecOutput
+	143, // 157: llmos.v1.ClusterService.Forward:output_type -> llmos.v1.ForwardOutput
+	70,  // 158: llmos.v1.ClusterService.ListNodes:output_type -> llmos.v1.ListNodesResponse
+	72,  // 159: llmos.v1.ClusterService.RemoveNode:output_type -> llmos.v1.RemoveNodeResponse
+	77,  // 160: llmos.v1.ClusterService.GetStatus:output_type -> llmos.v1.ClusterStatus
+	84,  // 161: llmos.v1.ClusterService.CreateJoinToken:output_type -> llmos.v1.CreateJoinTokenResponse
+	21,  // 162: llmos.v1.ClusterService.PlanJob:output_type -> llmos.v1.PlanJobResponse
+	24,  // 163: llmos.v1.ClusterService.ListQueues:output_type -> llmos.v1.ListQueuesResponse
+	27,  // 164: llmos.v1.ClusterService.SetQueues:output_type -> llmos.v1.SetQueuesResponse
+	29,  // 165: llmos.v1.ClusterService.ListUsage:output_type -> llmos.v1.ListUsageResponse
+	31,  // 166: llmos.v1.ClusterService.CreateReservation:output_type -> llmos.v1.CreateReservationResponse
+	33,  // 167: llmos.v1.ClusterService.RemoveReservation:output_type -> llmos.v1.RemoveReservationResponse
+	35,  // 168: llmos.v1.ClusterService.ListReservations:output_type -> llmos.v1.ListReservationsResponse
+	104, // 169: llmos.v1.ClusterService.GetSchedulerConfig:output_type -> llmos.v1.SchedulerConfig
+	43,  // 170: llmos.v1.ClusterService.SetSchedulerConfig:output_type -> llmos.v1.SetSchedulerConfigResponse
+	39,  // 171: llmos.v1.ClusterService.CheckSecurity:output_type -> llmos.v1.SecurityReport
+	45,  // 172: llmos.v1.ClusterService.DrainNode:output_type -> llmos.v1.DrainNodeResponse
+	144, // 173: llmos.v1.ClusterService.ListTransfers:output_type -> llmos.v1.ListTransfersResponse
+	47,  // 174: llmos.v1.ClusterService.ListCheckpoints:output_type -> llmos.v1.ListCheckpointsResponse
+	145, // 175: llmos.v1.ClusterService.ListArtifacts:output_type -> llmos.v1.ListArtifactsResponse
+	146, // 176: llmos.v1.ClusterService.PreparePush:output_type -> llmos.v1.PreparePushResponse
+	147, // 177: llmos.v1.ClusterService.PublishArtifact:output_type -> llmos.v1.PublishArtifactResponse
+	148, // 178: llmos.v1.ClusterService.ResolveInput:output_type -> llmos.v1.ResolveInputResponse
+	149, // 179: llmos.v1.ClusterService.InspectWorkdir:output_type -> llmos.v1.InspectWorkdirResponse
+	150, // 180: llmos.v1.ClusterService.CollectFiles:output_type -> llmos.v1.CollectFilesResponse
+	151, // 181: llmos.v1.ClusterService.SendContent:output_type -> llmos.v1.SendContentOutput
+	152, // 182: llmos.v1.ClusterService.ReadContent:output_type -> llmos.v1.ContentPart
+	153, // 183: llmos.v1.ClusterService.FetchContent:output_type -> llmos.v1.FetchProgress
+	154, // 184: llmos.v1.ClusterService.ChangeArtifact:output_type -> llmos.v1.ChangeArtifactResponse
+	155, // 185: llmos.v1.ClusterService.RemoveArtifact:output_type -> llmos.v1.RemoveArtifactResponse
+	50,  // 186: llmos.v1.ClusterService.GetForecast:output_type -> llmos.v1.Forecast
+	156, // 187: llmos.v1.ClusterService.DivideGPU:output_type -> llmos.v1.DivideGPUResponse
+	157, // 188: llmos.v1.ClusterService.RepairNode:output_type -> llmos.v1.RepairNodeResponse
+	158, // 189: llmos.v1.ClusterService.TestNode:output_type -> llmos.v1.TestNodeResponse
+	159, // 190: llmos.v1.ClusterService.ScaleService:output_type -> llmos.v1.ScaleServiceResponse
+	160, // 191: llmos.v1.ClusterService.CreateAccessKey:output_type -> llmos.v1.CreateAccessKeyResponse
+	161, // 192: llmos.v1.ClusterService.ListAccessKeys:output_type -> llmos.v1.ListAccessKeysResponse
+	162, // 193: llmos.v1.ClusterService.RemoveAccessKey:output_type -> llmos.v1.RemoveAccessKeyResponse
+	78,  // 194: llmos.v1.ClusterService.FinishUpgrade:output_type -> llmos.v1.Upgrade
+	78,  // 195: llmos.v1.ClusterService.HoldUpgrade:output_type -> llmos.v1.Upgrade
+	81,  // 196: llmos.v1.ClusterService.RemoveServer:output_type -> llmos.v1.RemoveServerResponse
+	163, // 197: llmos.v1.ClusterService.WatchRoutes:output_type -> llmos.v1.ServiceRoutes
+	143, // 198: llmos.v1.ClusterService.ConnectReplica:output_type -> llmos.v1.ForwardOutput
+	164, // 199: llmos.v1.ClusterService.ReportTraffic:output_type -> llmos.v1.ReportTrafficResponse
+	142, // [142:200] is the sub-list for method output_type
+	84,  // [84:142] is the sub-list for method input_type
+	84,  // [84:84] is the sub-list for extension type_name
+	84,  // [84:84] is the sub-list for extension extendee
+	0,   // [0:84] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_api_proto_init() }

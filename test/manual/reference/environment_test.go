@@ -238,7 +238,7 @@ var undocumentedNames = strings.Fields(strings.Join([]string{
 	// The name of a secret, and GGUF quantizations.
 	"HF_TOKEN Q4_K_M Q8_0",
 	// Inference engines read these variables; see docs/serving/engines.md.
-	"LLAMA_API_KEY VLLM_API_KEY",
+	"LLAMA_API_KEY VLLM_API_KEY VLLM_SERVER_DEV_MODE",
 	// Settings of the installers that build an environment.
 	"PIP_DISABLE_PIP_VERSION_CHECK PIP_REQUIRE_HASHES PIP_ROOT_USER_ACTION HTTP_PROXY HTTPS_PROXY SSL_CERT_FILE SSL_CLIENT_CERT PDM_BUILD_SCM_VERSION",
 	"UV_CACHE_DIR UV_HTTP_RETRIES UV_HTTP_TIMEOUT UV_INDEX_STRATEGY UV_LINK_MODE UV_NATIVE_TLS UV_NO_CACHE UV_NO_PROGRESS UV_PRERELEASE UV_PROJECT",

@@ -114,12 +114,14 @@ var otherReasons = []pendingReason{
 	{"server/controller", "Checkpoint unreachable", "The only copy of the job's latest checkpoint is on an unreachable node. llmos waits up to 30 minutes before the job restarts without that checkpoint.", "Bring the node back. If the node is permanently lost, run `llmos nodes rm NODE --force` to give up the checkpoint and end the wait."},
 	{"server/controller", "Placement rejected", "The scheduler selected nodes for the job, but the servers rejected that placement. llmos tries again within 1 minute.", "If the reason persists, fix the cause that `llmos why` reports."},
 	{"server/controller", "Waiting for an idle replica", "The replica will replace idle replicas of another service after their minimum residence time.", "Wait, or lower `service.scale.min_residence` of the other service."},
+	{"server/controller", "Waiting for its job", "The replica belongs to a job's service, and starts only together with that job.", "Run `llmos why` on the job."},
 	{"server/controller", "Not yet scheduled", "The scheduler has not processed the job yet.", "No action is needed."},
 }
 
 // runningReasons is like otherReasons for jobs that are running.
 var runningReasons = []pendingReason{
 	{"server/controller", "Ranks not ready", "Some ranks are still fetching their container image, inputs or checkpoint. No rank starts until all ranks are ready.", "Wait. `llmos why` lists the ranks that are not ready."},
+	{"server/controller server/api", "Waiting for a service", "The job's tasks start when the minimum replicas of the job's services are ready.", "Run `llmos logs JOB` to see the output of the replicas."},
 	{"server/hang server/hang", "Stalled", "The job has stopped reporting new training steps.", "Check the logs of the ranks that `llmos why` lists. Set `hung_after` to restart stalled jobs automatically."},
 	{"server/hang", "Straggler", "One rank is slowing down the other ranks.", "Check that rank's node. Set `slow_after` to move the job off slow nodes automatically."},
 	{"server/liveness", "Node unreachable", "Neither the servers nor the job's other nodes can reach one of the job's nodes.", "Wait until llmos replaces the node after `lost_after`. Set `lease: act` for faster replacement."},

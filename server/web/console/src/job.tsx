@@ -12,7 +12,8 @@ import { isDiverged, shownState } from './health';
 import { JobSource, gitLabels } from './job_source';
 import { anything, hurry, oneJob, slowly, useLive } from './live';
 import { Curves } from './curves';
-import { arrayText, attemptsOf, ended, front, gpusOf, isParent, isReplica, isService, modelOf, part, sentence, stateOf, stepText, tasksOf } from './model';
+import { arrayText, attemptsOf, ended, front, gpusOf, isParent, isReplica, isService, modelOf, ownerOf, part, sentence, stateOf, stepText, tasksOf } from './model';
+import { OwnedServices } from './owned_services';
 import { Ago, Bar, Command, Missing, Moment, State, Text, mayChange, propose, quoted } from './parts';
 import { Ranks } from './ranks';
 import { go } from './route';
@@ -31,7 +32,7 @@ export function proposeStop(view: JobView): void {
   const ends = isService(job.spec) ? `This stops the service and its ${count(view.replicas.length, 'replica')}. New requests to the service will fail.`
     : job.spec.cron ? 'This stops the schedule. Runs that have already started continue.'
     : job.spec.array ? `This stops ${count(job.copies_unfinished, 'unfinished array job')}.`
-    : running > 0 ? `This stops ${count(running, 'task')} on ${count(new Set(view.tasks.map((t) => t.node_id)).size, 'node')}. ${saved}`
+    : running > 0 ? `This stops ${count(running, 'task')} on ${count(new Set(view.tasks.map((t) => t.node_id)).size, 'node')}${view.service_ids?.length ? `, and the job's ${count(view.service_ids.length, 'service')}` : ''}. ${saved}`
       : 'This removes the job from the queue. The job will not run.';
   propose({ title: `Stop ${job.id}?`, ends: <p>{ends}</p>, line: `llmos stop ${quoted(job.id)}`, verb: isService(job.spec) ? 'Stop service' : 'Stop job', danger: true,
     run: () => change(`/jobs/${path(job.id)}:stop`, { reason: 'from the console' }) });
@@ -84,9 +85,9 @@ function Actions({ view }: { view: JobView }): JSX.Element {
   return <div class="actions">
     {!isParent(job.spec) && <a class="button" href={`/jobs/${path(job.id)}/logs`}>Logs</a>}
     {mayChange() && running && <a class="button" href={`/shell/${path(job.id)}`} target="_blank" rel="noopener">Shell</a>}
-    {mayChange() && isService(job.spec) && !ended(job) && <><Scale view={view} /><RollbackButton view={view} /></>}
-    {mayChange() && !isReplica(job) && <button type="button" onClick={() => go(`/new?from=${path(job.id)}`)}>Edit and run again</button>}
-    {mayChange() && !ended(job) && <button type="button" class="danger" onClick={() => proposeStop(view)}>Stop</button>}
+    {mayChange() && isService(job.spec) && !ended(job) && <><Scale view={view} />{!ownerOf(job) && <RollbackButton view={view} />}</>}
+    {mayChange() && !isReplica(job) && !ownerOf(job) && <button type="button" onClick={() => go(`/new?from=${path(job.id)}`)}>Edit and run again</button>}
+    {mayChange() && !ended(job) && !ownerOf(job) && <button type="button" class="danger" onClick={() => proposeStop(view)}>Stop</button>}
   </div>;
 }
 
@@ -94,11 +95,12 @@ function Facts({ view }: { view: JobView }): JSX.Element {
   const { job } = view;
   const { spec } = job;
   const gpus = gpusOf(spec);
+  const parent = job.parent || ownerOf(job) || job.evaluates;
   const facts: [string, JSX.Element | string][] = [
     [spec.array ? 'Resources per array job' : spec.cron ? 'Resources per run' : isService(spec) ? 'Resources per replica' : 'Resources', `${count(tasksOf(spec), 'task')}${gpus ? `, ${count(gpus, 'GPU')}${modelOf(spec) ? ` (${modelOf(spec)})` : ''}` : ''}`],
     ['Queue', <Text of={spec.queue || 'default'} />], ['User', <User id={job.user} />], ['Priority', String(spec.priority)],
     ['Submitted', <Moment ms={job.submitted_ms} />], ...(Number(job.epoch) ? [['Attempt', `${attemptsOf(job)}${job.retries_left ? ` (${count(job.retries_left, 'retry', 'retries')} left)` : ''}`] as [string, string]] : []),
-    ...(job.parent ? [['Parent job', <a href={`/jobs/${path(job.parent)}`}><Text of={job.parent} /></a>] as [string, JSX.Element]] : []),
+    ...(parent ? [['Parent job', <a href={`/jobs/${path(parent)}`}><Text of={parent} /></a>] as [string, JSX.Element]] : []),
     ...Object.entries(spec.labels).filter(([k]) => !Object.values(gitLabels).includes(k)).slice(0, 20).map(([k, v]): [string, JSX.Element] => [k, <Text of={v} />]),
   ];
   return <dl class="facts">{facts.map(([name, text]) => <div key={name}><dt><Text of={name} /></dt><dd>{text}</dd></div>)}</dl>;
@@ -157,6 +159,7 @@ export function JobPage({ id }: { id: string }): JSX.Element {
     <TrackerLinks view={view} />
     {view.job.spec.array && <ArrayComparison id={view.job.id} />}
     {service && <ServicePanel view={view} names={names} />}
+    <OwnedServices ids={view.service_ids ?? []} />
     <Curves view={view} />
     {view.tasks.length > 0 && <Ranks view={view} names={names} />}
     {(view.job.spec.array || view.job.spec.cron) && <ChildJobs parent={view.job} />}

@@ -7,7 +7,7 @@ import { capitalize, count, whole } from './format';
 import { shownState } from './health';
 import { CompareButton, SelectJob } from './job_selection';
 import { anyJob, slowly, status, useLive } from './live';
-import { ended, front, gpusText, isReplica, isService, part, rowFields, sentence, stateOf, tone, when } from './model';
+import { ended, front, gpusText, isReplica, isService, ownerOf, part, rowFields, sentence, stateOf, tone, when } from './model';
 import { Bar, Choice, Filter, Missing, Moment, State, Text } from './parts';
 import { choose, chosen } from './route';
 import type { JobView, Jobs, QueueView } from './types';
@@ -107,7 +107,7 @@ export function JobsPage(): JSX.Element {
   const filtered = ['state', 'user', 'queue', 'name', 'before'].some((name) => chosen(name));
   const user = chosen('user');
   const oldest = data?.jobs[0]?.job.id ?? '';
-  const jobs = (data?.jobs ?? []).filter((v) => !isReplica(v.job) && (filtered || !v.job.parent || stateOf(v.job) !== 'succeeded')).reverse(); // their parent has them
+  const jobs = (data?.jobs ?? []).filter((v) => !isReplica(v.job) && (filtered || !ownerOf(v.job)) && (filtered || !v.job.parent || stateOf(v.job) !== 'succeeded')).reverse(); // their parent has them
   return <main>
     <h1>Jobs</h1>
     <Room />

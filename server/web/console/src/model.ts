@@ -22,6 +22,17 @@ export const ended = (job: Job): boolean => ['succeeded', 'failed', 'cancelled']
 export const isService = (spec: JobSpec): boolean => spec.kind === 'JOB_KIND_SERVICE';
 
 /** A replica is shown with its service, and not beside it. */
+/** Returns the ID of the job that owns a service, or an empty string. */
+export const ownerOf = (job: Job): string => job.serving?.owner?.job_id ?? '';
+
+/** Describes the weights of a service that follows a job or an artifact. */
+export function weightsText(job: Job): string {
+  const weights = job.serving?.weights;
+  if (!weights) return '';
+  const current = weights.current ? `weights version ${weights.current.number}` : 'waiting for the first weights';
+  return weights.rejected_reason ? `${current}; version ${weights.rejected_number} was rejected: ${weights.rejected_reason}` : current;
+}
+
 export const isReplica = (job: Job): boolean => !!job.parent && !!job.spec.service;
 
 /** Whether it only starts others, which run and print. */

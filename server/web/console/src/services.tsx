@@ -5,7 +5,7 @@ import { useState } from 'preact/hooks';
 import { change, only, path } from './api';
 import { count, value, whole, word } from './format';
 import { anyJob, status, useLive } from './live';
-import { ended, gpusText, isService, rolloutText, rowFields, stateOf } from './model';
+import { ended, gpusText, isService, rolloutText, ownerOf, rowFields, stateOf, weightsText } from './model';
 import { Command, Filter, Missing, State, Text, propose, quoted } from './parts';
 import { chosen } from './route';
 import { ReplicaLogs, TrafficCharts } from './service_details';
@@ -71,14 +71,14 @@ export function ServicePanel({ view, names }: { view: JobView; names: Map<string
     ['In-flight requests', whole(service.outstanding), false], ['Queued requests', whole(service.waiting), service.waiting > 0], ['Error rate (last minute)', `${(service.failed_share * 100).toFixed(1)}%`, service.failed_share > 0.01]] : [];
   return <>
     <div class="figures">{figures.map(([name, text, bad]) => <div key={name} class={bad ? 'warn-text' : ''}><b>{text}</b> {name}</div>)}</div>
-    <p class="faint sentence"><Message of={[job.serving?.rollout === 'ROLLOUT_STATE_DONE' ? '' : job.serving?.reason, service?.next].filter(Boolean).join('; ')} /></p>
+    <p class="faint sentence"><Message of={[weightsText(job), job.serving?.rollout === 'ROLLOUT_STATE_DONE' ? '' : job.serving?.reason, service?.next].filter(Boolean).join('; ')} /></p>
     {!ended(job) && <TrafficCharts id={job.id} />}
     {view.replicas.length > 0 && <section><h2>Replicas</h2><table class="list"><thead><tr><th scope="col">State</th><th scope="col">Replica</th><th scope="col">Node</th><th scope="col" class="number">Revision</th></tr></thead>
       <tbody>{view.replicas.map((r) => <tr key={r.job_id}><td><State name={r.status?.ready ? 'ready' : word(r.state, 'JOB_STATE_')} /></td>
         <td class="wide"><a class="row" href={`/jobs/${path(r.job_id)}`}><Text of={r.job_id} /></a>{r.reason && <div class="why"><Text of={r.reason} /></div>}</td>
         <td><Text of={r.node_ids.map((n) => names.get(n) ?? n).join(', ')} /></td><td class="number">{r.status?.revision}</td></tr>)}</tbody></table></section>}
     <ReplicaLogs view={view} />
-    {gateway && !ended(job) && <section class="example"><h2>Send a request</h2>
+    {gateway && !ended(job) && !ownerOf(job) && <section class="example"><h2>Send a request</h2>
       <p>Requests require an API key. Create a key with the CLI:</p>
       <Command line={`export API_KEY=$(llmos key create -q --queue ${quoted(job.spec.queue || 'default')})`} />
       <p>Then send a request to the gateway:</p>

@@ -17,13 +17,18 @@ export interface JobSpec {
   labels: Record<string, string>; array: { count: number } | null; cron: { schedule: string } | null; service: ServiceSpec | null;
 }
 
-export interface ServiceStatus { replicas: number; revision: string; rollout: string; reason: string; failed_revision: string; previous: JobSpec | null; previous_revision: string }
+export interface WeightsStatus { current: { number: string } | null; rejected_number: string; rejected_reason: string }
+
+export interface ServiceStatus {
+  replicas: number; revision: string; rollout: string; reason: string; failed_revision: string; previous: JobSpec | null; previous_revision: string;
+  owner?: { job_id: string; name: string } | null; weights?: WeightsStatus | null;
+}
 
 export interface Job {
   id: string; spec: JobSpec; state: string; user: string; submitted_ms: string; started_ms: string; finished_ms: string;
   exit_code: number; reason: string; epoch: string; earlier_epochs?: string[]; retries_left: number; parent: string; copies: number;
   copies_unfinished: number; copies_failed: number; saved_ms: string; saved_step: string; preemptions: number;
-  serving: ServiceStatus | null; unkept: string; gpu_milli_ms: string;
+  serving: ServiceStatus | null; unkept: string; gpu_milli_ms: string; evaluates?: string;
 }
 
 export interface Attempt {
@@ -60,6 +65,7 @@ export interface JobView {
   job: Job; attempt: Attempt | null; tasks: Task[]; allocations: Allocation[]; progress: Progress[]; events: Event[]; index: string;
   waiting_reason: string; expected_start_ms: string; expected_end_ms: string; service: ServiceView | null; replicas: ReplicaView[];
   stalls: Stall[]; copies_running: number; env_hidden?: boolean; problem?: Problem | null; metrics?: MetricSummary | null; children_gpu_milli?: string;
+  service_ids?: string[];
 }
 
 export interface Jobs { jobs: JobView[]; more: boolean }
