@@ -349,7 +349,13 @@ func (p *treePlanner) resolveAnnouncements(d *Decision) (resolved []string) {
 
 // isLatestAnnouncement is false for a save that the script may have rotated away since.
 func (p *treePlanner) isLatestAnnouncement(name string) bool {
-	return p.obs.Announcements[name].At.UnixNano() >= p.LastAnnouncement || p.obs.Announcements[name].At.IsZero()
+	at, latest := p.obs.Announcements[name].At, p.LastAnnouncement
+	for _, other := range p.obs.Announcements { // unordered: computes a maximum
+		if !other.At.IsZero() {
+			latest = max(latest, other.At.UnixNano())
+		}
+	}
+	return at.UnixNano() >= latest || at.IsZero()
 }
 
 // Reject omits the entry of a plan that contains the file name, until the entry changes. It returns

@@ -25,4 +25,6 @@ for version in (1, 2, 3):
     (directory / f"answer-{version}").write_text(tokenizer.decode(new))
     while not (directory / f"save-{version}").exists():
         time.sleep(0.1)
-    model.save_pretrained(Path(os.environ["LLMOS_CHECKPOINT_DIR"]) / f"step-{version}")
+    save = Path(os.environ["LLMOS_CHECKPOINT_DIR"]) / f"step-{version}"
+    model.save_pretrained(f"{save}.tmp")
+    os.rename(f"{save}.tmp", save)
