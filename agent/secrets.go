@@ -56,7 +56,7 @@ func (p *secretProvider) removeStaleSecrets() {
 // injectSecrets writes the task's secrets to a tmpfs and adds their location to spec. While no
 // server is available, it calls reportWaiting and retries until ctx is canceled.
 func (p *secretProvider) injectSecrets(ctx context.Context, a *pb.Assignment, spec *exec.Spec, reportWaiting func(string)) error {
-	if len(a.GetRole().GetSecrets()) == 0 {
+	if len(a.GetRole().GetSecrets()) == 0 && (!a.GetSlurm() || a.GetTask().GetRank() != 0) {
 		return nil
 	}
 	memory, err := exec.EnsureSecretsRoot(exec.TmpfsCandidates()...)

@@ -130,6 +130,7 @@ func (sup *supervisor) run(ctx context.Context) {
 		case <-timer.C:
 		}
 		sup.startWeightsUpdaters(ctx)
+		sup.sendTimeLimitWarnings()
 		next := sup.reconcileOnce(ctx)
 		if sup.needsReconcile {
 			next = sup.reconcileOnce(ctx)

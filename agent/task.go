@@ -44,6 +44,8 @@ type task struct {
 	parked          *exec.Handle         // handle of the parked processes; nil if there are none
 	progress        *pb.Progress         // latest progress for the servers; nil before the first update
 
+	warnedAtMS int64 // Assignment.warning_at_ms of the last warning that was sent
+
 	updater       *weightsUpdater   // nil unless the task runs with weights that can change
 	weightsReport *pb.WeightsReport // nil before the updater's first event
 

@@ -18,7 +18,7 @@ func (a *applier) evictAttempt(e *pb.Eviction) *pb.Fault {
 		return state.NewFault(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "retry scheduling", "there is no job %q", truncateText(e.GetJobId()))
 	}
 	words := a.txn.Text(state.DescribeEviction(e.Kind))
-	if words == "" {
+	if words == "" || e.Kind == pb.EvictionKind_EVICTION_KIND_REQUEUE { // only ChangeJob requeues
 		return invalidFieldError("kind", "unknown eviction kind %d", e.Kind)
 	}
 	attempt := a.txn.Attempt(job.Id, e.Epoch)
@@ -72,7 +72,7 @@ func (a *applier) endEvictedAttempt(attempt *pb.Attempt, text string, e *pb.Evic
 func (a *applier) requeueEvicted(job *pb.Job, attempt *pb.Attempt) *pb.Fault {
 	if attempt.Eviction == pb.EvictionKind_EVICTION_KIND_RESIZE {
 		job.Resizes++
-	} else {
+	} else if attempt.Eviction != pb.EvictionKind_EVICTION_KIND_REQUEUE {
 		job.Preemptions++
 	}
 	return a.requeueJob(job, attempt)

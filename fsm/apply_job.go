@@ -11,6 +11,7 @@ import (
 	"llmos/fsm/access"
 	"llmos/fsm/state"
 	"llmos/fsm/stateversion"
+	"llmos/proto/limits"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -51,12 +52,18 @@ func (a *applier) submitJob(c *pb.SubmitJob, r *pb.Result) *pb.Fault {
 	}
 	digest := sha256.Sum256(encoded)
 	request := submitRequest{by: a.submitter(c), digest: digest[:]}
+	if a.hasJobControl() {
+		if request.payload = c.SealedPayload; len(request.payload) > maxSealedPayloadBytes {
+			return invalidFieldError("payload", "the encrypted payload is %d bytes long; the limit is %d", len(request.payload), maxSealedPayloadBytes)
+		}
+	}
 	if c.RequestId != "" {
 		if !state.IsValidID(c.RequestId) {
 			return invalidFieldError("request_id", "invalid request ID %q", truncateText(c.RequestId))
 		}
 		var seen *pb.RequestRecord
 		if request.key, seen = a.findRequest(c); seen != nil {
+			r.JobNumber = a.txn.Job(seen.JobId).GetNumber()
 			return replayRequestResult(seen, digest[:], r)
 		}
 	}
@@ -99,11 +106,15 @@ func (a *applier) submitJob(c *pb.SubmitJob, r *pb.Result) *pb.Fault {
 	return a.inheritCheckpoint(a.txn.Job(r.JobId), parts)
 }
 
+// maxSealedPayloadBytes leaves space for the overhead of the encryption.
+const maxSealedPayloadBytes = limits.SlurmPayloadBytes + 256
+
 // submitRequest describes the request behind a SubmitJob command.
 type submitRequest struct {
 	by      actor
 	key     string      // idempotency key as stored; empty if the request has none
 	digest  []byte      // of the submitted spec
+	payload []byte      // encrypted; set only for a Slurm batch job
 	standby *pb.Standby // set only for a warm spare
 
 	serviceOwner *pb.ServiceOwner // set only for a service that a job owns
@@ -148,7 +159,11 @@ func (a *applier) createJob(request submitRequest, spec *pb.JobSpec, blocked []s
 	name := state.JobName(spec)
 	job := &pb.Job{Id: state.JobID(name, a.txn.NextJobNumber(name)), Spec: spec, State: pb.JobState_JOB_STATE_PENDING,
 		SubmitIndex: a.txn.Index(), SubmitOrdinal: a.txn.NextSubmitOrdinal(), User: request.by.user, SubmittedMs: a.txn.TimeMS(),
-		Reason: a.pendingReason(nil), RetriesLeft: spec.Retries, RequestId: request.key, Limit: request.by.limit, Standby: request.standby, Evaluates: request.evaluates}
+		Reason: a.pendingReason(nil), RetriesLeft: spec.Retries, RequestId: request.key, Limit: request.by.limit, Standby: request.standby, Evaluates: request.evaluates,
+		Number: a.nextJobNumbers(jobCountForSpec(spec)), SealedPayload: request.payload}
+	if !state.IsParentJob(job) {
+		blocked = a.withSingletonBlocker(job, blocked)
+	}
 	with := formatTaskCount(state.WorldSize(spec))
 	switch {
 	case spec.Array != nil:
@@ -172,6 +187,7 @@ func (a *applier) createJob(request submitRequest, spec *pb.JobSpec, blocked []s
 	default:
 		job.ReadyMs = a.txn.TimeMS()
 	}
+	a.applyStartControls(job)
 	if job.State == pb.JobState_JOB_STATE_PENDING {
 		if f := a.bindUpstreamInputs(job, outputIndex{}); f != nil {
 			return f
@@ -182,7 +198,7 @@ func (a *applier) createJob(request submitRequest, spec *pb.JobSpec, blocked []s
 	}
 	a.recordRequest(request, job.Id, r.Revision)
 	a.addEvent("job.submitted", job.Id, "", "", "submitted%s with %s", a.txn.ByUserSuffix(job.User), with)
-	r.JobId = job.Id
+	r.JobId, r.JobNumber = job.Id, job.Number
 	if spec.Array != nil {
 		return a.createArrayTasks(job, blocked)
 	}
@@ -279,6 +295,7 @@ func (a *applier) finishJob(job *pb.Job, final pb.JobState, exitCode int32, why 
 	job.FinishedMs = a.txn.TimeMS()
 	job.Claim = nil
 	job.BlockedBy = nil
+	job.SealedPayload = nil
 	a.countFinishedJob(job)
 	if f := a.txn.PutJob(job); f != nil {
 		return f

@@ -47,6 +47,10 @@ func (a *applier) changeJob(c *pb.ChangeJob, r *pb.Result) *pb.Fault {
 	if c.GetChange() == nil || proto.Equal(c.Change, &pb.JobChange{}) {
 		return fieldError(pb.ErrorKind_ERROR_KIND_INVALID, "change", "specify a field to change, such as the priority", "the request changes nothing")
 	}
+	if !a.hasJobControl() && (c.Change.Requeue || c.Change.Slurm != nil) {
+		c = proto.CloneOf(c)
+		c.Change.Requeue, c.Change.Slurm = false, nil
+	}
 	first := ""
 	for _, id := range strings.Split(c.JobId, JobIDSeparator) {
 		job := txn.FindJob(id)
@@ -55,6 +59,12 @@ func (a *applier) changeJob(c *pb.ChangeJob, r *pb.Result) *pb.Fault {
 		}
 		if first == "" {
 			first = job.Id
+		}
+		if steps := c.Change.GetSlurm().GetSteps(); len(steps) > 0 {
+			if f := a.recordSlurmSteps(job, steps); f != nil {
+				return f
+			}
+			continue
 		}
 		k := &jobChanger{applier: a, txn: txn, change: c.Change, user: c.User, changedSpecs: map[*pb.JobSpec]*pb.JobSpec{}, outputs: outputIndex{}}
 		if f := k.applyToJob(job); f != nil {
@@ -105,7 +115,11 @@ func (jc *jobChanger) checkAllowed(job *pb.Job) *pb.Fault {
 		return fieldConflictError("queue", "omit the queue; only a pending job can move to another queue", "job %s is already running, and its resources count against queue %s until it finishes", job.Id, state.JobQueue(job.Spec))
 	case c.Queue != nil && *c.Queue != state.JobQueue(job.Spec) && (len(jc.applier.unfinishedServices(job)) > 0 || job.Spec.EachCheckpoint != nil):
 		return fieldConflictError("queue", "submit the job again with --queue", "job %s has services or checkpoint.each, so it cannot move to another queue", job.Id)
-	case !isPending && c.GetHeld():
+	case c.Requeue && job.Spec.NoRequeue:
+		return fieldConflictError("requeue", "submit the job again", "job %s was submitted with requeue disabled", job.Id)
+	case c.Slurm != nil && job.Spec.Slurm == nil:
+		return fieldConflictError("slurm", "", "job %s was not submitted with a Slurm command, so its name and comment cannot be changed", job.Id)
+	case !isPending && c.GetHeld() && !c.Requeue:
 		return fieldConflictError("held", "to stop the job, run: llmos stop "+job.Id, "job %s is already running; only a pending job can be held", job.Id)
 	case !isPending && c.After != nil:
 		return fieldConflictError("after", "omit the after field", "job %s is already running, so its dependencies cannot be changed", job.Id)
@@ -245,6 +259,7 @@ func (jc *jobChanger) applyToSpec(spec *pb.JobSpec) *pb.JobSpec {
 	if c.After != nil {
 		next.After = c.After.After
 	}
+	applySlurmChange(next, c.Slurm)
 	jc.changedSpecs[spec] = next
 	return next
 }
@@ -268,7 +283,7 @@ func (jc *jobChanger) putJob(job *pb.Job, spec *pb.JobSpec, blocked []string) *p
 	next, c := state.CopyJob(job), jc.change
 	next.Spec = spec
 	isPending := job.State == pb.JobState_JOB_STATE_PENDING
-	if c.Held != nil && (isPending || !*c.Held || job.State == pb.JobState_JOB_STATE_SCHEDULED) {
+	if c.Held != nil && (isPending || c.Requeue || !*c.Held || job.State == pb.JobState_JOB_STATE_SCHEDULED) {
 		next.Held = *c.Held
 	}
 	if c.First && isPending {
@@ -278,6 +293,7 @@ func (jc *jobChanger) putJob(job *pb.Job, spec *pb.JobSpec, blocked []string) *p
 		if f := jc.applier.checkNewDependencies(job, spec.After); f != nil {
 			return f
 		}
+		blocked = jc.applier.withSingletonBlocker(next, blocked)
 		next.BlockedBy, next.Reason = blocked, jc.applier.pendingReason(blocked)
 		if len(blocked) == 0 && len(job.BlockedBy) > 0 {
 			next.ReadyMs = jc.txn.TimeMS()
@@ -289,7 +305,10 @@ func (jc *jobChanger) putJob(job *pb.Job, spec *pb.JobSpec, blocked []string) *p
 	if next.Held || len(next.BlockedBy) > 0 {
 		next.Claim = nil // a job that cannot start must not reserve capacity
 	}
-	return jc.txn.PutJob(next)
+	if f := jc.txn.PutJob(next); f != nil || !c.Requeue {
+		return f
+	}
+	return jc.applier.requeueRunning(next, jc.user)
 }
 
 // describeJobChange returns a human-readable summary of a job change.
@@ -318,6 +337,12 @@ func (a *applier) describeJobChange(c *pb.JobChange) string {
 	}
 	if c.First {
 		add("moved ahead of the owner's other jobs")
+	}
+	if c.Requeue {
+		add("requeued")
+	}
+	if c.Slurm != nil {
+		add("name or comment")
 	}
 	return strings.Join(all, ", ")
 }

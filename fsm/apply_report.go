@@ -136,6 +136,9 @@ func (a *applier) markJobStarted(jobID string) *pb.Fault {
 	if job.StartedMs != 0 {
 		return nil
 	}
+	if f := a.releaseStartDependents(job); f != nil {
+		return f
+	}
 	next := state.CopyJob(job)
 	next.StartedMs = a.txn.TimeMS()
 	if !next.StopRequested {

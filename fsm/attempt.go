@@ -80,13 +80,15 @@ func (a *applier) finishAttemptIfDone(jobID string, epoch uint64) *pb.Fault {
 	}
 	why := attemptEndCause(attempt)
 	switch {
-	case succeeded == attempt.WorldSize && job.EndReason.GetKind() != pb.EndKind_END_KIND_DIVERGED:
+	case succeeded == attempt.WorldSize && job.EndReason.GetKind() != pb.EndKind_END_KIND_DIVERGED && !a.overridesSuccess(job, attempt):
 		job.Unkept = a.describeUnsavedOutputs(jobID, epoch)
 		return a.finishJob(job, pb.JobState_JOB_STATE_SUCCEEDED, 0, endCause{text: a.txn.Text("all tasks succeeded")})
 	case job.StopRequested:
 		return a.finishStoppedJob(job, stopCause(job))
 	case job.Replica.GetRetireMs() > 0: // a retiring replica was about to be stopped anyway
 		return a.cancelRetiredReplica(job, attempt.Cause)
+	case a.refusesRestart(job, attempt):
+		return a.finishJob(job, pb.JobState_JOB_STATE_FAILED, 1, why)
 	case attempt.Preempted:
 		return cmp.Or(a.requeueEvicted(job, attempt), a.stopSpares(job))
 	case (attempt.Lost || attempt.Blameless && a.txn.Supports(stateversion.DurableContent)) && a.hasLostResumeCheckpoint(job):

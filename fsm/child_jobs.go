@@ -39,6 +39,7 @@ func childJobSpec(parent *pb.JobSpec) *pb.JobSpec {
 // createChildJob stores child job n of parent. The caller must update the parent's child counts.
 func (a *applier) createChildJob(parent *pb.Job, spec *pb.JobSpec, n int32, blocked []string) (*pb.Job, *pb.Fault) {
 	c := a.newChildJob(parent, spec, n, blocked)
+	c.Number = a.nextJobNumbers(1)
 	return c, a.txn.PutJob(c)
 }
 
@@ -58,8 +59,18 @@ func (a *applier) newChildJob(parent *pb.Job, spec *pb.JobSpec, n int32, blocked
 // createArrayTasks creates one child job for each index of an array job.
 func (a *applier) createArrayTasks(parent *pb.Job, blocked []string) *pb.Fault {
 	spec, outputs := childJobSpec(parent.Spec), outputIndex{}
+	number, earlier := parent.Number, a.withSingletonBlocker(parent, nil)
 	for n := range a.arrayIndices(parent.Spec.Array).All() {
-		c := a.newChildJob(parent, spec, n, a.arrayTaskBlockers(spec, n, blocked))
+		blockers := a.arrayTaskBlockers(spec, n, blocked)
+		if len(blockers) == 0 {
+			blockers = earlier
+		}
+		c := a.newChildJob(parent, spec, n, blockers)
+		if number != 0 {
+			number++
+			c.Number = number
+		}
+		a.applyStartControls(c)
 		if f := a.bindUpstreamInputs(c, outputs); f != nil {
 			return f
 		}

@@ -36,13 +36,20 @@ func (a *applier) resolveDependencies(spec *pb.JobSpec, by actor) (*pb.JobSpec, 
 			return nil, nil, withField(conflictError("depend on one of its runs instead", "cannot depend on %s because it is a cron job, which never finishes", job.Id), field)
 		case state.IsService(job) && !state.IsJobFinished(job.State):
 			return nil, nil, withField(conflictError("remove the dependency", "cannot depend on %s because it is a service, which never finishes", job.Id), field)
+		case a.waitsForStart(d) && job.Spec.Array != nil:
+			return nil, nil, withField(conflictError("depend on one of its elements instead", "cannot wait for the start of %s because it is a job array", job.Id), field)
+		case a.waitsForStart(d) && job.StartedMs != 0:
 		case a.isPerIndexDependency(d):
 			if f := a.checkPerIndexDependency(spec, d, job, field); f != nil {
 				return nil, nil, f
 			}
 		case !state.IsJobFinished(job.State):
 			blocked = append(blocked, job.Id)
-		case !a.isDependencySatisfied(d.Kind, job):
+		case a.isDependencySatisfiedFor(spec, d.Kind, job):
+		case spec.Slurm != nil && a.hasJobControl():
+			// Scripts submit a whole pipeline without checking each stage. The job is cancelled.
+			blocked = append(blocked, job.Id)
+		default:
 			return nil, nil, withField(conflictError(fmt.Sprintf("run %s again, or use a different dependency condition", state.JobName(job.Spec)),
 				"the dependency can never be met because job %s %s", job.Id, finalStateText[job.State]), field)
 		}
@@ -59,6 +66,15 @@ func (a *applier) isDependencySatisfied(kind pb.DependencyKind, on *pb.Job) bool
 		return a.countsAsFailed(on)
 	}
 	return on.GetState() == pb.JobState_JOB_STATE_SUCCEEDED
+}
+
+// isDependencySatisfiedFor is isDependencySatisfied for a job with the given spec. For a Slurm job,
+// every job that did not succeed counts as failed, as with afternotok.
+func (a *applier) isDependencySatisfiedFor(spec *pb.JobSpec, kind pb.DependencyKind, on *pb.Job) bool {
+	if kind == pb.DependencyKind_DEPENDENCY_KIND_FAILED && spec.Slurm != nil && a.hasJobControl() {
+		return on.GetState() != pb.JobState_JOB_STATE_SUCCEEDED
+	}
+	return a.isDependencySatisfied(kind, on)
 }
 
 // countsAsFailed reports whether a finished job failed, or was cancelled because a job before it
@@ -87,16 +103,24 @@ func (a *applier) handleDependencyEnd(ended, blockedID string, outputs outputInd
 	next := state.CopyJob(a.txn.Job(blockedID))
 	on := a.txn.Job(ended)
 	final := on.GetState()
-	met := false
+	met, isListed := false, false
 	for _, d := range next.Spec.GetAfter() {
-		met = met || state.DependencyMatches(next, d, ended) && a.isDependencySatisfied(d.Kind, on)
+		if state.DependencyMatches(next, d, ended) {
+			met, isListed = met || a.isDependencySatisfiedFor(next.Spec, d.Kind, on), true
+		}
 	}
-	if !met {
+	if isSingletonBlocker := !isListed && next.Spec.GetSingleton() && a.hasJobControl(); !met && !isSingletonBlocker {
 		next.Skipped = a.txn.Supports(stateversion.Pipelines) && !a.countsAsFailed(on)
 		text := a.txn.Textf("dependency not met: job %s %s", ended, a.txn.Text(finalStateText[final]))
 		return a.finishJob(next, pb.JobState_JOB_STATE_CANCELLED, 0, newEndCause(pb.EndKind_END_KIND_DEPENDENCY_UNMET, text))
 	}
-	next.BlockedBy = slices.DeleteFunc(slices.Clone(next.BlockedBy), func(id string) bool { return id == ended })
+	return a.removeBlocker(next, ended, a.txn.Text(finalStateText[final]), outputs)
+}
+
+// removeBlocker updates a job that no longer waits for the job blocker. what describes the blocker's
+// change, for an event. next must be a mutable copy.
+func (a *applier) removeBlocker(next *pb.Job, blocker, what string, outputs outputIndex) *pb.Fault {
+	next.BlockedBy = a.withSingletonBlocker(next, slices.DeleteFunc(slices.Clone(next.BlockedBy), func(id string) bool { return id == blocker }))
 	if f := a.bindUpstreamInputs(next, outputs); f != nil {
 		return a.finishJob(next, pb.JobState_JOB_STATE_FAILED, missingInputExitCode, newEndCause(pb.EndKind_END_KIND_DEPENDENCY_UNMET, f.Message))
 	}
@@ -108,7 +132,7 @@ func (a *applier) handleDependencyEnd(ended, blockedID string, outputs outputInd
 	if f := a.txn.PutJob(next); f != nil {
 		return f
 	}
-	a.addEvent("job.unblocked", blockedID, "", "", "job %s %s; %s", ended, a.txn.Text(finalStateText[final]), next.Reason)
+	a.addEvent("job.unblocked", next.Id, "", "", "job %s %s; %s", blocker, what, next.Reason)
 	return nil
 }
 

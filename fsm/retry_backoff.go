@@ -24,6 +24,10 @@ func (a *applier) setRetryBackoff(job *pb.Job, ended *pb.Attempt) {
 	if !a.txn.Supports(stateversion.RetryBackoff) {
 		return
 	}
+	if ended.Eviction == pb.EvictionKind_EVICTION_KIND_REQUEUE {
+		job.RetryMs = a.txn.TimeMS() + requeueDelayMS
+		return
+	}
 	if ended.Preempted && ended.Eviction != pb.EvictionKind_EVICTION_KIND_FORECAST && ended.Eviction != pb.EvictionKind_EVICTION_KIND_HUNG {
 		job.RetryMs = 0
 		return

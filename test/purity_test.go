@@ -38,6 +38,7 @@ var purePackages = []string{
 	"proto/limits",
 	"proto/rankaddr",
 	"proto/runmetrics",
+	"proto/slurm",
 	"proto/subjobs",
 	"proto/taskconventions",
 	"proto/textfile",

@@ -10,7 +10,8 @@ import (
 )
 
 // setBaseEnv sets the standard environment variables, such as PATH, HOME, TMPDIR and the cache
-// locations. For a container, the image provides PATH and the cache locations.
+// locations. For a container, the image provides PATH and the cache locations. A Slurm job uses the
+// caches in its submitter's home directory.
 func (s Site) setBaseEnv(a *pb.Assignment, set func(name, value string)) {
 	dir, home := s.shortPathIfLinked(s.TaskDir(a.GetTask().GetId())), s.homeDir(a)
 	temp := exec.TempDir(dir)
@@ -26,7 +27,7 @@ func (s Site) setBaseEnv(a *pb.Assignment, set func(name, value string)) {
 	set("TMPDIR", temp)
 	// Python buffers 8 KiB of output to a pipe, which would delay or lose logs and progress.
 	set("PYTHONUNBUFFERED", "1")
-	if cache := attachedCacheDir(s.TaskDir(a.GetTask().GetId())); cache != "" && !RunsInContainer(a) {
+	if cache := attachedCacheDir(s.TaskDir(a.GetTask().GetId())); cache != "" && !RunsInContainer(a) && !a.GetSlurm() {
 		isSet := func(name string) bool { _, own := a.GetRole().GetEnv()[name]; return own }
 		for _, v := range processsetup.CacheEnv(cache, home, exec.HomeDir(dir), isSet) {
 			name, value, _ := strings.Cut(v, "=")

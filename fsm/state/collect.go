@@ -76,6 +76,9 @@ func (t *Txn) DeleteJob(id string) {
 	if key := ownedKey(j); key != nil {
 		t.owned.Remove(key)
 	}
+	if j.Number != 0 {
+		t.jobNames.Remove(NumberKey(j.Number))
+	}
 	if j.Parent != "" {
 		t.finishedReplicas.Remove(finishedReplicaKey(j))
 	} else {

@@ -302,6 +302,9 @@ func CopyJob(m *pb.Job) *pb.Job {
 		Metrics:          m.Metrics,
 		Evaluates:        m.Evaluates,
 		Evaluated:        m.Evaluated,
+		Number:           m.Number,
+		SealedPayload:    m.SealedPayload,
+		SlurmSteps:       m.SlurmSteps,
 	}
 }
 

@@ -21,4 +21,5 @@ var evictionText = map[pb.EvictionKind]string{
 	pb.EvictionKind_EVICTION_KIND_FORECAST: "stopped because the job was about to run out of memory or disk",
 	pb.EvictionKind_EVICTION_KIND_HUNG:     "stopped because the job hung",
 	pb.EvictionKind_EVICTION_KIND_SLOW:     "stopped to move off a slow node",
+	pb.EvictionKind_EVICTION_KIND_REQUEUE:  "requeued",
 }

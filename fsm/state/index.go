@@ -144,8 +144,11 @@ func (t *Txn) indexJob(old, j *pb.Job) {
 	t.indexPropagation(j)
 }
 
-// indexJobName indexes a new job by name. A child job has no name of its own.
+// indexJobName indexes a new job by number and by name. A child job has no name of its own.
 func (t *Txn) indexJobName(j *pb.Job) {
+	if t.hasNumberKey(j) {
+		t.jobNames.Put(NumberKey(j.Number), j.Id)
+	}
 	if j.Parent != "" {
 		return
 	}

@@ -84,7 +84,7 @@ func checkBlockedJobs(c *invariantChecker) {
 			c.fail("job %s is %s but is blocked by %v", j.Id, EnumText(j.State), j.BlockedBy)
 		}
 		for i, id := range j.BlockedBy {
-			named := slices.ContainsFunc(j.Spec.GetAfter(), func(d *pb.Dependency) bool { return DependencyMatches(j, d, id) })
+			named := j.Spec.GetSingleton() || slices.ContainsFunc(j.Spec.GetAfter(), func(d *pb.Dependency) bool { return DependencyMatches(j, d, id) })
 			if !named || c.s.Job(id) == nil || slices.Contains(j.BlockedBy[:i], id) {
 				c.fail("job %s is blocked by job %q, which is missing, listed twice or not a dependency", j.Id, id)
 			}

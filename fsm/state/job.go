@@ -44,8 +44,8 @@ func WorldSize(spec *pb.JobSpec) int {
 // Job returns the job with the given ID, or nil.
 func (s *State) Job(id string) *pb.Job { return lookupRecord(s.jobs, []byte(id)) }
 
-// FindJob returns the job with the given ID, or else the newest job with that name. The form NAME_N
-// selects child N of the newest job called NAME. FindJob returns nil if nothing matches.
+// FindJob returns the job with the given ID or number, or else the newest job with that name. The form
+// NAME_N selects child N of the newest job called NAME. FindJob returns nil if nothing matches.
 func (s *State) FindJob(idOrName string) *pb.Job { return findJob(idOrName, s.Job, s.jobNames.Root()) }
 
 // JobsMatching iterates over every job that FindJob could return, in FindJob's order of preference.
@@ -65,13 +65,13 @@ func matchingJobs(idOrName string, job func(id string) *pb.Job, names *btree.Nod
 		if j := job(idOrName); j != nil && !yield(j) {
 			return
 		}
-		for id := range valuesWithPrefix(names, nulTerminatedKey(idOrName)) {
+		for id := range idsWithName(idOrName, job, names) {
 			if !yield(job(id)) {
 				return
 			}
 		}
 		if name, n, ok := parseChildName(idOrName); ok {
-			for id := range valuesWithPrefix(names, nulTerminatedKey(name)) {
+			for id := range idsWithName(name, job, names) {
 				if j := job(ChildJobID(id, n)); j != nil && !yield(j) {
 					return
 				}
@@ -84,15 +84,39 @@ func findJob(idOrName string, job func(id string) *pb.Job, names *btree.Node[str
 	if j := job(idOrName); j != nil {
 		return j
 	}
-	for id := range valuesWithPrefix(names, nulTerminatedKey(idOrName)) {
+	for id := range idsWithName(idOrName, job, names) {
 		return job(id)
 	}
 	if name, n, ok := parseChildName(idOrName); ok {
-		for id := range valuesWithPrefix(names, nulTerminatedKey(name)) {
+		for id := range idsWithName(name, job, names) {
 			return job(ChildJobID(id, n))
 		}
 	}
 	return nil
+}
+
+// idsWithName iterates over the IDs of the jobs with a name, newest first. The name can also be a
+// job number.
+func idsWithName(name string, job func(id string) *pb.Job, names *btree.Node[string]) iter.Seq[string] {
+	return func(yield func(string) bool) {
+		if n, ok := ParseJobNumber(name); ok {
+			if id := findNumberedID(n, job, names); job(id) != nil && !yield(id) {
+				return
+			}
+		}
+		valuesWithPrefix(names, nulTerminatedKey(name))(yield)
+	}
+}
+
+// JobsNamed iterates over the top-level jobs with a name, newest first.
+func (t *Txn) JobsNamed(name string) iter.Seq[*pb.Job] {
+	return func(yield func(*pb.Job) bool) {
+		for id := range valuesWithPrefix(t.jobNames.Root(), nulTerminatedKey(name)) {
+			if !yield(t.Job(id)) {
+				return
+			}
+		}
+	}
 }
 
 // DependencyMatches reports whether dependency d of job j refers to the job id. A per-index

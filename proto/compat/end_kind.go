@@ -34,6 +34,8 @@ func EvictionEndKind(eviction pb.EvictionKind) pb.EndKind {
 		return pb.EndKind_END_KIND_HUNG
 	case pb.EvictionKind_EVICTION_KIND_SLOW:
 		return pb.EndKind_END_KIND_SLOW
+	case pb.EvictionKind_EVICTION_KIND_REQUEUE:
+		return pb.EndKind_END_KIND_REQUEUED
 	}
 	return pb.EndKind_END_KIND_PREEMPTED
 }

@@ -110,3 +110,12 @@ const (
 
 // NameLookups is the maximum number of user IDs that one ListPeople request resolves to names.
 const NameLookups = 1000
+
+// Limits of Slurm jobs.
+const (
+	SlurmPayloadBytes  = 512 << 10 // fsm: compressed script, arguments and environment
+	SlurmOptions       = 64        // stored options
+	SlurmOptionBytes   = 4096      // value of one option
+	SlurmSteps         = 128       // fsm: step records of one job
+	SlurmStepTextBytes = 256       // fsm: name and node list of a step record
+)

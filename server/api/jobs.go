@@ -42,7 +42,7 @@ func (s *clusterService) SubmitJob(ctx context.Context, req *pb.SubmitJobRequest
 	st := s.b.LocalState()
 	cmd, err := buildSubmitCommand(ctx, st, s.nowMS(st), req, s.b.NewRequestID)
 	if err == nil {
-		err = s.resolveStoreResume(ctx, st, cmd.GetSubmitJob())
+		err = cmp.Or(s.resolveStoreResume(ctx, st, cmd.GetSubmitJob()), s.sealPayload(req, cmd.GetSubmitJob()))
 	}
 	if err != nil {
 		return nil, err
@@ -73,8 +73,8 @@ func (s *clusterService) SubmitJobs(ctx context.Context, req *pb.SubmitJobsReque
 	if err != nil {
 		return nil, err
 	}
-	for _, cmd := range commands {
-		if err := s.resolveStoreResume(ctx, st, cmd.GetSubmitJob()); err != nil {
+	for i, cmd := range commands {
+		if err := cmp.Or(s.resolveStoreResume(ctx, st, cmd.GetSubmitJob()), s.sealPayload(req.Jobs[i], cmd.GetSubmitJob())); err != nil {
 			return nil, err
 		}
 	}
@@ -215,7 +215,9 @@ func (s *clusterService) ListJobs(ctx context.Context, req *pb.ListJobsRequest) 
 	}
 	reasons, start := 0, s.b.Now()
 	return jobreport.ListJobs(s.b.Archive(), st, req, auth.JobVisibilityFilter(ctx), func(v *pb.JobView) {
-		auth.RedactJobEnv(ctx, v)
+		if auth.RedactJobEnv(ctx, v); req.GetStoredOnly() {
+			return
+		}
 		if v.Job.State == pb.JobState_JOB_STATE_PENDING {
 			reasons++
 		}

@@ -42,7 +42,7 @@ func (i *authInterceptor) attachPrincipal(ctx context.Context, method string, c 
 func (i *authInterceptor) authenticatePrincipal(method string, c callInfo, key []byte) (*auth.Principal, error) {
 	principal, err := i.authorizer.Authenticate(c.caller, key)
 	if err == nil && c.task != "" {
-		principal, err = principalForTask(principal, i.b.LocalState(), c.task)
+		principal, err = principalForTask(principal, i.b.LocalState(), c.task, method)
 	}
 	if err != nil {
 		return nil, err

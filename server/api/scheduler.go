@@ -14,6 +14,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/auth"
 	"llmos/server/jobspec"
+	"llmos/server/schedulerinput"
 	"llmos/server/securitycheck"
 )
 
@@ -131,6 +132,9 @@ func (s *clusterService) PlanJob(ctx context.Context, req *pb.PlanJobRequest) (*
 		return nil, err
 	}
 	if _, err := applyRunAsPolicy(ctx, st, req.Spec, false); err != nil {
+		return nil, err
+	}
+	if err := schedulerinput.ExpandToWholeNodes(st, req.Spec); err != nil {
 		return nil, err
 	}
 	if err := checkInnerJobs(ctx, st, req.Spec, true); err != nil {

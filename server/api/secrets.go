@@ -196,6 +196,12 @@ func (s *secretService) decryptTaskSecrets(st *state.State, node string, req *pb
 		return nil, fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "node %s is not assigned to run task %.200q in attempt %d", node, req.GetTaskId(), req.GetEpoch())
 	}
 	job, resp := st.Job(task.JobId), &pb.GetSecretsResponse{}
+	if job.GetSpec().GetSlurm() != nil && task.Rank == 0 {
+		var err error
+		if resp.Values, err = slurmTaskFiles(st, s.server.KeyManager(), job); err != nil {
+			return nil, err
+		}
+	}
 	for _, role := range job.GetSpec().GetRoles() {
 		if role.Name != task.Role {
 			continue

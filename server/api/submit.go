@@ -100,6 +100,9 @@ func buildSubmitCommand(ctx context.Context, st *state.State, now int64, req *pb
 	if err != nil {
 		return nil, err
 	}
+	if err := schedulerinput.ExpandToWholeNodes(st, req.Spec); err != nil {
+		return nil, err
+	}
 	p := auth.FromContext(ctx)
 	if !p.ActsForJob() && (state.IsTaskRequestID(key) || strings.HasPrefix(key, state.UserRequestPrefix)) {
 		key = state.UserScopedRequestID(p.UserID(), key) // keys with these prefixes may belong to others
@@ -154,7 +157,7 @@ func applyRunAsPolicy(ctx context.Context, st *state.State, spec *pb.JobSpec, up
 	if !p.ActsForJob() {
 		runAs.SetDefaultAccount(spec)
 	}
-	return runAs, nil
+	return runAs, runAs.UseSubmitterAccount(st, spec)
 }
 
 // Limits on one SubmitJobs request.
@@ -187,7 +190,7 @@ func buildSubmitCommands(ctx context.Context, st *state.State, now int64, req *p
 
 // newSubmitResponse builds the response for a committed job.
 func newSubmitResponse(st *state.State, spec *pb.JobSpec, res *pb.Result) *pb.SubmitJobResponse {
-	return &pb.SubmitJobResponse{JobId: res.JobId, Index: res.Index, RepeatedRequest: res.RepeatedRequest, Revision: res.Revision, Warnings: unenforcedLimitWarnings(st, spec)}
+	return &pb.SubmitJobResponse{JobId: res.JobId, JobNumber: res.JobNumber, Index: res.Index, RepeatedRequest: res.RepeatedRequest, Revision: res.Revision, Warnings: unenforcedLimitWarnings(st, spec)}
 }
 
 // nameConflictWarnings returns a warning for each name of a service that another queue used first.

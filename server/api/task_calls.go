@@ -7,6 +7,7 @@ import (
 
 	"google.golang.org/grpc/metadata"
 
+	"llmos/fsm/access"
 	"llmos/fsm/state"
 	"llmos/proto/compat"
 	"llmos/proto/fault"
@@ -40,11 +41,24 @@ var taskCallableMethods = map[string]bool{
 	pb.ClusterService_ReadContent_FullMethodName:     true,
 }
 
-// checkTaskCanCall returns an error if method is not in taskCallableMethods.
+// managingMethods are the additional methods for a task whose job has the manage permission.
+var managingMethods = map[string]bool{
+	pb.ClusterService_UpdateJobs_FullMethodName: true,
+	pb.ClusterService_SignalJob_FullMethodName:  true,
+	pb.ClusterService_Exec_FullMethodName:       true,
+	pb.ClusterService_Forward_FullMethodName:    true,
+}
+
+// checkTaskCanCall returns an error if no task may call method. principalForTask checks the
+// permissions of the calling task.
 func checkTaskCanCall(method string) error {
-	if taskCallableMethods[method] {
+	if taskCallableMethods[method] || managingMethods[method] {
 		return nil
 	}
+	return taskMethodDeniedError(method)
+}
+
+func taskMethodDeniedError(method string) error {
 	return fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "a task is not allowed to call %s with its task credentials", method).Hint("to use your own credentials inside the task, run: llmos login")
 }
 
@@ -60,13 +74,16 @@ func callingTaskID(ctx context.Context, caller transport.Identity) string {
 // principalForTask converts an agent's principal to the principal of a task on the agent's node. A
 // failed lookup is reported as DENIED, so that a lagging server catches up with the leader and
 // tries again.
-func principalForTask(by *auth.Principal, st *state.State, task string) (*auth.Principal, error) {
+func principalForTask(by *auth.Principal, st *state.State, task, method string) (*auth.Principal, error) {
 	a, err := findCallingTask(st, by.MemberID(), &pb.Attempted{TaskId: task, Epoch: st.Task(task).GetEpoch()})
 	if err != nil {
 		return nil, &fault.Error{Fault: &pb.Fault{Kind: pb.ErrorKind_ERROR_KIND_DENIED, Message: fault.From(err).Fault.Message}}
 	}
 	if err := a.checkSubmitPermission(); err != nil {
 		return nil, err
+	}
+	if managingMethods[method] && !access.HasManagePermission(a.job.Spec) {
+		return nil, taskMethodDeniedError(method)
 	}
 	return by.ForTask(a.job, task)
 }

@@ -9,6 +9,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"llmos/fsm/access"
 	"llmos/fsm/state"
 	"llmos/proto/compat"
 	"llmos/proto/fault"
@@ -121,15 +122,17 @@ func (c callingTask) checkCanSubmit() error {
 	if err := c.checkSubmitPermission(); err != nil {
 		return err
 	}
-	if c.job.StopRequested {
+	// A job that reaches its time limit often submits its own continuation.
+	continues := access.HasManagePermission(c.job.Spec) && c.job.EndReason.GetKind() == pb.EndKind_END_KIND_TIME_LIMIT
+	if c.job.StopRequested && !continues {
 		return fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "job %s is stopping and can no longer submit jobs", c.job.Id)
 	}
 	return nil
 }
 
-// checkSubmitPermission returns an error unless the task's job has "may: [submit]".
+// checkSubmitPermission returns an error unless the task's job has the permission submit or manage.
 func (c callingTask) checkSubmitPermission() error {
-	if slices.Contains(c.job.Spec.May, jobspec.PermissionSubmit) {
+	if slices.Contains(c.job.Spec.May, jobspec.PermissionSubmit) || access.HasManagePermission(c.job.Spec) {
 		return nil
 	}
 	f := fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "the tasks of %s are not allowed to submit jobs", c.job.Id)
@@ -142,7 +145,7 @@ func (c callingTask) checkSubmitPermission() error {
 }
 
 // confineSubmittedSpec restricts a job that a task submits. The job must use the same queue, and
-// may not submit jobs itself. It must also run as the same OS user as the task, even if the owner
+// may submit jobs itself only if the task has the manage permission. It must also run as the same OS user as the task, even if the owner
 // could choose a more privileged user.
 func (c callingTask) confineSubmittedSpec(spec *pb.JobSpec) error {
 	own := state.JobQueue(c.job.Spec)
@@ -153,7 +156,7 @@ func (c callingTask) confineSubmittedSpec(spec *pb.JobSpec) error {
 		return fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "the tasks of %s can submit jobs only to their own queue %s, not to %s", c.job.Id, own, queue).
 			Hint("omit the queue field").At("queue", 0)
 	}
-	if len(spec.May) > 0 {
+	if len(spec.May) > 0 && (!access.HasManagePermission(c.job.Spec) || c.job.Spec.Shared && !spec.Shared) {
 		return fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "a job that is submitted by a task cannot have permission to submit jobs").
 			Hint("omit the may field, and submit all jobs from this task").At("may", 0)
 	}

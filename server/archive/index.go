@@ -20,7 +20,7 @@ var (
 	bucketOrder    = []byte("order")  // submission order of a run's first job -> run
 	bucketChildren = []byte("copies") // parent ID, number of a run's first child -> run
 	bucketJobs     = []byte("jobs")   // ID of a top-level job -> run
-	bucketNames    = []byte("names")  // name, newest first -> ID of a top-level job
+	bucketNames    = []byte("names")  // name, newest first -> ID of a top-level job; also state.NumberKey -> ID
 )
 
 var buckets = [][]byte{bucketHeader, bucketBlocks, bucketOrder, bucketChildren, bucketJobs, bucketNames}
@@ -117,6 +117,9 @@ type indexEntry struct{ bucket, key, value []byte }
 func (r *jobRun) indexEntries() ([]indexEntry, error) {
 	value := r.encode()
 	out := []indexEntry{{bucketOrder, submitOrderKey(r.first), value}}
+	if r.first.Number != 0 && !r.gathered {
+		out = append(out, indexEntry{bucketNames, state.NumberKey(r.first.Number), []byte(r.first.Id)})
+	}
 	if r.first.Parent == "" {
 		return append(out, indexEntry{bucketJobs, []byte(r.first.Id), value}, indexEntry{bucketNames, nameKey(r.first), []byte(r.first.Id)}), nil
 	}

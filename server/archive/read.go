@@ -2,8 +2,12 @@ package archive
 
 import (
 	"bytes"
+	"cmp"
+	"encoding/binary"
 	"iter"
+	"math"
 	"slices"
+	"strings"
 
 	"go.etcd.io/bbolt"
 
@@ -41,7 +45,11 @@ func (a *Archive) FindJob(idOrName string) (*state.ArchivedJob, error) {
 func (a *Archive) FindJobFunc(idOrName string, accept func(*pb.Job) bool) (found *state.ArchivedJob, err error) {
 	err = a.view(func(tx *bbolt.Tx) error {
 		r := &blockReader{tx: tx}
-		for id := range candidateIDs(tx, idOrName) {
+		byID, err := r.replaceNumber(idOrName)
+		if err != nil {
+			return err
+		}
+		for id := range candidateIDs(tx, byID) {
 			e, err := r.findByID(id)
 			if err != nil {
 				return err
@@ -54,6 +62,25 @@ func (a *Archive) FindJobFunc(idOrName string, accept func(*pb.Job) bool) (found
 		return nil
 	})
 	return found, err
+}
+
+// replaceNumber converts N or N_I, where N is the number of an archived job, to an ID. It returns any
+// other text unchanged.
+func (r *blockReader) replaceNumber(text string) (string, error) {
+	digits, _, _ := strings.Cut(text, "_")
+	n, ok := state.ParseJobNumber(digits)
+	if !ok {
+		return text, nil
+	}
+	key, id := r.tx.Bucket(bucketNames).Cursor().Seek(state.NumberKey(n))
+	if len(key) == 0 || key[0] != state.NumberKeyPrefix {
+		return text, nil
+	}
+	e, err := r.findByID(string(id))
+	if e == nil || err != nil {
+		return text, err
+	}
+	return cmp.Or(state.IDOfNumber(e.Job, n), digits) + text[len(digits):], nil
 }
 
 // candidateIDs iterates over the IDs that idOrName can refer to, in the order of FindJob.
@@ -195,11 +222,13 @@ func (r *blockReader) forEachInRun(at jobRun, reverse, withRecords bool, visit f
 
 // ListOptions selects the jobs that ListJobs returns.
 type ListOptions struct {
-	After        *pb.Job            // continue after this job; nil starts at the beginning
-	Reverse      bool               // newest first
-	OmitChildren bool               // skip the jobs of arrays and the replicas of services
-	Limit        int                // maximum number of jobs
-	Filter       func(*pb.Job) bool // selects the jobs to return; nil selects all
+	After        *pb.Job // continue after this job; nil starts at the beginning
+	Reverse      bool    // newest first
+	OmitChildren bool    // skip the jobs of arrays and the replicas of services
+	Limit        int     // maximum number of jobs
+	// If positive, jobs that finished before this Unix time may be omitted without being read.
+	FinishedSinceMS int64
+	Filter          func(*pb.Job) bool // selects the jobs to return; nil selects all
 }
 
 // ListJobs returns the next page of jobs in submission order. p.After does not have to be in the
@@ -208,6 +237,13 @@ func (a *Archive) ListJobs(p ListOptions) (jobs []*state.ArchivedJob, err error)
 	err = a.view(func(tx *bbolt.Tx) error {
 		jobs = nil // a repair restarts the listing
 		r := &blockReader{tx: tx}
+		firstBlock, err := r.firstBlockSince(p.FinishedSinceMS)
+		if err != nil {
+			return err
+		}
+		if firstBlock == math.MaxUint64 {
+			return nil
+		}
 		c := tx.Bucket(bucketOrder).Cursor()
 		var from []byte
 		if p.After != nil {
@@ -222,7 +258,7 @@ func (a *Archive) ListJobs(p ListOptions) (jobs []*state.ArchivedJob, err error)
 			if err != nil {
 				return err
 			}
-			if p.OmitChildren && at.gathered {
+			if p.OmitChildren && at.gathered || at.block < firstBlock {
 				continue
 			}
 			_, err = r.forEachInRun(at, p.Reverse, true, func(e *state.ArchivedJob) bool {
@@ -238,6 +274,36 @@ func (a *Archive) ListJobs(p ListOptions) (jobs []*state.ArchivedJob, err error)
 		return nil
 	})
 	return jobs, err
+}
+
+// firstBlockSince returns the number of the first block that can contain a job that finished at or
+// after sinceMS. Jobs are archived roughly in the order in which they finish, so the search stops
+// after maxOldBlocks consecutive blocks without such a job.
+func (r *blockReader) firstBlockSince(sinceMS int64) (uint64, error) {
+	const maxOldBlocks = 8
+	if sinceMS <= 0 {
+		return 0, nil
+	}
+	first, old := uint64(math.MaxUint64), 0
+	c := r.tx.Bucket(bucketBlocks).Cursor()
+	for key, _ := c.Last(); len(key) == 8 && old < maxOldBlocks; key, _ = c.Prev() {
+		number := binary.BigEndian.Uint64(key)
+		b, err := r.loadBlock(number)
+		if err != nil {
+			return 0, err
+		}
+		old++
+		for i := len(b.Jobs) - 1; i >= 0 && old > 0; i-- {
+			e, err := b.jobAt(i, false)
+			if err != nil {
+				return 0, err
+			}
+			if e.Job.FinishedMs >= sinceMS {
+				first, old = number, 0
+			}
+		}
+	}
+	return first, nil
 }
 
 // seekFirstRun moves c to the first run that may contain jobs past the key from, in the direction

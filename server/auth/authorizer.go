@@ -245,7 +245,12 @@ func (p *Principal) isAllowedOnJob(action *access.Action, job *pb.Job) bool {
 
 // RedactJobEnv removes the environment variables from a job view unless the caller may exec in the
 // job's tasks. Users often put secrets in environment variables.
+// It also removes the encrypted payload, for every caller.
 func RedactJobEnv(ctx context.Context, v *pb.JobView) *pb.JobView {
+	if len(v.GetJob().GetSealedPayload()) > 0 {
+		v.Job = state.CopyJob(v.Job)
+		v.Job.SealedPayload = nil
+	}
 	job := v.GetJob()
 	previous := job.GetServing().GetPrevious()
 	if !hasEnv(job.GetSpec()) && !hasEnv(previous) || FromContext(ctx).IsAllowed(execActionFor(job), state.JobQueue(job.Spec), job.User) {

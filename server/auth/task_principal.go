@@ -9,12 +9,13 @@ import (
 
 // inTaskScope reports whether job is within the caller's scope. A task is limited to its own job
 // and the jobs that its job owns, so permission to submit does not let a task stop the owner's
-// other jobs or read their logs. Other callers have no such limit.
+// other jobs or read their logs. The manage permission widens the scope. Other callers have no limit.
 func (p *Principal) inTaskScope(job *pb.Job) bool {
 	if p.TaskID() == "" || job.GetId() == p.job {
 		return true
 	}
-	return p.authorizer.src.LocalState().IsOwnedBy(job, p.job)
+	st := p.authorizer.src.LocalState()
+	return st.IsOwnedBy(job, p.job) || access.ManagesJob(st.Job(p.job), job)
 }
 
 // MemberID returns the member ID in the caller's certificate.

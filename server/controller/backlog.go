@@ -66,7 +66,7 @@ func (b *backlog[T]) bucketKeyFor(j *pb.Job) bucketKey {
 func hashSchedulingSpec(spec *pb.JobSpec) [sha256.Size]byte {
 	s := proto.CloneOf(spec)
 	s.Name, s.GenerateName = predict.NewJobKey("", state.JobName(spec), 0).Name, ""
-	s.Labels, s.After = nil, nil
+	s.Labels, s.After, s.Slurm = nil, nil, nil
 	for _, r := range s.Roles {
 		r.Command, r.Args, r.Env, r.Workdir = nil, nil, nil, ""
 	}

@@ -68,8 +68,9 @@ type agentTask struct {
 	requiredImage *pb.FoundImage
 	sentImage     *pb.FoundImage // value of requiredImage last sent
 
-	sentServices *pb.ServiceAccess // nil unless the job owns services
-	sentWeights  weightSerials     // zero unless the task has weights
+	sentServices  *pb.ServiceAccess // nil unless the job owns services
+	sentWarningMS int64             // value of Assignment.warning_at_ms last sent
+	sentWeights   weightSerials     // zero unless the task has weights
 }
 
 func (c *Controller) openSession(ev SessionOpened) {
@@ -265,7 +266,7 @@ func (c *Controller) sendChangedAssignments(s *session) {
 	for t := range c.st.NodeTasks(s.node) {
 		if k := s.tasks[t.Id]; k == nil || k.sentDesired != c.desiredTaskState(t) || k.held && k.gangReady || k.sentImage != k.requiredImage || !slices.Equal(k.logKeepers, t.LogKeepers) ||
 			k.sentServices != nil && !proto.Equal(k.sentServices, c.serviceAccess(t, c.st.Job(t.JobId))) ||
-			k.sentWeights != (weightSerials{}) && k.sentWeights != c.taskWeightSerials(t) {
+			k.sentWeights != (weightSerials{}) && k.sentWeights != c.taskWeightSerials(t) || k.sentWarningMS != c.dueWarningMS(t) {
 			d.Assignments = append(d.Assignments, c.buildAssignment(s, t))
 		}
 	}
@@ -316,6 +317,10 @@ func (c *Controller) buildAssignment(s *session, t *pb.Task) *pb.Assignment {
 		}
 		assignParameters(a, c.st.Job(j.Parent).GetSpec().GetArray(), s.inventory)
 		a.Framework, a.Group, a.RoleAddresses = roleFramework(j.GetSpec(), a.Role), rankGroup(c.st, j.GetSpec(), a), roleAddresses(c.st, j.GetSpec(), a)
+		a.Slurm = j.GetSpec().GetSlurm() != nil
+		if k.sentWarningMS = c.dueWarningMS(t); k.sentWarningMS != 0 {
+			a.WarningSignal, a.WarningAtMs = j.Spec.Warning.GetSignal(), k.sentWarningMS
+		}
 		a.Owner = access.CacheOwner(j)
 		a.Standing = c.guard.TaskPrivileges(c.st, j, a.Role, c.st.Node(t.NodeId))
 		rules := state.RulesForQueue(c.st, state.JobQueue(j.GetSpec()))

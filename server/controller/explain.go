@@ -48,6 +48,13 @@ func (c *Controller) Explain(jobID string) *pb.Explanation {
 	if r := c.planning.backoffs[jobID]; r != nil && r.until > c.now {
 		return &pb.Explanation{Reason: "the job's placement was rejected: " + r.reason, Remedy: fmt.Sprintf("the scheduler retries within %s", maxPlacementBackoff)}
 	}
+	if j.RetryMs > c.wallClockMS() && j.Epoch == 0 {
+		return &pb.Explanation{Reason: "the job may not start before " + time.UnixMilli(j.RetryMs).UTC().Format("2006-01-02 15:04:05 UTC"),
+			Remedy: "no action is needed", ExpectedStartMs: j.RetryMs}
+	}
+	if j.RetryMs > c.wallClockMS() && c.st.Attempt(j.Id, j.Epoch).GetEviction() == pb.EvictionKind_EVICTION_KIND_REQUEUE {
+		return &pb.Explanation{Reason: "the job was just requeued", Remedy: "no action is needed", ExpectedStartMs: j.RetryMs}
+	}
 	if wait := j.RetryMs - c.wallClockMS(); wait > 0 {
 		return &pb.Explanation{Reason: fmt.Sprintf("%d consecutive attempts made no progress; cause of the last failure: %s", j.Fruitless, c.st.Attempt(j.Id, j.Epoch).GetCause()),
 			Remedy: "the next attempt starts in " + (time.Duration(wait) * time.Millisecond).Round(time.Second).String(), ExpectedStartMs: j.RetryMs}

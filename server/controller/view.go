@@ -53,6 +53,8 @@ type jobEntry struct {
 	profile  elastic.ThroughputProfile // throughput by size, for an elastic job
 	nextRun  nextCronRun               // next due time, for a cron job
 	rescued  bool                      // the elastic job got its current size because it was starving
+
+	warnedAtMS int64 // time of the latest time limit warning that became due; 0 if none has
 }
 
 // stateChanges summarizes the changes that syncFromState found.

@@ -15,8 +15,9 @@ import (
 )
 
 const (
-	maxJobsPerPage = 1000
-	maxPageBytes   = 4 << 20
+	maxJobsPerPage       = 1000
+	maxStoredJobsPerPage = 20_000 // with ListJobsRequest.stored_only
+	maxPageBytes         = 4 << 20
 )
 
 // ListJobs returns one page of live and archived jobs in submission order. visible selects the jobs
@@ -26,29 +27,28 @@ func ListJobs(a *archive.Archive, st *state.State, req *pb.ListJobsRequest, visi
 	if req.GetLimit() < 0 {
 		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "invalid limit %d: must not be negative", req.GetLimit()).At("limit", 0)
 	}
-	limit := int(req.GetLimit())
-	if limit == 0 || limit > maxJobsPerPage {
-		limit = maxJobsPerPage
+	limit := maxJobsPerPage
+	if req.GetStoredOnly() {
+		limit = maxStoredJobsPerPage
 	}
-	if len(req.GetState()) > 0 && !req.GetAll() { // the requested states may include finished ones
+	limit = min(limit, cmp.Or(int(req.GetLimit()), limit))
+	if (len(req.GetState()) > 0 || req.GetFinishedSinceMs() > 0) && !req.GetAll() { // the requested states may include finished ones
 		req = proto.CloneOf(req)
 		req.All = true
 	}
 	visible = newJobFilter(st, req, visible)
-	p := archive.ListOptions{Reverse: req.GetNewest(), OmitChildren: req.GetGathered(), Limit: limit + 1, Filter: visible}
+	p := archive.ListOptions{Reverse: req.GetNewest(), OmitChildren: req.GetGathered(), Limit: limit + 1, FinishedSinceMS: req.GetFinishedSinceMs(), Filter: visible}
 	var err error
 	if p.After, err = resolveCursorJob(a, st, req); err != nil {
 		return nil, err
 	}
-	var old []*state.ArchivedJob
-	if req.GetAll() {
-		if old, err = a.ListJobs(p); err != nil {
-			return nil, fault.New(pb.ErrorKind_ERROR_KIND_INTERNAL, "cannot read the job archive: %w", err)
-		}
+	views, err := selectJobs(a, st, req, p)
+	if err != nil {
+		return nil, err
 	}
 	page := &pb.ListJobsResponse{Index: st.Index()}
 	count, size := 0, 0
-	for v := range mergeLiveAndArchived(st, old, p.After, req, visible) {
+	for v := range views {
 		if count == limit || size > maxPageBytes {
 			page.More = true
 			break
@@ -69,6 +69,25 @@ func ListJobs(a *archive.Archive, st *state.State, req *pb.ListJobsRequest, visi
 	return page, nil
 }
 
+// selectJobs iterates over the live and archived jobs that follow p.After and pass p.Filter.
+func selectJobs(a *archive.Archive, st *state.State, req *pb.ListJobsRequest, p archive.ListOptions) (iter.Seq[*pb.JobView], error) {
+	if len(req.GetJobs()) > 0 {
+		return selectNamedJobs(a, st, req.Jobs, p)
+	}
+	var old []*state.ArchivedJob
+	if req.GetAll() {
+		var err error
+		if old, err = a.ListJobs(p); err != nil {
+			return nil, archiveReadError(err)
+		}
+	}
+	return mergeLiveAndArchived(st, old, p.After, req, p.Filter), nil
+}
+
+func archiveReadError(err error) error {
+	return fault.New(pb.ErrorKind_ERROR_KIND_INTERNAL, "cannot read the job archive: %w", err)
+}
+
 // resolveCursorJob returns the job named by the request's page cursor, or nil for the first page.
 func resolveCursorJob(a *archive.Archive, st *state.State, req *pb.ListJobsRequest) (*pb.Job, error) {
 	id, field := req.GetAfter(), "after"
@@ -83,7 +102,7 @@ func resolveCursorJob(a *archive.Archive, st *state.State, req *pb.ListJobsReque
 	}
 	e, err := a.FindJob(id)
 	if err != nil {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INTERNAL, "cannot read the job archive: %w", err)
+		return nil, archiveReadError(err)
 	}
 	if e == nil || e.Job.Id != id {
 		return nil, fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "cannot continue the list from job %q, because the job's record no longer exists", id).
@@ -245,9 +264,9 @@ func buildArchivedJobView(st *state.State, e *state.ArchivedJob) *pb.JobView {
 	return v
 }
 
-// newJobFilter combines visible with the request's state, user, queue and name filters.
+// newJobFilter combines visible with the request's filters.
 func newJobFilter(st *state.State, req *pb.ListJobsRequest, visible func(*pb.Job) bool) func(*pb.Job) bool {
-	if len(req.GetState()) == 0 && req.GetUser() == "" && req.GetQueue() == "" && req.GetName() == "" {
+	if len(req.GetState()) == 0 && req.GetUser() == "" && req.GetQueue() == "" && req.GetName() == "" && req.GetFinishedSinceMs() <= 0 {
 		return visible
 	}
 	user := req.GetUser()
@@ -262,6 +281,7 @@ func newJobFilter(st *state.State, req *pb.ListJobsRequest, visible func(*pb.Job
 			(user == "" || job.User == user) &&
 			state.IsQueueWithin(state.JobQueue(job.Spec), req.GetQueue()) &&
 			strings.Contains(state.JobName(job.Spec), req.GetName()) &&
+			(job.FinishedMs == 0 || job.FinishedMs >= req.GetFinishedSinceMs()) &&
 			visible(job)
 	}
 }

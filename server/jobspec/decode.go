@@ -208,7 +208,7 @@ func (d *decoder) jobRules(s *pb.JobSpec) []fieldRule {
 		{"notify", func(n *yamlNode, field string) { d.decodeNotify(n, field, s) }},
 		{"roles", func(n *yamlNode, field string) { d.decodeRoles(n, field, s) }},
 	}
-	return slices.Concat(rules, d.failureRules(s), d.schedulingRules(s), d.placementRules(s))
+	return slices.Concat(rules, d.failureRules(s), d.schedulingRules(s), d.jobControlRules(s), d.placementRules(s))
 }
 
 func (d *decoder) roleRules(r *pb.RoleSpec) []fieldRule {

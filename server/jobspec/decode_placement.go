@@ -23,6 +23,8 @@ func (d *decoder) placementRules(s *pb.JobSpec) []fieldRule {
 		{"prefer_within", place(func(p *pb.PlacementSpec) func(*yamlNode, string) { return d.stringReader(&p.PreferWithin) })},
 		{"spread", place(func(p *pb.PlacementSpec) func(*yamlNode, string) { return d.stringReader(&p.Spread) })},
 		{"spread_skew", place(func(p *pb.PlacementSpec) func(*yamlNode, string) { return d.intReader(&p.SpreadSkew) })},
+		{"one_per_node", place(func(p *pb.PlacementSpec) func(*yamlNode, string) { return d.boolReader(&p.OnePerNode) })},
+		{"whole_node", place(func(p *pb.PlacementSpec) func(*yamlNode, string) { return d.boolReader(&p.WholeNode) })},
 		{"near", place(func(p *pb.PlacementSpec) func(*yamlNode, string) { return d.stringOrListReader(&p.Near) })},
 		{"apart", place(func(p *pb.PlacementSpec) func(*yamlNode, string) { return d.stringOrListReader(&p.Apart) })},
 	}

@@ -102,12 +102,13 @@ func (d *decoder) timestampReader(into *int64) func(*yamlNode, string) {
 // dependencyConditions lists the conditions for a dependency. With "each", every index of an array
 // job waits for the same index of another array job.
 var dependencyConditions = []struct {
-	word string
-	kind pb.DependencyKind
-	each bool
+	word          string
+	kind          pb.DependencyKind
+	each, started bool
 }{
-	{"ok", pb.DependencyKind_DEPENDENCY_KIND_OK, false}, {"any", pb.DependencyKind_DEPENDENCY_KIND_ANY, false},
-	{"failed", pb.DependencyKind_DEPENDENCY_KIND_FAILED, false}, {"each", pb.DependencyKind_DEPENDENCY_KIND_OK, true},
+	{"ok", pb.DependencyKind_DEPENDENCY_KIND_OK, false, false}, {"any", pb.DependencyKind_DEPENDENCY_KIND_ANY, false, false},
+	{"failed", pb.DependencyKind_DEPENDENCY_KIND_FAILED, false, false}, {"each", pb.DependencyKind_DEPENDENCY_KIND_OK, true, false},
+	{"started", pb.DependencyKind_DEPENDENCY_KIND_ANY, false, true},
 }
 
 // ParseDependency parses a dependency in command-line syntax, such as prepare or prepare:any.
@@ -119,11 +120,11 @@ func ParseDependency(text string) (*pb.Dependency, error) {
 	}
 	for _, w := range dependencyConditions {
 		if on == w.word {
-			dep.Kind, dep.Each = w.kind, w.each
+			dep.Kind, dep.Each, dep.Started = w.kind, w.each, w.started
 			return dep, nil
 		}
 	}
-	return nil, invalidf("invalid dependency condition %s: must be ok, any, failed or each", quoteInput(on)).Hint("use JOB:CONDITION, such as prepare:any")
+	return nil, invalidf("invalid dependency condition %s: must be ok, any, failed, each or started", quoteInput(on)).Hint("use JOB:CONDITION, such as prepare:any")
 }
 
 func (d *decoder) decodeDependencies(n *yamlNode, field string, s *pb.JobSpec) {
@@ -144,18 +145,18 @@ func (d *decoder) decodeDependencies(n *yamlNode, field string, s *pb.JobSpec) {
 		dep := &pb.Dependency{Kind: pb.DependencyKind_DEPENDENCY_KIND_OK}
 		s.After = append(s.After, dep)
 		switch item.kind {
-		case kindString:
+		case kindString, kindNumber:
 			dep.Job = item.text
 		case kindMapping:
 			on := ""
-			d.decodeMapping(item, at+".", []fieldRule{{"job", d.stringReader(&dep.Job)}, {"on", d.enumReader(&on, "ok", "any", "failed", "each")}})
+			d.decodeMapping(item, at+".", []fieldRule{{"job", d.scalarReader(&dep.Job)}, {"on", d.enumReader(&on, "ok", "any", "failed", "each", "started")}})
 			for _, w := range dependencyConditions {
 				if on == w.word {
-					dep.Kind, dep.Each = w.kind, w.each
+					dep.Kind, dep.Each, dep.Started = w.kind, w.each, w.started
 				}
 			}
 		default:
-			d.addTypeError(item, at, "a job name, or a mapping {job: NAME, on: ok|any|failed|each}")
+			d.addTypeError(item, at, "a job name, or a mapping {job: NAME, on: ok|any|failed|each|started}")
 		}
 	}
 }

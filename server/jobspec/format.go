@@ -129,7 +129,7 @@ func jobFields(s *pb.JobSpec) (m yamlMapping) {
 	}
 	m.flag("shared", s.Shared)
 	m.list("may", s.May)
-	return slices.Concat(m, failureFields(s), schedulingFields(s), placementFields(s.Placement))
+	return slices.Concat(m, failureFields(s), schedulingFields(s), jobControlFields(s), placementFields(s.Placement))
 }
 
 func mapEach[T any](items []T, fields func(T) yamlMapping) (all []yamlMapping) {
@@ -185,7 +185,7 @@ func schedulingFields(s *pb.JobSpec) (m yamlMapping) {
 	m.mappings("after", mapEach(s.After, func(dep *pb.Dependency) (d yamlMapping) {
 		d.text("job", dep.Job)
 		for _, c := range dependencyConditions[1:] { // the first condition is the default
-			if c.kind == dep.Kind && c.each == dep.Each {
+			if c.kind == dep.Kind && c.each == dep.Each && c.started == dep.Started {
 				d.text("on", c.word)
 			}
 		}
@@ -225,6 +225,8 @@ func placementFields(p *pb.PlacementSpec) (m yamlMapping) {
 	m.text("prefer_within", p.GetPreferWithin())
 	m.text("spread", p.GetSpread())
 	m.integer("spread_skew", p.GetSpreadSkew())
+	m.flag("one_per_node", p.GetOnePerNode())
+	m.flag("whole_node", p.GetWholeNode())
 	m.list("near", p.GetNear())
 	m.list("apart", p.GetApart())
 	return m

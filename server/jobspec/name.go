@@ -61,6 +61,9 @@ func NameFromCommand(command []string) string {
 	return sanitizeName("")
 }
 
+// NameFromText converts arbitrary text to a valid generate_name.
+func NameFromText(text string) string { return sanitizeName(text) }
+
 // sanitizeName converts arbitrary text to a valid name.
 func sanitizeName(text string) string {
 	var b strings.Builder

@@ -56,6 +56,7 @@ func (vl *validator) checkJob(s *pb.JobSpec) {
 	vl.checkLabels(s.Labels)
 	vl.checkFramework(s)
 	vl.checkScheduling(s)
+	vl.checkJobControl(s)
 	vl.checkCheckpointAndResume(s)
 	vl.checkPlacement(s.Placement)
 	vl.checkRoles(s.Roles)
@@ -86,10 +87,10 @@ func (vl *validator) checkJobName(s *pb.JobSpec) {
 // tasks.
 func (vl *validator) checkTaskPermissions(may []string) {
 	for i, word := range may {
-		if field := fmt.Sprintf("may[%d]", i); word != PermissionSubmit {
-			vl.addErrorf(field, "unknown task permission %s", quoteInput(word)).Hint("the only permission is submit; to let tasks submit jobs, set may: [submit]")
-		} else if i > 0 {
-			vl.addErrorf(field, "the permission is listed twice").Hint("use may: [submit]")
+		if field := fmt.Sprintf("may[%d]", i); word != PermissionSubmit && word != taskconventions.PermissionManage {
+			vl.addErrorf(field, "unknown task permission %s", quoteInput(word)).Hint("use submit or manage; to let tasks submit jobs, set may: [submit]")
+		} else if slices.Contains(may[:i], word) {
+			vl.addErrorf(field, "the permission is listed twice").Hint("use may: [%s]", word)
 		}
 	}
 }

@@ -64,6 +64,8 @@ func (vl *validator) checkDependencies(s *pb.JobSpec) {
 			vl.addErrorf(field, "dependency %s is already listed in after[%d]", quoteInput(dep.Job), first).Hint("remove the duplicate")
 		case dep.Kind < 0 || dep.Kind > pb.DependencyKind_DEPENDENCY_KIND_FAILED:
 			vl.addErrorf(field+".on", "unknown dependency condition %d", dep.Kind).Hint("use ok, any, failed or each")
+		case dep.Started && (dep.Kind != pb.DependencyKind_DEPENDENCY_KIND_ANY || dep.Each):
+			vl.addErrorf(field+".on", "a dependency on a job's start must have the condition any").Hint("use on: started")
 		case dep.Each && s.Array == nil:
 			vl.addErrorf(field+".on", "the dependency on %s uses the condition each, but this job is not a job array", dep.Job).Hint("add an array field, or use the condition ok to wait for the whole job array")
 		}
@@ -71,8 +73,8 @@ func (vl *validator) checkDependencies(s *pb.JobSpec) {
 	}
 }
 
-// jobRefPattern matches job names and job IDs, including IDs of array indices such as sweep-3_17.
-var jobRefPattern = lazyregexp.New(`^[a-z][a-z0-9-]*(_[0-9]+)?$`)
+// jobRefPattern matches job names, numbers and IDs, including IDs of array indices such as sweep-3_17.
+var jobRefPattern = lazyregexp.New(`^([a-z][a-z0-9-]*|[1-9][0-9]*)(_[0-9]+)?$`)
 
 func isValidJobRef(text string) bool {
 	return len(text) <= 2*maxNameBytes && jobRefPattern().MatchString(text)

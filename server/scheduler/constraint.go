@@ -99,6 +99,7 @@ type constraintKey struct {
 	within, prefer string
 	spread         string
 	skew           int32
+	onePerNode     bool
 }
 
 // evaluatedCondition holds the nodes that satisfy a NodeExpr. Jobs with equal expressions share one
@@ -125,10 +126,10 @@ type placementConstraints struct {
 // the constraints.
 func (p *gangPlacer) resolveConstraints(job *Job) (d placementConstraints, ok bool) {
 	d.cacheable = len(job.Near)+len(job.Apart)+len(job.Avoid)+len(job.Inputs)+len(job.Checkpoint.Nodes) == 0 && !job.AntiAffinity
-	if d.cacheable && p.limit == nil && job.Where == nil && job.Within == "" && job.Prefer == "" && job.Spread == "" {
+	if d.cacheable && p.limit == nil && job.Where == nil && job.Within == "" && job.Prefer == "" && job.Spread == "" && !job.OnePerNode {
 		return placementConstraints{unconstrained: true, cacheable: true}, true
 	}
-	d.constraintKey = constraintKey{within: job.Within, prefer: job.Prefer, spread: job.Spread}
+	d.constraintKey = constraintKey{within: job.Within, prefer: job.Prefer, spread: job.Spread, onePerNode: job.OnePerNode}
 	if job.Spread != "" {
 		d.skew = max(1, job.Skew)
 	}

@@ -326,5 +326,9 @@ func (p *Plan) explainTopology(job *Job) PendingReason {
 		d, _ := p.placerAfterPlan().resolveConstraints(job)
 		return r.explainUnevenSpread(job, d.nodes)
 	}
+	if job.OnePerNode {
+		d, _ := p.placerAfterPlan().resolveConstraints(job)
+		return r.explainOnePerNode(job, d.nodes)
+	}
 	return PendingReason{}
 }

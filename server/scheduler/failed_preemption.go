@@ -31,7 +31,7 @@ func (s *preemptionSearch) recordFailure() {
 }
 
 func (j *Job) hasNoConstraints() bool {
-	return j.Where == nil && j.Within == "" && j.Spread == "" && len(j.Near) == 0 && len(j.Apart) == 0
+	return j.Where == nil && j.Within == "" && j.Spread == "" && !j.OnePerNode && len(j.Near) == 0 && len(j.Apart) == 0
 }
 
 // isPreemptionKnownToFail reports whether an earlier failed search implies that a search for job i

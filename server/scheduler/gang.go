@@ -238,6 +238,9 @@ type gangPlacement struct {
 // given nodes as possible. Each node gets consecutive ranks.
 func (g *gangPlacement) placeOnFewestNodes(group *taskGroup, from, n int, nodes nodeSet) bool {
 	r := g.free
+	if g.constraints.onePerNode {
+		return g.placeOnSeparateNodes(group, from, n, nodes)
+	}
 	if n == 1 && g.constraints.unconstrained && g.prefer == nil && len(g.entries) == 1 && r.isFirstRequestForShape(&group.shape) {
 		node := r.scanForBestNode(&group.shape)
 		if node < 0 {

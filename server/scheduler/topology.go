@@ -1,6 +1,7 @@
 package scheduler
 
 import (
+	"math"
 	"slices"
 
 	"llmos/proto/taskconventions"
@@ -132,7 +133,7 @@ func (g *gangPlacement) usesGPUs() bool {
 // fitsOneNode reports whether the gang has a single role that fits on one node, so that no domain
 // has to be selected.
 func (g *gangPlacement) fitsOneNode() bool {
-	if len(g.groups) != 1 {
+	if len(g.groups) != 1 || g.constraints.onePerNode {
 		return false
 	}
 	group := &g.groups[0]
@@ -224,9 +225,13 @@ func (fc *freeCapacity) topologyLevelsBelow(label string) []string {
 func (g *gangPlacement) countFitsByDomain(domains *topologyDomains, x *shapeIndex, nodes nodeSet) []int64 {
 	fits := make([]int64, len(domains.names))
 	values, classOfNode := x.scores, g.free.classes.classOfNode
+	limit := int64(math.MaxInt32)
+	if g.constraints.onePerNode {
+		limit, nodes = 1, g.unusedNodes(nodes)
+	}
 	count := func(node int) {
 		if at := domains.domainOfNode[node]; at >= 0 && classOfNode[node] >= 0 {
-			fits[at] += int64(values[classOfNode[node]].fit)
+			fits[at] += min(limit, int64(values[classOfNode[node]].fit))
 		}
 	}
 	if nodes == nil {

@@ -24,6 +24,7 @@ func JobFromSpec(spec *pb.JobSpec) scheduler.Job {
 		if v.Spread != "" {
 			v.Skew = max(1, p.SpreadSkew)
 		}
+		v.Where, v.OnePerNode = withWholeNodeRequirement(v.Where, spec), p.OnePerNode
 	}
 	v.Where = withHostRequirements(v.Where, spec.GetRoles())
 	worldSize := int64(0)

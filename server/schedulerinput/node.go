@@ -67,6 +67,7 @@ func NodeLabels(n *pb.Node) map[string]string {
 	if n.TaskPlatform != "" {
 		labels[taskconventions.PlatformLabel] = n.TaskPlatform
 	}
+	labels[labelNodeSize] = sizeOfNode(n).label()
 	addMountLabels(n, labels)
 	setQueueLimitLabels(n, labels)
 	if n.GetEngine().GetFileRunner() != "" {

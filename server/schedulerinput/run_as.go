@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
+	"strconv"
 	"strings"
 
 	"llmos/fsm/access"
@@ -77,6 +78,33 @@ func (p RunAsPolicy) SetDefaultAccount(spec *pb.JobSpec) {
 	for _, r := range spec.GetRoles() {
 		r.User = cmp.Or(r.User, p.rules.Account, p.user.Account)
 	}
+}
+
+// UseSubmitterAccount makes a Slurm job run as the Unix account that submitted it, because the job
+// writes to that account's directories. It returns an error if the job would run as another account.
+func (p RunAsPolicy) UseSubmitterAccount(st *state.State, spec *pb.JobSpec) error {
+	submitter := spec.GetSlurm().GetUser()
+	if submitter == "" {
+		return nil
+	}
+	isDefault := true
+	for n := range st.Nodes() {
+		isDefault = isDefault && state.IsSameAccount(n.TaskUser, submitter)
+	}
+	for _, r := range spec.Roles {
+		switch {
+		case r.User == "" && isDefault, state.IsSameAccount(r.User, submitter), r.User == strconv.Itoa(int(spec.Slurm.Uid)):
+		case r.User == "" && p.allows(submitter):
+			r.User = submitter
+		default:
+			e := fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "the job would run as %s instead of your Unix account %s", describeAccount(r.User), fault.Quoted(submitter))
+			if r.User != "" {
+				return e.Hint("to accept that account, add --uid=%s", r.User)
+			}
+			return e.Hint("ask an administrator to run: llmos user account NAME %s", submitter)
+		}
+	}
+	return nil
 }
 
 // allowsRole reports whether the policy permits a role's user field. A role without a user may

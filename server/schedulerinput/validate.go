@@ -65,20 +65,25 @@ func singleTaskJob(role *pb.RoleSpec) scheduler.Job {
 // task. A false result is not conclusive.
 func anyNodeFitsTask(st *state.State, t *scheduler.TaskRequest) bool {
 	for n := range st.Nodes() {
-		if t.CPU > n.CpuMilli || t.Memory > n.MemoryBytes || n.TaskDiskBytes > 0 && t.Disk > n.TaskDiskBytes || n.PortMax-n.PortMin < t.Ports {
-			continue
-		}
-		matching := int32(0)
-		for _, d := range n.Devices {
-			if deviceMatchesRequest(t, d) {
-				matching++
-			}
-		}
-		if matching >= t.GPUs && !t.NUMA {
+		if !t.NUMA && nodeFitsTask(n, t) {
 			return true
 		}
 	}
 	return false
+}
+
+// nodeFitsTask reports whether an empty node clearly fits the task, without regard to NUMA nodes.
+func nodeFitsTask(n *pb.Node, t *scheduler.TaskRequest) bool {
+	if t.CPU > n.CpuMilli || t.Memory > n.MemoryBytes || n.TaskDiskBytes > 0 && t.Disk > n.TaskDiskBytes || n.PortMax-n.PortMin < t.Ports {
+		return false
+	}
+	matching := int32(0)
+	for _, d := range n.Devices {
+		if deviceMatchesRequest(t, d) {
+			matching++
+		}
+	}
+	return matching >= t.GPUs
 }
 
 // deviceMatchesRequest reports whether d is healthy and clearly has the model, profile and memory

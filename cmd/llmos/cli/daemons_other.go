@@ -25,7 +25,7 @@ func (a *app) serviceCommand() *cobra.Command {
 }
 
 func (a *app) slurmCommand() *cobra.Command {
-	return linuxOnlyCommand("slurm", "Run llmos on a Slurm cluster")
+	return linuxOnlyCommand("slurm", "Run Slurm scripts on llmos, or llmos on a Slurm cluster")
 }
 
 func (a *app) buildEnvCommand() *cobra.Command {

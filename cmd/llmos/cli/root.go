@@ -119,6 +119,9 @@ To run a first job on this machine:
   llmos dev                          # terminal 1: start a single-machine cluster
   llmos run --follow -- echo hello   # terminal 2: run a job and print its output
 
+On Linux, "llmos sbatch" runs a Slurm script. The other Slurm commands work the same way, and keep
+Slurm's exit codes.
+
 Exit codes:
   0    Success
   1    General failure

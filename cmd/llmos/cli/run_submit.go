@@ -1,10 +1,13 @@
 package cli
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"io"
+	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -14,6 +17,7 @@ import (
 	"llmos/cmd/llmos/submit"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/slurm"
 	"llmos/proto/subjobs"
 	"llmos/server/jobspec"
 )
@@ -36,6 +40,7 @@ func (a *app) loadSubmission(cmd *cobra.Command, flags *specFlags, args []string
 		if err != nil {
 			return nil, err
 		}
+		a.warnAboutSlurmScript(args)
 		return &submission{specs: []*pb.JobSpec{spec}, dependencies: [][]int{make([]int, len(spec.After))}}, nil
 	}
 	if given := flags.firstCommandOnlyFlag(cmd.Flags()); given != "" {
@@ -78,6 +83,9 @@ func (a *app) loadJobFile(ctx context.Context, set changedFlags, flags *specFlag
 	src, err := a.readInputFile(ctx, from)
 	if err != nil {
 		return nil, err
+	}
+	if bytes.HasPrefix(src, []byte("#!")) && slurm.HasDirectives(string(src)) {
+		return nil, invalidInputf("%s is a Slurm script, not a job file", name).Hint("to submit the script, run: llmos sbatch %s", name)
 	}
 	path, err := a.resolveJobFilePath(name)
 	if err != nil {
@@ -214,4 +222,23 @@ func appendSubmittedIDsToError(err error, ids []string) error {
 	f := fault.From(err)
 	f.Fault.Message += fmt.Sprintf("; these jobs were already submitted: %s", joinWithAnd(ids))
 	return f
+}
+
+// warnAboutSlurmScript warns if a command runs a local script that has #SBATCH lines.
+func (a *app) warnAboutSlurmScript(command []string) {
+	const headerBytes = 16 << 10
+	for _, name := range command[:min(len(command), 2)] {
+		path, _ := a.absPath(name)
+		if info, err := os.Stat(path); err != nil || !info.Mode().IsRegular() {
+			continue
+		}
+		f, err := os.Open(path)
+		if err != nil {
+			continue
+		}
+		header, _ := io.ReadAll(io.LimitReader(f, headerBytes))
+		if f.Close(); slurm.HasDirectives(string(header)) {
+			a.eprintf("warning: llmos run ignores the #SBATCH lines in %s; to apply them, run: llmos sbatch %s\n", name, name)
+		}
+	}
 }

@@ -65,8 +65,7 @@ type session struct {
 func (a *app) openSession(ctx context.Context, c *connectionFlags) (*session, error) {
 	dir, file, creds, err := a.loadCredentials(ctx, c)
 	if socket := fallbackTaskSocket(a.lookupEnv, err); socket != "" {
-		dial := taskSocketDialer(socket)
-		return &session{Client: client.New([]string{"this node's agent"}, dial), dial: dial, taskSocket: socket, clientConfig: &credentials.ClientConfig{}, creds: &transport.Credentials{}, cancel: func() {}}, nil
+		return newTaskSession(socket), nil
 	}
 	if err != nil {
 		return nil, err
@@ -89,6 +88,12 @@ func (a *app) openSession(ctx context.Context, c *connectionFlags) (*session, er
 		go s.refreshServersLoop(learn)
 	}
 	return s, nil
+}
+
+// newTaskSession returns a session that has the rights of the task with the given API socket.
+func newTaskSession(socket string) *session {
+	dial := taskSocketDialer(socket)
+	return &session{Client: client.New([]string{"this node's agent"}, dial), dial: dial, taskSocket: socket, clientConfig: &credentials.ClientConfig{}, creds: &transport.Credentials{}, cancel: func() {}}
 }
 
 // loadCredentials returns the credentials obtained with LLMOS_TOKEN if that variable is set, and

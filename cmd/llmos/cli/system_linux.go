@@ -3,6 +3,7 @@ package cli
 import (
 	"errors"
 	"os"
+	"path/filepath"
 	"runtime"
 
 	"golang.org/x/sys/unix"
@@ -12,18 +13,28 @@ import (
 	"llmos/agent/exec"
 	"llmos/agent/mpi"
 	"llmos/agent/selftest"
+	"llmos/agent/slurmnode"
 	"llmos/cmd/llmos/daemonutil"
+	"llmos/proto/slurm"
 	"llmos/server"
 	"llmos/transport/collective/hosthub"
 )
 
-// prepareProcess runs the hidden subcommand in os.Args, if there is one, and then exits. For any
+// prepareProcess runs the hidden subcommand or the Slurm command in os.Args, if there is one, and then exits. For any
 // other command, it erases tokens from the process list.
 func prepareProcess() {
 	// Hidden subcommands run for every task and every GPU driver query. Dispatch them before
 	// building the command tree, so that they start quickly.
+	if command := slurm.CommandNamed(filepath.Base(os.Args[0])); command != 0 {
+		os.Exit(runSlurmCommand(command, os.Args[1:]))
+	}
 	if len(os.Args) > 1 {
+		if command := slurm.CommandNamed(os.Args[1]); command != 0 {
+			os.Exit(runSlurmCommand(command, os.Args[2:]))
+		}
 		switch os.Args[1] {
+		case slurm.NodeCommand:
+			os.Exit(slurmnode.Main(os.Args[2:], connectThroughAgent))
 		case "shim":
 			os.Exit(exec.ShimMain(os.Args[2:]))
 		case "nvml-probe":

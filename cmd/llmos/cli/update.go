@@ -19,9 +19,9 @@ const clearFlagValue = "none" // flag value that clears a setting
 
 // updateFlags holds the flags of `llmos update`, which are named after the job file fields.
 type updateFlags struct {
-	priority, queue, timeLimit, deadline string
-	after                                []string
-	hold, release, first, dryRun         bool
+	priority, queue, timeLimit, deadline  string
+	after                                 []string
+	hold, release, requeue, first, dryRun bool
 }
 
 // updateCommand returns the `llmos update` command.
@@ -51,6 +51,7 @@ You must be the job's owner or an operator of the job's queue.`,
 	f.StringArrayVar(&t.after, "after", nil, "replace the job's dependencies with `JOB`, in the format of \"llmos run --after\" (repeatable); to remove all dependencies, use --after none")
 	f.BoolVar(&t.hold, "hold", false, "hold a pending job, so that the job does not start until you use --release")
 	f.BoolVar(&t.release, "release", false, "release a held job, so that the scheduler can start the job")
+	f.BoolVar(&t.requeue, "requeue", false, "stop the tasks of a running job and queue the job again, without using a retry")
 	f.BoolVar(&t.first, "first", false, "move the job ahead of your other pending jobs that have the same queue and priority")
 	f.BoolVar(&t.dryRun, "dry-run", false, "print the effects of the update without applying it")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
@@ -78,7 +79,7 @@ You must be the job's owner or an operator of the job's queue.`,
 
 // buildJobChange builds the change from the flags that the user set.
 func (f *updateFlags) buildJobChange(given func(string) bool, zone *time.Location) (*pb.JobChange, error) {
-	c := &pb.JobChange{First: f.first}
+	c := &pb.JobChange{First: f.first, Requeue: f.requeue}
 	if f.hold && f.release {
 		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "a job cannot be held and released at the same time").Hint("omit either --hold or --release").At("--hold", 0)
 	}

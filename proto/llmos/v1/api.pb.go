@@ -191,7 +191,9 @@ type SubmitJobRequest struct {
 	Spec      *JobSpec `protobuf:"bytes,2,opt,name=spec,proto3" json:"spec,omitempty"`
 	// For a service: if a service with the same name is running, apply the spec as that service's
 	// next revision.
-	Update        bool `protobuf:"varint,3,opt,name=update,proto3" json:"update,omitempty"`
+	Update bool `protobuf:"varint,3,opt,name=update,proto3" json:"update,omitempty"`
+	// For a Slurm batch job: a SlurmPayload, compressed with zstd.
+	Payload       []byte `protobuf:"bytes,1800,opt,name=payload,proto3" json:"payload,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -247,6 +249,13 @@ func (x *SubmitJobRequest) GetUpdate() bool {
 	return false
 }
 
+func (x *SubmitJobRequest) GetPayload() []byte {
+	if x != nil {
+		return x.Payload
+	}
+	return nil
+}
+
 type SubmitJobResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	JobId string                 `protobuf:"bytes,1,opt,name=job_id,json=jobId,proto3" json:"job_id,omitempty"`
@@ -258,6 +267,7 @@ type SubmitJobResponse struct {
 	Revision uint64 `protobuf:"varint,4,opt,name=revision,proto3" json:"revision,omitempty"`
 	// Potential problems with the job as submitted, one sentence each.
 	Warnings      []string `protobuf:"bytes,354,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	JobNumber     uint64   `protobuf:"varint,1800,opt,name=job_number,json=jobNumber,proto3" json:"job_number,omitempty"` // See Job.number.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -325,6 +335,13 @@ func (x *SubmitJobResponse) GetWarnings() []string {
 		return x.Warnings
 	}
 	return nil
+}
+
+func (x *SubmitJobResponse) GetJobNumber() uint64 {
+	if x != nil {
+		return x.JobNumber
+	}
+	return 0
 }
 
 type SubmitJobsRequest struct {
@@ -995,7 +1012,14 @@ type ListJobsRequest struct {
 	// Return only jobs whose name contains this string.
 	Name string `protobuf:"bytes,563,opt,name=name,proto3" json:"name,omitempty"`
 	// Omit tasks and allocations, which make up most of a response's size.
-	Brief         bool `protobuf:"varint,564,opt,name=brief,proto3" json:"brief,omitempty"`
+	Brief bool `protobuf:"varint,564,opt,name=brief,proto3" json:"brief,omitempty"`
+	// Return only these jobs, given by ID or number, and the elements of those that are arrays. The
+	// jobs may be finished. Unknown jobs are omitted.
+	Jobs []string `protobuf:"bytes,1800,rep,name=jobs,proto3" json:"jobs,omitempty"`
+	// Also return the jobs that finished at or after this time, in Unix milliseconds.
+	FinishedSinceMs int64 `protobuf:"varint,1801,opt,name=finished_since_ms,json=finishedSinceMs,proto3" json:"finished_since_ms,omitempty"`
+	// Omit pending reasons, progress and metrics. A page can then hold 20,000 jobs.
+	StoredOnly    bool `protobuf:"varint,1802,opt,name=stored_only,json=storedOnly,proto3" json:"stored_only,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1110,6 +1134,27 @@ func (x *ListJobsRequest) GetName() string {
 func (x *ListJobsRequest) GetBrief() bool {
 	if x != nil {
 		return x.Brief
+	}
+	return false
+}
+
+func (x *ListJobsRequest) GetJobs() []string {
+	if x != nil {
+		return x.Jobs
+	}
+	return nil
+}
+
+func (x *ListJobsRequest) GetFinishedSinceMs() int64 {
+	if x != nil {
+		return x.FinishedSinceMs
+	}
+	return 0
+}
+
+func (x *ListJobsRequest) GetStoredOnly() bool {
+	if x != nil {
+		return x.StoredOnly
 	}
 	return false
 }
@@ -6512,18 +6557,21 @@ var File_llmos_v1_api_proto protoreflect.FileDescriptor
 
 const file_llmos_v1_api_proto_rawDesc = "" +
 	"\n" +
-	"\x12llmos/v1/api.proto\x12\bllmos.v1\x1a\x1cgoogle/api/annotations.proto\x1a\x14llmos/v1/types.proto\x1a\x14llmos/v1/watch.proto\x1a\x15llmos/v1/access.proto\x1a\x17llmos/v1/artifact.proto\x1a\x17llmos/v1/selftest.proto\x1a\x16llmos/v1/service.proto\x1a\x1allmos/v1/interactive.proto\x1a\x16llmos/v1/session.proto\x1a\x14llmos/v1/store.proto\x1a\x17llmos/v1/transfer.proto\x1a\x16llmos/v1/workdir.proto\"p\n" +
+	"\x12llmos/v1/api.proto\x12\bllmos.v1\x1a\x1cgoogle/api/annotations.proto\x1a\x14llmos/v1/types.proto\x1a\x14llmos/v1/watch.proto\x1a\x15llmos/v1/access.proto\x1a\x17llmos/v1/artifact.proto\x1a\x17llmos/v1/selftest.proto\x1a\x18llmos/v1/sensitive.proto\x1a\x16llmos/v1/service.proto\x1a\x1allmos/v1/interactive.proto\x1a\x16llmos/v1/session.proto\x1a\x14llmos/v1/store.proto\x1a\x17llmos/v1/transfer.proto\x1a\x16llmos/v1/workdir.proto\"\x91\x01\n" +
 	"\x10SubmitJobRequest\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\tR\trequestId\x12%\n" +
 	"\x04spec\x18\x02 \x01(\v2\x11.llmos.v1.JobSpecR\x04spec\x12\x16\n" +
-	"\x06update\x18\x03 \x01(\bR\x06update\"\xa4\x01\n" +
+	"\x06update\x18\x03 \x01(\bR\x06update\x12\x1f\n" +
+	"\apayload\x18\x88\x0e \x01(\fB\x04\xc0\x8c\x19\x01R\apayload\"\xc4\x01\n" +
 	"\x11SubmitJobResponse\x12\x15\n" +
 	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12\x14\n" +
 	"\x05index\x18\x02 \x01(\x04R\x05index\x12)\n" +
 	"\x10repeated_request\x18\x03 \x01(\bR\x0frepeatedRequest\x12\x1a\n" +
 	"\brevision\x18\x04 \x01(\x04R\brevision\x12\x1b\n" +
-	"\bwarnings\x18\xe2\x02 \x03(\tR\bwarnings\"C\n" +
+	"\bwarnings\x18\xe2\x02 \x03(\tR\bwarnings\x12\x1e\n" +
+	"\n" +
+	"job_number\x18\x88\x0e \x01(\x04R\tjobNumber\"C\n" +
 	"\x11SubmitJobsRequest\x12.\n" +
 	"\x04jobs\x18\x01 \x03(\v2\x1a.llmos.v1.SubmitJobRequestR\x04jobs\"@\n" +
 	"\x12SubmitJobsResponse\x12*\n" +
@@ -6575,7 +6623,7 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\x04step\x18\x03 \x01(\x03R\x04step\x12\x1d\n" +
 	"\n" +
 	"front_step\x18\x04 \x01(\x03R\tfrontStep\x12\x15\n" +
-	"\x05cause\x18\xb4\x06 \x01(\tR\x05cause\"\xb7\x02\n" +
+	"\x05cause\x18\xb4\x06 \x01(\tR\x05cause\"\x9b\x03\n" +
 	"\x0fListJobsRequest\x12\x10\n" +
 	"\x03all\x18\x01 \x01(\bR\x03all\x12\x14\n" +
 	"\x05stale\x18\x02 \x01(\bR\x05stale\x12\x14\n" +
@@ -6588,7 +6636,11 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\x04user\x18\xb1\x04 \x01(\tR\x04user\x12\x15\n" +
 	"\x05queue\x18\xb2\x04 \x01(\tR\x05queue\x12\x13\n" +
 	"\x04name\x18\xb3\x04 \x01(\tR\x04name\x12\x15\n" +
-	"\x05brief\x18\xb4\x04 \x01(\bR\x05brief\"c\n" +
+	"\x05brief\x18\xb4\x04 \x01(\bR\x05brief\x12\x13\n" +
+	"\x04jobs\x18\x88\x0e \x03(\tR\x04jobs\x12+\n" +
+	"\x11finished_since_ms\x18\x89\x0e \x01(\x03R\x0ffinishedSinceMs\x12 \n" +
+	"\vstored_only\x18\x8a\x0e \x01(\bR\n" +
+	"storedOnly\"c\n" +
 	"\x10ListJobsResponse\x12%\n" +
 	"\x04jobs\x18\x01 \x03(\v2\x11.llmos.v1.JobViewR\x04jobs\x12\x14\n" +
 	"\x05index\x18\x02 \x01(\x04R\x05index\x12\x12\n" +
@@ -7520,6 +7572,7 @@ func file_llmos_v1_api_proto_init() {
 	file_llmos_v1_access_proto_init()
 	file_llmos_v1_artifact_proto_init()
 	file_llmos_v1_selftest_proto_init()
+	file_llmos_v1_sensitive_proto_init()
 	file_llmos_v1_service_proto_init()
 	file_llmos_v1_interactive_proto_init()
 	file_llmos_v1_session_proto_init()

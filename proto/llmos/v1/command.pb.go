@@ -1156,6 +1156,7 @@ type SubmitJob struct {
 	Limit *RightsLimit `protobuf:"bytes,930,opt,name=limit,proto3" json:"limit,omitempty"`
 	// The checkpoint that spec.store_resume selects.
 	Stored        *StoredVersion `protobuf:"bytes,980,opt,name=stored,proto3" json:"stored,omitempty"`
+	SealedPayload []byte         `protobuf:"bytes,1800,opt,name=sealed_payload,json=sealedPayload,proto3" json:"sealed_payload,omitempty"` // See Job.sealed_payload.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1228,6 +1229,13 @@ func (x *SubmitJob) GetLimit() *RightsLimit {
 func (x *SubmitJob) GetStored() *StoredVersion {
 	if x != nil {
 		return x.Stored
+	}
+	return nil
+}
+
+func (x *SubmitJob) GetSealedPayload() []byte {
+	if x != nil {
+		return x.SealedPayload
 	}
 	return nil
 }
@@ -3101,7 +3109,8 @@ type Result struct {
 	// For ApplyPlan: a result for each eviction, in order. A Fault without a kind means that the
 	// eviction was applied.
 	Evictions     []*Fault `protobuf:"bytes,8,rep,name=evictions,proto3" json:"evictions,omitempty"`
-	Revision      uint64   `protobuf:"varint,60,opt,name=revision,proto3" json:"revision,omitempty"` // For SubmitJob of a service: the service's revision.
+	Revision      uint64   `protobuf:"varint,60,opt,name=revision,proto3" json:"revision,omitempty"`                      // For SubmitJob of a service: the service's revision.
+	JobNumber     uint64   `protobuf:"varint,1800,opt,name=job_number,json=jobNumber,proto3" json:"job_number,omitempty"` // For SubmitJob: the job's number.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3202,6 +3211,13 @@ func (x *Result) GetEvictions() []*Fault {
 func (x *Result) GetRevision() uint64 {
 	if x != nil {
 		return x.Revision
+	}
+	return 0
+}
+
+func (x *Result) GetJobNumber() uint64 {
+	if x != nil {
+		return x.JobNumber
 	}
 	return 0
 }
@@ -3996,7 +4012,7 @@ const file_llmos_v1_command_proto_rawDesc = "" +
 	"\x11content_key_epoch\x18\x92\t \x01(\x04B\x04\xc0\xf3\x18\bR\x0fcontentKeyEpoch\"<\n" +
 	"\fRaiseVersion\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x12\x12\n" +
-	"\x04user\x18\x02 \x01(\tR\x04user\"\xe9\x01\n" +
+	"\x04user\x18\x02 \x01(\tR\x04user\"\x9b\x02\n" +
 	"\tSubmitJob\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\tR\trequestId\x12%\n" +
@@ -4004,7 +4020,8 @@ const file_llmos_v1_command_proto_rawDesc = "" +
 	"\x04user\x18\x03 \x01(\tR\x04user\x12\x16\n" +
 	"\x06update\x18\x04 \x01(\bR\x06update\x122\n" +
 	"\x05limit\x18\xa2\a \x01(\v2\x15.llmos.v1.RightsLimitB\x04\xc0\xf3\x18\aR\x05limit\x126\n" +
-	"\x06stored\x18\xd4\a \x01(\v2\x17.llmos.v1.StoredVersionB\x04\xc0\xf3\x18\aR\x06stored\"\x92\x01\n" +
+	"\x06stored\x18\xd4\a \x01(\v2\x17.llmos.v1.StoredVersionB\x04\xc0\xf3\x18\aR\x06stored\x120\n" +
+	"\x0esealed_payload\x18\x88\x0e \x01(\fB\b\xc0\xf3\x18\b\xc0\x8c\x19\x01R\rsealedPayload\"\x92\x01\n" +
 	"\aStopJob\x12\x15\n" +
 	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12\x12\n" +
 	"\x04user\x18\x02 \x01(\tR\x04user\x12\x16\n" +
@@ -4142,7 +4159,7 @@ const file_llmos_v1_command_proto_rawDesc = "" +
 	"\n" +
 	"VerifyHash\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\x04R\x05index\x12\x12\n" +
-	"\x04hash\x18\x02 \x01(\fR\x04hash\"\xd1\x02\n" +
+	"\x04hash\x18\x02 \x01(\fR\x04hash\"\xf1\x02\n" +
 	"\x06Result\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\x04R\x05index\x12%\n" +
 	"\x05fault\x18\x02 \x01(\v2\x0f.llmos.v1.FaultR\x05fault\x12\x15\n" +
@@ -4154,7 +4171,9 @@ const file_llmos_v1_command_proto_rawDesc = "" +
 	"cluster_id\x18\a \x01(\tR\tclusterId\x12\x18\n" +
 	"\aversion\x18\x14 \x01(\x04R\aversion\x12-\n" +
 	"\tevictions\x18\b \x03(\v2\x0f.llmos.v1.FaultR\tevictions\x12\x1a\n" +
-	"\brevision\x18< \x01(\x04R\brevision\"J\n" +
+	"\brevision\x18< \x01(\x04R\brevision\x12\x1e\n" +
+	"\n" +
+	"job_number\x18\x88\x0e \x01(\x04R\tjobNumber\"J\n" +
 	"\n" +
 	"GangResult\x12\x15\n" +
 	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12%\n" +

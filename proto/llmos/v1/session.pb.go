@@ -1542,9 +1542,13 @@ type Assignment struct {
 	// See Checkpoint.proof.
 	CheckpointProof []byte `protobuf:"bytes,1200,opt,name=checkpoint_proof,json=checkpointProof,proto3" json:"checkpoint_proof,omitempty"`
 	// For an element of a sweep, the element's value of each parameter, by name.
-	Parameters    map[string]string `protobuf:"bytes,1600,rep,name=parameters,proto3" json:"parameters,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	Services      *ServiceAccess    `protobuf:"bytes,1700,opt,name=services,proto3" json:"services,omitempty"` // Set if the job owns services.
-	Weights       *AssignedWeights  `protobuf:"bytes,1701,opt,name=weights,proto3" json:"weights,omitempty"`   // Set if the task's weights follow a job or an artifact.
+	Parameters map[string]string `protobuf:"bytes,1600,rep,name=parameters,proto3" json:"parameters,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	Services   *ServiceAccess    `protobuf:"bytes,1700,opt,name=services,proto3" json:"services,omitempty"` // Set if the job owns services.
+	Weights    *AssignedWeights  `protobuf:"bytes,1701,opt,name=weights,proto3" json:"weights,omitempty"`   // Set if the task's weights follow a job or an artifact.
+	Slurm      bool              `protobuf:"varint,1800,opt,name=slurm,proto3" json:"slurm,omitempty"`      // True for a task of a Slurm job.
+	// If set, the agent sends the signal to the task once for each value of warning_at_ms.
+	WarningSignal string `protobuf:"bytes,1801,opt,name=warning_signal,json=warningSignal,proto3" json:"warning_signal,omitempty"`
+	WarningAtMs   int64  `protobuf:"varint,1802,opt,name=warning_at_ms,json=warningAtMs,proto3" json:"warning_at_ms,omitempty"` // Unix time at which the signal became due.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1850,6 +1854,27 @@ func (x *Assignment) GetWeights() *AssignedWeights {
 		return x.Weights
 	}
 	return nil
+}
+
+func (x *Assignment) GetSlurm() bool {
+	if x != nil {
+		return x.Slurm
+	}
+	return false
+}
+
+func (x *Assignment) GetWarningSignal() string {
+	if x != nil {
+		return x.WarningSignal
+	}
+	return ""
+}
+
+func (x *Assignment) GetWarningAtMs() int64 {
+	if x != nil {
+		return x.WarningAtMs
+	}
+	return 0
 }
 
 // ServiceAccess tells a task how to reach the services that its job owns.
@@ -4027,7 +4052,7 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"\x06stored\x18\xd4\a \x01(\v2\x17.llmos.v1.StoredVersionR\x06storedJ\x04\b\x04\x10\x05\"?\n" +
 	"\x10CheckpointSource\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12\x12\n" +
-	"\x04addr\x18\x02 \x01(\tR\x04addr\"\xaf\r\n" +
+	"\x04addr\x18\x02 \x01(\tR\x04addr\"\x93\x0e\n" +
 	"\n" +
 	"Assignment\x12\"\n" +
 	"\x04task\x18\x01 \x01(\v2\x0e.llmos.v1.TaskR\x04task\x12&\n" +
@@ -4079,7 +4104,10 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"parameters\x18\xc0\f \x03(\v2$.llmos.v1.Assignment.ParametersEntryR\n" +
 	"parameters\x124\n" +
 	"\bservices\x18\xa4\r \x01(\v2\x17.llmos.v1.ServiceAccessR\bservices\x124\n" +
-	"\aweights\x18\xa5\r \x01(\v2\x19.llmos.v1.AssignedWeightsR\aweights\x1a=\n" +
+	"\aweights\x18\xa5\r \x01(\v2\x19.llmos.v1.AssignedWeightsR\aweights\x12\x15\n" +
+	"\x05slurm\x18\x88\x0e \x01(\bR\x05slurm\x12&\n" +
+	"\x0ewarning_signal\x18\x89\x0e \x01(\tR\rwarningSignal\x12#\n" +
+	"\rwarning_at_ms\x18\x8a\x0e \x01(\x03R\vwarningAtMs\x1a=\n" +
 	"\x0fParametersEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xb3\x01\n" +

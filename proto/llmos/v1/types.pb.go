@@ -789,6 +789,7 @@ const (
 	EndKind_END_KIND_DEPENDENCY_UNMET EndKind = 16 // A dependency did not end as required, or left no input.
 	EndKind_END_KIND_ELEMENTS_FAILED  EndKind = 17 // Elements of the array failed or were cancelled.
 	EndKind_END_KIND_DIVERGED         EndKind = 18 // The loss diverged, and the job has stop_on_divergence.
+	EndKind_END_KIND_REQUEUED         EndKind = 19 // A user requeued the job.
 )
 
 // Enum value maps for EndKind.
@@ -813,6 +814,7 @@ var (
 		16: "END_KIND_DEPENDENCY_UNMET",
 		17: "END_KIND_ELEMENTS_FAILED",
 		18: "END_KIND_DIVERGED",
+		19: "END_KIND_REQUEUED",
 	}
 	EndKind_value = map[string]int32{
 		"END_KIND_UNSPECIFIED":           0,
@@ -834,6 +836,7 @@ var (
 		"END_KIND_DEPENDENCY_UNMET":      16,
 		"END_KIND_ELEMENTS_FAILED":       17,
 		"END_KIND_DIVERGED":              18,
+		"END_KIND_REQUEUED":              19,
 	}
 )
 
@@ -878,6 +881,7 @@ const (
 	EvictionKind_EVICTION_KIND_FORECAST EvictionKind = 6 // The attempt was predicted to run out of memory or disk.
 	EvictionKind_EVICTION_KIND_HUNG     EvictionKind = 7 // The attempt made no progress for the job's hung_after_ms.
 	EvictionKind_EVICTION_KIND_SLOW     EvictionKind = 8 // A rank was a straggler for the job's slow_after_ms.
+	EvictionKind_EVICTION_KIND_REQUEUE  EvictionKind = 9 // A user requeued the job.
 )
 
 // Enum value maps for EvictionKind.
@@ -892,6 +896,7 @@ var (
 		6: "EVICTION_KIND_FORECAST",
 		7: "EVICTION_KIND_HUNG",
 		8: "EVICTION_KIND_SLOW",
+		9: "EVICTION_KIND_REQUEUE",
 	}
 	EvictionKind_value = map[string]int32{
 		"EVICTION_KIND_UNSPECIFIED": 0,
@@ -903,6 +908,7 @@ var (
 		"EVICTION_KIND_FORECAST":    6,
 		"EVICTION_KIND_HUNG":        7,
 		"EVICTION_KIND_SLOW":        8,
+		"EVICTION_KIND_REQUEUE":     9,
 	}
 )
 
@@ -1492,8 +1498,18 @@ type JobSpec struct {
 	Services []*JobSpec `protobuf:"bytes,1700,rep,name=services,proto3" json:"services,omitempty"`
 	// A job that is submitted for each checkpoint, in the same queue, and resumes from that checkpoint.
 	EachCheckpoint *JobSpec `protobuf:"bytes,1701,opt,name=each_checkpoint,json=eachCheckpoint,proto3" json:"each_checkpoint,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	Hold           bool     `protobuf:"varint,1800,opt,name=hold,proto3" json:"hold,omitempty"` // If true, the job is on hold when it is submitted.
+	// Unix time before which the job does not start. 0 means no such time.
+	StartAfterMs int64 `protobuf:"varint,1801,opt,name=start_after_ms,json=startAfterMs,proto3" json:"start_after_ms,omitempty"`
+	// If true, the job waits until the owner's earlier jobs with the same name have finished.
+	Singleton bool `protobuf:"varint,1802,opt,name=singleton,proto3" json:"singleton,omitempty"`
+	// If true, a job whose tasks have started fails instead of starting again after a preemption, a
+	// drain or a node failure. The job cannot be requeued either.
+	NoRequeue     bool              `protobuf:"varint,1803,opt,name=no_requeue,json=noRequeue,proto3" json:"no_requeue,omitempty"`
+	Warning       *TimeLimitWarning `protobuf:"bytes,1804,opt,name=warning,proto3" json:"warning,omitempty"`
+	Slurm         *SlurmSpec        `protobuf:"bytes,1805,opt,name=slurm,proto3" json:"slurm,omitempty"` // Set if a Slurm command submitted the job.
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *JobSpec) Reset() {
@@ -1799,6 +1815,48 @@ func (x *JobSpec) GetEachCheckpoint() *JobSpec {
 	return nil
 }
 
+func (x *JobSpec) GetHold() bool {
+	if x != nil {
+		return x.Hold
+	}
+	return false
+}
+
+func (x *JobSpec) GetStartAfterMs() int64 {
+	if x != nil {
+		return x.StartAfterMs
+	}
+	return 0
+}
+
+func (x *JobSpec) GetSingleton() bool {
+	if x != nil {
+		return x.Singleton
+	}
+	return false
+}
+
+func (x *JobSpec) GetNoRequeue() bool {
+	if x != nil {
+		return x.NoRequeue
+	}
+	return false
+}
+
+func (x *JobSpec) GetWarning() *TimeLimitWarning {
+	if x != nil {
+		return x.Warning
+	}
+	return nil
+}
+
+func (x *JobSpec) GetSlurm() *SlurmSpec {
+	if x != nil {
+		return x.Slurm
+	}
+	return nil
+}
+
 // Standby links a job and its warm spares, which are single-task jobs that wait to replace a lost
 // rank.
 type Standby struct {
@@ -2001,6 +2059,59 @@ func (x *ResumeSpec) GetStep() int64 {
 	return 0
 }
 
+// TimeLimitWarning is a signal that the tasks receive before the job reaches its time limit.
+type TimeLimitWarning struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Signal        string                 `protobuf:"bytes,1,opt,name=signal,proto3" json:"signal,omitempty"` // Such as SIGUSR1.
+	BeforeMs      int64                  `protobuf:"varint,2,opt,name=before_ms,json=beforeMs,proto3" json:"before_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TimeLimitWarning) Reset() {
+	*x = TimeLimitWarning{}
+	mi := &file_llmos_v1_types_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TimeLimitWarning) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TimeLimitWarning) ProtoMessage() {}
+
+func (x *TimeLimitWarning) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_types_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TimeLimitWarning.ProtoReflect.Descriptor instead.
+func (*TimeLimitWarning) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *TimeLimitWarning) GetSignal() string {
+	if x != nil {
+		return x.Signal
+	}
+	return ""
+}
+
+func (x *TimeLimitWarning) GetBeforeMs() int64 {
+	if x != nil {
+		return x.BeforeMs
+	}
+	return 0
+}
+
 // Dependency keeps a job pending until another job finishes.
 type Dependency struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2010,14 +2121,17 @@ type Dependency struct {
 	Kind DependencyKind `protobuf:"varint,2,opt,name=kind,proto3,enum=llmos.v1.DependencyKind" json:"kind,omitempty"`
 	// Applies between two array jobs. If true, each array element waits only for the element with the
 	// same index in the other array.
-	Each          bool `protobuf:"varint,170,opt,name=each,proto3" json:"each,omitempty"`
+	Each bool `protobuf:"varint,170,opt,name=each,proto3" json:"each,omitempty"`
+	// If true, the dependency is satisfied as soon as the other job's tasks have started. kind must be
+	// ANY.
+	Started       bool `protobuf:"varint,1800,opt,name=started,proto3" json:"started,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Dependency) Reset() {
 	*x = Dependency{}
-	mi := &file_llmos_v1_types_proto_msgTypes[5]
+	mi := &file_llmos_v1_types_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2029,7 +2143,7 @@ func (x *Dependency) String() string {
 func (*Dependency) ProtoMessage() {}
 
 func (x *Dependency) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[5]
+	mi := &file_llmos_v1_types_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2042,7 +2156,7 @@ func (x *Dependency) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Dependency.ProtoReflect.Descriptor instead.
 func (*Dependency) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{5}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Dependency) GetJob() string {
@@ -2062,6 +2176,13 @@ func (x *Dependency) GetKind() DependencyKind {
 func (x *Dependency) GetEach() bool {
 	if x != nil {
 		return x.Each
+	}
+	return false
+}
+
+func (x *Dependency) GetStarted() bool {
+	if x != nil {
+		return x.Started
 	}
 	return false
 }
@@ -2089,7 +2210,7 @@ type ArraySpec struct {
 
 func (x *ArraySpec) Reset() {
 	*x = ArraySpec{}
-	mi := &file_llmos_v1_types_proto_msgTypes[6]
+	mi := &file_llmos_v1_types_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2101,7 +2222,7 @@ func (x *ArraySpec) String() string {
 func (*ArraySpec) ProtoMessage() {}
 
 func (x *ArraySpec) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[6]
+	mi := &file_llmos_v1_types_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2114,7 +2235,7 @@ func (x *ArraySpec) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ArraySpec.ProtoReflect.Descriptor instead.
 func (*ArraySpec) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{6}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *ArraySpec) GetCount() int32 {
@@ -2177,7 +2298,7 @@ type SweepParameter struct {
 
 func (x *SweepParameter) Reset() {
 	*x = SweepParameter{}
-	mi := &file_llmos_v1_types_proto_msgTypes[7]
+	mi := &file_llmos_v1_types_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2189,7 +2310,7 @@ func (x *SweepParameter) String() string {
 func (*SweepParameter) ProtoMessage() {}
 
 func (x *SweepParameter) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[7]
+	mi := &file_llmos_v1_types_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2202,7 +2323,7 @@ func (x *SweepParameter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SweepParameter.ProtoReflect.Descriptor instead.
 func (*SweepParameter) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{7}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *SweepParameter) GetName() string {
@@ -2232,7 +2353,7 @@ type CronSpec struct {
 
 func (x *CronSpec) Reset() {
 	*x = CronSpec{}
-	mi := &file_llmos_v1_types_proto_msgTypes[8]
+	mi := &file_llmos_v1_types_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2244,7 +2365,7 @@ func (x *CronSpec) String() string {
 func (*CronSpec) ProtoMessage() {}
 
 func (x *CronSpec) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[8]
+	mi := &file_llmos_v1_types_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2257,7 +2378,7 @@ func (x *CronSpec) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CronSpec.ProtoReflect.Descriptor instead.
 func (*CronSpec) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{8}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *CronSpec) GetSchedule() string {
@@ -2299,14 +2420,19 @@ type PlacementSpec struct {
 	// Required affinity: tasks run only on the nodes of running jobs with these names.
 	Near []string `protobuf:"bytes,6,rep,name=near,proto3" json:"near,omitempty"`
 	// Anti-affinity: tasks are never placed on a node that runs a job with any of these names.
-	Apart         []string `protobuf:"bytes,7,rep,name=apart,proto3" json:"apart,omitempty"`
+	Apart []string `protobuf:"bytes,7,rep,name=apart,proto3" json:"apart,omitempty"`
+	// Hard constraint: no two tasks of the job share a node, regardless of their roles.
+	OnePerNode bool `protobuf:"varint,1800,opt,name=one_per_node,json=onePerNode,proto3" json:"one_per_node,omitempty"`
+	// If true, each task gets all CPUs, memory and GPUs of its node. At submission, the server raises
+	// each role's resources to the smallest suitable node size.
+	WholeNode     bool `protobuf:"varint,1801,opt,name=whole_node,json=wholeNode,proto3" json:"whole_node,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *PlacementSpec) Reset() {
 	*x = PlacementSpec{}
-	mi := &file_llmos_v1_types_proto_msgTypes[9]
+	mi := &file_llmos_v1_types_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2318,7 +2444,7 @@ func (x *PlacementSpec) String() string {
 func (*PlacementSpec) ProtoMessage() {}
 
 func (x *PlacementSpec) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[9]
+	mi := &file_llmos_v1_types_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2331,7 +2457,7 @@ func (x *PlacementSpec) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlacementSpec.ProtoReflect.Descriptor instead.
 func (*PlacementSpec) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{9}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *PlacementSpec) GetWhere() *Expr {
@@ -2383,6 +2509,20 @@ func (x *PlacementSpec) GetApart() []string {
 	return nil
 }
 
+func (x *PlacementSpec) GetOnePerNode() bool {
+	if x != nil {
+		return x.OnePerNode
+	}
+	return false
+}
+
+func (x *PlacementSpec) GetWholeNode() bool {
+	if x != nil {
+		return x.WholeNode
+	}
+	return false
+}
+
 // Expr is a condition that selects nodes. Exactly one field is set.
 type Expr struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2399,7 +2539,7 @@ type Expr struct {
 
 func (x *Expr) Reset() {
 	*x = Expr{}
-	mi := &file_llmos_v1_types_proto_msgTypes[10]
+	mi := &file_llmos_v1_types_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2411,7 +2551,7 @@ func (x *Expr) String() string {
 func (*Expr) ProtoMessage() {}
 
 func (x *Expr) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[10]
+	mi := &file_llmos_v1_types_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2424,7 +2564,7 @@ func (x *Expr) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Expr.ProtoReflect.Descriptor instead.
 func (*Expr) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{10}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Expr) GetExpr() isExpr_Expr {
@@ -2508,7 +2648,7 @@ type ExprList struct {
 
 func (x *ExprList) Reset() {
 	*x = ExprList{}
-	mi := &file_llmos_v1_types_proto_msgTypes[11]
+	mi := &file_llmos_v1_types_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2520,7 +2660,7 @@ func (x *ExprList) String() string {
 func (*ExprList) ProtoMessage() {}
 
 func (x *ExprList) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[11]
+	mi := &file_llmos_v1_types_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2533,7 +2673,7 @@ func (x *ExprList) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExprList.ProtoReflect.Descriptor instead.
 func (*ExprList) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{11}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *ExprList) GetOf() []*Expr {
@@ -2556,7 +2696,7 @@ type ExprMatch struct {
 
 func (x *ExprMatch) Reset() {
 	*x = ExprMatch{}
-	mi := &file_llmos_v1_types_proto_msgTypes[12]
+	mi := &file_llmos_v1_types_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2568,7 +2708,7 @@ func (x *ExprMatch) String() string {
 func (*ExprMatch) ProtoMessage() {}
 
 func (x *ExprMatch) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[12]
+	mi := &file_llmos_v1_types_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2581,7 +2721,7 @@ func (x *ExprMatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExprMatch.ProtoReflect.Descriptor instead.
 func (*ExprMatch) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{12}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *ExprMatch) GetKey() string {
@@ -2644,7 +2784,7 @@ type RoleSpec struct {
 
 func (x *RoleSpec) Reset() {
 	*x = RoleSpec{}
-	mi := &file_llmos_v1_types_proto_msgTypes[13]
+	mi := &file_llmos_v1_types_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2656,7 +2796,7 @@ func (x *RoleSpec) String() string {
 func (*RoleSpec) ProtoMessage() {}
 
 func (x *RoleSpec) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[13]
+	mi := &file_llmos_v1_types_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2669,7 +2809,7 @@ func (x *RoleSpec) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RoleSpec.ProtoReflect.Descriptor instead.
 func (*RoleSpec) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{13}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *RoleSpec) GetName() string {
@@ -2843,7 +2983,7 @@ type SecretUse struct {
 
 func (x *SecretUse) Reset() {
 	*x = SecretUse{}
-	mi := &file_llmos_v1_types_proto_msgTypes[14]
+	mi := &file_llmos_v1_types_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2855,7 +2995,7 @@ func (x *SecretUse) String() string {
 func (*SecretUse) ProtoMessage() {}
 
 func (x *SecretUse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[14]
+	mi := &file_llmos_v1_types_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2868,7 +3008,7 @@ func (x *SecretUse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SecretUse.ProtoReflect.Descriptor instead.
 func (*SecretUse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{14}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *SecretUse) GetName() string {
@@ -2913,7 +3053,7 @@ type MountSpec struct {
 
 func (x *MountSpec) Reset() {
 	*x = MountSpec{}
-	mi := &file_llmos_v1_types_proto_msgTypes[15]
+	mi := &file_llmos_v1_types_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2925,7 +3065,7 @@ func (x *MountSpec) String() string {
 func (*MountSpec) ProtoMessage() {}
 
 func (x *MountSpec) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[15]
+	mi := &file_llmos_v1_types_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2938,7 +3078,7 @@ func (x *MountSpec) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MountSpec.ProtoReflect.Descriptor instead.
 func (*MountSpec) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{15}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *MountSpec) GetSource() string {
@@ -2987,7 +3127,7 @@ type Resources struct {
 
 func (x *Resources) Reset() {
 	*x = Resources{}
-	mi := &file_llmos_v1_types_proto_msgTypes[16]
+	mi := &file_llmos_v1_types_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2999,7 +3139,7 @@ func (x *Resources) String() string {
 func (*Resources) ProtoMessage() {}
 
 func (x *Resources) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[16]
+	mi := &file_llmos_v1_types_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3012,7 +3152,7 @@ func (x *Resources) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Resources.ProtoReflect.Descriptor instead.
 func (*Resources) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{16}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Resources) GetCpuMilli() int64 {
@@ -3174,14 +3314,21 @@ type Job struct {
 	// ID of the job whose each_checkpoint this job is, if any.
 	Evaluates string `protobuf:"bytes,1700,opt,name=evaluates,proto3" json:"evaluates,omitempty"`
 	// With each_checkpoint: identifies the last checkpoint for which a job was submitted or skipped.
-	Evaluated     []byte `protobuf:"bytes,1701,opt,name=evaluated,proto3" json:"evaluated,omitempty"`
+	Evaluated []byte `protobuf:"bytes,1701,opt,name=evaluated,proto3" json:"evaluated,omitempty"`
+	// Number that identifies the job in the cluster, and is accepted in place of the ID. The elements of
+	// an array have the numbers that follow the array's number. 0 if the job predates state version 8.
+	Number uint64 `protobuf:"varint,1800,opt,name=number,proto3" json:"number,omitempty"`
+	// The encrypted SubmitJobRequest.payload, until the job finishes. The API never returns this field.
+	SealedPayload []byte `protobuf:"bytes,1801,opt,name=sealed_payload,json=sealedPayload,proto3" json:"sealed_payload,omitempty"`
+	// The steps of a Slurm job's last attempt, recorded when the attempt ends.
+	SlurmSteps    []*SlurmStep `protobuf:"bytes,1802,rep,name=slurm_steps,json=slurmSteps,proto3" json:"slurm_steps,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Job) Reset() {
 	*x = Job{}
-	mi := &file_llmos_v1_types_proto_msgTypes[17]
+	mi := &file_llmos_v1_types_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3193,7 +3340,7 @@ func (x *Job) String() string {
 func (*Job) ProtoMessage() {}
 
 func (x *Job) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[17]
+	mi := &file_llmos_v1_types_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3206,7 +3353,7 @@ func (x *Job) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Job.ProtoReflect.Descriptor instead.
 func (*Job) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{17}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Job) GetId() string {
@@ -3559,6 +3706,27 @@ func (x *Job) GetEvaluated() []byte {
 	return nil
 }
 
+func (x *Job) GetNumber() uint64 {
+	if x != nil {
+		return x.Number
+	}
+	return 0
+}
+
+func (x *Job) GetSealedPayload() []byte {
+	if x != nil {
+		return x.SealedPayload
+	}
+	return nil
+}
+
+func (x *Job) GetSlurmSteps() []*SlurmStep {
+	if x != nil {
+		return x.SlurmSteps
+	}
+	return nil
+}
+
 // JobChange is an update to a submitted job. Unset fields keep the current values.
 type JobChange struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
@@ -3570,14 +3738,17 @@ type JobChange struct {
 	After       *Dependencies `protobuf:"bytes,604,opt,name=after,proto3" json:"after,omitempty"`                                    // If set, replaces the job's dependencies.
 	Held        *bool         `protobuf:"varint,605,opt,name=held,proto3,oneof" json:"held,omitempty"`                               // True puts the job on hold, and false releases the hold.
 	// If true, moves the job ahead of the owner's other jobs with the same queue and priority.
-	First         bool `protobuf:"varint,606,opt,name=first,proto3" json:"first,omitempty"`
+	First bool `protobuf:"varint,606,opt,name=first,proto3" json:"first,omitempty"`
+	// If true, stops the running attempt and makes the job pending again, without consuming a retry.
+	Requeue       bool         `protobuf:"varint,1800,opt,name=requeue,proto3" json:"requeue,omitempty"`
+	Slurm         *SlurmChange `protobuf:"bytes,1801,opt,name=slurm,proto3" json:"slurm,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *JobChange) Reset() {
 	*x = JobChange{}
-	mi := &file_llmos_v1_types_proto_msgTypes[18]
+	mi := &file_llmos_v1_types_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3589,7 +3760,7 @@ func (x *JobChange) String() string {
 func (*JobChange) ProtoMessage() {}
 
 func (x *JobChange) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[18]
+	mi := &file_llmos_v1_types_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3602,7 +3773,7 @@ func (x *JobChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobChange.ProtoReflect.Descriptor instead.
 func (*JobChange) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{18}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *JobChange) GetPriority() int32 {
@@ -3654,6 +3825,20 @@ func (x *JobChange) GetFirst() bool {
 	return false
 }
 
+func (x *JobChange) GetRequeue() bool {
+	if x != nil {
+		return x.Requeue
+	}
+	return false
+}
+
+func (x *JobChange) GetSlurm() *SlurmChange {
+	if x != nil {
+		return x.Slurm
+	}
+	return nil
+}
+
 // Dependencies is the complete list of a job's dependencies.
 type Dependencies struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -3664,7 +3849,7 @@ type Dependencies struct {
 
 func (x *Dependencies) Reset() {
 	*x = Dependencies{}
-	mi := &file_llmos_v1_types_proto_msgTypes[19]
+	mi := &file_llmos_v1_types_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3676,7 +3861,7 @@ func (x *Dependencies) String() string {
 func (*Dependencies) ProtoMessage() {}
 
 func (x *Dependencies) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[19]
+	mi := &file_llmos_v1_types_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3689,7 +3874,7 @@ func (x *Dependencies) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Dependencies.ProtoReflect.Descriptor instead.
 func (*Dependencies) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{19}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Dependencies) GetAfter() []*Dependency {
@@ -3727,7 +3912,7 @@ type ServiceStatus struct {
 
 func (x *ServiceStatus) Reset() {
 	*x = ServiceStatus{}
-	mi := &file_llmos_v1_types_proto_msgTypes[20]
+	mi := &file_llmos_v1_types_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3739,7 +3924,7 @@ func (x *ServiceStatus) String() string {
 func (*ServiceStatus) ProtoMessage() {}
 
 func (x *ServiceStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[20]
+	mi := &file_llmos_v1_types_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3752,7 +3937,7 @@ func (x *ServiceStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServiceStatus.ProtoReflect.Descriptor instead.
 func (*ServiceStatus) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{20}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *ServiceStatus) GetReplicas() int32 {
@@ -3912,7 +4097,7 @@ type Checkpoint struct {
 
 func (x *Checkpoint) Reset() {
 	*x = Checkpoint{}
-	mi := &file_llmos_v1_types_proto_msgTypes[21]
+	mi := &file_llmos_v1_types_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3924,7 +4109,7 @@ func (x *Checkpoint) String() string {
 func (*Checkpoint) ProtoMessage() {}
 
 func (x *Checkpoint) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[21]
+	mi := &file_llmos_v1_types_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3937,7 +4122,7 @@ func (x *Checkpoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Checkpoint.ProtoReflect.Descriptor instead.
 func (*Checkpoint) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{21}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Checkpoint) GetJobId() string {
@@ -4121,7 +4306,7 @@ type ResumePoint struct {
 
 func (x *ResumePoint) Reset() {
 	*x = ResumePoint{}
-	mi := &file_llmos_v1_types_proto_msgTypes[22]
+	mi := &file_llmos_v1_types_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4133,7 +4318,7 @@ func (x *ResumePoint) String() string {
 func (*ResumePoint) ProtoMessage() {}
 
 func (x *ResumePoint) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[22]
+	mi := &file_llmos_v1_types_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4146,7 +4331,7 @@ func (x *ResumePoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumePoint.ProtoReflect.Descriptor instead.
 func (*ResumePoint) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{22}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *ResumePoint) GetEpoch() uint64 {
@@ -4181,7 +4366,7 @@ type AvoidedNode struct {
 
 func (x *AvoidedNode) Reset() {
 	*x = AvoidedNode{}
-	mi := &file_llmos_v1_types_proto_msgTypes[23]
+	mi := &file_llmos_v1_types_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4193,7 +4378,7 @@ func (x *AvoidedNode) String() string {
 func (*AvoidedNode) ProtoMessage() {}
 
 func (x *AvoidedNode) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[23]
+	mi := &file_llmos_v1_types_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4206,7 +4391,7 @@ func (x *AvoidedNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AvoidedNode.ProtoReflect.Descriptor instead.
 func (*AvoidedNode) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{23}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *AvoidedNode) GetNodeId() string {
@@ -4240,7 +4425,7 @@ type Claim struct {
 
 func (x *Claim) Reset() {
 	*x = Claim{}
-	mi := &file_llmos_v1_types_proto_msgTypes[24]
+	mi := &file_llmos_v1_types_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4252,7 +4437,7 @@ func (x *Claim) String() string {
 func (*Claim) ProtoMessage() {}
 
 func (x *Claim) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[24]
+	mi := &file_llmos_v1_types_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4265,7 +4450,7 @@ func (x *Claim) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Claim.ProtoReflect.Descriptor instead.
 func (*Claim) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{24}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Claim) GetKind() ClaimKind {
@@ -4319,7 +4504,7 @@ type ClaimSlot struct {
 
 func (x *ClaimSlot) Reset() {
 	*x = ClaimSlot{}
-	mi := &file_llmos_v1_types_proto_msgTypes[25]
+	mi := &file_llmos_v1_types_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4331,7 +4516,7 @@ func (x *ClaimSlot) String() string {
 func (*ClaimSlot) ProtoMessage() {}
 
 func (x *ClaimSlot) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[25]
+	mi := &file_llmos_v1_types_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4344,7 +4529,7 @@ func (x *ClaimSlot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClaimSlot.ProtoReflect.Descriptor instead.
 func (*ClaimSlot) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{25}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *ClaimSlot) GetNodeId() string {
@@ -4430,7 +4615,7 @@ type Attempt struct {
 
 func (x *Attempt) Reset() {
 	*x = Attempt{}
-	mi := &file_llmos_v1_types_proto_msgTypes[26]
+	mi := &file_llmos_v1_types_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4442,7 +4627,7 @@ func (x *Attempt) String() string {
 func (*Attempt) ProtoMessage() {}
 
 func (x *Attempt) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[26]
+	mi := &file_llmos_v1_types_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4455,7 +4640,7 @@ func (x *Attempt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Attempt.ProtoReflect.Descriptor instead.
 func (*Attempt) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{26}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *Attempt) GetJobId() string {
@@ -4626,7 +4811,7 @@ type EndReason struct {
 
 func (x *EndReason) Reset() {
 	*x = EndReason{}
-	mi := &file_llmos_v1_types_proto_msgTypes[27]
+	mi := &file_llmos_v1_types_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4638,7 +4823,7 @@ func (x *EndReason) String() string {
 func (*EndReason) ProtoMessage() {}
 
 func (x *EndReason) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[27]
+	mi := &file_llmos_v1_types_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4651,7 +4836,7 @@ func (x *EndReason) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndReason.ProtoReflect.Descriptor instead.
 func (*EndReason) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{27}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *EndReason) GetKind() EndKind {
@@ -4702,7 +4887,7 @@ type FoundImage struct {
 
 func (x *FoundImage) Reset() {
 	*x = FoundImage{}
-	mi := &file_llmos_v1_types_proto_msgTypes[28]
+	mi := &file_llmos_v1_types_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4714,7 +4899,7 @@ func (x *FoundImage) String() string {
 func (*FoundImage) ProtoMessage() {}
 
 func (x *FoundImage) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[28]
+	mi := &file_llmos_v1_types_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4727,7 +4912,7 @@ func (x *FoundImage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FoundImage.ProtoReflect.Descriptor instead.
 func (*FoundImage) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{28}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *FoundImage) GetId() string {
@@ -4792,7 +4977,7 @@ type Task struct {
 
 func (x *Task) Reset() {
 	*x = Task{}
-	mi := &file_llmos_v1_types_proto_msgTypes[29]
+	mi := &file_llmos_v1_types_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4804,7 +4989,7 @@ func (x *Task) String() string {
 func (*Task) ProtoMessage() {}
 
 func (x *Task) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[29]
+	mi := &file_llmos_v1_types_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4817,7 +5002,7 @@ func (x *Task) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Task.ProtoReflect.Descriptor instead.
 func (*Task) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{29}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *Task) GetId() string {
@@ -5000,7 +5185,7 @@ type Device struct {
 
 func (x *Device) Reset() {
 	*x = Device{}
-	mi := &file_llmos_v1_types_proto_msgTypes[30]
+	mi := &file_llmos_v1_types_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5012,7 +5197,7 @@ func (x *Device) String() string {
 func (*Device) ProtoMessage() {}
 
 func (x *Device) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[30]
+	mi := &file_llmos_v1_types_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5025,7 +5210,7 @@ func (x *Device) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Device.ProtoReflect.Descriptor instead.
 func (*Device) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{30}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *Device) GetId() string {
@@ -5249,7 +5434,7 @@ type Node struct {
 
 func (x *Node) Reset() {
 	*x = Node{}
-	mi := &file_llmos_v1_types_proto_msgTypes[31]
+	mi := &file_llmos_v1_types_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5261,7 +5446,7 @@ func (x *Node) String() string {
 func (*Node) ProtoMessage() {}
 
 func (x *Node) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[31]
+	mi := &file_llmos_v1_types_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5274,7 +5459,7 @@ func (x *Node) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Node.ProtoReflect.Descriptor instead.
 func (*Node) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{31}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *Node) GetId() string {
@@ -5631,7 +5816,7 @@ type NodeSandbox struct {
 
 func (x *NodeSandbox) Reset() {
 	*x = NodeSandbox{}
-	mi := &file_llmos_v1_types_proto_msgTypes[32]
+	mi := &file_llmos_v1_types_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5643,7 +5828,7 @@ func (x *NodeSandbox) String() string {
 func (*NodeSandbox) ProtoMessage() {}
 
 func (x *NodeSandbox) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[32]
+	mi := &file_llmos_v1_types_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5656,7 +5841,7 @@ func (x *NodeSandbox) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeSandbox.ProtoReflect.Descriptor instead.
 func (*NodeSandbox) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{32}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *NodeSandbox) GetFiles() bool {
@@ -5726,7 +5911,7 @@ type Departure struct {
 
 func (x *Departure) Reset() {
 	*x = Departure{}
-	mi := &file_llmos_v1_types_proto_msgTypes[33]
+	mi := &file_llmos_v1_types_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5738,7 +5923,7 @@ func (x *Departure) String() string {
 func (*Departure) ProtoMessage() {}
 
 func (x *Departure) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[33]
+	mi := &file_llmos_v1_types_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5751,7 +5936,7 @@ func (x *Departure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Departure.ProtoReflect.Descriptor instead.
 func (*Departure) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{33}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *Departure) GetDeadlineMs() int64 {
@@ -5781,7 +5966,7 @@ type Stray struct {
 
 func (x *Stray) Reset() {
 	*x = Stray{}
-	mi := &file_llmos_v1_types_proto_msgTypes[34]
+	mi := &file_llmos_v1_types_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5793,7 +5978,7 @@ func (x *Stray) String() string {
 func (*Stray) ProtoMessage() {}
 
 func (x *Stray) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[34]
+	mi := &file_llmos_v1_types_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5806,7 +5991,7 @@ func (x *Stray) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Stray.ProtoReflect.Descriptor instead.
 func (*Stray) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{34}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *Stray) GetTaskId() string {
@@ -5837,7 +6022,7 @@ type HostFolder struct {
 
 func (x *HostFolder) Reset() {
 	*x = HostFolder{}
-	mi := &file_llmos_v1_types_proto_msgTypes[35]
+	mi := &file_llmos_v1_types_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5849,7 +6034,7 @@ func (x *HostFolder) String() string {
 func (*HostFolder) ProtoMessage() {}
 
 func (x *HostFolder) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[35]
+	mi := &file_llmos_v1_types_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5862,7 +6047,7 @@ func (x *HostFolder) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostFolder.ProtoReflect.Descriptor instead.
 func (*HostFolder) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{35}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *HostFolder) GetPath() string {
@@ -5906,7 +6091,7 @@ type ContainerEngine struct {
 
 func (x *ContainerEngine) Reset() {
 	*x = ContainerEngine{}
-	mi := &file_llmos_v1_types_proto_msgTypes[36]
+	mi := &file_llmos_v1_types_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5918,7 +6103,7 @@ func (x *ContainerEngine) String() string {
 func (*ContainerEngine) ProtoMessage() {}
 
 func (x *ContainerEngine) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[36]
+	mi := &file_llmos_v1_types_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5931,7 +6116,7 @@ func (x *ContainerEngine) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContainerEngine.ProtoReflect.Descriptor instead.
 func (*ContainerEngine) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{36}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *ContainerEngine) GetKind() string {
@@ -5996,7 +6181,7 @@ type NetworkInterface struct {
 
 func (x *NetworkInterface) Reset() {
 	*x = NetworkInterface{}
-	mi := &file_llmos_v1_types_proto_msgTypes[37]
+	mi := &file_llmos_v1_types_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6008,7 +6193,7 @@ func (x *NetworkInterface) String() string {
 func (*NetworkInterface) ProtoMessage() {}
 
 func (x *NetworkInterface) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[37]
+	mi := &file_llmos_v1_types_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6021,7 +6206,7 @@ func (x *NetworkInterface) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NetworkInterface.ProtoReflect.Descriptor instead.
 func (*NetworkInterface) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{37}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *NetworkInterface) GetName() string {
@@ -6065,7 +6250,7 @@ type HugePages struct {
 
 func (x *HugePages) Reset() {
 	*x = HugePages{}
-	mi := &file_llmos_v1_types_proto_msgTypes[38]
+	mi := &file_llmos_v1_types_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6077,7 +6262,7 @@ func (x *HugePages) String() string {
 func (*HugePages) ProtoMessage() {}
 
 func (x *HugePages) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[38]
+	mi := &file_llmos_v1_types_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6090,7 +6275,7 @@ func (x *HugePages) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HugePages.ProtoReflect.Descriptor instead.
 func (*HugePages) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{38}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *HugePages) GetPageBytes() int64 {
@@ -6123,7 +6308,7 @@ type Drain struct {
 
 func (x *Drain) Reset() {
 	*x = Drain{}
-	mi := &file_llmos_v1_types_proto_msgTypes[39]
+	mi := &file_llmos_v1_types_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6135,7 +6320,7 @@ func (x *Drain) String() string {
 func (*Drain) ProtoMessage() {}
 
 func (x *Drain) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[39]
+	mi := &file_llmos_v1_types_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6148,7 +6333,7 @@ func (x *Drain) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Drain.ProtoReflect.Descriptor instead.
 func (*Drain) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{39}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *Drain) GetSinceMs() int64 {
@@ -6201,7 +6386,7 @@ type DeviceAccount struct {
 
 func (x *DeviceAccount) Reset() {
 	*x = DeviceAccount{}
-	mi := &file_llmos_v1_types_proto_msgTypes[40]
+	mi := &file_llmos_v1_types_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6213,7 +6398,7 @@ func (x *DeviceAccount) String() string {
 func (*DeviceAccount) ProtoMessage() {}
 
 func (x *DeviceAccount) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[40]
+	mi := &file_llmos_v1_types_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6226,7 +6411,7 @@ func (x *DeviceAccount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeviceAccount.ProtoReflect.Descriptor instead.
 func (*DeviceAccount) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{40}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *DeviceAccount) GetDeviceId() string {
@@ -6296,7 +6481,7 @@ type NodeAccount struct {
 
 func (x *NodeAccount) Reset() {
 	*x = NodeAccount{}
-	mi := &file_llmos_v1_types_proto_msgTypes[41]
+	mi := &file_llmos_v1_types_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6308,7 +6493,7 @@ func (x *NodeAccount) String() string {
 func (*NodeAccount) ProtoMessage() {}
 
 func (x *NodeAccount) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[41]
+	mi := &file_llmos_v1_types_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6321,7 +6506,7 @@ func (x *NodeAccount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeAccount.ProtoReflect.Descriptor instead.
 func (*NodeAccount) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{41}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *NodeAccount) GetNodeId() string {
@@ -6427,7 +6612,7 @@ type DeviceGrant struct {
 
 func (x *DeviceGrant) Reset() {
 	*x = DeviceGrant{}
-	mi := &file_llmos_v1_types_proto_msgTypes[42]
+	mi := &file_llmos_v1_types_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6439,7 +6624,7 @@ func (x *DeviceGrant) String() string {
 func (*DeviceGrant) ProtoMessage() {}
 
 func (x *DeviceGrant) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[42]
+	mi := &file_llmos_v1_types_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6452,7 +6637,7 @@ func (x *DeviceGrant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeviceGrant.ProtoReflect.Descriptor instead.
 func (*DeviceGrant) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{42}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *DeviceGrant) GetDeviceId() string {
@@ -6501,7 +6686,7 @@ type Allocation struct {
 
 func (x *Allocation) Reset() {
 	*x = Allocation{}
-	mi := &file_llmos_v1_types_proto_msgTypes[43]
+	mi := &file_llmos_v1_types_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6513,7 +6698,7 @@ func (x *Allocation) String() string {
 func (*Allocation) ProtoMessage() {}
 
 func (x *Allocation) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[43]
+	mi := &file_llmos_v1_types_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6526,7 +6711,7 @@ func (x *Allocation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Allocation.ProtoReflect.Descriptor instead.
 func (*Allocation) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{43}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *Allocation) GetTaskId() string {
@@ -6657,7 +6842,7 @@ type Queue struct {
 
 func (x *Queue) Reset() {
 	*x = Queue{}
-	mi := &file_llmos_v1_types_proto_msgTypes[44]
+	mi := &file_llmos_v1_types_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6669,7 +6854,7 @@ func (x *Queue) String() string {
 func (*Queue) ProtoMessage() {}
 
 func (x *Queue) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[44]
+	mi := &file_llmos_v1_types_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6682,7 +6867,7 @@ func (x *Queue) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Queue.ProtoReflect.Descriptor instead.
 func (*Queue) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{44}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *Queue) GetName() string {
@@ -6824,7 +7009,7 @@ type LogBounds struct {
 
 func (x *LogBounds) Reset() {
 	*x = LogBounds{}
-	mi := &file_llmos_v1_types_proto_msgTypes[45]
+	mi := &file_llmos_v1_types_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6836,7 +7021,7 @@ func (x *LogBounds) String() string {
 func (*LogBounds) ProtoMessage() {}
 
 func (x *LogBounds) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[45]
+	mi := &file_llmos_v1_types_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6849,7 +7034,7 @@ func (x *LogBounds) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogBounds.ProtoReflect.Descriptor instead.
 func (*LogBounds) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{45}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *LogBounds) GetKeepMs() int64 {
@@ -6884,7 +7069,7 @@ type QuotaLimit struct {
 
 func (x *QuotaLimit) Reset() {
 	*x = QuotaLimit{}
-	mi := &file_llmos_v1_types_proto_msgTypes[46]
+	mi := &file_llmos_v1_types_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6896,7 +7081,7 @@ func (x *QuotaLimit) String() string {
 func (*QuotaLimit) ProtoMessage() {}
 
 func (x *QuotaLimit) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[46]
+	mi := &file_llmos_v1_types_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6909,7 +7094,7 @@ func (x *QuotaLimit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuotaLimit.ProtoReflect.Descriptor instead.
 func (*QuotaLimit) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{46}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *QuotaLimit) GetResource() string {
@@ -6959,7 +7144,7 @@ type UsageDay struct {
 
 func (x *UsageDay) Reset() {
 	*x = UsageDay{}
-	mi := &file_llmos_v1_types_proto_msgTypes[47]
+	mi := &file_llmos_v1_types_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6971,7 +7156,7 @@ func (x *UsageDay) String() string {
 func (*UsageDay) ProtoMessage() {}
 
 func (x *UsageDay) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[47]
+	mi := &file_llmos_v1_types_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6984,7 +7169,7 @@ func (x *UsageDay) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UsageDay.ProtoReflect.Descriptor instead.
 func (*UsageDay) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{47}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *UsageDay) GetQueue() string {
@@ -7076,7 +7261,7 @@ type Reservation struct {
 
 func (x *Reservation) Reset() {
 	*x = Reservation{}
-	mi := &file_llmos_v1_types_proto_msgTypes[48]
+	mi := &file_llmos_v1_types_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7088,7 +7273,7 @@ func (x *Reservation) String() string {
 func (*Reservation) ProtoMessage() {}
 
 func (x *Reservation) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[48]
+	mi := &file_llmos_v1_types_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7101,7 +7286,7 @@ func (x *Reservation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reservation.ProtoReflect.Descriptor instead.
 func (*Reservation) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{48}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *Reservation) GetName() string {
@@ -7235,7 +7420,7 @@ type SchedulerConfig struct {
 
 func (x *SchedulerConfig) Reset() {
 	*x = SchedulerConfig{}
-	mi := &file_llmos_v1_types_proto_msgTypes[49]
+	mi := &file_llmos_v1_types_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7247,7 +7432,7 @@ func (x *SchedulerConfig) String() string {
 func (*SchedulerConfig) ProtoMessage() {}
 
 func (x *SchedulerConfig) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[49]
+	mi := &file_llmos_v1_types_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7260,7 +7445,7 @@ func (x *SchedulerConfig) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SchedulerConfig.ProtoReflect.Descriptor instead.
 func (*SchedulerConfig) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{49}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *SchedulerConfig) GetOrder() string {
@@ -7397,7 +7582,7 @@ type JoinToken struct {
 
 func (x *JoinToken) Reset() {
 	*x = JoinToken{}
-	mi := &file_llmos_v1_types_proto_msgTypes[50]
+	mi := &file_llmos_v1_types_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7409,7 +7594,7 @@ func (x *JoinToken) String() string {
 func (*JoinToken) ProtoMessage() {}
 
 func (x *JoinToken) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[50]
+	mi := &file_llmos_v1_types_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7422,7 +7607,7 @@ func (x *JoinToken) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinToken.ProtoReflect.Descriptor instead.
 func (*JoinToken) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{50}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *JoinToken) GetId() string {
@@ -7530,7 +7715,7 @@ type NodePresets struct {
 
 func (x *NodePresets) Reset() {
 	*x = NodePresets{}
-	mi := &file_llmos_v1_types_proto_msgTypes[51]
+	mi := &file_llmos_v1_types_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7542,7 +7727,7 @@ func (x *NodePresets) String() string {
 func (*NodePresets) ProtoMessage() {}
 
 func (x *NodePresets) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[51]
+	mi := &file_llmos_v1_types_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7555,7 +7740,7 @@ func (x *NodePresets) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodePresets.ProtoReflect.Descriptor instead.
 func (*NodePresets) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{51}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *NodePresets) GetLabels() map[string]string {
@@ -7593,7 +7778,7 @@ type Enrollment struct {
 
 func (x *Enrollment) Reset() {
 	*x = Enrollment{}
-	mi := &file_llmos_v1_types_proto_msgTypes[52]
+	mi := &file_llmos_v1_types_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7605,7 +7790,7 @@ func (x *Enrollment) String() string {
 func (*Enrollment) ProtoMessage() {}
 
 func (x *Enrollment) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[52]
+	mi := &file_llmos_v1_types_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7618,7 +7803,7 @@ func (x *Enrollment) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Enrollment.ProtoReflect.Descriptor instead.
 func (*Enrollment) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{52}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *Enrollment) GetNodeId() string {
@@ -7687,7 +7872,7 @@ type Event struct {
 
 func (x *Event) Reset() {
 	*x = Event{}
-	mi := &file_llmos_v1_types_proto_msgTypes[53]
+	mi := &file_llmos_v1_types_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7699,7 +7884,7 @@ func (x *Event) String() string {
 func (*Event) ProtoMessage() {}
 
 func (x *Event) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[53]
+	mi := &file_llmos_v1_types_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7712,7 +7897,7 @@ func (x *Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Event.ProtoReflect.Descriptor instead.
 func (*Event) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{53}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *Event) GetIndex() uint64 {
@@ -7814,7 +7999,7 @@ type ClusterMeta struct {
 
 func (x *ClusterMeta) Reset() {
 	*x = ClusterMeta{}
-	mi := &file_llmos_v1_types_proto_msgTypes[54]
+	mi := &file_llmos_v1_types_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7826,7 +8011,7 @@ func (x *ClusterMeta) String() string {
 func (*ClusterMeta) ProtoMessage() {}
 
 func (x *ClusterMeta) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[54]
+	mi := &file_llmos_v1_types_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7839,7 +8024,7 @@ func (x *ClusterMeta) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterMeta.ProtoReflect.Descriptor instead.
 func (*ClusterMeta) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{54}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *ClusterMeta) GetClusterId() string {
@@ -7985,7 +8170,7 @@ type RequestRecord struct {
 
 func (x *RequestRecord) Reset() {
 	*x = RequestRecord{}
-	mi := &file_llmos_v1_types_proto_msgTypes[55]
+	mi := &file_llmos_v1_types_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7997,7 +8182,7 @@ func (x *RequestRecord) String() string {
 func (*RequestRecord) ProtoMessage() {}
 
 func (x *RequestRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[55]
+	mi := &file_llmos_v1_types_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8010,7 +8195,7 @@ func (x *RequestRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RequestRecord.ProtoReflect.Descriptor instead.
 func (*RequestRecord) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{55}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *RequestRecord) GetRequestId() string {
@@ -8089,7 +8274,7 @@ type Progress struct {
 
 func (x *Progress) Reset() {
 	*x = Progress{}
-	mi := &file_llmos_v1_types_proto_msgTypes[56]
+	mi := &file_llmos_v1_types_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8101,7 +8286,7 @@ func (x *Progress) String() string {
 func (*Progress) ProtoMessage() {}
 
 func (x *Progress) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[56]
+	mi := &file_llmos_v1_types_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8114,7 +8299,7 @@ func (x *Progress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Progress.ProtoReflect.Descriptor instead.
 func (*Progress) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{56}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *Progress) GetTaskId() string {
@@ -8218,7 +8403,7 @@ type Sample struct {
 
 func (x *Sample) Reset() {
 	*x = Sample{}
-	mi := &file_llmos_v1_types_proto_msgTypes[57]
+	mi := &file_llmos_v1_types_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8230,7 +8415,7 @@ func (x *Sample) String() string {
 func (*Sample) ProtoMessage() {}
 
 func (x *Sample) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[57]
+	mi := &file_llmos_v1_types_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8243,7 +8428,7 @@ func (x *Sample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Sample.ProtoReflect.Descriptor instead.
 func (*Sample) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{57}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *Sample) GetTimeMs() int64 {
@@ -8334,7 +8519,7 @@ type Rate struct {
 
 func (x *Rate) Reset() {
 	*x = Rate{}
-	mi := &file_llmos_v1_types_proto_msgTypes[58]
+	mi := &file_llmos_v1_types_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8346,7 +8531,7 @@ func (x *Rate) String() string {
 func (*Rate) ProtoMessage() {}
 
 func (x *Rate) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[58]
+	mi := &file_llmos_v1_types_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8359,7 +8544,7 @@ func (x *Rate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Rate.ProtoReflect.Descriptor instead.
 func (*Rate) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{58}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *Rate) GetInBytesPerS() int64 {
@@ -8395,7 +8580,7 @@ type NodeSample struct {
 
 func (x *NodeSample) Reset() {
 	*x = NodeSample{}
-	mi := &file_llmos_v1_types_proto_msgTypes[59]
+	mi := &file_llmos_v1_types_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8407,7 +8592,7 @@ func (x *NodeSample) String() string {
 func (*NodeSample) ProtoMessage() {}
 
 func (x *NodeSample) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[59]
+	mi := &file_llmos_v1_types_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8420,7 +8605,7 @@ func (x *NodeSample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeSample.ProtoReflect.Descriptor instead.
 func (*NodeSample) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{59}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *NodeSample) GetTimeMs() int64 {
@@ -8486,7 +8671,7 @@ type LinkSample struct {
 
 func (x *LinkSample) Reset() {
 	*x = LinkSample{}
-	mi := &file_llmos_v1_types_proto_msgTypes[60]
+	mi := &file_llmos_v1_types_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8498,7 +8683,7 @@ func (x *LinkSample) String() string {
 func (*LinkSample) ProtoMessage() {}
 
 func (x *LinkSample) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[60]
+	mi := &file_llmos_v1_types_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8511,7 +8696,7 @@ func (x *LinkSample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LinkSample.ProtoReflect.Descriptor instead.
 func (*LinkSample) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{60}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *LinkSample) GetNodeId() string {
@@ -8554,7 +8739,7 @@ type InterfaceSample struct {
 
 func (x *InterfaceSample) Reset() {
 	*x = InterfaceSample{}
-	mi := &file_llmos_v1_types_proto_msgTypes[61]
+	mi := &file_llmos_v1_types_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8566,7 +8751,7 @@ func (x *InterfaceSample) String() string {
 func (*InterfaceSample) ProtoMessage() {}
 
 func (x *InterfaceSample) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[61]
+	mi := &file_llmos_v1_types_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8579,7 +8764,7 @@ func (x *InterfaceSample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InterfaceSample.ProtoReflect.Descriptor instead.
 func (*InterfaceSample) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{61}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *InterfaceSample) GetName() string {
@@ -8621,7 +8806,7 @@ type DeviceSample struct {
 
 func (x *DeviceSample) Reset() {
 	*x = DeviceSample{}
-	mi := &file_llmos_v1_types_proto_msgTypes[62]
+	mi := &file_llmos_v1_types_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8633,7 +8818,7 @@ func (x *DeviceSample) String() string {
 func (*DeviceSample) ProtoMessage() {}
 
 func (x *DeviceSample) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[62]
+	mi := &file_llmos_v1_types_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8646,7 +8831,7 @@ func (x *DeviceSample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeviceSample.ProtoReflect.Descriptor instead.
 func (*DeviceSample) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{62}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *DeviceSample) GetDeviceId() string {
@@ -8716,7 +8901,7 @@ type XIDActions struct {
 
 func (x *XIDActions) Reset() {
 	*x = XIDActions{}
-	mi := &file_llmos_v1_types_proto_msgTypes[63]
+	mi := &file_llmos_v1_types_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8728,7 +8913,7 @@ func (x *XIDActions) String() string {
 func (*XIDActions) ProtoMessage() {}
 
 func (x *XIDActions) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[63]
+	mi := &file_llmos_v1_types_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8741,7 +8926,7 @@ func (x *XIDActions) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use XIDActions.ProtoReflect.Descriptor instead.
 func (*XIDActions) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{63}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *XIDActions) GetXids() []*XIDAction {
@@ -8772,7 +8957,7 @@ type XIDAction struct {
 
 func (x *XIDAction) Reset() {
 	*x = XIDAction{}
-	mi := &file_llmos_v1_types_proto_msgTypes[64]
+	mi := &file_llmos_v1_types_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8784,7 +8969,7 @@ func (x *XIDAction) String() string {
 func (*XIDAction) ProtoMessage() {}
 
 func (x *XIDAction) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[64]
+	mi := &file_llmos_v1_types_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8797,7 +8982,7 @@ func (x *XIDAction) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use XIDAction.ProtoReflect.Descriptor instead.
 func (*XIDAction) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{64}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *XIDAction) GetCode() uint32 {
@@ -8832,7 +9017,7 @@ var File_llmos_v1_types_proto protoreflect.FileDescriptor
 
 const file_llmos_v1_types_proto_rawDesc = "" +
 	"\n" +
-	"\x14llmos/v1/types.proto\x12\bllmos.v1\x1a\x17llmos/v1/artifact.proto\x1a\x1ellmos/v1/checkpoint_tree.proto\x1a\x15llmos/v1/rights.proto\x1a\x18llmos/v1/sensitive.proto\x1a\x13llmos/v1/keys.proto\x1a\x1bllmos/v1/notify_event.proto\x1a\x16llmos/v1/service.proto\x1a\x14llmos/v1/since.proto\x1a\x14llmos/v1/store.proto\x1a\x14llmos/v1/watch.proto\x1a\x16llmos/v1/weights.proto\"\xa9\x01\n" +
+	"\x14llmos/v1/types.proto\x12\bllmos.v1\x1a\x17llmos/v1/artifact.proto\x1a\x1ellmos/v1/checkpoint_tree.proto\x1a\x15llmos/v1/rights.proto\x1a\x18llmos/v1/sensitive.proto\x1a\x13llmos/v1/keys.proto\x1a\x1bllmos/v1/notify_event.proto\x1a\x16llmos/v1/service.proto\x1a\x14llmos/v1/since.proto\x1a\x14llmos/v1/slurm.proto\x1a\x14llmos/v1/store.proto\x1a\x14llmos/v1/watch.proto\x1a\x16llmos/v1/weights.proto\"\xa9\x01\n" +
 	"\x05Fault\x12'\n" +
 	"\x04kind\x18\x01 \x01(\x0e2\x13.llmos.v1.ErrorKindR\x04kind\x12\x18\n" +
 	"\amessage\x18\x02 \x01(\tR\amessage\x12\x12\n" +
@@ -8840,7 +9025,7 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x05field\x18\x04 \x01(\tR\x05field\x12\x12\n" +
 	"\x04line\x18\x05 \x01(\x05R\x04line\x12\x1f\n" +
 	"\vleader_addr\x18\x06 \x01(\tR\n" +
-	"leaderAddr\"\x86\r\n" +
+	"leaderAddr\"\x88\x0f\n" +
 	"\aJobSpec\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12#\n" +
 	"\rgenerate_name\x18\x02 \x01(\tR\fgenerateName\x12%\n" +
@@ -8889,7 +9074,14 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x12stop_on_divergence\x18\xc0\f \x01(\bB\x04\xc0\xf3\x18\bR\x10stopOnDivergence\x122\n" +
 	"\x06notify\x18\xdc\v \x01(\v2\x13.llmos.v1.JobNotifyB\x04\xc0\xf3\x18\bR\x06notify\x124\n" +
 	"\bservices\x18\xa4\r \x03(\v2\x11.llmos.v1.JobSpecB\x04\xc0\xf3\x18\bR\bservices\x12A\n" +
-	"\x0feach_checkpoint\x18\xa5\r \x01(\v2\x11.llmos.v1.JobSpecB\x04\xc0\xf3\x18\bR\x0eeachCheckpoint\x1a9\n" +
+	"\x0feach_checkpoint\x18\xa5\r \x01(\v2\x11.llmos.v1.JobSpecB\x04\xc0\xf3\x18\bR\x0eeachCheckpoint\x12\x19\n" +
+	"\x04hold\x18\x88\x0e \x01(\bB\x04\xc0\xf3\x18\bR\x04hold\x12+\n" +
+	"\x0estart_after_ms\x18\x89\x0e \x01(\x03B\x04\xc0\xf3\x18\bR\fstartAfterMs\x12#\n" +
+	"\tsingleton\x18\x8a\x0e \x01(\bB\x04\xc0\xf3\x18\bR\tsingleton\x12$\n" +
+	"\n" +
+	"no_requeue\x18\x8b\x0e \x01(\bB\x04\xc0\xf3\x18\bR\tnoRequeue\x12;\n" +
+	"\awarning\x18\x8c\x0e \x01(\v2\x1a.llmos.v1.TimeLimitWarningB\x04\xc0\xf3\x18\bR\awarning\x120\n" +
+	"\x05slurm\x18\x8d\x0e \x01(\v2\x13.llmos.v1.SlurmSpecB\x04\xc0\xf3\x18\bR\x05slurm\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"1\n" +
@@ -8906,12 +9098,16 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\n" +
 	"ResumeSpec\x12\x10\n" +
 	"\x03job\x18\x01 \x01(\tR\x03job\x12\x12\n" +
-	"\x04step\x18\x02 \x01(\x03R\x04step\"g\n" +
+	"\x04step\x18\x02 \x01(\x03R\x04step\"G\n" +
+	"\x10TimeLimitWarning\x12\x16\n" +
+	"\x06signal\x18\x01 \x01(\tR\x06signal\x12\x1b\n" +
+	"\tbefore_ms\x18\x02 \x01(\x03R\bbeforeMs\"\x88\x01\n" +
 	"\n" +
 	"Dependency\x12\x10\n" +
 	"\x03job\x18\x01 \x01(\tR\x03job\x12,\n" +
 	"\x04kind\x18\x02 \x01(\x0e2\x18.llmos.v1.DependencyKindR\x04kind\x12\x19\n" +
-	"\x04each\x18\xaa\x01 \x01(\bB\x04\xc0\xf3\x18\x06R\x04each\"\x8c\x02\n" +
+	"\x04each\x18\xaa\x01 \x01(\bB\x04\xc0\xf3\x18\x06R\x04each\x12\x1f\n" +
+	"\astarted\x18\x88\x0e \x01(\bB\x04\xc0\xf3\x18\bR\astarted\"\x8c\x02\n" +
 	"\tArraySpec\x12\x14\n" +
 	"\x05count\x18\x01 \x01(\x05R\x05count\x12\x1a\n" +
 	"\bparallel\x18\x02 \x01(\x05R\bparallel\x12\x1f\n" +
@@ -8928,7 +9124,7 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\bCronSpec\x12\x1a\n" +
 	"\bschedule\x18\x01 \x01(\tR\bschedule\x12\x1b\n" +
 	"\ttime_zone\x18\x02 \x01(\tR\btimeZone\x12/\n" +
-	"\aoverlap\x18\x03 \x01(\x0e2\x15.llmos.v1.CronOverlapR\aoverlap\"\xd5\x01\n" +
+	"\aoverlap\x18\x03 \x01(\x0e2\x15.llmos.v1.CronOverlapR\aoverlap\"\xa4\x02\n" +
 	"\rPlacementSpec\x12$\n" +
 	"\x05where\x18\x01 \x01(\v2\x0e.llmos.v1.ExprR\x05where\x12\x16\n" +
 	"\x06within\x18\x02 \x01(\tR\x06within\x12#\n" +
@@ -8937,7 +9133,11 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\vspread_skew\x18\x05 \x01(\x05R\n" +
 	"spreadSkew\x12\x12\n" +
 	"\x04near\x18\x06 \x03(\tR\x04near\x12\x14\n" +
-	"\x05apart\x18\a \x03(\tR\x05apart\"\xaf\x01\n" +
+	"\x05apart\x18\a \x03(\tR\x05apart\x12'\n" +
+	"\fone_per_node\x18\x88\x0e \x01(\bB\x04\xc0\xf3\x18\bR\n" +
+	"onePerNode\x12$\n" +
+	"\n" +
+	"whole_node\x18\x89\x0e \x01(\bB\x04\xc0\xf3\x18\bR\twholeNode\"\xaf\x01\n" +
 	"\x04Expr\x12&\n" +
 	"\x03all\x18\x01 \x01(\v2\x12.llmos.v1.ExprListH\x00R\x03all\x12&\n" +
 	"\x03any\x18\x02 \x01(\v2\x12.llmos.v1.ExprListH\x00R\x03any\x12\"\n" +
@@ -9000,7 +9200,7 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x04numa\x18\t \x01(\bR\x04numa\x12\x1d\n" +
 	"\n" +
 	"disk_bytes\x18\x1e \x01(\x03R\tdiskBytes\x12\x12\n" +
-	"\x04pids\x18\x1f \x01(\x05R\x04pids\"\x84\x0e\n" +
+	"\x04pids\x18\x1f \x01(\x05R\x04pids\"\x92\x0f\n" +
 	"\x03Job\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12%\n" +
 	"\x04spec\x18\x02 \x01(\v2\x11.llmos.v1.JobSpecR\x04spec\x12(\n" +
@@ -9062,7 +9262,11 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	" \x01(\v2\x13.llmos.v1.EndReasonB\x04\xc0\xf3\x18\bR\tendReason\x128\n" +
 	"\ametrics\x18\xc0\f \x01(\v2\x17.llmos.v1.MetricSummaryB\x04\xc0\xf3\x18\bR\ametrics\x12#\n" +
 	"\tevaluates\x18\xa4\r \x01(\tB\x04\xc0\xf3\x18\bR\tevaluates\x12#\n" +
-	"\tevaluated\x18\xa5\r \x01(\fB\x04\xc0\xf3\x18\bR\tevaluated\"\xbc\x02\n" +
+	"\tevaluated\x18\xa5\r \x01(\fB\x04\xc0\xf3\x18\bR\tevaluated\x12\x1d\n" +
+	"\x06number\x18\x88\x0e \x01(\x04B\x04\xc0\xf3\x18\bR\x06number\x120\n" +
+	"\x0esealed_payload\x18\x89\x0e \x01(\fB\b\xc0\xf3\x18\b\xc0\x8c\x19\x01R\rsealedPayload\x12;\n" +
+	"\vslurm_steps\x18\x8a\x0e \x03(\v2\x13.llmos.v1.SlurmStepB\x04\xc0\xf3\x18\bR\n" +
+	"slurmSteps\"\x91\x03\n" +
 	"\tJobChange\x12 \n" +
 	"\bpriority\x18\xd8\x04 \x01(\x05H\x00R\bpriority\x88\x01\x01\x12\x1a\n" +
 	"\x05queue\x18\xd9\x04 \x01(\tH\x01R\x05queue\x88\x01\x01\x12(\n" +
@@ -9071,7 +9275,9 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"deadlineMs\x88\x01\x01\x12-\n" +
 	"\x05after\x18\xdc\x04 \x01(\v2\x16.llmos.v1.DependenciesR\x05after\x12\x18\n" +
 	"\x04held\x18\xdd\x04 \x01(\bH\x04R\x04held\x88\x01\x01\x12\x15\n" +
-	"\x05first\x18\xde\x04 \x01(\bR\x05firstB\v\n" +
+	"\x05first\x18\xde\x04 \x01(\bR\x05first\x12\x1f\n" +
+	"\arequeue\x18\x88\x0e \x01(\bB\x04\xc0\xf3\x18\bR\arequeue\x122\n" +
+	"\x05slurm\x18\x89\x0e \x01(\v2\x15.llmos.v1.SlurmChangeB\x04\xc0\xf3\x18\bR\x05slurmB\v\n" +
 	"\t_priorityB\b\n" +
 	"\x06_queueB\x10\n" +
 	"\x0e_time_limit_msB\x0e\n" +
@@ -9707,7 +9913,7 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x19ATTEMPT_STATE_UNSPECIFIED\x10\x00\x12\x16\n" +
 	"\x12ATTEMPT_STATE_LIVE\x10\x01\x12\x18\n" +
 	"\x14ATTEMPT_STATE_ENDING\x10\x02\x12\x17\n" +
-	"\x13ATTEMPT_STATE_ENDED\x10\x03*\xf8\x03\n" +
+	"\x13ATTEMPT_STATE_ENDED\x10\x03*\x8f\x04\n" +
 	"\aEndKind\x12\x18\n" +
 	"\x14END_KIND_UNSPECIFIED\x10\x00\x12\x1b\n" +
 	"\x17END_KIND_PROGRAM_FAILED\x10\x01\x12\x18\n" +
@@ -9728,7 +9934,8 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x13END_KIND_NOT_NEEDED\x10\x0f\x12\x1d\n" +
 	"\x19END_KIND_DEPENDENCY_UNMET\x10\x10\x12\x1c\n" +
 	"\x18END_KIND_ELEMENTS_FAILED\x10\x11\x12\x15\n" +
-	"\x11END_KIND_DIVERGED\x10\x12*\xfb\x01\n" +
+	"\x11END_KIND_DIVERGED\x10\x12\x12\x15\n" +
+	"\x11END_KIND_REQUEUED\x10\x13*\x96\x02\n" +
 	"\fEvictionKind\x12\x1d\n" +
 	"\x19EVICTION_KIND_UNSPECIFIED\x10\x00\x12\x1a\n" +
 	"\x16EVICTION_KIND_PRIORITY\x10\x01\x12\x19\n" +
@@ -9738,7 +9945,8 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x12EVICTION_KIND_FAIR\x10\x05\x12\x1a\n" +
 	"\x16EVICTION_KIND_FORECAST\x10\x06\x12\x16\n" +
 	"\x12EVICTION_KIND_HUNG\x10\a\x12\x16\n" +
-	"\x12EVICTION_KIND_SLOW\x10\b*\xb6\x01\n" +
+	"\x12EVICTION_KIND_SLOW\x10\b\x12\x19\n" +
+	"\x15EVICTION_KIND_REQUEUE\x10\t*\xb6\x01\n" +
 	"\tTaskState\x12\x1a\n" +
 	"\x16TASK_STATE_UNSPECIFIED\x10\x00\x12\x17\n" +
 	"\x13TASK_STATE_ASSIGNED\x10\x01\x12\x16\n" +
@@ -9792,7 +10000,7 @@ func file_llmos_v1_types_proto_rawDescGZIP() []byte {
 }
 
 var file_llmos_v1_types_proto_enumTypes = make([]protoimpl.EnumInfo, 22)
-var file_llmos_v1_types_proto_msgTypes = make([]protoimpl.MessageInfo, 70)
+var file_llmos_v1_types_proto_msgTypes = make([]protoimpl.MessageInfo, 71)
 var file_llmos_v1_types_proto_goTypes = []any{
 	(ErrorKind)(0),             // 0: llmos.v1.ErrorKind
 	(JobKind)(0),               // 1: llmos.v1.JobKind
@@ -9821,203 +10029,211 @@ var file_llmos_v1_types_proto_goTypes = []any{
 	(*Standby)(nil),            // 24: llmos.v1.Standby
 	(*CheckpointSpec)(nil),     // 25: llmos.v1.CheckpointSpec
 	(*ResumeSpec)(nil),         // 26: llmos.v1.ResumeSpec
-	(*Dependency)(nil),         // 27: llmos.v1.Dependency
-	(*ArraySpec)(nil),          // 28: llmos.v1.ArraySpec
-	(*SweepParameter)(nil),     // 29: llmos.v1.SweepParameter
-	(*CronSpec)(nil),           // 30: llmos.v1.CronSpec
-	(*PlacementSpec)(nil),      // 31: llmos.v1.PlacementSpec
-	(*Expr)(nil),               // 32: llmos.v1.Expr
-	(*ExprList)(nil),           // 33: llmos.v1.ExprList
-	(*ExprMatch)(nil),          // 34: llmos.v1.ExprMatch
-	(*RoleSpec)(nil),           // 35: llmos.v1.RoleSpec
-	(*SecretUse)(nil),          // 36: llmos.v1.SecretUse
-	(*MountSpec)(nil),          // 37: llmos.v1.MountSpec
-	(*Resources)(nil),          // 38: llmos.v1.Resources
-	(*Job)(nil),                // 39: llmos.v1.Job
-	(*JobChange)(nil),          // 40: llmos.v1.JobChange
-	(*Dependencies)(nil),       // 41: llmos.v1.Dependencies
-	(*ServiceStatus)(nil),      // 42: llmos.v1.ServiceStatus
-	(*Checkpoint)(nil),         // 43: llmos.v1.Checkpoint
-	(*ResumePoint)(nil),        // 44: llmos.v1.ResumePoint
-	(*AvoidedNode)(nil),        // 45: llmos.v1.AvoidedNode
-	(*Claim)(nil),              // 46: llmos.v1.Claim
-	(*ClaimSlot)(nil),          // 47: llmos.v1.ClaimSlot
-	(*Attempt)(nil),            // 48: llmos.v1.Attempt
-	(*EndReason)(nil),          // 49: llmos.v1.EndReason
-	(*FoundImage)(nil),         // 50: llmos.v1.FoundImage
-	(*Task)(nil),               // 51: llmos.v1.Task
-	(*Device)(nil),             // 52: llmos.v1.Device
-	(*Node)(nil),               // 53: llmos.v1.Node
-	(*NodeSandbox)(nil),        // 54: llmos.v1.NodeSandbox
-	(*Departure)(nil),          // 55: llmos.v1.Departure
-	(*Stray)(nil),              // 56: llmos.v1.Stray
-	(*HostFolder)(nil),         // 57: llmos.v1.HostFolder
-	(*ContainerEngine)(nil),    // 58: llmos.v1.ContainerEngine
-	(*NetworkInterface)(nil),   // 59: llmos.v1.NetworkInterface
-	(*HugePages)(nil),          // 60: llmos.v1.HugePages
-	(*Drain)(nil),              // 61: llmos.v1.Drain
-	(*DeviceAccount)(nil),      // 62: llmos.v1.DeviceAccount
-	(*NodeAccount)(nil),        // 63: llmos.v1.NodeAccount
-	(*DeviceGrant)(nil),        // 64: llmos.v1.DeviceGrant
-	(*Allocation)(nil),         // 65: llmos.v1.Allocation
-	(*Queue)(nil),              // 66: llmos.v1.Queue
-	(*LogBounds)(nil),          // 67: llmos.v1.LogBounds
-	(*QuotaLimit)(nil),         // 68: llmos.v1.QuotaLimit
-	(*UsageDay)(nil),           // 69: llmos.v1.UsageDay
-	(*Reservation)(nil),        // 70: llmos.v1.Reservation
-	(*SchedulerConfig)(nil),    // 71: llmos.v1.SchedulerConfig
-	(*JoinToken)(nil),          // 72: llmos.v1.JoinToken
-	(*NodePresets)(nil),        // 73: llmos.v1.NodePresets
-	(*Enrollment)(nil),         // 74: llmos.v1.Enrollment
-	(*Event)(nil),              // 75: llmos.v1.Event
-	(*ClusterMeta)(nil),        // 76: llmos.v1.ClusterMeta
-	(*RequestRecord)(nil),      // 77: llmos.v1.RequestRecord
-	(*Progress)(nil),           // 78: llmos.v1.Progress
-	(*Sample)(nil),             // 79: llmos.v1.Sample
-	(*Rate)(nil),               // 80: llmos.v1.Rate
-	(*NodeSample)(nil),         // 81: llmos.v1.NodeSample
-	(*LinkSample)(nil),         // 82: llmos.v1.LinkSample
-	(*InterfaceSample)(nil),    // 83: llmos.v1.InterfaceSample
-	(*DeviceSample)(nil),       // 84: llmos.v1.DeviceSample
-	(*XIDActions)(nil),         // 85: llmos.v1.XIDActions
-	(*XIDAction)(nil),          // 86: llmos.v1.XIDAction
-	nil,                        // 87: llmos.v1.JobSpec.LabelsEntry
-	nil,                        // 88: llmos.v1.RoleSpec.EnvEntry
-	nil,                        // 89: llmos.v1.Node.LabelsEntry
-	nil,                        // 90: llmos.v1.NodePresets.LabelsEntry
-	nil,                        // 91: llmos.v1.Progress.ValuesEntry
-	(*ServiceSpec)(nil),        // 92: llmos.v1.ServiceSpec
-	(*StoreResumeSpec)(nil),    // 93: llmos.v1.StoreResumeSpec
-	(*JobNotify)(nil),          // 94: llmos.v1.JobNotify
-	(*InputSpec)(nil),          // 95: llmos.v1.InputSpec
-	(*OutputSpec)(nil),         // 96: llmos.v1.OutputSpec
-	(*ReplicaStatus)(nil),      // 97: llmos.v1.ReplicaStatus
-	(*RightsLimit)(nil),        // 98: llmos.v1.RightsLimit
-	(*JobStoreStatus)(nil),     // 99: llmos.v1.JobStoreStatus
-	(*MetricSummary)(nil),      // 100: llmos.v1.MetricSummary
-	(RolloutState)(0),          // 101: llmos.v1.RolloutState
-	(*NameConflict)(nil),       // 102: llmos.v1.NameConflict
-	(*AdapterName)(nil),        // 103: llmos.v1.AdapterName
-	(*ServiceOwner)(nil),       // 104: llmos.v1.ServiceOwner
-	(*WeightsStatus)(nil),      // 105: llmos.v1.WeightsStatus
-	(*ArtifactProvenance)(nil), // 106: llmos.v1.ArtifactProvenance
-	(*CheckpointTree)(nil),     // 107: llmos.v1.CheckpointTree
-	(*Divergence)(nil),         // 108: llmos.v1.Divergence
-	(*RateLimit)(nil),          // 109: llmos.v1.RateLimit
-	(*KeyRing)(nil),            // 110: llmos.v1.KeyRing
-	(Doing)(0),                 // 111: llmos.v1.Doing
+	(*TimeLimitWarning)(nil),   // 27: llmos.v1.TimeLimitWarning
+	(*Dependency)(nil),         // 28: llmos.v1.Dependency
+	(*ArraySpec)(nil),          // 29: llmos.v1.ArraySpec
+	(*SweepParameter)(nil),     // 30: llmos.v1.SweepParameter
+	(*CronSpec)(nil),           // 31: llmos.v1.CronSpec
+	(*PlacementSpec)(nil),      // 32: llmos.v1.PlacementSpec
+	(*Expr)(nil),               // 33: llmos.v1.Expr
+	(*ExprList)(nil),           // 34: llmos.v1.ExprList
+	(*ExprMatch)(nil),          // 35: llmos.v1.ExprMatch
+	(*RoleSpec)(nil),           // 36: llmos.v1.RoleSpec
+	(*SecretUse)(nil),          // 37: llmos.v1.SecretUse
+	(*MountSpec)(nil),          // 38: llmos.v1.MountSpec
+	(*Resources)(nil),          // 39: llmos.v1.Resources
+	(*Job)(nil),                // 40: llmos.v1.Job
+	(*JobChange)(nil),          // 41: llmos.v1.JobChange
+	(*Dependencies)(nil),       // 42: llmos.v1.Dependencies
+	(*ServiceStatus)(nil),      // 43: llmos.v1.ServiceStatus
+	(*Checkpoint)(nil),         // 44: llmos.v1.Checkpoint
+	(*ResumePoint)(nil),        // 45: llmos.v1.ResumePoint
+	(*AvoidedNode)(nil),        // 46: llmos.v1.AvoidedNode
+	(*Claim)(nil),              // 47: llmos.v1.Claim
+	(*ClaimSlot)(nil),          // 48: llmos.v1.ClaimSlot
+	(*Attempt)(nil),            // 49: llmos.v1.Attempt
+	(*EndReason)(nil),          // 50: llmos.v1.EndReason
+	(*FoundImage)(nil),         // 51: llmos.v1.FoundImage
+	(*Task)(nil),               // 52: llmos.v1.Task
+	(*Device)(nil),             // 53: llmos.v1.Device
+	(*Node)(nil),               // 54: llmos.v1.Node
+	(*NodeSandbox)(nil),        // 55: llmos.v1.NodeSandbox
+	(*Departure)(nil),          // 56: llmos.v1.Departure
+	(*Stray)(nil),              // 57: llmos.v1.Stray
+	(*HostFolder)(nil),         // 58: llmos.v1.HostFolder
+	(*ContainerEngine)(nil),    // 59: llmos.v1.ContainerEngine
+	(*NetworkInterface)(nil),   // 60: llmos.v1.NetworkInterface
+	(*HugePages)(nil),          // 61: llmos.v1.HugePages
+	(*Drain)(nil),              // 62: llmos.v1.Drain
+	(*DeviceAccount)(nil),      // 63: llmos.v1.DeviceAccount
+	(*NodeAccount)(nil),        // 64: llmos.v1.NodeAccount
+	(*DeviceGrant)(nil),        // 65: llmos.v1.DeviceGrant
+	(*Allocation)(nil),         // 66: llmos.v1.Allocation
+	(*Queue)(nil),              // 67: llmos.v1.Queue
+	(*LogBounds)(nil),          // 68: llmos.v1.LogBounds
+	(*QuotaLimit)(nil),         // 69: llmos.v1.QuotaLimit
+	(*UsageDay)(nil),           // 70: llmos.v1.UsageDay
+	(*Reservation)(nil),        // 71: llmos.v1.Reservation
+	(*SchedulerConfig)(nil),    // 72: llmos.v1.SchedulerConfig
+	(*JoinToken)(nil),          // 73: llmos.v1.JoinToken
+	(*NodePresets)(nil),        // 74: llmos.v1.NodePresets
+	(*Enrollment)(nil),         // 75: llmos.v1.Enrollment
+	(*Event)(nil),              // 76: llmos.v1.Event
+	(*ClusterMeta)(nil),        // 77: llmos.v1.ClusterMeta
+	(*RequestRecord)(nil),      // 78: llmos.v1.RequestRecord
+	(*Progress)(nil),           // 79: llmos.v1.Progress
+	(*Sample)(nil),             // 80: llmos.v1.Sample
+	(*Rate)(nil),               // 81: llmos.v1.Rate
+	(*NodeSample)(nil),         // 82: llmos.v1.NodeSample
+	(*LinkSample)(nil),         // 83: llmos.v1.LinkSample
+	(*InterfaceSample)(nil),    // 84: llmos.v1.InterfaceSample
+	(*DeviceSample)(nil),       // 85: llmos.v1.DeviceSample
+	(*XIDActions)(nil),         // 86: llmos.v1.XIDActions
+	(*XIDAction)(nil),          // 87: llmos.v1.XIDAction
+	nil,                        // 88: llmos.v1.JobSpec.LabelsEntry
+	nil,                        // 89: llmos.v1.RoleSpec.EnvEntry
+	nil,                        // 90: llmos.v1.Node.LabelsEntry
+	nil,                        // 91: llmos.v1.NodePresets.LabelsEntry
+	nil,                        // 92: llmos.v1.Progress.ValuesEntry
+	(*ServiceSpec)(nil),        // 93: llmos.v1.ServiceSpec
+	(*StoreResumeSpec)(nil),    // 94: llmos.v1.StoreResumeSpec
+	(*JobNotify)(nil),          // 95: llmos.v1.JobNotify
+	(*SlurmSpec)(nil),          // 96: llmos.v1.SlurmSpec
+	(*InputSpec)(nil),          // 97: llmos.v1.InputSpec
+	(*OutputSpec)(nil),         // 98: llmos.v1.OutputSpec
+	(*ReplicaStatus)(nil),      // 99: llmos.v1.ReplicaStatus
+	(*RightsLimit)(nil),        // 100: llmos.v1.RightsLimit
+	(*JobStoreStatus)(nil),     // 101: llmos.v1.JobStoreStatus
+	(*MetricSummary)(nil),      // 102: llmos.v1.MetricSummary
+	(*SlurmStep)(nil),          // 103: llmos.v1.SlurmStep
+	(*SlurmChange)(nil),        // 104: llmos.v1.SlurmChange
+	(RolloutState)(0),          // 105: llmos.v1.RolloutState
+	(*NameConflict)(nil),       // 106: llmos.v1.NameConflict
+	(*AdapterName)(nil),        // 107: llmos.v1.AdapterName
+	(*ServiceOwner)(nil),       // 108: llmos.v1.ServiceOwner
+	(*WeightsStatus)(nil),      // 109: llmos.v1.WeightsStatus
+	(*ArtifactProvenance)(nil), // 110: llmos.v1.ArtifactProvenance
+	(*CheckpointTree)(nil),     // 111: llmos.v1.CheckpointTree
+	(*Divergence)(nil),         // 112: llmos.v1.Divergence
+	(*RateLimit)(nil),          // 113: llmos.v1.RateLimit
+	(*KeyRing)(nil),            // 114: llmos.v1.KeyRing
+	(Doing)(0),                 // 115: llmos.v1.Doing
 }
 var file_llmos_v1_types_proto_depIdxs = []int32{
 	0,   // 0: llmos.v1.Fault.kind:type_name -> llmos.v1.ErrorKind
 	1,   // 1: llmos.v1.JobSpec.kind:type_name -> llmos.v1.JobKind
-	35,  // 2: llmos.v1.JobSpec.roles:type_name -> llmos.v1.RoleSpec
-	87,  // 3: llmos.v1.JobSpec.labels:type_name -> llmos.v1.JobSpec.LabelsEntry
-	27,  // 4: llmos.v1.JobSpec.after:type_name -> llmos.v1.Dependency
-	28,  // 5: llmos.v1.JobSpec.array:type_name -> llmos.v1.ArraySpec
-	30,  // 6: llmos.v1.JobSpec.cron:type_name -> llmos.v1.CronSpec
-	31,  // 7: llmos.v1.JobSpec.placement:type_name -> llmos.v1.PlacementSpec
+	36,  // 2: llmos.v1.JobSpec.roles:type_name -> llmos.v1.RoleSpec
+	88,  // 3: llmos.v1.JobSpec.labels:type_name -> llmos.v1.JobSpec.LabelsEntry
+	28,  // 4: llmos.v1.JobSpec.after:type_name -> llmos.v1.Dependency
+	29,  // 5: llmos.v1.JobSpec.array:type_name -> llmos.v1.ArraySpec
+	31,  // 6: llmos.v1.JobSpec.cron:type_name -> llmos.v1.CronSpec
+	32,  // 7: llmos.v1.JobSpec.placement:type_name -> llmos.v1.PlacementSpec
 	25,  // 8: llmos.v1.JobSpec.checkpoint:type_name -> llmos.v1.CheckpointSpec
 	26,  // 9: llmos.v1.JobSpec.resume:type_name -> llmos.v1.ResumeSpec
 	6,   // 10: llmos.v1.JobSpec.framework:type_name -> llmos.v1.Framework
-	92,  // 11: llmos.v1.JobSpec.service:type_name -> llmos.v1.ServiceSpec
+	93,  // 11: llmos.v1.JobSpec.service:type_name -> llmos.v1.ServiceSpec
 	2,   // 12: llmos.v1.JobSpec.on_failure:type_name -> llmos.v1.OnFailure
 	3,   // 13: llmos.v1.JobSpec.lease:type_name -> llmos.v1.LeaseMode
-	93,  // 14: llmos.v1.JobSpec.store_resume:type_name -> llmos.v1.StoreResumeSpec
-	94,  // 15: llmos.v1.JobSpec.notify:type_name -> llmos.v1.JobNotify
+	94,  // 14: llmos.v1.JobSpec.store_resume:type_name -> llmos.v1.StoreResumeSpec
+	95,  // 15: llmos.v1.JobSpec.notify:type_name -> llmos.v1.JobNotify
 	23,  // 16: llmos.v1.JobSpec.services:type_name -> llmos.v1.JobSpec
 	23,  // 17: llmos.v1.JobSpec.each_checkpoint:type_name -> llmos.v1.JobSpec
-	5,   // 18: llmos.v1.CheckpointSpec.ranks:type_name -> llmos.v1.CheckpointRanks
-	4,   // 19: llmos.v1.CheckpointSpec.restore:type_name -> llmos.v1.CheckpointRestore
-	7,   // 20: llmos.v1.Dependency.kind:type_name -> llmos.v1.DependencyKind
-	29,  // 21: llmos.v1.ArraySpec.parameters:type_name -> llmos.v1.SweepParameter
-	8,   // 22: llmos.v1.ArraySpec.goal:type_name -> llmos.v1.MetricGoal
-	9,   // 23: llmos.v1.CronSpec.overlap:type_name -> llmos.v1.CronOverlap
-	32,  // 24: llmos.v1.PlacementSpec.where:type_name -> llmos.v1.Expr
-	33,  // 25: llmos.v1.Expr.all:type_name -> llmos.v1.ExprList
-	33,  // 26: llmos.v1.Expr.any:type_name -> llmos.v1.ExprList
-	32,  // 27: llmos.v1.Expr.not:type_name -> llmos.v1.Expr
-	34,  // 28: llmos.v1.Expr.match:type_name -> llmos.v1.ExprMatch
-	32,  // 29: llmos.v1.ExprList.of:type_name -> llmos.v1.Expr
-	88,  // 30: llmos.v1.RoleSpec.env:type_name -> llmos.v1.RoleSpec.EnvEntry
-	38,  // 31: llmos.v1.RoleSpec.resources:type_name -> llmos.v1.Resources
-	95,  // 32: llmos.v1.RoleSpec.inputs:type_name -> llmos.v1.InputSpec
-	96,  // 33: llmos.v1.RoleSpec.outputs:type_name -> llmos.v1.OutputSpec
-	37,  // 34: llmos.v1.RoleSpec.mounts:type_name -> llmos.v1.MountSpec
-	36,  // 35: llmos.v1.RoleSpec.secrets:type_name -> llmos.v1.SecretUse
-	6,   // 36: llmos.v1.RoleSpec.framework:type_name -> llmos.v1.Framework
-	23,  // 37: llmos.v1.Job.spec:type_name -> llmos.v1.JobSpec
-	10,  // 38: llmos.v1.Job.state:type_name -> llmos.v1.JobState
-	46,  // 39: llmos.v1.Job.claim:type_name -> llmos.v1.Claim
-	45,  // 40: llmos.v1.Job.avoid:type_name -> llmos.v1.AvoidedNode
-	42,  // 41: llmos.v1.Job.serving:type_name -> llmos.v1.ServiceStatus
-	97,  // 42: llmos.v1.Job.replica:type_name -> llmos.v1.ReplicaStatus
-	24,  // 43: llmos.v1.Job.standby:type_name -> llmos.v1.Standby
-	98,  // 44: llmos.v1.Job.limit:type_name -> llmos.v1.RightsLimit
-	99,  // 45: llmos.v1.Job.store:type_name -> llmos.v1.JobStoreStatus
-	49,  // 46: llmos.v1.Job.end_reason:type_name -> llmos.v1.EndReason
-	100, // 47: llmos.v1.Job.metrics:type_name -> llmos.v1.MetricSummary
-	41,  // 48: llmos.v1.JobChange.after:type_name -> llmos.v1.Dependencies
-	27,  // 49: llmos.v1.Dependencies.after:type_name -> llmos.v1.Dependency
-	23,  // 50: llmos.v1.ServiceStatus.previous:type_name -> llmos.v1.JobSpec
-	101, // 51: llmos.v1.ServiceStatus.rollout:type_name -> llmos.v1.RolloutState
-	102, // 52: llmos.v1.ServiceStatus.conflicts:type_name -> llmos.v1.NameConflict
-	103, // 53: llmos.v1.ServiceStatus.adapter_names:type_name -> llmos.v1.AdapterName
-	104, // 54: llmos.v1.ServiceStatus.owner:type_name -> llmos.v1.ServiceOwner
-	105, // 55: llmos.v1.ServiceStatus.weights:type_name -> llmos.v1.WeightsStatus
-	106, // 56: llmos.v1.Checkpoint.provenance:type_name -> llmos.v1.ArtifactProvenance
-	107, // 57: llmos.v1.Checkpoint.tree:type_name -> llmos.v1.CheckpointTree
-	11,  // 58: llmos.v1.Claim.kind:type_name -> llmos.v1.ClaimKind
-	47,  // 59: llmos.v1.Claim.slots:type_name -> llmos.v1.ClaimSlot
-	64,  // 60: llmos.v1.ClaimSlot.devices:type_name -> llmos.v1.DeviceGrant
-	12,  // 61: llmos.v1.Attempt.state:type_name -> llmos.v1.AttemptState
-	14,  // 62: llmos.v1.Attempt.eviction:type_name -> llmos.v1.EvictionKind
-	44,  // 63: llmos.v1.Attempt.resume:type_name -> llmos.v1.ResumePoint
-	49,  // 64: llmos.v1.Attempt.end_reason:type_name -> llmos.v1.EndReason
-	108, // 65: llmos.v1.Attempt.divergence:type_name -> llmos.v1.Divergence
-	13,  // 66: llmos.v1.EndReason.kind:type_name -> llmos.v1.EndKind
-	16,  // 67: llmos.v1.Task.desired:type_name -> llmos.v1.TaskDesired
-	15,  // 68: llmos.v1.Task.state:type_name -> llmos.v1.TaskState
-	17,  // 69: llmos.v1.Device.health:type_name -> llmos.v1.DeviceHealth
-	18,  // 70: llmos.v1.Node.state:type_name -> llmos.v1.NodeState
-	52,  // 71: llmos.v1.Node.devices:type_name -> llmos.v1.Device
-	89,  // 72: llmos.v1.Node.labels:type_name -> llmos.v1.Node.LabelsEntry
-	61,  // 73: llmos.v1.Node.drain:type_name -> llmos.v1.Drain
-	59,  // 74: llmos.v1.Node.interfaces:type_name -> llmos.v1.NetworkInterface
-	60,  // 75: llmos.v1.Node.huge_pages:type_name -> llmos.v1.HugePages
-	58,  // 76: llmos.v1.Node.engine:type_name -> llmos.v1.ContainerEngine
-	57,  // 77: llmos.v1.Node.folders:type_name -> llmos.v1.HostFolder
-	56,  // 78: llmos.v1.Node.strays:type_name -> llmos.v1.Stray
-	55,  // 79: llmos.v1.Node.departure:type_name -> llmos.v1.Departure
-	54,  // 80: llmos.v1.Node.sandbox:type_name -> llmos.v1.NodeSandbox
-	62,  // 81: llmos.v1.NodeAccount.devices:type_name -> llmos.v1.DeviceAccount
-	64,  // 82: llmos.v1.Allocation.devices:type_name -> llmos.v1.DeviceGrant
-	68,  // 83: llmos.v1.Queue.limits:type_name -> llmos.v1.QuotaLimit
-	67,  // 84: llmos.v1.Queue.logs:type_name -> llmos.v1.LogBounds
-	109, // 85: llmos.v1.Queue.requests:type_name -> llmos.v1.RateLimit
-	19,  // 86: llmos.v1.Queue.network:type_name -> llmos.v1.NetworkReach
-	20,  // 87: llmos.v1.Reservation.kind:type_name -> llmos.v1.ReservationKind
-	32,  // 88: llmos.v1.Reservation.where:type_name -> llmos.v1.Expr
-	21,  // 89: llmos.v1.JoinToken.role:type_name -> llmos.v1.MemberRole
-	73,  // 90: llmos.v1.JoinToken.reusable:type_name -> llmos.v1.NodePresets
-	90,  // 91: llmos.v1.NodePresets.labels:type_name -> llmos.v1.NodePresets.LabelsEntry
-	73,  // 92: llmos.v1.Enrollment.presets:type_name -> llmos.v1.NodePresets
-	110, // 93: llmos.v1.ClusterMeta.keys:type_name -> llmos.v1.KeyRing
-	91,  // 94: llmos.v1.Progress.values:type_name -> llmos.v1.Progress.ValuesEntry
-	79,  // 95: llmos.v1.Progress.sample:type_name -> llmos.v1.Sample
-	100, // 96: llmos.v1.Progress.metrics:type_name -> llmos.v1.MetricSummary
-	80,  // 97: llmos.v1.Sample.disk:type_name -> llmos.v1.Rate
-	80,  // 98: llmos.v1.Sample.network:type_name -> llmos.v1.Rate
-	111, // 99: llmos.v1.Sample.doing:type_name -> llmos.v1.Doing
-	60,  // 100: llmos.v1.NodeSample.huge_pages_free:type_name -> llmos.v1.HugePages
-	83,  // 101: llmos.v1.NodeSample.interfaces:type_name -> llmos.v1.InterfaceSample
-	84,  // 102: llmos.v1.NodeSample.devices:type_name -> llmos.v1.DeviceSample
-	82,  // 103: llmos.v1.NodeSample.links:type_name -> llmos.v1.LinkSample
-	86,  // 104: llmos.v1.XIDActions.xids:type_name -> llmos.v1.XIDAction
-	105, // [105:105] is the sub-list for method output_type
-	105, // [105:105] is the sub-list for method input_type
-	105, // [105:105] is the sub-list for extension type_name
-	105, // [105:105] is the sub-list for extension extendee
-	0,   // [0:105] is the sub-list for field type_name
+	27,  // 18: llmos.v1.JobSpec.warning:type_name -> llmos.v1.TimeLimitWarning
+	96,  // 19: llmos.v1.JobSpec.slurm:type_name -> llmos.v1.SlurmSpec
+	5,   // 20: llmos.v1.CheckpointSpec.ranks:type_name -> llmos.v1.CheckpointRanks
+	4,   // 21: llmos.v1.CheckpointSpec.restore:type_name -> llmos.v1.CheckpointRestore
+	7,   // 22: llmos.v1.Dependency.kind:type_name -> llmos.v1.DependencyKind
+	30,  // 23: llmos.v1.ArraySpec.parameters:type_name -> llmos.v1.SweepParameter
+	8,   // 24: llmos.v1.ArraySpec.goal:type_name -> llmos.v1.MetricGoal
+	9,   // 25: llmos.v1.CronSpec.overlap:type_name -> llmos.v1.CronOverlap
+	33,  // 26: llmos.v1.PlacementSpec.where:type_name -> llmos.v1.Expr
+	34,  // 27: llmos.v1.Expr.all:type_name -> llmos.v1.ExprList
+	34,  // 28: llmos.v1.Expr.any:type_name -> llmos.v1.ExprList
+	33,  // 29: llmos.v1.Expr.not:type_name -> llmos.v1.Expr
+	35,  // 30: llmos.v1.Expr.match:type_name -> llmos.v1.ExprMatch
+	33,  // 31: llmos.v1.ExprList.of:type_name -> llmos.v1.Expr
+	89,  // 32: llmos.v1.RoleSpec.env:type_name -> llmos.v1.RoleSpec.EnvEntry
+	39,  // 33: llmos.v1.RoleSpec.resources:type_name -> llmos.v1.Resources
+	97,  // 34: llmos.v1.RoleSpec.inputs:type_name -> llmos.v1.InputSpec
+	98,  // 35: llmos.v1.RoleSpec.outputs:type_name -> llmos.v1.OutputSpec
+	38,  // 36: llmos.v1.RoleSpec.mounts:type_name -> llmos.v1.MountSpec
+	37,  // 37: llmos.v1.RoleSpec.secrets:type_name -> llmos.v1.SecretUse
+	6,   // 38: llmos.v1.RoleSpec.framework:type_name -> llmos.v1.Framework
+	23,  // 39: llmos.v1.Job.spec:type_name -> llmos.v1.JobSpec
+	10,  // 40: llmos.v1.Job.state:type_name -> llmos.v1.JobState
+	47,  // 41: llmos.v1.Job.claim:type_name -> llmos.v1.Claim
+	46,  // 42: llmos.v1.Job.avoid:type_name -> llmos.v1.AvoidedNode
+	43,  // 43: llmos.v1.Job.serving:type_name -> llmos.v1.ServiceStatus
+	99,  // 44: llmos.v1.Job.replica:type_name -> llmos.v1.ReplicaStatus
+	24,  // 45: llmos.v1.Job.standby:type_name -> llmos.v1.Standby
+	100, // 46: llmos.v1.Job.limit:type_name -> llmos.v1.RightsLimit
+	101, // 47: llmos.v1.Job.store:type_name -> llmos.v1.JobStoreStatus
+	50,  // 48: llmos.v1.Job.end_reason:type_name -> llmos.v1.EndReason
+	102, // 49: llmos.v1.Job.metrics:type_name -> llmos.v1.MetricSummary
+	103, // 50: llmos.v1.Job.slurm_steps:type_name -> llmos.v1.SlurmStep
+	42,  // 51: llmos.v1.JobChange.after:type_name -> llmos.v1.Dependencies
+	104, // 52: llmos.v1.JobChange.slurm:type_name -> llmos.v1.SlurmChange
+	28,  // 53: llmos.v1.Dependencies.after:type_name -> llmos.v1.Dependency
+	23,  // 54: llmos.v1.ServiceStatus.previous:type_name -> llmos.v1.JobSpec
+	105, // 55: llmos.v1.ServiceStatus.rollout:type_name -> llmos.v1.RolloutState
+	106, // 56: llmos.v1.ServiceStatus.conflicts:type_name -> llmos.v1.NameConflict
+	107, // 57: llmos.v1.ServiceStatus.adapter_names:type_name -> llmos.v1.AdapterName
+	108, // 58: llmos.v1.ServiceStatus.owner:type_name -> llmos.v1.ServiceOwner
+	109, // 59: llmos.v1.ServiceStatus.weights:type_name -> llmos.v1.WeightsStatus
+	110, // 60: llmos.v1.Checkpoint.provenance:type_name -> llmos.v1.ArtifactProvenance
+	111, // 61: llmos.v1.Checkpoint.tree:type_name -> llmos.v1.CheckpointTree
+	11,  // 62: llmos.v1.Claim.kind:type_name -> llmos.v1.ClaimKind
+	48,  // 63: llmos.v1.Claim.slots:type_name -> llmos.v1.ClaimSlot
+	65,  // 64: llmos.v1.ClaimSlot.devices:type_name -> llmos.v1.DeviceGrant
+	12,  // 65: llmos.v1.Attempt.state:type_name -> llmos.v1.AttemptState
+	14,  // 66: llmos.v1.Attempt.eviction:type_name -> llmos.v1.EvictionKind
+	45,  // 67: llmos.v1.Attempt.resume:type_name -> llmos.v1.ResumePoint
+	50,  // 68: llmos.v1.Attempt.end_reason:type_name -> llmos.v1.EndReason
+	112, // 69: llmos.v1.Attempt.divergence:type_name -> llmos.v1.Divergence
+	13,  // 70: llmos.v1.EndReason.kind:type_name -> llmos.v1.EndKind
+	16,  // 71: llmos.v1.Task.desired:type_name -> llmos.v1.TaskDesired
+	15,  // 72: llmos.v1.Task.state:type_name -> llmos.v1.TaskState
+	17,  // 73: llmos.v1.Device.health:type_name -> llmos.v1.DeviceHealth
+	18,  // 74: llmos.v1.Node.state:type_name -> llmos.v1.NodeState
+	53,  // 75: llmos.v1.Node.devices:type_name -> llmos.v1.Device
+	90,  // 76: llmos.v1.Node.labels:type_name -> llmos.v1.Node.LabelsEntry
+	62,  // 77: llmos.v1.Node.drain:type_name -> llmos.v1.Drain
+	60,  // 78: llmos.v1.Node.interfaces:type_name -> llmos.v1.NetworkInterface
+	61,  // 79: llmos.v1.Node.huge_pages:type_name -> llmos.v1.HugePages
+	59,  // 80: llmos.v1.Node.engine:type_name -> llmos.v1.ContainerEngine
+	58,  // 81: llmos.v1.Node.folders:type_name -> llmos.v1.HostFolder
+	57,  // 82: llmos.v1.Node.strays:type_name -> llmos.v1.Stray
+	56,  // 83: llmos.v1.Node.departure:type_name -> llmos.v1.Departure
+	55,  // 84: llmos.v1.Node.sandbox:type_name -> llmos.v1.NodeSandbox
+	63,  // 85: llmos.v1.NodeAccount.devices:type_name -> llmos.v1.DeviceAccount
+	65,  // 86: llmos.v1.Allocation.devices:type_name -> llmos.v1.DeviceGrant
+	69,  // 87: llmos.v1.Queue.limits:type_name -> llmos.v1.QuotaLimit
+	68,  // 88: llmos.v1.Queue.logs:type_name -> llmos.v1.LogBounds
+	113, // 89: llmos.v1.Queue.requests:type_name -> llmos.v1.RateLimit
+	19,  // 90: llmos.v1.Queue.network:type_name -> llmos.v1.NetworkReach
+	20,  // 91: llmos.v1.Reservation.kind:type_name -> llmos.v1.ReservationKind
+	33,  // 92: llmos.v1.Reservation.where:type_name -> llmos.v1.Expr
+	21,  // 93: llmos.v1.JoinToken.role:type_name -> llmos.v1.MemberRole
+	74,  // 94: llmos.v1.JoinToken.reusable:type_name -> llmos.v1.NodePresets
+	91,  // 95: llmos.v1.NodePresets.labels:type_name -> llmos.v1.NodePresets.LabelsEntry
+	74,  // 96: llmos.v1.Enrollment.presets:type_name -> llmos.v1.NodePresets
+	114, // 97: llmos.v1.ClusterMeta.keys:type_name -> llmos.v1.KeyRing
+	92,  // 98: llmos.v1.Progress.values:type_name -> llmos.v1.Progress.ValuesEntry
+	80,  // 99: llmos.v1.Progress.sample:type_name -> llmos.v1.Sample
+	102, // 100: llmos.v1.Progress.metrics:type_name -> llmos.v1.MetricSummary
+	81,  // 101: llmos.v1.Sample.disk:type_name -> llmos.v1.Rate
+	81,  // 102: llmos.v1.Sample.network:type_name -> llmos.v1.Rate
+	115, // 103: llmos.v1.Sample.doing:type_name -> llmos.v1.Doing
+	61,  // 104: llmos.v1.NodeSample.huge_pages_free:type_name -> llmos.v1.HugePages
+	84,  // 105: llmos.v1.NodeSample.interfaces:type_name -> llmos.v1.InterfaceSample
+	85,  // 106: llmos.v1.NodeSample.devices:type_name -> llmos.v1.DeviceSample
+	83,  // 107: llmos.v1.NodeSample.links:type_name -> llmos.v1.LinkSample
+	87,  // 108: llmos.v1.XIDActions.xids:type_name -> llmos.v1.XIDAction
+	109, // [109:109] is the sub-list for method output_type
+	109, // [109:109] is the sub-list for method input_type
+	109, // [109:109] is the sub-list for extension type_name
+	109, // [109:109] is the sub-list for extension extendee
+	0,   // [0:109] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_types_proto_init() }
@@ -10033,23 +10249,24 @@ func file_llmos_v1_types_proto_init() {
 	file_llmos_v1_notify_event_proto_init()
 	file_llmos_v1_service_proto_init()
 	file_llmos_v1_since_proto_init()
+	file_llmos_v1_slurm_proto_init()
 	file_llmos_v1_store_proto_init()
 	file_llmos_v1_watch_proto_init()
 	file_llmos_v1_weights_proto_init()
-	file_llmos_v1_types_proto_msgTypes[10].OneofWrappers = []any{
+	file_llmos_v1_types_proto_msgTypes[11].OneofWrappers = []any{
 		(*Expr_All)(nil),
 		(*Expr_Any)(nil),
 		(*Expr_Not)(nil),
 		(*Expr_Match)(nil),
 	}
-	file_llmos_v1_types_proto_msgTypes[18].OneofWrappers = []any{}
+	file_llmos_v1_types_proto_msgTypes[19].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_llmos_v1_types_proto_rawDesc), len(file_llmos_v1_types_proto_rawDesc)),
 			NumEnums:      22,
-			NumMessages:   70,
+			NumMessages:   71,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -22,8 +22,8 @@ var General = []Field{
 		"If `true`, all members of the job's queue can open shells in the job's tasks, forward ports and read the job's environment variables."},
 	{"notify", anyOf(text, notify), "none", "team",
 		"Sends the job's events to one of your notification destinations. A string is short for `notify.destination`."},
-	{"may", oneOrList(enum("submit")), "none", "[submit]",
-		"Extra permissions for the job's tasks. `submit` lets a task submit more jobs to the same queue without logging in."},
+	{"may", oneOrList(enum("submit", "manage")), "none", "[submit]",
+		"Extra permissions for the job's tasks. `submit` lets a task submit more jobs to the same queue without logging in. `manage` also lets a task list, stop, update, signal and enter the owner's other jobs in that queue, and pass the permission on."},
 	{"roles", listOf(mapping(append([]Field{roleName, roleFramework}, Role...)...)), "one role, defined by the top-level fields", "[{name: trainer, command: ./train.sh}, {name: ps, command: ./ps.sh}]",
 		"The roles of a job that runs several different commands. Each entry has a `name` and the role fields. All roles start together."},
 	{"service", anyOf(span, service), "none", "{replicas: 2}",
@@ -45,6 +45,12 @@ var Scheduling = []Field{
 		"If `false`, the scheduler never stops this job to start another job. A job that is not preemptible cannot borrow quota from other queues."},
 	{"min_run", duration, "the setting `scheduler.min_run`", "10m", "How long the job runs before the scheduler may preempt the job."},
 	{"time_limit", duration, "no limit", "6h", "The maximum run time of one attempt. If an attempt runs longer, llmos stops the tasks and the job fails. The same limit applies separately to an image pull."},
+	{"warn_before", duration, "no warning", "5m", "How long before `time_limit` the tasks receive `warn_signal`, so that they can save their work. Only processes that handle the signal receive it."},
+	{"warn_signal", text, "`SIGUSR1`", "SIGUSR2", "The signal for `warn_before`."},
+	{"hold", boolean, "`false`", "true", "If `true`, the job does not start until you run `llmos update JOB --release`."},
+	{"start_after", text, "none", "2026-12-01T08:00Z", "The earliest time at which the job starts. The timestamp must include a time zone."},
+	{"singleton", boolean, "`false`", "true", "If `true`, the job waits until your earlier jobs with the same name in the same queue have finished. Omit `name`, because an explicit name must be unique."},
+	{"requeue", boolean, "`true`", "false", "If `false`, a job that has started fails instead of starting again after a preemption, a drain or a node failure."},
 	{"expected", duration, "none", "4h", "Your estimate of the run time. The scheduler uses the estimate for backfill. A job that runs longer is not stopped."},
 	{"deadline", named("timestamp", text), "none", "2030-12-01T08:00Z",
 		"The time by which the job should finish. A job that is about to miss its deadline starts before your other jobs of the same priority. A missed deadline does not stop the job."},
@@ -60,9 +66,9 @@ var Scheduling = []Field{
 }
 
 var dependency = mapping(
-	Field{"job", text, Required, "prepare", "The name or ID of the job to wait for."},
-	Field{"on", enum("ok", "any", "failed", "each"), "`ok`", "any",
-		"The result to wait for: success (`ok`), any result (`any`) or failure (`failed`). With `each`, every index of an array job waits for the same index of the other array job to succeed."},
+	Field{"job", scalar, Required, "prepare", "The name, ID or number of the job to wait for."},
+	Field{"on", enum("ok", "any", "failed", "each", "started"), "`ok`", "any",
+		"The result to wait for: success (`ok`), any result (`any`) or failure (`failed`). With `each`, every index of an array job waits for the same index of the other array job to succeed. With `started`, the job waits only until the other job has started."},
 )
 
 var arrayIndices = named("index list", anyOf(textOrNumber("string"), listOf(scalar)))
@@ -114,6 +120,8 @@ var Placement = []Field{
 	{"prefer_within", text, "none", "rack", "A node label, such as `rack`. llmos tries to place all tasks on nodes that have the same value for the label, and starts the job on other nodes if the tasks do not fit."},
 	{"spread", text, "none", "rack", "Spreads the tasks of each role evenly across the values of this node label. `node` spreads the tasks across nodes."},
 	{"spread_skew", integer, "`1`", "2", "With `spread`, the largest allowed difference in task count between two values of the label."},
+	{"one_per_node", boolean, "`false`", "true", "If `true`, no two tasks of the job share a node."},
+	{"whole_node", boolean, "`false`", "true", "If `true`, each task gets all CPUs, memory and GPUs of a node. llmos selects the smallest node size that fits the task's `resources`. Only tasks that request no resources can share such a node."},
 	{"near", oneOrList(text), "none", "[cache]", "Affinity: the job runs only on the nodes where the named jobs are running."},
 	{"apart", oneOrList(text), "none", "[noisy]", "Anti-affinity: the job is never placed on a node where any of the named jobs is running."},
 }

@@ -1,0 +1,115 @@
+//go:build linux
+
+package cli
+
+import (
+	"context"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+
+	"github.com/spf13/cobra"
+
+	"llmos/agent/slurmnode"
+	"llmos/cmd/llmos/daemonutil"
+	"llmos/cmd/llmos/slurmcli"
+	pb "llmos/proto/llmos/v1"
+	"llmos/proto/slurm"
+)
+
+// This file connects Slurm's commands, which package slurmcli implements, to the user's cluster.
+
+func runSlurmCommand(command slurm.Command, args []string) int {
+	daemonutil.DelayFirstGC()
+	return slurmcli.Main(command, args, newApp().connectForSlurm)
+}
+
+func connectThroughAgent() pb.ClusterServiceClient {
+	return pb.NewClusterServiceClient(newTaskSession(os.Getenv("LLMOS_API")))
+}
+
+// connectForSlurm opens a session for a Slurm command. Inside a Slurm job, the session uses the login
+// that submitted the job if that login is available and valid, and otherwise the job's own rights.
+func (a *app) connectForSlurm(ctx context.Context) (*slurmcli.Cluster, error) {
+	flags := &connectionFlags{clientDir: a.getenv("LLMOS_CLIENT_DIR"), context: a.getenv(contextEnvVar), servers: slurm.Values{"": a.getenv("LLMOS_SERVER")}.List("")}
+	s, err := a.openSession(ctx, flags)
+	login, inJob := a.getenv(slurmnode.EnvLogin), a.getenv(slurmnode.EnvJob) != "" && a.getenv("LLMOS_API") != ""
+	if err == nil && s.taskSocket == "" {
+		id := s.creds.Identity()
+		if own := id.ClusterID + "/" + id.MemberID; !inJob || own == login {
+			login, inJob = own, false
+		}
+	}
+	if inJob {
+		s, err = newTaskSession(a.getenv("LLMOS_API")), nil
+	}
+	if err != nil {
+		return nil, err
+	}
+	return &slurmcli.Cluster{Client: s.Client, Login: login, ContextQueue: s.contextQueue(), DefaultQueue: s.defaultQueue, Diagnose: s.diagnoseError,
+		NameUsers: func(ctx context.Context, ids []*string) {
+			replaceUserIDs(ctx, s, ids, func(id *string) *string { return id })
+		}}, nil
+}
+
+func (a *app) slurmInstallCommand() *cobra.Command {
+	return &cobra.Command{Use: "install DIR", Short: "Create links named sbatch, srun and so on", Args: requireArgCount(1, 1, "a directory"),
+		Long: `Create a link to llmos in DIR for each Slurm command. Existing files are never replaced.
+
+Some libraries, such as submitit, switch to Slurm when they find srun in PATH. Scripts that you submit
+with "llmos sbatch" find the commands without these links.`,
+		Example: "  llmos slurm install ~/.local/bin",
+		RunE: func(_ *cobra.Command, args []string) error {
+			dir, err := a.absPath(args[0])
+			if err != nil {
+				return err
+			}
+			if _, err := slurmnode.InstallLinks(dir, stableProgramPath()); err != nil {
+				return invalidInputf("cannot create the links: %w", err).Hint("choose another directory")
+			}
+			a.printf("%s has links for the %d Slurm commands\n", args[0], len(slurm.Commands))
+			if !slices.Contains(filepath.SplitList(a.getenv("PATH")), filepath.Clean(dir)) {
+				a.eprintf("note: the directory is not in your PATH\n")
+			}
+			return nil
+		}}
+}
+
+// stableProgramPath returns the path of this program. It prefers the entry in PATH, which can be a
+// link that an upgrade changes.
+func stableProgramPath() string {
+	self, _ := os.Executable()
+	found, err := exec.LookPath("llmos")
+	if resolved, _ := filepath.EvalSymlinks(found); err == nil && filepath.IsAbs(found) && resolved == self {
+		return found
+	}
+	return self
+}
+
+func (a *app) slurmCheckCommand() *cobra.Command {
+	return &cobra.Command{Use: "check SCRIPT...", Short: "Report how llmos treats the options of Slurm scripts", Args: requireArgCount(1, -1, "one or more scripts"),
+		Long: `Report each option in the #SBATCH lines and srun commands of the scripts as supported, without effect,
+or rejected. The command needs no cluster and submits nothing. It exits with code 1 if llmos would
+reject a script or one of its steps.
+
+To also check that the cluster can run a script, use "llmos sbatch --test-only".`,
+		Example: "  llmos slurm check train.sbatch",
+		RunE: func(_ *cobra.Command, args []string) error {
+			var result error
+			for _, name := range args {
+				path, err := a.absPath(name)
+				if err != nil {
+					return err
+				}
+				lines, ok := slurmcli.CheckScript(name, path)
+				for _, line := range lines {
+					a.printData("%s\n", line)
+				}
+				if !ok {
+					result = exitStatus(1)
+				}
+			}
+			return result
+		}}
+}
