@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"llmos/agent/mpi"
+	"llmos/agent/ray"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/taskconventions"
 )
@@ -49,6 +50,8 @@ func (s Site) setFrameworkEnv(a *pb.Assignment, g rankGroup, port int, set func(
 			addrs[i] = peerAddr(p)
 		}
 		set(mpi.PeersEnvVar, strings.Join(addrs, ","))
+	case pb.Framework_FRAMEWORK_RAY:
+		s.setRayEnv(a, g, set)
 	}
 }
 
@@ -136,12 +139,15 @@ func tensorflowConfig(a *pb.Assignment) string {
 	return string(config)
 }
 
-// buildCommand returns the command that the shim runs. For an MPI job, the role's command is
-// wrapped in mpi.TaskCommand.
+// buildCommand returns the command that the shim runs. For an MPI or Ray job, the role's command is
+// wrapped in the framework's task command.
 func (s Site) buildCommand(a *pb.Assignment) []string {
 	command := a.GetRole().GetCommand()
-	if a.GetFramework() != pb.Framework_FRAMEWORK_MPI {
-		return addLauncherFlags(a, command)
+	switch a.GetFramework() {
+	case pb.Framework_FRAMEWORK_MPI:
+		return append([]string{s.Executable, mpi.TaskCommand, "--"}, command...)
+	case pb.Framework_FRAMEWORK_RAY:
+		return append([]string{s.Executable, ray.TaskCommand, "--"}, command...)
 	}
-	return append([]string{s.Executable, mpi.TaskCommand, "--"}, command...)
+	return addLauncherFlags(a, command)
 }

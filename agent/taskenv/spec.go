@@ -43,10 +43,10 @@ func ExpandEnvReferences(spec *exec.Spec) {
 		}
 		return "", false
 	}
-	if !taskconventions.IsShellCommand(spec.Command) {
-		command := make([]string, len(spec.Command))
-		scripts := taskconventions.ShellScriptIndexes(spec.Command)
-		for i, arg := range spec.Command {
+	if wrapper, own := unwrapRayCommand(spec.Command); !taskconventions.IsShellCommand(own) {
+		command := make([]string, len(own))
+		scripts := taskconventions.ShellScriptIndexes(own)
+		for i, arg := range own {
 			command[i] = taskconventions.ExpandEnv(arg, func(name string) (string, bool) {
 				if slices.Contains(scripts, i) && taskconventions.IsParameterEnv(name) {
 					return "", false
@@ -54,7 +54,7 @@ func ExpandEnvReferences(spec *exec.Spec) {
 				return lookup(name)
 			})
 		}
-		spec.Command = command
+		spec.Command = append(wrapper, command...)
 	}
 	for i, v := range spec.Env {
 		if name, value, _ := strings.Cut(v, "="); !taskconventions.IsReservedEnv(name) {
@@ -95,6 +95,13 @@ func (s Site) Prepare(a *pb.Assignment, localWorld int) (exec.Spec, error) {
 	s.ensureShortLink(dir)
 	s.attachCache(a)
 	owned := []string{key}
+	if usesRay(a) {
+		token, err := s.writeRayToken(a)
+		if err != nil {
+			return exec.Spec{}, err
+		}
+		owned = append(owned, token)
+	}
 	if python, err := s.installTaskSiteCustomize(a); err != nil {
 		return exec.Spec{}, err
 	} else if python != "" {

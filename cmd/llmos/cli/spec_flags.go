@@ -73,7 +73,7 @@ func (s *specFlags) addFlags(f *pflag.FlagSet) {
 	s.project.addFlags(f)
 	f.StringVar(&s.user, "user", "", "run the tasks as this Unix `USER` (default: the node's default Unix user)")
 	f.Int32Var(&s.retries, "retries", 0, "restart the job up to `N` times after a failure (default: 0)")
-	f.StringVar(&s.framework, "framework", "", "set up distributed training for `FRAMEWORK`: pytorch, tensorflow, jax, mpi or none (default: detected from the command)")
+	f.StringVar(&s.framework, "framework", "", "set up distributed training for `FRAMEWORK`: pytorch, tensorflow, jax, mpi, ray or none (default: detected from the command)")
 	f.StringVar(&s.grace, "grace", "", "after the stop signal, give each task `DURATION` to exit before killing the task, such as 2m (default: 10s)")
 	f.StringVar(&s.stopSignal, "stop-signal", "", "stop tasks gracefully with `SIGNAL`, such as SIGINT (default: SIGTERM)")
 	f.BoolVar(&s.stopOnDivergence, "stop-on-divergence", false, "stop the job and mark it as failed as soon as a loss that the job reports is NaN or infinite")

@@ -11,6 +11,7 @@ import (
 	"llmos/agent/envbuild"
 	"llmos/agent/exec"
 	"llmos/agent/mpi"
+	"llmos/agent/ray"
 	"llmos/agent/selftest"
 	"llmos/cmd/llmos/daemonutil"
 	"llmos/server"
@@ -36,6 +37,8 @@ func prepareProcess() {
 			os.Exit(envbuild.UVMain(os.Args[2:]))
 		case mpi.TaskCommand, mpi.LauncherCommand, mpi.RankCommand:
 			os.Exit(mpi.Main(os.Args[1], os.Args[2:]))
+		case ray.TaskCommand:
+			os.Exit(ray.Main(os.Args[2:]))
 		}
 	}
 	errHideTokens = daemonutil.HideTokens()
