@@ -87,6 +87,7 @@ const (
 	Origins       = 8
 	Evaluations   = 8 // JobSpec.each_checkpoint
 	OwnedServices = 8 // services that a job owns
+	Ray           = 8 // framework: ray
 	// RelayedReplicas adds Node.behind_nat, and allows replicas on nodes that accept no inbound
 	// connections.
 	RelayedReplicas = 8

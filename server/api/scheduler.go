@@ -127,7 +127,7 @@ func (s *clusterService) PlanJob(ctx context.Context, req *pb.PlanJobRequest) (*
 		return nil, err
 	}
 	req.Spec.Queue = auth.QueueOrOnlyQueue(ctx, req.Spec.Queue)
-	if err := cmp.Or(auth.AuthorizeSubmit(ctx, st, req.Spec, false), validateSpecAgainstState(ctx, s.nowMS(st), st, req.Spec)); err != nil {
+	if err := cmp.Or(auth.AuthorizeSubmit(ctx, st, req.Spec, false), checkFrameworkVersion(st, req.Spec), validateSpecAgainstState(ctx, s.nowMS(st), st, req.Spec)); err != nil {
 		return nil, err
 	}
 	if _, err := applyRunAsPolicy(ctx, st, req.Spec, false); err != nil {

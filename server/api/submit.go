@@ -44,6 +44,17 @@ func normalizeAndValidateSpec(spec *pb.JobSpec) error {
 	return jobspec.Validate(spec)
 }
 
+// checkFrameworkVersion rejects a framework that a server of an earlier release could not dispatch.
+// The Raft log's version filter detects only new fields, not new enum values. The fields that hold
+// inner jobs are as new as the framework, so the filter rejects those jobs.
+func checkFrameworkVersion(st *state.State, spec *pb.JobSpec) error {
+	if !schedulerinput.UsesRay(spec) || st.Supports(stateversion.Ray) {
+		return nil
+	}
+	return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "framework: ray requires state version %d, but this cluster is at state version %d", stateversion.Ray, st.Cluster().GetStateVersion()).
+		Hint("upgrade every server, then run: llmos upgrade finish")
+}
+
 // completeRoles marks the roles that do not train, if the cluster can store the marks, and adds the
 // ports for the job's services. It can reorder the roles, so it must follow the checks whose errors
 // name a role by its index.
@@ -93,7 +104,7 @@ func buildSubmitCommand(ctx context.Context, st *state.State, now int64, req *pb
 	if keepReplicas {
 		inheritReplicaRange(st, req.Spec)
 	}
-	if err := auth.AuthorizeSubmit(ctx, st, req.Spec, req.GetUpdate()); err != nil {
+	if err := cmp.Or(auth.AuthorizeSubmit(ctx, st, req.Spec, req.GetUpdate()), checkFrameworkVersion(st, req.Spec)); err != nil {
 		return nil, err
 	}
 	runAs, err := applyRunAsPolicy(ctx, st, req.Spec, req.GetUpdate())

@@ -10,10 +10,10 @@ import (
 )
 
 // gangPeers returns the addresses of an attempt's training tasks, in rank order, for frameworks
-// that need the full peer list (TensorFlow and MPI). Each address uses the role's port that is
-// named after the framework.
+// that need the full peer list (TensorFlow, MPI and Ray). Each address uses the role's port that
+// is named after the framework.
 func gangPeers(st *state.State, t *pb.Task, framework pb.Framework) []*pb.Peer {
-	if framework != pb.Framework_FRAMEWORK_TENSORFLOW && framework != pb.Framework_FRAMEWORK_MPI {
+	if framework != pb.Framework_FRAMEWORK_TENSORFLOW && framework != pb.Framework_FRAMEWORK_MPI && framework != pb.Framework_FRAMEWORK_RAY {
 		return nil
 	}
 	name := strings.ToLower(strings.TrimPrefix(framework.String(), "FRAMEWORK_"))

@@ -15,7 +15,7 @@ var frameworkNames = []struct {
 	is   pb.Framework
 }{
 	{"pytorch", pb.Framework_FRAMEWORK_PYTORCH}, {"tensorflow", pb.Framework_FRAMEWORK_TENSORFLOW}, {"jax", pb.Framework_FRAMEWORK_JAX},
-	{"mpi", pb.Framework_FRAMEWORK_MPI}, {"none", pb.Framework_FRAMEWORK_NONE},
+	{"mpi", pb.Framework_FRAMEWORK_MPI}, {"ray", pb.Framework_FRAMEWORK_RAY}, {"none", pb.Framework_FRAMEWORK_NONE},
 }
 
 // frameworkAliases maps common alternative names to frameworks, for suggestions in errors.
@@ -43,7 +43,7 @@ func ParseFramework(text string) (pb.Framework, error) {
 		return 0, invalidf("unknown framework %s; did you mean %s?", quoteInput(text), suggestion)
 	}
 	return 0, invalidf("unknown framework %s", quoteInput(text)).
-		Hint("use pytorch, tensorflow, jax, mpi or none; with none, tasks still get RANK, WORLD_SIZE, MASTER_ADDR and MASTER_PORT")
+		Hint("use pytorch, tensorflow, jax, mpi, ray or none; with none, tasks still get RANK, WORLD_SIZE, MASTER_ADDR and MASTER_PORT")
 }
 
 // FrameworkName returns the job file name of a framework, or "" if the framework is unspecified or
@@ -78,6 +78,7 @@ func (d *decoder) frameworkReader(into *pb.Framework) func(*yamlNode, string) {
 //   - The path of each input.
 //   - The framework, if the commands identify one.
 //   - For TensorFlow and MPI, a rendezvous port that is named after the framework.
+//   - For Ray, the ports of Ray's daemons.
 //   - For a service, the name, port, replica count and engine settings.
 func ApplyDefaults(spec *pb.JobSpec) { applyDefaults(spec, false) }
 
@@ -103,6 +104,8 @@ func applyDefaults(spec *pb.JobSpec, isInner bool) {
 				addPort(r, FrameworkName(t.framework))
 			}
 		}
+	case pb.Framework_FRAMEWORK_RAY:
+		addRayPorts(spec, t)
 	}
 }
 
@@ -143,6 +146,8 @@ func (vl *validator) checkFramework(s *pb.JobSpec) {
 				return
 			}
 		}
+	case pb.Framework_FRAMEWORK_RAY:
+		vl.checkRay(s, t)
 	case pb.Framework_FRAMEWORK_MPI:
 		if t.count > 1 {
 			vl.addErrorf("framework", "the job has %d MPI roles, but supports only one", t.count).
@@ -157,6 +162,6 @@ func (vl *validator) checkFramework(s *pb.JobSpec) {
 
 func (vl *validator) checkFrameworkSupported(field string, f pb.Framework) {
 	if isFramework(f) && FrameworkName(f) == "" {
-		vl.addErrorf(field, "framework %d is not supported by this version", f).Hint("use pytorch, tensorflow, jax, mpi or none")
+		vl.addErrorf(field, "framework %d is not supported by this version", f).Hint("use pytorch, tensorflow, jax, mpi, ray or none")
 	}
 }

@@ -25,7 +25,7 @@ func JobFromSpec(spec *pb.JobSpec) scheduler.Job {
 			v.Skew = max(1, p.SpreadSkew)
 		}
 	}
-	v.Where = withHostRequirements(v.Where, spec.GetRoles())
+	v.Where = withRayRequirement(withHostRequirements(v.Where, spec.GetRoles()), spec)
 	worldSize := int64(0)
 	for _, r := range spec.GetRoles() {
 		worldSize += int64(r.Count)

@@ -86,6 +86,9 @@ func NodeLabels(n *pb.Node) map[string]string {
 	if !n.GetCheckpointTrees() {
 		labels[labelNoCheckpointTrees] = ""
 	}
+	if !supportsRay(n) {
+		labels[labelNoRay] = ""
+	}
 	if n.GetUnreached() != "" {
 		labels[labelOutboundOnly] = ""
 	}

@@ -16,8 +16,8 @@ var General = []Field{
 		"The queue that the job is submitted to. The queue determines the job's quota and which users can see the job."},
 	{"labels", mapOf(scalar), "none", "{team: nlp}",
 		"Key-value metadata that is stored with the job. Job labels do not affect scheduling."},
-	{"framework", enum("pytorch", "tensorflow", "jax", "mpi", "none"), "detected from the command", "pytorch",
-		"The distributed training framework. llmos sets the environment variables that the framework's processes use to find each other. `none` disables detection."},
+	{"framework", enum("pytorch", "tensorflow", "jax", "mpi", "ray", "none"), "detected from the command", "pytorch",
+		"The distributed training framework. llmos sets the environment variables that the framework's processes use to find each other. `ray` starts a [Ray cluster](../jobs/ray.md), and is never detected. `none` disables detection."},
 	{"shared", boolean, "`false`", "true",
 		"If `true`, all members of the job's queue can open shells in the job's tasks, forward ports and read the job's environment variables."},
 	{"notify", anyOf(text, notify), "none", "team",
@@ -34,7 +34,7 @@ var General = []Field{
 
 var roleName = Field{"name", text, "`worker` if the job has only one role", "trainer", "The name of the role, which must be unique within the job."}
 
-var roleFramework = Field{"framework", enum("pytorch", "tensorflow", "jax", "mpi", "none"), "detected from the command", "pytorch",
+var roleFramework = Field{"framework", enum("pytorch", "tensorflow", "jax", "mpi", "ray", "none"), "detected from the command", "pytorch",
 	"The framework that the role trains with. If only some roles train, `RANK` and `WORLD_SIZE` count only the tasks of those roles. `none` excludes the role from training."}
 
 // Scheduling lists the top-level fields that control when and for how long a job runs.
