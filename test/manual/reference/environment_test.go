@@ -29,6 +29,7 @@ const (
 	inPyTorch      = "The framework is `pytorch`."
 	inPyTorchGang  = "The framework is `pytorch`, and the job has several tasks."
 	inJAX          = "The framework is `jax`."
+	inRay          = "The framework is `ray`."
 	withRoles      = "The job has several roles."
 	withListedRole = "The job has several roles, and the role has at most 1,024 tasks and ports in total."
 	inBuiltEnv     = "llmos has installed the job's dependencies."
@@ -128,7 +129,7 @@ var taskVariables = map[string][]envRow{
 		{"LANG", inEveryTask, "`C.UTF-8`."},
 		{"TMPDIR", inEveryTask, "A private temporary directory, which the attempt's tasks on a node share. In a container, the value is `/tmp`."},
 		{"TERM", "Only in a command that `llmos exec` or `llmos shell` starts with a terminal.", "The value of `TERM` in your local terminal."},
-		{"OMP_NUM_THREADS", "The task has GPUs or the job has several tasks. llmos sets the variable only for a task that requests at least one CPU core or shares its node with another task of the job.",
+		{"OMP_NUM_THREADS", "The task has GPUs or the job has several tasks. llmos sets the variable only for a task that requests at least one CPU core or shares its node with another task of the job. llmos does not set the variable if the framework is `ray`.",
 			"The number of requested CPU cores, divided by the task's number of GPUs if the task has several GPUs. The minimum is 1."},
 		{"PYTHONUNBUFFERED", inEveryTask, "`1`, so that Python output appears in the log immediately."},
 		{"PYTHONPATH", "The framework is `jax`, or the job has no framework and no container image.", "The job's own `PYTHONPATH`, followed by a directory with a `sitecustomize.py` that configures multi-node JAX."},
@@ -166,6 +167,12 @@ var taskVariables = map[string][]envRow{
 		{"TF_CONFIG", "The framework is `tensorflow`.", "The TensorFlow cluster description in JSON: the addresses of the tasks by role, and this task's role and index."},
 		{"JAX_COORDINATOR_ADDRESS", inJAX, "The coordinator's address, `MASTER_ADDR:MASTER_PORT`."},
 		{"JAX_NUM_PROCESSES JAX_PROCESS_ID", inJAX, "The same values as `WORLD_SIZE` and `RANK`."},
+		{"RAY_ADDRESS", inRay, "The `HOST:PORT` address of the head of the job's [Ray cluster](../jobs/ray.md). The job's command and Ray's actors do not receive `RANK`, `WORLD_SIZE`, `NODE_RANK`, `LOCAL_RANK`, `LOCAL_WORLD_SIZE`, `MASTER_ADDR`, `MASTER_PORT` and `PET_MASTER_PORT`."},
+		{"RAY_API_SERVER_ADDRESS", "The framework is `ray`, and the task is rank 0.", "The URL of Ray's dashboard, which `ray job submit` uses."},
+		{"RAY_AUTH_MODE", inRay, "`token`, so that Ray rejects clients that lack the attempt's token."},
+		{"RAY_AUTH_TOKEN_PATH", inRay, "The path of a file that contains the attempt's Ray token."},
+		{"RAY_USAGE_STATS_ENABLED", inRay, "`0`, which disables Ray's usage statistics."},
+		{"DASHBOARD_METRIC_PORT AUTOSCALER_METRIC_PORT", "The framework is `ray`. Only Ray's processes receive the variables.", "The allocated ports on which Ray's head exports metrics."},
 		{"LLMOS_MPI_PEERS", "The framework is `mpi`.", "The comma-separated `HOST:PORT` addresses of all tasks, in rank order."},
 		{"OMPI_MCA_hwloc_base_binding_policy PRTE_MCA_hwloc_default_binding_policy", "The job has no framework, or the framework is `mpi`.", "`none`, so that Open MPI does not bind the ranks of different jobs to the same CPU core."},
 		{"OMPI_ALLOW_RUN_AS_ROOT OMPI_ALLOW_RUN_AS_ROOT_CONFIRM PRTE_ALLOW_RUN_AS_ROOT PRTE_ALLOW_RUN_AS_ROOT_CONFIRM",
@@ -184,6 +191,7 @@ var jobVariables = []envRow{
 	{"UV_DEFAULT_INDEX UV_INDEX_URL UV_INDEX UV_EXTRA_INDEX_URL UV_FIND_LINKS UV_CONSTRAINT UV_BUILD_CONSTRAINT UV_INSECURE_HOST PIP_CONFIG_FILE", "",
 		"llmos applies the setting when it installs the job's dependencies, [with either pip or uv](../jobs/dependencies.md#pip-and-uv-settings). The same holds for the `PIP_` variables, such as `PIP_INDEX_URL`."},
 	{"OMP_PROC_BIND OMP_PLACES GOMP_CPU_AFFINITY KMP_AFFINITY", "", "llmos does not pin the task to the CPUs that are closest to the task's GPUs."},
+	{"RAY_DEFAULT_OBJECT_STORE_MEMORY_PROPORTION", "", "In a [Ray job](../jobs/ray.md#resources), llmos gives this share of each task's memory to Ray's object store. The default is 0.3."},
 	{"HF_HOME HUGGINGFACE_HUB_CACHE TRITON_HOME", "", "llmos does not redirect the variable's library (Hugging Face or Triton) to the [shared cache](#caches)."},
 }
 
@@ -234,7 +242,7 @@ var undocumentedNames = strings.Fields(strings.Join([]string{
 	"BOOT_FAIL NODE_FAIL NOT_SET OUT_OF_MEMORY REQUEUE_HOLD SPECIAL_EXIT SLURM_CLUSTERS SLURM_CPUS_PER_TASK SLURM_DISTRIBUTION SLURM_EXACT",
 	"SLURM_GPU_BIND SLURM_LABELIO SLURM_NPROCS SLURM_NTASKS SLURM_STDOUTMODE SLURM_TRES_BIND SLURM_TRES_PER_TASK SRUN_CPUS_PER_TASK SRUN_OUTPUT",
 	// Variables that one llmos process passes to another.
-	"LLMOS_MPI_STATE LLMOS_MPI_OUT OMPI_COMM_WORLD_LOCAL_SIZE GOMAXPROCS CUDA_CACHE_DISABLE FUNCTION_CALL BUILD_OPTIONS_FOR_LLMOS",
+	"LLMOS_RAY_NODE LLMOS_MPI_STATE LLMOS_MPI_OUT OMPI_COMM_WORLD_LOCAL_SIZE GOMAXPROCS CUDA_CACHE_DISABLE FUNCTION_CALL BUILD_OPTIONS_FOR_LLMOS",
 	// The name of a secret, and GGUF quantizations.
 	"HF_TOKEN Q4_K_M Q8_0",
 	// Inference engines read these variables; see docs/serving/engines.md.
