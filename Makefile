@@ -333,6 +333,16 @@ e2e-checkpoints: programs ## resume the Trainer, Lightning, Accelerate and torch
 	LLMOS_TEST_BIN=$(CURDIR)/$(BIN) LLMOS_TEST_SAVERS_PYTHON=$(SAVERS)/bin/python \
 		go test -count=1 -v -timeout 45m -exec $(CURDIR)/test/isolate -run '$(TESTS)' ./test/checkpoints
 
+RAY ?= $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/llmos/ray-2.61.0
+
+$(RAY)/bin/ray:
+	[ -x $(RAY)/bin/torchrun ] || micromamba create -y -q -p $(RAY) -c conda-forge python=3.11 pytorch-cpu=2.13.0 pip
+	$(RAY)/bin/python -m pip install -q --disable-pip-version-check --root-user-action ignore 'ray[default,train]==2.61.0'
+
+# Ray's head contacts cloud metadata addresses, so the tests skip themselves outside test/isolate's namespaces.
+e2e-ray: build $(RAY)/bin/ray ## run Ray Train on three agents and lose nodes, and run two Ray jobs on one host; needs root and micromamba (TESTS=PATTERN RAY=ENVIRONMENT)
+	LLMOS_TEST_BIN=$(CURDIR)/$(BIN) LLMOS_TEST_RAY=$(RAY) go test -count=1 -v -vet=off -timeout 30m -exec $(CURDIR)/test/isolate -run '$(TESTS)' ./test/ray
+
 LAPTOP_CACHE := $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/llmos/laptop
 
 e2e-laptop: programs $(LLMOS_TEST_UV)/bin/uv ## run the laptop quickstart with a real model, install projects with the real build backends, and share one build among 16 agents; needs root
