@@ -20,8 +20,8 @@ const maxStopTime = 7 * 24 * time.Hour
 
 // runCommand runs the job's command and returns its exit code. It delivers the task's signals by the
 // shim's rules, but only to the command's processes, so Ray keeps running while the command saves.
-// It returns early if rayFailed receives an error.
-func (t *task) runCommand(rayFailed <-chan error) (int, error) {
+// It returns early if closedPort receives the name of a daemon's port.
+func (t *task) runCommand(closedPort <-chan string) (int, error) {
 	cmd := exec.Command(t.command[0], t.command[1:]...)
 	if errors.Is(cmd.Err, exec.ErrDot) { // the job's PATH may contain relative directories
 		cmd.Err = nil
@@ -36,8 +36,8 @@ func (t *task) runCommand(rayFailed <-chan error) (int, error) {
 		select {
 		case code := <-exited:
 			return code, nil
-		case err := <-rayFailed:
-			return exitRayFailed, err
+		case port := <-closedPort:
+			return exitRayFailed, t.daemonError(port)
 		case received := <-t.otherSignals:
 			sig := received.(syscall.Signal)
 			if stop.ForwardSignal(t.commandProcesses(sig), sig, false, signalProcess) == 0 {

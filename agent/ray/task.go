@@ -124,8 +124,8 @@ func (t *task) runWorker() (int, error) {
 			return t.headLost(err)
 		}
 		return 0, nil
-	case err := <-t.watchDaemons(taskconventions.RayNodePort):
-		return exitRayFailed, err
+	case port := <-t.watchDaemons(taskconventions.RayNodePort):
+		return exitRayFailed, t.daemonError(port)
 	}
 }
 
@@ -175,16 +175,17 @@ func (t *task) startRay(ctx context.Context) error {
 		err = fmt.Errorf("ray start did not finish within %v; check that this node can reach %s", joinTimeout, t.Head)
 	}
 	if t.stopped.Err() == nil {
+		printTail(t.rayLogPath("raylet.err"))
 		printTail(output.Name())
 	}
 	return err
 }
 
-// watchDaemons returns a channel that receives an error when a daemon stops listening on one of the
-// named ports. Ray continues without a failed node, and a placement group would wait forever for a
+// watchDaemons returns a channel that receives one of the port names when a daemon stops listening on
+// that port. Ray continues without a failed node, and a placement group would wait forever for a
 // replacement. The task fails instead, so that llmos can restart the job.
-func (t *task) watchDaemons(ports ...string) <-chan error {
-	failed := make(chan error, 1)
+func (t *task) watchDaemons(ports ...string) <-chan string {
+	failed := make(chan string, 1)
 	go func() {
 		for range time.Tick(probeInterval) {
 			for _, name := range ports {
@@ -192,7 +193,7 @@ func (t *task) watchDaemons(ports ...string) <-chan error {
 				if err == nil {
 					conn.Close()
 				} else if errors.Is(err, syscall.ECONNREFUSED) { // a timeout only means that the node is busy
-					failed <- t.daemonError(name)
+					failed <- name
 					return
 				}
 			}
@@ -209,9 +210,13 @@ func (t *task) daemonError(port string) error {
 		daemon = "gcs_server"
 	}
 	for _, suffix := range []string{".out", ".err"} {
-		printTail(filepath.Join(t.tempDir, "session_latest", "logs", daemon+suffix))
+		printTail(t.rayLogPath(daemon + suffix))
 	}
 	return fmt.Errorf("the Ray process %s of rank %d has exited; the end of its log is above; if the command runs `ray stop` or `pkill ray`, remove that line", daemon, t.group.Rank)
+}
+
+func (t *task) rayLogPath(name string) string {
+	return filepath.Join(t.tempDir, "session_latest", "logs", name)
 }
 
 // printTail copies the end of a file to the task's log. It ignores a file that it cannot read.

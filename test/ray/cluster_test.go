@@ -53,7 +53,7 @@ func (c *testCluster) submit(name, fields string) string {
 	c.Must(err)
 	// With Ray's defaults, its low-priority worker processes start too slowly on a busy machine.
 	const common = "framework: ray\nenv: {GLOO_SOCKET_IFNAME: lo, RAY_TRAIN_WORKER_GROUP_START_TIMEOUT_S: 600, " +
-		"RAY_worker_niceness: 0, RAY_enable_worker_prestart: 0, RAY_prestart_worker_first_driver: 0}\n"
+		"RAY_raylet_start_wait_time_s: 300, RAY_worker_niceness: 0, RAY_enable_worker_prestart: 0, RAY_prestart_worker_first_driver: 0}\n"
 	file := filepath.Join(c.T.TempDir(), "job.yaml")
 	c.Must(os.WriteFile(file, []byte(common+strings.ReplaceAll(fields, "TESTDATA", testdata)), 0o644))
 	return c.submitFile(name, file)
