@@ -12,6 +12,7 @@ import (
 	"llmos/agent/envbuild"
 	"llmos/agent/exec"
 	"llmos/agent/mpi"
+	"llmos/agent/ray"
 	"llmos/agent/selftest"
 	"llmos/agent/slurmnode"
 	"llmos/cmd/llmos/daemonutil"
@@ -47,6 +48,8 @@ func prepareProcess() {
 			os.Exit(envbuild.UVMain(os.Args[2:]))
 		case mpi.TaskCommand, mpi.LauncherCommand, mpi.RankCommand:
 			os.Exit(mpi.Main(os.Args[1], os.Args[2:]))
+		case ray.TaskCommand:
+			os.Exit(ray.Main(os.Args[2:]))
 		}
 	}
 	errHideTokens = daemonutil.HideTokens()
