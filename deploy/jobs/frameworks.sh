@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Installs the dependencies of the language, vision, speech and recommendation example jobs.
+# Installs the dependencies of the language, vision, speech, recommendation and grpo example jobs.
 # `make frameworks` runs this script:
 #
 #   deploy/jobs/frameworks.sh [DIR]
