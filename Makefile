@@ -317,6 +317,9 @@ frameworks: ## install PyTorch, TensorFlow, JAX and MPI for the example jobs (2.
 e2e-frameworks: programs frameworks ## run the frameworks' unmodified examples, and train the four example jobs while injecting faults
 	LLMOS_TEST_BIN=$(CURDIR)/$(BIN) LLMOS_TEST_FRAMEWORKS=1 go test -count=1 -v -timeout 25m ./test/frameworks ./agent/sdk
 
+e2e-rl: programs frameworks ## train the GRPO example while a rollout replica and the leader are killed, and check that its reward rises
+	LLMOS_TEST_BIN=$(CURDIR)/$(BIN) LLMOS_TEST_RL=1 go test -count=1 -v -vet=off -timeout 15m -exec $(CURDIR)/test/isolate -run TestGRPOExample ./test/serve
+
 DRILL_PROGRAMS ?= $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/llmos/drills
 
 e2e-drills: programs frameworks ## run recovery drills with SeaweedFS, PyTorch and Prometheus; needs micromamba
