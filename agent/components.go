@@ -124,7 +124,7 @@ func (a *Agent) buildComponents(ctx context.Context, port *transport.Port, addr 
 		u := contentManager.Store.Usage()
 		return sup.diskQuotaUsed.Load() + u.Bytes - u.Pinned + contentManager.IdleEnvironmentBytes()
 	}
-	reachability := &serverconn.ReachabilityMonitor{Creds: data.creds, Node: devices.Record, TaskNetwork: cfg.TaskNetwork, ListenPort: port.Addr().Port, Log: cfg.Log}
+	reachability := &serverconn.ReachabilityMonitor{Creds: data.creds, Node: devices.Record, TaskNetwork: cfg.TaskNetwork, Port: port, Log: cfg.Log}
 	sessionManager := &sessionManager{
 		onConnected: reachability.CheckIfDue, conns: &serverconn.ConnPool{Dial: data.dialSession, ClientCerts: data.creds.CertificatesDER},
 		clusterID: data.id.ClusterID, location: data.location, fence: data.fence, addrBook: addrBook, supervisor: sup, content: contentManager, logs: logs,
@@ -132,6 +132,7 @@ func (a *Agent) buildComponents(ctx context.Context, port *transport.Port, addr 
 		keyUpdates: make(chan *pb.MemberKeys, 1), revokeNodes: port.SetRevokedNodes,
 	}
 	reachability.Servers = addrBook.candidates
+	data.creds.SetRelayServers(addrBook.candidates)
 	sup.runner.secrets = &secretProvider{nodeID: id, tasksDir: site.TasksDir, servers: addrBook.candidates, dial: data.dialServer, log: cfg.Log}
 	sup.runner.secrets.removeStaleSecrets()
 	linkMonitor := nodestatus.LinkMonitor{Rates: rates, NodeID: id, Creds: data.creds, Fetches: contentManager.Fetcher.ActiveFetches, Members: gossipMemberLister(gossipNode), Fast: cfg.FastGossip, Log: cfg.Log}

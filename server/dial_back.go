@@ -38,6 +38,11 @@ func (s *Server) AgentConn(n *pb.Node) (*grpc.ClientConn, error) {
 	return s.conns.agentConn(n.GetAddr())
 }
 
+// isOutboundOnly reports whether a node accepts no inbound connections.
+func (s *Server) isOutboundOnly(nodeID string) bool {
+	return s.LocalState().Node(nodeID).GetUnreached() != ""
+}
+
 // requestDialBack requests a dial-back from the other servers while this server is not yet in the
 // Raft configuration, and logs a warning if the dial-back fails. The leader adds only servers that
 // it can reach.

@@ -230,6 +230,8 @@ func (s *Server) startServices(context.Context) error {
 	s.startBackups(ctx)
 	own := s.port.Listener(transport.ProtoCallback)
 	s.goBackground(func() { s.reverseConns.Serve(own) })
+	relayed := s.port.Listener(transport.ProtoRelay)
+	s.goBackground(func() { transport.NewRelay(s.isOutboundOnly).Serve(relayed) })
 	s.goBackground(func() {
 		transport.RunCertificateRenewal(ctx, s.dir.creds, s.renewOwnCertificate, func() error { return s.dir.SaveCredentials(s.dir.creds) }, s.log)
 	})

@@ -93,28 +93,37 @@ func DialBulk(ctx context.Context, addr string, creds *Credentials, want pb.Memb
 	if len(request) > maxBulkMessageBytes {
 		return nil, nil, fmt.Errorf("cannot open a bulk transfer connection: the request is %d bytes long; the limit is %d", len(request), maxBulkMessageBytes)
 	}
-	c, err := dialTLS(ctx, creds.network, addr, clientTLSConfig(creds, ProtoBulk, want, memberID))
+	c, err := dialMember(ctx, addr, ProtoBulk, creds, want, memberID)
 	if err != nil {
 		return nil, nil, err
 	}
 	raw := c.NetConn()
-	stop := context.AfterFunc(ctx, func() { _ = raw.Close() })
-	response, err := sendBulkRequest(c.Conn, raw, request)
-	if !stop() && err == nil {
-		err = ctx.Err()
-	}
+	response, err := leaveTLS(ctx, c, request)
 	var keys BulkKeys
 	if err == nil {
 		keys.Send, keys.Receive, err = exportBulkKeys(c.Conn)
 	}
 	if err != nil {
 		_ = raw.Close()
-		if ctx.Err() != nil {
-			err = ctx.Err()
-		}
 		return nil, nil, fmt.Errorf("cannot open a bulk transfer connection to %s: %w", addr, err)
 	}
 	return &BulkConn{Conn: raw, peer: c.peer, keys: keys}, response, nil
+}
+
+// leaveTLS sends request and returns the response. The caller then uses c.NetConn(). leaveTLS closes
+// the connection on error.
+func leaveTLS(ctx context.Context, c *Conn, request []byte) ([]byte, error) {
+	raw := c.NetConn()
+	stop := context.AfterFunc(ctx, func() { _ = raw.Close() })
+	response, err := sendBulkRequest(c.Conn, raw, request)
+	if !stop() {
+		err = ctx.Err()
+	}
+	if err != nil {
+		_ = raw.Close()
+		return nil, err
+	}
+	return response, nil
 }
 
 // sendBulkRequest performs the client side of the exchange and returns the response.

@@ -44,6 +44,8 @@ type Credentials struct {
 	replaceMu   sync.Mutex // serializes updates of certs
 	casOutdated atomic.Bool
 	network     Network
+	// relayServers is nil unless SetRelayServers was called.
+	relayServers atomic.Pointer[func() []string]
 	// revoked maps the ID of each revoked node to the hash of the only key that is still accepted
 	// for the node, if any. See Port.SetRevokedNodes.
 	revoked atomic.Pointer[map[string][]byte]

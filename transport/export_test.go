@@ -68,3 +68,6 @@ func NumAdmittedMessages(p *Port) int {
 	defer p.messageLimiter.mu.Unlock()
 	return p.messageLimiter.sinceYield
 }
+
+// MaxRelayStreamsPerNode exports maxRelayStreamsPerNode for tests.
+const MaxRelayStreamsPerNode = maxRelayStreamsPerNode

@@ -192,7 +192,7 @@ func (p *Port) Serve() error {
 
 // admitConn starts the TLS handshake for raw, or closes raw if a handshake or connection limit is
 // reached.
-func (p *Port) admitConn(raw *net.TCPConn) {
+func (p *Port) admitConn(raw net.Conn) {
 	from := remoteIP(raw)
 	p.mu.Lock()
 	reason := ""
@@ -223,7 +223,7 @@ func (p *Port) admitConn(raw *net.TCPConn) {
 	go p.handshakeAndRoute(raw, from)
 }
 
-func (p *Port) handshakeAndRoute(raw *net.TCPConn, from string) {
+func (p *Port) handshakeAndRoute(raw net.Conn, from string) {
 	defer p.handshakeWG.Done()
 	defer func() {
 		p.mu.Lock()
@@ -261,11 +261,11 @@ func (p *Port) handshakeAndRoute(raw *net.TCPConn, from string) {
 
 // drainBeforeClose reads pending data after a failed handshake so that the TLS alert reaches the
 // client. Closing a socket with unread data would reset the connection and discard the alert.
-func drainBeforeClose(raw *net.TCPConn, err error) {
+func drainBeforeClose(raw net.Conn, err error) {
 	if isConnClosedError(err) || errors.Is(err, context.DeadlineExceeded) {
 		return
 	}
-	_ = raw.CloseWrite()
+	_ = closeWrite(raw)
 	_ = raw.SetReadDeadline(time.Now().Add(lingerTimeout))
 	_, _ = io.CopyN(io.Discard, raw, maxLingerBytes)
 }

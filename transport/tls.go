@@ -22,6 +22,7 @@ var allowedRolesByProtocol = map[string][]pb.MemberRole{
 	ProtoBulk:   {pb.MemberRole_MEMBER_ROLE_SERVER, pb.MemberRole_MEMBER_ROLE_AGENT, pb.MemberRole_MEMBER_ROLE_USER},
 
 	ProtoCallback: {pb.MemberRole_MEMBER_ROLE_AGENT},
+	ProtoRelay:    {pb.MemberRole_MEMBER_ROLE_AGENT},
 }
 
 // errNoCertificate means that the peer did not present a required certificate.
@@ -206,8 +207,14 @@ func Dial(ctx context.Context, addr, alpn string, creds *Credentials, want pb.Me
 	return DialMember(ctx, addr, alpn, creds, want, "")
 }
 
-// DialMember is like Dial but also verifies the peer's member ID, unless memberID is empty.
+// DialMember is like Dial but also verifies the peer's member ID, unless memberID is empty. With
+// a member ID, an agent reaches an outbound-only agent through a server. See SetRelayServers.
 func DialMember(ctx context.Context, addr, alpn string, creds *Credentials, want pb.MemberRole, memberID string) (net.Conn, error) {
+	return dialMember(ctx, addr, alpn, creds, want, memberID)
+}
+
+// DialMemberDirect is like DialMember but never uses a relay.
+func DialMemberDirect(ctx context.Context, addr, alpn string, creds *Credentials, want pb.MemberRole, memberID string) (net.Conn, error) {
 	return dialTLS(ctx, creds.network, addr, clientTLSConfig(creds, alpn, want, memberID))
 }
 
@@ -218,6 +225,11 @@ func dialTLS(ctx context.Context, network Network, addr string, cfg *tls.Config)
 	if err != nil {
 		return nil, fmt.Errorf("dial %s: %w", addr, err)
 	}
+	return clientHandshake(ctx, raw, addr, cfg)
+}
+
+// clientHandshake runs the TLS handshake on raw, and closes raw on error.
+func clientHandshake(ctx context.Context, raw net.Conn, addr string, cfg *tls.Config) (*Conn, error) {
 	conn := tls.Client(raw, cfg)
 	if err := conn.HandshakeContext(ctx); err != nil {
 		_ = raw.Close()

@@ -24,6 +24,7 @@ const (
 	ProtoBulk   = "llmos-bulk/1" // leaves TLS after one request and response; see DialBulk
 
 	ProtoCallback = "llmos-callback/1" // opened by an agent so that a server can call the agent
+	ProtoRelay    = "llmos-relay/1"    // joins the connections of two agents; see Relay
 
 	ProtoHTTP = "http/1.1" // also covers HTTP/2 clients that offer HTTP/1.1; see ServeWeb
 )

@@ -7,6 +7,7 @@ import (
 	"io"
 	"log/slog"
 	"math/rand/v2"
+	"net"
 	"slices"
 	"strings"
 	"sync"
@@ -169,7 +170,11 @@ func (m LinkMonitor) otherAgents() (out []gossip.Member) {
 func (m LinkMonitor) measureBandwidth(ctx context.Context, from gossip.Member) (rate float64, err error) {
 	ctx, cancel := context.WithTimeout(ctx, linkProbeTimeout)
 	defer cancel()
-	conn, err := transport.NewGRPCMemberClient(from.Meta.Addr, m.Creds, pb.MemberRole_MEMBER_ROLE_AGENT, from.ID)
+	// A relayed probe would load a server and measure the wrong link.
+	direct := grpc.WithContextDialer(func(ctx context.Context, addr string) (net.Conn, error) {
+		return transport.DialMemberDirect(ctx, addr, transport.ProtoGRPC, m.Creds, pb.MemberRole_MEMBER_ROLE_AGENT, from.ID)
+	})
+	conn, err := transport.NewGRPCMemberClient(from.Meta.Addr, m.Creds, pb.MemberRole_MEMBER_ROLE_AGENT, from.ID, direct)
 	if err != nil {
 		return 0, err
 	}

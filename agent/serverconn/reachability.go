@@ -36,7 +36,7 @@ type ReachabilityMonitor struct {
 	Node        *nodestatus.NodeRecord
 	Servers     func() []string // returns the known server addresses
 	TaskNetwork string          // value of --task-network; empty means the advertised address
-	ListenPort  int             // the port on which the agent listens
+	Port        *transport.Port // the port on which the agent listens
 	Log         *slog.Logger
 
 	mu        sync.Mutex
@@ -59,7 +59,7 @@ func (m *ReachabilityMonitor) CheckIfDue(ctx context.Context, conn *grpc.ClientC
 	if err != nil && status.Code(err) != codes.Unimplemented {
 		return // keep the previous result until the next check
 	}
-	m.recordResult(node, resp.GetUnreached(), isBehindNAT(ctx, node, m.ListenPort))
+	m.recordResult(node, resp.GetUnreached(), isBehindNAT(ctx, node, m.Port.Addr().Port))
 }
 
 func (m *ReachabilityMonitor) isCheckDue() bool {
@@ -130,13 +130,14 @@ func localAddrInNetwork(network string) string {
 }
 
 // Run repeats the reachability check until ctx is canceled. While the agent is unreachable, it
-// opens reverse connections to the servers, and serve handles their RPCs. dial connects to a
-// server.
+// opens reverse connections to the servers, and serve handles their RPCs. It also accepts
+// connections from other agents through the servers' relays. dial connects to a server.
 func (m *ReachabilityMonitor) Run(ctx context.Context, dial func(addr string) (*grpc.ClientConn, error), serve func(net.Listener) error) {
 	listener := &reverseListener{conns: make(chan net.Conn), done: ctx.Done(), open: map[string]bool{}}
 	var serving sync.WaitGroup
 	serving.Go(func() { _ = serve(listener) })
 	defer serving.Wait()
+	relays := map[string]context.CancelFunc{}
 	tick := time.NewTicker(reverseConnInterval)
 	defer tick.Stop()
 	for {
@@ -156,10 +157,29 @@ func (m *ReachabilityMonitor) Run(ctx context.Context, dial func(addr string) (*
 			}
 		}
 		if m.Node.Current().GetUnreached() == "" {
-			continue
+			servers = nil
 		}
+		m.updateRelays(ctx, servers, relays, &serving)
 		for _, addr := range servers[:min(len(servers), maxReverseConns)] {
 			listener.dialIfAbsent(ctx, addr, m.Creds)
+		}
+	}
+}
+
+// updateRelays makes the agent accept relayed connections from the given servers only. relays maps
+// the address of each server in use to the function that stops its goroutine.
+func (m *ReachabilityMonitor) updateRelays(ctx context.Context, servers []string, relays map[string]context.CancelFunc, serving *sync.WaitGroup) {
+	for addr, stop := range relays {
+		if !slices.Contains(servers, addr) {
+			stop()
+			delete(relays, addr)
+		}
+	}
+	for _, addr := range servers {
+		if relays[addr] == nil && len(relays) < maxReverseConns {
+			relayCtx, stop := context.WithCancel(ctx)
+			relays[addr] = stop
+			serving.Go(func() { m.Port.ServeRelayed(relayCtx, addr) })
 		}
 	}
 }
