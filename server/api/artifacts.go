@@ -165,7 +165,10 @@ func (s *clusterService) PreparePush(ctx context.Context, req *pb.PreparePushReq
 				continue
 			}
 		}
-		r := state.RendezvousScore(req.ManifestSha256, n.Id)
+		r := state.RendezvousScore(req.ManifestSha256, n.Id) >> 1
+		if n.Unreached == "" { // other nodes fetch from an outbound-only node through a server
+			r |= 1 << 63
+		}
 		if slices.Contains(req.AvoidNodeIds, n.Id) {
 			r = 0
 		}

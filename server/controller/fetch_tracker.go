@@ -15,6 +15,7 @@ import (
 //   - A new node joins the end of the shortest chain.
 //   - A new chain starts at an unused holder, or when every chain has maxChainLength nodes.
 //   - A slow node is moved to the end of a chain, at most once, so that it delays no other node.
+//   - An outbound-only node is the last choice as a source, because a server must relay its data.
 //   - A node that leaves is spliced out. A node that finishes keeps serving its successor.
 //
 // The chains are soft state that a new leader rebuilds from the next reports. The tracker handles
@@ -52,6 +53,9 @@ type SourceAssignment struct {
 // FetchTracker maintains the download chains for all content being fetched. The zero value is ready
 // to use. A FetchTracker is not safe for concurrent use.
 type FetchTracker struct {
+	// IsOutboundOnly, if not nil, reports whether a node accepts no inbound connections.
+	IsOutboundOnly func(node string) bool
+
 	byDigest map[string]*fetchChains
 }
 
@@ -60,6 +64,8 @@ type FetchTracker struct {
 type fetchChains struct {
 	members map[string]*chainMember
 	holders []string // sorted IDs of the nodes that have the complete content
+
+	isOutboundOnly func(node string) bool // may be nil
 }
 
 // chainMember is a node that is downloading the content.
@@ -85,7 +91,7 @@ func (t *FetchTracker) RecordFetch(r FetchReport, holders []string) []SourceAssi
 	}
 	c := t.byDigest[r.Digest]
 	if c == nil {
-		c = &fetchChains{members: map[string]*chainMember{}}
+		c = &fetchChains{members: map[string]*chainMember{}, isOutboundOnly: t.IsOutboundOnly}
 		t.byDigest[r.Digest] = c
 	}
 	c.setHolders(holders)
@@ -227,10 +233,14 @@ func (c *fetchChains) leadsToHolder(node string, without *chainMember) bool {
 
 // pickUpstream returns the best upstream node for m. In order of preference, that is an unused
 // holder, the end of the shortest chain that is not full, or the holder with the fewest chains.
+// Any node that accepts connections is preferred to an outbound-only node.
 func (c *fetchChains) pickUpstream(m *chainMember) string {
 	downstream := c.downstreamCounts()
 	best, rank := "", [3]int{}
 	consider := func(node string, r [3]int) {
+		if c.needsRelay(node) {
+			r[0] += 4 // after all four kinds of direct source
+		}
 		if c.canFetchFrom(m, node) && (best == "" || slices.Compare(r[:], rank[:]) < 0) {
 			best, rank = node, r
 		}
@@ -256,6 +266,10 @@ func (c *fetchChains) pickUpstream(m *chainMember) string {
 		}
 	}
 	return best
+}
+
+func (c *fetchChains) needsRelay(node string) bool {
+	return c.isOutboundOnly != nil && c.isOutboundOnly(node)
 }
 
 // downstreamCounts returns the number of members that fetch directly from each node.
@@ -325,7 +339,7 @@ func (c *fetchChains) sourcesFor(m *chainMember, downstream map[string]int) []st
 	slices.Sort(first)
 	own, idle := slices.Index(first, m.node), 0
 	for _, h := range c.holders {
-		if downstream[h] > 0 {
+		if downstream[h] > 0 || c.needsRelay(h) {
 			continue
 		}
 		if idle%len(first) == own && len(out) < maxSourcesPerFetch && !slices.Contains(m.failedSources, h) {

@@ -233,3 +233,16 @@ func TestDownloadChainsSurviveLeaderChange(t *testing.T) {
 		t.Errorf("RemoveNode(n-4) = %v, want one assignment with the source n-3", orders)
 	}
 }
+
+func TestOutboundOnlyNodeIsTheLastSource(t *testing.T) {
+	w := newFetchSimulation("hidden", "open")
+	w.IsOutboundOnly = func(node string) bool { return node == "hidden" }
+	w.reportFetch("a", 0)
+	if got := w.sources["a"]; !slices.Equal(got, []string{"open"}) {
+		t.Errorf("the sources are %v, want only the node that accepts connections", got)
+	}
+	w.reportFetch("a", 0, "open")
+	if got := w.sources["a"]; !slices.Equal(got, []string{"hidden"}) {
+		t.Errorf("after the first source failed, the sources are %v, want the outbound-only node", got)
+	}
+}

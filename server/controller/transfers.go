@@ -3,6 +3,7 @@ package controller
 import (
 	"bytes"
 	"encoding/hex"
+	"fmt"
 	"maps"
 	"slices"
 
@@ -60,6 +61,7 @@ func (c *Controller) handleTransfers(ev TransfersReceived) {
 	}
 	if m.byNode == nil {
 		m.byNode = map[string][]*pb.Transfer{}
+		m.tracker.IsOutboundOnly = func(node string) bool { return c.st.Node(node).GetUnreached() != "" }
 	}
 	if m.byNode[s.node] = list; len(list) == 0 {
 		delete(m.byNode, s.node)
@@ -128,6 +130,42 @@ func (c *Controller) taskContent(t *pb.Task) (out []*pb.Holding) {
 		out = append(out, w.Target.Content, w.Next.GetContent())
 	}
 	return out
+}
+
+// explainFailingFetch describes the first task of a job that has not started because every source of
+// its content is failing. It returns nil if there is no such task.
+func (c *Controller) explainFailingFetch(j *pb.Job) *pb.Explanation {
+	if len(c.transfers.byNode) == 0 {
+		return nil
+	}
+	for t := range c.st.JobTasks(j.Id, j.Epoch) {
+		if t.State != pb.TaskState_TASK_STATE_ASSIGNED {
+			continue
+		}
+		for _, fetch := range c.transfers.byNode[t.NodeId] {
+			if len(fetch.SourceIds) > 0 || len(fetch.FailingIds) == 0 {
+				continue
+			}
+			for _, h := range c.taskContent(t) {
+				if bytes.Equal(h.GetCheckpoint().GetManifestSha256(), fetch.ContentSha256) {
+					return c.describeFailingFetch(t, h.Checkpoint, fetch)
+				}
+			}
+		}
+	}
+	return nil
+}
+
+func (c *Controller) describeFailingFetch(t *pb.Task, content *pb.Checkpoint, fetch *pb.Transfer) *pb.Explanation {
+	what := fmt.Sprintf("the checkpoint of step %d", content.GetStep())
+	if content.GetArtifact() != "" {
+		what = fmt.Sprintf("artifact %s@%d", content.Artifact, content.Epoch)
+	}
+	reason := fmt.Sprintf("rank %d on %s cannot fetch %s from node %s", t.Rank, c.nodeName(t.NodeId), what, c.nodeName(fetch.FailingIds[0]))
+	if fetch.Reason != "" { // older agents do not report the error
+		reason += ": " + fetch.Reason
+	}
+	return &pb.Explanation{Reason: reason, Remedy: "the agent retries the transfer; check that both agents are running and that the firewall allows connections between them"}
 }
 
 // sendRoutes sends source assignments to nodes. A node without a live session is skipped and

@@ -60,7 +60,7 @@ func (f *activeFetch) downloadFrom(ctx context.Context, worker *sourceWorker) (m
 	defer striping.Wait()
 	err = in.download(ctx, manifestBytes, func(ctx context.Context) {
 		worker.connected.Store(true)
-		f.setSourceFailing(worker.source.NodeID, false)
+		f.setSourceFailing(worker.source.NodeID, nil)
 		striping.Go(func() { in.maintainStripes(ctx) })
 	})
 	return f.receivedBytes.Load() > before, err

@@ -130,12 +130,12 @@ func (s *Swarm) UpdateSources(d chunk.Digest, sources []Source, ticket *pb.Signe
 	return true
 }
 
-// setSourceFailing records whether a source is failing.
-func (f *activeFetch) setSourceFailing(node string, fails bool) {
+// setSourceFailing records why a source is failing. A nil err means that the source is not failing.
+func (f *activeFetch) setSourceFailing(node string, err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if delete(f.failing, node); fails {
-		f.failing[node] = true
+	if delete(f.failing, node); err != nil {
+		f.failing[node] = err
 	}
 }
 
@@ -175,9 +175,9 @@ type activeFetch struct {
 	sourcesVersion int          // incremented by UpdateSources
 	picker         *chunkPicker // nil until contentReady is closed
 	conns          map[int]*downloadConn
-	// failing holds the node IDs of sources whose last connection ended through a fault of the
+	// failing holds errors by node ID, for sources whose last connection ended through a fault of the
 	// source.
-	failing     map[string]bool
+	failing     map[string]error
 	lastConnID  int
 	lastChunkAt time.Time // when the last new chunk arrived
 	fatal       error
@@ -194,7 +194,7 @@ func newActiveFetch(s *Swarm, p *accessGrant, o FetchRequest) *activeFetch {
 		o.StallTimeout = DefaultStallTimeout
 	}
 	f := &activeFetch{swarm: s, digest: p.content, request: o, contentReady: make(chan struct{}), done: make(chan struct{}), wake: newBroadcastSignal(), startedAt: time.Now(),
-		arrivals: make(chan receivedChunk), manifestSlot: make(chan struct{}, 1), conns: map[int]*downloadConn{}, failing: map[string]bool{}, lastChunkAt: time.Now()}
+		arrivals: make(chan receivedChunk), manifestSlot: make(chan struct{}, 1), conns: map[int]*downloadConn{}, failing: map[string]error{}, lastChunkAt: time.Now()}
 	f.foreground.Store(!o.Background)
 	return f
 }

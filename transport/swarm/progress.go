@@ -1,11 +1,15 @@
 package swarm
 
 import (
+	"fmt"
 	"slices"
 	"time"
 
 	"llmos/transport/chunk"
 )
+
+// maxFailureRunes limits the length of an error in Progress.Reason.
+const maxFailureRunes = 400
 
 // Progress is a snapshot of a running fetch.
 type Progress struct {
@@ -19,7 +23,8 @@ type Progress struct {
 	Sources    []string  // IDs of the connected sources, sorted
 	Failing    []string  // IDs of the failing sources, sorted
 	Background bool
-	// Reason is the source's explanation of its choice of codec.
+	// Reason is the source's explanation of its choice of codec. If no source is connected, Reason is
+	// the error of the first failing source.
 	Reason string
 }
 
@@ -60,6 +65,9 @@ func (f *activeFetch) progress() Progress {
 	slices.Sort(p.Sources)
 	p.Sources = slices.Compact(p.Sources) // a source can have several connections
 	slices.Sort(p.Failing)
+	if len(p.Sources) == 0 && len(p.Failing) > 0 {
+		p.Reason = fmt.Sprintf("%.*s", maxFailureRunes, f.failing[p.Failing[0]].Error())
+	}
 	if f.picker != nil {
 		p.Size = f.manifest.TotalSize()
 		p.Done = p.Size - f.picker.remainingBytes

@@ -134,7 +134,11 @@ func (ss *sourceSet) startWorker(s Source) {
 				notFound++
 			}
 			done := isPermanentError(err) || corrupt >= maxCorruptChunks || notFound >= maxNotFoundResponses
-			ss.fetch.setSourceFailing(s.NodeID, done || !errors.Is(err, errPromotedToForeground) && !isSourceNotReady(err))
+			failure := err
+			if !done && (errors.Is(err, errPromotedToForeground) || isSourceNotReady(err)) {
+				failure = nil
+			}
+			ss.fetch.setSourceFailing(s.NodeID, failure)
 			worker.recordError(err, done)
 			ss.fetch.swarm.Log.Debug("failed to fetch from a source node", "content", ss.fetch.digest, "node", s.NodeID, "for_good", done, "error", err)
 			ss.fetch.wake.broadcast()

@@ -197,6 +197,20 @@ func (a *app) newLogView(labels, live, raw bool) *logview.TextPrinter {
 		Color: a.getenv("NO_COLOR") == "" && a.getenv("TERM") != "dumb", Labels: labels, Live: live, Raw: raw, Times: a.logTimes, EditMessage: a.addClusterFlags})
 }
 
+// areTasksUnstarted reports whether the selected tasks of a job's attempt all wait to start.
+func areTasksUnstarted(ctx context.Context, s *session, job *pb.Job, rank int32) (unstarted bool) {
+	view, _ := s.GetJob(ctx, &pb.GetJobRequest{JobId: job.GetId()}) // an error leaves no tasks
+	for _, t := range view.GetTasks() {
+		if t.Epoch != job.GetEpoch() || rank != allRanks && t.Rank != rank {
+			continue
+		}
+		if unstarted = t.State == pb.TaskState_TASK_STATE_ASSIGNED; !unstarted {
+			break
+		}
+	}
+	return unstarted
+}
+
 // explainEmptyLog prints why a job has no output.
 func (a *app) explainEmptyLog(ctx context.Context, s *session, job *pb.Job, rank int32) {
 	who := job.GetId()
@@ -204,7 +218,7 @@ func (a *app) explainEmptyLog(ctx context.Context, s *session, job *pb.Job, rank
 		who = fmt.Sprintf("rank %d of %s", rank, who)
 	}
 	switch state := job.GetState(); {
-	case state == pb.JobState_JOB_STATE_PENDING:
+	case state == pb.JobState_JOB_STATE_PENDING, state == pb.JobState_JOB_STATE_RUNNING && areTasksUnstarted(ctx, s, job, rank):
 		x, err := s.ExplainJob(ctx, &pb.ExplainJobRequest{JobId: job.GetId()})
 		why := x.GetReason()
 		if err != nil || why == "" {
