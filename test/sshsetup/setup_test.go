@@ -45,12 +45,12 @@ func TestBadInputIsReportedBeforeAnyChange(t *testing.T) {
 		"192.0.2.9: cannot connect with SSH", "ann@h1: the account is not root, and sudo is not installed", "h2: the host's architecture is amd64",
 		"ann@h4: the account cannot use sudo", "nobody@h2: cannot connect with SSH", "Permission denied", "found 5 problems; nothing was changed")
 
-	for _, password := range []string{"", "wrong"} {
+	for password, hint := range map[string]string{"": "add --ask-sudo-password", "wrong": "check the sudo password"} {
 		cmd := l.setupCommand([]string{"h1", "h3:2222"})
 		if cmd.Stdin = strings.NewReader(password); password == "" {
 			cmd.Args = append(cmd.Args, "--ask-sudo-password=false")
 		}
-		l.wants(l.check(cmd, 2), "h3:2222: the account cannot use sudo", "--ask-sudo-password", "found 1 problem")
+		l.wants(l.check(cmd, 2), "h3:2222: the account cannot use sudo", hint, "found 1 problem")
 	}
 
 	otherKey := l.write("other_hosts", "192.0.2.1 "+l.sh(`cat "$1/key.pub"`, l.dir))

@@ -103,7 +103,7 @@ func (d drainingAgent) drain(ctx context.Context) {
 		progress, err = departure.Wait(ctx, d.dataDir)
 	}
 	if err == nil && !progress.IsComplete() {
-		err = incompleteDepartureError(progress)
+		err = incompleteDepartureError(progress, "to allow more time, start the agent with a longer --shutdown-deadline")
 	}
 	if err != nil && !errors.Is(err, context.Canceled) {
 		d.log.Warn("stopping before the node is drained", "error", err)

@@ -65,7 +65,7 @@ The node accepts tasks again after the host has rebooted, 10 minutes after the d
 				return err
 			}
 			if !progress.IsComplete() {
-				return incompleteDepartureError(progress)
+				return incompleteDepartureError(progress, "llmos continues until the host goes away; next time, pass a longer --deadline if you can")
 			}
 			a.printf("this host can shut down: all tasks have ended, and all data has a copy on another node\n")
 			return nil
@@ -98,8 +98,9 @@ func parseDeadline(flag, text string) (time.Duration, error) {
 	return time.Duration(ms) * time.Millisecond, nil
 }
 
-// incompleteDepartureError describes what has not left the host.
-func incompleteDepartureError(p departure.Progress) error {
+// incompleteDepartureError describes what has not left the host. deadlineHint is the hint for a
+// drain that only ran out of time.
+func incompleteDepartureError(p departure.Progress, deadlineHint string) error {
 	var left []string
 	if p.Tasks > 0 {
 		left = append(left, humanize.Plural(p.Tasks, "task")+" did not end")
@@ -110,7 +111,7 @@ func incompleteDepartureError(p departure.Progress) error {
 	if !p.Drained {
 		left = append(left, "the servers have not confirmed the drain")
 	}
-	hint := "llmos continues until the host goes away; next time, pass a longer --deadline if you can"
+	hint := deadlineHint
 	switch {
 	case p.Unreachable:
 		hint = "the servers are unreachable; data on this host's disk is available again after a reboot"

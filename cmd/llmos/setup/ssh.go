@@ -142,6 +142,8 @@ func (s *SSH) explain(t Target, code int, stdout, stderr string) error {
 		return unavailablef("the SSH connection was lost: %s", lastLines(scriptErrors, 2)).Hint("run the same command again")
 	case code == exitSudoMissing:
 		return invalidf("the account is not root, and sudo is not installed").Hint("install sudo, or log in as root")
+	case code == exitSudoDenied && s.SudoPassword != "":
+		return invalidf("the account cannot use sudo: %s", lastLines(scriptErrors, 2)).Hint("check the sudo password, and check that the account is allowed to use sudo")
 	case code == exitSudoDenied:
 		return invalidf("the account cannot use sudo: %s", lastLines(scriptErrors, 2)).Hint("allow the account to use sudo, or log in as root; to enter a sudo password, add --ask-sudo-password")
 	}
