@@ -35,6 +35,11 @@ func TestChartPassesLintAndRejectsInvalidValues(t *testing.T) {
 			t.Errorf("helm template --set %s returned %v, want a schema error", value, err)
 		}
 	}
+	for _, name := range []string{"team.a", "1gpu"} {
+		if _, err := helm.run("template", name, chart); err == nil || !strings.Contains(err.Error(), "is not valid in the name of a Service") {
+			t.Errorf("helm template %s returned %v, want a rejection of the release name", name, err)
+		}
+	}
 }
 
 func TestHelmRelease(t *testing.T) {

@@ -2,6 +2,7 @@
 {{- define "llmos.name" -}}
 {{- $name := ternary .Release.Name (printf "%s-llmos" .Release.Name) (contains "llmos" .Release.Name) -}}
 {{- if gt (len $name) 45 }}{{ fail "the release name is too long for the names of the server pods; use at most 39 characters" }}{{ end -}}
+{{- if not (regexMatch "^[a-z][-a-z0-9]*$" $name) }}{{ fail (printf "the release name %q is not valid in the name of a Service; use only lowercase letters, digits and hyphens, and start with a letter" .Release.Name) }}{{ end -}}
 {{- $name -}}
 {{- end }}
 
