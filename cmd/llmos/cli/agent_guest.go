@@ -56,6 +56,10 @@ func (p shutdownPolicy) apply(g daemonutil.Runner, cfg agent.Config) daemonutil.
 		d.sentinel = daemonutil.StartSentinel()
 	}
 	if p.deadline == 0 || p.onlyIfAllSignaled && d.sentinel == nil {
+		// An earlier start with another policy may have drained the node when it stopped.
+		if departure.Reason(cfg.DataDir) == drainReason {
+			_ = departure.Cancel(cfg.DataDir)
+		}
 		return g
 	}
 	return d
