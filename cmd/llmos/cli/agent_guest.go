@@ -56,6 +56,10 @@ func (p shutdownPolicy) apply(g daemonutil.Runner, cfg agent.Config) daemonutil.
 		d.sentinel = daemonutil.StartSentinel()
 	}
 	if p.deadline == 0 || p.onlyIfAllSignaled && d.sentinel == nil {
+		// An earlier start with another policy may have drained the node when it stopped.
+		if departure.Reason(cfg.DataDir) == drainReason {
+			_ = departure.Cancel(cfg.DataDir)
+		}
 		return g
 	}
 	return d
@@ -103,7 +107,7 @@ func (d drainingAgent) drain(ctx context.Context) {
 		progress, err = departure.Wait(ctx, d.dataDir)
 	}
 	if err == nil && !progress.IsComplete() {
-		err = incompleteDepartureError(progress)
+		err = incompleteDepartureError(progress, "to allow more time, start the agent with a longer --shutdown-deadline")
 	}
 	if err != nil && !errors.Is(err, context.Canceled) {
 		d.log.Warn("stopping before the node is drained", "error", err)
