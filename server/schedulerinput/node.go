@@ -87,8 +87,8 @@ func NodeLabels(n *pb.Node) map[string]string {
 	if !n.GetCheckpointTrees() {
 		labels[labelNoCheckpointTrees] = ""
 	}
-	if !supportsRay(n) {
-		labels[labelNoRay] = ""
+	if hasOldAgent(n) {
+		labels[labelOldAgent] = ""
 	}
 	if n.GetUnreached() != "" {
 		labels[labelOutboundOnly] = ""
