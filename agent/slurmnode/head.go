@@ -39,6 +39,7 @@ type head struct {
 	job     *pb.SlurmAllocation
 	hosts   []string // the names in SLURM_JOB_NODELIST
 	addrs   []string
+	siteEnv slurm.Env // defaults for all nodes of the job
 	steps   *stepTable
 	script  *script // nil for an allocation without a script
 
@@ -61,6 +62,10 @@ func newHead(n *node, cluster func() pb.ClusterServiceClient) (*head, error) {
 	}
 	if len(h.addrs) == 1 { // the node may not be able to reach its own public address
 		h.addrs[0] = rankaddr.Join("127.0.0.1", h.job.Nodes[0].Port)
+	}
+	isRemote := func(n *pb.SlurmNode) bool { return !net.ParseIP(n.Host).IsLoopback() }
+	if h.siteEnv = (slurm.Env{}); len(h.addrs) > 1 && !slices.ContainsFunc(h.job.Nodes, isRemote) {
+		h.siteEnv["OMPI_MCA_btl_tcp_if_include"] = "lo" // Open MPI excludes that interface by default
 	}
 	h.steps = newStepTable(h.job, h.hosts)
 	if h.job.Spec.Batch {
@@ -303,7 +308,7 @@ func (h *head) serveStep(c *conn, req *stepRequest) error {
 	if err != nil {
 		return err
 	}
-	g := &grant{ID: step.id, Step: step.layout, Hosts: h.hosts, Addrs: h.addrs, Env: slurm.JobEnv(h.job, h.hosts)}
+	g := &grant{ID: step.id, Step: step.layout, Hosts: h.hosts, Addrs: h.addrs, Env: slurm.JobEnv(h.job, h.hosts), SiteEnv: h.siteEnv}
 	if g.Env[EnvJob] = h.rank0(); h.script != nil {
 		g.Defaults = h.script.defaults
 	}

@@ -84,6 +84,7 @@ type grant struct {
 	Hosts    []string
 	Addrs    []string  // by node of the job
 	Env      slurm.Env // variables that identify the job
+	SiteEnv  slurm.Env // defaults for all nodes
 	Defaults slurm.Env // variables that rank 0 added to the script's environment
 }
 

@@ -85,7 +85,7 @@ func newScript(h *head) (*script, error) {
 		umask: int(payload.Umask), options: h.job.Spec.Options, isArray: h.job.ArrayNumber != 0}
 	first, submitted := h.job.Nodes[0], slurm.ParseEnv(toStrings(payload.Env))
 	share := slurm.StepNode{CPUs: int(first.Cpus), GPUs: firstNumbers(int(first.Gpus)), Tasks: []int{0}}
-	s.env = h.node.env.build(share.GPUs, submitted, slurm.AllocationEnv(h.job, h.hosts), slurm.TaskEnv(h.hosts[0], 0, share, 0), slurm.Env{"ENVIRONMENT": "BATCH", EnvJob: h.rank0()})
+	s.env = h.node.env.build(share.GPUs, h.siteEnv, submitted, slurm.AllocationEnv(h.job, h.hosts), slurm.TaskEnv(h.hosts[0], 0, share, 0), slurm.Env{"ENVIRONMENT": "BATCH", EnvJob: h.rank0()})
 	if first.Gpus > 0 {
 		s.env["SLURM_JOB_GPUS"] = joinNumbers(share.GPUs)
 	}

@@ -155,7 +155,7 @@ func (r *stepRun) taskEnv() slurm.Env {
 		return isDefault && value == portable[name] || name == "SLURM_GPUS_ON_NODE" || name == "SLURM_STEP_GPUS"
 	})
 	name, isNamed := env["SLURM_JOB_NAME"]
-	maps.Copy(env, r.grant.Env)
+	env = slurm.ParseEnv(slices.Concat(r.SiteEnv.Entries(), env.Entries(), r.grant.Env.Entries()))
 	if isNamed || r.Options.Has("job-name") {
 		env["SLURM_JOB_NAME"] = cmp.Or(r.Options["job-name"], name)
 	}
