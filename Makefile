@@ -399,13 +399,9 @@ e2e-upgrade: programs ## build the latest release, 0242e3b9, and upgrade a runni
 e2e-slurm: build ## run llmos slurm cluster as an ordinary user under real Slurm; needs root and the packages that test/slurm/cluster names (TESTS=PATTERN)
 	LLMOS_TEST_BIN=$(CURDIR)/$(BIN) go test -count=1 -v -timeout 20m -exec $(CURDIR)/test/slurm/cluster -run '$(TESTS)' ./test/slurm
 
-e2e-sbatch: build ## run Slurm's commands against Lightning and a time limit; with RECORD=1, record the answers of real Slurm instead
-ifdef RECORD
-	go test -count=1 -timeout 20m -exec $(CURDIR)/test/slurm/cluster ./test/sbatch -run TestMatchesSlurm -record
-else
+e2e-sbatch: build ## test Slurm's commands, including Lightning's requeue; installs what e2e-lightning installs
 	LIGHTNING=1 deploy/jobs/frameworks.sh $(FRAMEWORKS)
 	LLMOS_TEST_BIN=$(CURDIR)/$(BIN) LLMOS_TEST_LIGHTNING_PYTHON=$(CURDIR)/$(BIN)/frameworks/lightning/bin/python go test -count=1 -v -timeout 20m -exec $(CURDIR)/test/isolate ./test/sbatch
-endif
 
 e2e-cgroup2: ## test task limits on an emulated kernel that has only cgroup v2 (TESTS=PATTERN ACCEL=kvm)
 	@TESTS='$(TESTS)' ACCEL=$(ACCEL) test/unified/run

@@ -47,9 +47,9 @@ func (a *applier) changeJob(c *pb.ChangeJob, r *pb.Result) *pb.Fault {
 	if c.GetChange() == nil || proto.Equal(c.Change, &pb.JobChange{}) {
 		return fieldError(pb.ErrorKind_ERROR_KIND_INVALID, "change", "specify a field to change, such as the priority", "the request changes nothing")
 	}
-	if !a.hasJobControl() && (c.Change.Requeue || c.Change.Slurm != nil) {
+	if !a.hasJobControl() {
 		c = proto.CloneOf(c)
-		c.Change.Requeue, c.Change.Slurm = false, nil
+		c.Change.Requeue, c.Change.Slurm, c.Change.StartAfterMs, c.Change.Parallel = false, nil, nil, nil
 	}
 	first := ""
 	for _, id := range strings.Split(c.JobId, JobIDSeparator) {
@@ -117,6 +117,10 @@ func (jc *jobChanger) checkAllowed(job *pb.Job) *pb.Fault {
 		return fieldConflictError("queue", "submit the job again with --queue", "job %s has services or checkpoint.each, so it cannot move to another queue", job.Id)
 	case c.Requeue && job.Spec.NoRequeue:
 		return fieldConflictError("requeue", "submit the job again", "job %s was submitted with requeue disabled", job.Id)
+	case c.StartAfterMs != nil && (!isPending || job.Spec.Cron != nil || *c.StartAfterMs < 0):
+		return fieldConflictError("start_after_ms", "", "the start time of job %s cannot be changed, because the job is not pending or the time is negative", job.Id)
+	case c.Parallel != nil && (job.Spec.Array == nil || *c.Parallel < 0):
+		return fieldConflictError("parallel", "", "the limit of running elements applies only to a whole array, and cannot be negative")
 	case c.Slurm != nil && job.Spec.Slurm == nil:
 		return fieldConflictError("slurm", "", "job %s was not submitted with a Slurm command, so its name and comment cannot be changed", job.Id)
 	case !isPending && c.GetHeld() && !c.Requeue:
@@ -259,6 +263,12 @@ func (jc *jobChanger) applyToSpec(spec *pb.JobSpec) *pb.JobSpec {
 	if c.After != nil {
 		next.After = c.After.After
 	}
+	if c.StartAfterMs != nil {
+		next.StartAfterMs = *c.StartAfterMs
+	}
+	if c.Parallel != nil && next.Array != nil {
+		next.Array.Parallel = min(*c.Parallel, next.Array.Count)
+	}
 	applySlurmChange(next, c.Slurm)
 	jc.changedSpecs[spec] = next
 	return next
@@ -286,6 +296,9 @@ func (jc *jobChanger) putJob(job *pb.Job, spec *pb.JobSpec, blocked []string) *p
 	if c.Held != nil && (isPending || c.Requeue || !*c.Held || job.State == pb.JobState_JOB_STATE_SCHEDULED) {
 		next.Held = *c.Held
 	}
+	if c.StartAfterMs != nil && isPending {
+		next.RetryMs = jc.applier.futureTime(*c.StartAfterMs)
+	}
 	if c.First && isPending {
 		next.FirstIndex = jc.txn.Index()
 	}
@@ -302,7 +315,7 @@ func (jc *jobChanger) putJob(job *pb.Job, spec *pb.JobSpec, blocked []string) *p
 			return f
 		}
 	}
-	if next.Held || len(next.BlockedBy) > 0 {
+	if next.Held || len(next.BlockedBy) > 0 || c.GetStartAfterMs() > 0 {
 		next.Claim = nil // a job that cannot start must not reserve capacity
 	}
 	if f := jc.txn.PutJob(next); f != nil || !c.Requeue {
@@ -337,6 +350,12 @@ func (a *applier) describeJobChange(c *pb.JobChange) string {
 	}
 	if c.First {
 		add("moved ahead of the owner's other jobs")
+	}
+	if c.StartAfterMs != nil {
+		add("start time %s", formatOrNone(*c.StartAfterMs, formatTime))
+	}
+	if c.Parallel != nil {
+		add("parallel %d", *c.Parallel)
 	}
 	if c.Requeue {
 		add("requeued")

@@ -32,9 +32,17 @@ func (a *applier) applyStartControls(job *pb.Job) {
 		return
 	}
 	job.Held = job.Spec.Hold
-	if job.State == pb.JobState_JOB_STATE_PENDING && job.Spec.StartAfterMs > a.txn.TimeMS() {
-		job.RetryMs = min(job.Spec.StartAfterMs, maxTimeMS)
+	if job.State == pb.JobState_JOB_STATE_PENDING {
+		job.RetryMs = a.futureTime(job.Spec.StartAfterMs)
 	}
+}
+
+// futureTime returns a Unix time if it is in the future, and otherwise 0.
+func (a *applier) futureTime(ms int64) int64 {
+	if ms <= a.txn.TimeMS() {
+		return 0
+	}
+	return min(ms, maxTimeMS)
 }
 
 // withSingletonBlocker returns blocked if it is not empty. Otherwise it returns the newest earlier

@@ -125,17 +125,20 @@ func (r *stepRun) awaitGrant(head *conn) error {
 		}
 	}()
 	var giveUp <-chan time.Time
-	for {
+	for waited := false; ; {
 		select {
 		case a := <-answers:
-			if r.grant = a.Grant; a.err != nil || a.Kind != kindWaiting {
+			if r.grant = a.Grant; waited && a.Grant != nil {
+				r.notef("Step created for job %s", r.StepConfig.Env["SLURM_JOB_ID"])
+			}
+			if waited = a.err == nil && a.Kind == kindWaiting; !waited {
 				return a.err
 			}
 			if r.Options.Has("immediate") {
 				seconds, _ := strconv.Atoi(r.Options["immediate"])
 				giveUp = time.After(time.Duration(seconds) * time.Second)
 			} else {
-				r.notef("Job %s step creation temporarily disabled, retrying (%v); to share resources between steps, use --overlap or --exact", r.StepConfig.Env["SLURM_JOB_ID"], slurm.ErrBusy)
+				r.notef("Job %s step creation temporarily disabled, retrying (%v)", r.StepConfig.Env["SLURM_JOB_ID"], slurm.ErrBusy)
 			}
 		case <-giveUp:
 			return slurm.ErrBusy

@@ -67,7 +67,7 @@ func LayOutJob(r Resources, nodes []Capacity) ([]Share, error) {
 		}
 	}
 	if len(nodes) == 0 {
-		return nil, errors.New("no node matches the partition, the constraints and the GPU type")
+		return nil, errors.New("no node matches the partition, --constraint, --nodelist and --exclude")
 	}
 	if r.AllMemory {
 		r.Memory = r.smallestMemory(nodes)

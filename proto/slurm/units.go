@@ -79,6 +79,10 @@ func ParseTime(text string, now time.Time, past bool) (time.Time, error) {
 		lower = "00:00"
 	case "noon":
 		lower = "12:00"
+	case "fika":
+		lower = "15:00"
+	case "teatime":
+		lower = "16:00"
 	}
 	for _, layout := range []string{TimeLayout, "2006-01-02T15:04", time.DateTime, time.DateOnly, "01/02/06-15:04:05", "01/02/06-15:04", "01/02/06", "010206"} {
 		if t, err := time.ParseInLocation(layout, text, now.Location()); err == nil {

@@ -31,7 +31,7 @@ func (s *clusterService) ExplainJob(ctx context.Context, req *pb.ExplainJobReque
 	x.CheckpointWarnings = jobreport.CheckpointWarnings(st, job, st.SavedSteps(job.Id))
 	if job.State == pb.JobState_JOB_STATE_PENDING {
 		fillPendingExplanation(s.pendingExplanation(job), x)
-		if len(job.BlockedBy) == 0 && job.Parent == "" && !state.IsJobHeld(st, job) {
+		if len(job.BlockedBy) == 0 && job.Parent == "" && !state.IsJobHeld(st, job) && job.Spec.StartAfterMs <= s.nowMS(st) {
 			s.suggestChangesToStartNow(ctx, job.Spec, job.User, x)
 		}
 	} else if why := s.serviceExplanation(job); why != nil {

@@ -16,7 +16,6 @@ import (
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/auth"
-	"llmos/server/jobspec"
 	"llmos/transport"
 )
 
@@ -191,7 +190,7 @@ func findRunningTask(ctx context.Context, st *state.State, name string, rank int
 // Unix account, its mounts, or the rights with which the task can call the API.
 func authorizeExec(ctx context.Context, st *state.State, job *pb.Job, task *pb.Task) error {
 	p := auth.FromContext(ctx)
-	if slices.Contains(job.Spec.May, jobspec.PermissionSubmit) && !p.AccessTable().HoldsTaskRights(p.UserRecord(), job, st.Artifacts()) {
+	if len(job.Spec.May) > 0 && !p.AccessTable().HoldsTaskRights(p.UserRecord(), job, st.Artifacts()) {
 		return fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "cannot access the tasks of %s: the tasks can submit jobs and transfer data as the job's owner, who has permissions that you lack", job.Id).
 			Hint("the owner or a cluster operator can access the tasks; to share a job, submit it without may: [submit]")
 	}

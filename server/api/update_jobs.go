@@ -180,6 +180,8 @@ func (r *updateReporter) describeEffect(job *pb.Job) string {
 		return name + " is " + jobreport.DependencyWaitReason(job)
 	case state.IsJobHeld(r.st, job):
 		return name + " is pending: " + state.ExplainHold(r.st, job).Reason
+	case job.Spec.StartAfterMs > r.st.TimeMS():
+		return name + " may not start before " + time.UnixMilli(job.Spec.StartAfterMs).UTC().Format("2006-01-02 15:04 UTC")
 	}
 	return name + r.describePendingJob(job)
 }
@@ -187,6 +189,9 @@ func (r *updateReporter) describeEffect(job *pb.Job) string {
 // describeRunningJob describes a job that is not pending, including when the time limit expires.
 func (r *updateReporter) describeRunningJob(job *pb.Job) string {
 	attempt := r.st.Attempt(job.Id, job.Epoch)
+	if job.State == pb.JobState_JOB_STATE_RUNNING && attempt.GetEviction() == pb.EvictionKind_EVICTION_KIND_REQUEUE {
+		return " is stopping its tasks, and will be pending again"
+	}
 	if limit := job.Spec.TimeLimitMs; limit > 0 && attempt.GetRunningMs() > 0 {
 		return " is running and reaches its time limit at " + time.UnixMilli(attempt.RunningMs+limit).UTC().Format("2006-01-02 15:04 UTC")
 	}

@@ -48,7 +48,7 @@ func (c *Controller) Explain(jobID string) *pb.Explanation {
 	if r := c.planning.backoffs[jobID]; r != nil && r.until > c.now {
 		return &pb.Explanation{Reason: "the job's placement was rejected: " + r.reason, Remedy: fmt.Sprintf("the scheduler retries within %s", maxPlacementBackoff)}
 	}
-	if j.RetryMs > c.wallClockMS() && j.Epoch == 0 {
+	if j.RetryMs > c.wallClockMS() && (j.Epoch == 0 || j.RetryMs == j.Spec.StartAfterMs) {
 		return &pb.Explanation{Reason: "the job may not start before " + time.UnixMilli(j.RetryMs).UTC().Format("2006-01-02 15:04:05 UTC"),
 			Remedy: "no action is needed", ExpectedStartMs: j.RetryMs}
 	}

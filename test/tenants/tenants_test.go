@@ -64,6 +64,7 @@ func testIsolation(t *testing.T, o clusterOptions) {
 	}
 	if o.image == "" {
 		c.checkAdapterNameIsolation(blue)
+		c.checkSlurmJobIsolation()
 		c.checkRedCannotPoisonBlue()
 	}
 }

@@ -3,7 +3,6 @@ package slurmcli
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -158,23 +157,37 @@ func (s *nodeSelection) selectByName(v slurm.Values, all []*pb.NodeView, r *slur
 	isUnknown := func(name string) bool {
 		return !slices.ContainsFunc(all, func(n *pb.NodeView) bool { return n.Node.Name == name })
 	}
-	if excluded = slices.DeleteFunc(excluded, isUnknown); len(excluded) > 0 {
+	if named := slices.Concat(required, excluded); slices.ContainsFunc(named, isUnknown) {
+		return fmt.Errorf("Invalid node name specified: %s; to list the nodes, run: llmos sinfo -N", named[slices.IndexFunc(named, isUnknown)]) //nolint:staticcheck // Slurm's words
+	}
+	if len(excluded) > 0 {
 		s.restrict(&pb.Expr{Expr: &pb.Expr_Not{Not: labelMatch("node", excluded...)}}, func(n *pb.Node) bool { return !slices.Contains(excluded, n.Name) })
 	}
 	if required = slices.Compact(slices.Sorted(slices.Values(required))); len(required) == 0 {
 		return nil
 	}
-	if i := slices.IndexFunc(required, isUnknown); i >= 0 {
-		return fmt.Errorf("invalid node name specified: %s; to list the nodes, run: llmos sinfo -N", required[i])
-	}
-	if r.MinNodes > len(required) {
-		return errors.New("llmos does not support a --nodelist with only some of the job's nodes; list all nodes, or use --exclude")
+	if r.MinNodes > len(required) { // a condition cannot require only some nodes, so select the others now
+		required = append(required, s.leastBusy(r.MinNodes-len(required), required)...)
 	}
 	if r.MinNodes == 0 {
 		r.MinNodes, r.MaxNodes = len(required), len(required)
 	}
 	s.restrict(labelMatch("node", required...), func(n *pb.Node) bool { return slices.Contains(required, n.Name) })
 	return nil
+}
+
+// leastBusy returns the names of up to n nodes with the most free resources, except the given nodes.
+func (s *nodeSelection) leastBusy(n int, except []string) (names []string) {
+	free := func(n *pb.NodeView) []int {
+		c := capacityOf(n, nil)
+		return []int{digit(isSchedulable(n.Node)), c.Free.GPUs, c.Total.GPUs, c.Free.CPUs}
+	}
+	for _, node := range slices.SortedStableFunc(slices.Values(s.nodes), func(a, b *pb.NodeView) int { return slices.Compare(free(b), free(a)) }) {
+		if len(names) < n && !slices.Contains(except, node.Node.Name) {
+			names = append(names, node.Node.Name)
+		}
+	}
+	return names
 }
 
 // featureLabel returns the label or GPU model that gives a node a feature.

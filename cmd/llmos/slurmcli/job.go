@@ -306,7 +306,7 @@ func (j *job) priority() int {
 
 // expectedStartMS is like startMS, but also knows the start time in --begin.
 func (j *job) expectedStartMS() int64 {
-	if j.reason == "BeginTime" {
+	if j.isPending() && j.RetryMs > j.now.UnixMilli() {
 		return j.RetryMs
 	}
 	return j.startMS()

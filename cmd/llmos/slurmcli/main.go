@@ -34,6 +34,7 @@ type Cluster struct {
 	ContextQueue string // the default queue of the user's context, if any
 	DefaultQueue func(context.Context) (string, error)
 	NameUsers    func(ctx context.Context, ids []*string) // replaces user IDs with names
+	Finish       func()                                   // saves what the client has learned about the servers
 	Diagnose     func(error) error                        // explains an unreachable cluster
 }
 
@@ -65,6 +66,9 @@ func Main(kind slurm.Command, args []string, connect func(context.Context) (*Clu
 	err := c.run(context.Background(), args)
 	if flushErr := c.out.Flush(); err == nil {
 		err = flushErr
+	}
+	if c.cluster != nil {
+		defer c.cluster.Finish()
 	}
 	var code exitCode
 	if err == nil || errors.As(err, &code) {

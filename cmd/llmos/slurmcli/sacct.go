@@ -64,7 +64,7 @@ func sacctFields() []sacctField {
 		{"DerivedExitCode", 15, true, func(r *record) string { return derivedExitCode(r.SlurmSteps) }},
 		{"Elapsed", 10, false, func(r *record) string { return slurm.FormatLongDuration(r.elapsed) }},
 		{"ElapsedRaw", 10, false, func(r *record) string { return strconv.Itoa(int(r.elapsed.Seconds())) }},
-		{"Eligible", 19, false, func(r *record) string { return formatTime(r.ReadyMs, "Unknown") }},
+		{"Eligible", 19, false, func(r *record) string { return formatTime(max(r.ReadyMs, r.RetryMs), "Unknown") }},
 		{"End", 19, false, func(r *record) string { return formatTime(r.endMS, "Unknown") }},
 		{"ExitCode", 8, false, func(r *record) string { return r.exit }},
 		{"GID", 6, true, (*record).gid},

@@ -95,7 +95,7 @@ func (c *command) update(ctx context.Context, args []string) error {
 	change := &pb.JobChange{}
 	for _, entry := range slurm.Env(settings).Entries() {
 		if key, value, _ := strings.Cut(entry, "="); err == nil {
-			err = addToChange(change, view.Job, key, value)
+			err = c.addToChange(change, view.Job, key, value)
 		}
 	}
 	if err != nil {
@@ -104,7 +104,7 @@ func (c *command) update(ctx context.Context, args []string) error {
 	return c.changeJobs(ctx, []string{view.Job.Id}, change)
 }
 
-func addToChange(change *pb.JobChange, j *pb.Job, key, value string) error {
+func (c *command) addToChange(change *pb.JobChange, j *pb.Job, key, value string) error {
 	switch key {
 	case "jobid", "job":
 	case "timelimit":
@@ -129,6 +129,17 @@ func addToChange(change *pb.JobChange, j *pb.Job, key, value string) error {
 			n = min(max(limits.DefaultPriority-n/100, 0), limits.Priority)
 		}
 		change.Priority = proto.Int32(int32(n))
+	case "starttime", "eligibletime":
+		start, err := slurm.ParseTime(value, c.now, false)
+		if change.StartAfterMs = proto.Int64(0); start.After(c.now) {
+			change.StartAfterMs = proto.Int64(start.UnixMilli())
+		}
+		return err
+	case "arraytaskthrottle":
+		n, err := strconv.ParseUint(value, 10, 31)
+		if change.Parallel = proto.Int32(int32(n)); err != nil {
+			return fmt.Errorf("invalid ArrayTaskThrottle %q: use a whole number, or 0 for no limit", value)
+		}
 	case "dependency":
 		after, singleton, err := slurm.ParseDependencies(strings.TrimPrefix(value, "0"))
 		if singleton != j.Spec.Singleton {
@@ -137,7 +148,7 @@ func addToChange(change *pb.JobChange, j *pb.Job, key, value string) error {
 		change.After = &pb.Dependencies{After: after}
 		return err
 	default:
-		return fmt.Errorf("llmos cannot change a job's %s; it can change TimeLimit, JobName, Comment, Partition, Priority, Nice and Dependency", key)
+		return fmt.Errorf("llmos cannot change a job's %s; it can change TimeLimit, StartTime, JobName, Comment, Partition, Priority, Nice, Dependency and ArrayTaskThrottle", key)
 	}
 	return nil
 }

@@ -102,7 +102,7 @@ func (c *command) buildSpec(ctx context.Context, v slurm.Values, fields string) 
 	selection := &nodeSelection{nodes: nodes}
 	queue, err := c.selectPartition(ctx, v, selection)
 	if err == nil {
-		err = cmp.Or(selection.selectByName(v, nodes, &r), selection.selectByFeatures(v["constraint"], nodes))
+		err = cmp.Or(selection.selectByFeatures(v["constraint"], nodes), selection.selectByName(v, nodes, &r))
 	}
 	if err != nil {
 		return nil, err

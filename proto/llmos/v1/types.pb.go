@@ -3740,8 +3740,11 @@ type JobChange struct {
 	// If true, moves the job ahead of the owner's other jobs with the same queue and priority.
 	First bool `protobuf:"varint,606,opt,name=first,proto3" json:"first,omitempty"`
 	// If true, stops the running attempt and makes the job pending again, without consuming a retry.
-	Requeue       bool         `protobuf:"varint,1800,opt,name=requeue,proto3" json:"requeue,omitempty"`
-	Slurm         *SlurmChange `protobuf:"bytes,1801,opt,name=slurm,proto3" json:"slurm,omitempty"`
+	Requeue bool         `protobuf:"varint,1800,opt,name=requeue,proto3" json:"requeue,omitempty"`
+	Slurm   *SlurmChange `protobuf:"bytes,1801,opt,name=slurm,proto3" json:"slurm,omitempty"`
+	// Unix time before which a pending job does not start. 0 removes that time.
+	StartAfterMs  *int64 `protobuf:"varint,1802,opt,name=start_after_ms,json=startAfterMs,proto3,oneof" json:"start_after_ms,omitempty"`
+	Parallel      *int32 `protobuf:"varint,1803,opt,name=parallel,proto3,oneof" json:"parallel,omitempty"` // For an array job: see ArraySpec.parallel.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3837,6 +3840,20 @@ func (x *JobChange) GetSlurm() *SlurmChange {
 		return x.Slurm
 	}
 	return nil
+}
+
+func (x *JobChange) GetStartAfterMs() int64 {
+	if x != nil && x.StartAfterMs != nil {
+		return *x.StartAfterMs
+	}
+	return 0
+}
+
+func (x *JobChange) GetParallel() int32 {
+	if x != nil && x.Parallel != nil {
+		return *x.Parallel
+	}
+	return 0
 }
 
 // Dependencies is the complete list of a job's dependencies.
@@ -9266,7 +9283,7 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x06number\x18\x88\x0e \x01(\x04B\x04\xc0\xf3\x18\bR\x06number\x120\n" +
 	"\x0esealed_payload\x18\x89\x0e \x01(\fB\b\xc0\xf3\x18\b\xc0\x8c\x19\x01R\rsealedPayload\x12;\n" +
 	"\vslurm_steps\x18\x8a\x0e \x03(\v2\x13.llmos.v1.SlurmStepB\x04\xc0\xf3\x18\bR\n" +
-	"slurmSteps\"\x91\x03\n" +
+	"slurmSteps\"\x8b\x04\n" +
 	"\tJobChange\x12 \n" +
 	"\bpriority\x18\xd8\x04 \x01(\x05H\x00R\bpriority\x88\x01\x01\x12\x1a\n" +
 	"\x05queue\x18\xd9\x04 \x01(\tH\x01R\x05queue\x88\x01\x01\x12(\n" +
@@ -9277,12 +9294,16 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x04held\x18\xdd\x04 \x01(\bH\x04R\x04held\x88\x01\x01\x12\x15\n" +
 	"\x05first\x18\xde\x04 \x01(\bR\x05first\x12\x1f\n" +
 	"\arequeue\x18\x88\x0e \x01(\bB\x04\xc0\xf3\x18\bR\arequeue\x122\n" +
-	"\x05slurm\x18\x89\x0e \x01(\v2\x15.llmos.v1.SlurmChangeB\x04\xc0\xf3\x18\bR\x05slurmB\v\n" +
+	"\x05slurm\x18\x89\x0e \x01(\v2\x15.llmos.v1.SlurmChangeB\x04\xc0\xf3\x18\bR\x05slurm\x120\n" +
+	"\x0estart_after_ms\x18\x8a\x0e \x01(\x03B\x04\xc0\xf3\x18\bH\x05R\fstartAfterMs\x88\x01\x01\x12&\n" +
+	"\bparallel\x18\x8b\x0e \x01(\x05B\x04\xc0\xf3\x18\bH\x06R\bparallel\x88\x01\x01B\v\n" +
 	"\t_priorityB\b\n" +
 	"\x06_queueB\x10\n" +
 	"\x0e_time_limit_msB\x0e\n" +
 	"\f_deadline_msB\a\n" +
-	"\x05_held\";\n" +
+	"\x05_heldB\x11\n" +
+	"\x0f_start_after_msB\v\n" +
+	"\t_parallel\";\n" +
 	"\fDependencies\x12+\n" +
 	"\x05after\x18\xd8\x04 \x03(\v2\x14.llmos.v1.DependencyR\x05after\"\xf2\x04\n" +
 	"\rServiceStatus\x12\x1a\n" +

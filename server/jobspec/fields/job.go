@@ -50,7 +50,7 @@ var Scheduling = []Field{
 	{"hold", boolean, "`false`", "true", "If `true`, the job does not start until you run `llmos update JOB --release`."},
 	{"start_after", text, "none", "2026-12-01T08:00Z", "The earliest time at which the job starts. The timestamp must include a time zone."},
 	{"singleton", boolean, "`false`", "true", "If `true`, the job waits until your earlier jobs with the same name in the same queue have finished. Omit `name`, because an explicit name must be unique."},
-	{"requeue", boolean, "`true`", "false", "If `false`, a job that has started fails instead of starting again after a preemption, a drain or a node failure."},
+	{"requeue", boolean, "`true`", "false", "If `false`, a job that has started fails instead of starting again after a preemption, a drain or a node failure. The job cannot be requeued with `llmos update` either."},
 	{"expected", duration, "none", "4h", "Your estimate of the run time. The scheduler uses the estimate for backfill. A job that runs longer is not stopped."},
 	{"deadline", named("timestamp", text), "none", "2030-12-01T08:00Z",
 		"The time by which the job should finish. A job that is about to miss its deadline starts before your other jobs of the same priority. A missed deadline does not stop the job."},

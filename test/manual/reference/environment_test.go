@@ -4,6 +4,7 @@ import (
 	"go/ast"
 	"maps"
 	"os"
+	"path"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -242,6 +243,7 @@ var undocumentedNames = strings.Fields(strings.Join([]string{
 	"BOOT_FAIL NODE_FAIL NOT_SET OUT_OF_MEMORY REQUEUE_HOLD SPECIAL_EXIT SLURM_CLUSTERS SLURM_CPUS_PER_TASK SLURM_DISTRIBUTION SLURM_EXACT",
 	"SLURM_GPU_BIND SLURM_LABELIO SLURM_NPROCS SLURM_NTASKS SLURM_STDOUTMODE SLURM_TRES_BIND SLURM_TRES_PER_TASK SRUN_CPUS_PER_TASK SRUN_OUTPUT",
 	// Variables that one llmos process passes to another.
+	"LLMOS_PORT_SLURM LLMOS_SLURM_BIN LLMOS_SLURM_JOB LLMOS_SLURM_LOGIN",
 	"LLMOS_RAY_NODE LLMOS_MPI_STATE LLMOS_MPI_OUT OMPI_COMM_WORLD_LOCAL_SIZE GOMAXPROCS CUDA_CACHE_DISABLE FUNCTION_CALL BUILD_OPTIONS_FOR_LLMOS",
 	// The name of a secret, and GGUF quantizations.
 	"HF_TOKEN Q4_K_M Q8_0",
@@ -276,10 +278,12 @@ var (
 func goEnvNames(t *testing.T, paths ...string) map[string]bool {
 	t.Helper()
 	names := map[string]bool{}
-	inspectSource(t, func(_ string, n ast.Node) {
+	inspectSource(t, func(file string, n ast.Node) {
+		// Slurm's manual describes the variables and the words that these packages reproduce.
+		isSlurm := slices.Contains([]string{"proto/slurm", "agent/slurmnode", "cmd/llmos/slurmcli"}, path.Dir(file))
 		switch n := n.(type) {
 		case *ast.BasicLit:
-			if match := envLiteral.FindStringSubmatch(stringLiteral(n)); match != nil {
+			if match := envLiteral.FindStringSubmatch(stringLiteral(n)); match != nil && (!isSlurm || strings.HasPrefix(match[1]+match[2], taskconventions.EnvPrefix)) {
 				names[match[1]+match[2]] = true
 			}
 		case *ast.CallExpr:

@@ -1,0 +1,168 @@
+package sbatch
+
+import (
+	"bytes"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+)
+
+// untilGo is a command that runs until the file "go" exists.
+const untilGo = `until [ -e go ]; do sleep 0.05; done`
+
+func TestCommands(t *testing.T) {
+	c, s := startCluster(t, 1, 2)
+	state := func(job string) string { return "sacct -XnP -o state -j " + job }
+
+	s.subtest("the environment is private", func(s *shell) {
+		const token = "token-4d1f0a7c9b"
+		job := s.run(`TOKEN=` + token + ` sbatch --parsable -H --export=ALL,OTHER=` + token + ` --wrap '[ $TOKEN$OTHER = ` + token + token + ` ]'`)
+		if out := s.run("llmos ps --output json " + job + "; scontrol show job " + job); strings.Contains(out, token) || !strings.Contains(out, `"sealed_payload":""`) {
+			s.Errorf("the job's description contains its payload: %s", out)
+		}
+		s.run("scontrol release " + job)
+		s.waitFor(state(job), "COMPLETED")
+		c.Must(filepath.WalkDir(c.Dir, func(path string, d fs.DirEntry, _ error) error {
+			if d != nil && d.Type().IsRegular() {
+				if data, _ := os.ReadFile(path); bytes.Contains(data, []byte(token)) {
+					s.Errorf("%s contains the token", path)
+				}
+			}
+			return nil
+		}))
+	})
+	s.subtest("steps", func(s *shell) {
+		s.write("job.sh", `#!/bin/bash
+#SBATCH -N2 -n4 --gres=gpu:2
+for i in 1 2 3 4; do srun -Q -N1 -n1 --exact --gres=gpu:1 sh -c 'echo $SLURMD_NODENAME $CUDA_VISIBLE_DEVICES >>busy; `+untilGo+`' & done
+until [ "$(cat busy 2>/dev/null | wc -l)" = 4 ]; do sleep 0.05; done
+sort -u busy | wc -l
+srun -I -N1 -n1 true 2>/dev/null || echo busy
+srun --overlap -l printenv SLURM_NODEID | sort
+touch go; wait
+head -c 300000 /dev/urandom >blob; srun -N1 -n1 -r1 cat <blob | cmp - blob
+srun -N1 -n1 no-such-program 2>/dev/null; echo $?
+srun -K sh -c '[ $SLURM_PROCID = 3 ] || exec sleep 600; exit 5' 2>/dev/null; echo $?
+exit 7`)
+		s.want("sbatch -W -Q -o out job.sh || echo $?; cat out", "7 4 busy 0: 0 1: 0 2: 1 3: 1 2 143")
+	})
+	s.subtest("allocations", func(s *shell) {
+		s.want(`echo hi | srun -N2 sh -c 'echo $SLURM_NODEID $(cat); exit 6' | sort; echo ${PIPESTATUS[1]}`, "0 hi 1 hi 6")
+		s.want(`salloc -N2 -G3 sh -c 'srun printenv SLURM_GPUS_ON_NODE | sort'`, "1 2")
+		s.want(`salloc --exclusive sh -c 'srun printenv SLURM_GPUS_ON_NODE SLURM_CPUS_ON_NODE'`, "4 2")
+	})
+	s.subtest("singleton survives a cancelled job", func(s *shell) {
+		jobs := strings.Fields(s.run(`for i in 1 2 3; do sbatch --parsable -J chain -d singleton --wrap '` + untilGo + `'; done`))
+		s.run("scancel " + jobs[1])
+		s.want("squeue -h -n chain -t PD -o '%i %r'", jobs[2]+" Dependency")
+		after := s.run("sbatch --parsable -d after:" + jobs[0] + " --wrap 'touch go'")
+		s.waitFor(state(jobs[2]+","+after), "COMPLETED COMPLETED")
+	})
+	s.subtest("changes to pending jobs", func(s *shell) {
+		job := s.run("sbatch --parsable -b now+1hour -a 1-3%1 --wrap '" + untilGo + "'")
+		s.run("scontrol update JobId=" + job + " StartTime=now")
+		s.waitFor("squeue -h -o '%K %t %r' -j "+job, "2-3%1 PD JobArrayTaskLimit 1 R None")
+		s.run("scontrol update JobId=" + job + " ArrayTaskThrottle=2")
+		s.waitFor("squeue -h -o '%K %t' -j "+job, "3%2 PD 1 R 2 R")
+		s.run("scancel " + job + "_3; touch go")
+		s.waitFor(state(job)+" | cut -d' ' -f1", "COMPLETED COMPLETED CANCELLED")
+		s.want("srun -N2 -w agent2 printenv SLURMD_NODENAME | sort", "agent1 agent2")
+	})
+	s.subtest("a job continues itself without a login", func(s *shell) {
+		s.write("job.sh", "#!/bin/sh\necho $1$SLURM_RESTART_COUNT >>runs\n[ $SLURM_RESTART_COUNT ] || exec scontrol requeue $SLURM_JOB_ID\n[ $1 = b ] || sbatch job.sh b\n")
+		s.run("sbatch job.sh a")
+		s.waitFor("cat runs; squeue -h", "a a1 b b1")
+	})
+	s.subtest("signal before the time limit", func(s *shell) {
+		s.write("job.sh", "#!/bin/bash\n#SBATCH --signal=B:TERM@600\n#LLMOS labels: {team: nlp}\ntrap 'echo warned; exit' TERM\ntouch up; sleep 600 & wait\n")
+		job := s.run("sbatch --parsable -t 60 -o out job.sh")
+		s.waitFor("ls up", "up")
+		s.run("scontrol update JobId=" + job + " TimeLimit=10")
+		s.waitFor("cat out; llmos logs "+job+"; "+state(job), "warned warned COMPLETED")
+		s.want("llmos ps --output json "+job+" | grep -c '\"team\"'", "1")
+	})
+	s.subtest("job file fields", func(s *shell) {
+		s.write("a.yaml", `{command: [bash, -c, 'trap "exit 0" USR2; touch up$RANK.$LLMOS_EPOCH; echo $LLMOS_NODE_NAME >>nodes; sleep 600 & wait'], workdir: `+s.dir+`,
+  count: 2, one_per_node: true, hold: true, singleton: true, time_limit: 1h, warn_before: 10m, warn_signal: USR2}`)
+		s.run("llmos run a.yaml; llmos run a.yaml")
+		s.want("squeue -h -n a -o %r; llmos update a-2 --release >&2; squeue -h -n a -o %r | sort; llmos stop a-2 >&2", "JobHeldUser JobHeldUser Dependency JobHeldUser")
+		s.run("llmos update a-1 --release")
+		s.waitFor("sort -u nodes", "agent1 agent2")
+		s.run("llmos update a-1 --requeue")
+		s.waitFor("ls up?.2", "up0.2 up1.2")
+		s.run("llmos update a-1 --time-limit 10m; llmos wait a-1")
+
+		s.write("b.yaml", `{command: 'echo $CUDA_VISIBLE_DEVICES; sleep 600', whole_node: true, requeue: false}`)
+		s.write("c.yaml", `{command: ['true'], after: {job: b, on: started}, start_after: 2100-01-01T00:00Z}`)
+		s.run("llmos run b.yaml; llmos run c.yaml")
+		s.waitFor("llmos logs b; squeue -h -n c -o %r", "0,1,2,3 BeginTime")
+		s.want("llmos why c | grep -c 'may not start before 2100-01-01'; llmos stop c >&2; llmos update b --requeue 2>&1 | grep -c 'requeue disabled'", "1 1")
+		node := s.run("squeue -h -n b -o %N")
+		s.run("scontrol update NodeName=" + node + " State=DOWN Reason=test")
+		s.waitFor("sacct -XnP -o state --name b; sinfo -Rh -o %E", "PREEMPTED test")
+		s.run("scontrol update NodeName=" + node + " State=RESUME")
+	})
+	s.subtest("bad input", func(s *shell) {
+		s.write("job.sh", "#!/bin/sh\n#SBATCH -N1 --hint=x\n#SBATCH --licenses=a\nsrun \\\n --container-image=b c\n")
+		s.write("fields.sh", "#!/bin/sh\n#LLMOS retris: 1\n")
+		for script, want := range map[string]string{
+			"sbatch job.sh":                      "sbatch: error: line 3 of the batch script: llmos does not support --licenses. To limit how many jobs run, use a queue's running_max or an array's %N.",
+			"sbatch -p nope --wrap true":         "sbatch: error: Batch job submission failed: invalid partition specified: nope; to list the partitions, run: llmos sinfo",
+			"sbatch -N3 --wrap true":             "the job needs 3 nodes with 1 CPU each, but only 2 nodes are suitable",
+			"sbatch --gres=gpu:a100 --wrap true": "no suitable node has GPUs of type a100; the available models are: H100-80GB",
+			"sbatch -x nope --wrap true":         "Invalid node name specified: nope",
+			"sbatch -C ib --wrap true":           "no node has the label or GPU model ib",
+			"sbatch fields.sh":                   "line 2: retris",
+			`printf '#!/bin/sh\r\n' | sbatch`:    "DOS line breaks",
+			"llmos run job.sh":                   "to submit the script, run: llmos sbatch job.sh",
+			"llmos slurm check job.sh >&2":       "job.sh:2: --hint: no effect.\njob.sh:3: --licenses: rejected. To limit how many jobs run, use a queue's running_max or an array's %N.\njob.sh:4: --container-image: rejected.",
+			"touch srun; llmos slurm install .":  "srun exists and is not a link",
+		} {
+			if out, errs, code := s.try(script); code == 0 || out != "" || !strings.Contains(errs, want) {
+				s.Errorf("%s exited with code %d and printed %q and %q, want a failure with %q", script, code, out, errs, want)
+			}
+		}
+		s.want("llmos plan -- sh job.sh 2>&1 | grep -c 'ignores the #SBATCH lines'", "1")
+	})
+}
+
+func TestStepsSurviveLeaderKillAndAgentRestart(t *testing.T) {
+	c, s := startCluster(t, 3, 2)
+	s.write("job.sh", "#!/bin/bash\n#SBATCH -N2\nsrun sh -c 'touch up$SLURM_PROCID; "+untilGo+"; echo first'\nsrun echo second\n")
+	job := s.run("sbatch --parsable -o out job.sh")
+	s.waitFor("ls up?", "up0 up1")
+	leader, err := c.Leader(c.Ctx)
+	c.Must(err)
+	leader.Kill()
+	for _, agent := range c.Agents {
+		agent.Kill()
+		c.Must(agent.Start())
+	}
+	s.waitFor("squeue -h -s -o %j -j "+job, "batch sh")
+	s.run("touch go")
+	s.waitFor("sacct -nP -o state -j "+job, "COMPLETED COMPLETED COMPLETED COMPLETED")
+	s.want("cat out; scontrol show job "+job+" | grep -o Restarts=.", "first first second second Restarts=0")
+}
+
+func TestLightningRequeuesItselfAndResumes(t *testing.T) {
+	python := os.Getenv("LLMOS_TEST_LIGHTNING_PYTHON")
+	if python == "" {
+		t.Skip("make e2e-sbatch installs Lightning and runs this test")
+	}
+	script, err := filepath.Abs("testdata/lightning_requeue.py")
+	if err != nil {
+		t.Fatal(err)
+	}
+	_, s := startCluster(t, 1, 2)
+	job := s.run("GLOO_SOCKET_IFNAME=lo sbatch --parsable -N2 --ntasks-per-node=1 -t 60 --signal=USR1@600 -o out --open-mode=append --wrap 'srun " + python + " " + script + "'")
+	defer func() { t.Log(s.run("cat out")) }()
+	s.waitFor("ls trained.0 trained.1", "trained.0 trained.1")
+	s.run("scontrol update JobId=" + job + " TimeLimit=10") // the signal is due at once
+	s.waitFor("scontrol show job "+job+" | grep -o Restarts=.", "Restarts=1")
+	s.run("scontrol update JobId=" + job + " TimeLimit=60")
+	s.waitFor("sacct -XnP -o state -j "+job, "COMPLETED")
+	s.want("grep -o 'attempt . rank . of 2 resumed: [A-Za-z]*' out | sort", "attempt 0 rank 0 of 2 resumed: False attempt 0 rank 1 of 2 resumed: False "+
+		"attempt 1 rank 0 of 2 resumed: True attempt 1 rank 1 of 2 resumed: True")
+}
