@@ -1,6 +1,7 @@
 package controller
 
 import (
+	"bytes"
 	"cmp"
 	"fmt"
 	"slices"
@@ -94,8 +95,9 @@ func (c *Controller) serviceKey(jobID string) (key string, record *pb.AccessKey)
 func (c *Controller) unreadyService(j *pb.Job) (service *pb.Job, ready int32) {
 	for _, service := range c.st.OwnedServices(j) {
 		ready = 0
+		isBehind := c.lacksNewestCheckpoint(service, j)
 		for r := range c.st.Replicas(service.Id) {
-			if r.Replica.Ready && state.IsActiveReplica(r) {
+			if r.Replica.Ready && state.IsActiveReplica(r) && !isBehind && !state.HasOldWeights(service, r) {
 				ready++
 			}
 		}
@@ -104,6 +106,21 @@ func (c *Controller) unreadyService(j *pb.Job) (service *pb.Job, ready int32) {
 		}
 	}
 	return nil, 0
+}
+
+// lacksNewestCheckpoint reports whether a service that follows j has yet to accept or reject the
+// checkpoint from which j resumes. A resumed trainer must not sample from older weights.
+func (c *Controller) lacksNewestCheckpoint(service, j *pb.Job) bool {
+	if service.Spec.Service.Weights.GetJob() != j.Id {
+		return false
+	}
+	status := service.Serving.Weights
+	for _, step := range c.st.SavedSteps(j.Id) {
+		if step.Usable {
+			return status.Next != nil || !bytes.Equal(step.Identity(), status.Source)
+		}
+	}
+	return false
 }
 
 // isHeldForServices reports whether j is placed and none of its tasks has started.

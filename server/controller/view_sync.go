@@ -168,6 +168,9 @@ func (s *schedulerView) applyJobChange(st *state.State, prev, curr *pb.Job, foun
 		found.finishedJobs = append(found.finishedJobs, j.Id)
 	case isInBacklog:
 		l := s.backlog.add(j)
+		if l.value != nil && j.Parent != "" && l.value.value.GroupMax != st.Job(j.Parent).GetSpec().GetArray().GetParallel() {
+			l.value, found.needsPass = nil, true
+		}
 		if l.value == nil {
 			l.value = &jobEntry{job: j, value: toSchedulerJob(st, j)}
 		}

@@ -151,7 +151,7 @@ func (p *reconcilePass) explainWeights(x *pb.Explanation) {
 		x.Reason += fmt.Sprintf("; version %d was rejected: %s", w.RejectedNumber, w.RejectedReason)
 	}
 	if w.GetNext() != nil {
-		x.Details = append(x.Details, fmt.Sprintf("version %d of the weights is waiting to be loaded by a first replica", w.Next.Number))
+		x.Reason += fmt.Sprintf("; a first replica has not loaded version %d yet", w.Next.Number)
 	}
 	var behind []string
 	for _, r := range p.current {

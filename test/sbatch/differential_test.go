@@ -150,6 +150,7 @@ func TestMatchesSlurm(t *testing.T) {
 
 func recordAnswers(s *shell, all []combination) {
 	var answers strings.Builder
+	var jobs []string
 	for i, c := range all { // one job at a time, so that every job gets the first GPUs
 		job := c.submit(s, i)
 		wait.For(s.T, "the end of the job", func() bool {
@@ -160,7 +161,13 @@ func recordAnswers(s *shell, all []combination) {
 			}
 			return reason == ""
 		})
-		fmt.Fprintf(&answers, "### %s\n%s", c, c.answer(s, i, job))
+		jobs = append(jobs, job)
+	}
+	for i, c := range all {
+		if jobs[i] != "" { // the accounting database learns of a job's start after its end
+			s.waitFor("sacct -XnP -o partition -j "+jobs[i], "main")
+		}
+		fmt.Fprintf(&answers, "### %s\n%s", c, c.answer(s, i, jobs[i]))
 	}
 	if err := os.WriteFile(answersFile, []byte(answers.String()), 0o644); err != nil {
 		s.Fatal(err)
