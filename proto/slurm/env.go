@@ -107,7 +107,7 @@ var optionVariables = [][2]string{
 // in. A job that the process submits does not inherit such variables.
 func IsAllocationVariable(name string) bool {
 	rest, ok := strings.CutPrefix(name, "SLURM")
-	return ok && slices.ContainsFunc([]string{"D_", "_ARRAY_", "_CPUS_", "_DISTRIBUTION", "_EXPORT_ENV", "_GPU", "_GTIDS", "_JOB", "_LOCALID", "_MEM_PER_", "_NNODES", "_NODE",
+	return ok && slices.ContainsFunc([]string{"D_", "_ARRAY_", "_CPUS_", "_DISTRIBUTION", "_EXPORT_ENV", "_GPU", "_GTIDS", "_JOB", "_LABELIO", "_LOCALID", "_MEM_PER_", "_NNODES", "_NODE",
 		"_NPROCS", "_NTASKS", "_OVERCOMMIT", "_PROCID", "_RESTART_COUNT", "_STEP", "_SUBMIT_", "_TASK"}, func(prefix string) bool { return strings.HasPrefix(rest, prefix) })
 }
 
@@ -209,6 +209,11 @@ func StepEnv(id int, step *Step, hosts []string, v Values) Env {
 	}
 	if v.Has("cpus-per-task") {
 		env["SLURM_CPUS_PER_TASK"] = v["cpus-per-task"]
+	}
+	for _, pair := range [][2]string{{"label", "SLURM_LABELIO"}, {"overcommit", "SLURM_OVERCOMMIT"}} {
+		if v.Has(pair[0]) {
+			env[pair[1]] = "1"
+		}
 	}
 	return env
 }

@@ -92,6 +92,11 @@ func LayOutJob(r Resources, nodes []Capacity) ([]Share, error) {
 			return shares, nil
 		}
 	}
+	if r.GPUs > 0 && r.TasksPerGPU+r.GPUsPerNode == 0 { // as in Slurm, --gpus fills the first nodes
+		if shares := r.divide(least, 0, r.mostGPUs(nodes)); explainMisfit(shares, nodes) == nil {
+			return shares, nil
+		}
+	}
 	for n := least; ; n++ {
 		shares := r.divide(n, 0, 0)
 		if err := explainMisfit(shares, nodes); err == nil || n >= most {
@@ -133,22 +138,29 @@ func (r Resources) share(tasks, gpus int) Share {
 	return s
 }
 
+func fitsAny(s Share, nodes []Capacity) bool {
+	return slices.ContainsFunc(nodes, func(n Capacity) bool { return n.Total.holds(s) })
+}
+
+// mostGPUs returns how much of --gpus fits on one node.
+func (r Resources) mostGPUs(nodes []Capacity) int {
+	gpus := 1
+	for gpus < r.GPUs && fitsAny(r.share(1, gpus+1), nodes) {
+		gpus++
+	}
+	return gpus
+}
+
 // fillNodes lays out a job that has no node count.
 func (r Resources) fillNodes(nodes []Capacity) []Share {
-	fits := func(s Share) bool {
-		return slices.ContainsFunc(nodes, func(n Capacity) bool { return n.Total.holds(s) })
-	}
-	tasks, gpus := r.TasksPerNode, 1 // the most that one node gets
+	tasks, gpus := r.TasksPerNode, r.mostGPUs(nodes) // the most that one node gets
 	if tasks == 0 {
 		gpusFor := func(tasks int) int {
 			return (tasks + r.TasksPerGPU - 1) / max(1, r.TasksPerGPU) * min(1, r.TasksPerGPU)
 		}
-		for tasks = 1; tasks < min(r.Tasks, MaxTasksPerNode) && fits(r.share(tasks+1, max(min(r.GPUs, 1), gpusFor(tasks+1)))); {
+		for tasks = 1; tasks < min(r.Tasks, MaxTasksPerNode) && fitsAny(r.share(tasks+1, max(min(r.GPUs, 1), gpusFor(tasks+1))), nodes); {
 			tasks++
 		}
-	}
-	for gpus < r.GPUs && fits(r.share(1, gpus+1)) {
-		gpus++
 	}
 	n := max(1, (r.Tasks+tasks-1)/tasks, (r.GPUs+gpus-1)/gpus)
 	if r.GPUs > 0 && r.GPUsPerNode > 0 {

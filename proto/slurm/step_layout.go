@@ -97,7 +97,7 @@ func (l *StepLedger) parseStep(v Values) (r stepRequest, err error) {
 	job, inherited := Values(l.job.Spec.Options), Values{}
 	names := []string{"overcommit", "distribution", "gpu-bind"}
 	if !v.Has(gpuOptions...) {
-		names = append(names, "gres", "gpus-per-node", "gpus-per-task", "ntasks-per-gpu")
+		names = append(names, "gres", "gpus", "gpus-per-node", "gpus-per-task", "ntasks-per-gpu")
 	}
 	for _, name := range names {
 		if job.Has(name) {
@@ -249,7 +249,7 @@ func (l *StepLedger) assign(r *stepRequest, nodes, tasks []int) (*Step, error) {
 	}
 	gpus := dealOut(r.GPUs, free)
 	if gpus == nil {
-		return nil, errors.New("the step asks for more GPUs than the job has on the step's nodes")
+		return nil, fmt.Errorf("the step's nodes have fewer than the %d GPUs of --gpus; give srun its own --gpus", r.GPUs)
 	}
 	for i, node := range nodes {
 		n := StepNode{Index: node, CPUs: int(l.job.Nodes[node].Cpus) - l.usedCPUs[node], GPUs: l.freeGPUs(node)}

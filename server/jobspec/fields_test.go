@@ -130,6 +130,7 @@ var exampleContexts = map[string]string{
 	"":                             "{command: ls}",
 	"roles":                        "{}",
 	"roles[]":                      "{roles: [{command: ls}]}",
+	"warn_signal":                  "{command: ls, time_limit: 1h, warn_before: 5m}",
 	"spares":                       "{command: ls, on_failure: replace}",
 	"spread_skew":                  "{command: ls, spread: rack}",
 	"mounts":                       "{image: python}",

@@ -115,7 +115,12 @@ func (c combination) answer(s *shell, i int, job string) string {
 }
 
 // knownDifferences explains the combinations on which llmos differs from Slurm, by their index.
-var knownDifferences = map[int]string{}
+var knownDifferences = map[int]string{71: fewerTasks, 192: fewerTasks, 87: noGPUs, 171: noGPUs, 193: noGPUs}
+
+const (
+	fewerTasks = "Slurm rejects a plain step in a job with --gpus whose --nodes exceeds --ntasks; llmos runs the step"
+	noGPUs     = "Slurm rejects --gres=none in a job with --gpus-per-node; llmos runs the step without GPUs"
+)
 
 func TestMatchesSlurm(t *testing.T) {
 	r, all := rand.New(rand.NewPCG(78, 78)), make([]combination, combinations)

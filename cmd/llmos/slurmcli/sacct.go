@@ -141,21 +141,26 @@ func derivedExitCode(steps []*pb.SlurmStep) string {
 // parseSacctFormat parses a list such as JobID,state%20. A name can be abbreviated.
 func parseSacctFormat(format string) (columns []sacctField, _ error) {
 	fields := sacctFields()
+	var selected []int
 	for _, item := range strings.FieldsFunc(format, func(r rune) bool { return r == ',' || r == ' ' }) {
 		name, width, _ := strings.Cut(strings.ToLower(item), "%")
 		i := slices.IndexFunc(fields, func(f sacctField) bool { return strings.HasPrefix(strings.ToLower(f.name), name) })
 		if name == "all" {
-			columns = append(columns, fields...)
+			for i := range fields {
+				selected = append(selected, i)
+			}
 			continue
 		}
 		if i < 0 {
 			return nil, fmt.Errorf("Invalid field requested: %q", item) //nolint:staticcheck // Slurm's words
 		}
-		column := fields[i]
 		if n, err := strconv.Atoi(width); err == nil && n != 0 {
-			column.width = max(-maxColumnWidth, min(n, maxColumnWidth))
+			fields[i].width = max(-maxColumnWidth, min(n, maxColumnWidth))
 		}
-		columns = append(columns, column)
+		selected = append(selected, i)
+	}
+	for _, i := range selected { // as in Slurm, the last width of a field applies to all its columns
+		columns = append(columns, fields[i])
 	}
 	return columns, nil
 }
@@ -219,7 +224,12 @@ func (c *command) memoryFormat() func(mib int64) string {
 	}
 	size := map[string]float64{"K": 1.0 / 1024, "M": 1, "G": 1 << 10, "T": 1 << 20}[unit]
 	if size == 0 {
-		return slurm.FormatMemory
+		return func(mib int64) string {
+			if mib > 1024 && mib%1024 == 512 {
+				return fmt.Sprintf("%.2fG", float64(mib)/1024)
+			}
+			return slurm.FormatMemory(mib)
+		}
 	}
 	return func(mib int64) string {
 		return strings.TrimSuffix(fmt.Sprintf("%.2f", float64(mib)/size), ".00") + unit

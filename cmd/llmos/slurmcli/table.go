@@ -108,6 +108,18 @@ func pad(text string, width int, right bool) string {
 	return text + strings.Repeat(" ", width-len(text))
 }
 
+// fit returns the text of a cell. As in Slurm, a right-aligned duration is never cut, and a left-aligned
+// "(null)" is omitted from a column that is too narrow for it.
+func (c column[R]) fit(text string) string {
+	switch isTooLong := c.width > 0 && len(text) > c.width; {
+	case isTooLong && !c.right && text == "(null)":
+		text = ""
+	case isTooLong && c.right && strings.HasPrefix(c.header, "TIME") && text != c.header:
+		return text
+	}
+	return pad(oneLine(text), c.width, c.right)
+}
+
 // oneLine keeps a user's text from adding rows to a table that a program parses.
 var oneLine = strings.NewReplacer("\n", " ", "\r", " ").Replace
 
@@ -115,7 +127,7 @@ func (t table[R]) print(c *command, rows []R) {
 	printLine := func(value func(column[R]) string) {
 		_, _ = c.out.WriteString(t.prefix) // Flush reports the error
 		for _, col := range t.columns {
-			_, _ = c.out.WriteString(pad(oneLine(value(col)), col.width, col.right))
+			_, _ = c.out.WriteString(col.fit(value(col)))
 			_, _ = c.out.WriteString(col.suffix)
 		}
 		_ = c.out.WriteByte('\n')

@@ -55,7 +55,7 @@ var Scheduling = []Field{
 	{"deadline", named("timestamp", text), "none", "2030-12-01T08:00Z",
 		"The time by which the job should finish. A job that is about to miss its deadline starts before your other jobs of the same priority. A missed deadline does not stop the job."},
 	{"reservation", text, "none", "friday", "Runs the job on the nodes of a reservation that an operator created with `llmos reserve`. A reservation for another queue requires the member role on that queue."},
-	{"after", oneOrList(anyOf(text, dependency)), "none", "[prepare, {job: check, on: any}]",
+	{"after", oneOrList(anyOf(scalar, dependency)), "none", "[prepare, {job: check, on: any}]",
 		"The jobs that this job depends on. The job stays pending until every dependency is satisfied. A plain job name means that the named job must succeed."},
 	{"array", named("integer, index list or mapping", anyOf(arrayIndices, array)), "none", "100",
 		"Makes the job an array job, which runs once for each index. `100` means the indices 0 to 99. An index list uses Slurm's syntax, such as `1-5,8,10-20:2%4`."},

@@ -98,18 +98,23 @@ func (c *cluster) deploy(ctx context.Context, model []byte) (err error) {
 func (c *cluster) waitForVersion(ctx context.Context, version int) error {
 	ctx, cancel := context.WithTimeout(ctx, stepTimeout)
 	defer cancel()
-	stream, err := c.api.WatchRoutes(ctx, &pb.WatchRoutesRequest{})
-	for c.addrs = nil; err == nil && len(c.addrs) < replicas; {
-		var routes *pb.ServiceRoutes
-		routes, err = stream.Recv()
-		c.addrs = nil
+	reached := false
+	err := c.api.WatchRoutes(ctx, func(routes *pb.ServiceRoutes) {
+		var addrs []string
 		for _, r := range routes.GetRoutes() {
 			for _, e := range r.Endpoints {
 				if e.Ready && e.Weights.GetNumber() == int64(version) {
-					c.addrs = append(c.addrs, e.Addr)
+					addrs = append(addrs, e.Addr)
 				}
 			}
 		}
+		if len(addrs) == replicas {
+			c.addrs, reached = addrs, true
+			cancel()
+		}
+	})
+	if reached {
+		return nil
 	}
 	return err
 }

@@ -123,6 +123,7 @@ var otherReasons = []pendingReason{
 // runningReasons is like otherReasons for jobs that are running.
 var runningReasons = []pendingReason{
 	{"server/controller", "Ranks not ready", "Some ranks are still fetching their container image, inputs or checkpoint. No rank starts until all ranks are ready.", "Wait. `llmos why` lists the ranks that are not ready."},
+	{"server/controller", "Transfer failing", "A rank cannot fetch a checkpoint or an input from another node. The agent retries the transfer.", "Check that both agents are running and that the firewall allows connections between them."},
 	{"server/controller server/api", "Waiting for a service", "The job's tasks start when the minimum replicas of the job's services are ready.", "Run `llmos logs JOB` to see the output of the replicas."},
 	{"server/hang server/hang", "Stalled", "The job has stopped reporting new training steps.", "Check the logs of the ranks that `llmos why` lists. Set `hung_after` to restart stalled jobs automatically."},
 	{"server/hang", "Straggler", "One rank is slowing down the other ranks.", "Check that rank's node. Set `slow_after` to move the job off slow nodes automatically."},
