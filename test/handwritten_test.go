@@ -14,6 +14,8 @@ var filesAllowedToOpen = map[string]string{
 	"cmd/llmos/credentials/contexts.go":           "context.json and current-context, which llmos login and llmos context write",
 	"cmd/llmos/daemonutil/program_pages_linux.go": "/proc/self/smaps, which the kernel writes",
 	"cmd/llmos/daemonutil/hide_tokens_linux.go":   "/proc/self/stat, which the kernel writes",
+	"cmd/llmos/slurmcli/sbatch.go":                "batch scripts, which run byte by byte as they are",
+	"cmd/llmos/cli/run_submit.go":                 "the start of a command, which can be a binary",
 	"cmd/llmos/setup/binary.go":                   "llmos binaries and release archives",
 	"cmd/llmos/cli/tensorboard_copy.go":           "TensorBoard's binary event files",
 	"cmd/llmos/daemonutil/init_linux.go":          "/proc/1/comm, which the kernel writes",

@@ -29,10 +29,11 @@ func TestProtoFieldsThatAreReadAreAlsoSet(t *testing.T) {
 
 // partialCopies lists the functions that deliberately copy only some fields of a message.
 var partialCopies = map[string]string{
-	"SpareSpec":            "a spare inherits only the fields that describe how the gang runs",
-	"StoredParts":          "a store keeps only the fields that are needed to resume",
-	"adoptArtifactVersion": "a node's report is trusted only for the fields that its proof covers",
-	"createTokenForUser":   "each optional field is validated before it is stored",
+	"SpareSpec":             "a spare inherits only the fields that describe how the gang runs",
+	"StoredParts":           "a store keeps only the fields that are needed to resume",
+	"adoptArtifactVersion":  "a node's report is trusted only for the fields that its proof covers",
+	"storeExtractedWeights": "a node's report is trusted only for the fields that describe the content",
+	"createTokenForUser":    "each optional field is validated before it is stored",
 }
 
 // TestStateMachineDoesNotCopyRecordsByHand keeps a new field from being dropped on its way into the

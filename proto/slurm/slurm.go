@@ -20,10 +20,10 @@ const (
 	// PortName is the first port of every role. The task accepts steps on that port.
 	PortName = "slurm"
 
-	// AllocationFile and PayloadFile are delivered to rank 0 like secrets. Users' secrets cannot have
-	// these names.
+	// AllocationFile is delivered to rank 0 like a secret. A user's secret cannot have this name.
 	AllocationFile = "slurm allocation"
-	PayloadFile    = "slurm payload"
+	// PayloadFile is delivered in the same way.
+	PayloadFile = "slurm payload"
 
 	// WarningSignal is the time limit warning that a task receives. The task converts it to the signal in
 	// --signal, which can be the stop signal.

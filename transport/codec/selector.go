@@ -68,7 +68,7 @@ func (sl *Selector) Select(l LinkStats, t DType, base, chunk []byte) (Codec, err
 	s.chunksSinceSample++
 	s.expected = PredictThroughput(l, &sl.Rates, t, s.ratios)
 	s.updateSelection(s.expected.Best())
-	if s.chunksSinceSample%exploreInterval == 0 {
+	if s.chunksSinceSample%exploreInterval == 0 && !s.expected.hasSmallDelta() {
 		return s.codecToExplore(), nil
 	}
 	return s.codec, nil
@@ -96,10 +96,11 @@ func (s *selectionState) codecToExplore() Codec {
 	return candidate
 }
 
-// updateSelection adopts best immediately on the first call, and with hysteresis on later calls.
+// updateSelection adopts best immediately on the first call or if best is a small delta, and otherwise
+// with hysteresis.
 func (s *selectionState) updateSelection(best Codec) {
 	switch {
-	case !s.chosen:
+	case !s.chosen, best == Delta && s.expected.hasSmallDelta():
 		s.codec, s.chosen, s.betterStreak = best, true, 0
 	case s.expected[best].Rate < minSwitchGain*s.expected[s.codec].Rate:
 		s.betterStreak = 0

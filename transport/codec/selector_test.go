@@ -61,6 +61,18 @@ func TestSelectorPicksCodecForLinkSpeed(t *testing.T) {
 	}
 }
 
+func TestSelectorKeepsSmallDeltaOnBusyNode(t *testing.T) {
+	base := syntheticWeights(BF16, 200<<10, 1)
+	next := perturbedCopy(base, BF16)
+	c := NewSelector(uniformCodecRates())
+	for i := range 2 * exploreInterval {
+		if got := mustSelectCodec(t, c, LinkStats{Goodput: 118e6}, BF16, base, next); got != Delta {
+			t.Fatalf("chunk %d: Select() = %v, want %v (%s)", i, got, Delta, c.Explain())
+		}
+		c.Rates.ObserveEncode(Delta, BF16, 100e6, time.Second)
+	}
+}
+
 // TestSelectorIgnoresBriefLinkSpeedChanges changes a link's speed briefly and then permanently.
 // Only the permanent change may switch the codec.
 func TestSelectorIgnoresBriefLinkSpeedChanges(t *testing.T) {

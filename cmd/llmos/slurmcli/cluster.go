@@ -8,11 +8,13 @@ import (
 	"slices"
 	"strings"
 
-	"llmos/fsm/state"
 	"llmos/proto/client"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/slurm"
 )
+
+// defaultQueue is the queue of a job that names none.
+const defaultQueue = "default"
 
 // This file maps partitions, features and GPU types to the queues and nodes of llmos.
 
@@ -65,7 +67,7 @@ func (c *command) listPartitions(ctx context.Context, nodes []*pb.NodeView) (all
 			delete(labelled, q.Name)
 		}
 		p.nodes = slices.DeleteFunc(slices.Clone(p.nodes), func(n *pb.NodeView) bool {
-			return len(n.Node.Queues) > 0 && !slices.ContainsFunc(n.Node.Queues, func(root string) bool { return state.IsQueueWithin(q.Name, root) })
+			return len(n.Node.Queues) > 0 && !slices.ContainsFunc(n.Node.Queues, func(root string) bool { return strings.HasPrefix(q.Name+"/", root+"/") })
 		})
 		all = append(all, p)
 	}

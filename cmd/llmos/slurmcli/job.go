@@ -9,7 +9,7 @@ import (
 	"strings"
 	"time"
 
-	"llmos/fsm/state"
+	"llmos/proto/client"
 	"llmos/proto/compat"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/slurm"
@@ -70,7 +70,7 @@ func (j *job) state() string {
 }
 
 func (j *job) isPending() bool  { return j.State == pb.JobState_JOB_STATE_PENDING }
-func (j *job) isFinished() bool { return state.IsJobFinished(j.State) }
+func (j *job) isFinished() bool { return client.Finished(j.State) }
 
 func (j *job) option(name string) string { return j.Spec.GetSlurm().GetOptions()[name] }
 
@@ -109,10 +109,12 @@ func (j *job) arrayIndex() string {
 	return cmp.Or(j.indices, strconv.Itoa(int(j.ArrayIndex)))
 }
 
-func (j *job) name() string { return cmp.Or(j.option("job-name"), state.JobName(j.Spec)) }
+func (j *job) name() string {
+	return cmp.Or(j.option("job-name"), j.Spec.GetName(), j.Spec.GetGenerateName())
+}
 
 func (j *job) partition() string {
-	return slurm.Partition(j.Spec.GetSlurm().GetOptions(), state.JobQueue(j.Spec))
+	return slurm.Partition(j.Spec.GetSlurm().GetOptions(), cmp.Or(j.Spec.GetQueue(), defaultQueue))
 }
 
 func (j *job) qos() string { return cmp.Or(j.option("qos"), "normal") }
@@ -163,7 +165,13 @@ func totalShare(spec *pb.JobSpec) (s slurm.Share) {
 	return s
 }
 
-func (j *job) nodeCount() int { return cmp.Or(len(j.hosts), state.WorldSize(j.Spec)) }
+func (j *job) nodeCount() int {
+	requested := 0
+	for _, r := range j.Spec.GetRoles() {
+		requested += int(r.Count)
+	}
+	return cmp.Or(len(j.hosts), requested)
+}
 
 // tres formats resources as squeue and scontrol do.
 func tres(s slurm.Share, nodes int) string {

@@ -8,7 +8,6 @@ import (
 	"strconv"
 	"strings"
 
-	"llmos/fsm/state"
 	"llmos/proto/client"
 	"llmos/proto/indices"
 	pb "llmos/proto/llmos/v1"
@@ -28,7 +27,7 @@ func (c *command) listJobs(ctx context.Context, req *pb.ListJobsRequest) (jobs [
 		for _, v := range resp.Jobs {
 			if req.After = v.Job.Id; v.Job.Spec.Array != nil {
 				arrays[v.Job.Id] = v.Job
-			} else if !state.IsParentJob(v.Job) {
+			} else if spec := v.Job.GetSpec(); spec.GetArray() == nil && spec.GetCron() == nil && v.Job.GetServing() == nil {
 				jobs = append(jobs, &job{Job: v.Job, view: v, array: arrays[v.Job.Parent], user: v.Job.Spec.Slurm.GetUser(), now: c.now})
 			}
 		}

@@ -10,7 +10,6 @@ import (
 	"strings"
 	"time"
 
-	"llmos/fsm/state"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/rankaddr"
 	"llmos/proto/slurm"
@@ -172,7 +171,7 @@ func (c *command) describePartitions(ctx context.Context) ([]*pb.NodeView, []*pa
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	queue, err := c.cluster.DefaultQueue(ctx)
-	if p := findPartition(partitions, cmp.Or(queue, state.DefaultQueue)); p != nil {
+	if p := findPartition(partitions, cmp.Or(queue, defaultQueue)); p != nil {
 		p.isDefault = true
 	}
 	return nodes, partitions, err
