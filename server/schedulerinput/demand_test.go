@@ -36,8 +36,8 @@ func TestNodeLabelsMergeCustomAndBuiltInLabels(t *testing.T) {
 	n := &pb.Node{Os: "linux", CpuModel: "EPYC", TaskUser: "train", BoundsNetwork: true, CheckpointTrees: true, Sandbox: &pb.NodeSandbox{},
 		Labels: map[string]string{"os": "mine", "rack": "r7"}}
 	got := NodeLabels(n)
-	if len(got) != 3 || got["os"] != "mine" || got["cpu_model"] != "EPYC" || got["rack"] != "r7" || len(n.Labels) != 2 {
-		t.Errorf("NodeLabels() = %v for the custom labels %v, want both unchanged custom labels plus cpu_model", got, n.Labels)
+	if len(got) != 4 || got[labelNodeSize] == "" || got["os"] != "mine" || got["cpu_model"] != "EPYC" || got["rack"] != "r7" || len(n.Labels) != 2 {
+		t.Errorf("NodeLabels() = %v for the custom labels %v, want both unchanged custom labels plus cpu_model and the size", got, n.Labels)
 	}
 }
 

@@ -15,6 +15,7 @@ import (
 	"mvdan.cc/sh/v3/syntax"
 
 	"llmos/cmd/llmos/cli"
+	"llmos/proto/slurm"
 )
 
 // checkShellScriptIsValid parses a shell script, and checks its llmos commands, make targets and example files.
@@ -97,6 +98,10 @@ func checkMakeTargetsExist(root string, args []string) error {
 
 // checkCommandLineParses parses the arguments of llmos as the binary does, but does not run the command.
 func checkCommandLineParses(args []string) error {
+	if isSlurmCommand(args) {
+		_, _, err := slurm.Scan(slurm.CommandNamed(args[0]), args[1:])
+		return err
+	}
 	cmd, args, err := cli.CommandTree().Find(args)
 	if err != nil {
 		return err
@@ -111,11 +116,16 @@ func checkCommandLineParses(args []string) error {
 	return errors.Join(cmd.ValidateArgs(cmd.Flags().Args()), cmd.ValidateRequiredFlags(), cmd.ValidateFlagGroups())
 }
 
+func isSlurmCommand(args []string) bool { return len(args) > 0 && slurm.CommandNamed(args[0]) != 0 }
+
 var lowercaseWord = regexp.MustCompile(`^[a-z][a-z-]*$`)
 
 // checkCommandAndFlagsExist checks a command that is mentioned in a sentence. A mention may omit arguments
 // and flag values, so only the names of the command and its flags are checked.
 func checkCommandAndFlagsExist(tree *cobra.Command, words []string) error {
+	if isSlurmCommand(words) {
+		return checkCommandLineParses(words)
+	}
 	cmd, rest, _ := tree.Find(words) // Find fails only for commands without an Args function
 	if len(rest) > 0 && cmd.HasSubCommands() && lowercaseWord.MatchString(rest[0]) && cmd.ValidateArgs(rest[:1]) != nil {
 		return fmt.Errorf("%s has no subcommand %q", cmd.CommandPath(), rest[0])

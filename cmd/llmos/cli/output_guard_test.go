@@ -155,6 +155,8 @@ agent leave --help
 agent --check --data-dir agent --listen 127.0.0.1:0 --devices none
 service
 slurm
+slurm check $(printf '#!/bin/sh\n#SBATCH -N 2\n' >job.sbatch && echo job.sbatch)
+slurm install links
 service install
 login $(llmos token create --role user -q) --server $(llmos status -o json | grep -o '127.0.0.1:[0-9]*' | head -1) --client-dir second
 context

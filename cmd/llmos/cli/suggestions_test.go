@@ -11,6 +11,8 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+
+	"llmos/proto/slurm"
 )
 
 func TestSuggestedCommandsGetTheClusterFlags(t *testing.T) {
@@ -86,7 +88,7 @@ func TestEverySuggestionInTheSourcesIsRecognized(t *testing.T) {
 			text, _ := strconv.Unquote(literal.Value)
 			for _, m := range suggestion.FindAllStringSubmatch(text, -1) {
 				cmd, length := a.findMentionedCommand(m[3])
-				if cmd == nil && m[2] == ":" {
+				if cmd == nil && m[2] == ":" && slurm.CommandNamed(strings.Fields(m[3])[0]) == 0 { // Slurm's commands have no cluster flags
 					t.Errorf("%s: %q suggests an unknown command", at, m[0])
 				}
 				if cmd == nil || cmd.Flags().Lookup("context") == nil || regexp.MustCompile(`--(help|context|client-dir)|, which starts`).MatchString(m[3]) {
@@ -119,7 +121,7 @@ func isFlagDefinition(n ast.Node) bool {
 func TestMessagesDoNotBypassTheClusterFlags(t *testing.T) {
 	// These files pass on the streams, or write data, task output or a daemon's log to them.
 	allowed := strings.Fields(`agent.go app.go audit.go batch.go build_env.go build_log.go completion.go context.go debug.go exec.go forecast.go gateway.go
-		history.go logs.go notify.go output_guard.go root.go run.go secret.go server.go service.go simulate.go ssh.go
+		history.go logs.go notify.go output_guard.go root.go run.go secret.go server.go service.go setup.go simulate.go ssh.go
 		serve.go user.go version.go wait.go`)
 	inspectSources(t, ".", func(at token.Position, n ast.Node) bool {
 		if call, is := n.(*ast.CallExpr); is && len(call.Args) > 1 && isAppStream(call.Args[0]) && at.Filename != "app.go" {

@@ -37,5 +37,7 @@ class Model(pl.LightningModule):
         return torch.optim.SGD(self.parameters(), lr=0.01)
 
 
-trainer = pl.Trainer(accelerator="cpu", devices=1, num_nodes=2, strategy="ddp", max_epochs=-1, logger=False, enable_checkpointing=False, enable_progress_bar=False)
+trainer = pl.Trainer(
+    accelerator="cpu", devices=1, num_nodes=2, strategy="ddp", max_epochs=-1, logger=False, enable_checkpointing=False, enable_progress_bar=False
+)
 trainer.fit(Model(), torch.utils.data.DataLoader(torch.randn(4096, 4), batch_size=2))
