@@ -144,7 +144,8 @@ func (n *node) handle(c *conn, req *request) {
 	}
 }
 
-var errJobEnding = errors.New("Job/step already completing or completed") //nolint:staticcheck // Slurm's words
+//lint:ignore ST1005 Slurm's words
+var errJobEnding = errors.New("Job/step already completing or completed")
 
 // register adds a launch. The caller must call unregister.
 func (n *node) register(l *launch) error {

@@ -32,7 +32,9 @@ type StepConfig struct {
 var StepSignals = []os.Signal{syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP, syscall.SIGQUIT, syscall.SIGUSR1, syscall.SIGUSR2, syscall.SIGALRM, syscall.SIGWINCH}
 
 // ErrInterrupted means that a signal arrived before the step started.
-var ErrInterrupted = errors.New("Cancelled pending job step") //nolint:staticcheck // Slurm's words
+//
+//lint:ignore ST1005 Slurm's words
+var ErrInterrupted = errors.New("Cancelled pending job step")
 
 // stepRun is the client's state of a running step.
 type stepRun struct {
@@ -79,7 +81,8 @@ func (c *Client) RunStep(ctx context.Context, conf StepConfig) (int, error) {
 	}
 	defer head.close()
 	if err := r.awaitGrant(head); err != nil {
-		return 1, fmt.Errorf("Unable to create step for job %s: %w", conf.Env["SLURM_JOB_ID"], err) //nolint:staticcheck // Slurm's words
+		//lint:ignore ST1005 Slurm's words
+		return 1, fmt.Errorf("Unable to create step for job %s: %w", conf.Env["SLURM_JOB_ID"], err)
 	}
 	if err = r.run(ctx, c); err != nil {
 		r.result = exit{Code: 1}

@@ -48,7 +48,9 @@ func NewStepLedger(job *pb.SlurmAllocation, hosts []string) *StepLedger {
 }
 
 // ErrBusy means that a step fits the job, but must wait for other steps.
-var ErrBusy = errors.New("Requested nodes are busy") //nolint:staticcheck // Slurm's words, which scripts search for
+//
+//lint:ignore ST1005 Slurm's words, which scripts search for
+var ErrBusy = errors.New("Requested nodes are busy")
 
 // Acquire lays out a step with the given srun options, and reserves its resources.
 func (l *StepLedger) Acquire(v Values) (*Step, error) {
@@ -215,10 +217,12 @@ func (l *StepLedger) place(r stepRequest) (*Step, error) {
 	}
 	for _, n := range l.job.Nodes {
 		if r.GPUsPerNode > int(n.Gpus) || r.GPUs > 0 && n.Gpus == 0 || r.GPUsPerTask*r.Tasks > int(n.Gpus)*r.MinNodes {
-			return nil, errors.New("Invalid generic resource (gres) specification: the step asks for more GPUs than the job has") //nolint:staticcheck // Slurm's words
+			//lint:ignore ST1005 Slurm's words
+			return nil, errors.New("Invalid generic resource (gres) specification: the step asks for more GPUs than the job has")
 		}
 	}
-	return nil, errors.New("More processors requested than permitted") //nolint:staticcheck // Slurm's words
+	//lint:ignore ST1005 Slurm's words
+	return nil, errors.New("More processors requested than permitted")
 }
 
 // dealOut gives out total items to the parts in turn, up to each part's limit. It returns nil if the

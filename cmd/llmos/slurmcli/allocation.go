@@ -45,7 +45,8 @@ func (c *command) allocate(ctx context.Context, defaultName string, signals <-ch
 		resp, err = c.submit(ctx, v, spec, nil)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("Unable to allocate resources: %w", err) //nolint:staticcheck // Slurm's words
+		//lint:ignore ST1005 Slurm's words
+		return nil, fmt.Errorf("Unable to allocate resources: %w", err)
 	}
 	a := &allocation{id: resp.JobId, number: resp.JobNumber, spec: spec}
 	view, err := c.awaitStart(ctx, a, signals)
@@ -110,13 +111,16 @@ func (c *command) awaitStart(ctx context.Context, a *allocation, signals <-chan 
 			}
 		case <-giveUp:
 			if isPending() {
-				return nil, fmt.Errorf("Unable to allocate resources: %w", slurm.ErrBusy) //nolint:staticcheck // Slurm's words
+				//lint:ignore ST1005 Slurm's words
+				return nil, fmt.Errorf("Unable to allocate resources: %w", slurm.ErrBusy)
 			}
 		case err := <-ended:
-			return nil, errors.Join(fmt.Errorf("Job allocation %d has been revoked: %s", a.number, last.GetJob().GetReason()), err) //nolint:staticcheck // Slurm's words
+			//lint:ignore ST1005 Slurm's words
+			return nil, errors.Join(fmt.Errorf("Job allocation %d has been revoked: %s", a.number, last.GetJob().GetReason()), err)
 		case sig := <-signals:
 			if sig != syscall.SIGWINCH {
-				return nil, fmt.Errorf("Job allocation %d has been revoked", a.number) //nolint:staticcheck // Slurm's words
+				//lint:ignore ST1005 Slurm's words
+				return nil, fmt.Errorf("Job allocation %d has been revoked", a.number)
 			}
 		}
 	}
@@ -134,7 +138,8 @@ func (c *command) connectToNumber(ctx context.Context, number string) (*slurmnod
 	}
 	view, err := call(ctx, c, (*client.Client).GetJob, &pb.GetJobRequest{JobId: number})
 	if err != nil {
-		return nil, fmt.Errorf("Unable to confirm allocation for job %s: %w", number, err) //nolint:staticcheck // Slurm's words
+		//lint:ignore ST1005 Slurm's words
+		return nil, fmt.Errorf("Unable to confirm allocation for job %s: %w", number, err)
 	}
 	return c.connectToJob(ctx, view)
 }

@@ -160,7 +160,8 @@ func (s *nodeSelection) selectByName(v slurm.Values, all []*pb.NodeView, r *slur
 		return !slices.ContainsFunc(all, func(n *pb.NodeView) bool { return n.Node.Name == name })
 	}
 	if named := slices.Concat(required, excluded); slices.ContainsFunc(named, isUnknown) {
-		return fmt.Errorf("Invalid node name specified: %s; to list the nodes, run: llmos sinfo -N", named[slices.IndexFunc(named, isUnknown)]) //nolint:staticcheck // Slurm's words
+		//lint:ignore ST1005 Slurm's words
+		return fmt.Errorf("Invalid node name specified: %s; to list the nodes, run: llmos sinfo -N", named[slices.IndexFunc(named, isUnknown)])
 	}
 	if len(excluded) > 0 {
 		s.restrict(&pb.Expr{Expr: &pb.Expr_Not{Not: labelMatch("node", excluded...)}}, func(n *pb.Node) bool { return !slices.Contains(excluded, n.Name) })
@@ -224,7 +225,8 @@ func (s *nodeSelection) selectByFeatures(constraint string, all []*pb.NodeView) 
 			}
 		}
 		if len(matches) == 0 {
-			return fmt.Errorf("Invalid feature specification: no node has the label or GPU model %s", group) //nolint:staticcheck // Slurm's words
+			//lint:ignore ST1005 Slurm's words
+			return fmt.Errorf("Invalid feature specification: no node has the label or GPU model %s", group)
 		}
 		s.restrict(anyOf(matches), func(n *pb.Node) bool {
 			return slices.ContainsFunc(features, func(feature string) bool { _, _, found := featureLabel(n, feature); return found })

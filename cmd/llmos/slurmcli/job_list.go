@@ -147,7 +147,8 @@ func expandJobIDs(lists ...string) (ids []string, _ error) {
 		}
 		expanded, err := slurm.ExpandHosts(strings.ReplaceAll(list, "_*", ""))
 		if err != nil {
-			return nil, fmt.Errorf("Invalid job id %s", list) //nolint:staticcheck // Slurm's words
+			//lint:ignore ST1005 Slurm's words
+			return nil, fmt.Errorf("Invalid job id %s", list)
 		}
 		ids = append(ids, expanded...)
 	}
@@ -182,7 +183,8 @@ func (c *command) newJobFilter(stateOption, accountOption string) (f jobFilter, 
 			break
 		}
 		if f.states = append(f.states, stateIndex(name)); stateIndex(name) < 0 {
-			return f, fmt.Errorf("Invalid job state specified: %s", name) //nolint:staticcheck // Slurm's words
+			//lint:ignore ST1005 Slurm's words
+			return f, fmt.Errorf("Invalid job state specified: %s", name)
 		}
 	}
 	f.hosts, err = slurm.ExpandHosts(v["nodelist"])

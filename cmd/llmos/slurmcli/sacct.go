@@ -152,7 +152,8 @@ func parseSacctFormat(format string) (columns []sacctField, _ error) {
 			continue
 		}
 		if i < 0 {
-			return nil, fmt.Errorf("Invalid field requested: %q", item) //nolint:staticcheck // Slurm's words
+			//lint:ignore ST1005 Slurm's words
+			return nil, fmt.Errorf("Invalid field requested: %q", item)
 		}
 		if n, err := strconv.Atoi(width); err == nil && n != 0 {
 			fields[i].width = max(-maxColumnWidth, min(n, maxColumnWidth))

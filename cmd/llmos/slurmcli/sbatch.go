@@ -43,7 +43,8 @@ func (c *command) sbatch(ctx context.Context) error {
 	}
 	switch {
 	case err != nil:
-		return fmt.Errorf("Batch job submission failed: %w", err) //nolint:staticcheck // Slurm's words
+		//lint:ignore ST1005 Slurm's words
+		return fmt.Errorf("Batch job submission failed: %w", err)
 	case c.options.Has("parsable"):
 		c.printf("%d\n", resp.JobNumber)
 	case !c.options.Has("quiet"):
@@ -59,7 +60,8 @@ func (c *command) sbatch(ctx context.Context) error {
 func (c *command) readBatchScript() (script, name, path string, err error) {
 	switch {
 	case c.options.Has("wrap") && len(c.operands) > 0:
-		return "", "", "", errors.New("Script arguments not permitted with --wrap option") //nolint:staticcheck // Slurm's words
+		//lint:ignore ST1005 Slurm's words
+		return "", "", "", errors.New("Script arguments not permitted with --wrap option")
 	case c.options.Has("wrap"):
 		return "#!/bin/sh\n:\n" + c.options["wrap"] + "\n", "wrap", "", nil // the empty command ends the header
 	case len(c.operands) == 0:
@@ -83,7 +85,8 @@ func (c *command) readBatchScript() (script, name, path string, err error) {
 func readScriptFile(path string) (string, error) {
 	f, err := os.Open(path)
 	if err != nil {
-		return "", fmt.Errorf("Unable to open file %s: %w", path, errors.Unwrap(err)) //nolint:staticcheck // Slurm's words
+		//lint:ignore ST1005 Slurm's words
+		return "", fmt.Errorf("Unable to open file %s: %w", path, errors.Unwrap(err))
 	}
 	defer f.Close()
 	return readScript(f)

@@ -20,7 +20,8 @@ func (c *command) scancel(ctx context.Context) error {
 	v := c.options
 	sig := taskconventions.ParseSignal(cmp.Or(v["signal"], "KILL"))
 	if sig == 0 {
-		return fmt.Errorf("Unknown job signal: %s", v["signal"]) //nolint:staticcheck // Slurm's words
+		//lint:ignore ST1005 Slurm's words
+		return fmt.Errorf("Unknown job signal: %s", v["signal"])
 	}
 	filter, err1 := c.newJobFilter("states", "account")
 	ids, err2 := expandJobIDs(c.operands...)
@@ -28,11 +29,13 @@ func (c *command) scancel(ctx context.Context) error {
 		return err
 	}
 	if i := slices.IndexFunc(ids, func(id string) bool { return strings.Trim(strings.TrimSuffix(id, ".batch"), "0123456789_.") != "" }); i >= 0 {
-		return fmt.Errorf("Invalid job id %s; to cancel by name, use --name", ids[i]) //nolint:staticcheck // Slurm's words
+		//lint:ignore ST1005 Slurm's words
+		return fmt.Errorf("Invalid job id %s; to cancel by name, use --name", ids[i])
 	}
 	if len(ids) == 0 {
 		if !slices.ContainsFunc([]string{"user", "name", "partition", "account", "qos", "nodelist", "states"}, func(name string) bool { return len(v.List(name)) > 0 }) && !v.Has("me") {
-			return errors.New("No job identification provided") //nolint:staticcheck // Slurm's words
+			//lint:ignore ST1005 Slurm's words
+			return errors.New("No job identification provided")
 		}
 		c.onlyOwnJobs(&filter)
 	}
@@ -47,7 +50,8 @@ func (c *command) scancel(ctx context.Context) error {
 	var whole []*job
 	report := func(id string, err error) {
 		if err != nil {
-			c.printError(fmt.Errorf("Kill job error on job id %s: %w", id, err)) //nolint:staticcheck // Slurm's words
+			//lint:ignore ST1005 Slurm's words
+			c.printError(fmt.Errorf("Kill job error on job id %s: %w", id, err))
 			result = exitCode(1)
 		}
 	}

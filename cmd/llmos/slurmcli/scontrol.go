@@ -64,7 +64,8 @@ func (c *command) changeJobs(ctx context.Context, args []string, change *pb.JobC
 		return err
 	}
 	if len(ids) == 0 {
-		return errors.New("No job identification provided") //nolint:staticcheck // Slurm's words
+		//lint:ignore ST1005 Slurm's words
+		return errors.New("No job identification provided")
 	}
 	_, err = call(ctx, c, (*client.Client).UpdateJobs, &pb.UpdateJobsRequest{JobIds: ids, Change: change})
 	return err

@@ -33,7 +33,8 @@ func (c *command) srun(ctx context.Context) error {
 		c.printf("MPI plugin types are...\n\tnone\n\tpmix\n")
 		return nil
 	case len(c.operands) == 0:
-		return errors.New("No command given to execute") //nolint:staticcheck // Slurm's words
+		//lint:ignore ST1005 Slurm's words
+		return errors.New("No command given to execute")
 	case isHeterogeneous(c.operands):
 		return slurm.ErrHeterogeneous
 	}

@@ -110,7 +110,8 @@ func (c *command) buildSpec(ctx context.Context, v slurm.Values, fields string) 
 	spec.Queue = cmp.Or(queue, spec.Queue, c.cluster.ContextQueue)
 	shares, models, err := layOut(r, selection)
 	if err != nil {
-		return nil, fmt.Errorf("Requested node configuration is not available: %w", err) //nolint:staticcheck // Slurm's words
+		//lint:ignore ST1005 Slurm's words
+		return nil, fmt.Errorf("Requested node configuration is not available: %w", err)
 	}
 	if len(shares) < r.MinNodes {
 		c.notef("Warning: can't run %d processes on %d nodes, setting nnodes to %d", r.Tasks, r.MinNodes, len(shares))
