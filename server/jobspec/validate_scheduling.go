@@ -63,7 +63,7 @@ func (vl *validator) checkDependencies(s *pb.JobSpec) {
 		case taken:
 			vl.addErrorf(field, "dependency %s is already listed in after[%d]", quoteInput(dep.Job), first).Hint("remove the duplicate")
 		case dep.Kind < 0 || dep.Kind > pb.DependencyKind_DEPENDENCY_KIND_FAILED:
-			vl.addErrorf(field+".on", "unknown dependency condition %d", dep.Kind).Hint("use ok, any, failed or each")
+			vl.addErrorf(field+".on", "unknown dependency condition %d", dep.Kind).Hint("use ok, any, failed, each or started")
 		case dep.Started && (dep.Kind != pb.DependencyKind_DEPENDENCY_KIND_ANY || dep.Each):
 			vl.addErrorf(field+".on", "a dependency on a job's start must have the condition any").Hint("use on: started")
 		case dep.Each && s.Array == nil:

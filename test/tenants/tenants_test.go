@@ -47,6 +47,7 @@ func TestTeamsCannotAccessEachOthersData(t *testing.T) {
 }
 
 func testIsolation(t *testing.T, o clusterOptions) {
+	o.agentArgs = append(o.agentArgs, "--cpu", "8") // each Slurm job reserves a CPU
 	c := startCluster(t, o)
 	blue := c.createBlueObjects()
 	before := c.describeBlueObjects(blue)

@@ -95,7 +95,7 @@ func (s *specFlags) addInteractiveFlags(f *pflag.FlagSet) {
 		f.Lookup(name).Hidden = true
 	}
 	f.Lookup("name").Usage = "give the job this `NAME`, which must be unique among the queue's unfinished jobs (default: shell or notebook)"
-	f.Lookup("may").Usage = "grant the tasks a `PERMISSION`; the only permission is \"submit\", which lets tasks submit jobs to the same queue (default: submit); pass --may= to grant none"
+	f.Lookup("may").Usage = "grant the tasks a `PERMISSION`; \"submit\" lets tasks submit jobs to the same queue, and \"manage\" also lets them manage your jobs there (default: submit); pass --may= to grant none"
 }
 
 // specForInteractiveJob builds the spec of a shell or notebook job. The job may submit other jobs

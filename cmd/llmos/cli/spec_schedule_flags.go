@@ -53,7 +53,7 @@ func (s *scheduleFlags) addFlags(f *pflag.FlagSet) {
 	f.StringVar(&s.store, "store", "", "copy the job's checkpoints and outputs to `LOCATION`, an s3:// URL or a directory that all nodes share (default: the store of the queue)")
 	f.StringVar(&s.reservation, "reservation", "", "run the job on the capacity of the reservation `NAME` (see \"llmos reserve\")")
 	f.StringVar(&s.where, "where", "", "run only on nodes that match `EXPRESSION`, such as 'gpu_model = H100-80GB and not rack = r7'")
-	f.StringSliceVar(&s.may, "may", nil, "grant the tasks a `PERMISSION`; the only permission is \"submit\", which lets tasks submit jobs to the same queue")
+	f.StringSliceVar(&s.may, "may", nil, "grant the tasks a `PERMISSION`; \"submit\" lets tasks submit jobs to the same queue, and \"manage\" also lets them manage your jobs there")
 	f.StringVar(&s.within, "within", "", "place all tasks in the same topology `DOMAIN`: node, rack, zone or another node label")
 	f.StringVar(&s.notify, "notify", "", "send the job's events to your notification `DESTINATION[:EVENTS]`, such as team:failed,stalled (default event: finished; see \"llmos notify\")")
 }

@@ -78,7 +78,7 @@ func (c *command) newSpec(v slurm.Values, fields string) (spec *pb.JobSpec, r sl
 	spec.GenerateName = jobspec.NameFromText(strings.TrimSuffix(strings.TrimSuffix(strings.TrimSuffix(v["job-name"], ".sh"), ".sbatch"), ".slurm"))
 	spec.Framework, spec.May = pb.Framework_FRAMEWORK_NONE, []string{taskconventions.PermissionManage}
 	role := spec.Roles[0]
-	role.Command, role.Ports, role.User = []string{"${LLMOS_PROGRAM}", slurm.NodeCommand}, []string{slurm.PortName}, v["uid"]
+	role.Command, role.Ports = []string{"${LLMOS_PROGRAM}", slurm.NodeCommand}, []string{slurm.PortName}
 	role.GraceMs = cmp.Or(role.GraceMs, stopGrace.Milliseconds())
 	if spec.Slurm.Batch {
 		role.Workdir = v["chdir"]
