@@ -125,8 +125,8 @@ func (a *applier) changeServiceOwner(service *pb.Job, change func(*pb.ServiceOwn
 	return a.txn.PutJob(next)
 }
 
-// assignSlots gives each slot of an owned service whose replica is not running to a ready replica
-// without a slot. A replica that is only unready keeps its slot, because a client may have paused it.
+// assignSlots reassigns the slots of an owned service whose replicas are not running. Each such slot goes to a
+// ready replica that has no slot. A replica that is only unready keeps its slot, because a client may have paused it.
 func (a *applier) assignSlots(service *pb.Job) *pb.Fault {
 	if service.GetServing().GetOwner() == nil {
 		return nil
@@ -152,7 +152,7 @@ func (a *applier) restartsInPlace(job *pb.Job, attempt *pb.Attempt) bool {
 		(job.Fruitless == 0 || a.txn.TimeMS()-attempt.PlacedMs >= minReadyForRestartMS)
 }
 
-// passPriorityToServices gives the services of a job, and their replicas, the job's priority.
+// passPriorityToServices copies a job's priority to the job's services and their replicas.
 func (a *applier) passPriorityToServices(owner *pb.Job) (f *pb.Fault) {
 	for _, service := range a.unfinishedServices(owner) {
 		for _, job := range append(a.txn.Replicas(service.Id), service) {

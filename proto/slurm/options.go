@@ -248,7 +248,7 @@ var Options = []Option{
 	{Name: "allclusters", Short: 'L', Commands: Sacct, Support: Ignored},
 	{Name: "allocations", Short: 'X', Commands: Sacct},
 	{Name: "allusers", Short: 'a', Commands: Sacct},
-	{Name: "batch-script", Short: 'B', Commands: Sacct, Support: Rejected, Aliases: "env-vars", Note: "llmos returns a job's script and environment to nobody."},
+	{Name: "batch-script", Short: 'B', Commands: Sacct, Support: Rejected, Aliases: "env-vars", Note: "llmos does not show a job's script or environment."},
 	{Name: "brief", Short: 'b', Commands: Sacct},
 	{Name: "delimiter", Argument: Required, Commands: Sacct},
 	{Name: "duplicates", Short: 'D', Commands: Sacct, Support: Ignored, Note: "A requeued job has one row. For its attempts, use llmos why."},

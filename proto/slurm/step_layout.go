@@ -225,7 +225,7 @@ func (l *StepLedger) place(r stepRequest) (*Step, error) {
 	return nil, errors.New("More processors requested than permitted")
 }
 
-// dealOut gives out total items to the parts in turn, up to each part's limit. It returns nil if the
+// dealOut distributes total items round-robin, up to each part's limit. It returns nil if the
 // limits are too low.
 func dealOut(total int, limits []int) []int {
 	parts := make([]int, len(limits))

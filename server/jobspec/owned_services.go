@@ -160,7 +160,7 @@ func (vl *validator) checkServiceReferences(s *pb.JobSpec, urls []string) {
 	}
 }
 
-// AddServicePorts gives the first role the ports for the stable addresses of the job's services. A
+// AddServicePorts adds ports to the first role for the stable addresses of the job's services. A
 // service gets no replica addresses if the role cannot have that many ports. The spec must be valid,
 // and its roles must have their final order.
 func AddServicePorts(spec *pb.JobSpec) {

@@ -157,7 +157,7 @@ func (p *Plan) startServers(clusterID string, statusErr error) error {
 	return invalidf("the hosts belong to cluster %s, but none of them runs a server; nothing was changed", clusterID).Hint("also list a server host of that cluster")
 }
 
-// chooseServers gives the server role to more hosts, until the cluster has count servers.
+// chooseServers assigns the server role to more hosts, until the cluster has count servers.
 func (p *Plan) chooseServers(count int) error {
 	have, separate, growing := 0, false, false
 	for _, s := range p.status.GetServers() {

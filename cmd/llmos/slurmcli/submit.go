@@ -83,7 +83,7 @@ func (c *command) newSpec(v slurm.Values, fields string) (spec *pb.JobSpec, r sl
 	if spec.Slurm.Batch {
 		role.Workdir = v["chdir"]
 	} else {
-		spec.NoRequeue = true // nobody would use a second attempt
+		spec.NoRequeue = true // srun and salloc exit when the first attempt ends
 	}
 	return spec, r, slurm.ApplyScheduling(spec, v, c.now)
 }
