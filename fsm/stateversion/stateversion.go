@@ -70,7 +70,7 @@ const (
 	UploadedCode  = 7 // temporary artifact versions and Node.task_platform
 )
 
-// State version 8, which is not released yet.
+// State version 8.
 const (
 	AdapterNames     = 8 // the adapter names of services, which conflict like model names
 	BuildInputs      = 8 // the build inputs of artifact versions
@@ -98,3 +98,6 @@ const (
 	RelayedReplicas = 8
 	Weights         = 8 // services whose weights follow a job or an artifact
 )
+
+// State version 9, which is not released yet.
+const ()
