@@ -24,14 +24,9 @@ var filesAllowedToOpen = map[string]string{
 	"cmd/llmos/taskattach/ssh_config.go":          "the SSH client's configuration, which gets one line and stays as it is, byte by byte",
 }
 
-// filesAllowedToParse lists the files that parse machine-written YAML or CSV, and what they parse.
-var filesAllowedToParse = map[string]string{
-	"agent/exec/container/nvidia.go": "descriptions of devices that nvidia-ctk writes",
-}
-
 // TestUserFilesAreReadThroughTextfilePackage checks that files written by users are read through
 // proto/textfile, which handles the encodings of editors and spreadsheets and enforces size limits.
-// The rule covers every file that cmd opens, and all YAML and CSV.
+// The rule covers every file that cmd opens, and all CSV.
 func TestUserFilesAreReadThroughTextfilePackage(t *testing.T) {
 	used := map[string]bool{}
 	for _, s := range repositorySources(t) {
@@ -44,20 +39,36 @@ func TestUserFilesAreReadThroughTextfilePackage(t *testing.T) {
 		} else if isWithinDir(s.dir, "cmd") && reads != "" {
 			t.Errorf("%s calls %s: open users' files with proto/textfile/open, or add a machine-written file to filesAllowedToOpen", s.path, reads)
 		}
-		parses := firstCallTo(s, "csv.NewReader", "yaml.Unmarshal", "yaml.UnmarshalWithOptions", "yaml.NewDecoder", "parser.ParseBytes")
-		if _, machine := filesAllowedToParse[s.path]; machine {
-			used[s.path] = parses != ""
-		} else if parses != "" && !slices.ContainsFunc(s.imports(), func(path string) bool { return isWithinDir(path, "proto/textfile") }) {
+		parses := firstCallTo(s, "csv.NewReader")
+		if parses != "" && !slices.ContainsFunc(s.imports(), func(path string) bool { return isWithinDir(path, "proto/textfile") }) {
 			t.Errorf("%s calls %s: decode the text with proto/textfile first", s.path, parses)
 		}
 	}
 	for path, still := range used {
 		if !still {
-			t.Errorf("%s no longer reads files; remove it from filesAllowedToOpen or filesAllowedToParse", path)
+			t.Errorf("%s no longer reads files; remove it from filesAllowedToOpen", path)
 		}
 	}
-	if len(used) != len(filesAllowedToOpen)+len(filesAllowedToParse) {
-		t.Errorf("filesAllowedToOpen and filesAllowedToParse name %d files, but only %d exist; remove the others", len(filesAllowedToOpen)+len(filesAllowedToParse), len(used))
+	if len(used) != len(filesAllowedToOpen) {
+		t.Errorf("filesAllowedToOpen names %d files, but only %d exist; remove the others", len(filesAllowedToOpen), len(used))
+	}
+}
+
+// TestYAMLIsParsedThroughBoundedYAMLPackage checks that no code bypasses the limits on the size of
+// a YAML file and on the expansion of its aliases.
+func TestYAMLIsParsedThroughBoundedYAMLPackage(t *testing.T) {
+	for _, s := range repositorySources(t) {
+		if s.test || isWithinDir(s.dir, "test") || s.dir == "proto/textfile/boundedyaml" {
+			continue
+		}
+		if !slices.ContainsFunc(s.imports(), func(path string) bool { return isWithinDir(path, "github.com/goccy/go-yaml") }) {
+			continue
+		}
+		parses := firstCallTo(s, "yaml.Unmarshal", "yaml.UnmarshalWithOptions", "yaml.UnmarshalContext", "yaml.NewDecoder", "yaml.YAMLToJSON",
+			"parser.Parse", "parser.ParseBytes", "lexer.Tokenize")
+		if parses != "" {
+			t.Errorf("%s calls %s: parse YAML with proto/textfile/boundedyaml", s.path, parses)
+		}
 	}
 }
 

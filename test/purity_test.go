@@ -42,6 +42,7 @@ var purePackages = []string{
 	"proto/subjobs",
 	"proto/taskconventions",
 	"proto/textfile",
+	"proto/textfile/boundedyaml",
 	"server/autopilot",
 	"server/controller",
 	"server/cron",

@@ -6,11 +6,11 @@ import (
 	"strings"
 
 	"github.com/goccy/go-yaml"
-	"github.com/goccy/go-yaml/lexer"
 	"github.com/goccy/go-yaml/token"
 
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/textfile/boundedyaml"
 )
 
 // This file prepares hand-written YAML for the parser. It normalizes the encoding and rejects
@@ -32,11 +32,21 @@ const (
 // NormalizeYAML normalizes a YAML file and rejects lookalike characters. An error is a *fault.Error
 // with a line number.
 func NormalizeYAML(src []byte) (text []byte, err error) {
+	return NormalizeYAMLWithLimit(src, boundedyaml.MaxTokens)
+}
+
+// NormalizeYAMLWithLimit is like NormalizeYAML for a file type with a lower token limit. It does not
+// check the characters of a file with more than maxTokens tokens, which boundedyaml.Parse rejects.
+func NormalizeYAMLWithLimit(src []byte, maxTokens int) (text []byte, err error) {
 	if text, err = Normalize(src); err != nil || !bytes.ContainsAny(text, suspiciousChars) {
 		return text, err
 	}
 	var tokens token.Tokens
-	if _, message := RunYAMLParser(func() error { tokens = lexer.Tokenize(string(text)); return nil }); message != "" {
+	_, message := RunYAMLParser(func() (err error) {
+		tokens, err = boundedyaml.Tokenize(string(text), maxTokens)
+		return err
+	})
+	if message != "" {
 		return text, nil // the parser reports the error later
 	}
 	for i, t := range tokens {
@@ -109,8 +119,8 @@ func RunYAMLParser(parse func() error) (line int, message string) {
 		return 0, ""
 	}
 	message = err.Error()
-	if invalidErr := (*fault.Error)(nil); errors.As(err, &invalidErr) {
-		return int(invalidErr.Fault.Line), invalidErr.Fault.Message
+	if limitErr := (*boundedyaml.LimitError)(nil); errors.As(err, &limitErr) {
+		line = limitErr.Line
 	} else if detailed := yaml.Error(nil); errors.As(err, &detailed) {
 		message = detailed.GetMessage()
 		if t := detailed.GetToken(); t != nil && t.Position != nil {
@@ -121,15 +131,8 @@ func RunYAMLParser(parse func() error) (line int, message string) {
 	return line, message
 }
 
-const maxYAMLTokens = 1_000_000 // per file, for UnmarshalYAML
-
 // UnmarshalYAML decodes text into a Go value and rejects unknown fields. Errors are returned as by
 // RunYAMLParser.
 func UnmarshalYAML(text []byte, into any) (line int, message string) {
-	return RunYAMLParser(func() error {
-		if at, reason := CheckYAMLLimits(lexer.Tokenize(string(text)), maxYAMLTokens); reason != "" {
-			return errorWithHint(at, reason, "")
-		}
-		return yaml.UnmarshalWithOptions(text, into, yaml.Strict())
-	})
+	return RunYAMLParser(func() error { return boundedyaml.Unmarshal(text, into, yaml.Strict()) })
 }

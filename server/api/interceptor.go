@@ -81,6 +81,9 @@ func (i *authInterceptor) interceptUnary(ctx context.Context, req any, info *grp
 	if err != nil {
 		return nil, err
 	}
+	if err := auth.RunDeferredDecode(ctx); err != nil {
+		return nil, err
+	}
 	r := methodPolicies[info.FullMethod]
 	if r.needsLeader == nil || !r.needsLeader(req) {
 		return i.callHandler(ctx, handler, req)

@@ -33,6 +33,7 @@ type decoder struct {
 	sweep            Sweep
 	readFile         ReadFileFunc // nil if the job file may not refer to local files
 	isOwnedService   bool         // the decoder reads an entry of services
+	isEvaluation     bool         // the decoder reads the job in checkpoint.each
 	innerSingleRoles []string     // the inner jobs that have the fields of their only role at their top level
 
 	// onMapping, if set, receives the rules of every mapping. Tests use it to list the known fields.
@@ -60,6 +61,9 @@ func (d *decoder) addErrorf(field string, line int, format string, args ...any) 
 	}
 	return e
 }
+
+// hasTooManyErrors reports whether the decoder must skip the remaining values.
+func (d *decoder) hasTooManyErrors() bool { return len(d.errs) >= maxCollectedErrors }
 
 // addParseError records an error from a Parse function for the given field.
 func (d *decoder) addParseError(n *yamlNode, field string, err error) {
@@ -137,6 +141,9 @@ func (d *decoder) decodeMapping(n *yamlNode, prefix string, rules []fieldRule) {
 		d.onMapping(prefix, rules)
 	}
 	for _, e := range n.fields {
+		if d.hasTooManyErrors() {
+			return
+		}
 		field := prefix + e.key
 		i := slices.IndexFunc(rules, func(r fieldRule) bool { return r.name == e.key })
 		if i < 0 {
@@ -332,9 +339,12 @@ func (d *decoder) decodeWorkdir(n *yamlNode, field string, r *pb.RoleSpec) {
 // validateSpec validates the decoded spec and adds the errors of fields that have no decoding
 // error.
 func (d *decoder) validateSpec(spec *pb.JobSpec) {
+	if d.hasTooManyErrors() { // the spec is incomplete
+		return
+	}
 	c := &validator{}
 	c.checkJob(spec)
-	for _, e := range c.errs {
+	for _, e := range c.errs[:min(len(c.errs), maxCollectedErrors)] {
 		field := d.fileField(e.Fault.Field)
 		if d.isAlreadyReported(field) {
 			continue

@@ -19,7 +19,11 @@ const defaultEvaluationName = "eval"
 func (d *decoder) decodeEachCheckpoint(n *yamlNode, field string, s *pb.JobSpec) {
 	switch n.kind {
 	case kindMapping:
-		inner := &decoder{path: d.path, lines: map[string]int{}, sourceLines: d.sourceLines}
+		if d.isEvaluation {
+			s.EachCheckpoint = &pb.JobSpec{} // validation rejects a nested job, whatever its fields are
+			return
+		}
+		inner := &decoder{path: d.path, lines: map[string]int{}, sourceLines: d.sourceLines, isEvaluation: true}
 		each := inner.decodeJob(n)
 		s.EachCheckpoint, each.Name, each.GenerateName = each, cmp.Or(each.Name, defaultEvaluationName), ""
 		d.mergeInner(field, inner)

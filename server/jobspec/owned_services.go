@@ -29,6 +29,9 @@ func (d *decoder) decodeOwnedServices(n *yamlNode, field string, s *pb.JobSpec) 
 		return
 	}
 	for i, item := range n.items {
+		if d.hasTooManyErrors() {
+			return
+		}
 		at := fmt.Sprintf("%s[%d]", field, i)
 		if d.lines[at] = item.line; item.kind != kindMapping {
 			d.addTypeError(item, at, "a mapping of service fields")
@@ -109,6 +112,9 @@ func (vl *validator) checkOwnedServices(s *pb.JobSpec) {
 	var names []string
 	tasks := countTasks(s)
 	for i, service := range s.Services {
+		if vl.hasTooManyErrors() {
+			return
+		}
 		at := fmt.Sprintf("services[%d]", i)
 		if service.GetKind() != pb.JobKind_JOB_KIND_SERVICE || service.Name == "" {
 			vl.addErrorf(at+".name", "the entry must be a service with a name").Hint("give each service a unique name, such as rollout")

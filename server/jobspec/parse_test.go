@@ -79,12 +79,13 @@ func TestJobFilesMatchGoldenOutput(t *testing.T) {
 func TestParseEnforcesSizeAndNestingLimits(t *testing.T) {
 	deep := strings.Repeat("[", 5000)
 	cases := map[string]string{
-		"the limit is 1048576":               "command: " + strings.Repeat("x", MaxFileBytes),
-		"nested":                             "command: " + deep,
-		"levels deep":                        strings.Repeat("- ", 5000) + "x",
-		"the limit is 50000":                 "command: [" + strings.Repeat("a,", 60_000) + "]",
-		"key is longer":                      strings.Repeat("k", 500) + ": 1",
-		"after YAML merge keys are expanded": "a: &a {" + yamlMappingEntries(4000) + "}\n" + strings.Repeat("b: {<<: *a}\n", 100),
+		"the limit is 1048576": "command: " + strings.Repeat("x", MaxFileBytes),
+		"nested":               "command: " + deep,
+		"levels deep":          strings.Repeat("- ", 5000) + "x",
+		"the limit is 50000":   "command: [" + strings.Repeat("a,", 60_000) + "]",
+		"key is longer":        strings.Repeat("k", 500) + ": 1",
+		"expand to 400100 values; the limit is 400000": "a: &a {" + yamlMappingEntries(4000) + "}\n" + strings.Repeat("b: {<<: *a}\n", 100),
+		"after YAML merge keys are expanded":           "a: &a {" + yamlMappingEntries(4000) + "}\n" + strings.Repeat("b: {<<: *a}\n", 20),
 	}
 	for want, src := range cases {
 		_, err := Parse("x.yaml", []byte(src))

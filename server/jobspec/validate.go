@@ -28,6 +28,9 @@ func (vl *validator) addErrorf(field, format string, args ...any) *fault.Error {
 	return e
 }
 
+// hasTooManyErrors reports whether the validator must skip the remaining roles and services.
+func (vl *validator) hasTooManyErrors() bool { return len(vl.errs) >= maxCollectedErrors }
+
 // Validate checks an untrusted spec, including limits, names, environment variable names and signal
 // names. A spec without a kind is a batch job. A returned error is an ErrorList. Field paths are
 // those of a job file that lists its roles under "roles".
@@ -122,6 +125,9 @@ func (vl *validator) checkRoles(roles []*pb.RoleSpec) {
 	seen := map[string]int{}
 	tasks := int64(0)
 	for i, r := range roles {
+		if vl.hasTooManyErrors() {
+			return
+		}
 		path := fmt.Sprintf("roles[%d]", i)
 		if r == nil {
 			vl.addErrorf(path, "the role is empty")

@@ -1,15 +1,16 @@
 package jobspec
 
 import (
+	"errors"
 	"fmt"
 	"strings"
 
 	"github.com/goccy/go-yaml/ast"
-	"github.com/goccy/go-yaml/lexer"
 	"github.com/goccy/go-yaml/parser"
 
 	"llmos/proto/fault"
 	"llmos/proto/textfile"
+	"llmos/proto/textfile/boundedyaml"
 )
 
 // nodeKind is the type of a YAML value.
@@ -29,8 +30,8 @@ func (k nodeKind) String() string {
 }
 
 // yamlNode is a YAML value with aliases resolved and merge keys applied. An alias shares the node
-// of its anchor, so a tree can expand to far more values than it has nodes. The fixed depth of the
-// job file schema limits the cost of a traversal. Line numbers start at 1.
+// of its anchor, so a tree can expand to far more values than it has nodes. boundedyaml.Parse
+// limits that expansion, and so the cost of a traversal. Line numbers start at 1.
 type yamlNode struct {
 	kind   nodeKind
 	line   int
@@ -54,13 +55,13 @@ func (d *decoder) parseTree(src []byte) *yamlNode {
 			Hint("put large values in a separate file and pass its path")
 		return nil
 	}
-	src, err := textfile.NormalizeYAML(src)
+	src, err := textfile.NormalizeYAMLWithLimit(src, maxYAMLTokens)
 	if err != nil {
 		d.errs = append(d.errs, fault.From(err))
 		return nil
 	}
 	d.sourceLines = strings.Split(string(src), "\n")
-	file := d.parseYAML(string(src))
+	file := d.parseYAML(src)
 	if file == nil {
 		return nil
 	}
@@ -90,23 +91,21 @@ func (d *decoder) parseTree(src []byte) *yamlNode {
 	return root
 }
 
-// parseYAML runs the YAML parser. The tokens are checked against limits first, because the parser
-// is recursive and builds a path for every value.
-func (d *decoder) parseYAML(src string) (file *ast.File) {
+// parseYAML runs the YAML parser. It returns nil after an error.
+func (d *decoder) parseYAML(src []byte) (file *ast.File) {
 	line, problem := textfile.RunYAMLParser(func() (err error) {
-		tokens := lexer.Tokenize(src)
-		if line, reason := textfile.CheckYAMLLimits(tokens, maxYAMLTokens); reason != "" {
-			d.addErrorf("", line, "%s", reason).Hint("simplify the YAML structure of the file")
+		file, err = boundedyaml.Parse(src, maxYAMLTokens, parser.AllowDuplicateMapKey())
+		if limitErr := (*boundedyaml.LimitError)(nil); errors.As(err, &limitErr) {
+			d.addErrorf("", limitErr.Line, "%s", limitErr.Message).Hint("%s", limitErr.Hint)
 			return nil
 		}
-		file, err = parser.Parse(tokens, 0, parser.AllowDuplicateMapKey())
 		return err
 	})
 	if problem == "" {
 		return file
 	}
 	e := d.addErrorf("", line, "invalid YAML: %s", problem)
-	if lines := strings.Split(src, "\n"); line > 0 && line <= len(lines) && strings.Contains(lines[line-1], "${") {
+	if line > 0 && line <= len(d.sourceLines) && strings.Contains(d.sourceLines[line-1], "${") {
 		e.Hint("inside brackets or braces, put quotes around text that contains ${...}: \"${LLMOS_PORT_HTTP}\"")
 	}
 	return nil
@@ -138,7 +137,7 @@ func (b *treeBuilder) buildNode(n ast.Node, depth int, field string) *yamlNode {
 	if n == nil {
 		return &yamlNode{kind: kindNull}
 	}
-	if b.nodeCount++; b.nodeCount > maxYAMLNodes || depth > 2*textfile.MaxYAMLDepth {
+	if b.nodeCount++; b.nodeCount > maxYAMLNodes || depth > 2*boundedyaml.MaxDepth {
 		if b.failed {
 			return nil
 		}

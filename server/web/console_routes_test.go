@@ -40,6 +40,8 @@ func (b *fakeConsoleBackend) ListPeople(_ context.Context, req *pb.ListPeopleReq
 
 func (b *fakeConsoleBackend) handler() http.Handler {
 	services := &LocalInvoker{}
+	gate := &fakeClusterService{}
+	services.AddInterceptors(gate.interceptUnary, gate.interceptStream)
 	registrar := services.TeeRegistrar(grpc.NewServer())
 	pb.RegisterClusterServiceServer(registrar, b)
 	pb.RegisterAccessServiceServer(registrar, b)

@@ -176,6 +176,10 @@ func unmarshalBody(body []byte, m proto.Message) error {
 	if len(bytes.TrimSpace(body)) == 0 {
 		return nil
 	}
+	if n := countJSONObjects(body); n > maxBodyObjects {
+		return fault.New(pb.ErrorKind_ERROR_KIND_LIMIT, "the request body has %d JSON objects; the limit is %d", n, maxBodyObjects).
+			Hint("split the request into smaller requests")
+	}
 	err := protojson.Unmarshal(body, m)
 	if err == nil {
 		return nil
@@ -190,6 +194,22 @@ func unmarshalBody(body []byte, m proto.Message) error {
 		f.Fault.Field = name[1]
 	}
 	return f
+}
+
+// countJSONObjects returns the number of opening braces outside the strings of a JSON text.
+func countJSONObjects(text []byte) (objects int) {
+	inString := false
+	for i := 0; i < len(text); i++ {
+		switch {
+		case text[i] == '\\':
+			i++ // skip the escaped character
+		case text[i] == '"':
+			inString = !inString
+		case text[i] == '{' && !inString:
+			objects++
+		}
+	}
+	return objects
 }
 
 // bindQueryParams sets the message field named by each query parameter.

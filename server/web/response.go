@@ -18,6 +18,7 @@ import (
 
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
+	"llmos/server/auth"
 	"llmos/transport"
 )
 
@@ -134,7 +135,7 @@ func (ah *apiHandler) serveRoute(w http.ResponseWriter, r *http.Request, at *rou
 	}
 	ctx, cancel := context.WithTimeout(rpcContext(r), limit)
 	defer cancel()
-	resp, err := ah.services.CallUnary(ctx, at.fullMethod, a.populateMessage)
+	resp, err := ah.callUnary(ctx, a)
 	if err != nil {
 		writeError(w, a.annotateError(err))
 		return
@@ -150,6 +151,28 @@ func (ah *apiHandler) serveRoute(w http.ResponseWriter, r *http.Request, at *rou
 		return
 	}
 	writeJSON(w, http.StatusOK, body)
+}
+
+// callUnary calls the RPC method of a request. A job file is expensive to parse, so the server parses
+// the file only after it has authorized the caller, and parses only a few files at a time.
+func (ah *apiHandler) callUnary(ctx context.Context, a *apiRequest) (proto.Message, error) {
+	if !a.isJobFile {
+		return ah.services.CallUnary(ctx, a.route.fullMethod, a.populateMessage)
+	}
+	var request proto.Message
+	decode := func() error {
+		select {
+		case ah.parseSlots <- struct{}{}:
+			defer func() { <-ah.parseSlots }()
+			return a.populateMessage(request)
+		case <-ctx.Done():
+			return fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "the server is busy parsing other job files").Hint("retry the request later")
+		}
+	}
+	return ah.services.CallUnary(auth.WithDeferredDecode(ctx, decode), a.route.fullMethod, func(m proto.Message) error {
+		request = m
+		return nil
+	})
 }
 
 // respondIfNotModified sets an ETag computed from body. If the client already has that ETag, it

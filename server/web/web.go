@@ -32,9 +32,11 @@ const (
 	pageLoadGrace         = 10 * time.Second // how long an unauthenticated client may reuse an HTTP/2 connection
 	maxHeaderBytes        = 32 << 10
 	maxBodyBytes          = 4 << 20         // per request; larger than any valid job
+	maxBodyObjects        = 200_000         // per request; the 2 bytes {} can become a message of 500 bytes
 	maxHTTP2Streams       = 128             // per connection
 	maxOpenStreams        = 1024            // streaming responses for all users
 	maxOpenStreamsPerUser = 64              // streaming responses per member ID
+	maxConcurrentParses   = 2               // job files that the server parses at the same time
 	shutdownTimeout       = 2 * time.Second // grace period for requests when the server stops
 )
 
@@ -94,6 +96,7 @@ type apiHandler struct {
 	routes          []*route
 	streams         streamLimiter
 	ssoSlots        chan struct{}          // holds one value for each sign-in request in progress
+	parseSlots      chan struct{}          // holds one value for each job file that is being parsed
 	openAPIDocument func() ([]byte, error) // built on first use
 }
 
@@ -102,6 +105,7 @@ func newHandler(services *LocalInvoker, src Source) http.Handler {
 	s := &apiHandler{services: services, src: src, csrf: http.NewCrossOriginProtection(), mux: http.NewServeMux(), routes: buildRouteTable()}
 	s.streams.byUser, s.openAPIDocument = map[string]int{}, sync.OnceValues(func() ([]byte, error) { return buildOpenAPIDocument(s.routes) })
 	s.ssoSlots = make(chan struct{}, maxConcurrentSSORequests)
+	s.parseSlots = make(chan struct{}, maxConcurrentParses)
 	s.registerRoutes()
 	return s
 }

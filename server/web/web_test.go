@@ -22,6 +22,7 @@ import (
 	"llmos/fsm/state"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
+	"llmos/server/auth"
 	"llmos/transport"
 )
 
@@ -46,6 +47,9 @@ func (c *fakeClusterService) interceptUnary(ctx context.Context, req any, info *
 	c.recordCall(ctx, info.FullMethod, req.(proto.Message))
 	if c.fail != nil {
 		return nil, c.fail
+	}
+	if err := auth.RunDeferredDecode(ctx); err != nil {
+		return nil, err
 	}
 	return handler(ctx, req)
 }

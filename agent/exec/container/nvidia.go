@@ -10,11 +10,11 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/goccy/go-yaml"
 	"golang.org/x/sys/unix"
 
 	"llmos/agent/exec/cgroup"
 	"llmos/agent/exec/docker"
+	"llmos/proto/textfile/boundedyaml"
 )
 
 // NVIDIA GPUs are attached through the Container Device Interface (CDI) or through the NVIDIA
@@ -108,7 +108,7 @@ func loadCDIDevices(dirs []string) map[string][]docker.Device {
 			}
 			data, err := os.ReadFile(f)
 			var spec cdiSpec
-			if err != nil || yaml.Unmarshal(data, &spec) != nil || spec.Kind != cdiKind {
+			if err != nil || boundedyaml.Unmarshal(data, &spec) != nil || spec.Kind != cdiKind {
 				continue
 			}
 			for _, d := range spec.Devices {

@@ -5,11 +5,11 @@ import (
 
 	"github.com/goccy/go-yaml"
 	"github.com/goccy/go-yaml/ast"
-	"github.com/goccy/go-yaml/parser"
 	"github.com/spf13/pflag"
 
 	"llmos/proto/fault"
 	"llmos/proto/textfile"
+	"llmos/proto/textfile/boundedyaml"
 	"llmos/server/jobspec"
 )
 
@@ -29,7 +29,7 @@ func ParseFile(flags *pflag.FlagSet, file string, src []byte) (entries []Entry, 
 	}
 	var tree *ast.File
 	line, parseErr := textfile.RunYAMLParser(func() (err error) {
-		tree, err = parser.ParseBytes(src, 0)
+		tree, err = boundedyaml.Parse(src, boundedyaml.MaxTokens)
 		return err
 	})
 	if parseErr != "" {
