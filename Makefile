@@ -21,6 +21,8 @@ BUILD_FLAGS := -buildvcs=false -trimpath -gcflags=all=-dwarf=false -tags=grpcnot
 override GOFLAGS := $(strip $(BUILD_FLAGS) $(filter-out $(BUILD_FLAGS),$(GOFLAGS)))
 export GOFLAGS
 
+LATEST_RELEASE = $(shell awk '/^[0-9a-f]/ { commit = $$1 } END { print commit }' test/releases/releases.txt)
+
 help: ## print this help
 	@awk 'BEGIN {FS = ":.*## "} /^[a-z0-9-]+:.*## / {printf "  make %-15s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
 
@@ -205,9 +207,9 @@ bench: ## run the Go benchmarks of every package
 bench-control: programs ## measure the control plane: submit and start latency, jobs/s versus bare processes, failover, memory (NOMAD=BINARY adds Nomad)
 	@$(BIN)/control -bin $(BIN)
 
-bench-compare: ## fail if CPU cost or allocations are over 10% higher than at BASE (BASE=COMMIT PATHS=a,b; SHORT=1 fails only on allocations)
+bench-compare: ## fail if CPU cost or allocations are over 10% higher than at BASE (BASE=COMMIT, by default the latest release; PATHS=a,b; SHORT=1 fails only on allocations)
 	@mkdir -p $(BIN) && go build -o $(BIN)/bench-compare ./test/bench/compare && $(BIN)/bench-compare \
-	  $(if $(BASE),-base "$(BASE)") $(if $(SHORT),-short) $(if $(PATHS),-paths "$(PATHS)")
+	  -base "$(or $(BASE),$(LATEST_RELEASE))" $(if $(SHORT),-short) $(if $(PATHS),-paths "$(PATHS)")
 
 bench-archive: programs ## measure server memory, query latency, backups and joins after a million finished jobs (JOBS=n)
 	@go build -o $(BIN)/bench-archive ./test/bench/archive && $(BIN)/bench-archive -bin $(BIN) $(if $(JOBS),-jobs $(JOBS))
@@ -407,8 +409,8 @@ e2e-serve: programs ## test SmolLM2-135M and services with real clients, a brows
 	@deploy/jobs/engines.sh --clients
 	LLMOS_TEST_BIN=$(CURDIR)/$(BIN) LLMOS_TEST_ENGINES=1 go test -count=1 -v -timeout $(if $(SEQUENCES),2h,15m) ./test/serve
 
-e2e-upgrade: programs ## build the latest release, 0242e3b9, and upgrade a running cluster of it (BASE=047f661, BASE=16a3ba5 or BASE=5384be4 for an earlier release)
-	LLMOS_TEST_BIN=$(CURDIR)/$(BIN) LLMOS_TEST_BASE=$(BASE) LLMOS_TEST_UPGRADE=1 go test -count=1 -v -timeout 20m ./test/upgrade
+e2e-upgrade: programs ## build the latest release and upgrade a running cluster of it (BASE=COMMIT for an earlier release in test/releases/releases.txt)
+	LLMOS_TEST_BIN=$(CURDIR)/$(BIN) LLMOS_TEST_BASE=$(or $(BASE),$(LATEST_RELEASE)) LLMOS_TEST_UPGRADE=1 go test -count=1 -v -timeout 20m ./test/upgrade
 
 e2e-slurm: build ## run llmos slurm cluster as an ordinary user under real Slurm; needs root and the packages that test/slurm/cluster names (TESTS=PATTERN)
 	LLMOS_TEST_BIN=$(CURDIR)/$(BIN) go test -count=1 -v -timeout 20m -exec $(CURDIR)/test/slurm/cluster -run '$(TESTS)' ./test/slurm

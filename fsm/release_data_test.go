@@ -15,7 +15,9 @@ import (
 	"google.golang.org/protobuf/reflect/protodesc"
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/types/descriptorpb"
+	"pgregory.net/rapid"
 
+	"llmos/fsm/state"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -34,15 +36,37 @@ var releaseScenarios = map[uint32][]string{
 		"modelsize", "node", "pause", "pipeline", "queue", "repair", "reserve", "resume_failure",
 		"revise", "revision", "schedule", "secret", "seed", "service", "share", "slow", "spares",
 		"stop", "store", "submit", "temporary", "token", "unified", "usage"},
+	// State version 8 stores end reasons, job numbers and waiting times, so its list also has the
+	// scenarios about older commands.
+	8: {"access", "adapter_names", "array", "artifact", "artifact_names", "blocked", "build_inputs",
+		"change", "checkpoint", "checkpoint_tree", "content_key", "control_key", "cron",
+		"default_outputs", "departure", "depend", "evict", "gang", "gpu_usage", "hooks", "idle_gpus",
+		"job_control", "last_replicated", "lost", "multi_team", "node", "node_queues", "notify",
+		"pause", "pipeline", "pool", "queue", "resume_failure", "revise", "revision", "service",
+		"spares", "stop", "store", "submit", "sweep", "temporary", "token", "usage"},
 }
 
-// TestGenerateCompatibilityTestdataForRelease writes the test data of a release. Commit 16a3ba5
-// wrote testdata/v6, and commit 0242e3b9 wrote testdata/v7. To write the data of a release, list
-// its scenarios in releaseScenarios, copy this file into a checkout of the release and run there:
+// releaseRandomLogs lists, for each state version, the generators from which
+// TestGenerateCompatibilityTestdataForRelease records a random log.
+var releaseRandomLogs = map[uint32][]randomLog{
+	8: {
+		{"random_weights", drawRunCommand, []string{"new weights", "evaluates"}},
+		{"random_rejected_weights", drawRunCommand, []string{"rejected weights", "replica ended"}},
+	},
+}
+
+// randomLog describes a log of generated commands.
+type randomLog struct {
+	name       string
+	draw       func(*rapid.T, *state.State) *pb.Command
+	situations []string // situations of countJobSituations that the log must reach
+}
+
+// TestGenerateCompatibilityTestdataForRelease writes the test data of a release to testdata/vN,
+// where N is the release's state version. List the release's scenarios in releaseScenarios. Copy
+// this file, and each scenario that the release lacks, into a checkout of the release. Run there:
 //
-//	go test ./fsm -run TestGenerateCompatibilityTestdataForRelease -store-release /path/to/fsm/testdata/v7
-//
-// Then add the state version to TestNewRaftLogFieldsDeclareMinimumStateVersion.
+//	go test ./fsm -run TestGenerateCompatibilityTestdataForRelease -store-release /path/to/fsm/testdata/vN
 //
 // A log is a sequence of Entry messages, each preceded by its length as a big-endian uint32. A
 // snapshot contains the state at the end of the log of the same name. released.binpb is the schema
@@ -60,14 +84,19 @@ func TestGenerateCompatibilityTestdataForRelease(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	for _, name := range names {
-		k := newScenario(t)
-		write(name+".log", recordScenario(k, fmt.Sprintf("testdata/%s.txt", name)))
+	writeLog := func(name string, r *logRecorder) {
+		write(name+".log", r.log)
 		var snapshot bytes.Buffer
-		if err := WriteSnapshot(&snapshot, k.fsm.State()); err != nil {
+		if err := WriteSnapshot(&snapshot, r.fsm.State()); err != nil {
 			t.Fatal(err)
 		}
 		write(name+".snapshot", snapshot.Bytes())
+	}
+	for _, name := range names {
+		writeLog(name, recordScenario(t, fmt.Sprintf("testdata/%s.txt", name)))
+	}
+	for _, l := range releaseRandomLogs[StateVersion] {
+		writeLog(l.name, recordRandomLog(t, l))
 	}
 	schema := &descriptorpb.FileDescriptorSet{}
 	addWithImports(schema, new(pb.Entry).ProtoReflect().Descriptor().ParentFile())
@@ -78,26 +107,41 @@ func TestGenerateCompatibilityTestdataForRelease(t *testing.T) {
 	write("released.binpb", data)
 }
 
-// recordScenario applies the commands of a scenario and returns them as a log. Each block of the
-// scenario is followed by a VerifyHash entry.
-func recordScenario(k *scenario, file string) (log []byte) {
+// logRecorder applies entries and appends them to a log.
+type logRecorder struct {
+	*scenario
+	log []byte
+}
+
+func (r *logRecorder) record(commands ...*pb.Command) {
+	data, err := proto.MarshalOptions{Deterministic: true}.Marshal(&pb.Entry{TimeMs: r.timeMS, Commands: commands})
+	if err != nil {
+		r.t.Fatal(err)
+	}
+	r.log = binary.BigEndian.AppendUint32(r.log, uint32(len(data)))
+	r.log = append(r.log, data...)
+	r.applyCommands(commands)
+}
+
+func (r *logRecorder) recordLine(line string) {
+	var commands []*pb.Command
+	for part := range strings.SplitSeq(line, " & ") {
+		w := parseScriptLine(part)
+		commands = append(commands, commandBuilders[w.verb](r.scenario, w))
+	}
+	r.record(commands...)
+}
+
+func (r *logRecorder) recordHash() { r.recordLine(fmt.Sprintf("verify %d", r.index)) }
+
+// recordScenario records the commands of a scenario. Each block of the scenario is followed by a
+// VerifyHash entry.
+func recordScenario(t *testing.T, file string) *logRecorder {
 	text, err := os.ReadFile(file)
 	if err != nil {
-		k.t.Fatal(err)
+		t.Fatal(err)
 	}
-	record := func(line string) {
-		entry := &pb.Entry{TimeMs: k.timeMS}
-		for part := range strings.SplitSeq(line, " & ") {
-			w := parseScriptLine(part)
-			entry.Commands = append(entry.Commands, commandBuilders[w.verb](k, w))
-		}
-		data, err := proto.MarshalOptions{Deterministic: true}.Marshal(entry)
-		if err != nil {
-			k.t.Fatal(err)
-		}
-		log = append(binary.BigEndian.AppendUint32(log, uint32(len(data))), data...)
-		k.applyCommands(entry.Commands)
-	}
+	r := &logRecorder{scenario: newScenario(t)}
 	for block := range strings.SplitSeq(string(text), "\n\n") {
 		lines, _, ok := strings.Cut(block, "\n----")
 		if !ok {
@@ -105,14 +149,43 @@ func recordScenario(k *scenario, file string) (log []byte) {
 		}
 		for line := range strings.SplitSeq(lines, "\n") {
 			if verb, _, _ := strings.Cut(line, " "); verb == "at" {
-				k.runLine(line)
+				r.runLine(line)
 			} else if commandBuilders[verb] != nil && queries[verb] == nil {
-				record(line)
+				r.recordLine(line)
 			}
 		}
-		record(fmt.Sprintf("verify %d", k.index))
+		r.recordHash()
 	}
-	return log
+	return r
+}
+
+// recordRandomLog tries seeds until a log reaches all situations of l. Every fifth command is
+// followed by a VerifyHash entry.
+func recordRandomLog(t *testing.T, l randomLog) *logRecorder {
+	const commands = 150
+	for seed := range 1000 {
+		r := &logRecorder{scenario: newScenario(t)}
+		next := rapid.Custom(func(t *rapid.T) *pb.Command {
+			rapid.Bool().Draw(t, "unused") // a generator must draw at least one value
+			return l.draw(t, r.fsm.State())
+		})
+		seen := map[string]int{}
+		for i := 1; i <= commands; i++ {
+			r.timeMS += 1000
+			r.record(next.Example(seed*commands + i))
+			if i%5 == 0 {
+				r.recordHash()
+			}
+			for j := range r.fsm.State().Jobs() {
+				countJobSituations(seen, r.fsm.State(), j)
+			}
+		}
+		if !slices.ContainsFunc(l.situations, func(what string) bool { return seen[what] == 0 }) {
+			return r
+		}
+	}
+	t.Fatalf("no random log reached the situations %q", l.situations)
+	return nil
 }
 
 // addWithImports adds a proto file and everything that it imports to set.

@@ -13,13 +13,14 @@ import (
 
 	"llmos/proto/compat"
 	pb "llmos/proto/llmos/v1"
+	"llmos/test/releases"
 )
 
 // TestNewRaftLogFieldsDeclareMinimumStateVersion compares the schema of log entries with the schema
 // of each release. A released field must not change, and any other field must declare a later state
 // version.
 func TestNewRaftLogFieldsDeclareMinimumStateVersion(t *testing.T) {
-	for _, version := range []uint32{5, 6, 7} {
+	for _, version := range releases.StateVersions() {
 		t.Run(fmt.Sprintf("v%d", version), func(t *testing.T) { compareWithReleasedSchema(t, version) })
 	}
 }

@@ -15,8 +15,8 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestRaftLogsOfOlderReleasesReplayToSameStateHashes replays logs written by the releases with
-// state versions 5 to 7. Their VerifyHash entries contain the original hashes. A server that
+// TestRaftLogsOfOlderReleasesReplayToSameStateHashes replays the logs that the releases
+// wrote. Their VerifyHash entries contain the original hashes. A server that
 // computed different hashes could not join a cluster of those releases.
 func TestRaftLogsOfOlderReleasesReplayToSameStateHashes(t *testing.T) {
 	files, err := filepath.Glob("testdata/v*/*.log")

@@ -15,7 +15,7 @@ import (
 // This file connects a stored environment to a task. It runs in the agent, on files that a user wrote.
 
 const (
-	// layoutFile holds the layout. Environments of release 0242e3b9 have no such file.
+	// layoutFile holds the layout. Releases before state version 8 write no such file.
 	layoutFile = "layout.json"
 	// workdirLink is a link in the environment's root to the task's working directory.
 	workdirLink = "workdir"

@@ -13,6 +13,7 @@ import (
 	"syscall"
 	"testing"
 
+	"llmos/test/releases"
 	"llmos/test/rig/wires"
 	"llmos/transport/collective/hosthub"
 )
@@ -91,8 +92,8 @@ func TestPythonCollectivesRunAcrossLocalRanks(t *testing.T) {
 // because users keep old SDKs in their environments. The first release starts a hub in every rank
 // whose LOCAL_RANK is 0.
 func TestOldSDKsWorkWithCurrentCollectiveHub(t *testing.T) {
-	for _, commit := range []string{"5384be4", "16a3ba5", "0242e3b9"} {
-		t.Run(commit, func(t *testing.T) { testReleasedSDK(t, commit) })
+	for _, r := range releases.All() {
+		t.Run(r.Commit, func(t *testing.T) { testReleasedSDK(t, r.Commit) })
 	}
 }
 

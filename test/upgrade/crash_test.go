@@ -4,6 +4,7 @@ import (
 	"strings"
 	"testing"
 
+	"llmos/test/releases"
 	"llmos/test/rig"
 )
 
@@ -33,7 +34,7 @@ func (r *rollingUpgrade) waitForClusterReady() error {
 // there is none.
 func (r *rollingUpgrade) findCrashedServer() *rig.Process {
 	for _, p := range r.c.Servers {
-		if r.base == firstRelease && p.Pid() == 0 && !r.upgraded[p] && endsInReleasedCrash(p.LogTail()) {
+		if r.base == releases.First() && p.Pid() == 0 && !r.upgraded[p] && endsInReleasedCrash(p.LogTail()) {
 			return p
 		}
 	}

@@ -43,7 +43,7 @@ func (r *rollingUpgrade) checkReplayedStateHashesMatch(oldReplay string) {
 	// The released state machine stops at the log entry that raises the state version. If the
 	// upgrade does not raise the version, the released state machine must apply the whole log.
 	stoppedEarly := len(old) < entries[0]
-	if i := firstDifference(old, all); i >= 0 || len(old) < 100 || len(old) > entries[0] || stoppedEarly != r.base.needsStateVersionRaise() {
+	if i := firstDifference(old, all); i >= 0 || len(old) < 100 || len(old) > entries[0] || stoppedEarly != needsStateVersionRaise(r.base) {
 		r.t.Errorf("the released state machine replayed %d of %d entries with the first different hash at %d, want equal hashes up to the version raise", len(old), entries[0], i)
 	}
 	r.t.Logf("%d states, equal at every index on all servers; the first %d also by the released program", len(all), len(old))

@@ -11,23 +11,12 @@ import (
 	"testing"
 
 	"llmos/fsm"
+	"llmos/test/releases"
 	"llmos/test/rig"
 )
 
-// release is a released commit.
-type release struct {
-	commit       string
-	stateVersion uint32
-	shimDir      string // directory from which the llmos binary embeds the shim; empty if the release has no separate shim
-}
-
-var (
-	firstRelease  = release{commit: "5384be4", stateVersion: 5}
-	secondRelease = release{commit: "16a3ba5", stateVersion: 6, shimDir: "agent/shimfile/program"}
-	thirdRelease  = release{commit: "047f661", stateVersion: 6, shimDir: "agent/shimbinary/program"}
-	latestRelease = release{commit: "0242e3b9", stateVersion: 7, shimDir: "agent/shimbinary/program"}
-	releases      = []release{firstRelease, secondRelease, thirdRelease, latestRelease}
-)
+// release is a row of the release table.
+type release = releases.Release
 
 // baseEnv selects a release by its commit. make e2e-upgrade sets it from BASE.
 const baseEnv = "LLMOS_TEST_BASE"
@@ -37,37 +26,37 @@ func baseRelease(t *testing.T) release {
 	t.Helper()
 	commit := os.Getenv(baseEnv)
 	if commit == "" {
-		return latestRelease
+		return releases.Latest()
 	}
 	var commits []string
-	for _, r := range releases {
-		if r.commit == commit {
+	for _, r := range releases.All() {
+		if r.Commit == commit {
 			return r
 		}
-		commits = append(commits, r.commit)
+		commits = append(commits, r.Commit)
 	}
 	t.Fatalf("%s is not a released commit; use one of %v", commit, commits)
 	return release{}
 }
 
-// needsStateVersionRaise reports whether an upgrade from the release raises the state version.
-func (r release) needsStateVersionRaise() bool { return r.stateVersion < fsm.StateVersion }
+// needsStateVersionRaise reports whether an upgrade from r raises the state version.
+func needsStateVersionRaise(r release) bool { return r.StateVersion < fsm.StateVersion }
 
-// build returns the directory that contains the release's binaries. The binaries are cached between runs.
-func (r release) build(ctx context.Context, t *testing.T) (binaryPath string) {
+// buildRelease returns the directory that contains the release's binaries. The binaries are cached between runs.
+func buildRelease(ctx context.Context, t *testing.T, r release) (binaryPath string) {
 	t.Helper()
 	root, err := rig.Root()
 	if err != nil {
 		t.Fatal(err)
 	}
-	commit, err := rig.FindCommit(ctx, root, r.commit)
+	commit, err := rig.FindCommit(ctx, root, r.Commit)
 	if err != nil {
 		t.Fatal(err)
 	}
 	const replay = "test/upgrade/replay/main.go"
 	added := map[string]string{replay: filepath.Join(root, replay)}
-	if r.shimDir != "" {
-		added[filepath.Join(r.shimDir, runtime.GOARCH+".gz")] = buildShim(ctx, t, commit)
+	if r.ShimDir != "" {
+		added[filepath.Join(r.ShimDir, runtime.GOARCH+".gz")] = buildShim(ctx, t, commit)
 	}
 	bin, err := commit.BinDir(ctx, rig.BuildConfig{Name: "upgrade", Overlay: added,
 		Packages: []string{"./cmd/llmos", "./deploy/jobs/charlm", "./test/upgrade/replay"}})

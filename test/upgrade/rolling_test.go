@@ -12,6 +12,7 @@ import (
 
 	"llmos/fsm"
 	"llmos/test/fixture"
+	"llmos/test/releases"
 	"llmos/test/rig"
 	"llmos/test/wait"
 )
@@ -47,8 +48,8 @@ func TestRollingUpgradeKeepsWorkloadsRunning(t *testing.T) {
 		t.Fatal(err)
 	}
 	base := baseRelease(t)
-	t.Logf("upgrading from %s, state version %d", base.commit, base.stateVersion)
-	old := base.build(t.Context(), t)
+	t.Logf("upgrading from %s, state version %d", base.Commit, base.StateVersion)
+	old := buildRelease(t.Context(), t, base)
 	// Disable Raft snapshots, so that the released and the current binary can both replay the
 	// complete log at the end.
 	c := fixture.StartWithTimeout(t, rig.Config{Bin: old, Servers: 3, Agents: 3, Devices: "4xH100-80GB", Timing: "fast",
@@ -59,7 +60,7 @@ func TestRollingUpgradeKeepsWorkloadsRunning(t *testing.T) {
 	r.upgradeAllProcesses()
 	r.finishUpgrade()
 	r.load.finishAndCheckNoJobRestarted()
-	if base.needsStateVersionRaise() {
+	if needsStateVersionRaise(base) {
 		r.checkOldBinaryExits()
 	} else {
 		r.rollBack()
@@ -89,10 +90,10 @@ func (r *rollingUpgrade) upgradeAllProcesses() {
 		}
 		r.c.MustRun("key", "create", "--quiet", "--name", fmt.Sprintf("after-%s", p.Name))
 		r.submitArrayJob(p.Name)
-		if left > 0 && r.base.needsStateVersionRaise() {
+		if left > 0 && needsStateVersionRaise(r.base) {
 			r.checkUpgradeFinishIsRejected("upgrade") // the error names every server, or just one if the leader is upgraded
 		}
-		r.checkStateVersion(r.base.stateVersion)
+		r.checkStateVersion(r.base.StateVersion)
 	}
 }
 
@@ -141,11 +142,11 @@ func (r *rollingUpgrade) checkUpgradeFinishIsRejected(want string) {
 	r.t.Helper()
 	out, err := r.c.Run(r.ctx, "upgrade", "finish", "--timeout", "30s")
 	// A leader of the old release knows no newer version, so it has nothing to finish.
-	oldLeader := err == nil && strings.Contains(out, fmt.Sprintf("state version %d, the newest version that the servers support", r.base.stateVersion))
+	oldLeader := err == nil && strings.Contains(out, fmt.Sprintf("state version %d, the newest version that the servers support", r.base.StateVersion))
 	if !oldLeader && (err == nil || !strings.Contains(err.Error(), want) || !strings.Contains(err.Error(), "hint: ")) {
 		r.t.Errorf("llmos upgrade finish: %s%v, want %q and a hint", out, err, want)
 	}
-	r.checkStateVersion(r.base.stateVersion)
+	r.checkStateVersion(r.base.StateVersion)
 }
 
 // submitArrayJob submits an array job with per-index outputs, a feature of state version 6. Before
@@ -179,7 +180,7 @@ func (r *rollingUpgrade) checkStateVersion(want uint32) {
 	if err != nil {
 		r.t.Fatal(err)
 	}
-	if got := max(status.StateVersion, firstRelease.stateVersion); got != want { // the first release reports no version
+	if got := max(status.StateVersion, releases.First().StateVersion); got != want { // the first release reports no version
 		r.t.Errorf("the state has version %d, want %d", got, want)
 	}
 }
@@ -190,12 +191,12 @@ func (r *rollingUpgrade) finishUpgrade() {
 	r.t.Helper()
 	away := r.c.Servers[rand.IntN(len(r.c.Servers))]
 	away.Stop(wait.Timeout)
-	if r.base.needsStateVersionRaise() {
+	if needsStateVersionRaise(r.base) {
 		r.c.WaitForStdout("is unreachable", "upgrade")
 		r.checkUpgradeFinishIsRejected("is unreachable")
 	}
 	r.start(away)
-	if r.base.needsStateVersionRaise() {
+	if needsStateVersionRaise(r.base) {
 		r.c.WaitForStdout("all servers support version", "upgrade")
 		r.c.MustRun("upgrade", "hold")
 		r.c.WaitForStdout("the upgrade is on hold", "upgrade")
@@ -225,13 +226,13 @@ func (r *rollingUpgrade) checkOldBinaryExits() {
 	if err := p.ReplaceBinary(r.old); err != nil {
 		r.t.Fatal(err)
 	}
-	switch r.base {
-	case firstRelease:
+	switch r.base.StateVersion {
+	case 5:
 		r.checkStartFails(p, "belongs to a newer version of llmos, so upgrade this program", 6, "lock")
-	case secondRelease, thirdRelease:
-		r.checkStartFails(p, fmt.Sprintf("has version %d, and this llmos knows up to %d; nothing was changed", fsm.StateVersion, r.base.stateVersion), 78, "")
+	case 6:
+		r.checkStartFails(p, fmt.Sprintf("has version %d, and this llmos knows up to %d; nothing was changed", fsm.StateVersion, r.base.StateVersion), 78, "")
 	default:
-		r.checkStartFails(p, fmt.Sprintf("has state version %d, but this llmos binary supports only versions up to %d; nothing was changed", fsm.StateVersion, r.base.stateVersion), 78, "")
+		r.checkStartFails(p, fmt.Sprintf("has state version %d, but this llmos binary supports only versions up to %d; nothing was changed", fsm.StateVersion, r.base.StateVersion), 78, "")
 	}
 	r.restartWithBinary(p, r.current)
 }

@@ -15,6 +15,7 @@ import (
 	"llmos/fsm"
 	"llmos/server/keyring"
 	"llmos/test/fixture"
+	"llmos/test/releases"
 	"llmos/test/rig"
 	"llmos/test/wait"
 	"llmos/transport"
@@ -42,10 +43,10 @@ func writeJobFile(t *testing.T, script, fields string) (filePath string) {
 }
 
 // TestGenerateDataDirFixtureForRelease runs a cluster of a release, creates one object of each
-// kind, and archives the data directories. To regenerate an archive in testdata, run this in
-// test/upgrade:
+// kind, and archives the data directories. To write an archive in testdata, run this in
+// test/upgrade, with a commit from test/releases/releases.txt:
 //
-//	LLMOS_TEST_BASE=0242e3b9 LLMOS_TEST_STORE=testdata/0242e3b9.tar.gz go test -run 'TestGenerateDataDirFixtureForRelease$'
+//	LLMOS_TEST_BASE=COMMIT LLMOS_TEST_STORE=testdata/COMMIT.tar.gz go test -run 'TestGenerateDataDirFixtureForRelease$'
 func TestGenerateDataDirFixtureForRelease(t *testing.T) {
 	file := os.Getenv(storeEnv)
 	if file == "" {
@@ -56,9 +57,13 @@ func TestGenerateDataDirFixtureForRelease(t *testing.T) {
 		t.Fatal(err)
 	}
 	base := baseRelease(t)
-	bin := base.build(t.Context(), t)
+	bin := buildRelease(t.Context(), t, base)
+	serverArgs := []string{"--snapshot-threshold", "1"}
+	if base.StateVersion >= 8 {
+		serverArgs = append(serverArgs, "--pool-commands", writePoolCommands(t))
+	}
 	c := fixture.Start(t, rig.Config{Bin: bin, Servers: 1, Agents: 1, Devices: "2xH100-80GB", Timing: "fast",
-		NoSharedDir: true, CopyBinaries: true, ExtraServerArgs: []string{"--snapshot-threshold", "1"}})
+		NoSharedDir: true, CopyBinaries: true, ExtraServerArgs: serverArgs})
 	root, err := rig.Root()
 	if err != nil {
 		t.Fatal(err)
@@ -86,10 +91,13 @@ func TestGenerateDataDirFixtureForRelease(t *testing.T) {
 	c.WaitForStdout("7", "checkpoints", "saves")
 	contents := []string{"server1", "agent1", "client"}
 	// addVersion6Objects takes the snapshot and the backup, so the newer objects must exist first.
-	if base.stateVersion >= 7 {
+	if base.StateVersion >= 8 {
+		addVersion8Objects(t, c)
+	}
+	if base.StateVersion >= 7 {
 		contents = append(contents, addVersion7Checkpoints(t, c)...)
 	}
-	if base.stateVersion >= 6 {
+	if base.StateVersion >= 6 {
 		contents = append(contents, addVersion6Objects(c.Ctx, t, c)...)
 	}
 	for _, a := range c.Agents {
@@ -135,8 +143,8 @@ func reissueCertificates(t *testing.T, dir string) {
 // TestDataDirsOfOldReleasesLoadCompletely starts a cluster on the stored data directories of each
 // release. Every object must be present, and the jobs must continue.
 func TestDataDirsOfOldReleasesLoadCompletely(t *testing.T) {
-	for _, r := range releases {
-		t.Run(r.commit, func(t *testing.T) { checkClusterFromFixtureIsIntact(t, r) })
+	for _, r := range releases.All() {
+		t.Run(r.Commit, func(t *testing.T) { checkClusterFromFixtureIsIntact(t, r) })
 	}
 }
 
@@ -147,7 +155,7 @@ func unpackFixture(t *testing.T, r release, members ...string) (fixtureDir strin
 	dir := t.TempDir()
 	// With -m, the files get the current time. The server would delete audit files that are older
 	// than 90 days.
-	args := append([]string{"-xzmf", filepath.Join("testdata", r.commit+".tar.gz"), "-C", dir}, members...)
+	args := append([]string{"-xzmf", filepath.Join("testdata", r.Commit+".tar.gz"), "-C", dir}, members...)
 	if out, err := exec.Command("tar", args...).CombinedOutput(); err != nil {
 		t.Fatalf("tar failed: %v: %s", err, out)
 	}
@@ -210,7 +218,10 @@ func checkClusterFromFixtureIsIntact(t *testing.T, r release) {
 	c.MustRun("stop", "saves")
 	c.MustRun("wait", "waits")
 	c.MustRun("wait", "sweep")
-	if r.stateVersion >= 6 {
+	if r.StateVersion >= 8 {
+		checkVersion8ObjectsAreIntact(t, c)
+	}
+	if r.StateVersion >= 6 {
 		checkVersion6ObjectsAreIntact(ctx, t, c)
 	}
 }

@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"llmos/test/fixture"
+	"llmos/test/releases"
 	"llmos/test/rig"
 	"llmos/test/wait"
 )
@@ -97,9 +98,9 @@ func forEachReleaseWithTrainerCheckpoints(t *testing.T, test func(*testing.T, re
 	if testing.Short() {
 		t.Skip("the test starts a cluster")
 	}
-	for _, r := range releases {
-		if r.stateVersion >= 7 {
-			t.Run(r.commit, func(t *testing.T) { test(t, r) })
+	for _, r := range releases.All() {
+		if r.StateVersion >= 7 {
+			t.Run(r.Commit, func(t *testing.T) { test(t, r) })
 		}
 	}
 }

@@ -23,7 +23,7 @@ func TestReleasedAndCurrentAgentsExchangeData(t *testing.T) {
 		t.Fatal(err)
 	}
 	base := baseRelease(t)
-	old := base.build(t.Context(), t)
+	old := buildRelease(t.Context(), t, base)
 	for _, mode := range []string{"aes", "none"} {
 		t.Run(mode, func(t *testing.T) {
 			c := fixture.StartWithTimeout(t, rig.Config{Bin: old, Servers: 1, Agents: 2, Devices: "none", Timing: "fast",

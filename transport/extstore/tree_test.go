@@ -317,7 +317,8 @@ func TestInvalidIndexIsRejected(t *testing.T) {
 	}
 }
 
-// TestReleasedBlockLayoutIsReadableAndPrunable uses a store that commit 0242e3b9 wrote.
+// TestReleasedBlockLayoutIsReadableAndPrunable uses a store that the release with state
+// version 7 wrote.
 func TestReleasedBlockLayoutIsReadableAndPrunable(t *testing.T) {
 	s, dir := newStore(t)
 	mustSucceed(t, os.CopyFS(dir, os.DirFS("testdata/block_layout")))

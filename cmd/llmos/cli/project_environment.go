@@ -36,7 +36,7 @@ const (
 )
 
 // checkBuildOptionsArg is the only argument of a build-env command that does nothing. The command fails in
-// release 0242e3b9, which ignores envspec.Options.
+// the release with state version 7, which ignores envspec.Options.
 const checkBuildOptionsArg = "--supports-options"
 
 // buildVariablePatterns match the environment variables that change a build even if no file mentions them.

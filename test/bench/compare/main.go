@@ -1,8 +1,8 @@
 // Command compare detects performance regressions. It builds llmos from an earlier commit and from
 // this tree, runs the same workloads on both, and fails if CPU cost or allocations rose by more
 // than 10%. With -short, only allocations can fail the run, because CPU cost varies too much on
-// shared CI machines. It uses only the CLI and the API, so the base can be as old as 5384be4.
-// Run it with `make bench-compare`.
+// shared CI machines. It uses only the CLI and the API, so the base can be as old as the first
+// release. Run it with `make bench-compare`.
 package main
 
 import (
@@ -18,6 +18,7 @@ import (
 
 	"llmos/test/bench/compare/allocations"
 	"llmos/test/bench/trivial"
+	"llmos/test/releases"
 )
 
 type options struct {
@@ -31,7 +32,7 @@ var errRegression = errors.New("speed was lost")
 func main() {
 	trivial.MaybeRunReplica()
 	var o options
-	flag.StringVar(&o.base, "base", "0242e3b9", "`COMMIT` to compare with")
+	flag.StringVar(&o.base, "base", releases.Latest().Commit, "`COMMIT` to compare with")
 	flag.StringVar(&o.paths, "paths", "", "paths to measure, separated by commas; empty: all")
 	flag.BoolVar(&o.short, "short", false, "run fewer rounds and fail only on allocations")
 	flag.Parse()

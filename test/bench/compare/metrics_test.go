@@ -82,8 +82,8 @@ func TestRegressionIsConfirmedOnlyIfItRepeats(t *testing.T) {
 	if len(got) != 1 {
 		t.Fatalf("confirmedRegressions() for the same regression in two runs = %v, want one", got)
 	}
-	want := "control: a job takes 15 % more processor time than at 5384be4"
-	if got := got[0].describe(benchmarks[0], "5384be4"); got != want {
+	want := "control: a job takes 15 % more processor time than at abcdef1"
+	if got := got[0].describe(benchmarks[0], "abcdef1"); got != want {
 		t.Errorf("describe() = %q, want %q", got, want)
 	}
 }

@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"llmos/test/bench/week/cluster"
+	"llmos/test/releases"
 	"llmos/test/rig"
 )
 
@@ -48,7 +49,7 @@ func main() {
 
 // oldAPIRelease is the last release whose scheduler has the old identifier names. The simulator of
 // that release also compiles in earlier commits, which have no simulator.
-const oldAPIRelease = "16a3ba5"
+var oldAPIRelease = releases.FirstWithStateVersion(6).Commit
 
 // baseSources returns the files to overlay on the tree of c, by path. A commit after oldAPIRelease
 // uses its own simulator.
