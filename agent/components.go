@@ -89,7 +89,7 @@ func (a *Agent) buildComponents(ctx context.Context, port *transport.Port, addr 
 	site.CanMountWorkdir = taskenv.ProbeWorkdirMount(site.ShortLinkDir)
 	site.MIGCapabilityFiles = func(id string) ([]string, error) { return nvidia.MIGCapabilityFiles(probers, id) }
 	contentManager, err := content.NewManager(content.ManagerOptions{Dir: data.Path(checkpointsDirName), Site: site, Creds: data.creds, LinkBytes: cfg.LinkBytes, TransferIPs: cfg.TransferIPs, MemoryDir: cfg.MemoryDir,
-		Report: outbox.PutCheckpointReport, Log: cfg.Log})
+		Report: outbox.PutCheckpointReport, CanStartServer: true, Log: cfg.Log})
 	if err != nil {
 		return nil, err
 	}
@@ -111,6 +111,7 @@ func (a *Agent) buildComponents(ctx context.Context, port *transport.Port, addr 
 	devices.Record.Update(func(n *pb.Node) {
 		n.Unheld, n.BoundsNetwork, n.IsolatesQueues = driver.UnenforcedLimits(), driver.CanRestrictEgress(), isolates
 		n.CheckpointTrees, n.Sandbox = true, sandbox
+		n.RestoreSupport = contentManager.RestoreSupport()
 	})
 	host, _, _ := net.SplitHostPort(addr)
 	addrBook := newServerAddrBook(cfg, data, gossipNode)

@@ -1,9 +1,11 @@
 package agent
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"net"
+	"strings"
 	"syscall"
 
 	"llmos/agent/content"
@@ -17,6 +19,7 @@ import (
 // is canceled if the agent stops. The next agent process then runs all stages again.
 var exitStages = []func(*taskExit, context.Context){
 	(*taskExit).excuseEarlierHost,
+	(*taskExit).excuseRestoreFailure,
 	(*taskExit).excuseMemoryExhaustion,
 	(*taskExit).excuseDiskFull,
 	(*taskExit).addFirewallDiagnosis,
@@ -51,6 +54,26 @@ func (e *taskExit) isBlamed() bool { return e.exit.State == exec.Failed && !e.ex
 func (e *taskExit) excuseEarlierHost(context.Context) {
 	if e.inherited && !e.exit.Blameless && (e.exit.ShimTerminated || e.exit.Signal == int(syscall.SIGKILL)) {
 		e.exit = exec.ExcuseTermination(e.exit)
+	}
+}
+
+// excuseRestoreFailure ends a task that could not read an on-demand file like a task that could not fetch
+// its checkpoint. That includes a task that succeeded, because a script can ignore the error.
+func (e *taskExit) excuseRestoreFailure(context.Context) {
+	failure := e.restored.Failure()
+	switch {
+	case failure == nil, failure.ServerDied && !e.isBlamed():
+	case failure.NoIntactCopy:
+		e.exit.State = exec.Stopped
+		e.exit.ResumeFailed = true
+		e.exit.NoIntactCopy = true
+		e.exit.BadCopyNodes = strings.Join(failure.SourceIDs, " ")
+		e.exit.AmendReason(failure.Reason)
+	case e.exit.State != exec.Stopped:
+		e.exit.State = exec.Failed
+		e.exit.Code = cmp.Or(e.exit.Code, exec.ExitCannotStart)
+		e.exit.Blameless = true
+		e.exit.AmendReason(failure.Reason)
 	}
 }
 

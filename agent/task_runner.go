@@ -13,6 +13,7 @@ import (
 	"llmos/agent/exec/starterror"
 	"llmos/agent/hooks"
 	"llmos/agent/nodestatus"
+	"llmos/agent/ondemand"
 	"llmos/agent/reconcile"
 	"llmos/agent/taskapi"
 	"llmos/agent/taskenv"
@@ -45,7 +46,8 @@ type taskRunner struct {
 
 	inherited bool // the task was started by an earlier agent of a portable data directory
 
-	renames *checkpoint.RenameWatcher // watches the checkpoint directory since before the task started; may be nil
+	restored *content.RestoreMount     // serves the task's on-demand files; may be nil
+	renames  *checkpoint.RenameWatcher // watches the checkpoint directory since before the task started; may be nil
 }
 
 // startTask runs the start stages for a journaled task, and then monitors it. No other function
@@ -88,13 +90,18 @@ func (r taskRunner) adoptTask(ctx context.Context, a *pb.Assignment, thisBoot bo
 		if r.hooks.RunEpilog(ctx, id, hooks.ExitEnv(exec.Exit{State: exec.Stopped})); ctx.Err() != nil {
 			return
 		}
-		err := exec.RemoveTaskDir(r.site.TaskDir(id)) // also removes staged content
+		err := ondemand.Mount{TaskDir: r.site.TaskDir(id)}.Remove()
+		if err == nil {
+			err = exec.RemoveTaskDir(r.site.TaskDir(id)) // also removes staged content
+		}
 		if err == nil {
 			r.post(taskNeverStartedEvent{id})
 			return
 		}
 		r.warn("failed to reset a task that was still starting when the agent stopped", "task", id, "error", err)
 	}
+	r.restored = r.content.ServeRestoreMount(a)
+	defer r.restored.Close()
 	for {
 		// A task without a directory has no shim, but AdoptTask needs the directory for the claim
 		// that prevents a later start.
@@ -188,10 +195,14 @@ func (r taskRunner) monitorTask(ctx context.Context, a *pb.Assignment, h *exec.H
 	if !r.post(shimAttachedEvent{id, h}) {
 		return
 	}
+	readFailed := r.restored.Failed()
 	for taken := r.parking.Joined(); ; {
 		select {
 		case <-ctx.Done():
 			return
+		case <-readFailed:
+			readFailed = nil
+			h.KillAndFail("cannot read the restored checkpoint files") // excuseRestoreFailure adds the cause
 		case <-taken:
 			taken = nil
 			r.post(taskParkableEvent{id})
@@ -205,6 +216,9 @@ func (r taskRunner) monitorTask(ctx context.Context, a *pb.Assignment, h *exec.H
 			r.parking.RejectParking()
 			h.KillAndFail(fmt.Sprintf("the process reused from the previous attempt did not join the new attempt within %s", reconcile.ParkTimeout))
 		case status, open := <-h.Updates():
+			if !open || status.Exit != nil {
+				saver = r.repairRestoreMount(saver)
+			}
 			if !open {
 				saver = r.ensureCheckpointSaver(ctx, a, saver)
 				r.saveFinalCheckpoint(id, saver)
@@ -254,6 +268,17 @@ func (r taskRunner) ensureCheckpointSaver(ctx context.Context, a *pb.Assignment,
 		return existing
 	}
 	return r.content.StartCheckpointSaver(ctx, a, r.renames)
+}
+
+// repairRestoreMount mounts the on-demand files of an ended task again if necessary. It then returns nil,
+// because the saver has the old mount open. Otherwise it returns saver.
+func (r taskRunner) repairRestoreMount(saver *content.CheckpointSaver) *content.CheckpointSaver {
+	if !r.restored.NeedsRepair() {
+		return saver
+	}
+	saver.Stop()
+	r.restored.Repair()
+	return nil
 }
 
 // saveFinalCheckpoint stores any checkpoint that the task saved before it ended.

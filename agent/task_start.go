@@ -49,6 +49,7 @@ func (s *taskStart) reportWaiting(reason string) { s.post(taskWarningEvent{s.tas
 
 // close releases what the stages opened.
 func (s *taskStart) close() {
+	s.restored.Close()
 	s.renames.Close()
 	s.socket.Close()
 }
@@ -71,7 +72,9 @@ func (s *taskStart) stageContent(ctx context.Context) error {
 	if slices.ContainsFunc(s.assignment.GetInputs(), isEnvironment) {
 		defer s.reportIfSlow(s.taskID(), unpackNoticeDelay, "preparing the environment and the inputs on node "+s.site.NodeName)()
 	}
-	return s.content.StageTaskContent(ctx, s.assignment, &s.spec)
+	err := s.content.StageTaskContent(ctx, s.assignment, &s.spec)
+	s.restored = s.content.ServeRestoreMount(s.assignment)
+	return err
 }
 
 func (s *taskStart) injectSecrets(ctx context.Context) error {

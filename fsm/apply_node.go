@@ -57,6 +57,9 @@ func (a *applier) registerNode(c *pb.RegisterNode) *pb.Fault {
 	if !a.txn.Supports(stateversion.CheckpointTrees) {
 		next.CheckpointTrees = false
 	}
+	if !a.txn.Supports(stateversion.KeeperRanks) {
+		next.RestoreSupport = pb.RestoreSupport_RESTORE_SUPPORT_UNSPECIFIED
+	}
 	if !a.txn.Supports(stateversion.Origins) {
 		next.Sandbox = nil
 	}

@@ -89,6 +89,7 @@ func (a *applier) placeGang(g *pb.GangPlacement) *pb.Fault {
 	if attempt.Resume, stored, f = a.chooseResumePoint(job); f != nil {
 		return f
 	}
+	attempt.KeeperRanks = a.chooseKeeperRanks(job, attempt, stored, g.Tasks)
 	if f := a.checkInputsReachable(job); f != nil {
 		return f
 	}

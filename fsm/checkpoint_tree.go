@@ -38,6 +38,34 @@ func (a *applier) recordsTrees(job *pb.Job, tasks []*pb.TaskPlacement) bool {
 		!slices.ContainsFunc(tasks, func(t *pb.TaskPlacement) bool { return !a.txn.Node(t.GetNodeId()).GetCheckpointTrees() })
 }
 
+// chooseKeeperRanks returns Attempt.keeper_ranks for a placement that resumes from the given step, or
+// from a version in a store. Ranks that may share a directory get no keepers, because only the lowest of
+// those ranks stores parts.
+func (a *applier) chooseKeeperRanks(job *pb.Job, attempt *pb.Attempt, stored *pb.StoredVersion, tasks []*pb.TaskPlacement) (ranks []int32) {
+	if !a.txn.Supports(stateversion.KeeperRanks) || !attempt.CheckpointTrees || attempt.WorldSize < 2 {
+		return nil
+	}
+	mayShareDir := func(role *pb.RoleSpec) bool { return role.Workdir != "" && role.Image == "" }
+	hasOldAgent := func(t *pb.TaskPlacement) bool {
+		return a.txn.Node(t.GetNodeId()).GetRestoreSupport() == pb.RestoreSupport_RESTORE_SUPPORT_UNSPECIFIED
+	}
+	if slices.ContainsFunc(job.Spec.Roles, mayShareDir) || slices.ContainsFunc(tasks, hasOldAgent) {
+		return nil
+	}
+	step := a.txn.SavedStep(job.Id, attempt.Resume)
+	if stored != nil {
+		step = state.StoredStep(job.Id, stored)
+	}
+	if step == nil || step.Leader == nil {
+		return nil
+	}
+	for _, part := range step.Ranks {
+		ranks = append(ranks, part.Rank%attempt.WorldSize)
+	}
+	slices.Sort(ranks)
+	return slices.Compact(ranks)
+}
+
 // treeMatcher holds the tree parts of one attempt.
 type treeMatcher struct {
 	job     *pb.Job
@@ -46,6 +74,7 @@ type treeMatcher struct {
 	leader  int32 // -1 if no rank has finished a save
 	world   int32
 	resumed *state.SavedStep // the recovery point of the same ranks that the attempt started from, or nil
+	keepers []int32          // see Attempt.keeper_ranks
 	// The ranks below this number must save each step, because the job says so.
 	trainingTasks int32
 }
@@ -80,7 +109,9 @@ func (m *treeMatcher) ranks() pb.CheckpointRanks { return m.job.Spec.GetCheckpoi
 func (a *applier) linkTreePart(job *pb.Job, added *pb.Checkpoint) (savingRanks []int32) {
 	parts := a.txn.TreeParts(job.Id, added.Epoch)
 	m := newTreeMatcher(job, parts)
-	if step := a.txn.SavedStep(job.Id, a.txn.Attempt(job.Id, added.Epoch).GetResume()); step != nil && step.Epoch > 0 && step.Leader.GetWorldSize() == m.world {
+	attempt := a.txn.Attempt(job.Id, added.Epoch)
+	m.keepers = attempt.GetKeeperRanks()
+	if step := a.txn.SavedStep(job.Id, attempt.GetResume()); step != nil && step.Epoch > 0 && step.Leader.GetWorldSize() == m.world {
 		m.resumed = step
 	}
 	var previous *pb.Checkpoint
@@ -167,7 +198,21 @@ func (m *treeMatcher) matchRank(leader, previous *pb.Checkpoint, rank int32) *pb
 			return &pb.TreeMember{Rank: rank, Step: c.Step, Revision: c.Revision}
 		}
 	}
-	return nil
+	return m.keeperMember(rank)
+}
+
+// keeperMember returns the member of a keeper that has no part from the time of a save, or nil for any
+// other rank. The recovery point is unusable until the keeper has stored the restored files.
+func (m *treeMatcher) keeperMember(rank int32) *pb.TreeMember {
+	if _, isKeeper := slices.BinarySearch(m.keepers, rank); !isKeeper {
+		return nil
+	}
+	for _, c := range slices.Backward(m.byRank[rank]) {
+		if c.Tree.State != pb.TreeState_TREE_STATE_WRITING {
+			return &pb.TreeMember{Rank: rank, Step: c.Step, Revision: c.Revision}
+		}
+	}
+	return &pb.TreeMember{Rank: rank, Required: true}
 }
 
 // writesEverySave reports whether a rank must have the leading rank's primary save, even if its own

@@ -4,6 +4,7 @@ import (
 	"archive/zip"
 	"bytes"
 	"io"
+	"maps"
 	"os"
 	"path"
 	"slices"
@@ -44,14 +45,40 @@ func (p *treePlanner) applyRetention(plan *TreePlan) {
 	}
 	for _, e := range old {
 		if !named[e.Step] && !p.isNeededByLeader(&e) {
-			plan.dropped[e.Path] = DroppedEntry{ID: currentID(p.dir, e.Path), Series: e.Series, Step: e.Step}
-			plan.remove(savetree.Removal{Path: e.Path, Before: x.Recorded, Dropped: true, Step: e.Step, IsShare: !e.Inherited})
+			plan.dropped[e.Path] = p.describeDropped(e)
+			plan.remove(savetree.Removal{Path: e.Path, Before: x.Recorded, Dropped: true, Step: e.Step, IsShare: !e.Inherited || p.keepsShareOf(&e)})
 		}
 	}
 	x.Entries = slices.DeleteFunc(x.Entries, func(e savetree.Entry) bool {
 		_, dropped := plan.dropped[e.Path]
 		return dropped
 	})
+}
+
+func (p *treePlanner) describeDropped(e savetree.Entry) DroppedEntry {
+	dropped := DroppedEntry{ID: currentID(p.dir, e.Path), Series: e.Series, Step: e.Step}
+	if stored := p.storedEntry(e.Path); stored != nil && stored.Inherited && p.HasKeepers {
+		dropped.Restored = new(*stored)
+		dropped.Files = map[string]trackedFile{}
+		for _, f := range stored.Files {
+			dropped.Files[f.Path] = p.Files[f.Path]
+		}
+	}
+	return dropped
+}
+
+// undrop returns a dropped entry to the tree. The next scan finds any entry that was not restored as a new
+// entry.
+func (t *TreeTracker) undrop(name string) {
+	dropped := t.Dropped[name]
+	delete(t.Dropped, name)
+	if dropped.Restored == nil {
+		return
+	}
+	maps.Copy(t.Files, dropped.Files)
+	t.Index.Entries = append(slices.Clip(t.Index.Entries), *dropped.Restored)
+	slices.SortFunc(t.Index.Entries, comparePaths)
+	t.Index.Removed = slices.DeleteFunc(slices.Clone(t.Index.Removed), func(r savetree.Removal) bool { return r.Dropped && r.Path == name })
 }
 
 // olderSaves returns the entries of a series that precede its latest saves.
@@ -112,19 +139,33 @@ func (p *treePlanner) namedSaves(plan *TreePlan) func(*savetree.Entry) bool {
 // readBestPath returns the path that a save of the Trainer or of Lightning records for the best
 // checkpoint, or nil.
 func readBestPath(dir TreeDir, save *savetree.Entry) []byte {
-	name, isDir := dir.join(save.Path), save.Files[0].Mode.IsDir()
-	if isDir {
-		name = path.Join(name, trainerStateFile)
-	} else if path.Ext(name) != ".ckpt" {
+	name := bestPathFile(save)
+	if name == "" {
 		return nil
 	}
-	f, err := dir.Root.OpenFile(name, os.O_RDONLY|syscall.O_NONBLOCK, 0)
+	f, err := dir.Root.OpenFile(dir.join(name), os.O_RDONLY|syscall.O_NONBLOCK, 0)
 	if err != nil {
 		return nil
 	}
 	defer f.Close()
-	if isDir {
-		state, _ := io.ReadAll(io.LimitReader(f, maxStateBytes)) // a partial result names nothing
+	return parseBestPath(save, f)
+}
+
+// bestPathFile returns the file in which a save may record the best checkpoint, or "".
+func bestPathFile(save *savetree.Entry) string {
+	switch {
+	case save.Files[0].Mode.IsDir():
+		return path.Join(save.Path, trainerStateFile)
+	case path.Ext(save.Path) == ".ckpt":
+		return save.Path
+	}
+	return ""
+}
+
+// parseBestPath reads the best checkpoint's path from f, which is the bestPathFile of a save.
+func parseBestPath(save *savetree.Entry, f io.ReaderAt) []byte {
+	if save.Files[0].Mode.IsDir() {
+		state, _ := io.ReadAll(io.NewSectionReader(f, 0, maxStateBytes)) // a partial result names nothing
 		_, rest, _ := bytes.Cut(state, []byte(`"best_model_checkpoint"`))
 		value, _, _ := bytes.Cut(rest[:min(len(rest), maxBestPathBytes)], []byte(","))
 		return value

@@ -104,6 +104,7 @@ func (t *TreeTracker) Scan(dir TreeDir, obs *Observation) (*TreeScan, error) {
 	if obs.OnlyAnnounced { // the recording rank has the other entries, so their absence here is no deletion
 		t.Index.Entries = slices.DeleteFunc(t.Index.Entries, func(e savetree.Entry) bool { return !t.isWithinAnnounced(e.Path) })
 	}
+	dir.Root = localRoot{dir.Root, dir, t}
 	s := &TreeScan{dir: dir, obs: obs, present: map[string]bool{}}
 	top, err := t.walkAndNote(s)
 	if err != nil {
@@ -133,7 +134,8 @@ func (t *TreeTracker) walk(dir TreeDir, obs *Observation) (*treeNode, error) {
 
 // walkAndNote lists the directory without the dropped entries, which it only notes as present.
 func (t *TreeTracker) walkAndNote(s *TreeScan) (*treeNode, error) {
-	w := treeWalker{TreeDir: s.dir, left: savetree.MaxFiles}
+	limit := savetree.MaxFiles + t.RestoredFiles
+	w := treeWalker{TreeDir: s.dir, limit: limit, left: limit}
 	w.include = func(n *treeNode) bool {
 		if dropped, found := t.Dropped[n.path]; found {
 			isWanted := s.obs.Leader != nil && !t.InMemory && slices.Contains(s.obs.Leader.KeptSteps, dropped.Step)
@@ -141,7 +143,7 @@ func (t *TreeTracker) walkAndNote(s *TreeScan) (*treeNode, error) {
 				s.present[n.path] = true
 				return false
 			}
-			delete(t.Dropped, n.path)
+			t.undrop(n.path)
 		}
 		if isStateDirName(n.name()) {
 			return false
@@ -427,8 +429,8 @@ func (it *treeItem) setTimesAndShape(state *pendingState) {
 func (t *TreeTracker) forgetMissing(s *TreeScan) {
 	for name, dropped := range t.Dropped {
 		if !s.present[name] {
-			t.markRotating(dropped.Series)
 			delete(t.Dropped, name)
+			t.markRotating(dropped.Series)
 		}
 	}
 	for _, e := range t.Index.Entries {
@@ -455,7 +457,11 @@ func (t *TreeTracker) markRotating(series string) {
 		return
 	}
 	t.Index.Rotating = append(slices.Clip(t.Index.Rotating), series)
-	maps.DeleteFunc(t.Dropped, func(_ string, dropped DroppedEntry) bool { return dropped.Series == series })
+	for name, dropped := range t.Dropped {
+		if dropped.Series == series {
+			t.undrop(name)
+		}
+	}
 }
 
 func (n *treeNode) toFile() savetree.File {

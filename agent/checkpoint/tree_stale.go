@@ -23,6 +23,7 @@ type StaleQuery struct {
 func FindStale(dir TreeDir, q StaleQuery) (stale, foreign []string, err error) {
 	t := NewTreeTracker(TreeOptions{}, "", time.Time{})
 	t.Index.Entries = q.Tree.Entries
+	t.RestoredFiles = countRestoredFiles(q.Tree)
 	obs := &Observation{}
 	top, err := t.walk(dir, obs)
 	if err != nil {

@@ -23,33 +23,68 @@ type TreeCopier struct {
 // AddTree copies the changed files of a plan into s and links the others. The content is pinned once
 // for the caller. The error may wrap ErrRejected, ErrChanged or ErrNoSpace.
 func (t *TreeTracker) AddTree(ctx context.Context, s *Store, c TreeCopier, p *TreePlan) (*chunk.Manifest, error) {
-	bases := map[Digest]*chunk.Content{}
-	for _, d := range t.Contents() {
-		if base, err := c.Open(d); err == nil { // otherwise the files are read again
-			defer base.Close()
-			bases[d] = base
-		}
-	}
-	accepted := map[string]*treeItem{}
-	for _, it := range p.accepted {
-		accepted[it.Path] = it
-	}
+	bases := openParts{open: c.Open, parts: map[Digest]*chunk.Content{}}
+	defer bases.close()
+	accepted := p.acceptedByPath()
 	src := chunk.TreeSource{Root: c.Dir.Root, OwnerUID: c.OwnerUID, Verify: func() error { return t.verifyUnchanged(c.Dir, p) }}
 	entries := p.Index.Entries
 	p.Index.Entries = nil
+	var stored []savetree.Entry
 	for _, e := range entries {
 		files, available := t.listSources(c.Dir, &e, accepted[e.Path], bases, s.InMemory)
 		switch {
 		case available:
 			src.Files = append(src.Files, files...)
 			p.Index.Entries = append(p.Index.Entries, e)
-		case savetree.IsWithin(e.Path, p.Index.Primary):
+			if own, found := t.ownShare(e, accepted[e.Path]); found {
+				stored = append(stored, own)
+			}
+		case savetree.IsWithin(e.Path, p.Index.Primary) && !p.Primary.Inherited:
 			return nil, fmt.Errorf("%w: the node no longer has the stored version of %s", ErrChanged, e.Path)
 		default: // the other ranks' files of the entry must not return without these
 			p.remove(savetree.Removal{Path: e.Path, Before: e.Files[0].Changed})
+			p.Lost = append(p.Lost, e.Path)
 		}
 	}
-	return addWithIndex(ctx, s, src, p.Index)
+	p.Stored = new(*p.Index)
+	p.Stored.Entries = stored
+	return addWithIndex(ctx, s, src, p.Stored)
+}
+
+// openParts opens each part once.
+type openParts struct {
+	open  func(Digest) (*chunk.Content, error)
+	parts map[Digest]*chunk.Content // nil for a part that the node lacks
+}
+
+// withFile returns the part d if the node has the given file of it, and otherwise nil.
+func (o openParts) withFile(d Digest, name string, size int64) *chunk.Content {
+	part, tried := o.parts[d]
+	if !tried && d != (Digest{}) {
+		part, _ = o.open(d) // without the part, the file is read from the directory
+		o.parts[d] = part
+	}
+	if part == nil || !part.HasFile(name, size) {
+		return nil
+	}
+	return part
+}
+
+// find returns the part that has a tracked file, and the file's path there. The part may be nil.
+func (o openParts) find(f savetree.File, tracked trackedFile) (*chunk.Content, string) {
+	name := savetree.StoredPath(f.Path)
+	if part := o.withFile(tracked.Content, name, f.Size); part != nil {
+		return part, name
+	}
+	return o.withFile(tracked.Origin.Part, tracked.Origin.Path, f.Size), tracked.Origin.Path
+}
+
+func (o openParts) close() {
+	for _, part := range o.parts {
+		if part != nil {
+			_ = part.Close()
+		}
+	}
 }
 
 // AddEmptyTree stores the part that reports a WritingSave.
@@ -71,27 +106,33 @@ func addWithIndex(ctx context.Context, s *Store, src chunk.TreeSource, x *savetr
 
 // listSources returns where the data of an entry's files comes from. it is nil if the plan keeps the
 // stored version. available is false if neither a store nor the directory has that version any longer.
-func (t *TreeTracker) listSources(dir TreeDir, e *savetree.Entry, it *treeItem, bases map[Digest]*chunk.Content, mayLink bool) (files []chunk.TreeFile, available bool) {
+func (t *TreeTracker) listSources(dir TreeDir, e *savetree.Entry, it *treeItem, bases openParts, mayLink bool) (files []chunk.TreeFile, available bool) {
 	for i, f := range e.Files {
-		if !f.Mode.IsRegular() {
+		if !f.Mode.IsRegular() || t.isKeptElsewhere(e, i, it) {
 			continue
 		}
 		tracked := t.Files[f.Path]
 		file := chunk.TreeFile{Path: path.Join(savetree.FilesDir, f.Path), Mode: f.Mode, Size: f.Size, SourcePath: dir.join(f.Path)}
-		base := bases[tracked.Content]
-		switch {
-		case it != nil && !tracked.matches(it.nodes[i].id):
+		if t.isRewritten(e, i, it) {
 			file.Growing = e.Kind == savetree.Log || isLogName(path.Base(f.Path))
 			file.HardLink = it.hardLink && mayLink && !file.Growing
 			file.Data = it.text
-		case base != nil && base.HasFile(savetree.StoredPath(f.Path), f.Size):
-			file.Base = base
-		case !tracked.matches(currentID(dir, f.Path)):
+			files = append(files, file)
+			continue
+		}
+		file.Base, file.BasePath = bases.find(f, tracked)
+		if file.Base == nil && (tracked.OnDemand || !tracked.matches(currentID(dir, f.Path))) {
 			return nil, false
 		}
 		files = append(files, file)
 	}
 	return files, true
+}
+
+// isRewritten reports whether file i of an entry differs from the tracked file. it is nil if the plan keeps
+// the stored version of the entry.
+func (t *TreeTracker) isRewritten(e *savetree.Entry, i int, it *treeItem) bool {
+	return it != nil && !t.Files[e.Files[i].Path].matches(it.nodes[i].id)
 }
 
 func currentID(dir TreeDir, name string) FileID {

@@ -22,11 +22,12 @@ type TreeTracker struct {
 
 // TreeOptions describes the task of a TreeTracker.
 type TreeOptions struct {
-	Rank     int32
-	Keep     int  // the number of saves to keep of a series from which the script never deletes
-	InGang   bool // the job has other ranks
-	InMemory bool // only the latest save of each series is kept
-	PerRank  bool // the job says that every rank saves
+	Rank        int32
+	Keep        int  // the number of saves to keep of a series from which the script never deletes
+	InGang      bool // the job has other ranks
+	InMemory    bool // only the latest save of each series is kept
+	PerRank     bool // the job says that every rank saves
+	IsAuxiliary bool // the rank need not save, even with PerRank
 }
 
 // trackerState is the part of a TreeTracker that survives a restart of the agent.
@@ -47,14 +48,31 @@ type trackerState struct {
 	Amendments       int   // trees without a new save since the latest save
 	Explicit         bool  // the task marked the latest primary entry as finished
 	KnowsWriters     bool  // an earlier attempt has shown which ranks write the restored series
+
+	RestoredFiles    int // the restored files do not count toward savetree.MaxFiles
+	HasOnDemandFiles bool
+	HasKeepers       bool     // each restored file is stored by one rank; see Keepers
+	OwesPart         bool     // the rank is a keeper, and has not stored a part yet
+	OlderSaves       []string // the restored saves, except the latest, that the directory still has
 }
 
 // trackedFile is a file as it was when the tracker stored or restored it.
 type trackedFile struct {
 	ID       FileID
-	Content  Digest // the part that has the data; zero if only the directory has it
+	Content  Digest // the task's part that has the data; zero if the task has not stored the file
 	IsLinked bool   // the store has a hard link to the file, and may set its time back
 	Text     []byte // the content of a small file that may name another entry
+
+	// The remaining fields describe a restored file.
+	Origin    FileOrigin // zero if the file in the directory differs from the checkpoint
+	OnDemand  bool       // reading the file in the directory would fetch it
+	Elsewhere bool       // another rank keeps the file
+}
+
+// FileOrigin locates a restored file in the checkpoint from which the task resumed.
+type FileOrigin struct {
+	Part Digest
+	Path string // in the manifest of Part
 }
 
 // matches reports whether a file with the given ID is unchanged.
@@ -71,6 +89,10 @@ type DroppedEntry struct {
 	Series      string
 	Step        int64
 	First, Last uint32 // the revisions of the first and the last part with the entry
+
+	// A restored entry returns to the tree as it was. Otherwise each rank would store the files of all ranks.
+	Restored *savetree.Entry
+	Files    map[string]trackedFile
 }
 
 // pendingState is what earlier scans saw of an entry with unstored changes.
@@ -125,103 +147,6 @@ func (t *TreeTracker) pendingFor(name string) *pendingState {
 	return t.pending[name]
 }
 
-// Restored describes what a restore has put into the directory.
-type Restored struct {
-	Tree     *savetree.Index // the merged tree; nil if the task resumes from a single entry or from nothing
-	Parts    []Digest        // the content of the merged parts
-	Entry    string          // the name of the single entry that the task resumes from, or ""
-	OtherJob bool            // another job saved the checkpoint
-	// The part that this rank stored, if the job has the same ranks as then. It predicts the next saves.
-	Own       *savetree.Index
-	SameRanks bool
-}
-
-// SetBaseline records the directory as the task first sees it. The restored files become part of the
-// task's tree. All other files belong to someone else until the task changes them.
-func (t *TreeTracker) SetBaseline(dir TreeDir, r Restored) error {
-	top, err := t.walk(dir, &Observation{})
-	if err != nil {
-		return err
-	}
-	nodes := map[string]*treeNode{}
-	for _, n := range top.flatten(nil)[1:] {
-		nodes[n.path] = n
-		t.Foreign[n.path] = n.id
-	}
-	t.KnowsWriters = r.SameRanks && !r.OtherJob
-	if r.Tree != nil {
-		t.inheritTree(dir, r, nodes)
-		return nil
-	}
-	for _, n := range t.partition(top, &Observation{}) {
-		if n.name() == r.Entry && n.link == "" {
-			it := t.describe(dir, n, &Observation{})
-			t.inheritEntry(dir, it.Entry, r, nodes)
-			t.Index.Primary = n.path
-		}
-	}
-	return nil
-}
-
-func (t *TreeTracker) inheritTree(dir TreeDir, r Restored, nodes map[string]*treeNode) {
-	t.Index.Primary = r.Tree.Primary
-	t.Index.Started = r.Tree.Started
-	t.Index.Forgotten = r.Tree.Forgotten
-	t.Index.Rotating = r.Tree.Rotating
-	for _, removal := range r.Tree.Removed {
-		removal.Inherited = true
-		t.Index.Removed = append(t.Index.Removed, removal)
-	}
-	for _, e := range r.Tree.Entries {
-		t.inheritEntry(dir, e, r, nodes)
-	}
-	if !t.KnowsWriters || r.Own == nil {
-		return
-	}
-	written := slices.DeleteFunc(slices.Clone(r.Own.Entries), func(e savetree.Entry) bool { return e.WrittenFiles == 0 || e.Kind == savetree.Log })
-	slices.SortFunc(written, compareWritten)
-	for _, e := range written {
-		if stored := t.storedEntry(e.Path); stored != nil {
-			stored.WrittenFiles = e.WrittenFiles
-			stored.WrittenBytes = e.WrittenBytes
-			t.recordSave(&e, t.isPointer(&e, t.Files[e.Path].Text), true)
-		}
-	}
-}
-
-// inheritEntry adds the files of a restored entry that the directory has to the tree.
-func (t *TreeTracker) inheritEntry(dir TreeDir, e savetree.Entry, r Restored, nodes map[string]*treeNode) {
-	files := e.Files
-	e.Files = nil
-	e.Inherited = true
-	e.OtherJob = e.OtherJob || r.OtherJob
-	e.Shard, e.Announced = false, false
-	e.WrittenFiles, e.WrittenBytes = 0, 0
-	for _, f := range files {
-		n := nodes[f.Path]
-		if n == nil || n.id.Mode.Type() != f.Mode.Type() {
-			continue
-		}
-		tracked := trackedFile{ID: n.id, IsLinked: t.InMemory}
-		if r.Tree != nil && f.Mode.IsRegular() && f.Size == n.id.Size && f.Modified == n.id.Modified && f.Stored == savetree.StoredPath(f.Path) {
-			tracked.Content = r.Parts[f.Part]
-		}
-		if e.Kind == savetree.Side {
-			tracked.Text = pointerText(n, readSmallFile(dir, n))
-		}
-		inherited := n.toFile()
-		inherited.Changed = f.Changed
-		inherited.Inherited = true
-		e.Files = append(e.Files, inherited)
-		t.Files[f.Path] = tracked
-		delete(t.Foreign, f.Path)
-	}
-	if len(e.Files) > 0 {
-		t.Index.Entries = append(t.Index.Entries, e)
-		slices.SortFunc(t.Index.Entries, comparePaths)
-	}
-}
-
 func comparePaths(a, b savetree.Entry) int { return strings.Compare(a.Path, b.Path) }
 
 // storedEntry returns the entry of the tree with the given path, or nil.
@@ -237,7 +162,11 @@ func (t *TreeTracker) storedEntry(name string) *savetree.Entry {
 func (t *TreeTracker) Contents() []Digest {
 	used := map[Digest]bool{}
 	for _, f := range t.Files {
-		used[f.Content] = true
+		if f.Content != (Digest{}) {
+			used[f.Content] = true
+		} else if !f.Elsewhere {
+			used[f.Origin.Part] = true
+		}
 	}
 	delete(used, Digest{})
 	return slices.Collect(maps.Keys(used))
@@ -246,6 +175,7 @@ func (t *TreeTracker) Contents() []Digest {
 // Commit records that the tree of a plan was stored as content.
 func (t *TreeTracker) Commit(p *TreePlan, content Digest) {
 	t.Revision++
+	t.OwesPart = false
 	files := make(map[string]trackedFile, len(t.Files))
 	for _, e := range p.Index.Entries {
 		for _, f := range e.Files {
@@ -258,8 +188,10 @@ func (t *TreeTracker) Commit(p *TreePlan, content Digest) {
 		t.commitEntry(it, files)
 	}
 	for name, f := range files {
-		f.Content = content
-		files[name] = f
+		if !f.Elsewhere {
+			f.Content = content
+			files[name] = f
+		}
 	}
 	for name, dropped := range p.dropped {
 		dropped.First = t.Born[name]

@@ -76,8 +76,8 @@ func (d TreeDir) join(name string) string { return path.Join(d.Path, name) }
 // treeWalker lists a TreeDir.
 type treeWalker struct {
 	TreeDir
-	include func(*treeNode) bool // false omits the node and everything below it
-	left    int
+	include     func(*treeNode) bool // false omits the node and everything below it
+	limit, left int                  // numbers of files
 }
 
 // walk returns the node at name, or nil if there is none to record.
@@ -113,8 +113,8 @@ func (w *treeWalker) walk(name string, depth int) (*treeNode, error) {
 }
 
 func (w *treeWalker) walkChildren(n *treeNode, depth int) error {
-	names, err := chunk.ReadDirNames(w.Root, w.join(n.path), savetree.MaxFiles+1)
-	if len(names) > savetree.MaxFiles {
+	names, err := chunk.ReadDirNames(w.Root, w.join(n.path), w.limit+1)
+	if len(names) > w.limit {
 		return ErrTooManyFiles
 	}
 	for _, name := range names {

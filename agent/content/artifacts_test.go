@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"llmos/agent/checkpoint"
+	"llmos/agent/exec"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -64,7 +65,7 @@ func TestJobInputIsFetchedFromPeerNode(t *testing.T) {
 	if err := r.manager.site.MakeTaskDir("j-1.e1.r0"); err != nil {
 		t.Fatal(err)
 	}
-	dir, err := r.manager.stageInputs(t.Context(), a)
+	dir, err := r.manager.stageInputs(t.Context(), a, &exec.Spec{})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -72,7 +73,7 @@ func TestJobInputIsFetchedFromPeerNode(t *testing.T) {
 		t.Errorf("the staged input contains %q (error %v), want \"words\"", got, err)
 	}
 	a.Inputs[0].Content = &pb.Holding{Checkpoint: &pb.Checkpoint{ManifestSha256: make([]byte, 32)}}
-	if _, err := r.manager.stageInputs(t.Context(), a); err == nil {
+	if _, err := r.manager.stageInputs(t.Context(), a, &exec.Spec{}); err == nil {
 		t.Error("stageInputs() succeeded for content that no node has, want an error")
 	}
 }

@@ -75,7 +75,7 @@ func (mgr *Manager) prepareOverlay(ctx context.Context, in *pb.AssignedInput, di
 	}
 	m.Base, err = mgr.environments.acquire(ctx, fmt.Sprintf("%x-%d.%d", d[:], owner.UID, owner.GID), dir, func(root string) (copyRecord, error) {
 		record, parent := copyRecord{Digest: d, Bytes: in.GetContent().GetCheckpoint().GetSizeBytes()}, filepath.Dir(root)
-		if err := mgr.stageInputWithRetry(ctx, in, parent, owner.UID, owner.GID); err != nil {
+		if err := mgr.stageInputWithRetry(ctx, in, inputStaging{dir: parent, uid: owner.UID, gid: owner.GID}); err != nil {
 			return record, err
 		}
 		if err := os.Rename(filepath.Join(parent, filepath.FromSlash(in.GetPath())), root); err != nil {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"math/rand/v2"
 	"sync"
 	"time"
 
@@ -38,6 +39,8 @@ type Fetcher struct {
 // pendingFetch is the state shared by all callers that are fetching the same content.
 type pendingFetch struct {
 	name         string
+	selection    uint64        // see pb.Transfer.Selection
+	ended        chan struct{} // closed when the last caller has left
 	waiters      int
 	startedAt    time.Time
 	foreground   bool
@@ -50,6 +53,7 @@ type pendingFetch struct {
 type FetchRequest struct {
 	Digest     chunk.Digest
 	Name       string // display name
+	Files      chunk.FileSet
 	Background bool
 	// Sources to try in addition to those in the leader's route.
 	FallbackSources []*pb.CheckpointSource
@@ -62,13 +66,29 @@ func newFetcher(s *swarm.Swarm, store swarm.Store, log *slog.Logger) *Fetcher {
 // fetch fetches content into the store. It returns the leader's error if there is no source, or
 // else the result of the swarm transfer.
 func (ft *Fetcher) fetch(ctx context.Context, p FetchRequest) error {
-	if ft.store.Has(p.Digest) {
-		return nil
+	selection := p.Files.ID()
+	for !ft.store.HasFiles(p.Digest, p.Files) {
+		e, joined := ft.registerFetch(p, selection, func(other uint64) bool { return other == selection || other == 0 })
+		if joined {
+			err := ft.routeAndFetch(ctx, p, e)
+			ft.unregisterFetch(p.Digest, e, err == nil && e.selection == selection)
+			return err
+		}
+		select { // the leader tracks one selection of a content for each node
+		case <-e.ended:
+		case <-ctx.Done():
+			return ctx.Err()
+		}
 	}
-	e := ft.registerFetch(p)
-	err := ft.routeAndFetch(ctx, p, e)
-	ft.unregisterFetch(p.Digest, e, err == nil)
-	return err
+	return nil
+}
+
+// locate returns a route for reading chunks of content directly from the nodes that store the content.
+func (ft *Fetcher) locate(ctx context.Context, d chunk.Digest, name string) (*pb.Route, error) {
+	// No other node has this selection, so the leader builds no chain.
+	e, _ := ft.registerFetch(FetchRequest{Digest: d, Name: name}, rand.Uint64()|1, func(uint64) bool { return true })
+	defer ft.unregisterFetch(d, e, false)
+	return ft.waitForRoute(ctx, e)
 }
 
 func (ft *Fetcher) routeAndFetch(ctx context.Context, p FetchRequest, e *pendingFetch) error {
@@ -76,25 +96,30 @@ func (ft *Fetcher) routeAndFetch(ctx context.Context, p FetchRequest, e *pending
 	if err != nil {
 		return err
 	}
-	o := swarm.FetchRequest{Ticket: route.GetTicket(), Sources: routeSources(route), Background: p.Background, Name: p.Name, Base: ft.chooseDeltaBase(route)}
+	o := swarm.FetchRequest{Ticket: route.GetTicket(), Sources: routeSources(route), Files: p.Files, Background: p.Background, Name: p.Name, Base: ft.chooseDeltaBase(route)}
 	for _, from := range p.FallbackSources {
 		o.Fallback = append(o.Fallback, swarm.Source{NodeID: from.GetNodeId(), Addr: from.GetAddr()})
 	}
 	return ft.swarm.Fetch(ctx, o)
 }
 
-func (ft *Fetcher) registerFetch(p FetchRequest) *pendingFetch {
+// registerFetch returns the pending fetch of the content. joined is false if that fetch has a selection
+// that canJoin rejects. Otherwise the caller must call unregisterFetch.
+func (ft *Fetcher) registerFetch(p FetchRequest, selection uint64, canJoin func(selection uint64) bool) (e *pendingFetch, joined bool) {
 	ft.mu.Lock()
 	defer ft.mu.Unlock()
-	e := ft.pending[p.Digest]
+	e = ft.pending[p.Digest]
 	if e == nil {
-		e = &pendingFetch{name: p.Name, startedAt: time.Now(), routed: make(chan struct{})}
+		e = &pendingFetch{name: p.Name, selection: selection, startedAt: time.Now(), routed: make(chan struct{}), ended: make(chan struct{})}
 		ft.pending[p.Digest] = e
 		ft.notifyChanged()
 	}
+	if !canJoin(e.selection) {
+		return e, false
+	}
 	e.waiters++
 	e.foreground = e.foreground || !p.Background
-	return e
+	return e, true
 }
 
 func (ft *Fetcher) unregisterFetch(d chunk.Digest, e *pendingFetch, completed bool) {
@@ -104,6 +129,7 @@ func (ft *Fetcher) unregisterFetch(d chunk.Digest, e *pendingFetch, completed bo
 		return
 	}
 	delete(ft.pending, d)
+	close(e.ended)
 	if completed {
 		ft.completed = append(ft.completed, d[:])
 	}
@@ -213,7 +239,7 @@ func (ft *Fetcher) TransferReport() *pb.Transfers {
 	ft.completed, ft.reportedIdle = nil, len(ft.pending) == 0
 	for d, e := range ft.pending {
 		p := running[d]
-		out.Transfers = append(out.Transfers, &pb.Transfer{ContentSha256: d[:], Name: e.name, SizeBytes: p.Size, DoneBytes: p.Done, MovedBytes: p.Moved,
+		out.Transfers = append(out.Transfers, &pb.Transfer{ContentSha256: d[:], Name: e.name, Selection: e.selection, SizeBytes: p.Size, DoneBytes: p.Done, MovedBytes: p.Moved,
 			WireBytes: p.Wire, Rate: int64(p.Rate), SourceIds: p.Sources, FailingIds: p.Failing, Background: !e.foreground, Reason: p.Reason,
 			BeganMs: e.startedAt.UnixMilli(), TicketWanted: e.route == nil || time.Until(e.ticketExpiry) < ticketRenewalMargin})
 	}

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"os"
 	"path/filepath"
 	"slices"
@@ -13,12 +12,14 @@ import (
 	"time"
 
 	"llmos/agent/checkpoint"
+	"llmos/agent/exec"
 	"llmos/agent/exec/starterror"
 	"llmos/proto/backoff"
 	"llmos/proto/ctxtime"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/taskconventions"
 	"llmos/transport/chunk"
+	"llmos/transport/swarm"
 )
 
 const (
@@ -31,7 +32,7 @@ const (
 
 // stageInputs stages a task's inputs and returns their directory, or "" if the task has no inputs.
 // The files are read-only hard links into the store where possible.
-func (mgr *Manager) stageInputs(ctx context.Context, a *pb.Assignment) (dir string, err error) {
+func (mgr *Manager) stageInputs(ctx context.Context, a *pb.Assignment, spec *exec.Spec) (dir string, err error) {
 	if len(a.GetInputs()) == 0 {
 		return "", nil
 	}
@@ -51,10 +52,16 @@ func (mgr *Manager) stageInputs(ctx context.Context, a *pb.Assignment) (dir stri
 		if mgr.sharesEnvironment(in) {
 			continue
 		}
+		staging := inputStaging{dir: dir, uid: uid, gid: gid}
+		if err := mgr.chooseInputAccess(a, i, &staging, spec); err != nil {
+			errs[i] = fmt.Errorf("cannot stage input %s: %w", in.GetName(), err)
+			cancel()
+			break
+		}
 		all.Go(func() {
 			slots <- struct{}{}
 			defer func() { <-slots }()
-			if errs[i] = mgr.stageInputWithRetry(ctx, in, dir, uid, gid); errs[i] != nil {
+			if errs[i] = mgr.stageInputWithRetry(ctx, in, staging); errs[i] != nil {
 				cancel()
 			}
 		})
@@ -69,7 +76,7 @@ func (mgr *Manager) stageInputs(ctx context.Context, a *pb.Assignment) (dir stri
 }
 
 // stageInputWithRetry stages one input, fetching it first if the local copy is missing or corrupt.
-func (mgr *Manager) stageInputWithRetry(ctx context.Context, in *pb.AssignedInput, dir string, uid, gid int) error {
+func (mgr *Manager) stageInputWithRetry(ctx context.Context, in *pb.AssignedInput, s inputStaging) error {
 	d, err := checkpoint.ParseDigest(in.GetContent().GetCheckpoint().GetManifestSha256())
 	if err != nil || !filepath.IsLocal(in.GetPath()) {
 		return fmt.Errorf("cannot stage input %s at %q: %w", in.GetName(), in.GetPath(), errors.Join(err))
@@ -79,7 +86,7 @@ func (mgr *Manager) stageInputWithRetry(ctx context.Context, in *pb.AssignedInpu
 	damaged := false
 	retry := backoff.New(minStageRetryDelay, maxInputRetryDelay)
 	for {
-		if err = mgr.stageInputOnce(ctx, in, d, dir, uid, gid); err == nil {
+		if err = mgr.stageInputOnce(ctx, in, d, s); err == nil {
 			return nil
 		}
 		if errors.Is(err, checkpoint.ErrNoSpace) && mgr.environments.evict(0, mgr.Store.Has) {
@@ -98,22 +105,30 @@ func (mgr *Manager) stageInputWithRetry(ctx context.Context, in *pb.AssignedInpu
 	}
 }
 
-func (mgr *Manager) stageInputOnce(ctx context.Context, in *pb.AssignedInput, d checkpoint.Digest, dir string, uid, gid int) error {
-	requestedAt := time.Now()
-	if err := mgr.fetchIfMissing(ctx, in.GetContent(), d); err != nil {
+func (mgr *Manager) stageInputOnce(ctx context.Context, in *pb.AssignedInput, d checkpoint.Digest, s inputStaging) error {
+	o := chunk.StageOptions{UID: s.uid, GID: s.gid, Access: chunk.ReadOnly, RequestedAt: time.Now()}
+	var err error
+	if o.Files, err = mgr.selectShard(ctx, in, d); err != nil {
 		return err
+	}
+	if err := mgr.fetchIfMissing(ctx, in.GetContent(), d, o.Files); err != nil {
+		return err
+	}
+	if in.GetUse() == pb.InputUse_INPUT_USE_CODE || in.GetPath() == taskconventions.WorkspaceInput || mgr.sharesEnvironment(in) {
+		o.Access = chunk.ReadWrite
+	} else if s.isProtected {
+		o.Access = chunk.Protected
+	}
+	if s.scope != "" {
+		if m, err := mgr.Store.Manifest(d); err == nil { // otherwise StageFiles returns the error
+			o.Share = shareReadOnlyFiles(m, s.scope, s.uid, s.gid)
+		}
 	}
 	// Stage under a temporary name, because the parent directories of the final path may not exist
 	// yet.
-	path, tmp := "", filepath.Join(dir, ".staged-"+strings.ReplaceAll(in.GetPath(), "/", "%"))
-	mode := chunk.ReadOnly
-	if in.GetUse() == pb.InputUse_INPUT_USE_CODE || in.GetPath() == taskconventions.WorkspaceInput || mgr.sharesEnvironment(in) {
-		mode = chunk.ReadWrite
-	}
-	wanted, err := mgr.shardFileFilter(in, d)
-	if err == nil {
-		path, err = mgr.Store.StageSubset(ctx, d, tmp, uid, gid, mode, wanted, requestedAt)
-	}
+	dir := s.dir
+	tmp := filepath.Join(dir, ".staged-"+strings.ReplaceAll(in.GetPath(), "/", "%"))
+	path, err := mgr.Store.StageFiles(ctx, d, tmp, o)
 	if errors.Is(err, checkpoint.ErrCorrupt) {
 		mgr.ReportCorrupt(d, err.Error())
 		return errors.Join(err, errTryAnotherReplica)
@@ -131,45 +146,64 @@ func (mgr *Manager) stageInputOnce(ctx context.Context, in *pb.AssignedInput, d 
 	return errors.Join(os.Rename(path, final), os.RemoveAll(tmp))
 }
 
-// fetchIfMissing fetches content for which a task is waiting, unless the content is on disk.
-func (mgr *Manager) fetchIfMissing(ctx context.Context, holding *pb.Holding, d checkpoint.Digest) error {
-	if mgr.Store.Has(d) {
+// fetchIfMissing fetches the files for which a task is waiting, unless they are on disk. The servers record
+// a copy only if the node has fetched all files.
+func (mgr *Manager) fetchIfMissing(ctx context.Context, holding *pb.Holding, d checkpoint.Digest, files chunk.FileSet) error {
+	switch {
+	case mgr.Store.HasFiles(d, files):
 		return nil
+	case files == nil || len(holding.GetSources()) == 0 || mgr.memory.FindStoreWith(d) != nil:
+		return mgr.fetchHolding(ctx, holding, d, false)
 	}
-	return mgr.fetchHolding(ctx, holding, d, false)
+	return mgr.fetchContent(ctx, FetchRequest{Digest: d, Name: contentDisplayName(holding.GetCheckpoint()), Files: files, FallbackSources: holding.GetSources()})
 }
 
 // errTryAnotherReplica marks local corruption as retryable, because another node may have an intact
 // replica.
 var errTryAnotherReplica = errors.New("trying another replica")
 
-// shardFileFilter returns a filter that selects the files of the task's shard of an input. It
-// returns nil if the input is not sharded.
-func (mgr *Manager) shardFileFilter(in *pb.AssignedInput, d checkpoint.Digest) (func(file int) bool, error) {
+// selectShard returns the files of the task's shard of an input. It fetches only the manifest and the
+// safetensors index.
+func (mgr *Manager) selectShard(ctx context.Context, in *pb.AssignedInput, d checkpoint.Digest) (chunk.FileSet, error) {
 	if in.GetParts() <= 1 {
 		return nil, nil
 	}
-	c, err := mgr.Store.Open(d)
+	source, release := mgr.sources.acquire(in.GetContent(), d)
+	defer release()
+	m, err := source.Manifest(ctx)
 	if err != nil {
-		return nil, err
+		return nil, asFetchError(err)
 	}
-	defer c.Close()
 	var files []inputFile
 	var numbers []int // manifest index of each element of files
-	for i, e := range c.Manifest().Entries {
+	for i, e := range m.Entries {
 		if !e.Dir {
 			files, numbers = append(files, inputFile{Path: e.Path, Size: e.Size}), append(numbers, i)
 		}
 	}
 	var index []byte
 	if at := findSafetensorsIndex(files); at >= 0 && files[at].Size <= maxSafetensorsIndexBytes {
-		if index, err = io.ReadAll(c.FileReader(numbers[at])); err != nil {
-			return nil, err
+		if !m.HasChunkHashes() { // a chunk of the oldest format cannot be verified by itself
+			if err := mgr.fetchIfMissing(ctx, in.GetContent(), d, nil); err != nil {
+				return nil, err
+			}
+		}
+		file := &sourceFile{source: source, path: files[at].Path, size: files[at].Size}
+		if index, err = file.readAll(ctx); err != nil {
+			return nil, asFetchError(err)
 		}
 	}
 	part := map[int]int{}
 	for i, p := range assignFilesToShards(files, index, int(in.GetParts())) {
 		part[numbers[i]] = p
 	}
-	return func(file int) bool { return part[file] < 0 || part[file] == int(in.GetPart()) }, nil
+	return m.SelectFiles(func(file int) bool { return part[file] < 0 || part[file] == int(in.GetPart()) }), nil
+}
+
+// asFetchError converts an error of a chunkSource, so that a lost input is not taken for a lost checkpoint.
+func asFetchError(err error) error {
+	if noCopy, isDefinite := errors.AsType[*NoIntactCopyError](err); isDefinite {
+		return fmt.Errorf("%w: %w", swarm.ErrAllSourcesRejected, errors.Unwrap(noCopy.err))
+	}
+	return err
 }

@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"llmos/agent/exec"
 	"llmos/agent/exec/starterror"
 	pb "llmos/proto/llmos/v1"
 )
@@ -31,7 +32,7 @@ func TestJobIsNotBlamedWhenNodesStoringItsInputAreUnreachable(t *testing.T) {
 			if err := os.MkdirAll(v.site.TaskDir(a.Task.Id), 0o755); err != nil {
 				t.Fatal(err)
 			}
-			_, err := v.stageInputs(context.Background(), a)
+			_, err := v.stageInputs(context.Background(), a, &exec.Spec{})
 			if err == nil || starterror.Classify(err).Source != c.want {
 				t.Errorf("stageInputs() returned %v with the error source %d, want source %d",
 					err, starterror.Classify(err).Source, c.want)

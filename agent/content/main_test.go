@@ -7,11 +7,19 @@ import (
 	"os"
 	"testing"
 
+	"llmos/agent/ondemand"
 	"llmos/agent/taskenv"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/transport/chunk"
 )
+
+func TestMain(m *testing.M) {
+	if len(os.Args) > 1 && os.Args[1] == ondemand.Subcommand {
+		os.Exit(ondemand.Main(os.Args[2:]))
+	}
+	os.Exit(m.Run())
+}
 
 var discardLogger = slog.New(slog.DiscardHandler)
 

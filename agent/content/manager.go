@@ -12,6 +12,7 @@ import (
 	"slices"
 	"sort"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"llmos/agent/checkpoint"
@@ -43,7 +44,9 @@ type ManagerOptions struct {
 	Report func(*pb.CheckpointReport)
 	// Overrides how content is fetched; nil uses the Fetcher.
 	Fetch func(context.Context, FetchRequest) error
-	Log   *slog.Logger
+	// The process is the llmos binary, so it can start the server of on-demand files.
+	CanStartServer bool
+	Log            *slog.Logger
 }
 
 // Manager stores a node's checkpoints and artifacts. It keeps the content that local tasks produce
@@ -61,8 +64,10 @@ type Manager struct {
 	now          func() time.Time
 	viewFiles    func(chunk.Root) chunk.Root // if set, converts the times of task files to the clock of now
 
-	sharedCopies sharedCopies
-	environments *environmentCopies
+	sources       *chunkSources
+	restoreLimits restoreLimits
+	canMount      atomic.Bool // tasks can have on-demand files
+	environments  *environmentCopies
 
 	repairMu sync.Mutex // orders the report of a damaged copy before the report of its repair
 
@@ -108,6 +113,14 @@ func NewManager(o ManagerOptions) (*Manager, error) {
 		environments: newEnvironmentCopies(filepath.Join(filepath.Dir(o.Site.TasksDir), "environments")),
 		diskOnlyJobs: map[string]bool{}, pins: map[checkpoint.Digest]int{}, retry: map[checkpoint.Digest]fetchBackoff{},
 		wakeFetch: make(chan struct{}, 1), wakeFlush: make(chan struct{}, 1)}
+	v.restoreLimits = defaultRestoreLimits
+	v.sources = &chunkSources{locate: fetcher.locate, openLocal: tiers.Open, onCorrupt: reporter.ReportCorrupt, timeout: chunkReadTimeout}
+	v.sources.pool.dial = func(ctx context.Context, source swarm.Source, ticket *pb.SignedTicket) (peerConn, error) {
+		return exchange.OpenReader(ctx, source, ticket)
+	}
+	if o.CanStartServer && o.Site.CanMountWorkdir {
+		v.probeMount()
+	}
 	for _, ref := range store.Refs() {
 		// A task output is stored and reported again by StoreOutputs if it was not recorded.
 		if isTaskOutput(ref.Key) {
@@ -152,6 +165,7 @@ func (mgr *Manager) runTrimLoop(ctx context.Context) {
 			return
 		case <-tick.C:
 			mgr.expireQuarantine()
+			mgr.sources.trim(time.Now())
 			mgr.environments.evict(mgr.environments.idleBudget(), mgr.Store.Has)
 			mgr.Store.EvictIfDiskLow()
 		}

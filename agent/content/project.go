@@ -13,6 +13,7 @@ import (
 
 	"llmos/agent/codecopy"
 	"llmos/agent/exec"
+	"llmos/agent/ondemand"
 	"llmos/agent/taskfs"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
@@ -129,6 +130,9 @@ func (s *Service) StoreWrittenFiles(ctx context.Context, req *pb.StoreWrittenFil
 	if !found || time.Since(time.UnixMilli(exit.EndedMS)) > exec.WorkdirRetention {
 		return nil, fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "node %s no longer has the files of task %s", site.NodeName, req.GetTaskId()).
 			Hint("to keep a file permanently, list it in the job's outputs")
+	}
+	if err := (ondemand.Mount{TaskDir: dir}).Remove(); err != nil {
+		return nil, err
 	}
 	if err := codecopy.KeepWrittenFiles(dir); err != nil {
 		return nil, err

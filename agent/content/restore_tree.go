@@ -36,7 +36,7 @@ func recordsTree(a *pb.Assignment) bool {
 
 // prepareTreeDir restores the task's checkpoint directory, and records the result as the baseline of
 // the task's saves. tree is nil if the task resumes from a single entry or from nothing.
-func (mgr *Manager) prepareTreeDir(ctx context.Context, a *pb.Assignment, tree *stagedTree) error {
+func (mgr *Manager) prepareTreeDir(ctx context.Context, a *pb.Assignment, tree *stagedTree, spec *exec.Spec) error {
 	tracker := checkpoint.NewTreeTracker(mgr.treeOptions(a), treeName(a), mgr.now())
 	d, err := mgr.openCheckpointDir(a)
 	if d == nil && tree != nil {
@@ -46,10 +46,10 @@ func (mgr *Manager) prepareTreeDir(ctx context.Context, a *pb.Assignment, tree *
 	if d == nil { // the saver or the start of the task reports the cause
 		return mgr.saveBaseline(a.GetTask().GetId(), tracker)
 	}
-	defer d.root.Close()
+	defer func() { d.root.Close() }()
 	uid, _, _ := mgr.site.OwnerIDs(a) // opening the directory has checked the user
-	r := treeRestore{manager: mgr, assignment: a, dir: d, shared: newSharedDir(d, a, uid), uid: uid}
-	restored := describeRestored(a, tree)
+	r := treeRestore{manager: mgr, assignment: a, dir: d, shared: newSharedDir(d, a, uid), uid: uid, tree: tree, isLasting: mgr.isLastingDir(d, a)}
+	restored := describeRestored(a, tree, r.isLasting)
 	restore := func() error {
 		if tree == nil {
 			mgr.prepareCheckpointDir(ctx, a)
@@ -57,7 +57,7 @@ func (mgr *Manager) prepareTreeDir(ctx context.Context, a *pb.Assignment, tree *
 		}
 		return r.restore(ctx, tree.merged)
 	}
-	if mgr.isLastingDir(d, a) {
+	if r.isLasting {
 		if err = r.shared.restoreOnce(ctx, restore); err != nil {
 			r.shared.leave(mgr.now()) // no saver will do so
 		}
@@ -67,6 +67,11 @@ func (mgr *Manager) prepareTreeDir(ctx context.Context, a *pb.Assignment, tree *
 	if err != nil {
 		return restoreError(a, err)
 	}
+	if tree != nil {
+		if err := r.addOnDemandFiles(spec); err != nil {
+			return err
+		}
+	}
 	mgr.site.MarkPrepared(a.GetTask().GetId())
 	if err := tracker.SetBaseline(mgr.treeDir(d.root, d.dir), restored); errors.Is(err, checkpoint.ErrTooManyFiles) {
 		mgr.reportFallback(taskKey(a), err.Error())
@@ -75,13 +80,51 @@ func (mgr *Manager) prepareTreeDir(ctx context.Context, a *pb.Assignment, tree *
 	return mgr.saveBaseline(a.GetTask().GetId(), tracker) // the saver reports a directory that it cannot list
 }
 
+// addOnDemandFiles mounts the files that restore has omitted. A lasting directory has real files, so only
+// the resume directory needs the mount then.
+func (r *treeRestore) addOnDemandFiles(spec *exec.Spec) error {
+	mgr, a, d := r.manager, r.assignment, r.dir
+	if r.isLasting {
+		return mgr.mountOnDemandFiles(a, r.tree, nil, spec)
+	}
+	spec.UnchargedBytes = r.tree.sizeOf(func(f savetree.File) bool {
+		return !r.tree.onDemand[f.Path] && r.tree.indexes[f.Part].Rank != a.GetTask().GetRank()
+	})
+	if len(r.tree.onDemand) == 0 {
+		return nil
+	}
+	if err := mgr.mountOnDemandFiles(a, r.tree, d, spec); err != nil {
+		return err
+	}
+	mounted, err := mgr.filesOf(a).open(d.root.Name())
+	if err != nil {
+		return restoreError(a, err)
+	}
+	d.root.Close()
+	d.root = mounted
+	for name := range r.tree.onDemand { // a link in the job's code can hide a file of the mount
+		if _, err := d.root.Lstat(path.Join(d.dir, name)); err != nil {
+			return restoreError(a, err)
+		}
+	}
+	return nil
+}
+
 func restoreError(a *pb.Assignment, err error) error {
+	if _, isExplained := errors.AsType[sourceError](err); isExplained {
+		return err
+	}
 	source := starterror.Job
 	if errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EIO) {
 		source = starterror.Node
 	}
 	return starterror.Wrap(source, false, fmt.Errorf("cannot restore the checkpoint into %s: %w", a.GetCheckpoint().GetPath(), err))
 }
+
+// sourceError is an error from reading a part, which already names the party at fault.
+type sourceError struct{ error }
+
+func (e sourceError) Unwrap() error { return e.error }
 
 // isLastingDir reports whether the checkpoint directory is in a workdir, which outlives the task and
 // which other tasks may use.
@@ -100,15 +143,25 @@ func taskKey(a *pb.Assignment) checkpoint.Key {
 	return checkpoint.Key{Job: a.GetTask().GetJobId(), Epoch: a.GetTask().GetEpoch(), Rank: a.GetTask().GetRank()}
 }
 
-func describeRestored(a *pb.Assignment, tree *stagedTree) checkpoint.Restored {
+func describeRestored(a *pb.Assignment, tree *stagedTree, isLasting bool) checkpoint.Restored {
 	c := a.GetResume().GetCheckpoint()
 	r := checkpoint.Restored{Entry: c.GetName(), OtherJob: c.GetEpoch() == 0, SameRanks: c.GetWorldSize() == a.GetAttempt().GetWorldSize()}
 	if tree == nil {
 		return r
 	}
 	r.Tree = tree.merged
+	r.Older = tree.plan.OlderSaves()
+	r.Omitted = tree.omitted
+	keepers := &checkpoint.Keepers{Ranks: a.GetAttempt().GetKeeperRanks(), WorldSize: a.GetAttempt().GetWorldSize()}
+	if len(keepers.Ranks) > 0 {
+		r.Keepers = keepers
+	}
+	if !isLasting {
+		r.OnDemand = tree.onDemand
+	}
 	for i, part := range tree.parts {
 		r.Parts = append(r.Parts, part.digest)
+		keepers.PartRanks = append(keepers.PartRanks, part.checkpoint().GetRank())
 		if tree.indexes[i].Rank == a.GetTask().GetRank() {
 			r.Own = tree.indexes[i]
 		}
@@ -123,6 +176,8 @@ type treeRestore struct {
 	dir        *checkpointDir
 	shared     *sharedDir
 	uid        int
+	tree       *stagedTree // nil if the task does not resume from a tree
+	isLasting  bool        // see isLastingDir
 	// Another job is running in the directory, so the restore only adds files.
 	addOnly bool
 }
@@ -140,7 +195,7 @@ func (r *treeRestore) restore(ctx context.Context, tree *savetree.Index) error {
 	if err := r.dir.root.MkdirAll(r.dir.dir, 0o755); err != nil {
 		return err
 	}
-	if r.manager.isLastingDir(r.dir, r.assignment) {
+	if r.isLasting {
 		if job := r.shared.users(r.manager.now()).otherJob; job != "" {
 			r.addOnly = true
 			r.report(fmt.Sprintf("job %s is using the same checkpoint directory, so llmos restored only the missing files; give each job its own checkpoint.path", job))
@@ -158,8 +213,8 @@ func (r *treeRestore) restore(ctx context.Context, tree *savetree.Index) error {
 			if err = cmp.Or(err, ctx.Err()); err != nil {
 				return cmp.Or(copies.Wait(), err)
 			}
-			if missing {
-				copies.Go(func() error { return r.create(from, e, f) })
+			if missing && (r.isLasting || !r.tree.onDemand[f.Path]) {
+				copies.Go(func() error { return r.create(ctx, from, e, f) })
 			}
 		}
 	}
@@ -186,7 +241,7 @@ func (r *treeRestore) removeStale(tree *savetree.Index) error {
 		}
 	}
 	mayBeOwn := a.GetCheckpoint().GetRestore() == pb.CheckpointRestore_CHECKPOINT_RESTORE_OWN || a.GetCheckpoint().GetMemoryEveryMs() > 0
-	q.OwnOnly = mayBeOwn && a.GetAttempt().GetWorldSize() > 1 && r.manager.isLastingDir(r.dir, a)
+	q.OwnOnly = mayBeOwn && a.GetAttempt().GetWorldSize() > 1 && r.isLasting
 	stale, foreign, err := checkpoint.FindStale(r.manager.treeDir(r.dir.root, r.dir.dir), q)
 	if err != nil {
 		return err
@@ -223,7 +278,7 @@ func (r *treeRestore) makeRoomFor(e *savetree.Entry, f savetree.File) (missing b
 		if r.addOnly || e.Kind == savetree.Log || isSameFile(root, name, info, f) {
 			return false, nil
 		}
-		if owner := int(info.Sys().(*syscall.Stat_t).Uid); r.uid >= 0 && owner != r.uid && r.manager.isLastingDir(r.dir, r.assignment) {
+		if owner := int(info.Sys().(*syscall.Stat_t).Uid); r.uid >= 0 && owner != r.uid && r.isLasting {
 			return false, fmt.Errorf("%s belongs to another user and differs from the checkpoint; move it, or use another directory", f.Path)
 		}
 		if err := r.takeOut(f.Path); err != nil {
@@ -250,13 +305,15 @@ func isSameFile(root *taskfs.Dir, name string, info fs.FileInfo, f savetree.File
 	return info.Mode().Type() == f.Mode.Type() && (f.Mode.IsDir() || info.Size() == f.Size && info.ModTime().UnixNano() == f.Modified)
 }
 
-// create copies a file or link from the resume directory.
-func (r *treeRestore) create(from *taskfs.Dir, e *savetree.Entry, f savetree.File) error {
+// create copies a file or link from the resume directory, or from the nodes that have it.
+func (r *treeRestore) create(ctx context.Context, from *taskfs.Dir, e *savetree.Entry, f savetree.File) error {
 	root, name := r.dir.root, path.Join(r.dir.dir, f.Path)
 	var err error
 	switch {
 	case !f.Mode.IsRegular():
 		err = root.Symlink(f.Link, name)
+	case r.tree.onDemand[f.Path]:
+		err = r.copyFromPeers(ctx, f, name)
 	case r.mayLink(from, e, f) && root.LinkFrom(from, f.Path, name) == nil:
 	default:
 		err = copyFile(from, f.Path, root, name, f.Mode.Perm())
@@ -267,11 +324,26 @@ func (r *treeRestore) create(from *taskfs.Dir, e *savetree.Entry, f savetree.Fil
 	return root.SetModified(name, f.Modified)
 }
 
+func (r *treeRestore) copyFromPeers(ctx context.Context, f savetree.File, name string) error {
+	out, err := r.dir.root.OpenFile(name, os.O_WRONLY|os.O_CREATE|os.O_EXCL, f.Mode.Perm())
+	if err != nil {
+		return err
+	}
+	err = r.tree.file(f).copyTo(ctx, out)
+	if _, isWriteError := errors.AsType[*fs.PathError](err); err != nil && !isWriteError {
+		err = sourceError{r.tree.parts[f.Part].explainReadError(err)}
+	}
+	if err = errors.Join(err, out.Close()); err != nil {
+		_ = r.dir.root.RemoveAll(name) // the file has its full size, and would look complete
+	}
+	return err
+}
+
 // mayLink reports whether the checkpoint directory and the resume directory can share a file. The file
 // must be the task's own, and one that the script does not overwrite.
 func (r *treeRestore) mayLink(from *taskfs.Dir, e *savetree.Entry, f savetree.File) bool {
 	info, err := from.Lstat(f.Path)
-	if err != nil || !isImmutable(e) {
+	if err != nil || !checkpoint.IsImmutable(e) {
 		return false
 	}
 	return r.uid < 0 || int(info.Sys().(*syscall.Stat_t).Uid) == r.uid

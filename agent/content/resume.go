@@ -16,6 +16,7 @@ import (
 	"llmos/proto/ctxtime"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
+	"llmos/transport/chunk"
 	"llmos/transport/swarm"
 )
 
@@ -50,11 +51,13 @@ func newNoIntactCopyError(holding *pb.Holding, cause error) error {
 
 // resumePart is content that a task needs to resume.
 type resumePart struct {
-	holding     *pb.Holding
-	digest      checkpoint.Digest
-	isReplica   bool // the node reports its copy to the servers
-	requestedAt time.Time
-	releases    []func()
+	holding      *pb.Holding
+	digest       checkpoint.Digest
+	source       *chunkSource
+	isDownloaded bool // the part was fetched from a store outside the cluster
+	isReplica    bool // the node reports its copy to the servers
+	requestedAt  time.Time
+	releases     []func()
 }
 
 // newResumePart returns a part that the node does not drop until release is called.
@@ -63,7 +66,8 @@ func (mgr *Manager) newResumePart(holding *pb.Holding) (*resumePart, error) {
 	if err != nil {
 		return nil, newNoIntactCopyError(holding, err)
 	}
-	return &resumePart{holding: holding, digest: d, requestedAt: time.Now(), releases: []func(){mgr.pinDigest(d)}}, nil
+	source, releaseSource := mgr.sources.acquire(holding, d)
+	return &resumePart{holding: holding, digest: d, source: source, requestedAt: time.Now(), releases: []func(){releaseSource, mgr.pinDigest(d)}}, nil
 }
 
 func (p *resumePart) checkpoint() *pb.Checkpoint { return p.holding.GetCheckpoint() }
@@ -75,9 +79,21 @@ func (p *resumePart) release() {
 	}
 }
 
+// explainReadError classifies an error from the part's source. A timeout or a local error is the node's
+// fault, and the next attempt resumes from the same step.
+func (p *resumePart) explainReadError(err error) error {
+	_, isDefinite := errors.AsType[*NoIntactCopyError](err)
+	if err == nil || isDefinite || errors.Is(err, checkpoint.ErrNoSpace) || errors.Is(err, context.Canceled) {
+		return err
+	}
+	c := p.checkpoint()
+	return starterror.Wrap(starterror.Node, false, fmt.Errorf("cannot fetch or read the checkpoint at step %d of rank %d; "+
+		"the next attempt will retry the same step: %w", c.GetStep(), c.GetRank(), err))
+}
+
 // stageResumeCheckpoint stages the task's resume checkpoint and returns the environment variables
-// that describe it. tree is nil unless the checkpoint is a tree. The error is a NoIntactCopyError if
-// no replica is intact.
+// that describe it. tree is nil unless the checkpoint is a tree, and the caller must release it even after
+// an error. The error is a NoIntactCopyError if no replica is intact.
 func (mgr *Manager) stageResumeCheckpoint(ctx context.Context, a *pb.Assignment) (env []string, tree *stagedTree, err error) {
 	holding := a.GetResume()
 	if holding == nil {
@@ -91,55 +107,67 @@ func (mgr *Manager) stageResumeCheckpoint(ctx context.Context, a *pb.Assignment)
 	if err != nil {
 		return nil, nil, err
 	}
-	defer part.release()
 	part.isReplica = true
-	uid, gid, err := mgr.site.OwnerIDs(a)
-	if err != nil {
-		return nil, nil, err
-	}
-	var path string
 	if c.GetTree() != nil {
-		if tree, path, err = mgr.stageResumeTree(ctx, a, part); err == nil {
-			path = filepath.Join(path, tree.merged.Primary)
+		tree, dir, err := mgr.stageResumeTree(ctx, a, part)
+		if err != nil {
+			return nil, tree, err
 		}
-	} else {
-		err = mgr.useResumePart(ctx, part, func(store *checkpoint.Store) (err error) {
-			base, inTmpfs := mgr.site.TaskDir(a.GetTask().GetId()), store.InMemory && memoryDir != ""
-			if inTmpfs {
-				base = memoryDir
-			}
-			path, err = store.Store.Stage(ctx, part.digest, filepath.Join(base, resumeDirName), uid, gid, stagingAccess(store, inTmpfs))
-			return err
-		})
+		return resumeEnv(c, filepath.Join(dir, tree.merged.Primary)), tree, nil
 	}
+	defer part.release()
+	path, err := mgr.stageResumeEntry(ctx, a, part)
 	if err != nil {
 		return nil, nil, err
 	}
-	return resumeEnv(c, path), tree, nil
+	return resumeEnv(c, path), nil, nil
 }
 
-// useResumePart calls use with a store that has the part, and fetches the part first if necessary. If
-// a replica does not match its digest, the next replica is tried. A timeout or a local error is the
-// node's fault, and the next attempt resumes from the same step.
-func (mgr *Manager) useResumePart(ctx context.Context, part *resumePart, use func(*checkpoint.Store) error) error {
-	c := part.checkpoint()
-	if len(part.holding.GetStored().GetParts()) > 0 && len(part.releases) == 1 {
+// stageResumeEntry stages a checkpoint that is a single file or directory, and returns its path.
+func (mgr *Manager) stageResumeEntry(ctx context.Context, a *pb.Assignment, part *resumePart) (path string, err error) {
+	uid, gid, err := mgr.site.OwnerIDs(a)
+	if err != nil {
+		return "", err
+	}
+	memoryDir := mgr.taskMemoryDir(a)
+	err = mgr.useResumePart(ctx, part, nil, func(store *checkpoint.Store) error {
+		m, err := store.Manifest(part.digest)
+		if err != nil {
+			return err
+		}
+		inTmpfs := store.InMemory && memoryDir != ""
+		o := chunk.StageOptions{UID: uid, GID: gid, Access: stagingAccess(store, inTmpfs), RequestedAt: time.Now()}
+		base := memoryDir
+		if !inTmpfs {
+			base = mgr.site.TaskDir(a.GetTask().GetId())
+			o.Share = shareReadOnlyFiles(m, restoreScope(a), uid, gid)
+		}
+		path, err = store.StageFiles(ctx, part.digest, filepath.Join(base, resumeDirName), o)
+		return err
+	})
+	return path, err
+}
+
+// useResumePart calls use with a store that has the given files of the part, and fetches the files first
+// if necessary. If a replica does not match its digest, the next replica is tried.
+func (mgr *Manager) useResumePart(ctx context.Context, part *resumePart, files chunk.FileSet, use func(*checkpoint.Store) error) error {
+	if len(part.holding.GetStored().GetParts()) > 0 && !part.isDownloaded {
 		release, err := mgr.fetchFromExternalStore(ctx, part.holding, part.digest)
 		if err != nil {
 			return err
 		}
+		part.isDownloaded = true
 		part.releases = append(part.releases, release)
 	}
 	deadline := mgr.now().Add(resumeFetchTimeout)
 	retry := backoff.New(minStageRetryDelay, maxResumeRetryDelay)
 	for {
-		err := mgr.useOrFetch(ctx, part, use)
+		err := mgr.useOrFetch(ctx, part, files, use)
 		if _, definite := errors.AsType[*NoIntactCopyError](err); err == nil || definite || ctx.Err() != nil || errors.Is(err, checkpoint.ErrNoSpace) {
 			return err
 		}
 		if mgr.now().After(deadline) {
-			return starterror.Wrap(starterror.Node, false, fmt.Errorf("cannot fetch or read the checkpoint at step %d of rank %d; "+
-				"the next attempt will retry the same step: %w", c.GetStep(), c.GetRank(), err))
+			return part.explainReadError(err)
 		}
 		if err := ctxtime.Sleep(ctx, retry.Next()); err != nil {
 			return err
@@ -148,7 +176,7 @@ func (mgr *Manager) useResumePart(ctx context.Context, part *resumePart, use fun
 }
 
 // useOrFetch calls use, first fetching the part if the local copy is missing or corrupt.
-func (mgr *Manager) useOrFetch(ctx context.Context, part *resumePart, use func(*checkpoint.Store) error) error {
+func (mgr *Manager) useOrFetch(ctx context.Context, part *resumePart, files chunk.FileSet, use func(*checkpoint.Store) error) error {
 	d, holding := part.digest, part.holding
 	store := func() *checkpoint.Store {
 		if held := mgr.memory.JobStore(part.checkpoint().GetJobId()); held != nil && mgr.isInMemory(part.ref()) {
@@ -157,7 +185,8 @@ func (mgr *Manager) useOrFetch(ctx context.Context, part *resumePart, use func(*
 		return mgr.Store
 	}
 	var corruptErr error
-	if mgr.Store.Has(d) || mgr.isInMemory(part.ref()) {
+	wasComplete := mgr.Store.Has(d)
+	if mgr.Store.HasFiles(d, files) || mgr.isInMemory(part.ref()) {
 		err := use(store())
 		if !errors.Is(err, checkpoint.ErrCorrupt) {
 			return err
@@ -167,10 +196,11 @@ func (mgr *Manager) useOrFetch(ctx context.Context, part *resumePart, use func(*
 	}
 	asksSources := mgr.memory.FindStoreWith(d) == nil
 	var err error
-	if part.isReplica || !asksSources || corruptErr != nil || len(holding.GetSources()) == 0 {
+	becomesReplica := part.isReplica && files == nil || wasComplete && corruptErr != nil
+	if becomesReplica || !asksSources || len(holding.GetSources()) == 0 {
 		err = mgr.fetchHolding(ctx, holding, d, false)
-	} else { // every node needs every part, and the servers need not record all those copies
-		err = mgr.fetchContent(ctx, FetchRequest{Digest: d, Name: contentDisplayName(part.checkpoint()), FallbackSources: holding.GetSources()})
+	} else { // the servers record no copy
+		err = mgr.fetchContent(ctx, FetchRequest{Digest: d, Name: contentDisplayName(part.checkpoint()), Files: files, FallbackSources: holding.GetSources()})
 	}
 	switch {
 	case err == nil:

@@ -3,26 +3,38 @@ package content
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
-	"io/fs"
-	"os"
+	"io"
 	"path/filepath"
 	"slices"
-	"strconv"
+	"strings"
 
 	"golang.org/x/sync/errgroup"
 
 	"llmos/agent/checkpoint"
-	"llmos/agent/exec"
+	"llmos/proto/humanize"
 	pb "llmos/proto/llmos/v1"
 	"llmos/transport/chunk"
 	"llmos/transport/savetree"
 )
 
-// This file fetches the parts of a tree and stages the merged directory for a task.
+// This file merges the parts of a tree, and decides which files the node gets before the task starts.
 
-// maxConcurrentParts limits the parts of a tree that a task fetches at a time.
-const maxConcurrentParts = 4
+const (
+	// maxConcurrentParts limits the parts of a tree that a task fetches or stages at a time.
+	maxConcurrentParts = 4
+	// maxConcurrentIndexes limits the indexes that a task reads at a time.
+	maxConcurrentIndexes = 16
+)
+
+// restoreLimits holds the sizes up to which a copy costs less than reads on demand.
+type restoreLimits struct {
+	tree int64 // of the files that the rank is unlikely to read
+	file int64 // of each file of the latest save
+}
+
+var defaultRestoreLimits = restoreLimits{tree: 4 << 20, file: 64 << 10}
 
 // stagedTree is the checkpoint directory from which a task resumes.
 type stagedTree struct {
@@ -30,216 +42,183 @@ type stagedTree struct {
 	indexes []*savetree.Index
 	main    int             // position of the part that LLMOS_RESUME comes from
 	merged  *savetree.Index // the files in the task's resume directory
+	plan    *checkpoint.RestorePlan
+
+	wholeParts bool             // the node fetches each part completely
+	onDemand   map[string]bool  // the paths of the files that the mount serves
+	omitted    []savetree.Entry // the saves for which the node has no space
 }
 
-// stageResumeTree stages the merged parts in the task's resume directory.
+// release lets the node drop the parts.
+func (t *stagedTree) release() {
+	for _, part := range t.parts {
+		part.release()
+	}
+}
+
+// file returns the data of a regular file of the merged tree.
+func (t *stagedTree) file(f savetree.File) *sourceFile {
+	return &sourceFile{source: t.parts[f.Part].source, path: f.Stored, size: f.Size}
+}
+
+// forEachFile calls fn for each regular file of the merged tree.
+func (t *stagedTree) forEachFile(fn func(*savetree.Entry, savetree.File)) {
+	for i := range t.merged.Entries {
+		for _, f := range t.merged.Entries[i].Files {
+			if f.Mode.IsRegular() {
+				fn(&t.merged.Entries[i], f)
+			}
+		}
+	}
+}
+
+// sizeOf returns the total size of the regular files that satisfy include.
+func (t *stagedTree) sizeOf(include func(savetree.File) bool) (size int64) {
+	t.forEachFile(func(_ *savetree.Entry, f savetree.File) {
+		if include(f) {
+			size += f.Size
+		}
+	})
+	return size
+}
+
+// stageResumeTree stages the merged parts in the task's resume directory. The tree takes over main. The
+// caller must release the tree, even after an error.
 func (mgr *Manager) stageResumeTree(ctx context.Context, a *pb.Assignment, main *resumePart) (tree *stagedTree, dir string, err error) {
-	tree = &stagedTree{parts: []*resumePart{main}}
+	memoryDir := mgr.taskMemoryDir(a)
+	// A store outside the cluster may delete the version during the attempt. In memory, all ranks of a
+	// node need their own copies.
+	tree = &stagedTree{parts: []*resumePart{main}, wholeParts: main.holding.GetStored() != nil || a.GetCheckpoint().GetMemoryEveryMs() > 0}
 	for _, holding := range a.GetResumeParts() {
 		part, err := mgr.newResumePart(holding)
 		if err != nil {
-			return nil, "", err
+			return tree, "", err
 		}
-		defer part.release()
 		tree.parts = append(tree.parts, part)
 	}
 	slices.SortFunc(tree.parts, func(a, b *resumePart) int { return cmp.Compare(a.checkpoint().GetRank(), b.checkpoint().GetRank()) })
 	tree.main = slices.Index(tree.parts, main)
 	if err := mgr.readIndexes(ctx, tree); err != nil {
-		return nil, "", err
+		return tree, "", err
 	}
-	tree.merged = savetree.Merge(tree.indexes, tree.main, a.GetTask().GetRank())
+	rank, saved := a.GetTask().GetRank(), main.checkpoint()
+	tree.merged = savetree.Merge(tree.indexes, tree.main, rank)
+	isOwnPart := saved.GetRank() == rank && saved.GetWorldSize() == a.GetAttempt().GetWorldSize()
+	tree.plan = checkpoint.PlanRestore(tree.merged, tree.indexes, tree.main, isOwnPart, mgr.restoreLimits.file)
+	if len(saved.GetTree().GetCoveredRanks()) > 0 { // the part has the shards of all ranks of a shared directory
+		clear(tree.plan.Likely)
+	}
 	base := mgr.site.TaskDir(a.GetTask().GetId())
-	if memoryDir := mgr.taskMemoryDir(a); memoryDir != "" && mgr.isInMemory(main.ref()) {
+	if memoryDir != "" && mgr.isInMemory(main.ref()) {
 		base = memoryDir
 	}
 	dir = filepath.Join(base, resumeDirName)
-	return tree, dir, mgr.stageMerged(ctx, a, tree, dir)
+	return tree, dir, mgr.stageWhatFits(ctx, a, tree, dir)
 }
 
-// readIndexes fetches the parts. The main part goes first, because all parts list the files that the
-// ranks had inherited, and the node should fetch those only once.
+// readIndexes reads the index of each part. The main part goes first, because the parts of an earlier
+// release all have the files that the ranks had inherited, and the node should fetch those only once.
 func (mgr *Manager) readIndexes(ctx context.Context, tree *stagedTree) error {
 	tree.indexes = make([]*savetree.Index, len(tree.parts))
-	read := func(ctx context.Context, i int) error {
-		return mgr.useResumePart(ctx, tree.parts[i], func(store *checkpoint.Store) error {
-			c, err := store.Open(tree.parts[i].digest)
-			if err != nil {
+	read := func(ctx context.Context, i int) (err error) {
+		part := tree.parts[i]
+		if tree.wholeParts {
+			if err := mgr.useResumePart(ctx, part, nil, func(*checkpoint.Store) error { return nil }); err != nil {
 				return err
 			}
-			defer c.Close()
-			tree.indexes[i], err = savetree.ReadIndex(c)
-			return err
-		})
+		}
+		tree.indexes[i], err = readIndex(ctx, part.source)
+		return part.explainReadError(err)
 	}
 	if err := read(ctx, tree.main); err != nil {
 		return err
 	}
-	fetches, ctx := errgroup.WithContext(ctx)
-	fetches.SetLimit(maxConcurrentParts)
+	reads, ctx := errgroup.WithContext(ctx)
+	reads.SetLimit(maxConcurrentIndexes)
+	if tree.wholeParts {
+		reads.SetLimit(maxConcurrentParts)
+	}
 	for i := range tree.parts {
 		if i != tree.main {
-			fetches.Go(func() error { return read(ctx, i) })
+			reads.Go(func() error { return read(ctx, i) })
 		}
 	}
-	return fetches.Wait()
+	return reads.Wait()
 }
 
-// fileGroup identifies the files that one call to StageSubset stages.
-type fileGroup struct {
-	part   int
-	shared bool // the node's tasks link one copy of the files
-}
-
-// isImmutable reports whether an entry is a save that the script does not overwrite, so that several
-// directories can link its files.
-func isImmutable(e *savetree.Entry) bool {
-	return e.Kind == savetree.Save && e.Series != e.Path && !e.Rewritten
-}
-
-// stageMerged creates dir with the files of the merged tree. The work happens in directories that only
-// the agent can enter, because processes of the task's user may be running.
-func (mgr *Manager) stageMerged(ctx context.Context, a *pb.Assignment, tree *stagedTree, dir string) error {
-	uid, gid, err := mgr.site.OwnerIDs(a)
+func readIndex(ctx context.Context, source *chunkSource) (*savetree.Index, error) {
+	m, err := source.Manifest(ctx)
 	if err != nil {
-		return err
+		return nil, err
 	}
-	work := dir + ".parts"
-	if err := cmp.Or(os.RemoveAll(work), os.Mkdir(work, 0o700)); err != nil {
-		return err
+	file, err := savetree.IndexFile(m)
+	if err != nil {
+		return nil, err
 	}
-	defer os.RemoveAll(work)
-	// A private checkpoint directory starts empty, so it needs a copy of every save.
-	parent, _ := mgr.locateCheckpointDir(a)
-	needsCopies := parent == exec.HomeDir(mgr.site.TaskDir(a.GetTask().GetId())) && mgr.taskMemoryDir(a) == ""
-	groupOf := func(e *savetree.Entry, f savetree.File) fileGroup {
-		return fileGroup{f.Part, needsCopies && isImmutable(e)}
+	index := &sourceFile{source: source, path: m.Entries[file].Path, size: m.Entries[file].Size}
+	data, err := index.readAll(ctx)
+	if err != nil {
+		return nil, err
 	}
-	staging, stagingCtx := errgroup.WithContext(ctx)
-	staging.SetLimit(maxConcurrentParts)
-	sources := map[fileGroup]string{}
-	for group, names := range groupFiles(tree.merged, groupOf) {
-		s := subsetStaging{part: tree.parts[group.part], names: names, uid: uid, gid: gid, inTmpfs: mgr.memory.ContainsPath(dir)}
-		if !group.shared {
-			s.dir = filepath.Join(work, strconv.Itoa(group.part))
-			sources[group] = s.dir
-			staging.Go(func() error { return mgr.stageSubset(stagingCtx, s) })
-			continue
-		}
-		key := fmt.Sprintf("%s %d %d %d %s %q", a.GetTask().GetJobId(), a.GetTask().GetEpoch(), uid, gid, s.part.digest, names)
-		shared, release := mgr.sharedCopies.acquire(key, dir+".shared"+strconv.Itoa(group.part))
-		defer release()
-		s.dir = filepath.Join(shared.dir, "files")
-		s.writable = true
-		sources[group] = s.dir
-		staging.Go(func() error {
-			return shared.ensure(stagingCtx, func() error {
-				if err := os.MkdirAll(shared.dir, 0o700); err != nil {
-					return err
-				}
-				return mgr.stageSubset(stagingCtx, s)
-			})
+	return savetree.Decode(data)
+}
+
+// stageWhatFits stages the tree in dir. Without a mount, it omits the older saves if the node has no space
+// for them.
+func (mgr *Manager) stageWhatFits(ctx context.Context, a *pb.Assignment, tree *stagedTree, dir string) error {
+	isDeferrable := func(f savetree.File) bool { return !tree.plan.Likely[f.Path] && !tree.plan.Small[f.Path] }
+	if tree.sizeOf(isDeferrable) <= mgr.restoreLimits.tree {
+		return mgr.stageMerged(ctx, a, tree, dir)
+	}
+	need := tree.sizeOf(func(savetree.File) bool { return true })
+	nextSave := 2 * tree.sizeOf(func(f savetree.File) bool { return tree.plan.Likely[f.Path] }) // in the directory and in the store
+	spare := mgr.Store.AvailableBytes() + mgr.Store.SharedCopyBytes(restoreScope(a)) - need - nextSave
+	hasAllParts := !slices.ContainsFunc(tree.parts, func(p *resumePart) bool { return !mgr.tiers.Has(p.digest) })
+	if (!hasAllParts || spare < 0) && !tree.wholeParts && mgr.canMountFor(a) {
+		tree.onDemand = map[string]bool{}
+		tree.forEachFile(func(_ *savetree.Entry, f savetree.File) {
+			if isDeferrable(f) {
+				tree.onDemand[f.Path] = true
+			}
 		})
+		return mgr.stageMerged(ctx, a, tree, dir)
 	}
-	if err := staging.Wait(); err != nil {
-		return err
+	// All nodes need a single part, and can relay it to each other if they store it.
+	tree.wholeParts = tree.wholeParts || len(tree.parts) == 1 && spare > need
+	var noSpace error
+	if hasAllParts || spare >= 0 { // links and reflinks may need no space
+		if noSpace = mgr.stageMerged(ctx, a, tree, dir); !errors.Is(noSpace, checkpoint.ErrNoSpace) {
+			return noSpace
+		}
 	}
-	merged := filepath.Join(work, resumeDirName)
-	source := func(e *savetree.Entry, f savetree.File) string {
-		return filepath.Join(sources[groupOf(e, f)], f.Stored)
+	tree.omitted = tree.plan.OmitOlderSaves(func(f savetree.File) io.ReaderAt { return sourceReaderAt{ctx, tree.file(f)} })
+	if len(tree.omitted) == 0 && noSpace != nil {
+		return noSpace
 	}
-	if err := assembleTree(tree.merged, source, merged, uid, gid); err != nil {
-		return err
-	}
-	return cmp.Or(os.RemoveAll(dir), os.Rename(merged, dir))
+	mgr.reportOmittedSaves(a, tree.omitted, need)
+	return mgr.stageMerged(ctx, a, tree, dir)
 }
 
-// groupFiles returns the stored paths of a tree's regular files, sorted within each group.
-func groupFiles(tree *savetree.Index, groupOf func(*savetree.Entry, savetree.File) fileGroup) map[fileGroup][]string {
-	groups := map[fileGroup][]string{}
-	for i := range tree.Entries {
-		for _, f := range tree.Entries[i].Files {
-			if group := groupOf(&tree.Entries[i], f); f.Mode.IsRegular() {
-				groups[group] = append(groups[group], f.Stored)
-			}
-		}
+func (mgr *Manager) reportOmittedSaves(a *pb.Assignment, omitted []savetree.Entry, need int64) {
+	const maxNames = 3
+	if len(omitted) == 0 {
+		return
 	}
-	for _, names := range groups {
-		slices.Sort(names)
+	var names []string
+	for _, e := range omitted[:min(len(omitted), maxNames)] {
+		names = append(names, e.Path)
 	}
-	return groups
+	if len(omitted) > maxNames {
+		names = append(names, fmt.Sprintf("and %d more", len(omitted)-maxNames))
+	}
+	mgr.reportRejected(taskKey(a), "directory", fmt.Sprintf("node %s has no space for all %s of retained saves and cannot fetch them on demand, "+
+		"so llmos restored only the latest and the best saves, and omitted %s", mgr.site.NodeName, humanize.CompactBytes(need), strings.Join(names, ", ")))
 }
 
-// subsetStaging describes files of one part that a task needs in dir.
-type subsetStaging struct {
-	part     *resumePart
-	names    []string // sorted
-	dir      string
-	uid, gid int
-	inTmpfs  bool
-	writable bool // the files must not be links to the store's files
-}
-
-func (mgr *Manager) stageSubset(ctx context.Context, s subsetStaging) error {
-	return mgr.useResumePart(ctx, s.part, func(store *checkpoint.Store) error {
-		m, err := store.Manifest(s.part.digest)
-		if err != nil {
-			return err
-		}
-		access := stagingAccess(store, s.inTmpfs)
-		if s.writable {
-			access = chunk.ReadWrite
-		}
-		include := func(file int) bool {
-			_, found := slices.BinarySearch(s.names, m.Entries[file].Path)
-			return found
-		}
-		_, err = store.StageSubset(ctx, s.part.digest, s.dir, s.uid, s.gid, access, include, s.part.requestedAt)
-		return err
-	})
-}
-
-// stagingAccess returns how a task gets the files of a store.
-func stagingAccess(store *checkpoint.Store, inTmpfs bool) chunk.AccessMode {
-	switch {
-	case !store.InMemory:
-		return chunk.ReadOnly
-	case inTmpfs:
-		return chunk.Shared
-	}
-	return chunk.ReadWrite
-}
-
-// assembleTree creates the directory top, with links to the staged files that source locates.
-func assembleTree(tree *savetree.Index, source func(*savetree.Entry, savetree.File) string, top string, uid, gid int) error {
-	if err := os.Mkdir(top, 0o700); err != nil {
-		return err
-	}
-	for i := range tree.Entries {
-		for _, f := range tree.Entries[i].Files {
-			to := filepath.Join(top, f.Path)
-			err := os.MkdirAll(filepath.Dir(to), 0o755)
-			switch {
-			case err != nil:
-			case f.Mode.IsDir():
-				err = os.MkdirAll(to, 0o755)
-			case f.Mode.IsRegular():
-				err = os.Link(source(&tree.Entries[i], f), to)
-			default:
-				err = os.Symlink(f.Link, to)
-			}
-			if err != nil {
-				return err
-			}
-		}
-	}
-	if uid < 0 {
-		return nil
-	}
-	return filepath.WalkDir(top, func(name string, entry fs.DirEntry, err error) error {
-		if err != nil || entry.Type().IsRegular() {
-			return err
-		}
-		return os.Lchown(name, uid, gid)
+// selectStored returns the files of m with the given sorted paths.
+func selectStored(m *chunk.Manifest, names []string) chunk.FileSet {
+	return m.SelectFiles(func(file int) bool {
+		_, found := slices.BinarySearch(names, m.Entries[file].Path)
+		return found
 	})
 }

@@ -42,18 +42,20 @@ const unstablePathNotice = "the absolute path of the checkpoint directory change
 // treeRecorder is the CheckpointSaver state for trees.
 type treeRecorder struct {
 	*checkpoint.TreeTracker
-	assignment *pb.Assignment
-	unpin      func() // releases the parts that hold the tracker's files
-	nextScan   time.Time
-	retryAt    time.Time
-	lastSaved  int64           // SavedMS of the latest part
-	reported   map[string]bool // the problems of the directory that the user has seen
+	assignment       *pb.Assignment
+	unpin            func() // releases the parts that hold the tracker's files
+	nextScan         time.Time
+	retryAt          time.Time
+	unreachableSince time.Time       // since when the files that the rank keeps cannot be fetched
+	lastSaved        int64           // SavedMS of the latest part
+	reported         map[string]bool // the problems of the directory that the user has seen
 }
 
 func (mgr *Manager) treeOptions(a *pb.Assignment) checkpoint.TreeOptions {
 	_, link := mgr.memoryDirAndLink(a)
 	return checkpoint.TreeOptions{Rank: a.GetTask().GetRank(), InGang: a.GetAttempt().GetWorldSize() > 1, InMemory: link != "",
-		Keep: cmp.Or(int(a.GetCheckpoint().GetKeep()), defaultKeptSaves), PerRank: savesPerRank(a.GetCheckpoint())}
+		Keep: cmp.Or(int(a.GetCheckpoint().GetKeep()), defaultKeptSaves), PerRank: savesPerRank(a.GetCheckpoint()),
+		IsAuxiliary: a.GetRole().GetAuxiliary()}
 }
 
 func (mgr *Manager) trackerPath(taskID string) string {
@@ -113,6 +115,7 @@ func (sv *CheckpointSaver) leaveSharedScan(a *pb.Assignment) {
 
 // fallBackToEntries makes the task store single entries from now on.
 func (sv *CheckpointSaver) fallBackToEntries(reason string) {
+	sv.storeKeptPart()
 	sv.manager.reportFallback(sv.baseKey, reason)
 	_ = os.Remove(sv.manager.trackerPath(sv.taskID)) // a restarted agent would fall back again
 	sv.tree.unpin()
@@ -146,7 +149,7 @@ func (sv *CheckpointSaver) pinTrackedParts() {
 // store single entries instead.
 func (sv *CheckpointSaver) scanTree(ended bool, users dirUsers) bool {
 	r, now := sv.tree, sv.manager.now()
-	if sv.scanDir == "" {
+	if sv.scanDir == "" || !sv.isDirComplete() {
 		return true
 	}
 	if users.otherJob != "" {
@@ -172,6 +175,7 @@ func (sv *CheckpointSaver) scanTree(ended bool, users dirUsers) bool {
 		}
 	}
 	sv.freeDroppedEntries()
+	sv.freeDeletedSaves()
 	return true
 }
 
@@ -231,7 +235,7 @@ func (sv *CheckpointSaver) storeNextTree(obs *checkpoint.Observation, users dirU
 	if errors.Is(err, checkpoint.ErrRejected) {
 		sv.reportOnce(path.Base(sv.scanDir), rejectionReason(err))
 	}
-	if err != nil {
+	if err != nil || !sv.isDirComplete() {
 		return false, err
 	}
 	decision := r.Plan(scan)
@@ -257,13 +261,13 @@ func (sv *CheckpointSaver) storeNextTree(obs *checkpoint.Observation, users dirU
 	if plan == nil {
 		return false, nil
 	}
-	err = sv.storeTree(dir, plan, users)
 	name, ended := path.Base(plan.Index.Primary), obs.Task != checkpoint.TaskRunning
+	err = sv.storeTree(dir, plan, users, ended)
 	switch failed := checkpoint.FailedFile(err); {
 	case err == nil:
 		return true, nil
 	case sv.ctx.Err() != nil, errors.Is(err, checkpoint.ErrTooManyFiles), errors.Is(err, checkpoint.ErrChanged) && !ended:
-	case errors.Is(err, checkpoint.ErrNoSpace) && !ended:
+	case errors.Is(err, checkpoint.ErrNoSpace) && !ended, errors.Is(err, errKeptFilesUnreachable):
 		r.retryAt = sv.manager.now().Add(diskFullRetryDelay)
 		sv.manager.reportRejected(sv.baseKey, name, err.Error())
 	case failed != "" && !errors.Is(err, checkpoint.ErrNoSpace) && r.Reject(plan, failed, rejectionReason(err)+"; "+sv.retainUnstoredCheckpoint(path.Join(sv.scanDir, failed))):
@@ -325,8 +329,13 @@ func (sv *CheckpointSaver) storeWriting(w *checkpoint.WritingSave) {
 	}
 }
 
-func (sv *CheckpointSaver) storeTree(dir checkpoint.TreeDir, plan *checkpoint.TreePlan, users dirUsers) error {
+func (sv *CheckpointSaver) storeTree(dir checkpoint.TreeDir, plan *checkpoint.TreePlan, users dirUsers, ended bool) error {
 	copier, start := checkpoint.TreeCopier{Dir: dir, OwnerUID: sv.ownerUID, Open: sv.manager.openPart}, time.Now()
+	release, err := sv.fetchKeptFiles(copier, plan, ended)
+	defer release()
+	if err != nil {
+		return err
+	}
 	ref, err := sv.addPart(func(store *checkpoint.Store) (*chunk.Manifest, error) {
 		return sv.tree.AddTree(sv.ctx, store, copier, plan)
 	}, func(m *chunk.Manifest) (checkpoint.Ref, error) {
@@ -343,6 +352,7 @@ func (sv *CheckpointSaver) storeTree(dir checkpoint.TreeDir, plan *checkpoint.Tr
 	sv.pinTrackedParts()
 	sv.manager.log.Info("checkpoint stored", "checkpoint", ref.Key, "bytes", ref.Size, "took", time.Since(start))
 	sv.notePart(ref)
+	sv.reportLostSaves(plan)
 	return nil
 }
 
@@ -362,7 +372,7 @@ func (mgr *Manager) openPart(d checkpoint.Digest) (*chunk.Content, error) {
 }
 
 func (sv *CheckpointSaver) describeTree(m *chunk.Manifest, plan *checkpoint.TreePlan, users dirUsers) (*pb.CheckpointTree, error) {
-	entry, _, err := savetree.Merge([]*savetree.Index{plan.Index}, 0, sv.baseKey.Rank).Compose([]*chunk.Manifest{m}, plan.Index.Primary)
+	entry, _, err := savetree.Merge([]*savetree.Index{plan.Stored}, 0, sv.baseKey.Rank).Compose([]*chunk.Manifest{m}, plan.Index.Primary)
 	if err != nil {
 		return nil, err
 	}

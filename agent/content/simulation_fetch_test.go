@@ -87,7 +87,7 @@ func (n *simNode) copyFrom(from *simNode, d chunk.Digest) error {
 	if err != nil {
 		return err
 	}
-	target, err := n.manager.Tiers().OpenForWrite(n.ctx, source.Manifest())
+	target, err := n.manager.Tiers().OpenFilesForWrite(n.ctx, source.Manifest(), nil)
 	if err != nil {
 		return err
 	}

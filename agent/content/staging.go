@@ -20,8 +20,11 @@ func (mgr *Manager) StageTaskContent(ctx context.Context, a *pb.Assignment, spec
 	var inputs string
 	var failed error
 	var staging sync.WaitGroup
-	staging.Go(func() { inputs, failed = mgr.stageInputs(ctx, a) })
+	staging.Go(func() { inputs, failed = mgr.stageInputs(ctx, a, spec) })
 	resume, tree, err := mgr.stageResumeCheckpoint(ctx, a)
+	if tree != nil {
+		defer tree.release()
+	}
 	staging.Wait()
 	if err = errors.Join(err, failed); err == nil {
 		err = mgr.installProject(ctx, a, inputs, spec)
@@ -34,12 +37,16 @@ func (mgr *Manager) StageTaskContent(ctx context.Context, a *pb.Assignment, spec
 	} else if err != nil {
 		return err
 	}
-	if recordsTree(a) || tree != nil && a.GetSpareOf() == "" && a.GetCheckpoint() != nil {
-		if err := mgr.prepareTreeDir(ctx, a, tree); err != nil {
-			return err
-		}
-	} else if tree == nil {
+	switch {
+	case recordsTree(a), tree != nil && a.GetSpareOf() == "" && a.GetCheckpoint() != nil:
+		err = mgr.prepareTreeDir(ctx, a, tree, spec)
+	case tree != nil:
+		err = mgr.mountOnDemandFiles(a, tree, nil, spec)
+	default:
 		mgr.prepareCheckpointDir(ctx, a)
+	}
+	if err != nil {
+		return err
 	}
 	spec.Env = append(spec.Env, resume...)
 	// A container sees only the parts of the task directory that spec lists.

@@ -88,13 +88,18 @@ func (s *tieredStore) Manifest(d chunk.Digest) (*chunk.Manifest, error) {
 	return c.Manifest(), nil
 }
 
-// OpenForWrite opens content for receiving chunks. It uses the memory tier if preferMemory
-// requested that and there is space, and otherwise the disk.
-func (s *tieredStore) OpenForWrite(ctx context.Context, m *chunk.Manifest) (*chunk.Content, error) {
-	if held := s.preferredMemoryStore(m.Digest()); held != nil && s.memory.NoSpaceReason(m.DiskUsage()) == "" {
+// HasFiles reports whether either tier has the selected files of the content d.
+func (s *tieredStore) HasFiles(d chunk.Digest, files chunk.FileSet) bool {
+	return s.disk.HasFiles(d, files) || s.memory.FindStoreWith(d) != nil
+}
+
+// OpenFilesForWrite opens content for receiving chunks. It uses the memory tier for the whole content if
+// preferMemory requested that and there is space, and otherwise the disk.
+func (s *tieredStore) OpenFilesForWrite(ctx context.Context, m *chunk.Manifest, files chunk.FileSet) (*chunk.Content, error) {
+	if held := s.preferredMemoryStore(m.Digest()); held != nil && files == nil && s.memory.NoSpaceReason(m.DiskUsage()) == "" {
 		if c, err := held.OpenForWrite(ctx, m); !errors.Is(err, chunk.ErrNoSpace) {
 			return c, err
 		}
 	}
-	return s.disk.OpenForWrite(ctx, m)
+	return s.disk.OpenFilesForWrite(ctx, m, files)
 }

@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -15,11 +16,13 @@ import (
 	"pgregory.net/rapid"
 
 	"llmos/agent/exec"
+	"llmos/agent/ondemand"
 	"llmos/agent/taskenv"
 	"llmos/fsm"
 	"llmos/fsm/state"
 	pb "llmos/proto/llmos/v1"
 	"llmos/transport/chunk"
+	"llmos/transport/swarm"
 )
 
 // This file runs one job on real Managers and the real state machine, without goroutines and on a fake
@@ -77,15 +80,19 @@ func (r clockedRoot) withFakeTimes(info fs.FileInfo, err error) (fs.FileInfo, er
 
 // treeCluster is a cluster with one job.
 type treeCluster struct {
-	t       *rapid.T
-	dir     string
-	clock   *fakeClock
-	machine *fsm.FSM
-	nodes   map[string]*Manager
-	job     string
-	workdir string // the directory that all ranks and attempts share; empty if each task has its own
-	tasks   []*treeTask
-	skipped []string
+	t            *rapid.T
+	dir          string
+	clock        *fakeClock
+	machine      *fsm.FSM
+	nodes        map[string]*Manager
+	job          string
+	workdir      string // the directory that all ranks and attempts share; empty if each task has its own
+	onDemand     bool   // the nodes serve all files that they can from a mount
+	mounts       []ondemand.Mount
+	fetchedBytes atomic.Int64
+	unreachable  map[string]bool // by node ID
+	tasks        []*treeTask
+	skipped      []string
 }
 
 // treeTask is a running rank.
@@ -93,6 +100,7 @@ type treeTask struct {
 	manager    *Manager
 	assignment *pb.Assignment
 	saver      *CheckpointSaver
+	restored   *RestoreMount
 	files      *clockedDir
 	env        []string
 }
@@ -126,12 +134,20 @@ func (c *treeCluster) addNode() (nodeID string) {
 		Report: func(r *pb.CheckpointReport) { c.recordReport(id, r) },
 		Fetch:  func(ctx context.Context, p FetchRequest) error { return c.fetchFromPeers(ctx, c.nodes[id], p) }})
 	failOnError(c.t, err)
+	manager.sources.locate = func(_ context.Context, d chunk.Digest, _ string) (*pb.Route, error) {
+		return &pb.Route{Ticket: &pb.SignedTicket{Ticket: d[:]}}, nil
+	}
+	manager.sources.pool.dial = c.dialPeer
+	if c.onDemand {
+		manager.restoreLimits = restoreLimits{}
+		manager.canMount.Store(true)
+	}
 	manager.Store.Reserve = 0
 	manager.now = func() time.Time { return c.clock.now }
 	manager.viewFiles = func(root chunk.Root) chunk.Root { return clockedRoot{root, c.clock} }
 	c.nodes[id] = manager
 	c.mustApply(&pb.Command{Op: &pb.Command_RegisterNode{RegisterNode: &pb.RegisterNode{Node: &pb.Node{Id: id, Name: id, Addr: id + ":7300", BootId: "boot",
-		CpuMilli: 8000, MemoryBytes: 1 << 30, PortMin: 20000, PortMax: 20099, CheckpointTrees: true}}}})
+		CpuMilli: 8000, MemoryBytes: 1 << 30, PortMin: 20000, PortMax: 20099, CheckpointTrees: true, RestoreSupport: manager.RestoreSupport()}}}})
 	return id
 }
 
@@ -153,25 +169,53 @@ func (c *treeCluster) recordReport(node string, r *pb.CheckpointReport) {
 }
 
 func (c *treeCluster) fetchFromPeers(ctx context.Context, to *Manager, p FetchRequest) error {
+	if c.unreachable[p.FallbackSources[0].NodeId] {
+		return errNoSource
+	}
 	from, err := c.nodes[p.FallbackSources[0].NodeId].Store.Open(p.Digest)
 	if err != nil {
 		return err
 	}
 	defer from.Close()
-	content, err := to.Store.OpenForWrite(ctx, from.Manifest())
+	content, err := to.Store.OpenFilesForWrite(ctx, from.Manifest(), p.Files)
 	if err != nil {
 		return err
 	}
 	defer content.Close()
-	for _, missing := range content.MissingChunks() {
+	for _, missing := range content.MissingChunksOf(p.Files) {
 		for i := missing.From; i < missing.To && err == nil; i++ {
 			var raw []byte
 			if raw, err = from.ReadChunk(i, nil); err == nil {
+				c.fetchedBytes.Add(int64(len(raw)))
 				err = content.WriteChunk(i, raw)
 			}
 		}
 	}
 	return err
+}
+
+// storePeer is a connection to another node's store.
+type storePeer struct {
+	*chunk.Content
+	cluster *treeCluster
+	nodeID  string
+}
+
+func (p storePeer) Manifest(context.Context) (*chunk.Manifest, error) {
+	return p.Content.Manifest(), nil
+}
+func (p storePeer) ReadChunk(_ context.Context, m *chunk.Manifest, i int) ([]byte, error) {
+	if p.cluster.unreachable[p.nodeID] {
+		return nil, syscall.ECONNREFUSED
+	}
+	p.cluster.fetchedBytes.Add(int64(m.Chunk(i).Size))
+	return p.Content.ReadChunk(i, nil)
+}
+
+// dialPeer accepts a ticket that is only a digest.
+func (c *treeCluster) dialPeer(_ context.Context, source swarm.Source, ticket *pb.SignedTicket) (peerConn, error) {
+	content, err := c.nodes[source.NodeID].Store.Open(chunk.Digest(ticket.Ticket))
+	return storePeer{content, c, source.NodeID}, err
 }
 
 // startAttempt places the job on new nodes, and stages and starts its tasks.
@@ -217,7 +261,8 @@ func (c *treeCluster) stageTask(st *state.State, task *pb.Task) *treeTask {
 	dir := filepath.Join(manager.site.Workdir(a), "out")
 	failOnError(c.t, os.MkdirAll(exec.HomeDir(manager.site.TaskDir(task.Id)), 0o755))
 	failOnError(c.t, os.MkdirAll(dir, 0o755))
-	return &treeTask{manager: manager, assignment: a, env: spec.Env, files: &clockedDir{t: c.t, clock: c.clock, dir: dir, open: map[string]*os.File{}}}
+	c.mounts = append(c.mounts, manager.mountOf(task.Id))
+	return &treeTask{manager: manager, assignment: a, restored: manager.ServeRestoreMount(a), env: spec.Env, files: &clockedDir{t: c.t, clock: c.clock, dir: dir, open: map[string]*os.File{}}}
 }
 
 func (task *treeTask) startSaver(t *rapid.T) {
@@ -258,6 +303,7 @@ func (c *treeCluster) endAttempt(exit exec.Exit, lost ...int) {
 			task.saver.shared.leave(time.Now())
 		}
 		task.saver.close()
+		task.restored.Close()
 	}
 	for _, task := range c.tasks {
 		report := &pb.TaskReport{TaskId: task.assignment.Task.Id, Epoch: task.assignment.Task.Epoch, State: pb.TaskState_TASK_STATE_SUCCEEDED}
@@ -278,8 +324,23 @@ func (c *treeCluster) close() {
 		if task.saver != nil {
 			task.saver.close()
 		}
+		task.restored.Close()
+	}
+	for _, mount := range c.mounts {
+		failOnError(c.t, mount.Remove())
 	}
 }
+
+// restartAgent replaces the saver and the server of the task's reads.
+func (task *treeTask) restartAgent(t *rapid.T) {
+	task.saver.close()
+	task.restored.Close()
+	task.restored = task.manager.ServeRestoreMount(task.assignment)
+	task.startSaver(t)
+}
+
+// canMountOnDemand reports whether tests can create on-demand mounts in dir.
+func canMountOnDemand(dir string) bool { return ondemand.Probe(filepath.Join(dir, "probe")) == nil }
 
 // describeSteps lists the job's steps and the skipped saves, for a failure message.
 func (c *treeCluster) describeSteps() (text string) {

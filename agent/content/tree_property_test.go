@@ -2,14 +2,17 @@ package content
 
 import (
 	"fmt"
+	"io"
 	"maps"
 	"os"
+	osexec "os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
 	"time"
 
+	"golang.org/x/sys/unix"
 	"pgregory.net/rapid"
 
 	"llmos/agent/checkpoint"
@@ -69,8 +72,7 @@ func (r *oracleRun) injectRandomEvent() {
 		r.tasks[rapid.IntRange(0, len(r.tasks)-1).Draw(r.t, "scanning rank")].scanCheckpointDir(false)
 	case 11:
 		task := r.tasks[rapid.IntRange(0, len(r.tasks)-1).Draw(r.t, "restarting rank")]
-		task.saver.close()
-		task.startSaver(r.t)
+		task.restartAgent(r.t)
 	}
 }
 
@@ -278,6 +280,67 @@ func (r *oracleRun) checkRestoredFilesMatchOracle(final map[string]string) (rest
 	return 0
 }
 
+// useRestoredFiles maps, archives and renames a rank's restored files, as a script could on a shared file
+// system. Listing and deleting are part of every run.
+func (r *oracleRun) useRestoredFiles() {
+	task := rapid.SampledFrom(r.tasks).Draw(r.t, "rank that uses its files")
+	want := readTree(r.t, task.files.dir)
+	var got map[string]string
+	switch operation := rapid.SampledFrom([]string{"map", "cp", "tar", "rename"}).Draw(r.t, "operation"); operation {
+	case "map":
+		got = maps.Clone(want)
+		for name := range want {
+			if data, isMapped := mapFile(r.t, filepath.Join(task.files.dir, name)); isMapped {
+				got[name] = data
+			}
+		}
+	case "rename":
+		resume := task.manager.resumeDir(task.assignment)
+		entries, _ := os.ReadDir(resume)
+		want = readTree(r.t, resume)
+		for _, e := range entries {
+			failOnError(r.t, os.MkdirAll(filepath.Join(resume, "moved"), 0o755))
+			failOnError(r.t, os.Rename(filepath.Join(resume, e.Name()), filepath.Join(resume, "moved", e.Name())))
+		}
+		got = readTree(r.t, filepath.Join(resume, "moved"))
+	default:
+		to, err := os.MkdirTemp(r.dir, "")
+		failOnError(r.t, err)
+		script := map[string]string{"cp": `cp -r "$1"/. "$2"`, "tar": `tar -C "$1" --sparse -c . | tar -C "$2" -x`}[operation]
+		if out, err := osexec.Command("sh", "-c", script, "sh", task.files.dir, to).CombinedOutput(); err != nil {
+			r.t.Fatalf("%s failed: %v: %s", operation, err, out)
+		}
+		got = readTree(r.t, to)
+	}
+	if !maps.Equal(got, want) {
+		r.t.Fatalf("the operation gave the files %q, want %q", summarizeFiles(got), summarizeFiles(want))
+	}
+}
+
+// mapFile reads a regular file through a mapping. The kernel copies the data, because a page fault in this
+// process could stop the goroutine that serves the fault.
+func mapFile(t *rapid.T, name string) (data string, isMapped bool) {
+	info, err := os.Lstat(name)
+	if err != nil || !info.Mode().IsRegular() || info.Size() == 0 {
+		return "", false
+	}
+	f, err := os.Open(name)
+	failOnError(t, err)
+	defer f.Close()
+	mapping, err := unix.Mmap(int(f.Fd()), 0, int(info.Size()), unix.PROT_READ, unix.MAP_SHARED)
+	failOnError(t, err)
+	defer unix.Munmap(mapping)
+	reader, writer, err := os.Pipe()
+	failOnError(t, err)
+	defer reader.Close()
+	_, err = unix.Write(int(writer.Fd()), mapping)
+	failOnError(t, err)
+	writer.Close()
+	copied, err := io.ReadAll(reader)
+	failOnError(t, err)
+	return string(copied), true
+}
+
 // resetOracle makes the shared directory equal to the restored one, as the start of the next attempt.
 func (r *oracleRun) resetOracle(restored int) {
 	r.oracle.closeOpenFiles()
@@ -295,11 +358,13 @@ func (r *oracleRun) resetOracle(restored int) {
 // number of ranks must then find the same.
 func TestRestoredDirectoryEqualsSharedDirectory(t *testing.T) {
 	base := fastTempDir(t)
+	canMount := canMountOnDemand(base)
 	rapid.Check(t, func(t *rapid.T) {
 		dir, err := os.MkdirTemp(base, "")
 		failOnError(t, err)
 		defer os.RemoveAll(dir)
 		r := &oracleRun{treeCluster: newTreeCluster(t, dir), style: drawSaverStyle(t), keep: rapid.IntRange(1, 3).Draw(t, "keep"), saves: map[int]*oracleSave{}}
+		r.onDemand = rapid.Bool().Draw(t, "on demand") && canMount
 		defer r.close()
 		r.oracle = &clockedDir{t: t, clock: r.clock, dir: filepath.Join(dir, "oracle"), open: map[string]*os.File{}}
 		defer r.oracle.closeOpenFiles()
@@ -326,6 +391,7 @@ func TestRestoredDirectoryEqualsSharedDirectory(t *testing.T) {
 			if restored = r.checkRestoredFilesMatchOracle(final); restored == 0 && r.workdir != "" {
 				return // without a recovery point, the directory keeps what the killed attempt wrote
 			}
+			r.useRestoredFiles()
 			r.resetOracle(restored)
 		}
 	})

@@ -90,7 +90,7 @@ func (mgr *Manager) stageWeights(ctx context.Context, a *pb.Assignment, held *pb
 	}
 	defer os.RemoveAll(work)
 	in := &pb.AssignedInput{Path: "version", Name: fmt.Sprintf("version %d of the weights", held.Version.Number), Content: held.Content}
-	if err := mgr.stageInputWithRetry(ctx, in, work, uid, gid); err != nil {
+	if err := mgr.stageInputWithRetry(ctx, in, inputStaging{dir: work, uid: uid, gid: gid, scope: ownerScope(a)}); err != nil {
 		return err
 	}
 	staged, final := filepath.Join(work, in.Path), dir.Version(held.Version.Serial)
@@ -128,14 +128,15 @@ func (mgr *Manager) addMissingModelFiles(ctx context.Context, initial *pb.Assign
 		return err != nil && strings.Count(file, "/") == 1 && slices.Contains(modelFileSuffixes, path.Ext(name)) && !strings.HasSuffix(name, ".index.json")
 	}
 	defer mgr.pinDigest(d)()
-	if err := mgr.fetchIfMissing(ctx, initial.Content, d); err != nil {
+	if err := mgr.fetchIfMissing(ctx, initial.Content, d, nil); err != nil {
 		return err
 	}
 	m, err := mgr.Store.Manifest(d)
 	if err != nil || !m.Entries[0].Dir {
 		return err
 	}
-	extra, err := mgr.Store.StageSubset(ctx, d, dir+".initial", uid, gid, chunk.ReadOnly, func(file int) bool { return isMissing(m.Entries[file].Path) }, mgr.now())
+	files := m.SelectFiles(func(file int) bool { return isMissing(m.Entries[file].Path) })
+	extra, err := mgr.Store.StageFiles(ctx, d, dir+".initial", chunk.StageOptions{UID: uid, GID: gid, Access: chunk.ReadOnly, Files: files, RequestedAt: mgr.now()})
 	if err != nil {
 		return err
 	}

@@ -83,7 +83,7 @@ func (s *shim) executeContainer() Exit {
 	s.startLeaseKeeper(stop.Freezer{List: k.listProcesses, Signal: k.signalProcess})
 	s.status.update(true, func(st *Status) { st.Identity = &id })
 	if s.spec.DiskBytes > 0 {
-		dirs := []string{HomeDir(s.dir), TempDir(s.dir)}
+		dirs := []string{LocalHomeDir(s.dir), TempDir(s.dir)}
 		if k.upperDir != "" {
 			dirs = append(dirs, k.upperDir)
 		}

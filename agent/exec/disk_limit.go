@@ -38,6 +38,7 @@ func (s *shim) enforceDiskLimit(done <-chan struct{}, dirs []string, members fun
 			shared, err = s.sharedTempCharge()
 			used += shared
 		}
+		used -= s.spec.UnchargedBytes
 		switch {
 		case errors.Is(err, diskusage.ErrTooDeep):
 			s.handleRequest(controlRequest{Op: opFail, Reason: diskusage.ErrTooDeep.Error() + ", so its disk usage cannot be measured"})
@@ -79,6 +80,6 @@ func diskScanInterval(left int64, took time.Duration) time.Duration {
 // task's changes to its environment.
 func DiskUsage(dir string) int64 {
 	shared, _ := os.Readlink(TempDir(dir))
-	sum, _ := diskusage.AllocatedBytes([]string{HomeDir(dir), cmp.Or(shared, TempDir(dir)), EnvironmentLayersDir(dir)}, nil)
+	sum, _ := diskusage.AllocatedBytes([]string{LocalHomeDir(dir), cmp.Or(shared, TempDir(dir)), EnvironmentLayersDir(dir)}, nil)
 	return sum
 }

@@ -247,7 +247,7 @@ func (s *shim) executeTask() Exit {
 	if s.spec.DiskBytes > 0 {
 		done := make(chan struct{})
 		defer close(done)
-		dirs := []string{HomeDir(s.dir), TempDir(s.dir)}
+		dirs := []string{LocalHomeDir(s.dir), TempDir(s.dir)}
 		if s.spec.Environment.Base != "" {
 			dirs = append(dirs, s.spec.Environment.Dir)
 		}

@@ -151,6 +151,10 @@ type Spec struct {
 	HasStableWorkdir bool `json:"stable_workdir,omitempty"` // HomeDir is also mounted at StableWorkdir; requires an empty Workdir
 
 	Environment EnvironmentMount `json:"environment,omitzero"`
+	// Directories with links to stored files. An overlay on each directory receives the task's changes.
+	ProtectedDirs []ProtectedDir `json:"protected_dirs,omitempty"`
+
+	UnchargedBytes int64 `json:"uncharged_bytes,omitempty"` // size of other ranks' restored files, which DiskBytes does not limit
 
 	OtherHiddenDirs []string `json:"hidden_dirs,omitempty"`   // hidden like HiddenDir, because they hold other jobs' files
 	VisiblePaths    []string `json:"visible_paths,omitempty"` // additional paths that stay available in hidden directories

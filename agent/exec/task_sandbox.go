@@ -38,7 +38,7 @@ func newTaskSandbox(dir string, spec Spec) taskSandbox {
 	if spec.HasStableWorkdir && spec.ApptainerPath == "" { // Apptainer mounts the directory itself
 		b.view.Alias = sandbox.Alias{Source: dir, Target: StableTaskDir}
 	}
-	b.view.Overlay = spec.Environment.overlay()
+	b.view.Overlays = spec.overlays()
 	if b.view.Restricts() {
 		b.view.Visible = append([]string{dir, spec.JobDir, spec.CacheDir, spec.Secrets.Dir, spec.AttemptTempDir}, spec.VisiblePaths...)
 	}
@@ -48,7 +48,7 @@ func newTaskSandbox(dir string, spec Spec) taskSandbox {
 func (s taskSandbox) hasView() bool { return s.view.Restricts() || s.hasFixedPaths() }
 
 func (s taskSandbox) hasFixedPaths() bool {
-	return s.view.Alias.Target != "" || s.view.Overlay.Target != ""
+	return s.view.Alias.Target != "" || len(s.view.Overlays) > 0
 }
 
 // enter restricts the calling thread, which must be locked and have no_new_privs set. The order

@@ -14,6 +14,7 @@ import (
 	"llmos/agent/codecopy"
 	"llmos/agent/exec"
 	"llmos/agent/exec/tasklog"
+	"llmos/agent/ondemand"
 	"llmos/agent/resourcepolicy"
 	"llmos/agent/taskenv"
 	pb "llmos/proto/llmos/v1"
@@ -86,6 +87,7 @@ func (tdr *TaskDirRetention) LoadEndedTasks(journaled []*pb.Assignment) (orphans
 			orphans = append(orphans, e.Name())
 			continue
 		}
+		tdr.removeMount(e.Name()) // the previous agent may have exited before it retired the task
 		r := retired{id: e.Name()}
 		if exit != nil {
 			r.ended = exit.EndedMS
@@ -115,6 +117,7 @@ func (tdr *TaskDirRetention) RetireTask(id, queue string) {
 	}
 	tdr.site.RemoveShortLink(id)
 	tdr.site.ReleaseAttemptDir(id)
+	tdr.removeMount(id)
 	if err := codecopy.KeepWrittenFiles(tdr.site.TaskDir(id)); err != nil {
 		tdr.log.Warn("failed to clean up the working directory of a finished task", "task", id, "error", err)
 	}
@@ -129,6 +132,12 @@ func (tdr *TaskDirRetention) RetireTask(id, queue string) {
 	defer tdr.mu.Unlock()
 	tdr.trackTask(id)
 	tdr.enforceMaxTasks()
+}
+
+func (tdr *TaskDirRetention) removeMount(id string) {
+	if err := (ondemand.Mount{TaskDir: tdr.site.TaskDir(id)}).Remove(); err != nil {
+		tdr.log.Warn("failed to unmount the restored checkpoint files of a finished task", "task", id, "error", err)
+	}
 }
 
 // enforceMaxTasks deletes the oldest task directories beyond maxTasks. tdr.mu must be held.

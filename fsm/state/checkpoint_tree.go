@@ -164,12 +164,18 @@ func (s *SavedStep) OtherPartsForRank(spec *pb.CheckpointSpec, rank, world int32
 // rank has finished a save.
 func TreeRetention(j *pb.Job, steps []SavedStep) *pb.TreeRetention {
 	at := slices.IndexFunc(steps, func(s SavedStep) bool { return s.Leader != nil && s.Epoch == j.Epoch })
-	if at < 0 || len(steps[at].Leader.Tree.Saves) == 0 {
+	if at < 0 {
 		return nil
 	}
 	leader := steps[at].Leader
+	savedMS := leader.SavedMs
+	if len(leader.Tree.Saves) > 0 {
+		savedMS = leader.Tree.Saves[0].SavedMs
+	} else if steps[at].Usable { // otherwise the keepers must learn that the step needs their parts
+		return nil
+	}
 	return &pb.TreeRetention{JobId: j.Id, Epoch: j.Epoch, LeadingRank: leader.Rank, KeptSteps: leader.Tree.KeptSteps,
-		SavedMs: leader.Tree.Saves[0].SavedMs, Explicit: leader.Tree.Explicit}
+		SavedMs: savedMS, Explicit: leader.Tree.Explicit}
 }
 
 // StoredStep returns a version in a store as a step of a job.

@@ -100,4 +100,6 @@ const (
 )
 
 // State version 9, which is not released yet.
-const ()
+const (
+	KeeperRanks = 9 // Attempt.keeper_ranks and Node.restore_support
+)

@@ -36,7 +36,7 @@ const (
 // FetchReport is a node's progress report for one download.
 type FetchReport struct {
 	Node      string
-	Digest    string   // hex digest of the content
+	Digest    string   // identifies the content and the selected files; see chainKey
 	DoneBytes int64    // bytes received so far
 	Rate      float64  // recent download rate in bytes per second
 	Sources   []string // IDs of the nodes currently sending to this node

@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strconv"
+	"strings"
 
 	"llmos/fsm/state"
 	pb "llmos/proto/llmos/v1"
@@ -54,9 +56,10 @@ func (c *Controller) handleTransfers(ev TransfersReceived) {
 	var orders []SourceAssignment
 	for _, before := range m.byNode[s.node] {
 		same := func(d []byte) bool { return bytes.Equal(d, before.ContentSha256) }
-		if !slices.ContainsFunc(list, func(t *pb.Transfer) bool { return same(t.ContentSha256) }) {
+		continues := func(t *pb.Transfer) bool { return same(t.ContentSha256) && t.Selection == before.Selection }
+		if !slices.ContainsFunc(list, continues) {
 			complete := slices.ContainsFunc(ev.Transfers.GetWholeSha256(), same)
-			orders = append(orders, m.tracker.EndFetch(s.node, hex.EncodeToString(before.ContentSha256), complete)...)
+			orders = append(orders, m.tracker.EndFetch(s.node, chainKey(before), complete)...)
 		}
 	}
 	if m.byNode == nil {
@@ -72,6 +75,21 @@ func (c *Controller) handleTransfers(ev TransfersReceived) {
 	c.sendRoutes(orders)
 }
 
+// chainKey identifies a download for the FetchTracker. A node can relay only the files that it fetches,
+// so each selection of files has its own chains.
+func chainKey(t *pb.Transfer) string {
+	key := hex.EncodeToString(t.ContentSha256)
+	if t.Selection != 0 {
+		key += "/" + strconv.FormatUint(t.Selection, 16)
+	}
+	return key
+}
+
+func digestOfChainKey(key string) ([]byte, error) {
+	digest, _, _ := strings.Cut(key, "/")
+	return hex.DecodeString(digest)
+}
+
 // trackTransfer records one reported download and returns the resulting source assignments. If the
 // node is not supposed to have the content, a ticket request gets an error route.
 func (c *Controller) trackTransfer(s *session, t *pb.Transfer) []SourceAssignment {
@@ -83,7 +101,7 @@ func (c *Controller) trackTransfer(s *session, t *pb.Transfer) []SourceAssignmen
 		}
 		return nil
 	}
-	digest := hex.EncodeToString(t.ContentSha256)
+	digest := chainKey(t)
 	var holders []string
 	for _, from := range wanted.Sources {
 		holders = append(holders, from.NodeId)
@@ -173,7 +191,7 @@ func (c *Controller) describeFailingFetch(t *pb.Task, content *pb.Checkpoint, fe
 func (c *Controller) sendRoutes(orders []SourceAssignment) {
 	for _, o := range orders {
 		s := c.sessions[o.Node]
-		digest, err := hex.DecodeString(o.Digest)
+		digest, err := digestOfChainKey(o.Digest)
 		if s == nil || s.phase != phaseLive || err != nil {
 			continue
 		}

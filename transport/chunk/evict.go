@@ -25,11 +25,12 @@ func (s *Store) ensureSpace(size, disk int64) error {
 }
 
 // EvictIfDiskLow frees disk space for other programs. While less than 10% of the disk is free, it
-// evicts complete content that is not pinned and has not been used recently. Call it periodically.
+// evicts content that is not pinned and has not been used recently. Call it periodically.
 func (s *Store) EvictIfDiskLow() {
 	s.spaceMu.Lock()
 	defer s.spaceMu.Unlock()
 	s.evictStalePartials()
+	s.RemoveUnusedCopies()
 	for {
 		free, all := s.diskSpace()
 		if free >= all/minFreeDiskDivisor {
@@ -37,7 +38,7 @@ func (s *Store) EvictIfDiskLow() {
 		}
 		s.mu.Lock()
 		rest := ""
-		if o := s.oldestIdleLocked(func(o *contentRecord) bool { return o.complete && time.Since(o.lastUsed) > minIdleBeforeTrim }); o != nil {
+		if o := s.oldestIdleLocked(func(o *contentRecord) bool { return time.Since(o.lastUsed) > minIdleBeforeTrim }); o != nil {
 			o.removed = true
 			rest = s.detachLocked(o)
 		}
@@ -68,6 +69,9 @@ func (s *Store) allocateOutsideStore(need int64, take func() error) error {
 // the store's limit and disk more bytes fit on the disk. If eviction cannot free enough space,
 // nothing is evicted and the error wraps ErrNoSpace.
 func (s *Store) evictUntilFits(store, disk int64) error {
+	if free, _ := s.diskSpace(); disk+s.Reserve > free {
+		s.RemoveUnusedCopies()
+	}
 	for {
 		free, _ := s.diskSpace()
 		s.mu.Lock()

@@ -99,7 +99,7 @@ func (l *LocalFiles) tryUnpackedManifest() bool {
 		m.Entries = append(m.Entries, entries[i])
 	}
 	l.files = order
-	if _, packed := m.packedFileCount(); packed || text > MaxManifestBytes/2 { // a tree that looks like packs must be packed too
+	if _, packed := m.packedFileCount(); packed || text > maxPathTextBytes { // a tree that looks like packs must be packed too
 		m.Entries, l.files = nil, nil
 		return false
 	}

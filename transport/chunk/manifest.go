@@ -15,7 +15,8 @@ import (
 // Limits of a manifest.
 const (
 	MaxEntries       = 100_000        // files and directories in one content
-	MaxManifestBytes = 128 << 20      // encoded size; enough for 4 TiB in chunks of 1 MiB
+	MaxManifestBytes = 768 << 20      // encoded size; the chunk hashes of maxContentBytes need 512 MiB
+	maxPathTextBytes = 64 << 20       // total length of the paths; a directory with more is packed
 	maxPathBytes     = 4096           // length of an entry's path
 	maxContentBytes  = int64(1) << 44 // total size of all files
 )
@@ -109,8 +110,8 @@ func (m *Manifest) chunksOf(file int) Range {
 	return Range{at(file), at(file + 1)}
 }
 
-// chunkIndexAt returns the index of the chunk that contains the given offset of a file.
-func (m *Manifest) chunkIndexAt(file int, offset int64) int {
+// ChunkAt returns the index of the chunk that contains the given offset of a file.
+func (m *Manifest) ChunkAt(file int, offset int64) int {
 	k := sort.Search(len(m.runs), func(k int) bool {
 		r := &m.runs[k]
 		return r.file > file || r.file == file && r.span.Offset > offset

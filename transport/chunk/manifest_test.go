@@ -64,8 +64,8 @@ func TestChunksCoverEveryFileWithoutGaps(t *testing.T) {
 					t.Fatalf("Chunk(%d) = %+v, want offset %d of the same file and a size from 1 to MaxSize", next, k, at)
 				}
 				for _, byte := range []int64{at, at + int64(k.Size) - 1} {
-					if m.chunkIndexAt(f, byte) != next {
-						t.Fatalf("chunkIndexAt() for byte %d of file %d = %d, want %d", byte, f, m.chunkIndexAt(f, byte), next)
+					if m.ChunkAt(f, byte) != next {
+						t.Fatalf("ChunkAt() for byte %d of file %d = %d, want %d", byte, f, m.ChunkAt(f, byte), next)
 					}
 				}
 				for _, s := range e.spans {

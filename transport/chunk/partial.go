@@ -27,24 +27,24 @@ const (
 // other content in the store already has are reused. Several handles may write concurrently. The
 // error wraps ErrNoSpace if the whole content does not fit.
 func (s *Store) OpenForWrite(ctx context.Context, m *Manifest) (*Content, error) {
-	return s.openForWrite(ctx, m, s.sharedTreeFiles(m))
+	return s.OpenFilesForWrite(ctx, m, nil)
 }
 
 // OpenComposed is like OpenForWrite for the result of Compose. If this store has the pieces' content,
 // their files are linked, and are neither read nor allocated again.
 func (s *Store) OpenComposed(ctx context.Context, m *Manifest, pieces []Piece) (*Content, error) {
-	return s.openForWrite(ctx, m, s.sharedPieceFiles(m, pieces))
+	return s.openForWrite(ctx, m, nil, s.sharedPieceFiles(m, pieces))
 }
 
-func (s *Store) openForWrite(ctx context.Context, m *Manifest, shared sharedFiles) (*Content, error) {
-	c, err := s.tryOpenForWrite(ctx, m, shared)
+func (s *Store) openForWrite(ctx context.Context, m *Manifest, wanted FileSet, shared sharedFiles) (*Content, error) {
+	c, err := s.tryOpenForWrite(ctx, m, wanted, shared)
 	if errors.Is(err, ErrCorrupt) { // the existing copy had a bad manifest and has been removed
-		c, err = s.tryOpenForWrite(ctx, m, shared)
+		c, err = s.tryOpenForWrite(ctx, m, wanted, shared)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("cannot open content %s for writing: %w", m.digest, wrapNoSpace(err))
 	}
-	if err = c.reuseLocalChunks(ctx, shared); err == nil {
+	if err = c.reuseLocalChunks(ctx, wanted, shared); err == nil {
 		err = c.syncProgress(true)
 	}
 	if err != nil {
@@ -53,7 +53,7 @@ func (s *Store) openForWrite(ctx context.Context, m *Manifest, shared sharedFile
 	return c, nil
 }
 
-func (s *Store) tryOpenForWrite(ctx context.Context, m *Manifest, files sharedFiles) (*Content, error) {
+func (s *Store) tryOpenForWrite(ctx context.Context, m *Manifest, wanted FileSet, files sharedFiles) (*Content, error) {
 	if err := ctx.Err(); err != nil {
 		return nil, err
 	}
@@ -70,20 +70,30 @@ func (s *Store) tryOpenForWrite(ctx context.Context, m *Manifest, files sharedFi
 		c := s.openLocked(o)
 		c.updatesLastUsed = true
 		s.mu.Unlock()
-		return c.ensureLoaded()
+		if _, err := c.ensureLoaded(); err != nil {
+			return nil, err
+		}
+		if err := c.allocateMissingFiles(wanted, shared); err != nil {
+			return nil, errors.Join(err, c.Close())
+		}
+		return c, nil
 	}
 	s.mu.Unlock()
-	need := m.DiskUsage()
-	for file := range shared {
-		need -= m.fileDiskUsage(file)
+	needsSpace := func(file int) bool { return wanted.Contains(file) && !shared[file] }
+	var need int64
+	for file := range m.Entries {
+		if needsSpace(file) {
+			need += m.fileDiskUsage(file)
+		}
 	}
-	if err := s.ensureSpace(m.TotalSize(), need); err != nil {
+	size := m.SizeOf(wanted)
+	if err := s.ensureSpace(size, need); err != nil {
 		return nil, err
 	}
-	if err := s.createPartialDir(m, shared); err != nil {
+	if err := s.createPartialDir(m, needsSpace); err != nil {
 		return nil, err
 	}
-	o = &contentRecord{digest: m.digest, size: m.TotalSize(), scrubbedAt: time.Now()}
+	o = &contentRecord{digest: m.digest, size: size, scrubbedAt: time.Now()}
 	s.mu.Lock()
 	s.objects[m.digest] = o
 	c := s.openLocked(o)
@@ -92,16 +102,16 @@ func (s *Store) tryOpenForWrite(ctx context.Context, m *Manifest, files sharedFi
 	return c.ensureLoaded()
 }
 
-// createPartialDir creates the directory for new content, with the manifest and preallocated data
-// files. The files in shared get no space, because links will replace them.
-func (s *Store) createPartialDir(m *Manifest, shared map[int]bool) error {
+// createPartialDir creates the directory for new content, with the manifest and all data files. Only
+// the files that satisfy needsSpace are preallocated.
+func (s *Store) createPartialDir(m *Manifest, needsSpace func(file int) bool) error {
 	tmp, err := os.MkdirTemp(filepath.Join(s.dir, partialDir), tempDirPrefix)
 	if err != nil {
 		return err
 	}
 	defer os.RemoveAll(tmp)
 	allocate := func(f *os.File, file int) error {
-		if shared[file] {
+		if !needsSpace(file) {
 			return f.Truncate(m.Entries[file].Size)
 		}
 		return m.allocateFile(f, file)
@@ -281,6 +291,9 @@ func (c *Content) markComplete() error {
 		return err
 	}
 	_ = os.Remove(filepath.Join(to, bitmapFile))
+	c.store.mu.Lock()
+	c.object.size = c.manifest.TotalSize()
+	c.store.mu.Unlock()
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.complete = true

@@ -10,16 +10,16 @@ import (
 	"time"
 )
 
-// reuseLocalChunks fills in missing chunks that need no fetch: all-zero chunks, chunks that were
-// written but not recorded before a crash, and chunks that other content has. The search runs once
-// while the content is open.
+// reuseLocalChunks fills in the missing chunks of the wanted files that need no fetch: all-zero chunks,
+// chunks that were written but not recorded before a crash, and chunks that other content has. The
+// search for all files runs once while the content is open.
 //
 // The store keeps no index of hashes. The search reads the manifests of all other content, 32 MiB
 // per TiB, which takes a fraction of the time of a fetch.
-func (c *Content) reuseLocalChunks(ctx context.Context, shared sharedFiles) error {
+func (c *Content) reuseLocalChunks(ctx context.Context, wanted FileSet, shared sharedFiles) error {
 	c.reuseMu.Lock()
 	defer c.reuseMu.Unlock()
-	if c.reuseDone || c.MissingChunks() == nil || c.manifest.version == manifestV1 {
+	if c.reuseDone || c.MissingChunksOf(wanted) == nil || c.manifest.version == manifestV1 {
 		return nil
 	}
 	if c.newlyCreated { // a repair must not link a damaged file again
@@ -31,17 +31,17 @@ func (c *Content) reuseLocalChunks(ctx context.Context, shared sharedFiles) erro
 		return err
 	}
 	for i, e := range c.manifest.Entries {
-		if c.newlyCreated || e.Dir || e.Size == 0 {
+		if c.newlyCreated || e.Dir || e.Size == 0 || !wanted.Contains(i) {
 			continue
 		}
 		if err := c.recoverWrittenChunks(ctx, i); err != nil {
 			return fmt.Errorf("cannot check %s for chunks that were already written: %w", e.Path, err)
 		}
 	}
-	if err := c.reuseFromOtherContent(ctx); err != nil {
+	if err := c.reuseFromOtherContent(ctx, wanted); err != nil {
 		return fmt.Errorf("cannot reuse chunks of other stored content: %w", err)
 	}
-	c.reuseDone = true
+	c.reuseDone = wanted == nil
 	return nil
 }
 
@@ -59,7 +59,7 @@ func (c *Content) recoverWrittenChunks(ctx context.Context, file int) error {
 		if err != nil {
 			break // no more data, or the file system does not support SEEK_DATA
 		}
-		i := c.manifest.chunkIndexAt(file, at)
+		i := c.manifest.ChunkAt(file, at)
 		if !c.HasChunk(i) {
 			found = append(found, i)
 		}
@@ -76,13 +76,13 @@ func (c *Content) recoverWrittenChunks(ctx context.Context, file int) error {
 }
 
 // reuseFromOtherContent copies or links missing chunks from other content in the store.
-func (c *Content) reuseFromOtherContent(ctx context.Context) error {
+func (c *Content) reuseFromOtherContent(ctx context.Context, wanted FileSet) error {
 	var want *missingChunkIndex
 	return c.store.forEachOtherContent(c.manifest.digest, func(from *Content) error {
 		if want == nil {
-			want = newMissingChunkIndex(c)
+			want = newMissingChunkIndex(c, wanted)
 		}
-		if c.MissingChunks() == nil {
+		if c.MissingChunksOf(wanted) == nil {
 			return nil
 		}
 		return want.copyMatchingChunks(ctx, c, from)
@@ -120,9 +120,9 @@ type missingChunkIndex struct {
 	next  map[int32]int32  // links chunks that have the same hash prefix
 }
 
-func newMissingChunkIndex(c *Content) *missingChunkIndex {
+func newMissingChunkIndex(c *Content, wanted FileSet) *missingChunkIndex {
 	w := &missingChunkIndex{first: map[uint64]int32{}, next: map[int32]int32{}}
-	for _, r := range c.MissingChunks() {
+	for _, r := range c.MissingChunksOf(wanted) {
 		for i := r.From; i < r.To; i++ {
 			key := sumPrefix(&c.manifest.sums[i])
 			if other, there := w.first[key]; there {

@@ -127,7 +127,7 @@ func TestStagingTrustsOnlyTheFetchThatItsCallerWaitedFor(t *testing.T) {
 	good, s := newStore(t, t.TempDir()), newStore(t, t.TempDir())
 	m := addFiles(t, good, "s", map[string][]byte{"a": randomBytes(1, alwaysVerifyMemoryBytes+1)})
 	stage := func(requestedAt time.Time) error {
-		_, err := s.StageSubset(context.Background(), m.Digest(), filepath.Join(t.TempDir(), "in"), -1, -1, Shared, nil, requestedAt)
+		_, err := s.StageFiles(context.Background(), m.Digest(), filepath.Join(t.TempDir(), "in"), StageOptions{UID: -1, GID: -1, Access: Shared, RequestedAt: requestedAt})
 		return err
 	}
 	beforeFetch := time.Now()

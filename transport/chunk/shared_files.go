@@ -8,8 +8,8 @@ package chunk
 // returned true for the file.
 type sharedFiles func(fn func(file int, from *Content, fromFile int) bool) error
 
-// sharedTreeFiles returns the files of the tree m that another tree has at the same path.
-func (s *Store) sharedTreeFiles(m *Manifest) sharedFiles {
+// sharedTreeFiles returns the wanted files of the tree m that another tree has at the same path.
+func (s *Store) sharedTreeFiles(m *Manifest, wanted FileSet) sharedFiles {
 	return func(fn func(int, *Content, int) bool) error {
 		if !m.IsTree() || m.version != manifestV3 {
 			return nil
@@ -20,7 +20,7 @@ func (s *Store) sharedTreeFiles(m *Manifest) sharedFiles {
 				return nil
 			}
 			for i, e := range m.Entries {
-				if e.Size == 0 || done[i] {
+				if e.Size == 0 || done[i] || !wanted.Contains(i) {
 					continue
 				}
 				if other, found := from.manifest.FindFile(e.Path); found && filesHaveSameSums(m, i, from.manifest, other) {

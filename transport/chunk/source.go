@@ -67,7 +67,7 @@ func (src *Source) buildManifestEntries(m *Manifest) error {
 	for _, e := range m.Entries {
 		text += len(e.Path)
 	}
-	if _, packed := m.packedFileCount(); packed || text > MaxManifestBytes/2 { // a tree that looks like packs must be packed too
+	if _, packed := m.packedFileCount(); packed || text > maxPathTextBytes { // a tree that looks like packs must be packed too
 		return errTooManyEntries
 	}
 	return nil

@@ -24,8 +24,8 @@ func isHole(f fileWithFD, at, size int64) bool {
 	return errors.Is(err, syscall.ENXIO) || err == nil && data >= at+size
 }
 
-// isZeroChunk reports whether chunk i has the hash of MaxSize zero bytes.
-func (m *Manifest) isZeroChunk(i int) bool {
+// IsZeroChunk reports whether chunk i has the hash of MaxSize zero bytes.
+func (m *Manifest) IsZeroChunk(i int) bool {
 	return m.version == manifestV3 && m.sums[i] == zeroChunkHashes().sum
 }
 
@@ -47,7 +47,7 @@ func (m *Manifest) fileDiskUsage(file int) (n int64) {
 func (m *Manifest) forEachDataExtent(file int, fn func(at, size int64) error) error {
 	r, from := m.chunksOf(file), int64(0)
 	for i := r.From; i < r.To && m.sums != nil; i++ {
-		if !m.isZeroChunk(i) {
+		if !m.IsZeroChunk(i) {
 			continue
 		}
 		k := m.Chunk(i)
@@ -90,7 +90,7 @@ func preallocateRange(f *os.File, at, size int64) error {
 func (c *Content) fillZeroChunks() error {
 	for _, r := range c.MissingChunks() {
 		for i := r.From; i < r.To; i++ {
-			if !c.manifest.isZeroChunk(i) {
+			if !c.manifest.IsZeroChunk(i) {
 				continue
 			}
 			k := c.manifest.Chunk(i)

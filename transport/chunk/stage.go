@@ -22,22 +22,33 @@ const (
 	// Shared gives the task hard links to the store's files and makes the task's user their owner.
 	// Use Shared only for a store that belongs to a single user.
 	Shared
+	// Protected gives the task hard links to the store's files, whichever user runs the task. The caller
+	// must prevent writes to the files, for example with a read-only mount.
+	Protected
 )
+
+// StageOptions selects the files that a task gets, and how the task gets them.
+type StageOptions struct {
+	UID, GID int // see Stage
+	Access   AccessMode
+	Files    FileSet // all directories in the manifest are created
+	// The time at which the caller began to obtain the content. Large content that a fetch has verified
+	// since then is linked without being read again.
+	RequestedAt time.Time
+	// Share, if set, describes the shared copy of a file that must be copied. StageFiles sets the hash.
+	Share func(file int) SharedCopy
+}
 
 // Stage verifies content and atomically places it in the new directory dst for a task. It returns
 // the path of the staged file or directory. Staged entries are owned by uid and gid, except that
 // ReadOnly hard links stay owned by the store. A negative uid leaves ownership unchanged. The error
 // wraps ErrCorrupt if the content does not match its digest.
 func (s *Store) Stage(ctx context.Context, d Digest, dst string, uid, gid int, access AccessMode) (string, error) {
-	return s.StageSubset(ctx, d, dst, uid, gid, access, nil, time.Now())
+	return s.StageFiles(ctx, d, dst, StageOptions{UID: uid, GID: gid, Access: access, RequestedAt: time.Now()})
 }
 
-// StageSubset is like Stage but stages only the files whose manifest index satisfies include. A nil
-// include selects all files. All directories in the manifest are created.
-//
-// requestedAt is the time at which the caller began to obtain the content. Large content that a
-// fetch has verified since then is linked without being read again.
-func (s *Store) StageSubset(ctx context.Context, d Digest, dst string, uid, gid int, access AccessMode, include func(file int) bool, requestedAt time.Time) (string, error) {
+// StageFiles is like Stage with more options. The content may be incomplete if it has the selected files.
+func (s *Store) StageFiles(ctx context.Context, d Digest, dst string, o StageOptions) (string, error) {
 	tmp := dst + ".staging"
 	if err := errors.Join(os.RemoveAll(tmp), os.RemoveAll(dst)); err != nil {
 		return "", fmt.Errorf("stage %s: %w", d, err)
@@ -47,12 +58,14 @@ func (s *Store) StageSubset(ctx context.Context, d Digest, dst string, uid, gid 
 		return "", err
 	}
 	defer c.Close()
-	st := &stageOperation{content: c, dir: tmp, uid: uid, gid: gid, wanted: include, linked: map[int]bool{}, shared: access == Shared,
-		link: access == ReadOnly && uid > 0 && uid != os.Geteuid()}
+	cannotWrite := o.UID > 0 && o.UID != os.Geteuid()
+	st := &stageOperation{StageOptions: o, content: c, dir: tmp, linked: map[int]bool{}}
+	st.link = o.Access == Protected || o.Access == ReadOnly && cannotWrite
 	start := time.Now()
-	size := st.stagedSize()
-	if st.trustSince = start.Add(-s.stagingTrustPeriod(size)); size > alwaysVerifyMemoryBytes && requestedAt.Before(st.trustSince) {
-		st.trustSince = requestedAt
+	size := c.manifest.SizeOf(o.Files)
+	st.trustSince = start.Add(-s.stagingTrustPeriod(size))
+	if size > alwaysVerifyMemoryBytes && o.RequestedAt.Before(st.trustSince) {
+		st.trustSince = o.RequestedAt
 	}
 	if err = st.stageAll(ctx); err == nil {
 		err = os.Rename(tmp, dst)
@@ -69,33 +82,21 @@ func (s *Store) StageSubset(ctx context.Context, d Digest, dst string, uid, gid 
 	return filepath.Join(dst, c.manifest.Name()), nil
 }
 
-// stageOperation is the state of one call to StageSubset.
+// stageOperation is the state of one call to StageFiles.
 type stageOperation struct {
-	content  *Content
-	dir      string
-	uid, gid int
-	wanted   func(file int) bool // nil selects all files
-	link     bool
-	shared   bool
-	linked   map[int]bool // hard-linked files that stay owned by the store
+	StageOptions
+	content *Content
+	dir     string
+	link    bool
+	linked  map[int]bool // hard-linked files that keep their mode and owner
 	// An unmodified file that was verified after this time is linked without being read.
 	trustSince time.Time
-}
-
-// stagedSize returns the total size of the selected files.
-func (o *stageOperation) stagedSize() (size int64) {
-	for i, e := range o.content.manifest.Entries {
-		if !e.Dir && o.wantsFile(i) {
-			size += e.Size
-		}
-	}
-	return size
 }
 
 // stageAll creates all entries so that only the agent can access them. It then sets the final modes
 // and owners, innermost first.
 func (o *stageOperation) stageAll(ctx context.Context) error {
-	if !o.content.IsComplete() {
+	if !o.content.HasFiles(o.Files) {
 		return fmt.Errorf("%w: some chunks are missing", ErrCorrupt)
 	}
 	if err := os.Mkdir(o.dir, 0o700); err != nil {
@@ -103,10 +104,10 @@ func (o *stageOperation) stageAll(ctx context.Context) error {
 	}
 	if _, packed := o.content.manifest.packedFileCount(); packed {
 		ensureSpace := func() error { return nil }
-		if err := o.content.store.allocateOutsideStore(o.content.manifest.TotalSize(), ensureSpace); err != nil {
+		if err := o.content.store.allocateOutsideStore(o.content.manifest.SizeOf(o.Files), ensureSpace); err != nil {
 			return err
 		}
-		if err := o.content.extractPacks(ctx, o.dir, o.uid, o.gid, o.wanted, nil); err != nil {
+		if err := o.content.extractPacks(ctx, o.dir, o.UID, o.GID, o.Files.Contains, nil); err != nil {
 			return err
 		}
 		return o.setModeAndOwner(o.dir, 0o755)
@@ -119,7 +120,7 @@ func (o *stageOperation) stageAll(ctx context.Context) error {
 			}
 			continue
 		}
-		if !o.wantsFile(i) {
+		if !o.Files.Contains(i) {
 			continue
 		}
 		if err := o.stageFile(ctx, i); err != nil {
@@ -128,7 +129,7 @@ func (o *stageOperation) stageAll(ctx context.Context) error {
 	}
 	top := fs.FileMode(0o755)
 	for i := len(entries) - 1; i >= 0; i-- {
-		if !entries[i].Dir && !o.wantsFile(i) {
+		if !entries[i].Dir && !o.Files.Contains(i) {
 			continue
 		}
 		if o.linked[i] {
@@ -144,29 +145,34 @@ func (o *stageOperation) stageAll(ctx context.Context) error {
 	return o.setModeAndOwner(o.dir, top)
 }
 
-func (o *stageOperation) wantsFile(i int) bool { return o.wanted == nil || o.wanted(i) }
-
 func (o *stageOperation) entryPath(i int) string {
 	return filepath.Join(o.dir, filepath.FromSlash(o.content.manifest.Entries[i].Path))
 }
 
 func (o *stageOperation) setModeAndOwner(path string, mode fs.FileMode) error {
-	if err := os.Chmod(path, mode); err != nil || o.uid < 0 {
+	if err := os.Chmod(path, mode); err != nil || o.UID < 0 {
 		return err
 	}
-	return os.Lchown(path, o.uid, o.gid)
+	return os.Lchown(path, o.UID, o.GID)
 }
 
 // stageFile verifies and stages the file of entry i.
 func (o *stageOperation) stageFile(ctx context.Context, i int) error {
 	c := o.content
-	if o.link || o.shared {
+	isShared := o.Access == Shared
+	if o.link || isShared {
 		if err := c.verifyFile(ctx, i, o.trustSince); err != nil {
 			return err
 		}
-		if o.shared && os.Link(filepath.Join(c.store.contentDir(c.object.digest, true), dataFileName(i)), o.entryPath(i)) == nil || o.link && o.tryHardLink(i) {
+		if isShared && os.Link(filepath.Join(c.store.contentDir(c.object.digest, true), dataFileName(i)), o.entryPath(i)) == nil || o.link && o.tryHardLink(i) {
 			return nil
 		}
+	}
+	if o.Share != nil && c.manifest.HasChunkHashes() {
+		shared := o.Share(i)
+		shared.Sum = c.manifest.FileSum(i)
+		o.linked[i] = true
+		return c.store.LinkSharedCopy(ctx, shared, o.entryPath(i), func(out *os.File) error { return o.copyFile(ctx, i, out) })
 	}
 	out, err := os.OpenFile(o.entryPath(i), os.O_RDWR|os.O_CREATE|os.O_EXCL, 0o600)
 	if err != nil {
@@ -185,7 +191,7 @@ func (o *stageOperation) tryHardLink(i int) bool {
 		return false
 	}
 	mode := 0o444 | o.content.manifest.Entries[i].Mode&0o111
-	if uid, ok := fileOwner(info); !ok || uid == o.uid || info.Mode().Perm() != mode && info.Mode().Perm() != filePerm {
+	if uid, ok := fileOwner(info); !ok || uid == o.UID && o.Access != Protected || info.Mode().Perm() != mode && info.Mode().Perm() != filePerm {
 		return false
 	}
 	if c.root.Chmod(dataFileName(i), mode) != nil || !setStoreXattr(c.root, dataFileName(i)) {
@@ -214,7 +220,7 @@ func (o *stageOperation) copyFile(ctx context.Context, i int, out *os.File) erro
 			return c.verifyFile(ctx, i, o.trustSince)
 		}
 	}
-	if err := c.store.allocateOutsideStore(c.manifest.fileDiskUsage(i), func() error { return c.manifest.allocateFile(out, i) }); err != nil {
+	if err := c.store.AllocateCopy(out, c.manifest, i); err != nil {
 		return err
 	}
 	return c.readAndVerifyFile(ctx, i, out)

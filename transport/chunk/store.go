@@ -38,6 +38,7 @@ type Store struct {
 	InMemory        bool
 	dir             string
 	suspectsChanged chan struct{}
+	copyLocks       copyLocks
 
 	spaceMu       sync.Mutex // held while space is freed and allocated
 	mu            sync.Mutex // never held while file data is read or written
@@ -68,6 +69,9 @@ type contentRecord struct {
 // fetch.
 func OpenStore(dir string, limits Limits) (*Store, error) {
 	s := &Store{dir: dir, Limits: limits, objects: map[Digest]*contentRecord{}, suspectsChanged: make(chan struct{}, 1)}
+	if err := removeAll(filepath.Join(dir, sharedCopiesDir)); err != nil {
+		return nil, fmt.Errorf("open the content store: %w", err)
+	}
 	for _, name := range []string{objectsDir, partialDir} {
 		if err := transport.MkdirAllSynced(filepath.Join(dir, name), 0o700); err != nil {
 			return nil, fmt.Errorf("open the content store: %w", err)
@@ -97,7 +101,7 @@ func (s *Store) loadObjects(dir string) error {
 			}
 			continue
 		}
-		s.objects[d] = &contentRecord{digest: d, size: contentDirSize(path), complete: dir == objectsDir, lastUsed: info.ModTime()}
+		s.objects[d] = &contentRecord{digest: d, size: contentDirSize(path, dir == objectsDir), complete: dir == objectsDir, lastUsed: info.ModTime()}
 		if dirInfo, err := e.Info(); err == nil {
 			s.objects[d].scrubbedAt = dirInfo.ModTime()
 		}
@@ -105,8 +109,9 @@ func (s *Store) loadObjects(dir string) error {
 	return nil
 }
 
-// contentDirSize returns the total size of the data files in a content's directory.
-func contentDirSize(dir string) (n int64) {
+// contentDirSize returns the total size of the data files in a content's directory. Of incomplete
+// content, only the files that use disk space count.
+func contentDirSize(dir string, complete bool) (n int64) {
 	entries, err := os.ReadDir(dir)
 	if err != nil {
 		return 0
@@ -115,7 +120,7 @@ func contentDirSize(dir string) (n int64) {
 		if _, err := strconv.Atoi(e.Name()); err != nil {
 			continue
 		}
-		if info, err := e.Info(); err == nil {
+		if info, err := e.Info(); err == nil && (complete || allocatedBytes(info) > 0) {
 			n += info.Size()
 		}
 	}

@@ -1,6 +1,7 @@
 package chunk
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io/fs"
@@ -30,7 +31,8 @@ type TreeFile struct {
 	Size int64
 
 	Data       []byte
-	Base       *Content // an earlier tree that has the same file at the same path; may be in another store
+	Base       *Content // an earlier tree that has the same file; may be in another store
+	BasePath   string   // path in the manifest of Base; empty means the same path as in this tree
 	SourcePath string   // relative to TreeSource.Root
 	Growing    bool     // the source may be longer than Size, and may grow during the copy
 	HardLink   bool     // see Source.HardLink
@@ -77,7 +79,8 @@ func (s *Store) AddTree(ctx context.Context, src TreeSource) (*Manifest, error) 
 	for i := range m.Entries {
 		e := &m.Entries[i]
 		f := byPath[e.Path]
-		if f.Base != nil && !f.Base.HasFile(e.Path, f.Size) {
+		f.BasePath = cmp.Or(f.BasePath, e.Path)
+		if f.Base != nil && !f.Base.HasFile(f.BasePath, f.Size) {
 			f.Base = nil
 		}
 		switch {
@@ -132,7 +135,7 @@ func (a *addOperation) addTreeFile(ctx context.Context, i int) ([]chunkHashes, e
 		return copyAndHashChunks(ctx, out, out, e.spans)
 	}
 	base := f.Base
-	file, _ := base.manifest.FindFile(e.Path)
+	file, _ := base.manifest.FindFile(f.BasePath)
 	if base.store == a.store && replaceWithHardLink(base.root, dataFileName(file), dir, dataFileName(i)) == nil {
 		a.linked[i] = a.store.lastVerification(base.object, file)
 	} else if err := base.readAndVerifyFile(ctx, file, out); err != nil {

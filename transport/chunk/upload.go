@@ -65,7 +65,7 @@ func (s *Store) BeginUpload(ctx context.Context, m *Manifest, by Uploader) (*Upl
 func (s *Store) markReadableChunks(ctx context.Context, m *Manifest, readable map[Digest]bool, proved bitmap) error {
 	found := map[Sum]bool{} // has a key for each chunk that still needs a proof
 	for i, sum := range m.sums {
-		if m.isZeroChunk(i) {
+		if m.IsZeroChunk(i) {
 			proved.set(i)
 		} else if !proved.has(i) {
 			found[sum] = false

@@ -157,7 +157,7 @@ func (c *Content) readAndVerifyChunks(ctx context.Context, r Range, out *os.File
 		case errors.Is(err, ErrNotFound):
 			missing.Store(new(err))
 			return nil
-		case err == nil && out != nil && !c.manifest.isZeroChunk(r.From+i):
+		case err == nil && out != nil && !c.manifest.IsZeroChunk(r.From+i):
 			_, err = out.WriteAt(raw, c.manifest.Chunk(r.From+i).Offset)
 		}
 		return err

@@ -59,10 +59,11 @@ func (t *Tree) Only(i int) *Tree {
 }
 
 func fetchIndex(ctx context.Context, m *chunk.Manifest, read OpenStreamFunc) (*savetree.Index, error) {
-	chunks, err := savetree.IndexChunks(m)
+	file, err := savetree.IndexFile(m)
 	if err != nil {
 		return nil, err
 	}
+	chunks := m.FileChunks(file)
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	stream, err := read(ctx, false, rangesToProto([]chunk.Range{chunks}))

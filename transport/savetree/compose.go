@@ -101,28 +101,11 @@ func followLinks(f File, files map[string]File) (target File, isFile bool) {
 	return File{}, false
 }
 
-// ReadIndex returns the index of a part in a local store.
-func ReadIndex(c *chunk.Content) (*Index, error) {
-	chunks, err := IndexChunks(c.Manifest())
-	if err != nil {
-		return nil, err
-	}
-	var data []byte
-	for i := chunks.From; i < chunks.To; i++ {
-		raw, err := c.ReadChunk(i, nil)
-		if err != nil {
-			return nil, err
-		}
-		data = append(data, raw...)
-	}
-	return Decode(data)
-}
-
-// IndexChunks returns the chunks of a part that hold the index.
-func IndexChunks(m *chunk.Manifest) (chunk.Range, error) {
+// IndexFile returns the position of the index in the manifest of a part.
+func IndexFile(m *chunk.Manifest) (int, error) {
 	file, found := m.FindFile(path.Join(chunk.TreeName, IndexPath))
 	if !found || m.Entries[file].Size > MaxIndexBytes {
-		return chunk.Range{}, fmt.Errorf("%w: the content is not a checkpoint directory", chunk.ErrCorrupt)
+		return 0, fmt.Errorf("%w: the content is not a checkpoint directory", chunk.ErrCorrupt)
 	}
-	return m.FileChunks(file), nil
+	return file, nil
 }

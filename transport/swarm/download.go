@@ -1,34 +1,24 @@
 package swarm
 
 import (
-	"bufio"
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"sync"
 	"sync/atomic"
 	"time"
 
-	"google.golang.org/protobuf/proto"
-
 	"llmos/proto/ctxtime"
 	pb "llmos/proto/llmos/v1"
-	"llmos/transport"
 	"llmos/transport/chunk"
-	"llmos/transport/codec"
 )
 
 // downloadConn is a connection to one source of a fetch.
 type downloadConn struct {
+	*sourceConn
 	fetch       *activeFetch
 	source      Source
-	id          int // source ID in the chunkPicker
-	conn        *transport.BulkConn
-	reader      *bufio.Reader
-	grant       *accessGrant // from the ticket that opened this connection
-	controlOut  controlStream
-	controlIn   controlStream
+	id          int              // source ID in the chunkPicker
 	wake        *broadcastSignal // wakes requestLoop
 	cancel      context.CancelCauseFunc
 	prefetched  int      // number of leading chunks requested before the content was opened
@@ -41,7 +31,6 @@ type downloadConn struct {
 	// Guarded by fetch.mu:
 	meter        rateMeter // rate of chunk bytes from this source
 	lastActivity time.Time // when a chunk last arrived, or when nothing was last pending
-	offered      bool      // the source has offered stripes
 	toCancel     []int     // chunks reassigned to another source
 
 	corruptChunks []int // corrupt chunks to report to the source
@@ -74,29 +63,13 @@ func (f *activeFetch) dial(ctx context.Context, source Source, stripe bool) (in 
 		hello.BaseSha256 = base[:]
 	}
 	f.mu.Unlock()
-	// The source encrypts with the key in this ticket, which can be newer than the fetch's first ticket.
-	_, grant, err := parseTicket(hello.Ticket)
+	conn, err := f.swarm.dialSource(ctx, source, hello)
 	if err != nil {
 		return nil, 0, err
 	}
-	hello.HeaderTags = hello.HeaderTags && !grant.sealer.encrypts()
-	message, err := proto.Marshal(hello)
-	if err != nil {
-		return nil, 0, err
-	}
-	conn, answer, err := transport.DialBulk(ctx, source.Addr, f.swarm.Creds, pb.MemberRole_MEMBER_ROLE_AGENT, source.NodeID, message)
-	if err != nil {
-		return nil, 0, err
-	}
-	welcome := &pb.BulkWelcome{}
-	if err := proto.Unmarshal(answer, welcome); err != nil {
-		_ = conn.Close()
-		return nil, 0, fmt.Errorf("cannot decode the source node's response: %w", err)
-	}
-	in = &downloadConn{fetch: f, source: source, grant: grant, conn: conn, reader: bufio.NewReaderSize(conn, 16<<10), wake: newBroadcastSignal(),
-		headerTags: hello.HeaderTags, isStripe: stripe, stripeAddrs: stripeAddrs(source.Addr, welcome.StripeIps)}
-	in.controlOut, in.controlIn = newControlStreams(conn, welcome.ControlTags)
-	return in, welcome.ManifestBytes, nil
+	in = &downloadConn{sourceConn: conn, fetch: f, source: source, wake: newBroadcastSignal(), headerTags: hello.HeaderTags, isStripe: stripe,
+		stripeAddrs: stripeAddrs(source.Addr, conn.welcome.StripeIps)}
+	return in, conn.welcome.ManifestBytes, nil
 }
 
 // download receives chunks until the connection ends, and closes the connection. It calls onReady
@@ -229,49 +202,6 @@ func (d *downloadConn) requestWindowLocked() int {
 	return window
 }
 
-// readFrame reads the next frame that has a payload into a pooled buffer. It handles the
-// control frames before that frame.
-func (d *downloadConn) readFrame() (h frameHeader, frame []byte, err error) {
-	var head [headerBytes]byte
-	for {
-		if err := d.conn.SetReadDeadline(time.Now().Add(idleTimeout)); err != nil {
-			return h, nil, err
-		}
-		if _, err := io.ReadFull(d.reader, head[:]); err != nil {
-			return h, nil, err
-		}
-		if h, err = parseHeader(head[:]); err != nil {
-			return h, nil, err
-		}
-		if h.kind.hasPayload() {
-			break
-		}
-		if err := d.controlIn.verify(d.reader, head[:], h); err != nil {
-			return h, nil, err
-		}
-		switch h.kind {
-		case kindKeepalive:
-		case kindUnavailable:
-			return h, nil, ErrContentUnavailable
-		case kindOfferStripes:
-			d.fetch.mu.Lock()
-			d.offered = true
-			d.fetch.mu.Unlock()
-		default:
-			return h, nil, fmt.Errorf("%w: unexpected frame type %d from the source node", errInvalidFrame, h.kind)
-		}
-	}
-	frame = append(getBuffer(headerBytes+h.length), head[:]...)[:headerBytes+h.length]
-	if err := d.conn.SetReadDeadline(time.Now().Add(frameTimeout)); err != nil {
-		return h, nil, err
-	}
-	if _, err := io.ReadFull(d.reader, frame[headerBytes:]); err != nil {
-		putBuffer(frame)
-		return h, nil, err
-	}
-	return h, frame, nil
-}
-
 // ensureContentOpen returns once the fetch has opened its content. If no other connection supplies
 // the manifest, this connection downloads the manifest and opens the content.
 func (d *downloadConn) ensureContentOpen(ctx context.Context, manifestBytes int64) error {
@@ -306,18 +236,21 @@ func (d *downloadConn) ensureContentOpen(ctx context.Context, manifestBytes int6
 	if f.isContentReady() {
 		return nil
 	}
-	c, err := f.swarm.Store.OpenForWrite(ctx, m)
-	if err != nil {
+	// The connection can end while the store is working. The next connection would repeat the work.
+	if err := f.openContent(f.ctx, m); err != nil {
 		f.fail(err)
 		return err
 	}
-	f.setContent(c)
 	return nil
 }
 
 // requestInitialChunks requests the first chunks of new content, so that data arrives while the
-// store allocates disk space.
+// store allocates disk space. It requests nothing if the node may not need those chunks: a tree
+// begins with the saves that the node already has.
 func (d *downloadConn) requestInitialChunks(m *chunk.Manifest) error {
+	if d.fetch.files != nil || m.IsTree() {
+		return nil
+	}
 	for bytes := 0; d.prefetched < min(m.NumChunks(), maxChunksPerRequest) && bytes < minRequestWindowBytes; d.prefetched++ {
 		bytes += m.Chunk(d.prefetched).Size
 	}
@@ -335,37 +268,4 @@ func (f *activeFetch) isContentReady() bool {
 	default:
 		return false
 	}
-}
-
-// downloadManifest downloads the encoded manifest. The caller must verify the digest.
-func (d *downloadConn) downloadManifest(size int64) ([]byte, error) {
-	if size <= 0 || size > chunk.MaxManifestBytes {
-		return nil, fmt.Errorf("%w: invalid manifest size of %d bytes", errInvalidFrame, size)
-	}
-	if _, err := d.conn.Write(d.controlOut.appendFrame(nil, kindRequestManifest, 0, 0)); err != nil {
-		return nil, err
-	}
-	var (
-		data []byte
-		dec  codec.Decoder
-	)
-	for i := 0; int64(len(data)) < size; i++ {
-		h, frame, err := d.readFrame()
-		if err != nil {
-			return nil, err
-		}
-		if h.kind != kindManifest || h.index != i || int64(len(data)+h.size) > size || h.size == 0 {
-			return nil, fmt.Errorf("%w: expected part %d of the manifest", errInvalidFrame, i)
-		}
-		body, err := d.grant.sealer.open(make([]byte, 0, h.length), frame, h, chunk.Digest{})
-		if err == nil {
-			data = append(data, make([]byte, h.size)...)
-			err = dec.Decode(data[len(data)-h.size:], h.codec, codec.Bytes, body)
-		}
-		putBuffer(frame)
-		if err != nil {
-			return nil, err
-		}
-	}
-	return data, nil
 }

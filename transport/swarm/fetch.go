@@ -50,6 +50,8 @@ type FetchRequest struct {
 	// All Sources are used concurrently. The Fallback sources are added when the Sources fail or
 	// send nothing.
 	Sources, Fallback []Source
+	// Files selects the files to fetch. The content stays incomplete until it has all files.
+	Files chunk.FileSet
 	// Base is complete local content to use for delta encoding, and must be one of the ticket's
 	// bases. The zero digest disables deltas.
 	Base chunk.Digest
@@ -64,8 +66,8 @@ type FetchRequest struct {
 // ErrStalled means that no chunk arrived within the request's StallTimeout.
 var ErrStalled = errors.New("the transfer made no progress")
 
-// Fetch downloads content into the store and returns when the content is complete and synced to
-// disk. Chunks from earlier attempts are not downloaded again. If the content is already being
+// Fetch downloads content into the store and returns when the selected files are complete and synced
+// to disk. Chunks from earlier attempts are not downloaded again. If the content is already being
 // fetched, Fetch waits for that fetch. A foreground request promotes a running background fetch to
 // the foreground.
 //
@@ -79,11 +81,13 @@ func (s *Swarm) Fetch(ctx context.Context, o FetchRequest) error {
 	}
 	f, first := s.getOrCreateFetch(p, o)
 	for ; !first; f, first = s.getOrCreateFetch(p, o) {
-		if err := f.joinAndWait(ctx, o); ctx.Err() != nil || !errors.Is(err, context.Canceled) {
+		err := f.joinAndWait(ctx, o)
+		hadSameGoal := f.files == nil && o.Files == nil && !errors.Is(err, context.Canceled)
+		if hadSameGoal || ctx.Err() != nil {
 			return err
-		} // the caller that ran the fetch canceled, so take over
+		}
 	}
-	if !s.Store.Has(p.content) {
+	if !s.Store.HasFiles(p.content, o.Files) {
 		f.err = f.run(ctx)
 		s.Log.Debug("content fetch finished", "content", p.content, "name", o.Name, "took", time.Since(f.startedAt), "bytes", f.receivedBytes.Load(),
 			"wire", f.wireBytes.Load(), "useless", f.duplicateBytes.Load(), "why", f.codecExplanation, "error", f.err)
@@ -148,7 +152,9 @@ func (s *Swarm) isFetching(d chunk.Digest) bool {
 // activeFetch is the state of a running Fetch.
 type activeFetch struct {
 	swarm        *Swarm
+	ctx          context.Context // ends with the fetch
 	digest       chunk.Digest
+	files        chunk.FileSet
 	contentReady chan struct{} // closed when content is set
 	done         chan struct{} // closed when err is set
 	err          error
@@ -180,6 +186,7 @@ type activeFetch struct {
 	failing     map[string]error
 	lastConnID  int
 	lastChunkAt time.Time // when the last new chunk arrived
+	isOpening   bool      // the store is looking for chunks that it already has
 	fatal       error
 	// fullTags is set after a chunk with a header tag was corrupt. Only a full tag shows whether the
 	// network or the source caused the damage.
@@ -193,7 +200,7 @@ func newActiveFetch(s *Swarm, p *accessGrant, o FetchRequest) *activeFetch {
 	if o.StallTimeout == 0 {
 		o.StallTimeout = DefaultStallTimeout
 	}
-	f := &activeFetch{swarm: s, digest: p.content, request: o, contentReady: make(chan struct{}), done: make(chan struct{}), wake: newBroadcastSignal(), startedAt: time.Now(),
+	f := &activeFetch{swarm: s, digest: p.content, files: o.Files, request: o, contentReady: make(chan struct{}), done: make(chan struct{}), wake: newBroadcastSignal(), startedAt: time.Now(),
 		arrivals: make(chan receivedChunk), manifestSlot: make(chan struct{}, 1), conns: map[int]*downloadConn{}, failing: map[string]error{}, lastChunkAt: time.Now()}
 	f.foreground.Store(!o.Background)
 	return f
@@ -231,6 +238,7 @@ var errPromotedToForeground = errors.New("the background transfer is restarting 
 // until the fetch completes or fails.
 func (f *activeFetch) run(ctx context.Context) error {
 	ctx, cancel := context.WithCancel(ctx)
+	f.ctx = ctx
 	frameSignal, done := f.swarm.acquireContent(f.digest)
 	f.frameSignal = frameSignal
 	defer done()
@@ -296,10 +304,15 @@ func (f *activeFetch) pollProgress() (done bool, err error) {
 			in.cancel(errSourceStalled)
 		}
 	}
+	hasAllChunks := f.picker != nil && f.picker.remaining == 0
+	isSyncing := hasAllChunks && f.content.MissingChunksOf(f.files) == nil
+	if f.isOpening || isSyncing { // the fetch is waiting for the local disk, not for a source
+		f.lastChunkAt = now
+	}
 	switch {
 	case f.fatal != nil:
 		return true, f.fatal
-	case f.picker != nil && f.picker.remaining == 0 && f.content.IsComplete():
+	case hasAllChunks && f.content.HasFiles(f.files):
 		return true, nil
 	case now.Sub(f.lastChunkAt) > f.request.StallTimeout:
 		return true, fmt.Errorf("%w for %s", ErrStalled, f.request.StallTimeout)
@@ -319,12 +332,30 @@ func (f *activeFetch) openLocalState(ctx context.Context) error {
 	if err != nil {
 		return nil // no earlier attempt; a source will supply the manifest
 	}
-	c, err := f.swarm.Store.OpenForWrite(ctx, m)
+	return f.openContent(ctx, m)
+}
+
+// openContent opens the content for writing. That can take minutes, because the store verifies the local
+// files that it reuses.
+func (f *activeFetch) openContent(ctx context.Context, m *chunk.Manifest) error {
+	if len(f.files) > 0 && f.files[len(f.files)-1] >= len(m.Entries) {
+		return fmt.Errorf("the content has no file %d", f.files[len(f.files)-1])
+	}
+	f.setOpening(true)
+	defer f.setOpening(false)
+	c, err := f.swarm.Store.OpenFilesForWrite(ctx, m, f.files)
 	if err != nil {
 		return err
 	}
 	f.setContent(c)
 	return nil
+}
+
+func (f *activeFetch) setOpening(isOpening bool) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.isOpening = isOpening
+	f.lastChunkAt = time.Now()
 }
 
 // setContent stores the opened content, creates the picker and closes contentReady.
@@ -335,7 +366,7 @@ func (f *activeFetch) setContent(c *chunk.Content) {
 	if f.request.Base != (chunk.Digest{}) {
 		f.base = newDeltaBase(f.manifest, f.baseContent)
 	}
-	f.picker = newChunkPicker(c.MissingChunks(), lanes, func(i int) int { return f.manifest.Chunk(i).Size })
+	f.picker = newChunkPicker(c.MissingChunksOf(f.files), lanes, func(i int) int { return f.manifest.Chunk(i).Size })
 	f.mu.Unlock()
 	close(f.contentReady)
 	f.wake.broadcast()

@@ -69,7 +69,7 @@ func (f *activeFetch) progress() Progress {
 		p.Reason = fmt.Sprintf("%.*s", maxFailureRunes, f.failing[p.Failing[0]].Error())
 	}
 	if f.picker != nil {
-		p.Size = f.manifest.TotalSize()
+		p.Size = f.manifest.SizeOf(f.files)
 		p.Done = p.Size - f.picker.remainingBytes
 	}
 	return p

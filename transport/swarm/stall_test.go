@@ -43,7 +43,7 @@ func TestSlowlySendingSourceTimesOut(t *testing.T) {
 						_, err = there.Write(frame[at : at+1])
 					}
 				}()
-				in := &downloadConn{conn: &transport.BulkConn{Conn: here}, reader: bufio.NewReader(here)}
+				in := &downloadConn{sourceConn: &sourceConn{conn: &transport.BulkConn{Conn: here}, reader: bufio.NewReader(here)}}
 				start := time.Now()
 				if _, _, err := in.readFrame(); !errors.Is(err, os.ErrDeadlineExceeded) || time.Since(start) != c.within {
 					t.Errorf("readFrame() from a slow source returned %v after %s, want ErrDeadlineExceeded after %s", err, time.Since(start), c.within)

@@ -86,7 +86,7 @@ func (f *activeFetch) probeStripesLocked(now time.Time) {
 	}
 	offered := false
 	for _, in := range f.conns {
-		offered = offered || in.offered
+		offered = offered || in.offered.Load()
 	}
 	if was := f.stripes.active; f.stripes.update(now, f.receivedBytes.Load(), f.picker.remainingBytes, offered) != was {
 		f.wakeConnsLocked()
@@ -102,7 +102,7 @@ func (d *downloadConn) maintainStripes(ctx context.Context) {
 	for opened := false; ctx.Err() == nil; {
 		wake := d.wake.waitChan()
 		f.mu.Lock()
-		wanted := f.stripes.active && d.offered
+		wanted := f.stripes.active && d.offered.Load()
 		f.mu.Unlock()
 		for i := 1; wanted && !opened && i < max(connsPerSource(), len(d.stripeAddrs)); i++ {
 			stripes.Go(func() { d.runStripe(ctx, d.stripeAddrs[i%len(d.stripeAddrs)]) })

@@ -59,7 +59,8 @@ type Store interface {
 	Has(chunk.Digest) bool
 	Open(chunk.Digest) (*chunk.Content, error)
 	Manifest(chunk.Digest) (*chunk.Manifest, error)
-	OpenForWrite(context.Context, *chunk.Manifest) (*chunk.Content, error)
+	HasFiles(chunk.Digest, chunk.FileSet) bool
+	OpenFilesForWrite(context.Context, *chunk.Manifest, chunk.FileSet) (*chunk.Content, error)
 }
 
 // Config configures a Swarm.

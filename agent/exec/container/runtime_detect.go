@@ -3,7 +3,11 @@ package container
 import (
 	"context"
 	"errors"
+	"os"
+	"strconv"
 	"time"
+
+	"golang.org/x/sys/unix"
 
 	"llmos/agent/exec/docker"
 )
@@ -61,3 +65,30 @@ func WatchRuntimeDisconnect(ctx context.Context, socket string) (<-chan struct{}
 // RuntimeSocketFingerprint returns a string that changes when a runtime socket is created, replaced
 // or removed. The named argument is the same as for DetectRuntime.
 func RuntimeSocketFingerprint(named string) string { return docker.SocketFingerprint(named) }
+
+// RuntimeSeesOwnMounts reports whether the host's container runtime, if there is one, runs in the mount
+// namespace of this process. The named argument is the same as for DetectRuntime.
+func RuntimeSeesOwnMounts(named string) bool {
+	socket := docker.FindSocket(named)
+	if socket == "" {
+		return true // Apptainer runs as a child process
+	}
+	fd, err := unix.Socket(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, 0)
+	if err != nil {
+		return false
+	}
+	defer unix.Close(fd)
+	if unix.Connect(fd, &unix.SockaddrUnix{Name: socket}) != nil {
+		return false
+	}
+	peer, err := unix.GetsockoptUcred(fd, unix.SOL_SOCKET, unix.SO_PEERCRED)
+	if err != nil || peer.Uid != 0 {
+		return false
+	}
+	own, err := os.Readlink("/proc/thread-self/ns/mnt")
+	if err != nil {
+		return false
+	}
+	other, err := os.Readlink("/proc/" + strconv.Itoa(int(peer.Pid)) + "/ns/mnt")
+	return err == nil && other == own
+}

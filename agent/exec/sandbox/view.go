@@ -20,7 +20,7 @@ type View struct {
 	Replaced map[string]string // maps a directory to the host directory that takes its place
 	Visible  []string          // paths that stay available below Hidden and Replaced; "" is ignored
 	Alias    Alias             // optional
-	Overlay  Overlay           // optional
+	Overlays []Overlay
 }
 
 // Alias makes a directory available under a second path. Unlike a symbolic link, the second path is
@@ -149,8 +149,10 @@ func (v View) Enter() error {
 	if err := unshareMounts(); err != nil {
 		return err
 	}
-	if err := v.Overlay.mount(); err != nil { // first, because the other mounts conceal its directories
-		return err
+	for _, overlay := range v.Overlays { // first, because the other mounts conceal their directories
+		if err := overlay.mount(); err != nil {
+			return err
+		}
 	}
 	if !v.Restricts() {
 		return v.Alias.mount()

@@ -12,6 +12,7 @@ import (
 	"llmos/agent/envbuild"
 	"llmos/agent/exec"
 	"llmos/agent/mpi"
+	"llmos/agent/ondemand"
 	"llmos/agent/ray"
 	"llmos/agent/selftest"
 	"llmos/agent/slurmnode"
@@ -38,6 +39,8 @@ func prepareProcess() {
 			os.Exit(slurmnode.Main(os.Args[2:], connectThroughAgent))
 		case "shim":
 			os.Exit(exec.ShimMain(os.Args[2:]))
+		case ondemand.Subcommand:
+			os.Exit(ondemand.Main(os.Args[2:]))
 		case "nvml-probe":
 			os.Exit(nvidia.NVMLMain(os.Stdin, os.Stdout))
 		case selftest.Subcommand:

@@ -441,7 +441,10 @@ type Transfer struct {
 	Reason  string `protobuf:"bytes,11,opt,name=reason,proto3" json:"reason,omitempty"`
 	BeganMs int64  `protobuf:"varint,12,opt,name=began_ms,json=beganMs,proto3" json:"began_ms,omitempty"`
 	// True if the node has no ticket or the ticket expires soon.
-	TicketWanted  bool `protobuf:"varint,13,opt,name=ticket_wanted,json=ticketWanted,proto3" json:"ticket_wanted,omitempty"`
+	TicketWanted bool `protobuf:"varint,13,opt,name=ticket_wanted,json=ticketWanted,proto3" json:"ticket_wanted,omitempty"`
+	// Identifies the selected files if the node fetches only some files of the content. Only nodes with
+	// the same selection relay to each other. 0 for the whole content.
+	Selection     uint64 `protobuf:"fixed64,14,opt,name=selection,proto3" json:"selection,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -565,6 +568,13 @@ func (x *Transfer) GetTicketWanted() bool {
 		return x.TicketWanted
 	}
 	return false
+}
+
+func (x *Transfer) GetSelection() uint64 {
+	if x != nil {
+		return x.Selection
+	}
+	return 0
 }
 
 // Route lists the sources from which a node fetches a piece of content. A route replaces the
@@ -878,7 +888,7 @@ const file_llmos_v1_transfer_proto_rawDesc = "" +
 	"\fcontrol_tags\x18\x04 \x01(\bR\vcontrolTags\"`\n" +
 	"\tTransfers\x120\n" +
 	"\ttransfers\x18\x01 \x03(\v2\x12.llmos.v1.TransferR\ttransfers\x12!\n" +
-	"\fwhole_sha256\x18\x02 \x03(\fR\vwholeSha256\"\x8f\x03\n" +
+	"\fwhole_sha256\x18\x02 \x03(\fR\vwholeSha256\"\xad\x03\n" +
 	"\bTransfer\x12%\n" +
 	"\x0econtent_sha256\x18\x01 \x01(\fR\rcontentSha256\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x1d\n" +
@@ -901,7 +911,8 @@ const file_llmos_v1_transfer_proto_rawDesc = "" +
 	"background\x12\x16\n" +
 	"\x06reason\x18\v \x01(\tR\x06reason\x12\x19\n" +
 	"\bbegan_ms\x18\f \x01(\x03R\abeganMs\x12#\n" +
-	"\rticket_wanted\x18\r \x01(\bR\fticketWanted\"\xb6\x01\n" +
+	"\rticket_wanted\x18\r \x01(\bR\fticketWanted\x12\x1c\n" +
+	"\tselection\x18\x0e \x01(\x06R\tselection\"\xb6\x01\n" +
 	"\x05Route\x12%\n" +
 	"\x0econtent_sha256\x18\x01 \x01(\fR\rcontentSha256\x12/\n" +
 	"\asources\x18\x02 \x03(\v2\x15.llmos.v1.RouteSourceR\asources\x12.\n" +

@@ -653,6 +653,59 @@ func (JobState) EnumDescriptor() ([]byte, []int) {
 	return file_llmos_v1_types_proto_rawDescGZIP(), []int{10}
 }
 
+// RestoreSupport states how an agent restores the checkpoint files of other ranks.
+type RestoreSupport int32
+
+const (
+	// The agent fetches and copies all files, and stores all of them again with the next save.
+	RestoreSupport_RESTORE_SUPPORT_UNSPECIFIED RestoreSupport = 0
+	// The agent makes one copy of the files. See Attempt.keeper_ranks.
+	RestoreSupport_RESTORE_SUPPORT_COPY RestoreSupport = 1
+	// The agent can also serve the files from a mount, and fetch only the data that a task reads.
+	RestoreSupport_RESTORE_SUPPORT_ON_DEMAND RestoreSupport = 2
+)
+
+// Enum value maps for RestoreSupport.
+var (
+	RestoreSupport_name = map[int32]string{
+		0: "RESTORE_SUPPORT_UNSPECIFIED",
+		1: "RESTORE_SUPPORT_COPY",
+		2: "RESTORE_SUPPORT_ON_DEMAND",
+	}
+	RestoreSupport_value = map[string]int32{
+		"RESTORE_SUPPORT_UNSPECIFIED": 0,
+		"RESTORE_SUPPORT_COPY":        1,
+		"RESTORE_SUPPORT_ON_DEMAND":   2,
+	}
+)
+
+func (x RestoreSupport) Enum() *RestoreSupport {
+	p := new(RestoreSupport)
+	*p = x
+	return p
+}
+
+func (x RestoreSupport) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (RestoreSupport) Descriptor() protoreflect.EnumDescriptor {
+	return file_llmos_v1_types_proto_enumTypes[11].Descriptor()
+}
+
+func (RestoreSupport) Type() protoreflect.EnumType {
+	return &file_llmos_v1_types_proto_enumTypes[11]
+}
+
+func (x RestoreSupport) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use RestoreSupport.Descriptor instead.
+func (RestoreSupport) EnumDescriptor() ([]byte, []int) {
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{11}
+}
+
 // ClaimKind is the reason that capacity is reserved for a job's next attempt.
 type ClaimKind int32
 
@@ -690,11 +743,11 @@ func (x ClaimKind) String() string {
 }
 
 func (ClaimKind) Descriptor() protoreflect.EnumDescriptor {
-	return file_llmos_v1_types_proto_enumTypes[11].Descriptor()
+	return file_llmos_v1_types_proto_enumTypes[12].Descriptor()
 }
 
 func (ClaimKind) Type() protoreflect.EnumType {
-	return &file_llmos_v1_types_proto_enumTypes[11]
+	return &file_llmos_v1_types_proto_enumTypes[12]
 }
 
 func (x ClaimKind) Number() protoreflect.EnumNumber {
@@ -703,7 +756,7 @@ func (x ClaimKind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ClaimKind.Descriptor instead.
 func (ClaimKind) EnumDescriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{11}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{12}
 }
 
 // AttemptState is the lifecycle state of an attempt.
@@ -744,11 +797,11 @@ func (x AttemptState) String() string {
 }
 
 func (AttemptState) Descriptor() protoreflect.EnumDescriptor {
-	return file_llmos_v1_types_proto_enumTypes[12].Descriptor()
+	return file_llmos_v1_types_proto_enumTypes[13].Descriptor()
 }
 
 func (AttemptState) Type() protoreflect.EnumType {
-	return &file_llmos_v1_types_proto_enumTypes[12]
+	return &file_llmos_v1_types_proto_enumTypes[13]
 }
 
 func (x AttemptState) Number() protoreflect.EnumNumber {
@@ -757,7 +810,7 @@ func (x AttemptState) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use AttemptState.Descriptor instead.
 func (AttemptState) EnumDescriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{12}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{13}
 }
 
 // Later releases can add kinds.
@@ -854,11 +907,11 @@ func (x EndKind) String() string {
 }
 
 func (EndKind) Descriptor() protoreflect.EnumDescriptor {
-	return file_llmos_v1_types_proto_enumTypes[13].Descriptor()
+	return file_llmos_v1_types_proto_enumTypes[14].Descriptor()
 }
 
 func (EndKind) Type() protoreflect.EnumType {
-	return &file_llmos_v1_types_proto_enumTypes[13]
+	return &file_llmos_v1_types_proto_enumTypes[14]
 }
 
 func (x EndKind) Number() protoreflect.EnumNumber {
@@ -867,7 +920,7 @@ func (x EndKind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use EndKind.Descriptor instead.
 func (EndKind) EnumDescriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{13}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{14}
 }
 
 // EvictionKind is the reason that llmos stopped an attempt and requeued the job.
@@ -926,11 +979,11 @@ func (x EvictionKind) String() string {
 }
 
 func (EvictionKind) Descriptor() protoreflect.EnumDescriptor {
-	return file_llmos_v1_types_proto_enumTypes[14].Descriptor()
+	return file_llmos_v1_types_proto_enumTypes[15].Descriptor()
 }
 
 func (EvictionKind) Type() protoreflect.EnumType {
-	return &file_llmos_v1_types_proto_enumTypes[14]
+	return &file_llmos_v1_types_proto_enumTypes[15]
 }
 
 func (x EvictionKind) Number() protoreflect.EnumNumber {
@@ -939,7 +992,7 @@ func (x EvictionKind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use EvictionKind.Descriptor instead.
 func (EvictionKind) EnumDescriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{14}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{15}
 }
 
 // TaskState is the lifecycle state of a task.
@@ -991,11 +1044,11 @@ func (x TaskState) String() string {
 }
 
 func (TaskState) Descriptor() protoreflect.EnumDescriptor {
-	return file_llmos_v1_types_proto_enumTypes[15].Descriptor()
+	return file_llmos_v1_types_proto_enumTypes[16].Descriptor()
 }
 
 func (TaskState) Type() protoreflect.EnumType {
-	return &file_llmos_v1_types_proto_enumTypes[15]
+	return &file_llmos_v1_types_proto_enumTypes[16]
 }
 
 func (x TaskState) Number() protoreflect.EnumNumber {
@@ -1004,7 +1057,7 @@ func (x TaskState) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use TaskState.Descriptor instead.
 func (TaskState) EnumDescriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{15}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{16}
 }
 
 // TaskDesired is the desired state of a task, set by the servers.
@@ -1041,11 +1094,11 @@ func (x TaskDesired) String() string {
 }
 
 func (TaskDesired) Descriptor() protoreflect.EnumDescriptor {
-	return file_llmos_v1_types_proto_enumTypes[16].Descriptor()
+	return file_llmos_v1_types_proto_enumTypes[17].Descriptor()
 }
 
 func (TaskDesired) Type() protoreflect.EnumType {
-	return &file_llmos_v1_types_proto_enumTypes[16]
+	return &file_llmos_v1_types_proto_enumTypes[17]
 }
 
 func (x TaskDesired) Number() protoreflect.EnumNumber {
@@ -1054,7 +1107,7 @@ func (x TaskDesired) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use TaskDesired.Descriptor instead.
 func (TaskDesired) EnumDescriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{16}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{17}
 }
 
 // DeviceHealth is the health of a device as the agent reports it.
@@ -1103,11 +1156,11 @@ func (x DeviceHealth) String() string {
 }
 
 func (DeviceHealth) Descriptor() protoreflect.EnumDescriptor {
-	return file_llmos_v1_types_proto_enumTypes[17].Descriptor()
+	return file_llmos_v1_types_proto_enumTypes[18].Descriptor()
 }
 
 func (DeviceHealth) Type() protoreflect.EnumType {
-	return &file_llmos_v1_types_proto_enumTypes[17]
+	return &file_llmos_v1_types_proto_enumTypes[18]
 }
 
 func (x DeviceHealth) Number() protoreflect.EnumNumber {
@@ -1116,7 +1169,7 @@ func (x DeviceHealth) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use DeviceHealth.Descriptor instead.
 func (DeviceHealth) EnumDescriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{17}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{18}
 }
 
 // NodeState describes whether the servers can reach a node.
@@ -1159,11 +1212,11 @@ func (x NodeState) String() string {
 }
 
 func (NodeState) Descriptor() protoreflect.EnumDescriptor {
-	return file_llmos_v1_types_proto_enumTypes[18].Descriptor()
+	return file_llmos_v1_types_proto_enumTypes[19].Descriptor()
 }
 
 func (NodeState) Type() protoreflect.EnumType {
-	return &file_llmos_v1_types_proto_enumTypes[18]
+	return &file_llmos_v1_types_proto_enumTypes[19]
 }
 
 func (x NodeState) Number() protoreflect.EnumNumber {
@@ -1172,7 +1225,7 @@ func (x NodeState) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use NodeState.Descriptor instead.
 func (NodeState) EnumDescriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{18}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{19}
 }
 
 // NetworkReach is a network policy that limits the destinations that a task can reach.
@@ -1212,11 +1265,11 @@ func (x NetworkReach) String() string {
 }
 
 func (NetworkReach) Descriptor() protoreflect.EnumDescriptor {
-	return file_llmos_v1_types_proto_enumTypes[19].Descriptor()
+	return file_llmos_v1_types_proto_enumTypes[20].Descriptor()
 }
 
 func (NetworkReach) Type() protoreflect.EnumType {
-	return &file_llmos_v1_types_proto_enumTypes[19]
+	return &file_llmos_v1_types_proto_enumTypes[20]
 }
 
 func (x NetworkReach) Number() protoreflect.EnumNumber {
@@ -1225,7 +1278,7 @@ func (x NetworkReach) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use NetworkReach.Descriptor instead.
 func (NetworkReach) EnumDescriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{19}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{20}
 }
 
 // ReservationKind is the purpose of a reservation.
@@ -1263,11 +1316,11 @@ func (x ReservationKind) String() string {
 }
 
 func (ReservationKind) Descriptor() protoreflect.EnumDescriptor {
-	return file_llmos_v1_types_proto_enumTypes[20].Descriptor()
+	return file_llmos_v1_types_proto_enumTypes[21].Descriptor()
 }
 
 func (ReservationKind) Type() protoreflect.EnumType {
-	return &file_llmos_v1_types_proto_enumTypes[20]
+	return &file_llmos_v1_types_proto_enumTypes[21]
 }
 
 func (x ReservationKind) Number() protoreflect.EnumNumber {
@@ -1276,7 +1329,7 @@ func (x ReservationKind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ReservationKind.Descriptor instead.
 func (ReservationKind) EnumDescriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{20}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{21}
 }
 
 // MemberRole is the kind of a cluster member.
@@ -1316,11 +1369,11 @@ func (x MemberRole) String() string {
 }
 
 func (MemberRole) Descriptor() protoreflect.EnumDescriptor {
-	return file_llmos_v1_types_proto_enumTypes[21].Descriptor()
+	return file_llmos_v1_types_proto_enumTypes[22].Descriptor()
 }
 
 func (MemberRole) Type() protoreflect.EnumType {
-	return &file_llmos_v1_types_proto_enumTypes[21]
+	return &file_llmos_v1_types_proto_enumTypes[22]
 }
 
 func (x MemberRole) Number() protoreflect.EnumNumber {
@@ -1329,7 +1382,7 @@ func (x MemberRole) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use MemberRole.Descriptor instead.
 func (MemberRole) EnumDescriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{21}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{22}
 }
 
 // Fault is a structured error with a message for users.
@@ -4624,6 +4677,10 @@ type Attempt struct {
 	Blameless bool `protobuf:"varint,100,opt,name=blameless,proto3" json:"blameless,omitempty"`
 	// If true, the agents record the tasks' whole checkpoint directories. See Checkpoint.tree.
 	CheckpointTrees bool `protobuf:"varint,1100,opt,name=checkpoint_trees,json=checkpointTrees,proto3" json:"checkpoint_trees,omitempty"`
+	// The ranks that store the restored files again, in ascending order. A file from the part of rank R is
+	// kept by rank R modulo world_size, so every recovery point needs a part of each of these ranks. Empty
+	// if each rank keeps all restored files.
+	KeeperRanks []int32 `protobuf:"varint,1700,rep,packed,name=keeper_ranks,json=keeperRanks,proto3" json:"keeper_ranks,omitempty"`
 	// Why the attempt is ending or has ended. Unset if no task failed and nothing stopped the attempt,
 	// or if the attempt ended before state version 8.
 	EndReason *EndReason `protobuf:"bytes,1400,opt,name=end_reason,json=endReason,proto3" json:"end_reason,omitempty"`
@@ -4804,6 +4861,13 @@ func (x *Attempt) GetCheckpointTrees() bool {
 		return x.CheckpointTrees
 	}
 	return false
+}
+
+func (x *Attempt) GetKeeperRanks() []int32 {
+	if x != nil {
+		return x.KeeperRanks
+	}
+	return nil
 }
 
 func (x *Attempt) GetEndReason() *EndReason {
@@ -5457,6 +5521,8 @@ type Node struct {
 	Departure *Departure `protobuf:"bytes,1000,opt,name=departure,proto3" json:"departure,omitempty"`
 	// Whether the agent can record and restore whole checkpoint directories. See Checkpoint.tree.
 	CheckpointTrees bool `protobuf:"varint,1100,opt,name=checkpoint_trees,json=checkpointTrees,proto3" json:"checkpoint_trees,omitempty"`
+	// How the agent restores the checkpoint files of other ranks.
+	RestoreSupport RestoreSupport `protobuf:"varint,1700,opt,name=restore_support,json=restoreSupport,proto3,enum=llmos.v1.RestoreSupport" json:"restore_support,omitempty"`
 	// If set, the node serves only these queues and their descendants. The servers copy the list from
 	// the node's join token, and ignore the value that the agent reports.
 	Queues []string `protobuf:"bytes,1101,rep,name=queues,proto3" json:"queues,omitempty"`
@@ -5819,6 +5885,13 @@ func (x *Node) GetCheckpointTrees() bool {
 		return x.CheckpointTrees
 	}
 	return false
+}
+
+func (x *Node) GetRestoreSupport() RestoreSupport {
+	if x != nil {
+		return x.RestoreSupport
+	}
+	return RestoreSupport_RESTORE_SUPPORT_UNSPECIFIED
 }
 
 func (x *Node) GetQueues() []string {
@@ -9556,7 +9629,7 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\adevices\x18\x04 \x03(\v2\x15.llmos.v1.DeviceGrantR\adevices\x12\x1d\n" +
 	"\n" +
 	"disk_bytes\x18\x05 \x01(\x03R\tdiskBytes\x12\x1b\n" +
-	"\x05place\x18\xbe\x06 \x01(\x05B\x04\xc0\xf3\x18\x06R\x05place\"\xf2\x06\n" +
+	"\x05place\x18\xbe\x06 \x01(\x05B\x04\xc0\xf3\x18\x06R\x05place\"\x9c\a\n" +
 	"\aAttempt\x12\x15\n" +
 	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12,\n" +
@@ -9582,7 +9655,8 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"running_ms\x18\x11 \x01(\x03R\trunningMs\x12-\n" +
 	"\x06resume\x18\x12 \x01(\v2\x15.llmos.v1.ResumePointR\x06resume\x12\"\n" +
 	"\tblameless\x18d \x01(\bB\x04\xc0\xf3\x18\x06R\tblameless\x120\n" +
-	"\x10checkpoint_trees\x18\xcc\b \x01(\bB\x04\xc0\xf3\x18\bR\x0fcheckpointTrees\x129\n" +
+	"\x10checkpoint_trees\x18\xcc\b \x01(\bB\x04\xc0\xf3\x18\bR\x0fcheckpointTrees\x12(\n" +
+	"\fkeeper_ranks\x18\xa4\r \x03(\x05B\x04\xc0\xf3\x18\tR\vkeeperRanks\x129\n" +
 	"\n" +
 	"end_reason\x18\xf8\n" +
 	" \x01(\v2\x13.llmos.v1.EndReasonB\x04\xc0\xf3\x18\bR\tendReason\x12;\n" +
@@ -9649,7 +9723,7 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\tpcie_path\x18\x0f \x01(\tR\bpciePath\x12\x18\n" +
 	"\anvlinks\x18\x10 \x01(\x05R\anvlinks\x12+\n" +
 	"\x0eunified_memory\x18\x11 \x01(\bB\x04\xc0\xf3\x18\aR\runifiedMemory\x12)\n" +
-	"\rnvlink_domain\x18\x12 \x01(\tB\x04\xc0\xf3\x18\aR\fnvlinkDomain\"\x99\x10\n" +
+	"\rnvlink_domain\x18\x12 \x01(\tB\x04\xc0\xf3\x18\aR\fnvlinkDomain\"\xe3\x10\n" +
 	"\x04Node\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
@@ -9704,7 +9778,8 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x0fisolates_queues\x18\xa2\a \x01(\bB\x04\xc0\xf3\x18\aR\x0eisolatesQueues\x12*\n" +
 	"\rtask_platform\x18\xc0\a \x01(\tB\x04\xc0\xf3\x18\aR\ftaskPlatform\x128\n" +
 	"\tdeparture\x18\xe8\a \x01(\v2\x13.llmos.v1.DepartureB\x04\xc0\xf3\x18\aR\tdeparture\x120\n" +
-	"\x10checkpoint_trees\x18\xcc\b \x01(\bB\x04\xc0\xf3\x18\bR\x0fcheckpointTrees\x12\x1d\n" +
+	"\x10checkpoint_trees\x18\xcc\b \x01(\bB\x04\xc0\xf3\x18\bR\x0fcheckpointTrees\x12H\n" +
+	"\x0frestore_support\x18\xa4\r \x01(\x0e2\x18.llmos.v1.RestoreSupportB\x04\xc0\xf3\x18\tR\x0erestoreSupport\x12\x1d\n" +
 	"\x06queues\x18\xcd\b \x03(\tB\x04\xc0\xf3\x18\bR\x06queues\x126\n" +
 	"\asandbox\x18\xb0\t \x01(\v2\x15.llmos.v1.NodeSandboxB\x04\xc0\xf3\x18\bR\asandbox\x12$\n" +
 	"\n" +
@@ -10125,7 +10200,11 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x13JOB_STATE_SUCCEEDED\x10\x04\x12\x14\n" +
 	"\x10JOB_STATE_FAILED\x10\x05\x12\x17\n" +
 	"\x13JOB_STATE_CANCELLED\x10\x06\x12\x17\n" +
-	"\x13JOB_STATE_SCHEDULED\x10\a*m\n" +
+	"\x13JOB_STATE_SCHEDULED\x10\a*j\n" +
+	"\x0eRestoreSupport\x12\x1f\n" +
+	"\x1bRESTORE_SUPPORT_UNSPECIFIED\x10\x00\x12\x18\n" +
+	"\x14RESTORE_SUPPORT_COPY\x10\x01\x12\x1d\n" +
+	"\x19RESTORE_SUPPORT_ON_DEMAND\x10\x02*m\n" +
 	"\tClaimKind\x12\x1a\n" +
 	"\x16CLAIM_KIND_UNSPECIFIED\x10\x00\x12\x15\n" +
 	"\x11CLAIM_KIND_REPAIR\x10\x01\x12\x16\n" +
@@ -10222,7 +10301,7 @@ func file_llmos_v1_types_proto_rawDescGZIP() []byte {
 	return file_llmos_v1_types_proto_rawDescData
 }
 
-var file_llmos_v1_types_proto_enumTypes = make([]protoimpl.EnumInfo, 22)
+var file_llmos_v1_types_proto_enumTypes = make([]protoimpl.EnumInfo, 23)
 var file_llmos_v1_types_proto_msgTypes = make([]protoimpl.MessageInfo, 71)
 var file_llmos_v1_types_proto_goTypes = []any{
 	(ErrorKind)(0),             // 0: llmos.v1.ErrorKind
@@ -10236,237 +10315,239 @@ var file_llmos_v1_types_proto_goTypes = []any{
 	(MetricGoal)(0),            // 8: llmos.v1.MetricGoal
 	(CronOverlap)(0),           // 9: llmos.v1.CronOverlap
 	(JobState)(0),              // 10: llmos.v1.JobState
-	(ClaimKind)(0),             // 11: llmos.v1.ClaimKind
-	(AttemptState)(0),          // 12: llmos.v1.AttemptState
-	(EndKind)(0),               // 13: llmos.v1.EndKind
-	(EvictionKind)(0),          // 14: llmos.v1.EvictionKind
-	(TaskState)(0),             // 15: llmos.v1.TaskState
-	(TaskDesired)(0),           // 16: llmos.v1.TaskDesired
-	(DeviceHealth)(0),          // 17: llmos.v1.DeviceHealth
-	(NodeState)(0),             // 18: llmos.v1.NodeState
-	(NetworkReach)(0),          // 19: llmos.v1.NetworkReach
-	(ReservationKind)(0),       // 20: llmos.v1.ReservationKind
-	(MemberRole)(0),            // 21: llmos.v1.MemberRole
-	(*Fault)(nil),              // 22: llmos.v1.Fault
-	(*JobSpec)(nil),            // 23: llmos.v1.JobSpec
-	(*Standby)(nil),            // 24: llmos.v1.Standby
-	(*CheckpointSpec)(nil),     // 25: llmos.v1.CheckpointSpec
-	(*ResumeSpec)(nil),         // 26: llmos.v1.ResumeSpec
-	(*TimeLimitWarning)(nil),   // 27: llmos.v1.TimeLimitWarning
-	(*Dependency)(nil),         // 28: llmos.v1.Dependency
-	(*ArraySpec)(nil),          // 29: llmos.v1.ArraySpec
-	(*SweepParameter)(nil),     // 30: llmos.v1.SweepParameter
-	(*CronSpec)(nil),           // 31: llmos.v1.CronSpec
-	(*PlacementSpec)(nil),      // 32: llmos.v1.PlacementSpec
-	(*Expr)(nil),               // 33: llmos.v1.Expr
-	(*ExprList)(nil),           // 34: llmos.v1.ExprList
-	(*ExprMatch)(nil),          // 35: llmos.v1.ExprMatch
-	(*RoleSpec)(nil),           // 36: llmos.v1.RoleSpec
-	(*SecretUse)(nil),          // 37: llmos.v1.SecretUse
-	(*MountSpec)(nil),          // 38: llmos.v1.MountSpec
-	(*Resources)(nil),          // 39: llmos.v1.Resources
-	(*Job)(nil),                // 40: llmos.v1.Job
-	(*JobChange)(nil),          // 41: llmos.v1.JobChange
-	(*Dependencies)(nil),       // 42: llmos.v1.Dependencies
-	(*ServiceStatus)(nil),      // 43: llmos.v1.ServiceStatus
-	(*Checkpoint)(nil),         // 44: llmos.v1.Checkpoint
-	(*ResumePoint)(nil),        // 45: llmos.v1.ResumePoint
-	(*AvoidedNode)(nil),        // 46: llmos.v1.AvoidedNode
-	(*Claim)(nil),              // 47: llmos.v1.Claim
-	(*ClaimSlot)(nil),          // 48: llmos.v1.ClaimSlot
-	(*Attempt)(nil),            // 49: llmos.v1.Attempt
-	(*EndReason)(nil),          // 50: llmos.v1.EndReason
-	(*FoundImage)(nil),         // 51: llmos.v1.FoundImage
-	(*Task)(nil),               // 52: llmos.v1.Task
-	(*Device)(nil),             // 53: llmos.v1.Device
-	(*Node)(nil),               // 54: llmos.v1.Node
-	(*NodeSandbox)(nil),        // 55: llmos.v1.NodeSandbox
-	(*Departure)(nil),          // 56: llmos.v1.Departure
-	(*Stray)(nil),              // 57: llmos.v1.Stray
-	(*HostFolder)(nil),         // 58: llmos.v1.HostFolder
-	(*ContainerEngine)(nil),    // 59: llmos.v1.ContainerEngine
-	(*NetworkInterface)(nil),   // 60: llmos.v1.NetworkInterface
-	(*HugePages)(nil),          // 61: llmos.v1.HugePages
-	(*Drain)(nil),              // 62: llmos.v1.Drain
-	(*DeviceAccount)(nil),      // 63: llmos.v1.DeviceAccount
-	(*NodeAccount)(nil),        // 64: llmos.v1.NodeAccount
-	(*DeviceGrant)(nil),        // 65: llmos.v1.DeviceGrant
-	(*Allocation)(nil),         // 66: llmos.v1.Allocation
-	(*Queue)(nil),              // 67: llmos.v1.Queue
-	(*LogBounds)(nil),          // 68: llmos.v1.LogBounds
-	(*QuotaLimit)(nil),         // 69: llmos.v1.QuotaLimit
-	(*UsageDay)(nil),           // 70: llmos.v1.UsageDay
-	(*Reservation)(nil),        // 71: llmos.v1.Reservation
-	(*SchedulerConfig)(nil),    // 72: llmos.v1.SchedulerConfig
-	(*JoinToken)(nil),          // 73: llmos.v1.JoinToken
-	(*NodePresets)(nil),        // 74: llmos.v1.NodePresets
-	(*Enrollment)(nil),         // 75: llmos.v1.Enrollment
-	(*Event)(nil),              // 76: llmos.v1.Event
-	(*ClusterMeta)(nil),        // 77: llmos.v1.ClusterMeta
-	(*RequestRecord)(nil),      // 78: llmos.v1.RequestRecord
-	(*Progress)(nil),           // 79: llmos.v1.Progress
-	(*Sample)(nil),             // 80: llmos.v1.Sample
-	(*Rate)(nil),               // 81: llmos.v1.Rate
-	(*NodeSample)(nil),         // 82: llmos.v1.NodeSample
-	(*LinkSample)(nil),         // 83: llmos.v1.LinkSample
-	(*InterfaceSample)(nil),    // 84: llmos.v1.InterfaceSample
-	(*DeviceSample)(nil),       // 85: llmos.v1.DeviceSample
-	(*XIDActions)(nil),         // 86: llmos.v1.XIDActions
-	(*XIDAction)(nil),          // 87: llmos.v1.XIDAction
-	nil,                        // 88: llmos.v1.JobSpec.LabelsEntry
-	nil,                        // 89: llmos.v1.RoleSpec.EnvEntry
-	nil,                        // 90: llmos.v1.Node.LabelsEntry
-	nil,                        // 91: llmos.v1.NodePresets.LabelsEntry
-	nil,                        // 92: llmos.v1.Progress.ValuesEntry
-	(*ServiceSpec)(nil),        // 93: llmos.v1.ServiceSpec
-	(*StoreResumeSpec)(nil),    // 94: llmos.v1.StoreResumeSpec
-	(*JobNotify)(nil),          // 95: llmos.v1.JobNotify
-	(*SlurmSpec)(nil),          // 96: llmos.v1.SlurmSpec
-	(*InputSpec)(nil),          // 97: llmos.v1.InputSpec
-	(*OutputSpec)(nil),         // 98: llmos.v1.OutputSpec
-	(*ReplicaStatus)(nil),      // 99: llmos.v1.ReplicaStatus
-	(*RightsLimit)(nil),        // 100: llmos.v1.RightsLimit
-	(*JobStoreStatus)(nil),     // 101: llmos.v1.JobStoreStatus
-	(*MetricSummary)(nil),      // 102: llmos.v1.MetricSummary
-	(*SlurmStep)(nil),          // 103: llmos.v1.SlurmStep
-	(*SlurmChange)(nil),        // 104: llmos.v1.SlurmChange
-	(RolloutState)(0),          // 105: llmos.v1.RolloutState
-	(*NameConflict)(nil),       // 106: llmos.v1.NameConflict
-	(*AdapterName)(nil),        // 107: llmos.v1.AdapterName
-	(*ServiceOwner)(nil),       // 108: llmos.v1.ServiceOwner
-	(*WeightsStatus)(nil),      // 109: llmos.v1.WeightsStatus
-	(*ArtifactProvenance)(nil), // 110: llmos.v1.ArtifactProvenance
-	(*CheckpointTree)(nil),     // 111: llmos.v1.CheckpointTree
-	(*Divergence)(nil),         // 112: llmos.v1.Divergence
-	(*HookFailure)(nil),        // 113: llmos.v1.HookFailure
-	(*ChargedGpuMeter)(nil),    // 114: llmos.v1.ChargedGpuMeter
-	(*RateLimit)(nil),          // 115: llmos.v1.RateLimit
-	(*IdleGpuPolicy)(nil),      // 116: llmos.v1.IdleGpuPolicy
-	(*GpuModelUsage)(nil),      // 117: llmos.v1.GpuModelUsage
-	(*KeyRing)(nil),            // 118: llmos.v1.KeyRing
-	(*GpuMeter)(nil),           // 119: llmos.v1.GpuMeter
-	(Doing)(0),                 // 120: llmos.v1.Doing
+	(RestoreSupport)(0),        // 11: llmos.v1.RestoreSupport
+	(ClaimKind)(0),             // 12: llmos.v1.ClaimKind
+	(AttemptState)(0),          // 13: llmos.v1.AttemptState
+	(EndKind)(0),               // 14: llmos.v1.EndKind
+	(EvictionKind)(0),          // 15: llmos.v1.EvictionKind
+	(TaskState)(0),             // 16: llmos.v1.TaskState
+	(TaskDesired)(0),           // 17: llmos.v1.TaskDesired
+	(DeviceHealth)(0),          // 18: llmos.v1.DeviceHealth
+	(NodeState)(0),             // 19: llmos.v1.NodeState
+	(NetworkReach)(0),          // 20: llmos.v1.NetworkReach
+	(ReservationKind)(0),       // 21: llmos.v1.ReservationKind
+	(MemberRole)(0),            // 22: llmos.v1.MemberRole
+	(*Fault)(nil),              // 23: llmos.v1.Fault
+	(*JobSpec)(nil),            // 24: llmos.v1.JobSpec
+	(*Standby)(nil),            // 25: llmos.v1.Standby
+	(*CheckpointSpec)(nil),     // 26: llmos.v1.CheckpointSpec
+	(*ResumeSpec)(nil),         // 27: llmos.v1.ResumeSpec
+	(*TimeLimitWarning)(nil),   // 28: llmos.v1.TimeLimitWarning
+	(*Dependency)(nil),         // 29: llmos.v1.Dependency
+	(*ArraySpec)(nil),          // 30: llmos.v1.ArraySpec
+	(*SweepParameter)(nil),     // 31: llmos.v1.SweepParameter
+	(*CronSpec)(nil),           // 32: llmos.v1.CronSpec
+	(*PlacementSpec)(nil),      // 33: llmos.v1.PlacementSpec
+	(*Expr)(nil),               // 34: llmos.v1.Expr
+	(*ExprList)(nil),           // 35: llmos.v1.ExprList
+	(*ExprMatch)(nil),          // 36: llmos.v1.ExprMatch
+	(*RoleSpec)(nil),           // 37: llmos.v1.RoleSpec
+	(*SecretUse)(nil),          // 38: llmos.v1.SecretUse
+	(*MountSpec)(nil),          // 39: llmos.v1.MountSpec
+	(*Resources)(nil),          // 40: llmos.v1.Resources
+	(*Job)(nil),                // 41: llmos.v1.Job
+	(*JobChange)(nil),          // 42: llmos.v1.JobChange
+	(*Dependencies)(nil),       // 43: llmos.v1.Dependencies
+	(*ServiceStatus)(nil),      // 44: llmos.v1.ServiceStatus
+	(*Checkpoint)(nil),         // 45: llmos.v1.Checkpoint
+	(*ResumePoint)(nil),        // 46: llmos.v1.ResumePoint
+	(*AvoidedNode)(nil),        // 47: llmos.v1.AvoidedNode
+	(*Claim)(nil),              // 48: llmos.v1.Claim
+	(*ClaimSlot)(nil),          // 49: llmos.v1.ClaimSlot
+	(*Attempt)(nil),            // 50: llmos.v1.Attempt
+	(*EndReason)(nil),          // 51: llmos.v1.EndReason
+	(*FoundImage)(nil),         // 52: llmos.v1.FoundImage
+	(*Task)(nil),               // 53: llmos.v1.Task
+	(*Device)(nil),             // 54: llmos.v1.Device
+	(*Node)(nil),               // 55: llmos.v1.Node
+	(*NodeSandbox)(nil),        // 56: llmos.v1.NodeSandbox
+	(*Departure)(nil),          // 57: llmos.v1.Departure
+	(*Stray)(nil),              // 58: llmos.v1.Stray
+	(*HostFolder)(nil),         // 59: llmos.v1.HostFolder
+	(*ContainerEngine)(nil),    // 60: llmos.v1.ContainerEngine
+	(*NetworkInterface)(nil),   // 61: llmos.v1.NetworkInterface
+	(*HugePages)(nil),          // 62: llmos.v1.HugePages
+	(*Drain)(nil),              // 63: llmos.v1.Drain
+	(*DeviceAccount)(nil),      // 64: llmos.v1.DeviceAccount
+	(*NodeAccount)(nil),        // 65: llmos.v1.NodeAccount
+	(*DeviceGrant)(nil),        // 66: llmos.v1.DeviceGrant
+	(*Allocation)(nil),         // 67: llmos.v1.Allocation
+	(*Queue)(nil),              // 68: llmos.v1.Queue
+	(*LogBounds)(nil),          // 69: llmos.v1.LogBounds
+	(*QuotaLimit)(nil),         // 70: llmos.v1.QuotaLimit
+	(*UsageDay)(nil),           // 71: llmos.v1.UsageDay
+	(*Reservation)(nil),        // 72: llmos.v1.Reservation
+	(*SchedulerConfig)(nil),    // 73: llmos.v1.SchedulerConfig
+	(*JoinToken)(nil),          // 74: llmos.v1.JoinToken
+	(*NodePresets)(nil),        // 75: llmos.v1.NodePresets
+	(*Enrollment)(nil),         // 76: llmos.v1.Enrollment
+	(*Event)(nil),              // 77: llmos.v1.Event
+	(*ClusterMeta)(nil),        // 78: llmos.v1.ClusterMeta
+	(*RequestRecord)(nil),      // 79: llmos.v1.RequestRecord
+	(*Progress)(nil),           // 80: llmos.v1.Progress
+	(*Sample)(nil),             // 81: llmos.v1.Sample
+	(*Rate)(nil),               // 82: llmos.v1.Rate
+	(*NodeSample)(nil),         // 83: llmos.v1.NodeSample
+	(*LinkSample)(nil),         // 84: llmos.v1.LinkSample
+	(*InterfaceSample)(nil),    // 85: llmos.v1.InterfaceSample
+	(*DeviceSample)(nil),       // 86: llmos.v1.DeviceSample
+	(*XIDActions)(nil),         // 87: llmos.v1.XIDActions
+	(*XIDAction)(nil),          // 88: llmos.v1.XIDAction
+	nil,                        // 89: llmos.v1.JobSpec.LabelsEntry
+	nil,                        // 90: llmos.v1.RoleSpec.EnvEntry
+	nil,                        // 91: llmos.v1.Node.LabelsEntry
+	nil,                        // 92: llmos.v1.NodePresets.LabelsEntry
+	nil,                        // 93: llmos.v1.Progress.ValuesEntry
+	(*ServiceSpec)(nil),        // 94: llmos.v1.ServiceSpec
+	(*StoreResumeSpec)(nil),    // 95: llmos.v1.StoreResumeSpec
+	(*JobNotify)(nil),          // 96: llmos.v1.JobNotify
+	(*SlurmSpec)(nil),          // 97: llmos.v1.SlurmSpec
+	(*InputSpec)(nil),          // 98: llmos.v1.InputSpec
+	(*OutputSpec)(nil),         // 99: llmos.v1.OutputSpec
+	(*ReplicaStatus)(nil),      // 100: llmos.v1.ReplicaStatus
+	(*RightsLimit)(nil),        // 101: llmos.v1.RightsLimit
+	(*JobStoreStatus)(nil),     // 102: llmos.v1.JobStoreStatus
+	(*MetricSummary)(nil),      // 103: llmos.v1.MetricSummary
+	(*SlurmStep)(nil),          // 104: llmos.v1.SlurmStep
+	(*SlurmChange)(nil),        // 105: llmos.v1.SlurmChange
+	(RolloutState)(0),          // 106: llmos.v1.RolloutState
+	(*NameConflict)(nil),       // 107: llmos.v1.NameConflict
+	(*AdapterName)(nil),        // 108: llmos.v1.AdapterName
+	(*ServiceOwner)(nil),       // 109: llmos.v1.ServiceOwner
+	(*WeightsStatus)(nil),      // 110: llmos.v1.WeightsStatus
+	(*ArtifactProvenance)(nil), // 111: llmos.v1.ArtifactProvenance
+	(*CheckpointTree)(nil),     // 112: llmos.v1.CheckpointTree
+	(*Divergence)(nil),         // 113: llmos.v1.Divergence
+	(*HookFailure)(nil),        // 114: llmos.v1.HookFailure
+	(*ChargedGpuMeter)(nil),    // 115: llmos.v1.ChargedGpuMeter
+	(*RateLimit)(nil),          // 116: llmos.v1.RateLimit
+	(*IdleGpuPolicy)(nil),      // 117: llmos.v1.IdleGpuPolicy
+	(*GpuModelUsage)(nil),      // 118: llmos.v1.GpuModelUsage
+	(*KeyRing)(nil),            // 119: llmos.v1.KeyRing
+	(*GpuMeter)(nil),           // 120: llmos.v1.GpuMeter
+	(Doing)(0),                 // 121: llmos.v1.Doing
 }
 var file_llmos_v1_types_proto_depIdxs = []int32{
 	0,   // 0: llmos.v1.Fault.kind:type_name -> llmos.v1.ErrorKind
 	1,   // 1: llmos.v1.JobSpec.kind:type_name -> llmos.v1.JobKind
-	36,  // 2: llmos.v1.JobSpec.roles:type_name -> llmos.v1.RoleSpec
-	88,  // 3: llmos.v1.JobSpec.labels:type_name -> llmos.v1.JobSpec.LabelsEntry
-	28,  // 4: llmos.v1.JobSpec.after:type_name -> llmos.v1.Dependency
-	29,  // 5: llmos.v1.JobSpec.array:type_name -> llmos.v1.ArraySpec
-	31,  // 6: llmos.v1.JobSpec.cron:type_name -> llmos.v1.CronSpec
-	32,  // 7: llmos.v1.JobSpec.placement:type_name -> llmos.v1.PlacementSpec
-	25,  // 8: llmos.v1.JobSpec.checkpoint:type_name -> llmos.v1.CheckpointSpec
-	26,  // 9: llmos.v1.JobSpec.resume:type_name -> llmos.v1.ResumeSpec
+	37,  // 2: llmos.v1.JobSpec.roles:type_name -> llmos.v1.RoleSpec
+	89,  // 3: llmos.v1.JobSpec.labels:type_name -> llmos.v1.JobSpec.LabelsEntry
+	29,  // 4: llmos.v1.JobSpec.after:type_name -> llmos.v1.Dependency
+	30,  // 5: llmos.v1.JobSpec.array:type_name -> llmos.v1.ArraySpec
+	32,  // 6: llmos.v1.JobSpec.cron:type_name -> llmos.v1.CronSpec
+	33,  // 7: llmos.v1.JobSpec.placement:type_name -> llmos.v1.PlacementSpec
+	26,  // 8: llmos.v1.JobSpec.checkpoint:type_name -> llmos.v1.CheckpointSpec
+	27,  // 9: llmos.v1.JobSpec.resume:type_name -> llmos.v1.ResumeSpec
 	6,   // 10: llmos.v1.JobSpec.framework:type_name -> llmos.v1.Framework
-	93,  // 11: llmos.v1.JobSpec.service:type_name -> llmos.v1.ServiceSpec
+	94,  // 11: llmos.v1.JobSpec.service:type_name -> llmos.v1.ServiceSpec
 	2,   // 12: llmos.v1.JobSpec.on_failure:type_name -> llmos.v1.OnFailure
 	3,   // 13: llmos.v1.JobSpec.lease:type_name -> llmos.v1.LeaseMode
-	94,  // 14: llmos.v1.JobSpec.store_resume:type_name -> llmos.v1.StoreResumeSpec
-	95,  // 15: llmos.v1.JobSpec.notify:type_name -> llmos.v1.JobNotify
-	23,  // 16: llmos.v1.JobSpec.services:type_name -> llmos.v1.JobSpec
-	23,  // 17: llmos.v1.JobSpec.each_checkpoint:type_name -> llmos.v1.JobSpec
-	27,  // 18: llmos.v1.JobSpec.warning:type_name -> llmos.v1.TimeLimitWarning
-	96,  // 19: llmos.v1.JobSpec.slurm:type_name -> llmos.v1.SlurmSpec
+	95,  // 14: llmos.v1.JobSpec.store_resume:type_name -> llmos.v1.StoreResumeSpec
+	96,  // 15: llmos.v1.JobSpec.notify:type_name -> llmos.v1.JobNotify
+	24,  // 16: llmos.v1.JobSpec.services:type_name -> llmos.v1.JobSpec
+	24,  // 17: llmos.v1.JobSpec.each_checkpoint:type_name -> llmos.v1.JobSpec
+	28,  // 18: llmos.v1.JobSpec.warning:type_name -> llmos.v1.TimeLimitWarning
+	97,  // 19: llmos.v1.JobSpec.slurm:type_name -> llmos.v1.SlurmSpec
 	5,   // 20: llmos.v1.CheckpointSpec.ranks:type_name -> llmos.v1.CheckpointRanks
 	4,   // 21: llmos.v1.CheckpointSpec.restore:type_name -> llmos.v1.CheckpointRestore
 	7,   // 22: llmos.v1.Dependency.kind:type_name -> llmos.v1.DependencyKind
-	30,  // 23: llmos.v1.ArraySpec.parameters:type_name -> llmos.v1.SweepParameter
+	31,  // 23: llmos.v1.ArraySpec.parameters:type_name -> llmos.v1.SweepParameter
 	8,   // 24: llmos.v1.ArraySpec.goal:type_name -> llmos.v1.MetricGoal
 	9,   // 25: llmos.v1.CronSpec.overlap:type_name -> llmos.v1.CronOverlap
-	33,  // 26: llmos.v1.PlacementSpec.where:type_name -> llmos.v1.Expr
-	34,  // 27: llmos.v1.Expr.all:type_name -> llmos.v1.ExprList
-	34,  // 28: llmos.v1.Expr.any:type_name -> llmos.v1.ExprList
-	33,  // 29: llmos.v1.Expr.not:type_name -> llmos.v1.Expr
-	35,  // 30: llmos.v1.Expr.match:type_name -> llmos.v1.ExprMatch
-	33,  // 31: llmos.v1.ExprList.of:type_name -> llmos.v1.Expr
-	89,  // 32: llmos.v1.RoleSpec.env:type_name -> llmos.v1.RoleSpec.EnvEntry
-	39,  // 33: llmos.v1.RoleSpec.resources:type_name -> llmos.v1.Resources
-	97,  // 34: llmos.v1.RoleSpec.inputs:type_name -> llmos.v1.InputSpec
-	98,  // 35: llmos.v1.RoleSpec.outputs:type_name -> llmos.v1.OutputSpec
-	38,  // 36: llmos.v1.RoleSpec.mounts:type_name -> llmos.v1.MountSpec
-	37,  // 37: llmos.v1.RoleSpec.secrets:type_name -> llmos.v1.SecretUse
+	34,  // 26: llmos.v1.PlacementSpec.where:type_name -> llmos.v1.Expr
+	35,  // 27: llmos.v1.Expr.all:type_name -> llmos.v1.ExprList
+	35,  // 28: llmos.v1.Expr.any:type_name -> llmos.v1.ExprList
+	34,  // 29: llmos.v1.Expr.not:type_name -> llmos.v1.Expr
+	36,  // 30: llmos.v1.Expr.match:type_name -> llmos.v1.ExprMatch
+	34,  // 31: llmos.v1.ExprList.of:type_name -> llmos.v1.Expr
+	90,  // 32: llmos.v1.RoleSpec.env:type_name -> llmos.v1.RoleSpec.EnvEntry
+	40,  // 33: llmos.v1.RoleSpec.resources:type_name -> llmos.v1.Resources
+	98,  // 34: llmos.v1.RoleSpec.inputs:type_name -> llmos.v1.InputSpec
+	99,  // 35: llmos.v1.RoleSpec.outputs:type_name -> llmos.v1.OutputSpec
+	39,  // 36: llmos.v1.RoleSpec.mounts:type_name -> llmos.v1.MountSpec
+	38,  // 37: llmos.v1.RoleSpec.secrets:type_name -> llmos.v1.SecretUse
 	6,   // 38: llmos.v1.RoleSpec.framework:type_name -> llmos.v1.Framework
-	23,  // 39: llmos.v1.Job.spec:type_name -> llmos.v1.JobSpec
+	24,  // 39: llmos.v1.Job.spec:type_name -> llmos.v1.JobSpec
 	10,  // 40: llmos.v1.Job.state:type_name -> llmos.v1.JobState
-	47,  // 41: llmos.v1.Job.claim:type_name -> llmos.v1.Claim
-	46,  // 42: llmos.v1.Job.avoid:type_name -> llmos.v1.AvoidedNode
-	43,  // 43: llmos.v1.Job.serving:type_name -> llmos.v1.ServiceStatus
-	99,  // 44: llmos.v1.Job.replica:type_name -> llmos.v1.ReplicaStatus
-	24,  // 45: llmos.v1.Job.standby:type_name -> llmos.v1.Standby
-	100, // 46: llmos.v1.Job.limit:type_name -> llmos.v1.RightsLimit
-	101, // 47: llmos.v1.Job.store:type_name -> llmos.v1.JobStoreStatus
-	50,  // 48: llmos.v1.Job.end_reason:type_name -> llmos.v1.EndReason
-	102, // 49: llmos.v1.Job.metrics:type_name -> llmos.v1.MetricSummary
-	103, // 50: llmos.v1.Job.slurm_steps:type_name -> llmos.v1.SlurmStep
-	42,  // 51: llmos.v1.JobChange.after:type_name -> llmos.v1.Dependencies
-	104, // 52: llmos.v1.JobChange.slurm:type_name -> llmos.v1.SlurmChange
-	28,  // 53: llmos.v1.Dependencies.after:type_name -> llmos.v1.Dependency
-	23,  // 54: llmos.v1.ServiceStatus.previous:type_name -> llmos.v1.JobSpec
-	105, // 55: llmos.v1.ServiceStatus.rollout:type_name -> llmos.v1.RolloutState
-	106, // 56: llmos.v1.ServiceStatus.conflicts:type_name -> llmos.v1.NameConflict
-	107, // 57: llmos.v1.ServiceStatus.adapter_names:type_name -> llmos.v1.AdapterName
-	108, // 58: llmos.v1.ServiceStatus.owner:type_name -> llmos.v1.ServiceOwner
-	109, // 59: llmos.v1.ServiceStatus.weights:type_name -> llmos.v1.WeightsStatus
-	110, // 60: llmos.v1.Checkpoint.provenance:type_name -> llmos.v1.ArtifactProvenance
-	111, // 61: llmos.v1.Checkpoint.tree:type_name -> llmos.v1.CheckpointTree
-	11,  // 62: llmos.v1.Claim.kind:type_name -> llmos.v1.ClaimKind
-	48,  // 63: llmos.v1.Claim.slots:type_name -> llmos.v1.ClaimSlot
-	65,  // 64: llmos.v1.ClaimSlot.devices:type_name -> llmos.v1.DeviceGrant
-	12,  // 65: llmos.v1.Attempt.state:type_name -> llmos.v1.AttemptState
-	14,  // 66: llmos.v1.Attempt.eviction:type_name -> llmos.v1.EvictionKind
-	45,  // 67: llmos.v1.Attempt.resume:type_name -> llmos.v1.ResumePoint
-	50,  // 68: llmos.v1.Attempt.end_reason:type_name -> llmos.v1.EndReason
-	112, // 69: llmos.v1.Attempt.divergence:type_name -> llmos.v1.Divergence
-	13,  // 70: llmos.v1.EndReason.kind:type_name -> llmos.v1.EndKind
-	16,  // 71: llmos.v1.Task.desired:type_name -> llmos.v1.TaskDesired
-	15,  // 72: llmos.v1.Task.state:type_name -> llmos.v1.TaskState
-	17,  // 73: llmos.v1.Device.health:type_name -> llmos.v1.DeviceHealth
-	18,  // 74: llmos.v1.Node.state:type_name -> llmos.v1.NodeState
-	53,  // 75: llmos.v1.Node.devices:type_name -> llmos.v1.Device
-	90,  // 76: llmos.v1.Node.labels:type_name -> llmos.v1.Node.LabelsEntry
-	62,  // 77: llmos.v1.Node.drain:type_name -> llmos.v1.Drain
-	60,  // 78: llmos.v1.Node.interfaces:type_name -> llmos.v1.NetworkInterface
-	61,  // 79: llmos.v1.Node.huge_pages:type_name -> llmos.v1.HugePages
-	59,  // 80: llmos.v1.Node.engine:type_name -> llmos.v1.ContainerEngine
-	58,  // 81: llmos.v1.Node.folders:type_name -> llmos.v1.HostFolder
-	57,  // 82: llmos.v1.Node.strays:type_name -> llmos.v1.Stray
-	56,  // 83: llmos.v1.Node.departure:type_name -> llmos.v1.Departure
-	55,  // 84: llmos.v1.Node.sandbox:type_name -> llmos.v1.NodeSandbox
-	113, // 85: llmos.v1.Node.hook_failure:type_name -> llmos.v1.HookFailure
-	63,  // 86: llmos.v1.NodeAccount.devices:type_name -> llmos.v1.DeviceAccount
-	65,  // 87: llmos.v1.Allocation.devices:type_name -> llmos.v1.DeviceGrant
-	114, // 88: llmos.v1.Allocation.charged_gpu_meter:type_name -> llmos.v1.ChargedGpuMeter
-	69,  // 89: llmos.v1.Queue.limits:type_name -> llmos.v1.QuotaLimit
-	68,  // 90: llmos.v1.Queue.logs:type_name -> llmos.v1.LogBounds
-	115, // 91: llmos.v1.Queue.requests:type_name -> llmos.v1.RateLimit
-	19,  // 92: llmos.v1.Queue.network:type_name -> llmos.v1.NetworkReach
-	116, // 93: llmos.v1.Queue.idle_gpus:type_name -> llmos.v1.IdleGpuPolicy
-	117, // 94: llmos.v1.UsageDay.gpu_models:type_name -> llmos.v1.GpuModelUsage
-	20,  // 95: llmos.v1.Reservation.kind:type_name -> llmos.v1.ReservationKind
-	33,  // 96: llmos.v1.Reservation.where:type_name -> llmos.v1.Expr
-	21,  // 97: llmos.v1.JoinToken.role:type_name -> llmos.v1.MemberRole
-	74,  // 98: llmos.v1.JoinToken.reusable:type_name -> llmos.v1.NodePresets
-	91,  // 99: llmos.v1.NodePresets.labels:type_name -> llmos.v1.NodePresets.LabelsEntry
-	74,  // 100: llmos.v1.Enrollment.presets:type_name -> llmos.v1.NodePresets
-	118, // 101: llmos.v1.ClusterMeta.keys:type_name -> llmos.v1.KeyRing
-	92,  // 102: llmos.v1.Progress.values:type_name -> llmos.v1.Progress.ValuesEntry
-	80,  // 103: llmos.v1.Progress.sample:type_name -> llmos.v1.Sample
-	102, // 104: llmos.v1.Progress.metrics:type_name -> llmos.v1.MetricSummary
-	119, // 105: llmos.v1.Progress.gpu_meter:type_name -> llmos.v1.GpuMeter
-	81,  // 106: llmos.v1.Sample.disk:type_name -> llmos.v1.Rate
-	81,  // 107: llmos.v1.Sample.network:type_name -> llmos.v1.Rate
-	120, // 108: llmos.v1.Sample.doing:type_name -> llmos.v1.Doing
-	61,  // 109: llmos.v1.NodeSample.huge_pages_free:type_name -> llmos.v1.HugePages
-	84,  // 110: llmos.v1.NodeSample.interfaces:type_name -> llmos.v1.InterfaceSample
-	85,  // 111: llmos.v1.NodeSample.devices:type_name -> llmos.v1.DeviceSample
-	83,  // 112: llmos.v1.NodeSample.links:type_name -> llmos.v1.LinkSample
-	87,  // 113: llmos.v1.XIDActions.xids:type_name -> llmos.v1.XIDAction
-	114, // [114:114] is the sub-list for method output_type
-	114, // [114:114] is the sub-list for method input_type
-	114, // [114:114] is the sub-list for extension type_name
-	114, // [114:114] is the sub-list for extension extendee
-	0,   // [0:114] is the sub-list for field type_name
+	48,  // 41: llmos.v1.Job.claim:type_name -> llmos.v1.Claim
+	47,  // 42: llmos.v1.Job.avoid:type_name -> llmos.v1.AvoidedNode
+	44,  // 43: llmos.v1.Job.serving:type_name -> llmos.v1.ServiceStatus
+	100, // 44: llmos.v1.Job.replica:type_name -> llmos.v1.ReplicaStatus
+	25,  // 45: llmos.v1.Job.standby:type_name -> llmos.v1.Standby
+	101, // 46: llmos.v1.Job.limit:type_name -> llmos.v1.RightsLimit
+	102, // 47: llmos.v1.Job.store:type_name -> llmos.v1.JobStoreStatus
+	51,  // 48: llmos.v1.Job.end_reason:type_name -> llmos.v1.EndReason
+	103, // 49: llmos.v1.Job.metrics:type_name -> llmos.v1.MetricSummary
+	104, // 50: llmos.v1.Job.slurm_steps:type_name -> llmos.v1.SlurmStep
+	43,  // 51: llmos.v1.JobChange.after:type_name -> llmos.v1.Dependencies
+	105, // 52: llmos.v1.JobChange.slurm:type_name -> llmos.v1.SlurmChange
+	29,  // 53: llmos.v1.Dependencies.after:type_name -> llmos.v1.Dependency
+	24,  // 54: llmos.v1.ServiceStatus.previous:type_name -> llmos.v1.JobSpec
+	106, // 55: llmos.v1.ServiceStatus.rollout:type_name -> llmos.v1.RolloutState
+	107, // 56: llmos.v1.ServiceStatus.conflicts:type_name -> llmos.v1.NameConflict
+	108, // 57: llmos.v1.ServiceStatus.adapter_names:type_name -> llmos.v1.AdapterName
+	109, // 58: llmos.v1.ServiceStatus.owner:type_name -> llmos.v1.ServiceOwner
+	110, // 59: llmos.v1.ServiceStatus.weights:type_name -> llmos.v1.WeightsStatus
+	111, // 60: llmos.v1.Checkpoint.provenance:type_name -> llmos.v1.ArtifactProvenance
+	112, // 61: llmos.v1.Checkpoint.tree:type_name -> llmos.v1.CheckpointTree
+	12,  // 62: llmos.v1.Claim.kind:type_name -> llmos.v1.ClaimKind
+	49,  // 63: llmos.v1.Claim.slots:type_name -> llmos.v1.ClaimSlot
+	66,  // 64: llmos.v1.ClaimSlot.devices:type_name -> llmos.v1.DeviceGrant
+	13,  // 65: llmos.v1.Attempt.state:type_name -> llmos.v1.AttemptState
+	15,  // 66: llmos.v1.Attempt.eviction:type_name -> llmos.v1.EvictionKind
+	46,  // 67: llmos.v1.Attempt.resume:type_name -> llmos.v1.ResumePoint
+	51,  // 68: llmos.v1.Attempt.end_reason:type_name -> llmos.v1.EndReason
+	113, // 69: llmos.v1.Attempt.divergence:type_name -> llmos.v1.Divergence
+	14,  // 70: llmos.v1.EndReason.kind:type_name -> llmos.v1.EndKind
+	17,  // 71: llmos.v1.Task.desired:type_name -> llmos.v1.TaskDesired
+	16,  // 72: llmos.v1.Task.state:type_name -> llmos.v1.TaskState
+	18,  // 73: llmos.v1.Device.health:type_name -> llmos.v1.DeviceHealth
+	19,  // 74: llmos.v1.Node.state:type_name -> llmos.v1.NodeState
+	54,  // 75: llmos.v1.Node.devices:type_name -> llmos.v1.Device
+	91,  // 76: llmos.v1.Node.labels:type_name -> llmos.v1.Node.LabelsEntry
+	63,  // 77: llmos.v1.Node.drain:type_name -> llmos.v1.Drain
+	61,  // 78: llmos.v1.Node.interfaces:type_name -> llmos.v1.NetworkInterface
+	62,  // 79: llmos.v1.Node.huge_pages:type_name -> llmos.v1.HugePages
+	60,  // 80: llmos.v1.Node.engine:type_name -> llmos.v1.ContainerEngine
+	59,  // 81: llmos.v1.Node.folders:type_name -> llmos.v1.HostFolder
+	58,  // 82: llmos.v1.Node.strays:type_name -> llmos.v1.Stray
+	57,  // 83: llmos.v1.Node.departure:type_name -> llmos.v1.Departure
+	11,  // 84: llmos.v1.Node.restore_support:type_name -> llmos.v1.RestoreSupport
+	56,  // 85: llmos.v1.Node.sandbox:type_name -> llmos.v1.NodeSandbox
+	114, // 86: llmos.v1.Node.hook_failure:type_name -> llmos.v1.HookFailure
+	64,  // 87: llmos.v1.NodeAccount.devices:type_name -> llmos.v1.DeviceAccount
+	66,  // 88: llmos.v1.Allocation.devices:type_name -> llmos.v1.DeviceGrant
+	115, // 89: llmos.v1.Allocation.charged_gpu_meter:type_name -> llmos.v1.ChargedGpuMeter
+	70,  // 90: llmos.v1.Queue.limits:type_name -> llmos.v1.QuotaLimit
+	69,  // 91: llmos.v1.Queue.logs:type_name -> llmos.v1.LogBounds
+	116, // 92: llmos.v1.Queue.requests:type_name -> llmos.v1.RateLimit
+	20,  // 93: llmos.v1.Queue.network:type_name -> llmos.v1.NetworkReach
+	117, // 94: llmos.v1.Queue.idle_gpus:type_name -> llmos.v1.IdleGpuPolicy
+	118, // 95: llmos.v1.UsageDay.gpu_models:type_name -> llmos.v1.GpuModelUsage
+	21,  // 96: llmos.v1.Reservation.kind:type_name -> llmos.v1.ReservationKind
+	34,  // 97: llmos.v1.Reservation.where:type_name -> llmos.v1.Expr
+	22,  // 98: llmos.v1.JoinToken.role:type_name -> llmos.v1.MemberRole
+	75,  // 99: llmos.v1.JoinToken.reusable:type_name -> llmos.v1.NodePresets
+	92,  // 100: llmos.v1.NodePresets.labels:type_name -> llmos.v1.NodePresets.LabelsEntry
+	75,  // 101: llmos.v1.Enrollment.presets:type_name -> llmos.v1.NodePresets
+	119, // 102: llmos.v1.ClusterMeta.keys:type_name -> llmos.v1.KeyRing
+	93,  // 103: llmos.v1.Progress.values:type_name -> llmos.v1.Progress.ValuesEntry
+	81,  // 104: llmos.v1.Progress.sample:type_name -> llmos.v1.Sample
+	103, // 105: llmos.v1.Progress.metrics:type_name -> llmos.v1.MetricSummary
+	120, // 106: llmos.v1.Progress.gpu_meter:type_name -> llmos.v1.GpuMeter
+	82,  // 107: llmos.v1.Sample.disk:type_name -> llmos.v1.Rate
+	82,  // 108: llmos.v1.Sample.network:type_name -> llmos.v1.Rate
+	121, // 109: llmos.v1.Sample.doing:type_name -> llmos.v1.Doing
+	62,  // 110: llmos.v1.NodeSample.huge_pages_free:type_name -> llmos.v1.HugePages
+	85,  // 111: llmos.v1.NodeSample.interfaces:type_name -> llmos.v1.InterfaceSample
+	86,  // 112: llmos.v1.NodeSample.devices:type_name -> llmos.v1.DeviceSample
+	84,  // 113: llmos.v1.NodeSample.links:type_name -> llmos.v1.LinkSample
+	88,  // 114: llmos.v1.XIDActions.xids:type_name -> llmos.v1.XIDAction
+	115, // [115:115] is the sub-list for method output_type
+	115, // [115:115] is the sub-list for method input_type
+	115, // [115:115] is the sub-list for extension type_name
+	115, // [115:115] is the sub-list for extension extendee
+	0,   // [0:115] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_types_proto_init() }
@@ -10500,7 +10581,7 @@ func file_llmos_v1_types_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_llmos_v1_types_proto_rawDesc), len(file_llmos_v1_types_proto_rawDesc)),
-			NumEnums:      22,
+			NumEnums:      23,
 			NumMessages:   71,
 			NumExtensions: 0,
 			NumServices:   0,

@@ -186,7 +186,7 @@ func fetchLLMOS(kind string) func(addr, into string) error {
 		if err := m.swarm.Fetch(context.Background(), swarm.FetchRequest{Ticket: ticket, Sources: []swarm.Source{{NodeID: "source", Addr: addr}}}); err != nil {
 			return err
 		}
-		staged, err := m.store.StageSubset(context.Background(), d, filepath.Join(dir, "task"), nobodyID, nobodyID, chunk.ReadOnly, nil, began)
+		staged, err := m.store.StageFiles(context.Background(), d, filepath.Join(dir, "task"), chunk.StageOptions{UID: nobodyID, GID: nobodyID, Access: chunk.ReadOnly, RequestedAt: began})
 		if err != nil {
 			return err
 		}
